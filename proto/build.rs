@@ -27,12 +27,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // By reflection, clients see only the Dapr API.
-    fs::write(out.join("dapr.bin"), protox::compile(&OTHERS[..2], ["wire"])?.encode_to_vec())?;
+    fs::write(
+        out.join("dapr.bin"),
+        protox::compile(&OTHERS[..2], ["wire"])?.encode_to_vec(),
+    )?;
     fs::write(out.join("nesting.rs"), nesting(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
     config.enable_type_names();
-    // Few turns bring an event or a key, and it would make every forwarded request larger in memory.
+    // Few turns bring an event or a key, and it would make every forwarded request larger in
+    // memory.
     config.boxed(".callboard.calls.v1.Turn.event");
     config.boxed(".callboard.calls.v1.Turn.key");
     // Tags are stored, and the same tags must give the same bytes.
@@ -44,18 +48,29 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// The table of `src/fields.rs`.
 fn nesting(descriptors: &FileDescriptorSet) -> String {
     let mut messages = BTreeMap::new();
-    let mut scopes: Vec<_> =
-        descriptors.file.iter().map(|file| (file.package().to_owned(), &file.message_type)).collect();
+    let mut scopes: Vec<_> = descriptors
+        .file
+        .iter()
+        .map(|file| (file.package().to_owned(), &file.message_type))
+        .collect();
     while let Some((scope, declared)) = scopes.pop() {
         for message in declared {
-            let name = format!("{scope}.{}", message.name()).trim_start_matches('.').to_owned();
+            let name = format!("{scope}.{}", message.name())
+                .trim_start_matches('.')
+                .to_owned();
             scopes.push((name.clone(), &message.nested_type));
             messages.insert(name, &message.field);
         }
     }
-    let row_of = |name: &str| messages.keys().position(|known| known == name.trim_start_matches('.'));
+    let row_of = |name: &str| {
+        messages
+            .keys()
+            .position(|known| known == name.trim_start_matches('.'))
+    };
     let rows = messages.iter().map(|(name, fields)| {
-        let nested = fields.iter().filter_map(|field| Some((field.number(), row_of(field.type_name())?)));
+        let nested = fields
+            .iter()
+            .filter_map(|field| Some((field.number(), row_of(field.type_name())?)));
         format!("({name:?}, &{:?})", nested.collect::<Vec<_>>())
     });
     format!("&[{}]", rows.collect::<Vec<_>>().join(",\n"))

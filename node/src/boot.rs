@@ -1,7 +1,9 @@
-//! The life of a node from top to bottom: its start, and its end in the reverse order. `wiring` starts its parts.
+//! The life of a node from top to bottom: its start, and its end in the reverse order. `wiring`
+//! starts its parts.
 //!
-//! The listeners are bound first. Early connections wait in the kernel's queue until the node's partitions are open.
-//! The node never waits for the app, because some SDKs open the app's port only when the node answers.
+//! The listeners are bound first. Early connections wait in the kernel's queue until the node's
+//! partitions are open. The node never waits for the app, because some SDKs open the app's port
+//! only when the node answers.
 
 pub mod announcer;
 mod app_port;
@@ -72,12 +74,25 @@ pub struct NodeStart {
 
 /// Runs a node until it is told to stop, and returns its exit code.
 pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
-    let NodeStart { mut config, mut listeners, data, app_dir, entry, child, announce, reload } = start;
+    let NodeStart {
+        mut config,
+        mut listeners,
+        data,
+        app_dir,
+        entry,
+        child,
+        announce,
+        reload,
+    } = start;
     let began = clock::monotonic();
     app_port::check_isolation(&config)?;
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
-    let api_tls = config.api_tls.clone().map(|certificate| tls::acceptor(certificate, &tasks)).transpose();
+    let api_tls = config
+        .api_tls
+        .clone()
+        .map(|certificate| tls::acceptor(certificate, &tasks))
+        .transpose();
     let api_tls = api_tls.context("--api-tls-cert, --api-tls-key")?;
     let resources = follow_resources(&config, reload, &tasks)?;
     config.asks_for_bearer = resources.now().api_pipeline.asks_for_token();
@@ -100,22 +115,61 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let store_blocks = starter.blocks.subscribe();
     let shared = join_shared_store(&data, &mut config, &process.nodes, starter)?;
 
-    let mode = shared.as_ref().map_or(JoinMode::Own, SharedStore::join_mode);
+    let mode = shared
+        .as_ref()
+        .map_or(JoinMode::Own, SharedStore::join_mode);
     let dir = data.path().to_owned();
-    let setup = LocalSetup { config, dir, running: Some(entry), listeners: peer_listeners, process: process.clone() };
+    let setup = LocalSetup {
+        config,
+        dir,
+        running: Some(entry),
+        listeners: peer_listeners,
+        process: process.clone(),
+    };
     let starting = wiring::start(setup, mode, StoreHandover::default());
-    let started = unless_stopped(starting, shared.as_ref(), &listeners, api_tls.as_ref(), &process).await?;
-    let Some(WiredNode { member, blocks, counts }) = started else { return Ok(0) };
+    let started = unless_stopped(
+        starting,
+        shared.as_ref(),
+        &listeners,
+        api_tls.as_ref(),
+        &process,
+    )
+    .await?;
+    let Some(WiredNode {
+        member,
+        blocks,
+        counts,
+    }) = started
+    else {
+        return Ok(0);
+    };
     // If this node alone holds the shared store, other nodes find it by this entry.
     let single_holder = shared_store::show_single_holder(&member.joined)?;
 
-    let node = Arc::new(NodeContext::new(member, blocks, shared, store_blocks, resources, listeners.ports));
-    exposure::log(&node.config, &node.ports, exposure::LinkProtection::of(&node.cluster.joined.local.peers));
+    let node = Arc::new(NodeContext::new(
+        member,
+        blocks,
+        shared,
+        store_blocks,
+        resources,
+        listeners.ports,
+    ));
+    exposure::log(
+        &node.config,
+        &node.ports,
+        exposure::LinkProtection::of(&node.cluster.joined.local.peers),
+    );
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
-    let app = child.map(|command| SupervisedApp::start(command, &node, announce.clone())).transpose()?;
-    node.tasks().spawn(TaskKind::Work, "ready", announce_when_ready(node.clone(), announce.clone(), began));
+    let app = child
+        .map(|command| SupervisedApp::start(command, &node, announce.clone()))
+        .transpose()?;
+    node.tasks().spawn(
+        TaskKind::Work,
+        "ready",
+        announce_when_ready(node.clone(), announce.clone(), began),
+    );
     redis_warning::start(&node, data.path());
     readiness::start(&node);
 
@@ -126,7 +180,9 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     if let Some(shared) = &node.shared {
         // The apps of other processes still need the store while this process's app ends.
         let grace = node.config.shutdown.grace;
-        shared.hand_over(grace, callboard_actors::turns_by(grace)).await;
+        shared
+            .hand_over(grace, callboard_actors::turns_by(grace))
+            .await;
     }
     let code = stop::drain(&node, &servers, app).await.exit_code(code);
     export::flush(LAST_SPANS).await;
@@ -146,31 +202,42 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
 }
 
 /// Reads the node's resources, and follows changes of their files.
-fn follow_resources(config: &Config, reload: Arc<Notify>, tasks: &Tasks) -> anyhow::Result<Arc<LiveResources>> {
+fn follow_resources(
+    config: &Config,
+    reload: Arc<Notify>,
+    tasks: &Tasks,
+) -> anyhow::Result<Arc<LiveResources>> {
     let source = source(config);
     let resources = LiveResources::new(source.load()?);
-    tasks.spawn(TaskKind::Service, "resources", source.follow(resources.clone(), reload, tasks.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "resources",
+        source.follow(resources.clone(), reload, tasks.clone()),
+    );
     Ok(resources)
 }
 
-/// Joins the store that the nodes of this machine share, if the data directory is beside that store.
+/// Joins the store that the nodes of this machine share, if the data directory is beside that
+/// store.
 fn join_shared_store(
     data: &data_dir::HeldDataDir,
     config: &mut Config,
     nodes: &SameProcess,
     starter: StoreStarter,
 ) -> anyhow::Result<Option<SharedStore>> {
-    let Some(folder) = data.shared() else { return Ok(None) };
+    let Some(folder) = data.shared() else {
+        return Ok(None);
+    };
     let shared = SharedStore::start(folder, config, nodes, Box::new(starter))?;
-    // With a shared store, the node itself stores nothing. It joins the cluster again at each start, so its old data is
-    // deleted. It keeps its id, because it has never voted.
+    // With a shared store, the node itself stores nothing. It joins the cluster again at each
+    // start, so its old data is deleted. It keeps its id, because it has never voted.
     callboard_storage::clear(&data.path().join(STORE)).context("forget the last cluster")?;
     config.role = Some(NodeRole::Gateway);
     Ok(Some(shared))
 }
 
-/// Waits until the node is a member of its cluster. Until then, callers get the answer that it is starting. `None`: the
-/// node was told to stop first.
+/// Waits until the node is a member of its cluster. Until then, callers get the answer that it is
+/// starting. `None`: the node was told to stop first.
 async fn unless_stopped<T>(
     member: impl Future<Output = anyhow::Result<T>>,
     shared: Option<&SharedStore>,
@@ -180,7 +247,8 @@ async fn unless_stopped<T>(
 ) -> anyhow::Result<Option<T>> {
     let member = warn_when_late("the store and the cluster", member);
     let trouble = shared.map_or_else(|| watch::channel(None).1, SharedStore::trouble);
-    let member = startup_responder::until(member, LATE, trouble, listeners, api_tls, &process.tasks);
+    let member =
+        startup_responder::until(member, LATE, trouble, listeners, api_tls, &process.tasks);
     tokio::select! {
         biased;
         () = process.shutdown.graceful.cancelled() => {}
@@ -202,10 +270,14 @@ async fn wait_for_end(node: &NodeContext) -> u8 {
     }
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
     node.subscriber.drain();
-    // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their calls would wait.
+    // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
+    // calls would wait.
     let can_serve = node.config.app.is_none() || !node.cluster.holding().left;
     if let Some(block) = node.config.shutdown.block.filter(|_| can_serve) {
-        tracing::info!(?block, "shutdown is blocked; APIs keep working until then, or until the app is unhealthy");
+        tracing::info!(
+            ?block,
+            "shutdown is blocked; APIs keep working until then, or until the app is unhealthy"
+        );
         let mut app = node.app().watch();
         let with_app = node.app().is_initialized();
         tokio::select! {

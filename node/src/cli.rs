@@ -1,9 +1,10 @@
 //! The command line: starts a node, or runs a command that talks to one.
 //!
-//! To start a node, `main` parses the command line, resolves the settings, locks the data directory, binds the ports,
-//! registers the node on this machine, runs it, and turns its end into an exit code. All settings are checked here, so
-//! the node itself never rejects a flag. Exit codes: 0 for an orderly end, 1 for a failure or a forced end, 2 for a
-//! wrong command line (with `--check` also for wrong files), otherwise the app's exit code.
+//! To start a node, `main` parses the command line, resolves the settings, locks the data
+//! directory, binds the ports, registers the node on this machine, runs it, and turns its end into
+//! an exit code. All settings are checked here, so the node itself never rejects a flag. Exit
+//! codes: 0 for an orderly end, 1 for a failure or a forced end, 2 for a wrong command line (with
+//! `--check` also for wrong files), otherwise the app's exit code.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -53,7 +54,9 @@ mod wait;
 use app_process::AppOutput;
 use callboard_ingress_server::script_process;
 use callboard_os::discovery::{NodeRealm, RunningNode, UNIX_SOCKET};
-use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, signals, supervisor};
+use callboard_os::{
+    app_dir, app_process, data_dir, env, listeners, port_holder, shell, signals, supervisor,
+};
 use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
 use env::ProcessEnv;
@@ -63,30 +66,46 @@ use usage_errors::UsageErrors;
 
 use crate::boot::{NodeStart, announcer};
 
-/// Most threads for blocking work. During a write stall of the store, each partition may wait on one of them.
+/// Most threads for blocking work. During a write stall of the store, each partition may wait on
+/// one of them.
 const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
-/// How long such a thread waits for more work. It is shorter than the time between two checks of the node's files.
-/// Otherwise these checks would keep all idle threads alive.
+/// How long such a thread waits for more work. It is shorter than the time between two checks of
+/// the node's files. Otherwise these checks would keep all idle threads alive.
 const BLOCKING_THREAD_IDLE: Duration = Duration::from_millis(400);
 
-/// Runs what the command line asks for, and returns the exit code of the process. If that is a node, it ends the
-/// process itself.
+/// Runs what the command line asks for, and returns the exit code of the process. If that is a
+/// node, it ends the process itself.
 pub fn main() -> ExitCode {
     let mut argv: Vec<OsString> = std::env::args_os().collect();
     // Deployment files for Dapr's containers have `daprd` as the first word of the arguments.
-    if argv.get(1).is_some_and(|word| ProgramName::of(word) == ProgramName::Daprd) {
+    if argv
+        .get(1)
+        .is_some_and(|word| ProgramName::of(word) == ProgramName::Daprd)
+    {
         argv.remove(0);
     }
-    if argv.get(1).is_some_and(|word| word == supervisor::SUBCOMMAND) {
+    if argv
+        .get(1)
+        .is_some_and(|word| word == supervisor::SUBCOMMAND)
+    {
         return supervisor::main(argv.into_iter().skip(2));
     }
-    if argv.get(1).is_some_and(|word| word == script_process::SUBCOMMAND) {
+    if argv
+        .get(1)
+        .is_some_and(|word| word == script_process::SUBCOMMAND)
+    {
         return script_process::main();
     }
-    if argv.get(1).is_some_and(|word| word == evaluator::SUBCOMMAND) {
+    if argv
+        .get(1)
+        .is_some_and(|word| word == evaluator::SUBCOMMAND)
+    {
         return evaluator::main(callboard_ingress_core::extract::evaluate);
     }
-    let program = ProgramName::of(argv.first().map_or("callboard".as_ref(), OsString::as_os_str));
+    let program = ProgramName::of(
+        argv.first()
+            .map_or("callboard".as_ref(), OsString::as_os_str),
+    );
     let env = ProcessEnv::of_process();
     let result = match command::parse(&argv, program) {
         Ok(action) => perform(action, &env, program),
@@ -105,7 +124,11 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
         CliAction::Run(run) => node(run, env, program),
         CliAction::RunMany(args) => {
             let shutdown = ShutdownSignal::default();
-            until_signal(env, &shutdown, run_file::run(&args, program, shutdown.clone()))
+            until_signal(
+                env,
+                &shutdown,
+                run_file::run(&args, program, shutdown.clone()),
+            )
         }
         CliAction::Injector(args) => {
             let shutdown = ShutdownSignal::default();
@@ -113,7 +136,11 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
         }
         CliAction::Provisioner(args) => {
             let shutdown = ShutdownSignal::default();
-            until_signal(env, &shutdown, kubernetes::provisioner::run(args, env, &shutdown))
+            until_signal(
+                env,
+                &shutdown,
+                kubernetes::provisioner::run(args, env, &shutdown),
+            )
         }
         CliAction::Client(command) => runtime()?.block_on(command.run(env, program)),
         CliAction::Bench(words) => Err(bench(&words)),
@@ -137,7 +164,12 @@ fn until_signal(
 ) -> anyhow::Result<u8> {
     signals::outlive_hangup(ProgramName::Callboard)?;
     signals::exit_while_starting()?;
-    let level = resolve::resolve(flags::GivenFlags::default(), env, ProgramName::Callboard, None);
+    let level = resolve::resolve(
+        flags::GivenFlags::default(),
+        env,
+        ProgramName::Callboard,
+        None,
+    );
     level.map(|launch| logging::init(&launch.log)).ok();
     runtime()?.block_on(async {
         let _signals = signals::watch(shutdown)?;
@@ -146,7 +178,11 @@ fn until_signal(
 }
 
 /// Starts a node and waits until it has ended.
-fn node(mut run: command::RunCommand, env: &ProcessEnv, program: ProgramName) -> anyhow::Result<u8> {
+fn node(
+    mut run: command::RunCommand,
+    env: &ProcessEnv,
+    program: ProgramName,
+) -> anyhow::Result<u8> {
     if run.given.has("build-info") {
         std::io::stdout().write_all(command::version_text().as_bytes())?;
         return Ok(0);
@@ -166,16 +202,21 @@ fn node(mut run: command::RunCommand, env: &ProcessEnv, program: ProgramName) ->
     }
     let output = match program {
         ProgramName::Callboard | ProgramName::Daprd => AppOutput::Inherited,
-        ProgramName::Dapr => {
-            AppOutput::Lines(app_process::LineOutput { prefix: Some(app_process::PREFIX.to_owned()), file: None })
-        }
+        ProgramName::Dapr => AppOutput::Lines(app_process::LineOutput {
+            prefix: Some(app_process::PREFIX.to_owned()),
+            file: None,
+        }),
     };
     let (launch, mistakes) = settle(run, env, program, output);
     if launch.check_only {
         return Ok(check::run(&launch, mistakes)?);
     }
     let log = launch.log.clone();
-    let result = if mistakes.is_empty() { start(launch, program) } else { Err(mistakes.into()) };
+    let result = if mistakes.is_empty() {
+        start(launch, program)
+    } else {
+        Err(mistakes.into())
+    };
     Ok(result.unwrap_or_else(|error| report(&error, Some(&log))))
 }
 
@@ -195,12 +236,24 @@ fn start(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<u8
     serve(prepare(launch, program)?, program, &log)
 }
 
-/// Reads the command line of a node, and takes its data directory and its ports, but changes nothing of the process.
+/// Reads the command line of a node, and takes its data directory and its ports, but changes
+/// nothing of the process.
 pub(crate) fn prepare_from(argv: &[OsString]) -> anyhow::Result<NodeStart> {
     let program = ProgramName::Daprd;
-    let Ok(CliAction::Run(run)) = command::parse(argv, program) else { anyhow::bail!("{argv:?} starts no node") };
-    let (launch, mistakes) = settle(run, &ProcessEnv::of_process(), program, AppOutput::Inherited);
-    if mistakes.is_empty() { prepare(launch, program) } else { Err(mistakes.into()) }
+    let Ok(CliAction::Run(run)) = command::parse(argv, program) else {
+        anyhow::bail!("{argv:?} starts no node")
+    };
+    let (launch, mistakes) = settle(
+        run,
+        &ProcessEnv::of_process(),
+        program,
+        AppOutput::Inherited,
+    );
+    if mistakes.is_empty() {
+        prepare(launch, program)
+    } else {
+        Err(mistakes.into())
+    }
 }
 
 /// Takes the data directory and the ports.
@@ -213,17 +266,31 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         registry: config.registry.has_own_ports(),
     });
     let data = data_dir::hold(&launch.data, &config.cluster, callboard_raft::held_groups)?;
-    let app_dir = app_dir::hold(&launch.data, &config).context("make the folder for the notes about the app")?;
-    config.data = if data.is_ephemeral() { DataDir::Ephemeral } else { DataDir::Path(data.path().to_owned()) };
+    let app_dir = app_dir::hold(&launch.data, &config)
+        .context("make the folder for the notes about the app")?;
+    config.data = if data.is_ephemeral() {
+        DataDir::Ephemeral
+    } else {
+        DataDir::Path(data.path().to_owned())
+    };
     if let Some(name) = data.node_name() {
         if name != config.node_name {
-            let (wanted, store) =
-                (&config.node_name, if data.shared().is_some() { "" } else { ", with a store of its own" });
-            tracing::info!("a node named {wanted} is already running; this one is named {name}{store}");
+            let (wanted, store) = (
+                &config.node_name,
+                if data.shared().is_some() {
+                    ""
+                } else {
+                    ", with a store of its own"
+                },
+            );
+            tracing::info!(
+                "a node named {wanted} is already running; this one is named {name}{store}"
+            );
         }
         name.clone_into(&mut config.node_name);
     }
-    config.metrics = callboard_resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
+    config.metrics =
+        callboard_resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
     if config.metrics.enabled == Some(false) {
         config.ports.metrics = None;
     }
@@ -245,20 +312,34 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         env!("CARGO_PKG_VERSION")
     );
     let entry = RunningNode {
-        node_log: launch.log.shared.as_ref().and_then(|label| label.file.clone()),
+        node_log: launch
+            .log
+            .shared
+            .as_ref()
+            .and_then(|label| label.file.clone()),
         template: launch.template,
         ..entry(&config, &listeners, &data, launch.child.as_ref())
     };
-    let announce = announcer::StartupAnnouncer::new(program, launch.child.is_some(), launch.logs.is_some());
+    let announce =
+        announcer::StartupAnnouncer::new(program, launch.child.is_some(), launch.logs.is_some());
     announce.starts(&config, &listeners.ports);
     let reload = Arc::default();
-    Ok(NodeStart { config, listeners, data, app_dir, entry, child: launch.child, announce, reload })
+    Ok(NodeStart {
+        config,
+        listeners,
+        data,
+        app_dir,
+        entry,
+        child: launch.child,
+        announce,
+        reload,
+    })
 }
 
-/// Chooses a temporary folder if the usual one does not exist and cannot be made. Users of containers often have no
-/// home folder, and Dapr's sidecar needs none. But a folder that exists may have data of an earlier start: without it
-/// the app would begin empty, and lose its new writes at the end. A node that holds data for a cluster needs its
-/// folder, too.
+/// Chooses a temporary folder if the usual one does not exist and cannot be made. Users of
+/// containers often have no home folder, and Dapr's sidecar needs none. But a folder that exists
+/// may have data of an earlier start: without it the app would begin empty, and lose its new writes
+/// at the end. A node that holds data for a cluster needs its folder, too.
 fn do_without_folder(launch: &mut resolve::NodeLaunch) {
     let holds_data = match launch.config.role {
         Some(NodeRole::Storage) => true,
@@ -269,10 +350,13 @@ fn do_without_folder(launch: &mut resolve::NodeLaunch) {
     if holds_data || launch.data.is_explicit() || launch.data == DataDirChoice::Ephemeral {
         return;
     }
-    if let Err(error @ data_dir::Error::Unusable { path, .. }) = &data_dir::check(&launch.data, &launch.config.cluster)
+    if let Err(error @ data_dir::Error::Unusable { path, .. }) =
+        &data_dir::check(&launch.data, &launch.config.cluster)
         && !path.exists()
     {
-        launch.notices.push(format!("{error}. What this node stores is gone when it ends"));
+        launch.notices.push(format!(
+            "{error}. What this node stores is gone when it ends"
+        ));
         launch.data = DataDirChoice::Ephemeral;
     }
 }
@@ -283,19 +367,33 @@ fn log_notices(launch: &resolve::NodeLaunch) {
     let temporary = callboard_os::discovery::temporary();
     if usual != temporary {
         let (usual, temporary) = (usual.display(), temporary.display());
-        tracing::warn!("{usual} cannot be written: commands and other nodes find this one with TMPDIR={temporary}");
+        tracing::warn!(
+            "{usual} cannot be written: commands and other nodes find this one with \
+             TMPDIR={temporary}"
+        );
     }
     for notice in &launch.notices {
         tracing::warn!("{notice}");
     }
-    launch.remarks.iter().for_each(|remark| tracing::info!("{remark}"));
+    launch
+        .remarks
+        .iter()
+        .for_each(|remark| tracing::info!("{remark}"));
     if !launch.unnamed.is_empty() {
-        let files: Vec<_> = launch.unnamed.iter().map(|path| path.display().to_string()).collect();
-        tracing::info!("no other files are named, so these are read: {}", files.join(", "));
+        let files: Vec<_> = launch
+            .unnamed
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect();
+        tracing::info!(
+            "no other files are named, so these are read: {}",
+            files.join(", ")
+        );
     }
 }
 
-/// Resolves the settings, and collects all mistakes of the command line: unknown flags and wrong values.
+/// Resolves the settings, and collects all mistakes of the command line: unknown flags and wrong
+/// values.
 fn settle(
     run: command::RunCommand,
     env: &ProcessEnv,
@@ -303,17 +401,30 @@ fn settle(
     output: AppOutput,
 ) -> (resolve::NodeLaunch, UsageErrors) {
     let (mut mistakes, ignored) = (run.mistakes, run.ignored);
-    let (mut launch, more) = resolve::attempt(run.given, env, program, app_process::AppCommand::of(run.app, output));
+    let (mut launch, more) = resolve::attempt(
+        run.given,
+        env,
+        program,
+        app_process::AppCommand::of(run.app, output),
+    );
     if !ignored.is_empty() {
-        let words = ignored.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" ");
-        launch.notices.push(format!("words without effect, since they are no flags (write --flag=value): {words}"));
+        let words = ignored
+            .iter()
+            .map(|word| format!("{word:?}"))
+            .collect::<Vec<_>>()
+            .join(" ");
+        launch.notices.push(format!(
+            "words without effect, since they are no flags (write --flag=value): {words}"
+        ));
     }
     if let Some(backup) = &launch.config.backup {
         env::close_bucket_variables(&backup.variables);
     }
     home::add(&mut launch, env, program);
     if !launch.names_mtls {
-        launch.notices.extend(cluster_flags::mtls_of_configuration(&mut launch.config));
+        launch
+            .notices
+            .extend(cluster_flags::mtls_of_configuration(&mut launch.config));
     }
     // A user who names a folder for data expects `callboard` to use it. Dapr starts without one.
     if program != ProgramName::Callboard || env.get("XDG_DATA_HOME").is_none() {
@@ -330,14 +441,18 @@ fn settle(
 fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let shutdown = ShutdownSignal::default();
-    let temporary = start.data.is_ephemeral().then(|| start.data.path().to_owned());
+    let temporary = start
+        .data
+        .is_ephemeral()
+        .then(|| start.data.path().to_owned());
     let data = start.data.shared().unwrap_or(start.data.path()).to_owned();
     let result = runtime.block_on(async {
         let _signals = signals::watch_node(&shutdown, program, start.reload.clone())?;
         tokio::select! {
             biased;
             () = shutdown.forced.cancelled() => {
-                // After an orderly end, dropping the node removes the temporary folder. Here nothing is dropped.
+                // After an orderly end, dropping the node removes the temporary folder. Here
+                // nothing is dropped.
                 temporary.as_deref().map(std::fs::remove_dir_all);
                 end(1)
             }
@@ -354,7 +469,8 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
     end(result.unwrap_or_else(|error| report(&with_remedy(error, &data), Some(log))))
 }
 
-/// Replaces this process by a new one with the same program and arguments. Returns only if that fails.
+/// Replaces this process by a new one with the same program and arguments. Returns only if that
+/// fails.
 fn restart_process() -> anyhow::Error {
     let mut words = std::env::args_os();
     let name = words.next().unwrap_or_else(|| "callboard".into());
@@ -365,11 +481,15 @@ fn restart_process() -> anyhow::Error {
     if let Some(files) = descriptors::inherited_limit() {
         descriptors::set_soft_limit(files);
     }
-    let error = std::process::Command::new(program).arg0(name).args(words).exec();
+    let error = std::process::Command::new(program)
+        .arg0(name)
+        .args(words)
+        .exec();
     anyhow::Error::new(error).context("the node cannot start again by itself: start it")
 }
 
-/// Replaces this process by `callboard-bench`, which is in the same folder. Returns only if that fails.
+/// Replaces this process by `callboard-bench`, which is in the same folder. Returns only if that
+/// fails.
 fn bench(words: &[OsString]) -> anyhow::Error {
     let program = match std::env::current_exe() {
         Ok(program) => program.with_file_name("callboard-bench"),
@@ -377,19 +497,25 @@ fn bench(words: &[OsString]) -> anyhow::Error {
     };
     let error = std::process::Command::new(&program).args(words).exec();
     let makers = "the packages have it, and `make install` installs it";
-    anyhow::Error::new(error).context(format!("the benchmark is a separate program ({makers}): {}", program.display()))
+    anyhow::Error::new(error).context(format!(
+        "the benchmark is a separate program ({makers}): {}",
+        program.display()
+    ))
 }
 
-/// Ends the process without running the static destructors of C++. Threads of the store may still use the objects that
-/// these destroy, and the process would crash after an orderly end. All values of this program are dropped by now, or
-/// need no drop.
+/// Ends the process without running the static destructors of C++. Threads of the store may still
+/// use the objects that these destroy, and the process would crash after an orderly end. All values
+/// of this program are dropped by now, or need no drop.
 fn end(code: u8) -> ! {
     let _ = std::io::stdout().flush();
     signal_hook::low_level::exit(i32::from(code))
 }
 
 /// Returns the result of `node`, or 1 as soon as the end is forced.
-async fn forced_or(shutdown: &ShutdownSignal, node: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
+async fn forced_or(
+    shutdown: &ShutdownSignal,
+    node: impl Future<Output = anyhow::Result<u8>>,
+) -> anyhow::Result<u8> {
     tokio::select! {
         biased;
         () = shutdown.forced.cancelled() => Ok(1),
@@ -415,9 +541,18 @@ fn entry(
     data: &data_dir::HeldDataDir,
     child: Option<&app_process::AppCommand>,
 ) -> RunningNode {
-    let address = listeners.http.iter().filter_map(|listener| listener.local_addr().ok()).next();
-    let socket = listeners.http_unix.as_ref().and_then(|socket| std::path::absolute(socket.path()).ok());
-    let socket = socket.map(|path| format!("{UNIX_SOCKET}{}", path.display())).unwrap_or_default();
+    let address = listeners
+        .http
+        .iter()
+        .filter_map(|listener| listener.local_addr().ok())
+        .next();
+    let socket = listeners
+        .http_unix
+        .as_ref()
+        .and_then(|socket| std::path::absolute(socket.path()).ok());
+    let socket = socket
+        .map(|path| format!("{UNIX_SOCKET}{}", path.display()))
+        .unwrap_or_default();
     let local = address.map_or(socket, |address| match address.ip().is_unspecified() {
         true => format!("127.0.0.1:{}", address.port()),
         false => address.to_string(),
@@ -440,7 +575,9 @@ fn entry(
         http_address: local,
         command: child.map(app_process::AppCommand::text).unwrap_or_default(),
         data_dir: data.path().to_owned(),
-        app_log: child.and_then(app_process::AppCommand::log_file).map(Path::to_owned),
+        app_log: child
+            .and_then(app_process::AppCommand::log_file)
+            .map(Path::to_owned),
         node_log: None,
         template: None,
         max_body: config.http.max_body,
@@ -453,7 +590,10 @@ fn entry(
 /// The wall clock, only for display and file names.
 #[allow(clippy::disallowed_methods)] // also used without a node, and so without its clock
 pub(crate) fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO)
+        .as_secs()
 }
 
 /// Adds what to do, if data is damaged.
@@ -462,11 +602,15 @@ fn with_remedy(error: anyhow::Error, data: &Path) -> anyhow::Error {
     if !damaged_data::is_damage(&error) && callboard_storage::damaged_places() == 0 {
         return error;
     }
-    let (text, aside) = (describe_error(&error), format!("{}.damaged-{}", data.display(), unix_seconds()));
+    let (text, aside) = (
+        describe_error(&error),
+        format!("{}.damaged-{}", data.display(), unix_seconds()),
+    );
     let (data, aside) = (quoted(data), quoted(aside));
     anyhow::anyhow!(
-        "{text}. If other nodes of the cluster run, they have the data: `mv {data} {aside}`, and start this \
-         node again, with --join and the address of one of them. Otherwise restore a backup"
+        "{text}. If other nodes of the cluster run, they have the data: `mv {data} {aside}`, and \
+         start this node again, with --join and the address of one of them. Otherwise restore a \
+         backup"
     )
 }
 
@@ -476,15 +620,30 @@ mod tests {
 
     #[test]
     fn a_shell_runs_the_remedy_for_damaged_data_as_it_is_written() {
-        let damage = callboard_storage::Error::Corrupt { what: "store", why: "a block".to_owned() };
+        let damage = callboard_storage::Error::Corrupt {
+            what: "store",
+            why: "a block".to_owned(),
+        };
         let error = with_remedy(damage.into(), Path::new("/srv/my data"));
-        assert!(error.to_string().contains("`mv '/srv/my data' '/srv/my data.damaged-"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains("`mv '/srv/my data' '/srv/my data.damaged-"),
+            "{error}"
+        );
     }
 
     fn settled(flags: &[(&'static str, &str)], home: &Path) -> resolve::NodeLaunch {
         let mut given = flags::GivenFlags::default();
-        flags.iter().for_each(|(flag, value)| given.set(flag, *value));
-        let run = command::RunCommand { given, app: Vec::new(), mistakes: UsageErrors::default(), ignored: Vec::new() };
+        flags
+            .iter()
+            .for_each(|(flag, value)| given.set(flag, *value));
+        let run = command::RunCommand {
+            given,
+            app: Vec::new(),
+            mistakes: UsageErrors::default(),
+            ignored: Vec::new(),
+        };
         let env = ProcessEnv::from([("HOME", home.to_str().unwrap())]);
         settle(run, &env, ProgramName::Callboard, AppOutput::Inherited).0
     }
@@ -492,10 +651,21 @@ mod tests {
     #[test]
     fn a_node_that_may_hold_data_for_a_cluster_never_falls_back_to_a_temporary_folder() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        for flag in [("join", "board"), ("bootstrap-expect", "3"), ("role", "storage")] {
-            assert_ne!(settled(&[flag], file.path()).data, DataDirChoice::Ephemeral, "{flag:?}");
+        for flag in [
+            ("join", "board"),
+            ("bootstrap-expect", "3"),
+            ("role", "storage"),
+        ] {
+            assert_ne!(
+                settled(&[flag], file.path()).data,
+                DataDirChoice::Ephemeral,
+                "{flag:?}"
+            );
         }
-        assert_eq!(settled(&[("join", "board"), ("role", "gateway")], file.path()).data, DataDirChoice::Ephemeral);
+        assert_eq!(
+            settled(&[("join", "board"), ("role", "gateway")], file.path()).data,
+            DataDirChoice::Ephemeral
+        );
     }
 
     #[test]
@@ -504,9 +674,19 @@ mod tests {
         let file = home.path().join("c.yaml");
         std::fs::write(&file, "spec: {mtls: {enabled: true}}").unwrap();
         for (advertise, is_wanted) in [("localhost", false), ("board-0", true)] {
-            let launch = settled(&[("config", file.to_str().unwrap()), ("advertise", advertise)], home.path());
+            let launch = settled(
+                &[("config", file.to_str().unwrap()), ("advertise", advertise)],
+                home.path(),
+            );
             assert_eq!(launch.config.mtls.wanted, is_wanted, "{advertise}");
-            assert!(launch.notices.iter().any(|notice| notice.contains("spec.mtls")), "{:?}", launch.notices);
+            assert!(
+                launch
+                    .notices
+                    .iter()
+                    .any(|notice| notice.contains("spec.mtls")),
+                "{:?}",
+                launch.notices
+            );
         }
     }
 
@@ -516,7 +696,12 @@ mod tests {
         let file = home.path().join("file");
         std::fs::write(&file, "").unwrap();
         // A folder in place of the lock file: no user can open it, not even root.
-        std::fs::create_dir_all(home.path().join("callboard/default/@apps/shop").join(data_dir::LOCK)).unwrap();
+        std::fs::create_dir_all(
+            home.path()
+                .join("callboard/default/@apps/shop")
+                .join(data_dir::LOCK),
+        )
+        .unwrap();
         for (program, variable, folder, is_kept) in [
             (ProgramName::Daprd, "XDG_DATA_HOME", &*file, false),
             (ProgramName::Callboard, "XDG_DATA_HOME", &*file, true),
@@ -526,10 +711,20 @@ mod tests {
             let mut given = flags::GivenFlags::default();
             given.set("app-id", "shop");
             let (mistakes, ignored) = (UsageErrors::default(), Vec::new());
-            let run = command::RunCommand { given, app: Vec::new(), mistakes, ignored };
+            let run = command::RunCommand {
+                given,
+                app: Vec::new(),
+                mistakes,
+                ignored,
+            };
             let env = ProcessEnv::from([(variable, folder.to_str().unwrap())]);
             let (launch, _) = settle(run, &env, program, AppOutput::Inherited);
-            assert_eq!(launch.data != DataDirChoice::Ephemeral, is_kept, "{program:?} {variable}={}", folder.display());
+            assert_eq!(
+                launch.data != DataDirChoice::Ephemeral,
+                is_kept,
+                "{program:?} {variable}={}",
+                folder.display()
+            );
             assert_eq!(launch.notices.is_empty(), is_kept, "{:?}", launch.notices);
         }
     }

@@ -1,8 +1,10 @@
-//! Callboard: one binary that turns machines into a cluster of virtual actors and invocable services.
+//! Callboard: one binary that turns machines into a cluster of virtual actors and invocable
+//! services.
 //!
-//! This crate is the program. It hands out [`main`], and [`run_node`] for the simulation. `cli` reads commands, flags and files, and runs the commands
-//! that talk to a node. `boot` starts and ends a node. The parts of a node are crates of their own; `ARCHITECTURE.md`
-//! draws them, and the way of a call through them.
+//! This crate is the program. It hands out [`main`], and [`run_node`] for the simulation. `cli`
+//! reads commands, flags and files, and runs the commands that talk to a node. `boot` starts and
+//! ends a node. The parts of a node are crates of their own; `ARCHITECTURE.md` draws them, and the
+//! way of a call through them.
 //!
 //! # Start and stop
 //!
@@ -18,7 +20,8 @@
 //! - The chart's secrets are generated once, and no rendering has one
 //!   (`cli/kubernetes/provisioner.rs`).
 
-// The future of a connection contains the futures of all handlers. Its layout is deeper than the default limit.
+// The future of a connection contains the futures of all handlers. Its layout is deeper than the
+// default limit.
 #![recursion_limit = "256"]
 
 mod boot;
@@ -31,8 +34,9 @@ use std::ffi::OsString;
 use callboard_base::tasks::ShutdownSignal;
 pub use cli::main;
 
-/// Runs the node of a command line of `daprd` on the caller's runtime, and returns its exit code. Unlike [`main`], it
-/// sets up no log and no signals, and does not end the process. So one process can run many nodes.
+/// Runs the node of a command line of `daprd` on the caller's runtime, and returns its exit code.
+/// Unlike [`main`], it sets up no log and no signals, and does not end the process. So one process
+/// can run many nodes.
 ///
 /// # Errors
 ///

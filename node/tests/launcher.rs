@@ -1,4 +1,5 @@
-//! The launcher with real processes: what the app gets, how its end is told, and that neither outlives the other.
+//! The launcher with real processes: what the app gets, how its end is told, and that neither
+//! outlives the other.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
@@ -18,7 +19,9 @@ const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn app(words: &[&str]) -> AppCommand {
-    AppCommand::of(words.iter().map(OsString::from), AppOutput::Inherited).unwrap().supervised_by(BINARY)
+    AppCommand::of(words.iter().map(OsString::from), AppOutput::Inherited)
+        .unwrap()
+        .supervised_by(BINARY)
 }
 
 fn sh(script: &str) -> AppCommand {
@@ -26,7 +29,9 @@ fn sh(script: &str) -> AppCommand {
 }
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.unwrap_or_else(|_| panic!("{what} took longer than {TIMEOUT:?}"))
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .unwrap_or_else(|_| panic!("{what} took longer than {TIMEOUT:?}"))
 }
 
 async fn exit_of(command: AppCommand) -> u8 {
@@ -52,7 +57,8 @@ async fn line_of(file: &Path) -> String {
 async fn gone(pid: &str) {
     let ended = || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        stat.rsplit_once(')').is_none_or(|(_, rest)| rest.trim_start().starts_with('Z'))
+        stat.rsplit_once(')')
+            .is_none_or(|(_, rest)| rest.trim_start().starts_with('Z'))
     };
     let wait = async {
         while !ended() {
@@ -87,12 +93,16 @@ async fn the_app_finds_its_settings_in_its_environment() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("env");
     let script = format!(
-        "echo $APP_ID $APP_PORT $APP_PROTOCOL $DAPR_HTTP_PORT $DAPR_GRPC_PORT $DAPR_METRICS_PORT $NAMESPACE > {}",
+        "echo $APP_ID $APP_PORT $APP_PROTOCOL $DAPR_HTTP_PORT $DAPR_GRPC_PORT $DAPR_METRICS_PORT \
+         $NAMESPACE > {}",
         file.display()
     );
     let mut running = sh(&script).start(&environment(&config, &ports)).unwrap();
     assert_eq!(within("the app's end", running.exited()).await, 0);
-    assert_eq!(line_of(&file).await, "shop 8080 http 3600 3601 3603 default");
+    assert_eq!(
+        line_of(&file).await,
+        "shop 8080 http 3600 3601 3603 default"
+    );
 }
 
 #[tokio::test]
@@ -115,9 +125,14 @@ async fn stopping_sends_sigterm_to_every_process_of_the_app() {
 async fn a_program_whose_wrapper_ends_first_gets_sigterm_once() {
     let folder = tempfile::tempdir().unwrap();
     let program = "trap 'echo TERM >> signals' TERM; echo > ready; while :; do sleep 1; done";
-    let wrapper = format!("trap 'until [ -s signals ]; do :; done; exit 3' TERM; ({program}) & while :; do wait; done");
+    let wrapper = format!(
+        "trap 'until [ -s signals ]; do :; done; exit 3' TERM; ({program}) & while :; do wait; done"
+    );
     let grace = (GRACE_MS.to_owned(), "500".to_owned());
-    let running = sh(&wrapper).in_dir(Some(folder.path().into())).start(&[grace]).unwrap();
+    let running = sh(&wrapper)
+        .in_dir(Some(folder.path().into()))
+        .start(&[grace])
+        .unwrap();
     line_of(&folder.path().join("ready")).await;
     assert_eq!(within("the app's end", running.stop(TIMEOUT)).await, 3);
     assert_eq!(line_of(&folder.path().join("signals")).await, "TERM");
@@ -127,10 +142,16 @@ async fn a_program_whose_wrapper_ends_first_gets_sigterm_once() {
 async fn an_app_that_ignores_sigterm_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
-    let script = format!("trap '' TERM; echo $$ > {}; while :; do sleep 600; done", file.display());
+    let script = format!(
+        "trap '' TERM; echo $$ > {}; while :; do sleep 600; done",
+        file.display()
+    );
     let running = sh(&script).start(&[]).unwrap();
     let pid = line_of(&file).await;
-    assert_eq!(within("the app's end", running.stop(Duration::from_millis(100))).await, 128 + 9);
+    assert_eq!(
+        within("the app's end", running.stop(Duration::from_millis(100))).await,
+        128 + 9
+    );
     gone(&pid).await;
 }
 
@@ -138,7 +159,14 @@ async fn an_app_that_ignores_sigterm_is_killed() {
 async fn processes_the_app_leaves_behind_end_with_it() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
-    assert_eq!(exit_of(sh(&format!("sleep 600 & echo $! > {}; exit 4", file.display()))).await, 4);
+    assert_eq!(
+        exit_of(sh(&format!(
+            "sleep 600 & echo $! > {}; exit 4",
+            file.display()
+        )))
+        .await,
+        4
+    );
     gone(&line_of(&file).await).await;
 }
 
@@ -148,8 +176,10 @@ async fn what_the_app_leaves_behind_is_killed_when_it_ignores_sigterm() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
     let stays = "trap '' TERM; echo ready; while :; do sleep 1; done";
-    let script =
-        format!("({stays}) > {0}.said & echo $! > {0}; until [ -s {0}.said ]; do :; done; exit 4", file.display());
+    let script = format!(
+        "({stays}) > {0}.said & echo $! > {0}; until [ -s {0}.said ]; do :; done; exit 4",
+        file.display()
+    );
     let grace = (GRACE_MS.to_owned(), "100".to_owned());
     let mut running = sh(&script).start(&[grace]).unwrap();
     assert_eq!(within("the app's end", running.exited()).await, 4);
@@ -160,20 +190,34 @@ async fn what_the_app_leaves_behind_is_killed_when_it_ignores_sigterm() {
 async fn the_end_of_the_app_makes_the_node_drain_and_a_drained_node_ends_the_app() {
     let (drained, shutdown) = (CancellationToken::new(), ShutdownSignal::default());
     let until = |running: AppGroup| running.until(&drained, &shutdown, TIMEOUT);
-    assert_eq!(within("the app's end", until(sh("exit 5").start(&[]).unwrap())).await, AppEnd::ByItself(5));
+    assert_eq!(
+        within("the app's end", until(sh("exit 5").start(&[]).unwrap())).await,
+        AppEnd::ByItself(5)
+    );
     assert!(shutdown.graceful.is_cancelled());
     drained.cancel();
-    assert_eq!(within("the app's end", until(sh("sleep 600").start(&[]).unwrap())).await, AppEnd::Asked);
+    assert_eq!(
+        within("the app's end", until(sh("sleep 600").start(&[]).unwrap())).await,
+        AppEnd::Asked
+    );
 }
 
 /// The supervisor is told the pid of its node; here a shell plays the node and is killed.
 #[tokio::test]
 async fn the_app_ends_when_its_node_gets_sigkill() {
-    let script =
-        format!("'{BINARY}' __supervise $$ sh -c 'trap \"\" TERM; echo $$; while :; do sleep 600; done' & wait");
-    let mut node = Process::new("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
+    let script = format!(
+        "'{BINARY}' __supervise $$ sh -c 'trap \"\" TERM; echo $$; while :; do sleep 600; done' \
+         & wait"
+    );
+    let mut node = Process::new("sh")
+        .args(["-c", &script])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
-    BufReader::new(node.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(node.stdout.take().unwrap())
+        .read_line(&mut line)
+        .unwrap();
     let app = line.trim();
     assert!(Path::new(&format!("/proc/{app}")).exists());
     node.kill().unwrap();
@@ -183,7 +227,10 @@ async fn the_app_ends_when_its_node_gets_sigkill() {
 
 #[test]
 fn all_mistakes_of_a_command_line_are_reported_together_with_exit_code_2() {
-    let output = Process::new(BINARY).args(["run", "--app-port=x", "--reads=never", "--app-prt=1"]).output().unwrap();
+    let output = Process::new(BINARY)
+        .args(["run", "--app-port=x", "--reads=never", "--app-prt=1"])
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(2));
     let said = String::from_utf8(output.stderr).unwrap();
     for flag in ["--app-port x", "--reads never", "--app-prt"] {

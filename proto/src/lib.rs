@@ -1,8 +1,9 @@
 //! Every message that leaves the memory of a process, to another node or to disk.
 //!
-//! The definitions are in `wire/*.proto` and are compiled at build time. `contracts.txt` is the golden copy of every
-//! field number; a test compares the definitions with it, so that no number gets a second meaning. Conversions to the
-//! types of the program are not here but beside those types, because that code knows which messages are valid.
+//! The definitions are in `wire/*.proto` and are compiled at build time. `contracts.txt` is the
+//! golden copy of every field number; a test compares the definitions with it, so that no number
+//! gets a second meaning. Conversions to the types of the program are not here but beside those
+//! types, because that code knows which messages are valid.
 
 #![allow(
     missing_docs,
@@ -14,7 +15,8 @@
 pub mod disk {
     pub use v1::*;
 
-    /// The module has the name of the package, because generated code of other packages refers to it.
+    /// The module has the name of the package, because generated code of other packages refers to
+    /// it.
     #[allow(clippy::doc_markdown, clippy::large_enum_variant)]
     pub mod v1 {
         include!(concat!(env!("OUT_DIR"), "/callboard.disk.v1.rs"));
@@ -43,12 +45,17 @@ pub mod raft {
 }
 
 /// The Dapr API and its calls to apps. Dapr defines these messages and their numbers.
-#[allow(clippy::doc_markdown, clippy::large_enum_variant, clippy::enum_variant_names)]
+#[allow(
+    clippy::doc_markdown,
+    clippy::large_enum_variant,
+    clippy::enum_variant_names
+)]
 pub mod dapr {
     /// `FileDescriptorSet` of the API, for reflection.
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/dapr.bin"));
 
-    /// The modules have the names of the packages, because the generated code of one refers to the other.
+    /// The modules have the names of the packages, because the generated code of one refers to the
+    /// other.
     pub mod proto {
         pub mod common {
             pub mod v1 {
@@ -67,8 +74,13 @@ pub mod dapr {
     pub use proto::runtime::v1 as runtime;
 }
 
-/// The service of workflow clients and workers, and the events of a history. Dapr defines these messages, too.
-#[allow(clippy::doc_markdown, clippy::large_enum_variant, clippy::enum_variant_names)]
+/// The service of workflow clients and workers, and the events of a history. Dapr defines these
+/// messages, too.
+#[allow(
+    clippy::doc_markdown,
+    clippy::large_enum_variant,
+    clippy::enum_variant_names
+)]
 pub mod taskhub {
     include!(concat!(env!("OUT_DIR"), "/_.rs"));
 }

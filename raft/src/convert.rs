@@ -1,8 +1,9 @@
 //! Conversion between the types of the program and the records that it stores.
 //!
-//! A record is a `callboard_proto::disk` message behind the version byte of the storage codec. Messages between nodes
-//! are built in the same way from `callboard_proto::raft`. Decoding is strict: a message without a field that it needs
-//! is [`Error::Corrupt`]; no default takes its place. Encoding cannot fail.
+//! A record is a `callboard_proto::disk` message behind the version byte of the storage codec.
+//! Messages between nodes are built in the same way from `callboard_proto::raft`. Decoding is
+//! strict: a message without a field that it needs is [`Error::Corrupt`]; no default takes its
+//! place. Encoding cannot fail.
 //!
 //! Golden tests hold the bytes of every record.
 
@@ -115,8 +116,8 @@ pub trait Storable: Sized {
     ///
     /// # Errors
     ///
-    /// [`Error::Newer`]: the version is unknown. [`Error::Corrupt`]: the bytes are not the message, or a field is
-    /// missing or out of range.
+    /// [`Error::Newer`]: the version is unknown. [`Error::Corrupt`]: the bytes are not the message,
+    /// or a field is missing or out of range.
     fn decode(record: &[u8]) -> Result<Self, Error>;
 }
 
@@ -151,8 +152,8 @@ pub enum Invalid {
     Inconsistent(String),
 }
 
-/// Conversions in both directions. They are traits of this crate, because the types on both sides belong to other
-/// crates.
+/// Conversions in both directions. They are traits of this crate, because the types on both sides
+/// belong to other crates.
 pub trait ToDisk<M> {
     fn to_disk(&self) -> M;
 }
@@ -176,8 +177,15 @@ pub fn need<T>(what: &'static str, field: Option<T>) -> Result<T, Invalid> {
 }
 
 pub fn corrupt(what: &'static str, why: impl std::fmt::Display) -> Error {
-    Error::Corrupt { what, why: why.to_string() }
+    Error::Corrupt {
+        what,
+        why: why.to_string(),
+    }
 }
 
-pub use meta::{decode_row as decode_meta_row, encode_key as encode_meta_key, encode_row as encode_meta_row};
-pub use row::{ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk};
+pub use meta::{
+    decode_row as decode_meta_row, encode_key as encode_meta_key, encode_row as encode_meta_row,
+};
+pub use row::{
+    ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk,
+};

@@ -16,10 +16,12 @@ pub enum StartError {
         /// For the log.
         why: String,
     },
-    /// The stored cluster is not the one that the node was asked to run. The text says how they differ.
+    /// The stored cluster is not the one that the node was asked to run. The text says how they
+    /// differ.
     #[error("the data directory belongs to another cluster: {0}")]
     Mismatch(String),
-    /// The stores do not fit together. A replica may have lost a vote that it gave, and could vote again.
+    /// The stores do not fit together. A replica may have lost a vote that it gave, and could vote
+    /// again.
     #[error("this node's replicas are quarantined: {0}")]
     Quarantined(String),
     /// A log has less than its mark, and no other voter of its group can give it the rest.
@@ -45,7 +47,9 @@ impl StartError {
     pub fn is_damage(&self) -> bool {
         match self {
             StartError::Storage(error) => error.is_damage(),
-            StartError::Quarantined(_) | StartError::LostEnd { .. } | StartError::Damaged { .. } => true,
+            StartError::Quarantined(_)
+            | StartError::LostEnd { .. }
+            | StartError::Damaged { .. } => true,
             StartError::Raft { .. } | StartError::Mismatch(_) => false,
         }
     }
@@ -66,8 +70,8 @@ impl StartError {
 /// Why a proposal has no answer from the state machine.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was proposed: this replica does not lead, has no lease yet, or has too many proposals in flight.
-    /// `leader`: the node that leads, if it is known and is another one.
+    /// Nothing was proposed: this replica does not lead, has no lease yet, or has too many
+    /// proposals in flight. `leader`: the node that leads, if it is known and is another one.
     #[error("{group} is not ready for proposals")]
     NotReady {
         /// The group that the proposal was for.
@@ -81,7 +85,8 @@ pub enum ProposeError {
     /// The Raft core of the group has ended, for this reason.
     #[error("the group has stopped: {0}")]
     Stopped(String),
-    /// Nothing was proposed: this copy is damaged, and could not apply the command. The text says why.
+    /// Nothing was proposed: this copy is damaged, and could not apply the command. The text says
+    /// why.
     #[error("{0}")]
     Damaged(String),
 }
@@ -90,7 +95,10 @@ impl ProposeError {
     /// Whether the proposal may be repeated: `Busy` had no effect, `Unknown` may have had one.
     pub fn class(&self) -> ErrorClass {
         match self {
-            ProposeError::NotReady { group: _, leader: _ } => ErrorClass::Busy,
+            ProposeError::NotReady {
+                group: _,
+                leader: _,
+            } => ErrorClass::Busy,
             ProposeError::Unknown => ErrorClass::Unknown,
             ProposeError::Stopped(_) | ProposeError::Damaged(_) => ErrorClass::Fatal,
         }
@@ -108,7 +116,8 @@ pub enum HoldError {
         /// The replica that is here.
         held: ReplicaId,
     },
-    /// This replica or a later one was dropped here. The node has forgotten how it voted, so it must not vote again.
+    /// This replica or a later one was dropped here. The node has forgotten how it voted, so it
+    /// must not vote again.
     #[error("replica {replica} of {group} was dropped from this node and cannot come back")]
     Used {
         /// The group that was asked for.
@@ -116,7 +125,8 @@ pub enum HoldError {
         /// The id that is refused.
         replica: ReplicaId,
     },
-    /// The replica of its parent here has not applied the split yet, and then makes this replica itself.
+    /// The replica of its parent here has not applied the split yet, and then makes this replica
+    /// itself.
     #[error("the replica of {0} comes from a split that this node has not applied yet")]
     AwaitsSplit(GroupId),
     /// The stores have failed, or the replica does not start.
@@ -125,17 +135,23 @@ pub enum HoldError {
 }
 
 impl HoldError {
-    /// `Rejected` if the node refuses the replica, `Busy` if it does so for now; else the class of the [`StartError`].
+    /// `Rejected` if the node refuses the replica, `Busy` if it does so for now; else the class of
+    /// the [`StartError`].
     pub fn class(&self) -> ErrorClass {
         match self {
-            HoldError::Taken { group: _, held: _ } | HoldError::Used { group: _, replica: _ } => ErrorClass::Rejected,
+            HoldError::Taken { group: _, held: _ }
+            | HoldError::Used {
+                group: _,
+                replica: _,
+            } => ErrorClass::Rejected,
             HoldError::AwaitsSplit(_) => ErrorClass::Busy,
             HoldError::Start(error) => error.class(),
         }
     }
 }
 
-/// Why a group's membership or leadership was not changed as requested. Every such request may be repeated.
+/// Why a group's membership or leadership was not changed as requested. Every such request may be
+/// repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// This node has no replica of the group, or its replica does not lead.
@@ -184,7 +200,9 @@ impl ChangeError {
     /// `Busy` if a later attempt may succeed; `Unknown` if this one still may.
     pub fn class(&self) -> ErrorClass {
         match self {
-            ChangeError::NotLeader { .. } | ChangeError::Busy(_) | ChangeError::Behind { .. } => ErrorClass::Busy,
+            ChangeError::NotLeader { .. } | ChangeError::Busy(_) | ChangeError::Behind { .. } => {
+                ErrorClass::Busy
+            }
             ChangeError::Refused { .. } => ErrorClass::Rejected,
             ChangeError::TimedOut(_) => ErrorClass::Unknown,
             ChangeError::Stopped { .. } => ErrorClass::Fatal,
@@ -195,7 +213,8 @@ impl ChangeError {
 /// Why a node refuses an update of the meta state.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    /// The update begins after what this node has: ask again from [`Groups::meta_at`](crate::Groups::meta_at).
+    /// The update begins after what this node has: ask again from
+    /// [`Groups::meta_at`](crate::Groups::meta_at).
     #[error("the update begins after {needs}, this node has the log up to {has}")]
     Gap {
         /// The log index that this node has reached.
@@ -217,7 +236,8 @@ pub enum FeedError {
 }
 
 impl FeedError {
-    /// `Busy` if another update from the same node can help; `Rejected` if that node is out of date.
+    /// `Busy` if another update from the same node can help; `Rejected` if that node is out of
+    /// date.
     pub fn class(&self) -> ErrorClass {
         match self {
             FeedError::Gap { .. } => ErrorClass::Busy,

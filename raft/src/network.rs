@@ -1,15 +1,16 @@
 //! How the replicas of a group send messages to each other.
 //!
-//! The node supplies a [`RaftTransport`], which carries one opaque body to another node and returns one opaque answer.
-//! The Raft meaning of these bodies is in this crate: [`client`] sends them, [`server`](crate::group::server) answers
-//! them, and [`snapshot_transfer`](crate::group::snapshot_transfer) receives snapshots.
+//! The node supplies a [`RaftTransport`], which carries one opaque body to another node and returns
+//! one opaque answer. The Raft meaning of these bodies is in this crate: [`client`] sends them,
+//! [`server`](crate::group::server) answers them, and
+//! [`snapshot_transfer`](crate::group::snapshot_transfer) receives snapshots.
 //!
-//! Appends ([`pipeline`]) and snapshots ([`snapshot_sender`]) have several messages in flight, as many as their
-//! [`window`] allows. For a replica that is behind, [`transfers`] keeps the log and knows the progress, and
-//! [`rate_limit`] bounds the bandwidth.
+//! Appends ([`pipeline`]) and snapshots ([`snapshot_sender`]) have several messages in flight, as
+//! many as their [`window`] allows. For a replica that is behind, [`transfers`] keeps the log and
+//! knows the progress, and [`rate_limit`] bounds the bandwidth.
 //!
-//! Invariants: a message names the replica that it is for, and no other replica answers it; a replica that was not
-//! reached has granted nothing; every wait has a time limit.
+//! Invariants: a message names the replica that it is for, and no other replica answers it; a
+//! replica that was not reached has granted nothing; every wait has a time limit.
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ pub enum TransportError {
     /// Nothing has left this node.
     #[error("the node was not reached: {0}")]
     Unreachable(String),
-    /// The other node has answered with a [`ReceiveError`], or has too many requests. The message had no effect.
+    /// The other node has answered with a [`ReceiveError`], or has too many requests. The message
+    /// had no effect.
     #[error("the node has refused the message: {0}")]
     Refused(String),
     /// It may have arrived.
@@ -64,7 +66,8 @@ pub enum TransportError {
 
 /// Sends messages to other nodes.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Sends `body` to another node, which answers it by [`Groups::receive`](crate::Groups::receive).
+    /// Sends `body` to another node, which answers it by
+    /// [`Groups::receive`](crate::Groups::receive).
     fn send<'a>(
         &'a self,
         to: MessageTarget<'a>,
@@ -87,12 +90,16 @@ impl RaftTransport for NoPeers {
         _timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         Box::pin(async move {
-            Err(TransportError::Unreachable(format!("node {} cannot be reached: this node has no peers", to.node)))
+            Err(TransportError::Unreachable(format!(
+                "node {} cannot be reached: this node has no peers",
+                to.node
+            )))
         })
     }
 }
 
-/// Why a message from another node has no answer. In each case the message had no effect, and the sender may try again.
+/// Why a message from another node has no answer. In each case the message had no effect, and the
+/// sender may try again.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReceiveError {
     /// A node whose disk was wiped does not answer for an old replica id.

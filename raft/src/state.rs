@@ -1,4 +1,5 @@
-//! The result of applied entries: the rows of a group, how they are read, and how they are copied as a snapshot.
+//! The result of applied entries: the rows of a group, how they are read, and how they are copied
+//! as a snapshot.
 
 pub mod captured_rows;
 pub mod change_ring;

@@ -1,8 +1,8 @@
 //! Several nodes in one process: a transport with switchable faults, for the tests of this crate.
 //!
-//! [`TestMesh`] delivers messages directly to [`Groups::receive`]. A fault has one direction: messages in the other
-//! direction still arrive. As on a real network, a sender notices a lost message only by its timeout, but notices at
-//! once that a node is not there.
+//! [`TestMesh`] delivers messages directly to [`Groups::receive`]. A fault has one direction:
+//! messages in the other direction still arrive. As on a real network, a sender notices a lost
+//! message only by its timeout, but notices at once that a node is not there.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -55,7 +55,8 @@ pub struct LinkCount {
     delayed: usize,
 }
 
-/// A node's end of the mesh. After it is unplugged, no message of tasks that still run reaches other nodes.
+/// A node's end of the mesh. After it is unplugged, no message of tasks that still run reaches
+/// other nodes.
 pub struct MeshPlug {
     net: Arc<MeshState>,
     node: NodeId,
@@ -69,7 +70,11 @@ impl TestMesh {
 
     /// The transport of a node, to be given to [`Groups::open`].
     pub fn plug(&self, node: NodeId) -> Arc<MeshPlug> {
-        Arc::new(MeshPlug { net: self.net.clone(), node, unplugged: AtomicBool::new(false) })
+        Arc::new(MeshPlug {
+            net: self.net.clone(),
+            node,
+            unplugged: AtomicBool::new(false),
+        })
     }
 
     /// What is sent to `node` arrives at `groups`.
@@ -115,9 +120,21 @@ impl TestMesh {
         self.net.faults.lock().jitter.insert((from, to), most);
     }
 
-    /// The next `count` requests over one lane arrive and take effect, but their sender gets this error.
-    pub fn fail_answers(&self, from: NodeId, to: NodeId, lane: RaftLane, count: usize, error: TransportError) {
-        self.net.faults.lock().failing.insert(((from, to), lane), vec![error; count]);
+    /// The next `count` requests over one lane arrive and take effect, but their sender gets this
+    /// error.
+    pub fn fail_answers(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        lane: RaftLane,
+        count: usize,
+        error: TransportError,
+    ) {
+        self.net
+            .faults
+            .lock()
+            .failing
+            .insert(((from, to), lane), vec![error; count]);
     }
 
     /// Messages from `from` to `to` over one lane wait until [`TestMesh::heal`].
@@ -133,7 +150,12 @@ impl TestMesh {
 
     /// What `from` has sent to `to` so far.
     pub fn count(&self, from: NodeId, to: NodeId, lane: RaftLane) -> LinkCount {
-        self.net.counts.lock().get(&((from, to), lane)).copied().unwrap_or_default()
+        self.net
+            .counts
+            .lock()
+            .get(&((from, to), lane))
+            .copied()
+            .unwrap_or_default()
     }
 }
 
@@ -147,7 +169,12 @@ impl MeshPlug {
         self.unplugged.load(Ordering::Acquire)
     }
 
-    async fn deliver(&self, to: NodeId, lane: RaftLane, body: Bytes) -> Result<Bytes, TransportError> {
+    async fn deliver(
+        &self,
+        to: NodeId,
+        lane: RaftLane,
+        body: Bytes,
+    ) -> Result<Bytes, TransportError> {
         let link = (self.node, to);
         let lost = std::future::pending();
         {
@@ -161,13 +188,24 @@ impl MeshPlug {
         }
         let (cut, delay) = {
             let faults = self.net.faults.lock();
-            let jitter = faults.jitter.get(&link).map(|most| most.mul_f64(rand::random()));
-            (faults.cut.contains(&link), faults.delay.get(&link).copied().or(jitter))
+            let jitter = faults
+                .jitter
+                .get(&link)
+                .map(|most| most.mul_f64(rand::random()));
+            (
+                faults.cut.contains(&link),
+                faults.delay.get(&link).copied().or(jitter),
+            )
         };
         if let Some(delay) = delay {
             tokio::time::sleep(delay).await;
         }
-        self.net.counts.lock().entry((link, lane)).or_default().delayed -= 1;
+        self.net
+            .counts
+            .lock()
+            .entry((link, lane))
+            .or_default()
+            .delayed -= 1;
         if cut {
             return lost.await;
         }
@@ -179,7 +217,11 @@ impl MeshPlug {
             healed.await;
         }
         let groups = self.net.nodes.lock().get(&to).cloned();
-        let Some(groups) = groups else { return Err(TransportError::Unreachable(format!("node {to} is not there"))) };
+        let Some(groups) = groups else {
+            return Err(TransportError::Unreachable(format!(
+                "node {to} is not there"
+            )));
+        };
         let answer = groups.receive(body).await;
         let no_answers = {
             let mut faults = self.net.faults.lock();
@@ -210,10 +252,14 @@ impl RaftTransport for MeshPlug {
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         Box::pin(async move {
             if self.is_out() {
-                return Err(TransportError::Unreachable("this node has ended".to_owned()));
+                return Err(TransportError::Unreachable(
+                    "this node has ended".to_owned(),
+                ));
             }
             let delivery = self.deliver(to.node, lane, body);
-            tokio::time::timeout(timeout, delivery).await.unwrap_or(Err(TransportError::TimedOut))
+            tokio::time::timeout(timeout, delivery)
+                .await
+                .unwrap_or(Err(TransportError::TimedOut))
         })
     }
 }

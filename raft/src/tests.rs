@@ -1,4 +1,5 @@
-//! A node's groups from outside: what survives a restart or a crash, which node may write, and what a log may lose.
+//! A node's groups from outside: what survives a restart or a crash, which node may write, and what
+//! a log may lose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,14 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, NodeRecord, StoredRole};
-use callboard_machine::partition::{ActorCommand, ActorOp, PartitionCommand, PartitionEffect, ReminderSpec};
+use callboard_machine::partition::{
+    ActorCommand, ActorOp, PartitionCommand, PartitionEffect, ReminderSpec,
+};
 use callboard_storage::{LogWriter, MemoryDisk, StorePair};
 use callboard_types::{ActorKey, Epoch, FailurePolicy, NodeId, PartitionId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::group::config::GroupsTuning;
 use crate::group::flusher::FlushPolicy;
-use crate::{ApplyObserver, Groups, GroupsConfig, NoPeers, OwnerLease, PartitionReader, PartitionReplica, StartError};
+use crate::{
+    ApplyObserver, Groups, GroupsConfig, NoPeers, OwnerLease, PartitionReader, PartitionReplica,
+    StartError,
+};
 
 mod capture_test;
 mod chaos_test;
@@ -113,7 +119,9 @@ impl Seen {
 
 impl ApplyObserver for Seen {
     fn applied(&self, partition: PartitionId, effects: &[PartitionEffect]) {
-        self.0.lock().extend(effects.iter().map(|effect| (partition, effect.clone())));
+        self.0
+            .lock()
+            .extend(effects.iter().map(|effect| (partition, effect.clone())));
     }
 }
 
@@ -122,14 +130,24 @@ pub async fn open(stores: StorePair) -> Groups {
 }
 
 pub async fn open_with(config: GroupsConfig, stores: StorePair) -> Result<Groups, StartError> {
-    Groups::open_with(config, eager(), stores, Arc::new(Seen::default()), Arc::new(NoPeers)).await
+    Groups::open_with(
+        config,
+        eager(),
+        stores,
+        Arc::new(Seen::default()),
+        Arc::new(NoPeers),
+    )
+    .await
 }
 
 /// A single node that forms its cluster, or continues it.
 pub async fn start(stores: StorePair, partitions: u32) -> Groups {
     let groups = open(stores).await;
     if groups.is_empty() {
-        groups.bootstrap(settings(partitions), node_record(), NOW).await.expect("the cluster forms");
+        groups
+            .bootstrap(settings(partitions), node_record(), NOW)
+            .await
+            .expect("the cluster forms");
     }
     groups
 }
@@ -139,11 +157,16 @@ pub async fn start_in(memory: &MemoryDisk, partitions: u32) -> Groups {
 }
 
 pub fn first(groups: &Groups) -> PartitionReplica {
-    groups.partition(PartitionId(0)).expect("partition 0 is here")
+    groups
+        .partition(PartitionId(0))
+        .expect("partition 0 is here")
 }
 
 pub async fn claim(partition: &PartitionReplica) -> OwnerLease {
-    partition.claim(1, NOW, Duration::from_secs(1)).await.expect("the claim applies")
+    partition
+        .claim(1, NOW, Duration::from_secs(1))
+        .await
+        .expect("the claim applies")
 }
 
 pub fn actor(id: &str) -> ActorKey {
@@ -151,16 +174,29 @@ pub fn actor(id: &str) -> ActorKey {
 }
 
 pub fn command(epoch: Epoch, actor: ActorKey, ops: Vec<ActorOp>) -> PartitionCommand {
-    PartitionCommand::Actor(ActorCommand { epoch, actor, write: None, now: NOW, ops })
+    PartitionCommand::Actor(ActorCommand {
+        epoch,
+        actor,
+        write: None,
+        now: NOW,
+        ops,
+    })
 }
 
 pub fn upsert(key: &str, value: impl Into<Bytes>) -> ActorOp {
-    ActorOp::Upsert { key: key.to_owned(), value: value.into(), expires_at: None }
+    ActorOp::Upsert {
+        key: key.to_owned(),
+        value: value.into(),
+        expires_at: None,
+    }
 }
 
 /// The value that the actor `tom` has under a key.
 pub fn stored(reader: &PartitionReader, key: &str) -> Option<Bytes> {
-    reader.state(&actor("tom"), key, NOW).expect("the store is read").map(|value| value.value)
+    reader
+        .state(&actor("tom"), key, NOW)
+        .expect("the store is read")
+        .map(|value| value.value)
 }
 
 pub fn put_reminder(name: &str, due: Timestamp) -> ActorOp {
@@ -173,5 +209,10 @@ pub fn put_reminder(name: &str, due: Timestamp) -> ActorOp {
         expires_at: Some(Timestamp::MAX),
         policy: FailurePolicy::default(),
     };
-    ActorOp::PutReminder { name: name.to_owned(), spec, due, overwrite: true }
+    ActorOp::PutReminder {
+        name: name.to_owned(),
+        spec,
+        due,
+        overwrite: true,
+    }
 }

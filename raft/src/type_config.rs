@@ -1,12 +1,13 @@
 //! The types that openraft works with, and its settings for each kind of group.
 //!
-//! One type configuration serves the meta group and the partitions: the log, the network and the state store are the
-//! same code, and only the content of an entry differs ([`LogProposal`]). Leader ids are of openraft's standard kind,
-//! with one leader per term, so that a term identifies its leader. Other crates do not see openraft's types, and what
-//! is stored is converted to `callboard_proto::disk` records.
+//! One type configuration serves the meta group and the partitions: the log, the network and the
+//! state store are the same code, and only the content of an entry differs ([`LogProposal`]).
+//! Leader ids are of openraft's standard kind, with one leader per term, so that a term identifies
+//! its leader. Other crates do not see openraft's types, and what is stored is converted to
+//! `callboard_proto::disk` records.
 //!
-//! Pre-vote is on (Ongaro's thesis, section 9.6): a replica that was cut off does not raise the term when it comes
-//! back.
+//! Pre-vote is on (Ongaro's thesis, section 9.6): a replica that was cut off does not raise the
+//! term when it comes back.
 
 use std::fmt;
 use std::sync::Arc;
@@ -52,7 +53,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type LeaderId = LeaderId;
     type Vote = Vote;
     type Payload = EntryPayload;
-    type Entry = openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, EntryPayload>;
+    type Entry =
+        openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, EntryPayload>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
         = ProposalReply<T>
@@ -65,16 +67,18 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Where a replica is. A group's membership contains it, so that a replica finds the others without another table.
+/// Where a replica is. A group's membership contains it, so that a replica finds the others without
+/// another table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReplicaMember {
     pub node: NodeId,
-    /// Peer address at the time when it became a member; a hint, and empty for the replica that formed the group.
+    /// Peer address at the time when it became a member; a hint, and empty for the replica that
+    /// formed the group.
     pub address: String,
 }
 
-/// The content of a log entry. Cheap to clone, because the tail cache and the apply path hold an entry at the same
-/// time.
+/// The content of a log entry. Cheap to clone, because the tail cache and the apply path hold an
+/// entry at the same time.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LogProposal {
     /// For a partition of actors.
@@ -92,12 +96,16 @@ impl fmt::Display for LogProposal {
             LogProposal::Partition(command) => match &**command {
                 PartitionCommand::Claim(_) => f.write_str("claim"),
                 PartitionCommand::Actor(actor) => write!(f, "actor({} ops)", actor.ops.len()),
-                PartitionCommand::Batch(batch) => write!(f, "batch({} actors)", batch.commands.len()),
+                PartitionCommand::Batch(batch) => {
+                    write!(f, "batch({} actors)", batch.commands.len())
+                }
                 PartitionCommand::Split(_) => f.write_str("split"),
                 PartitionCommand::Noop { .. } => f.write_str("noop"),
             },
             LogProposal::Meta(_) => f.write_str("meta"),
-            LogProposal::Registry(command) => write!(f, "registry({} writes)", command.writes.len()),
+            LogProposal::Registry(command) => {
+                write!(f, "registry({} writes)", command.writes.len())
+            }
         }
     }
 }
@@ -112,8 +120,8 @@ pub enum ProposalAnswer {
     Registry(RegistryResponse),
 }
 
-/// Sends an answer back and releases the proposal's permit. The permit is held until the entry has an outcome, even if
-/// the caller has stopped waiting.
+/// Sends an answer back and releases the proposal's permit. The permit is held until the entry has
+/// an outcome, even if the caller has stopped waiting.
 pub struct ProposalReply<T> {
     answer: oneshot::Sender<T>,
     place: OwnedSemaphorePermit,
@@ -128,8 +136,8 @@ impl<T> ProposalReply<T> {
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalReply<T> {
     fn on_complete(self, result: T) {
-        // Releases the permit first: a caller that has its answer may propose again at once. It is no error if the
-        // caller has stopped waiting.
+        // Releases the permit first: a caller that has its answer may propose again at once. It is
+        // no error if the caller has stopped waiting.
         drop(self.place);
         let _ = self.answer.send(result);
     }
@@ -160,33 +168,40 @@ const MAX_APPEND_ENTRIES: u64 = 1_024;
 const REPLICATION_LAG_THRESHOLD: u64 = 20_000;
 const API_CHANNEL: u64 = 1_024;
 const NOTIFICATION_CHANNEL: u64 = 1_024;
-/// When this queue is full, openraft stops all work of the group, heartbeats included. During a write stall of the store,
-/// it gets at most one message for each proposal in flight at a leader, and 20 a second at a follower.
+/// When this queue is full, openraft stops all work of the group, heartbeats included. During a
+/// write stall of the store, it gets at most one message for each proposal in flight at a leader,
+/// and 20 a second at a follower.
 const STATE_MACHINE_CHANNEL: u64 = 8_192;
 
 /// openraft's settings for one group.
 ///
-/// openraft itself never starts a snapshot or a purge: only the flusher of the node knows which applied entries are on
-/// disk. A restarted leader does not resume its term, since its state rows may be older than what it had served.
-pub fn raft_config(group: GroupId, timing: ElectionTiming) -> Result<Arc<openraft::Config>, StartError> {
+/// openraft itself never starts a snapshot or a purge: only the flusher of the node knows which
+/// applied entries are on disk. A restarted leader does not resume its term, since its state rows
+/// may be older than what it had served.
+pub fn raft_config(
+    group: GroupId,
+    timing: ElectionTiming,
+) -> Result<Arc<openraft::Config>, StartError> {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
         cluster_name: group.to_string(),
         // openraft waits this long for the answer to a heartbeat. Heartbeats are sent more often
-        // ([`GroupReplica::follow`](crate::group::replica::GroupReplica::follow)); otherwise an answer that takes
-        // longer than one interval would never count.
+        // ([`GroupReplica::follow`](crate::group::replica::GroupReplica::follow)); otherwise an
+        // answer that takes longer than one interval would never count.
         heartbeat_interval: millis(timing.election_min * 3 / 4),
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
         heartbeat_min_interval: Some(0),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // A node may start with an older copy of its data. The leader must not fail because of that.
+        // A node may start with an older copy of its data. The leader must not fail because of
+        // that.
         allow_log_reversion: Some(true),
         max_payload_entries: MAX_PAYLOAD_ENTRIES,
         max_append_entries: Some(MAX_APPEND_ENTRIES),
         snapshot_policy: SnapshotPolicy::Never,
-        // A leader hands over only by `Groups::transfer_leader`, which first ends the owner leases of its term.
+        // A leader hands over only by `Groups::transfer_leader`, which first ends the owner leases
+        // of its term.
         removed_leader_step_down: StepDownPolicy::Never,
         replication_lag_threshold: REPLICATION_LAG_THRESHOLD,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -196,7 +211,10 @@ pub fn raft_config(group: GroupId, timing: ElectionTiming) -> Result<Arc<openraf
         api_batch_linger_ms: 0,
         ..openraft::Config::default()
     };
-    let config = config.validate().map_err(|error| StartError::Raft { group, why: error.to_string() })?;
+    let config = config.validate().map_err(|error| StartError::Raft {
+        group,
+        why: error.to_string(),
+    })?;
     Ok(Arc::new(config))
 }
 

@@ -1,11 +1,13 @@
 //! The promise behind a lease, for a quiescent group ([`crate::group::quiescence`]). Pure code.
 //!
-//! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not even itself. openraft
-//! keeps that promise for the heartbeats that it sees. It does not see coalesced heartbeats, so this file keeps it for
-//! them. Each request for a vote passes [`VotePromise::admits_vote`] before openraft gets it, or before it leaves the
-//! node. So whichever comes first, the request or the heartbeat, the other one is refused.
+//! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not
+//! even itself. openraft keeps that promise for the heartbeats that it sees. It does not see
+//! coalesced heartbeats, so this file keeps it for them. Each request for a vote passes
+//! [`VotePromise::admits_vote`] before openraft gets it, or before it leaves the node. So whichever
+//! comes first, the request or the heartbeat, the other one is refused.
 //!
-//! A restart loses the promise. The replica is then bound to its former leader instead ([`crate::group::replica`]).
+//! A restart loses the promise. The replica is then bound to its former leader instead
+//! ([`crate::group::replica`]).
 //!
 //! Source: Ongaro's thesis, sections 4.2.3 and 6.4.1.
 
@@ -23,7 +25,8 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Promises the leader of `term` to give no vote for `lease`. `false`: the replica may have voted in a later term.
+    /// Promises the leader of `term` to give no vote for `lease`. `false`: the replica may have
+    /// voted in a later term.
     pub fn renew(&mut self, term: u64, lease: Duration, now: Instant) -> bool {
         let is_current = term >= self.voted_in;
         if is_current {
@@ -32,8 +35,8 @@ impl VotePromise {
         is_current
     }
 
-    /// Whether the replica may take part in the election of `term`. A leader that transfers its leadership has ended its
-    /// lease before, so that election needs no wait.
+    /// Whether the replica may take part in the election of `term`. A leader that transfers its
+    /// leadership has ended its lease before, so that election needs no wait.
     pub fn admits_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
         let admits = is_transfer || !self.holds(now);
         if admits {
@@ -67,14 +70,25 @@ mod tests {
     #[test]
     fn a_promise_refuses_every_vote_for_the_length_of_the_lease_except_that_of_a_transfer() {
         let start = Instant::now();
-        for (after, is_transfer, admits) in
-            [(0, false, false), (999, false, false), (1_000, false, true), (0, true, true)]
-        {
+        for (after, is_transfer, admits) in [
+            (0, false, false),
+            (999, false, false),
+            (1_000, false, true),
+            (0, true, true),
+        ] {
             let mut promise = VotePromise::default();
             assert!(promise.renew(7, LEASE, start));
             let now = start + Duration::from_millis(after);
-            assert_eq!(promise.admits_vote(8, is_transfer, now), admits, "after {after} ms");
-            assert_eq!(promise.renew(7, LEASE, now), !admits, "a refused vote leaves the leader its follower");
+            assert_eq!(
+                promise.admits_vote(8, is_transfer, now),
+                admits,
+                "after {after} ms"
+            );
+            assert_eq!(
+                promise.renew(7, LEASE, now),
+                !admits,
+                "a refused vote leaves the leader its follower"
+            );
         }
     }
 

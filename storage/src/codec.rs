@@ -1,12 +1,13 @@
 //! The format of stored values: one version byte, then the body.
 //!
-//! A [`VersionedRecord`] has a version and names the record type of the previous version. [`decode`] reads the version
-//! byte, follows [`VersionedRecord::Previous`] to the type that can read this version, and converts the result step by
-//! step with [`VersionedRecord::migrate`]. So every older format can be read as long as its type is in the chain. If a
-//! newer program has written the value, decoding fails with an error that says so.
+//! A [`VersionedRecord`] has a version and names the record type of the previous version.
+//! [`decode`] reads the version byte, follows [`VersionedRecord::Previous`] to the type that can
+//! read this version, and converts the result step by step with [`VersionedRecord::migrate`]. So
+//! every older format can be read as long as its type is in the chain. If a newer program has
+//! written the value, decoding fails with an error that says so.
 //!
-//! Values of actor state are different: their expiry is before the value, at a fixed position. So a compaction can read
-//! it without decoding the rest of the row.
+//! Values of actor state are different: their expiry is before the value, at a fixed position. So a
+//! compaction can read it without decoding the rest of the row.
 //!
 //! The format of each body is defined by the module that owns the record, and not here.
 
@@ -82,7 +83,8 @@ pub fn encode<R: VersionedRecord>(record: &R) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`Error::Corrupt`]: `bytes` is empty, or its body is not valid. [`Error::Newer`]: a newer program has written it.
+/// [`Error::Corrupt`]: `bytes` is empty, or its body is not valid. [`Error::Newer`]: a newer
+/// program has written it.
 pub fn decode<R: VersionedRecord>(bytes: &[u8]) -> Result<R, Error> {
     let Some((&version, body)) = bytes.split_first() else {
         return Err(Error::corrupt(R::NAME, "empty"));
@@ -92,7 +94,11 @@ pub fn decode<R: VersionedRecord>(bytes: &[u8]) -> Result<R, Error> {
 
 fn unknown_version(what: &'static str, version: u8, newest: u8) -> Error {
     let why = format!("version {version}; this program reads up to {newest}");
-    if version > newest { Error::newer(what, why) } else { Error::corrupt(what, why) }
+    if version > newest {
+        Error::newer(what, why)
+    } else {
+        Error::corrupt(what, why)
+    }
 }
 
 /// Replaces the name in an error from the end of the chain by that of the requested record.
@@ -142,7 +148,8 @@ impl StoredValue {
     ///
     /// # Errors
     ///
-    /// [`Error::Corrupt`]: the row is cut off, or its flag is unknown. [`Error::Newer`]: its version is unknown.
+    /// [`Error::Corrupt`]: the row is cut off, or its flag is unknown. [`Error::Newer`]: its
+    /// version is unknown.
     pub fn decode(row: &Bytes) -> Result<Self, Error> {
         let (expires_at, rest) = state_head(row)?;
         let (revision, value) = match rest.split_first_chunk() {
@@ -150,7 +157,11 @@ impl StoredValue {
             Some((revision, value)) => (u64::from_be_bytes(*revision), value),
             None => return Err(Error::corrupt(STATE, "cut off in the revision")),
         };
-        Ok(Self { expires_at, revision, value: row.slice_ref(value) })
+        Ok(Self {
+            expires_at,
+            revision,
+            value: row.slice_ref(value),
+        })
     }
 }
 
@@ -171,10 +182,15 @@ fn state_head(row: &[u8]) -> Result<(Option<Timestamp>, &[u8]), Error> {
         [] | [_] => Err(Error::corrupt(STATE, "cut off")),
         [STATE_VERSION_1 | STATE_VERSION, NO_EXPIRY, rest @ ..] => Ok((None, rest)),
         [STATE_VERSION_1 | STATE_VERSION, EXPIRY, rest @ ..] => match rest.split_first_chunk() {
-            Some((micros, rest)) => Ok((Some(Timestamp::from_micros(i64::from_be_bytes(*micros))), rest)),
+            Some((micros, rest)) => Ok((
+                Some(Timestamp::from_micros(i64::from_be_bytes(*micros))),
+                rest,
+            )),
             None => Err(Error::corrupt(STATE, "cut off in the expiry")),
         },
-        [STATE_VERSION_1 | STATE_VERSION, flag, ..] => Err(Error::corrupt(STATE, format!("flag {flag}"))),
+        [STATE_VERSION_1 | STATE_VERSION, flag, ..] => {
+            Err(Error::corrupt(STATE, format!("flag {flag}")))
+        }
         [version, ..] => Err(unknown_version(STATE, *version, STATE_VERSION)),
     }
 }

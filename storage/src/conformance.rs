@@ -1,7 +1,7 @@
 //! Tests that every storage engine must pass. The tests of `memory` and `rocks` run them.
 //!
-//! A case gets an empty engine and panics if a promise of [`engine`](crate::engine) is broken. A *crash* keeps exactly
-//! what a commit of the log or a flush of the state has confirmed.
+//! A case gets an empty engine and panics if a promise of [`engine`](crate::engine) is broken. A
+//! *crash* keeps exactly what a commit of the log or a flush of the state has confirmed.
 
 use std::ops::Range;
 
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use callboard_types::{ActorKey, GroupId, PartitionId, Timestamp};
 
 use crate::{
-    Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, StateBatch, StateDb, StateTable, StateView, StorePair,
-    keyspace,
+    Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, StateBatch, StateDb, StateTable,
+    StateView, StorePair, keyspace,
 };
 
 /// An engine on the disk of one machine.
@@ -67,8 +67,14 @@ fn bytes(text: &str) -> Bytes {
 
 fn synced_marks_survive_a_crash(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
-    stores.marks.write_marks(&[(P0, Some([1; 7])), (P1, Some([2; 7]))]).unwrap();
-    stores.marks.write_marks(&[(P0, None), (P1, Some([3; 7])), (GroupId::Meta, None)]).unwrap();
+    stores
+        .marks
+        .write_marks(&[(P0, Some([1; 7])), (P1, Some([2; 7]))])
+        .unwrap();
+    stores
+        .marks
+        .write_marks(&[(P0, None), (P1, Some([3; 7])), (GroupId::Meta, None)])
+        .unwrap();
     stores.marks.sync_marks().unwrap();
     engine.crash(stores);
     let marks = engine.open().marks.read_marks().unwrap();
@@ -76,11 +82,16 @@ fn synced_marks_survive_a_crash(engine: &mut dyn ConformanceEngine) {
 }
 
 fn append(indexes: Range<u64>, text: &str) -> LogWrite {
-    LogWrite::Append { entries: indexes.map(|index| entry(index, text)).collect() }
+    LogWrite::Append {
+        entries: indexes.map(|index| entry(index, text)).collect(),
+    }
 }
 
 fn entry(index: u64, text: &str) -> LogEntry {
-    LogEntry { index, bytes: bytes(&format!("{text}{index}")) }
+    LogEntry {
+        index,
+        bytes: bytes(&format!("{text}{index}")),
+    }
 }
 
 fn entries(indexes: Range<u64>, text: &str) -> Vec<LogEntry> {
@@ -88,7 +99,8 @@ fn entries(indexes: Range<u64>, text: &str) -> Vec<LogEntry> {
 }
 
 fn all(log: &dyn LogDb, group: GroupId) -> Vec<LogEntry> {
-    log.entries(group, 0..u64::MAX, usize::MAX).expect("entries")
+    log.entries(group, 0..u64::MAX, usize::MAX)
+        .expect("entries")
 }
 
 fn commit(log: &dyn LogDb, group: GroupId, writes: impl IntoIterator<Item = LogWrite>) {
@@ -110,15 +122,24 @@ fn writes_of_one_commit_take_effect_in_their_order(engine: &mut dyn ConformanceE
         P0,
         [
             append(1..6, "a"),
-            LogWrite::SetSlot { slot: LogSlot::Vote, bytes: bytes("v1") },
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes: bytes("v1"),
+            },
             LogWrite::Truncate { from: 3 },
             append(3..5, "b"),
-            LogWrite::SetSlot { slot: LogSlot::Vote, bytes: bytes("v2") },
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes: bytes("v2"),
+            },
             append(4..5, "c"),
         ],
     );
     twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), [entry(1, "a"), entry(2, "a"), entry(3, "b"), entry(4, "c")]);
+        assert_eq!(
+            all(log, P0),
+            [entry(1, "a"), entry(2, "a"), entry(3, "b"), entry(4, "c")]
+        );
         assert_eq!(log.last(P0).unwrap(), Some(entry(4, "c")));
         assert_eq!(log.slot(P0, LogSlot::Vote).unwrap(), Some(bytes("v2")));
     });
@@ -126,13 +147,26 @@ fn writes_of_one_commit_take_effect_in_their_order(engine: &mut dyn ConformanceE
 
 fn a_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
-    commit(&*stores.log, P0, [append(1..11, "a"), LogWrite::SetSlot { slot: LogSlot::Vote, bytes: bytes("v") }]);
+    commit(
+        &*stores.log,
+        P0,
+        [
+            append(1..11, "a"),
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes: bytes("v"),
+            },
+        ],
+    );
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 11 }]);
     assert_eq!(all(&*stores.log, P0), entries(1..11, "a"));
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 8 }]);
     commit(&*stores.log, P0, [append(8..9, "b")]);
     twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), [entries(1..8, "a"), entries(8..9, "b")].concat());
+        assert_eq!(
+            all(log, P0),
+            [entries(1..8, "a"), entries(8..9, "b")].concat()
+        );
         assert_eq!(log.last(P0).unwrap(), Some(entry(8, "b")));
     });
     let stores = engine.open();
@@ -148,9 +182,16 @@ fn a_long_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn Conformanc
     let stores = engine.open();
     commit(&*stores.log, P0, [append(1..5_001, "a")]);
     commit(&*stores.log, P1, [append(1..3, "other")]);
-    commit(&*stores.log, P0, [LogWrite::Truncate { from: 101 }, append(101..104, "b")]);
+    commit(
+        &*stores.log,
+        P0,
+        [LogWrite::Truncate { from: 101 }, append(101..104, "b")],
+    );
     twice(engine, stores, |log| {
-        assert_eq!(all(log, P0), [entries(1..101, "a"), entries(101..104, "b")].concat());
+        assert_eq!(
+            all(log, P0),
+            [entries(1..101, "a"), entries(101..104, "b")].concat()
+        );
         assert_eq!(log.last(P0).unwrap(), Some(entry(103, "b")));
         assert_eq!(all(log, P1), entries(1..3, "other"));
     });
@@ -161,9 +202,19 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
     commit(&*stores.log, P0, [append(1..5_001, "a")]);
     for up_to in [0, 1, 10, 1_500, 4_000, 4_010] {
         let marker = bytes(&up_to.to_string());
-        commit(&*stores.log, P0, [LogWrite::Purge { up_to, marker: marker.clone() }]);
+        commit(
+            &*stores.log,
+            P0,
+            [LogWrite::Purge {
+                up_to,
+                marker: marker.clone(),
+            }],
+        );
         assert_eq!(all(&*stores.log, P0), entries(up_to + 1..5_001, "a"));
-        assert_eq!(stores.log.entries(P0, 0..up_to + 1, usize::MAX).unwrap(), []);
+        assert_eq!(
+            stores.log.entries(P0, 0..up_to + 1, usize::MAX).unwrap(),
+            []
+        );
         assert_eq!(stores.log.last(P0).unwrap(), Some(entry(5_000, "a")));
         assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), Some(marker));
     }
@@ -173,13 +224,32 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
     });
     let stores = engine.open();
     commit(&*stores.log, P0, [append(5_001..5_003, "a")]);
-    commit(&*stores.log, P0, [LogWrite::Purge { up_to: 5_000, marker: bytes("m") }]);
-    twice(engine, stores, |log| assert_eq!(all(log, P0), entries(5_001..5_003, "a")));
+    commit(
+        &*stores.log,
+        P0,
+        [LogWrite::Purge {
+            up_to: 5_000,
+            marker: bytes("m"),
+        }],
+    );
+    twice(engine, stores, |log| {
+        assert_eq!(all(log, P0), entries(5_001..5_003, "a"))
+    });
 }
 
 fn a_purge_above_the_last_entry_empties_the_log(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
-    commit(&*stores.log, P0, [append(1..4, "a"), LogWrite::Purge { up_to: 100, marker: bytes("m") }]);
+    commit(
+        &*stores.log,
+        P0,
+        [
+            append(1..4, "a"),
+            LogWrite::Purge {
+                up_to: 100,
+                marker: bytes("m"),
+            },
+        ],
+    );
     twice(engine, stores, |log| {
         assert_eq!(all(log, P0), []);
         assert_eq!(log.last(P0).unwrap(), None);
@@ -187,15 +257,25 @@ fn a_purge_above_the_last_entry_empties_the_log(engine: &mut dyn ConformanceEngi
     });
     let stores = engine.open();
     commit(&*stores.log, P0, [append(101..103, "b")]);
-    twice(engine, stores, |log| assert_eq!(all(log, P0), entries(101..103, "b")));
+    twice(engine, stores, |log| {
+        assert_eq!(all(log, P0), entries(101..103, "b"))
+    });
 }
 
 fn reading_stops_at_the_byte_limit_but_returns_one_entry(engine: &mut dyn ConformanceEngine) {
     let log = engine.open().log;
-    let entries = (1..11).map(|index| LogEntry { index, bytes: Bytes::from(vec![7; 100]) }).collect();
+    let entries = (1..11)
+        .map(|index| LogEntry {
+            index,
+            bytes: Bytes::from(vec![7; 100]),
+        })
+        .collect();
     commit(&*log, P0, [LogWrite::Append { entries }]);
     let count = |max_bytes| log.entries(P0, 1..11, max_bytes).unwrap().len();
-    assert_eq!((count(0), count(1), count(100), count(101), count(1_000)), (1, 1, 1, 2, 10));
+    assert_eq!(
+        (count(0), count(1), count(100), count(101), count(1_000)),
+        (1, 1, 1, 2, 10)
+    );
 }
 
 fn reading_outside_the_log_returns_what_is_there(engine: &mut dyn ConformanceEngine) {
@@ -213,16 +293,32 @@ fn reading_outside_the_log_returns_what_is_there(engine: &mut dyn ConformanceEng
 }
 
 fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
-    let groups = [GroupId::Meta, P0, P1, GroupId::Partition(PartitionId(254)), GroupId::Partition(PartitionId(255))];
+    let groups = [
+        GroupId::Meta,
+        P0,
+        P1,
+        GroupId::Partition(PartitionId(254)),
+        GroupId::Partition(PartitionId(255)),
+    ];
     let stores = engine.open();
     for group in groups {
         commit(&*stores.log, group, [append(0..3, &group.to_string())]);
-        let vote = LogWrite::SetSlot { slot: LogSlot::Vote, bytes: bytes(&group.to_string()) };
+        let vote = LogWrite::SetSlot {
+            slot: LogSlot::Vote,
+            bytes: bytes(&group.to_string()),
+        };
         commit(&*stores.log, group, [vote]);
     }
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 0 }]);
     commit(&*stores.log, groups[3], [LogWrite::RemoveGroup]);
-    commit(&*stores.log, P1, [LogWrite::Purge { up_to: 1, marker: bytes("m") }]);
+    commit(
+        &*stores.log,
+        P1,
+        [LogWrite::Purge {
+            up_to: 1,
+            marker: bytes("m"),
+        }],
+    );
     twice(engine, stores, |log| {
         assert_eq!(all(log, GroupId::Meta), entries(0..3, "meta"));
         assert_eq!(all(log, P0), []);
@@ -238,14 +334,27 @@ fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
 fn a_removed_group_starts_afresh(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
     commit(&*stores.log, P0, [append(1..3_001, "a")]);
-    commit(&*stores.log, P0, [LogWrite::Purge { up_to: 2_000, marker: bytes("m") }]);
+    commit(
+        &*stores.log,
+        P0,
+        [LogWrite::Purge {
+            up_to: 2_000,
+            marker: bytes("m"),
+        }],
+    );
     commit(&*stores.log, P0, [LogWrite::RemoveGroup]);
     assert_eq!(stores.log.groups().unwrap(), []);
     assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), None);
     commit(&*stores.log, P0, [append(1..3, "b")]);
-    twice(engine, stores, |log| assert_eq!(all(log, P0), entries(1..3, "b")));
+    twice(engine, stores, |log| {
+        assert_eq!(all(log, P0), entries(1..3, "b"))
+    });
     let stores = engine.open();
-    commit(&*stores.log, P0, [append(3..5, "b"), LogWrite::RemoveGroup, append(9..10, "c")]);
+    commit(
+        &*stores.log,
+        P0,
+        [append(3..5, "b"), LogWrite::RemoveGroup, append(9..10, "c")],
+    );
     twice(engine, stores, |log| {
         assert_eq!(all(log, P0), entries(9..10, "c"));
         assert_eq!(log.groups().unwrap(), [P0]);
@@ -258,8 +367,15 @@ fn committed_writes_survive_a_crash(engine: &mut dyn ConformanceEngine) {
         assert!(stores.paired);
         let expected: Vec<LogEntry> = (0..round).map(|index| entry(index, "round")).collect();
         assert_eq!(all(&*stores.log, P0), expected);
-        let committed = LogWrite::SetSlot { slot: LogSlot::Committed, bytes: bytes(&round.to_string()) };
-        commit(&*stores.log, P0, [append(round..round + 1, "round"), committed]);
+        let committed = LogWrite::SetSlot {
+            slot: LogSlot::Committed,
+            bytes: bytes(&round.to_string()),
+        };
+        commit(
+            &*stores.log,
+            P0,
+            [append(round..round + 1, "round"), committed],
+        );
         engine.crash(stores);
         let slot = engine.open().log.slot(P0, LogSlot::Committed).unwrap();
         assert_eq!(slot, Some(bytes(&round.to_string())));
@@ -272,8 +388,12 @@ fn put(batch: &mut StateBatch, table: StateTable, key: &str, value: &str) {
 
 fn rows(view: &dyn StateView, table: StateTable) -> Vec<(String, String)> {
     let text = |part: Bytes| String::from_utf8_lossy(&part).into_owned();
-    let all = view.scan(table, bytes("a")..bytes("zzz"), usize::MAX).expect("scan");
-    all.into_iter().map(|(key, value)| (text(key), text(value))).collect()
+    let all = view
+        .scan(table, bytes("a")..bytes("zzz"), usize::MAX)
+        .expect("scan");
+    all.into_iter()
+        .map(|(key, value)| (text(key), text(value)))
+        .collect()
 }
 
 fn pair(key: &str, value: &str) -> (String, String) {
@@ -298,10 +418,22 @@ fn a_batch_takes_effect_in_all_tables_ranges_first_puts_last(engine: &mut dyn Co
     put(&mut batch, StateTable::System, "b", "new");
     assert!(!batch.is_empty());
     state.write(batch).unwrap();
-    assert_eq!(rows(&*state, StateTable::State), [pair("c", "new"), pair("d", "old")]);
-    assert_eq!(rows(&*state, StateTable::Reminder), [pair("b", "old"), pair("c", "old")]);
-    assert_eq!(rows(&*state, StateTable::System), [pair("b", "new"), pair("c", "old"), pair("d", "old")]);
-    assert_eq!(state.get(StateTable::State, b"c").unwrap(), Some(bytes("new")));
+    assert_eq!(
+        rows(&*state, StateTable::State),
+        [pair("c", "new"), pair("d", "old")]
+    );
+    assert_eq!(
+        rows(&*state, StateTable::Reminder),
+        [pair("b", "old"), pair("c", "old")]
+    );
+    assert_eq!(
+        rows(&*state, StateTable::System),
+        [pair("b", "new"), pair("c", "old"), pair("d", "old")]
+    );
+    assert_eq!(
+        state.get(StateTable::State, b"c").unwrap(),
+        Some(bytes("new"))
+    );
     assert_eq!(state.get(StateTable::State, b"b").unwrap(), None);
 }
 
@@ -313,16 +445,32 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
     put(&mut batch, StateTable::Reminder, "k00100", "other table");
     stores.state.write(batch).unwrap();
     // Ranges with few keys, with many keys and without any.
-    for (from, to) in [(10, 20), (100, 2_500), (2_600, 2_600), (2_601, 2_600), (5_000, 6_000)] {
+    for (from, to) in [
+        (10, 20),
+        (100, 2_500),
+        (2_600, 2_600),
+        (2_601, 2_600),
+        (5_000, 6_000),
+    ] {
         let mut batch = StateBatch::default();
         batch.delete_range(StateTable::State, key(from)..key(to));
         stores.state.write(batch).unwrap();
     }
     let check = |state: &dyn StateDb| {
-        let left: Vec<Bytes> = rows(state, StateTable::State).into_iter().map(|(key, _)| bytes(&key)).collect();
-        let expected: Vec<Bytes> = (0..10).chain(20..100).chain(2_500..3_000).map(key).collect();
+        let left: Vec<Bytes> = rows(state, StateTable::State)
+            .into_iter()
+            .map(|(key, _)| bytes(&key))
+            .collect();
+        let expected: Vec<Bytes> = (0..10)
+            .chain(20..100)
+            .chain(2_500..3_000)
+            .map(key)
+            .collect();
         assert_eq!(left, expected);
-        assert_eq!(rows(state, StateTable::Reminder), [pair("k00100", "other table")]);
+        assert_eq!(
+            rows(state, StateTable::Reminder),
+            [pair("k00100", "other table")]
+        );
     };
     check(&*stores.state);
     stores.state.flush().unwrap();
@@ -333,11 +481,15 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
 fn a_crash_takes_what_no_flush_reached_and_nothing_else(engine: &mut dyn ConformanceEngine) {
     let write = |state: &dyn StateDb, value: &str| {
         let mut batch = StateBatch::default();
-        StateTable::ALL.iter().for_each(|table| put(&mut batch, *table, "key", value));
+        StateTable::ALL
+            .iter()
+            .for_each(|table| put(&mut batch, *table, "key", value));
         state.write(batch).expect("write");
     };
     let check = |state: &dyn StateDb, value: &str| {
-        StateTable::ALL.iter().for_each(|table| assert_eq!(rows(state, *table), [pair("key", value)], "{table:?}"));
+        StateTable::ALL
+            .iter()
+            .for_each(|table| assert_eq!(rows(state, *table), [pair("key", value)], "{table:?}"));
     };
     let stores = engine.open();
     commit(&*stores.log, P0, [append(1..3, "kept")]);
@@ -383,37 +535,73 @@ fn a_view_does_not_change(engine: &mut dyn ConformanceEngine) {
     put(&mut batch, StateTable::State, "c", "2");
     state.write(batch).unwrap();
     state.flush().unwrap();
-    assert_eq!(rows(&*view, StateTable::State), [pair("a", "1"), pair("b", "1")]);
+    assert_eq!(
+        rows(&*view, StateTable::State),
+        [pair("a", "1"), pair("b", "1")]
+    );
     assert_eq!(view.get(StateTable::State, b"b").unwrap(), Some(bytes("1")));
     assert_eq!(view.get(StateTable::State, b"c").unwrap(), None);
-    let back = view.scan_back(StateTable::State, bytes("a")..bytes("z"), 1).unwrap();
+    let back = view
+        .scan_back(StateTable::State, bytes("a")..bytes("z"), 1)
+        .unwrap();
     assert_eq!(back, [(bytes("b"), bytes("1"))]);
-    assert_eq!(rows(&*state, StateTable::State), [pair("a", "2"), pair("c", "2")]);
+    assert_eq!(
+        rows(&*state, StateTable::State),
+        [pair("a", "2"), pair("c", "2")]
+    );
     drop(state);
-    assert_eq!(rows(&*view, StateTable::State), [pair("a", "1"), pair("b", "1")]);
+    assert_eq!(
+        rows(&*view, StateTable::State),
+        [pair("a", "1"), pair("b", "1")]
+    );
 }
 
 fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
     let state = engine.open().state;
     let mut batch = StateBatch::default();
-    ["a", "b", "ba", "c", "d"].iter().for_each(|key| put(&mut batch, StateTable::State, key, key));
+    ["a", "b", "ba", "c", "d"]
+        .iter()
+        .for_each(|key| put(&mut batch, StateTable::State, key, key));
     put(&mut batch, StateTable::Reminder, "b", "other table");
     state.write(batch).unwrap();
     let keys = |pairs: Vec<KeyValue>| pairs.into_iter().map(|(key, _)| key).collect::<Vec<_>>();
     let scan = |from: &str, to: &str, limit| {
         let range = bytes(from)..bytes(to);
-        let forth = keys(state.scan(StateTable::State, range.clone(), limit).expect("scan"));
-        assert_eq!(state.keys(StateTable::State, range.clone(), limit).expect("keys"), forth);
-        let mut back = keys(state.scan_back(StateTable::State, range, limit).expect("scan back"));
+        let forth = keys(
+            state
+                .scan(StateTable::State, range.clone(), limit)
+                .expect("scan"),
+        );
+        assert_eq!(
+            state
+                .keys(StateTable::State, range.clone(), limit)
+                .expect("keys"),
+            forth
+        );
+        let mut back = keys(
+            state
+                .scan_back(StateTable::State, range, limit)
+                .expect("scan back"),
+        );
         back.reverse();
         (forth, back)
     };
-    let same =
-        |keys: &[&str]| (keys.iter().map(|key| bytes(key)).collect(), keys.iter().map(|key| bytes(key)).collect());
-    assert_eq!(scan("a", "z", usize::MAX), same(&["a", "b", "ba", "c", "d"]));
+    let same = |keys: &[&str]| {
+        (
+            keys.iter().map(|key| bytes(key)).collect(),
+            keys.iter().map(|key| bytes(key)).collect(),
+        )
+    };
+    assert_eq!(
+        scan("a", "z", usize::MAX),
+        same(&["a", "b", "ba", "c", "d"])
+    );
     assert_eq!(scan("b", "c", usize::MAX), same(&["b", "ba"]));
     assert_eq!(scan("", "b", usize::MAX), same(&["a"]));
-    assert_eq!(scan("a", "z", 2), (vec![bytes("a"), bytes("b")], vec![bytes("c"), bytes("d")]));
+    assert_eq!(
+        scan("a", "z", 2),
+        (vec![bytes("a"), bytes("b")], vec![bytes("c"), bytes("d")])
+    );
     assert_eq!(scan("a", "z", 0), same(&[]));
     assert_eq!(scan("b", "b", 9), same(&[]));
     assert_eq!(scan("c", "b", 9), same(&[]));
@@ -428,27 +616,55 @@ fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn ConformanceEngine) 
     let mut batch = StateBatch::default();
     for row_prefix in row_prefixes {
         let value = bytes(&row_prefix.to_string());
-        batch.put(StateTable::State, keyspace::actor_state(row_prefix, &actor, "food"), value.clone());
-        batch.put(StateTable::Reminder, keyspace::reminder(row_prefix, &actor, "meow"), value.clone());
-        batch.put(StateTable::Reminder, keyspace::due(row_prefix, at, &actor, "meow"), Bytes::new());
+        batch.put(
+            StateTable::State,
+            keyspace::actor_state(row_prefix, &actor, "food"),
+            value.clone(),
+        );
+        batch.put(
+            StateTable::Reminder,
+            keyspace::reminder(row_prefix, &actor, "meow"),
+            value.clone(),
+        );
+        batch.put(
+            StateTable::Reminder,
+            keyspace::due(row_prefix, at, &actor, "meow"),
+            Bytes::new(),
+        );
         batch.put(StateTable::System, keyspace::applied(row_prefix), value);
     }
     batch.put(StateTable::System, keyspace::pointer(P0), bytes("node"));
     state.write(batch).unwrap();
-    assert_eq!(keyspace::row_prefixes(&*state).unwrap(), row_prefixes.into_iter().collect());
+    assert_eq!(
+        keyspace::row_prefixes(&*state).unwrap(),
+        row_prefixes.into_iter().collect()
+    );
     let mut batch = StateBatch::default();
-    StateTable::ALL.iter().for_each(|table| batch.delete_range(*table, keyspace::prefix_range(255)));
+    StateTable::ALL
+        .iter()
+        .for_each(|table| batch.delete_range(*table, keyspace::prefix_range(255)));
     state.write(batch).unwrap();
     for row_prefix in row_prefixes {
         let range = keyspace::prefix_range(row_prefix);
         let count = |table| {
             let rows = state.scan(table, range.clone(), usize::MAX).expect("scan");
-            assert!(rows.iter().all(|(key, _)| keyspace::split_prefix(key).expect("key").0 == row_prefix));
+            assert!(
+                rows.iter()
+                    .all(|(key, _)| keyspace::split_prefix(key).expect("key").0 == row_prefix)
+            );
             rows.len()
         };
-        let expected = if row_prefix == 255 { (0, 0, 0) } else { (1, 2, 1) };
+        let expected = if row_prefix == 255 {
+            (0, 0, 0)
+        } else {
+            (1, 2, 1)
+        };
         assert_eq!(
-            (count(StateTable::State), count(StateTable::Reminder), count(StateTable::System)),
+            (
+                count(StateTable::State),
+                count(StateTable::Reminder),
+                count(StateTable::System)
+            ),
             expected,
             "{row_prefix}"
         );
@@ -466,8 +682,14 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
     put(&mut batch, StateTable::State, "k00001", "written");
     put(&mut batch, StateTable::State, "l", "written");
     stores.state.write(batch).unwrap();
-    stores.state.ingest(StateTable::State, &mut ok_pairs(0..2_000)).unwrap();
-    stores.state.ingest(StateTable::Reminder, &mut ok_pairs(0..0)).unwrap();
+    stores
+        .state
+        .ingest(StateTable::State, &mut ok_pairs(0..2_000))
+        .unwrap();
+    stores
+        .state
+        .ingest(StateTable::Reminder, &mut ok_pairs(0..0))
+        .unwrap();
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::State, "k00002", "written");
     stores.state.write(batch).unwrap();
@@ -475,7 +697,14 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
     let check = |state: &dyn StateDb| {
         let rows = rows(state, StateTable::State);
         assert_eq!(rows.len(), 2_002);
-        assert_eq!(rows[..3], [pair("j", "written"), pair("k00000", "ingested"), pair("k00001", "ingested")]);
+        assert_eq!(
+            rows[..3],
+            [
+                pair("j", "written"),
+                pair("k00000", "ingested"),
+                pair("k00001", "ingested")
+            ]
+        );
         assert_eq!(rows[3], pair("k00002", "written"));
         assert_eq!(rows[2_001], pair("l", "written"));
     };
@@ -490,24 +719,43 @@ fn ingested_pairs_survive_a_crash_that_takes_earlier_writes(engine: &mut dyn Con
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::System, "a", "written");
     stores.state.write(batch).unwrap();
-    stores.state.ingest(StateTable::State, &mut ok_pairs(0..1)).unwrap();
+    stores
+        .state
+        .ingest(StateTable::State, &mut ok_pairs(0..1))
+        .unwrap();
     engine.crash(stores);
 
     let state = engine.open().state;
-    assert_eq!(rows(&*state, StateTable::State), [pair("k00000", "ingested")]);
+    assert_eq!(
+        rows(&*state, StateTable::State),
+        [pair("k00000", "ingested")]
+    );
     assert_eq!(rows(&*state, StateTable::System), []);
 }
 
-fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(engine: &mut dyn ConformanceEngine) {
+fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(
+    engine: &mut dyn ConformanceEngine,
+) {
     let state = engine.open().state;
     let refused = |mut pairs: Box<dyn Iterator<Item = Result<KeyValue, Error>>>| {
-        state.ingest(StateTable::State, &mut pairs).expect_err("refused").to_string()
+        state
+            .ingest(StateTable::State, &mut pairs)
+            .expect_err("refused")
+            .to_string()
     };
     let unordered = "unreadable ingested pairs: keys that do not rise";
-    assert_eq!(refused(Box::new(ok_pairs(5..6).chain(ok_pairs(4..5)))), unordered);
-    assert_eq!(refused(Box::new(ok_pairs(5..6).chain(ok_pairs(5..6)))), unordered);
     assert_eq!(
-        refused(Box::new(ok_pairs(5..9).chain([Err(Error::corrupt("snapshot", "checksum"))]))),
+        refused(Box::new(ok_pairs(5..6).chain(ok_pairs(4..5)))),
+        unordered
+    );
+    assert_eq!(
+        refused(Box::new(ok_pairs(5..6).chain(ok_pairs(5..6)))),
+        unordered
+    );
+    assert_eq!(
+        refused(Box::new(
+            ok_pairs(5..9).chain([Err(Error::corrupt("snapshot", "checksum"))])
+        )),
         "unreadable snapshot: checksum"
     );
     assert_eq!(rows(&*state, StateTable::State), []);

@@ -1,8 +1,8 @@
 //! How a node divides its disk. All sizes follow from the size of the disk.
 //!
-//! RocksDB needs room to free room: a compaction writes its new files before it removes the old ones. With RocksDB's
-//! default sizes, one compaction can be larger than a small disk. So the write buffers and levels shrink with the disk,
-//! and the reserve is calculated from the same numbers.
+//! RocksDB needs room to free room: a compaction writes its new files before it removes the old
+//! ones. With RocksDB's default sizes, one compaction can be larger than a small disk. So the write
+//! buffers and levels shrink with the disk, and the reserve is calculated from the same numbers.
 //!
 //! | disk | write buffer | compaction | reserve | ballast | kept log |
 //! |---|---|---|---|---|---|
@@ -21,7 +21,8 @@ const BUFFERS: u64 = 4;
 /// The log store and the state store.
 const STORES: u64 = 2;
 
-/// The sizes for one disk, all in bytes. The default is for a disk of unknown size, which counts as large.
+/// The sizes for one disk, all in bytes. The default is for a disk of unknown size, which counts as
+/// large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskPlan {
     size: u64,
@@ -64,7 +65,8 @@ impl DiskPlan {
         BUFFERS * self.write_buffer()
     }
 
-    /// How many compactions the state store may run at once. The reserve has room for one; the others may take 1/32 of the disk.
+    /// How many compactions the state store may run at once. The reserve has room for one; the
+    /// others may take 1/32 of the disk.
     pub(crate) fn most_compactions(self) -> u64 {
         1 + self.size / 32 / self.compaction()
     }
@@ -83,7 +85,8 @@ impl DiskPlan {
         8 * self.write_buffer()
     }
 
-    /// What one compaction writes. While writes come faster than RocksDB compacts, it is more: see [`Self::debt`].
+    /// What one compaction writes. While writes come faster than RocksDB compacts, it is more: see
+    /// [`Self::debt`].
     pub(crate) fn compaction(self) -> u64 {
         LEVEL_0_FILES * self.write_buffer() + self.base_level()
     }
@@ -104,9 +107,18 @@ mod tests {
 
     #[test]
     fn the_reserve_is_an_eighth_of_the_disk_between_a_floor_and_a_ceiling() {
-        for (size, reserve, ballast) in [(0, 64, 32), (512, 64, 32), (1_024, 128, 64), (10_240, 1_024, 512)] {
+        for (size, reserve, ballast) in [
+            (0, 64, 32),
+            (512, 64, 32),
+            (1_024, 128, 64),
+            (10_240, 1_024, 512),
+        ] {
             let plan = DiskPlan::of(size << 20);
-            assert_eq!((plan.reserve() >> 20, plan.ballast() >> 20), (reserve, ballast), "{size} MiB");
+            assert_eq!(
+                (plan.reserve() >> 20, plan.ballast() >> 20),
+                (reserve, ballast),
+                "{size} MiB"
+            );
         }
         assert_eq!(DiskPlan::default().reserve(), 1 << 30);
     }

@@ -1,9 +1,11 @@
-//! The traits that a storage engine implements: RocksDB or the in-memory one. `conformance` tests both.
+//! The traits that a storage engine implements: RocksDB or the in-memory one. `conformance` tests
+//! both.
 //!
-//! There are two traits, because the two stores have different guarantees: [`LogDb`] is durable after each commit,
-//! [`StateDb`] after each flush. The engines do not interpret keys and values; `keyspace` and `codec` define them.
-//! There are no transactions across the two stores, because the log is replayed instead. There are no iterators that
-//! outlive a call: each scan has a limit, and the caller asks for the next page.
+//! There are two traits, because the two stores have different guarantees: [`LogDb`] is durable
+//! after each commit, [`StateDb`] after each flush. The engines do not interpret keys and values;
+//! `keyspace` and `codec` define them. There are no transactions across the two stores, because the
+//! log is replayed instead. There are no iterators that outlive a call: each scan has a limit, and
+//! the caller asks for the next page.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -79,21 +81,28 @@ pub enum LogWrite {
 
 /// The log store. Calls block. Only the thread of [`LogWriter`](crate::LogWriter) calls `commit`.
 pub trait LogDb: Send + Sync + 'static {
-    /// Applies all writes in order as one atomic batch. They are on disk when this returns. After a failure the process
-    /// must end.
+    /// Applies all writes in order as one atomic batch. They are on disk when this returns. After a
+    /// failure the process must end.
     ///
     /// # Errors
     ///
-    /// [`Error::Io`]: the write or the sync has failed. It is then unknown whether the batch is on disk.
+    /// [`Error::Io`]: the write or the sync has failed. It is then unknown whether the batch is on
+    /// disk.
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error>;
-    /// Entries of `range` in order. Stops early, after at least one entry, when `max_bytes` is reached.
+    /// Entries of `range` in order. Stops early, after at least one entry, when `max_bytes` is
+    /// reached.
     ///
     /// Does not stop at a gap. The caller must check that the entries are consecutive.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
-    fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error>;
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, Error>;
     /// The entry with the highest index; `None`: the log is empty, or purged to its end.
     ///
     /// # Errors
@@ -116,13 +125,15 @@ pub trait LogDb: Send + Sync + 'static {
     fn next_compaction_bytes(&self) -> u64 {
         0
     }
-    /// Stops or resumes the compactions that the store begins by itself. They would use up the last room of a full disk.
+    /// Stops or resumes the compactions that the store begins by itself. They would use up the last
+    /// room of a full disk.
     fn pause_compactions(&self, _is_paused: bool) {}
-    /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns `false`.
-    /// It does nothing if the result is not expected to fit.
+    /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns
+    /// `false`. It does nothing if the result is not expected to fit.
     fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
-    /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the number of bytes
-    /// after each part. `go_on` may wait, to leave time for other reads, and ends the check by returning `false`.
+    /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the
+    /// number of bytes after each part. `go_on` may wait, to leave time for other reads, and ends
+    /// the check by returning `false`.
     ///
     /// # Errors
     ///
@@ -143,8 +154,8 @@ pub trait MarkDb: Send + Sync + 'static {
     ///
     /// The marks cannot be read.
     fn read_marks(&self) -> Result<BTreeMap<GroupId, MarkWords>, Error>;
-    /// Replaces the marks of these groups; `None` removes one. They survive the end of the process when this returns.
-    /// A power cut may undo each of them, until [`MarkDb::sync_marks`].
+    /// Replaces the marks of these groups; `None` removes one. They survive the end of the process
+    /// when this returns. A power cut may undo each of them, until [`MarkDb::sync_marks`].
     ///
     /// # Errors
     ///
@@ -163,7 +174,8 @@ pub trait MarkDb: Send + Sync + 'static {
 pub enum StateTable {
     /// Actor state by (row prefix, actor, key).
     State,
-    /// Reminders by (row prefix, actor, name), and their index by (row prefix, due time, actor, name).
+    /// Reminders by (row prefix, actor, name), and their index by (row prefix, due time, actor,
+    /// name).
     Reminder,
     /// Applied ids, membership, ownership, clocks, last writes, dropped firings, meta rows.
     System,
@@ -177,10 +189,11 @@ impl StateTable {
 /// A key and its value.
 pub type KeyValue = (Bytes, Bytes);
 
-/// Writes of the state store that take effect together: first the deleted ranges, then the deletes, then the puts.
+/// Writes of the state store that take effect together: first the deleted ranges, then the deletes,
+/// then the puts.
 ///
-/// Only one writer at a time may write the rows of an actor or a group. The engine may delete a range key by key, and then
-/// only the keys that were there when the batch arrived.
+/// Only one writer at a time may write the rows of an actor or a group. The engine may delete a
+/// range key by key, and then only the keys that were there when the batch arrived.
 #[derive(Debug, Clone, Default)]
 pub struct StateBatch {
     /// Table, key and value. Of two puts of one key the later one counts.
@@ -202,7 +215,8 @@ impl StateBatch {
         self.deletes.push((table, key));
     }
 
-    /// Deletes the rows from `range.start` to before `range.end`, before all other writes of the batch.
+    /// Deletes the rows from `range.start` to before `range.end`, before all other writes of the
+    /// batch.
     pub fn delete_range(&mut self, table: StateTable, range: Range<Bytes>) {
         self.delete_ranges.push((table, range));
     }
@@ -214,15 +228,25 @@ impl StateBatch {
 
     /// Bytes of all keys and values. [`StateDb::unflushed_bytes`] rises by this number.
     pub fn bytes(&self) -> u64 {
-        let puts = self.puts.iter().map(|(_, key, value)| key.len() + value.len());
+        let puts = self
+            .puts
+            .iter()
+            .map(|(_, key, value)| key.len() + value.len());
         let deletes = self.deletes.iter().map(|(_, key)| key.len());
-        let ranges = self.delete_ranges.iter().map(|(_, range)| range.start.len() + range.end.len());
-        puts.chain(deletes).chain(ranges).map(|bytes| bytes as u64).sum()
+        let ranges = self
+            .delete_ranges
+            .iter()
+            .map(|(_, range)| range.start.len() + range.end.len());
+        puts.chain(deletes)
+            .chain(ranges)
+            .map(|bytes| bytes as u64)
+            .sum()
     }
 }
 
-/// Runs `wait`, which may wait for a stalled write, and gives the other tasks of this thread to another one meanwhile. It
-/// is tokio's function of this name, but for any thread: that one panics in a runtime with a single thread.
+/// Runs `wait`, which may wait for a stalled write, and gives the other tasks of this thread to
+/// another one meanwhile. It is tokio's function of this name, but for any thread: that one panics
+/// in a runtime with a single thread.
 pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
@@ -235,8 +259,9 @@ pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
 pub enum CacheLookup<T> {
     /// What a complete read would return, too.
     Hit(T),
-    /// The read has given up. This says nothing about the rows, and the same read may give up every time. A caller that
-    /// needs the rows must fall back to [`StateView::get`] or [`StateView::visit`].
+    /// The read has given up. This says nothing about the rows, and the same read may give up every
+    /// time. A caller that needs the rows must fall back to [`StateView::get`] or
+    /// [`StateView::visit`].
     Miss,
 }
 
@@ -246,7 +271,10 @@ impl<T> CacheLookup<T> {
     /// # Errors
     ///
     /// The error of `convert`.
-    pub fn try_map<U>(self, convert: impl FnOnce(T) -> Result<U, Error>) -> Result<CacheLookup<U>, Error> {
+    pub fn try_map<U>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, Error>,
+    ) -> Result<CacheLookup<U>, Error> {
         match self {
             CacheLookup::Hit(value) => convert(value).map(CacheLookup::Hit),
             CacheLookup::Miss => Ok(CacheLookup::Miss),
@@ -271,8 +299,8 @@ pub trait StateView: Send + Sync {
     ///
     /// The store cannot be read.
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// Gives the pairs of `range` to `take` in key order, until it returns `false`. Copies nothing, because values may
-    /// be large. `take` must not call the store.
+    /// Gives the pairs of `range` to `take` in key order, until it returns `false`. Copies nothing,
+    /// because values may be large. `take` must not call the store.
     ///
     /// # Errors
     ///
@@ -288,10 +316,16 @@ pub trait StateView: Send + Sync {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error>;
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error>;
 
-    /// About how many bytes the pairs of `range` take in the store. A snapshot of the store on disk reads no pair for
-    /// this: it gives their compressed size in its files, without what is not flushed.
+    /// About how many bytes the pairs of `range` take in the store. A snapshot of the store on disk
+    /// reads no pair for this: it gives their compressed size in its files, without what is not
+    /// flushed.
     ///
     /// # Errors
     ///
@@ -310,7 +344,12 @@ pub trait StateView: Send + Sync {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn scan(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         let mut pairs = Vec::new();
         if limit > 0 {
             self.visit(table, range, &mut |key, value| {
@@ -326,7 +365,12 @@ pub trait StateView: Send + Sync {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn keys(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<Bytes>, Error> {
+    fn keys(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, Error> {
         let mut keys = Vec::new();
         if limit > 0 {
             self.visit(table, range, &mut |key, _value| {
@@ -337,13 +381,19 @@ pub trait StateView: Send + Sync {
         Ok(keys)
     }
 
-    /// The keys of `range`, for a caller that deletes them one by one. `None`: there are more than `most`, or some are
-    /// damaged. The caller then deletes the range as a whole, which reads nothing.
+    /// The keys of `range`, for a caller that deletes them one by one. `None`: there are more than
+    /// `most`, or some are damaged. The caller then deletes the range as a whole, which reads
+    /// nothing.
     ///
     /// # Errors
     ///
     /// The store cannot be read, for another reason than damage.
-    fn few_keys(&self, table: StateTable, range: Range<Bytes>, most: usize) -> Result<Option<Vec<Bytes>>, Error> {
+    fn few_keys(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        most: usize,
+    ) -> Result<Option<Vec<Bytes>>, Error> {
         match self.keys(table, range, most.saturating_add(1)) {
             Ok(keys) => Ok(Some(keys).filter(|keys| keys.len() <= most)),
             Err(error) if error.is_damage() => Ok(None),
@@ -359,11 +409,16 @@ pub trait StateDb: StateView + 'static {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error>;
+    fn get_cached(
+        &self,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<CacheLookup<Option<Bytes>>, Error>;
     /// Scans like [`StateView::visit`], but gives up if that is not cheap.
     ///
-    /// It is a miss if the store needs more than `reach`. With any reach, it is a miss if the scan must pass many
-    /// tombstones, which stay until a compaction. `take` has then seen only the first pairs, or none.
+    /// It is a miss if the store needs more than `reach`. With any reach, it is a miss if the scan
+    /// must pass many tombstones, which stay until a compaction. `take` has then seen only the
+    /// first pairs, or none.
     ///
     /// # Errors
     ///
@@ -375,22 +430,25 @@ pub trait StateDb: StateView + 'static {
         reach: ScanReach,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error>;
-    /// Writes a batch atomically. It is visible at once and durable after the next [`StateDb::flush`].
+    /// Writes a batch atomically. It is visible at once and durable after the next
+    /// [`StateDb::flush`].
     ///
-    /// An async task may call this. While the store stalls its writes, the call waits, but the other tasks go on.
+    /// An async task may call this. While the store stalls its writes, the call waits, but the
+    /// other tasks go on.
     ///
     /// # Errors
     ///
     /// [`Error::Io`]: the store has refused the batch.
     fn write(&self, batch: StateBatch) -> Result<(), Error>;
-    /// Makes everything durable that was written before the call, in all tables as of one moment. After a failure the
-    /// process must end, as for [`LogDb::commit`].
+    /// Makes everything durable that was written before the call, in all tables as of one moment.
+    /// After a failure the process must end, as for [`LogDb::commit`].
     ///
     /// # Errors
     ///
     /// [`Error::Io`]: the files could not be written or synced.
     fn flush(&self) -> Result<(), Error>;
-    /// Gives the disk of trimmed events back, if there are many. It belongs after a flush, and may block for seconds.
+    /// Gives the disk of trimmed events back, if there are many. It belongs after a flush, and may
+    /// block for seconds.
     fn reclaim(&self) {}
     /// As [`LogDb::next_compaction_bytes`].
     fn next_compaction_bytes(&self) -> u64 {
@@ -398,37 +456,45 @@ pub trait StateDb: StateView + 'static {
     }
     /// As [`LogDb::pause_compactions`].
     fn pause_compactions(&self, _is_paused: bool) {}
-    /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as [`LogDb::compact`].
+    /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as
+    /// [`LogDb::compact`].
     fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
-    /// Records whether the node's data has known damage. The mark survives a restart. A marked store compacts nothing,
-    /// because RocksDB refuses all writes once a compaction has met damage. It may block.
+    /// Records whether the node's data has known damage. The mark survives a restart. A marked
+    /// store compacts nothing, because RocksDB refuses all writes once a compaction has met damage.
+    /// It may block.
     fn mark_damaged(&self, _is_damaged: bool) {}
     /// Whether the store has that mark, or a read of this process has met damage.
     fn is_damaged(&self) -> bool {
         false
     }
-    /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this number. It is an upper
-    /// bound, because the store may have written some of them to disk by itself.
+    /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this
+    /// number. It is an upper bound, because the store may have written some of them to disk by
+    /// itself.
     fn unflushed_bytes(&self) -> u64;
-    /// Sets the clock of each replica at the last flush. Values that expired more than an hour before the clock of their
-    /// replica cannot be seen any more, whatever is applied next or again, so a compaction may remove them. Before the first
-    /// call no value is removed.
+    /// Sets the clock of each replica at the last flush. Values that expired more than an hour
+    /// before the clock of their replica cannot be seen any more, whatever is applied next or
+    /// again, so a compaction may remove them. Before the first call no value is removed.
     fn set_clocks(&self, clocks: Vec<ReplicaClock>);
-    /// A consistent view that later writes do not change. Rows that expired over an hour ago may still disappear from
-    /// it.
+    /// A consistent view that later writes do not change. Rows that expired over an hour ago may
+    /// still disappear from it.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn view(&self) -> Result<Box<dyn StateView>, Error>;
-    /// Loads many pairs, such as those of a snapshot. Their keys must rise strictly. This is not atomic: the caller
-    /// loads them under an unused row prefix, flushes, and then switches to that prefix.
+    /// Loads many pairs, such as those of a snapshot. Their keys must rise strictly. This is not
+    /// atomic: the caller loads them under an unused row prefix, flushes, and then switches to that
+    /// prefix.
     ///
     /// # Errors
     ///
-    /// The first error of `pairs`; [`Error::Corrupt`] if the keys do not rise; [`Error::Io`] if the files cannot be
-    /// written. Some pairs may be loaded then.
-    fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error>;
+    /// The first error of `pairs`; [`Error::Corrupt`] if the keys do not rise; [`Error::Io`] if the
+    /// files cannot be written. Some pairs may be loaded then.
+    fn ingest(
+        &self,
+        table: StateTable,
+        pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
+    ) -> Result<(), Error>;
     /// As [`LogDb::verify`].
     ///
     /// # Errors
@@ -448,7 +514,7 @@ pub struct StorePair {
     pub marks: Arc<dyn MarkDb>,
     /// The applied rows of all groups. They are durable after a flush.
     pub state: Arc<dyn StateDb>,
-    /// Whether both stores have the same pairing id. If not, one of them was replaced, and every replica of this node
-    /// is quarantined.
+    /// Whether both stores have the same pairing id. If not, one of them was replaced, and every
+    /// replica of this node is quarantined.
     pub paired: bool,
 }

@@ -1,5 +1,6 @@
-//! Errors of the storage. Almost all are fatal: if a store cannot write or cannot read its own data, no caller can
-//! continue. Only a directory that another process uses is a problem that the operator can solve.
+//! Errors of the storage. Almost all are fatal: if a store cannot write or cannot read its own
+//! data, no caller can continue. Only a directory that another process uses is a problem that the
+//! operator can solve.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ const MOST_NAMED: usize = 100;
 
 static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Whether this is the first error with this text. Callers may read a damaged place again and again.
+/// Whether this is the first error with this text. Callers may read a damaged place again and
+/// again.
 fn is_new(text: &str) -> bool {
     let mut named = NAMED.lock();
     named.len() < MOST_NAMED && named.insert(text.to_owned())
@@ -19,7 +21,9 @@ fn is_new(text: &str) -> bool {
 
 /// Whether RocksDB has found a damaged file. Its error names the file and the place in it.
 fn is_corruption(source: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
-    source.downcast_ref::<rocksdb::Error>().is_some_and(|error| error.kind() == rocksdb::ErrorKind::Corruption)
+    source
+        .downcast_ref::<rocksdb::Error>()
+        .is_some_and(|error| error.kind() == rocksdb::ErrorKind::Corruption)
 }
 
 /// How many damaged places this process has found.
@@ -74,7 +78,10 @@ pub enum Error {
 
 impl Error {
     /// Names a damaged file in the log, because callers may show only that something has failed.
-    pub(crate) fn io(action: &'static str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+    pub(crate) fn io(
+        action: &'static str,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Self {
         let source = source.into();
         let text = source.to_string();
         if is_corruption(&*source) && is_new(&text) {
@@ -84,11 +91,17 @@ impl Error {
     }
 
     pub(crate) fn corrupt(what: &'static str, why: impl Into<String>) -> Self {
-        Error::Corrupt { what, why: why.into() }
+        Error::Corrupt {
+            what,
+            why: why.into(),
+        }
     }
 
     pub(crate) fn newer(what: &'static str, why: impl Into<String>) -> Self {
-        Error::Newer { what, why: why.into() }
+        Error::Newer {
+            what,
+            why: why.into(),
+        }
     }
 
     /// Whether data on disk has changed since it was written.
@@ -103,7 +116,9 @@ impl Error {
     /// `Rejected` for a directory that is in use; else `Fatal`.
     pub fn class(&self) -> ErrorClass {
         match self {
-            Error::Io { .. } | Error::Corrupt { .. } | Error::Newer { .. } | Error::Stopped => ErrorClass::Fatal,
+            Error::Io { .. } | Error::Corrupt { .. } | Error::Newer { .. } | Error::Stopped => {
+                ErrorClass::Fatal
+            }
             Error::Locked { .. } => ErrorClass::Rejected,
         }
     }

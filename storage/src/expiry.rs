@@ -1,9 +1,11 @@
-//! Decides which expired rows a compaction may remove: those that no command and no read can see any more.
+//! Decides which expired rows a compaction may remove: those that no command and no read can see
+//! any more.
 //!
-//! Each replica compacts at other times, but the result of a command may depend on which rows are visible. So a row is
-//! removed only if it has been expired for long for every command that this replica may still apply. Commands since the
-//! last flush may be applied again, so the filter uses the clock that the log had reached at that flush. The wall clock
-//! must agree. It protects against a log with a wrong clock, which the next claim corrects.
+//! Each replica compacts at other times, but the result of a command may depend on which rows are
+//! visible. So a row is removed only if it has been expired for long for every command that this
+//! replica may still apply. Commands since the last flush may be applied again, so the filter uses
+//! the clock that the log had reached at that flush. The wall clock must agree. It protects against
+//! a log with a wrong clock, which the next claim corrects.
 //!
 //! See the page "Compaction Filter" of RocksDB's wiki.
 
@@ -27,11 +29,15 @@ pub struct ExpiryFilter {
 impl ExpiryFilter {
     pub fn new(wall_clock: Arc<AtomicI64>) -> Self {
         let swept_at = AtomicI64::new(wall_clock.load(Ordering::Relaxed));
-        Self { wall_clock, swept_at, log_clocks: RwLock::default() }
+        Self {
+            wall_clock,
+            swept_at,
+            log_clocks: RwLock::default(),
+        }
     }
 
-    /// Whether the caller should pass all rows through the filter. That writes the whole store, so it is true only once
-    /// an hour.
+    /// Whether the caller should pass all rows through the filter. That writes the whole store, so
+    /// it is true only once an hour.
     pub fn begin_sweep(&self) -> bool {
         let now = self.wall_clock.load(Ordering::Relaxed);
         let is_due = now.abs_diff(self.swept_at.load(Ordering::Relaxed)) >= GRACE.unsigned_abs();
@@ -45,18 +51,29 @@ impl ExpiryFilter {
         *self.log_clocks.write() = clocks;
     }
 
-    /// Whether the row may be removed. A row that cannot be decoded is kept, so that a reader gets the error.
+    /// Whether the row may be removed. A row that cannot be decoded is kept, so that a reader gets
+    /// the error.
     pub fn is_over(&self, key: &[u8], row: &[u8]) -> bool {
-        let Ok(Some(at)) = codec::state_value_expiry(row) else { return false };
+        let Ok(Some(at)) = codec::state_value_expiry(row) else {
+            return false;
+        };
         let is_past = |clock: i64| at.as_micros() < clock.saturating_sub(GRACE);
         if !is_past(self.wall_clock.load(Ordering::Relaxed)) {
             return false;
         }
-        let Ok((row_prefix, actor, _)) = keyspace::parse_actor_state(key) else { return false };
+        let Ok((row_prefix, actor, _)) = keyspace::parse_actor_state(key) else {
+            return false;
+        };
         // The halves of a split share a prefix, and the clock of an idle one stands still.
         let has_row = |clock: &&ReplicaClock| {
             clock.row_prefix == row_prefix && clock.range.is_none_or(|range| range.contains(&actor))
         };
-        self.log_clocks.read().iter().filter(has_row).map(|clock| clock.at.as_micros()).min().is_some_and(is_past)
+        self.log_clocks
+            .read()
+            .iter()
+            .filter(has_row)
+            .map(|clock| clock.at.as_micros())
+            .min()
+            .is_some_and(is_past)
     }
 }

@@ -1,5 +1,5 @@
-//! All keys of both stores. `order` defines how the parts of a key become bytes. In short: numbers sort by value, each
-//! text has an end mark, and no separator is used that could be part of a text.
+//! All keys of both stores. `order` defines how the parts of a key become bytes. In short: numbers
+//! sort by value, each text has an end mark, and no separator is used that could be part of a text.
 //!
 //! | store, table | key | row |
 //! |---|---|---|
@@ -26,13 +26,15 @@
 //! | | 0, 6, group u32, row prefix | a replica that a split has made, and that the node has not opened yet |
 //! | | 0, 7, row prefix, row prefix | a replica has stopped using the first of these prefixes, which is to be swept |
 //!
-//! A *row prefix* is a number that separates the rows of one replica from all others. It is local to this node and
-//! never used twice on it. A received snapshot is loaded under an unused row prefix, and then the group's pointer row
-//! is changed to that prefix. Row prefix 0 is for rows of the node itself and not for replicas. All rows of a row
-//! prefix in one table are one key range. So are the rows of an actor type, of all ids of a type with a common
-//! beginning, and of one actor.
+//! A *row prefix* is a number that separates the rows of one replica from all others. It is local
+//! to this node and never used twice on it. A received snapshot is loaded under an unused row
+//! prefix, and then the group's pointer row is changed to that prefix. Row prefix 0 is for rows of
+//! the node itself and not for replicas. All rows of a row prefix in one table are one key range.
+//! So are the rows of an actor type, of all ids of a type with a common beginning, and of one
+//! actor.
 //!
-//! After a split, both halves keep their values and reminders under the same row prefix, and only their system rows apart.
+//! After a split, both halves keep their values and reminders under the same row prefix, and only
+//! their system rows apart.
 //!
 //! A change of any of these bytes changes the disk format. The tests compare the exact bytes.
 
@@ -149,8 +151,8 @@ pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
     }
 }
 
-/// The beginning of the node's own keys. It is longer than the key of a slot and above all groups, so the two cannot be
-/// confused.
+/// The beginning of the node's own keys. It is longer than the key of a slot and above all groups,
+/// so the two cannot be confused.
 const LOG_NODE: &[u8] = b"\xFF\xFF\xFF\xFFnode/";
 
 /// The pairing id of the two stores. The state store has it under [`state_pairing`].
@@ -185,7 +187,8 @@ pub fn join_prefix(row_prefix: u64, key: &[u8]) -> Bytes {
     under_prefix(row_prefix).tail(key).finish()
 }
 
-/// All row prefixes that have a row in any table, without the node's own. Needs one read per row prefix and table.
+/// All row prefixes that have a row in any table, without the node's own. Needs one read per row
+/// prefix and table.
 ///
 /// # Errors
 ///
@@ -208,7 +211,10 @@ pub fn row_prefixes(view: &(impl StateView + ?Sized)) -> Result<BTreeSet<u64>, E
 
 /// One value of an actor, in [`StateTable::State`].
 pub fn actor_state(row_prefix: u64, actor: &ActorKey, key: &str) -> Bytes {
-    under_prefix(row_prefix).actor(actor).tail(key.as_bytes()).finish()
+    under_prefix(row_prefix)
+        .actor(actor)
+        .tail(key.as_bytes())
+        .finish()
 }
 
 /// The inverse of [`actor_state`].
@@ -232,8 +238,17 @@ pub fn actor_keys_range(row_prefix: u64, actor: &ActorKey, keys: &Range<String>)
 }
 
 /// All values of the actors of a type whose id starts with `id_prefix`, sorted by id.
-pub fn type_range(row_prefix: u64, namespace: &str, actor_type: &str, id_prefix: &str) -> Range<Bytes> {
-    under_prefix(row_prefix).text(namespace).text(actor_type).text_prefix(id_prefix).range()
+pub fn type_range(
+    row_prefix: u64,
+    namespace: &str,
+    actor_type: &str,
+    id_prefix: &str,
+) -> Range<Bytes> {
+    under_prefix(row_prefix)
+        .text(namespace)
+        .text(actor_type)
+        .text_prefix(id_prefix)
+        .range()
 }
 
 /// All values of the actors of a namespace, sorted by type and id.
@@ -245,7 +260,11 @@ pub fn namespace_range(row_prefix: u64, namespace: &str) -> Range<Bytes> {
 
 /// One reminder of an actor, in [`StateTable::Reminder`].
 pub fn reminder(row_prefix: u64, actor: &ActorKey, name: &str) -> Bytes {
-    under_prefix(row_prefix).u8(REMINDER).actor(actor).tail(name.as_bytes()).finish()
+    under_prefix(row_prefix)
+        .u8(REMINDER)
+        .actor(actor)
+        .tail(name.as_bytes())
+        .finish()
 }
 
 /// The inverse of [`reminder`].
@@ -260,7 +279,8 @@ pub fn parse_reminder(key: &[u8]) -> Result<(u64, ActorKey, String), Error> {
     Ok((row_prefix, key.actor()?, key.tail_text()?))
 }
 
-/// Whether a key of [`StateTable::Reminder`] is that of a reminder, and not of the index of due times.
+/// Whether a key of [`StateTable::Reminder`] is that of a reminder, and not of the index of due
+/// times.
 pub fn is_reminder(key: &[u8]) -> bool {
     split_prefix(key).is_ok_and(|(_, rest)| rest.first() == Some(&REMINDER))
 }
@@ -276,18 +296,36 @@ pub fn actor_reminders_range(row_prefix: u64, actor: &ActorKey) -> Range<Bytes> 
 }
 
 /// All reminders of the actors of a type whose id starts with `id_prefix`, sorted by id.
-pub fn type_reminders_range(row_prefix: u64, namespace: &str, actor_type: &str, id_prefix: &str) -> Range<Bytes> {
-    under_prefix(row_prefix).u8(REMINDER).text(namespace).text(actor_type).text_prefix(id_prefix).range()
+pub fn type_reminders_range(
+    row_prefix: u64,
+    namespace: &str,
+    actor_type: &str,
+    id_prefix: &str,
+) -> Range<Bytes> {
+    under_prefix(row_prefix)
+        .u8(REMINDER)
+        .text(namespace)
+        .text(actor_type)
+        .text_prefix(id_prefix)
+        .range()
 }
 
 /// All reminders of the actors of a namespace, sorted by type and id.
 pub fn namespace_reminders_range(row_prefix: u64, namespace: &str) -> Range<Bytes> {
-    under_prefix(row_prefix).u8(REMINDER).text(namespace).range()
+    under_prefix(row_prefix)
+        .u8(REMINDER)
+        .text(namespace)
+        .range()
 }
 
 /// The key of a reminder in the index of due times.
 pub fn due(row_prefix: u64, at: Timestamp, actor: &ActorKey, name: &str) -> Bytes {
-    under_prefix(row_prefix).u8(DUE).time(at).actor(actor).tail(name.as_bytes()).finish()
+    under_prefix(row_prefix)
+        .u8(DUE)
+        .time(at)
+        .actor(actor)
+        .tail(name.as_bytes())
+        .finish()
 }
 
 /// The inverse of [`due`].
@@ -307,7 +345,8 @@ pub fn due_all(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DUE).range()
 }
 
-/// The actor of a value, a reminder or an entry of the index of due times, and the range of its rows around this key.
+/// The actor of a value, a reminder or an entry of the index of due times, and the range of its
+/// rows around this key.
 ///
 /// # Errors
 ///
@@ -386,20 +425,34 @@ pub fn counter(row_prefix: u64, counter: RowCounter) -> Bytes {
 /// The last write of an actor in a generation. A repeated write is answered with its outcome.
 pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
     match generation {
-        0 => under_prefix(row_prefix).u8(LAST_WRITE).actor(actor).finish(),
-        _ => under_prefix(row_prefix).u8(LATER_WRITE).u64(generation).actor(actor).finish(),
+        0 => under_prefix(row_prefix)
+            .u8(LAST_WRITE)
+            .actor(actor)
+            .finish(),
+        _ => under_prefix(row_prefix)
+            .u8(LATER_WRITE)
+            .u64(generation)
+            .actor(actor)
+            .finish(),
     }
 }
 
 /// The ranges of all last writes of generation 0, and of the other generations before `generation`.
 pub fn last_writes_before(row_prefix: u64, generation: u64) -> [Range<Bytes>; 2] {
     let later = || under_prefix(row_prefix).u8(LATER_WRITE);
-    [under_prefix(row_prefix).u8(LAST_WRITE).range(), later().finish()..later().u64(generation).finish()]
+    [
+        under_prefix(row_prefix).u8(LAST_WRITE).range(),
+        later().finish()..later().u64(generation).finish(),
+    ]
 }
 
 /// A firing that was given up by its failure policy. The oldest sorts first.
 pub fn dropped(row_prefix: u64, index: u64, position: u32) -> Bytes {
-    under_prefix(row_prefix).u8(DROPPED).u64(index).u32(position).finish()
+    under_prefix(row_prefix)
+        .u8(DROPPED)
+        .u64(index)
+        .u32(position)
+        .finish()
 }
 
 /// All firings that were given up, the oldest first.
@@ -409,7 +462,11 @@ pub fn dropped_range(row_prefix: u64) -> Range<Bytes> {
 
 /// The record of a write that the owner of this epoch holds in memory.
 pub fn intent(row_prefix: u64, epoch: u64, number: u64) -> Bytes {
-    under_prefix(row_prefix).u8(INTENT).u64(epoch).u64(number).finish()
+    under_prefix(row_prefix)
+        .u8(INTENT)
+        .u64(epoch)
+        .u64(number)
+        .finish()
 }
 
 /// The inverse of [`intent`].
@@ -427,7 +484,11 @@ pub fn parse_intent(key: &[u8]) -> Result<(u64, u64, u64), Error> {
 
 /// A row of the meta group. Its state machine defines `table` and `row`.
 pub fn meta_row(row_prefix: u64, table: u8, row: &[u8]) -> Bytes {
-    under_prefix(row_prefix).u8(META_ROW).u8(table).tail(row).finish()
+    under_prefix(row_prefix)
+        .u8(META_ROW)
+        .u8(table)
+        .tail(row)
+        .finish()
 }
 
 /// The inverse of [`meta_row`].
@@ -461,12 +522,18 @@ pub fn registry_range(row_prefix: u64, prefix: &[u8]) -> Range<Bytes> {
 
 /// The outcome of a command of the registry.
 pub fn outcome(row_prefix: u64, id: u128) -> Bytes {
-    under_prefix(row_prefix).u8(OUTCOME).tail(&id.to_be_bytes()).finish()
+    under_prefix(row_prefix)
+        .u8(OUTCOME)
+        .tail(&id.to_be_bytes())
+        .finish()
 }
 
 /// The id of the command that was applied at this log index.
 pub fn outcome_order(row_prefix: u64, index: u64) -> Bytes {
-    under_prefix(row_prefix).u8(OUTCOME_ORDER).u64(index).finish()
+    under_prefix(row_prefix)
+        .u8(OUTCOME_ORDER)
+        .u64(index)
+        .finish()
 }
 
 /// The ids of the commands that were applied before this log index.
@@ -478,7 +545,10 @@ pub fn outcomes_before(row_prefix: u64, index: u64) -> Range<Bytes> {
 
 /// The key under which the row prefix of a group is stored.
 pub fn pointer(group: GroupId) -> Bytes {
-    under_prefix(NODE).u8(NODE_POINTER).u32(group.to_u32()).finish()
+    under_prefix(NODE)
+        .u8(NODE_POINTER)
+        .u32(group.to_u32())
+        .finish()
 }
 
 /// The inverse of [`pointer()`].
@@ -490,7 +560,12 @@ pub fn parse_pointer(key: &[u8]) -> Result<GroupId, Error> {
     let mut key = KeyParser::new("group pointer key", key);
     match key.u64()? {
         NODE => key.tag(NODE_POINTER)?,
-        row_prefix => return Err(Error::corrupt("group pointer key", format!("row prefix {row_prefix}"))),
+        row_prefix => {
+            return Err(Error::corrupt(
+                "group pointer key",
+                format!("row prefix {row_prefix}"),
+            ));
+        }
     }
     let group = GroupId::from_u32(key.u32()?);
     key.end().map(|()| group)
@@ -501,9 +576,14 @@ pub fn pointers_range() -> Range<Bytes> {
     under_prefix(NODE).u8(NODE_POINTER).range()
 }
 
-/// The record of a replica that a split has made, until the node opens it. `row_prefix` is that of its system rows.
+/// The record of a replica that a split has made, until the node opens it. `row_prefix` is that of
+/// its system rows.
 pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
-    under_prefix(NODE).u8(NODE_FORK).u32(group.to_u32()).u64(row_prefix).finish()
+    under_prefix(NODE)
+        .u8(NODE_FORK)
+        .u32(group.to_u32())
+        .u64(row_prefix)
+        .finish()
 }
 
 /// The group of a key of [`fork`].
@@ -523,9 +603,14 @@ pub fn forks_range() -> Range<Bytes> {
     under_prefix(NODE).u8(NODE_FORK).range()
 }
 
-/// Says that the replica with its system rows under `system_prefix` has left rows under `row_prefix`.
+/// Says that the replica with its system rows under `system_prefix` has left rows under
+/// `row_prefix`.
 pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
-    under_prefix(NODE).u8(NODE_SWEEP).u64(row_prefix).u64(system_prefix).finish()
+    under_prefix(NODE)
+        .u8(NODE_SWEEP)
+        .u64(row_prefix)
+        .u64(system_prefix)
+        .finish()
 }
 
 /// The `row_prefix` of a key of [`sweep`].

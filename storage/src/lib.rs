@@ -1,17 +1,20 @@
-//! The storage of a node: two RocksDB stores, and the thread that commits to the log. Only this crate uses RocksDB.
+//! The storage of a node: two RocksDB stores, and the thread that commits to the log. Only this
+//! crate uses RocksDB.
 //!
-//! The **log** store is synced. Votes, entries and truncations of all groups are written in order, with one sync per
-//! batch ([`LogWriter`]). The **state** store has no write-ahead log of its own: after a crash, writes that were not
-//! flushed are replayed from the log. They are two RocksDB instances, because in a single instance state writes would
-//! wait behind synced log writes in RocksDB's write queue. We measured that this is 2 to 8 times slower.
+//! The **log** store is synced. Votes, entries and truncations of all groups are written in order,
+//! with one sync per batch ([`LogWriter`]). The **state** store has no write-ahead log of its own:
+//! after a crash, writes that were not flushed are replayed from the log. They are two RocksDB
+//! instances, because in a single instance state writes would wait behind synced log writes in
+//! RocksDB's write queue. We measured that this is 2 to 8 times slower.
 //!
-//! A node calls [`open`] and gets a [`StorePair`]: a [`LogDb`] and a [`StateDb`]. Tests get the same pair from a
-//! [`MemoryDisk`], which can simulate crashes; one suite checks that both have the same guarantees. [`keyspace`] builds
-//! all keys, and [`codec`] adds a version byte to all values. [`DiskPlan`] says how much of a disk the stores need.
+//! A node calls [`open`] and gets a [`StorePair`]: a [`LogDb`] and a [`StateDb`]. Tests get the
+//! same pair from a [`MemoryDisk`], which can simulate crashes; one suite checks that both have the
+//! same guarantees. [`keyspace`] builds all keys, and [`codec`] adds a version byte to all values.
+//! [`DiskPlan`] says how much of a disk the stores need.
 //!
-//! Under load the log writer waits for a few sync times, to gather writes of several groups (`writer/gather.rs`). A
-//! single writer never waits. The write-ahead log has zeros after its end, so that a sync need not store a new length
-//! of the file (`rocks/preallocation.rs`).
+//! Under load the log writer waits for a few sync times, to gather writes of several groups
+//! (`writer/gather.rs`). A single writer never waits. The write-ahead log has zeros after its end,
+//! so that a sync need not store a new length of the file (`rocks/preallocation.rs`).
 //!
 //! # On disk
 //!
@@ -46,14 +49,16 @@ mod writer;
 pub use codec::{NoPrevious, VersionedRecord};
 pub use disk_plan::{CompactionRoom, DiskPlan};
 pub use engine::{
-    CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, ScanReach, StateBatch,
-    StateDb, StateTable, StateView, StorePair, block_in_place,
+    CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock,
+    ScanReach, StateBatch, StateDb, StateTable, StateView, StorePair, block_in_place,
 };
 pub use error::{Error, damaged_places, forget_damaged_places};
 pub use memory::{CommitFault, DiskFault, FaultPlan, LogCheckpoint, MemoryDisk, StoreChances};
 pub use rocks::{MARK_FILE, OpenOptions, clear, is_made, is_outdated, open};
 pub use sync_times::SyncTimes;
-pub use writer::{CommitBatch, CommitCallback, LogCommitter, LogWriter, OnFatal, WriterConfig, WriterStats};
+pub use writer::{
+    CommitBatch, CommitCallback, LogCommitter, LogWriter, OnFatal, WriterConfig, WriterStats,
+};
 
 #[cfg(test)]
 extern crate self as callboard_storage;

@@ -1,17 +1,19 @@
 //! An in-memory engine that can simulate crashes, for tests.
 //!
-//! [`MemoryDisk`] is the disk of one machine. It outlives the stores that are opened on it, like a disk outlives a
-//! process. It keeps the written state and the flushed state separately. [`MemoryDisk::crash`] discards everything that
-//! was not flushed. It also invalidates all open stores, so a task of the crashed process that still runs can neither
-//! read nor write. Each commit of the log is durable at once. [`MemoryDisk::hold_commits`] delays commits, so that a
-//! test can crash between submission and commit. A [`CommitFault`] makes a chosen commit fail.
+//! [`MemoryDisk`] is the disk of one machine. It outlives the stores that are opened on it, like a
+//! disk outlives a process. It keeps the written state and the flushed state separately.
+//! [`MemoryDisk::crash`] discards everything that was not flushed. It also invalidates all open
+//! stores, so a task of the crashed process that still runs can neither read nor write. Each commit
+//! of the log is durable at once. [`MemoryDisk::hold_commits`] delays commits, so that a test can
+//! crash between submission and commit. A [`CommitFault`] makes a chosen commit fail.
 //! [`MemoryDisk::kill`] differs from a crash only in that it keeps the marks that were not synced.
 //!
-//! By default the state store is predictable: each read hits, and only a flush makes a write durable. RocksDB is not.
-//! [`MemoryDisk::randomize`] adds the outcomes of a healthy RocksDB, and [`MemoryDisk::set_fault`] those of a failing disk.
+//! By default the state store is predictable: each read hits, and only a flush makes a write
+//! durable. RocksDB is not. [`MemoryDisk::randomize`] adds the outcomes of a healthy RocksDB, and
+//! [`MemoryDisk::set_fault`] those of a failing disk.
 //!
-//! This engine has no memory limit, no write stalls, and no partly written batches. A stall changes no result. Batches
-//! of RocksDB are atomic, and the tests of `rocks` check that.
+//! This engine has no memory limit, no write stalls, and no partly written batches. A stall changes
+//! no result. Batches of RocksDB are atomic, and the tests of `rocks` check that.
 
 mod chances;
 mod faults;
@@ -31,11 +33,12 @@ pub use self::faults::DiskFault;
 use self::faults::DiskHealth;
 use crate::expiry::ExpiryFilter;
 use crate::{
-    CacheLookup, Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, ScanReach,
-    StateBatch, StateDb, StateTable, StateView, StorePair, keyspace,
+    CacheLookup, Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords,
+    ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace,
 };
 
-/// With [`MemoryDisk::randomize`], flushed rows take this many times less space than their keys and values.
+/// With [`MemoryDisk::randomize`], flushed rows take this many times less space than their keys and
+/// values.
 const COMPRESSION_RATIO: u64 = 3;
 
 /// A failure of a log commit.
@@ -124,8 +127,17 @@ impl MemoryDisk {
         let crashes = self.disk.data.lock().crashes;
         // This engine has no wall clock, so only the clocks of the logs keep an expired row.
         let expiry = ExpiryFilter::new(Arc::new(AtomicI64::new(i64::MAX)));
-        let handle = Arc::new(MemoryStores { disk: self.disk.clone(), crashes, expiry });
-        StorePair { log: handle.clone(), marks: handle.clone(), state: handle, paired: true }
+        let handle = Arc::new(MemoryStores {
+            disk: self.disk.clone(),
+            crashes,
+            expiry,
+        });
+        StorePair {
+            log: handle.clone(),
+            marks: handle.clone(),
+            state: handle,
+            paired: true,
+        }
     }
 
     /// Lets the state store do at random what a healthy RocksDB does: see [`StoreChances`].
@@ -143,13 +155,15 @@ impl MemoryDisk {
         self.disk.data.lock().health.fault()
     }
 
-    /// Simulates a power failure: data that was not synced or flushed is lost, and all open stores return errors.
+    /// Simulates a power failure: data that was not synced or flushed is lost, and all open stores
+    /// return errors.
     pub fn crash(&self) {
         self.disk.data.lock().crash();
         self.disk.changed.notify_all();
     }
 
-    /// Simulates `kill -9`: as [`MemoryDisk::crash`], but the operating system keeps the marks that were not synced.
+    /// Simulates `kill -9`: as [`MemoryDisk::crash`], but the operating system keeps the marks that
+    /// were not synced.
     pub fn kill(&self) {
         self.disk.data.lock().end_process();
         self.disk.changed.notify_all();
@@ -160,8 +174,8 @@ impl MemoryDisk {
         LogCheckpoint(self.disk.data.lock().log.clone())
     }
 
-    /// The log store loses its end: it has no commit after `point` any more. The marks and the flushed state stay. Call
-    /// this while no process uses the disk.
+    /// The log store loses its end: it has no commit after `point` any more. The marks and the
+    /// flushed state stay. Call this while no process uses the disk.
     pub fn lose_log_since(&self, point: &LogCheckpoint) {
         self.disk.data.lock().log = point.0.clone();
     }
@@ -171,8 +185,20 @@ impl MemoryDisk {
         let data = self.disk.data.lock();
         let (log, flushed) = (data.log.clone(), data.flushed.clone());
         let (marks, synced_marks) = (data.marks.clone(), data.marks.clone());
-        let copied = DiskData { log, marks, synced_marks, state: flushed.clone(), flushed, ..DiskData::default() };
-        Self { disk: Arc::new(DiskState { data: Mutex::new(copied), changed: Condvar::new() }) }
+        let copied = DiskData {
+            log,
+            marks,
+            synced_marks,
+            state: flushed.clone(),
+            flushed,
+            ..DiskData::default()
+        };
+        Self {
+            disk: Arc::new(DiskState {
+                data: Mutex::new(copied),
+                changed: Condvar::new(),
+            }),
+        }
     }
 
     /// Makes commits wait, with nothing on disk, until [`MemoryDisk::release_commits`] or a crash.
@@ -223,14 +249,17 @@ impl DiskData {
         self.choices.as_mut().is_some_and(RandomChoices::misses)
     }
 
-    /// Flushes and compacts, as RocksDB does when a write buffer is full. The caller of the write does not notice it.
+    /// Flushes and compacts, as RocksDB does when a write buffer is full. The caller of the write
+    /// does not notice it.
     fn work_in_background(&mut self, expiry: &ExpiryFilter) {
         if self.health.flush().is_err() {
             return;
         }
 
         if self.health.compact() {
-            self.state.table_mut(StateTable::State).retain(|key, row| !expiry.is_over(key, row));
+            self.state
+                .table_mut(StateTable::State)
+                .retain(|key, row| !expiry.is_over(key, row));
         }
         self.flushed = self.state.clone();
     }
@@ -240,13 +269,18 @@ impl DiskData {
             let log = self.log.entry(*group).or_default();
             match write {
                 LogWrite::Append { entries } => {
-                    log.entries.extend(entries.iter().map(|entry| (entry.index, entry.bytes.clone())));
+                    log.entries.extend(
+                        entries
+                            .iter()
+                            .map(|entry| (entry.index, entry.bytes.clone())),
+                    );
                 }
                 LogWrite::SetSlot { slot, bytes } => drop(log.slots.insert(*slot, bytes.clone())),
                 LogWrite::Truncate { from } => drop(log.entries.split_off(from)),
                 LogWrite::Purge { up_to, marker } => {
-                    log.entries =
-                        up_to.checked_add(1).map_or_else(BTreeMap::new, |first| log.entries.split_off(&first));
+                    log.entries = up_to
+                        .checked_add(1)
+                        .map_or_else(BTreeMap::new, |first| log.entries.split_off(&first));
                     log.slots.insert(LogSlot::Purged, marker.clone());
                 }
                 LogWrite::RemoveGroup => drop(self.log.remove(group)),
@@ -274,7 +308,10 @@ impl TableCopies {
 
     fn write(&mut self, batch: StateBatch) {
         for (table, range) in batch.delete_ranges {
-            let doomed: Vec<Bytes> = self.range(table, range).map(|(key, _)| key.clone()).collect();
+            let doomed: Vec<Bytes> = self
+                .range(table, range)
+                .map(|(key, _)| key.clone())
+                .collect();
             let rows = self.table_mut(table);
             doomed.iter().for_each(|key| drop(rows.remove(key)));
         }
@@ -287,13 +324,26 @@ impl TableCopies {
     }
 
     /// The rows of a range. An empty or inverted range has none.
-    fn range(&self, table: StateTable, range: Range<Bytes>) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> {
+    fn range(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+    ) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> {
         let end = range.end.max(range.start.clone());
-        self.table(table).range((Bound::Included(range.start), Bound::Excluded(end)))
+        self.table(table)
+            .range((Bound::Included(range.start), Bound::Excluded(end)))
     }
 
-    fn get(&self, health: &DiskHealth, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        if health.unreadable(table, &(Bytes::copy_from_slice(key)..keyspace::after(key))).is_some() {
+    fn get(
+        &self,
+        health: &DiskHealth,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, Error> {
+        if health
+            .unreadable(table, &(Bytes::copy_from_slice(key)..keyspace::after(key)))
+            .is_some()
+        {
             return Err(health.read_error());
         }
         Ok(self.table(table).get(key).cloned())
@@ -307,10 +357,18 @@ impl TableCopies {
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         let unreadable = health.unreadable(table, &range);
-        let end = unreadable.as_ref().map_or(range.end, |keys| keys.start.clone());
+        let end = unreadable
+            .as_ref()
+            .map_or(range.end, |keys| keys.start.clone());
 
-        let wants_more = self.range(table, range.start..end).all(|(key, value)| take(key, value));
-        if wants_more && unreadable.is_some() { Err(health.read_error()) } else { Ok(()) }
+        let wants_more = self
+            .range(table, range.start..end)
+            .all(|(key, value)| take(key, value));
+        if wants_more && unreadable.is_some() {
+            Err(health.read_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn scan_back(
@@ -321,16 +379,26 @@ impl TableCopies {
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
         let unreadable = health.unreadable(table, &range);
-        let start = unreadable.as_ref().map_or(range.start, |keys| keys.end.clone());
+        let start = unreadable
+            .as_ref()
+            .map_or(range.start, |keys| keys.end.clone());
 
         let rows = self.range(table, start..range.end).rev().take(limit);
-        let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
-        if rows.len() < limit && unreadable.is_some() { Err(health.read_error()) } else { Ok(rows) }
+        let rows: Vec<_> = rows
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        if rows.len() < limit && unreadable.is_some() {
+            Err(health.read_error())
+        } else {
+            Ok(rows)
+        }
     }
 
     /// The bytes of the keys and values in a range.
     fn bytes(&self, table: StateTable, range: Range<Bytes>) -> u64 {
-        self.range(table, range).map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        self.range(table, range)
+            .map(|(key, value)| (key.len() + value.len()) as u64)
+            .sum()
     }
 }
 
@@ -344,7 +412,11 @@ struct MemoryStores {
 impl MemoryStores {
     fn data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
         let data = self.disk.data.lock();
-        if data.crashes == self.crashes { Ok(data) } else { Err(crashed(action)) }
+        if data.crashes == self.crashes {
+            Ok(data)
+        } else {
+            Err(crashed(action))
+        }
     }
 
     fn readable_log(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
@@ -394,13 +466,24 @@ impl LogDb for MemoryStores {
         }
     }
 
-    fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error> {
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, Error> {
         let data = self.readable_log("read log entries")?;
         let mut found = Vec::new();
         let mut bytes = 0;
         let entries = data.log.get(&group).filter(|_| range.start < range.end);
-        for (&index, entry) in entries.into_iter().flat_map(|log| log.entries.range(range.clone())) {
-            found.push(LogEntry { index, bytes: entry.clone() });
+        for (&index, entry) in entries
+            .into_iter()
+            .flat_map(|log| log.entries.range(range.clone()))
+        {
+            found.push(LogEntry {
+                index,
+                bytes: entry.clone(),
+            });
             bytes += entry.len();
             if bytes >= max_bytes {
                 break;
@@ -411,13 +494,22 @@ impl LogDb for MemoryStores {
 
     fn last(&self, group: GroupId) -> Result<Option<LogEntry>, Error> {
         let data = self.readable_log("read the last log entry")?;
-        let last = data.log.get(&group).and_then(|log| log.entries.last_key_value());
-        Ok(last.map(|(&index, bytes)| LogEntry { index, bytes: bytes.clone() }))
+        let last = data
+            .log
+            .get(&group)
+            .and_then(|log| log.entries.last_key_value());
+        Ok(last.map(|(&index, bytes)| LogEntry {
+            index,
+            bytes: bytes.clone(),
+        }))
     }
 
     fn slot(&self, group: GroupId, slot: LogSlot) -> Result<Option<Bytes>, Error> {
         let data = self.readable_log("read a log slot")?;
-        Ok(data.log.get(&group).and_then(|log| log.slots.get(&slot).cloned()))
+        Ok(data
+            .log
+            .get(&group)
+            .and_then(|log| log.slots.get(&slot).cloned()))
     }
 
     fn groups(&self) -> Result<Vec<GroupId>, Error> {
@@ -472,14 +564,23 @@ impl StateView for MemoryStores {
         data.state.visit(&data.health, table, range, take)
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         let data = self.data("scan state")?;
         data.state.scan_back(&data.health, table, range, limit)
     }
 }
 
 impl StateDb for MemoryStores {
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+    fn get_cached(
+        &self,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<CacheLookup<Option<Bytes>>, Error> {
         if self.data("read state")?.misses() {
             return Ok(CacheLookup::Miss);
         }
@@ -493,7 +594,11 @@ impl StateDb for MemoryStores {
         _reach: ScanReach,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error> {
-        let gives_up_after = self.data("scan state")?.choices.as_mut().and_then(RandomChoices::rows_before_miss);
+        let gives_up_after = self
+            .data("scan state")?
+            .choices
+            .as_mut()
+            .and_then(RandomChoices::rows_before_miss);
         let Some(mut rows_left) = gives_up_after else {
             return self.visit(table, range, take).map(CacheLookup::Hit);
         };
@@ -556,11 +661,20 @@ impl StateDb for MemoryStores {
     fn view(&self) -> Result<Box<dyn StateView>, Error> {
         let data = self.data("take a view of the state")?;
         let files = data.choices.is_some().then(|| data.flushed.clone());
-        Ok(Box::new(MemoryView { rows: data.state.clone(), files, health: data.health.clone() }))
+        Ok(Box::new(MemoryView {
+            rows: data.state.clone(),
+            files,
+            health: data.health.clone(),
+        }))
     }
 
-    /// As in RocksDB, the pairs are durable at once. Earlier writes are flushed only if they overlap with them.
-    fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error> {
+    /// As in RocksDB, the pairs are durable at once. Earlier writes are flushed only if they
+    /// overlap with them.
+    fn ingest(
+        &self,
+        table: StateTable,
+        pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
+    ) -> Result<(), Error> {
         let mut batch = StateBatch::default();
         for pair in pairs {
             let (key, value) = pair?;
@@ -571,11 +685,17 @@ impl StateDb for MemoryStores {
         }
 
         let mut data = self.data("ingest state")?;
-        let Some(((_, first, _), (_, last, _))) = batch.puts.first().zip(batch.puts.last()) else { return Ok(()) };
+        let Some(((_, first, _), (_, last, _))) = batch.puts.first().zip(batch.puts.last()) else {
+            return Ok(());
+        };
         data.health.flush()?;
 
         let span = first.clone()..keyspace::after(last);
-        if data.state.range(table, span.clone()).ne(data.flushed.range(table, span)) {
+        if data
+            .state
+            .range(table, span.clone())
+            .ne(data.flushed.range(table, span))
+        {
             data.flushed = data.state.clone();
         }
         data.flushed.write(batch.clone());
@@ -589,7 +709,8 @@ impl StateDb for MemoryStores {
     }
 }
 
-/// A copy of the state. It stays valid after a crash, because it can only contain data that was read before.
+/// A copy of the state. It stays valid after a crash, because it can only contain data that was
+/// read before.
 struct MemoryView {
     rows: TableCopies,
     /// The flushed rows, if the store is randomized. Only they count for a size then.
@@ -611,7 +732,12 @@ impl StateView for MemoryView {
         self.rows.visit(&self.health, table, range, take)
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         self.rows.scan_back(&self.health, table, range, limit)
     }
 

@@ -1,16 +1,17 @@
 //! The stores on disk: two RocksDB instances in one data directory.
 //!
-//! `log/` and `state/` are the instances. `FORMAT` has the number of the disk format as text. It is read first, so that
-//! a directory of a newer program is rejected with a clear message and not with an error of RocksDB about an unknown
-//! column family. `LOCK` is locked as long as any handle exists, and has the pid of the process. `MARKS` says
-//! how far each log has come.
+//! `log/` and `state/` are the instances. `FORMAT` has the number of the disk format as text. It is
+//! read first, so that a directory of a newer program is rejected with a clear message and not with
+//! an error of RocksDB about an unknown column family. `LOCK` is locked as long as any handle
+//! exists, and has the pid of the process. `MARKS` says how far each log has come.
 //!
-//! Both instances have the same random **pairing id**, written when the directory is created. If the ids differ, one
-//! instance was replaced or lost. Then the state may lack writes that were applied according to the log, and
-//! [`StorePair::paired`] is false.
+//! Both instances have the same random **pairing id**, written when the directory is created. If
+//! the ids differ, one instance was replaced or lost. Then the state may lack writes that were
+//! applied according to the log, and [`StorePair::paired`] is false.
 //!
-//! Invariants: RocksDB is only called while the directory is locked, and nothing is created in a directory with an
-//! unknown format. This module does not repair data. A replica that cannot be trusted is rebuilt from its group.
+//! Invariants: RocksDB is only called while the directory is locked, and nothing is created in a
+//! directory with an unknown format. This module does not repair data. A replica that cannot be
+//! trusted is rebuilt from its group.
 
 use std::fmt;
 use std::path::Path;
@@ -42,21 +43,24 @@ use state::RocksState;
 /// Options for opening the stores.
 #[derive(Clone)]
 pub struct OpenOptions {
-    /// The node's wall clock in microseconds since 1970. The node updates it, and it is `i64::MIN` before the first
-    /// update. It only influences which expired rows a compaction removes. Reads never depend on it.
+    /// The node's wall clock in microseconds since 1970. The node updates it, and it is `i64::MIN`
+    /// before the first update. It only influences which expired rows a compaction removes. Reads
+    /// never depend on it.
     pub wall_clock: Arc<AtomicI64>,
     /// About how much memory both instances take together.
     pub memory_bytes: usize,
-    /// Threads for the flushes and compactions of the state store. It uses two at least, and fewer than this on a small disk.
+    /// Threads for the flushes and compactions of the state store. It uses two at least, and fewer
+    /// than this on a small disk.
     pub background_jobs: u8,
     /// Limits the size of flushes and compactions.
     pub disk: DiskPlan,
     /// The stores open as after [`StateDb::pause_compactions`].
     pub pauses_compactions: bool,
-    /// About how many files both instances keep open together. `None`: all, so that no read has to open one.
+    /// About how many files both instances keep open together. `None`: all, so that no read has to
+    /// open one.
     pub open_files: Option<usize>,
-    /// **Unsafe**: if false, a commit returns before it is on disk, and a power failure loses acknowledged writes.
-    /// Exists only so that a test can show that the sync is necessary.
+    /// **Unsafe**: if false, a commit returns before it is on disk, and a power failure loses
+    /// acknowledged writes. Exists only so that a test can show that the sync is necessary.
     #[doc(hidden)]
     pub sync: bool,
 }
@@ -77,7 +81,15 @@ impl Default for OpenOptions {
 
 impl fmt::Debug for OpenOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { wall_clock, memory_bytes, background_jobs, disk, pauses_compactions, open_files, sync } = self;
+        let Self {
+            wall_clock,
+            memory_bytes,
+            background_jobs,
+            disk,
+            pauses_compactions,
+            open_files,
+            sync,
+        } = self;
         f.debug_struct("OpenOptions")
             .field("wall_clock", wall_clock)
             .field("memory_bytes", memory_bytes)
@@ -94,9 +106,9 @@ impl fmt::Debug for OpenOptions {
 ///
 /// # Errors
 ///
-/// [`Error::Locked`]: another process uses the directory. [`Error::Corrupt`]: a file is damaged. [`Error::Newer`]: a
-/// newer program has written it. [`Error::Io`]: any other failure of the disk. Stores that do not belong together are
-/// no error: see [`StorePair::paired`].
+/// [`Error::Locked`]: another process uses the directory. [`Error::Corrupt`]: a file is damaged.
+/// [`Error::Newer`]: a newer program has written it. [`Error::Io`]: any other failure of the disk.
+/// Stores that do not belong together are no error: see [`StorePair::paired`].
 pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     let directory = Arc::new(LockedDirectory::claim(dir)?);
     if let Some(engine) = crate::simulated::engine() {
@@ -108,7 +120,11 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     for folder in [directory.log(), directory.state()] {
         wal::check_manifest(&folder)?;
     }
-    let marks = if options.sync { mark_file::open(dir)? } else { mark_file::without_marks(dir)? };
+    let marks = if options.sync {
+        mark_file::open(dir)?
+    } else {
+        mark_file::without_marks(dir)?
+    };
     let memory = StoreMemory::new(options.memory_bytes, options.disk);
     let log = RocksLog::open(directory.clone(), &memory, options)?;
     let state = RocksState::open(directory.clone(), &memory, options)?;
@@ -117,11 +133,16 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     if !paired {
         tracing::error!(dir = %dir.display(), "log store and state store do not belong together: one of them was replaced");
     }
-    Ok(StorePair { log: Arc::new(log), marks, state: Arc::new(state), paired })
+    Ok(StorePair {
+        log: Arc::new(log),
+        marks,
+        state: Arc::new(state),
+        paired,
+    })
 }
 
-/// Compares the pairing ids. If both stores are empty, writes a new id. They are also empty if their creation was
-/// interrupted.
+/// Compares the pairing ids. If both stores are empty, writes a new id. They are also empty if
+/// their creation was interrupted.
 fn pair(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
     let of_log = log.pairing()?;
     let of_state = state.get(StateTable::System, &keyspace::state_pairing())?;

@@ -1,6 +1,7 @@
 //! Where the simulation (`tests/sim`) puts its own disks below a node.
 //!
-//! A node never installs an engine. [`open`](crate::open) then opens RocksDB, and the log writer has a thread.
+//! A node never installs an engine. [`open`](crate::open) then opens RocksDB, and the log writer
+//! has a thread.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +18,11 @@ pub trait SimulatedEngine: Sync {
     ///
     /// As [`open`](crate::open).
     fn open(&self, dir: &Path) -> Result<StorePair, Error>;
-    /// Takes the place of the log writer's thread: the simulation decides when a batch begins and when it is synced.
+    /// Takes the place of the log writer's thread: the simulation decides when a batch begins and
+    /// when it is synced.
     fn drive(&self, committer: LogCommitter);
-    /// How many applied entries a log keeps, if it is to keep few. A short run then has purges and snapshots, too.
+    /// How many applied entries a log keeps, if it is to keep few. A short run then has purges and
+    /// snapshots, too.
     fn kept_entries(&self) -> Option<u64>;
 }
 
@@ -39,7 +42,9 @@ pub fn engine() -> Option<&'static dyn SimulatedEngine> {
 ///
 /// As [`LogWriter::start`].
 pub fn start_or_drive_writer(db: Arc<dyn LogDb>, config: WriterConfig) -> Result<LogWriter, Error> {
-    let Some(engine) = engine() else { return LogWriter::start(db, config) };
+    let Some(engine) = engine() else {
+        return LogWriter::start(db, config);
+    };
     let (writer, committer) = LogWriter::without_thread(db, config);
     engine.drive(committer);
     Ok(writer)

@@ -19,7 +19,8 @@ pub struct SyncTimes {
 }
 
 impl SyncTimes {
-    /// How slow the disk is now: by the latest finished sync, or by the running one if that has taken longer.
+    /// How slow the disk is now: by the latest finished sync, or by the running one if that has
+    /// taken longer.
     pub fn current(&self) -> Duration {
         self.latest.max(self.running.unwrap_or_default())
     }
@@ -41,7 +42,10 @@ impl SyncTimer {
 
     /// Returns how long the sync has taken.
     pub fn end(&mut self, now: Instant) -> Duration {
-        let took = self.began.take().map_or(Duration::ZERO, |began| now - began);
+        let took = self
+            .began
+            .take()
+            .map_or(Duration::ZERO, |began| now - began);
         self.latest = Some((now, took));
         match &mut self.windows[0] {
             Some((start, slowest)) if now - *start < WINDOW => *slowest = took.max(*slowest),
@@ -51,8 +55,15 @@ impl SyncTimer {
     }
 
     pub fn times(&self, now: Instant) -> SyncTimes {
-        let recent = self.windows.iter().flatten().filter(|(start, _)| now - *start < 2 * WINDOW);
-        let slowest = recent.map(|(_, slowest)| *slowest).max().unwrap_or_default();
+        let recent = self
+            .windows
+            .iter()
+            .flatten()
+            .filter(|(start, _)| now - *start < 2 * WINDOW);
+        let slowest = recent
+            .map(|(_, slowest)| *slowest)
+            .max()
+            .unwrap_or_default();
         SyncTimes {
             running: self.began.map(|began| now - began),
             slowest,
@@ -68,22 +79,38 @@ mod tests {
 
     #[test]
     fn a_sync_shows_while_it_runs_and_for_a_while_after() {
-        let (mut timer, start, seconds) = (SyncTimer::default(), Instant::now(), Duration::from_secs);
+        let (mut timer, start, seconds) =
+            (SyncTimer::default(), Instant::now(), Duration::from_secs);
         let at = |second| start + seconds(second);
         timer.begin(at(0));
-        assert_eq!(timer.times(at(70)), SyncTimes { running: Some(seconds(70)), ..SyncTimes::default() });
+        assert_eq!(
+            timer.times(at(70)),
+            SyncTimes {
+                running: Some(seconds(70)),
+                ..SyncTimes::default()
+            }
+        );
         assert_eq!(timer.end(at(70)), seconds(70));
         timer.begin(at(81));
         timer.end(at(82));
         let (latest, since_latest) = (seconds(1), Some(seconds(2)));
-        assert_eq!(timer.times(at(84)), SyncTimes { running: None, slowest: seconds(70), latest, since_latest });
+        assert_eq!(
+            timer.times(at(84)),
+            SyncTimes {
+                running: None,
+                slowest: seconds(70),
+                latest,
+                since_latest
+            }
+        );
         assert_eq!(timer.times(at(90)).slowest, seconds(1));
         assert_eq!(timer.times(at(102)).slowest, Duration::ZERO);
     }
 
     #[test]
     fn a_disk_is_slow_until_a_fast_sync_has_ended() {
-        // The finished syncs, and the age of the running one; then the current and the slowest sync. In milliseconds.
+        // The finished syncs, and the age of the running one; then the current and the slowest
+        // sync. In milliseconds.
         let cases: &[(&[u64], Option<u64>, u64, u64)] = &[
             (&[1_000], None, 1_000, 1_000),
             (&[1_000, 2], None, 2, 1_000),
@@ -103,7 +130,11 @@ mod tests {
                 now += millis(*age);
             }
             let times = timer.times(now);
-            assert_eq!((times.current(), times.slowest), (millis(*current), millis(*slowest)), "case {at}");
+            assert_eq!(
+                (times.current(), times.slowest),
+                (millis(*current), millis(*slowest)),
+                "case {at}"
+            );
         }
     }
 }

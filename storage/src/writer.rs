@@ -1,20 +1,22 @@
 //! The group-commit writer: one thread that writes and syncs for all groups of the node.
 //!
-//! A sync takes as long for one write as for a thousand. So the thread takes all writes that have arrived during the
-//! last sync, up to a limit, and commits them as one batch. Under load it waits for more first ([`GatherPolicy`]).
-//! Votes, truncations and purges use the same queue as appends, so no write overtakes another.
+//! A sync takes as long for one write as for a thousand. So the thread takes all writes that have
+//! arrived during the last sync, up to a limit, and commits them as one batch. Under load it waits
+//! for more first ([`GatherPolicy`]). Votes, truncations and purges use the same queue as appends,
+//! so no write overtakes another.
 //!
-//! **A failed commit ends the process.** This happens only here. After a failed sync it is unknown which data is on
-//! disk. A second sync may succeed although the data of the first one is lost. So the writer does not retry, does not
-//! write the rest of the queue, and calls no `done` before the process ends. A test passes its own [`OnFatal`], and
-//! then the writer rejects all later writes.
+//! **A failed commit ends the process.** This happens only here. After a failed sync it is unknown
+//! which data is on disk. A second sync may succeed although the data of the first one is lost. So
+//! the writer does not retry, does not write the rest of the queue, and calls no `done` before the
+//! process ends. A test passes its own [`OnFatal`], and then the writer rejects all later writes.
 //!
-//! Invariants: `done` is called exactly once per submission, and in the order of submission for writes that reach the
-//! disk. The bytes in the queue and in the current batch never exceed the limit. The writer has no priorities and does
-//! not interpret entries.
+//! Invariants: `done` is called exactly once per submission, and in the order of submission for
+//! writes that reach the disk. The bytes in the queue and in the current batch never exceed the
+//! limit. The writer has no priorities and does not interpret entries.
 //!
-//! Sources: for group commit, DeWitt et al., "Implementation Techniques for Main Memory Database Systems", 1984; for
-//! why a failed sync is not repeated, Rebello et al., "Can Applications Recover from fsync Failures?", 2020.
+//! Sources: for group commit, DeWitt et al., "Implementation Techniques for Main Memory Database
+//! Systems", 1984; for why a failed sync is not repeated, Rebello et al., "Can Applications Recover
+//! from fsync Failures?", 2020.
 
 mod gather;
 
@@ -43,7 +45,10 @@ pub struct WriterConfig {
 
 impl Default for WriterConfig {
     fn default() -> Self {
-        Self { max_queued_bytes: 64 << 20, max_batch_bytes: 2 << 20 }
+        Self {
+            max_queued_bytes: 64 << 20,
+            max_batch_bytes: 2 << 20,
+        }
     }
 }
 
@@ -65,15 +70,15 @@ pub struct WriterStats {
     pub sync_micros: u64,
 }
 
-/// Called on the writer's thread when the write is on disk, in the order of submission. Must be quick, because the next
-/// batch waits for it.
+/// Called on the writer's thread when the write is on disk, in the order of submission. Must be
+/// quick, because the next batch waits for it.
 pub type CommitCallback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// Called on the writer's thread with the error of a failed commit. The default does not return.
 pub type OnFatal = Box<dyn FnOnce(&Error) + Send>;
 
-/// Handle of the writer's thread. Clones share it. The thread ends with [`LogWriter::shutdown`], or after the last
-/// handle was dropped and the queue is written.
+/// Handle of the writer's thread. Clones share it. The thread ends with [`LogWriter::shutdown`], or
+/// after the last handle was dropped and the queue is written.
 #[derive(Clone)]
 pub struct LogWriter {
     shared: Arc<WriterShared>,
@@ -141,12 +146,17 @@ impl LogWriter {
         Self::start_with(db, config, Box::new(abort))
     }
 
-    /// Like [`LogWriter::start`], but a failed commit calls `on_fatal`. For tests, which must survive it.
+    /// Like [`LogWriter::start`], but a failed commit calls `on_fatal`. For tests, which must
+    /// survive it.
     ///
     /// # Errors
     ///
     /// [`Error::Io`]: the operating system has refused the thread.
-    pub fn start_with(db: Arc<dyn LogDb>, config: WriterConfig, on_fatal: OnFatal) -> Result<Self, Error> {
+    pub fn start_with(
+        db: Arc<dyn LogDb>,
+        config: WriterConfig,
+        on_fatal: OnFatal,
+    ) -> Result<Self, Error> {
         let (writer, committer) = Self::without_thread(db, config);
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
@@ -158,7 +168,9 @@ impl LogWriter {
 
     pub(crate) fn without_thread(db: Arc<dyn LogDb>, config: WriterConfig) -> (Self, LogCommitter) {
         // A permit counts a byte, and one call acquires at most u32::MAX of them.
-        let capacity = config.max_queued_bytes.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
+        let capacity = config
+            .max_queued_bytes
+            .clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         let (queue, jobs) = mpsc::channel();
         let shared = Arc::new(WriterShared {
             room: Arc::new(Semaphore::new(capacity)),
@@ -167,12 +179,18 @@ impl LogWriter {
             timer: Mutex::default(),
             thread: Mutex::new(None),
         });
-        let committer = LogCommitter { db, jobs, shared: shared.clone(), max_batch_bytes: config.max_batch_bytes };
+        let committer = LogCommitter {
+            db,
+            jobs,
+            shared: shared.clone(),
+            max_batch_bytes: config.max_batch_bytes,
+        };
         (Self { shared, queue }, committer)
     }
 
-    /// Queues a write after all earlier ones. Waits while the queue is full. `done` is always called exactly once. It
-    /// gets [`Error::Stopped`] if the writer has ended, or if this future is dropped before the write is queued.
+    /// Queues a write after all earlier ones. Waits while the queue is full. `done` is always
+    /// called exactly once. It gets [`Error::Stopped`] if the writer has ended, or if this future
+    /// is dropped before the write is queued.
     pub async fn submit(&self, group: GroupId, write: LogWrite, done: CommitCallback) {
         let answer = CommitAnswer(Some(done));
         let bytes = write.cost();
@@ -181,14 +199,21 @@ impl LogWriter {
             return;
         };
         // If the channel is closed, `send` returns the job. Dropping it calls `done` with an error.
-        drop(self.queue.send(WriterMessage::Job(WriteJob { group, write, bytes, answer, room })));
+        drop(self.queue.send(WriterMessage::Job(WriteJob {
+            group,
+            write,
+            bytes,
+            answer,
+            room,
+        })));
     }
 
     /// Like [`LogWriter::submit`], but waits until the write is on disk.
     ///
     /// # Errors
     ///
-    /// [`Error::Stopped`]: the writer has ended. If it ended by a failed commit, the write may be on disk.
+    /// [`Error::Stopped`]: the writer has ended. If it ended by a failed commit, the write may be
+    /// on disk.
     pub async fn write(&self, group: GroupId, write: LogWrite) -> Result<(), Error> {
         let (sender, outcome) = oneshot::channel();
         // If the caller has stopped waiting, the receiver is dropped. The write is done anyway.
@@ -199,7 +224,13 @@ impl LogWriter {
 
     /// Each counter is read by itself, so they may differ by one batch.
     pub fn stats(&self) -> WriterStats {
-        let Stats { syncs, writes, entries, bytes, sync_micros } = &self.shared.stats;
+        let Stats {
+            syncs,
+            writes,
+            entries,
+            bytes,
+            sync_micros,
+        } = &self.shared.stats;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         WriterStats {
             syncs: read(syncs),
@@ -215,8 +246,8 @@ impl LogWriter {
         self.shared.timer.lock().times(Instant::now())
     }
 
-    /// Accepts no more writes, writes the queue, calls the remaining `done`s and joins the thread. Blocks. Further
-    /// calls return at once. Must not be called from a `done`.
+    /// Accepts no more writes, writes the queue, calls the remaining `done`s and joins the thread.
+    /// Blocks. Further calls return at once. Must not be called from a `done`.
     pub fn shutdown(&self) {
         self.shared.room.close();
         // If the channel is closed, the thread has already ended.
@@ -230,7 +261,8 @@ impl LogWriter {
     }
 }
 
-/// The end of the queue: it makes batches and commits them. The writer's thread has it, or the simulation.
+/// The end of the queue: it makes batches and commits them. The writer's thread has it, or the
+/// simulation.
 pub struct LogCommitter {
     db: Arc<dyn LogDb>,
     jobs: mpsc::Receiver<WriterMessage>,
@@ -275,7 +307,8 @@ impl LogCommitter {
     }
 
     fn run(self, on_fatal: OnFatal) {
-        // If the thread ends for any reason, such as a panic in a `done`, submissions must not wait for room any more.
+        // If the thread ends for any reason, such as a panic in a `done`, submissions must not wait
+        // for room any more.
         let _close = CloseOnDrop(self.shared.room.clone());
         let (mut policy, mut began) = (GatherPolicy::default(), Instant::now());
         while let Ok(first) = self.jobs.recv() {
@@ -286,7 +319,8 @@ impl LogCommitter {
             if writes > 0
                 && let Err((error, _batch)) = self.commit(self.begin(jobs))
             {
-                // The batch is dropped after this call, so no `done` is called before the process ends.
+                // The batch is dropped after this call, so no `done` is called before the process
+                // ends.
                 on_fatal(&error);
                 return;
             }
@@ -297,8 +331,9 @@ impl LogCommitter {
         }
     }
 
-    /// Makes the batch that begins with `first`, and waits up to `wait` for more writes. The number says how many have
-    /// come in the last half that it has waited. It sleeps, and does not wait at the queue: each write would wake it.
+    /// Makes the batch that begins with `first`, and waits up to `wait` for more writes. The number
+    /// says how many have come in the last half that it has waited. It sleeps, and does not wait at
+    /// the queue: each write would wake it.
     fn gather(
         &self,
         first: WriterMessage,
@@ -319,10 +354,16 @@ impl LogCommitter {
     }
 
     /// Adds waiting writes to a batch, up to its limits.
-    fn take(&self, waiting: impl Iterator<Item = WriterMessage>, jobs: &mut Vec<WriteJob>) -> BatchEnd {
+    fn take(
+        &self,
+        waiting: impl Iterator<Item = WriterMessage>,
+        jobs: &mut Vec<WriteJob>,
+    ) -> BatchEnd {
         let mut bytes: usize = jobs.iter().map(|job| job.bytes).sum();
         for message in waiting {
-            let WriterMessage::Job(job) = message else { return BatchEnd::Shutdown };
+            let WriterMessage::Job(job) = message else {
+                return BatchEnd::Shutdown;
+            };
             bytes = bytes.saturating_add(job.bytes);
             jobs.push(job);
             if bytes >= self.max_batch_bytes || jobs.len() >= MAX_BATCH_WRITES {
@@ -343,8 +384,15 @@ pub struct CommitBatch {
 impl CommitBatch {
     fn new(jobs: Vec<WriteJob>) -> Self {
         let bytes = jobs.iter().map(|job| job.bytes as u64).sum();
-        let (writes, answers) = jobs.into_iter().map(|job| ((job.group, job.write), (job.answer, job.room))).unzip();
-        Self { writes, answers, bytes }
+        let (writes, answers) = jobs
+            .into_iter()
+            .map(|job| ((job.group, job.write), (job.answer, job.room)))
+            .unzip();
+        Self {
+            writes,
+            answers,
+            bytes,
+        }
     }
 
     /// Calls all `done`s in order, and releases the room of each write.
@@ -361,7 +409,8 @@ impl Stats {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let entries: usize = batch.writes.iter().map(|(_, write)| write.entries()).sum();
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.writes.fetch_add(batch.writes.len() as u64, Ordering::Relaxed);
+        self.writes
+            .fetch_add(batch.writes.len() as u64, Ordering::Relaxed);
         self.entries.fetch_add(entries as u64, Ordering::Relaxed);
         self.bytes.fetch_add(batch.bytes, Ordering::Relaxed);
         self.sync_micros.fetch_add(micros, Ordering::Relaxed);
@@ -375,7 +424,10 @@ impl LogWrite {
     /// Bytes that a write counts towards the writer's limits.
     fn cost(&self) -> usize {
         let payload = match self {
-            LogWrite::Append { entries } => entries.iter().map(|entry| entry.bytes.len() + Self::OVERHEAD).sum(),
+            LogWrite::Append { entries } => entries
+                .iter()
+                .map(|entry| entry.bytes.len() + Self::OVERHEAD)
+                .sum(),
             LogWrite::SetSlot { bytes, .. } => bytes.len(),
             LogWrite::Purge { marker, .. } => marker.len(),
             LogWrite::Truncate { .. } | LogWrite::RemoveGroup => 0,
@@ -386,7 +438,10 @@ impl LogWrite {
     fn entries(&self) -> usize {
         match self {
             LogWrite::Append { entries } => entries.len(),
-            LogWrite::SetSlot { .. } | LogWrite::Purge { .. } | LogWrite::Truncate { .. } | LogWrite::RemoveGroup => 0,
+            LogWrite::SetSlot { .. }
+            | LogWrite::Purge { .. }
+            | LogWrite::Truncate { .. }
+            | LogWrite::RemoveGroup => 0,
         }
     }
 }
@@ -399,9 +454,12 @@ impl Drop for CloseOnDrop {
     }
 }
 
-/// Ends the process after a failed sync. Prints to stderr first, because the log file may be on the same disk.
+/// Ends the process after a failed sync. Prints to stderr first, because the log file may be on the
+/// same disk.
 fn abort(error: &Error) {
-    eprintln!("callboard: fatal: the log could not be synced, so what is on disk is unknown: {error}");
+    eprintln!(
+        "callboard: fatal: the log could not be synced, so what is on disk is unknown: {error}"
+    );
     tracing::error!(%error, "fatal: the log could not be synced, so what is on disk is unknown");
     std::process::abort();
 }

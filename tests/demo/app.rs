@@ -1,8 +1,9 @@
 //! The app: it hosts the actor type `cat`.
 //!
-//! It answers four kinds of request of its node: what it hosts, method calls, reminders, and the end of an activation.
-//! It reads and writes state at the node with plain HTTP, without a library. The HTTP server is the one of the tests'
-//! apps, which answers what is the same for every app that hosts actors.
+//! It answers four kinds of request of its node: what it hosts, method calls, reminders, and the
+//! end of an activation. It reads and writes state at the node with plain HTTP, without a library.
+//! The HTTP server is the one of the tests' apps, which answers what is the same for every app that
+//! hosts actors.
 
 use std::env;
 use std::net::SocketAddr;
@@ -19,14 +20,31 @@ const FORGET_EVERY: Duration = Duration::from_secs(10);
 
 /// Serves on `APP_PORT`, with the node at `DAPR_HTTP_PORT`: the names every Dapr SDK reads.
 pub async fn serve() -> anyhow::Result<()> {
-    let port = |name: &str| anyhow::Ok(env::var(name).with_context(|| format!("read {name}"))?.parse::<u16>()?);
-    let node = Arc::new(OwnNode { at: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(), session: Session::default() });
+    let port = |name: &str| {
+        anyhow::Ok(
+            env::var(name)
+                .with_context(|| format!("read {name}"))?
+                .parse::<u16>()?,
+        )
+    };
+    let node = Arc::new(OwnNode {
+        at: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(),
+        session: Session::default(),
+    });
     let app = App::listening(json!({"entities": ["cat"]}), port("APP_PORT")?).await;
-    app.answers("/hello", 200, &json!(format!("hello from {}", here())).to_string());
+    app.answers(
+        "/hello",
+        200,
+        &json!(format!("hello from {}", here())).to_string(),
+    );
     app.answers("/menu", 200, "\"trout\"");
     app.on("/actors/cat/", move |call| {
         let node = node.clone();
-        async move { answer(&node, &call).await.unwrap_or_else(|error| Reply::status(500).body(format!("{error:#}"))) }
+        async move {
+            answer(&node, &call)
+                .await
+                .unwrap_or_else(|error| Reply::status(500).body(format!("{error:#}")))
+        }
     });
     loop {
         tokio::time::sleep(FORGET_EVERY).await;
@@ -43,7 +61,9 @@ struct OwnNode {
 async fn answer(node: &OwnNode, call: &Call) -> anyhow::Result<Reply> {
     let path: Vec<&str> = call.path.trim_start_matches('/').split('/').collect();
     Ok(match (call.method.as_str(), path.as_slice()) {
-        ("PUT", ["actors", "cat", id, "method", "feed"]) => Reply::ok().json(&feed(node, id, &call.body).await?),
+        ("PUT", ["actors", "cat", id, "method", "feed"]) => {
+            Reply::ok().json(&feed(node, id, &call.body).await?)
+        }
         ("PUT", ["actors", "cat", id, "method", "remind", "dinner"]) => {
             let fed = feed(node, id, b"\"dinner\"").await?;
             println!("it is dinner time for {id}");
@@ -54,12 +74,22 @@ async fn answer(node: &OwnNode, call: &Call) -> anyhow::Result<Reply> {
     })
 }
 
-/// One turn: read, change, write. No lock is needed, since turns of one cat never overlap, wherever they run.
+/// One turn: read, change, write. No lock is needed, since turns of one cat never overlap, wherever
+/// they run.
 async fn feed(node: &OwnNode, id: &str, meal: &[u8]) -> anyhow::Result<Value> {
     let path = format!("/v1.0/actors/cat/{id}/state");
-    let ask = async |request| node.session.send(request).await.map_err(anyhow::Error::from_boxed);
+    let ask = async |request| {
+        node.session
+            .send(request)
+            .await
+            .map_err(anyhow::Error::from_boxed)
+    };
     let stored = ask(request(node.at, "GET", &format!("{path}/meals"))).await?;
-    let mut meals = if stored.status == 200 { stored.json() } else { json!([]) };
+    let mut meals = if stored.status == 200 {
+        stored.json()
+    } else {
+        json!([])
+    };
     let list = meals.as_array_mut().context("meals are a list")?;
     list.push(serde_json::from_slice(meal)?);
     let count = list.len();

@@ -1,8 +1,9 @@
 //! Callers that feed their cats during the whole story and record every answer.
 //!
-//! Each caller has one cat and gives every call a new meal number. A caller never repeats a failed call, because the
-//! call may have taken effect; it continues with the next meal at the next node. So in the end every acknowledged meal
-//! must be stored, and a meal can be stored twice only if the cluster ran one call twice.
+//! Each caller has one cat and gives every call a new meal number. A caller never repeats a failed
+//! call, because the call may have taken effect; it continues with the next meal at the next node.
+//! So in the end every acknowledged meal must be stored, and a meal can be stored twice only if the
+//! cluster ran one call twice.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,7 +24,8 @@ const NOTICED: Duration = Duration::from_millis(250);
 /// The longest wait until every cat has answered.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer, and how long its caller waited for it: from the first attempt after the previous answer.
+/// An answer, and how long its caller waited for it: from the first attempt after the previous
+/// answer.
 struct MealAnswer {
     cat: usize,
     asked: Instant,
@@ -71,17 +73,32 @@ impl MealAnswer {
 
 impl Audience {
     pub fn enter(doors: &[SocketAddr]) -> Self {
-        let (over, notes) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Notes::default())));
-        let callers = (0..CATS).map(|cat| tokio::spawn(call(cat, doors.to_vec(), over.clone(), notes.clone())));
-        Self { callers: callers.collect(), over, notes }
+        let (over, notes) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(Mutex::new(Notes::default())),
+        );
+        let callers = (0..CATS)
+            .map(|cat| tokio::spawn(call(cat, doors.to_vec(), over.clone(), notes.clone())));
+        Self {
+            callers: callers.collect(),
+            over,
+            notes,
+        }
     }
 
     /// Waits until every cat has been fed by a call that was sent after `since`.
     pub async fn all_served(&self, since: Instant) {
         eventually(SERVED_TIMEOUT, "every cat is served", async || {
             let notes = self.notes.lock();
-            let fresh = notes.answers.iter().rev().take_while(|answer| answer.at > since);
-            let cats: BTreeSet<_> = fresh.filter(|answer| answer.sent > since).map(|answer| answer.cat).collect();
+            let fresh = notes
+                .answers
+                .iter()
+                .rev()
+                .take_while(|answer| answer.at > since);
+            let cats: BTreeSet<_> = fresh
+                .filter(|answer| answer.sent > since)
+                .map(|answer| answer.cat)
+                .collect();
             (cats.len() == CATS).then_some(())
         })
         .await;
@@ -89,13 +106,24 @@ impl Audience {
 
     pub fn since(&self, begun: Instant) -> CallSummary {
         let notes = self.notes.lock();
-        let answers: Vec<_> = notes.answers.iter().filter(|answer| answer.at > begun).collect();
-        let waited = answers.iter().filter(|answer| answer.waited(begun) > NOTICED).map(|answer| answer.cat);
+        let answers: Vec<_> = notes
+            .answers
+            .iter()
+            .filter(|answer| answer.at > begun)
+            .collect();
+        let waited = answers
+            .iter()
+            .filter(|answer| answer.waited(begun) > NOTICED)
+            .map(|answer| answer.cat);
         CallSummary {
             answered: answers.len(),
             failed: notes.failures.iter().filter(|at| **at > begun).count(),
             waited: waited.collect::<BTreeSet<_>>().len(),
-            longest: answers.iter().map(|answer| answer.waited(begun)).max().unwrap_or_default(),
+            longest: answers
+                .iter()
+                .map(|answer| answer.waited(begun))
+                .max()
+                .unwrap_or_default(),
             during: begun.elapsed(),
         }
     }
@@ -105,7 +133,13 @@ impl Audience {
         let acknowledged = self.notes.lock().meals.clone();
         let mut verdict = MealCheck::default();
         for (cat, acknowledged) in acknowledged.iter().enumerate() {
-            let answer = request(door, "GET", &format!("/v1.0/actors/cat/cat-{cat}/state/meals")).send().await;
+            let answer = request(
+                door,
+                "GET",
+                &format!("/v1.0/actors/cat/cat-{cat}/state/meals"),
+            )
+            .send()
+            .await;
             let stored: Vec<u64> = serde_json::from_value(answer.expect(200).json())?;
             let distinct: BTreeSet<_> = stored.iter().copied().collect();
             verdict.acknowledged += acknowledged.len();
@@ -136,11 +170,18 @@ async fn call(cat: usize, doors: Vec<SocketAddr>, over: Arc<AtomicBool>, notes: 
         }
         let sent = Instant::now();
         let waiting_since = *asked.get_or_insert(sent);
-        let answer = session.send(request(doors[door], "POST", &path).json(&meal)).await;
+        let answer = session
+            .send(request(doors[door], "POST", &path).json(&meal))
+            .await;
         if answer.is_ok_and(|answer| answer.status == 200) {
             let mut notes = notes.lock();
             notes.meals[cat].insert(meal);
-            notes.answers.push(MealAnswer { cat, asked: waiting_since, sent, at: Instant::now() });
+            notes.answers.push(MealAnswer {
+                cat,
+                asked: waiting_since,
+                sent,
+                at: Instant::now(),
+            });
             asked = None;
         } else {
             notes.lock().failures.push(Instant::now());

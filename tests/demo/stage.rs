@@ -20,7 +20,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster of the nodes, and the folder of their data and logs.
 pub struct DemoStage {
-    /// Each run of the demo has a cluster of its own, because the nodes of the last run may still be running.
+    /// Each run of the demo has a cluster of its own, because the nodes of the last run may still
+    /// be running.
     pub cluster: String,
     pub folder: PathBuf,
 }
@@ -28,7 +29,10 @@ pub struct DemoStage {
 impl DemoStage {
     pub fn new() -> anyhow::Result<Self> {
         let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/share"));
-        let data = env::var_os("XDG_DATA_HOME").map(PathBuf::from).or_else(home).context("HOME is not set")?;
+        let data = env::var_os("XDG_DATA_HOME")
+            .map(PathBuf::from)
+            .or_else(home)
+            .context("HOME is not set")?;
         let cluster = format!("demo-{}", std::process::id());
         // The folder where a node stores its data by default.
         let folder = data.join("callboard").join(&cluster);
@@ -37,22 +41,38 @@ impl DemoStage {
     }
 
     pub fn start(&self, number: u16) -> DemoNode {
-        let (name, http, app) = (format!("node-{number}"), near(3500 + number), near(8000 + number));
+        let (name, http, app) = (
+            format!("node-{number}"),
+            near(3500 + number),
+            near(8000 + number),
+        );
         let (ingress, console) = (near(8100 + number), near(9640 + number));
         let words = format!(
-            "run --cluster {} --app-id {APP_ID} --app-port {app} --dapr-http-port {http} --ingress-port {ingress} \
-             --console-port {console} -- callboard-demo app",
+            "run --cluster {} --app-id {APP_ID} --app-port {app} --dapr-http-port {http} \
+             --ingress-port {ingress} --console-port {console} -- callboard-demo app",
             self.cluster
         );
         let log = self.folder.join(format!("{name}.log"));
         let process = Process::start(&mut command(&name, &words), &log);
-        DemoNode { name, words, http: ([127, 0, 0, 1], http).into(), ingress, console, process, log }
+        DemoNode {
+            name,
+            words,
+            http: ([127, 0, 0, 1], http).into(),
+            ingress,
+            console,
+            process,
+            log,
+        }
     }
 }
 
 /// Returns this port, or a free one if another program uses it.
 fn near(port: u16) -> u16 {
-    if TcpListener::bind(("127.0.0.1", port)).is_ok() { port } else { ports::free() }
+    if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        port
+    } else {
+        ports::free()
+    }
 }
 
 fn command(name: &str, words: &str) -> Command {
@@ -102,8 +122,13 @@ impl DemoNode {
         let what = format!("{} is ready", self.name);
         eventually(STEP_TIMEOUT, &what, async || {
             assert!(process.is_running(), "it has ended: {}", process.log());
-            let answer = request(self.http, "GET", "/v1.0/healthz").within(Duration::from_secs(5)).try_send().await;
-            answer.is_ok_and(|answer| answer.status == 204).then_some(())
+            let answer = request(self.http, "GET", "/v1.0/healthz")
+                .within(Duration::from_secs(5))
+                .try_send()
+                .await;
+            answer
+                .is_ok_and(|answer| answer.status == 204)
+                .then_some(())
         })
         .await;
         begun.elapsed()
@@ -127,11 +152,14 @@ impl DemoNode {
         (answer.status == 200).then(|| answer.json())
     }
 
-    /// Waits until every partition has an owner, no partition moves or splits, and any one node may fail.
+    /// Waits until every partition has an owner, no partition moves or splits, and any one node may
+    /// fail.
     pub async fn sees_rest(&self) {
         let rests = async || {
             let status = self.ask("/cluster/v1/status").await?;
-            let owned = status["partitions"]["unowned"].as_array().is_some_and(Vec::is_empty);
+            let owned = status["partitions"]["unowned"]
+                .as_array()
+                .is_some_and(Vec::is_empty);
             let is_still = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
             (owned && is_still && status["mayFail"] == 1).then_some(())
         };
@@ -148,7 +176,10 @@ impl DemoNode {
     pub async fn owns(&self) -> u64 {
         let owned = async || {
             let nodes = self.ask("/cluster/v1/nodes").await?;
-            let own = nodes["nodes"].as_array()?.iter().find(|node| node["name"] == *self.name)?;
+            let own = nodes["nodes"]
+                .as_array()?
+                .iter()
+                .find(|node| node["name"] == *self.name)?;
             own["leads"].as_u64().filter(|leads| *leads > 0)
         };
         eventually(STEP_TIMEOUT, "the node has its share", owned).await;
@@ -156,7 +187,8 @@ impl DemoNode {
         eventually(STEP_TIMEOUT, "the node has its share", owned).await
     }
 
-    /// Asks the node to stop. When all nodes stop, the last ones cannot hand over, so their exit codes say nothing.
+    /// Asks the node to stop. When all nodes stop, the last ones cannot hand over, so their exit
+    /// codes say nothing.
     pub fn stop(&self) {
         self.process.signal(rustix::process::Signal::TERM);
     }

@@ -1,11 +1,13 @@
 //! A scriptable app: an HTTP server in the test's own process that records what reaches it.
 //!
-//! It speaks HTTP/1.1 and HTTP/2 on one port, with TLS if a test needs that, and gRPC with [`crate::grpc`]. Handlers
-//! for path prefixes give the answers. The last installed handler has priority, so a test changes an answer by
-//! installing another handler. Without a handler, the app is an actor host that does nothing: 200 for everything under
-//! `/actors/`, its configuration at `/dapr/config`, 200 at `/healthz`, 404 elsewhere.
+//! It speaks HTTP/1.1 and HTTP/2 on one port, with TLS if a test needs that, and gRPC with
+//! [`crate::grpc`]. Handlers for path prefixes give the answers. The last installed handler has
+//! priority, so a test changes an answer by installing another handler. Without a handler, the app
+//! is an actor host that does nothing: 200 for everything under `/actors/`, its configuration at
+//! `/dapr/config`, 200 at `/healthz`, 404 elsewhere.
 //!
-//! For answers that no HTTP server would send, a test writes the bytes itself: [`App::raw`], [`App::scripted`].
+//! For answers that no HTTP server would send, a test writes the bytes itself: [`App::raw`],
+//! [`App::scripted`].
 
 mod reply;
 
@@ -69,7 +71,8 @@ pub const MAX_STREAMS: u32 = 100;
 const CLOSED_WITHIN: Duration = Duration::from_secs(30);
 
 /// An answer with a shorter body than its head declares.
-pub const TOO_SHORT: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 999\r\n\r\n\"ok\"";
+pub const TOO_SHORT: &str =
+    "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 999\r\n\r\n\"ok\"";
 
 const ANY_PORT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
 
@@ -94,8 +97,12 @@ impl Call {
 
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body)
-            .unwrap_or_else(|error| panic!("{} {}: not JSON ({error}): {:?}", self.method, self.path, self.body))
+        serde_json::from_slice(&self.body).unwrap_or_else(|error| {
+            panic!(
+                "{} {}: not JSON ({error}): {:?}",
+                self.method, self.path, self.body
+            )
+        })
     }
 
     pub fn text(&self) -> String {
@@ -138,7 +145,12 @@ impl Inner {
 
     fn answered(&self, at: usize, begun: Instant) {
         // A test may have cleared the list meanwhile.
-        if let Some(call) = self.calls.lock().get_mut(at).filter(|call| call.begun == begun) {
+        if let Some(call) = self
+            .calls
+            .lock()
+            .get_mut(at)
+            .filter(|call| call.begun == begun)
+        {
             call.ended = Some(Instant::now());
         }
     }
@@ -195,21 +207,35 @@ impl App {
 
     /// The same inside TLS.
     pub async fn secured(config: Value, tls: ServerConfig) -> Self {
-        Self::start(Front::Tls(TlsAcceptor::from(Arc::new(tls))), config, ANY_PORT).await
+        Self::start(
+            Front::Tls(TlsAcceptor::from(Arc::new(tls))),
+            config,
+            ANY_PORT,
+        )
+        .await
     }
 
-    /// An app that sends these bytes as its whole answer to a request of this path, and then closes the connection. It
-    /// answers only the node's own requests properly.
-    pub async fn raw(config: Value, answer: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static) -> Self {
+    /// An app that sends these bytes as its whole answer to a request of this path, and then closes
+    /// the connection. It answers only the node's own requests properly.
+    pub async fn raw(
+        config: Value,
+        answer: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
         Self::start(Front::Raw(Box::new(answer)), config, ANY_PORT).await
     }
 
-    /// An app that passes each connection to `script`, which reads and writes the bytes itself. It records no calls.
+    /// An app that passes each connection to `script`, which reads and writes the bytes itself. It
+    /// records no calls.
     pub async fn scripted<F>(script: impl Fn(TcpStream) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        Self::start(Front::Script(Box::new(move |stream| Box::pin(script(stream)))), json!({}), ANY_PORT).await
+        Self::start(
+            Front::Script(Box::new(move |stream| Box::pin(script(stream)))),
+            json!({}),
+            ANY_PORT,
+        )
+        .await
     }
 
     async fn start(front: Front, config: Value, address: SocketAddr) -> Self {
@@ -224,7 +250,11 @@ impl App {
             closed: AtomicBool::new(false),
         });
         let (address, accepting) = listen(address, inner.clone()).await;
-        Self { address, inner, accepting }
+        Self {
+            address,
+            inner,
+            accepting,
+        }
     }
 
     pub fn port(&self) -> u16 {
@@ -242,16 +272,26 @@ impl App {
         F: Future<Output = Reply> + Send + 'static,
     {
         let handler: Handler = Box::new(move |call| Box::pin(handler(call)));
-        self.inner.routes.lock().push((prefix.to_owned(), Arc::new(Route::Whole(handler))));
+        self.inner
+            .routes
+            .lock()
+            .push((prefix.to_owned(), Arc::new(Route::Whole(handler))));
     }
 
-    /// Answers requests whose path begins with `prefix` without reading their body first. Their recorded body is empty.
-    pub fn on_stream<F>(&self, prefix: &str, handler: impl Fn(Request<Incoming>) -> F + Send + Sync + 'static)
-    where
+    /// Answers requests whose path begins with `prefix` without reading their body first. Their
+    /// recorded body is empty.
+    pub fn on_stream<F>(
+        &self,
+        prefix: &str,
+        handler: impl Fn(Request<Incoming>) -> F + Send + Sync + 'static,
+    ) where
         F: Future<Output = Reply> + Send + 'static,
     {
         let handler: StreamHandler = Box::new(move |request| Box::pin(handler(request)));
-        self.inner.routes.lock().push((prefix.to_owned(), Arc::new(Route::Stream(handler))));
+        self.inner
+            .routes
+            .lock()
+            .push((prefix.to_owned(), Arc::new(Route::Stream(handler))));
     }
 
     /// Always gives the same answer: status and body.
@@ -289,23 +329,40 @@ impl App {
 
     /// Requests whose path begins with `prefix`.
     pub fn calls_to(&self, prefix: &str) -> Vec<Call> {
-        self.inner.calls.lock().iter().filter(|call| call.path.starts_with(prefix)).cloned().collect()
+        self.inner
+            .calls
+            .lock()
+            .iter()
+            .filter(|call| call.path.starts_with(prefix))
+            .cloned()
+            .collect()
     }
 
     pub fn count(&self, prefix: &str) -> usize {
-        self.inner.calls.lock().iter().filter(|call| call.path.starts_with(prefix)).count()
+        self.inner
+            .calls
+            .lock()
+            .iter()
+            .filter(|call| call.path.starts_with(prefix))
+            .count()
     }
 
     /// How often this method was used on paths beginning with `prefix`.
     pub fn count_of(&self, method: &str, prefix: &str) -> usize {
         let calls = self.inner.calls.lock();
-        calls.iter().filter(|call| call.method.as_str() == method && call.path.starts_with(prefix)).count()
+        calls
+            .iter()
+            .filter(|call| call.method.as_str() == method && call.path.starts_with(prefix))
+            .count()
     }
 
     /// Waits until at least `count` requests with this prefix have arrived. Returns all of them.
     pub async fn wait_for(&self, count: usize, prefix: &str, within: Duration) -> Vec<Call> {
         let what = format!("{count} requests to {prefix}");
-        eventually(within, &what, async || (self.count(prefix) >= count).then(|| self.calls_to(prefix))).await
+        eventually(within, &what, async || {
+            (self.count(prefix) >= count).then(|| self.calls_to(prefix))
+        })
+        .await
     }
 
     /// Waits until at least `count` requests with this prefix have been answered.
@@ -332,8 +389,9 @@ impl App {
         self.inner.calls.lock().clear();
     }
 
-    /// Accepts no more connections and finishes its requests, as a server does in an orderly shutdown. Each connection
-    /// of HTTP/1.1 closes after its next answer. Those of HTTP/2 stay open.
+    /// Accepts no more connections and finishes its requests, as a server does in an orderly
+    /// shutdown. Each connection of HTTP/1.1 closes after its next answer. Those of HTTP/2 stay
+    /// open.
     pub fn close_port(&self) {
         self.inner.closed.store(true, Ordering::SeqCst);
         self.inner.closing.notify_one();
@@ -349,12 +407,19 @@ impl App {
         self.accepting.abort();
         // The listener ends with its task, and the connections a moment later.
         let _ = (&mut self.accepting).await;
-        let are_closed = async || (self.inner.connections.load(Ordering::SeqCst) == 0).then_some(());
-        eventually(CLOSED_WITHIN, "the app's connections are closed", are_closed).await;
+        let are_closed =
+            async || (self.inner.connections.load(Ordering::SeqCst) == 0).then_some(());
+        eventually(
+            CLOSED_WITHIN,
+            "the app's connections are closed",
+            are_closed,
+        )
+        .await;
     }
 
-    /// After [`App::die`]: waits until clients of HTTP/2 have closed their side, too. Before that, one may still write a
-    /// request to the dead connection, and cannot know whether the app has read it.
+    /// After [`App::die`]: waits until clients of HTTP/2 have closed their side, too. Before that,
+    /// one may still write a request to the dead connection, and cannot know whether the app has
+    /// read it.
     pub async fn wait_clients_closed(&self) {
         /// `TCP_ESTABLISHED` and `TCP_CLOSE_WAIT`, as proc_net(5) shows them.
         const OPEN_STATES: [&str; 2] = ["01", "08"];
@@ -363,10 +428,15 @@ impl App {
             let fields: Vec<_> = line.split_whitespace().collect();
             matches!(fields[..], [_, _, remote, state, ..] if remote.ends_with(&port) && OPEN_STATES.contains(&state))
         };
-        eventually(CLOSED_WITHIN, "the app's clients have closed their connections", async || {
-            let sockets = std::fs::read_to_string("/proc/net/tcp").expect("the kernel lists its sockets");
-            (!sockets.lines().any(is_open_client)).then_some(())
-        })
+        eventually(
+            CLOSED_WITHIN,
+            "the app's clients have closed their connections",
+            async || {
+                let sockets =
+                    std::fs::read_to_string("/proc/net/tcp").expect("the kernel lists its sockets");
+                (!sockets.lines().any(is_open_client)).then_some(())
+            },
+        )
         .await;
     }
 
@@ -398,7 +468,9 @@ async fn listen(address: SocketAddr, inner: Arc<Inner>) -> (SocketAddr, JoinHand
     let (bound, address_of) = tokio::sync::oneshot::channel();
     let accepting = crate::background().spawn(async move {
         let listener = TcpListener::bind(address).await.expect("bind the app");
-        bound.send(listener.local_addr().expect("know the own address")).expect("the test waits");
+        bound
+            .send(listener.local_addr().expect("know the own address"))
+            .expect("the test waits");
         accept(listener, inner).await;
     });
     (address_of.await.expect("the app is bound"), accepting)
@@ -442,12 +514,19 @@ async fn serve(inner: &Arc<Inner>, stream: impl AsyncRead + AsyncWrite + Unpin +
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 
-async fn handle(inner: Arc<Inner>, request: Request<Incoming>) -> Result<Response<reply::Body>, Error> {
+async fn handle(
+    inner: Arc<Inner>,
+    request: Request<Incoming>,
+) -> Result<Response<reply::Body>, Error> {
     let (head, body) = request.into_parts();
     let mut call = Call::of(&head);
     let route = {
         let routes = inner.routes.lock();
-        routes.iter().rev().find(|(prefix, _)| call.path.starts_with(prefix.as_str())).map(|(_, route)| route.clone())
+        routes
+            .iter()
+            .rev()
+            .find(|(prefix, _)| call.path.starts_with(prefix.as_str()))
+            .map(|(_, route)| route.clone())
     };
     let (begun, version) = (call.begun, call.version);
     let (at, reply) = match route.as_deref() {
@@ -468,7 +547,9 @@ async fn handle(inner: Arc<Inner>, request: Request<Incoming>) -> Result<Respons
     inner.answered(at, begun);
     let mut response = reply.into_response()?;
     if version < Version::HTTP_2 && inner.closed.load(Ordering::SeqCst) {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
 }
@@ -477,8 +558,15 @@ async fn handle(inner: Arc<Inner>, request: Request<Incoming>) -> Result<Respons
 async fn serve_raw(inner: &Inner, mut stream: TcpStream, answer: &RawAnswer) -> Result<(), Error> {
     let request = read_request(&mut stream).await?;
     let mut line = request.split(' ');
-    let (method, path) = (line.next().unwrap_or_default(), line.next().unwrap_or_default());
-    let (head, ()) = Request::builder().method(method).uri(path).body(())?.into_parts();
+    let (method, path) = (
+        line.next().unwrap_or_default(),
+        line.next().unwrap_or_default(),
+    );
+    let (head, ()) = Request::builder()
+        .method(method)
+        .uri(path)
+        .body(())?
+        .into_parts();
     let call = Call::of(&head);
     let begun = call.begun;
     let at = inner.record(call);
@@ -486,9 +574,14 @@ async fn serve_raw(inner: &Inner, mut stream: TcpStream, answer: &RawAnswer) -> 
         "/dapr/config" => {
             let config = inner.config.lock().to_string();
             let length = config.len();
-            format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{config}").into_bytes()
+            format!(
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{config}"
+            )
+            .into_bytes()
         }
-        "/dapr/subscribe" => b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec(),
+        "/dapr/subscribe" => {
+            b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec()
+        }
         "/healthz" => b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec(),
         path => answer(path),
     };

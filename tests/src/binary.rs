@@ -1,10 +1,11 @@
 //! Where the binary under test is.
 //!
-//! `CALLBOARD_BIN` names it; otherwise it is the one that cargo has put beside this test: same target folder, same
-//! profile. The tests never search the PATH for it, because they could find an older version there.
+//! `CALLBOARD_BIN` names it; otherwise it is the one that cargo has put beside this test: same
+//! target folder, same profile. The tests never search the PATH for it, because they could find an
+//! older version there.
 //!
-//! `cargo test` does not build the binaries of other packages. So a program that cargo has started builds them itself,
-//! once. `make` builds them first, and then starts the programs without cargo.
+//! `cargo test` does not build the binaries of other packages. So a program that cargo has started
+//! builds them itself, once. `make` builds them first, and then starts the programs without cargo.
 
 use std::env;
 use std::ffi::OsStr;
@@ -22,31 +23,64 @@ pub fn callboard() -> PathBuf {
 
     if let Some(named) = env::var_os(VARIABLE) {
         let path = PathBuf::from(named);
-        assert!(path.is_file(), "{VARIABLE} names {}, which is not a file", path.display());
+        assert!(
+            path.is_file(),
+            "{VARIABLE} names {}, which is not a file",
+            path.display()
+        );
         return path;
     }
     let own = env::current_exe().expect("know the own executable");
-    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps")).expect("a program is in a folder");
+    let folder = own
+        .ancestors()
+        .skip(1)
+        .find(|folder| !folder.ends_with("deps"))
+        .expect("a program is in a folder");
     if let Some(cargo) = env::var_os("CARGO") {
-        let is_built = *IS_BUILT.get_or_init(|| build_command(&cargo, folder).status().expect("run cargo").success());
-        assert!(is_built, "cargo could not build the binaries: see its errors above");
+        let is_built = *IS_BUILT.get_or_init(|| {
+            build_command(&cargo, folder)
+                .status()
+                .expect("run cargo")
+                .success()
+        });
+        assert!(
+            is_built,
+            "cargo could not build the binaries: see its errors above"
+        );
     }
     let path = folder.join("callboard");
-    assert!(path.is_file(), "there is no {}: build it with `make binaries`, or name one in {VARIABLE}", path.display());
+    assert!(
+        path.is_file(),
+        "there is no {}: build it with `make binaries`, or name one in {VARIABLE}",
+        path.display()
+    );
     path
 }
 
 /// The build of `make binaries`, into the folder of a profile, such as `target/debug`.
 fn build_command(cargo: &OsStr, folder: &Path) -> Command {
-    let profile = folder.file_name().filter(|name| *name != "debug").unwrap_or(OsStr::new("dev"));
-    let target = folder.parent().expect("the folder of a profile is in a target folder");
+    let profile = folder
+        .file_name()
+        .filter(|name| *name != "debug")
+        .unwrap_or(OsStr::new("dev"));
+    let target = folder
+        .parent()
+        .expect("the folder of a profile is in a target folder");
     let mut command = Command::new(cargo);
     command.current_dir(root()).stdin(Stdio::null());
     command.args(["build", "--locked", "--workspace", "--bins"]);
-    command.arg("--profile").arg(profile).arg("--target-dir").arg(target);
-    // Cargo sets these for a test. The build script of ring watches them, so they would compile half of the crates again.
+    command
+        .arg("--profile")
+        .arg(profile)
+        .arg("--target-dir")
+        .arg(target);
+    // Cargo sets these for a test. The build script of ring watches them, so they would compile
+    // half of the crates again.
     for (name, _) in env::vars_os() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
@@ -62,8 +96,15 @@ mod tests {
         for (folder, profile) in [("/target/debug", "dev"), ("/target/release", "release")] {
             let command = build_command(OsStr::new("cargo"), Path::new(folder));
             let words: Vec<_> = command.get_args().filter_map(OsStr::to_str).collect();
-            assert!(words.ends_with(&["--profile", profile, "--target-dir", "/target"]), "{words:?}");
-            assert!(command.get_envs().any(|(name, value)| name == "CARGO_MANIFEST_DIR" && value.is_none()));
+            assert!(
+                words.ends_with(&["--profile", profile, "--target-dir", "/target"]),
+                "{words:?}"
+            );
+            assert!(
+                command
+                    .get_envs()
+                    .any(|(name, value)| name == "CARGO_MANIFEST_DIR" && value.is_none())
+            );
         }
     }
 }

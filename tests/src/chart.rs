@@ -18,14 +18,25 @@ pub struct ChartRelease {
 impl ChartRelease {
     /// Starts the storage node in this namespace.
     pub async fn install(namespace: &str) -> Self {
-        let generated = Command::new(callboard()).args(["token", "--generate"]).output().expect("run the command");
+        let generated = Command::new(callboard())
+            .args(["token", "--generate"])
+            .output()
+            .expect("run the command");
         let join_token = String::from_utf8_lossy(&generated.stdout).trim().to_owned();
-        let setup = member("app", namespace, &join_token).args(&["--role=storage", "--name-owners", "--partitions=2"]);
+        let setup = member("app", namespace, &join_token).args(&[
+            "--role=storage",
+            "--name-owners",
+            "--partitions=2",
+        ]);
         let storage = setup.ready().await;
-        Self { storage, join_token }
+        Self {
+            storage,
+            join_token,
+        }
     }
 
-    /// A gateway, as the injector adds it to a pod. Its `APP_API_TOKEN` is `token-of-` and the app id.
+    /// A gateway, as the injector adds it to a pod. Its `APP_API_TOKEN` is `token-of-` and the app
+    /// id.
     pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
         member(app_id, namespace, &self.join_token)
             .args(&["--role=gateway", "--enable-console=false"])

@@ -20,11 +20,16 @@ pub struct Named {
     pub body: String,
 }
 
-/// The folder of this repository. Cargo says at run time where it is; a program may have been built when it was elsewhere.
+/// The folder of this repository. Cargo says at run time where it is; a program may have been built
+/// when it was elsewhere.
 pub fn root() -> &'static Path {
     static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
-        let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-        Path::new(&here).parent().expect("the workspace holds this crate").to_owned()
+        let here = std::env::var_os("CARGO_MANIFEST_DIR")
+            .unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+        Path::new(&here)
+            .parent()
+            .expect("the workspace holds this crate")
+            .to_owned()
     });
     &ROOT
 }
@@ -36,8 +41,10 @@ pub fn readme() -> Page {
 /// The pages of the reference, which are the topics of `callboard help`.
 pub fn topics() -> Vec<Page> {
     let folder = root().join("deploy/docs");
-    let mut paths: Vec<_> =
-        std::fs::read_dir(folder).expect("read deploy/docs").map(|entry| entry.expect("an entry").path()).collect();
+    let mut paths: Vec<_> = std::fs::read_dir(folder)
+        .expect("read deploy/docs")
+        .map(|entry| entry.expect("an entry").path())
+        .collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "md"));
     paths.sort();
     paths.into_iter().map(Page::read).collect()
@@ -45,19 +52,27 @@ pub fn topics() -> Vec<Page> {
 
 impl Page {
     pub fn read(path: PathBuf) -> Self {
-        let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()));
+        let text = std::fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("read {}: {error}", path.display()));
         Self { path, text }
     }
 
     /// The file's name without its ending.
     pub fn name(&self) -> &str {
-        self.path.file_stem().and_then(|name| name.to_str()).expect("a name")
+        self.path
+            .file_stem()
+            .and_then(|name| name.to_str())
+            .expect("a name")
     }
 
     /// The blocks of code in this language.
     pub fn blocks(&self, language: &str) -> Vec<&str> {
         let fence = format!("```{language}\n");
-        self.text.split(&fence).skip(1).map(|rest| rest.split("\n```").next().unwrap_or(rest)).collect()
+        self.text
+            .split(&fence)
+            .skip(1)
+            .map(|rest| rest.split("\n```").next().unwrap_or(rest))
+            .collect()
     }
 
     /// The text outside of the blocks of code.
@@ -67,29 +82,54 @@ impl Page {
 
     /// Pieces of code within sentences.
     pub fn spans(&self) -> Vec<String> {
-        self.prose().split('`').skip(1).step_by(2).map(str::to_owned).collect()
+        self.prose()
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .map(str::to_owned)
+            .collect()
     }
 
-    /// The command lines of its shell blocks, as words. A line that ends with a backslash continues on the next one.
+    /// The command lines of its shell blocks, as words. A line that ends with a backslash continues
+    /// on the next one.
     pub fn command_lines(&self) -> Vec<Vec<String>> {
         let blocks = self.blocks("sh").join("\n").replace("\\\n", " ");
-        blocks.lines().map(words).filter(|words| !words.is_empty()).collect()
+        blocks
+            .lines()
+            .map(words)
+            .filter(|words| !words.is_empty())
+            .collect()
     }
 
     /// Where its links lead.
     pub fn links(&self) -> Vec<String> {
         let prose = self.prose();
-        prose.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0.to_owned())).collect()
+        prose
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| Some(rest.split_once(')')?.0.to_owned()))
+            .collect()
     }
 
     /// Its headings, as links name them: small letters and digits, with `-` for a blank.
     pub fn anchors(&self) -> Vec<String> {
         let prose = self.prose();
-        let headings =
-            prose.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+        let headings = prose
+            .lines()
+            .filter(|line| line.starts_with('#'))
+            .map(|line| line.trim_start_matches('#').trim());
         let anchor = |heading: &str| -> String {
-            let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-            kept.map(|c| if c == ' ' { '-' } else { c.to_ascii_lowercase() }).collect()
+            let kept = heading
+                .chars()
+                .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+            kept.map(|c| {
+                if c == ' ' {
+                    '-'
+                } else {
+                    c.to_ascii_lowercase()
+                }
+            })
+            .collect()
         };
         headings.map(anchor).collect()
     }
@@ -119,7 +159,11 @@ impl Named {
     /// The request of a command line with `curl`.
     pub fn of_curl(words: &[String]) -> Option<Self> {
         let (program, arguments) = words.split_first()?;
-        let mut named = Self { method: "GET".to_owned(), path: String::new(), body: String::new() };
+        let mut named = Self {
+            method: "GET".to_owned(),
+            path: String::new(),
+            body: String::new(),
+        };
         let mut arguments = arguments.iter().filter(|_| program == "curl");
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
@@ -127,7 +171,9 @@ impl Named {
                 "-d" => named.body.clone_from(arguments.next()?),
                 url => {
                     // The HTTP port of a node, or that of the registry: both answer the same.
-                    let path = url.strip_prefix("localhost:3500").or_else(|| url.strip_prefix("localhost:30100"));
+                    let path = url
+                        .strip_prefix("localhost:3500")
+                        .or_else(|| url.strip_prefix("localhost:30100"));
                     path?.clone_into(&mut named.path);
                 }
             }

@@ -1,7 +1,9 @@
 //! Numbered events for two consumer groups, and a ledger that checks what the groups get.
 //!
-//! A publisher numbers its events from 0 and deals them to its keys in turn. It sends a request again until it gets
-//! 204. So an event may come twice, but it may never come before an earlier event of its key has come.
+//! A publisher numbers its events from 0 and deals them to its keys in turn. It sends a request
+//! again until it gets
+//! 204. So an event may come twice, but it may never come before an earlier event of its key has
+//!      come.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,16 +31,24 @@ const STALLED_AFTER: Duration = Duration::from_secs(90);
 /// Adds a Subscription file for a topic of the component `pubsub`. Its route is `/TOPIC`.
 pub fn subscribed(setup: Setup, topic: &str, metadata: Value) -> Setup {
     let spec = json!({"pubsubname": "pubsub", "topic": topic, "route": format!("/{topic}"), "metadata": metadata});
-    setup.resource(&format!("{topic}.yaml"), &document("Subscription", topic, spec))
+    setup.resource(
+        &format!("{topic}.yaml"),
+        &document("Subscription", topic, spec),
+    )
 }
 
 /// One request that publishes these events, each with its key and its data.
-pub fn keyed_bulk(to: SocketAddr, topic: &str, events: impl IntoIterator<Item = (String, Value)>) -> Outgoing {
+pub fn keyed_bulk(
+    to: SocketAddr,
+    topic: &str,
+    events: impl IntoIterator<Item = (String, Value)>,
+) -> Outgoing {
     let entries = events.into_iter().enumerate().map(|(at, (key, data))| {
         let (id, metadata) = (at.to_string(), json!({"partitionKey": key}));
         json!({"entryId": id, "event": data, "contentType": "application/json", "metadata": metadata})
     });
-    request(to, "POST", &format!("/v1.0/publish/bulk/pubsub/{topic}")).json(&entries.collect::<Vec<_>>())
+    request(to, "POST", &format!("/v1.0/publish/bulk/pubsub/{topic}"))
+        .json(&entries.collect::<Vec<_>>())
 }
 
 /// Waits until `count` has reached `target`. It may take any time, as long as it rises.
@@ -46,7 +56,10 @@ pub async fn until_counted(what: &str, target: u64, mut count: impl AsyncFnMut()
     let mut last = count().await;
     while last < target {
         let what = format!("more than {last} of {target} {what}");
-        last = eventually(STALLED_AFTER, &what, async || Some(count().await).filter(|now| *now > last)).await;
+        last = eventually(STALLED_AFTER, &what, async || {
+            Some(count().await).filter(|now| *now > last)
+        })
+        .await;
     }
 }
 
@@ -71,9 +84,15 @@ struct EventCounts {
 impl EventCounts {
     fn on_delivery(&mut self, group: &'static str, publisher: u64, number: u64) {
         let sent = self.sent.get(&publisher).copied().unwrap_or(0);
-        let handled = self.handled.entry((group, publisher, number % KEYS)).or_default();
+        let handled = self
+            .handled
+            .entry((group, publisher, number % KEYS))
+            .or_default();
         if number >= sent || number / KEYS > *handled {
-            let text = format!("{group} got event {number} of {publisher} after {handled} of its key; {sent} are sent");
+            let text = format!(
+                "{group} got event {number} of {publisher} after {handled} of its key; {sent} \
+                 are sent"
+            );
             self.violation.get_or_insert(text);
         } else if number / KEYS == *handled {
             *handled += 1;
@@ -87,12 +106,22 @@ impl EventLedger {
     /// Starts three storage nodes with the apps [`APPS`]. Both groups run when this returns.
     pub async fn with_cluster() -> (Arc<Self>, Cluster) {
         let prepare = |at: usize, setup: Setup| {
-            let setup = setup.named(APPS[at]).arg("--role=storage").arg(format!("--node-name=app-{at}"));
+            let setup = setup
+                .named(APPS[at])
+                .arg("--role=storage")
+                .arg(format!("--node-name=app-{at}"));
             subscribed(setup, TOPIC, json!({}))
         };
-        let cluster = Cluster::prepared(&[json!({}), json!({}), json!({})], Ipv4Addr::LOCALHOST.into(), prepare).await;
+        let cluster = Cluster::prepared(
+            &[json!({}), json!({}), json!({})],
+            Ipv4Addr::LOCALHOST.into(),
+            prepare,
+        )
+        .await;
         let ledger = Arc::new(Self::default());
-        APPS.into_iter().enumerate().for_each(|(at, group)| ledger.listen(cluster.app(at), group));
+        APPS.into_iter()
+            .enumerate()
+            .for_each(|(at, group)| ledger.listen(cluster.app(at), group));
         Self::until_subscribed(&cluster).await;
         (ledger, cluster)
     }
@@ -102,39 +131,60 @@ impl EventLedger {
         let ledger = self.clone();
         app.on(&format!("/{TOPIC}"), move |call| {
             let data = call.json()["data"].take();
-            if let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64()) {
+            if let Some((publisher, number)) =
+                data["publisher"].as_u64().zip(data["number"].as_u64())
+            {
                 ledger.counts.lock().on_delivery(group, publisher, number);
             }
             async { Reply::ok() }
         });
     }
 
-    /// Waits until each app gets an event, because events are kept only for the groups that exist. No ledger counts these.
+    /// Waits until each app gets an event, because events are kept only for the groups that exist.
+    /// No ledger counts these.
     pub async fn until_subscribed(cluster: &Cluster) {
         eventually(TIMEOUT, "each app gets an event", async || {
             let probes = (0..KEYS).map(|key| (format!("probe-{key}"), json!({})));
-            keyed_bulk(cluster.node(0).http(), TOPIC, probes).send().await.expect_empty();
-            (0..cluster.len()).all(|at| cluster.app(at).count(&format!("/{TOPIC}")) > 0).then_some(())
+            keyed_bulk(cluster.node(0).http(), TOPIC, probes)
+                .send()
+                .await
+                .expect_empty();
+            (0..cluster.len())
+                .all(|at| cluster.app(at).count(&format!("/{TOPIC}")) > 0)
+                .then_some(())
         })
         .await;
     }
 
-    /// Publishes until `total` events of this publisher are acknowledged. After a failure it uses the next node.
+    /// Publishes until `total` events of this publisher are acknowledged. After a failure it uses
+    /// the next node.
     pub async fn publish(&self, publisher: u64, total: u64, batch: u64, nodes: &[SocketAddr]) {
         let mut nodes = nodes.iter().cycle().skip(publisher as usize).peekable();
         loop {
-            let first = self.counts.lock().acknowledged.get(&publisher).copied().unwrap_or(0);
+            let first = self
+                .counts
+                .lock()
+                .acknowledged
+                .get(&publisher)
+                .copied()
+                .unwrap_or(0);
             let end = total.min(first + batch);
             if first >= end {
                 return;
             }
             self.counts.lock().sent.insert(publisher, end);
             let event = |number: u64| {
-                (format!("{publisher}-{}", number % KEYS), json!({"publisher": publisher, "number": number}))
+                (
+                    format!("{publisher}-{}", number % KEYS),
+                    json!({"publisher": publisher, "number": number}),
+                )
             };
             eventually(STALLED_AFTER, "a node accepts events", async || {
                 let to = **nodes.peek().expect("a node");
-                let answer = self.session.send(keyed_bulk(to, TOPIC, (first..end).map(event))).await;
+                let answer = self
+                    .session
+                    .send(keyed_bulk(to, TOPIC, (first..end).map(event)))
+                    .await;
                 let is_accepted = answer.is_ok_and(|answer| answer.status == 204);
                 if !is_accepted {
                     nodes.next();
@@ -156,17 +206,29 @@ impl EventLedger {
         self.counts.lock().duplicates
     }
 
-    /// The number of different events that a group has got. Panics if an event has come out of order.
+    /// The number of different events that a group has got. Panics if an event has come out of
+    /// order.
     pub fn handled(&self, group: &str) -> u64 {
         let counts = self.counts.lock();
         assert_eq!(counts.violation, None);
-        counts.handled.iter().filter(|((of, ..), _)| *of == group).map(|(_, count)| count).sum()
+        counts
+            .handled
+            .iter()
+            .filter(|((of, ..), _)| *of == group)
+            .map(|(_, count)| count)
+            .sum()
     }
 
-    /// Waits until each group has all events, in the order of their keys. No publisher may be running.
+    /// Waits until each group has all events, in the order of their keys. No publisher may be
+    /// running.
     pub async fn expect_all(&self) {
         for group in APPS {
-            until_counted(&format!("events at {group}"), self.acknowledged(), async || self.handled(group)).await;
+            until_counted(
+                &format!("events at {group}"),
+                self.acknowledged(),
+                async || self.handled(group),
+            )
+            .await;
         }
     }
 }
@@ -182,9 +244,18 @@ mod tests {
             (vec![0, 2 * KEYS], (0, true)),
             (vec![0, KEYS, 2 * KEYS, 3 * KEYS], (0, true)),
         ] {
-            let mut counts = EventCounts { sent: [(7, 3 * KEYS)].into(), ..EventCounts::default() };
-            numbers.iter().for_each(|number| counts.on_delivery("audit", 7, *number));
-            assert_eq!((counts.duplicates, counts.violation.is_some()), expected, "{numbers:?}");
+            let mut counts = EventCounts {
+                sent: [(7, 3 * KEYS)].into(),
+                ..EventCounts::default()
+            };
+            numbers
+                .iter()
+                .for_each(|number| counts.on_delivery("audit", 7, *number));
+            assert_eq!(
+                (counts.duplicates, counts.violation.is_some()),
+                expected,
+                "{numbers:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! gRPC from both sides: the generated client, an actor host over a stream, and what a scriptable app needs to use it.
+//! gRPC from both sides: the generated client, an actor host over a stream, and what a scriptable
+//! app needs to use it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::Resp
 use callboard_proto::dapr::runtime::{
     InvokeActorRequest, SubscribeActorEventsRequestAlpha1 as FromApp,
     SubscribeActorEventsRequestDeactivateResponseAlpha1 as Deactivated,
-    SubscribeActorEventsRequestInitialAlpha1 as Initial, SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
+    SubscribeActorEventsRequestInitialAlpha1 as Initial,
+    SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
     SubscribeActorEventsRequestReminderResponseAlpha1 as Reminded,
 };
 pub use callboard_proto::dapr::{common, runtime};
@@ -60,9 +62,18 @@ pub fn said<'a>(metadata: &'a MetadataMap, name: &str) -> Option<&'a str> {
 /// The `errorCode` of an error of the API.
 pub fn reason(status: &Status) -> String {
     let details = rpc::Status::decode(status.details()).expect("details of a status");
-    assert!(details.code == status.code() as i32 && details.message == status.message(), "{details:?}");
-    let info = details.details.iter().find(|detail| detail.type_url.ends_with("ErrorInfo")).expect("an ErrorInfo");
-    rpc::ErrorInfo::decode(&info.value[..]).expect("an ErrorInfo").reason
+    assert!(
+        details.code == status.code() as i32 && details.message == status.message(),
+        "{details:?}"
+    );
+    let info = details
+        .details
+        .iter()
+        .find(|detail| detail.type_url.ends_with("ErrorInfo"))
+        .expect("an ErrorInfo");
+    rpc::ErrorInfo::decode(&info.value[..])
+        .expect("an ErrorInfo")
+        .reason
 }
 
 /// A message with its prefix, as it is sent.
@@ -84,13 +95,18 @@ pub fn message<M: Message + Default>(mut frame: Bytes) -> M {
 
 /// An app's answer.
 pub fn answer(message: &impl Message) -> Reply {
-    Reply::ok().header("content-type", "application/grpc").body(frame(message)).trailer("grpc-status", "0")
+    Reply::ok()
+        .header("content-type", "application/grpc")
+        .body(frame(message))
+        .trailer("grpc-status", "0")
 }
 
 /// An app's refusal, which has no message.
 pub fn refusal(code: Code, message: &str) -> Reply {
     let reply = Reply::ok().header("content-type", "application/grpc");
-    reply.header("grpc-status", &(code as i32).to_string()).header("grpc-message", message)
+    reply
+        .header("grpc-status", &(code as i32).to_string())
+        .header("grpc-message", message)
 }
 
 /// A service of an app's own, which [`echoing`] offers.
@@ -106,7 +122,10 @@ pub async fn echoing() -> App {
 /// Has an app answer each message of a stream with the same one.
 pub fn echoes(app: &App) {
     app.on_stream(ECHO, |request| async move {
-        let (reply, chunks) = Reply::ok().header("content-type", "application/grpc").header("x-own", "1").stream();
+        let (reply, chunks) = Reply::ok()
+            .header("content-type", "application/grpc")
+            .header("x-own", "1")
+            .stream();
         let mut body = request.into_body();
         tokio::spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
@@ -116,21 +135,30 @@ pub fn echoes(app: &App) {
                 }
             }
         });
-        reply.trailer("grpc-status", "10").trailer("grpc-message", "done").trailer("x-end-bin", "AAE")
+        reply
+            .trailer("grpc-status", "10")
+            .trailer("grpc-message", "done")
+            .trailer("x-end-bin", "AAE")
     });
 }
 
 /// What comes next on a stream: data, or the trailers.
 pub async fn next(body: &mut Incoming) -> Result<Bytes, HeaderMap> {
-    let frame = body.frame().await.expect("trailers come last").expect("the stream holds");
-    frame.into_data().map_err(|frame| frame.into_trailers().expect("trailers"))
+    let frame = body
+        .frame()
+        .await
+        .expect("trailers come last")
+        .expect("the stream holds");
+    frame
+        .into_data()
+        .map_err(|frame| frame.into_trailers().expect("trailers"))
 }
 
 type Handler = Box<dyn Fn(&ResponseType) -> Option<RequestType> + Send>;
 
-/// An app that hosts actors over a stream. Its answers are successful unless a handler gives others. Its stream ends
-/// when it is dropped. It is not an [`App`], because it is a client of the node: it opens the stream, and tests check
-/// the messages themselves.
+/// An app that hosts actors over a stream. Its answers are successful unless a handler gives
+/// others. Its stream ends when it is dropped. It is not an [`App`], because it is a client of the
+/// node: it opens the stream, and tests check the messages themselves.
 pub struct StreamHost {
     asked: Arc<Mutex<Vec<ResponseType>>>,
     answers: mpsc::Sender<FromApp>,
@@ -141,7 +169,16 @@ impl StreamHost {
     /// Hosts these types with default settings.
     pub async fn of(node: &Node, types: &[&str]) -> Self {
         let entities = types.iter().map(|name| (*name).to_owned()).collect();
-        Self::start(node, Initial { entities, ..Initial::default() }, |_| None).await.expect("the stream is taken")
+        Self::start(
+            node,
+            Initial {
+                entities,
+                ..Initial::default()
+            },
+            |_| None,
+        )
+        .await
+        .expect("the stream is taken")
     }
 
     /// `handler` may answer a request; the id in its answer is ignored.
@@ -151,14 +188,26 @@ impl StreamHost {
         handler: impl Fn(&ResponseType) -> Option<RequestType> + Send + 'static,
     ) -> Result<Self, Status> {
         let (answers, outgoing) = mpsc::channel(64);
-        let first = FromApp { request_type: Some(RequestType::InitialRequest(initial)) };
+        let first = FromApp {
+            request_type: Some(RequestType::InitialRequest(initial)),
+        };
         answers.send(first).await.expect("the stream is not begun");
         let mut client = client(node).await;
-        let mut stream = client.subscribe_actor_events_alpha1(ReceiverStream::new(outgoing)).await?.into_inner();
-        let welcome = stream.message().await?.and_then(|message| message.response_type);
-        assert!(matches!(welcome, Some(ResponseType::InitialResponse(_))), "{welcome:?}");
+        let mut stream = client
+            .subscribe_actor_events_alpha1(ReceiverStream::new(outgoing))
+            .await?
+            .into_inner();
+        let welcome = stream
+            .message()
+            .await?
+            .and_then(|message| message.response_type);
+        assert!(
+            matches!(welcome, Some(ResponseType::InitialResponse(_))),
+            "{welcome:?}"
+        );
         let asked = Arc::<Mutex<Vec<ResponseType>>>::default();
-        let (record, replies, handler): (_, _, Handler) = (asked.clone(), answers.clone(), Box::new(handler));
+        let (record, replies, handler): (_, _, Handler) =
+            (asked.clone(), answers.clone(), Box::new(handler));
         let serving = tokio::spawn(async move {
             loop {
                 let request = match stream.message().await {
@@ -167,13 +216,19 @@ impl StreamHost {
                     Err(status) => return Some(status),
                 };
                 let answer = handler(&request).unwrap_or_else(|| well(&request));
-                let answer = FromApp { request_type: Some(under(id(&request), answer)) };
+                let answer = FromApp {
+                    request_type: Some(under(id(&request), answer)),
+                };
                 record.lock().push(request);
                 // The stream may have ended meanwhile.
                 let _ = replies.send(answer).await;
             }
         });
-        Ok(Self { asked, answers, serving })
+        Ok(Self {
+            asked,
+            answers,
+            serving,
+        })
     }
 
     /// What it has been asked so far.
@@ -182,7 +237,12 @@ impl StreamHost {
     }
 
     /// Waits for a request for which `wanted` returns a value.
-    pub async fn wait_for<T>(&self, within: Duration, what: &str, wanted: impl Fn(&ResponseType) -> Option<T>) -> T {
+    pub async fn wait_for<T>(
+        &self,
+        within: Duration,
+        what: &str,
+        wanted: impl Fn(&ResponseType) -> Option<T>,
+    ) -> T {
         eventually(within, what, async || self.asked().iter().find_map(&wanted)).await
     }
 
@@ -193,7 +253,12 @@ impl StreamHost {
 
     /// Sends a message that the node has not asked for.
     pub async fn say(&self, message: RequestType) {
-        self.answers.send(FromApp { request_type: Some(message) }).await.expect("the stream is open");
+        self.answers
+            .send(FromApp {
+                request_type: Some(message),
+            })
+            .await
+            .expect("the stream is open");
     }
 }
 
@@ -220,7 +285,9 @@ fn well(request: &ResponseType) -> RequestType {
         }
         ResponseType::ReminderRequest(_) => RequestType::ReminderResponse(Reminded::default()),
         ResponseType::TimerRequest(_) => RequestType::TimerResponse(Reminded::default()),
-        ResponseType::DeactivateRequest(_) => RequestType::DeactivateResponse(Deactivated::default()),
+        ResponseType::DeactivateRequest(_) => {
+            RequestType::DeactivateResponse(Deactivated::default())
+        }
     }
 }
 
@@ -228,7 +295,9 @@ fn under(id: String, mut answer: RequestType) -> RequestType {
     match &mut answer {
         RequestType::InitialRequest(_) => {}
         RequestType::InvokeResponse(answer) => answer.id = id,
-        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => answer.id = id,
+        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => {
+            answer.id = id
+        }
         RequestType::DeactivateResponse(answer) => answer.id = id,
         RequestType::RequestFailed(answer) => answer.id = id,
     }

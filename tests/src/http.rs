@@ -1,7 +1,8 @@
 //! The HTTP client of the tests.
 //!
-//! Each request opens its own connection, so that no test depends on the pool of another; a [`Session`] keeps them.
-//! Paths are sent as they are written. For requests that hyper refuses to send, use [`crate::raw`].
+//! Each request opens its own connection, so that no test depends on the pool of another; a
+//! [`Session`] keeps them. Paths are sent as they are written. For requests that hyper refuses to
+//! send, use [`crate::raw`].
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -53,7 +54,11 @@ pub fn request(to: SocketAddr, method: &str, path: &str) -> Outgoing {
 pub fn encode(text: &str) -> String {
     let encoded = |byte: u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-        if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+        if is_plain {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(encoded).collect()
 }
@@ -100,7 +105,9 @@ impl Outgoing {
     /// Returns the whole answer. Without one, the test fails.
     pub async fn send(self) -> Answer {
         let what = format!("{} {}", self.method, self.path);
-        self.try_send().await.unwrap_or_else(|error| panic!("{what}: {error}"))
+        self.try_send()
+            .await
+            .unwrap_or_else(|error| panic!("{what}: {error}"))
     }
 
     /// The whole answer, or why there is none.
@@ -118,15 +125,28 @@ impl Outgoing {
     async fn over(self, client: &Client<HttpConnector, OutBody>) -> Result<Answer, Error> {
         let within = self.within;
         let answer = async {
-            let (head, body) = client.request(self.request()?).await.map_err(with_cause)?.into_parts();
+            let (head, body) = client
+                .request(self.request()?)
+                .await
+                .map_err(with_cause)?
+                .into_parts();
             let body = body.collect().await?.to_bytes();
-            Ok(Answer { status: head.status.as_u16(), version: head.version, headers: head.headers, body })
+            Ok(Answer {
+                status: head.status.as_u16(),
+                version: head.version,
+                headers: head.headers,
+                body,
+            })
         };
-        tokio::time::timeout(within, answer).await.map_err(|_| format!("no whole answer within {within:?}"))?
+        tokio::time::timeout(within, answer)
+            .await
+            .map_err(|_| format!("no whole answer within {within:?}"))?
     }
 
     fn request(self) -> Result<Request<OutBody>, Error> {
-        let mut request = Request::builder().method(self.method).uri(format!("http://{}{}", self.to, self.path));
+        let mut request = Request::builder()
+            .method(self.method)
+            .uri(format!("http://{}{}", self.to, self.path));
         for (name, value) in self.headers {
             request = request.header(name, value);
         }
@@ -145,11 +165,14 @@ fn with_cause(error: hyper_util::client::legacy::Error) -> Error {
 fn client(h2: bool, idle: usize) -> Client<HttpConnector, OutBody> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
-    Client::builder(TokioExecutor::new()).http2_only(h2).pool_max_idle_per_host(idle).build(connector)
+    Client::builder(TokioExecutor::new())
+        .http2_only(h2)
+        .pool_max_idle_per_host(idle)
+        .build(connector)
 }
 
-/// Keeps its connections, for many requests. It repeats a request only if the connection ended before the first byte
-/// was sent, so no request has its effect twice.
+/// Keeps its connections, for many requests. It repeats a request only if the connection ended
+/// before the first byte was sent, so no request has its effect twice.
 pub struct Session(Client<HttpConnector, OutBody>);
 
 impl Default for Session {
@@ -166,7 +189,9 @@ impl Session {
 }
 
 /// The chunks of a receiver as the frames of a body.
-pub fn frames(receiver: mpsc::Receiver<Bytes>) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Error>> {
+pub fn frames(
+    receiver: mpsc::Receiver<Bytes>,
+) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Error>> {
     futures_util::stream::unfold(receiver, async |mut receiver| {
         receiver.recv().await.map(|chunk| (Ok(chunk), receiver))
     })
@@ -189,8 +214,13 @@ impl Answer {
 
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body)
-            .unwrap_or_else(|error| panic!("status {}, body is not JSON ({error}): {}", self.status, self.text()))
+        serde_json::from_slice(&self.body).unwrap_or_else(|error| {
+            panic!(
+                "status {}, body is not JSON ({error}): {}",
+                self.status,
+                self.text()
+            )
+        })
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -200,7 +230,12 @@ impl Answer {
     /// Expects this status, with any body.
     #[track_caller]
     pub fn expect(self, status: u16) -> Self {
-        assert!(self.status == status, "status {} instead of {status}: {}", self.status, self.text());
+        assert!(
+            self.status == status,
+            "status {} instead of {status}: {}",
+            self.status,
+            self.text()
+        );
         self
     }
 
@@ -217,11 +252,22 @@ impl Answer {
     pub fn expect_error(self, status: u16, code: &str, part: &str) -> Self {
         let answer = self.expect(status);
         let kind = answer.header("content-type").unwrap_or_default();
-        assert!(kind.starts_with("application/json"), "content-type {kind:?}");
+        assert!(
+            kind.starts_with("application/json"),
+            "content-type {kind:?}"
+        );
         let error = answer.json();
-        assert!(error["errorCode"] == code, "errorCode {} instead of {code}: {}", error["errorCode"], answer.text());
+        assert!(
+            error["errorCode"] == code,
+            "errorCode {} instead of {code}: {}",
+            error["errorCode"],
+            answer.text()
+        );
         let message = error["message"].as_str().unwrap_or_default();
-        assert!(message.contains(part), "message {message:?} does not contain {part:?}");
+        assert!(
+            message.contains(part),
+            "message {message:?} does not contain {part:?}"
+        );
         answer
     }
 }
@@ -240,7 +286,10 @@ pub async fn send_chunks(sender: mpsc::Sender<Bytes>, chunk: Bytes, times: usize
 pub async fn length_of(mut body: Incoming) -> usize {
     let mut length = 0;
     while let Some(frame) = body.frame().await {
-        length += frame.expect("the body is whole").data_ref().map_or(0, Bytes::len);
+        length += frame
+            .expect("the body is whole")
+            .data_ref()
+            .map_or(0, Bytes::len);
     }
     length
 }

@@ -36,7 +36,11 @@ impl IngressNode {
         let setup = Setup::new("edge")
             .arg(format!("--ingress-port={port}"))
             .arg(format!("--ingress-environment={}", file.display()));
-        Self { node: change(setup).ready().await, port, folder }
+        Self {
+            node: change(setup).ready().await,
+            port,
+            folder,
+        }
     }
 
     /// Replaces the environment file while the node runs.
@@ -61,7 +65,11 @@ impl IngressNode {
 /// The part of an environment file that sends calls of these hosts to this server.
 pub fn hosts(names: &[&str], server: SocketAddr) -> Value {
     let url = json!(format!("http://{server}"));
-    names.iter().map(|name| ((*name).to_owned(), url.clone())).collect::<serde_json::Map<_, _>>().into()
+    names
+        .iter()
+        .map(|name| ((*name).to_owned(), url.clone()))
+        .collect::<serde_json::Map<_, _>>()
+        .into()
 }
 
 /// Nodes that hold data, each with an ingress.
@@ -74,16 +82,32 @@ pub struct IngressCluster {
 impl IngressCluster {
     /// `hosts`: calls of these hosts go to this server.
     pub async fn of(count: usize, names: &[&str], server: SocketAddr) -> Self {
-        let mut cluster = Self { nodes: Vec::new(), ports: Vec::new(), _slot: Slot::for_cluster().await };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            ports: Vec::new(),
+            _slot: Slot::for_cluster().await,
+        };
         for at in 0..count {
             let port = ports::free();
-            let join = cluster.nodes.first().map(|first| format!("--join={}", first.peer()));
-            let setup = Setup::new(&format!("edge-{at}")).arg(format!("--ingress-port={port}")).arg("--role=storage");
-            cluster.nodes.push(join.into_iter().fold(setup, Setup::arg).ready().await);
+            let join = cluster
+                .nodes
+                .first()
+                .map(|first| format!("--join={}", first.peer()));
+            let setup = Setup::new(&format!("edge-{at}"))
+                .arg(format!("--ingress-port={port}"))
+                .arg("--role=storage");
+            cluster
+                .nodes
+                .push(join.into_iter().fold(setup, Setup::arg).ready().await);
             cluster.ports.push(port);
         }
         let environment = json!({ "hosts": hosts(names, server) }).to_string();
-        cluster.nodes[count - 1].put("/cluster/v1/environment").body(environment).send().await.expect_empty();
+        cluster.nodes[count - 1]
+            .put("/cluster/v1/environment")
+            .body(environment)
+            .send()
+            .await
+            .expect_empty();
         cluster
     }
 
@@ -91,7 +115,13 @@ impl IngressCluster {
     pub async fn settled(&self) {
         for node in &self.nodes {
             eventually(SETTLING, "the partitions come to rest", async || {
-                let report = node.get("/cluster/v1/partitions").try_send().await.ok()?.expect(200).json();
+                let report = node
+                    .get("/cluster/v1/partitions")
+                    .try_send()
+                    .await
+                    .ok()?
+                    .expect(200)
+                    .json();
                 is_settled(&report, self.nodes.len(), 3).then_some(())
             })
             .await;
@@ -116,12 +146,21 @@ impl IngressCluster {
     /// # Errors
     ///
     /// The error output of the command.
-    pub fn deploy(&self, at: usize, folder: &Path) -> impl Future<Output = Result<(), String>> + 'static {
-        let mut command = self.nodes[at].client_command(&["proxies", "deploy", &folder.display().to_string()]);
+    pub fn deploy(
+        &self,
+        at: usize,
+        folder: &Path,
+    ) -> impl Future<Output = Result<(), String>> + 'static {
+        let mut command =
+            self.nodes[at].client_command(&["proxies", "deploy", &folder.display().to_string()]);
         let done = tokio::task::spawn_blocking(move || command.output().expect("run the command"));
         async move {
             let output = done.await.expect("no panic");
-            output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+            output
+                .status
+                .success()
+                .then_some(())
+                .ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
         }
     }
 
@@ -145,7 +184,11 @@ pub fn write_proxy(folder: &Path, name: &str, endpoint: &str, policies: &[(&str,
     let path = format!("<HTTPProxyConnection><BasePath>/{name}</BasePath></HTTPProxyConnection>");
     let endpoint = format!("<ProxyEndpoint name='default'>{path}{endpoint}</ProxyEndpoint>");
     std::fs::write(top.join("proxies/default.xml"), endpoint).expect("write the endpoint");
-    std::fs::write(top.join(format!("{name}.xml")), format!("<APIProxy name='{name}'/>")).expect("write the root");
+    std::fs::write(
+        top.join(format!("{name}.xml")),
+        format!("<APIProxy name='{name}'/>"),
+    )
+    .expect("write the root");
     for (name, text) in policies {
         std::fs::write(top.join(format!("policies/{name}.xml")), text).expect("write a policy");
     }

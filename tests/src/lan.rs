@@ -1,10 +1,13 @@
-//! Nodes in network namespaces of their own, joined by a bridge, so that the kernel itself can separate them.
+//! Nodes in network namespaces of their own, joined by a bridge, so that the kernel itself can
+//! separate them.
 //!
-//! A test calls [`Lan::enter`] first. Outside of a namespace, this call runs the same test once more inside a fresh
-//! namespace and reports the result. Inside, apps and clients use the bridge, and each node has a namespace of its own.
-//! The namespaces have no names, so none can be left behind: a process holds each one, and it ends with that process.
+//! A test calls [`Lan::enter`] first. Outside of a namespace, this call runs the same test once
+//! more inside a fresh namespace and reports the result. Inside, apps and clients use the bridge,
+//! and each node has a namespace of its own. The namespaces have no names, so none can be left
+//! behind: a process holds each one, and it ends with that process.
 //!
-//! Needs root, `ip` and `nft`. Where they are missing the test is skipped, and with `CALLBOARD_CI` set it fails.
+//! Needs root, `ip` and `nft`. Where they are missing the test is skipped, and with `CALLBOARD_CI`
+//! set it fails.
 
 use std::env;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,7 +32,10 @@ pub const BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 
 /// Says why a test does nothing here. In CI that is a failure.
 pub fn skip(why: &str) {
-    assert!(env::var_os("CALLBOARD_CI").is_none(), "skipped, which CI does not allow: {why}");
+    assert!(
+        env::var_os("CALLBOARD_CI").is_none(),
+        "skipped, which CI does not allow: {why}"
+    );
     eprintln!("skipped: {why}");
     logs::note_skipped(why);
 }
@@ -37,15 +43,20 @@ pub fn skip(why: &str) {
 /// Which of these programs are not on the PATH.
 pub fn missing(programs: &[&str]) -> Option<String> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let folders: Vec<_> = env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]).collect();
-    let absent = programs.iter().filter(|program| !folders.iter().any(|folder| folder.join(program).is_file()));
+    let folders: Vec<_> = env::split_paths(&path)
+        .chain(["/usr/sbin".into(), "/sbin".into()])
+        .collect();
+    let absent = programs
+        .iter()
+        .filter(|program| !folders.iter().any(|folder| folder.join(program).is_file()));
     let absent: Vec<_> = absent.copied().collect();
     (!absent.is_empty()).then(|| format!("these programs are missing: {}", absent.join(", ")))
 }
 
 /// Why this user cannot create namespaces and mounts. `None` for root.
 pub fn without_root() -> Option<String> {
-    (!rustix::process::geteuid().is_root()).then(|| "only root makes namespaces and mounts".to_owned())
+    (!rustix::process::geteuid().is_root())
+        .then(|| "only root makes namespaces and mounts".to_owned())
 }
 
 /// The network of one test.
@@ -61,30 +72,51 @@ impl Lan {
         if env::var_os(INSIDE).is_some() {
             run("ip", &["link", "set", "lo", "up"]);
             run("ip", &["link", "add", "bridge", "type", "bridge"]);
-            run("ip", &["address", "add", &format!("{BRIDGE}/24"), "dev", "bridge"]);
+            run(
+                "ip",
+                &["address", "add", &format!("{BRIDGE}/24"), "dev", "bridge"],
+            );
             run("ip", &["link", "set", "bridge", "up"]);
-            return Some(Self { holders: Arc::default() });
+            return Some(Self {
+                holders: Arc::default(),
+            });
         }
-        if let Some(why) = without_root().or_else(|| missing(&["ip", "nft", "unshare", "nsenter"])) {
+        if let Some(why) = without_root().or_else(|| missing(&["ip", "nft", "unshare", "nsenter"]))
+        {
             skip(&why);
             return None;
         }
         let _slot = Slot::for_cluster().await;
-        let test = std::thread::current().name().expect("a test runs on a thread of its name").to_owned();
+        let test = std::thread::current()
+            .name()
+            .expect("a test runs on a thread of its name")
+            .to_owned();
         let own = env::current_exe().expect("know the own executable");
         let home = tempfile::tempdir().expect("make a folder");
         let mut command = Command::new("unshare");
-        command.arg("--net").arg(own).args([&test, "--exact", "--include-ignored", "--nocapture"]).env(INSIDE, "1");
+        command
+            .arg("--net")
+            .arg(own)
+            .args([&test, "--exact", "--include-ignored", "--nocapture"])
+            .env(INSIDE, "1");
         let mut inside = Process::start(&mut command, &home.path().join("log"));
         let ended = inside.wait_end(LONGEST).await;
         println!("{}", inside.log());
         assert!(ended.success(), "{test}, inside its network: {ended}");
-        assert!(inside.log().contains("1 passed"), "{test} is not what ran inside");
+        assert!(
+            inside.log().contains("1 passed"),
+            "{test} is not what ran inside"
+        );
         None
     }
 
     pub fn address(place: usize) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(10, 77, 0, u8::try_from(place + 11).expect("few nodes")))
+        IpAddr::V4(Ipv4Addr::new(
+            10,
+            77,
+            0,
+            u8::try_from(place + 11).expect("few nodes"),
+        ))
     }
 
     /// Puts a node into a namespace of its own.
@@ -95,7 +127,10 @@ impl Lan {
         command.args(["--net", "sleep", "infinity"]);
         let holder = Process::start(&mut command, &setup.home().join("namespace"));
         let id = holder.id().to_string();
-        let (theirs, ours) = (format!("/proc/{id}/ns/net"), Path::new("/proc/self/ns/net").read_link().ok());
+        let (theirs, ours) = (
+            format!("/proc/{id}/ns/net"),
+            Path::new("/proc/self/ns/net").read_link().ok(),
+        );
         // This takes only a moment, and there is no event to wait for.
         while Path::new(&theirs).read_link().ok() == ours {
             std::thread::sleep(Duration::from_millis(2));
@@ -103,15 +138,38 @@ impl Lan {
         holders.push(holder);
         drop(holders);
         let port = format!("port{place}");
-        run("ip", &["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &id]);
+        run(
+            "ip",
+            &[
+                "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &id,
+            ],
+        );
         run("ip", &["link", "set", &port, "master", "bridge", "up"]);
-        self.inside(place, &["ip", "address", "add", &format!("{}/24", Self::address(place)), "dev", "eth0"]);
+        self.inside(
+            place,
+            &[
+                "ip",
+                "address",
+                "add",
+                &format!("{}/24", Self::address(place)),
+                "dev",
+                "eth0",
+            ],
+        );
         self.inside(place, &["ip", "link", "set", "eth0", "up"]);
         self.inside(place, &["ip", "link", "set", "lo", "up"]);
         // One table holds every rule that drops packets here.
         self.inside(place, &["nft", "add table inet parted"]);
-        self.inside(place, &["nft", "add chain inet parted in { type filter hook input priority 0; }"]);
-        setup.listening(Self::address(place)).through(&["nsenter", &format!("--net={theirs}")])
+        self.inside(
+            place,
+            &[
+                "nft",
+                "add chain inet parted in { type filter hook input priority 0; }",
+            ],
+        );
+        setup
+            .listening(Self::address(place))
+            .through(&["nsenter", &format!("--net={theirs}")])
     }
 
     /// Runs a command in the namespace of a node.
@@ -122,10 +180,20 @@ impl Lan {
 
     /// Drops at `to` everything that `from` sends; the other direction stays open.
     pub fn deafen(&self, to: usize, from: usize) {
-        self.inside(to, &["nft", &format!("add rule inet parted in ip saddr {} drop", Self::address(from))]);
+        self.inside(
+            to,
+            &[
+                "nft",
+                &format!(
+                    "add rule inet parted in ip saddr {} drop",
+                    Self::address(from)
+                ),
+            ],
+        );
     }
 
-    /// Adds a rule of nftables for the packets that arrive at a node, such as `udp dport 50002 drop`.
+    /// Adds a rule of nftables for the packets that arrive at a node, such as
+    /// `udp dport 50002 drop`.
     pub fn filter(&self, place: usize, rule: &str) {
         self.inside(place, &["nft", &format!("add rule inet parted in {rule}")]);
     }
@@ -136,9 +204,19 @@ impl Lan {
         self.deafen(other, one);
     }
 
-    /// `from` has no route to `to`: the kernel drops what it sends there. The other direction stays open.
+    /// `from` has no route to `to`: the kernel drops what it sends there. The other direction stays
+    /// open.
     pub fn lose_way(&self, from: usize, to: usize) {
-        self.inside(from, &["ip", "route", "add", "blackhole", &Self::address(to).to_string()]);
+        self.inside(
+            from,
+            &[
+                "ip",
+                "route",
+                "add",
+                "blackhole",
+                &Self::address(to).to_string(),
+            ],
+        );
     }
 
     /// Opens every connection between the nodes again.
@@ -152,7 +230,10 @@ impl Lan {
 }
 
 fn run(program: &str, words: &[&str]) {
-    let output = Command::new(program).args(words).output().unwrap_or_else(|error| panic!("run {program}: {error}"));
+    let output = Command::new(program)
+        .args(words)
+        .output()
+        .unwrap_or_else(|error| panic!("run {program}: {error}"));
     assert!(
         output.status.success(),
         "{program} {}: {}",

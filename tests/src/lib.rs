@@ -1,12 +1,18 @@
-//! The harness of the tests: the real binary as a process, a scriptable app on a real socket, and plain clients.
+//! The harness of the tests: the real binary as a process, a scriptable app on a real socket, and
+//! plain clients.
 //!
-//! Everything here looks at Callboard from outside: a command line, sockets, files and signals. The harness does not
-//! link the product (the definitions of the gRPC API are not part of it), so a test that passes says something about
-//! the program that a user runs. A test always waits for an event, with a bound ([`wait::eventually`]). Only two waits
-//! have a fixed length: those that show that something does *not* happen ([`wait::stays`]), and those of an app that is
-//! slow on purpose ([`wait::busy`]).
+//! Everything here looks at Callboard from outside: a command line, sockets, files and signals. The
+//! harness does not link the product (the definitions of the gRPC API are not part of it), so a
+//! test that passes says something about the program that a user runs. A test always waits for an
+//! event, with a bound ([`wait::eventually`]). Only two waits have a fixed length: those that show
+//! that something does *not* happen ([`wait::stays`]), and those of an app that is slow on purpose
+//! ([`wait::busy`]).
 
-#![allow(missing_docs, clippy::missing_errors_doc, reason = "only tests use this crate")]
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "only tests use this crate"
+)]
 
 pub mod app;
 pub mod backups;
@@ -38,7 +44,8 @@ pub mod workflows;
 
 use std::sync::OnceLock;
 
-/// The runtime of everything that must outlive a single test function: apps shared by several tests run here.
+/// The runtime of everything that must outlive a single test function: apps shared by several tests
+/// run here.
 pub fn background() -> &'static tokio::runtime::Handle {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
     RUNTIME

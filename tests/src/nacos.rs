@@ -1,4 +1,5 @@
-//! A client of Nacos that sends single messages. Unlike a real one, it never connects again by itself.
+//! A client of Nacos that sends single messages. Unlike a real one, it never connects again by
+//! itself.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +42,17 @@ struct PayloadMetadata {
 impl NacosPayload {
     fn new(kind: &str, token: &str, body: &Value) -> Self {
         let headers = [("accessToken".to_owned(), token.to_owned())].into();
-        let body = Any { type_url: String::new(), value: body.to_string().into() };
-        Self { metadata: PayloadMetadata { kind: format!("{kind}Request"), headers }, body }
+        let body = Any {
+            type_url: String::new(),
+            value: body.to_string().into(),
+        };
+        Self {
+            metadata: PayloadMetadata {
+                kind: format!("{kind}Request"),
+                headers,
+            },
+            body,
+        }
     }
 
     fn json(&self) -> Value {
@@ -61,21 +71,39 @@ pub struct NacosClient {
 impl NacosClient {
     /// `port`: of `--nacos-port`.
     pub async fn connect(port: u16) -> Self {
-        let endpoint = Endpoint::try_from(format!("http://127.0.0.1:{}", port + GRPC_OFFSET)).expect("an address");
+        let endpoint = Endpoint::try_from(format!("http://127.0.0.1:{}", port + GRPC_OFFSET))
+            .expect("an address");
         let mut grpc = Grpc::new(endpoint.connect().await.expect("the port is open"));
         let (sent, stream) = mpsc::channel(1);
-        sent.send(NacosPayload::new("ConnectionSetup", "", &json!({}))).await.expect("the stream is open");
+        sent.send(NacosPayload::new("ConnectionSetup", "", &json!({})))
+            .await
+            .expect("the stream is open");
         grpc.ready().await.expect("a connection");
         let path = PathAndQuery::from_static("/BiRequestStream/requestBiStream");
-        let pushes = grpc.streaming(Request::new(ReceiverStream::new(stream)), path, ProstCodec::default()).await;
-        Self { token: String::new(), grpc, sent, pushes: pushes.expect("a stream").into_inner() }
+        let pushes = grpc
+            .streaming(
+                Request::new(ReceiverStream::new(stream)),
+                path,
+                ProstCodec::default(),
+            )
+            .await;
+        Self {
+            token: String::new(),
+            grpc,
+            sent,
+            pushes: pushes.expect("a stream").into_inner(),
+        }
     }
 
     /// `kind`: without `Request`.
     pub async fn ask(&mut self, kind: &str, body: Value) -> Value {
         self.grpc.ready().await.expect("a connection");
         let request = Request::new(NacosPayload::new(kind, &self.token, &body));
-        let response = self.grpc.unary(request, PathAndQuery::from_static("/Request/request"), ProstCodec::default());
+        let response = self.grpc.unary(
+            request,
+            PathAndQuery::from_static("/Request/request"),
+            ProstCodec::default(),
+        );
         NacosPayload::json(response.await.expect("a response").get_ref())
     }
 
@@ -86,17 +114,23 @@ impl NacosClient {
         response
     }
 
-    /// The next change. Meanwhile the client shows that it is alive. `None`: the node has ended the stream.
+    /// The next change. Meanwhile the client shows that it is alive. `None`: the node has ended the
+    /// stream.
     pub async fn next_push(&mut self) -> Option<Value> {
         let next = async {
             loop {
                 let push = self.pushes.message().await.ok()??;
-                self.sent.send(NacosPayload::new("PushAck", "", &json!({}))).await.ok()?;
+                self.sent
+                    .send(NacosPayload::new("PushAck", "", &json!({})))
+                    .await
+                    .ok()?;
                 if push.metadata.kind != "ClientDetectionRequest" {
                     return Some(push.json());
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT * 4, next).await.expect("a push, or the end of the stream")
+        tokio::time::timeout(TIMEOUT * 4, next)
+            .await
+            .expect("a push, or the end of the stream")
     }
 }

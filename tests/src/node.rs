@@ -1,7 +1,7 @@
 //! One node: the real binary with free ports and a data directory of its own.
 //!
-//! A [`Node`] is started from a [`Setup`] and keeps it, so that it can be killed and started again on the same data and
-//! ports. Dropping it ends the process and everything it has started.
+//! A [`Node`] is started from a [`Setup`] and keeps it, so that it can be killed and started again
+//! on the same data and ports. Dropping it ends the process and everything it has started.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -63,7 +63,8 @@ pub struct Setup {
     args: Vec<String>,
     command: Vec<String>,
     envs: Vec<(String, String)>,
-    /// A command in front of the binary's own: it prepares the process and then executes the binary.
+    /// A command in front of the binary's own: it prepares the process and then executes the
+    /// binary.
     through: Vec<String>,
     /// Where it listens.
     host: IpAddr,
@@ -98,7 +99,12 @@ impl Setup {
             through: Vec::new(),
             host: LOOPBACK,
             advertised: None,
-            home: Arc::new(tempfile::Builder::new().prefix("callboard-").tempdir().expect("make a folder")),
+            home: Arc::new(
+                tempfile::Builder::new()
+                    .prefix("callboard-")
+                    .tempdir()
+                    .expect("make a folder"),
+            ),
             user: None,
             http: ports::free(),
             grpc: ports::free(),
@@ -108,8 +114,8 @@ impl Setup {
         }
     }
 
-    /// The cluster begins with one partition and splits by itself, as that of a user does. Otherwise it keeps 16, so that
-    /// even a single node has its rows in several logs.
+    /// The cluster begins with one partition and splits by itself, as that of a user does.
+    /// Otherwise it keeps 16, so that even a single node has its rows in several logs.
     pub fn splitting(mut self) -> Self {
         self.splits = true;
         self
@@ -121,9 +127,11 @@ impl Setup {
         self
     }
 
-    /// The sidecar of this app. Its handlers end with their connection, so the node need not wait long for orphans.
+    /// The sidecar of this app. Its handlers end with their connection, so the node need not wait
+    /// long for orphans.
     pub fn app(self, app: &App) -> Self {
-        self.app_at(app.address).env("CALLBOARD_ORPHAN_TIMEOUT", "200ms")
+        self.app_at(app.address)
+            .env("CALLBOARD_ORPHAN_TIMEOUT", "200ms")
     }
 
     pub fn app_at(mut self, address: SocketAddr) -> Self {
@@ -150,7 +158,8 @@ impl Setup {
         self
     }
 
-    /// Starts as users start it: with neither `--standalone` nor a data directory, in the home folder of a user.
+    /// Starts as users start it: with neither `--standalone` nor a data directory, in the home
+    /// folder of a user.
     pub fn of_user(mut self, home: &Path) -> Self {
         self.user = Some(home.to_owned());
         self
@@ -167,16 +176,22 @@ impl Setup {
         self
     }
 
-    /// Puts these words in front of the binary's own command line, such as `nsenter` or `faketime` with arguments.
+    /// Puts these words in front of the binary's own command line, such as `nsenter` or `faketime`
+    /// with arguments.
     pub fn through(mut self, words: &[&str]) -> Self {
-        self.through.extend(words.iter().map(|word| (*word).to_owned()));
+        self.through
+            .extend(words.iter().map(|word| (*word).to_owned()));
         self
     }
 
     /// Listens on this address, with all of its ports.
     pub fn listening(mut self, host: IpAddr) -> Self {
         self.host = host;
-        for flag in ["--dapr-listen-addresses", "--dapr-internal-grpc-listen-address", "--metrics-listen-address"] {
+        for flag in [
+            "--dapr-listen-addresses",
+            "--dapr-internal-grpc-listen-address",
+            "--metrics-listen-address",
+        ] {
             self.args.push(format!("{flag}={host}"));
         }
         self
@@ -185,7 +200,8 @@ impl Setup {
     /// Other nodes reach it at this address, on the number of its own port.
     pub fn advertised(mut self, host: IpAddr) -> Self {
         self.advertised = Some(host);
-        self.arg("--dapr-internal-grpc-listen-address=127.0.0.1").arg(format!("--advertise={host}"))
+        self.arg("--dapr-internal-grpc-listen-address=127.0.0.1")
+            .arg(format!("--advertise={host}"))
     }
 
     /// Other nodes reach it at this port.
@@ -219,8 +235,13 @@ impl Setup {
 
     /// The token of a role, from a node that `--join` names.
     fn token_of_joined(&self, role: &str) -> Option<String> {
-        let joined = self.args.iter().filter_map(|arg| arg.strip_prefix("--join=")).flat_map(|list| list.split(','));
-        let mut ports = joined.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+        let joined = self
+            .args
+            .iter()
+            .filter_map(|arg| arg.strip_prefix("--join="))
+            .flat_map(|list| list.split(','));
+        let mut ports =
+            joined.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
         ports.find_map(|port| token_in(DATA_DIRS.lock().get(&port)?, role))
     }
 
@@ -230,23 +251,41 @@ impl Setup {
         std::fs::create_dir_all(&folder).expect("make the resources folder");
         std::fs::write(folder.join(name), yaml).expect("write a resource");
         let flag = format!("--resources-path={}", folder.display());
-        if self.args.contains(&flag) { self } else { self.arg(flag) }
+        if self.args.contains(&flag) {
+            self
+        } else {
+            self.arg(flag)
+        }
     }
 
-    /// Adds a Configuration file with this `spec`. If one with this name exists, its text is replaced.
+    /// Adds a Configuration file with this `spec`. If one with this name exists, its text is
+    /// replaced.
     pub fn configuration(self, name: &str, spec: Value) -> Self {
         let path = self.home.path().join(format!("{name}.yaml"));
-        std::fs::write(&path, document("Configuration", name, spec)).expect("write a configuration");
+        std::fs::write(&path, document("Configuration", name, spec))
+            .expect("write a configuration");
         let flag = format!("--config={}", path.display());
-        if self.args.contains(&flag) { self } else { self.arg(flag) }
+        if self.args.contains(&flag) {
+            self
+        } else {
+            self.arg(flag)
+        }
     }
 
     /// Starts the process, and waits for nothing.
     pub fn spawn(self) -> Node {
         DATA_DIRS.lock().insert(self.peer, self.data());
         let log = self.home.path().join("log");
-        let (started, process) = (Instant::now(), Process::start(&mut self.command_line(), &log));
-        Node { process, started, setup: self, log }
+        let (started, process) = (
+            Instant::now(),
+            Process::start(&mut self.command_line(), &log),
+        );
+        Node {
+            process,
+            started,
+            setup: self,
+            log,
+        }
     }
 
     /// Starts it and waits until its outbound APIs work.
@@ -290,7 +329,9 @@ impl Setup {
         if let Some(app) = self.app {
             command.arg("--app-port").arg(app.port().to_string());
             if app.ip() != LOOPBACK {
-                command.arg("--app-channel-address").arg(app.ip().to_string());
+                command
+                    .arg("--app-channel-address")
+                    .arg(app.ip().to_string());
             }
         }
         for (flag, port) in [
@@ -302,7 +343,11 @@ impl Setup {
             command.arg(flag).arg(port.to_string());
         }
         if self.user.is_none() {
-            if !self.args.iter().any(|arg| arg.starts_with("--ephemeral") || arg.starts_with("--data-dir")) {
+            if !self
+                .args
+                .iter()
+                .any(|arg| arg.starts_with("--ephemeral") || arg.starts_with("--data-dir"))
+            {
                 command.arg("--data-dir").arg(self.data());
             }
             command.arg("--standalone");
@@ -317,22 +362,35 @@ impl Setup {
         // When a log is purged depends on this, and must not depend on the machine.
         command.env("CALLBOARD_STORE_MEMORY", "64Mi");
         if !self.splits {
-            command.env("CALLBOARD_PARTITIONS", "16").env("CALLBOARD_AUTO_SPLIT", "false");
+            command
+                .env("CALLBOARD_PARTITIONS", "16")
+                .env("CALLBOARD_AUTO_SPLIT", "false");
         }
         command.current_dir(self.home.path());
-        live_in(&mut command, self.user.as_deref().unwrap_or(self.home.path()));
+        live_in(
+            &mut command,
+            self.user.as_deref().unwrap_or(self.home.path()),
+        );
         command.envs(self.envs.iter().map(|(name, value)| (name, value)));
         command
     }
 }
 
 fn token_in(data: &Path, role: &str) -> Option<String> {
-    Some(std::fs::read_to_string(data.join(format!("{role}-token"))).ok()?.trim().to_owned())
+    Some(
+        std::fs::read_to_string(data.join(format!("{role}-token")))
+            .ok()?
+            .trim()
+            .to_owned(),
+    )
 }
 
 /// Makes a command use this folder as the user's home folder.
 pub fn live_in(command: &mut Command, home: &Path) {
-    command.env("HOME", home).env("XDG_RUNTIME_DIR", home).env("XDG_DATA_HOME", home.join("share"));
+    command
+        .env("HOME", home)
+        .env("XDG_RUNTIME_DIR", home)
+        .env("XDG_DATA_HOME", home.join("share"));
 }
 
 /// The text of a resource file. JSON is also YAML.
@@ -345,7 +403,11 @@ pub fn document(kind: &str, name: &str, spec: Value) -> String {
 pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
     let setting = |(name, value): &(&str, &str)| serde_json::json!({"name": name, "value": value});
     let settings: Vec<_> = settings.iter().map(setting).collect();
-    document("Component", name, serde_json::json!({"type": format!("bindings.{kind}"), "metadata": settings}))
+    document(
+        "Component",
+        name,
+        serde_json::json!({"type": format!("bindings.{kind}"), "metadata": settings}),
+    )
 }
 
 /// The resources of a node that would show a leak.
@@ -362,18 +424,24 @@ pub struct Held {
     pub timers: u64,
 }
 
-/// The sum of the samples of a metric that have all the labels of `wanted`, as in `name{label="value"}`.
+/// The sum of the samples of a metric that have all the labels of `wanted`, as in
+/// `name{label="value"}`.
 fn metric_in(metrics: &str, wanted: &str) -> Option<u64> {
     let (name, labels) = wanted.split_once('{').unwrap_or((wanted, ""));
-    let labels: Vec<_> =
-        labels.trim_end_matches('}').split_inclusive("\",").map(|label| label.trim_end_matches(',')).collect();
+    let labels: Vec<_> = labels
+        .trim_end_matches('}')
+        .split_inclusive("\",")
+        .map(|label| label.trim_end_matches(','))
+        .collect();
     let samples = metrics.lines().filter_map(|line| {
         let (sample, value) = line.rsplit_once(' ')?;
         let (of, found) = sample.split_once('{').unwrap_or((sample, ""));
         (of == name && labels.iter().all(|label| found.contains(label)))
             .then(|| value.parse::<f64>().expect("a number"))
     });
-    samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
+    samples
+        .reduce(|sum, value| sum + value)
+        .map(|sum| sum as u64)
 }
 
 pub struct Node {
@@ -400,11 +468,13 @@ impl Node {
 
     /// Writes a resource while the node runs; it must have been started with one.
     pub fn write_resource(&self, name: &str, yaml: &str) {
-        std::fs::write(self.setup.home().join("resources").join(name), yaml).expect("write a resource");
+        std::fs::write(self.setup.home().join("resources").join(name), yaml)
+            .expect("write a resource");
     }
 
     pub fn remove_resource(&self, name: &str) {
-        std::fs::remove_file(self.setup.home().join("resources").join(name)).expect("remove a resource");
+        std::fs::remove_file(self.setup.home().join("resources").join(name))
+            .expect("remove a resource");
     }
 
     pub fn id(&self) -> u32 {
@@ -425,7 +495,10 @@ impl Node {
 
     /// Where other nodes reach it.
     pub fn peer(&self) -> SocketAddr {
-        SocketAddr::new(self.setup.advertised.unwrap_or(self.setup.host), self.setup.peer)
+        SocketAddr::new(
+            self.setup.advertised.unwrap_or(self.setup.host),
+            self.setup.peer,
+        )
     }
 
     pub fn metrics(&self) -> SocketAddr {
@@ -446,14 +519,22 @@ impl Node {
         self.client_command(args).output().expect("run the command")
     }
 
-    /// A client command of the binary for this node. An operator brings the token to a gateway, which has none.
+    /// A client command of the binary for this node. An operator brings the token to a gateway,
+    /// which has none.
     pub fn client_command(&self, args: &[&str]) -> Command {
         let port = self.http().port().to_string();
         let mut command = Command::new(binary::callboard());
-        command.args(args).env("DAPR_HTTP_PORT", &port).env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
+        command
+            .args(args)
+            .env("DAPR_HTTP_PORT", &port)
+            .env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
         command.env("XDG_RUNTIME_DIR", self.setup.home());
         if token_in(&self.data(), "operator").is_none() {
-            command.envs(self.setup.token_of_joined("operator").map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)));
+            command.envs(
+                self.setup
+                    .token_of_joined("operator")
+                    .map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)),
+            );
         }
         command
     }
@@ -466,7 +547,11 @@ impl Node {
     /// A request for the cluster API has the operator's token, as that of a command.
     pub fn request(&self, method: &str, path: &str) -> Outgoing {
         let request = request(self.http(), method, path);
-        match path.starts_with("/cluster/v1/").then(|| self.token("operator")).flatten() {
+        match path
+            .starts_with("/cluster/v1/")
+            .then(|| self.token("operator"))
+            .flatten()
+        {
             Some(token) => request.header("authorization", &format!("Bearer {token}")),
             None => request,
         }
@@ -490,22 +575,34 @@ impl Node {
 
     /// Runs a method of an actor.
     pub async fn call(&self, kind: &str, id: &str, method: &str) -> Answer {
-        self.post(&format!("/v1.0/actors/{kind}/{id}/method/{method}")).send().await
+        self.post(&format!("/v1.0/actors/{kind}/{id}/method/{method}"))
+            .send()
+            .await
     }
 
     /// Writes one key of an active actor.
     pub async fn put_state(&self, kind: &str, id: &str, key: &str, value: Value) -> Answer {
-        let operations = serde_json::json!([{"operation": "upsert", "request": {"key": key, "value": value}}]);
-        self.post(&format!("/v1.0/actors/{kind}/{id}/state")).json(&operations).send().await
+        let operations =
+            serde_json::json!([{"operation": "upsert", "request": {"key": key, "value": value}}]);
+        self.post(&format!("/v1.0/actors/{kind}/{id}/state"))
+            .json(&operations)
+            .send()
+            .await
     }
 
     pub async fn get_state(&self, kind: &str, id: &str, key: &str) -> Answer {
-        self.get(&format!("/v1.0/actors/{kind}/{id}/state/{key}")).send().await
+        self.get(&format!("/v1.0/actors/{kind}/{id}/state/{key}"))
+            .send()
+            .await
     }
 
-    /// A value of an actor as an operator reads it. This works at a node whose app does not host the type.
+    /// A value of an actor as an operator reads it. This works at a node whose app does not host
+    /// the type.
     pub async fn stored_state(&self, kind: &str, id: &str, key: &str) -> Option<Value> {
-        let answer = self.get(&format!("/cluster/v1/state?type={kind}&id={id}&key={key}")).send().await;
+        let answer = self
+            .get(&format!("/cluster/v1/state?type={kind}&id={id}&key={key}"))
+            .send()
+            .await;
         (answer.status != 404).then(|| answer.expect(200).json()["value"].clone())
     }
 
@@ -522,37 +619,65 @@ impl Node {
     /// The number of active actors of a type by metadata; 0 when the type is not even listed.
     pub async fn active(&self, kind: &str) -> u64 {
         let metadata = self.metadata().await;
-        let listed = metadata["actorRuntime"]["activeActors"].as_array().cloned().unwrap_or_default();
-        listed.iter().find(|entry| entry["type"] == kind).and_then(|entry| entry["count"].as_u64()).unwrap_or(0)
+        let listed = metadata["actorRuntime"]["activeActors"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        listed
+            .iter()
+            .find(|entry| entry["type"] == kind)
+            .and_then(|entry| entry["count"].as_u64())
+            .unwrap_or(0)
     }
 
-    /// The value of a metric, as in `name{label="value"}`; the sum if several samples have these labels, and 0 without
-    /// one.
+    /// The value of a metric, as in `name{label="value"}`; the sum if several samples have these
+    /// labels, and 0 without one.
     pub async fn metric(&self, wanted: &str) -> u64 {
         metric_in(&self.metrics_text().await, wanted).unwrap_or(0)
     }
 
     /// How many errors of this code the metrics count.
     pub async fn error_count(&self, code: &str) -> u64 {
-        self.metric(&format!("dapr_error_code_total{{error_code=\"{code}\"}}")).await
+        self.metric(&format!("dapr_error_code_total{{error_code=\"{code}\"}}"))
+            .await
     }
 
     /// The first problem of this kind in the status of the cluster.
     pub async fn listed_problem(&self, kind: &str) -> Option<Value> {
-        let status = self.get("/cluster/v1/status").send().await.expect(200).json();
-        status["problems"].as_array()?.iter().find(|problem| problem["kind"] == kind).cloned()
+        let status = self
+            .get("/cluster/v1/status")
+            .send()
+            .await
+            .expect(200)
+            .json();
+        status["problems"]
+            .as_array()?
+            .iter()
+            .find(|problem| problem["kind"] == kind)
+            .cloned()
     }
 
     pub async fn metrics_text(&self) -> String {
-        request(self.metrics(), "GET", "/metrics").send().await.expect(200).text()
+        request(self.metrics(), "GET", "/metrics")
+            .send()
+            .await
+            .expect(200)
+            .text()
     }
 
     /// The resources that it holds now, including the connection of this request.
     pub async fn held(&self) -> Held {
         let session = Session::default();
-        let asked = session.send(request(self.metrics(), "GET", "/metrics")).await;
-        let metrics = asked.unwrap_or_else(|error| panic!("GET /metrics: {error}")).expect(200).text();
-        let listed = |name| metric_in(&metrics, name).unwrap_or_else(|| panic!("the metrics list no {name}"));
+        let asked = session
+            .send(request(self.metrics(), "GET", "/metrics"))
+            .await;
+        let metrics = asked
+            .unwrap_or_else(|error| panic!("GET /metrics: {error}"))
+            .expect(200)
+            .text();
+        let listed = |name| {
+            metric_in(&metrics, name).unwrap_or_else(|| panic!("the metrics list no {name}"))
+        };
         let Descriptors { sockets, others } = descriptors(self.id());
         Held {
             sockets,
@@ -577,7 +702,11 @@ impl Node {
             if let Some(ended) = process.ended() {
                 panic!("the node ended ({ended}) before {what}");
             }
-            let answer = request(address, "GET", path).within(Duration::from_secs(5)).try_send().await.ok()?;
+            let answer = request(address, "GET", path)
+                .within(Duration::from_secs(5))
+                .try_send()
+                .await
+                .ok()?;
             (answer.status == 204).then_some(())
         })
         .await;
@@ -593,15 +722,26 @@ impl Node {
 
     /// Waits until `text` is in the log.
     pub async fn wait_log(&self, text: &str, within: Duration) {
-        eventually(within, &format!("the log says {text:?}"), async || self.log().contains(text).then_some(())).await;
+        eventually(within, &format!("the log says {text:?}"), async || {
+            self.log().contains(text).then_some(())
+        })
+        .await;
     }
 
     /// Waits until this node lists `peer` as down.
     pub async fn wait_peer_down(&self, peer: &Node, timeout: Duration) {
         let address = peer.peer().to_string();
         eventually(timeout, "the other node is down", async || {
-            let listing = self.get("/cluster/v1/nodes").send().await.expect(200).json();
-            let row = listing["nodes"].as_array()?.iter().find(|row| row["address"] == address)?;
+            let listing = self
+                .get("/cluster/v1/nodes")
+                .send()
+                .await
+                .expect(200)
+                .json();
+            let row = listing["nodes"]
+                .as_array()?
+                .iter()
+                .find(|row| row["address"] == address)?;
             (row["state"] == "down").then_some(())
         })
         .await;
@@ -618,7 +758,9 @@ impl Node {
     /// Leaves it running when this program ends, and returns the path of its folder.
     pub fn leave(self) -> PathBuf {
         self.process.leave();
-        Arc::into_inner(self.setup.home).expect("no other node uses this folder").keep()
+        Arc::into_inner(self.setup.home)
+            .expect("no other node uses this folder")
+            .keep()
     }
 
     /// `kill -9` of the node and of everything that it has started.

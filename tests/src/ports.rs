@@ -1,8 +1,8 @@
 //! Free loopback ports.
 //!
-//! The ports are below the kernel's range for outgoing connections, so no client can take one between the choice and
-//! the bind. A test program reserves them in blocks until it ends, and never returns the same port twice. So no other
-//! test takes the port of a node while that node restarts.
+//! The ports are below the kernel's range for outgoing connections, so no client can take one
+//! between the choice and the bind. A test program reserves them in blocks until it ends, and never
+//! returns the same port twice. So no other test takes the port of a node while that node restarts.
 
 use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
@@ -24,7 +24,9 @@ pub fn free() -> u16 {
         if let Some(port) = rest.find(|port| is_free(*port)) {
             return port;
         }
-        let next = PORTS.step_by(BLOCK).find_map(|first| Some((Slot::take("ports", first.into())?, first)));
+        let next = PORTS
+            .step_by(BLOCK)
+            .find_map(|first| Some((Slot::take("ports", first.into())?, first)));
         let (block, first) = next.unwrap_or_else(|| panic!("no free port in {PORTS:?}"));
         blocks.push(block);
         *rest = first..first + BLOCK as u16;
@@ -34,7 +36,9 @@ pub fn free() -> u16 {
 /// A free port, and `distance` above it another one. The distance is a multiple of 100.
 pub fn free_pair(distance: u16) -> u16 {
     let take = |first: u16| Slot::take("ports", first.into()).filter(|_| is_free(first));
-    let found = PORTS.step_by(BLOCK).find_map(|first| Some(([take(first)?, take(first + distance)?], first)));
+    let found = PORTS
+        .step_by(BLOCK)
+        .find_map(|first| Some(([take(first)?, take(first + distance)?], first)));
     let (blocks, first) = found.unwrap_or_else(|| panic!("no free pair of ports in {PORTS:?}"));
     RESERVED.lock().0.extend(blocks);
     first

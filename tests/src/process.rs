@@ -1,4 +1,5 @@
-//! A child process in a group of its own, with its output in a file, that does not outlive its handle.
+//! A child process in a group of its own, with its output in a file, that does not outlive its
+//! handle.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -28,7 +29,11 @@ pub struct Process {
 impl Process {
     /// Starts `command` with stdout and stderr appended to `log`, stdin empty.
     pub fn start(command: &mut Command, log: &Path) -> Self {
-        let file = File::options().create(true).append(true).open(log).expect("open the log file");
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .expect("open the log file");
         let copy = file.try_clone().expect("share the log file");
         let child = command
             .stdin(Stdio::null())
@@ -39,7 +44,14 @@ impl Process {
             .unwrap_or_else(|error| panic!("start {:?}: {error}", command.get_program()));
         let group = child.id();
         reaper::add(group);
-        Self { child, group, log: log.to_owned(), _kept: KeptLog::link(log), ended: None, left: false }
+        Self {
+            child,
+            group,
+            log: log.to_owned(),
+            _kept: KeptLog::link(log),
+            ended: None,
+            left: false,
+        }
     }
 
     pub fn id(&self) -> u32 {
@@ -54,7 +66,10 @@ impl Process {
     /// How it ended, if it has.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
-            self.ended = self.child.try_wait().expect("ask for the end of an own child");
+            self.ended = self
+                .child
+                .try_wait()
+                .expect("ask for the end of an own child");
             if self.ended.is_some() {
                 reaper::gone(self.group);
             }
@@ -76,11 +91,13 @@ impl Process {
         rustix::process::kill_process(pid(self.group), signal).expect("signal an own child");
     }
 
-    /// Stops it with SIGSTOP, and waits until all its threads stand. They run on for a moment after the signal is sent.
+    /// Stops it with SIGSTOP, and waits until all its threads stand. They run on for a moment after
+    /// the signal is sent.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        retry_on_intr(|| waitid(WaitId::Pid(pid(self.group)), stopped)).expect("wait for an own child");
+        retry_on_intr(|| waitid(WaitId::Pid(pid(self.group)), stopped))
+            .expect("wait for an own child");
     }
 
     /// Leaves it running: neither this handle nor the end of this program ends it.
@@ -89,7 +106,8 @@ impl Process {
         self.left = true;
     }
 
-    /// Kills the whole group at once and collects the child: nothing of it is left when this returns.
+    /// Kills the whole group at once and collects the child: nothing of it is left when this
+    /// returns.
     pub fn kill(&mut self) {
         // After the child is collected, the system may give its id to another process.
         if self.ended().is_none() {
@@ -108,7 +126,9 @@ impl Drop for Process {
         self.kill();
         if std::thread::panicking() {
             let log = self.log();
-            let start = (log.len().saturating_sub(TAIL)..log.len()).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
+            let start = (log.len().saturating_sub(TAIL)..log.len())
+                .find(|at| log.is_char_boundary(*at))
+                .unwrap_or(0);
             eprintln!("---- end of {} ----\n{}", self.log.display(), &log[start..]);
         }
     }
@@ -136,9 +156,17 @@ pub fn forget_peak(id: u32) -> u64 {
 }
 
 fn kibibytes(id: u32, name: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{id}/status")).expect("read the status of an own child");
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("a live process has a size");
-    let kib = line.trim().trim_end_matches(" kB").parse::<u64>().expect("a size in kB");
+    let status =
+        fs::read_to_string(format!("/proc/{id}/status")).expect("read the status of an own child");
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .expect("a live process has a size");
+    let kib = line
+        .trim()
+        .trim_end_matches(" kB")
+        .parse::<u64>()
+        .expect("a size in kB");
     kib * 1024
 }
 
@@ -157,16 +185,25 @@ pub fn descriptors(id: u32) -> Descriptors {
     let targets = folder.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     let (sockets, others): (Vec<_>, Vec<_>) =
         targets.partition(|target| target.to_string_lossy().starts_with("socket:"));
-    Descriptors { sockets: sockets.len(), others: others.len() }
+    Descriptors {
+        sockets: sockets.len(),
+        others: others.len(),
+    }
 }
 
 /// Whether a process has a file below `folder` open. False if the process has ended.
 pub fn has_open(id: u32, folder: &Path) -> bool {
-    let open = fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten().flatten();
-    open.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target| target.starts_with(folder))
+    let open = fs::read_dir(format!("/proc/{id}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    open.filter_map(|entry| fs::read_link(entry.path()).ok())
+        .any(|target| target.starts_with(folder))
 }
 
 /// Threads of a process.
 pub fn threads(id: u32) -> usize {
-    fs::read_dir(format!("/proc/{id}/task")).expect("list threads of an own child").count()
+    fs::read_dir(format!("/proc/{id}/task"))
+        .expect("list threads of an own child")
+        .count()
 }

@@ -1,4 +1,5 @@
-//! Bytes on a socket, for requests that no client would send: the client of [`crate::http`] refuses malformed ones.
+//! Bytes on a socket, for requests that no client would send: the client of [`crate::http`] refuses
+//! malformed ones.
 
 use std::io;
 use std::net::SocketAddr;
@@ -62,18 +63,25 @@ impl Raw {
         }
     }
 
-    /// Sends a request, which must contain `Connection: close`, and parses its only answer strictly.
+    /// Sends a request, which must contain `Connection: close`, and parses its only answer
+    /// strictly.
     pub async fn exchange(mut self, request: &[u8], within: Duration) -> Result<Whole, String> {
-        self.write(request).await.map_err(|error| format!("write: {error}"))?;
+        self.write(request)
+            .await
+            .map_err(|error| format!("write: {error}"))?;
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(within, self.0.read_to_end(&mut bytes)).await;
-        let shown = || format!("{:?}", String::from_utf8_lossy(&bytes[..bytes.len().min(400)]));
+        let shown = || {
+            format!(
+                "{:?}",
+                String::from_utf8_lossy(&bytes[..bytes.len().min(400)])
+            )
+        };
         match read {
             Err(_) => Err(format!("not closed within {within:?} after {}", shown())),
             Ok(Err(error)) => Err(format!("{error} after {}", shown())),
-            Ok(Ok(_)) => {
-                Whole::parse(&bytes, request.starts_with(b"HEAD ")).map_err(|why| format!("{why}: {}", shown()))
-            }
+            Ok(Ok(_)) => Whole::parse(&bytes, request.starts_with(b"HEAD "))
+                .map_err(|why| format!("{why}: {}", shown())),
         }
     }
 
@@ -97,44 +105,77 @@ pub struct Whole {
 
 impl Whole {
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(other, _)| other == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Parses strictly by RFC 9112: an error that many clients accept is an error here.
     fn parse(bytes: &[u8], to_head: bool) -> Result<Self, String> {
-        let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").ok_or("no end of the head")?;
+        let end = bytes
+            .windows(4)
+            .position(|four| four == b"\r\n\r\n")
+            .ok_or("no end of the head")?;
         let (head, rest) = (&bytes[..end], &bytes[end + 4..]);
         let head = std::str::from_utf8(head).map_err(|_| "a head that is no text")?;
         let mut lines = head.split("\r\n");
         let first = lines.next().unwrap_or_default();
-        let status = first.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.split_once(' '));
+        let status = first
+            .strip_prefix("HTTP/1.1 ")
+            .and_then(|rest| rest.split_once(' '));
         let status = status.filter(|(code, reason)| code.len() == 3 && !reason.is_empty());
-        let status = status.and_then(|(code, _)| code.parse().ok()).ok_or("a bad status line")?;
+        let status = status
+            .and_then(|(code, _)| code.parse().ok())
+            .ok_or("a bad status line")?;
         let mut headers = Vec::new();
         for line in lines {
             let (name, value) = line.split_once(':').ok_or("a header without a colon")?;
-            let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-            if name.is_empty() || !name.bytes().all(is_token) || value.contains(|letter: char| letter.is_control()) {
+            let is_token =
+                |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+            if name.is_empty()
+                || !name.bytes().all(is_token)
+                || value.contains(|letter: char| letter.is_control())
+            {
                 return Err(format!("a bad header {line:?}"));
             }
             headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
-        let mut whole = Self { status, headers, body: Vec::new() };
+        let mut whole = Self {
+            status,
+            headers,
+            body: Vec::new(),
+        };
         whole.body = whole.framed(rest, to_head)?;
         Ok(whole)
     }
 
     fn framed(&self, rest: &[u8], to_head: bool) -> Result<Vec<u8>, String> {
-        let count = |name: &str| self.headers.iter().filter(|(other, _)| other == name).count();
+        let count = |name: &str| {
+            self.headers
+                .iter()
+                .filter(|(other, _)| other == name)
+                .count()
+        };
         if count("content-length") + count("transfer-encoding") > 1 {
             return Err("two framings".to_owned());
         }
         if to_head || self.status == 204 || self.status == 304 {
-            return if rest.is_empty() { Ok(Vec::new()) } else { Err("a body where there is none".to_owned()) };
+            return if rest.is_empty() {
+                Ok(Vec::new())
+            } else {
+                Err("a body where there is none".to_owned())
+            };
         }
-        match (self.header("content-length"), self.header("transfer-encoding")) {
+        match (
+            self.header("content-length"),
+            self.header("transfer-encoding"),
+        ) {
             (Some(length), _) if length.parse() == Ok(rest.len()) => Ok(rest.to_vec()),
-            (Some(length), _) => Err(format!("a body of {} bytes, announced are {length}", rest.len())),
+            (Some(length), _) => Err(format!(
+                "a body of {} bytes, announced are {length}",
+                rest.len()
+            )),
             (None, Some("chunked")) => unchunked(rest).ok_or_else(|| "bad chunks".to_owned()),
             (None, Some(other)) => Err(format!("transfer-encoding {other}")),
             (None, None) => Err("no framing".to_owned()),
@@ -163,7 +204,12 @@ fn unchunked(mut rest: &[u8]) -> Option<Vec<u8>> {
 fn status(bytes: &[u8]) -> Option<u16> {
     let line = bytes.split(|byte| *byte == b'\n').next()?;
     let text = std::str::from_utf8(line).ok()?;
-    text.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.trim().parse().ok()
+    text.strip_prefix("HTTP/1.")?
+        .split(' ')
+        .nth(1)?
+        .trim()
+        .parse()
+        .ok()
 }
 
 /// Reads a request's head and the body that it declares, for an app that speaks byte by byte.
@@ -173,7 +219,10 @@ pub async fn read_request(stream: &mut TcpStream) -> io::Result<String> {
         text.push(stream.read_u8().await?);
     }
     let head = String::from_utf8_lossy(&text).to_lowercase();
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.trim().parse().ok()).unwrap_or(0);
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.trim().parse().ok())
+        .unwrap_or(0);
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     text.extend_from_slice(&body);

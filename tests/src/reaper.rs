@@ -1,8 +1,8 @@
 //! Ends the processes of a test run that ends without unwinding.
 //!
-//! A test that panics drops its nodes and so ends them. A test binary that is killed, or leaves statics behind, drops
-//! nothing. One shell per test binary therefore reads the ids of process groups from a pipe; when the pipe closes,
-//! whatever the reason, it kills those still listed.
+//! A test that panics drops its nodes and so ends them. A test binary that is killed, or leaves
+//! statics behind, drops nothing. One shell per test binary therefore reads the ids of process
+//! groups from a pipe; when the pipe closes, whatever the reason, it kills those still listed.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;

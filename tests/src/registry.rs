@@ -19,20 +19,38 @@ pub struct RegistryCluster {
 }
 
 impl RegistryCluster {
-    /// Starts this many storage nodes, and waits until all of them serve the registry and its group is settled.
+    /// Starts this many storage nodes, and waits until all of them serve the registry and its group
+    /// is settled.
     pub async fn of(count: usize) -> Self {
         Self::with(count, |_, setup| setup).await
     }
 
     /// As [`Self::of`]. `change` gets the number and the settings of each node.
     pub async fn with(count: usize, change: impl Fn(usize, Setup) -> Setup) -> Self {
-        let slot = if count > 1 { Some(Slot::for_cluster().await) } else { None };
-        let mut cluster = Self { nodes: Vec::new(), ports: Vec::new(), _slot: slot };
+        let slot = if count > 1 {
+            Some(Slot::for_cluster().await)
+        } else {
+            None
+        };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            ports: Vec::new(),
+            _slot: slot,
+        };
         for at in 0..count {
             let port = ports::free();
-            let join = cluster.nodes.first().map(|first| format!("--join={}", first.peer()));
-            let setup = Setup::new(&format!("registry-{at}")).arg(format!("--registry-port={port}"));
-            cluster.nodes.push(join.into_iter().fold(change(at, setup), Setup::arg).ready().await);
+            let join = cluster
+                .nodes
+                .first()
+                .map(|first| format!("--join={}", first.peer()));
+            let setup =
+                Setup::new(&format!("registry-{at}")).arg(format!("--registry-port={port}"));
+            cluster.nodes.push(
+                join.into_iter()
+                    .fold(change(at, setup), Setup::arg)
+                    .ready()
+                    .await,
+            );
             cluster.ports.push(port);
         }
         cluster.settled().await;
@@ -70,21 +88,34 @@ impl RegistryCluster {
         (0..self.len()).map(|at| self.address(at)).collect()
     }
 
-    /// Waits until every node reports that the registry's group is settled and that all nodes serve it.
+    /// Waits until every node reports that the registry's group is settled and that all nodes serve
+    /// it.
     pub async fn settled(&self) {
         let voters = if self.len() < 3 { 1 } else { 3 };
         for at in 0..self.len() {
-            eventually(TIMEOUT * 2, "the registry's group is at rest, and all nodes serve it", async || {
-                let group = self.group(at).await?;
-                let replicas = group["replicas"].as_array()?;
-                let voting = replicas.iter().filter(|replica| replica["seat"] == "voter").count();
-                // The table plans the leader at the first replica.
-                let leads = Some(&group["leader"]["id"]) == replicas.first().map(|replica| &replica["id"]);
-                let is_at_rest = group["version"] == group["settled"] && leads;
-                let health = request(self.address(at), "GET", "/health").try_send().await.ok()?;
-                let serving = (health.status == 200).then(|| health.json()["instances"].as_array().map(Vec::len))?;
-                (is_at_rest && voting == voters && serving == Some(self.len())).then_some(())
-            })
+            eventually(
+                TIMEOUT * 2,
+                "the registry's group is at rest, and all nodes serve it",
+                async || {
+                    let group = self.group(at).await?;
+                    let replicas = group["replicas"].as_array()?;
+                    let voting = replicas
+                        .iter()
+                        .filter(|replica| replica["seat"] == "voter")
+                        .count();
+                    // The table plans the leader at the first replica.
+                    let leads = Some(&group["leader"]["id"])
+                        == replicas.first().map(|replica| &replica["id"]);
+                    let is_at_rest = group["version"] == group["settled"] && leads;
+                    let health = request(self.address(at), "GET", "/health")
+                        .try_send()
+                        .await
+                        .ok()?;
+                    let serving = (health.status == 200)
+                        .then(|| health.json()["instances"].as_array().map(Vec::len))?;
+                    (is_at_rest && voting == voters && serving == Some(self.len())).then_some(())
+                },
+            )
             .await;
         }
     }
@@ -99,7 +130,11 @@ impl RegistryCluster {
     }
 
     async fn group(&self, entrance: usize) -> Option<Value> {
-        let answer = self.nodes[entrance].get("/cluster/v1/partitions").try_send().await.ok()?;
+        let answer = self.nodes[entrance]
+            .get("/cluster/v1/partitions")
+            .try_send()
+            .await
+            .ok()?;
         (answer.status == 200).then(|| answer.json()["registry"].take())
     }
 }
@@ -112,11 +147,19 @@ pub fn path(rest: &str) -> String {
 /// Registers a service, which may already exist, and returns its id.
 pub async fn create_service(to: SocketAddr, name: &str) -> String {
     let service = json!({"service": {"serviceName": name, "appId": "shop", "version": "1.0.0"}});
-    let created = request(to, "POST", &path("microservices")).json(&service).send().await.expect(200);
-    created.json()["serviceId"].as_str().expect("an id").to_owned()
+    let created = request(to, "POST", &path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200);
+    created.json()["serviceId"]
+        .as_str()
+        .expect("an id")
+        .to_owned()
 }
 
-/// The body that registers an instance under this id. It expires when it sends no heartbeat for four intervals.
+/// The body that registers an instance under this id. It expires when it sends no heartbeat for
+/// four intervals.
 pub fn instance(id: &str, interval_seconds: u64) -> Value {
     let check = json!({"mode": "push", "interval": interval_seconds, "times": 3});
     json!({"instance": {"instanceId": id, "hostName": id, "endpoints": ["rest://10.0.0.1:8080"], "healthCheck": check}})
@@ -138,14 +181,29 @@ impl KeptService {
         eventually(TIMEOUT, "the registry has a leader", has_leader).await;
         let id = create_service(node.http(), "kept").await;
         let instances = path(&format!("microservices/{id}/instances"));
-        node.post(&instances).json(&instance("one", 900)).send().await.expect(200);
+        node.post(&instances)
+            .json(&instance("one", 900))
+            .send()
+            .await
+            .expect(200);
         // Only replicas have the texts of contracts.
         let contract = "a contract ".repeat(1_000);
         let schema = path(&format!("microservices/{id}/schemas/prices"));
-        node.put(&schema).json(&json!({"schema": contract})).send().await.expect(200);
+        node.put(&schema)
+            .json(&json!({"schema": contract}))
+            .send()
+            .await
+            .expect(200);
         let found = Self::find(node, "").await.expect(200);
-        let revision = found.header("x-resource-revision").expect("a revision").to_owned();
-        Self { id, contract, revision }
+        let revision = found
+            .header("x-resource-revision")
+            .expect("a revision")
+            .to_owned();
+        Self {
+            id,
+            contract,
+            revision,
+        }
     }
 
     async fn find(node: &Node, revision: &str) -> Answer {
@@ -153,12 +211,16 @@ impl KeptService {
         node.get(&path(&format!("instances?{query}"))).send().await
     }
 
-    /// Expects the whole service at this node. Returns the status of a find by a client that knows the first answer.
+    /// Expects the whole service at this node. Returns the status of a find by a client that knows
+    /// the first answer.
     pub async fn expect_at(&self, node: &Node) -> u16 {
         let found = Self::find(node, "").await.expect(200).json();
         assert_eq!(found["instances"][0]["instanceId"], "one");
         let schema = path(&format!("microservices/{}/schemas/prices", self.id));
-        assert_eq!(node.get(&schema).send().await.expect(200).json()["schema"], self.contract);
+        assert_eq!(
+            node.get(&schema).send().await.expect(200).json()["schema"],
+            self.contract
+        );
         Self::find(node, &self.revision).await.status
     }
 }

@@ -1,4 +1,5 @@
-//! Callers that add 1 to a counter, and repeat each call with its idempotency key until it succeeds.
+//! Callers that add 1 to a counter, and repeat each call with its idempotency key until it
+//! succeeds.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,21 +33,38 @@ pub struct RetryingCallers {
 
 impl RetryingCallers {
     pub fn new(nodes: Vec<SocketAddr>, path: &str) -> Self {
-        Self { nodes, path: path.to_owned(), ..Self::default() }
+        Self {
+            nodes,
+            path: path.to_owned(),
+            ..Self::default()
+        }
     }
 
-    /// Makes the increments below `total`, and returns the sum in the answer of each. Each sum must come once.
+    /// Makes the increments below `total`, and returns the sum in the answer of each. Each sum must
+    /// come once.
     pub async fn run(&self, total: usize) -> Vec<usize> {
-        let sums = join_all((0..CALLERS).map(|first| self.one_by_one((first..total).step_by(CALLERS)))).await.concat();
+        let sums =
+            join_all((0..CALLERS).map(|first| self.one_by_one((first..total).step_by(CALLERS))))
+                .await
+                .concat();
         let mut sorted = sums.clone();
         sorted.sort_unstable();
-        assert_eq!(sorted.into_iter().zip(1..).find(|(sum, expected)| sum != expected), None);
+        assert_eq!(
+            sorted
+                .into_iter()
+                .zip(1..)
+                .find(|(sum, expected)| sum != expected),
+            None
+        );
         sums
     }
 
     /// Waits until so many increments have their answer.
     pub async fn until_answered(&self, count: usize) {
-        until_counted("answers", count as u64, async || self.answered.load(Ordering::Relaxed)).await;
+        until_counted("answers", count as u64, async || {
+            self.answered.load(Ordering::Relaxed)
+        })
+        .await;
     }
 
     async fn one_by_one(&self, numbers: impl Iterator<Item = usize>) -> Vec<usize> {
@@ -64,14 +82,19 @@ impl RetryingCallers {
         let mut nodes = self.nodes.iter().cycle().skip(number % self.nodes.len());
         let answer = eventually(SUCCEEDS_WITHIN, "the increment succeeds", async || {
             let call = request(*nodes.next()?, "POST", &self.path);
-            let answer = self.session.send(call.header("callboard-idempotency-key", &number.to_string())).await;
+            let answer = self
+                .session
+                .send(call.header("callboard-idempotency-key", &number.to_string()))
+                .await;
             let answer = answer.ok().filter(|answer| answer.status == 200);
-            self.failed.fetch_add(u64::from(answer.is_none()), Ordering::Relaxed);
+            self.failed
+                .fetch_add(u64::from(answer.is_none()), Ordering::Relaxed);
             answer
         })
         .await;
         let is_replayed = answer.header("callboard-idempotency-replayed").is_some();
-        self.replayed.fetch_add(u64::from(is_replayed), Ordering::Relaxed);
+        self.replayed
+            .fetch_add(u64::from(is_replayed), Ordering::Relaxed);
         answer.text().parse().expect("a sum")
     }
 }

@@ -1,13 +1,14 @@
 //! Shares the machine among the test programs that run side by side.
 //!
-//! A slot is a name in Linux's abstract namespace of sockets (unix(7)). Only one process can bind a name, and the kernel
-//! frees it when that process ends in any way.
+//! A slot is a name in Linux's abstract namespace of sockets (unix(7)). Only one process can bind a
+//! name, and the kernel frees it when that process ends in any way.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Duration;
 
-/// A node of a cluster must answer its peers within their leases. More clusters than this would delay each other.
+/// A node of a cluster must answer its peers within their leases. More clusters than this would
+/// delay each other.
 const CLUSTERS_PER_CORE: usize = 2;
 
 /// One of a limited number of slots. Dropping it frees it.
@@ -19,8 +20,11 @@ pub struct Slot {
 impl Slot {
     /// Takes the slot with this number. `None`: a test has it.
     pub fn take(kind: &str, number: usize) -> Option<Self> {
-        let name = SocketAddr::from_abstract_name(format!("callboard-tests/{kind}/{number}")).expect("a short name");
-        Some(Self { _name: UnixListener::bind_addr(&name).ok()? })
+        let name = SocketAddr::from_abstract_name(format!("callboard-tests/{kind}/{number}"))
+            .expect("a short name");
+        Some(Self {
+            _name: UnixListener::bind_addr(&name).ok()?,
+        })
     }
 
     /// Waits until this test may run a cluster.

@@ -9,7 +9,9 @@ use http::Request;
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -25,14 +27,23 @@ pub fn self_signed() -> ServerConfig {
     server(&own.cert, &own.signing_key, Arc::new(NoClientAuth))
 }
 
-fn server(certificate: &Certificate, key: &KeyPair, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
+fn server(
+    certificate: &Certificate,
+    key: &KeyPair,
+    clients: Arc<dyn ClientCertVerifier>,
+) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("protocol versions")
         .with_client_cert_verifier(clients)
-        .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().expect("a key"))
+        .with_single_cert(
+            vec![certificate.der().clone()],
+            key.serialize_der().try_into().expect("a key"),
+        )
         .expect("a server configuration");
-    config.alpn_protocols = ["h2", "http/1.1"].map(|name| name.as_bytes().to_vec()).to_vec();
+    config.alpn_protocols = ["h2", "http/1.1"]
+        .map(|name| name.as_bytes().to_vec())
+        .to_vec();
     config
 }
 
@@ -43,8 +54,13 @@ impl Authority {
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(rcgen::DnType::CommonName, name);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a root"))
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
+        Self(
+            CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+                .expect("a root"),
+        )
     }
 
     pub fn pem(&self) -> String {
@@ -67,52 +83,92 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("a root of our own");
         let provider = Arc::new(ring::default_provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
         let (certificate, key) = self.certified("localhost");
         server(&certificate, &key, clients.expect("a verifier"))
     }
 
-    /// Connects to a local server. Fails if the server has no certificate of this issuer for `host`.
-    pub async fn connect(&self, port: u16, host: &str, protocols: &[&str]) -> io::Result<TlsStream<TcpStream>> {
+    /// Connects to a local server. Fails if the server has no certificate of this issuer for
+    /// `host`.
+    pub async fn connect(
+        &self,
+        port: u16,
+        host: &str,
+        protocols: &[&str],
+    ) -> io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("a root of our own");
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let config = config.with_safe_default_protocol_versions().expect("ring supports them");
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("ring supports them");
         let mut config = config.with_root_certificates(roots).with_no_client_auth();
-        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|name| name.as_bytes().to_vec())
+            .collect();
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         let name = host.to_owned().try_into().expect("a name");
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await
+        TlsConnector::from(Arc::new(config))
+            .connect(name, stream)
+            .await
     }
 
     /// The body of a local server's answer.
     pub async fn get(&self, port: u16, host: &str, path: &str) -> String {
-        let mut stream = self.connect(port, host, &[]).await.expect("a good certificate");
+        let mut stream = self
+            .connect(port, host, &[])
+            .await
+            .expect("a good certificate");
         let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.expect("the server reads");
+        stream
+            .write_all(request.as_bytes())
+            .await
+            .expect("the server reads");
         let mut answer = String::new();
         // A server may close the connection without the last TLS message.
         let _ = stream.read_to_string(&mut answer).await;
-        answer.rsplit("\r\n\r\n").next().unwrap_or_default().to_owned()
+        answer
+            .rsplit("\r\n\r\n")
+            .next()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     /// The same over HTTP/2.
     pub async fn get_h2(&self, port: u16, host: &str, path: &str) -> String {
-        let stream = self.connect(port, host, &["h2"]).await.expect("a good certificate");
-        assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]), "the server speaks HTTP/2");
+        let stream = self
+            .connect(port, host, &["h2"])
+            .await
+            .expect("a good certificate");
+        assert_eq!(
+            stream.get_ref().1.alpn_protocol(),
+            Some(&b"h2"[..]),
+            "the server speaks HTTP/2"
+        );
         let opened = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
         let (mut sender, connection) = opened.expect("HTTP/2");
         tokio::spawn(connection);
-        let request = Request::get(format!("https://{host}{path}")).body(Empty::<Bytes>::new()).expect("a request");
+        let request = Request::get(format!("https://{host}{path}"))
+            .body(Empty::<Bytes>::new())
+            .expect("a request");
         let answer = sender.send_request(request).await.expect("an answer");
-        let body = answer.into_body().collect().await.expect("the whole answer").to_bytes();
+        let body = answer
+            .into_body()
+            .collect()
+            .await
+            .expect("the whole answer")
+            .to_bytes();
         String::from_utf8_lossy(&body).into_owned()
     }
 
     fn certified(&self, host: &str) -> (Certificate, KeyPair) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
-        params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
+        params
+            .subject_alt_names
+            .push(SanType::IpAddress([127, 0, 0, 1].into()));
         let certificate = params.signed_by(&key, &self.0).expect("a certificate");
         (certificate, key)
     }

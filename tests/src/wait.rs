@@ -6,13 +6,18 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-/// The bound where the specification gives none: long enough that no test fails because the machine is busy.
+/// The bound where the specification gives none: long enough that no test fails because the machine
+/// is busy.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 const STEP: Duration = Duration::from_millis(10);
 
 /// Calls `probe` until it returns a value, and returns that. Panics with `what` after `within`.
-pub async fn eventually<T>(within: Duration, what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn eventually<T>(
+    within: Duration,
+    what: &str,
+    mut probe: impl AsyncFnMut() -> Option<T>,
+) -> T {
     let begun = Instant::now();
     loop {
         if let Some(value) = probe().await {
@@ -23,17 +28,28 @@ pub async fn eventually<T>(within: Duration, what: &str, mut probe: impl AsyncFn
     }
 }
 
-/// Calls `probe` again and again for `during`, and panics as soon as it returns another value than `expected`.
-pub async fn stays<T: PartialEq + Debug>(during: Duration, what: &str, expected: T, mut probe: impl AsyncFnMut() -> T) {
+/// Calls `probe` again and again for `during`, and panics as soon as it returns another value than
+/// `expected`.
+pub async fn stays<T: PartialEq + Debug>(
+    during: Duration,
+    what: &str,
+    expected: T,
+    mut probe: impl AsyncFnMut() -> T,
+) {
     let begun = Instant::now();
     while begun.elapsed() < during {
         let seen = probe().await;
-        assert!(seen == expected, "after {:?} {what} is {seen:?}, not {expected:?}", begun.elapsed());
+        assert!(
+            seen == expected,
+            "after {:?} {what} is {seen:?}, not {expected:?}",
+            begun.elapsed()
+        );
         tokio::time::sleep(STEP).await;
     }
 }
 
-/// Simulates a slow app or caller. The duration itself is part of the test, so there is no event to wait for.
+/// Simulates a slow app or caller. The duration itself is part of the test, so there is no event to
+/// wait for.
 pub async fn busy(during: Duration) {
     tokio::time::sleep(during).await;
 }
@@ -53,13 +69,21 @@ impl Default for Gate {
 
 impl Gate {
     pub const fn closed() -> Self {
-        Self { passes: Semaphore::const_new(0), entered: AtomicUsize::new(0) }
+        Self {
+            passes: Semaphore::const_new(0),
+            entered: AtomicUsize::new(0),
+        }
     }
 
-    /// Waits until the test lets this handler through; [`Gate::let_through`] says for how many handlers.
+    /// Waits until the test lets this handler through; [`Gate::let_through`] says for how many
+    /// handlers.
     pub async fn enter(&self) {
         self.entered.fetch_add(1, Ordering::SeqCst);
-        self.passes.acquire().await.expect("a gate is never closed for good").forget();
+        self.passes
+            .acquire()
+            .await
+            .expect("a gate is never closed for good")
+            .forget();
     }
 
     /// How many handlers have come to the gate.

@@ -1,4 +1,5 @@
-//! Websockets whose frames are not parsed: an app that returns the bytes, and a client that sends them.
+//! Websockets whose frames are not parsed: an app that returns the bytes, and a client that sends
+//! them.
 
 use std::net::SocketAddr;
 
@@ -9,7 +10,8 @@ use crate::app::App;
 use crate::raw::{read_request, send};
 use crate::wait::TIMEOUT;
 
-const AGREED: &str = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+const AGREED: &str =
+    "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 
 /// An app that returns what it gets on its websockets. It answers other requests with 200.
 pub async fn echo_app() -> App {
@@ -17,7 +19,11 @@ pub async fn echo_app() -> App {
         while let Ok(head) = read_request(&mut stream).await {
             let head = head.to_lowercase();
             if !head.contains("upgrade: websocket") {
-                send(&mut stream, "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await;
+                send(
+                    &mut stream,
+                    "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+                )
+                .await;
                 continue;
             }
             assert!(head.contains("sec-websocket-key: a"), "{head}");
@@ -37,22 +43,37 @@ pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
     let request = format!(
         "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: a\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).await.expect("the node reads");
+    stream
+        .write_all(request.as_bytes())
+        .await
+        .expect("the node reads");
     let read = tokio::time::timeout(TIMEOUT, read_request(&mut stream)).await;
     let head = read.expect("an answer in time").expect("a head");
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-    if status == 101 { Ok(stream) } else { Err(status) }
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .expect("a status");
+    if status == 101 {
+        Ok(stream)
+    } else {
+        Err(status)
+    }
 }
 
-/// Sends more than the buffers hold in each direction, and expects it back. Then each end notices that the other closes.
+/// Sends more than the buffers hold in each direction, and expects it back. Then each end notices
+/// that the other closes.
 pub async fn expect_echo(server: SocketAddr, path: &str) {
-    let mut stream = open(server, path).await.unwrap_or_else(|status| panic!("{path} answers {status}"));
+    let mut stream = open(server, path)
+        .await
+        .unwrap_or_else(|status| panic!("{path} answers {status}"));
     let exchanged = async {
         for size in [4, 100_000] {
             let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
             let (mut reader, mut writer) = stream.split();
             let mut back = vec![0; size];
-            let (sent, received) = tokio::join!(writer.write_all(&bytes), reader.read_exact(&mut back));
+            let (sent, received) =
+                tokio::join!(writer.write_all(&bytes), reader.read_exact(&mut back));
             sent.expect("the node reads");
             received.expect("all bytes");
             assert!(back == bytes, "{path} returns other bytes");
@@ -60,5 +81,7 @@ pub async fn expect_echo(server: SocketAddr, path: &str) {
         stream.shutdown().await.expect("the node reads");
         assert_eq!(stream.read(&mut [0]).await.expect("an end"), 0);
     };
-    tokio::time::timeout(TIMEOUT, exchanged).await.unwrap_or_else(|_| panic!("{path} does not answer in time"));
+    tokio::time::timeout(TIMEOUT, exchanged)
+        .await
+        .unwrap_or_else(|_| panic!("{path} does not answer in time"));
 }

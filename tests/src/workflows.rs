@@ -1,4 +1,5 @@
-//! A small workflow SDK: a [`Program`] of workflows and activities, a [`Worker`] that runs it, and the client [`TaskHub`].
+//! A small workflow SDK: a [`Program`] of workflows and activities, a [`Worker`] that runs it, and
+//! the client [`TaskHub`].
 
 mod client;
 mod program;
@@ -20,12 +21,15 @@ pub fn encode(payload: &Value) -> Option<String> {
 
 /// The value of a payload. A text that is no JSON becomes a string.
 pub fn decode(text: &Option<String>) -> Value {
-    text.as_deref().map_or(Value::Null, |text| serde_json::from_str(text).unwrap_or_else(|_| text.into()))
+    text.as_deref().map_or(Value::Null, |text| {
+        serde_json::from_str(text).unwrap_or_else(|_| text.into())
+    })
 }
 
 /// A history in short, such as `WS ES TS0 WS TC0 EC`. The numbers are the ids of tasks.
 pub fn outline(history: &[HistoryEvent]) -> String {
-    let word = |event: &HistoryEvent| match event.event_type.as_ref().expect("an event has a type") {
+    let word = |event: &HistoryEvent| match event.event_type.as_ref().expect("an event has a type")
+    {
         EventType::WorkflowStarted(_) => "WS".to_owned(),
         EventType::ExecutionStarted(_) => "ES".to_owned(),
         EventType::ExecutionCompleted(_) => "EC".to_owned(),
@@ -37,7 +41,9 @@ pub fn outline(history: &[HistoryEvent]) -> String {
         EventType::TaskCompleted(task) => format!("TC{}", task.task_scheduled_id),
         EventType::TaskFailed(task) => format!("TF{}", task.task_scheduled_id),
         EventType::ChildWorkflowInstanceCreated(_) => format!("CC{}", event.event_id),
-        EventType::ChildWorkflowInstanceCompleted(child) => format!("CD{}", child.task_scheduled_id),
+        EventType::ChildWorkflowInstanceCompleted(child) => {
+            format!("CD{}", child.task_scheduled_id)
+        }
         EventType::ChildWorkflowInstanceFailed(child) => format!("CF{}", child.task_scheduled_id),
         EventType::DetachedWorkflowInstanceCreated(_) => format!("detached{}", event.event_id),
         EventType::TimerCreated(_) => format!("timer{}", event.event_id),

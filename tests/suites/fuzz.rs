@@ -1,8 +1,9 @@
 //! Runs every decoder of external input with a limited, repeatable set of broken inputs.
 //!
-//! A fuzz body (`fuzz/bodies`) runs a decoder and checks the result. Here each body gets its hand-written seeds
-//! (`fuzz/seeds/<name>/`), their beginnings, and mutations of them. A fixed random seed gives every run the same
-//! inputs. If a body panics, does not return or takes too much memory, its test fails and shows the input.
+//! A fuzz body (`fuzz/bodies`) runs a decoder and checks the result. Here each body gets its
+//! hand-written seeds (`fuzz/seeds/<name>/`), their beginnings, and mutations of them. A fixed
+//! random seed gives every run the same inputs. If a body panics, does not return or takes too much
+//! memory, its test fails and shows the input.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -64,7 +65,11 @@ fn drive(target: &str, body: Body, timeout: Duration, memory_kib: u64) {
     loop {
         let next = begun.recv_timeout(CHECK_EVERY);
         // Bodies run side by side, so the cause is among the first that fail.
-        assert!(peak_memory_kib() <= memory_kib, "{target} is out of memory at b\"{}\"", input.escape_ascii());
+        assert!(
+            peak_memory_kib() <= memory_kib,
+            "{target} is out of memory at b\"{}\"",
+            input.escape_ascii()
+        );
         match next {
             Ok(next) => {
                 input = next;
@@ -73,14 +78,29 @@ fn drive(target: &str, body: Body, timeout: Duration, memory_kib: u64) {
             Err(RecvTimeoutError::Timeout) => waited += CHECK_EVERY,
             Err(RecvTimeoutError::Disconnected) => break,
         }
-        assert!(waited < timeout, "{target} does not come back from b\"{}\"", input.escape_ascii());
+        assert!(
+            waited < timeout,
+            "{target} does not come back from b\"{}\"",
+            input.escape_ascii()
+        );
     }
-    assert!(runner.join().is_ok(), "{target} panics at b\"{}\"", input.escape_ascii());
+    assert!(
+        runner.join().is_ok(),
+        "{target} panics at b\"{}\"",
+        input.escape_ascii()
+    );
 }
 
 fn peak_memory_kib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("read the status of the process");
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
+    let status =
+        std::fs::read_to_string("/proc/self/status").expect("read the status of the process");
+    let peak = status.lines().find_map(|line| {
+        line.strip_prefix("VmHWM:")?
+            .trim_end_matches("kB")
+            .trim()
+            .parse()
+            .ok()
+    });
     peak.expect("the status has the peak of the memory")
 }
 
@@ -89,9 +109,15 @@ fn inputs(target: &str) -> Vec<Vec<u8>> {
     let seeds = seeds(target);
     let prefixes = seeds.iter().flat_map(|seed| {
         let step = seed.len().div_ceil(MAX_PREFIXES).max(1);
-        (0..seed.len()).step_by(step).map(|end| seed[..end].to_vec())
+        (0..seed.len())
+            .step_by(step)
+            .map(|end| seed[..end].to_vec())
     });
-    let mut inputs: Vec<Vec<u8>> = seeds.iter().cloned().chain(prefixes.take(INPUTS / 2)).collect();
+    let mut inputs: Vec<Vec<u8>> = seeds
+        .iter()
+        .cloned()
+        .chain(prefixes.take(INPUTS / 2))
+        .collect();
     let mut rng = StdRng::seed_from_u64(0x00ca_11b0_a4d0);
     while inputs.len() < INPUTS {
         let mut input = seeds.choose(&mut rng).cloned().unwrap_or_default();
@@ -105,7 +131,10 @@ fn inputs(target: &str) -> Vec<Vec<u8>> {
 }
 
 fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut StdRng) {
-    let (one, two) = (rng.random_range(0..=input.len()), rng.random_range(0..=input.len()));
+    let (one, two) = (
+        rng.random_range(0..=input.len()),
+        rng.random_range(0..=input.len()),
+    );
     let (start, end) = (one.min(two), one.max(two));
     match rng.random_range(0..8) {
         0 | 1 if start < input.len() => input[start] ^= 1 << rng.random_range(0..8),
@@ -118,7 +147,9 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut StdRng) {
             input.splice(end..end, repeated);
         }
         _ => {
-            let Some(other) = seeds.choose(rng) else { return };
+            let Some(other) = seeds.choose(rng) else {
+                return;
+            };
             let from = rng.random_range(0..=other.len());
             input.truncate(start);
             input.extend_from_slice(&other[from..]);
@@ -134,12 +165,18 @@ fn folder() -> PathBuf {
 fn seeds(target: &str) -> Vec<Vec<u8>> {
     let mut paths = listed(&folder().join("seeds").join(target));
     paths.sort();
-    paths.iter().map(|path| std::fs::read(path).expect("read a seed")).collect()
+    paths
+        .iter()
+        .map(|path| std::fs::read(path).expect("read a seed"))
+        .collect()
 }
 
 fn listed(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    entries.map(|entry| entry.expect("an entry").path()).collect()
+    let entries =
+        std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    entries
+        .map(|entry| entry.expect("an entry").path())
+        .collect()
 }
 
 #[test]
@@ -153,11 +190,21 @@ fn every_body_has_seeds_and_all_seeds_have_a_body() {
 #[test]
 fn every_body_of_the_sources_is_driven() {
     let sources = listed(&folder().join("bodies"));
-    let bodies = |path: &PathBuf| std::fs::read_to_string(path).expect("read a source").matches("\npub fn ").count();
-    assert_eq!(sources.iter().map(bodies).sum::<usize>(), BODIES.len(), "a body is not in the list");
+    let bodies = |path: &PathBuf| {
+        std::fs::read_to_string(path)
+            .expect("read a source")
+            .matches("\npub fn ")
+            .count()
+    };
+    assert_eq!(
+        sources.iter().map(bodies).sum::<usize>(),
+        BODIES.len(),
+        "a body is not in the list"
+    );
 }
 
-/// Runs a body with 20,000 inputs. Each has the bytes of `start`, and then `count` words of `alphabet`.
+/// Runs a body with 20,000 inputs. Each has the bytes of `start`, and then `count` words of
+/// `alphabet`.
 fn drive_words(body: Body, start: impl Fn(u64) -> Vec<u8>, count: usize, alphabet: &[&[u8]]) {
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..20_000 {
@@ -171,43 +218,78 @@ fn drive_words(body: Body, start: impl Fn(u64) -> Vec<u8>, count: usize, alphabe
 
 #[test]
 fn no_bytes_make_routing_panic() {
-    let alphabet: [&[u8]; 12] =
-        [b"/", b"..", b".", b"%", b"%2F", b"+", b"v1.0", b"actors", b"a", b"\xff", b"?", b"state"];
+    let alphabet: [&[u8]; 12] = [
+        b"/", b"..", b".", b"%", b"%2F", b"+", b"v1.0", b"actors", b"a", b"\xff", b"?", b"state",
+    ];
     drive_words(bodies::api_route, |verb| vec![verb as u8], 12, &alphabet);
 }
 
 #[test]
 fn no_bytes_make_the_search_for_a_target_panic() {
-    let alphabet: [&[u8]; 12] =
-        [b"/", b"..", b".", b"%", b"%2F", b"%2e", b"/method/", b"/v1.0/invoke/", b"http://", b"\xff", b"%00", b"a"];
-    drive_words(bodies::invoke_target, |_| b"/v1.0/invoke/a".to_vec(), 8, &alphabet);
+    let alphabet: [&[u8]; 12] = [
+        b"/",
+        b"..",
+        b".",
+        b"%",
+        b"%2F",
+        b"%2e",
+        b"/method/",
+        b"/v1.0/invoke/",
+        b"http://",
+        b"\xff",
+        b"%00",
+        b"a",
+    ];
+    drive_words(
+        bodies::invoke_target,
+        |_| b"/v1.0/invoke/a".to_vec(),
+        8,
+        &alphabet,
+    );
 }
 
 /// The panic message of a failed run of a body.
 fn broken(body: Body, timeout: Duration, memory_kib: u64) -> String {
-    let failed =
-        std::panic::catch_unwind(|| drive("storage_codec", body, timeout, memory_kib)).expect_err("the body is broken");
+    let failed = std::panic::catch_unwind(|| drive("storage_codec", body, timeout, memory_kib))
+        .expect_err("the body is broken");
     failed.downcast_ref::<String>().cloned().unwrap_or_default()
 }
 
 #[test]
 fn a_body_that_panics_or_hangs_is_reported_with_its_input() {
-    let told = broken(|data| assert!(!data.starts_with(b"\x02"), "later version"), HANGS, MEMORY_KIB);
-    assert!(told.starts_with("storage_codec panics at b\"\\x02"), "{told}");
+    let told = broken(
+        |data| assert!(!data.starts_with(b"\x02"), "later version"),
+        HANGS,
+        MEMORY_KIB,
+    );
+    assert!(
+        told.starts_with("storage_codec panics at b\"\\x02"),
+        "{told}"
+    );
     let hangs = |data: &[u8]| {
         while data.starts_with(b"\x02") {
             std::thread::park();
         }
     };
     let told = broken(hangs, Duration::from_secs(1), MEMORY_KIB);
-    assert!(told.starts_with("storage_codec does not come back from b\"\\x02"), "{told}");
+    assert!(
+        told.starts_with("storage_codec does not come back from b\"\\x02"),
+        "{told}"
+    );
 }
 
 #[test]
 fn a_body_that_takes_too_much_memory_is_reported() {
     static TAKEN: std::sync::Once = std::sync::Once::new();
-    let told = broken(|_| TAKEN.call_once(|| drop(std::hint::black_box(vec![1_u8; 64 << 20]))), HANGS, 64 << 10);
-    assert!(told.starts_with("storage_codec is out of memory at b"), "{told}");
+    let told = broken(
+        |_| TAKEN.call_once(|| drop(std::hint::black_box(vec![1_u8; 64 << 20]))),
+        HANGS,
+        64 << 10,
+    );
+    assert!(
+        told.starts_with("storage_codec is out of memory at b"),
+        "{told}"
+    );
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Tells the user once that the node can be used, and how the app beside it has ended.
 //!
-//! Scripts wait for these lines: `You're up and running!` and `Exited App successfully` from `dapr run`, `dapr initialized.
-//! Status: Running.` from the sidecar itself. The first is printed when the APIs answer, the app has been reached and its
-//! actor types are hosted. An app without a port cannot be reached: it counts as started when it still runs after a moment.
+//! Scripts wait for these lines: `You're up and running!` and `Exited App successfully` from
+//! `dapr run`, `dapr initialized. Status: Running.` from the sidecar itself. The first is printed
+//! when the APIs answer, the app has been reached and its actor types are hosted. An app without a
+//! port cannot be reached: it counts as started when it still runs after a moment.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const PROOF: Duration = Duration::from_millis(200);
 /// Where the node reports its start and its end, and in which words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AnnounceStyle {
-    /// In the log only: for the sidecar, and for the nodes of a run file, because their launcher tells the user.
+    /// In the log only: for the sidecar, and for the nodes of a run file, because their launcher
+    /// tells the user.
     Log,
     /// On stdout, for `callboard run`.
     Own,
@@ -47,7 +49,12 @@ impl StartupAnnouncer {
             ProgramName::Callboard => AnnounceStyle::Own,
             ProgramName::Dapr => AnnounceStyle::Dapr,
         };
-        Self { style, with_app, is_printed: Arc::default(), app_ended: CancellationToken::new() }
+        Self {
+            style,
+            with_app,
+            is_printed: Arc::default(),
+            app_ended: CancellationToken::new(),
+        }
     }
 
     /// Prints the ports of the node, before anything is started.
@@ -69,7 +76,8 @@ impl StartupAnnouncer {
                 let port = app.port;
                 tracing::info!("Starting Dapr Runtime -- version {DAPR_VERSION}");
                 tracing::info!(
-                    "application protocol: {protocol}. waiting on port {port}.  This will block until the app is listening on that port."
+                    "application protocol: {protocol}. waiting on port {port}.  This will block \
+                     until the app is listening on that port."
                 );
             }
             (AnnounceStyle::Log | AnnounceStyle::Own, _) => {}
@@ -89,7 +97,10 @@ impl StartupAnnouncer {
         if std::mem::replace(&mut *is_printed, true) {
             return;
         }
-        let initialized = format!("dapr initialized. Status: Running. Init Elapsed {}ms", elapsed.as_millis());
+        let initialized = format!(
+            "dapr initialized. Status: Running. Init Elapsed {}ms",
+            elapsed.as_millis()
+        );
         match self.style {
             AnnounceStyle::Log => tracing::info!("{initialized}"),
             AnnounceStyle::Dapr => say(&format!("{initialized}\n{}", self.up())),
@@ -98,11 +109,17 @@ impl StartupAnnouncer {
                     Some(dir) => format!("The Dapr API has its sockets in {}.", dir.display()),
                     None => format!("http://127.0.0.1:{} is the Dapr API.", ports.http),
                 };
-                let ingress = ports.ingress.map(|port| format!("The ingress is http://127.0.0.1:{port}.\n"));
+                let ingress = ports
+                    .ingress
+                    .map(|port| format!("The ingress is http://127.0.0.1:{port}.\n"));
                 let ingress = ingress.unwrap_or_default();
-                let console = ports.console.map(|port| format!("The console is http://127.0.0.1:{port}.\n"));
+                let console = ports
+                    .console
+                    .map(|port| format!("The console is http://127.0.0.1:{port}.\n"));
                 let console = console.unwrap_or_default();
-                say(&format!("{initialized}\nYou're up and running! {api}\n{console}{ingress}"));
+                say(&format!(
+                    "{initialized}\nYou're up and running! {api}\n{console}{ingress}"
+                ));
             }
         }
     }
@@ -114,11 +131,19 @@ impl StartupAnnouncer {
         match (self.style, code) {
             (AnnounceStyle::Dapr, Some(0) | None) => {
                 // A short program may end before the node is ready. Scripts wait for both lines.
-                let up = if was_printed || code.is_none() { String::new() } else { self.up() };
+                let up = if was_printed || code.is_none() {
+                    String::new()
+                } else {
+                    self.up()
+                };
                 say(&format!("{up}✅  Exited App successfully\n"));
             }
-            (AnnounceStyle::Dapr, Some(code)) => say(&format!("❌  The App process exited with error code: {code}\n")),
-            (AnnounceStyle::Own, Some(code)) if code > 0 => tracing::warn!(code, "the app has ended; the node stops"),
+            (AnnounceStyle::Dapr, Some(code)) => say(&format!(
+                "❌  The App process exited with error code: {code}\n"
+            )),
+            (AnnounceStyle::Own, Some(code)) if code > 0 => {
+                tracing::warn!(code, "the app has ended; the node stops")
+            }
             (AnnounceStyle::Log | AnnounceStyle::Own, Some(code)) => {
                 tracing::info!(code, "the app has ended; the node stops")
             }
@@ -136,7 +161,11 @@ impl StartupAnnouncer {
     }
 
     fn up(&self) -> String {
-        let whose = if self.with_app { "Both Dapr and your app logs" } else { "Dapr logs" };
+        let whose = if self.with_app {
+            "Both Dapr and your app logs"
+        } else {
+            "Dapr logs"
+        };
         format!("✅  You're up and running! {whose} will appear here.\n\n")
     }
 }
@@ -155,9 +184,14 @@ mod tests {
         let announce = StartupAnnouncer::new(ProgramName::Dapr, true, false);
         let ended = announce.clone();
         let began = tokio::time::Instant::now();
-        tokio::join!(announce.until_app_runs(), async { ended.app_ended(Some(127)) });
+        tokio::join!(announce.until_app_runs(), async {
+            ended.app_ended(Some(127))
+        });
         assert_eq!(began.elapsed(), Duration::ZERO);
-        assert!(*announce.is_printed.lock(), "`ready` has nothing left to say");
+        assert!(
+            *announce.is_printed.lock(),
+            "`ready` has nothing left to say"
+        );
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! Finds the port on which the app listens, if it is not the one that the user has given to the node.
+//! Finds the port on which the app listens, if it is not the one that the user has given to the
+//! node.
 //!
-//! This works only for an app that the node has started, because the node must know its process group.
+//! This works only for an app that the node has started, because the node must know its process
+//! group.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,8 +20,13 @@ const USUAL_START_TIME: Duration = Duration::from_secs(5);
 /// Returns when the app has been reached on `port`, or once the log says where it listens instead.
 pub async fn watch(app: AppChannel, port: u16, group: i32) {
     let mut view = app.watch();
-    while tokio::time::timeout(USUAL_START_TIME, view.wait_for(|view| view.port_open)).await.is_err() {
-        let found = tokio::task::spawn_blocking(move || port_holder::listening(group)).await.unwrap_or_default();
+    while tokio::time::timeout(USUAL_START_TIME, view.wait_for(|view| view.port_open))
+        .await
+        .is_err()
+    {
+        let found = tokio::task::spawn_blocking(move || port_holder::listening(group))
+            .await
+            .unwrap_or_default();
         // The app may have been reached meanwhile.
         if !view.borrow().port_open
             && let Some(where_to) = where_to(port, &found)
@@ -34,36 +41,51 @@ pub async fn watch(app: AppChannel, port: u16, group: i32) {
 fn where_to(port: u16, found: &BTreeSet<SocketAddr>) -> Option<String> {
     if let Some(other) = found.iter().find(|address| address.port() == port) {
         let ip = other.ip();
-        return Some(format!("it listens there at {ip} alone: give --app-channel-address {ip}"));
+        return Some(format!(
+            "it listens there at {ip} alone: give --app-channel-address {ip}"
+        ));
     }
-    let ports: BTreeSet<_> = found.iter().map(|address| address.port().to_string()).collect();
+    let ports: BTreeSet<_> = found
+        .iter()
+        .map(|address| address.port().to_string())
+        .collect();
     let ports = Vec::from_iter(ports);
     match ports.as_slice() {
         [] => None,
         [only] => Some(format!("it listens on port {only}: give --app-port {only}")),
-        several => Some(format!("it listens on ports {}: give --app-port the right one", several.join(", "))),
+        several => Some(format!(
+            "it listens on ports {}: give --app-port the right one",
+            several.join(", ")
+        )),
     }
 }
 
 /// Refuses to start if a test run and a node with real data would have the same app port.
 ///
-/// The app writes through its own node, whichever node has called it. So the test would change real data, or real reminders
-/// and events would take effect in a cluster that is about to be deleted.
+/// The app writes through its own node, whichever node has called it. So the test would change real
+/// data, or real reminders and events would take effect in a cluster that is about to be deleted.
 pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
-    let Some(address) = config.app.as_ref().and_then(AppConfig::loopback_address) else { return Ok(()) };
+    let Some(address) = config.app.as_ref().and_then(AppConfig::loopback_address) else {
+        return Ok(());
+    };
     let port = address.port();
 
-    for other in NodeRegistry::of_user().running().iter().filter(|node| node.app_port == Some(port)) {
+    for other in NodeRegistry::of_user()
+        .running()
+        .iter()
+        .filter(|node| node.app_port == Some(port))
+    {
         let app_id = &other.app_id;
         match config.data {
             DataDir::Path(_) => ensure!(
                 !other.realm.ephemeral,
-                "--app-port {port} belongs to an ephemeral run of the app {app_id}: stop that, or use another port"
+                "--app-port {port} belongs to an ephemeral run of the app {app_id}: stop that, \
+                 or use another port"
             ),
             DataDir::Ephemeral => ensure!(
                 other.realm.ephemeral || asks_for_cluster(config, other),
-                "--app-port {port} belongs to the running app {app_id}, which has real data: give this ephemeral run \
-                 another port"
+                "--app-port {port} belongs to the running app {app_id}, which has real data: \
+                 give this ephemeral run another port"
             ),
         }
     }
@@ -82,10 +104,29 @@ mod tests {
 
     #[test]
     fn the_log_names_the_flag_that_helps() {
-        let said = |found: &[&str]| where_to(80, &found.iter().map(|address| address.parse().unwrap()).collect());
+        let said = |found: &[&str]| {
+            where_to(
+                80,
+                &found
+                    .iter()
+                    .map(|address| address.parse().unwrap())
+                    .collect(),
+            )
+        };
         assert_eq!(said(&[]), None);
-        assert_eq!(said(&["127.0.0.1:81", "[::1]:81"]).unwrap(), "it listens on port 81: give --app-port 81");
-        assert!(said(&["0.0.0.0:81", "127.0.0.1:9229"]).unwrap().contains("ports 81, 9229"));
-        assert!(said(&["10.0.0.1:80", "127.0.0.1:81"]).unwrap().ends_with("--app-channel-address 10.0.0.1"));
+        assert_eq!(
+            said(&["127.0.0.1:81", "[::1]:81"]).unwrap(),
+            "it listens on port 81: give --app-port 81"
+        );
+        assert!(
+            said(&["0.0.0.0:81", "127.0.0.1:9229"])
+                .unwrap()
+                .contains("ports 81, 9229")
+        );
+        assert!(
+            said(&["10.0.0.1:80", "127.0.0.1:81"])
+                .unwrap()
+                .ends_with("--app-channel-address 10.0.0.1")
+        );
     }
 }

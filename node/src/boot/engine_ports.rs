@@ -1,7 +1,7 @@
 //! Opens and closes the ports of the registry's engines, as the rows say.
 //!
-//! Nodes on one host compete for each port. Any of them serves the engine, and the others try again, so one of them takes
-//! over when that node ends.
+//! Nodes on one host compete for each port. Any of them serves the engine, and the others try
+//! again, so one of them takes over when that node ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,9 @@ use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::TaskKind;
 use callboard_http::server::HttpServer;
 use callboard_http::server::tls::TlsAcceptor;
-use callboard_registry_core::engine_ports::{EnginePort, EnginePortPlan, repair_request, shares_host};
+use callboard_registry_core::engine_ports::{
+    EnginePort, EnginePortPlan, repair_request, shares_host,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How often the node tries a port that it could not open.
@@ -37,13 +39,16 @@ impl EngineListeners {
         if self.node.ports.registry.is_none() {
             return;
         }
-        self.node.tasks().clone().spawn(TaskKind::Work, "engine-ports", async move {
-            tokio::select! {
-                biased;
-                () = self.node.tasks().stopping() => {}
-                () = self.follow() => {}
-            }
-        });
+        self.node
+            .tasks()
+            .clone()
+            .spawn(TaskKind::Work, "engine-ports", async move {
+                tokio::select! {
+                    biased;
+                    () = self.node.tasks().stopping() => {}
+                    () = self.follow() => {}
+                }
+            });
     }
 
     async fn follow(&self) {
@@ -56,7 +61,9 @@ impl EngineListeners {
             self.apply(&plan, &mut open);
             if !plan.lacking.is_empty() {
                 // The rows show whether it has worked.
-                registry.answer(repair_request(clock::wall().as_secs())).await;
+                registry
+                    .answer(repair_request(clock::wall().as_secs()))
+                    .await;
             }
             let is_complete = plan.lacking.is_empty() && open.len() == plan.ports.len();
             let is_current = || EnginePortPlan::revision(&registry.rows()) == revision;
@@ -72,7 +79,11 @@ impl EngineListeners {
     fn apply(&self, plan: &EnginePortPlan, open: &mut BTreeMap<EnginePort, DropGuard>) {
         let registry = &self.node.registry;
         let has_neighbour = shares_host(&registry.rows(), &registry.own_instance_id());
-        let mut problems: Vec<Problem> = plan.lacking.iter().map(|engine| lacks_port(engine)).collect();
+        let mut problems: Vec<Problem> = plan
+            .lacking
+            .iter()
+            .map(|engine| lacks_port(engine))
+            .collect();
         let mut closed = BTreeSet::new();
         open.retain(|port, _| plan.ports.contains(port));
         for port in &plan.ports {
@@ -88,12 +99,18 @@ impl EngineListeners {
             }
         }
         registry.change_settings(|settings| settings.closed_engine_ports = closed);
-        self.node.tasks().problems().set(ProblemKind::EnginePortClosed, problems);
+        self.node
+            .tasks()
+            .problems()
+            .set(ProblemKind::EnginePortClosed, problems);
     }
 
     /// The port is open until the result is dropped.
     fn listen(&self, port: &EnginePort) -> io::Result<DropGuard> {
-        let bound = self.addresses.iter().map(|address| BoundTcp::bind((*address, port.number).into()));
+        let bound = self
+            .addresses
+            .iter()
+            .map(|address| BoundTcp::bind((*address, port.number).into()));
         let closes = CancellationToken::new();
         for listener in bound.collect::<io::Result<Vec<_>>>()? {
             let api = self.api.for_engine(port.clone(), &self.node.config);
@@ -106,18 +123,28 @@ impl EngineListeners {
                 }
             });
         }
-        tracing::info!(engine = port.engine, port = port.number, "the port of an engine is open");
+        tracing::info!(
+            engine = port.engine,
+            port = port.number,
+            "the port of an engine is open"
+        );
         Ok(closes.drop_guard())
     }
 }
 
 fn lacks_port(engine: &str) -> Problem {
     let advice = "if this lasts, give the nodes more --registry-engine-ports";
-    Problem::new(ProblemKind::EnginePortClosed, format!("engine {engine} has no port"), advice).about(engine)
+    Problem::new(
+        ProblemKind::EnginePortClosed,
+        format!("engine {engine} has no port"),
+        advice,
+    )
+    .about(engine)
 }
 
 fn cannot_open(EnginePort { engine, number }: &EnginePort, error: &io::Error) -> Problem {
     let what = format!("port {number} of engine {engine} cannot be opened ({error})");
-    let advice = "stop the program that uses it; --registry-engine-ports chooses the ports of new engines";
+    let advice =
+        "stop the program that uses it; --registry-engine-ports chooses the ports of new engines";
     Problem::new(ProblemKind::EnginePortClosed, what, advice).about(engine)
 }

@@ -1,4 +1,5 @@
-//! Which ports other machines can reach, and what guards each: one line at the start, and the checklist of `--check`.
+//! Which ports other machines can reach, and what guards each: one line at the start, and the
+//! checklist of `--check`.
 //!
 //! `deploy/docs/security.md` has the same checklist for users.
 
@@ -16,54 +17,105 @@ pub enum LinkProtection {
 
 impl LinkProtection {
     pub fn of(peers: &NodeLinks) -> Self {
-        if peers.is_encrypted() { Self::Encrypted } else { Self::Open }
+        if peers.is_encrypted() {
+            Self::Encrypted
+        } else {
+            Self::Open
+        }
     }
 }
 
 /// Logs the line. It is a warning if a stranger can do harm at one of the ports.
 pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
-    let reachable: Vec<_> = PortPurpose::ALL.into_iter().filter(|purpose| config.is_reachable(*purpose)).collect();
+    let reachable: Vec<_> = PortPurpose::ALL
+        .into_iter()
+        .filter(|purpose| config.is_reachable(*purpose))
+        .collect();
     let describe = |purpose: &PortPurpose| {
         let (name, numbers) = ports_for(*purpose, config, ports);
         let guard = guard(*purpose, config, links);
         let numbers: Vec<String> = numbers.iter().flatten().map(u16::to_string).collect();
         let is_of_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
-        let tls = if is_of_operators && config.api_tls.is_some() { ", only over https" } else { "" };
-        format!("{} ({name}: {}{tls})", numbers.join(" and "), guard.unwrap_or_else(|missing| missing))
+        let tls = if is_of_operators && config.api_tls.is_some() {
+            ", only over https"
+        } else {
+            ""
+        };
+        format!(
+            "{} ({name}: {}{tls})",
+            numbers.join(" and "),
+            guard.unwrap_or_else(|missing| missing)
+        )
     };
-    let line = format!("other machines can reach {}", reachable.iter().map(describe).collect::<Vec<_>>().join(", "));
+    let line = format!(
+        "other machines can reach {}",
+        reachable
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(", ")
+    );
     if reachable.is_empty() {
         tracing::info!("other machines can reach no port of this node");
-    } else if reachable.iter().all(|purpose| guard(*purpose, config, links).is_ok()) {
+    } else if reachable
+        .iter()
+        .all(|purpose| guard(*purpose, config, links).is_ok())
+    {
         tracing::info!("{line}");
     } else {
         tracing::warn!("{line}; see `callboard help security`");
     }
 }
 
-fn ports_for(purpose: PortPurpose, config: &Config, ports: &BoundPorts) -> (&'static str, Vec<Option<u16>>) {
+fn ports_for(
+    purpose: PortPurpose,
+    config: &Config,
+    ports: &BoundPorts,
+) -> (&'static str, Vec<Option<u16>>) {
     match purpose {
         PortPurpose::Api => ("Dapr API", vec![Some(ports.http), Some(ports.grpc)]),
         PortPurpose::Peer => ("links of nodes", vec![Some(ports.peer)]),
-        PortPurpose::Registry => ("registry", vec![ports.registry, ports.configuration, ports.nacos, ports.nacos_grpc]),
-        PortPurpose::AppEndpoint => ("the app, for clients of the registry", vec![ports.app_endpoint]),
+        PortPurpose::Registry => (
+            "registry",
+            vec![
+                ports.registry,
+                ports.configuration,
+                ports.nacos,
+                ports.nacos_grpc,
+            ],
+        ),
+        PortPurpose::AppEndpoint => (
+            "the app, for clients of the registry",
+            vec![ports.app_endpoint],
+        ),
         PortPurpose::Ingress => ("ingress", vec![ports.ingress, ports.ingress_tls]),
         PortPurpose::Console => ("console", vec![ports.console]),
         PortPurpose::Metrics => ("metrics", vec![ports.metrics]),
-        PortPurpose::Public => ("health and metadata", vec![config.http.public.first().map(|on| on.port())]),
+        PortPurpose::Public => (
+            "health and metadata",
+            vec![config.http.public.first().map(|on| on.port())],
+        ),
     }
 }
 
 /// What keeps a stranger out, or what he may do.
-fn guard(purpose: PortPurpose, config: &Config, links: LinkProtection) -> Result<&'static str, &'static str> {
+fn guard(
+    purpose: PortPurpose,
+    config: &Config,
+    links: LinkProtection,
+) -> Result<&'static str, &'static str> {
     match purpose {
-        PortPurpose::Api if config.api_token.is_some() => Ok("DAPR_API_TOKEN; cluster API: the operator's token"),
+        PortPurpose::Api if config.api_token.is_some() => {
+            Ok("DAPR_API_TOKEN; cluster API: the operator's token")
+        }
         PortPurpose::Api => Err("no token; cluster API: the operator's token"),
         PortPurpose::Peer if links == LinkProtection::Encrypted => Ok("mTLS"),
         PortPurpose::Peer => Err("no mTLS"),
         PortPurpose::Registry => match config.registry.accounts {
             AccountsConfig::On { .. } => Ok("accounts, but none for /metrics"),
-            AccountsConfig::AsBefore => Err("no accounts, unless another node has switched them on"),
+            AccountsConfig::AsBefore => {
+                Err("no accounts, unless another node has switched them on")
+            }
             AccountsConfig::Off => Err("no accounts"),
         },
         PortPurpose::AppEndpoint => Err("no token, only the app's access list"),
@@ -76,14 +128,26 @@ fn guard(purpose: PortPurpose, config: &Config, links: LinkProtection) -> Result
 /// One line for each item of the checklist that concerns this node: `ok`, or `open` and what to do.
 pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
     let has_app = config.app.is_some();
-    let has_list = callboard_resources::has_access_list(&config.configurations, |name| std::env::var(name).ok());
+    let has_list = callboard_resources::has_access_list(&config.configurations, |name| {
+        std::env::var(name).ok()
+    });
     let reachable = |purpose| config.is_reachable(purpose);
-    let is_encrypted = config.ingress.tls_port.is_some() || !config.ingress.trusted_proxies.is_empty();
+    let is_encrypted =
+        config.ingress.tls_port.is_some() || !config.ingress.trusted_proxies.is_empty();
     let has_accounts = matches!(config.registry.accounts, AccountsConfig::On { .. });
-    let allows_all_sites = config.http.allowed_origins.iter().any(|origin| origin == "*");
+    let allows_all_sites = config
+        .http
+        .allowed_origins
+        .iter()
+        .any(|origin| origin == "*");
     // Whether the item concerns the node, whether it is met, what it says, and how to meet it.
     let items = [
-        (true, config.api_token.is_some(), "the Dapr API asks for a token", "set DAPR_API_TOKEN"),
+        (
+            true,
+            config.api_token.is_some(),
+            "the Dapr API asks for a token",
+            "set DAPR_API_TOKEN",
+        ),
         (
             true,
             !reachable(PortPurpose::Api),
@@ -100,15 +164,30 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
                 "give --enable-mtls, unless the cluster has it"
             },
         ),
-        (true, !allows_all_sites, "other web sites cannot call the node", "name the sites in --allowed-origins"),
+        (
+            true,
+            !allows_all_sites,
+            "other web sites cannot call the node",
+            "name the sites in --allowed-origins",
+        ),
         (
             has_app,
             config.app_token.is_some(),
             "the app can recognise its node",
             "set APP_API_TOKEN, and check it in the app",
         ),
-        (has_app, has_list, "an access list says who may call the app", "write spec.accessControl"),
-        (reachable(PortPurpose::Registry), has_accounts, "the registry asks for accounts", "give --registry-accounts"),
+        (
+            has_app,
+            has_list,
+            "an access list says who may call the app",
+            "write spec.accessControl",
+        ),
+        (
+            reachable(PortPurpose::Registry),
+            has_accounts,
+            "the registry asks for accounts",
+            "give --registry-accounts",
+        ),
         (
             reachable(PortPurpose::Registry),
             config.registry.tls.is_some(),
@@ -125,7 +204,8 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
             true,
             !reachable(PortPurpose::Metrics) && !reachable(PortPurpose::Registry),
             "only this machine reads the metrics",
-            "give --metrics-listen-address, or use a firewall; the registry's port has /metrics, too",
+            "give --metrics-listen-address, or use a firewall; the registry's port has /metrics, \
+             too",
         ),
         (
             true,
@@ -146,9 +226,13 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
             "give --api-tls-cert",
         ),
     ];
-    let lines = items.into_iter().filter(|(concerns, ..)| *concerns).map(|(_, is_met, item, remedy)| match is_met {
-        true => format!("ok    {item}"),
-        false => format!("open  {item}: {remedy}"),
-    });
+    let lines =
+        items
+            .into_iter()
+            .filter(|(concerns, ..)| *concerns)
+            .map(|(_, is_met, item, remedy)| match is_met {
+                true => format!("ok    {item}"),
+                false => format!("open  {item}: {remedy}"),
+            });
     lines.collect()
 }

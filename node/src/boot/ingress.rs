@@ -17,8 +17,8 @@ use callboard_telemetry::metrics::Metrics;
 
 /// Browsers send long cookies.
 const LARGEST_HEAD: usize = 64 << 10;
-/// How long a client may read nothing while its answer waits. Otherwise clients that are gone, or that only wait, could
-/// use up all places for requests.
+/// How long a client may read nothing while its answer waits. Otherwise clients that are gone, or
+/// that only wait, could use up all places for requests.
 const LONGEST_UNREAD: Duration = Duration::from_secs(60);
 
 /// Serves the ingress on its ports, if it has any.
@@ -32,8 +32,17 @@ pub fn start(
     (plain, secured): (Vec<BoundTcp>, Vec<BoundTcp>),
 ) -> anyhow::Result<HttpServer> {
     let config = &node.config;
-    let limits = ServerLimits { head: limits.head.max(LARGEST_HEAD), unread: LONGEST_UNREAD, ..limits };
-    let http = HttpServer::in_group(node.tasks().clone(), ServerProtocols::Http1AndH2c, limits, group);
+    let limits = ServerLimits {
+        head: limits.head.max(LARGEST_HEAD),
+        unread: LONGEST_UNREAD,
+        ..limits
+    };
+    let http = HttpServer::in_group(
+        node.tasks().clone(),
+        ServerProtocols::Http1AndH2c,
+        limits,
+        group,
+    );
     let ingress = Ingress::start(IngressContext {
         config: config.ingress.clone(),
         invoker: invoker.for_ingress(),

@@ -1,10 +1,13 @@
-//! Announces whether the app is ready, so that invocations avoid a pod that fails its `readinessProbe`.
+//! Announces whether the app is ready, so that invocations avoid a pod that fails its
+//! `readinessProbe`.
 //!
-//! Readiness only ranks the instances of an app. Unlike a failed health check, it closes nothing and is no problem of
-//! the cluster: the app keeps its actors and events, and its own calls work, because its probe may depend on them.
+//! Readiness only ranks the instances of an app. Unlike a failed health check, it closes nothing
+//! and is no problem of the cluster: the app keeps its actors and events, and its own calls work,
+//! because its probe may depend on them.
 //!
-//! The node repeats network probes itself (`probes`), which needs no rights and no API server. Only the kubelet can run
-//! an `exec` probe, so its result comes from the status of the pod ([`pod_status`]).
+//! The node repeats network probes itself (`probes`), which needs no rights and no API server. Only
+//! the kubelet can run an `exec` probe, so its result comes from the status of the pod
+//! ([`pod_status`]).
 
 pub mod pod_status;
 mod probes;
@@ -17,12 +20,15 @@ use callboard_config::readiness::AppReadiness;
 
 /// Follows the readiness of the node's app, if it has a source. Such an app begins as not ready.
 pub fn start(node: &Arc<NodeContext>) {
-    node.tasks().spawn(TaskKind::Work, "app-readiness", follow(node.clone()));
+    node.tasks()
+        .spawn(TaskKind::Work, "app-readiness", follow(node.clone()));
 }
 
 async fn follow(node: Arc<NodeContext>) {
     let Some(app) = &node.config.app else { return };
-    let Some(readiness) = &app.readiness else { return };
+    let Some(readiness) = &app.readiness else {
+        return;
+    };
 
     // The kubelet probes the address of the pod, which is the one that its sidecar advertises.
     let host = node.config.advertise.as_deref().unwrap_or(&app.address);
@@ -32,12 +38,17 @@ async fn follow(node: Arc<NodeContext>) {
             AppReadiness::OfPod(name) => pod_status::follow(&node, name).await,
         }
     };
-    node.tasks().stop_token().run_until_cancelled(following).await;
+    node.tasks()
+        .stop_token()
+        .run_until_cancelled(following)
+        .await;
 }
 
 fn announce(node: &NodeContext, is_ready: bool) {
     node.cluster.gossip.publish(|me| {
-        let Some(app) = me.app.as_mut().filter(|app| app.ready != is_ready) else { return };
+        let Some(app) = me.app.as_mut().filter(|app| app.ready != is_ready) else {
+            return;
+        };
         app.ready = is_ready;
         if is_ready {
             tracing::info!("the app is ready for invocations");

@@ -11,10 +11,12 @@ use super::announcer::StartupAnnouncer;
 
 /// Longer than a step of the start takes on a slow disk.
 pub const LATE: Duration = Duration::from_secs(10);
-/// A node waits this long for all partitions, which is longer than an election. Then it serves those that have an owner.
+/// A node waits this long for all partitions, which is longer than an election. Then it serves
+/// those that have an owner.
 const FOR_ALL_PARTITIONS: Duration = Duration::from_secs(5);
 
-/// Logs again and again what the start waits for, so that an operator can see why a node does not become ready.
+/// Logs again and again what the start waits for, so that an operator can see why a node does not
+/// become ready.
 pub async fn warn_when_late<T>(what: &str, waiting: impl Future<Output = T>) -> T {
     tokio::pin!(waiting);
     loop {
@@ -25,9 +27,13 @@ pub async fn warn_when_late<T>(what: &str, waiting: impl Future<Output = T>) -> 
     }
 }
 
-/// Announces the node when the partitions have owners and the app has been reached. A node without an app waits for the
-/// partitions only.
-pub async fn announce_when_ready(node: Arc<NodeContext>, announce: StartupAnnouncer, began: Instant) {
+/// Announces the node when the partitions have owners and the app has been reached. A node without
+/// an app waits for the partitions only.
+pub async fn announce_when_ready(
+    node: Arc<NodeContext>,
+    announce: StartupAnnouncer,
+    began: Instant,
+) {
     tokio::select! {
         biased;
         () = node.tasks().stopping() => return,
@@ -62,7 +68,11 @@ pub async fn announce_when_ready(node: Arc<NodeContext>, announce: StartupAnnoun
     if node.config.app.is_none() {
         announce.until_app_runs().await;
     }
-    announce.ready(&node.config, &node.ports, clock::monotonic().saturating_since(began));
+    announce.ready(
+        &node.config,
+        &node.ports,
+        clock::monotonic().saturating_since(began),
+    );
 }
 
 #[cfg(test)]

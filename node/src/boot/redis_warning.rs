@@ -1,5 +1,5 @@
-//! Warns about a Component of the type `state.redis` whose data was never imported. Its app would start with an empty
-//! store, while its data is still in Redis.
+//! Warns about a Component of the type `state.redis` whose data was never imported. Its app would
+//! start with an empty store, while its data is still in Redis.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,14 +14,23 @@ use callboard_os::data_dir::DataDirChoice;
 const TRIES: usize = 10;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Asks the cluster once for each such store, also if a reload adds it. Notes the answers in the node's data directory.
+/// Asks the cluster once for each such store, also if a reload adds it. Notes the answers in the
+/// node's data directory.
 pub fn start(node: &Arc<NodeContext>, directory: &Path) {
-    node.tasks().spawn(TaskKind::Work, "redis-warning", follow(node.clone(), directory.to_owned()));
+    node.tasks().spawn(
+        TaskKind::Work,
+        "redis-warning",
+        follow(node.clone(), directory.to_owned()),
+    );
 }
 
 /// For `--check`, which asks no cluster: it reads the notes.
 pub fn check(stores: &[String], namespace: &str, data: &DataDirChoice) {
-    let noted: Vec<String> = data.candidates().iter().flat_map(|path| import_mark::noted_redis(path)).collect();
+    let noted: Vec<String> = data
+        .candidates()
+        .iter()
+        .flat_map(|path| import_mark::noted_redis(path))
+        .collect();
     for store in stores.iter().filter(|store| !noted.contains(store)) {
         warn(store, namespace, "this node has seen no import of its data");
     }
@@ -32,7 +41,11 @@ async fn follow(node: Arc<NodeContext>, directory: PathBuf) {
     let mut known: Vec<String> = Vec::new();
     loop {
         let stores = node.resources.now().redis_stores();
-        let added: Vec<String> = stores.iter().filter(|store| !known.contains(store)).cloned().collect();
+        let added: Vec<String> = stores
+            .iter()
+            .filter(|store| !known.contains(store))
+            .cloned()
+            .collect();
         known = stores;
         ask(&node, &added, &directory).await;
         tokio::select! {
@@ -55,7 +68,11 @@ async fn ask(node: &NodeContext, stores: &[String], directory: &Path) {
             import_mark::note_redis(directory, store, is_imported);
         }
         if answer == Some(false) {
-            warn(store, node.actors.namespace(), "its data was never imported");
+            warn(
+                store,
+                node.actors.namespace(),
+                "its data was never imported",
+            );
         }
     }
 }
@@ -66,8 +83,13 @@ async fn is_imported(node: &NodeContext, store: &str) -> Option<bool> {
     let beginning = import_mark::key(store, import_mark::REDIS);
     for _ in 0..TRIES {
         node.actors.served(PAUSE).await;
-        if let Ok((rows, _)) = Box::pin(node.actors.state_page(&bucket, Some(beginning.as_str()))).await {
-            return Some(rows.first().is_some_and(|row| row.key.starts_with(&beginning)));
+        if let Ok((rows, _)) =
+            Box::pin(node.actors.state_page(&bucket, Some(beginning.as_str()))).await
+        {
+            return Some(
+                rows.first()
+                    .is_some_and(|row| row.key.starts_with(&beginning)),
+            );
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -76,8 +98,8 @@ async fn is_imported(node: &NodeContext, store: &str) -> Option<bool> {
 
 fn warn(store: &str, namespace: &str, fact: &str) {
     tracing::warn!(
-        "the Component {store} has the type state.redis, and {fact}. Apps do not see the data in Redis. Import it with \
-         `callboard import redis://HOST:PORT --store {store} --namespace {namespace}`, or change the type to \
-         state.callboard if there is nothing to bring"
+        "the Component {store} has the type state.redis, and {fact}. Apps do not see the data in \
+         Redis. Import it with `callboard import redis://HOST:PORT --store {store} --namespace \
+         {namespace}`, or change the type to state.callboard if there is nothing to bring"
     );
 }

@@ -1,4 +1,5 @@
-//! What the registry shows of this node: its app as a service, its own port, and the cluster as an engine.
+//! What the registry shows of this node: its app as a service, its own port, and the cluster as an
+//! engine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,45 +24,89 @@ use callboard_registry_server::DescribedApp;
 use callboard_registry_server::presence::{OwnInstance, OwnInstanceKind};
 use callboard_types::{GroupId, NodeId, PartitionId};
 
-/// Registers what clients reach at this node, as long as it runs. `app_endpoint`: where they reach its app.
+/// Registers what clients reach at this node, as long as it runs. `app_endpoint`: where they reach
+/// its app.
 ///
 /// # Errors
 ///
 /// The app's contract cannot be read.
-pub fn start(node: &Arc<NodeContext>, app_endpoint: &[BoundTcp], invoker: &ServiceInvoker) -> anyhow::Result<()> {
-    if node.registry.names().is_on() && !node.config.registry.scope.is_within(&node.config.namespace) {
-        tracing::warn!("the cluster has --name-owners, so the namespace replaces the domain of --registry-scope");
+pub fn start(
+    node: &Arc<NodeContext>,
+    app_endpoint: &[BoundTcp],
+    invoker: &ServiceInvoker,
+) -> anyhow::Result<()> {
+    if node.registry.names().is_on()
+        && !node.config.registry.scope.is_within(&node.config.namespace)
+    {
+        tracing::warn!(
+            "the cluster has --name-owners, so the namespace replaces the domain of \
+             --registry-scope"
+        );
     }
     let own = node.config.listen_addresses(PortPurpose::Registry);
-    let url_host = url_host(node, if own.is_empty() { &node.config.http.listen } else { &own });
-    let listens: Vec<_> = app_endpoint.iter().filter_map(|listener| listener.local_addr().ok()).collect();
+    let url_host = url_host(
+        node,
+        if own.is_empty() {
+            &node.config.http.listen
+        } else {
+            &own
+        },
+    );
+    let listens: Vec<_> = app_endpoint
+        .iter()
+        .filter_map(|listener| listener.local_addr().ok())
+        .collect();
     let app = listens.first().map(|first| {
-        let host = self::url_host(node, &listens.iter().map(SocketAddr::ip).collect::<Vec<_>>());
+        let host = self::url_host(
+            node,
+            &listens.iter().map(SocketAddr::ip).collect::<Vec<_>>(),
+        );
         format!("rest://{host}:{}", first.port())
     });
     if let Some(channel) = &node.config.app {
-        let contract = node.config.registry.contract.as_ref().map(std::fs::read_to_string).transpose();
+        let contract = node
+            .config
+            .registry
+            .contract
+            .as_ref()
+            .map(std::fs::read_to_string)
+            .transpose();
         let contract = contract.context("read the contract of the app (--app-contract)")?;
         if app.is_none() {
             tracing::info!(
-                "programs that find this app in the service registry cannot call it: --registry-app-port opens a port \
-                 for them, which asks for no token"
+                "programs that find this app in the service registry cannot call it: \
+                 --registry-app-port opens a port for them, which asks for no token"
             );
         }
         let scope = node.config.registry.scope.clone();
         node.registry.connect_app(DescribedApp {
-            service: [scope.domain, scope.project, scope.environment, scope.application, node.config.app_id.clone()],
+            service: [
+                scope.domain,
+                scope.project,
+                scope.environment,
+                scope.application,
+                node.config.app_id.clone(),
+            ],
             given: contract.clone().map(Into::into),
-            places: document_places(channel, &node.config.registry).context("--app-channel-address is no host")?,
+            places: document_places(channel, &node.config.registry)
+                .context("--app-channel-address is no host")?,
             call: invoker.own_app_call(),
         });
         register_app(node, app, contract);
     }
     if let Some(port) = node.ports.registry {
-        let query = if node.config.registry.tls.is_some() { "?sslEnabled=true" } else { "" };
+        let query = if node.config.registry.tls.is_some() {
+            "?sslEnabled=true"
+        } else {
+            ""
+        };
         register_port(node, format!("rest://{url_host}:{port}/{query}"));
     }
-    node.tasks().spawn(TaskKind::Service, "registry-engine", follow_cluster(node.clone(), url_host));
+    node.tasks().spawn(
+        TaskKind::Service,
+        "registry-engine",
+        follow_cluster(node.clone(), url_host),
+    );
     Ok(())
 }
 
@@ -86,7 +131,10 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let config = &node.config;
     let scope = node.config.registry.scope.clone();
     let app = SidecarApp {
-        tenant: Tenant { domain: scope.domain, project: scope.project },
+        tenant: Tenant {
+            domain: scope.domain,
+            project: scope.project,
+        },
         environment: scope.environment,
         application: scope.application,
         name: config.app_id.clone(),
@@ -101,8 +149,17 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let registered = app.clone();
     let registration = move |status, now| registered.registration(status, now);
     let status = move |view: &AppView| app.status(view.healthy);
-    let own = OwnInstance { tenant, instance_id, registration, contract, kind: OwnInstanceKind::App };
-    let kept = node.registry.clone().keep_registered(own, node.app().watch(), status);
+    let own = OwnInstance {
+        tenant,
+        instance_id,
+        registration,
+        contract,
+        kind: OwnInstanceKind::App,
+    };
+    let kept = node
+        .registry
+        .clone()
+        .keep_registered(own, node.app().watch(), status);
     node.tasks().spawn(TaskKind::Service, "registry-app", kept);
 }
 
@@ -115,9 +172,22 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     };
     let instance_id = this.instance_id.clone();
     let registration = move |_status, now| self_registration(&this, now);
-    let kind = if node.config.is_sidecar() { OwnInstanceKind::SidecarPort } else { OwnInstanceKind::RegistryPort };
-    let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None, kind };
-    let kept = node.registry.clone().keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
+    let kind = if node.config.is_sidecar() {
+        OwnInstanceKind::SidecarPort
+    } else {
+        OwnInstanceKind::RegistryPort
+    };
+    let own = OwnInstance {
+        tenant: registry_tenant(),
+        instance_id,
+        registration,
+        contract: None,
+        kind,
+    };
+    let kept = node
+        .registry
+        .clone()
+        .keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
     node.tasks().spawn(TaskKind::Service, "registry-port", kept);
 }
 
@@ -132,7 +202,9 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     loop {
         groups_change.mark_unchanged();
         // Shortly after a start, the table may be older than the group.
-        let is_led = groups.status(registry).is_none_or(|status| status.leader.is_some());
+        let is_led = groups
+            .status(registry)
+            .is_none_or(|status| status.leader.is_some());
         let cluster = {
             let view = view.borrow_and_update();
             EngineCluster {
@@ -140,10 +212,12 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
                 registry_url: registry_url.clone(),
                 kie_url: kie_url.clone(),
                 nodes: view.nodes().map(engine_node).collect(),
-                writable: is_led && has_majority(&meta.borrow_and_update(), &view, node.cluster.joined.node()),
+                writable: is_led
+                    && has_majority(&meta.borrow_and_update(), &view, node.cluster.joined.node()),
             }
         };
-        node.registry.change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
+        node.registry
+            .change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
         let is_last = tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
@@ -157,25 +231,46 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     }
 }
 
-/// Where clients reach the registry, and its configuration API. Only the registry's own ports speak TLS.
+/// Where clients reach the registry, and its configuration API. Only the registry's own ports speak
+/// TLS.
 fn urls(host: &str, ports: &BoundPorts, has_certificate: bool) -> [String; 2] {
-    let scheme = if has_certificate && ports.registry.is_some() { "https" } else { "http" };
+    let scheme = if has_certificate && ports.registry.is_some() {
+        "https"
+    } else {
+        "http"
+    };
     let registry = ports.registry.unwrap_or(ports.http);
     // Without a port, the registry has only a Unix socket.
-    let url = |port: u16| if port == 0 { String::new() } else { format!("{scheme}://{host}:{port}") };
+    let url = |port: u16| {
+        if port == 0 {
+            String::new()
+        } else {
+            format!("{scheme}://{host}:{port}")
+        }
+    };
     [url(registry), url(ports.configuration.unwrap_or(registry))]
 }
 
 /// Whether this node sees that a majority of the voters in the registry's group is up.
 fn has_majority(meta: &MetaState, view: &ClusterView, me: NodeId) -> bool {
     let row = meta.partitions.get(&PartitionId::REGISTRY);
-    let voters: Vec<_> = row.into_iter().flat_map(|row| &row.replicas).filter(|placed| !placed.learner).collect();
-    let up = voters.iter().filter(|placed| placed.node == me || view.is_up(placed.node)).count();
+    let voters: Vec<_> = row
+        .into_iter()
+        .flat_map(|row| &row.replicas)
+        .filter(|placed| !placed.learner)
+        .collect();
+    let up = voters
+        .iter()
+        .filter(|placed| placed.node == me || view.is_up(placed.node))
+        .count();
     up * 2 > voters.len()
 }
 
 fn engine_node(report: &Arc<NodeReport>) -> EngineNode {
-    let host = report.peer.rsplit_once(':').map_or(&*report.peer, |(host, _)| host);
+    let host = report
+        .peer
+        .rsplit_once(':')
+        .map_or(&*report.peer, |(host, _)| host);
     EngineNode {
         name: report.name.to_string(),
         host: host.to_owned(),
@@ -190,11 +285,31 @@ mod tests {
 
     #[test]
     fn only_the_own_ports_of_the_registry_have_urls_with_tls() {
-        let http = BoundPorts { http: 3500, ..BoundPorts::default() };
+        let http = BoundPorts {
+            http: 3500,
+            ..BoundPorts::default()
+        };
         assert_eq!(urls("a", &http, true), ["http://a:3500", "http://a:3500"]);
-        let own = BoundPorts { registry: Some(30100), configuration: Some(30110), ..http };
-        assert_eq!(urls("a", &own, true), ["https://a:30100", "https://a:30110"]);
-        assert_eq!(urls("a", &BoundPorts { configuration: None, ..own }, false), ["http://a:30100", "http://a:30100"]);
+        let own = BoundPorts {
+            registry: Some(30100),
+            configuration: Some(30110),
+            ..http
+        };
+        assert_eq!(
+            urls("a", &own, true),
+            ["https://a:30100", "https://a:30110"]
+        );
+        assert_eq!(
+            urls(
+                "a",
+                &BoundPorts {
+                    configuration: None,
+                    ..own
+                },
+                false
+            ),
+            ["http://a:30100", "http://a:30100"]
+        );
         assert_eq!(urls("a", &BoundPorts::default(), true), ["", ""]);
     }
 }

@@ -11,7 +11,8 @@ use callboard_console::ConsoleServer;
 use callboard_http::error::text;
 use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
-    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedAnswer, ServerLimits,
+    ServerProtocols,
 };
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
@@ -36,7 +37,8 @@ pub struct RunningServers {
 
 /// Dapr's server accepts headers that are this much larger than `--read-buffer-size`.
 const HEAD_ROOM: usize = 4 << 10;
-/// A browser sends the console the cookies of all apps on its host, and an address may have a long actor id.
+/// A browser sends the console the cookies of all apps on its host, and an address may have a long
+/// actor id.
 const CONSOLE_HEAD: usize = 64 << 10;
 
 impl RunningServers {
@@ -52,83 +54,185 @@ impl RunningServers {
         let invoker = wiring::start_invoker(node)?;
         invoker.counted().register(&metrics);
         let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
-        let bindings = Arc::new(OutputBindings::new(node.resources.clone(), invoker.clone(), counted));
+        let bindings = Arc::new(OutputBindings::new(
+            node.resources.clone(),
+            invoker.clone(),
+            counted,
+        ));
         let bindings = node.bindings.get_or_init(|| bindings).clone();
-        start_ticks(config, node.app(), &node.actors, node.tasks(), node.shutdown(), bindings);
-        // Each kind of port has a server with connections of its own, so that a flood on one leaves the others usable.
+        start_ticks(
+            config,
+            node.app(),
+            &node.actors,
+            node.tasks(),
+            node.shutdown(),
+            bindings,
+        );
+        // Each kind of port has a server with connections of its own, so that a flood on one leaves
+        // the others usable.
         let budget = descriptors::budget();
         let head = config.http.read_buffer + HEAD_ROOM;
-        let limits = |connections| ServerLimits { connections, head, ..ServerLimits::default() };
+        let limits = |connections| ServerLimits {
+            connections,
+            head,
+            ..ServerLimits::default()
+        };
         held::limit(config.http.body_memory);
-        let protocols = if config.http.h2c { ServerProtocols::Http1AndH2c } else { ServerProtocols::Http1 };
+        let protocols = if config.http.h2c {
+            ServerProtocols::Http1AndH2c
+        } else {
+            ServerProtocols::Http1
+        };
         registered::start(node, &listeners.app_endpoint, &invoker)?;
-        let of_app = listeners.app_endpoint.first().and_then(|listener| listener.local_addr().ok());
-        let ports = [Some(node.ports.http), node.ports.registry, node.ports.configuration, node.ports.nacos];
-        let ports = ports.into_iter().flatten().chain(of_app.map(|address| address.port())).collect();
-        let sites = Arc::new(SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, ports));
+        let of_app = listeners
+            .app_endpoint
+            .first()
+            .and_then(|listener| listener.local_addr().ok());
+        let ports = [
+            Some(node.ports.http),
+            node.ports.registry,
+            node.ports.configuration,
+            node.ports.nacos,
+        ];
+        let ports = ports
+            .into_iter()
+            .flatten()
+            .chain(of_app.map(|address| address.port()))
+            .collect();
+        let sites = Arc::new(SiteRules::new(
+            &config.http.allowed_origins,
+            &config.http.allowed_hosts,
+            ports,
+        ));
         let limit = config.http.max_body;
         let client = Ipv4Addr::LOCALHOST.into();
         let registry = node.registry.clone();
-        let endpoint = AppEndpoint { invoker: invoker.clone(), registry, limit, sites: sites.clone(), client };
+        let endpoint = AppEndpoint {
+            invoker: invoker.clone(),
+            registry,
+            limit,
+            sites: sites.clone(),
+            client,
+        };
         let invoker_of_ingress = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());
         let grpc_api = api.grpc();
         let admission = api.admission();
         let registry = api.registry();
         let group = PortGroup::default();
-        let server = |protocols, limits| HttpServer::in_group(node.tasks().clone(), protocols, limits, &group);
-        // The budget has no descriptors for an optional port that is closed, so that port has nothing to lend.
+        let server = |protocols, limits| {
+            HttpServer::in_group(node.tasks().clone(), protocols, limits, &group)
+        };
+        // The budget has no descriptors for an optional port that is closed, so that port has
+        // nothing to lend.
         let optional = |listeners: usize, share| limits(if listeners == 0 { 0 } else { share });
         let http = server(protocols, limits(budget.api));
         let public = server(protocols, limits(budget.monitoring));
         let of_nacos = optional(listeners.nacos_grpc.len(), budget.registry / 2);
         let nacos = server(ServerProtocols::H2c, of_nacos);
-        let registry_server =
-            server(protocols, optional(listeners.registry.len(), budget.registry - of_nacos.connections));
-        let endpoint_server = server(protocols, optional(listeners.app_endpoint.len(), budget.app_endpoint));
+        let registry_server = server(
+            protocols,
+            optional(
+                listeners.registry.len(),
+                budget.registry - of_nacos.connections,
+            ),
+        );
+        let endpoint_server = server(
+            protocols,
+            optional(listeners.app_endpoint.len(), budget.app_endpoint),
+        );
         for listener in listeners.http {
             http.serve_optional_tls("http", listener, api_tls, api.clone())?;
         }
-        let ports = listeners.public.iter().chain(&listeners.metrics).filter_map(|listener| listener.local_addr().ok());
+        let ports = listeners
+            .public
+            .iter()
+            .chain(&listeners.metrics)
+            .filter_map(|listener| listener.local_addr().ok());
         let ports = ports.map(|address| address.port()).collect();
-        let sites = Arc::new(SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, ports));
+        let sites = Arc::new(SiteRules::new(
+            &config.http.allowed_origins,
+            &config.http.allowed_hosts,
+            ports,
+        ));
         for listener in listeners.public {
-            public.serve("public", listener, MonitoringPort { handler: api.public(), sites: sites.clone(), client })?;
+            public.serve(
+                "public",
+                listener,
+                MonitoringPort {
+                    handler: api.public(),
+                    sites: sites.clone(),
+                    client,
+                },
+            )?;
         }
-        let tls = config.registry.tls.clone().map(|certificate| tls::acceptor(certificate, node.tasks())).transpose();
+        let tls = config
+            .registry
+            .tls
+            .clone()
+            .map(|certificate| tls::acceptor(certificate, node.tasks()))
+            .transpose();
         let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
         let engines = EngineListeners {
             node: node.clone(),
             server: registry_server.clone(),
             api: registry.clone(),
             tls: tls.clone(),
-            addresses: listeners.registry.iter().filter_map(|bound| Some(bound.local_addr().ok()?.ip())).collect(),
+            addresses: listeners
+                .registry
+                .iter()
+                .filter_map(|bound| Some(bound.local_addr().ok()?.ip()))
+                .collect(),
         };
         engines.start();
         for listener in listeners.registry {
             match &tls {
-                Some(tls) => registry_server.serve_tls("registry", listener, tls.clone(), registry.clone())?,
+                Some(tls) => registry_server.serve_tls(
+                    "registry",
+                    listener,
+                    tls.clone(),
+                    registry.clone(),
+                )?,
                 None => registry_server.serve("registry", listener, registry.clone())?,
             }
         }
         for listener in listeners.nacos_grpc {
             match &tls {
-                Some(tls) => nacos.serve_tls("nacos", listener, for_http2(tls), registry.for_nacos())?,
+                Some(tls) => {
+                    nacos.serve_tls("nacos", listener, for_http2(tls), registry.for_nacos())?
+                }
                 None => nacos.serve("nacos", listener, registry.for_nacos())?,
             }
         }
         let ports = (listeners.ingress, listeners.ingress_tls);
         let of_ingress = optional(ports.0.len() + ports.1.len(), budget.ingress);
-        let ingress =
-            super::ingress::start(node, &invoker_of_ingress, metrics.clone(), counts, of_ingress, &group, ports)?;
+        let ingress = super::ingress::start(
+            node,
+            &invoker_of_ingress,
+            metrics.clone(),
+            counts,
+            of_ingress,
+            &group,
+            ports,
+        )?;
         for listener in listeners.app_endpoint {
             endpoint_server.serve("app-endpoint", listener, endpoint.clone())?;
         }
         let console = ConsoleServer::new(api.console(), &config.http.allowed_hosts);
-        let limits_of_console = ServerLimits { head: CONSOLE_HEAD, ..limits(budget.console) };
-        let console_server = HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, limits_of_console);
+        let limits_of_console = ServerLimits {
+            head: CONSOLE_HEAD,
+            ..limits(budget.console)
+        };
+        let console_server = HttpServer::new(
+            node.tasks().clone(),
+            ServerProtocols::Http1,
+            limits_of_console,
+        );
         for listener in listeners.console {
-            let handler = ConsolePort { console: console.clone(), transport: ConnectionTransport::Clear };
+            let handler = ConsolePort {
+                console: console.clone(),
+                transport: ConnectionTransport::Clear,
+            };
             console_server.serve_optional_tls("console", listener, api_tls, handler)?;
         }
         let mut sockets = Vec::new();
@@ -136,7 +240,10 @@ impl RunningServers {
             http.serve_unix("http-unix", socket.listener.try_clone()?, api)?;
             sockets.push(socket);
         }
-        let limits_of_grpc = ServerLimits { head: config.http.metadata(), ..limits(budget.grpc) };
+        let limits_of_grpc = ServerLimits {
+            head: config.http.metadata(),
+            ..limits(budget.grpc)
+        };
         let grpc = server(ServerProtocols::H2c, limits_of_grpc);
         for listener in listeners.grpc {
             grpc.serve("grpc", listener, grpc_api.clone())?;
@@ -147,12 +254,29 @@ impl RunningServers {
         }
         let metrics_server = server(ServerProtocols::Http1, limits(budget.monitoring));
         for listener in listeners.metrics {
-            let handler = MonitoringPort { handler: MetricsPort(metrics.clone()), sites: sites.clone(), client };
+            let handler = MonitoringPort {
+                handler: MetricsPort(metrics.clone()),
+                sites: sites.clone(),
+                client,
+            };
             metrics_server.serve("metrics", listener, handler)?;
         }
-        let servers =
-            vec![ingress, endpoint_server, http, registry_server, nacos, public, grpc, metrics_server, console_server];
-        Ok(Self { servers, admission, _sockets: sockets })
+        let servers = vec![
+            ingress,
+            endpoint_server,
+            http,
+            registry_server,
+            nacos,
+            public,
+            grpc,
+            metrics_server,
+            console_server,
+        ];
+        Ok(Self {
+            servers,
+            admission,
+            _sockets: sockets,
+        })
     }
 }
 
@@ -177,7 +301,8 @@ impl RequestHandler for ConsolePort {
         }
         let why = "other machines must use this console over TLS: write https:// in its address";
         let mut response = text(StatusCode::FORBIDDEN, why);
-        if let Some(location) = https_address(&request).filter(|_| request.method() == Method::GET) {
+        if let Some(location) = https_address(&request).filter(|_| request.method() == Method::GET)
+        {
             *response.status_mut() = StatusCode::FOUND;
             response.headers_mut().insert(LOCATION, location);
         }
@@ -185,7 +310,10 @@ impl RequestHandler for ConsolePort {
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { console: self.console.connected(client), transport: self.transport }
+        Self {
+            console: self.console.connected(client),
+            transport: self.transport,
+        }
     }
 
     fn with_transport(self, transport: ConnectionTransport) -> Self {
@@ -200,8 +328,8 @@ fn https_address(request: &Request<Incoming>) -> Option<HeaderValue> {
 
 /// The metrics port, or the public port. Pages of other sites cannot read them either.
 ///
-/// Monitoring may ask for the node by any name, also through a proxy on this machine, so only browsers are checked. All
-/// of them send `Accept-Language`, and a page cannot leave that out.
+/// Monitoring may ask for the node by any name, also through a proxy on this machine, so only
+/// browsers are checked. All of them send `Accept-Language`, and a page cannot leave that out.
 #[derive(Clone)]
 struct MonitoringPort<H> {
     handler: H,
@@ -221,6 +349,10 @@ impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { handler: self.handler.connected(client), sites: self.sites.clone(), client: client.ip().to_canonical() }
+        Self {
+            handler: self.handler.connected(client),
+            sites: self.sites.clone(),
+            client: client.ip().to_canonical(),
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Where a node finds its resources and the settings of its traces: in the files that its configuration names.
+//! Where a node finds its resources and the settings of its traces: in the files that its
+//! configuration names.
 
 use callboard_config::Config;
 use callboard_os::own_files::OwnFiles;
@@ -13,11 +14,16 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
         configurations: config.configurations.clone(),
         names_configuration: config.names_configuration,
         ignored_middleware: config.ignored_middleware.clone(),
-        app_speaks_grpc: config.app.as_ref().is_some_and(|app| app.protocol.is_grpc()),
+        app_speaks_grpc: config
+            .app
+            .as_ref()
+            .is_some_and(|app| app.protocol.is_grpc()),
         default_store: config.default_store,
         means_built_in_broker: config.means_built_in_broker,
         app_id: config.app_id.clone(),
-        namespace: std::env::var("NAMESPACE").ok().filter(|name| !name.is_empty()),
+        namespace: std::env::var("NAMESPACE")
+            .ok()
+            .filter(|name| !name.is_empty()),
         env: |name| std::env::var(name).ok(),
         secrets: config.secrets.clone(),
         own_files: OwnFiles::of(config),
@@ -28,5 +34,6 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
 pub(crate) fn read_traces(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
     let env = |name: &str| std::env::var(name).ok();
     let spec = callboard_resources::tracing(&config.configurations, env)?;
-    settings::of(&spec, env, &config.app_id, &config.node_name).map_err(|why| anyhow::anyhow!("traces: {why}"))
+    settings::of(&spec, env, &config.app_id, &config.node_name)
+        .map_err(|why| anyhow::anyhow!("traces: {why}"))
 }

@@ -1,17 +1,21 @@
 //! Stops the node and the app beside it.
 //!
-//! An app may save state when it is told to end, so the node answers the app until the app has ended:
+//! An app may save state when it is told to end, so the node answers the app until the app has
+//! ended:
 //!
 //! 1. the node tells the other nodes that it drains, and hands over what it owns;
-//! 2. events at work, activities, running turns and invocations end, and active actors get their `DELETE`;
+//! 2. events at work, activities, running turns and invocations end, and active actors get their
+//!    `DELETE`;
 //! 3. the node tells the app to end, if it has started the app, and waits for its end in any case;
-//! 4. the node closes its servers, brings the last writes into the backup, and closes its links to other nodes.
+//! 4. the node closes its servers, brings the last writes into the backup, and closes its links to
+//!    other nodes.
 //!
-//! The first two steps share the grace time: a partition moves when its running turns have ended, which may take most
-//! of it. An app that the node has started gets the whole grace time again when it is told to end. The user stops any
-//! other app, at the same time as the node or not at all. Such an app gets what is left of the node's grace time.
-//! The node does not see its end, and a closed port does not prove it: many apps close their port first and save last.
-//! So the node waits until no request has come for a while.
+//! The first two steps share the grace time: a partition moves when its running turns have ended,
+//! which may take most of it. An app that the node has started gets the whole grace time again when
+//! it is told to end. The user stops any other app, at the same time as the node or not at all.
+//! Such an app gets what is left of the node's grace time. The node does not see its end, and a
+//! closed port does not prove it: many apps close their port first and save last. So the node waits
+//! until no request has come for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +35,13 @@ use super::announcer::StartupAnnouncer;
 use super::app_port;
 use super::servers::RunningServers;
 
-/// An app that the node has not started, and that has sent no request for this long, has ended or does not need the node.
+/// An app that the node has not started, and that has sent no request for this long, has ended or
+/// does not need the node.
 const NO_REQUESTS_FOR: Duration = Duration::from_millis(500);
 /// How often the node checks the count of requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The last output of an app that has ended is printed within this time, before the line that the app has ended.
+/// The last output of an app that has ended is printed within this time, before the line that the
+/// app has ended.
 const LAST_OUTPUT: Duration = Duration::from_millis(200);
 /// Time for the last answers and for the removal from the registry, even if the grace time is over.
 const LAST_STEPS: Duration = Duration::from_secs(1);
@@ -55,7 +61,8 @@ pub struct StopResult {
 }
 
 impl StopResult {
-    /// The exit code of the node: that of the app, if it has one. `code`: 1 after a failure of the node, else 0.
+    /// The exit code of the node: that of the app, if it has one. `code`: 1 after a failure of the
+    /// node, else 0.
     pub fn exit_code(self, code: u8) -> u8 {
         let own = if self.in_order { code } else { code.max(1) };
         self.exit.unwrap_or(own)
@@ -75,11 +82,20 @@ impl SupervisedApp {
         node: &Arc<NodeContext>,
         announce: StartupAnnouncer,
     ) -> anyhow::Result<Self> {
-        if let Some(port) = node.config.app.as_ref().map(|app| app.port).filter(|port| is_taken(*port)) {
-            let holder = port_holder::of_port(PortTransport::Tcp, callboard_config::loopback()[0], port);
-            let holder = holder.map_or_else(|| "another program".to_owned(), |holder| holder.to_string());
+        if let Some(port) = node
+            .config
+            .app
+            .as_ref()
+            .map(|app| app.port)
+            .filter(|port| is_taken(*port))
+        {
+            let holder =
+                port_holder::of_port(PortTransport::Tcp, callboard_config::loopback()[0], port);
+            let holder =
+                holder.map_or_else(|| "another program".to_owned(), |holder| holder.to_string());
             tracing::warn!(
-                "port {port} is in use by {holder}, which would be taken for the app: stop it, or use another --app-port"
+                "port {port} is in use by {holder}, which would be taken for the app: stop it, \
+                 or use another --app-port"
             );
         }
         if node.config.data == DataDir::Ephemeral {
@@ -89,9 +105,15 @@ impl SupervisedApp {
         let grace = node.config.shutdown.grace;
         let mut env = app_process::environment(&node.config, &node.ports);
         env.extend(app_process::variables_of_run_file());
-        env.push((supervisor::GRACE_MS.to_owned(), grace.as_millis().to_string()));
+        env.push((
+            supervisor::GRACE_MS.to_owned(),
+            grace.as_millis().to_string(),
+        ));
         let running = command.start(&env)?;
-        if let (Some(port), Some(group)) = (node.config.app.as_ref().map(|app| app.port), running.group()) {
+        if let (Some(port), Some(group)) = (
+            node.config.app.as_ref().map(|app| app.port),
+            running.group(),
+        ) {
             let app = node.app().clone();
             let stopping = node.tasks().clone();
             node.tasks().spawn(TaskKind::Work, "app-port", async move {
@@ -125,21 +147,37 @@ impl SupervisedApp {
     async fn end(self) -> StopResult {
         self.told.cancel();
         match self.end.await {
-            Ok(app_process::AppEnd::ByItself(code)) => StopResult { in_order: true, exit: Some(code) },
-            Ok(app_process::AppEnd::Asked) => StopResult { in_order: true, exit: None },
-            Ok(app_process::AppEnd::Killed) | Err(_) => StopResult { in_order: false, exit: None },
+            Ok(app_process::AppEnd::ByItself(code)) => StopResult {
+                in_order: true,
+                exit: Some(code),
+            },
+            Ok(app_process::AppEnd::Asked) => StopResult {
+                in_order: true,
+                exit: None,
+            },
+            Ok(app_process::AppEnd::Killed) | Err(_) => StopResult {
+                in_order: false,
+                exit: None,
+            },
         }
     }
 }
 
 /// Whether a program on this machine accepts connections on `port`.
 fn is_taken(port: u16) -> bool {
-    let answers = |ip| std::net::TcpStream::connect_timeout(&(ip, port).into(), Duration::from_millis(100)).is_ok();
+    let answers = |ip| {
+        std::net::TcpStream::connect_timeout(&(ip, port).into(), Duration::from_millis(100)).is_ok()
+    };
     callboard_config::loopback().into_iter().any(answers)
 }
 
-/// Finishes what runs, ends the app, and closes the servers. What takes longer than its grace time is cut off.
-pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<SupervisedApp>) -> StopResult {
+/// Finishes what runs, ends the app, and closes the servers. What takes longer than its grace time
+/// is cut off.
+pub async fn drain(
+    node: &NodeContext,
+    servers: &RunningServers,
+    child: Option<SupervisedApp>,
+) -> StopResult {
     let grace = node.config.shutdown.grace;
     let grace_ends = clock::monotonic().saturating_add(grace);
     let beside = child.is_none() && node.app().may_host();
@@ -148,25 +186,33 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     node.subscriber.drain();
     let turns_by = actors::turns_by(grace);
     let offers = node.subscriber.offers().borrow().clone();
-    // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a cut here, too.
+    // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
+    // cut here, too.
     tokio::join!(
         node.broker.end_ephemeral_groups(&offers.all),
         node.cluster.hand_over(grace / 2, turns_by),
         flush_backup(node, LAST_BACKUP.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
-        node.subscriber.finish(turns_by.saturating_since(clock::monotonic())),
-        node.workflows.workers().drain(turns_by.saturating_since(clock::monotonic())),
+        node.subscriber
+            .finish(turns_by.saturating_since(clock::monotonic())),
+        node.workflows
+            .workers()
+            .drain(turns_by.saturating_since(clock::monotonic())),
     );
     // If turns have taken nearly all of the time, actors still get their `DELETE`.
     let deadline = grace_ends.max(clock::monotonic().saturating_add(LAST_STEPS));
     let left = || deadline.saturating_since(clock::monotonic());
     tracing::debug!(left = ?left(), "what the node owned is handed over");
-    let mut in_order = node.actors.drain(&node.cluster.questions, left(), turns_by).await;
+    let mut in_order = node
+        .actors
+        .drain(&node.cluster.questions, left(), turns_by)
+        .await;
     tracing::debug!(left = ?left(), in_order, "its actors have ended");
     // Otherwise the next line would wait for open streams.
     node.app().end_streams();
     let _ = tokio::time::timeout(left(), node.app().quiet()).await;
-    // In partitions that no other node has taken, the acknowledgements of the last events are still to be committed.
+    // In partitions that no other node has taken, the acknowledgements of the last events are still
+    // to be committed.
     let _ = tokio::time::timeout(left(), node.actors.work_ended()).await;
     let mut exit = None;
     if let Some(child) = child {
@@ -181,15 +227,23 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     for server in &servers.servers {
         in_order &= server.close(at_least(left())).await == 0;
     }
-    // A server no longer counts a connection that has become a websocket. It is no error if one is still open at the
-    // end, because many never end.
+    // A server no longer counts a connection that has become a websocket. It is no error if one is
+    // still open at the end, because many never end.
     let _ = tokio::time::timeout(left(), tunnel::all_ended()).await;
     flush_backup(node, LAST_BACKUP).await;
     node.cluster.unregister(at_least(left())).await;
     // Last, because other nodes still wait for answers.
-    node.cluster.joined.local.peers.close(at_least(left())).await;
+    node.cluster
+        .joined
+        .local
+        .peers
+        .close(at_least(left()))
+        .await;
     if !in_order {
-        tracing::warn!(?grace, "what still ran after its grace time has been cut off");
+        tracing::warn!(
+            ?grace,
+            "what still ran after its grace time has been cut off"
+        );
     }
     StopResult { in_order, exit }
 }
@@ -203,9 +257,16 @@ async fn flush_backup(node: &NodeContext, limit: Duration) {
 /// Stops the node's own tasks. They serve no requests any more.
 pub async fn end_tasks(tasks: &Tasks) {
     tasks.stop();
-    if tokio::time::timeout(LAST_TASKS, tasks.join()).await.is_err() {
+    if tokio::time::timeout(LAST_TASKS, tasks.join())
+        .await
+        .is_err()
+    {
         let services = tasks.services();
-        tracing::warn!(?services, tasks = tasks.count(), "some tasks did not end in time");
+        tracing::warn!(
+            ?services,
+            tasks = tasks.count(),
+            "some tasks did not end in time"
+        );
     }
 }
 

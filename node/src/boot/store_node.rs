@@ -1,4 +1,5 @@
-//! The second node of a process that holds the shared store. It is wired like the first one, and has no servers.
+//! The second node of a process that holds the shared store. It is wired like the first one, and
+//! has no servers.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -21,7 +22,8 @@ use super::wiring::{self, WiredNode};
 /// Starts that node each time the process takes the store.
 #[derive(Default)]
 pub struct StoreStarter {
-    /// Those of the latest start, for the metrics of the process. A strong reference would keep the store open.
+    /// Those of the latest start, for the metrics of the process. A strong reference would keep the
+    /// store open.
     pub blocks: watch::Sender<Weak<BuildingBlocks>>,
 }
 
@@ -32,8 +34,8 @@ impl StoreWiring for StoreStarter {
         setup: LocalSetup,
         mode: JoinMode<'_>,
     ) -> anyhow::Result<(ClusterMember, Box<dyn StoreParts>)> {
-        let handover =
-            store_handover::take_handover(&setup.dir).context("read what the last holder has written down")?;
+        let handover = store_handover::take_handover(&setup.dir)
+            .context("read what the last holder has written down")?;
         let WiredNode { member, blocks, .. } = wiring::start(setup, mode, handover).await?;
         let blocks = Arc::new(blocks);
         self.blocks.send_replace(Arc::downgrade(&blocks));
@@ -47,7 +49,12 @@ struct StoreBlocks(Arc<BuildingBlocks>);
 #[async_trait]
 impl StoreParts for StoreBlocks {
     async fn at_rest(&self, turns_by: Instant) -> bool {
-        OwnerState::at_rest(&self.0.actors.owners().serving(), NextOwner::StartsAtOnce, turns_by).await
+        OwnerState::at_rest(
+            &self.0.actors.owners().serving(),
+            NextOwner::StartsAtOnce,
+            turns_by,
+        )
+        .await
     }
 
     async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration) {

@@ -1,7 +1,7 @@
 //! Puts a node together, from top to bottom. This connects the cluster and the building blocks.
 //!
-//! Every node runs [`start`]: the one beside an app, and that of the shared store. The first one then adds what only
-//! callers need: [`start_invoker`], and its servers.
+//! Every node runs [`start`]: the one beside an app, and that of the shared store. The first one
+//! then adds what only callers need: [`start_invoker`], and its servers.
 
 mod adapters;
 mod parts;
@@ -49,12 +49,20 @@ pub struct WiredNode {
 /// Opens the store, finds the cluster, and starts the parts. After an error the store is closed.
 ///
 /// `handover`: the state of the partitions, from the process that has just closed this store.
-pub async fn start(setup: LocalSetup, mode: JoinMode<'_>, handover: StoreHandover) -> anyhow::Result<WiredNode> {
+pub async fn start(
+    setup: LocalSetup,
+    mode: JoinMode<'_>,
+    handover: StoreHandover,
+) -> anyhow::Result<WiredNode> {
     let owners = PartitionOwners::default();
     let read_left = parts::left_actors_reader(&setup.config);
-    let (local, left) = LocalNode::open(setup, Arc::new(ActorOwners(owners.clone())), read_left).await?;
+    let (local, left) =
+        LocalNode::open(setup, Arc::new(ActorOwners(owners.clone())), read_left).await?;
     let joined = JoinedNode::join(local, mode).await?;
-    StartingMember::start(joined, move |starting| start_parts(starting, &owners, left, handover)).await
+    StartingMember::start(joined, move |starting| {
+        start_parts(starting, &owners, left, handover)
+    })
+    .await
 }
 
 fn start_parts(
@@ -77,90 +85,192 @@ fn start_parts(
     let host = parts::start_host(&joined, app.clone(), left);
     let context = parts::owner_context(&starting, host, handover, owners, disk.clone())?;
     let (actors, host_service, actor_gossip) = parts::start_actors(&joined, context, owners);
-    let registry =
-        ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);
-    let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), tasks.clone());
+    let registry = ServiceRegistry::start(
+        parts::registry_context(&joined, disk.clone()),
+        parts::registry_settings(&joined)?,
+    );
+    let broker = Broker::start(
+        joined.node(),
+        actors.clone(),
+        joined.links.clone(),
+        tasks.clone(),
+    );
     let started_subscriber = Arc::new(OnceLock::new());
     let offers = PublishedOffers::new(Vec::new());
     let alias_cache = Arc::new(AliasCache::default());
     let pod_cache = Arc::new(super::readiness::pod_status::PodCache::default());
     let workers = Workers::new(parts::workers_context(&joined));
-    let telemetry = InstanceTelemetry::new(WorkflowApp::new(&*config.namespace, &*config.app_id), &config.metrics);
+    let telemetry = InstanceTelemetry::new(
+        WorkflowApp::new(&*config.namespace, &*config.app_id),
+        &config.metrics,
+    );
 
     // 2. The requests and questions that they answer.
     let handlers = counts.handlers();
-    let handlers = peer_requests::serve(handlers, host_service, actor_gossip.hosts.clone(), actors.clone());
+    let handlers = peer_requests::serve(
+        handlers,
+        host_service,
+        actor_gossip.hosts.clone(),
+        actors.clone(),
+    );
     let handlers = registry.answer_peers(handlers);
     let handlers = capture::serve(handlers, joined.groups());
     let handlers = broker.answer_peers(handlers);
     let handlers = workers.answer_peers(handlers);
     let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
     let answers = alias_cache.answer(answers, config.namespace.clone());
-    let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
+    let answers =
+        configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
     let answers = continuous_backup::answer(answers, backup.clone());
-    let answers = app_inventory::answer(answers, config.clone(), resources.clone(), started_subscriber.clone());
+    let answers = app_inventory::answer(
+        answers,
+        config.clone(),
+        resources.clone(),
+        started_subscriber.clone(),
+    );
     let answers = statistics::answer(answers, app.stats());
     let answers = actors.answer_live_calls(answers);
     let answers = telemetry.answer(workers.answer_questions(answers));
     let answers = access::answer(answers, config.clone(), resources.clone());
-    let answers = pod_cache.clone().answer(answers, config.secrets.kubernetes.clone(), tasks);
+    let answers = pod_cache
+        .clone()
+        .answer(answers, config.secrets.kubernetes.clone(), tasks);
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
     let member = starting.serve(handlers, answers)?;
 
     // 4. The parts and tasks that follow the cluster.
     pod_cache.connect(member.gossip.view());
-    let aliases =
-        AliasResolver::start(config, resources.clone(), broker.clone(), member.questions.clone(), alias_cache, tasks);
-    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), aliases, tasks);
+    let aliases = AliasResolver::start(
+        config,
+        resources.clone(),
+        broker.clone(),
+        member.questions.clone(),
+        alias_cache,
+        tasks,
+    );
+    let subscriber = Subscriber::start(
+        config,
+        app.clone(),
+        actors.clone(),
+        resources.clone(),
+        aliases,
+        tasks,
+    );
     let workflows = parts::start_workflows(&member, actors.clone(), workers, telemetry);
     let backup_source = parts::backup_source(&member);
-    let blocks = BuildingBlocks { app, actors, broker, subscriber, workflows, registry, backup, backup_source };
+    let blocks = BuildingBlocks {
+        app,
+        actors,
+        broker,
+        subscriber,
+        workflows,
+        registry,
+        backup,
+        backup_source,
+    };
     started_subscriber.get_or_init(|| blocks.subscriber.clone());
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);
     start_block_tasks(&member, &blocks)?;
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));
     actor_gossip.start(member.gossip.clone(), updates);
-    Ok(WiredNode { member, blocks, counts })
+    Ok(WiredNode {
+        member,
+        blocks,
+        counts,
+    })
 }
 
 /// Starts the tasks in which a building block needs the cluster, or another block.
 fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow::Result<()> {
-    let ClusterMember { joined, questions, .. } = member;
-    let BuildingBlocks { app, actors, registry, backup, backup_source, .. } = blocks;
+    let ClusterMember {
+        joined, questions, ..
+    } = member;
+    let BuildingBlocks {
+        app,
+        actors,
+        registry,
+        backup,
+        backup_source,
+        ..
+    } = blocks;
     let tasks = joined.tasks();
     actors.watch_calls(questions.clone());
 
-    let notices = statistics::announce(app.stats().clone(), questions.clone(), joined.meta.clone(), tasks.clone());
+    let notices = statistics::announce(
+        app.stats().clone(),
+        questions.clone(),
+        joined.meta.clone(),
+        tasks.clone(),
+    );
     tasks.spawn(TaskKind::Service, "kept-traces", notices);
 
     let namespace = joined.local.config.namespace.clone();
-    let claims = type_claims::follow(namespace, registry.names().clone(), app.clone(), tasks.clone());
+    let claims = type_claims::follow(
+        namespace,
+        registry.names().clone(),
+        app.clone(),
+        tasks.clone(),
+    );
     tasks.spawn(TaskKind::Service, "type-claims", claims);
 
     let set_hold = adapters::hold_setter(actors.clone());
-    let restores = restore_watch::follow(registry.clone(), joined.groups().clone(), set_hold, tasks.clone());
+    let restores = restore_watch::follow(
+        registry.clone(),
+        joined.groups().clone(),
+        set_hold,
+        tasks.clone(),
+    );
     tasks.spawn(TaskKind::Service, "restore", restores);
 
     if let Some(backup) = backup.clone() {
-        let duty =
-            backup.run(joined.node(), joined.cluster()?, questions.clone(), backup_source.clone(), tasks.clone());
+        let duty = backup.run(
+            joined.node(),
+            joined.cluster()?,
+            questions.clone(),
+            backup_source.clone(),
+            tasks.clone(),
+        );
         tasks.spawn(TaskKind::Service, "backup", duty);
     }
     Ok(())
 }
 
-/// Lets this node invoke the apps of other nodes and the services of the registry, and lets other nodes invoke its app.
+/// Lets this node invoke the apps of other nodes and the services of the registry, and lets other
+/// nodes invoke its app.
 pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
     let ClusterMember { joined, gossip, .. } = &node.cluster;
     let config = &node.config;
     let peers = &joined.local.peers;
-    let invoker = ServiceInvoker::start(config, node.app().clone(), node.resources.clone(), node.tasks());
-    let machine = CallerMachine::new(joined.advertised_ip(), &rustix::system::uname().nodename().to_string_lossy());
-    invoker.connect(RemoteApps::new(joined.node(), machine, joined.cluster()?, gossip.view(), peers, node.tasks()));
-    let directory_of =
-        |caller: &str| ServiceDirectory::new(node.registry.clone(), config.registry.scope.clone(), caller.to_owned());
+    let invoker = ServiceInvoker::start(
+        config,
+        node.app().clone(),
+        node.resources.clone(),
+        node.tasks(),
+    );
+    let machine = CallerMachine::new(
+        joined.advertised_ip(),
+        &rustix::system::uname().nodename().to_string_lossy(),
+    );
+    invoker.connect(RemoteApps::new(
+        joined.node(),
+        machine,
+        joined.cluster()?,
+        gossip.view(),
+        peers,
+        node.tasks(),
+    ));
+    let directory_of = |caller: &str| {
+        ServiceDirectory::new(
+            node.registry.clone(),
+            config.registry.scope.clone(),
+            caller.to_owned(),
+        )
+    };
     invoker.connect_services([&*config.app_id, INGRESS_APP].map(directory_of));
-    peers.serve_requests(Arc::new(AppService { invoker: invoker.clone(), limit: config.http.max_body }));
+    peers.serve_requests(Arc::new(AppService {
+        invoker: invoker.clone(),
+        limit: config.http.max_body,
+    }));
     Ok(invoker)
 }

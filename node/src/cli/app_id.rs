@@ -1,9 +1,10 @@
 //! `--app-id`, and the id of an app that the user has not named.
 //!
-//! Dapr's launcher invents a name at each start, so the app does not find its values again. Here the id is made from the
-//! folder in which the node starts, and from the app's command. If the user starts the app separately, it is made from
-//! the app's port instead. So the same program has the same id at each start, and two programs have different ones. The
-//! same command in the same folder, started twice, is one app with two instances.
+//! Dapr's launcher invents a name at each start, so the app does not find its values again. Here
+//! the id is made from the folder in which the node starts, and from the app's command. If the user
+//! starts the app separately, it is made from the app's port instead. So the same program has the
+//! same id at each start, and two programs have different ones. The same command in the same
+//! folder, started twice, is one app with two instances.
 //!
 //! A node without an app has a fixed id.
 
@@ -32,47 +33,79 @@ pub fn read(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String
     if reader.given.is_blank("app-id") {
         reader.blank("app-id");
     } else if id.is_empty() {
-        reader.mistakes.add("--app-id", "missing: give the name under which the app is invoked");
+        reader.mistakes.add(
+            "--app-id",
+            "missing: give the name under which the app is invoked",
+        );
     } else if id.contains('.') {
-        reader.mistakes.add(format!("--app-id {id}"), "an app id has no dots, since they separate it from a namespace");
+        reader.mistakes.add(
+            format!("--app-id {id}"),
+            "an app id has no dots, since they separate it from a namespace",
+        );
     } else if id.len() > MAX_NAME || id.chars().any(|c| c.is_control() || c == '/') {
-        let problem = format!("not a name: at most {MAX_NAME} bytes, no slashes, no control characters");
+        let problem =
+            format!("not a name: at most {MAX_NAME} bytes, no slashes, no control characters");
         reader.mistakes.add(format!("--app-id {id:?}"), problem);
     }
     id
 }
 
 fn unnamed_app(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
-    let port = reader.given.text("app-port").filter(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
+    let port = reader
+        .given
+        .text("app-port")
+        .filter(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     let (words, source): (Vec<&OsStr>, _) = match (command, port) {
-        (Some(AppCommand { program, args, .. }), _) => {
-            (std::iter::once(program).chain(args).map(|word| word.as_os_str()).collect(), "command")
-        }
+        (Some(AppCommand { program, args, .. }), _) => (
+            std::iter::once(program)
+                .chain(args)
+                .map(|word| word.as_os_str())
+                .collect(),
+            "command",
+        ),
         (None, Some(port)) => (vec![OsStr::new("--app-port"), OsStr::new(port)], "port"),
         (None, None) => return WITHOUT_APP.to_owned(),
     };
     let id = id_of(Path::new(reader.env.get("PWD").unwrap_or_default()), &words);
-    reader.remarks.push(format!("there is no --app-id: this folder and the app's {source} make it {id}"));
+    reader.remarks.push(format!(
+        "there is no --app-id: this folder and the app's {source} make it {id}"
+    ));
     id
 }
 
 /// The default name of the node, and so of its data directory.
 pub fn default_node_name(reader: &FlagReader<'_>, app_id: &str) -> String {
     // A node must find its own store again, also from another folder and with another command.
-    let may_have_store =
-        OWN_STORE.iter().any(|flag| reader.given.has(flag)) || reader.env.get("DAPR_HOST_IP").is_some();
-    if may_have_store && reader.given.text("app-id").is_none() { WITHOUT_APP.to_owned() } else { path_safe(app_id) }
+    let may_have_store = OWN_STORE.iter().any(|flag| reader.given.has(flag))
+        || reader.env.get("DAPR_HOST_IP").is_some();
+    if may_have_store && reader.given.text("app-id").is_none() {
+        WITHOUT_APP.to_owned()
+    } else {
+        path_safe(app_id)
+    }
 }
 
-/// An id that only depends on this folder and these words. It is also a valid id for Dapr: lower-case letters, digits
-/// and `-`.
+/// An id that only depends on this folder and these words. It is also a valid id for Dapr:
+/// lower-case letters, digits and `-`.
 fn id_of(folder: &Path, words: &[&OsStr]) -> String {
-    let parts: Vec<&[u8]> =
-        std::iter::once(folder.as_os_str()).chain(words.iter().copied()).map(OsStr::as_bytes).collect();
+    let parts: Vec<&[u8]> = std::iter::once(folder.as_os_str())
+        .chain(words.iter().copied())
+        .map(OsStr::as_bytes)
+        .collect();
     let checksum = crc32c::crc32c(&parts.join(&0_u8));
-    let name = folder.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let name: String = name.chars().take(MAX_FOLDER).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    let name = Some(name.trim_matches('-')).filter(|name| !name.is_empty()).unwrap_or(WITHOUT_APP);
+    let name = folder
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_ascii_lowercase();
+    let name: String = name
+        .chars()
+        .take(MAX_FOLDER)
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+        .collect();
+    let name = Some(name.trim_matches('-'))
+        .filter(|name| !name.is_empty())
+        .unwrap_or(WITHOUT_APP);
     format!("{name}-{checksum:08x}")
 }
 
@@ -94,7 +127,8 @@ mod tests {
         }
         let env = ProcessEnv::from([("HOME", "/home/u"), ("PWD", folder)]);
         let command = AppCommand::of(command.iter().map(OsString::from), AppOutput::Inherited);
-        resolve::resolve(given, &env, ProgramName::Dapr, command).unwrap_or_else(|mistakes| panic!("{mistakes}"))
+        resolve::resolve(given, &env, ProgramName::Dapr, command)
+            .unwrap_or_else(|mistakes| panic!("{mistakes}"))
     }
 
     /// The ids must never change: apps would lose their values.
@@ -103,11 +137,36 @@ mod tests {
         let by_command = launch("/home/u/My Shop", &[], &["python", "app.py"]);
         assert_eq!(by_command.config.app_id, "my-shop-6145e81c");
         assert_eq!(by_command.config.node_name, "my-shop-6145e81c");
-        assert!(by_command.remarks.iter().any(|remark| remark.contains("my-shop-6145e81c")), "{by_command:?}");
+        assert!(
+            by_command
+                .remarks
+                .iter()
+                .any(|remark| remark.contains("my-shop-6145e81c")),
+            "{by_command:?}"
+        );
         let ports = [("app-port", "7000"), ("dapr-http-port", "3500")];
-        assert_eq!(launch("/home/u/My Shop", &ports, &["python", "app.py"]).config.app_id, "my-shop-6145e81c");
-        assert_eq!(launch("/home/u/My Shop", &[("app-port", "8080")], &[]).config.app_id, "my-shop-63cb30d6");
-        assert_eq!(launch("/home/u/My Shop", &[("app-id", "shop")], &["python", "app.py"]).config.app_id, "shop");
+        assert_eq!(
+            launch("/home/u/My Shop", &ports, &["python", "app.py"])
+                .config
+                .app_id,
+            "my-shop-6145e81c"
+        );
+        assert_eq!(
+            launch("/home/u/My Shop", &[("app-port", "8080")], &[])
+                .config
+                .app_id,
+            "my-shop-63cb30d6"
+        );
+        assert_eq!(
+            launch(
+                "/home/u/My Shop",
+                &[("app-id", "shop")],
+                &["python", "app.py"]
+            )
+            .config
+            .app_id,
+            "shop"
+        );
     }
 
     #[test]
@@ -122,16 +181,30 @@ mod tests {
             launch("/a/src", &[], &[]),
         ]
         .map(|launch| launch.config.app_id);
-        assert_eq!(ids.iter().collect::<std::collections::BTreeSet<_>>().len(), ids.len(), "{ids:?}");
+        assert_eq!(
+            ids.iter().collect::<std::collections::BTreeSet<_>>().len(),
+            ids.len(),
+            "{ids:?}"
+        );
         assert!(ids[5].starts_with("app-") && ids[6] == "app", "{ids:?}");
     }
 
     #[test]
     fn a_node_finds_its_own_store_again_from_another_folder() {
-        for flag in [("standalone", "true"), ("join", "host-1"), ("advertise", "host-2"), ("bootstrap-expect", "3")] {
-            let [one, other] = ["/one", "/other"].map(|folder| launch(folder, &[flag], &["python", "app.py"]));
+        for flag in [
+            ("standalone", "true"),
+            ("join", "host-1"),
+            ("advertise", "host-2"),
+            ("bootstrap-expect", "3"),
+        ] {
+            let [one, other] =
+                ["/one", "/other"].map(|folder| launch(folder, &[flag], &["python", "app.py"]));
             assert_ne!(one.config.app_id, other.config.app_id, "{flag:?}");
-            assert_eq!((&one.data, &*one.config.node_name), (&other.data, "app"), "{flag:?}");
+            assert_eq!(
+                (&one.data, &*one.config.node_name),
+                (&other.data, "app"),
+                "{flag:?}"
+            );
         }
     }
 }

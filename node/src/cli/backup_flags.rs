@@ -12,9 +12,11 @@ use super::flag_reader::FlagReader;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// `None`: the node makes no backups. A wrong URL or key is a mistake, so this reads the key's file.
+/// `None`: the node makes no backups. A wrong URL or key is a mistake, so this reads the key's
+/// file.
 pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
-    // Most often a script has failed to fill a variable. The user would get no backups, or open ones.
+    // Most often a script has failed to fill a variable. The user would get no backups, or open
+    // ones.
     for flag in ["backup-to", "backup-key-file"] {
         if reader.given.is_blank(flag) {
             reader.blank(flag);
@@ -30,13 +32,21 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
     };
     for name in [KEY_VARIABLE, "CALLBOARD_BACKUP_KEY_FILE"] {
         if reader.env.is_blank(name) {
-            reader.mistakes.add(name, "empty: give a value, or remove the variable");
+            reader
+                .mistakes
+                .add(name, "empty: give a value, or remove the variable");
         }
     }
     let place = BackupUrl::parse(&url).ok();
-    let variables = reader.env.names().filter(|name| place.as_ref().is_some_and(|place| place.reads_variable(name)));
+    let variables = reader.env.names().filter(|name| {
+        place
+            .as_ref()
+            .is_some_and(|place| place.reads_variable(name))
+    });
     let config = BackupConfig {
-        folder: place.as_ref().and_then(|place| place.folder().map(PathBuf::from)),
+        folder: place
+            .as_ref()
+            .and_then(|place| place.folder().map(PathBuf::from)),
         variables: variables.map(str::to_owned).collect(),
         url,
         every: time(reader, "backup-every", DAY),
@@ -68,18 +78,32 @@ mod tests {
     use crate::cli::flags::GivenFlags;
 
     fn read_flags(flags: &[(&'static str, &str)]) -> Result<Option<BackupConfig>, String> {
-        let (mut given, env) = (GivenFlags::default(), ProcessEnv::from([("NAMESPACE", "default")]));
-        flags.iter().for_each(|(name, value)| given.set(name, *value));
+        let (mut given, env) = (
+            GivenFlags::default(),
+            ProcessEnv::from([("NAMESPACE", "default")]),
+        );
+        flags
+            .iter()
+            .for_each(|(name, value)| given.set(name, *value));
         let mut reader = FlagReader::new(&given, &env, ProgramName::Callboard);
         let config = read(&mut reader);
-        if reader.mistakes.is_empty() { Ok(config) } else { Err(reader.mistakes.to_string()) }
+        if reader.mistakes.is_empty() {
+            Ok(config)
+        } else {
+            Err(reader.mistakes.to_string())
+        }
     }
 
     #[test]
     fn a_backup_that_could_not_work_stops_the_start() {
         let to = ("backup-to", "/backups");
         assert_eq!(read_flags(&[]), Ok(None));
-        assert_eq!(read_flags(&[to]).unwrap().map(|config| (config.every, config.keep)), Some((DAY, WEEK)));
+        assert_eq!(
+            read_flags(&[to])
+                .unwrap()
+                .map(|config| (config.every, config.keep)),
+            Some((DAY, WEEK))
+        );
         for flags in [
             &[("backup-to", "")][..],
             &[("backup-to", "ftp://user:s3cret@host/backups")],
@@ -88,7 +112,10 @@ mod tests {
             &[to, ("backup-key-file", "")],
             &[to, ("backup-key-file", "/no/such/key")],
         ] {
-            assert!(!read_flags(flags).unwrap_err().contains("s3cret"), "{flags:?}");
+            assert!(
+                !read_flags(flags).unwrap_err().contains("s3cret"),
+                "{flags:?}"
+            );
         }
     }
 }

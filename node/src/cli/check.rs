@@ -1,9 +1,10 @@
-//! `run --check`: finds the mistakes that would stop a start, without starting anything, and reports all of them
-//! together.
+//! `run --check`: finds the mistakes that would stop a start, without starting anything, and
+//! reports all of them together.
 //!
-//! Checks the flags, the log filter, the resource and configuration files, the proxies of the HTTP ingress, and whether
-//! the data directory could be used. Creates, locks, binds and sends nothing, so a check may run while its node runs.
-//! Does not check ports and the app, because they may be different when the node starts.
+//! Checks the flags, the log filter, the resource and configuration files, the proxies of the HTTP
+//! ingress, and whether the data directory could be used. Creates, locks, binds and sends nothing,
+//! so a check may run while its node runs. Does not check ports and the app, because they may be
+//! different when the node starts.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -40,14 +41,22 @@ pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageEr
     }
     for (flags, certificate) in [
         ("--api-tls-cert, --api-tls-key", &launch.config.api_tls),
-        ("--registry-tls-cert, --registry-tls-key", &launch.config.registry.tls),
+        (
+            "--registry-tls-cert, --registry-tls-key",
+            &launch.config.registry.tls,
+        ),
     ] {
-        if let Some(error) = certificate.as_ref().and_then(|certificate| tls::check(certificate).err()) {
+        if let Some(error) = certificate
+            .as_ref()
+            .and_then(|certificate| tls::check(certificate).err())
+        {
             mistakes.add(flags, error.to_string());
         }
     }
     let ignored = check_resources(launch, &mut mistakes);
-    follow::problems(&launch.config.ingress).iter().for_each(|problem| add(&mut mistakes, problem));
+    follow::problems(&launch.config.ingress)
+        .iter()
+        .for_each(|problem| add(&mut mistakes, problem));
     if mistakes.is_empty()
         && let Err(error) = crate::boot::read_traces(&launch.config)
     {
@@ -61,22 +70,29 @@ pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageEr
     let _ = match ignored {
         0 => writeln!(std::io::stdout(), "ok"),
         some => {
-            writeln!(std::io::stdout(), "ok, but {some} resources or parts of them have no effect, as the log says")
+            writeln!(
+                std::io::stdout(),
+                "ok, but {some} resources or parts of them have no effect, as the log says"
+            )
         }
     };
     Ok(0)
 }
 
-/// The checklist goes to stderr, and changes no exit code. It is not for a laptop, where no token is needed.
+/// The checklist goes to stderr, and changes no exit code. It is not for a laptop, where no token
+/// is needed.
 fn print_checklist(launch: &NodeLaunch) {
     if launch.config.wants_operator_token() {
         let items = exposure::checklist(&launch.config, &launch.data).join("\n  ");
-        let _ = writeln!(std::io::stderr(), "The checklist of `callboard help security`:\n  {items}");
+        let _ = writeln!(
+            std::io::stderr(),
+            "The checklist of `callboard help security`:\n  {items}"
+        );
     }
 }
 
-/// Checks all resources together. If that fails, checks each folder and file separately, because reading stops at the
-/// first error. Returns how many have no effect.
+/// Checks all resources together. If that fails, checks each folder and file separately, because
+/// reading stops at the first error. Returns how many have no effect.
 fn check_resources(launch: &NodeLaunch, mistakes: &mut UsageErrors) -> usize {
     let config = &launch.config;
     let first = match crate::boot::source(config).check() {
@@ -88,14 +104,25 @@ fn check_resources(launch: &NodeLaunch, mistakes: &mut UsageErrors) -> usize {
         Err(first) => first,
     };
     let one_error = |resources: &[PathBuf], configurations: &[PathBuf]| {
-        let config =
-            Config { resources: resources.to_vec(), configurations: configurations.to_vec(), ..config.clone() };
+        let config = Config {
+            resources: resources.to_vec(),
+            configurations: configurations.to_vec(),
+            ..config.clone()
+        };
         // A pipeline has its middleware only when all files are read together.
         let error = crate::boot::source(&config).load().err();
-        error.filter(|error| !matches!(error, ResourceError::WithoutEffect(_))).map(|error| error.to_string())
+        error
+            .filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
+            .map(|error| error.to_string())
     };
-    let folders = config.resources.chunks(1).filter_map(|folder| one_error(folder, &[]));
-    let files = config.configurations.chunks(1).filter_map(|file| one_error(&[], file));
+    let folders = config
+        .resources
+        .chunks(1)
+        .filter_map(|folder| one_error(folder, &[]));
+    let files = config
+        .configurations
+        .chunks(1)
+        .filter_map(|file| one_error(&[], file));
     let mut errors: Vec<String> = folders.chain(files).collect();
     if errors.is_empty() {
         // Only reading them together shows a conflict between two folders.
@@ -128,8 +155,12 @@ mod tests {
         for (flag, value) in flags {
             given.set(flag, value.to_string_lossy());
         }
-        let (launch, mistakes) =
-            resolve::attempt(given, &ProcessEnv::from([("HOME", "/tmp")]), ProgramName::Callboard, None);
+        let (launch, mistakes) = resolve::attempt(
+            given,
+            &ProcessEnv::from([("HOME", "/tmp")]),
+            ProgramName::Callboard,
+            None,
+        );
         run(&launch, mistakes)
     }
 
@@ -139,14 +170,25 @@ mod tests {
     #[test]
     fn an_ignored_resource_is_a_mistake() {
         let folder = tempfile::tempdir().unwrap();
-        let resiliency =
-            |spec: &str| format!("apiVersion: dapr.io/v1alpha1\nkind: Resiliency\nmetadata:\n  name: r\nspec:\n{spec}");
+        let resiliency = |spec: &str| {
+            format!(
+                "apiVersion: dapr.io/v1alpha1\nkind: Resiliency\nmetadata:\n  name: r\nspec:\n{spec}"
+            )
+        };
         for (spec, what) in [
-            ("  policies:\n    retries:\n      often:\n        policy: linear\n", "linear"),
-            ("  targets:\n    apps:\n      shop:\n        retry: often\n", "often"),
+            (
+                "  policies:\n    retries:\n      often:\n        policy: linear\n",
+                "linear",
+            ),
+            (
+                "  targets:\n    apps:\n      shop:\n        retry: often\n",
+                "often",
+            ),
         ] {
             fs::write(folder.path().join("r.yaml"), resiliency(spec)).unwrap();
-            let mistakes = checked(&[("resources-path", folder.path())]).unwrap_err().to_string();
+            let mistakes = checked(&[("resources-path", folder.path())])
+                .unwrap_err()
+                .to_string();
             assert!(mistakes.contains(what), "{mistakes}");
         }
     }
@@ -156,7 +198,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("one.yaml"), ENDPOINT).unwrap();
         let data = dir.path().join("data");
-        assert_eq!(checked(&[("data-dir", &data), ("resources-path", dir.path())]), Ok(0));
+        assert_eq!(
+            checked(&[("data-dir", &data), ("resources-path", dir.path())]),
+            Ok(0)
+        );
         assert!(!data.exists());
     }
 
@@ -165,15 +210,34 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (file, none) = (dir.path().join("file"), dir.path().join("none"));
         fs::write(&file, "kind: [").unwrap();
-        let found = checked(&[("resources-path", &none), ("config", &file), ("config", &none), ("data-dir", &file)]);
+        let found = checked(&[
+            ("resources-path", &none),
+            ("config", &file),
+            ("config", &none),
+            ("data-dir", &file),
+        ]);
         let found = found.unwrap_err();
-        let lines: Vec<String> = found.iter().map(|m| format!("{}: {}", m.subject, m.problem)).collect();
+        let lines: Vec<String> = found
+            .iter()
+            .map(|m| format!("{}: {}", m.subject, m.problem))
+            .collect();
         assert_eq!(lines.len(), 4, "{lines:#?}");
         for (line, path) in lines.iter().zip([&file, &none, &file, &none]) {
-            assert!(line.contains(&path.display().to_string()), "{path:?} is not in {line}");
+            assert!(
+                line.contains(&path.display().to_string()),
+                "{path:?} is not in {line}"
+            );
         }
-        let found = checked(&[("app-port", Path::new("x")), ("resources-path", &none), ("data-dir", &file)]);
-        assert_eq!(found.unwrap_err().iter().count(), 2, "with wrong flags the data directory is not checked");
+        let found = checked(&[
+            ("app-port", Path::new("x")),
+            ("resources-path", &none),
+            ("data-dir", &file),
+        ]);
+        assert_eq!(
+            found.unwrap_err().iter().count(),
+            2,
+            "with wrong flags the data directory is not checked"
+        );
     }
 
     #[test]
@@ -185,7 +249,11 @@ mod tests {
             fs::write(folder.join("one.yaml"), ENDPOINT).unwrap();
         }
         let data = dir.path().join("data");
-        let flags = [("resources-path", &*folders[0]), ("resources-path", &*folders[1]), ("data-dir", &*data)];
+        let flags = [
+            ("resources-path", &*folders[0]),
+            ("resources-path", &*folders[1]),
+            ("data-dir", &*data),
+        ];
         let found = checked(&flags).unwrap_err().to_string();
         assert!(found.contains("defined twice"), "{found}");
     }

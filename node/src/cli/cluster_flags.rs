@@ -1,8 +1,8 @@
 //! Flags about other nodes: which ones there are, and how they reach this one.
 //!
-//! Every machine that can reach the peer and gossip ports can connect to them. So these ports are on the loopback
-//! address until the user names another machine: by `--join`, by the address that other nodes use, or by the address to
-//! listen on.
+//! Every machine that can reach the peer and gossip ports can connect to them. So these ports are
+//! on the loopback address until the user names another machine: by `--join`, by the address that
+//! other nodes use, or by the address to listen on.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,11 @@ pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount
 
 /// `--kubernetes-credentials`, or its default.
 pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
-    Path::new(given.text("kubernetes-credentials").unwrap_or(SERVICE_ACCOUNT))
+    Path::new(
+        given
+            .text("kubernetes-credentials")
+            .unwrap_or(SERVICE_ACCOUNT),
+    )
 }
 
 /// The way to the API server. `None` outside a pod.
@@ -60,7 +64,10 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
         if is_host(&host) {
             join.push(with_port);
         } else {
-            reader.mistakes.add(format!("--join {given}"), "not an address: write host:port, several with commas");
+            reader.mistakes.add(
+                format!("--join {given}"),
+                "not an address: write host:port, several with commas",
+            );
         }
     }
     join
@@ -68,15 +75,22 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
 
 /// `--advertise`, else `DAPR_HOST_IP`: an address or a name, without a port.
 pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
-    let (source, host) = match (reader.given.text("advertise"), reader.env.get("DAPR_HOST_IP")) {
+    let (source, host) = match (
+        reader.given.text("advertise"),
+        reader.env.get("DAPR_HOST_IP"),
+    ) {
         (Some(given), _) => ("--advertise", given),
         (None, Some(given)) => ("DAPR_HOST_IP", given),
         (None, None) => return None,
     };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let bare = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host);
     let is_wildcard = bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     if is_wildcard || !is_host(bare) {
-        let problem = "not an address that others can use: write this machine's name or IP, without a port";
+        let problem =
+            "not an address that others can use: write this machine's name or IP, without a port";
         reader.mistakes.add(format!("{source} {host}"), problem);
         return None;
     }
@@ -87,10 +101,16 @@ pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
 pub fn expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> u32 {
     let expect = reader.number("bootstrap-expect", 1);
     if !(1..=MAX_EXPECT).contains(&expect) {
-        reader.bad("bootstrap-expect", &format!("give the number of nodes that start together, 1 to {MAX_EXPECT}"));
+        reader.bad(
+            "bootstrap-expect",
+            &format!("give the number of nodes that start together, 1 to {MAX_EXPECT}"),
+        );
     }
     if expect > 1 && role == Some(NodeRole::Gateway) {
-        reader.bad("bootstrap-expect", "the cluster is formed by nodes that hold data; --role gateway only joins one");
+        reader.bad(
+            "bootstrap-expect",
+            "the cluster is formed by nodes that hold data; --role gateway only joins one",
+        );
     }
     expect
 }
@@ -105,14 +125,24 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
         ["tls-cert", "tls-key", "tls-ca"].map(|flag| reader.given.text(flag).map(PathBuf::from));
     let any = certificate.is_some() || key.is_some() || authority.is_some();
     let files = match (certificate, key, authority) {
-        (Some(certificate), Some(key), Some(authority)) => Some(CertificateFiles { certificate, key, authority }),
+        (Some(certificate), Some(key), Some(authority)) => Some(CertificateFiles {
+            certificate,
+            key,
+            authority,
+        }),
         _ => None,
     };
     if any && files.is_none() {
-        reader.mistakes.add("--tls-cert, --tls-key, --tls-ca", "give all three of them, or none");
+        reader.mistakes.add(
+            "--tls-cert, --tls-key, --tls-ca",
+            "give all three of them, or none",
+        );
     }
     if any && token.is_some() {
-        reader.mistakes.add("--join-token", "excludes certificates from files: leave out one of the two");
+        reader.mistakes.add(
+            "--join-token",
+            "excludes certificates from files: leave out one of the two",
+        );
     }
     let is_decided = any || token.is_some() || reader.given.text("enable-mtls").is_some();
     for flag in ["enable-mtls", "join-token", "tls-cert", "tls-key", "tls-ca"] {
@@ -123,25 +153,37 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
     }
     let permissive = reader.switch("mtls-permissive", false);
     if permissive && !any && token.is_none() {
-        reader.mistakes.add("--mtls-permissive", "needs CALLBOARD_JOIN_TOKEN, the same on all nodes, or --tls-cert");
+        reader.mistakes.add(
+            "--mtls-permissive",
+            "needs CALLBOARD_JOIN_TOKEN, the same on all nodes, or --tls-cert",
+        );
     }
-    MtlsConfig { wanted: reader.switch("enable-mtls", false), token: token.and_then(Result::ok), files, permissive }
+    MtlsConfig {
+        wanted: reader.switch("enable-mtls", false),
+        token: token.and_then(Result::ok),
+        files,
+        permissive,
+    }
 }
 
 /// Applies `spec.mtls.enabled` of the Configuration, and returns a notice for the log.
 ///
-/// Many example files have it, and self-hosted Dapr ignores it. A cluster cannot switch encryption off again. So it
-/// counts only if other machines can reach the peer port.
+/// Many example files have it, and self-hosted Dapr ignores it. A cluster cannot switch encryption
+/// off again. So it counts only if other machines can reach the peer port.
 pub fn mtls_of_configuration(config: &mut Config) -> Option<String> {
     // The start reports a file that cannot be read.
     let is_wanted =
-        callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok()).unwrap_or(false);
+        callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok())
+            .unwrap_or(false);
     if !is_wanted || config.mtls != MtlsConfig::default() {
         return None;
     }
     config.mtls.wanted = config.is_reachable(PortPurpose::Peer);
     let effect = match config.mtls.wanted {
-        true => "counts as --enable-mtls, since other machines can reach this node; --enable-mtls=false overrides it",
+        true => {
+            "counts as --enable-mtls, since other machines can reach this node; \
+             --enable-mtls=false overrides it"
+        }
         false => "does not encrypt the links, since they stay on this machine; --enable-mtls does",
     };
     Some(format!("spec.mtls.enabled of the Configuration {effect}"))
@@ -154,24 +196,32 @@ pub fn peer_listen(
     join: &[String],
     advertise: Option<&str>,
 ) -> Vec<IpAddr> {
-    reader.addresses("dapr-internal-grpc-listen-address").unwrap_or_else(|| {
-        let hosts = join.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
-        match hosts.chain(advertise).all(is_own) {
-            true if apis.iter().any(IpAddr::is_loopback) => apis.iter().copied().filter(IpAddr::is_loopback).collect(),
-            true => callboard_config::loopback(),
-            false => callboard_config::all_interfaces(),
-        }
-    })
+    reader
+        .addresses("dapr-internal-grpc-listen-address")
+        .unwrap_or_else(|| {
+            let hosts = join
+                .iter()
+                .filter_map(|address| Some(address.rsplit_once(':')?.0));
+            match hosts.chain(advertise).all(is_own) {
+                true if apis.iter().any(IpAddr::is_loopback) => {
+                    apis.iter().copied().filter(IpAddr::is_loopback).collect()
+                }
+                true => callboard_config::loopback(),
+                false => callboard_config::all_interfaces(),
+            }
+        })
 }
 
 /// Whether this is an IP address or could be a host name.
 fn is_host(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    text.parse::<IpAddr>().is_ok() || (!text.is_empty() && text.len() <= MAX_HOST && text.chars().all(plain))
+    text.parse::<IpAddr>().is_ok()
+        || (!text.is_empty() && text.len() <= MAX_HOST && text.chars().all(plain))
 }
 
 /// Whether this is a loopback address or `localhost`.
 pub fn is_own(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    bare.eq_ignore_ascii_case("localhost")
+        || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

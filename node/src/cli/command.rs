@@ -1,10 +1,11 @@
 //! Turns `argv` into an action: subcommands, spelling, and unknown flags.
 //!
-//! Clap parses the grammar, and this module adds three things. Go's flags may have one dash, so under the name `daprd`
-//! each `-long` becomes `--long`. Clap stops at the first unknown flag, so it is called again without that flag until
-//! all unknown flags are found. They are reported together with all wrong values. And an unexpected word is most often
-//! the app's command without `--` before it, so the error shows the command line that works. `daprd` takes no command.
-//! Like Dapr, it ignores such words, because Dapr's launcher passes some.
+//! Clap parses the grammar, and this module adds three things. Go's flags may have one dash, so
+//! under the name `daprd` each `-long` becomes `--long`. Clap stops at the first unknown flag, so
+//! it is called again without that flag until all unknown flags are found. They are reported
+//! together with all wrong values. And an unexpected word is most often the app's command without
+//! `--` before it, so the error shows the command line that works. `daprd` takes no command. Like
+//! Dapr, it ignores such words, because Dapr's launcher passes some.
 
 use std::ffi::{OsStr, OsString};
 
@@ -30,9 +31,13 @@ const DAPRD: &str = "daprd";
 const ABSENT: [(&str, &str); 2] = [
     (
         "components",
-        "Callboard does not run the control plane of Kubernetes; GET /v1.0/metadata lists the components of a node",
+        "Callboard does not run the control plane of Kubernetes; GET /v1.0/metadata lists the \
+         components of a node",
     ),
-    ("configurations", "Callboard does not run the control plane of Kubernetes"),
+    (
+        "configurations",
+        "Callboard does not run the control plane of Kubernetes",
+    ),
 ];
 
 /// The commands beside `run` that `callboard` and `dapr` both have.
@@ -101,17 +106,28 @@ pub enum ParseStop {
 pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, ParseStop> {
     let argv = match program {
         ProgramName::Callboard | ProgramName::Dapr => argv.to_vec(),
-        ProgramName::Daprd => argv.iter().scan(false, |ended, word| Some(double_dash(word, ended))).collect(),
+        ProgramName::Daprd => argv
+            .iter()
+            .scan(false, |ended, word| Some(double_dash(word, ended)))
+            .collect(),
     };
     if program != ProgramName::Daprd
-        && let Some((word, why)) = ABSENT.iter().find(|(word, _)| argv.get(1).is_some_and(|given| given == word))
+        && let Some((word, why)) = ABSENT
+            .iter()
+            .find(|(word, _)| argv.get(1).is_some_and(|given| given == word))
     {
         let mut mistakes = UsageErrors::default();
         mistakes.add(*word, *why);
         return Err(ParseStop::Mistakes(mistakes));
     }
     // The bench is a separate program, which parses its own flags.
-    if program == ProgramName::Callboard && argv.iter().skip(1).map(OsString::as_os_str).eq(["help", "bench"]) {
+    if program == ProgramName::Callboard
+        && argv
+            .iter()
+            .skip(1)
+            .map(OsString::as_os_str)
+            .eq(["help", "bench"])
+    {
         return Ok(CliAction::Bench(vec!["--help".into()]));
     }
     if let (ProgramName::Callboard, [_, first, word]) = (program, argv.as_slice())
@@ -120,7 +136,11 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
     {
         return answer.map(CliAction::Page).map_err(ParseStop::Mistakes);
     }
-    let MatchedWords { matches, mistakes, ignored } = match match_all(grammar(program), argv) {
+    let MatchedWords {
+        matches,
+        mistakes,
+        ignored,
+    } = match match_all(grammar(program), argv) {
         Err(ParseStop::Clap(asked))
             if asked.kind() == ErrorKind::DisplayVersion && program != ProgramName::Callboard =>
         {
@@ -137,22 +157,32 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
             Some(_) | None => Ok(run(matches, mistakes, ignored)),
         },
         Some(_) if !mistakes.is_empty() => Err(ParseStop::Mistakes(mistakes)),
-        Some(("bench", matches)) => {
-            Ok(CliAction::Bench(matches.get_many("words").into_iter().flatten().cloned().collect()))
-        }
-        Some(("init" | "uninstall", _)) => Ok(CliAction::Print(
-            "Nothing to install: placement, scheduler and state store are part of every node.\n".to_owned(),
+        Some(("bench", matches)) => Ok(CliAction::Bench(
+            matches
+                .get_many("words")
+                .into_iter()
+                .flatten()
+                .cloned()
+                .collect(),
         )),
-        Some(_) | None => match CommonCommand::from_arg_matches(&matches).map_err(ParseStop::Clap)? {
-            CommonCommand::Version { output } => {
-                Ok(CliAction::Print(version(program, output.as_deref() == Some("json"))))
-            }
+        Some(("init" | "uninstall", _)) => Ok(CliAction::Print(
+            "Nothing to install: placement, scheduler and state store are part of every node.\n"
+                .to_owned(),
+        )),
+        Some(_) | None => match CommonCommand::from_arg_matches(&matches)
+            .map_err(ParseStop::Clap)?
+        {
+            CommonCommand::Version { output } => Ok(CliAction::Print(version(
+                program,
+                output.as_deref() == Some("json"),
+            ))),
             CommonCommand::Completion { shell } => Ok(CliAction::Print(completion(program, shell))),
             CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
             CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
-            CommonCommand::Client(command) => {
-                command.complete(super::run_file::app_ids).map(CliAction::Client).map_err(ParseStop::Clap)
-            }
+            CommonCommand::Client(command) => command
+                .complete(super::run_file::app_ids)
+                .map(CliAction::Client)
+                .map_err(ParseStop::Clap),
         },
     }
 }
@@ -162,12 +192,18 @@ pub fn version_text() -> String {
     format!("callboard {}\n", env!("CARGO_PKG_VERSION"))
 }
 
-/// The output of `version`. The names `dapr` and `daprd` print Dapr's version, because editors, scripts and Dapr's
-/// launcher parse it and refuse old versions.
+/// The output of `version`. The names `dapr` and `daprd` print Dapr's version, because editors,
+/// scripts and Dapr's launcher parse it and refuse old versions.
 fn version(program: ProgramName, is_json: bool) -> String {
-    let version = if program == ProgramName::Callboard { env!("CARGO_PKG_VERSION") } else { DAPR_VERSION };
+    let version = if program == ProgramName::Callboard {
+        env!("CARGO_PKG_VERSION")
+    } else {
+        DAPR_VERSION
+    };
     match program {
-        _ if is_json => format!("{{\"Cli version\":\"{version}\",\"Runtime version\":\"{version}\"}}\n"),
+        _ if is_json => {
+            format!("{{\"Cli version\":\"{version}\",\"Runtime version\":\"{version}\"}}\n")
+        }
         ProgramName::Dapr => format!("CLI version: {version} \nRuntime version: {version}\n"),
         ProgramName::Daprd => format!("{version}\n"),
         ProgramName::Callboard => version_text(),
@@ -187,7 +223,12 @@ fn run(matches: &ArgMatches, mistakes: UsageErrors, ignored: Vec<String>) -> Cli
         Ok(Some(words)) => words.cloned().collect(),
         Ok(None) | Err(_) => Vec::new(),
     };
-    CliAction::Run(RunCommand { given: flags::given(matches), app, mistakes, ignored })
+    CliAction::Run(RunCommand {
+        given: flags::given(matches),
+        app,
+        mistakes,
+        ignored,
+    })
 }
 
 /// What clap has found in a command line.
@@ -203,7 +244,13 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedWords, 
     let (mut mistakes, mut ignored) = (UsageErrors::default(), Vec::new());
     for _ in 0..MAX_UNKNOWN {
         let error = match grammar.clone().try_get_matches_from(&argv) {
-            Ok(matches) => return Ok(MatchedWords { matches, mistakes, ignored }),
+            Ok(matches) => {
+                return Ok(MatchedWords {
+                    matches,
+                    mistakes,
+                    ignored,
+                });
+            }
             Err(error) => error,
         };
         let unknown = match (error.kind(), error.get(ContextKind::InvalidArg)) {
@@ -211,7 +258,9 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedWords, 
             _ => return Err(last_mistake(mistakes, error)),
         };
         if !unknown.starts_with('-') && grammar.get_name() == DAPRD {
-            let Some(at) = place_of(&grammar, &argv, &unknown) else { return Err(last_mistake(mistakes, error)) };
+            let Some(at) = place_of(&grammar, &argv, &unknown) else {
+                return Err(last_mistake(mistakes, error));
+            };
             ignored.push(argv.remove(at).to_string_lossy().into_owned());
             continue;
         }
@@ -219,22 +268,30 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedWords, 
             let Some(line) = with_separator(&grammar, &argv, &unknown) else {
                 return Err(last_mistake(mistakes, error));
             };
-            let problem = format!("not a flag; if the app's command begins here, put -- before it: {line}");
+            let problem =
+                format!("not a flag; if the app's command begins here, put -- before it: {line}");
             mistakes.add(unknown, problem);
             return Err(ParseStop::Mistakes(mistakes));
         }
         if let Some(line) = with_run(&grammar, &argv) {
-            mistakes.add(unknown, format!("the command comes before the flags: {line}"));
+            mistakes.add(
+                unknown,
+                format!("the command comes before the flags: {line}"),
+            );
             return Err(ParseStop::Mistakes(mistakes));
         }
-        let Some(at) = argv.iter().position(|word| is_flag(word, &unknown)) else { return Err(ParseStop::Clap(error)) };
+        let Some(at) = argv.iter().position(|word| is_flag(word, &unknown)) else {
+            return Err(ParseStop::Clap(error));
+        };
         let problem = match error.get(ContextKind::SuggestedArg) {
             Some(ContextValue::String(known)) => format!("unknown; is {known} meant?"),
             _ => "unknown; --help lists the flags".to_owned(),
         };
         mistakes.add(unknown, problem);
         let with_value = !argv[at].to_string_lossy().contains('=')
-            && argv.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+            && argv
+                .get(at + 1)
+                .is_some_and(|next| !next.to_string_lossy().starts_with('-'));
         argv.drain(at..=at + usize::from(with_value));
     }
     Err(ParseStop::Mistakes(mistakes))
@@ -246,7 +303,9 @@ fn last_mistake(mut mistakes: UsageErrors, error: clap::Error) -> ParseStop {
         return ParseStop::Clap(error);
     }
     let missing = match (error.kind(), error.get(ContextKind::InvalidArg)) {
-        (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) => missing.as_slice(),
+        (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) => {
+            missing.as_slice()
+        }
         _ => &[],
     };
     for argument in missing {
@@ -255,15 +314,24 @@ fn last_mistake(mut mistakes: UsageErrors, error: clap::Error) -> ParseStop {
     if missing.is_empty() {
         // Clap's text is one paragraph, followed by the usage.
         let text = error.to_string();
-        let words: Vec<_> = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim).collect();
+        let words: Vec<_> = text
+            .lines()
+            .take_while(|line| !line.trim().is_empty())
+            .map(str::trim)
+            .collect();
         mistakes.add("and", words.join(" ").trim_start_matches("error: "));
     }
     ParseStop::Mistakes(mistakes)
 }
 
-/// Where a word stands that is neither a flag nor the value of one. The same word may also be a value before it.
+/// Where a word stands that is neither a flag nor the value of one. The same word may also be a
+/// value before it.
 fn place_of(grammar: &Command, argv: &[OsString], stray: &str) -> Option<usize> {
-    let mut places = argv.iter().enumerate().skip(1).filter(|(_, word)| word.to_str() == Some(stray));
+    let mut places = argv
+        .iter()
+        .enumerate()
+        .skip(1)
+        .filter(|(_, word)| word.to_str() == Some(stray));
     let ends_there = |at: usize| {
         let error = grammar.clone().try_get_matches_from(&argv[..=at]).err();
         error.is_some_and(|error| error.kind() == ErrorKind::UnknownArgument)
@@ -273,23 +341,33 @@ fn place_of(grammar: &Command, argv: &[OsString], stray: &str) -> Option<usize> 
 
 /// The command line with `--` before the first `stray` word, if that makes it valid.
 fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<String> {
-    let places = argv.iter().enumerate().skip(1).filter(|(_, word)| word.to_str() == Some(stray));
+    let places = argv
+        .iter()
+        .enumerate()
+        .skip(1)
+        .filter(|(_, word)| word.to_str() == Some(stray));
     places.map(|(at, _)| at).find_map(|at| {
         let mut line = argv.to_vec();
         line.insert(at, OsString::from("--"));
         let matches = grammar.clone().try_get_matches_from(&line).ok()?;
         let (_, run) = matches.subcommand().filter(|(name, _)| *name == "run")?;
-        let command: Vec<_> = run.try_get_many::<OsString>("command").ok().flatten()?.collect();
+        let command: Vec<_> = run
+            .try_get_many::<OsString>("command")
+            .ok()
+            .flatten()?
+            .collect();
         // In other positions the word may be the value of a flag.
         (command == argv[at..].iter().collect::<Vec<_>>())
             .then(|| line.iter().map(quoted).collect::<Vec<_>>().join(" "))
     })
 }
 
-/// The command line with `run` before its first flag, if it has no command and `run` makes it valid.
+/// The command line with `run` before its first flag, if it has no command and `run` makes it
+/// valid.
 fn with_run(grammar: &Command, argv: &[OsString]) -> Option<String> {
     let mut line = argv.to_vec();
-    argv.get(1).filter(|first| first.to_string_lossy().starts_with('-'))?;
+    argv.get(1)
+        .filter(|first| first.to_string_lossy().starts_with('-'))?;
     line.insert(1, OsString::from("run"));
     grammar.clone().try_get_matches_from(&line).ok()?;
     Some(line.iter().map(quoted).collect::<Vec<_>>().join(" "))
@@ -297,17 +375,27 @@ fn with_run(grammar: &Command, argv: &[OsString]) -> Option<String> {
 
 fn is_flag(word: &OsStr, flag: &str) -> bool {
     let word = word.to_string_lossy();
-    word == flag || word.strip_prefix(flag).is_some_and(|rest| rest.starts_with('=') || !flag.starts_with("--"))
+    word == flag
+        || word
+            .strip_prefix(flag)
+            .is_some_and(|rest| rest.starts_with('=') || !flag.starts_with("--"))
 }
 
-/// Turns `-app-id` into `--app-id`. Numbers, single letters and everything after `--` are not changed.
+/// Turns `-app-id` into `--app-id`. Numbers, single letters and everything after `--` are not
+/// changed.
 fn double_dash(word: &OsString, ended: &mut bool) -> OsString {
     let text = word.to_string_lossy();
     *ended |= text == "--";
     let long = text.strip_prefix('-').is_some_and(|rest| {
-        rest.len() > 1 && !rest.starts_with('-') && rest.starts_with(|first: char| first.is_ascii_alphabetic())
+        rest.len() > 1
+            && !rest.starts_with('-')
+            && rest.starts_with(|first: char| first.is_ascii_alphabetic())
     });
-    if long && !*ended { OsString::from(format!("-{text}")) } else { word.clone() }
+    if long && !*ended {
+        OsString::from(format!("-{text}"))
+    } else {
+        word.clone()
+    }
 }
 
 /// The grammar for one name of the program.
@@ -330,7 +418,13 @@ fn dapr_commands() -> Command {
         .version(DAPR_VERSION)
         .about("Callboard as a drop-in for Dapr's launcher")
         .disable_version_flag(true)
-        .arg(Arg::new("version").short('v').long("version").action(ArgAction::Version).help("Print the version"))
+        .arg(
+            Arg::new("version")
+                .short('v')
+                .long("version")
+                .action(ArgAction::Version)
+                .help("Print the version"),
+        )
         .subcommand(Command::new("init").hide(true).arg(anything()))
         .subcommand(Command::new("uninstall").hide(true).arg(anything()))
 }
@@ -344,7 +438,11 @@ fn callboard_commands() -> Command {
             Command::new("bench")
                 .about("Measure a node, or any other Dapr endpoint")
                 .disable_help_flag(true)
-                .arg(anything().id("words").value_parser(clap::value_parser!(OsString))),
+                .arg(
+                    anything()
+                        .id("words")
+                        .value_parser(clap::value_parser!(OsString)),
+                ),
         )
 }
 
@@ -369,7 +467,10 @@ Called by the name `daprd` or `dapr` (a symlink), it takes the flags of those.
 `callboard help <command>` shows the flags of a command.";
 
 fn with_subcommands(name: &'static str, run: Command) -> Command {
-    let command = Command::new(name).subcommand_required(true).arg_required_else_help(true).max_term_width(MAX_WIDTH);
+    let command = Command::new(name)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .max_term_width(MAX_WIDTH);
     CommonCommand::augment_subcommands(command.subcommand(run))
 }
 
@@ -396,11 +497,17 @@ fn dapr_run() -> Command {
 }
 
 fn run_command(about: &'static str) -> Command {
-    run_file::augment(flags::augment(Command::new("run").about(about).args_override_self(true)))
+    run_file::augment(flags::augment(
+        Command::new("run").about(about).args_override_self(true),
+    ))
 }
 
 fn anything() -> Arg {
-    Arg::new("rest").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true)
+    Arg::new("rest")
+        .num_args(0..)
+        .trailing_var_arg(true)
+        .allow_hyphen_values(true)
+        .hide(true)
 }
 
 #[cfg(test)]

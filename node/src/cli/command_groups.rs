@@ -1,24 +1,66 @@
-//! The groups in which `--help` lists the commands. Clap itself has only one heading for all of them.
+//! The groups in which `--help` lists the commands. Clap itself has only one heading for all of
+//! them.
 
 use clap::Command;
 
 /// Each heading with its commands, in the order of the help text.
 pub const GROUPS: &[(&str, &[&str])] = &[
-    ("Run and call apps", &["run", "list", "logs", "stop", "invoke", "publish"]),
-    ("Watch the cluster", &["console", "status", "top", "calls", "nodes", "partitions"]),
-    ("Data of apps", &["actors", "state", "reminders", "jobs", "topics", "workflows", "config"]),
-    ("Service registry and ingress", &["services", "instances", "schemas", "proxies"]),
-    ("Change the cluster", &["drain", "leave", "remove", "replicas", "upgrade", "recover"]),
-    ("Back up and restore", &["backup", "backups", "restore", "import"]),
+    (
+        "Run and call apps",
+        &["run", "list", "logs", "stop", "invoke", "publish"],
+    ),
+    (
+        "Watch the cluster",
+        &["console", "status", "top", "calls", "nodes", "partitions"],
+    ),
+    (
+        "Data of apps",
+        &[
+            "actors",
+            "state",
+            "reminders",
+            "jobs",
+            "topics",
+            "workflows",
+            "config",
+        ],
+    ),
+    (
+        "Service registry and ingress",
+        &["services", "instances", "schemas", "proxies"],
+    ),
+    (
+        "Change the cluster",
+        &["drain", "leave", "remove", "replicas", "upgrade", "recover"],
+    ),
+    (
+        "Back up and restore",
+        &["backup", "backups", "restore", "import"],
+    ),
     ("Access", &["token", "names", "reset-root-password"]),
-    ("Other commands", &["bench", "injector", "provisioner", "completion", "version", "help"]),
+    (
+        "Other commands",
+        &[
+            "bench",
+            "injector",
+            "provisioner",
+            "completion",
+            "version",
+            "help",
+        ],
+    ),
 ];
 
-/// Makes the help of `program` list its commands in groups. Call it after the last command is added.
+/// Makes the help of `program` list its commands in groups. Call it after the last command is
+/// added.
 pub fn grouped(program: Command) -> Command {
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
-    let width = program.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+    let width = program
+        .get_subcommands()
+        .map(|command| command.get_name().len())
+        .max()
+        .unwrap_or_default();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
@@ -40,5 +82,9 @@ fn about(program: &Command, name: &str) -> Option<String> {
     }
     let command = program.find_subcommand(name)?;
     let about = command.get_about()?.to_string();
-    Some(command.get_visible_aliases().fold(about, |about, alias| format!("{about} [alias: {alias}]")))
+    Some(
+        command
+            .get_visible_aliases()
+            .fold(about, |about, alias| format!("{about} [alias: {alias}]")),
+    )
 }

@@ -1,5 +1,5 @@
-//! Log lines with the fields that dashboards and scripts for Dapr search for: `time`, `level`, `msg`, `scope`,
-//! `app_id`, `instance`, `type` and `ver`. The fields of the event itself follow.
+//! Log lines with the fields that dashboards and scripts for Dapr search for: `time`, `level`,
+//! `msg`, `scope`, `app_id`, `instance`, `type` and `ver`. The fields of the event itself follow.
 
 use std::fmt;
 
@@ -30,13 +30,24 @@ pub struct DaprLines {
 
 impl DaprLines {
     pub fn of(app_id: &str, form: DaprLineForm) -> Self {
-        let instance = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self { form, app_id: app_id.to_owned(), instance }
+        let instance = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
+        Self {
+            form,
+            app_id: app_id.to_owned(),
+            instance,
+        }
     }
 
     /// The line for the error that ends the program. Events have no such level.
     pub fn fatal(&self, text: &str) -> String {
-        self.line(Map::from_iter([("msg".to_owned(), text.into())]), "fatal", "callboard")
+        self.line(
+            Map::from_iter([("msg".to_owned(), text.into())]),
+            "fatal",
+            "callboard",
+        )
     }
 
     /// Adds the fields that every line has.
@@ -66,7 +77,12 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let mut fields = EventFields(Map::new());
         event.record(&mut fields);
         let level = match *event.metadata().level() {
@@ -76,18 +92,32 @@ where
             Level::DEBUG => "debug",
             Level::TRACE => "trace",
         };
-        writeln!(writer, "{}", self.line(fields.0, level, &event.metadata().target().replace("::", ".")))
+        writeln!(
+            writer,
+            "{}",
+            self.line(
+                fields.0,
+                level,
+                &event.metadata().target().replace("::", ".")
+            )
+        )
     }
 }
 
 /// Time, level and text come first, then the others by name.
 fn logfmt(mut line: Map<String, Value>) -> String {
-    let first = ["time", "level", "msg"].map(|name| (name.to_owned(), line.remove(name).unwrap_or_default()));
+    let first = ["time", "level", "msg"]
+        .map(|name| (name.to_owned(), line.remove(name).unwrap_or_default()));
     line.sort_keys();
-    let pairs = first.into_iter().chain(line).map(|(name, value)| match value.as_str() {
-        Some(text) if !text.is_empty() && text.chars().all(is_plain) => format!("{name}={text}"),
-        Some(_) | None => format!("{name}={value}"),
-    });
+    let pairs = first
+        .into_iter()
+        .chain(line)
+        .map(|(name, value)| match value.as_str() {
+            Some(text) if !text.is_empty() && text.chars().all(is_plain) => {
+                format!("{name}={text}")
+            }
+            Some(_) | None => format!("{name}={value}"),
+        });
     pairs.collect::<Vec<_>>().join(" ")
 }
 
@@ -100,7 +130,11 @@ struct EventFields(Map<String, Value>);
 
 impl EventFields {
     fn add(&mut self, field: &Field, value: impl Into<Value>) {
-        let name = if field.name() == "message" { "msg" } else { field.name() };
+        let name = if field.name() == "message" {
+            "msg"
+        } else {
+            field.name()
+        };
         self.0.insert(name.to_owned(), value.into());
     }
 }

@@ -1,9 +1,10 @@
 //! Reads single flags: turns text into typed values, or records a mistake.
 //!
-//! If a value is wrong, the reader returns the default and continues, so that all mistakes are found. The caller must
-//! check `mistakes` before it uses the result.
+//! If a value is wrong, the reader returns the default and continues, so that all mistakes are
+//! found. The caller must check `mistakes` before it uses the result.
 //!
-//! The reader knows kinds of values, not what a flag means. That is in `resolve` and the `*_flags` modules.
+//! The reader knows kinds of values, not what a flag means. That is in `resolve` and the `*_flags`
+//! modules.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -35,7 +36,14 @@ pub struct FlagReader<'a> {
 
 impl<'a> FlagReader<'a> {
     pub fn new(given: &'a GivenFlags, env: &'a ProcessEnv, program: ProgramName) -> Self {
-        Self { given, env, program, mistakes: UsageErrors::default(), notices: Vec::new(), remarks: Vec::new() }
+        Self {
+            given,
+            env,
+            program,
+            mistakes: UsageErrors::default(),
+            notices: Vec::new(),
+            remarks: Vec::new(),
+        }
     }
 
     /// Reads a name that becomes part of a path.
@@ -46,7 +54,8 @@ impl<'a> FlagReader<'a> {
         let name = self.given.text(flag).unwrap_or(default).to_owned();
         if !name.is_empty() && path_safe(&name) != name {
             let problem = format!(
-                "not a name: letters, digits, '-', '_' and '.', not starting with '.', at most {MAX_NAME} bytes"
+                "not a name: letters, digits, '-', '_' and '.', not starting with '.', at most \
+                 {MAX_NAME} bytes"
             );
             self.mistakes.add(format!("--{flag} {name:?}"), problem);
         }
@@ -54,7 +63,11 @@ impl<'a> FlagReader<'a> {
     }
 
     pub fn paths(&self, flag: &str) -> Vec<PathBuf> {
-        self.given.list(flag).into_iter().map(PathBuf::from).collect()
+        self.given
+            .list(flag)
+            .into_iter()
+            .map(PathBuf::from)
+            .collect()
     }
 
     /// `None` when the flag is absent. `-1` and `0` ask for any free port.
@@ -65,7 +78,10 @@ impl<'a> FlagReader<'a> {
                 u16::try_from(number).ok().map(PortChoice::fixed)
             }
             Ok(_) | Err(_) => {
-                self.bad(flag, "not a port: give a number from 1 to 65535, or 0 for any free one");
+                self.bad(
+                    flag,
+                    "not a port: give a number from 1 to 65535, or 0 for any free one",
+                );
                 None
             }
         }
@@ -76,12 +92,20 @@ impl<'a> FlagReader<'a> {
         let values = self.given.list(flag);
         let mut addresses = Vec::new();
         for value in &values {
-            let bare = value.strip_prefix('[').and_then(|v| v.strip_suffix(']')).unwrap_or(value);
+            let bare = value
+                .strip_prefix('[')
+                .and_then(|v| v.strip_suffix(']'))
+                .unwrap_or(value);
             match bare.parse::<IpAddr>() {
                 Ok(ip) => addresses.push(ip),
-                Err(_) if bare.eq_ignore_ascii_case("localhost") => addresses.extend(callboard_config::loopback()),
+                Err(_) if bare.eq_ignore_ascii_case("localhost") => {
+                    addresses.extend(callboard_config::loopback())
+                }
                 Err(_) => {
-                    self.mistakes.add(format!("--{flag} {value}"), "not an IP address: write for example 127.0.0.1");
+                    self.mistakes.add(
+                        format!("--{flag} {value}"),
+                        "not an IP address: write for example 127.0.0.1",
+                    );
                 }
             }
         }
@@ -98,8 +122,18 @@ impl<'a> FlagReader<'a> {
 
     /// Reads a size such as `4Mi`.
     pub fn size(&mut self, flag: &str, default: u64) -> u64 {
-        let parse = |text: &str| quantity::parse(text).ok().filter(|bytes| *bytes > 0).ok_or(());
-        self.parsed(flag, default, "not a size: write for example 4Mi or 500k", parse)
+        let parse = |text: &str| {
+            quantity::parse(text)
+                .ok()
+                .filter(|bytes| *bytes > 0)
+                .ok_or(())
+        };
+        self.parsed(
+            flag,
+            default,
+            "not a size: write for example 4Mi or 500k",
+            parse,
+        )
     }
 
     /// The same, or the value of the `older` flag in units of `unit` bytes.
@@ -111,12 +145,20 @@ impl<'a> FlagReader<'a> {
             None => {}
         }
         let number: i64 = self.number(older, -1);
-        u64::try_from(number).ok().filter(|n| *n > 0).map_or(default, |n| n.saturating_mul(unit))
+        u64::try_from(number)
+            .ok()
+            .filter(|n| *n > 0)
+            .map_or(default, |n| n.saturating_mul(unit))
     }
 
     /// Reads a duration such as `1m30s`.
     pub fn duration(&mut self, flag: &str, default: Duration) -> Duration {
-        self.parsed(flag, default, "not a duration: write for example 10s or 1m30s", duration::parse_go_duration)
+        self.parsed(
+            flag,
+            default,
+            "not a duration: write for example 10s or 1m30s",
+            duration::parse_go_duration,
+        )
     }
 
     pub fn positive_duration(&mut self, flag: &str, default: Duration) -> Duration {
@@ -132,7 +174,13 @@ impl<'a> FlagReader<'a> {
     }
 
     /// The value of a flag. If it cannot be parsed, `problem` is a mistake of the user.
-    fn parsed<T, E>(&mut self, flag: &str, default: T, problem: &str, parse: impl FnOnce(&str) -> Result<T, E>) -> T {
+    fn parsed<T, E>(
+        &mut self,
+        flag: &str,
+        default: T,
+        problem: &str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> T {
         match self.given.text(flag).map(parse) {
             None => default,
             Some(Ok(value)) => value,
@@ -154,17 +202,27 @@ impl<'a> FlagReader<'a> {
         }
     }
 
-    /// Records that a flag has an empty value. Using the default instead could select another node's app or data.
+    /// Records that a flag has an empty value. Using the default instead could select another
+    /// node's app or data.
     pub fn blank(&mut self, flag: &str) {
-        self.mistakes.add(format!("--{flag}"), "empty: give a value, or leave the flag out");
+        self.mistakes.add(
+            format!("--{flag}"),
+            "empty: give a value, or leave the flag out",
+        );
     }
 
     /// The files of a server's certificate. Each of the two flags needs the other.
     pub fn certificate(&mut self, chain_flag: &str, key_flag: &str) -> Option<ServerCertificate> {
         match [chain_flag, key_flag].map(|flag| self.given.text(flag).map(PathBuf::from)) {
             [Some(chain), Some(key)] => return Some(ServerCertificate { chain, key }),
-            [Some(_), None] => self.mistakes.add(format!("--{chain_flag}"), format!("needs --{key_flag}, too")),
-            [None, Some(_)] => self.mistakes.add(format!("--{key_flag}"), format!("needs --{chain_flag}, too")),
+            [Some(_), None] => self.mistakes.add(
+                format!("--{chain_flag}"),
+                format!("needs --{key_flag}, too"),
+            ),
+            [None, Some(_)] => self.mistakes.add(
+                format!("--{key_flag}"),
+                format!("needs --{chain_flag}, too"),
+            ),
             [None, None] => {}
         }
         None

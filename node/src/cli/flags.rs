@@ -1,9 +1,9 @@
 //! The table of all flags of a node. The parser, the help text and the error messages use it.
 //!
-//! Values are still text here. Clap stops at the first wrong value, but the user should see all mistakes at once. So
-//! `resolve` parses the values and reports all mistakes together. Flags that `daprd` also has have the same names. The
-//! table also has flags of `daprd` and `dapr` that mean nothing here, so that existing command lines work. Each of them
-//! that is used is logged once.
+//! Values are still text here. Clap stops at the first wrong value, but the user should see all
+//! mistakes at once. So `resolve` parses the values and reports all mistakes together. Flags that
+//! `daprd` also has have the same names. The table also has flags of `daprd` and `dapr` that mean
+//! nothing here, so that existing command lines work. Each of them that is used is logged once.
 
 mod table;
 
@@ -84,7 +84,16 @@ impl FlagSpec {
         value: &'static str,
         help: &'static str,
     ) -> Self {
-        Self { name, short: None, aliases: &[], kind, group, value, help, env: None }
+        Self {
+            name,
+            short: None,
+            aliases: &[],
+            kind,
+            group,
+            value,
+            help,
+            env: None,
+        }
     }
 
     const fn short(mut self, short: char) -> Self {
@@ -108,12 +117,16 @@ impl FlagSpec {
     }
 
     fn arg(&'static self) -> Arg {
-        // Not `Arg::env`: clap would read the variable itself, and print its value, which may be a secret.
+        // Not `Arg::env`: clap would read the variable itself, and print its value, which may be a
+        // secret.
         let help = match self.env {
             Some(variable) => format!("{} [env: {variable}]", self.help),
             None => self.help.to_owned(),
         };
-        let mut arg = Arg::new(self.name).long(self.name).help(help).hide_short_help(true);
+        let mut arg = Arg::new(self.name)
+            .long(self.name)
+            .help(help)
+            .hide_short_help(true);
         for alias in self.aliases {
             arg = arg.alias(*alias);
         }
@@ -125,11 +138,16 @@ impl FlagSpec {
             None => arg.hide(true),
         };
         match self.kind {
-            FlagKind::Value => arg.value_name(self.value).action(ArgAction::Append).allow_negative_numbers(true),
+            FlagKind::Value => arg
+                .value_name(self.value)
+                .action(ArgAction::Append)
+                .allow_negative_numbers(true),
             FlagKind::Values => arg.value_name(self.value).action(ArgAction::Append),
-            FlagKind::ValuesOr(alone) => {
-                arg.value_name(self.value).action(ArgAction::Append).num_args(0..=1).default_missing_value(alone)
-            }
+            FlagKind::ValuesOr(alone) => arg
+                .value_name(self.value)
+                .action(ArgAction::Append)
+                .num_args(0..=1)
+                .default_missing_value(alone),
             FlagKind::Switch => arg
                 .action(ArgAction::Append)
                 .value_name("true|false")
@@ -152,18 +170,30 @@ pub struct GivenFlags {
 impl GivenFlags {
     /// The last value of `name`. An empty value counts as absent, as in `daprd`.
     pub fn text(&self, name: &str) -> Option<&str> {
-        debug_assert!(FLAGS.iter().any(|flag| flag.name == name), "{name} is not in the table");
-        self.values.get(name)?.last().map(String::as_str).map(str::trim).filter(|value| !value.is_empty())
+        debug_assert!(
+            FLAGS.iter().any(|flag| flag.name == name),
+            "{name} is not in the table"
+        );
+        self.values
+            .get(name)?
+            .last()
+            .map(String::as_str)
+            .map(str::trim)
+            .filter(|value| !value.is_empty())
     }
 
-    /// Whether `name` is given with an empty last value. Most often a script has used an unset variable.
+    /// Whether `name` is given with an empty last value. Most often a script has used an unset
+    /// variable.
     pub fn is_blank(&self, name: &str) -> bool {
         self.has(name) && self.text(name).is_none()
     }
 
     /// All values of `name`, split at commas, without empty ones.
     pub fn list(&self, name: &str) -> Vec<String> {
-        debug_assert!(FLAGS.iter().any(|flag| flag.name == name), "{name} is not in the table");
+        debug_assert!(
+            FLAGS.iter().any(|flag| flag.name == name),
+            "{name} is not in the table"
+        );
         let values = self.values.get(name).map(Vec::as_slice).unwrap_or_default();
         values
             .iter()
@@ -224,22 +254,36 @@ A flag wins over its variable. A flag without [env: ...] has none. A node also r
   CALLBOARD_BACKUP_KEY  The key of backups, if no file is given
   CALLBOARD_LOG         What is logged, for example info,callboard_raft=debug";
 
-/// Adds the flags of a node to a command. `-h` shows the common ones on one screen, and `--help` shows all.
+/// Adds the flags of a node to a command. `-h` shows the common ones on one screen, and `--help`
+/// shows all.
 pub fn augment(command: Command) -> Command {
     let summary = summary(command.get_styles());
-    command.args(FLAGS.iter().map(FlagSpec::arg)).after_help(summary).after_long_help(VARIABLES)
+    command
+        .args(FLAGS.iter().map(FlagSpec::arg))
+        .after_help(summary)
+        .after_long_help(VARIABLES)
 }
 
-/// The end of `-h`. Clap would print each flag under the heading of its group, and that needs more than one screen.
+/// The end of `-h`. Clap would print each flag under the heading of its group, and that needs more
+/// than one screen.
 fn summary(styles: &Styles) -> String {
     let header = styles.get_header();
     let literal = styles.get_literal();
     let mut text = format!("{header}Common flags:{header:#}\n");
     for (name, about) in COMMON_FLAGS {
-        let flag = FLAGS.iter().find(|flag| flag.name == *name).expect("a common flag is in the table");
-        let short = flag.short.map(|short| format!("-{short},")).unwrap_or_default();
-        let long =
-            if flag.kind == FlagKind::Switch { format!("--{name}") } else { format!("--{name} <{}>", flag.value) };
+        let flag = FLAGS
+            .iter()
+            .find(|flag| flag.name == *name)
+            .expect("a common flag is in the table");
+        let short = flag
+            .short
+            .map(|short| format!("-{short},"))
+            .unwrap_or_default();
+        let long = if flag.kind == FlagKind::Switch {
+            format!("--{name}")
+        } else {
+            format!("--{name} <{}>", flag.value)
+        };
         text += &format!("  {literal}{short:<3} {long:<23}{literal:#}  {about}\n");
     }
     text + "\n--help lists all flags, with their defaults and environment variables."

@@ -1,7 +1,8 @@
 //! `callboard help TOPIC`: the reference, compiled into the binary.
 //!
-//! The pages are in `deploy/docs`, where they can also be read on the web. So they are Markdown, which `markdown`
-//! renders. `callboard help COMMAND` is answered by clap, unless a topic has that name.
+//! The pages are in `deploy/docs`, where they can also be read on the web. So they are Markdown,
+//! which `markdown` renders. `callboard help COMMAND` is answered by clap, unless a topic has that
+//! name.
 
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -69,11 +70,17 @@ pub fn list() -> String {
     list
 }
 
-/// The Markdown for `help WORD`. `None` if the word is a flag, or a command without a topic, for which clap answers.
+/// The Markdown for `help WORD`. `None` if the word is a flag, or a command without a topic, for
+/// which clap answers.
 pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, UsageErrors>> {
-    let word = word.to_str().filter(|word| !word.starts_with('-') && *word != "help")?;
-    let commands: Vec<_> =
-        grammar.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+    let word = word
+        .to_str()
+        .filter(|word| !word.starts_with('-') && *word != "help")?;
+    let commands: Vec<_> = grammar
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+        .map(Command::get_name)
+        .collect();
     let found = TOPICS.iter().find(|topic| topic.name == word);
     if found.is_none() && commands.contains(&word) {
         return None;
@@ -81,8 +88,15 @@ pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, Us
     Some(found.map(|topic| topic.text).ok_or_else(|| {
         let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
         let mut mistakes = UsageErrors::default();
-        let known = format!("\n  topics: {}\n  commands: {}", topics.join(", "), commands.join(", "));
-        mistakes.add(format!("help {word}"), format!("there is no such topic or command{known}"));
+        let known = format!(
+            "\n  topics: {}\n  commands: {}",
+            topics.join(", "),
+            commands.join(", ")
+        );
+        mistakes.add(
+            format!("help {word}"),
+            format!("there is no such topic or command{known}"),
+        );
         mistakes
     }))
 }
@@ -101,8 +115,14 @@ mod tests {
     #[test]
     fn a_topic_with_the_name_of_a_command_says_where_its_flags_are() {
         let grammar = command::grammar(ProgramName::Callboard);
-        for Topic { name, text, .. } in TOPICS.iter().filter(|topic| grammar.find_subcommand(topic.name).is_some()) {
-            assert!(text.contains(&format!("`callboard {name} --help`")), "{name} is a command");
+        for Topic { name, text, .. } in TOPICS
+            .iter()
+            .filter(|topic| grammar.find_subcommand(topic.name).is_some())
+        {
+            assert!(
+                text.contains(&format!("`callboard {name} --help`")),
+                "{name} is a command"
+            );
         }
     }
 
@@ -118,8 +138,13 @@ mod tests {
 
     #[test]
     fn the_error_for_an_unknown_word_lists_topics_and_commands() {
-        let Some(Err(mistakes)) = ask("clutsers") else { panic!("the word was accepted") };
+        let Some(Err(mistakes)) = ask("clutsers") else {
+            panic!("the word was accepted")
+        };
         let text = mistakes.to_string();
-        assert!(text.contains("clutsers") && text.contains("clusters, ") && text.contains("run, "), "{text}");
+        assert!(
+            text.contains("clutsers") && text.contains("clusters, ") && text.contains("run, "),
+            "{text}"
+        );
     }
 }

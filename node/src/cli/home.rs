@@ -1,12 +1,13 @@
-//! `~/.dapr`: if the user names no resources or configuration, the files that `dapr init` creates are used, as by
-//! Dapr's own launcher.
+//! `~/.dapr`: if the user names no resources or configuration, the files that `dapr init` creates
+//! are used, as by Dapr's own launcher.
 //!
-//! The user has not named these files for this start and may have forgotten them. So they never prevent what works
-//! without them: the start, and the state store with the default name. Each broken file is ignored with a warning. One
-//! line of the log names all resources that have no effect here, such as secret stores of a cloud.
+//! The user has not named these files for this start and may have forgotten them. So they never
+//! prevent what works without them: the start, and the state store with the default name. Each
+//! broken file is ignored with a warning. One line of the log names all resources that have no
+//! effect here, such as secret stores of a cloud.
 //!
-//! Files that protect something are the exception: a Configuration with rules, and a default store with encryption.
-//! They count as if the user had named them, so a mistake in them opens nothing.
+//! Files that protect something are the exception: a Configuration with rules, and a default store
+//! with encryption. They count as if the user had named them, so a mistake in them opens nothing.
 
 use std::path::PathBuf;
 
@@ -22,24 +23,41 @@ use crate::boot;
 pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
     // Dapr's sidecar `daprd` reads only the files it is given.
     let reads_home = matches!(program, ProgramName::Callboard | ProgramName::Dapr);
-    let home = env.get("HOME").map(PathBuf::from).filter(|home| reads_home && home.is_absolute());
-    let Some(dapr) = home.map(|home| home.join(".dapr")) else { return };
+    let home = env
+        .get("HOME")
+        .map(PathBuf::from)
+        .filter(|home| reads_home && home.is_absolute());
+    let Some(dapr) = home.map(|home| home.join(".dapr")) else {
+        return;
+    };
     let config = &mut launch.config;
     let (file, folder) = (dapr.join("config.yaml"), dapr.join("components"));
     if config.configurations.is_empty() && file.is_file() {
-        let has_rules =
-            callboard_resources::read_text(&file).ok().is_none_or(|text| callboard_resources::may_have_rules(&text));
-        let only_this = Config { resources: Vec::new(), configurations: vec![file], ..config.clone() };
+        let has_rules = callboard_resources::read_text(&file)
+            .ok()
+            .is_none_or(|text| callboard_resources::may_have_rules(&text));
+        let only_this = Config {
+            resources: Vec::new(),
+            configurations: vec![file],
+            ..config.clone()
+        };
         match check(&only_this).or_else(|why| if has_rules { Ok(()) } else { Err(why) }) {
             Ok(()) => {
-                launch.unnamed.extend(only_this.configurations.iter().cloned());
+                launch
+                    .unnamed
+                    .extend(only_this.configurations.iter().cloned());
                 config.configurations = only_this.configurations;
             }
-            Err(why) => launch.notices.push(format!("~/.dapr/config.yaml is not used: {why:#}")),
+            Err(why) => launch
+                .notices
+                .push(format!("~/.dapr/config.yaml is not used: {why:#}")),
         }
     }
     if config.resources.is_empty() && folder.is_dir() {
-        let only_this = Config { resources: vec![folder], ..config.clone() };
+        let only_this = Config {
+            resources: vec![folder],
+            ..config.clone()
+        };
         let source = boot::source(&only_this);
         if source.may_encrypt_default_store() || source.may_guard_workflows() {
             launch.unnamed.extend(only_this.resources.iter().cloned());
@@ -47,17 +65,25 @@ pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
             return;
         }
         match source.usable() {
-            Ok(UsableFiles { files, faults, unsupported }) => {
+            Ok(UsableFiles {
+                files,
+                faults,
+                unsupported,
+            }) => {
                 launch.unnamed.extend(files.iter().cloned());
                 config.resources = files;
                 config.default_store = true;
                 launch.notices.extend(faults);
                 if !unsupported.is_empty() {
                     let all = unsupported.join(", ");
-                    launch.remarks.push(format!("~/.dapr/components has resources without effect here: {all}"));
+                    launch.remarks.push(format!(
+                        "~/.dapr/components has resources without effect here: {all}"
+                    ));
                 }
             }
-            Err(why) => launch.notices.push(format!("~/.dapr/components is not used: {why}")),
+            Err(why) => launch
+                .notices
+                .push(format!("~/.dapr/components is not used: {why}")),
         }
     }
 }
@@ -117,21 +143,36 @@ mod tests {
     fn the_files_of_dapr_init_are_used_if_no_others_are_named() {
         let home = home(&[
             ("config.yaml", CONFIGURATION),
-            ("components/statestore.yaml", &component("statestore", "state.redis")),
-            ("components/pubsub.yaml", &component("pubsub", "pubsub.redis")),
+            (
+                "components/statestore.yaml",
+                &component("statestore", "state.redis"),
+            ),
+            (
+                "components/pubsub.yaml",
+                &component("pubsub", "pubsub.redis"),
+            ),
             ("components/keys.yaml", &component("keys", "crypto.jwks")),
         ]);
         let dapr = home.path().join(".dapr");
         for program in [ProgramName::Callboard, ProgramName::Dapr] {
             let launch = launch(home.path(), program, &[]);
             assert_eq!(launch.config.configurations, [dapr.join("config.yaml")]);
-            let used = ["components/pubsub.yaml", "components/statestore.yaml"].map(|file| dapr.join(file));
+            let used = ["components/pubsub.yaml", "components/statestore.yaml"]
+                .map(|file| dapr.join(file));
             assert_eq!(launch.config.resources, used);
             assert_eq!(launch.notices, [""; 0]);
-            assert!(launch.remarks.len() == 1 && launch.remarks[0].contains("crypto.jwks"), "{:?}", launch.remarks);
+            assert!(
+                launch.remarks.len() == 1 && launch.remarks[0].contains("crypto.jwks"),
+                "{:?}",
+                launch.remarks
+            );
             assert_eq!(launch.unnamed.len(), 3);
         }
-        let named = launch(home.path(), ProgramName::Dapr, &[("config", "/c.yaml"), ("resources-path", "/r")]);
+        let named = launch(
+            home.path(),
+            ProgramName::Dapr,
+            &[("config", "/c.yaml"), ("resources-path", "/r")],
+        );
         assert_eq!(named.config.configurations, [Path::new("/c.yaml")]);
         assert_eq!(named.config.resources, [Path::new("/r")]);
         let daprd = launch(home.path(), ProgramName::Daprd, &[]);
@@ -143,49 +184,101 @@ mod tests {
         let store = component("statestore", "state.redis");
         for (named, files, used) in [
             ("config.yaml", vec![("config.yaml", "kind: [")], 0),
-            ("config.yaml", vec![("config.yaml", "kind: Configuration\nspec: 7")], 0),
-            ("broken.yaml", vec![("components/broken.yaml", "type: state.redis ["), ("components/s.yaml", &store)], 1),
-            ("components", vec![("components/a.yaml", &store), ("components/b.yaml", &store)], 0),
+            (
+                "config.yaml",
+                vec![("config.yaml", "kind: Configuration\nspec: 7")],
+                0,
+            ),
+            (
+                "broken.yaml",
+                vec![
+                    ("components/broken.yaml", "type: state.redis ["),
+                    ("components/s.yaml", &store),
+                ],
+                1,
+            ),
+            (
+                "components",
+                vec![("components/a.yaml", &store), ("components/b.yaml", &store)],
+                0,
+            ),
         ] {
             let home = home(&files);
             let launch = launch(home.path(), ProgramName::Dapr, &[]);
             assert!(launch.config.configurations.is_empty(), "{named}");
             assert_eq!(launch.config.resources.len(), used, "{named}");
-            assert!(launch.notices.len() == 1 && launch.notices[0].contains(named), "{named}: {:?}", launch.notices);
+            assert!(
+                launch.notices.len() == 1 && launch.notices[0].contains(named),
+                "{named}: {:?}",
+                launch.notices
+            );
         }
     }
 
     #[test]
     fn a_mistake_in_the_home_directory_removes_neither_rules_nor_encryption() {
         let rules = home(&[("config.yaml", "spec: {accessControl: {defaultAction: deny}")]);
-        assert!(boot::source(&launch(rules.path(), ProgramName::Dapr, &[]).config).load().is_err());
-        let store = component("statestore", "state.redis") + "  - {name: primaryEncryptionKey, value: short}\n";
+        assert!(
+            boot::source(&launch(rules.path(), ProgramName::Dapr, &[]).config)
+                .load()
+                .is_err()
+        );
+        let store = component("statestore", "state.redis")
+            + "  - {name: primaryEncryptionKey, value: short}\n";
         let stores = home(&[("components/s.yaml", store.as_str())]);
-        assert!(boot::source(&launch(stores.path(), ProgramName::Dapr, &[]).config).load().unwrap().stores.is_empty());
+        assert!(
+            boot::source(&launch(stores.path(), ProgramName::Dapr, &[]).config)
+                .load()
+                .unwrap()
+                .stores
+                .is_empty()
+        );
     }
 
     #[test]
     fn a_pipeline_in_the_home_directory_finds_its_middleware_there() {
-        let pipeline = "spec: {httpPipeline: {handlers: [{name: limit, type: middleware.http.ratelimit}]}}";
-        let limit = "kind: Component\nmetadata: {name: limit}\nspec: {type: middleware.http.ratelimit}";
+        let pipeline =
+            "spec: {httpPipeline: {handlers: [{name: limit, type: middleware.http.ratelimit}]}}";
+        let limit =
+            "kind: Component\nmetadata: {name: limit}\nspec: {type: middleware.http.ratelimit}";
         let home = home(&[("config.yaml", pipeline), ("components/limit.yaml", limit)]);
-        let found = boot::source(&launch(home.path(), ProgramName::Dapr, &[]).config).load().unwrap();
+        let found = boot::source(&launch(home.path(), ProgramName::Dapr, &[]).config)
+            .load()
+            .unwrap();
         assert!(!found.api_pipeline.is_empty());
     }
 
     /// In the order of the stores, with the default one at the end.
     #[test]
     fn there_is_a_default_state_store_whatever_the_home_directory_has() {
-        let [usual, other, broker] =
-            [("statestore", "state.redis"), ("orders", "state.mysql"), ("pubsub", "pubsub.redis")]
-                .map(|(name, kind)| component(name, kind));
+        let [usual, other, broker] = [
+            ("statestore", "state.redis"),
+            ("orders", "state.mysql"),
+            ("pubsub", "pubsub.redis"),
+        ]
+        .map(|(name, kind)| component(name, kind));
         let mixed = format!("{broker}---\n{other}");
         for (files, stores) in [
             (vec![], vec!["statestore"]),
-            (vec![("components/pubsub.yaml", &*broker)], vec!["statestore"]),
-            (vec![("components/a.yaml", &*usual), ("components/b.yaml", &*other)], vec!["statestore", "orders"]),
-            (vec![("components/a.yaml", &*other)], vec!["orders", "statestore"]),
-            (vec![("components/a.yaml", &*mixed)], vec!["orders", "statestore"]),
+            (
+                vec![("components/pubsub.yaml", &*broker)],
+                vec!["statestore"],
+            ),
+            (
+                vec![
+                    ("components/a.yaml", &*usual),
+                    ("components/b.yaml", &*other),
+                ],
+                vec!["statestore", "orders"],
+            ),
+            (
+                vec![("components/a.yaml", &*other)],
+                vec!["orders", "statestore"],
+            ),
+            (
+                vec![("components/a.yaml", &*mixed)],
+                vec!["orders", "statestore"],
+            ),
         ] {
             let home = home(&files);
             if files.is_empty() {
@@ -193,7 +286,15 @@ mod tests {
             }
             let launch = launch(home.path(), ProgramName::Dapr, &[]);
             let found = boot::source(&launch.config).load().unwrap();
-            assert_eq!(found.stores.iter().map(|store| &*store.name).collect::<Vec<_>>(), stores, "{files:?}");
+            assert_eq!(
+                found
+                    .stores
+                    .iter()
+                    .map(|store| &*store.name)
+                    .collect::<Vec<_>>(),
+                stores,
+                "{files:?}"
+            );
             assert_eq!(launch.notices, [""; 0], "{files:?}");
         }
     }

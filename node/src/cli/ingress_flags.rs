@@ -17,7 +17,10 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
     for given in reader.given.list("ingress-route") {
         let (path, target) = given.split_once('=').unwrap_or((&given, ""));
         if !path.contains(['/', '.']) {
-            reader.mistakes.add(format!("--ingress-route {given}"), format!("write /{path}, or a whole host name"));
+            reader.mistakes.add(
+                format!("--ingress-route {given}"),
+                format!("write /{path}, or a whole host name"),
+            );
             continue;
         }
         match plain_route(path, target) {
@@ -28,25 +31,44 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
     let mut existing = |flag: &str| {
         let path = reader.given.text(flag).map(PathBuf::from);
         if let Some(missing) = path.as_ref().filter(|path| !path.exists()) {
-            reader.mistakes.add(format!("--{flag} {}", missing.display()), "there is no such file or folder");
+            reader.mistakes.add(
+                format!("--{flag} {}", missing.display()),
+                "there is no such file or folder",
+            );
         }
         path
     };
     let (proxies, environment) = (existing("proxies-path"), existing("ingress-environment"));
     // If the user gives something to serve, the ingress is on, even without a port.
     let has_more = !routes.is_empty() || proxies.is_some() || environment.is_some();
-    let listen = reader.addresses("ingress-listen-addresses").unwrap_or_default();
+    let listen = reader
+        .addresses("ingress-listen-addresses")
+        .unwrap_or_default();
     let [port, tls_port] = ingress_ports(reader);
     let port = port.or_else(|| has_more.then(|| PortChoice::preferred(USUAL_PORT)));
-    IngressConfig { port, tls_port, listen, trusted_proxies: trusted_proxies(reader), routes, proxies, environment }
+    IngressConfig {
+        port,
+        tls_port,
+        listen,
+        trusted_proxies: trusted_proxies(reader),
+        routes,
+        proxies,
+        environment,
+    }
 }
 
 fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {
     let mut networks = Vec::new();
     for given in reader.given.list("ingress-trusted-proxies") {
-        match given.parse().or_else(|_| given.parse::<IpAddr>().map(IpNet::from)) {
+        match given
+            .parse()
+            .or_else(|_| given.parse::<IpAddr>().map(IpNet::from))
+        {
             Ok(network) => networks.push(network),
-            Err(_) => reader.mistakes.add(format!("--ingress-trusted-proxies {given}"), "write 10.0.0.7 or 10.0.0.0/8"),
+            Err(_) => reader.mistakes.add(
+                format!("--ingress-trusted-proxies {given}"),
+                "write 10.0.0.7 or 10.0.0.0/8",
+            ),
         }
     }
     networks
@@ -57,13 +79,19 @@ fn ingress_ports(reader: &mut FlagReader<'_>) -> [Option<PortChoice>; 2] {
     let mut ports = [None; 2];
     let given = reader.given.list("ingress-port");
     if given.len() > ports.len() {
-        reader.bad("ingress-port", "give one port, or two: the second one is for TLS");
+        reader.bad(
+            "ingress-port",
+            "give one port, or two: the second one is for TLS",
+        );
     }
     for (slot, port) in ports.iter_mut().zip(given) {
         match port.parse::<u16>() {
             Ok(0) => *slot = Some(PortChoice::preferred(0)),
             Ok(number) => *slot = Some(PortChoice::fixed(number)),
-            Err(_) => reader.bad("ingress-port", "not a port: give a number from 1 to 65535, or 0 for any free one"),
+            Err(_) => reader.bad(
+                "ingress-port",
+                "not a port: give a number from 1 to 65535, or 0 for any free one",
+            ),
         }
     }
     ports

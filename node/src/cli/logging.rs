@@ -1,9 +1,10 @@
 //! The destination and format of log lines.
 //!
-//! The process has one subscriber, which is set at the start. `CALLBOARD_LOG` takes a filter such as
-//! `info,callboard_raft=debug` and replaces `--log-level`. Lines go to stderr, so that stdout has only the app's
-//! output. Under Dapr's names they go to stdout, where scripts for Dapr read them. If a line cannot be written, for
-//! example because a pipe was closed, it is dropped and the node continues.
+//! The process has one subscriber, which is set at the start. `CALLBOARD_LOG` takes a filter such
+//! as `info,callboard_raft=debug` and replaces `--log-level`. Lines go to stderr, so that stdout
+//! has only the app's output. Under Dapr's names they go to stdout, where scripts for Dapr read
+//! them. If a line cannot be written, for example because a pipe was closed, it is dropped and the
+//! node continues.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -65,8 +66,9 @@ pub enum LogOutput {
 
 impl LogSettings {
     fn filter(&self) -> Result<EnvFilter, String> {
-        // openraft logs every election step at info level, and requests to a former leader or an ended group as errors.
-        // The raft crate logs the important events itself. Users can name the libraries to see their lines.
+        // openraft logs every election step at info level, and requests to a former leader or an
+        // ended group as errors. The raft crate logs the important events itself. Users can name
+        // the libraries to see their lines.
         const QUIET: &str = "openraft=error,openraft::raft=off,chitchat=error,h2=error,hyper=error";
         let directives = match (&self.filter, self.level) {
             (Some(filter), _) => filter.as_str(),
@@ -87,15 +89,19 @@ impl LogSettings {
         })
     }
 
-    /// Writes the error that ends the node: as a line of the log if that is JSON, otherwise as a text for people. No
-    /// filter hides it, and [`init`] need not have been called.
+    /// Writes the error that ends the node: as a line of the log if that is JSON, otherwise as a
+    /// text for people. No filter hides it, and [`init`] need not have been called.
     pub fn write_fatal(&self, text: &str) -> io::Result<()> {
         match self.format {
             LogFormat::Json => {
                 let line = DaprLines::of(&self.app_id, DaprLineForm::Json).fatal(text);
-                let writer = self.writer().unwrap_or_else(|_| BoxMakeWriter::new(std::io::stderr));
+                let writer = self
+                    .writer()
+                    .unwrap_or_else(|_| BoxMakeWriter::new(std::io::stderr));
                 // In one piece, as `MarkedWriter` needs it.
-                writer.make_writer().write_all(format!("{line}\n").as_bytes())
+                writer
+                    .make_writer()
+                    .write_all(format!("{line}\n").as_bytes())
             }
             LogFormat::Text | LogFormat::Logfmt => writeln!(std::io::stderr(), "callboard: {text}"),
         }
@@ -109,16 +115,22 @@ impl LogSettings {
 /// If `CALLBOARD_LOG` is not a filter, or the log file cannot be written.
 pub fn init(settings: &LogSettings) -> Result<(), String> {
     let writer = settings.writer()?;
-    // With internal errors on, the subscriber would print that a line could not be written. That print can fail, too,
-    // and would then panic.
-    let builder =
-        tracing_subscriber::fmt().with_env_filter(settings.filter()?).with_writer(writer).log_internal_errors(false);
+    // With internal errors on, the subscriber would print that a line could not be written. That
+    // print can fail, too, and would then panic.
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(settings.filter()?)
+        .with_writer(writer)
+        .log_internal_errors(false);
     let on_terminal = settings.shared.is_none() && is_terminal(settings.output);
     let lines = |form| DaprLines::of(&settings.app_id, form);
     let result = match settings.format {
         LogFormat::Json => builder.event_format(lines(DaprLineForm::Json)).try_init(),
-        LogFormat::Logfmt if !on_terminal => builder.event_format(lines(DaprLineForm::Logfmt)).try_init(),
-        LogFormat::Text | LogFormat::Logfmt => builder.with_target(false).with_ansi(on_terminal).try_init(),
+        LogFormat::Logfmt if !on_terminal => {
+            builder.event_format(lines(DaprLineForm::Logfmt)).try_init()
+        }
+        LogFormat::Text | LogFormat::Logfmt => {
+            builder.with_target(false).with_ansi(on_terminal).try_init()
+        }
     };
     // Only tests call this twice in one process. The first subscriber is good enough for them.
     drop(result);
@@ -127,10 +139,16 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
 
 impl LogLabel {
     fn writer(&self) -> Result<BoxMakeWriter, String> {
-        let level = if self.is_shown { tracing::Level::TRACE } else { tracing::Level::WARN };
+        let level = if self.is_shown {
+            tracing::Level::TRACE
+        } else {
+            tracing::Level::WARN
+        };
         let mark: Arc<str> = self.mark.as_str().into();
         let console = (move || MarkedWriter(mark.clone())).with_max_level(level);
-        let Some(path) = &self.file else { return Ok(BoxMakeWriter::new(console)) };
+        let Some(path) = &self.file else {
+            return Ok(BoxMakeWriter::new(console));
+        };
         let file = File::options().create(true).append(true).open(path);
         let file = file.map_err(|why| format!("cannot write the log {}: {why}", path.display()))?;
         Ok(BoxMakeWriter::new(Arc::new(file).and(console)))
@@ -142,7 +160,9 @@ struct MarkedWriter(Arc<str>);
 
 impl Write for MarkedWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().lock().write_all(&[self.0.as_bytes(), line].concat())?;
+        io::stderr()
+            .lock()
+            .write_all(&[self.0.as_bytes(), line].concat())?;
         Ok(line.len())
     }
 

@@ -1,8 +1,9 @@
 //! The log files of the apps that `run -f` starts, and of their nodes.
 //!
-//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's folder, with new files for each start. The
-//! console shows the output of the apps, with the app's name before each line. From the nodes it shows only warnings
-//! and errors, because other lines of several nodes would hide the output of the apps.
+//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's folder, with new files
+//! for each start. The console shows the output of the apps, with the app's name before each line.
+//! From the nodes it shows only warnings and errors, because other lines of several nodes would
+//! hide the output of the apps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,11 +44,16 @@ pub struct LogPlan {
 
 /// Creates the log folder and makes `launch` write there. `now` is in seconds since 1970.
 pub fn direct(launch: &mut NodeLaunch, now: u64) {
-    let Some(plan) = launch.logs.clone() else { return };
+    let Some(plan) = launch.logs.clone() else {
+        return;
+    };
     let app_id = launch.config.app_id.clone();
     let is_made = fs::create_dir_all(&plan.folder);
     if let Err(why) = &is_made {
-        launch.notices.push(format!("no log files are written: {}: {why}", plan.folder.display()));
+        launch.notices.push(format!(
+            "no log files are written: {}: {why}",
+            plan.folder.display()
+        ));
     }
     let file = |wanted: LogDestination, kind: &str| {
         let is_kept = wanted != LogDestination::Console && is_made.is_ok();
@@ -56,18 +62,31 @@ pub fn direct(launch: &mut NodeLaunch, now: u64) {
     if let Some(child) = &mut launch.child {
         let file = file(plan.app, "app");
         let is_shown = plan.app != LogDestination::File || file.is_none();
-        child.output =
-            AppOutput::Lines(LineOutput { prefix: is_shown.then(|| format!("== APP - {app_id} == ")), file });
+        child.output = AppOutput::Lines(LineOutput {
+            prefix: is_shown.then(|| format!("== APP - {app_id} == ")),
+            file,
+        });
     }
     let file = file(plan.node, "daprd");
     let is_shown = plan.node != LogDestination::File || file.is_none();
-    launch.log.shared = Some(LogLabel { mark: format!("== DAPR - {app_id} == "), is_shown, file });
+    launch.log.shared = Some(LogLabel {
+        mark: format!("== DAPR - {app_id} == "),
+        is_shown,
+        file,
+    });
 }
 
 /// A name such as `shop_app_20261224183000.log`, as Dapr's launcher uses.
 fn path(folder: &Path, app_id: &str, kind: &str, now: u64) -> PathBuf {
-    let at = i64::try_from(now).ok().and_then(|now| chrono::DateTime::from_timestamp(now, 0)).unwrap_or_default();
-    folder.join(format!("{}_{kind}_{}.log", path_safe(app_id), at.format("%Y%m%d%H%M%S")))
+    let at = i64::try_from(now)
+        .ok()
+        .and_then(|now| chrono::DateTime::from_timestamp(now, 0))
+        .unwrap_or_default();
+    folder.join(format!(
+        "{}_{kind}_{}.log",
+        path_safe(app_id),
+        at.format("%Y%m%d%H%M%S")
+    ))
 }
 
 #[cfg(test)]
@@ -82,12 +101,20 @@ mod tests {
 
     fn launch(folder: &Path, flags: &[(&'static str, &str)]) -> NodeLaunch {
         let mut given = GivenFlags::default();
-        for (flag, value) in [("app-id", "shop"), ("log-folder", folder.to_str().unwrap())].iter().chain(flags) {
+        for (flag, value) in [("app-id", "shop"), ("log-folder", folder.to_str().unwrap())]
+            .iter()
+            .chain(flags)
+        {
             given.set(flag, *value);
         }
         let command = AppCommand::of(["true".into()], AppOutput::Inherited);
-        let mut launch =
-            resolve::resolve(given, &ProcessEnv::from([("HOME", "/h")]), ProgramName::Callboard, command).unwrap();
+        let mut launch = resolve::resolve(
+            given,
+            &ProcessEnv::from([("HOME", "/h")]),
+            ProgramName::Callboard,
+            command,
+        )
+        .unwrap();
         direct(&mut launch, 1_798_137_000);
         launch
     }
@@ -106,10 +133,22 @@ mod tests {
         let usual = launch(&folder, &[]);
         assert!(folder.is_dir());
         let file = |kind: &str| folder.join(format!("shop_{kind}_20261224183000.log"));
-        assert_eq!(lines(&usual), (Some("== APP - shop == "), Some(&*file("app"))));
+        assert_eq!(
+            lines(&usual),
+            (Some("== APP - shop == "), Some(&*file("app")))
+        );
         let shared = usual.log.shared.as_ref().unwrap();
-        assert_eq!((shared.is_shown, shared.file.as_deref()), (false, Some(&*file("daprd"))));
-        let other = launch(&folder, &[("app-log-destination", "file"), ("daprd-log-destination", "console")]);
+        assert_eq!(
+            (shared.is_shown, shared.file.as_deref()),
+            (false, Some(&*file("daprd")))
+        );
+        let other = launch(
+            &folder,
+            &[
+                ("app-log-destination", "file"),
+                ("daprd-log-destination", "console"),
+            ],
+        );
         assert_eq!(lines(&other), (None, Some(&*file("app"))));
         let shared = other.log.shared.as_ref().unwrap();
         assert_eq!((shared.is_shown, shared.file.as_deref()), (true, None));
@@ -118,8 +157,14 @@ mod tests {
     #[test]
     fn without_a_log_folder_all_lines_go_to_the_console() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let launch = launch(&file.path().join("logs"), &[("app-log-destination", "file")]);
+        let launch = launch(
+            &file.path().join("logs"),
+            &[("app-log-destination", "file")],
+        );
         assert_eq!(lines(&launch), (Some("== APP - shop == "), None));
-        assert!(launch.log.shared.as_ref().unwrap().is_shown && launch.notices.len() == 1, "{launch:?}");
+        assert!(
+            launch.log.shared.as_ref().unwrap().is_shown && launch.notices.len() == 1,
+            "{launch:?}"
+        );
     }
 }

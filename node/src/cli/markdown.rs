@@ -1,7 +1,8 @@
 //! Turns a help page into text for a terminal or a pipe. Pure.
 //!
-//! Paragraphs and tables are fitted to the width. Code is never broken, so a user can copy it. A link to another page
-//! becomes the command that prints it. Without styles, headings are underlined and code in a sentence keeps its quotes.
+//! Paragraphs and tables are fitted to the width. Code is never broken, so a user can copy it. A
+//! link to another page becomes the command that prints it. Without styles, headings are underlined
+//! and code in a sentence keeps its quotes.
 
 use callboard_commands::terminal::TerminalScreen;
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
@@ -73,7 +74,9 @@ impl MarkdownWriter {
         match event {
             Event::Start(tag) => self.open(tag),
             Event::End(tag) => self.close(tag),
-            Event::Text(text) | Event::Html(text) | Event::InlineHtml(text) => self.text.extend(styled(&text, style)),
+            Event::Text(text) | Event::Html(text) | Event::InlineHtml(text) => {
+                self.text.extend(styled(&text, style))
+            }
             Event::Code(code) => self.code(&code),
             Event::SoftBreak => self.text.push((' ', TextStyle::Plain)),
             Event::HardBreak => self.paragraph(),
@@ -100,7 +103,9 @@ impl MarkdownWriter {
                 };
                 self.indents.push(self.mark.len());
             }
-            Tag::Link { dest_url, .. } => self.link = Some((dest_url.into_string(), self.text.len())),
+            Tag::Link { dest_url, .. } => {
+                self.link = Some((dest_url.into_string(), self.text.len()))
+            }
             Tag::TableHead => {
                 self.styles.push(TextStyle::Bold);
                 self.rows.push(Vec::new());
@@ -145,17 +150,29 @@ impl MarkdownWriter {
 
     fn code(&mut self, code: &str) {
         let quote = if self.has_styles { "" } else { "`" };
-        self.text.extend(styled(&format!("{quote}{code}{quote}"), TextStyle::Code));
+        self.text
+            .extend(styled(&format!("{quote}{code}{quote}"), TextStyle::Code));
     }
 
     fn end_link(&mut self) {
-        let Some((target, start)) = self.link.take() else { return };
+        let Some((target, start)) = self.link.take() else {
+            return;
+        };
         let file = target.split('#').next().unwrap_or_default();
         if target.contains("://") {
-            self.text.extend(styled(&format!(" ({target})"), TextStyle::Plain));
-        } else if let Some(topic) = file.strip_suffix(".md").filter(|topic| !topic.contains('/')) {
+            self.text
+                .extend(styled(&format!(" ({target})"), TextStyle::Plain));
+        } else if let Some(topic) = file
+            .strip_suffix(".md")
+            .filter(|topic| !topic.contains('/'))
+        {
             let command = format!("callboard help {topic}");
-            let said: String = self.text.iter().skip(start).map(|(letter, _)| *letter).collect();
+            let said: String = self
+                .text
+                .iter()
+                .skip(start)
+                .map(|(letter, _)| *letter)
+                .collect();
             if said.replace(' ', "-").eq_ignore_ascii_case(topic) {
                 self.text.truncate(start);
                 self.code(&command);
@@ -186,7 +203,10 @@ impl MarkdownWriter {
     }
 
     fn code_block(&mut self) {
-        let code: String = std::mem::take(&mut self.text).into_iter().map(|(letter, _)| letter).collect();
+        let code: String = std::mem::take(&mut self.text)
+            .into_iter()
+            .map(|(letter, _)| letter)
+            .collect();
         for line in code.lines() {
             self.line(&styled(&format!("    {line}"), TextStyle::Code));
         }
@@ -195,11 +215,16 @@ impl MarkdownWriter {
 
     fn table(&mut self) {
         let rows = std::mem::take(&mut self.rows);
-        let Some((titles, body)) = rows.split_first() else { return };
+        let Some((titles, body)) = rows.split_first() else {
+            return;
+        };
         match column_widths(&rows, self.room()) {
             Some(widths) => {
                 self.row(titles, &widths);
-                let rules: Vec<_> = widths.iter().map(|width| vec![('-', TextStyle::Plain); *width]).collect();
+                let rules: Vec<_> = widths
+                    .iter()
+                    .map(|width| vec![('-', TextStyle::Plain); *width])
+                    .collect();
                 self.row(&rules, &widths);
                 body.iter().for_each(|row| self.row(row, &widths));
             }
@@ -209,7 +234,11 @@ impl MarkdownWriter {
     }
 
     fn row(&mut self, cells: &[StyledText], widths: &[usize]) {
-        let cells: Vec<_> = cells.iter().zip(widths).map(|(cell, width)| wrap(cell, *width)).collect();
+        let cells: Vec<_> = cells
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| wrap(cell, *width))
+            .collect();
         for at in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             let mut line = StyledText::new();
             for (cell, width) in cells.iter().zip(widths) {
@@ -221,12 +250,18 @@ impl MarkdownWriter {
         }
     }
 
-    /// A row of a table that is too wide: its first cell, and below it each other cell with its title.
+    /// A row of a table that is too wide: its first cell, and below it each other cell with its
+    /// title.
     fn record(&mut self, titles: &[StyledText], cells: &[StyledText]) {
         self.text = cells.first().cloned().unwrap_or_default();
         self.paragraph();
         self.indents.push(GAP.len());
-        for (title, cell) in titles.iter().zip(cells).skip(1).filter(|(_, cell)| !cell.is_empty()) {
+        for (title, cell) in titles
+            .iter()
+            .zip(cells)
+            .skip(1)
+            .filter(|(_, cell)| !cell.is_empty())
+        {
             let colon = styled(if title.is_empty() { "" } else { ": " }, TextStyle::Plain);
             self.text = [title.as_slice(), colon.as_slice(), cell.as_slice()].concat();
             self.paragraph();
@@ -240,8 +275,14 @@ impl MarkdownWriter {
     }
 
     fn line(&mut self, text: &[(char, TextStyle)]) {
-        let (mark, indent) = (std::mem::take(&mut self.mark), self.indents.iter().sum::<usize>());
-        let end = text.iter().rposition(|(letter, _)| *letter != ' ').map_or(0, |last| last + 1);
+        let (mark, indent) = (
+            std::mem::take(&mut self.mark),
+            self.indents.iter().sum::<usize>(),
+        );
+        let end = text
+            .iter()
+            .rposition(|(letter, _)| *letter != ' ')
+            .map_or(0, |last| last + 1);
         let (mut line, mut current) = (format!("{mark:>indent$}"), TextStyle::Plain);
         for (letter, style) in &text[..end] {
             if self.has_styles && *style != current {
@@ -269,7 +310,8 @@ fn styled(text: &str, style: TextStyle) -> StyledText {
 
 /// The parts between which a line may end.
 fn words(text: &[(char, TextStyle)]) -> impl Iterator<Item = &[(char, TextStyle)]> {
-    text.split(|(letter, style)| letter.is_whitespace() && *style != TextStyle::Code).filter(|word| !word.is_empty())
+    text.split(|(letter, style)| letter.is_whitespace() && *style != TextStyle::Code)
+        .filter(|word| !word.is_empty())
 }
 
 /// Fills lines with words. A word that is longer than a line gets a line of its own.
@@ -279,7 +321,10 @@ fn wrap(text: &[(char, TextStyle)], width: usize) -> Vec<StyledText> {
         match lines.last_mut() {
             Some(line) if line.len() + word.len() < width => {
                 let before = line.last().map(|(_, style)| *style);
-                let shared = word.first().map(|(_, style)| *style).filter(|style| Some(*style) == before);
+                let shared = word
+                    .first()
+                    .map(|(_, style)| *style)
+                    .filter(|style| Some(*style) == before);
                 line.push((' ', shared.unwrap_or_default()));
                 line.extend_from_slice(word);
             }
@@ -289,16 +334,30 @@ fn wrap(text: &[(char, TextStyle)], width: usize) -> Vec<StyledText> {
     lines
 }
 
-/// Narrows the widest columns until the table fits. `None`: not even the longest words fit side by side.
+/// Narrows the widest columns until the table fits. `None`: not even the longest words fit side by
+/// side.
 fn column_widths(rows: &[Vec<StyledText>], room: usize) -> Option<Vec<usize>> {
     let columns = 0..rows.first()?.len();
     let cells = |column: usize| rows.iter().filter_map(move |row| row.get(column));
-    let longest_word = |column: usize| cells(column).flat_map(|cell| words(cell)).map(<[_]>::len).max().unwrap_or(0);
+    let longest_word = |column: usize| {
+        cells(column)
+            .flat_map(|cell| words(cell))
+            .map(<[_]>::len)
+            .max()
+            .unwrap_or(0)
+    };
     let least: Vec<usize> = columns.clone().map(longest_word).collect();
-    let mut widths: Vec<usize> = columns.map(|column| cells(column).map(Vec::len).max().unwrap_or(0)).collect();
+    let mut widths: Vec<usize> = columns
+        .map(|column| cells(column).map(Vec::len).max().unwrap_or(0))
+        .collect();
     while widths.iter().map(|width| width + GAP.len()).sum::<usize>() > room + GAP.len() {
-        let can_shrink = widths.iter_mut().zip(&least).filter(|(width, least)| **width > **least);
-        *can_shrink.map(|(width, _)| width).max_by_key(|width| **width)? -= 1;
+        let can_shrink = widths
+            .iter_mut()
+            .zip(&least)
+            .filter(|(width, least)| **width > **least);
+        *can_shrink
+            .map(|(width, _)| width)
+            .max_by_key(|width| **width)? -= 1;
     }
     Some(widths)
 }
@@ -308,18 +367,40 @@ mod tests {
     use super::*;
 
     fn plain(page: &str, columns: usize) -> String {
-        render(page, Some(TerminalScreen { columns, rows: 24, has_styles: false }))
+        render(
+            page,
+            Some(TerminalScreen {
+                columns,
+                rows: 24,
+                has_styles: false,
+            }),
+        )
     }
 
     #[test]
     fn each_element_becomes_plain_text() {
         for (page, text) in [
-            ("# Data\n\n## Why?\n\nIt is **so**.", "Data\n====\n\nWhy?\n----\n\nIt is so.\n"),
-            ("one two\nthree four five six", "one two three four\nfive six\n"),
-            ("run then `callboard top` now", "run then\n`callboard top` now\n"),
-            ("- one two three four five\n- six\n\nend", "- one two three four\n  five\n- six\n\nend\n"),
+            (
+                "# Data\n\n## Why?\n\nIt is **so**.",
+                "Data\n====\n\nWhy?\n----\n\nIt is so.\n",
+            ),
+            (
+                "one two\nthree four five six",
+                "one two three four\nfive six\n",
+            ),
+            (
+                "run then `callboard top` now",
+                "run then\n`callboard top` now\n",
+            ),
+            (
+                "- one two three four five\n- six\n\nend",
+                "- one two three four\n  five\n- six\n\nend\n",
+            ),
             ("1. a\n   - b\n2. c", "1. a\n   - b\n2. c\n"),
-            ("```sh\ncallboard status --wait\n\n  x\n```\nend", "    callboard status --wait\n\n      x\n\nend\n"),
+            (
+                "```sh\ncallboard status --wait\n\n  x\n```\nend",
+                "    callboard status --wait\n\n      x\n\nend\n",
+            ),
             ("in <name> of", "in <name> of\n"),
         ] {
             assert_eq!(plain(page, 20), text, "{page}");
@@ -329,8 +410,14 @@ mod tests {
     #[test]
     fn a_link_to_a_page_becomes_its_command() {
         for (page, text) in [
-            ("See [state stores](state-stores.md).", "See `callboard help state-stores`.\n"),
-            ("a [token](security.md#who) here", "a token (`callboard help security`) here\n"),
+            (
+                "See [state stores](state-stores.md).",
+                "See `callboard help state-stores`.\n",
+            ),
+            (
+                "a [token](security.md#who) here",
+                "a token (`callboard help security`) here\n",
+            ),
             ("see [below](#why)", "see below\n"),
             ("[Dapr](https://dapr.io)", "Dapr (https://dapr.io)\n"),
         ] {
@@ -341,15 +428,28 @@ mod tests {
     #[test]
     fn a_table_is_fitted_to_the_width() {
         let page = "| flag | use |\n|---|---|\n| `--ab` | one two three |\n";
-        assert_eq!(plain(page, 40), "flag    use\n------  -------------\n`--ab`  one two three\n");
-        assert_eq!(plain(page, 15), "flag    use\n------  -------\n`--ab`  one two\n        three\n");
+        assert_eq!(
+            plain(page, 40),
+            "flag    use\n------  -------------\n`--ab`  one two three\n"
+        );
+        assert_eq!(
+            plain(page, 15),
+            "flag    use\n------  -------\n`--ab`  one two\n        three\n"
+        );
         assert_eq!(plain(page, 12), "`--ab`\n  use: one\n  two three\n");
     }
 
     #[test]
     fn a_terminal_gets_styles_that_end_with_their_line() {
-        let screen = TerminalScreen { columns: 80, rows: 24, has_styles: true };
+        let screen = TerminalScreen {
+            columns: 80,
+            rows: 24,
+            has_styles: true,
+        };
         let text = render("## Why not\n\nuse `a b`", Some(screen));
-        assert_eq!(text, "\x1b[0;1mWhy not\x1b[0m\n\nuse \x1b[0;36ma b\x1b[0m\n");
+        assert_eq!(
+            text,
+            "\x1b[0;1mWhy not\x1b[0m\n\nuse \x1b[0;36ma b\x1b[0m\n"
+        );
     }
 }

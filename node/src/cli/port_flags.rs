@@ -1,6 +1,8 @@
 //! The flags of ports.
 
-use callboard_config::{AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig};
+use callboard_config::{
+    AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig,
+};
 use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::FlagReader;
@@ -12,18 +14,24 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
     let default = PortConfig::default();
     let usual = |port: PortChoice| match reader.program {
         ProgramName::Callboard => port,
-        // Dapr's launcher takes any free port if none is given, because scripts start several apps in a row.
+        // Dapr's launcher takes any free port if none is given, because scripts start several apps
+        // in a row.
         ProgramName::Dapr => PortChoice::preferred(0),
         ProgramName::Daprd => PortChoice::fixed(port.number),
     };
-    let (http, grpc, metrics) = (usual(default.http), usual(default.grpc), default.metrics.map(usual));
+    let (http, grpc, metrics) = (
+        usual(default.http),
+        usual(default.grpc),
+        default.metrics.map(usual),
+    );
     let peer = match reader.program {
         ProgramName::Callboard | ProgramName::Dapr => usual(default.peer),
         ProgramName::Daprd => PortChoice::preferred(daprd_peer_port(app_id)),
     };
     let metrics_port = reader.port("metrics-port").or(metrics);
     let console = match reader.program {
-        // The rights of their files guard Unix sockets. A port would open the cluster API to all users of the machine.
+        // The rights of their files guard Unix sockets. A port would open the cluster API to all
+        // users of the machine.
         _ if http_config.unix_dir.is_some() => None,
         ProgramName::Callboard => default.console,
         // Dapr has no such port, so an app that was written for it may use any number.
@@ -34,8 +42,16 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         http: reader.port("dapr-http-port").unwrap_or(http),
         grpc: reader.port("dapr-grpc-port").unwrap_or(grpc),
         peer: reader.port("dapr-internal-grpc-port").unwrap_or(peer),
-        metrics: if reader.switch("enable-metrics", true) { metrics_port } else { None },
-        console: if reader.switch("enable-console", true) { console } else { None },
+        metrics: if reader.switch("enable-metrics", true) {
+            metrics_port
+        } else {
+            None
+        },
+        console: if reader.switch("enable-console", true) {
+            console
+        } else {
+            None
+        },
     }
 }
 
@@ -49,7 +65,10 @@ pub fn check_conflicts(
     app: Option<&AppConfig>,
 ) {
     let mut taken: Vec<(&str, u16)> = Vec::new();
-    let public = http.public.first().map(|addr| PortChoice::fixed(addr.port()));
+    let public = http
+        .public
+        .first()
+        .map(|addr| PortChoice::fixed(addr.port()));
     let all = [
         ("dapr-http-port", Some(ports.http)),
         ("dapr-grpc-port", Some(ports.grpc)),
@@ -66,7 +85,13 @@ pub fn check_conflicts(
         ("ingress-port", ingress.tls_port),
     ];
     for (flag, port) in all {
-        let Some(PortChoice { number, explicit: true }) = port else { continue };
+        let Some(PortChoice {
+            number,
+            explicit: true,
+        }) = port
+        else {
+            continue;
+        };
         if app.is_some_and(|app| app.port == number) {
             reader.mistakes.add(
                 format!("--app-port {number}"),
@@ -74,15 +99,21 @@ pub fn check_conflicts(
             );
         }
         if let Some((other, _)) = taken.iter().find(|(_, taken)| *taken == number) {
-            reader.mistakes.add(format!("--{flag} {number}"), format!("the same as --{other}; give another port"));
+            reader.mistakes.add(
+                format!("--{flag} {number}"),
+                format!("the same as --{other}; give another port"),
+            );
         }
         taken.push((flag, number));
     }
 }
 
-/// A port that only depends on the app id and not on other processes. The hash is FNV-1a with 32 bits.
+/// A port that only depends on the app id and not on other processes. The hash is FNV-1a with 32
+/// bits.
 fn daprd_peer_port(app_id: &str) -> u16 {
-    let hash = app_id.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let hash = app_id.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    });
     let span = u32::from(DAPRD_PEER_PORTS.end - DAPRD_PEER_PORTS.start);
     DAPRD_PEER_PORTS.start + u16::try_from(hash % span).unwrap_or(0)
 }

@@ -23,11 +23,17 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
         match port.parse::<u16>() {
             Ok(0) => ports.push(PortChoice::preferred(0)),
             Ok(number) => ports.push(PortChoice::fixed(number)),
-            Err(_) => reader.bad("registry-port", "not a port: give a number from 1 to 65535, or 0 for any free one"),
+            Err(_) => reader.bad(
+                "registry-port",
+                "not a port: give a number from 1 to 65535, or 0 for any free one",
+            ),
         }
     }
     if ports.len() > MAX_PORTS {
-        reader.bad("registry-port", "give one port, or two: the second one is for configuration");
+        reader.bad(
+            "registry-port",
+            "give one port, or two: the second one is for configuration",
+        );
     }
     let nacos_ports = nacos_ports(reader);
     let has_ports = !ports.is_empty() || nacos_ports.is_some();
@@ -35,20 +41,26 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
     let tls = reader.certificate("registry-tls-cert", "registry-tls-key");
     let contract = reader.given.text("app-contract").map(PathBuf::from);
     if tls.is_some() && !has_ports {
-        reader
-            .mistakes
-            .add("--registry-tls-cert", "needs --registry-port, too: the port of the HTTP API has --api-tls-cert");
+        reader.mistakes.add(
+            "--registry-tls-cert",
+            "needs --registry-port, too: the port of the HTTP API has --api-tls-cert",
+        );
     } else if reader.given.is_blank("registry-tls-cert") && has_ports {
         reader.blank("registry-tls-cert");
     }
     if let Some(missing) = contract.as_ref().filter(|file| !file.is_file()) {
-        reader.mistakes.add(format!("--app-contract {}", missing.display()), "there is no such file");
+        reader.mistakes.add(
+            format!("--app-contract {}", missing.display()),
+            "there is no such file",
+        );
     }
     RegistryConfig {
         ports,
         nacos_ports,
         engine_ports: engine_ports(reader),
-        listen: reader.addresses("registry-listen-addresses").unwrap_or_default(),
+        listen: reader
+            .addresses("registry-listen-addresses")
+            .unwrap_or_default(),
         tls,
         contract,
         app_metadata: properties(reader, "app-metadata"),
@@ -61,27 +73,43 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
         calls_instances: reader.switch("registry-call-instances", true),
         is_configuration_open: reader.switch("registry-open-configuration", false),
         methods_double_encoded: reader.switch("registry-double-encoding", false),
-        shared_services: reader.given.list("registry-shared-services").into_iter().collect(),
+        shared_services: reader
+            .given
+            .list("registry-shared-services")
+            .into_iter()
+            .collect(),
         instance_properties: properties(reader, "registry-instance-properties"),
     }
 }
 
 fn engine_ports(reader: &mut FlagReader<'_>) -> Option<RangeInclusive<u16>> {
     let ends = reader.given.text("registry-engine-ports")?.split_once('-');
-    let ports = ends.and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
+    let ports =
+        ends.and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse().ok()?));
     let ports = ports.filter(|ports| !ports.is_empty() && !ports.contains(&0));
     if ports.is_none() {
-        reader.bad("registry-engine-ports", "write the first and the last port, such as 30200-30399");
+        reader.bad(
+            "registry-engine-ports",
+            "write the first and the last port, such as 30200-30399",
+        );
     }
     ports
 }
 
 fn nacos_ports(reader: &mut FlagReader<'_>) -> Option<[PortChoice; 2]> {
     let given = reader.given.list("nacos-port");
-    let http = given.first()?.parse::<u16>().ok().filter(|port| *port > 0 && given.len() == 1);
-    let ports = http.and_then(|http| Some([http, http.checked_add(NACOS_GRPC_OFFSET)?].map(PortChoice::fixed)));
+    let http = given
+        .first()?
+        .parse::<u16>()
+        .ok()
+        .filter(|port| *port > 0 && given.len() == 1);
+    let ports = http
+        .and_then(|http| Some([http, http.checked_add(NACOS_GRPC_OFFSET)?].map(PortChoice::fixed)));
     if ports.is_none() {
-        reader.bad("nacos-port", "give one number from 1 to 64535: clients also use the port that is 1000 higher");
+        reader.bad(
+            "nacos-port",
+            "give one number from 1 to 64535: clients also use the port that is 1000 higher",
+        );
     }
     ports
 }
@@ -102,13 +130,19 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
             "configuration-values" => &mut quotas.key_values,
             "idle-versions" => &mut quotas.idle_versions,
             _ => {
-                reader.mistakes.add(format!("--registry-quota {given}"), "write for example services=1000");
+                reader.mistakes.add(
+                    format!("--registry-quota {given}"),
+                    "write for example services=1000",
+                );
                 continue;
             }
         };
         match limit.parse() {
             Ok(limit) => *quota = limit,
-            Err(_) => reader.mistakes.add(format!("--registry-quota {given}"), "write a number behind the ="),
+            Err(_) => reader.mistakes.add(
+                format!("--registry-quota {given}"),
+                "write a number behind the =",
+            ),
         }
     }
     quotas
@@ -122,7 +156,9 @@ fn properties(reader: &mut FlagReader<'_>, flag: &'static str) -> BTreeMap<Strin
                 properties.insert(name.to_owned(), value.to_owned());
             }
             Some(_) | None => {
-                reader.mistakes.add(format!("--{flag} {given}"), "write NAME=VALUE");
+                reader
+                    .mistakes
+                    .add(format!("--{flag} {given}"), "write NAME=VALUE");
             }
         }
     }
@@ -130,17 +166,27 @@ fn properties(reader: &mut FlagReader<'_>, flag: &'static str) -> BTreeMap<Strin
 }
 
 fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
-    let Some(text) = reader.given.text("registry-scope") else { return RegistryScope::default() };
+    let Some(text) = reader.given.text("registry-scope") else {
+        return RegistryScope::default();
+    };
     let parts: Vec<String> = text.split('/').map(str::to_owned).collect();
     match <[String; 4]>::try_from(parts) {
         Ok([domain, project, application, environment])
-            if ![&domain, &project, &application].iter().any(|part| part.is_empty())
+            if ![&domain, &project, &application]
+                .iter()
+                .any(|part| part.is_empty())
                 && validate::environment(&environment).is_ok() =>
         {
-            RegistryScope { domain, project, application, environment }
+            RegistryScope {
+                domain,
+                project,
+                application,
+                environment,
+            }
         }
         Ok(_) | Err(_) => {
-            let form = "write domain/project/application/environment; the last is empty, development, testing, acceptance or production";
+            let form = "write domain/project/application/environment; the last is empty, \
+                        development, testing, acceptance or production";
             reader.bad("registry-scope", form);
             RegistryScope::default()
         }
@@ -151,7 +197,9 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
     if !reader.given.has("registry-accounts") {
         if reader.given.has("registry-root-password") {
             let why = "CALLBOARD_REGISTRY_ROOT_PASSWORD has no effect without --registry-accounts";
-            reader.notices.push(format!("{why}: the registry is open, unless the cluster has accounts already"));
+            reader.notices.push(format!(
+                "{why}: the registry is open, unless the cluster has accounts already"
+            ));
         }
         return AccountsConfig::AsBefore;
     }
@@ -161,14 +209,19 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
     match reader.given.text("registry-root-password") {
         Some(password) => {
             if check_new(ROOT, password).is_err() {
-                let problem =
-                    "too weak: 8 to 32 characters, among them a capital, a small letter, a digit and another sign";
-                reader.mistakes.add("CALLBOARD_REGISTRY_ROOT_PASSWORD", problem);
+                let problem = "too weak: 8 to 32 characters, among them a capital, a small \
+                     letter, a digit and another sign";
+                reader
+                    .mistakes
+                    .add("CALLBOARD_REGISTRY_ROOT_PASSWORD", problem);
             }
-            AccountsConfig::On { root_password: password.to_owned() }
+            AccountsConfig::On {
+                root_password: password.to_owned(),
+            }
         }
         None => {
-            let problem = "give the password of the account root in CALLBOARD_REGISTRY_ROOT_PASSWORD";
+            let problem =
+                "give the password of the account root in CALLBOARD_REGISTRY_ROOT_PASSWORD";
             reader.mistakes.add("--registry-accounts", problem);
             AccountsConfig::AsBefore
         }

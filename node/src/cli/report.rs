@@ -10,7 +10,8 @@ use super::usage_errors::UsageErrors;
 /// Exit code for a wrong command line.
 pub const EXIT_USAGE: u8 = 2;
 
-/// Prints an error and returns the exit code. `log`: the error ends a node, whose log may have lines for programs.
+/// Prints an error and returns the exit code. `log`: the error ends a node, whose log may have
+/// lines for programs.
 pub fn report(error: &anyhow::Error, log: Option<&LogSettings>) -> u8 {
     let text = describe_error(error);
     // If the output is closed, the exit code still shows the failure.
@@ -18,5 +19,9 @@ pub fn report(error: &anyhow::Error, log: Option<&LogSettings>) -> u8 {
         Some(log) => log.write_fatal(&text),
         None => writeln!(std::io::stderr(), "callboard: {text}"),
     };
-    if error.is::<UsageErrors>() { EXIT_USAGE } else { 1 }
+    if error.is::<UsageErrors>() {
+        EXIT_USAGE
+    } else {
+        1
+    }
 }

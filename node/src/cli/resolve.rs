@@ -1,9 +1,10 @@
 //! Merges flags, environment and defaults into [`Config`], and reports all mistakes together.
 //!
-//! Pure: the command line and the environment are arguments, and nothing is opened or bound. A flag has priority over
-//! the environment, and the environment over the default. The three names of the binary have different defaults.
-//! `daprd` uses fixed ports on all interfaces and requires an app id, as the original does. `dapr` uses free ports on
-//! the loopback address. `callboard` uses its usual ports on the loopback address, or free ones if they are taken.
+//! Pure: the command line and the environment are arguments, and nothing is opened or bound. A flag
+//! has priority over the environment, and the environment over the default. The three names of the
+//! binary have different defaults. `daprd` uses fixed ports on all interfaces and requires an app
+//! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
+//! usual ports on the loopback address, or free ones if they are taken.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,8 +16,8 @@ use callboard_cluster_core::placement::ring::MAX_WEIGHT;
 use callboard_config::metrics::MetricsSpec;
 use callboard_config::readiness::{AppReadiness, ReadinessProbe};
 use callboard_config::{
-    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ServerCertificate,
-    ShutdownConfig,
+    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode,
+    ServerCertificate, ShutdownConfig,
 };
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
@@ -29,7 +30,10 @@ use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, GivenFlags};
 use super::logs::{self, LogDestination};
 use super::usage_errors::UsageErrors;
-use super::{app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags, secret_flags};
+use super::{
+    app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags,
+    secret_flags,
+};
 
 /// Most replicas of a partition.
 const MAX_REPLICAS: u32 = 7;
@@ -38,10 +42,9 @@ const READ_BUFFER: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
 
 /// Whether all addresses in a list are of this machine.
 fn is_on_this_machine(addresses: &str) -> bool {
-    addresses
-        .split(',')
-        .map(str::trim)
-        .all(|address| cluster_flags::is_own(address.rsplit_once(':').map_or(address, |(host, _)| host)))
+    addresses.split(',').map(str::trim).all(|address| {
+        cluster_flags::is_own(address.rsplit_once(':').map_or(address, |(host, _)| host))
+    })
 }
 
 /// Everything that is needed to start a node.
@@ -80,11 +83,15 @@ pub fn resolve(
     command: Option<app_process::AppCommand>,
 ) -> Result<NodeLaunch, UsageErrors> {
     let (launch, mistakes) = attempt(given, env, program, command);
-    if mistakes.is_empty() { Ok(launch) } else { Err(mistakes) }
+    if mistakes.is_empty() {
+        Ok(launch)
+    } else {
+        Err(mistakes)
+    }
 }
 
-/// As [`resolve`], but returns a result with defaults in place of wrong values. Use it to find further mistakes and
-/// never to start a node.
+/// As [`resolve`], but returns a result with defaults in place of wrong values. Use it to find
+/// further mistakes and never to start a node.
 pub fn attempt(
     mut given: GivenFlags,
     env: &ProcessEnv,
@@ -109,20 +116,29 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
     let registry = registry_flags::read(reader);
     let ingress = ingress_flags::read(reader);
     port_flags::check_conflicts(reader, &ports, &http, &registry, &ingress, app.as_ref());
-    let (join, advertise) = (cluster_flags::join(reader), cluster_flags::advertise(reader));
+    let (join, advertise) = (
+        cluster_flags::join(reader),
+        cluster_flags::advertise(reader),
+    );
     let role = role(reader).or_else(|| registry_flags::default_role(reader, &registry));
     let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
-    let metrics_listen = reader.addresses("metrics-listen-address").unwrap_or_else(|| match reader.program {
-        // As in Dapr, whose pods have their APIs on loopback only.
-        ProgramName::Daprd => callboard_config::all_interfaces(),
-        ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
-    });
+    let metrics_listen = reader
+        .addresses("metrics-listen-address")
+        .unwrap_or_else(|| match reader.program {
+            // As in Dapr, whose pods have their APIs on loopback only.
+            ProgramName::Daprd => callboard_config::all_interfaces(),
+            ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
+        });
     let data = data(reader, &cluster, &node_name, &join, advertise.as_deref());
     // A project may export the name of its cluster for all commands, also for its tests.
     let names_cluster = !join.is_empty() || reader.given.is_explicit("cluster");
     let base = Config::new(&app_id);
     let config = Config {
-        namespace: reader.env.get("NAMESPACE").unwrap_or(callboard_config::DEFAULT_NAMESPACE).to_owned(),
+        namespace: reader
+            .env
+            .get("NAMESPACE")
+            .unwrap_or(callboard_config::DEFAULT_NAMESPACE)
+            .to_owned(),
         zone: reader.given.text("zone").unwrap_or_default().to_owned(),
         weight: weight(reader),
         app,
@@ -133,7 +149,8 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         reads: reads(reader),
         limits: callboard_config::NodeLimits {
             slow_call: reader.duration("slow-call-after", base.limits.slow_call),
-            idempotency_window: reader.positive_duration("idempotency-window", base.limits.idempotency_window),
+            idempotency_window: reader
+                .positive_duration("idempotency-window", base.limits.idempotency_window),
             deadlock: reader.duration("deadlock-after", base.limits.deadlock),
             orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
             ..base.limits.clone()
@@ -147,17 +164,25 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         ignored_middleware: reader.given.list("ignore-middleware"),
         api_token: reader.env.get("DAPR_API_TOKEN").map(str::to_owned),
         app_token: reader.env.get("APP_API_TOKEN").map(str::to_owned),
-        api_logging: reader.given.has("enable-api-logging").then(|| reader.switch("enable-api-logging", false)),
+        api_logging: reader
+            .given
+            .has("enable-api-logging")
+            .then(|| reader.switch("enable-api-logging", false)),
         wants_name_owners: reader.switch("name-owners", false),
         sync_log: !reader.switch("unsafe-no-sync", false),
         data_check: reader.duration("data-check-interval", base.data_check),
         transfer_rate: at_least_a_mebibyte(reader, "transfer-rate", base.transfer_rate),
         split_size: at_least_a_mebibyte(reader, "split-size", base.split_size),
-        store_memory: reader.given.has("store-memory").then(|| store_memory(reader)),
+        store_memory: reader
+            .given
+            .has("store-memory")
+            .then(|| store_memory(reader)),
         store_jobs: reader.given.has("store-jobs").then(|| store_jobs(reader)),
         peer_listen,
         metrics_listen,
-        console_listen: reader.addresses("console-listen-address").unwrap_or_default(),
+        console_listen: reader
+            .addresses("console-listen-address")
+            .unwrap_or_default(),
         api_tls: api_tls(reader),
         metrics: MetricsSpec::default(),
         join,
@@ -179,16 +204,28 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         ..base
     };
     if config.wants_name_owners && !config.registry.scope.is_within(&config.namespace) {
-        reader.bad("registry-scope", "with --name-owners, the domain is the namespace: write that, or default");
+        reader.bad(
+            "registry-scope",
+            "with --name-owners, the domain is the namespace: write that, or default",
+        );
     }
     if !config.sync_log {
-        reader.notices.push("--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into());
+        reader.notices.push(
+            "--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into(),
+        );
     }
     let (log, logs) = (log(reader, &config.app_id), logs(reader));
-    let template = reader.given.text("run-template-path").map(|path| RunTemplate {
-        path: PathBuf::from(path),
-        name: reader.given.text("run-template-name").unwrap_or_default().to_owned(),
-    });
+    let template = reader
+        .given
+        .text("run-template-path")
+        .map(|path| RunTemplate {
+            path: PathBuf::from(path),
+            name: reader
+                .given
+                .text("run-template-name")
+                .unwrap_or_default()
+                .to_owned(),
+        });
     let check_only = reader.switch("check", false);
     NodeLaunch {
         config,
@@ -217,26 +254,40 @@ fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
 
 /// As in Dapr, an empty variable counts as absent. But most often a script has failed to fill it.
 fn notice_blank(reader: &mut FlagReader<'_>) {
-    for name in ["DAPR_API_TOKEN", "APP_API_TOKEN", "CALLBOARD_MTLS", "CALLBOARD_JOIN_TOKEN", "CALLBOARD_BACKUP_TO"] {
+    for name in [
+        "DAPR_API_TOKEN",
+        "APP_API_TOKEN",
+        "CALLBOARD_MTLS",
+        "CALLBOARD_JOIN_TOKEN",
+        "CALLBOARD_BACKUP_TO",
+    ] {
         if reader.env.is_blank(name) {
-            reader.notices.push(format!("{name} is empty, so it protects nothing"));
+            reader
+                .notices
+                .push(format!("{name} is empty, so it protects nothing"));
         }
     }
 }
 
 fn notice_ignored(reader: &mut FlagReader<'_>) {
-    let used = FLAGS.iter().filter(|flag| flag.group == FlagGroup::Ignored && reader.given.has(flag.name));
+    let used = FLAGS
+        .iter()
+        .filter(|flag| flag.group == FlagGroup::Ignored && reader.given.has(flag.name));
     let names: Vec<_> = used.map(|flag| format!("--{}", flag.name)).collect();
     if !names.is_empty() {
-        reader
-            .remarks
-            .push(format!("accepted without effect, since nothing of the kind exists here: {}", names.join(" ")));
+        reader.remarks.push(format!(
+            "accepted without effect, since nothing of the kind exists here: {}",
+            names.join(" ")
+        ));
     }
-    let placement = reader.given.text("placement-host-address").filter(|address| !is_on_this_machine(address));
+    let placement = reader
+        .given
+        .text("placement-host-address")
+        .filter(|address| !is_on_this_machine(address));
     if let (Some(address), false) = (placement, reader.given.has("join")) {
         reader.notices.push(format!(
-            "no node asks {address}: for nodes on other machines or in other containers to find each other, give each of them \
-             --join and the address of one"
+            "no node asks {address}: for nodes on other machines or in other containers to find \
+             each other, give each of them --join and the address of one"
         ));
     }
 }
@@ -246,7 +297,9 @@ fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
         "storage" => Some(NodeRole::Storage),
         "gateway" => Some(NodeRole::Gateway),
         other => {
-            reader.mistakes.add(format!("--role {other}"), "write storage or gateway");
+            reader
+                .mistakes
+                .add(format!("--role {other}"), "write storage or gateway");
             None
         }
     }
@@ -266,8 +319,14 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
     let health = health(reader);
     let readiness = readiness(reader);
     let (read_config, read_subscriptions) = init_endpoints(reader);
-    let max_concurrency = usize::try_from(reader.number::<i64>("app-max-concurrency", -1)).ok().filter(|max| *max > 0);
-    let address = reader.given.text("app-channel-address").unwrap_or("127.0.0.1").to_owned();
+    let max_concurrency = usize::try_from(reader.number::<i64>("app-max-concurrency", -1))
+        .ok()
+        .filter(|max| *max > 0);
+    let address = reader
+        .given
+        .text("app-channel-address")
+        .unwrap_or("127.0.0.1")
+        .to_owned();
     port.map(|port| AppConfig {
         port,
         address,
@@ -289,7 +348,8 @@ fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
     match serde_json::from_str::<Vec<ReadinessProbe>>(reader.given.text("app-readiness-probes")?) {
         Ok(probes) => (!probes.is_empty()).then_some(AppReadiness::Probes(probes)),
         Err(error) => {
-            let problem = format!("write a JSON list of probes with httpGet, tcpSocket or grpc ({error})");
+            let problem =
+                format!("write a JSON list of probes with httpGet, tcpSocket or grpc ({error})");
             reader.mistakes.add("--app-readiness-probes", problem);
             None
         }
@@ -298,7 +358,12 @@ fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
 
 fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
     let tls = reader.switch("app-ssl", false);
-    let protocol = match reader.given.text("app-protocol").map(str::to_ascii_lowercase).as_deref() {
+    let protocol = match reader
+        .given
+        .text("app-protocol")
+        .map(str::to_ascii_lowercase)
+        .as_deref()
+    {
         None | Some("http") => AppProtocol::Http,
         Some("https") => AppProtocol::Https,
         Some("h2c") => AppProtocol::H2c,
@@ -313,7 +378,10 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
         (true, AppProtocol::Http | AppProtocol::Https) => AppProtocol::Https,
         (true, AppProtocol::Grpc | AppProtocol::Grpcs) => AppProtocol::Grpcs,
         (true, AppProtocol::H2c) => {
-            reader.mistakes.add("--app-ssl", "h2c is HTTP/2 without TLS; write --app-protocol https instead");
+            reader.mistakes.add(
+                "--app-ssl",
+                "h2c is HTTP/2 without TLS; write --app-protocol https instead",
+            );
             protocol
         }
         (false, _) => protocol,
@@ -325,21 +393,35 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     let interval: i64 = reader.number("app-health-probe-interval", 0);
     let timeout: i64 = reader.number("app-health-probe-timeout", 0);
     let threshold: i64 = reader.number("app-health-threshold", 0);
-    let path = reader.given.text("app-health-check-path").unwrap_or(&default.path);
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    let path = reader
+        .given
+        .text("app-health-check-path")
+        .unwrap_or(&default.path);
+    let path = if path.starts_with('/') {
+        path.to_owned()
+    } else {
+        format!("/{path}")
+    };
     let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
     let health = HealthCheck {
         path,
         interval: positive(interval).map_or(default.interval, Duration::from_secs),
         timeout: positive(timeout).map_or(default.timeout, Duration::from_millis),
-        threshold: positive(threshold).map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
+        threshold: positive(threshold)
+            .map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
     };
     if !reader.switch("enable-app-health-check", false) {
         return None;
     }
     if health.timeout > health.interval {
-        let problem = format!("longer than the time between probes, which is {} s", health.interval.as_secs());
-        reader.mistakes.add(format!("--app-health-probe-timeout {}", health.timeout.as_millis()), problem);
+        let problem = format!(
+            "longer than the time between probes, which is {} s",
+            health.interval.as_secs()
+        );
+        reader.mistakes.add(
+            format!("--app-health-probe-timeout {}", health.timeout.as_millis()),
+            problem,
+        );
     }
     Some(health)
 }
@@ -352,7 +434,10 @@ fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
             "config" => config = false,
             "subscribe" => subscriptions = false,
             other => {
-                reader.mistakes.add(format!("--disable-init-endpoints {other}"), "write config or subscribe");
+                reader.mistakes.add(
+                    format!("--disable-init-endpoints {other}"),
+                    "write config or subscribe",
+                );
             }
         }
     }
@@ -360,22 +445,41 @@ fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
 }
 
 fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
-    let listen = reader.addresses("dapr-listen-addresses").unwrap_or_else(|| match reader.program {
-        ProgramName::Callboard | ProgramName::Dapr => callboard_config::loopback(),
-        ProgramName::Daprd => callboard_config::all_interfaces(),
-    });
+    let listen = reader
+        .addresses("dapr-listen-addresses")
+        .unwrap_or_else(|| match reader.program {
+            ProgramName::Callboard | ProgramName::Dapr => callboard_config::loopback(),
+            ProgramName::Daprd => callboard_config::all_interfaces(),
+        });
     let public = match reader.port("dapr-public-port") {
         Some(port) if port.number != 0 => {
-            let on = reader.addresses("dapr-public-listen-address").unwrap_or_else(callboard_config::all_interfaces);
-            on.into_iter().map(|ip| SocketAddr::new(ip, port.number)).collect()
+            let on = reader
+                .addresses("dapr-public-listen-address")
+                .unwrap_or_else(callboard_config::all_interfaces);
+            on.into_iter()
+                .map(|ip| SocketAddr::new(ip, port.number))
+                .collect()
         }
         Some(_) | None => Vec::new(),
     };
-    let read_buffer = reader.size_or_older("read-buffer-size", "dapr-http-read-buffer-size", 1 << 10, 4 << 10);
+    let read_buffer = reader.size_or_older(
+        "read-buffer-size",
+        "dapr-http-read-buffer-size",
+        1 << 10,
+        4 << 10,
+    );
     if !READ_BUFFER.contains(&read_buffer) {
-        reader.mistakes.add(format!("--read-buffer-size {read_buffer}"), "give a size from 1Ki to 16Mi");
+        reader.mistakes.add(
+            format!("--read-buffer-size {read_buffer}"),
+            "give a size from 1Ki to 16Mi",
+        );
     }
-    let max_body = reader.size_or_older("max-body-size", "dapr-http-max-request-size", 1 << 20, 4 << 20);
+    let max_body = reader.size_or_older(
+        "max-body-size",
+        "dapr-http-max-request-size",
+        1 << 20,
+        4 << 20,
+    );
     HttpConfig {
         listen,
         public,
@@ -384,7 +488,9 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
         unix_dir: reader.given.text("unix-domain-socket").map(PathBuf::from),
         h2c: !reader.env.truthy("DAPR_HTTP_DISABLE_H2C"),
         // The largest body must fit, together with the data that nodes send with it.
-        body_memory: reader.size("max-body-memory", held::usual_limit(memory_size())).max(max_body.saturating_mul(2)),
+        body_memory: reader
+            .size("max-body-memory", held::usual_limit(memory_size()))
+            .max(max_body.saturating_mul(2)),
         max_body,
         read_buffer: usize::try_from(read_buffer).unwrap_or(4 << 10),
     }
@@ -404,10 +510,13 @@ fn data(
     if reader.switch("ephemeral", false) {
         if let Some(path) = explicit {
             let problem = "excludes --ephemeral, which keeps nothing; leave one of the two out";
-            reader.mistakes.add(format!("--data-dir {}", path.display()), problem);
+            reader
+                .mistakes
+                .add(format!("--data-dir {}", path.display()), problem);
         }
         reader.notices.push(
-            "--ephemeral: data is in a temporary folder; acknowledged writes do not survive the end of this process"
+            "--ephemeral: data is in a temporary folder; acknowledged writes do not survive the \
+             end of this process"
                 .into(),
         );
         return data_dir::DataDirChoice::Ephemeral;
@@ -434,14 +543,25 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
     let default = BootstrapConfig::default();
     let partitions = reader.number("partitions", default.partitions);
     if !(1..=MAX_PARTITIONS).contains(&partitions) {
-        reader.bad("partitions", &format!("give a number from 1 to {MAX_PARTITIONS}"));
+        reader.bad(
+            "partitions",
+            &format!("give a number from 1 to {MAX_PARTITIONS}"),
+        );
     }
     let replicas = reader.number("replicas", default.replicas);
     if replicas.is_multiple_of(2) || replicas > MAX_REPLICAS {
-        reader.bad("replicas", &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"));
+        reader.bad(
+            "replicas",
+            &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"),
+        );
     }
     let auto_split = reader.switch("auto-split", default.auto_split);
-    BootstrapConfig { partitions, auto_split, replicas, expect: cluster_flags::expect(reader, role) }
+    BootstrapConfig {
+        partitions,
+        auto_split,
+        replicas,
+        expect: cluster_flags::expect(reader, role),
+    }
 }
 
 fn weight(reader: &mut FlagReader<'_>) -> u32 {
@@ -458,21 +578,26 @@ fn shutdown(reader: &mut FlagReader<'_>) -> ShutdownConfig {
     let grace = reader.number::<i64>("dapr-graceful-shutdown-seconds", -1);
     let grace = u64::try_from(grace).unwrap_or(default.grace.as_secs());
     let block = reader.duration("dapr-block-shutdown-duration", Duration::ZERO);
-    ShutdownConfig { grace: Duration::from_secs(grace), block: Some(block).filter(|block| !block.is_zero()) }
+    ShutdownConfig {
+        grace: Duration::from_secs(grace),
+        block: Some(block).filter(|block| !block.is_zero()),
+    }
 }
 
 fn missed_firings(reader: &mut FlagReader<'_>) -> String {
     let rules = reader.given.list("missed-firings").join(",");
     if !missed::are_rules(&rules) {
         let most = missed::MAX_RULES;
-        let problem = format!("write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most {most} bytes");
+        let problem = format!(
+            "write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most {most} bytes"
+        );
         reader.bad("missed-firings", &problem);
     }
     rules
 }
 
-/// At a lower rate, a receiver could wait so long for a large row that it gives a transfer up. A lower size of partitions
-/// would split them for good, and is likely a mistake of the unit.
+/// At a lower rate, a receiver could wait so long for a large row that it gives a transfer up. A
+/// lower size of partitions would split them for good, and is likely a mistake of the unit.
 fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
     /// With less, RocksDB flushes after every few writes.
     const SMALLEST: u64 = 8 << 20;
@@ -511,7 +636,12 @@ fn reads(reader: &mut FlagReader<'_>) -> ReadMode {
 }
 
 fn log(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
-    let level = match reader.given.text("log-level").map(str::to_ascii_lowercase).as_deref() {
+    let level = match reader
+        .given
+        .text("log-level")
+        .map(str::to_ascii_lowercase)
+        .as_deref()
+    {
         None | Some("info") => logging::LogLevel::Info,
         Some("trace" | "debug") => logging::LogLevel::Debug,
         Some("warn" | "warning") => logging::LogLevel::Warn,

@@ -1,10 +1,11 @@
 //! `run -f`: starts every app of a multi-app run file, each with its own node.
 //!
-//! The file has the format of `dapr run -f`. Each app becomes one `run` of this binary with the flags of its entry, so
-//! all flags have their usual meaning. This module only translates the entries, starts the processes and waits for
-//! them. Fields without a flag are logged once. Apps are listed in the order in which they need each other, so each app
-//! is started when the one before it answers. All apps end with this process, and this process ends when the last app
-//! has ended.
+//! The file has the format of `dapr run -f`. Each app becomes one `run` of this binary with the
+//! flags of its entry, so all flags have their usual meaning. This module only translates the
+//! entries, starts the processes and waits for them. Fields without a flag are logged once. Apps
+//! are listed in the order in which they need each other, so each app is started when the one
+//! before it answers. All apps end with this process, and this process ends when the last app has
+//! ended.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -65,19 +66,35 @@ const FIELDS: &[(&str, &str)] = &[
     ("daprdLogDestination", "daprd-log-destination"),
 ];
 /// Under the name `dapr`, these ports are free ones if the file does not set them.
-const PORTS: &[&str] = &["dapr-http-port", "dapr-grpc-port", "dapr-internal-grpc-port", "metrics-port"];
+const PORTS: &[&str] = &[
+    "dapr-http-port",
+    "dapr-grpc-port",
+    "dapr-internal-grpc-port",
+    "metrics-port",
+];
 /// Flags beside `--run-file` that apply to all apps. They decide which data the apps change.
 const FORWARDED: [&str; 2] = ["cluster", "ephemeral"];
 /// The log folder of an app and its node, in the app's folder.
 const LOGS: &str = ".dapr/logs";
-/// Flags with paths: their fields, and the file in the app's folder that is used if there is no field.
+/// Flags with paths: their fields, and the file in the app's folder that is used if there is no
+/// field.
 const PATHS: &[(&str, &[&str], &str)] = &[
-    ("resources-path", &["resourcesPath", "resourcesPaths"], ".dapr/resources"),
+    (
+        "resources-path",
+        &["resourcesPath", "resourcesPaths"],
+        ".dapr/resources",
+    ),
     ("config", &["configFilePath"], ".dapr/config.yaml"),
 ];
 /// Fields that protect something. One that only resembles them is a mistake, and is not ignored.
-const GUARDS: [&str; 6] =
-    ["configFilePath", "configFile", "config", "resourcesPath", "apiListenAddresses", "enableMTLS"];
+const GUARDS: [&str; 6] = [
+    "configFilePath",
+    "configFile",
+    "config",
+    "resourcesPath",
+    "apiListenAddresses",
+    "enableMTLS",
+];
 
 mod start;
 mod variables;
@@ -109,7 +126,10 @@ fn is_harmless(flag: &FlagSpec) -> bool {
 
 /// Adds `--run-file` to `run`.
 pub fn augment(command: Command) -> Command {
-    let file = Arg::new("run-file").long("run-file").short('f').value_name("FILE");
+    let file = Arg::new("run-file")
+        .long("run-file")
+        .short('f')
+        .value_name("FILE");
     command.arg(file.help("Start every app of this run file (dapr.yaml) instead"))
 }
 
@@ -128,17 +148,30 @@ impl RunFileArgs {
             .collect();
 
         let (mut ignored, mut refused) = (Vec::new(), UsageErrors::default());
-        let others = flags::FLAGS.iter().filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
+        let others = flags::FLAGS
+            .iter()
+            .filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
         for flag in others.filter(|flag| given.has(flag.name)) {
             let name = format!("--{}", flag.name);
             if is_harmless(flag) {
                 ignored.push(name);
                 continue;
             }
-            let instead = flag.env.unwrap_or("a field of the file, or start each app with `run`");
-            refused.add(name, format!("has no effect beside --run-file: use {instead}"));
+            let instead = flag
+                .env
+                .unwrap_or("a field of the file, or start each app with `run`");
+            refused.add(
+                name,
+                format!("has no effect beside --run-file: use {instead}"),
+            );
         }
-        Some(Self { file, check, forwarded, ignored, refused })
+        Some(Self {
+            file,
+            check,
+            forwarded,
+            ignored,
+            refused,
+        })
     }
 }
 
@@ -162,7 +195,10 @@ pub struct RunFileApp {
 ///
 /// If the file cannot be read.
 pub fn app_ids(file: &Path) -> anyhow::Result<Vec<String>> {
-    Ok(read(file)?.into_iter().map(|member| member.app_id).collect())
+    Ok(read(file)?
+        .into_iter()
+        .map(|member| member.app_id)
+        .collect())
 }
 
 /// Starts all apps and waits until they have ended. Returns the first exit code that is not 0.
@@ -170,14 +206,20 @@ pub fn app_ids(file: &Path) -> anyhow::Result<Vec<String>> {
 /// # Errors
 ///
 /// A flag would have no effect, the file cannot be read, or an app cannot be started.
-pub async fn run(args: &RunFileArgs, program: ProgramName, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
+pub async fn run(
+    args: &RunFileArgs,
+    program: ProgramName,
+    shutdown: ShutdownSignal,
+) -> anyhow::Result<u8> {
     if !args.refused.is_empty() {
         return Err(args.refused.clone().into());
     }
     let (registry, is_check) = (NodeRegistry::of_user(), args.check.is_some());
     if !args.ignored.is_empty() {
         let ignored = args.ignored.join(" ");
-        print_line(&format!("⚠️  Ignored beside --run-file: {ignored}. Use fields of the file, or variables"));
+        print_line(&format!(
+            "⚠️  Ignored beside --run-file: {ignored}. Use fields of the file, or variables"
+        ));
     }
     let mut nodes = JoinSet::new();
     for mut member in read(&args.file)? {
@@ -185,19 +227,33 @@ pub async fn run(args: &RunFileArgs, program: ProgramName, shutdown: ShutdownSig
             break;
         }
         if !is_check {
-            print_line(&format!("ℹ️  Validating config and starting app \"{}\"", member.app_id));
+            print_line(&format!(
+                "ℹ️  Validating config and starting app \"{}\"",
+                member.app_id
+            ));
         }
         if !member.unknown.is_empty() {
-            tracing::info!(app = member.app_id, "fields without effect: {}", member.unknown.join(" "));
+            tracing::info!(
+                app = member.app_id,
+                "fields without effect: {}",
+                member.unknown.join(" ")
+            );
         }
         if program == ProgramName::Dapr {
             member.take_free_ports();
         }
         let mut start = AppStart::of(&member, &registry);
         let node = member.start(args)?;
-        let (stop, ended, app_id) = (shutdown.graceful.clone(), start.ended.clone(), member.app_id.clone());
+        let (stop, ended, app_id) = (
+            shutdown.graceful.clone(),
+            start.ended.clone(),
+            member.app_id.clone(),
+        );
         nodes.spawn(async move {
-            let code = match node.until(&stop, &ShutdownSignal::default(), STOP_WAIT).await {
+            let code = match node
+                .until(&stop, &ShutdownSignal::default(), STOP_WAIT)
+                .await
+            {
                 app_process::AppEnd::ByItself(code) => code,
                 app_process::AppEnd::Asked => 0,
                 app_process::AppEnd::Killed => 1,
@@ -207,7 +263,9 @@ pub async fn run(args: &RunFileArgs, program: ProgramName, shutdown: ShutdownSig
                 // The node has printed its mistakes.
                 _ if is_check => {}
                 0 => print_line(&format!("✅  Exited App successfully: {app_id}")),
-                _ => print_line(&format!("❌  The App process exited with error code: {code} ({app_id})")),
+                _ => print_line(&format!(
+                    "❌  The App process exited with error code: {code} ({app_id})"
+                )),
             }
             code
         });
@@ -231,8 +289,17 @@ fn print_line(line: &str) {
 
 impl RunFileApp {
     fn take_free_ports(&mut self) {
-        let is_given = |port: &&&str| !self.flags.iter().any(|flag| flag.starts_with(&format!("--{port}=")));
-        let free: Vec<_> = PORTS.iter().filter(is_given).map(|port| format!("--{port}=0")).collect();
+        let is_given = |port: &&&str| {
+            !self
+                .flags
+                .iter()
+                .any(|flag| flag.starts_with(&format!("--{port}=")))
+        };
+        let free: Vec<_> = PORTS
+            .iter()
+            .filter(is_given)
+            .map(|port| format!("--{port}=0"))
+            .collect();
         self.flags.extend(free);
     }
 
@@ -245,74 +312,127 @@ impl RunFileApp {
         let mut words = vec![this_binary().into_os_string(), OsString::from("run")];
         words.push(format!("--log-folder={}", self.logs().display()).into());
         let file = file_in(&args.file);
-        words.push(format!("--run-template-path={}", file.canonicalize().unwrap_or(file).display()).into());
-        words.extend(self.flags.iter().chain(&args.forwarded).chain(&args.check).map(OsString::from));
+        words.push(
+            format!(
+                "--run-template-path={}",
+                file.canonicalize().unwrap_or(file).display()
+            )
+            .into(),
+        );
+        words.extend(
+            self.flags
+                .iter()
+                .chain(&args.forwarded)
+                .chain(&args.check)
+                .map(OsString::from),
+        );
         if !self.command.is_empty() {
             words.push("--".into());
             words.extend(self.command.iter().map(OsString::from));
         }
-        let command = app_process::AppCommand::of(words, AppOutput::Inherited).context("no command")?;
-        // The node gets them, too: some may be its own settings, and resource files may refer to others.
-        let of_app = (app_process::APP_VARIABLES.to_owned(), serde_json::to_string(&self.env)?);
+        let command =
+            app_process::AppCommand::of(words, AppOutput::Inherited).context("no command")?;
+        // The node gets them, too: some may be its own settings, and resource files may refer to
+        // others.
+        let of_app = (
+            app_process::APP_VARIABLES.to_owned(),
+            serde_json::to_string(&self.env)?,
+        );
         let env: Vec<_> = self.env.clone().into_iter().chain([of_app]).collect();
-        command.in_dir(Some(self.dir.clone())).start(&env).with_context(|| format!("cannot start {}", self.app_id))
+        command
+            .in_dir(Some(self.dir.clone()))
+            .start(&env)
+            .with_context(|| format!("cannot start {}", self.app_id))
     }
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     if file == Path::new("-") {
         let mut text = String::new();
-        std::io::stdin().lock().take(MAX_FILE).read_to_string(&mut text).context("--run-file -")?;
+        std::io::stdin()
+            .lock()
+            .take(MAX_FILE)
+            .read_to_string(&mut text)
+            .context("--run-file -")?;
         return members(&text, &std::env::current_dir()?).context("--run-file -");
     }
     let file = file_in(file);
-    let text = callboard_resources::read_text(&file).with_context(|| format!("--run-file {}", file.display()))?;
-    let base = file.canonicalize()?.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
+    let text = callboard_resources::read_text(&file)
+        .with_context(|| format!("--run-file {}", file.display()))?;
+    let base = file
+        .canonicalize()?
+        .parent()
+        .map_or_else(|| PathBuf::from("/"), Path::to_owned);
     members(&text, &base).with_context(|| format!("--run-file {}", file.display()))
 }
 
 fn file_in(path: &Path) -> PathBuf {
-    if path.is_dir() { path.join(DEFAULT_FILE) } else { path.to_owned() }
+    if path.is_dir() {
+        path.join(DEFAULT_FILE)
+    } else {
+        path.to_owned()
+    }
 }
 
 /// Translates the text of a file in folder `base`.
 ///
 /// # Errors
 ///
-/// The text is not a run file, has no app or more than [`MAX_APPS`], or the entry of an app is wrong.
+/// The text is not a run file, has no app or more than [`MAX_APPS`], or the entry of an app is
+/// wrong.
 pub fn members(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
-    let Value::Object(mut file) = serde_yaml_ng::from_str::<Value>(text)? else { bail!("not a multi-app run file") };
+    let Value::Object(mut file) = serde_yaml_ng::from_str::<Value>(text)? else {
+        bail!("not a multi-app run file")
+    };
     variables::keep_texts(&mut file, text);
     let mut merged = serde_yaml_ng::to_value(file)?;
     callboard_resources::merge_keys(&mut merged)?;
     let file: Map<String, Value> = serde_yaml_ng::from_value(merged)?;
-    let is_misspelled =
-        |field: &&String| callboard_resources::resembles(field, "common") && !text.contains(&format!("{field}: &"));
-    if let Some(field) = file.keys().filter(|field| *field != "common").find(is_misspelled) {
+    let is_misspelled = |field: &&String| {
+        callboard_resources::resembles(field, "common") && !text.contains(&format!("{field}: &"))
+    };
+    if let Some(field) = file
+        .keys()
+        .filter(|field| *field != "common")
+        .find(is_misspelled)
+    {
         bail!("{field} has no effect: write common");
     }
     let common = object(file.get("common"));
-    let apps = file.get("apps").and_then(Value::as_array).context("no apps in it")?;
+    let apps = file
+        .get("apps")
+        .and_then(Value::as_array)
+        .context("no apps in it")?;
     if apps.is_empty() || apps.len() > MAX_APPS {
         bail!("{} apps in it; 1 to {MAX_APPS} can be started", apps.len());
     }
-    let name = file.get("name").and_then(Value::as_str).map(|name| format!("--run-template-name={name}"));
+    let name = file
+        .get("name")
+        .and_then(Value::as_str)
+        .map(|name| format!("--run-template-name={name}"));
     let with_name = |mut app: RunFileApp| {
         app.flags.extend(name.clone());
         app
     };
-    apps.iter().map(|app| member(&common, app, base).map(with_name)).collect()
+    apps.iter()
+        .map(|app| member(&common, app, base).map(with_name))
+        .collect()
 }
 
 fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Result<RunFileApp> {
     let app = object(Some(app));
-    let dir = below(base, app.get("appDirPath").and_then(Value::as_str).unwrap_or("."));
+    let dir = below(
+        base,
+        app.get("appDirPath").and_then(Value::as_str).unwrap_or("."),
+    );
     let app_id = match app.get("appID").map(text) {
         Some(id) if !id.is_empty() => id,
         // As in Dapr, an app without an id has the name of its folder.
-        Some(_) | None => {
-            dir.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned()).context("appID: missing")?
-        }
+        Some(_) | None => dir
+            .canonicalize()?
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .context("appID: missing")?,
     };
     let mut env: BTreeMap<String, String> = BTreeMap::new();
     for source in [common, &app] {
@@ -327,32 +447,53 @@ fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Resu
         if let Some((_, flag)) = FIELDS.iter().find(|(name, _)| name == field) {
             flags.push(format!("--{flag}={}", text(value)));
         } else if !["appDirPath", "command", "env"].contains(&field.as_str()) && !is_path(field) {
-            if GUARDS.iter().any(|guard| callboard_resources::resembles(field, guard)) {
+            if GUARDS
+                .iter()
+                .any(|guard| callboard_resources::resembles(field, guard))
+            {
                 bail!("{field} of {app_id} has no effect: a run file has no such field");
             }
             unknown.push(field.clone());
         }
     }
     let command = fields.get("command").map(list).unwrap_or_default();
-    Ok(RunFileApp { app_id, flags, command, dir, env, unknown })
+    Ok(RunFileApp {
+        app_id,
+        flags,
+        command,
+        dir,
+        env,
+        unknown,
+    })
 }
 
-/// Reads environment variables: a map, a list of `name` and `value` as in newer versions of Dapr's launcher, or a list
-/// of `NAME=value`.
+/// Reads environment variables: a map, a list of `name` and `value` as in newer versions of Dapr's
+/// launcher, or a list of `NAME=value`.
 fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
     let items = match env {
         None | Some(Value::Null) => return Ok(Vec::new()),
-        Some(Value::Object(map)) => return Ok(map.iter().map(|(name, value)| (name.clone(), text(value))).collect()),
+        Some(Value::Object(map)) => {
+            return Ok(map
+                .iter()
+                .map(|(name, value)| (name.clone(), text(value)))
+                .collect());
+        }
         Some(Value::Array(items)) => items,
         Some(other) => bail!("{other} is neither a map nor a list"),
     };
     let pair = |item: &Value| {
         let pair = match item {
-            Value::String(line) => line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())),
-            Value::Object(pair) if pair.keys().all(|key| key == "name" || key == "value") => {
-                pair.get("name").map(|name| (text(name), pair.get("value").map(text).unwrap_or_default()))
-            }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => None,
+            Value::String(line) => line
+                .split_once('=')
+                .map(|(name, value)| (name.to_owned(), value.to_owned())),
+            Value::Object(pair) if pair.keys().all(|key| key == "name" || key == "value") => pair
+                .get("name")
+                .map(|name| (text(name), pair.get("value").map(text).unwrap_or_default())),
+            Value::Null
+            | Value::Bool(_)
+            | Value::Number(_)
+            | Value::Array(_)
+            | Value::Object(_) => None,
         };
         pair.filter(|(name, _)| !name.is_empty())
             .with_context(|| format!("{item}: write `name:` and `value:`, or NAME=value"))
@@ -360,12 +501,22 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
     items.iter().map(pair).collect()
 }
 
-/// Finds the paths for an app. Its own paths are relative to its folder `dir`. Without them, the usual files in that
-/// folder are used. Without those, the common paths are used, which are relative to the file's folder `base`.
-fn paths(common: &Map<String, Value>, app: &Map<String, Value>, base: &Path, dir: &Path) -> Vec<String> {
+/// Finds the paths for an app. Its own paths are relative to its folder `dir`. Without them, the
+/// usual files in that folder are used. Without those, the common paths are used, which are
+/// relative to the file's folder `base`.
+fn paths(
+    common: &Map<String, Value>,
+    app: &Map<String, Value>,
+    base: &Path,
+    dir: &Path,
+) -> Vec<String> {
     let named = |section: &Map<String, Value>, folder: &Path, fields: &[&str]| -> Vec<PathBuf> {
         let values = fields.iter().filter_map(|field| section.get(*field));
-        values.flat_map(list).filter(|path| !path.is_empty()).map(|path| below(folder, &path)).collect()
+        values
+            .flat_map(list)
+            .filter(|path| !path.is_empty())
+            .map(|path| below(folder, &path))
+            .collect()
     };
     let mut flags = Vec::new();
     for (flag, fields, usual) in PATHS {
@@ -376,7 +527,11 @@ fn paths(common: &Map<String, Value>, app: &Map<String, Value>, base: &Path, dir
         if found.is_empty() {
             found = named(common, base, fields);
         }
-        flags.extend(found.iter().map(|path| format!("--{flag}={}", path.display())));
+        flags.extend(
+            found
+                .iter()
+                .map(|path| format!("--{flag}={}", path.display())),
+        );
     }
     flags
 }
@@ -394,11 +549,17 @@ fn is_path(field: &str) -> bool {
 }
 
 fn object(value: Option<&Value>) -> Map<String, Value> {
-    value.and_then(Value::as_object).cloned().unwrap_or_default()
+    value
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default()
 }
 
 fn list(value: &Value) -> Vec<String> {
-    value.as_array().map_or_else(|| vec![text(value)], |values| values.iter().map(text).collect())
+    value.as_array().map_or_else(
+        || vec![text(value)],
+        |values| values.iter().map(text).collect(),
+    )
 }
 
 fn text(value: &Value) -> String {
@@ -437,17 +598,32 @@ apps:
         let dir = tempfile::tempdir().unwrap();
         let members = members(FILE, dir.path()).unwrap();
         let cart = &members[0];
-        let resources = format!("--resources-path={}", dir.path().join("./resources").display());
-        for flag in
-            ["--app-id=cart", "--app-port=8001", "--dapr-http-port=3510", "--enable-app-health-check=true", &resources]
-        {
-            assert!(cart.flags.iter().any(|given| given == flag), "{flag} is not among {:?}", cart.flags);
+        let resources = format!(
+            "--resources-path={}",
+            dir.path().join("./resources").display()
+        );
+        for flag in [
+            "--app-id=cart",
+            "--app-port=8001",
+            "--dapr-http-port=3510",
+            "--enable-app-health-check=true",
+            &resources,
+        ] {
+            assert!(
+                cart.flags.iter().any(|given| given == flag),
+                "{flag} is not among {:?}",
+                cart.flags
+            );
         }
         assert_eq!(cart.command, ["python3", "app.py", "--x=1"]);
         assert_eq!(cart.env["WHO"], "cart");
         assert_eq!(cart.env["SHARED"], "1");
         assert_eq!(cart.env["N"], "7");
-        assert!(cart.flags.iter().any(|flag| flag == "--app-log-destination=console"));
+        assert!(
+            cart.flags
+                .iter()
+                .any(|flag| flag == "--app-log-destination=console")
+        );
         assert_eq!(cart.unknown, ["placementHostAddress"]);
     }
 
@@ -457,7 +633,11 @@ apps:
         let folder = dir.path().canonicalize().unwrap();
         let second = &members(FILE, &folder).unwrap()[1];
         assert_eq!(second.app_id, folder.file_name().unwrap().to_string_lossy());
-        assert!(second.flags.iter().any(|flag| flag.ends_with("/b")), "{:?}", second.flags);
+        assert!(
+            second.flags.iter().any(|flag| flag.ends_with("/b")),
+            "{:?}",
+            second.flags
+        );
     }
 
     #[test]
@@ -477,9 +657,19 @@ apps:
             ["one/../theirs", "one/o.yaml"],
             ["usual/.dapr/resources", "c.yaml"],
         ]) {
-            let paths: Vec<_> = member.flags.iter().filter(|flag| !flag.starts_with("--app-id")).collect();
+            let paths: Vec<_> = member
+                .flags
+                .iter()
+                .filter(|flag| !flag.starts_with("--app-id"))
+                .collect();
             let at = |path: &str| dir.path().join(path).display().to_string();
-            assert_eq!(paths, [&format!("--resources-path={}", at(resources)), &format!("--config={}", at(config))]);
+            assert_eq!(
+                paths,
+                [
+                    &format!("--resources-path={}", at(resources)),
+                    &format!("--config={}", at(config))
+                ]
+            );
         }
     }
 
@@ -487,15 +677,28 @@ apps:
     fn environment_variables_can_be_a_map_or_a_list() {
         let dir = tempfile::tempdir().unwrap();
         let read = |env: &str| members(&format!("apps: [{{appID: a, env: {env}}}]"), dir.path());
-        for env in ["{A: 1, B: x=y}", "[{name: A, value: 1}, {name: B, value: x=y}]", "[A=1, B=x=y]"] {
+        for env in [
+            "{A: 1, B: x=y}",
+            "[{name: A, value: 1}, {name: B, value: x=y}]",
+            "[A=1, B=x=y]",
+        ] {
             let found = &read(env).unwrap()[0].env;
             assert_eq!(
-                found.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(),
+                found
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}"))
+                    .collect::<Vec<_>>(),
                 ["A=1", "B=x=y"]
             );
         }
         assert!(read("null").unwrap()[0].env.is_empty());
-        for env in ["A=1", "[A]", "[{name: A, valueFrom: {secretKeyRef: {name: s}}}]", "[{value: 1}]", "[[A, 1]]"] {
+        for env in [
+            "A=1",
+            "[A]",
+            "[{name: A, valueFrom: {secretKeyRef: {name: s}}}]",
+            "[{value: 1}]",
+            "[[A, 1]]",
+        ] {
             let error = format!("{:#}", read(env).unwrap_err());
             assert!(error.contains("env of a"), "{env}: {error}");
         }
@@ -505,10 +708,16 @@ apps:
     fn an_app_gets_its_variables_as_they_are_written() {
         let dir = tempfile::tempdir().unwrap();
         let common = "common: {env: {VERSION: 3.10, DEBUG: False}}";
-        for env in ["{DEBUG: True, ID: 0x1F, NONE: }", "[DEBUG=True, {name: ID, value: 0x1F}, {name: NONE}]"] {
+        for env in [
+            "{DEBUG: True, ID: 0x1F, NONE: }",
+            "[DEBUG=True, {name: ID, value: 0x1F}, {name: NONE}]",
+        ] {
             let text = format!("{common}\napps: [{{appID: a}}, {{appID: b, env: {env}}}]");
             let found = &members(&text, dir.path()).unwrap()[1].env;
-            let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let found: Vec<_> = found
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
             assert_eq!(found, ["DEBUG=True", "ID=0x1F", "NONE=", "VERSION=3.10"]);
         }
     }
@@ -516,8 +725,15 @@ apps:
     #[test]
     fn flags_beside_a_run_file_are_forwarded_or_known_to_have_no_effect() {
         let grammar = augment(flags::augment(Command::new("run")));
-        let matches =
-            grammar.try_get_matches_from(["run", "-f", ".", "--check", "--ephemeral", "--cluster=a", "--app-port=1"]);
+        let matches = grammar.try_get_matches_from([
+            "run",
+            "-f",
+            ".",
+            "--check",
+            "--ephemeral",
+            "--cluster=a",
+            "--app-port=1",
+        ]);
         let args = RunFileArgs::of(&matches.unwrap()).unwrap();
 
         assert_eq!(args.forwarded, ["--cluster=a", "--ephemeral=true"]);
@@ -526,27 +742,48 @@ apps:
 
     #[test]
     fn flags_and_fields_that_protect_something_are_never_dropped() {
-        for flag in
-            ["--enable-mtls", "--config=c", "--tls-ca=c", "--api-tls-cert=c", "--registry-accounts", "--data-dir=d"]
-        {
+        for flag in [
+            "--enable-mtls",
+            "--config=c",
+            "--tls-ca=c",
+            "--api-tls-cert=c",
+            "--registry-accounts",
+            "--data-dir=d",
+        ] {
             let grammar = augment(flags::augment(Command::new("run")));
-            let matches = grammar.try_get_matches_from(["run", "-f", ".", flag]).unwrap();
-            assert!(!RunFileArgs::of(&matches).unwrap().refused.is_empty(), "{flag}");
+            let matches = grammar
+                .try_get_matches_from(["run", "-f", ".", flag])
+                .unwrap();
+            assert!(
+                !RunFileArgs::of(&matches).unwrap().refused.is_empty(),
+                "{flag}"
+            );
         }
-        for text in ["apps: [{appID: a, configFilepath: c}]", "commons: {}\napps: [{appID: a}]"] {
+        for text in [
+            "apps: [{appID: a, configFilepath: c}]",
+            "commons: {}\napps: [{appID: a}]",
+        ] {
             assert!(members(text, Path::new("/x")).is_err(), "{text}");
         }
         let text = "base: &base {configFilePath: c}\ncommon: {env: &env {A: 1.10}}\n\
                     apps: [{<<: *base, appID: a, env: {<<: *env, B: 2.10}}]";
         let app = members(text, Path::new("/x")).unwrap().remove(0);
-        assert!(app.flags.iter().any(|flag| flag == "--config=/x/./c"), "{:?}", app.flags);
+        assert!(
+            app.flags.iter().any(|flag| flag == "--config=/x/./c"),
+            "{:?}",
+            app.flags
+        );
         assert_eq!(app.env.values().collect::<Vec<_>>(), ["1.10", "2.10"]);
     }
 
     #[test]
     fn a_path_may_begin_at_the_home_folder() {
         let home = std::env::var_os("HOME").map(PathBuf::from).unwrap();
-        for (path, expected) in [("~/a", home.join("a")), ("a/~/b", "/x/a/~/b".into()), ("/a", "/a".into())] {
+        for (path, expected) in [
+            ("~/a", home.join("a")),
+            ("a/~/b", "/x/a/~/b".into()),
+            ("/a", "/a".into()),
+        ] {
             assert_eq!(below(Path::new("/x"), path), expected);
         }
     }
@@ -556,11 +793,19 @@ apps:
         let dir = tempfile::tempdir().unwrap();
         let mut cart = members(FILE, dir.path()).unwrap().remove(0);
         cart.take_free_ports();
-        let ports: Vec<_> =
-            cart.flags.iter().filter(|flag| flag.starts_with("--dapr-") || flag.contains("metrics")).collect();
+        let ports: Vec<_> = cart
+            .flags
+            .iter()
+            .filter(|flag| flag.starts_with("--dapr-") || flag.contains("metrics"))
+            .collect();
         assert_eq!(
             ports,
-            ["--dapr-http-port=3510", "--dapr-grpc-port=0", "--dapr-internal-grpc-port=0", "--metrics-port=0"]
+            [
+                "--dapr-http-port=3510",
+                "--dapr-grpc-port=0",
+                "--dapr-internal-grpc-port=0",
+                "--metrics-port=0"
+            ]
         );
     }
 

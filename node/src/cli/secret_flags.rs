@@ -17,7 +17,9 @@ pub fn read(reader: &mut FlagReader<'_>) -> SecretsConfig {
 /// Reads `env`, `env:PREFIX`, or the path of a file.
 fn stand_in(text: &str) -> SecretsStandIn {
     match text.split_once(':').unwrap_or((text, "")) {
-        ("env", prefix) => SecretsStandIn::Env { prefix: prefix.to_owned() },
+        ("env", prefix) => SecretsStandIn::Env {
+            prefix: prefix.to_owned(),
+        },
         _ => SecretsStandIn::File(text.into()),
     }
 }

@@ -1,5 +1,5 @@
-//! All mistakes of a command line and of the files it names, printed together. Each line names the flag, the value and
-//! what to do.
+//! All mistakes of a command line and of the files it names, printed together. Each line names the
+//! flag, the value and what to do.
 
 use std::fmt;
 
@@ -18,7 +18,10 @@ pub struct UsageErrors(Vec<UsageError>);
 
 impl UsageErrors {
     pub fn add(&mut self, subject: impl Into<String>, problem: impl Into<String>) {
-        self.0.push(UsageError { subject: subject.into(), problem: problem.into() });
+        self.0.push(UsageError {
+            subject: subject.into(),
+            problem: problem.into(),
+        });
     }
 
     pub fn extend(&mut self, other: UsageErrors) {
@@ -42,7 +45,9 @@ impl fmt::Display for UsageErrors {
             [one] => write!(f, "{}: {}", one.subject, one.problem),
             many => {
                 write!(f, "{} things are wrong:", many.len())?;
-                many.iter().try_for_each(|mistake| write!(f, "\n  {}: {}", mistake.subject, mistake.problem))
+                many.iter().try_for_each(|mistake| {
+                    write!(f, "\n  {}: {}", mistake.subject, mistake.problem)
+                })
             }
         }
     }

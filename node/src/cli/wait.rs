@@ -27,15 +27,22 @@ pub fn outbound(given: &GivenFlags) -> anyhow::Result<u8> {
 pub async fn until_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyhow::Result<u8> {
     let started = Instant::now();
     loop {
-        let asked =
-            tokio::time::timeout(REQUEST_TIMEOUT, endpoint.ask(ApiRequest::get("/v1.0/healthz/outbound"))).await;
+        let asked = tokio::time::timeout(
+            REQUEST_TIMEOUT,
+            endpoint.ask(ApiRequest::get("/v1.0/healthz/outbound")),
+        )
+        .await;
         if let Ok(Ok(answer)) = asked
             && answer.status.is_success()
         {
             return Ok(0);
         }
         if started.elapsed() >= limit {
-            bail!("http://{} was not ready within {} s", endpoint.authority, limit.as_secs());
+            bail!(
+                "http://{} was not ready within {} s",
+                endpoint.authority,
+                limit.as_secs()
+            );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -1,11 +1,13 @@
 //! Where general state is stored: the keys of one store with the same prefix are a *bucket*.
 //!
-//! A bucket is in one partition, as an actor is, so that a transaction in it is one command of one log. Its key has the
-//! form of an actor's key, in a namespace of its own that follows the actors' namespace: the same text and a NUL.
-//! Neither a command-line argument nor an environment variable can contain a NUL, so no actor can have such a key, and
-//! a list of the actors of a namespace does not include its buckets.
+//! A bucket is in one partition, as an actor is, so that a transaction in it is one command of one
+//! log. Its key has the form of an actor's key, in a namespace of its own that follows the actors'
+//! namespace: the same text and a NUL. Neither a command-line argument nor an environment variable
+//! can contain a NUL, so no actor can have such a key, and a list of the actors of a namespace does
+//! not include its buckets.
 //!
-//! With [`PartitionBy::Key`], each key is a bucket of its own, so the store spreads over all partitions.
+//! With [`PartitionBy::Key`], each key is a bucket of its own, so the store spreads over all
+//! partitions.
 //!
 //! These texts are part of the disk format: golden vectors check them.
 
@@ -14,31 +16,37 @@ use crate::{ActorKey, is_of_topics};
 /// Separates the parts of a key.
 const END: char = '\0';
 
-/// The store of the ingress's OAuth tokens. No component can have this name. Its values have API keys.
+/// The store of the ingress's OAuth tokens. No component can have this name. Its values have API
+/// keys.
 pub const OAUTH_STORE: &str = "@oauthTokens";
-/// The store of the values that flows of the ingress write into key value maps. No component can have this name.
+/// The store of the values that flows of the ingress write into key value maps. No component can
+/// have this name.
 pub const MAPS_STORE: &str = "@keyValueMaps";
-/// The store of what flows of the ingress put into caches, such as logins. No component can have this name.
+/// The store of what flows of the ingress put into caches, such as logins. No component can have
+/// this name.
 pub const CACHES_STORE: &str = "@caches";
 /// How the names of the node's own stores begin.
 pub const RESERVED_STORES: char = '@';
 
 /// The partition key of the histories of a configuration store.
 pub const HISTORY_BUCKET: &str = "callboard-history";
-/// The partition key of locks. It separates them from the values of a state store with the same name.
+/// The partition key of locks. It separates them from the values of a state store with the same
+/// name.
 pub const LOCK_BUCKET: &str = "lock";
 
-/// Whether the node keeps its own rows under this partition key. No request of the state API may name it.
+/// Whether the node keeps its own rows under this partition key. No request of the state API may
+/// name it.
 pub fn is_reserved(partition_key: &str) -> bool {
     [HISTORY_BUCKET, LOCK_BUCKET].contains(&partition_key)
 }
 
-/// The key of the row that marks a store as [`PartitionBy::Key`]. It lies in the bucket without a partition key, which
-/// such a store does not use otherwise. No key of an app has these two bars.
+/// The key of the row that marks a store as [`PartitionBy::Key`]. It lies in the bucket without a
+/// partition key, which such a store does not use otherwise. No key of an app has these two bars.
 pub const BY_KEY_MARK: &str = "||partitionBy";
 /// The value of that row, as JSON.
 pub const BY_KEY_VALUE: &[u8] = b"\"key\"";
-/// So many bytes of a key choose its bucket. The id of a bucket has a limit, and also contains the prefix.
+/// So many bytes of a key choose its bucket. The id of a bucket has a limit, and also contains the
+/// prefix.
 const PLACING_BYTES: usize = 2_048;
 
 /// Where a state store puts the keys of requests that name no partition key.
@@ -79,16 +87,34 @@ pub struct StateBucket {
 impl StateBucket {
     /// The key under which the bucket is stored. It decides the partition, as an actor's key does.
     pub fn place(&self) -> ActorKey {
-        let Self { namespace, store, prefix, partition_key } = self;
-        ActorKey::new(namespace_of(namespace), store.as_str(), format!("{prefix}{END}{partition_key}"))
+        let Self {
+            namespace,
+            store,
+            prefix,
+            partition_key,
+        } = self;
+        ActorKey::new(
+            namespace_of(namespace),
+            store.as_str(),
+            format!("{prefix}{END}{partition_key}"),
+        )
     }
 
     /// The inverse of [`StateBucket::place`]; `None`: the key is of an actor, or of pub/sub.
     pub fn at(place: &ActorKey) -> Option<Self> {
-        let namespace = place.namespace.strip_suffix(END).filter(|_| !is_of_topics(&place.namespace))?.to_owned();
+        let namespace = place
+            .namespace
+            .strip_suffix(END)
+            .filter(|_| !is_of_topics(&place.namespace))?
+            .to_owned();
         let (prefix, partition_key) = place.actor_id.split_once(END)?;
         let (prefix, partition_key) = (prefix.to_owned(), partition_key.to_owned());
-        Some(Self { namespace, store: place.actor_type.as_ref().to_owned(), prefix, partition_key })
+        Some(Self {
+            namespace,
+            store: place.actor_type.as_ref().to_owned(),
+            prefix,
+            partition_key,
+        })
     }
 
     /// The full name of one of its keys in the store.
@@ -98,7 +124,11 @@ impl StateBucket {
 
     /// How the full names of all its keys begin.
     pub fn beginning(&self) -> String {
-        if self.prefix.is_empty() { String::new() } else { format!("{}||", self.prefix) }
+        if self.prefix.is_empty() {
+            String::new()
+        } else {
+            format!("{}||", self.prefix)
+        }
     }
 }
 
@@ -107,20 +137,26 @@ pub fn namespace_of(namespace: &str) -> String {
     format!("{namespace}{END}")
 }
 
-/// The namespace of the apps to which the namespace of a key belongs: the inverse of [`namespace_of`] for buckets, and
-/// the same text for actors. For the rows of pub/sub it is the text before the first NUL, too.
+/// The namespace of the apps to which the namespace of a key belongs: the inverse of
+/// [`namespace_of`] for buckets, and the same text for actors. For the rows of pub/sub it is the
+/// text before the first NUL, too.
 pub fn namespace_of_apps(namespace: &str) -> &str {
-    namespace.split_once(END).map_or(namespace, |(of_apps, _)| of_apps)
+    namespace
+        .split_once(END)
+        .map_or(namespace, |(of_apps, _)| of_apps)
 }
 
-/// Whether the namespace is one for buckets. The rows of pub/sub count as buckets: they have no turns either.
+/// Whether the namespace is one for buckets. The rows of pub/sub count as buckets: they have no
+/// turns either.
 pub fn is_of_buckets(namespace: &str) -> bool {
     namespace.ends_with(END)
 }
 
-/// Whether the values under this key are secrets. A reader does not see them, and only an encrypted backup has them.
+/// Whether the values under this key are secrets. A reader does not see them, and only an encrypted
+/// backup has them.
 pub fn has_secret_values(place: &ActorKey) -> bool {
-    is_of_buckets(&place.namespace) && [OAUTH_STORE, MAPS_STORE, CACHES_STORE].contains(&&*place.actor_type)
+    is_of_buckets(&place.namespace)
+        && [OAUTH_STORE, MAPS_STORE, CACHES_STORE].contains(&&*place.actor_type)
 }
 
 #[cfg(test)]
@@ -131,11 +167,18 @@ mod tests {
     use crate::{PartitionId, PartitionMap};
 
     fn bucket(store: &str, prefix: &str, partition_key: &str) -> StateBucket {
-        let [namespace, store, prefix, partition_key] = ["default", store, prefix, partition_key].map(str::to_owned);
-        StateBucket { namespace, store, prefix, partition_key }
+        let [namespace, store, prefix, partition_key] =
+            ["default", store, prefix, partition_key].map(str::to_owned);
+        StateBucket {
+            namespace,
+            store,
+            prefix,
+            partition_key,
+        }
     }
 
-    /// (store, prefix, partition key, place's id, partition of 16). A change here is a change of the disk format.
+    /// (store, prefix, partition key, place's id, partition of 16). A change here is a change of
+    /// the disk format.
     const GOLDEN: &[(&str, &str, &str, &str, u32)] = &[
         ("statestore", "shop", "", "shop\0", 9),
         ("statestore", "", "", "\0", 12),
@@ -147,18 +190,30 @@ mod tests {
     fn the_keys_of_buckets_match_the_golden_vectors() {
         let found = GOLDEN.iter().map(|&(store, prefix, partition_key, ..)| {
             let place = bucket(store, prefix, partition_key).place();
-            assert_eq!((&*place.namespace, &*place.actor_type), ("default\0", store));
-            (place.actor_id.to_string(), PartitionMap::new(16).partition_of(&place))
+            assert_eq!(
+                (&*place.namespace, &*place.actor_type),
+                ("default\0", store)
+            );
+            (
+                place.actor_id.to_string(),
+                PartitionMap::new(16).partition_of(&place),
+            )
         });
-        let golden = GOLDEN.iter().map(|&(.., id, partition)| (id.to_owned(), PartitionId(partition)));
+        let golden = GOLDEN
+            .iter()
+            .map(|&(.., id, partition)| (id.to_owned(), PartitionId(partition)));
         assert_eq!(found.collect::<Vec<_>>(), golden.collect::<Vec<_>>());
     }
 
     #[test]
     fn a_key_that_is_its_own_partition_key_reaches_no_lock_and_fits_into_an_id() {
-        let placed = ["order-7", LOCK_BUCKET, HISTORY_BUCKET].map(|key| PartitionBy::Key.partition_key(key));
+        let placed =
+            ["order-7", LOCK_BUCKET, HISTORY_BUCKET].map(|key| PartitionBy::Key.partition_key(key));
         assert_eq!(placed, ["order-7", "lock\0", "callboard-history\0"]);
-        assert_eq!(PartitionBy::Key.partition_key(&"€".repeat(1_365)), "€".repeat(682));
+        assert_eq!(
+            PartitionBy::Key.partition_key(&"€".repeat(1_365)),
+            "€".repeat(682)
+        );
         assert_eq!(PartitionBy::Prefix.partition_key("order-7"), "");
     }
 
@@ -173,7 +228,10 @@ mod tests {
     fn the_rows_of_topics_are_in_no_bucket() {
         let shard = crate::TopicKey::new("default", "p", "t").shard(0).place();
         let marks = crate::marks_place(&ActorKey::new("default", "Cat", "a\0b"));
-        assert_eq!([StateBucket::at(&shard), StateBucket::at(&marks)], [None, None]);
+        assert_eq!(
+            [StateBucket::at(&shard), StateBucket::at(&marks)],
+            [None, None]
+        );
         assert_eq!(namespace_of_apps(&marks.namespace), "default");
     }
 

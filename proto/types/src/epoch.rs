@@ -1,11 +1,11 @@
 //! Epochs and fencing tokens: numbers that keep a superseded owner or host from having an effect.
 //!
-//! An epoch is the number of a *claim* that a partition's state machine has applied. It is never compared with a Raft
-//! term. A fencing token names one activation of one actor under one epoch. It is sent with every dispatch and write,
-//! and the receiver compares it.
+//! An epoch is the number of a *claim* that a partition's state machine has applied. It is never
+//! compared with a Raft term. A fencing token names one activation of one actor under one epoch. It
+//! is sent with every dispatch and write, and the receiver compares it.
 //!
-//! A fencing token is the *sequencer* of Burrows, "The Chubby Lock Service for Loosely-Coupled Distributed Systems",
-//! 2006, section 2.4.
+//! A fencing token is the *sequencer* of Burrows, "The Chubby Lock Service for Loosely-Coupled
+//! Distributed Systems", 2006, section 2.4.
 
 use std::fmt;
 
@@ -35,18 +35,21 @@ impl fmt::Display for Epoch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Activation(pub u64);
 
-/// The number of a state command within its fencing token; rises from 1. With it, a repeated command is recognised.
+/// The number of a state command within its fencing token; rises from 1. With it, a repeated
+/// command is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WriteNumber(pub u64);
 
-/// Names one activation of one actor. Ordered by (recovery generation, epoch, activation) within one partition.
+/// Names one activation of one actor. Ordered by (recovery generation, epoch, activation) within
+/// one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FencingToken {
     /// The cluster that minted the token. It is not part of the [`rank`](Self::rank).
     pub cluster: ClusterId,
     /// Rises when the cluster is recovered. Nodes refuse a token of a lower generation.
     pub recovery_generation: u64,
-    /// The partition of the actor at that time. After a split, both halves continue the epochs of their parent.
+    /// The partition of the actor at that time. After a split, both halves continue the epochs of
+    /// their parent.
     pub partition: PartitionId,
     /// The claim of the owner that began the activation.
     pub epoch: Epoch,
@@ -61,7 +64,8 @@ impl FencingToken {
     }
 }
 
-/// The last epoch in which another partition had the actors of this one. A split has ended that epoch.
+/// The last epoch in which another partition had the actors of this one. A split has ended that
+/// epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AncestorEpoch {
     /// The partition that has split.

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// A share of all keys ([`HashRange`](crate::HashRange)), and one Raft group. Partitions are numbered from 0.
+/// A share of all keys ([`HashRange`](crate::HashRange)), and one Raft group. Partitions are
+/// numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionId(pub u32);
 
 impl PartitionId {
-    /// The partition that holds the service registry instead of actors. It is placed, moved and recovered like the
-    /// others; its group is created when every node runs a version that knows it.
+    /// The partition that holds the service registry instead of actors. It is placed, moved and
+    /// recovered like the others; its group is created when every node runs a version that knows
+    /// it.
     pub const REGISTRY: PartitionId = PartitionId(u32::MAX - 2);
 
     /// False only for [`PartitionId::REGISTRY`].
@@ -20,7 +22,11 @@ impl PartitionId {
 
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.holds_actors() { write!(f, "p{}", self.0) } else { f.write_str("registry") }
+        if self.holds_actors() {
+            write!(f, "p{}", self.0)
+        } else {
+            f.write_str("registry")
+        }
     }
 }
 
@@ -34,7 +40,8 @@ pub enum GroupId {
 }
 
 impl GroupId {
-    /// The number that stands for the group in keys and on the wire: 0 is meta, partition `p` is `p + 1`.
+    /// The number that stands for the group in keys and on the wire: 0 is meta, partition `p` is
+    /// `p + 1`.
     pub const fn to_u32(self) -> u32 {
         match self {
             GroupId::Meta => 0,
@@ -75,24 +82,26 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// A node. Its id is random and created with its data directory. If the directory is wiped, the node gets another
-    /// id.
+    /// A node. Its id is random and created with its data directory. If the directory is wiped, the
+    /// node gets another id.
     NodeId, u64, "16"
 );
 random_id!(
-    /// One placement of one group on one node. Never reused: after its disk was wiped, a node must not vote under an
-    /// old id.
+    /// One placement of one group on one node. Never reused: after its disk was wiped, a node must
+    /// not vote under an old id.
     ReplicaId, u64, "1"
 );
 random_id!(
-    /// One cluster. The node that forms the cluster creates the random id. Nodes refuse messages with another id.
+    /// One cluster. The node that forms the cluster creates the random id. Nodes refuse messages
+    /// with another id.
     ClusterId, u128, "32"
 );
 
 /// The identity of an actor: (namespace, type, id). Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ActorKey {
-    /// The namespace of the apps that host and call it. Equal types and ids in two namespaces are two actors.
+    /// The namespace of the apps that host and call it. Equal types and ids in two namespaces are
+    /// two actors.
     pub namespace: Arc<str>,
     /// The name under which apps register the type, such as `Cat`.
     pub actor_type: Arc<str>,
@@ -102,8 +111,16 @@ pub struct ActorKey {
 
 impl ActorKey {
     /// Takes the parts as they are: the API checks the names before.
-    pub fn new(namespace: impl Into<Arc<str>>, actor_type: impl Into<Arc<str>>, actor_id: impl Into<Arc<str>>) -> Self {
-        Self { namespace: namespace.into(), actor_type: actor_type.into(), actor_id: actor_id.into() }
+    pub fn new(
+        namespace: impl Into<Arc<str>>,
+        actor_type: impl Into<Arc<str>>,
+        actor_id: impl Into<Arc<str>>,
+    ) -> Self {
+        Self {
+            namespace: namespace.into(),
+            actor_type: actor_type.into(),
+            actor_id: actor_id.into(),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The types that every crate of Callboard shares.
 //!
-//! They decide nothing. Ids are newtypes, so that a partition id cannot be passed as a replica id; an [`Epoch`] has no
-//! arithmetic but "the next one"; an [`ErrorClass`] says what may have happened. This crate must stay small: a type
-//! that only one crate needs belongs to that crate.
+//! They decide nothing. Ids are newtypes, so that a partition id cannot be passed as a replica id;
+//! an [`Epoch`] has no arithmetic but "the next one"; an [`ErrorClass`] says what may have
+//! happened. This crate must stay small: a type that only one crate needs belongs to that crate.
 //!
 //! # Guarantees
 //!
@@ -38,6 +38,7 @@ pub use registry_quotas::RegistryQuotas;
 pub use reserved::{COMPANIONS_NAMESPACE, JOB_TYPES, RESERVED_TYPES, companion_place};
 pub use time::Timestamp;
 pub use topic::{
-    SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place, shard_number,
+    SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place,
+    shard_number,
 };
 pub use wildcards::WildcardSyntax;

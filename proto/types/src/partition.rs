@@ -1,8 +1,8 @@
 //! Which partition an actor belongs to, and how partitions split.
 //!
-//! Partition `r` with the modulus `m` has the keys with `hash % m == r`. It splits into `r` and `r + m`, both with the
-//! modulus `2m`. The partitions split in the order of their numbers, so two numbers describe all of them: how many the
-//! cluster had at first, and how many it has.
+//! Partition `r` with the modulus `m` has the keys with `hash % m == r`. It splits into `r` and
+//! `r + m`, both with the modulus `2m`. The partitions split in the order of their numbers, so two
+//! numbers describe all of them: how many the cluster had at first, and how many it has.
 //!
 //! ```text
 //!   2 partitions    0 of 2            1 of 2
@@ -10,10 +10,10 @@
 //!   4 partitions    0 of 4   2 of 4   1 of 4   3 of 4
 //! ```
 //!
-//! The hash is part of the disk format. [`HASH_VERSION`] is stored with the cluster's settings, and golden vectors check
-//! the hash on every build and machine. Each part is hashed after its length, so `("a", "bc")` and `("ab", "c")` are
-//! different keys. The input is bytes in a fixed order, never a Rust `Hash` impl, whose output may change with the
-//! compiler.
+//! The hash is part of the disk format. [`HASH_VERSION`] is stored with the cluster's settings, and
+//! golden vectors check the hash on every build and machine. Each part is hashed after its length,
+//! so `("a", "bc")` and `("ab", "c")` are different keys. The input is bytes in a fixed order,
+//! never a Rust `Hash` impl, whose output may change with the compiler.
 //!
 //! Source: Litwin, "Linear Hashing: A New Tool for File and Table Addressing", 1980.
 
@@ -39,18 +39,23 @@ pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
     hasher.digest()
 }
 
-/// The hash that chooses the partition. A shard has its number as its hash. Marks, idempotency keys and companions have
-/// the hash of their actor or shard, so no split separates them.
+/// The hash that chooses the partition. A shard has its number as its hash. Marks, idempotency keys
+/// and companions have the hash of their actor or shard, so no split separates them.
 fn placement_hash(key: &ActorKey) -> u64 {
     let [namespace, actor_type, actor_id] = key.primary();
     let namespace = target_namespace(namespace);
     match shard_number(namespace, actor_id) {
         Some(number) => u64::from(number),
-        None => key_hash(marked_namespace(namespace).unwrap_or(namespace), actor_type, actor_id),
+        None => key_hash(
+            marked_namespace(namespace).unwrap_or(namespace),
+            actor_type,
+            actor_id,
+        ),
     }
 }
 
-/// The keys of one partition: those whose hash leaves the partition's number when it is divided by the modulus.
+/// The keys of one partition: those whose hash leaves the partition's number when it is divided by
+/// the modulus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashRange {
     /// Below the modulus.
@@ -78,7 +83,16 @@ impl HashRange {
     /// The ranges after a split: that of the same partition, and that of its child.
     pub fn halves(self) -> [Self; 2] {
         let modulus = self.modulus.saturating_mul(2);
-        [Self { partition: self.partition, modulus }, Self { partition: self.child(), modulus }]
+        [
+            Self {
+                partition: self.partition,
+                modulus,
+            },
+            Self {
+                partition: self.child(),
+                modulus,
+            },
+        ]
     }
 
     /// The partition that the next split of this range makes.
@@ -99,16 +113,24 @@ pub struct PartitionMap {
 }
 
 impl PartitionMap {
-    /// The map of a cluster that was made with `first` partitions, and has not split any. 0 counts as 1.
+    /// The map of a cluster that was made with `first` partitions, and has not split any. 0 counts
+    /// as 1.
     pub fn new(first: u32) -> Self {
         let first = first.clamp(1, MAX_PARTITIONS);
-        Self { first, count: first }
+        Self {
+            first,
+            count: first,
+        }
     }
 
-    /// The map of the same cluster when it has `count` partitions. A number that it cannot have is replaced by the nearest.
+    /// The map of the same cluster when it has `count` partitions. A number that it cannot have is
+    /// replaced by the nearest.
     #[must_use]
     pub fn with_count(self, count: u32) -> Self {
-        Self { count: count.clamp(self.first, self.most()), ..self }
+        Self {
+            count: count.clamp(self.first, self.most()),
+            ..self
+        }
     }
 
     /// How many partitions there are. They are numbered from 0.
@@ -121,16 +143,28 @@ impl PartitionMap {
         self.first << (MAX_PARTITIONS / self.first).ilog2()
     }
 
-    /// The lowest number of equal partitions that is at least `wanted`, as far as the cluster can reach it.
+    /// The lowest number of equal partitions that is at least `wanted`, as far as the cluster can
+    /// reach it.
     pub fn doubled_to(self, wanted: u32) -> u32 {
-        self.first * wanted.min(self.most()).div_ceil(self.first).next_power_of_two()
+        self.first
+            * wanted
+                .min(self.most())
+                .div_ceil(self.first)
+                .next_power_of_two()
     }
 
     /// The keys that the partition has.
     pub fn range(self, partition: PartitionId) -> HashRange {
         let next = self.next_to_split();
         let waits = (next.partition.0..next.modulus).contains(&partition.0);
-        HashRange { partition, modulus: if waits { next.modulus } else { 2 * next.modulus } }
+        HashRange {
+            partition,
+            modulus: if waits {
+                next.modulus
+            } else {
+                2 * next.modulus
+            },
+        }
     }
 
     /// The range of each partition, by number.
@@ -142,7 +176,11 @@ impl PartitionMap {
     pub fn range_of(self, key: &ActorKey) -> HashRange {
         let modulus = self.next_to_split().modulus;
         let number = (placement_hash(key) % u64::from(2 * modulus)) as u32;
-        self.range(PartitionId(if number < self.count { number } else { number - modulus }))
+        self.range(PartitionId(if number < self.count {
+            number
+        } else {
+            number - modulus
+        }))
     }
 
     /// The partition of [`PartitionMap::range_of`].
@@ -153,21 +191,35 @@ impl PartitionMap {
     /// The range that splits next. Its child gets the number [`PartitionMap::count`].
     pub fn next_to_split(self) -> HashRange {
         let modulus = self.first << (self.count / self.first).ilog2();
-        HashRange { partition: PartitionId(self.count - modulus), modulus }
+        HashRange {
+            partition: PartitionId(self.count - modulus),
+            modulus,
+        }
     }
 
-    /// The range whose split makes `child`. `None`: the cluster began with that partition, or can never have it.
+    /// The range whose split makes `child`. `None`: the cluster began with that partition, or can
+    /// never have it.
     pub fn parent_of(self, child: PartitionId) -> Option<HashRange> {
-        (self.first..self.most()).contains(&child.0).then(|| self.with_count(child.0).next_to_split())
+        (self.first..self.most())
+            .contains(&child.0)
+            .then(|| self.with_count(child.0).next_to_split())
     }
 
-    /// The range of a replica by the modulus in its rows. `None`: the partition has never split, so it has its first range.
+    /// The range of a replica by the modulus in its rows. `None`: the partition has never split, so
+    /// it has its first range.
     pub fn range_by(self, partition: PartitionId, modulus: Option<u32>) -> HashRange {
-        let first = || self.parent_of(partition).map_or(self.first, |parent| 2 * parent.modulus);
-        HashRange { partition, modulus: modulus.unwrap_or_else(first) }
+        let first = || {
+            self.parent_of(partition)
+                .map_or(self.first, |parent| 2 * parent.modulus)
+        };
+        HashRange {
+            partition,
+            modulus: modulus.unwrap_or_else(first),
+        }
     }
 
-    /// The number of the shard that stays in the partition of `key` through all splits. So one command can change both.
+    /// The number of the shard that stays in the partition of `key` through all splits. So one
+    /// command can change both.
     pub fn shard_beside(self, key: &ActorKey) -> u32 {
         (placement_hash(key) % u64::from(self.most())) as u32
     }
@@ -178,18 +230,26 @@ mod tests {
     use super::*;
     use crate::{TopicKey, companion_place, keys_place, marks_place};
 
-    fn partition_of(namespace: &str, actor_type: &str, actor_id: &str, partitions: u32) -> PartitionId {
+    fn partition_of(
+        namespace: &str,
+        actor_type: &str,
+        actor_id: &str,
+        partitions: u32,
+    ) -> PartitionId {
         PartitionMap::new(partitions).partition_of(&ActorKey::new(namespace, actor_type, actor_id))
     }
 
     /// Each map that a cluster can have.
     fn all_maps() -> impl Iterator<Item = PartitionMap> {
-        let grown = |first: PartitionMap| (first.count()..=first.most()).map(move |count| first.with_count(count));
+        let grown = |first: PartitionMap| {
+            (first.count()..=first.most()).map(move |count| first.with_count(count))
+        };
         (1..=MAX_PARTITIONS).map(PartitionMap::new).flat_map(grown)
     }
 
-    /// (namespace, type, id, how often the id is repeated, hash, partition of 16). A change here is a change of the disk
-    /// format. The lengths cross every path of the hash (up to 16, 128, 240 bytes, and beyond).
+    /// (namespace, type, id, how often the id is repeated, hash, partition of 16). A change here is
+    /// a change of the disk format. The lengths cross every path of the hash (up to 16, 128, 240
+    /// bytes, and beyond).
     const GOLDEN: &[(&str, &str, &str, usize, u64, u32)] = &[
         ("", "", "", 1, 0x6e22_0fba_ccd3_fc7b, 11),
         ("default", "Cat", "hobbit", 1, 0xac4c_12ec_c52a_9856, 6),
@@ -201,12 +261,26 @@ mod tests {
         ("default", "DemoActor", "10", 1, 0x5824_25a9_b8c6_463e, 14),
         ("a", "bc", "d", 1, 0x9cb9_ebe4_2162_51f6, 6),
         ("ab", "c", "d", 1, 0xb574_f97c_0546_86c7, 7),
-        ("default", "MyActor", "remind||me||now", 1, 0x527e_272b_740d_1cd9, 9),
+        (
+            "default",
+            "MyActor",
+            "remind||me||now",
+            1,
+            0x527e_272b_740d_1cd9,
+            9,
+        ),
         ("default", "Größe", "straße", 1, 0x027d_19f2_fbe2_50ae, 14),
         ("default", "俳優", "一", 1, 0xb210_cea5_1968_e2ee, 14),
         ("default", "T", "0", 1, 0xff46_f473_e9ef_7177, 7),
         ("default", "T", "a b|c@d", 1, 0x13e0_2668_3750_2bd1, 1),
-        ("ns-2", "counter", "00000000-0000-4000-8000-000000000000", 1, 0xf7f6_bbc1_87b6_489c, 12),
+        (
+            "ns-2",
+            "counter",
+            "00000000-0000-4000-8000-000000000000",
+            1,
+            0xf7f6_bbc1_87b6_489c,
+            12,
+        ),
         ("default", "LongId", "x", 150, 0x252e_2010_6964_c49a, 10),
         ("default", "LongId", "x", 500, 0x8712_a66c_aa4e_e6ee, 14),
         ("default", "T", "é", 1, 0x2229_3bc5_8d16_3314, 4),
@@ -217,9 +291,19 @@ mod tests {
     fn golden_vectors_hold() {
         for &(namespace, actor_type, actor_id, times, hash, partition) in GOLDEN {
             let actor_id = actor_id.repeat(times);
-            assert_eq!(key_hash(namespace, actor_type, &actor_id), hash, "{namespace} {actor_type} {actor_id}");
-            assert_eq!(partition_of(namespace, actor_type, &actor_id, 16), PartitionId(partition));
-            assert_eq!(partition_of(namespace, actor_type, &actor_id, 1), PartitionId(0));
+            assert_eq!(
+                key_hash(namespace, actor_type, &actor_id),
+                hash,
+                "{namespace} {actor_type} {actor_id}"
+            );
+            assert_eq!(
+                partition_of(namespace, actor_type, &actor_id, 16),
+                PartitionId(partition)
+            );
+            assert_eq!(
+                partition_of(namespace, actor_type, &actor_id, 1),
+                PartitionId(0)
+            );
         }
         assert_eq!(GOLDEN.len(), 20);
     }
@@ -238,12 +322,20 @@ mod tests {
         for partitions in [2, 3, 16, 31, 64, 128] {
             let mut counts = vec![0u32; partitions as usize];
             for n in 0..ACTORS {
-                counts[partition_of("default", "Cat", &format!("cat-{n}"), partitions).0 as usize] += 1;
+                counts
+                    [partition_of("default", "Cat", &format!("cat-{n}"), partitions).0 as usize] +=
+                    1;
             }
             let mean = f64::from(ACTORS) / f64::from(partitions);
-            let chi: f64 = counts.iter().map(|&count| (f64::from(count) - mean).powi(2) / mean).sum();
+            let chi: f64 = counts
+                .iter()
+                .map(|&count| (f64::from(count) - mean).powi(2) / mean)
+                .sum();
             let freedom = f64::from(partitions - 1);
-            assert!((chi - freedom).abs() < 7.0 * (2.0 * freedom).sqrt(), "{partitions} partitions: chi-square {chi}");
+            assert!(
+                (chi - freedom).abs() < 7.0 * (2.0 * freedom).sqrt(),
+                "{partitions} partitions: chi-square {chi}"
+            );
         }
     }
 
@@ -252,8 +344,15 @@ mod tests {
         let topic = TopicKey::new("default", "p", "t");
         for map in all_maps() {
             for number in [0, 1, 5, 63, 64, 127, 128, 1_000, u32::MAX] {
-                let holders: Vec<_> = map.ranges().filter(|range| range.has_shard(number)).collect();
-                assert_eq!(holders, [map.range_of(&topic.shard(number).place())], "{map:?}, {number}");
+                let holders: Vec<_> = map
+                    .ranges()
+                    .filter(|range| range.has_shard(number))
+                    .collect();
+                assert_eq!(
+                    holders,
+                    [map.range_of(&topic.shard(number).place())],
+                    "{map:?}, {number}"
+                );
             }
         }
     }
@@ -263,10 +362,16 @@ mod tests {
         for map in all_maps().filter(|map| map.count() < map.most()) {
             let (parent, after) = (map.next_to_split(), map.with_count(map.count() + 1));
             let [kept, child] = parent.halves();
-            let expected = map.ranges().map(|range| if range == parent { kept } else { range }).chain([child]);
+            let expected = map
+                .ranges()
+                .map(|range| if range == parent { kept } else { range })
+                .chain([child]);
             assert!(after.ranges().eq(expected), "{map:?}");
             assert_eq!(
-                (after.parent_of(child.partition), after.range_by(child.partition, None)),
+                (
+                    after.parent_of(child.partition),
+                    after.range_by(child.partition, None)
+                ),
                 (Some(parent), child)
             );
             assert!(parent.covers(child.partition) && !kept.covers(child.partition));
@@ -279,9 +384,13 @@ mod tests {
         for map in all_maps() {
             let cat = ActorKey::new("default", "Cat", format!("cat-{}", map.count()));
             let shard = topic.shard(map.with_count(0).shard_beside(&cat)).place();
-            for beside in
-                [marks_place(&cat), keys_place(&cat), companion_place(&cat, "g", "1"), keys_place(&shard), shard]
-            {
+            for beside in [
+                marks_place(&cat),
+                keys_place(&cat),
+                companion_place(&cat, "g", "1"),
+                keys_place(&shard),
+                shard,
+            ] {
                 assert!(map.range_of(&cat).contains(&beside), "{map:?}, {beside:?}");
             }
         }
@@ -289,10 +398,21 @@ mod tests {
 
     #[test]
     fn a_cluster_doubles_within_its_limit() {
-        for (first, wanted, doubled) in
-            [(1, 0, 1), (1, 6, 8), (1, 18, 32), (3, 6, 6), (3, 7, 12), (3, u32::MAX, 96), (16, 2, 16), (100, 101, 100)]
-        {
-            assert_eq!(PartitionMap::new(first).doubled_to(wanted), doubled, "{first} to {wanted}");
+        for (first, wanted, doubled) in [
+            (1, 0, 1),
+            (1, 6, 8),
+            (1, 18, 32),
+            (3, 6, 6),
+            (3, 7, 12),
+            (3, u32::MAX, 96),
+            (16, 2, 16),
+            (100, 101, 100),
+        ] {
+            assert_eq!(
+                PartitionMap::new(first).doubled_to(wanted),
+                doubled,
+                "{first} to {wanted}"
+            );
         }
     }
 }

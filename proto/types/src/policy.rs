@@ -1,5 +1,6 @@
-//! What the owner does when the app fails to handle an occurrence of a reminder. The request that registers the
-//! reminder chooses the policy, which is stored with it. `callboard_dapr::reminder` counts the attempts.
+//! What the owner does when the app fails to handle an occurrence of a reminder. The request that
+//! registers the reminder chooses the policy, which is stored with it. `callboard_dapr::reminder`
+//! counts the attempts.
 
 /// What the owner does when the app fails to handle an occurrence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +19,9 @@ pub enum FailurePolicy {
 impl Default for FailurePolicy {
     /// Three retries, one second apart, as Dapr does when the request has no failure policy.
     fn default() -> Self {
-        FailurePolicy::Constant { interval_micros: 1_000_000, max_retries: Some(3) }
+        FailurePolicy::Constant {
+            interval_micros: 1_000_000,
+            max_retries: Some(3),
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! The limits that an operator sets with `--registry-quota`. The settings of a node hold them, and the registry applies
-//! them.
+//! The limits that an operator sets with `--registry-quota`. The settings of a node hold them, and
+//! the registry applies them.
 
 /// How much the service registry stores. It refuses a request that would add more.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,8 @@ pub struct RegistryQuotas {
     pub engines: usize,
     /// Configuration values of one domain.
     pub key_values: usize,
-    /// How many versions of a service always stay. Older ones are removed after a day without an instance. 0: all stay.
+    /// How many versions of a service always stay. Older ones are removed after a day without an
+    /// instance. 0: all stay.
     pub idle_versions: usize,
 }
 

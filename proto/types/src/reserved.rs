@@ -1,7 +1,8 @@
 //! The keys that belong to the node itself: reserved actor types, and companions.
 //!
-//! A *companion* has rows about another actor, its *primary*, in an order of its own, as a local secondary index has. It
-//! is always in the partition of its primary, so one entry of the log writes both.
+//! A *companion* has rows about another actor, its *primary*, in an order of its own, as a local
+//! secondary index has. It is always in the partition of its primary, so one entry of the log
+//! writes both.
 //!
 //! These texts are part of the disk format: golden vectors check them.
 
@@ -13,14 +14,22 @@ use crate::ids::ActorKey;
 pub const RESERVED_TYPES: &str = "dapr.internal.";
 /// How the types of jobs begin. The id of the app follows.
 pub const JOB_TYPES: &str = "dapr.internal.job.";
-/// The namespace of all companions. No app has a namespace with a NUL. It sorts last, so a copy of all rows brings each
-/// primary before its companions.
+/// The namespace of all companions. No app has a namespace with a NUL. It sorts last, so a copy of
+/// all rows brings each primary before its companions.
 pub const COMPANIONS_NAMESPACE: &str = "\u{10ffff}companions\0\0";
 
 /// The key of a companion. Companions sort by `group`, and then by `order`, which must have no NUL.
 pub fn companion_place(primary: &ActorKey, group: impl Into<Arc<str>>, order: &str) -> ActorKey {
-    let ActorKey { namespace, actor_type, actor_id } = primary;
-    ActorKey::new(COMPANIONS_NAMESPACE, group, format!("{order}\0{namespace}\0{actor_type}\0{actor_id}"))
+    let ActorKey {
+        namespace,
+        actor_type,
+        actor_id,
+    } = primary;
+    ActorKey::new(
+        COMPANIONS_NAMESPACE,
+        group,
+        format!("{order}\0{namespace}\0{actor_type}\0{actor_id}"),
+    )
 }
 
 impl ActorKey {
@@ -35,18 +44,25 @@ impl ActorKey {
             let mut parts = self.actor_id.splitn(4, '\0').skip(1);
             Some([parts.next()?, parts.next()?, parts.next()?])
         };
-        self.is_companion().then(named).flatten().unwrap_or([&self.namespace, &self.actor_type, &self.actor_id])
+        self.is_companion().then(named).flatten().unwrap_or([
+            &self.namespace,
+            &self.actor_type,
+            &self.actor_id,
+        ])
     }
 
-    /// Whether only a service of the owner uses these rows, and gets their reminders: a workflow instance or a companion.
+    /// Whether only a service of the owner uses these rows, and gets their reminders: a workflow
+    /// instance or a companion.
     pub fn is_of_service(&self) -> bool {
         self.is_companion() || self.is_instance()
     }
 
     /// Whether this is the key of a workflow instance.
     pub fn is_instance(&self) -> bool {
-        let is_reserved = self.actor_type.starts_with(RESERVED_TYPES) && !self.actor_type.starts_with(JOB_TYPES);
-        // In namespaces with a NUL, the type is a name that users choose, such as that of a state store.
+        let is_reserved =
+            self.actor_type.starts_with(RESERVED_TYPES) && !self.actor_type.starts_with(JOB_TYPES);
+        // In namespaces with a NUL, the type is a name that users choose, such as that of a state
+        // store.
         is_reserved && !self.namespace.ends_with('\0')
     }
 }
@@ -58,9 +74,15 @@ mod tests {
     #[test]
     fn a_companion_names_its_primary_and_matches_its_golden_vector() {
         let place = companion_place(&ActorKey::new("prod", "T", "a\0b"), "group", "7");
-        assert_eq!(place, ActorKey::new("\u{10ffff}companions\0\0", "group", "7\0prod\0T\0a\0b"));
+        assert_eq!(
+            place,
+            ActorKey::new("\u{10ffff}companions\0\0", "group", "7\0prod\0T\0a\0b")
+        );
         assert_eq!(place.primary(), ["prod", "T", "a\0b"]);
-        let imitation = ActorKey { namespace: "prod".into(), ..place };
+        let imitation = ActorKey {
+            namespace: "prod".into(),
+            ..place
+        };
         assert_eq!(imitation.primary(), ["prod", "group", "7\0prod\0T\0a\0b"]);
     }
 
@@ -73,7 +95,11 @@ mod tests {
             ("job", "dapr.internal.job.shop.workflow", false),
             ("prod\0", "dapr.internal.prod.shop.workflow", false),
         ] {
-            assert_eq!(ActorKey::new(namespace, actor_type, "a").is_of_service(), expected, "{actor_type}");
+            assert_eq!(
+                ActorKey::new(namespace, actor_type, "a").is_of_service(),
+                expected,
+                "{actor_type}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Instants of the wall clock, as in commands and records.
 //!
-//! Microseconds since the Unix epoch in an `i64`: sub-millisecond due times are kept, and the year 2552 of the Dapr
-//! examples fits (nanoseconds would end in 2262). The shell reads the clock.
+//! Microseconds since the Unix epoch in an `i64`: sub-millisecond due times are kept, and the year
+//! 2552 of the Dapr examples fits (nanoseconds would end in 2262). The shell reads the clock.
 
 use std::time::Duration;
 
@@ -35,14 +35,18 @@ impl Timestamp {
         self.0.div_euclid(1_000_000)
     }
 
-    /// Later by `span`, rounded up to a whole microsecond so that an instant is never early; saturates.
+    /// Later by `span`, rounded up to a whole microsecond so that an instant is never early;
+    /// saturates.
     pub fn saturating_add(self, span: Duration) -> Self {
         let micros = span.as_nanos().div_ceil(1_000);
-        Self(self.0.saturating_add(i64::try_from(micros).unwrap_or(i64::MAX)))
+        Self(
+            self.0
+                .saturating_add(i64::try_from(micros).unwrap_or(i64::MAX)),
+        )
     }
 
-    /// The time until the next multiple of `every` since 1970. One that is less than 2 ms away counts as past: a timer
-    /// that was set for it may end that much too early.
+    /// The time until the next multiple of `every` since 1970. One that is less than 2 ms away
+    /// counts as past: a timer that was set for it may end that much too early.
     pub fn until_multiple_of(self, every: Duration) -> Duration {
         const EARLY: i64 = 2_000;
         let every = i64::try_from(every.as_micros()).unwrap_or(i64::MAX).max(1);
@@ -52,7 +56,8 @@ impl Timestamp {
 
     /// The time from `earlier` to `self`; zero if `earlier` is the later one.
     pub fn saturating_since(self, earlier: Timestamp) -> Duration {
-        u64::try_from(self.0.saturating_sub(earlier.0)).map_or(Duration::ZERO, Duration::from_micros)
+        u64::try_from(self.0.saturating_sub(earlier.0))
+            .map_or(Duration::ZERO, Duration::from_micros)
     }
 }
 
@@ -62,9 +67,18 @@ mod tests {
 
     #[test]
     fn adding_rounds_up_so_that_an_instant_is_never_early() {
-        assert_eq!(Timestamp(5).saturating_add(Duration::from_nanos(1)), Timestamp(6));
-        assert_eq!(Timestamp(5).saturating_add(Duration::from_micros(1)), Timestamp(6));
-        assert_eq!(Timestamp::MAX.saturating_add(Duration::from_secs(1)), Timestamp::MAX);
+        assert_eq!(
+            Timestamp(5).saturating_add(Duration::from_nanos(1)),
+            Timestamp(6)
+        );
+        assert_eq!(
+            Timestamp(5).saturating_add(Duration::from_micros(1)),
+            Timestamp(6)
+        );
+        assert_eq!(
+            Timestamp::MAX.saturating_add(Duration::from_secs(1)),
+            Timestamp::MAX
+        );
     }
 
     #[test]
@@ -78,6 +92,9 @@ mod tests {
     #[test]
     fn the_time_since_a_later_instant_is_zero() {
         assert_eq!(Timestamp(5).saturating_since(Timestamp(9)), Duration::ZERO);
-        assert_eq!(Timestamp(9).saturating_since(Timestamp(5)), Duration::from_micros(4));
+        assert_eq!(
+            Timestamp(9).saturating_since(Timestamp(5)),
+            Duration::from_micros(4)
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! The names of topics and shards, and the keys under which their rows are stored.
 //!
-//! The rows of pub/sub are state rows, so snapshots, backups and restores carry them. Their namespaces end with two
-//! NULs. No app has such a namespace, so no request for actors or state reaches them.
+//! The rows of pub/sub are state rows, so snapshots, backups and restores carry them. Their
+//! namespaces end with two NULs. No app has such a namespace, so no request for actors or state
+//! reaches them.
 //!
 //! These texts are part of the disk format: golden vectors check them.
 
@@ -38,33 +39,58 @@ pub struct ShardKey {
 
 impl TopicKey {
     /// The key of these parts. Nothing is checked.
-    pub fn new(namespace: impl Into<Arc<str>>, pubsub: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
-        Self { namespace: namespace.into(), pubsub: pubsub.into(), name: name.into() }
+    pub fn new(
+        namespace: impl Into<Arc<str>>,
+        pubsub: impl Into<Arc<str>>,
+        name: impl Into<Arc<str>>,
+    ) -> Self {
+        Self {
+            namespace: namespace.into(),
+            pubsub: pubsub.into(),
+            name: name.into(),
+        }
     }
 
     /// Its shard with this number.
     pub fn shard(&self, number: u32) -> ShardKey {
-        ShardKey { topic: self.clone(), number }
+        ShardKey {
+            topic: self.clone(),
+            number,
+        }
     }
 }
 
 impl ShardKey {
     /// The shard that has the consumer groups of all topics of a component. It has no events.
     pub fn of_groups(namespace: impl Into<Arc<str>>, pubsub: impl Into<Arc<str>>) -> Self {
-        Self { topic: TopicKey::new(namespace, pubsub, ""), number: 0 }
+        Self {
+            topic: TopicKey::new(namespace, pubsub, ""),
+            number: 0,
+        }
     }
 
     /// The key under which its rows are stored. The router finds the shard's partition by it.
     pub fn place(&self) -> ActorKey {
-        let TopicKey { namespace, pubsub, name } = &self.topic;
-        ActorKey::new(SHARDS_NAMESPACE, namespace.clone(), format!("{pubsub}\0{name}\0{}", self.number))
+        let TopicKey {
+            namespace,
+            pubsub,
+            name,
+        } = &self.topic;
+        ActorKey::new(
+            SHARDS_NAMESPACE,
+            namespace.clone(),
+            format!("{pubsub}\0{name}\0{}", self.number),
+        )
     }
 
     /// The inverse of [`ShardKey::place`]. `None`: the key is not that of a shard.
     pub fn at(place: &ActorKey) -> Option<Self> {
         let number = shard_number(&place.namespace, &place.actor_id)?;
         let (pubsub, name) = place.actor_id.rsplit_once('\0')?.0.split_once('\0')?;
-        Some(Self { topic: TopicKey::new(place.actor_type.clone(), pubsub, name), number })
+        Some(Self {
+            topic: TopicKey::new(place.actor_type.clone(), pubsub, name),
+            number,
+        })
     }
 }
 
@@ -80,7 +106,8 @@ impl fmt::Display for ShardKey {
     }
 }
 
-/// The number of the shard whose place has this namespace and id. `None`: they are not those of a shard.
+/// The number of the shard whose place has this namespace and id. `None`: they are not those of a
+/// shard.
 pub fn shard_number(namespace: &str, id: &str) -> Option<u32> {
     if namespace != SHARDS_NAMESPACE {
         return None;
@@ -88,8 +115,9 @@ pub fn shard_number(namespace: &str, id: &str) -> Option<u32> {
     id.rsplit_once('\0')?.1.parse().ok()
 }
 
-/// Whether a subscription to `pattern` gets the events of `topic`. A `*` at the end stands for one or more characters.
-/// The pattern may also be a filter of another broker, as `WildcardSyntax::pattern` writes it.
+/// Whether a subscription to `pattern` gets the events of `topic`. A `*` at the end stands for one
+/// or more characters. The pattern may also be a filter of another broker, as
+/// `WildcardSyntax::pattern` writes it.
 pub fn covers(pattern: &str, topic: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => topic.len() > prefix.len() && topic.starts_with(prefix),
@@ -97,9 +125,13 @@ pub fn covers(pattern: &str, topic: &str) -> bool {
     }
 }
 
-/// The key under which an actor's marks of seen events are stored. They are in the partition of the actor.
+/// The key under which an actor's marks of seen events are stored. They are in the partition of the
+/// actor.
 pub fn marks_place(actor: &ActorKey) -> ActorKey {
-    ActorKey { namespace: format!("{}{MARKS_SUFFIX}", actor.namespace).into(), ..actor.clone() }
+    ActorKey {
+        namespace: format!("{}{MARKS_SUFFIX}", actor.namespace).into(),
+        ..actor.clone()
+    }
 }
 
 /// The namespace of the actor, if `namespace` is that of its [`marks_place`].
@@ -107,8 +139,8 @@ pub fn marked_namespace(namespace: &str) -> Option<&str> {
     namespace.strip_suffix(MARKS_SUFFIX)
 }
 
-/// Whether the namespace is that of shards or of marks. Idempotency keys and companions are hidden in the same way, and
-/// count, too.
+/// Whether the namespace is that of shards or of marks. Idempotency keys and companions are hidden
+/// in the same way, and count, too.
 pub fn is_of_topics(namespace: &str) -> bool {
     namespace.ends_with("\0\0")
 }
@@ -119,19 +151,28 @@ mod tests {
 
     #[test]
     fn a_star_stands_for_at_least_one_character() {
-        assert_eq!(["a.b", "a.", "b.a"].map(|topic| covers("a.*", topic)), [true, false, false]);
+        assert_eq!(
+            ["a.b", "a.", "b.a"].map(|topic| covers("a.*", topic)),
+            [true, false, false]
+        );
         assert_eq!(["a", "ab"].map(|topic| covers("a", topic)), [true, false]);
     }
 
     #[test]
     fn the_places_of_shards_and_marks_match_the_golden_vectors() {
         let shard = TopicKey::new("prod", "pubsub", "a\0b").shard(17);
-        assert_eq!(shard.place(), ActorKey::new("@topics\0\0", "prod", "pubsub\0a\0b\x0017"));
+        assert_eq!(
+            shard.place(),
+            ActorKey::new("@topics\0\0", "prod", "pubsub\0a\0b\x0017")
+        );
         assert_eq!(ShardKey::at(&shard.place()), Some(shard));
         let cat = ActorKey::new("prod", "Cat", "pubsub\0a\x001");
         assert_eq!(ShardKey::at(&cat), None);
         let marks = marks_place(&cat);
-        assert_eq!((&*marks.namespace, marked_namespace(&marks.namespace)), ("prod\0@seen\0\0", Some("prod")));
+        assert_eq!(
+            (&*marks.namespace, marked_namespace(&marks.namespace)),
+            ("prod\0@seen\0\0", Some("prod"))
+        );
         let namespaces = [SHARDS_NAMESPACE, &*marks.namespace, "prod", "prod\0"];
         assert_eq!(namespaces.map(is_of_topics), [true, true, false, false]);
     }

@@ -1,9 +1,11 @@
-//! The wildcards of other brokers. They stand for whole levels of a name, such as the three of `dev/7/temp`.
+//! The wildcards of other brokers. They stand for whole levels of a name, such as the three of
+//! `dev/7/temp`.
 //!
-//! The owner of a shard does not know the Component of a subscription. So a stored pattern names its syntax, as in
-//! `mqtt(dev/+/temp)`. That form is part of the disk format.
+//! The owner of a shard does not know the Component of a subscription. So a stored pattern names
+//! its syntax, as in `mqtt(dev/+/temp)`. That form is part of the disk format.
 //!
-//! Sources: MQTT 3.1.1, section 4.7; the page "Subject-Based Messaging" of NATS; AMQP 0-9-1, section 3.1.3.3.
+//! Sources: MQTT 3.1.1, section 4.7; the page "Subject-Based Messaging" of NATS; AMQP 0-9-1,
+//! section 3.1.3.3.
 
 /// How a broker writes a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,22 +21,45 @@ pub struct WildcardSyntax {
 
 impl WildcardSyntax {
     /// Topic filters of MQTT.
-    pub const MQTT: Self = Self { opening: "mqtt(", separator: '/', one: "+", many: "#" };
+    pub const MQTT: Self = Self {
+        opening: "mqtt(",
+        separator: '/',
+        one: "+",
+        many: "#",
+    };
     /// Subjects of NATS.
-    pub const NATS: Self = Self { opening: "nats(", separator: '.', one: "*", many: ">" };
+    pub const NATS: Self = Self {
+        opening: "nats(",
+        separator: '.',
+        one: "*",
+        many: ">",
+    };
     /// Binding keys of a topic exchange.
-    pub const AMQP: Self = Self { opening: "amqp(", separator: '.', one: "*", many: "#" };
+    pub const AMQP: Self = Self {
+        opening: "amqp(",
+        separator: '.',
+        one: "*",
+        many: "#",
+    };
 
-    /// The pattern for `covers`. A filter without a wildcard stays as it is. `None`: a wildcard is in a
-    /// place where the broker allows none.
+    /// The pattern for `covers`. A filter without a wildcard stays as it is. `None`: a wildcard is
+    /// in a place where the broker allows none.
     pub fn pattern(self, filter: &str) -> Option<String> {
         let is_wildcard = |level: &str| level == self.one || level == self.many;
-        let is_mixed = |level: &str| !is_wildcard(level) && (level.contains(self.one) || level.contains(self.many));
+        let is_mixed = |level: &str| {
+            !is_wildcard(level) && (level.contains(self.one) || level.contains(self.many))
+        };
         let levels = || filter.split(self.separator);
-        if levels().rev().skip(1).any(|level| level == self.many) || self == Self::MQTT && levels().any(is_mixed) {
+        if levels().rev().skip(1).any(|level| level == self.many)
+            || self == Self::MQTT && levels().any(is_mixed)
+        {
             return None;
         }
-        Some(if levels().any(is_wildcard) { format!("{}{filter})", self.opening) } else { filter.to_owned() })
+        Some(if levels().any(is_wildcard) {
+            format!("{}{filter})", self.opening)
+        } else {
+            filter.to_owned()
+        })
     }
 
     /// Whether the filter matches the name. The work is at most the product of their lengths.
@@ -43,8 +68,12 @@ impl WildcardSyntax {
             return false;
         }
         // An empty text has no level.
-        let mut wanted = filter.split(self.separator).skip(usize::from(filter.is_empty()));
-        let mut levels = name.split(self.separator).skip(usize::from(name.is_empty()));
+        let mut wanted = filter
+            .split(self.separator)
+            .skip(usize::from(filter.is_empty()));
+        let mut levels = name
+            .split(self.separator)
+            .skip(usize::from(name.is_empty()));
         // Where to try again, when the last wildcard for many levels must take one more.
         let mut retry = None;
         loop {
@@ -60,7 +89,9 @@ impl WildcardSyntax {
                 (None, None) => return true,
                 (Some(next), Some(level)) if next == self.one || next == level => {}
                 (_, _) => {
-                    let Some((rest_of_filter, rest_of_name)) = &mut retry else { return false };
+                    let Some((rest_of_filter, rest_of_name)) = &mut retry else {
+                        return false;
+                    };
                     if rest_of_name.next().is_none() {
                         return false;
                     }
@@ -74,11 +105,19 @@ impl WildcardSyntax {
 
 /// Whether `pattern` is a stored filter that matches the topic. Both may have a namespace in front.
 pub(crate) fn filter_covers(pattern: &str, topic: &str) -> bool {
-    let Some(pattern) = pattern.strip_suffix(')') else { return false };
-    [WildcardSyntax::MQTT, WildcardSyntax::NATS].into_iter().any(|syntax| {
-        let Some((prefix, filter)) = pattern.split_once(syntax.opening) else { return false };
-        topic.strip_prefix(prefix).is_some_and(|name| syntax.matches(filter, name))
-    })
+    let Some(pattern) = pattern.strip_suffix(')') else {
+        return false;
+    };
+    [WildcardSyntax::MQTT, WildcardSyntax::NATS]
+        .into_iter()
+        .any(|syntax| {
+            let Some((prefix, filter)) = pattern.split_once(syntax.opening) else {
+                return false;
+            };
+            topic
+                .strip_prefix(prefix)
+                .is_some_and(|name| syntax.matches(filter, name))
+        })
 }
 
 #[cfg(test)]
@@ -95,15 +134,27 @@ mod tests {
             ("nats(a.*)", "a.b", "a a.b.c"),
             ("nats(*.b.>)", "a.b.c a.b.c.d", "a.b a.c.c"),
         ] {
-            assert!(covered.split(' ').all(|topic| filter_covers(pattern, topic)), "{pattern}");
-            assert!(!others.split(' ').any(|topic| filter_covers(pattern, topic)), "{pattern}");
+            assert!(
+                covered
+                    .split(' ')
+                    .all(|topic| filter_covers(pattern, topic)),
+                "{pattern}"
+            );
+            assert!(
+                !others.split(' ').any(|topic| filter_covers(pattern, topic)),
+                "{pattern}"
+            );
         }
     }
 
     #[test]
     fn a_binding_key_may_have_many_levels_in_its_middle() {
-        let found = ["a.z", "a.z.b.z", "a.z.b", ""].map(|key| WildcardSyntax::AMQP.matches("a.#.z", key));
+        let found =
+            ["a.z", "a.z.b.z", "a.z.b", ""].map(|key| WildcardSyntax::AMQP.matches("a.#.z", key));
         assert_eq!(found, [true, true, false, false]);
-        assert_eq!(["", "#", "*"].map(|filter| WildcardSyntax::AMQP.matches(filter, "")), [true, true, false]);
+        assert_eq!(
+            ["", "#", "*"].map(|filter| WildcardSyntax::AMQP.matches(filter, "")),
+            [true, true, false]
+        );
     }
 }

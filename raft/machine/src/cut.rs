@@ -1,20 +1,23 @@
-//! A consistent cut of several logs: if one write was acknowledged before another was sent, a cut with the second has
-//! the first.
+//! A consistent cut of several logs: if one write was acknowledged before another was sent, a cut
+//! with the second has the first.
 //!
 //! A coordinator takes three steps. It begins each when all leaders have answered the one before.
 //!
 //! 1. Each leader has a quorum confirm it, and names its term.
 //! 2. Each leader holds back new proposals ([`ProposalHolds::begin`]).
-//! 3. Each leader notes its last applied entry, ends the hold, and has a quorum confirm the same term again.
+//! 3. Each leader notes its last applied entry, ends the hold, and has a quorum confirm the same
+//!    term again.
 //!
-//! Between steps 2 and 3 there is a moment at which all holds last. Every write in the cut was sent before that moment,
-//! because it has passed its leader before the hold. Every write that was acknowledged before that moment is in the
-//! cut, because its leader had applied it. So the rule holds, and no clocks are compared.
+//! Between steps 2 and 3 there is a moment at which all holds last. Every write in the cut was sent
+//! before that moment, because it has passed its leader before the hold. Every write that was
+//! acknowledged before that moment is in the cut, because its leader had applied it. So the rule
+//! holds, and no clocks are compared.
 //!
-//! A hold ends by itself, because the coordinator may fail. The cut is then void, as it is after a change of a leader.
+//! A hold ends by itself, because the coordinator may fail. The cut is then void, as it is after a
+//! change of a leader.
 //!
-//! Source: the definition is that of Chandy and Lamport, "Distributed Snapshots", 1985. Their markers cannot be used,
-//! because dependencies between writes pass through clients.
+//! Source: the definition is that of Chandy and Lamport, "Distributed Snapshots", 1985. Their
+//! markers cannot be used, because dependencies between writes pass through clients.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +47,9 @@ pub struct ProposalHolds<T> {
 
 impl<T> Default for ProposalHolds<T> {
     fn default() -> Self {
-        Self { until: BTreeMap::new() }
+        Self {
+            until: BTreeMap::new(),
+        }
     }
 }
 
@@ -71,25 +76,31 @@ impl<T: Copy + Ord> ProposalHolds<T> {
     }
 }
 
-/// The last entry of each log in the cut. `confirmed` has the marks of step 1, and `released` those of step 3 from the
-/// nodes whose holds have lasted. `None`: the cut is void.
+/// The last entry of each log in the cut. `confirmed` has the marks of step 1, and `released` those
+/// of step 3 from the nodes whose holds have lasted. `None`: the cut is void.
 pub fn cut_ends(
     confirmed: &BTreeMap<PartitionId, LeaderMark>,
     released: &[(PartitionId, LeaderMark)],
 ) -> Option<BTreeMap<PartitionId, LeaderMark>> {
     let end_of = |(log, first): (&PartitionId, &LeaderMark)| {
-        let (_, last) = released.iter().find(|(other, last)| other == log && last.term == first.term)?;
+        let (_, last) = released
+            .iter()
+            .find(|(other, last)| other == log && last.term == first.term)?;
         Some((*log, *last))
     };
     confirmed.iter().map(end_of).collect()
 }
 
-/// Whether the logs of a cut have each key exactly once. They do not if a partition has split, and its child has had no
-/// leader in time. `map` is any map of the cluster.
+/// Whether the logs of a cut have each key exactly once. They do not if a partition has split, and
+/// its child has had no leader in time. `map` is any map of the cluster.
 pub fn has_all_keys(map: PartitionMap, ends: &BTreeMap<PartitionId, LeaderMark>) -> bool {
     let of_actors = ends.iter().filter(|(log, _)| log.holds_actors());
-    let ranges: Vec<_> = of_actors.map(|(log, end)| map.range_by(*log, end.modulus)).collect();
-    map.with_count(u32::try_from(ranges.len()).unwrap_or(u32::MAX)).ranges().eq(ranges)
+    let ranges: Vec<_> = of_actors
+        .map(|(log, end)| map.range_by(*log, end.modulus))
+        .collect();
+    map.with_count(u32::try_from(ranges.len()).unwrap_or(u32::MAX))
+        .ranges()
+        .eq(ranges)
 }
 
 #[cfg(test)]
@@ -107,25 +118,46 @@ mod tests {
     fn a_hold_that_has_let_a_proposal_pass_makes_its_cut_void() {
         let mut holds = ProposalHolds::default();
         assert!(holds.begin(1, 0, 10) && holds.begin(2, 0, 20));
-        assert_eq!([9, 10].map(|now| holds.held_until(now)), [Some(10), Some(20)]);
-        assert_eq!([1, 2, 2, 3].map(|cut| holds.end(cut)), [false, true, false, false]);
+        assert_eq!(
+            [9, 10].map(|now| holds.held_until(now)),
+            [Some(10), Some(20)]
+        );
+        assert_eq!(
+            [1, 2, 2, 3].map(|cut| holds.end(cut)),
+            [false, true, false, false]
+        );
         assert_eq!(holds.held_until(11), None);
     }
 
     #[test]
     fn holds_that_have_ended_make_room_for_others() {
         let mut holds = ProposalHolds::default();
-        assert_eq!((0..20).filter(|cut| holds.begin(*cut, 0, 10)).count(), MAX_HOLDS);
+        assert_eq!(
+            (0..20).filter(|cut| holds.begin(*cut, 0, 10)).count(),
+            MAX_HOLDS
+        );
         assert!(!holds.end(19));
         assert!(holds.begin(19, 10, 20));
     }
 
     #[test]
     fn a_cut_needs_each_log_from_the_leader_that_was_confirmed() {
-        let mark = |log, term, index| (PartitionId(log), LeaderMark { term, index, ..LeaderMark::default() });
+        let mark = |log, term, index| {
+            (
+                PartitionId(log),
+                LeaderMark {
+                    term,
+                    index,
+                    ..LeaderMark::default()
+                },
+            )
+        };
         let confirmed = BTreeMap::from([mark(0, 1, 5), mark(1, 3, 6)]);
         let ends = BTreeMap::from([mark(0, 1, 8), mark(1, 3, 6)]);
-        assert_eq!(cut_ends(&confirmed, &[mark(1, 3, 6), mark(0, 1, 8), mark(2, 1, 1)]), Some(ends));
+        assert_eq!(
+            cut_ends(&confirmed, &[mark(1, 3, 6), mark(0, 1, 8), mark(2, 1, 1)]),
+            Some(ends)
+        );
         assert_eq!(cut_ends(&confirmed, &[mark(0, 1, 8)]), None);
         assert_eq!(cut_ends(&confirmed, &[mark(0, 1, 8), mark(1, 4, 7)]), None);
     }
@@ -134,14 +166,26 @@ mod tests {
     fn a_cut_needs_both_halves_of_a_partition_that_has_split() {
         let has_all = |moduli: &[Option<u32>]| {
             let mark = |(log, modulus): (u32, &Option<u32>)| {
-                (PartitionId(log), LeaderMark { modulus: *modulus, ..LeaderMark::default() })
+                (
+                    PartitionId(log),
+                    LeaderMark {
+                        modulus: *modulus,
+                        ..LeaderMark::default()
+                    },
+                )
             };
             let registry = (PartitionId::REGISTRY, LeaderMark::default());
-            has_all_keys(PartitionMap::new(2), &(0..).zip(moduli).map(mark).chain([registry]).collect())
+            has_all_keys(
+                PartitionMap::new(2),
+                &(0..).zip(moduli).map(mark).chain([registry]).collect(),
+            )
         };
         assert!(has_all(&[None, None]) && has_all(&[Some(4), None, Some(4)]));
         assert!(!has_all(&[Some(4), None]), "the child is missing");
-        assert!(!has_all(&[None, None, Some(4)]), "the parent has the child's keys, too");
+        assert!(
+            !has_all(&[None, None, Some(4)]),
+            "the parent has the child's keys, too"
+        );
         assert!(!has_all(&[None]));
     }
 

@@ -1,13 +1,16 @@
 //! The rule that decides whether an owner may still act, without a clock or a log.
 //!
-//! An ownership ends for good when the term of its claim ends, when a later claim is applied, or when the owner resigns
-//! or gives up the leadership. It lapses while no quorum has answered lately, because the other replicas may have
-//! elected another leader. A replica that is the only voter is its own quorum, so its ownership does not lapse.
+//! An ownership ends for good when the term of its claim ends, when a later claim is applied, or
+//! when the owner resigns or gives up the leadership. It lapses while no quorum has answered
+//! lately, because the other replicas may have elected another leader. A replica that is the only
+//! voter is its own quorum, so its ownership does not lapse.
 //!
-//! The shell reads the inputs and checks this rule immediately before each action that a former owner must not take.
+//! The shell reads the inputs and checks this rule immediately before each action that a former
+//! owner must not take.
 //!
-//! Sources: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency",
-//! 1989; for Raft, Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4.1.
+//! Sources: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
+//! Cache Consistency", 1989; for Raft, Ongaro, "Consensus: Bridging Theory and Practice", 2014,
+//! section 6.4.1.
 
 use std::time::Duration;
 
@@ -59,7 +62,8 @@ impl LeaseTerms {
     }
 }
 
-/// Whether no other replica can have been elected. A voter that has answered votes for no other replica during `lease`.
+/// Whether no other replica can have been elected. A voter that has answered votes for no other
+/// replica during `lease`.
 pub fn is_heard(quorum: QuorumContact, lease: Duration) -> bool {
     match quorum {
         QuorumContact::Itself => true,
@@ -68,28 +72,54 @@ pub fn is_heard(quorum: QuorumContact, lease: Duration) -> bool {
     }
 }
 
-/// The part of the lease that is safe in spite of the drift of two clocks: a quorum may measure it a quarter shorter
-/// than this node.
+/// The part of the lease that is safe in spite of the drift of two clocks: a quorum may measure it
+/// a quarter shorter than this node.
 pub const fn usable(lease: Duration) -> Duration {
-    lease.saturating_mul(3).checked_div(4).expect("four is not zero")
+    lease
+        .saturating_mul(3)
+        .checked_div(4)
+        .expect("four is not zero")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TERMS: LeaseTerms = LeaseTerms { term: 7, epoch: Epoch(3) };
-    const GOOD: LeaseInputs = LeaseInputs { leads: Some(7), given_up: 6, epoch: Epoch(3), resigned: Epoch(2) };
+    const TERMS: LeaseTerms = LeaseTerms {
+        term: 7,
+        epoch: Epoch(3),
+    };
+    const GOOD: LeaseInputs = LeaseInputs {
+        leads: Some(7),
+        given_up: 6,
+        epoch: Epoch(3),
+        resigned: Epoch(2),
+    };
 
     #[test]
     fn a_lease_ends_with_its_term_its_epoch_or_its_resignation() {
         assert!(!TERMS.is_over(&GOOD));
         for over in [
-            LeaseInputs { leads: None, ..GOOD },
-            LeaseInputs { leads: Some(8), ..GOOD },
-            LeaseInputs { given_up: 7, ..GOOD },
-            LeaseInputs { epoch: Epoch(4), ..GOOD },
-            LeaseInputs { resigned: Epoch(3), ..GOOD },
+            LeaseInputs {
+                leads: None,
+                ..GOOD
+            },
+            LeaseInputs {
+                leads: Some(8),
+                ..GOOD
+            },
+            LeaseInputs {
+                given_up: 7,
+                ..GOOD
+            },
+            LeaseInputs {
+                epoch: Epoch(4),
+                ..GOOD
+            },
+            LeaseInputs {
+                resigned: Epoch(3),
+                ..GOOD
+            },
         ] {
             assert!(TERMS.is_over(&over), "{over:?}");
         }
@@ -99,8 +129,18 @@ mod tests {
     fn a_quarter_of_the_lease_is_reserved_for_drift() {
         let lease = Duration::from_millis(700);
         assert_eq!(usable(lease), Duration::from_millis(525));
-        assert!(is_heard(QuorumContact::Heard { ago: Duration::from_millis(524) }, lease));
-        assert!(!is_heard(QuorumContact::Heard { ago: Duration::from_millis(525) }, lease));
+        assert!(is_heard(
+            QuorumContact::Heard {
+                ago: Duration::from_millis(524)
+            },
+            lease
+        ));
+        assert!(!is_heard(
+            QuorumContact::Heard {
+                ago: Duration::from_millis(525)
+            },
+            lease
+        ));
         assert!(!is_heard(QuorumContact::Silent, lease));
         assert!(is_heard(QuorumContact::Itself, Duration::ZERO));
     }

@@ -1,9 +1,10 @@
 //! Every limit for the machines' content, on one page.
 //!
-//! There are two kinds. The machine itself enforces some: how many records it keeps, and how long a text for operators
-//! may be. The others limit what a caller sends. The API checks them by [`check`](crate::partition::check) *before* it
-//! proposes a command. The machine applies a committed command of any size: if it refused one by a limit that a later
-//! version changes, replicas of two versions would differ.
+//! There are two kinds. The machine itself enforces some: how many records it keeps, and how long a
+//! text for operators may be. The others limit what a caller sends. The API checks them by
+//! [`check`](crate::partition::check) *before* it proposes a command. The machine applies a
+//! committed command of any size: if it refused one by a limit that a later version changes,
+//! replicas of two versions would differ.
 
 /// Operations in one command, and the same number of conditions.
 pub const MAX_OPS: usize = 10_000;
@@ -32,7 +33,8 @@ pub(crate) const MAX_PUBSUB_BYTES: usize = 256;
 pub(crate) const MAX_TOPIC_BYTES: usize = 2_048;
 /// The name of a consumer group.
 pub(crate) const MAX_GROUP_BYTES: usize = 512;
-/// One event with its metadata. Its row must fit into a command of a restore, also when it is parked.
+/// One event with its metadata. Its row must fit into a command of a restore, also when it is
+/// parked.
 pub const MAX_EVENT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 /// Consumer groups of all topics of one component, and of one shard. The machine enforces it.
 pub const MAX_GROUPS: usize = 4_096;
@@ -99,7 +101,14 @@ mod tests {
 
     #[test]
     fn a_text_is_cut_between_characters() {
-        for (limit, cut_to) in [(0, ""), (1, "a"), (2, "a"), (3, "aé"), (4, "aéb"), (9, "aéb")] {
+        for (limit, cut_to) in [
+            (0, ""),
+            (1, "a"),
+            (2, "a"),
+            (3, "aé"),
+            (4, "aéb"),
+            (9, "aéb"),
+        ] {
             assert_eq!(cut("aéb", limit), cut_to);
         }
     }

@@ -1,12 +1,13 @@
 //! The meta group: what the whole cluster agrees on.
 //!
-//! These are its settings, its nodes, its keys, the placement of each group (including this one), and which app
-//! registered an actor type first. The state is small, so every node holds all of it in memory as one [`MetaState`].
-//! The shell stores it row by row: after each command it writes the rows that [`MetaState::apply`] returns. Calls of
-//! actors never wait for this group.
+//! These are its settings, its nodes, its keys, the placement of each group (including this one),
+//! and which app registered an actor type first. The state is small, so every node holds all of it
+//! in memory as one [`MetaState`]. The shell stores it row by row: after each command it writes the
+//! rows that [`MetaState::apply`] returns. Calls of actors never wait for this group.
 //!
-//! Deliberately absent: which nodes are up and where (a hint from gossip), which node owns a partition (in the
-//! partition's own log), and the choice of a placement (this group only commits it).
+//! Deliberately absent: which nodes are up and where (a hint from gossip), which node owns a
+//! partition (in the partition's own log), and the choice of a placement (this group only commits
+//! it).
 
 mod apply;
 mod command;
@@ -22,6 +23,6 @@ pub use command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
 pub use protocol::{LATEST_PROTOCOL, OLDEST_PROTOCOL};
 pub use row::{MetaKey, MetaRow};
 pub use state::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret, PartitionRecord,
-    ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret,
+    PartitionRecord, ReplicaPlacement, StoredRole,
 };

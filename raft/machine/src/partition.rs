@@ -1,7 +1,8 @@
 //! One partition: actor state, reminders, events and ownership, in one log.
 //!
-//! [`apply()`] is the machine. [`PartitionRows`] is what it reads and writes, [`PartitionCommand`] its input,
-//! [`ApplyOutcome`] its output. All state is in the tables: a replica with the same rows gives the same answers.
+//! [`apply()`] is the machine. [`PartitionRows`] is what it reads and writes, [`PartitionCommand`]
+//! its input, [`ApplyOutcome`] its output. All state is in the tables: a replica with the same rows
+//! gives the same answers.
 
 mod apply;
 mod check;
@@ -33,11 +34,13 @@ mod samples;
 pub use apply::apply;
 pub use check::{check, check_actor, check_op, check_ops};
 pub use command::{
-    ActorCommand, ActorOp, ApplyOutcome, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand,
-    PartitionEffect, PartitionResponse,
+    ActorCommand, ActorOp, ApplyOutcome, BatchCommand, ClaimCommand, CommandRejection,
+    PartitionCommand, PartitionEffect, PartitionResponse,
 };
 pub use hold::{HoldScope, RestoreHold};
 pub use lineage::{PartitionLineage, SplitCommand};
 pub use memory::MemoryTables;
-pub use row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder, visible};
+pub use row::{
+    DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder, visible,
+};
 pub use table::{LastWrite, PartitionRows};

@@ -1,18 +1,19 @@
 //! The registry group: rows in key order that change by transactions.
 //!
-//! The group does not know what its rows mean. The leader's node reads rows, decides what a request changes, and
-//! proposes the result: which rows must still be as it saw them, and which rows it writes. So the log holds results,
-//! not requests: a feature needs no command of its own, and all versions apply an entry in the same way.
+//! The group does not know what its rows mean. The leader's node reads rows, decides what a request
+//! changes, and proposes the result: which rows must still be as it saw them, and which rows it
+//! writes. So the log holds results, not requests: a feature needs no command of its own, and all
+//! versions apply an entry in the same way.
 //!
 //! [`apply()`] is the machine. Rules:
 //!
 //! - A command changes all its rows, or none: each of its [`RowCheck`]s must hold.
-//! - A command that is proposed again gets its first answer and changes nothing, as long as fewer than
-//!   [`MAX_OUTCOMES`](crate::limits::MAX_OUTCOMES) entries were applied since.
+//! - A command that is proposed again gets its first answer and changes nothing, as long as fewer
+//!   than [`MAX_OUTCOMES`](crate::limits::MAX_OUTCOMES) entries were applied since.
 //! - The revision of a row is the log index of the entry that wrote it last.
 //!
-//! This is optimistic concurrency control, with the validation in the log: Kung and Robinson, "On Optimistic Methods
-//! for Concurrency Control", 1981.
+//! This is optimistic concurrency control, with the validation in the log: Kung and Robinson, "On
+//! Optimistic Methods for Concurrency Control", 1981.
 
 mod apply;
 mod command;
@@ -21,7 +22,8 @@ mod memory;
 #[cfg(test)]
 mod apply_test;
 
-/// Rows whose keys begin with this byte or a higher one are large: replicas have them, followers do not.
+/// Rows whose keys begin with this byte or a higher one are large: replicas have them, followers do
+/// not.
 pub const LARGE_ROWS: u8 = 128;
 
 /// Whether only replicas have the row with this key: see [`LARGE_ROWS`].

@@ -3,12 +3,13 @@
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_machine::partition::{
-    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, IntentId, PartitionCommand,
-    PartitionLineage, PartitionResponse, ReminderSpec, RestoreHold, SplitCommand,
+    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, IntentId,
+    PartitionCommand, PartitionLineage, PartitionResponse, ReminderSpec, RestoreHold, SplitCommand,
 };
 use callboard_proto::disk;
 use callboard_types::{
-    Activation, ActorKey, AncestorEpoch, Epoch, FailurePolicy, NodeId, PartitionId, ReplicaId, Timestamp, WriteNumber,
+    Activation, ActorKey, AncestorEpoch, Epoch, FailurePolicy, NodeId, PartitionId, ReplicaId,
+    Timestamp, WriteNumber,
 };
 
 use super::{FromDisk, Invalid, ReadAs, ToDisk, need, stores, topic};
@@ -58,12 +59,20 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
                 run: batch.run,
                 commands: batch.commands.iter().map(ActorCommand::to_disk).collect(),
             }),
-            PartitionCommand::Split(SplitCommand { modulus, forks, recovery_generation }) => {
-                Stored::Split(disk::Split { modulus: *modulus, forks: *forks, generation: *recovery_generation })
-            }
+            PartitionCommand::Split(SplitCommand {
+                modulus,
+                forks,
+                recovery_generation,
+            }) => Stored::Split(disk::Split {
+                modulus: *modulus,
+                forks: *forks,
+                generation: *recovery_generation,
+            }),
             PartitionCommand::Noop { epoch } => Stored::Noop(disk::Noop { epoch: epoch.0 }),
         };
-        disk::PartitionCommand { command: Some(command) }
+        disk::PartitionCommand {
+            command: Some(command),
+        }
     }
 }
 
@@ -84,21 +93,38 @@ impl FromDisk<disk::PartitionCommand> for PartitionCommand {
                 revision_floor: batch.revision_floor,
                 hold: batch.hold.map(RestoreHold::from_disk).transpose()?,
                 run: batch.run,
-                commands: batch.commands.into_iter().map(ActorCommand::from_disk).collect::<Result<_, _>>()?,
+                commands: batch
+                    .commands
+                    .into_iter()
+                    .map(ActorCommand::from_disk)
+                    .collect::<Result<_, _>>()?,
             }),
-            Stored::Split(disk::Split { modulus, forks, generation }) => PartitionCommand::Split(SplitCommand {
+            Stored::Split(disk::Split {
+                modulus,
+                forks,
+                generation,
+            }) => PartitionCommand::Split(SplitCommand {
                 modulus: checked(modulus)?,
                 forks,
                 recovery_generation: generation,
             }),
-            Stored::Noop(noop) => PartitionCommand::Noop { epoch: Epoch(noop.epoch) },
+            Stored::Noop(noop) => PartitionCommand::Noop {
+                epoch: Epoch(noop.epoch),
+            },
         })
     }
 }
 
 fn checked(modulus: u32) -> Result<u32, Invalid> {
     let is_valid = (2..=callboard_types::MAX_PARTITIONS).contains(&modulus);
-    if is_valid { Ok(modulus) } else { Err(Invalid::OutOfRange { what: "modulus", value: modulus.into() }) }
+    if is_valid {
+        Ok(modulus)
+    } else {
+        Err(Invalid::OutOfRange {
+            what: "modulus",
+            value: modulus.into(),
+        })
+    }
 }
 
 impl ToDisk<disk::Lineage> for PartitionLineage {
@@ -135,26 +161,49 @@ impl FromDisk<disk::Lineage> for PartitionLineage {
 
 impl ToDisk<disk::RestoreHold> for RestoreHold {
     fn to_disk(&self) -> disk::RestoreHold {
-        let released = disk::RestoreHold { run: self.run, ..disk::RestoreHold::default() };
+        let released = disk::RestoreHold {
+            run: self.run,
+            ..disk::RestoreHold::default()
+        };
         match self.scope.clone() {
             HoldScope::Released => released,
-            HoldScope::Whole => disk::RestoreHold { is_whole: true, ..released },
-            HoldScope::Actors { namespace, types, ids } => {
-                disk::RestoreHold { namespace, types: Vec::from_iter(types), ids: Vec::from_iter(ids), ..released }
-            }
+            HoldScope::Whole => disk::RestoreHold {
+                is_whole: true,
+                ..released
+            },
+            HoldScope::Actors {
+                namespace,
+                types,
+                ids,
+            } => disk::RestoreHold {
+                namespace,
+                types: Vec::from_iter(types),
+                ids: Vec::from_iter(ids),
+                ..released
+            },
         }
     }
 }
 
 impl FromDisk<disk::RestoreHold> for RestoreHold {
     fn from_disk(hold: disk::RestoreHold) -> Result<Self, Invalid> {
-        let disk::RestoreHold { run, is_whole, namespace, types, ids } = hold;
+        let disk::RestoreHold {
+            run,
+            is_whole,
+            namespace,
+            types,
+            ids,
+        } = hold;
         let scope = if is_whole {
             HoldScope::Whole
         } else if types.is_empty() {
             HoldScope::Released
         } else {
-            HoldScope::Actors { namespace, types: types.into_iter().collect(), ids: ids.into_iter().collect() }
+            HoldScope::Actors {
+                namespace,
+                types: types.into_iter().collect(),
+                ids: ids.into_iter().collect(),
+            }
         };
         Ok(Self { run, scope })
     }
@@ -165,7 +214,10 @@ impl ToDisk<disk::ActorCommand> for ActorCommand {
         disk::ActorCommand {
             epoch: self.epoch.0,
             actor: Some(actor_to_disk(&self.actor)),
-            write: self.write.map(|(activation, number)| disk::WriteId { activation: activation.0, number: number.0 }),
+            write: self.write.map(|(activation, number)| disk::WriteId {
+                activation: activation.0,
+                number: number.0,
+            }),
             now: self.now.as_micros(),
             ops: self.ops.iter().map(ActorOp::to_disk).collect(),
         }
@@ -177,9 +229,15 @@ impl FromDisk<disk::ActorCommand> for ActorCommand {
         Ok(Self {
             epoch: Epoch(command.epoch),
             actor: actor_from_disk(need("actor", command.actor)?),
-            write: command.write.map(|write| (Activation(write.activation), WriteNumber(write.number))),
+            write: command
+                .write
+                .map(|write| (Activation(write.activation), WriteNumber(write.number))),
             now: Timestamp::from_micros(command.now),
-            ops: command.ops.into_iter().map(ActorOp::from_disk).collect::<Result<_, _>>()?,
+            ops: command
+                .ops
+                .into_iter()
+                .map(ActorOp::from_disk)
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -188,47 +246,80 @@ impl ToDisk<disk::ActorOp> for ActorOp {
     fn to_disk(&self) -> disk::ActorOp {
         use disk::actor_op::Op;
         let op = match self {
-            ActorOp::Upsert { key, value, expires_at } => {
-                Op::Upsert(disk::Upsert { key: key.clone(), value: value.clone(), expires_at: micros(*expires_at) })
-            }
+            ActorOp::Upsert {
+                key,
+                value,
+                expires_at,
+            } => Op::Upsert(disk::Upsert {
+                key: key.clone(),
+                value: value.clone(),
+                expires_at: micros(*expires_at),
+            }),
             ActorOp::Delete { key } => Op::Delete(disk::Delete { key: key.clone() }),
-            ActorOp::PutReminder { name, spec, due, overwrite } => Op::PutReminder(disk::PutReminder {
+            ActorOp::PutReminder {
+                name,
+                spec,
+                due,
+                overwrite,
+            } => Op::PutReminder(disk::PutReminder {
                 name: name.clone(),
                 spec: Some(spec.to_disk()),
                 due: due.as_micros(),
                 overwrite: *overwrite,
             }),
-            ActorOp::DeleteReminder { name } => Op::DeleteReminder(disk::DeleteReminder { name: name.clone() }),
-            ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped } => {
-                Op::ReminderFired(disk::ReminderFired {
-                    name: name.clone(),
-                    generation: *reminder_version,
-                    occurrence: *occurrence,
-                    next: micros(*next),
-                    skipped: *skipped,
-                })
+            ActorOp::DeleteReminder { name } => {
+                Op::DeleteReminder(disk::DeleteReminder { name: name.clone() })
             }
-            ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason } => {
-                Op::ReminderDropped(disk::ReminderDropped {
-                    name: name.clone(),
-                    generation: *reminder_version,
-                    occurrence: *occurrence,
-                    next: micros(*next),
-                    skipped: *skipped,
-                    reason: reason.clone(),
-                })
-            }
-            ActorOp::ReminderDiscarded { name, due, data } => Op::ReminderDiscarded(disk::ReminderDiscarded {
+            ActorOp::ReminderFired {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped,
+            } => Op::ReminderFired(disk::ReminderFired {
                 name: name.clone(),
-                due: due.as_micros(),
-                data: data.clone(),
+                generation: *reminder_version,
+                occurrence: *occurrence,
+                next: micros(*next),
+                skipped: *skipped,
             }),
-            ActorOp::Intent { id, record } => {
-                Op::Intent(disk::Intent { epoch: id.epoch.0, number: id.number, record: record.clone() })
+            ActorOp::ReminderDropped {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped,
+                reason,
+            } => Op::ReminderDropped(disk::ReminderDropped {
+                name: name.clone(),
+                generation: *reminder_version,
+                occurrence: *occurrence,
+                next: micros(*next),
+                skipped: *skipped,
+                reason: reason.clone(),
+            }),
+            ActorOp::ReminderDiscarded { name, due, data } => {
+                Op::ReminderDiscarded(disk::ReminderDiscarded {
+                    name: name.clone(),
+                    due: due.as_micros(),
+                    data: data.clone(),
+                })
             }
+            ActorOp::Intent { id, record } => Op::Intent(disk::Intent {
+                epoch: id.epoch.0,
+                number: id.number,
+                record: record.clone(),
+            }),
             ActorOp::DeleteActor => Op::DeleteActor(disk::DeleteActor {}),
-            ActorOp::Expect { key, revision } => Op::Expect(disk::Expect { key: key.clone(), revision: *revision }),
-            ActorOp::Key(KeyOp::Use { key, answer, max_keys }) => Op::UseKey(disk::UseKey {
+            ActorOp::Expect { key, revision } => Op::Expect(disk::Expect {
+                key: key.clone(),
+                revision: *revision,
+            }),
+            ActorOp::Key(KeyOp::Use {
+                key,
+                answer,
+                max_keys,
+            }) => Op::UseKey(disk::UseKey {
                 id: key.id.clone(),
                 fingerprint: key.fingerprint.clone(),
                 window_micros: key.window_micros,
@@ -246,9 +337,11 @@ impl FromDisk<disk::ActorOp> for ActorOp {
     fn from_disk(op: disk::ActorOp) -> Result<Self, Invalid> {
         use disk::actor_op::Op;
         Ok(match need("operation", op.op)? {
-            Op::Upsert(upsert) => {
-                ActorOp::Upsert { key: upsert.key, value: upsert.value, expires_at: instant(upsert.expires_at) }
-            }
+            Op::Upsert(upsert) => ActorOp::Upsert {
+                key: upsert.key,
+                value: upsert.value,
+                expires_at: instant(upsert.expires_at),
+            },
             Op::Delete(delete) => ActorOp::Delete { key: delete.key },
             Op::PutReminder(put) => ActorOp::PutReminder {
                 name: put.name,
@@ -273,16 +366,45 @@ impl FromDisk<disk::ActorOp> for ActorOp {
                 reason: dropped.reason,
             },
             Op::ReminderDiscarded(disk::ReminderDiscarded { name, due, data }) => {
-                ActorOp::ReminderDiscarded { name, due: Timestamp::from_micros(due), data }
+                ActorOp::ReminderDiscarded {
+                    name,
+                    due: Timestamp::from_micros(due),
+                    data,
+                }
             }
-            Op::Intent(disk::Intent { epoch, number, record }) => {
-                ActorOp::Intent { id: IntentId { epoch: Epoch(epoch), number }, record }
-            }
+            Op::Intent(disk::Intent {
+                epoch,
+                number,
+                record,
+            }) => ActorOp::Intent {
+                id: IntentId {
+                    epoch: Epoch(epoch),
+                    number,
+                },
+                record,
+            },
             Op::DeleteActor(disk::DeleteActor {}) => ActorOp::DeleteActor,
-            Op::Expect(expect) => ActorOp::Expect { key: expect.key, revision: expect.revision },
-            Op::UseKey(disk::UseKey { id, fingerprint, window_micros, answer, max_keys }) => {
-                let key = Box::new(IdempotencyKey { id, fingerprint, window_micros });
-                ActorOp::Key(KeyOp::Use { key, answer, max_keys })
+            Op::Expect(expect) => ActorOp::Expect {
+                key: expect.key,
+                revision: expect.revision,
+            },
+            Op::UseKey(disk::UseKey {
+                id,
+                fingerprint,
+                window_micros,
+                answer,
+                max_keys,
+            }) => {
+                let key = Box::new(IdempotencyKey {
+                    id,
+                    fingerprint,
+                    window_micros,
+                });
+                ActorOp::Key(KeyOp::Use {
+                    key,
+                    answer,
+                    max_keys,
+                })
             }
             Op::ForgetKeys(disk::ForgetKeys {}) => ActorOp::Key(KeyOp::ForgetAll),
             Op::Topic(change) => topic::change_from_disk(change)?,
@@ -295,9 +417,13 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
         use disk::failure_policy::Policy;
         let policy = match self.policy {
             FailurePolicy::Drop => Policy::Drop(disk::DropPolicy {}),
-            FailurePolicy::Constant { interval_micros, max_retries } => {
-                Policy::Constant(disk::ConstantPolicy { interval_micros, max_retries })
-            }
+            FailurePolicy::Constant {
+                interval_micros,
+                max_retries,
+            } => Policy::Constant(disk::ConstantPolicy {
+                interval_micros,
+                max_retries,
+            }),
         };
         disk::ReminderSpec {
             data: self.data.clone(),
@@ -306,7 +432,9 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
             ttl: self.ttl.clone(),
             repeats: self.repeats,
             expires_at: micros(self.expires_at),
-            policy: Some(disk::FailurePolicy { policy: Some(policy) }),
+            policy: Some(disk::FailurePolicy {
+                policy: Some(policy),
+            }),
         }
     }
 }
@@ -314,11 +442,15 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
 impl FromDisk<disk::ReminderSpec> for ReminderSpec {
     fn from_disk(spec: disk::ReminderSpec) -> Result<Self, Invalid> {
         use disk::failure_policy::Policy;
-        let policy = match need("failure policy", spec.policy.and_then(|policy| policy.policy))? {
+        let policy = match need(
+            "failure policy",
+            spec.policy.and_then(|policy| policy.policy),
+        )? {
             Policy::Drop(disk::DropPolicy {}) => FailurePolicy::Drop,
-            Policy::Constant(constant) => {
-                FailurePolicy::Constant { interval_micros: constant.interval_micros, max_retries: constant.max_retries }
-            }
+            Policy::Constant(constant) => FailurePolicy::Constant {
+                interval_micros: constant.interval_micros,
+                max_retries: constant.max_retries,
+            },
         };
         Ok(Self {
             data: spec.data,
@@ -336,27 +468,43 @@ impl ToDisk<disk::Response> for PartitionResponse {
     fn to_disk(&self) -> disk::Response {
         use disk::response::Response as Stored;
         let response = match self {
-            PartitionResponse::Claimed { epoch } => Stored::Claimed(disk::Claimed { epoch: epoch.0 }),
+            PartitionResponse::Claimed { epoch } => {
+                Stored::Claimed(disk::Claimed { epoch: epoch.0 })
+            }
             PartitionResponse::Done => Stored::Done(disk::Done {}),
-            PartitionResponse::Fenced { current } => Stored::Fenced(disk::Fenced { current: current.0 }),
+            PartitionResponse::Fenced { current } => {
+                Stored::Fenced(disk::Fenced { current: current.0 })
+            }
             PartitionResponse::Rejected(CommandRejection::ReminderExists { name }) => {
                 Stored::ReminderExists(disk::ReminderExists { name: name.clone() })
             }
-            PartitionResponse::Rejected(CommandRejection::Restoring) => Stored::Restoring(disk::Restoring {}),
+            PartitionResponse::Rejected(CommandRejection::Restoring) => {
+                Stored::Restoring(disk::Restoring {})
+            }
             PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last }) => {
-                Stored::StaleWrite(disk::StaleWrite { given: *given, last: *last })
+                Stored::StaleWrite(disk::StaleWrite {
+                    given: *given,
+                    last: *last,
+                })
             }
             PartitionResponse::Rejected(CommandRejection::Unexpected { key, revision }) => {
-                Stored::Unexpected(disk::Unexpected { key: key.clone(), revision: *revision })
+                Stored::Unexpected(disk::Unexpected {
+                    key: key.clone(),
+                    revision: *revision,
+                })
             }
-            PartitionResponse::Rejected(CommandRejection::Key(refusal)) => Stored::KeyRefused(*refusal as u64),
+            PartitionResponse::Rejected(CommandRejection::Key(refusal)) => {
+                Stored::KeyRefused(*refusal as u64)
+            }
             PartitionResponse::Rejected(CommandRejection::Topic(rejection)) => match rejection {
                 TopicRejection::BacklogFull { topic } => Stored::BacklogFull(topic.clone()),
                 TopicRejection::AlreadySeen => Stored::AlreadySeen(disk::AlreadySeen {}),
                 TopicRejection::TooManyGroups => Stored::TooManyGroups(disk::TooManyGroups {}),
             },
         };
-        disk::Response { response: Some(response) }
+        disk::Response {
+            response: Some(response),
+        }
     }
 }
 
@@ -365,25 +513,40 @@ impl FromDisk<disk::Response> for PartitionResponse {
         use disk::response::Response as Stored;
         let of_topic = |rejection| PartitionResponse::Rejected(CommandRejection::Topic(rejection));
         Ok(match need("response", response.response)? {
-            Stored::Claimed(claimed) => PartitionResponse::Claimed { epoch: Epoch(claimed.epoch) },
+            Stored::Claimed(claimed) => PartitionResponse::Claimed {
+                epoch: Epoch(claimed.epoch),
+            },
             Stored::Done(disk::Done {}) => PartitionResponse::Done,
-            Stored::Fenced(fenced) => PartitionResponse::Fenced { current: Epoch(fenced.current) },
+            Stored::Fenced(fenced) => PartitionResponse::Fenced {
+                current: Epoch(fenced.current),
+            },
             Stored::ReminderExists(exists) => {
                 PartitionResponse::Rejected(CommandRejection::ReminderExists { name: exists.name })
             }
-            Stored::Restoring(disk::Restoring {}) => PartitionResponse::Rejected(CommandRejection::Restoring),
+            Stored::Restoring(disk::Restoring {}) => {
+                PartitionResponse::Rejected(CommandRejection::Restoring)
+            }
             Stored::StaleWrite(stale) => {
-                PartitionResponse::Rejected(CommandRejection::StaleWrite { given: stale.given, last: stale.last })
+                PartitionResponse::Rejected(CommandRejection::StaleWrite {
+                    given: stale.given,
+                    last: stale.last,
+                })
             }
             Stored::Unexpected(found) => {
-                PartitionResponse::Rejected(CommandRejection::Unexpected { key: found.key, revision: found.revision })
+                PartitionResponse::Rejected(CommandRejection::Unexpected {
+                    key: found.key,
+                    revision: found.revision,
+                })
             }
-            Stored::KeyRefused(number) => {
-                PartitionResponse::Rejected(CommandRejection::Key(need("refusal", KeyRefusal::from_number(number))?))
-            }
+            Stored::KeyRefused(number) => PartitionResponse::Rejected(CommandRejection::Key(need(
+                "refusal",
+                KeyRefusal::from_number(number),
+            )?)),
             Stored::BacklogFull(topic) => of_topic(TopicRejection::BacklogFull { topic }),
             Stored::AlreadySeen(disk::AlreadySeen {}) => of_topic(TopicRejection::AlreadySeen),
-            Stored::TooManyGroups(disk::TooManyGroups {}) => of_topic(TopicRejection::TooManyGroups),
+            Stored::TooManyGroups(disk::TooManyGroups {}) => {
+                of_topic(TopicRejection::TooManyGroups)
+            }
         })
     }
 }
@@ -396,9 +559,25 @@ mod tests {
 
     #[test]
     fn a_batch_keeps_its_bytes() {
-        let (epoch, actor, ops) = (Epoch(4), ActorKey::new("n", "t", "i"), vec![ActorOp::DeleteActor]);
-        let commands = vec![ActorCommand { epoch, actor, write: None, now: Timestamp(8), ops }];
-        let batch = PartitionCommand::Batch(BatchCommand { epoch, revision_floor: 9, hold: None, run: None, commands });
+        let (epoch, actor, ops) = (
+            Epoch(4),
+            ActorKey::new("n", "t", "i"),
+            vec![ActorOp::DeleteActor],
+        );
+        let commands = vec![ActorCommand {
+            epoch,
+            actor,
+            write: None,
+            now: Timestamp(8),
+            ops,
+        }];
+        let batch = PartitionCommand::Batch(BatchCommand {
+            epoch,
+            revision_floor: 9,
+            hold: None,
+            run: None,
+            commands,
+        });
         let stored: disk::PartitionCommand = batch.to_disk();
         let bytes =
             b"\x22\x19\x08\x04\x10\x09\x1a\x13\x08\x04\x12\x09\x0a\x01n\x12\x01t\x1a\x01i\x20\x08\x2a\x02\x3a\x00";

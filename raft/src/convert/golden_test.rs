@@ -6,27 +6,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::meta::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaCommand, MetaRow, NodeRecord, PartitionRecord,
-    ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, MetaCommand, MetaRow, NodeRecord,
+    PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use callboard_machine::partition::{
-    ActorCommand, ActorOp, ClaimCommand, CommandRejection, DroppedFiring, LastWrite, PartitionCommand,
-    PartitionLineage, PartitionOwnership, PartitionResponse, ReminderSpec, SplitCommand, StoredReminder,
+    ActorCommand, ActorOp, ClaimCommand, CommandRejection, DroppedFiring, LastWrite,
+    PartitionCommand, PartitionLineage, PartitionOwnership, PartitionResponse, ReminderSpec,
+    SplitCommand, StoredReminder,
 };
 use callboard_storage::StateTable;
 use callboard_types::{
-    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FailurePolicy, GroupId, NodeId, PartitionId, ReplicaId,
-    Timestamp, WriteNumber,
+    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FailurePolicy, GroupId, NodeId,
+    PartitionId, ReplicaId, Timestamp, WriteNumber,
 };
 use proptest::prelude::*;
 
 use super::{
-    ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable, decode_meta_row,
-    encode_meta_key, encode_meta_row,
+    ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable,
+    decode_meta_row, encode_meta_key, encode_meta_row,
 };
 use crate::type_config::{
-    EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember, StoredMembership, Vote,
-    log_id,
+    EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember,
+    StoredMembership, Vote, log_id,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -38,9 +39,16 @@ fn tom() -> ActorKey {
 }
 
 fn membership() -> GroupMembership {
-    let member = |node| ReplicaMember { node: NodeId(node), address: format!("10.0.0.{node}:50002") };
+    let member = |node| ReplicaMember {
+        node: NodeId(node),
+        address: format!("10.0.0.{node}:50002"),
+    };
     let voters = vec![BTreeSet::from([1, 2])];
-    GroupMembership::new(voters, BTreeMap::from([(1, member(7)), (2, member(8)), (3, member(9))])).unwrap()
+    GroupMembership::new(
+        voters,
+        BTreeMap::from([(1, member(7)), (2, member(8)), (3, member(9))]),
+    )
+    .unwrap()
 }
 
 fn spec(policy: FailurePolicy) -> ReminderSpec {
@@ -56,8 +64,19 @@ fn spec(policy: FailurePolicy) -> ReminderSpec {
 }
 
 fn reminder(policy: FailurePolicy) -> StoredReminder {
-    let (due, registered) = (Timestamp(1_700_000_000_000_001), Timestamp(1_700_000_000_000_000));
-    StoredReminder { spec: spec(policy), reminder_version: 12, occurrence: 2, due, registered, dropped: 1, skipped: 0 }
+    let (due, registered) = (
+        Timestamp(1_700_000_000_000_001),
+        Timestamp(1_700_000_000_000_000),
+    );
+    StoredReminder {
+        spec: spec(policy),
+        reminder_version: 12,
+        occurrence: 2,
+        due,
+        registered,
+        dropped: 1,
+        skipped: 0,
+    }
 }
 
 fn settings() -> ClusterSettings {
@@ -92,23 +111,44 @@ fn node() -> NodeRecord {
 }
 
 fn leaving_node() -> NodeRecord {
-    NodeRecord { address: "10.0.0.7:50002".into(), leaving: true, ..node() }
+    NodeRecord {
+        address: "10.0.0.7:50002".into(),
+        leaving: true,
+        ..node()
+    }
 }
 
 fn placement() -> ReplicaPlacement {
-    ReplicaPlacement { node: NodeId(7), replica: ReplicaId(3), learner: false }
+    ReplicaPlacement {
+        node: NodeId(7),
+        replica: ReplicaId(3),
+        learner: false,
+    }
 }
 
 fn learner() -> ReplicaPlacement {
-    ReplicaPlacement { node: NodeId(8), replica: ReplicaId(4), learner: true }
+    ReplicaPlacement {
+        node: NodeId(8),
+        replica: ReplicaId(4),
+        learner: true,
+    }
 }
 
 fn every_op() -> Vec<ActorOp> {
     let name = || "feed".to_owned();
     vec![
-        ActorOp::Upsert { key: "food".into(), value: Bytes::from_static(b"fish"), expires_at: Some(Timestamp(-5)) },
+        ActorOp::Upsert {
+            key: "food".into(),
+            value: Bytes::from_static(b"fish"),
+            expires_at: Some(Timestamp(-5)),
+        },
         ActorOp::Delete { key: "old".into() },
-        ActorOp::PutReminder { name: name(), spec: spec(FailurePolicy::Drop), due: Timestamp(7), overwrite: true },
+        ActorOp::PutReminder {
+            name: name(),
+            spec: spec(FailurePolicy::Drop),
+            due: Timestamp(7),
+            overwrite: true,
+        },
         ActorOp::DeleteReminder { name: name() },
         ActorOp::ReminderFired {
             name: name(),
@@ -154,40 +194,95 @@ fn every_command() -> Vec<PartitionCommand> {
 /// A command that takes effect on conditions.
 fn expecting() -> PartitionCommand {
     let ops = vec![
-        ActorOp::Expect { key: "food".into(), revision: Some(300) },
-        ActorOp::Expect { key: "old".into(), revision: None },
+        ActorOp::Expect {
+            key: "food".into(),
+            revision: Some(300),
+        },
+        ActorOp::Expect {
+            key: "old".into(),
+            revision: None,
+        },
         ActorOp::Delete { key: "food".into() },
     ];
-    PartitionCommand::Actor(ActorCommand { epoch: Epoch(4), actor: tom(), write: None, now: Timestamp(8), ops })
+    PartitionCommand::Actor(ActorCommand {
+        epoch: Epoch(4),
+        actor: tom(),
+        write: None,
+        now: Timestamp(8),
+        ops,
+    })
 }
 
 fn every_meta_command() -> Vec<MetaCommand> {
     let cluster = ClusterId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
     vec![
-        MetaCommand::Bootstrap { cluster, settings: settings(), now: Timestamp(5) },
-        MetaCommand::PutNode { node: NodeId(7), record: node() },
+        MetaCommand::Bootstrap {
+            cluster,
+            settings: settings(),
+            now: Timestamp(5),
+        },
+        MetaCommand::PutNode {
+            node: NodeId(7),
+            record: node(),
+        },
         MetaCommand::RemoveNode { node: NodeId(7) },
-        MetaCommand::Place { partition: PartitionId(2), version: 1, replicas: vec![placement()] },
-        MetaCommand::RegisterTypes { namespace: "d".into(), app_id: "zoo".into(), types: vec!["cat".into()] },
-        MetaCommand::GroupInitialized { partition: PartitionId(2) },
-        MetaCommand::PutNode { node: NodeId(7), record: leaving_node() },
-        MetaCommand::PlaceMeta { version: 2, replicas: vec![placement(), learner()] },
-        MetaCommand::Settled { group: GroupId::Partition(PartitionId(2)), version: 1 },
-        MetaCommand::Settled { group: GroupId::Meta, version: 1 },
+        MetaCommand::Place {
+            partition: PartitionId(2),
+            version: 1,
+            replicas: vec![placement()],
+        },
+        MetaCommand::RegisterTypes {
+            namespace: "d".into(),
+            app_id: "zoo".into(),
+            types: vec!["cat".into()],
+        },
+        MetaCommand::GroupInitialized {
+            partition: PartitionId(2),
+        },
+        MetaCommand::PutNode {
+            node: NodeId(7),
+            record: leaving_node(),
+        },
+        MetaCommand::PlaceMeta {
+            version: 2,
+            replicas: vec![placement(), learner()],
+        },
+        MetaCommand::Settled {
+            group: GroupId::Partition(PartitionId(2)),
+            version: 1,
+        },
+        MetaCommand::Settled {
+            group: GroupId::Meta,
+            version: 1,
+        },
         MetaCommand::RaiseGeneration { generation: 3 },
-        MetaCommand::StartNode { node: NodeId(7), record: node() },
-        MetaCommand::SetKeys { version: 2, current: ClusterSecret([1; 32]), token: Some(ClusterSecret([3; 32])) },
+        MetaCommand::StartNode {
+            node: NodeId(7),
+            record: node(),
+        },
+        MetaCommand::SetKeys {
+            version: 2,
+            current: ClusterSecret([1; 32]),
+            token: Some(ClusterSecret([3; 32])),
+        },
     ]
 }
 
 fn every_payload() -> Vec<EntryPayload> {
-    let partition =
-        every_command().into_iter().map(|command| EntryPayload::Normal(LogProposal::Partition(Arc::new(command))));
-    let meta =
-        every_meta_command().into_iter().map(|command| EntryPayload::Normal(LogProposal::Meta(Arc::new(command))));
+    let partition = every_command()
+        .into_iter()
+        .map(|command| EntryPayload::Normal(LogProposal::Partition(Arc::new(command))));
+    let meta = every_meta_command()
+        .into_iter()
+        .map(|command| EntryPayload::Normal(LogProposal::Meta(Arc::new(command))));
     let expects = EntryPayload::Normal(LogProposal::Partition(Arc::new(expecting())));
     let others = [EntryPayload::Blank, EntryPayload::Membership(membership())];
-    others.into_iter().chain(partition).chain(meta).chain([expects]).collect()
+    others
+        .into_iter()
+        .chain(partition)
+        .chain(meta)
+        .chain([expects])
+        .collect()
 }
 
 fn every_meta_row() -> Vec<MetaRow> {
@@ -199,7 +294,11 @@ fn every_meta_row() -> Vec<MetaRow> {
         former: Vec::new(),
         is_splitting: false,
     };
-    let moving = PartitionRecord { replicas: vec![placement(), learner()], settled: 4, ..record.clone() };
+    let moving = PartitionRecord {
+        replicas: vec![placement(), learner()],
+        settled: 4,
+        ..record.clone()
+    };
     let cluster = |generation| MetaRow::Cluster {
         operator_secret: None,
         cluster: ClusterId(u128::MAX - 1),
@@ -211,12 +310,19 @@ fn every_meta_row() -> Vec<MetaRow> {
         cluster(0),
         MetaRow::Node(NodeId(7), node()),
         MetaRow::Partition(PartitionId(2), record),
-        MetaRow::Type { namespace: "d".into(), actor_type: "cat".into(), app_id: "zoo".into() },
+        MetaRow::Type {
+            namespace: "d".into(),
+            actor_type: "cat".into(),
+            app_id: "zoo".into(),
+        },
         cluster(3),
         MetaRow::Node(NodeId(7), leaving_node()),
         MetaRow::Partition(PartitionId(2), moving.clone()),
         MetaRow::Meta(moving.clone()),
-        MetaRow::Meta(PartitionRecord { former: vec![learner()], ..moving }),
+        MetaRow::Meta(PartitionRecord {
+            former: vec![learner()],
+            ..moving
+        }),
         MetaRow::Keys(ClusterSecrets {
             version: 2,
             current: ClusterSecret([1; 32]),
@@ -244,19 +350,54 @@ impl Records {
 
 fn add_raft(records: &mut Records) {
     for (number, payload) in every_payload().into_iter().enumerate() {
-        records.add(&format!("log entry {number}"), &RaftEntry { log_id: log_id(3, 300), payload });
+        records.add(
+            &format!("log entry {number}"),
+            &RaftEntry {
+                log_id: log_id(3, 300),
+                payload,
+            },
+        );
     }
     records.add("log id", &log_id(3, 300));
-    records.add("vote", &Vote { leader_id: LeaderId { term: 3, voted_for: 1 }, committed: true });
-    records.add("membership", &StoredMembership::new(Some(log_id(3, 300)), membership()));
+    records.add(
+        "vote",
+        &Vote {
+            leader_id: LeaderId {
+                term: 3,
+                voted_for: 1,
+            },
+            committed: true,
+        },
+    );
+    records.add(
+        "membership",
+        &StoredMembership::new(Some(log_id(3, 300)), membership()),
+    );
     records.add("no membership", &StoredMembership::default());
-    records.add("replica", &ReplicaRecord { replica: 3, prefixes: ReplicaPrefixes::single(5), dropped: false });
-    records.add("dropped replica", &ReplicaRecord { replica: 3, prefixes: ReplicaPrefixes::single(5), dropped: true });
+    records.add(
+        "replica",
+        &ReplicaRecord {
+            replica: 3,
+            prefixes: ReplicaPrefixes::single(5),
+            dropped: false,
+        },
+    );
+    records.add(
+        "dropped replica",
+        &ReplicaRecord {
+            replica: 3,
+            prefixes: ReplicaPrefixes::single(5),
+            dropped: true,
+        },
+    );
 }
 
 fn add_partition(records: &mut Records) {
     records.add("reminder, drop", &reminder(FailurePolicy::Drop));
-    let forever = FailurePolicy::Constant { interval_micros: 5, max_retries: None };
+    let forever = FailurePolicy::Constant {
+        interval_micros: 5,
+        max_retries: None,
+    };
     records.add("reminder, retry for ever", &reminder(forever));
     records.add("reminder, default", &reminder(FailurePolicy::default()));
     let firing = DroppedFiring {
@@ -270,7 +411,12 @@ fn add_partition(records: &mut Records) {
         data: None,
     };
     records.add("dropped firing", &firing);
-    let owner = PartitionOwnership { epoch: Epoch(4), node: NodeId(7), replica: ReplicaId(3), nonce: 99 };
+    let owner = PartitionOwnership {
+        epoch: Epoch(4),
+        node: NodeId(7),
+        replica: ReplicaId(3),
+        nonce: 99,
+    };
     records.add("ownership", &owner);
     records.add("clock", &ClockRecord(Timestamp(1_700_000_000_000_000)));
     records.add("dropped count", &DroppedCount(5));
@@ -278,13 +424,26 @@ fn add_partition(records: &mut Records) {
         PartitionResponse::Done,
         PartitionResponse::Claimed { epoch: Epoch(4) },
         PartitionResponse::Fenced { current: Epoch(9) },
-        PartitionResponse::Rejected(CommandRejection::ReminderExists { name: "feed".into() }),
+        PartitionResponse::Rejected(CommandRejection::ReminderExists {
+            name: "feed".into(),
+        }),
         PartitionResponse::Rejected(CommandRejection::StaleWrite { given: 1, last: 2 }),
-        PartitionResponse::Rejected(CommandRejection::Unexpected { key: "food".into(), revision: Some(300) }),
-        PartitionResponse::Rejected(CommandRejection::Unexpected { key: "food".into(), revision: None }),
+        PartitionResponse::Rejected(CommandRejection::Unexpected {
+            key: "food".into(),
+            revision: Some(300),
+        }),
+        PartitionResponse::Rejected(CommandRejection::Unexpected {
+            key: "food".into(),
+            revision: None,
+        }),
     ];
     for (number, response) in responses.into_iter().enumerate() {
-        let last = LastWrite { epoch: Epoch(4), activation: Activation(5), number: WriteNumber(6), response };
+        let last = LastWrite {
+            epoch: Epoch(4),
+            activation: Activation(5),
+            number: WriteNumber(6),
+            response,
+        };
         records.add(&format!("last write {number}"), &last);
     }
 }
@@ -302,7 +461,13 @@ fn add_meta(records: &mut Records) {
 
 fn add_snapshot(records: &mut Records) {
     let row = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));
-    records.add("snapshot rows", &SnapshotChunk::Rows { table: StateTable::Reminder, rows: vec![row] });
+    records.add(
+        "snapshot rows",
+        &SnapshotChunk::Rows {
+            table: StateTable::Reminder,
+            rows: vec![row],
+        },
+    );
     records.add("snapshot end", &SnapshotChunk::End { rows: 1 });
 }
 
@@ -323,7 +488,10 @@ fn the_records_of_a_finished_upgrade_keep_their_bytes() {
     assert_eq!(MetaCommand::decode(&command.encode()).unwrap(), command);
     let (table, name, value) = encode_meta_row(&MetaRow::Protocol(2));
     assert_eq!((table, name.len(), hex(&value).as_str()), (7, 0, "010802"));
-    assert_eq!(decode_meta_row(table, &value).unwrap(), MetaRow::Protocol(2));
+    assert_eq!(
+        decode_meta_row(table, &value).unwrap(),
+        MetaRow::Protocol(2)
+    );
 }
 
 #[test]
@@ -337,16 +505,55 @@ fn a_change_of_the_number_of_replicas_keeps_its_bytes() {
 fn the_records_of_a_split_keep_their_bytes() {
     let mut records = Records::default();
     records.add("target", &MetaCommand::SetPartitions { partitions: 8 });
-    records.add("begin", &MetaCommand::BeginSplit { partition: PartitionId(1), version: 2 });
-    records.add("finish", &MetaCommand::FinishSplit { child: PartitionId(3) });
-    let split = PartitionCommand::Split(SplitCommand { modulus: 4, forks: true, recovery_generation: 2 });
+    records.add(
+        "begin",
+        &MetaCommand::BeginSplit {
+            partition: PartitionId(1),
+            version: 2,
+        },
+    );
+    records.add(
+        "finish",
+        &MetaCommand::FinishSplit {
+            child: PartitionId(3),
+        },
+    );
+    let split = PartitionCommand::Split(SplitCommand {
+        modulus: 4,
+        forks: true,
+        recovery_generation: 2,
+    });
     let payload = EntryPayload::Normal(LogProposal::Partition(Arc::new(split)));
-    records.add("split", &RaftEntry { log_id: log_id(3, 300), payload });
-    let ancestors = vec![AncestorEpoch { partition: PartitionId(1), recovery_generation: 2, epoch: Epoch(3) }];
-    records
-        .add("lineage", &PartitionLineage { modulus: Some(4), ended_epoch: Epoch(3), forked_at: Some(7), ancestors });
+    records.add(
+        "split",
+        &RaftEntry {
+            log_id: log_id(3, 300),
+            payload,
+        },
+    );
+    let ancestors = vec![AncestorEpoch {
+        partition: PartitionId(1),
+        recovery_generation: 2,
+        epoch: Epoch(3),
+    }];
+    records.add(
+        "lineage",
+        &PartitionLineage {
+            modulus: Some(4),
+            ended_epoch: Epoch(3),
+            forked_at: Some(7),
+            ancestors,
+        },
+    );
     let prefixes = ReplicaPrefixes { data: 5, system: 6 };
-    records.add("child", &ReplicaRecord { replica: 3, prefixes, dropped: false });
+    records.add(
+        "child",
+        &ReplicaRecord {
+            replica: 3,
+            prefixes,
+            dropped: false,
+        },
+    );
     let expected = [
         "target 0172020808",
         "begin 017a0408011002",
@@ -363,7 +570,10 @@ fn a_record_of_a_later_version_is_refused_and_names_it() {
     let mut record = log_id(3, 300).encode().to_vec();
     record[0] = 2;
     let refused = LogId::decode(&record).unwrap_err().to_string();
-    assert_eq!(refused, "unreadable log id: version 2; this program reads up to 1");
+    assert_eq!(
+        refused,
+        "unreadable log id: version 2; this program reads up to 1"
+    );
 }
 
 #[test]
@@ -374,7 +584,11 @@ fn a_record_without_what_it_needs_is_refused() {
     assert!(DroppedFiring::decode(&empty).is_err());
     assert!(LastWrite::decode(&empty).is_err());
     assert!(StoredMembership::decode(&empty).is_err());
-    assert!([1, 2, 3, 5, 6].into_iter().all(|table| decode_meta_row(table, &empty).is_err()));
+    assert!(
+        [1, 2, 3, 5, 6]
+            .into_iter()
+            .all(|table| decode_meta_row(table, &empty).is_err())
+    );
     assert!(decode_meta_row(9, &empty).is_err());
 }
 

@@ -13,8 +13,8 @@ use prost::Message;
 
 use super::{FromDisk, Invalid, ReadAs, Storable, ToDisk, need, stores};
 use crate::type_config::{
-    EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember, StoredMembership, Vote,
-    log_id, term_of,
+    EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember,
+    StoredMembership, Vote, log_id, term_of,
 };
 
 stores! {
@@ -34,7 +34,9 @@ struct EntryHead {
 /// The id of a stored entry. Its cost does not depend on the size of the entry.
 pub fn entry_id(record: &[u8]) -> Result<LogId, Error> {
     const VERSION: u8 = 1;
-    let head = record.strip_prefix(&[VERSION]).and_then(|body| <EntryHead as Message>::decode(body).ok());
+    let head = record
+        .strip_prefix(&[VERSION])
+        .and_then(|body| <EntryHead as Message>::decode(body).ok());
     match head.and_then(|head| head.id) {
         Some(id) => Ok(log_id(id.term, id.index)),
         // Another version, or an error that the whole decoder describes.
@@ -44,7 +46,10 @@ pub fn entry_id(record: &[u8]) -> Result<LogId, Error> {
 
 impl ToDisk<disk::LogId> for LogId {
     fn to_disk(&self) -> disk::LogId {
-        disk::LogId { term: term_of(self), index: self.index }
+        disk::LogId {
+            term: term_of(self),
+            index: self.index,
+        }
     }
 }
 
@@ -56,14 +61,24 @@ impl FromDisk<disk::LogId> for LogId {
 
 impl ToDisk<disk::Vote> for Vote {
     fn to_disk(&self) -> disk::Vote {
-        disk::Vote { term: self.leader_id.term, voted_for: self.leader_id.voted_for, committed: self.committed }
+        disk::Vote {
+            term: self.leader_id.term,
+            voted_for: self.leader_id.voted_for,
+            committed: self.committed,
+        }
     }
 }
 
 impl FromDisk<disk::Vote> for Vote {
     fn from_disk(vote: disk::Vote) -> Result<Self, Invalid> {
-        let leader_id = LeaderId { term: vote.term, voted_for: vote.voted_for };
-        Ok(Vote { leader_id, committed: vote.committed })
+        let leader_id = LeaderId {
+            term: vote.term,
+            voted_for: vote.voted_for,
+        };
+        Ok(Vote {
+            leader_id,
+            committed: vote.committed,
+        })
     }
 }
 
@@ -76,7 +91,11 @@ impl ToDisk<disk::Membership> for GroupMembership {
             address: member.address.clone(),
         });
         disk::Membership {
-            voters: sets.map(|set| disk::VoterSet { replicas: set.iter().copied().collect() }).collect(),
+            voters: sets
+                .map(|set| disk::VoterSet {
+                    replicas: set.iter().copied().collect(),
+                })
+                .collect(),
             members: members.collect(),
         }
     }
@@ -84,18 +103,30 @@ impl ToDisk<disk::Membership> for GroupMembership {
 
 impl FromDisk<disk::Membership> for GroupMembership {
     fn from_disk(membership: disk::Membership) -> Result<Self, Invalid> {
-        let voters: Vec<BTreeSet<u64>> =
-            membership.voters.into_iter().map(|set| set.replicas.into_iter().collect()).collect();
+        let voters: Vec<BTreeSet<u64>> = membership
+            .voters
+            .into_iter()
+            .map(|set| set.replicas.into_iter().collect())
+            .collect();
         let members: BTreeMap<u64, ReplicaMember> = membership
             .members
             .into_iter()
-            .map(|member| (member.replica, ReplicaMember { node: NodeId(member.node), address: member.address }))
+            .map(|member| {
+                (
+                    member.replica,
+                    ReplicaMember {
+                        node: NodeId(member.node),
+                        address: member.address,
+                    },
+                )
+            })
             .collect();
         // Before it is initialised, a group has no membership at all.
         if voters.is_empty() && members.is_empty() {
             return Ok(GroupMembership::default());
         }
-        GroupMembership::new(voters, members).map_err(|error| Invalid::Inconsistent(error.to_string()))
+        GroupMembership::new(voters, members)
+            .map_err(|error| Invalid::Inconsistent(error.to_string()))
     }
 }
 
@@ -111,7 +142,10 @@ impl ToDisk<disk::StoredMembership> for StoredMembership {
 impl FromDisk<disk::StoredMembership> for StoredMembership {
     fn from_disk(stored: disk::StoredMembership) -> Result<Self, Invalid> {
         let log_id = stored.log_id.map(LogId::from_disk).transpose()?;
-        Ok(StoredMembership::new(log_id, need("membership", stored.membership)?.read()?))
+        Ok(StoredMembership::new(
+            log_id,
+            need("membership", stored.membership)?.read()?,
+        ))
     }
 }
 
@@ -121,11 +155,18 @@ impl ToDisk<disk::LogEntry> for RaftEntry {
         let payload = match &self.payload {
             EntryPayload::Blank => Stored::Blank(disk::Blank {}),
             EntryPayload::Membership(membership) => Stored::Membership(membership.to_disk()),
-            EntryPayload::Normal(LogProposal::Partition(command)) => Stored::Partition(command.to_disk()),
+            EntryPayload::Normal(LogProposal::Partition(command)) => {
+                Stored::Partition(command.to_disk())
+            }
             EntryPayload::Normal(LogProposal::Meta(command)) => Stored::Meta(command.to_disk()),
-            EntryPayload::Normal(LogProposal::Registry(command)) => Stored::Registry(command.to_disk()),
+            EntryPayload::Normal(LogProposal::Registry(command)) => {
+                Stored::Registry(command.to_disk())
+            }
         };
-        disk::LogEntry { id: Some(self.log_id.to_disk()), payload: Some(payload) }
+        disk::LogEntry {
+            id: Some(self.log_id.to_disk()),
+            payload: Some(payload),
+        }
     }
 }
 
@@ -136,15 +177,15 @@ impl FromDisk<disk::LogEntry> for RaftEntry {
         let payload = match need("payload", entry.payload)? {
             Stored::Blank(disk::Blank {}) => EntryPayload::Blank,
             Stored::Membership(membership) => EntryPayload::Membership(membership.read()?),
-            Stored::Partition(command) => {
-                EntryPayload::Normal(LogProposal::Partition(Arc::new(PartitionCommand::from_disk(command)?)))
-            }
-            Stored::Meta(command) => {
-                EntryPayload::Normal(LogProposal::Meta(Arc::new(MetaCommand::from_disk(command)?)))
-            }
-            Stored::Registry(command) => {
-                EntryPayload::Normal(LogProposal::Registry(Arc::new(RegistryCommand::from_disk(command)?)))
-            }
+            Stored::Partition(command) => EntryPayload::Normal(LogProposal::Partition(Arc::new(
+                PartitionCommand::from_disk(command)?,
+            ))),
+            Stored::Meta(command) => EntryPayload::Normal(LogProposal::Meta(Arc::new(
+                MetaCommand::from_disk(command)?,
+            ))),
+            Stored::Registry(command) => EntryPayload::Normal(LogProposal::Registry(Arc::new(
+                RegistryCommand::from_disk(command)?,
+            ))),
         };
         Ok(RaftEntry { log_id, payload })
     }

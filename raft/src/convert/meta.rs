@@ -1,11 +1,10 @@
-//! The meta group's commands and rows.
-//! A row's key is a table and a name in it, which are built here. The value repeats the name, so that a value alone
-//! says which row it is.
+//! The meta group's commands and rows. A row's key is a table and a name in it, which are built
+//! here. The value repeats the name, so that a value alone says which row it is.
 
 use bytes::{BufMut, Bytes};
 use callboard_machine::meta::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaCommand, MetaKey, MetaRow, NodeRecord, OperatorSecret,
-    PartitionRecord, ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, MetaCommand, MetaKey, MetaRow, NodeRecord,
+    OperatorSecret, PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use callboard_proto::disk;
 use callboard_storage::Error;
@@ -30,8 +29,14 @@ pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
     match key {
         MetaKey::Cluster => (CLUSTER, Bytes::new()),
         MetaKey::Node(node) => (NODE, Bytes::copy_from_slice(&node.0.to_be_bytes())),
-        MetaKey::Partition(partition) => (PARTITION, Bytes::copy_from_slice(&partition.0.to_be_bytes())),
-        MetaKey::Type { namespace, actor_type } => {
+        MetaKey::Partition(partition) => (
+            PARTITION,
+            Bytes::copy_from_slice(&partition.0.to_be_bytes()),
+        ),
+        MetaKey::Type {
+            namespace,
+            actor_type,
+        } => {
             // The length of the first text keeps different pairs of texts apart.
             let mut name = Vec::with_capacity(4 + namespace.len() + actor_type.len());
             name.put_u32(u32::try_from(namespace.len()).unwrap_or(u32::MAX));
@@ -49,7 +54,13 @@ pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
 pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
     let (table, name) = encode_key(&row.key());
     let value = match row {
-        MetaRow::Cluster { cluster, settings, next_replica, generation, operator_secret } => disk::ClusterRow {
+        MetaRow::Cluster {
+            cluster,
+            settings,
+            next_replica,
+            generation,
+            operator_secret,
+        } => disk::ClusterRow {
             cluster: Some(cluster.to_disk()),
             settings: Some(settings.to_disk()),
             next_replica: *next_replica,
@@ -57,16 +68,34 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
             operator_secret: operator_secret.as_ref().map(ToDisk::to_disk),
         }
         .into_record(),
-        MetaRow::Node(node, record) => disk::NodeRow { node: node.0, record: Some(record.to_disk()) }.into_record(),
-        MetaRow::Partition(partition, record) => {
-            disk::PartitionRow { partition: partition.0, record: Some(record.to_disk()) }.into_record()
+        MetaRow::Node(node, record) => disk::NodeRow {
+            node: node.0,
+            record: Some(record.to_disk()),
         }
-        MetaRow::Type { namespace, actor_type, app_id } => {
-            disk::TypeRow { namespace: namespace.clone(), actor_type: actor_type.clone(), app_id: app_id.clone() }
-                .into_record()
+        .into_record(),
+        MetaRow::Partition(partition, record) => disk::PartitionRow {
+            partition: partition.0,
+            record: Some(record.to_disk()),
         }
-        MetaRow::Meta(record) => disk::MetaGroupRow { record: Some(record.to_disk()) }.into_record(),
-        MetaRow::Protocol(protocol) => disk::ProtocolRow { protocol: *protocol }.into_record(),
+        .into_record(),
+        MetaRow::Type {
+            namespace,
+            actor_type,
+            app_id,
+        } => disk::TypeRow {
+            namespace: namespace.clone(),
+            actor_type: actor_type.clone(),
+            app_id: app_id.clone(),
+        }
+        .into_record(),
+        MetaRow::Meta(record) => disk::MetaGroupRow {
+            record: Some(record.to_disk()),
+        }
+        .into_record(),
+        MetaRow::Protocol(protocol) => disk::ProtocolRow {
+            protocol: *protocol,
+        }
+        .into_record(),
         MetaRow::Keys(keys) => disk::KeysRow {
             version: keys.version,
             current: put_secret(&keys.current),
@@ -85,20 +114,26 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
 /// [`Error::Newer`]: the table is unknown. [`Error::Corrupt`]: the value is not a valid row of it.
 pub fn decode_row(table: u8, value: &[u8]) -> Result<MetaRow, Error> {
     match table {
-        CLUSTER => disk::ClusterRow::from_record(value).and_then(|row| valid("cluster row", cluster_row(row))),
+        CLUSTER => disk::ClusterRow::from_record(value)
+            .and_then(|row| valid("cluster row", cluster_row(row))),
         NODE => disk::NodeRow::from_record(value).and_then(|row| valid("node row", node_row(row))),
-        PARTITION => disk::PartitionRow::from_record(value).and_then(|row| valid("partition row", partition_row(row))),
+        PARTITION => disk::PartitionRow::from_record(value)
+            .and_then(|row| valid("partition row", partition_row(row))),
         TYPE => disk::TypeRow::from_record(value).map(|row| MetaRow::Type {
             namespace: row.namespace,
             actor_type: row.actor_type,
             app_id: row.app_id,
         }),
-        META_GROUP => {
-            disk::MetaGroupRow::from_record(value).and_then(|row| valid("meta group row", meta_group_row(row)))
-        }
+        META_GROUP => disk::MetaGroupRow::from_record(value)
+            .and_then(|row| valid("meta group row", meta_group_row(row))),
         KEYS => disk::KeysRow::from_record(value).and_then(|row| valid("keys row", keys_row(row))),
-        PROTOCOL => disk::ProtocolRow::from_record(value).map(|row| MetaRow::Protocol(row.protocol)),
-        table => Err(Error::Newer { what: "meta row", why: format!("table {table}") }),
+        PROTOCOL => {
+            disk::ProtocolRow::from_record(value).map(|row| MetaRow::Protocol(row.protocol))
+        }
+        table => Err(Error::Newer {
+            what: "meta row",
+            why: format!("table {table}"),
+        }),
     }
 }
 
@@ -112,16 +147,25 @@ fn cluster_row(row: disk::ClusterRow) -> Result<MetaRow, Invalid> {
         settings: need("settings", row.settings)?.read()?,
         next_replica: row.next_replica,
         generation: row.generation,
-        operator_secret: row.operator_secret.map(OperatorSecret::from_disk).transpose()?,
+        operator_secret: row
+            .operator_secret
+            .map(OperatorSecret::from_disk)
+            .transpose()?,
     })
 }
 
 fn node_row(row: disk::NodeRow) -> Result<MetaRow, Invalid> {
-    Ok(MetaRow::Node(NodeId(row.node), need("record", row.record)?.read()?))
+    Ok(MetaRow::Node(
+        NodeId(row.node),
+        need("record", row.record)?.read()?,
+    ))
 }
 
 fn partition_row(row: disk::PartitionRow) -> Result<MetaRow, Invalid> {
-    Ok(MetaRow::Partition(PartitionId(row.partition), need("record", row.record)?.read()?))
+    Ok(MetaRow::Partition(
+        PartitionId(row.partition),
+        need("record", row.record)?.read()?,
+    ))
 }
 
 fn meta_group_row(row: disk::MetaGroupRow) -> Result<MetaRow, Invalid> {
@@ -142,32 +186,47 @@ fn put_secret(secret: &ClusterSecret) -> Bytes {
 }
 
 fn secret(bytes: &Bytes) -> Result<ClusterSecret, Invalid> {
-    let length =
-        Invalid::OutOfRange { what: "a secret's length", value: i64::try_from(bytes.len()).unwrap_or(i64::MAX) };
-    <[u8; 32]>::try_from(&**bytes).map(ClusterSecret).map_err(|_| length)
+    let length = Invalid::OutOfRange {
+        what: "a secret's length",
+        value: i64::try_from(bytes.len()).unwrap_or(i64::MAX),
+    };
+    <[u8; 32]>::try_from(&**bytes)
+        .map(ClusterSecret)
+        .map_err(|_| length)
 }
 
 impl ToDisk<disk::OperatorSecret> for OperatorSecret {
     fn to_disk(&self) -> disk::OperatorSecret {
-        disk::OperatorSecret { version: self.version, secret: put_secret(&self.secret) }
+        disk::OperatorSecret {
+            version: self.version,
+            secret: put_secret(&self.secret),
+        }
     }
 }
 
 impl FromDisk<disk::OperatorSecret> for OperatorSecret {
     fn from_disk(stored: disk::OperatorSecret) -> Result<Self, Invalid> {
-        Ok(Self { version: stored.version, secret: secret(&stored.secret)? })
+        Ok(Self {
+            version: stored.version,
+            secret: secret(&stored.secret)?,
+        })
     }
 }
 
 impl ToDisk<disk::ClusterId> for ClusterId {
     fn to_disk(&self) -> disk::ClusterId {
-        disk::ClusterId { high: (self.0 >> 64) as u64, low: self.0 as u64 }
+        disk::ClusterId {
+            high: (self.0 >> 64) as u64,
+            low: self.0 as u64,
+        }
     }
 }
 
 impl FromDisk<disk::ClusterId> for ClusterId {
     fn from_disk(cluster: disk::ClusterId) -> Result<Self, Invalid> {
-        Ok(Self(u128::from(cluster.high) << 64 | u128::from(cluster.low)))
+        Ok(Self(
+            u128::from(cluster.high) << 64 | u128::from(cluster.low),
+        ))
     }
 }
 
@@ -232,7 +291,10 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             Ok(disk::Role::Storage) => StoredRole::Storage,
             Ok(disk::Role::Gateway) => StoredRole::Gateway,
             Ok(disk::Role::Unspecified) | Err(_) => {
-                return Err(Invalid::OutOfRange { what: "role", value: record.role.into() });
+                return Err(Invalid::OutOfRange {
+                    what: "role",
+                    value: record.role.into(),
+                });
             }
         };
         let disk::NodeRecord {
@@ -265,14 +327,26 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
 
 impl ToDisk<disk::Placement> for ReplicaPlacement {
     fn to_disk(&self) -> disk::Placement {
-        disk::Placement { node: self.node.0, replica: self.replica.0, learner: self.learner }
+        disk::Placement {
+            node: self.node.0,
+            replica: self.replica.0,
+            learner: self.learner,
+        }
     }
 }
 
 impl FromDisk<disk::Placement> for ReplicaPlacement {
     fn from_disk(placement: disk::Placement) -> Result<Self, Invalid> {
-        let disk::Placement { node, replica, learner } = placement;
-        Ok(Self { node: NodeId(node), replica: ReplicaId(replica), learner })
+        let disk::Placement {
+            node,
+            replica,
+            learner,
+        } = placement;
+        Ok(Self {
+            node: NodeId(node),
+            replica: ReplicaId(replica),
+            learner,
+        })
     }
 }
 
@@ -280,7 +354,11 @@ impl ToDisk<disk::PartitionRecord> for PartitionRecord {
     fn to_disk(&self) -> disk::PartitionRecord {
         disk::PartitionRecord {
             version: self.version,
-            replicas: self.replicas.iter().map(ReplicaPlacement::to_disk).collect(),
+            replicas: self
+                .replicas
+                .iter()
+                .map(ReplicaPlacement::to_disk)
+                .collect(),
             initialized: self.initialized,
             settled: self.settled,
             former: self.former.iter().map(ReplicaPlacement::to_disk).collect(),
@@ -303,64 +381,99 @@ impl FromDisk<disk::PartitionRecord> for PartitionRecord {
 }
 
 fn placements(replicas: Vec<disk::Placement>) -> Result<Vec<ReplicaPlacement>, Invalid> {
-    replicas.into_iter().map(ReplicaPlacement::from_disk).collect()
+    replicas
+        .into_iter()
+        .map(ReplicaPlacement::from_disk)
+        .collect()
 }
 
 impl ToDisk<disk::MetaCommand> for MetaCommand {
     fn to_disk(&self) -> disk::MetaCommand {
         use disk::meta_command::Command as Out;
         let command = match self {
-            MetaCommand::Bootstrap { cluster, settings, now } => Out::Bootstrap(disk::Bootstrap {
+            MetaCommand::Bootstrap {
+                cluster,
+                settings,
+                now,
+            } => Out::Bootstrap(disk::Bootstrap {
                 cluster: Some(cluster.to_disk()),
                 settings: Some(settings.to_disk()),
                 now: now.as_micros(),
             }),
-            MetaCommand::PutNode { node, record } => {
-                Out::PutNode(disk::PutNode { node: node.0, record: Some(record.to_disk()) })
-            }
-            MetaCommand::StartNode { node, record } => {
-                Out::StartNode(disk::PutNode { node: node.0, record: Some(record.to_disk()) })
-            }
+            MetaCommand::PutNode { node, record } => Out::PutNode(disk::PutNode {
+                node: node.0,
+                record: Some(record.to_disk()),
+            }),
+            MetaCommand::StartNode { node, record } => Out::StartNode(disk::PutNode {
+                node: node.0,
+                record: Some(record.to_disk()),
+            }),
             MetaCommand::RemoveNode { node } => Out::RemoveNode(disk::RemoveNode { node: node.0 }),
-            MetaCommand::Place { partition, version, replicas } => Out::Place(disk::Place {
+            MetaCommand::Place {
+                partition,
+                version,
+                replicas,
+            } => Out::Place(disk::Place {
                 partition: partition.0,
                 version: *version,
                 replicas: replicas.iter().map(ReplicaPlacement::to_disk).collect(),
             }),
-            MetaCommand::RegisterTypes { namespace, app_id, types } => Out::RegisterTypes(disk::RegisterTypes {
+            MetaCommand::RegisterTypes {
+                namespace,
+                app_id,
+                types,
+            } => Out::RegisterTypes(disk::RegisterTypes {
                 namespace: namespace.clone(),
                 app_id: app_id.clone(),
                 types: types.clone(),
             }),
             MetaCommand::GroupInitialized { partition } => {
-                Out::GroupInitialized(disk::GroupInitialized { partition: partition.0 })
+                Out::GroupInitialized(disk::GroupInitialized {
+                    partition: partition.0,
+                })
             }
             MetaCommand::PlaceMeta { version, replicas } => Out::PlaceMeta(disk::PlaceMeta {
                 version: *version,
                 replicas: replicas.iter().map(ReplicaPlacement::to_disk).collect(),
             }),
-            MetaCommand::Settled { group, version } => {
-                Out::Settled(disk::Settled { group: group.to_u32(), version: *version })
+            MetaCommand::Settled { group, version } => Out::Settled(disk::Settled {
+                group: group.to_u32(),
+                version: *version,
+            }),
+            MetaCommand::SetReplicas { replicas } => Out::SetReplicas(disk::SetReplicas {
+                replicas: *replicas,
+            }),
+            MetaCommand::SetPartitions { partitions } => Out::SetPartitions(disk::SetPartitions {
+                partitions: *partitions,
+            }),
+            MetaCommand::BeginSplit { partition, version } => Out::BeginSplit(disk::BeginSplit {
+                partition: partition.0,
+                version: *version,
+            }),
+            MetaCommand::FinishSplit { child } => {
+                Out::FinishSplit(disk::FinishSplit { child: child.0 })
             }
-            MetaCommand::SetReplicas { replicas } => Out::SetReplicas(disk::SetReplicas { replicas: *replicas }),
-            MetaCommand::SetPartitions { partitions } => {
-                Out::SetPartitions(disk::SetPartitions { partitions: *partitions })
-            }
-            MetaCommand::BeginSplit { partition, version } => {
-                Out::BeginSplit(disk::BeginSplit { partition: partition.0, version: *version })
-            }
-            MetaCommand::FinishSplit { child } => Out::FinishSplit(disk::FinishSplit { child: child.0 }),
             MetaCommand::RaiseGeneration { generation } => {
-                Out::RaiseGeneration(disk::RaiseGeneration { generation: *generation })
+                Out::RaiseGeneration(disk::RaiseGeneration {
+                    generation: *generation,
+                })
             }
-            MetaCommand::FinishUpgrade { protocol } => Out::FinishUpgrade(disk::FinishUpgrade { protocol: *protocol }),
-            MetaCommand::SetKeys { version, current, token } => Out::SetKeys(disk::SetKeys {
+            MetaCommand::FinishUpgrade { protocol } => Out::FinishUpgrade(disk::FinishUpgrade {
+                protocol: *protocol,
+            }),
+            MetaCommand::SetKeys {
+                version,
+                current,
+                token,
+            } => Out::SetKeys(disk::SetKeys {
                 version: *version,
                 current: put_secret(current),
                 token: token.as_ref().map(put_secret),
             }),
         };
-        disk::MetaCommand { command: Some(command) }
+        disk::MetaCommand {
+            command: Some(command),
+        }
     }
 }
 
@@ -373,13 +486,17 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
                 settings: need("settings", bootstrap.settings)?.read()?,
                 now: Timestamp::from_micros(bootstrap.now),
             },
-            In::PutNode(put) => {
-                MetaCommand::PutNode { node: NodeId(put.node), record: need("record", put.record)?.read()? }
-            }
-            In::StartNode(put) => {
-                MetaCommand::StartNode { node: NodeId(put.node), record: need("record", put.record)?.read()? }
-            }
-            In::RemoveNode(remove) => MetaCommand::RemoveNode { node: NodeId(remove.node) },
+            In::PutNode(put) => MetaCommand::PutNode {
+                node: NodeId(put.node),
+                record: need("record", put.record)?.read()?,
+            },
+            In::StartNode(put) => MetaCommand::StartNode {
+                node: NodeId(put.node),
+                record: need("record", put.record)?.read()?,
+            },
+            In::RemoveNode(remove) => MetaCommand::RemoveNode {
+                node: NodeId(remove.node),
+            },
             In::Place(place) => MetaCommand::Place {
                 partition: PartitionId(place.partition),
                 version: place.version,
@@ -390,21 +507,36 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
                 app_id: register.app_id,
                 types: register.types,
             },
-            In::GroupInitialized(group) => MetaCommand::GroupInitialized { partition: PartitionId(group.partition) },
-            In::PlaceMeta(place) => {
-                MetaCommand::PlaceMeta { version: place.version, replicas: placements(place.replicas)? }
-            }
-            In::Settled(settled) => {
-                MetaCommand::Settled { group: GroupId::from_u32(settled.group), version: settled.version }
-            }
-            In::SetReplicas(set) => MetaCommand::SetReplicas { replicas: set.replicas },
-            In::SetPartitions(set) => MetaCommand::SetPartitions { partitions: set.partitions },
-            In::BeginSplit(begin) => {
-                MetaCommand::BeginSplit { partition: PartitionId(begin.partition), version: begin.version }
-            }
-            In::FinishSplit(finish) => MetaCommand::FinishSplit { child: PartitionId(finish.child) },
-            In::RaiseGeneration(raise) => MetaCommand::RaiseGeneration { generation: raise.generation },
-            In::FinishUpgrade(finish) => MetaCommand::FinishUpgrade { protocol: finish.protocol },
+            In::GroupInitialized(group) => MetaCommand::GroupInitialized {
+                partition: PartitionId(group.partition),
+            },
+            In::PlaceMeta(place) => MetaCommand::PlaceMeta {
+                version: place.version,
+                replicas: placements(place.replicas)?,
+            },
+            In::Settled(settled) => MetaCommand::Settled {
+                group: GroupId::from_u32(settled.group),
+                version: settled.version,
+            },
+            In::SetReplicas(set) => MetaCommand::SetReplicas {
+                replicas: set.replicas,
+            },
+            In::SetPartitions(set) => MetaCommand::SetPartitions {
+                partitions: set.partitions,
+            },
+            In::BeginSplit(begin) => MetaCommand::BeginSplit {
+                partition: PartitionId(begin.partition),
+                version: begin.version,
+            },
+            In::FinishSplit(finish) => MetaCommand::FinishSplit {
+                child: PartitionId(finish.child),
+            },
+            In::RaiseGeneration(raise) => MetaCommand::RaiseGeneration {
+                generation: raise.generation,
+            },
+            In::FinishUpgrade(finish) => MetaCommand::FinishUpgrade {
+                protocol: finish.protocol,
+            },
             In::SetKeys(set) => MetaCommand::SetKeys {
                 version: set.version,
                 current: secret(&set.current)?,

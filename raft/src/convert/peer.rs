@@ -1,32 +1,41 @@
 //! Messages between replicas.
 //!
-//! [`ReplicaRequest`] is a message as its receiver gets it: it is decoded as a whole, and refused as a whole if any
-//! part is not valid. The sender builds the parts (`network`).
+//! [`ReplicaRequest`] is a message as its receiver gets it: it is decoded as a whole, and refused
+//! as a whole if any part is not valid. The sender builds the parts (`network`).
 
 use bytes::Bytes;
 use callboard_proto::raft;
 use callboard_storage::Error;
 use callboard_types::GroupId;
 use openraft::raft::{
-    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 
 use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
-use crate::type_config::{LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next};
+use crate::type_config::{
+    LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next,
+};
 
-/// Far more groups than a node can hold. Further parts of a coalesced heartbeat are not acknowledged.
+/// Far more groups than a node can hold. Further parts of a coalesced heartbeat are not
+/// acknowledged.
 const MAX_HEARTBEATS: usize = 1_024;
 
 /// A message of another node.
 #[derive(Debug)]
 pub enum PeerMessage {
     /// For the replica `to` of one group.
-    Request { group: GroupId, to: u64, request: ReplicaRequest },
+    Request {
+        group: GroupId,
+        to: u64,
+        request: ReplicaRequest,
+    },
     /// A coalesced heartbeat.
     Heartbeats(Vec<GroupHeartbeat>),
 }
 
-/// One group's part of a coalesced heartbeat: the leader's vote and last entry, for the replica `to`.
+/// One group's part of a coalesced heartbeat: the leader's vote and last entry, for the replica
+/// `to`.
 #[derive(Debug, Clone, Copy)]
 pub struct GroupHeartbeat {
     pub group: GroupId,
@@ -35,17 +44,32 @@ pub struct GroupHeartbeat {
     pub last_log: LogId,
 }
 
-/// A request of one replica to another. `acknowledged`: the last entry that the receiver has confirmed to this leader.
-/// `is_pipelined`: the append may have overtaken the one before it.
+/// A request of one replica to another. `acknowledged`: the last entry that the receiver has
+/// confirmed to this leader. `is_pipelined`: the append may have overtaken the one before it.
 #[derive(Debug)]
 pub enum ReplicaRequest {
-    Append { request: AppendEntriesRequest<TypeConfig>, acknowledged: u64, is_pipelined: bool },
+    Append {
+        request: AppendEntriesRequest<TypeConfig>,
+        acknowledged: u64,
+        is_pipelined: bool,
+    },
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
-    SnapshotBegin { transfer: u64, vote: Vote, meta: SnapshotMeta },
-    SnapshotChunk { transfer: u64, sequence: u64, chunk: Bytes },
-    SnapshotEnd { transfer: u64, chunks: u64 },
+    SnapshotBegin {
+        transfer: u64,
+        vote: Vote,
+        meta: SnapshotMeta,
+    },
+    SnapshotChunk {
+        transfer: u64,
+        sequence: u64,
+        chunk: Bytes,
+    },
+    SnapshotEnd {
+        transfer: u64,
+        chunks: u64,
+    },
 }
 
 /// The receiver's answer to an append.
@@ -64,7 +88,8 @@ pub enum AppendAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotReceipt {
     GoOn,
-    /// As `GoOn`, to an offer: the receiver has had another snapshot or a part of one, and has not caught up since.
+    /// As `GoOn`, to an offer: the receiver has had another snapshot or a part of one, and has not
+    /// caught up since.
     Replaces,
     /// The receiver's vote, which ends the transfer.
     Vote(Vote),
@@ -84,7 +109,12 @@ pub enum ReplicaResponse {
 }
 
 pub fn encode_message(group: GroupId, to: u64, body: raft::message::Body) -> Bytes {
-    raft::Message { group: group.to_u32(), to, body: Some(body) }.into_record()
+    raft::Message {
+        group: group.to_u32(),
+        to,
+        body: Some(body),
+    }
+    .into_record()
 }
 
 pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
@@ -94,16 +124,29 @@ pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
         vote: Some(beat.vote.to_disk()),
         last_log: Some(beat.last_log.to_disk()),
     });
-    let body = raft::message::Body::Heartbeats(raft::Heartbeats { groups: groups.collect() });
-    raft::Message { body: Some(body), ..raft::Message::default() }.into_record()
+    let body = raft::message::Body::Heartbeats(raft::Heartbeats {
+        groups: groups.collect(),
+    });
+    raft::Message {
+        body: Some(body),
+        ..raft::Message::default()
+    }
+    .into_record()
 }
 
 pub fn encode_acknowledged(groups: impl Iterator<Item = GroupId>) -> Bytes {
-    raft::Acknowledged { groups: groups.map(GroupId::to_u32).collect() }.into_record()
+    raft::Acknowledged {
+        groups: groups.map(GroupId::to_u32).collect(),
+    }
+    .into_record()
 }
 
 pub fn decode_acknowledged(body: &[u8]) -> Result<Vec<GroupId>, Error> {
-    Ok(raft::Acknowledged::from_record(body)?.groups.into_iter().map(GroupId::from_u32).collect())
+    Ok(raft::Acknowledged::from_record(body)?
+        .groups
+        .into_iter()
+        .map(GroupId::from_u32)
+        .collect())
 }
 
 /// # Errors
@@ -115,14 +158,29 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
     let invalid = |why: Invalid| corrupt("raft message", why);
     let request = match need("body", message.body).map_err(invalid)? {
         In::Heartbeats(beats) => {
-            let beats: Result<_, _> = beats.groups.into_iter().take(MAX_HEARTBEATS).map(heartbeat).collect();
+            let beats: Result<_, _> = beats
+                .groups
+                .into_iter()
+                .take(MAX_HEARTBEATS)
+                .map(heartbeat)
+                .collect();
             return beats.map(PeerMessage::Heartbeats).map_err(invalid);
         }
         In::Append(append) => {
-            let entries = append.entries.iter().map(|entry| RaftEntry::decode(entry)).collect::<Result<Vec<_>, _>>()?;
+            let entries = append
+                .entries
+                .iter()
+                .map(|entry| RaftEntry::decode(entry))
+                .collect::<Result<Vec<_>, _>>()?;
             let prev_log_id = log_id(append.previous).map_err(invalid)?;
-            if entries.iter().zip(next(prev_log_id)..).any(|(entry, index)| entry.log_id.index != index) {
-                return Err(invalid(Invalid::Inconsistent("the entries have a gap".into())));
+            if entries
+                .iter()
+                .zip(next(prev_log_id)..)
+                .any(|(entry, index)| entry.log_id.index != index)
+            {
+                return Err(invalid(Invalid::Inconsistent(
+                    "the entries have a gap".into(),
+                )));
             }
             let request = AppendEntriesRequest {
                 vote: some("vote", append.vote).map_err(invalid)?,
@@ -130,7 +188,11 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 entries,
                 leader_commit: log_id(append.committed).map_err(invalid)?,
             };
-            ReplicaRequest::Append { request, acknowledged: append.acknowledged, is_pipelined: append.pipelined }
+            ReplicaRequest::Append {
+                request,
+                acknowledged: append.acknowledged,
+                is_pipelined: append.pipelined,
+            }
         }
         In::Vote(request) => ReplicaRequest::Vote(vote_request(request).map_err(invalid)?),
         In::PreVote(request) => ReplicaRequest::PreVote(vote_request(request).map_err(invalid)?),
@@ -147,20 +209,40 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 last_membership: StoredMembership::decode(&begin.membership)?,
             },
         },
-        In::SnapshotChunk(raft::SnapshotChunk { transfer, sequence, chunk }) => {
-            ReplicaRequest::SnapshotChunk { transfer, sequence, chunk }
+        In::SnapshotChunk(raft::SnapshotChunk {
+            transfer,
+            sequence,
+            chunk,
+        }) => ReplicaRequest::SnapshotChunk {
+            transfer,
+            sequence,
+            chunk,
+        },
+        In::SnapshotEnd(raft::SnapshotEnd { transfer, chunks }) => {
+            ReplicaRequest::SnapshotEnd { transfer, chunks }
         }
-        In::SnapshotEnd(raft::SnapshotEnd { transfer, chunks }) => ReplicaRequest::SnapshotEnd { transfer, chunks },
     };
-    Ok(PeerMessage::Request { group: GroupId::from_u32(message.group), to: message.to, request })
+    Ok(PeerMessage::Request {
+        group: GroupId::from_u32(message.group),
+        to: message.to,
+        request,
+    })
 }
 
 fn heartbeat(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
     let (vote, last_log) = (some("vote", beat.vote)?, some("last entry", beat.last_log)?);
-    Ok(GroupHeartbeat { group: GroupId::from_u32(beat.group), to: beat.to, vote, last_log })
+    Ok(GroupHeartbeat {
+        group: GroupId::from_u32(beat.group),
+        to: beat.to,
+        vote,
+        last_log,
+    })
 }
 
-fn some<M: prost::Message, T: FromDisk<M>>(what: &'static str, field: Option<M>) -> Result<T, Invalid> {
+fn some<M: prost::Message, T: FromDisk<M>>(
+    what: &'static str,
+    field: Option<M>,
+) -> Result<T, Invalid> {
     need(what, field)?.read()
 }
 
@@ -233,7 +315,9 @@ impl ReplicaResponse {
                     SnapshotReceipt::Replaces => raft::received::Result::Replaces(raft::Nothing {}),
                     SnapshotReceipt::Vote(vote) => raft::received::Result::Vote(vote.to_disk()),
                 };
-                Body::Received(raft::Received { result: Some(result) })
+                Body::Received(raft::Received {
+                    result: Some(result),
+                })
             }
         };
         raft::Answer { body: Some(body) }.into_record()
@@ -257,19 +341,30 @@ fn appended_out(answer: &AppendAnswer) -> raft::Appended {
         AppendAnswer::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
         AppendAnswer::HigherVote(vote) => (Out::Higher(vote.to_disk()), 0),
     };
-    raft::Appended { result: Some(result), log_end }
+    raft::Appended {
+        result: Some(result),
+        log_end,
+    }
 }
 
 fn transferred_out(response: &TransferLeaderResponse<TypeConfig>) -> raft::Transferred {
     use raft::transferred::Result as Out;
     let result = match response {
         Ok(()) => Out::Accepted(raft::Nothing {}),
-        Err(TransferLeaderError::VoteChanged { expected: _, actual }) => Out::VoteChanged(actual.to_disk()),
-        Err(TransferLeaderError::LogNotFlushed { expected: _, actual }) => {
-            Out::LogBehind(raft::LogBehind { last_log: log_id_out(actual.as_ref()) })
-        }
+        Err(TransferLeaderError::VoteChanged {
+            expected: _,
+            actual,
+        }) => Out::VoteChanged(actual.to_disk()),
+        Err(TransferLeaderError::LogNotFlushed {
+            expected: _,
+            actual,
+        }) => Out::LogBehind(raft::LogBehind {
+            last_log: log_id_out(actual.as_ref()),
+        }),
     };
-    raft::Transferred { result: Some(result) }
+    raft::Transferred {
+        result: Some(result),
+    }
 }
 
 fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
@@ -279,13 +374,19 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
             use raft::appended::Result as In;
             ReplicaResponse::Appended(match need("result", appended.result)? {
                 In::Success(raft::Nothing {}) => AppendAnswer::Success,
-                In::Conflict(raft::Nothing {}) => AppendAnswer::Conflict { log_end: appended.log_end },
+                In::Conflict(raft::Nothing {}) => AppendAnswer::Conflict {
+                    log_end: appended.log_end,
+                },
                 In::Higher(vote) => AppendAnswer::HigherVote(vote.read()?),
             })
         }
         Body::Voted(voted) => {
             let vote: Vote = some("vote", voted.vote)?;
-            ReplicaResponse::Voted(VoteResponse::new(vote, log_id(voted.last_log)?, voted.granted))
+            ReplicaResponse::Voted(VoteResponse::new(
+                vote,
+                log_id(voted.last_log)?,
+                voted.granted,
+            ))
         }
         Body::Transferred(transferred) => {
             use raft::transferred::Result as In;
@@ -293,12 +394,19 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
                 In::Accepted(raft::Nothing {}) => Ok(()),
                 In::VoteChanged(vote) => {
                     let actual: Vote = vote.read()?;
-                    // The answer does not contain the expected vote, and the sender of the request knows it.
-                    Err(TransferLeaderError::VoteChanged { expected: actual, actual })
+                    // The answer does not contain the expected vote, and the sender of the request
+                    // knows it.
+                    Err(TransferLeaderError::VoteChanged {
+                        expected: actual,
+                        actual,
+                    })
                 }
                 In::LogBehind(behind) => {
                     let actual = log_id(behind.last_log)?;
-                    Err(TransferLeaderError::LogNotFlushed { expected: None, actual })
+                    Err(TransferLeaderError::LogNotFlushed {
+                        expected: None,
+                        actual,
+                    })
                 }
             })
         }

@@ -23,16 +23,16 @@ pub struct RegistryRow {
 /// What a follower of the registry gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RegistryUpdate {
-    /// The commands after the follower's position that changed rows, up to this log index. Only their writes are sent
-    /// to other nodes.
+    /// The commands after the follower's position that changed rows, up to this log index. Only
+    /// their writes are sent to other nodes.
     Entries {
         /// Each command with its log index, in rising order.
         entries: Vec<(u64, Arc<RegistryCommand>)>,
         /// The log index that the follower reaches with them, inclusive.
         upto: u64,
     },
-    /// The rows from the requested key on, up to `next`, as they are at this log index or a little later. `next` is
-    /// `None` after the last row.
+    /// The rows from the requested key on, up to `next`, as they are at this log index or a little
+    /// later. `next` is `None` after the last row.
     Copy {
         /// The follower asks for the commands after this index when it has all rows.
         index: u64,
@@ -52,12 +52,23 @@ impl Storable for RegistryUpdate {
                     index: *index,
                     writes: command.writes.iter().map(RowWrite::to_disk).collect(),
                 };
-                Update::Entries(raft::RegistryEntries { upto: *upto, entries: entries.iter().map(entry).collect() })
+                Update::Entries(raft::RegistryEntries {
+                    upto: *upto,
+                    entries: entries.iter().map(entry).collect(),
+                })
             }
             RegistryUpdate::Copy { index, rows, next } => {
                 let row = |row: &RegistryRow| {
-                    let RegistryRow { key, revision, value } = row.clone();
-                    raft::CopiedRow { key, revision, value }
+                    let RegistryRow {
+                        key,
+                        revision,
+                        value,
+                    } = row.clone();
+                    raft::CopiedRow {
+                        key,
+                        revision,
+                        value,
+                    }
                 };
                 Update::Copy(raft::RegistryCopy {
                     index: *index,
@@ -66,7 +77,10 @@ impl Storable for RegistryUpdate {
                 })
             }
         };
-        raft::RegistryUpdate { update: Some(update) }.into_record()
+        raft::RegistryUpdate {
+            update: Some(update),
+        }
+        .into_record()
     }
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
@@ -76,16 +90,41 @@ impl Storable for RegistryUpdate {
         match need("update", raft::RegistryUpdate::from_record(record)?.update).map_err(invalid)? {
             Update::Entries(raft::RegistryEntries { upto, entries }) => {
                 let entry = |entry: raft::RegistryEntry| {
-                    let writes = entry.writes.into_iter().map(disk::RowWrite::read).collect::<Result<_, _>>()?;
-                    let command = RegistryCommand { id: 0, checks: Vec::new(), writes, answer: Bytes::new() };
+                    let writes = entry
+                        .writes
+                        .into_iter()
+                        .map(disk::RowWrite::read)
+                        .collect::<Result<_, _>>()?;
+                    let command = RegistryCommand {
+                        id: 0,
+                        checks: Vec::new(),
+                        writes,
+                        answer: Bytes::new(),
+                    };
                     Ok((entry.index, Arc::new(command)))
                 };
-                let entries = entries.into_iter().map(entry).collect::<Result<_, _>>().map_err(invalid)?;
+                let entries = entries
+                    .into_iter()
+                    .map(entry)
+                    .collect::<Result<_, _>>()
+                    .map_err(invalid)?;
                 Ok(RegistryUpdate::Entries { entries, upto })
             }
             Update::Copy(raft::RegistryCopy { index, rows, next }) => {
-                let row = |raft::CopiedRow { key, revision, value }| RegistryRow { key, revision, value };
-                Ok(RegistryUpdate::Copy { index, rows: rows.into_iter().map(row).collect(), next })
+                let row = |raft::CopiedRow {
+                               key,
+                               revision,
+                               value,
+                           }| RegistryRow {
+                    key,
+                    revision,
+                    value,
+                };
+                Ok(RegistryUpdate::Copy {
+                    index,
+                    rows: rows.into_iter().map(row).collect(),
+                    next,
+                })
             }
         }
     }
@@ -104,11 +143,28 @@ impl ToDisk<disk::RegistryCommand> for RegistryCommand {
 
 impl FromDisk<disk::RegistryCommand> for RegistryCommand {
     fn from_disk(command: disk::RegistryCommand) -> Result<Self, Invalid> {
-        let disk::RegistryCommand { id, checks, writes, answer } = command;
-        let id = <[u8; 16]>::try_from(&*id).map_err(|_| Invalid::Inconsistent("an id has 16 bytes".to_owned()))?;
-        let checks = checks.into_iter().map(disk::RowCheck::read).collect::<Result<_, _>>()?;
-        let writes = writes.into_iter().map(disk::RowWrite::read).collect::<Result<_, _>>()?;
-        Ok(Self { id: u128::from_be_bytes(id), checks, writes, answer })
+        let disk::RegistryCommand {
+            id,
+            checks,
+            writes,
+            answer,
+        } = command;
+        let id = <[u8; 16]>::try_from(&*id)
+            .map_err(|_| Invalid::Inconsistent("an id has 16 bytes".to_owned()))?;
+        let checks = checks
+            .into_iter()
+            .map(disk::RowCheck::read)
+            .collect::<Result<_, _>>()?;
+        let writes = writes
+            .into_iter()
+            .map(disk::RowWrite::read)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            id: u128::from_be_bytes(id),
+            checks,
+            writes,
+            answer,
+        })
     }
 }
 
@@ -116,9 +172,10 @@ impl ToDisk<disk::RowCheck> for RowCheck {
     fn to_disk(&self) -> disk::RowCheck {
         use disk::row_check::Check;
         let check = match self {
-            RowCheck::Revision { key, revision } => {
-                Check::Revision(disk::RowRevision { key: key.clone(), revision: *revision })
-            }
+            RowCheck::Revision { key, revision } => Check::Revision(disk::RowRevision {
+                key: key.clone(),
+                revision: *revision,
+            }),
             RowCheck::Present { key } => Check::Present(key.clone()),
             RowCheck::NoneBelow { prefix } => Check::NoneBelow(prefix.clone()),
         };
@@ -130,7 +187,9 @@ impl FromDisk<disk::RowCheck> for RowCheck {
     fn from_disk(check: disk::RowCheck) -> Result<Self, Invalid> {
         use disk::row_check::Check;
         Ok(match need("check", check.check)? {
-            Check::Revision(disk::RowRevision { key, revision }) => RowCheck::Revision { key, revision },
+            Check::Revision(disk::RowRevision { key, revision }) => {
+                RowCheck::Revision { key, revision }
+            }
             Check::Present(key) => RowCheck::Present { key },
             Check::NoneBelow(prefix) => RowCheck::NoneBelow { prefix },
         })
@@ -141,7 +200,10 @@ impl ToDisk<disk::RowWrite> for RowWrite {
     fn to_disk(&self) -> disk::RowWrite {
         use disk::row_write::Write;
         let write = match self {
-            RowWrite::Put { key, value } => Write::Put(disk::RowValue { key: key.clone(), value: value.clone() }),
+            RowWrite::Put { key, value } => Write::Put(disk::RowValue {
+                key: key.clone(),
+                value: value.clone(),
+            }),
             RowWrite::Delete { key } => Write::Delete(key.clone()),
             RowWrite::DeleteBelow { prefix } => Write::DeleteBelow(prefix.clone()),
         };

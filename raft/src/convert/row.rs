@@ -34,7 +34,10 @@ pub struct ReplicaPrefixes {
 impl ReplicaPrefixes {
     /// For a replica that has begun empty, or with a snapshot.
     pub const fn single(row_prefix: u64) -> Self {
-        Self { data: row_prefix, system: row_prefix }
+        Self {
+            data: row_prefix,
+            system: row_prefix,
+        }
     }
 
     /// The row prefix in one table.
@@ -53,7 +56,8 @@ pub struct ReplicaRecord {
     pub replica: u64,
     /// An installed snapshot changes them.
     pub prefixes: ReplicaPrefixes,
-    /// Its log and rows are deleted or about to be. The record stays, so that the id is never used again.
+    /// Its log and rows are deleted or about to be. The record stays, so that the id is never used
+    /// again.
     pub dropped: bool,
 }
 
@@ -61,15 +65,26 @@ impl ToDisk<disk::Replica> for ReplicaRecord {
     fn to_disk(&self) -> disk::Replica {
         let ReplicaPrefixes { data, system } = self.prefixes;
         let system_prefix = (system != data).then_some(system);
-        disk::Replica { replica: self.replica, incarnation: data, system_prefix, dropped: self.dropped }
+        disk::Replica {
+            replica: self.replica,
+            incarnation: data,
+            system_prefix,
+            dropped: self.dropped,
+        }
     }
 }
 
 impl FromDisk<disk::Replica> for ReplicaRecord {
     fn from_disk(record: disk::Replica) -> Result<Self, Invalid> {
-        let prefixes =
-            ReplicaPrefixes { data: record.incarnation, system: record.system_prefix.unwrap_or(record.incarnation) };
-        Ok(Self { replica: record.replica, prefixes, dropped: record.dropped })
+        let prefixes = ReplicaPrefixes {
+            data: record.incarnation,
+            system: record.system_prefix.unwrap_or(record.incarnation),
+        };
+        Ok(Self {
+            replica: record.replica,
+            prefixes,
+            dropped: record.dropped,
+        })
     }
 }
 
@@ -82,13 +97,17 @@ pub struct CopyRecord {
 
 impl ToDisk<disk::MetaCopy> for CopyRecord {
     fn to_disk(&self) -> disk::MetaCopy {
-        disk::MetaCopy { incarnation: self.row_prefix }
+        disk::MetaCopy {
+            incarnation: self.row_prefix,
+        }
     }
 }
 
 impl FromDisk<disk::MetaCopy> for CopyRecord {
     fn from_disk(record: disk::MetaCopy) -> Result<Self, Invalid> {
-        Ok(Self { row_prefix: record.incarnation })
+        Ok(Self {
+            row_prefix: record.incarnation,
+        })
     }
 }
 
@@ -98,7 +117,9 @@ pub struct ClockRecord(pub Timestamp);
 
 impl ToDisk<disk::Clock> for ClockRecord {
     fn to_disk(&self) -> disk::Clock {
-        disk::Clock { at: self.0.as_micros() }
+        disk::Clock {
+            at: self.0.as_micros(),
+        }
     }
 }
 
@@ -184,7 +205,12 @@ impl FromDisk<disk::DroppedFiring> for DroppedFiring {
 
 impl ToDisk<disk::Ownership> for PartitionOwnership {
     fn to_disk(&self) -> disk::Ownership {
-        disk::Ownership { epoch: self.epoch.0, node: self.node.0, replica: self.replica.0, nonce: self.nonce }
+        disk::Ownership {
+            epoch: self.epoch.0,
+            node: self.node.0,
+            replica: self.replica.0,
+            nonce: self.nonce,
+        }
     }
 }
 
@@ -247,11 +273,17 @@ const fn table_number(table: StateTable) -> u32 {
 }
 
 fn table_of(number: u32) -> Result<StateTable, Invalid> {
-    let table = StateTable::ALL.into_iter().find(|table| table_number(*table) == number);
-    table.ok_or(Invalid::OutOfRange { what: "table", value: number.into() })
+    let table = StateTable::ALL
+        .into_iter()
+        .find(|table| table_number(*table) == number);
+    table.ok_or(Invalid::OutOfRange {
+        what: "table",
+        value: number.into(),
+    })
 }
 
-/// The lengths are hashed too, so that the checksum changes when a byte moves from a key to its value.
+/// The lengths are hashed too, so that the checksum changes when a byte moves from a key to its
+/// value.
 fn checksum(table: u32, rows: &[disk::SnapshotRow], end: Option<u64>) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&table.to_le_bytes());
@@ -265,13 +297,23 @@ fn checksum(table: u32, rows: &[disk::SnapshotRow], end: Option<u64>) -> u64 {
 
 impl ToDisk<disk::SnapshotChunk> for SnapshotChunk {
     fn to_disk(&self) -> disk::SnapshotChunk {
-        let row = |(key, value): &(Bytes, Bytes)| disk::SnapshotRow { key: key.clone(), value: value.clone() };
+        let row = |(key, value): &(Bytes, Bytes)| disk::SnapshotRow {
+            key: key.clone(),
+            value: value.clone(),
+        };
         let (table, rows, total_rows) = match self {
-            SnapshotChunk::Rows { table, rows } => (table_number(*table), rows.iter().map(row).collect(), None),
+            SnapshotChunk::Rows { table, rows } => {
+                (table_number(*table), rows.iter().map(row).collect(), None)
+            }
             SnapshotChunk::End { rows } => (0, Vec::new(), Some(*rows)),
         };
         let checksum = checksum(table, &rows, total_rows);
-        disk::SnapshotChunk { table, rows, checksum, total_rows }
+        disk::SnapshotChunk {
+            table,
+            rows,
+            checksum,
+            total_rows,
+        }
     }
 }
 
@@ -281,11 +323,22 @@ impl FromDisk<disk::SnapshotChunk> for SnapshotChunk {
             return Err(Invalid::Inconsistent("the checksum does not match".into()));
         }
         match chunk.total_rows {
-            Some(rows) if chunk.table == 0 && chunk.rows.is_empty() => Ok(SnapshotChunk::End { rows }),
-            Some(_) => Err(Invalid::Inconsistent("the end of a snapshot holds rows".into())),
+            Some(rows) if chunk.table == 0 && chunk.rows.is_empty() => {
+                Ok(SnapshotChunk::End { rows })
+            }
+            Some(_) => Err(Invalid::Inconsistent(
+                "the end of a snapshot holds rows".into(),
+            )),
             None => {
-                let rows = chunk.rows.into_iter().map(|row| (row.key, row.value)).collect();
-                Ok(SnapshotChunk::Rows { table: table_of(chunk.table)?, rows })
+                let rows = chunk
+                    .rows
+                    .into_iter()
+                    .map(|row| (row.key, row.value))
+                    .collect();
+                Ok(SnapshotChunk::Rows {
+                    table: table_of(chunk.table)?,
+                    rows,
+                })
             }
         }
     }

@@ -1,46 +1,72 @@
-//! The bytes of the messages between nodes. A change here is a change of the protocol between versions.
+//! The bytes of the messages between nodes. A change here is a change of the protocol between
+//! versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaRow, PartitionRecord, ReplicaPlacement};
+use callboard_machine::meta::{
+    MetaCommand, MetaRejection, MetaResponse, MetaRow, PartitionRecord, ReplicaPlacement,
+};
 use callboard_proto::raft::message::Body;
 use callboard_proto::raft::{SnapshotChunk, SnapshotEnd};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use super::Storable;
 use super::follow::MetaUpdate;
 use super::peer::{
-    AppendAnswer, PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out, begin_out, decode_message,
-    encode_message, transfer_out, vote_out,
+    AppendAnswer, PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out,
+    begin_out, decode_message, encode_message, transfer_out, vote_out,
 };
 use crate::type_config::{
-    EntryPayload, GroupMembership, LeaderId, RaftEntry, ReplicaMember, SnapshotMeta, StoredMembership, TypeConfig,
-    Vote, log_id,
+    EntryPayload, GroupMembership, LeaderId, RaftEntry, ReplicaMember, SnapshotMeta,
+    StoredMembership, TypeConfig, Vote, log_id,
 };
 
 const GROUP: GroupId = GroupId::Partition(PartitionId(2));
 
 fn vote() -> Vote {
-    Vote { leader_id: LeaderId { term: 3, voted_for: 1 }, committed: true }
+    Vote {
+        leader_id: LeaderId {
+            term: 3,
+            voted_for: 1,
+        },
+        committed: true,
+    }
 }
 
 fn entry(index: u64) -> RaftEntry {
-    RaftEntry { log_id: log_id(3, index), payload: EntryPayload::Blank }
+    RaftEntry {
+        log_id: log_id(3, index),
+        payload: EntryPayload::Blank,
+    }
 }
 
 fn append(entries: Vec<RaftEntry>) -> AppendEntriesRequest<TypeConfig> {
     let (prev_log_id, leader_commit) = (Some(log_id(3, 300)), Some(log_id(3, 299)));
-    AppendEntriesRequest { vote: vote(), prev_log_id, entries, leader_commit }
+    AppendEntriesRequest {
+        vote: vote(),
+        prev_log_id,
+        entries,
+        leader_commit,
+    }
 }
 
 fn meta() -> SnapshotMeta {
-    let member = ReplicaMember { node: NodeId(7), address: "10.0.0.7:50002".to_owned() };
-    let membership = GroupMembership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, member)])).unwrap();
+    let member = ReplicaMember {
+        node: NodeId(7),
+        address: "10.0.0.7:50002".to_owned(),
+    };
+    let membership =
+        GroupMembership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, member)])).unwrap();
     let last = Some(log_id(3, 300));
-    SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, membership) }
+    SnapshotMeta {
+        last_log_id: last,
+        last_membership: StoredMembership::new(last, membership),
+    }
 }
 
 fn vote_request(transfer: bool) -> VoteRequest<TypeConfig> {
@@ -54,41 +80,101 @@ fn messages() -> Vec<(&'static str, Body)> {
     let entries = appended.entries.iter().map(Storable::encode).collect();
     vec![
         ("append", Body::Append(append_out(&appended, entries))),
-        ("heartbeat", Body::Append(append_out(&append(Vec::new()), Vec::new()))),
+        (
+            "heartbeat",
+            Body::Append(append_out(&append(Vec::new()), Vec::new())),
+        ),
         ("vote", Body::Vote(vote_out(&vote_request(false)))),
-        ("vote by transfer", Body::Vote(vote_out(&vote_request(true)))),
+        (
+            "vote by transfer",
+            Body::Vote(vote_out(&vote_request(true))),
+        ),
         ("pre-vote", Body::PreVote(vote_out(&vote_request(false)))),
-        ("transfer", Body::TransferLeader(transfer_out(&TransferLeaderRequest::new(vote(), 2, Some(log_id(3, 300)))))),
-        ("snapshot begin", Body::SnapshotBegin(begin_out(9, &vote(), &meta()))),
+        (
+            "transfer",
+            Body::TransferLeader(transfer_out(&TransferLeaderRequest::new(
+                vote(),
+                2,
+                Some(log_id(3, 300)),
+            ))),
+        ),
+        (
+            "snapshot begin",
+            Body::SnapshotBegin(begin_out(9, &vote(), &meta())),
+        ),
         (
             "snapshot chunk",
-            Body::SnapshotChunk(SnapshotChunk { transfer: 9, sequence: 1, chunk: Bytes::from_static(b"chunk") }),
+            Body::SnapshotChunk(SnapshotChunk {
+                transfer: 9,
+                sequence: 1,
+                chunk: Bytes::from_static(b"chunk"),
+            }),
         ),
-        ("snapshot end", Body::SnapshotEnd(SnapshotEnd { transfer: 9, chunks: 2 })),
+        (
+            "snapshot end",
+            Body::SnapshotEnd(SnapshotEnd {
+                transfer: 9,
+                chunks: 2,
+            }),
+        ),
     ]
 }
 
 fn answers() -> Vec<(&'static str, ReplicaResponse)> {
-    let changed = TransferLeaderError::VoteChanged { expected: vote(), actual: vote() };
-    let behind = TransferLeaderError::LogNotFlushed { expected: None, actual: Some(log_id(3, 299)) };
+    let changed = TransferLeaderError::VoteChanged {
+        expected: vote(),
+        actual: vote(),
+    };
+    let behind = TransferLeaderError::LogNotFlushed {
+        expected: None,
+        actual: Some(log_id(3, 299)),
+    };
     vec![
         ("appended", ReplicaResponse::Appended(AppendAnswer::Success)),
-        ("conflict", ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 0 })),
-        ("conflict with a log", ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 7 })),
-        ("higher vote", ReplicaResponse::Appended(AppendAnswer::HigherVote(vote()))),
-        ("voted", ReplicaResponse::Voted(VoteResponse::new(vote(), Some(log_id(3, 300)), true))),
+        (
+            "conflict",
+            ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 0 }),
+        ),
+        (
+            "conflict with a log",
+            ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 7 }),
+        ),
+        (
+            "higher vote",
+            ReplicaResponse::Appended(AppendAnswer::HigherVote(vote())),
+        ),
+        (
+            "voted",
+            ReplicaResponse::Voted(VoteResponse::new(vote(), Some(log_id(3, 300)), true)),
+        ),
         ("transferred", ReplicaResponse::Transferred(Ok(()))),
-        ("not transferred: vote", ReplicaResponse::Transferred(Err(changed))),
-        ("not transferred: log", ReplicaResponse::Transferred(Err(behind))),
+        (
+            "not transferred: vote",
+            ReplicaResponse::Transferred(Err(changed)),
+        ),
+        (
+            "not transferred: log",
+            ReplicaResponse::Transferred(Err(behind)),
+        ),
         ("go on", ReplicaResponse::Received(SnapshotReceipt::GoOn)),
-        ("replaces", ReplicaResponse::Received(SnapshotReceipt::Replaces)),
-        ("installed", ReplicaResponse::Received(SnapshotReceipt::Vote(vote()))),
+        (
+            "replaces",
+            ReplicaResponse::Received(SnapshotReceipt::Replaces),
+        ),
+        (
+            "installed",
+            ReplicaResponse::Received(SnapshotReceipt::Vote(vote())),
+        ),
     ]
 }
 
 fn updates() -> Vec<(&'static str, MetaUpdate)> {
     let command = |generation| Arc::new(MetaCommand::RaiseGeneration { generation });
-    let placed = ReplicaPlacement { node: NodeId(7), replica: ReplicaId(3), learner: true };
+    let placed = ReplicaPlacement {
+        node: NodeId(7),
+        replica: ReplicaId(3),
+        learner: true,
+    };
     let record = PartitionRecord {
         version: 2,
         replicas: vec![placed],
@@ -98,9 +184,29 @@ fn updates() -> Vec<(&'static str, MetaUpdate)> {
         is_splitting: false,
     };
     vec![
-        ("nothing", MetaUpdate::Entries { after: 5, entries: Vec::new(), upto: 5 }),
-        ("entries", MetaUpdate::Entries { after: 5, entries: vec![(6, command(1)), (9, command(2))], upto: 10 }),
-        ("snapshot", MetaUpdate::Snapshot { index: 10, rows: vec![MetaRow::Meta(record)] }),
+        (
+            "nothing",
+            MetaUpdate::Entries {
+                after: 5,
+                entries: Vec::new(),
+                upto: 5,
+            },
+        ),
+        (
+            "entries",
+            MetaUpdate::Entries {
+                after: 5,
+                entries: vec![(6, command(1)), (9, command(2))],
+                upto: 10,
+            },
+        ),
+        (
+            "snapshot",
+            MetaUpdate::Snapshot {
+                index: 10,
+                rows: vec![MetaRow::Meta(record)],
+            },
+        ),
     ]
 }
 
@@ -112,19 +218,41 @@ fn rejections() -> Vec<MetaRejection> {
         MetaRejection::InvalidSetting("no".to_owned()),
         MetaRejection::UnknownPartition(PartitionId(2)),
         MetaRejection::UnknownNode(node),
-        MetaRejection::StaleTable { given: 1, stored: 2 },
+        MetaRejection::StaleTable {
+            given: 1,
+            stored: 2,
+        },
         MetaRejection::ReplicaCount { given: 0, max: 14 },
         MetaRejection::NoVoter,
         MetaRejection::NodeTwice(node),
         MetaRejection::NotStorage(node),
-        MetaRejection::ReplicaNotFresh { given: ReplicaId(1), next: 2 },
+        MetaRejection::ReplicaNotFresh {
+            given: ReplicaId(1),
+            next: 2,
+        },
         MetaRejection::NodeInUse { node, group },
-        MetaRejection::NotPlaced { group, given: 2, stored: 1 },
-        MetaRejection::GenerationFalls { given: 1, stored: 2 },
-        MetaRejection::TooMany { what: "nodes".into(), limit: 4_096 },
-        MetaRejection::InvalidName { what: "zone".into(), limit: 256 },
+        MetaRejection::NotPlaced {
+            group,
+            given: 2,
+            stored: 1,
+        },
+        MetaRejection::GenerationFalls {
+            given: 1,
+            stored: 2,
+        },
+        MetaRejection::TooMany {
+            what: "nodes".into(),
+            limit: 4_096,
+        },
+        MetaRejection::InvalidName {
+            what: "zone".into(),
+            limit: 256,
+        },
         MetaRejection::LastStorage(node),
-        MetaRejection::StaleKeys { given: 1, stored: 2 },
+        MetaRejection::StaleKeys {
+            given: 1,
+            stored: 2,
+        },
     ]
 }
 
@@ -147,7 +275,10 @@ fn every_message_keeps_its_bytes() {
     }
     line("done", &MetaResponse::Done.encode());
     for (number, rejection) in rejections().into_iter().enumerate() {
-        line(&format!("rejection {number}"), &MetaResponse::Rejected(rejection).encode());
+        line(
+            &format!("rejection {number}"),
+            &MetaResponse::Rejected(rejection).encode(),
+        );
     }
     assert_eq!(found, include_str!("wire.txt"));
 }
@@ -156,27 +287,57 @@ fn every_message_keeps_its_bytes() {
 fn every_message_is_decoded_to_what_was_sent() {
     for (name, body) in messages() {
         let decoded = decode_message(&encode_message(GROUP, 5, body)).unwrap();
-        let PeerMessage::Request { group, to, request: ask } = decoded else { panic!("{decoded:?}") };
+        let PeerMessage::Request {
+            group,
+            to,
+            request: ask,
+        } = decoded
+        else {
+            panic!("{decoded:?}")
+        };
         assert_eq!((group, to), (GROUP, 5));
         let meant = match (name, &ask) {
-            ("append", ReplicaRequest::Append { request, acknowledged: 0, is_pipelined: false }) => {
-                request.entries == [entry(301), entry(302)] && request.vote == vote()
-            }
+            (
+                "append",
+                ReplicaRequest::Append {
+                    request,
+                    acknowledged: 0,
+                    is_pipelined: false,
+                },
+            ) => request.entries == [entry(301), entry(302)] && request.vote == vote(),
             ("heartbeat", ReplicaRequest::Append { request, .. }) => {
-                (request.prev_log_id, request.leader_commit) == (Some(log_id(3, 300)), Some(log_id(3, 299)))
+                (request.prev_log_id, request.leader_commit)
+                    == (Some(log_id(3, 300)), Some(log_id(3, 299)))
             }
-            ("vote", ReplicaRequest::Vote(request)) | ("pre-vote", ReplicaRequest::PreVote(request)) => {
-                *request == vote_request(false)
-            }
+            ("vote", ReplicaRequest::Vote(request))
+            | ("pre-vote", ReplicaRequest::PreVote(request)) => *request == vote_request(false),
             ("vote by transfer", ReplicaRequest::Vote(request)) => *request == vote_request(true),
             ("transfer", ReplicaRequest::TransferLeader(request)) => {
                 *request == TransferLeaderRequest::new(vote(), 2, Some(log_id(3, 300)))
             }
-            ("snapshot begin", ReplicaRequest::SnapshotBegin { transfer: 9, vote: by, meta: of }) => {
-                (*by, of) == (vote(), &meta())
-            }
-            ("snapshot chunk", ReplicaRequest::SnapshotChunk { transfer: 9, sequence: 1, chunk }) => chunk == "chunk",
-            ("snapshot end", ReplicaRequest::SnapshotEnd { transfer: 9, chunks: 2 }) => true,
+            (
+                "snapshot begin",
+                ReplicaRequest::SnapshotBegin {
+                    transfer: 9,
+                    vote: by,
+                    meta: of,
+                },
+            ) => (*by, of) == (vote(), &meta()),
+            (
+                "snapshot chunk",
+                ReplicaRequest::SnapshotChunk {
+                    transfer: 9,
+                    sequence: 1,
+                    chunk,
+                },
+            ) => chunk == "chunk",
+            (
+                "snapshot end",
+                ReplicaRequest::SnapshotEnd {
+                    transfer: 9,
+                    chunks: 2,
+                },
+            ) => true,
             _ => false,
         };
         assert!(meant, "{name}: {ask:?}");
@@ -192,7 +353,10 @@ fn every_message_is_decoded_to_what_was_sent() {
         let rejected = MetaResponse::Rejected(rejection);
         assert_eq!(MetaResponse::decode(&rejected.encode()).unwrap(), rejected);
     }
-    assert_eq!(MetaResponse::decode(&MetaResponse::Done.encode()).unwrap(), MetaResponse::Done);
+    assert_eq!(
+        MetaResponse::decode(&MetaResponse::Done.encode()).unwrap(),
+        MetaResponse::Done
+    );
 }
 
 #[test]
@@ -200,14 +364,43 @@ fn an_invalid_message_is_refused() {
     let empty = [1];
     assert!(decode_message(&empty).is_err() && ReplicaResponse::decode(&empty).is_err());
     assert!(MetaUpdate::decode(&empty).is_err() && MetaResponse::decode(&empty).is_err());
-    for gap in [vec![entry(302)], vec![entry(301), entry(303)], vec![entry(301), entry(301)]] {
+    for gap in [
+        vec![entry(302)],
+        vec![entry(301), entry(303)],
+        vec![entry(301), entry(301)],
+    ] {
         let request = append(gap);
         let entries = request.entries.iter().map(Storable::encode).collect();
-        assert!(decode_message(&encode_message(GROUP, 5, Body::Append(append_out(&request, entries)))).is_err());
+        assert!(
+            decode_message(&encode_message(
+                GROUP,
+                5,
+                Body::Append(append_out(&request, entries))
+            ))
+            .is_err()
+        );
     }
     let command = Arc::new(MetaCommand::RaiseGeneration { generation: 1 });
-    for (after, entries, upto) in [(5, vec![5], 6), (5, vec![7, 6], 8), (5, vec![6], 5), (5, vec![], 4)] {
-        let entries = entries.into_iter().map(|index| (index, command.clone())).collect();
-        assert!(MetaUpdate::decode(&MetaUpdate::Entries { after, entries, upto }.encode()).is_err());
+    for (after, entries, upto) in [
+        (5, vec![5], 6),
+        (5, vec![7, 6], 8),
+        (5, vec![6], 5),
+        (5, vec![], 4),
+    ] {
+        let entries = entries
+            .into_iter()
+            .map(|index| (index, command.clone()))
+            .collect();
+        assert!(
+            MetaUpdate::decode(
+                &MetaUpdate::Entries {
+                    after,
+                    entries,
+                    upto
+                }
+                .encode()
+            )
+            .is_err()
+        );
     }
 }

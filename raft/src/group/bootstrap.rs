@@ -1,16 +1,18 @@
 //! Forms a cluster of one node in steps that can each be repeated.
 //!
-//! A step checks what exists already and does what is missing: the replica of the meta group, its first membership, the
-//! commands that form the cluster, its row of the table, and then for each partition its placement, its replica, its
-//! first membership and the record of that. After a crash between two steps, all steps run again.
+//! A step checks what exists already and does what is missing: the replica of the meta group, its
+//! first membership, the commands that form the cluster, its row of the table, and then for each
+//! partition its placement, its replica, its first membership and the record of that. After a crash
+//! between two steps, all steps run again.
 //!
-//! A partition's group is initialised once, by the node that the table gives it to: a replica that has a membership is
-//! not initialised again.
+//! A partition's group is initialised once, by the node that the table gives it to: a replica that
+//! has a membership is not initialised again.
 
 use std::sync::Arc;
 
 use callboard_machine::meta::{
-    ClusterSettings, FIRST_META_REPLICA, MetaCommand, MetaResponse, MetaState, NodeRecord, ReplicaPlacement,
+    ClusterSettings, FIRST_META_REPLICA, MetaCommand, MetaResponse, MetaState, NodeRecord,
+    ReplicaPlacement,
 };
 use callboard_types::{ClusterId, GroupId, PartitionId, ReplicaId, Timestamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -44,7 +46,14 @@ pub async fn run(
     form(&meta).await?;
     make_cluster(inner, cluster, settings, now).await?;
     let protocol = node.protocol;
-    commit(inner, MetaCommand::PutNode { node: inner.node(), record: node }).await?;
+    commit(
+        inner,
+        MetaCommand::PutNode {
+            node: inner.node(),
+            record: node,
+        },
+    )
+    .await?;
     // A new cluster has no earlier version to go back to.
     if !inner.meta_state().uses(protocol) {
         commit(inner, MetaCommand::FinishUpgrade { protocol }).await?;
@@ -74,41 +83,84 @@ async fn make_cluster(
 ) -> Result<(), StartError> {
     if let Some(made) = &inner.meta_state().settings {
         if made.name != settings.name {
-            return Err(StartError::Mismatch(format!("its cluster is {}, not {}", made.name, settings.name)));
+            return Err(StartError::Mismatch(format!(
+                "its cluster is {}, not {}",
+                made.name, settings.name
+            )));
         }
         return Ok(());
     }
-    commit(inner, MetaCommand::Bootstrap { cluster, settings, now }).await
+    commit(
+        inner,
+        MetaCommand::Bootstrap {
+            cluster,
+            settings,
+            now,
+        },
+    )
+    .await
 }
 
 async fn place_meta(inner: &GroupsInner) -> Result<(), StartError> {
     let version = 1;
     if inner.meta_state().meta.version == 0 {
-        let replicas = vec![ReplicaPlacement { node: inner.node(), replica: FIRST_META_REPLICA, learner: false }];
+        let replicas = vec![ReplicaPlacement {
+            node: inner.node(),
+            replica: FIRST_META_REPLICA,
+            learner: false,
+        }];
         commit(inner, MetaCommand::PlaceMeta { version, replicas }).await?;
     }
-    commit(inner, MetaCommand::Settled { group: GroupId::Meta, version }).await
+    commit(
+        inner,
+        MetaCommand::Settled {
+            group: GroupId::Meta,
+            version,
+        },
+    )
+    .await
 }
 
-/// Places every partition that has no placement on this node. One after the other, since each takes the next replica
-/// id.
+/// Places every partition that has no placement on this node. One after the other, since each takes
+/// the next replica id.
 async fn place_all(inner: &GroupsInner) -> Result<(), StartError> {
     let unplaced: Vec<PartitionId> = {
         let state = inner.meta_state();
-        state.partitions.iter().filter(|(_, record)| record.version == 0).map(|(partition, _)| *partition).collect()
+        state
+            .partitions
+            .iter()
+            .filter(|(_, record)| record.version == 0)
+            .map(|(partition, _)| *partition)
+            .collect()
     };
     for partition in unplaced {
         let replica = ReplicaId(inner.meta_state().next_replica);
-        let replicas = vec![ReplicaPlacement { node: inner.node(), replica, learner: false }];
-        commit(inner, MetaCommand::Place { partition, version: 1, replicas }).await?;
+        let replicas = vec![ReplicaPlacement {
+            node: inner.node(),
+            replica,
+            learner: false,
+        }];
+        commit(
+            inner,
+            MetaCommand::Place {
+                partition,
+                version: 1,
+                replicas,
+            },
+        )
+        .await?;
     }
     Ok(())
 }
 
 async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(), StartError> {
     let state = inner.meta_state();
-    let Some(record) = state.partitions.get(&partition) else { return Ok(()) };
-    let Some(placed) = record.on(inner.node()) else { return Ok(()) };
+    let Some(record) = state.partitions.get(&partition) else {
+        return Ok(());
+    };
+    let Some(placed) = record.on(inner.node()) else {
+        return Ok(());
+    };
     let replica = hold_first(inner, GroupId::Partition(partition), placed.replica).await?;
     if !record.initialized {
         form(&replica).await?;
@@ -118,7 +170,10 @@ async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(
 }
 
 async fn commit(inner: &GroupsInner, command: MetaCommand) -> Result<(), StartError> {
-    let failed = |why: String| StartError::Raft { group: GroupId::Meta, why };
+    let failed = |why: String| StartError::Raft {
+        group: GroupId::Meta,
+        why,
+    };
     match inner.propose_meta(command).await {
         Ok(MetaResponse::Done) => Ok(()),
         Ok(MetaResponse::Rejected(rejection)) => Err(failed(rejection.to_string())),

@@ -1,4 +1,5 @@
-//! What a backup asks of the replicas of one node: the steps of a cut, pages of rows, and pages of changes.
+//! What a backup asks of the replicas of one node: the steps of a cut, pages of rows, and pages of
+//! changes.
 //!
 //! A **log** here is a partition of actors or the registry's group. The meta group takes no part.
 //! `raft/machine/src/cut.rs` explains the steps of a cut.
@@ -24,41 +25,49 @@ use crate::type_config::term_of;
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
 impl Groups {
-    /// The first step of a cut. All replicas here keep their changes for `lease` from now on. Returns a mark for each
-    /// log that this node leads with a quorum. The mark covers all that was committed before this call.
+    /// The first step of a cut. All replicas here keep their changes for `lease` from now on.
+    /// Returns a mark for each log that this node leads with a quorum. The mark covers all that was
+    /// committed before this call.
     pub async fn prepare_cut(&self, lease: Duration) -> Vec<(PartitionId, LeaderMark)> {
         self.inner.stores.changes.renew(lease);
-        let marks = self
-            .led_logs()
-            .into_iter()
-            .map(|(log, replica)| async move { confirmed_mark(&replica).await.map(|mark| (log, mark)) });
+        let marks =
+            self.led_logs()
+                .into_iter()
+                .map(|(log, replica)| async move {
+                    confirmed_mark(&replica).await.map(|mark| (log, mark))
+                });
         join_all(marks).await.into_iter().flatten().collect()
     }
 
-    /// The second step: new proposals wait until [`Groups::release_cut`], but not longer than `limit` or one second.
-    /// False: too many cuts run.
+    /// The second step: new proposals wait until [`Groups::release_cut`], but not longer than
+    /// `limit` or one second. False: too many cuts run.
     pub fn hold_for_cut(&self, cut: u64, limit: Duration) -> bool {
         self.inner.stores.gate.hold(cut, limit)
     }
 
-    /// The third step. Returns the ends of the logs that this node still leads, or nothing if the hold has ended early.
-    /// The proposals go on before this waits for the first time.
+    /// The third step. Returns the ends of the logs that this node still leads, or nothing if the
+    /// hold has ended early. The proposals go on before this waits for the first time.
     pub async fn release_cut(&self, cut: u64) -> Vec<(PartitionId, LeaderMark)> {
-        let with_end = |(log, replica): (PartitionId, Arc<GroupReplica>)| Some((log, applied_mark(&replica)?, replica));
+        let with_end = |(log, replica): (PartitionId, Arc<GroupReplica>)| {
+            Some((log, applied_mark(&replica)?, replica))
+        };
         let ends: Vec<_> = self.led_logs().into_iter().filter_map(with_end).collect();
         if !self.inner.stores.gate.release(cut) {
             return Vec::new();
         }
         let marks = ends.into_iter().map(|(log, end, replica)| async move {
             // Another leader may have acknowledged writes that this replica does not know.
-            let is_confirmed = confirmed_mark(&replica).await.is_some_and(|mark| mark.term == end.term);
+            let is_confirmed = confirmed_mark(&replica)
+                .await
+                .is_some_and(|mark| mark.term == end.term);
             is_confirmed.then_some((log, end))
         });
         join_all(marks).await.into_iter().flatten().collect()
     }
 
-    /// About 1 MiB of the rows of a log, from `cursor` on. The first cursor is empty, and so is the one behind the last
-    /// page. `None`: this node has no replica that has applied the entry `not_before`.
+    /// About 1 MiB of the rows of a log, from `cursor` on. The first cursor is empty, and so is the
+    /// one behind the last page. `None`: this node has no replica that has applied the entry
+    /// `not_before`.
     ///
     /// # Errors
     ///
@@ -69,30 +78,48 @@ impl Groups {
         not_before: u64,
         cursor: Bytes,
     ) -> Result<Option<BackupRows>, Error> {
-        let replica = self.log_replica(log).filter(|replica| replica.state.applied_index() >= Some(not_before));
-        let Some(replica) = replica else { return Ok(None) };
+        let replica = self
+            .log_replica(log)
+            .filter(|replica| replica.state.applied_index() >= Some(not_before));
+        let Some(replica) = replica else {
+            return Ok(None);
+        };
         let (db, prefixes) = (self.inner.stores.state.clone(), replica.state.prefixes());
         let page = tokio::task::spawn_blocking(move || {
             // A view leaves the cache of the store alone.
             let view = db.view()?;
-            let range = AppliedState::read(&*view, prefixes.system)?.lineage.range(log);
+            let range = AppliedState::read(&*view, prefixes.system)?
+                .lineage
+                .range(log);
             scan_page(&RangeView::new(view, range), prefixes.data, &cursor)
         });
         let page = page.await.map_err(|_| Error::Stopped)??;
-        // Otherwise a snapshot or a move has deleted the rows meanwhile, and the page may lack some.
+        // Otherwise a snapshot or a move has deleted the rows meanwhile, and the page may lack
+        // some.
         let is_whole = replica.state.prefixes() == prefixes && !replica.is_leaving();
         Ok(is_whole.then_some(page))
     }
 
-    /// About 1 MiB of the changes of the entries `after + 1 ..= until` of a log. They may be those of a replica that
-    /// has moved away. If this node does not have the first entry, `reached` is `after`.
+    /// About 1 MiB of the changes of the entries `after + 1 ..= until` of a log. They may be those
+    /// of a replica that has moved away. If this node does not have the first entry, `reached` is
+    /// `after`.
     pub fn backup_commands(&self, log: PartitionId, after: u64, until: u64) -> BackupCommands {
         // This is read first: an entry is in the ring before it counts as applied.
-        let is_behind = self.log_replica(log).is_some_and(|replica| replica.state.applied_index() <= Some(after));
+        let is_behind = self
+            .log_replica(log)
+            .is_some_and(|replica| replica.state.applied_index() <= Some(after));
         let ring = &self.inner.stores.changes;
         match ring.page(log, after, until) {
-            Some((commands, reached)) => BackupCommands { commands, reached, is_behind: false },
-            None => BackupCommands { commands: Vec::new(), reached: after, is_behind: is_behind && ring.is_on() },
+            Some((commands, reached)) => BackupCommands {
+                commands,
+                reached,
+                is_behind: false,
+            },
+            None => BackupCommands {
+                commands: Vec::new(),
+                reached: after,
+                is_behind: is_behind && ring.is_on(),
+            },
         }
     }
 
@@ -105,18 +132,32 @@ impl Groups {
             GroupId::Partition(log) if *replica.leading().borrow() => Some((log, replica.clone())),
             GroupId::Partition(_) | GroupId::Meta => None,
         };
-        self.inner.replicas.borrow().iter().filter_map(led).collect()
+        self.inner
+            .replicas
+            .borrow()
+            .iter()
+            .filter_map(led)
+            .collect()
     }
 }
 
-/// After a confirmation, the last applied entry is of the term in which the replica leads, or of a later one.
+/// After a confirmation, the last applied entry is of the term in which the replica leads, or of a
+/// later one.
 async fn confirmed_mark(replica: &GroupReplica) -> Option<LeaderMark> {
-    tokio::time::timeout(CONFIRM_WITHIN, replica.confirm()).await.ok()?.ok()?;
+    tokio::time::timeout(CONFIRM_WITHIN, replica.confirm())
+        .await
+        .ok()?
+        .ok()?;
     applied_mark(replica)
 }
 
 fn applied_mark(replica: &GroupReplica) -> Option<LeaderMark> {
     let AppliedState { last, lineage, .. } = replica.state.applied();
     let (modulus, forked_at) = (lineage.modulus, lineage.forked_at);
-    last.map(|last| LeaderMark { term: term_of(&last), index: last.index, modulus, forked_at })
+    last.map(|last| LeaderMark {
+        term: term_of(&last),
+        index: last.index,
+        modulus,
+        forked_at,
+    })
 }

@@ -1,21 +1,24 @@
-//! What a leader does for its group on request: add and remove members, change the voters, and transfer the leadership.
+//! What a leader does for its group on request: add and remove members, change the voters, and
+//! transfer the leadership.
 //!
-//! These are single steps without a plan: callers decide what a group should look like. Every step has a time limit and
-//! may be repeated; a step that is done already succeeds. A change of voters goes through a joint membership, and the
-//! leader that proposed its first half proposes the second. It continues in the background when its caller has stopped
-//! waiting. If the leader is lost in between, the caller asks the next leader for the same change, and that leader
-//! finishes it.
+//! These are single steps without a plan: callers decide what a group should look like. Every step
+//! has a time limit and may be repeated; a step that is done already succeeds. A change of voters
+//! goes through a joint membership, and the leader that proposed its first half proposes the
+//! second. It continues in the background when its caller has stopped waiting. If the leader is
+//! lost in between, the caller asks the next leader for the same change, and that leader finishes
+//! it.
 //!
 //! # Why a transfer ends the owner leases first
 //!
-//! Voters respect a leader's lease, with two exceptions: an election that the leader itself has asked for, and a voter
-//! that has become the only one and elects itself. Before both, this replica gives up the leadership
-//! ([`GroupReplica::stop_leading`]): no owner lease of that term passes another check.
+//! Voters respect a leader's lease, with two exceptions: an election that the leader itself has
+//! asked for, and a voter that has become the only one and elects itself. Before both, this replica
+//! gives up the leadership ([`GroupReplica::stop_leading`]): no owner lease of that term passes
+//! another check.
 //!
 //! # Sources
 //!
-//! Ongaro's thesis: section 3.10 (leadership transfer), 4.2.1 (a server catches up before it votes) and 4.3 (joint
-//! consensus).
+//! Ongaro's thesis: section 3.10 (leadership transfer), 4.2.1 (a server catches up before it votes)
+//! and 4.3 (joint consensus).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -33,9 +36,11 @@ use crate::type_config::{ReplicaMember, TypeConfig};
 
 /// How long a caller waits for a change. The change may still happen after that.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most steps that a change needs: leave the joint membership of an earlier change, enter a joint one, leave it.
+/// The most steps that a change needs: leave the joint membership of an earlier change, enter a
+/// joint one, leave it.
 const CHANGE_STEPS: usize = 3;
-/// How many entries the next leader may lack when it is asked to take over: it gets them before it campaigns.
+/// How many entries the next leader may lack when it is asked to take over: it gets them before it
+/// campaigns.
 const TRANSFER_LAG: u64 = 64;
 /// How long a transfer waits until the next leader lacks no more than these entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,14 +59,19 @@ impl GroupReplica {
         if self.is_member(id) {
             return self.check_leads().map(|_| ());
         }
-        self.change(MembershipChange::AddNodes(BTreeMap::from([(id.0, member)])), move |view| {
-            view.members.contains(&id.0)
-        })
+        self.change(
+            MembershipChange::AddNodes(BTreeMap::from([(id.0, member)])),
+            move |view| view.members.contains(&id.0),
+        )
         .await
     }
 
-    /// Gives the vote to exactly `voters`, which are members already. Voters that lose it stay as learners.
-    pub async fn change_voters(self: &Arc<Self>, voters: BTreeSet<ReplicaId>) -> Result<(), ChangeError> {
+    /// Gives the vote to exactly `voters`, which are members already. Voters that lose it stay as
+    /// learners.
+    pub async fn change_voters(
+        self: &Arc<Self>,
+        voters: BTreeSet<ReplicaId>,
+    ) -> Result<(), ChangeError> {
         let term = self.check_leads()?;
         let wanted: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
         if let Some(unknown) = voters.iter().find(|replica| !self.is_member(**replica)) {
@@ -72,13 +82,18 @@ impl GroupReplica {
         }
         let hands_over = wanted.len() == 1 && !wanted.contains(&self.state.replica);
         if !hands_over && self.has_stopped_leading(term) {
-            // Otherwise this replica would continue to lead in a term in which no node can own the partition. Another
-            // replica has to be elected first.
+            // Otherwise this replica would continue to lead in a term in which no node can own the
+            // partition. Another replica has to be elected first.
             return Err(ChangeError::Busy(self.group));
         }
         let goal = wanted.clone();
         let is_done = move |view: &MembershipView| view.voters == [goal.clone()];
-        self.change_from(MembershipChange::ReplaceAllVoters(wanted), is_done, hands_over.then_some(term)).await
+        self.change_from(
+            MembershipChange::ReplaceAllVoters(wanted),
+            is_done,
+            hands_over.then_some(term),
+        )
+        .await
     }
 
     /// Removes a member that has no vote.
@@ -88,13 +103,23 @@ impl GroupReplica {
             return Ok(());
         }
         if id.0 == self.state.replica {
-            return Err(self.refused("a leader cannot remove itself: transfer the leadership first".to_owned()));
+            return Err(self.refused(
+                "a leader cannot remove itself: transfer the leadership first".to_owned(),
+            ));
         }
-        if self.view().voters.iter().any(|voters| voters.contains(&id.0)) {
+        if self
+            .view()
+            .voters
+            .iter()
+            .any(|voters| voters.contains(&id.0))
+        {
             return Err(self.refused(format!("replica {id} has a vote")));
         }
-        self.change(MembershipChange::RemoveNodes(BTreeSet::from([id.0])), move |view| !view.members.contains(&id.0))
-            .await
+        self.change(
+            MembershipChange::RemoveNodes(BTreeSet::from([id.0])),
+            move |view| !view.members.contains(&id.0),
+        )
+        .await
     }
 
     /// Transfers the leadership to a voter that has all but the last entries.
@@ -106,23 +131,42 @@ impl GroupReplica {
             return Ok(());
         }
         self.check_leads()?;
-        if !self.view().voters.iter().all(|voters| voters.contains(&to.0)) {
+        if !self
+            .view()
+            .voters
+            .iter()
+            .all(|voters| voters.contains(&to.0))
+        {
             return Err(self.refused(format!("replica {to} has no vote")));
         }
-        // Waits for a running change of voters: if that fails, it restores the leadership, and would undo this
-        // transfer.
+        // Waits for a running change of voters: if that fails, it restores the leadership, and
+        // would undo this transfer.
         let _one = tokio::time::timeout(CATCH_UP_TIMEOUT, self.changing.clone().lock_owned())
             .await
             .map_err(|_| ChangeError::Busy(self.group))?;
         self.await_close(to).await?;
         let term = self.check_leads()?;
         self.stop_leading(term);
-        self.raft.trigger().transfer_leader(to.0).await.map_err(|error| self.stopped(error))?;
+        self.raft
+            .trigger()
+            .transfer_leader(to.0)
+            .await
+            .map_err(|error| self.stopped(error))?;
         let timeout = self.timing.election_max.saturating_mul(3);
-        let moved = |metrics: &RaftMetrics<TypeConfig>| metrics.current_term > term && metrics.current_leader.is_some();
-        match self.raft.wait(Some(timeout)).metrics(moved, "another replica leads").await {
+        let moved = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.current_term > term && metrics.current_leader.is_some()
+        };
+        match self
+            .raft
+            .wait(Some(timeout))
+            .metrics(moved, "another replica leads")
+            .await
+        {
             Ok(metrics) if metrics.current_leader == Some(to.0) => Ok(()),
-            Ok(_) => Err(ChangeError::NotLeader { group: self.group, leader: self.leader_node() }),
+            Ok(_) => Err(ChangeError::NotLeader {
+                group: self.group,
+                leader: self.leader_node(),
+            }),
             Err(_) => Err(ChangeError::TimedOut(self.group)),
         }
     }
@@ -135,20 +179,41 @@ impl GroupReplica {
         if self.promise.lock().holds(tokio::time::Instant::now()) {
             return Ok(());
         }
-        self.raft.trigger().elect(true).await.map_err(|error| self.stopped(error))
+        self.raft
+            .trigger()
+            .elect(true)
+            .await
+            .map_err(|error| self.stopped(error))
     }
 
     async fn await_close(&self, to: ReplicaId) -> Result<(), ChangeError> {
         let lag = |metrics: &RaftMetrics<TypeConfig>| {
-            let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&to.0)?);
-            metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index))
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|matched| *matched.get(&to.0)?);
+            metrics
+                .last_log_index
+                .unwrap_or(0)
+                .saturating_sub(matched.map_or(0, |id| id.index))
         };
-        let close = |metrics: &RaftMetrics<TypeConfig>| !metrics.state.is_leader() || lag(metrics) <= TRANSFER_LAG;
-        match self.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(close, "the next leader has the log").await {
+        let close = |metrics: &RaftMetrics<TypeConfig>| {
+            !metrics.state.is_leader() || lag(metrics) <= TRANSFER_LAG
+        };
+        match self
+            .raft
+            .wait(Some(CATCH_UP_TIMEOUT))
+            .metrics(close, "the next leader has the log")
+            .await
+        {
             Ok(_) => Ok(()),
             Err(_) => {
                 let lag = lag(&self.raft.metrics().borrow_watched());
-                Err(ChangeError::Behind { group: self.group, replica: to, lag })
+                Err(ChangeError::Behind {
+                    group: self.group,
+                    replica: to,
+                    lag,
+                })
             }
         }
     }
@@ -161,27 +226,37 @@ impl GroupReplica {
         self.change_from(change, is_done, None).await
     }
 
-    /// Proposes `change` until the committed membership `is_done`. `gives_up`: the replica first gives up the
-    /// leadership of this term.
+    /// Proposes `change` until the committed membership `is_done`. `gives_up`: the replica first
+    /// gives up the leadership of this term.
     async fn change_from(
         self: &Arc<Self>,
         change: MembershipChange,
         is_done: impl Fn(&MembershipView) -> bool + Send + Sync + 'static,
         gives_up: Option<u64>,
     ) -> Result<(), ChangeError> {
-        let one = self.changing.clone().try_lock_owned().map_err(|_| ChangeError::Busy(self.group))?;
+        let one = self
+            .changing
+            .clone()
+            .try_lock_owned()
+            .map_err(|_| ChangeError::Busy(self.group))?;
         let replica = self.clone();
-        // A task of its own, so that the second half of the change happens even if the caller stops waiting.
+        // A task of its own, so that the second half of the change happens even if the caller stops
+        // waiting.
         let steps = tokio::spawn(async move {
             let _one = one;
-            // If a transfer has given up the leadership before, it stays given up: the transfer may still succeed.
+            // If a transfer has given up the leadership before, it stays given up: the transfer may
+            // still succeed.
             let gives_up = gives_up.filter(|term| !replica.has_stopped_leading(*term));
             if let Some(term) = gives_up {
                 replica.stop_leading(term);
             }
             let outcome = replica.steps(change, is_done).await;
             if let (Err(_), Some(term)) = (&outcome, gives_up)
-                && replica.view().voters.iter().all(|voters| voters.contains(&replica.state.replica))
+                && replica
+                    .view()
+                    .voters
+                    .iter()
+                    .all(|voters| voters.contains(&replica.state.replica))
             {
                 // The log has nothing of the change, so no other replica can elect itself.
                 replica.undo_stop_leading(term);
@@ -190,7 +265,10 @@ impl GroupReplica {
         });
         match tokio::time::timeout(CHANGE_TIMEOUT, steps).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(error)) => Err(ChangeError::Stopped { group: self.group, why: error.to_string() }),
+            Ok(Err(error)) => Err(ChangeError::Stopped {
+                group: self.group,
+                why: error.to_string(),
+            }),
             Err(_) => Err(ChangeError::TimedOut(self.group)),
         }
     }
@@ -207,23 +285,36 @@ impl GroupReplica {
                 return Ok(());
             }
             self.wake().await;
-            // Former voters stay as learners; the leader removes them when they are not needed any more.
-            let outcome = self.answered(self.raft.change_membership(change.clone(), true)).await;
-            outcome.ok_or_else(|| self.stopped(ENDED))?.map_err(|error| self.unchanged(error))?;
+            // Former voters stay as learners; the leader removes them when they are not needed any
+            // more.
+            let outcome = self
+                .answered(self.raft.change_membership(change.clone(), true))
+                .await;
+            outcome
+                .ok_or_else(|| self.stopped(ENDED))?
+                .map_err(|error| self.unchanged(error))?;
             self.await_agreed().await?;
         }
         let view = self.view();
-        if view.agreed && is_done(&view) { Ok(()) } else { Err(ChangeError::Busy(self.group)) }
+        if view.agreed && is_done(&view) {
+            Ok(())
+        } else {
+            Err(ChangeError::Busy(self.group))
+        }
     }
 
-    /// Waits until the metrics show the membership as committed, which is a moment after the commit.
+    /// Waits until the metrics show the membership as committed, which is a moment after the
+    /// commit.
     async fn await_agreed(&self) -> Result<(), ChangeError> {
         let agreed = |metrics: &RaftMetrics<TypeConfig>| {
             !metrics.state.is_leader()
-                || metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+                || metrics.membership_config.log_id()
+                    == metrics.committed_membership_config.log_id()
         };
         let wait = self.raft.wait(Some(CHANGE_TIMEOUT));
-        wait.metrics(agreed, "the membership is agreed").await.map_err(|_| ChangeError::TimedOut(self.group))?;
+        wait.metrics(agreed, "the membership is agreed")
+            .await
+            .map_err(|_| ChangeError::TimedOut(self.group))?;
         Ok(())
     }
 
@@ -250,9 +341,16 @@ impl GroupReplica {
             Ok(()) if metrics.state.is_leader() => Ok(metrics.current_term),
             Ok(()) => {
                 let leader = metrics.current_leader.and_then(|leader| {
-                    metrics.membership_config.membership().get_node(&leader).map(|member| member.node)
+                    metrics
+                        .membership_config
+                        .membership()
+                        .get_node(&leader)
+                        .map(|member| member.node)
                 });
-                Err(ChangeError::NotLeader { group: self.group, leader })
+                Err(ChangeError::NotLeader {
+                    group: self.group,
+                    leader,
+                })
             }
             Err(error) => Err(self.stopped(error.clone())),
         }
@@ -263,11 +361,17 @@ impl GroupReplica {
     }
 
     fn refused(&self, why: String) -> ChangeError {
-        ChangeError::Refused { group: self.group, why }
+        ChangeError::Refused {
+            group: self.group,
+            why,
+        }
     }
 
     fn stopped(&self, error: impl Display) -> ChangeError {
-        ChangeError::Stopped { group: self.group, why: error.to_string() }
+        ChangeError::Stopped {
+            group: self.group,
+            why: error.to_string(),
+        }
     }
 
     fn unchanged(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
@@ -275,14 +379,20 @@ impl GroupReplica {
         match error {
             RaftError::Fatal(error) => self.stopped(error),
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-                ChangeError::NotLeader { group, leader: forward.leader_node.map(|member| member.node) }
-            }
-            RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => ChangeError::TimedOut(group),
-            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeError::Busy(group),
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
-                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
-                    ChangeError::Busy(group)
+                ChangeError::NotLeader {
+                    group,
+                    leader: forward.leader_node.map(|member| member.node),
                 }
+            }
+            RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
+                ChangeError::TimedOut(group)
+            }
+            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => {
+                ChangeError::Busy(group)
+            }
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_) => ChangeError::Busy(group),
                 error @ (ChangeMembershipError::EmptyMembership(_)
                 | ChangeMembershipError::LearnerNotFound(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)

@@ -1,6 +1,7 @@
 //! Opens the replicas that splits make ([`crate::state::fork`]), and finds them a leader at once.
 //!
-//! The state store has no write-ahead log. So a child is flushed before it can vote, as every new replica is.
+//! The state store has no write-ahead log. So a child is flushed before it can vote, as every new
+//! replica is.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -18,7 +19,8 @@ use super::status::ReplicaRole;
 use crate::error::StartError;
 use crate::state::shared_rows;
 
-/// The pause between two campaigns grows from the first to the longest. Then the usual election timeout takes over.
+/// The pause between two campaigns grows from the first to the longest. Then the usual election
+/// timeout takes over.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -29,30 +31,60 @@ pub async fn open_after(inner: Weak<GroupsInner>, mut changes: watch::Receiver<(
     {
         match open_forks(&inner, &BTreeSet::new()).await {
             Ok(children) => {
-                for child in children.into_iter().filter(|child| leads_parent(&inner, child)) {
+                for child in children
+                    .into_iter()
+                    .filter(|child| leads_parent(&inner, child))
+                {
                     inner.tasks.lock().spawn(campaign(child));
                 }
             }
             // The node is still needed to vote in its other groups.
-            Err(error) if error.is_damage() => tracing::error!(%error, "this node cannot open the half of a split"),
-            Err(error) => return fail(&inner.failure, format!("open the half of a split: {error}")),
+            Err(error) if error.is_damage() => {
+                tracing::error!(%error, "this node cannot open the half of a split")
+            }
+            Err(error) => {
+                return fail(&inner.failure, format!("open the half of a split: {error}"));
+            }
         }
     }
 }
 
-/// The same at the start, when all other replicas are open. In a recovery, `alone` may name a child that has lost all its
-/// copies, while the copy of its parent here is from before the split. That copy splits again.
-pub async fn open_at_start(inner: &GroupsInner, alone: &BTreeSet<GroupId>) -> Result<(), StartError> {
+/// The same at the start, when all other replicas are open. In a recovery, `alone` may name a child
+/// that has lost all its copies, while the copy of its parent here is from before the split. That
+/// copy splits again.
+pub async fn open_at_start(
+    inner: &GroupsInner,
+    alone: &BTreeSet<GroupId>,
+) -> Result<(), StartError> {
     open_and_elect(inner, alone).await?;
     let map = inner.meta_state().partition_map();
-    for group in alone.iter().filter(|group| inner.replica(**group).is_none()) {
-        let GroupId::Partition(child) = *group else { continue };
-        let Some(before) = map.parent_of(child) else { continue };
+    for group in alone
+        .iter()
+        .filter(|group| inner.replica(**group).is_none())
+    {
+        let GroupId::Partition(child) = *group else {
+            continue;
+        };
+        let Some(before) = map.parent_of(child) else {
+            continue;
+        };
         let parent = inner.partitions.borrow().get(&before.partition).cloned();
-        let Some(parent) = parent.filter(|parent| parent.range(map).covers(child)) else { continue };
+        let Some(parent) = parent.filter(|parent| parent.range(map).covers(child)) else {
+            continue;
+        };
         // Hosts refuse all tokens from before the recovery, so the generation does not matter.
-        let split = SplitCommand { modulus: 2 * before.modulus, forks: true, recovery_generation: 0 };
-        parent.split(split).await.map_err(|error| StartError::Raft { group: *group, why: error.to_string() })?;
+        let split = SplitCommand {
+            modulus: 2 * before.modulus,
+            forks: true,
+            recovery_generation: 0,
+        };
+        parent
+            .split(split)
+            .await
+            .map_err(|error| StartError::Raft {
+                group: *group,
+                why: error.to_string(),
+            })?;
         open_and_elect(inner, alone).await?;
     }
     Ok(())
@@ -66,10 +98,15 @@ async fn open_and_elect(inner: &GroupsInner, alone: &BTreeSet<GroupId>) -> Resul
 }
 
 /// Returns the replicas that it has opened. In the groups of `alone`, they become the only voter.
-async fn open_forks(inner: &GroupsInner, alone: &BTreeSet<GroupId>) -> Result<Vec<Arc<GroupReplica>>, StartError> {
+async fn open_forks(
+    inner: &GroupsInner,
+    alone: &BTreeSet<GroupId>,
+) -> Result<Vec<Arc<GroupReplica>>, StartError> {
     let mut holdings = inner.holdings.lock().await;
     let db = inner.stores.state.clone();
-    let forks = tokio::task::spawn_blocking(move || shared_rows::forks(&*db)).await.map_err(|_| Error::Stopped)??;
+    let forks = tokio::task::spawn_blocking(move || shared_rows::forks(&*db))
+        .await
+        .map_err(|_| Error::Stopped)??;
     let mut opened = Vec::new();
     for (group, record) in forks {
         if holding::take_fork(inner, &mut holdings, group, record).await? {
@@ -82,10 +119,19 @@ async fn open_forks(inner: &GroupsInner, alone: &BTreeSet<GroupId>) -> Result<Ve
     Ok(opened)
 }
 
-/// The parent's owner has drained both halves, so the activations of the child continue if it leads that, too.
+/// The parent's owner has drained both halves, so the activations of the child continue if it leads
+/// that, too.
 fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
-    let parent = child.state.applied().lineage.ancestors.last().map(|parent| GroupId::Partition(parent.partition));
-    parent.and_then(|parent| inner.replica(parent)).is_some_and(|parent| parent.leads())
+    let parent = child
+        .state
+        .applied()
+        .lineage
+        .ancestors
+        .last()
+        .map(|parent| GroupId::Partition(parent.partition));
+    parent
+        .and_then(|parent| inner.replica(parent))
+        .is_some_and(|parent| parent.leads())
 }
 
 /// The other nodes open their replicas a moment later, so the first campaigns may find no voter.
@@ -95,7 +141,9 @@ async fn campaign(child: Arc<GroupReplica>) {
     let mut pause = FIRST_PAUSE;
     while pause < LONGEST_PAUSE {
         let status = child.status();
-        if status.leader.is_some() || (status.role == ReplicaRole::Follower && child.campaign().await.is_err()) {
+        if status.leader.is_some()
+            || (status.role == ReplicaRole::Follower && child.campaign().await.is_err())
+        {
             return;
         }
         tokio::time::sleep(pause).await;

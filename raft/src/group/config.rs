@@ -22,9 +22,11 @@ pub struct GroupsConfig {
     pub election_max: Duration,
     /// What all logs keep together after a purge, for replicas that are behind.
     pub kept_log_bytes: u64,
-    /// Bytes a second, of all snapshots and backlogs that this node sends to replicas that are behind.
+    /// Bytes a second, of all snapshots and backlogs that this node sends to replicas that are
+    /// behind.
     pub transfer_rate: u64,
-    /// The state store is flushed and logs are purged after this many bytes of log, or after this time.
+    /// The state store is flushed and logs are purged after this many bytes of log, or after this
+    /// time.
     pub flush_bytes: u64,
     /// The longest time between two flushes.
     pub flush_every: Duration,

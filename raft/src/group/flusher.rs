@@ -1,9 +1,10 @@
 //! Makes the state of all groups durable, and only then purges their logs.
 //!
-//! One flush serves every group of the node, since they share one store. It happens after a number of bytes of log, or
-//! after some time. The order matters. The flusher notes what each group has applied *before* the flush. After the
-//! flush, exactly that is known to be on disk, so only that becomes openraft's snapshot, and only up to there the log
-//! is purged. So after a crash the log always has every entry that the state lacks.
+//! One flush serves every group of the node, since they share one store. It happens after a number
+//! of bytes of log, or after some time. The order matters. The flusher notes what each group has
+//! applied *before* the flush. After the flush, exactly that is known to be on disk, so only that
+//! becomes openraft's snapshot, and only up to there the log is purged. So after a crash the log
+//! always has every entry that the state lacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +22,14 @@ use crate::state::shared_rows;
 #[derive(Debug, Clone, Copy)]
 pub struct FlushPolicy {
     pub every: Duration,
-    /// Entries before the flushed one that are kept for other replicas to catch up from. A replica without others keeps
-    /// none.
+    /// Entries before the flushed one that are kept for other replicas to catch up from. A replica
+    /// without others keeps none.
     pub keep_entries: u64,
-    /// If these entries are larger than this, fewer are kept. Entries from before the start of the process are not
-    /// measured, so a log may have twice as much.
+    /// If these entries are larger than this, fewer are kept. Entries from before the start of the
+    /// process are not measured, so a log may have twice as much.
     pub keep_bytes: u64,
-    /// If all logs together would keep more bytes than this, the largest ones keep fewer. This is the only limit for
-    /// the entries that a state transfer needs.
+    /// If all logs together would keep more bytes than this, the largest ones keep fewer. This is
+    /// the only limit for the entries that a state transfer needs.
     pub keep_total: u64,
     /// A purge of fewer entries than this is not worth its cost.
     pub min_purge: u64,
@@ -36,15 +37,26 @@ pub struct FlushPolicy {
 
 impl FlushPolicy {
     pub fn new(every: Duration) -> Self {
-        let usual = Self { every, keep_entries: 5_000, keep_bytes: 32 << 20, keep_total: u64::MAX, min_purge: 1_024 };
+        let usual = Self {
+            every,
+            keep_entries: 5_000,
+            keep_bytes: 32 << 20,
+            keep_total: u64::MAX,
+            min_purge: 1_024,
+        };
         match callboard_storage::simulated::engine().and_then(|engine| engine.kept_entries()) {
             None => usual,
-            Some(keep_entries) => Self { every: every / 30, keep_entries, min_purge: 1, ..usual },
+            Some(keep_entries) => Self {
+                every: every / 30,
+                keep_entries,
+                min_purge: 1,
+                ..usual
+            },
         }
     }
 
-    /// The bytes that each of the logs with these sizes may take. Small logs leave their share to the large ones (max-min
-    /// fairness).
+    /// The bytes that each of the logs with these sizes may take. Small logs leave their share to
+    /// the large ones (max-min fairness).
     fn share(&self, mut sizes: Vec<u64>) -> u64 {
         sizes.sort_unstable();
         let mut left = self.keep_total;
@@ -74,8 +86,8 @@ pub struct StateFlusher {
 }
 
 impl StateFlusher {
-    /// Flushes repeatedly until a flush fails. Then the node must end, because it is unknown what the store has on
-    /// disk.
+    /// Flushes repeatedly until a flush fails. Then the node must end, because it is unknown what
+    /// the store has on disk.
     pub async fn run(self: Arc<Self>) -> Error {
         loop {
             tokio::select! {
@@ -87,7 +99,10 @@ impl StateFlusher {
                 return error;
             }
             let db = self.db.clone();
-            if tokio::task::spawn_blocking(move || db.reclaim()).await.is_err() {
+            if tokio::task::spawn_blocking(move || db.reclaim())
+                .await
+                .is_err()
+            {
                 return Error::Stopped;
             }
         }
@@ -98,18 +113,35 @@ impl StateFlusher {
         let _one = self.round.lock().await;
         self.meter.reset();
         let replicas = self.replicas.borrow().clone();
-        // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node is still needed to vote.
-        self.flush(&replicas).await.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
-        let share = self.policy.share(replicas.iter().map(|replica| replica.log.measured_bytes()).collect());
+        // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node
+        // is still needed to vote.
+        self.flush(&replicas).await.or_else(|error| {
+            if error.is_damage() {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })?;
+        let share = self.policy.share(
+            replicas
+                .iter()
+                .map(|replica| replica.log.measured_bytes())
+                .collect(),
+        );
         for replica in &replicas {
             self.purge(replica, share).await;
         }
         let log = self.log.clone();
-        tokio::task::spawn_blocking(move || log.sync_marks()).await.map_err(|_| Error::Stopped)?
+        tokio::task::spawn_blocking(move || log.sync_marks())
+            .await
+            .map_err(|_| Error::Stopped)?
     }
 
     async fn flush(&self, replicas: &[Arc<GroupReplica>]) -> Result<(), Error> {
-        let applied: Vec<_> = replicas.iter().map(|replica| replica.state.applied()).collect();
+        let applied: Vec<_> = replicas
+            .iter()
+            .map(|replica| replica.state.applied())
+            .collect();
         let db = self.db.clone();
         let flush = tokio::task::spawn_blocking(move || {
             let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
@@ -125,28 +157,59 @@ impl StateFlusher {
         Ok(())
     }
 
-    /// Makes the flushed state openraft's snapshot and purges the log before it. A group that has stopped needs
-    /// neither.
+    /// Makes the flushed state openraft's snapshot and purges the log before it. A group that has
+    /// stopped needs neither.
     async fn purge(&self, replica: &GroupReplica, share: u64) {
-        let Some(durable) = replica.state.durable().last else { return };
+        let Some(durable) = replica.state.durable().last else {
+            return;
+        };
         let keep_bytes = share.min(self.policy.keep_bytes);
-        let keep = if replica.is_alone() { 0 } else { self.policy.keep_entries };
-        let large = replica.log.before_last(keep_bytes).map(|index| index.min(durable.index));
-        let Some(upto) = durable.index.checked_sub(keep).max(large) else { return };
-        let upto = replica.transfers.limit_purge(upto, replica.log.before_last(share), Instant::now());
+        let keep = if replica.is_alone() {
+            0
+        } else {
+            self.policy.keep_entries
+        };
+        let large = replica
+            .log
+            .before_last(keep_bytes)
+            .map(|index| index.min(durable.index));
+        let Some(upto) = durable.index.checked_sub(keep).max(large) else {
+            return;
+        };
+        let upto =
+            replica
+                .transfers
+                .limit_purge(upto, replica.log.before_last(share), Instant::now());
         let purged = replica.log.purged().map_or(0, |purged| purged.index);
-        let is_worth_it =
-            upto.saturating_sub(purged) >= self.policy.min_purge || large.is_some_and(|index| index > purged);
+        let is_worth_it = upto.saturating_sub(purged) >= self.policy.min_purge
+            || large.is_some_and(|index| index > purged);
         if !is_worth_it || upto <= purged {
             return;
         }
         let outcome = async {
-            replica.log.persist_committed().await.map_err(|error| error.to_string())?;
-            replica.raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
+            replica
+                .log
+                .persist_committed()
+                .await
+                .map_err(|error| error.to_string())?;
+            replica
+                .raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(|error| error.to_string())?;
             let wait = replica.raft.wait(Some(SNAPSHOT_TIMEOUT));
-            let built = wait.metrics(|metrics| metrics.snapshot >= Some(durable), "the flushed state is the snapshot");
+            let built = wait.metrics(
+                |metrics| metrics.snapshot >= Some(durable),
+                "the flushed state is the snapshot",
+            );
             built.await.map_err(|error| error.to_string())?;
-            replica.raft.trigger().purge_log(upto).await.map_err(|error| error.to_string())
+            replica
+                .raft
+                .trigger()
+                .purge_log(upto)
+                .await
+                .map_err(|error| error.to_string())
         };
         if let Err(error) = outcome.await {
             tracing::warn!(group = %replica.group, upto, %error, "the log could not be purged");
@@ -160,8 +223,16 @@ mod tests {
 
     #[test]
     fn large_logs_share_what_the_small_ones_leave() {
-        let policy = FlushPolicy { keep_total: 64, ..FlushPolicy::new(Duration::ZERO) };
-        for (sizes, share) in [(vec![], u64::MAX), (vec![90, 0, 1], 63), (vec![40, 4, 40, 40], 20), (vec![9; 16], 4)] {
+        let policy = FlushPolicy {
+            keep_total: 64,
+            ..FlushPolicy::new(Duration::ZERO)
+        };
+        for (sizes, share) in [
+            (vec![], u64::MAX),
+            (vec![90, 0, 1], 63),
+            (vec![40, 4, 40, 40], 20),
+            (vec![9; 16], 4),
+        ] {
             assert_eq!(policy.share(sizes.clone()), share, "{sizes:?}");
         }
     }

@@ -1,10 +1,13 @@
-//! All Raft groups of a node. [`Groups`] opens them, passes requests to the right one, and ends them in order.
+//! All Raft groups of a node. [`Groups`] opens them, passes requests to the right one, and ends
+//! them in order.
 //!
-//! The node's own rows say which replicas it holds ([`crate::convert::ReplicaRecord`]). They decide what is opened, not the placement
-//! table, because a replica must respect the votes that it gave, even if the table has changed. Stores that do not
-//! belong together are refused before any replica can vote.
+//! The node's own rows say which replicas it holds ([`crate::convert::ReplicaRecord`]). They decide
+//! what is opened, not the placement table, because a replica must respect the votes that it gave,
+//! even if the table has changed. Stores that do not belong together are refused before any replica
+//! can vote.
 //!
-//! Opening ends when every group whose only voter is here has a leader and has applied all of its log.
+//! Opening ends when every group whose only voter is here has a leader and has applied all of its
+//! log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, NodeRecord};
 use callboard_machine::partition::RestoreHold;
-use callboard_storage::{CompactionRoom, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats};
+use callboard_storage::{
+    CompactionRoom, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats,
+};
 use callboard_types::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
@@ -49,13 +54,14 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Opens the meta group and every partition replica this node holds. On an empty data directory there are none
-    /// until [`Groups::bootstrap`].
+    /// Opens the meta group and every partition replica this node holds. On an empty data directory
+    /// there are none until [`Groups::bootstrap`].
     ///
     /// # Errors
     ///
-    /// `Quarantined`: the stores do not belong together, or a replica may have lost a vote. `Storage`: they cannot be
-    /// read. `LostEnd`: the only voter of a group has lost entries. `Raft` or `Damaged`: a group does not start.
+    /// `Quarantined`: the stores do not belong together, or a replica may have lost a vote.
+    /// `Storage`: they cannot be read. `LostEnd`: the only voter of a group has lost entries.
+    /// `Raft` or `Damaged`: a group does not start.
     pub async fn open(
         config: GroupsConfig,
         stores: StorePair,
@@ -65,9 +71,9 @@ impl Groups {
         Self::recover(config, stores, BTreeSet::new(), observer, transport).await
     }
 
-    /// As [`Groups::open`], after most of the cluster was lost: in the groups of `alone` the replica here becomes the
-    /// whole group. Entries that had not reached it are lost. Repeating this is harmless as long as no other replica
-    /// has joined these groups since.
+    /// As [`Groups::open`], after most of the cluster was lost: in the groups of `alone` the
+    /// replica here becomes the whole group. Entries that had not reached it are lost. Repeating
+    /// this is harmless as long as no other replica has joined these groups since.
     ///
     /// # Errors
     ///
@@ -79,8 +85,15 @@ impl Groups {
         observer: Arc<dyn ApplyObserver>,
         transport: Arc<dyn RaftTransport>,
     ) -> Result<Self, StartError> {
-        let flush = FlushPolicy { keep_total: config.kept_log_bytes, ..FlushPolicy::new(config.flush_every) };
-        let tuning = GroupsTuning { flush, start_writer: callboard_storage::simulated::start_or_drive_writer, alone };
+        let flush = FlushPolicy {
+            keep_total: config.kept_log_bytes,
+            ..FlushPolicy::new(config.flush_every)
+        };
+        let tuning = GroupsTuning {
+            flush,
+            start_writer: callboard_storage::simulated::start_or_drive_writer,
+            alone,
+        };
         Self::open_with(config, tuning, stores, observer, transport).await
     }
 
@@ -92,16 +105,26 @@ impl Groups {
         transport: Arc<dyn RaftTransport>,
     ) -> Result<Self, StartError> {
         if !stores.paired {
-            return Err(StartError::Quarantined("log store and state store were not created together".to_owned()));
+            return Err(StartError::Quarantined(
+                "log store and state store were not created together".to_owned(),
+            ));
         }
-        let holding::PreparedStores { holdings, row_prefixes, meta_copy, meta_state } = {
+        let holding::PreparedStores {
+            holdings,
+            row_prefixes,
+            meta_copy,
+            meta_state,
+        } = {
             let stores = stores.clone();
             let scan = tokio::task::spawn_blocking(move || holding::prepare(&stores));
             scan.await.map_err(|_| Error::Stopped)??
         };
         let records = holdings.held();
         let db = {
-            let (stores, held) = (stores.clone(), records.keys().copied().collect::<BTreeSet<_>>());
+            let (stores, held) = (
+                stores.clone(),
+                records.keys().copied().collect::<BTreeSet<_>>(),
+            );
             let compare = tokio::task::spawn_blocking(move || MarkedLog::open(&stores, &held));
             Arc::new(compare.await.map_err(|_| Error::Stopped)??)
         };
@@ -110,9 +133,19 @@ impl Groups {
         let writer = (tuning.start_writer)(db.clone(), WriterConfig::default())?;
         let meter = Arc::new(LogMeter::new(config.flush_bytes));
         let budget = Arc::new(TailBudget::new(TAIL_BYTES));
-        let log = LogShared { db, writer, budget, meter: meter.clone() };
-        let stores =
-            NodeStores { log, state: stores.state, row_prefixes, changes: Arc::default(), gate: Arc::default() };
+        let log = LogShared {
+            db,
+            writer,
+            budget,
+            meter: meter.clone(),
+        };
+        let stores = NodeStores {
+            log,
+            state: stores.state,
+            row_prefixes,
+            changes: Arc::default(),
+            gate: Arc::default(),
+        };
         let replicas = watch::Sender::new(Vec::new());
         let flusher = Arc::new(StateFlusher {
             db: stores.state.clone(),
@@ -151,7 +184,11 @@ impl Groups {
             fail(&failure, format!("flush the state: {error}"));
         });
         let ring = groups.inner.stores.changes.clone();
-        groups.inner.tasks.lock().spawn(async move { ring.free_after_leases().await });
+        groups
+            .inner
+            .tasks
+            .lock()
+            .spawn(async move { ring.free_after_leases().await });
         let coalescer = HeartbeatCoalescer {
             replicas: groups.inner.replicas.subscribe(),
             changes: groups.changes(),
@@ -168,33 +205,41 @@ impl Groups {
             groups.shutdown().await;
             return Err(error);
         }
-        groups.inner.tasks.lock().spawn(children::open_after(Arc::downgrade(&groups.inner), changes.clone()));
-        groups.inner.tasks.lock().spawn(shared_rows::sweep_after(groups.inner.stores.state.clone(), changes));
+        groups.inner.tasks.lock().spawn(children::open_after(
+            Arc::downgrade(&groups.inner),
+            changes.clone(),
+        ));
+        groups.inner.tasks.lock().spawn(shared_rows::sweep_after(
+            groups.inner.stores.state.clone(),
+            changes,
+        ));
         Ok(groups)
     }
 
-    /// True when this node has no cluster yet, or when a crash has interrupted [`Groups::bootstrap`] here. Then the
-    /// caller has to call that method or [`Groups::adopt`].
+    /// True when this node has no cluster yet, or when a crash has interrupted
+    /// [`Groups::bootstrap`] here. Then the caller has to call that method or [`Groups::adopt`].
     pub fn is_empty(&self) -> bool {
         let state = self.inner.publisher.state();
         let forms = self.inner.replica(GroupId::Meta).is_some();
         state.cluster.is_none() || (forms && !bootstrap::is_complete(&state))
     }
 
-    /// Forms a cluster of one node: initialises the meta group with this node as only voter, commits `Bootstrap`,
-    /// `PutNode`, and a table that places every group here; then opens the partitions. After a crash in between, the
-    /// next start continues.
+    /// Forms a cluster of one node: initialises the meta group with this node as only voter,
+    /// commits `Bootstrap`, `PutNode`, and a table that places every group here; then opens the
+    /// partitions. After a crash in between, the next start continues.
     ///
     /// # Errors
     ///
-    /// `Mismatch`: the directory has a cluster of another name. `Storage` or `Raft`: a step has failed.
+    /// `Mismatch`: the directory has a cluster of another name. `Storage` or `Raft`: a step has
+    /// failed.
     pub async fn bootstrap(
         &self,
         settings: ClusterSettings,
         node: NodeRecord,
         now: Timestamp,
     ) -> Result<(), StartError> {
-        self.found(ClusterId(rand::random()), settings, node, now).await
+        self.found(ClusterId(rand::random()), settings, node, now)
+            .await
     }
 
     /// As [`Groups::bootstrap`], with a cluster id that several nodes have agreed on.
@@ -224,7 +269,11 @@ impl Groups {
 
     /// The holds of the partitions that this node leads. A follower may be far behind.
     pub fn led_holds(&self) -> Vec<Arc<RestoreHold>> {
-        self.partitions().iter().filter(|partition| *partition.leading().borrow()).map(PartitionReplica::hold).collect()
+        self.partitions()
+            .iter()
+            .filter(|partition| *partition.leading().borrow())
+            .map(PartitionReplica::hold)
+            .collect()
     }
 
     /// The partitions of this node; the receiver wakes when one is added or removed.
@@ -237,7 +286,8 @@ impl Groups {
         self.inner.stores.log.writer.stats()
     }
 
-    /// The age of the running sync of the log, or the slowest sync of the last 10 to 20 seconds if that took longer.
+    /// The age of the running sync of the log, or the slowest sync of the last 10 to 20 seconds if
+    /// that took longer.
     pub fn slowest_sync(&self) -> Duration {
         let times = self.inner.stores.log.writer.sync_times();
         times.slowest.max(times.running.unwrap_or_default())
@@ -250,21 +300,38 @@ impl Groups {
 
     /// Whether a sync of the log has ended within this time.
     pub fn has_synced_within(&self, time: Duration) -> bool {
-        self.inner.stores.log.writer.sync_times().since_latest.is_some_and(|since| since < time)
+        self.inner
+            .stores
+            .log
+            .writer
+            .sync_times()
+            .since_latest
+            .is_some_and(|since| since < time)
     }
 
-    /// Syncs the log without a change, and waits until that is done. Without writes, a disk that hangs would not show.
-    /// If a sync has run for `limit` already, this queues no further one.
+    /// Syncs the log without a change, and waits until that is done. Without writes, a disk that
+    /// hangs would not show. If a sync has run for `limit` already, this queues no further one.
     pub async fn try_sync(&self, limit: Duration) {
         let writer = &self.inner.stores.log.writer;
-        if writer.sync_times().running.is_none_or(|running| running < limit) {
+        if writer
+            .sync_times()
+            .running
+            .is_none_or(|running| running < limit)
+        {
             // This fails when the node stops.
-            let _ = writer.write(GroupId::Meta, LogWrite::Append { entries: Vec::new() }).await;
+            let _ = writer
+                .write(
+                    GroupId::Meta,
+                    LogWrite::Append {
+                        entries: Vec::new(),
+                    },
+                )
+                .await;
         }
     }
 
-    /// Resolves with the reason when a group or the flusher has ended by itself: the disk failed or an invariant is
-    /// broken, and the node has to end.
+    /// Resolves with the reason when a group or the flusher has ended by itself: the disk failed or
+    /// an invariant is broken, and the node has to end.
     pub async fn failed(&self) -> String {
         let mut failure = self.inner.failure.subscribe();
         loop {
@@ -282,36 +349,52 @@ impl Groups {
         *self.inner.full.write() = refused;
     }
 
-    /// Whether snapshots have left any of the room that the last [`Groups::set_full`] has given them.
+    /// Whether snapshots have left any of the room that the last [`Groups::set_full`] has given
+    /// them.
     pub fn has_room_for_snapshots(&self) -> bool {
         self.inner.full.read().has_room_for_snapshots()
     }
 
-    /// The bytes that the stores will need beyond the reserve of `plan`: for their next compactions, and for entries that
-    /// are not applied yet. The logs go on while the state store stalls.
+    /// The bytes that the stores will need beyond the reserve of `plan`: for their next
+    /// compactions, and for entries that are not applied yet. The logs go on while the state store
+    /// stalls.
     pub fn compaction_debt(&self, plan: DiskPlan) -> u64 {
         let stores = &self.inner.stores;
         let replicas = self.inner.replicas.borrow().clone();
-        let applying = replicas.iter().filter(|replica| !replica.state.is_witness());
-        let unapplied: u64 =
-            applying.map(|replica| replica.log.bytes_after(replica.state.applied_index().unwrap_or(0))).sum();
+        let applying = replicas
+            .iter()
+            .filter(|replica| !replica.state.is_witness());
+        let unapplied: u64 = applying
+            .map(|replica| {
+                replica
+                    .log
+                    .bytes_after(replica.state.applied_index().unwrap_or(0))
+            })
+            .sum();
         plan.debt(stores.log.db.next_compaction_bytes())
             + plan.debt(stores.state.next_compaction_bytes())
             + unapplied.saturating_sub(plan.flush())
     }
 
-    /// About how many bytes the values and reminders of a partition take on this node's disk, on average. Rows that are not
-    /// flushed do not count. `None`: that is not known at the moment.
+    /// About how many bytes the values and reminders of a partition take on this node's disk, on
+    /// average. Rows that are not flushed do not count. `None`: that is not known at the moment.
     pub async fn mean_partition_bytes(&self) -> Option<u64> {
         let db = self.inner.stores.state.clone();
-        tokio::task::spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?)).await.ok()?.ok()?
+        tokio::task::spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?))
+            .await
+            .ok()?
+            .ok()?
     }
 
-    /// The actors, buckets and shards whose values take more than `limit` bytes of this node's disk, each with its size.
-    /// Rows that are not flushed do not count. `None`: the store cannot be read.
+    /// The actors, buckets and shards whose values take more than `limit` bytes of this node's
+    /// disk, each with its size. Rows that are not flushed do not count. `None`: the store cannot
+    /// be read.
     pub async fn places_larger_than(&self, limit: u64) -> Option<Vec<(ActorKey, u64)>> {
         let db = self.inner.stores.state.clone();
-        tokio::task::spawn_blocking(move || large_places::find(&*db.view()?, limit)).await.ok()?.ok()
+        tokio::task::spawn_blocking(move || large_places::find(&*db.view()?, limit))
+            .await
+            .ok()?
+            .ok()
     }
 
     /// An upper bound for the bytes of rows that the next flush writes.
@@ -319,19 +402,24 @@ impl Groups {
         self.inner.stores.state.unflushed_bytes()
     }
 
-    /// Stops or resumes the compactions that the stores begin by themselves. It blocks for a few syncs.
+    /// Stops or resumes the compactions that the stores begin by themselves. It blocks for a few
+    /// syncs.
     pub fn pause_compactions(&self, is_paused: bool) {
         self.inner.stores.log.db.pause_compactions(is_paused);
         self.inner.stores.state.pause_compactions(is_paused);
     }
 
-    /// Gives the disk of purged entries and deleted rows back. It may write the whole store again, in steps. It ends
-    /// after the running step when the returned future is dropped. `room` measures the disk.
+    /// Gives the disk of purged entries and deleted rows back. It may write the whole store again,
+    /// in steps. It ends after the running step when the returned future is dropped. `room`
+    /// measures the disk.
     ///
     /// # Errors
     ///
     /// As [`Groups::flush`].
-    pub async fn compact(&self, room: impl Fn() -> CompactionRoom + Send + 'static) -> Result<(), Error> {
+    pub async fn compact(
+        &self,
+        room: impl Fn() -> CompactionRoom + Send + 'static,
+    ) -> Result<(), Error> {
         self.flush().await?;
         let log = self.inner.stores.log.db.clone();
         let state = self.inner.stores.state.clone();
@@ -345,7 +433,8 @@ impl Groups {
         compacting.await.map_err(|_| Error::Stopped)
     }
 
-    /// Flushes the state of all groups and purges their logs behind it, without waiting for the next round.
+    /// Flushes the state of all groups and purges their logs behind it, without waiting for the
+    /// next round.
     ///
     /// # Errors
     ///
@@ -360,7 +449,10 @@ impl Groups {
         tasks.shutdown().await;
         let replicas = self.inner.replicas.send_replace(Vec::new());
         futures_util::future::join_all(replicas.iter().map(|replica| replica.shutdown())).await;
-        let (db, writer) = (self.inner.stores.state.clone(), self.inner.stores.log.writer.clone());
+        let (db, writer) = (
+            self.inner.stores.state.clone(),
+            self.inner.stores.log.writer.clone(),
+        );
         let log = self.inner.stores.log.db.clone();
         let ended = tokio::task::spawn_blocking(move || {
             writer.shutdown();
@@ -376,8 +468,8 @@ impl Groups {
     }
 }
 
-/// What a node in a larger cluster does with its groups: answer messages of other nodes, add and drop replicas, and
-/// carry out steps as the leader. Callers decide on the steps.
+/// What a node in a larger cluster does with its groups: answer messages of other nodes, add and
+/// drop replicas, and carry out steps as the leader. Callers decide on the steps.
 impl Groups {
     /// Wakes whenever a role, a leader, a membership or the set of held replicas has changed.
     pub fn changes(&self) -> watch::Receiver<u64> {
@@ -391,15 +483,25 @@ impl Groups {
 
     /// The status of every replica of this node, ordered by group.
     pub fn statuses(&self) -> Vec<GroupStatus> {
-        let mut statuses: Vec<_> = self.inner.replicas.borrow().iter().map(|replica| replica.status()).collect();
+        let mut statuses: Vec<_> = self
+            .inner
+            .replicas
+            .borrow()
+            .iter()
+            .map(|replica| replica.status())
+            .collect();
         statuses.sort_by_key(|status| status.group);
         statuses
     }
 
-    /// Whether this node has lost entries that it had confirmed: it runs with an older copy of its data, or a file was
-    /// cut. It may have got them again since.
+    /// Whether this node has lost entries that it had confirmed: it runs with an older copy of its
+    /// data, or a file was cut. It may have got them again since.
     pub fn has_lost_entries(&self) -> bool {
-        self.inner.replicas.borrow().iter().any(|replica| replica.has_lost_entries())
+        self.inner
+            .replicas
+            .borrow()
+            .iter()
+            .any(|replica| replica.has_lost_entries())
     }
 
     /// What this node has lost, and what it has that its groups have lost.
@@ -417,7 +519,8 @@ impl Groups {
         *self.inner.kept_stores.lock() = folders;
     }
 
-    /// How many groups have started here without the end of their only log. They may lack acknowledged writes.
+    /// How many groups have started here without the end of their only log. They may lack
+    /// acknowledged writes.
     pub fn truncated_logs(&self) -> usize {
         self.inner.stores.log.db.truncated_groups()
     }
@@ -429,30 +532,43 @@ impl Groups {
         has_witness || (!replicas.is_empty() && self.inner.stores.state.is_damaged())
     }
 
-    /// The groups whose replicas here apply no more writes, because one of those needs damaged rows.
+    /// The groups whose replicas here apply no more writes, because one of those needs damaged
+    /// rows.
     pub fn witnesses(&self) -> BTreeSet<GroupId> {
         let replicas = self.inner.replicas.borrow();
-        replicas.iter().filter(|replica| replica.state.is_witness()).map(|replica| replica.group).collect()
+        replicas
+            .iter()
+            .filter(|replica| replica.state.is_witness())
+            .map(|replica| replica.group)
+            .collect()
     }
 
-    /// Reads all data of this node from the disk, at most `bytes_per_second`, and fails at the first damaged place.
-    /// Ends early when the returned future is dropped. The store remembers the result over a restart.
+    /// Reads all data of this node from the disk, at most `bytes_per_second`, and fails at the
+    /// first damaged place. Ends early when the returned future is dropped. The store remembers the
+    /// result over a restart.
     ///
     /// # Errors
     ///
     /// The first damaged place ([`Error::is_damage`]), or a read that has failed.
     pub async fn verify(&self, bytes_per_second: u64) -> Result<(), Error> {
-        let (log, state) = (self.inner.stores.log.db.clone(), self.inner.stores.state.clone());
+        let (log, state) = (
+            self.inner.stores.log.db.clone(),
+            self.inner.stores.state.clone(),
+        );
         let waiting = Arc::new(());
         let waits = Arc::downgrade(&waiting);
         let reading = tokio::task::spawn_blocking(move || {
             let mut go_on = |bytes: u64| {
-                std::thread::sleep(Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_second.max(1)));
+                std::thread::sleep(Duration::from_micros(
+                    bytes.saturating_mul(1_000_000) / bytes_per_second.max(1),
+                ));
                 waits.strong_count() > 0
             };
             // The check may take long, and a read may have met damage already.
             state.mark_damaged(state.is_damaged());
-            let found = log.verify(&mut go_on).and_then(|()| state.verify(&mut go_on));
+            let found = log
+                .verify(&mut go_on)
+                .and_then(|()| state.verify(&mut go_on));
             match &found {
                 Ok(()) if waits.strong_count() > 0 => state.mark_damaged(false),
                 Err(error) if error.is_damage() => state.mark_damaged(true),
@@ -465,29 +581,32 @@ impl Groups {
         read.map_err(|_| Error::Stopped)?
     }
 
-    /// Answers a message that another node sent through [`RaftTransport::send`](crate::RaftTransport::send).
+    /// Answers a message that another node sent through
+    /// [`RaftTransport::send`](crate::RaftTransport::send).
     ///
     /// # Errors
     ///
-    /// `Malformed`: the body is not a message. `NotHere`: its replica is not on this node. `Busy`: the replica cannot
-    /// take it now, for example on a full disk. `Stopped`: the replica has ended.
+    /// `Malformed`: the body is not a message. `NotHere`: its replica is not on this node. `Busy`:
+    /// the replica cannot take it now, for example on a full disk. `Stopped`: the replica has
+    /// ended.
     pub async fn receive(&self, body: Bytes) -> Result<Bytes, ReceiveError> {
         server::receive(&self.inner, body).await
     }
 
-    /// Adds an empty replica; the group's leader then adds it as a learner. When this returns, it is on disk that the
-    /// node holds it. Repeating it does nothing.
+    /// Adds an empty replica; the group's leader then adds it as a learner. When this returns, it
+    /// is on disk that the node holds it. Repeating it does nothing.
     ///
     /// # Errors
     ///
-    /// `Taken`: another replica of the group is here. `Used`: this id or a later one was dropped here.
-    /// `AwaitsSplit`: a replica here is going to split into this one. `Start`: the stores have failed.
+    /// `Taken`: another replica of the group is here. `Used`: this id or a later one was dropped
+    /// here. `AwaitsSplit`: a replica here is going to split into this one. `Start`: the stores
+    /// have failed.
     pub async fn hold(&self, group: GroupId, replica: ReplicaId) -> Result<(), HoldError> {
         holding::hold(&self.inner, group, replica).await
     }
 
-    /// Forms a new group from an empty replica, in place of a group that has lost all its copies. The group's state is
-    /// empty.
+    /// Forms a new group from an empty replica, in place of a group that has lost all its copies.
+    /// The group's state is empty.
     ///
     /// # Errors
     ///
@@ -501,12 +620,13 @@ impl Groups {
         Ok(())
     }
 
-    /// Drops a replica for good: its log and rows are deleted, and its id is never used again. Repeating it does
-    /// nothing.
+    /// Drops a replica for good: its log and rows are deleted, and its id is never used again.
+    /// Repeating it does nothing.
     ///
     /// # Errors
     ///
-    /// `Start`: the stores have failed. If the replica was marked as dropped before, the next start deletes the rest.
+    /// `Start`: the stores have failed. If the replica was marked as dropped before, the next start
+    /// deletes the rest.
     pub async fn drop_replica(&self, group: GroupId, replica: ReplicaId) -> Result<(), HoldError> {
         holding::drop_replica(&self.inner, group, replica).await
     }
@@ -515,8 +635,8 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `NotLeader`; `Busy` while another change runs; `TimedOut` after 10 s, when the change may still happen;
-    /// `Stopped`.
+    /// `NotLeader`; `Busy` while another change runs; `TimedOut` after 10 s, when the change may
+    /// still happen; `Stopped`.
     pub async fn add_learner(
         &self,
         group: GroupId,
@@ -527,13 +647,19 @@ impl Groups {
         self.led(group)?.add_learner(replica, node, address).await
     }
 
-    /// Gives the vote in a group that this node leads to exactly these replicas, which are members already. Former
-    /// voters stay as learners. If the only voter will be on another node, every owner lease here ends first.
+    /// Gives the vote in a group that this node leads to exactly these replicas, which are members
+    /// already. Former voters stay as learners. If the only voter will be on another node, every
+    /// owner lease here ends first.
     ///
     /// # Errors
     ///
-    /// `Refused`: `voters` is empty or names a replica that is not a member. Otherwise as [`Groups::add_learner`].
-    pub async fn change_voters(&self, group: GroupId, voters: BTreeSet<ReplicaId>) -> Result<(), ChangeError> {
+    /// `Refused`: `voters` is empty or names a replica that is not a member. Otherwise as
+    /// [`Groups::add_learner`].
+    pub async fn change_voters(
+        &self,
+        group: GroupId,
+        voters: BTreeSet<ReplicaId>,
+    ) -> Result<(), ChangeError> {
         self.led(group)?.change_voters(voters).await
     }
 
@@ -542,18 +668,23 @@ impl Groups {
     /// # Errors
     ///
     /// `Refused`: the replica has a vote, or is the leader. Otherwise as [`Groups::add_learner`].
-    pub async fn remove_learner(&self, group: GroupId, replica: ReplicaId) -> Result<(), ChangeError> {
+    pub async fn remove_learner(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<(), ChangeError> {
         self.led(group)?.remove_learner(replica).await
     }
 
-    /// Transfers the leadership to a voter that has all but the last entries. Every owner lease here ends before that
-    /// voter is asked to take over, and stays ended if the transfer fails.
+    /// Transfers the leadership to a voter that has all but the last entries. Every owner lease
+    /// here ends before that voter is asked to take over, and stays ended if the transfer fails.
     ///
     /// # Errors
     ///
-    /// `Refused`: `to` has no vote. `Behind`: it has not caught up within 2 s. `Busy`: the voters are changing. These
-    /// three leave the leases as they are. `NotLeader`: this node does not lead, or a third replica was elected.
-    /// `TimedOut`: no leader was elected in time. `Stopped`: the group has ended.
+    /// `Refused`: `to` has no vote. `Behind`: it has not caught up within 2 s. `Busy`: the voters
+    /// are changing. These three leave the leases as they are. `NotLeader`: this node does not
+    /// lead, or a third replica was elected. `TimedOut`: no leader was elected in time. `Stopped`:
+    /// the group has ended.
     pub async fn transfer_leader(&self, group: GroupId, to: ReplicaId) -> Result<(), ChangeError> {
         self.led(group)?.transfer_leader(to).await
     }
@@ -562,14 +693,18 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `NotLeader`: this node holds no replica of the group. `Busy`: the replica has just started or has lost entries,
-    /// and may not campaign yet. `Stopped`: the group has ended. A lost election is no error.
+    /// `NotLeader`: this node holds no replica of the group. `Busy`: the replica has just started
+    /// or has lost entries, and may not campaign yet. `Stopped`: the group has ended. A lost
+    /// election is no error.
     pub async fn campaign(&self, group: GroupId) -> Result<(), ChangeError> {
         self.led(group)?.campaign().await
     }
 
     /// The replica of `group` on this node. It checks itself whether it leads.
     fn led(&self, group: GroupId) -> Result<Arc<GroupReplica>, ChangeError> {
-        self.inner.replica(group).ok_or(ChangeError::NotLeader { group, leader: None })
+        self.inner.replica(group).ok_or(ChangeError::NotLeader {
+            group,
+            leader: None,
+        })
     }
 }

@@ -1,17 +1,20 @@
 //! Which replicas this node holds, which it has held, and how one is added and dropped.
 //!
-//! A replica is recorded on disk before it can vote, and before it is dropped. The record of a dropped replica stays,
-//! marked as dropped: the node has forgotten how that replica voted, so its id must never answer again, even if an old
-//! table names it. The replica ids of a group rise with each placement, so one record per group is enough.
+//! A replica is recorded on disk before it can vote, and before it is dropped. The record of a
+//! dropped replica stays, marked as dropped: the node has forgotten how that replica voted, so its
+//! id must never answer again, even if an old table names it. The replica ids of a group rise with
+//! each placement, so one record per group is enough.
 //!
-//! To drop a replica, the node marks its record, ends its Raft, deletes its log, and then its rows. If the node crashes
-//! in between, the next start finishes this, and does not open marked replicas.
+//! To drop a replica, the node marks its record, ends its Raft, deletes its log, and then its rows.
+//! If the node crashes in between, the next start finishes this, and does not open marked replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_machine::meta::MetaState;
-use callboard_storage::{Error, LogWrite, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace};
+use callboard_storage::{
+    Error, LogWrite, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace,
+};
 use callboard_types::{GroupId, ReplicaId};
 
 use super::inner::GroupsInner;
@@ -31,7 +34,9 @@ pub struct ReplicaHoldings {
 
 impl ReplicaHoldings {
     fn read(view: &(impl StateView + ?Sized)) -> Result<Self, Error> {
-        Ok(Self { records: shared_rows::records(view)?.into_iter().collect() })
+        Ok(Self {
+            records: shared_rows::records(view)?.into_iter().collect(),
+        })
     }
 
     /// The replicas that are to be opened.
@@ -41,7 +46,10 @@ impl ReplicaHoldings {
     }
 
     fn dropped(&self) -> impl Iterator<Item = GroupId> {
-        self.records.iter().filter(|(_, record)| record.dropped).map(|(group, _)| *group)
+        self.records
+            .iter()
+            .filter(|(_, record)| record.dropped)
+            .map(|(group, _)| *group)
     }
 }
 
@@ -62,60 +70,106 @@ pub struct PreparedStores {
     pub meta_state: MetaState,
 }
 
-/// Reads what the node holds, finishes drops that a crash interrupted, and deletes rows that no record refers to.
-/// Blocks.
+/// Reads what the node holds, finishes drops that a crash interrupted, and deletes rows that no
+/// record refers to. Blocks.
 pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
     // After this flush, everything that is read below is on disk.
     stores.state.flush()?;
     let holdings = ReplicaHoldings::read(&*stores.state)?;
     let logs = stores.log.groups()?;
-    if let Some(group) = logs.iter().find(|group| !holdings.records.contains_key(group)) {
-        return Err(StartError::Quarantined(format!("there is a log of {group}, but no record of a replica")));
+    if let Some(group) = logs
+        .iter()
+        .find(|group| !holdings.records.contains_key(group))
+    {
+        return Err(StartError::Quarantined(format!(
+            "there is a log of {group}, but no record of a replica"
+        )));
     }
-    let left: Vec<_> = holdings.dropped().filter(|group| logs.contains(group)).collect();
+    let left: Vec<_> = holdings
+        .dropped()
+        .filter(|group| logs.contains(group))
+        .collect();
     if !left.is_empty() {
         // No writer of the log is running yet.
-        stores.log.commit(&left.into_iter().map(|group| (group, LogWrite::RemoveGroup)).collect::<Vec<_>>())?;
+        stores.log.commit(
+            &left
+                .into_iter()
+                .map(|group| (group, LogWrite::RemoveGroup))
+                .collect::<Vec<_>>(),
+        )?;
     }
-    let copies = [meta_copy::row_prefix(&*stores.state)?, registry_copy::row_prefix(&*stores.state)?];
+    let copies = [
+        meta_copy::row_prefix(&*stores.state)?,
+        registry_copy::row_prefix(&*stores.state)?,
+    ];
     let users = shared_rows::users(&*stores.state)?;
     for row_prefix in keyspace::row_prefixes(&*stores.state)? {
-        if !copies.contains(&Some(row_prefix)) && users.iter().all(|(_, user)| user.prefixes.system != row_prefix) {
+        if !copies.contains(&Some(row_prefix))
+            && users
+                .iter()
+                .all(|(_, user)| user.prefixes.system != row_prefix)
+        {
             shared_rows::clear_unused(&*stores.state, ReplicaPrefixes::single(row_prefix))?;
         }
     }
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone())?);
     let (meta_copy, meta_state) = MetaCopy::open(&*stores.state)?;
-    Ok(PreparedStores { holdings, row_prefixes, meta_copy, meta_state })
+    Ok(PreparedStores {
+        holdings,
+        row_prefixes,
+        meta_copy,
+        meta_state,
+    })
 }
 
 /// Adds an empty replica with an id that was never used here, and opens it.
-pub async fn hold(inner: &GroupsInner, group: GroupId, replica: ReplicaId) -> Result<(), HoldError> {
+pub async fn hold(
+    inner: &GroupsInner,
+    group: GroupId,
+    replica: ReplicaId,
+) -> Result<(), HoldError> {
     let mut holdings = inner.holdings.lock().await;
     match holdings.records.get(&group) {
         Some(held) if !held.dropped && held.replica == replica.0 => return Ok(()),
-        Some(held) if !held.dropped => return Err(HoldError::Taken { group, held: ReplicaId(held.replica) }),
-        Some(dropped) if dropped.replica >= replica.0 => return Err(HoldError::Used { group, replica }),
+        Some(held) if !held.dropped => {
+            return Err(HoldError::Taken {
+                group,
+                held: ReplicaId(held.replica),
+            });
+        }
+        Some(dropped) if dropped.replica >= replica.0 => {
+            return Err(HoldError::Used { group, replica });
+        }
         Some(_) | None => {}
     }
     let db = inner.stores.state.clone();
-    let is_awaited = tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
-    if is_awaited.await.unwrap_or(Err(Error::Stopped)).map_err(StartError::from)? {
+    let is_awaited =
+        tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
+    if is_awaited
+        .await
+        .unwrap_or(Err(Error::Stopped))
+        .map_err(StartError::from)?
+    {
         return Err(HoldError::AwaitsSplit(group));
     }
     create(inner, &mut holdings, group, replica.0).await?;
     Ok(())
 }
 
-/// Whether a replica here may still split into this one. An empty replica must not take its place: the rows of the child
-/// are safe only because all replicas of the parent that have stored the split also make the child.
+/// Whether a replica here may still split into this one. An empty replica must not take its place:
+/// the rows of the child are safe only because all replicas of the parent that have stored the
+/// split also make the child.
 fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> Result<bool, Error> {
-    let GroupId::Partition(child) = group else { return Ok(false) };
+    let GroupId::Partition(child) = group else {
+        return Ok(false);
+    };
     for (other, user) in shared_rows::users(view)? {
         // Only the halves of a split have the same ids.
         let is_related = user.replica == replica.0 && other != GroupId::Meta && other <= group;
         if is_related
-            && AppliedState::read(view, user.prefixes.system)?.range(other).is_none_or(|own| own.covers(child))
+            && AppliedState::read(view, user.prefixes.system)?
+                .range(other)
+                .is_none_or(|own| own.covers(child))
         {
             return Ok(true);
         }
@@ -123,21 +177,28 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
     Ok(false)
 }
 
-/// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's replica was no member at
-/// the time of the split, or if the node has had a replica of the child since. Returns whether the caller must open it.
+/// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's
+/// replica was no member at the time of the split, or if the node has had a replica of the child
+/// since. Returns whether the caller must open it.
 pub async fn take_fork(
     inner: &GroupsInner,
     holdings: &mut ReplicaHoldings,
     group: GroupId,
     fork: ReplicaRecord,
 ) -> Result<bool, StartError> {
-    let is_new = holdings.records.get(&group).is_none_or(|known| known.dropped && known.replica < fork.replica);
+    let is_new = holdings
+        .records
+        .get(&group)
+        .is_none_or(|known| known.dropped && known.replica < fork.replica);
     let db = inner.stores.state.clone();
     let take = tokio::task::spawn_blocking(move || {
         let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
         let is_taken = is_new && members.membership().get_node(&fork.replica).is_some();
         let mut batch = StateBatch::default();
-        batch.delete(StateTable::System, keyspace::fork(group, fork.prefixes.system));
+        batch.delete(
+            StateTable::System,
+            keyspace::fork(group, fork.prefixes.system),
+        );
         if is_taken {
             write(&*db, batch, group, fork)?;
         } else {
@@ -176,24 +237,42 @@ async fn create(
     group: GroupId,
     replica: u64,
 ) -> Result<Arc<GroupReplica>, StartError> {
-    let (db, row_prefixes) = (inner.stores.state.clone(), inner.stores.row_prefixes.clone());
+    let (db, row_prefixes) = (
+        inner.stores.state.clone(),
+        inner.stores.row_prefixes.clone(),
+    );
     let create = tokio::task::spawn_blocking(move || {
         let prefixes = ReplicaPrefixes::single(row_prefixes.allocate()?);
-        let record = ReplicaRecord { replica, prefixes, dropped: false };
+        let record = ReplicaRecord {
+            replica,
+            prefixes,
+            dropped: false,
+        };
         write(&*db, StateBatch::default(), group, record)?;
         Ok::<_, Error>(record)
     });
     let record = create.await.map_err(|_| Error::Stopped)??;
     holdings.records.insert(group, record);
     // An earlier replica of the group may have left a log, which this replica must not use.
-    inner.stores.log.writer.write(group, LogWrite::RemoveGroup).await?;
+    inner
+        .stores
+        .log
+        .writer
+        .write(group, LogWrite::RemoveGroup)
+        .await?;
     inner.open_replica(group, record).await
 }
 
 /// Drops the replica for good.
-pub async fn drop_replica(inner: &GroupsInner, group: GroupId, replica: ReplicaId) -> Result<(), HoldError> {
+pub async fn drop_replica(
+    inner: &GroupsInner,
+    group: GroupId,
+    replica: ReplicaId,
+) -> Result<(), HoldError> {
     let mut holdings = inner.holdings.lock().await;
-    let Some(record) = holdings.records.get(&group).copied() else { return Ok(()) };
+    let Some(record) = holdings.records.get(&group).copied() else {
+        return Ok(());
+    };
     if record.dropped || record.replica != replica.0 {
         return Ok(());
     }
@@ -204,7 +283,8 @@ pub async fn drop_replica(inner: &GroupsInner, group: GroupId, replica: ReplicaI
     let _no_round = inner.flusher.round.lock().await;
     let held = inner.replica(group);
     if let Some(held) = &held {
-        // A snapshot that Raft installs after the mark is refused, and that ends the replica by itself.
+        // A snapshot that Raft installs after the mark is refused, and that ends the replica by
+        // itself.
         held.expect_end();
     }
     let record = mark(inner, group, held.as_ref(), record).await?;
@@ -213,11 +293,22 @@ pub async fn drop_replica(inner: &GroupsInner, group: GroupId, replica: ReplicaI
         inner.forget_replica(held);
         held.leave().await;
     }
-    inner.stores.log.writer.write(group, LogWrite::RemoveGroup).await.map_err(StartError::from)?;
+    inner
+        .stores
+        .log
+        .writer
+        .write(group, LogWrite::RemoveGroup)
+        .await
+        .map_err(StartError::from)?;
     let db = inner.stores.state.clone();
-    // The marked record has the last row prefixes. Before the mark, a received snapshot may have changed them.
-    let clear = tokio::task::spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
-    clear.await.map_err(|_| StartError::Storage(Error::Stopped))?.map_err(StartError::from)?;
+    // The marked record has the last row prefixes. Before the mark, a received snapshot may have
+    // changed them.
+    let clear =
+        tokio::task::spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
+    clear
+        .await
+        .map_err(|_| StartError::Storage(Error::Stopped))?
+        .map_err(StartError::from)?;
     inner.stores.row_prefixes.note_change();
     Ok(())
 }
@@ -228,8 +319,14 @@ async fn mark(
     held: Option<&Arc<GroupReplica>>,
     record: ReplicaRecord,
 ) -> Result<ReplicaRecord, StartError> {
-    let (db, state) = (inner.stores.state.clone(), held.map(|held| held.state.clone()));
-    let mut marked = ReplicaRecord { dropped: true, ..record };
+    let (db, state) = (
+        inner.stores.state.clone(),
+        held.map(|held| held.state.clone()),
+    );
+    let mut marked = ReplicaRecord {
+        dropped: true,
+        ..record
+    };
     let mark = tokio::task::spawn_blocking(move || {
         let mut leave = |prefixes| {
             let mut batch = StateBatch::default();
@@ -247,8 +344,17 @@ async fn mark(
 }
 
 /// Writes a record together with `batch`, and flushes it to disk.
-fn write(db: &dyn StateDb, mut batch: StateBatch, group: GroupId, record: ReplicaRecord) -> Result<(), Error> {
-    batch.put(StateTable::System, keyspace::pointer(group), record.encode());
+fn write(
+    db: &dyn StateDb,
+    mut batch: StateBatch,
+    group: GroupId,
+    record: ReplicaRecord,
+) -> Result<(), Error> {
+    batch.put(
+        StateTable::System,
+        keyspace::pointer(group),
+        record.encode(),
+    );
     db.write(batch)?;
     db.flush()
 }

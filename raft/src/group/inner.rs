@@ -24,7 +24,9 @@ use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::meta_copy::MetaCopy;
 use crate::state::meta_publisher::MetaPublisher;
 use crate::state::registry_feed::RegistryFeed;
-use crate::state::state_machine::{ApplyObserver, LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine};
+use crate::state::state_machine::{
+    ApplyObserver, LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine,
+};
 use crate::type_config::{ElectionTiming, ReplicaMember};
 
 /// The partitions of a node.
@@ -51,7 +53,8 @@ pub(crate) struct GroupsInner {
     pub(crate) full: RwLock<RefusedData>,
     /// See [`super::status::DataAlarms::kept_stores`].
     pub(super) kept_stores: Mutex<Vec<String>>,
-    /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one follower per group.
+    /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one follower per
+    /// group.
     pub(super) tasks: Mutex<JoinSet<()>>,
     pub(super) failure: watch::Sender<Option<String>>,
     /// One bootstrap at a time.
@@ -69,11 +72,15 @@ impl GroupsInner {
 
     /// The replica of `group` on this node.
     pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<GroupReplica>> {
-        self.replicas.borrow().iter().find(|replica| replica.group == group).cloned()
+        self.replicas
+            .borrow()
+            .iter()
+            .find(|replica| replica.group == group)
+            .cloned()
     }
 
-    /// Opens the replicas that the node holds, and elects those that are the only voter of their group. In the groups of
-    /// `alone`, they become that.
+    /// Opens the replicas that the node holds, and elects those that are the only voter of their
+    /// group. In the groups of `alone`, they become that.
     pub(super) async fn open_replicas(
         &self,
         records: BTreeMap<GroupId, ReplicaRecord>,
@@ -86,20 +93,35 @@ impl GroupsInner {
             self.open_replica(group, record).await?;
         }
         let replicas = self.replicas.borrow().clone();
-        futures_util::future::try_join_all(replicas.iter().map(|replica| replica.lead_alone())).await?;
+        futures_util::future::try_join_all(replicas.iter().map(|replica| replica.lead_alone()))
+            .await?;
         Ok(())
     }
 
     /// Makes a replica that is not open the whole group, in a recovery.
-    pub(super) async fn make_only_voter(&self, group: GroupId, record: ReplicaRecord) -> Result<(), StartError> {
+    pub(super) async fn make_only_voter(
+        &self,
+        group: GroupId,
+        record: ReplicaRecord,
+    ) -> Result<(), StartError> {
         let (state, member) = self.stored(group, record)?;
         force_single_voter::make_only_voter(&self.stores.log, Arc::new(state), member).await
     }
 
-    fn stored(&self, group: GroupId, record: ReplicaRecord) -> Result<(GroupState, ReplicaMember), StartError> {
+    fn stored(
+        &self,
+        group: GroupId,
+        record: ReplicaRecord,
+    ) -> Result<(GroupState, ReplicaMember), StartError> {
         let applied = AppliedState::read(&*self.stores.state, record.prefixes.system)?;
-        let member = ReplicaMember { node: self.config.node, address: String::new() };
-        Ok((GroupState::new(group, record.replica, record.prefixes, applied), member))
+        let member = ReplicaMember {
+            node: self.config.node,
+            address: String::new(),
+        };
+        Ok((
+            GroupState::new(group, record.replica, record.prefixes, applied),
+            member,
+        ))
     }
 
     pub(crate) async fn open_replica(
@@ -110,12 +132,14 @@ impl GroupsInner {
         let (state, member) = self.stored(group, record)?;
         let live = LiveHeader::new();
         let (rules, timing) = match group {
-            GroupId::Meta => {
-                (StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))), ElectionTiming::META)
-            }
-            GroupId::Partition(PartitionId::REGISTRY) => {
-                (StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())), self.timing())
-            }
+            GroupId::Meta => (
+                StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))),
+                ElectionTiming::META,
+            ),
+            GroupId::Partition(PartitionId::REGISTRY) => (
+                StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())),
+                self.timing(),
+            ),
             GroupId::Partition(partition) => {
                 let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
                 (StateMachine::Partition(rules), self.timing())
@@ -131,13 +155,16 @@ impl GroupsInner {
             max_proposals: self.config.max_proposals,
         };
         let replica = Arc::new(GroupReplica::open(opening, state, rules).await?);
-        self.replicas.send_modify(|replicas| replicas.push(replica.clone()));
+        self.replicas
+            .send_modify(|replicas| replicas.push(replica.clone()));
         if let GroupId::Partition(partition) = group
             && partition.holds_actors()
         {
             let db = self.stores.state.clone();
-            let handle = PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
-            self.partitions.send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
+            let handle =
+                PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
+            self.partitions
+                .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
         }
         let followed = replica.clone();
         let failure = self.failure.clone();
@@ -148,7 +175,10 @@ impl GroupsInner {
         tasks.spawn(async move {
             let why = followed.clone().follow(changes).await;
             if !followed.is_leaving() {
-                fail(&failure, format!("group {} has ended: {why}", followed.group));
+                fail(
+                    &failure,
+                    format!("group {} has ended: {why}", followed.group),
+                );
             }
         });
         Ok(replica)
@@ -157,15 +187,26 @@ impl GroupsInner {
     /// Removes the replica from the lists, so that no caller finds it any more.
     pub(crate) fn forget_replica(&self, replica: &Arc<GroupReplica>) {
         if let GroupId::Partition(partition) = replica.group {
-            self.partitions.send_modify(|held| drop(Arc::make_mut(held).remove(&partition)));
+            self.partitions
+                .send_modify(|held| drop(Arc::make_mut(held).remove(&partition)));
         }
-        self.replicas.send_modify(|replicas| replicas.retain(|other| !Arc::ptr_eq(other, replica)));
+        self.replicas
+            .send_modify(|replicas| replicas.retain(|other| !Arc::ptr_eq(other, replica)));
         self.changes.send_modify(|changes| *changes += 1);
     }
 
     fn timing(&self) -> ElectionTiming {
-        let GroupsConfig { heartbeat, election_min, election_max, .. } = self.config;
-        ElectionTiming { heartbeat, election_min, election_max }
+        let GroupsConfig {
+            heartbeat,
+            election_min,
+            election_max,
+            ..
+        } = self.config;
+        ElectionTiming {
+            heartbeat,
+            election_min,
+            election_max,
+        }
     }
 }
 

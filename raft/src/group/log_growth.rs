@@ -1,7 +1,8 @@
-//! Where the log of a leader has ended a moment ago. A replica that has this much is nearly current.
+//! Where the log of a leader has ended a moment ago. A replica that has this much is nearly
+//! current.
 //!
-//! A number of entries cannot say that: an entry may have a few bytes or megabytes, and a busy group appends thousands in
-//! a second.
+//! A number of entries cannot say that: an entry may have a few bytes or megabytes, and a busy
+//! group appends thousands in a second.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +21,8 @@ pub struct LogGrowth {
 
 impl LogGrowth {
     pub fn note(&mut self, term: u64, last: u64, now: Instant) {
-        let is_old = |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) >= CURRENT_WITHIN;
+        let is_old =
+            |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) >= CURRENT_WITHIN;
         if term != self.term || self.ends.back().is_some_and(is_old) {
             self.ends.clear();
         }
@@ -31,10 +33,13 @@ impl LogGrowth {
         }
     }
 
-    /// A new leader does not know how old its entries are, so it expects all that it had at first. `None`: it has sent
-    /// no heartbeat in `term`.
+    /// A new leader does not know how old its entries are, so it expects all that it had at first.
+    /// `None`: it has sent no heartbeat in `term`.
     pub fn expected(&self, term: u64) -> Option<u64> {
-        self.ends.front().filter(|_| term == self.term).map(|(_, last)| *last)
+        self.ends
+            .front()
+            .filter(|_| term == self.term)
+            .map(|(_, last)| *last)
     }
 }
 
@@ -46,9 +51,17 @@ mod tests {
     fn a_replica_is_expected_to_have_what_is_two_seconds_old() {
         let (mut growth, start) = (LogGrowth::default(), Instant::now());
         // The term, the second, the last index, and what is expected then.
-        let beats = [(1, 0, 10, 10), (1, 1, 20, 10), (1, 2, 30, 10), (1, 3, 30, 20), (1, 4, 30, 30)];
+        let beats = [
+            (1, 0, 10, 10),
+            (1, 1, 20, 10),
+            (1, 2, 30, 10),
+            (1, 3, 30, 20),
+            (1, 4, 30, 30),
+        ];
         let after_a_pause_and_in_a_new_term = [(1, 9, 90, 90), (2, 10, 95, 95)];
-        for (term, second, last, expected) in beats.into_iter().chain(after_a_pause_and_in_a_new_term) {
+        for (term, second, last, expected) in
+            beats.into_iter().chain(after_a_pause_and_in_a_new_term)
+        {
             growth.note(term, last, start + Duration::from_secs(second));
             assert_eq!(growth.expected(term), Some(expected), "second {second}");
         }

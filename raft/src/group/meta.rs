@@ -1,4 +1,5 @@
-//! The meta group as every node uses it: to read the state, propose commands, and follow the log without a replica.
+//! The meta group as every node uses it: to read the state, propose commands, and follow the log
+//! without a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,18 +32,21 @@ impl MetaHandle {
         self.inner.publisher.state()
     }
 
-    /// Whether this node leads the group, so that the state has everything that was committed. On other nodes it may be
-    /// a little old, and right after a start it may be a minute old.
+    /// Whether this node leads the group, so that the state has everything that was committed. On
+    /// other nodes it may be a little old, and right after a start it may be a minute old.
     pub fn is_latest(&self) -> bool {
-        self.inner.replica(GroupId::Meta).is_some_and(|replica| *replica.leading().borrow())
+        self.inner
+            .replica(GroupId::Meta)
+            .is_some_and(|replica| *replica.leading().borrow())
     }
 
-    /// Proposes a command to the replica on this node, and waits until it has been applied. Nothing is forwarded.
+    /// Proposes a command to the replica on this node, and waits until it has been applied. Nothing
+    /// is forwarded.
     ///
     /// # Errors
     ///
-    /// `NotReady`: this node has no replica that leads, or too many proposals are in flight. `Unknown`: the command may
-    /// be in the log. `Stopped`: the group has ended.
+    /// `NotReady`: this node has no replica that leads, or too many proposals are in flight.
+    /// `Unknown`: the command may be in the log. `Stopped`: the group has ended.
     pub async fn propose(&self, command: MetaCommand) -> Result<MetaResponse, ProposeError> {
         self.inner.propose_meta(command).await
     }
@@ -51,10 +55,13 @@ impl MetaHandle {
 impl Groups {
     /// The meta state and its log. The handle works with or without a replica on this node.
     pub fn meta(&self) -> MetaHandle {
-        MetaHandle { inner: self.inner.clone() }
+        MetaHandle {
+            inner: self.inner.clone(),
+        }
     }
 
-    /// Takes the meta state of another node, on an empty data directory. It is on disk when this returns.
+    /// Takes the meta state of another node, on an empty data directory. It is on disk when this
+    /// returns.
     ///
     /// # Errors
     ///
@@ -62,7 +69,9 @@ impl Groups {
     pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
         let at = self.inner.feed(update)?;
         let db = self.inner.stores.state.clone();
-        tokio::task::spawn_blocking(move || db.flush()).await.map_err(|_| Error::Stopped)??;
+        tokio::task::spawn_blocking(move || db.flush())
+            .await
+            .map_err(|_| Error::Stopped)??;
         Ok(at)
     }
 
@@ -71,43 +80,60 @@ impl Groups {
         self.inner.publisher.at()
     }
 
-    /// What this node knows of the meta log after `after`. Waits until there is something, and returns an empty update
-    /// after `wait`.
+    /// What this node knows of the meta log after `after`. Waits until there is something, and
+    /// returns an empty update after `wait`.
     pub async fn meta_update(&self, after: MetaAt, wait: Duration) -> MetaUpdate {
         self.inner.publisher.update(after, wait).await
     }
 
-    /// Takes an update of the meta log from another node, and wakes the tasks that watch the state. Parts that are
-    /// known already change nothing.
+    /// Takes an update of the meta log from another node, and wakes the tasks that watch the state.
+    /// Parts that are known already change nothing.
     ///
     /// # Errors
     ///
-    /// `Gap` or `Generation`: the update does not continue what this node has. `Storage`: the node's copy cannot be
-    /// written.
+    /// `Gap` or `Generation`: the update does not continue what this node has. `Storage`: the
+    /// node's copy cannot be written.
     pub fn meta_feed(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
         self.inner.feed(update)
     }
 }
 
 impl GroupsInner {
-    pub(crate) async fn propose_meta(&self, command: MetaCommand) -> Result<MetaResponse, ProposeError> {
+    pub(crate) async fn propose_meta(
+        &self,
+        command: MetaCommand,
+    ) -> Result<MetaResponse, ProposeError> {
         let group = GroupId::Meta;
-        let replica = self.replica(group).ok_or(ProposeError::NotReady { group, leader: None })?;
-        match replica.propose(LogProposal::Meta(Arc::new(command))).await?.answer {
+        let replica = self.replica(group).ok_or(ProposeError::NotReady {
+            group,
+            leader: None,
+        })?;
+        match replica
+            .propose(LogProposal::Meta(Arc::new(command)))
+            .await?
+            .answer
+        {
             ProposalAnswer::Meta(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank | ProposalAnswer::Partition(_) | ProposalAnswer::Registry(_)) => {
-                Err(ProposeError::Stopped(format!("the meta group answered {answer:?}")))
-            }
+            answer @ (ProposalAnswer::Blank
+            | ProposalAnswer::Partition(_)
+            | ProposalAnswer::Registry(_)) => Err(ProposeError::Stopped(format!(
+                "the meta group answered {answer:?}"
+            ))),
         }
     }
 
-    /// Takes an update of the meta state, and saves it for the next start unless a replica of the group does that.
+    /// Takes an update of the meta state, and saves it for the next start unless a replica of the
+    /// group does that.
     fn feed(&self, update: MetaUpdate) -> Result<MetaAt, FeedError> {
         let mut copy = self.meta_copy.lock();
-        let Some(fed) = self.publisher.feed(update)? else { return Ok(self.publisher.at()) };
+        let Some(fed) = self.publisher.feed(update)? else {
+            return Ok(self.publisher.at());
+        };
         let (db, index) = (&self.stores.state, fed.at.index);
         match fed.dirty {
-            Some(dirty) if copy.follows(fed.before.index) => copy.change(&**db, &fed.state, &dirty, index)?,
+            Some(dirty) if copy.follows(fed.before.index) => {
+                copy.change(&**db, &fed.state, &dirty, index)?
+            }
             // The copy is out of date, because a replica has saved the state meanwhile.
             Some(_) if self.replica(GroupId::Meta).is_some() => {}
             Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &fed.state, index)?,
@@ -115,10 +141,16 @@ impl GroupsInner {
         Ok(fed.at)
     }
 
-    /// Saves the meta state for the next start. Called before the replica that has saved it so far is dropped.
+    /// Saves the meta state for the next start. Called before the replica that has saved it so far
+    /// is dropped.
     pub(crate) fn keep_meta(&self) -> Result<(), Error> {
         let mut copy = self.meta_copy.lock();
         let index = self.publisher.at().index;
-        copy.replace(&self.stores.state, &self.stores.row_prefixes, &self.publisher.state(), index)
+        copy.replace(
+            &self.stores.state,
+            &self.stores.row_prefixes,
+            &self.publisher.state(),
+            index,
+        )
     }
 }

@@ -1,21 +1,24 @@
 //! An owner lease says that this node owns a partition at an epoch, and whether that is still true.
 //!
-//! The rule is in `raft/machine/src/lease.rs`; this file supplies its inputs. An owner lease is over for good when the
-//! term ended, a later claim was applied, or the owner resigned (for a transfer). It lapses while a quorum has not
-//! answered within the lease time. A replica that is the only voter is its own quorum, so its lease does not run out,
-//! however idle it is. [`OwnerLease::check`] reads a watched value and two clocks; it never waits.
+//! The rule is in `raft/machine/src/lease.rs`; this file supplies its inputs. An owner lease is
+//! over for good when the term ended, a later claim was applied, or the owner resigned (for a
+//! transfer). It lapses while a quorum has not answered within the lease time. A replica that is
+//! the only voter is its own quorum, so its lease does not run out, however idle it is.
+//! [`OwnerLease::check`] reads a watched value and two clocks; it never waits.
 //!
 //! # Suspended machines
 //!
-//! The lease is measured on the monotonic clock, which stops while a machine is suspended, so a lease could look fresh
-//! after an hour of sleep. The boot clock does not stop: when the difference between the two has changed since the last
-//! check, no acknowledgement sent before this moment counts any more ([`SuspendDetector`]). That may discard
-//! acknowledgements that came after the sleep; the next heartbeat replaces them.
+//! The lease is measured on the monotonic clock, which stops while a machine is suspended, so a
+//! lease could look fresh after an hour of sleep. The boot clock does not stop: when the difference
+//! between the two has changed since the last check, no acknowledgement sent before this moment
+//! counts any more ([`SuspendDetector`]). That may discard acknowledgements that came after the
+//! sleep; the next heartbeat replaces them.
 //!
 //! # Sources
 //!
-//! Ongaro's thesis, section 6.4.1: a leader that a quorum has answered may serve reads for an election timeout, less
-//! the drift of the clocks. It must end that lease before it transfers the leadership.
+//! Ongaro's thesis, section 6.4.1: a leader that a quorum has answered may serve reads for an
+//! election timeout, less the drift of the clocks. It must end that lease before it transfers the
+//! leadership.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,8 +42,8 @@ type RaftMetrics = TokioWatchReceiver<openraft::RaftMetrics<TypeConfig>>;
 /// The time between two checks whether a lapsed lease is valid again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// If the boot clock gains no more than this on the monotonic one, the machine has not slept. This is far above the
-/// time between two clock calls, and far below a sleep that matters to a lease.
+/// If the boot clock gains no more than this on the monotonic one, the machine has not slept. This
+/// is far above the time between two clock calls, and far below a sleep that matters to a lease.
 const MAX_CLOCK_JITTER: Duration = Duration::from_millis(10);
 /// How often the clocks are read until a reading was not interrupted.
 const CLOCK_ATTEMPTS: usize = 4;
@@ -57,7 +60,11 @@ pub struct LeaseSource {
 }
 
 impl LeaseSource {
-    pub fn new(partition: PartitionId, replica: Arc<GroupReplica>, live: Arc<LiveHeader>) -> Arc<Self> {
+    pub fn new(
+        partition: PartitionId,
+        replica: Arc<GroupReplica>,
+        live: Arc<LiveHeader>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             partition,
             replica,
@@ -80,7 +87,11 @@ pub struct OwnerLease {
 impl OwnerLease {
     pub(crate) fn new(source: Arc<LeaseSource>, term: u64, epoch: Epoch) -> Self {
         let metrics = source.replica.raft.metrics();
-        Self { source, metrics, claimed: lease::LeaseTerms { term, epoch } }
+        Self {
+            source,
+            metrics,
+            claimed: lease::LeaseTerms { term, epoch },
+        }
     }
 
     /// The epoch that the claim began. Every command of this owner carries it.
@@ -93,14 +104,18 @@ impl OwnerLease {
         self.source.partition
     }
 
-    /// Valid in the same term while no transfer is under way, no later claim was applied, and the last quorum
-    /// acknowledgement is younger than the lease less drift.
+    /// Valid in the same term while no transfer is under way, no later claim was applied, and the
+    /// last quorum acknowledgement is younger than the lease less drift.
     ///
     /// # Errors
     ///
-    /// [`NotOwner`]: the lease has ended or lapsed. [`OwnerLease::ended`] resolves only in the first case.
+    /// [`NotOwner`]: the lease has ended or lapsed. [`OwnerLease::ended`] resolves only in the
+    /// first case.
     pub fn check(&self) -> Result<(), NotOwner> {
-        let over = NotOwner { partition: self.source.partition, epoch: self.epoch() };
+        let over = NotOwner {
+            partition: self.source.partition,
+            epoch: self.epoch(),
+        };
         let acked = {
             let metrics = self.metrics.borrow_watched();
             if self.claimed.is_over(&self.inputs(&metrics)) {
@@ -113,8 +128,16 @@ impl OwnerLease {
         };
         let coalesced = self.source.replica.coalesced_ack(self.claimed.term);
         let quorum = match acked.map(|acked| acked.into_inner()).max(coalesced) {
-            Some(acked) if self.source.suspend_detector.lock().counts(acked, TokioInstant::now(), sleep_time()) => {
-                QuorumContact::Heard { ago: acked.elapsed() }
+            Some(acked)
+                if self.source.suspend_detector.lock().counts(
+                    acked,
+                    TokioInstant::now(),
+                    sleep_time(),
+                ) =>
+            {
+                QuorumContact::Heard {
+                    ago: acked.elapsed(),
+                }
             }
             Some(_) | None => QuorumContact::Silent,
         };
@@ -122,8 +145,9 @@ impl OwnerLease {
         if valid { Ok(()) } else { Err(over) }
     }
 
-    /// As [`OwnerLease::check`], but if the lease has only lapsed, this waits for the next answer of a quorum, `limit`
-    /// at most. The same term and epoch with a fresh lease mean that no other node has owned the partition in between.
+    /// As [`OwnerLease::check`], but if the lease has only lapsed, this waits for the next answer
+    /// of a quorum, `limit` at most. The same term and epoch with a fresh lease mean that no other
+    /// node has owned the partition in between.
     ///
     /// # Errors
     ///
@@ -143,7 +167,8 @@ impl OwnerLease {
 
     /// Whether the lease has ended for good, and has not only lapsed.
     pub fn has_ended(&self) -> bool {
-        self.claimed.is_over(&self.inputs(&self.metrics.borrow_watched()))
+        self.claimed
+            .is_over(&self.inputs(&self.metrics.borrow_watched()))
     }
 
     fn inputs(&self, metrics: &openraft::RaftMetrics<TypeConfig>) -> LeaseInputs {
@@ -161,10 +186,12 @@ impl OwnerLease {
         }
     }
 
-    /// Ends the lease before its term does, as the step before a transfer of the leadership: nothing may be done under
-    /// this epoch after that, even if the transfer fails.
+    /// Ends the lease before its term does, as the step before a transfer of the leadership:
+    /// nothing may be done under this epoch after that, even if the transfer fails.
     pub fn resign(&self) {
-        self.source.resigned.fetch_max(self.epoch().0, Ordering::AcqRel);
+        self.source
+            .resigned
+            .fetch_max(self.epoch().0, Ordering::AcqRel);
         self.source.resigned_changed.notify_waiters();
     }
 
@@ -176,9 +203,13 @@ impl OwnerLease {
         loop {
             let resigned = self.source.resigned_changed.notified();
             let leads = {
-                // Read the receiver that is waited for below: another one may not have the latest value yet.
+                // Read the receiver that is waited for below: another one may not have the latest
+                // value yet.
                 let server = server.borrow_watched();
-                server.state.is_leader().then_some(server.vote.leader_id.term)
+                server
+                    .state
+                    .is_leader()
+                    .then_some(server.vote.leader_id.term)
             };
             if self.claimed.is_over(&self.inputs_of(leads)) {
                 return;
@@ -205,7 +236,10 @@ struct SuspendDetector {
 
 impl SuspendDetector {
     fn new(slept: Duration) -> Self {
-        Self { slept, void_before: None }
+        Self {
+            slept,
+            void_before: None,
+        }
     }
 
     /// Whether an acknowledgement sent at `acked` counts at `now`.
@@ -218,8 +252,9 @@ impl SuspendDetector {
     }
 }
 
-/// By how much the boot clock is ahead of the monotonic one. A reading that was interrupted in the middle is repeated;
-/// if all were, the last one is used. At worst it reports a sleep that did not happen.
+/// By how much the boot clock is ahead of the monotonic one. A reading that was interrupted in the
+/// middle is repeated; if all were, the last one is used. At worst it reports a sleep that did not
+/// happen.
 fn sleep_time() -> Duration {
     let read = |clock| {
         let time = clock_gettime(clock);

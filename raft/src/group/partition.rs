@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_machine::partition::{
-    self, ClaimCommand, PartitionCommand, PartitionLineage, PartitionResponse, RestoreHold, SplitCommand,
+    self, ClaimCommand, PartitionCommand, PartitionLineage, PartitionResponse, RestoreHold,
+    SplitCommand,
 };
 use callboard_storage::{Error, StateDb};
-use callboard_types::{GroupId, HashRange, NodeId, PartitionId, PartitionMap, ReplicaId, Timestamp};
+use callboard_types::{
+    GroupId, HashRange, NodeId, PartitionId, PartitionMap, ReplicaId, Timestamp,
+};
 use tokio::sync::watch;
 
 use super::owner_lease::{LeaseSource, OwnerLease};
@@ -35,7 +38,11 @@ impl PartitionReplica {
         live: Arc<LiveHeader>,
         db: Arc<dyn StateDb>,
     ) -> Self {
-        Self { source: LeaseSource::new(partition, replica, live), node, db }
+        Self {
+            source: LeaseSource::new(partition, replica, live),
+            node,
+            db,
+        }
     }
 
     #[cfg(test)]
@@ -48,7 +55,8 @@ impl PartitionReplica {
         self.source.partition
     }
 
-    /// The id under which this replica votes. If the node gets the partition again later, it has another one.
+    /// The id under which this replica votes. If the node gets the partition again later, it has
+    /// another one.
     pub fn replica_id(&self) -> ReplicaId {
         ReplicaId(self.source.replica.state.replica)
     }
@@ -58,12 +66,13 @@ impl PartitionReplica {
         self.source.replica.leading()
     }
 
-    /// Proposes a claim, waits until it has been applied, and returns the owner lease that it began.
+    /// Proposes a claim, waits until it has been applied, and returns the owner lease that it
+    /// began.
     ///
     /// # Errors
     ///
-    /// As [`PartitionReplica::propose`]. Also `NotReady` if the leadership is being transferred. The claim may
-    /// have been applied then.
+    /// As [`PartitionReplica::propose`]. Also `NotReady` if the leadership is being transferred.
+    /// The claim may have been applied then.
     pub async fn claim(
         &self,
         nonce: u64,
@@ -75,16 +84,25 @@ impl PartitionReplica {
             replica: self.replica_id(),
             nonce,
             now,
-            max_clock_offset_micros: u64::try_from(max_clock_offset.as_micros()).unwrap_or(u64::MAX),
+            max_clock_offset_micros: u64::try_from(max_clock_offset.as_micros())
+                .unwrap_or(u64::MAX),
         };
         let replica = &self.source.replica;
-        let is_transferring = ProposeError::NotReady { group: GroupId::Partition(self.source.partition), leader: None };
-        // No lease could begin, and the next owner inherits turns only from the epoch right before its own.
+        let is_transferring = ProposeError::NotReady {
+            group: GroupId::Partition(self.source.partition),
+            leader: None,
+        };
+        // No lease could begin, and the next owner inherits turns only from the epoch right before
+        // its own.
         if replica.has_stopped_leading(replica.vote().leader_id.term) {
             return Err(is_transferring);
         }
 
-        let proposed = replica.propose(LogProposal::Partition(Arc::new(PartitionCommand::Claim(claim)))).await?;
+        let proposed = replica
+            .propose(LogProposal::Partition(Arc::new(PartitionCommand::Claim(
+                claim,
+            ))))
+            .await?;
         if replica.has_stopped_leading(proposed.term) {
             return Err(is_transferring);
         }
@@ -99,34 +117,50 @@ impl PartitionReplica {
         }
     }
 
-    /// Waits until the command has been applied. If the caller stops waiting, the command may still be applied.
+    /// Waits until the command has been applied. If the caller stops waiting, the command may still
+    /// be applied.
     ///
     /// # Errors
     ///
-    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the group has ended.
-    /// `Damaged`: this copy could not apply it. A command that the machine refuses is no error here, but an answer.
-    pub async fn propose(&self, command: impl Into<Arc<PartitionCommand>>) -> Result<PartitionResponse, ProposeError> {
+    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the
+    /// group has ended. `Damaged`: this copy could not apply it. A command that the machine refuses
+    /// is no error here, but an answer.
+    pub async fn propose(
+        &self,
+        command: impl Into<Arc<PartitionCommand>>,
+    ) -> Result<PartitionResponse, ProposeError> {
         let command = command.into();
         if self.db.is_damaged() && !self.source.replica.state.is_witness() {
-            self.dry_run(&command).map_err(|error| ProposeError::Damaged(error.to_string()))?;
+            self.dry_run(&command)
+                .map_err(|error| ProposeError::Damaged(error.to_string()))?;
         }
-        match self.source.replica.propose(LogProposal::Partition(command)).await?.answer {
+        match self
+            .source
+            .replica
+            .propose(LogProposal::Partition(command))
+            .await?
+            .answer
+        {
             ProposalAnswer::Partition(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank | ProposalAnswer::Meta(_) | ProposalAnswer::Registry(_)) => {
-                Err(self.foreign(&answer))
-            }
+            answer @ (ProposalAnswer::Blank
+            | ProposalAnswer::Meta(_)
+            | ProposalAnswer::Registry(_)) => Err(self.foreign(&answer)),
         }
     }
 
-    /// Splits the partition, and waits until that has been applied. No epoch of this node may run. Each node opens its
-    /// replica of the child a moment later.
+    /// Splits the partition, and waits until that has been applied. No epoch of this node may run.
+    /// Each node opens its replica of the child a moment later.
     ///
     /// # Errors
     ///
-    /// As [`PartitionReplica::propose`]. A damaged copy proposes no split, because it could not make the child.
+    /// As [`PartitionReplica::propose`]. A damaged copy proposes no split, because it could not
+    /// make the child.
     pub async fn split(&self, split: SplitCommand) -> Result<(), ProposeError> {
         if split.forks && self.is_damaged() {
-            return Err(ProposeError::Damaged(format!("this copy of partition {} is damaged", self.id())));
+            return Err(ProposeError::Damaged(format!(
+                "this copy of partition {} is damaged",
+                self.id()
+            )));
         }
         self.propose(PartitionCommand::Split(split)).await.map(drop)
     }
@@ -141,18 +175,20 @@ impl PartitionReplica {
         map.range_by(self.id(), self.lineage().modulus)
     }
 
-    /// Says that a write may come soon. A partition that has rested needs a round trip before it takes one, and begins
-    /// that now. This never waits.
+    /// Says that a write may come soon. A partition that has rested needs a round trip before it
+    /// takes one, and begins that now. This never waits.
     pub fn expect_write(&self) {
         self.source.replica.begin_wake();
     }
 
-    /// Waits until a quorum has confirmed, after this call began, that this replica leads, and until everything that
-    /// was committed before has been applied here. A witness has skipped some of that, and its reader hides those rows.
+    /// Waits until a quorum has confirmed, after this call began, that this replica leads, and
+    /// until everything that was committed before has been applied here. A witness has skipped some
+    /// of that, and its reader hides those rows.
     ///
     /// # Errors
     ///
-    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has ended.
+    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has
+    /// ended.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         // Boxed: it is large, and would be a part of the future of every read.
         Box::pin(self.source.replica.confirm_lead()).await
@@ -163,14 +199,19 @@ impl PartitionReplica {
         self.db.is_damaged() || self.source.replica.state.is_witness()
     }
 
-    /// Applies the command to a batch that is never stored. In the log, a command that needs damaged rows would stop all
-    /// later writes of this copy, which may be the only one.
+    /// Applies the command to a batch that is never stored. In the log, a command that needs
+    /// damaged rows would stop all later writes of this copy, which may be the only one.
     fn dry_run(&self, command: &PartitionCommand) -> Result<(), Error> {
         let prefixes = self.source.replica.state.prefixes();
         let index = self.applied_index() + 1;
         let mut header = PartitionHeader::read(&*self.db, prefixes.system)?;
         let mut rows = WriteBatch::new(self.db.clone());
-        let mut tables = PartitionTables { rows: &mut rows, header: &mut header, prefixes, index };
+        let mut tables = PartitionTables {
+            rows: &mut rows,
+            header: &mut header,
+            prefixes,
+            index,
+        };
         partition::apply(&mut tables, index, command).map(drop)
     }
 
@@ -179,10 +220,14 @@ impl PartitionReplica {
         ProposeError::Stopped(format!("{group} answered {answer:?}"))
     }
 
-    /// Reads of the applied state of this replica. They are linearizable only between two successful checks of an
-    /// [`OwnerLease`].
+    /// Reads of the applied state of this replica. They are linearizable only between two
+    /// successful checks of an [`OwnerLease`].
     pub fn reader(&self) -> PartitionReader {
-        PartitionReader::new(self.db.clone(), self.source.replica.state.clone(), self.source.live.clone())
+        PartitionReader::new(
+            self.db.clone(),
+            self.source.replica.state.clone(),
+            self.source.live.clone(),
+        )
     }
 
     /// What the latest restore holds.
@@ -192,7 +237,8 @@ impl PartitionReplica {
 
     /// No applied entry has a higher revision.
     pub fn highest_revision(&self) -> u64 {
-        self.applied_index().saturating_add(self.source.live.revision_offset())
+        self.applied_index()
+            .saturating_add(self.source.live.revision_offset())
     }
 
     /// Index of the last applied entry; 0 before the first one.
@@ -200,7 +246,8 @@ impl PartitionReplica {
         self.source.replica.state.applied_index().unwrap_or(0)
     }
 
-    /// Index of the last applied entry that a crash cannot undo, and up to which the log may be purged.
+    /// Index of the last applied entry that a crash cannot undo, and up to which the log may be
+    /// purged.
     #[cfg(test)]
     pub(crate) fn durable_index(&self) -> u64 {
         self.source.replica.state.durable().index().unwrap_or(0)

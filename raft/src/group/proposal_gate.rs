@@ -1,4 +1,5 @@
-//! Holds back the proposals of all partitions of a node during a cut. The rule is in `raft/machine/src/cut.rs`.
+//! Holds back the proposals of all partitions of a node during a cut. The rule is in
+//! `raft/machine/src/cut.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,7 +14,8 @@ const MAX_HOLD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct ProposalGate {
-    /// True if `holds` may have one. It changes only under that lock. Without a cut, a proposal reads only this.
+    /// True if `holds` may have one. It changes only under that lock. Without a cut, a proposal
+    /// reads only this.
     is_closed: AtomicBool,
     holds: Mutex<ProposalHolds<Instant>>,
     released: Notify,
@@ -29,7 +31,9 @@ impl ProposalGate {
     pub async fn pass(&self) {
         loop {
             let released = self.released.notified();
-            let Some(until) = self.held_until() else { return };
+            let Some(until) = self.held_until() else {
+                return;
+            };
             // Both ends of the wait mean the same: look again.
             let _ = tokio::time::timeout_at(until, released).await;
         }

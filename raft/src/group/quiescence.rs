@@ -1,20 +1,23 @@
 //! Groups without writes share one heartbeat for each pair of nodes.
 //!
-//! A leader whose log does not grow ([`super::log_growth`]) names its group in a *coalesced heartbeat* to each member's
-//! node. A replica acknowledges it if it follows that leader and has applied the same log. No Raft core wakes for that.
-//! While all members acknowledge, the group is *quiescent*: its leader sends no heartbeats of its own, and the coalesced
-//! ones renew its lease. [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
+//! A leader whose log does not grow ([`super::log_growth`]) names its group in a *coalesced
+//! heartbeat* to each member's node. A replica acknowledges it if it follows that leader and has
+//! applied the same log. No Raft core wakes for that. While all members acknowledge, the group is
+//! *quiescent*: its leader sends no heartbeats of its own, and the coalesced ones renew its lease.
+//! [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
 //!
-//! After a write, or after a beat that a member has not acknowledged, the group has its own heartbeats again: that member
-//! may be down, slow or behind. openraft takes no proposal under a lease that it has not seen, so the
-//! first write to a quiescent group waits for one round of heartbeats ([`GroupReplica::wake`]). A turn begins that round
-//! when it starts, so the round runs while the app works.
+//! After a write, or after a beat that a member has not acknowledged, the group has its own
+//! heartbeats again: that member may be down, slow or behind. openraft takes no proposal under a
+//! lease that it has not seen, so the first write to a quiescent group waits for one round of
+//! heartbeats ([`GroupReplica::wake`]). A turn begins that round when it starts, so the round runs
+//! while the app works.
 //!
-//! A quorum of acknowledgements is not enough. A replica can become a candidate during its promise, and after a restart it
-//! would ask for votes at once. It gets none only because all the others have promised, too.
+//! A quorum of acknowledgements is not enough. A replica can become a candidate during its promise,
+//! and after a restart it would ask for votes at once. It gets none only because all the others
+//! have promised, too.
 //!
-//! Source: Taft et al., "CockroachDB: The Resilient Geo-Distributed SQL Database", 2020, section 2.2.1, coalesces
-//! heartbeats and pauses idle groups for the same reason.
+//! Source: Taft et al., "CockroachDB: The Resilient Geo-Distributed SQL Database", 2020, section
+//! 2.2.1, coalesces heartbeats and pauses idle groups for the same reason.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +67,12 @@ impl HeartbeatCoalescer {
     pub async fn run(mut self) {
         loop {
             self.changes.mark_unchanged();
-            if self.replicas.borrow().iter().any(|replica| replica.has_followers()) {
+            if self
+                .replicas
+                .borrow()
+                .iter()
+                .any(|replica| replica.has_followers())
+            {
                 next_beat(self.interval).await;
                 self.beat().await;
             } else if self.changes.changed().await.is_err() {
@@ -74,24 +82,43 @@ impl HeartbeatCoalescer {
     }
 
     async fn beat(&self) {
-        let idle: Vec<_> = self.replicas.borrow().iter().filter_map(IdleGroup::of).collect();
+        let idle: Vec<_> = self
+            .replicas
+            .borrow()
+            .iter()
+            .filter_map(IdleGroup::of)
+            .collect();
         let mut by_node = BTreeMap::<NodeId, (&str, Vec<GroupHeartbeat>)>::new();
         for group in &idle {
             for (to, target) in group.followers() {
-                let beat = GroupHeartbeat { group: group.leader.group, to, vote: group.vote, last_log: group.last_log };
-                by_node.entry(target.node).or_insert((target.address, Vec::new())).1.push(beat);
+                let beat = GroupHeartbeat {
+                    group: group.leader.group,
+                    to,
+                    vote: group.vote,
+                    last_log: group.last_log,
+                };
+                by_node
+                    .entry(target.node)
+                    .or_insert((target.address, Vec::new()))
+                    .1
+                    .push(beat);
             }
         }
         let sent = TokioInstant::now();
-        let asked =
-            by_node.into_iter().map(|(node, (address, beats))| self.ask(MessageTarget { node, address }, beats));
-        let mut missing: BTreeMap<_, _> =
-            idle.iter().map(|group| (group.leader.group, (group, group.followers().count()))).collect();
+        let asked = by_node
+            .into_iter()
+            .map(|(node, (address, beats))| self.ask(MessageTarget { node, address }, beats));
+        let mut missing: BTreeMap<_, _> = idle
+            .iter()
+            .map(|group| (group.leader.group, (group, group.followers().count())))
+            .collect();
         // A slow node does not delay the groups that have no member there.
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(acknowledged) = answers.next().await {
             for group in acknowledged {
-                let Some((group, left)) = missing.get_mut(&group) else { continue };
+                let Some((group, left)) = missing.get_mut(&group) else {
+                    continue;
+                };
                 *left = left.saturating_sub(1);
                 if *left == 0 {
                     group.renew_lease(sent);
@@ -103,7 +130,9 @@ impl HeartbeatCoalescer {
     /// The groups that the node acknowledges before the next beat is due.
     async fn ask(&self, to: MessageTarget<'_>, beats: Vec<GroupHeartbeat>) -> Vec<GroupId> {
         let timeout = self.interval * 3 / 4;
-        let sent = self.transport.send(to, RaftLane::Raft, encode_heartbeats(&beats), timeout);
+        let sent = self
+            .transport
+            .send(to, RaftLane::Raft, encode_heartbeats(&beats), timeout);
         match tokio::time::timeout(timeout, sent).await {
             Ok(Ok(answer)) => decode_acknowledged(&answer).unwrap_or_default(),
             Ok(Err(_)) | Err(_) => Vec::new(),
@@ -119,32 +148,58 @@ impl IdleGroup {
         let (vote, members) = {
             let server = replica.raft.server_metrics();
             let server = server.borrow_watched();
-            server.state.is_leader().then(|| (server.vote, server.membership_config.clone()))?
+            server
+                .state
+                .is_leader()
+                .then(|| (server.vote, server.membership_config.clone()))?
         };
         let (term, last_log) = (vote.leader_id.term, replica.log.last()?);
         let has_grown = replica.growth.lock().expected(term) != Some(last_log.index);
-        // A proposal may wait for a Raft core that is stuck. Then the followers must miss their leader.
+        // A proposal may wait for a Raft core that is stuck. Then the followers must miss their
+        // leader.
         let is_idle = !has_grown && !replica.has_proposals() && !replica.has_stopped_leading(term);
-        is_idle.then(|| Self { leader: replica.clone(), vote, last_log, members })
+        is_idle.then(|| Self {
+            leader: replica.clone(),
+            vote,
+            last_log,
+            members,
+        })
     }
 
-    /// All followers have acknowledged the beat that was `sent`. The leader gives the same promise as they.
+    /// All followers have acknowledged the beat that was `sent`. The leader gives the same promise
+    /// as they.
     fn renew_lease(&self, sent: TokioInstant) {
         let term = self.vote.leader_id.term;
         if self.leader.promise_to(term) {
-            *self.leader.coalesced.lock() = Some(CoalescedAck { term, last_log: self.last_log, sent });
+            *self.leader.coalesced.lock() = Some(CoalescedAck {
+                term,
+                last_log: self.last_log,
+                sent,
+            });
         }
     }
 
     /// The other members, with or without a vote.
     fn followers(&self) -> impl Iterator<Item = (u64, MessageTarget<'_>)> {
-        let others = self.members.nodes().filter(|(replica, _)| **replica != self.leader.state.replica);
-        others.map(|(replica, member)| (*replica, MessageTarget { node: member.node, address: &member.address }))
+        let others = self
+            .members
+            .nodes()
+            .filter(|(replica, _)| **replica != self.leader.state.replica);
+        others.map(|(replica, member)| {
+            (
+                *replica,
+                MessageTarget {
+                    node: member.node,
+                    address: &member.address,
+                },
+            )
+        })
     }
 }
 
 impl GroupReplica {
-    /// Answers this replica's part of a coalesced heartbeat. `false`: it needs the group's own heartbeats.
+    /// Answers this replica's part of a coalesced heartbeat. `false`: it needs the group's own
+    /// heartbeats.
     pub fn acknowledge(&self, beat: &GroupHeartbeat) -> bool {
         let is_current = beat.to == self.state.replica
             && beat.vote == self.vote()
@@ -160,46 +215,78 @@ impl GroupReplica {
 
     /// When the last coalesced heartbeat of `term` was sent that all members have acknowledged.
     pub fn coalesced_ack(&self, term: u64) -> Option<TokioInstant> {
-        self.coalesced.lock().filter(|ack| ack.term == term).map(|ack| ack.sent)
+        self.coalesced
+            .lock()
+            .filter(|ack| ack.term == term)
+            .map(|ack| ack.sent)
     }
 
     /// Whether all members have acknowledged the previous beat, and nothing has happened since.
     pub fn is_quiescent(&self, term: u64) -> bool {
-        let Some(ack) = *self.coalesced.lock() else { return false };
-        ack.term == term && self.log.last() == Some(ack.last_log) && ack.sent.elapsed() < self.timing.heartbeat * 3 / 2
+        let Some(ack) = *self.coalesced.lock() else {
+            return false;
+        };
+        ack.term == term
+            && self.log.last() == Some(ack.last_log)
+            && ack.sent.elapsed() < self.timing.heartbeat * 3 / 2
     }
 
-    /// If coalesced heartbeats carry the lease, begins the round of heartbeats that gives openraft a lease, too. Returns
-    /// whether a write has to wait for that.
+    /// If coalesced heartbeats carry the lease, begins the round of heartbeats that gives openraft
+    /// a lease, too. Returns whether a write has to wait for that.
     pub fn begin_wake(&self) -> bool {
-        let is_coalesced = self.coalesced.lock().is_some_and(|ack| ack.sent.elapsed() <= self.timing.election_max);
-        let is_resting = is_coalesced && self.lacks_own_lease(&self.raft.metrics().borrow_watched());
+        let is_coalesced = self
+            .coalesced
+            .lock()
+            .is_some_and(|ack| ack.sent.elapsed() <= self.timing.election_max);
+        let is_resting =
+            is_coalesced && self.lacks_own_lease(&self.raft.metrics().borrow_watched());
         if is_resting {
             self.waking.notify_one();
         }
         is_resting
     }
 
-    /// Waits until openraft takes proposals. A round of heartbeats that has begun earlier is enough.
+    /// Waits until openraft takes proposals. A round of heartbeats that has begun earlier is
+    /// enough.
     pub async fn wake(&self) {
         if self.begin_wake() {
             let wait = self.raft.wait(Some(self.timing.election_max));
-            // If this fails, openraft refuses the proposal. Boxed: it would be a part of the future of every write.
-            let _ = Box::pin(wait.metrics(|metrics| !self.lacks_own_lease(metrics), "openraft has a lease")).await;
+            // If this fails, openraft refuses the proposal. Boxed: it would be a part of the future
+            // of every write.
+            let _ = Box::pin(wait.metrics(
+                |metrics| !self.lacks_own_lease(metrics),
+                "openraft has a lease",
+            ))
+            .await;
         }
     }
 
-    /// Whether this replica leads, and openraft's lease has ended or may end before a proposal gets there.
+    /// Whether this replica leads, and openraft's lease has ended or may end before a proposal gets
+    /// there.
     fn lacks_own_lease(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let fresh_for = self.timing.election_max / 2;
-        metrics.state.is_leader() && metrics.last_quorum_acked.as_ref().is_none_or(|acked| acked.elapsed() > fresh_for)
+        metrics.state.is_leader()
+            && metrics
+                .last_quorum_acked
+                .as_ref()
+                .is_none_or(|acked| acked.elapsed() > fresh_for)
     }
 
     fn promise_to(&self, term: u64) -> bool {
-        self.promise.lock().renew(term, self.timing.election_max, Instant::now())
+        self.promise
+            .lock()
+            .renew(term, self.timing.election_max, Instant::now())
     }
 
     fn has_followers(&self) -> bool {
-        self.leads() && self.raft.server_metrics().borrow_watched().membership_config.nodes().count() > 1
+        self.leads()
+            && self
+                .raft
+                .server_metrics()
+                .borrow_watched()
+                .membership_config
+                .nodes()
+                .count()
+                > 1
     }
 }

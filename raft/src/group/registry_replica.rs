@@ -1,4 +1,5 @@
-//! The registry's replica on this node, as the registry's server uses it: to propose, read and follow.
+//! The registry's replica on this node, as the registry's server uses it: to propose, read and
+//! follow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,22 +31,33 @@ pub struct RegistryReplica {
 }
 
 impl Groups {
-    /// The registry's replica on this node. A witness does not count: its node must get the rows from the others.
+    /// The registry's replica on this node. A witness does not count: its node must get the rows
+    /// from the others.
     pub fn registry(&self) -> Option<RegistryReplica> {
-        let replica = self.inner.replica(GROUP).filter(|replica| !replica.state.is_witness())?;
-        let (feed, db) = (self.inner.registry_feed.clone(), self.inner.stores.state.clone());
+        let replica = self
+            .inner
+            .replica(GROUP)
+            .filter(|replica| !replica.state.is_witness())?;
+        let (feed, db) = (
+            self.inner.registry_feed.clone(),
+            self.inner.stores.state.clone(),
+        );
         Some(RegistryReplica { replica, feed, db })
     }
 
-    /// The copy of the registry's rows that this node keeps while it has no replica. A copy of another recovery
-    /// generation is not used.
+    /// The copy of the registry's rows that this node keeps while it has no replica. A copy of
+    /// another recovery generation is not used.
     ///
     /// # Errors
     ///
     /// The record of the copy cannot be read.
     pub fn registry_copy(&self, recovery_generation: u64) -> Result<RegistryCopy, Error> {
         let stores = &self.inner.stores;
-        RegistryCopy::open(stores.state.clone(), stores.row_prefixes.clone(), recovery_generation)
+        RegistryCopy::open(
+            stores.state.clone(),
+            stores.row_prefixes.clone(),
+            recovery_generation,
+        )
     }
 }
 
@@ -60,38 +72,52 @@ impl RegistryReplica {
         self.replica.status().leader.map(|(_, node)| node)
     }
 
-    /// How long ago a quorum last answered this leader. `None`: it does not lead, or no quorum has answered yet.
+    /// How long ago a quorum last answered this leader. `None`: it does not lead, or no quorum has
+    /// answered yet.
     pub fn quorum_silence(&self) -> Option<Duration> {
         self.replica.status().quorum_ack
     }
 
-    /// For how long this replica may have missed what the others have committed: since a quorum last answered it if it
-    /// leads, else since it last heard from a leader.
+    /// For how long this replica may have missed what the others have committed: since a quorum
+    /// last answered it if it leads, else since it last heard from a leader.
     pub fn silence(&self) -> Duration {
-        self.quorum_silence().unwrap_or_else(|| self.replica.leader_silence())
+        self.quorum_silence()
+            .unwrap_or_else(|| self.replica.leader_silence())
     }
 
-    /// Waits until the command has been applied. If the caller stops waiting, the command may still be applied.
+    /// Waits until the command has been applied. If the caller stops waiting, the command may still
+    /// be applied.
     ///
     /// # Errors
     ///
-    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log; repeat it under the same id.
-    /// `Stopped`: the group has ended.
-    pub async fn propose(&self, command: RegistryCommand) -> Result<RegistryResponse, ProposeError> {
-        match self.replica.propose(LogProposal::Registry(Arc::new(command))).await?.answer {
+    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log; repeat it under
+    /// the same id. `Stopped`: the group has ended.
+    pub async fn propose(
+        &self,
+        command: RegistryCommand,
+    ) -> Result<RegistryResponse, ProposeError> {
+        match self
+            .replica
+            .propose(LogProposal::Registry(Arc::new(command)))
+            .await?
+            .answer
+        {
             ProposalAnswer::Registry(response) => Ok(response),
-            answer @ (ProposalAnswer::Blank | ProposalAnswer::Partition(_) | ProposalAnswer::Meta(_)) => {
-                Err(ProposeError::Stopped(format!("{GROUP} answered {answer:?}")))
-            }
+            answer @ (ProposalAnswer::Blank
+            | ProposalAnswer::Partition(_)
+            | ProposalAnswer::Meta(_)) => Err(ProposeError::Stopped(format!(
+                "{GROUP} answered {answer:?}"
+            ))),
         }
     }
 
-    /// Waits until a quorum has confirmed that this replica leads, and until everything that was committed before has
-    /// been applied here. Returns the log index of the last applied entry.
+    /// Waits until a quorum has confirmed that this replica leads, and until everything that was
+    /// committed before has been applied here. Returns the log index of the last applied entry.
     ///
     /// # Errors
     ///
-    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has ended.
+    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has
+    /// ended.
     pub async fn confirm(&self) -> Result<u64, ProposeError> {
         self.replica.confirm().await?;
         Ok(self.applied_index())
@@ -113,38 +139,55 @@ impl RegistryReplica {
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn outcome(&self, id: u128) -> Result<Option<(u64, Bytes)>, Error> {
-        let row = self.db.get(StateTable::System, &keyspace::outcome(self.row_prefix(), id))?;
-        row.map(|row| StoredValue::decode(&row).map(|outcome| (outcome.revision, outcome.value))).transpose()
+        let row = self.db.get(
+            StateTable::System,
+            &keyspace::outcome(self.row_prefix(), id),
+        )?;
+        row.map(|row| StoredValue::decode(&row).map(|outcome| (outcome.revision, outcome.value)))
+            .transpose()
     }
 
-    /// One row as this replica has applied it, large or not. It may be old unless [`confirm`](Self::confirm) came
-    /// before.
+    /// One row as this replica has applied it, large or not. It may be old unless
+    /// [`confirm`](Self::confirm) came before.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn row(&self, key: &[u8]) -> Result<Option<RegistryRow>, Error> {
-        let row = self.db.get(StateTable::State, &keyspace::registry_row(self.row_prefix(), key))?;
-        row.map(|row| decode_row(Bytes::copy_from_slice(key), &row)).transpose()
+        let row = self.db.get(
+            StateTable::State,
+            &keyspace::registry_row(self.row_prefix(), key),
+        )?;
+        row.map(|row| decode_row(Bytes::copy_from_slice(key), &row))
+            .transpose()
     }
 
-    /// The commands after log index `after`. If they are not kept any more, or with `from`, a copy of the rows from
-    /// that key on. Either has about `limit` bytes. Large rows are left out.
+    /// The commands after log index `after`. If they are not kept any more, or with `from`, a copy
+    /// of the rows from that key on. Either has about `limit` bytes. Large rows are left out.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn update(&self, after: u64, from: Option<&[u8]>, limit: usize) -> Result<RegistryUpdate, Error> {
+    pub fn update(
+        &self,
+        after: u64,
+        from: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<RegistryUpdate, Error> {
         if from.is_none()
             && let Some((commands, upto)) = self.feed.after(after, limit)
         {
-            return Ok(RegistryUpdate::Entries { entries: commands, upto });
+            return Ok(RegistryUpdate::Entries {
+                entries: commands,
+                upto,
+            });
         }
         let range = (from.unwrap_or_default(), Some([LARGE_ROWS].as_slice()));
         loop {
             let row_prefix = self.row_prefix();
             let copy = copy_rows(&*self.db, row_prefix, self.applied_index(), range, limit)?;
-            // Otherwise a snapshot has replaced the rows meanwhile, and the copy may have only a part of them.
+            // Otherwise a snapshot has replaced the rows meanwhile, and the copy may have only a
+            // part of them.
             if self.row_prefix() == row_prefix {
                 return Ok(copy);
             }

@@ -1,31 +1,35 @@
-//! One group's replica on this node: openraft, its log and its state, behind a handle for proposals.
+//! One group's replica on this node: openraft, its log and its state, behind a handle for
+//! proposals.
 //!
-//! Proposals in flight are limited: one more is refused at once. When a caller stops waiting, its proposal continues
-//! and still counts. Only this file decides, from openraft's errors, between "not proposed" and "may have been
-//! proposed".
+//! Proposals in flight are limited: one more is refused at once. When a caller stops waiting, its
+//! proposal continues and still counts. Only this file decides, from openraft's errors, between
+//! "not proposed" and "may have been proposed".
 //!
 //! # After a start
 //!
-//! A replica that had voted before it stopped may have acknowledged its leader a moment before, and openraft does not
-//! remember that. This leader is the replica of its last vote: when it gave that vote, it had confirmed no other lease
-//! that still ran. For the length of a lease the replica is *bound* to it: it votes for no other replica, and does not
-//! campaign itself, so that the leader's lease holds even if voters restart. The former leader campaigns at once, so a
-//! cluster that starts again as a whole soon has its leaders.
+//! A replica that had voted before it stopped may have acknowledged its leader a moment before, and
+//! openraft does not remember that. This leader is the replica of its last vote: when it gave that
+//! vote, it had confirmed no other lease that still ran. For the length of a lease the replica is
+//! *bound* to it: it votes for no other replica, and does not campaign itself, so that the leader's
+//! lease holds even if voters restart. The former leader campaigns at once, so a cluster that
+//! starts again as a whole soon has its leaders.
 //!
-//! A node may start with an older copy of its data. Its replicas then lack entries that they have confirmed, and that
-//! may be committed only because of that. A leader says in each append what the replica has confirmed to it. A replica
-//! that lacks some of that does not campaign until it has them again, and votes only for a candidate that has them.
-//! A replica whose log has less than its mark (`log/mark`) does the same from its start on, before any leader has told
-//! it. If it is the only voter, it does not start.
+//! A node may start with an older copy of its data. Its replicas then lack entries that they have
+//! confirmed, and that may be committed only because of that. A leader says in each append what the
+//! replica has confirmed to it. A replica that lacks some of that does not campaign until it has
+//! them again, and votes only for a candidate that has them. A replica whose log has less than its
+//! mark (`log/mark`) does the same from its start on, before any leader has told it. If it is the
+//! only voter, it does not start.
 //!
-//! If a majority has lost entries and their marks, it may elect a leader without them. A replica that knows that they
-//! were committed takes nothing from that leader, so that its log and its state stay as they are. Its mark keeps
-//! that over a restart: once the leader has purged its log, its messages no longer show what it lacks.
+//! If a majority has lost entries and their marks, it may elect a leader without them. A replica
+//! that knows that they were committed takes nothing from that leader, so that its log and its
+//! state stay as they are. Its mark keeps that over a restart: once the leader has purged its log,
+//! its messages no longer show what it lacks.
 //!
 //! # Sources
 //!
-//! Ongaro's thesis: section 4.2.3 (a voter that has heard from a leader refuses other candidates) and 6.4 (the read
-//! index, by which [`GroupReplica::confirm`] works).
+//! Ongaro's thesis: section 4.2.3 (a voter that has heard from a leader refuses other candidates)
+//! and 6.4 (the read index, by which [`GroupReplica::confirm`] works).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -60,8 +64,8 @@ use crate::state::row_prefixes::RowPrefixes;
 use crate::state::state_machine::{StateMachine, needs_no_rows};
 use crate::state::state_store::StateStore;
 use crate::type_config::{
-    ElectionTiming, LogId, LogProposal, ProposalAnswer, ProposalReply, ReplicaMember, TypeConfig, Vote, log_id,
-    raft_config, term_of,
+    ElectionTiming, LogId, LogProposal, ProposalAnswer, ProposalReply, ReplicaMember, TypeConfig,
+    Vote, log_id, raft_config, term_of,
 };
 use crate::vote_promise::VotePromise;
 
@@ -150,8 +154,9 @@ pub struct ProposalOutcome {
     pub term: u64,
 }
 
-/// Waits until the next multiple of `every` on the wall clock. All groups send their heartbeats at the same moment, so a
-/// node wakes once for all of them, and they travel to each peer in one message.
+/// Waits until the next multiple of `every` on the wall clock. All groups send their heartbeats at
+/// the same moment, so a node wakes once for all of them, and they travel to each peer in one
+/// message.
 pub async fn next_beat(every: Duration) {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let wall = Timestamp::default().saturating_add(since);
@@ -160,15 +165,32 @@ pub async fn next_beat(every: Duration) {
 
 impl GroupReplica {
     /// Opens the replica's stores and starts its Raft, which does not campaign yet.
-    pub async fn open(opening: ReplicaOptions<'_>, state: GroupState, rules: StateMachine) -> Result<Self, StartError> {
-        let ReplicaOptions { stores, transport, snapshots, rate, member, timing, max_proposals } = opening;
+    pub async fn open(
+        opening: ReplicaOptions<'_>,
+        state: GroupState,
+        rules: StateMachine,
+    ) -> Result<Self, StartError> {
+        let ReplicaOptions {
+            stores,
+            transport,
+            snapshots,
+            rate,
+            member,
+            timing,
+            max_proposals,
+        } = opening;
         let max_proposals = max_proposals.clamp(1, Semaphore::MAX_PERMITS);
         let state = Arc::new(state);
         let group = state.group;
         let mut log = LogStore::open(stores.log.clone(), state.clone())?;
         check_applied(&log, &state)?;
         log_repair::repair(&log, &state).await?;
-        let mut machine = StateStore::open(stores.state.clone(), stores.row_prefixes.clone(), state.clone(), rules)?;
+        let mut machine = StateStore::open(
+            stores.state.clone(),
+            stores.row_prefixes.clone(),
+            state.clone(),
+            rules,
+        )?;
         let lost = check_end(&mut log, &mut machine, &state).await?;
         let has_dropped_entries = AtomicBool::new(log.is_marked_dropped());
         let config = raft_config(group, timing)?;
@@ -190,8 +212,11 @@ impl GroupReplica {
         }
         let raft = Raft::new(state.replica, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|error| state.start_error(error))?;
-        let staging =
-            SnapshotStaging { db: stores.state.clone(), row_prefixes: stores.row_prefixes.clone(), places: snapshots };
+        let staging = SnapshotStaging {
+            db: stores.state.clone(),
+            row_prefixes: stores.row_prefixes.clone(),
+            places: snapshots,
+        };
         Ok(Self {
             group,
             member,
@@ -228,13 +253,18 @@ impl GroupReplica {
     /// Whether the replica gives no vote to `candidate`, whose last entry is `last`.
     pub fn refuses(&self, candidate: u64, last: Option<LogId>) -> bool {
         let lost = *self.lost.lock();
-        let is_bound = self.former_leader().is_some_and(|leader| leader != candidate);
+        let is_bound = self
+            .former_leader()
+            .is_some_and(|leader| leader != candidate);
         is_bound || (self.log.last() < lost && last < lost)
     }
 
-    /// The replica whose lease this one may have acknowledged before its start, while that may still run.
+    /// The replica whose lease this one may have acknowledged before its start, while that may
+    /// still run.
     pub fn former_leader(&self) -> Option<u64> {
-        self.former.filter(|lease| Instant::now() < lease.until).map(|lease| lease.leader)
+        self.former
+            .filter(|lease| Instant::now() < lease.until)
+            .map(|lease| lease.leader)
     }
 
     /// Whether the replica has lost entries that it had confirmed. It may have them again by now.
@@ -248,10 +278,14 @@ impl GroupReplica {
         self.log.last() < lost
     }
 
-    /// Logs once that the replica has refused a candidate whose last entry is `last`, if lost entries are the reason.
+    /// Logs once that the replica has refused a candidate whose last entry is `last`, if lost
+    /// entries are the reason.
     pub fn log_refusal(&self, last: Option<LogId>) {
         let lost = *self.lost.lock();
-        if self.lacks_entries() && last < lost && !self.has_logged_refusal.swap(true, Ordering::AcqRel) {
+        if self.lacks_entries()
+            && last < lost
+            && !self.has_logged_refusal.swap(true, Ordering::AcqRel)
+        {
             tracing::warn!(group = %self.group, "this node refuses its vote to a node that lacks the lost entries");
         }
     }
@@ -261,7 +295,8 @@ impl GroupReplica {
         self.has_dropped_entries.load(Ordering::Acquire)
     }
 
-    /// Whether the replica may take entries or a snapshot from the leader of `term`, which has the entries `ids`.
+    /// Whether the replica may take entries or a snapshot from the leader of `term`, which has the
+    /// entries `ids`.
     pub fn may_follow(&self, term: u64, ids: impl Iterator<Item = LogId>) -> bool {
         if let Some(committed) = self.log.dropped_by(term, ids)
             && !self.has_dropped_entries.swap(true, Ordering::AcqRel)
@@ -269,8 +304,9 @@ impl GroupReplica {
             tracing::error!(
                 group = %self.group,
                 committed = committed.index,
-                "acknowledged writes are lost: the leader lacks entries that this node knows to be committed. This \
-                 node keeps them, and takes nothing from that leader. `callboard status` says how to get them back"
+                "acknowledged writes are lost: the leader lacks entries that this node knows to \
+                 be committed. This node keeps them, and takes nothing from that leader. \
+                 `callboard status` says how to get them back"
             );
         }
         !self.has_dropped_entries()
@@ -285,8 +321,9 @@ impl GroupReplica {
         if lost.is_none() {
             tracing::error!(
                 group = %self.group,
-                "this node has lost entries that it had confirmed: it runs with an older copy of its data, or a file \
-                 was cut. It votes only for nodes that have them. If no other node has them any more, start it again"
+                "this node has lost entries that it had confirmed: it runs with an older copy of \
+                 its data, or a file was cut. It votes only for nodes that have them. If no \
+                 other node has them any more, start it again"
             );
         }
         *lost = Some(log_id(term, acknowledged)).max(*lost);
@@ -299,13 +336,15 @@ impl GroupReplica {
 
     /// Ends every owner lease of `term` and of earlier terms. No other lease begins in these terms.
     pub fn stop_leading(&self, term: u64) {
-        self.given_up.send_modify(|given_up| *given_up = term.max(*given_up));
+        self.given_up
+            .send_modify(|given_up| *given_up = term.max(*given_up));
     }
 
-    /// The transfer or change for which the leadership of `term` was given up has failed for good. Owner leases that
-    /// were not checked meanwhile stay valid.
+    /// The transfer or change for which the leadership of `term` was given up has failed for good.
+    /// Owner leases that were not checked meanwhile stay valid.
     pub fn undo_stop_leading(&self, term: u64) {
-        self.given_up.send_modify(|given_up| *given_up = (*given_up).min(term.saturating_sub(1)));
+        self.given_up
+            .send_modify(|given_up| *given_up = (*given_up).min(term.saturating_sub(1)));
     }
 
     pub fn stopped_leading(&self) -> watch::Receiver<u64> {
@@ -331,70 +370,116 @@ impl GroupReplica {
         self.state.start_error(why)
     }
 
-    /// Makes this replica the only member of its group, once in the life of the group. Repeating it does nothing.
+    /// Makes this replica the only member of its group, once in the life of the group. Repeating it
+    /// does nothing.
     pub async fn initialize(&self) -> Result<(), StartError> {
         // The group exists already, and the log has lost even its first membership.
         let lost = *self.lost.lock();
         if let Some(lost) = lost.filter(|_| self.lacks_entries()) {
-            return Err(StartError::LostEnd { group: self.group, had: lost.index });
+            return Err(StartError::LostEnd {
+                group: self.group,
+                had: lost.index,
+            });
         }
-        if self.deliver(self.raft.is_initialized()).await.map_err(|why| self.failed(why))? {
+        if self
+            .deliver(self.raft.is_initialized())
+            .await
+            .map_err(|why| self.failed(why))?
+        {
             return Ok(());
         }
         let members = BTreeMap::from([(self.state.replica, self.member.clone())]);
-        self.deliver(self.raft.initialize(members)).await.map_err(|why| self.failed(why))
+        self.deliver(self.raft.initialize(members))
+            .await
+            .map_err(|why| self.failed(why))
     }
 
     /// True when no other replica needs this replica's log.
     pub fn is_alone(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        is_sole_voter(&metrics, self.state.replica) && metrics.membership_config.nodes().count() == 1
+        is_sole_voter(&metrics, self.state.replica)
+            && metrics.membership_config.nodes().count() == 1
     }
 
-    /// Campaigns at once if this replica is the only voter, since no other leader can have a lease, and waits until
-    /// everything in the log has been applied; [`GroupReplica::follow`] must be running. Does nothing if there are
-    /// other voters.
+    /// Campaigns at once if this replica is the only voter, since no other leader can have a lease,
+    /// and waits until everything in the log has been applied; [`GroupReplica::follow`] must be
+    /// running. Does nothing if there are other voters.
     pub async fn lead_alone(&self) -> Result<(), StartError> {
-        // The first metrics are from before the start, so this reads the voters from Raft's own state.
-        let effective = self.raft.with_raft_state(|state| state.membership_state.effective().clone());
-        let effective = self.deliver(effective).await.map_err(|why| self.failed(why))?;
-        if !matches!(effective.get_joint_config().as_slice(), [voters] if is_only(voters, self.state.replica)) {
+        // The first metrics are from before the start, so this reads the voters from Raft's own
+        // state.
+        let effective = self
+            .raft
+            .with_raft_state(|state| state.membership_state.effective().clone());
+        let effective = self
+            .deliver(effective)
+            .await
+            .map_err(|why| self.failed(why))?;
+        if !matches!(effective.get_joint_config().as_slice(), [voters] if is_only(voters, self.state.replica))
+        {
             return Ok(());
         }
-        self.raft.trigger().elect(false).await.map_err(|error| self.failed(error))?;
+        self.raft
+            .trigger()
+            .elect(false)
+            .await
+            .map_err(|error| self.failed(error))?;
         let wait = self.raft.wait(Some(START_TIMEOUT));
-        wait.state(ServerState::Leader, "the only voter leads").await.map_err(|error| self.failed(error))?;
-        self.raft.wait_for_recovery(Some(START_TIMEOUT)).await.map_err(|error| self.failed(error))?;
+        wait.state(ServerState::Leader, "the only voter leads")
+            .await
+            .map_err(|error| self.failed(error))?;
+        self.raft
+            .wait_for_recovery(Some(START_TIMEOUT))
+            .await
+            .map_err(|error| self.failed(error))?;
         // `follow` sets this value in another task.
-        self.leading.subscribe().wait_for(|leading| *leading).await.map_err(|error| self.failed(error))?;
+        self.leading
+            .subscribe()
+            .wait_for(|leading| *leading)
+            .await
+            .map_err(|error| self.failed(error))?;
         Ok(())
     }
 
     /// Waits until the proposal has been applied.
     pub async fn propose(&self, proposal: LogProposal) -> Result<ProposalOutcome, ProposeError> {
         self.check_answers(&proposal)?;
-        let full = || ProposeError::NotReady { group: self.group, leader: None };
-        let place = self.places.clone().try_acquire_owned().map_err(|_| full())?;
+        let full = || ProposeError::NotReady {
+            group: self.group,
+            leader: None,
+        };
+        let place = self
+            .places
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| full())?;
         if let Some(gate) = self.gate.as_ref().filter(|gate| gate.is_closed()) {
             // Boxed: it would be a part of the future of every write.
             Box::pin(gate.pass()).await;
         }
         self.wake().await;
         let (reply, answer) = ProposalReply::new(place);
-        self.raft.client_write_ff(proposal, Some(reply)).await.map_err(|error| stopped(&error))?;
+        self.raft
+            .client_write_ff(proposal, Some(reply))
+            .await
+            .map_err(|error| stopped(&error))?;
         match self.answered(answer).await {
-            Some(Ok(Ok(ClientWriteResponse { log_id, data, membership: _ }))) => {
-                Ok(ProposalOutcome { answer: data, term: term_of(&log_id) })
-            }
+            Some(Ok(Ok(ClientWriteResponse {
+                log_id,
+                data,
+                membership: _,
+            }))) => Ok(ProposalOutcome {
+                answer: data,
+                term: term_of(&log_id),
+            }),
             Some(Ok(Err(error))) => Err(refused(error, self.group)),
             // The Raft core ended while it had the proposal, or the replica has become a witness.
             Some(Err(_)) | None => Err(ProposeError::Unknown),
         }
     }
 
-    /// Waits until a quorum has confirmed, after this call began, that this replica leads, and until everything that
-    /// was committed before has been applied here.
+    /// Waits until a quorum has confirmed, after this call began, that this replica leads, and
+    /// until everything that was committed before has been applied here.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         self.confirm_lead().await?;
         self.check_applies()
@@ -402,19 +487,24 @@ impl GroupReplica {
 
     /// The same, but a witness has only skipped these entries.
     pub async fn confirm_lead(&self) -> Result<(), ProposeError> {
-        match self.answered(self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
+        match self
+            .answered(self.raft.ensure_linearizable(ReadPolicy::ReadIndex))
+            .await
+        {
             Some(Ok(_applied)) => Ok(()),
-            Some(Err(RaftError::APIError(_not_leading))) => {
-                Err(ProposeError::NotReady { group: self.group, leader: None })
-            }
+            Some(Err(RaftError::APIError(_not_leading))) => Err(ProposeError::NotReady {
+                group: self.group,
+                leader: None,
+            }),
             Some(Err(RaftError::Fatal(error))) => Err(ProposeError::Stopped(error.to_string())),
             None => Err(ProposeError::Stopped(ENDED.to_owned())),
         }
     }
 
-    /// Waits for an answer of the Raft core; `None`: the core has ended without one. A message that reaches the core's
-    /// channel at the moment of its end is neither read nor dropped while a handle of the group exists, so a caller
-    /// that waits only for the answer could wait forever. An answer that comes shortly after the end still counts.
+    /// Waits for an answer of the Raft core; `None`: the core has ended without one. A message that
+    /// reaches the core's channel at the moment of its end is neither read nor dropped while a
+    /// handle of the group exists, so a caller that waits only for the answer could wait forever.
+    /// An answer that comes shortly after the end still counts.
     pub async fn answered<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
         let mut server = self.raft.server_metrics();
         let ended = async {
@@ -429,28 +519,41 @@ impl GroupReplica {
     }
 
     /// As [`GroupReplica::answered`], for callers that need only the text of an error.
-    pub async fn deliver<T, E: Display>(&self, answer: impl Future<Output = Result<T, E>>) -> Result<T, String> {
+    pub async fn deliver<T, E: Display>(
+        &self,
+        answer: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, String> {
         match self.answered(answer).await {
             Some(answer) => answer.map_err(|error| error.to_string()),
             None => Err(ENDED.to_owned()),
         }
     }
 
-    /// A witness answers only commands that need no rows. Callers of others wait, if another replica may take over.
+    /// A witness answers only commands that need no rows. Callers of others wait, if another
+    /// replica may take over.
     fn check_answers(&self, proposal: &LogProposal) -> Result<(), ProposeError> {
         match proposal {
             LogProposal::Partition(command) if needs_no_rows(command) => Ok(()),
-            LogProposal::Partition(_) if self.state.is_witness() && self.is_alone() => Err(ProposeError::Damaged(
-                format!("the only copy of partition {} is damaged, and takes no writes", self.group),
-            )),
-            LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => self.check_applies(),
+            LogProposal::Partition(_) if self.state.is_witness() && self.is_alone() => {
+                Err(ProposeError::Damaged(format!(
+                    "the only copy of partition {} is damaged, and takes no writes",
+                    self.group
+                )))
+            }
+            LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => {
+                self.check_applies()
+            }
         }
     }
 
-    /// A witness may win an election, because it may have the longest log. It then passes that log on.
+    /// A witness may win an election, because it may have the longest log. It then passes that log
+    /// on.
     fn check_applies(&self) -> Result<(), ProposeError> {
         if self.state.is_witness() {
-            return Err(ProposeError::NotReady { group: self.group, leader: None });
+            return Err(ProposeError::NotReady {
+                group: self.group,
+                leader: None,
+            });
         }
         Ok(())
     }
@@ -468,37 +571,52 @@ impl GroupReplica {
         self.leading.subscribe()
     }
 
-    /// Keeps [`GroupReplica::leading`] up to date until the group stops, and returns why it stopped. `changed` wakes at
-    /// each change of a role, a leader or a membership. While this replica leads, it sends the heartbeats, unless the
-    /// group is quiescent. openraft's own clock ticks often and a node has many groups, so it runs only at a voter that
-    /// has not heard from a leader for longer than a heartbeat.
+    /// Keeps [`GroupReplica::leading`] up to date until the group stops, and returns why it
+    /// stopped. `changed` wakes at each change of a role, a leader or a membership. While this
+    /// replica leads, it sends the heartbeats, unless the group is quiescent. openraft's own clock
+    /// ticks often and a node has many groups, so it runs only at a voter that has not heard from a
+    /// leader for longer than a heartbeat.
     pub async fn follow(self: Arc<Self>, changed: watch::Sender<u64>) -> String {
         let mut server = self.raft.server_metrics();
-        let bound_until = self.former.map(|lease| tokio::time::Instant::from_std(lease.until));
+        let bound_until = self
+            .former
+            .map(|lease| tokio::time::Instant::from_std(lease.until));
         loop {
             let (leads, beats, may_lead, is_only_voter) = {
                 let server = server.borrow_watched();
                 let replica = self.state.replica;
-                let is_voter = server.membership_config.voter_ids().any(|voter| voter == replica)
-                    || server.committed_membership_config.voter_ids().any(|voter| voter == replica);
+                let is_voter = server
+                    .membership_config
+                    .voter_ids()
+                    .any(|voter| voter == replica)
+                    || server
+                        .committed_membership_config
+                        .voter_ids()
+                        .any(|voter| voter == replica);
                 let leads = server.state.is_leader();
                 let beats = leads && server.membership_config.nodes().count() > 1;
-                let is_only_voter =
-                    matches!(server.membership_config.get_joint_config().as_slice(), [all] if is_only(all, replica));
+                let is_only_voter = matches!(server.membership_config.get_joint_config().as_slice(), [all] if is_only(all, replica));
                 (leads, beats, is_voter && !leads, is_only_voter)
             };
-            self.leading.send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
+            self.leading
+                .send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
             changed.send_modify(|changes| *changes += 1);
             let has_just_started = self.former_leader().is_some();
             // The only voter may campaign at once, even if its former leader still sends messages.
-            self.raft.runtime_config().elect(if is_only_voter { !self.is_bound() } else { self.may_time_out() });
+            self.raft.runtime_config().elect(if is_only_voter {
+                !self.is_bound()
+            } else {
+                self.may_time_out()
+            });
             let listens = may_lead && !is_only_voter;
             if !listens {
                 self.raft.runtime_config().tick(may_lead);
             }
             let changed = async {
                 match bound_until.filter(|_| has_just_started) {
-                    Some(until) => tokio::time::timeout_at(until, server.changed()).await.unwrap_or(Ok(())),
+                    Some(until) => tokio::time::timeout_at(until, server.changed())
+                        .await
+                        .unwrap_or(Ok(())),
                     None => server.changed().await,
                 }
             };
@@ -521,8 +639,13 @@ impl GroupReplica {
     async fn beat(&self) -> Infallible {
         let mut is_woken = false;
         loop {
-            let (term, last) = (self.vote().leader_id.term, self.log.last().map_or(0, |last| last.index));
-            self.growth.lock().note(term, last, tokio::time::Instant::now());
+            let (term, last) = (
+                self.vote().leader_id.term,
+                self.log.last().map_or(0, |last| last.index),
+            );
+            self.growth
+                .lock()
+                .note(term, last, tokio::time::Instant::now());
             if is_woken || !self.is_quiescent(term) {
                 // This fails when the group has stopped. `follow` notices that.
                 let _ = self.raft.trigger().heartbeat().await;
@@ -537,24 +660,38 @@ impl GroupReplica {
 
     async fn listen(&self) -> Infallible {
         loop {
-            // openraft's clock must run before the earliest election, whose time also counts from the last message.
+            // openraft's clock must run before the earliest election, whose time also counts from
+            // the last message.
             let is_missed = self.heard.lock().elapsed() > self.timing.heartbeat * 3 / 2;
             self.raft.runtime_config().elect(self.may_time_out());
             self.raft.runtime_config().tick(is_missed);
-            let is_follower = self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
-            if is_follower && self.former_leader() == Some(self.state.replica) && !self.lacks_entries() {
-                // Nothing happens if there is another leader. If the group has stopped, `follow` notices that.
+            let is_follower =
+                self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
+            if is_follower
+                && self.former_leader() == Some(self.state.replica)
+                && !self.lacks_entries()
+            {
+                // Nothing happens if there is another leader. If the group has stopped, `follow`
+                // notices that.
                 let _ = self.raft.trigger().elect(true).await;
             }
             next_beat(self.timing.heartbeat).await;
         }
     }
 
-    /// Whether openraft's election timeout may start an election. It has not seen the coalesced heartbeats, so after
-    /// them this waits as openraft would: for the lease, and then for the timeout. `listen` asks up to one beat later.
+    /// Whether openraft's election timeout may start an election. It has not seen the coalesced
+    /// heartbeats, so after them this waits as openraft would: for the lease, and then for the
+    /// timeout. `listen` asks up to one beat later.
     fn may_time_out(&self) -> bool {
-        let timeout = self.timing.election_min.saturating_sub(self.timing.heartbeat);
-        !self.is_bound() && !self.promise.lock().ended_within(timeout, tokio::time::Instant::now())
+        let timeout = self
+            .timing
+            .election_min
+            .saturating_sub(self.timing.heartbeat);
+        !self.is_bound()
+            && !self
+                .promise
+                .lock()
+                .ended_within(timeout, tokio::time::Instant::now())
     }
 
     /// Notes that a message has come from the leader that this replica follows.
@@ -609,23 +746,32 @@ fn check_applied(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The last entry that the log had and has lost. The only voter must not start then: it would lead without the entries.
+/// The last entry that the log had and has lost. The only voter must not start then: it would lead
+/// without the entries.
 async fn check_end(
     log: &mut LogStore,
     machine: &mut StateStore,
     state: &GroupState,
 ) -> Result<Option<LogId>, StartError> {
-    let Some(lost) = log.lost_end() else { return Ok(None) };
-    let members = StorageHelper::<TypeConfig, _, _>::new(log, machine).get_membership().await;
+    let Some(lost) = log.lost_end() else {
+        return Ok(None);
+    };
+    let members = StorageHelper::<TypeConfig, _, _>::new(log, machine)
+        .get_membership()
+        .await;
     let members = members.map_err(|error| state.start_error(error))?;
-    if matches!(members.effective().get_joint_config().as_slice(), [voters] if is_only(voters, state.replica)) {
-        return Err(StartError::LostEnd { group: state.group, had: lost.index });
+    if matches!(members.effective().get_joint_config().as_slice(), [voters] if is_only(voters, state.replica))
+    {
+        return Err(StartError::LostEnd {
+            group: state.group,
+            had: lost.index,
+        });
     }
     tracing::error!(
         group = %state.group,
         had = lost.index,
-        "the log of this node has lost its end. The node votes only for nodes that have the lost entries. If no other \
-         node has them any more, see `callboard help data`"
+        "the log of this node has lost its end. The node votes only for nodes that have the lost \
+         entries. If no other node has them any more, see `callboard help data`"
     );
     Ok(Some(lost))
 }
@@ -650,8 +796,8 @@ fn refused(error: ClientWriteError<TypeConfig>, group: GroupId) -> ProposeError 
             let leader: Option<NodeId> = forward.leader_node.map(|member| member.node);
             ProposeError::NotReady { group, leader }
         }
-        // The log of another leader replaced the entry, which may be committed there nevertheless. The other two errors
-        // do not occur for a command, so nothing is assumed about them.
+        // The log of another leader replaced the entry, which may be committed there nevertheless.
+        // The other two errors do not occur for a command, so nothing is assumed about them.
         ClientWriteError::LogEntryDiscarded(_)
         | ClientWriteError::ChangeMembershipError(_)
         | ClientWriteError::PreconditionFailed(_) => ProposeError::Unknown,

@@ -1,11 +1,12 @@
 //! Answers the Raft messages of other nodes.
 //!
-//! A message is for one replica of one group. A replica with another id does not answer it: a node whose disk was wiped
-//! does not know how its former replica voted.
+//! A message is for one replica of one group. A replica with another id does not answer it: a node
+//! whose disk was wiped does not know how its former replica voted.
 //!
 //! For the length of a lease, a replica that has just started votes only for its former leader
-//! ([`GroupReplica::refuses`]): before it stopped it may have acknowledged a lease of that one. A replica that has lost
-//! entries gives its vote only to a candidate that has them, until it has them again itself.
+//! ([`GroupReplica::refuses`]): before it stopped it may have acknowledged a lease of that one. A
+//! replica that has lost entries gives its vote only to a candidate that has them, until it has
+//! them again itself.
 
 use std::time::Duration;
 
@@ -16,84 +17,143 @@ use tokio::time::Instant;
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::peer::{
-    AppendAnswer, GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message, encode_acknowledged,
+    AppendAnswer, GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message,
+    encode_acknowledged,
 };
 use crate::network::ReceiveError;
 use crate::type_config::{LogId, TypeConfig, next};
 
-/// How long a pipelined append waits for the entries before it. After that it gets a conflict, and is sent again.
+/// How long a pipelined append waits for the entries before it. After that it gets a conflict, and
+/// is sent again.
 const REORDERED_WITHIN: Duration = Duration::from_secs(2);
 
 pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveError> {
-    let (group, to, ask) = match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
-        PeerMessage::Request { group, to, request } => (group, to, request),
-        PeerMessage::Heartbeats(beats) => return Ok(acknowledge(inner, &beats)),
-    };
-    let replica = inner.replica(group).filter(|replica| replica.state.replica == to);
+    let (group, to, ask) =
+        match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
+            PeerMessage::Request { group, to, request } => (group, to, request),
+            PeerMessage::Heartbeats(beats) => return Ok(acknowledge(inner, &beats)),
+        };
+    let replica = inner
+        .replica(group)
+        .filter(|replica| replica.state.replica == to);
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
-    if inner.full.read().covers(group, replica.log.last(), &ask, body.len() as u64) {
+    if inner
+        .full
+        .read()
+        .covers(group, replica.log.last(), &ask, body.len() as u64)
+    {
         if matches!(ask, ReplicaRequest::SnapshotChunk { .. }) {
             // This frees the room of the earlier chunks.
             replica.incoming.close().await;
         }
-        return Err(ReceiveError::Busy(format!("the disk of the replica of {group} is full")));
+        return Err(ReceiveError::Busy(format!(
+            "the disk of the replica of {group} is full"
+        )));
     }
-    let answered = answer(&replica, ask).await.map(|response| response.encode());
+    let answered = answer(&replica, ask)
+        .await
+        .map(|response| response.encode());
     if replica.has_dropped_entries() {
-        replica.log.mark_dropped().await.map_err(|error| ReceiveError::Stopped(error.to_string()))?;
+        replica
+            .log
+            .mark_dropped()
+            .await
+            .map_err(|error| ReceiveError::Stopped(error.to_string()))?;
     }
     answered
 }
 
 fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
-    let follows = |beat: &&GroupHeartbeat| inner.replica(beat.group).is_some_and(|replica| replica.acknowledge(beat));
+    let follows = |beat: &&GroupHeartbeat| {
+        inner
+            .replica(beat.group)
+            .is_some_and(|replica| replica.acknowledge(beat))
+    };
     encode_acknowledged(beats.iter().filter(follows).map(|beat| beat.group))
 }
 
-async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaResponse, ReceiveError> {
+async fn answer(
+    replica: &GroupReplica,
+    ask: ReplicaRequest,
+) -> Result<ReplicaResponse, ReceiveError> {
     let raft = &replica.raft;
     match ask {
-        ReplicaRequest::Append { request, acknowledged, is_pipelined } => {
+        ReplicaRequest::Append {
+            request,
+            acknowledged,
+            is_pipelined,
+        } => {
             if is_pipelined {
                 await_previous(replica, request.prev_log_id).await;
             }
-            Ok(ReplicaResponse::Appended(append(replica, request, acknowledged).await?))
+            Ok(ReplicaResponse::Appended(
+                append(replica, request, acknowledged).await?,
+            ))
         }
         ReplicaRequest::Vote(request) => {
             if !request.leadership_transfer {
                 check_vote(replica, &request)?;
             }
             let (term, is_transfer) = (request.vote.leader_id.term, request.leadership_transfer);
-            if !replica.promise.lock().admits_vote(term, is_transfer, Instant::now()) {
+            if !replica
+                .promise
+                .lock()
+                .admits_vote(term, is_transfer, Instant::now())
+            {
                 return Ok(not_granted(replica));
             }
-            Ok(ReplicaResponse::Voted(replica.deliver(raft.vote(request)).await.map_err(ReceiveError::Stopped)?))
+            Ok(ReplicaResponse::Voted(
+                replica
+                    .deliver(raft.vote(request))
+                    .await
+                    .map_err(ReceiveError::Stopped)?,
+            ))
         }
         ReplicaRequest::PreVote(request) => {
             check_vote(replica, &request)?;
             if replica.promise.lock().holds(Instant::now()) {
                 return Ok(not_granted(replica));
             }
-            Ok(ReplicaResponse::Voted(replica.deliver(raft.pre_vote(request)).await.map_err(ReceiveError::Stopped)?))
+            Ok(ReplicaResponse::Voted(
+                replica
+                    .deliver(raft.pre_vote(request))
+                    .await
+                    .map_err(ReceiveError::Stopped)?,
+            ))
         }
         ReplicaRequest::TransferLeader(request) => {
             if *request.from_leader() == replica.vote() {
                 replica.promise.lock().release();
             }
             let response = replica.deliver(raft.handle_transfer_leader(request)).await;
-            Ok(ReplicaResponse::Transferred(response.map_err(ReceiveError::Stopped)?))
+            Ok(ReplicaResponse::Transferred(
+                response.map_err(ReceiveError::Stopped)?,
+            ))
         }
-        ReplicaRequest::SnapshotBegin { transfer, vote, meta } => {
+        ReplicaRequest::SnapshotBegin {
+            transfer,
+            vote,
+            meta,
+        } => {
             check_leader(replica, vote.leader_id.term, meta.last_log_id.into_iter())?;
             let current = replica.vote();
-            Ok(ReplicaResponse::Received(replica.incoming.begin(transfer, vote, meta, current).await?))
+            Ok(ReplicaResponse::Received(
+                replica
+                    .incoming
+                    .begin(transfer, vote, meta, current)
+                    .await?,
+            ))
         }
-        ReplicaRequest::SnapshotChunk { transfer, sequence, chunk } => {
-            Ok(ReplicaResponse::Received(replica.incoming.chunk(transfer, sequence, chunk).await?))
-        }
-        ReplicaRequest::SnapshotEnd { transfer, chunks } => {
-            Ok(ReplicaResponse::Received(replica.incoming.end(transfer, chunks, replica).await?))
-        }
+        ReplicaRequest::SnapshotChunk {
+            transfer,
+            sequence,
+            chunk,
+        } => Ok(ReplicaResponse::Received(
+            replica.incoming.chunk(transfer, sequence, chunk).await?,
+        )),
+        ReplicaRequest::SnapshotEnd { transfer, chunks } => Ok(ReplicaResponse::Received(
+            replica.incoming.end(transfer, chunks, replica).await?,
+        )),
     }
 }
 
@@ -102,18 +162,31 @@ async fn append(
     request: AppendEntriesRequest<TypeConfig>,
     acknowledged: u64,
 ) -> Result<AppendAnswer, ReceiveError> {
-    let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+    let ids = request
+        .prev_log_id
+        .into_iter()
+        .chain(request.entries.iter().map(|entry| entry.log_id));
     check_leader(replica, request.vote.leader_id.term, ids)?;
     replica.compare_with_leader(request.vote.leader_id.term, acknowledged);
-    let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    let last = request
+        .entries
+        .last()
+        .map(|entry| entry.log_id)
+        .or(request.prev_log_id);
     let is_current = request.leader_commit.is_some() && last >= request.leader_commit;
-    let answer = match replica.deliver(replica.raft.append_entries(request)).await.map_err(ReceiveError::Stopped)? {
+    let answer = match replica
+        .deliver(replica.raft.append_entries(request))
+        .await
+        .map_err(ReceiveError::Stopped)?
+    {
         AppendEntriesResponse::HigherVote(vote) => return Ok(AppendAnswer::HigherVote(vote)),
         // Only a sender reports a partial success.
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => AppendAnswer::Success,
-        AppendEntriesResponse::Conflict => {
-            AppendAnswer::Conflict { log_end: next(replica.log.last()).max(next(replica.state.last_applied())) }
+        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
+            AppendAnswer::Success
         }
+        AppendEntriesResponse::Conflict => AppendAnswer::Conflict {
+            log_end: next(replica.log.last()).max(next(replica.state.last_applied())),
+        },
     };
     replica.note_leader_contact();
     if is_current && answer == AppendAnswer::Success {
@@ -122,7 +195,8 @@ async fn append(
     Ok(answer)
 }
 
-/// Waits until the log has the entry `previous`, or a later one. Raft then decides whether the append fits.
+/// Waits until the log has the entry `previous`, or a later one. Raft then decides whether the
+/// append fits.
 async fn await_previous(replica: &GroupReplica, previous: Option<LogId>) {
     let mut log_end = replica.log.watch_end();
     let _ = tokio::time::timeout(REORDERED_WITHIN, log_end.wait_for(|end| *end >= previous)).await;
@@ -133,17 +207,30 @@ fn not_granted(replica: &GroupReplica) -> ReplicaResponse {
     ReplicaResponse::Voted(VoteResponse::new(replica.vote(), replica.log.last(), false))
 }
 
-fn check_leader(replica: &GroupReplica, term: u64, ids: impl Iterator<Item = LogId>) -> Result<(), ReceiveError> {
+fn check_leader(
+    replica: &GroupReplica,
+    term: u64,
+    ids: impl Iterator<Item = LogId>,
+) -> Result<(), ReceiveError> {
     if replica.may_follow(term, ids) {
         return Ok(());
     }
-    Err(ReceiveError::Busy(format!("the replica of {} has committed entries that its leader lacks", replica.group)))
+    Err(ReceiveError::Busy(format!(
+        "the replica of {} has committed entries that its leader lacks",
+        replica.group
+    )))
 }
 
-fn check_vote(replica: &GroupReplica, request: &VoteRequest<TypeConfig>) -> Result<(), ReceiveError> {
+fn check_vote(
+    replica: &GroupReplica,
+    request: &VoteRequest<TypeConfig>,
+) -> Result<(), ReceiveError> {
     if replica.refuses(request.vote.leader_id.voted_for, request.last_log_id) {
         replica.log_refusal(request.last_log_id);
-        let why = format!("the replica of {} has just started, or has lost entries that this one lacks", replica.group);
+        let why = format!(
+            "the replica of {} has just started, or has lost entries that this one lacks",
+            replica.group
+        );
         return Err(ReceiveError::Busy(why));
     }
     Ok(())

@@ -1,10 +1,11 @@
-//! Receives a snapshot chunk by chunk, into rows that no record refers to. Raft gets it only when it is complete.
+//! Receives a snapshot chunk by chunk, into rows that no record refers to. Raft gets it only when
+//! it is complete.
 //!
-//! One thread takes the chunks of a transfer out of a short queue and stages them. A chunk is acknowledged when it is
-//! in the queue, so the sender goes as fast as the disk. A chunk that has overtaken another one waits for it, and one
-//! that comes twice is only acknowledged. A group takes one snapshot at a time: a later transfer ends
-//! the former, whose sender has given up. A transfer without new chunks ends after a while. A transfer that does not
-//! finish leaves no rows.
+//! One thread takes the chunks of a transfer out of a short queue and stages them. A chunk is
+//! acknowledged when it is in the queue, so the sender goes as fast as the disk. A chunk that has
+//! overtaken another one waits for it, and one that comes twice is only acknowledged. A group takes
+//! one snapshot at a time: a later transfer ends the former, whose sender has given up. A transfer
+//! without new chunks ends after a while. A transfer that does not finish leaves no rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,9 +50,11 @@ pub struct IncomingSnapshot {
     group: GroupId,
     staging: SnapshotStaging,
     transfer: tokio::sync::Mutex<Option<SnapshotTransfer>>,
-    /// The last snapshot that was installed, and the answer to its end. The sender asks again if that answer was lost.
+    /// The last snapshot that was installed, and the answer to its end. The sender asks again if
+    /// that answer was lost.
     installed: Mutex<Option<(u64, Vote)>>,
-    /// The replica has got a snapshot or a part of one, and has not caught up since. The next leader does not know that.
+    /// The replica has got a snapshot or a part of one, and has not caught up since. The next
+    /// leader does not know that.
     is_catching_up: AtomicBool,
 }
 
@@ -103,7 +106,8 @@ impl IncomingSnapshot {
         current: Vote,
     ) -> Result<SnapshotReceipt, ReceiveError> {
         let mut slot = self.transfer.lock().await;
-        // A leader with a lower vote has been replaced. Raft itself checks the vote again when all rows are here.
+        // A leader with a lower vote has been replaced. Raft itself checks the vote again when all
+        // rows are here.
         if current > vote {
             return Ok(SnapshotReceipt::Vote(current));
         }
@@ -111,17 +115,42 @@ impl IncomingSnapshot {
             former.abort().await;
         }
         let place = self.staging.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
+        let place =
+            place.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
         let (chunks, queue) = mpsc::channel(QUEUE);
         let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, place));
-        *slot = Some(SnapshotTransfer { id, vote, meta, next: watch::Sender::new(0), chunks, staged });
-        Ok(if self.is_catching_up.load(Ordering::Relaxed) { SnapshotReceipt::Replaces } else { SnapshotReceipt::GoOn })
+        *slot = Some(SnapshotTransfer {
+            id,
+            vote,
+            meta,
+            next: watch::Sender::new(0),
+            chunks,
+            staged,
+        });
+        Ok(if self.is_catching_up.load(Ordering::Relaxed) {
+            SnapshotReceipt::Replaces
+        } else {
+            SnapshotReceipt::GoOn
+        })
     }
 
-    pub async fn chunk(&self, id: u64, sequence: u64, chunk: Bytes) -> Result<SnapshotReceipt, ReceiveError> {
+    pub async fn chunk(
+        &self,
+        id: u64,
+        sequence: u64,
+        chunk: Bytes,
+    ) -> Result<SnapshotReceipt, ReceiveError> {
         let unknown = || self.busy("no such transfer");
         let is_own = |transfer: &&SnapshotTransfer| transfer.id == id;
-        let mut next = self.transfer.lock().await.as_ref().filter(is_own).ok_or_else(unknown)?.next.subscribe();
+        let mut next = self
+            .transfer
+            .lock()
+            .await
+            .as_ref()
+            .filter(is_own)
+            .ok_or_else(unknown)?
+            .next
+            .subscribe();
         let is_due = async { next.wait_for(|next| *next >= sequence).await.is_ok() };
         if tokio::time::timeout(SILENCE, is_due).await != Ok(true) {
             return Err(self.busy("an earlier chunk has not come"));
@@ -140,25 +169,47 @@ impl IncomingSnapshot {
     }
 
     /// All rows are here: Raft installs them, or refuses them because of a later vote.
-    pub async fn end(&self, id: u64, chunks: u64, replica: &GroupReplica) -> Result<SnapshotReceipt, ReceiveError> {
+    pub async fn end(
+        &self,
+        id: u64,
+        chunks: u64,
+        replica: &GroupReplica,
+    ) -> Result<SnapshotReceipt, ReceiveError> {
         let mut slot = self.transfer.lock().await;
-        if let Some((_, vote)) = self.installed.lock().filter(|(installed, _)| *installed == id) {
+        if let Some((_, vote)) = self
+            .installed
+            .lock()
+            .filter(|(installed, _)| *installed == id)
+        {
             return Ok(SnapshotReceipt::Vote(vote));
         }
-        if slot.as_ref().is_none_or(|transfer| transfer.id != id || *transfer.next.borrow() != chunks) {
+        if slot
+            .as_ref()
+            .is_none_or(|transfer| transfer.id != id || *transfer.next.borrow() != chunks)
+        {
             return Err(self.busy("no such transfer"));
         }
-        let Some(transfer) = slot.take() else { return Err(self.busy("no such transfer")) };
+        let Some(transfer) = slot.take() else {
+            return Err(self.busy("no such transfer"));
+        };
         drop(transfer.chunks);
         let staged = match transfer.staged.await {
             Ok(Ok(staged)) => staged,
             broken => return Err(self.broken(broken)),
         };
-        if let Some(split) = staged.last_split().map_err(|error| ReceiveError::Malformed(error.to_string()))? {
+        if let Some(split) = staged
+            .last_split()
+            .map_err(|error| ReceiveError::Malformed(error.to_string()))?
+        {
             apply_split_first(replica, transfer.vote, split).await?;
         }
-        let snapshot = GroupSnapshot { meta: transfer.meta, snapshot: SnapshotChunks::Staged(staged) };
-        let installed = replica.deliver(replica.raft.install_full_snapshot(transfer.vote, snapshot)).await;
+        let snapshot = GroupSnapshot {
+            meta: transfer.meta,
+            snapshot: SnapshotChunks::Staged(staged),
+        };
+        let installed = replica
+            .deliver(replica.raft.install_full_snapshot(transfer.vote, snapshot))
+            .await;
         let vote = installed.map_err(ReceiveError::Stopped)?.vote;
         *self.installed.lock() = Some((id, vote));
         Ok(SnapshotReceipt::Vote(vote))
@@ -180,25 +231,41 @@ impl IncomingSnapshot {
     }
 }
 
-/// The rule "a replica that has stored a split makes the child". The snapshot has only the parent's half, and this replica
-/// may be one of the majority on which the other half relies. The snapshot proves that the entry `split` is committed, so
-/// this tells Raft what a heartbeat of the leader would. A replica without that entry answers with a conflict.
-async fn apply_split_first(replica: &GroupReplica, vote: Vote, split: LogId) -> Result<(), ReceiveError> {
+/// The rule "a replica that has stored a split makes the child". The snapshot has only the parent's
+/// half, and this replica may be one of the majority on which the other half relies. The snapshot
+/// proves that the entry `split` is committed, so this tells Raft what a heartbeat of the leader
+/// would. A replica without that entry answers with a conflict.
+async fn apply_split_first(
+    replica: &GroupReplica,
+    vote: Vote,
+    split: LogId,
+) -> Result<(), ReceiveError> {
     if replica.state.last_applied() >= Some(split) || replica.log.last() < Some(split) {
         return Ok(());
     }
-    let commit =
-        AppendEntriesRequest { vote, prev_log_id: Some(split), entries: Vec::new(), leader_commit: Some(split) };
-    if replica.deliver(replica.raft.append_entries(commit)).await.map_err(ReceiveError::Stopped)?.is_success() {
+    let commit = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(split),
+        entries: Vec::new(),
+        leader_commit: Some(split),
+    };
+    if replica
+        .deliver(replica.raft.append_entries(commit))
+        .await
+        .map_err(ReceiveError::Stopped)?
+        .is_success()
+    {
         let wait = replica.raft.wait(Some(SILENCE));
-        let applied = wait.applied_index_at_least(Some(split.index), "the split is applied").await;
+        let applied = wait
+            .applied_index_at_least(Some(split.index), "the split is applied")
+            .await;
         applied.map_err(|error| ReceiveError::Busy(error.to_string()))?;
     }
     Ok(())
 }
 
-/// Writes the rows of a snapshot into the store while its chunks arrive. The thread for that begins only after the
-/// first chunks: it never waits for the network if the snapshot is small.
+/// Writes the rows of a snapshot into the store while its chunks arrive. The thread for that begins
+/// only after the first chunks: it never waits for the network if the snapshot is small.
 async fn stage(
     staging: SnapshotStaging,
     expected: Option<LogId>,
@@ -215,7 +282,12 @@ async fn stage(
     let runtime = tokio::runtime::Handle::current();
     let staged = tokio::task::spawn_blocking(move || {
         let rest = std::iter::from_fn(|| runtime.block_on(next_chunk(&mut queue)));
-        snapshot::stage(staging.db, &staging.row_prefixes, expected, first.into_iter().map(Ok).chain(rest))
+        snapshot::stage(
+            staging.db,
+            &staging.row_prefixes,
+            expected,
+            first.into_iter().map(Ok).chain(rest),
+        )
     });
     staged.await.map_err(|_| Error::Stopped)?
 }

@@ -30,7 +30,8 @@ pub enum ReplicaRole {
 pub struct DataAlarms {
     /// A replica has lost entries that it had confirmed, and does not have them again yet.
     pub lacks_writes: bool,
-    /// A replica has committed entries that its group has gone on without. It does not follow that group any more.
+    /// A replica has committed entries that its group has gone on without. It does not follow that
+    /// group any more.
     pub has_dropped_writes: bool,
     /// The folders with former stores of the node that have such entries.
     pub kept_stores: Vec<String>,
@@ -57,26 +58,31 @@ pub struct GroupStatus {
     pub agreed: bool,
     /// Index of the last entry in this replica's log, committed or not; 0: there is none.
     pub last_log: u64,
-    /// The term of that entry. Of two replicas, the one with the later last entry has every committed entry that the
-    /// other one has.
+    /// The term of that entry. Of two replicas, the one with the later last entry has every
+    /// committed entry that the other one has.
     pub last_term: u64,
     /// Index of the last applied entry; 0 before the first one.
     pub applied: u64,
-    /// How much of the leader's log each other replica has; 0 where the leader does not know. Empty on followers.
+    /// How much of the leader's log each other replica has; 0 where the leader does not know. Empty
+    /// on followers.
     pub matched: BTreeMap<ReplicaId, u64>,
     /// On the leader: the replicas that it brings up to date, with a snapshot or a long backlog.
     pub transfers: BTreeMap<ReplicaId, TransferProgress>,
-    /// On the leader: where its log has ended two seconds ago. A replica that has this entry is nearly current.
+    /// On the leader: where its log has ended two seconds ago. A replica that has this entry is
+    /// nearly current.
     pub expected: u64,
-    /// Whether the replica refuses some votes and does not campaign: it has just started, or has lost entries.
+    /// Whether the replica refuses some votes and does not campaign: it has just started, or has
+    /// lost entries.
     pub restricted: bool,
     /// How long ago each other replica last answered the leader.
     pub heard: BTreeMap<ReplicaId, Duration>,
     /// How long ago a quorum last answered the leader; zero for a leader that is its own quorum.
     pub quorum_ack: Option<Duration>,
-    /// The leader has transferred its leadership, or tried to: it takes no proposals until another replica leads.
+    /// The leader has transferred its leadership, or tried to: it takes no proposals until another
+    /// replica leads.
     pub transferring: bool,
-    /// The modulus of the partition at the last applied entry. `None`: the replica knows of no split.
+    /// The modulus of the partition at the last applied entry. `None`: the replica knows of no
+    /// split.
     pub modulus: Option<u32>,
 }
 
@@ -89,8 +95,13 @@ impl GroupStatus {
 
     /// Members without a vote.
     pub fn learners(&self) -> Vec<ReplicaId> {
-        let has_vote = |replica: &ReplicaId| self.voters.iter().any(|voters| voters.contains(replica));
-        self.members.keys().copied().filter(|replica| !has_vote(replica)).collect()
+        let has_vote =
+            |replica: &ReplicaId| self.voters.iter().any(|voters| voters.contains(replica));
+        self.members
+            .keys()
+            .copied()
+            .filter(|replica| !has_vote(replica))
+            .collect()
     }
 
     /// Entries that a replica has yet to receive, as far as the leader knows.
@@ -98,7 +109,9 @@ impl GroupStatus {
         if replica == self.replica {
             return Some(0);
         }
-        self.matched.get(&replica).map(|matched| self.last_log.saturating_sub(*matched))
+        self.matched
+            .get(&replica)
+            .map(|matched| self.last_log.saturating_sub(*matched))
     }
 }
 
@@ -109,29 +122,53 @@ impl GroupReplica {
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
         let last = self.log.last();
-        let members: BTreeMap<_, _> =
-            membership.nodes().map(|(replica, member)| (ReplicaId(*replica), member.node)).collect();
+        let members: BTreeMap<_, _> = membership
+            .nodes()
+            .map(|(replica, member)| (ReplicaId(*replica), member.node))
+            .collect();
         let leader = metrics.current_leader.and_then(|leader| {
             let leader = ReplicaId(leader);
             members.get(&leader).map(|node| (leader, *node))
         });
         let leads = metrics.state.is_leader();
         let others = |replica: &u64| *replica != self.state.replica;
-        let matched = metrics.replication.iter().flatten().filter(|(replica, _)| others(replica));
-        let heard = metrics.heartbeat.iter().flatten().filter(|(replica, _)| others(replica));
+        let matched = metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(replica, _)| others(replica));
+        let heard = metrics
+            .heartbeat
+            .iter()
+            .flatten()
+            .filter(|(replica, _)| others(replica));
         let expected = self.growth.lock().expected(metrics.current_term);
-        let coalesced = self.coalesced_ack(metrics.current_term).filter(|_| leads).map(|sent| sent.elapsed());
+        let coalesced = self
+            .coalesced_ack(metrics.current_term)
+            .filter(|_| leads)
+            .map(|sent| sent.elapsed());
         let younger = |own: Duration| coalesced.map_or(own, |coalesced| coalesced.min(own));
         // openraft takes the entries that a witness skips for applied.
-        let applied = if self.state.is_witness() { self.state.last_applied() } else { metrics.last_applied };
+        let applied = if self.state.is_witness() {
+            self.state.last_applied()
+        } else {
+            metrics.last_applied
+        };
         let now = tokio::time::Instant::now();
         let transfer = |replica: &ReplicaId| {
-            let key = TransferKey { term: metrics.current_term, replica: replica.0 };
+            let key = TransferKey {
+                term: metrics.current_term,
+                replica: replica.0,
+            };
             Some((*replica, self.transfers.progress(key, now)?))
         };
         GroupStatus {
             group: self.group,
-            transfers: members.keys().filter(|_| leads).filter_map(transfer).collect(),
+            transfers: members
+                .keys()
+                .filter(|_| leads)
+                .filter_map(transfer)
+                .collect(),
             expected: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
             restricted,
             modulus: self.state.range().map(|range| range.modulus),
@@ -158,12 +195,18 @@ impl GroupReplica {
                 .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
                 .collect(),
             heard: heard
-                .filter_map(|(replica, at)| at.as_ref().map(|at| (ReplicaId(*replica), younger(at.elapsed()))))
+                .filter_map(|(replica, at)| {
+                    at.as_ref()
+                        .map(|at| (ReplicaId(*replica), younger(at.elapsed())))
+                })
                 .collect(),
             quorum_ack: if is_sole_voter(&metrics, self.state.replica) {
                 leads.then_some(Duration::ZERO)
             } else {
-                metrics.last_quorum_acked.as_ref().map(|acked| younger(acked.elapsed()))
+                metrics
+                    .last_quorum_acked
+                    .as_ref()
+                    .map(|acked| younger(acked.elapsed()))
             },
             transferring: leads && self.has_stopped_leading(metrics.current_term),
             members,

@@ -1,15 +1,16 @@
 //! A group's log: openraft's storage trait over the node's log store and its one writer.
 //!
-//! Every change of the log goes through the writer's queue: votes, appends, truncations and purges reach the disk in
-//! the order in which openraft asked for them, and one sync serves many groups. An append returns as soon as its
-//! entries can be read from the [`LogTail`] and are queued; the writer's thread reports the sync to openraft.
+//! Every change of the log goes through the writer's queue: votes, appends, truncations and purges
+//! reach the disk in the order in which openraft asked for them, and one sync serves many groups.
+//! An append returns as soon as its entries can be read from the [`LogTail`] and are queued; the
+//! writer's thread reports the sync to openraft.
 //!
-//! The committed id does not get a sync of its own, since that would cost one sync before each append. It is kept in
-//! memory and written by [`LogStore::persist_committed`] before a purge and at the end. After a crash the stored id may
-//! be old; the log has the entries after it.
+//! The committed id does not get a sync of its own, since that would cost one sync before each
+//! append. It is kept in memory and written by [`LogStore::persist_committed`] before a purge and
+//! at the end. After a crash the stored id may be old; the log has the entries after it.
 //!
-//! Invariants: a vote is on disk before [`RaftLogStorage::save_vote`] returns; the log is never purged beyond what the
-//! flushed state contains, even if openraft asks for it.
+//! Invariants: a vote is on disk before [`RaftLogStorage::save_vote`] returns; the log is never
+//! purged beyond what the flushed state contains, even if openraft asks for it.
 //!
 //! What must be on disk before a replica answers is in Ongaro's thesis, section 3.8.
 
@@ -35,7 +36,8 @@ use crate::convert::{Storable, corrupt};
 use crate::state::group_state::GroupState;
 use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, next, term_of};
 
-/// Bytes of one read from the disk, and of one append to another replica. The last entry may exceed them.
+/// Bytes of one read from the disk, and of one append to another replica. The last entry may exceed
+/// them.
 const READ_BYTES: usize = 1 << 20;
 /// Entries of one step of a stream.
 const STREAM_ENTRIES: u64 = 512;
@@ -51,7 +53,11 @@ pub struct LogMeter {
 
 impl LogMeter {
     pub fn new(every: u64) -> Self {
-        Self { every: every.max(1), since_flush: AtomicU64::new(0), full: Notify::new() }
+        Self {
+            every: every.max(1),
+            since_flush: AtomicU64::new(0),
+            full: Notify::new(),
+        }
     }
 
     fn add(&self, bytes: u64) {
@@ -97,15 +103,36 @@ impl LogStore {
     pub fn open(shared: LogShared, state: Arc<GroupState>) -> Result<Self, Error> {
         let group = state.group;
         let slot = |slot| shared.db.slot(group, slot);
-        let purged = slot(LogSlot::Purged)?.map(|record| LogId::decode(&record)).transpose()?;
-        let last = shared.db.last(group)?.map(|entry| decode(&entry)).transpose()?.map(|entry| entry.log_id);
-        let first = shared.db.entries(group, 0..u64::MAX, 1)?.first().map_or(0, |entry| entry.index);
+        let purged = slot(LogSlot::Purged)?
+            .map(|record| LogId::decode(&record))
+            .transpose()?;
+        let last = shared
+            .db
+            .last(group)?
+            .map(|entry| decode(&entry))
+            .transpose()?
+            .map(|entry| entry.log_id);
+        let first = shared
+            .db
+            .entries(group, 0..u64::MAX, 1)?
+            .first()
+            .map_or(0, |entry| entry.index);
         let mut tail = LogTail::new(shared.budget.clone(), first, last, purged);
-        tail.vote = slot(LogSlot::Vote)?.map(|record| Vote::decode(&record)).transpose()?;
-        tail.committed = slot(LogSlot::Committed)?.map(|record| LogId::decode(&record)).transpose()?;
+        tail.vote = slot(LogSlot::Vote)?
+            .map(|record| Vote::decode(&record))
+            .transpose()?;
+        tail.committed = slot(LogSlot::Committed)?
+            .map(|record| LogId::decode(&record))
+            .transpose()?;
         tail.saved_committed = tail.committed;
         let end = watch::Sender::new(tail.last());
-        Ok(Self { shared, group, state, tail: Arc::new(Mutex::new(tail)), end })
+        Ok(Self {
+            shared,
+            group,
+            state,
+            tail: Arc::new(Mutex::new(tail)),
+            end,
+        })
     }
 
     pub fn purged(&self) -> Option<LogId> {
@@ -142,8 +169,9 @@ impl LogStore {
         self.tail.lock().vote.map(|vote| vote.leader_id.voted_for)
     }
 
-    /// Whether the replica has lost entries that it had confirmed to the leader of `term`, up to `acknowledged`. Only a
-    /// later leader may replace them, and a vote for that one is on disk before it does.
+    /// Whether the replica has lost entries that it had confirmed to the leader of `term`, up to
+    /// `acknowledged`. Only a later leader may replace them, and a vote for that one is on disk
+    /// before it does.
     pub fn has_lost(&self, term: u64, acknowledged: u64) -> bool {
         let applied = self.state.applied_index().unwrap_or(0);
         let tail = self.tail.lock();
@@ -154,16 +182,28 @@ impl LogStore {
     /// The last entry that was on disk, if neither the log nor the state has it any more.
     pub fn lost_end(&self) -> Option<LogId> {
         let applied = self.state.last_applied();
-        self.shared.db.marked(self.group).lost().filter(|lost| Some(*lost) > applied)
+        self.shared
+            .db
+            .marked(self.group)
+            .lost()
+            .filter(|lost| Some(*lost) > applied)
     }
 
-    /// An entry that is known to be committed, and that the leader of `term` lacks. `ids` are entries of that leader. A
-    /// leader that is already replaced may lack committed entries, and Raft refuses it.
+    /// An entry that is known to be committed, and that the leader of `term` lacks. `ids` are
+    /// entries of that leader. A leader that is already replaced may lack committed entries, and
+    /// Raft refuses it.
     pub fn dropped_by(&self, term: u64, mut ids: impl Iterator<Item = LogId>) -> Option<LogId> {
-        let known = self.shared.db.marked(self.group).mark.committed.max(self.state.last_applied());
+        let known = self
+            .shared
+            .db
+            .marked(self.group)
+            .mark
+            .committed
+            .max(self.state.last_applied());
         let tail = self.tail.lock();
         let committed = known.max(tail.committed)?;
-        let is_current = term >= term_of(&committed) && tail.vote.is_none_or(|vote| term >= vote.leader_id.term);
+        let is_current =
+            term >= term_of(&committed) && tail.vote.is_none_or(|vote| term >= vote.leader_id.term);
         (is_current && ids.any(|id| contradicts(id, committed))).then_some(committed)
     }
 
@@ -177,21 +217,33 @@ impl LogStore {
         self.shared.db.note_truncated(self.group);
     }
 
-    /// Writes into the mark that a leader lacks committed entries of this log, and waits for the disk.
+    /// Writes into the mark that a leader lacks committed entries of this log, and waits for the
+    /// disk.
     pub async fn mark_dropped(&self) -> Result<(), Error> {
         if self.is_marked_dropped() {
             return Ok(());
         }
         self.shared.db.note_dropped(self.group);
         // Only a commit writes marks. This one changes nothing in the log.
-        self.shared.writer.write(self.group, LogWrite::Append { entries: Vec::new() }).await
+        self.shared
+            .writer
+            .write(
+                self.group,
+                LogWrite::Append {
+                    entries: Vec::new(),
+                },
+            )
+            .await
     }
 
     /// Writes the committed id if the disk has an older one, and waits for that.
     pub async fn persist_committed(&self) -> Result<(), Error> {
         match self.unsaved_committed() {
             Some(bytes) => {
-                let write = LogWrite::SetSlot { slot: LogSlot::Committed, bytes };
+                let write = LogWrite::SetSlot {
+                    slot: LogSlot::Committed,
+                    bytes,
+                };
                 self.shared.writer.write(self.group, write).await
             }
             None => Ok(()),
@@ -201,7 +253,9 @@ impl LogStore {
     /// The committed id, if it has not been written yet. It then counts as written.
     fn unsaved_committed(&self) -> Option<Bytes> {
         let mut tail = self.tail.lock();
-        let committed = tail.committed.filter(|committed| tail.saved_committed.as_ref() != Some(committed))?;
+        let committed = tail
+            .committed
+            .filter(|committed| tail.saved_committed.as_ref() != Some(committed))?;
         tail.saved_committed = Some(committed);
         Some(committed.encode())
     }
@@ -216,7 +270,8 @@ impl LogStore {
         self.shared.writer.submit(group, write, done).await;
     }
 
-    /// Entries of `range` that the log holds: at least one, and then as many as fit into about `max_bytes`.
+    /// Entries of `range` that the log holds: at least one, and then as many as fit into about
+    /// `max_bytes`.
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
         for _ in 0..READ_ATTEMPTS {
             let found = self.tail.lock().find(range.clone(), max_bytes);
@@ -243,10 +298,17 @@ impl LogStore {
             }
             return Ok(entries);
         }
-        Err(corrupt("log", "the log was truncated too often during one read"))
+        Err(corrupt(
+            "log",
+            "the log was truncated too often during one read",
+        ))
     }
 
-    async fn read_disk(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
+    async fn read_disk(
+        &self,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<RaftEntry>, Error> {
         let (db, group) = (self.shared.db.clone(), self.group);
         let read = tokio::task::spawn_blocking(move || {
             let stored = db.entries(group, range, max_bytes)?;
@@ -272,14 +334,21 @@ impl LogStore {
 fn decode(stored: &LogEntry) -> Result<RaftEntry, Error> {
     let entry = RaftEntry::decode(&stored.bytes)?;
     if entry.log_id.index != stored.index {
-        return Err(corrupt("log entry", format!("entry {} is stored as {}", entry.log_id.index, stored.index)));
+        return Err(corrupt(
+            "log entry",
+            format!("entry {} is stored as {}", entry.log_id.index, stored.index),
+        ));
     }
     Ok(entry)
 }
 
 /// A missing entry is an error and not the end of the log.
 fn check_contiguous(entries: &[RaftEntry], start: u64) -> Result<(), Error> {
-    match entries.iter().zip(start..).find(|(entry, index)| entry.log_id.index != *index) {
+    match entries
+        .iter()
+        .zip(start..)
+        .find(|(entry, index)| entry.log_id.index != *index)
+    {
         Some((_, missing)) => Err(corrupt("log", format!("entry {missing} is missing"))),
         None => Ok(()),
     }
@@ -304,19 +373,31 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read_all(bounds(&range)).await.map_err(|error| self.state.io_error(error))
+        self.read_all(bounds(&range))
+            .await
+            .map_err(|error| self.state.io_error(error))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         Ok(self.tail.lock().vote)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read(start..end, READ_BYTES).await.map_err(|error| self.state.io_error(error))
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<RaftEntry>, io::Error> {
+        self.read(start..end, READ_BYTES)
+            .await
+            .map_err(|error| self.state.io_error(error))
     }
 
-    /// Reads in steps, because the entries that are committed at once after a long absence may not fit into memory.
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<RaftEntry, io::Error>> + OptionalSend
+    /// Reads in steps, because the entries that are committed at once after a long absence may not
+    /// fit into memory.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<RaftEntry, io::Error>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -326,9 +407,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
             if step.is_empty() {
                 return Ok(None);
             }
-            let entries = log.read(step, READ_BYTES).await.map_err(|error| log.state.io_error(error))?;
-            let Some(last) = entries.last().map(|entry| entry.log_id.index) else { return Ok(None) };
-            Ok::<_, io::Error>(Some((stream::iter(entries.into_iter().map(Ok)), (log, last + 1..range.end))))
+            let entries = log
+                .read(step, READ_BYTES)
+                .await
+                .map_err(|error| log.state.io_error(error))?;
+            let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
+                return Ok(None);
+            };
+            Ok::<_, io::Error>(Some((
+                stream::iter(entries.into_iter().map(Ok)),
+                (log, last + 1..range.end),
+            )))
         })
         .try_flatten()
     }
@@ -339,7 +428,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let tail = self.tail.lock();
-        Ok(LogState { last_purged_log_id: tail.purged(), last_log_id: tail.last() })
+        Ok(LogState {
+            last_purged_log_id: tail.purged(),
+            last_log_id: tail.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -347,8 +439,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let write = LogWrite::SetSlot { slot: LogSlot::Vote, bytes: vote.encode() };
-        self.shared.writer.write(self.group, write).await.map_err(io::Error::other)?;
+        let write = LogWrite::SetSlot {
+            slot: LogSlot::Vote,
+            bytes: vote.encode(),
+        };
+        self.shared
+            .writer
+            .write(self.group, write)
+            .await
+            .map_err(io::Error::other)?;
         self.tail.lock().vote = Some(*vote);
         Ok(())
     }
@@ -365,7 +464,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.tail.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = <TypeConfig as RaftTypeConfig>::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -383,7 +486,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut tail = self.tail.lock();
             for (entry, bytes) in encoded {
                 size += bytes.len() as u64;
-                written.push(LogEntry { index: entry.log_id.index, bytes: bytes.clone() });
+                written.push(LogEntry {
+                    index: entry.log_id.index,
+                    bytes: bytes.clone(),
+                });
                 tail.push(entry, bytes.len());
             }
             (tail.last(), tail.generation())
@@ -395,7 +501,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(outcome.map_err(io::Error::other));
         });
-        self.shared.writer.submit(self.group, LogWrite::Append { entries: written }, done).await;
+        self.shared
+            .writer
+            .submit(self.group, LogWrite::Append { entries: written }, done)
+            .await;
         self.shared.meter.add(size);
         self.end.send_replace(last);
         Ok(())
@@ -404,22 +513,41 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.tail.lock().truncate(last_log_id);
         self.end.send_replace(last_log_id);
-        // Waits for the disk: the entries that replace these may be applied, and their state flushed, before the log is
-        // synced.
-        let write = LogWrite::Truncate { from: next(last_log_id) };
-        self.shared.writer.write(self.group, write).await.map_err(io::Error::other)
+        // Waits for the disk: the entries that replace these may be applied, and their state
+        // flushed, before the log is synced.
+        let write = LogWrite::Truncate {
+            from: next(last_log_id),
+        };
+        self.shared
+            .writer
+            .write(self.group, write)
+            .await
+            .map_err(io::Error::other)
     }
 
-    /// Keeps the entries that the flushed state does not contain, even if openraft asks to purge them: a crash would
-    /// lose them.
+    /// Keeps the entries that the flushed state does not contain, even if openraft asks to purge
+    /// them: a crash would lose them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        let Some(durable) = self.state.durable().last else { return Ok(()) };
-        let upto = if durable.index < log_id.index { durable } else { log_id };
-        if self.purged().is_some_and(|purged| purged.index >= upto.index) {
+        let Some(durable) = self.state.durable().last else {
+            return Ok(());
+        };
+        let upto = if durable.index < log_id.index {
+            durable
+        } else {
+            log_id
+        };
+        if self
+            .purged()
+            .is_some_and(|purged| purged.index >= upto.index)
+        {
             return Ok(());
         }
         self.tail.lock().purge(upto);
-        self.submit(LogWrite::Purge { up_to: upto.index, marker: upto.encode() }).await;
+        self.submit(LogWrite::Purge {
+            up_to: upto.index,
+            marker: upto.encode(),
+        })
+        .await;
         Ok(())
     }
 }

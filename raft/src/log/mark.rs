@@ -1,13 +1,16 @@
-//! The mark of a log: how far the log has come, written down outside of it. Pure: `marked_log` reads and writes marks.
+//! The mark of a log: how far the log has come, written down outside of it. Pure: `marked_log`
+//! reads and writes marks.
 //!
-//! A log that has lost its end looks like a shorter log. Its replica would vote for a candidate that lacks entries
-//! that were committed with its help. With the mark, the replica knows what it has lost.
+//! A log that has lost its end looks like a shorter log. Its replica would vote for a candidate
+//! that lacks entries that were committed with its help. With the mark, the replica knows what it
+//! has lost.
 //!
-//! Invariants: the mark is ahead of the log only if the log has lost something. So it rises after the log, and falls
-//! before the log does. While it is ahead, only a log that has reached it moves it.
+//! Invariants: the mark is ahead of the log only if the log has lost something. So it rises after
+//! the log, and falls before the log does. While it is ahead, only a log that has reached it moves
+//! it.
 //!
-//! Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", 2018. They keep the identifiers of
-//! entries apart from the entries, and the vote twice.
+//! Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", 2018. They keep
+//! the identifiers of entries apart from the entries, and the vote twice.
 
 use callboard_storage::MarkWords;
 
@@ -31,7 +34,8 @@ pub struct LogMark {
     pub vote: Option<Vote>,
     /// An entry that is known to be committed. Later ones may be, too.
     pub committed: Option<LogId>,
-    /// Whether a leader has lacked committed entries of this log. Its later messages may not show that any more.
+    /// Whether a leader has lacked committed entries of this log. Its later messages may not show
+    /// that any more.
     pub has_dropped_entries: bool,
 }
 
@@ -42,7 +46,8 @@ pub enum LogChange {
     Appended(LogId),
     /// All entries after this one were removed. `None`: all entries.
     Truncated(Option<LogId>),
-    /// All entries up to this one were removed. After a snapshot, it may be beyond the end of the log.
+    /// All entries up to this one were removed. After a snapshot, it may be beyond the end of the
+    /// log.
     Purged(LogId),
     Voted(Vote),
     /// The replica has left this node.
@@ -61,8 +66,19 @@ impl MarkedEnd {
     /// For a log as a start finds it. The stored mark may be older than the log, or missing.
     pub fn found(end: Option<LogId>, vote: Option<Vote>, stored: LogMark) -> Self {
         let order = |vote: Option<Vote>| vote.map(|vote| (vote.leader_id.term, vote.committed));
-        let vote = if order(stored.vote) > order(vote) { stored.vote } else { vote };
-        Self { end, mark: LogMark { last: stored.last.max(end), vote, ..stored } }
+        let vote = if order(stored.vote) > order(vote) {
+            stored.vote
+        } else {
+            vote
+        };
+        Self {
+            end,
+            mark: LogMark {
+                last: stored.last.max(end),
+                vote,
+                ..stored
+            },
+        }
     }
 
     /// The last entry that the log has had, if it does not have it any more.
@@ -74,20 +90,27 @@ impl MarkedEnd {
         match change {
             LogChange::Appended(last) => {
                 // Only a recovery writes such an entry. The operator has given up the old history.
-                self.mark.committed = self.mark.committed.filter(|committed| !contradicts(last, *committed));
-                // A replica with dropped entries follows no leader. So it leads, or a recovery has chosen its log.
+                self.mark.committed = self
+                    .mark
+                    .committed
+                    .filter(|committed| !contradicts(last, *committed));
+                // A replica with dropped entries follows no leader. So it leads, or a recovery has
+                // chosen its log.
                 self.mark.has_dropped_entries = false;
                 self.end_at(Some(last));
             }
             LogChange::Truncated(kept) if next(kept) < next(self.end) => self.end_at(kept),
-            LogChange::Purged(purged) if purged.index >= next(self.end) => self.end_at(Some(purged)),
+            LogChange::Purged(purged) if purged.index >= next(self.end) => {
+                self.end_at(Some(purged))
+            }
             LogChange::Truncated(_) | LogChange::Purged(_) => {}
             LogChange::Voted(vote) => self.mark.vote = Some(vote),
             LogChange::Removed => *self = Self::default(),
         }
     }
 
-    /// A truncation says nothing about lost entries: the log may have lost an earlier truncation with them.
+    /// A truncation says nothing about lost entries: the log may have lost an earlier truncation
+    /// with them.
     fn end_at(&mut self, end: Option<LogId>) {
         self.mark.last = self.lost().max(end);
         self.end = end;
@@ -116,21 +139,42 @@ impl LogMark {
     pub fn to_words(self) -> Option<MarkWords> {
         let parts = |id: Option<LogId>| id.map_or((0, 0), |id| (term_of(&id), id.index));
         let (last, committed) = (parts(self.last), parts(self.committed));
-        let vote = self.vote.map_or((0, 0), |vote| (vote.leader_id.term, vote.leader_id.voted_for));
+        let vote = self.vote.map_or((0, 0), |vote| {
+            (vote.leader_id.term, vote.leader_id.voted_for)
+        });
         let flags = (HAS_LAST * u64::from(self.last.is_some()))
             | (HAS_COMMITTED * u64::from(self.committed.is_some()))
             | (HAS_VOTE * u64::from(self.vote.is_some()))
             | (VOTE_IS_COMMITTED * u64::from(self.vote.is_some_and(|vote| vote.committed)))
             | (HAS_DROPPED_ENTRIES * u64::from(self.has_dropped_entries));
         let head = (VERSION << FLAG_BITS) | flags;
-        (flags != 0).then_some([head, last.0, last.1, committed.0, committed.1, vote.0, vote.1])
+        (flags != 0).then_some([
+            head,
+            last.0,
+            last.1,
+            committed.0,
+            committed.1,
+            vote.0,
+            vote.1,
+        ])
     }
 
     /// A mark of another version counts as no mark.
     pub fn from_words(words: MarkWords) -> Self {
-        let [head, last_term, last_index, committed_term, committed_index, term, voted_for] = words;
+        let [
+            head,
+            last_term,
+            last_index,
+            committed_term,
+            committed_index,
+            term,
+            voted_for,
+        ] = words;
         let has = |flag: u64| head >> FLAG_BITS == VERSION && head & flag != 0;
-        let vote = Vote { leader_id: LeaderId { term, voted_for }, committed: has(VOTE_IS_COMMITTED) };
+        let vote = Vote {
+            leader_id: LeaderId { term, voted_for },
+            committed: has(VOTE_IS_COMMITTED),
+        };
         Self {
             last: has(HAS_LAST).then(|| log_id(last_term, last_index)),
             vote: has(HAS_VOTE).then_some(vote),
@@ -166,18 +210,39 @@ mod tests {
             (id(2, 5), id(2, 9), Removed, None),
             (id(2, 9), None, Purged(log_id(1, 4)), id(2, 9)),
         ] {
-            let mut log = MarkedEnd::found(end, None, LogMark { last, ..LogMark::default() });
+            let mut log = MarkedEnd::found(
+                end,
+                None,
+                LogMark {
+                    last,
+                    ..LogMark::default()
+                },
+            );
             log.apply(change);
-            assert_eq!(log.mark.last, expected, "{end:?} with the mark {last:?}: {change:?}");
+            assert_eq!(
+                log.mark.last, expected,
+                "{end:?} with the mark {last:?}: {change:?}"
+            );
         }
     }
 
     #[test]
     fn the_later_vote_counts() {
-        let (asked, won, later) = (Some(Vote::new(2, 1)), Some(Vote::new_committed(2, 3)), Some(Vote::new(3, 1)));
+        let (asked, won, later) = (
+            Some(Vote::new(2, 1)),
+            Some(Vote::new_committed(2, 3)),
+            Some(Vote::new(3, 1)),
+        );
         for (earlier, later) in [(None, asked), (asked, won), (won, later)] {
             for (vote, marked) in [(earlier, later), (later, earlier)] {
-                let found = MarkedEnd::found(None, vote, LogMark { vote: marked, ..LogMark::default() });
+                let found = MarkedEnd::found(
+                    None,
+                    vote,
+                    LogMark {
+                        vote: marked,
+                        ..LogMark::default()
+                    },
+                );
                 assert_eq!(found.mark.vote, later);
             }
         }
@@ -185,22 +250,53 @@ mod tests {
 
     #[test]
     fn an_entry_contradicts_a_committed_one_if_terms_would_fall() {
-        let cases =
-            [(2, 9, false), (2, 1, false), (1, 8, false), (3, 10, false), (3, 9, true), (3, 2, true), (1, 9, true)];
+        let cases = [
+            (2, 9, false),
+            (2, 1, false),
+            (1, 8, false),
+            (3, 10, false),
+            (3, 9, true),
+            (3, 2, true),
+            (1, 9, true),
+        ];
         for (term, index, expected) in cases {
-            assert_eq!(contradicts(log_id(term, index), log_id(2, 9)), expected, "entry {index} of term {term}");
+            assert_eq!(
+                contradicts(log_id(term, index), log_id(2, 9)),
+                expected,
+                "entry {index} of term {term}"
+            );
         }
     }
 
     #[test]
     fn a_mark_has_the_same_words_in_every_version() {
         let vote = Some(Vote::new_committed(6, 7));
-        let mark = LogMark { last: id(5, 90), vote, committed: id(4, 80), has_dropped_entries: false };
+        let mark = LogMark {
+            last: id(5, 90),
+            vote,
+            committed: id(4, 80),
+            has_dropped_entries: false,
+        };
         let words = [0x10f, 5, 90, 4, 80, 6, 7];
-        assert_eq!((mark.to_words(), LogMark::from_words(words)), (Some(words), mark));
-        let (mark, words) = (LogMark { has_dropped_entries: true, ..mark }, [0x11f, 5, 90, 4, 80, 6, 7]);
-        assert_eq!((mark.to_words(), LogMark::from_words(words)), (Some(words), mark));
+        assert_eq!(
+            (mark.to_words(), LogMark::from_words(words)),
+            (Some(words), mark)
+        );
+        let (mark, words) = (
+            LogMark {
+                has_dropped_entries: true,
+                ..mark
+            },
+            [0x11f, 5, 90, 4, 80, 6, 7],
+        );
+        assert_eq!(
+            (mark.to_words(), LogMark::from_words(words)),
+            (Some(words), mark)
+        );
         assert_eq!(LogMark::default().to_words(), None);
-        assert_eq!(LogMark::from_words([0x20f, 5, 90, 4, 80, 6, 7]), LogMark::default());
+        assert_eq!(
+            LogMark::from_words([0x20f, 5, 90, 4, 80, 6, 7]),
+            LogMark::default()
+        );
     }
 }

@@ -1,16 +1,20 @@
-//! The log store together with the marks of its logs ([`super::mark`]). Every commit of a running node passes here.
+//! The log store together with the marks of its logs ([`super::mark`]). Every commit of a running
+//! node passes here.
 //!
-//! A commit writes the marks after its sync and before any write is acknowledged. It does not sync them: the operating
-//! system keeps them if the process is killed, and the flusher syncs them later. After a power cut a mark may be older
-//! than its log, which is harmless. A mark must never be newer, so a commit that shortens a log lowers the mark first,
-//! and syncs it. That happens only when a leader replaces entries, or when a replica leaves the node.
+//! A commit writes the marks after its sync and before any write is acknowledged. It does not sync
+//! them: the operating system keeps them if the process is killed, and the flusher syncs them
+//! later. After a power cut a mark may be older than its log, which is harmless. A mark must never
+//! be newer, so a commit that shortens a log lowers the mark first, and syncs it. That happens only
+//! when a leader replaces entries, or when a replica leaves the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_storage::{CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair};
+use callboard_storage::{
+    CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair,
+};
 use callboard_types::GroupId;
 use parking_lot::Mutex;
 
@@ -24,29 +28,47 @@ pub struct MarkedLog {
     marks: Arc<dyn MarkDb>,
     /// As on disk. Only `commit` changes it. No lock is held while the disk works.
     groups: Mutex<BTreeMap<GroupId, MarkedEnd>>,
-    /// Entries that were committed since the last commit of the log. The next one writes them into the marks.
+    /// Entries that were committed since the last commit of the log. The next one writes them into
+    /// the marks.
     committed: Mutex<BTreeMap<GroupId, LogId>>,
-    /// Groups whose leaders lack committed entries. The next commit writes that into the marks, and syncs them.
+    /// Groups whose leaders lack committed entries. The next commit writes that into the marks, and
+    /// syncs them.
     dropped: Mutex<BTreeSet<GroupId>>,
     /// Groups that have started without the end of their only log.
     truncated: Mutex<BTreeSet<GroupId>>,
 }
 
 impl MarkedLog {
-    /// Compares the logs of the `held` groups with their marks, and gives a log its vote back if it has lost it.
-    /// Blocks. No writer of the log may run yet.
+    /// Compares the logs of the `held` groups with their marks, and gives a log its vote back if it
+    /// has lost it. Blocks. No writer of the log may run yet.
     pub fn open(stores: &StorePair, held: &BTreeSet<GroupId>) -> Result<Self, Error> {
         let (log, marks) = (stores.log.clone(), stores.marks.clone());
         let stored = marks.read_marks()?;
         let (mut groups, mut votes) = (BTreeMap::new(), Vec::new());
         for &group in held {
-            let last = log.last(group)?.map(|entry| entry_id(&entry.bytes)).transpose()?;
-            let vote = log.slot(group, LogSlot::Vote)?.map(|record| Vote::decode(&record)).transpose()?;
-            let mark = stored.get(&group).copied().map(LogMark::from_words).unwrap_or_default();
+            let last = log
+                .last(group)?
+                .map(|entry| entry_id(&entry.bytes))
+                .transpose()?;
+            let vote = log
+                .slot(group, LogSlot::Vote)?
+                .map(|record| Vote::decode(&record))
+                .transpose()?;
+            let mark = stored
+                .get(&group)
+                .copied()
+                .map(LogMark::from_words)
+                .unwrap_or_default();
             let found = MarkedEnd::found(last.max(purged(&*log, group)?), vote, mark);
             if let Some(lost) = found.mark.vote.filter(|marked| Some(*marked) != vote) {
                 tracing::warn!(%group, "the log has lost a vote, and gets it back from its mark");
-                votes.push((group, LogWrite::SetSlot { slot: LogSlot::Vote, bytes: lost.encode() }));
+                votes.push((
+                    group,
+                    LogWrite::SetSlot {
+                        slot: LogSlot::Vote,
+                        bytes: lost.encode(),
+                    },
+                ));
             }
             groups.insert(group, found);
         }
@@ -54,8 +76,14 @@ impl MarkedLog {
             log.commit(&votes)?;
         }
         let (committed, dropped) = (Mutex::default(), Mutex::default());
-        let marked =
-            Self { log, marks, groups: Mutex::new(groups.clone()), committed, dropped, truncated: Mutex::default() };
+        let marked = Self {
+            log,
+            marks,
+            groups: Mutex::new(groups.clone()),
+            committed,
+            dropped,
+            truncated: Mutex::default(),
+        };
         let left = stored.keys().filter(|group| !held.contains(*group));
         marked.lower(left.map(|group| (*group, LogMark::default())).collect())?;
         marked.write(groups.iter().map(|(group, found)| (*group, found.mark)))?;
@@ -77,7 +105,8 @@ impl MarkedLog {
         self.dropped.lock().insert(group);
     }
 
-    /// Notes that `group` continues without the end of its log, which no other voter has. Writes nothing.
+    /// Notes that `group` continues without the end of its log, which no other voter has. Writes
+    /// nothing.
     pub fn note_truncated(&self, group: GroupId) {
         self.truncated.lock().insert(group);
     }
@@ -100,20 +129,37 @@ impl MarkedLog {
         earlier: &[(GroupId, LogWrite)],
     ) -> Result<Option<LogChange>, Error> {
         Ok(match write {
-            LogWrite::Append { entries } => {
-                entries.last().map(|entry| entry_id(&entry.bytes)).transpose()?.map(LogChange::Appended)
+            LogWrite::Append { entries } => entries
+                .last()
+                .map(|entry| entry_id(&entry.bytes))
+                .transpose()?
+                .map(LogChange::Appended),
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes,
+            } => Some(LogChange::Voted(Vote::decode(bytes)?)),
+            LogWrite::SetSlot {
+                slot: LogSlot::Committed | LogSlot::Purged,
+                ..
+            } => None,
+            LogWrite::Truncate { from } => {
+                Some(LogChange::Truncated(self.id_before(group, *from, earlier)?))
             }
-            LogWrite::SetSlot { slot: LogSlot::Vote, bytes } => Some(LogChange::Voted(Vote::decode(bytes)?)),
-            LogWrite::SetSlot { slot: LogSlot::Committed | LogSlot::Purged, .. } => None,
-            LogWrite::Truncate { from } => Some(LogChange::Truncated(self.id_before(group, *from, earlier)?)),
             LogWrite::Purge { marker, .. } => Some(LogChange::Purged(LogId::decode(marker)?)),
             LogWrite::RemoveGroup => Some(LogChange::Removed),
         })
     }
 
     /// The id of the last entry that a truncation at `from` keeps.
-    fn id_before(&self, group: GroupId, from: u64, earlier: &[(GroupId, LogWrite)]) -> Result<Option<LogId>, Error> {
-        let Some(index) = from.checked_sub(1) else { return Ok(None) };
+    fn id_before(
+        &self,
+        group: GroupId,
+        from: u64,
+        earlier: &[(GroupId, LogWrite)],
+    ) -> Result<Option<LogId>, Error> {
+        let Some(index) = from.checked_sub(1) else {
+            return Ok(None);
+        };
         for (_, write) in earlier.iter().rev().filter(|(other, _)| *other == group) {
             if let LogWrite::Append { entries } = write
                 && let Some(entry) = entries.iter().find(|entry| entry.index == index)
@@ -141,12 +187,18 @@ impl MarkedLog {
     }
 
     fn write(&self, marks: impl Iterator<Item = (GroupId, LogMark)>) -> Result<(), Error> {
-        self.marks.write_marks(&marks.map(|(group, mark)| (group, mark.to_words())).collect::<Vec<_>>())
+        self.marks.write_marks(
+            &marks
+                .map(|(group, mark)| (group, mark.to_words()))
+                .collect::<Vec<_>>(),
+        )
     }
 }
 
 fn purged(log: &dyn LogDb, group: GroupId) -> Result<Option<LogId>, Error> {
-    log.slot(group, LogSlot::Purged)?.map(|record| LogId::decode(&record)).transpose()
+    log.slot(group, LogSlot::Purged)?
+        .map(|record| LogId::decode(&record))
+        .transpose()
 }
 
 impl LogDb for MarkedLog {
@@ -160,11 +212,17 @@ impl LogDb for MarkedLog {
         }
         let mut lowered: BTreeMap<GroupId, LogMark> = BTreeMap::new();
         for (at, (group, write)) in writes.iter().enumerate() {
-            let Some(change) = self.change(*group, write, &writes[..at])? else { continue };
+            let Some(change) = self.change(*group, write, &writes[..at])? else {
+                continue;
+            };
             let before = self.marked(*group);
             let marked = after.entry(*group).or_insert(before);
             marked.apply(change);
-            let lowest = lowered.get(group).copied().unwrap_or(before.mark).at_most(marked.mark);
+            let lowest = lowered
+                .get(group)
+                .copied()
+                .unwrap_or(before.mark)
+                .at_most(marked.mark);
             if lowest != before.mark {
                 lowered.insert(*group, lowest);
             }
@@ -185,7 +243,12 @@ impl LogDb for MarkedLog {
         Ok(())
     }
 
-    fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error> {
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, Error> {
         self.log.entries(group, range, max_bytes)
     }
 
@@ -234,9 +297,18 @@ mod tests {
     fn append(term: u64, indexes: Range<u64>) -> (GroupId, LogWrite) {
         let entry = |index| LogEntry {
             index,
-            bytes: RaftEntry { log_id: log_id(term, index), payload: EntryPayload::Blank }.encode(),
+            bytes: RaftEntry {
+                log_id: log_id(term, index),
+                payload: EntryPayload::Blank,
+            }
+            .encode(),
         };
-        (GROUP, LogWrite::Append { entries: indexes.map(entry).collect() })
+        (
+            GROUP,
+            LogWrite::Append {
+                entries: indexes.map(entry).collect(),
+            },
+        )
     }
 
     fn truncate(from: u64) -> (GroupId, LogWrite) {
@@ -250,8 +322,15 @@ mod tests {
         disk.open().log.commit(&[append(1, 0..5)]).unwrap();
         let (log, point, vote) = (open(&disk), disk.checkpoint(), Vote::new(2, 7));
         assert_eq!(log.marked(GROUP).lost(), None);
-        let voted = (GROUP, LogWrite::SetSlot { slot: LogSlot::Vote, bytes: vote.encode() });
-        log.commit(&[voted, append(2, 5..12), truncate(10)]).unwrap();
+        let voted = (
+            GROUP,
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes: vote.encode(),
+            },
+        );
+        log.commit(&[voted, append(2, 5..12), truncate(10)])
+            .unwrap();
         disk.kill();
         disk.lose_log_since(&point);
         for index in 5..10 {
@@ -266,15 +345,38 @@ mod tests {
 
     #[test]
     fn no_power_cut_makes_a_whole_log_look_like_one_without_its_end() {
-        for write in [append(1, 5..9), truncate(2), truncate(0), (GROUP, LogWrite::RemoveGroup)] {
-            for fault in [None, Some(CommitFault::CrashBefore), Some(CommitFault::CrashAfter)] {
+        for write in [
+            append(1, 5..9),
+            truncate(2),
+            truncate(0),
+            (GROUP, LogWrite::RemoveGroup),
+        ] {
+            for fault in [
+                None,
+                Some(CommitFault::CrashBefore),
+                Some(CommitFault::CrashAfter),
+            ] {
                 let disk = MemoryDisk::new();
                 let log = open(&disk);
-                log.commit(&[append(1, 0..5)]).and_then(|()| log.sync_marks()).unwrap();
-                disk.plan_faults(fault.map(|fault| (2, fault)).into_iter().collect::<FaultPlan>());
-                assert_eq!(log.commit(std::slice::from_ref(&write)).is_ok(), fault.is_none());
+                log.commit(&[append(1, 0..5)])
+                    .and_then(|()| log.sync_marks())
+                    .unwrap();
+                disk.plan_faults(
+                    fault
+                        .map(|fault| (2, fault))
+                        .into_iter()
+                        .collect::<FaultPlan>(),
+                );
+                assert_eq!(
+                    log.commit(std::slice::from_ref(&write)).is_ok(),
+                    fault.is_none()
+                );
                 disk.crash();
-                assert_eq!(open(&disk).marked(GROUP).lost(), None, "{write:?}, {fault:?}");
+                assert_eq!(
+                    open(&disk).marked(GROUP).lost(),
+                    None,
+                    "{write:?}, {fault:?}"
+                );
             }
         }
     }
@@ -300,7 +402,9 @@ mod tests {
     fn an_append_does_not_sync_its_mark() {
         let disk = MemoryDisk::new();
         let (log, point) = (open(&disk), disk.checkpoint());
-        log.commit(&[append(1, 0..5)]).and_then(|()| log.sync_marks()).unwrap();
+        log.commit(&[append(1, 0..5)])
+            .and_then(|()| log.sync_marks())
+            .unwrap();
         log.commit(&[append(1, 5..9)]).unwrap();
         disk.crash();
         disk.lose_log_since(&point);

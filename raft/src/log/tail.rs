@@ -1,11 +1,12 @@
 //! The end of one group's log in memory.
 //!
-//! Decides which entries a reader finds without the disk. Entries that are not yet synced are always here, because an
-//! appended entry must be readable at once. Synced ones stay as far as the group's share of the node's byte budget
-//! allows, because the state machine and followers read what was just written.
+//! Decides which entries a reader finds without the disk. Entries that are not yet synced are
+//! always here, because an appended entry must be readable at once. Synced ones stay as far as the
+//! group's share of the node's byte budget allows, because the state machine and followers read
+//! what was just written.
 //!
-//! Invariants: the entries are contiguous and end at the last index of the log; an unsynced entry is never evicted; a
-//! truncated entry is never returned, even if it is still on disk.
+//! Invariants: the entries are contiguous and end at the last index of the log; an unsynced entry
+//! is never evicted; a truncated entry is never returned, even if it is still on disk.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,7 +29,10 @@ pub struct TailBudget {
 
 impl TailBudget {
     pub fn new(bytes: usize) -> Self {
-        Self { bytes, groups: AtomicUsize::new(0) }
+        Self {
+            bytes,
+            groups: AtomicUsize::new(0),
+        }
     }
 
     fn share(&self) -> usize {
@@ -51,14 +55,15 @@ pub struct LogTail {
     /// The entries, and how much memory each takes.
     entries: VecDeque<(RaftEntry, usize)>,
     bytes: usize,
-    /// The marks: for each [`MARK_BYTES`] that this process has appended, the last index and the exact size.
+    /// The marks: for each [`MARK_BYTES`] that this process has appended, the last index and the
+    /// exact size.
     marks: VecDeque<(u64, u64)>,
     /// Bytes after the last mark.
     unmarked: u64,
     /// Every entry below this index is on disk.
     synced: u64,
-    /// Rises with each truncation, so that the results of earlier reads and writes are not used for entries that were
-    /// appended after it.
+    /// Rises with each truncation, so that the results of earlier reads and writes are not used for
+    /// entries that were appended after it.
     generation: u64,
     /// Lowest index that the log may hold.
     first: u64,
@@ -72,7 +77,12 @@ pub struct LogTail {
 
 impl LogTail {
     /// For a log whose entries, if it has any, begin at `first`.
-    pub fn new(budget: Arc<TailBudget>, first: u64, last: Option<LogId>, purged: Option<LogId>) -> Self {
+    pub fn new(
+        budget: Arc<TailBudget>,
+        first: u64,
+        last: Option<LogId>,
+        purged: Option<LogId>,
+    ) -> Self {
         budget.groups.fetch_add(1, Ordering::Relaxed);
         Self {
             budget,
@@ -107,7 +117,8 @@ impl LogTail {
         self.generation
     }
 
-    /// The last mark with at least `bytes` of entries after it. `None`: the log has grown by less since the start.
+    /// The last mark with at least `bytes` of entries after it. `None`: the log has grown by less
+    /// since the start.
     pub fn before_last(&self, bytes: u64) -> Option<u64> {
         let mut later = self.unmarked;
         self.marks.iter().rev().find_map(|(index, size)| {
@@ -124,15 +135,22 @@ impl LogTail {
 
     /// The same for the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.marks.iter().rev().take_while(|(last, _)| *last > index).map(|(_, size)| size).sum()
+        self.marks
+            .iter()
+            .rev()
+            .take_while(|(last, _)| *last > index)
+            .map(|(_, size)| size)
+            .sum()
     }
 
     fn first_in_memory(&self) -> u64 {
-        self.entries.front().map_or_else(|| next(self.last), |(entry, _)| entry.log_id.index)
+        self.entries
+            .front()
+            .map_or_else(|| next(self.last), |(entry, _)| entry.log_id.index)
     }
 
-    /// Appends an entry of `bytes` encoded bytes. It must follow the last one: a reader would take a gap for the end of
-    /// the log.
+    /// Appends an entry of `bytes` encoded bytes. It must follow the last one: a reader would take
+    /// a gap for the end of the log.
     pub fn push(&mut self, entry: RaftEntry, bytes: usize) {
         let index = entry.log_id.index;
         if self.first >= next(self.last) {
@@ -145,7 +163,8 @@ impl LogTail {
         self.last = Some(entry.log_id);
         self.unmarked += bytes as u64;
         if self.unmarked >= MARK_BYTES {
-            self.marks.push_back((index, std::mem::take(&mut self.unmarked)));
+            self.marks
+                .push_back((index, std::mem::take(&mut self.unmarked)));
         }
         let held = bytes + ENTRY_OVERHEAD;
         self.bytes += held;
@@ -162,7 +181,12 @@ impl LogTail {
 
     fn evict(&mut self) {
         let share = self.budget.share();
-        while self.bytes > share && self.entries.front().is_some_and(|(entry, _)| entry.log_id.index < self.synced) {
+        while self.bytes > share
+            && self
+                .entries
+                .front()
+                .is_some_and(|(entry, _)| entry.log_id.index < self.synced)
+        {
             self.pop_front();
         }
     }
@@ -177,7 +201,11 @@ impl LogTail {
     pub fn truncate(&mut self, keep: Option<LogId>) {
         self.generation += 1;
         let end = next(keep);
-        while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index >= end) {
+        while self
+            .entries
+            .back()
+            .is_some_and(|(entry, _)| entry.log_id.index >= end)
+        {
             if let Some((_, bytes)) = self.entries.pop_back() {
                 self.bytes -= bytes;
             }
@@ -193,10 +221,18 @@ impl LogTail {
 
     /// Removes every entry up to `upto`.
     pub fn purge(&mut self, upto: LogId) {
-        while self.entries.front().is_some_and(|(entry, _)| entry.log_id.index <= upto.index) {
+        while self
+            .entries
+            .front()
+            .is_some_and(|(entry, _)| entry.log_id.index <= upto.index)
+        {
             self.pop_front();
         }
-        while self.marks.front().is_some_and(|(index, _)| *index <= upto.index) {
+        while self
+            .marks
+            .front()
+            .is_some_and(|(index, _)| *index <= upto.index)
+        {
             self.marks.pop_front();
         }
         self.purged = self.purged.max(Some(upto));
@@ -207,8 +243,8 @@ impl LogTail {
         }
     }
 
-    /// The part of `range` that the log holds: entries in memory, and the range that is on disk. No further entry is
-    /// taken from memory once they have `max_bytes`.
+    /// The part of `range` that the log holds: entries in memory, and the range that is on disk. No
+    /// further entry is taken from memory once they have `max_bytes`.
     pub fn find(&self, range: Range<u64>, max_bytes: usize) -> TailRead {
         let start = range.start.max(self.first);
         let end = range.end.min(next(self.last));
@@ -225,7 +261,11 @@ impl LogTail {
             bytes += held - ENTRY_OVERHEAD;
             entries.push(entry.clone());
         }
-        TailRead { on_disk, entries, generation: self.generation }
+        TailRead {
+            on_disk,
+            entries,
+            generation: self.generation,
+        }
     }
 }
 
@@ -241,7 +281,10 @@ mod tests {
     use crate::type_config::{EntryPayload, log_id};
 
     fn entry(term: u64, index: u64) -> RaftEntry {
-        RaftEntry { log_id: log_id(term, index), payload: EntryPayload::Blank }
+        RaftEntry {
+            log_id: log_id(term, index),
+            payload: EntryPayload::Blank,
+        }
     }
 
     fn tail(budget: usize) -> LogTail {
@@ -249,7 +292,11 @@ mod tests {
     }
 
     fn indexes(found: &TailRead) -> Vec<u64> {
-        found.entries.iter().map(|entry| entry.log_id.index).collect()
+        found
+            .entries
+            .iter()
+            .map(|entry| entry.log_id.index)
+            .collect()
     }
 
     #[test]
@@ -257,14 +304,20 @@ mod tests {
         let mut tail = tail(0);
         (0..3).for_each(|index| tail.push(entry(1, index), 10));
         let found = tail.find(1..9, usize::MAX);
-        assert_eq!((found.on_disk.is_empty(), indexes(&found)), (true, vec![1, 2]));
+        assert_eq!(
+            (found.on_disk.is_empty(), indexes(&found)),
+            (true, vec![1, 2])
+        );
     }
 
     #[test]
     fn a_read_ends_with_the_entry_that_reaches_its_bytes() {
         let mut tail = tail(0);
         (0..4).for_each(|index| tail.push(entry(1, index), 10));
-        assert_eq!([1, 20, 21].map(|bytes| tail.find(0..9, bytes).entries.len()), [1, 2, 3]);
+        assert_eq!(
+            [1, 20, 21].map(|bytes| tail.find(0..9, bytes).entries.len()),
+            [1, 2, 3]
+        );
     }
 
     #[test]
@@ -297,7 +350,10 @@ mod tests {
         tail.push(entry(2, 5), 9 << 20);
         assert_eq!(tail.before_last(9 << 20), Some(3));
         tail.purge(log_id(1, 3));
-        assert_eq!((tail.before_last(9 << 20), tail.before_last(0)), (None, Some(5)));
+        assert_eq!(
+            (tail.before_last(9 << 20), tail.before_last(0)),
+            (None, Some(5))
+        );
     }
 
     #[test]
@@ -335,7 +391,10 @@ mod tests {
         let mut tail = tail(100);
         tail.push(entry(1, 0), 10);
         tail.purge(log_id(3, 7));
-        assert_eq!((tail.last(), tail.purged()), (Some(log_id(3, 7)), Some(log_id(3, 7))));
+        assert_eq!(
+            (tail.last(), tail.purged()),
+            (Some(log_id(3, 7)), Some(log_id(3, 7)))
+        );
         tail.push(entry(3, 8), 10);
         assert_eq!(indexes(&tail.find(0..99, usize::MAX)), [8]);
     }

@@ -1,7 +1,8 @@
-//! Sends the Raft messages of a group: openraft's network trait over a [`RaftTransport`](super::RaftTransport).
+//! Sends the Raft messages of a group: openraft's network trait over a
+//! [`RaftTransport`](super::RaftTransport).
 //!
-//! Votes and the request to take over are single messages. Appends go through an [`AppendPipeline`], and a snapshot
-//! through a [`SnapshotSender`].
+//! Votes and the request to take over are single messages. Appends go through an
+//! [`AppendPipeline`], and a snapshot through a [`SnapshotSender`].
 
 use std::pin::pin;
 
@@ -11,8 +12,8 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
@@ -28,8 +29,15 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = ReplicaClient;
 
     async fn new_client(&mut self, target: u64, member: &ReplicaMember) -> ReplicaClient {
-        let link = ReplicaLink { network: self.clone(), target, member: member.clone() };
-        ReplicaClient { link, progress: AppendProgress::new() }
+        let link = ReplicaLink {
+            network: self.clone(),
+            target,
+            member: member.clone(),
+        };
+        ReplicaClient {
+            link,
+            progress: AppendProgress::new(),
+        }
     }
 }
 
@@ -40,8 +48,16 @@ pub struct ReplicaClient {
 }
 
 impl ReplicaClient {
-    async fn ask_vote(&self, body: Body, option: &RPCOption) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let error = match self.link.ask(RaftLane::Raft, self.link.encode(body), option.soft_ttl()).await {
+    async fn ask_vote(
+        &self,
+        body: Body,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let error = match self
+            .link
+            .ask(RaftLane::Raft, self.link.encode(body), option.soft_ttl())
+            .await
+        {
             Ok(ReplicaResponse::Voted(response)) => return Ok(response),
             Ok(other) => self.link.foreign(&other),
             Err(error) => error,
@@ -60,10 +76,20 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let timeout = option.soft_ttl();
-        let outcome = self.stream_append(stream::iter([request]), option).await?.next().await;
-        let unanswered = || self.link.failed(RPCTypes::AppendEntries, timeout, TransportError::TimedOut);
+        let outcome = self
+            .stream_append(stream::iter([request]), option)
+            .await?
+            .next()
+            .await;
+        let unanswered = || {
+            self.link
+                .failed(RPCTypes::AppendEntries, timeout, TransportError::TimedOut)
+        };
         let outcome = outcome.ok_or_else(unanswered)??;
-        Ok(outcome.map_or_else(|refusal| Err(refusal).into(), AppendEntriesResponse::PartialSuccess))
+        Ok(outcome.map_or_else(
+            |refusal| Err(refusal).into(),
+            AppendEntriesResponse::PartialSuccess,
+        ))
     }
 
     fn stream_append<'s, S>(
@@ -83,7 +109,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        // A candidate has voted for itself. Without the answers of others, that vote elects no leader.
+        // A candidate has voted for itself. Without the answers of others, that vote elects no
+        // leader.
         if !self.link.network.promise.lock().admits_vote(
             request.vote.leader_id.term,
             request.leadership_transfer,
@@ -99,7 +126,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask_vote(Body::PreVote(vote_out(&request)), &option).await
+        self.ask_vote(Body::PreVote(vote_out(&request)), &option)
+            .await
     }
 
     async fn full_snapshot(
@@ -109,7 +137,12 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        match select(pin!(cancel), pin!(SnapshotSender::new(&self.link, vote).send(snapshot))).await {
+        match select(
+            pin!(cancel),
+            pin!(SnapshotSender::new(&self.link, vote).send(snapshot)),
+        )
+        .await
+        {
             Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),
             Either::Right((sent, _)) => sent.map(SnapshotResponse::new),
         }
@@ -120,13 +153,21 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        let message = self.link.encode(Body::TransferLeader(transfer_out(&request)));
-        let error = match self.link.ask(RaftLane::Raft, message, option.soft_ttl()).await {
+        let message = self
+            .link
+            .encode(Body::TransferLeader(transfer_out(&request)));
+        let error = match self
+            .link
+            .ask(RaftLane::Raft, message, option.soft_ttl())
+            .await
+        {
             Ok(ReplicaResponse::Transferred(response)) => return Ok(response),
             Ok(other) => self.link.foreign(&other),
             Err(error) => error,
         };
-        Err(self.link.failed(RPCTypes::TransferLeader, option.soft_ttl(), error))
+        Err(self
+            .link
+            .failed(RPCTypes::TransferLeader, option.soft_ttl(), error))
     }
 }
 

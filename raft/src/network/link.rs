@@ -49,23 +49,32 @@ impl ReplicaLink {
         encode_message(self.network.group, self.target, body)
     }
 
-    /// Sends an encoded message. An invalid answer counts as a refusal, so that openraft waits before it asks again.
+    /// Sends an encoded message. An invalid answer counts as a refusal, so that openraft waits
+    /// before it asks again.
     pub async fn ask(
         &self,
         lane: RaftLane,
         message: Bytes,
         timeout: Duration,
     ) -> Result<ReplicaResponse, TransportError> {
-        let to = MessageTarget { node: self.member.node, address: &self.member.address };
+        let to = MessageTarget {
+            node: self.member.node,
+            address: &self.member.address,
+        };
         let sent = self.network.transport.send(to, lane, message, timeout);
         // This limit also holds if the transport ignores it.
-        let answer = tokio::time::timeout(timeout, sent).await.unwrap_or(Err(TransportError::TimedOut))?;
+        let answer = tokio::time::timeout(timeout, sent)
+            .await
+            .unwrap_or(Err(TransportError::TimedOut))?;
         ReplicaResponse::decode(&answer).map_err(|error| TransportError::Refused(error.to_string()))
     }
 
     /// The replica has sent an answer that does not belong to the request.
     pub fn foreign(&self, response: &ReplicaResponse) -> TransportError {
-        TransportError::Refused(format!("replica {} of {} answered {response:?}", self.target, self.network.group))
+        TransportError::Refused(format!(
+            "replica {} of {} answered {response:?}",
+            self.target, self.network.group
+        ))
     }
 
     /// The error for openraft. After `Unreachable` it waits before it tries again.
@@ -75,15 +84,21 @@ impl ReplicaLink {
                 RPCError::Unreachable(Unreachable::from_string(error))
             }
             TransportError::Lost(_) => RPCError::Network(NetworkError::from_string(error)),
-            TransportError::TimedOut => {
-                RPCError::Timeout(Timeout { action, id: self.network.replica, target: self.target, timeout })
-            }
+            TransportError::TimedOut => RPCError::Timeout(Timeout {
+                action,
+                id: self.network.replica,
+                target: self.target,
+                timeout,
+            }),
         }
     }
 
     /// Names the transfer to this replica by the leader that has `vote`.
     pub fn transfer_key(&self, vote: &Vote) -> TransferKey {
-        TransferKey { term: vote.leader_id.term, replica: self.target }
+        TransferKey {
+            term: vote.leader_id.term,
+            replica: self.target,
+        }
     }
 }
 

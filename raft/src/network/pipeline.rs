@@ -1,30 +1,33 @@
-//! Sends the appends of a leader to one replica, several at a time. A write then waits one round trip, and not for the
-//! append before it.
+//! Sends the appends of a leader to one replica, several at a time. A write then waits one round
+//! trip, and not for the append before it.
 //!
 //! # When an append leaves
 //!
-//! With nothing in flight, it leaves at once. Otherwise the [`SendWindow`] must have room, and a small append must be
-//! some time after the last one ([`AppendProgress::spacing`]): many small appends cost more than one batch. The next
-//! append is taken from openraft only then, so it has all entries up to that moment.
+//! With nothing in flight, it leaves at once. Otherwise the [`SendWindow`] must have room, and a
+//! small append must be some time after the last one ([`AppendProgress::spacing`]): many small
+//! appends cost more than one batch. The next append is taken from openraft only then, so it has
+//! all entries up to that moment.
 //!
 //! # Order
 //!
-//! The links may reorder appends. So an append says that it is *pipelined*, and the replica then waits for the entries
-//! before it (`group/server.rs`). If those do not come, the replica answers with a conflict. That says nothing about its
-//! log, so the pipeline only starts again. openraft gets the answers in the order of its requests.
+//! The links may reorder appends. So an append says that it is *pipelined*, and the replica then
+//! waits for the entries before it (`group/server.rs`). If those do not come, the replica answers
+//! with a conflict. That says nothing about its log, so the pipeline only starts again. openraft
+//! gets the answers in the order of its requests.
 //!
 //! # The lease
 //!
-//! openraft counts the leader's lease, and the reads that a quorum confirms, from the time at which it has made an
-//! append. But it credits an answer to the *last* append that ends with the acknowledged entry. If that is a later
-//! append without entries, the replica may never get it, and the lease would outlast the replica's promise. So an answer
-//! is withheld while such an append follows it ([`AppendPipeline::on_success`]). To make that rare, the pipeline takes
-//! a further append only when the log has grown.
+//! openraft counts the leader's lease, and the reads that a quorum confirms, from the time at which
+//! it has made an append. But it credits an answer to the *last* append that ends with the
+//! acknowledged entry. If that is a later append without entries, the replica may never get it, and
+//! the lease would outlast the replica's promise. So an answer is withheld while such an append
+//! follows it ([`AppendPipeline::on_success`]). To make that rare, the pipeline takes a further
+//! append only when the log has grown.
 //!
 //! # The commit index
 //!
-//! Followers of a partition of actors learn up to [`COMMIT_DELAY`] later what is committed, so they apply many entries
-//! in one batch. No call reads their state.
+//! Followers of a partition of actors learn up to [`COMMIT_DELAY`] later what is committed, so they
+//! apply many entries in one batch. No call reads their state.
 //!
 //! Source: Ongaro's thesis, section 10.2.2.
 
@@ -48,15 +51,18 @@ use crate::convert::Storable;
 use crate::convert::peer::{AppendAnswer, ReplicaResponse, append_out};
 use crate::type_config::{LogId, TypeConfig, Vote, log_id, term_of};
 
-/// With more bytes than this in flight, appends go over [`RaftLane::Bulk`], so that heartbeats do not wait for them.
+/// With more bytes than this in flight, appends go over [`RaftLane::Bulk`], so that heartbeats do
+/// not wait for them.
 const LARGE: usize = 256 << 10;
-/// An append of this size is a whole batch: the next one need not wait. It also counts for the rate of transfers.
+/// An append of this size is a whole batch: the next one need not wait. It also counts for the rate
+/// of transfers.
 const BATCH_BYTES: usize = 32 << 10;
-/// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and a link
-/// notices by itself that it is dead. A shorter time would only send the entries twice when the link is full.
-/// openraft has a shorter limit of its own for a heartbeat.
+/// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and
+/// a link notices by itself that it is dead. A shorter time would only send the entries twice when
+/// the link is full. openraft has a shorter limit of its own for a heartbeat.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// A replica that answers faster than this is near. A round trip to it costs a write less than a smaller batch would.
+/// A replica that answers faster than this is near. A round trip to it costs a write less than a
+/// smaller batch would.
 const NEAR: Duration = Duration::from_millis(3);
 /// The time between two small appends in flight to a near replica.
 const NEAR_SPACING: Duration = Duration::from_millis(20);
@@ -76,14 +82,19 @@ pub struct AppendProgress {
     leader: Option<Vote>,
     /// The last entry that the replica has confirmed to this leader.
     acknowledged: Option<LogId>,
-    /// The last append had no answer, or was refused. The next one goes alone and has only one entry: if the disk is full
-    /// there, it is refused again.
+    /// The last append had no answer, or was refused. The next one goes alone and has only one
+    /// entry: if the disk is full there, it is refused again.
     has_failed: bool,
 }
 
 impl AppendProgress {
     pub fn new() -> Self {
-        Self { window: SendWindow::new(Instant::now()), leader: None, acknowledged: None, has_failed: false }
+        Self {
+            window: SendWindow::new(Instant::now()),
+            leader: None,
+            acknowledged: None,
+            has_failed: false,
+        }
     }
 
     /// How long after a small append the next one may leave, while the first has no answer.
@@ -107,7 +118,8 @@ pub struct AppendPipeline<'c, S> {
     spaced_until: Option<Instant>,
     /// The next append waits until then in any case, because of the rate of transfers.
     paid_until: Option<Instant>,
-    /// What was committed when the pipeline began. Only these entries count for the rate of transfers.
+    /// What was committed when the pipeline began. Only these entries count for the rate of
+    /// transfers.
     backlog_end: Option<Option<LogId>>,
     takes_more: bool,
 }
@@ -151,13 +163,16 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             backlog_end: None,
             takes_more: true,
         });
-        stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next_outcome().await?, pipeline)) })
+        stream::unfold(pipeline, |mut pipeline| async move {
+            Some((pipeline.next_outcome().await?, pipeline))
+        })
     }
 
     async fn next_outcome(&mut self) -> Option<AppendOutcome> {
         loop {
             let in_flight = self.sent.back().map(|sent| sent.last);
-            let has_room = in_flight.is_none() || (self.progress.window.is_open() && !self.progress.has_failed);
+            let has_room = in_flight.is_none()
+                || (self.progress.window.is_open() && !self.progress.has_failed);
             let not_before = in_flight.and(self.spaced_until).max(self.paid_until);
             tokio::select! {
                 biased;
@@ -190,17 +205,38 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         let message = self.link.encode(Body::Append(Append {
             acknowledged: self.progress.acknowledged.map_or(0, |last| last.index),
             pipelined: is_pipelined,
-            ..append_out(&request, request.entries.iter().map(Storable::encode).collect())
+            ..append_out(
+                &request,
+                request.entries.iter().map(Storable::encode).collect(),
+            )
         }));
         let bytes = message.len();
         self.progress.window.sent(bytes);
         let in_flight = self.progress.window.bytes();
         let timeout = APPEND_TIMEOUT + carried_in(in_flight);
-        let lane = if in_flight > LARGE { RaftLane::Bulk } else { RaftLane::Raft };
-        self.answers.push_back(Box::pin(self.link.ask(lane, message, timeout)));
+        let lane = if in_flight > LARGE {
+            RaftLane::Bulk
+        } else {
+            RaftLane::Raft
+        };
+        self.answers
+            .push_back(Box::pin(self.link.ask(lane, message, timeout)));
         let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let sent = SentAppend { vote: request.vote, previous, last, committed, is_pipelined, bytes, at: now, timeout };
+        let last = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(previous);
+        let sent = SentAppend {
+            vote: request.vote,
+            previous,
+            last,
+            committed,
+            is_pipelined,
+            bytes,
+            at: now,
+            timeout,
+        };
         self.pace_after(&sent);
         self.sent.push_back(sent);
     }
@@ -209,25 +245,33 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     fn pace_after(&mut self, sent: &SentAppend) {
         let is_batch = sent.bytes >= BATCH_BYTES;
         let is_backlog = sent.last <= *self.backlog_end.get_or_insert(sent.committed);
-        self.spaced_until = (!is_batch && !sent.is_empty()).then(|| sent.at + self.progress.spacing());
-        self.paid_until =
-            (is_batch && is_backlog).then(|| sent.at + self.link.network.rate.charge(sent.bytes, sent.at));
+        self.spaced_until =
+            (!is_batch && !sent.is_empty()).then(|| sent.at + self.progress.spacing());
+        self.paid_until = (is_batch && is_backlog)
+            .then(|| sent.at + self.link.network.rate.charge(sent.bytes, sent.at));
     }
 
     /// `None`: openraft gets nothing for this answer.
-    fn on_answer(&mut self, answer: Result<ReplicaResponse, TransportError>) -> Option<AppendOutcome> {
+    fn on_answer(
+        &mut self,
+        answer: Result<ReplicaResponse, TransportError>,
+    ) -> Option<AppendOutcome> {
         let sent = self.sent.pop_front()?;
         let answer = match answer {
             Ok(ReplicaResponse::Appended(answer)) => answer,
             Ok(
-                other @ (ReplicaResponse::Voted(_) | ReplicaResponse::Transferred(_) | ReplicaResponse::Received(_)),
+                other @ (ReplicaResponse::Voted(_)
+                | ReplicaResponse::Transferred(_)
+                | ReplicaResponse::Received(_)),
             ) => {
                 return Some(self.on_failure(&sent, self.link.foreign(&other)));
             }
             Err(error) => return Some(self.on_failure(&sent, error)),
         };
         self.progress.has_failed = false;
-        self.progress.window.answered(sent.bytes, sent.at, Instant::now());
+        self.progress
+            .window
+            .answered(sent.bytes, sent.at, Instant::now());
         match answer {
             AppendAnswer::Success => self.on_success(&sent),
             AppendAnswer::Conflict { log_end } => self.on_conflict(&sent, log_end),
@@ -243,14 +287,18 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         if let Some(last) = sent.last.filter(|_| !sent.is_empty()) {
             let key = self.link.transfer_key(&sent.vote);
             let committed = sent.committed.map_or(0, |committed| committed.index);
-            if let Err(outgrown) = self.link.network.transfers.log_advanced(key, last.index, committed, Instant::now())
+            if let Err(outgrown) =
+                self.link
+                    .network
+                    .transfers
+                    .log_advanced(key, last.index, committed, Instant::now())
             {
                 // openraft purges no entries while a pipeline may still send them.
                 return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
             }
         }
-        // openraft would take this answer for that of the next append, and count the lease from a later time. The answer
-        // to that append says the same.
+        // openraft would take this answer for that of the next append, and count the lease from a
+        // later time. The answer to that append says the same.
         let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
         (!is_ambiguous).then_some(Ok(Ok(sent.last)))
     }
@@ -262,12 +310,13 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         if Some(previous) <= self.progress.acknowledged {
             tracing::error!(
                 group = %self.link.network.group, node = %self.link.member.node,
-                "a node has lost entries that it had on disk: it runs with an older copy of its data, or a file was cut. It gets them \
-                 again"
+                "a node has lost entries that it had on disk: it runs with an older copy of its \
+                 data, or a file was cut. It gets them again"
             );
             self.progress.acknowledged = None;
         }
-        // openraft uses only the index. Without the end of the log, it would search for it, one round trip after another.
+        // openraft uses only the index. Without the end of the log, it would search for it, one
+        // round trip after another.
         let conflict = log_id(term_of(&previous), previous.index.min(log_end));
         Some(Ok(Err(StreamAppendError::Conflict(conflict))))
     }
@@ -276,12 +325,18 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         self.end();
         self.progress.has_failed = true;
         if matches!(error, TransportError::Refused(_)) && !sent.is_empty() {
-            self.link.network.transfers.entries_refused(self.link.transfer_key(&sent.vote));
+            self.link
+                .network
+                .transfers
+                .entries_refused(self.link.transfer_key(&sent.vote));
         }
-        Err(self.link.failed(RPCTypes::AppendEntries, sent.timeout, error))
+        Err(self
+            .link
+            .failed(RPCTypes::AppendEntries, sent.timeout, error))
     }
 
-    /// Gives up the appends in flight. openraft begins the next pipeline after the last entry that it knows as acknowledged.
+    /// Gives up the appends in flight. openraft begins the next pipeline after the last entry that
+    /// it knows as acknowledged.
     fn end(&mut self) {
         self.takes_more = false;
         self.sent.clear();
@@ -305,21 +360,33 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
             GroupId::Partition(partition) if partition.holds_actors() => COMMIT_DELAY,
             GroupId::Partition(_) | GroupId::Meta => Duration::ZERO,
         };
-        Self { appends: appends.fuse(), log_end: link.network.log_end.clone(), commit_delay, told: None }
+        Self {
+            appends: appends.fuse(),
+            log_end: link.network.log_end.clone(),
+            commit_delay,
+            told: None,
+        }
     }
 
-    /// `in_flight`: the last entry of the latest append in flight. Only with that, the future may be dropped at any time.
-    async fn next(&mut self, not_before: Option<Instant>, in_flight: Option<Option<LogId>>) -> Option<AppendRequest> {
+    /// `in_flight`: the last entry of the latest append in flight. Only with that, the future may
+    /// be dropped at any time.
+    async fn next(
+        &mut self,
+        not_before: Option<Instant>,
+        in_flight: Option<Option<LogId>>,
+    ) -> Option<AppendRequest> {
         if let Some(not_before) = not_before.filter(|at| *at > Instant::now()) {
             tokio::time::sleep_until(not_before).await;
         }
-        let Some(last_sent) = in_flight else { return self.next_when_idle().await };
+        let Some(last_sent) = in_flight else {
+            return self.next_when_idle().await;
+        };
         self.log_end.wait_for(|end| *end > last_sent).await.ok()?;
         self.appends.next().await
     }
 
-    /// An append without entries only tells the commit index. It waits for the delay, and the next append replaces it. A
-    /// heartbeat is the only append of its stream, so it does not wait.
+    /// An append without entries only tells the commit index. It waits for the delay, and the next
+    /// append replaces it. A heartbeat is the only append of its stream, so it does not wait.
     async fn next_when_idle(&mut self) -> Option<AppendRequest> {
         let mut append = self.appends.next().await?;
         let until = Instant::now() + self.commit_delay;
@@ -335,7 +402,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
     /// In appends with entries, the commit index rises only once in the delay.
     fn commit_to_tell(&mut self, append: &AppendRequest, now: Instant) -> Option<LogId> {
         let told = match self.told {
-            Some((at, commit)) if now < at + self.commit_delay && !append.entries.is_empty() => (at, commit),
+            Some((at, commit)) if now < at + self.commit_delay && !append.entries.is_empty() => {
+                (at, commit)
+            }
             Some(_) | None => (now, append.leader_commit),
         };
         self.told = Some(told);

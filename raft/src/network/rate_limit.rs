@@ -1,9 +1,11 @@
-//! Limits the bytes that a node sends to replicas that are behind, over all its groups. Pure code: the time is an argument.
+//! Limits the bytes that a node sends to replicas that are behind, over all its groups. Pure code:
+//! the time is an argument.
 //!
-//! Without it, a node that joins would take all the bandwidth of the others, and their calls would wait. Entries of
-//! current writes do not count, so a replica can catch up at any rate of writes.
+//! Without it, a node that joins would take all the bandwidth of the others, and their calls would
+//! wait. Entries of current writes do not count, so a replica can catch up at any rate of writes.
 //!
-//! This is a token bucket in its form with one timestamp: the generic cell rate algorithm of ITU-T I.371.
+//! This is a token bucket in its form with one timestamp: the generic cell rate algorithm of ITU-T
+//! I.371.
 
 use std::time::Duration;
 
@@ -13,7 +15,8 @@ use tokio::time::Instant;
 /// The bytes of this much idle time may leave at once.
 const BURST: Duration = Duration::from_millis(50);
 
-/// No sender waits longer, or its receiver would give the transfer up. The debt stays, so the mean rate holds.
+/// No sender waits longer, or its receiver would give the transfer up. The debt stays, so the mean
+/// rate holds.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The rate of all state transfers that a node sends.
@@ -26,12 +29,18 @@ pub struct TransferRate {
 
 impl TransferRate {
     pub fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), paid_until: Mutex::new(None) }
+        Self {
+            bytes_per_second: bytes_per_second.max(1),
+            paid_until: Mutex::new(None),
+        }
     }
 
-    /// Counts so many bytes. Returns how long their sender has to wait. Senders take turns in the order of their calls.
+    /// Counts so many bytes. Returns how long their sender has to wait. Senders take turns in the
+    /// order of their calls.
     pub fn charge(&self, bytes: usize, now: Instant) -> Duration {
-        let cost = Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second);
+        let cost = Duration::from_nanos(
+            (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second,
+        );
         let mut paid_until = self.paid_until.lock();
         let until = paid_until.map_or(now, |until| until.max(now)) + cost;
         *paid_until = Some(until);
@@ -58,7 +67,11 @@ mod tests {
             (59_000, 0, 100),
         ] {
             let now = start + Duration::from_millis(at);
-            assert_eq!(rate.charge(bytes, now), Duration::from_millis(wait), "at {at} ms");
+            assert_eq!(
+                rate.charge(bytes, now),
+                Duration::from_millis(wait),
+                "at {at} ms"
+            );
         }
     }
 }

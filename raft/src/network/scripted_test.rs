@@ -14,7 +14,9 @@ use super::link::GroupNetwork;
 use super::rate_limit::TransferRate;
 use super::{MessageTarget, RaftLane, RaftTransport, TransportError};
 use crate::convert::peer::{PeerMessage, ReplicaRequest, ReplicaResponse, decode_message};
-use crate::type_config::{EntryPayload, LeaderId, LogId, LogProposal, RaftEntry, TypeConfig, Vote, log_id};
+use crate::type_config::{
+    EntryPayload, LeaderId, LogId, LogProposal, RaftEntry, TypeConfig, Vote, log_id,
+};
 
 pub const TERM: u64 = 5;
 
@@ -37,7 +39,9 @@ impl ScriptedReplica {
 
 impl ScriptedMessage {
     pub fn answer(self, response: &ReplicaResponse) {
-        self.reply.send(Ok(response.encode())).expect("the sender waits");
+        self.reply
+            .send(Ok(response.encode()))
+            .expect("the sender waits");
     }
 }
 
@@ -49,9 +53,17 @@ impl RaftTransport for ScriptedReplica {
         body: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        let Ok(PeerMessage::Request { request, .. }) = decode_message(&body) else { panic!("a request") };
+        let Ok(PeerMessage::Request { request, .. }) = decode_message(&body) else {
+            panic!("a request")
+        };
         let (reply, answer) = oneshot::channel();
-        self.0.send(ScriptedMessage { lane, request, reply }).expect("the test listens");
+        self.0
+            .send(ScriptedMessage {
+                lane,
+                request,
+                reply,
+            })
+            .expect("the test listens");
         Box::pin(async move { answer.await.unwrap_or(Err(TransportError::TimedOut)) })
     }
 }
@@ -72,16 +84,33 @@ pub fn network(transport: Arc<dyn RaftTransport>) -> (GroupNetwork, watch::Sende
 }
 
 pub fn vote() -> Vote {
-    Vote { leader_id: LeaderId { term: TERM, voted_for: 1 }, committed: false }
+    Vote {
+        leader_id: LeaderId {
+            term: TERM,
+            voted_for: 1,
+        },
+        committed: false,
+    }
 }
 
 /// Entries of about these sizes, after the index `previous`.
 pub fn append(previous: u64, sizes: &[usize]) -> AppendEntriesRequest<TypeConfig> {
     let entry = |(size, index): (&usize, u64)| {
-        let command =
-            MetaCommand::RegisterTypes { namespace: "n".repeat(*size), app_id: String::new(), types: Vec::new() };
-        RaftEntry { log_id: log_id(TERM, index), payload: EntryPayload::Normal(LogProposal::Meta(Arc::new(command))) }
+        let command = MetaCommand::RegisterTypes {
+            namespace: "n".repeat(*size),
+            app_id: String::new(),
+            types: Vec::new(),
+        };
+        RaftEntry {
+            log_id: log_id(TERM, index),
+            payload: EntryPayload::Normal(LogProposal::Meta(Arc::new(command))),
+        }
     };
     let entries = sizes.iter().zip(previous + 1..).map(entry).collect();
-    AppendEntriesRequest { vote: vote(), prev_log_id: Some(log_id(TERM, previous)), entries, leader_commit: None }
+    AppendEntriesRequest {
+        vote: vote(),
+        prev_log_id: Some(log_id(TERM, previous)),
+        entries,
+        leader_commit: None,
+    }
 }

@@ -1,8 +1,9 @@
-//! Sends a snapshot to one replica: an offer, the chunks, and an end. `group/snapshot_transfer.rs` receives it.
+//! Sends a snapshot to one replica: an offer, the chunks, and an end. `group/snapshot_transfer.rs`
+//! receives it.
 //!
-//! As many chunks are in flight as the [`SendWindow`] allows, and all snapshots of the node share one rate. The receiver
-//! puts the chunks in order and ignores one that it has. So a chunk is simply sent again if its connection is lost, and
-//! so is the end. A long transfer survives that.
+//! As many chunks are in flight as the [`SendWindow`] allows, and all snapshots of the node share
+//! one rate. The receiver puts the chunks in order and ignores one that it has. So a chunk is
+//! simply sent again if its connection is lost, and so is the end. A long transfer survives that.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, begin_out};
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{TypeConfig, Vote};
 
-/// How long the receiver may take for one step, beside the time for its bytes. A step is also repeated for this long.
+/// How long the receiver may take for one step, beside the time for its bytes. A step is also
+/// repeated for this long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the receiver may take to install the rows.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 type SnapshotError = StreamingError<TypeConfig>;
 
-/// Sends one snapshot. When it is dropped before the snapshot has arrived, the log does not wait for the replica any more.
+/// Sends one snapshot. When it is dropped before the snapshot has arrived, the log does not wait
+/// for the replica any more.
 pub struct SnapshotSender<'l> {
     link: &'l ReplicaLink,
     vote: Vote,
@@ -45,33 +48,60 @@ pub struct SnapshotSender<'l> {
 
 impl<'l> SnapshotSender<'l> {
     pub fn new(link: &'l ReplicaLink, vote: Vote) -> Self {
-        Self { link, vote, key: link.transfer_key(&vote), id: rand::random(), has_arrived: false }
+        Self {
+            link,
+            vote,
+            key: link.transfer_key(&vote),
+            id: rand::random(),
+            has_arrived: false,
+        }
     }
 
-    /// Returns the vote of the receiver. If that is higher than the sender's, it has not installed the snapshot.
+    /// Returns the vote of the receiver. If that is higher than the sender's, it has not installed
+    /// the snapshot.
     pub async fn send(mut self, snapshot: GroupSnapshot) -> Result<Vote, SnapshotError> {
         let network = &self.link.network;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        network.transfers.snapshot_offered(self.key, index, Instant::now());
-        let offer = self.link.encode(Body::SnapshotBegin(begin_out(self.id, &self.vote, &snapshot.meta)));
-        let replaced = match self.step(offer, STEP_TIMEOUT).await.map_err(|error| self.failed(error))? {
+        network
+            .transfers
+            .snapshot_offered(self.key, index, Instant::now());
+        let offer = self.link.encode(Body::SnapshotBegin(begin_out(
+            self.id,
+            &self.vote,
+            &snapshot.meta,
+        )));
+        let replaced = match self
+            .step(offer, STEP_TIMEOUT)
+            .await
+            .map_err(|error| self.failed(error))?
+        {
             SnapshotReceipt::Vote(vote) => return Ok(vote),
             SnapshotReceipt::Replaces => Some(RestartCause::Interrupted),
             SnapshotReceipt::GoOn => None,
         };
         let (bytes, chunks) = read(snapshot.snapshot, |chunks| chunks.estimate_bytes()).await?;
-        let restarts = network.transfers.snapshot_began(self.key, bytes, replaced, Instant::now());
+        let restarts = network
+            .transfers
+            .snapshot_began(self.key, bytes, replaced, Instant::now());
         self.log_beginning(bytes, restarts);
         let chunks = self.send_chunks(chunks).await?;
-        let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd { transfer: self.id, chunks }));
-        let receipt = self.repeated_step(end, INSTALL_TIMEOUT).await.map_err(|error| self.failed(error))?;
+        let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd {
+            transfer: self.id,
+            chunks,
+        }));
+        let receipt = self
+            .repeated_step(end, INSTALL_TIMEOUT)
+            .await
+            .map_err(|error| self.failed(error))?;
         let SnapshotReceipt::Vote(vote) = receipt else {
             return Err(self.failed(self.link.foreign(&ReplicaResponse::Received(receipt))));
         };
         self.has_arrived = true;
         let log_end = network.log_end.borrow().map_or(0, |last| last.index);
         // If the log has outgrown the disk meanwhile, openraft sends another snapshot.
-        let _ = network.transfers.log_advanced(self.key, index, log_end, Instant::now());
+        let _ = network
+            .transfers
+            .log_advanced(self.key, index, log_end, Instant::now());
         Ok(vote)
     }
 
@@ -104,14 +134,21 @@ impl<'l> SnapshotSender<'l> {
         let (bytes, sent) = answer.map_err(|error| self.failed(error))?;
         let now = Instant::now();
         window.answered(bytes, sent, now);
-        let advanced = self.link.network.transfers.snapshot_advanced(self.key, bytes as u64, now);
+        let advanced = self
+            .link
+            .network
+            .transfers
+            .snapshot_advanced(self.key, bytes as u64, now);
         advanced.map_err(|outgrown: LogOutgrown| Unreachable::from_string(outgrown).into())
     }
 
     /// The chunks, each when the rate of the node allows it.
     fn paced(&self, chunks: SnapshotChunks) -> impl Stream<Item = Result<Bytes, SnapshotError>> {
         stream::try_unfold(chunks, move |chunks| async move {
-            let (Some(chunk), rest) = read(chunks, |chunks| chunks.next().transpose()).await? else { return Ok(None) };
+            let (Some(chunk), rest) = read(chunks, |chunks| chunks.next().transpose()).await?
+            else {
+                return Ok(None);
+            };
             let wait = self.link.network.rate.charge(chunk.len(), Instant::now());
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
@@ -120,7 +157,8 @@ impl<'l> SnapshotSender<'l> {
         })
     }
 
-    /// Returns the size of the chunk, and when it has left. `in_flight`: its bytes, and those before it without an answer.
+    /// Returns the size of the chunk, and when it has left. `in_flight`: its bytes, and those
+    /// before it without an answer.
     async fn send_chunk(
         &self,
         sequence: u64,
@@ -128,9 +166,16 @@ impl<'l> SnapshotSender<'l> {
         in_flight: usize,
     ) -> Result<(usize, Instant), TransportError> {
         let bytes = chunk.len();
-        let message = self.link.encode(Body::SnapshotChunk(SnapshotChunk { transfer: self.id, sequence, chunk }));
+        let message = self.link.encode(Body::SnapshotChunk(SnapshotChunk {
+            transfer: self.id,
+            sequence,
+            chunk,
+        }));
         let sent = Instant::now();
-        match self.repeated_step(message, STEP_TIMEOUT + carried_in(in_flight)).await? {
+        match self
+            .repeated_step(message, STEP_TIMEOUT + carried_in(in_flight))
+            .await?
+        {
             SnapshotReceipt::GoOn => Ok((bytes, sent)),
             other @ (SnapshotReceipt::Replaces | SnapshotReceipt::Vote(_)) => {
                 Err(self.link.foreign(&ReplicaResponse::Received(other)))
@@ -139,11 +184,18 @@ impl<'l> SnapshotSender<'l> {
     }
 
     /// Sends the message again while the connection is lost.
-    async fn repeated_step(&self, message: Bytes, timeout: Duration) -> Result<SnapshotReceipt, TransportError> {
+    async fn repeated_step(
+        &self,
+        message: Bytes,
+        timeout: Duration,
+    ) -> Result<SnapshotReceipt, TransportError> {
         let mut lost_since = None;
         loop {
             let answer = self.step(message.clone(), timeout).await;
-            let is_lost = matches!(answer, Err(TransportError::Unreachable(_) | TransportError::Lost(_)));
+            let is_lost = matches!(
+                answer,
+                Err(TransportError::Unreachable(_) | TransportError::Lost(_))
+            );
             if !is_lost || lost_since.get_or_insert_with(Instant::now).elapsed() >= STEP_TIMEOUT {
                 return answer;
             }
@@ -151,18 +203,24 @@ impl<'l> SnapshotSender<'l> {
         }
     }
 
-    async fn step(&self, message: Bytes, timeout: Duration) -> Result<SnapshotReceipt, TransportError> {
+    async fn step(
+        &self,
+        message: Bytes,
+        timeout: Duration,
+    ) -> Result<SnapshotReceipt, TransportError> {
         match self.link.ask(RaftLane::Bulk, message, timeout).await? {
             ReplicaResponse::Received(receipt) => Ok(receipt),
-            other @ (ReplicaResponse::Appended(_) | ReplicaResponse::Voted(_) | ReplicaResponse::Transferred(_)) => {
-                Err(self.link.foreign(&other))
-            }
+            other @ (ReplicaResponse::Appended(_)
+            | ReplicaResponse::Voted(_)
+            | ReplicaResponse::Transferred(_)) => Err(self.link.foreign(&other)),
         }
     }
 
     fn failed(&self, error: TransportError) -> SnapshotError {
         tracing::debug!(group = %self.link.network.group, node = %self.link.member.node, %error, "a snapshot has failed");
-        self.link.failed(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error).into()
+        self.link
+            .failed(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error)
+            .into()
     }
 
     fn log_beginning(&self, bytes: u64, restarts: Option<(u32, RestartCause)>) {
@@ -187,19 +245,24 @@ impl Drop for SnapshotSender<'_> {
     }
 }
 
-/// Reads from the snapshot on a thread that may block. Damage fails only this transfer. An error of the storage would end
-/// the node, which may have the only copy, or a vote that its groups need.
+/// Reads from the snapshot on a thread that may block. Damage fails only this transfer. An error of
+/// the storage would end the node, which may have the only copy, or a vote that its groups need.
 async fn read<T: Send + 'static>(
     mut chunks: SnapshotChunks,
     step: fn(&mut SnapshotChunks) -> Result<T, callboard_storage::Error>,
 ) -> Result<(T, SnapshotChunks), SnapshotError> {
     let read = tokio::task::spawn_blocking(move || step(&mut chunks).map(|found| (found, chunks)));
     let failed = |error: &dyn std::fmt::Display| {
-        StreamingError::StorageError(StorageError::read_snapshot(None, BoxedErrorSource::from_string(error)))
+        StreamingError::StorageError(StorageError::read_snapshot(
+            None,
+            BoxedErrorSource::from_string(error),
+        ))
     };
     match read.await {
         Ok(Ok(found)) => Ok(found),
-        Ok(Err(error)) if error.is_damage() => Err(StreamingError::Unreachable(Unreachable::from_string(error))),
+        Ok(Err(error)) if error.is_damage() => {
+            Err(StreamingError::Unreachable(Unreachable::from_string(error)))
+        }
         Ok(Err(error)) => Err(failed(&error)),
         Err(error) => Err(failed(&error)),
     }
@@ -211,7 +274,10 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_rows_fail_a_snapshot_and_do_not_end_its_sender() {
-        let chunks = SnapshotChunks::new(std::iter::once(Err(crate::convert::corrupt("row", "a bit has changed"))));
+        let chunks = SnapshotChunks::new(std::iter::once(Err(crate::convert::corrupt(
+            "row",
+            "a bit has changed",
+        ))));
         let read = read(chunks, |chunks| chunks.next().transpose()).await;
         assert!(matches!(read, Err(StreamingError::Unreachable(_))));
     }

@@ -1,14 +1,16 @@
-//! The state transfers of one group: which replicas its leader brings up to date, and how far each has come. Pure code:
-//! the time is an argument.
+//! The state transfers of one group: which replicas its leader brings up to date, and how far each
+//! has come. Pure code: the time is an argument.
 //!
-//! A replica that lacks purged entries gets a snapshot, and then the entries after it. If the leader purged those
-//! meanwhile, the replica would need another snapshot, and under load one more after that. So each transfer *pins* the
-//! log at the last entry that its replica has or is getting. A pin has two limits:
+//! A replica that lacks purged entries gets a snapshot, and then the entries after it. If the
+//! leader purged those meanwhile, the replica would need another snapshot, and under load one more
+//! after that. So each transfer *pins* the log at the last entry that its replica has or is
+//! getting. A pin has two limits:
 //!
 //! - It ends when the transfer has made no progress for [`STALL`], or when its snapshot has failed.
 //! - It ends when the log needs more disk than it may have. The transfer then starts again.
 //!
-//! Each further snapshot of a transfer counts as a restart, until the replica has caught up. Operators see that as a problem.
+//! Each further snapshot of a transfer counts as a restart, until the replica has caught up.
+//! Operators see that as a problem.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +20,8 @@ use tokio::time::Instant;
 
 /// A transfer without progress for this long keeps no log.
 const STALL: Duration = Duration::from_secs(60);
-/// A transfer without progress for this long is forgotten, because its replica may have left the group.
+/// A transfer without progress for this long is forgotten, because its replica may have left the
+/// group.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3_600);
 /// Entries that arrive within this time are not worth a report.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
@@ -35,8 +38,8 @@ pub enum TransferStage {
 /// Why a replica has needed one more snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartCause {
-    /// The snapshot before has not arrived: a node or a link has failed, the replica has refused it, or the leader has
-    /// changed.
+    /// The snapshot before has not arrived: a node or a link has failed, the replica has refused
+    /// it, or the leader has changed.
     Interrupted,
     /// The leader has purged entries that the replica needed after the snapshot before.
     LogPurged,
@@ -53,7 +56,8 @@ pub struct TransferProgress {
     pub total: u64,
     /// Of this stage, at the mean speed so far. `None`: the replica does not come closer.
     pub time_left: Option<Duration>,
-    /// How many snapshots this leader has begun after the first one, and the cause of the last. `None`: none.
+    /// How many snapshots this leader has begun after the first one, and the cause of the last.
+    /// `None`: none.
     pub restarts: Option<(u32, RestartCause)>,
 }
 
@@ -109,11 +113,14 @@ struct StageProgress {
 impl StateTransfers {
     /// The leader offers a snapshot of the state at `index`.
     pub fn snapshot_offered(&self, key: TransferKey, index: u64, now: Instant) {
-        self.change(key, now, |transfer| transfer.pin = TransferPin::After(index));
+        self.change(key, now, |transfer| {
+            transfer.pin = TransferPin::After(index)
+        });
     }
 
-    /// The replica has accepted the offer of about so many `bytes`. `replaced`: why it needs this snapshot after another
-    /// one, which may be that of another leader. Returns the restarts so far.
+    /// The replica has accepted the offer of about so many `bytes`. `replaced`: why it needs this
+    /// snapshot after another one, which may be that of another leader. Returns the restarts so
+    /// far.
     pub fn snapshot_began(
         &self,
         key: TransferKey,
@@ -123,7 +130,11 @@ impl StateTransfers {
     ) -> Option<(u32, RestartCause)> {
         self.change(key, now, |transfer| {
             transfer.stage = Some(StageProgress::new(TransferStage::Snapshot, 0, bytes, now));
-            if let Some(cause) = transfer.next_cause.replace(RestartCause::Interrupted).or(replaced) {
+            if let Some(cause) = transfer
+                .next_cause
+                .replace(RestartCause::Interrupted)
+                .or(replaced)
+            {
                 let before = transfer.restarts.map_or(0, |(count, _)| count);
                 transfer.restarts = Some((before.saturating_add(1), cause));
             }
@@ -132,7 +143,12 @@ impl StateTransfers {
     }
 
     /// The replica has acknowledged so many more bytes of its snapshot.
-    pub fn snapshot_advanced(&self, key: TransferKey, bytes: u64, now: Instant) -> Result<(), LogOutgrown> {
+    pub fn snapshot_advanced(
+        &self,
+        key: TransferKey,
+        bytes: u64,
+        now: Instant,
+    ) -> Result<(), LogOutgrown> {
         self.change(key, now, |transfer| {
             if let Some(stage) = &mut transfer.stage {
                 stage.reached += bytes;
@@ -141,8 +157,15 @@ impl StateTransfers {
         })
     }
 
-    /// The replica has acknowledged the entries or the snapshot up to `index`, and needs those up to `end`.
-    pub fn log_advanced(&self, key: TransferKey, index: u64, end: u64, now: Instant) -> Result<(), LogOutgrown> {
+    /// The replica has acknowledged the entries or the snapshot up to `index`, and needs those up
+    /// to `end`.
+    pub fn log_advanced(
+        &self,
+        key: TransferKey,
+        index: u64,
+        end: u64,
+        now: Instant,
+    ) -> Result<(), LogOutgrown> {
         if index >= end {
             self.running.lock().remove(&key);
             return Ok(());
@@ -151,7 +174,11 @@ impl StateTransfers {
             transfer.next_cause = transfer.next_cause.and(Some(RestartCause::LogPurged));
             transfer.stage = Some(match transfer.stage {
                 Some(stage) if stage.stage == TransferStage::Log && stage.reached <= index => {
-                    StageProgress { reached: index, end: end.max(stage.end), ..stage }
+                    StageProgress {
+                        reached: index,
+                        end: end.max(stage.end),
+                        ..stage
+                    }
                 }
                 Some(_) | None => StageProgress::new(TransferStage::Log, index, end, now),
             });
@@ -161,10 +188,16 @@ impl StateTransfers {
         })
     }
 
-    /// The replica has refused entries, perhaps because its disk is full. Then only a snapshot brings it the deletions that
-    /// make room, and that needs a purge. But a snapshot that has just arrived is not given up for one refusal.
+    /// The replica has refused entries, perhaps because its disk is full. Then only a snapshot
+    /// brings it the deletions that make room, and that needs a purge. But a snapshot that has just
+    /// arrived is not given up for one refusal.
     pub fn entries_refused(&self, key: TransferKey) {
-        if let Some(transfer) = self.running.lock().get_mut(&key).filter(|transfer| transfer.next_cause.is_none()) {
+        if let Some(transfer) = self
+            .running
+            .lock()
+            .get_mut(&key)
+            .filter(|transfer| transfer.next_cause.is_none())
+        {
             transfer.pin = TransferPin::Released;
         }
     }
@@ -176,13 +209,16 @@ impl StateTransfers {
         }
     }
 
-    /// How far the log may be purged, if the flusher wants to purge it up to `wanted`. The entries up to `surplus` do not
-    /// fit on the disk, so no transfer can keep them.
+    /// How far the log may be purged, if the flusher wants to purge it up to `wanted`. The entries
+    /// up to `surplus` do not fit on the disk, so no transfer can keep them.
     pub fn limit_purge(&self, wanted: u64, surplus: Option<u64>, now: Instant) -> u64 {
         let mut running = self.running.lock();
         running.retain(|_, transfer| now < transfer.advanced + FORGOTTEN_AFTER);
         let mut upto = wanted;
-        for transfer in running.values_mut().filter(|transfer| now < transfer.advanced + STALL) {
+        for transfer in running
+            .values_mut()
+            .filter(|transfer| now < transfer.advanced + STALL)
+        {
             match transfer.pin {
                 TransferPin::After(index) if index < wanted && Some(index) < surplus => {
                     transfer.pin = TransferPin::Outgrown;
@@ -199,18 +235,26 @@ impl StateTransfers {
         let running = self.running.lock();
         let transfer = running.get(&key)?;
         let stage = transfer.stage?;
-        let is_shown = transfer.next_cause.is_some() || transfer.advanced >= stage.began + SHOWN_AFTER;
+        let is_shown =
+            transfer.next_cause.is_some() || transfer.advanced >= stage.began + SHOWN_AFTER;
         is_shown.then(|| TransferProgress {
             stage: stage.stage,
             done: stage.reached - stage.first,
             total: stage.end.max(stage.reached) - stage.first,
-            time_left: stage.time_left(now).filter(|_| transfer.pin != TransferPin::Released),
+            time_left: stage
+                .time_left(now)
+                .filter(|_| transfer.pin != TransferPin::Released),
             restarts: transfer.restarts,
         })
     }
 
     /// Notes progress of a transfer, which may be a new one.
-    fn change<T>(&self, key: TransferKey, now: Instant, change: impl FnOnce(&mut StateTransfer) -> T) -> T {
+    fn change<T>(
+        &self,
+        key: TransferKey,
+        now: Instant,
+        change: impl FnOnce(&mut StateTransfer) -> T,
+    ) -> T {
         let mut running = self.running.lock();
         let transfer = running.entry(key).or_insert(StateTransfer {
             stage: None,
@@ -237,14 +281,24 @@ impl StateTransfer {
 
 impl StageProgress {
     fn new(stage: TransferStage, first: u64, end: u64, now: Instant) -> Self {
-        Self { stage, began: now, first, first_end: end, reached: first, end }
+        Self {
+            stage,
+            began: now,
+            first,
+            first_end: end,
+            reached: first,
+            end,
+        }
     }
 
     /// Writes move the end, so this counts how fast the distance to it shrinks.
     fn time_left(&self, now: Instant) -> Option<Duration> {
         let left = self.end.saturating_sub(self.reached);
-        let gained = (self.first_end - self.first).checked_sub(left).filter(|gained| *gained > 0)?;
-        let seconds = now.saturating_duration_since(self.began).as_secs_f64() * left as f64 / gained as f64;
+        let gained = (self.first_end - self.first)
+            .checked_sub(left)
+            .filter(|gained| *gained > 0)?;
+        let seconds =
+            now.saturating_duration_since(self.began).as_secs_f64() * left as f64 / gained as f64;
         Duration::try_from_secs_f64(seconds).ok()
     }
 }

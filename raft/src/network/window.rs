@@ -1,11 +1,11 @@
 //! How many messages may be in flight to one replica. Pure code: the time is an argument.
 //!
-//! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in a queue, and delay
-//! the heartbeats that share the link. So the window follows the delay: it grows while answers come as fast as the
-//! fastest one, and shrinks when they come [`QUEUE_DELAY`] later.
+//! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in
+//! a queue, and delay the heartbeats that share the link. So the window follows the delay: it grows
+//! while answers come as fast as the fastest one, and shrinks when they come [`QUEUE_DELAY`] later.
 //!
-//! Source: RFC 6817 (LEDBAT) has this signal and this target. The window doubles or halves in a round trip, because TCP
-//! below it does the fine control.
+//! Source: RFC 6817 (LEDBAT) has this signal and this target. The window doubles or halves in a
+//! round trip, because TCP below it does the fine control.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ const MIN_BYTES: usize = 256 << 10;
 const MAX_BYTES: usize = 4 << 20;
 /// An answer that takes this much longer than the fastest one has waited in a queue.
 const QUEUE_DELAY: Duration = Duration::from_millis(100);
-/// How long the fastest answer counts as the delay of the empty link. A queue must not last that long.
+/// How long the fastest answer counts as the delay of the empty link. A queue must not last that
+/// long.
 const BASE_PERIOD: Duration = Duration::from_secs(15);
 /// How long it counts as the current round trip.
 const RECENT_PERIOD: Duration = Duration::from_secs(1);
@@ -33,7 +34,8 @@ pub struct SendWindow {
     recent: FastestAnswer,
 }
 
-/// The fastest answer of the last one or two periods. Older ones do not count, because a link can become slower.
+/// The fastest answer of the last one or two periods. Older ones do not count, because a link can
+/// become slower.
 #[derive(Debug)]
 struct FastestAnswer {
     period: Duration,
@@ -44,7 +46,11 @@ struct FastestAnswer {
 
 impl FastestAnswer {
     fn new(period: Duration, now: Instant) -> Self {
-        Self { period, period_began: now, took: [Duration::MAX; 2] }
+        Self {
+            period,
+            period_began: now,
+            took: [Duration::MAX; 2],
+        }
     }
 
     fn note(&mut self, took: Duration, now: Instant) {
@@ -56,14 +62,23 @@ impl FastestAnswer {
     }
 
     fn get(&self) -> Option<Duration> {
-        self.took.into_iter().min().filter(|fastest| *fastest < Duration::MAX)
+        self.took
+            .into_iter()
+            .min()
+            .filter(|fastest| *fastest < Duration::MAX)
     }
 }
 
 impl SendWindow {
     pub fn new(now: Instant) -> Self {
         let base = FastestAnswer::new(BASE_PERIOD, now);
-        Self { limit: MIN_BYTES, messages: 0, bytes: 0, base, recent: FastestAnswer::new(RECENT_PERIOD, now) }
+        Self {
+            limit: MIN_BYTES,
+            messages: 0,
+            bytes: 0,
+            base,
+            recent: FastestAnswer::new(RECENT_PERIOD, now),
+        }
     }
 
     /// Whether one more message may leave. It may have any size.
@@ -92,7 +107,11 @@ impl SendWindow {
         let took = now.saturating_duration_since(sent);
         self.base.note(took, now);
         self.recent.note(took, now);
-        if self.base.get().is_some_and(|base| took > base + QUEUE_DELAY) {
+        if self
+            .base
+            .get()
+            .is_some_and(|base| took > base + QUEUE_DELAY)
+        {
             self.limit = self.limit.saturating_sub(bytes / 2).max(MIN_BYTES);
         } else if self.bytes >= self.limit / 2 {
             // A window that is hardly used says nothing about the link (RFC 7661).
@@ -120,7 +139,8 @@ mod tests {
 
     const CHUNK: usize = 128 << 10;
 
-    /// Keeps the window full for a minute. Returns the bytes that have arrived in a second, and the slowest answer.
+    /// Keeps the window full for a minute. Returns the bytes that have arrived in a second, and the
+    /// slowest answer.
     fn over_link(bytes_per_second: u32, round_trip: Duration) -> (usize, Duration) {
         let start = Instant::now();
         let mut window = SendWindow::new(start);
@@ -132,7 +152,8 @@ mod tests {
         while now < start + Duration::from_secs(60) {
             while window.is_open() {
                 window.sent(CHUNK);
-                link_is_free = link_is_free.max(now) + Duration::from_secs(CHUNK as u64) / bytes_per_second;
+                link_is_free =
+                    link_is_free.max(now) + Duration::from_secs(CHUNK as u64) / bytes_per_second;
                 in_flight.push_back((now, link_is_free + round_trip));
             }
             assert!(window.bytes() < MAX_BYTES + CHUNK);
@@ -147,14 +168,24 @@ mod tests {
 
     #[test]
     fn the_window_fills_a_link_and_keeps_its_queue_short() {
-        for (bytes_per_second, millis) in
-            [(1 << 20, 1), (1 << 20, 150), (10 << 20, 20), (10 << 20, 150), (100 << 20, 20)]
-        {
+        for (bytes_per_second, millis) in [
+            (1 << 20, 1),
+            (1 << 20, 150),
+            (10 << 20, 20),
+            (10 << 20, 150),
+            (100 << 20, 20),
+        ] {
             let round_trip = Duration::from_millis(millis);
             let (arrived, slowest) = over_link(bytes_per_second, round_trip);
             let link = format!("{bytes_per_second} bytes a second, {millis} ms");
-            assert!(arrived > bytes_per_second as usize * 8 / 10, "{link}: {arrived} arrive");
-            assert!(slowest < round_trip + Duration::from_millis(700), "{link}: an answer takes {slowest:?}");
+            assert!(
+                arrived > bytes_per_second as usize * 8 / 10,
+                "{link}: {arrived} arrive"
+            );
+            assert!(
+                slowest < round_trip + Duration::from_millis(700),
+                "{link}: an answer takes {slowest:?}"
+            );
         }
     }
 
@@ -179,7 +210,11 @@ mod tests {
             let sent = start + Duration::from_millis(second * 1_100);
             window.sent(0);
             window.answered(0, sent, sent + Duration::from_millis(took));
-            assert_eq!(window.round_trip(), Some(Duration::from_millis(round_trip)), "second {second}");
+            assert_eq!(
+                window.round_trip(),
+                Some(Duration::from_millis(round_trip)),
+                "second {second}"
+            );
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Repairs a log that has lost its end, although the state has applied the lost entries.
 //!
-//! A vote is on disk before anything is proposed in its term, and an entry is on disk before it is applied. So if the
-//! state is ahead of the log, the disk did not keep what was written to it, or was never asked to sync. If the log has
-//! no vote for the term of the state, that vote was lost in the same way. openraft would then campaign in a term that
-//! is over. Its new entries would count as older than the applied ones, and it would lead but wait forever for its
-//! first entry to be applied.
+//! A vote is on disk before anything is proposed in its term, and an entry is on disk before it is
+//! applied. So if the state is ahead of the log, the disk did not keep what was written to it, or
+//! was never asked to sync. If the log has no vote for the term of the state, that vote was lost in
+//! the same way. openraft would then campaign in a term that is over. Its new entries would count
+//! as older than the applied ones, and it would lead but wait forever for its first entry to be
+//! applied.
 //!
-//! The mark of the log gives a lost vote back before this runs. So this is for a log whose mark is lost, too.
+//! The mark of the log gives a lost vote back before this runs. So this is for a log whose mark is
+//! lost, too.
 //!
-//! A replica that is the only voter continues from its state: no other replica can have relied on the lost vote. A
-//! replica with other voters could vote twice in one term, so it is quarantined.
+//! A replica that is the only voter continues from its state: no other replica can have relied on
+//! the lost vote. A replica with other voters could vote twice in one term, so it is quarantined.
 
 use callboard_types::GroupId;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -19,13 +21,21 @@ use crate::log::log_store::LogStore;
 use crate::state::group_state::GroupState;
 use crate::type_config::{LogId, Vote, term_of};
 
-/// Writes the vote that the replica must have given, as its state shows. Does nothing if the log has lost nothing.
+/// Writes the vote that the replica must have given, as its state shows. Does nothing if the log
+/// has lost nothing.
 pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
     let (group, applied) = (state.group, state.applied());
-    let failed = |error: std::io::Error| StartError::Raft { group, why: error.to_string() };
+    let failed = |error: std::io::Error| StartError::Raft {
+        group,
+        why: error.to_string(),
+    };
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(failed)?.last_log_id;
-    let is_only_voter = applied.membership.membership().voter_ids().eq([state.replica]);
+    let is_only_voter = applied
+        .membership
+        .membership()
+        .voter_ids()
+        .eq([state.replica]);
 
     // The state of a split's child is of term 0, and its log begins after it.
     let is_behind_state = last < applied.last.filter(|applied| term_of(applied) > 0);
@@ -35,32 +45,42 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
             %group,
             log = shown(last),
             state = shown(applied.last),
-            "a log has lost its end, because the disk did not keep what was written to it. The group continues from its \
-             stored state; acknowledged writes that are not in that state are lost"
+            "a log has lost its end, because the disk did not keep what was written to it. The \
+             group continues from its stored state; acknowledged writes that are not in that \
+             state are lost"
         );
     } else if is_behind_state {
         tracing::warn!(%group, "a log ends before its stored state. The replica gets later entries from its leader");
     }
 
     let term = last.max(applied.last).as_ref().map_or(0, term_of);
-    let voted = log.read_vote().await.map_err(failed)?.map_or(0, |vote| vote.leader_id.term);
+    let voted = log
+        .read_vote()
+        .await
+        .map_err(failed)?
+        .map_or(0, |vote| vote.leader_id.term);
     if voted >= term {
         return Ok(());
     }
     if !is_only_voter {
         return Err(StartError::Quarantined(forgot(group, voted, term)));
     }
-    log.save_vote(&Vote::new(term, state.replica)).await.map_err(failed)
+    log.save_vote(&Vote::new(term, state.replica))
+        .await
+        .map_err(failed)
 }
 
 fn shown(id: Option<LogId>) -> String {
-    id.map_or_else(|| "nothing".to_owned(), |id| format!("entry {} of term {}", id.index, term_of(&id)))
+    id.map_or_else(
+        || "nothing".to_owned(),
+        |id| format!("entry {} of term {}", id.index, term_of(&id)),
+    )
 }
 
 fn forgot(group: GroupId, voted: u64, term: u64) -> String {
     format!(
-        "the log of {group} has votes up to term {voted}, but its state is of term {term}: the log has lost its end, and \
-         the replica could vote twice"
+        "the log of {group} has votes up to term {voted}, but its state is of term {term}: the \
+         log has lost its end, and the replica could vote twice"
     )
 }
 
@@ -82,12 +102,27 @@ mod tests {
     const OWN: u64 = 3;
 
     fn state(voters: &[u64]) -> GroupState {
-        let nodes: BTreeMap<_, _> = voters.iter().map(|voter| (*voter, ReplicaMember::default())).collect();
+        let nodes: BTreeMap<_, _> = voters
+            .iter()
+            .map(|voter| (*voter, ReplicaMember::default()))
+            .collect();
         let config: BTreeSet<_> = voters.iter().copied().collect();
         let membership = GroupMembership::new(vec![config], nodes);
-        let membership = StoredMembership::new(Some(log_id(1, 0)), membership.expect("every voter is known"));
-        let applied = AppliedState { last: Some(log_id(2, 7)), membership, ..AppliedState::default() };
-        GroupState::new(GroupId::Partition(PartitionId(0)), OWN, crate::convert::ReplicaPrefixes::single(1), applied)
+        let membership = StoredMembership::new(
+            Some(log_id(1, 0)),
+            membership.expect("every voter is known"),
+        );
+        let applied = AppliedState {
+            last: Some(log_id(2, 7)),
+            membership,
+            ..AppliedState::default()
+        };
+        GroupState::new(
+            GroupId::Partition(PartitionId(0)),
+            OWN,
+            crate::convert::ReplicaPrefixes::single(1),
+            applied,
+        )
     }
 
     /// Opens an empty log, in which `vote` has been saved, for a state of term 2.
@@ -95,7 +130,16 @@ mod tests {
         let db = Arc::new(MarkedLog::open(&MemoryDisk::new().open(), &BTreeSet::new()).unwrap());
         let writer = LogWriter::start(db.clone(), WriterConfig::default()).unwrap();
         let (budget, meter) = (Arc::new(TailBudget::new(0)), Arc::new(LogMeter::new(1)));
-        let mut log = LogStore::open(LogShared { db, writer, budget, meter }, state.clone()).unwrap();
+        let mut log = LogStore::open(
+            LogShared {
+                db,
+                writer,
+                budget,
+                meter,
+            },
+            state.clone(),
+        )
+        .unwrap();
         if let Some(vote) = vote {
             log.save_vote(&vote).await.unwrap();
         }
@@ -122,8 +166,13 @@ mod tests {
         for voters in [&[OWN, 4, 5][..], &[4]] {
             let state = Arc::new(state(voters));
             let refused = repair(&log(Some(Vote::new(1, OWN)), &state).await, &state).await;
-            assert!(matches!(refused, Err(StartError::Quarantined(_))), "{voters:?}: {refused:?}");
-            repair(&log(Some(Vote::new(2, 4)), &state).await, &state).await.unwrap();
+            assert!(
+                matches!(refused, Err(StartError::Quarantined(_))),
+                "{voters:?}: {refused:?}"
+            );
+            repair(&log(Some(Vote::new(2, 4)), &state).await, &state)
+                .await
+                .unwrap();
         }
     }
 }

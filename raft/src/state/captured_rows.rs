@@ -1,5 +1,5 @@
-//! The rows that a backup has: values, reminders and the rows of the registry. They travel between nodes as the store
-//! has them, and the node that a backup asks decodes them.
+//! The rows that a backup has: values, reminders and the rows of the registry. They travel between
+//! nodes as the store has them, and the node that a backup asks decodes them.
 //!
 //! Deliberately absent: the index of due times, which follows from the reminders, and all rows of
 //! [`StateTable::System`], which belong to one log.
@@ -55,28 +55,44 @@ impl CapturedRow {
                 let (_, actor, key) = keyspace::parse_actor_state(&write.key)?;
                 Ok(Self::Value(actor, key, value.map(state_value).transpose()?))
             }
-            CapturedKind::AllValues => Ok(Self::NoValues(keyspace::parse_actor_state(&write.key)?.1)),
+            CapturedKind::AllValues => {
+                Ok(Self::NoValues(keyspace::parse_actor_state(&write.key)?.1))
+            }
             CapturedKind::ValueRange => {
                 let (_, actor, start) = keyspace::parse_actor_state(&write.key)?;
                 let end = value.ok_or_else(|| corrupt("captured row", "its range has no end"))?;
-                Ok(Self::NoValuesIn(actor, start..keyspace::parse_actor_state(end)?.2))
+                Ok(Self::NoValuesIn(
+                    actor,
+                    start..keyspace::parse_actor_state(end)?.2,
+                ))
             }
             CapturedKind::Reminder => {
                 let (_, actor, name) = keyspace::parse_reminder(&write.key)?;
-                Ok(Self::Reminder(actor, name, value.map(|row| StoredReminder::decode(row)).transpose()?))
+                Ok(Self::Reminder(
+                    actor,
+                    name,
+                    value.map(|row| StoredReminder::decode(row)).transpose()?,
+                ))
             }
             CapturedKind::Unspecified => Err(corrupt("captured row", "its kind is unknown")),
         }
     }
 }
 
-/// The tables of a scan, in its order. A cursor is a position in this list, and then a key without its row prefix.
-const SCANNED: [(StateTable, CapturedKind); 2] =
-    [(StateTable::State, CapturedKind::Value), (StateTable::Reminder, CapturedKind::Reminder)];
+/// The tables of a scan, in its order. A cursor is a position in this list, and then a key without
+/// its row prefix.
+const SCANNED: [(StateTable, CapturedKind); 2] = [
+    (StateTable::State, CapturedKind::Value),
+    (StateTable::Reminder, CapturedKind::Reminder),
+];
 
-/// One page of the rows under `row_prefix`, from `cursor` on. The first cursor is empty. A cursor is valid at each
-/// replica of the group.
-pub fn scan_page(view: &dyn StateView, row_prefix: u64, cursor: &[u8]) -> Result<BackupRows, Error> {
+/// One page of the rows under `row_prefix`, from `cursor` on. The first cursor is empty. A cursor
+/// is valid at each replica of the group.
+pub fn scan_page(
+    view: &dyn StateView,
+    row_prefix: u64,
+    cursor: &[u8],
+) -> Result<BackupRows, Error> {
     let (first, from) = cursor.split_first().unwrap_or((&0, cursor));
     let (mut rows, mut bytes) = (Vec::<CapturedWrite>::new(), 0);
     for (position, (table, kind)) in (0_u8..).zip(SCANNED).skip(usize::from(*first)) {
@@ -85,19 +101,33 @@ pub fn scan_page(view: &dyn StateView, row_prefix: u64, cursor: &[u8]) -> Result
             StateTable::State | StateTable::System => keyspace::prefix_range(row_prefix),
         };
         if position == *first {
-            range.start = keyspace::join_prefix(row_prefix, from).clamp(range.start.clone(), range.end.clone());
+            range.start = keyspace::join_prefix(row_prefix, from)
+                .clamp(range.start.clone(), range.end.clone());
         }
         view.visit(table, range, &mut |key, value| {
             bytes += key.len() + value.len() + ROW_OVERHEAD;
-            let (key, value) = (Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
-            rows.push(CapturedWrite { kind: kind.into(), key, value });
+            let (key, value) = (
+                Bytes::copy_from_slice(key),
+                Some(Bytes::copy_from_slice(value)),
+            );
+            rows.push(CapturedWrite {
+                kind: kind.into(),
+                key,
+                value,
+            });
             bytes < CAPTURE_PAGE_BYTES
         })?;
         if let Some(last) = rows.last().filter(|_| bytes >= CAPTURE_PAGE_BYTES) {
             let next = keyspace::after(&last.key);
             let next = [[position].as_slice(), keyspace::split_prefix(&next)?.1].concat();
-            return Ok(BackupRows { rows, next: next.into() });
+            return Ok(BackupRows {
+                rows,
+                next: next.into(),
+            });
         }
     }
-    Ok(BackupRows { rows, next: Bytes::new() })
+    Ok(BackupRows {
+        rows,
+        next: Bytes::new(),
+    })
 }

@@ -1,11 +1,12 @@
 //! The latest changes of the rows of all replicas of a node, for backups.
 //!
-//! Every replica notes what its entries write, so a backup goes on after a fail-over or a move. This happens only while
-//! a backup renews its lease. The oldest commands make room for new ones: no write waits for a reader, and nothing goes
-//! to the disk. A reader removes nothing, so there may be several.
+//! Every replica notes what its entries write, so a backup goes on after a fail-over or a move.
+//! This happens only while a backup renews its lease. The oldest commands make room for new ones:
+//! no write waits for a reader, and nothing goes to the disk. A reader removes nothing, so there
+//! may be several.
 //!
-//! Invariant: for each log, the ring has all changes of one unbroken range of entries. So a reader gets all changes
-//! that it asks for, or none.
+//! Invariant: for each log, the ring has all changes of one unbroken range of entries. So a reader
+//! gets all changes that it asks for, or none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -40,13 +41,16 @@ impl ChangeRing {
     /// Keeps changes for `lease` from now on.
     pub fn renew(&self, lease: Duration) {
         let mut kept = self.kept.lock();
-        let changes = kept.take().map_or_else(|| KeptChanges::new(RING_BYTES), |(_, changes)| changes);
+        let changes = kept
+            .take()
+            .map_or_else(|| KeptChanges::new(RING_BYTES), |(_, changes)| changes);
         *kept = Some((Instant::now() + lease, changes));
         self.is_on.store(true, Ordering::SeqCst);
         self.renewed.notify_one();
     }
 
-    /// Frees the changes whenever a lease has ended. It never returns, and has no timer while there is no lease.
+    /// Frees the changes whenever a lease has ended. It never returns, and has no timer while there
+    /// is no lease.
     pub async fn free_after_leases(&self) {
         loop {
             match self.free_if_ended() {
@@ -59,7 +63,10 @@ impl ChangeRing {
     /// Returns the end of the lease, if it still lasts.
     fn free_if_ended(&self) -> Option<Instant> {
         let mut kept = self.kept.lock();
-        if kept.take_if(|(until, _)| *until <= Instant::now()).is_some() {
+        if kept
+            .take_if(|(until, _)| *until <= Instant::now())
+            .is_some()
+        {
             self.is_on.store(false, Ordering::SeqCst);
         }
         kept.as_ref().map(|(until, _)| *until)
@@ -70,7 +77,12 @@ impl ChangeRing {
     }
 
     /// See [`KeptChanges::page`].
-    pub fn page(&self, log: PartitionId, after: u64, until: u64) -> Option<(Vec<CapturedCommand>, u64)> {
+    pub fn page(
+        &self,
+        log: PartitionId,
+        after: u64,
+        until: u64,
+    ) -> Option<(Vec<CapturedCommand>, u64)> {
         self.kept.lock().as_ref()?.1.page(log, after, until)
     }
 
@@ -93,7 +105,12 @@ pub struct ChangeTap {
 
 impl ChangeTap {
     pub fn new(ring: Arc<ChangeRing>, log: PartitionId) -> Self {
-        Self { ring, log, missed: 0, commands: Vec::new() }
+        Self {
+            ring,
+            log,
+            missed: 0,
+            commands: Vec::new(),
+        }
     }
 
     /// Whether the writes of the next command are wanted.
@@ -107,7 +124,11 @@ impl ChangeTap {
             Some(writes) if writes.is_empty() => {}
             Some(mut writes) => {
                 writes.shrink_to_fit();
-                self.commands.push(CapturedCommand { index, clock: clock.as_micros(), writes });
+                self.commands.push(CapturedCommand {
+                    index,
+                    clock: clock.as_micros(),
+                    writes,
+                });
             }
             None => {
                 self.missed = index;
@@ -120,7 +141,8 @@ impl ChangeTap {
     pub fn stored(&mut self, after: u64, upto: u64) {
         let commands = std::mem::take(&mut self.commands);
         if self.ring.is_on() {
-            self.ring.append(self.log, after.max(self.missed), upto, commands);
+            self.ring
+                .append(self.log, after.max(self.missed), upto, commands);
         } else {
             self.missed = upto;
         }
@@ -128,14 +150,21 @@ impl ChangeTap {
 }
 
 fn size_of_writes(writes: &[CapturedWrite]) -> usize {
-    let size = |write: &CapturedWrite| write.key.len() + write.value.as_ref().map_or(0, |value| value.len());
-    writes.iter().map(|write| size(write) + ROW_OVERHEAD).sum::<usize>() + ROW_OVERHEAD
+    let size = |write: &CapturedWrite| {
+        write.key.len() + write.value.as_ref().map_or(0, |value| value.len())
+    };
+    writes
+        .iter()
+        .map(|write| size(write) + ROW_OVERHEAD)
+        .sum::<usize>()
+        + ROW_OVERHEAD
 }
 
 /// The content of the ring. It has no clock and no lock.
 struct KeptChanges {
     logs: BTreeMap<PartitionId, KeptRange>,
-    /// Log, index and size of each command, the oldest first. The command may be gone with its range.
+    /// Log, index and size of each command, the oldest first. The command may be gone with its
+    /// range.
     order: VecDeque<(PartitionId, u64, usize)>,
     /// The sum of the sizes in `order`.
     bytes: usize,
@@ -152,7 +181,12 @@ struct KeptRange {
 
 impl KeptChanges {
     fn new(limit: usize) -> Self {
-        Self { logs: BTreeMap::new(), order: VecDeque::new(), bytes: 0, limit }
+        Self {
+            logs: BTreeMap::new(),
+            order: VecDeque::new(),
+            bytes: 0,
+            limit,
+        }
     }
 
     /// Adds all changes of the entries `after + 1 ..= upto`.
@@ -160,7 +194,10 @@ impl KeptChanges {
         let range = self.logs.entry(log).or_default();
         if range.upto != after {
             // A snapshot has replaced entries, or their changes were not noted.
-            *range = KeptRange { after, ..KeptRange::default() };
+            *range = KeptRange {
+                after,
+                ..KeptRange::default()
+            };
         }
         range.upto = upto;
         for command in commands {
@@ -170,10 +207,15 @@ impl KeptChanges {
             range.commands.push_back(command);
         }
         while self.bytes > self.limit {
-            let Some((log, index, size)) = self.order.pop_front() else { break };
+            let Some((log, index, size)) = self.order.pop_front() else {
+                break;
+            };
             self.bytes -= size;
             if let Some(range) = self.logs.get_mut(&log)
-                && range.commands.front().is_some_and(|oldest| oldest.index == index)
+                && range
+                    .commands
+                    .front()
+                    .is_some_and(|oldest| oldest.index == index)
             {
                 range.commands.pop_front();
                 range.after = index;
@@ -181,13 +223,27 @@ impl KeptChanges {
         }
     }
 
-    /// The first commands of the entries `after + 1 ..= until`, and the last entry that they cover. `None`: the entry
-    /// `after + 1` is not kept.
-    fn page(&self, log: PartitionId, after: u64, until: u64) -> Option<(Vec<CapturedCommand>, u64)> {
-        let range = self.logs.get(&log).filter(|range| range.after <= after && after < range.upto)?;
-        let first = range.commands.partition_point(|command| command.index <= after);
+    /// The first commands of the entries `after + 1 ..= until`, and the last entry that they cover.
+    /// `None`: the entry `after + 1` is not kept.
+    fn page(
+        &self,
+        log: PartitionId,
+        after: u64,
+        until: u64,
+    ) -> Option<(Vec<CapturedCommand>, u64)> {
+        let range = self
+            .logs
+            .get(&log)
+            .filter(|range| range.after <= after && after < range.upto)?;
+        let first = range
+            .commands
+            .partition_point(|command| command.index <= after);
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for command in range.commands.range(first..).take_while(|command| command.index <= until) {
+        for command in range
+            .commands
+            .range(first..)
+            .take_while(|command| command.index <= until)
+        {
             page.push(command.clone());
             bytes += size_of_writes(&command.writes);
             if bytes >= CAPTURE_PAGE_BYTES {
@@ -209,11 +265,19 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(3_600);
 
     fn writes(bytes: usize) -> Vec<CapturedWrite> {
-        vec![CapturedWrite { value: Some(Bytes::from(vec![0; bytes])), ..CapturedWrite::default() }]
+        vec![CapturedWrite {
+            value: Some(Bytes::from(vec![0; bytes])),
+            ..CapturedWrite::default()
+        }]
     }
 
     fn indexes(page: Option<(Vec<CapturedCommand>, u64)>) -> Option<(Vec<u64>, u64)> {
-        page.map(|(commands, reached)| (commands.iter().map(|command| command.index).collect(), reached))
+        page.map(|(commands, reached)| {
+            (
+                commands.iter().map(|command| command.index).collect(),
+                reached,
+            )
+        })
     }
 
     /// Applies one batch of commands with values of these sizes, as the state store does.
@@ -235,10 +299,22 @@ mod tests {
         ring.renew(LEASE);
         tap.applied(3, Timestamp(0), Some(writes(1)));
         tap.stored(1, 4);
-        assert_eq!([0, 1, 2].map(|after| indexes(ring.page(LOG, after, 9))), [None, None, Some((vec![3], 4))]);
-        assert!(tokio::time::timeout(LEASE / 2, ring.free_after_leases()).await.is_err() && ring.is_on());
+        assert_eq!(
+            [0, 1, 2].map(|after| indexes(ring.page(LOG, after, 9))),
+            [None, None, Some((vec![3], 4))]
+        );
+        assert!(
+            tokio::time::timeout(LEASE / 2, ring.free_after_leases())
+                .await
+                .is_err()
+                && ring.is_on()
+        );
         // No write follows.
-        assert!(tokio::time::timeout(LEASE, ring.free_after_leases()).await.is_err());
+        assert!(
+            tokio::time::timeout(LEASE, ring.free_after_leases())
+                .await
+                .is_err()
+        );
         assert_eq!((ring.is_on(), indexes(ring.page(LOG, 2, 9))), (false, None));
     }
 
@@ -251,7 +327,10 @@ mod tests {
         assert_eq!(indexes(ring.page(LOG, 0, 4)), Some((vec![1, 2], 2)));
         assert_eq!(indexes(ring.page(LOG, 2, 3)), Some((vec![3], 3)));
         store(tap, 4, &[1, MAX_CAPTURED_BYTES, 1]);
-        assert_eq!([4, 6].map(|after| indexes(ring.page(LOG, after, 7))), [None, Some((vec![7], 7))]);
+        assert_eq!(
+            [4, 6].map(|after| indexes(ring.page(LOG, after, 7))),
+            [None, Some((vec![7], 7))]
+        );
     }
 
     proptest! {

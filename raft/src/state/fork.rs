@@ -1,10 +1,13 @@
-//! The replica of a split's child, as each replica of the parent writes it when it applies the split.
+//! The replica of a split's child, as each replica of the parent writes it when it applies the
+//! split.
 //!
-//! The child gets a few system rows, and shares the row prefix of the values and reminders (`shared_rows`). So a split costs
-//! the same for any size. The rows are in the batch of the split itself: no crash leaves a parent without its child.
+//! The child gets a few system rows, and shares the row prefix of the values and reminders
+//! (`shared_rows`). So a split costs the same for any size. The rows are in the batch of the split
+//! itself: no crash leaves a parent without its child.
 //!
-//! For Raft, the child is a new group that begins with a snapshot. It has the members of the parent, under the same ids.
-//! That snapshot is at the index of the split, and of term 0, so no replica has voted in the child yet.
+//! For Raft, the child is a new group that begins with a snapshot. It has the members of the
+//! parent, under the same ids. That snapshot is at the index of the split, and of term 0, so no
+//! replica has voted in the child yet.
 
 use callboard_machine::partition::{PartitionRows, SplitCommand};
 use callboard_storage::{Error, StateTable, keyspace};
@@ -17,7 +20,8 @@ use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::type_config::{LogId, StoredMembership, log_id};
 
-/// Adds the child of the entry `id` to the batch. `parent` has applied that entry, and `system_prefix` is unused.
+/// Adds the child of the entry `id` to the batch. `parent` has applied that entry, and
+/// `system_prefix` is unused.
 pub fn write(
     rows: &mut WriteBatch,
     (state, parent): (&GroupState, &PartitionRules),
@@ -25,11 +29,25 @@ pub fn write(
     (id, split): (LogId, &SplitCommand),
     system_prefix: u64,
 ) -> Result<(), Error> {
-    let (child, lineage) = parent.header.lineage.child(parent.partition, split, id.index);
-    let prefixes = ReplicaPrefixes { data: state.row_prefix(), system: system_prefix };
-    let mut tables = PartitionTables { rows, header: &mut PartitionHeader::default(), prefixes, index: id.index };
+    let (child, lineage) = parent
+        .header
+        .lineage
+        .child(parent.partition, split, id.index);
+    let prefixes = ReplicaPrefixes {
+        data: state.row_prefix(),
+        system: system_prefix,
+    };
+    let mut tables = PartitionTables {
+        rows,
+        header: &mut PartitionHeader::default(),
+        prefixes,
+        index: id.index,
+    };
     tables.set_lineage(lineage)?;
-    parent.header.ownership.map_or(Ok(()), |ownership| tables.set_ownership(ownership))?;
+    parent
+        .header
+        .ownership
+        .map_or(Ok(()), |ownership| tables.set_ownership(ownership))?;
     tables.set_clock(parent.header.clock)?;
     tables.set_revision_offset(parent.header.revision_offset)?;
     tables.set_hold((*parent.header.hold).clone())?;
@@ -37,21 +55,46 @@ pub fn write(
 
     let begin = log_id(0, id.index);
     let membership = StoredMembership::new(Some(begin), membership.membership().clone());
-    let record = ReplicaRecord { replica: state.replica, prefixes, dropped: false };
-    rows.put(StateTable::System, keyspace::applied(system_prefix), begin.encode());
-    rows.put(StateTable::System, keyspace::membership(system_prefix), membership.encode());
-    rows.put(StateTable::System, keyspace::fork(GroupId::Partition(child), system_prefix), record.encode());
-    rows.put(StateTable::System, keyspace::last_split(state.prefixes().system), id.encode());
+    let record = ReplicaRecord {
+        replica: state.replica,
+        prefixes,
+        dropped: false,
+    };
+    rows.put(
+        StateTable::System,
+        keyspace::applied(system_prefix),
+        begin.encode(),
+    );
+    rows.put(
+        StateTable::System,
+        keyspace::membership(system_prefix),
+        membership.encode(),
+    );
+    rows.put(
+        StateTable::System,
+        keyspace::fork(GroupId::Partition(child), system_prefix),
+        record.encode(),
+    );
+    rows.put(
+        StateTable::System,
+        keyspace::last_split(state.prefixes().system),
+        id.encode(),
+    );
     Ok(())
 }
 
-/// Gives the child the intents of the parent, because running turns go on in both halves. The owner of each half deletes
-/// those of the other half's actors.
+/// Gives the child the intents of the parent, because running turns go on in both halves. The owner
+/// of each half deletes those of the other half's actors.
 fn copy_intents(rows: &mut WriteBatch, parent_prefix: u64, child_prefix: u64) -> Result<(), Error> {
-    let all = keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);
+    let all =
+        keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);
     for (key, record) in rows.scan(StateTable::System, all, usize::MAX)? {
         let (_, epoch, number) = keyspace::parse_intent(&key)?;
-        rows.put(StateTable::System, keyspace::intent(child_prefix, epoch, number), record);
+        rows.put(
+            StateTable::System,
+            keyspace::intent(child_prefix, epoch, number),
+            record,
+        );
     }
     Ok(())
 }

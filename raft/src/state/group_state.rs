@@ -1,8 +1,9 @@
-//! What the parts of one replica share: the prefix of its rows, what has been applied, and how much of that is on disk.
+//! What the parts of one replica share: the prefix of its rows, what has been applied, and how much
+//! of that is on disk.
 //!
-//! Invariants: `durable` never passes `applied`; both only rise, except that an installed snapshot replaces them
-//! together. The log is purged up to `durable` at most, so the log still has every entry that the state store may lose
-//! in a crash.
+//! Invariants: `durable` never passes `applied`; both only rise, except that an installed snapshot
+//! replaces them together. The log is purged up to `durable` at most, so the log still has every
+//! entry that the state store may lose in a crash.
 
 use std::fmt::Display;
 use std::io;
@@ -38,9 +39,17 @@ impl AppliedState {
         let clock = view.get(StateTable::System, &keyspace::clock(row_prefix))?;
         let lineage = view.get(StateTable::System, &keyspace::lineage(row_prefix))?;
         Ok(Self {
-            lineage: Arc::new(lineage.map(|row| PartitionLineage::decode(&row)).transpose()?.unwrap_or_default()),
+            lineage: Arc::new(
+                lineage
+                    .map(|row| PartitionLineage::decode(&row))
+                    .transpose()?
+                    .unwrap_or_default(),
+            ),
             last: last.map(|row| LogId::decode(&row)).transpose()?,
-            membership: membership.map(|row| StoredMembership::decode(&row)).transpose()?.unwrap_or_default(),
+            membership: membership
+                .map(|row| StoredMembership::decode(&row))
+                .transpose()?
+                .unwrap_or_default(),
             clock: clock
                 .map(|row| ClockRecord::decode(&row))
                 .transpose()?
@@ -52,7 +61,8 @@ impl AppliedState {
         self.last.map(|last| last.index)
     }
 
-    /// The keys that belong to `group`, which has applied this. `None`: all keys under its row prefix do.
+    /// The keys that belong to `group`, which has applied this. `None`: all keys under its row
+    /// prefix do.
     pub fn range(&self, group: GroupId) -> Option<HashRange> {
         match group {
             GroupId::Meta => None,
@@ -80,7 +90,12 @@ pub struct GroupState {
 
 impl GroupState {
     /// `applied` must be on disk.
-    pub fn new(group: GroupId, replica: u64, prefixes: ReplicaPrefixes, applied: AppliedState) -> Self {
+    pub fn new(
+        group: GroupId,
+        replica: u64,
+        prefixes: ReplicaPrefixes,
+        applied: AppliedState,
+    ) -> Self {
         let durable = Mutex::new(applied.clone());
         let has_met_damage = AtomicBool::new(false);
         Self {
@@ -97,9 +112,10 @@ impl GroupState {
         }
     }
 
-    /// An entry cannot be applied, because the state is damaged. Until its next start, the replica is a witness: it votes
-    /// and keeps the log, but applies and proposes no writes. `applied` stays, so none of the later entries is purged.
-    /// It can still own its partition, and then shows the state keys that no skipped entry changes.
+    /// An entry cannot be applied, because the state is damaged. Until its next start, the replica
+    /// is a witness: it votes and keeps the log, but applies and proposes no writes. `applied`
+    /// stays, so none of the later entries is purged. It can still own its partition, and then
+    /// shows the state keys that no skipped entry changes.
     pub fn become_witness(&self, damage: &Error) {
         self.is_witness.store(true, Ordering::Release);
         tracing::error!(group = %self.group, %damage, "this copy applies no more writes; it still votes and keeps the log");
@@ -111,7 +127,8 @@ impl GroupState {
 
     /// An error of a store, for openraft. Remembers whether it was damage.
     pub fn io_error(&self, error: Error) -> io::Error {
-        self.has_met_damage.fetch_or(error.is_damage(), Ordering::AcqRel);
+        self.has_met_damage
+            .fetch_or(error.is_damage(), Ordering::AcqRel);
         io::Error::other(error)
     }
 
@@ -138,7 +155,10 @@ impl GroupState {
     }
 
     pub fn prefixes(&self) -> ReplicaPrefixes {
-        ReplicaPrefixes { data: self.row_prefix(), system: self.system_prefix.load(Ordering::Acquire) }
+        ReplicaPrefixes {
+            data: self.row_prefix(),
+            system: self.system_prefix.load(Ordering::Acquire),
+        }
     }
 
     /// See [`AppliedState::range`].

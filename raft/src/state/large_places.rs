@@ -1,7 +1,8 @@
 //! Finds the actors, buckets and shards that take much of the disk, without reading their rows.
 //!
-//! The store knows the size of any range of keys. A range that is too large is halved between two actors, again and
-//! again, until it is small or has only one actor. So the work grows with the size of the store divided by the limit.
+//! The store knows the size of any range of keys. A range that is too large is halved between two
+//! actors, again and again, until it is small or has only one actor. So the work grows with the
+//! size of the store divided by the limit.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,13 +15,22 @@ use super::shared_rows;
 
 /// The places whose values take more than `limit` bytes, each with its size.
 pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
-    let is_of_actors = |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
+    let is_of_actors =
+        |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
     let users = shared_rows::users(view)?.into_iter().filter(is_of_actors);
     let prefixes: BTreeSet<u64> = users.map(|(_, record)| record.prefixes.data).collect();
-    search(view, prefixes.into_iter().map(keyspace::prefix_range).collect(), limit)
+    search(
+        view,
+        prefixes.into_iter().map(keyspace::prefix_range).collect(),
+        limit,
+    )
 }
 
-fn search(view: &dyn StateView, mut open: Vec<Range<Bytes>>, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
+fn search(
+    view: &dyn StateView,
+    mut open: Vec<Range<Bytes>>,
+    limit: u64,
+) -> Result<Vec<(ActorKey, u64)>, Error> {
     let first_of = |rows| Ok::<_, Error>(view.keys(StateTable::State, rows, 1)?.pop());
     let mut found = Vec::new();
     while let Some(rows) = open.pop() {
@@ -28,7 +38,9 @@ fn search(view: &dyn StateView, mut open: Vec<Range<Bytes>>, limit: u64) -> Resu
             continue;
         }
         let last = view.scan_back(StateTable::State, rows.clone(), 1)?.pop();
-        let Some((first, (last, _))) = first_of(rows.clone())?.zip(last) else { continue };
+        let Some((first, (last, _))) = first_of(rows.clone())?.zip(last) else {
+            continue;
+        };
         let (place, own) = keyspace::parse_actor_rows(StateTable::State, &first)?;
         if last < own.end {
             let bytes = view.stored_bytes(StateTable::State, own)?;
@@ -36,7 +48,10 @@ fn search(view: &dyn StateView, mut open: Vec<Range<Bytes>>, limit: u64) -> Resu
             continue;
         }
         let middle = first_of(between(&first, &last)..rows.end.clone())?.unwrap_or(last);
-        let cut = keyspace::parse_actor_rows(StateTable::State, &middle)?.1.start.max(own.end);
+        let cut = keyspace::parse_actor_rows(StateTable::State, &middle)?
+            .1
+            .start
+            .max(own.end);
         open.extend([own.start..cut.clone(), cut..rows.end]);
     }
     Ok(found)
@@ -44,8 +59,15 @@ fn search(view: &dyn StateView, mut open: Vec<Range<Bytes>>, limit: u64) -> Resu
 
 /// A key in the middle of two others, and not behind the second.
 fn between(first: &[u8], last: &[u8]) -> Bytes {
-    let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
-    let middle = first.get(common).zip(last.get(common)).map(|(low, high)| high - (high - low) / 2);
+    let common = first
+        .iter()
+        .zip(last)
+        .take_while(|(one, other)| one == other)
+        .count();
+    let middle = first
+        .get(common)
+        .zip(last.get(common))
+        .map(|(low, high)| high - (high - low) / 2);
     last[..common].iter().copied().chain(middle).collect()
 }
 

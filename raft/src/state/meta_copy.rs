@@ -1,9 +1,9 @@
-//! The copy of the meta state on a node without a replica of the meta group, so that the node knows the table and the
-//! settings after a restart even if it reaches no other node.
+//! The copy of the meta state on a node without a replica of the meta group, so that the node knows
+//! the table and the settings after a restart even if it reaches no other node.
 //!
-//! Its rows are those of a replica, under a prefix of their own. Nothing is synced: an older copy is good enough for a
-//! start, and updates from other nodes bring the rest. A whole state is written under a new prefix, and the record
-//! changes to that prefix in the same batch.
+//! Its rows are those of a replica, under a prefix of their own. Nothing is synced: an older copy
+//! is good enough for a start, and updates from other nodes bring the rest. A whole state is
+//! written under a new prefix, and the record changes to that prefix in the same batch.
 
 use std::sync::Arc;
 
@@ -29,9 +29,17 @@ pub struct MetaCopy {
 impl MetaCopy {
     /// Finds the copy and reads its state.
     pub fn open(db: &dyn StateDb) -> Result<(Self, MetaState), Error> {
-        let Some(row_prefix) = row_prefix(db)? else { return Ok((Self::default(), MetaState::default())) };
+        let Some(row_prefix) = row_prefix(db)? else {
+            return Ok((Self::default(), MetaState::default()));
+        };
         let index = AppliedState::read(db, row_prefix)?.index().unwrap_or(0);
-        Ok((Self { row_prefix: Some(row_prefix), index }, read_meta(db, row_prefix)?))
+        Ok((
+            Self {
+                row_prefix: Some(row_prefix),
+                index,
+            },
+            read_meta(db, row_prefix)?,
+        ))
     }
 
     pub fn index(&self) -> u64 {
@@ -44,8 +52,16 @@ impl MetaCopy {
     }
 
     /// Writes the rows that have changed since [`MetaCopy::index`].
-    pub fn change(&mut self, db: &dyn StateDb, state: &MetaState, dirty: &[MetaKey], index: u64) -> Result<(), Error> {
-        let Some(row_prefix) = self.row_prefix else { return Err(Error::Stopped) };
+    pub fn change(
+        &mut self,
+        db: &dyn StateDb,
+        state: &MetaState,
+        dirty: &[MetaKey],
+        index: u64,
+    ) -> Result<(), Error> {
+        let Some(row_prefix) = self.row_prefix else {
+            return Err(Error::Stopped);
+        };
         let mut batch = StateBatch::default();
         for key in dirty {
             match meta_row(state, row_prefix, key) {
@@ -53,7 +69,11 @@ impl MetaCopy {
                 (key, None) => batch.delete(StateTable::System, key),
             }
         }
-        batch.put(StateTable::System, keyspace::applied(row_prefix), log_id(NO_TERM, index).encode());
+        batch.put(
+            StateTable::System,
+            keyspace::applied(row_prefix),
+            log_id(NO_TERM, index).encode(),
+        );
         db.write(batch)?;
         self.index = index;
         Ok(())
@@ -74,12 +94,27 @@ impl MetaCopy {
         }
         for row in state.rows() {
             let (table, name, value) = encode_meta_row(&row);
-            batch.put(StateTable::System, keyspace::meta_row(row_prefix, table, &name), value);
+            batch.put(
+                StateTable::System,
+                keyspace::meta_row(row_prefix, table, &name),
+                value,
+            );
         }
-        batch.put(StateTable::System, keyspace::applied(row_prefix), log_id(NO_TERM, index).encode());
-        batch.put(StateTable::System, keyspace::meta_copy(), CopyRecord { row_prefix }.encode());
+        batch.put(
+            StateTable::System,
+            keyspace::applied(row_prefix),
+            log_id(NO_TERM, index).encode(),
+        );
+        batch.put(
+            StateTable::System,
+            keyspace::meta_copy(),
+            CopyRecord { row_prefix }.encode(),
+        );
         db.write(batch)?;
-        *self = Self { row_prefix: Some(row_prefix), index };
+        *self = Self {
+            row_prefix: Some(row_prefix),
+            index,
+        };
         Ok(())
     }
 }
@@ -87,5 +122,7 @@ impl MetaCopy {
 /// The prefix of the copy's rows.
 pub fn row_prefix(view: &(impl StateView + ?Sized)) -> Result<Option<u64>, Error> {
     let record = view.get(StateTable::System, &keyspace::meta_copy())?;
-    record.map(|record| Ok(CopyRecord::decode(&record)?.row_prefix)).transpose()
+    record
+        .map(|record| Ok(CopyRecord::decode(&record)?.row_prefix))
+        .transpose()
 }

@@ -1,15 +1,17 @@
 //! The meta state as this node knows it, and how it gets from node to node.
 //!
-//! A few nodes hold a replica of the meta group. The others follow its log from any node that is ahead of them: they
-//! get the entries after an index, or the whole state when those entries are no longer kept. Both kinds of node have a
-//! [`MetaPublisher`]: it has the state, its position in the log, and the last applied commands for followers. A replica
-//! that was just created here is behind the publisher, and does not change it until it has caught up.
+//! A few nodes hold a replica of the meta group. The others follow its log from any node that is
+//! ahead of them: they get the entries after an index, or the whole state when those entries are no
+//! longer kept. Both kinds of node have a [`MetaPublisher`]: it has the state, its position in the
+//! log, and the last applied commands for followers. A replica that was just created here is behind
+//! the publisher, and does not change it until it has caught up.
 //!
-//! A position is an index together with a recovery generation. A cluster that continued without its quorum may have
-//! lost entries that followers have seen. So a follower with a lower generation gets the whole state, and a follower
-//! with a higher one gets nothing.
+//! A position is an index together with a recovery generation. A cluster that continued without its
+//! quorum may have lost entries that followers have seen. So a follower with a lower generation
+//! gets the whole state, and a follower with a higher one gets nothing.
 //!
-//! Invariants: the position never falls; the state belongs to the position; the tail has every command after `from`.
+//! Invariants: the position never falls; the state belongs to the position; the tail has every
+//! command after `from`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,7 +49,10 @@ struct KnownMeta {
 
 impl KnownMeta {
     fn at(&self) -> MetaAt {
-        MetaAt { recovery_generation: self.state.recovery_generation, index: self.index }
+        MetaAt {
+            recovery_generation: self.state.recovery_generation,
+            index: self.index,
+        }
     }
 
     fn push(&mut self, index: u64, command: Arc<MetaCommand>) {
@@ -55,7 +60,9 @@ impl KnownMeta {
         self.bytes += bytes;
         self.tail.push_back((index, command, bytes));
         while self.tail.len() > TAIL_COMMANDS || self.bytes > TAIL_BYTES {
-            let Some((index, _, bytes)) = self.tail.pop_front() else { return };
+            let Some((index, _, bytes)) = self.tail.pop_front() else {
+                return;
+            };
             self.bytes -= bytes;
             self.from = index;
         }
@@ -63,7 +70,12 @@ impl KnownMeta {
 
     /// Replaces the state and removes the commands that are kept.
     fn restart(&mut self, index: u64, state: Arc<MetaState>) {
-        *self = Self { state, index, from: index, ..Self::default() };
+        *self = Self {
+            state,
+            index,
+            from: index,
+            ..Self::default()
+        };
     }
 
     /// The changes after `after`; `None`: there are none.
@@ -73,11 +85,23 @@ impl KnownMeta {
             return None;
         }
         if after.recovery_generation < at.recovery_generation || after.index < self.from {
-            return Some(MetaUpdate::Snapshot { index: self.index, rows: self.state.rows().collect() });
+            return Some(MetaUpdate::Snapshot {
+                index: self.index,
+                rows: self.state.rows().collect(),
+            });
         }
-        let entries = self.tail.iter().filter(|(index, _, _)| *index > after.index);
-        let entries = entries.map(|(index, command, _)| (*index, command.clone())).collect();
-        Some(MetaUpdate::Entries { after: after.index, entries, upto: self.index })
+        let entries = self
+            .tail
+            .iter()
+            .filter(|(index, _, _)| *index > after.index);
+        let entries = entries
+            .map(|(index, command, _)| (*index, command.clone()))
+            .collect();
+        Some(MetaUpdate::Entries {
+            after: after.index,
+            entries,
+            upto: self.index,
+        })
     }
 }
 
@@ -114,24 +138,38 @@ impl MetaPublisher {
     /// A whole state of log `index` was read or received.
     pub fn load(&self, index: u64, state: Arc<MetaState>) {
         let mut known = self.known.lock();
-        if (MetaAt { recovery_generation: state.recovery_generation, index }) > known.at() {
+        if (MetaAt {
+            recovery_generation: state.recovery_generation,
+            index,
+        }) > known.at()
+        {
             known.restart(index, state);
             self.publish(&known);
         }
     }
 
     /// The replica of this node has applied `commands`, and everything else up to `index`.
-    pub fn applied(&self, index: u64, commands: Vec<(u64, Arc<MetaCommand>)>, state: impl FnOnce() -> Arc<MetaState>) {
+    pub fn applied(
+        &self,
+        index: u64,
+        commands: Vec<(u64, Arc<MetaCommand>)>,
+        state: impl FnOnce() -> Arc<MetaState>,
+    ) {
         let mut known = self.known.lock();
         if index <= known.index {
             return;
         }
         let after = known.index;
-        let fresh: Vec<_> = commands.into_iter().filter(|(index, _)| *index > after).collect();
+        let fresh: Vec<_> = commands
+            .into_iter()
+            .filter(|(index, _)| *index > after)
+            .collect();
         if !fresh.is_empty() {
             known.state = state();
         }
-        fresh.into_iter().for_each(|(index, command)| known.push(index, command));
+        fresh
+            .into_iter()
+            .for_each(|(index, command)| known.push(index, command));
         known.index = index;
         self.publish(&known);
     }
@@ -143,16 +181,30 @@ impl MetaPublisher {
         let dirty = match update {
             MetaUpdate::Entries { upto, .. } if upto <= known.index => return Ok(None),
             MetaUpdate::Entries { after, .. } if after > known.index => {
-                return Err(FeedError::Gap { has: known.index, needs: after });
+                return Err(FeedError::Gap {
+                    has: known.index,
+                    needs: after,
+                });
             }
-            MetaUpdate::Entries { after: _, entries, upto } => {
+            MetaUpdate::Entries {
+                after: _,
+                entries,
+                upto,
+            } => {
                 let mut dirty = Vec::new();
-                let fresh: Vec<_> = entries.into_iter().filter(|(index, _)| *index > before.index).collect();
+                let fresh: Vec<_> = entries
+                    .into_iter()
+                    .filter(|(index, _)| *index > before.index)
+                    .collect();
                 if !fresh.is_empty() {
                     let state = Arc::make_mut(&mut known.state);
-                    fresh.iter().for_each(|(_, command)| dirty.extend(state.apply(command).1));
+                    fresh
+                        .iter()
+                        .for_each(|(_, command)| dirty.extend(state.apply(command).1));
                 }
-                fresh.into_iter().for_each(|(index, command)| known.push(index, command));
+                fresh
+                    .into_iter()
+                    .for_each(|(index, command)| known.push(index, command));
                 known.index = upto;
                 Some(dirty)
             }
@@ -162,7 +214,11 @@ impl MetaPublisher {
                 if given < seen {
                     return Err(FeedError::Generation { given, seen });
                 }
-                if (MetaAt { recovery_generation: given, index }) <= before {
+                if (MetaAt {
+                    recovery_generation: given,
+                    index,
+                }) <= before
+                {
                     return Ok(None);
                 }
                 known.restart(index, Arc::new(state));
@@ -170,7 +226,12 @@ impl MetaPublisher {
             }
         };
         self.publish(&known);
-        Ok(Some(MetaChange { before, at: known.at(), state: known.state.clone(), dirty }))
+        Ok(Some(MetaChange {
+            before,
+            at: known.at(),
+            state: known.state.clone(),
+            dirty,
+        }))
     }
 
     /// The changes after `after`, as soon as there are any, or an empty update after `wait`.
@@ -187,7 +248,11 @@ impl MetaPublisher {
                 }
             }
         };
-        let nothing = MetaUpdate::Entries { after: after.index, entries: Vec::new(), upto: after.index };
+        let nothing = MetaUpdate::Entries {
+            after: after.index,
+            entries: Vec::new(),
+            upto: after.index,
+        };
         tokio::time::timeout(wait, news).await.unwrap_or(nothing)
     }
 }

@@ -1,7 +1,9 @@
-//! The rule "a partition shows only its own actors", for all reads that go from one actor to the next.
+//! The rule "a partition shows only its own actors", for all reads that go from one actor to the
+//! next.
 //!
-//! After a split, the rows of both halves are mixed under one row prefix. Lists, the index of due times, snapshots and
-//! backups all read through a [`RangeView`]. A read of one actor needs none: the owner has checked that actor.
+//! After a split, the rows of both halves are mixed under one row prefix. Lists, the index of due
+//! times, snapshots and backups all read through a [`RangeView`]. A read of one actor needs none:
+//! the owner has checked that actor.
 
 use std::ops::{Deref, Range};
 
@@ -37,13 +39,24 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         match self.range.filter(|_| table != StateTable::System) {
-            Some(range) => visit_actors(&*self.view, table, rows, |actor| range.contains(actor), take),
+            Some(range) => visit_actors(
+                &*self.view,
+                table,
+                rows,
+                |actor| range.contains(actor),
+                take,
+            ),
             None => self.view.visit(table, rows, take),
         }
     }
 
     /// Only system rows are read backwards.
-    fn scan_back(&self, table: StateTable, rows: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        rows: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         self.view.scan_back(table, rows, limit)
     }
 
@@ -53,7 +66,8 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
     }
 }
 
-/// [`StateView::visit`] for the rows of the wanted actors. Another actor costs a few rows, however many it has.
+/// [`StateView::visit`] for the rows of the wanted actors. Another actor costs a few rows, however
+/// many it has.
 pub fn visit_actors(
     view: &(impl StateView + ?Sized),
     table: StateTable,
@@ -62,13 +76,16 @@ pub fn visit_actors(
     take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), Error> {
     loop {
-        // The current actor: where its rows end, whether it is wanted, and how many of its rows were passed if not.
+        // The current actor: where its rows end, whether it is wanted, and how many of its rows
+        // were passed if not.
         let (mut end, mut takes, mut passed) = (Bytes::new(), false, 0);
         let mut unreadable = None;
         view.visit(table, rows.clone(), &mut |key, value| {
             if *key >= *end {
                 match keyspace::parse_actor_rows(table, key) {
-                    Ok((actor, of_actor)) => (end, takes, passed) = (of_actor.end, is_wanted(&actor), 0),
+                    Ok((actor, of_actor)) => {
+                        (end, takes, passed) = (of_actor.end, is_wanted(&actor), 0)
+                    }
                     Err(error) => {
                         unreadable = Some(error);
                         return false;
@@ -76,7 +93,11 @@ pub fn visit_actors(
                 }
             }
             passed += usize::from(!takes);
-            if takes { take(key, value) } else { passed < PASSED_BEFORE_SEEK }
+            if takes {
+                take(key, value)
+            } else {
+                passed < PASSED_BEFORE_SEEK
+            }
         })?;
         if passed < PASSED_BEFORE_SEEK {
             return unreadable.map_or(Ok(()), Err);
@@ -98,8 +119,16 @@ mod tests {
         for number in 0..3 * PASSED_BEFORE_SEEK {
             let cat = ActorKey::new("default", "Cat", number.to_string());
             for name in (0..number).map(|name| name.to_string()) {
-                batch.put(StateTable::State, keyspace::actor_state(1, &cat, &name), Bytes::new());
-                batch.put(StateTable::Reminder, keyspace::reminder(1, &cat, &name), Bytes::new());
+                batch.put(
+                    StateTable::State,
+                    keyspace::actor_state(1, &cat, &name),
+                    Bytes::new(),
+                );
+                batch.put(
+                    StateTable::Reminder,
+                    keyspace::reminder(1, &cat, &name),
+                    Bytes::new(),
+                );
                 batch.put(
                     StateTable::Reminder,
                     keyspace::due(1, Timestamp(name.len() as i64), &cat, &name),
@@ -109,14 +138,30 @@ mod tests {
         }
         db.write(batch).unwrap();
         for table in [StateTable::State, StateTable::Reminder] {
-            let all = db.keys(table, keyspace::prefix_range(1), usize::MAX).unwrap();
-            for half in (HashRange { partition: PartitionId(0), modulus: 1 }).halves() {
-                let is_own = |key: &&Bytes| half.contains(&keyspace::parse_actor_rows(table, key).unwrap().0);
+            let all = db
+                .keys(table, keyspace::prefix_range(1), usize::MAX)
+                .unwrap();
+            for half in (HashRange {
+                partition: PartitionId(0),
+                modulus: 1,
+            })
+            .halves()
+            {
+                let is_own = |key: &&Bytes| {
+                    half.contains(&keyspace::parse_actor_rows(table, key).unwrap().0)
+                };
                 let own: Vec<_> = all.iter().filter(is_own).cloned().collect();
                 assert!(!own.is_empty() && own.len() < all.len());
                 let view = RangeView::new(&*db, Some(half));
-                assert_eq!(view.keys(table, keyspace::prefix_range(1), usize::MAX).unwrap(), own);
-                assert_eq!(view.keys(table, keyspace::prefix_range(1), 3).unwrap(), own[..3]);
+                assert_eq!(
+                    view.keys(table, keyspace::prefix_range(1), usize::MAX)
+                        .unwrap(),
+                    own
+                );
+                assert_eq!(
+                    view.keys(table, keyspace::prefix_range(1), 3).unwrap(),
+                    own[..3]
+                );
             }
         }
     }

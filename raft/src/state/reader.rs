@@ -1,23 +1,28 @@
 //! Reads of one partition's applied rows.
 //!
-//! A read shows the state of this replica, which may be old: it is linearizable only between two successful checks of
-//! an [`OwnerLease`](crate::OwnerLease). Expired values are hidden by the later of the caller's clock and the
-//! partition's own, so that a value that has expired once stays expired. Calls may read the disk, so they belong
-//! on a blocking thread. Those whose names begin with `cached` never do.
+//! A read shows the state of this replica, which may be old: it is linearizable only between two
+//! successful checks of an [`OwnerLease`](crate::OwnerLease). Expired values are hidden by the
+//! later of the caller's clock and the partition's own, so that a value that has expired once stays
+//! expired. Calls may read the disk, so they belong on a blocking thread. Those whose names begin
+//! with `cached` never do.
 //!
-//! A witness has skipped entries. It reads only single state keys that none of them changes; all other reads fail.
+//! A witness has skipped entries. It reads only single state keys that none of them changes; all
+//! other reads fail.
 //!
-//! Listing actors seeks from actor to actor (`seek`), so an actor with a million keys costs as little as one with few.
+//! Listing actors seeks from actor to actor (`seek`), so an actor with a million keys costs as
+//! little as one with few.
 //!
-//! Values may be large. So a list of rows ends not only at the caller's limit but also at [`SCAN_BYTES`]. The caller
-//! asks again from its last row, until it gets none.
+//! Values may be large. So a list of rows ends not only at the caller's limit but also at
+//! [`SCAN_BYTES`]. The caller asks again from its last row, until it gets none.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, IntentId, StateValue, StoredReminder, visible};
-use callboard_storage::{CacheLookup, Error, KeyValue, ScanReach, StateDb, StateTable, StateView, keyspace};
+use callboard_storage::{
+    CacheLookup, Error, KeyValue, ScanReach, StateDb, StateTable, StateView, keyspace,
+};
 use callboard_types::{ActorKey, Epoch, HashRange, Timestamp};
 
 use super::SCAN_STEP;
@@ -121,17 +126,30 @@ pub struct PartitionReader {
 
 impl PartitionReader {
     pub(crate) fn new(db: Arc<dyn StateDb>, state: Arc<GroupState>, live: Arc<LiveHeader>) -> Self {
-        Self { db, state, live, within: None }
+        Self {
+            db,
+            state,
+            live,
+            within: None,
+        }
     }
 
-    /// The same reader, whose lists have only the actors of `range`, even if this copy is from before that split.
+    /// The same reader, whose lists have only the actors of `range`, even if this copy is from
+    /// before that split.
     #[must_use]
     pub fn within(&self, range: HashRange) -> Self {
-        Self { within: Some(range), ..self.clone() }
+        Self {
+            within: Some(range),
+            ..self.clone()
+        }
     }
 
     fn range(&self) -> Option<HashRange> {
-        self.state.range().into_iter().chain(self.within).max_by_key(|range| range.modulus)
+        self.state
+            .range()
+            .into_iter()
+            .chain(self.within)
+            .max_by_key(|range| range.modulus)
     }
 
     /// The highest proposer clock applied. Values that have expired by it are never returned.
@@ -150,7 +168,9 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn revision(&self) -> Result<u64, Error> {
         let header = PartitionHeader::read(&*self.db.view()?, self.state.prefixes().system)?;
-        Ok(header.revision_offset.saturating_add(self.state.applied_index().unwrap_or(0)))
+        Ok(header
+            .revision_offset
+            .saturating_add(self.state.applied_index().unwrap_or(0)))
     }
 
     /// A visible value: not expired at `max(now, clock())`.
@@ -158,10 +178,18 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn state(&self, actor: &ActorKey, key: &str, now: Timestamp) -> Result<Option<StateValue>, Error> {
+    pub fn state(
+        &self,
+        actor: &ActorKey,
+        key: &str,
+        now: Timestamp,
+    ) -> Result<Option<StateValue>, Error> {
         let clock = now.max(self.live.clock());
         self.check_key(actor, key)?;
-        let row = self.db.get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), actor, key))?;
+        let row = self.db.get(
+            StateTable::State,
+            &keyspace::actor_state(self.state.row_prefix(), actor, key),
+        )?;
         visible_value(row, clock)
     }
 
@@ -178,7 +206,10 @@ impl PartitionReader {
     ) -> Result<CacheLookup<Option<StateValue>>, Error> {
         let clock = now.max(self.live.clock());
         self.check_key(actor, key)?;
-        let row = self.db.get_cached(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), actor, key))?;
+        let row = self.db.get_cached(
+            StateTable::State,
+            &keyspace::actor_state(self.state.row_prefix(), actor, key),
+        )?;
         row.try_map(|row| visible_value(row, clock))
     }
 
@@ -216,7 +247,8 @@ impl PartitionReader {
 
     /// Reads all visible rows of one actor at one moment, in key order.
     ///
-    /// Returns `None` if the store has more for the actor than `limit` allows, including expired rows.
+    /// Returns `None` if the store has more for the actor than `limit` allows, including expired
+    /// rows.
     ///
     /// # Errors
     ///
@@ -231,14 +263,18 @@ impl PartitionReader {
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
 
         let mut rows = BoundedRows::new(limit);
-        self.current()?.visit(StateTable::State, range, &mut |key, row| rows.push(key, row))?;
+        self.current()?
+            .visit(StateTable::State, range, &mut |key, row| {
+                rows.push(key, row)
+            })?;
         rows.into_visible(clock)
     }
 
     /// Tries [`actor_state`](Self::actor_state), but gives up if the scan is not cheap.
     ///
-    /// An actor with many deleted keys misses every time, whatever the `reach`: see [`StateDb::visit_short`]. So this is
-    /// only for a fast path, and for callers that can do without the rows.
+    /// An actor with many deleted keys misses every time, whatever the `reach`: see
+    /// [`StateDb::visit_short`]. So this is only for a fast path, and for callers that can do
+    /// without the rows.
     ///
     /// # Errors
     ///
@@ -255,7 +291,10 @@ impl PartitionReader {
 
         let mut rows = BoundedRows::new(limit);
         let ended =
-            self.current()?.visit_short(StateTable::State, range, reach, &mut |key, row| rows.push(key, row))?;
+            self.current()?
+                .visit_short(StateTable::State, range, reach, &mut |key, row| {
+                    rows.push(key, row)
+                })?;
         ended.try_map(|()| rows.into_visible(clock))
     }
 
@@ -265,8 +304,10 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
-        let row =
-            self.current()?.get(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
+        let row = self.current()?.get(
+            StateTable::Reminder,
+            &keyspace::reminder(self.state.row_prefix(), actor, name),
+        )?;
         row.map(|row| StoredReminder::decode(&row)).transpose()
     }
 
@@ -275,10 +316,15 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
-    pub fn cached_reminder(&self, actor: &ActorKey, name: &str) -> Result<CacheLookup<Option<StoredReminder>>, Error> {
-        let row = self
-            .current()?
-            .get_cached(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
+    pub fn cached_reminder(
+        &self,
+        actor: &ActorKey,
+        name: &str,
+    ) -> Result<CacheLookup<Option<StoredReminder>>, Error> {
+        let row = self.current()?.get_cached(
+            StateTable::Reminder,
+            &keyspace::reminder(self.state.row_prefix(), actor, name),
+        )?;
         row.try_map(|row| row.map(|row| StoredReminder::decode(&row)).transpose())
     }
 
@@ -300,11 +346,16 @@ impl PartitionReader {
         };
         let after = after.map(|(actor, name)| keyspace::reminder(row_prefix, actor, name));
         let mut rows = Vec::new();
-        self.scan(StateTable::Reminder, from(all, after), limit, |(key, row)| {
-            let (_, actor, name) = keyspace::parse_reminder(key)?;
-            rows.push((actor, name, StoredReminder::decode(row)?));
-            Ok(true)
-        })?;
+        self.scan(
+            StateTable::Reminder,
+            from(all, after),
+            limit,
+            |(key, row)| {
+                let (_, actor, name) = keyspace::parse_reminder(key)?;
+                rows.push((actor, name, StoredReminder::decode(row)?));
+                Ok(true)
+            },
+        )?;
         Ok(rows)
     }
 
@@ -317,10 +368,11 @@ impl PartitionReader {
         let mut count = 0;
         let range = keyspace::actor_reminders_range(self.state.row_prefix(), actor);
         if most > 0 {
-            self.current()?.visit(StateTable::Reminder, range, &mut |_, _| {
-                count += 1;
-                count < most
-            })?;
+            self.current()?
+                .visit(StateTable::Reminder, range, &mut |_, _| {
+                    count += 1;
+                    count < most
+                })?;
         }
         Ok(count)
     }
@@ -330,7 +382,11 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, a row is damaged, or the index names a reminder that is not there.
-    pub fn scan_due(&self, after: Option<&DueCursor>, limit: usize) -> Result<Vec<DueReminder>, Error> {
+    pub fn scan_due(
+        &self,
+        after: Option<&DueCursor>,
+        limit: usize,
+    ) -> Result<Vec<DueReminder>, Error> {
         self.read_due(
             after,
             limit,
@@ -343,7 +399,8 @@ impl PartitionReader {
         )
     }
 
-    /// The same reminders for a list: with their actors and names, and without their data. Those of services are left out.
+    /// The same reminders for a list: with their actors and names, and without their data. Those of
+    /// services are left out.
     ///
     /// # Errors
     ///
@@ -353,14 +410,17 @@ impl PartitionReader {
         after: Option<&DueCursor>,
         limit: usize,
     ) -> Result<Vec<(ActorKey, String, StoredReminder)>, Error> {
-        let is_listed = |key: &[u8]| !keyspace::parse_due(key).is_ok_and(|(_, _, actor, _)| actor.is_of_service());
+        let is_listed = |key: &[u8]| {
+            !keyspace::parse_due(key).is_ok_and(|(_, _, actor, _)| actor.is_of_service())
+        };
         self.read_due(after, limit, is_listed, |cursor, mut reminder| {
             reminder.spec.data = None;
             (cursor.actor, cursor.name, reminder)
         })
     }
 
-    /// `keep` takes only a part of each row, because there are many reminders, and some have much data.
+    /// `keep` takes only a part of each row, because there are many reminders, and some have much
+    /// data.
     fn read_due<R>(
         &self,
         after: Option<&DueCursor>,
@@ -369,9 +429,11 @@ impl PartitionReader {
         keep: impl Fn(DueCursor, StoredReminder) -> R,
     ) -> Result<Vec<R>, Error> {
         let row_prefix = self.state.row_prefix();
-        // One view for both reads, so that a reminder whose due time changes meanwhile is found in exactly one place.
+        // One view for both reads, so that a reminder whose due time changes meanwhile is found in
+        // exactly one place.
         let view = self.view()?;
-        let after = after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
+        let after =
+            after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
         let range = from(keyspace::due_all(row_prefix), after);
         let mut keys = Vec::new();
         view.visit(StateTable::Reminder, range, &mut |key, _| {
@@ -382,10 +444,20 @@ impl PartitionReader {
             .take(limit)
             .map(|key| {
                 let (_, due, actor, name) = keyspace::parse_due(key)?;
-                let row = view.get(StateTable::Reminder, &keyspace::reminder(row_prefix, &actor, &name))?;
-                let row =
-                    row.ok_or_else(|| corrupt("due index", format!("reminder {name} of {actor} is not there")))?;
-                Ok(keep(DueCursor { due, actor, name }, StoredReminder::decode(&row)?))
+                let row = view.get(
+                    StateTable::Reminder,
+                    &keyspace::reminder(row_prefix, &actor, &name),
+                )?;
+                let row = row.ok_or_else(|| {
+                    corrupt(
+                        "due index",
+                        format!("reminder {name} of {actor} is not there"),
+                    )
+                })?;
+                Ok(keep(
+                    DueCursor { due, actor, name },
+                    StoredReminder::decode(&row)?,
+                ))
             })
             .collect()
     }
@@ -397,8 +469,12 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
         let range = keyspace::dropped_range(self.state.prefixes().system);
-        let rows = self.current()?.scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
-        rows.iter().map(|(_, row)| DroppedFiring::decode(row)).collect()
+        let rows = self
+            .current()?
+            .scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
+        rows.iter()
+            .map(|(_, row)| DroppedFiring::decode(row))
+            .collect()
     }
 
     /// The first intents of a range, each with its record.
@@ -407,11 +483,21 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a key is damaged.
     pub fn intents(&self, ids: Range<IntentId>) -> Result<Vec<(IntentId, Bytes)>, Error> {
-        let key = |id: IntentId| keyspace::intent(self.state.prefixes().system, id.epoch.0, id.number);
+        let key =
+            |id: IntentId| keyspace::intent(self.state.prefixes().system, id.epoch.0, id.number);
         let mut intents = Vec::new();
-        for (key, record) in self.current()?.scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)? {
+        for (key, record) in
+            self.current()?
+                .scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)?
+        {
             let (_, epoch, number) = keyspace::parse_intent(&key)?;
-            intents.push((IntentId { epoch: Epoch(epoch), number }, record));
+            intents.push((
+                IntentId {
+                    epoch: Epoch(epoch),
+                    number,
+                },
+                record,
+            ));
         }
         Ok(intents)
     }
@@ -421,7 +507,11 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn scan_actors(&self, query: &ActorQuery<'_>, now: Timestamp) -> Result<Vec<ActorRow>, Error> {
+    pub fn scan_actors(
+        &self,
+        query: &ActorQuery<'_>,
+        now: Timestamp,
+    ) -> Result<Vec<ActorRow>, Error> {
         let clock = now.max(self.live.clock());
         let mut seek = ActorSeek::new(Box::new(self.view()?), self.state.row_prefix(), query);
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -438,7 +528,11 @@ impl PartitionReader {
 
     /// The store, unless this replica has skipped entries.
     fn current(&self) -> Result<&dyn StateDb, Error> {
-        if self.state.is_witness() { Err(outdated()) } else { Ok(&*self.db) }
+        if self.state.is_witness() {
+            Err(outdated())
+        } else {
+            Ok(&*self.db)
+        }
     }
 
     /// The rows of the partition's own actors, at one moment.
@@ -448,11 +542,15 @@ impl PartitionReader {
 
     /// Fails if a skipped entry may have changed this key.
     fn check_key(&self, actor: &ActorKey, key: &str) -> Result<(), Error> {
-        if self.state.is_witness() && self.state.skipped.lock().covers(actor, key) { Err(outdated()) } else { Ok(()) }
+        if self.state.is_witness() && self.state.skipped.lock().covers(actor, key) {
+            Err(outdated())
+        } else {
+            Ok(())
+        }
     }
 
-    /// Gives the rows of `range` to `take`, which says whether it keeps the row, until it has kept `limit` rows or
-    /// [`SCAN_BYTES`].
+    /// Gives the rows of `range` to `take`, which says whether it keeps the row, until it has kept
+    /// `limit` rows or [`SCAN_BYTES`].
     fn scan(
         &self,
         table: StateTable,
@@ -489,7 +587,10 @@ impl PartitionReader {
 }
 
 fn outdated() -> Error {
-    corrupt("rows", "this copy is damaged, and cannot apply the writes that may have changed them")
+    corrupt(
+        "rows",
+        "this copy is damaged, and cannot apply the writes that may have changed them",
+    )
 }
 
 fn visible_value(row: Option<Bytes>, clock: Timestamp) -> Result<Option<StateValue>, Error> {
@@ -507,7 +608,12 @@ struct BoundedRows {
 
 impl BoundedRows {
     fn new(limit: RowLimit) -> Self {
-        Self { limit, pairs: Vec::new(), bytes: 0, is_over_limit: false }
+        Self {
+            limit,
+            pairs: Vec::new(),
+            bytes: 0,
+            is_over_limit: false,
+        }
     }
 
     /// Returns whether the scan should go on.
@@ -515,12 +621,14 @@ impl BoundedRows {
         self.bytes += row.len();
         self.is_over_limit = self.pairs.len() >= self.limit.rows || self.bytes > self.limit.bytes;
         if !self.is_over_limit {
-            self.pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
+            self.pairs
+                .push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
         }
         !self.is_over_limit
     }
 
-    /// Returns the rows that have not expired at `clock`, or `None` if the scan has exceeded the limit.
+    /// Returns the rows that have not expired at `clock`, or `None` if the scan has exceeded the
+    /// limit.
     fn into_visible(self, clock: Timestamp) -> Result<Option<Vec<StateRow>>, Error> {
         if self.is_over_limit {
             return Ok(None);

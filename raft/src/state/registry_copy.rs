@@ -1,10 +1,11 @@
-//! The copy of the registry's rows on a node without a replica of the registry's group, so that the node can answer
-//! after a restart even if it reaches no other node.
+//! The copy of the registry's rows on a node without a replica of the registry's group, so that the
+//! node can answer after a restart even if it reaches no other node.
 //!
-//! As for [`super::meta_copy`], changes are not synced, and the rows are under a prefix of their own.
+//! As for [`super::meta_copy`], changes are not synced, and the rows are under a prefix of their
+//! own.
 //!
-//! After a recovery, the log may have other entries under the same indexes. So a copy is used only in the recovery
-//! generation in which it was written.
+//! After a recovery, the log may have other entries under the same indexes. So a copy is used only
+//! in the recovery generation in which it was written.
 
 use std::sync::Arc;
 
@@ -36,8 +37,8 @@ pub struct RegistryCopy {
     row_prefixes: Arc<RowPrefixes>,
     /// The prefix of the rows; `None`: there is no copy.
     row_prefix: Option<u64>,
-    /// The index of a copy is stored as a log id, which has this in place of the term, because a node without a replica
-    /// does not know the term.
+    /// The index of a copy is stored as a log id, which has this in place of the term, because a
+    /// node without a replica does not know the term.
     recovery_generation: u64,
 }
 
@@ -48,16 +49,24 @@ impl RegistryCopy {
         recovery_generation: u64,
     ) -> Result<Self, Error> {
         let row_prefix = row_prefix(&*db)?;
-        Ok(Self { db, row_prefixes, row_prefix, recovery_generation })
+        Ok(Self {
+            db,
+            row_prefixes,
+            row_prefix,
+            recovery_generation,
+        })
     }
 
-    /// About `limit` bytes of the rows from this key on. `None`: there is no complete copy of this recovery generation.
+    /// About `limit` bytes of the rows from this key on. `None`: there is no complete copy of this
+    /// recovery generation.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn rows(&self, from: &[u8], limit: usize) -> Result<Option<RegistryUpdate>, Error> {
-        let Some(row_prefix) = self.row_prefix else { return Ok(None) };
+        let Some(row_prefix) = self.row_prefix else {
+            return Ok(None);
+        };
         match AppliedState::read(&*self.db, row_prefix)?.last {
             Some(last) if term_of(&last) == self.recovery_generation => {
                 copy_rows(&*self.db, row_prefix, last.index, (from, None), limit).map(Some)
@@ -70,10 +79,12 @@ impl RegistryCopy {
     ///
     /// # Errors
     ///
-    /// [`Error::Stopped`]: there is no copy yet, so [`replace`](Self::replace) must come first. Or the store cannot be
-    /// written.
+    /// [`Error::Stopped`]: there is no copy yet, so [`replace`](Self::replace) must come first. Or
+    /// the store cannot be written.
     pub fn change(&self, changes: Vec<CopiedChange>, index: u64) -> Result<(), Error> {
-        let Some(row_prefix) = self.row_prefix else { return Err(Error::Stopped) };
+        let Some(row_prefix) = self.row_prefix else {
+            return Err(Error::Stopped);
+        };
         let mut batch = StateBatch::default();
         for change in changes {
             match change {
@@ -90,43 +101,80 @@ impl RegistryCopy {
         self.db.write(batch)
     }
 
-    /// Writes a copy that is complete up to log `index`, and deletes this one. `rows` are in key order. Blocks.
+    /// Writes a copy that is complete up to log `index`, and deletes this one. `rows` are in key
+    /// order. Blocks.
     ///
-    /// The rows go straight into files, so they are not in memory a second time. After a crash, the node has either
-    /// copy, and its start deletes the rows of the other one.
+    /// The rows go straight into files, so they are not in memory a second time. After a crash, the
+    /// node has either copy, and its start deletes the rows of the other one.
     ///
     /// # Errors
     ///
     /// The keys do not rise, or the store cannot be written.
-    pub fn replace(self, rows: impl Iterator<Item = RegistryRow>, index: u64) -> Result<Self, Error> {
+    pub fn replace(
+        self,
+        rows: impl Iterator<Item = RegistryRow>,
+        index: u64,
+    ) -> Result<Self, Error> {
         let row_prefix = self.row_prefixes.allocate()?;
-        self.db.ingest(StateTable::State, &mut rows.map(|row| Ok(encode_row(row_prefix, row))))?;
+        self.db.ingest(
+            StateTable::State,
+            &mut rows.map(|row| Ok(encode_row(row_prefix, row))),
+        )?;
         self.db.flush()?;
         let mut batch = StateBatch::default();
-        // The record is read again, because an earlier call may have failed after it has changed the record.
+        // The record is read again, because an earlier call may have failed after it has changed
+        // the record.
         if let Some(former) = self::row_prefix(&*self.db)? {
             delete_rows(&mut batch, former);
         }
-        batch.put(StateTable::System, keyspace::registry_copy(), CopyRecord { row_prefix }.encode());
+        batch.put(
+            StateTable::System,
+            keyspace::registry_copy(),
+            CopyRecord { row_prefix }.encode(),
+        );
         self.put_index(&mut batch, row_prefix, index);
         self.db.write(batch)?;
         self.db.flush()?;
-        Ok(Self { row_prefix: Some(row_prefix), ..self })
+        Ok(Self {
+            row_prefix: Some(row_prefix),
+            ..self
+        })
     }
 
     fn put_index(&self, batch: &mut StateBatch, row_prefix: u64, index: u64) {
-        batch.put(StateTable::System, keyspace::applied(row_prefix), log_id(self.recovery_generation, index).encode());
+        batch.put(
+            StateTable::System,
+            keyspace::applied(row_prefix),
+            log_id(self.recovery_generation, index).encode(),
+        );
     }
 }
 
-fn encode_row(row_prefix: u64, RegistryRow { key, revision, value }: RegistryRow) -> KeyValue {
-    (keyspace::registry_row(row_prefix, &key), StoredValue { expires_at: None, revision, value }.encode())
+fn encode_row(
+    row_prefix: u64,
+    RegistryRow {
+        key,
+        revision,
+        value,
+    }: RegistryRow,
+) -> KeyValue {
+    (
+        keyspace::registry_row(row_prefix, &key),
+        StoredValue {
+            expires_at: None,
+            revision,
+            value,
+        }
+        .encode(),
+    )
 }
 
 /// The prefix of the copy's rows.
 pub fn row_prefix(view: &(impl StateView + ?Sized)) -> Result<Option<u64>, Error> {
     let record = view.get(StateTable::System, &keyspace::registry_copy())?;
-    record.map(|record| Ok(CopyRecord::decode(&record)?.row_prefix)).transpose()
+    record
+        .map(|record| Ok(CopyRecord::decode(&record)?.row_prefix))
+        .transpose()
 }
 
 #[cfg(test)]
@@ -141,27 +189,52 @@ mod tests {
 
     fn open_in(recovery_generation: u64, disk: &MemoryDisk) -> RegistryCopy {
         let db = disk.open().state;
-        RegistryCopy::open(db.clone(), Arc::new(RowPrefixes::open(db).unwrap()), recovery_generation).unwrap()
+        RegistryCopy::open(
+            db.clone(),
+            Arc::new(RowPrefixes::open(db).unwrap()),
+            recovery_generation,
+        )
+        .unwrap()
     }
 
     fn row(key: &'static str, revision: u64) -> RegistryRow {
-        RegistryRow { key: key.into(), revision, value: "{}".into() }
+        RegistryRow {
+            key: key.into(),
+            revision,
+            value: "{}".into(),
+        }
     }
 
     fn copy(index: u64, rows: Vec<RegistryRow>) -> Option<RegistryUpdate> {
-        Some(RegistryUpdate::Copy { index, rows, next: None })
+        Some(RegistryUpdate::Copy {
+            index,
+            rows,
+            next: None,
+        })
     }
 
     #[test]
     fn a_restarted_node_finds_the_rows_of_a_complete_copy() {
         let disk = MemoryDisk::new();
         assert_eq!(open(&disk).rows(b"", 9).unwrap(), None);
-        let kept = open(&disk).replace([row("a", 1), row("b", 2)].into_iter(), 2).unwrap();
-        kept.change(vec![CopiedChange::Delete("a".into()), CopiedChange::Put(row("c", 5))], 7).unwrap();
+        let kept = open(&disk)
+            .replace([row("a", 1), row("b", 2)].into_iter(), 2)
+            .unwrap();
+        kept.change(
+            vec![
+                CopiedChange::Delete("a".into()),
+                CopiedChange::Put(row("c", 5)),
+            ],
+            7,
+        )
+        .unwrap();
         kept.db.flush().unwrap();
         disk.crash();
         let kept = open(&disk);
-        assert_eq!(kept.rows(b"", 999).unwrap(), copy(7, vec![row("b", 2), row("c", 5)]));
+        assert_eq!(
+            kept.rows(b"", 999).unwrap(),
+            copy(7, vec![row("b", 2), row("c", 5)])
+        );
         assert_eq!(kept.rows(b"c", 999).unwrap(), copy(7, vec![row("c", 5)]));
     }
 
@@ -171,22 +244,42 @@ mod tests {
         let former = open(&disk).replace([row("a", 1)].into_iter(), 1).unwrap();
         let db = former.db.clone();
         // The store refuses rows that are out of order.
-        assert!(former.clone().replace([row("c", 2), row("b", 2)].into_iter(), 2).is_err());
-        assert_eq!(open(&disk).rows(b"", 999).unwrap(), copy(1, vec![row("a", 1)]));
+        assert!(
+            former
+                .clone()
+                .replace([row("c", 2), row("b", 2)].into_iter(), 2)
+                .is_err()
+        );
+        assert_eq!(
+            open(&disk).rows(b"", 999).unwrap(),
+            copy(1, vec![row("a", 1)])
+        );
         let former_prefix = former.row_prefix.unwrap();
         former.replace([row("b", 3)].into_iter(), 3).unwrap();
-        assert!(!keyspace::row_prefixes(&*db).unwrap().contains(&former_prefix));
+        assert!(
+            !keyspace::row_prefixes(&*db)
+                .unwrap()
+                .contains(&former_prefix)
+        );
         disk.crash();
-        assert_eq!(open(&disk).rows(b"", 999).unwrap(), copy(3, vec![row("b", 3)]));
+        assert_eq!(
+            open(&disk).rows(b"", 999).unwrap(),
+            copy(3, vec![row("b", 3)])
+        );
     }
 
     #[test]
     fn a_copy_from_before_a_recovery_is_not_used() {
         let disk = MemoryDisk::new();
-        open(&disk).replace([row("lost", 8)].into_iter(), 8).unwrap();
+        open(&disk)
+            .replace([row("lost", 8)].into_iter(), 8)
+            .unwrap();
         let kept = open_in(5, &disk);
         assert_eq!(kept.rows(b"", 999).unwrap(), None);
         kept.replace([row("new", 7)].into_iter(), 7).unwrap();
-        assert_eq!(open_in(5, &disk).rows(b"", 999).unwrap(), copy(7, vec![row("new", 7)]));
+        assert_eq!(
+            open_in(5, &disk).rows(b"", 999).unwrap(),
+            copy(7, vec![row("new", 7)])
+        );
     }
 }

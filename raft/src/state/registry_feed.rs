@@ -1,9 +1,11 @@
 //! The last changes of the registry, for the nodes that follow it.
 //!
-//! Every node keeps the registry's rows in memory, and follows a replica: its own, or one on another node. It gets the
-//! commands after its position as long as they are kept here, and else a copy of all rows.
+//! Every node keeps the registry's rows in memory, and follows a replica: its own, or one on
+//! another node. It gets the commands after its position as long as they are kept here, and else a
+//! copy of all rows.
 //!
-//! Invariant: the feed has every command after `from` that changed rows of followers, and none after `index`.
+//! Invariant: the feed has every command after `from` that changed rows of followers, and none
+//! after `index`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +15,8 @@ use callboard_machine::registry::{RegistryCommand, RowWrite, is_large};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The memory of the commands that are kept for followers, in bytes: about 7,000 registrations of instances.
+/// The memory of the commands that are kept for followers, in bytes: about 7,000 registrations of
+/// instances.
 const TAIL_BYTES: usize = 8 << 20;
 /// What a write takes in memory beside its key and its value.
 const WRITE_OVERHEAD: usize = 200;
@@ -44,7 +47,11 @@ impl RegistryFeed {
 
     /// The rows are now those of log `index`, read from disk or from a snapshot.
     pub fn restart(&self, index: u64) {
-        *self.tail.lock() = RegistryTail { from: index, index, ..RegistryTail::default() };
+        *self.tail.lock() = RegistryTail {
+            from: index,
+            index,
+            ..RegistryTail::default()
+        };
         self.index.send_replace(index);
     }
 
@@ -61,7 +68,9 @@ impl RegistryFeed {
                 tail.commands.push_back((index, Arc::new(command)));
             }
             while tail.bytes > TAIL_BYTES {
-                let Some((index, command)) = tail.commands.pop_front() else { break };
+                let Some((index, command)) = tail.commands.pop_front() else {
+                    break;
+                };
                 tail.bytes -= memory(&command);
                 tail.from = index;
             }
@@ -70,8 +79,9 @@ impl RegistryFeed {
         self.index.send_replace(index);
     }
 
-    /// The commands after log index `after` whose writes have about `limit` bytes together, and the index up to which
-    /// they reach. `None`: some of them are not kept any more, or `after` is ahead of this replica.
+    /// The commands after log index `after` whose writes have about `limit` bytes together, and the
+    /// index up to which they reach. `None`: some of them are not kept any more, or `after` is
+    /// ahead of this replica.
     pub fn after(&self, after: u64, limit: usize) -> Option<(FeedCommands, u64)> {
         let tail = self.tail.lock();
         if after < tail.from || after > tail.index {
@@ -84,25 +94,44 @@ impl RegistryFeed {
             bytes += size(command);
             fits
         };
-        let commands: FeedCommands = tail.commands.range(first..).take_while(fits).cloned().collect();
+        let commands: FeedCommands = tail
+            .commands
+            .range(first..)
+            .take_while(fits)
+            .cloned()
+            .collect();
         let is_all = first + commands.len() == tail.commands.len();
-        let upto = if is_all { tail.index } else { commands.last().map_or(after, |(index, _)| *index) };
+        let upto = if is_all {
+            tail.index
+        } else {
+            commands.last().map_or(after, |(index, _)| *index)
+        };
         Some((commands, upto))
     }
 }
 
-/// The part of a command that followers need. The bytes are copied, because a slice would keep the whole request in
-/// memory.
+/// The part of a command that followers need. The bytes are copied, because a slice would keep the
+/// whole request in memory.
 fn for_followers(command: &RegistryCommand) -> RegistryCommand {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let writes = command.writes.iter().filter_map(|write| match write {
         RowWrite::Put { key, .. } | RowWrite::Delete { key } if is_large(key) => None,
         RowWrite::DeleteBelow { prefix } if is_large(prefix) => None,
-        RowWrite::Put { key, value } => Some(RowWrite::Put { key: copy(key), value: copy(value) }),
+        RowWrite::Put { key, value } => Some(RowWrite::Put {
+            key: copy(key),
+            value: copy(value),
+        }),
         RowWrite::Delete { key } => Some(RowWrite::Delete { key: copy(key) }),
-        RowWrite::DeleteBelow { prefix } => Some(RowWrite::DeleteBelow { prefix: copy(prefix) }),
+        RowWrite::DeleteBelow { prefix } => Some(RowWrite::DeleteBelow {
+            prefix: copy(prefix),
+        }),
     });
-    RegistryCommand { id: command.id, checks: Vec::new(), writes: writes.collect(), answer: Bytes::new() }
+    RegistryCommand {
+        id: command.id,
+        checks: Vec::new(),
+        writes: writes.collect(),
+        answer: Bytes::new(),
+    }
 }
 
 fn memory(command: &RegistryCommand) -> usize {
@@ -125,8 +154,16 @@ mod tests {
     use super::*;
 
     fn command(bytes: usize) -> Arc<RegistryCommand> {
-        let put = RowWrite::Put { key: Bytes::new(), value: vec![0; bytes].into() };
-        Arc::new(RegistryCommand { id: 0, checks: Vec::new(), writes: vec![put], answer: Bytes::new() })
+        let put = RowWrite::Put {
+            key: Bytes::new(),
+            value: vec![0; bytes].into(),
+        };
+        Arc::new(RegistryCommand {
+            id: 0,
+            checks: Vec::new(),
+            writes: vec![put],
+            answer: Bytes::new(),
+        })
     }
 
     fn indexes(feed: &RegistryFeed, after: u64, limit: usize) -> Option<(Vec<u64>, u64)> {
@@ -138,7 +175,10 @@ mod tests {
     fn a_follower_gets_what_it_lacks_in_parts() {
         let feed = RegistryFeed::default();
         feed.restart(10);
-        feed.applied(14, vec![(11, command(6)), (13, command(6)), (14, command(6))]);
+        feed.applied(
+            14,
+            vec![(11, command(6)), (13, command(6)), (14, command(6))],
+        );
         feed.applied(20, vec![]);
         assert_eq!(indexes(&feed, 10, 10), Some((vec![11, 13], 13)));
         assert_eq!(indexes(&feed, 13, 10), Some((vec![14], 20)));
@@ -150,7 +190,14 @@ mod tests {
     #[test]
     fn old_commands_are_dropped_by_their_bytes() {
         let feed = RegistryFeed::default();
-        feed.applied(3, vec![(1, command(TAIL_BYTES / 2)), (2, command(TAIL_BYTES / 2)), (3, command(1))]);
+        feed.applied(
+            3,
+            vec![
+                (1, command(TAIL_BYTES / 2)),
+                (2, command(TAIL_BYTES / 2)),
+                (3, command(1)),
+            ],
+        );
         assert_eq!(indexes(&feed, 0, 1), None);
         assert_eq!(indexes(&feed, 1, usize::MAX), Some((vec![2, 3], 3)));
     }
@@ -159,13 +206,30 @@ mod tests {
     fn large_rows_are_left_out() {
         let feed = RegistryFeed::default();
         feed.restart(0);
-        let put = |key: &[u8]| RowWrite::Put { key: Bytes::copy_from_slice(key), value: Bytes::from_static(b"value") };
+        let put = |key: &[u8]| RowWrite::Put {
+            key: Bytes::copy_from_slice(key),
+            value: Bytes::from_static(b"value"),
+        };
         let writes = |keys: &[&[u8]]| {
             let writes = keys.iter().map(|key| put(key)).collect();
-            Arc::new(RegistryCommand { id: 0, checks: Vec::new(), writes, answer: Bytes::new() })
+            Arc::new(RegistryCommand {
+                id: 0,
+                checks: Vec::new(),
+                writes,
+                answer: Bytes::new(),
+            })
         };
-        feed.applied(2, vec![(1, writes(&[&[LARGE_ROWS, 1]])), (2, writes(&[&[LARGE_ROWS, 1], &[1, 2]]))]);
+        feed.applied(
+            2,
+            vec![
+                (1, writes(&[&[LARGE_ROWS, 1]])),
+                (2, writes(&[&[LARGE_ROWS, 1], &[1, 2]])),
+            ],
+        );
         let (commands, upto) = feed.after(0, 100).unwrap();
-        assert_eq!((commands.len(), &*commands[0].1.writes, upto), (1, [put(&[1, 2])].as_slice(), 2));
+        assert_eq!(
+            (commands.len(), &*commands[0].1.writes, upto),
+            (1, [put(&[1, 2])].as_slice(), 2)
+        );
     }
 }

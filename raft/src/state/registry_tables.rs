@@ -1,4 +1,5 @@
-//! The registry's rows in the state store. A row has the format of an actor's value: its revision, then its bytes.
+//! The registry's rows in the state store. A row has the format of an actor's value: its revision,
+//! then its bytes.
 
 use bytes::Bytes;
 use callboard_machine::registry::RegistryRows;
@@ -9,15 +10,16 @@ use super::write_batch::WriteBatch;
 use crate::convert::corrupt;
 use crate::convert::registry::{RegistryRow, RegistryUpdate};
 
-/// Outcomes that each command removes: more than it adds, so that their number falls back to its limit.
+/// Outcomes that each command removes: more than it adds, so that their number falls back to its
+/// limit.
 const FORGOTTEN_AT_ONCE: usize = 2;
 
 /// The registry's tables during one apply batch.
 pub struct RegistryTables<'a> {
     pub rows: &'a mut WriteBatch,
     pub row_prefix: u64,
-    /// All outcomes whose order keys are below this one are forgotten. The next search begins here: until a compaction,
-    /// the store would read the deleted keys again with each command.
+    /// All outcomes whose order keys are below this one are forgotten. The next search begins here:
+    /// until a compaction, the store would read the deleted keys again with each command.
     pub forgotten: &'a mut Bytes,
 }
 
@@ -25,8 +27,12 @@ impl RegistryRows for RegistryTables<'_> {
     type Error = Error;
 
     fn revision(&self, key: &Bytes) -> Result<Option<u64>, Error> {
-        let row = self.rows.get(StateTable::State, keyspace::registry_row(self.row_prefix, key))?;
-        row.map(|row| Ok(StoredValue::decode(&row)?.revision)).transpose()
+        let row = self.rows.get(
+            StateTable::State,
+            keyspace::registry_row(self.row_prefix, key),
+        )?;
+        row.map(|row| Ok(StoredValue::decode(&row)?.revision))
+            .transpose()
     }
 
     fn has_below(&self, prefix: &Bytes) -> Result<bool, Error> {
@@ -35,37 +41,71 @@ impl RegistryRows for RegistryTables<'_> {
     }
 
     fn put(&mut self, key: &Bytes, revision: u64, value: &Bytes) -> Result<(), Error> {
-        let row = StoredValue { expires_at: None, revision, value: value.clone() }.encode();
-        self.rows.put(StateTable::State, keyspace::registry_row(self.row_prefix, key), row);
+        let row = StoredValue {
+            expires_at: None,
+            revision,
+            value: value.clone(),
+        }
+        .encode();
+        self.rows.put(
+            StateTable::State,
+            keyspace::registry_row(self.row_prefix, key),
+            row,
+        );
         Ok(())
     }
 
     fn delete(&mut self, key: &Bytes) -> Result<(), Error> {
-        self.rows.delete(StateTable::State, keyspace::registry_row(self.row_prefix, key));
+        self.rows.delete(
+            StateTable::State,
+            keyspace::registry_row(self.row_prefix, key),
+        );
         Ok(())
     }
 
     fn delete_below(&mut self, prefix: &Bytes) -> Result<(), Error> {
-        // Deletes each row by its key: deleted ranges of a batch must not overlap, and prefixes of requests may.
+        // Deletes each row by its key: deleted ranges of a batch must not overlap, and prefixes of
+        // requests may.
         let mut range = keyspace::registry_range(self.row_prefix, prefix);
         loop {
-            let rows = self.rows.scan(StateTable::State, range.clone(), super::SCAN_STEP)?;
-            let Some((last, _)) = rows.last() else { return Ok(()) };
+            let rows = self
+                .rows
+                .scan(StateTable::State, range.clone(), super::SCAN_STEP)?;
+            let Some((last, _)) = rows.last() else {
+                return Ok(());
+            };
             range.start = keyspace::after(last);
-            rows.into_iter().for_each(|(key, _)| self.rows.delete(StateTable::State, key));
+            rows.into_iter()
+                .for_each(|(key, _)| self.rows.delete(StateTable::State, key));
         }
     }
 
     fn outcome(&self, id: u128) -> Result<Option<(u64, Bytes)>, Error> {
-        let row = self.rows.get(StateTable::System, keyspace::outcome(self.row_prefix, id))?;
-        row.map(|row| StoredValue::decode(&row).map(|outcome| (outcome.revision, outcome.value))).transpose()
+        let row = self
+            .rows
+            .get(StateTable::System, keyspace::outcome(self.row_prefix, id))?;
+        row.map(|row| StoredValue::decode(&row).map(|outcome| (outcome.revision, outcome.value)))
+            .transpose()
     }
 
     fn keep_outcome(&mut self, id: u128, revision: u64, answer: &Bytes) -> Result<(), Error> {
-        let outcome = StoredValue { expires_at: None, revision, value: answer.clone() }.encode();
-        self.rows.put(StateTable::System, keyspace::outcome(self.row_prefix, id), outcome);
+        let outcome = StoredValue {
+            expires_at: None,
+            revision,
+            value: answer.clone(),
+        }
+        .encode();
+        self.rows.put(
+            StateTable::System,
+            keyspace::outcome(self.row_prefix, id),
+            outcome,
+        );
         let id = Bytes::copy_from_slice(&id.to_be_bytes());
-        self.rows.put(StateTable::System, keyspace::outcome_order(self.row_prefix, revision), id);
+        self.rows.put(
+            StateTable::System,
+            keyspace::outcome_order(self.row_prefix, revision),
+            id,
+        );
         Ok(())
     }
 
@@ -74,9 +114,16 @@ impl RegistryRows for RegistryTables<'_> {
         if *self.forgotten > range.start {
             range.start = self.forgotten.clone();
         }
-        for (key, id) in self.rows.scan(StateTable::System, range, FORGOTTEN_AT_ONCE)? {
-            let id = <[u8; 16]>::try_from(&*id).map_err(|_| corrupt("outcome", "its id has another length"))?;
-            self.rows.delete(StateTable::System, keyspace::outcome(self.row_prefix, u128::from_be_bytes(id)));
+        for (key, id) in self
+            .rows
+            .scan(StateTable::System, range, FORGOTTEN_AT_ONCE)?
+        {
+            let id = <[u8; 16]>::try_from(&*id)
+                .map_err(|_| corrupt("outcome", "its id has another length"))?;
+            self.rows.delete(
+                StateTable::System,
+                keyspace::outcome(self.row_prefix, u128::from_be_bytes(id)),
+            );
             *self.forgotten = keyspace::after(&key);
             self.rows.delete(StateTable::System, key);
         }
@@ -99,23 +146,36 @@ pub fn copy_rows(
     }
     let (mut found, mut bytes) = (Vec::new(), 0);
     // A view leaves the cache of the store alone. Each node has these rows in memory already.
-    db.view()?.visit(StateTable::State, range, &mut |key, row| {
-        bytes += key.len() + row.len();
-        found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
-        bytes < limit
-    })?;
+    db.view()?
+        .visit(StateTable::State, range, &mut |key, row| {
+            bytes += key.len() + row.len();
+            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
+            bytes < limit
+        })?;
     let decode = |(key, row): &(Bytes, Bytes)| {
         let (_, within) = keyspace::split_prefix(key)?;
         decode_row(key.slice_ref(within), row)
     };
-    let rows = found.iter().map(decode).collect::<Result<Vec<RegistryRow>, Error>>()?;
-    let next = rows.last().filter(|_| bytes >= limit).map(|last| keyspace::after(&last.key));
+    let rows = found
+        .iter()
+        .map(decode)
+        .collect::<Result<Vec<RegistryRow>, Error>>()?;
+    let next = rows
+        .last()
+        .filter(|_| bytes >= limit)
+        .map(|last| keyspace::after(&last.key));
     Ok(RegistryUpdate::Copy { index, rows, next })
 }
 
 pub fn decode_row(key: Bytes, row: &Bytes) -> Result<RegistryRow, Error> {
-    let StoredValue { revision, value, .. } = StoredValue::decode(row)?;
-    Ok(RegistryRow { key, revision, value })
+    let StoredValue {
+        revision, value, ..
+    } = StoredValue::decode(row)?;
+    Ok(RegistryRow {
+        key,
+        revision,
+        value,
+    })
 }
 
 #[cfg(test)]
@@ -129,15 +189,27 @@ mod tests {
     fn a_copy_comes_in_pieces_of_about_the_limit_however_large_the_rows_are() {
         let db = MemoryDisk::new().open().state;
         let (rows, forgotten) = (&mut WriteBatch::new(db.clone()), &mut Bytes::new());
-        let mut tables = RegistryTables { rows, row_prefix: 1, forgotten };
+        let mut tables = RegistryTables {
+            rows,
+            row_prefix: 1,
+            forgotten,
+        };
         for key in 0..5_u8 {
-            tables.put(&Bytes::copy_from_slice(&[key]), 1, &Bytes::from_static(&[0; 1_000])).expect("writes");
+            tables
+                .put(
+                    &Bytes::copy_from_slice(&[key]),
+                    1,
+                    &Bytes::from_static(&[0; 1_000]),
+                )
+                .expect("writes");
         }
         db.write(tables.rows.take()).expect("stores");
         let (mut from, mut pieces) = (Some(Bytes::new()), Vec::new());
         while let Some(first) = from {
             let piece = copy_rows(&*db, 1, 1, (&first, None), 1_500).expect("reads");
-            let RegistryUpdate::Copy { rows, next, .. } = piece else { panic!("this is no copy") };
+            let RegistryUpdate::Copy { rows, next, .. } = piece else {
+                panic!("this is no copy")
+            };
             pieces.push(rows.iter().map(|row| row.key[0]).collect::<Vec<u8>>());
             from = next;
         }
@@ -148,14 +220,24 @@ mod tests {
     fn the_oldest_outcomes_are_forgotten_first() {
         let db = MemoryDisk::new().open().state;
         let (rows, forgotten) = (&mut WriteBatch::new(db.clone()), &mut Bytes::new());
-        let mut tables = RegistryTables { rows, row_prefix: 1, forgotten };
+        let mut tables = RegistryTables {
+            rows,
+            row_prefix: 1,
+            forgotten,
+        };
         for index in 1..=6_u64 {
-            tables.keep_outcome(index.into(), index, &Bytes::new()).expect("writes");
+            tables
+                .keep_outcome(index.into(), index, &Bytes::new())
+                .expect("writes");
         }
         for (before, left) in [(1, 1..=6), (5, 3..=6), (5, 5..=6), (5, 5..=6), (6, 6..=6)] {
             tables.forget_outcomes(before).expect("deletes");
             let known = (1..=6).filter(|id| tables.outcome(*id).expect("reads").is_some());
-            assert_eq!(known.collect::<Vec<_>>(), left.collect::<Vec<_>>(), "before {before}");
+            assert_eq!(
+                known.collect::<Vec<_>>(),
+                left.collect::<Vec<_>>(),
+                "before {before}"
+            );
             db.write(tables.rows.take()).expect("stores");
         }
     }

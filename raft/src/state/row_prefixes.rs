@@ -18,10 +18,20 @@ pub struct RowPrefixes {
 impl RowPrefixes {
     /// Begins above every prefix that has a row, and above the stored counter.
     pub fn open(db: Arc<dyn StateDb>) -> Result<Self, Error> {
-        let mark = db.get(StateTable::System, &keyspace::next_row_prefix())?.map(|row| decode(&row)).transpose()?;
-        let highest = keyspace::row_prefixes(&*db)?.last().copied().unwrap_or(keyspace::NODE);
+        let mark = db
+            .get(StateTable::System, &keyspace::next_row_prefix())?
+            .map(|row| decode(&row))
+            .transpose()?;
+        let highest = keyspace::row_prefixes(&*db)?
+            .last()
+            .copied()
+            .unwrap_or(keyspace::NODE);
         let next = mark.unwrap_or(1).max(highest + 1);
-        Ok(Self { db, next: Mutex::new(next), changes: watch::Sender::new(()) })
+        Ok(Self {
+            db,
+            next: Mutex::new(next),
+            changes: watch::Sender::new(()),
+        })
     }
 
     /// A split has given a prefix one more user, or a replica has left one.
@@ -34,12 +44,17 @@ impl RowPrefixes {
         self.changes.subscribe()
     }
 
-    /// A prefix without rows. The new value of the counter is flushed together with the rows under the prefix.
+    /// A prefix without rows. The new value of the counter is flushed together with the rows under
+    /// the prefix.
     pub fn allocate(&self) -> Result<u64, Error> {
         let mut next = self.next.lock();
         let row_prefix = *next;
         let mut batch = StateBatch::default();
-        batch.put(StateTable::System, keyspace::next_row_prefix(), encode(row_prefix + 1));
+        batch.put(
+            StateTable::System,
+            keyspace::next_row_prefix(),
+            encode(row_prefix + 1),
+        );
         self.db.write(batch)?;
         *next += 1;
         Ok(row_prefix)
@@ -74,16 +89,26 @@ mod tests {
         let memory = MemoryDisk::new();
         let db = memory.open().state;
         let first = RowPrefixes::open(db.clone()).unwrap();
-        assert_eq!((first.allocate().unwrap(), first.allocate().unwrap()), (1, 2));
+        assert_eq!(
+            (first.allocate().unwrap(), first.allocate().unwrap()),
+            (1, 2)
+        );
         db.flush().unwrap();
         assert_eq!(first.allocate().unwrap(), 3);
         memory.crash();
         // The crash lost the counter, and with it every row that may have been written under 3.
         let db = memory.open().state;
-        assert_eq!(RowPrefixes::open(db.clone()).unwrap().allocate().unwrap(), 3);
+        assert_eq!(
+            RowPrefixes::open(db.clone()).unwrap().allocate().unwrap(),
+            3
+        );
         // Rows that did reach the disk count, even if the counter is lower.
         let mut batch = StateBatch::default();
-        batch.put(StateTable::State, keyspace::join_prefix(9, b"row"), Bytes::new());
+        batch.put(
+            StateTable::State,
+            keyspace::join_prefix(9, b"row"),
+            Bytes::new(),
+        );
         db.write(batch).unwrap();
         assert_eq!(RowPrefixes::open(db).unwrap().allocate().unwrap(), 10);
     }

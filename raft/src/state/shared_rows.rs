@@ -1,11 +1,12 @@
-//! The rule "a row is deleted only when no replica uses it". The halves of a split share one row prefix.
+//! The rule "a row is deleted only when no replica uses it". The halves of a split share one row
+//! prefix.
 //!
-//! A replica leaves a prefix when it is dropped or gets a snapshot. If it was the last user, the prefix is deleted as a
-//! whole. Otherwise a *sweep* deletes the rows of its actors, step by step. A mark in the store asks for the sweep, so it
-//! begins again after a crash.
+//! A replica leaves a prefix when it is dropped or gets a snapshot. If it was the last user, the
+//! prefix is deleted as a whole. Otherwise a *sweep* deletes the rows of its actors, step by step.
+//! A mark in the store asks for the sweep, so it begins again after a crash.
 //!
-//! A prefix gets a new user only by a split of a present one. So a row without a user never gets one again, and an older
-//! list of the users is safe to decide by.
+//! A prefix gets a new user only by a split of a present one. So a row without a user never gets
+//! one again, and an older list of the users is safe to decide by.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_storage::{Error, ReplicaClock, StateBatch, StateDb, StateTable, StateView, keyspace};
+use callboard_storage::{
+    Error, ReplicaClock, StateBatch, StateDb, StateTable, StateView, keyspace,
+};
 use callboard_types::{ActorKey, GroupId, HashRange};
 use tokio::sync::watch;
 
@@ -32,60 +35,96 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 /// The last record of each group that this node holds or has held.
 pub fn records(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
     let rows = view.scan(StateTable::System, keyspace::pointers_range(), usize::MAX)?;
-    rows.iter().map(|(key, row)| Ok((keyspace::parse_pointer(key)?, ReplicaRecord::decode(row)?))).collect()
+    rows.iter()
+        .map(|(key, row)| Ok((keyspace::parse_pointer(key)?, ReplicaRecord::decode(row)?)))
+        .collect()
 }
 
 /// The replicas that splits have made, and that the node has not opened yet.
 pub fn forks(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
     let rows = view.scan(StateTable::System, keyspace::forks_range(), usize::MAX)?;
-    rows.iter().map(|(key, row)| Ok((keyspace::parse_fork(key)?, ReplicaRecord::decode(row)?))).collect()
+    rows.iter()
+        .map(|(key, row)| Ok((keyspace::parse_fork(key)?, ReplicaRecord::decode(row)?)))
+        .collect()
 }
 
 /// All replicas that have rows. `view` must be of one moment, because a fork becomes a record.
 pub fn users(view: &dyn StateView) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
-    Ok(records(view)?.into_iter().filter(|(_, record)| !record.dropped).chain(forks(view)?).collect())
+    Ok(records(view)?
+        .into_iter()
+        .filter(|(_, record)| !record.dropped)
+        .chain(forks(view)?)
+        .collect())
 }
 
 /// The clock of each replica, by which its values expire.
 pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
     let clock = |(group, ReplicaRecord { prefixes, .. })| {
         let applied = AppliedState::read(view, prefixes.system)?;
-        Ok(ReplicaClock { row_prefix: prefixes.data, range: applied.range(group), at: applied.clock })
+        Ok(ReplicaClock {
+            row_prefix: prefixes.data,
+            range: applied.range(group),
+            at: applied.clock,
+        })
     };
     users(view)?.into_iter().map(clock).collect()
 }
 
-/// About how many bytes of values and reminders a partition has on this node, on average. `None`: there is none, or a
-/// sweep runs.
+/// About how many bytes of values and reminders a partition has on this node, on average. `None`:
+/// there is none, or a sweep runs.
 ///
-/// The rows of a half that has left stay in the files until a compaction. So that half still counts: otherwise a node
-/// that gives its partitions away would see the last ones grow, and split them. Its new node measures it exactly.
+/// The rows of a half that has left stay in the files until a compaction. So that half still
+/// counts: otherwise a node that gives its partitions away would see the last ones grow, and split
+/// them. Its new node measures it exactly.
 pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
     let mut all = [records(view)?, forks(view)?].concat();
     all.retain(|(group, _)| matches!(group, GroupId::Partition(id) if id.holds_actors()));
-    let prefixes: BTreeSet<_> =
-        all.iter().filter(|(_, record)| !record.dropped).map(|(_, record)| record.prefixes.data).collect();
-    let replicas = all.iter().filter(|(_, record)| prefixes.contains(&record.prefixes.data)).count() as u64;
+    let prefixes: BTreeSet<_> = all
+        .iter()
+        .filter(|(_, record)| !record.dropped)
+        .map(|(_, record)| record.prefixes.data)
+        .collect();
+    let replicas = all
+        .iter()
+        .filter(|(_, record)| prefixes.contains(&record.prefixes.data))
+        .count() as u64;
     let mut bytes = 0;
-    for (row_prefix, table) in prefixes.into_iter().flat_map(|row_prefix| SHARED.map(|table| (row_prefix, table))) {
+    for (row_prefix, table) in prefixes
+        .into_iter()
+        .flat_map(|row_prefix| SHARED.map(|table| (row_prefix, table)))
+    {
         bytes += view.stored_bytes(table, keyspace::prefix_range(row_prefix))?;
     }
-    let is_swept = view.keys(StateTable::System, keyspace::sweeps_range(), 1)?.is_empty();
+    let is_swept = view
+        .keys(StateTable::System, keyspace::sweeps_range(), 1)?
+        .is_empty();
     Ok(bytes.checked_div(replicas).filter(|_| is_swept))
 }
 
-/// Belongs into the batch by which a replica leaves its prefixes. [`clear_unused`] follows when it writes no more.
+/// Belongs into the batch by which a replica leaves its prefixes. [`clear_unused`] follows when it
+/// writes no more.
 pub fn mark_for_sweep(batch: &mut StateBatch, left: ReplicaPrefixes) {
-    batch.put(StateTable::System, keyspace::sweep(left.data, left.system), Bytes::new());
+    batch.put(
+        StateTable::System,
+        keyspace::sweep(left.data, left.system),
+        Bytes::new(),
+    );
 }
 
-/// Deletes the tables of these prefixes that have no user any more. The caller must have got the prefixes from a
-/// replica: those of a snapshot that is being received have no user either.
+/// Deletes the tables of these prefixes that have no user any more. The caller must have got the
+/// prefixes from a replica: those of a snapshot that is being received have no user either.
 pub fn clear_unused(db: &dyn StateDb, left: ReplicaPrefixes) -> Result<(), Error> {
     let users = users(&*db.view()?)?;
-    let is_unused = |table| users.iter().all(|(_, user)| user.prefixes.of(table) != left.of(table));
+    let is_unused = |table| {
+        users
+            .iter()
+            .all(|(_, user)| user.prefixes.of(table) != left.of(table))
+    };
     let mut batch = StateBatch::default();
-    for table in StateTable::ALL.into_iter().filter(|table| is_unused(*table)) {
+    for table in StateTable::ALL
+        .into_iter()
+        .filter(|table| is_unused(*table))
+    {
         batch.delete_range(table, keyspace::prefix_range(left.of(table)));
     }
     if is_unused(StateTable::State) {
@@ -121,7 +160,9 @@ async fn on_disk<T: Send + 'static>(
     work: impl FnOnce(&dyn StateDb) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let db = db.clone();
-    tokio::task::spawn_blocking(move || work(&*db)).await.map_err(|_| Error::Stopped)?
+    tokio::task::spawn_blocking(move || work(&*db))
+        .await
+        .map_err(|_| Error::Stopped)?
 }
 
 /// What is left of the sweep of one prefix.
@@ -138,33 +179,59 @@ impl PrefixSweep {
     fn first(db: &dyn StateDb) -> Result<Option<Self>, Error> {
         let view = db.view()?;
         let mut marks = view.keys(StateTable::System, keyspace::sweeps_range(), usize::MAX)?;
-        let Some(row_prefix) = marks.first().map(|mark| keyspace::parse_sweep(mark)).transpose()? else {
+        let Some(row_prefix) = marks
+            .first()
+            .map(|mark| keyspace::parse_sweep(mark))
+            .transpose()?
+        else {
             return Ok(None);
         };
         marks.retain(|mark| keyspace::parse_sweep(mark).is_ok_and(|marked| marked == row_prefix));
         let mut kept = Vec::new();
-        for (group, user) in users(&*view)?.into_iter().filter(|(_, user)| user.prefixes.data == row_prefix) {
+        for (group, user) in users(&*view)?
+            .into_iter()
+            .filter(|(_, user)| user.prefixes.data == row_prefix)
+        {
             kept.push(AppliedState::read(&*view, user.prefixes.system)?.range(group));
         }
-        Ok(Some(Self { marks, kept, unread: SHARED.map(|table| (table, keyspace::prefix_range(row_prefix))).into() }))
+        Ok(Some(Self {
+            marks,
+            kept,
+            unread: SHARED
+                .map(|table| (table, keyspace::prefix_range(row_prefix)))
+                .into(),
+        }))
     }
 
     /// Deletes some rows, and at last the marks. `None`: the sweep has ended.
     fn step(mut self, db: &dyn StateDb) -> Result<Option<Self>, Error> {
         let mut batch = StateBatch::default();
         let Some((table, rows)) = self.unread.pop() else {
-            self.marks.into_iter().for_each(|mark| batch.delete(StateTable::System, mark));
+            self.marks
+                .into_iter()
+                .for_each(|mark| batch.delete(StateTable::System, mark));
             return db.write(batch).map(|()| None);
         };
-        let is_unused =
-            |actor: &ActorKey| !self.kept.iter().any(|range| range.is_none_or(|range| range.contains(actor)));
+        let is_unused = |actor: &ActorKey| {
+            !self
+                .kept
+                .iter()
+                .any(|range| range.is_none_or(|range| range.contains(actor)))
+        };
         let (mut bytes, mut next) = (0, None);
-        visit_actors(&*db.view()?, table, rows.clone(), is_unused, &mut |key, _| {
-            batch.delete(table, Bytes::copy_from_slice(key));
-            bytes += key.len();
-            next = (batch.deletes.len() >= SWEEP_ROWS || bytes >= SWEEP_BYTES).then(|| keyspace::after(key));
-            next.is_none()
-        })?;
+        visit_actors(
+            &*db.view()?,
+            table,
+            rows.clone(),
+            is_unused,
+            &mut |key, _| {
+                batch.delete(table, Bytes::copy_from_slice(key));
+                bytes += key.len();
+                next = (batch.deletes.len() >= SWEEP_ROWS || bytes >= SWEEP_BYTES)
+                    .then(|| keyspace::after(key));
+                next.is_none()
+            },
+        )?;
         self.unread.extend(next.map(|next| (table, next..rows.end)));
         db.write(batch).map(|()| Some(self))
     }

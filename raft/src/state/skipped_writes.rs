@@ -1,7 +1,9 @@
-//! The state keys whose rows a witness must not show, because an entry that it has skipped may have changed them.
+//! The state keys whose rows a witness must not show, because an entry that it has skipped may have
+//! changed them.
 //!
-//! Such an entry may have been acknowledged: before a crash, or by another owner. The log keeps it, so each start finds
-//! the same keys again. Other rows, such as reminders and events, are not listed. A witness shows none of them.
+//! Such an entry may have been acknowledged: before a crash, or by another owner. The log keeps it,
+//! so each start finds the same keys again. Other rows, such as reminders and events, are not
+//! listed. A witness shows none of them.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,29 +25,44 @@ pub struct SkippedWrites {
 impl SkippedWrites {
     pub fn add(&mut self, command: &PartitionCommand) {
         match command {
-            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => {}
+            PartitionCommand::Claim(_)
+            | PartitionCommand::Noop { .. }
+            | PartitionCommand::Split(_) => {}
             PartitionCommand::Actor(command) => self.add_ops(command),
             // A restore has begun or ended, and the header does not show that.
             PartitionCommand::Batch(batch) if batch.hold.is_some() => self.add_all(),
-            PartitionCommand::Batch(batch) => batch.commands.iter().for_each(|command| self.add_ops(command)),
+            PartitionCommand::Batch(batch) => batch
+                .commands
+                .iter()
+                .for_each(|command| self.add_ops(command)),
         }
     }
 
     /// Entries are skipped whose commands are not known.
     pub fn add_all(&mut self) {
-        *self = Self { listed: HashSet::new(), covers_all: true };
+        *self = Self {
+            listed: HashSet::new(),
+            covers_all: true,
+        };
     }
 
     /// Whether the stored value of this key may be outdated.
     pub fn covers(&self, actor: &ActorKey, key: &str) -> bool {
-        self.covers_all || self.listed.contains(&hash(actor, None)) || self.listed.contains(&hash(actor, Some(key)))
+        self.covers_all
+            || self.listed.contains(&hash(actor, None))
+            || self.listed.contains(&hash(actor, Some(key)))
     }
 
     fn add_ops(&mut self, command: &ActorCommand) {
         if self.covers_all {
             return;
         }
-        self.listed.extend(command.ops.iter().flat_map(|op| changed_by(&command.actor, op)));
+        self.listed.extend(
+            command
+                .ops
+                .iter()
+                .flat_map(|op| changed_by(&command.actor, op)),
+        );
         if self.listed.len() > MOST_LISTED {
             self.add_all();
         }
@@ -57,7 +74,9 @@ fn changed_by(actor: &ActorKey, op: &ActorOp) -> Vec<u64> {
         ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => vec![hash(actor, Some(key))],
         ActorOp::DeleteActor => vec![hash(actor, None)],
         ActorOp::Key(_) => vec![hash(&keys_place(actor), None)],
-        ActorOp::Topic { shard, .. } => vec![hash(&marks_place(actor), None), hash(&shard.place(), None)],
+        ActorOp::Topic { shard, .. } => {
+            vec![hash(&marks_place(actor), None), hash(&shard.place(), None)]
+        }
         ActorOp::Expect { .. }
         | ActorOp::Intent { .. }
         | ActorOp::PutReminder { .. }
@@ -85,8 +104,18 @@ mod tests {
     #[test]
     fn a_skipped_change_of_a_shard_hides_its_rows() {
         let shard = ShardKey::of_groups("default", "pubsub");
-        let op = TopicOp::Seen { group: "cats".to_owned(), position: 1, revision: 1 };
-        let changed = changed_by(&ActorKey::new("default", "Cat", "tom"), &ActorOp::Topic { shard: shard.clone(), op });
+        let op = TopicOp::Seen {
+            group: "cats".to_owned(),
+            position: 1,
+            revision: 1,
+        };
+        let changed = changed_by(
+            &ActorKey::new("default", "Cat", "tom"),
+            &ActorOp::Topic {
+                shard: shard.clone(),
+                op,
+            },
+        );
         assert!(changed.contains(&hash(&shard.place(), None)));
     }
 }

@@ -1,14 +1,15 @@
 //! A group's whole state as a sequence of chunks, and back.
 //!
-//! Building a snapshot copies nothing: openraft only learns the id of the flushed state, up to which the log may be
-//! purged. The rows are read when a replica needs them, from one consistent view that also has the id of the last
-//! applied entry, so rows and log id always match. A chunk is a stored record with a checksum; the last one has the
-//! number of all rows.
+//! Building a snapshot copies nothing: openraft only learns the id of the flushed state, up to
+//! which the log may be purged. The rows are read when a replica needs them, from one consistent
+//! view that also has the id of the last applied entry, so rows and log id always match. A chunk is
+//! a stored record with a checksum; the last one has the number of all rows.
 //!
-//! The receiver checks everything. It stages the rows under a prefix that no record refers to ([`stage`]). Only a
-//! snapshot that is complete, in order and of the promised log id becomes [`StagedRows`], which the group can switch
-//! to. The rows of a broken snapshot are deleted; if the node crashes before, the next start deletes them. A snapshot
-//! from another node is staged as a whole before Raft gets it, since an install that Raft has begun must not fail.
+//! The receiver checks everything. It stages the rows under a prefix that no record refers to
+//! ([`stage`]). Only a snapshot that is complete, in order and of the promised log id becomes
+//! [`StagedRows`], which the group can switch to. The rows of a broken snapshot are deleted; if the
+//! node crashes before, the next start deletes them. A snapshot from another node is staged as a
+//! whole before Raft gets it, since an install that Raft has begun must not fail.
 //!
 //! Absent on purpose: the transfer between nodes, which sends the chunks unchanged.
 //!
@@ -29,12 +30,13 @@ use super::shared_rows;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable, corrupt};
 use crate::type_config::{LogId, TypeConfig};
 
-/// A chunk gets no further row when its keys and values have this size. The sender has each chunk in memory several
-/// times, so large rows go one by one.
+/// A chunk gets no further row when its keys and values have this size. The sender has each chunk
+/// in memory several times, so large rows go one by one.
 const CHUNK_BYTES: usize = 128 << 10;
 /// The size of a table is estimated from this many of its first bytes.
 const SAMPLE_BYTES: u64 = 2 << 20;
-/// The most that the store is believed to compress. Rows of the sample that are only in memory look like more.
+/// The most that the store is believed to compress. Rows of the sample that are only in memory look
+/// like more.
 const MAX_COMPRESSION: f64 = 32.0;
 
 pub type GroupSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotChunks>;
@@ -67,9 +69,11 @@ impl SnapshotChunks {
     /// The store cannot be read.
     pub fn estimate_bytes(&self) -> Result<u64, Error> {
         match self {
-            SnapshotChunks::Rows(rows) => {
-                rows.left.iter().map(|(table, range)| rows.estimate_bytes(*table, range)).sum()
-            }
+            SnapshotChunks::Rows(rows) => rows
+                .left
+                .iter()
+                .map(|(table, range)| rows.estimate_bytes(*table, range))
+                .sum(),
             SnapshotChunks::Chunks(_) | SnapshotChunks::Staged(_) => Ok(0),
         }
     }
@@ -88,8 +92,8 @@ impl Iterator for SnapshotChunks {
     }
 }
 
-/// The rows of a whole snapshot, on disk under a prefix that no record refers to. Deleted on drop, unless the group has
-/// switched to them.
+/// The rows of a whole snapshot, on disk under a prefix that no record refers to. Deleted on drop,
+/// unless the group has switched to them.
 pub struct StagedRows {
     db: Arc<dyn StateDb>,
     row_prefix: u64,
@@ -100,7 +104,9 @@ pub struct StagedRows {
 impl StagedRows {
     /// The entry by which the partition has last split.
     pub fn last_split(&self) -> Result<Option<LogId>, Error> {
-        let row = self.db.get(StateTable::System, &keyspace::last_split(self.row_prefix))?;
+        let row = self
+            .db
+            .get(StateTable::System, &keyspace::last_split(self.row_prefix))?;
         row.map(|row| LogId::decode(&row)).transpose()
     }
 }
@@ -123,12 +129,20 @@ pub fn stage(
     chunks: impl Iterator<Item = Result<Bytes, Error>>,
 ) -> Result<StagedRows, Error> {
     let row_prefix = row_prefixes.allocate()?;
-    let mut staged = StagedRows { db, row_prefix, applied: AppliedState::default(), switched: false };
+    let mut staged = StagedRows {
+        db,
+        row_prefix,
+        applied: AppliedState::default(),
+        switched: false,
+    };
     receive(&*staged.db, row_prefix, chunks)?;
     staged.applied = AppliedState::read(&*staged.db, row_prefix)?;
     if staged.applied.last != expected {
         let (found, expected) = (staged.applied.index(), expected.map(|id| id.index));
-        return Err(corrupt("snapshot", format!("its rows are of log index {found:?} instead of {expected:?}")));
+        return Err(corrupt(
+            "snapshot",
+            format!("its rows are of log index {found:?} instead of {expected:?}"),
+        ));
     }
     staged.db.flush()?;
     Ok(staged)
@@ -145,10 +159,17 @@ pub struct SnapshotExport {
 /// # Errors
 ///
 /// The store cannot be read. A later failure is an item of the chunks.
-pub fn export(db: &dyn StateDb, group: GroupId, prefixes: ReplicaPrefixes) -> Result<SnapshotExport, Error> {
+pub fn export(
+    db: &dyn StateDb,
+    group: GroupId,
+    prefixes: ReplicaPrefixes,
+) -> Result<SnapshotExport, Error> {
     let view = db.view()?;
     let applied = AppliedState::read(&*view, prefixes.system)?;
-    let chunks = SnapshotChunks::Rows(RowChunks::new(RangeView::new(view, applied.range(group)), prefixes));
+    let chunks = SnapshotChunks::Rows(RowChunks::new(
+        RangeView::new(view, applied.range(group)),
+        prefixes,
+    ));
     Ok(SnapshotExport { applied, chunks })
 }
 
@@ -163,11 +184,19 @@ pub struct RowChunks {
 
 impl RowChunks {
     fn new(view: RangeView<Box<dyn StateView>>, prefixes: ReplicaPrefixes) -> Self {
-        let left = StateTable::ALL.into_iter().map(|table| (table, keyspace::prefix_range(prefixes.of(table))));
-        Self { view, left: left.collect(), rows: 0, ended: false }
+        let left = StateTable::ALL
+            .into_iter()
+            .map(|table| (table, keyspace::prefix_range(prefixes.of(table))));
+        Self {
+            view,
+            left: left.collect(),
+            rows: 0,
+            ended: false,
+        }
     }
 
-    /// Counts the first rows, and takes the others from their size on disk. To count all would read the table twice.
+    /// Counts the first rows, and takes the others from their size on disk. To count all would read
+    /// the table twice.
     fn estimate_bytes(&self, table: StateTable, range: &Range<Bytes>) -> Result<u64, Error> {
         let mut counted = 0;
         let mut rest = None;
@@ -177,7 +206,9 @@ impl RowChunks {
             rest.is_none()
         })?;
         let Some(rest) = rest else { return Ok(counted) };
-        let sample_on_disk = self.view.stored_bytes(table, range.start.clone()..rest.clone())?;
+        let sample_on_disk = self
+            .view
+            .stored_bytes(table, range.start.clone()..rest.clone())?;
         let rest_on_disk = self.view.stored_bytes(table, rest..range.end.clone())?;
         let compression = (counted as f64 / sample_on_disk.max(1) as f64).min(MAX_COMPRESSION);
         Ok(counted + (rest_on_disk as f64 * compression) as u64)
@@ -232,17 +263,25 @@ impl Iterator for RowChunks {
 
 /// Makes a staged snapshot the state of a group. Blocks.
 ///
-/// This order makes it safe: the rows are on disk before any record refers to them, the switch is on disk before this
-/// returns, and the former rows are deleted last. The caller then reads the header of the new rows.
+/// This order makes it safe: the rows are on disk before any record refers to them, the switch is
+/// on disk before this returns, and the former rows are deleted last. The caller then reads the
+/// header of the new rows.
 pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> {
     let (db, row_prefix) = (staged.db.clone(), staged.row_prefix);
     let former = state.prefixes();
-    let record =
-        ReplicaRecord { replica: state.replica, prefixes: ReplicaPrefixes::single(row_prefix), dropped: false };
+    let record = ReplicaRecord {
+        replica: state.replica,
+        prefixes: ReplicaPrefixes::single(row_prefix),
+        dropped: false,
+    };
     // A replica that is dropped meanwhile must not come back.
     state.while_held(|| {
         let mut switch = StateBatch::default();
-        switch.put(StateTable::System, keyspace::pointer(state.group), record.encode());
+        switch.put(
+            StateTable::System,
+            keyspace::pointer(state.group),
+            record.encode(),
+        );
         shared_rows::mark_for_sweep(&mut switch, former);
         db.write(switch)?;
         db.flush()?;
@@ -267,18 +306,26 @@ pub fn delete_rows(batch: &mut StateBatch, row_prefix: u64) {
     }
 }
 
-/// Writes the rows of `chunks` under `row_prefix`, which must be unused. Blocks, and does not flush.
+/// Writes the rows of `chunks` under `row_prefix`, which must be unused. Blocks, and does not
+/// flush.
 ///
 /// # Errors
 ///
-/// [`Error::Corrupt`]: a chunk is damaged, missing or out of order. Or the store cannot be written. Rows may be left
-/// behind: the caller deletes them.
+/// [`Error::Corrupt`]: a chunk is damaged, missing or out of order. Or the store cannot be written.
+/// Rows may be left behind: the caller deletes them.
 pub fn receive(
     db: &dyn StateDb,
     row_prefix: u64,
     chunks: impl Iterator<Item = Result<Bytes, Error>>,
 ) -> Result<(), Error> {
-    let mut rows = ReceivedRows { chunks, row_prefix, table: None, pending: VecDeque::new(), rows: 0, ended: false };
+    let mut rows = ReceivedRows {
+        chunks,
+        row_prefix,
+        table: None,
+        pending: VecDeque::new(),
+        rows: 0,
+        ended: false,
+    };
     for table in StateTable::ALL {
         let mut of_table = std::iter::from_fn(|| rows.next_of(table).transpose());
         db.ingest(table, &mut of_table)?;
@@ -306,13 +353,17 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         if self.table != Some(table) {
             return Ok(None);
         }
-        let Some((key, value)) = self.pending.pop_front() else { return Ok(None) };
+        let Some((key, value)) = self.pending.pop_front() else {
+            return Ok(None);
+        };
         self.rows += 1;
         Ok(Some((keyspace::join_prefix(self.row_prefix, &key), value)))
     }
 
     fn read_chunk(&mut self) -> Result<(), Error> {
-        let Some(chunk) = self.chunks.next() else { return Err(corrupt("snapshot", "its last chunk is missing")) };
+        let Some(chunk) = self.chunks.next() else {
+            return Err(corrupt("snapshot", "its last chunk is missing"));
+        };
         match SnapshotChunk::decode(&chunk?)? {
             SnapshotChunk::Rows { table, rows } => {
                 if self.table.is_some_and(|before| before > table) {
@@ -326,13 +377,21 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
                 self.ended = true;
                 Ok(())
             }
-            SnapshotChunk::End { rows } => Err(corrupt("snapshot", format!("{} rows arrived of {rows}", self.rows))),
+            SnapshotChunk::End { rows } => Err(corrupt(
+                "snapshot",
+                format!("{} rows arrived of {rows}", self.rows),
+            )),
         }
     }
 
     /// Within a chunk; the store checks the order between chunks.
     fn check_order(&self) -> Result<(), Error> {
-        if self.pending.iter().zip(self.pending.iter().skip(1)).all(|((first, _), (second, _))| first < second) {
+        if self
+            .pending
+            .iter()
+            .zip(self.pending.iter().skip(1))
+            .all(|((first, _), (second, _))| first < second)
+        {
             Ok(())
         } else {
             Err(corrupt("snapshot", "its rows are out of order"))
@@ -343,6 +402,10 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         while self.pending.is_empty() && !self.ended {
             self.read_chunk()?;
         }
-        if self.pending.is_empty() { Ok(()) } else { Err(corrupt("snapshot", "its tables are out of order")) }
+        if self.pending.is_empty() {
+            Ok(())
+        } else {
+            Err(corrupt("snapshot", "its tables are out of order"))
+        }
     }
 }

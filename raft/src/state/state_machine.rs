@@ -1,8 +1,8 @@
 //! Applies the content of log entries: a partition's commands, the meta group's, or the registry's.
 //!
-//! The state store calls [`StateMachine`] for each entry. It keeps the decoded header of its group, writes rows through
-//! the [`WriteBatch`], and publishes effects only after the batch has been stored ([`StateMachine::committed`]), so
-//! that an observer never sees an effect without its rows.
+//! The state store calls [`StateMachine`] for each entry. It keeps the decoded header of its group,
+//! writes rows through the [`WriteBatch`], and publishes effects only after the batch has been
+//! stored ([`StateMachine::committed`]), so that an observer never sees an effect without its rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -26,15 +26,16 @@ use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, corrupt, decode_meta_row, encode_meta_key, encode_meta_row};
 use crate::type_config::{LogProposal, ProposalAnswer};
 
-/// Gets the effects of every applied entry of every partition, in order. It runs on the apply path, so it must be quick
-/// and must not block. It also gets entries that a start replays, but not an installed snapshot, so an owner reads its
-/// reminders after its claim.
+/// Gets the effects of every applied entry of every partition, in order. It runs on the apply path,
+/// so it must be quick and must not block. It also gets entries that a start replays, but not an
+/// installed snapshot, so an owner reads its reminders after its claim.
 pub trait ApplyObserver: Send + Sync + 'static {
     /// Called once per stored batch that has effects. The rows of the effects can be read already.
     fn applied(&self, partition: PartitionId, effects: &[PartitionEffect]);
 }
 
-/// The part of a partition's header that other tasks may read without reading rows. It changes when a batch is stored.
+/// The part of a partition's header that other tasks may read without reading rows. It changes when
+/// a batch is stored.
 pub struct LiveHeader {
     clock: AtomicI64,
     revision_offset: AtomicU64,
@@ -77,7 +78,9 @@ impl LiveHeader {
 
     /// The epoch of the last applied claim.
     pub fn epoch(&self) -> Epoch {
-        self.ownership.borrow().map_or(Epoch::NONE, |owner| owner.epoch)
+        self.ownership
+            .borrow()
+            .map_or(Epoch::NONE, |owner| owner.epoch)
     }
 
     /// The last applied claim. Wakes when it changes.
@@ -86,8 +89,10 @@ impl LiveHeader {
     }
 
     fn publish(&self, header: &PartitionHeader) {
-        self.clock.store(header.clock.as_micros(), Ordering::Release);
-        self.revision_offset.store(header.revision_offset, Ordering::Release);
+        self.clock
+            .store(header.clock.as_micros(), Ordering::Release);
+        self.revision_offset
+            .store(header.revision_offset, Ordering::Release);
         self.hold.write().clone_from(&header.hold);
         self.lineage.write().clone_from(&header.lineage);
         self.ownership.send_if_modified(|owner| {
@@ -120,11 +125,16 @@ pub struct RegistryRules {
 impl RegistryRules {
     /// Applied commands go to `feed` when their batch is stored.
     pub fn new(feed: Arc<RegistryFeed>) -> Self {
-        Self { feed, commands: Vec::new(), forgotten: Bytes::new() }
+        Self {
+            feed,
+            commands: Vec::new(),
+            forgotten: Bytes::new(),
+        }
     }
 }
 
-/// What a partition keeps between entries: its header, and the effects of the batch that is not stored yet.
+/// What a partition keeps between entries: its header, and the effects of the batch that is not
+/// stored yet.
 pub struct PartitionRules {
     /// Whose entries these are.
     pub partition: PartitionId,
@@ -137,8 +147,18 @@ pub struct PartitionRules {
 
 impl PartitionRules {
     /// When a batch is stored, its header goes to `live` and its effects to `observer`.
-    pub fn new(partition: PartitionId, live: Arc<LiveHeader>, observer: Arc<dyn ApplyObserver>) -> Self {
-        Self { partition, header: PartitionHeader::default(), effects: Vec::new(), live, observer }
+    pub fn new(
+        partition: PartitionId,
+        live: Arc<LiveHeader>,
+        observer: Arc<dyn ApplyObserver>,
+    ) -> Self {
+        Self {
+            partition,
+            header: PartitionHeader::default(),
+            effects: Vec::new(),
+            live,
+            observer,
+        }
     }
 }
 
@@ -154,18 +174,27 @@ pub struct MetaRules {
 impl MetaRules {
     /// Applied commands go to `publisher` when their batch is stored.
     pub fn new(publisher: Arc<MetaPublisher>) -> Self {
-        Self { state: MetaState::default(), publisher, commands: Vec::new() }
+        Self {
+            state: MetaState::default(),
+            publisher,
+            commands: Vec::new(),
+        }
     }
 }
 
 impl StateMachine {
-    /// Reads the header from the system rows under `row_prefix`, which are of log `index`, at start and after an installed
-    /// snapshot.
+    /// Reads the header from the system rows under `row_prefix`, which are of log `index`, at start
+    /// and after an installed snapshot.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn load(&mut self, view: &(impl StateView + ?Sized), row_prefix: u64, index: u64) -> Result<(), Error> {
+    pub fn load(
+        &mut self,
+        view: &(impl StateView + ?Sized),
+        row_prefix: u64,
+        index: u64,
+    ) -> Result<(), Error> {
         match self {
             StateMachine::Partition(rules) => {
                 rules.header = PartitionHeader::read(view, row_prefix)?;
@@ -195,7 +224,8 @@ impl StateMachine {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the entry is for another kind of group. Invalid content is an answer, not an error.
+    /// The store cannot be read, or the entry is for another kind of group. Invalid content is an
+    /// answer, not an error.
     pub fn apply(
         &mut self,
         rows: &mut WriteBatch,
@@ -205,7 +235,12 @@ impl StateMachine {
     ) -> Result<ProposalAnswer, Error> {
         match (self, proposal) {
             (StateMachine::Partition(rules), LogProposal::Partition(command)) => {
-                let mut tables = PartitionTables { rows, header: &mut rules.header, prefixes, index };
+                let mut tables = PartitionTables {
+                    rows,
+                    header: &mut rules.header,
+                    prefixes,
+                    index,
+                };
                 tables.forget_old_writes()?;
                 let outcome = partition::apply(&mut tables, index, command)?;
                 rules.effects.extend(outcome.effects);
@@ -223,7 +258,11 @@ impl StateMachine {
                 Ok(ProposalAnswer::Meta(response))
             }
             (StateMachine::Registry(rules), LogProposal::Registry(command)) => {
-                let mut tables = RegistryTables { rows, row_prefix: prefixes.data, forgotten: &mut rules.forgotten };
+                let mut tables = RegistryTables {
+                    rows,
+                    row_prefix: prefixes.data,
+                    forgotten: &mut rules.forgotten,
+                };
                 let (response, changed) = registry::apply(&mut tables, index, command)?;
                 if changed {
                     rules.commands.push((index, command.clone()));
@@ -231,13 +270,17 @@ impl StateMachine {
                 Ok(ProposalAnswer::Registry(response))
             }
             (StateMachine::Partition(_) | StateMachine::Meta(_) | StateMachine::Registry(_), _) => {
-                Err(corrupt("log entry", format!("entry {index} is of another kind of group")))
+                Err(corrupt(
+                    "log entry",
+                    format!("entry {index} is of another kind of group"),
+                ))
             }
         }
     }
 
-    /// For a witness: answers a command that needs no rows, and changes only the header in memory. So a witness counts
-    /// the same epochs and splits as every other replica, but it makes no child. The caller never stores `rows`.
+    /// For a witness: answers a command that needs no rows, and changes only the header in memory.
+    /// So a witness counts the same epochs and splits as every other replica, but it makes no
+    /// child. The caller never stores `rows`.
     ///
     /// # Errors
     ///
@@ -249,11 +292,18 @@ impl StateMachine {
         index: u64,
         command: &PartitionCommand,
     ) -> Result<Option<ProposalAnswer>, Error> {
-        let StateMachine::Partition(rules) = self else { return Ok(None) };
+        let StateMachine::Partition(rules) = self else {
+            return Ok(None);
+        };
         if !needs_no_rows(command) {
             return Ok(None);
         }
-        let mut tables = PartitionTables { rows, header: &mut rules.header, prefixes, index };
+        let mut tables = PartitionTables {
+            rows,
+            header: &mut rules.header,
+            prefixes,
+            index,
+        };
         let outcome = partition::apply(&mut tables, index, command)?;
         rules.live.publish(&rules.header);
         Ok(Some(ProposalAnswer::Partition(outcome.response)))
@@ -271,9 +321,13 @@ impl StateMachine {
             }
             StateMachine::Meta(rules) => {
                 let commands = std::mem::take(&mut rules.commands);
-                rules.publisher.applied(index, commands, || Arc::new(rules.state.clone()));
+                rules
+                    .publisher
+                    .applied(index, commands, || Arc::new(rules.state.clone()));
             }
-            StateMachine::Registry(rules) => rules.feed.applied(index, std::mem::take(&mut rules.commands)),
+            StateMachine::Registry(rules) => rules
+                .feed
+                .applied(index, std::mem::take(&mut rules.commands)),
         }
     }
 }
@@ -281,14 +335,20 @@ impl StateMachine {
 /// Whether the command reads and writes only the header of its partition.
 pub fn needs_no_rows(command: &PartitionCommand) -> bool {
     match command {
-        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => true,
+        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => {
+            true
+        }
         PartitionCommand::Actor(_) | PartitionCommand::Batch(_) => false,
     }
 }
 
 /// The meta state whose rows are under `row_prefix`.
 pub fn read_meta(view: &(impl StateView + ?Sized), row_prefix: u64) -> Result<MetaState, Error> {
-    let rows = view.scan(StateTable::System, keyspace::meta_range(row_prefix), usize::MAX)?;
+    let rows = view.scan(
+        StateTable::System,
+        keyspace::meta_range(row_prefix),
+        usize::MAX,
+    )?;
     let rows = rows.iter().map(|(key, row)| {
         let (_, table, _) = keyspace::parse_meta_row(key)?;
         decode_meta_row(table, row)

@@ -1,12 +1,13 @@
 //! A group's state machine as openraft calls it: it gets entries and returns answers.
 //!
-//! [`StateMachine`] decides what an entry does. This file collects the rows of many entries in one batch and stores
-//! them together with the id of the last entry. Nothing is synced: after a crash the log replays what the store has
-//! lost. Answers and effects go out only after the batch is stored. The writes run on the async thread, because without
-//! a write-ahead log they take microseconds. One that must wait leaves the thread's other tasks to another thread.
+//! [`StateMachine`] decides what an entry does. This file collects the rows of many entries in one
+//! batch and stores them together with the id of the last entry. Nothing is synced: after a crash
+//! the log replays what the store has lost. Answers and effects go out only after the batch is
+//! stored. The writes run on the async thread, because without a write-ahead log they take
+//! microseconds. One that must wait leaves the thread's other tasks to another thread.
 //!
-//! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id; an answer is never
-//! sent before its rows can be read.
+//! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id;
+//! an answer is never sent before its rows can be read.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use super::state_machine::StateMachine;
 use super::write_batch::WriteBatch;
 use crate::convert::Storable;
 use crate::type_config::{
-    EntryPayload, LogId, LogProposal, ProposalAnswer, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig,
+    EntryPayload, LogId, LogProposal, ProposalAnswer, RaftEntry, SnapshotMeta, StoredMembership,
+    TypeConfig,
 };
 
 /// A batch is stored when its keys and values have this size, even if more entries wait.
@@ -41,7 +43,8 @@ pub struct StateStore {
     row_prefixes: Arc<RowPrefixes>,
     state: Arc<GroupState>,
     rules: StateMachine,
-    /// False until there is anything to copy. If openraft finds none at a start, it asks for one, and that needs a flush.
+    /// False until there is anything to copy. If openraft finds none at a start, it asks for one,
+    /// and that needs a flush.
     has_snapshot: bool,
     /// `None` in the meta group.
     tap: Option<ChangeTap>,
@@ -61,7 +64,15 @@ impl StateStore {
     ) -> Result<Self, Error> {
         let applied = state.applied_index();
         rules.load(&*db, state.prefixes().system, applied.unwrap_or(0))?;
-        Ok(Self { db, row_prefixes, state, rules, has_snapshot: applied.is_some(), tap: None, has_fork: false })
+        Ok(Self {
+            db,
+            row_prefixes,
+            state,
+            rules,
+            has_snapshot: applied.is_some(),
+            tap: None,
+            has_fork: false,
+        })
     }
 
     /// While a backup runs, `tap` gets the changes of all entries.
@@ -69,9 +80,12 @@ impl StateStore {
         self.tap = Some(tap);
     }
 
-    /// Runs one step of an apply. `None`: the step has met damage, and has made the replica a witness. An error would end
-    /// the node, and its groups may need its vote.
-    fn unless_damaged<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, Error>) -> io::Result<Option<T>> {
+    /// Runs one step of an apply. `None`: the step has met damage, and has made the replica a
+    /// witness. An error would end the node, and its groups may need its vote.
+    fn unless_damaged<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> io::Result<Option<T>> {
         match step(self) {
             Ok(done) => Ok(Some(done)),
             Err(error) if error.is_damage() => {
@@ -90,7 +104,12 @@ impl StateStore {
             EntryPayload::Normal(LogProposal::Partition(command)) => {
                 self.state.skipped.lock().add(command);
                 let mut rows = WriteBatch::new(self.db.clone());
-                let answer = self.rules.apply_in_memory(&mut rows, self.state.prefixes(), entry.log_id.index, command);
+                let answer = self.rules.apply_in_memory(
+                    &mut rows,
+                    self.state.prefixes(),
+                    entry.log_id.index,
+                    command,
+                );
                 answer.map_err(|error| self.state.io_error(error))
             }
         }
@@ -129,14 +148,25 @@ impl StateStore {
         id: LogId,
         proposal: &LogProposal,
     ) -> Result<(), Error> {
-        let (StateMachine::Partition(parent), LogProposal::Partition(command)) = (&self.rules, proposal) else {
+        let (StateMachine::Partition(parent), LogProposal::Partition(command)) =
+            (&self.rules, proposal)
+        else {
             return Ok(());
         };
-        let PartitionCommand::Split(split) = &**command else { return Ok(()) };
+        let PartitionCommand::Split(split) = &**command else {
+            return Ok(());
+        };
         if split.forks && parent.header.lineage != applied.lineage {
-            // Another thread may hold the lock of the prefixes in a stalled write, and so that of `while_held` below.
+            // Another thread may hold the lock of the prefixes in a stalled write, and so that of
+            // `while_held` below.
             let system_prefix = block_in_place(|| self.row_prefixes.allocate())?;
-            fork::write(rows, (&self.state, parent), &applied.membership, (id, split), system_prefix)?;
+            fork::write(
+                rows,
+                (&self.state, parent),
+                &applied.membership,
+                (id, split),
+                system_prefix,
+            )?;
             self.has_fork = true;
         }
         applied.lineage.clone_from(&parent.header.lineage);
@@ -152,15 +182,18 @@ impl StateStore {
         if self.tap.as_ref().is_some_and(ChangeTap::is_on) {
             rows.begin_capture();
         }
-        let answer = self.rules.apply(rows, self.state.prefixes(), index, proposal)?;
+        let answer = self
+            .rules
+            .apply(rows, self.state.prefixes(), index, proposal)?;
         if let Some(tap) = &mut self.tap {
             let writes = rows.end_capture();
             let clock = match proposal {
                 // The log of the registry has no clock.
-                LogProposal::Registry(_) if writes.is_some() => {
-                    Timestamp::default().saturating_add(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+                LogProposal::Registry(_) if writes.is_some() => Timestamp::default()
+                    .saturating_add(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+                LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => {
+                    self.rules.clock()
                 }
-                LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => self.rules.clock(),
             };
             tap.applied(index, clock, writes);
         }
@@ -174,7 +207,10 @@ impl StateStore {
         applied: &mut AppliedState,
         answers: &mut BatchAnswers,
     ) -> io::Result<()> {
-        if self.unless_damaged(|store| store.store(rows, applied, answers))?.is_none() {
+        if self
+            .unless_damaged(|store| store.store(rows, applied, answers))?
+            .is_none()
+        {
             self.state.skipped.lock().add_all();
         }
         Ok(())
@@ -187,7 +223,11 @@ impl StateStore {
         answers: &mut BatchAnswers,
     ) -> Result<(), Error> {
         if let Some(last) = &applied.last {
-            rows.put(StateTable::System, keyspace::applied(self.state.prefixes().system), last.encode());
+            rows.put(
+                StateTable::System,
+                keyspace::applied(self.state.prefixes().system),
+                last.encode(),
+            );
         }
         applied.clock = self.rules.clock();
         if std::mem::take(&mut self.has_fork) {
@@ -198,7 +238,10 @@ impl StateStore {
             self.db.write(rows.take())?;
         }
         if let Some(tap) = &mut self.tap {
-            tap.stored(self.state.applied_index().unwrap_or(0), applied.index().unwrap_or(0));
+            tap.stored(
+                self.state.applied_index().unwrap_or(0),
+                applied.index().unwrap_or(0),
+            );
         }
         self.state.set_applied(applied.clone());
         self.rules.committed(applied.index().unwrap_or(0));
@@ -212,13 +255,18 @@ impl StateStore {
     async fn flush(&self) -> Result<AppliedState, Error> {
         let db = self.db.clone();
         let applied = self.state.applied();
-        tokio::task::spawn_blocking(move || db.flush()).await.map_err(|_| Error::Stopped)??;
+        tokio::task::spawn_blocking(move || db.flush())
+            .await
+            .map_err(|_| Error::Stopped)??;
         self.state.set_durable(applied.clone());
         Ok(applied)
     }
 
     fn meta(applied: AppliedState) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership }
+        SnapshotMeta {
+            last_log_id: applied.last,
+            last_membership: applied.membership,
+        }
     }
 }
 
@@ -248,7 +296,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
                 self.unless_damaged(|store| store.apply_entry(&mut rows, &mut applied, &entry))?
             };
             let Some(answer) = answer else {
-                // The earlier entries of the batch are stored, unless the failed one has left writes among theirs.
+                // The earlier entries of the batch are stored, unless the failed one has left
+                // writes among theirs.
                 if pending > 0 && rows.bytes() == bytes_before {
                     self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
                 } else if pending > 0 {
@@ -278,17 +327,33 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     /// `force` asks for a snapshot of everything applied, which needs a flush of its own.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         self.has_snapshot = true;
-        let flushed = if force { self.flush().await } else { Ok(self.state.durable()) };
-        Some(SnapshotBuilder { meta: flushed.map(Self::meta) })
+        let flushed = if force {
+            self.flush().await
+        } else {
+            Ok(self.state.durable())
+        };
+        Some(SnapshotBuilder {
+            meta: flushed.map(Self::meta),
+        })
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.has_snapshot = true;
-        SnapshotBuilder { meta: Ok(Self::meta(self.state.durable())) }
+        SnapshotBuilder {
+            meta: Ok(Self::meta(self.state.durable())),
+        }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotChunks) -> Result<(), io::Error> {
-        let (db, row_prefixes, state) = (self.db.clone(), self.row_prefixes.clone(), self.state.clone());
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotChunks,
+    ) -> Result<(), io::Error> {
+        let (db, row_prefixes, state) = (
+            self.db.clone(),
+            self.row_prefixes.clone(),
+            self.state.clone(),
+        );
         let expected = meta.last_log_id;
         let install = tokio::task::spawn_blocking(move || {
             let staged = match snapshot {
@@ -299,11 +364,16 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             };
             snapshot::install(&state, staged)
         });
-        install.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        install
+            .await
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)?;
         self.row_prefixes.note_change();
         self.has_snapshot = true;
         let index = self.state.applied_index().unwrap_or(0);
-        self.rules.load(&*self.db, self.state.prefixes().system, index).map_err(io::Error::other)
+        self.rules
+            .load(&*self.db, self.state.prefixes().system, index)
+            .map_err(io::Error::other)
     }
 
     /// The export contains the present rows, which may be newer than the last built snapshot.
@@ -313,7 +383,10 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         }
         let export = snapshot::export(&*self.db, self.state.group, self.state.prefixes());
         let export = export.map_err(|error| self.state.io_error(error))?;
-        Ok(Some(GroupSnapshot { meta: Self::meta(export.applied), snapshot: export.chunks }))
+        Ok(Some(GroupSnapshot {
+            meta: Self::meta(export.applied),
+            snapshot: export.chunks,
+        }))
     }
 }
 
@@ -327,7 +400,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<GroupSnapshot, io::Error> {
         match &self.meta {
-            Ok(meta) => Ok(GroupSnapshot { meta: meta.clone(), snapshot: SnapshotChunks::none() }),
+            Ok(meta) => Ok(GroupSnapshot {
+                meta: meta.clone(),
+                snapshot: SnapshotChunks::none(),
+            }),
             Err(error) => Err(io::Error::other(error.to_string())),
         }
     }

@@ -1,9 +1,11 @@
 //! The writes of one apply batch, on top of the stored state that they will change.
 //!
-//! Reads see the batch's earlier writes; nothing reaches the store before [`WriteBatch::take`]. Deleting a range hides
-//! the stored rows in it, but rows that the batch writes there afterwards are visible.
+//! Reads see the batch's earlier writes; nothing reaches the store before [`WriteBatch::take`].
+//! Deleting a range hides the stored rows in it, but rows that the batch writes there afterwards
+//! are visible.
 //!
-//! Invariant: the batch keeps only the last write of a key, so the order of deletes and puts in it does not matter.
+//! Invariant: the batch keeps only the last write of a key, so the order of deletes and puts in it
+//! does not matter.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -13,10 +15,11 @@ use bytes::Bytes;
 use callboard_proto::calls::{CapturedKind, CapturedWrite};
 use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, keyspace};
 
-/// Up to this many keys are deleted one by one, more keys as a range. Each deleted range slows down later reads near it
-/// a little.
+/// Up to this many keys are deleted one by one, more keys as a range. Each deleted range slows down
+/// later reads near it a little.
 const MAX_SINGLE_DELETES: usize = 64;
-/// The same for the rows of a shard, which may have 16 events each. The store gives the disk of ranges back early.
+/// The same for the rows of a shard, which may have 16 events each. The store gives the disk of
+/// ranges back early.
 const MAX_SINGLE_DELETES_OF_SHARD: usize = 4;
 
 /// Writes that are not stored yet, and reads that see them.
@@ -34,7 +37,13 @@ pub struct WriteBatch {
 impl WriteBatch {
     /// An empty batch on top of `db`.
     pub fn new(db: Arc<dyn StateDb>) -> Self {
-        Self { db, writes: BTreeMap::new(), cleared: BTreeMap::new(), bytes: 0, captured: None }
+        Self {
+            db,
+            writes: BTreeMap::new(),
+            cleared: BTreeMap::new(),
+            bytes: 0,
+            captured: None,
+        }
     }
 
     /// Notes the writes of values and reminders from now on.
@@ -48,13 +57,19 @@ impl WriteBatch {
     }
 
     fn capture(&mut self, table: StateTable, key: &Bytes, value: Option<&Bytes>) {
-        let Some(captured) = &mut self.captured else { return };
+        let Some(captured) = &mut self.captured else {
+            return;
+        };
         let kind = match table {
             StateTable::State => CapturedKind::Value,
             StateTable::Reminder if keyspace::is_reminder(key) => CapturedKind::Reminder,
             StateTable::Reminder | StateTable::System => return,
         };
-        captured.push(CapturedWrite { kind: kind.into(), key: key.clone(), value: value.cloned() });
+        captured.push(CapturedWrite {
+            kind: kind.into(),
+            key: key.clone(),
+            value: value.cloned(),
+        });
     }
 
     /// Key and value bytes written so far.
@@ -73,7 +88,11 @@ impl WriteBatch {
             return Ok(write.clone());
         }
         let (table, key) = place;
-        if self.is_cleared(table, &key) { Ok(None) } else { self.db.get(table, &key) }
+        if self.is_cleared(table, &key) {
+            Ok(None)
+        } else {
+            self.db.get(table, &key)
+        }
     }
 
     fn is_cleared(&self, table: StateTable, key: &Bytes) -> bool {
@@ -101,9 +120,17 @@ impl WriteBatch {
     ///
     /// The store cannot be read.
     pub fn delete_range(&mut self, table: StateTable, range: Range<Bytes>) -> Result<(), Error> {
-        if let Some(captured) = self.captured.as_mut().filter(|_| table == StateTable::State) {
+        if let Some(captured) = self
+            .captured
+            .as_mut()
+            .filter(|_| table == StateTable::State)
+        {
             let kind = CapturedKind::AllValues.into();
-            captured.push(CapturedWrite { kind, key: range.start.clone(), value: None });
+            captured.push(CapturedWrite {
+                kind,
+                key: range.start.clone(),
+                value: None,
+            });
         }
         self.clear(table, range, MAX_SINGLE_DELETES).map(drop)
     }
@@ -114,25 +141,44 @@ impl WriteBatch {
     ///
     /// The store cannot be read.
     pub fn delete_values(&mut self, range: Range<Bytes>) -> Result<(), Error> {
-        let has_rows = self.clear(StateTable::State, range.clone(), MAX_SINGLE_DELETES_OF_SHARD)?;
+        let has_rows = self.clear(
+            StateTable::State,
+            range.clone(),
+            MAX_SINGLE_DELETES_OF_SHARD,
+        )?;
         if let Some(captured) = self.captured.as_mut().filter(|_| has_rows) {
             let kind = CapturedKind::ValueRange.into();
-            captured.push(CapturedWrite { kind, key: range.start, value: Some(range.end) });
+            captured.push(CapturedWrite {
+                kind,
+                key: range.start,
+                value: Some(range.end),
+            });
         }
         Ok(())
     }
 
     /// Deletes up to `singles` rows one by one, and more as a range. False: the range is empty.
-    fn clear(&mut self, table: StateTable, range: Range<Bytes>, singles: usize) -> Result<bool, Error> {
-        let written: Vec<_> = self.written(table, &range).map(|(key, _)| key.clone()).collect();
+    fn clear(
+        &mut self,
+        table: StateTable,
+        range: Range<Bytes>,
+        singles: usize,
+    ) -> Result<bool, Error> {
+        let written: Vec<_> = self
+            .written(table, &range)
+            .map(|(key, _)| key.clone())
+            .collect();
         let stored = self.db.few_keys(table, range.clone(), singles)?;
-        let has_rows = !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
+        let has_rows =
+            !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
         self.bytes += range.start.len() + range.end.len();
         if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= singles) {
             let keys = stored.into_iter().chain(written);
             self.writes.extend(keys.map(|key| ((table, key), None)));
         } else {
-            written.into_iter().for_each(|key| drop(self.writes.remove(&(table, key))));
+            written
+                .into_iter()
+                .for_each(|key| drop(self.writes.remove(&(table, key))));
             let end = self.cleared.entry((table, range.start)).or_default();
             *end = range.end.max(end.clone());
         }
@@ -144,22 +190,36 @@ impl WriteBatch {
         table: StateTable,
         range: &Range<Bytes>,
     ) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> + use<'_> {
-        let bounds = (Bound::Included((table, range.start.clone())), Bound::Excluded((table, range.end.clone())));
-        self.writes.range(bounds).map(|((_, key), write)| (key, write))
+        let bounds = (
+            Bound::Included((table, range.start.clone())),
+            Bound::Excluded((table, range.end.clone())),
+        );
+        self.writes
+            .range(bounds)
+            .map(|((_, key), write)| (key, write))
     }
 
-    /// The lowest key of `range`. Unlike [`Self::scan`], it copies no value, and later writes cost nothing.
+    /// The lowest key of `range`. Unlike [`Self::scan`], it copies no value, and later writes cost
+    /// nothing.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
-    pub fn first_key(&self, table: StateTable, range: Range<Bytes>) -> Result<Option<Bytes>, Error> {
-        let mut first = self.written(table, &range).find(|(_, write)| write.is_some()).map(|(key, _)| key.clone());
+    pub fn first_key(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        let mut first = self
+            .written(table, &range)
+            .find(|(_, write)| write.is_some())
+            .map(|(key, _)| key.clone());
         let before = range.start..first.clone().unwrap_or(range.end);
         if !before.is_empty() {
             self.db.visit(table, before, &mut |key, _| {
                 let key = Bytes::copy_from_slice(key);
-                let is_deleted = self.is_cleared(table, &key) || self.writes.contains_key(&(table, key.clone()));
+                let is_deleted =
+                    self.is_cleared(table, &key) || self.writes.contains_key(&(table, key.clone()));
                 if !is_deleted {
                     first = Some(key);
                 }
@@ -174,9 +234,16 @@ impl WriteBatch {
     /// # Errors
     ///
     /// The store cannot be read.
-    pub fn scan(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        let written: BTreeMap<Bytes, Option<Bytes>> =
-            self.written(table, &range).map(|(key, write)| (key.clone(), write.clone())).collect();
+    pub fn scan(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
+        let written: BTreeMap<Bytes, Option<Bytes>> = self
+            .written(table, &range)
+            .map(|(key, write)| (key.clone(), write.clone()))
+            .collect();
         let mut merged = BTreeMap::new();
         self.db.visit(table, range, &mut |key, value| {
             let key = Bytes::copy_from_slice(key);
@@ -186,7 +253,11 @@ impl WriteBatch {
             merged.len() < limit
         })?;
         merged.extend(written);
-        Ok(merged.into_iter().filter_map(|(key, value)| value.map(|value| (key, value))).take(limit).collect())
+        Ok(merged
+            .into_iter()
+            .filter_map(|(key, value)| value.map(|value| (key, value)))
+            .take(limit)
+            .collect())
     }
 
     /// Returns everything written, to be stored at once, and empties the batch.

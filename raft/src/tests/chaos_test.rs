@@ -1,7 +1,8 @@
-//! Random faults, and what must hold through all of them: one owner at a time, and no acknowledged write is lost.
+//! Random faults, and what must hold through all of them: one owner at a time, and no acknowledged
+//! write is lost.
 //!
-//! Each node claims whenever it leads, and acts for as long as the check of its lease allows. At the end the test
-//! compares the times at which the checks passed. A failed run prints its seed.
+//! Each node claims whenever it leads, and acts for as long as the check of its lease allows. At
+//! the end the test compares the times at which the checks passed. A failed run prints its seed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,16 +41,26 @@ struct Record {
 async fn own(number: u64, partition: PartitionReplica, record: Arc<Record>) {
     let mut leading = partition.leading();
     while !record.over.load(Ordering::Acquire) {
-        let wait = tokio::time::timeout(Duration::from_millis(50), leading.wait_for(|leading| *leading));
+        let wait = tokio::time::timeout(
+            Duration::from_millis(50),
+            leading.wait_for(|leading| *leading),
+        );
         match wait.await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return,
             Err(_) => continue,
         }
         let claim = partition.claim(number, NOW, Duration::from_secs(1));
-        let Ok(Ok(lease)) = tokio::time::timeout(Duration::from_secs(5), claim).await else { continue };
+        let Ok(Ok(lease)) = tokio::time::timeout(Duration::from_secs(5), claim).await else {
+            continue;
+        };
         let since = Instant::now();
-        let mut owned = OwnedEpoch { number, epoch: lease.epoch(), since, until: since };
+        let mut owned = OwnedEpoch {
+            number,
+            epoch: lease.epoch(),
+            since,
+            until: since,
+        };
         let writer = tokio::spawn(write(partition.clone(), lease.clone(), record.clone()));
         // A lapsed lease is not the end: the check may pass again.
         while !record.over.load(Ordering::Acquire) && !writer.is_finished() {
@@ -68,7 +79,11 @@ async fn write(partition: PartitionReplica, lease: OwnerLease, record: Arc<Recor
     let mut ended = std::pin::pin!(ended);
     while !record.over.load(Ordering::Acquire) {
         let key = record.next.fetch_add(1, Ordering::Relaxed);
-        let command = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), "fish")]);
+        let command = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&format!("key-{key}"), "fish")],
+        );
         tokio::select! {
             biased;
             () = &mut ended => return,
@@ -84,14 +99,24 @@ async fn write(partition: PartitionReplica, lease: OwnerLease, record: Arc<Recor
 
 async fn disturb(cluster: &mut Cluster, random: &mut StdRng, record: &Arc<Record>) {
     // Mostly the leader, because faults of other nodes have little effect.
-    let leader = (1..=3).find(|number| cluster.status(*number, P0).is_some_and(|status| status.is_leader()));
-    let of = leader.filter(|_| random.random_bool(0.7)).unwrap_or_else(|| random.random_range(1..=3));
+    let leader = (1..=3).find(|number| {
+        cluster
+            .status(*number, P0)
+            .is_some_and(|status| status.is_leader())
+    });
+    let of = leader
+        .filter(|_| random.random_bool(0.7))
+        .unwrap_or_else(|| random.random_range(1..=3));
     let other = 1 + (of + random.random_range(0..2)) % 3;
     match random.random_range(0..8) {
         0..3 => cluster.mesh.isolate(node(of), (1..=3).map(node)),
         3 => cluster.mesh.cut(node(of), node(other)),
         4 => cluster.mesh.drop_answers(node(of), node(other)),
-        5 => cluster.mesh.delay(node(of), node(other), Duration::from_millis(random.random_range(1..120))),
+        5 => cluster.mesh.delay(
+            node(of),
+            node(other),
+            Duration::from_millis(random.random_range(1..120)),
+        ),
         6 => {
             cluster.kill(of);
             tokio::time::sleep(Duration::from_millis(random.random_range(0..900))).await;
@@ -137,10 +162,14 @@ async fn under_random_faults_there_is_one_owner_at_a_time_and_no_acknowledged_wr
     }
     cluster.shutdown().await;
     let owned_epochs: BTreeMap<Epoch, Vec<OwnedEpoch>> =
-        record.owned_epochs.lock().iter().fold(BTreeMap::new(), |mut owned_epochs, owned| {
-            owned_epochs.entry(owned.epoch).or_default().push(*owned);
-            owned_epochs
-        });
+        record
+            .owned_epochs
+            .lock()
+            .iter()
+            .fold(BTreeMap::new(), |mut owned_epochs, owned| {
+                owned_epochs.entry(owned.epoch).or_default().push(*owned);
+                owned_epochs
+            });
     assert!(
         owned_epochs.values().all(|same| same.len() == 1),
         "seed {seed}: two nodes owned one epoch: {owned_epochs:?}"
@@ -156,6 +185,8 @@ async fn under_random_faults_there_is_one_owner_at_a_time_and_no_acknowledged_wr
                 owned.number
             );
         }
-        owner = owner.filter(|owner| owner.until > owned.until).or(Some(owned));
+        owner = owner
+            .filter(|owner| owner.until > owned.until)
+            .or(Some(owned));
     }
 }

@@ -52,7 +52,10 @@ pub async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> 
         if let Some(found) = found() {
             return found;
         }
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain: {what}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "waited in vain: {what}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -61,9 +64,18 @@ impl Cluster {
     /// `count` nodes; the first holds a replica of every group.
     pub async fn form(count: u64, partitions: u32) -> Self {
         let config = cluster_config(node(1));
-        let mut cluster = Self { mesh: TestMesh::new(), nodes: BTreeMap::new(), config, next_replica: 1_000 };
+        let mut cluster = Self {
+            mesh: TestMesh::new(),
+            nodes: BTreeMap::new(),
+            config,
+            next_replica: 1_000,
+        };
         cluster.open(node(1), MemoryDisk::new()).await;
-        cluster.groups(1).bootstrap(settings(partitions), node_record(), NOW).await.expect("the cluster forms");
+        cluster
+            .groups(1)
+            .bootstrap(settings(partitions), node_record(), NOW)
+            .await
+            .expect("the cluster forms");
         for number in 2..=count {
             cluster.join(number).await;
         }
@@ -84,25 +96,51 @@ impl Cluster {
     async fn open_with(&mut self, id: NodeId, memory: MemoryDisk, tuning: GroupsTuning) {
         let plug = self.mesh.plug(id);
         let observer = Arc::new(Seen::default());
-        let config = GroupsConfig { node: id, ..self.config.clone() };
+        let config = GroupsConfig {
+            node: id,
+            ..self.config.clone()
+        };
         let opened = Groups::open_with(config, tuning, memory.open(), observer, plug.clone()).await;
         let groups = opened.expect("the groups open");
         self.mesh.attach(id, groups.clone());
-        self.nodes.insert(id, RaftNode { memory, plug, groups: Some(groups) });
+        self.nodes.insert(
+            id,
+            RaftNode {
+                memory,
+                plug,
+                groups: Some(groups),
+            },
+        );
     }
 
     /// A node with an empty disk gets the cluster's state from the first node.
     pub async fn join(&mut self, number: u64) {
         self.open(node(number), MemoryDisk::new()).await;
-        let update = self.groups(1).meta_update(MetaAt::default(), Duration::ZERO).await;
-        self.groups(number).adopt(update).await.expect("the node takes the state");
-        let put = MetaCommand::PutNode { node: node(number), record: node_record() };
-        self.groups(1).meta().propose(put).await.expect("the node is registered");
+        let update = self
+            .groups(1)
+            .meta_update(MetaAt::default(), Duration::ZERO)
+            .await;
+        self.groups(number)
+            .adopt(update)
+            .await
+            .expect("the node takes the state");
+        let put = MetaCommand::PutNode {
+            node: node(number),
+            record: node_record(),
+        };
+        self.groups(1)
+            .meta()
+            .propose(put)
+            .await
+            .expect("the node is registered");
     }
 
     #[track_caller]
     pub fn groups(&self, number: u64) -> &Groups {
-        self.nodes[&node(number)].groups.as_ref().expect("the node runs")
+        self.nodes[&node(number)]
+            .groups
+            .as_ref()
+            .expect("the node runs")
     }
 
     pub fn partition(&self, number: u64) -> PartitionReplica {
@@ -119,7 +157,9 @@ impl Cluster {
 
     /// The replica id of `group` on a node.
     pub fn replica(&self, number: u64, group: GroupId) -> ReplicaId {
-        self.status(number, group).expect("the node holds a replica").replica
+        self.status(number, group)
+            .expect("the node holds a replica")
+            .replica
     }
 
     /// The node that leads and that a quorum has answered lately.
@@ -134,10 +174,16 @@ impl Cluster {
     fn leader_now(&self, group: GroupId, numbers: &[u64]) -> Option<u64> {
         let leads = |number: &u64| {
             let status = self.status(*number, group)?;
-            let heard = status.quorum_ack.is_some_and(|ack| ack < Duration::from_millis(300));
+            let heard = status
+                .quorum_ack
+                .is_some_and(|ack| ack < Duration::from_millis(300));
             (status.is_leader() && heard && !status.transferring).then_some((status.term, *number))
         };
-        numbers.iter().filter_map(leads).max().map(|(_, number)| number)
+        numbers
+            .iter()
+            .filter_map(leads)
+            .max()
+            .map(|(_, number)| number)
     }
 
     /// Adds an empty replica without a vote on a node, and waits until it has the log.
@@ -150,19 +196,25 @@ impl Cluster {
     pub async fn hold(&mut self, group: GroupId, number: u64) -> ReplicaId {
         let replica = ReplicaId(self.next_replica);
         self.next_replica += 1;
-        self.groups(number).hold(group, replica).await.expect("the node takes the replica");
+        self.groups(number)
+            .hold(group, replica)
+            .await
+            .expect("the node takes the replica");
         replica
     }
 
     pub async fn admit(&self, group: GroupId, number: u64, replica: ReplicaId) {
         let leader = self.leader(group).await;
         let address = format!("node-{number}");
-        self.groups(leader).add_learner(group, replica, node(number), address).await.expect("it becomes a learner");
+        self.groups(leader)
+            .add_learner(group, replica, node(number), address)
+            .await
+            .expect("it becomes a learner");
         self.caught_up(group, replica).await;
     }
 
-    /// Waits until the replica has the leader's whole log on its disk. That may take time at the leader too: its
-    /// followers can commit an entry before it has synced it.
+    /// Waits until the replica has the leader's whole log on its disk. That may take time at the
+    /// leader too: its followers can commit an entry before it has synced it.
     pub async fn caught_up(&self, group: GroupId, replica: ReplicaId) {
         eventually("the replica has the log", || {
             let leader = self.leader_now(group, &self.numbers())?;
@@ -171,13 +223,18 @@ impl Cluster {
                 return (status.lag(replica)? == 0).then_some(());
             }
             let metrics = self.partition(leader).replica().raft.metrics();
-            let synced = (*metrics.borrow_watched().replication.as_ref()?.get(&replica.0)?)?;
+            let synced = (*metrics
+                .borrow_watched()
+                .replication
+                .as_ref()?
+                .get(&replica.0)?)?;
             (synced.index == status.last_log).then_some(())
         })
         .await;
     }
 
-    /// Gives the vote to the replicas on exactly these nodes, which are created where they do not exist.
+    /// Gives the vote to the replicas on exactly these nodes, which are created where they do not
+    /// exist.
     pub async fn spread(&mut self, group: GroupId, numbers: impl IntoIterator<Item = u64>) {
         let mut voters = BTreeSet::new();
         for number in numbers {
@@ -193,9 +250,15 @@ impl Cluster {
     pub async fn change_voters(&self, group: GroupId, voters: BTreeSet<ReplicaId>) {
         loop {
             let leader = self.leader(group).await;
-            match self.groups(leader).change_voters(group, voters.clone()).await {
+            match self
+                .groups(leader)
+                .change_voters(group, voters.clone())
+                .await
+            {
                 Ok(()) => return,
-                Err(ChangeError::NotLeader { .. } | ChangeError::Busy(_) | ChangeError::TimedOut(_)) => {}
+                Err(
+                    ChangeError::NotLeader { .. } | ChangeError::Busy(_) | ChangeError::TimedOut(_),
+                ) => {}
                 Err(error) => panic!("{error}"),
             }
         }
@@ -230,7 +293,15 @@ impl Cluster {
     pub async fn restart_alone(&mut self, number: u64, groups: &[GroupId]) {
         let id = node(number);
         let memory = self.nodes.remove(&id).expect("the node was there").memory;
-        self.open_with(id, memory, GroupsTuning { alone: groups.iter().copied().collect(), ..eager() }).await;
+        self.open_with(
+            id,
+            memory,
+            GroupsTuning {
+                alone: groups.iter().copied().collect(),
+                ..eager()
+            },
+        )
+        .await;
     }
 
     /// A node that was killed starts again with an older copy of its disk.
@@ -250,7 +321,10 @@ impl Cluster {
             self.mesh.detach(*id);
             node.plug.pull();
         }
-        let running = self.nodes.values_mut().filter_map(|node| node.groups.take());
+        let running = self
+            .nodes
+            .values_mut()
+            .filter_map(|node| node.groups.take());
         futures_util::future::join_all(running.map(Groups::shutdown)).await;
     }
 
@@ -258,10 +332,16 @@ impl Cluster {
     pub async fn claim(&self) -> (u64, OwnerLease) {
         loop {
             let leader = self.leader(P0).await;
-            match self.partition(leader).claim(leader, NOW, Duration::from_secs(1)).await {
+            match self
+                .partition(leader)
+                .claim(leader, NOW, Duration::from_secs(1))
+                .await
+            {
                 Ok(lease) => return (leader, lease),
                 Err(ProposeError::NotReady { .. } | ProposeError::Unknown) => {}
-                Err(error @ (ProposeError::Stopped(_) | ProposeError::Damaged(_))) => panic!("{error}"),
+                Err(error @ (ProposeError::Stopped(_) | ProposeError::Damaged(_))) => {
+                    panic!("{error}")
+                }
             }
         }
     }
@@ -270,8 +350,15 @@ impl Cluster {
     pub async fn write(&self, keys: std::ops::Range<u64>) -> u64 {
         let (leader, lease) = self.claim().await;
         for key in keys {
-            let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), "fish")]);
-            assert_eq!(self.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+            let write = command(
+                lease.epoch(),
+                actor("tom"),
+                vec![upsert(&format!("key-{key}"), "fish")],
+            );
+            assert_eq!(
+                self.partition(leader).propose(write).await.unwrap(),
+                PartitionResponse::Done
+            );
         }
         leader
     }
@@ -279,13 +366,21 @@ impl Cluster {
     /// How many of the keys a node's replica of partition 0 has applied.
     pub fn has(&self, number: u64, keys: std::ops::Range<u64>) -> usize {
         let reader = self.partition(number).reader();
-        let present = |key: &u64| reader.state(&actor("tom"), &format!("key-{key}"), NOW).unwrap().is_some();
+        let present = |key: &u64| {
+            reader
+                .state(&actor("tom"), &format!("key-{key}"), NOW)
+                .unwrap()
+                .is_some()
+        };
         keys.filter(present).count()
     }
 
     /// Waits until a node's replica has applied all of `keys`.
     pub async fn await_keys(&self, number: u64, keys: std::ops::Range<u64>) {
         let wanted = keys.clone().count();
-        eventually("the entries are applied", || (self.has(number, keys.clone()) == wanted).then_some(())).await;
+        eventually("the entries are applied", || {
+            (self.has(number, keys.clone()) == wanted).then_some(())
+        })
+        .await;
     }
 }

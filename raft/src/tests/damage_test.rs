@@ -10,12 +10,22 @@ use super::*;
 use crate::ProposeError;
 
 async fn write(partition: &PartitionReplica, lease: &OwnerLease, id: &str, ops: Vec<ActorOp>) {
-    assert_eq!(partition.propose(command(lease.epoch(), actor(id), ops)).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .propose(command(lease.epoch(), actor(id), ops))
+            .await
+            .unwrap(),
+        PartitionResponse::Done
+    );
 }
 
 /// Ends the node without a flush, and replaces a row on its disk. Returns the former bytes.
 async fn crash_and_replace(groups: Groups, memory: &MemoryDisk, key: &str, row: Bytes) -> Bytes {
-    let key = keyspace::actor_state(first(&groups).replica().state.row_prefix(), &actor("tom"), key);
+    let key = keyspace::actor_state(
+        first(&groups).replica().state.row_prefix(),
+        &actor("tom"),
+        key,
+    );
     memory.crash();
     groups.shutdown().await;
     let state = memory.open().state;
@@ -33,21 +43,46 @@ async fn an_only_copy_that_cannot_replay_a_write_shows_the_other_keys_and_loses_
     let groups = start_in(&memory, 1).await;
     let partition = first(&groups);
     let lease = claim(&partition).await;
-    write(&partition, &lease, "tom", ["damaged", "old", "with", "after"].map(|key| upsert(key, "1")).into()).await;
+    write(
+        &partition,
+        &lease,
+        "tom",
+        ["damaged", "old", "with", "after"]
+            .map(|key| upsert(key, "1"))
+            .into(),
+    )
+    .await;
     write(&partition, &lease, "felix", vec![upsert("food", "1")]).await;
     groups.flush().await.unwrap();
-    let revision = partition.reader().state(&actor("tom"), "damaged", NOW).unwrap().map(|value| value.revision);
-    let condition = ActorOp::Expect { key: "damaged".to_owned(), revision };
+    let revision = partition
+        .reader()
+        .state(&actor("tom"), "damaged", NOW)
+        .unwrap()
+        .map(|value| value.revision);
+    let condition = ActorOp::Expect {
+        key: "damaged".to_owned(),
+        revision,
+    };
     write(&partition, &lease, "tom", vec![upsert("before", "2")]).await;
-    write(&partition, &lease, "tom", vec![condition, upsert("with", "2")]).await;
+    write(
+        &partition,
+        &lease,
+        "tom",
+        vec![condition, upsert("with", "2")],
+    )
+    .await;
     let lease = claim(&partition).await;
     write(&partition, &lease, "tom", vec![upsert("after", "2")]).await;
     write(&partition, &lease, "felix", vec![ActorOp::DeleteActor]).await;
-    let sound_row = crash_and_replace(groups, &memory, "damaged", Bytes::from_static(b"\xFF")).await;
+    let sound_row =
+        crash_and_replace(groups, &memory, "damaged", Bytes::from_static(b"\xFF")).await;
 
     let groups = start_in(&memory, 1).await;
     let partition = first(&groups);
-    assert_eq!(groups.witnesses(), BTreeSet::from([GroupId::Partition(PartitionId(0))]));
+    assert_eq!(
+        groups.witnesses(),
+        BTreeSet::from([GroupId::Partition(PartitionId(0))])
+    );
     let reading = claim(&partition).await;
     assert_eq!(reading.epoch(), lease.epoch().next());
     reading.check().unwrap();
@@ -55,21 +90,42 @@ async fn an_only_copy_that_cannot_replay_a_write_shows_the_other_keys_and_loses_
     let reader = partition.reader();
     assert_eq!(stored(&reader, "old").unwrap(), "1");
     assert_eq!(stored(&reader, "before").unwrap(), "2");
-    for (id, key) in [("tom", "damaged"), ("tom", "with"), ("tom", "after"), ("felix", "food")] {
+    for (id, key) in [
+        ("tom", "damaged"),
+        ("tom", "with"),
+        ("tom", "after"),
+        ("felix", "food"),
+    ] {
         assert!(reader.state(&actor(id), key, NOW).is_err(), "{key}");
         assert!(reader.cached_state(&actor(id), key, NOW).is_err(), "{key}");
     }
-    assert!(reader.scan_state(Some(&actor("felix")), None, 9, NOW).is_err());
+    assert!(
+        reader
+            .scan_state(Some(&actor("felix")), None, 9, NOW)
+            .is_err()
+    );
     assert!(reader.scan_due(None, 9).is_err());
-    let refused = partition.propose(command(reading.epoch(), actor("tom"), vec![upsert("old", "3")])).await;
-    assert!(matches!(refused, Err(ProposeError::Damaged(_))), "{refused:?}");
+    let refused = partition
+        .propose(command(
+            reading.epoch(),
+            actor("tom"),
+            vec![upsert("old", "3")],
+        ))
+        .await;
+    assert!(
+        matches!(refused, Err(ProposeError::Damaged(_))),
+        "{refused:?}"
+    );
     groups.flush().await.unwrap();
     crash_and_replace(groups, &memory, "damaged", sound_row).await;
 
     let groups = start_in(&memory, 1).await;
     assert_eq!(claim(&first(&groups)).await.epoch(), reading.epoch().next());
     let reader = first(&groups).reader();
-    assert_eq!(["old", "with", "after"].map(|key| stored(&reader, key).unwrap()), ["1", "2", "2"]);
+    assert_eq!(
+        ["old", "with", "after"].map(|key| stored(&reader, key).unwrap()),
+        ["1", "2", "2"]
+    );
     groups.shutdown().await;
 }
 
@@ -84,13 +140,22 @@ async fn an_actor_with_damaged_rows_can_be_deleted() {
         let groups = start(stores, 1).await;
         let partition = first(&groups);
         let noise = |_| rand::random::<u8>();
-        let ops = (0..40).map(|key| upsert(&format!("key-{key}"), (0..5_000).map(noise).collect::<Vec<_>>()));
+        let ops = (0..40).map(|key| {
+            upsert(
+                &format!("key-{key}"),
+                (0..5_000).map(noise).collect::<Vec<_>>(),
+            )
+        });
         write(&partition, &claim(&partition).await, "tom", ops.collect()).await;
         groups.shutdown().await;
     }
-    let files = fs::read_dir(dir.path().join("state")).unwrap().map(|file| file.unwrap().path());
+    let files = fs::read_dir(dir.path().join("state"))
+        .unwrap()
+        .map(|file| file.unwrap().path());
     let tables = files.filter(|file| file.extension().is_some_and(|kind| kind == "sst"));
-    let largest = tables.max_by_key(|file| file.metadata().unwrap().len()).unwrap();
+    let largest = tables
+        .max_by_key(|file| file.metadata().unwrap().len())
+        .unwrap();
     let mut bytes = fs::read(&largest).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -98,7 +163,13 @@ async fn an_actor_with_damaged_rows_can_be_deleted() {
 
     let groups = start(open_stores(), 1).await;
     let partition = first(&groups);
-    write(&partition, &claim(&partition).await, "tom", vec![ActorOp::DeleteActor]).await;
+    write(
+        &partition,
+        &claim(&partition).await,
+        "tom",
+        vec![ActorOp::DeleteActor],
+    )
+    .await;
     assert!(groups.witnesses().is_empty());
     assert!((0..40).all(|key| stored(&partition.reader(), &format!("key-{key}")).is_none()));
     groups.shutdown().await;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use callboard_machine::partition::PartitionResponse;
 use callboard_storage::{
-    CacheLookup, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView,
+    CacheLookup, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable,
+    StateView,
 };
 use openraft::storage::RaftLogStorage;
 use tokio::sync::{mpsc, oneshot};
@@ -17,8 +18,8 @@ use crate::type_config::{LogId, TypeConfig};
 /// Long enough for what must happen.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A state store whose flush returns late when a test asks for that: the earlier writes are on disk, but the caller
-/// does not know yet.
+/// A state store whose flush returns late when a test asks for that: the earlier writes are on
+/// disk, but the caller does not know yet.
 struct Late {
     db: Arc<dyn StateDb>,
     late: Arc<AtomicBool>,
@@ -42,13 +43,22 @@ impl StateView for Late {
         self.db.visit(table, range, take)
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         self.db.scan_back(table, range, limit)
     }
 }
 
 impl StateDb for Late {
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+    fn get_cached(
+        &self,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<CacheLookup<Option<Bytes>>, Error> {
         self.db.get_cached(table, key)
     }
 
@@ -89,15 +99,26 @@ impl StateDb for Late {
         self.db.view()
     }
 
-    fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error> {
+    fn ingest(
+        &self,
+        table: StateTable,
+        pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
+    ) -> Result<(), Error> {
         self.db.ingest(table, pairs)
     }
 }
 
 async fn write(partition: &PartitionReplica, lease: &OwnerLease, keys: Range<u64>) {
     for key in keys {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&key.to_string(), "fish")]);
-        assert_eq!(partition.propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&key.to_string(), "fish")],
+        );
+        assert_eq!(
+            partition.propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
 }
 
@@ -105,9 +126,28 @@ async fn write(partition: &PartitionReplica, lease: &OwnerLease, keys: Range<u64
 async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
     let (memory, late) = (MemoryDisk::new(), Arc::new(AtomicBool::new(false)));
     let (flushed, mut flushes) = mpsc::unbounded_channel();
-    let StorePair { log, marks, state, paired } = memory.open();
-    let state = Arc::new(Late { db: state, late: late.clone(), flushed, stall: Arc::default() });
-    let groups = start(StorePair { log, marks, state, paired }, 1).await;
+    let StorePair {
+        log,
+        marks,
+        state,
+        paired,
+    } = memory.open();
+    let state = Arc::new(Late {
+        db: state,
+        late: late.clone(),
+        flushed,
+        stall: Arc::default(),
+    });
+    let groups = start(
+        StorePair {
+            log,
+            marks,
+            state,
+            paired,
+        },
+        1,
+    )
+    .await;
     let partition = first(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..10).await;
@@ -117,7 +157,10 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
         let groups = groups.clone();
         tokio::spawn(async move { groups.flush().await })
     };
-    let go = timeout(TIMEOUT, flushes.recv()).await.expect("the store is flushed").unwrap();
+    let go = timeout(TIMEOUT, flushes.recv())
+        .await
+        .expect("the store is flushed")
+        .unwrap();
     write(&partition, &lease, 10..20).await;
     drop(go);
     flush.await.unwrap().unwrap();
@@ -127,7 +170,11 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
     let groups = start_in(&memory, 1).await;
     let reader = first(&groups).reader();
     for key in 0..20 {
-        assert_eq!(stored(&reader, &key.to_string()), Some(Bytes::from("fish")), "{key}");
+        assert_eq!(
+            stored(&reader, &key.to_string()),
+            Some(Bytes::from("fish")),
+            "{key}"
+        );
     }
     groups.shutdown().await;
 }
@@ -140,36 +187,83 @@ async fn a_log_keeps_unflushed_entries_even_if_openraft_asks_to_purge_them() {
     write(&partition, &lease, 0..10).await;
     groups.flush().await.unwrap();
     write(&partition, &lease, 10..20).await;
-    let applied = partition.replica().state.applied().last.expect("something is applied");
+    let applied = partition
+        .replica()
+        .state
+        .applied()
+        .last
+        .expect("something is applied");
     assert!(partition.durable_index() < applied.index);
     let mut log = partition.replica().log.clone();
     log.purge(applied).await.unwrap();
-    assert_eq!(log.purged().map(|purged| purged.index), Some(partition.durable_index()));
+    assert_eq!(
+        log.purged().map(|purged| purged.index),
+        Some(partition.durable_index())
+    );
     groups.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_not_applied() {
     const WRITES: usize = 1_000;
-    let (stall, StorePair { log, marks, state, paired }) = (Arc::default(), MemoryDisk::new().open());
+    let (
+        stall,
+        StorePair {
+            log,
+            marks,
+            state,
+            paired,
+        },
+    ) = (Arc::default(), MemoryDisk::new().open());
     let flushed = mpsc::unbounded_channel().0;
-    let state = Arc::new(Late { db: state, late: Arc::default(), flushed, stall: Arc::clone(&stall) });
-    let config = GroupsConfig { max_proposals: WRITES, ..config() };
-    let groups = open_with(config, StorePair { log, marks, state, paired }).await.unwrap();
-    groups.bootstrap(settings(1), node_record(), NOW).await.unwrap();
+    let state = Arc::new(Late {
+        db: state,
+        late: Arc::default(),
+        flushed,
+        stall: Arc::clone(&stall),
+    });
+    let config = GroupsConfig {
+        max_proposals: WRITES,
+        ..config()
+    };
+    let groups = open_with(
+        config,
+        StorePair {
+            log,
+            marks,
+            state,
+            paired,
+        },
+    )
+    .await
+    .unwrap();
+    groups
+        .bootstrap(settings(1), node_record(), NOW)
+        .await
+        .unwrap();
     let partition = first(&groups);
     let epoch = claim(&partition).await.epoch();
     let (stalled, mut writes) = (stall.lock().await, Vec::new());
     for _ in 0..WRITES {
         let (proposer, next) = (partition.clone(), partition.replica().status().last_log + 1);
         writes.push(tokio::spawn(async move {
-            proposer.propose(command(epoch, actor("tom"), vec![upsert("k", "x".repeat(10_000))])).await
+            proposer
+                .propose(command(
+                    epoch,
+                    actor("tom"),
+                    vec![upsert("k", "x".repeat(10_000))],
+                ))
+                .await
         }));
         let wait = partition.replica().raft.wait(Some(TIMEOUT));
         let is_committed = |metrics: &openraft::RaftMetrics<TypeConfig>| {
-            metrics.local_committed.is_some_and(|id: LogId| id.index >= next)
+            metrics
+                .local_committed
+                .is_some_and(|id: LogId| id.index >= next)
         };
-        wait.metrics(is_committed, "the entry is committed").await.expect("Raft goes on");
+        wait.metrics(is_committed, "the entry is committed")
+            .await
+            .expect("Raft goes on");
     }
     // The entries will need their room once more. The flush of the smallest disk has 8 MiB.
     let debt = || groups.compaction_debt(callboard_storage::DiskPlan::of(0));

@@ -8,12 +8,17 @@ use super::cluster::{Cluster, P0};
 async fn a_replica_that_becomes_the_only_voter_keeps_all_that_had_reached_it() {
     let mut cluster = Cluster::of_voters(3).await;
     cluster.write(0..50).await;
-    // The entries that the replica has applied may not be on its disk yet; those that it has acknowledged are.
+    // The entries that the replica has applied may not be on its disk yet; those that it has
+    // acknowledged are.
     cluster.caught_up(P0, cluster.replica(3, P0)).await;
     let before = cluster.status(3, P0).unwrap();
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.restart(3).await;
-    assert_eq!(cluster.status(3, P0).unwrap().quorum_ack, None, "one of three voters cannot lead");
+    assert_eq!(
+        cluster.status(3, P0).unwrap().quorum_ack,
+        None,
+        "one of three voters cannot lead"
+    );
     for _ in 0..2 {
         // Again, as after a crash in the middle.
         cluster.kill(3);
@@ -21,7 +26,10 @@ async fn a_replica_that_becomes_the_only_voter_keeps_all_that_had_reached_it() {
         assert_eq!(cluster.leader_among(P0, &[3]).await, 3);
     }
     let after = cluster.status(3, P0).unwrap();
-    assert_eq!((after.voters.clone(), after.members.len()), (vec![vec![before.replica]], 1));
+    assert_eq!(
+        (after.voters.clone(), after.members.len()),
+        (vec![vec![before.replica]], 1)
+    );
     assert!((after.last_term, after.last_log) > (before.last_term, before.last_log));
     cluster.write(50..60).await;
     assert_eq!(cluster.has(3, 0..60), 60);

@@ -13,11 +13,26 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.add_learner(P0, 2).await;
     cluster.write(0..2).await;
     cluster.await_keys(2, 0..2).await;
-    cluster.groups(2).set_full(RefusedData { entries: BTreeSet::from([P0]), ..RefusedData::default() });
+    cluster.groups(2).set_full(RefusedData {
+        entries: BTreeSet::from([P0]),
+        ..RefusedData::default()
+    });
     let (_, lease) = cluster.claim().await;
-    let delete = command(lease.epoch(), actor("tom"), vec![ActorOp::Delete { key: "key-0".to_owned() }]);
-    assert_eq!(cluster.partition(1).propose(delete).await.unwrap(), PartitionResponse::Done);
-    eventually("the deletion is applied", || (cluster.has(2, 0..2) == 1).then_some(())).await;
+    let delete = command(
+        lease.epoch(),
+        actor("tom"),
+        vec![ActorOp::Delete {
+            key: "key-0".to_owned(),
+        }],
+    );
+    assert_eq!(
+        cluster.partition(1).propose(delete).await.unwrap(),
+        PartitionResponse::Done
+    );
+    eventually("the deletion is applied", || {
+        (cluster.has(2, 0..2) == 1).then_some(())
+    })
+    .await;
     cluster.write(2..20).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(cluster.has(2, 2..20), 0);
@@ -31,22 +46,42 @@ async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it
     let cluster = Cluster::of_voters(2).await;
     let (leader, lease) = cluster.claim().await;
     for node in [1, 2] {
-        cluster.groups(node).set_full(RefusedData { backlog_beyond: Some(0.into()), ..RefusedData::default() });
+        cluster.groups(node).set_full(RefusedData {
+            backlog_beyond: Some(0.into()),
+            ..RefusedData::default()
+        });
     }
-    let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "x".repeat(64 << 10))]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+    let write = command(
+        lease.epoch(),
+        actor("tom"),
+        vec![upsert("key-0", "x".repeat(64 << 10))],
+    );
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     cluster.shutdown().await;
 }
 
 #[test]
 fn snapshots_share_their_room_and_the_first_mebibyte_of_each_needs_none() {
     const CHUNK: u64 = 512 << 10;
-    let refused = RefusedData { snapshots_beyond: Some((4 * CHUNK).into()), ..RefusedData::default() };
+    let refused = RefusedData {
+        snapshots_beyond: Some((4 * CHUNK).into()),
+        ..RefusedData::default()
+    };
     let takes = |transfer, sequence| {
-        let chunk = ReplicaRequest::SnapshotChunk { transfer, sequence, chunk: vec![0; CHUNK as usize].into() };
+        let chunk = ReplicaRequest::SnapshotChunk {
+            transfer,
+            sequence,
+            chunk: vec![0; CHUNK as usize].into(),
+        };
         !refused.covers(P0, None, &chunk, CHUNK)
     };
     assert!(takes(1, 0) && takes(1, 1) && takes(1, 2) && refused.has_room_for_snapshots());
     assert!(takes(2, 0) && !refused.has_room_for_snapshots());
-    assert_eq!([takes(1, 3), takes(2, 1), takes(2, 2)], [false, true, false]);
+    assert_eq!(
+        [takes(1, 3), takes(2, 1), takes(2, 2)],
+        [false, true, false]
+    );
 }

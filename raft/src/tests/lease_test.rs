@@ -32,19 +32,32 @@ async fn a_leader_that_is_cut_off_stops_before_another_node_owns_the_partition()
         })
     };
     let next = cluster.leader_among(P0, &rest).await;
-    let claimed = cluster.partition(next).claim(2, NOW, Duration::from_secs(1)).await.unwrap();
+    let claimed = cluster
+        .partition(next)
+        .claim(2, NOW, Duration::from_secs(1))
+        .await
+        .unwrap();
     let owned = Instant::now();
     let lapsed = lapse.await.unwrap();
     assert!(lapsed < owned, "two owners for {:?}", lapsed - owned);
-    assert!(lapsed - cut <= usable() + Duration::from_millis(150), "{:?}", lapsed - cut);
+    assert!(
+        lapsed - cut <= usable() + Duration::from_millis(150),
+        "{:?}",
+        lapsed - cut
+    );
     assert!(claimed.epoch() > lease.epoch());
     // When the former owner is connected again, its lease is over for good.
     cluster.mesh.heal();
-    tokio::time::timeout(Duration::from_secs(30), lease.ended()).await.expect("the lease ends");
+    tokio::time::timeout(Duration::from_secs(30), lease.ended())
+        .await
+        .expect("the lease ends");
     assert!(lease.check().is_err());
     let late = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
     let outcome = cluster.partition(leader).propose(late).await;
-    assert!(!matches!(outcome, Ok(PartitionResponse::Done)), "{outcome:?}");
+    assert!(
+        !matches!(outcome, Ok(PartitionResponse::Done)),
+        "{outcome:?}"
+    );
     claimed.check().unwrap();
     cluster.shutdown().await;
 }
@@ -80,7 +93,14 @@ async fn no_two_claims_get_the_same_epoch() {
         };
         let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
         let next = cluster.leader_among(P0, &rest).await;
-        epochs.push(cluster.partition(next).claim(round, NOW, Duration::from_secs(1)).await.unwrap().epoch());
+        epochs.push(
+            cluster
+                .partition(next)
+                .claim(round, NOW, Duration::from_secs(1))
+                .await
+                .unwrap()
+                .epoch(),
+        );
         cluster.mesh.heal();
         match stray.await.unwrap() {
             Ok(lease) => epochs.push(lease.epoch()),
@@ -112,7 +132,11 @@ async fn a_transfer_ends_the_lease_before_the_next_leader_owns_the_partition() {
     lease.ended().await;
     assert!(lease.check().is_err());
     transfer.await.unwrap().unwrap();
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(5),
+        "{:?}",
+        began.elapsed()
+    );
     let (next, claimed) = cluster.claim().await;
     assert_eq!(next, to);
     claimed.check().unwrap();
@@ -127,20 +151,33 @@ async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
     let to = (1..=3).find(|number| *number != leader).unwrap();
     let target = cluster.replica(to, P0);
     cluster.caught_up(P0, target).await;
-    // The next leader gets no messages, so this one keeps leading for a while; and its disk is blocked.
+    // The next leader gets no messages, so this one keeps leading for a while; and its disk is
+    // blocked.
     cluster.mesh.cut(node(leader), node(to));
     let memory = cluster.nodes[&node(leader)].memory.clone();
     memory.hold_commits();
     let partition = cluster.partition(leader);
     let last = cluster.status(leader, P0).unwrap().last_log;
     let claim = tokio::spawn(async move { partition.claim(1, NOW, Duration::from_secs(1)).await });
-    eventually("the claim is in the log", || (cluster.status(leader, P0)?.last_log > last).then_some(())).await;
+    eventually("the claim is in the log", || {
+        (cluster.status(leader, P0)?.last_log > last).then_some(())
+    })
+    .await;
     let groups = cluster.groups(leader).clone();
     let transfer = tokio::spawn(async move { groups.transfer_leader(P0, target).await });
-    eventually("the transfer is under way", || cluster.status(leader, P0)?.transferring.then_some(())).await;
+    eventually("the transfer is under way", || {
+        cluster.status(leader, P0)?.transferring.then_some(())
+    })
+    .await;
     memory.release_commits();
     let claimed = claim.await.unwrap();
-    assert!(matches!(claimed, Err(ProposeError::NotReady { .. } | ProposeError::Unknown)), "the claim gave ownership");
+    assert!(
+        matches!(
+            claimed,
+            Err(ProposeError::NotReady { .. } | ProposeError::Unknown)
+        ),
+        "the claim gave ownership"
+    );
     cluster.mesh.heal();
     transfer.await.unwrap().ok();
     cluster.claim().await;
@@ -156,8 +193,14 @@ async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() 
     cluster.mesh.cut(node(leader), node(to));
     cluster.write(0..100).await;
     let (_, lease) = cluster.claim().await;
-    let transfer = cluster.groups(leader).transfer_leader(P0, cluster.replica(to, P0)).await;
-    assert!(matches!(transfer, Err(ChangeError::Behind { lag: 65.., .. })), "{transfer:?}");
+    let transfer = cluster
+        .groups(leader)
+        .transfer_leader(P0, cluster.replica(to, P0))
+        .await;
+    assert!(
+        matches!(transfer, Err(ChangeError::Behind { lag: 65.., .. })),
+        "{transfer:?}"
+    );
     lease.check().unwrap();
     cluster.mesh.heal();
     cluster.shutdown().await;
@@ -178,7 +221,10 @@ async fn a_transfer_whose_messages_are_lost_still_ends_the_lease_and_the_group_r
     assert!(lease.check().is_err());
     // The lease ends long before another replica can lead.
     let status = cluster.status(leader, P0).unwrap();
-    assert_eq!((status.is_leader(), status.term, status.transferring), (true, term, true));
+    assert_eq!(
+        (status.is_leader(), status.term, status.transferring),
+        (true, term, true)
+    );
     let outcome = transfer.await.unwrap();
     assert!(outcome.is_err(), "the message arrived");
     cluster.mesh.heal();
@@ -194,13 +240,22 @@ async fn a_sole_voter_that_gives_its_vote_to_another_replica_ends_its_lease() {
     cluster.write(0..10).await;
     let (_, new_lease) = cluster.claim().await;
     let successor = cluster.add_learner(P0, 2).await;
-    let change = cluster.groups(1).change_voters(P0, BTreeSet::from([successor])).await;
-    assert!(lease.check().is_err() && new_lease.check().is_err(), "{change:?}");
+    let change = cluster
+        .groups(1)
+        .change_voters(P0, BTreeSet::from([successor]))
+        .await;
+    assert!(
+        lease.check().is_err() && new_lease.check().is_err(),
+        "{change:?}"
+    );
     assert_eq!(cluster.leader(P0).await, 2);
     let (_, claimed) = cluster.claim().await;
     claimed.check().unwrap();
     let former = cluster.replica(1, P0);
-    eventually("the former voter is a learner", || (cluster.status(2, P0)?.learners() == [former]).then_some(())).await;
+    eventually("the former voter is a learner", || {
+        (cluster.status(2, P0)?.learners() == [former]).then_some(())
+    })
+    .await;
     cluster.groups(2).remove_learner(P0, former).await.unwrap();
     cluster.groups(1).drop_replica(P0, former).await.unwrap();
     cluster.write(10..20).await;
@@ -208,13 +263,21 @@ async fn a_sole_voter_that_gives_its_vote_to_another_replica_ends_its_lease() {
     cluster.shutdown().await;
 }
 
-/// Otherwise the leader would continue in the term that it has given up, in which no node can own the partition.
+/// Otherwise the leader would continue in the term that it has given up, in which no node can own
+/// the partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_has_given_its_vote_away_cannot_take_it_back() {
     let mut cluster = Cluster::form(2, 1).await;
     let (own, successor) = (cluster.replica(1, P0), cluster.add_learner(P0, 2).await);
-    cluster.groups(1).change_voters(P0, BTreeSet::from([successor])).await.unwrap();
-    let back = cluster.groups(1).change_voters(P0, BTreeSet::from([own])).await;
+    cluster
+        .groups(1)
+        .change_voters(P0, BTreeSet::from([successor]))
+        .await
+        .unwrap();
+    let back = cluster
+        .groups(1)
+        .change_voters(P0, BTreeSet::from([own]))
+        .await;
     assert!(back.is_err(), "{back:?}");
     let (leader, lease) = cluster.claim().await;
     assert_eq!(leader, 2);
@@ -229,12 +292,30 @@ async fn a_leader_without_a_vote_leads_until_it_hands_over() {
     let (leader, lease) = cluster.claim().await;
     let fresh = cluster.add_learner(P0, 4).await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
-    let voters = rest.iter().map(|number| cluster.replica(*number, P0)).chain([fresh]).collect();
-    cluster.groups(leader).change_voters(P0, voters).await.unwrap();
-    eventually("its lease comes from a quorum of the others", || lease.check().ok()).await;
+    let voters = rest
+        .iter()
+        .map(|number| cluster.replica(*number, P0))
+        .chain([fresh])
+        .collect();
+    cluster
+        .groups(leader)
+        .change_voters(P0, voters)
+        .await
+        .unwrap();
+    eventually("its lease comes from a quorum of the others", || {
+        lease.check().ok()
+    })
+    .await;
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
-    cluster.groups(leader).transfer_leader(P0, fresh).await.unwrap();
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
+    cluster
+        .groups(leader)
+        .transfer_leader(P0, fresh)
+        .await
+        .unwrap();
     assert!(lease.check().is_err());
     assert_eq!(cluster.leader(P0).await, 4);
     let former = cluster.replica(leader, P0);
@@ -250,24 +331,35 @@ async fn a_voter_that_restarts_gives_no_vote_until_the_lease_is_over_that_it_may
     let mut cluster = Cluster::of_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
-    let [restarts, campaigns] = rest[..] else { panic!("two others") };
-    // One voter has not heard from the leader for long and would campaign; the other one has just acknowledged it.
+    let [restarts, campaigns] = rest[..] else {
+        panic!("two others")
+    };
+    // One voter has not heard from the leader for long and would campaign; the other one has just
+    // acknowledged it.
     cluster.mesh.isolate(node(campaigns), [node(leader)]);
-    eventually("the lease of the voter that gets no messages is over", || {
-        let heard = cluster.status(leader, P0)?.heard;
-        (*heard.get(&cluster.replica(campaigns, P0))? > Duration::from_millis(1_200)).then_some(())
-    })
+    eventually(
+        "the lease of the voter that gets no messages is over",
+        || {
+            let heard = cluster.status(leader, P0)?.heard;
+            (*heard.get(&cluster.replica(campaigns, P0))? > Duration::from_millis(1_200))
+                .then_some(())
+        },
+    )
     .await;
     lease.check().unwrap();
     cluster.kill(restarts);
     cluster.mesh.isolate(node(restarts), [node(leader)]);
-    // The voter begins to wait during its start. So the clock is read before that, and after each look at the status.
+    // The voter begins to wait during its start. So the clock is read before that, and after each
+    // look at the status.
     let restarted = Instant::now();
     cluster.restart(restarts).await;
     let lease_time = cluster_config(node(1)).election_max;
     while restarted.elapsed() < lease_time {
         cluster.groups(campaigns).campaign(P0).await.unwrap();
-        let (leads, after) = (cluster.status(campaigns, P0).unwrap().is_leader(), restarted.elapsed());
+        let (leads, after) = (
+            cluster.status(campaigns, P0).unwrap().is_leader(),
+            restarted.elapsed(),
+        );
         assert!(!leads || after >= lease_time, "after {after:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -282,15 +374,27 @@ async fn a_change_of_voters_that_was_not_proposed_leaves_the_leadership_as_it_wa
     let (_, lease) = cluster.claim().await;
     let successor = cluster.add_learner(P0, 2).await;
     // Another change is under way and cannot finish.
-    let (memory, raft) = (cluster.nodes[&node(1)].memory.clone(), cluster.partition(1).replica().raft.clone());
+    let (memory, raft) = (
+        cluster.nodes[&node(1)].memory.clone(),
+        cluster.partition(1).replica().raft.clone(),
+    );
     memory.hold_commits();
     let other = {
         let raft = raft.clone();
-        tokio::spawn(async move { raft.add_learner(77, crate::type_config::ReplicaMember::default(), false).await })
+        tokio::spawn(async move {
+            raft.add_learner(77, crate::type_config::ReplicaMember::default(), false)
+                .await
+        })
     };
     let begun = |metrics: &openraft::RaftMetrics<_>| metrics.membership_config.nodes().count() == 3;
-    raft.wait(Some(Duration::from_secs(30))).metrics(begun, "the other change has begun").await.unwrap();
-    let outcome = cluster.groups(1).change_voters(P0, BTreeSet::from([successor])).await;
+    raft.wait(Some(Duration::from_secs(30)))
+        .metrics(begun, "the other change has begun")
+        .await
+        .unwrap();
+    let outcome = cluster
+        .groups(1)
+        .change_voters(P0, BTreeSet::from([successor]))
+        .await;
     assert_eq!(outcome, Err(crate::ChangeError::Busy(P0)));
     memory.release_commits();
     other.await.unwrap().unwrap();

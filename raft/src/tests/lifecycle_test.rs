@@ -14,14 +14,33 @@ use crate::StartError;
 async fn an_empty_directory_holds_no_groups_until_a_cluster_is_formed() {
     let groups = open(MemoryDisk::new().open()).await;
     assert!(groups.is_empty() && groups.partitions().is_empty());
-    groups.bootstrap(settings(4), node_record(), NOW).await.unwrap();
+    groups
+        .bootstrap(settings(4), node_record(), NOW)
+        .await
+        .unwrap();
     assert!(!groups.is_empty());
-    assert_eq!(groups.partitions().iter().map(PartitionReplica::id).collect::<Vec<_>>(), [0, 1, 2, 3].map(PartitionId));
-    assert!(groups.partitions().iter().all(|partition| *partition.leading().borrow()));
+    assert_eq!(
+        groups
+            .partitions()
+            .iter()
+            .map(PartitionReplica::id)
+            .collect::<Vec<_>>(),
+        [0, 1, 2, 3].map(PartitionId)
+    );
+    assert!(
+        groups
+            .partitions()
+            .iter()
+            .all(|partition| *partition.leading().borrow())
+    );
     let meta = groups.meta().watch().borrow().clone();
     assert_eq!(meta.settings, Some(settings(4)));
     assert_eq!(meta.nodes[&NODE], node_record());
-    assert!(meta.partitions.values().all(|record| record.initialized && record.version == 1));
+    assert!(
+        meta.partitions
+            .values()
+            .all(|record| record.initialized && record.version == 1)
+    );
     groups.shutdown().await;
 }
 
@@ -31,8 +50,15 @@ async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
     let groups = start_in(&memory, 2).await;
     let cluster = groups.meta().watch().borrow().cluster;
     let lease = claim(&first(&groups)).await;
-    let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish"), put_reminder("feed", NOW)]);
-    assert_eq!(first(&groups).propose(write).await.unwrap(), PartitionResponse::Done);
+    let write = command(
+        lease.epoch(),
+        actor("tom"),
+        vec![upsert("food", "fish"), put_reminder("feed", NOW)],
+    );
+    assert_eq!(
+        first(&groups).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     groups.shutdown().await;
 
     let groups = start_in(&memory, 2).await;
@@ -50,18 +76,27 @@ async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
 async fn a_restart_from_disk_finds_state_and_epoch_as_they_were() {
     let dir = tempfile::tempdir().unwrap();
     let stores = || {
-        let options = OpenOptions { memory_bytes: 1 << 20, ..OpenOptions::default() };
+        let options = OpenOptions {
+            memory_bytes: 1 << 20,
+            ..OpenOptions::default()
+        };
         callboard_storage::open(dir.path(), &options).unwrap()
     };
     let groups = start(stores(), 2).await;
     let lease = claim(&first(&groups)).await;
     let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish")]);
-    assert_eq!(first(&groups).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        first(&groups).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     drop(lease);
     groups.shutdown().await;
 
     let groups = start(stores(), 2).await;
-    assert_eq!(stored(&first(&groups).reader(), "food"), Some(Bytes::from("fish")));
+    assert_eq!(
+        stored(&first(&groups).reader(), "food"),
+        Some(Bytes::from("fish"))
+    );
     assert_eq!(claim(&first(&groups)).await.epoch(), Epoch(2));
     groups.shutdown().await;
 }
@@ -78,7 +113,10 @@ async fn a_crash_keeps_every_acknowledged_write_flushed_or_not() {
             for n in 0..20 {
                 let key = format!("{round}-{n}");
                 let write = command(lease.epoch(), actor("tom"), vec![upsert(&key, key.clone())]);
-                assert_eq!(partition.propose(write).await.unwrap(), PartitionResponse::Done);
+                assert_eq!(
+                    partition.propose(write).await.unwrap(),
+                    PartitionResponse::Done
+                );
                 written.insert((partition.id(), key.clone()), key);
                 if n == 10 && round % 2 == 0 {
                     groups.flush().await.unwrap();
@@ -90,8 +128,15 @@ async fn a_crash_keeps_every_acknowledged_write_flushed_or_not() {
     let groups = start_in(&memory, 3).await;
     for ((partition, key), expected) in &written {
         let reader = groups.partition(*partition).unwrap().reader();
-        let found = reader.state(&actor("tom"), key, NOW).unwrap().map(|value| value.value);
-        assert_eq!(found, Some(Bytes::from(expected.clone())), "{partition} {key}");
+        let found = reader
+            .state(&actor("tom"), key, NOW)
+            .unwrap()
+            .map(|value| value.value);
+        assert_eq!(
+            found,
+            Some(Bytes::from(expected.clone())),
+            "{partition} {key}"
+        );
     }
     groups.shutdown().await;
 }
@@ -101,10 +146,15 @@ async fn a_crash_during_concurrent_writes_loses_no_acknowledged_one_and_leaves_n
     let (mut cut_off, mut written) = (0, 0);
     for cut in [45, 60, 61, 80, 111, 150] {
         let memory = MemoryDisk::new();
-        let fault = if cut % 2 == 0 { CommitFault::CrashBefore } else { CommitFault::CrashAfter };
+        let fault = if cut % 2 == 0 {
+            CommitFault::CrashBefore
+        } else {
+            CommitFault::CrashAfter
+        };
         memory.plan_faults(FaultPlan::from([(cut, fault)]));
         let groups = start_in(&memory, 2).await;
-        // All claims come first. Otherwise the writers of one partition could reach the crash before the next claim.
+        // All claims come first. Otherwise the writers of one partition could reach the crash
+        // before the next claim.
         let mut claimed = Vec::new();
         for partition in groups.partitions() {
             claimed.push((claim(&partition).await.epoch(), partition));
@@ -117,7 +167,10 @@ async fn a_crash_during_concurrent_writes_loses_no_acknowledged_one_and_leaves_n
                     let mut acknowledged = Vec::new();
                     for n in 0..1_000 {
                         let key = format!("{writer}-{n}");
-                        let pair = vec![upsert(&format!("{key}-a"), "x"), upsert(&format!("{key}-b"), "x")];
+                        let pair = vec![
+                            upsert(&format!("{key}-a"), "x"),
+                            upsert(&format!("{key}-b"), "x"),
+                        ];
                         match partition.propose(command(epoch, actor("tom"), pair)).await {
                             Ok(response) => assert_eq!(response, PartitionResponse::Done),
                             Err(_) => break,
@@ -146,7 +199,11 @@ async fn a_crash_during_concurrent_writes_loses_no_acknowledged_one_and_leaves_n
             for n in 0..1_000 {
                 for writer in 0..8 {
                     let halves = [format!("{writer}-{n}-a"), format!("{writer}-{n}-b")];
-                    assert_eq!(has(partition, &halves[0]), has(partition, &halves[1]), "cut at {cut}: {halves:?}");
+                    assert_eq!(
+                        has(partition, &halves[0]),
+                        has(partition, &halves[1]),
+                        "cut at {cut}: {halves:?}"
+                    );
                 }
             }
         }
@@ -159,15 +216,21 @@ async fn a_crash_during_concurrent_writes_loses_no_acknowledged_one_and_leaves_n
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_that_waits_for_an_answer_learns_that_the_group_has_ended() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
-    let replica = groups.inner.replica(GroupId::Partition(PartitionId(0))).unwrap();
-    // A message that reaches the core's channel at the moment of its end gets no answer, like this request.
+    let replica = groups
+        .inner
+        .replica(GroupId::Partition(PartitionId(0)))
+        .unwrap();
+    // A message that reaches the core's channel at the moment of its end gets no answer, like this
+    // request.
     let waiting = tokio::spawn({
         let replica = replica.clone();
         async move { replica.answered(std::future::pending::<()>()).await }
     });
     assert_eq!(replica.answered(std::future::ready(1)).await, Some(1));
     groups.shutdown().await;
-    let result = tokio::time::timeout(Duration::from_secs(30), waiting).await.expect("it waits for ever");
+    let result = tokio::time::timeout(Duration::from_secs(30), waiting)
+        .await
+        .expect("it waits for ever");
     assert_eq!(result.unwrap(), None);
 }
 
@@ -183,9 +246,17 @@ async fn a_write_that_was_not_synced_is_not_acknowledged_and_may_be_lost() {
     let proposal = tokio::spawn(async move { writer.propose(write).await });
     // The commit has begun and is blocked.
     let waiting = memory.clone();
-    tokio::task::spawn_blocking(move || waiting.await_commit(commits + 1)).await.unwrap();
+    tokio::task::spawn_blocking(move || waiting.await_commit(commits + 1))
+        .await
+        .unwrap();
     assert!(!proposal.is_finished());
-    assert_eq!(partition.reader().state(&actor("tom"), "food", NOW).unwrap(), None);
+    assert_eq!(
+        partition
+            .reader()
+            .state(&actor("tom"), "food", NOW)
+            .unwrap(),
+        None
+    );
     proposal.abort();
     memory.release_commits();
     groups.shutdown().await;
@@ -196,7 +267,11 @@ async fn a_bootstrap_that_a_crash_interrupted_is_continued() {
     let whole = MemoryDisk::new();
     start_in(&whole, 2).await.shutdown().await;
     for cut in 1..=whole.commits() {
-        let fault = if cut % 2 == 0 { CommitFault::CrashBefore } else { CommitFault::CrashAfter };
+        let fault = if cut % 2 == 0 {
+            CommitFault::CrashBefore
+        } else {
+            CommitFault::CrashAfter
+        };
         let memory = MemoryDisk::new();
         memory.plan_faults(FaultPlan::from([(cut, fault)]));
         let forming = open(memory.open()).await;
@@ -211,7 +286,11 @@ async fn a_bootstrap_that_a_crash_interrupted_is_continued() {
         let groups = start_in(&memory, 2).await;
         assert!(!groups.is_empty(), "cut at {cut}");
         let meta = groups.meta().watch().borrow().clone();
-        assert!(meta.partitions.values().all(|record| record.version == 1 && record.replicas.len() == 1));
+        assert!(
+            meta.partitions
+                .values()
+                .all(|record| record.version == 1 && record.replicas.len() == 1)
+        );
         for partition in groups.partitions() {
             assert_eq!(claim(&partition).await.epoch(), Epoch(1));
         }
@@ -223,26 +302,44 @@ async fn a_bootstrap_that_a_crash_interrupted_is_continued() {
 async fn a_directory_of_another_cluster_name_is_refused() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
-    let other = ClusterSettings { name: "other".to_owned(), ..settings(1) };
+    let other = ClusterSettings {
+        name: "other".to_owned(),
+        ..settings(1)
+    };
     let refused = groups.bootstrap(other, node_record(), NOW).await;
-    assert!(matches!(refused, Err(StartError::Mismatch(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(StartError::Mismatch(_))),
+        "{refused:?}"
+    );
     groups.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_that_were_not_created_together_are_quarantined() {
-    let stores = StorePair { paired: false, ..MemoryDisk::new().open() };
+    let stores = StorePair {
+        paired: false,
+        ..MemoryDisk::new().open()
+    };
     let refused = open_with(config(), stores).await.err();
-    assert!(matches!(refused, Some(StartError::Quarantined(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Some(StartError::Quarantined(_))),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_without_its_state_is_quarantined() {
     let (memory, empty) = (MemoryDisk::new(), MemoryDisk::new());
     start_in(&memory, 1).await.shutdown().await;
-    let stores = StorePair { state: empty.open().state, ..memory.open() };
+    let stores = StorePair {
+        state: empty.open().state,
+        ..memory.open()
+    };
     let refused = open_with(config(), stores).await.err();
-    assert!(matches!(refused, Some(StartError::Quarantined(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Some(StartError::Quarantined(_))),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -250,10 +347,17 @@ async fn the_meta_group_keeps_its_settings_and_types_over_a_restart() {
     let memory = MemoryDisk::new();
     let groups = start_in(&memory, 1).await;
     let types = vec!["cat".to_owned(), "dog".to_owned()];
-    let register = MetaCommand::RegisterTypes { namespace: "default".to_owned(), app_id: "zoo".to_owned(), types };
+    let register = MetaCommand::RegisterTypes {
+        namespace: "default".to_owned(),
+        app_id: "zoo".to_owned(),
+        types,
+    };
     let mut watch = groups.meta().watch();
     watch.mark_unchanged();
-    assert_eq!(groups.meta().propose(register).await.unwrap(), MetaResponse::Done);
+    assert_eq!(
+        groups.meta().propose(register).await.unwrap(),
+        MetaResponse::Done
+    );
     assert!(watch.has_changed().unwrap());
     memory.crash();
     let groups = start_in(&memory, 1).await;

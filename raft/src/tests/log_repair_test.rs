@@ -1,4 +1,5 @@
-//! The disk loses the end of the log after any commit, while the flushed state stays: the groups continue.
+//! The disk loses the end of the log after any commit, while the flushed state stays: the groups
+//! continue.
 
 use std::ops::Range;
 
@@ -23,9 +24,18 @@ struct Recorder {
 impl Recorder {
     fn rows(&self) -> Rows {
         let all = || Bytes::new()..Bytes::from_static(&[0xff; 64]);
-        let rows = |table| self.stores.state.scan(table, all(), usize::MAX).expect("the state is read");
+        let rows = |table| {
+            self.stores
+                .state
+                .scan(table, all(), usize::MAX)
+                .expect("the state is read")
+        };
         StateTable::ALL
-            .map(|table| rows(table).into_iter().map(move |(key, value)| (table, key, value)))
+            .map(|table| {
+                rows(table)
+                    .into_iter()
+                    .map(move |(key, value)| (table, key, value))
+            })
             .into_iter()
             .flatten()
             .collect()
@@ -39,7 +49,12 @@ impl LogDb for Recorder {
         Ok(())
     }
 
-    fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error> {
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, Error> {
         self.stores.log.entries(group, range, max_bytes)
     }
 
@@ -60,12 +75,29 @@ impl LogDb for Recorder {
 async fn history() -> Vec<(Commit, Rows)> {
     let (memory, mut history) = (MemoryDisk::new(), Vec::new());
     for round in 0..2 {
-        let recorder = Arc::new(Recorder { stores: memory.open(), seen: Mutex::default() });
-        let groups = start(StorePair { log: recorder.clone(), ..memory.open() }, 1).await;
+        let recorder = Arc::new(Recorder {
+            stores: memory.open(),
+            seen: Mutex::default(),
+        });
+        let groups = start(
+            StorePair {
+                log: recorder.clone(),
+                ..memory.open()
+            },
+            1,
+        )
+        .await;
         let lease = claim(&first(&groups)).await;
         for n in 0..2 {
-            let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("{round}-{n}"), "x")]);
-            assert_eq!(first(&groups).propose(write).await.unwrap(), PartitionResponse::Done);
+            let write = command(
+                lease.epoch(),
+                actor("tom"),
+                vec![upsert(&format!("{round}-{n}"), "x")],
+            );
+            assert_eq!(
+                first(&groups).propose(write).await.unwrap(),
+                PartitionResponse::Done
+            );
         }
         groups.shutdown().await;
         history.append(&mut recorder.seen.lock());
@@ -80,8 +112,15 @@ fn disk(log: &[(Commit, Rows)], state: &Rows) -> MemoryDisk {
     for (commit, _) in log {
         stores.log.commit(commit).expect("the log is written");
     }
-    let batch = StateBatch { puts: state.clone(), ..StateBatch::default() };
-    stores.state.write(batch).and_then(|()| stores.state.flush()).expect("the state is written");
+    let batch = StateBatch {
+        puts: state.clone(),
+        ..StateBatch::default()
+    };
+    stores
+        .state
+        .write(batch)
+        .and_then(|()| stores.state.flush())
+        .expect("the state is written");
     memory
 }
 
@@ -102,8 +141,14 @@ async fn a_log_that_lost_its_end_at_any_commit_is_continued_from_the_state() {
                 answer
             };
             let what = format!("{kept} commits of the log and the state after {flushed}");
-            let answer = tokio::time::timeout(TIMEOUT, works).await.unwrap_or_else(|_| panic!("{what}: no end"));
-            assert_eq!(answer.unwrap_or_else(|error| panic!("{what}: {error}")), PartitionResponse::Done, "{what}");
+            let answer = tokio::time::timeout(TIMEOUT, works)
+                .await
+                .unwrap_or_else(|_| panic!("{what}: no end"));
+            assert_eq!(
+                answer.unwrap_or_else(|error| panic!("{what}: {error}")),
+                PartitionResponse::Done,
+                "{what}"
+            );
             behind += usize::from(kept < flushed);
         }
     }

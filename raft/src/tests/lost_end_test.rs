@@ -9,8 +9,9 @@ use super::*;
 /// Node 1 has formed the cluster, so it is the only one with the meta group.
 const BEHIND: u64 = 1;
 
-/// Writes keys that one node misses, and lets another one lose them. Returns the node that still has them and the one
-/// that has lost them. All nodes are stopped. `stop` ends the one that loses them.
+/// Writes keys that one node misses, and lets another one lose them. Returns the node that still
+/// has them and the one that has lost them. All nodes are stopped. `stop` ends the one that loses
+/// them.
 async fn with_lost_writes(stop: fn(&MemoryDisk)) -> (Cluster, u64, u64) {
     let mut cluster = Cluster::of_voters(3).await;
     cluster.write(0..5).await;
@@ -38,8 +39,14 @@ async fn a_node_whose_log_has_lost_its_end_votes_only_for_a_node_that_has_the_wr
     let (mut cluster, whole, cut) = with_lost_writes(MemoryDisk::kill).await;
     cluster.restart(BEHIND).await;
     cluster.restart(cut).await;
-    let (behind, replica) = (cluster.partition(BEHIND).replica().clone(), cluster.partition(cut).replica().clone());
-    eventually("the lease from before its start is over", || replica.former_leader().is_none().then_some(())).await;
+    let (behind, replica) = (
+        cluster.partition(BEHIND).replica().clone(),
+        cluster.partition(cut).replica().clone(),
+    );
+    eventually("the lease from before its start is over", || {
+        replica.former_leader().is_none().then_some(())
+    })
+    .await;
     assert!(replica.is_bound() && replica.refuses(behind.state.replica, behind.log.last()));
     assert!(cluster.groups(cut).data_alarms().lacks_writes);
     cluster.restart(whole).await;
@@ -58,8 +65,23 @@ async fn a_node_keeps_committed_entries_that_its_leader_lacks_and_raises_an_alar
     cluster.restart(cut).await;
     cluster.write(20..21).await;
     cluster.restart(whole).await;
-    eventually("the alarm", || cluster.groups(whole).data_alarms().has_dropped_writes.then_some(())).await;
-    eventually("the mark", || cluster.partition(whole).replica().log.is_marked_dropped().then_some(())).await;
+    eventually("the alarm", || {
+        cluster
+            .groups(whole)
+            .data_alarms()
+            .has_dropped_writes
+            .then_some(())
+    })
+    .await;
+    eventually("the mark", || {
+        cluster
+            .partition(whole)
+            .replica()
+            .log
+            .is_marked_dropped()
+            .then_some(())
+    })
+    .await;
     // No leader tells it again.
     cluster.kill(whole);
     cluster.mesh.isolate(node(whole), (1..=3).map(node));
@@ -82,14 +104,24 @@ async fn a_single_node_whose_log_has_lost_its_end_starts_only_when_the_loss_is_a
     let lease = claim(&first(&groups)).await;
     let point = memory.checkpoint();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("food", "fish")]);
-    assert_eq!(first(&groups).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        first(&groups).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     memory.kill();
     for point in [&empty, &point, &point] {
         memory.lose_log_since(point);
         let refused = open_with(config(), memory.open()).await.err();
-        assert!(matches!(refused, Some(StartError::LostEnd { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Some(StartError::LostEnd { .. })),
+            "{refused:?}"
+        );
     }
-    memory.open().marks.write_marks(&[(GroupId::Meta, None), (P0, None)]).unwrap();
+    memory
+        .open()
+        .marks
+        .write_marks(&[(GroupId::Meta, None), (P0, None)])
+        .unwrap();
     let groups = start_in(&memory, 1).await;
     claim(&first(&groups)).await;
     groups.shutdown().await;

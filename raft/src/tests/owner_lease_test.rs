@@ -24,8 +24,19 @@ async fn a_later_claim_ends_the_lease_and_fences_its_proposals() {
     assert!(old.check().is_err());
     current.check().unwrap();
     let stray = command(old.epoch(), actor("tom"), vec![upsert("food", "fish")]);
-    assert_eq!(partition.propose(stray).await.unwrap(), PartitionResponse::Fenced { current: current.epoch() });
-    assert_eq!(partition.reader().state(&actor("tom"), "food", NOW).unwrap(), None);
+    assert_eq!(
+        partition.propose(stray).await.unwrap(),
+        PartitionResponse::Fenced {
+            current: current.epoch()
+        }
+    );
+    assert_eq!(
+        partition
+            .reader()
+            .state(&actor("tom"), "food", NOW)
+            .unwrap(),
+        None
+    );
     groups.shutdown().await;
 }
 
@@ -49,10 +60,16 @@ async fn an_owner_that_resigns_loses_its_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_of_an_idle_sole_voter_does_not_lapse() {
     let mut config = config();
-    (config.heartbeat, config.election_min, config.election_max) =
-        (Duration::from_millis(5), Duration::from_millis(20), Duration::from_millis(30));
+    (config.heartbeat, config.election_min, config.election_max) = (
+        Duration::from_millis(5),
+        Duration::from_millis(20),
+        Duration::from_millis(30),
+    );
     let groups = open_with(config, MemoryDisk::new().open()).await.unwrap();
-    groups.bootstrap(settings(1), node_record(), NOW).await.unwrap();
+    groups
+        .bootstrap(settings(1), node_record(), NOW)
+        .await
+        .unwrap();
     let lease = claim(&first(&groups)).await;
     let lapse = tokio::time::timeout(Duration::from_millis(300), lease.ended()).await;
     assert!(lapse.is_err(), "it ended");
@@ -69,8 +86,16 @@ async fn an_owner_lease_ends_with_its_group() {
     groups.shutdown().await;
     lease.ended().await;
     assert!(lease.check().is_err());
-    let late = partition.propose(command(lease.epoch(), actor("tom"), vec![])).await;
-    assert!(matches!(late, Err(ProposeError::Stopped(_) | ProposeError::NotReady { .. })), "{late:?}");
+    let late = partition
+        .propose(command(lease.epoch(), actor("tom"), vec![]))
+        .await;
+    assert!(
+        matches!(
+            late,
+            Err(ProposeError::Stopped(_) | ProposeError::NotReady { .. })
+        ),
+        "{late:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,7 +104,10 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
     let mut config = config();
     config.max_proposals = 2;
     let groups = open_with(config, memory.open()).await.unwrap();
-    groups.bootstrap(settings(1), node_record(), NOW).await.unwrap();
+    groups
+        .bootstrap(settings(1), node_record(), NOW)
+        .await
+        .unwrap();
     let partition = first(&groups);
     let lease = claim(&partition).await;
     memory.hold_commits();
@@ -95,7 +123,13 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
     }
     let third = partition.propose(write("c")).await;
     assert!(
-        matches!(third, Err(ProposeError::NotReady { group: GroupId::Partition(PartitionId(0)), leader: None })),
+        matches!(
+            third,
+            Err(ProposeError::NotReady {
+                group: GroupId::Partition(PartitionId(0)),
+                leader: None
+            })
+        ),
         "{third:?}"
     );
     memory.release_commits();
@@ -126,7 +160,10 @@ async fn a_check_costs_microseconds() {
         start.elapsed()
     });
     let best = best.min().unwrap();
-    assert!(best < Duration::from_millis(20), "1000 checks took {best:?}");
+    assert!(
+        best < Duration::from_millis(20),
+        "1000 checks took {best:?}"
+    );
     groups.shutdown().await;
 }
 
@@ -137,13 +174,19 @@ async fn a_lease_that_no_quorum_extends_lapses_but_does_not_end() {
     let lease = claim(&partition).await;
     let raft = partition.replica().raft.clone();
     // A second voter that never answers.
-    raft.add_learner(2, ReplicaMember::default(), false).await.unwrap();
+    raft.add_learner(2, ReplicaMember::default(), false)
+        .await
+        .unwrap();
     let change = {
         let raft = raft.clone();
         tokio::spawn(async move { raft.change_membership(BTreeSet::from([1, 2]), false).await })
     };
-    let both = |metrics: &openraft::RaftMetrics<_>| metrics.membership_config.voter_ids().count() == 2;
-    raft.wait(Some(Duration::from_secs(10))).metrics(both, "two voters").await.unwrap();
+    let both =
+        |metrics: &openraft::RaftMetrics<_>| metrics.membership_config.voter_ids().count() == 2;
+    raft.wait(Some(Duration::from_secs(10)))
+        .metrics(both, "two voters")
+        .await
+        .unwrap();
     while lease.check().is_ok() {
         tokio::task::yield_now().await;
     }

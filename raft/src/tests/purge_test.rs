@@ -15,8 +15,15 @@ const GROUP: GroupId = GroupId::Partition(PartitionId(0));
 
 async fn write(partition: &PartitionReplica, lease: &OwnerLease, keys: std::ops::Range<u64>) {
     for key in keys {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&key.to_string(), "fish")]);
-        assert_eq!(partition.propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&key.to_string(), "fish")],
+        );
+        assert_eq!(
+            partition.propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
 }
 
@@ -47,7 +54,10 @@ async fn a_purge_never_passes_the_flushed_state() {
     // openraft is asked to purge everything it has applied; entries that were not flushed stay.
     let raft = &partition.replica().raft;
     raft.trigger().snapshot().await.unwrap();
-    raft.trigger().purge_log(partition.applied_index()).await.unwrap();
+    raft.trigger()
+        .purge_log(partition.applied_index())
+        .await
+        .unwrap();
     let stores = memory.open();
     assert_eq!(purged(&stores, flushed).await, flushed);
     assert_eq!(partition.durable_index(), flushed);
@@ -55,7 +65,11 @@ async fn a_purge_never_passes_the_flushed_state() {
     let groups = start_in(&memory, 1).await;
     let reader = first(&groups).reader();
     for key in 0..80 {
-        assert_eq!(stored(&reader, &key.to_string()), Some(Bytes::from("fish")), "{key}");
+        assert_eq!(
+            stored(&reader, &key.to_string()),
+            Some(Bytes::from("fish")),
+            "{key}"
+        );
     }
     groups.shutdown().await;
 }
@@ -74,7 +88,14 @@ async fn a_purged_log_continues_after_a_restart() {
         groups.shutdown().await;
     }
     let groups = start_in(&memory, 1).await;
-    assert_eq!(first(&groups).reader().scan_state(None, None, 99, NOW).unwrap().len(), 30);
+    assert_eq!(
+        first(&groups)
+            .reader()
+            .scan_state(None, None, 99, NOW)
+            .unwrap()
+            .len(),
+        30
+    );
     groups.shutdown().await;
 }
 
@@ -84,11 +105,15 @@ async fn a_number_of_log_bytes_starts_a_flush() {
     let mut config = config();
     config.flush_bytes = 4_096;
     let groups = open_with(config, memory.open()).await.unwrap();
-    groups.bootstrap(settings(1), node_record(), NOW).await.unwrap();
+    groups
+        .bootstrap(settings(1), node_record(), NOW)
+        .await
+        .unwrap();
     let partition = first(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..200).await;
-    // Two hundred writes are several times that size: there was a flush, and the log was purged after it.
+    // Two hundred writes are several times that size: there was a flush, and the log was purged
+    // after it.
     assert!(purged(&memory.open(), 1).await > 0);
     groups.shutdown().await;
 }
@@ -100,8 +125,15 @@ async fn a_log_with_few_but_large_entries_is_purged() {
     let (_, lease) = cluster.claim().await;
     let partition = cluster.partition(1);
     for key in 0..40 {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&key.to_string(), vec![7; 100 << 10])]);
-        assert_eq!(partition.propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&key.to_string(), vec![7; 100 << 10])],
+        );
+        assert_eq!(
+            partition.propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
     let inner = &cluster.groups(1).inner;
     let every = Duration::from_secs(3_600);
@@ -109,13 +141,19 @@ async fn a_log_with_few_but_large_entries_is_purged() {
         db: inner.stores.state.clone(),
         log: inner.stores.log.db.clone(),
         meter: Arc::new(LogMeter::new(u64::MAX)),
-        policy: FlushPolicy { keep_bytes: 1 << 20, ..FlushPolicy::new(every) },
+        policy: FlushPolicy {
+            keep_bytes: 1 << 20,
+            ..FlushPolicy::new(every)
+        },
         replicas: inner.replicas.subscribe(),
         round: tokio::sync::Mutex::default(),
     };
     flusher.round().await.unwrap();
     let purged = eventually("the log is purged", || partition.replica().log.purged()).await;
-    assert!(purged.index + 10 < partition.applied_index(), "the last megabyte stays");
+    assert!(
+        purged.index + 10 < partition.applied_index(),
+        "the last megabyte stays"
+    );
     cluster.shutdown().await;
 }
 
@@ -128,8 +166,14 @@ async fn a_log_that_lacks_entries_that_the_state_needs_is_quarantined() {
     groups.shutdown().await;
     // As if the state had been replaced by an older copy.
     let marker = crate::type_config::log_id(1, applied + 10).encode();
-    let purge = callboard_storage::LogWrite::Purge { up_to: applied + 10, marker };
+    let purge = callboard_storage::LogWrite::Purge {
+        up_to: applied + 10,
+        marker,
+    };
     memory.open().log.commit(&[(GROUP, purge)]).unwrap();
     let refused = open_with(config(), memory.open()).await.err();
-    assert!(matches!(refused, Some(crate::StartError::Quarantined(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Some(crate::StartError::Quarantined(_))),
+        "{refused:?}"
+    );
 }

@@ -12,7 +12,8 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::cluster::{Cluster, P0, cluster_config, eventually, node};
 use super::*;
 use crate::convert::peer::{
-    GroupHeartbeat, ReplicaResponse, decode_acknowledged, encode_heartbeats, encode_message, transfer_out, vote_out,
+    GroupHeartbeat, ReplicaResponse, decode_acknowledged, encode_heartbeats, encode_message,
+    transfer_out, vote_out,
 };
 use crate::type_config::{LeaderId, Vote, log_id};
 
@@ -21,7 +22,12 @@ async fn quiescent(cluster: &Cluster, leader: u64, group: GroupId) {
     let replica = cluster.groups(leader).inner.replica(group).unwrap();
     let lease = replica.timing.election_max;
     eventually("the group is quiescent", || {
-        let own = replica.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();
+        let own = replica
+            .raft
+            .metrics()
+            .borrow_watched()
+            .last_quorum_acked?
+            .elapsed();
         (own > lease * 2 && replica.status().quorum_ack? < lease / 2).then_some(())
     })
     .await;
@@ -40,9 +46,17 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
     quiescent(&cluster, leader, P0).await;
     lease.confirmed(Duration::from_secs(30)).await.unwrap();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     quiescent(&cluster, leader, P0).await;
-    assert!(others(leader).iter().all(|number| cluster.has(*number, 0..1) == 1), "the followers have applied it");
+    assert!(
+        others(leader)
+            .iter()
+            .all(|number| cluster.has(*number, 0..1) == 1),
+        "the followers have applied it"
+    );
     cluster.admit(P0, 4, learner).await;
     cluster.shutdown().await;
 }
@@ -55,8 +69,18 @@ async fn a_quiescent_group_wakes_when_a_write_is_expected() {
     let partition = cluster.partition(leader);
     let expected = openraft_rt_tokio::TokioInstant::now();
     partition.expect_write();
-    let acked = || partition.replica().raft.metrics().borrow_watched().last_quorum_acked;
-    eventually("openraft has a lease", || acked().filter(|acked| **acked >= expected)).await;
+    let acked = || {
+        partition
+            .replica()
+            .raft
+            .metrics()
+            .borrow_watched()
+            .last_quorum_acked
+    };
+    eventually("openraft has a lease", || {
+        acked().filter(|acked| **acked >= expected)
+    })
+    .await;
     quiescent(&cluster, leader, P0).await;
     cluster.shutdown().await;
 }
@@ -66,13 +90,25 @@ async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
     let cluster = Cluster::of_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     quiescent(&cluster, leader, P0).await;
-    let vote = Vote { leader_id: LeaderId { term: 99, voted_for: 77 }, committed: false };
+    let vote = Vote {
+        leader_id: LeaderId {
+            term: 99,
+            voted_for: 77,
+        },
+        committed: false,
+    };
     let request = vote_out(&VoteRequest::new(vote, Some(log_id(98, 999))));
     for number in 1..=3 {
         for body in [Body::PreVote(request), Body::Vote(request)] {
-            let answer = cluster.groups(number).receive(encode_message(P0, cluster.replica(number, P0).0, body)).await;
+            let answer = cluster
+                .groups(number)
+                .receive(encode_message(P0, cluster.replica(number, P0).0, body))
+                .await;
             let answer = ReplicaResponse::decode(&answer.unwrap()).unwrap();
-            assert!(matches!(&answer, ReplicaResponse::Voted(voted) if !voted.vote_granted), "{number}: {answer:?}");
+            assert!(
+                matches!(&answer, ReplicaResponse::Voted(voted) if !voted.vote_granted),
+                "{number}: {answer:?}"
+            );
         }
     }
     lease.confirmed(Duration::from_secs(30)).await.unwrap();
@@ -120,7 +156,10 @@ async fn a_quiescent_group_has_its_own_heartbeats_again_when_a_follower_is_gone(
     let gone = cluster.replica(others(leader)[0], P0);
     cluster.kill(others(leader)[0]);
     let limit = cluster_config(node(1)).election_max * 2;
-    eventually("the leader misses it", || (cluster.status(leader, P0)?.heard[&gone] > limit).then_some(())).await;
+    eventually("the leader misses it", || {
+        (cluster.status(leader, P0)?.heard[&gone] > limit).then_some(())
+    })
+    .await;
     lease.confirmed(Duration::from_secs(30)).await.unwrap();
     cluster.shutdown().await;
 }
@@ -133,18 +172,63 @@ async fn a_replica_acknowledges_only_its_own_leader_and_its_own_log() {
     let follower = cluster.groups(others(leader)[0]);
     let replica = follower.inner.replica(P0).unwrap();
     let (vote, last_log) = (replica.vote(), replica.log.last().unwrap());
-    let right = GroupHeartbeat { group: P0, to: replica.state.replica, vote, last_log };
+    let right = GroupHeartbeat {
+        group: P0,
+        to: replica.state.replica,
+        vote,
+        last_log,
+    };
     let (term, voted_for) = (vote.leader_id.term, vote.leader_id.voted_for);
     for (beat, acknowledges) in [
         (right, true),
-        (GroupHeartbeat { group: GroupId::Partition(PartitionId(9)), ..right }, false),
-        (GroupHeartbeat { to: right.to + 1, ..right }, false),
-        (GroupHeartbeat { vote: Vote { leader_id: LeaderId { term: term + 1, voted_for }, ..vote }, ..right }, false),
-        (GroupHeartbeat { last_log: log_id(term, last_log.index + 1), ..right }, false),
-        (GroupHeartbeat { last_log: log_id(term + 1, last_log.index), ..right }, false),
+        (
+            GroupHeartbeat {
+                group: GroupId::Partition(PartitionId(9)),
+                ..right
+            },
+            false,
+        ),
+        (
+            GroupHeartbeat {
+                to: right.to + 1,
+                ..right
+            },
+            false,
+        ),
+        (
+            GroupHeartbeat {
+                vote: Vote {
+                    leader_id: LeaderId {
+                        term: term + 1,
+                        voted_for,
+                    },
+                    ..vote
+                },
+                ..right
+            },
+            false,
+        ),
+        (
+            GroupHeartbeat {
+                last_log: log_id(term, last_log.index + 1),
+                ..right
+            },
+            false,
+        ),
+        (
+            GroupHeartbeat {
+                last_log: log_id(term + 1, last_log.index),
+                ..right
+            },
+            false,
+        ),
     ] {
         let answer = follower.receive(encode_heartbeats(&[beat])).await.unwrap();
-        assert_eq!(decode_acknowledged(&answer).unwrap() == [beat.group], acknowledges, "{beat:?}");
+        assert_eq!(
+            decode_acknowledged(&answer).unwrap() == [beat.group],
+            acknowledges,
+            "{beat:?}"
+        );
     }
     cluster.shutdown().await;
 }
@@ -154,8 +238,19 @@ async fn a_learner_that_gets_the_only_vote_of_a_quiescent_group_elects_itself() 
     let mut cluster = Cluster::form(2, 1).await;
     let learner = cluster.add_learner(P0, 2).await;
     let replica = cluster.groups(2).inner.replica(P0).unwrap();
-    eventually("it has promised", || replica.promise.lock().holds(tokio::time::Instant::now()).then_some(())).await;
-    cluster.groups(1).change_voters(P0, BTreeSet::from([learner])).await.unwrap();
+    eventually("it has promised", || {
+        replica
+            .promise
+            .lock()
+            .holds(tokio::time::Instant::now())
+            .then_some(())
+    })
+    .await;
+    cluster
+        .groups(1)
+        .change_voters(P0, BTreeSet::from([learner]))
+        .await
+        .unwrap();
     cluster.leader_among(P0, &[2]).await;
     cluster.shutdown().await;
 }
@@ -168,12 +263,36 @@ async fn only_a_transfer_by_its_own_leader_releases_a_follower_from_its_promise(
     let follower = cluster.groups(others(leader)[0]);
     let replica = follower.inner.replica(P0).unwrap();
     let (own, hour) = (replica.vote(), Duration::from_secs(3_600));
-    assert!(replica.promise.lock().renew(own.leader_id.term, hour, tokio::time::Instant::now()));
-    let former = Vote { leader_id: LeaderId { term: own.leader_id.term - 1, ..own.leader_id }, ..own };
+    assert!(
+        replica
+            .promise
+            .lock()
+            .renew(own.leader_id.term, hour, tokio::time::Instant::now())
+    );
+    let former = Vote {
+        leader_id: LeaderId {
+            term: own.leader_id.term - 1,
+            ..own.leader_id
+        },
+        ..own
+    };
     for (from, holds) in [(former, true), (own, false)] {
         let transfer = transfer_out(&TransferLeaderRequest::new(from, 77, replica.log.last()));
-        follower.receive(encode_message(P0, replica.state.replica, Body::TransferLeader(transfer))).await.unwrap();
-        assert_eq!(replica.promise.lock().holds(tokio::time::Instant::now() + hour / 2), holds);
+        follower
+            .receive(encode_message(
+                P0,
+                replica.state.replica,
+                Body::TransferLeader(transfer),
+            ))
+            .await
+            .unwrap();
+        assert_eq!(
+            replica
+                .promise
+                .lock()
+                .holds(tokio::time::Instant::now() + hour / 2),
+            holds
+        );
     }
     cluster.shutdown().await;
 }

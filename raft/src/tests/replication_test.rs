@@ -1,4 +1,5 @@
-//! Several replicas of one partition agree, survive faults, and never answer for votes that they have lost.
+//! Several replicas of one partition agree, survive faults, and never answer for votes that they
+//! have lost.
 
 use callboard_machine::partition::PartitionResponse;
 use callboard_proto::raft::Append;
@@ -15,13 +16,23 @@ use crate::{ProposeError, RaftLane, ReceiveError};
 async fn three_replicas_apply_what_one_of_them_accepts() {
     let cluster = Cluster::of_voters(3).await;
     let status = cluster.status(cluster.leader(P0).await, P0).unwrap();
-    assert_eq!((status.voters.len(), status.voters[0].len(), status.agreed), (1, 3, true));
+    assert_eq!(
+        (status.voters.len(), status.voters[0].len(), status.agreed),
+        (1, 3, true)
+    );
     cluster.write(0..50).await;
     for number in 1..=3 {
         cluster.await_keys(number, 0..50).await;
     }
-    let epochs: Vec<_> = (1..=3).map(|number| cluster.status(number, P0).unwrap().leader).collect();
-    assert!(epochs.iter().all(|leader| leader == &epochs[0] && leader.is_some()), "{epochs:?}");
+    let epochs: Vec<_> = (1..=3)
+        .map(|number| cluster.status(number, P0).unwrap().leader)
+        .collect();
+    assert!(
+        epochs
+            .iter()
+            .all(|leader| leader == &epochs[0] && leader.is_some()),
+        "{epochs:?}"
+    );
     cluster.shutdown().await;
 }
 
@@ -31,10 +42,18 @@ async fn a_killed_leader_is_replaced_in_time_and_no_acknowledged_write_is_lost()
     let killed = cluster.write(0..50).await;
     let began = std::time::Instant::now();
     cluster.kill(killed);
-    let rest: Vec<u64> = cluster.numbers().into_iter().filter(|number| *number != killed).collect();
+    let rest: Vec<u64> = cluster
+        .numbers()
+        .into_iter()
+        .filter(|number| *number != killed)
+        .collect();
     let next = cluster.leader_among(P0, &rest).await;
     // The lease, the election timeout, a split vote, and a machine that is busy with other work.
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(10),
+        "{:?}",
+        began.elapsed()
+    );
     assert_ne!(next, killed);
     cluster.write(50..100).await;
     for number in rest {
@@ -51,7 +70,9 @@ async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_har
     let mut cluster = Cluster::of_voters(3).await;
     cluster.write(0..20).await;
     let leader = cluster.leader(P0).await;
-    let follower = (1..=3).find(|number| *number != leader).expect("there are three");
+    let follower = (1..=3)
+        .find(|number| *number != leader)
+        .expect("there are three");
     cluster.await_keys(follower, 0..20).await;
     let older = cluster.nodes[&node(follower)].memory.copy();
     cluster.write(20..40).await;
@@ -69,7 +90,9 @@ async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_har
 async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again() {
     let mut cluster = Cluster::of_voters(3).await;
     let leader = cluster.write(0..10).await;
-    let follower = (1..=3).find(|number| *number != leader).expect("there are three");
+    let follower = (1..=3)
+        .find(|number| *number != leader)
+        .expect("there are three");
     cluster.await_keys(follower, 0..10).await;
     let older = cluster.nodes[&node(follower)].memory.copy();
     cluster.write(10..20).await;
@@ -77,29 +100,69 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
     cluster.mesh.isolate(node(follower), (1..=3).map(node));
     cluster.restart_with(follower, older).await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != follower).collect();
-    let leader = cluster.status(cluster.leader_among(P0, &rest).await, P0).unwrap();
-    let (groups, replica) = (cluster.groups(follower), cluster.partition(follower).replica().clone());
+    let leader = cluster
+        .status(cluster.leader_among(P0, &rest).await, P0)
+        .unwrap();
+    let (groups, replica) = (
+        cluster.groups(follower),
+        cluster.partition(follower).replica().clone(),
+    );
     // What the leader of `term` sends to a replica that has confirmed its whole log.
     let append = async |term| {
-        let vote = Vote { leader_id: LeaderId { term, voted_for: leader.replica.0 }, committed: true };
+        let vote = Vote {
+            leader_id: LeaderId {
+                term,
+                voted_for: leader.replica.0,
+            },
+            committed: true,
+        };
         let prev_log_id = Some(log_id(leader.term, leader.last_log));
-        let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-        let append = Append { acknowledged: leader.last_log, ..append_out(&request, Vec::new()) };
-        groups.receive(encode_message(P0, replica.state.replica, Body::Append(append))).await.unwrap();
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let append = Append {
+            acknowledged: leader.last_log,
+            ..append_out(&request, Vec::new())
+        };
+        groups
+            .receive(encode_message(
+                P0,
+                replica.state.replica,
+                Body::Append(append),
+            ))
+            .await
+            .unwrap();
     };
     append(0).await;
-    assert!(!replica.has_lost_entries(), "a later leader may have replaced them");
+    assert!(
+        !replica.has_lost_entries(),
+        "a later leader may have replaced them"
+    );
     append(leader.term).await;
     assert!(replica.has_lost_entries());
-    eventually("the lease from before its start is over", || replica.former_leader().is_none().then_some(())).await;
-    let vote = Vote { leader_id: LeaderId { term: 99, voted_for: 1 }, committed: false };
+    eventually("the lease from before its start is over", || {
+        replica.former_leader().is_none().then_some(())
+    })
+    .await;
+    let vote = Vote {
+        leader_id: LeaderId {
+            term: 99,
+            voted_for: 1,
+        },
+        committed: false,
+    };
     let ask = |last| {
         let vote = Body::PreVote(vote_out(&VoteRequest::new(vote, Some(last))));
         groups.receive(encode_message(P0, replica.state.replica, vote))
     };
     let refused = ask(log_id(leader.term, leader.last_log - 1)).await;
     assert!(matches!(refused, Err(ReceiveError::Busy(_))), "{refused:?}");
-    ask(log_id(leader.term, leader.last_log)).await.expect("this candidate has them");
+    ask(log_id(leader.term, leader.last_log))
+        .await
+        .expect("this candidate has them");
     cluster.mesh.heal();
     eventually("it has them again", || (!replica.is_bound()).then_some(())).await;
     cluster.await_keys(follower, 0..20).await;
@@ -113,22 +176,37 @@ async fn a_voter_that_has_just_started_votes_only_for_its_former_leader() {
     let mut cluster = Cluster::of_voters(3).await;
     let leader = cluster.write(0..10).await;
     let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
-    let [voter, other] = rest[..] else { panic!("there are three") };
+    let [voter, other] = rest[..] else {
+        panic!("there are three")
+    };
     cluster.await_keys(voter, 0..10).await;
     cluster.kill(voter);
     cluster.mesh.isolate(node(voter), (1..=3).map(node));
     cluster.restart(voter).await;
-    let (groups, replica) = (cluster.groups(voter), cluster.partition(voter).replica().clone());
+    let (groups, replica) = (
+        cluster.groups(voter),
+        cluster.partition(voter).replica().clone(),
+    );
     let ask = |candidate| {
-        let vote =
-            Vote { leader_id: LeaderId { term: 99, voted_for: cluster.replica(candidate, P0).0 }, committed: false };
+        let vote = Vote {
+            leader_id: LeaderId {
+                term: 99,
+                voted_for: cluster.replica(candidate, P0).0,
+            },
+            committed: false,
+        };
         let request = Body::PreVote(vote_out(&VoteRequest::new(vote, Some(log_id(98, 99)))));
         groups.receive(encode_message(P0, replica.state.replica, request))
     };
     let (refused, given) = (ask(other).await, ask(leader).await);
-    assert!(replica.former_leader().is_some(), "this machine was too slow for the test");
+    assert!(
+        replica.former_leader().is_some(),
+        "this machine was too slow for the test"
+    );
     assert!(matches!(refused, Err(ReceiveError::Busy(_))), "{refused:?}");
-    let Ok(ReplicaResponse::Voted(given)) = ReplicaResponse::decode(&given.unwrap()) else { panic!("a vote") };
+    let Ok(ReplicaResponse::Voted(given)) = ReplicaResponse::decode(&given.unwrap()) else {
+        panic!("a vote")
+    };
     assert!(given.vote_granted);
     cluster.shutdown().await;
 }
@@ -148,11 +226,23 @@ async fn a_minority_commits_nothing() {
     assert_eq!(cluster.has(leader, 0..1), 0);
     cluster.write(1..10).await;
     cluster.mesh.heal();
-    // The entry of the former leader is lost, and the proposer gets the answer that the outcome is unknown.
+    // The entry of the former leader is lost, and the proposer gets the answer that the outcome is
+    // unknown.
     let outcome = proposal.await.unwrap();
-    assert!(matches!(outcome, Err(ProposeError::Unknown | ProposeError::NotReady { .. })), "{outcome:?}");
+    assert!(
+        matches!(
+            outcome,
+            Err(ProposeError::Unknown | ProposeError::NotReady { .. })
+        ),
+        "{outcome:?}"
+    );
     cluster.await_keys(leader, 1..10).await;
-    assert_eq!((1..=3).map(|number| cluster.has(number, 0..1)).sum::<usize>(), 0);
+    assert_eq!(
+        (1..=3)
+            .map(|number| cluster.has(number, 0..1))
+            .sum::<usize>(),
+        0
+    );
     cluster.shutdown().await;
 }
 
@@ -171,16 +261,18 @@ async fn all_nodes_at_once_may_lose_their_power() {
     cluster.shutdown().await;
 }
 
-/// The election timeout and the lease are longer than this test waits. So the former leader must ask at once, and get the
-/// votes at once.
+/// The election timeout and the lease are longer than this test waits. So the former leader must
+/// ask at once, and get the votes at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_starts_again_as_a_whole_waits_for_no_timeout() {
     let mut cluster = Cluster::of_voters(3).await;
     let leader = cluster.write(0..10).await;
-    // The two followers may have committed the last entry alone. They would not vote for a replica that lacks it.
+    // The two followers may have committed the last entry alone. They would not vote for a replica
+    // that lacks it.
     cluster.caught_up(P0, cluster.replica(leader, P0)).await;
     (1..=3).for_each(|number| cluster.kill(number));
-    (cluster.config.election_min, cluster.config.election_max) = (Duration::from_secs(600), Duration::from_secs(900));
+    (cluster.config.election_min, cluster.config.election_max) =
+        (Duration::from_secs(600), Duration::from_secs(900));
     for number in 1..=3 {
         cluster.restart(number).await;
     }
@@ -195,7 +287,10 @@ async fn a_write_that_only_the_followers_have_synced_survives_the_end_of_all() {
     let (leader, lease) = cluster.claim().await;
     cluster.nodes[&node(leader)].memory.hold_commits();
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     (1..=3).for_each(|number| cluster.kill(number));
     for number in 1..=3 {
         cluster.restart(number).await;
@@ -213,22 +308,40 @@ async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
     cluster.kill(wiped);
     cluster.restart_wiped(wiped).await;
     // Without the third node there is no quorum, and the wiped one must not count.
-    let third = (1..=3).find(|number| ![leader, wiped].contains(number)).unwrap();
+    let third = (1..=3)
+        .find(|number| ![leader, wiped].contains(number))
+        .unwrap();
     cluster.mesh.isolate(node(third), (1..=3).map(node));
     let partition = cluster.partition(leader);
     let lease = partition.claim(9, NOW, Duration::from_secs(1));
     let claimed = tokio::time::timeout(Duration::from_secs(3), lease).await;
-    assert!(!matches!(claimed, Ok(Ok(_))), "one of three voters could claim");
+    assert!(
+        !matches!(claimed, Ok(Ok(_))),
+        "one of three voters could claim"
+    );
     assert_eq!(cluster.status(wiped, P0), None);
     cluster.mesh.heal();
     // It joins again under another id, and takes the place of the lost replica.
     let fresh = cluster.add_learner(P0, wiped).await;
     assert_ne!(fresh, old);
-    let voters = [leader, third].map(|number| cluster.replica(number, P0)).into_iter().chain([fresh]);
+    let voters = [leader, third]
+        .map(|number| cluster.replica(number, P0))
+        .into_iter()
+        .chain([fresh]);
     cluster.change_voters(P0, voters.collect()).await;
     let leader = cluster.leader(P0).await;
-    cluster.groups(leader).remove_learner(P0, old).await.unwrap();
-    assert!(!cluster.status(leader, P0).unwrap().members.contains_key(&old));
+    cluster
+        .groups(leader)
+        .remove_learner(P0, old)
+        .await
+        .unwrap();
+    assert!(
+        !cluster
+            .status(leader, P0)
+            .unwrap()
+            .members
+            .contains_key(&old)
+    );
     cluster.await_keys(wiped, 0..10).await;
     cluster.shutdown().await;
 }
@@ -242,7 +355,10 @@ async fn lost_answers_do_not_stop_replication() {
     }
     let (leader, lease) = cluster.claim().await;
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-10", "fish")]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     for number in 1..=3 {
         cluster.await_keys(number, 0..11).await;
     }
@@ -261,7 +377,10 @@ async fn a_replica_that_gets_no_heartbeats_does_not_disturb_the_others() {
     lease.check().unwrap();
     assert_eq!(cluster.status(leader, P0).unwrap().term, term);
     let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "fish")]);
-    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+    assert_eq!(
+        cluster.partition(leader).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     cluster.mesh.heal();
     cluster.await_keys(cut_off, 0..1).await;
     lease.check().unwrap();
@@ -274,15 +393,27 @@ async fn large_entries_use_the_other_lane_in_messages_of_limited_size() {
     let (_, lease) = cluster.claim().await;
     for key in 0..12 {
         let large = vec![key; 700 << 10];
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), large)]);
-        assert_eq!(cluster.partition(1).propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&format!("key-{key}"), large)],
+        );
+        assert_eq!(
+            cluster.partition(1).propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
     cluster.add_learner(P0, 2).await;
     cluster.await_keys(2, 0..12).await;
-    let (small, large) =
-        (cluster.mesh.count(node(1), node(2), RaftLane::Raft), cluster.mesh.count(node(1), node(2), RaftLane::Bulk));
+    let (small, large) = (
+        cluster.mesh.count(node(1), node(2), RaftLane::Raft),
+        cluster.mesh.count(node(1), node(2), RaftLane::Bulk),
+    );
     assert!(small.largest <= 257 << 10, "{small:?}");
-    assert!(large.largest <= (2 << 20) + 1_024 && large.messages >= 4, "{large:?}");
+    assert!(
+        large.largest <= (2 << 20) + 1_024 && large.messages >= 4,
+        "{large:?}"
+    );
     cluster.shutdown().await;
 }
 
@@ -290,8 +421,15 @@ async fn large_entries_use_the_other_lane_in_messages_of_limited_size() {
 async fn an_entry_larger_than_a_message_still_arrives() {
     let mut cluster = Cluster::form(2, 1).await;
     let (_, lease) = cluster.claim().await;
-    let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", vec![7; 5 << 20])]);
-    assert_eq!(cluster.partition(1).propose(write).await.unwrap(), PartitionResponse::Done);
+    let write = command(
+        lease.epoch(),
+        actor("tom"),
+        vec![upsert("key-0", vec![7; 5 << 20])],
+    );
+    assert_eq!(
+        cluster.partition(1).propose(write).await.unwrap(),
+        PartitionResponse::Done
+    );
     cluster.add_learner(P0, 2).await;
     cluster.await_keys(2, 0..1).await;
     cluster.shutdown().await;
@@ -302,15 +440,25 @@ async fn a_slow_link_delays_only_the_replica_behind_it() {
     let cluster = Cluster::of_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     let slow = (1..=3).find(|number| *number != leader).unwrap();
-    cluster.mesh.delay(node(leader), node(slow), Duration::from_millis(40));
+    cluster
+        .mesh
+        .delay(node(leader), node(slow), Duration::from_millis(40));
     for key in 0..20 {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), "fish")]);
-        assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&format!("key-{key}"), "fish")],
+        );
+        assert_eq!(
+            cluster.partition(leader).propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
     lease.check().unwrap();
-    eventually("the replica behind the slow link has the entries too", || {
-        (cluster.has(slow, 0..20) == 20).then_some(())
-    })
+    eventually(
+        "the replica behind the slow link has the entries too",
+        || (cluster.has(slow, 0..20) == 20).then_some(()),
+    )
     .await;
     cluster.shutdown().await;
 }
@@ -321,20 +469,40 @@ async fn a_replica_takes_no_message_that_is_meant_for_another() {
     let (leader, _) = cluster.claim().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     let own = cluster.replica(follower, P0).0;
-    let vote = Vote { leader_id: LeaderId { term: 99, voted_for: 1 }, committed: false };
-    let ask = |to| encode_message(P0, to, Body::Vote(vote_out(&VoteRequest::new(vote, Some(log_id(99, 99))))));
+    let vote = Vote {
+        leader_id: LeaderId {
+            term: 99,
+            voted_for: 1,
+        },
+        committed: false,
+    };
+    let ask = |to| {
+        encode_message(
+            P0,
+            to,
+            Body::Vote(vote_out(&VoteRequest::new(vote, Some(log_id(99, 99))))),
+        )
+    };
     let groups = cluster.groups(follower);
     let refused = groups.receive(ask(own + 1)).await;
-    assert!(matches!(refused, Err(ReceiveError::NotHere { group: P0, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(ReceiveError::NotHere { group: P0, .. })),
+        "{refused:?}"
+    );
     assert!(cluster.status(follower, P0).unwrap().term < 99);
     // The right replica answers, although its leader's lease does not let it grant a vote.
-    let Ok(ReplicaResponse::Voted(answer)) = ReplicaResponse::decode(&groups.receive(ask(own)).await.unwrap()) else {
+    let Ok(ReplicaResponse::Voted(answer)) =
+        ReplicaResponse::decode(&groups.receive(ask(own)).await.unwrap())
+    else {
         panic!("a vote")
     };
     assert!(!answer.vote_granted);
     for garbage in [&b""[..], &[1], &[7, 7, 7]] {
         let refused = groups.receive(Bytes::from_static(garbage)).await;
-        assert!(matches!(refused, Err(ReceiveError::Malformed(_))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(ReceiveError::Malformed(_))),
+            "{refused:?}"
+        );
     }
     cluster.shutdown().await;
 }

@@ -24,11 +24,18 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateS
     let partition = PartitionId(0);
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let row_prefix = row_prefixes.allocate().unwrap();
-    let state =
-        GroupState::new(GroupId::Partition(partition), 1, ReplicaPrefixes::single(row_prefix), AppliedState::default());
+    let state = GroupState::new(
+        GroupId::Partition(partition),
+        1,
+        ReplicaPrefixes::single(row_prefix),
+        AppliedState::default(),
+    );
     let state = Arc::new(state);
     // The suite purges logs whose entries it never applies.
-    state.set_durable(AppliedState { last: Some(log_id(u64::MAX, u64::MAX)), ..AppliedState::default() });
+    state.set_durable(AppliedState {
+        last: Some(log_id(u64::MAX, u64::MAX)),
+        ..AppliedState::default()
+    });
     let db = Arc::new(MarkedLog::open(&stores, &BTreeSet::new()).unwrap());
     let writer = LogWriter::start(db.clone(), WriterConfig::default()).unwrap();
     let shared = LogShared {
@@ -37,9 +44,17 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateS
         budget: Arc::new(TailBudget::new(tail_bytes)),
         meter: Arc::new(LogMeter::new(u64::MAX)),
     };
-    let rules = StateMachine::Partition(PartitionRules::new(partition, LiveHeader::new(), Arc::new(Seen::default())));
+    let rules = StateMachine::Partition(PartitionRules::new(
+        partition,
+        LiveHeader::new(),
+        Arc::new(Seen::default()),
+    ));
     let log = LogStore::open(shared, state.clone()).unwrap();
-    (writer, log, StateStore::open(stores.state, row_prefixes, state, rules).unwrap())
+    (
+        writer,
+        log,
+        StateStore::open(stores.state, row_prefixes, state, rules).unwrap(),
+    )
 }
 
 struct InMemory {
@@ -55,7 +70,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateStore> for InMemory {
 
 struct OnDisk;
 
-/// Ends the writer's thread. Otherwise it could close RocksDB while the process exits, and that crashes.
+/// Ends the writer's thread. Otherwise it could close RocksDB while the process exits, and that
+/// crashes.
 struct DiskGuard {
     writer: LogWriter,
     _dir: tempfile::TempDir,
@@ -70,15 +86,23 @@ impl Drop for DiskGuard {
 impl StoreBuilder<TypeConfig, LogStore, StateStore, DiskGuard> for OnDisk {
     async fn build(&self) -> Result<(DiskGuard, LogStore, StateStore), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let options = OpenOptions { memory_bytes: 1 << 20, ..OpenOptions::default() };
-        let (writer, log, state) = replica(callboard_storage::open(dir.path(), &options).unwrap(), 0);
+        let options = OpenOptions {
+            memory_bytes: 1 << 20,
+            ..OpenOptions::default()
+        };
+        let (writer, log, state) =
+            replica(callboard_storage::open(dir.path(), &options).unwrap(), 0);
         Ok((DiskGuard { writer, _dir: dir }, log, state))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stores_pass_the_suite_from_memory() {
-    Suite::test_all(InMemory { tail_bytes: 1 << 20 }).await.unwrap();
+    Suite::test_all(InMemory {
+        tail_bytes: 1 << 20,
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,5 @@
-//! A replica that is far behind catches up: over a link that reorders or breaks, and while the log grows.
+//! A replica that is far behind catches up: over a link that reorders or breaks, and while the log
+//! grows.
 
 use callboard_machine::partition::PartitionResponse;
 use callboard_proto::raft::message::Body;
@@ -20,12 +21,20 @@ const ROW_BYTES: usize = 100 << 10;
 async fn write_large(cluster: &Cluster, keys: std::ops::Range<u64>) {
     let (_, lease) = cluster.claim().await;
     for key in keys {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), vec![7; ROW_BYTES])]);
-        assert_eq!(cluster.partition(1).propose(write).await.unwrap(), PartitionResponse::Done);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&format!("key-{key}"), vec![7; ROW_BYTES])],
+        );
+        assert_eq!(
+            cluster.partition(1).propose(write).await.unwrap(),
+            PartitionResponse::Done
+        );
     }
 }
 
-/// Node 1 has so many large rows and a purged log, and begins to send them to node 2 at 2 MiB a second.
+/// Node 1 has so many large rows and a purged log, and begins to send them to node 2 at 2 MiB a
+/// second.
 async fn begin_transfer(rows: u64) -> (Cluster, ReplicaId) {
     let mut cluster = Cluster::form(2, 1).await;
     write_large(&cluster, 0..rows).await;
@@ -34,9 +43,16 @@ async fn begin_transfer(rows: u64) -> (Cluster, ReplicaId) {
     cluster.config.transfer_rate = 2 << 20;
     cluster.restart(1).await;
     cluster.groups(1).flush().await.unwrap();
-    eventually("the log is purged", || cluster.partition(1).replica().log.purged()).await;
+    eventually("the log is purged", || {
+        cluster.partition(1).replica().log.purged()
+    })
+    .await;
     let learner = cluster.hold(P0, 2).await;
-    cluster.groups(1).add_learner(P0, learner, node(2), String::new()).await.unwrap();
+    cluster
+        .groups(1)
+        .add_learner(P0, learner, node(2), String::new())
+        .await
+        .unwrap();
     (cluster, learner)
 }
 
@@ -45,8 +61,15 @@ async fn progress(
     learner: ReplicaId,
     wanted: impl Fn(&TransferProgress) -> bool,
 ) -> TransferProgress {
-    eventually("the transfer shows that", || cluster.status(1, P0)?.transfers.get(&learner).copied().filter(&wanted))
-        .await
+    eventually("the transfer shows that", || {
+        cluster
+            .status(1, P0)?
+            .transfers
+            .get(&learner)
+            .copied()
+            .filter(&wanted)
+    })
+    .await
 }
 
 async fn finish(cluster: Cluster, learner: ReplicaId, rows: u64) {
@@ -60,10 +83,22 @@ async fn finish(cluster: Cluster, learner: ReplicaId, rows: u64) {
 async fn a_snapshot_shows_its_progress_and_survives_a_lost_connection() {
     let (cluster, learner) = begin_transfer(60).await;
     let seen = progress(&cluster, learner, |progress| progress.done > 0).await;
-    assert_eq!((seen.stage, seen.total / ROW_BYTES as u64), (TransferStage::Snapshot, 60));
+    assert_eq!(
+        (seen.stage, seen.total / ROW_BYTES as u64),
+        (TransferStage::Snapshot, 60)
+    );
     assert!(seen.time_left.is_some());
-    cluster.mesh.fail_answers(node(1), node(2), RaftLane::Bulk, 3, TransportError::Lost("a test".to_owned()));
-    let later = progress(&cluster, learner, |progress| progress.done > seen.done + (1 << 20)).await;
+    cluster.mesh.fail_answers(
+        node(1),
+        node(2),
+        RaftLane::Bulk,
+        3,
+        TransportError::Lost("a test".to_owned()),
+    );
+    let later = progress(&cluster, learner, |progress| {
+        progress.done > seen.done + (1 << 20)
+    })
+    .await;
     assert_eq!(later.restarts, None);
     finish(cluster, learner, 60).await;
 }
@@ -74,25 +109,54 @@ async fn a_chunk_or_an_end_that_comes_twice_gets_the_same_answer() {
     write_large(&cluster, 0..1).await;
     cluster.groups(1).flush().await.unwrap();
     let learner = cluster.hold(P0, 2).await;
-    let export =
-        snapshot::export(&*cluster.groups(1).inner.stores.state, P0, cluster.partition(1).replica().state.prefixes());
+    let export = snapshot::export(
+        &*cluster.groups(1).inner.stores.state,
+        P0,
+        cluster.partition(1).replica().state.prefixes(),
+    );
     let SnapshotExport { applied, chunks } = export.unwrap();
-    let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
+    let meta = SnapshotMeta {
+        last_log_id: applied.last,
+        last_membership: applied.membership,
+    };
     let chunks: Vec<_> = chunks.map(Result::unwrap).collect();
     let ask = async |body| {
-        ReplicaResponse::decode(&cluster.groups(2).receive(encode_message(P0, learner.0, body)).await.unwrap())
+        ReplicaResponse::decode(
+            &cluster
+                .groups(2)
+                .receive(encode_message(P0, learner.0, body))
+                .await
+                .unwrap(),
+        )
     };
     let vote = cluster.partition(1).replica().vote();
-    ask(Body::SnapshotBegin(begin_out(9, &vote, &meta))).await.unwrap();
-    let end = Body::SnapshotEnd(SnapshotEnd { transfer: 9, chunks: chunks.len() as u64 });
-    let chunks = chunks.into_iter().zip(0..).map(|(chunk, sequence)| SnapshotChunk { transfer: 9, sequence, chunk });
+    ask(Body::SnapshotBegin(begin_out(9, &vote, &meta)))
+        .await
+        .unwrap();
+    let end = Body::SnapshotEnd(SnapshotEnd {
+        transfer: 9,
+        chunks: chunks.len() as u64,
+    });
+    let chunks = chunks
+        .into_iter()
+        .zip(0..)
+        .map(|(chunk, sequence)| SnapshotChunk {
+            transfer: 9,
+            sequence,
+            chunk,
+        });
     for body in chunks.map(Body::SnapshotChunk).chain([end]) {
         let first = ask(body.clone()).await.unwrap();
         assert_eq!(ask(body).await.unwrap().encode(), first.encode());
     }
     assert_eq!(cluster.has(2, 0..1), 1);
-    let again = ask(Body::SnapshotBegin(begin_out(10, &vote, &meta))).await.unwrap();
-    assert!(matches!(again, ReplicaResponse::Received(SnapshotReceipt::Replaces)), "it has not caught up: {again:?}");
+    let again = ask(Body::SnapshotBegin(begin_out(10, &vote, &meta)))
+        .await
+        .unwrap();
+    assert!(
+        matches!(again, ReplicaResponse::Received(SnapshotReceipt::Replaces)),
+        "it has not caught up: {again:?}"
+    );
     cluster.shutdown().await;
 }
 
@@ -100,7 +164,13 @@ async fn a_chunk_or_an_end_that_comes_twice_gets_the_same_answer() {
 async fn a_snapshot_that_begins_again_is_counted() {
     let (cluster, learner) = begin_transfer(40).await;
     progress(&cluster, learner, |progress| progress.done > 0).await;
-    cluster.mesh.fail_answers(node(1), node(2), RaftLane::Bulk, 1, TransportError::Refused("a test".to_owned()));
+    cluster.mesh.fail_answers(
+        node(1),
+        node(2),
+        RaftLane::Bulk,
+        1,
+        TransportError::Refused("a test".to_owned()),
+    );
     let seen = progress(&cluster, learner, |progress| progress.restarts.is_some()).await;
     assert_eq!(seen.restarts, Some((1, RestartCause::Interrupted)));
     finish(cluster, learner, 40).await;
@@ -130,7 +200,11 @@ async fn the_log_is_kept_for_a_transfer_until_it_outgrows_the_disk() {
         db: inner.stores.state.clone(),
         log: inner.stores.log.db.clone(),
         meter: Arc::new(LogMeter::new(u64::MAX)),
-        policy: FlushPolicy { keep_bytes: 1 << 20, keep_total, ..eager().flush },
+        policy: FlushPolicy {
+            keep_bytes: 1 << 20,
+            keep_total,
+            ..eager().flush
+        },
         replicas: inner.replicas.subscribe(),
         round: tokio::sync::Mutex::default(),
     };
@@ -159,7 +233,9 @@ async fn chunks_and_appends_that_overtake_each_other_are_sent_only_once() {
         if is_purged {
             cluster.groups(1).flush().await.unwrap();
         }
-        cluster.mesh.jitter(node(1), node(2), Duration::from_millis(30));
+        cluster
+            .mesh
+            .jitter(node(1), node(2), Duration::from_millis(30));
         let learner = cluster.add_learner(P0, 2).await;
         let bulk = cluster.mesh.count(node(1), node(2), RaftLane::Bulk);
         // The first append only finds the end of the learner's log.
@@ -180,9 +256,16 @@ async fn a_write_does_not_wait_for_the_answer_to_the_append_before_it() {
     cluster.mesh.drop_answers(node(leader), node(follower));
     for key in 1..=3 {
         let partition = cluster.partition(leader);
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{key}"), "fish")]);
+        let write = command(
+            lease.epoch(),
+            actor("tom"),
+            vec![upsert(&format!("key-{key}"), "fish")],
+        );
         tokio::spawn(async move { partition.propose(write).await });
-        eventually("the follower has the entry", || (end() >= before + key).then_some(())).await;
+        eventually("the follower has the entry", || {
+            (end() >= before + key).then_some(())
+        })
+        .await;
     }
     cluster.shutdown().await;
 }

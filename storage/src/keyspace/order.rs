@@ -1,9 +1,10 @@
 //! Encodes values as bytes that sort like the values.
 //!
-//! Numbers are big-endian, and signed ones have the sign bit flipped. In a text inside a key 0x00 is escaped as 0x00
-//! 0xFF, and the text ends with 0x00 0x01. So a text cannot run into the next part, and a shorter text sorts before its
-//! extensions. All texts with the same beginning are next to each other, so a scan by prefix is one range. A length
-//! before the text would not allow that. Each value has exactly one encoding, and any other bytes are rejected.
+//! Numbers are big-endian, and signed ones have the sign bit flipped. In a text inside a key 0x00
+//! is escaped as 0x00 0xFF, and the text ends with 0x00 0x01. So a text cannot run into the next
+//! part, and a shorter text sorts before its extensions. All texts with the same beginning are next
+//! to each other, so a scan by prefix is one range. A length before the text would not allow that.
+//! Each value has exactly one encoding, and any other bytes are rejected.
 
 use std::ops::Range;
 
@@ -52,7 +53,8 @@ impl KeyBuilder {
         key
     }
 
-    /// Adds the beginning of a text. The result is a prefix of the keys of all texts with this beginning.
+    /// Adds the beginning of a text. The result is a prefix of the keys of all texts with this
+    /// beginning.
     pub fn text_prefix(mut self, prefix: &str) -> Self {
         for &byte in prefix.as_bytes() {
             self.0.push(byte);
@@ -64,7 +66,9 @@ impl KeyBuilder {
     }
 
     pub fn actor(self, actor: &ActorKey) -> Self {
-        self.text(&actor.namespace).text(&actor.actor_type).text(&actor.actor_id)
+        self.text(&actor.namespace)
+            .text(&actor.actor_type)
+            .text(&actor.actor_id)
     }
 
     /// Adds the last part of a key, which needs no end mark.
@@ -86,9 +90,9 @@ impl KeyBuilder {
 
 /// The lowest key above all keys that start with `prefix`.
 ///
-/// If all bytes of the prefix are 0xFF, no key of that length is higher. But no real key continues such a prefix with
-/// another 0xFF: after a number comes a small tag or a text, and UTF-8 has no such byte. So one more 0xFF is above all
-/// of them.
+/// If all bytes of the prefix are 0xFF, no key of that length is higher. But no real key continues
+/// such a prefix with another 0xFF: after a number comes a small tag or a text, and UTF-8 has no
+/// such byte. So one more 0xFF is above all of them.
 fn successor(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     match end.iter().rposition(|&byte| byte != 0xFF) {
@@ -134,7 +138,8 @@ impl<'a> KeyParser<'a> {
     }
 
     pub fn time(&mut self) -> Result<Timestamp, Error> {
-        self.u64().map(|bits| Timestamp::from_micros((bits ^ SIGN).cast_signed()))
+        self.u64()
+            .map(|bits| Timestamp::from_micros((bits ^ SIGN).cast_signed()))
     }
 
     /// Checks the tag that separates different kinds of rows in the same table.

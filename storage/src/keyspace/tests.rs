@@ -1,4 +1,5 @@
-//! The exact bytes of keys. Also their order, parsing and ranges, compared with the values that they encode.
+//! The exact bytes of keys. Also their order, parsing and ranges, compared with the values that
+//! they encode.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -20,7 +21,10 @@ const HOBBIT: &str = "6e73000163617400016800ff0001";
 #[test]
 fn the_encoding_of_log_keys_does_not_change() {
     let p1 = GroupId::Partition(callboard_types::PartitionId(1));
-    assert_eq!(hex(&log_entry(GroupId::Meta, 258)), "000000000000000000000102");
+    assert_eq!(
+        hex(&log_entry(GroupId::Meta, 258)),
+        "000000000000000000000102"
+    );
     assert_eq!(hex(&log_entry(p1, 1)), "000000020000000000000001");
     assert_eq!(hex(&log_slot(p1, LogSlot::Vote)), "0000000201");
     assert_eq!(hex(&log_slot(p1, LogSlot::Committed)), "0000000202");
@@ -34,26 +38,62 @@ fn the_encoding_of_state_keys_does_not_change() {
     let (number, actor) = (0x0102, &hobbit());
     let at = Timestamp::from_micros;
     let golden = [
-        (actor_state(number, actor, "k"), format!("0000000000000102{HOBBIT}6b")),
-        (reminder(number, actor, "k"), format!("000000000000010201{HOBBIT}6b")),
-        (due(number, at(1), actor, "k"), format!("0000000000000102028000000000000001{HOBBIT}6b")),
-        (due(number, at(-1), actor, "k"), format!("0000000000000102027fffffffffffffff{HOBBIT}6b")),
+        (
+            actor_state(number, actor, "k"),
+            format!("0000000000000102{HOBBIT}6b"),
+        ),
+        (
+            reminder(number, actor, "k"),
+            format!("000000000000010201{HOBBIT}6b"),
+        ),
+        (
+            due(number, at(1), actor, "k"),
+            format!("0000000000000102028000000000000001{HOBBIT}6b"),
+        ),
+        (
+            due(number, at(-1), actor, "k"),
+            format!("0000000000000102027fffffffffffffff{HOBBIT}6b"),
+        ),
         (applied(number), "000000000000010201".into()),
         (membership(number), "000000000000010202".into()),
         (ownership(number), "000000000000010203".into()),
         (clock(number), "000000000000010204".into()),
         (snapshot(number), "000000000000010205".into()),
-        (counter(number, RowCounter::DroppedFirings), "00000000000001020601".into()),
-        (last_write(number, 0, actor), format!("000000000000010207{HOBBIT}")),
-        (last_write(number, 3, actor), format!("00000000000001020c0000000000000003{HOBBIT}")),
-        (dropped(number, 3, 4), "000000000000010208000000000000000300000004".into()),
-        (intent(number, 3, 4), "00000000000001020e00000000000000030000000000000004".into()),
-        (meta_row(number, 7, b"row"), "00000000000001020907726f77".into()),
+        (
+            counter(number, RowCounter::DroppedFirings),
+            "00000000000001020601".into(),
+        ),
+        (
+            last_write(number, 0, actor),
+            format!("000000000000010207{HOBBIT}"),
+        ),
+        (
+            last_write(number, 3, actor),
+            format!("00000000000001020c0000000000000003{HOBBIT}"),
+        ),
+        (
+            dropped(number, 3, 4),
+            "000000000000010208000000000000000300000004".into(),
+        ),
+        (
+            intent(number, 3, 4),
+            "00000000000001020e00000000000000030000000000000004".into(),
+        ),
+        (
+            meta_row(number, 7, b"row"),
+            "00000000000001020907726f77".into(),
+        ),
         (pointer(GroupId::Meta), "00000000000000000100000000".into()),
         (lineage(number), "00000000000001020f".into()),
         (last_split(number), "000000000000010210".into()),
-        (fork(GroupId::Meta, number), "000000000000000006000000000000000000000102".into()),
-        (sweep(number, 3), "00000000000000000700000000000001020000000000000003".into()),
+        (
+            fork(GroupId::Meta, number),
+            "000000000000000006000000000000000000000102".into(),
+        ),
+        (
+            sweep(number, 3),
+            "00000000000000000700000000000001020000000000000003".into(),
+        ),
         (next_row_prefix(), "000000000000000002".into()),
         (state_pairing(), "000000000000000003".into()),
         (meta_copy(), "000000000000000004".into()),
@@ -72,7 +112,11 @@ fn a_range_contains_all_keys_with_its_prefix() {
     assert_eq!(hex(&prefix_range(u64::MAX).end), "ffffffffffffffffff");
     let highest = meta_row(u64::MAX, 0xFF, &[0xFF; 20]);
     assert!(prefix_range(u64::MAX).contains(&highest));
-    assert!(prefix_range(u64::MAX).contains(&actor_state(u64::MAX, &ActorKey::new("\u{10FFFF}", "", ""), "")));
+    assert!(prefix_range(u64::MAX).contains(&actor_state(
+        u64::MAX,
+        &ActorKey::new("\u{10FFFF}", "", ""),
+        ""
+    )));
 }
 
 fn parse_last_write(key: &[u8]) -> Result<(u64, ActorKey), Error> {
@@ -94,8 +138,15 @@ fn parse_dropped(key: &[u8]) -> Result<(u64, u64, u32), Error> {
 #[test]
 fn invalid_keys_are_rejected() {
     let key = |rest: &[u8]| [&[0; 8], rest].concat();
-    let cases: [&[u8]; 7] =
-        [b"", b"a", b"a\0", b"a\0\x02", b"a\0\x01", b"a\0\x01b\0\x01c", b"\xC3\0\x01b\0\x01c\0\x01d"];
+    let cases: [&[u8]; 7] = [
+        b"",
+        b"a",
+        b"a\0",
+        b"a\0\x02",
+        b"a\0\x01",
+        b"a\0\x01b\0\x01c",
+        b"\xC3\0\x01b\0\x01c\0\x01d",
+    ];
     for broken in cases {
         assert!(parse_actor_state(&key(broken)).is_err(), "{broken:?}");
     }
@@ -110,13 +161,28 @@ fn invalid_keys_are_rejected() {
     assert_eq!(parse_log_meta(&log_pairing()).unwrap(), None);
 }
 
-/// Texts that are prefixes of each other, contain bytes of the encoding, or end with the highest UTF-8 characters.
+/// Texts that are prefixes of each other, contain bytes of the encoding, or end with the highest
+/// UTF-8 characters.
 fn text() -> impl Strategy<Value = String> {
-    vec(select(vec!['\0', '\u{1}', 'a', 'b', '|', '\u{7F}', '\u{FF}', '\u{10FFFF}']), 0..4).prop_map(String::from_iter)
+    vec(
+        select(vec![
+            '\0',
+            '\u{1}',
+            'a',
+            'b',
+            '|',
+            '\u{7F}',
+            '\u{FF}',
+            '\u{10FFFF}',
+        ]),
+        0..4,
+    )
+    .prop_map(String::from_iter)
 }
 
 fn actor() -> impl Strategy<Value = ActorKey> {
-    (text(), text(), text()).prop_map(|(namespace, actor_type, id)| ActorKey::new(namespace, actor_type, id))
+    (text(), text(), text())
+        .prop_map(|(namespace, actor_type, id)| ActorKey::new(namespace, actor_type, id))
 }
 
 fn row_prefix() -> impl Strategy<Value = u64> {
@@ -124,7 +190,8 @@ fn row_prefix() -> impl Strategy<Value = u64> {
 }
 
 fn time() -> impl Strategy<Value = Timestamp> {
-    prop_oneof![any::<i64>(), -2..3i64, select(vec![i64::MIN, i64::MAX])].prop_map(Timestamp::from_micros)
+    prop_oneof![any::<i64>(), -2..3i64, select(vec![i64::MIN, i64::MAX])]
+        .prop_map(Timestamp::from_micros)
 }
 
 proptest! {

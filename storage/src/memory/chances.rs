@@ -1,7 +1,8 @@
 //! What a healthy RocksDB decides by itself, so that no caller may rely on it.
 //!
-//! In RocksDB these outcomes depend on the block cache, on tombstones and on the size of write buffers. A test would need
-//! much data to reach them. Here a seed decides, so a small test reaches them.
+//! In RocksDB these outcomes depend on the block cache, on tombstones and on the size of write
+//! buffers. A test would need much data to reach them. Here a seed decides, so a small test reaches
+//! them.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -11,7 +12,8 @@ const ROWS_BEFORE_MISS: usize = 4;
 
 /// How often a randomized state store has each outcome. The probabilities are from 0 to 1.
 ///
-/// Such a store also reports sizes as RocksDB does: compressed, and without the rows that are not flushed.
+/// Such a store also reports sizes as RocksDB does: compressed, and without the rows that are not
+/// flushed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct StoreChances {
     /// The same seed and the same calls have the same outcomes.
@@ -19,8 +21,9 @@ pub struct StoreChances {
     /// The probability that [`get_cached`](crate::StateDb::get_cached) or
     /// [`visit_short`](crate::StateDb::visit_short) gives up.
     pub miss: f64,
-    /// The probability that a flush and a compaction follow a write. A crash then keeps more than the last
-    /// [`flush`](crate::StateDb::flush) has promised, and rows that expired long ago disappear.
+    /// The probability that a flush and a compaction follow a write. A crash then keeps more than
+    /// the last [`flush`](crate::StateDb::flush) has promised, and rows that expired long ago
+    /// disappear.
     pub background_flush: f64,
 }
 
@@ -32,7 +35,10 @@ pub(super) struct RandomChoices {
 
 impl RandomChoices {
     pub fn new(chances: StoreChances) -> Self {
-        Self { chances, random: StdRng::seed_from_u64(chances.seed) }
+        Self {
+            chances,
+            random: StdRng::seed_from_u64(chances.seed),
+        }
     }
 
     pub fn misses(&mut self) -> bool {
@@ -41,7 +47,8 @@ impl RandomChoices {
 
     /// Returns after how many rows a short scan gives up, or `None` if it is complete.
     pub fn rows_before_miss(&mut self) -> Option<usize> {
-        self.misses().then(|| self.random.random_range(0..ROWS_BEFORE_MISS))
+        self.misses()
+            .then(|| self.random.random_range(0..ROWS_BEFORE_MISS))
     }
 
     pub fn flushes(&mut self) -> bool {

@@ -1,7 +1,7 @@
 //! How a disk fails, and how RocksDB reacts to that.
 //!
-//! A failed read affects only its caller. After a failed flush or compaction, RocksDB refuses all writes until it is opened
-//! again. See the page "Background Error Handling" of RocksDB's wiki.
+//! A failed read affects only its caller. After a failed flush or compaction, RocksDB refuses all
+//! writes until it is opened again. See the page "Background Error Handling" of RocksDB's wiki.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 
 use crate::{Error, StateTable};
 
-/// A lasting failure of a disk. For a failed sync of the log, see [`CommitFault`](super::CommitFault).
+/// A lasting failure of a disk. For a failed sync of the log, see
+/// [`CommitFault`](super::CommitFault).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskFault {
     /// Each read of both stores fails with an I/O error.
@@ -66,20 +67,27 @@ impl DiskHealth {
         self.has_damage_mark || self.has_met_damage.load(Ordering::Relaxed)
     }
 
-    /// Returns the part of `keys` in which a read fails with [`Self::read_error`], whether it has rows or not.
+    /// Returns the part of `keys` in which a read fails with [`Self::read_error`], whether it has
+    /// rows or not.
     pub fn unreadable(&self, table: StateTable, keys: &Range<Bytes>) -> Option<Range<Bytes>> {
         let unreadable = match self.fault()? {
             DiskFault::ReadsFail => keys.clone(),
             DiskFault::CorruptRows(corrupt_table, corrupt) if corrupt_table == table => {
                 corrupt.start.max(keys.start.clone())..corrupt.end.min(keys.end.clone())
             }
-            DiskFault::CorruptRows(..) | DiskFault::CorruptLog | DiskFault::FlushesFail => return None,
+            DiskFault::CorruptRows(..) | DiskFault::CorruptLog | DiskFault::FlushesFail => {
+                return None;
+            }
         };
         Some(unreadable).filter(|keys| !keys.is_empty())
     }
 
     pub fn read_error(&self) -> Error {
-        if self.fault() == Some(DiskFault::ReadsFail) { io_error("read a block") } else { self.meet_damage() }
+        if self.fault() == Some(DiskFault::ReadsFail) {
+            io_error("read a block")
+        } else {
+            self.meet_damage()
+        }
     }
 
     pub fn read_log(&self) -> Result<(), Error> {
@@ -92,7 +100,9 @@ impl DiskHealth {
     /// Reads everything.
     pub fn verify(&self) -> Result<(), Error> {
         match self.fault() {
-            Some(DiskFault::ReadsFail | DiskFault::CorruptRows(..) | DiskFault::CorruptLog) => Err(self.read_error()),
+            Some(DiskFault::ReadsFail | DiskFault::CorruptRows(..) | DiskFault::CorruptLog) => {
+                Err(self.read_error())
+            }
             Some(DiskFault::FlushesFail) | None => Ok(()),
         }
     }

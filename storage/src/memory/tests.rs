@@ -31,11 +31,23 @@ fn the_memory_engine_passes_the_conformance_tests() {
 }
 
 fn append(index: u64) -> (GroupId, LogWrite) {
-    (GroupId::Meta, LogWrite::Append { entries: vec![LogEntry { index, bytes: Bytes::from_static(b"entry") }] })
+    (
+        GroupId::Meta,
+        LogWrite::Append {
+            entries: vec![LogEntry {
+                index,
+                bytes: Bytes::from_static(b"entry"),
+            }],
+        },
+    )
 }
 
 fn last(stores: &StorePair) -> Option<u64> {
-    stores.log.last(GroupId::Meta).unwrap().map(|entry| entry.index)
+    stores
+        .log
+        .last(GroupId::Meta)
+        .unwrap()
+        .map(|entry| entry.index)
 }
 
 #[test]
@@ -47,7 +59,12 @@ fn stores_opened_before_a_crash_return_errors() {
     assert!(before.log.commit(&[append(2)]).is_err());
     assert!(before.log.last(GroupId::Meta).is_err());
     assert!(before.state.write(StateBatch::default()).is_err());
-    assert!(before.state.get(StateTable::System, &keyspace::clock(1)).is_err());
+    assert!(
+        before
+            .state
+            .get(StateTable::System, &keyspace::clock(1))
+            .is_err()
+    );
     assert!(before.state.flush().is_err());
     assert_eq!(last(&memory.open()), Some(1));
 }
@@ -68,7 +85,11 @@ fn each_commit_fault_leaves_the_right_data_on_disk() {
         assert!(stores.log.commit(&[append(2)]).is_err(), "{fault:?}");
         assert_eq!(last(&memory.open()), expected, "{fault:?}");
         let cut_off = stores.log.last(GroupId::Meta).is_err();
-        assert_eq!(cut_off, matches!(fault, CommitFault::CrashBefore | CommitFault::CrashAfter), "{fault:?}");
+        assert_eq!(
+            cut_off,
+            matches!(fault, CommitFault::CrashBefore | CommitFault::CrashAfter),
+            "{fault:?}"
+        );
     }
 }
 
@@ -86,7 +107,11 @@ fn a_held_commit_is_lost_in_a_crash() {
 
 fn randomized(miss: f64, background_flush: f64) -> MemoryDisk {
     let memory = MemoryDisk::new();
-    memory.randomize(StoreChances { seed: 1, miss, background_flush });
+    memory.randomize(StoreChances {
+        seed: 1,
+        miss,
+        background_flush,
+    });
     memory
 }
 
@@ -96,7 +121,9 @@ fn key(name: &str) -> Bytes {
 
 fn put_rows(state: &dyn StateDb, names: &[&str]) -> Result<(), Error> {
     let mut batch = StateBatch::default();
-    names.iter().for_each(|name| batch.put(StateTable::State, key(name), Bytes::from_static(b"fish")));
+    names
+        .iter()
+        .for_each(|name| batch.put(StateTable::State, key(name), Bytes::from_static(b"fish")));
     state.write(batch)
 }
 
@@ -112,14 +139,22 @@ fn a_short_scan_gives_up_before_any_row_and_behind_the_last_with_any_reach() {
     for reach in [ScanReach::Memory, ScanReach::Disk] {
         let scan = |_| {
             let mut rows = 0;
-            let ended = state.visit_short(StateTable::State, keyspace::prefix_range(1), reach, &mut |_, _| {
-                rows += 1;
-                true
-            });
+            let ended = state.visit_short(
+                StateTable::State,
+                keyspace::prefix_range(1),
+                reach,
+                &mut |_, _| {
+                    rows += 1;
+                    true
+                },
+            );
             (ended.unwrap() == CacheLookup::Hit(()), rows)
         };
         let outcomes: BTreeSet<_> = (0..200).map(scan).collect();
-        assert_eq!(outcomes, [(false, 0), (false, 1), (false, 2), (true, 2)].into());
+        assert_eq!(
+            outcomes,
+            [(false, 0), (false, 1), (false, 2), (true, 2)].into()
+        );
     }
 }
 
@@ -128,8 +163,14 @@ fn a_store_that_always_misses_still_answers_complete_reads() {
     let state = randomized(1.0, 0.0).open().state;
     put_rows(&*state, &["a"]).unwrap();
 
-    assert_eq!(state.get_cached(StateTable::State, &key("a")).unwrap(), CacheLookup::Miss);
-    assert_eq!(state.get(StateTable::State, &key("a")).unwrap().unwrap(), "fish");
+    assert_eq!(
+        state.get_cached(StateTable::State, &key("a")).unwrap(),
+        CacheLookup::Miss
+    );
+    assert_eq!(
+        state.get(StateTable::State, &key("a")).unwrap().unwrap(),
+        "fish"
+    );
     assert_eq!(all_keys(&*state).unwrap(), [key("a")]);
 }
 
@@ -137,13 +178,21 @@ fn a_store_that_always_misses_still_answers_complete_reads() {
 fn a_background_flush_keeps_writes_over_a_crash_and_removes_rows_that_expired_long_ago() {
     let memory = randomized(0.0, 1.0);
     let state = memory.open().state;
-    let expiring = StoredValue { expires_at: Some(Timestamp::from_secs(1)), revision: 1, value: Bytes::new() };
+    let expiring = StoredValue {
+        expires_at: Some(Timestamp::from_secs(1)),
+        revision: 1,
+        value: Bytes::new(),
+    };
     let mut batch = StateBatch::default();
     batch.put(StateTable::State, key("expired"), expiring.encode());
     state.write(batch).unwrap();
     assert_eq!(all_keys(&*state).unwrap(), [key("expired")]);
 
-    state.set_clocks(vec![ReplicaClock { row_prefix: 1, range: None, at: Timestamp::from_secs(7_200) }]);
+    state.set_clocks(vec![ReplicaClock {
+        row_prefix: 1,
+        range: None,
+        at: Timestamp::from_secs(7_200),
+    }]);
     put_rows(&*state, &["kept"]).unwrap();
     memory.crash();
 
@@ -153,7 +202,13 @@ fn a_background_flush_keeps_writes_over_a_crash_and_removes_rows_that_expired_lo
 #[test]
 fn a_size_counts_only_flushed_rows() {
     let state = randomized(0.0, 0.0).open().state;
-    let size = || state.view().unwrap().stored_bytes(StateTable::State, keyspace::prefix_range(1)).unwrap();
+    let size = || {
+        state
+            .view()
+            .unwrap()
+            .stored_bytes(StateTable::State, keyspace::prefix_range(1))
+            .unwrap()
+    };
     put_rows(&*state, &["a"]).unwrap();
     assert_eq!(size(), 0);
 
@@ -166,7 +221,10 @@ fn corrupt_rows_fail_their_reads_and_a_compaction_stops_all_writes_unless_the_st
     let memory = randomized(0.0, 1.0);
     let state = memory.open().state;
     put_rows(&*state, &["a", "b", "c"]).unwrap();
-    memory.set_fault(Some(DiskFault::CorruptRows(StateTable::State, key("b")..key("c"))));
+    memory.set_fault(Some(DiskFault::CorruptRows(
+        StateTable::State,
+        key("b")..key("c"),
+    )));
 
     assert!(state.get(StateTable::State, &key("c")).unwrap().is_some());
     assert!(!state.is_damaged());
@@ -211,7 +269,14 @@ fn an_io_error_is_no_damage_and_a_corrupt_log_is() {
         stores.log.commit(&[append(1)]).unwrap();
         memory.set_fault(Some(fault));
 
-        assert_eq!(stores.log.entries(GroupId::Meta, 1..2, usize::MAX).unwrap_err().is_damage(), is_damage);
+        assert_eq!(
+            stores
+                .log
+                .entries(GroupId::Meta, 1..2, usize::MAX)
+                .unwrap_err()
+                .is_damage(),
+            is_damage
+        );
         assert_eq!(stores.state.is_damaged(), is_damage);
     }
 }

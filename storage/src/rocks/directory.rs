@@ -1,8 +1,8 @@
 //! The data directory: its lock and the number of its format.
 //!
-//! The operating system releases the lock when the process ends for any reason. The text in the lock file is only for
-//! the error message of another process. `FORMAT` is written to a temporary file, synced and renamed, and the directory
-//! is synced, before the first store is created.
+//! The operating system releases the lock when the process ends for any reason. The text in the
+//! lock file is only for the error message of another process. `FORMAT` is written to a temporary
+//! file, synced and renamed, and the directory is synced, before the first store is created.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use super::{mark_file, verify};
 use crate::Error;
 
-/// The disk format that this program reads and writes. The next one is 7: a number that differs in one bit from an
-/// earlier one means that the file is damaged.
+/// The disk format that this program reads and writes. The next one is 7: a number that differs in
+/// one bit from an earlier one means that the file is damaged.
 pub const FORMAT: u32 = 4;
 /// The formats of the builds before the first release.
 const OUTDATED_FORMATS: [u32; 2] = [1, 2];
@@ -31,10 +31,14 @@ pub fn is_made(path: &Path) -> bool {
     path.join(FORMAT_FILE).exists()
 }
 
-/// Whether the stores in the directory have a format that this program no longer reads. Changes nothing.
+/// Whether the stores in the directory have a format that this program no longer reads. Changes
+/// nothing.
 pub fn is_outdated(path: &Path) -> bool {
-    fs::read_to_string(path.join(FORMAT_FILE))
-        .is_ok_and(|text| text.trim().parse().is_ok_and(|found| OUTDATED_FORMATS.contains(&found)))
+    fs::read_to_string(path.join(FORMAT_FILE)).is_ok_and(|text| {
+        text.trim()
+            .parse()
+            .is_ok_and(|found| OUTDATED_FORMATS.contains(&found))
+    })
 }
 
 /// Removes the stores of a directory that no process uses. [`is_made`] is still true for it.
@@ -69,7 +73,9 @@ impl LockedDirectory {
         let directory = Self { path, _lock: lock };
         directory.check_format()?;
         directory.empty_ingest()?;
-        directory.remove_unfinished_log().map_err(|error| Error::io("remove an unfinished log store", error))?;
+        directory
+            .remove_unfinished_log()
+            .map_err(|error| Error::io("remove an unfinished log store", error))?;
         Ok(directory)
     }
 
@@ -95,9 +101,9 @@ impl LockedDirectory {
         sync(&self.path).map_err(|error| Error::io("sync the data directory", error))
     }
 
-    /// RocksDB creates a store in steps, and refuses one that has a manifest but no write-ahead log. A crash at the first
-    /// start can leave that. Such a store never had a row: RocksDB writes `OPTIONS-*` when it has opened a store, and the
-    /// state store is created after that.
+    /// RocksDB creates a store in steps, and refuses one that has a manifest but no write-ahead
+    /// log. A crash at the first start can leave that. Such a store never had a row: RocksDB writes
+    /// `OPTIONS-*` when it has opened a store, and the state store is created after that.
     fn remove_unfinished_log(&self) -> std::io::Result<()> {
         if !self.log().exists() || self.state().try_exists()? {
             return Ok(());
@@ -128,19 +134,30 @@ impl LockedDirectory {
         };
         match text.trim().parse::<u32>() {
             Ok(FORMAT) => Ok(()),
-            Ok(found) if OUTDATED_FORMATS.contains(&found) => {
-                Err(Error::newer(WHAT, format!("{} has an outdated format", self.shown())))
-            }
+            Ok(found) if OUTDATED_FORMATS.contains(&found) => Err(Error::newer(
+                WHAT,
+                format!("{} has an outdated format", self.shown()),
+            )),
             Ok(found)
-                if OUTDATED_FORMATS.into_iter().chain([FORMAT]).any(|known| (found ^ known).count_ones() == 1) =>
+                if OUTDATED_FORMATS
+                    .into_iter()
+                    .chain([FORMAT])
+                    .any(|known| (found ^ known).count_ones() == 1) =>
             {
-                Err(Error::corrupt(WHAT, format!("{}/{FORMAT_FILE} is damaged", self.shown())))
+                Err(Error::corrupt(
+                    WHAT,
+                    format!("{}/{FORMAT_FILE} is damaged", self.shown()),
+                ))
             }
-            Err(_) => Err(Error::corrupt(WHAT, format!("{}/{FORMAT_FILE} holds no format number", self.shown()))),
+            Err(_) => Err(Error::corrupt(
+                WHAT,
+                format!("{}/{FORMAT_FILE} holds no format number", self.shown()),
+            )),
             Ok(newer) => Err(Error::newer(
                 WHAT,
                 format!(
-                    "{}/{FORMAT_FILE} names format {newer}; this program reads up to {FORMAT}: use a newer one",
+                    "{}/{FORMAT_FILE} names format {newer}; this program reads up to {FORMAT}: \
+                     use a newer one",
                     self.shown()
                 ),
             )),
@@ -159,10 +176,13 @@ impl LockedDirectory {
         write().map_err(|error| Error::io("write the format of the data directory", error))
     }
 
-    /// Removes the files of an ingest that a crash has interrupted. An ingest always starts from the beginning.
+    /// Removes the files of an ingest that a crash has interrupted. An ingest always starts from
+    /// the beginning.
     fn empty_ingest(&self) -> Result<(), Error> {
         match fs::remove_dir_all(self.ingest()) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("clear the ingest directory", error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(Error::io("clear the ingest directory", error))
+            }
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -174,7 +194,10 @@ impl LockedDirectory {
 
 /// Creates the directory and its missing parents durably, and returns the full path.
 fn make(path: &Path) -> std::io::Result<PathBuf> {
-    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    let missing = path
+        .ancestors()
+        .take_while(|ancestor| !ancestor.exists())
+        .count();
     fs::create_dir_all(path)?;
     let path = path.canonicalize()?;
     path.ancestors().skip(1).take(missing).try_for_each(sync)?;
@@ -219,21 +242,34 @@ fn locked(dir: &Path, file: &mut File) -> Error {
         (Ok(_), Ok(pid)) => format!(" (pid {pid})"),
         (Ok(_), Err(_)) | (Err(_), Ok(_) | Err(_)) => String::new(),
     };
-    Error::Locked { path: dir.display().to_string(), holder }
+    Error::Locked {
+        path: dir.display().to_string(),
+        holder,
+    }
 }
 
-/// The error for a store in `folder` that does not open. RocksDB does not always name the damaged file:
+/// The error for a store in `folder` that does not open. RocksDB does not always name the damaged
+/// file:
 ///
 /// - `CURRENT` has the name of another file. If it is damaged, RocksDB may not find that file.
 /// - If a table's description is damaged, RocksDB names the manifest, which lists the tables.
 ///
-/// The kind of the error decides whether the store is damaged. Its text only chooses the file that is named, with one
-/// exception: RocksDB has no kind of its own for a table of a newer version.
+/// The kind of the error decides whether the store is damaged. Its text only chooses the file that
+/// is named, with one exception: RocksDB has no kind of its own for a table of a newer version.
 pub(super) fn unopened(action: &'static str, folder: &Path, error: rocksdb::Error) -> Error {
     let current = folder.join("CURRENT");
-    let names_a_file = |name: &str| name.strip_suffix('\n').is_some_and(|name| folder.join(name).is_file());
+    let names_a_file = |name: &str| {
+        name.strip_suffix('\n')
+            .is_some_and(|name| folder.join(name).is_file())
+    };
     if fs::read(&current).is_ok_and(|name| !names_a_file(&String::from_utf8_lossy(&name))) {
-        return Error::corrupt("store", format!("{} is damaged, or a file is missing: {error}", current.display()));
+        return Error::corrupt(
+            "store",
+            format!(
+                "{} is damaged, or a file is missing: {error}",
+                current.display()
+            ),
+        );
     }
     if error.kind() != rocksdb::ErrorKind::Corruption {
         return Error::io(action, error);
@@ -246,8 +282,13 @@ pub(super) fn unopened(action: &'static str, folder: &Path, error: rocksdb::Erro
     }
     if says("MANIFEST") && !says(".sst") {
         return match verify::damaged_table(folder, &folder.with_file_name(CHECK_DIR), &error) {
-            Some(table) => Error::corrupt("store", format!("{} is damaged: {error}", table.display())),
-            None => Error::corrupt("store", format!("the manifest in {} is damaged: {error}", folder.display())),
+            Some(table) => {
+                Error::corrupt("store", format!("{} is damaged: {error}", table.display()))
+            }
+            None => Error::corrupt(
+                "store",
+                format!("the manifest in {} is damaged: {error}", folder.display()),
+            ),
         };
     }
     Error::io(action, error)

@@ -1,12 +1,13 @@
 //! The log store in RocksDB.
 //!
-//! For each group this module keeps three bounds in memory: the first index that counts, the last index, and the index
-//! below which the bytes are deleted. So no iterator starts below the first index, where it would have to pass many
-//! range tombstones. A purge raises the first index, and deletes the bytes before it with one range tombstone. The
-//! first index has its own row, because this crate does not interpret the content of the *purged* slot.
+//! For each group this module keeps three bounds in memory: the first index that counts, the last
+//! index, and the index below which the bytes are deleted. So no iterator starts below the first
+//! index, where it would have to pass many range tombstones. A purge raises the first index, and
+//! deletes the bytes before it with one range tombstone. The first index has its own row, because
+//! this crate does not interpret the content of the *purged* slot.
 //!
-//! Invariant: the bounds change only after the batch is on disk. Only `commit` changes them, and only one thread calls
-//! it.
+//! Invariant: the bounds change only after the batch is on disk. Only `commit` changes them, and
+//! only one thread calls it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_types::GroupId;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions,
+};
 
 use super::directory::{LockedDirectory, unopened};
 use super::preallocation::WalPreallocation;
@@ -29,7 +32,8 @@ pub struct RocksLog {
     db: DB,
     write: WriteOptions,
     groups: RwLock<BTreeMap<GroupId, LogBounds>>,
-    /// `None` without syncs: batches could then reach the disk in any order, and zeros between them are damage.
+    /// `None` without syncs: batches could then reach the disk in any order, and zeros between them
+    /// are damage.
     preallocation: Option<Mutex<WalPreallocation>>,
     /// Unlocked after the database has closed.
     directory: Arc<LockedDirectory>,
@@ -37,7 +41,8 @@ pub struct RocksLog {
 
 #[cfg(test)]
 impl RocksLog {
-    /// Makes the next commit begin a new file. The former files stay, because other rows in them are not flushed.
+    /// Makes the next commit begin a new file. The former files stay, because other rows in them
+    /// are not flushed.
     pub fn begin_next_file(&self) {
         self.db.flush_cf(self.log()).expect("the log is flushed");
     }
@@ -76,11 +81,22 @@ impl RocksLog {
     ) -> Result<Self, Error> {
         wal::repair_end(&directory.log())?;
         let families = options::log_families(memory, open.pauses_compactions);
-        let db = DB::open_cf_descriptors(&options::log_db(memory, open.open_files), directory.log(), families)
-            .map_err(|error| unopened("open the log store", &directory.log(), error))?;
-        let preallocation = open.sync.then(|| Mutex::new(WalPreallocation::new(directory.log())));
-        let log =
-            Self { db, write: options::log_write(open.sync), groups: RwLock::default(), preallocation, directory };
+        let db = DB::open_cf_descriptors(
+            &options::log_db(memory, open.open_files),
+            directory.log(),
+            families,
+        )
+        .map_err(|error| unopened("open the log store", &directory.log(), error))?;
+        let preallocation = open
+            .sync
+            .then(|| Mutex::new(WalPreallocation::new(directory.log())));
+        let log = Self {
+            db,
+            write: options::log_write(open.sync),
+            groups: RwLock::default(),
+            preallocation,
+            directory,
+        };
         *log.groups.write() = log.recover()?;
         Ok(log)
     }
@@ -96,18 +112,26 @@ impl RocksLog {
     /// The id is durable when this returns.
     pub fn set_pairing(&self, id: &[u8]) -> Result<(), Error> {
         self.db
-            .put_cf_opt(self.meta(), keyspace::log_pairing(), id, &options::log_write(true))
+            .put_cf_opt(
+                self.meta(),
+                keyspace::log_pairing(),
+                id,
+                &options::log_write(true),
+            )
             .map_err(|error| Error::io("write the pairing id", error))
     }
 
-    /// Reads the bounds of all groups: first those with slots, then those that only have entries. Each of the latter
-    /// needs one step.
+    /// Reads the bounds of all groups: first those with slots, then those that only have entries.
+    /// Each of the latter needs one step.
     fn recover(&self) -> Result<BTreeMap<GroupId, LogBounds>, Error> {
         let mut groups = BTreeMap::new();
         let mut rows = self.iterate(self.meta(), &keyspace::log_meta_range());
         while let Some(key) = rows.key() {
             if let Some(group) = keyspace::parse_log_meta(key)? {
-                groups.entry(group).or_insert(LogBounds { slots: MetaSlots::Some, ..LogBounds::default() });
+                groups.entry(group).or_insert(LogBounds {
+                    slots: MetaSlots::Some,
+                    ..LogBounds::default()
+                });
             }
             rows.next();
         }
@@ -115,7 +139,9 @@ impl RocksLog {
         self.groups_with_entries(&mut groups)?;
         for (group, bounds) in &mut groups {
             bounds.first = self.first_index(*group)?;
-            bounds.last = self.last_entry(*group, bounds.first)?.map(|entry| entry.index);
+            bounds.last = self
+                .last_entry(*group, bounds.first)?
+                .map(|entry| entry.index);
         }
         Ok(groups)
     }
@@ -139,36 +165,53 @@ impl RocksLog {
         };
         match row.first_chunk() {
             Some(index) if row.len() == 8 => Ok(u64::from_be_bytes(*index)),
-            Some(_) | None => Err(Error::corrupt("first index of a log", format!("{} bytes", row.len()))),
+            Some(_) | None => Err(Error::corrupt(
+                "first index of a log",
+                format!("{} bytes", row.len()),
+            )),
         }
     }
 
     /// Reads the last entry from the store, at `first` or above.
     fn last_entry(&self, group: GroupId, first: u64) -> Result<Option<LogEntry>, Error> {
         let range = keyspace::log_range_from(group, first);
-        let mut rows = self.db.raw_iterator_cf_opt(self.log(), options::bounded(&range.start, &range.end));
+        let mut rows = self
+            .db
+            .raw_iterator_cf_opt(self.log(), options::bounded(&range.start, &range.end));
         rows.seek_to_last();
-        let last = rows.item().map(|(key, value)| entry(key, value)).transpose()?;
+        let last = rows
+            .item()
+            .map(|(key, value)| entry(key, value))
+            .transpose()?;
         finish(&rows)?;
         Ok(last)
     }
 
     fn log(&self) -> &ColumnFamily {
-        self.db.cf_handle(options::LOG).expect("every column family is opened with the database")
+        self.db
+            .cf_handle(options::LOG)
+            .expect("every column family is opened with the database")
     }
 
     fn meta(&self) -> &ColumnFamily {
-        self.db.cf_handle(options::META).expect("every column family is opened with the database")
+        self.db
+            .cf_handle(options::META)
+            .expect("every column family is opened with the database")
     }
 
     fn get(&self, family: &ColumnFamily, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let row = self.db.get_cf(family, key).map_err(|error| Error::io("read the log store", error))?;
+        let row = self
+            .db
+            .get_cf(family, key)
+            .map_err(|error| Error::io("read the log store", error))?;
         Ok(row.map(Bytes::from))
     }
 
     /// An iterator at the first row of `range`.
     fn iterate(&self, family: &ColumnFamily, range: &Range<Bytes>) -> DBRawIterator<'_> {
-        let mut rows = self.db.raw_iterator_cf_opt(family, options::bounded(&range.start, &range.end));
+        let mut rows = self
+            .db
+            .raw_iterator_cf_opt(family, options::bounded(&range.start, &range.end));
         rows.seek(&range.start);
         rows
     }
@@ -177,16 +220,28 @@ impl RocksLog {
         self.groups.read().get(&group).copied().unwrap_or_default()
     }
 
-    /// Adds one write to the batch and returns the new bounds of the group. `None` if the group was removed.
-    fn add(&self, batch: &mut WriteBatch, group: GroupId, bounds: LogBounds, write: &LogWrite) -> Option<LogBounds> {
+    /// Adds one write to the batch and returns the new bounds of the group. `None` if the group was
+    /// removed.
+    fn add(
+        &self,
+        batch: &mut WriteBatch,
+        group: GroupId,
+        bounds: LogBounds,
+        write: &LogWrite,
+    ) -> Option<LogBounds> {
         match write {
             LogWrite::Append { entries } => Some(self.append(batch, group, bounds, entries)),
             LogWrite::SetSlot { slot, bytes } => {
                 batch.put_cf(self.meta(), keyspace::log_slot(group, *slot), bytes);
-                Some(LogBounds { slots: MetaSlots::Some, ..bounds })
+                Some(LogBounds {
+                    slots: MetaSlots::Some,
+                    ..bounds
+                })
             }
             LogWrite::Truncate { from } => Some(self.truncate(batch, group, bounds, *from)),
-            LogWrite::Purge { up_to, marker } => Some(self.purge(batch, group, bounds, *up_to, marker)),
+            LogWrite::Purge { up_to, marker } => {
+                Some(self.purge(batch, group, bounds, *up_to, marker))
+            }
             LogWrite::RemoveGroup => {
                 let all = keyspace::log_group_range(group);
                 batch.delete_range_cf(self.log(), &all.start, &all.end);
@@ -196,20 +251,37 @@ impl RocksLog {
         }
     }
 
-    fn append(&self, batch: &mut WriteBatch, group: GroupId, mut bounds: LogBounds, entries: &[LogEntry]) -> LogBounds {
+    fn append(
+        &self,
+        batch: &mut WriteBatch,
+        group: GroupId,
+        mut bounds: LogBounds,
+        entries: &[LogEntry],
+    ) -> LogBounds {
         for entry in entries {
-            batch.put_cf(self.log(), keyspace::log_entry(group, entry.index), &entry.bytes);
+            batch.put_cf(
+                self.log(),
+                keyspace::log_entry(group, entry.index),
+                &entry.bytes,
+            );
             bounds.last = bounds.last.max(Some(entry.index));
         }
         bounds
     }
 
-    fn truncate(&self, batch: &mut WriteBatch, group: GroupId, mut bounds: LogBounds, from: u64) -> LogBounds {
+    fn truncate(
+        &self,
+        batch: &mut WriteBatch,
+        group: GroupId,
+        mut bounds: LogBounds,
+        from: u64,
+    ) -> LogBounds {
         let Some(last) = bounds.last.filter(|last| *last >= from) else {
             return bounds;
         };
         if last - from < FEW_ENTRIES {
-            (from..=last).for_each(|index| batch.delete_cf(self.log(), keyspace::log_entry(group, index)));
+            (from..=last)
+                .for_each(|index| batch.delete_cf(self.log(), keyspace::log_entry(group, index)));
         } else {
             let range = keyspace::log_range_from(group, from);
             batch.delete_range_cf(self.log(), range.start, range.end);
@@ -226,12 +298,20 @@ impl RocksLog {
         up_to: u64,
         marker: &Bytes,
     ) -> LogBounds {
-        batch.put_cf(self.meta(), keyspace::log_slot(group, LogSlot::Purged), marker);
+        batch.put_cf(
+            self.meta(),
+            keyspace::log_slot(group, LogSlot::Purged),
+            marker,
+        );
         let first = up_to.saturating_add(1).max(bounds.first);
         bounds.first = first;
         bounds.slots = MetaSlots::Some;
         bounds.last = bounds.last.filter(|last| *last >= first);
-        batch.put_cf(self.meta(), keyspace::log_first_index(group), first.to_be_bytes());
+        batch.put_cf(
+            self.meta(),
+            keyspace::log_first_index(group),
+            first.to_be_bytes(),
+        );
         if first > bounds.deleted {
             let range = keyspace::log_range(group, bounds.deleted..first);
             batch.delete_range_cf(self.log(), range.start, range.end);
@@ -245,11 +325,15 @@ impl LogDb for RocksLog {
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error> {
         let appended = writes.iter().flat_map(|(_, write)| match write {
             LogWrite::Append { entries } => &entries[..],
-            LogWrite::SetSlot { .. } | LogWrite::Truncate { .. } | LogWrite::Purge { .. } | LogWrite::RemoveGroup => {
-                &[]
-            }
+            LogWrite::SetSlot { .. }
+            | LogWrite::Truncate { .. }
+            | LogWrite::Purge { .. }
+            | LogWrite::RemoveGroup => &[],
         });
-        let mut batch = options::write_batch(appended.clone().map(|entry| entry.bytes.len()).sum(), appended.count());
+        let mut batch = options::write_batch(
+            appended.clone().map(|entry| entry.bytes.len()).sum(),
+            appended.count(),
+        );
         let mut after: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
         for (group, write) in writes {
             let before = match after.get(group) {
@@ -259,7 +343,9 @@ impl LogDb for RocksLog {
             after.insert(*group, self.add(&mut batch, *group, before, write));
         }
         let bytes = batch.size_in_bytes();
-        self.db.write_opt(batch, &self.write).map_err(|error| Error::io("sync the log", error))?;
+        self.db
+            .write_opt(batch, &self.write)
+            .map_err(|error| Error::io("sync the log", error))?;
         if let Some(preallocation) = &self.preallocation {
             preallocation.lock().written(bytes);
         }
@@ -273,11 +359,18 @@ impl LogDb for RocksLog {
         Ok(())
     }
 
-    fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error> {
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, Error> {
         let bounds = self.bounds(group);
         let start = range.start.max(bounds.first);
         // Above the last entry there may be the tombstone of a truncation.
-        let end = range.end.min(bounds.last.map_or(0, |last| last.saturating_add(1)));
+        let end = range
+            .end
+            .min(bounds.last.map_or(0, |last| last.saturating_add(1)));
         let mut found = Vec::new();
         if start >= end {
             return Ok(found);
@@ -325,20 +418,35 @@ impl LogDb for RocksLog {
     }
 
     fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
-        reclaim::compact_family(&self.db, options::LOG, BottommostLevelCompaction::Skip, room, go_on);
+        reclaim::compact_family(
+            &self.db,
+            options::LOG,
+            BottommostLevelCompaction::Skip,
+            room,
+            go_on,
+        );
     }
 
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         let directory = &self.directory;
-        verify::read_all(&directory.log(), &["default", options::META, options::LOG], &directory.check(), go_on)
+        verify::read_all(
+            &directory.log(),
+            &["default", options::META, options::LOG],
+            &directory.check(),
+            go_on,
+        )
     }
 }
 
 fn entry(key: &[u8], value: &[u8]) -> Result<LogEntry, Error> {
     let (_, index) = keyspace::parse_log_entry(key)?;
-    Ok(LogEntry { index, bytes: Bytes::copy_from_slice(value) })
+    Ok(LogEntry {
+        index,
+        bytes: Bytes::copy_from_slice(value),
+    })
 }
 
 fn finish(rows: &DBRawIterator<'_>) -> Result<(), Error> {
-    rows.status().map_err(|error| Error::io("scan the log store", error))
+    rows.status()
+        .map_err(|error| Error::io("scan the log store", error))
 }

@@ -1,8 +1,10 @@
-//! The file with the marks of all logs. It lies beside the log store, so that a fault of that store does not reach it.
+//! The file with the marks of all logs. It lies beside the log store, so that a fault of that store
+//! does not reach it.
 //!
-//! The file is a row of slots, one for each group. A slot has the group, the mark and a checksum; a free slot has only
-//! zeros. Slots are overwritten in place, and none crosses a sector. So a power cut leaves the old or the new content
-//! of each. A slot with a wrong checksum counts as free: the log itself is still there.
+//! The file is a row of slots, one for each group. A slot has the group, the mark and a checksum; a
+//! free slot has only zeros. Slots are overwritten in place, and none crosses a sector. So a power
+//! cut leaves the old or the new content of each. A slot with a wrong checksum counts as free: the
+//! log itself is still there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -45,9 +47,18 @@ struct MarkFileContent {
 pub fn open(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
     let path = folder.join(MARK_FILE);
     let failed = |error: io::Error| Error::io("read the marks of the log", error);
-    let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).map_err(failed)?;
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(&path)
+        .map_err(failed)?;
     let mut bytes = Vec::new();
-    (&file).take(MOST_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+    (&file)
+        .take(MOST_BYTES)
+        .read_to_end(&mut bytes)
+        .map_err(failed)?;
     let mut content = MarkFileContent::default();
     for (place, slot) in bytes.as_chunks::<SLOT>().0.iter().enumerate() {
         if let Some((group, _)) = decode(slot) {
@@ -61,7 +72,10 @@ pub fn open(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
         content.free.push(place);
         content.slots.push([0; SLOT]);
     }
-    Ok(Arc::new(MarkFile { file, content: Mutex::new(content) }))
+    Ok(Arc::new(MarkFile {
+        file,
+        content: Mutex::new(content),
+    }))
 }
 
 /// For a log that is not synced. It may lose its end at each power cut, so it has no marks.
@@ -79,20 +93,36 @@ pub fn remove(folder: &Path) -> io::Result<()> {
 
 impl MarkDb for MarkFile {
     fn read_marks(&self) -> Result<BTreeMap<GroupId, MarkWords>, Error> {
-        Ok(self.content.lock().slots.iter().filter_map(decode).collect())
+        Ok(self
+            .content
+            .lock()
+            .slots
+            .iter()
+            .filter_map(decode)
+            .collect())
     }
 
     /// Makes one system call, from the first changed slot to the last one.
     fn write_marks(&self, marks: &[(GroupId, Option<MarkWords>)]) -> Result<(), Error> {
         let mut content = self.content.lock();
-        let changed: Vec<usize> = marks.iter().filter_map(|(group, words)| content.set(*group, *words)).collect();
-        let (Some(&first), Some(&last)) = (changed.iter().min(), changed.iter().max()) else { return Ok(()) };
-        let written = self.file.write_all_at(content.slots[first..=last].as_flattened(), (first * SLOT) as u64);
+        let changed: Vec<usize> = marks
+            .iter()
+            .filter_map(|(group, words)| content.set(*group, *words))
+            .collect();
+        let (Some(&first), Some(&last)) = (changed.iter().min(), changed.iter().max()) else {
+            return Ok(());
+        };
+        let written = self.file.write_all_at(
+            content.slots[first..=last].as_flattened(),
+            (first * SLOT) as u64,
+        );
         written.map_err(|error| Error::io("write the marks of the log", error))
     }
 
     fn sync_marks(&self) -> Result<(), Error> {
-        self.file.sync_data().map_err(|error| Error::io("sync the marks of the log", error))
+        self.file
+            .sync_data()
+            .map_err(|error| Error::io("sync the marks of the log", error))
     }
 }
 
@@ -106,7 +136,9 @@ impl MarkFileContent {
             return Some(place);
         };
         let known = self.places.get(&group).copied();
-        let place = known.or_else(|| self.free.pop()).unwrap_or(self.slots.len());
+        let place = known
+            .or_else(|| self.free.pop())
+            .unwrap_or(self.slots.len());
         if place == self.slots.len() {
             self.slots.push([0; SLOT]);
         }
@@ -132,7 +164,10 @@ fn decode(slot: &MarkSlot) -> Option<(GroupId, MarkWords)> {
     }
     let group = GroupId::from_u32(u32::from_be_bytes(*slot.first_chunk::<WORDS_AT>()?));
     let (words, _) = slot[WORDS_AT..CHECKSUM_AT].as_chunks::<8>();
-    Some((group, std::array::from_fn(|at| u64::from_be_bytes(words[at]))))
+    Some((
+        group,
+        std::array::from_fn(|at| u64::from_be_bytes(words[at])),
+    ))
 }
 
 struct NoMarks;
@@ -162,16 +197,26 @@ mod tests {
     #[test]
     fn a_changed_bit_takes_one_mark_away_and_never_changes_one() {
         let dir = tempfile::tempdir().unwrap();
-        open(dir.path()).unwrap().write_marks(&[(GroupId::Meta, Some([1; 7])), (P0, Some([2; 7]))]).unwrap();
+        open(dir.path())
+            .unwrap()
+            .write_marks(&[(GroupId::Meta, Some([1; 7])), (P0, Some([2; 7]))])
+            .unwrap();
         let file = dir.path().join(MARK_FILE);
         let whole = fs::read(&file).unwrap();
-        assert_eq!((whole.len(), &whole[SLOT..SLOT + 12]), (2 * SLOT, &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..]));
+        assert_eq!(
+            (whole.len(), &whole[SLOT..SLOT + 12]),
+            (2 * SLOT, &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..])
+        );
         for at in 0..SLOT {
             let mut changed = whole.clone();
             changed[at] ^= 1 << (at % 8);
             fs::write(&file, changed).unwrap();
             let marks = open(dir.path()).unwrap();
-            assert_eq!(marks.read_marks().unwrap(), BTreeMap::from([(P0, [2; 7])]), "byte {at}");
+            assert_eq!(
+                marks.read_marks().unwrap(),
+                BTreeMap::from([(P0, [2; 7])]),
+                "byte {at}"
+            );
             marks.write_marks(&[(GroupId::Meta, Some([1; 7]))]).unwrap();
             assert_eq!(fs::read(&file).unwrap(), whole, "byte {at}");
         }

@@ -1,20 +1,21 @@
 //! The options of the two RocksDB instances, and their reasons.
 //!
-//! *Log*: the write-ahead log is on, and each commit syncs it. After a crash, [`wal`](super::wal) cuts off an
-//! incomplete last record before the store is opened. So anything that RocksDB cannot read is damage. There is no
-//! compression, because entries are soon deleted.
+//! *Log*: the write-ahead log is on, and each commit syncs it. After a crash, [`wal`](super::wal)
+//! cuts off an incomplete last record before the store is opened. So anything that RocksDB cannot
+//! read is damage. There is no compression, because entries are soon deleted.
 //!
-//! *State*: there is no write-ahead log, so rows are durable after a flush. The flush is atomic over all column
-//! families, because one batch can write to several. It uses LZ4 and bloom filters.
+//! *State*: there is no write-ahead log, so rows are durable after a flush. The flush is atomic
+//! over all column families, because one batch can write to several. It uses LZ4 and bloom filters.
 //!
-//! `unordered_write` and pipelined writes are off. The first breaks snapshots, and the second has no advantage here.
+//! `unordered_write` and pipelined writes are off. The first breaks snapshots, and the second has
+//! no advantage here.
 
 use std::sync::Arc;
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionDecision, DBCompressionType,
-    DBRecoveryMode, FlushOptions, IngestExternalFileOptions, Options, ReadOptions, ReadTier, WriteBatch,
-    WriteBufferManager, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionDecision,
+    DBCompressionType, DBRecoveryMode, FlushOptions, IngestExternalFileOptions, Options,
+    ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use crate::expiry::ExpiryFilter;
@@ -38,12 +39,14 @@ const BYTES_PER_SYNC: u64 = MIB as u64;
 const TEXT_LOGS: usize = 4;
 const TEXT_LOG_BYTES: usize = MIB;
 const BLOCK_BYTES: usize = 16 << 10;
-/// Rows of the state store are read one at a time, and each cache miss reads and unpacks a whole block.
+/// Rows of the state store are read one at a time, and each cache miss reads and unpacks a whole
+/// block.
 const STATE_BLOCK_BYTES: usize = 4 << 10;
 const BLOOM_BITS: f64 = 10.0;
 
-/// The memory that both instances share, for blocks that were read and for rows that are not flushed. Rows are flushed
-/// when they take half of it. If the disk is slow, they take more for a while, and blocks less.
+/// The memory that both instances share, for blocks that were read and for rows that are not
+/// flushed. Rows are flushed when they take half of it. If the disk is slow, they take more for a
+/// while, and blocks less.
 #[derive(Clone)]
 pub struct StoreMemory {
     blocks: Cache,
@@ -55,7 +58,11 @@ pub struct StoreMemory {
 impl StoreMemory {
     pub fn new(bytes: usize, disk: DiskPlan) -> Self {
         let blocks = Cache::new_lru_cache(bytes);
-        let rows = WriteBufferManager::new_write_buffer_manager_with_cache(bytes / 2, false, blocks.clone());
+        let rows = WriteBufferManager::new_write_buffer_manager_with_cache(
+            bytes / 2,
+            false,
+            blocks.clone(),
+        );
         Self { blocks, rows, disk }
     }
 }
@@ -63,14 +70,20 @@ impl StoreMemory {
 fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options {
     // With `fallocate`, RocksDB would reserve 79 MB for an idle node.
     let text = format!("{own}allow_fallocate=false");
-    let mut options = Options::default().get_options_from_string(text).expect("the options of this version are valid");
+    let mut options = Options::default()
+        .get_options_from_string(text)
+        .expect("the options of this version are valid");
     options.set_write_buffer_manager(&memory.rows);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(FEWEST_JOBS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     // Each of the two instances gets half.
-    options.set_max_open_files(open_files.and_then(|both| i32::try_from(both / 2).ok()).unwrap_or(-1));
+    options.set_max_open_files(
+        open_files
+            .and_then(|both| i32::try_from(both / 2).ok())
+            .unwrap_or(-1),
+    );
     if open_files.is_some() {
         // Each shard of the cache keeps at least one file open, and there are 64 by default.
         options.set_table_cache_num_shard_bits(2);
@@ -119,18 +132,30 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
         options.set_block_based_table_factory(&blocks(memory));
         ColumnFamilyDescriptor::new(name, options)
     };
-    vec![family(LOG, memory.disk.write_buffer() as usize, LOG_WRITE_BUFFERS), family(META, META_WRITE_BUFFER, 2)]
+    vec![
+        family(LOG, memory.disk.write_buffer() as usize, LOG_WRITE_BUFFERS),
+        family(META, META_WRITE_BUFFER, 2),
+    ]
 }
 
-/// How many flushes and how many compactions the state store runs at once. As in RocksDB, a quarter of the jobs flush.
+/// How many flushes and how many compactions the state store runs at once. As in RocksDB, a quarter
+/// of the jobs flush.
 pub fn state_jobs(background_jobs: u8, disk: DiskPlan) -> (u8, u8) {
     let flushes = (background_jobs / 4).max(1);
     let has_room = u8::try_from(disk.most_compactions()).unwrap_or(u8::MAX);
-    (flushes, background_jobs.saturating_sub(flushes).clamp(1, has_room))
+    (
+        flushes,
+        background_jobs.saturating_sub(flushes).clamp(1, has_room),
+    )
 }
 
-pub fn state_db(memory: &StoreMemory, open_files: Option<usize>, (flushes, compactions): (u8, u8)) -> Options {
-    let jobs = format!("max_background_flushes={flushes};max_background_compactions={compactions};");
+pub fn state_db(
+    memory: &StoreMemory,
+    open_files: Option<usize>,
+    (flushes, compactions): (u8, u8),
+) -> Options {
+    let jobs =
+        format!("max_background_flushes={flushes};max_background_compactions={compactions};");
     let mut options = common(memory, open_files, &jobs);
     // Only one compaction at a time can leave level 0, and writes stall when that level is full.
     options.set_max_subcompactions(compactions.into());
@@ -143,7 +168,8 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     let mut blocks = blocks(memory);
     blocks.set_block_size(STATE_BLOCK_BYTES);
     blocks.set_bloom_filter(BLOOM_BITS, false);
-    // In one piece, the filter of a large file is larger than a shard of the cache. Each read would load it again.
+    // In one piece, the filter of a large file is larger than a shard of the cache. Each read would
+    // load it again.
     blocks.set_partition_filters(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     let mut options = sized_family(memory.disk);
@@ -165,12 +191,13 @@ pub fn state_families(
     };
     let mut state = family();
     let expiry = expiry.clone();
-    state.set_compaction_filter("callboard.expired", move |_level, key: &[u8], row: &[u8]| {
-        match expiry.is_over(key, row) {
+    state.set_compaction_filter(
+        "callboard.expired",
+        move |_level, key: &[u8], row: &[u8]| match expiry.is_over(key, row) {
             true => CompactionDecision::Remove,
             false => CompactionDecision::Keep,
-        }
-    });
+        },
+    );
     vec![
         ColumnFamilyDescriptor::new(STATE, state),
         ColumnFamilyDescriptor::new(REMINDERS, family()),
@@ -178,7 +205,8 @@ pub fn state_families(
     ]
 }
 
-/// A batch with room for so many keys and values, which have `bytes` together. One that grows copies all that it has.
+/// A batch with room for so many keys and values, which have `bytes` together. One that grows
+/// copies all that it has.
 pub fn write_batch(bytes: usize, rows: usize) -> WriteBatch {
     const BESIDE_A_ROW: usize = 32;
     WriteBatch::with_capacity_bytes(bytes + (rows + 1) * BESIDE_A_ROW)
@@ -235,7 +263,8 @@ pub fn short(mut options: ReadOptions, reach: ScanReach) -> ReadOptions {
     options
 }
 
-/// Options for an iterator. It always has both bounds, so that it does not pass the tombstones of neighbouring ranges.
+/// Options for an iterator. It always has both bounds, so that it does not pass the tombstones of
+/// neighbouring ranges.
 pub fn bounded(start: &[u8], end: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(start.to_vec()..end.to_vec());

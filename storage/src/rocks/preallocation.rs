@@ -1,12 +1,13 @@
 //! Fills the write-ahead log with zeros, a little ahead of RocksDB's writes.
 //!
-//! The sync of a file that has grown must also store its new length. That is one more wait for the disk, or a commit of
-//! the file system's journal. A write that replaces zeros needs neither. `fallocate` is not enough, because the file
-//! system must still note the first write to each block. PostgreSQL does the same (`wal_init_zero` in its manual).
+//! The sync of a file that has grown must also store its new length. That is one more wait for the
+//! disk, or a commit of the file system's journal. A write that replaces zeros needs neither.
+//! `fallocate` is not enough, because the file system must still note the first write to each
+//! block. PostgreSQL does the same (`wal_init_zero` in its manual).
 //!
-//! RocksDB writes at its own position in the file, and cuts the file there when it closes it. After a crash,
-//! [`wal::repair_end`] cuts off the zeros. RocksDB's own `recycle_log_file_num` leaves old records in place of zeros,
-//! and does not work with the strict recovery mode.
+//! RocksDB writes at its own position in the file, and cuts the file there when it closes it. After
+//! a crash, [`wal::repair_end`] cuts off the zeros. RocksDB's own `recycle_log_file_num` leaves old
+//! records in place of zeros, and does not work with the strict recovery mode.
 //!
 //! Invariant: zeros are only appended, so they never replace a record.
 
@@ -20,7 +21,8 @@ use super::wal;
 pub const STEP_BYTES: usize = 256 << 10;
 /// No zeros follow a larger batch: writing its bytes twice would cost more than it saves.
 const SMALL_BATCH_BYTES: usize = STEP_BYTES / 16;
-/// A larger write gets a larger page of the kernel's cache, which makes each later sync of it slower.
+/// A larger write gets a larger page of the kernel's cache, which makes each later sync of it
+/// slower.
 const PAGE: [u8; 4_096] = [0; _];
 
 /// The zeros at the end of the write-ahead log in one folder.
@@ -40,7 +42,8 @@ impl WalPreallocation {
         self.zeros = self.zeros.saturating_sub(wal::HEADER + bytes);
         if self.zeros == 0 && bytes <= SMALL_BATCH_BYTES {
             self.zeros = STEP_BYTES;
-            // The log also works without zeros. If the disk is full or broken, a commit reports that.
+            // The log also works without zeros. If the disk is full or broken, a commit reports
+            // that.
             if let Err(error) = self.append_zeros() {
                 tracing::debug!(%error, "cannot preallocate the write-ahead log");
             }
@@ -48,7 +51,9 @@ impl WalPreallocation {
     }
 
     fn append_zeros(&self) -> io::Result<()> {
-        let newest = wal::files(&self.folder)?.pop().ok_or(io::ErrorKind::NotFound)?;
+        let newest = wal::files(&self.folder)?
+            .pop()
+            .ok_or(io::ErrorKind::NotFound)?;
         let mut file = File::options().append(true).open(newest)?;
         (0..STEP_BYTES / PAGE.len()).try_for_each(|_| file.write_all(&PAGE))
     }

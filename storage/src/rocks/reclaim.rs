@@ -1,10 +1,12 @@
 //! Gives the disk of deleted rows back.
 //!
-//! A deleted range frees its bytes only when a compaction meets it, and RocksDB compacts only while it gets writes. So
-//! a store that has just worked off a large backlog would keep it for as long as it is idle. The store notes deleted
-//! ranges of shards, and compacts them when they have enough bytes on disk. A restart forgets them.
+//! A deleted range frees its bytes only when a compaction meets it, and RocksDB compacts only while
+//! it gets writes. So a store that has just worked off a large backlog would keep it for as long as
+//! it is idle. The store notes deleted ranges of shards, and compacts them when they have enough
+//! bytes on disk. A restart forgets them.
 //!
-//! A node whose disk is short gets no writes either. It compacts whole column families ([`compact_family`]).
+//! A node whose disk is short gets no writes either. It compacts whole column families
+//! ([`compact_family`]).
 //!
 //! See the page "Manual Compaction" of RocksDB's wiki.
 
@@ -39,17 +41,23 @@ pub struct DeletedRanges {
 impl DeletedRanges {
     /// Notes a deleted range of state rows, if it belongs to a shard.
     pub fn note(&self, range: &Range<Bytes>) {
-        let Ok((row_prefix, place, key)) = keyspace::parse_actor_state(&range.start) else { return };
+        let Ok((row_prefix, place, key)) = keyspace::parse_actor_state(&range.start) else {
+            return;
+        };
         if !is_of_topics(&place.namespace) {
             return;
         }
-        let name = (keyspace::actor_range(row_prefix, &place).start, key.chars().next());
+        let name = (
+            keyspace::actor_range(row_prefix, &place).start,
+            key.chars().next(),
+        );
         let mut ranges = self.ranges.lock();
         if ranges.len() >= MAX_RANGES && !ranges.contains_key(&name) {
             ranges.pop_first();
         }
         let known = ranges.entry(name).or_insert_with(|| range.clone());
-        *known = known.start.clone().min(range.start.clone())..known.end.clone().max(range.end.clone());
+        *known =
+            known.start.clone().min(range.start.clone())..known.end.clone().max(range.end.clone());
     }
 
     /// Compacts the noted ranges if that is worth it. It blocks until the files are replaced.
@@ -61,8 +69,14 @@ impl DeletedRanges {
             return;
         }
         // A range that has grown meanwhile stays.
-        self.ranges.lock().retain(|name, range| noted.get(name) != Some(&*range));
-        for (range, _) in noted.values().zip(sizes).filter(|(_, size)| *size >= WORTH_A_COMPACTION) {
+        self.ranges
+            .lock()
+            .retain(|name, range| noted.get(name) != Some(&*range));
+        for (range, _) in noted
+            .values()
+            .zip(sizes)
+            .filter(|(_, size)| *size >= WORTH_A_COMPACTION)
+        {
             db.compact_range_cf(family, Some(&range.start), Some(&range.end));
         }
     }
@@ -70,11 +84,14 @@ impl DeletedRanges {
 
 /// About how many bytes the keys of `range` take in the files of a column family.
 pub fn bytes_in_files(db: &DB, family: &ColumnFamily, range: &Range<Bytes>) -> u64 {
-    db.get_approximate_sizes_cf(family, &[rocksdb::Range::new(&range.start, &range.end)]).into_iter().sum()
+    db.get_approximate_sizes_cf(family, &[rocksdb::Range::new(&range.start, &range.end)])
+        .into_iter()
+        .sum()
 }
 
-/// Merges all levels of a column family into the last one, which drops deleted and replaced rows. It works in steps,
-/// and ends early if `go_on` returns `false`. `last_level` says whether files without such rows are written again, too.
+/// Merges all levels of a column family into the last one, which drops deleted and replaced rows.
+/// It works in steps, and ends early if `go_on` returns `false`. `last_level` says whether files
+/// without such rows are written again, too.
 ///
 /// RocksDB reports no error here. A step that fails leaves the old files.
 pub fn compact_family(
@@ -84,14 +101,29 @@ pub fn compact_family(
     room: CompactionRoom,
     go_on: &dyn Fn() -> bool,
 ) {
-    let Some(family) = db.cf_handle(name).filter(|family| fits(db, family, room, go_on)) else { return };
-    let files = db.live_files().unwrap_or_default().into_iter().filter(|file| file.column_family_name == name);
+    let Some(family) = db
+        .cf_handle(name)
+        .filter(|family| fits(db, family, room, go_on))
+    else {
+        return;
+    };
+    let files = db
+        .live_files()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|file| file.column_family_name == name);
     let mut ends: Vec<Vec<u8>> = files.filter_map(|file| file.end_key).collect();
     ends.sort();
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(last_level);
     let mut start = None;
-    for end in ends.iter().skip(FILES_OF_A_STEP).step_by(FILES_OF_A_STEP).map(Some).chain([None]) {
+    for end in ends
+        .iter()
+        .skip(FILES_OF_A_STEP)
+        .step_by(FILES_OF_A_STEP)
+        .map(Some)
+        .chain([None])
+    {
         if !go_on() {
             return;
         }
@@ -100,28 +132,46 @@ pub fn compact_family(
     }
 }
 
-/// About how many bytes the next compaction of level 0 writes: that level, the rows that are not flushed yet, and the
-/// level below. No option of RocksDB limits this compaction. Under load we measured seven times the planned size.
+/// About how many bytes the next compaction of level 0 writes: that level, the rows that are not
+/// flushed yet, and the level below. No option of RocksDB limits this compaction. Under load we
+/// measured seven times the planned size.
 pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
-    let number = |name: &str| db.property_int_value_cf(family, name).ok().flatten().unwrap_or(0);
+    let number = |name: &str| {
+        db.property_int_value_cf(family, name)
+            .ok()
+            .flatten()
+            .unwrap_or(0)
+    };
     let base_level = number("rocksdb.base-level");
     // After its head, the table has a line for each level: its number, its files, and their MiB.
-    let table = db.property_value_cf(family, "rocksdb.levelstats").ok().flatten().unwrap_or_default();
+    let table = db
+        .property_value_cf(family, "rocksdb.levelstats")
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let merged_mib = |line: &str| {
-        let mut cells = line.split_whitespace().map_while(|cell| cell.parse::<u64>().ok());
-        cells.next().filter(|level| [0, base_level].contains(level))?;
+        let mut cells = line
+            .split_whitespace()
+            .map_while(|cell| cell.parse::<u64>().ok());
+        cells
+            .next()
+            .filter(|level| [0, base_level].contains(level))?;
         cells.nth(1)
     };
-    (table.lines().filter_map(merged_mib).sum::<u64>() << 20) + number("rocksdb.cur-size-all-mem-tables")
+    (table.lines().filter_map(merged_mib).sum::<u64>() << 20)
+        + number("rocksdb.cur-size-all-mem-tables")
 }
 
 /// The size of the files of a column family.
 pub fn live_bytes(db: &DB, family: &ColumnFamily) -> u64 {
-    db.property_int_value_cf(family, "rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
+    db.property_int_value_cf(family, "rocksdb.live-sst-files-size")
+        .ok()
+        .flatten()
+        .unwrap_or(0)
 }
 
-/// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that decides, this counts
-/// them, and assumes that all files have the same share of them.
+/// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that
+/// decides, this counts them, and assumes that all files have the same share of them.
 fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -> bool) -> bool {
     let on_disk = live_bytes(db, family);
     let step = next_compaction_bytes(db, family).max(room.plan.compaction().min(on_disk));
@@ -135,7 +185,10 @@ fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -
     let mut rows = db.raw_iterator_cf_opt(family, options);
     rows.seek_to_first();
     while let Some((key, value)) = rows.item() {
-        let Some(left) = allowed.checked_sub((key.len() + value.len()) as u128).filter(|_| go_on()) else {
+        let Some(left) = allowed
+            .checked_sub((key.len() + value.len()) as u128)
+            .filter(|_| go_on())
+        else {
             return false;
         };
         allowed = left;
@@ -146,7 +199,10 @@ fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -
 
 /// Stops or resumes RocksDB's own compactions of these column families.
 pub fn set_paused(db: &DB, names: &[&str], is_paused: bool) {
-    let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
+    let option = [(
+        "disable_auto_compactions",
+        if is_paused { "true" } else { "false" },
+    )];
     for family in names.iter().filter_map(|name| db.cf_handle(name)) {
         if let Err(error) = db.set_options_cf(family, &option) {
             tracing::warn!(%error, "the compactions of a store cannot be switched on or off");

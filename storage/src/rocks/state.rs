@@ -1,12 +1,13 @@
 //! The state store in RocksDB.
 //!
-//! No write uses the write-ahead log. An atomic flush of all column families makes the writes durable. A range with few
-//! keys is deleted key by key. A range tombstone would slow down all later reads of the table until a compaction
-//! removes it, and many actors are deleted one by one.
+//! No write uses the write-ahead log. An atomic flush of all column families makes the writes
+//! durable. A range with few keys is deleted key by key. A range tombstone would slow down all
+//! later reads of the table until a compaction removes it, and many actors are deleted one by one.
 //!
-//! Writes come from async tasks, and take microseconds. But RocksDB stalls them when its flushes or compactions are
-//! behind, and during an ingest. So a write first tries without waiting. Before it waits, it gives the other tasks of its
-//! thread to another thread: the heartbeats of the groups are among them.
+//! Writes come from async tasks, and take microseconds. But RocksDB stalls them when its flushes or
+//! compactions are behind, and during an ingest. So a write first tries without waiting. Before it
+//! waits, it gives the other tasks of its thread to another thread: the heartbeats of the groups
+//! are among them.
 //!
 //! See the pages "Atomic flush", "DeleteRange" and "Write Stalls" of RocksDB's wiki.
 
@@ -19,17 +20,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, DB, ErrorKind, ReadOptions, SstFileWriter, WriteBatch, WriteOptions,
+    BottommostLevelCompaction, ColumnFamily, DB, ErrorKind, ReadOptions, SstFileWriter, WriteBatch,
+    WriteOptions,
 };
 
 use super::directory::{LockedDirectory, unopened};
-use super::reclaim::{DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused};
+use super::reclaim::{
+    DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused,
+};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
 use crate::expiry::ExpiryFilter;
 use crate::{
-    CacheLookup, CompactionRoom, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView,
-    block_in_place, keyspace,
+    CacheLookup, CompactionRoom, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb,
+    StateTable, StateView, block_in_place, keyspace,
 };
 
 /// Up to this number of keys, a range is deleted key by key.
@@ -48,7 +52,8 @@ pub struct RocksState {
     /// Allows only one flush at a time, so that each subtracts only its own bytes.
     flushing: Mutex<()>,
     ingests: AtomicU64,
-    /// An ingest holds it for writing. RocksDB makes all writes wait for an ingest, even those that may not wait.
+    /// An ingest holds it for writing. RocksDB makes all writes wait for an ingest, even those that
+    /// may not wait.
     ingesting: RwLock<()>,
     /// The bytes that all compactions but one may write at the same time.
     parallel_compactions: u64,
@@ -74,7 +79,9 @@ impl RocksStateInner {
             StateTable::Reminder => options::REMINDERS,
             StateTable::System => options::SYSTEM,
         };
-        self.db.cf_handle(name).expect("every column family is opened with the database")
+        self.db
+            .cf_handle(name)
+            .expect("every column family is opened with the database")
     }
 }
 
@@ -86,14 +93,23 @@ impl RocksState {
     ) -> Result<Self, Error> {
         let expiry = Arc::new(ExpiryFilter::new(open.wall_clock.clone()));
         let is_damaged = directory.state().join(DAMAGE_MARK).exists();
-        let families = options::state_families(memory, &expiry, is_damaged || open.pauses_compactions);
+        let families =
+            options::state_families(memory, &expiry, is_damaged || open.pauses_compactions);
         let jobs @ (_, compactions) = options::state_jobs(open.background_jobs, open.disk);
-        let db =
-            DB::open_cf_descriptors(&options::state_db(memory, open.open_files, jobs), directory.state(), families)
-                .map_err(|error| unopened("open the state store", &directory.state(), error))?;
+        let db = DB::open_cf_descriptors(
+            &options::state_db(memory, open.open_files, jobs),
+            directory.state(),
+            families,
+        )
+        .map_err(|error| unopened("open the state store", &directory.state(), error))?;
         let (read, cached_read) = (ReadOptions::default(), options::cached_read());
         Ok(Self {
-            inner: Arc::new(RocksStateInner { db, read, cached_read, _directory: directory.clone() }),
+            inner: Arc::new(RocksStateInner {
+                db,
+                read,
+                cached_read,
+                _directory: directory.clone(),
+            }),
             memory: memory.clone(),
             expiry,
             directory,
@@ -118,10 +134,19 @@ impl RocksState {
     fn switch_compactions(&self) {
         let is_paused = self.is_paused.lock();
         let families = [options::STATE, options::REMINDERS, options::SYSTEM];
-        set_paused(&self.inner.db, &families, *is_paused || self.has_damage_mark.load(Ordering::Acquire));
+        set_paused(
+            &self.inner.db,
+            &families,
+            *is_paused || self.has_damage_mark.load(Ordering::Acquire),
+        );
     }
 
-    fn empty_range(&self, batch: &mut WriteBatch, table: StateTable, range: Range<Bytes>) -> Result<(), Error> {
+    fn empty_range(
+        &self,
+        batch: &mut WriteBatch,
+        table: StateTable,
+        range: Range<Bytes>,
+    ) -> Result<(), Error> {
         if range.is_empty() {
             return Ok(());
         }
@@ -134,7 +159,8 @@ impl RocksState {
     }
 
     fn write_batch(&self, batch: &StateBatch, bytes: u64) -> Result<WriteBatch, Error> {
-        let mut writes = options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
+        let mut writes =
+            options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
         for (table, range) in &batch.delete_ranges {
             if *table == StateTable::State {
                 self.deleted.note(range);
@@ -211,13 +237,22 @@ impl StateView for RocksState {
         self.inner.visit(table, range, take)
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         self.inner.scan_back(table, range, limit)
     }
 }
 
 impl StateDb for RocksState {
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+    fn get_cached(
+        &self,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<CacheLookup<Option<Bytes>>, Error> {
         self.inner.get_cached(table, key)
     }
 
@@ -253,7 +288,8 @@ impl StateDb for RocksState {
             .db
             .flush_cfs_opt(&families, &options::flush())
             .map_err(|error| Error::io("flush the state store", error))?;
-        // Subtract only the bytes that were written before. A write during the flush may be part of the next one.
+        // Subtract only the bytes that were written before. A write during the flush may be part of
+        // the next one.
         self.unflushed.fetch_sub(before, Ordering::Relaxed);
         Ok(())
     }
@@ -263,8 +299,11 @@ impl StateDb for RocksState {
             return;
         }
         let mark = self.directory.state().join(DAMAGE_MARK);
-        let written =
-            if is_damaged { fs::File::create(mark).and_then(|file| file.sync_all()) } else { fs::remove_file(mark) };
+        let written = if is_damaged {
+            fs::File::create(mark).and_then(|file| file.sync_all())
+        } else {
+            fs::remove_file(mark)
+        };
         if let Err(error) = written {
             tracing::warn!(%error, "the next start will not know whether the data is damaged");
         }
@@ -279,13 +318,24 @@ impl StateDb for RocksState {
         if *self.is_paused.lock() || self.has_damage_mark.load(Ordering::Acquire) {
             return;
         }
-        self.deleted.compact(&self.inner.db, self.inner.family(StateTable::State));
+        self.deleted
+            .compact(&self.inner.db, self.inner.family(StateTable::State));
     }
 
     fn next_compaction_bytes(&self) -> u64 {
-        let (db, families) = (&self.inner.db, StateTable::ALL.map(|table| self.inner.family(table)));
-        let largest = families.iter().map(|family| next_compaction_bytes(db, family)).max().unwrap_or(0);
-        largest + self.parallel_compactions.min(families.iter().map(|family| live_bytes(db, family)).sum())
+        let (db, families) = (
+            &self.inner.db,
+            StateTable::ALL.map(|table| self.inner.family(table)),
+        );
+        let largest = families
+            .iter()
+            .map(|family| next_compaction_bytes(db, family))
+            .max()
+            .unwrap_or(0);
+        largest
+            + self
+                .parallel_compactions
+                .min(families.iter().map(|family| live_bytes(db, family)).sum())
     }
 
     fn pause_compactions(&self, is_paused: bool) {
@@ -318,18 +368,31 @@ impl StateDb for RocksState {
         Ok(Box::new(StateSnapshot::take(self.inner.clone())))
     }
 
-    fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error> {
-        let dir = self.directory.ingest().join(self.ingests.fetch_add(1, Ordering::Relaxed).to_string());
+    fn ingest(
+        &self,
+        table: StateTable,
+        pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
+    ) -> Result<(), Error> {
+        let dir = self
+            .directory
+            .ingest()
+            .join(self.ingests.fetch_add(1, Ordering::Relaxed).to_string());
         fs::create_dir_all(&dir).map_err(|error| Error::io("make the ingest directory", error))?;
-        let loaded = self.write_files(&dir, pairs).and_then(|files| match files.is_empty() {
-            true => Ok(()),
-            false => {
-                let _ingesting = self.ingesting.write();
-                let family = self.inner.family(table);
-                let ingested = self.inner.db.ingest_external_file_cf_opts(family, &options::ingest(), files);
-                ingested.map_err(|error| Error::io("ingest state", error))
-            }
-        });
+        let loaded = self
+            .write_files(&dir, pairs)
+            .and_then(|files| match files.is_empty() {
+                true => Ok(()),
+                false => {
+                    let _ingesting = self.ingesting.write();
+                    let family = self.inner.family(table);
+                    let ingested = self.inner.db.ingest_external_file_cf_opts(
+                        family,
+                        &options::ingest(),
+                        files,
+                    );
+                    ingested.map_err(|error| Error::io("ingest state", error))
+                }
+            });
         // If this fails, the next start removes the files.
         if let Err(error) = fs::remove_dir_all(&dir) {
             tracing::warn!(%error, dir = %dir.display(), "could not remove an ingest directory");
@@ -338,8 +401,18 @@ impl StateDb for RocksState {
     }
 
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
-        let families = ["default", options::STATE, options::REMINDERS, options::SYSTEM];
-        verify::read_all(&self.directory.state(), &families, &self.directory.check(), go_on)
+        let families = [
+            "default",
+            options::STATE,
+            options::REMINDERS,
+            options::SYSTEM,
+        ];
+        verify::read_all(
+            &self.directory.state(),
+            &families,
+            &self.directory.check(),
+            go_on,
+        )
     }
 }
 
@@ -348,9 +421,19 @@ impl RocksState {
     /// Begins or ends a write stall. It needs two files in level 0 of the actors' state.
     pub fn stall_writes(&self, is_stalled: bool) {
         let most_files = if is_stalled { "2" } else { "36" };
-        let options = [("level0_slowdown_writes_trigger", most_files), ("level0_stop_writes_trigger", most_files)];
-        self.inner.db.set_options_cf(self.inner.family(StateTable::State), &options).unwrap();
-        let is_stopped = self.inner.db.property_int_value("rocksdb.is-write-stopped").unwrap();
+        let options = [
+            ("level0_slowdown_writes_trigger", most_files),
+            ("level0_stop_writes_trigger", most_files),
+        ];
+        self.inner
+            .db
+            .set_options_cf(self.inner.family(StateTable::State), &options)
+            .unwrap();
+        let is_stopped = self
+            .inner
+            .db
+            .property_int_value("rocksdb.is-write-stopped")
+            .unwrap();
         assert_eq!(is_stopped, Some(is_stalled.into()));
     }
 

@@ -1,6 +1,8 @@
-//! Reads everything that a store has on disk. RocksDB compares each block that it reads with its checksum.
+//! Reads everything that a store has on disk. RocksDB compares each block that it reads with its
+//! checksum.
 //!
-//! The running store has blocks in memory, so it may not notice damage on disk. This module opens the files again.
+//! The running store has blocks in memory, so it may not notice damage on disk. This module opens
+//! the files again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,22 +17,23 @@ const READ_AHEAD: usize = 1 << 20;
 /// How often the files are opened at most, until the same error occurs twice.
 const ATTEMPTS: usize = 5;
 
-/// Reads all rows in the files of the store in `folder`. Calls `go_on` with the number of bytes after each part, and
-/// ends if it returns `false`. RocksDB writes its own files to `scratch`.
+/// Reads all rows in the files of the store in `folder`. Calls `go_on` with the number of bytes
+/// after each part, and ends if it returns `false`. RocksDB writes its own files to `scratch`.
 pub fn read_all(
     folder: &Path,
     families: &[&str],
     scratch: &Path,
     go_on: &mut dyn FnMut(u64) -> bool,
 ) -> Result<(), Error> {
-    fs::create_dir_all(scratch).map_err(|error| Error::io("make a folder to check the data", error))?;
+    fs::create_dir_all(scratch)
+        .map_err(|error| Error::io("make a folder to check the data", error))?;
     let read = read_twice(|| read_families(folder, families, scratch, &mut *go_on));
     remove(scratch);
     read.map_err(|error| Error::io("check the data on disk", error))
 }
 
-/// The running store replaces files all the time, and RocksDB reports a file that is gone as damage. So only an error
-/// that occurs twice in a row counts.
+/// The running store replaces files all the time, and RocksDB reports a file that is gone as
+/// damage. So only an error that occurs twice in a row counts.
 fn read_twice(
     mut read: impl FnMut() -> Result<(), rocksdb::Error>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -45,17 +48,21 @@ fn read_twice(
     Err("the files were replaced while they were read".into())
 }
 
-/// The table in `folder` that is the reason for `error`, with which the store there does not open. RocksDB does not name
-/// a table whose description is damaged, so this function loads each table into a new store in `scratch`. RocksDB may
-/// refuse intact tables as well, but with another error.
+/// The table in `folder` that is the reason for `error`, with which the store there does not open.
+/// RocksDB does not name a table whose description is damaged, so this function loads each table
+/// into a new store in `scratch`. RocksDB may refuse intact tables as well, but with another error.
 pub fn damaged_table(folder: &Path, scratch: &Path, error: &rocksdb::Error) -> Option<PathBuf> {
     let mut options = Options::default();
     options.create_if_missing(true);
     let store = DB::open(&options, scratch).ok()?;
-    let mut files = fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
+    let mut files = fs::read_dir(folder)
+        .ok()?
+        .filter_map(|entry| Some(entry.ok()?.path()));
     let found = files.find(|file| {
         file.extension().is_some_and(|kind| kind == "sst")
-            && store.ingest_external_file(vec![file]).is_err_and(|found| error.as_ref().contains(found.as_ref()))
+            && store
+                .ingest_external_file(vec![file])
+                .is_err_and(|found| error.as_ref().contains(found.as_ref()))
     });
     drop(store);
     remove(scratch);
@@ -85,7 +92,8 @@ fn read_families(
         options.set_block_based_table_factory(&blocks);
         ColumnFamilyDescriptor::new(*name, options)
     };
-    let db = DB::open_cf_descriptors_read_only(&options, folder, families.iter().map(family), false)?;
+    let db =
+        DB::open_cf_descriptors_read_only(&options, folder, families.iter().map(family), false)?;
     for name in families {
         let mut reading = ReadOptions::default();
         reading.set_verify_checksums(true);

@@ -1,7 +1,8 @@
 //! Reads of the state store: the current rows, and those of a snapshot.
 //!
-//! A RocksDB snapshot borrows its database, but a [`StateView`] has no lifetime. So [`StateSnapshot`] keeps both in one
-//! cell. The database stays open and the directory locked until the last view is dropped.
+//! A RocksDB snapshot borrows its database, but a [`StateView`] has no lifetime. So
+//! [`StateSnapshot`] keeps both in one cell. The database stays open and the directory locked until
+//! the last view is dropped.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,20 +46,32 @@ impl StateView for StateSnapshot {
     ) -> Result<(), Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
         visit(&range, take, |mut read| {
-            // Snapshots and lists read each row once. They would push the rows of active actors out of the cache.
+            // Snapshots and lists read each row once. They would push the rows of active actors out
+            // of the cache.
             read.fill_cache(false);
             snapshot.raw_iterator_cf_opt(inner.family(table), read)
         })
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
-        scan_back(&range, limit, |read| snapshot.raw_iterator_cf_opt(inner.family(table), read))
+        scan_back(&range, limit, |read| {
+            snapshot.raw_iterator_cf_opt(inner.family(table), read)
+        })
     }
 
     fn stored_bytes(&self, table: StateTable, range: Range<Bytes>) -> Result<u64, Error> {
         let inner = self.0.borrow_owner();
-        Ok(reclaim::bytes_in_files(&inner.db, inner.family(table), &range))
+        Ok(reclaim::bytes_in_files(
+            &inner.db,
+            inner.family(table),
+            &range,
+        ))
     }
 }
 
@@ -73,17 +86,33 @@ impl StateView for RocksStateInner {
         range: Range<Bytes>,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        visit(&range, take, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
+        visit(&range, take, |read| {
+            self.db.raw_iterator_cf_opt(self.family(table), read)
+        })
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        scan_back(&range, limit, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
+    fn scan_back(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
+        scan_back(&range, limit, |read| {
+            self.db.raw_iterator_cf_opt(self.family(table), read)
+        })
     }
 }
 
 impl RocksStateInner {
-    pub fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
-        match self.db.get_cf_opt(self.family(table), key, &self.cached_read) {
+    pub fn get_cached(
+        &self,
+        table: StateTable,
+        key: &[u8],
+    ) -> Result<CacheLookup<Option<Bytes>>, Error> {
+        match self
+            .db
+            .get_cf_opt(self.family(table), key, &self.cached_read)
+        {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
             row => found(row).map(CacheLookup::Hit),
         }
@@ -96,16 +125,22 @@ impl RocksStateInner {
         reach: ScanReach,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error> {
-        let open = |read| self.db.raw_iterator_cf_opt(self.family(table), options::short(read, reach));
+        let open = |read| {
+            self.db
+                .raw_iterator_cf_opt(self.family(table), options::short(read, reach))
+        };
         match iterate(&range, take, open) {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
-            ended => ended.map(CacheLookup::Hit).map_err(|error| Error::io("scan state", error)),
+            ended => ended
+                .map(CacheLookup::Hit)
+                .map_err(|error| Error::io("scan state", error)),
         }
     }
 }
 
 fn found(row: Result<Option<Vec<u8>>, rocksdb::Error>) -> Result<Option<Bytes>, Error> {
-    row.map(|row| row.map(Bytes::from)).map_err(|error| Error::io("read state", error))
+    row.map(|row| row.map(Bytes::from))
+        .map_err(|error| Error::io("read state", error))
 }
 
 fn visit<'a>(
@@ -153,6 +188,7 @@ fn scan_back<'a>(
             rows.prev();
         }
     }
-    rows.status().map_err(|error| Error::io("scan state", error))?;
+    rows.status()
+        .map_err(|error| Error::io("scan state", error))?;
     Ok(pairs)
 }

@@ -1,18 +1,20 @@
 //! Checks the write-ahead log and the manifest of a store before RocksDB opens it.
 //!
-//! Each commit is synced before the next one begins. So after a crash, only the last batch can be incomplete. The node
-//! has not acknowledged it, so it is cut off. Anything else that cannot be read is damage, because acknowledged batches
-//! follow it. No recovery mode of RocksDB makes this difference: a damaged length looks like an incomplete batch.
+//! Each commit is synced before the next one begins. So after a crash, only the last batch can be
+//! incomplete. The node has not acknowledged it, so it is cut off. Anything else that cannot be
+//! read is damage, because acknowledged batches follow it. No recovery mode of RocksDB makes this
+//! difference: a damaged length looks like an incomplete batch.
 //!
-//! The manifest lists the files of a store, and has the same format. If RocksDB takes a damaged length there for the
-//! end, it deletes the files that later records name.
+//! The manifest lists the files of a store, and has the same format. If RocksDB takes a damaged
+//! length there for the end, it deletes the files that later records name.
 //!
-//! The format is that of RocksDB's `db/log_format.h`: blocks of 32 KiB with fragments, each with a checksum (CRC-32C,
-//! masked), a length and a type. A batch is one fragment, or a first, some middle and a last one.
+//! The format is that of RocksDB's `db/log_format.h`: blocks of 32 KiB with fragments, each with a
+//! checksum (CRC-32C, masked), a length and a type. A batch is one fragment, or a first, some
+//! middle and a last one.
 //!
-//! Sources: the pages "Write Ahead Log File Format", "WAL Recovery Modes" and "MANIFEST" of RocksDB's wiki. Why a log
-//! must not take damage for the trace of a crash: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
-//! Storage", 2018.
+//! Sources: the pages "Write Ahead Log File Format", "WAL Recovery Modes" and "MANIFEST" of
+//! RocksDB's wiki. Why a log must not take damage for the trace of a crash: Alagappan et al.,
+//! "Protocol-Aware Recovery for Consensus-Based Storage", 2018.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,15 +33,17 @@ const LAST: u8 = 4;
 /// What a file of the log has.
 #[derive(Debug, PartialEq, Eq)]
 enum WalContent {
-    /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of zeros.
+    /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of
+    /// zeros.
     Whole { end: usize, rest: usize },
     /// Complete batches follow a part that cannot be read.
     Damaged { at: usize },
 }
 
-/// Cuts off an incomplete batch at the end of the log in `folder`, and [preallocated](super::preallocation) zeros at the
-/// end of each file. Zeros may also have replaced acknowledged batches. If a later file has batches, RocksDB notices
-/// that, because each file names the length of the one before. Otherwise the [marks](super::mark_file) show it.
+/// Cuts off an incomplete batch at the end of the log in `folder`, and
+/// [preallocated](super::preallocation) zeros at the end of each file. Zeros may also have replaced
+/// acknowledged batches. If a later file has batches, RocksDB notices that, because each file names
+/// the length of the one before. Otherwise the [marks](super::mark_file) show it.
 ///
 /// # Errors
 ///
@@ -63,7 +67,8 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
             }
             tracing::warn!(
                 file = %file.display(), at = end, bytes = rest,
-                "the last write of the log is incomplete and is cut off: a crash has interrupted it, or the disk has changed it"
+                "the last write of the log is incomplete and is cut off: a crash has interrupted \
+                 it, or the disk has changed it"
             );
         }
         let cut = || -> io::Result<()> {
@@ -76,24 +81,32 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a damaged manifest of the store in `folder`. Changes nothing: RocksDB itself ignores an incomplete last
-/// record, and reports a manifest that is missing.
+/// Refuses a damaged manifest of the store in `folder`. Changes nothing: RocksDB itself ignores an
+/// incomplete last record, and reports a manifest that is missing.
 ///
 /// # Errors
 ///
 /// The manifest is damaged.
 pub fn check_manifest(folder: &Path) -> Result<(), Error> {
-    let Ok(current) = fs::read_to_string(folder.join("CURRENT")) else { return Ok(()) };
+    let Ok(current) = fs::read_to_string(folder.join("CURRENT")) else {
+        return Ok(());
+    };
     let file = folder.join(current.trim_end());
-    let Ok(bytes) = fs::read(&file) else { return Ok(()) };
+    let Ok(bytes) = fs::read(&file) else {
+        return Ok(());
+    };
     let at = match content(&bytes) {
         WalContent::Whole { end, .. } if !has_wrong_length(&bytes, end) => return Ok(()),
         WalContent::Whole { end: at, .. } | WalContent::Damaged { at } => at,
     };
-    Err(Error::corrupt("store", format!("{} is damaged at byte {at}", file.display())))
+    Err(Error::corrupt(
+        "store",
+        format!("{} is damaged at byte {at}", file.display()),
+    ))
 }
 
-/// Whether the batch from `at` to the end of the file is complete, and only the length of its last fragment is wrong.
+/// Whether the batch from `at` to the end of the file is complete, and only the length of its last
+/// fragment is wrong.
 fn has_wrong_length(bytes: &[u8], mut at: usize) -> bool {
     while let Some((_, end)) = fragment(bytes, at) {
         at = end;
@@ -103,7 +116,10 @@ fn has_wrong_length(bytes: &[u8], mut at: usize) -> bool {
 }
 
 fn damaged(file: &Path, at: usize) -> Error {
-    let why = format!("{} is damaged at byte {at}, and acknowledged writes follow", file.display());
+    let why = format!(
+        "{} is damaged at byte {at}, and acknowledged writes follow",
+        file.display()
+    );
     Error::corrupt("write-ahead log", why)
 }
 
@@ -129,7 +145,10 @@ fn content(bytes: &[u8]) -> WalContent {
     while let Some(next) = batch_end(bytes, end) {
         end = next;
     }
-    let rest = bytes[end..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let rest = bytes[end..]
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last + 1);
     // Inside a block, a damaged length hides where the next fragment begins.
     match (end + 1..end + rest).any(|at| batch_end(bytes, at).is_some()) {
         true => WalContent::Damaged { at: end },
@@ -153,11 +172,15 @@ fn batch_end(bytes: &[u8], at: usize) -> Option<usize> {
     Some(end)
 }
 
-/// Type and end of the fragment that begins at `at`, or at the next block if this one has no room for it.
+/// Type and end of the fragment that begins at `at`, or at the next block if this one has no room
+/// for it.
 fn fragment(bytes: &[u8], at: usize) -> Option<(u8, usize)> {
     let at = fragment_start(at);
     let header = bytes.get(at..at + HEADER)?;
-    let (length, kind) = (usize::from(u16::from_le_bytes([header[4], header[5]])), header[6]);
+    let (length, kind) = (
+        usize::from(u16::from_le_bytes([header[4], header[5]])),
+        header[6],
+    );
     let end = at + HEADER + length;
     if kind == 0 || end > at - at % BLOCK + BLOCK || end > bytes.len() {
         return None;
@@ -173,7 +196,11 @@ fn fragment_start(at: usize) -> usize {
 /// The checksum of a fragment covers its type and its data, but not its length.
 fn has_its_checksum(fragment: &[u8]) -> bool {
     let checksum = crc32c::crc32c(&fragment[HEADER - 1..]);
-    fragment[..4] == checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
+    fragment[..4]
+        == checksum
+            .rotate_right(15)
+            .wrapping_add(0xa282_ead8)
+            .to_le_bytes()
 }
 
 #[cfg(test)]
@@ -199,7 +226,12 @@ mod tests {
                 (false, false) => MIDDLE,
             };
             let checksum = crc32c::crc32c_append(crc32c::crc32c(&[kind]), part);
-            wal.extend(checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes());
+            wal.extend(
+                checksum
+                    .rotate_right(15)
+                    .wrapping_add(0xa282_ead8)
+                    .to_le_bytes(),
+            );
             wal.extend((part.len() as u16).to_le_bytes());
             wal.push(kind);
             wal.extend(part);
@@ -224,16 +256,37 @@ mod tests {
     #[test]
     fn an_incomplete_last_batch_is_cut_wherever_it_ends() {
         let (whole, ends) = wal(&[10, 40_000, 5, 70_000]);
-        assert_eq!(content(&whole), WalContent::Whole { end: ends[3], rest: 0 });
+        assert_eq!(
+            content(&whole),
+            WalContent::Whole {
+                end: ends[3],
+                rest: 0
+            }
+        );
         for length in (ends[2] + 1..ends[3]).step_by(97) {
-            let expected = WalContent::Whole { end: ends[2], rest: length - ends[2] };
+            let expected = WalContent::Whole {
+                end: ends[2],
+                rest: length - ends[2],
+            };
             assert_eq!(content(&whole[..length]), expected, "of {length} bytes");
         }
         let mut padded = whole.clone();
         padded.resize(ends[3] + 9_000, 0);
-        assert_eq!(content(&padded), WalContent::Whole { end: ends[3], rest: 0 });
+        assert_eq!(
+            content(&padded),
+            WalContent::Whole {
+                end: ends[3],
+                rest: 0
+            }
+        );
         padded[ends[3] - 10..].fill(0);
-        assert_eq!(content(&padded), WalContent::Whole { end: ends[2], rest: ends[3] - 10 - ends[2] });
+        assert_eq!(
+            content(&padded),
+            WalContent::Whole {
+                end: ends[2],
+                rest: ends[3] - 10 - ends[2]
+            }
+        );
         // The disk may have written the end of the batch and not its middle.
         let mut holed = whole;
         holed[ends[2] + 30_000..ends[2] + 40_000].fill(0);
@@ -244,7 +297,11 @@ mod tests {
     fn a_wrong_length_in_the_last_batch_is_not_taken_for_an_incomplete_batch() {
         for (last, header) in [(50, 17), (40_000, BLOCK)] {
             let (mut bytes, ends) = wal(&[10, last]);
-            assert!((ends[0]..=ends[1]).step_by(13).all(|length| !has_wrong_length(&bytes[..length], ends[0])));
+            assert!(
+                (ends[0]..=ends[1])
+                    .step_by(13)
+                    .all(|length| !has_wrong_length(&bytes[..length], ends[0]))
+            );
             bytes[header + 5] ^= 0x20;
             assert!(has_wrong_length(&bytes, ends[0]), "of {last} bytes");
         }
@@ -257,10 +314,18 @@ mod tests {
             for bit in [0, 7] {
                 let mut changed = whole.clone();
                 changed[at] ^= 1 << bit;
-                let begin = ends.iter().rev().find(|end| **end <= at).copied().unwrap_or(0);
+                let begin = ends
+                    .iter()
+                    .rev()
+                    .find(|end| **end <= at)
+                    .copied()
+                    .unwrap_or(0);
                 let expected = match at < ends[2] {
                     true => WalContent::Damaged { at: begin },
-                    false => WalContent::Whole { end: ends[2], rest: whole.len() - ends[2] },
+                    false => WalContent::Whole {
+                        end: ends[2],
+                        rest: whole.len() - ends[2],
+                    },
                 };
                 assert_eq!(content(&changed), expected, "byte {at}, bit {bit}");
             }

@@ -1,11 +1,12 @@
 //! When a batch waits for more writes. Pure code.
 //!
-//! A sync costs as much processor time as a whole turn, for any number of writes. On a disk that syncs in 0.2 ms the
-//! batches would stay small, and a busy node would spend much of its time on syncs. So under load, a batch begins no
-//! earlier than a few sync times after the last one. A write that comes alone never waits.
+//! A sync costs as much processor time as a whole turn, for any number of writes. On a disk that
+//! syncs in 0.2 ms the batches would stay small, and a busy node would spend much of its time on
+//! syncs. So under load, a batch begins no earlier than a few sync times after the last one. A
+//! write that comes alone never waits.
 //!
-//! PostgreSQL has the same two settings: `commit_delay`, which its manual derives from the measured time of a sync, and
-//! `commit_siblings`.
+//! PostgreSQL has the same two settings: `commit_delay`, which its manual derives from the measured
+//! time of a sync, and `commit_siblings`.
 
 use std::time::Duration;
 
@@ -31,15 +32,25 @@ pub(super) struct GatherPolicy {
 impl GatherPolicy {
     /// The least time between the beginning of the last batch and that of the next one.
     pub fn period(&self) -> Duration {
-        if self.is_loaded && self.rest == 0 { LONGEST_PERIOD.min(self.sync * SYNCS_PER_PERIOD) } else { Duration::ZERO }
+        if self.is_loaded && self.rest == 0 {
+            LONGEST_PERIOD.min(self.sync * SYNCS_PER_PERIOD)
+        } else {
+            Duration::ZERO
+        }
     }
 
-    /// A batch of `writes` is on disk. `came_late`: how many of them came in the second half of its wait, if it waited.
+    /// A batch of `writes` is on disk. `came_late`: how many of them came in the second half of its
+    /// wait, if it waited.
     pub fn committed(&mut self, writes: usize, came_late: Option<usize>, took: Duration) {
         self.sync = (self.sync * 7 + took.min(LONGEST_PERIOD)) / 8;
         self.is_loaded = writes >= LOAD;
-        // A few clients that all wait for this batch send nothing more. The wait only slows them down.
-        self.rest = if came_late == Some(0) { REST } else { self.rest.saturating_sub(1) };
+        // A few clients that all wait for this batch send nothing more. The wait only slows them
+        // down.
+        self.rest = if came_late == Some(0) {
+            REST
+        } else {
+            self.rest.saturating_sub(1)
+        };
     }
 }
 
@@ -57,9 +68,18 @@ mod tests {
     #[test]
     fn only_under_load_a_batch_waits_and_the_time_follows_the_disk() {
         // Writes of a batch, the time of a sync, and the period. In microseconds.
-        for (writes, sync, period) in [(1, 200, 0), (3, 200, 0), (4, 200, 1_200), (50, 10, 60), (50, 20_000, 4_000)] {
+        for (writes, sync, period) in [
+            (1, 200, 0),
+            (3, 200, 0),
+            (4, 200, 1_200),
+            (50, 10, 60),
+            (50, 20_000, 4_000),
+        ] {
             let found = after(writes, sync).period();
-            assert!(found.abs_diff(Duration::from_micros(period)).as_micros() == 0, "{writes} {sync}: {found:?}");
+            assert!(
+                found.abs_diff(Duration::from_micros(period)).as_micros() == 0,
+                "{writes} {sync}: {found:?}"
+            );
         }
     }
 

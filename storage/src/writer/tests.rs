@@ -15,16 +15,33 @@ const GROUP: GroupId = GroupId::Meta;
 const ENTRY_BYTES: usize = 1_000 + LogWrite::OVERHEAD * 2;
 
 fn append(index: u64) -> LogWrite {
-    LogWrite::Append { entries: vec![LogEntry { index, bytes: Bytes::from(vec![1; 1_000]) }] }
+    LogWrite::Append {
+        entries: vec![LogEntry {
+            index,
+            bytes: Bytes::from(vec![1; 1_000]),
+        }],
+    }
 }
 
 fn start(memory: &MemoryDisk, max_queued_bytes: usize) -> LogWriter {
-    let config = WriterConfig { max_queued_bytes, max_batch_bytes: 1 << 20 };
-    LogWriter::start_with(memory.open().log, config, Box::new(|error| panic!("unexpected: {error}"))).unwrap()
+    let config = WriterConfig {
+        max_queued_bytes,
+        max_batch_bytes: 1 << 20,
+    };
+    LogWriter::start_with(
+        memory.open().log,
+        config,
+        Box::new(|error| panic!("unexpected: {error}")),
+    )
+    .unwrap()
 }
 
 fn indexes(memory: &MemoryDisk) -> Vec<u64> {
-    let entries = memory.open().log.entries(GROUP, 0..u64::MAX, usize::MAX).unwrap();
+    let entries = memory
+        .open()
+        .log
+        .entries(GROUP, 0..u64::MAX, usize::MAX)
+        .unwrap();
     entries.into_iter().map(|entry| entry.index).collect()
 }
 
@@ -38,7 +55,11 @@ struct Outcomes(Arc<Mutex<Vec<LoggedOutcome>>>);
 impl Outcomes {
     fn done(&self, number: u64) -> CommitCallback {
         let outcomes = self.0.clone();
-        Box::new(move |outcome| outcomes.lock().push((number, outcome.map_err(|error| error.to_string()))))
+        Box::new(move |outcome| {
+            outcomes
+                .lock()
+                .push((number, outcome.map_err(|error| error.to_string())))
+        })
     }
 
     fn all(&self) -> Vec<LoggedOutcome> {
@@ -55,13 +76,21 @@ async fn writes_are_committed_and_acknowledged_in_order() {
     let (memory, outcomes) = (MemoryDisk::new(), Outcomes::default());
     let writer = start(&memory, 1 << 20);
     for index in 0..100 {
-        writer.submit(GROUP, append(index), outcomes.done(index)).await;
+        writer
+            .submit(GROUP, append(index), outcomes.done(index))
+            .await;
     }
     writer.shutdown();
     assert_eq!(indexes(&memory), (0..100).collect::<Vec<_>>());
-    assert_eq!(outcomes.all(), (0..100).map(|index| (index, Ok(()))).collect::<Vec<_>>());
+    assert_eq!(
+        outcomes.all(),
+        (0..100).map(|index| (index, Ok(()))).collect::<Vec<_>>()
+    );
     let stats = writer.stats();
-    assert_eq!((stats.writes, stats.entries, stats.bytes), (100, 100, 100 * ENTRY_BYTES as u64));
+    assert_eq!(
+        (stats.writes, stats.entries, stats.bytes),
+        (100, 100, 100 * ENTRY_BYTES as u64)
+    );
     assert_eq!(stats.syncs, memory.commits());
 }
 
@@ -73,9 +102,20 @@ async fn writes_that_arrive_during_a_commit_share_the_next_one() {
     writer.submit(GROUP, append(0), outcomes.done(0)).await;
     memory.await_commit(1);
     for index in 1..50 {
-        writer.submit(GROUP, append(index), outcomes.done(index)).await;
+        writer
+            .submit(GROUP, append(index), outcomes.done(index))
+            .await;
     }
-    writer.submit(GROUP, LogWrite::SetSlot { slot: LogSlot::Vote, bytes: Bytes::new() }, outcomes.done(50)).await;
+    writer
+        .submit(
+            GROUP,
+            LogWrite::SetSlot {
+                slot: LogSlot::Vote,
+                bytes: Bytes::new(),
+            },
+            outcomes.done(50),
+        )
+        .await;
     assert_eq!(outcomes.all(), []);
     memory.release_commits();
     writer.shutdown();
@@ -87,25 +127,37 @@ async fn writes_that_arrive_during_a_commit_share_the_next_one() {
 fn a_batch_takes_the_writes_that_come_while_it_waits_and_a_shutdown_ends_the_wait() {
     const WAIT: Duration = Duration::from_millis(2);
     for (wait, shuts_down, expected) in [
-        (Duration::ZERO, false, (Duration::ZERO, 1, BatchEnd::NoneWaits, None)),
+        (
+            Duration::ZERO,
+            false,
+            (Duration::ZERO, 1, BatchEnd::NoneWaits, None),
+        ),
         (WAIT, false, (WAIT, 3, BatchEnd::NoneWaits, Some(1))),
         (WAIT, true, (WAIT / 2, 2, BatchEnd::Shutdown, Some(1))),
     ] {
-        let config = WriterConfig { max_queued_bytes: 1 << 20, max_batch_bytes: 1 << 20 };
+        let config = WriterConfig {
+            max_queued_bytes: 1 << 20,
+            max_batch_bytes: 1 << 20,
+        };
         let (writer, committer) = LogWriter::without_thread(MemoryDisk::new().open().log, config);
         let submit = || {
             let queued = pin!(writer.submit(GROUP, append(0), Box::new(drop)));
-            assert!(queued.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+            assert!(
+                queued
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_ready()
+            );
         };
         submit();
         let mut slept = Duration::ZERO;
-        let (jobs, end, came_late) = committer.gather(committer.jobs.recv().unwrap(), wait, |pause| {
-            slept += pause;
-            submit();
-            if shuts_down {
-                writer.shutdown();
-            }
-        });
+        let (jobs, end, came_late) =
+            committer.gather(committer.jobs.recv().unwrap(), wait, |pause| {
+                slept += pause;
+                submit();
+                if shuts_down {
+                    writer.shutdown();
+                }
+            });
         assert_eq!((slept, jobs.len(), end, came_late), expected);
     }
 }
@@ -114,12 +166,17 @@ fn a_batch_takes_the_writes_that_come_while_it_waits_and_a_shutdown_ends_the_wai
 async fn a_batch_ends_at_its_byte_limit() {
     let (memory, outcomes) = (MemoryDisk::new(), Outcomes::default());
     memory.hold_commits();
-    let config = WriterConfig { max_queued_bytes: 1 << 20, max_batch_bytes: 2 * ENTRY_BYTES };
+    let config = WriterConfig {
+        max_queued_bytes: 1 << 20,
+        max_batch_bytes: 2 * ENTRY_BYTES,
+    };
     let writer = LogWriter::start_with(memory.open().log, config, Box::new(|_| {})).unwrap();
     writer.submit(GROUP, append(0), outcomes.done(0)).await;
     memory.await_commit(1);
     for index in 1..7 {
-        writer.submit(GROUP, append(index), outcomes.done(index)).await;
+        writer
+            .submit(GROUP, append(index), outcomes.done(index))
+            .await;
     }
     memory.release_commits();
     writer.shutdown();
@@ -136,7 +193,10 @@ async fn a_full_queue_makes_the_next_submission_wait() {
     writer.submit(GROUP, append(1), outcomes.done(1)).await;
     {
         let mut third = pin!(writer.submit(GROUP, append(2), outcomes.done(2)));
-        assert_eq!(third.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
+        assert_eq!(
+            third.as_mut().poll(&mut Context::from_waker(Waker::noop())),
+            Poll::Pending
+        );
         memory.release_commits();
         third.await;
     }
@@ -161,7 +221,12 @@ async fn a_submission_that_is_dropped_while_it_waits_is_not_written() {
     writer.submit(GROUP, append(0), outcomes.done(0)).await;
     {
         let mut waiting = pin!(writer.submit(GROUP, append(1), outcomes.done(1)));
-        assert_eq!(waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
+        assert_eq!(
+            waiting
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop())),
+            Poll::Pending
+        );
     }
     assert_eq!(outcomes.all(), [(1, stopped())]);
     memory.release_commits();
@@ -175,7 +240,9 @@ async fn shutdown_writes_the_queue_and_refuses_later_writes() {
     memory.hold_commits();
     let writer = start(&memory, 1 << 20);
     for index in 0..10 {
-        writer.submit(GROUP, append(index), outcomes.done(index)).await;
+        writer
+            .submit(GROUP, append(index), outcomes.done(index))
+            .await;
     }
     let ending = std::thread::spawn({
         let writer = writer.clone();
@@ -185,14 +252,20 @@ async fn shutdown_writes_the_queue_and_refuses_later_writes() {
     ending.join().unwrap();
     writer.shutdown();
     writer.submit(GROUP, append(10), outcomes.done(10)).await;
-    assert!(matches!(writer.write(GROUP, append(11)).await, Err(Error::Stopped)));
+    assert!(matches!(
+        writer.write(GROUP, append(11)).await,
+        Err(Error::Stopped)
+    ));
     assert_eq!(indexes(&memory), (0..10).collect::<Vec<_>>());
     assert_eq!(outcomes.all().last(), Some(&(10, stopped())));
 }
 
 #[tokio::test]
 async fn after_a_failed_sync_nothing_is_written_and_nothing_is_acknowledged() {
-    for (fault, on_disk) in [(CommitFault::SyncFailsLost, vec![0]), (CommitFault::SyncFailsKept, vec![0, 1])] {
+    for (fault, on_disk) in [
+        (CommitFault::SyncFailsLost, vec![0]),
+        (CommitFault::SyncFailsKept, vec![0, 1]),
+    ] {
         let (memory, outcomes) = (MemoryDisk::new(), Outcomes::default());
         memory.plan_faults(FaultPlan::from([(2, fault)]));
         let (fatal, seen) = oneshot::channel();
@@ -200,7 +273,8 @@ async fn after_a_failed_sync_nothing_is_written_and_nothing_is_acknowledged() {
             let outcomes = outcomes.clone();
             move |error| fatal.send((error.to_string(), outcomes.all())).unwrap()
         });
-        let writer = LogWriter::start_with(memory.open().log, WriterConfig::default(), on_fatal).unwrap();
+        let writer =
+            LogWriter::start_with(memory.open().log, WriterConfig::default(), on_fatal).unwrap();
         writer.write(GROUP, append(0)).await.unwrap();
         memory.hold_commits();
         writer.submit(GROUP, append(1), outcomes.done(1)).await;
@@ -208,10 +282,16 @@ async fn after_a_failed_sync_nothing_is_written_and_nothing_is_acknowledged() {
         writer.submit(GROUP, append(2), outcomes.done(2)).await;
         memory.release_commits();
         let (error, outcomes_before) = seen.await.unwrap();
-        assert_eq!((error.as_str(), outcomes_before), ("sync the log: injected sync error", vec![]));
+        assert_eq!(
+            (error.as_str(), outcomes_before),
+            ("sync the log: injected sync error", vec![])
+        );
         writer.shutdown();
         writer.submit(GROUP, append(3), outcomes.done(3)).await;
-        assert_eq!(outcomes.all(), [(1, stopped()), (2, stopped()), (3, stopped())]);
+        assert_eq!(
+            outcomes.all(),
+            [(1, stopped()), (2, stopped()), (3, stopped())]
+        );
         assert_eq!((indexes(&memory), memory.commits()), (on_disk, 2));
     }
 }
@@ -219,7 +299,9 @@ async fn after_a_failed_sync_nothing_is_written_and_nothing_is_acknowledged() {
 #[tokio::test]
 async fn a_crash_between_submission_and_commit_loses_the_write_and_never_acknowledges_it() {
     let (memory, outcomes) = (MemoryDisk::new(), Outcomes::default());
-    let writer = LogWriter::start_with(memory.open().log, WriterConfig::default(), Box::new(|_| {})).unwrap();
+    let writer =
+        LogWriter::start_with(memory.open().log, WriterConfig::default(), Box::new(|_| {}))
+            .unwrap();
     writer.write(GROUP, append(0)).await.unwrap();
     memory.hold_commits();
     writer.submit(GROUP, append(1), outcomes.done(1)).await;
@@ -234,9 +316,14 @@ async fn a_crash_between_submission_and_commit_loses_the_write_and_never_acknowl
 async fn after_a_panic_in_a_callback_no_submission_waits_forever() {
     let memory = MemoryDisk::new();
     let writer = start(&memory, 1 << 20);
-    writer.submit(GROUP, append(0), Box::new(|_| panic!("a done that panics"))).await;
+    writer
+        .submit(GROUP, append(0), Box::new(|_| panic!("a done that panics")))
+        .await;
     writer.shutdown();
-    assert!(matches!(writer.write(GROUP, append(1)).await, Err(Error::Stopped)));
+    assert!(matches!(
+        writer.write(GROUP, append(1)).await,
+        Err(Error::Stopped)
+    ));
 }
 
 const ABORTING: &str = "CALLBOARD_TEST_ABORTING";
@@ -259,5 +346,8 @@ async fn a_failed_sync_aborts_the_process_and_says_why() {
     const SIGABRT: i32 = 6;
     let stderr = String::from_utf8_lossy(&child.stderr);
     assert_eq!(child.status.signal(), Some(SIGABRT), "{stderr}");
-    assert!(stderr.contains("what is on disk is unknown: sync the log: injected sync error"), "{stderr}");
+    assert!(
+        stderr.contains("what is on disk is unknown: sync the log: injected sync error"),
+        "{stderr}"
+    );
 }

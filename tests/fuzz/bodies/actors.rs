@@ -8,8 +8,12 @@ const NOW: Timestamp = Timestamp::from_secs(1_700_000_000);
 
 /// An accepted timer ticks and ends in order.
 pub fn actor_timer(data: &[u8]) {
-    let Ok(request) = TimerRequest::from_json(data) else { return };
-    assert!(serde_json::from_slice::<Value>(&request.callback_body()).is_ok() || request.data.is_some());
+    let Ok(request) = TimerRequest::from_json(data) else {
+        return;
+    };
+    assert!(
+        serde_json::from_slice::<Value>(&request.callback_body()).is_ok() || request.data.is_some()
+    );
     let mut table = TimerTable::new(1);
     let actor = ActorKey::new("default", "T", "I");
     if table.put(&actor, "N", request, NOW, NOW).is_err() {

@@ -10,15 +10,15 @@ use serde_json::value::RawValue;
 
 const NOW: Timestamp = Timestamp::from_secs(1_700_000_000);
 
-/// Due time, period and ttl, one per line. A schedule moves forward, keeps its count and ends with its ttl.
+/// Due time, period and ttl, one per line. A schedule moves forward, keeps its count and ends with
+/// its ttl.
 pub fn dapr_schedule(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.splitn(3, '\n');
     let mut part = || parts.next().unwrap_or("");
     let (due_time, period, ttl) = (part(), part(), part());
     // `Rn` without an interval: all firings are due at the same time.
-    let is_back_to_back =
-        matches!(parse_period(period), Ok(Some(period)) if period.interval.is_zero() || period.interval.is_negative());
+    let is_back_to_back = matches!(parse_period(period), Ok(Some(period)) if period.interval.is_zero() || period.interval.is_negative());
     if let Ok(schedule) = Schedule::reminder(due_time, period, ttl, NOW) {
         follow(&schedule, is_back_to_back);
     }
@@ -33,8 +33,13 @@ fn follow(schedule: &Schedule, is_back_to_back: bool) {
     assert!(schedule.expires_at().is_none_or(|end| due <= end));
     for occurrence in 1..=FOLLOWED {
         assert!(schedule.repeats().is_none_or(|total| occurrence <= total));
-        let Some(next) = schedule.next(due, occurrence) else { return };
-        assert!(next >= due, "a due instant never lies before its predecessor");
+        let Some(next) = schedule.next(due, occurrence) else {
+            return;
+        };
+        assert!(
+            next >= due,
+            "a due instant never lies before its predecessor"
+        );
         assert!(is_back_to_back || next > due.max(NOW));
         assert!(schedule.expires_at().is_none_or(|end| next <= end));
         due = next;
@@ -43,7 +48,9 @@ fn follow(schedule: &Schedule, is_back_to_back: bool) {
 
 /// An accepted registration can be shown as valid JSON.
 pub fn dapr_reminder(data: &[u8]) {
-    let Ok(request) = ReminderRequest::from_json(data) else { return };
+    let Ok(request) = ReminderRequest::from_json(data) else {
+        return;
+    };
     let _ = request.plan(NOW);
     let view = ReminderView {
         actor_type: "T",
@@ -61,7 +68,9 @@ pub fn dapr_reminder(data: &[u8]) {
 
 /// A configuration never hosts a type with an invalid name.
 pub fn dapr_actor_config(data: &[u8]) {
-    let Ok(hosted) = actor_config::parse(data) else { return };
+    let Ok(hosted) = actor_config::parse(data) else {
+        return;
+    };
     assert!(hosted.types.len() <= MAX_TYPES && hosted.warnings.len() <= MAX_WARNINGS);
     for (name, config) in &hosted.types {
         assert!(names::check_type(name).is_ok() && config.reentrancy.max_stack_depth > 0);

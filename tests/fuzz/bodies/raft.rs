@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaResponse};
 use callboard_machine::partition::{
-    ActorCommand, DroppedFiring, LastWrite, PartitionEffect, PartitionLineage, PartitionOwnership, StoredReminder,
+    ActorCommand, DroppedFiring, LastWrite, PartitionEffect, PartitionLineage, PartitionOwnership,
+    StoredReminder,
 };
 use callboard_raft::fuzzing::{
-    ClockRecord, CopyRecord, DroppedCount, EntryPayload, LiveHeader, LogId, LogProposal, MetaRules, PartitionRules,
-    RaftEntry, RegistryRules, ReplicaPrefixes, ReplicaRecord, ReplicaResponse, SnapshotChunk, SnapshotChunks,
-    StateMachine, StoredMembership, Vote, WriteBatch, decode_message, decode_meta_row, encode_meta_row, export,
-    receive,
+    ClockRecord, CopyRecord, DroppedCount, EntryPayload, LiveHeader, LogId, LogProposal, MetaRules,
+    PartitionRules, RaftEntry, RegistryRules, ReplicaPrefixes, ReplicaRecord, ReplicaResponse,
+    SnapshotChunk, SnapshotChunks, StateMachine, StoredMembership, Vote, WriteBatch,
+    decode_message, decode_meta_row, encode_meta_row, export, receive,
 };
 use callboard_raft::{ApplyObserver, MetaUpdate, RegistryUpdate, Storable};
 use callboard_storage::{MemoryDisk, StateDb};
@@ -51,7 +52,13 @@ pub fn raft_records(data: &[u8]) {
     for table in 0..=u8::MAX {
         if let Ok(row) = decode_meta_row(table, data) {
             let (again, _, value) = encode_meta_row(&row);
-            assert_eq!((again, decode_meta_row(again, &value).expect("an encoded row decodes")), (table, row));
+            assert_eq!(
+                (
+                    again,
+                    decode_meta_row(again, &value).expect("an encoded row decodes")
+                ),
+                (table, row)
+            );
         }
     }
 }
@@ -72,14 +79,23 @@ pub fn raft_snapshot(data: &[u8]) {
     let db: Arc<dyn StateDb> = MemoryDisk::new().open().state;
     let chunks: Vec<_> = pieces(data).map(Ok).collect();
     if receive(&*db, 1, SnapshotChunks::new(chunks.into_iter())).is_ok() {
-        let export = export(&*db, GroupId::Partition(PartitionId(0)), ReplicaPrefixes::single(1));
-        let export = export.map(|export| export.chunks.map(|chunk| chunk.map(|_| ())).collect::<Vec<_>>());
+        let export = export(
+            &*db,
+            GroupId::Partition(PartitionId(0)),
+            ReplicaPrefixes::single(1),
+        );
+        let export = export.map(|export| {
+            export
+                .chunks
+                .map(|chunk| chunk.map(|_| ()))
+                .collect::<Vec<_>>()
+        });
         drop(export);
     }
 }
 
-/// Applies log entries in order to an empty partition, an empty meta group and an empty registry. No entry causes a
-/// panic, and the stored state is the same as the applied one.
+/// Applies log entries in order to an empty partition, an empty meta group and an empty registry.
+/// No entry causes a panic, and the stored state is the same as the applied one.
 pub fn raft_apply(data: &[u8]) {
     struct NoObserver;
 
@@ -91,20 +107,33 @@ pub fn raft_apply(data: &[u8]) {
     const REGISTRY_PREFIX: u64 = 2;
     let db: Arc<dyn StateDb> = MemoryDisk::new().open().state;
     let empty = || {
-        let partition = PartitionRules::new(PartitionId(0), LiveHeader::new(), Arc::new(NoObserver));
-        (StateMachine::Partition(partition), StateMachine::Meta(Box::new(MetaRules::new(Arc::default()))))
+        let partition =
+            PartitionRules::new(PartitionId(0), LiveHeader::new(), Arc::new(NoObserver));
+        (
+            StateMachine::Partition(partition),
+            StateMachine::Meta(Box::new(MetaRules::new(Arc::default()))),
+        )
     };
     let (mut partition, mut meta) = empty();
     let mut registry = StateMachine::Registry(RegistryRules::new(Arc::default()));
     let mut rows = WriteBatch::new(db.clone());
     for (index, piece) in (1..).zip(pieces(data)) {
-        let Ok(EntryPayload::Normal(proposal)) = RaftEntry::decode(&piece).map(|entry| entry.payload) else { continue };
+        let Ok(EntryPayload::Normal(proposal)) =
+            RaftEntry::decode(&piece).map(|entry| entry.payload)
+        else {
+            continue;
+        };
         let (rules, row_prefix) = match &proposal {
             LogProposal::Partition(_) => (&mut partition, ROW_PREFIX),
             LogProposal::Meta(_) => (&mut meta, ROW_PREFIX),
             LogProposal::Registry(_) => (&mut registry, REGISTRY_PREFIX),
         };
-        let answer = rules.apply(&mut rows, ReplicaPrefixes::single(row_prefix), index, &proposal);
+        let answer = rules.apply(
+            &mut rows,
+            ReplicaPrefixes::single(row_prefix),
+            index,
+            &proposal,
+        );
         assert!(answer.is_ok(), "{answer:?}");
         rules.committed(index);
     }
@@ -113,7 +142,9 @@ pub fn raft_apply(data: &[u8]) {
     for rules in [&mut stored.0, &mut stored.1] {
         assert!(rules.load(&*db, ROW_PREFIX, 0).is_ok());
     }
-    if let (StateMachine::Partition(stored), StateMachine::Partition(applied)) = (&stored.0, &partition) {
+    if let (StateMachine::Partition(stored), StateMachine::Partition(applied)) =
+        (&stored.0, &partition)
+    {
         assert_eq!(stored.header, applied.header);
     }
     if let (StateMachine::Meta(stored), StateMachine::Meta(applied)) = (&stored.1, &meta) {

@@ -39,18 +39,21 @@ const READS: [&str; 8] = [
     "/pop/v1/sam/service/listAppServices?NamespaceId=default&PageSize=9999",
 ];
 
-/// Sends requests to a registry with services, instances, contracts, rules and configuration values. Each gets an
-/// answer, and the stored data can be read.
+/// Sends requests to a registry with services, instances, contracts, rules and configuration
+/// values. Each gets an answer, and the stored data can be read.
 pub fn registry_requests(data: &[u8]) {
-    static REGISTRY: LazyLock<MemoryRegistry> = LazyLock::new(|| with_content(MemoryRegistry::default(), None));
+    static REGISTRY: LazyLock<MemoryRegistry> =
+        LazyLock::new(|| with_content(MemoryRegistry::default(), None));
     check_requests(REGISTRY.clone(), None, data);
 }
 
-/// As [`registry_requests`], with accounts. A request without a token gets the token of the account `root`.
+/// As [`registry_requests`], with accounts. A request without a token gets the token of the account
+/// `root`.
 pub fn registry_accounts(data: &[u8]) {
     static REGISTRY: LazyLock<(MemoryRegistry, HeaderValue)> = LazyLock::new(|| {
         let mut registry = MemoryRegistry::default().with_root(PASSWORD, NOW);
-        let sign_in = format!("POST /v4/token\n\n{{\"name\":\"root\",\"password\":\"{PASSWORD}\"}}");
+        let sign_in =
+            format!("POST /v4/token\n\n{{\"name\":\"root\",\"password\":\"{PASSWORD}\"}}");
         let request = request_of(sign_in.as_bytes(), None, 0).expect("a request");
         let (answer, _) = registry.run(&request);
         let answer: serde_json::Value = serde_json::from_slice(&answer.body).expect("an answer");
@@ -62,37 +65,57 @@ pub fn registry_accounts(data: &[u8]) {
     check_requests(registry.clone(), Some(token), data);
 }
 
-/// Messages of a client of Nacos: each has its kind, a line break and its body. Each gets a response in JSON, and the
-/// other APIs can read what it has stored.
+/// Messages of a client of Nacos: each has its kind, a line break and its body. Each gets a
+/// response in JSON, and the other APIs can read what it has stored.
 pub fn nacos_messages(data: &[u8]) {
     let mut registry = MemoryRegistry::default();
     for text in String::from_utf8_lossy(data).split(char::from(SEPARATOR)) {
         let (kind, body) = text.split_once('\n').unwrap_or((text, "{}"));
-        let message = NacosMessage { kind: kind.to_owned(), body: body.to_owned().into() };
+        let message = NacosMessage {
+            kind: kind.to_owned(),
+            body: body.to_owned().into(),
+        };
         let result = message.read(&WorkBudget::default()).and_then(|request| {
-            let (NacosRequest::Run(operation, name) | NacosRequest::Subscribe(operation, name, _)) = request else {
+            let (NacosRequest::Run(operation, name) | NacosRequest::Subscribe(operation, name, _)) =
+                request
+            else {
                 return Ok("{}".into());
             };
-            let mut request = operation.request(&name, "connection", &NacosLogin { token: None, at: NOW });
+            let mut request = operation.request(
+                &name,
+                "connection",
+                &NacosLogin {
+                    token: None,
+                    at: NOW,
+                },
+            );
             request.body = message.body.clone();
             let (answer, changes) = registry.run(&request);
             check_answer(&request, &answer);
             check_watchers(&registry, &changes);
-            let _ = changes.iter().filter_map(|change| NacosSubject::of_change(change, &registry.store)).count();
+            let _ = changes
+                .iter()
+                .filter_map(|change| NacosSubject::of_change(change, &registry.store))
+                .count();
             match answer.status.is_success() {
                 true => Ok(operation.fields(&name, answer.body, Default::default())),
                 false => Err(answer.into()),
             }
         });
         let response = message.response(result);
-        assert!(serde_json::from_slice::<IgnoredAny>(&response.body).is_ok(), "{response:?}");
+        assert!(
+            serde_json::from_slice::<IgnoredAny>(&response.body).is_ok(),
+            "{response:?}"
+        );
     }
     check_requests(registry, None, b"");
 }
 
 /// Runs the requests of a seed, so that the fuzzed requests find data.
 fn with_content(mut registry: MemoryRegistry, token: Option<&HeaderValue>) -> MemoryRegistry {
-    for text in include_bytes!("../seeds/registry_requests/content").split(|byte| *byte == SEPARATOR) {
+    for text in
+        include_bytes!("../seeds/registry_requests/content").split(|byte| *byte == SEPARATOR)
+    {
         let request = request_of(text, token, 0).expect("a request");
         let (answer, _) = registry.run(&request);
         assert!(answer.status.is_success(), "{:?}: {answer:?}", request.path);
@@ -100,13 +123,20 @@ fn with_content(mut registry: MemoryRegistry, token: Option<&HeaderValue>) -> Me
     registry
 }
 
-/// A line such as `GET /path?query`, headers, an empty line and a body. `None` if a server would refuse it.
+/// A line such as `GET /path?query`, headers, an empty line and a body. `None` if a server would
+/// refuse it.
 fn request_of(text: &[u8], token: Option<&HeaderValue>, number: u32) -> Option<RegistryRequest> {
-    let end = text.windows(2).position(|bytes| bytes == b"\n\n").unwrap_or(text.len());
+    let end = text
+        .windows(2)
+        .position(|bytes| bytes == b"\n\n")
+        .unwrap_or(text.len());
     let mut lines = text[..end].split(|byte| *byte == b'\n');
     let line = lines.next()?;
     let space = line.iter().position(|byte| *byte == b' ')?;
-    let (method, uri) = (Method::from_bytes(&line[..space]).ok()?, Uri::try_from(&line[space + 1..]).ok()?);
+    let (method, uri) = (
+        Method::from_bytes(&line[..space]).ok()?,
+        Uri::try_from(&line[space + 1..]).ok()?,
+    );
     let mut headers = HeaderMap::new();
     for line in lines {
         let colon = line.iter().position(|byte| *byte == b':')?;
@@ -114,18 +144,29 @@ fn request_of(text: &[u8], token: Option<&HeaderValue>, number: u32) -> Option<R
         headers.insert(HeaderName::from_bytes(&line[..colon]).ok()?, value);
     }
     if let Some(token) = token {
-        headers.entry(AUTHORIZATION).or_insert_with(|| token.clone());
+        headers
+            .entry(AUTHORIZATION)
+            .or_insert_with(|| token.clone());
     }
     let body = Bytes::copy_from_slice(text.get(end + 2..).unwrap_or_default());
     let now = NOW + i64::from(number) * STEP;
-    Some(RegistryRequest::new(&method, &uri, headers, body, now, u64::from(number) + 1))
+    Some(RegistryRequest::new(
+        &method,
+        &uri,
+        headers,
+        body,
+        now,
+        u64::from(number) + 1,
+    ))
 }
 
 fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, data: &[u8]) {
     let mut number = 0;
     for text in data.split(|byte| *byte == SEPARATOR) {
         number += 1;
-        let Some(request) = request_of(text, token, number) else { continue };
+        let Some(request) = request_of(text, token, number) else {
+            continue;
+        };
         let poll = plan_poll(&request, &registry.store);
         let (answer, changes) = registry.run(&request);
         check_answer(&request, &answer);
@@ -134,9 +175,13 @@ fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, dat
             let _ = changes.iter().filter(|change| poll.ends(change)).count();
         }
     }
-    assert_eq!(LeaseTable::of(&registry.store, Duration::ZERO).len(), registry.leases.len());
+    assert_eq!(
+        LeaseTable::of(&registry.store, Duration::ZERO).len(),
+        registry.leases.len()
+    );
     for path in READS {
-        let request = request_of(format!("GET {path}").as_bytes(), token, number).expect("a request");
+        let request =
+            request_of(format!("GET {path}").as_bytes(), token, number).expect("a request");
         let (answer, _) = registry.run(&request);
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         check_answer(&request, &answer);
@@ -146,34 +191,70 @@ fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, dat
 fn check_answer(request: &RegistryRequest, answer: &RegistryAnswer) {
     // For these paths, the original servers also answer 500 if nothing is found.
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
-    let is_absent = matches!(&*path, ["v1", "syncer", "health"] | ["v1", _, "kie", "revision", _]);
-    assert!(answer.status.as_u16() < 500 || is_absent, "{:?}: {answer:?}", request.path);
-    assert!(answer.body.len() <= MAX_ANSWER, "{:?}: {} bytes", request.path, answer.body.len());
-    let content = answer.headers.get(CONTENT_TYPE).expect("an answer has a type");
+    let is_absent = matches!(
+        &*path,
+        ["v1", "syncer", "health"] | ["v1", _, "kie", "revision", _]
+    );
+    assert!(
+        answer.status.as_u16() < 500 || is_absent,
+        "{:?}: {answer:?}",
+        request.path
+    );
+    assert!(
+        answer.body.len() <= MAX_ANSWER,
+        "{:?}: {} bytes",
+        request.path,
+        answer.body.len()
+    );
+    let content = answer
+        .headers
+        .get(CONTENT_TYPE)
+        .expect("an answer has a type");
     if content.as_bytes().starts_with(b"application/json") {
-        assert!(serde_json::from_slice::<IgnoredAny>(&answer.body).is_ok(), "{:?}: {answer:?}", request.path);
+        assert!(
+            serde_json::from_slice::<IgnoredAny>(&answer.body).is_ok(),
+            "{:?}: {answer:?}",
+            request.path
+        );
     }
 }
 
 /// After every change, watchers and callers get readable data.
 fn check_watchers(registry: &MemoryRegistry, changes: &[RowChange]) {
-    let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+    let tenant = Tenant {
+        domain: "default".to_owned(),
+        project: "default".to_owned(),
+    };
     let rows = Draft::new(&registry.store, &|_| None, 0);
-    let told = frames_of(changes, &rows, &|_, _| true).expect("rows can be read").into_iter().map(|frame| frame.text);
-    let first = first_frames(&tenant, "web", b"", &rows).expect("rows can be read").unwrap_or_default();
+    let told = frames_of(changes, &rows, &|_, _| true)
+        .expect("rows can be read")
+        .into_iter()
+        .map(|frame| frame.text);
+    let first = first_frames(&tenant, "web", b"", &rows)
+        .expect("rows can be read")
+        .unwrap_or_default();
     for text in told.chain(first.frames) {
-        assert!(serde_json::from_slice::<IgnoredAny>(&text).is_ok(), "{text:?}");
+        assert!(
+            serde_json::from_slice::<IgnoredAny>(&text).is_ok(),
+            "{text:?}"
+        );
     }
     let found = find_callable(&tenant, ["", "shop", "stock"], ("shop", "web"), &rows);
     assert!(found.is_ok(), "{found:?}");
 }
 
-/// The text of a contract: Swagger 2, OpenAPI 3 or a Dubbo definition. It always gives the same methods, and they are
-/// not much larger than the text.
+/// The text of a contract: Swagger 2, OpenAPI 3 or a Dubbo definition. It always gives the same
+/// methods, and they are not much larger than the text.
 pub fn registry_contract(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let derived = derive(&text, &WorkBudget::default());
-    let size = serde_json::to_vec(&derived).expect("methods are JSON").len();
-    assert!(size <= (64 << 10) + 4 * text.len(), "{size} bytes from {}", text.len());
+    let size = serde_json::to_vec(&derived)
+        .expect("methods are JSON")
+        .len();
+    assert!(
+        size <= (64 << 10) + 4 * text.len(),
+        "{size} bytes from {}",
+        text.len()
+    );
     assert_eq!(derive(&text, &WorkBudget::default()), derived);
 }

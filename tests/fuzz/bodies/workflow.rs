@@ -12,8 +12,8 @@ use callboard_workflow_core::rows::InstanceRows;
 use callboard_workflow_core::workers::{AnswerKey, WorkId, WorkKind};
 use prost::Message;
 
-/// Any answer of a worker gives a commit that the log takes, and rows that can be read. The same bytes in the place of
-/// a row, as from a forged import, cause no panic.
+/// Any answer of a worker gives a commit that the log takes, and rows that can be read. The same
+/// bytes in the place of a row, as from a forged import, cause no panic.
 pub fn workflow_answer(data: &[u8]) {
     if let Some(key) = AnswerKey::of_head(WorkKind::Activity, data)
         && let Some(id) = WorkId::of_token(key.clone(), &key.instance)
@@ -24,7 +24,12 @@ pub fn workflow_answer(data: &[u8]) {
     let now = Timestamp::from_secs(1);
     let mut rows = InstanceRows::new();
     let mut instance = WorkflowInstance::load(key.clone(), &rows, 1).unwrap();
-    instance.change(InstanceChange::new(1, InstanceOperation::Start(Box::default())), now).unwrap();
+    instance
+        .change(
+            InstanceChange::new(1, InstanceOperation::Start(Box::default())),
+            now,
+        )
+        .unwrap();
     instance.begin_turn(now).unwrap();
     instance.finish_turn(WorkflowResponse::decode(data).unwrap_or_default(), now);
     let ops = instance.commit(now).ops;
@@ -37,9 +42,24 @@ pub fn workflow_answer(data: &[u8]) {
     let description = InstanceDescription::of(&key, &rows).unwrap().unwrap();
     assert!(is_terminal(description.state.workflow_status()) || !description.waits.is_empty());
     // Bytes behind a row add events to it, or replace its fields.
-    let places = ["meta", "history-000000000000", "inbox-000000000000", "outbox-1", "receipts"];
-    let appended = places.map(|place| (place, [rows.get(place).map_or(&[][..], |row| row), data].concat()));
-    for (place, row) in places.map(|place| (place, data.to_vec())).into_iter().chain(appended) {
+    let places = [
+        "meta",
+        "history-000000000000",
+        "inbox-000000000000",
+        "outbox-1",
+        "receipts",
+    ];
+    let appended = places.map(|place| {
+        (
+            place,
+            [rows.get(place).map_or(&[][..], |row| row), data].concat(),
+        )
+    });
+    for (place, row) in places
+        .map(|place| (place, data.to_vec()))
+        .into_iter()
+        .chain(appended)
+    {
         let mut forged = rows.clone();
         forged.insert(place.to_owned(), row.into());
         if let Ok(mut instance) = WorkflowInstance::load(key.clone(), &forged, 1) {

@@ -1,4 +1,5 @@
-//! Fuzzes the body that `FUZZ_BODY` names. All bodies share one program, because each program links the whole product.
+//! Fuzzes the body that `FUZZ_BODY` names. All bodies share one program, because each program links
+//! the whole product.
 
 #![no_main]
 

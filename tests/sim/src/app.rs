@@ -1,10 +1,11 @@
-//! The app beside a node, as an SDK runs it: one instance for each actor, which remembers what it has read and written.
+//! The app beside a node, as an SDK runs it: one instance for each actor, which remembers what it
+//! has read and written.
 //!
-//! When its node is killed, the app keeps its instances and handlers, and a handler whose caller is gone runs to its
-//! end. Fences, tokens and epochs exist for these cases.
+//! When its node is killed, the app keeps its instances and handlers, and a handler whose caller is
+//! gone runs to its end. Fences, tokens and epochs exist for these cases.
 //!
-//! Such an orphan repeats its write until the node's next process takes it. Without a context it gives up before
-//! `--orphan-timeout` is over: `callboard help turns` names this limit.
+//! Such an orphan repeats its write until the node's next process takes it. Without a context it
+//! gives up before `--orphan-timeout` is over: `callboard help turns` names this limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -66,10 +67,21 @@ impl SimApp {
     /// Starts the app on the current runtime.
     pub fn start(world: Arc<World>, host: Host) -> Arc<Self> {
         let (instances, tally, busy, paused_until, killed) = Default::default();
-        let app = Arc::new(Self { world, host, instances, tally, busy, paused_until, killed });
+        let app = Arc::new(Self {
+            world,
+            host,
+            instances,
+            tally,
+            busy,
+            paused_until,
+            killed,
+        });
         app.spawn(app.clone().listen());
         if let Some(load) = &app.world.workflows {
-            let worker = load.worker(request::task_hub(host), app.world.dice(|dice| dice.next()) as usize);
+            let worker = load.worker(
+                request::task_hub(host),
+                app.world.dice(|dice| dice.next()) as usize,
+            );
             app.spawn(async move {
                 let _until_killed = worker;
                 std::future::pending::<()>().await;
@@ -78,7 +90,10 @@ impl SimApp {
         app
     }
 
-    fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<Option<T>> {
+    fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<Option<T>> {
         let killed = self.killed.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -90,7 +105,8 @@ impl SimApp {
     }
 
     async fn listen(self: Arc<Self>) {
-        let port = network::listen(self.host, (Ipv4Addr::LOCALHOST, APP_PORT).into()).expect("the port is free");
+        let port = network::listen(self.host, (Ipv4Addr::LOCALHOST, APP_PORT).into())
+            .expect("the port is free");
         loop {
             let (stream, _) = poll_fn(|cx| port.poll_accept(cx)).await;
             let (app, node_start) = (self.clone(), self.node_start());
@@ -111,14 +127,33 @@ impl SimApp {
         node_start: usize,
     ) -> Result<http::Response<Full<Bytes>>, &'static str> {
         let (head, body) = request.into_parts();
-        let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let body = body
+            .collect()
+            .await
+            .map(|body| body.to_bytes())
+            .unwrap_or_default();
         let body = serde_json::from_slice(&body).unwrap_or_default();
-        let answer = match head.uri.path().strip_prefix(&format!("/actors/{ACTOR_TYPE}/")) {
+        let answer = match head
+            .uri
+            .path()
+            .strip_prefix(&format!("/actors/{ACTOR_TYPE}/"))
+        {
             Some(rest) => {
                 let (actor, method) = rest.split_once("/method/").unwrap_or((rest, ""));
                 let (app, actor, headers) = (self.clone(), actor.to_owned(), head.headers);
-                let handler = ActorHandler { app, node_start, actor, headers, body };
-                let answer = self.spawn(handler.run_alone(method.to_owned())).await.ok().flatten().flatten();
+                let handler = ActorHandler {
+                    app,
+                    node_start,
+                    actor,
+                    headers,
+                    body,
+                };
+                let answer = self
+                    .spawn(handler.run_alone(method.to_owned()))
+                    .await
+                    .ok()
+                    .flatten()
+                    .flatten();
                 if matches!(method, "append" | "count") {
                     self.may_break_connection()?;
                 }
@@ -126,15 +161,23 @@ impl SimApp {
             }
             None if head.uri.path().starts_with("/orders/") => {
                 let group = head.uri.path().trim_start_matches("/orders/").to_owned();
-                let answer = self.spawn(self.clone().take_order(group, body)).await.ok().flatten().flatten();
+                let answer = self
+                    .spawn(self.clone().take_order(group, body))
+                    .await
+                    .ok()
+                    .flatten()
+                    .flatten();
                 self.may_break_connection()?;
                 answer
             }
-            None if head.uri.path() == "/dapr/subscribe" && self.world.plan.events.is_some() => Some(subscriptions()),
+            None if head.uri.path() == "/dapr/subscribe" && self.world.plan.events.is_some() => {
+                Some(subscriptions())
+            }
             None if head.uri.path() == "/dapr/config" => Some(self.config()),
             None => Some(json!([])),
         };
-        let mut response = http::Response::new(Full::from(answer.as_ref().unwrap_or_default().to_string()));
+        let mut response =
+            http::Response::new(Full::from(answer.as_ref().unwrap_or_default().to_string()));
         if answer.is_none() {
             *response.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
         }
@@ -143,13 +186,18 @@ impl SimApp {
 
     fn may_break_connection(&self) -> Result<(), &'static str> {
         let breaks = self.world.is_rough() && self.world.dice(|dice| dice.one_in(60));
-        if breaks { Err("the connection breaks before the answer") } else { Ok(()) }
+        if breaks {
+            Err("the connection breaks before the answer")
+        } else {
+            Ok(())
+        }
     }
 
     /// The handler of a group. `None`: it has failed.
     async fn take_order(self: Arc<Self>, group: String, event: Value) -> Option<Value> {
         let (world, data) = (&self.world, &event["data"]);
-        let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64()) else {
+        let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64())
+        else {
             world.events.lock().running.insert(group);
             return Some(json!({}));
         };
@@ -167,7 +215,9 @@ impl SimApp {
     }
 
     fn config(&self) -> Value {
-        let (plan, millis) = (&self.world.plan, |time: Duration| format!("{}ms", time.as_millis()));
+        let (plan, millis) = (&self.world.plan, |time: Duration| {
+            format!("{}ms", time.as_millis())
+        });
         json!({
             "entities": [ACTOR_TYPE],
             "actorIdleTimeout": millis(plan.idle_timeout),
@@ -198,7 +248,8 @@ fn subscriptions() -> Value {
         let (route, metadata) = (format!("/orders/{group}"), json!({ "consumerID": group }));
         json!({ "pubsubname": "pubsub", "topic": "orders", "route": route, "metadata": metadata })
     };
-    let to_actor = json!({ "actorType": ACTOR_TYPE, "actorMethod": "count", "actorId": "event.data.actor" });
+    let to_actor =
+        json!({ "actorType": ACTOR_TYPE, "actorMethod": "count", "actorId": "event.data.actor" });
     let ones = json!({ "pubsubname": "pubsub", "topic": "ones", "metadata": to_actor });
     GROUPS.into_iter().map(of_group).chain([ones]).collect()
 }
@@ -213,12 +264,16 @@ struct ActorHandler {
 }
 
 impl ActorHandler {
-    /// One process of a node never lets two handlers of an actor run at once in its app, unless they are reentrant.
+    /// One process of a node never lets two handlers of an actor run at once in its app, unless
+    /// they are reentrant.
     async fn run_alone(self, method: String) -> Option<Value> {
         let (app, key) = (self.app.clone(), (self.actor.clone(), self.node_start));
         let is_alone = app.busy.lock().insert(key.clone());
         if !is_alone && !app.world.plan.is_reentrant {
-            app.world.fail(format!("app {} gets {}/{method} while another handler runs", app.host, self.actor));
+            app.world.fail(format!(
+                "app {} gets {}/{method} while another handler runs",
+                app.host, self.actor
+            ));
         }
         let answer = self.run(method).await;
         app.busy.lock().remove(&key);
@@ -230,11 +285,21 @@ impl ActorHandler {
         let (app, world) = (&self.app, &self.app.world);
         // The request may wait before the app reads it.
         app.spend_time().await;
-        tracing::debug!("app {} begins {}/{method} {}", app.host, self.actor, self.body);
+        tracing::debug!(
+            "app {} begins {}/{method} {}",
+            app.host,
+            self.actor,
+            self.body
+        );
         if method.is_empty() {
             return self.deactivate().await;
         }
-        let instance = app.instances.lock().entry(self.actor.clone()).or_default().clone();
+        let instance = app
+            .instances
+            .lock()
+            .entry(self.actor.clone())
+            .or_default()
+            .clone();
         match method.split_once('/').unwrap_or((&method, "")) {
             ("get", _) => self.load(&instance).await.map(Value::from),
             ("append", _) => {
@@ -248,7 +313,9 @@ impl ActorHandler {
             ("pay", _) => self.pay(&instance).await.map(Value::from),
             ("reenter", _) => {
                 let chain = self.header(REENTRANCY_ID).map(|id| (REENTRANCY_ID, id));
-                let answer = self.ask("POST", "method/append", chain, self.body.clone()).await?;
+                let answer = self
+                    .ask("POST", "method/append", chain, self.body.clone())
+                    .await?;
                 (answer.status == 200).then(|| answer.json())
             }
             ("count", _) => self.count().await,
@@ -284,7 +351,10 @@ impl ActorHandler {
 
         let read = stored_value(&self.ask("GET", "state/v", None, Value::Null).await?)?;
         if read != value && !world.plan.has_faults() {
-            world.fail(format!("{} has written {value} in its turn, and reads {read}", self.actor));
+            world.fail(format!(
+                "{} has written {value} in its turn, and reads {read}",
+                self.actor
+            ));
         }
         value = self.write(value).await?;
         *instance.lock() = Some(value);
@@ -296,10 +366,19 @@ impl ActorHandler {
         let known = self.app.world.history(|history| history.known(actor));
         let line = format!("POST /v1.0/actors/{ACTOR_TYPE}/{actor}/method/append");
         let answer = request::send(self.app.host, &line, self.context(), body.clone()).await;
-        tracing::debug!("app {}: {} calls {actor}: {answer:?}", self.app.host, self.actor);
+        tracing::debug!(
+            "app {}: {} calls {actor}: {answer:?}",
+            self.app.host,
+            self.actor
+        );
 
-        let value = answer.filter(|answer| answer.status == 200)?.json().as_u64()?;
-        self.app.world.check(|history| history.sees(actor, known, value));
+        let value = answer
+            .filter(|answer| answer.status == 200)?
+            .json()
+            .as_u64()?;
+        self.app
+            .world
+            .check(|history| history.sees(actor, known, value));
         Some(())
     }
 
@@ -317,21 +396,31 @@ impl ActorHandler {
         Some(Value::Null)
     }
 
-    /// Adds 1 to the count of the event's request. It may fail after its write, and then still has the new count.
+    /// Adds 1 to the count of the event's request. It may fail after its write, and then still has
+    /// the new count.
     async fn count(&self) -> Option<Value> {
         let (world, instance) = (&self.app.world, self.app.tally.lock().clone());
         let request = self.body["data"]["request"].as_u64()? as usize;
         let due = Duration::from_millis(self.body["data"]["dueMillis"].as_u64().unwrap_or(0));
         if now() + world.plan.clock_error() < due {
-            world.fail(format!("an event of request {request} comes at {:?}, but is due at {due:?}", now()));
+            world.fail(format!(
+                "an event of request {request} comes at {:?}, but is due at {due:?}",
+                now()
+            ));
         }
         let cached = instance.lock().get(&request).copied();
         let new = 1 + match cached {
             Some(old) => old,
-            None => stored_value(&self.ask("GET", &format!("state/{request}"), None, Value::Null).await?)?,
+            None => stored_value(
+                &self
+                    .ask("GET", &format!("state/{request}"), None, Value::Null)
+                    .await?,
+            )?,
         };
         let operations = json!([{ "operation": "upsert", "request": { "key": request.to_string(), "value": new } }]);
-        self.save(operations).await.filter(|answer| answer.status == 204)?;
+        self.save(operations)
+            .await
+            .filter(|answer| answer.status == 204)?;
         instance.lock().insert(request, new);
         if let Some(ones) = world.events.lock().ones.get_mut(request) {
             ones.written = ones.written.max(new);
@@ -354,9 +443,14 @@ impl ActorHandler {
     async fn write(&self, old: Written) -> Option<Written> {
         let world = &self.app.world;
         let new = world.history(|history| history.begin_write(old));
-        let operations = json!([{ "operation": "upsert", "request": { "key": "v", "value": new } }]);
+        let operations =
+            json!([{ "operation": "upsert", "request": { "key": "v", "value": new } }]);
         let answer = self.save(operations).await;
-        tracing::debug!("app {}: {} becomes {new} after {old}: {answer:?}", self.app.host, self.actor);
+        tracing::debug!(
+            "app {}: {} becomes {new} after {old}: {answer:?}",
+            self.app.host,
+            self.actor
+        );
         answer.filter(|answer| answer.status == 204)?;
         self.sees(0, new);
         Some(new)
@@ -365,7 +459,9 @@ impl ActorHandler {
     /// A turn that commits at its end sees values that a crash may take back.
     fn sees(&self, known: usize, value: Written) {
         if !self.app.world.plan.commits_at_turn_end {
-            self.app.world.check(|history| history.sees(&self.actor, known, value));
+            self.app
+                .world
+                .check(|history| history.sees(&self.actor, known, value));
         }
     }
 
@@ -374,11 +470,19 @@ impl ActorHandler {
         let number = self.body["call"].as_u64()?;
         let (due, period, repeats) = (number * 37 % 1_500, 1 + number % 2, 1 + number % 3);
         let (first_due, fired) = (now() + Duration::from_millis(due), BTreeSet::new());
-        let schedule =
-            Schedule { first_due, period: Duration::from_secs(period), repeats, is_acknowledged: false, fired };
+        let schedule = Schedule {
+            first_due,
+            period: Duration::from_secs(period),
+            repeats,
+            is_acknowledged: false,
+            fired,
+        };
         world.history(|history| history.plans(&name, schedule));
-        let reminder = json!({ "dueTime": format!("{due}ms"), "period": format!("R{repeats}/PT{period}S") });
-        self.ask("POST", &format!("reminders/{name}"), None, reminder).await.filter(|answer| answer.status == 204)?;
+        let reminder =
+            json!({ "dueTime": format!("{due}ms"), "period": format!("R{repeats}/PT{period}S") });
+        self.ask("POST", &format!("reminders/{name}"), None, reminder)
+            .await
+            .filter(|answer| answer.status == 204)?;
         if !world.plan.commits_at_turn_end {
             world.history(|history| history.is_registered(&name));
         }
@@ -391,7 +495,9 @@ impl ActorHandler {
 
     /// The header that names this turn, if the SDK passes it on.
     fn context(&self) -> Option<(&str, &str)> {
-        let context = self.header(TRACEPARENT).filter(|_| self.app.world.plan.passes_context)?;
+        let context = self
+            .header(TRACEPARENT)
+            .filter(|_| self.app.world.plan.passes_context)?;
         Some((TRACEPARENT, context))
     }
 
@@ -399,7 +505,9 @@ impl ActorHandler {
     async fn save(&self, operations: Value) -> Option<Response> {
         loop {
             let answer = self.ask("POST", "state", None, operations.clone()).await;
-            let is_final = answer.as_ref().is_some_and(|answer| answer.status == 204 || self.orphaned_at().is_none());
+            let is_final = answer
+                .as_ref()
+                .is_some_and(|answer| answer.status == 204 || self.orphaned_at().is_none());
             if is_final || self.has_given_up() {
                 return answer;
             }
@@ -409,16 +517,32 @@ impl ActorHandler {
 
     /// When the process after that of the handler's node has started.
     fn orphaned_at(&self) -> Option<Duration> {
-        self.app.world.starts.lock().get(&self.app.host)?.get(self.node_start).copied()
+        self.app
+            .world
+            .starts
+            .lock()
+            .get(&self.app.host)?
+            .get(self.node_start)
+            .copied()
     }
 
     fn has_given_up(&self) -> bool {
         // The node's clock may be fast.
-        let longest = if self.app.world.plan.passes_context { LONGEST_ORPHAN } else { ORPHAN_TIMEOUT * 3 / 4 };
+        let longest = if self.app.world.plan.passes_context {
+            LONGEST_ORPHAN
+        } else {
+            ORPHAN_TIMEOUT * 3 / 4
+        };
         self.orphaned_at().is_some_and(|at| now() >= at + longest)
     }
 
-    async fn ask(&self, method: &str, path: &str, header: Option<(&str, &str)>, body: Value) -> Option<Response> {
+    async fn ask(
+        &self,
+        method: &str,
+        path: &str,
+        header: Option<(&str, &str)>,
+        body: Value,
+    ) -> Option<Response> {
         if self.has_given_up() {
             return None;
         }

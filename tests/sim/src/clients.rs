@@ -40,7 +40,13 @@ pub struct Clients {
 impl Clients {
     pub fn new(world: Arc<World>) -> Arc<Self> {
         let (calls, answered, failures, stops) = Default::default();
-        Arc::new(Self { world, calls, answered, failures, stops })
+        Arc::new(Self {
+            world,
+            calls,
+            answered,
+            failures,
+            stops,
+        })
     }
 
     /// One client, until all have to stop.
@@ -56,7 +62,11 @@ impl Clients {
                 _ => Operation::Call("plan"),
             };
             let leaves = world.is_rough() && !world.dice(|dice| dice.one_in(6));
-            let limit = if leaves { world.dice(|dice| dice.millis(5, 500)) } else { TIMEOUT };
+            let limit = if leaves {
+                world.dice(|dice| dice.millis(5, 500))
+            } else {
+                TIMEOUT
+            };
             let (host, actor) = world.dice(|dice| (dice.pick(&entrances), dice.pick(&plan.actors)));
             if let Some((host, actor)) = host.zip(actor) {
                 self.note(self.ask(*host, actor, operation, limit).await);
@@ -65,13 +75,17 @@ impl Clients {
         }
     }
 
-    /// A client whose actor always has a long turn, until all have to stop. That turn calls two of the other actors.
+    /// A client whose actor always has a long turn, until all have to stop. That turn calls two of
+    /// the other actors.
     pub async fn run_long_turns(self: Arc<Self>, actor: String) {
         let world = &self.world;
         while !self.stops.load(Ordering::Relaxed) {
             let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
             if let Some(host) = world.dice(|dice| dice.pick(&entrances)) {
-                self.note(self.ask(*host, &actor, Operation::LongTurn, LONG_TIMEOUT).await);
+                self.note(
+                    self.ask(*host, &actor, Operation::LongTurn, LONG_TIMEOUT)
+                        .await,
+                );
             }
             sleep(world.dice(|dice| dice.millis(1, 20))).await;
         }
@@ -89,17 +103,32 @@ impl Clients {
     }
 
     /// One operation through the node of `host`. The history checks its answer.
-    pub async fn ask(&self, host: Host, actor: &str, operation: Operation, limit: Duration) -> Result<(), String> {
+    pub async fn ask(
+        &self,
+        host: Host,
+        actor: &str,
+        operation: Operation,
+        limit: Duration,
+    ) -> Result<(), String> {
         let (began, known) = (now(), self.world.history(|history| history.known(actor)));
         let call = self.next_call();
         let path = format!("/v1.0/actors/{ACTOR_TYPE}/{actor}");
         let (line, body) = match operation {
             Operation::Read => (format!("GET {path}/state/v"), Value::Null),
-            Operation::Call(method) => (format!("POST {path}/method/{method}"), json!({ "call": call })),
+            Operation::Call(method) => (
+                format!("POST {path}/method/{method}"),
+                json!({ "call": call }),
+            ),
             Operation::LongTurn => {
-                let callees = self.world.dice(|dice| [(); 2].map(|()| dice.pick(&self.world.plan.actors)));
-                let nested = callees.map(|callee| json!({ "actor": callee, "call": self.next_call() }));
-                (format!("POST {path}/method/pay"), json!({ "call": call, "nested": nested }))
+                let callees = self
+                    .world
+                    .dice(|dice| [(); 2].map(|()| dice.pick(&self.world.plan.actors)));
+                let nested =
+                    callees.map(|callee| json!({ "actor": callee, "call": self.next_call() }));
+                (
+                    format!("POST {path}/method/pay"),
+                    json!({ "call": call, "nested": nested }),
+                )
             }
         };
         let answer = timeout(limit, request::send(host, &line, None, body)).await;
@@ -108,11 +137,16 @@ impl Clients {
             Ok(Some(answer)) if matches!(answer.status, 200 | 204) => {
                 let holds = self.world.plan.commits_at_turn_end;
                 if holds && operation == Operation::Call("plan") {
-                    self.world.history(|history| history.is_registered(&format!("r{call}")));
+                    self.world
+                        .history(|history| history.is_registered(&format!("r{call}")));
                 }
                 // During a turn, a read at the node of the actor's app counts as one of that turn.
-                let value = stored_value(&answer).filter(|_| !holds || operation != Operation::Read);
-                value.into_iter().for_each(|value| self.world.check(|history| history.sees(actor, known, value)));
+                let value =
+                    stored_value(&answer).filter(|_| !holds || operation != Operation::Read);
+                value.into_iter().for_each(|value| {
+                    self.world
+                        .check(|history| history.sees(actor, known, value))
+                });
                 Ok(())
             }
             failed => Err(format!("{line} at node {host} since {began:?}: {failed:?}")),

@@ -1,7 +1,7 @@
 //! The machines of a run, the processes on them, and the passing of time.
 //!
-//! Time passes in steps of a millisecond. In each step the network delivers what is due, and every process runs until
-//! all its tasks wait.
+//! Time passes in steps of a millisecond. In each step the network delivers what is due, and every
+//! process runs until all its tasks wait.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -48,7 +48,8 @@ pub struct Machine {
     pub is_paused: bool,
     /// Its node may end with an error.
     pub may_refuse: bool,
-    /// Its log has lost its end. The node may restart by itself, also after the faults, to replace its data.
+    /// Its log has lost its end. The node may restart by itself, also after the faults, to replace
+    /// its data.
     pub may_reset: bool,
     node: Option<NodeProcess>,
 }
@@ -68,7 +69,8 @@ pub enum Ending {
 
 /// Writes a pub/sub Component with this retention time, and returns the flag that names its folder.
 fn resources_flag(retention: Duration) -> String {
-    let settings = serde_json::json!([{ "name": "retention", "value": format!("{}s", retention.as_secs()) }]);
+    let settings =
+        serde_json::json!([{ "name": "retention", "value": format!("{}s", retention.as_secs()) }]);
     let component = serde_json::json!({
         "apiVersion": "dapr.io/v1alpha1", "kind": "Component", "metadata": { "name": "pubsub" },
         "spec": { "type": "pubsub.callboard", "version": "v1", "metadata": settings },
@@ -83,16 +85,31 @@ impl SimCluster {
     pub fn new(world: Arc<World>) -> Self {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
         disk::STORE_CHANCES.get_or_init(|| world.plan.store);
-        let drift = || world.dice(|dice| dice.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks);
-        let machine = |_| Machine { clock: ClockError { drift: drift(), offset: 0 }, ..Machine::default() };
-        let machines = (0..=world.plan.nodes + world.plan.gateways).map(machine).collect();
+        let drift =
+            || world.dice(|dice| dice.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks);
+        let machine = |_| Machine {
+            clock: ClockError {
+                drift: drift(),
+                offset: 0,
+            },
+            ..Machine::default()
+        };
+        let machines = (0..=world.plan.nodes + world.plan.gateways)
+            .map(machine)
+            .collect();
         let outside = Process::start(std::future::pending());
-        Self { clients: Clients::new(world.clone()), world, machines, outside }
+        Self {
+            clients: Clients::new(world.clone()),
+            world,
+            machines,
+            outside,
+        }
     }
 
     /// `--join` with the addresses of the first nodes.
     pub fn join_flag(&self) -> String {
-        let addresses = (0..self.world.plan.nodes).map(|host| format!("{}:{PEER_PORT}", network::ip(host)));
+        let addresses =
+            (0..self.world.plan.nodes).map(|host| format!("{}:{PEER_PORT}", network::ip(host)));
         format!("--join={}", addresses.collect::<Vec<_>>().join(","))
     }
 
@@ -107,12 +124,18 @@ impl SimCluster {
         }
         tracing::info!("node {host} starts");
         let (plan, ip) = (&self.world.plan, network::ip(host));
-        let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway { "gateway" } else { "storage" };
+        let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway {
+            "gateway"
+        } else {
+            "storage"
+        };
         let usual = format!(
-            "daprd --app-id=app --app-port={APP_PORT} --node-name=node-{host} --data-dir={} --standalone --role={role} \
-             --dapr-http-port={API_PORT} --dapr-listen-addresses=127.0.0.1 --enable-metrics=false --store-memory=64Mi \
+            "daprd --app-id=app --app-port={APP_PORT} --node-name=node-{host} --data-dir={} \
+             --standalone --role={role} --dapr-http-port={API_PORT} \
+             --dapr-listen-addresses=127.0.0.1 --enable-metrics=false --store-memory=64Mi \
              --dapr-internal-grpc-port={PEER_PORT} --dapr-internal-grpc-listen-address={ip} \
-             --partitions={} --auto-split={} --replicas={} --reads={} --orphan-timeout={ORPHAN_TIMEOUT:?}",
+             --partitions={} --auto-split={} --replicas={} --reads={} \
+             --orphan-timeout={ORPHAN_TIMEOUT:?}",
             Self::data_dir(host).display(),
             plan.partitions,
             plan.auto_split,
@@ -120,12 +143,17 @@ impl SimCluster {
             plan.reads,
         );
         let flags = self.machines[host].flags.iter().map(String::as_str);
-        let commits = plan.commits_at_turn_end.then(|| format!("--commit-at-turn-end={}", crate::app::ACTOR_TYPE));
+        let commits = plan
+            .commits_at_turn_end
+            .then(|| format!("--commit-at-turn-end={}", crate::app::ACTOR_TYPE));
         let resources = plan.retention.map(resources_flag);
         // Corrupt data that no request reads is found only by this check.
-        let data_check = (plan.scenario == Scenario::FailingDisk).then_some("--data-check-interval=10s");
+        let data_check =
+            (plan.scenario == Scenario::FailingDisk).then_some("--data-check-interval=10s");
         // That of the Helm chart.
-        let grace = plan.has_long_turns.then_some("--dapr-graceful-shutdown-seconds=30");
+        let grace = plan
+            .has_long_turns
+            .then_some("--dapr-graceful-shutdown-seconds=30");
         let argv = usual
             .split(' ')
             .chain(commits.as_deref())
@@ -135,12 +163,21 @@ impl SimCluster {
             .chain(flags)
             .map(OsString::from)
             .collect();
-        self.world.starts.lock().entry(host).or_default().push(now());
+        self.world
+            .starts
+            .lock()
+            .entry(host)
+            .or_default()
+            .push(now());
         network::state().dark.remove(&host);
         let shutdown = ShutdownSignal::default();
-        let node = callboard::run_node(argv, shutdown.clone()).map(|end| end.map_err(|error| format!("{error:#}")));
+        let node = callboard::run_node(argv, shutdown.clone())
+            .map(|end| end.map_err(|error| format!("{error:#}")));
         machine::enter(host, self.machines[host].clock);
-        self.machines[host].node = Some(NodeProcess { process: Process::start(node), shutdown });
+        self.machines[host].node = Some(NodeProcess {
+            process: Process::start(node),
+            shutdown,
+        });
         machine::enter(OUTSIDE, ClockError::default());
     }
 
@@ -164,11 +201,16 @@ impl SimCluster {
     /// SIGTERM.
     pub fn terminate(&mut self, host: Host) {
         tracing::info!("node {host} gets SIGTERM");
-        self.machines[host].node.iter().for_each(|node| node.shutdown.graceful.cancel());
+        self.machines[host]
+            .node
+            .iter()
+            .for_each(|node| node.shutdown.graceful.cancel());
     }
 
     pub fn end(&mut self, host: Host, ending: Ending) {
-        let Some(node) = self.machines[host].node.take() else { return };
+        let Some(node) = self.machines[host].node.take() else {
+            return;
+        };
         tracing::info!("node {host} ends: {ending:?}");
         self.machines[host].is_paused = false;
         if ending == Ending::PowerCut {
@@ -186,7 +228,9 @@ impl SimCluster {
                         disk.begin_sync();
                     }
                 }
-                Ending::Kill | Ending::PowerCut if self.world.dice(|dice| dice.one_in(2)) => drop(disk.commit()),
+                Ending::Kill | Ending::PowerCut if self.world.dice(|dice| dice.one_in(2)) => {
+                    drop(disk.commit())
+                }
                 Ending::Kill | Ending::PowerCut => {}
             }
             disk.release();
@@ -203,11 +247,16 @@ impl SimCluster {
     }
 
     pub fn is_stopping(&self, host: Host) -> bool {
-        self.machines[host].node.as_ref().is_some_and(|node| node.shutdown.graceful.is_cancelled())
+        self.machines[host]
+            .node
+            .as_ref()
+            .is_some_and(|node| node.shutdown.graceful.is_cancelled())
     }
 
     pub fn running(&self) -> Vec<Host> {
-        (0..self.machines.len()).filter(|host| self.is_running(*host)).collect()
+        (0..self.machines.len())
+            .filter(|host| self.is_running(*host))
+            .collect()
     }
 
     /// Lets a millisecond pass.
@@ -215,7 +264,15 @@ impl SimCluster {
         machine::advance();
         network::state().deliver();
         for host in 0..self.machines.len() {
-            let Machine { node: Some(node), clock, is_paused: false, .. } = &mut self.machines[host] else { continue };
+            let Machine {
+                node: Some(node),
+                clock,
+                is_paused: false,
+                ..
+            } = &mut self.machines[host]
+            else {
+                continue;
+            };
             machine::enter(host, *clock);
             disk::with(host, disk::Disk::end_sync);
             let ended = node.process.run();
@@ -232,12 +289,18 @@ impl SimCluster {
 
     fn on_exit(&mut self, host: Host, result: Result<u8, String>, starts_again: bool) -> Verdict {
         tracing::info!("node {host} exits with {result:?}");
-        let is_expected = starts_again || self.machines[host].may_refuse || self.is_stopping(host) && result.is_ok();
+        let is_expected = starts_again
+            || self.machines[host].may_refuse
+            || self.is_stopping(host) && result.is_ok();
         self.end(host, Ending::Exit);
         if starts_again {
             self.start(host);
         }
-        if is_expected { Ok(()) } else { Err(format!("node {host} has ended by itself: {result:?}")) }
+        if is_expected {
+            Ok(())
+        } else {
+            Err(format!("node {host} has ended by itself: {result:?}"))
+        }
     }
 
     pub fn pass(&mut self, time: Duration) -> Verdict {
@@ -256,25 +319,41 @@ impl SimCluster {
         Ok(true)
     }
 
-    pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         self.outside.handle().spawn(work)
     }
 
     /// Lets time pass until `work` is done.
-    pub fn complete<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> Verdict<T> {
+    pub fn complete<T: Send + 'static>(
+        &mut self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Verdict<T> {
         let work = self.spawn(work);
         while !work.is_finished() {
             self.step()?;
         }
-        work.now_or_never().and_then(Result::ok).ok_or_else(|| "a task of the simulation has panicked".to_owned())
+        work.now_or_never()
+            .and_then(Result::ok)
+            .ok_or_else(|| "a task of the simulation has panicked".to_owned())
     }
 
     /// A request of an operator: a method, and a path below `/cluster/v1/`.
-    pub fn operator(host: Host, method: &str, path: &str) -> impl Future<Output = Option<Response>> + use<> {
+    pub fn operator(
+        host: Host,
+        method: &str,
+        path: &str,
+    ) -> impl Future<Output = Option<Response>> + use<> {
         // A gateway has no token. Its number is above those of the storage nodes.
-        let token_of = |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
+        let token_of =
+            |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
         let token = (0..=host).rev().find_map(token_of).unwrap_or_default();
-        let (line, bearer) = (format!("{method} /cluster/v1/{path}"), format!("Bearer {}", token.trim()));
+        let (line, bearer) = (
+            format!("{method} /cluster/v1/{path}"),
+            format!("Bearer {}", token.trim()),
+        );
         async move {
             let asked = request::send(host, &line, Some(("authorization", &bearer)), Value::Null);
             let answer = timeout(OPERATOR_TIMEOUT, asked).await.ok().flatten();
@@ -285,11 +364,20 @@ impl SimCluster {
 
     /// The status, as the node of `host` tells it. `Null`: it does not answer.
     pub fn status(&mut self, host: Host) -> Verdict<Value> {
-        Ok(self.complete(Self::operator(host, "GET", "status"))?.map(|answer| answer.json()).unwrap_or_default())
+        Ok(self
+            .complete(Self::operator(host, "GET", "status"))?
+            .map(|answer| answer.json())
+            .unwrap_or_default())
     }
 
     /// Asks for the status until `holds` is true of it.
-    pub fn await_status(&mut self, host: Host, limit: Duration, what: &str, holds: impl Fn(&Value) -> bool) -> Verdict {
+    pub fn await_status(
+        &mut self,
+        host: Host,
+        limit: Duration,
+        what: &str,
+        holds: impl Fn(&Value) -> bool,
+    ) -> Verdict {
         let end = now() + limit;
         loop {
             let status = self.status(host)?;
@@ -297,27 +385,34 @@ impl SimCluster {
                 return Ok(());
             }
             if now() >= end {
-                return Err(format!("not within {limit:?}: {what}. Node {host} says {status}"));
+                return Err(format!(
+                    "not within {limit:?}: {what}. Node {host} says {status}"
+                ));
             }
             self.pass(Duration::from_millis(200))?;
         }
     }
 
-    /// Each actor must take a write within `limit`, through each of the `ways`. Any node of a way may answer.
+    /// Each actor must take a write within `limit`, through each of the `ways`. Any node of a way
+    /// may answer.
     pub fn expect_service(&mut self, ways: &[Vec<Host>], limit: Duration, when: &str) -> Verdict {
-        // A turn takes up to five round trips, and each takes twice as long through a relay. The turns of all clients may
-        // come before that of the probe.
+        // A turn takes up to five round trips, and each takes twice as long through a relay. The
+        // turns of all clients may come before that of the probe.
         let on_the_way = 20 * self.world.plan.delay * (self.world.plan.clients as u32 + 1);
         let end = now() + limit + 2 * on_the_way;
         let actors = &self.world.plan.actors;
-        let probes = ways.iter().flat_map(|way| actors.iter().map(move |actor| (way.clone(), actor.clone())));
+        let probes = ways
+            .iter()
+            .flat_map(|way| actors.iter().map(move |actor| (way.clone(), actor.clone())));
         let probes = probes.map(|(way, actor)| {
             let clients = self.clients.clone();
             async move {
                 let mut last = Ok(());
                 for host in way.into_iter().cycle().take_while(|_| now() < end) {
                     let attempt = (ATTEMPT + on_the_way).min(end - now());
-                    last = clients.ask(host, &actor, Operation::Call("append"), attempt).await;
+                    last = clients
+                        .ask(host, &actor, Operation::Call("append"), attempt)
+                        .await;
                     if last.is_ok() {
                         break;
                     }
@@ -327,7 +422,9 @@ impl SimCluster {
             }
         });
         let all = futures_util::future::try_join_all(probes.collect::<Vec<_>>());
-        self.complete(all)?.map(drop).map_err(|why| format!("no service {when}: {why}"))
+        self.complete(all)?
+            .map(drop)
+            .map_err(|why| format!("no service {when}: {why}"))
     }
 }
 

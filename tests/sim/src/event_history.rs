@@ -1,11 +1,13 @@
 //! Checks what publishers have sent against what subscribers have got.
 //!
-//! **Orders.** A publisher numbers them from 0 and deals them to its keys in turn. It sends a request again until it
-//! gets 204. So an order may come twice. But a handler may begin only when the earlier orders of its key are handled.
+//! **Orders.** A publisher numbers them from 0 and deals them to its keys in turn. It sends a
+//! request again until it gets 204. So an order may come twice. But a handler may begin only when
+//! the earlier orders of its key are handled.
 //!
-//! **Ones.** Each adds 1 to the count of its request, in the state of one actor. No such request is sent again. So each
-//! count must end as the size of its request. Only a request that has got no 204 may leave 0.
-//! Some of these requests are delayed: later events overtake them, and no turn for them may begin before they are due.
+//! **Ones.** Each adds 1 to the count of its request, in the state of one actor. No such request is
+//! sent again. So each count must end as the size of its request. Only a request that has got no
+//! 204 may leave 0. Some of these requests are delayed: later events overtake them, and no turn for
+//! them may begin before they are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +49,10 @@ impl RequestOfOnes {
     /// Whether the stored `count` is final. An error if an event has had two effects.
     pub fn is_counted(self, count: u64) -> Verdict<bool> {
         if count > self.size {
-            return Err(format!("{} events have added {count} to an actor", self.size));
+            return Err(format!(
+                "{} events have added {count} to an actor",
+                self.size
+            ));
         }
         Ok(count == self.size || count == 0 && !self.is_acknowledged)
     }
@@ -75,16 +80,26 @@ impl EventHistory {
         if order.number >= self.sent.get(&order.publisher).copied().unwrap_or(0) {
             return Err(format!("{group} gets {order:?}, which was never sent"));
         }
-        let handled = self.handled.get(&(group.to_owned(), order.key())).copied().unwrap_or(0);
+        let handled = self
+            .handled
+            .get(&(group.to_owned(), order.key()))
+            .copied()
+            .unwrap_or(0);
         if order.rank() > handled {
-            return Err(format!("{group} gets {order:?} after {handled} orders of its key, not {}", order.rank()));
+            return Err(format!(
+                "{group} gets {order:?} after {handled} orders of its key, not {}",
+                order.rank()
+            ));
         }
         Ok(())
     }
 
     /// A handler has succeeded. Its answer may be lost.
     pub fn handles(&mut self, group: &str, order: NumberedOrder) {
-        let handled = self.handled.entry((group.to_owned(), order.key())).or_default();
+        let handled = self
+            .handled
+            .entry((group.to_owned(), order.key()))
+            .or_default();
         if order.rank() < *handled {
             self.duplicates += 1;
         } else {
@@ -94,14 +109,24 @@ impl EventHistory {
 
     /// How many orders the groups lack together, and how many acknowledged ones no turn has added.
     pub fn missing(&self) -> (u64, u64) {
-        let orders = GROUPS.len() as u64 * self.sent.values().sum::<u64>() - self.handled.values().sum::<u64>();
+        let orders = GROUPS.len() as u64 * self.sent.values().sum::<u64>()
+            - self.handled.values().sum::<u64>();
         let acknowledged = self.ones.iter().filter(|request| request.is_acknowledged);
-        (orders, acknowledged.map(|request| request.size.saturating_sub(request.written)).sum())
+        (
+            orders,
+            acknowledged
+                .map(|request| request.size.saturating_sub(request.written))
+                .sum(),
+        )
     }
 
     /// The ones that have got 204.
     pub fn acknowledged_ones(&self) -> u64 {
-        self.ones.iter().filter(|request| request.is_acknowledged).map(|request| request.size).sum()
+        self.ones
+            .iter()
+            .filter(|request| request.is_acknowledged)
+            .map(|request| request.size)
+            .sum()
     }
 }
 
@@ -111,21 +136,39 @@ mod tests {
 
     #[test]
     fn an_order_that_overtakes_is_missing_or_was_never_sent_is_found() {
-        let mut history = EventHistory { sent: [(0, KEYS + 1)].into(), ..EventHistory::default() };
-        let [first, second, unsent] = [0, KEYS, KEYS + 1].map(|number| NumberedOrder { publisher: 0, number });
+        let mut history = EventHistory {
+            sent: [(0, KEYS + 1)].into(),
+            ..EventHistory::default()
+        };
+        let [first, second, unsent] = [0, KEYS, KEYS + 1].map(|number| NumberedOrder {
+            publisher: 0,
+            number,
+        });
         assert_eq!(history.begins("audit", first), Ok(()));
-        assert!(history.begins("audit", second).is_err(), "the first handler has not ended");
+        assert!(
+            history.begins("audit", second).is_err(),
+            "the first handler has not ended"
+        );
         history.handles("audit", first);
         assert_eq!(history.begins("audit", second), Ok(()));
-        assert!(history.begins("billing", second).is_err() && history.begins("audit", unsent).is_err());
+        assert!(
+            history.begins("billing", second).is_err() && history.begins("audit", unsent).is_err()
+        );
         history.handles("audit", first);
-        assert_eq!((history.duplicates, history.missing()), (1, (2 * KEYS + 1, 0)));
+        assert_eq!(
+            (history.duplicates, history.missing()),
+            (1, (2 * KEYS + 1, 0))
+        );
     }
 
     #[test]
     fn a_count_is_the_size_of_its_request_or_zero_without_an_acknowledgement() {
         for (is_acknowledged, expected) in [(true, Some(false)), (false, Some(true))] {
-            let request = RequestOfOnes { size: 2, is_acknowledged, written: 0 };
+            let request = RequestOfOnes {
+                size: 2,
+                is_acknowledged,
+                written: 0,
+            };
             let judged = [0, 1, 2, 3].map(|count| request.is_counted(count).ok());
             assert_eq!(judged, [expected, Some(false), Some(true), None]);
         }

@@ -32,14 +32,22 @@ impl Fault {
         let host = *dice.pick(hosts).expect("a machine");
         match dice.below(20) {
             0 => Self::Stops(host),
-            1 => Self::Ends(hosts.to_vec(), if dice.one_in(2) { Ending::Kill } else { Ending::PowerCut }),
+            1 => Self::Ends(
+                hosts.to_vec(),
+                if dice.one_in(2) {
+                    Ending::Kill
+                } else {
+                    Ending::PowerCut
+                },
+            ),
             2 => Self::AppDies(host),
             3 => Self::AppPauses(host),
             4 => Self::Jitter(dice.millis(5, 400)),
             5 => Self::SlowDisk(host, dice.millis(5, 300)),
-            6 | 7 if has_bad_clocks => {
-                Self::ClockJumps(host, dice.below(2 * MAX_CLOCK_OFFSET) as i64 - MAX_CLOCK_OFFSET as i64)
-            }
+            6 | 7 if has_bad_clocks => Self::ClockJumps(
+                host,
+                dice.below(2 * MAX_CLOCK_OFFSET) as i64 - MAX_CLOCK_OFFSET as i64,
+            ),
             _ => Self::of_node(dice, hosts),
         }
     }
@@ -66,7 +74,10 @@ impl Fault {
             Self::AppDies(host) => cluster.kill_app(*host),
             Self::AppPauses(host) => {
                 let until = now() + cluster.world.dice(duration);
-                cluster.machines[*host].app.iter().for_each(|app| *app.paused_until.lock() = until);
+                cluster.machines[*host]
+                    .app
+                    .iter()
+                    .for_each(|app| *app.paused_until.lock() = until);
             }
             Self::Firewall(rules) => network::state().firewall = rules.clone(),
             Self::Jitter(jitter) => network::state().jitter = *jitter,
@@ -90,7 +101,8 @@ impl Fault {
     }
 }
 
-/// Starts what does not run on a machine. A node that takes too long to stop is killed, as by its supervisor.
+/// Starts what does not run on a machine. A node that takes too long to stop is killed, as by its
+/// supervisor.
 pub fn restart(cluster: &mut SimCluster, host: Host) {
     if cluster.is_stopping(host) {
         cluster.end(host, Ending::Kill);
@@ -99,7 +111,8 @@ pub fn restart(cluster: &mut SimCluster, host: Host) {
     cluster.start_app(host);
 }
 
-/// The duration of a fault: too short to be noticed, about as long as a lease, or long enough for a fail-over.
+/// The duration of a fault: too short to be noticed, about as long as a lease, or long enough for a
+/// fail-over.
 pub fn duration(dice: &mut Random) -> Duration {
     match dice.below(3) {
         0 => dice.millis(1, 300),
@@ -110,12 +123,23 @@ pub fn duration(dice: &mut Random) -> Duration {
 
 /// Each machine with each other one, in both orders.
 pub fn pairs(hosts: &[Host]) -> impl Iterator<Item = (Host, Host)> {
-    hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to))).filter(|(from, to)| from != to)
+    hosts
+        .iter()
+        .flat_map(|from| hosts.iter().map(move |to| (*from, *to)))
+        .filter(|(from, to)| from != to)
 }
 
 fn isolation(host: Host, hosts: &[Host]) -> Firewall {
-    let closed = || pairs(hosts).filter(|(from, to)| *from == host || *to == host).collect();
-    Firewall { tcp: closed(), udp: closed(), ..Firewall::default() }
+    let closed = || {
+        pairs(hosts)
+            .filter(|(from, to)| *from == host || *to == host)
+            .collect()
+    };
+    Firewall {
+        tcp: closed(),
+        udp: closed(),
+        ..Firewall::default()
+    }
 }
 
 /// Closes random directions, for TCP and UDP apart or alike.
@@ -126,8 +150,21 @@ pub fn partial_partition(dice: &mut Random, hosts: &[Host]) -> Firewall {
     });
     if dice.one_in(3) {
         // Cables are cut.
-        let both = || tcp.iter().flat_map(|(from, to)| [(*from, *to), (*to, *from)]).collect();
-        return Firewall { tcp: both(), udp: both(), ..Firewall::default() };
+        let both = || {
+            tcp.iter()
+                .flat_map(|(from, to)| [(*from, *to), (*to, *from)])
+                .collect()
+        };
+        return Firewall {
+            tcp: both(),
+            udp: both(),
+            ..Firewall::default()
+        };
     }
-    Firewall { tcp, udp, rejects: dice.one_in(3), keeps_open: dice.one_in(6) }
+    Firewall {
+        tcp,
+        udp,
+        rejects: dice.one_in(3),
+        keeps_open: dice.one_in(6),
+    }
 }

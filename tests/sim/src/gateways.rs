@@ -15,7 +15,8 @@ const AT_ONCE: usize = 50;
 /// Longer than a host pings an owner of which it has no actors.
 const SESSIONS_REST_AFTER: Duration = Duration::from_secs(21);
 
-/// The gateways join. A firewall comes between the storage nodes. Then one of them fails, one gateway, and all of them.
+/// The gateways join. A firewall comes between the storage nodes. Then one of them fails, one
+/// gateway, and all of them.
 pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let gateways: Vec<Host> = (storage.len() + 1..cluster.machines.len()).collect();
@@ -25,13 +26,21 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     }
     settle(cluster)?;
     world.entrances.lock().extend(&gateways);
-    let some: Vec<Host> = gateways.iter().copied().step_by(gateways.len().div_ceil(4).max(1)).collect();
+    let some: Vec<Host> = gateways
+        .iter()
+        .copied()
+        .step_by(gateways.len().div_ceil(4).max(1))
+        .collect();
     if gateways.len() < AT_ONCE {
         cluster.pass(SESSIONS_REST_AFTER)?;
     }
     // Only the gateways connect the storage nodes.
     let closed: BTreeSet<_> = faults::pairs(storage).collect();
-    network::state().firewall = Firewall { tcp: closed.clone(), udp: closed, ..Firewall::default() };
+    network::state().firewall = Firewall {
+        tcp: closed.clone(),
+        udp: closed,
+        ..Firewall::default()
+    };
     cluster.pass(Duration::from_secs(5))?;
     cluster.expect_service(
         &each_of(&some),
@@ -50,7 +59,11 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
         fault.begin(cluster);
         cluster.pass(world.dice(faults::duration))?;
         fault.end(cluster);
-        cluster.expect_service(&each_of(&some), SERVED_WITHIN, "at the gateways, after a fault")?;
+        cluster.expect_service(
+            &each_of(&some),
+            SERVED_WITHIN,
+            "at the gateways, after a fault",
+        )?;
         settle(cluster)?;
     }
     Ok(())

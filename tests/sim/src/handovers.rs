@@ -19,14 +19,22 @@ const STOPS_WITHIN: Duration = Duration::from_secs(45);
 
 /// Starts the clients with long turns. Each has an actor of its own.
 pub fn start_long_turns(cluster: &SimCluster) -> Vec<JoinHandle<()>> {
-    let start = |number| cluster.spawn(cluster.clients.clone().run_long_turns(format!("order-{number}")));
+    let start = |number| {
+        cluster.spawn(
+            cluster
+                .clients
+                .clone()
+                .run_long_turns(format!("order-{number}")),
+        )
+    };
     (0..LONG_CLIENTS).map(start).collect()
 }
 
 /// A node stops, and any node fails meanwhile: the old owner, the next one, or a host.
 ///
-/// One series of steps begins with the hand-over: offer, notice, transfer, claim, seal, new tokens. Another one begins when a
-/// handler ends: outcome, commit, verdict. A short random time after one of these two moments reaches each step.
+/// One series of steps begins with the hand-over: offer, notice, transfer, claim, seal, new tokens.
+/// Another one begins when a handler ends: outcome, commit, verdict. A short random time after one
+/// of these two moments reaches each step.
 pub fn handover_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     for round in 0..4 {
@@ -57,7 +65,11 @@ pub fn handover_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             return Err(format!("node {stopping} does not stop"));
         }
         restart(cluster, stopping);
-        cluster.expect_service(&each_of(hosts), Duration::from_secs(15), "after a crash in a hand-over")?;
+        cluster.expect_service(
+            &each_of(hosts),
+            Duration::from_secs(15),
+            "after a crash in a hand-over",
+        )?;
         crate::scenarios::settle(cluster)?;
     }
     Ok(())

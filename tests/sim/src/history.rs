@@ -1,10 +1,10 @@
 //! Checks what apps and clients have seen.
 //!
-//! Each write stores a new number, and the app notes which number it believed to be stored before. So the writes of an
-//! actor form a tree, and all values that were ever acknowledged or read must lie on one path of it. Overlapping turns,
-//! an instance with an old cache, a write of a superseded owner and a lost write all make a second path. The idea is
-//! that of list appends in Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations",
-//! 2020.
+//! Each write stores a new number, and the app notes which number it believed to be stored before.
+//! So the writes of an actor form a tree, and all values that were ever acknowledged or read must
+//! lie on one path of it. Overlapping turns, an instance with an old cache, a write of a superseded
+//! owner and a lost write all make a second path. The idea is that of list appends in Kingsbury and
+//! Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", 2020.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,21 +42,33 @@ pub struct Schedule {
 
 impl History {
     pub fn new(clock_error: Duration) -> Self {
-        Self { clock_error, ..Self::default() }
+        Self {
+            clock_error,
+            ..Self::default()
+        }
     }
 
-    /// A handler begins. No client repeats a call, so Callboard must not either, whatever has happened.
+    /// A handler begins. No client repeats a call, so Callboard must not either, whatever has
+    /// happened.
     pub fn begins(&mut self, call: u64) -> Verdict {
-        if self.begun.insert(call) { Ok(()) } else { Err(format!("call {call} runs a second time")) }
+        if self.begun.insert(call) {
+            Ok(())
+        } else {
+            Err(format!("call {call} runs a second time"))
+        }
     }
 
     /// An app is about to write. Returns the new value.
     pub fn begin_write(&mut self, replaces: Written) -> Written {
-        self.writes.push(Write { replaces, depth: self.depth(replaces) + 1 });
+        self.writes.push(Write {
+            replaces,
+            depth: self.depth(replaces) + 1,
+        });
         self.writes.len() as Written
     }
 
-    /// How many values of the actor are known. An operation that begins now must not answer with an earlier one.
+    /// How many values of the actor are known. An operation that begins now must not answer with an
+    /// earlier one.
     pub fn known(&self, actor: &str) -> usize {
         self.paths.get(actor).map_or(0, Vec::len)
     }
@@ -74,18 +86,28 @@ impl History {
         }
         let depth = self.depth(base);
         let path = self.paths.entry(actor.to_owned()).or_default();
-        if let Some(other) = depth.checked_sub(1).map(|at| path[at]).filter(|other| *other != base) {
-            return Err(format!("{actor}: both {base} and {other} were stored as value number {depth}"));
+        if let Some(other) = depth
+            .checked_sub(1)
+            .map(|at| path[at])
+            .filter(|other| *other != base)
+        {
+            return Err(format!(
+                "{actor}: both {base} and {other} were stored as value number {depth}"
+            ));
         }
         if depth < known {
-            return Err(format!("{actor}: value number {depth} was answered after number {known} had been seen"));
+            return Err(format!(
+                "{actor}: value number {depth} was answered after number {known} had been seen"
+            ));
         }
         path.extend(new.iter().rev());
         Ok(())
     }
 
     fn depth(&self, value: Written) -> usize {
-        value.checked_sub(1).map_or(0, |at| self.writes[at as usize].depth)
+        value
+            .checked_sub(1)
+            .map_or(0, |at| self.writes[at as usize].depth)
     }
 
     /// An app is about to register a reminder. No name is used twice.
@@ -94,17 +116,30 @@ impl History {
     }
 
     pub fn is_registered(&mut self, name: &str) {
-        self.reminders.get_mut(name).expect("it was planned").is_acknowledged = true;
+        self.reminders
+            .get_mut(name)
+            .expect("it was planned")
+            .is_acknowledged = true;
     }
 
     /// A reminder is never early. Its occurrences count from 1.
     pub fn fires(&mut self, name: &str, occurrence: u64, now: Duration) -> Verdict {
-        let schedule = self.reminders.get_mut(name).filter(|schedule| (1..=schedule.repeats).contains(&occurrence));
-        let schedule = schedule.ok_or(format!("the reminder {name} has no occurrence {occurrence}"))?;
+        let schedule = self
+            .reminders
+            .get_mut(name)
+            .filter(|schedule| (1..=schedule.repeats).contains(&occurrence));
+        let schedule = schedule.ok_or(format!(
+            "the reminder {name} has no occurrence {occurrence}"
+        ))?;
         schedule.fired.insert(occurrence);
         let due = schedule.first_due + schedule.period * (occurrence as u32 - 1);
-        match due.checked_sub(now + self.clock_error).filter(|early| !early.is_zero()) {
-            Some(early) => Err(format!("occurrence {occurrence} of the reminder {name} is {early:?} early")),
+        match due
+            .checked_sub(now + self.clock_error)
+            .filter(|early| !early.is_zero())
+        {
+            Some(early) => Err(format!(
+                "occurrence {occurrence} of the reminder {name} is {early:?} early"
+            )),
             None => Ok(()),
         }
     }
@@ -112,13 +147,22 @@ impl History {
     /// A reminder that was acknowledged, and has not fired as often as it should.
     pub fn missing_reminder(&self) -> Option<String> {
         let is_missing = |of: &Schedule| of.is_acknowledged && (of.fired.len() as u64) < of.repeats;
-        let (name, schedule) = self.reminders.iter().find(|(_, schedule)| is_missing(schedule))?;
-        Some(format!("the reminder {name} has fired {:?} of {}", schedule.fired, schedule.repeats))
+        let (name, schedule) = self
+            .reminders
+            .iter()
+            .find(|(_, schedule)| is_missing(schedule))?;
+        Some(format!(
+            "the reminder {name} has fired {:?} of {}",
+            schedule.fired, schedule.repeats
+        ))
     }
 
     /// The numbers of stored values and of occurrences of reminders.
     pub fn counts(&self) -> (usize, usize) {
-        (self.paths.values().map(Vec::len).sum(), self.reminders.values().map(|of| of.fired.len()).sum())
+        (
+            self.paths.values().map(Vec::len).sum(),
+            self.reminders.values().map(|of| of.fired.len()).sum(),
+        )
     }
 }
 
@@ -135,7 +179,11 @@ mod tests {
         let [second, rival] = [first; 2].map(|replaces| history.begin_write(replaces));
         let [third, after_rival] = [second, rival].map(|replaces| history.begin_write(replaces));
         assert_eq!(history.sees("tom", 0, second), Ok(()));
-        assert_eq!(history.known("tom"), 2, "the first value must have been stored, too");
+        assert_eq!(
+            history.known("tom"),
+            2,
+            "the first value must have been stored, too"
+        );
         assert_eq!(history.sees("tom", 1, first), Ok(()), "both were under way");
         for (known, value) in [(2, first), (2, 0), (0, rival), (0, after_rival), (0, 99)] {
             assert!(history.sees("tom", known, value).is_err(), "{value}");
@@ -146,18 +194,32 @@ mod tests {
     #[test]
     fn a_call_that_runs_twice_is_found() {
         let mut history = History::default();
-        assert_eq!([1, 2, 1].map(|call| history.begins(call).is_ok()), [true, true, false]);
+        assert_eq!(
+            [1, 2, 1].map(|call| history.begins(call).is_ok()),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn an_early_and_a_missing_occurrence_are_found() {
         let mut history = History::default();
         let fired = BTreeSet::new();
-        history.plans("r", Schedule { first_due: SECOND, period: SECOND, repeats: 2, is_acknowledged: false, fired });
+        history.plans(
+            "r",
+            Schedule {
+                first_due: SECOND,
+                period: SECOND,
+                repeats: 2,
+                is_acknowledged: false,
+                fired,
+            },
+        );
         assert_eq!(history.missing_reminder(), None);
         history.is_registered("r");
         assert_eq!(history.fires("r", 1, SECOND), Ok(()));
         assert!(history.missing_reminder().is_some());
-        assert!(history.fires("r", 2, SECOND).is_err() && history.fires("r", 3, 9 * SECOND).is_err());
+        assert!(
+            history.fires("r", 2, SECOND).is_err() && history.fires("r", 3, 9 * SECOND).is_err()
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Whole clusters in one thread, on virtual time, with all kinds of faults. One seed decides everything.
+//! Whole clusters in one thread, on virtual time, with all kinds of faults. One seed decides
+//! everything.
 //!
-//! Each node is the product, from its command line to its HTTP API, with openraft, gossip and links. Only what the
-//! operating system gives to it is replaced:
+//! Each node is the product, from its command line to its HTTP API, with openraft, gossip and
+//! links. Only what the operating system gives to it is replaced:
 //!
 //! ```text
 //!   seeds      runs each seed in a process of its own, and replays one
@@ -17,8 +18,8 @@
 //!
 //! The checks look from the outside, as users do. So a change of the product needs no change here.
 //!
-//! Sources: Zhou et al., "FoundationDB: A Distributed Unbundled Transactional Key Value Store", 2021, section 4. One
-//! runtime for each process is the design of the crate `turmoil`.
+//! Sources: Zhou et al., "FoundationDB: A Distributed Unbundled Transactional Key Value Store",
+//! 2021, section 4. One runtime for each process is the design of the crate `turmoil`.
 //!
 //! The product has two hooks for it: `node/platform/base/src/simulated.rs` for sockets, and
 //! `storage/src/simulated.rs` for the disk. The store does at random what RocksDB may do: it gives

@@ -1,6 +1,7 @@
 //! What the operating system gives to the processes of a machine.
 //!
-//! One process runs at a time. [`enter`] says which one, and so whose clocks, ports and disk the product gets.
+//! One process runs at a time. [`enter`] says which one, and so whose clocks, ports and disk the
+//! product gets.
 
 pub mod disk;
 mod libc;
@@ -13,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use callboard_base::simulated::{SimulatedDatagrams, SimulatedListener, SimulatedMachine, SimulatedStream};
+use callboard_base::simulated::{
+    SimulatedDatagrams, SimulatedListener, SimulatedMachine, SimulatedStream,
+};
 use callboard_types::Timestamp;
 use futures_util::future::BoxFuture;
 
@@ -76,7 +79,14 @@ pub fn enter(host: Host, error: ClockError) {
     let monotonic = Duration::from_micros(millis * 1_000_u64.saturating_add_signed(error.drift));
     let wall = EPOCH + Duration::from_millis(millis);
     let offset = Duration::from_millis(error.offset.unsigned_abs());
-    libc::set_clocks(monotonic, if error.offset < 0 { wall - offset } else { wall + offset });
+    libc::set_clocks(
+        monotonic,
+        if error.offset < 0 {
+            wall - offset
+        } else {
+            wall + offset
+        },
+    );
 }
 
 struct CurrentMachine;
@@ -90,9 +100,14 @@ impl SimulatedMachine for CurrentMachine {
         Ok(Arc::new(network::listen(current(), address)?))
     }
 
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
+    fn connect(
+        &self,
+        address: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
         let from = current();
-        Box::pin(async move { Ok(Box::new(network::connect(from, address).await?) as Box<dyn SimulatedStream>) })
+        Box::pin(async move {
+            Ok(Box::new(network::connect(from, address).await?) as Box<dyn SimulatedStream>)
+        })
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn SimulatedDatagrams>> {

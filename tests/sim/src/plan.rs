@@ -11,8 +11,8 @@ use crate::random::Random;
 /// The most by which a fault sets a wall clock, in milliseconds.
 pub const MAX_CLOCK_OFFSET: u64 = 450;
 
-/// See the function of the same name in [`crate::scenarios`], [`crate::splits`], [`crate::gateways`],
-/// [`crate::handovers`] or [`crate::workflows`].
+/// See the function of the same name in [`crate::scenarios`], [`crate::splits`],
+/// [`crate::gateways`], [`crate::handovers`] or [`crate::workflows`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     PlannedMoves,
@@ -31,17 +31,20 @@ pub enum Scenario {
     SleepThroughSplits,
     HandoverCrashes,
     Gateways,
-    /// Of three nodes; a bit for each direction that is closed: six for TCP, and six for UDP above them.
+    /// Of three nodes; a bit for each direction that is closed: six for TCP, and six for UDP above
+    /// them.
     ClosedPorts(u16),
 }
 
-/// Seeds from here on stand for [`Scenario::Gateways`]. Their last four digits are the number of gateways.
+/// Seeds from here on stand for [`Scenario::Gateways`]. Their last four digits are the number of
+/// gateways.
 pub const GATEWAYS: u64 = 500_000_000;
 /// Seeds from here on stand for [`Scenario::ClosedPorts`].
 pub const CLOSED_PORTS: u64 = 1_000_000_000;
 /// In the seeds from here on, some actors always have a long turn that calls other actors.
 pub const LONG_TURNS: u64 = 1_500_000_000;
-/// Seeds from here on also have publishers and subscribers. This one stands for [`Scenario::EventCrashes`].
+/// Seeds from here on also have publishers and subscribers. This one stands for
+/// [`Scenario::EventCrashes`].
 pub const EVENTS: u64 = 2_000_000_000;
 /// In the seeds from here on, partitions split. Every third one has events.
 pub const SPLITS: u64 = 3_000_000_000;
@@ -63,17 +66,30 @@ pub struct EventLoad {
 
 impl EventLoad {
     /// About 50 events in a second, until the clients stop.
-    const SMALL: Self = Self { orders: u64::MAX, ones: u64::MAX, most_orders: 3, most_ones: 2, fails_one_in: 50 };
+    const SMALL: Self = Self {
+        orders: u64::MAX,
+        ones: u64::MAX,
+        most_orders: 3,
+        most_ones: 2,
+        fails_one_in: 50,
+    };
     /// It takes about 100 seconds.
-    const LARGE: Self = Self { orders: 100_000, ones: 10_000, most_orders: 100, most_ones: 20, fails_one_in: 2_000 };
+    const LARGE: Self = Self {
+        orders: 100_000,
+        ones: 10_000,
+        most_orders: 100,
+        most_ones: 20,
+        fails_one_in: 2_000,
+    };
 }
 
-/// In milliseconds and in one direction: one building, one region, and two continents. Their number has no common factor
-/// with that of the scenarios.
+/// In milliseconds and in one direction: one building, one region, and two continents. Their number
+/// has no common factor with that of the scenarios.
 const DELAYS: [u64; 11] = [0, 0, 0, 10, 0, 0, 0, 75, 0, 0, 30];
 
-/// The probabilities of a miss and of a background flush: see [`StoreChances`]. A store that always misses is one whose
-/// rows are all behind many tombstones. Their number has no common factor with that of the scenarios or the delays.
+/// The probabilities of a miss and of a background flush: see [`StoreChances`]. A store that always
+/// misses is one whose rows are all behind many tombstones. Their number has no common factor with
+/// that of the scenarios or the delays.
 const STORE_CHANCES: [(f64, f64); 13] = [
     (0.02, 0.01),
     (0.0, 0.0),
@@ -155,11 +171,13 @@ pub struct Plan {
     pub has_bad_clocks: bool,
     /// `None`: the cluster does not use pub/sub.
     pub events: Option<EventLoad>,
-    /// The `retention` of delivered events, short enough to end within the run. `None`: the default.
+    /// The `retention` of delivered events, short enough to end within the run. `None`: the
+    /// default.
     pub retention: Option<Duration>,
     /// Whether each app has a worker, and clients start workflows.
     pub has_workflows: bool,
-    /// Whether further clients keep actors in long turns. Nodes then have a grace time of 30 seconds.
+    /// Whether further clients keep actors in long turns. Nodes then have a grace time of 30
+    /// seconds.
     pub has_long_turns: bool,
 }
 
@@ -168,7 +186,9 @@ impl Plan {
         let usual = SCENARIOS[seed as usize % SCENARIOS.len()];
         let scenario = match seed {
             GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
-            CLOSED_PORTS..LONG_TURNS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
+            CLOSED_PORTS..LONG_TURNS => {
+                Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12))
+            }
             LONG_TURNS..EVENTS => match seed % 4 {
                 0 | 1 => Scenario::PlannedMoves,
                 2 => Scenario::HandoverCrashes,
@@ -176,55 +196,106 @@ impl Plan {
             },
             EVENTS => Scenario::EventCrashes,
             // A recovery may lose the last steps of a workflow.
-            WORKFLOWS.. if seed % 10 == 1 || usual == Scenario::LostMajority => Scenario::WorkflowCrashes,
+            WORKFLOWS.. if seed % 10 == 1 || usual == Scenario::LostMajority => {
+                Scenario::WorkflowCrashes
+            }
             SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
             SPLITS..WORKFLOWS if seed % 10 == 2 => Scenario::SleepThroughSplits,
             _ => usual,
         };
-        let is_of_splits = matches!(scenario, Scenario::SplitCrashes | Scenario::SleepThroughSplits);
+        let is_of_splits = matches!(
+            scenario,
+            Scenario::SplitCrashes | Scenario::SleepThroughSplits
+        );
         let splits = match seed {
             ..LONG_TURNS | EVENTS..SPLITS => false,
             LONG_TURNS..EVENTS => seed % 8 < 4 && !seed.is_multiple_of(4),
             SPLITS..WORKFLOWS => true,
             WORKFLOWS.. => is_of_splits || seed % 3 == 2,
         };
-        let has_events =
-            (EVENTS..SPLITS).contains(&seed) || (SPLITS..WORKFLOWS).contains(&seed) && seed.is_multiple_of(3);
+        let has_events = (EVENTS..SPLITS).contains(&seed)
+            || (SPLITS..WORKFLOWS).contains(&seed) && seed.is_multiple_of(3);
         let (nodes, replicas) = match scenario {
-            Scenario::Storm => *dice.pick(&[(1, 3), (2, 3), (3, 3), (3, 3), (3, 3), (3, 3), (4, 3), (3, 1)]).unwrap(),
+            Scenario::Storm => *dice
+                .pick(&[
+                    (1, 3),
+                    (2, 3),
+                    (3, 3),
+                    (3, 3),
+                    (3, 3),
+                    (3, 3),
+                    (4, 3),
+                    (3, 1),
+                ])
+                .unwrap(),
             Scenario::OneMayFail => *dice.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
             Scenario::PartialPartition => (5, 5),
             _ => (3, 3),
         };
         let is_of_ports = matches!(scenario, Scenario::ClosedPorts(_));
-        let partitions = if is_of_ports || seed == EVENTS { 3 } else { dice.between(1, 3) as u32 };
+        let partitions = if is_of_ports || seed == EVENTS {
+            3
+        } else {
+            dice.between(1, 3) as u32
+        };
         let partitions = if is_of_splits { 1 } else { partitions };
         let per_partition = dice.between(1, 2) as usize;
-        let (ranges, per_partition) = if splits { (4 * partitions, 1) } else { (partitions, per_partition) };
+        let (ranges, per_partition) = if splits {
+            (4 * partitions, 1)
+        } else {
+            (partitions, per_partition)
+        };
         let actors = (0..ranges).map(PartitionId).flat_map(|partition| {
             let is_in = move |id: &String| {
-                PartitionMap::new(ranges).partition_of(&ActorKey::new("default", ACTOR_TYPE, id.as_str())) == partition
+                PartitionMap::new(ranges).partition_of(&ActorKey::new(
+                    "default",
+                    ACTOR_TYPE,
+                    id.as_str(),
+                )) == partition
             };
-            (0..).map(|number| format!("cat-{number}")).filter(is_in).take(per_partition)
+            (0..)
+                .map(|number| format!("cat-{number}"))
+                .filter(is_in)
+                .take(per_partition)
         });
         let (miss, background_flush) = STORE_CHANCES[seed as usize % STORE_CHANCES.len()];
         let plan = Self {
             scenario,
             nodes,
-            gateways: if scenario == Scenario::Gateways { seed as usize % 10_000 } else { 0 },
+            gateways: if scenario == Scenario::Gateways {
+                seed as usize % 10_000
+            } else {
+                0
+            },
             partitions,
             auto_split: splits && !is_of_splits && seed % 7 < 2,
             has_splits: splits && !is_of_splits,
             replicas,
             reads: if dice.one_in(6) { "index" } else { "lease" },
-            kept_entries: if dice.one_in(2) { dice.between(1, 40) } else { 0 },
-            store: StoreChances { seed: seed << 16, miss, background_flush },
+            kept_entries: if dice.one_in(2) {
+                dice.between(1, 40)
+            } else {
+                0
+            },
+            store: StoreChances {
+                seed: seed << 16,
+                miss,
+                background_flush,
+            },
             delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
             actors: actors.collect(),
             clients: if is_of_ports { 1 } else { dice.between(3, 8) },
-            pause_millis: if scenario == Scenario::Storm { dice.between(10, 80) } else { dice.between(40, 200) },
+            pause_millis: if scenario == Scenario::Storm {
+                dice.between(10, 80)
+            } else {
+                dice.between(40, 200)
+            },
             idle_timeout: dice.millis(300, 10_000),
-            drain_timeout: if dice.one_in(3) { dice.millis(600, 3_000) } else { Duration::from_secs(30) },
+            drain_timeout: if dice.one_in(3) {
+                dice.millis(600, 3_000)
+            } else {
+                Duration::from_secs(30)
+            },
             joins_as_gateway: dice.one_in(3),
             // A reentrant actor cannot commit an event with its turn.
             is_reentrant: dice.one_in(3) && !has_events,
@@ -232,12 +303,19 @@ impl Plan {
             passes_context: seed % 5 < 2,
             keeps_alive: !dice.one_in(3),
             has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
-            events: has_events.then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
+            events: has_events.then_some(if seed == EVENTS {
+                EventLoad::LARGE
+            } else {
+                EventLoad::SMALL
+            }),
             retention: (has_events && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
             has_workflows: seed >= WORKFLOWS,
             has_long_turns: (LONG_TURNS..EVENTS).contains(&seed),
         };
-        Self { commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3), ..plan }
+        Self {
+            commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3),
+            ..plan
+        }
     }
 
     /// Whether anything happens but planned changes.
@@ -247,6 +325,10 @@ impl Plan {
 
     /// By how much the wall clocks of two machines may differ.
     pub fn clock_error(&self) -> Duration {
-        Duration::from_millis(if self.has_bad_clocks { 2 * MAX_CLOCK_OFFSET } else { 0 })
+        Duration::from_millis(if self.has_bad_clocks {
+            2 * MAX_CLOCK_OFFSET
+        } else {
+            0
+        })
     }
 }

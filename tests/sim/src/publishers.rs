@@ -1,4 +1,5 @@
-//! Publishers at all nodes, and the wait for their events at the end of a run. [`crate::event_history`] has the rules.
+//! Publishers at all nodes, and the wait for their events at the end of a run.
+//! [`crate::event_history`] has the rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::{Verdict, request};
 
 const OF_ORDERS: u64 = 4;
 const OF_ONES: u64 = 2;
-/// The requests with ones take these delays in turn, in milliseconds. The longest outlasts a change of the owner.
+/// The requests with ones take these delays in turn, in milliseconds. The longest outlasts a change
+/// of the owner.
 const DELAYS: [Option<u64>; 6] = [None, Some(5), None, Some(900), None, Some(8_000)];
 /// The metadata that delays an event.
 const DUE_AT: &str = "ScheduledEnqueueTimeUtc";
@@ -37,23 +39,31 @@ pub struct RunningPublishers(Vec<JoinHandle<()>>);
 impl RunningPublishers {
     /// Starts them when both groups run, because events are kept only for the groups that exist.
     pub fn start(cluster: &mut SimCluster, load: EventLoad) -> Verdict<Self> {
-        let publisher = SimPublisher { world: cluster.world.clone(), clients: cluster.clients.clone(), load };
+        let publisher = SimPublisher {
+            world: cluster.world.clone(),
+            clients: cluster.clients.clone(),
+            load,
+        };
         let end = now() + STALLED_AFTER;
         while cluster.world.events.lock().running.len() < GROUPS.len() {
             if now() >= end {
                 return Err("a group gets no event after the start".to_owned());
             }
             let prober = publisher.clone();
-            cluster.complete(async move { prober.send("orders", vec![(None, json!({}))]).await })?;
+            cluster
+                .complete(async move { prober.send("orders", vec![(None, json!({}))]).await })?;
         }
-        let orders = (0..OF_ORDERS).map(|number| cluster.spawn(publisher.clone().publish_orders(number)));
+        let orders =
+            (0..OF_ORDERS).map(|number| cluster.spawn(publisher.clone().publish_orders(number)));
         let ones = (0..OF_ONES).map(|number| cluster.spawn(publisher.clone().publish_ones(number)));
         Ok(Self(orders.chain(ones).collect()))
     }
 
     /// Waits until each group has every order, and until the actor has added each one exactly once.
     pub fn expect_all(self, cluster: &mut SimCluster) -> Verdict {
-        if !cluster.pass_until(STALLED_AFTER, |_| self.0.iter().all(JoinHandle::is_finished))? {
+        if !cluster.pass_until(STALLED_AFTER, |_| {
+            self.0.iter().all(JoinHandle::is_finished)
+        })? {
             return Err("a publisher gets no 204 after the faults".to_owned());
         }
         let world = cluster.world.clone();
@@ -64,7 +74,10 @@ impl RunningPublishers {
             if missing() != last {
                 (last, since) = (missing(), now());
             } else if now() - since >= STALLED_AFTER {
-                return Err(format!("{} deliveries of orders and {} ones do not come", last.0, last.1));
+                return Err(format!(
+                    "{} deliveries of orders and {} ones do not come",
+                    last.0, last.1
+                ));
             }
         }
         expect_counts(cluster)?;
@@ -72,28 +85,43 @@ impl RunningPublishers {
         expect_counts(cluster)?;
         let duplicates = world.events.lock().duplicates;
         if world.plan.scenario == Scenario::PlannedMoves && duplicates > 0 {
-            return Err(format!("{duplicates} events have come twice, although there were only planned moves"));
+            return Err(format!(
+                "{duplicates} events have come twice, although there were only planned moves"
+            ));
         }
         expect_retention(cluster)
     }
 }
 
-/// After the last delivery, all orders are retained. With a short retention time, all are deleted. None is dropped.
+/// After the last delivery, all orders are retained. With a short retention time, all are deleted.
+/// None is dropped.
 fn expect_retention(cluster: &mut SimCluster) -> Verdict {
     let host = cluster.running()[0];
     let end = now() + STALLED_AFTER + cluster.world.plan.clock_error();
     let published = cluster.world.events.lock().acknowledged;
-    let expected = if cluster.world.plan.retention.is_some() { 0..=0 } else { published..=u64::MAX };
+    let expected = if cluster.world.plan.retention.is_some() {
+        0..=0
+    } else {
+        published..=u64::MAX
+    };
     loop {
-        let answer = cluster.complete(SimCluster::operator(host, "GET", "topics?pubsub=pubsub&topic=orders"))?;
+        let answer = cluster.complete(SimCluster::operator(
+            host,
+            "GET",
+            "topics?pubsub=pubsub&topic=orders",
+        ))?;
         let list: Value = answer.map(|answer| answer.json()).unwrap_or_default();
         let topic = &list["topics"][0];
-        let is_expected = topic["retained"].as_u64().is_some_and(|retained| expected.contains(&retained));
+        let is_expected = topic["retained"]
+            .as_u64()
+            .is_some_and(|retained| expected.contains(&retained));
         if is_expected && topic["events"] == topic["retained"] && topic["dropped"] == 0 {
             return Ok(());
         }
         if now() >= end {
-            return Err(format!("the topic must retain {expected:?} of {published} orders: {topic}"));
+            return Err(format!(
+                "the topic must retain {expected:?} of {published} orders: {topic}"
+            ));
         }
         cluster.pass(LOOK_EVERY)?;
     }
@@ -112,7 +140,9 @@ fn expect_counts(cluster: &mut SimCluster) -> Verdict {
                     break;
                 }
                 if now() >= end {
-                    return Err(format!("the actor has counted {count:?} of request {number}: {request:?}"));
+                    return Err(format!(
+                        "the actor has counted {count:?} of request {number}: {request:?}"
+                    ));
                 }
                 sleep(LOOK_EVERY).await;
             }
@@ -131,10 +161,19 @@ struct SimPublisher {
 impl SimPublisher {
     async fn publish_orders(self, publisher: u64) {
         let mut first = 0;
-        while let Some(size) = self.next_size(self.load.orders / OF_ORDERS - first, self.load.most_orders) {
-            self.world.events.lock().sent.insert(publisher, first + size);
+        while let Some(size) =
+            self.next_size(self.load.orders / OF_ORDERS - first, self.load.most_orders)
+        {
+            self.world
+                .events
+                .lock()
+                .sent
+                .insert(publisher, first + size);
             let event = |number: u64| {
-                (Some(NumberedOrder { publisher, number }.key()), json!({ "publisher": publisher, "number": number }))
+                (
+                    Some(NumberedOrder { publisher, number }.key()),
+                    json!({ "publisher": publisher, "number": number }),
+                )
             };
             let events: Vec<_> = (first..first + size).map(event).collect();
             while !self.send("orders", events.clone()).await {}
@@ -143,18 +182,26 @@ impl SimPublisher {
         }
     }
 
-    /// The first publisher gives no key. The others change theirs, so the events of the actor are in many shards.
+    /// The first publisher gives no key. The others change theirs, so the events of the actor are
+    /// in many shards.
     async fn publish_ones(self, publisher: u64) {
         let mut left = self.load.ones / OF_ONES;
         while let Some(size) = self.next_size(left, self.load.most_ones) {
             let number = {
                 let mut history = self.world.events.lock();
-                history.ones.push(RequestOfOnes { size, is_acknowledged: false, written: 0 });
+                history.ones.push(RequestOfOnes {
+                    size,
+                    is_acknowledged: false,
+                    written: 0,
+                });
                 history.ones.len() - 1
             };
             let key = (publisher > 0).then(|| format!("key-{}", number % 5));
             let delay = DELAYS[number % DELAYS.len()];
-            let event = (key, json!({ "actor": TALLY, "request": number, "delayMillis": delay }));
+            let event = (
+                key,
+                json!({ "actor": TALLY, "request": number, "delayMillis": delay }),
+            );
             if self.send("ones", vec![event; size as usize]).await {
                 self.world.events.lock().ones[number].is_acknowledged = true;
                 left -= size;
@@ -173,22 +220,32 @@ impl SimPublisher {
         let world = &self.world;
         sleep(world.dice(|dice| dice.millis(1, 400))).await;
         let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
-        let Some(host) = world.dice(|dice| dice.pick(&entrances).copied()) else { return false };
+        let Some(host) = world.dice(|dice| dice.pick(&entrances).copied()) else {
+            return false;
+        };
         let (line, body) = publish_request(topic, events);
         let may_crash = world.is_rough() || world.plan.scenario == Scenario::EventCrashes;
         let crashes = may_crash && world.dice(|dice| dice.one_in(10));
-        let limit = if crashes { world.dice(|dice| dice.millis(1, 15)) } else { clients::TIMEOUT };
+        let limit = if crashes {
+            world.dice(|dice| dice.millis(1, 15))
+        } else {
+            clients::TIMEOUT
+        };
         let answer = timeout(limit, request::send(host, &line, None, body)).await;
         tracing::debug!("{line} at {host}: {answer:?}");
         let is_acknowledged = matches!(&answer, Ok(Some(answer)) if answer.status == 204);
         if !is_acknowledged && !crashes {
-            self.clients.failures.lock().push(format!("{line} at node {host}: {answer:?}"));
+            self.clients
+                .failures
+                .lock()
+                .push(format!("{line} at node {host}: {answer:?}"));
         }
         is_acknowledged
     }
 }
 
-/// The metadata and the data of an event. Data with `delayMillis` gets `dueMillis`, which the subscriber checks.
+/// The metadata and the data of an event. Data with `delayMillis` gets `dueMillis`, which the
+/// subscriber checks.
 fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str, String>, Value) {
     let mut metadata = BTreeMap::new();
     metadata.extend(key.map(|key| ("partitionKey", key)));
@@ -202,14 +259,30 @@ fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str
 
 /// Method, path and body. Several events are a bulk.
 fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String, Value) {
-    let events: Vec<_> = events.into_iter().map(|(key, data)| with_metadata(key, data)).collect();
+    let events: Vec<_> = events
+        .into_iter()
+        .map(|(key, data)| with_metadata(key, data))
+        .collect();
     if let [(metadata, data)] = events.as_slice() {
-        let pairs: Vec<_> = metadata.iter().map(|(name, value)| format!("metadata.{name}={value}")).collect();
-        let query = if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) };
-        return (format!("POST /v1.0/publish/pubsub/{topic}{query}"), data.clone());
+        let pairs: Vec<_> = metadata
+            .iter()
+            .map(|(name, value)| format!("metadata.{name}={value}"))
+            .collect();
+        let query = if pairs.is_empty() {
+            String::new()
+        } else {
+            format!("?{}", pairs.join("&"))
+        };
+        return (
+            format!("POST /v1.0/publish/pubsub/{topic}{query}"),
+            data.clone(),
+        );
     }
     let entries = events.into_iter().enumerate().map(|(at, (metadata, data))| {
         json!({ "entryId": at.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
     });
-    (format!("POST /v1.0/publish/bulk/pubsub/{topic}"), entries.collect())
+    (
+        format!("POST /v1.0/publish/bulk/pubsub/{topic}"),
+        entries.collect(),
+    )
 }

@@ -30,20 +30,39 @@ impl Response {
     }
 }
 
-/// `line` is a method and a path. `None`: the connection was refused or lost. Dropping the future closes it.
-pub async fn send(host: Host, line: &str, header: Option<(&str, &str)>, body: Value) -> Option<Response> {
+/// `line` is a method and a path. `None`: the connection was refused or lost. Dropping the future
+/// closes it.
+pub async fn send(
+    host: Host,
+    line: &str,
+    header: Option<(&str, &str)>,
+    body: Value,
+) -> Option<Response> {
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let mut request = Request::builder().method(method).uri(path).header("host", "127.0.0.1");
+    let mut request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", "127.0.0.1");
     if let Some((name, value)) = header {
         request = request.header(name, value);
     }
-    let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-    let request = request.header("content-type", "application/json").body(Full::new(body)).expect("a valid request");
+    let body = if body.is_null() {
+        Bytes::new()
+    } else {
+        body.to_string().into()
+    };
+    let request = request
+        .header("content-type", "application/json")
+        .body(Full::new(body))
+        .expect("a valid request");
     let stream = TokioIo::new(network::connect_local(host, API_PORT)?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
     let answered = async move {
         let (head, body) = sender.send_request(request).await.ok()?.into_parts();
-        Some(Response { status: head.status.as_u16(), body: body.collect().await.ok()?.to_bytes() })
+        Some(Response {
+            status: head.status.as_u16(),
+            body: body.collect().await.ok()?.to_bytes(),
+        })
     };
     // The connection ends when `sender` is dropped.
     tokio::join!(answered, connection).0
@@ -52,7 +71,9 @@ pub async fn send(host: Host, line: &str, header: Option<(&str, &str)>, body: Va
 /// A gRPC client for workflows, with a connection of its own.
 pub fn task_hub(host: Host) -> TaskHub {
     let address = ([127, 0, 0, 1], GRPC_PORT).into();
-    TaskHub::over(address, |endpoint| endpoint.connect_with_connector_lazy(GrpcConnector(host)))
+    TaskHub::over(address, |endpoint| {
+        endpoint.connect_with_connector_lazy(GrpcConnector(host))
+    })
 }
 
 struct GrpcConnector(Host);
@@ -68,7 +89,9 @@ impl Service<Uri> for GrpcConnector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         ready(
-            network::connect_local(self.0, GRPC_PORT).map(TokioIo::new).ok_or(io::ErrorKind::ConnectionRefused.into()),
+            network::connect_local(self.0, GRPC_PORT)
+                .map(TokioIo::new)
+                .ok_or(io::ErrorKind::ConnectionRefused.into()),
         )
     }
 }

@@ -1,6 +1,7 @@
-//! What happens in a run. The cluster forms, gets its load, and goes through one scenario. Then every node must serve
-//! every actor with all acknowledged writes, every reminder must have fired, and the status must allow a failure again.
-//! If the run has publishers, all their events must have come. If it has workflows, all must have ended.
+//! What happens in a run. The cluster forms, gets its load, and goes through one scenario. Then
+//! every node must serve every actor with all acknowledged writes, every reminder must have fired,
+//! and the status must allow a failure again. If the run has publishers, all their events must have
+//! come. If it has workflows, all must have ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -35,22 +36,38 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let hosts: Vec<Host> = (0..world.plan.nodes).collect();
     form(cluster, &hosts)?;
-    let publishers = world.plan.events.map(|load| RunningPublishers::start(cluster, load)).transpose()?;
-    let workflows = world.workflows.clone().map(|load| WorkflowClients::start(cluster, load));
-    let mut clients: Vec<_> = (0..world.plan.clients).map(|_| cluster.spawn(cluster.clients.clone().run())).collect();
+    let publishers = world
+        .plan
+        .events
+        .map(|load| RunningPublishers::start(cluster, load))
+        .transpose()?;
+    let workflows = world
+        .workflows
+        .clone()
+        .map(|load| WorkflowClients::start(cluster, load));
+    let mut clients: Vec<_> = (0..world.plan.clients)
+        .map(|_| cluster.spawn(cluster.clients.clone().run()))
+        .collect();
     if world.plan.has_long_turns {
         clients.extend(handovers::start_long_turns(cluster));
     }
     cluster.pass(world.dice(|dice| dice.millis(200, 1_000)))?;
-    let operator = world.plan.has_splits.then(|| cluster.spawn(splits::split_at_any_time(cluster)));
+    let operator = world
+        .plan
+        .has_splits
+        .then(|| cluster.spawn(splits::split_at_any_time(cluster)));
     match world.plan.scenario {
         Scenario::PlannedMoves => planned_moves(cluster),
         Scenario::Storm => storm(cluster, hosts),
         Scenario::OneMayFail => one_may_fail(cluster, &hosts),
-        Scenario::PartialPartition => {
-            partition(cluster, &hosts, world.dice(|dice| faults::partial_partition(dice, &hosts)))
+        Scenario::PartialPartition => partition(
+            cluster,
+            &hosts,
+            world.dice(|dice| faults::partial_partition(dice, &hosts)),
+        ),
+        Scenario::ClosedPorts(closed) => {
+            partition(cluster, &hosts, closed_ports(cluster, &hosts, closed))
         }
-        Scenario::ClosedPorts(closed) => partition(cluster, &hosts, closed_ports(cluster, &hosts, closed)),
         Scenario::ClosedPeerPort => closed_peer_port(cluster, &hosts),
         Scenario::HangingDisk => hanging_disk(cluster, &hosts),
         Scenario::FailingDisk => failing_disk(cluster, &hosts),
@@ -58,7 +75,9 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::EmptyFounder => empty_founder(cluster),
         Scenario::LostMajority => lost_majority(cluster),
         Scenario::EventCrashes => event_crashes(cluster, &hosts),
-        Scenario::WorkflowCrashes => planned_moves(cluster).and_then(|()| workflow_crashes(cluster, &hosts)),
+        Scenario::WorkflowCrashes => {
+            planned_moves(cluster).and_then(|()| workflow_crashes(cluster, &hosts))
+        }
         Scenario::SplitCrashes => splits::split_crashes(cluster, &hosts),
         Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
         Scenario::HandoverCrashes => handovers::handover_crashes(cluster, &hosts),
@@ -73,14 +92,23 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     if !world.plan.has_faults() {
         expect_no_failed_call(cluster)?;
     }
-    let missing = |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
-    cluster
-        .pass_until(seconds(20), |cluster| now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none())?;
+    let missing =
+        |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
+    cluster.pass_until(seconds(20), |cluster| {
+        now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none()
+    })?;
     missing(cluster).map_or(Ok(()), Err)?;
     publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
     workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
-    let has_lost_nodes = matches!(world.plan.scenario, Scenario::EmptyFounder | Scenario::LostMajority);
-    if has_lost_nodes { Ok(()) } else { settle(cluster) }
+    let has_lost_nodes = matches!(
+        world.plan.scenario,
+        Scenario::EmptyFounder | Scenario::LostMajority
+    );
+    if has_lost_nodes {
+        Ok(())
+    } else {
+        settle(cluster)
+    }
 }
 
 /// The first node founds the cluster, or all start together.
@@ -92,7 +120,10 @@ fn form(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         cluster.machines[host].flags = match host {
             0 if has_founder => Vec::new(),
             _ if has_founder || !hosts.contains(&host) => vec![cluster.join_flag()],
-            _ => vec![cluster.join_flag(), format!("--bootstrap-expect={}", hosts.len())],
+            _ => vec![
+                cluster.join_flag(),
+                format!("--bootstrap-expect={}", hosts.len()),
+            ],
         };
     }
     hosts.iter().for_each(|host| restart(cluster, *host));
@@ -110,19 +141,28 @@ fn may_fail(status: &Value) -> bool {
 /// Waits until nothing moves, and one node may fail if the cluster is large enough.
 pub fn settle(cluster: &mut SimCluster) -> Verdict {
     let (running, replicas) = (cluster.running(), cluster.world.plan.replicas);
-    cluster.await_status(running[0], SETTLES_WITHIN, "the cluster settles", |status| {
-        let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
-        status["nodes"]["down"] == 0
-            && status["nodes"]["up"].as_u64().zip(status["nodes"]["leaving"].as_u64()).map(|(up, leaving)| up + leaving)
-                == Some(running.len() as u64)
-            && status["moves"] == 0
-            && splits::have_ended(status)
-            && status["partitions"]["unowned"] == serde_json::json!([])
-            && (may_fail(status) || !has_spare)
-    })
+    cluster.await_status(
+        running[0],
+        SETTLES_WITHIN,
+        "the cluster settles",
+        |status| {
+            let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
+            status["nodes"]["down"] == 0
+                && status["nodes"]["up"]
+                    .as_u64()
+                    .zip(status["nodes"]["leaving"].as_u64())
+                    .map(|(up, leaving)| up + leaving)
+                    == Some(running.len() as u64)
+                && status["moves"] == 0
+                && splits::have_ended(status)
+                && status["partitions"]["unowned"] == serde_json::json!([])
+                && (may_fail(status) || !has_spare)
+        },
+    )
 }
 
-/// A node joins, and nodes are drained and restarted, each when the status allows it. No call may fail.
+/// A node joins, and nodes are drained and restarted, each when the status allows it. No call may
+/// fail.
 fn planned_moves(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     for _ in 0..world.dice(|dice| dice.between(2, 3)) {
@@ -133,7 +173,8 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
         } else {
             let has_fourth = running.len() > world.plan.nodes && !world.plan.joins_as_gateway;
             if has_fourth && world.dice(|dice| dice.one_in(2)) {
-                let drained = cluster.complete(SimCluster::operator(host, "POST", "drain?wait=14"))?;
+                let drained =
+                    cluster.complete(SimCluster::operator(host, "POST", "drain?wait=14"))?;
                 tracing::info!("node {host} is drained: {drained:?}");
             }
             cluster.await_status(host, SETTLES_WITHIN, "a node may be stopped", may_fail)?;
@@ -154,27 +195,52 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
 
 fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
     let failed = cluster.clients.failures.lock().first().cloned();
-    let failed = failed.or_else(|| cluster.world.workflows.as_ref()?.failures().first().cloned());
-    failed.map_or(Ok(()), |why| Err(format!("a call has failed, although there were only planned moves: {why}")))
+    let failed = failed.or_else(|| {
+        cluster
+            .world
+            .workflows
+            .as_ref()?
+            .failures()
+            .first()
+            .cloned()
+    });
+    failed.map_or(Ok(()), |why| {
+        Err(format!(
+            "a call has failed, although there were only planned moves: {why}"
+        ))
+    })
 }
 
-/// After planned moves, each node, each app and all nodes crash in turn, until the whole load of events is published.
-/// Publishers crash all the time.
+/// After planned moves, each node, each app and all nodes crash in turn, until the whole load of
+/// events is published. Publishers crash all the time.
 fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     planned_moves(cluster)?;
-    let of_one = hosts.iter().flat_map(|host| [Fault::Ends(vec![*host], Ending::Kill), Fault::AppDies(*host)]);
-    let of_all = [Ending::Kill, Ending::PowerCut].map(|ending| Fault::Ends(cluster.running(), ending));
+    let of_one = hosts.iter().flat_map(|host| {
+        [
+            Fault::Ends(vec![*host], Ending::Kill),
+            Fault::AppDies(*host),
+        ]
+    });
+    let of_all =
+        [Ending::Kill, Ending::PowerCut].map(|ending| Fault::Ends(cluster.running(), ending));
     let crashes: Vec<_> = of_all.into_iter().chain(of_one).collect();
     let is_published = || {
         let history = world.events.lock();
         let published = (history.acknowledged, history.acknowledged_ones());
-        world.plan.events.is_none_or(|load| published == (load.orders, load.ones))
+        world
+            .plan
+            .events
+            .is_none_or(|load| published == (load.orders, load.ones))
     };
     let end = now() + seconds(400);
     for (count, crash) in crashes.iter().cycle().enumerate() {
         if is_published() {
-            return if count >= crashes.len() { Ok(()) } else { Err(format!("the load lasted for {count} crashes")) };
+            return if count >= crashes.len() {
+                Ok(())
+            } else {
+                Err(format!("the load lasted for {count} crashes"))
+            };
         }
         if now() >= end {
             break;
@@ -196,10 +262,14 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         network::state().has_slow_apps = is_rough;
     };
     set_rough(true);
-    let (end, mean_pause) = world.dice(|dice| (now() + dice.millis(6_000, 16_000), dice.between(400, 2_500)));
+    let (end, mean_pause) =
+        world.dice(|dice| (now() + dice.millis(6_000, 16_000), dice.between(400, 2_500)));
     let (mut next, mut ends) = (now(), BTreeMap::<_, Fault>::new());
     while now() < end || !ends.is_empty() {
-        while let Some(over) = ends.first_entry().filter(|first: &_| first.key() <= &(now(), now()) || now() >= end) {
+        while let Some(over) = ends
+            .first_entry()
+            .filter(|first: &_| first.key() <= &(now(), now()) || now() >= end)
+        {
             over.remove().end(cluster);
         }
         if now() >= next && now() < end {
@@ -221,7 +291,8 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
     cluster.pass(seconds(1))
 }
 
-/// Whenever the status says that one node may fail, any node is killed, and the others must serve every actor.
+/// Whenever the status says that one node may fail, any node is killed, and the others must serve
+/// every actor.
 ///
 /// The status is asked while a fault lasts, and right after its end, when copies still catch up.
 fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
@@ -247,11 +318,22 @@ fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 
 fn prove_spare(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let (victim, ending) = cluster.world.dice(|dice| {
-        (*dice.pick(hosts).expect("a node"), if dice.one_in(2) { Ending::Kill } else { Ending::PowerCut })
+        (
+            *dice.pick(hosts).expect("a node"),
+            if dice.one_in(2) {
+                Ending::Kill
+            } else {
+                Ending::PowerCut
+            },
+        )
     });
     let was_running = cluster.is_running(victim);
     cluster.end(victim, ending);
-    let others = cluster.running().into_iter().filter(|host| !cluster.machines[*host].is_paused).collect();
+    let others = cluster
+        .running()
+        .into_iter()
+        .filter(|host| !cluster.machines[*host].is_paused)
+        .collect();
     let when = format!("without node {victim}, although the status said that one may fail");
     cluster.expect_service(&[others], SERVED_WITHIN + NOTICED_WITHIN, &when)?;
     if was_running {
@@ -262,44 +344,85 @@ fn prove_spare(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 
 /// The owner of a partition accepts no connections. Its own connections work.
 fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
-    let listed = cluster.complete(SimCluster::operator(0, "GET", "partitions"))?.map(|answer| answer.json());
+    let listed = cluster
+        .complete(SimCluster::operator(0, "GET", "partitions"))?
+        .map(|answer| answer.json());
     let owner = listed.unwrap_or_default()["partitions"][0]["owner"]["name"].clone();
-    let closed = hosts.iter().find(|host| owner == format!("node-{host}")).unwrap_or(&hosts[0]);
-    let tcp = faults::pairs(hosts).filter(|(_, to)| to == closed).collect();
+    let closed = hosts
+        .iter()
+        .find(|host| owner == format!("node-{host}"))
+        .unwrap_or(&hosts[0]);
+    let tcp = faults::pairs(hosts)
+        .filter(|(_, to)| to == closed)
+        .collect();
     let rejects = cluster.world.dice(|dice| dice.one_in(3));
-    partition(cluster, hosts, Firewall { tcp, rejects, ..Firewall::default() })
+    partition(
+        cluster,
+        hosts,
+        Firewall {
+            tcp,
+            rejects,
+            ..Firewall::default()
+        },
+    )
 }
 
 fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
-    let closed_by = |bits: u16| faults::pairs(hosts).enumerate().filter(move |(at, _)| bits >> at & 1 == 1);
-    let [tcp, udp] = [closed, closed >> 6].map(|bits| closed_by(bits).map(|(_, pair)| pair).collect());
-    Firewall { tcp, udp, rejects: cluster.world.dice(|dice| dice.one_in(3)), keeps_open: false }
+    let closed_by = |bits: u16| {
+        faults::pairs(hosts)
+            .enumerate()
+            .filter(move |(at, _)| bits >> at & 1 == 1)
+    };
+    let [tcp, udp] =
+        [closed, closed >> 6].map(|bits| closed_by(bits).map(|(_, pair)| pair).collect());
+    Firewall {
+        tcp,
+        udp,
+        rejects: cluster.world.dice(|dice| dice.one_in(3)),
+        keeps_open: false,
+    }
 }
 
-/// While the firewall stands, all nodes of a connected majority serve. Two nodes are connected if one can open a
-/// connection to the other, or if both are connected with a third. The status names what is closed.
+/// While the firewall stands, all nodes of a connected majority serve. Two nodes are connected if
+/// one can open a connection to the other, or if both are connected with a third. The status names
+/// what is closed.
 fn partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Verdict {
-    let is_linked = |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
+    let is_linked =
+        |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
     let connected_with = |first: &Host| {
         let mut found = vec![*first];
-        while let Some(next) = hosts.iter().find(|a| !found.contains(a) && found.iter().any(|b| is_linked(**a, *b))) {
+        while let Some(next) = hosts
+            .iter()
+            .find(|a| !found.contains(a) && found.iter().any(|b| is_linked(**a, *b)))
+        {
             found.push(*next);
         }
         found
     };
-    let served = hosts.iter().map(connected_with).find(|found| found.len() > hosts.len() / 2).unwrap_or_default();
+    let served = hosts
+        .iter()
+        .map(connected_with)
+        .find(|found| found.len() > hosts.len() / 2)
+        .unwrap_or_default();
 
     let fault = Fault::Firewall(firewall.clone());
     fault.begin(cluster);
     // Calls that succeed before the nodes have noticed the fault would prove nothing.
     let noticed = seconds(6);
     cluster.pass(noticed)?;
-    cluster.expect_service(&each_of(&served), SERVED_WITHIN - noticed, &format!("behind {firewall:?}"))?;
+    cluster.expect_service(
+        &each_of(&served),
+        SERVED_WITHIN - noticed,
+        &format!("behind {firewall:?}"),
+    )?;
     if let Some(host) = served.first() {
         let status = cluster.status(*host)?;
         let notes = status["problems"].to_string();
-        let is_named = |(from, to): (Host, Host)| notes.contains(&format!("node-{from} cannot connect to node-{to}"));
-        let is_wrong = faults::pairs(hosts).any(|way| is_named(way) && !firewall.tcp.contains(&way));
+        let is_named = |(from, to): (Host, Host)| {
+            notes.contains(&format!("node-{from} cannot connect to node-{to}"))
+        };
+        let is_wrong =
+            faults::pairs(hosts).any(|way| is_named(way) && !firewall.tcp.contains(&way));
         let is_silent = served.len() == hosts.len()
             && match firewall.tcp.is_empty() {
                 true => !firewall.udp.is_empty() && !notes.contains("UDP"),
@@ -322,22 +445,32 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     cluster.expect_service(&each_of(hosts), SERVED_WITHIN, "while one disk hangs")?;
     for asked in hosts {
         let status = cluster.status(*asked)?;
-        if status["mayFail"] != 0 || !status["problems"].to_string().contains(&format!("the disk of node-{host} hangs"))
+        if status["mayFail"] != 0
+            || !status["problems"]
+                .to_string()
+                .contains(&format!("the disk of node-{host} hangs"))
         {
-            return Err(format!("the disk of node {host} hangs, and node {asked} says {status}"));
+            return Err(format!(
+                "the disk of node {host} hangs, and node {asked} says {status}"
+            ));
         }
         let ready = cluster.complete(SimCluster::operator(*asked, "GET", "ready"))?;
-        if ready.as_ref().map(|ready| ready.status) != Some(if *asked == host { 503 } else { 204 }) {
-            return Err(format!("the disk of node {host} hangs, and the probe of node {asked} answers {ready:?}"));
+        if ready.as_ref().map(|ready| ready.status) != Some(if *asked == host { 503 } else { 204 })
+        {
+            return Err(format!(
+                "the disk of node {host} hangs, and the probe of node {asked} answers {ready:?}"
+            ));
         }
     }
     fault.end(cluster);
     Ok(())
 }
 
-/// The disk of one node fails. Calls may fail meanwhile, and the node may end, but no acknowledged write is lost.
+/// The disk of one node fails. Calls may fail meanwhile, and the node may end, but no acknowledged
+/// write is lost.
 ///
-/// After I/O errors, an operator repairs the disk and restarts the node. A node with corrupt data must replace it by itself.
+/// After I/O errors, an operator repairs the disk and restarts the node. A node with corrupt data
+/// must replace it by itself.
 fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let host = *world.dice(|dice| dice.pick(hosts)).expect("a node");
@@ -349,7 +482,10 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         DiskFault::CorruptRows(StateTable::Reminder, all_rows),
         DiskFault::CorruptLog,
     ];
-    let fault = world.dice(|dice| dice.pick(&faults)).expect("a fault").clone();
+    let fault = world
+        .dice(|dice| dice.pick(&faults))
+        .expect("a fault")
+        .clone();
 
     tracing::info!("the disk of node {host} fails: {fault:?}");
     cluster.machines[host].may_refuse = true;
@@ -367,7 +503,8 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         failing.set_fault(None);
         restart(cluster, host);
     } else {
-        let has_new_stores = |_: &SimCluster| disk::with(host, |disk| disk.stores.fault().is_none());
+        let has_new_stores =
+            |_: &SimCluster| disk::with(host, |disk| disk.stores.fault().is_none());
         if !cluster.pass_until(SETTLES_WITHIN, has_new_stores)? {
             return Err(format!("node {host} keeps its corrupt data: {fault:?}"));
         }
@@ -377,7 +514,8 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     settle(cluster)
 }
 
-/// A and C acknowledge writes without B. C loses them with the end of its log, and starts with B before A.
+/// A and C acknowledge writes without B. C loses them with the end of its log, and starts with B
+/// before A.
 fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let first = world.dice(|dice| dice.below(3)) as Host;
@@ -389,7 +527,9 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     let point = disk::with(c, |disk| disk.stores.checkpoint());
     cluster.expect_service(&each_of(&[a, c]), SERVED_WITHIN, "without one node")?;
     cluster.pass(world.dice(|dice| dice.millis(0, 500)))?;
-    [a, c].into_iter().for_each(|host| cluster.end(host, Ending::Kill));
+    [a, c]
+        .into_iter()
+        .for_each(|host| cluster.end(host, Ending::Kill));
     disk::with(c, |disk| disk.stores.lose_log_since(&point));
     cluster.machines[c].may_reset = true;
     [b, c].into_iter().for_each(|host| restart(cluster, host));
@@ -398,8 +538,8 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     Ok(())
 }
 
-/// The node that founded the cluster starts with an empty disk, and its old flags. It must answer no call from a second
-/// cluster. Then its operator gives it `--join`.
+/// The node that founded the cluster starts with an empty disk, and its old flags. It must answer
+/// no call from a second cluster. Then its operator gives it `--join`.
 fn empty_founder(cluster: &mut SimCluster) -> Verdict {
     cluster.end(0, Ending::PowerCut);
     std::fs::remove_dir_all(SimCluster::data_dir(0)).expect("remove a data directory");
@@ -414,8 +554,8 @@ fn empty_founder(cluster: &mut SimCluster) -> Verdict {
     Ok(())
 }
 
-/// Two of three nodes are lost for good, and the operator recovers. One of them comes back, and must answer no call from
-/// its old history.
+/// Two of three nodes are lost for good, and the operator recovers. One of them comes back, and
+/// must answer no call from its old history.
 fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let left = world.dice(|dice| dice.below(3)) as Host;
@@ -423,13 +563,22 @@ fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     // A recovery may lose the last writes. Without calls, every copy gets them.
     let entrances = std::mem::take(&mut *world.entrances.lock());
     cluster.pass(seconds(1))?;
-    let is_quiet = |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder().is_none());
+    let is_quiet = |cluster: &SimCluster| {
+        cluster
+            .world
+            .history(|history| history.missing_reminder().is_none())
+    };
     cluster.pass_until(seconds(20), is_quiet)?;
     cluster.pass(world.plan.idle_timeout + seconds(2))?;
-    lost.into_iter().for_each(|host| cluster.end(host, Ending::PowerCut));
+    lost.into_iter()
+        .for_each(|host| cluster.end(host, Ending::PowerCut));
     *world.entrances.lock() = entrances;
     cluster.pass(NOTICED_WITHIN)?;
-    let answer = cluster.complete(SimCluster::operator(left, "POST", "recover?accept=data-loss"))?;
+    let answer = cluster.complete(SimCluster::operator(
+        left,
+        "POST",
+        "recover?accept=data-loss",
+    ))?;
     if answer.as_ref().is_none_or(|answer| answer.status >= 300) {
         return Err(format!("the recovery is refused: {answer:?}"));
     }

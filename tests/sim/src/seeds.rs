@@ -1,4 +1,5 @@
-//! Runs seeds, each in a process of its own: the product and its libraries have state that belongs to a process.
+//! Runs seeds, each in a process of its own: the product and its libraries have state that belongs
+//! to a process.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -26,16 +27,33 @@ const MOST_FAILURES: usize = 3;
 /// A run that takes this long in real time hangs.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Runs `seed` in a new process of this test program, whose test `test` must call [`run_if_child`]. Returns a line
-/// about the run, with a hash of every byte that it has sent, and its log. `filter` is as in `CALLBOARD_LOG`.
+/// Runs `seed` in a new process of this test program, whose test `test` must call [`run_if_child`].
+/// Returns a line about the run, with a hash of every byte that it has sent, and its log. `filter`
+/// is as in `CALLBOARD_LOG`.
 pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
     // A sync of a small file would take most of the time on a real disk.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("make a folder");
+    let folder = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("make a folder");
     let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
-    command.args(["--exact", test, "--nocapture", "--test-threads=1"]).current_dir(&folder).env_clear();
-    command.env(CHILD, seed.to_string()).env("HOME", folder.path()).env("TMPDIR", folder.path());
-    command.env("CALLBOARD_LOG", filter).stderr(File::create(folder.path().join("log")).expect("make a file"));
-    let (mut child, began) = (command.stdout(Stdio::null()).spawn().expect("start a process"), Instant::now());
+    command
+        .args(["--exact", test, "--nocapture", "--test-threads=1"])
+        .current_dir(&folder)
+        .env_clear();
+    command
+        .env(CHILD, seed.to_string())
+        .env("HOME", folder.path())
+        .env("TMPDIR", folder.path());
+    command
+        .env("CALLBOARD_LOG", filter)
+        .stderr(File::create(folder.path().join("log")).expect("make a file"));
+    let (mut child, began) = (
+        command
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("start a process"),
+        Instant::now(),
+    );
     while child.try_wait().expect("wait for a process").is_none() {
         if began.elapsed() > TIMEOUT {
             child.kill().expect("kill a process");
@@ -44,18 +62,33 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
     }
     let read = |name| std::fs::read_to_string(folder.path().join(name));
     let log = read("log").unwrap_or_default();
-    let result =
-        read(RESULT).unwrap_or_else(|_| format!("it hung or crashed: {}", log.lines().last().unwrap_or_default()));
+    let result = read(RESULT).unwrap_or_else(|_| {
+        format!(
+            "it hung or crashed: {}",
+            log.lines().last().unwrap_or_default()
+        )
+    });
     match result.strip_prefix("ok ") {
         Some(line) => (Ok(line.to_owned()), log),
-        None => (Err(format!("seed {seed}: {result}\n  replay: make sim SEED={seed}")), log),
+        None => (
+            Err(format!(
+                "seed {seed}: {result}\n  replay: make sim SEED={seed}"
+            )),
+            log,
+        ),
     }
 }
 
-/// Runs seeds on all cores, until `seeds` has no more or a few have failed. Returns how many have run, and the failures.
+/// Runs seeds on all cores, until `seeds` has no more or a few have failed. Returns how many have
+/// run, and the failures.
 pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, Vec<String>) {
     let (seeds, results) = (Mutex::new(seeds), Mutex::new(Vec::<Option<String>>::new()));
-    let next = || seeds.lock().next().filter(|_| results.lock().iter().flatten().count() < MOST_FAILURES);
+    let next = || {
+        seeds
+            .lock()
+            .next()
+            .filter(|_| results.lock().iter().flatten().count() < MOST_FAILURES)
+    };
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -73,20 +106,31 @@ pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, V
 
 /// In a process that [`run`] has started, this runs the seed and ends the process.
 pub fn run_if_child() {
-    let Some(seed) = std::env::var(CHILD).ok().and_then(|seed| seed.parse().ok()) else { return };
-    // Before the seed takes over: a run with a log must draw the same random numbers as one without.
-    let log =
-        tracing_subscriber::fmt().with_env_filter(EnvFilter::from_env("CALLBOARD_LOG")).with_writer(std::io::stderr);
-    log.with_ansi(false).with_target(false).with_timer(time_and_machine as fn(&mut Writer<'_>) -> _).init();
+    let Some(seed) = std::env::var(CHILD).ok().and_then(|seed| seed.parse().ok()) else {
+        return;
+    };
+    // Before the seed takes over: a run with a log must draw the same random numbers as one
+    // without.
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::from_env("CALLBOARD_LOG"))
+        .with_writer(std::io::stderr);
+    log.with_ansi(false)
+        .with_target(false)
+        .with_timer(time_and_machine as fn(&mut Writer<'_>) -> _)
+        .init();
     machine::install(seed);
     // A new thread draws the keys of its hash maps from the seed.
-    let ran = std::thread::Builder::new().stack_size(64 << 20).spawn(move || simulate(seed));
+    let ran = std::thread::Builder::new()
+        .stack_size(64 << 20)
+        .spawn(move || simulate(seed));
     drop(ran.expect("start a thread").join());
     std::process::exit(1);
 }
 
 fn simulate(seed: u64) {
-    std::panic::set_hook(Box::new(|panic| finish(&format!("at {:?}: {panic}", now()))));
+    std::panic::set_hook(Box::new(|panic| {
+        finish(&format!("at {:?}: {panic}", now()))
+    }));
     let world = Arc::new(World::new(seed));
     tracing::info!("{:?}", world.plan);
     network::state().steady_delay = world.plan.delay;
@@ -95,19 +139,34 @@ fn simulate(seed: u64) {
     if let Err(violation) = scenarios::run(&mut cluster) {
         finish(&format!("{scenario:?}, at {:?}: {violation}", now()));
     }
-    let (clients, (writes, occurrences)) = (&cluster.clients, world.history(|history| history.counts()));
-    let (answered, failed) = (clients.answered.load(Ordering::Relaxed), clients.failures.lock().len());
+    let (clients, (writes, occurrences)) =
+        (&cluster.clients, world.history(|history| history.counts()));
+    let (answered, failed) = (
+        clients.answered.load(Ordering::Relaxed),
+        clients.failures.lock().len(),
+    );
     let events = world.plan.events.map(|_| {
         let history = world.events.lock();
-        let (orders, duplicates, ones) = (history.acknowledged, history.duplicates, history.acknowledged_ones());
-        format!("; {orders} events for two groups, {duplicates} deliveries twice; {ones} events added 1 to an actor")
+        let (orders, duplicates, ones) = (
+            history.acknowledged,
+            history.duplicates,
+            history.acknowledged_ones(),
+        );
+        format!(
+            "; {orders} events for two groups, {duplicates} deliveries twice; {ones} events \
+             added 1 to an actor"
+        )
     });
     let events = events.unwrap_or_default();
-    let workflows = world.workflows.as_ref().map(|load| format!("; {} workflows", load.started())).unwrap_or_default();
+    let workflows = world
+        .workflows
+        .as_ref()
+        .map(|load| format!("; {} workflows", load.started()))
+        .unwrap_or_default();
     let digest = network::state().digest;
     finish(&format!(
-        "ok {scenario:?}: {answered} calls answered and {failed} not, {writes} writes and {occurrences} occurrences of \
-         reminders in {:?}{events}{workflows}; hash {digest:016x}",
+        "ok {scenario:?}: {answered} calls answered and {failed} not, {writes} writes and \
+         {occurrences} occurrences of reminders in {:?}{events}{workflows}; hash {digest:016x}",
         now()
     ));
 }

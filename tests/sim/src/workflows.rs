@@ -1,4 +1,5 @@
-//! Workflows beside a scenario. Each app has a worker on a gRPC stream. [`WorkflowLoad`] has the workflows and the rules.
+//! Workflows beside a scenario. Each app has a worker on a gRPC stream. [`WorkflowLoad`] has the
+//! workflows and the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,9 @@ impl WorkflowClients {
             task_hub(hosts[choice % hosts.len()])
         });
         let pause = || cluster.world.dice(|dice| dice.millis(100, 400));
-        let running = (0..CLIENTS).map(|_| cluster.spawn(load.clone().run_client(entrance.clone(), pause()))).collect();
+        let running = (0..CLIENTS)
+            .map(|_| cluster.spawn(load.clone().run_client(entrance.clone(), pause())))
+            .collect();
         Self { load, running }
     }
 
@@ -39,14 +42,26 @@ impl WorkflowClients {
         let Self { load, running } = self;
         cluster.pass_until(ANSWERED_WITHIN, |_| load.has_started_each_kind())?;
         load.stop();
-        if !cluster.pass_until(ANSWERED_WITHIN, |_| running.iter().all(JoinHandle::is_finished))? {
-            return Err(format!("a client of workflows gets no answer after the faults: {:?}", load.failures().last()));
+        if !cluster.pass_until(ANSWERED_WITHIN, |_| {
+            running.iter().all(JoinHandle::is_finished)
+        })? {
+            return Err(format!(
+                "a client of workflows gets no answer after the faults: {:?}",
+                load.failures().last()
+            ));
         }
 
         let stays_up = |host: &Host| !cluster.machines[*host].may_reset;
-        let host = cluster.running().into_iter().find(stays_up).expect("a node with a whole log");
+        let host = cluster
+            .running()
+            .into_iter()
+            .find(stays_up)
+            .expect("a node with a whole log");
         let ask = move |path: String| async move {
-            SimCluster::operator(host, "GET", &path).await.map(|answer| answer.json()).unwrap_or_default()
+            SimCluster::operator(host, "GET", &path)
+                .await
+                .map(|answer| answer.json())
+                .unwrap_or_default()
         };
         let verdict = cluster.complete(async move { load.verify(task_hub(host), ask).await })?;
         let summary = verdict.map_err(|violation| format!("{violation:#}"))?;
@@ -71,7 +86,10 @@ pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let first = world.dice(|dice| dice.below(crashes.len() as u64));
     crashes.rotate_left(first as usize);
     // The disks hang for a moment, so each crash meets steps that are decided and not committed.
-    let hanging: Vec<_> = hosts.iter().map(|host| Fault::SlowDisk(*host, Duration::MAX)).collect();
+    let hanging: Vec<_> = hosts
+        .iter()
+        .map(|host| Fault::SlowDisk(*host, Duration::MAX))
+        .collect();
     for crash in crashes {
         cluster.pass(Duration::from_secs(2))?;
         hanging.iter().for_each(|fault| fault.begin(cluster));

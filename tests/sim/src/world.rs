@@ -38,7 +38,9 @@ impl World {
         let plan = Plan::of(seed, &mut dice);
         Self {
             history: Mutex::new(History::new(plan.clock_error())),
-            workflows: plan.has_workflows.then(|| WorkflowLoad::new("app", plan.clock_error())),
+            workflows: plan
+                .has_workflows
+                .then(|| WorkflowLoad::new("app", plan.clock_error())),
             plan,
             entrances: Mutex::default(),
             starts: Mutex::default(),
@@ -74,6 +76,10 @@ impl World {
     }
 
     pub fn verdict(&self) -> Verdict {
-        self.violation.lock().clone().or_else(|| self.workflows.as_ref()?.violation()).map_or(Ok(()), Err)
+        self.violation
+            .lock()
+            .clone()
+            .or_else(|| self.workflows.as_ref()?.violation())
+            .map_or(Ok(()), Err)
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the seeds from 1 on. `CALLBOARD_SIM_SEEDS` sets how many and `CALLBOARD_SIM_FROM` the first one.
-//! `CALLBOARD_SIM_SEED` replays one and prints its log, by the filter in `CALLBOARD_LOG`.
+//! Runs the seeds from 1 on. `CALLBOARD_SIM_SEEDS` sets how many and `CALLBOARD_SIM_FROM` the first
+//! one. `CALLBOARD_SIM_SEED` replays one and prints its log, by the filter in `CALLBOARD_LOG`.
 
 use std::time::{Duration, Instant};
 
@@ -23,26 +23,45 @@ const WITH_LONG_TURNS: u64 = 8;
 const WITH_GATEWAYS: u64 = 3;
 
 fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
+    std::env::var(variable)
+        .ok()
+        .map(|text| text.parse().expect("a number"))
 }
 
 fn expect_no_failure(seeds: impl Iterator<Item = u64> + Send) {
     let (count, failures) = seeds::run_all(CHILD, seeds);
     println!("{count} seeds");
-    assert!(failures.is_empty(), "{} of {count} seeds failed; the first:\n{}", failures.len(), failures[0]);
+    assert!(
+        failures.is_empty(),
+        "{} of {count} seeds failed; the first:\n{}",
+        failures.len(),
+        failures[0]
+    );
 }
 
 #[test]
 fn all_promises_hold_for_every_seed() {
     seeds::run_if_child();
     if let Some(seed) = number("CALLBOARD_SIM_SEED") {
-        let (result, log) = seeds::run(CHILD, seed, &std::env::var("CALLBOARD_LOG").unwrap_or_else(|_| LOG.to_owned()));
+        let (result, log) = seeds::run(
+            CHILD,
+            seed,
+            &std::env::var("CALLBOARD_LOG").unwrap_or_else(|_| LOG.to_owned()),
+        );
         println!("{log}");
         return println!("{}", result.unwrap_or_else(|failure| panic!("{failure}")));
     }
-    let (first, count, began) =
-        (number("CALLBOARD_SIM_FROM").unwrap_or(1), number("CALLBOARD_SIM_SEEDS"), Instant::now());
-    let is_wanted = |done: u64| count.map_or_else(|| done < FEWEST || began.elapsed() < TIME, |count| done < count);
+    let (first, count, began) = (
+        number("CALLBOARD_SIM_FROM").unwrap_or(1),
+        number("CALLBOARD_SIM_SEEDS"),
+        Instant::now(),
+    );
+    let is_wanted = |done: u64| {
+        count.map_or_else(
+            || done < FEWEST || began.elapsed() < TIME,
+            |count| done < count,
+        )
+    };
     expect_no_failure((first..).take_while(|seed| is_wanted(seed - first)));
 }
 
@@ -84,30 +103,43 @@ fn gateways_serve_while_their_home_nodes_fail() {
 #[test]
 #[ignore = "make sim"]
 fn so_do_a_hundred_gateways() {
-    println!("{}", seeds::run(CHILD, GATEWAYS + 100, "off").0.unwrap_or_else(|failure| panic!("{failure}")));
+    println!(
+        "{}",
+        seeds::run(CHILD, GATEWAYS + 100, "off")
+            .0
+            .unwrap_or_else(|failure| panic!("{failure}"))
+    );
 }
 
 #[test]
 #[ignore = "make sim"]
 fn a_hundred_thousand_events_and_ten_thousand_for_an_actor_pass_planned_moves_and_crashes() {
-    let line = seeds::run(CHILD, EVENTS, "off").0.unwrap_or_else(|failure| panic!("{failure}"));
+    let line = seeds::run(CHILD, EVENTS, "off")
+        .0
+        .unwrap_or_else(|failure| panic!("{failure}"));
     println!("{line}");
-    assert!(line.contains("; 100000 events for two groups") && line.contains("; 10000 events added 1"));
+    assert!(
+        line.contains("; 100000 events for two groups") && line.contains("; 10000 events added 1")
+    );
 }
 
-/// All ways to close the directions between three nodes: for TCP alone, for UDP alone, and for both alike.
+/// All ways to close the directions between three nodes: for TCP alone, for UDP alone, and for both
+/// alike.
 #[test]
 #[ignore = "make sim"]
 fn a_connected_majority_of_three_nodes_serves_behind_every_firewall() {
     expect_no_failure(
-        (1..1 << 6).flat_map(|closed| [closed, closed << 6, closed << 6 | closed]).map(|bits| CLOSED_PORTS + bits),
+        (1..1 << 6)
+            .flat_map(|closed| [closed, closed << 6, closed << 6 | closed])
+            .map(|bits| CLOSED_PORTS + bits),
     );
 }
 
 #[test]
 fn a_replay_with_a_log_sends_the_same_bytes_at_the_same_times() {
     for seed in [2, 3, EVENTS + 2, WORKFLOWS + 2] {
-        let [first, second] = ["off", LOG].map(|filter| seeds::run(CHILD, seed, filter).0.expect("the seed passes"));
+        let [first, second] =
+            ["off", LOG].map(|filter| seeds::run(CHILD, seed, filter).0.expect("the seed passes"));
         assert_eq!(first, second);
     }
 }

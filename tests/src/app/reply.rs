@@ -29,7 +29,12 @@ enum ReplyBody {
 
 impl Reply {
     pub fn status(status: u16) -> Self {
-        Self { status, headers: Vec::new(), body: ReplyBody::Whole(Bytes::new()), trailers: HeaderMap::new() }
+        Self {
+            status,
+            headers: Vec::new(),
+            body: ReplyBody::Whole(Bytes::new()),
+            trailers: HeaderMap::new(),
+        }
     }
 
     pub fn ok() -> Self {
@@ -38,7 +43,10 @@ impl Reply {
 
     /// Closes the connection instead of answering.
     pub fn hang_up() -> Self {
-        Self { body: ReplyBody::Nothing, ..Self::status(200) }
+        Self {
+            body: ReplyBody::Nothing,
+            ..Self::status(200)
+        }
     }
 
     pub fn header(mut self, name: &str, value: &str) -> Self {
@@ -53,7 +61,8 @@ impl Reply {
 
     /// What follows the body, over HTTP/2.
     pub fn trailer(mut self, name: &'static str, value: &str) -> Self {
-        self.trailers.insert(name, value.parse().expect("a header value"));
+        self.trailers
+            .insert(name, value.parse().expect("a header value"));
         self
     }
 
@@ -76,7 +85,9 @@ impl Reply {
             response = response.header(name, value);
         }
         let body = match self.body {
-            ReplyBody::Whole(bytes) if bytes.is_empty() => Empty::new().map_err(|never| match never {}).boxed(),
+            ReplyBody::Whole(bytes) if bytes.is_empty() => {
+                Empty::new().map_err(|never| match never {}).boxed()
+            }
             ReplyBody::Whole(bytes) => Full::new(bytes).map_err(|never| match never {}).boxed(),
             ReplyBody::Chunks(receiver) => StreamBody::new(frames(receiver)).boxed(),
             ReplyBody::Nothing => return Err("this answer is withheld".into()),

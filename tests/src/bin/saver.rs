@@ -1,5 +1,6 @@
-//! An app that saves something when it is told to end. It closes its port first, as most servers do, and then sends
-//! requests to its node: `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each answer
+//! An app that saves something when it is told to end. It closes its port first, as most servers
+//! do, and then sends requests to its node:
+//! `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each answer
 //! as one line of the report.
 
 use std::env;
@@ -26,8 +27,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     app.stop().await;
     let mut statuses = String::new();
     for asked in requests.chunks_exact(3) {
-        let [method, path, body] = asked else { continue };
-        let request = request(node, method, path).header("content-type", "application/json").body(body.clone());
+        let [method, path, body] = asked else {
+            continue;
+        };
+        let request = request(node, method, path)
+            .header("content-type", "application/json")
+            .body(body.clone());
         let line = match request.try_send().await {
             Ok(answer) if answer.status < 300 => answer.status.to_string(),
             Ok(answer) => format!("{} {}", answer.status, answer.text()),

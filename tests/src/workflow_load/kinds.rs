@@ -1,4 +1,5 @@
-//! The workflows of the load. The input of each is a number of its own, so no instance can use the result of another.
+//! The workflows of the load. The input of each is a number of its own, so no instance can use the
+//! result of another.
 
 use std::time::Duration;
 
@@ -33,7 +34,16 @@ pub enum WorkflowKind {
 impl WorkflowKind {
     pub const ALL: [Self; 8] = {
         use WorkflowKind::*;
-        [Chain, FanOut, Timer, Events, Children, Compensation, Continued, Terminated]
+        [
+            Chain,
+            FanOut,
+            Timer,
+            Events,
+            Children,
+            Compensation,
+            Continued,
+            Terminated,
+        ]
     };
 
     /// The kind of the instance with this number.
@@ -62,18 +72,31 @@ impl WorkflowKind {
         match self {
             Self::Chain => (0..4).try_fold(input, |sum, _| increment(flow, sum)),
             Self::FanOut => {
-                let branches = (0..5).map(|branch| Work::activity("increment", json!(number + branch)).at(partner));
-                Ok(flow.all(branches)?.as_array().into_iter().flatten().map(|result| result["value"].clone()).collect())
+                let branches = (0..5)
+                    .map(|branch| Work::activity("increment", json!(number + branch)).at(partner));
+                Ok(flow
+                    .all(branches)?
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(|result| result["value"].clone())
+                    .collect())
             }
             Self::Timer => {
                 flow.sleep(Duration::from_millis([1, 300, 3_000][number as usize % 3]))?;
                 increment(flow, input)
             }
             Self::Events => collect(flow),
-            Self::Children => flow.all([Self::Chain, Self::Timer].map(|kind| Work::child(&kind.name(), input.clone()))),
+            Self::Children => flow.all(
+                [Self::Chain, Self::Timer].map(|kind| Work::child(&kind.name(), input.clone())),
+            ),
             Self::Compensation => {
                 let booked = increment(flow, input)?;
-                match flow.retry(Work::activity(REFUSE, booked.clone()), 2, Duration::from_millis(50)) {
+                match flow.retry(
+                    Work::activity(REFUSE, booked.clone()),
+                    2,
+                    Duration::from_millis(50),
+                ) {
                     Err(Halt::Failed(_)) => Ok(json!({ "compensated": increment(flow, booked)? })),
                     other => other,
                 }
@@ -92,9 +115,13 @@ impl WorkflowKind {
 
 /// The activities of a fan-out run at the app `partner`.
 pub fn program(partner: &'static str) -> Program {
-    WorkflowKind::ALL.into_iter().fold(Program::default(), |program, kind| {
-        program.workflow(&kind.name(), move |flow, input| kind.run(flow, input, partner))
-    })
+    WorkflowKind::ALL
+        .into_iter()
+        .fold(Program::default(), |program, kind| {
+            program.workflow(&kind.name(), move |flow, input| {
+                kind.run(flow, input, partner)
+            })
+        })
 }
 
 fn increment(flow: &mut Replay, number: Value) -> Step {
@@ -111,9 +138,12 @@ fn collect(flow: &mut Replay) -> Step {
     }
 }
 
-/// The activity has the same id in each execution. A result for an earlier one would give a wrong item.
+/// The activity has the same id in each execution. A result for an earlier one would give a wrong
+/// item.
 fn collect_one(flow: &mut Replay, mut items: Vec<Value>) -> Step {
-    let Some(item) = flow.event(EVENT)?.as_u64() else { return Ok(items.into()) };
+    let Some(item) = flow.event(EVENT)?.as_u64() else {
+        return Ok(items.into());
+    };
     items.push(increment(flow, json!(item - 1))?);
     flow.continue_as_new(items.into())
 }

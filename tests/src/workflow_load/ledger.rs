@@ -1,21 +1,25 @@
 //! What clients and workers have seen, and the rules for it.
 //!
-//! Each answer of a worker has a stamp, and stamps rise. The input of an activity has the stamp of the turn that scheduled
-//! it, and a result has its own. So a history shows which of several answers was committed.
+//! Each answer of a worker has a stamp, and stamps rise. The input of an activity has the stamp of
+//! the turn that scheduled it, and a result has its own. So a history shows which of several
+//! answers was committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use callboard_proto::taskhub::history_event::EventType;
-use callboard_proto::taskhub::{ActivityRequest, HistoryEvent, OrchestrationStatus, WorkflowRequest, WorkflowState};
+use callboard_proto::taskhub::{
+    ActivityRequest, HistoryEvent, OrchestrationStatus, WorkflowRequest, WorkflowState,
+};
 
 use super::kinds::WorkflowKind;
 use crate::workflows::{decode, outline};
 
 #[derive(Default)]
 pub struct WorkflowLedger {
-    /// The instances that clients have begun to start, by their numbers. Each has its acknowledged events, in their order.
+    /// The instances that clients have begun to start, by their numbers. Each has its acknowledged
+    /// events, in their order.
     pub instances: Vec<Vec<u64>>,
     /// The calls of clients that have failed.
     pub failures: Vec<String>,
@@ -45,16 +49,23 @@ impl WorkflowLedger {
         self.last_stamp
     }
 
-    /// No timer and no scheduled start is early. `latest` is the latest time that the clock of a node may show.
+    /// No timer and no scheduled start is early. `latest` is the latest time that the clock of a
+    /// node may show.
     pub fn sees_turn(&mut self, turn: &WorkflowRequest, latest: SystemTime) -> Result<()> {
         for event in &turn.new_events {
             let due = match &event.event_type {
-                Some(EventType::TimerFired(timer)) => Some(timer.fire_at.context("a timer has its time")?),
+                Some(EventType::TimerFired(timer)) => {
+                    Some(timer.fire_at.context("a timer has its time")?)
+                }
                 Some(EventType::ExecutionStarted(start)) => start.scheduled_start_timestamp,
                 _ => None,
             };
             let due = due.map(SystemTime::try_from).transpose()?;
-            ensure!(due <= Some(latest), "{} gets {event:?} early, at {latest:?}", turn.instance_id);
+            ensure!(
+                due <= Some(latest),
+                "{} gets {event:?} early, at {latest:?}",
+                turn.instance_id
+            );
         }
         self.sees_history(&turn.instance_id, &turn.past_events)
     }
@@ -62,13 +73,23 @@ impl WorkflowLedger {
     /// A committed history only grows.
     pub fn sees_history(&mut self, id: &str, history: &[HistoryEvent]) -> Result<()> {
         let instance = history.iter().find_map(|event| {
-            let Some(EventType::ExecutionStarted(start)) = &event.event_type else { return None };
+            let Some(EventType::ExecutionStarted(start)) = &event.event_type else {
+                return None;
+            };
             start.workflow_instance.as_ref()
         });
-        let Some(instance) = instance else { return Ok(()) };
+        let Some(instance) = instance else {
+            return Ok(());
+        };
         let known = &mut self.execution(id, &instance.execution_id).history;
-        let changed = known.iter().zip(history).find(|(before, now)| before != now);
-        ensure!(changed.is_none(), "the history of {id} has changed: {changed:?}");
+        let changed = known
+            .iter()
+            .zip(history)
+            .find(|(before, now)| before != now);
+        ensure!(
+            changed.is_none(),
+            "the history of {id} has changed: {changed:?}"
+        );
         known.extend_from_slice(history.get(known.len()..).unwrap_or_default());
         Ok(())
     }
@@ -77,17 +98,29 @@ impl WorkflowLedger {
     pub fn sees_activity(&mut self, task: &ActivityRequest) -> Result<()> {
         let activities = self.activities_beside(task);
         if let Some(SeenActivity { input, .. }) = activities.get(&task.task_id) {
-            ensure!(*input == task.input, "an activity has run without a commit: {input:?}, and then {task:?}");
+            ensure!(
+                *input == task.input,
+                "an activity has run without a commit: {input:?}, and then {task:?}"
+            );
             self.repeated_runs += 1;
         } else {
-            activities.insert(task.task_id, SeenActivity { input: task.input.clone(), acknowledged: None });
+            activities.insert(
+                task.task_id,
+                SeenActivity {
+                    input: task.input.clone(),
+                    acknowledged: None,
+                },
+            );
         }
         Ok(())
     }
 
     pub fn acknowledges_result(&mut self, task: &ActivityRequest) {
         let stamp = self.stamp();
-        let seen = self.activities_beside(task).get_mut(&task.task_id).expect("the activity has run");
+        let seen = self
+            .activities_beside(task)
+            .get_mut(&task.task_id)
+            .expect("the activity has run");
         seen.acknowledged.get_or_insert(stamp);
     }
 
@@ -95,65 +128,124 @@ impl WorkflowLedger {
     pub fn check_end(&self, number: u64, state: &WorkflowState) -> Result<()> {
         let kind = WorkflowKind::of(number);
         if kind == WorkflowKind::Terminated {
-            ensure!(state.workflow_status() == OrchestrationStatus::Terminated, "it is not terminated");
+            ensure!(
+                state.workflow_status() == OrchestrationStatus::Terminated,
+                "it is not terminated"
+            );
             return Ok(());
         }
-        ensure!(state.workflow_status() == OrchestrationStatus::Completed, "it has not completed");
+        ensure!(
+            state.workflow_status() == OrchestrationStatus::Completed,
+            "it has not completed"
+        );
         if let Some(output) = kind.output(number) {
-            ensure!(decode(&state.output) == output, "its output must be {output}");
+            ensure!(
+                decode(&state.output) == output,
+                "its output must be {output}"
+            );
             return Ok(());
         }
         let mut items: Vec<u64> = serde_json::from_value(decode(&state.output))?;
-        ensure!(BTreeSet::from_iter(&items).len() == items.len(), "it has got an event twice");
+        ensure!(
+            BTreeSet::from_iter(&items).len() == items.len(),
+            "it has got an event twice"
+        );
         let acknowledged = &self.instances[number as usize];
         items.retain(|item| acknowledged.contains(item));
-        ensure!(items == *acknowledged, "the events {acknowledged:?} were acknowledged");
+        ensure!(
+            items == *acknowledged,
+            "the events {acknowledged:?} were acknowledged"
+        );
         Ok(())
     }
 
     /// Compares the activities that have run with the histories. Returns their number.
     pub fn check_activities(&self) -> Result<usize> {
-        for ((id, _), SeenExecution { history, activities }) in &self.executions {
+        for (
+            (id, _),
+            SeenExecution {
+                history,
+                activities,
+            },
+        ) in &self.executions
+        {
             for (task, seen) in activities {
                 seen.check(*task, history)
                     .with_context(|| format!("activity {task} of {id} ({})", outline(history)))?;
             }
         }
-        Ok(self.executions.values().map(|execution| execution.activities.len()).sum())
+        Ok(self
+            .executions
+            .values()
+            .map(|execution| execution.activities.len())
+            .sum())
     }
 
     fn activities_beside(&mut self, task: &ActivityRequest) -> &mut BTreeMap<i32, SeenActivity> {
-        let instance = task.workflow_instance.as_ref().expect("an activity names its instance");
-        &mut self.execution(&instance.instance_id, &instance.execution_id).activities
+        let instance = task
+            .workflow_instance
+            .as_ref()
+            .expect("an activity names its instance");
+        &mut self
+            .execution(&instance.instance_id, &instance.execution_id)
+            .activities
     }
 
     fn execution(&mut self, id: &str, execution: &Option<String>) -> &mut SeenExecution {
-        self.executions.entry((id.to_owned(), execution.clone().expect("an execution has an id"))).or_default()
+        self.executions
+            .entry((
+                id.to_owned(),
+                execution.clone().expect("an execution has an id"),
+            ))
+            .or_default()
     }
 }
 
 impl SeenActivity {
-    /// The history may lack the result: a terminate drops it, and continue-as-new replaces the history.
+    /// The history may lack the result: a terminate drops it, and continue-as-new replaces the
+    /// history.
     fn check(&self, task: i32, history: &[HistoryEvent]) -> Result<()> {
         let mut inputs = Vec::new();
         let mut stamps = Vec::new();
         for event in history {
             match &event.event_type {
-                Some(EventType::TaskScheduled(scheduled)) if event.event_id == task => inputs.push(&scheduled.input),
+                Some(EventType::TaskScheduled(scheduled)) if event.event_id == task => {
+                    inputs.push(&scheduled.input)
+                }
                 Some(EventType::TaskCompleted(done)) if done.task_scheduled_id == task => {
-                    stamps.push(decode(&done.result)["stamp"].as_u64().context("a result has a stamp")?);
+                    stamps.push(
+                        decode(&done.result)["stamp"]
+                            .as_u64()
+                            .context("a result has a stamp")?,
+                    );
                 }
                 Some(EventType::TaskFailed(failed)) if failed.task_scheduled_id == task => {
-                    stamps.push(failed.failure_details.clone().unwrap_or_default().error_message.parse()?);
+                    stamps.push(
+                        failed
+                            .failure_details
+                            .clone()
+                            .unwrap_or_default()
+                            .error_message
+                            .parse()?,
+                    );
                 }
                 _ => {}
             }
         }
-        ensure!(inputs == [&self.input], "it has run with {:?}, but {inputs:?} is committed", self.input);
+        ensure!(
+            inputs == [&self.input],
+            "it has run with {:?}, but {inputs:?} is committed",
+            self.input
+        );
         ensure!(stamps.len() <= 1, "it has the results {stamps:?}");
-        let is_lost =
-            stamps.first().zip(self.acknowledged).is_some_and(|(stored, acknowledged)| *stored > acknowledged);
-        ensure!(!is_lost, "an acknowledged result is lost: the history has a later one");
+        let is_lost = stamps
+            .first()
+            .zip(self.acknowledged)
+            .is_some_and(|(stored, acknowledged)| *stored > acknowledged);
+        ensure!(
+            !is_lost,
+            "an acknowledged result is lost: the history has a later one"
+        );
         Ok(())
     }
 }

@@ -20,8 +20,8 @@ use crate::workflows::{Program, Sdk, TaskHub, WorkHandler, Worker, decode, encod
 
 /// The search for all instances, below `/cluster/v1/`.
 const SEARCH: &str = "workflows?limit=100";
-/// After the faults, another instance must end within this time. A turn without an answer is given out again only
-/// after a minute, and no instance may depend on that.
+/// After the faults, another instance must end within this time. A turn without an answer is given
+/// out again only after a minute, and no instance may depend on that.
 const STUCK_AFTER: Duration = Duration::from_secs(40);
 /// It outlasts a fail-over.
 const SLOW_ACTIVITY: Duration = Duration::from_secs(4);
@@ -55,12 +55,20 @@ impl WorkflowLoad {
 
     /// Starts a worker. `number` chooses the SDK that it imitates.
     pub fn worker(self: &Arc<Self>, hub: TaskHub, number: usize) -> Worker {
-        Worker::spawn(hub, [Sdk::Go, Sdk::JavaScript, Sdk::Java][number % 3], self.clone())
+        Worker::spawn(
+            hub,
+            [Sdk::Go, Sdk::JavaScript, Sdk::Java][number % 3],
+            self.clone(),
+        )
     }
 
-    /// One client. It starts an instance after each `pause` until [`Self::stop`], and sends each what it needs to end.
+    /// One client. It starts an instance after each `pause` until [`Self::stop`], and sends each
+    /// what it needs to end.
     pub async fn run_client(self: Arc<Self>, entrance: Arc<Entrance>, pause: Duration) {
-        let client = LoadClient { load: &self, entrance };
+        let client = LoadClient {
+            load: &self,
+            entrance,
+        };
         while !self.stops.load(Ordering::Relaxed) {
             client.run_instance().await;
             sleep(pause).await;
@@ -93,32 +101,67 @@ impl WorkflowLoad {
         self.violation.get().cloned()
     }
 
-    /// Waits until all instances have ended, checks them, and returns a summary. The clients must have ended. `ask`
-    /// gets a path below `/cluster/v1/`, and returns the answer.
-    pub async fn verify<F: Future<Output = Value>>(&self, hub: TaskHub, ask: impl Fn(String) -> F) -> Result<String> {
+    /// Waits until all instances have ended, checks them, and returns a summary. The clients must
+    /// have ended. `ask` gets a path below `/cluster/v1/`, and returns the answer.
+    pub async fn verify<F: Future<Output = Value>>(
+        &self,
+        hub: TaskHub,
+        ask: impl Fn(String) -> F,
+    ) -> Result<String> {
         let lines = until_all_ended(&ask).await?;
         let mut states = Vec::new();
         for lines in lines.chunks(16) {
-            states.extend(try_join_all(lines.iter().map(|line| self.read_instance(&hub, line))).await?);
+            states.extend(
+                try_join_all(lines.iter().map(|line| self.read_instance(&hub, line))).await?,
+            );
         }
-        let found: BTreeSet<_> = states.iter().map(|state| state.instance_id.clone()).collect();
-        ensure!(found.len() == states.len(), "the search finds an instance twice");
-        let missed: Vec<_> = found.symmetric_difference(&listed_ids(&hub).await?).cloned().collect();
-        ensure!(missed.is_empty(), "the search and the list of ids differ in {missed:?}");
-        let lost = (0..self.started()).map(instance_id).find(|id| !found.contains(id));
-        ensure!(lost.is_none(), "the start of {lost:?} was acknowledged, and the search does not find it");
-        ensure!(self.has_started_each_kind(), "not every kind of workflow has run");
-        self.violation().map_or(Ok(()), |violation| Err(anyhow!(violation)))?;
+        let found: BTreeSet<_> = states
+            .iter()
+            .map(|state| state.instance_id.clone())
+            .collect();
+        ensure!(
+            found.len() == states.len(),
+            "the search finds an instance twice"
+        );
+        let missed: Vec<_> = found
+            .symmetric_difference(&listed_ids(&hub).await?)
+            .cloned()
+            .collect();
+        ensure!(
+            missed.is_empty(),
+            "the search and the list of ids differ in {missed:?}"
+        );
+        let lost = (0..self.started())
+            .map(instance_id)
+            .find(|id| !found.contains(id));
+        ensure!(
+            lost.is_none(),
+            "the start of {lost:?} was acknowledged, and the search does not find it"
+        );
+        ensure!(
+            self.has_started_each_kind(),
+            "not every kind of workflow has run"
+        );
+        self.violation()
+            .map_or(Ok(()), |violation| Err(anyhow!(violation)))?;
 
         let ledger = self.ledger.lock();
         for state in &states {
             // The output of a parent shows those of its children.
-            if let Some(number) = state.instance_id.rsplit('-').next().and_then(|number| number.parse().ok()) {
-                ledger.check_end(number, state).with_context(|| format!("{state:?}"))?;
+            if let Some(number) = state
+                .instance_id
+                .rsplit('-')
+                .next()
+                .and_then(|number| number.parse().ok())
+            {
+                ledger
+                    .check_end(number, state)
+                    .with_context(|| format!("{state:?}"))?;
             }
         }
         Ok(format!(
-            "{} instances ended as they must; {} activities, {} runs again; {} calls without an answer",
+            "{} instances ended as they must; {} activities, {} runs again; {} calls without an \
+             answer",
             states.len(),
             ledger.check_activities()?,
             ledger.repeated_runs,
@@ -129,11 +172,22 @@ impl WorkflowLoad {
     /// Compares a line of the search with its instance, and gives the history to the ledger.
     async fn read_instance(&self, hub: &TaskHub, line: &Value) -> Result<WorkflowState> {
         let id = line["id"].as_str().unwrap_or_default();
-        let state = hub.get(id).await?.with_context(|| format!("the search finds {id}, which does not exist"))?;
+        let state = hub
+            .get(id)
+            .await?
+            .with_context(|| format!("the search finds {id}, which does not exist"))?;
         let status = format!("{:?}", state.workflow_status()).to_uppercase();
-        ensure!(line["status"] == status && line["name"] == state.name, "the search says {line} of {state:?}");
+        ensure!(
+            line["status"] == status && line["name"] == state.name,
+            "the search says {line} of {state:?}"
+        );
         let history = hub.history(id).await;
-        ensure!(status != "FAILED", "{id} has failed after {}: {:?}", outline(&history), state.failure_details);
+        ensure!(
+            status != "FAILED",
+            "{id} has failed after {}: {:?}",
+            outline(&history),
+            state.failure_details
+        );
         self.ledger.lock().sees_history(id, &history)?;
         Ok(state)
     }
@@ -160,12 +214,19 @@ impl WorkflowLoad {
 impl WorkHandler for WorkflowLoad {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse> {
         Box::pin(async move {
-            self.note(self.ledger.lock().sees_turn(turn, SystemTime::now() + self.clock_error));
+            self.note(
+                self.ledger
+                    .lock()
+                    .sees_turn(turn, SystemTime::now() + self.clock_error),
+            );
             self.spend_time().await;
             let mut answer = self.program.turn(turn);
             for action in &mut answer.actions {
-                if let Some(WorkflowActionType::ScheduleTask(task)) = &mut action.workflow_action_type {
-                    task.input = encode(&json!({ "value": decode(&task.input), "stamp": self.stamp() }));
+                if let Some(WorkflowActionType::ScheduleTask(task)) =
+                    &mut action.workflow_action_type
+                {
+                    task.input =
+                        encode(&json!({ "value": decode(&task.input), "stamp": self.stamp() }));
                 }
             }
             answer
@@ -176,17 +237,33 @@ impl WorkHandler for WorkflowLoad {
         Box::pin(async move {
             self.note(self.ledger.lock().sees_activity(task));
             self.spend_time().await;
-            let instance_id = task.workflow_instance.clone().unwrap_or_default().instance_id;
-            // After the restart of a node, an answer without a token would fit the same task of the next execution.
-            if self.stamp().is_multiple_of(53) && !instance_id.starts_with(&WorkflowKind::Continued.name()) {
+            let instance_id = task
+                .workflow_instance
+                .clone()
+                .unwrap_or_default()
+                .instance_id;
+            // After the restart of a node, an answer without a token would fit the same task of the
+            // next execution.
+            if self.stamp().is_multiple_of(53)
+                && !instance_id.starts_with(&WorkflowKind::Continued.name())
+            {
                 sleep(SLOW_ACTIVITY).await;
             }
-            let mut answer = ActivityResponse { instance_id, task_id: task.task_id, ..Default::default() };
+            let mut answer = ActivityResponse {
+                instance_id,
+                task_id: task.task_id,
+                ..Default::default()
+            };
             if task.name == REFUSE {
                 let error_message = self.stamp().to_string();
-                answer.failure_details = Some(TaskFailureDetails { error_message, ..Default::default() });
+                answer.failure_details = Some(TaskFailureDetails {
+                    error_message,
+                    ..Default::default()
+                });
             } else {
-                let value = decode(&task.input)["value"].as_u64().map(|number| number + 1);
+                let value = decode(&task.input)["value"]
+                    .as_u64()
+                    .map(|number| number + 1);
                 answer.result = encode(&json!({ "value": value, "stamp": self.stamp() }));
             }
             answer
@@ -216,13 +293,22 @@ impl LoadClient<'_> {
         let id = instance_id(number);
         let kind = WorkflowKind::of(number);
         if matches!(kind, WorkflowKind::Events | WorkflowKind::Continued) {
-            // An item is sent only once, so that a second one in the output is a fault of the nodes.
+            // An item is sent only once, so that a second one in the output is a fault of the
+            // nodes.
             for item in 1..=ITEMS {
-                if self.attempt(&id, self.hub().raise(&id, EVENT, json!(item))).await.is_ok() {
+                if self
+                    .attempt(&id, self.hub().raise(&id, EVENT, json!(item)))
+                    .await
+                    .is_ok()
+                {
                     self.load.ledger.lock().instances[number as usize].push(item);
                 }
             }
-            while self.attempt(&id, self.hub().raise(&id, EVENT, json!(LAST))).await.is_err() {}
+            while self
+                .attempt(&id, self.hub().raise(&id, EVENT, json!(LAST)))
+                .await
+                .is_err()
+            {}
         } else if kind == WorkflowKind::Terminated {
             self.load.spend_time().await;
             while self.attempt(&id, self.hub().terminate(&id)).await.is_err() {}
@@ -241,7 +327,9 @@ impl LoadClient<'_> {
         };
         let mut answer = self.attempt(&id, self.hub().create(request.clone())).await;
         if answer == Err(Code::AlreadyExists) {
-            self.load.note(Err(anyhow!("the first start of {id} is refused, because it exists")));
+            self.load.note(Err(anyhow!(
+                "the first start of {id} is refused, because it exists"
+            )));
         }
         while answer.is_err_and(|code| code != Code::AlreadyExists) {
             answer = self.attempt(&id, self.hub().create(request.clone())).await;
@@ -252,13 +340,25 @@ impl LoadClient<'_> {
         (self.entrance)(self.load.stamp() as usize)
     }
 
-    async fn attempt(&self, id: &str, call: impl Future<Output = Result<(), Status>>) -> Result<(), Code> {
-        let answer = timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+    async fn attempt(
+        &self,
+        id: &str,
+        call: impl Future<Output = Result<(), Status>>,
+    ) -> Result<(), Code> {
+        let answer = timeout(CALL_TIMEOUT, call)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         let Err(status) = answer else { return Ok(()) };
         if status.message().contains("no such instance exists") {
-            self.load.note(Err(anyhow!("the start of {id} was acknowledged, and a node does not know it")));
+            self.load.note(Err(anyhow!(
+                "the start of {id} was acknowledged, and a node does not know it"
+            )));
         }
-        self.load.ledger.lock().failures.push(format!("{id}: {status}"));
+        self.load
+            .ledger
+            .lock()
+            .failures
+            .push(format!("{id}: {status}"));
         sleep(RETRY_AFTER).await;
         Err(status.code())
     }
@@ -268,10 +368,17 @@ fn instance_id(number: u64) -> String {
     format!("{:?}-{number}", WorkflowKind::of(number))
 }
 
-/// Asks only the search, because a request to an instance could wake it, and so hide a lost wake-up. A search shows no
-/// single moment, so two in a row must agree.
-async fn until_all_ended<F: Future<Output = Value>>(ask: &impl Fn(String) -> F) -> Result<Vec<Value>> {
-    let has_ended = |line: &&Value| matches!(line["status"].as_str(), Some("COMPLETED" | "TERMINATED" | "FAILED"));
+/// Asks only the search, because a request to an instance could wake it, and so hide a lost
+/// wake-up. A search shows no single moment, so two in a row must agree.
+async fn until_all_ended<F: Future<Output = Value>>(
+    ask: &impl Fn(String) -> F,
+) -> Result<Vec<Value>> {
+    let has_ended = |line: &&Value| {
+        matches!(
+            line["status"].as_str(),
+            Some("COMPLETED" | "TERMINATED" | "FAILED")
+        )
+    };
     let mut before = Vec::new();
     let mut progressed = Instant::now();
     loop {
@@ -298,8 +405,14 @@ async fn search<F: Future<Output = Value>>(ask: &impl Fn(String) -> F) -> Result
     let mut path = SEARCH.to_owned();
     loop {
         let page = ask(path).await;
-        lines.extend_from_slice(page["instances"].as_array().with_context(|| format!("the search answers {page}"))?);
-        let Some(cursor) = page["next"].as_str() else { return Ok(lines) };
+        lines.extend_from_slice(
+            page["instances"]
+                .as_array()
+                .with_context(|| format!("the search answers {page}"))?,
+        );
+        let Some(cursor) = page["next"].as_str() else {
+            return Ok(lines);
+        };
         path = format!("{SEARCH}&after={cursor}");
     }
 }
@@ -308,7 +421,11 @@ async fn listed_ids(hub: &TaskHub) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     let mut request = ListInstanceIDsRequest::default();
     loop {
-        let page = hub.raw().list_instance_i_ds(request.clone()).await?.into_inner();
+        let page = hub
+            .raw()
+            .list_instance_i_ds(request.clone())
+            .await?
+            .into_inner();
         ids.extend(page.instance_ids);
         if page.continuation_token.is_none() {
             return Ok(ids);

@@ -1,4 +1,5 @@
-//! A client of the service `TaskHubSidecarService`. A method that returns no `Result` panics at an error.
+//! A client of the service `TaskHubSidecarService`. A method that returns no `Result` panics at an
+//! error.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -17,7 +18,8 @@ use crate::background;
 use crate::node::Node;
 use crate::wait::{TIMEOUT, eventually};
 
-/// It connects at its first call, and again after a restart of the node. No call takes longer than [`TIMEOUT`].
+/// It connects at its first call, and again after a restart of the node. No call takes longer than
+/// [`TIMEOUT`].
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct TaskHub {
@@ -33,7 +35,9 @@ pub struct HubToken(Option<AsciiMetadataValue>);
 impl Interceptor for HubToken {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.0 {
-            request.metadata_mut().insert("dapr-api-token", token.clone());
+            request
+                .metadata_mut()
+                .insert("dapr-api-token", token.clone());
         }
         Ok(request)
     }
@@ -53,20 +57,37 @@ impl TaskHub {
     /// `connect` makes the channel. The simulation has its own sockets.
     pub fn over(address: SocketAddr, connect: impl FnOnce(Endpoint) -> Channel) -> Self {
         let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
-        Self { address, channel: connect(endpoint.timeout(TIMEOUT)), token: HubToken(None), router: None }
+        Self {
+            address,
+            channel: connect(endpoint.timeout(TIMEOUT)),
+            token: HubToken(None),
+            router: None,
+        }
     }
 
     pub fn token(&self, token: &str) -> Self {
-        Self { token: HubToken(Some(token.parse().expect("a token"))), ..self.clone() }
+        Self {
+            token: HubToken(Some(token.parse().expect("a token"))),
+            ..self.clone()
+        }
     }
 
     /// Addresses the instances of another app.
     pub fn app(&self, app: &str) -> Self {
-        Self { router: Some(TaskRouter { target_app_id: Some(app.to_owned()), ..Default::default() }), ..self.clone() }
+        Self {
+            router: Some(TaskRouter {
+                target_app_id: Some(app.to_owned()),
+                ..Default::default()
+            }),
+            ..self.clone()
+        }
     }
 
     pub(super) fn on_own_connection(&self) -> Self {
-        Self { token: self.token.clone(), ..Self::at(self.address) }
+        Self {
+            token: self.token.clone(),
+            ..Self::at(self.address)
+        }
     }
 
     pub fn raw(&self) -> TaskHubSidecarServiceClient<InterceptedService<Channel, HubToken>> {
@@ -76,7 +97,12 @@ impl TaskHub {
 
     /// The request of [`Self::start`].
     pub fn creation(name: &str, id: &str, input: Value) -> CreateInstanceRequest {
-        CreateInstanceRequest { name: name.into(), instance_id: id.into(), input: encode(&input), ..Default::default() }
+        CreateInstanceRequest {
+            name: name.into(),
+            instance_id: id.into(),
+            input: encode(&input),
+            ..Default::default()
+        }
     }
 
     /// Starts an instance, and waits for its first turn.
@@ -87,7 +113,11 @@ impl TaskHub {
     /// Starts an instance, and does not wait for a worker.
     pub async fn schedule(&self, name: &str, id: &str, input: Value) -> Result<(), Status> {
         let scheduled_start_timestamp = Some(SystemTime::now().into());
-        self.create(CreateInstanceRequest { scheduled_start_timestamp, ..Self::creation(name, id, input) }).await
+        self.create(CreateInstanceRequest {
+            scheduled_start_timestamp,
+            ..Self::creation(name, id, input)
+        })
+        .await
     }
 
     pub async fn create(&self, mut request: CreateInstanceRequest) -> Result<(), Status> {
@@ -97,62 +127,117 @@ impl TaskHub {
 
     pub async fn raise(&self, id: &str, event: &str, input: Value) -> Result<(), Status> {
         let router = self.router.clone();
-        let request = RaiseEventRequest { instance_id: id.into(), name: event.into(), input: encode(&input), router };
+        let request = RaiseEventRequest {
+            instance_id: id.into(),
+            name: event.into(),
+            input: encode(&input),
+            router,
+        };
         self.raw().raise_event(request).await.map(drop)
     }
 
     pub async fn suspend(&self, id: &str) -> Result<(), Status> {
-        let request = SuspendRequest { instance_id: id.into(), reason: None, router: self.router.clone() };
+        let request = SuspendRequest {
+            instance_id: id.into(),
+            reason: None,
+            router: self.router.clone(),
+        };
         self.raw().suspend_instance(request).await.map(drop)
     }
 
     pub async fn resume(&self, id: &str) -> Result<(), Status> {
-        let request = ResumeRequest { instance_id: id.into(), reason: None, router: self.router.clone() };
+        let request = ResumeRequest {
+            instance_id: id.into(),
+            reason: None,
+            router: self.router.clone(),
+        };
         self.raw().resume_instance(request).await.map(drop)
     }
 
     /// Terminates an instance with its children.
     pub async fn terminate(&self, id: &str) -> Result<(), Status> {
         let router = self.router.clone();
-        let request = TerminateRequest { instance_id: id.into(), output: None, recursive: true, router };
+        let request = TerminateRequest {
+            instance_id: id.into(),
+            output: None,
+            recursive: true,
+            router,
+        };
         self.raw().terminate_instance(request).await.map(drop)
     }
 
     /// Purges an instance with its children, and returns how many instances these were.
     pub async fn purge(&self, id: &str) -> Result<i32, Status> {
-        self.purge_as(id, PurgeInstancesRequest { recursive: true, ..Default::default() }).await
+        self.purge_as(
+            id,
+            PurgeInstancesRequest {
+                recursive: true,
+                ..Default::default()
+            },
+        )
+        .await
     }
 
     pub async fn purge_as(&self, id: &str, options: PurgeInstancesRequest) -> Result<i32, Status> {
         let request = Some(purge_instances_request::Request::InstanceId(id.into()));
-        let request = PurgeInstancesRequest { request, router: self.router.clone(), ..options };
-        Ok(self.raw().purge_instances(request).await?.into_inner().deleted_instance_count)
+        let request = PurgeInstancesRequest {
+            request,
+            router: self.router.clone(),
+            ..options
+        };
+        Ok(self
+            .raw()
+            .purge_instances(request)
+            .await?
+            .into_inner()
+            .deleted_instance_count)
     }
 
     pub async fn get(&self, id: &str) -> Result<Option<WorkflowState>, Status> {
-        let answer = self.raw().get_instance(self.question(id)).await?.into_inner();
+        let answer = self
+            .raw()
+            .get_instance(self.question(id))
+            .await?
+            .into_inner();
         Ok(answer.workflow_state.filter(|_| answer.exists))
     }
 
     pub async fn state(&self, id: &str) -> WorkflowState {
-        self.get(id).await.expect("get an instance").unwrap_or_else(|| panic!("{id} does not exist"))
+        self.get(id)
+            .await
+            .expect("get an instance")
+            .unwrap_or_else(|| panic!("{id} does not exist"))
     }
 
     pub async fn history(&self, id: &str) -> Vec<HistoryEvent> {
-        let request = GetInstanceHistoryRequest { instance_id: id.into() };
-        self.raw().get_instance_history(request).await.expect("get a history").into_inner().events
+        let request = GetInstanceHistoryRequest {
+            instance_id: id.into(),
+        };
+        self.raw()
+            .get_instance_history(request)
+            .await
+            .expect("get a history")
+            .into_inner()
+            .events
     }
 
     /// Waits until the instance exists and has this status.
     pub async fn reaches(&self, id: &str, status: OrchestrationStatus) -> WorkflowState {
         eventually(TIMEOUT, &format!("{id} is {status:?}"), async || {
-            self.get(id).await.ok()?.filter(|state| state.workflow_status() == status)
+            self.get(id)
+                .await
+                .ok()?
+                .filter(|state| state.workflow_status() == status)
         })
         .await
     }
 
     pub async fn ended(&self, id: &str) -> WorkflowState {
-        match self.raw().wait_for_instance_completion(self.question(id)).await {
+        match self
+            .raw()
+            .wait_for_instance_completion(self.question(id))
+            .await
+        {
             Ok(answer) => answer.into_inner().workflow_state.expect("a state"),
             Err(error) => panic!("{id} has not ended: {error}\n{:?}", self.get(id).await),
         }
@@ -161,24 +246,42 @@ impl TaskHub {
     /// Waits until the instance has completed.
     pub async fn output(&self, id: &str) -> Value {
         let state = self.ended(id).await;
-        assert_eq!(state.workflow_status(), OrchestrationStatus::Completed, "{id}: {:?}", state.failure_details);
+        assert_eq!(
+            state.workflow_status(),
+            OrchestrationStatus::Completed,
+            "{id}: {:?}",
+            state.failure_details
+        );
         decode(&state.output)
     }
 
     /// Waits until the instance has failed, and returns the message of its error.
     pub async fn failure(&self, id: &str) -> String {
         let state = self.ended(id).await;
-        assert_eq!(state.workflow_status(), OrchestrationStatus::Failed, "{state:?}");
-        state.failure_details.expect("the details of the failure").error_message
+        assert_eq!(
+            state.workflow_status(),
+            OrchestrationStatus::Failed,
+            "{state:?}"
+        );
+        state
+            .failure_details
+            .expect("the details of the failure")
+            .error_message
     }
 
     /// Starts an instance, and returns its output.
     pub async fn run(&self, name: &str, id: &str, input: Value) -> Value {
-        self.start(name, id, input).await.unwrap_or_else(|error| panic!("start {id}: {error}"));
+        self.start(name, id, input)
+            .await
+            .unwrap_or_else(|error| panic!("start {id}: {error}"));
         self.output(id).await
     }
 
     fn question(&self, id: &str) -> GetInstanceRequest {
-        GetInstanceRequest { instance_id: id.into(), get_inputs_and_outputs: true, router: self.router.clone() }
+        GetInstanceRequest {
+            instance_id: id.into(),
+            get_inputs_and_outputs: true,
+            router: self.router.clone(),
+        }
     }
 }

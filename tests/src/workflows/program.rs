@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_proto::taskhub::workflow_action::WorkflowActionType;
-use callboard_proto::taskhub::{ActivityRequest, ActivityResponse, WorkflowAction, WorkflowRequest, WorkflowResponse};
+use callboard_proto::taskhub::{
+    ActivityRequest, ActivityResponse, WorkflowAction, WorkflowRequest, WorkflowResponse,
+};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
@@ -25,31 +27,49 @@ pub struct Program {
 }
 
 impl Program {
-    /// What many tests need. The input of `call` and `parent` has the `name` and `input` of an activity or a child, and may
-    /// have its `app` and `id`. That of `fan` has the `name` of an activity, and the `count` of its calls.
+    /// What many tests need. The input of `call` and `parent` has the `name` and `input` of an
+    /// activity or a child, and may have its `app` and `id`. That of `fan` has the `name` of an
+    /// activity, and the `count` of its calls.
     pub fn samples() -> Self {
         let number = |input: Value| input.as_u64().unwrap_or_default();
         Self::default()
             .activity("echo", |input| async move { Ok(input) })
-            .activity("increment", move |input| async move { Ok(json!(number(input) + 1)) })
-            .activity("fail", |message| async move { Err(message.as_str().unwrap_or("failed").to_owned()) })
+            .activity("increment", move |input| async move {
+                Ok(json!(number(input) + 1))
+            })
+            .activity("fail", |message| async move {
+                Err(message.as_str().unwrap_or("failed").to_owned())
+            })
             .workflow("echo", |_, input| Ok(input))
             .workflow("chain", move |flow, steps| {
                 (0..number(steps)).try_fold(json!(0), |sum, _| flow.call("increment", sum))
             })
-            .workflow("sleep", move |flow, millis| flow.sleep(Duration::from_millis(number(millis))))
+            .workflow("sleep", move |flow, millis| {
+                flow.sleep(Duration::from_millis(number(millis)))
+            })
             .workflow("wait", |flow, _| flow.event("go"))
             .workflow("fail", |flow, message| flow.call("fail", message))
-            .workflow("call", |flow, order| flow.run(ordered(Work::activity, &order)))
+            .workflow("call", |flow, order| {
+                flow.run(ordered(Work::activity, &order))
+            })
             .workflow("fan", move |flow, order| {
                 let name = order["name"].as_str().unwrap_or_default();
-                flow.all((0..number(order["count"].clone())).map(|at| Work::activity(name, json!(at))))
+                flow.all(
+                    (0..number(order["count"].clone())).map(|at| Work::activity(name, json!(at))),
+                )
             })
-            .workflow("parent", |flow, order| flow.run(ordered(Work::child, &order)))
+            .workflow("parent", |flow, order| {
+                flow.run(ordered(Work::child, &order))
+            })
     }
 
-    pub fn workflow(mut self, name: &str, run: impl Fn(&mut Replay, Value) -> Step + Send + Sync + 'static) -> Self {
-        self.workflows.insert(name.to_owned(), vec![(None, Arc::new(run))]);
+    pub fn workflow(
+        mut self,
+        name: &str,
+        run: impl Fn(&mut Replay, Value) -> Step + Send + Sync + 'static,
+    ) -> Self {
+        self.workflows
+            .insert(name.to_owned(), vec![(None, Arc::new(run))]);
         self
     }
 
@@ -60,15 +80,23 @@ impl Program {
         version: &str,
         run: impl Fn(&mut Replay, Value) -> Step + Send + Sync + 'static,
     ) -> Self {
-        self.workflows.entry(name.to_owned()).or_default().push((Some(version.to_owned()), Arc::new(run)));
+        self.workflows
+            .entry(name.to_owned())
+            .or_default()
+            .push((Some(version.to_owned()), Arc::new(run)));
         self
     }
 
-    pub fn activity<F>(mut self, name: &str, run: impl Fn(Value) -> F + Send + Sync + 'static) -> Self
+    pub fn activity<F>(
+        mut self,
+        name: &str,
+        run: impl Fn(Value) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<Value, String>> + Send + 'static,
     {
-        self.activities.insert(name.to_owned(), Arc::new(move |input| Box::pin(run(input))));
+        self.activities
+            .insert(name.to_owned(), Arc::new(move |input| Box::pin(run(input))));
         self
     }
 
@@ -83,25 +111,46 @@ impl Program {
     /// Adds workflows and activities with new names.
     pub fn extend(&mut self, more: Self) {
         for (name, versions) in more.workflows {
-            assert!(self.workflows.insert(name.clone(), versions).is_none(), "two workflows are named {name}");
+            assert!(
+                self.workflows.insert(name.clone(), versions).is_none(),
+                "two workflows are named {name}"
+            );
         }
         for (name, run) in more.activities {
-            assert!(self.activities.insert(name.clone(), run).is_none(), "two activities are named {name}");
+            assert!(
+                self.activities.insert(name.clone(), run).is_none(),
+                "two activities are named {name}"
+            );
         }
     }
 
     /// Answers a turn that has its whole history. The answer has no token.
     pub fn turn(&self, request: &WorkflowRequest) -> WorkflowResponse {
         let mut flow = Replay::of(request);
-        let Ok(started) = flow.start() else { return flow.finish(Err(Halt::Waiting)) };
+        let Ok(started) = flow.start() else {
+            return flow.finish(Err(Halt::Waiting));
+        };
         let Some(versions) = self.workflows.get(&started.name) else {
-            return flow.finish(Err(Halt::failed(format!("workflow '{}' is not registered", started.name))));
+            return flow.finish(Err(Halt::failed(format!(
+                "workflow '{}' is not registered",
+                started.name
+            ))));
         };
         let pinned = flow.version.name.take();
-        let Some((version, run)) = versions.iter().rfind(|(version, _)| pinned.is_none() || *version == pinned) else {
+        let Some((version, run)) = versions
+            .iter()
+            .rfind(|(version, _)| pinned.is_none() || *version == pinned)
+        else {
             let missing = WorkflowActionType::WorkflowVersionNotAvailable(Default::default());
-            let actions = vec![WorkflowAction { workflow_action_type: Some(missing), ..Default::default() }];
-            return WorkflowResponse { instance_id: request.instance_id.clone(), actions, ..Default::default() };
+            let actions = vec![WorkflowAction {
+                workflow_action_type: Some(missing),
+                ..Default::default()
+            }];
+            return WorkflowResponse {
+                instance_id: request.instance_id.clone(),
+                actions,
+                ..Default::default()
+            };
         };
         flow.version.name.clone_from(version);
         let returned = run(&mut flow, decode(&started.input));
@@ -115,7 +164,11 @@ impl Program {
             None => Err(format!("activity '{}' is not registered", request.name)),
         };
         ActivityResponse {
-            instance_id: request.workflow_instance.clone().unwrap_or_default().instance_id,
+            instance_id: request
+                .workflow_instance
+                .clone()
+                .unwrap_or_default()
+                .instance_id,
             task_id: request.task_id,
             result: result.as_ref().ok().and_then(encode),
             failure_details: result.err().map(|message| failure("Error", message)),
@@ -125,7 +178,10 @@ impl Program {
 }
 
 fn ordered(kind: fn(&str, Value) -> Work, order: &Value) -> Work {
-    let mut work = kind(order["name"].as_str().unwrap_or_default(), order["input"].clone());
+    let mut work = kind(
+        order["name"].as_str().unwrap_or_default(),
+        order["input"].clone(),
+    );
     if let Some(app) = order["app"].as_str() {
         work = work.at(app);
     }

@@ -1,7 +1,9 @@
-//! One turn of a workflow. Its function runs from the beginning, and each wait reads the history until it has its result.
+//! One turn of a workflow. Its function runs from the beginning, and each wait reads the history
+//! until it has its result.
 //!
-//! The replay is stricter than the published SDKs. Each recorded action must be one that the function has taken, and each
-//! result must be the only one of a recorded task. Otherwise the instance fails with the error type `NonDeterminism`.
+//! The replay is stricter than the published SDKs. Each recorded action must be one that the
+//! function has taken, and each result must be the only one of a recorded task. Otherwise the
+//! instance fails with the error type `NonDeterminism`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
@@ -35,7 +37,11 @@ impl Halt {
 }
 
 pub(super) fn failure(error_type: &str, error_message: String) -> TaskFailureDetails {
-    TaskFailureDetails { error_type: error_type.to_owned(), error_message, ..Default::default() }
+    TaskFailureDetails {
+        error_type: error_type.to_owned(),
+        error_message,
+        ..Default::default()
+    }
 }
 
 /// The id of an action.
@@ -52,29 +58,58 @@ pub struct Work {
 
 impl Work {
     pub fn activity(name: &str, input: Value) -> Self {
-        let task = ScheduleTaskAction { name: name.to_owned(), input: encode(&input), ..Default::default() };
-        Self { action: Action::ScheduleTask(task), app: None }
+        let task = ScheduleTaskAction {
+            name: name.to_owned(),
+            input: encode(&input),
+            ..Default::default()
+        };
+        Self {
+            action: Action::ScheduleTask(task),
+            app: None,
+        }
     }
 
     pub fn child(name: &str, input: Value) -> Self {
-        let child = CreateChildWorkflowAction { name: name.to_owned(), input: encode(&input), ..Default::default() };
-        Self { action: Action::CreateChildWorkflow(child), app: None }
+        let child = CreateChildWorkflowAction {
+            name: name.to_owned(),
+            input: encode(&input),
+            ..Default::default()
+        };
+        Self {
+            action: Action::CreateChildWorkflow(child),
+            app: None,
+        }
     }
 
     /// Sends an event without data to another instance. It has no result to wait for.
     pub fn event(id: &str, name: &str) -> Self {
-        let instance = Some(WorkflowInstance { instance_id: id.to_owned(), execution_id: None });
-        Self { action: Action::SendEvent(SendEventAction { instance, name: name.to_owned(), data: None }), app: None }
+        let instance = Some(WorkflowInstance {
+            instance_id: id.to_owned(),
+            execution_id: None,
+        });
+        Self {
+            action: Action::SendEvent(SendEventAction {
+                instance,
+                name: name.to_owned(),
+                data: None,
+            }),
+            app: None,
+        }
     }
 
     /// A worker of this app runs it.
     pub fn at(self, app: &str) -> Self {
-        Self { app: Some(app.to_owned()), ..self }
+        Self {
+            app: Some(app.to_owned()),
+            ..self
+        }
     }
 
     /// Names the instance of a child.
     pub fn id(mut self, id: &str) -> Self {
-        let Action::CreateChildWorkflow(child) = &mut self.action else { panic!("only a child has an id") };
+        let Action::CreateChildWorkflow(child) = &mut self.action else {
+            panic!("only a child has an id")
+        };
         child.instance_id = id.to_owned();
         self
     }
@@ -148,8 +183,12 @@ impl Replay {
     pub fn retry(&mut self, mut work: Work, attempts: u32, delay: Duration) -> Step {
         let first_child = format!("{}:{:04x}", self.id, self.next_id);
         let origin = match self.name_execution(&mut work) {
-            Some(task_execution_id) => Origin::ActivityRetry(TimerOriginActivityRetry { task_execution_id }),
-            None => Origin::ChildWorkflowRetry(TimerOriginChildWorkflowRetry { instance_id: first_child.clone() }),
+            Some(task_execution_id) => {
+                Origin::ActivityRetry(TimerOriginActivityRetry { task_execution_id })
+            }
+            None => Origin::ChildWorkflowRetry(TimerOriginChildWorkflowRetry {
+                instance_id: first_child.clone(),
+            }),
         };
         for _ in 1..attempts {
             let result = self.run(work.clone());
@@ -159,7 +198,9 @@ impl Replay {
             let timer = self.timer(delay, origin.clone());
             self.wait(timer)?;
             if let Action::CreateChildWorkflow(child) = &mut work.action {
-                child.retry_parent_instance_info = Some(RetryParentInstanceInfo { instance_id: first_child.clone() });
+                child.retry_parent_instance_info = Some(RetryParentInstanceInfo {
+                    instance_id: first_child.clone(),
+                });
             }
         }
         self.run(work)
@@ -194,19 +235,36 @@ impl Replay {
         if let Some(payload) = self.take_event(name) {
             return Ok(Some(payload));
         }
-        let timer = self.timer(timeout, Origin::ExternalEvent(TimerOriginExternalEvent { name: name.to_owned() }));
-        self.until(|flow| flow.take_event(name).map(Some).or(flow.results.get(&timer.0).map(|_| None)))
+        let timer = self.timer(
+            timeout,
+            Origin::ExternalEvent(TimerOriginExternalEvent {
+                name: name.to_owned(),
+            }),
+        );
+        self.until(|flow| {
+            flow.take_event(name)
+                .map(Some)
+                .or(flow.results.get(&timer.0).map(|_| None))
+        })
     }
 
     /// The next execution gets the events that this one has not taken.
     pub fn continue_as_new(&mut self, input: Value) -> Step {
-        Err(Halt::ContinuedAsNew { input, keeps_events: true })
+        Err(Halt::ContinuedAsNew {
+            input,
+            keeps_events: true,
+        })
     }
 
     /// A patch applies if the history names it, or if the history ends before this place.
     pub fn is_patched(&mut self, name: &str) -> bool {
-        let applies = *self.patches.entry(name.to_owned()).or_insert(self.unread.is_empty());
-        self.version.patches.extend(applies.then(|| name.to_owned()));
+        let applies = *self
+            .patches
+            .entry(name.to_owned())
+            .or_insert(self.unread.is_empty());
+        self.version
+            .patches
+            .extend(applies.then(|| name.to_owned()));
         applies
     }
 
@@ -214,7 +272,12 @@ impl Replay {
         Self {
             id: request.instance_id.clone(),
             execution: request.execution_id.clone().unwrap_or_default(),
-            unread: request.past_events.iter().chain(&request.new_events).cloned().collect(),
+            unread: request
+                .past_events
+                .iter()
+                .chain(&request.new_events)
+                .cloned()
+                .collect(),
             ..Self::default()
         }
     }
@@ -236,7 +299,11 @@ impl Replay {
         }
         WorkflowResponse {
             instance_id: self.id,
-            actions: if self.held.is_some() { Vec::new() } else { self.actions.into_values().collect() },
+            actions: if self.held.is_some() {
+                Vec::new()
+            } else {
+                self.actions.into_values().collect()
+            },
             custom_status: encode(&self.status),
             version: Some(self.version).filter(|version| *version != WorkflowVersion::default()),
             completion_token: String::new(),
@@ -254,14 +321,27 @@ impl Replay {
             ..end(OrchestrationStatus::Failed, None)
         };
         if let Some(event) = &self.misfit {
-            return Some(failed(failure("NonDeterminism", format!("the workflow does not expect {event:?}"))));
+            return Some(failed(failure(
+                "NonDeterminism",
+                format!("the workflow does not expect {event:?}"),
+            )));
         }
         Some(match returned {
             Ok(output) => end(OrchestrationStatus::Completed, encode(&output)),
             Err(Halt::Failed(details)) => failed(*details),
-            Err(Halt::Waiting) => end(OrchestrationStatus::Terminated, self.terminated.clone()?.input),
-            Err(Halt::ContinuedAsNew { input, keeps_events }) => CompleteWorkflowAction {
-                carryover_events: if keeps_events { self.raised.clone() } else { Vec::new() },
+            Err(Halt::Waiting) => end(
+                OrchestrationStatus::Terminated,
+                self.terminated.clone()?.input,
+            ),
+            Err(Halt::ContinuedAsNew {
+                input,
+                keeps_events,
+            }) => CompleteWorkflowAction {
+                carryover_events: if keeps_events {
+                    self.raised.clone()
+                } else {
+                    Vec::new()
+                },
                 ..end(OrchestrationStatus::ContinuedAsNew, encode(&input))
             },
         })
@@ -269,7 +349,9 @@ impl Replay {
 
     /// Gives an activity its `taskExecutionId`, unless it has one. `None`: the work is a child.
     fn name_execution(&self, work: &mut Work) -> Option<String> {
-        let Action::ScheduleTask(task) = &mut work.action else { return None };
+        let Action::ScheduleTask(task) = &mut work.action else {
+            return None;
+        };
         if task.task_execution_id.is_empty() {
             task.task_execution_id = format!("{}/{}", self.execution, self.next_id);
         }
@@ -278,21 +360,40 @@ impl Replay {
 
     fn timer(&mut self, duration: Duration, origin: Origin) -> TaskId {
         let fire_at = Some((self.now() + duration).into());
-        self.act(Action::CreateTimer(CreateTimerAction { fire_at, name: None, origin: Some(origin) }))
+        self.act(Action::CreateTimer(CreateTimerAction {
+            fire_at,
+            name: None,
+            origin: Some(origin),
+        }))
     }
 
     fn push(&mut self, action: Action, app: Option<String>) -> TaskId {
         let id = self.next_id;
         self.next_id += 1;
-        let router = app.map(|app| TaskRouter { target_app_id: Some(app), ..Default::default() });
-        self.actions.insert(id, WorkflowAction { id, router, workflow_action_type: Some(action) });
+        let router = app.map(|app| TaskRouter {
+            target_app_id: Some(app),
+            ..Default::default()
+        });
+        self.actions.insert(
+            id,
+            WorkflowAction {
+                id,
+                router,
+                workflow_action_type: Some(action),
+            },
+        );
         TaskId(id)
     }
 
     fn take_event(&mut self, name: &str) -> Option<Value> {
         let (at, payload) = self.raised.iter().enumerate().find_map(|(at, event)| {
-            let Some(EventType::EventRaised(raised)) = &event.event_type else { return None };
-            raised.name.eq_ignore_ascii_case(name).then(|| (at, decode(&raised.input)))
+            let Some(EventType::EventRaised(raised)) = &event.event_type else {
+                return None;
+            };
+            raised
+                .name
+                .eq_ignore_ascii_case(name)
+                .then(|| (at, decode(&raised.input)))
         })?;
         self.raised.remove(at);
         Some(payload)
@@ -309,9 +410,14 @@ impl Replay {
 
     /// `None`: nothing is left to read.
     fn read_next(&mut self) -> Option<()> {
-        let event = self.unread.pop_front().filter(|_| self.misfit.is_none() && self.terminated.is_none())?;
-        let wakes =
-            matches!(event.event_type, Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_)));
+        let event = self
+            .unread
+            .pop_front()
+            .filter(|_| self.misfit.is_none() && self.terminated.is_none())?;
+        let wakes = matches!(
+            event.event_type,
+            Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_))
+        );
         if let Some(held) = self.held.as_mut().filter(|_| !wakes) {
             held.push(event);
         } else if self.apply(&event).is_none() {
@@ -327,10 +433,13 @@ impl Replay {
             EventType::WorkflowStarted(turn) => {
                 self.now = Some(event.timestamp?.try_into().ok()?);
                 let version = turn.version.unwrap_or_default();
-                self.patches.extend(version.patches.into_iter().map(|patch| (patch, true)));
+                self.patches
+                    .extend(version.patches.into_iter().map(|patch| (patch, true)));
                 self.version.name = version.name.or(self.version.name.take());
             }
-            EventType::ExecutionStarted(started) => self.started.replace(started).is_none().then_some(())?,
+            EventType::ExecutionStarted(started) => {
+                self.started.replace(started).is_none().then_some(())?
+            }
             EventType::TaskScheduled(_)
             | EventType::ChildWorkflowInstanceCreated(_)
             | EventType::TimerCreated(_)
@@ -338,23 +447,47 @@ impl Replay {
             | EventType::DetachedWorkflowInstanceCreated(_) => self.confirm(event)?,
             EventType::TaskCompleted(task) => {
                 let result = Ok(decode(&task.result));
-                self.resolve(task.task_scheduled_id, Awaited::Activity(task.task_execution_id), result)?;
+                self.resolve(
+                    task.task_scheduled_id,
+                    Awaited::Activity(task.task_execution_id),
+                    result,
+                )?;
             }
             EventType::TaskFailed(task) => {
                 let result = failed(task.failure_details)?;
-                self.resolve(task.task_scheduled_id, Awaited::Activity(task.task_execution_id), result)?;
+                self.resolve(
+                    task.task_scheduled_id,
+                    Awaited::Activity(task.task_execution_id),
+                    result,
+                )?;
             }
             EventType::ChildWorkflowInstanceCompleted(child) => {
-                self.resolve(child.task_scheduled_id, Awaited::Child, Ok(decode(&child.result)))?;
+                self.resolve(
+                    child.task_scheduled_id,
+                    Awaited::Child,
+                    Ok(decode(&child.result)),
+                )?;
             }
             EventType::ChildWorkflowInstanceFailed(child) => {
-                self.resolve(child.task_scheduled_id, Awaited::Child, failed(child.failure_details)?)?;
+                self.resolve(
+                    child.task_scheduled_id,
+                    Awaited::Child,
+                    failed(child.failure_details)?,
+                )?;
             }
-            EventType::TimerFired(timer) => self.resolve(timer.timer_id, Awaited::Timer, Ok(Value::Null))?,
+            EventType::TimerFired(timer) => {
+                self.resolve(timer.timer_id, Awaited::Timer, Ok(Value::Null))?
+            }
             EventType::EventRaised(_) => self.raised.push(event.clone()),
             EventType::ExecutionSuspended(_) => self.held = Some(Vec::new()),
             EventType::ExecutionResumed(_) => {
-                self.unread = self.held.take().into_iter().flatten().chain(self.unread.drain(..)).collect();
+                self.unread = self
+                    .held
+                    .take()
+                    .into_iter()
+                    .flatten()
+                    .chain(self.unread.drain(..))
+                    .collect();
             }
             EventType::ExecutionTerminated(terminated) => self.terminated = Some(terminated),
             EventType::ExecutionStalled(_) => {}
@@ -365,16 +498,24 @@ impl Replay {
 
     /// Compares the record of an action with the action that the function has taken.
     fn confirm(&mut self, event: &HistoryEvent) -> Option<()> {
-        let awaited = match (self.actions.remove(&event.event_id)?.workflow_action_type?, event.event_type.as_ref()?) {
-            (Action::ScheduleTask(task), EventType::TaskScheduled(record)) if task.name == record.name => {
+        let awaited = match (
+            self.actions.remove(&event.event_id)?.workflow_action_type?,
+            event.event_type.as_ref()?,
+        ) {
+            (Action::ScheduleTask(task), EventType::TaskScheduled(record))
+                if task.name == record.name =>
+            {
                 Awaited::Activity(record.task_execution_id.clone())
             }
-            (Action::CreateChildWorkflow(child), EventType::ChildWorkflowInstanceCreated(record)) => {
-                (child.name == record.name).then_some(Awaited::Child)?
-            }
+            (
+                Action::CreateChildWorkflow(child),
+                EventType::ChildWorkflowInstanceCreated(record),
+            ) => (child.name == record.name).then_some(Awaited::Child)?,
             (Action::CreateTimer(_), EventType::TimerCreated(_)) => Awaited::Timer,
             (Action::SendEvent(_), EventType::EventSent(_))
-            | (Action::CreateDetachedWorkflow(_), EventType::DetachedWorkflowInstanceCreated(_)) => return Some(()),
+            | (Action::CreateDetachedWorkflow(_), EventType::DetachedWorkflowInstanceCreated(_)) => {
+                return Some(());
+            }
             _ => return None,
         };
         self.open.insert(event.event_id, awaited);

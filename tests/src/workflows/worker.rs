@@ -1,4 +1,5 @@
-//! A worker on a real stream. It records what it gets, and opens a new stream whenever its stream ends.
+//! A worker on a real stream. It records what it gets, and opens a new stream whenever its stream
+//! ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -32,7 +33,8 @@ pub enum Sdk {
     JavaScript,
 }
 
-/// What a worker does with its items. A turn has its whole history, and the worker adds the token to an answer.
+/// What a worker does with its items. A turn has its whole history, and the worker adds the token
+/// to an answer.
 pub trait WorkHandler: Send + Sync {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse>;
 
@@ -43,7 +45,8 @@ pub trait WorkHandler: Send + Sync {
         panic!("a delta does not fit this stream: {turn:?}");
     }
 
-    /// The node has acknowledged a result of this activity, and its stream is still open. A later result may be ignored.
+    /// The node has acknowledged a result of this activity, and its stream is still open. A later
+    /// result may be ignored.
     fn acknowledged(&self, _task: &ActivityRequest) {}
 }
 
@@ -88,8 +91,10 @@ impl TaskHub {
             let _runtime = background().enter();
             Worker::spawn(self.on_own_connection(), sdk, Arc::new(program.clone()))
         };
-        eventually(TIMEOUT, "the worker connects", async || worker.state.record.lock().has_connected.then_some(()))
-            .await;
+        eventually(TIMEOUT, "the worker connects", async || {
+            worker.state.record.lock().has_connected.then_some(())
+        })
+        .await;
         worker
     }
 }
@@ -97,8 +102,16 @@ impl TaskHub {
 impl Worker {
     /// Starts a worker on the current runtime, and does not wait for its stream.
     pub fn spawn(hub: TaskHub, sdk: Sdk, handler: Arc<dyn WorkHandler>) -> Self {
-        let state = Arc::new(WorkerState { hub, sdk, handler, record: Mutex::default() });
-        Self { serving: tokio::spawn(state.clone().serve()), state }
+        let state = Arc::new(WorkerState {
+            hub,
+            sdk,
+            handler,
+            record: Mutex::default(),
+        });
+        Self {
+            serving: tokio::spawn(state.clone().serve()),
+            state,
+        }
     }
 
     /// The turns as they have arrived.
@@ -115,19 +128,35 @@ impl Worker {
     }
 
     pub fn activities_of(&self, id: &str) -> Vec<ActivityRequest> {
-        let is_wanted =
-            |task: &&ActivityRequest| task.workflow_instance.as_ref().is_some_and(|of| of.instance_id == id);
-        self.state.record.lock().activities.iter().filter(is_wanted).cloned().collect()
+        let is_wanted = |task: &&ActivityRequest| {
+            task.workflow_instance
+                .as_ref()
+                .is_some_and(|of| of.instance_id == id)
+        };
+        self.state
+            .record
+            .lock()
+            .activities
+            .iter()
+            .filter(is_wanted)
+            .cloned()
+            .collect()
     }
 
     /// The inputs of the activities that it has got for an instance.
     pub fn inputs(&self, id: &str) -> Vec<Value> {
-        self.activities_of(id).iter().map(|task| decode(&task.input)).collect()
+        self.activities_of(id)
+            .iter()
+            .map(|task| decode(&task.input))
+            .collect()
     }
 
     pub async fn wait_activities(&self, id: &str, count: usize) {
         let what = format!("the worker has got {count} activities of {id}");
-        eventually(TIMEOUT, &what, async || (self.activities_of(id).len() >= count).then_some(())).await;
+        eventually(TIMEOUT, &what, async || {
+            (self.activities_of(id).len() >= count).then_some(())
+        })
+        .await;
     }
 
     /// Frees the record of turns and activities.
@@ -144,7 +173,8 @@ impl Drop for Worker {
 
 impl WorkerState {
     async fn serve(self: Arc<Self>) {
-        // Activities outlive their stream, as they do in the SDKs. An answer that fails is not sent again.
+        // Activities outlive their stream, as they do in the SDKs. An answer that fails is not sent
+        // again.
         let mut running = JoinSet::new();
         loop {
             // The node may be down.
@@ -153,15 +183,29 @@ impl WorkerState {
         }
     }
 
-    async fn read_stream(self: &Arc<Self>, running: &mut JoinSet<Result<(), Status>>) -> Result<(), Status> {
-        let capabilities = Vec::from_iter((self.sdk == Sdk::Go).then_some(WorkerCapability::StatefulHistory as i32));
-        let mut stream = self.hub.raw().get_work_items(GetWorkItemsRequest { capabilities }).await?.into_inner();
+    async fn read_stream(
+        self: &Arc<Self>,
+        running: &mut JoinSet<Result<(), Status>>,
+    ) -> Result<(), Status> {
+        let capabilities = Vec::from_iter(
+            (self.sdk == Sdk::Go).then_some(WorkerCapability::StatefulHistory as i32),
+        );
+        let mut stream = self
+            .hub
+            .raw()
+            .get_work_items(GetWorkItemsRequest { capabilities })
+            .await?
+            .into_inner();
         self.record.lock().has_connected = true;
         let open = Arc::new(());
         let mut histories = BTreeMap::<String, Vec<HistoryEvent>>::new();
         while let Some(item) = stream.message().await? {
             while running.try_join_next().is_some() {}
-            let token = if self.sdk == Sdk::JavaScript { String::new() } else { item.completion_token };
+            let token = if self.sdk == Sdk::JavaScript {
+                String::new()
+            } else {
+                item.completion_token
+            };
             match item.request.expect("a work item has a request") {
                 Request::WorkflowRequest(mut turn) => {
                     self.record.lock().turns.push(turn.clone());
@@ -171,8 +215,15 @@ impl WorkerState {
                             [known, turn.past_events].concat()
                         } else {
                             self.handler.missed_history(&turn);
-                            let request = GetInstanceHistoryRequest { instance_id: turn.instance_id.clone() };
-                            self.hub.raw().get_instance_history(request).await?.into_inner().events
+                            let request = GetInstanceHistoryRequest {
+                                instance_id: turn.instance_id.clone(),
+                            };
+                            self.hub
+                                .raw()
+                                .get_instance_history(request)
+                                .await?
+                                .into_inner()
+                                .events
                         };
                     }
                     if self.sdk == Sdk::Go {
@@ -182,7 +233,10 @@ impl WorkerState {
                 }
                 Request::ActivityRequest(task) => {
                     self.record.lock().activities.push(task.clone());
-                    running.spawn(self.clone().answer_activity(task, token, Arc::downgrade(&open)));
+                    running.spawn(
+                        self.clone()
+                            .answer_activity(task, token, Arc::downgrade(&open)),
+                    );
                 }
                 Request::HealthPing(_) => panic!("the worker has not asked for pings"),
             }
@@ -190,16 +244,37 @@ impl WorkerState {
         Ok(())
     }
 
-    async fn answer_turn(self: Arc<Self>, turn: WorkflowRequest, completion_token: String) -> Result<(), Status> {
-        let mut answer = WorkflowResponse { completion_token, ..self.handler.handle_turn(&turn).await };
-        for action in answer.actions.iter_mut().filter(|_| self.sdk == Sdk::JavaScript) {
+    async fn answer_turn(
+        self: Arc<Self>,
+        turn: WorkflowRequest,
+        completion_token: String,
+    ) -> Result<(), Status> {
+        let mut answer = WorkflowResponse {
+            completion_token,
+            ..self.handler.handle_turn(&turn).await
+        };
+        for action in answer
+            .actions
+            .iter_mut()
+            .filter(|_| self.sdk == Sdk::JavaScript)
+        {
             if let Some(WorkflowActionType::ScheduleTask(task)) = &mut action.workflow_action_type {
                 task.task_execution_id.clear();
             }
         }
         match self.sdk {
-            Sdk::Go => self.hub.raw().complete_workflow_task(answer).await.map(drop),
-            Sdk::Java | Sdk::JavaScript => self.hub.raw().complete_orchestrator_task(answer).await.map(drop),
+            Sdk::Go => self
+                .hub
+                .raw()
+                .complete_workflow_task(answer)
+                .await
+                .map(drop),
+            Sdk::Java | Sdk::JavaScript => self
+                .hub
+                .raw()
+                .complete_orchestrator_task(answer)
+                .await
+                .map(drop),
         }
     }
 
@@ -209,7 +284,10 @@ impl WorkerState {
         completion_token: String,
         stream: Weak<()>,
     ) -> Result<(), Status> {
-        let answer = ActivityResponse { completion_token, ..self.handler.handle_activity(&task).await };
+        let answer = ActivityResponse {
+            completion_token,
+            ..self.handler.handle_activity(&task).await
+        };
         self.hub.raw().complete_activity_task(answer).await?;
         if stream.strong_count() > 0 {
             self.handler.acknowledged(&task);

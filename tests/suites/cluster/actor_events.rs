@@ -1,4 +1,5 @@
-//! Topic to actor: the writes of an event's turn, and the events that it publishes, take effect together and once.
+//! Topic to actor: the writes of an event's turn, and the events that it publishes, take effect
+//! together and once.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +18,8 @@ use super::CAT;
 
 const MEALS: u64 = 3;
 
-/// Adds 1 to the cat's count, and publishes the sum. The first attempt of each cat's second meal fails after that.
+/// Adds 1 to the cat's count, and publishes the sum. The first attempt of each cat's second meal
+/// fails after that.
 async fn eat(node: SocketAddr, call: Call, failed: Arc<Mutex<BTreeSet<String>>>) -> Reply {
     if !call.path.ends_with("/method/eat") {
         return Reply::ok();
@@ -33,12 +35,22 @@ async fn eat(node: SocketAddr, call: Call, failed: Arc<Mutex<BTreeSet<String>>>)
     let fails = data["meal"] == 2 && failed.lock().insert(id.clone());
     let purr = json!({"cat": id, "meals": meals, "fails": fails});
     let publish = request(node, "POST", "/v1.0/publish/pubsub/purrs").json(&purr);
-    let published = publish.header("traceparent", call.header("traceparent").expect("a trace")).send().await;
+    let published = publish
+        .header("traceparent", call.header("traceparent").expect("a trace"))
+        .send()
+        .await;
     let is_done = !fails && (stored.status == 200 || stored.status == 204);
-    Reply::status(if is_done && saved.status == 204 && published.status == 204 { 200 } else { 500 })
+    Reply::status(
+        if is_done && saved.status == 204 && published.status == 204 {
+            200
+        } else {
+            500
+        },
+    )
 }
 
-/// With two nodes and eight cats, the shard, the actor's owner and its host are often on different nodes.
+/// With two nodes and eight cats, the shard, the actor's owner and its host are often on different
+/// nodes.
 #[tokio::test]
 async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect_once() {
     let prepare = |at: usize, setup: Setup| {
@@ -47,18 +59,36 @@ async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect
         let spec = json!({"type": "pubsub.redis", "version": "v1", "metadata": settings});
         let pubsub = document("Component", "pubsub", spec);
         let to_cats = json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"});
-        subscribed(subscribed(setup.resource("pubsub.yaml", &pubsub), "meals", to_cats), "purrs", json!({}))
+        subscribed(
+            subscribed(setup.resource("pubsub.yaml", &pubsub), "meals", to_cats),
+            "purrs",
+            json!({}),
+        )
     };
     let config = json!({"entities": [CAT]});
-    let mut cluster = Cluster::prepared(&[config.clone(), config], Ipv4Addr::LOCALHOST.into(), prepare).await;
-    let (failed, purrs) = (Arc::new(Mutex::new(BTreeSet::new())), Arc::new(Mutex::new(BTreeSet::new())));
+    let mut cluster = Cluster::prepared(
+        &[config.clone(), config],
+        Ipv4Addr::LOCALHOST.into(),
+        prepare,
+    )
+    .await;
+    let (failed, purrs) = (
+        Arc::new(Mutex::new(BTreeSet::new())),
+        Arc::new(Mutex::new(BTreeSet::new())),
+    );
     let heard = purrs.clone();
     cluster.cast(move |_at, app, node| {
         let (failed, heard) = (failed.clone(), heard.clone());
-        app.on(&format!("/actors/{CAT}/"), move |call| eat(node, call, failed.clone()));
+        app.on(&format!("/actors/{CAT}/"), move |call| {
+            eat(node, call, failed.clone())
+        });
         app.on("/purrs", move |call| {
             let data = call.json()["data"].take();
-            heard.lock().insert((data["cat"].to_string(), data["meals"].as_u64(), data["fails"] == true));
+            heard.lock().insert((
+                data["cat"].to_string(),
+                data["meals"].as_u64(),
+                data["fails"] == true,
+            ));
             async { Reply::ok() }
         });
     });
@@ -66,18 +96,31 @@ async fn a_failed_turn_leaves_no_state_and_no_event_and_its_retry_has_the_effect
     let cats = ids("cat", 8);
     let all = || (1..=MEALS).flat_map(|meal| cats.iter().map(move |cat| (cat.clone(), meal)));
     let events = all().map(|(cat, meal)| (cat.clone(), json!({"cat": cat, "meal": meal})));
-    keyed_bulk(cluster.node(0).http(), "meals", events).send().await.expect_empty();
+    keyed_bulk(cluster.node(0).http(), "meals", events)
+        .send()
+        .await
+        .expect_empty();
 
-    // The events of one actor arrive in order, so the purr of a failed turn would have come before the last one.
-    let expected: BTreeSet<_> = all().map(|(cat, meal)| (json!(cat).to_string(), Some(meal), false)).collect();
+    // The events of one actor arrive in order, so the purr of a failed turn would have come before
+    // the last one.
+    let expected: BTreeSet<_> = all()
+        .map(|(cat, meal)| (json!(cat).to_string(), Some(meal), false))
+        .collect();
     eventually(TIMEOUT, "each cat has purred for each meal", async || {
         purrs.lock().is_superset(&expected).then_some(())
     })
     .await;
     assert_eq!(*purrs.lock(), expected);
     for cat in &cats {
-        assert_eq!(cluster.node(1).stored_state(CAT, cat, "meals").await, Some(json!(MEALS)), "{cat}");
+        assert_eq!(
+            cluster.node(1).stored_state(CAT, cat, "meals").await,
+            Some(json!(MEALS)),
+            "{cat}"
+        );
         let turns = format!("/actors/{CAT}/{cat}/method/eat");
-        assert!(cluster.app(0).count(&turns) + cluster.app(1).count(&turns) > MEALS as usize, "{cat}");
+        assert!(
+            cluster.app(0).count(&turns) + cluster.app(1).count(&turns) > MEALS as usize,
+            "{cat}"
+        );
     }
 }

@@ -24,29 +24,47 @@ use crate::CAT;
 
 const KEY: &str = "6c0f1e5d9a8b47c2b3d4e5f60718293a4b5c6d7e8f90a1b2c3d4e5f607182930";
 /// The environment of nodes and commands: the key, and the account of the S3 server of the tests.
-const VARIABLES: [(&str, &str); 3] =
-    [("CALLBOARD_BACKUP_KEY", KEY), ("AWS_ACCESS_KEY_ID", "tester"), ("AWS_SECRET_ACCESS_KEY", "tester-secret")];
+const VARIABLES: [(&str, &str); 3] = [
+    ("CALLBOARD_BACKUP_KEY", KEY),
+    ("AWS_ACCESS_KEY_ID", "tester"),
+    ("AWS_SECRET_ACCESS_KEY", "tester-secret"),
+];
 /// No command may take longer, also with a million actors.
 const COMMAND: Duration = Duration::from_secs(240);
 
 pub fn backing_up(setup: Setup, url: &str) -> Setup {
-    VARIABLES.into_iter().fold(setup.arg(format!("--backup-to={url}")), |setup, (name, value)| setup.env(name, value))
+    VARIABLES.into_iter().fold(
+        setup.arg(format!("--backup-to={url}")),
+        |setup, (name, value)| setup.env(name, value),
+    )
 }
 
 /// Starts a command for this node.
 pub fn start(node: &Node, args: &[&str]) -> Process {
     let mut command = node.client_command(args);
-    let log = node.setup().home().join(format!("command-{}", rand::random::<u64>()));
+    let log = node
+        .setup()
+        .home()
+        .join(format!("command-{}", rand::random::<u64>()));
     Process::start(command.envs(VARIABLES), &log)
 }
 
-/// Waits for a command that must succeed. Returns what it has printed, and the most memory that it was seen to have.
+/// Waits for a command that must succeed. Returns what it has printed, and the most memory that it
+/// was seen to have.
 pub async fn finish(mut command: Process) -> (String, u64) {
     let mut peak = 0;
     let status = eventually(COMMAND, "the command ends", async || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", command.id())).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or_default();
-        peak = line.trim().trim_end_matches(" kB").parse::<u64>().map_or(peak, |kibibytes| kibibytes << 10);
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", command.id())).unwrap_or_default();
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:"))
+            .unwrap_or_default();
+        peak = line
+            .trim()
+            .trim_end_matches(" kB")
+            .parse::<u64>()
+            .map_or(peak, |kibibytes| kibibytes << 10);
         command.ended()
     })
     .await;
@@ -56,17 +74,32 @@ pub async fn finish(mut command: Process) -> (String, u64) {
 
 /// The lines of `state export` for the values of one actor type.
 async fn exported(node: &Node, kind: &'static str) -> impl Iterator<Item = Value> + use<> {
-    let path = node.setup().home().join(format!("export-{}", rand::random::<u64>()));
-    let mut export = Process::start(&mut node.client_command(&["state", "export", "--without-reminders"]), &path);
+    let path = node
+        .setup()
+        .home()
+        .join(format!("export-{}", rand::random::<u64>()));
+    let mut export = Process::start(
+        &mut node.client_command(&["state", "export", "--without-reminders"]),
+        &path,
+    );
     assert!(export.wait_end(COMMAND).await.success(), "{}", export.log());
-    let lines = BufReader::new(File::open(&path).expect("open a file")).lines().map(|line| line.expect("a line"));
+    let lines = BufReader::new(File::open(&path).expect("open a file"))
+        .lines()
+        .map(|line| line.expect("a line"));
     let of_kind = lines.filter(move |line| line.starts_with('{') && line.contains(kind));
-    of_kind.map(|line| serde_json::from_str::<Value>(&line).expect("JSON")).filter(move |row| row["type"] == kind)
+    of_kind
+        .map(|line| serde_json::from_str::<Value>(&line).expect("JSON"))
+        .filter(move |row| row["type"] == kind)
 }
 
-/// Restores into a new node with another number of partitions. Also returns the most memory of the command.
+/// Restores into a new node with another number of partitions. Also returns the most memory of the
+/// command.
 pub async fn restored(app: &App, args: &[&str]) -> (Node, u64) {
-    let node = Setup::default().app(app).arg("--partitions=3").ready().await;
+    let node = Setup::default()
+        .app(app)
+        .arg("--partitions=3")
+        .ready()
+        .await;
     let (_, peak) = finish(start(&node, &[&["restore"][..], args].concat())).await;
     (node, peak)
 }
@@ -85,25 +118,53 @@ async fn marker(node: &Node) -> Option<Value> {
 
 /// A reminder and a service, which a restored cluster must have.
 async fn add_reminder_and_service(node: &Node) -> KeptService {
-    node.remind(CAT, "felix", "feed", json!({"dueTime": "1s", "period": "1s"})).await;
+    node.remind(
+        CAT,
+        "felix",
+        "feed",
+        json!({"dueTime": "1s", "period": "1s"}),
+    )
+    .await;
     KeptService::create(node).await
 }
 
 async fn expect_reminder_and_service(node: &Node, app: &App, service: &KeptService) {
-    app.wait_for(1, &format!("/actors/{CAT}/felix/method/remind/feed"), TIMEOUT).await;
+    app.wait_for(
+        1,
+        &format!("/actors/{CAT}/felix/method/remind/feed"),
+        TIMEOUT,
+    )
+    .await;
     service.expect_at(node).await;
 }
 
 fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("read a folder").map(|entry| entry.expect("an entry").path());
-    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+    let entries = std::fs::read_dir(folder)
+        .expect("read a folder")
+        .map(|entry| entry.expect("an entry").path());
+    entries
+        .flat_map(|path| {
+            if path.is_dir() {
+                files_below(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect()
 }
 
 /// Flips a bit of the largest object, and then removes that object.
 async fn damage_is_named(node: &Node, folder: &Path) {
-    let objects = files_below(folder).into_iter().filter(|path| !path.to_string_lossy().contains("/manifests/"));
-    let object = objects.max_by_key(|path| path.metadata().expect("a file").len()).expect("a backup has objects");
-    let (url, name) = (folder.to_str().expect("a path"), object.file_name().expect("a name").to_string_lossy());
+    let objects = files_below(folder)
+        .into_iter()
+        .filter(|path| !path.to_string_lossy().contains("/manifests/"));
+    let object = objects
+        .max_by_key(|path| path.metadata().expect("a file").len())
+        .expect("a backup has objects");
+    let (url, name) = (
+        folder.to_str().expect("a path"),
+        object.file_name().expect("a name").to_string_lossy(),
+    );
     finish(start(node, &["backups", url, "--verify"])).await;
     let mut bytes = std::fs::read(&object).expect("read an object");
     let middle = bytes.len() / 2;
@@ -113,10 +174,17 @@ async fn damage_is_named(node: &Node, folder: &Path) {
         if is_missing {
             std::fs::remove_file(&object).expect("remove an object");
         }
-        for args in [["backups", url, "--verify"], ["restore", url, "--overwrite"]] {
+        for args in [
+            ["backups", url, "--verify"],
+            ["restore", url, "--overwrite"],
+        ] {
             let mut command = start(node, &args);
             let status = command.wait_end(TIMEOUT).await;
-            assert!(!status.success() && command.log().contains(&*name), "{args:?}, {name}: {}", command.log());
+            assert!(
+                !status.success() && command.log().contains(&*name),
+                "{args:?}, {name}: {}",
+                command.log()
+            );
         }
     }
 }
@@ -124,7 +192,8 @@ async fn damage_is_named(node: &Node, folder: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_under_load_loses_a_node_and_then_all_disks_and_is_restored() {
     let folder = tempfile::tempdir().expect("a folder");
-    let [continuous, single] = ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
+    let [continuous, single] =
+        ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
     let url = continuous.clone();
     let prepare = move |_: usize, setup: Setup| backing_up(setup, &url);
     let configs = vec![json!({"entities": [CAT]}); 3];
@@ -148,7 +217,10 @@ async fn a_cluster_under_load_loses_a_node_and_then_all_disks_and_is_restored() 
         let app = App::hosting(&[CAT]).await;
         let (node, _) = restored(&app, &[url]).await;
         let counts = restored_transfers(&node).await;
-        assert!(counts.iter().zip(at_least).all(|(has, must)| has >= must), "{url}: {counts:?}, not {at_least:?}");
+        assert!(
+            counts.iter().zip(at_least).all(|(has, must)| has >= must),
+            "{url}: {counts:?}, not {at_least:?}"
+        );
         assert_eq!(marker(&node).await, Some(json!(2)));
         expect_reminder_and_service(&node, &app, &service).await;
         (node, app)
@@ -159,21 +231,32 @@ async fn a_cluster_under_load_loses_a_node_and_then_all_disks_and_is_restored() 
         restored_transfers(&node).await;
         assert_eq!(marker(&node).await, Some(json!(1)));
     };
-    let (_, (node, _app), ()) =
-        tokio::join!(whole(&continuous, &after_failover), whole(&single, &before_command), earlier);
+    let (_, (node, _app), ()) = tokio::join!(
+        whole(&continuous, &after_failover),
+        whole(&single, &before_command),
+        earlier
+    );
     damage_is_named(&node, Path::new(&single)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_brings_its_last_write_into_the_backup() {
-    let (folder, app) = (tempfile::tempdir().expect("a folder"), App::hosting(&[CAT]).await);
+    let (folder, app) = (
+        tempfile::tempdir().expect("a folder"),
+        App::hosting(&[CAT]).await,
+    );
     let url = folder.path().to_str().expect("a path");
     let mut node = backing_up(Setup::default().app(&app), url).ready().await;
     node.wait_log("a full backup is made", TIMEOUT).await;
     let (status, _) = finish(start(&node, &["status"])).await;
-    assert!(status.contains(" s old, in ") && status.contains("(encrypted)"), "{status}");
+    assert!(
+        status.contains(" s old, in ") && status.contains("(encrypted)"),
+        "{status}"
+    );
     node.call(CAT, "marker", "wake").await.expect(200);
-    node.put_state(CAT, "marker", "version", json!(7)).await.expect_empty();
+    node.put_state(CAT, "marker", "version", json!(7))
+        .await
+        .expect_empty();
     node.terminate();
     assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
     let (node, _) = restored(&app, &[url]).await;
@@ -187,9 +270,12 @@ async fn a_backup_that_has_lost_an_object_is_replaced() {
     let url = folder.path().to_str().expect("a path");
     let node = backing_up(Setup::default().app(&app), url).ready().await;
     node.wait_log("a full backup is made", TIMEOUT).await;
-    let rows = files_below(folder.path()).into_iter().find(|path| path.to_string_lossy().contains("/rows/"));
+    let rows = files_below(folder.path())
+        .into_iter()
+        .find(|path| path.to_string_lossy().contains("/rows/"));
     std::fs::remove_file(rows.expect("the base has rows")).expect("remove an object");
-    node.wait_log("the last backup cannot be restored", 2 * TIMEOUT).await;
+    node.wait_log("the last backup cannot be restored", 2 * TIMEOUT)
+        .await;
     until_saved(&node, TIMEOUT).await;
     finish(start(&node, &["backups", url, "--verify"])).await;
 }
@@ -198,10 +284,16 @@ async fn a_backup_that_has_lost_an_object_is_replaced() {
 async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
     const TO: &str = "CALLBOARD_BACKUP_TO";
     let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-    let [usual, other] = folders.each_ref().map(|folder| folder.path().to_str().expect("a path"));
+    let [usual, other] = folders
+        .each_ref()
+        .map(|folder| folder.path().to_str().expect("a path"));
     let mut node = Setup::default().env(TO, usual).start().await;
     for next in [other, usual] {
-        node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": next}])).send().await.expect_empty();
+        node.post("/v1.0/state/statestore")
+            .json(&json!([{"key": "k", "value": next}]))
+            .send()
+            .await
+            .expect_empty();
         until_saved(&node, TIMEOUT).await;
         assert_eq!(node.listed_problem("backup-gap").await, None);
         node.terminate();
@@ -209,20 +301,44 @@ async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
         node.change(|setup| setup.env(TO, next));
         node.restart().await;
     }
-    let gap = eventually(TIMEOUT, "the gap is listed", async || node.listed_problem("backup-gap").await).await;
-    assert!(gap["subject"].as_str().is_some_and(|url| url.contains(usual)), "{gap}");
+    let gap = eventually(TIMEOUT, "the gap is listed", async || {
+        node.listed_problem("backup-gap").await
+    })
+    .await;
+    assert!(
+        gap["subject"]
+            .as_str()
+            .is_some_and(|url| url.contains(usual)),
+        "{gap}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_is_gone_holds_up_no_write_and_gives_no_age() {
     let app = App::hosting(&[CAT]).await;
-    let url = format!("s3://shop/backups?endpoint=http://127.0.0.1:{}&region=us-east-1", ports::free());
+    let url = format!(
+        "s3://shop/backups?endpoint=http://127.0.0.1:{}&region=us-east-1",
+        ports::free()
+    );
     let node = backing_up(Setup::default().app(&app), &url).ready().await;
     node.wait_log("this node makes the backups", TIMEOUT).await;
     node.call(CAT, "marker", "wake").await.expect(200);
-    node.put_state(CAT, "marker", "version", json!(7)).await.expect_empty();
+    node.put_state(CAT, "marker", "version", json!(7))
+        .await
+        .expect_empty();
     let (status, _) = finish(start(&node, &["status"])).await;
-    assert!(status.contains("Backup: none yet, in s3://shop"), "{status}");
-    assert!(node.metrics_text().await.contains("\ncallboard_backup_age_seconds"));
-    assert!([KEY, "tester-secret"].iter().all(|secret| !node.log().contains(secret) && !status.contains(secret)));
+    assert!(
+        status.contains("Backup: none yet, in s3://shop"),
+        "{status}"
+    );
+    assert!(
+        node.metrics_text()
+            .await
+            .contains("\ncallboard_backup_age_seconds")
+    );
+    assert!(
+        [KEY, "tester-secret"]
+            .iter()
+            .all(|secret| !node.log().contains(secret) && !status.contains(secret))
+    );
 }

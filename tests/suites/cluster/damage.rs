@@ -20,7 +20,8 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const KEYS: usize = 40;
 const CHECK_INTERVAL: &str = "CALLBOARD_DATA_CHECK_INTERVAL";
 
-/// Random values, which take space on disk even when they are compressed. `partition_key` gets the key of an item.
+/// Random values, which take space on disk even when they are compressed. `partition_key` gets the
+/// key of an item.
 fn random_items(partition_key: fn(&str) -> &str) -> Vec<Value> {
     let text = |_| char::from(rand::random_range(b'a'..=b'z'));
     let item = |key: String| {
@@ -34,8 +35,20 @@ fn random_items(partition_key: fn(&str) -> &str) -> Vec<Value> {
 async fn with_etags(node: &Node, items: &[Value]) -> Vec<Value> {
     let keys: Vec<_> = items.iter().map(|item| &item["key"]).collect();
     let path = "/v1.0/state/orders/bulk?metadata.partitionKey=all";
-    let rows = node.post(path).json(&json!({"keys": keys})).within(TIMEOUT).send().await.expect(200).json();
-    let row_of = |item: &Value| rows.as_array()?.iter().find(|row| row["key"] == item["key"]).cloned();
+    let rows = node
+        .post(path)
+        .json(&json!({"keys": keys}))
+        .within(TIMEOUT)
+        .send()
+        .await
+        .expect(200)
+        .json();
+    let row_of = |item: &Value| {
+        rows.as_array()?
+            .iter()
+            .find(|row| row["key"] == item["key"])
+            .cloned()
+    };
     let with_etag = |item: &Value| {
         let mut item = item.clone();
         item["etag"] = row_of(&item).expect("it is saved")["etag"].clone();
@@ -45,13 +58,21 @@ async fn with_etags(node: &Node, items: &[Value]) -> Vec<Value> {
 }
 
 async fn save(node: &Node, items: &[Value]) {
-    node.post("/v1.0/state/orders").json(&items).within(TIMEOUT).send().await.expect_empty();
+    node.post("/v1.0/state/orders")
+        .json(&items)
+        .within(TIMEOUT)
+        .send()
+        .await
+        .expect_empty();
 }
 
 async fn expect_saved(node: &Node, items: &[Value]) {
     let mut missing = Vec::new();
     for item in items {
-        let (key, partition) = (text_of(&item["key"]), text_of(&item["metadata"]["partitionKey"]));
+        let (key, partition) = (
+            text_of(&item["key"]),
+            text_of(&item["metadata"]["partitionKey"]),
+        );
         let path = format!("/v1.0/state/orders/{key}?metadata.partitionKey={partition}");
         let answer = node.get(&path).within(TIMEOUT).send().await;
         if answer.status != 200 || answer.json() != item["value"] {
@@ -73,14 +94,20 @@ fn damage(node: &Node) -> PathBuf {
 /// Changes one bit at each place that `places` returns for the size of the table.
 fn damage_at(node: &Node, places: impl Fn(usize) -> Vec<usize>) -> PathBuf {
     let files = fs::read_dir(node.data().join("store/state")).expect("a node has a store");
-    let tables = files.map(|file| file.expect("a file").path()).filter(|file| file.extension() == Some("sst".as_ref()));
-    let largest = tables.max_by_key(|file| file.metadata().map_or(0, |about| about.len())).expect("a table");
+    let tables = files
+        .map(|file| file.expect("a file").path())
+        .filter(|file| file.extension() == Some("sst".as_ref()));
+    let largest = tables
+        .max_by_key(|file| file.metadata().map_or(0, |about| about.len()))
+        .expect("a table");
     // A running node may have removed the table meanwhile.
     if let Ok(mut table) = fs::File::options().read(true).write(true).open(&largest) {
         let mut bytes = Vec::new();
         table.read_to_end(&mut bytes).expect("read a table");
         for place in places(bytes.len()) {
-            table.write_all_at(&[bytes[place] ^ 1], place as u64).expect("write a table");
+            table
+                .write_all_at(&[bytes[place] ^ 1], place as u64)
+                .expect("write a table");
         }
     }
     largest
@@ -90,7 +117,8 @@ fn damage_at(node: &Node, places: impl Fn(usize) -> Vec<usize>) -> PathBuf {
 async fn a_node_whose_data_is_damaged_while_it_runs_gets_it_from_the_others() {
     is_repaired(random_items(|key| key), async |node, _| {
         node.restart_ready().await;
-        // A compaction may replace the table before a check reads it, with blocks from memory. Then the damage is gone.
+        // A compaction may replace the table before a check reads it, with blocks from memory. Then
+        // the damage is gone.
         let mut file = damage(node);
         eventually(TIMEOUT, "the log names a damaged table", async || {
             let is_gone = !file.exists();
@@ -116,7 +144,9 @@ async fn a_node_that_meets_damage_right_after_its_start_gets_its_data_from_the_o
         save(node, &with_etags(node, items).await).await;
         node.kill();
         // A block has 16 KiB.
-        let file = damage_at(node, |size| (size / 4..size * 3 / 4).step_by(8 << 10).collect());
+        let file = damage_at(node, |size| {
+            (size / 4..size * 3 / 4).step_by(8 << 10).collect()
+        });
         node.start_again();
         file
     })
@@ -133,12 +163,14 @@ async fn a_node_that_starts_with_damaged_data_gets_it_from_the_others() {
     .await;
 }
 
-/// A cluster with `items`, whose node 0 has found damage in many of them, and cannot reset. Also returns the items
-/// with their ETags.
+/// A cluster with `items`, whose node 0 has found damage in many of them, and cannot reset. Also
+/// returns the items with their ETags.
 async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Value>) {
-    let mut cluster = Cluster::prepared(&vec![json!({"entities": [CAT]}); nodes], LOOPBACK, |_, setup| {
-        setup.resource("orders.yaml", ORDERS)
-    })
+    let mut cluster = Cluster::prepared(
+        &vec![json!({"entities": [CAT]}); nodes],
+        LOOPBACK,
+        |_, setup| setup.resource("orders.yaml", ORDERS),
+    )
     .await;
     save(cluster.node(0), items).await;
     let conditional = with_etags(cluster.node(0), items).await;
@@ -149,8 +181,11 @@ async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Val
     node.restart_ready().await;
     cluster.settled().await;
     let node = cluster.node(0);
-    damage_at(node, |size| (size / 4..size * 3 / 4).step_by(8 << 10).collect());
-    node.wait_log("the data of this node is damaged", TIMEOUT).await;
+    damage_at(node, |size| {
+        (size / 4..size * 3 / 4).step_by(8 << 10).collect()
+    });
+    node.wait_log("the data of this node is damaged", TIMEOUT)
+        .await;
     // A node that still has the damaged store of its last reset does not reset again.
     fs::create_dir(node.data().join("damaged")).expect("make a folder");
     expect_not_counted(node).await;
@@ -160,20 +195,36 @@ async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Val
 async fn expect_not_counted(node: &Node) {
     let status = status(node).await;
     let problem = of_kind(&status, "damaged-copy").unwrap_or_else(|| panic!("{status}"));
-    assert_eq!((&problem["node"]["name"], &status["mayFail"]), (&json!("app-0"), &json!(0)));
+    assert_eq!(
+        (&problem["node"]["name"], &status["mayFail"]),
+        (&json!("app-0"), &json!(0))
+    );
 }
 
 async fn until_others_own_all(node: &Node) {
     eventually(2 * TIMEOUT, "sound copies own all partitions", async || {
-        let answer = node.get("/cluster/v1/partitions").within(TIMEOUT).send().await.json();
+        let answer = node
+            .get("/cluster/v1/partitions")
+            .within(TIMEOUT)
+            .send()
+            .await
+            .json();
         let is_sound = |row: &Value| row["owner"].is_object() && row["owner"]["name"] != "app-0";
-        answer["partitions"].as_array()?.iter().all(is_sound).then_some(())
+        answer["partitions"]
+            .as_array()?
+            .iter()
+            .all(is_sound)
+            .then_some(())
     })
     .await;
 }
 
 async fn until_advised(node: &Node, advice: &str) {
-    let is_advised = async || text_of(&listed(node, "damaged-copy").await["advice"]).contains(advice).then_some(());
+    let is_advised = async || {
+        text_of(&listed(node, "damaged-copy").await["advice"])
+            .contains(advice)
+            .then_some(())
+    };
     eventually(TIMEOUT, advice, is_advised).await;
 }
 
@@ -194,9 +245,13 @@ async fn a_damaged_copy_owns_nothing_and_still_votes() {
     };
     let items: Vec<_> = conditional.into_iter().map(changed).collect();
     save(cluster.node(1), &items).await;
-    cluster.node(0).wait_log("this copy applies no more writes", TIMEOUT).await;
+    cluster
+        .node(0)
+        .wait_log("this copy applies no more writes", TIMEOUT)
+        .await;
 
-    // Node 2 lacks these writes. So only node 0 can be elected, and must pass them on, also after its own crash.
+    // Node 2 lacks these writes. So only node 0 can be elected, and must pass them on, also after
+    // its own crash.
     cluster.kill(1);
     cluster.kill(0);
     cluster.node_mut(0).start_again();
@@ -222,13 +277,26 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
     until_advised(node, "restore a backup").await;
     let mut written = Vec::new();
     for item in conditional {
-        if node.post("/v1.0/state/orders").json(&[&item]).within(TIMEOUT).send().await.status == 204 {
+        if node
+            .post("/v1.0/state/orders")
+            .json(&[&item])
+            .within(TIMEOUT)
+            .send()
+            .await
+            .status
+            == 204
+        {
             written.push(item);
         }
     }
-    assert!((1..KEYS).contains(&written.len()), "{} writes have succeeded", written.len());
+    assert!(
+        (1..KEYS).contains(&written.len()),
+        "{} writes have succeeded",
+        written.len()
+    );
     node.change(|setup| setup.env(CHECK_INTERVAL, "0s"));
-    // Each stop writes a table. RocksDB would compact four of them, meet the damage, and refuse all writes.
+    // Each stop writes a table. RocksDB would compact four of them, meet the damage, and refuse all
+    // writes.
     for _ in 0..4 {
         node.terminate();
         node.wait_end(TIMEOUT).await;
@@ -241,7 +309,10 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_copy_serves_other_keys_when_an_acknowledged_write_needs_damaged_rows() {
-    let mut node = Setup::default().resource("orders.yaml", ORDERS).ready().await;
+    let mut node = Setup::default()
+        .resource("orders.yaml", ORDERS)
+        .ready()
+        .await;
     let items = random_items(|_| "all");
     save(&node, &items).await;
     node.terminate();
@@ -251,25 +322,47 @@ async fn the_only_copy_serves_other_keys_when_an_acknowledged_write_needs_damage
     let (untouched, written) = items.split_at(1);
     save(&node, &with_etags(&node, written).await).await;
     node.kill();
-    damage_at(&node, |size| (size / 4..size * 3 / 4).step_by(8 << 10).collect());
+    damage_at(&node, |size| {
+        (size / 4..size * 3 / 4).step_by(8 << 10).collect()
+    });
     node.restart_ready().await;
     expect_saved(&node, untouched).await;
     for item in written {
-        let path = format!("/v1.0/state/orders/{}?metadata.partitionKey=all", text_of(&item["key"]));
+        let path = format!(
+            "/v1.0/state/orders/{}?metadata.partitionKey=all",
+            text_of(&item["key"])
+        );
         node.get(&path).within(TIMEOUT).send().await.expect(500);
     }
-    let refused = node.post("/v1.0/state/orders").json(&untouched).within(TIMEOUT).send().await.expect(500);
-    assert!(refused.text().contains("is damaged, and takes no writes"), "{}", refused.text());
+    let refused = node
+        .post("/v1.0/state/orders")
+        .json(&untouched)
+        .within(TIMEOUT)
+        .send()
+        .await
+        .expect(500);
+    assert!(
+        refused.text().contains("is damaged, and takes no writes"),
+        "{}",
+        refused.text()
+    );
     let problem = listed(&node, "damaged-copy").await;
-    assert!(text_of(&problem["what"]).contains("applies no writes"), "{problem}");
+    assert!(
+        text_of(&problem["what"]).contains("applies no writes"),
+        "{problem}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
-    let mut node = Setup::default().resource("orders.yaml", ORDERS).ready().await;
+    let mut node = Setup::default()
+        .resource("orders.yaml", ORDERS)
+        .ready()
+        .await;
     let items = random_items(|_| "all");
     save(&node, &items).await;
-    // These writes read no rows. Each stop writes a table, and RocksDB compacts them when it has four, or earlier.
+    // These writes read no rows. Each stop writes a table, and RocksDB compacts them when it has
+    // four, or earlier.
     for round in 0..5 {
         node.terminate();
         node.wait_end(TIMEOUT).await;
@@ -278,7 +371,12 @@ async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
         }
         node.start_again();
         eventually(2 * TIMEOUT, "the node takes writes", async || {
-            let answer = node.post("/v1.0/state/orders").json(&items).try_send().await.ok()?;
+            let answer = node
+                .post("/v1.0/state/orders")
+                .json(&items)
+                .try_send()
+                .await
+                .ok()?;
             (answer.status == 204).then_some(())
         })
         .await;
@@ -286,19 +384,29 @@ async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
     expect_saved(&node, &items).await;
 }
 
-/// `harm` gets a stopped node of a cluster and the `items` that were saved there. It damages a file of the node and starts
-/// it. It returns that file.
+/// `harm` gets a stopped node of a cluster and the `items` that were saved there. It damages a file
+/// of the node and starts it. It returns that file.
 async fn is_repaired(items: Vec<Value>, harm: impl AsyncFnOnce(&mut Node, &[Value]) -> PathBuf) {
-    let mut cluster = Cluster::prepared(&vec![json!({"entities": [CAT]}); 3], LOOPBACK, |_, setup| {
-        setup.arg("--data-check-interval=1s").resource("orders.yaml", ORDERS)
-    })
+    let mut cluster = Cluster::prepared(
+        &vec![json!({"entities": [CAT]}); 3],
+        LOOPBACK,
+        |_, setup| {
+            setup
+                .arg("--data-check-interval=1s")
+                .resource("orders.yaml", ORDERS)
+        },
+    )
     .await;
     save(cluster.node(1), &items).await;
     // Use the node that formed the cluster: it was started without the address of another node.
     cluster.node_mut(0).terminate();
     cluster.node_mut(0).wait_end(TIMEOUT).await;
     let file = harm(cluster.node_mut(0), &items).await;
-    let name = file.file_name().expect("a table has a name").to_string_lossy().into_owned();
+    let name = file
+        .file_name()
+        .expect("a table has a name")
+        .to_string_lossy()
+        .into_owned();
     cluster.node(0).wait_log(&name, TIMEOUT).await;
     begins_anew(&cluster, 0).await;
     expect_saved(cluster.node(2), &items).await;
@@ -309,20 +417,31 @@ async fn is_repaired(items: Vec<Value>, harm: impl AsyncFnOnce(&mut Node, &[Valu
 
 /// Waits until the node has set its data aside, and has got all of it from the others.
 async fn begins_anew(cluster: &Cluster, node: usize) {
-    cluster.node(node).wait_log("this node begins anew", 2 * TIMEOUT).await;
+    cluster
+        .node(node)
+        .wait_log("this node begins anew", 2 * TIMEOUT)
+        .await;
     let aside = cluster.node(node).data().join("damaged");
-    eventually(2 * TIMEOUT, "the damaged data is removed when it is not needed", async || {
-        (!aside.exists()).then_some(())
-    })
+    eventually(
+        2 * TIMEOUT,
+        "the damaged data is removed when it is not needed",
+        async || (!aside.exists()).then_some(()),
+    )
     .await;
     cluster.settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_older_copy_of_its_data_resets_and_does_not_affect_the_others() {
-    let mut cluster = Cluster::prepared(&vec![json!({"entities": [CAT]}); 3], LOOPBACK, |_, setup| {
-        setup.arg("--data-check-interval=1s").resource("orders.yaml", ORDERS)
-    })
+    let mut cluster = Cluster::prepared(
+        &vec![json!({"entities": [CAT]}); 3],
+        LOOPBACK,
+        |_, setup| {
+            setup
+                .arg("--data-check-interval=1s")
+                .resource("orders.yaml", ORDERS)
+        },
+    )
     .await;
     save(cluster.node(0), &random_items(|key| key)).await;
     cluster.kill(2);

@@ -1,7 +1,8 @@
-//! A node joins over a slow network, and gets millions of small rows while the cluster takes writes. `make soak` runs this.
+//! A node joins over a slow network, and gets millions of small rows while the cluster takes
+//! writes. `make soak` runs this.
 //!
-//! The join must end, and the rows must travel only once. A snapshot that takes longer than the log is kept would begin
-//! again and again.
+//! The join must end, and the rows must travel only once. A snapshot that takes longer than the log
+//! is kept would begin again and again.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ const ROWS: &str = "CALLBOARD_SOAK_ROWS";
 const STORE: &str = "/v1.0/state/statestore";
 /// The key and the value of one row. With 1.1 million rows, that is 34 MB.
 const ROW_BYTES: u64 = 31;
-/// A row on the wire also has the name of its bucket and its version. A second copy of all rows would exceed this.
+/// A row on the wire also has the name of its bucket and its version. A second copy of all rows
+/// would exceed this.
 const MAX_WIRE_BYTES: u64 = 5 * ROW_BYTES;
 /// More than all other traffic of a node in one second.
 const OTHER_BYTES_PER_SECOND: u64 = 30_000;
@@ -51,13 +53,22 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
     network.set_all(LinkConditions::with_round_trip(round_trip));
     let relays = Arc::new(Mutex::new(Vec::<Arc<NodeRelay>>::new()));
     let opened = Arc::clone(&relays);
-    let mut cluster = Cluster::prepared(&[json!({})], Ipv4Addr::LOCALHOST.into(), move |at, setup| {
-        let relay = network.add(setup.peer()).expect("open a relay");
-        let host = relay.address().ip();
-        opened.lock().push(relay);
-        // Only the nodes of one app share its keys.
-        setup.named("shop").arg(format!("--node-name=app-{at}")).splitting().advertised(host).arg("--role=storage")
-    })
+    let mut cluster = Cluster::prepared(
+        &[json!({})],
+        Ipv4Addr::LOCALHOST.into(),
+        move |at, setup| {
+            let relay = network.add(setup.peer()).expect("open a relay");
+            let host = relay.address().ip();
+            opened.lock().push(relay);
+            // Only the nodes of one app share its keys.
+            setup
+                .named("shop")
+                .arg(format!("--node-name=app-{at}"))
+                .splitting()
+                .advertised(host)
+                .arg("--role=storage")
+        },
+    )
     .await;
     load(cluster.node(0), rows).await;
 
@@ -69,13 +80,22 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
     }
     let took = begun.elapsed();
     let received = relays.lock()[1].bytes().received;
-    println!("{rows} rows at a round trip of {round_trip:?}: joined in {took:.0?}, {received} bytes received");
+    println!(
+        "{rows} rows at a round trip of {round_trip:?}: joined in {took:.0?}, {received} bytes \
+         received"
+    );
     let most = rows as u64 * MAX_WIRE_BYTES + (took.as_secs() + 1) * OTHER_BYTES_PER_SECOND;
-    assert!(received <= most, "the rows have travelled more than once: {received} bytes are above {most}");
+    assert!(
+        received <= most,
+        "the rows have travelled more than once: {received} bytes are above {most}"
+    );
     for number in [0, rows / 2, rows - 1] {
         let row = row(number);
         let path = format!("{STORE}/{}", row["key"].as_str().expect("a key"));
-        assert_eq!(cluster.node(1).get(&path).send().await.expect(200).json(), row["value"]);
+        assert_eq!(
+            cluster.node(1).get(&path).send().await.expect(200).json(),
+            row["value"]
+        );
     }
 }
 
@@ -88,12 +108,19 @@ async fn load(node: &Node, rows: usize) {
     let session = Session::default();
     let save = async |first: usize| {
         let items: Value = (first..rows).take(ROWS_PER_REQUEST).map(row).collect();
-        session.send(node.post(STORE).json(&items)).await.expect("save rows").expect_empty();
+        session
+            .send(node.post(STORE).json(&items))
+            .await
+            .expect("save rows")
+            .expect_empty();
     };
-    stream::iter((0..rows).step_by(ROWS_PER_REQUEST)).for_each_concurrent(4, save).await;
+    stream::iter((0..rows).step_by(ROWS_PER_REQUEST))
+        .for_each_concurrent(4, save)
+        .await;
 }
 
-/// Writes to the partition of the rows, and never ends. The rate does not depend on how long a write takes.
+/// Writes to the partition of the rows, and never ends. The rate does not depend on how long a
+/// write takes.
 async fn write_steadily(node: &Node) {
     let session = Session::default();
     let due = stream::iter(0_u64..).then(async |number| {
@@ -102,30 +129,52 @@ async fn write_steadily(node: &Node) {
     });
     let save = async |number: u64| {
         let items = json!([{ "key": "steady", "value": number }]);
-        session.send(node.post(STORE).json(&items)).await.expect("write during the join").expect_empty();
+        session
+            .send(node.post(STORE).json(&items))
+            .await
+            .expect("write during the join")
+            .expect_empty();
     };
     due.for_each_concurrent(OPEN_WRITES, save).await;
 }
 
-/// Waits until each partition has two copies that have applied all that its leader had applied a poll before.
+/// Waits until each partition has two copies that have applied all that its leader had applied a
+/// poll before.
 async fn until_joined(node: &Node) {
     let begun = Instant::now();
     let mut before: Vec<Value> = Vec::new();
     loop {
-        let answer = node.get("/cluster/v1/partitions").send().await.expect(200).json();
+        let answer = node
+            .get("/cluster/v1/partitions")
+            .send()
+            .await
+            .expect(200)
+            .json();
         let partitions = answer["partitions"].as_array().expect("partitions");
-        if before.len() == partitions.len() && partitions.iter().zip(&before).all(|(now, old)| is_copied(now, old)) {
+        if before.len() == partitions.len()
+            && partitions
+                .iter()
+                .zip(&before)
+                .all(|(now, old)| is_copied(now, old))
+        {
             return;
         }
-        assert!(begun.elapsed() < JOINED, "the join does not end: {answer:#}");
+        assert!(
+            begun.elapsed() < JOINED,
+            "the join does not end: {answer:#}"
+        );
         before.clone_from(partitions);
         busy(POLL_EVERY).await;
     }
 }
 
 fn is_copied(partition: &Value, before: &Value) -> bool {
-    let Some(wanted) = before["applied"].as_u64() else { return false };
+    let Some(wanted) = before["applied"].as_u64() else {
+        return false;
+    };
     let replicas = partition["replicas"].as_array().into_iter().flatten();
-    let current = replicas.filter(|replica| replica["applied"].as_u64() >= Some(wanted)).count();
+    let current = replicas
+        .filter(|replica| replica["applied"].as_u64() >= Some(wanted))
+        .count();
     current == 2 && partition["version"] == partition["settled"]
 }

@@ -17,35 +17,62 @@ use crate::CAT;
 
 /// Name, id and role of every registered node.
 async fn registered(cluster: &Cluster, at: usize) -> Vec<(String, String)> {
-    let answer = cluster.node(at).get("/cluster/v1/nodes").send().await.expect(200).json();
+    let answer = cluster
+        .node(at)
+        .get("/cluster/v1/nodes")
+        .send()
+        .await
+        .expect(200)
+        .json();
     let text = |node: &Value, name: &str| node[name].as_str().unwrap_or_default().to_owned();
-    let mut nodes: Vec<_> =
-        answer["nodes"].as_array().expect("nodes").iter().map(|node| (text(node, "id"), text(node, "role"))).collect();
+    let mut nodes: Vec<_> = answer["nodes"]
+        .as_array()
+        .expect("nodes")
+        .iter()
+        .map(|node| (text(node, "id"), text(node, "role")))
+        .collect();
     nodes.sort();
     nodes
 }
 
 async fn asked(node: &Node, path: &str) -> Value {
-    node.get(path).within(TIMEOUT).send().await.expect(200).json()
+    node.get(path)
+        .within(TIMEOUT)
+        .send()
+        .await
+        .expect(200)
+        .json()
 }
 
 /// Starts a node and waits until it has a cluster; returns the cluster's id.
 async fn cluster_of(node: &mut Node) -> String {
     node.wait_outbound().await;
-    asked(node, "/cluster/v1/status").await["cluster"].as_str().expect("an id").to_owned()
+    asked(node, "/cluster/v1/status").await["cluster"]
+        .as_str()
+        .expect("an id")
+        .to_owned()
 }
 
 /// Runs `callboard recover` against a node.
 async fn recover(node: &Node, flags: &[&str]) -> Output {
     let mut command = Command::new(callboard());
-    command.arg("recover").args(flags).args(["--address", &node.http().to_string()]);
+    command
+        .arg("recover")
+        .args(flags)
+        .args(["--address", &node.http().to_string()]);
     command.env("XDG_RUNTIME_DIR", node.setup().home());
     let ran = tokio::task::spawn_blocking(move || command.output());
-    ran.await.expect("it does not panic").expect("run the command")
+    ran.await
+        .expect("it does not panic")
+        .expect("run the command")
 }
 
 fn stdout(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -54,24 +81,33 @@ async fn furnish(cluster: &Cluster, actors: &[String]) {
     for (n, id) in actors.iter().enumerate() {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": n}}]);
         let path = format!("/v1.0/actors/{CAT}/{id}/state");
-        let answer = cluster.relay(n % cluster.len(), (CAT, id), "PUT", &path, operations).await;
+        let answer = cluster
+            .relay(n % cluster.len(), (CAT, id), "PUT", &path, operations)
+            .await;
         assert_eq!(answer.status, 204, "{}", answer.text);
     }
     eventually(TIMEOUT * 2, "every replica has everything", async || {
         let answer = asked(cluster.node(0), "/cluster/v1/partitions").await;
         let (rows, registry) = (answer["partitions"].as_array()?, &answer["registry"]);
         let replicas = |row: &Value| row["replicas"].as_array().cloned().unwrap_or_default();
-        let applied = |row: &Value| replicas(row).iter().all(|replica| replica["applied"] == row["lastLog"]);
+        let applied = |row: &Value| {
+            replicas(row)
+                .iter()
+                .all(|replica| replica["applied"] == row["lastLog"])
+        };
         // The registry's group follows the meta group to its nodes.
         let is_placed = replicas(registry).len() == replicas(&answer["meta"]).len();
-        (is_placed && registry["version"] == registry["settled"] && rows.iter().chain([registry]).all(applied))
-            .then_some(())
+        (is_placed
+            && registry["version"] == registry["settled"]
+            && rows.iter().chain([registry]).all(applied))
+        .then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_start_together_are_ready_soon_and_reach_each_other_at_once_on_a_quiet_machine() {
+async fn nodes_that_start_together_are_ready_soon_and_reach_each_other_at_once_on_a_quiet_machine()
+{
     // These are the app ids that a cluster gives.
     let configs = ["app-0", "app-1", "app-2"].map(|app_id| json!({ "entities": [app_id] }));
     let mut cluster = Cluster::spawn_together(&configs).await;
@@ -82,61 +118,113 @@ async fn nodes_that_start_together_are_ready_soon_and_reach_each_other_at_once_o
     expect_ready_and_reachable(cluster.nodes_mut(), "joined the cluster").await;
 }
 
-/// Three nodes form one cluster; two of them are lost for good, and the third continues with all data.
+/// Three nodes form one cluster; two of them are lost for good, and the third continues with all
+/// data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_start_together_form_one_cluster_and_one_of_them_can_recover_alone() {
     let mut cluster = Cluster::together(3, &[CAT]).await;
     let nodes = registered(&cluster, 0).await;
-    assert_eq!(nodes.iter().map(|(_, role)| role.as_str()).collect::<Vec<_>>(), ["storage"; 3]);
+    assert_eq!(
+        nodes
+            .iter()
+            .map(|(_, role)| role.as_str())
+            .collect::<Vec<_>>(),
+        ["storage"; 3]
+    );
     let actors = ids("kept", 24);
     let service = KeptService::create(cluster.node(0)).await;
     furnish(&cluster, &actors).await;
     let refused = recover(cluster.node(0), &["--accept-data-loss"]).await;
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("nothing to recover"));
+    assert!(
+        !refused.status.success()
+            && String::from_utf8_lossy(&refused.stderr).contains("nothing to recover")
+    );
 
     cluster.kill(1);
     cluster.kill(2);
-    let missing: Vec<_> = [1, 2].map(|at| format!("app-{at} ({})", cluster.node(at).peer())).into();
+    let missing: Vec<_> = [1, 2]
+        .map(|at| format!("app-{at} ({})", cluster.node(at).peer()))
+        .into();
     let node = cluster.node(0);
     node.wait_log("`callboard recover`", TIMEOUT).await;
     let log = node.log();
-    let said = log.lines().find(|line| line.contains("`callboard recover`")).expect("it was there");
+    let said = log
+        .lines()
+        .find(|line| line.contains("`callboard recover`"))
+        .expect("it was there");
     assert!(missing.iter().all(|node| said.contains(node)), "{said}");
     let asked_first = stdout(&recover(node, &[]).await);
-    assert!(missing.iter().all(|node| asked_first.contains(node)), "{asked_first}");
-    assert!(asked_first.contains("Nothing has been changed"), "{asked_first}");
+    assert!(
+        missing.iter().all(|node| asked_first.contains(node)),
+        "{asked_first}"
+    );
+    assert!(
+        asked_first.contains("Nothing has been changed"),
+        "{asked_first}"
+    );
 
     let began = Instant::now();
     let told = stdout(&recover(node, &["--accept-data-loss"]).await);
     println!("{told}served again after {:?}", began.elapsed());
     cluster.node_mut(0).wait_ready().await;
     for (n, id) in actors.iter().enumerate() {
-        assert_eq!(cluster.node(0).get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+        assert_eq!(
+            cluster
+                .node(0)
+                .get_state(CAT, id, "k")
+                .await
+                .expect(200)
+                .json(),
+            json!(n)
+        );
         cluster.node(0).call(CAT, id, "who").await.expect(200);
     }
-    assert_eq!(service.expect_at(cluster.node(0)).await, 200, "clients must forget what is lost");
-    cluster.node(0).wait_log("the recovery is complete", TIMEOUT).await;
+    assert_eq!(
+        service.expect_at(cluster.node(0)).await,
+        200,
+        "clients must forget what is lost"
+    );
+    cluster
+        .node(0)
+        .wait_log("the recovery is complete", TIMEOUT)
+        .await;
     assert_eq!(registered(&cluster, 0).await.len(), 1);
 
-    // One of the lost nodes starts again with its data. The others have recovered the cluster without it.
+    // One of the lost nodes starts again with its data. The others have recovered the cluster
+    // without it.
     let old = cluster.node(1).setup().clone().spawn();
-    old.wait_log("the cluster was recovered without this node", TIMEOUT).await;
+    old.wait_log("the cluster was recovered without this node", TIMEOUT)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_are_killed_during_bootstrap_still_form_one_cluster() {
     for round in 0..12_u64 {
         let setups: Vec<_> = (0..3).map(|at| Setup::new(&format!("app-{at}"))).collect();
-        let all = setups.iter().map(|setup| setup.peer().to_string()).collect::<Vec<_>>().join(",");
-        let with = |setup: Setup| setup.arg("--bootstrap-expect=3").arg(format!("--join={all}"));
-        let mut nodes: Vec<_> = setups.into_iter().map(|setup| with(setup).spawn()).collect();
+        let all = setups
+            .iter()
+            .map(|setup| setup.peer().to_string())
+            .collect::<Vec<_>>()
+            .join(",");
+        let with = |setup: Setup| {
+            setup
+                .arg("--bootstrap-expect=3")
+                .arg(format!("--join={all}"))
+        };
+        let mut nodes: Vec<_> = setups
+            .into_iter()
+            .map(|setup| with(setup).spawn())
+            .collect();
         // The test kills the node at any moment between its first request and the complete cluster.
         for (at, node) in nodes.iter_mut().enumerate() {
             tokio::time::sleep(Duration::from_millis((round * 97 + at as u64 * 41) % 450)).await;
             node.kill();
         }
         join_all(nodes.iter_mut().map(Node::restart)).await;
-        let found: BTreeSet<_> = join_all(nodes.iter_mut().map(cluster_of)).await.into_iter().collect();
+        let found: BTreeSet<_> = join_all(nodes.iter_mut().map(cluster_of))
+            .await
+            .into_iter()
+            .collect();
         assert_eq!(found.len(), 1, "round {round}");
     }
 }
@@ -145,12 +233,30 @@ async fn nodes_that_are_killed_during_bootstrap_still_form_one_cluster() {
 async fn a_node_that_comes_late_joins_and_one_that_is_missing_is_waited_for() {
     let mut first = Setup::new("first").arg("--bootstrap-expect=3").spawn();
     let join = format!("--join={}", first.peer());
-    let mut second = Setup::new("second").arg("--bootstrap-expect=3").arg(&join).spawn();
-    first.wait_log("1 more needed; found so far: second", TIMEOUT).await;
-    assert!(first.get("/v1.0/healthz/outbound").within(Duration::from_secs(1)).try_send().await.is_err());
+    let mut second = Setup::new("second")
+        .arg("--bootstrap-expect=3")
+        .arg(&join)
+        .spawn();
+    first
+        .wait_log("1 more needed; found so far: second", TIMEOUT)
+        .await;
+    assert!(
+        first
+            .get("/v1.0/healthz/outbound")
+            .within(Duration::from_secs(1))
+            .try_send()
+            .await
+            .is_err()
+    );
     // Each node knows only the address of the first one.
-    let mut third = Setup::new("third").arg("--bootstrap-expect=3").arg(&join).spawn();
-    let mut fourth = Setup::new("fourth").arg("--bootstrap-expect=3").arg(&join).spawn();
+    let mut third = Setup::new("third")
+        .arg("--bootstrap-expect=3")
+        .arg(&join)
+        .spawn();
+    let mut fourth = Setup::new("fourth")
+        .arg("--bootstrap-expect=3")
+        .arg(&join)
+        .spawn();
     let mut found = BTreeSet::new();
     for node in [&mut first, &mut second, &mut third, &mut fourth] {
         found.insert(cluster_of(node).await);
@@ -172,11 +278,21 @@ async fn a_learner_recovers_the_cluster_after_the_only_voter_is_lost() {
     let told = stdout(&recover(cluster.node(1), &["--accept-data-loss"]).await);
     assert!(told.contains("every partition has an owner"), "{told}");
     for (n, id) in actors.iter().enumerate() {
-        assert_eq!(cluster.node(1).get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+        assert_eq!(
+            cluster
+                .node(1)
+                .get_state(CAT, id, "k")
+                .await
+                .expect(200)
+                .json(),
+            json!(n)
+        );
     }
     // A new node joins, and gets a copy of every partition.
     let left = format!("--join={}", cluster.node(1).peer());
-    let at = cluster.join_as(&[&left], json!({ "entities": [CAT] })).await;
+    let at = cluster
+        .join_as(&[&left], json!({ "entities": [CAT] }))
+        .await;
     eventually(TIMEOUT, "the new node has copies", async || {
         let status = asked(cluster.node(at), "/cluster/v1/nodes").await;
         let holds = |node: &Value| node["holds"].as_u64() == Some(16);
@@ -205,8 +321,13 @@ async fn two_of_five_nodes_recover_the_cluster_together() {
         kept += usize::from(answer.status == 200);
         cluster.node(n % 2).call(CAT, id, "who").await.expect(200);
     }
-    // There are ten ways to place three copies on five nodes; in one of them these two nodes have no copy.
-    assert!(kept > actors.len() / 2, "{kept} of {} are there", actors.len());
+    // There are ten ways to place three copies on five nodes; in one of them these two nodes have
+    // no copy.
+    assert!(
+        kept > actors.len() / 2,
+        "{kept} of {} are there",
+        actors.len()
+    );
     eventually(TIMEOUT, "the lost nodes are removed", async || {
         (registered(&cluster, 0).await.len() == 2).then_some(())
     })
@@ -215,20 +336,42 @@ async fn two_of_five_nodes_recover_the_cluster_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_name_is_advertised_and_dialled_unchanged() {
-    let mut first = Setup::new("first").arg("--advertise=localhost").start().await;
+    let mut first = Setup::new("first")
+        .arg("--advertise=localhost")
+        .start()
+        .await;
     let port = first.peer().port();
     let join = format!("--join=localhost:{port}");
-    let second = Setup::new("second").args(&["--advertise=localhost", "--role=storage"]).arg(join).start().await;
+    let second = Setup::new("second")
+        .args(&["--advertise=localhost", "--role=storage"])
+        .arg(join)
+        .start()
+        .await;
     let nodes = asked(&second, "/cluster/v1/nodes").await;
-    let addresses: BTreeSet<_> =
-        nodes["nodes"].as_array().expect("nodes").iter().filter_map(|node| node["address"].as_str()).collect();
+    let addresses: BTreeSet<_> = nodes["nodes"]
+        .as_array()
+        .expect("nodes")
+        .iter()
+        .filter_map(|node| node["address"].as_str())
+        .collect();
     let expected = [&first, &second].map(|node| format!("localhost:{}", node.peer().port()));
     assert_eq!(addresses, expected.iter().map(String::as_str).collect());
     // After the restart, the second node finds the first one by its name.
     first.restart().await;
-    eventually(TIMEOUT, "the second node has its copies, and is ready", async || {
-        (second.get("/cluster/v1/ready").within(TIMEOUT).send().await.status == 204).then_some(())
-    })
+    eventually(
+        TIMEOUT,
+        "the second node has its copies, and is ready",
+        async || {
+            (second
+                .get("/cluster/v1/ready")
+                .within(TIMEOUT)
+                .send()
+                .await
+                .status
+                == 204)
+                .then_some(())
+        },
+    )
     .await;
 }
 
@@ -236,28 +379,47 @@ async fn a_host_name_is_advertised_and_dialled_unchanged() {
 async fn a_node_without_a_disk_is_a_gateway_of_a_cluster_that_has_one() {
     let cluster = Cluster::of(1, &[CAT]).await;
     let join = format!("--join={}", cluster.node(0).peer());
-    let passing = Setup::new("passing").app(cluster.app(0)).arg("--ephemeral").arg(&join).ready().await;
+    let passing = Setup::new("passing")
+        .app(cluster.app(0))
+        .arg("--ephemeral")
+        .arg(&join)
+        .ready()
+        .await;
     let nodes = registered(&cluster, 0).await;
-    assert_eq!(nodes.iter().filter(|(_, role)| role == "gateway").count(), 1, "{nodes:?}");
+    assert_eq!(
+        nodes.iter().filter(|(_, role)| role == "gateway").count(),
+        1,
+        "{nodes:?}"
+    );
     passing.call(CAT, "through", "who").await.expect(200);
-    let refused = Setup::new("wrong").args(&["--ephemeral", "--role=storage"]).arg(&join).spawn();
+    let refused = Setup::new("wrong")
+        .args(&["--ephemeral", "--role=storage"])
+        .arg(&join)
+        .spawn();
     refused.wait_log("leave out one of the two", TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_cluster_is_refused_with_the_reason() {
     let cluster = Cluster::of(1, &[CAT]).await;
-    let mut stranger =
-        Setup::new("stranger").arg(format!("--join={}", cluster.node(0).peer())).arg("--cluster=other").spawn();
+    let mut stranger = Setup::new("stranger")
+        .arg(format!("--join={}", cluster.node(0).peer()))
+        .arg("--cluster=other")
+        .spawn();
     let said = eventually(TIMEOUT, "the stranger is told", async || {
         let log = stranger.log();
-        log.lines().find(|line| line.contains("other") && line.contains("default")).map(str::to_owned)
+        log.lines()
+            .find(|line| line.contains("other") && line.contains("default"))
+            .map(str::to_owned)
     })
     .await;
     assert!(said.contains("is in cluster"), "{said}");
     assert_eq!(registered(&cluster, 0).await.len(), 1);
     let healthy = stranger.get("/v1.0/healthz/outbound").try_send().await;
-    assert!(healthy.is_err() || healthy.is_ok_and(|answer| answer.status != 204), "it serves nothing");
+    assert!(
+        healthy.is_err() || healthy.is_ok_and(|answer| answer.status != 204),
+        "it serves nothing"
+    );
     stranger.kill();
 }
 
@@ -265,12 +427,22 @@ async fn a_node_of_another_cluster_is_refused_with_the_reason() {
 async fn a_node_that_restarts_with_its_data_keeps_its_identity() {
     let mut cluster = Cluster::of(3, &[CAT]).await;
     let before = registered(&cluster, 0).await;
-    assert_eq!(before.iter().map(|(_, role)| role.as_str()).collect::<Vec<_>>(), ["storage"; 3]);
+    assert_eq!(
+        before
+            .iter()
+            .map(|(_, role)| role.as_str())
+            .collect::<Vec<_>>(),
+        ["storage"; 3]
+    );
     for at in 0..3 {
         cluster.kill(at);
         cluster.node_mut(at).restart_ready().await;
         cluster.settled().await;
-        assert_eq!(registered(&cluster, at).await, before, "after node {at} came back");
+        assert_eq!(
+            registered(&cluster, at).await,
+            before,
+            "after node {at} came back"
+        );
     }
     for (n, id) in ids("back", 16).iter().enumerate() {
         cluster.node(n % 3).call(CAT, id, "who").await.expect(200);
@@ -280,11 +452,23 @@ async fn a_node_that_restarts_with_its_data_keeps_its_identity() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_actors_is_a_gateway_and_forwards_calls() {
     let cluster = Cluster::each(&[json!({"entities": [CAT]}), json!({})]).await;
-    let mut roles: Vec<_> = registered(&cluster, 1).await.into_iter().map(|(_, role)| role).collect();
+    let mut roles: Vec<_> = registered(&cluster, 1)
+        .await
+        .into_iter()
+        .map(|(_, role)| role)
+        .collect();
     roles.sort();
     assert_eq!(roles, ["gateway", "storage"]);
     for id in ids("through", 16) {
-        assert_eq!(cluster.node(1).call(CAT, &id, "who").await.expect(200).text(), "0");
+        assert_eq!(
+            cluster
+                .node(1)
+                .call(CAT, &id, "who")
+                .await
+                .expect(200)
+                .text(),
+            "0"
+        );
     }
 }
 
@@ -298,12 +482,19 @@ async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_i
     let mut first = cluster.node(2).setup().clone().spawn();
     first.wait_log("start these nodes", TIMEOUT).await;
     let missing = [0, 1].map(|at| format!("app-{at} ({})", cluster.node(at).peer()));
-    assert!(missing.iter().all(|node| first.log().contains(node)), "{}", first.log());
+    assert!(
+        missing.iter().all(|node| first.log().contains(node)),
+        "{}",
+        first.log()
+    );
     cluster.node_mut(1).restart_ready().await;
     first.wait_ready().await;
     let all_there = async |node: &Node| {
         for (n, id) in actors.iter().enumerate() {
-            assert_eq!(node.get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+            assert_eq!(
+                node.get_state(CAT, id, "k").await.expect(200).json(),
+                json!(n)
+            );
             node.call(CAT, id, "who").await.expect(200);
         }
     };
@@ -315,5 +506,8 @@ async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_i
     cluster.node_mut(0).restart_ready().await;
     all_there(cluster.node(0)).await;
     let after = registered(&cluster, 0).await;
-    assert!(after.len() == 4 && before.iter().all(|node| after.contains(node)), "{before:?} {after:?}");
+    assert!(
+        after.len() == 4 && before.iter().all(|node| after.contains(node)),
+        "{before:?} {after:?}"
+    );
 }

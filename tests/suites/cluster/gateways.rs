@@ -15,7 +15,10 @@ const STORAGE: &[&str] = &["--role=storage"];
 const GATEWAY: &[&str] = &["--role=gateway"];
 
 async fn call(node: &Node, kind: &str) {
-    node.put(&format!("/v1.0/actors/{kind}/felix/method/stroke")).send().await.expect(200);
+    node.put(&format!("/v1.0/actors/{kind}/felix/method/stroke"))
+        .send()
+        .await
+        .expect(200);
 }
 
 async fn pings_within(node: &Node, span: Duration) -> u64 {
@@ -27,7 +30,8 @@ async fn pings_within(node: &Node, span: Duration) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_another_port() {
     let hosts = json!({"entities": [CAT]});
-    let mut cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, hosts), (GATEWAY, json!({}))]).await;
+    let mut cluster =
+        Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, hosts), (GATEWAY, json!({}))]).await;
     cluster.app(1).answers("/hello", 200, "");
     call(cluster.node(2), CAT).await;
     cluster.kill(0);
@@ -35,9 +39,16 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
         (cluster.node(2).metric("callboard_nodes_up").await == 2).then_some(())
     })
     .await;
-    cluster.node(2).get("/v1.0/invoke/app-1/method/hello").send().await.expect(200);
+    cluster
+        .node(2)
+        .get("/v1.0/invoke/app-1/method/hello")
+        .send()
+        .await
+        .expect(200);
 
-    cluster.node_mut(0).change(|setup| setup.peer_port(ports::free()));
+    cluster
+        .node_mut(0)
+        .change(|setup| setup.peer_port(ports::free()));
     cluster.node_mut(0).restart_ready().await;
     call(cluster.node(2), CAT).await;
     assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
@@ -49,19 +60,35 @@ async fn a_node_that_joins_through_a_gateway_lists_itself_from_its_first_answer(
     let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, json!({}))]).await;
     let join = format!("--join={}", cluster.node(1).peer());
     for round in 0..4 {
-        let node = Setup::new(&format!("late-{round}")).args(GATEWAY).arg(&join).spawn();
-        let ask = async || node.get("/cluster/v1/nodes").try_send().await.ok().filter(|answer| answer.status == 200);
+        let node = Setup::new(&format!("late-{round}"))
+            .args(GATEWAY)
+            .arg(&join)
+            .spawn();
+        let ask = async || {
+            node.get("/cluster/v1/nodes")
+                .try_send()
+                .await
+                .ok()
+                .filter(|answer| answer.status == 200)
+        };
         let answer = eventually(TIMEOUT, "the node answers", ask).await.json();
         let nodes = answer["nodes"].as_array().expect("nodes");
-        assert!(nodes.iter().any(|line| line["this"] == true), "round {round}: {answer}");
+        assert!(
+            nodes.iter().any(|line| line["this"] == true),
+            "round {round}: {answer}"
+        );
     }
 }
 
 /// The cat stays active only while no stall of the machine outlasts a lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_host_without_actors_ends_its_pings_until_its_next_turn_on_a_quiet_machine() {
-    let (keeps, ends) = (json!({"entities": [CAT]}), json!({"entities": ["dog"], "actorIdleTimeout": "500ms"}));
-    let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
+    let (keeps, ends) = (
+        json!({"entities": [CAT]}),
+        json!({"entities": ["dog"], "actorIdleTimeout": "500ms"}),
+    );
+    let cluster =
+        Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
     call(cluster.node(0), CAT).await;
     call(cluster.node(0), "dog").await;
     eventually(MOVED, "the session of the second host rests", async || {
@@ -71,7 +98,10 @@ async fn only_a_host_without_actors_ends_its_pings_until_its_next_turn_on_a_quie
     assert!(pings_within(cluster.node(1), Duration::from_secs(2)).await > 0);
     let before = cluster.node(2).metric("callboard_host_pings_total").await;
     call(cluster.node(0), "dog").await;
-    assert!(cluster.node(2).metric("callboard_host_pings_total").await > before, "a turn has run without a lease");
+    assert!(
+        cluster.node(2).metric("callboard_host_pings_total").await > before,
+        "a turn has run without a lease"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,10 +116,23 @@ async fn a_hundred_gateways_serve_through_the_loss_of_a_storage_node() {
     let writers = Writers::start(&cluster, &entrances, CAT, Told::fresh(6));
     busy(Duration::from_secs(5)).await;
     let killed = cluster.kill(1);
-    let served = cluster.all_answer(&entrances, CAT, &callboard_tests::cluster::ids("any", 64), killed).await;
+    let served = cluster
+        .all_answer(
+            &entrances,
+            CAT,
+            &callboard_tests::cluster::ids("any", 64),
+            killed,
+        )
+        .await;
     let told = writers.stop().await;
-    println!("100 gateways: all partitions answer {served:.1?} after the kill; {} writes", acknowledged(&told));
-    assert_eq!(cluster.check(&entrances, CAT, &told).await, Vec::<String>::new());
+    println!(
+        "100 gateways: all partitions answer {served:.1?} after the kill; {} writes",
+        acknowledged(&told)
+    );
+    assert_eq!(
+        cluster.check(&entrances, CAT, &told).await,
+        Vec::<String>::new()
+    );
     for at in (0..cluster.len()).filter(|at| *at != 1) {
         eventually(MOVED, "each node sees all others", async || {
             (cluster.node(at).metric("callboard_nodes_up").await == 102).then_some(())

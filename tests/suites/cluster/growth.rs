@@ -10,12 +10,15 @@ use serde_json::{Value, json};
 
 use crate::CAT;
 
-/// All moves of a change end within this time. The cluster itself waits five minutes for a dead node.
+/// All moves of a change end within this time. The cluster itself waits five minutes for a dead
+/// node.
 pub const MOVED: Duration = Duration::from_secs(120);
 
 async fn output(node: &Node, args: &[&str]) -> Output {
-    let mut command = node.client_command(&[args, &["--address", &node.http().to_string()]].concat());
-    let ended = tokio::time::timeout(MOVED, tokio::task::spawn_blocking(move || command.output())).await;
+    let mut command =
+        node.client_command(&[args, &["--address", &node.http().to_string()]].concat());
+    let ended =
+        tokio::time::timeout(MOVED, tokio::task::spawn_blocking(move || command.output())).await;
     let ended = ended.unwrap_or_else(|_| panic!("{args:?} does not end"));
     ended.expect("it does not panic").expect("run the command")
 }
@@ -23,21 +26,34 @@ async fn output(node: &Node, args: &[&str]) -> Output {
 /// What a command prints. It must succeed.
 pub async fn printed(node: &Node, args: &[&str]) -> String {
     let output = output(node, args).await;
-    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 pub async fn fails_with(node: &Node, args: &[&str], text: &str) {
     let output = output(node, args).await;
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(text), "{args:?}: {said}");
+    assert!(
+        !output.status.success() && said.contains(text),
+        "{args:?}: {said}"
+    );
 }
 
-/// Waits until nothing moves, the cluster has this many storage nodes, and this many may fail. Returns the status.
+/// Waits until nothing moves, the cluster has this many storage nodes, and this many may fail.
+/// Returns the status.
 pub async fn at_rest(node: &Node, storage: usize, may_fail: usize) -> Value {
     let what = format!("nothing moves, and {may_fail} of {storage} storage nodes may fail");
     eventually(MOVED, &what, async || {
-        let status = node.get("/cluster/v1/status").send().await.expect(200).json();
+        let status = node
+            .get("/cluster/v1/status")
+            .send()
+            .await
+            .expect(200)
+            .json();
         let has_nodes = status["nodes"]["storage"] == storage && status["nodes"]["down"] == 0;
         (has_nodes && status["moves"] == 0 && status["mayFail"] == may_fail).then_some(status)
     })
@@ -46,13 +62,25 @@ pub async fn at_rest(node: &Node, storage: usize, may_fail: usize) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
-    let zones = ["--zone=a", "--zone=a", "--zone=b", "--zone=b", "--zone=c"].map(|zone| [zone, "--partitions=10"]);
-    let members: Vec<(&[&str], Value)> = zones.iter().map(|args| (&args[..], json!({ "entities": [CAT] }))).collect();
+    let zones = ["--zone=a", "--zone=a", "--zone=b", "--zone=b", "--zone=c"]
+        .map(|zone| [zone, "--partitions=10"]);
+    let members: Vec<(&[&str], Value)> = zones
+        .iter()
+        .map(|args| (&args[..], json!({ "entities": [CAT] })))
+        .collect();
     let mut cluster = Cluster::each_as(&members).await;
     let actors = ids("kept", 30);
     for id in &actors {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": id}}]);
-        let saved = cluster.relay(0, (CAT, id), "PUT", &format!("/v1.0/actors/{CAT}/{id}/state"), operations).await;
+        let saved = cluster
+            .relay(
+                0,
+                (CAT, id),
+                "PUT",
+                &format!("/v1.0/actors/{CAT}/{id}/state"),
+                operations,
+            )
+            .await;
         assert_eq!(saved.status, 204, "{}", saved.text);
     }
     let node = cluster.node(0);
@@ -70,11 +98,20 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
     at_rest(node, 5, 2).await;
     cluster.kill(3);
     cluster.kill(4);
-    cluster.all_answer(&[0, 1, 2], CAT, &actors, Instant::now()).await;
+    cluster
+        .all_answer(&[0, 1, 2], CAT, &actors, Instant::now())
+        .await;
 
     let node = cluster.node(0);
     eventually(MOVED, "both nodes are down", async || {
-        (node.get("/cluster/v1/status").send().await.expect(200).json()["nodes"]["down"] == 2).then_some(())
+        (node
+            .get("/cluster/v1/status")
+            .send()
+            .await
+            .expect(200)
+            .json()["nodes"]["down"]
+            == 2)
+            .then_some(())
     })
     .await;
     printed(node, &["remove", "app-3"]).await;

@@ -16,7 +16,9 @@ async fn save(cluster: &Cluster, id: &str, value: &str) {
     let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": value}}]);
     let path = format!("/v1.0/actors/{CAT}/{id}/state");
     eventually(TIMEOUT, "the value is saved", async || {
-        let answer = cluster.relay(0, (CAT, id), "PUT", &path, operations.clone()).await;
+        let answer = cluster
+            .relay(0, (CAT, id), "PUT", &path, operations.clone())
+            .await;
         (answer.status == 204).then_some(())
     })
     .await;
@@ -25,12 +27,17 @@ async fn save(cluster: &Cluster, id: &str, value: &str) {
 async fn values(node: &Node, ids: &[String]) -> Vec<Value> {
     let value = async |id: &String| {
         let answer = node.get_state(CAT, id, "k").await;
-        if answer.status == 204 { Value::Null } else { answer.expect(200).json() }
+        if answer.status == 204 {
+            Value::Null
+        } else {
+            answer.expect(200).json()
+        }
     };
     join_all(ids.iter().map(value)).await
 }
 
-/// The copy of one node is enough; an older copy beside it changes nothing, and does not restore deleted data.
+/// The copy of one node is enough; an older copy beside it changes nothing, and does not restore
+/// deleted data.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_latest_copy_of_a_lost_majority_is_imported() {
     let mut cluster = Cluster::of(3, &[CAT]).await;
@@ -41,7 +48,13 @@ async fn the_latest_copy_of_a_lost_majority_is_imported() {
     join_all(ids.iter().map(|id| save(&cluster, id, "new"))).await;
     let (gone, left) = ids.split_first().expect("ids");
     let path = format!("/v1.0/actors/{CAT}/{gone}");
-    cluster.node(0).delete(&path).within(Duration::from_secs(40)).send().await.expect_empty();
+    cluster
+        .node(0)
+        .delete(&path)
+        .within(Duration::from_secs(40))
+        .send()
+        .await
+        .expect_empty();
     // Both remaining nodes have every write, because a majority of three needs both of them.
     cluster.kill_all();
     let [older, latest] = [2, 0].map(|at| cluster.node(at).data().display().to_string());
@@ -50,8 +63,15 @@ async fn the_latest_copy_of_a_lost_majority_is_imported() {
     for directories in [vec![latest.as_str()], vec![older.as_str(), latest.as_str()]] {
         let node = Setup::default().app(&app).ready().await;
         let output = node.run_command(&[vec!["import"], directories].concat());
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         assert_eq!(values(&node, left).await, vec![json!("new"); left.len()]);
-        assert_eq!(values(&node, std::slice::from_ref(gone)).await, [Value::Null]);
+        assert_eq!(
+            values(&node, std::slice::from_ref(gone)).await,
+            [Value::Null]
+        );
     }
 }

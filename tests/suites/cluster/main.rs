@@ -1,4 +1,5 @@
-//! Clusters of three nodes and more, seen from outside: each node accepts every call, and any one node may fail.
+//! Clusters of three nodes and more, seen from outside: each node accepts every call, and any one
+//! node may fail.
 
 mod actor_events;
 mod backlog;

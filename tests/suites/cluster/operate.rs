@@ -23,21 +23,35 @@ const NO_OWNER: Duration = Duration::from_secs(40);
 const DRAINED: Duration = Duration::from_secs(60);
 
 async fn asked(node: &Node, path: &str) -> Value {
-    node.get(path).within(NO_OWNER).send().await.expect(200).json()
+    node.get(path)
+        .within(NO_OWNER)
+        .send()
+        .await
+        .expect(200)
+        .json()
 }
 
 fn rows(answer: &Value, field: &str) -> Vec<Value> {
-    answer[field].as_array().unwrap_or_else(|| panic!("no {field} in {answer}")).clone()
+    answer[field]
+        .as_array()
+        .unwrap_or_else(|| panic!("no {field} in {answer}"))
+        .clone()
 }
 
-/// Saves a value of an actor, inside a turn, and registers a reminder that does not fire during the test. The call goes
-/// through a node that hosts the type, because only such a node registers reminders.
+/// Saves a value of an actor, inside a turn, and registers a reminder that does not fire during the
+/// test. The call goes through a node that hosts the type, because only such a node registers
+/// reminders.
 async fn furnish(cluster: &Cluster, entrance: usize, id: &str, value: &Value) {
     let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": value}}]);
     let path = format!("/v1.0/actors/{CAT}/{id}/state");
-    let answer = cluster.relay(entrance, (CAT, id), "PUT", &path, operations).await;
+    let answer = cluster
+        .relay(entrance, (CAT, id), "PUT", &path, operations)
+        .await;
     assert_eq!(answer.status, 204, "{}", answer.text);
-    cluster.node(entrance).remind(CAT, id, "r", json!({"dueTime": "1h"})).await;
+    cluster
+        .node(entrance)
+        .remind(CAT, id, "r", json!({"dueTime": "1h"}))
+        .await;
 }
 
 /// All rows, page by page.
@@ -55,23 +69,48 @@ async fn paged(node: &Node, path: &str, field: &str) -> Vec<Value> {
 }
 
 async fn lines(node: &Node, query: &str) -> Vec<Value> {
-    let answer = node.get(&format!("/cluster/v1/state?{query}")).within(NO_OWNER).send().await.expect(200);
-    answer.text().lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
+    let answer = node
+        .get(&format!("/cluster/v1/state?{query}"))
+        .within(NO_OWNER)
+        .send()
+        .await
+        .expect(200);
+    answer
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("a line is JSON"))
+        .collect()
 }
 
 fn texts(rows: &[Value], field: &str) -> Vec<String> {
-    rows.iter().map(|row| row[field].as_str().unwrap_or_else(|| panic!("no {field} in {row}")).to_owned()).collect()
+    rows.iter()
+        .map(|row| {
+            row[field]
+                .as_str()
+                .unwrap_or_else(|| panic!("no {field} in {row}"))
+                .to_owned()
+        })
+        .collect()
 }
 
 async fn run(node: &Node, args: &[&str]) -> Output {
     let mut command = Command::new(callboard());
-    command.args(args).args(["--address", &node.http().to_string()]).env("XDG_RUNTIME_DIR", node.setup().home());
+    command
+        .args(args)
+        .args(["--address", &node.http().to_string()])
+        .env("XDG_RUNTIME_DIR", node.setup().home());
     let ran = tokio::task::spawn_blocking(move || command.output());
-    ran.await.expect("it does not panic").expect("run the command")
+    ran.await
+        .expect("it does not panic")
+        .expect("run the command")
 }
 
 fn stdout(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -87,10 +126,18 @@ async fn every_node_lists_what_all_partitions_hold_in_one_order() {
     actors.sort();
     for at in 0..4 {
         let node = cluster.node(at);
-        assert_eq!(texts(&paged(node, "/cluster/v1/actors", "actors").await, "id"), actors, "node {at}");
+        assert_eq!(
+            texts(&paged(node, "/cluster/v1/actors", "actors").await, "id"),
+            actors,
+            "node {at}"
+        );
         let reminders = paged(node, "/cluster/v1/reminders", "reminders").await;
         assert_eq!(texts(&reminders, "id"), actors, "node {at}");
-        assert_eq!(texts(&lines(node, "prefix=&limit=1000").await, "id"), actors, "node {at}");
+        assert_eq!(
+            texts(&lines(node, "prefix=&limit=1000").await, "id"),
+            actors,
+            "node {at}"
+        );
         assert_eq!(lines(node, "prefix=&limit=5").await.len(), 5, "node {at}");
         let listed = stdout(&run(node, &["actors", "--type", CAT]).await);
         assert!(actors.iter().all(|id| listed.contains(id)), "{listed}");
@@ -111,7 +158,9 @@ async fn values_that_do_not_fit_one_message_are_listed_whole_from_every_node() {
         loop {
             found.extend(lines(cluster.node(at), &format!("prefix=&limit=1000{after}")).await);
             // A page with many bytes ends early, and says so.
-            let Some(end) = found.pop_if(|last| last["more"] == true) else { break };
+            let Some(end) = found.pop_if(|last| last["more"] == true) else {
+                break;
+            };
             after = format!("&after={}", end["cursor"].as_str().expect("a cursor"));
         }
         assert_eq!(texts(&found, "id"), actors, "node {at}");
@@ -127,22 +176,42 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
         let node = cluster.node(at);
         let answer = eventually(TIMEOUT, "every node is heard", async || {
             let answer = asked(node, "/cluster/v1/nodes").await;
-            let known =
-                |line: &Value| line["state"] == "up" && line["version"].is_string() && line["app"]["healthy"] == true;
-            (rows(&answer, "nodes").len() == 4 && rows(&answer, "nodes").iter().all(known)).then_some(answer)
+            let known = |line: &Value| {
+                line["state"] == "up"
+                    && line["version"].is_string()
+                    && line["app"]["healthy"] == true
+            };
+            (rows(&answer, "nodes").len() == 4 && rows(&answer, "nodes").iter().all(known))
+                .then_some(answer)
         })
         .await;
         let nodes = rows(&answer, "nodes");
         assert_eq!(texts(&nodes, "name"), ["app-0", "app-1", "app-2", "app-3"]);
-        assert_eq!(texts(&nodes, "role"), ["storage", "storage", "storage", "gateway"]);
+        assert_eq!(
+            texts(&nodes, "role"),
+            ["storage", "storage", "storage", "gateway"]
+        );
         let this: Vec<_> = nodes.iter().map(|line| line["this"] == true).collect();
         assert_eq!(this, [0, 1, 2, 3].map(|other| other == at));
         assert_eq!(nodes[at]["app"]["id"], format!("app-{at}"));
-        let count = |field: &str| nodes.iter().map(|line| line[field].as_u64().expect("a number")).collect::<Vec<_>>();
-        assert_eq!(count("holds"), [16, 16, 16, 0], "three replicas of each on three nodes");
+        let count = |field: &str| {
+            nodes
+                .iter()
+                .map(|line| line[field].as_u64().expect("a number"))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            count("holds"),
+            [16, 16, 16, 0],
+            "three replicas of each on three nodes"
+        );
         assert_eq!(count("leads").iter().sum::<u64>(), 16);
         assert_eq!(
-            (&answer["mayFail"], &answer["storageNodes"], &answer["problems"]),
+            (
+                &answer["mayFail"],
+                &answer["storageNodes"],
+                &answer["problems"]
+            ),
             (&json!(1), &json!(3), &json!([]))
         );
 
@@ -151,22 +220,48 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
         assert_eq!(partitions.len(), 16);
         for partition in &partitions {
             assert_eq!(partition["owner"], partition["leader"], "{partition}");
-            assert!(partition["epoch"].as_u64() > Some(0) && partition["leaseAgeMs"].is_number(), "{partition}");
+            assert!(
+                partition["epoch"].as_u64() > Some(0) && partition["leaseAgeMs"].is_number(),
+                "{partition}"
+            );
             let replicas = rows(partition, "replicas");
             assert_eq!(texts(&replicas, "seat"), ["voter"; 3]);
-            assert!(replicas.iter().all(|replica| replica["applied"].is_number()), "{partition}");
+            assert!(
+                replicas
+                    .iter()
+                    .all(|replica| replica["applied"].is_number()),
+                "{partition}"
+            );
         }
-        assert_eq!(asked(node, "/cluster/v1/moves").await, json!({ "moves": [], "transfers": [] }));
+        assert_eq!(
+            asked(node, "/cluster/v1/moves").await,
+            json!({ "moves": [], "transfers": [] })
+        );
         let status = asked(node, "/cluster/v1/status").await;
-        assert_eq!(status["nodes"], json!({"storage": 3, "gateways": 1, "up": 4, "leaving": 0, "down": 0}));
-        assert_eq!(status["partitions"], json!({"total": 16, "unowned": [], "withoutQuorum": []}));
+        assert_eq!(
+            status["nodes"],
+            json!({"storage": 3, "gateways": 1, "up": 4, "leaving": 0, "down": 0})
+        );
+        assert_eq!(
+            status["partitions"],
+            json!({"total": 16, "unowned": [], "withoutQuorum": []})
+        );
         node.get("/cluster/v1/ready").send().await.expect_empty();
     }
     let shown = stdout(&run(cluster.node(3), &["nodes"]).await);
-    assert!(shown.contains("app-3*") && shown.contains("One storage node may fail"), "{shown}");
+    assert!(
+        shown.contains("app-3*") && shown.contains("One storage node may fail"),
+        "{shown}"
+    );
     let shown = stdout(&run(cluster.node(3), &["partitions"]).await);
-    assert_eq!(shown.lines().count(), 19, "a title, the partitions, the meta group and the registry:\n{shown}");
-    let shown: Value = serde_json::from_str(&stdout(&run(cluster.node(0), &["status", "--json"]).await)).expect("JSON");
+    assert_eq!(
+        shown.lines().count(),
+        19,
+        "a title, the partitions, the meta group and the registry:\n{shown}"
+    );
+    let shown: Value =
+        serde_json::from_str(&stdout(&run(cluster.node(0), &["status", "--json"]).await))
+            .expect("JSON");
     assert_eq!(shown["mayFail"], 1);
 }
 
@@ -177,22 +272,45 @@ async fn the_metrics_show_replicas_and_traffic_to_other_nodes() {
         cluster.node(0).call(CAT, &id, "who").await.expect(200);
     }
     let node = cluster.node(0);
-    assert!(node.metric("callboard_calls_forwarded_total").await > 0, "some of 32 actors live elsewhere");
-    let taken = join_all([1, 2].map(|at| cluster.node(at).metric("callboard_calls_taken_total"))).await;
+    assert!(
+        node.metric("callboard_calls_forwarded_total").await > 0,
+        "some of 32 actors live elsewhere"
+    );
+    let taken =
+        join_all([1, 2].map(|at| cluster.node(at).metric("callboard_calls_taken_total"))).await;
     assert!(taken.iter().sum::<u64>() > 0);
     assert_eq!(node.metric("callboard_turn_seconds_count").await, 32);
     assert_eq!(node.metric("callboard_moves_in_flight").await, 0);
     assert_eq!(node.metric("callboard_nodes_up").await, 3);
     assert!(node.metric("callboard_peer_frames_sent_total").await > 0);
-    let text = request(node.metrics(), "GET", "/metrics").send().await.expect(200).text();
+    let text = request(node.metrics(), "GET", "/metrics")
+        .send()
+        .await
+        .expect(200)
+        .text();
     for name in ["role", "applied_index"] {
-        let of_each = text.lines().filter(|line| line.starts_with(&format!("callboard_partition_{name}{{"))).count();
-        assert_eq!(of_each, 18, "{name} of each partition, the meta group and the registry:\n{text}");
+        let of_each = text
+            .lines()
+            .filter(|line| line.starts_with(&format!("callboard_partition_{name}{{")))
+            .count();
+        assert_eq!(
+            of_each, 18,
+            "{name} of each partition, the meta group and the registry:\n{text}"
+        );
     }
-    let count =
-        |name: &str| text.lines().filter(|line| line.starts_with(&format!("callboard_partition_{name}{{"))).count();
-    assert!(count("epoch") > 0 && count("epoch") == count("queue_depth"), "of those it owns:\n{text}");
-    assert!(count("lease_age_seconds") >= count("epoch"), "of those it leads:\n{text}");
+    let count = |name: &str| {
+        text.lines()
+            .filter(|line| line.starts_with(&format!("callboard_partition_{name}{{")))
+            .count()
+    };
+    assert!(
+        count("epoch") > 0 && count("epoch") == count("queue_depth"),
+        "of those it owns:\n{text}"
+    );
+    assert!(
+        count("lease_age_seconds") >= count("epoch"),
+        "of those it leads:\n{text}"
+    );
 }
 
 /// Calls actors through each of the given nodes, a few at a time.
@@ -204,7 +322,10 @@ struct OperatorLoad {
 
 impl OperatorLoad {
     fn start(cluster: &Cluster, entrances: &[usize]) -> Self {
-        let (stop, made) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (stop, made) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(AtomicUsize::new(0)),
+        );
         let callers = entrances.iter().map(|at| {
             let (to, stop, made, at) = (cluster.node(*at).http(), stop.clone(), made.clone(), *at);
             tokio::spawn(async move {
@@ -216,7 +337,11 @@ impl OperatorLoad {
                     let begun = Instant::now();
                     match session.send(request(to, "POST", &path)).await {
                         Ok(answer) if answer.status == 200 => {}
-                        Ok(answer) => failed.push(format!("through {at}: {} {}", answer.status, answer.text())),
+                        Ok(answer) => failed.push(format!(
+                            "through {at}: {} {}",
+                            answer.status,
+                            answer.text()
+                        )),
                         Err(error) => failed.push(format!("through {at}: {error}")),
                     }
                     longest = longest.max(begun.elapsed());
@@ -225,7 +350,11 @@ impl OperatorLoad {
                 (longest, failed)
             })
         });
-        Self { callers: callers.collect(), stop, made }
+        Self {
+            callers: callers.collect(),
+            stop,
+            made,
+        }
     }
 
     /// Waits until this many more calls have begun.
@@ -240,15 +369,24 @@ impl OperatorLoad {
     /// Returns the number of calls, the longest duration, and the failures.
     async fn stop(self) -> (usize, Duration, Vec<String>) {
         self.stop.store(true, Ordering::SeqCst);
-        let ended = join_all(self.callers).await.into_iter().map(|ended| ended.expect("a caller does not panic"));
+        let ended = join_all(self.callers)
+            .await
+            .into_iter()
+            .map(|ended| ended.expect("a caller does not panic"));
         let (waits, failed): (Vec<_>, Vec<_>) = ended.unzip();
-        (self.made.load(Ordering::SeqCst), waits.into_iter().max().unwrap_or_default(), failed.concat())
+        (
+            self.made.load(Ordering::SeqCst),
+            waits.into_iter().max().unwrap_or_default(),
+            failed.concat(),
+        )
     }
 }
 
 async fn named(node: &Node, name: &str) -> Option<Value> {
     let answer = asked(node, "/cluster/v1/nodes").await;
-    rows(&answer, "nodes").into_iter().find(|line| line["name"] == name)
+    rows(&answer, "nodes")
+        .into_iter()
+        .find(|line| line["name"] == name)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,32 +394,82 @@ async fn a_node_is_drained_under_load_and_no_call_fails() {
     let cluster = Cluster::of(3, &[CAT]).await;
     let load = OperatorLoad::start(&cluster, &[0, 1, 2]);
     load.goes_on(60).await;
-    let begun = cluster.node(1).post("/cluster/v1/drain?wait=0").send().await;
+    let begun = cluster
+        .node(1)
+        .post("/cluster/v1/drain?wait=0")
+        .send()
+        .await;
     assert!([200, 202].contains(&begun.status), "{}", begun.text());
-    let drained = cluster.node(1).post("/cluster/v1/drain").within(DRAINED).send().await.expect(200).json();
-    assert_eq!((&drained["done"], &drained["held"], &drained["placed"]), (&json!(true), &json!(0), &json!(0)));
+    let drained = cluster
+        .node(1)
+        .post("/cluster/v1/drain")
+        .within(DRAINED)
+        .send()
+        .await
+        .expect(200)
+        .json();
+    assert_eq!(
+        (&drained["done"], &drained["held"], &drained["placed"]),
+        (&json!(true), &json!(0), &json!(0))
+    );
     load.goes_on(60).await;
     let (calls, longest, failed) = load.stop().await;
     println!("{calls} calls, the longest {longest:?}");
     assert!(failed.is_empty(), "{failed:#?}");
 
-    let line = named(cluster.node(0), "app-1").await.expect("it is still registered");
-    assert_eq!((&line["state"], &line["holds"], &line["leads"]), (&json!("leaving"), &json!(0), &json!(0)));
-    cluster.node(1).call(CAT, "entrance", "who").await.expect(200);
-    cluster.node(1).get("/cluster/v1/ready").send().await.expect_empty();
+    let line = named(cluster.node(0), "app-1")
+        .await
+        .expect("it is still registered");
+    assert_eq!(
+        (&line["state"], &line["holds"], &line["leads"]),
+        (&json!("leaving"), &json!(0), &json!(0))
+    );
+    cluster
+        .node(1)
+        .call(CAT, "entrance", "who")
+        .await
+        .expect(200);
+    cluster
+        .node(1)
+        .get("/cluster/v1/ready")
+        .send()
+        .await
+        .expect_empty();
     let status = asked(cluster.node(1), "/cluster/v1/status").await;
-    assert_eq!((&status["mayFail"], &status["nodes"]["storage"]), (&json!(0), &json!(2)));
+    assert_eq!(
+        (&status["mayFail"], &status["nodes"]["storage"]),
+        (&json!(0), &json!(2))
+    );
     let notes = status["problems"].to_string();
-    assert!(notes.contains("on one disk") && notes.contains("three storage nodes"), "{notes}");
-    assert!(cluster.overlaps(CAT).is_empty(), "{:#?}", cluster.overlaps(CAT));
+    assert!(
+        notes.contains("on one disk") && notes.contains("three storage nodes"),
+        "{notes}"
+    );
+    assert!(
+        cluster.overlaps(CAT).is_empty(),
+        "{:#?}",
+        cluster.overlaps(CAT)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_drained_from_another_node() {
     let cluster = Cluster::of(3, &[CAT]).await;
-    let line = async || named(cluster.node(0), "app-2").await.expect("it is registered");
-    let drain = format!("/cluster/v1/drain?node={}", line().await["id"].as_str().expect("an id"));
-    cluster.node(0).post("/cluster/v1/drain?node=unknown").send().await.expect(404);
+    let line = async || {
+        named(cluster.node(0), "app-2")
+            .await
+            .expect("it is registered")
+    };
+    let drain = format!(
+        "/cluster/v1/drain?node={}",
+        line().await["id"].as_str().expect("an id")
+    );
+    cluster
+        .node(0)
+        .post("/cluster/v1/drain?node=unknown")
+        .send()
+        .await
+        .expect(404);
     // None of these may act on the node that gets them.
     let other = line().await["id"].as_str().expect("an id").to_owned();
     for (request, status) in [
@@ -293,26 +481,53 @@ async fn a_node_is_drained_from_another_node() {
         (format!("drain?Node={other}"), 400),
         (format!("recover?node={other}"), 400),
     ] {
-        cluster.node(0).post(&format!("/cluster/v1/{request}")).send().await.expect(status);
+        cluster
+            .node(0)
+            .post(&format!("/cluster/v1/{request}"))
+            .send()
+            .await
+            .expect(status);
     }
-    cluster.node(0).get(&format!("/cluster/v1/ready?node={other}")).send().await.expect(400);
+    cluster
+        .node(0)
+        .get(&format!("/cluster/v1/ready?node={other}"))
+        .send()
+        .await
+        .expect(400);
     cluster.node(0).post(&drain).send().await.expect(202);
     eventually(DRAINED, "the node holds nothing", async || {
         let line = line().await;
         (line["state"] == "leaving" && line["holds"] == 0 && line["leads"] == 0).then_some(())
     })
     .await;
-    assert_eq!(named(cluster.node(0), "app-0").await.expect("it is registered")["state"], "up");
-    cluster.node(2).call(CAT, "entrance", "who").await.expect(200);
+    assert_eq!(
+        named(cluster.node(0), "app-0")
+            .await
+            .expect("it is registered")["state"],
+        "up"
+    );
+    cluster
+        .node(2)
+        .call(CAT, "entrance", "who")
+        .await
+        .expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_node_that_starts_again_takes_its_share_again() {
     let mut cluster = Cluster::of(3, &[CAT]).await;
-    cluster.node(2).post("/cluster/v1/drain").within(DRAINED).send().await.expect(200);
+    cluster
+        .node(2)
+        .post("/cluster/v1/drain")
+        .within(DRAINED)
+        .send()
+        .await
+        .expect(200);
     cluster.node_mut(2).restart_ready().await;
     cluster.settled().await;
-    let line = named(cluster.node(0), "app-2").await.expect("it is registered");
+    let line = named(cluster.node(0), "app-2")
+        .await
+        .expect("it is registered");
     assert_eq!((&line["state"], &line["holds"]), (&json!("up"), &json!(16)));
 }
 
@@ -336,18 +551,49 @@ async fn a_node_that_leaves_stops_and_is_removed_and_its_data_is_kept() {
     assert!(failed.is_empty(), "{failed:#?}");
 
     for at in [1, 2] {
-        let is_removed = async || named(cluster.node(at), "app-0").await.is_none().then_some(());
+        let is_removed = async || {
+            named(cluster.node(at), "app-0")
+                .await
+                .is_none()
+                .then_some(())
+        };
         eventually(TIMEOUT, "the node learns of the removal", is_removed).await;
         let answer = asked(cluster.node(at), "/cluster/v1/nodes").await;
-        assert_eq!(texts(&rows(&answer, "nodes"), "name"), ["app-1", "app-2"], "as node {at} has it");
-        let listed = texts(&paged(cluster.node(at), "/cluster/v1/actors", "actors").await, "id");
-        assert!(actors.iter().all(|id| listed.contains(id)), "as node {at} has it: {listed:?}");
-        assert_eq!(service.expect_at(cluster.node(at)).await, 304, "nothing has changed for clients");
+        assert_eq!(
+            texts(&rows(&answer, "nodes"), "name"),
+            ["app-1", "app-2"],
+            "as node {at} has it"
+        );
+        let listed = texts(
+            &paged(cluster.node(at), "/cluster/v1/actors", "actors").await,
+            "id",
+        );
+        assert!(
+            actors.iter().all(|id| listed.contains(id)),
+            "as node {at} has it: {listed:?}"
+        );
+        assert_eq!(
+            service.expect_at(cluster.node(at)).await,
+            304,
+            "nothing has changed for clients"
+        );
     }
     for (n, id) in actors.iter().enumerate() {
-        assert_eq!(cluster.node(1 + n % 2).get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+        assert_eq!(
+            cluster
+                .node(1 + n % 2)
+                .get_state(CAT, id, "k")
+                .await
+                .expect(200)
+                .json(),
+            json!(n)
+        );
     }
-    assert!(cluster.overlaps(CAT).is_empty(), "{:#?}", cluster.overlaps(CAT));
+    assert!(
+        cluster.overlaps(CAT).is_empty(),
+        "{:#?}",
+        cluster.overlaps(CAT)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -362,7 +608,15 @@ async fn a_node_leaves_while_another_one_is_down_and_that_one_gets_its_replicas_
     assert!(stdout(&left).contains("has left"), "{left:?}");
     assert!(cluster.node_mut(1).wait_end(TIMEOUT).await.success());
     for (n, id) in actors.iter().enumerate() {
-        assert_eq!(cluster.node(0).get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+        assert_eq!(
+            cluster
+                .node(0)
+                .get_state(CAT, id, "k")
+                .await
+                .expect(200)
+                .json(),
+            json!(n)
+        );
     }
     cluster.node_mut(2).restart_ready().await;
     eventually(DRAINED, "it has copies of everything", async || {
@@ -371,7 +625,15 @@ async fn a_node_leaves_while_another_one_is_down_and_that_one_gets_its_replicas_
     })
     .await;
     for (n, id) in actors.iter().enumerate() {
-        assert_eq!(cluster.node(2).get_state(CAT, id, "k").await.expect(200).json(), json!(n));
+        assert_eq!(
+            cluster
+                .node(2)
+                .get_state(CAT, id, "k")
+                .await
+                .expect(200)
+                .json(),
+            json!(n)
+        );
     }
 }
 
@@ -388,12 +650,23 @@ async fn without_a_majority_lists_name_a_partition_and_the_node_is_not_ready_but
     })
     .await;
     let answer = node.get("/cluster/v1/actors").within(NO_OWNER).send().await;
-    let answer = answer.expect_error(503, "ERR_UNAVAILABLE", "does not answer, so the list would be incomplete");
+    let answer = answer.expect_error(
+        503,
+        "ERR_UNAVAILABLE",
+        "does not answer, so the list would be incomplete",
+    );
     assert!(answer.text().contains("partition "), "{}", answer.text());
     node.get("/v1.0/healthz").send().await.expect_empty();
     let status = asked(node, "/cluster/v1/status").await;
-    assert_eq!((&status["mayFail"], &status["nodes"]["down"]), (&json!(0), &json!(2)));
-    assert_eq!(rows(&status["partitions"], "withoutQuorum").len(), 18, "{status}");
+    assert_eq!(
+        (&status["mayFail"], &status["nodes"]["down"]),
+        (&json!(0), &json!(2))
+    );
+    assert_eq!(
+        rows(&status["partitions"], "withoutQuorum").len(),
+        18,
+        "{status}"
+    );
     let notes = status["problems"].to_string();
     assert!(notes.contains("no majority is up of: meta"), "{notes}");
 }
@@ -402,18 +675,40 @@ async fn without_a_majority_lists_name_a_partition_and_the_node_is_not_ready_but
 async fn the_only_storage_node_neither_drains_nor_leaves() {
     let mut cluster = Cluster::of(1, &[CAT]).await;
     for way in ["drain", "leave"] {
-        let answer = cluster.node(0).post(&format!("/cluster/v1/{way}")).send().await;
+        let answer = cluster
+            .node(0)
+            .post(&format!("/cluster/v1/{way}"))
+            .send()
+            .await;
         answer.expect_error(409, "ERR_CONFLICT", "no other storage node is up");
         let tried = run(cluster.node(0), &[way]).await;
-        assert!(!tried.status.success() && String::from_utf8_lossy(&tried.stderr).contains("no other storage node"));
+        assert!(
+            !tried.status.success()
+                && String::from_utf8_lossy(&tried.stderr).contains("no other storage node")
+        );
     }
     assert!(cluster.node_mut(0).is_running());
-    assert_eq!(named(cluster.node(0), "app-0").await.expect("it is registered")["state"], "up");
+    assert_eq!(
+        named(cluster.node(0), "app-0")
+            .await
+            .expect("it is registered")["state"],
+        "up"
+    );
     cluster.node(0).call(CAT, "still", "who").await.expect(200);
     for wrong in ["wait=x", "wait=-1", "wait=99999"] {
-        cluster.node(0).post(&format!("/cluster/v1/drain?{wrong}")).send().await.expect(400);
+        cluster
+            .node(0)
+            .post(&format!("/cluster/v1/drain?{wrong}"))
+            .send()
+            .await
+            .expect(400);
     }
-    cluster.node(0).get("/cluster/v1/drain").send().await.expect(405);
+    cluster
+        .node(0)
+        .get("/cluster/v1/drain")
+        .send()
+        .await
+        .expect(405);
 }
 
 #[tokio::test]
@@ -432,12 +727,24 @@ async fn readiness_of_the_node_does_not_depend_on_its_app() {
 
 #[tokio::test]
 async fn operating_a_cluster_with_an_api_token_needs_the_token_of_an_operator() {
-    let node = Setup::default().env("DAPR_API_TOKEN", "secret").start().await;
-    for (method, path) in [("GET", "status"), ("GET", "nodes"), ("GET", "ready"), ("POST", "drain"), ("POST", "leave")]
-    {
+    let node = Setup::default()
+        .env("DAPR_API_TOKEN", "secret")
+        .start()
+        .await;
+    for (method, path) in [
+        ("GET", "status"),
+        ("GET", "nodes"),
+        ("GET", "ready"),
+        ("POST", "drain"),
+        ("POST", "leave"),
+    ] {
         let path = format!("/cluster/v1/{path}");
         request(node.http(), method, &path).send().await.expect(401);
     }
-    request(node.http(), "GET", "/cluster/v1/status").header("dapr-api-token", "secret").send().await.expect(403);
+    request(node.http(), "GET", "/cluster/v1/status")
+        .header("dapr-api-token", "secret")
+        .send()
+        .await
+        .expect(403);
     node.get("/cluster/v1/status").send().await.expect(200);
 }

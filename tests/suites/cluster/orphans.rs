@@ -1,4 +1,5 @@
-//! A write belongs to its turn: handlers that outlive their node, and other clients that write during a turn.
+//! A write belongs to its turn: handlers that outlive their node, and other clients that write
+//! during a turn.
 //!
 //! The app holds the request of a slow turn, and the test sends that handler's writes.
 
@@ -30,59 +31,111 @@ async fn stall(node: &Node, app: &App) -> String {
     tokio::spawn(node.post(&format!("/v1.0{SLOW}")).try_send());
     let turn = app.wait_for(1, SLOW, TIMEOUT).await.remove(0);
     app.forget_calls();
-    turn.header("traceparent").expect("each turn has one").to_owned()
+    turn.header("traceparent")
+        .expect("each turn has one")
+        .to_owned()
 }
 
 async fn send(request: Outgoing, context: Option<&str>) -> Answer {
-    context.into_iter().fold(request, |request, context| request.header("traceparent", context)).send().await
+    context
+        .into_iter()
+        .fold(request, |request, context| {
+            request.header("traceparent", context)
+        })
+        .send()
+        .await
 }
 
 async fn save(node: &Node, id: &str, value: &str, context: Option<&str>) -> Answer {
     let operations = json!([{"operation": "upsert", "request": {"key": "food", "value": value}}]);
-    send(node.post(&format!("/v1.0/actors/cat/{id}/state")).json(&operations), context).await
+    send(
+        node.post(&format!("/v1.0/actors/cat/{id}/state"))
+            .json(&operations),
+        context,
+    )
+    .await
 }
 
 async fn remind(node: &Node, name: &str, context: Option<&str>) -> Answer {
-    send(node.post(&format!("/v1.0{FELIX}/reminders/{name}")).json(&json!({"dueTime": "1h"})), context).await
+    send(
+        node.post(&format!("/v1.0{FELIX}/reminders/{name}"))
+            .json(&json!({"dueTime": "1h"})),
+        context,
+    )
+    .await
 }
 
 async fn expect_refused(node: &Node, context: Option<&str>, why: &str) {
-    save(node, "felix", "slow", context).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", why);
-    remind(node, "slow", context).await.expect_error(500, "ERR_ACTOR_REMINDER_CREATE", why);
-    send(node.delete(&format!("/v1.0{FELIX}/timers/slow")), context).await.expect_error(409, "ERR_CONFLICT", why);
+    save(node, "felix", "slow", context)
+        .await
+        .expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", why);
+    remind(node, "slow", context)
+        .await
+        .expect_error(500, "ERR_ACTOR_REMINDER_CREATE", why);
+    send(node.delete(&format!("/v1.0{FELIX}/timers/slow")), context)
+        .await
+        .expect_error(409, "ERR_CONFLICT", why);
 }
 
 async fn problem(node: &Node, kind: &str) -> Value {
-    eventually(TIMEOUT, &format!("the status lists {kind}"), async || node.listed_problem(kind).await).await
+    eventually(TIMEOUT, &format!("the status lists {kind}"), async || {
+        node.listed_problem(kind).await
+    })
+    .await
 }
 
 /// Waits until the list has an entry, and returns the names.
 async fn dropped_reminders(node: &Node) -> Vec<Value> {
     let dropped = eventually(TIMEOUT, "a reminder is listed as dropped", async || {
-        let listed = node.get("/cluster/v1/firings/dropped").send().await.expect(200).json();
-        listed["rows"].as_array().filter(|dropped| !dropped.is_empty()).cloned()
+        let listed = node
+            .get("/cluster/v1/firings/dropped")
+            .send()
+            .await
+            .expect(200)
+            .json();
+        listed["rows"]
+            .as_array()
+            .filter(|dropped| !dropped.is_empty())
+            .cloned()
     });
-    dropped.await.iter().map(|row| row["name"].clone()).collect()
+    dropped
+        .await
+        .iter()
+        .map(|row| row["name"].clone())
+        .collect()
 }
 
 /// Each event of `meals` is a turn of felix.
 fn with_meals(setup: Setup) -> Setup {
-    subscribed(setup, "meals", json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"}))
+    subscribed(
+        setup,
+        "meals",
+        json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"}),
+    )
 }
 
 fn meal(node: &Node) -> Outgoing {
-    node.post("/v1.0/publish/pubsub/meals").json(&json!({"cat": "felix"}))
+    node.post("/v1.0/publish/pubsub/meals")
+        .json(&json!({"cat": "felix"}))
 }
 
 #[tokio::test]
 async fn an_actor_with_an_orphan_stays_away_from_its_app_until_that_has_ended() {
     let mut app = App::hosting(&[CAT]).await;
-    let setup = Setup::default().app(&app).args(&[LONG_TIMEOUT, "--dapr-graceful-shutdown-seconds=1"]);
+    let setup = Setup::default()
+        .app(&app)
+        .args(&[LONG_TIMEOUT, "--dapr-graceful-shutdown-seconds=1"]);
     let mut node = with_meals(setup).ready().await;
     node.call(CAT, "tom", "stroke").await.expect(200);
     stall(&node, &app).await;
     // One failed attempt would drop it.
-    node.remind(CAT, "felix", "nap", json!({"dueTime": "0s", "failurePolicy": {"drop": {}}})).await;
+    node.remind(
+        CAT,
+        "felix",
+        "nap",
+        json!({"dueTime": "0s", "failurePolicy": {"drop": {}}}),
+    )
+    .await;
     meal(&node).send().await.expect_empty();
     node.terminate();
     node.wait_end(TIMEOUT).await;
@@ -91,29 +144,45 @@ async fn an_actor_with_an_orphan_stays_away_from_its_app_until_that_has_ended() 
         node.call(CAT, "tom", "stroke").await.expect(200);
         expect_refused(&node, None, QUARANTINED).await;
     }
-    remind(&node, "of-a-client", Some(OTHER_TRACE)).await.expect_empty();
+    remind(&node, "of-a-client", Some(OTHER_TRACE))
+        .await
+        .expect_empty();
     problem(&node, "actors-quarantined").await;
     let call = tokio::spawn(node.post(&format!("/v1.0{FELIX}/method/stroke")).send());
     let seen = async || (app.count(FELIX), call.is_finished());
-    stays(Duration::from_secs(2), "what felix has got, and whether its call has ended", (0, false), seen).await;
+    stays(
+        Duration::from_secs(2),
+        "what felix has got, and whether its call has ended",
+        (0, false),
+        seen,
+    )
+    .await;
 
     app.die().await;
     node.wait_log("the app's port is closed", TIMEOUT).await;
     app.start_again().await;
     call.await.expect("no panic").expect(200);
-    app.wait_for(1, &format!("{FELIX}/method/remind/nap"), TIMEOUT).await;
-    app.wait_for(1, &format!("{FELIX}/method/eat"), TIMEOUT).await;
+    app.wait_for(1, &format!("{FELIX}/method/remind/nap"), TIMEOUT)
+        .await;
+    app.wait_for(1, &format!("{FELIX}/method/eat"), TIMEOUT)
+        .await;
 }
 
 #[tokio::test]
 async fn the_context_of_a_cut_off_turn_is_refused_after_the_timeout_and_after_later_restarts() {
     let app = App::hosting(&[CAT]).await;
-    let mut node = Setup::default().app(&app).args(&["--orphan-timeout=1s", "--commit-at-turn-end=cat"]).ready().await;
+    let mut node = Setup::default()
+        .app(&app)
+        .args(&["--orphan-timeout=1s", "--commit-at-turn-end=cat"])
+        .ready()
+        .await;
     let turn = stall(&node, &app).await;
     for _restart in 0..2 {
         node.restart_ready().await;
         node.call(CAT, "felix", "stroke").await.expect(200);
-        save(&node, "felix", "fish", Some(OTHER_TRACE)).await.expect_empty();
+        save(&node, "felix", "fish", Some(OTHER_TRACE))
+            .await
+            .expect_empty();
         expect_refused(&node, Some(&turn), CUT_OFF).await;
     }
     assert_eq!(app.calls_to(FELIX)[0].method, "DELETE");
@@ -131,10 +200,19 @@ async fn the_context_of_a_cut_off_turn_is_refused_after_the_timeout_and_after_la
         actor_id: "felix".into(),
         operations: vec![delete],
     });
-    over_grpc.metadata_mut().insert("traceparent", turn.parse().expect("ASCII"));
-    let refused = grpc::client(&node).await.execute_actor_state_transaction(over_grpc).await.expect_err("a refusal");
+    over_grpc
+        .metadata_mut()
+        .insert("traceparent", turn.parse().expect("ASCII"));
+    let refused = grpc::client(&node)
+        .await
+        .execute_actor_state_transaction(over_grpc)
+        .await
+        .expect_err("a refusal");
     assert!(refused.message().contains(CUT_OFF), "{refused}");
-    assert_eq!(node.stored_state(CAT, "felix", "food").await, Some(json!("fish")));
+    assert_eq!(
+        node.stored_state(CAT, "felix", "food").await,
+        Some(json!("fish"))
+    );
 
     node.call(CAT, "tom", "stroke").await.expect(200);
     save(&node, "tom", "milk", Some(&turn)).await.expect_empty();
@@ -156,14 +234,20 @@ async fn all_actors_are_quarantined_if_the_list_of_handlers_is_lost() {
 async fn without_a_data_dir_the_list_follows_the_app_and_its_loss_is_noticed() {
     let home = tempfile::tempdir().expect("a folder");
     let app = App::hosting(&[CAT]).await;
-    let mut node = Setup::default().app(&app).of_user(home.path()).arg(LONG_TIMEOUT).ready().await;
+    let mut node = Setup::default()
+        .app(&app)
+        .of_user(home.path())
+        .arg(LONG_TIMEOUT)
+        .ready()
+        .await;
     stall(&node, &app).await;
     node.change(|setup| setup.arg("--app-channel-address=localhost"));
     node.restart_ready().await;
     expect_refused(&node, None, QUARANTINED).await;
     node.call(CAT, "tom", "stroke").await.expect(200);
     node.kill();
-    std::fs::remove_dir_all(home.path().join("share/callboard/default/@hosts")).expect("the node has made it");
+    std::fs::remove_dir_all(home.path().join("share/callboard/default/@hosts"))
+        .expect("the node has made it");
     node.restart_ready().await;
     expect_refused(&node, None, QUARANTINED).await;
 }
@@ -173,20 +257,47 @@ async fn without_a_data_dir_the_list_follows_the_app_and_its_loss_is_noticed() {
 async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left() {
     let cats = json!({"entities": [CAT]});
     let mut cluster = Cluster::each_as(&[(&["--role=storage"], json!({}))]).await;
-    let first = cluster.join_as(&["--ephemeral", "--role=gateway", LONG_TIMEOUT], cats.clone()).await;
+    let first = cluster
+        .join_as(
+            &["--ephemeral", "--role=gateway", LONG_TIMEOUT],
+            cats.clone(),
+        )
+        .await;
     stall(cluster.node(first), cluster.app(first)).await;
     cluster.node_mut(first).restart_ready().await;
     let second = cluster.join_as(&["--role=gateway"], cats).await;
-    assert_eq!(cluster.node(first).call(CAT, "felix", "who").await.expect(200).text(), second.to_string());
-    save(cluster.node(second), "felix", "fish", None).await.expect_empty();
+    assert_eq!(
+        cluster
+            .node(first)
+            .call(CAT, "felix", "who")
+            .await
+            .expect(200)
+            .text(),
+        second.to_string()
+    );
+    save(cluster.node(second), "felix", "fish", None)
+        .await
+        .expect_empty();
 
     cluster.node(second).terminate();
     cluster.node_mut(second).wait_end(TIMEOUT).await;
-    let call = tokio::spawn(cluster.node(first).post(&format!("/v1.0{FELIX}/method/who")).send());
-    cluster.node(first).call(CAT, "tom", "who").await.expect(200);
+    let call = tokio::spawn(
+        cluster
+            .node(first)
+            .post(&format!("/v1.0{FELIX}/method/who"))
+            .send(),
+    );
+    cluster
+        .node(first)
+        .call(CAT, "tom", "who")
+        .await
+        .expect(200);
     expect_refused(cluster.node(first), None, QUARANTINED).await;
     cluster.node_mut(second).restart_ready().await;
-    assert_eq!(call.await.expect("no panic").expect(200).text(), second.to_string());
+    assert_eq!(
+        call.await.expect("no panic").expect(200).text(),
+        second.to_string()
+    );
     assert_eq!(cluster.app(first).count(FELIX), 0);
 }
 
@@ -194,37 +305,59 @@ async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left()
 async fn a_handler_that_its_server_has_given_up_cannot_write_between_turns_and_is_listed_in_one() {
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).arg(LONG_TIMEOUT).ready().await;
-    app.on("/actors/cat/tom/method/time-out", async |_| Reply::hang_up());
-    app.on(&format!("{FELIX}/method/time-out"), async |_| Reply::status(504));
-    app.on("/actors/cat/luna/method/time-out", async |_| Reply::status(500));
+    app.on("/actors/cat/tom/method/time-out", async |_| {
+        Reply::hang_up()
+    });
+    app.on(&format!("{FELIX}/method/time-out"), async |_| {
+        Reply::status(504)
+    });
+    app.on("/actors/cat/luna/method/time-out", async |_| {
+        Reply::status(500)
+    });
     for id in ["tom", "felix", "luna"] {
         node.call(CAT, id, "time-out").await.expect(500);
         node.call(CAT, id, "stroke").await.expect(200);
-        let failed = app.calls_to(&format!("/actors/cat/{id}/method/time-out")).remove(0);
+        let failed = app
+            .calls_to(&format!("/actors/cat/{id}/method/time-out"))
+            .remove(0);
         let late = save(&node, id, "slow", failed.header("traceparent")).await;
         late.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", CUT_OFF);
     }
     for id in ["tom", "felix"] {
-        save(&node, id, "slow", None).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "outside of any turn");
+        save(&node, id, "slow", None).await.expect_error(
+            400,
+            "ERR_ACTOR_INSTANCE_MISSING",
+            "outside of any turn",
+        );
     }
     save(&node, "luna", "fish", None).await.expect_empty();
     let turn = stall(&node, &app).await;
-    save(&node, "felix", "fish", Some(&turn)).await.expect_empty();
+    save(&node, "felix", "fish", Some(&turn))
+        .await
+        .expect_empty();
     save(&node, "felix", "milk", None).await.expect_empty();
     assert_eq!(problem(&node, "writes-in-doubt").await["count"], 1);
 }
 
 #[tokio::test]
-async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_ended_in_their_turn() {
+async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_ended_in_their_turn()
+ {
     for is_killed in [true, false] {
         let app = App::hosting(&[CAT]).await;
-        let flags = [LONG_TIMEOUT, "--commit-at-turn-end=cat", "--dapr-graceful-shutdown-seconds=1"];
+        let flags = [
+            LONG_TIMEOUT,
+            "--commit-at-turn-end=cat",
+            "--dapr-graceful-shutdown-seconds=1",
+        ];
         let mut node = Setup::default().app(&app).args(&flags).ready().await;
         remind(&node, "old", None).await.expect_empty();
         let turn = stall(&node, &app).await;
         remind(&node, "its-own", Some(&turn)).await.expect_empty();
         remind(&node, "plain", None).await.expect_empty();
-        node.delete(&format!("/v1.0{FELIX}/reminders/old")).send().await.expect_empty();
+        node.delete(&format!("/v1.0{FELIX}/reminders/old"))
+            .send()
+            .await
+            .expect_empty();
         if !is_killed {
             node.terminate();
             node.wait_end(TIMEOUT).await;
@@ -243,7 +376,9 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
     let cluster = Cluster::each_as(&[(&["--role=storage"], json!({}))]).await;
     let app = App::hosting(&[CAT]).await;
     let join = format!("--join={}", cluster.node(0).peer());
-    let node = with_meals(Setup::default().app(&app).args(&["--role=gateway", &join])).ready().await;
+    let node = with_meals(Setup::default().app(&app).args(&["--role=gateway", &join]))
+        .ready()
+        .await;
     let eat = format!("{FELIX}/method/eat");
     let gate = Arc::new(Gate::closed());
     let of_app = gate.clone();
@@ -256,41 +391,69 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
     });
     meal(&node).send().await.expect_empty();
     let turn = app.wait_for(1, &eat, TIMEOUT).await.remove(0);
-    let reminders =
-        [("its-own", turn.header("traceparent"), 404), ("other", Some(OTHER_TRACE), 200), ("plain", None, 404)];
+    let reminders = [
+        ("its-own", turn.header("traceparent"), 404),
+        ("other", Some(OTHER_TRACE), 200),
+        ("plain", None, 404),
+    ];
     for (name, context, _) in reminders {
         remind(&node, name, context).await.expect_empty();
     }
-    save(&node, "felix", "fish", Some(OTHER_TRACE)).await.expect_empty();
+    save(&node, "felix", "fish", Some(OTHER_TRACE))
+        .await
+        .expect_empty();
     gate.let_through(1);
 
     assert_eq!(dropped_reminders(&node).await, ["plain"]);
     for (name, _, status) in reminders {
-        node.get(&format!("/v1.0{FELIX}/reminders/{name}")).send().await.expect(status);
+        node.get(&format!("/v1.0{FELIX}/reminders/{name}"))
+            .send()
+            .await
+            .expect(status);
     }
     assert_eq!(node.stored_state(CAT, "felix", "food").await, None);
-    cluster.node(0).wait_log("registered during a turn that has failed", TIMEOUT).await;
+    cluster
+        .node(0)
+        .wait_log("registered during a turn that has failed", TIMEOUT)
+        .await;
     for kind in ["reminders-dropped", "writes-discarded"] {
         assert_eq!(problem(&node, kind).await["count"], 1, "{kind}");
     }
 }
 
 #[tokio::test]
-async fn a_host_with_the_flag_commits_whole_turns_although_the_owner_lacks_it_and_the_status_says_so() {
+async fn a_host_with_the_flag_commits_whole_turns_although_the_owner_lacks_it_and_the_status_says_so()
+ {
     let cats = json!({"entities": [CAT]});
     let with_flag = ["--role=gateway", "--commit-at-turn-end=cat"];
     let cluster = Cluster::each_as(&[(&[], cats.clone()), (&with_flag, cats)]).await;
-    assert_eq!(problem(cluster.node(1), "commit-modes-differ").await["subject"], CAT);
+    assert_eq!(
+        problem(cluster.node(1), "commit-modes-differ").await["subject"],
+        CAT
+    );
     let mut ids = (0..).map(|number| format!("cat-{number}"));
     let id = eventually(TIMEOUT, "a cat is at the host with the flag", async || {
         let id = ids.next()?;
-        (cluster.node(0).call(CAT, &id, "who").await.expect(200).text() == "1").then_some(id)
+        (cluster
+            .node(0)
+            .call(CAT, &id, "who")
+            .await
+            .expect(200)
+            .text()
+            == "1")
+            .then_some(id)
     })
     .await;
     let slow = format!("/actors/cat/{id}/method/slow");
     cluster.app(1).hold_at(&slow, &Arc::default());
     tokio::spawn(cluster.node(0).post(&format!("/v1.0{slow}")).try_send());
     cluster.app(1).wait_for(1, &slow, TIMEOUT).await;
-    save(cluster.node(1), &id, "fish", None).await.expect_empty();
-    assert_eq!(cluster.node(0).stored_state(CAT, &id, "food").await, None, "the write is held");
+    save(cluster.node(1), &id, "fish", None)
+        .await
+        .expect_empty();
+    assert_eq!(
+        cluster.node(0).stored_state(CAT, &id, "food").await,
+        None,
+        "the write is held"
+    );
 }

@@ -20,17 +20,41 @@ async fn read_without_a_quorum(mode: &str) -> usize {
     for id in &actors {
         let operations = json!([{"operation": "upsert", "request": {"key": "k", "value": id}}]);
         let path = format!("/v1.0/actors/{CAT}/{id}/state");
-        assert_eq!(cluster.relay(0, (CAT, id), "PUT", &path, operations).await.status, 204);
+        assert_eq!(
+            cluster
+                .relay(0, (CAT, id), "PUT", &path, operations)
+                .await
+                .status,
+            204
+        );
         for at in 0..3 {
-            assert_eq!(cluster.node(at).get_state(CAT, id, "k").await.expect(200).json(), id.as_str());
+            assert_eq!(
+                cluster
+                    .node(at)
+                    .get_state(CAT, id, "k")
+                    .await
+                    .expect(200)
+                    .json(),
+                id.as_str()
+            );
         }
     }
     (1..3).for_each(|at| cluster.node(at).pause());
     let reads = actors.iter().map(async |id| {
         let path = format!("/v1.0/actors/{CAT}/{id}/state/k");
-        cluster.node(0).get(&path).within(AT_ONCE).try_send().await.is_ok_and(|answer| answer.status == 200)
+        cluster
+            .node(0)
+            .get(&path)
+            .within(AT_ONCE)
+            .try_send()
+            .await
+            .is_ok_and(|answer| answer.status == 200)
     });
-    let read = join_all(reads).await.into_iter().filter(|read| *read).count();
+    let read = join_all(reads)
+        .await
+        .into_iter()
+        .filter(|read| *read)
+        .count();
     (1..3).for_each(|at| cluster.node(at).resume());
     read
 }

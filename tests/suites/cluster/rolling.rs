@@ -1,4 +1,5 @@
-//! Rolling restarts: each app or instance of an app stops and starts again, while all of them call each other.
+//! Rolling restarts: each app or instance of an app stops and starts again, while all of them call
+//! each other.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ struct Numbers {
 impl Numbers {
     /// Returns `None` when the callers must stop.
     fn next(&self) -> Option<String> {
-        (!self.stopped.load(Ordering::Relaxed)).then(|| self.next.fetch_add(1, Ordering::Relaxed).to_string())
+        (!self.stopped.load(Ordering::Relaxed))
+            .then(|| self.next.fetch_add(1, Ordering::Relaxed).to_string())
     }
 }
 
@@ -58,8 +60,8 @@ enum Speech {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RestartedPart {
     Node,
-    /// The node and its app, as in Kubernetes and Compose. Both get the signal to stop at the same moment, and the app
-    /// closes its port at once.
+    /// The node and its app, as in Kubernetes and Compose. Both get the signal to stop at the same
+    /// moment, and the app closes its port at once.
     Both,
 }
 
@@ -77,19 +79,34 @@ impl Callers {
         next: &Arc<AtomicUsize>,
         speech: Speech,
     ) -> Self {
-        let numbers = Numbers { next: next.clone(), stopped: Arc::default() };
+        let numbers = Numbers {
+            next: next.clone(),
+            stopped: Arc::default(),
+        };
         let (node, mut tasks) = (cluster.node(from).http(), Vec::new());
         for task in 0..4 {
             if let Speech::Streams(takes) = speech {
-                tasks.push(tokio::spawn(over_streams(numbers.clone(), cluster.node(from).grpc(), takes)));
+                tasks.push(tokio::spawn(over_streams(
+                    numbers.clone(),
+                    cluster.node(from).grpc(),
+                    takes,
+                )));
                 continue;
             }
             // The app of another node: the own one stops with its node.
             let (app, kind) = apps[(from + 1 + task % 2) % NODES];
             let actor = format!("/v1.0/actors/{kind}/{from}-{task}/method/slow-");
             tasks.push(tokio::spawn(over_http(numbers.clone(), node, actor)));
-            tasks.push(tokio::spawn(over_http(numbers.clone(), node, format!("/v1.0/invoke/{app}/method/slow/"))));
-            tasks.push(tokio::spawn(over_grpc(numbers.clone(), app, client(cluster.node(from)).await)));
+            tasks.push(tokio::spawn(over_http(
+                numbers.clone(),
+                node,
+                format!("/v1.0/invoke/{app}/method/slow/"),
+            )));
+            tasks.push(tokio::spawn(over_grpc(
+                numbers.clone(),
+                app,
+                client(cluster.node(from)).await,
+            )));
         }
         Self { numbers, tasks }
     }
@@ -109,7 +126,9 @@ async fn over_http(numbers: Numbers, node: SocketAddr, path: String) -> Vec<Stri
     let mut failed = Vec::new();
     while let Some(number) = numbers.next() {
         let path = format!("{path}{number}");
-        let call = request(node, "POST", &path).header(HASH_KEY, &number).body(number.clone());
+        let call = request(node, "POST", &path)
+            .header(HASH_KEY, &number)
+            .body(number.clone());
         match call.within(TIMEOUT).try_send().await {
             Ok(answer) if answer.status == 200 => {}
             Ok(answer) => failed.push(format!("{path}: {} {}", answer.status, answer.text())),
@@ -122,10 +141,22 @@ async fn over_http(numbers: Numbers, node: SocketAddr, path: String) -> Vec<Stri
 async fn over_grpc(numbers: Numbers, app: &str, mut api: Client) -> Vec<String> {
     let mut failed = Vec::new();
     while let Some(number) = numbers.next() {
-        let http_extension = Some(HttpExtension { verb: Verb::Post.into(), querystring: String::new() });
-        let message = InvokeRequest { method: format!("slow/{number}"), http_extension, ..InvokeRequest::default() };
-        let mut asked = Request::new(InvokeServiceRequest { id: app.to_owned(), message: Some(message) });
-        asked.metadata_mut().insert(HASH_KEY, number.parse().expect("a number is a value"));
+        let http_extension = Some(HttpExtension {
+            verb: Verb::Post.into(),
+            querystring: String::new(),
+        });
+        let message = InvokeRequest {
+            method: format!("slow/{number}"),
+            http_extension,
+            ..InvokeRequest::default()
+        };
+        let mut asked = Request::new(InvokeServiceRequest {
+            id: app.to_owned(),
+            message: Some(message),
+        });
+        asked
+            .metadata_mut()
+            .insert(HASH_KEY, number.parse().expect("a number is a value"));
         if let Err(status) = api.invoke_service(asked).await {
             failed.push(format!("gRPC call {number}: {status}"));
         }
@@ -145,19 +176,40 @@ async fn over_streams(numbers: Numbers, node: SocketAddr, takes: Duration) -> Ve
 
 /// Sends four messages in this time, and reads each back.
 async fn speak(node: SocketAddr, number: &str, takes: Duration) -> Result<(), String> {
-    let call = request(node, "POST", ECHO).h2().header("content-type", "application/grpc").header("te", "trailers");
-    let call = call.header("dapr-app-id", APP).header(HASH_KEY, number).header(NUMBER, number);
+    let call = request(node, "POST", ECHO)
+        .h2()
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let call = call
+        .header("dapr-app-id", APP)
+        .header(HASH_KEY, number)
+        .header(NUMBER, number);
     let (call, sender) = call.chunked();
-    let said = |n: usize| frame(&SetMetadataRequest { key: number.to_owned(), value: n.to_string() });
-    sender.send(said(0)).await.map_err(|error| error.to_string())?;
-    let mut body = call.open().await.map_err(|error| error.to_string())?.into_body();
+    let said = |n: usize| {
+        frame(&SetMetadataRequest {
+            key: number.to_owned(),
+            value: n.to_string(),
+        })
+    };
+    sender
+        .send(said(0))
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut body = call
+        .open()
+        .await
+        .map_err(|error| error.to_string())?
+        .into_body();
     for n in 0..4 {
         match body.frame().await {
             Some(Ok(heard)) if heard.data_ref() == Some(&said(n)) => {}
             other => return Err(format!("{other:?} instead of message {n}")),
         }
         busy(takes / 4).await;
-        sender.send(said(n + 1)).await.map_err(|error| error.to_string())?;
+        sender
+            .send(said(n + 1))
+            .await
+            .map_err(|error| error.to_string())?;
     }
     drop(sender);
     while let Some(frame) = body.frame().await {
@@ -181,7 +233,12 @@ impl LoadedCluster {
         let configs = vec![json!({ "entities": [CAT] }); NODES];
         let prepare = move |_: usize, setup: Setup| prepare(setup.named(APP));
         let cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
-        for path in ["/slow/", "/actors/cat/0-", "/actors/cat/1-", "/actors/cat/2-"] {
+        for path in [
+            "/slow/",
+            "/actors/cat/0-",
+            "/actors/cat/1-",
+            "/actors/cat/2-",
+        ] {
             for app in 0..NODES {
                 cluster.app(app).on(path, |_| async {
                     busy(Duration::from_millis(100)).await;
@@ -193,10 +250,17 @@ impl LoadedCluster {
         for node in 0..NODES {
             callers.push(Callers::at(&cluster, INSTANCES, node, &calls, Speech::Calls).await);
         }
-        Self { cluster, calls, callers, failed: Vec::new(), told: Told::fresh(2) }
+        Self {
+            cluster,
+            calls,
+            callers,
+            failed: Vec::new(),
+            told: Told::fresh(2),
+        }
     }
 
-    /// Restarts a node, and waits until the next one may stop. Actors write through the other nodes meanwhile.
+    /// Restarts a node, and waits until the next one may stop. Actors write through the other nodes
+    /// meanwhile.
     pub async fn restart(&mut self, node: usize, change: impl FnOnce(Setup) -> Setup) {
         let others: Vec<_> = (0..NODES).filter(|other| *other != node).collect();
         let writers = Writers::start(&self.cluster, &others, CAT, std::mem::take(&mut self.told));
@@ -219,16 +283,32 @@ impl LoadedCluster {
 
     /// Ends the load. No call and no write may have failed, and every write must be there.
     pub async fn end(self) -> Cluster {
-        let Self { cluster, calls, callers, mut failed, told } = self;
+        let Self {
+            cluster,
+            calls,
+            callers,
+            mut failed,
+            told,
+        } = self;
         for callers in callers {
             failed.extend(callers.end().await);
         }
         let (calls, written) = (calls.load(Ordering::Relaxed), acknowledged(&told) as u64);
         let attempted: u64 = told.iter().map(|told| told.attempted).sum();
-        println!("{calls} calls, {} failed; {attempted} writes, {} failed", failed.len(), attempted - written);
+        println!(
+            "{calls} calls, {} failed; {attempted} writes, {} failed",
+            failed.len(),
+            attempted - written
+        );
         assert!(failed.is_empty(), "{failed:#?}");
-        assert!(written > 0 && written == attempted, "{written} of {attempted} writes were acknowledged");
-        assert_eq!(cluster.check(&[0, 1, 2], CAT, &told).await, [] as [String; 0]);
+        assert!(
+            written > 0 && written == attempted,
+            "{written} of {attempted} writes were acknowledged"
+        );
+        assert_eq!(
+            cluster.check(&[0, 1, 2], CAT, &told).await,
+            [] as [String; 0]
+        );
         cluster
     }
 }
@@ -283,7 +363,8 @@ async fn restart_each(
             cluster.app(node).close_port();
         }
         cluster.node(node).terminate();
-        // Its own app ends, too: it starts no more calls, but waits for the responses to the running ones.
+        // Its own app ends, too: it starts no more calls, but waits for the responses to the
+        // running ones.
         failed.extend(callers.remove(0).end().await);
         let status = cluster.node_mut(node).wait_end(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "{}", cluster.node(node).log());
@@ -298,21 +379,41 @@ async fn restart_each(
         failed.extend(callers.end().await);
     }
     let calls = calls.load(Ordering::Relaxed);
-    assert!(failed.is_empty(), "{} of {calls} calls failed: {failed:#?}", failed.len());
+    assert!(
+        failed.is_empty(),
+        "{} of {calls} calls failed: {failed:#?}",
+        failed.len()
+    );
     let handled = (0..NODES).flat_map(|app| cluster.app(app).calls());
     let mut handled: Vec<_> = match speech {
-        Speech::Calls => handled.map(|call| call.path).filter(|path| path.contains("slow")).collect(),
-        Speech::Streams(_) => handled.filter_map(|call| call.header(NUMBER).map(str::to_owned)).collect(),
+        Speech::Calls => handled
+            .map(|call| call.path)
+            .filter(|path| path.contains("slow"))
+            .collect(),
+        Speech::Streams(_) => handled
+            .filter_map(|call| call.header(NUMBER).map(str::to_owned))
+            .collect(),
     };
     let all = handled.len();
     handled.sort_unstable();
     handled.dedup();
-    assert_eq!((all, handled.len()), (calls, calls), "each call is handled once");
+    assert_eq!(
+        (all, handled.len()),
+        (calls, calls),
+        "each call is handled once"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_call_of_a_second() {
-    roll(Duration::from_secs(1), INSTANCES, &[], json!({}), Speech::Calls).await;
+    roll(
+        Duration::from_secs(1),
+        INSTANCES,
+        &[],
+        json!({}),
+        Speech::Calls,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -322,30 +423,63 @@ async fn a_rolling_restart_of_different_apps_fails_no_call_of_a_second() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_different_apps_and_their_nodes_fails_no_call_of_a_second() {
-    restart_each(RestartedPart::Both, Duration::from_secs(1), APPS, &[], json!({}), Speech::Calls).await;
+    restart_each(
+        RestartedPart::Both,
+        Duration::from_secs(1),
+        APPS,
+        &[],
+        json!({}),
+        Speech::Calls,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_cuts_no_stream_of_a_second() {
     let takes = Duration::from_secs(1);
-    roll(takes, INSTANCES, &["--role=storage", "--app-protocol=grpc"], json!({}), Speech::Streams(takes)).await;
+    roll(
+        takes,
+        INSTANCES,
+        &["--role=storage", "--app-protocol=grpc"],
+        json!({}),
+        Speech::Streams(takes),
+    )
+    .await;
 }
 
 /// Calls that take longer need a longer grace time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_call_of_four_seconds() {
-    roll(Duration::from_secs(4), INSTANCES, &["--dapr-graceful-shutdown-seconds=10"], json!({}), Speech::Calls).await;
+    roll(
+        Duration::from_secs(4),
+        INSTANCES,
+        &["--dapr-graceful-shutdown-seconds=10"],
+        json!({}),
+        Speech::Calls,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_different_apps_fails_no_call_of_four_seconds() {
-    roll(Duration::from_secs(4), APPS, &["--dapr-graceful-shutdown-seconds=10"], json!({}), Speech::Calls).await;
+    roll(
+        Duration::from_secs(4),
+        APPS,
+        &["--dapr-graceful-shutdown-seconds=10"],
+        json!({}),
+        Speech::Calls,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_cuts_no_stream_of_four_seconds() {
     let takes = Duration::from_secs(4);
-    let args = &["--role=storage", "--app-protocol=grpc", "--dapr-graceful-shutdown-seconds=10"];
+    let args = &[
+        "--role=storage",
+        "--app-protocol=grpc",
+        "--dapr-graceful-shutdown-seconds=10",
+    ];
     roll(takes, INSTANCES, args, json!({}), Speech::Streams(takes)).await;
 }
 
@@ -353,7 +487,10 @@ async fn a_rolling_restart_cuts_no_stream_of_four_seconds() {
 async fn calls_wait_for_the_only_instance_of_an_app_that_starts_again() {
     let mut cluster = Cluster::of(2, &[CAT]).await;
     cluster.app(0).answers("/ping/", 200, "");
-    let numbers = Numbers { next: Arc::default(), stopped: Arc::default() };
+    let numbers = Numbers {
+        next: Arc::default(),
+        stopped: Arc::default(),
+    };
     let path = "/v1.0/invoke/app-0/method/ping/".to_owned();
     let calls = tokio::spawn(over_http(numbers.clone(), cluster.node(1).http(), path));
     cluster.node(0).terminate();
@@ -369,35 +506,57 @@ async fn calls_wait_for_the_only_instance_of_an_app_that_starts_again() {
 async fn a_call_waits_for_the_only_instance_of_an_app_while_its_node_drains() {
     let args = &["--role=storage", "--dapr-graceful-shutdown-seconds=60"];
     let prepare = move |at: usize, setup: Setup| setup.named(["till", APP][at]).args(args);
-    let mut cluster = Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
+    let mut cluster =
+        Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
     cluster.app(1).answers("/ping/", 200, "");
     cluster.app(1).on("/slow", |_| async {
         busy(Duration::from_secs(13)).await;
         Reply::ok()
     });
     let caller = cluster.node(0).http();
-    let slow = tokio::spawn(request(caller, "POST", "/v1.0/invoke/shop/method/slow").within(TIMEOUT).send());
+    let slow = tokio::spawn(
+        request(caller, "POST", "/v1.0/invoke/shop/method/slow")
+            .within(TIMEOUT)
+            .send(),
+    );
     cluster.app(1).wait_for(1, "/slow", TIMEOUT).await;
     cluster.node(1).terminate();
-    let numbers = Numbers { next: Arc::default(), stopped: Arc::default() };
-    let calls = tokio::spawn(over_http(numbers.clone(), caller, "/v1.0/invoke/shop/method/ping/".to_owned()));
+    let numbers = Numbers {
+        next: Arc::default(),
+        stopped: Arc::default(),
+    };
+    let calls = tokio::spawn(over_http(
+        numbers.clone(),
+        caller,
+        "/v1.0/invoke/shop/method/ping/".to_owned(),
+    ));
     assert_eq!(slow.await.expect("the caller does not panic").status, 200);
     cluster.node_mut(1).wait_end(TIMEOUT).await;
     cluster.node_mut(1).restart_ready().await;
     numbers.stopped.store(true, Ordering::Relaxed);
-    assert_eq!(calls.await.expect("the caller does not panic"), [] as [String; 0]);
+    assert_eq!(
+        calls.await.expect("the caller does not panic"),
+        [] as [String; 0]
+    );
 }
 
 /// Each node waits for its handler, and each handler for the restart of the other node.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
-    let (names, args) = (["till", APP], &["--role=storage", "--dapr-graceful-shutdown-seconds=60"]);
+    let (names, args) = (
+        ["till", APP],
+        &["--role=storage", "--dapr-graceful-shutdown-seconds=60"],
+    );
     let prepare = move |at: usize, setup: Setup| setup.named(names[at]).args(args);
     let cluster = Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
     let gate = Arc::new(Gate::closed());
     let invoke = |from: usize, method: &str| {
         let path = format!("/v1.0/invoke/{}/method/{method}", names[1 - from]);
-        tokio::spawn(request(cluster.node(from).http(), "POST", &path).within(TIMEOUT).send())
+        tokio::spawn(
+            request(cluster.node(from).http(), "POST", &path)
+                .within(TIMEOUT)
+                .send(),
+        )
     };
     (0..2).for_each(|at| cluster.app(at).hold_at("/held", &gate));
     (0..2).for_each(|at| cluster.app(at).answers("/ping", 200, ""));
@@ -406,10 +565,17 @@ async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
         cluster.app(at).wait_for(1, "/held", TIMEOUT).await;
     }
     (0..2).for_each(|at| cluster.node(at).terminate());
-    let refusal =
-        async || Some(invoke(0, "ping").await.expect("an answer in time")).filter(|answer| answer.status != 200);
-    let refusal = eventually(TIMEOUT, "the other node refuses calls", refusal).await.text();
-    assert!(refusal.contains("the node of app shop stops, and has not started again within 10.0 s"), "{refusal}");
+    let refusal = async || {
+        Some(invoke(0, "ping").await.expect("an answer in time"))
+            .filter(|answer| answer.status != 200)
+    };
+    let refusal = eventually(TIMEOUT, "the other node refuses calls", refusal)
+        .await
+        .text();
+    assert!(
+        refusal.contains("the node of app shop stops, and has not started again within 10.0 s"),
+        "{refusal}"
+    );
     gate.open();
     for call in held {
         assert_eq!(call.await.expect("an answer in time").status, 200);
@@ -421,10 +587,13 @@ async fn two_nodes_that_stop_together_do_not_wait_for_each_other() {
 async fn a_stream_waits_for_the_only_instance_of_an_app_that_starts_again_together_with_its_node() {
     let args = &["--role=storage", "--app-protocol=grpc"];
     let prepare = move |at: usize, setup: Setup| setup.named(["till", APP][at]).args(args);
-    let mut cluster = Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
+    let mut cluster =
+        Cluster::prepared(&[json!({}), json!({})], [127, 0, 0, 1].into(), prepare).await;
     echoes(cluster.app(1));
     let caller = cluster.node(0).grpc();
-    speak(caller, "0", Duration::ZERO).await.expect("the app is reached");
+    speak(caller, "0", Duration::ZERO)
+        .await
+        .expect("the app is reached");
     cluster.app_mut(1).die().await;
     cluster.app(1).wait_clients_closed().await;
     cluster.node(1).terminate();

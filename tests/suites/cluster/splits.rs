@@ -25,17 +25,30 @@ const GROUP: &str = "billing";
 
 async fn until_partitions(node: &Node, count: u64) {
     eventually(MOVED, &format!("{count} partitions"), async || {
-        (node.get("/cluster/v1/status").send().await.expect(200).json()["partitions"]["total"] == count).then_some(())
+        (node
+            .get("/cluster/v1/status")
+            .send()
+            .await
+            .expect(200)
+            .json()["partitions"]["total"]
+            == count)
+            .then_some(())
     })
     .await;
 }
 
-/// Sets one reminder after the other, and publishes events between them. Returns the number of reminders.
+/// Sets one reminder after the other, and publishes events between them. Returns the number of
+/// reminders.
 async fn remind_and_publish(to: SocketAddr, ledger: &EventLedger, stops: &AtomicBool) -> u64 {
     let (session, mut count) = (Session::default(), 0);
     while !stops.load(Ordering::Relaxed) {
-        let path = format!("/v1.0/actors/{CAT}/sleeper-{}/reminders/wake-{count}", count % 64);
-        let set = session.send(request(to, "POST", &path).json(&json!({"dueTime": "500ms"}))).await;
+        let path = format!(
+            "/v1.0/actors/{CAT}/sleeper-{}/reminders/wake-{count}",
+            count % 64
+        );
+        let set = session
+            .send(request(to, "POST", &path).json(&json!({"dueTime": "500ms"})))
+            .await;
         set.expect("the node answers").expect_empty();
         count += 1;
         ledger.publish(0, 8 * count, 8, &[to]).await;
@@ -45,21 +58,33 @@ async fn remind_and_publish(to: SocketAddr, ledger: &EventLedger, stops: &Atomic
 }
 
 fn fired_reminders(cluster: &Cluster) -> u64 {
-    let calls = (0..cluster.len()).flat_map(|at| cluster.app(at).calls_to(&format!("/actors/{CAT}/sleeper-")));
-    let paths = calls.map(|call| call.path).filter(|path| path.contains("/remind/"));
+    let calls = (0..cluster.len())
+        .flat_map(|at| cluster.app(at).calls_to(&format!("/actors/{CAT}/sleeper-")));
+    let paths = calls
+        .map(|call| call.path)
+        .filter(|path| path.contains("/remind/"));
     paths.collect::<BTreeSet<_>>().len() as u64
 }
 
 /// One node with one partition takes writes, reminders and events, while the other nodes join.
 async fn grows_to(nodes: usize, partitions: u64) {
     let folder = tempfile::tempdir().expect("a folder");
-    let [continuous, single] = ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
+    let [continuous, single] =
+        ["continuous", "single"].map(|name| folder.path().join(name).display().to_string());
     let (url, config) = (continuous.clone(), json!({"entities": [CAT]}));
     let prepare = move |at: usize, setup: Setup| {
-        let setup = setup.splitting().named(GROUP).arg(format!("--node-name=app-{at}"));
+        let setup = setup
+            .splitting()
+            .named(GROUP)
+            .arg(format!("--node-name=app-{at}"));
         subscribed(backing_up(setup, &url), TOPIC, json!({}))
     };
-    let mut cluster = Cluster::prepared(std::slice::from_ref(&config), Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let mut cluster = Cluster::prepared(
+        std::slice::from_ref(&config),
+        Ipv4Addr::LOCALHOST.into(),
+        prepare,
+    )
+    .await;
     let (ledger, stops) = (Arc::new(EventLedger::default()), AtomicBool::new(false));
     let listening = ledger.clone();
     cluster.cast(move |_, app, _| listening.listen(app, GROUP));
@@ -85,16 +110,28 @@ async fn grows_to(nodes: usize, partitions: u64) {
     let at_end = load.advanced().await;
     assert_eq!(load.take_figures().1, 0, "calls have failed");
     until_counted("reminders", reminders, async || fired_reminders(&cluster)).await;
-    until_counted("events", ledger.acknowledged(), async || ledger.handled(GROUP)).await;
+    until_counted("events", ledger.acknowledged(), async || {
+        ledger.handled(GROUP)
+    })
+    .await;
     assert_eq!(cluster.overlaps(CAT), Vec::<String>::new());
     until_saved(cluster.node(0), MOVED).await;
-    assert!(!cluster.node(1).log().contains("this node makes the backups"), "a node that joins is no second driver");
+    assert!(
+        !cluster
+            .node(1)
+            .log()
+            .contains("this node makes the backups"),
+        "a node that joins is no second driver"
+    );
     cluster.kill_all();
     drop((load, cluster));
     for (url, at_least) in [(single, before_backup), (continuous, at_end)] {
         let app = App::hosting(&[CAT]).await;
         let rounds = restored_transfers(&restored(&app, &[&url]).await.0).await;
-        assert!(rounds.iter().zip(&at_least).all(|(has, must)| has >= must), "{url}: {rounds:?}, not {at_least:?}");
+        assert!(
+            rounds.iter().zip(&at_least).all(|(has, must)| has >= must),
+            "{url}: {rounds:?}, not {at_least:?}"
+        );
     }
 }
 
@@ -114,22 +151,49 @@ async fn a_command_splits_and_activations_etags_and_the_backup_go_on() {
     let folder = tempfile::tempdir().expect("a folder");
     let url = folder.path().display().to_string();
     let prepare = move |_: usize, setup: Setup| backing_up(setup.splitting(), &url);
-    let mut cluster = Cluster::prepared(&[json!({"entities": [CAT]})], Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let mut cluster = Cluster::prepared(
+        &[json!({"entities": [CAT]})],
+        Ipv4Addr::LOCALHOST.into(),
+        prepare,
+    )
+    .await;
     let node = cluster.node(0);
     let save = async |value: u64| {
-        node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": value}])).send().await.expect_empty();
-        let read = node.get("/v1.0/state/statestore/k").send().await.expect(200);
-        read.header("etag").and_then(|etag| etag.parse::<u64>().ok()).expect("a number")
+        node.post("/v1.0/state/statestore")
+            .json(&json!([{"key": "k", "value": value}]))
+            .send()
+            .await
+            .expect_empty();
+        let read = node
+            .get("/v1.0/state/statestore/k")
+            .send()
+            .await
+            .expect(200);
+        read.header("etag")
+            .and_then(|etag| etag.parse::<u64>().ok())
+            .expect("a number")
     };
     let before = save(1).await;
     until_saved(node, TIMEOUT).await;
     let writers = Writers::start(&cluster, &[0], CAT, Told::fresh(8));
-    assert!(printed(node, &["partitions", "split"]).await.starts_with("Partitions: 2.\n"));
+    assert!(
+        printed(node, &["partitions", "split"])
+            .await
+            .starts_with("Partitions: 2.\n")
+    );
     fails_with(node, &["partitions", "split", "--to=6"], "only double").await;
-    assert!(printed(node, &["partitions", "split", "--to=8"]).await.starts_with("Partitions: 8.\n"));
+    assert!(
+        printed(node, &["partitions", "split", "--to=8"])
+            .await
+            .starts_with("Partitions: 8.\n")
+    );
     fails_with(node, &["partitions", "split", "--to=4"], "never merge").await;
     let told = writers.stop().await;
-    assert!(told.iter().all(|told| told.acknowledged.len() as u64 == told.attempted), "{told:?}");
+    assert!(
+        told.iter()
+            .all(|told| told.acknowledged.len() as u64 == told.attempted),
+        "{told:?}"
+    );
     assert!(save(2).await > before);
     assert_eq!(cluster.app(0).count_of("DELETE", "/actors/"), 0);
     until_saved(node, TIMEOUT).await;
@@ -150,42 +214,70 @@ async fn a_split_lets_a_running_turn_call_other_actors_on_a_quiet_machine() {
     let nested = async {
         app.wait_for(1, &outer, TIMEOUT).await;
         let split = start(&node, &["partitions", "split"]);
-        node.wait_log("an operator has raised the number of partitions", TIMEOUT).await;
-        // These stand for calls of the turn that runs. Most SDKs send nothing that tells them from others.
+        node.wait_log("an operator has raised the number of partitions", TIMEOUT)
+            .await;
+        // These stand for calls of the turn that runs. Most SDKs send nothing that tells them from
+        // others.
         for id in ids("inner", 20) {
             node.call(CAT, &id, "feed").await.expect(200);
         }
         gate.open();
         finish(split).await;
     };
-    tokio::join!(node.call(CAT, "outer", "feed"), nested).0.expect(200);
-    assert_eq!((app.count(&outer), app.count_of("DELETE", "/actors/")), (1, 0));
+    tokio::join!(node.call(CAT, "outer", "feed"), nested)
+        .0
+        .expect(200);
+    assert_eq!(
+        (app.count(&outer), app.count_of("DELETE", "/actors/")),
+        (1, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_double_when_their_mean_size_is_too_large_and_a_bucket_that_stays_too_large_is_listed() {
+async fn partitions_double_when_their_mean_size_is_too_large_and_a_bucket_that_stays_too_large_is_listed()
+ {
     let app = App::hosting(&[CAT]).await;
-    let setup = Setup::default().splitting().app(&app).arg("--split-size=1Mi");
+    let setup = Setup::default()
+        .splitting()
+        .app(&app)
+        .arg("--split-size=1Mi");
     let mut node = setup.ready().await;
     // 3 MiB of random digits, which no compression brings below half of that.
     for key in ids("large", 12) {
-        let value: String = (0..16 << 10).map(|_| format!("{:016x}", rand::random::<u64>())).collect();
+        let value: String = (0..16 << 10)
+            .map(|_| format!("{:016x}", rand::random::<u64>()))
+            .collect();
         let items = json!([{"key": key, "value": value}]);
-        node.post("/v1.0/state/statestore").json(&items).send().await.expect_empty();
+        node.post("/v1.0/state/statestore")
+            .json(&items)
+            .send()
+            .await
+            .expect_empty();
     }
     // Only flushed rows count.
     node.restart().await;
     eventually(MOVED, "a split", async || {
-        let status = node.get("/cluster/v1/status").send().await.expect(200).json();
+        let status = node
+            .get("/cluster/v1/status")
+            .send()
+            .await
+            .expect(200)
+            .json();
         (status["partitions"]["total"].as_u64()? > 1).then_some(())
     })
     .await;
-    node.get("/v1.0/state/statestore/large-0").send().await.expect(200);
-    let problem =
-        eventually(MOVED, "the bucket is listed", async || node.listed_problem("partition-outgrown").await).await;
+    node.get("/v1.0/state/statestore/large-0")
+        .send()
+        .await
+        .expect(200);
+    let problem = eventually(MOVED, "the bucket is listed", async || {
+        node.listed_problem("partition-outgrown").await
+    })
+    .await;
     let problem = problem.to_string();
     assert!(
-        problem.contains("state store statestore of default/myapp") && problem.contains("partitionBy: key"),
+        problem.contains("state store statestore of default/myapp")
+            && problem.contains("partitionBy: key"),
         "{problem}"
     );
 }

@@ -1,4 +1,5 @@
-//! A state store with `partitionBy: key`: its keys lie in all partitions, and the setting does not change on its values.
+//! A state store with `partitionBy: key`: its keys lie in all partitions, and the setting does not
+//! change on its values.
 
 use std::net::Ipv4Addr;
 
@@ -20,8 +21,14 @@ fn with_store(setup: Setup, partition_by: &str) -> Setup {
 
 /// Each key is its own value.
 async fn save(node: &Node, keys: &[String]) -> Answer {
-    let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": key})).collect();
-    node.post("/v1.0/state/orders").json(&json!(items)).send().await
+    let items: Vec<_> = keys
+        .iter()
+        .map(|key| json!({"key": key, "value": key}))
+        .collect();
+    node.post("/v1.0/state/orders")
+        .json(&json!(items))
+        .send()
+        .await
 }
 
 async fn get(node: &Node, key: &str) -> Answer {
@@ -30,8 +37,18 @@ async fn get(node: &Node, key: &str) -> Answer {
 
 async fn last_entries(node: &Node) -> Vec<u64> {
     eventually(TIMEOUT, "all leaders report", async || {
-        let listed = node.get("/cluster/v1/partitions").send().await.expect(200).json();
-        listed["partitions"].as_array()?.iter().take(16).map(|one| one["lastLog"].as_u64()).collect()
+        let listed = node
+            .get("/cluster/v1/partitions")
+            .send()
+            .await
+            .expect(200)
+            .json();
+        listed["partitions"]
+            .as_array()?
+            .iter()
+            .take(16)
+            .map(|one| one["lastLog"].as_u64())
+            .collect()
     })
     .await
 }
@@ -39,28 +56,59 @@ async fn last_entries(node: &Node) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_spread_over_all_partitions_and_a_transaction_needs_a_partition_key() {
     let configs = vec![json!({"entities": [CAT]}); 3];
-    let mut cluster =
-        Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), |_, setup| with_store(setup, "key")).await;
-    let keys = [ids("order", 320), vec!["lock".to_owned(), "k".repeat(4_096)]].concat();
+    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), |_, setup| {
+        with_store(setup, "key")
+    })
+    .await;
+    let keys = [
+        ids("order", 320),
+        vec!["lock".to_owned(), "k".repeat(4_096)],
+    ]
+    .concat();
     let before = last_entries(cluster.node(0)).await;
     save(cluster.node(0), &keys).await.expect_empty();
-    let added: Vec<_> =
-        last_entries(cluster.node(0)).await.iter().zip(before).map(|(now, before)| now - before).collect();
-    assert!(added.len() == 16 && added.iter().all(|entries| (5..50).contains(entries)), "{added:?}");
+    let added: Vec<_> = last_entries(cluster.node(0))
+        .await
+        .iter()
+        .zip(before)
+        .map(|(now, before)| now - before)
+        .collect();
+    assert!(
+        added.len() == 16 && added.iter().all(|entries| (5..50).contains(entries)),
+        "{added:?}"
+    );
 
-    let upserts =
-        ["order-0", "items"].map(|key| json!({"operation": "upsert", "request": {"key": key, "value": "both"}}));
-    let transact = async |body: Value| cluster.node(1).post("/v1.0/state/orders/transaction").json(&body).send().await;
-    transact(json!({"operations": upserts})).await.expect_error(400, "ERR_BAD_REQUEST", "has partitionBy: key");
+    let upserts = ["order-0", "items"]
+        .map(|key| json!({"operation": "upsert", "request": {"key": key, "value": "both"}}));
+    let transact = async |body: Value| {
+        cluster
+            .node(1)
+            .post("/v1.0/state/orders/transaction")
+            .json(&body)
+            .send()
+            .await
+    };
+    transact(json!({"operations": upserts})).await.expect_error(
+        400,
+        "ERR_BAD_REQUEST",
+        "has partitionBy: key",
+    );
     assert_eq!(get(cluster.node(2), "order-0").await.text(), "\"order-0\"");
-    transact(json!({"operations": upserts, "metadata": {"partitionKey": "order-0"}})).await.expect_empty();
+    transact(json!({"operations": upserts, "metadata": {"partitionKey": "order-0"}}))
+        .await
+        .expect_empty();
     for key in ["order-0", "items?metadata.partitionKey=order-0"] {
         assert_eq!(get(cluster.node(2), key).await.text(), "\"both\"", "{key}");
     }
 
     cluster.kill(0);
     let found = eventually(TIMEOUT, "another node reads all keys", async || {
-        let answer = cluster.node(1).post("/v1.0/state/orders/bulk").json(&json!({"keys": keys[1..]})).send().await;
+        let answer = cluster
+            .node(1)
+            .post("/v1.0/state/orders/bulk")
+            .json(&json!({"keys": keys[1..]}))
+            .send()
+            .await;
         (answer.status == 200).then(|| answer.json())
     });
     let found = found.await;
@@ -78,15 +126,25 @@ async fn the_keys_spread_over_all_partitions_and_a_transaction_needs_a_partition
 async fn a_node_with_the_other_setting_reads_and_changes_nothing_until_the_store_is_emptied() {
     for (used, other) in [("prefix", "key"), ("key", "prefix")] {
         let prepare = move |at, setup| with_store(setup, [used, other][at]);
-        let cluster =
-            Cluster::prepared(&[json!({"entities": [CAT]}), json!({})], Ipv4Addr::LOCALHOST.into(), prepare).await;
+        let cluster = Cluster::prepared(
+            &[json!({"entities": [CAT]}), json!({})],
+            Ipv4Addr::LOCALHOST.into(),
+            prepare,
+        )
+        .await;
         let (first, second, keys) = (cluster.node(0), cluster.node(1), ids("order", 2));
         // The second node has seen the empty store, and remembers that.
         get(second, "order-0").await.expect(204);
         save(first, &keys).await.expect_empty();
         let why = format!("saved with partitionBy: {used}");
-        save(second, &keys).await.expect_error(500, "ERR_STATE_SAVE", &why);
-        second.delete("/v1.0/state/orders/order-0").send().await.expect_error(500, "ERR_STATE_DELETE", &why);
+        save(second, &keys)
+            .await
+            .expect_error(500, "ERR_STATE_SAVE", &why);
+        second
+            .delete("/v1.0/state/orders/order-0")
+            .send()
+            .await
+            .expect_error(500, "ERR_STATE_DELETE", &why);
         let read = eventually(TIMEOUT, "a refusal", async || {
             Some(get(second, "order-0").await).filter(|read| read.status != 204)
         });
@@ -96,14 +154,22 @@ async fn a_node_with_the_other_setting_reads_and_changes_nothing_until_the_store
 
         assert!(first.listed_problem("store-refused").await.is_some());
         if used == "key" {
-            first.delete("/v1.0/state/orders/%7C%7CpartitionBy").send().await.expect_error(
-                400,
-                "ERR_BAD_REQUEST",
-                "such as order-0",
-            );
+            first
+                .delete("/v1.0/state/orders/%7C%7CpartitionBy")
+                .send()
+                .await
+                .expect_error(400, "ERR_BAD_REQUEST", "such as order-0");
         }
-        for key in keys.iter().map(String::as_str).chain((used == "key").then_some("%7C%7CpartitionBy")) {
-            first.delete(&format!("/v1.0/state/orders/{key}")).send().await.expect_empty();
+        for key in keys
+            .iter()
+            .map(String::as_str)
+            .chain((used == "key").then_some("%7C%7CpartitionBy"))
+        {
+            first
+                .delete(&format!("/v1.0/state/orders/{key}"))
+                .send()
+                .await
+                .expect_empty();
         }
         save(second, &keys).await.expect_empty();
     }
@@ -111,25 +177,57 @@ async fn a_node_with_the_other_setting_reads_and_changes_nothing_until_the_store
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_is_imported_with_each_key_by_itself_and_never_into_the_other_layout() {
-    let (old, new) =
-        tokio::join!(with_store(Setup::new("shop"), "prefix").start(), with_store(Setup::new("shop"), "key").start());
+    let (old, new) = tokio::join!(
+        with_store(Setup::new("shop"), "prefix").start(),
+        with_store(Setup::new("shop"), "key").start()
+    );
     save(&old, &ids("order", 20)).await.expect_empty();
-    let file = old.setup().home().join("orders.jsonl").display().to_string();
+    let file = old
+        .setup()
+        .home()
+        .join("orders.jsonl")
+        .display()
+        .to_string();
     let export = async || {
-        let lines = old.get("/cluster/v1/state?prefix=orders").send().await.expect(200).text();
+        let lines = old
+            .get("/cluster/v1/state?prefix=orders")
+            .send()
+            .await
+            .expect(200)
+            .text();
         std::fs::write(&file, lines).expect("write a file");
     };
     export().await;
-    let by_key = ["import", &file, "--store=orders", "--partition-by-key", "--again"];
+    let by_key = [
+        "import",
+        &file,
+        "--store=orders",
+        "--partition-by-key",
+        "--again",
+    ];
     fails_with(&old, &by_key, "has values with partitionBy: prefix").await;
-    fails_with(&new, &["import", &file, "--partition-by-key"], "Give --store").await;
+    fails_with(
+        &new,
+        &["import", &file, "--partition-by-key"],
+        "Give --store",
+    )
+    .await;
     printed(&new, &by_key).await;
-    fails_with(&new, &["import", &file, "--again"], "Give --store orders --partition-by-key").await;
+    fails_with(
+        &new,
+        &["import", &file, "--again"],
+        "Give --store orders --partition-by-key",
+    )
+    .await;
     for node in [&old, &new] {
         assert_eq!(get(node, "order-7").await.text(), "\"order-7\"");
     }
     let second = json!([{"key": "order-7", "value": 2, "metadata": {"partitionKey": "order-7"}}]);
-    old.post("/v1.0/state/orders").json(&second).send().await.expect_empty();
+    old.post("/v1.0/state/orders")
+        .json(&second)
+        .send()
+        .await
+        .expect_empty();
     export().await;
     fails_with(&new, &by_key, "some rows cannot be read").await;
 }
@@ -137,8 +235,10 @@ async fn an_export_is_imported_with_each_key_by_itself_and_never_into_the_other_
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_backup_nor_a_data_directory_goes_into_the_other_layout() {
     for (used, other) in [("prefix", "key"), ("key", "prefix")] {
-        let (mut old, new) =
-            tokio::join!(with_store(Setup::new("shop"), used).start(), with_store(Setup::new("shop"), other).start());
+        let (mut old, new) = tokio::join!(
+            with_store(Setup::new("shop"), used).start(),
+            with_store(Setup::new("shop"), other).start()
+        );
         let keys = ids("order", 2);
         save(&old, &keys).await.expect_empty();
         save(&new, &keys[..1]).await.expect_empty();
@@ -150,7 +250,12 @@ async fn neither_a_backup_nor_a_data_directory_goes_into_the_other_layout() {
 
         let why = "the store orders has another partitionBy";
         fails_with(&new, &["restore", &backup, "--overwrite"], why).await;
-        fails_with(&new, &["import", &old.setup().data().display().to_string()], why).await;
+        fails_with(
+            &new,
+            &["import", &old.setup().data().display().to_string()],
+            why,
+        )
+        .await;
         get(&new, "order-1").await.expect(204);
         save(&new, &keys).await.expect_empty();
     }

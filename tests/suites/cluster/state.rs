@@ -1,4 +1,5 @@
-//! General state on several nodes: each node accepts requests for every key, and any one node may fail.
+//! General state on several nodes: each node accepts requests for every key, and any one node may
+//! fail.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -26,37 +27,68 @@ spec:
 const PLACES: usize = 24;
 
 async fn read(cluster: &Cluster, at: usize, place: usize) -> Answer {
-    cluster.node(at).get(&format!("/v1.0/state/orders/k?metadata.partitionKey={place}")).send().await
+    cluster
+        .node(at)
+        .get(&format!(
+            "/v1.0/state/orders/k?metadata.partitionKey={place}"
+        ))
+        .send()
+        .await
 }
 
 async fn write(cluster: &Cluster, at: usize, place: usize, value: &str, etag: &str) -> Answer {
     let item = json!({"key": "k", "value": value, "etag": etag, "metadata": {"partitionKey": place.to_string()}});
-    cluster.node(at).post("/v1.0/state/orders").json(&json!([item])).send().await
+    cluster
+        .node(at)
+        .post("/v1.0/state/orders")
+        .json(&json!([item]))
+        .send()
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_it() {
     let configs = vec![json!({"entities": [CAT]}); 3];
     let apps = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let mut cluster = Cluster::prepared(&configs, apps, |_, setup| setup.resource("orders.yaml", ORDERS)).await;
+    let mut cluster = Cluster::prepared(&configs, apps, |_, setup| {
+        setup.resource("orders.yaml", ORDERS)
+    })
+    .await;
     let etags = join_all((0..PLACES).map(async |place| {
-        write(&cluster, place % 3, place, "first", "").await.expect_empty();
+        write(&cluster, place % 3, place, "first", "")
+            .await
+            .expect_empty();
         let found = join_all((0..3).map(|at| read(&cluster, at, place))).await;
-        let etags: Vec<_> = found.iter().map(|answer| answer.header("etag").expect("an etag").to_owned()).collect();
-        assert!(found.iter().all(|answer| answer.text() == "\"first\"") && etags.iter().all(|etag| *etag == etags[0]));
+        let etags: Vec<_> = found
+            .iter()
+            .map(|answer| answer.header("etag").expect("an etag").to_owned())
+            .collect();
+        assert!(
+            found.iter().all(|answer| answer.text() == "\"first\"")
+                && etags.iter().all(|etag| *etag == etags[0])
+        );
         etags[0].clone()
     }))
     .await;
 
     cluster.kill(2);
     let survivors = join_all((0..PLACES).map(async |place| {
-        let found = eventually(TIMEOUT, "the key is read through another node", async || {
-            let answer = read(&cluster, place % 2, place).await;
-            (answer.status == 200).then_some(answer)
-        })
+        let found = eventually(
+            TIMEOUT,
+            "the key is read through another node",
+            async || {
+                let answer = read(&cluster, place % 2, place).await;
+                (answer.status == 200).then_some(answer)
+            },
+        )
         .await;
-        assert_eq!((found.text().as_str(), found.header("etag")), ("\"first\"", Some(etags[place].as_str())));
-        write(&cluster, place % 2, place, "second", &etags[place]).await.expect_empty();
+        assert_eq!(
+            (found.text().as_str(), found.header("etag")),
+            ("\"first\"", Some(etags[place].as_str()))
+        );
+        write(&cluster, place % 2, place, "second", &etags[place])
+            .await
+            .expect_empty();
         let refused = write(&cluster, (place + 1) % 2, place, "third", &etags[place]).await;
         refused.expect_error(409, "ERR_STATE_SAVE", "possible etag mismatch");
     }));
@@ -68,12 +100,38 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
     for place in 0..PLACES {
         let (store_name, key) = ("orders".to_owned(), "k".to_owned());
         let metadata = [("partitionKey".to_owned(), place.to_string())].into();
-        let asked = GetStateRequest { store_name, key, metadata, ..GetStateRequest::default() };
-        assert_eq!(client.get_state(asked).await.expect("an answer").into_inner().data, "\"second\"");
+        let asked = GetStateRequest {
+            store_name,
+            key,
+            metadata,
+            ..GetStateRequest::default()
+        };
+        assert_eq!(
+            client
+                .get_state(asked)
+                .await
+                .expect("an answer")
+                .into_inner()
+                .data,
+            "\"second\""
+        );
     }
     // The export shows them through any node.
-    let answer = cluster.node(0).get("/cluster/v1/state?prefix=orders").send().await.expect(200);
-    let rows: Vec<Value> = answer.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let answer = cluster
+        .node(0)
+        .get("/cluster/v1/state?prefix=orders")
+        .send()
+        .await
+        .expect(200);
+    let rows: Vec<Value> = answer
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("JSON"))
+        .collect();
     assert_eq!(rows.len(), PLACES);
-    assert!(rows.iter().all(|row| row["key"] == "orders||k" && row["value"] == "second"), "{rows:?}");
+    assert!(
+        rows.iter()
+            .all(|row| row["key"] == "orders||k" && row["value"] == "second"),
+        "{rows:?}"
+    );
 }

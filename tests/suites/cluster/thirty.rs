@@ -1,9 +1,12 @@
-//! Thirty nodes on one machine grow from three, lose two with five copies, and shrink again. The test prints what an idle
-//! cluster costs at 3, 10 and 30 nodes: the table of `callboard help sizing`. `make soak` runs it.
+//! Thirty nodes on one machine grow from three, lose two with five copies, and shrink again. The
+//! test prints what an idle cluster costs at 3, 10 and 30 nodes: the table of
+//! `callboard help sizing`. `make soak` runs it.
 //!
-//! No acknowledged write may be lost, and no write may fail except at the kill. Idle gateways share no link.
+//! No acknowledged write may be lost, and no write may fail except at the kill. Idle gateways share
+//! no link.
 //!
-//! Each node has an app that hosts actors. The first three nodes and every third later one store data.
+//! Each node has an app that hosts actors. The first three nodes and every third later one store
+//! data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,39 +36,68 @@ fn stores(at: usize) -> bool {
 
 /// The remote ports of the established TCP connections of a node: proc_net(5).
 fn remote_ports(node: &Node) -> Vec<u16> {
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", node.id())).expect("list descriptors of an own child");
+    let descriptors =
+        fs::read_dir(format!("/proc/{}/fd", node.id())).expect("list descriptors of an own child");
     let targets = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    let targets: BTreeSet<String> = targets.map(|target| target.to_string_lossy().into_owned()).collect();
+    let targets: BTreeSet<String> = targets
+        .map(|target| target.to_string_lossy().into_owned())
+        .collect();
     let table = fs::read_to_string("/proc/net/tcp").expect("read the table of connections");
     let connections = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        let (socket, port) = (format!("socket:[{}]", fields.get(9)?), fields[2].split_once(':')?.1);
-        (fields[3] == "01" && targets.contains(&socket)).then_some((socket, u16::from_str_radix(port, 16).ok()?))
+        let (socket, port) = (
+            format!("socket:[{}]", fields.get(9)?),
+            fields[2].split_once(':')?.1,
+        );
+        (fields[3] == "01" && targets.contains(&socket))
+            .then_some((socket, u16::from_str_radix(port, 16).ok()?))
     });
     // The kernel may list a connection twice if the table changes meanwhile.
-    connections.collect::<BTreeSet<_>>().into_iter().map(|(_, port)| port).collect()
+    connections
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .map(|(_, port)| port)
+        .collect()
 }
 
 /// The connections between the nodes of this set.
 fn connections(cluster: &Cluster, nodes: &[usize]) -> usize {
-    let ports: BTreeSet<u16> = nodes.iter().map(|at| cluster.node(*at).peer().port()).collect();
-    nodes.iter().flat_map(|at| remote_ports(cluster.node(*at))).filter(|port| ports.contains(port)).count()
+    let ports: BTreeSet<u16> = nodes
+        .iter()
+        .map(|at| cluster.node(*at).peer().port())
+        .collect();
+    nodes
+        .iter()
+        .flat_map(|at| remote_ports(cluster.node(*at)))
+        .filter(|port| ports.contains(port))
+        .count()
 }
 
 /// Seconds of processor time, and bytes sent over links and as gossip, since the node's start.
 async fn spent(node: &Node) -> [f64; 3] {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", node.id())).expect("read the state of an own child");
-    let fields = stat.rsplit_once(')').expect("the name of the process").1.split_whitespace();
-    let ticks: f64 = fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number")).sum();
+    let stat = fs::read_to_string(format!("/proc/{}/stat", node.id()))
+        .expect("read the state of an own child");
+    let fields = stat
+        .rsplit_once(')')
+        .expect("the name of the process")
+        .1
+        .split_whitespace();
+    let ticks: f64 = fields
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<f64>().expect("a number"))
+        .sum();
     let links = node.metric("callboard_peer_bytes_sent_total").await;
     let gossip = node.metric("callboard_gossip_bytes_sent_total").await;
     [ticks / TICKS_PER_SECOND, links as f64, gossip as f64]
 }
 
-/// Waits until the links between gateways have closed, and then measures the idle cluster. Returns a row of the table.
+/// Waits until the links between gateways have closed, and then measures the idle cluster. Returns
+/// a row of the table.
 async fn idle_row(cluster: &Cluster) -> String {
     let all: Vec<usize> = (0..cluster.len()).collect();
-    let (storage, gateways): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(|at| stores(*at));
+    let (storage, gateways): (Vec<usize>, Vec<usize>) =
+        all.iter().copied().partition(|at| stores(*at));
     eventually(MOVED, "no gateway has a link to another one", async || {
         // Reading the tables of the kernel more often would disturb the nodes.
         busy(Duration::from_secs(1)).await;
@@ -80,22 +112,53 @@ async fn idle_row(cluster: &Cluster) -> String {
     let mut rates = Vec::new();
     for (at, (began, before)) in before.into_iter().enumerate() {
         let (seconds, after) = (began.elapsed().as_secs_f64(), spent(cluster.node(at)).await);
-        let [processor, links, gossip] = [0, 1, 2].map(|part| (after[part] - before[part]) / seconds);
-        rates.push([processor * 100.0, links / 1e3, gossip / 1e3, resident(cluster.node(at).id()) as f64 / 1e6]);
+        let [processor, links, gossip] =
+            [0, 1, 2].map(|part| (after[part] - before[part]) / seconds);
+        rates.push([
+            processor * 100.0,
+            links / 1e3,
+            gossip / 1e3,
+            resident(cluster.node(at).id()) as f64 / 1e6,
+        ]);
     }
     let mean = |nodes: &[usize], part: usize| match nodes.len() {
         0 => "-".to_owned(),
-        count => format!("{:.1}", nodes.iter().map(|at| rates[*at][part]).sum::<f64>() / count as f64),
+        count => format!(
+            "{:.1}",
+            nodes.iter().map(|at| rates[*at][part]).sum::<f64>() / count as f64
+        ),
     };
     let both = |part: usize| format!("{} / {}", mean(&storage, part), mean(&gateways, part));
-    let (size, open) = (format!("{} + {}", storage.len(), gateways.len()), connections(cluster, &all));
-    assert!(open >= storage.len(), "{size}: the test sees only {open} connections");
-    assert_eq!(connections(cluster, &gateways), 0, "{size}: idle gateways have opened links to each other");
-    format!("| {size} | {open} | {} | {} | {} | {} |", both(1), mean(&all, 2), both(0), both(3))
+    let (size, open) = (
+        format!("{} + {}", storage.len(), gateways.len()),
+        connections(cluster, &all),
+    );
+    assert!(
+        open >= storage.len(),
+        "{size}: the test sees only {open} connections"
+    );
+    assert_eq!(
+        connections(cluster, &gateways),
+        0,
+        "{size}: idle gateways have opened links to each other"
+    );
+    format!(
+        "| {size} | {open} | {} | {} | {} | {} |",
+        both(1),
+        mean(&all, 2),
+        both(0),
+        both(3)
+    )
 }
 
-/// Lets the writers finish, and reports a phase that has begun at `began`. Also returns how many writes have failed.
-async fn report_phase(name: &str, began: Instant, writers: Writers, before: &[Told]) -> (Vec<Told>, u64) {
+/// Lets the writers finish, and reports a phase that has begun at `began`. Also returns how many
+/// writes have failed.
+async fn report_phase(
+    name: &str,
+    began: Instant,
+    writers: Writers,
+    before: &[Told],
+) -> (Vec<Told>, u64) {
     let (took, told) = (began.elapsed(), writers.stop().await);
     let attempted = |told: &[Told]| told.iter().map(|one| one.attempted).sum::<u64>();
     let written = (acknowledged(&told) - acknowledged(before)) as u64;
@@ -107,7 +170,10 @@ async fn report_phase(name: &str, began: Instant, writers: Writers, before: &[To
 /// The same for a phase in which writes must go on, and none may fail.
 async fn end_phase(name: &str, began: Instant, writers: Writers, before: &[Told]) -> Vec<Told> {
     let (told, failed) = report_phase(name, began, writers, before).await;
-    assert!(acknowledged(&told) > acknowledged(before), "{name}: no write has succeeded");
+    assert!(
+        acknowledged(&told) > acknowledged(before),
+        "{name}: no write has succeeded"
+    );
     assert_eq!(failed, 0, "{name}: writes have failed");
     told
 }
@@ -115,24 +181,41 @@ async fn end_phase(name: &str, began: Instant, writers: Writers, before: &[Told]
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make soak"]
 async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
-    let most: usize = std::env::var(NODES).map_or(30, |text| text.parse().expect("a number of nodes"));
+    let most: usize =
+        std::env::var(NODES).map_or(30, |text| text.parse().expect("a number of nodes"));
     assert!(most >= 10, "{NODES} must be at least 10");
     let mut cluster = Cluster::of(FIRST.len(), &[CAT]).await;
     let (mut table, mut told) = (vec![idle_row(&cluster).await], Told::fresh(2));
-    let begin =
-        |cluster: &Cluster, told: &[Told]| (Instant::now(), Writers::start(cluster, &FIRST, CAT, told.to_vec()));
+    let begin = |cluster: &Cluster, told: &[Told]| {
+        (
+            Instant::now(),
+            Writers::start(cluster, &FIRST, CAT, told.to_vec()),
+        )
+    };
 
     for size in BTreeSet::from([10, most]) {
         let (began, writers) = begin(&cluster, &told);
         for at in cluster.len()..size {
-            let role = if stores(at) { "--role=storage" } else { "--role=gateway" };
+            let role = if stores(at) {
+                "--role=storage"
+            } else {
+                "--role=gateway"
+            };
             cluster.join_as(&[role], json!({ "entities": [CAT] })).await;
         }
-        at_rest(cluster.node(0), (0..size).filter(|at| stores(*at)).count(), 1).await;
+        at_rest(
+            cluster.node(0),
+            (0..size).filter(|at| stores(*at)).count(),
+            1,
+        )
+        .await;
         told = end_phase(&format!("growth to {size} nodes"), began, writers, &told).await;
         table.push(idle_row(&cluster).await);
     }
-    println!("| storage nodes + gateways | connections | links, kB/s | gossip, kB/s | % of a core | memory, MB |");
+    println!(
+        "| storage nodes + gateways | connections | links, kB/s | gossip, kB/s | % of a core | \
+         memory, MB |"
+    );
     println!("|---|---|---|---|---|---|\n{}", table.join("\n"));
 
     let mut later: Vec<usize> = (FIRST.len()..most).filter(|at| stores(*at)).collect();
@@ -146,10 +229,15 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     for at in &dead {
         cluster.kill(*at);
     }
-    let actors: Vec<String> = ids("any", 128).into_iter().chain(told.iter().map(|one| one.actor.clone())).collect();
+    let actors: Vec<String> = ids("any", 128)
+        .into_iter()
+        .chain(told.iter().map(|one| one.actor.clone()))
+        .collect();
     let served = cluster.all_answer(&FIRST, CAT, &actors, began).await;
     println!("two storage nodes are killed: all partitions answer after {served:.1?}");
-    told = report_phase("the loss of both", began, writers, &told).await.0;
+    told = report_phase("the loss of both", began, writers, &told)
+        .await
+        .0;
 
     let (began, writers) = begin(&cluster, &told);
     for at in dead {
@@ -163,10 +251,16 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     printed(cluster.node(0), &["replicas", "3"]).await;
     for at in (FIRST.len()..most).filter(|at| !stores(*at)).chain(later) {
         printed(cluster.node(at), &["leave"]).await;
-        assert!(cluster.node_mut(at).wait_end(TIMEOUT).await.success(), "node {at}");
+        assert!(
+            cluster.node_mut(at).wait_end(TIMEOUT).await.success(),
+            "node {at}"
+        );
     }
     let status = at_rest(cluster.node(0), FIRST.len(), 1).await;
     assert_eq!(status["nodes"]["up"], FIRST.len(), "{status}");
     told = end_phase("back to three copies on three nodes", began, writers, &told).await;
-    assert_eq!(cluster.check(&FIRST, CAT, &told).await, Vec::<String>::new());
+    assert_eq!(
+        cluster.check(&FIRST, CAT, &told).await,
+        Vec::<String>::new()
+    );
 }

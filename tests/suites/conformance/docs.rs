@@ -1,4 +1,5 @@
-//! What README.md and the pages of `callboard help` describe exists: their commands, flags, requests and links.
+//! What README.md and the pages of `callboard help` describe exists: their commands, flags,
+//! requests and links.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
@@ -20,34 +21,54 @@ fn run(words: &[&str]) -> Output {
     live_in(&mut command, home.path());
     // The pub/sub page makes this folder.
     std::fs::create_dir(home.path().join("resources")).expect("make a folder");
-    command.current_dir(home.path()).args(words).output().expect("run the binary")
+    command
+        .current_dir(home.path())
+        .args(words)
+        .output()
+        .expect("run the binary")
 }
 
 fn printed(words: &[&str]) -> String {
     let output = run(words);
-    assert!(output.status.success(), "callboard {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "callboard {}: {}",
+        words.join(" "),
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// The names that a section of a help text lists.
 fn listed(help: &str, section: &str) -> Vec<String> {
-    let lines = help.lines().skip_while(|line| !line.starts_with(section)).skip(1);
+    let lines = help
+        .lines()
+        .skip_while(|line| !line.starts_with(section))
+        .skip(1);
     lines
         .take_while(|line| line.starts_with("  "))
         .filter_map(|line| {
-            line.strip_prefix("  ")?.split(' ').next().filter(|name| !name.is_empty()).map(str::to_owned)
+            line.strip_prefix("  ")?
+                .split(' ')
+                .next()
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
         })
         .collect()
 }
 
 fn has_flag(help: &str, flag: &str) -> bool {
-    help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').any(|word| word == flag)
+    help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-')
+        .any(|word| word == flag)
 }
 
 #[test]
 fn no_line_of_a_page_is_wider_than_a_terminal() {
     for page in pages() {
-        let long = page.text.lines().find(|line| line.chars().count() > LINE_LENGTH);
+        let long = page
+            .text
+            .lines()
+            .find(|line| line.chars().count() > LINE_LENGTH);
         assert_eq!(long, None, "{}: longer than {LINE_LENGTH}", page.name());
     }
 }
@@ -56,7 +77,11 @@ fn no_line_of_a_page_is_wider_than_a_terminal() {
 fn every_topic_is_listed_and_rendered_with_all_its_words() {
     let names: BTreeSet<_> = topics().iter().map(|page| page.name().to_owned()).collect();
     let help = printed(&["help"]);
-    assert_eq!(listed(&help, "Topics").into_iter().collect::<BTreeSet<_>>(), names, "{help}");
+    assert_eq!(
+        listed(&help, "Topics").into_iter().collect::<BTreeSet<_>>(),
+        names,
+        "{help}"
+    );
     let links = readme().links();
     for topic in topics() {
         assert!(
@@ -66,14 +91,26 @@ fn every_topic_is_listed_and_rendered_with_all_its_words() {
         );
         let text = printed(&["help", topic.name()]);
         for mark in ["```", ".md)", "|---", "\n## ", "\x1b"] {
-            assert!(!text.contains(mark), "callboard help {}: {mark:?} is printed", topic.name());
+            assert!(
+                !text.contains(mark),
+                "callboard help {}: {mark:?} is printed",
+                topic.name()
+            );
         }
         // The targets of links and the languages of code blocks are not shown.
-        let lines: Vec<_> = topic.text.lines().filter(|line| !line.trim_start().starts_with("```")).collect();
+        let lines: Vec<_> = topic
+            .text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("```"))
+            .collect();
         let source = links_removed(&lines.join("\n"));
         let (wanted, shown) = (plain_words(&source), plain_words(&text));
         let lost: Vec<_> = wanted.difference(&shown).collect();
-        assert!(lost.is_empty(), "callboard help {} lacks {lost:?}; build the binary again", topic.name());
+        assert!(
+            lost.is_empty(),
+            "callboard help {} lacks {lost:?}; build the binary again",
+            topic.name()
+        );
     }
 }
 
@@ -82,11 +119,18 @@ fn links_removed(text: &str) -> String {
     let mut parts = text.split("](");
     let first = parts.next().unwrap_or_default();
     let rest = parts.map(|part| part.split_once(')').map_or(part, |(_, after)| after));
-    [first].into_iter().chain(rest).collect::<Vec<_>>().join(" ")
+    [first]
+        .into_iter()
+        .chain(rest)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn plain_words(text: &str) -> BTreeSet<String> {
-    text.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
+    text.split(|c: char| !c.is_alphabetic())
+        .filter(|word| !word.is_empty())
+        .map(str::to_lowercase)
+        .collect()
 }
 
 #[test]
@@ -94,8 +138,14 @@ fn help_about_an_unknown_word_says_what_there_is() {
     let output = run(&["help", "clutsers"]);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("clutsers") && said.contains("clusters") && said.contains("recover"), "{said}");
-    assert!(has_flag(&printed(&["help", "run"]), "--app-id"), "help about a command is that command's");
+    assert!(
+        said.contains("clutsers") && said.contains("clusters") && said.contains("recover"),
+        "{said}"
+    );
+    assert!(
+        has_flag(&printed(&["help", "run"]), "--app-id"),
+        "help about a command is that command's"
+    );
 }
 
 #[test]
@@ -109,11 +159,23 @@ fn links_lead_to_files_and_headings_that_exist() {
     ]
     .map(|name| Page::read(root().join(name)));
     for page in pages().into_iter().chain(others) {
-        for link in page.links().into_iter().filter(|link| !link.starts_with("http")) {
+        for link in page
+            .links()
+            .into_iter()
+            .filter(|link| !link.starts_with("http"))
+        {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
-            let path = if file.is_empty() { page.path.clone() } else { page.path.with_file_name("").join(file) };
+            let path = if file.is_empty() {
+                page.path.clone()
+            } else {
+                page.path.with_file_name("").join(file)
+            };
             assert!(path.exists(), "{}: {link} leads nowhere", page.name());
-            let is_found = anchor.is_empty() || Page::read(path).anchors().iter().any(|heading| heading == anchor);
+            let is_found = anchor.is_empty()
+                || Page::read(path)
+                    .anchors()
+                    .iter()
+                    .any(|heading| heading == anchor);
             assert!(is_found, "{}: {link} leads to no heading", page.name());
         }
     }
@@ -122,32 +184,66 @@ fn links_lead_to_files_and_headings_that_exist() {
 /// The help of every command, one after the other.
 fn help_of_all() -> String {
     let overview = printed(&["help"]);
-    let groups = overview.lines().take_while(|line| *line != "Options:").filter(|line| line.ends_with(':'));
+    let groups = overview
+        .lines()
+        .take_while(|line| *line != "Options:")
+        .filter(|line| line.ends_with(':'));
     let commands = groups.flat_map(|heading| listed(&overview, heading));
-    let mut help: String = commands.map(|command| printed(&["help", &command])).collect();
-    for command in ["state", "config", "reminders", "jobs", "topics", "workflows"] {
+    let mut help: String = commands
+        .map(|command| printed(&["help", &command]))
+        .collect();
+    for command in [
+        "state",
+        "config",
+        "reminders",
+        "jobs",
+        "topics",
+        "workflows",
+    ] {
         let own = printed(&[command, "--help"]);
         help.push_str(&own);
-        for below in listed(&own, "Commands:").iter().filter(|below| *below != "help") {
+        for below in listed(&own, "Commands:")
+            .iter()
+            .filter(|below| *below != "help")
+        {
             help.push_str(&printed(&["help", command, below]));
         }
     }
     help
 }
 
-/// The binary accepts the command line with `--help` at its end, and that help shows each flag of the line.
+/// The binary accepts the command line with `--help` at its end, and that help shows each flag of
+/// the line.
 fn is_understood(page: &Page, line: &[String]) {
-    let words: Vec<_> = line.iter().skip(1).take_while(|word| *word != "--").map(String::as_str).collect();
+    let words: Vec<_> = line
+        .iter()
+        .skip(1)
+        .take_while(|word| *word != "--")
+        .map(String::as_str)
+        .collect();
     let output = match words[..] {
         ["help", "TOPIC"] => return,
         ["help", ..] => run(&words),
         _ => run(&[&words[..], &["--help"]].concat()),
     };
-    let (told, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}: {}: {said}", page.name(), line.join(" "));
+    let (told, said) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{}: {}: {said}",
+        page.name(),
+        line.join(" ")
+    );
     for flag in words.iter().filter(|word| word.starts_with("--")) {
         let flag = flag.split('=').next().unwrap_or(flag);
-        assert!(has_flag(&told, flag), "{}: {}: the help does not show {flag}", page.name(), line.join(" "));
+        assert!(
+            has_flag(&told, flag),
+            "{}: {}: the help does not show {flag}",
+            page.name(),
+            line.join(" ")
+        );
     }
 }
 
@@ -172,7 +268,10 @@ fn commands_and_flags_exist() {
             }
         }
     }
-    assert!(flags > 50 && lines > 30, "only {flags} flags and {lines} commands are found");
+    assert!(
+        flags > 50 && lines > 30,
+        "only {flags} flags and {lines} commands are found"
+    );
 }
 
 /// `--check` finds wrong values, too.
@@ -180,13 +279,24 @@ fn commands_and_flags_exist() {
 fn nodes_can_be_started_as_the_pages_say() {
     let mut checked = 0;
     for page in pages() {
-        for line in
-            page.command_lines().into_iter().filter(|words| words.starts_with(&["callboard".into(), "run".into()]))
+        for line in page
+            .command_lines()
+            .into_iter()
+            .filter(|words| words.starts_with(&["callboard".into(), "run".into()]))
         {
-            let at = line.iter().position(|word| word == "--").unwrap_or(line.len());
+            let at = line
+                .iter()
+                .position(|word| word == "--")
+                .unwrap_or(line.len());
             let mut words: Vec<_> = line.iter().skip(1).map(String::as_str).collect();
             words.insert(at - 1, "--check");
-            assert_eq!(printed(&words), "ok\n", "{}: {}", page.name(), line.join(" "));
+            assert_eq!(
+                printed(&words),
+                "ok\n",
+                "{}: {}",
+                page.name(),
+                line.join(" ")
+            );
             checked += 1;
         }
     }
@@ -197,11 +307,18 @@ fn nodes_can_be_started_as_the_pages_say() {
 fn variables_stand_for_flags() {
     let help = printed(&["help", "run"]);
     for page in pages() {
-        let parts = page.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+        let parts = page
+            .text
+            .split(|c: char| !c.is_ascii_uppercase() && c != '_');
         for name in parts.filter_map(|word| word.strip_prefix("CALLBOARD_")) {
             let flag = format!("--{}", name.to_ascii_lowercase().replace('_', "-"));
-            let has_no_flag = ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY", "CA_FILE"].contains(&name);
-            assert!(has_no_flag || has_flag(&help, &flag), "{}: CALLBOARD_{name} stands for nothing", page.name());
+            let has_no_flag =
+                ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY", "CA_FILE"].contains(&name);
+            assert!(
+                has_no_flag || has_flag(&help, &flag),
+                "{}: CALLBOARD_{name} stands for nothing",
+                page.name()
+            );
         }
     }
 }
@@ -211,24 +328,56 @@ fn variables_stand_for_flags() {
 async fn requests_exist() {
     let app = App::hosting(&["Cart"]).await;
     app.answers("/checkout", 200, "paid");
-    let store = "kind: Component\nmetadata: {name: configstore}\nspec: {type: configuration.redis}\n";
-    let mut node = Setup::new("shop").app(&app).resource("configstore.yaml", store).ready().await;
+    let store =
+        "kind: Component\nmetadata: {name: configstore}\nspec: {type: configuration.redis}\n";
+    let mut node = Setup::new("shop")
+        .app(&app)
+        .resource("configstore.yaml", store)
+        .ready()
+        .await;
     let mut requests = Vec::new();
     for page in pages() {
-        for named in page.command_lines().iter().filter_map(|words| Named::of_curl(words)) {
+        for named in page
+            .command_lines()
+            .iter()
+            .filter_map(|words| Named::of_curl(words))
+        {
             let answer = named.to(node.http()).send().await;
-            assert!((200..300).contains(&answer.status), "{}: {named:?}: {}", page.name(), answer.text());
+            assert!(
+                (200..300).contains(&answer.status),
+                "{}: {named:?}: {}",
+                page.name(),
+                answer.text()
+            );
             requests.push(named);
         }
         for span in page.spans() {
             let is_ours = |path: &str| path.starts_with("/v1.0") || path.starts_with("/cluster/v1");
-            assert!(!is_ours(&span), "{}: {span}: write the verb before it", page.name());
-            let Some((method, path)) = span.split_once(' ').filter(|(_, path)| is_ours(path)) else { continue };
-            let path = path.replace("{type}", "Cart").replace("{id}", "tom").replace("||", "%7C%7C");
-            requests.push(Named { method: method.to_owned(), path, body: String::new() });
+            assert!(
+                !is_ours(&span),
+                "{}: {span}: write the verb before it",
+                page.name()
+            );
+            let Some((method, path)) = span.split_once(' ').filter(|(_, path)| is_ours(path))
+            else {
+                continue;
+            };
+            let path = path
+                .replace("{type}", "Cart")
+                .replace("{id}", "tom")
+                .replace("||", "%7C%7C");
+            requests.push(Named {
+                method: method.to_owned(),
+                path,
+                body: String::new(),
+            });
         }
     }
-    assert!(requests.len() > 25, "only {} requests are found", requests.len());
+    assert!(
+        requests.len() > 25,
+        "only {} requests are found",
+        requests.len()
+    );
     // The last one ends the node.
     requests.sort_by_key(|named| named.path == "/v1.0/shutdown");
     for named in requests {
@@ -244,54 +393,142 @@ async fn requests_exist() {
         .any(|said| text.contains(said));
         assert!(!is_unknown, "{named:?}: {text}");
     }
-    assert!(node.wait_end(callboard_tests::wait::TIMEOUT).await.success());
+    assert!(
+        node.wait_end(callboard_tests::wait::TIMEOUT)
+            .await
+            .success()
+    );
 }
 
 /// The command starts another program, which must find the binary again.
 #[test]
 fn the_bench_measures_a_node_that_it_has_started() {
-    let brief = ["--connections=1", "--rates=0", "--reminders=0", "--duration=200ms", "--warm-up=100ms"];
+    let brief = [
+        "--connections=1",
+        "--rates=0",
+        "--reminders=0",
+        "--duration=200ms",
+        "--warm-up=100ms",
+    ];
     let table = printed(&[&["bench", "--self", "--scenarios=noop"][..], &brief].concat());
-    assert!(table.lines().any(|line| line.starts_with("noop") && line.contains("closed")), "{table}");
+    assert!(
+        table
+            .lines()
+            .any(|line| line.starts_with("noop") && line.contains("closed")),
+        "{table}"
+    );
 }
 
-/// A commit cannot be faster than one round trip, unless the nodes have found a way past their relays.
+/// A commit cannot be faster than one round trip, unless the nodes have found a way past their
+/// relays.
 #[test]
 fn the_bench_measures_a_commit_through_its_relays() {
-    let table = printed(&["bench", "scaling", "--rows=commit", "--round-trip=50ms", "--duration=1s"]);
-    let row = table.lines().find(|line| line.contains("round trips of a commit"));
-    let figure = row.and_then(|row| row.split('|').nth(2)?.split_whitespace().next()?.parse::<f64>().ok());
-    assert!(figure.is_some_and(|round_trips| round_trips >= 1.0), "{table}");
+    let table = printed(&[
+        "bench",
+        "scaling",
+        "--rows=commit",
+        "--round-trip=50ms",
+        "--duration=1s",
+    ]);
+    let row = table
+        .lines()
+        .find(|line| line.contains("round trips of a commit"));
+    let figure = row.and_then(|row| {
+        row.split('|')
+            .nth(2)?
+            .split_whitespace()
+            .next()?
+            .parse::<f64>()
+            .ok()
+    });
+    assert!(
+        figure.is_some_and(|round_trips| round_trips >= 1.0),
+        "{table}"
+    );
 }
 
 #[test]
 fn the_bench_measures_the_ingress_of_its_node() {
     let kinds = "--scenarios=direct,pass-through,one-callout,five-in-turn,five-at-once";
-    let table = printed(&["bench", "ingress", kinds, "--connections=2", "--duration=200ms", "--warm-up=100ms"]);
-    for kind in ["direct ", "pass-through ", "one-callout ", "five-in-turn ", "five-at-once "] {
-        let row = table.lines().find(|line| line.starts_with(kind)).unwrap_or_else(|| panic!("{kind}: {table}"));
-        assert!(row.ends_with(" 0") && !row.contains(" 0.000"), "all requests succeed: {row}");
+    let table = printed(&[
+        "bench",
+        "ingress",
+        kinds,
+        "--connections=2",
+        "--duration=200ms",
+        "--warm-up=100ms",
+    ]);
+    for kind in [
+        "direct ",
+        "pass-through ",
+        "one-callout ",
+        "five-in-turn ",
+        "five-at-once ",
+    ] {
+        let row = table
+            .lines()
+            .find(|line| line.starts_with(kind))
+            .unwrap_or_else(|| panic!("{kind}: {table}"));
+        assert!(
+            row.ends_with(" 0") && !row.contains(" 0.000"),
+            "all requests succeed: {row}"
+        );
     }
-    assert!(table.contains(" ms  one-callout: p50 added to two direct requests, 2 connections"), "{table}");
+    assert!(
+        table.contains(" ms  one-callout: p50 added to two direct requests, 2 connections"),
+        "{table}"
+    );
 }
 
 #[test]
 fn the_bench_measures_the_registry_of_its_node() {
-    let brief = ["--instances=2", "--connections=2", "--duration=200ms", "--warm-up=100ms"];
+    let brief = [
+        "--instances=2",
+        "--connections=2",
+        "--duration=200ms",
+        "--warm-up=100ms",
+    ];
     let table = printed(&[&["bench", "registry"][..], &brief].concat());
-    for call in ["register ", "register-instance ", "register-again ", "heartbeat ", "find ", "find-unchanged "] {
-        let row = table.lines().find(|line| line.starts_with(call)).unwrap_or_else(|| panic!("{call}: {table}"));
-        assert!(row.ends_with(" 0") && !row.contains(" 0.000"), "all requests succeed: {row}");
+    for call in [
+        "register ",
+        "register-instance ",
+        "register-again ",
+        "heartbeat ",
+        "find ",
+        "find-unchanged ",
+    ] {
+        let row = table
+            .lines()
+            .find(|line| line.starts_with(call))
+            .unwrap_or_else(|| panic!("{call}: {table}"));
+        assert!(
+            row.ends_with(" 0") && !row.contains(" 0.000"),
+            "all requests succeed: {row}"
+        );
     }
 }
 
 #[test]
 fn the_bench_measures_publishes_and_deliveries_of_its_node() {
-    let brief = ["--connections=2", "--duration=100ms", "--warm-up=50ms", "--nats-server=no-such-program"];
+    let brief = [
+        "--connections=2",
+        "--duration=100ms",
+        "--warm-up=50ms",
+        "--nats-server=no-such-program",
+    ];
     let table = printed(&[&["bench", "pubsub"][..], &brief].concat());
     for kind in ["state-write ", "publish ", "publish-100 ", "delivery "] {
-        let row = table.lines().find(|line| line.starts_with(kind)).unwrap_or_else(|| panic!("{kind}: {table}"));
-        assert!(row.ends_with(" 0") && !row.contains(" 0.000"), "all requests succeed: {row}");
+        let row = table
+            .lines()
+            .find(|line| line.starts_with(kind))
+            .unwrap_or_else(|| panic!("{kind}: {table}"));
+        assert!(
+            row.ends_with(" 0") && !row.contains(" 0.000"),
+            "all requests succeed: {row}"
+        );
     }
-    assert!(table.contains("publish-100 / publish, events per second") && !table.contains("nats"), "{table}");
+    assert!(
+        table.contains("publish-100 / publish, events per second") && !table.contains("nats"),
+        "{table}"
+    );
 }

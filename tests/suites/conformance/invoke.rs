@@ -16,7 +16,9 @@ use crate::stage::Stage;
 /// A shared node whose app is [`echoing_path`].
 async fn echo_stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
-    STAGE.get_or_init(async || Stage::start(echoing_path().await).await).await
+    STAGE
+        .get_or_init(async || Stage::start(echoing_path().await).await)
+        .await
 }
 
 /// An app that answers every path with `path|query`, as it received them, decoded.

@@ -1,7 +1,8 @@
-//! What one node does: conformance with the Dapr HTTP API, its own endpoints, bad input, restarts, and the rules of the
-//! source. It is one binary, because linking takes long on a small machine.
+//! What one node does: conformance with the Dapr HTTP API, its own endpoints, bad input, restarts,
+//! and the rules of the source. It is one binary, because linking takes long on a small machine.
 //!
-//! `CONFORMANCE.md` maps each line of the conformance list to a test here. Each such test names the path of its line.
+//! `CONFORMANCE.md` maps each line of the conformance list to a test here. Each such test names the
+//! path of its line.
 
 mod actors;
 mod bindings;

@@ -24,7 +24,10 @@ impl Victim {
         assert!(self.node.is_running());
         self.node.get("/v1.0/healthz").send().await.expect_empty();
         self.node.call("cat", "after", "foo").await.expect(200);
-        self.node.put_state("cat", "after", "k", serde_json::json!(1)).await.expect_empty();
+        self.node
+            .put_state("cat", "after", "k", serde_json::json!(1))
+            .await
+            .expect_empty();
         assert!(!self.node.log().contains("panicked"));
         assert!(self.app.count("/actors/cat/after/") == 1);
     }

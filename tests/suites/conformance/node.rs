@@ -1,4 +1,5 @@
-//! The node itself: health, metadata, tokens, ports, flags, commands, shutdown, tracing, and the files in `deploy`.
+//! The node itself: health, metadata, tokens, ports, flags, commands, shutdown, tracing, and the
+//! files in `deploy`.
 
 mod commands;
 mod cors;

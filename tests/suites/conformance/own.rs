@@ -1,5 +1,5 @@
-//! Endpoints that Dapr does not have: listing and deleting actors, reading state from outside, and the commands for
-//! them.
+//! Endpoints that Dapr does not have: listing and deleting actors, reading state from outside, and
+//! the commands for them.
 
 mod actors;
 mod commands;

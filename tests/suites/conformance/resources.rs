@@ -1,5 +1,5 @@
-//! Resource files of the user: policies for failed calls, parts of the API that are switched off, and files that change
-//! while the node runs.
+//! Resource files of the user: policies for failed calls, parts of the API that are switched off,
+//! and files that change while the node runs.
 
 mod actors;
 mod api;
@@ -18,7 +18,14 @@ use serde_json::{Value, json};
 
 /// A node whose only Resiliency has this `spec`, beside an app.
 async fn guarded(app: &App, spec: Value) -> Node {
-    Setup::default().app(app).resource("resiliency.yaml", &document("Resiliency", "myresiliency", spec)).ready().await
+    Setup::default()
+        .app(app)
+        .resource(
+            "resiliency.yaml",
+            &document("Resiliency", "myresiliency", spec),
+        )
+        .ready()
+        .await
 }
 
 /// A policy of this name: this many retries, close together.
@@ -28,7 +35,10 @@ fn retries(name: &str, most: i64) -> Value {
 
 /// Calls `/foo` of the node's own app.
 async fn invoke(node: &Node) -> Answer {
-    node.post("/v1.0/invoke/myapp/method/foo").body("ping").send().await
+    node.post("/v1.0/invoke/myapp/method/foo")
+        .body("ping")
+        .send()
+        .await
 }
 
 /// Makes an app fail with this status `times` times, and succeed after that.
@@ -38,7 +48,11 @@ fn fails(app: &App, path: &str, status: u16, times: usize) {
         let step = |left: usize| left.checked_sub(1);
         let order = std::sync::atomic::Ordering::SeqCst;
         let is_well = left.fetch_update(order, order, step).is_err();
-        let reply = if is_well { Reply::ok().body(call.body) } else { Reply::status(status).body("failed") };
+        let reply = if is_well {
+            Reply::ok().body(call.body)
+        } else {
+            Reply::status(status).body("failed")
+        };
         async { reply }
     });
 }

@@ -1,8 +1,9 @@
 //! Nodes and apps that many tests share, so that those tests start no process.
 //!
-//! Each test uses its own ids ([`unique`]) or paths and installs its handlers under them, so that tests do not disturb
-//! each other. A test starts its own node if it needs flags or a restart, or if it counts metrics, log lines or all calls
-//! of the app. The reaper ends the processes when the test binary ends.
+//! Each test uses its own ids ([`unique`]) or paths and installs its handlers under them, so that
+//! tests do not disturb each other. A test starts its own node if it needs flags or a restart, or
+//! if it counts metrics, log lines or all calls of the app. The reaper ends the processes when the
+//! test binary ends.
 
 use callboard_tests::app::App;
 pub use callboard_tests::app::{at, unique};
@@ -19,7 +20,10 @@ pub struct Stage {
 impl Stage {
     /// Starts a node of app `myapp` with default flags for this app.
     pub async fn start(app: App) -> Self {
-        Self { node: Setup::default().app(&app).ready().await, app }
+        Self {
+            node: Setup::default().app(&app).ready().await,
+            app,
+        }
     }
 }
 
@@ -37,8 +41,8 @@ pub const LOW: &str = "low";
 /// A block of its own sets nothing for it, so it is not reentrant.
 pub const PLAIN: &str = "plain";
 
-/// The node of app `myapp` and its app. At the top level reentrancy is on with depth 2, so that every block shows that
-/// it replaces these settings.
+/// The node of app `myapp` and its app. At the top level reentrancy is on with depth 2, so that
+/// every block shows that it replaces these settings.
 pub async fn stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
     STAGE
@@ -61,36 +65,48 @@ pub async fn stage() -> &'static Stage {
         .await
 }
 
-/// A node whose app hosts no actors. Handlers and counts match by prefix, so the path of one test must not begin with the
-/// path of another one.
+/// A node whose app hosts no actors. Handlers and counts match by prefix, so the path of one test
+/// must not begin with the path of another one.
 pub async fn plain_stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
-    STAGE.get_or_init(async || Stage::start(App::plain().await).await).await
+    STAGE
+        .get_or_init(async || Stage::start(App::plain().await).await)
+        .await
 }
 
 /// A node with default flags, no app and no resources.
 pub async fn node_without_app() -> &'static Node {
     static NODE: OnceCell<Node> = OnceCell::const_new();
-    NODE.get_or_init(async || Setup::default().ready().await).await
+    NODE.get_or_init(async || Setup::default().ready().await)
+        .await
 }
 
 /// The number of the store's open files may differ by this much from one moment to the next.
 const STORE_FILES: usize = 8;
 
-/// What the node holds when no call runs and no connection to the app is open: several equal readings in a row.
+/// What the node holds when no call runs and no connection to the app is open: several equal
+/// readings in a row.
 pub async fn settled(node: &Node, app: &App) -> Held {
     const EQUAL_READINGS: usize = 5;
     let mut same: Vec<Held> = Vec::new();
-    eventually(TIMEOUT, "connections to the app are closed and what is held stays the same", async || {
-        let held = node.held().await;
-        same.retain(|earlier| *earlier == held);
-        if app.connections() > 0 {
-            same.clear();
-        } else {
-            same.push(held);
-        }
-        if same.len() >= EQUAL_READINGS { same.pop() } else { None }
-    })
+    eventually(
+        TIMEOUT,
+        "connections to the app are closed and what is held stays the same",
+        async || {
+            let held = node.held().await;
+            same.retain(|earlier| *earlier == held);
+            if app.connections() > 0 {
+                same.clear();
+            } else {
+                same.push(held);
+            }
+            if same.len() >= EQUAL_READINGS {
+                same.pop()
+            } else {
+                None
+            }
+        },
+    )
     .await
 }
 

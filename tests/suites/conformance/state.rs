@@ -24,10 +24,18 @@ pub async fn get(node: &Node, key: &str) -> Answer {
 }
 
 pub async fn save(node: &Node, items: Value) -> Answer {
-    node.post(&format!("/v1.0/state/{STORE}")).json(&items).send().await
+    node.post(&format!("/v1.0/state/{STORE}"))
+        .json(&items)
+        .send()
+        .await
 }
 
 /// The etag of an existing key.
 pub async fn etag(node: &Node, key: &str) -> String {
-    get(node, key).await.expect(200).header("etag").expect("an etag").to_owned()
+    get(node, key)
+        .await
+        .expect(200)
+        .header("etag")
+        .expect("an etag")
+        .to_owned()
 }

@@ -1,4 +1,5 @@
-//! Subscribers of topics: how their subscriptions are found, what they get, and what their answers mean.
+//! Subscribers of topics: how their subscriptions are found, what they get, and what their answers
+//! mean.
 //!
 //! A test that expects no event uses `pubsub.in-memory` where it can, because that has no history.
 
@@ -21,13 +22,22 @@ const LOCAL: &str = "local";
 /// A node with both components. Without a policy, `DURABLE` makes two attempts.
 fn with_components() -> Setup {
     let settings = json!([{"name": "maxDeliveryCount", "value": "2"}, {"name": "redeliverInterval", "value": "10ms"}]);
-    let durable =
-        document("Component", DURABLE, json!({"type": "pubsub.redis", "version": "v1", "metadata": settings}));
-    Setup::default().resource("durable.yaml", &durable).resource("local.yaml", &local_component())
+    let durable = document(
+        "Component",
+        DURABLE,
+        json!({"type": "pubsub.redis", "version": "v1", "metadata": settings}),
+    );
+    Setup::default()
+        .resource("durable.yaml", &durable)
+        .resource("local.yaml", &local_component())
 }
 
 fn local_component() -> String {
-    document("Component", LOCAL, json!({"type": "pubsub.in-memory", "version": "v1"}))
+    document(
+        "Component",
+        LOCAL,
+        json!({"type": "pubsub.in-memory", "version": "v1"}),
+    )
 }
 
 /// An entry of an app's list, or the `spec` of a Subscription file.
@@ -44,17 +54,29 @@ async fn subscribing(list: Value) -> App {
 }
 
 async fn publish(node: &Node, pubsub: &str, topic: &str, data: Value) {
-    node.post(&format!("/v1.0/publish/{pubsub}/{topic}")).json(&data).send().await.expect_empty();
+    node.post(&format!("/v1.0/publish/{pubsub}/{topic}"))
+        .json(&data)
+        .send()
+        .await
+        .expect_empty();
 }
 
 /// The subscriptions in the node's metadata.
 async fn listed(node: &Node) -> Vec<Value> {
-    node.metadata().await["subscriptions"].as_array().cloned().unwrap_or_default()
+    node.metadata().await["subscriptions"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Publishes the numbers from 0 to `count` in one request.
 async fn publish_numbers(node: &Node, pubsub: &str, topic: &str, count: u64) {
-    let entry = |n: u64| json!({"entryId": n.to_string(), "event": n, "contentType": "application/json"});
+    let entry =
+        |n: u64| json!({"entryId": n.to_string(), "event": n, "contentType": "application/json"});
     let entries: Vec<Value> = (0..count).map(entry).collect();
-    node.post(&format!("/v1.0/publish/bulk/{pubsub}/{topic}")).json(&entries).send().await.expect_empty();
+    node.post(&format!("/v1.0/publish/bulk/{pubsub}/{topic}"))
+        .json(&entries)
+        .send()
+        .await
+        .expect_empty();
 }

@@ -1,4 +1,5 @@
-//! Reminders that fire during a fault: none may be early or missing, and the test counts repeated firings.
+//! Reminders that fire during a fault: none may be early or missing, and the test counts repeated
+//! firings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +33,10 @@ impl Alarms {
         let every = format!("{}ms", PERIOD.as_millis());
         for n in 0..count {
             let body = json!({"dueTime": every, "period": every});
-            cluster.node(entrance).remind(KIND, &format!("{prefix}{n}"), "r", body).await;
+            cluster
+                .node(entrance)
+                .remind(KIND, &format!("{prefix}{n}"), "r", body)
+                .await;
         }
         Self { prefix, count }
     }
@@ -41,28 +45,45 @@ impl Alarms {
     pub async fn end(self, cluster: &Cluster, entrance: usize) {
         for n in 0..self.count {
             let path = format!("/v1.0/actors/{KIND}/{}{n}/reminders/r", self.prefix);
-            cluster.node(entrance).delete(&path).send().await.expect_empty();
+            cluster
+                .node(entrance)
+                .delete(&path)
+                .send()
+                .await
+                .expect_empty();
         }
     }
 
     fn rung(&self, cluster: &Cluster) -> BTreeMap<usize, Vec<Rung>> {
-        let mut rung: BTreeMap<usize, Vec<Rung>> = (0..self.count).map(|n| (n, Vec::new())).collect();
+        let mut rung: BTreeMap<usize, Vec<Rung>> =
+            (0..self.count).map(|n| (n, Vec::new())).collect();
         let prefix = format!("/actors/{KIND}/{}", self.prefix);
         for call in (0..cluster.len()).flat_map(|at| cluster.app(at).calls_to(&prefix)) {
-            let Some(n) = call.path[prefix.len()..].strip_suffix("/method/remind/r") else { continue };
-            let header =
-                |name: &str| call.header(name).unwrap_or_else(|| panic!("{}: no {name}", call.path)).to_owned();
-            rung.get_mut(&n.parse().expect("a number")).expect("one that was set").push(Rung {
-                number: header("callboard-reminder-occurrence").parse().expect("a number"),
-                due: header("callboard-reminder-due").parse().expect("an instant"),
-                arrived: call.arrived,
-            });
+            let Some(n) = call.path[prefix.len()..].strip_suffix("/method/remind/r") else {
+                continue;
+            };
+            let header = |name: &str| {
+                call.header(name)
+                    .unwrap_or_else(|| panic!("{}: no {name}", call.path))
+                    .to_owned()
+            };
+            rung.get_mut(&n.parse().expect("a number"))
+                .expect("one that was set")
+                .push(Rung {
+                    number: header("callboard-reminder-occurrence")
+                        .parse()
+                        .expect("a number"),
+                    due: header("callboard-reminder-due")
+                        .parse()
+                        .expect("an instant"),
+                    arrived: call.arrived,
+                });
         }
         rung
     }
 
-    /// Waits until each has fired for a due time after this moment. None may be early or missing. Returns the number of
-    /// occurrences that fired more than once.
+    /// Waits until each has fired for a due time after this moment. None may be early or missing.
+    /// Returns the number of occurrences that fired more than once.
     pub async fn verify(&self, cluster: &Cluster) -> usize {
         let since = Utc::now();
         let rung = eventually(TIMEOUT, "every reminder goes on", async || {
@@ -75,8 +96,14 @@ impl Alarms {
         for (n, rung) in rung {
             let numbers: BTreeSet<_> = rung.iter().map(|one| one.number).collect();
             let last = numbers.last().copied().unwrap_or(0);
-            let missing: Vec<_> = (1..=last).filter(|number| !numbers.contains(number)).collect();
-            assert!(missing.is_empty(), "{}{n}: occurrences {missing:?} of {last} never came", self.prefix);
+            let missing: Vec<_> = (1..=last)
+                .filter(|number| !numbers.contains(number))
+                .collect();
+            assert!(
+                missing.is_empty(),
+                "{}{n}: occurrences {missing:?} of {last} never came",
+                self.prefix
+            );
             for one in &rung {
                 assert!(
                     one.arrived >= one.due,

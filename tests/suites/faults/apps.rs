@@ -1,4 +1,5 @@
-//! An app is killed while its node runs: its actors move to another app, and return without old instances.
+//! An app is killed while its node runs: its actors move to another app, and return without old
+//! instances.
 
 use callboard_tests::cluster::Cluster;
 
@@ -23,5 +24,9 @@ async fn the_actors_of_a_dead_app_run_in_another_one_while_its_node_lives() {
         text = scene.end(&cluster, &[0, 1, 2]).await.text();
         println!("round {round}: {text}");
     }
-    report("an app dies and comes back, its node lives", &format!("{rounds} times"), &text);
+    report(
+        "an app dies and comes back, its node lives",
+        &format!("{rounds} times"),
+        &text,
+    );
 }

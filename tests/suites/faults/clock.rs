@@ -1,4 +1,5 @@
-//! The wall clock of a working node is changed. The monotonic clock, which measures the leases, is not.
+//! The wall clock of a working node is changed. The monotonic clock, which measures the leases, is
+//! not.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -22,8 +23,12 @@ const WRONG: Duration = Duration::from_secs(5);
 
 /// Debian's `libfaketime`, in the library folder for the architecture of this machine.
 pub fn library() -> Option<PathBuf> {
-    let kinds = fs::read_dir("/usr/lib").ok()?.filter_map(|entry| Some(entry.ok()?.path()));
-    kinds.map(|kind| kind.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
+    let kinds = fs::read_dir("/usr/lib")
+        .ok()?
+        .filter_map(|entry| Some(entry.ok()?.path()));
+    kinds
+        .map(|kind| kind.join("faketime/libfaketimeMT.so.1"))
+        .find(|path| path.is_file())
 }
 
 pub fn faked(library: &Path, file: &Path, setup: Setup) -> Setup {
@@ -46,8 +51,13 @@ pub fn set(file: &Path, seconds: i64) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
-    let Some(library) = library() else { return skip("libfaketime is missing: install the package faketime") };
-    let (clocks, configs) = (Arc::<Mutex<Vec<PathBuf>>>::default(), vec![json!({"entities": [KIND]}); 3]);
+    let Some(library) = library() else {
+        return skip("libfaketime is missing: install the package faketime");
+    };
+    let (clocks, configs) = (
+        Arc::<Mutex<Vec<PathBuf>>>::default(),
+        vec![json!({"entities": [KIND]}); 3],
+    );
     let made = clocks.clone();
     let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), move |_, setup| {
         let file = setup.home().join("clock");
@@ -67,10 +77,17 @@ async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
         cluster.node(2).wait_log(side, TIMEOUT).await;
         busy(WRONG).await;
         let owned = Owners::of(&cluster, 0).await.owned_by(2, &ids("clock", 64));
-        assert!(owned.is_empty(), "its clock is {step:+} s off, and it owns {owned:?}");
+        assert!(
+            owned.is_empty(),
+            "its clock is {step:+} s off, and it owns {owned:?}"
+        );
         set(&clocks.lock()[2], 0);
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-        report("the wall clock of one node is set", &format!("{step:+} s for {WRONG:?}"), &outcome.text());
+        report(
+            "the wall clock of one node is set",
+            &format!("{step:+} s for {WRONG:?}"),
+            &outcome.text(),
+        );
         cluster.settled().await;
     }
 }
@@ -78,7 +95,9 @@ async fn a_wall_clock_that_is_set_loses_nothing_and_fires_nothing_early() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_single_node_whose_clock_was_set_back_says_how_long_its_reminders_wait() {
-    let Some(library) = library() else { return skip("libfaketime is missing: install the package faketime") };
+    let Some(library) = library() else {
+        return skip("libfaketime is missing: install the package faketime");
+    };
     let app = App::hosting(&[KIND]).await;
     let setup = Setup::new("alone").app(&app);
     let file = setup.home().join("clock");
@@ -86,25 +105,39 @@ async fn a_single_node_whose_clock_was_set_back_says_how_long_its_reminders_wait
     set(&file, -5);
     node.wait_log("reminders and jobs wait ", TIMEOUT).await;
     node.remind(KIND, "a", "r", json!({"dueTime": "0s"})).await;
-    eventually(TIMEOUT, "the reminder fires when the time has caught up", async || {
-        app.calls().iter().any(|call| call.path.contains("/remind/r")).then_some(())
-    })
+    eventually(
+        TIMEOUT,
+        "the reminder fires when the time has caught up",
+        async || {
+            app.calls()
+                .iter()
+                .any(|call| call.path.contains("/remind/r"))
+                .then_some(())
+        },
+    )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn backups_go_on_after_a_clock_was_ahead_and_the_latest_one_is_restored() {
-    let Some(library) = library() else { return skip("libfaketime is missing: install the package faketime") };
+    let Some(library) = library() else {
+        return skip("libfaketime is missing: install the package faketime");
+    };
     let setup = Setup::default();
     let file = setup.home().join("clock");
     let url = setup.home().join("backups").display().to_string();
-    let mut node = faked(&library, &file, setup.arg(format!("--backup-to={url}"))).ready().await;
+    let mut node = faked(&library, &file, setup.arg(format!("--backup-to={url}")))
+        .ready()
+        .await;
     let until_full = async |node: &Node, count: usize| {
         eventually(TIMEOUT, "another full backup", async || {
             let listed = node.run_command(&["backups", &url, "--json"]);
             let listed: Value = serde_json::from_slice(&listed.stdout).ok()?;
-            let mut whole = listed["backups"].as_array()?.iter().filter(|backup| backup["state"] == "whole");
+            let mut whole = listed["backups"]
+                .as_array()?
+                .iter()
+                .filter(|backup| backup["state"] == "whole");
             whole.nth(count - 1).map(drop)
         })
         .await;
@@ -118,10 +151,21 @@ async fn backups_go_on_after_a_clock_was_ahead_and_the_latest_one_is_restored() 
     set(&file, 0);
     node.restart_ready().await;
     until_full(&node, 5).await;
-    node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": 7}])).send().await.expect_empty();
+    node.post("/v1.0/state/statestore")
+        .json(&json!([{"key": "k", "value": 7}]))
+        .send()
+        .await
+        .expect_empty();
     let etag = async |node: &Node| {
-        let read = node.get("/v1.0/state/statestore/k").send().await.expect(200);
-        read.header("etag").expect("an ETag").parse::<u64>().expect("a number")
+        let read = node
+            .get("/v1.0/state/statestore/k")
+            .send()
+            .await
+            .expect(200);
+        read.header("etag")
+            .expect("an ETag")
+            .parse::<u64>()
+            .expect("a number")
     };
     let given_out = etag(&node).await;
     assert!(node.run_command(&["backup", &url]).status.success());

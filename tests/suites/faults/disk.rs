@@ -58,12 +58,20 @@ async fn a_node_whose_disk_another_program_keeps_full_exits_and_restarts_once_sp
     let ended = cluster.node_mut(VICTIM).wait_end(TIMEOUT).await;
     assert!(!ended.success(), "{ended}");
     let log = cluster.node(VICTIM).log();
-    assert!(log.contains("No space left"), "it says why: {}", log.lines().last().unwrap_or_default());
+    assert!(
+        log.contains("No space left"),
+        "it says why: {}",
+        log.lines().last().unwrap_or_default()
+    );
     scene.load.more(200).await;
     disk.make_room();
     cluster.node_mut(VICTIM).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-    report("a disk is full (ENOSPC)", "once", &format!("the node ends and says why; {}", outcome.text()));
+    report(
+        "a disk is full (ENOSPC)",
+        "once",
+        &format!("the node ends and says why; {}", outcome.text()),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +82,9 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
     let (cluster, disk) = with_small_disk(1).await;
     let node = cluster.node(0);
     node.call(KIND, "a", "who").await.expect(200);
-    node.put_state(KIND, "a", "kept", json!(1)).await.expect(204);
+    node.put_state(KIND, "a", "kept", json!(1))
+        .await
+        .expect(204);
     disk.leave(SPARE);
     let refused = eventually(TIMEOUT, "the node notices it", async || {
         let answer = node.put_state(KIND, "a", "more", json!(1)).await;
@@ -82,13 +92,28 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
     })
     .await;
     refused.expect_error(503, "ERR_OVERLOADED", "nearly full");
-    eventually(TIMEOUT, "a critical problem", async || node.listed_problem("disk-full").await).await;
+    eventually(TIMEOUT, "a critical problem", async || {
+        node.listed_problem("disk-full").await
+    })
+    .await;
     let service = json!({"service": {"serviceName": "shop", "appId": "a", "version": "1.0.0"}});
-    let refused = node.post("/v4/default/registry/microservices").json(&service).send().await.expect(500);
+    let refused = node
+        .post("/v4/default/registry/microservices")
+        .json(&service)
+        .send()
+        .await
+        .expect(500);
     assert!(refused.text().contains("nearly full"), "{}", refused.text());
-    assert_eq!(node.get_state(KIND, "a", "kept").await.expect(200).json(), json!(1));
+    assert_eq!(
+        node.get_state(KIND, "a", "kept").await.expect(200).json(),
+        json!(1)
+    );
     let deletion = json!([{"operation": "delete", "request": {"key": "kept"}}]);
-    node.post(&format!("/v1.0/actors/{KIND}/a/state")).json(&deletion).send().await.expect(204);
+    node.post(&format!("/v1.0/actors/{KIND}/a/state"))
+        .json(&deletion)
+        .send()
+        .await
+        .expect(204);
     disk.make_room();
     eventually(TIMEOUT, "it stores again", async || {
         (node.put_state(KIND, "a", "more", json!(1)).await.status == 204).then_some(())
@@ -104,20 +129,30 @@ async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
     }
     let (cluster, disk) = with_small_disk(1).await;
     let hub = TaskHub::of(cluster.node(0));
-    let program = Program::samples().gated("held", &GATE).workflow("late", |flow, input| {
-        flow.call("held", input)?;
-        flow.run(Work::child("wait", Value::Null).id("child"))
-    });
+    let program = Program::samples()
+        .gated("held", &GATE)
+        .workflow("late", |flow, input| {
+            flow.call("held", input)?;
+            flow.run(Work::child("wait", Value::Null).id("child"))
+        });
     let _worker = hub.worker(&program).await;
     hub.start("late", "parent", Value::Null).await.unwrap();
-    // Less than the reserve of 128 MiB, but more than half of it: below that, only deletions are written.
+    // Less than the reserve of 128 MiB, but more than half of it: below that, only deletions are
+    // written.
     disk.leave(100 << 20);
-    eventually(TIMEOUT, "a critical problem", async || cluster.node(0).listed_problem("disk-full").await).await;
+    eventually(TIMEOUT, "a critical problem", async || {
+        cluster.node(0).listed_problem("disk-full").await
+    })
+    .await;
     let refusal = hub.start("wait", "new", Value::Null).await.unwrap_err();
     assert!(refusal.message().contains("nearly full"), "{refusal}");
 
     GATE.open();
-    let has_child = async || outline(&hub.history("parent").await).contains("CC").then_some(());
+    let has_child = async || {
+        outline(&hub.history("parent").await)
+            .contains("CC")
+            .then_some(())
+    };
     eventually(TIMEOUT, "the parent waits for its child", has_child).await;
     assert_eq!(hub.get("child").await.unwrap(), None);
     hub.terminate("parent").await.unwrap();
@@ -133,20 +168,35 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
     let (mut cluster, disk) = with_small_disk(3).await;
     disk.leave(SPARE);
     eventually(TIMEOUT, "its node says so, and leads nothing", async || {
-        let answer = cluster.node(VICTIM).get("/cluster/v1/nodes").send().await.expect(200).json();
+        let answer = cluster
+            .node(VICTIM)
+            .get("/cluster/v1/nodes")
+            .send()
+            .await
+            .expect(200)
+            .json();
         let leads_nothing = |node: &Value| node["this"] == true && node["leads"] == 0;
-        let leads_nothing = answer["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(leads_nothing));
+        let leads_nothing = answer["nodes"]
+            .as_array()
+            .is_some_and(|nodes| nodes.iter().any(leads_nothing));
         (leads_nothing && answer["problems"].to_string().contains("is nearly full")).then_some(())
     })
     .await;
-    let (path, value) = (format!("/v1.0/actors/{KIND}/a/state"), "much ".repeat(LARGE / 5));
+    let (path, value) = (
+        format!("/v1.0/actors/{KIND}/a/state"),
+        "much ".repeat(LARGE / 5),
+    );
     // Together, these are larger than the space that is left.
     for _ in 0..50 {
         let written = json!([{"operation": "upsert", "request": {"key": "much", "value": value}}]);
         let written = cluster.relay(0, (KIND, "a"), "PUT", &path, written).await;
         assert_eq!(written.status, 204, "{}", written.text);
     }
-    assert!(cluster.node_mut(VICTIM).is_running(), "{}", cluster.node(VICTIM).log());
+    assert!(
+        cluster.node_mut(VICTIM).is_running(),
+        "{}",
+        cluster.node(VICTIM).log()
+    );
     disk.make_room();
     // It leads again when it has everything.
     cluster.settled().await;
@@ -163,7 +213,10 @@ async fn write_much(cluster: &mut Cluster, disk: &Disk) {
             return;
         }
         disk.fill();
-        cluster.node(0).put_state(KIND, &actor, "much", value.clone()).await;
+        cluster
+            .node(0)
+            .put_state(KIND, &actor, "much", value.clone())
+            .await;
     }
 }
 
@@ -179,12 +232,20 @@ async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others()
     fs::write(&file, bytes).expect("write the log");
     cluster.node_mut(VICTIM).restart_ready().await;
     let log = cluster.node(VICTIM).log();
-    assert!(log.contains(" is damaged at byte ") && log.contains("this node begins anew"), "{log}");
+    assert!(
+        log.contains(" is damaged at byte ") && log.contains("this node begins anew"),
+        "{log}"
+    );
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-    report("one bit of a stopped node's log changes", "once", &format!("the node says so; {}", outcome.text()));
+    report(
+        "one bit of a stopped node's log changes",
+        "once",
+        &format!("the node says so; {}", outcome.text()),
+    );
 }
 
-/// The copy would vote with the id of the original node, and neither of them knows what the other has acknowledged.
+/// The copy would vote with the id of the original node, and neither of them knows what the other
+/// has acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_a_copy_of_the_data_of_another_one_ends_and_names_that_one() {
     for nodes in [1, 3] {
@@ -192,16 +253,26 @@ async fn a_node_on_a_copy_of_the_data_of_another_one_ends_and_names_that_one() {
         let victim = nodes - 1;
         cluster.node_mut(victim).kill();
         let copy = Setup::new("copy");
-        let copied = Command::new("cp").arg("-r").args([cluster.node(victim).data(), copy.data()]).status();
+        let copied = Command::new("cp")
+            .arg("-r")
+            .args([cluster.node(victim).data(), copy.data()])
+            .status();
         assert!(copied.expect("run cp").success());
         cluster.node_mut(victim).restart_ready().await;
         let mut second = copy.spawn();
         assert!(!second.wait_end(TIMEOUT).await.success());
         let log = second.log();
-        assert!(log.contains("is a copy of the data of a node that runs"), "{log}");
+        assert!(
+            log.contains("is a copy of the data of a node that runs"),
+            "{log}"
+        );
         cluster.settled().await;
     }
-    report("a node starts on a copy of another one's data", "once", "it ends, and names the other");
+    report(
+        "a node starts on a copy of another one's data",
+        "once",
+        "it ends, and names the other",
+    );
 }
 
 /// Nodes with a record of what their disks would still have after a power cut.
@@ -231,7 +302,11 @@ async fn a_node_whose_disk_cannot_sync_ends_and_acknowledges_nothing_more() {
     fs::remove_file(&failing).expect("remove a file");
     cluster.node_mut(VICTIM).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-    report("a disk cannot sync (EIO)", "once", &format!("the node ends; {}", outcome.text()));
+    report(
+        "a disk cannot sync (EIO)",
+        "once",
+        &format!("the node ends; {}", outcome.text()),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +326,9 @@ async fn after_a_power_cut_of_all_nodes_at_once_everything_acknowledged_is_there
         // The power cut ended the apps, too: they have no instances.
         for at in 0..cluster.len() {
             cluster.app_mut(at).die().await;
-            scene.turns.play(at, cluster.app(at), cluster.node(at).http());
+            scene
+                .turns
+                .play(at, cluster.app(at), cluster.node(at).http());
             cluster.app_mut(at).start_again().await;
         }
         cluster.restart_all().await;
@@ -259,5 +336,9 @@ async fn after_a_power_cut_of_all_nodes_at_once_everything_acknowledged_is_there
         println!("round {round}/{rounds}: {text}");
     }
     assert!(bytes > 0, "nothing was cut");
-    report("the power of all nodes is cut at once", &format!("{rounds} times, {bytes} bytes taken away"), &text);
+    report(
+        "the power of all nodes is cut at once",
+        &format!("{rounds} times, {bytes} bytes taken away"),
+        &text,
+    );
 }

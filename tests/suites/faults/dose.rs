@@ -12,5 +12,9 @@ pub const EVENTS: &str = "CALLBOARD_EVENTS";
 pub const INCREMENTS: &str = "CALLBOARD_INCREMENTS";
 
 pub fn dose(variable: &str, default: usize) -> usize {
-    env::var(variable).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{variable} is no number")))
+    env::var(variable).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable} is no number"))
+    })
 }

@@ -1,5 +1,5 @@
-//! The node that has made the cluster loses its disk, and starts again with its old command line, which has no
-//! `--join`.
+//! The node that has made the cluster loses its disk, and starts again with its old command line,
+//! which has no `--join`.
 
 use std::time::Duration;
 
@@ -37,9 +37,12 @@ async fn is_refused_with_an_empty_disk(founder: &mut Node) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_founder_with_an_empty_disk_serves_no_second_cluster() {
-    let Some(lan) = Lan::enter().await else { return };
+    let Some(lan) = Lan::enter().await else {
+        return;
+    };
     let (configs, network) = (vec![json!({"entities": [KIND]}); 3], lan.clone());
-    let mut cluster = Cluster::prepared(&configs, BRIDGE, move |at, setup| network.settle(at, setup)).await;
+    let mut cluster =
+        Cluster::prepared(&configs, BRIDGE, move |at, setup| network.settle(at, setup)).await;
     let rounds = dose(ROUNDS, 1).div_ceil(10);
     for _ in 0..rounds {
         is_refused_with_an_empty_disk(cluster.node_mut(0)).await;
@@ -65,36 +68,66 @@ async fn a_founder_with_an_empty_disk_serves_no_second_cluster() {
     report(
         "the first node starts with an empty disk and without `--join`",
         &format!("{rounds} times, and once cut off"),
-        "it makes no cluster; cut off, it stops when it meets the others, also after a restart; `--join` works",
+        "it makes no cluster; cut off, it stops when it meets the others, also after a restart; \
+         `--join` works",
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_founder_without_its_keys_makes_no_cluster_and_cannot_be_stopped_without_its_new_keys() {
-    let Some(_lan) = Lan::enter().await else { return };
-    let mut founder = Setup::new("first").listening(BRIDGE).arg("--enable-mtls").ready().await;
+    let Some(_lan) = Lan::enter().await else {
+        return;
+    };
+    let mut founder = Setup::new("first")
+        .listening(BRIDGE)
+        .arg("--enable-mtls")
+        .ready()
+        .await;
     let token = std::fs::read_to_string(founder.data().join("join-token")).expect("read the token");
-    let other = Setup::new("second").listening(BRIDGE).arg(format!("--join={}", founder.peer()));
-    let other = other.env("CALLBOARD_JOIN_TOKEN", token.trim()).ready().await;
+    let other = Setup::new("second")
+        .listening(BRIDGE)
+        .arg(format!("--join={}", founder.peer()));
+    let other = other
+        .env("CALLBOARD_JOIN_TOKEN", token.trim())
+        .ready()
+        .await;
     wipe(&mut founder);
     founder.start_again();
     let has_waited = async || (founder.log().matches(FOUNDS_NOTHING).count() >= 2).then_some(());
-    eventually(TIMEOUT, "the node hears the claim a second time", has_waited).await;
+    eventually(
+        TIMEOUT,
+        "the node hears the claim a second time",
+        has_waited,
+    )
+    .await;
     assert!(founder.is_running());
     founder.kill();
 
     // It makes a cluster on loopback, with new keys. For that cluster, the old one is a stranger.
     let exposed = founder.setup().clone();
     let data = format!("--data-dir={}", founder.data().display());
-    Setup::new("first").args(&["--enable-mtls", &data]).ready().await.kill();
+    Setup::new("first")
+        .args(&["--enable-mtls", &data])
+        .ready()
+        .await
+        .kill();
     let mut founder = exposed.ready().await;
-    founder.wait_log("does not prove that it has a member here", TIMEOUT).await;
-    stays(Duration::from_secs(1), "whether the node runs", true, async || founder.is_running()).await;
+    founder
+        .wait_log("does not prove that it has a member here", TIMEOUT)
+        .await;
+    stays(
+        Duration::from_secs(1),
+        "whether the node runs",
+        true,
+        async || founder.is_running(),
+    )
+    .await;
     drop(other);
     report(
         "the same with mTLS, and without the old keys",
         "once",
-        "it makes no cluster; a node that has one already only warns, since the others prove nothing",
+        "it makes no cluster; a node that has one already only warns, since the others prove \
+         nothing",
     );
 }

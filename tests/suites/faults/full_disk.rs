@@ -1,4 +1,5 @@
-//! Topics, state and other programs fill small disks. The nodes go on, start again, and get their room back.
+//! Topics, state and other programs fill small disks. The nodes go on, start again, and get their
+//! room back.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -53,28 +54,44 @@ fn noise() -> String {
 }
 
 fn publish(node: &Node, topic: &str, key: usize, data: impl Into<Bytes>) -> Outgoing {
-    node.post(&format!("/v1.0/publish/pubsub/{topic}?metadata.rawPayload=true&metadata.partitionKey={key}")).body(data)
+    node.post(&format!(
+        "/v1.0/publish/pubsub/{topic}?metadata.rawPayload=true&metadata.partitionKey={key}"
+    ))
+    .body(data)
 }
 
 fn save(node: &Node, key: usize, value: &str) -> Outgoing {
-    let items = format!(r#"[{{"key":"k{key}","value":"{value}","metadata":{{"partitionKey":"{key}"}}}}]"#);
-    node.post("/v1.0/state/statestore").header("content-type", "application/json").body(items)
+    let items =
+        format!(r#"[{{"key":"k{key}","value":"{value}","metadata":{{"partitionKey":"{key}"}}}}]"#);
+    node.post("/v1.0/state/statestore")
+        .header("content-type", "application/json")
+        .body(items)
 }
 
 fn of_key(node: &Node, method: &str, key: usize) -> Outgoing {
-    node.request(method, &format!("/v1.0/state/statestore/k{key}?metadata.partitionKey={key}"))
+    node.request(
+        method,
+        &format!("/v1.0/state/statestore/k{key}?metadata.partitionKey={key}"),
+    )
 }
 
 async fn until_status(status: u16, what: &str, request: impl Fn() -> Outgoing) -> Answer {
-    eventually(WITHIN, what, async || Some(request().send().await).filter(|answer| answer.status == status)).await
+    eventually(WITHIN, what, async || {
+        Some(request().send().await).filter(|answer| answer.status == status)
+    })
+    .await
 }
 
 async fn until_problem(node: &Node, kind: &str, is_listed: bool) {
     let what = format!("the problem {kind} is listed: {is_listed}");
-    eventually(WITHIN, &what, async || (node.listed_problem(kind).await.is_some() == is_listed).then_some(())).await;
+    eventually(WITHIN, &what, async || {
+        (node.listed_problem(kind).await.is_some() == is_listed).then_some(())
+    })
+    .await;
 }
 
-/// Sends numbered requests until each writer has met `refusal` many times in a row. Returns the acknowledged numbers.
+/// Sends numbered requests until each writer has met `refusal` many times in a row. Returns the
+/// acknowledged numbers.
 async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoing) -> Vec<usize> {
     // A node accepts more when its compactions have ended, and they take longer on a larger disk.
     let most_refusals = most_mib / 3;
@@ -83,7 +100,10 @@ async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoi
         let mut stored = Vec::new();
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            assert!(number < most_mib * PER_MIB, "no refusal within {most_mib} MiB");
+            assert!(
+                number < most_mib * PER_MIB,
+                "no refusal within {most_mib} MiB"
+            );
             let mut refusals = 0;
             let outcome = eventually(WITHIN, "a write is stored or refused", async || {
                 let answer = request(number).send().await;
@@ -118,10 +138,23 @@ async fn fill_and_purge_topic(cluster: &mut Cluster, disk_mib: usize, keys: usiz
     })
     .await;
     until_status(204, "state goes on", || save(node, 0, "small")).await;
-    until_status(204, "a topic without a backlog goes on", || publish(node, "other", 0, "small")).await;
-    let kept = until_status(200, "a list", || node.get("/cluster/v1/topics?pubsub=pubsub&topic=unread")).await.json();
-    assert!(kept["topics"][0]["events"].as_u64() >= Some(stored as u64), "{stored} events: {kept}");
-    until_status(200, "a purge", || node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")).await;
+    until_status(204, "a topic without a backlog goes on", || {
+        publish(node, "other", 0, "small")
+    })
+    .await;
+    let kept = until_status(200, "a list", || {
+        node.get("/cluster/v1/topics?pubsub=pubsub&topic=unread")
+    })
+    .await
+    .json();
+    assert!(
+        kept["topics"][0]["events"].as_u64() >= Some(stored as u64),
+        "{stored} events: {kept}"
+    );
+    until_status(200, "a purge", || {
+        node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")
+    })
+    .await;
     for _ in 0..4 * PER_MIB {
         until_status(204, "the topic takes a backlog again", || event(0)).await;
     }
@@ -134,7 +167,10 @@ async fn fill_and_purge_topic(cluster: &mut Cluster, disk_mib: usize, keys: usiz
 async fn delete_and_write_again(node: &Node, keys: &[usize], value: &str) {
     for key in keys {
         let read = until_status(200, "a read", || of_key(node, "GET", *key)).await;
-        assert!(read.text().trim_matches('"') == value, "key {key} has another value");
+        assert!(
+            read.text().trim_matches('"') == value,
+            "key {key} has another value"
+        );
         until_status(204, "a deletion", || of_key(node, "DELETE", *key)).await;
     }
     for key in keys.iter().step_by(8) {
@@ -145,7 +181,10 @@ async fn delete_and_write_again(node: &Node, keys: &[usize], value: &str) {
 /// Fills the disks with state, restarts all nodes, and deletes it. Returns how many MiB they took.
 async fn fill_and_delete_state(cluster: &mut Cluster, disk_mib: usize) -> usize {
     let value = noise();
-    let keys = flood(disk_mib, NEARLY_FULL, |key| save(cluster.node(0), key, &value)).await;
+    let keys = flood(disk_mib, NEARLY_FULL, |key| {
+        save(cluster.node(0), key, &value)
+    })
+    .await;
     assert_all_run(cluster);
     cluster.kill_all();
     cluster.restart_all().await;
@@ -161,18 +200,29 @@ async fn retained_events_give_way_on_a_small_disk() {
     }
     let app = App::plain().await;
     app.answers("/read", 200, "");
-    let setup = subscribed(Setup::new("reader").app(&app), "read", json!({"rawPayload": "true"}));
+    let setup = subscribed(
+        Setup::new("reader").app(&app),
+        "read",
+        json!({"rawPayload": "true"}),
+    );
     let (_disk, setup) = Disk::mount(setup, "384m");
     let node = setup.ready().await;
     let data = Bytes::from(noise());
     // More than a quarter of the disk.
     let count = 100 * PER_MIB;
     for _ in 0..count {
-        until_status(204, "the topic takes an event", || publish(&node, "read", 0, data.clone())).await;
+        until_status(204, "the topic takes an event", || {
+            publish(&node, "read", 0, data.clone())
+        })
+        .await;
         app.forget_calls();
     }
     let topic = eventually(WITHIN, "retained events are evicted", async || {
-        let list = node.get("/cluster/v1/topics?pubsub=pubsub&topic=read").send().await.json();
+        let list = node
+            .get("/cluster/v1/topics?pubsub=pubsub&topic=read")
+            .send()
+            .await
+            .json();
         let topic = list["topics"][0].clone();
         (topic["events"].as_u64()? < count as u64).then_some(topic)
     });
@@ -207,13 +257,22 @@ async fn a_node_starts_on_a_disk_without_a_free_byte_and_deletions_bring_its_wri
     });
     join_all(writers).await;
     let ballast = 32 << 20;
-    eventually(WITHIN, "the ballast has grown", async || (disk.ballast() >= ballast).then_some(())).await;
+    eventually(WITHIN, "the ballast has grown", async || {
+        (disk.ballast() >= ballast).then_some(())
+    })
+    .await;
     node.kill();
     disk.fill();
     node.restart_ready().await;
-    until_status(200, "a purge", || node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")).await;
+    until_status(200, "a purge", || {
+        node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")
+    })
+    .await;
     delete_and_write_again(node, &keys, &value).await;
-    eventually(WITHIN, "the ballast is back", async || (disk.ballast() >= ballast).then_some(())).await;
+    eventually(WITHIN, "the ballast is back", async || {
+        (disk.ballast() >= ballast).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,11 +284,20 @@ async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_d
     let disk = &disks[0];
     let node = cluster.node(0);
     save(node, 0, "kept").send().await.expect(204);
-    let ballast = eventually(WITHIN, "a ballast", async || Some(disk.ballast()).filter(|bytes| *bytes > 0)).await;
+    let ballast = eventually(WITHIN, "a ballast", async || {
+        Some(disk.ballast()).filter(|bytes| *bytes > 0)
+    })
+    .await;
     disk.leave(ballast / 4);
-    eventually(WITHIN, "the ballast shrinks", async || (disk.ballast() < ballast).then_some(())).await;
+    eventually(WITHIN, "the ballast shrinks", async || {
+        (disk.ballast() < ballast).then_some(())
+    })
+    .await;
     until_problem(node, "disk-full", true).await;
-    save(node, 1, "more").send().await.expect_error(503, "ERR_OVERLOADED", NEARLY_FULL);
+    save(node, 1, "more")
+        .send()
+        .await
+        .expect_error(503, "ERR_OVERLOADED", NEARLY_FULL);
     of_key(node, "GET", 0).send().await.expect(200);
     of_key(node, "DELETE", 0).send().await.expect(204);
     disk.make_room();
@@ -248,7 +316,9 @@ async fn three_disks_of_one_gib_are_filled_with_events_and_with_state_and_emptie
     let single = fill_and_purge_topic(&mut cluster, 1_024, 1).await;
     let state = fill_and_delete_state(&mut cluster, 1_024).await;
     cluster.settled().await;
-    let took = format!("a topic took {spread} MiB, one shard {single}, state {state}; no node ends; writes return");
+    let took = format!(
+        "a topic took {spread} MiB, one shard {single}, state {state}; no node ends; writes return"
+    );
     report("three disks of 1 GiB are filled", "3 times", &took);
 }
 
@@ -279,17 +349,23 @@ async fn a_full_disk_survives_the_backlog_that_it_is_offered_when_another_node_f
     }
     let (mut cluster, disks) = on_disks(&[2_048, 2_048, 256]).await;
     let value = noise();
-    // The third node is behind by more than its reserve, and by less than the logs of the others keep.
+    // The third node is behind by more than its reserve, and by less than the logs of the others
+    // keep.
     disks[2].leave(30 << 20);
     until_problem(cluster.node(2), "disk-full", true).await;
     let keys = 0..48 * PER_MIB;
     for key in keys.clone() {
-        until_status(204, "two disks have room", || save(cluster.node(0), key, &value)).await;
+        until_status(204, "two disks have room", || {
+            save(cluster.node(0), key, &value)
+        })
+        .await;
     }
     let free = disks[2].free();
     cluster.kill(1);
-    eventually(WITHIN, "the copies begin to catch up", async || (disks[2].free() + (2 << 20) < free).then_some(()))
-        .await;
+    eventually(WITHIN, "the copies begin to catch up", async || {
+        (disks[2].free() + (2 << 20) < free).then_some(())
+    })
+    .await;
     cluster.node_mut(1).restart_ready().await;
     for key in keys {
         until_status(200, "a read", || of_key(cluster.node(0), "GET", key)).await;

@@ -1,10 +1,13 @@
-//! The operations on registers as their callers saw them, and a check whether a single register could answer like that.
+//! The operations on registers as their callers saw them, and a check whether a single register
+//! could answer like that.
 //!
-//! The check is for linearizability, and uses nothing of Callboard. Its work grows fast with the number of operations
-//! that overlap, so each register is used only for a window of operations ([`load`](crate::load)).
+//! The check is for linearizability, and uses nothing of Callboard. Its work grows fast with the
+//! number of operations that overlap, so each register is used only for a window of operations
+//! ([`load`](crate::load)).
 //!
-//! An operation without an answer may have happened at any time since, or never. Every written value is unique. So a
-//! write without an answer has no effect on the others if no answer contains its value, and the check leaves it out.
+//! An operation without an answer may have happened at any time since, or never. Every written
+//! value is unique. So a write without an answer has no effect on the others if no answer contains
+//! its value, and the check leaves it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -48,21 +51,38 @@ impl SequentialSpec for Register {
 pub fn wrong(operations: &[Operation]) -> Vec<String> {
     let mut registers: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
-        registers.entry(&operation.register).or_default().push(operation);
+        registers
+            .entry(&operation.register)
+            .or_default()
+            .push(operation);
     }
-    let broken = registers.into_iter().filter(|(_, operations)| !is_linearizable(operations));
-    broken.map(|(register, operations)| format!("{register}:\n{}", told(&operations))).collect()
+    let broken = registers
+        .into_iter()
+        .filter(|(_, operations)| !is_linearizable(operations));
+    broken
+        .map(|(register, operations)| format!("{register}:\n{}", told(&operations)))
+        .collect()
 }
 
 fn is_linearizable(operations: &[&Operation]) -> bool {
-    let known: BTreeSet<u64> = operations.iter().filter_map(|operation| Some(operation.told?.1)).collect();
+    let known: BTreeSet<u64> = operations
+        .iter()
+        .filter_map(|operation| Some(operation.told?.1))
+        .collect();
     let mut in_order = operations.to_vec();
     in_order.sort_by_key(|operation| operation.begun);
-    // The checker expects threads that do one thing at a time. After an operation without an answer, the caller counts
-    // as another thread.
+    // The checker expects threads that do one thing at a time. After an operation without an
+    // answer, the caller counts as another thread.
     let mut lives: BTreeMap<usize, usize> = BTreeMap::new();
     let mut events = Vec::new();
-    for Operation { caller, doing, begun, told, .. } in in_order {
+    for Operation {
+        caller,
+        doing,
+        begun,
+        told,
+        ..
+    } in in_order
+    {
         let life = lives.entry(*caller).or_default();
         let thread = (*caller, *life);
         match (told, doing) {
@@ -96,12 +116,24 @@ enum Event {
 }
 
 fn told(operations: &[&Operation]) -> String {
-    let first = operations.iter().map(|operation| operation.begun).min().expect("a history has operations");
+    let first = operations
+        .iter()
+        .map(|operation| operation.begun)
+        .min()
+        .expect("a history has operations");
     let mut operations = operations.to_vec();
     operations.sort_by_key(|operation| operation.begun);
     let line = |operation: &&Operation| {
-        let Operation { caller, doing, begun, told, .. } = operation;
-        let end = told.map_or("no answer".to_owned(), |(when, value)| format!("{:?}: {value}", when - first));
+        let Operation {
+            caller,
+            doing,
+            begun,
+            told,
+            ..
+        } = operation;
+        let end = told.map_or("no answer".to_owned(), |(when, value)| {
+            format!("{:?}: {value}", when - first)
+        });
         format!("  {:?} caller {caller} {doing:?} -> {end}", *begun - first)
     };
     operations.iter().map(line).collect::<Vec<_>>().join("\n")
@@ -137,15 +169,33 @@ mod tests {
 
     #[test]
     fn a_linearizable_history_of_swaps_and_reads_is_accepted() {
-        assert!(holds(&[(Swap(1), 0, Some((10, 0))), (Swap(2), 5, Some((20, 1))), (Read, 8, Some((9, 0)))]));
-        assert!(holds(&[(Swap(1), 0, Some((10, 2))), (Swap(2), 5, Some((20, 0))), (Read, 21, Some((22, 1)))]));
+        assert!(holds(&[
+            (Swap(1), 0, Some((10, 0))),
+            (Swap(2), 5, Some((20, 1))),
+            (Read, 8, Some((9, 0)))
+        ]));
+        assert!(holds(&[
+            (Swap(1), 0, Some((10, 2))),
+            (Swap(2), 5, Some((20, 0))),
+            (Read, 21, Some((22, 1)))
+        ]));
     }
 
     #[test]
     fn a_lost_write_a_stale_read_and_two_swaps_from_one_value_are_rejected() {
-        assert!(!holds(&[(Swap(1), 0, Some((10, 0))), (Read, 11, Some((12, 0)))]), "lost");
-        assert!(!holds(&[(Swap(1), 0, Some((10, 0))), (Swap(2), 11, Some((12, 0)))]), "from the same value");
-        let stale = [(Swap(1), 0, Some((1, 0))), (Read, 2, Some((3, 1))), (Read, 4, Some((5, 0)))];
+        assert!(
+            !holds(&[(Swap(1), 0, Some((10, 0))), (Read, 11, Some((12, 0)))]),
+            "lost"
+        );
+        assert!(
+            !holds(&[(Swap(1), 0, Some((10, 0))), (Swap(2), 11, Some((12, 0)))]),
+            "from the same value"
+        );
+        let stale = [
+            (Swap(1), 0, Some((1, 0))),
+            (Read, 2, Some((3, 1))),
+            (Read, 4, Some((5, 0))),
+        ];
         assert!(!holds(&stale), "stale");
     }
 
@@ -154,8 +204,25 @@ mod tests {
         for seen in [0, 1] {
             assert!(holds(&[(Swap(1), 0, None), (Read, 50, Some((51, seen)))]));
         }
-        assert!(holds(&[(Swap(1), 0, None), (Read, 50, Some((51, 0))), (Read, 60, Some((61, 1)))]), "late");
-        assert!(!holds(&[(Swap(1), 0, None), (Read, 50, Some((51, 1))), (Read, 60, Some((61, 0)))]), "taken back");
-        assert!(!holds(&[(Swap(1), 9, None), (Read, 5, Some((6, 1)))]), "before it began");
+        assert!(
+            holds(&[
+                (Swap(1), 0, None),
+                (Read, 50, Some((51, 0))),
+                (Read, 60, Some((61, 1)))
+            ]),
+            "late"
+        );
+        assert!(
+            !holds(&[
+                (Swap(1), 0, None),
+                (Read, 50, Some((51, 1))),
+                (Read, 60, Some((61, 0)))
+            ]),
+            "taken back"
+        );
+        assert!(
+            !holds(&[(Swap(1), 9, None), (Read, 5, Some((6, 1)))]),
+            "before it began"
+        );
     }
 }

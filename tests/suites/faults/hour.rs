@@ -1,4 +1,5 @@
-//! A mixed load for an hour, with a fault every minute. The node must not need more and more. `make soak` runs it.
+//! A mixed load for an hour, with a fault every minute. The node must not need more and more.
+//! `make soak` runs it.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -43,7 +44,11 @@ struct Need {
 impl Need {
     fn of(process: u32, data: &Path) -> Self {
         let open = descriptors(process);
-        Self { memory: resident(process), descriptors: (open.sockets + open.others) as u64, disk: size(data) }
+        Self {
+            memory: resident(process),
+            descriptors: (open.sockets + open.others) as u64,
+            disk: size(data),
+        }
     }
 }
 
@@ -60,30 +65,49 @@ fn size(folder: &Path) -> u64 {
     // A file may be deleted while the list is read.
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
-        .map(
-            |entry| {
-                if entry.path().is_dir() { size(&entry.path()) } else { entry.metadata().map_or(0, |file| file.len()) }
-            },
-        )
+        .map(|entry| {
+            if entry.path().is_dir() {
+                size(&entry.path())
+            } else {
+                entry.metadata().map_or(0, |file| file.len())
+            }
+        })
         .sum()
 }
 
-/// Sends requests of many kinds and sizes. It ignores the answers, because the faults end some of the callees.
+/// Sends requests of many kinds and sizes. It ignores the answers, because the faults end some of
+/// the callees.
 async fn mixed(to: SocketAddr, seed: u64) {
     let (mut rng, session) = (StdRng::seed_from_u64(seed), Session::default());
     loop {
-        let (key, body) = (rng.random_range(0..1_000), vec![b'x'; LARGEST >> rng.random_range(0..12)]);
+        let (key, body) = (
+            rng.random_range(0..1_000),
+            vec![b'x'; LARGEST >> rng.random_range(0..12)],
+        );
         let text = String::from_utf8(body).expect("letters");
         let call = match rng.random_range(0..7) {
-            0 | 1 => {
-                request(to, "POST", "/v1.0/state/statestore").json(&json!([{"key": key.to_string(), "value": text}]))
-            }
+            0 | 1 => request(to, "POST", "/v1.0/state/statestore")
+                .json(&json!([{"key": key.to_string(), "value": text}])),
             2 => request(to, "GET", &format!("/v1.0/state/statestore/{key}")),
             3 => request(to, "DELETE", &format!("/v1.0/state/statestore/{key}")),
-            4 => request(to, "POST", &format!("/v1.0/invoke/app-{}/method/m", key % 3)).json(&text),
-            5 => request(to, "POST", &format!("/v1.0/actors/{KIND}/mixed-{key}/method/who")).json(&text),
-            _ => request(to, "PUT", &format!("/v1.0/actors/{KIND}/mixed-{key}/reminders/r"))
-                .json(&json!({"dueTime": "10s", "data": key})),
+            4 => request(
+                to,
+                "POST",
+                &format!("/v1.0/invoke/app-{}/method/m", key % 3),
+            )
+            .json(&text),
+            5 => request(
+                to,
+                "POST",
+                &format!("/v1.0/actors/{KIND}/mixed-{key}/method/who"),
+            )
+            .json(&text),
+            _ => request(
+                to,
+                "PUT",
+                &format!("/v1.0/actors/{KIND}/mixed-{key}/reminders/r"),
+            )
+            .json(&json!({"dueTime": "10s", "data": key})),
         };
         let _answer = session.send(call.within(ATTEMPT)).await;
         busy(Duration::from_millis(20)).await;
@@ -119,7 +143,9 @@ async fn fault(cluster: &mut Cluster, scene: &Scene, minute: usize) {
         _ => {
             cluster.app_mut(victim).die().await;
             scene.load.more(300).await;
-            scene.turns.play(victim, cluster.app(victim), cluster.node(victim).http());
+            scene
+                .turns
+                .play(victim, cluster.app(victim), cluster.node(victim).http());
             cluster.app_mut(victim).start_again().await;
         }
     }
@@ -134,27 +160,49 @@ async fn resource_use_does_not_grow_in_an_hour_of_faults() {
     for at in 0..cluster.len() {
         cluster.app(at).answers("/m", 200, "done");
     }
-    let (process, data, to) =
-        (cluster.node(MEASURED).id(), cluster.node(MEASURED).data(), cluster.node(MEASURED).http());
-    let callers: Vec<JoinHandle<()>> = (0..CALLERS).map(|seed| tokio::spawn(mixed(to, seed))).collect();
-    // The disk use rises and falls within seconds, as the log is trimmed. So the whole time counts, with its faults.
+    let (process, data, to) = (
+        cluster.node(MEASURED).id(),
+        cluster.node(MEASURED).data(),
+        cluster.node(MEASURED).http(),
+    );
+    let callers: Vec<JoinHandle<()>> = (0..CALLERS)
+        .map(|seed| tokio::spawn(mixed(to, seed)))
+        .collect();
+    // The disk use rises and falls within seconds, as the log is trimmed. So the whole time counts,
+    // with its faults.
     let needs: Arc<Mutex<Vec<Need>>> = Arc::default();
     let measuring = tokio::spawn(measure(process, data, needs.clone()));
     for minute in 0..minutes {
         let begun = Instant::now();
-        let scene = Scene::begin(&mut cluster, &format!("minute-{minute}"), &[MEASURED], 200.0).await;
+        let scene = Scene::begin(
+            &mut cluster,
+            &format!("minute-{minute}"),
+            &[MEASURED],
+            200.0,
+        )
+        .await;
         fault(&mut cluster, &scene, minute).await;
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
         busy(MINUTE.saturating_sub(begun.elapsed())).await;
         for at in 0..cluster.len() {
             cluster.app(at).forget_calls();
         }
-        println!("minute {minute}: {}; {:?}", outcome.text(), needs.lock().last());
+        println!(
+            "minute {minute}: {}; {:?}",
+            outcome.text(),
+            needs.lock().last()
+        );
     }
-    callers.iter().chain([&measuring]).for_each(JoinHandle::abort);
+    callers
+        .iter()
+        .chain([&measuring])
+        .for_each(JoinHandle::abort);
     let needs = needs.lock().clone();
     let growth = |name: &'static str, figure: fn(&Need) -> u64| {
-        let (before, after) = (median(&needs, 0.5, 2.0 / 3.0, figure), median(&needs, 5.0 / 6.0, 1.0, figure));
+        let (before, after) = (
+            median(&needs, 0.5, 2.0 / 3.0, figure),
+            median(&needs, 5.0 / 6.0, 1.0, figure),
+        );
         println!("{name}: {before} after half of the time, {after} at its end");
         (name, after as f64 / before as f64)
     };
@@ -163,5 +211,8 @@ async fn resource_use_does_not_grow_in_an_hour_of_faults() {
         growth("descriptors", |need| need.descriptors),
         growth("disk", |need| need.disk),
     ];
-    assert!(grown.iter().all(|(_, growth)| *growth <= GROWTH), "{grown:?}");
+    assert!(
+        grown.iter().all(|(_, growth)| *growth <= GROWTH),
+        "{grown:?}"
+    );
 }

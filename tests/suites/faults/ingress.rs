@@ -1,4 +1,5 @@
-//! Faults of the HTTP ingress: a node dies while proxies are deployed or quotas count, or a backend does not answer.
+//! Faults of the HTTP ingress: a node dies while proxies are deployed or quotas count, or a backend
+//! does not answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,16 +26,26 @@ const PER_CLIENT: u64 = 200_000;
 
 /// A proxy whose answer contains its revision twice: read before and after a callout.
 fn write_revision(folder: &std::path::Path, revision: usize) {
-    let assign = |name: &str, set: String| format!("<AssignMessage name='{name}'>{set}</AssignMessage>");
-    let variable = format!("<AssignVariable><Name>first</Name><Value>{revision}</Value></AssignVariable>");
+    let assign =
+        |name: &str, set: String| format!("<AssignMessage name='{name}'>{set}</AssignMessage>");
+    let variable =
+        format!("<AssignVariable><Name>first</Name><Value>{revision}</Value></AssignVariable>");
     let callout = "<ServiceCallout name='Wait'><Response>r</Response><HTTPTargetConnection>\
         <URL>http://stub.example/wait</URL></HTTPTargetConnection></ServiceCallout>";
     let payload = format!("<Set><Payload>{{first}} {revision}</Payload></Set>");
     let endpoint = "<PreFlow><Request><Step><Name>First</Name></Step><Step><Name>Wait</Name></Step></Request>\
         <Response><Step><Name>Second</Name></Step></Response></PreFlow><RouteRule name='none'/>";
-    let policies =
-        [("First", assign("First", variable)), ("Wait", callout.to_owned()), ("Second", assign("Second", payload))];
-    write_proxy(folder, "whole", endpoint, &policies.each_ref().map(|(name, text)| (*name, &**text)));
+    let policies = [
+        ("First", assign("First", variable)),
+        ("Wait", callout.to_owned()),
+        ("Second", assign("Second", payload)),
+    ];
+    write_proxy(
+        folder,
+        "whole",
+        endpoint,
+        &policies.each_ref().map(|(name, text)| (*name, &**text)),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,10 +58,16 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
     let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
     write_revision(folder.path(), 1);
-    cluster.deploy(0, folder.path()).await.expect("the first revision");
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("the first revision");
     cluster.all_answer("/whole", &(200, "1 1".to_owned())).await;
 
-    let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let (stop, answered) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicUsize::new(0)),
+    );
     let addresses: Vec<_> = (0..3).map(|at| cluster.address(at)).collect();
     let callers = (0..CALLERS).map(|caller| {
         let (stop, answered, addresses) = (stop.clone(), answered.clone(), addresses.clone());
@@ -61,7 +78,10 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
                 if stop.load(Ordering::SeqCst) {
                     break;
                 }
-                match session.send(request(addresses[at % 3], "GET", "/whole")).await {
+                match session
+                    .send(request(addresses[at % 3], "GET", "/whole"))
+                    .await
+                {
                     Ok(answer) if answer.status == 200 => {
                         let text = answer.text();
                         let (first, second) = text.split_once(' ').expect("two revisions");
@@ -98,18 +118,27 @@ async fn proxies_are_served_and_deployed_as_a_whole_while_nodes_are_killed() {
             (deployed, revision) = (deployed + 1, next);
         }
         cluster.nodes[killed].restart_ready().await;
-        cluster.all_answer("/whole", &(200, format!("{revision} {revision}"))).await;
+        cluster
+            .all_answer("/whole", &(200, format!("{revision} {revision}")))
+            .await;
         let wanted = answered.load(Ordering::SeqCst) + 100;
-        eventually(TIMEOUT, "requests go on", async || (answered.load(Ordering::SeqCst) >= wanted).then_some(())).await;
+        eventually(TIMEOUT, "requests go on", async || {
+            (answered.load(Ordering::SeqCst) >= wanted).then_some(())
+        })
+        .await;
     }
     stop.store(true, Ordering::SeqCst);
-    let failed: usize = join_all(callers).await.into_iter().map(|caller| caller.expect("no wrong answer")).sum();
+    let failed: usize = join_all(callers)
+        .await
+        .into_iter()
+        .map(|caller| caller.expect("no wrong answer"))
+        .sum();
     report(
         "`kill -9` of an ingress node during a deployment",
         &format!("{rounds} times, {CALLERS} callers"),
         &format!(
-            "{} answers, each from one revision; {failed} requests met a dead node; {deployed} deployments, the same \
-             on every node",
+            "{} answers, each from one revision; {failed} requests met a dead node; {deployed} \
+             deployments, the same on every node",
             answered.load(Ordering::SeqCst)
         ),
     );
@@ -120,9 +149,10 @@ async fn a_quota_that_loses_its_counting_node_lets_at_most_one_more_allowance_pa
     let server = App::plain().await;
     let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
-    let quota = "<Quota name='Q' type='flexi'><Identifier ref='request.queryparam.of'/><Allow count='100'/><Interval>5</Interval><TimeUnit>minute</TimeUnit>\
-        <Distributed>true</Distributed></Quota>";
-    let endpoint = "<PreFlow><Request><Step><Name>Q</Name></Step></Request></PreFlow><RouteRule name='none'/>";
+    let quota = "<Quota name='Q' type='flexi'><Identifier ref='request.queryparam.of'/><Allow \
+                 count='100'/><Interval>5</Interval><TimeUnit>minute</TimeUnit><Distributed>true</Distributed></Quota>";
+    let endpoint =
+        "<PreFlow><Request><Step><Name>Q</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     write_proxy(folder.path(), "limited", endpoint, &[("Q", quota)]);
     cluster.deploy(0, folder.path()).await.expect("the proxy");
     for at in 0..3 {
@@ -143,11 +173,18 @@ async fn a_quota_that_loses_its_counting_node_lets_at_most_one_more_allowance_pa
             passed += usize::from(cluster.ask((killed + 1 + n % 2) % 3, &path).await.0 == 200);
         }
         cluster.nodes[killed].restart_ready().await;
-        assert!((100..=200).contains(&passed), "{passed} of 1,000 requests passed");
+        assert!(
+            (100..=200).contains(&passed),
+            "{passed} of 1,000 requests passed"
+        );
         most = most.max(passed);
     }
     let uses = format!("at most {most} of 1,000 requests passed");
-    report("`kill -9` of the node that counts for a quota of 100", "each of 3 nodes once", &uses);
+    report(
+        "`kill -9` of the node that counts for a quota of 100",
+        "each of 3 nodes once",
+        &uses,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,18 +197,26 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         Reply::ok()
     });
     let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
-    let target = |path: &str| format!("<RouteRule name='r'><URL>http://stub.example{path}</URL></RouteRule>");
+    let target = |path: &str| {
+        format!("<RouteRule name='r'><URL>http://stub.example{path}</URL></RouteRule>")
+    };
     let asks = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>".to_owned();
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection>\
         <URL>http://stub.example/hang</URL></HTTPTargetConnection></ServiceCallout>";
-    for (name, endpoint) in [("hangs", target("/hang")), ("asks", asks), ("lives", target("/"))] {
+    for (name, endpoint) in [
+        ("hangs", target("/hang")),
+        ("asks", asks),
+        ("lives", target("/")),
+    ] {
         let folder = tempfile::TempDir::new().expect("make a folder");
         let policies = [("SC", callout)];
         let used = if name == "asks" { &policies[..] } else { &[] };
         write_proxy(folder.path(), name, &endpoint, used);
         cluster.deploy(0, folder.path()).await.expect("the proxy");
     }
-    cluster.all_answer("/lives", &(200, "here".to_owned())).await;
+    cluster
+        .all_answer("/lives", &(200, "here".to_owned()))
+        .await;
     let (address, node) = (cluster.address(0), cluster.nodes[0].id());
     let rounds = dose(ROUNDS, 1).div_ceil(10);
     let measured = async || {
@@ -179,14 +224,19 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         let mut times = Vec::new();
         for _ in 0..1_000 * rounds {
             let begun = Instant::now();
-            session.send(request(address, "GET", "/lives")).await.expect("an answer").expect(200);
+            session
+                .send(request(address, "GET", "/lives"))
+                .await
+                .expect("an answer")
+                .expect(200);
             times.push(begun.elapsed());
         }
         times.sort();
         quantile(&times, 0.99)
     };
     measured().await;
-    let (mut without, mut beside, mut grown, memory) = (Vec::new(), Vec::new(), 0_u64, resident(node));
+    let (mut without, mut beside, mut grown, memory) =
+        (Vec::new(), Vec::new(), 0_u64, resident(node));
     // Both are measured in turn, so that a slow moment of the machine does not decide.
     for _ in 0..rounds {
         without.push(measured().await);
@@ -195,14 +245,21 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         while clients.len() < HANGING {
             // Few at a time, so that the server accepts each connection soon.
             for path in ["/hangs", "/asks"].repeat(50) {
-                clients.push(tokio::spawn(request(address, "GET", path).within(TIMEOUT * 10).try_send()));
+                clients.push(tokio::spawn(
+                    request(address, "GET", path)
+                        .within(TIMEOUT * 10)
+                        .try_send(),
+                ));
             }
             let reached = async || (server.count("/hang") >= clients.len()).then_some(());
             eventually(TIMEOUT, "all clients wait for the backend", reached).await;
         }
         beside.push(measured().await);
         grown = grown.max(resident(node).saturating_sub(memory));
-        assert!(clients.iter().all(|client| !client.is_finished()), "the backend has answered");
+        assert!(
+            clients.iter().all(|client| !client.is_finished()),
+            "the backend has answered"
+        );
         clients.iter().for_each(tokio::task::JoinHandle::abort);
         let left = async || (server.connections() < 10).then_some(());
         eventually(TIMEOUT, "the node has left the backend", left).await;
@@ -215,13 +272,21 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         "a backend that never answers",
         &format!("{HANGING} clients, {rounds} times"),
         &format!(
-            "p99 of another proxy {before:.1?} without them, {during:.1?} beside them; {} KiB per client",
+            "p99 of another proxy {before:.1?} without them, {during:.1?} beside them; {} KiB \
+             per client",
             grown / 1024 / HANGING as u64
         ),
     );
     // The times of a binary that is not optimised vary, and other tests run beside this one.
-    let shortest = if slack() == 1 { Duration::ZERO } else { Duration::from_millis(5) };
+    let shortest = if slack() == 1 {
+        Duration::ZERO
+    } else {
+        Duration::from_millis(5)
+    };
     let limit = (before * 2).max(shortest) * slack();
-    assert!(during <= limit, "p99 {during:?} beside a hanging backend, {before:?} without");
+    assert!(
+        during <= limit,
+        "p99 {during:?} beside a hanging backend, {before:?} without"
+    );
     assert!(grown <= PER_CLIENT * HANGING as u64, "{grown} bytes more");
 }

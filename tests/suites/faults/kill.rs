@@ -1,4 +1,5 @@
-//! `kill -9` under load: the process loses everything in its memory, but the kernel still has the written pages.
+//! `kill -9` under load: the process loses everything in its memory, but the kernel still has the
+//! written pages.
 
 use callboard_tests::app::App;
 use callboard_tests::node::Setup;
@@ -20,20 +21,32 @@ async fn after_kill_9_every_acknowledged_transaction_is_there_whole_and_no_remin
         let before = acknowledged(&ledgers);
         let load = NodeLoad::start(&node, ledgers);
         for n in 0..5 {
-            node.remind(KIND, &format!("soon-{round}-{n}"), "r", soon()).await;
+            node.remind(KIND, &format!("soon-{round}-{n}"), "r", soon())
+                .await;
         }
         work_for_a_while().await;
         node.kill();
         ledgers = load.stop().await;
         node.restart_ready().await;
         let told = acknowledged(&ledgers);
-        assert!(told > before, "no transaction was acknowledged in round {round}");
+        assert!(
+            told > before,
+            "no transaction was acknowledged in round {round}"
+        );
         let verdict = check(&node, &mut ledgers).await;
         assert!(verdict.is_clean(), "round {round}: {verdict:#?}");
         for n in 0..5 {
-            app.wait_for(1, &format!("/actors/{KIND}/soon-{round}-{n}/method/remind/r"), TIMEOUT).await;
+            app.wait_for(
+                1,
+                &format!("/actors/{KIND}/soon-{round}-{n}/method/remind/r"),
+                TIMEOUT,
+            )
+            .await;
         }
-        println!("round {round}/{rounds}: {} transactions acknowledged, all there and whole", told - before);
+        println!(
+            "round {round}/{rounds}: {} transactions acknowledged, all there and whole",
+            told - before
+        );
     }
     assert!(!node.log().contains("panicked"));
     let told = acknowledged(&ledgers);

@@ -1,4 +1,5 @@
-//! A subscriber that hangs becomes a listed problem. The node's wall clock runs fast, so the test needs no minute.
+//! A subscriber that hangs becomes a listed problem. The node's wall clock runs fast, so the test
+//! needs no minute.
 
 use std::sync::Arc;
 
@@ -13,7 +14,9 @@ use crate::clock;
 
 #[tokio::test]
 async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
-    let Some(library) = clock::library() else { return skip("libfaketime is missing: install the package faketime") };
+    let Some(library) = clock::library() else {
+        return skip("libfaketime is missing: install the package faketime");
+    };
     let app = App::plain().await;
     let gate = Arc::new(Gate::closed());
     let held = gate.clone();
@@ -27,7 +30,14 @@ async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
     let setup = subscribed(Setup::new("shop").app(&app), "orders", json!({}));
     let time = setup.home().join("clock");
     let node = clock::faked(&library, &time, setup).ready().await;
-    keyed_bulk(node.http(), "orders", (0..50).map(|n| (format!("key-{n}"), json!(n)))).send().await.expect_empty();
+    keyed_bulk(
+        node.http(),
+        "orders",
+        (0..50).map(|n| (format!("key-{n}"), json!(n))),
+    )
+    .send()
+    .await
+    .expect_empty();
     let mut ahead = 0;
     eventually(TIMEOUT, "a problem", async || {
         ahead += 5;
@@ -36,5 +46,11 @@ async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
     })
     .await;
     gate.open();
-    eventually(TIMEOUT, "its end", async || node.listed_problem("lag-growing").await.is_none().then_some(())).await;
+    eventually(TIMEOUT, "its end", async || {
+        node.listed_problem("lag-growing")
+            .await
+            .is_none()
+            .then_some(())
+    })
+    .await;
 }

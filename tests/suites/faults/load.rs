@@ -1,7 +1,8 @@
 //! Callers that work during a fault, and the check of all answers and turns.
 //!
-//! Callers work in lanes. The callers of a lane use the same register, and change to the next one after [`WINDOW`]
-//! operations. So some calls always meet at one actor, and every history is short enough to be checked.
+//! Callers work in lanes. The callers of a lane use the same register, and change to the next one
+//! after [`WINDOW`] operations. So some calls always meet at one actor, and every history is short
+//! enough to be checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -58,7 +59,10 @@ impl Load {
             let entrance = entrances[caller % entrances.len()];
             tokio::spawn(call(shared.clone(), caller, caller / PER_LANE, entrance))
         });
-        Self { callers: callers.collect(), shared }
+        Self {
+            callers: callers.collect(),
+            shared,
+        }
     }
 
     pub fn answered(&self) -> usize {
@@ -68,39 +72,55 @@ impl Load {
     /// Waits until this many more have been answered.
     pub async fn more(&self, count: usize) {
         let wanted = self.answered() + count;
-        eventually(TIMEOUT, "the callers are answered", async || (self.answered() >= wanted).then_some(())).await;
+        eventually(TIMEOUT, "the callers are answered", async || {
+            (self.answered() >= wanted).then_some(())
+        })
+        .await;
     }
 
     /// Lets each caller finish, reads the last value of every register, and returns all operations.
     pub async fn stop(self, entrances: &[SocketAddr]) -> Seen {
         self.shared.stop.store(true, Ordering::SeqCst);
         let callers = join_all(self.callers).await;
-        let mut operations: Vec<_> = callers.into_iter().flat_map(|caller| caller.expect("no caller panics")).collect();
-        let mut registers: Vec<_> = operations.iter().map(|operation| operation.register.clone()).collect();
+        let mut operations: Vec<_> = callers
+            .into_iter()
+            .flat_map(|caller| caller.expect("no caller panics"))
+            .collect();
+        let mut registers: Vec<_> = operations
+            .iter()
+            .map(|operation| operation.register.clone())
+            .collect();
         registers.sort();
         registers.dedup();
         let share = registers.len().div_ceil(8).max(1);
-        let reading = registers.chunks(share).enumerate().map(|(n, registers)| async move {
-            let to = entrances[n % entrances.len()];
-            let session = Session::default();
-            let mut reads = Vec::new();
-            for register in registers {
-                let begun = Instant::now();
-                let value = read(&session, to, register).await;
-                let value = value.unwrap_or_else(|| panic!("{register} cannot be read through {to}"));
-                let told = Some((Instant::now(), value));
-                reads.push(Operation {
-                    caller: usize::MAX,
-                    register: register.clone(),
-                    doing: Doing::Read,
-                    begun,
-                    told,
-                });
-            }
-            reads
-        });
+        let reading = registers
+            .chunks(share)
+            .enumerate()
+            .map(|(n, registers)| async move {
+                let to = entrances[n % entrances.len()];
+                let session = Session::default();
+                let mut reads = Vec::new();
+                for register in registers {
+                    let begun = Instant::now();
+                    let value = read(&session, to, register).await;
+                    let value =
+                        value.unwrap_or_else(|| panic!("{register} cannot be read through {to}"));
+                    let told = Some((Instant::now(), value));
+                    reads.push(Operation {
+                        caller: usize::MAX,
+                        register: register.clone(),
+                        doing: Doing::Read,
+                        begun,
+                        told,
+                    });
+                }
+                reads
+            });
         operations.extend(join_all(reading).await.concat());
-        Seen { operations, failed: self.shared.failed.load(Ordering::SeqCst) }
+        Seen {
+            operations,
+            failed: self.shared.failed.load(Ordering::SeqCst),
+        }
     }
 }
 
@@ -111,14 +131,24 @@ async fn call(shared: Arc<Shared>, caller: usize, lane: usize, to: SocketAddr) -
     while !shared.stop.load(Ordering::SeqCst) {
         let n = shared.begun[lane].fetch_add(1, Ordering::SeqCst);
         let register = format!("{}-{lane}-{}", shared.name, n / WINDOW);
-        let doing = if n.is_multiple_of(READ_EVERY) { Doing::Read } else { Doing::Swap(n + 1) };
+        let doing = if n.is_multiple_of(READ_EVERY) {
+            Doing::Read
+        } else {
+            Doing::Swap(n + 1)
+        };
         let begun = Instant::now();
         let value = match doing {
             Doing::Read => read(&session, to, &register).await,
             Doing::Swap(value) => swap(&session, to, &register, value).await,
         };
         let told = value.map(|value| (Instant::now(), value));
-        operations.push(Operation { caller, register, doing, begun, told });
+        operations.push(Operation {
+            caller,
+            register,
+            doing,
+            begun,
+            told,
+        });
         match told {
             Some(_) => drop(shared.answered.fetch_add(1, Ordering::SeqCst)),
             None => {
@@ -133,10 +163,18 @@ async fn call(shared: Arc<Shared>, caller: usize, lane: usize, to: SocketAddr) -
 
 async fn swap(session: &Session, to: SocketAddr, register: &str, value: u64) -> Option<u64> {
     let path = format!("/v1.0/actors/{KIND}/{register}/method/swap");
-    answered(&path, session.send(request(to, "POST", &path).json(&value).within(ATTEMPT)).await)?.json().as_u64()
+    answered(
+        &path,
+        session
+            .send(request(to, "POST", &path).json(&value).within(ATTEMPT))
+            .await,
+    )?
+    .json()
+    .as_u64()
 }
 
-/// The answer of a turn. Any other result is printed, because it helps to find out why a call was lost.
+/// The answer of a turn. Any other result is printed, because it helps to find out why a call was
+/// lost.
 fn answered(path: &str, answer: Result<Answer, impl std::fmt::Display>) -> Option<Answer> {
     match answer {
         Ok(answer) if answer.status == 200 => return Some(answer),
@@ -154,7 +192,8 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Every acknowledged write is stored, all callers saw the same order, and no turns with an effect overlapped.
+    /// Every acknowledged write is stored, all callers saw the same order, and no turns with an
+    /// effect overlapped.
     pub fn verify(&self, turns: &Turns) {
         let wrong = wrong(&self.operations);
         assert!(
@@ -168,10 +207,19 @@ impl Seen {
     }
 
     /// The sorted durations of the calls that were made between two moments.
-    pub fn latencies(&self, from: Instant, until: Instant, which: impl Fn(&str) -> bool) -> Vec<Duration> {
-        let within =
-            self.operations.iter().filter(|one| one.begun >= from && one.begun < until && which(&one.register));
-        let mut all: Vec<_> = within.filter_map(|one| Some(one.told?.0 - one.begun)).collect();
+    pub fn latencies(
+        &self,
+        from: Instant,
+        until: Instant,
+        which: impl Fn(&str) -> bool,
+    ) -> Vec<Duration> {
+        let within = self
+            .operations
+            .iter()
+            .filter(|one| one.begun >= from && one.begun < until && which(&one.register));
+        let mut all: Vec<_> = within
+            .filter_map(|one| Some(one.told?.0 - one.begun))
+            .collect();
         all.sort();
         all
     }
@@ -179,7 +227,10 @@ impl Seen {
 
 /// This share of the sorted values is at or below the returned one.
 pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
-    sorted.get(((sorted.len().max(1) - 1) as f64 * share).ceil() as usize).copied().unwrap_or_default()
+    sorted
+        .get(((sorted.len().max(1) - 1) as f64 * share).ceil() as usize)
+        .copied()
+        .unwrap_or_default()
 }
 
 /// The addresses through which the callers reach the cluster.

@@ -1,4 +1,5 @@
-//! The log of a stopped node loses its end: its newest file is cut, or the end of that file becomes zeros.
+//! The log of a stopped node loses its end: its newest file is cut, or the end of that file becomes
+//! zeros.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -24,7 +25,10 @@ struct LogPosition {
 impl LogPosition {
     fn of(data: &Path) -> Self {
         let file = log_file(data);
-        Self { length: end_of_records(&file), file }
+        Self {
+            length: end_of_records(&file),
+            file,
+        }
     }
 
     /// Removes what was written since. Returns the former length.
@@ -36,7 +40,11 @@ impl LogPosition {
     }
 
     fn resize(&self, length: u64) {
-        File::options().write(true).open(&self.file).and_then(|file| file.set_len(length)).expect("resize the log");
+        File::options()
+            .write(true)
+            .open(&self.file)
+            .and_then(|file| file.set_len(length))
+            .expect("resize the log");
     }
 }
 
@@ -45,7 +53,12 @@ async fn save(node: &Node, keys: &[String]) {
     for key in keys {
         let items = json!([{"key": key, "value": key, "metadata": {"partitionKey": key}}]);
         eventually(TIMEOUT, "the key is saved", async || {
-            let answer = node.post("/v1.0/state/statestore").json(&items).try_send().await.ok()?;
+            let answer = node
+                .post("/v1.0/state/statestore")
+                .json(&items)
+                .try_send()
+                .await
+                .ok()?;
             (answer.status == 204).then_some(())
         })
         .await;
@@ -57,7 +70,8 @@ async fn count_saved(node: &Node, keys: &[String]) -> usize {
     for key in keys {
         let path = format!("/v1.0/state/statestore/{key}?metadata.partitionKey={key}");
         let status = eventually(TIMEOUT, "the key is read", async || {
-            Some(node.get(&path).try_send().await.ok()?.status).filter(|status| *status == 200 || *status == 204)
+            Some(node.get(&path).try_send().await.ok()?.status)
+                .filter(|status| *status == 200 || *status == 204)
         });
         saved += usize::from(status.await == 200);
     }
@@ -84,9 +98,16 @@ async fn two_nodes_without_acknowledged_writes_wait_for_the_one_that_has_them() 
         cluster.node_mut(behind).start_again();
         cluster.node_mut(cut).start_again();
         // The node would have given this vote without its mark.
-        cluster.node(cut).wait_log("refuses its vote to a node that lacks", TIMEOUT).await;
+        cluster
+            .node(cut)
+            .wait_log("refuses its vote to a node that lacks", TIMEOUT)
+            .await;
         cluster.node_mut(whole).restart_ready().await;
-        assert_eq!(count_saved(cluster.node(whole), &keys).await, KEYS, "round {round}");
+        assert_eq!(
+            count_saved(cluster.node(whole), &keys).await,
+            KEYS,
+            "round {round}"
+        );
     }
     report(
         "one node misses writes, and the log of a second one loses them",
@@ -107,10 +128,23 @@ async fn a_single_node_whose_log_has_lost_its_end_refuses_to_start_and_names_the
     node.start_again();
     assert!(!node.wait_end(TIMEOUT).await.success());
     let (log, marks) = (node.log(), node.data().join("store/MARKS"));
-    assert!(log.contains(&format!("remove the file {}", marks.display())), "{log}");
+    assert!(
+        log.contains(&format!("remove the file {}", marks.display())),
+        "{log}"
+    );
     fs::remove_file(marks).expect("remove the marks");
     node.restart().await;
-    assert_eq!((count_saved(&node, &kept).await, count_saved(&node, &lost).await), (5, 0));
+    assert_eq!(
+        (
+            count_saved(&node, &kept).await,
+            count_saved(&node, &lost).await
+        ),
+        (5, 0)
+    );
     assert!(node.listed_problem("writes-lost").await.is_some());
-    report("the log of a single node loses its end", "once", "it does not start, and names the way out");
+    report(
+        "the log of a single node loses its end",
+        "once",
+        "it does not start, and names the way out",
+    );
 }

@@ -1,7 +1,8 @@
 //! Faults under load. Environment variables set how many.
 //!
-//! `make test` runs a small dose, and `make faults DOSE=small` the same of the ignored tests. `make faults` sets
-//! the variables of [`dose`] to the full doses, for which the promises hold, and writes `tests/FAULTS.md`.
+//! `make test` runs a small dose, and `make faults DOSE=small` the same of the ignored tests.
+//! `make faults` sets the variables of [`dose`] to the full doses, for which the promises hold, and
+//! writes `tests/FAULTS.md`.
 //!
 //! ```text
 //!   one node     kill  turn_commits  power  many  lost_end (in a cluster, too)

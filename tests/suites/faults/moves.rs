@@ -15,8 +15,8 @@ use crate::scene::{report, slack};
 /// The longest wait that a planned change may cost.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Calls per second. The small dose uses a binary that is not optimised, which needs two whole cores for the full rate.
-/// Calls would then wait for a core, whether a partition moves or not.
+/// Calls per second. The small dose uses a binary that is not optimised, which needs two whole
+/// cores for the full rate. Calls would then wait for a core, whether a partition moves or not.
 fn rate() -> usize {
     if slack() == 1 { 500 } else { 100 }
 }
@@ -43,7 +43,8 @@ fn told(fault: &str, rate: usize, seen: &Seen) {
         fault,
         &format!("{rate} calls/s wanted"),
         &format!(
-            "{} calls, {} failed; longest wait per actor p99 {p99:.0?}, max {max:.0?}, {over} of {} above {PAUSE:?}",
+            "{} calls, {} failed; longest wait per actor p99 {p99:.0?}, max {max:.0?}, {over} of \
+             {} above {PAUSE:?}",
             seen.operations.len(),
             seen.failed,
             pauses.len()
@@ -68,7 +69,10 @@ async fn a_node_joins_and_another_is_drained_and_no_call_is_lost_on_a_quiet_mach
     assert_eq!(joined.failed, 0, "calls are lost while node {at} joins");
     let load = Load::start("drains", &through, 16, rate as f64);
     load.more(rate).await;
-    let drained = request(cluster.node(1).http(), "POST", "/cluster/v1/drain?wait=60").within(TIMEOUT * 3).send().await;
+    let drained = request(cluster.node(1).http(), "POST", "/cluster/v1/drain?wait=60")
+        .within(TIMEOUT * 3)
+        .send()
+        .await;
     assert_eq!(drained.status, 200, "{}", drained.text());
     load.more(rate).await;
     let drained = load.stop(&through).await;

@@ -1,4 +1,5 @@
-//! Bad networks between nodes: slow, lossy, or interrupted again and again. All traffic goes through relays.
+//! Bad networks between nodes: slow, lossy, or interrupted again and again. All traffic goes
+//! through relays.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,13 +35,25 @@ fn span() -> Duration {
 #[ignore = "make faults"]
 async fn a_slow_and_lossy_network_only_delays_calls() {
     let (mut cluster, relays) = cluster().await;
-    let slow = LinkConditions { delay: Duration::from_millis(100), ..LinkConditions::FINE };
-    let slower = LinkConditions { delay: Duration::from_millis(200), ..LinkConditions::FINE };
-    let lossy = LinkConditions { loss: 0.1, ..LinkConditions::FINE };
-    for (n, (text, conditions)) in
-        [("200 ms there and back", slow), ("400 ms there and back", slower), ("10 % lost", lossy)]
-            .into_iter()
-            .enumerate()
+    let slow = LinkConditions {
+        delay: Duration::from_millis(100),
+        ..LinkConditions::FINE
+    };
+    let slower = LinkConditions {
+        delay: Duration::from_millis(200),
+        ..LinkConditions::FINE
+    };
+    let lossy = LinkConditions {
+        loss: 0.1,
+        ..LinkConditions::FINE
+    };
+    for (n, (text, conditions)) in [
+        ("200 ms there and back", slow),
+        ("400 ms there and back", slower),
+        ("10 % lost", lossy),
+    ]
+    .into_iter()
+    .enumerate()
     {
         let scene = Scene::begin(&mut cluster, &format!("weather-{n}"), &[0, 1, 2], 100.0).await;
         relays.set_all(conditions);
@@ -63,12 +76,23 @@ async fn a_slow_node_gets_its_partitions_back_only_when_it_is_prompt_again() {
     cluster.node(2).terminate();
     cluster.node_mut(2).wait_end(TIMEOUT).await;
     Owners::of(&cluster, 0).await;
-    let ended_epochs = |cluster: &Cluster| [0, 1].map(|at| cluster.node(at).log().matches("no longer owns").count());
+    let ended_epochs = |cluster: &Cluster| {
+        [0, 1].map(|at| cluster.node(at).log().matches("no longer owns").count())
+    };
     let before = ended_epochs(&cluster);
 
-    relays.set(2, LinkConditions::with_round_trip(Duration::from_millis(500)));
+    relays.set(
+        2,
+        LinkConditions::with_round_trip(Duration::from_millis(500)),
+    );
     cluster.node_mut(2).restart_ready().await;
-    stays(Duration::from_secs(12), "the number of ended epochs", before, async || ended_epochs(&cluster)).await;
+    stays(
+        Duration::from_secs(12),
+        "the number of ended epochs",
+        before,
+        async || ended_epochs(&cluster),
+    )
+    .await;
 
     relays.set(2, LinkConditions::FINE);
     cluster.settled().await;
@@ -78,7 +102,10 @@ async fn a_slow_node_gets_its_partitions_back_only_when_it_is_prompt_again() {
 #[ignore = "make faults"]
 async fn a_flapping_link_breaks_no_guarantee() {
     let (mut cluster, relays) = cluster().await;
-    let blocked = LinkConditions { blocked: true, ..LinkConditions::FINE };
+    let blocked = LinkConditions {
+        blocked: true,
+        ..LinkConditions::FINE
+    };
     let scene = Scene::begin(&mut cluster, "flapping", &[0, 1], 200.0).await;
     let rounds = dose(ROUNDS, 10);
     for _ in 0..rounds {
@@ -89,7 +116,11 @@ async fn a_flapping_link_breaks_no_guarantee() {
         busy(Duration::from_millis(rand::random_range(100..1_200))).await;
     }
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-    report("the connection to one node comes and goes", &format!("{rounds} times 0.1 to 1.2 s"), &outcome.text());
+    report(
+        "the connection to one node comes and goes",
+        &format!("{rounds} times 0.1 to 1.2 s"),
+        &outcome.text(),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,11 +128,19 @@ async fn a_flapping_link_breaks_no_guarantee() {
 async fn a_crash_on_a_degraded_network_breaks_no_guarantee() {
     let (mut cluster, relays) = cluster().await;
     let scene = Scene::begin(&mut cluster, "both", &[0, 1], 100.0).await;
-    relays.set_all(LinkConditions { delay: Duration::from_millis(25), loss: 0.05, ..LinkConditions::FINE });
+    relays.set_all(LinkConditions {
+        delay: Duration::from_millis(25),
+        loss: 0.05,
+        ..LinkConditions::FINE
+    });
     cluster.kill(2);
     busy(span()).await;
     relays.set_all(LinkConditions::FINE);
     cluster.node_mut(2).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-    report("two at once: a node dies, connections are bad", "50 ms there and back, 5 % lost", &outcome.text());
+    report(
+        "two at once: a node dies, connections are bad",
+        "50 ms there and back, 5 % lost",
+        &outcome.text(),
+    );
 }

@@ -14,7 +14,8 @@ use crate::load::{Load, entrances, quantile};
 use crate::register::{KIND, Turns};
 use crate::scene::{Owners, Scene, answered, report, slack};
 
-/// Calls of a killed node's actors succeed again: 99 of 100 within the first time, all within the second.
+/// Calls of a killed node's actors succeed again: 99 of 100 within the first time, all within the
+/// second.
 const PROMISED: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(5));
 const PROBES: usize = 64;
 const LANES: usize = 8;
@@ -33,11 +34,18 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
     for round in 1..=rounds {
         let owners = Owners::of(&cluster, 0).await;
         // The node that owns the most of these actors.
-        let victim = (0..3).max_by_key(|at| owners.owned_by(*at, &probes).len()).expect("three nodes");
+        let victim = (0..3)
+            .max_by_key(|at| owners.owned_by(*at, &probes).len())
+            .expect("three nodes");
         let spared: Vec<_> = (0..3).filter(|at| *at != victim).collect();
         answered(&cluster, &spared, &probes, Instant::now()).await;
         let begun = Instant::now();
-        let load = Load::start(&format!("kill-{round}"), &entrances(&cluster, &spared), LANES, RATE);
+        let load = Load::start(
+            &format!("kill-{round}"),
+            &entrances(&cluster, &spared),
+            LANES,
+            RATE,
+        );
         load.more(200).await;
         let killed = cluster.kill(victim);
         let spans = answered(&cluster, &spared, &probes, killed).await;
@@ -51,7 +59,8 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
         before.extend(seen.latencies(begun, killed, unaffected));
         after.extend(seen.latencies(killed, killed + AFTERMATH, unaffected));
         println!(
-            "round {round}/{rounds}: node {victim} killed, {} actors answer again after {:.2?} to {:.2?}; {} calls, {} failed",
+            "round {round}/{rounds}: node {victim} killed, {} actors answer again after {:.2?} \
+             to {:.2?}; {} calls, {} failed",
             spans.len(),
             spans.first().copied().unwrap_or_default(),
             spans.last().copied().unwrap_or_default(),
@@ -66,21 +75,35 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
     for sorted in [&mut again, &mut before, &mut after] {
         sorted.sort();
     }
-    let (p50, p99, max) = (quantile(&again, 0.5), quantile(&again, 0.99), quantile(&again, 1.0));
+    let (p50, p99, max) = (
+        quantile(&again, 0.5),
+        quantile(&again, 0.99),
+        quantile(&again, 1.0),
+    );
     let (baseline, others) = (quantile(&before, 0.99), quantile(&after, 0.99));
     report(
         "`kill -9` of the owner",
         &format!("{rounds} times"),
         &format!(
-            "{} actors answered again after p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}; the others' p99 {others:.1?} after \
-             {baseline:.1?} before; {calls} calls add up, {failed} without an answer",
+            "{} actors answered again after p50 {p50:.2?}, p99 {p99:.2?}, max {max:.2?}; the \
+             others' p99 {others:.1?} after {baseline:.1?} before; {calls} calls add up, \
+             {failed} without an answer",
             again.len()
         ),
     );
-    assert!(p99 <= PROMISED.0 * slack(), "99 of 100 actors answer again within {p99:?}");
-    assert!(max <= PROMISED.1 * slack(), "the last actor answers again after {max:?}");
+    assert!(
+        p99 <= PROMISED.0 * slack(),
+        "99 of 100 actors answer again within {p99:?}"
+    );
+    assert!(
+        max <= PROMISED.1 * slack(),
+        "the last actor answers again after {max:?}"
+    );
     // With only a few calls, the 99th percentile has no meaning.
-    assert!(rounds < 20 || others < baseline * 2, "the others' calls take {others:?} after {baseline:?} before");
+    assert!(
+        rounds < 20 || others < baseline * 2,
+        "the others' calls take {others:?} after {baseline:?} before"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,13 +111,19 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
 async fn without_the_leader_of_the_meta_group_calls_continue_and_another_node_leads() {
     let mut cluster = Cluster::of(3, &[KIND]).await;
     for round in 0..dose(ROUNDS, 2).div_ceil(10) {
-        let leader = Owners::of(&cluster, 0).await.meta_leader.expect("the meta group has a leader");
+        let leader = Owners::of(&cluster, 0)
+            .await
+            .meta_leader
+            .expect("the meta group has a leader");
         let spared: Vec<_> = (0..3).filter(|at| *at != leader).collect();
         let scene = Scene::begin(&mut cluster, &format!("meta-{round}"), &spared, RATE).await;
         cluster.kill(leader);
         scene.load.more(200).await;
         eventually(TIMEOUT, "another node leads the meta group", async || {
-            Owners::of(&cluster, spared[0]).await.meta_leader.filter(|next| *next != leader)
+            Owners::of(&cluster, spared[0])
+                .await
+                .meta_leader
+                .filter(|next| *next != leader)
         })
         .await;
         cluster.node_mut(leader).restart_ready().await;
@@ -120,22 +149,38 @@ async fn acknowledged_writes_survive_repeated_kills_of_all_nodes() {
         text = outcome.text();
         println!("round {round}/{rounds}: {text}");
     }
-    report("`kill -9` of all nodes at once", &format!("{rounds} times"), &format!("{text}; slowest {slowest:.1?}"));
+    report(
+        "`kill -9` of all nodes at once",
+        &format!("{rounds} times"),
+        &format!("{text}; slowest {slowest:.1?}"),
+    );
 }
 
-/// Only the host knows of this turn. The next owner would choose another host for the actor, but it learns of the turn
-/// when it seals the old host.
+/// Only the host knows of this turn. The next owner would choose another host for the actor, but it
+/// learns of the turn when it seals the old host.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
     let storage: (&[&str], _) = (&["--role=storage"], json!({}));
-    let checked = ["--enable-app-health-check", "--app-health-probe-interval=1", "--app-health-threshold=1"];
-    // The next owner waits for the turn only for its drain time. With the default of two seconds that can end while
-    // this test still waits for the other partitions of the killed node.
+    let checked = [
+        "--enable-app-health-check",
+        "--app-health-probe-interval=1",
+        "--app-health-threshold=1",
+    ];
+    // The next owner waits for the turn only for its drain time. With the default of two seconds
+    // that can end while this test still waits for the other partitions of the killed node.
     let config = json!({"entities": [KIND], "drainOngoingCallTimeout": "1m"});
     let host: (&[&str], _) = (&[&["--role=gateway"], &checked[..]].concat(), config);
-    let mut cluster = Cluster::each_as(&[storage.clone(), storage.clone(), storage, host.clone(), host]).await;
+    let mut cluster = Cluster::each_as(&[
+        storage.clone(),
+        storage.clone(),
+        storage,
+        host.clone(),
+        host,
+    ])
+    .await;
     let (victim, first, second) = (2, 3, 4);
-    // An owner may change before the killed one. Then the outcome of a call is unknown, and the test repeats it.
+    // An owner may change before the killed one. Then the outcome of a call is unknown, and the
+    // test repeats it.
     let home = async |cluster: &Cluster, actor: &String| {
         let answer = cluster.node(second).call(KIND, actor, "who").await;
         if answer.status == 200 {
@@ -144,7 +189,9 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
         answer.expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
         None
     };
-    let mut theirs = Owners::of(&cluster, 0).await.owned_by(victim, &ids("held", PROBES));
+    let mut theirs = Owners::of(&cluster, 0)
+        .await
+        .owned_by(victim, &ids("held", PROBES));
     let at = eventually(TIMEOUT, "the first app has its share of them", async || {
         let homes = join_all(theirs.iter().map(async |actor| home(&cluster, actor).await)).await;
         homes.iter().position(|home| *home == Some(first))
@@ -160,7 +207,10 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
         tokio::spawn(async move { request(to, "POST", &path).within(TIMEOUT).send().await })
     };
     let held = call("hold");
-    cluster.app(first).wait_for(1, &method("hold"), TIMEOUT).await;
+    cluster
+        .app(first)
+        .wait_for(1, &method("hold"), TIMEOUT)
+        .await;
 
     cluster.app(first).answers("/healthz", 500, "");
     eventually(TIMEOUT, "the others live at the second app", async || {
@@ -171,10 +221,24 @@ async fn an_actor_whose_turn_outlives_its_owner_runs_nowhere_else_meanwhile() {
     let killed = cluster.kill(victim);
     answered(&cluster, &[second], &theirs, killed).await;
     let next = call("next");
-    let begun = async || cluster.app(first).count(&method("next")) + cluster.app(second).count(&method("next"));
-    stays(Duration::from_secs(1), "how often the next turn has begun", 0, begun).await;
+    let begun = async || {
+        cluster.app(first).count(&method("next")) + cluster.app(second).count(&method("next"))
+    };
+    stays(
+        Duration::from_secs(1),
+        "how often the next turn has begun",
+        0,
+        begun,
+    )
+    .await;
     gate.open();
     next.await.expect("the caller does not panic").expect(200);
-    assert_eq!(cluster.app(second).count(&method("next")), 1, "it is at home there");
-    held.await.expect("the caller does not panic").expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
+    assert_eq!(
+        cluster.app(second).count(&method("next")),
+        1,
+        "it is at home there"
+    );
+    held.await
+        .expect("the caller does not panic")
+        .expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
 }

@@ -1,5 +1,5 @@
-//! Network partitions: one node is separated from all others, in one or both directions, or two of three nodes are
-//! separated from each other. The kernel drops the packets between them.
+//! Network partitions: one node is separated from all others, in one or both directions, or two of
+//! three nodes are separated from each other. The kernel drops the packets between them.
 
 use std::time::Duration;
 
@@ -23,7 +23,9 @@ async fn cluster(lan: &Lan) -> Cluster {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
 async fn a_network_partition_that_isolates_one_node_breaks_no_guarantee() {
-    let Some(lan) = Lan::enter().await else { return };
+    let Some(lan) = Lan::enter().await else {
+        return;
+    };
     let mut cluster = cluster(&lan).await;
     type Cut = fn(&Lan);
     let cuts: [(&str, Cut); 4] = [
@@ -31,26 +33,39 @@ async fn a_network_partition_that_isolates_one_node_breaks_no_guarantee() {
             lan.part(2, 0);
             lan.part(2, 1);
         }),
-        ("one node gets no messages, and the others get its own", |lan| {
-            lan.deafen(2, 0);
-            lan.deafen(2, 1);
+        (
+            "one node gets no messages, and the others get its own",
+            |lan| {
+                lan.deafen(2, 0);
+                lan.deafen(2, 1);
+            },
+        ),
+        (
+            "one node gets all messages, and the others get none of its own",
+            |lan| {
+                lan.lose_way(2, 0);
+                lan.lose_way(2, 1);
+            },
+        ),
+        ("two of three nodes get no messages of each other", |lan| {
+            lan.part(2, 1)
         }),
-        ("one node gets all messages, and the others get none of its own", |lan| {
-            lan.lose_way(2, 0);
-            lan.lose_way(2, 1);
-        }),
-        ("two of three nodes get no messages of each other", |lan| lan.part(2, 1)),
     ];
     for (n, (text, cut)) in cuts.into_iter().enumerate() {
         for round in 0..dose(ROUNDS, 2).div_ceil(25) {
-            let scene = Scene::begin(&mut cluster, &format!("parted-{n}-{round}"), &[0, 1], 200.0).await;
+            let scene =
+                Scene::begin(&mut cluster, &format!("parted-{n}-{round}"), &[0, 1], 200.0).await;
             cut(&lan);
             let before = scene.load.answered();
             busy(PARTED).await;
             let during = scene.load.answered() - before;
             lan.heal();
             let outcome = scene.end(&cluster, &[0, 1, 2]).await;
-            report(text, &format!("{PARTED:?}"), &format!("{during} calls answered meanwhile; {}", outcome.text()));
+            report(
+                text,
+                &format!("{PARTED:?}"),
+                &format!("{during} calls answered meanwhile; {}", outcome.text()),
+            );
             cluster.settled().await;
         }
     }

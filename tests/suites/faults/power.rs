@@ -1,18 +1,20 @@
-//! Power cuts. `kill -9` cannot show them, because the kernel still has pages that were never synced.
+//! Power cuts. `kill -9` cannot show them, because the kernel still has pages that were never
+//! synced.
 //!
-//! A preloaded library (`shim/power.c`) records for the node how many bytes of each file a completed sync covers, and
-//! which folder entries a completed sync of the folder covers. After `kill -9` the test removes everything else. The
-//! node must find every acknowledged transaction in the rest.
+//! A preloaded library (`shim/power.c`) records for the node how many bytes of each file a
+//! completed sync covers, and which folder entries a completed sync of the folder covers. After
+//! `kill -9` the test removes everything else. The node must find every acknowledged transaction in
+//! the rest.
 //!
 //! The model is the strictest one that the standard allows for files that only grow:
-//! - Bytes after the length at the last completed `fsync`/`fdatasync` of their file are lost. `sync_file_range` does
-//!   not count. A file that was never synced is empty.
-//! - Creations, renames and removals after the last completed sync of their folder are undone in reverse order. So
-//!   removed and replaced files come back.
+//! - Bytes after the length at the last completed `fsync`/`fdatasync` of their file are lost.
+//!   `sync_file_range` does not count. A file that was never synced is empty.
+//! - Creations, renames and removals after the last completed sync of their folder are undone in
+//!   reverse order. So removed and replaced files come back.
 //! - Folders stay once they are created.
 //!
-//! The model does not cover overwriting in the middle of a file, with one exception: records of the write-ahead log
-//! replace preallocated zeros. Those that were not synced become zeros again.
+//! The model does not cover overwriting in the middle of a file, with one exception: records of the
+//! write-ahead log replace preallocated zeros. Those that were not synced become zeros again.
 
 use std::collections::HashMap;
 use std::fs;
@@ -26,7 +28,9 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::TIMEOUT;
 
 use crate::dose::{ROUNDS, dose};
-use crate::ledger::{KIND, Ledger, LedgerCheck, NodeLoad, acknowledged, check, fresh, work_for_a_while};
+use crate::ledger::{
+    KIND, Ledger, LedgerCheck, NodeLoad, acknowledged, check, fresh, work_for_a_while,
+};
 use crate::scene::report;
 use crate::wal::{end_of_records, log_file};
 
@@ -49,8 +53,16 @@ impl Shim {
             .args([&library, &source])
             .output()
             .expect("a C compiler named `cc` is needed for the power cut");
-        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-        Self { library, folder: home.join("power"), durable: HashMap::new() }
+        assert!(
+            built.status.success(),
+            "{}",
+            String::from_utf8_lossy(&built.stderr)
+        );
+        Self {
+            library,
+            folder: home.join("power"),
+            durable: HashMap::new(),
+        }
     }
 
     /// Starts a new record. Everything that is on disk counts as durable.
@@ -93,8 +105,12 @@ impl Shim {
 
     /// Removes what a power cut may remove. Returns the number of bytes and of folder entries.
     pub fn cut(&self, data: &Path) -> (u64, usize) {
-        let record = fs::read_to_string(self.folder.join("log")).expect("the library has written a record");
-        let events: Vec<Vec<&str>> = record.lines().map(|line| line.split('\t').collect()).collect();
+        let record =
+            fs::read_to_string(self.folder.join("log")).expect("the library has written a record");
+        let events: Vec<Vec<&str>> = record
+            .lines()
+            .map(|line| line.split('\t').collect())
+            .collect();
         let mut synced = self.durable.clone();
         let mut folders: HashMap<u64, u64> = HashMap::new();
         for event in &events {
@@ -120,12 +136,17 @@ impl Shim {
                 other => panic!("{other:?} in the record"),
             }
         }
-        let mut entries = events.iter().filter(|event| ["C", "R", "U"].contains(&event[0])).collect::<Vec<_>>();
+        let mut entries = events
+            .iter()
+            .filter(|event| ["C", "R", "U"].contains(&event[0]))
+            .collect::<Vec<_>>();
         entries.sort_by_key(|event| event[1].parse::<u64>().expect("a number"));
         let mut undone = 0;
         for event in entries.into_iter().rev() {
-            let (seq, folder) =
-                (event[1].parse::<u64>().expect("a number"), event[2].parse::<u64>().expect("a number"));
+            let (seq, folder) = (
+                event[1].parse::<u64>().expect("a number"),
+                event[2].parse::<u64>().expect("a number"),
+            );
             if folders.get(&folder).is_some_and(|covered| *covered >= seq) {
                 continue;
             }
@@ -144,12 +165,20 @@ impl Shim {
     }
 }
 
-/// Removes what a file has after `keep` bytes, and returns how much that was. A preallocated log gets its zeros back.
+/// Removes what a file has after `keep` bytes, and returns how much that was. A preallocated log
+/// gets its zeros back.
 fn lose_end(path: &Path, keep: u64) -> u64 {
-    let file = fs::File::options().write(true).open(path).expect("open a file");
+    let file = fs::File::options()
+        .write(true)
+        .open(path)
+        .expect("open a file");
     let length = file.metadata().expect("a file").len();
     let is_log = path.extension().is_some_and(|end| end == "log");
-    let written = if is_log { end_of_records(path).clamp(keep, length) } else { length };
+    let written = if is_log {
+        end_of_records(path).clamp(keep, length)
+    } else {
+        length
+    };
     file.set_len(keep).expect("cut a file");
     if written < length {
         file.set_len(length).expect("add zeros");
@@ -163,7 +192,8 @@ fn undo(event: &[&str]) {
         if backup != "-" {
             let _ = fs::remove_file(to);
             // The node may have removed the folder after the file.
-            fs::create_dir_all(Path::new(to).parent().expect("a file is in a folder")).expect("bring a folder back");
+            fs::create_dir_all(Path::new(to).parent().expect("a file is in a folder"))
+                .expect("bring a folder back");
             fs::hard_link(backup, to).expect("bring a file back");
         }
     };
@@ -184,7 +214,9 @@ fn undo(event: &[&str]) {
 /// The files that have data.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir(folder) else { return found };
+    let Ok(entries) = fs::read_dir(folder) else {
+        return found;
+    };
     for entry in entries {
         let path = entry.expect("an entry").path();
         let kind = fs::symlink_metadata(&path).expect("a file").file_type();
@@ -215,12 +247,21 @@ async fn round(node: &mut Node, shim: &mut Shim, ledgers: &mut Vec<Ledger>) -> R
     *ledgers = load.stop().await;
     let told = acknowledged(ledgers) - before;
     let log = log_file(&node.data());
-    let zeros = fs::metadata(&log).expect("a file").len().saturating_sub(end_of_records(&log));
+    let zeros = fs::metadata(&log)
+        .expect("a file")
+        .len()
+        .saturating_sub(end_of_records(&log));
     let (bytes, undone) = shim.cut(&node.data());
     shim.begin(&node.data());
     node.restart_ready().await;
     let verdict = check(node, ledgers).await;
-    Round { told, zeros, bytes, undone, verdict }
+    Round {
+        told,
+        zeros,
+        bytes,
+        undone,
+        verdict,
+    }
 }
 
 async fn start(setup: Setup, app: &App) -> (Node, Shim) {
@@ -238,17 +279,27 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
     let mut ledgers = fresh(WRITERS);
     for n in 1..=rounds {
         if n % 3 == 2 {
-            // An orderly stop flushes the state and purges the log, so the power cut affects files of both kinds.
+            // An orderly stop flushes the state and purges the log, so the power cut affects files
+            // of both kinds.
             node.terminate();
             assert!(node.wait_end(TIMEOUT).await.success());
             node.restart_ready().await;
         }
         let round = round(&mut node, &mut shim, &mut ledgers).await;
-        assert!(round.told > 0, "no transaction was acknowledged in round {n}");
-        assert!(round.verdict.is_clean(), "round {n}, with {} zeros in the log: {:#?}", round.zeros, round.verdict);
+        assert!(
+            round.told > 0,
+            "no transaction was acknowledged in round {n}"
+        );
+        assert!(
+            round.verdict.is_clean(),
+            "round {n}, with {} zeros in the log: {:#?}",
+            round.zeros,
+            round.verdict
+        );
         let (told, bytes, undone) = (round.told, round.bytes, round.undone);
         println!(
-            "round {n}/{rounds}: {told} transactions acknowledged; {bytes} bytes and {undone} entries cut; all there"
+            "round {n}/{rounds}: {told} transactions acknowledged; {bytes} bytes and {undone} \
+             entries cut; all there"
         );
     }
     let told = acknowledged(&ledgers);
@@ -259,9 +310,9 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
     );
 }
 
-/// Checks that the same procedure finds a real loss. The node is prepared in order, stopped, and only then runs without
-/// syncs. So it starts again, and lacks only what was acknowledged since then. Such a log has no zeros; the mutant
-/// `log-sync` shows the same with them.
+/// Checks that the same procedure finds a real loss. The node is prepared in order, stopped, and
+/// only then runs without syncs. So it starts again, and lacks only what was acknowledged since
+/// then. Such a log has no zeros; the mutant `log-sync` shows the same with them.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_syncing_a_power_cut_loses_acknowledged_transactions() {
     let app = App::hosting(&[KIND]).await;
@@ -272,17 +323,29 @@ async fn without_syncing_a_power_cut_loses_acknowledged_transactions() {
     node.restart_ready().await;
     let mut ledgers = fresh(WRITERS);
     let round = round(&mut node, &mut shim, &mut ledgers).await;
-    println!("{} transactions acknowledged; {} bytes and {} entries cut", round.told, round.bytes, round.undone);
-    println!("lost: {:#?}", round.verdict.lost.iter().take(3).collect::<Vec<_>>());
-    assert!(!round.verdict.lost.is_empty(), "nothing is lost without syncing: this procedure could not find loss");
+    println!(
+        "{} transactions acknowledged; {} bytes and {} entries cut",
+        round.told, round.bytes, round.undone
+    );
+    println!(
+        "lost: {:#?}",
+        round.verdict.lost.iter().take(3).collect::<Vec<_>>()
+    );
+    assert!(
+        !round.verdict.lost.is_empty(),
+        "nothing is lost without syncing: this procedure could not find loss"
+    );
 }
 
-/// The first start creates the store under the node's name. The name must not be lost if the store stays.
+/// The first start creates the store under the node's name. The name must not be lost if the store
+/// stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_power_cut_in_its_first_run_the_node_is_the_same_one() {
     let app = App::hosting(&[KIND]).await;
     let (mut node, mut shim) = start(Setup::default(), &app).await;
-    let identity = |node: &Node| ["node", "cluster"].map(|file| fs::read_to_string(node.data().join(file)).ok());
+    let identity = |node: &Node| {
+        ["node", "cluster"].map(|file| fs::read_to_string(node.data().join(file)).ok())
+    };
     let before = identity(&node);
     node.kill();
     shim.cut(&node.data());
@@ -292,8 +355,8 @@ async fn after_a_power_cut_in_its_first_run_the_node_is_the_same_one() {
     node.restart_ready().await;
 }
 
-/// The log loses everything, including the votes of its groups, but the stored state stays. The node starts with that
-/// state, and logs what is lost.
+/// The log loses everything, including the votes of its groups, but the stored state stays. The
+/// node starts with that state, and logs what is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_was_never_synced_comes_back_with_its_state() {
     let app = App::hosting(&[KIND]).await;

@@ -1,9 +1,11 @@
-//! An actor that shows overlapping turns. It swaps a value in the way of the SDKs, and the test records its turns.
+//! An actor that shows overlapping turns. It swaps a value in the way of the SDKs, and the test
+//! records its turns.
 //!
-//! Like the state managers of the SDKs, an instance reads the value once and remembers it until its `DELETE`. If an
-//! instance stayed active while another one runs turns, it would answer with an old value, and the answers would
-//! contradict each other ([`history`](crate::history)). Each app has its own instances. The test records for each turn
-//! when it began, when its write was acknowledged, and when it was answered.
+//! Like the state managers of the SDKs, an instance reads the value once and remembers it until its
+//! `DELETE`. If an instance stayed active while another one runs turns, it would answer with an old
+//! value, and the answers would contradict each other ([`history`](crate::history)). Each app has
+//! its own instances. The test records for each turn when it began, when its write was
+//! acknowledged, and when it was answered.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +23,8 @@ pub const KIND: &str = "register";
 const KEY: &str = "value";
 /// A caller that gets no answer for this long gives up.
 pub const ATTEMPT: Duration = Duration::from_secs(20);
-/// A turn waits up to this long between its read and its write, so that two turns at the same time would overlap.
+/// A turn waits up to this long between its read and its write, so that two turns at the same time
+/// would overlap.
 const THINKING: Duration = Duration::from_millis(4);
 
 /// One turn in one app.
@@ -70,11 +73,23 @@ impl Turns {
             return Reply::ok();
         }
         let value = call.json().as_u64().expect("a number");
-        let instance = instances.0.lock().entry(actor.to_owned()).or_default().clone();
+        let instance = instances
+            .0
+            .lock()
+            .entry(actor.to_owned())
+            .or_default()
+            .clone();
         let at = {
             let (actor, begun) = (actor.to_owned(), call.begun);
             let mut turns = self.0.lock();
-            turns.push(Turn { actor, app, begun, former: None, value, acknowledged: None });
+            turns.push(Turn {
+                actor,
+                app,
+                begun,
+                former: None,
+                value,
+                acknowledged: None,
+            });
             turns.len() - 1
         };
         let swapped = async {
@@ -91,36 +106,49 @@ impl Turns {
         }
     }
 
-    /// Turns of one actor that ran at the same time, in any apps, and whose writes were acknowledged.
+    /// Turns of one actor that ran at the same time, in any apps, and whose writes were
+    /// acknowledged.
     ///
-    /// A write may be acknowledged long after it took effect, if its node could not reach the others meanwhile. If
-    /// another turn begins in this time and has read that write, it came later and does not overlap.
+    /// A write may be acknowledged long after it took effect, if its node could not reach the
+    /// others meanwhile. If another turn begins in this time and has read that write, it came later
+    /// and does not overlap.
     pub fn overlaps(&self) -> Vec<String> {
         let mut by_actor: BTreeMap<String, Vec<Turn>> = BTreeMap::new();
         for turn in self.0.lock().iter() {
-            by_actor.entry(turn.actor.clone()).or_default().push(turn.clone());
+            by_actor
+                .entry(turn.actor.clone())
+                .or_default()
+                .push(turn.clone());
         }
         let mut found = Vec::new();
         for turns in by_actor.values_mut() {
-            let formers: BTreeMap<u64, u64> =
-                turns.iter().filter_map(|turn| Some((turn.value, turn.former?))).collect();
+            let formers: BTreeMap<u64, u64> = turns
+                .iter()
+                .filter_map(|turn| Some((turn.value, turn.former?)))
+                .collect();
             turns.retain(|turn| turn.acknowledged.is_some());
             turns.sort_by_key(|turn| turn.begun);
             found.extend(turns.windows(2).filter_map(|pair| {
-                let until = pair[0].acknowledged.filter(|until| *until > pair[1].begun)?;
+                let until = pair[0]
+                    .acknowledged
+                    .filter(|until| *until > pair[1].begun)?;
                 if has_seen(&formers, pair[1].former, pair[0].value) {
                     return None;
                 }
                 let by = until - pair[1].begun;
                 let Turn { actor, app, .. } = &pair[1];
-                Some(format!("{actor}: a turn of app {app} began {by:?} before that of app {} wrote", pair[0].app))
+                Some(format!(
+                    "{actor}: a turn of app {app} began {by:?} before that of app {} wrote",
+                    pair[0].app
+                ))
             }));
         }
         found
     }
 }
 
-/// Whether a turn that read `found` came after the turn that wrote `value`. The turns in between form a chain.
+/// Whether a turn that read `found` came after the turn that wrote `value`. The turns in between
+/// form a chain.
 fn has_seen(formers: &BTreeMap<u64, u64>, mut found: Option<u64>, value: u64) -> bool {
     for _ in 0..=formers.len() {
         match found {
@@ -136,8 +164,8 @@ fn has_seen(formers: &BTreeMap<u64, u64>, mut found: Option<u64>, value: u64) ->
 #[derive(Clone, Default)]
 struct Instances(Arc<Mutex<BTreeMap<String, Instance>>>);
 
-/// The value that one instance remembers. A handler keeps the instance on which it was called, even if that instance
-/// has ended.
+/// The value that one instance remembers. A handler keeps the instance on which it was called, even
+/// if that instance has ended.
 type Instance = Arc<Mutex<Option<u64>>>;
 
 /// Returns the remembered value. A new instance reads it from the store.
@@ -147,7 +175,10 @@ async fn find(own: SocketAddr, instance: &Instance, actor: &str) -> Result<u64, 
         return Ok(value);
     }
     let path = format!("/v1.0/actors/{KIND}/{actor}/state/{KEY}");
-    let read = request(own, "GET", &path).try_send().await.map_err(|error| format!("read: {error}"))?;
+    let read = request(own, "GET", &path)
+        .try_send()
+        .await
+        .map_err(|error| format!("read: {error}"))?;
     let value = match read.status {
         200 => read.json().as_u64().expect("a number"),
         204 => 0,
@@ -157,9 +188,17 @@ async fn find(own: SocketAddr, instance: &Instance, actor: &str) -> Result<u64, 
     Ok(value)
 }
 
-async fn write(own: SocketAddr, instance: &Instance, actor: &str, value: u64) -> Result<(), String> {
+async fn write(
+    own: SocketAddr,
+    instance: &Instance,
+    actor: &str,
+    value: u64,
+) -> Result<(), String> {
     let operations = json!([{"operation": "upsert", "request": {"key": KEY, "value": value}}]);
-    let written = request(own, "PUT", &format!("/v1.0/actors/{KIND}/{actor}/state")).json(&operations).try_send().await;
+    let written = request(own, "PUT", &format!("/v1.0/actors/{KIND}/{actor}/state"))
+        .json(&operations)
+        .try_send()
+        .await;
     let written = written.map_err(|error| format!("write: {error}"))?;
     if written.status != 204 {
         return Err(format!("write: {} {}", written.status, written.text()));
@@ -169,17 +208,31 @@ async fn write(own: SocketAddr, instance: &Instance, actor: &str, value: u64) ->
 }
 
 /// The value of an actor, read through a node without a turn.
-pub async fn read(session: &callboard_tests::http::Session, to: SocketAddr, actor: &str) -> Option<u64> {
+pub async fn read(
+    session: &callboard_tests::http::Session,
+    to: SocketAddr,
+    actor: &str,
+) -> Option<u64> {
     let path = format!("/v1.0/actors/{KIND}/{actor}/state/{KEY}");
-    let answer = session.send(request(to, "GET", &path).within(ATTEMPT)).await.ok()?;
+    let answer = session
+        .send(request(to, "GET", &path).within(ATTEMPT))
+        .await
+        .ok()?;
     match answer.status {
         200 => answer.json().as_u64(),
         204 => Some(0),
         // The app of this node does not host the type, so the test reads as an operator.
         403 => {
             let path = format!("/cluster/v1/state?type={KIND}&id={actor}&key={KEY}");
-            let answer = session.send(request(to, "GET", &path).within(ATTEMPT)).await.ok()?;
-            if answer.status == 404 { Some(0) } else { answer.json()["value"].as_u64() }
+            let answer = session
+                .send(request(to, "GET", &path).within(ATTEMPT))
+                .await
+                .ok()?;
+            if answer.status == 404 {
+                Some(0)
+            } else {
+                answer.json()["value"].as_u64()
+            }
         }
         _ => None,
     }

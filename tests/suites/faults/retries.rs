@@ -22,7 +22,8 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
     let rounds = (total / 1_000).max(3);
     let share = total / rounds;
     // A key belongs to its app, so all nodes have the same app id.
-    let prepare = |at: usize, setup: Setup| setup.named("counters").arg(format!("--node-name=app-{at}"));
+    let prepare =
+        |at: usize, setup: Setup| setup.named("counters").arg(format!("--node-name=app-{at}"));
     let configs = vec![json!({"entities": ["counter"]}); 3];
     let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     cluster.cast(|_at, app, node| {
@@ -31,7 +32,10 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
             let session = session.clone();
             async move {
                 let count = add_one(&session, node).await;
-                count.map_or_else(|| Reply::status(500), |count| Reply::ok().body(count.to_string()))
+                count.map_or_else(
+                    || Reply::status(500),
+                    |count| Reply::ok().body(count.to_string()),
+                )
             }
         });
     });
@@ -58,12 +62,24 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
     let replayed = callers.replayed.load(Ordering::Relaxed);
     assert!(failed > 0, "no fault has hit a call");
 
-    assert!(callers.run(total).await == answers, "a repetition has got another answer");
-    assert_eq!(cluster.node(0).stored_state("counter", "one", "count").await, Some(json!(total)));
+    assert!(
+        callers.run(total).await == answers,
+        "a repetition has got another answer"
+    );
+    assert_eq!(
+        cluster
+            .node(0)
+            .stored_state("counter", "one", "count")
+            .await,
+        Some(json!(total))
+    );
     expect_no_panic(&cluster);
     report(
         "calls that add 1 are repeated with their idempotency keys while nodes die",
         &format!("{total} calls, {rounds} times"),
-        &format!("the actor has exactly {total}; {failed} attempts failed, and {replayed} got a stored answer"),
+        &format!(
+            "the actor has exactly {total}; {failed} attempts failed, and {replayed} got a \
+             stored answer"
+        ),
     );
 }

@@ -28,7 +28,8 @@ const PROBES: usize = 64;
 const LANES: usize = 8;
 const ALARMS: usize = 6;
 
-/// The factor for all time limits. The full dose uses an optimised binary, and runs nothing else on the machine.
+/// The factor for all time limits. The full dose uses an optimised binary, and runs nothing else on
+/// the machine.
 pub fn slack() -> u32 {
     if env::var_os(ROUNDS).is_some() { 1 } else { 3 }
 }
@@ -38,7 +39,11 @@ pub fn report(fault: &str, dose: &str, result: &str) {
     let line = format!("| {fault} | {dose} | {result} |");
     println!("{line}");
     if let Some(path) = env::var_os(TABLE) {
-        let mut file = File::options().create(true).append(true).open(path).expect("open the table of faults");
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .expect("open the table of faults");
         writeln!(file, "{line}").expect("write the table of faults");
     }
 }
@@ -60,24 +65,41 @@ impl Scene {
         let alarms = Alarms::set(cluster, spared[0], name, ALARMS).await;
         let load = Load::start(name, &entrances(cluster, spared), LANES, rate);
         load.more(200).await;
-        Self { turns, load, alarms, spared: spared.to_vec(), begun: Instant::now() }
+        Self {
+            turns,
+            load,
+            alarms,
+            spared: spared.to_vec(),
+            begun: Instant::now(),
+        }
     }
 
-    /// Ends the fault: now, or at the last start of a process that it killed. Every partition must serve soon, through
-    /// every given node. The answers and turns that callers and apps saw must not contradict each other.
+    /// Ends the fault: now, or at the last start of a process that it killed. Every partition must
+    /// serve soon, through every given node. The answers and turns that callers and apps saw must
+    /// not contradict each other.
     pub async fn end(self, cluster: &Cluster, places: &[usize]) -> Outcome {
-        let restarts = places.iter().map(|at| cluster.node(*at).started()).filter(|started| *started > self.begun);
+        let restarts = places
+            .iter()
+            .map(|at| cluster.node(*at).started())
+            .filter(|started| *started > self.begun);
         let healed = restarts.max().unwrap_or_else(Instant::now);
         let probes = ids("healed", PROBES);
         let serving = answered(cluster, places, &probes, healed).await;
         let slowest = serving.values().max().copied().unwrap_or_default();
-        assert!(slowest < HEALED_WITHIN * slack(), "a partition serves only {slowest:?} after the fault is over");
+        assert!(
+            slowest < HEALED_WITHIN * slack(),
+            "a partition serves only {slowest:?} after the fault is over"
+        );
         self.load.more(100).await;
         let seen = self.load.stop(&entrances(cluster, &self.spared)).await;
         seen.verify(&self.turns);
         let twice = self.alarms.verify(cluster).await;
         self.alarms.end(cluster, self.spared[0]).await;
-        Outcome { serves_after: slowest, seen, twice }
+        Outcome {
+            serves_after: slowest,
+            seen,
+            twice,
+        }
     }
 }
 
@@ -94,7 +116,8 @@ impl Outcome {
         let (calls, failed) = (self.seen.operations.len(), self.seen.failed);
         let (serves, twice) = (self.serves_after, self.twice);
         format!(
-            "{calls} calls add up, {failed} without an answer; {twice} reminders twice; all serve after {serves:.1?}"
+            "{calls} calls add up, {failed} without an answer; {twice} reminders twice; all \
+             serve after {serves:.1?}"
         )
     }
 }
@@ -116,7 +139,10 @@ pub async fn answered(
                 Ok(answer) => last = format!("{} {}", answer.status, answer.text()),
                 Err(error) => last = format!("{last}; {error}"),
             }
-            assert!(since.elapsed() < TIMEOUT, "{id} does not answer through {to}: {last}");
+            assert!(
+                since.elapsed() < TIMEOUT,
+                "{id} does not answer through {to}: {last}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
@@ -133,12 +159,24 @@ pub struct Owners {
 impl Owners {
     /// Waits until this node reports an owner for every partition.
     pub async fn of(cluster: &Cluster, entrance: usize) -> Self {
-        let place = |node: &Value| (0..cluster.len()).find(|at| node["name"] == format!("app-{at}").as_str());
+        let place = |node: &Value| {
+            (0..cluster.len()).find(|at| node["name"] == format!("app-{at}").as_str())
+        };
         eventually(TIMEOUT, "every partition has an owner", async || {
-            let answer = cluster.node(entrance).get("/cluster/v1/partitions").try_send().await.ok()?.json();
+            let answer = cluster
+                .node(entrance)
+                .get("/cluster/v1/partitions")
+                .try_send()
+                .await
+                .ok()?
+                .json();
             let rows = answer["partitions"].as_array()?;
-            let owned =
-                rows.iter().map(|row| Some((row["partition"].as_u64()?.try_into().ok()?, place(&row["owner"])?)));
+            let owned = rows.iter().map(|row| {
+                Some((
+                    row["partition"].as_u64()?.try_into().ok()?,
+                    place(&row["owner"])?,
+                ))
+            });
             Some(Self {
                 by_partition: owned.collect::<Option<_>>()?,
                 partitions: rows.len().try_into().ok()?,
@@ -160,11 +198,17 @@ impl Owners {
 
     pub fn owner_of_bucket(&self, bucket: &StateBucket) -> Option<usize> {
         let key = bucket.place();
-        self.by_partition.get(&PartitionMap::new(self.partitions).partition_of(&key).0).copied()
+        self.by_partition
+            .get(&PartitionMap::new(self.partitions).partition_of(&key).0)
+            .copied()
     }
 
     /// Those of these actors that a node owns.
     pub fn owned_by(&self, place: usize, actors: &[String]) -> Vec<String> {
-        actors.iter().filter(|actor| self.owner(actor) == Some(place)).cloned().collect()
+        actors
+            .iter()
+            .filter(|actor| self.owner(actor) == Some(place))
+            .cloned()
+            .collect()
     }
 }

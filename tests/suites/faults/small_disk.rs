@@ -18,7 +18,8 @@ pub fn why_no_disks() -> Option<String> {
     without_root().or_else(|| missing(&["unshare", "nsenter", "mount"]))
 }
 
-/// A separate disk for one node, in memory. It exists as long as the process that holds its mount namespace.
+/// A separate disk for one node, in memory. It exists as long as the process that holds its mount
+/// namespace.
 pub struct Disk {
     _holder: Process,
     /// The node's data directory, as it is seen from outside.
@@ -28,9 +29,14 @@ pub struct Disk {
 impl Disk {
     pub fn mount(setup: Setup, size: &str) -> (Self, Setup) {
         fs::create_dir_all(setup.data()).expect("make the data directory");
-        let (data, ready) = (setup.data().display().to_string(), setup.home().join("mounted"));
-        let script =
-            format!("mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity", ready.display());
+        let (data, ready) = (
+            setup.data().display().to_string(),
+            setup.home().join("mounted"),
+        );
+        let script = format!(
+            "mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity",
+            ready.display()
+        );
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
         let mut holder = Process::start(&mut command, &setup.home().join("disk"));
@@ -39,9 +45,17 @@ impl Disk {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         let root = format!("/proc/{}", holder.id());
-        let inside = Path::new(&root).join("root").join(data.trim_start_matches('/'));
+        let inside = Path::new(&root)
+            .join("root")
+            .join(data.trim_start_matches('/'));
         let setup = setup.through(&["nsenter", &format!("--mount={root}/ns/mnt")]);
-        (Self { _holder: holder, data: inside }, setup)
+        (
+            Self {
+                _holder: holder,
+                data: inside,
+            },
+            setup,
+        )
     }
 
     /// The free bytes.
@@ -62,7 +76,11 @@ impl Disk {
 
     /// Uses the space, and leaves at most this much.
     pub fn leave(&self, spare: u64) {
-        let mut file = File::options().create(true).append(true).open(self.data.join(FILLER)).expect("make a file");
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.data.join(FILLER))
+            .expect("make a file");
         let piece = vec![0; PIECE];
         while self.free() > spare && file.write_all(&piece).is_ok() {}
     }

@@ -1,4 +1,5 @@
-//! Workflows of all kinds through a split, moves, a network cut, and crashes of workers, owners and all nodes.
+//! Workflows of all kinds through a split, moves, a network cut, and crashes of workers, owners and
+//! all nodes.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -54,10 +55,18 @@ impl WorkflowScene {
         let configs = APPS.map(|_| json!({}));
         let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), move |at, setup| {
             let relay = network.add(setup.peer()).expect("open a relay");
-            setup.named(APPS[at]).args(&["--role=storage", "--partitions=4"]).advertised(relay.address().ip())
+            setup
+                .named(APPS[at])
+                .args(&["--role=storage", "--partitions=4"])
+                .advertised(relay.address().ip())
         });
         let load = WorkflowLoad::new(APPS[2], Duration::ZERO);
-        let mut scene = Self { cluster: cluster.await, relays, load, workers: Vec::new() };
+        let mut scene = Self {
+            cluster: cluster.await,
+            relays,
+            load,
+            workers: Vec::new(),
+        };
         scene.start_workers();
         scene
     }
@@ -71,16 +80,39 @@ impl WorkflowScene {
     }
 
     async fn ask(&self, path: String) -> Value {
-        self.cluster.node(0).get(&format!("/cluster/v1/{path}")).send().await.expect(200).json()
+        self.cluster
+            .node(0)
+            .get(&format!("/cluster/v1/{path}"))
+            .send()
+            .await
+            .expect(200)
+            .json()
     }
 
     async fn go_through(&mut self, fault: WorkflowFault) {
-        until_counted("started instances", self.load.started() + BETWEEN, async || self.load.started()).await;
+        until_counted(
+            "started instances",
+            self.load.started() + BETWEEN,
+            async || self.load.started(),
+        )
+        .await;
         match fault {
             WorkflowFault::Split => {
-                assert!(self.cluster.node(0).put("/cluster/v1/partitions?count=8").send().await.status < 300);
-                let total = async || self.ask("status".to_owned()).await["partitions"]["total"].take();
-                eventually(TIMEOUT, "8 partitions", async || (total().await == 8).then_some(())).await;
+                assert!(
+                    self.cluster
+                        .node(0)
+                        .put("/cluster/v1/partitions?count=8")
+                        .send()
+                        .await
+                        .status
+                        < 300
+                );
+                let total =
+                    async || self.ask("status".to_owned()).await["partitions"]["total"].take();
+                eventually(TIMEOUT, "8 partitions", async || {
+                    (total().await == 8).then_some(())
+                })
+                .await;
             }
             WorkflowFault::PlannedStop(at) => {
                 self.cluster.node(at).terminate();
@@ -99,7 +131,13 @@ impl WorkflowScene {
                 self.cluster.node_mut(at).restart_ready().await;
             }
             WorkflowFault::Cut(at) => {
-                self.relays.set(at, LinkConditions { blocked: true, ..LinkConditions::FINE });
+                self.relays.set(
+                    at,
+                    LinkConditions {
+                        blocked: true,
+                        ..LinkConditions::FINE
+                    },
+                );
                 busy(OUTAGE).await;
                 self.relays.set(at, LinkConditions::FINE);
             }
@@ -109,7 +147,11 @@ impl WorkflowScene {
             }
         }
         self.cluster.settled().await;
-        println!("{fault:?}: {} instances so far, {} runs again", self.load.started(), self.load.repeated_runs());
+        println!(
+            "{fault:?}: {} instances so far, {} runs again",
+            self.load.started(),
+            self.load.repeated_runs()
+        );
         assert_eq!(self.load.violation(), None, "after {fault:?}");
     }
 }
@@ -122,8 +164,9 @@ async fn each_instance_ends_with_the_right_output_and_none_is_left_running() {
     let load = scene.load.clone();
     let hubs = [0, 1].map(|at| TaskHub::of(scene.cluster.node(at)));
     let entrance = Arc::new(move |choice: usize| hubs[choice % hubs.len()].clone());
-    let clients: Vec<_> =
-        (0..CLIENTS).map(|_| tokio::spawn(load.clone().run_client(entrance.clone(), PAUSE))).collect();
+    let clients: Vec<_> = (0..CLIENTS)
+        .map(|_| tokio::spawn(load.clone().run_client(entrance.clone(), PAUSE)))
+        .collect();
 
     scene.go_through(Split).await;
     assert_eq!(load.repeated_runs(), 0, "a split has repeated activities");
@@ -131,8 +174,16 @@ async fn each_instance_ends_with_the_right_output_and_none_is_left_running() {
     let rounds = dose(ROUNDS, 1).min(6);
     for round in 0..rounds {
         let [first, second, third] = [0, 1, 2].map(|next| (round + next) % APPS.len());
-        // A new owner and a new worker wake instances that were forgotten. So the last fault differs with the dose.
-        let mut faults = [PlannedStop(first), Worker(first), AllWorkers, AllNodes, Cut(third), Owner(second)];
+        // A new owner and a new worker wake instances that were forgotten. So the last fault
+        // differs with the dose.
+        let mut faults = [
+            PlannedStop(first),
+            Worker(first),
+            AllWorkers,
+            AllNodes,
+            Cut(third),
+            Owner(second),
+        ];
         faults.rotate_left(round);
         for fault in faults {
             scene.go_through(fault).await;
@@ -141,11 +192,18 @@ async fn each_instance_ends_with_the_right_output_and_none_is_left_running() {
 
     load.stop();
     let ended = tokio::time::timeout(TIMEOUT, try_join_all(clients)).await;
-    assert!(matches!(ended, Ok(Ok(_))), "a client gets no answer after the faults: {:?}", load.failures().last());
-    let summary = load.verify(TaskHub::of(scene.cluster.node(0)), |path| scene.ask(path)).await;
+    assert!(
+        matches!(ended, Ok(Ok(_))),
+        "a client gets no answer after the faults: {:?}",
+        load.failures().last()
+    );
+    let summary = load
+        .verify(TaskHub::of(scene.cluster.node(0)), |path| scene.ask(path))
+        .await;
     expect_no_panic(&scene.cluster);
     report(
-        "workflows: a split; a planned move, a network cut; one worker, all workers, one node and all nodes die",
+        "workflows: a split; a planned move, a network cut; one worker, all workers, one node \
+         and all nodes die",
         &format!("{rounds} times"),
         &summary.unwrap_or_else(|violation| panic!("{violation:#}")),
     );

@@ -9,7 +9,8 @@ use tempfile::TempDir;
 /// Sends the request to a log server, and does not wait for the answer.
 const LOG: &str = "<ServiceCallout name='Log'><Request><Set><Path>/log{proxy.pathsuffix}</Path></Set></Request>\
     <HTTPTargetConnection><URL>http://stub.example</URL></HTTPTargetConnection></ServiceCallout>";
-const AFTER: &str = "<PostClientFlow><Response><Step><Name>Log</Name></Step></Response></PostClientFlow>";
+const AFTER: &str =
+    "<PostClientFlow><Response><Step><Name>Log</Name></Step></Response></PostClientFlow>";
 /// More than the limit of parallel calls for one server or proxy.
 const MANY: usize = 210;
 
@@ -32,7 +33,10 @@ async fn a_log_server_that_hangs_blocks_no_answer() {
     for _ in 0..MANY {
         node.get("/logs").send().await.expect(200);
     }
-    let left_out = node.node.metric("callboard_ingress_background_failures_total{reason=\"left-out\"}").await;
+    let left_out = node
+        .node
+        .metric("callboard_ingress_background_failures_total{reason=\"left-out\"}")
+        .await;
     assert!(left_out > 0, "some of them are not sent");
 }
 
@@ -43,9 +47,15 @@ async fn a_callout_without_a_response_fails_if_there_is_no_such_app() {
     let endpoint = "<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     for name in ["edge", "gone"] {
         let url = format!("<URL>callboard://app/{name}/log</URL>");
-        let callout =
-            format!("<ServiceCallout name='Log'><HTTPTargetConnection>{url}</HTTPTargetConnection></ServiceCallout>");
-        write_proxy(&folder.path().join(name), name, endpoint, &[("Log", &callout)]);
+        let callout = format!(
+            "<ServiceCallout name='Log'><HTTPTargetConnection>{url}</HTTPTargetConnection></ServiceCallout>"
+        );
+        write_proxy(
+            &folder.path().join(name),
+            name,
+            endpoint,
+            &[("Log", &callout)],
+        );
     }
     let proxies = format!("--proxies-path={}", folder.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.app(&app).arg(proxies)).await;
@@ -77,7 +87,11 @@ async fn slow_clients_leave_places_for_the_steps_that_follow_other_answers() {
     }
     node.get("/after/short").send().await.expect(200);
     server.wait_for(1, "/log/short", TIMEOUT).await;
-    assert_eq!(server.count("/log/endless"), 0, "these answers are still being sent");
+    assert_eq!(
+        server.count("/log/endless"),
+        0,
+        "these answers are still being sent"
+    );
     drop(open);
 }
 
@@ -87,13 +101,26 @@ async fn a_proxy_that_another_one_calls_runs_all_its_steps_and_shows_them() {
     let call = "<ServiceCallout name='Call'><Response>r</Response><LocalTargetConnection><APIProxy>inner</APIProxy>\
         </LocalTargetConnection></ServiceCallout>";
     let outer = "<PreFlow><Request><Step><Name>Call</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(&folder.path().join("outer"), "outer", outer, &[("Call", call)]);
+    write_proxy(
+        &folder.path().join("outer"),
+        "outer",
+        outer,
+        &[("Call", call)],
+    );
     let inner = format!("{AFTER}<RouteRule name='none'/>");
-    write_proxy(&folder.path().join("inner"), "inner", &inner, &[("Log", LOG)]);
+    write_proxy(
+        &folder.path().join("inner"),
+        "inner",
+        &inner,
+        &[("Log", LOG)],
+    );
     let node = start(&server, &folder).await;
     node.get("/outer").send().await.expect(200);
     server.wait_for(1, "/log", TIMEOUT).await;
-    let waiting = node.node.get("/cluster/v1/proxies/inner/trace?wait=30").send();
+    let waiting = node
+        .node
+        .get("/cluster/v1/proxies/inner/trace?wait=30")
+        .send();
     let asking = async {
         loop {
             node.get("/outer").send().await.expect(200);
@@ -103,5 +130,9 @@ async fn a_proxy_that_another_one_calls_runs_all_its_steps_and_shows_them() {
         trace = waiting => trace.expect(200).json(),
         () = asking => unreachable!("requests come until the trace is there"),
     };
-    assert_eq!((&trace["proxy"], &trace["steps"][0]["step"]), (&json!("inner"), &json!("Log")), "{trace:#}");
+    assert_eq!(
+        (&trace["proxy"], &trace["steps"][0]["step"]),
+        (&json!("inner"), &json!("Log")),
+        "{trace:#}"
+    );
 }

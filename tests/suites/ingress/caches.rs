@@ -16,7 +16,12 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
     let server = App::plain().await;
     let mut cluster = IngressCluster::of(3, &[], server.address).await;
     let environment = json!({ "cacheMegabytes": { "ids": 1 } }).to_string();
-    cluster.nodes[0].put("/cluster/v1/environment").body(environment).send().await.expect_empty();
+    cluster.nodes[0]
+        .put("/cluster/v1/environment")
+        .body(environment)
+        .send()
+        .await
+        .expect_empty();
     deploy_login(&cluster).await;
     deploy_ids(&cluster).await;
     cluster.settled().await;
@@ -26,13 +31,19 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
     assert_eq!(use_id(&cluster, 0, "assertion").await, 200);
     assert_eq!(use_id(&cluster, 1, "assertion").await, 401);
     let filled = join_all((0..9).map(|number| fill(&cluster, number % 3, number))).await;
-    assert_eq!(filled.into_iter().filter(|fits| *fits).count(), 3, "all nodes share the budget");
+    assert_eq!(
+        filled.into_iter().filter(|fits| *fits).count(),
+        3,
+        "all nodes share the budget"
+    );
     let listed = async || cluster.nodes[0].listed_problem("app-limit-reached").await;
     let problem = eventually(TIMEOUT, "the full cache is a problem", listed).await;
     assert!(problem.to_string().contains("the proxy ids"), "{problem}");
 
     // This proxy has a budget of its own.
-    let (status, code) = cluster.ask(0, &format!("/login/authorize?code_challenge={CHALLENGE}")).await;
+    let (status, code) = cluster
+        .ask(0, &format!("/login/authorize?code_challenge={CHALLENGE}"))
+        .await;
     assert_eq!(status, 200, "{code}");
 
     // No node keeps its memory, and the node at which the login began does not come back.
@@ -47,20 +58,38 @@ async fn a_login_with_pkce_ends_at_another_node_after_a_kill_and_a_used_id_stays
     }
     let exchange = |verifier: &str| format!("/login/token?code={code}&code_verifier={verifier}");
     assert_eq!(cluster.ask(1, &exchange("guessed")).await.0, 401);
-    assert_eq!(cluster.ask(1, &exchange(VERIFIER)).await, (200, "token".to_owned()));
-    assert_eq!(cluster.ask(2, &exchange(VERIFIER)).await.0, 401, "the code is used");
+    assert_eq!(
+        cluster.ask(1, &exchange(VERIFIER)).await,
+        (200, "token".to_owned())
+    );
+    assert_eq!(
+        cluster.ask(2, &exchange(VERIFIER)).await.0,
+        401,
+        "the code is used"
+    );
 
-    assert!(!fill(&cluster, 1, 9).await, "the next owner has counted the entries");
+    assert!(
+        !fill(&cluster, 1, 9).await,
+        "the next owner has counted the entries"
+    );
     assert_eq!(cluster.ask(2, "/ids/purge?id=large").await.0, 200);
     assert!(fill(&cluster, 1, 9).await);
 
     cluster.nodes[1].kill();
     let failed = until_status(&cluster, 2, "assertion", &[401], 503).await;
-    assert!(failed.contains("steps.lookupcache.CacheUnavailable"), "{failed}");
+    assert!(
+        failed.contains("steps.lookupcache.CacheUnavailable"),
+        "{failed}"
+    );
 }
 
 async fn entries_end_by_their_time_or_by_a_purge(cluster: &IngressCluster) {
-    let ids = [("ann", 200), ("ann__1", 200), ("ann__2__3", 200), ("anna", 401)];
+    let ids = [
+        ("ann", 200),
+        ("ann__1", 200),
+        ("ann__2__3", 200),
+        ("anna", 401),
+    ];
     for (id, _) in ids {
         assert_eq!(use_id(cluster, 0, id).await, 200);
     }
@@ -81,7 +110,10 @@ async fn a_purge_reaches_the_responses_of_other_nodes(cluster: &IngressCluster) 
     .await;
     assert_ne!(cluster.ask(1, page).await, first, "responses are local");
     assert_eq!(cluster.ask(2, "/ids/purge?id=pages").await.0, 200);
-    eventually(TIMEOUT, "the response is gone", async || (cluster.ask(0, page).await != first).then_some(())).await;
+    eventually(TIMEOUT, "the response is gone", async || {
+        (cluster.ask(0, page).await != first).then_some(())
+    })
+    .await;
 }
 
 async fn use_id(cluster: &IngressCluster, at: usize, id: &str) -> u16 {
@@ -89,10 +121,19 @@ async fn use_id(cluster: &IngressCluster, at: usize, id: &str) -> u16 {
 }
 
 /// Uses an id until the answer has the wanted status, and returns its text.
-async fn until_status(cluster: &IngressCluster, at: usize, id: &str, meanwhile: &[u16], wanted: u16) -> String {
+async fn until_status(
+    cluster: &IngressCluster,
+    at: usize,
+    id: &str,
+    meanwhile: &[u16],
+    wanted: u16,
+) -> String {
     eventually(TIMEOUT, "the id gets its status", async || {
         let (status, text) = cluster.ask(at, &format!("/ids/use?id={id}")).await;
-        assert!(status == wanted || meanwhile.contains(&status), "{id}: {status} {text}");
+        assert!(
+            status == wanted || meanwhile.contains(&status),
+            "{id}: {status} {text}"
+        );
         (status == wanted).then_some(text)
     })
     .await
@@ -101,8 +142,15 @@ async fn until_status(cluster: &IngressCluster, at: usize, id: &str, meanwhile: 
 /// Whether an entry fits that takes a little more than a quarter of the budget.
 async fn fill(cluster: &IngressCluster, at: usize, number: usize) -> bool {
     let path = format!("/ids/use?id=large__{number}");
-    let answer = request(cluster.address(at), "POST", &path).body("a".repeat(200_000)).send().await;
-    assert!(answer.status == 200 || answer.text().contains("steps.populatecache.CacheFull"), "{}", answer.text());
+    let answer = request(cluster.address(at), "POST", &path)
+        .body("a".repeat(200_000))
+        .send()
+        .await;
+    assert!(
+        answer.status == 200 || answer.text().contains("steps.populatecache.CacheFull"),
+        "{}",
+        answer.text()
+    );
     answer.status == 200
 }
 
@@ -116,16 +164,31 @@ async fn deploy_login(cluster: &IngressCluster) {
         "replaceAll(hash,'/','_')",
         "replaceAll(hash,'=','')",
     ]
-    .map(|function| format!("<AssignVariable><Name>hash</Name><Template>{{{function}}}</Template></AssignVariable>"));
+    .map(|function| {
+        format!(
+            "<AssignVariable><Name>hash</Name><Template>{{{function}}}</Template></AssignVariable>"
+        )
+    });
     let policies = [
-        ("Keep", "PopulateCache", key("messageid") + "<Source>request.queryparam.code_challenge</Source>"),
+        (
+            "Keep",
+            "PopulateCache",
+            key("messageid") + "<Source>request.queryparam.code_challenge</Source>",
+        ),
         ("Code", "AssignMessage", answer(200, "{messageid}")),
-        ("Find", "LookupCache", format!("{code}<AssignTo>challenge</AssignTo>")),
+        (
+            "Find",
+            "LookupCache",
+            format!("{code}<AssignTo>challenge</AssignTo>"),
+        ),
         ("Hash", "AssignMessage", hash.concat()),
         ("Spend", "InvalidateCache", code),
         ("Token", "AssignMessage", answer(200, "token")),
     ];
-    let flows = [("authorize", "Keep", "Code"), ("token", "Find Hash Refuse Spend", "Token")];
+    let flows = [
+        ("authorize", "Keep", "Code"),
+        ("token", "Find Hash Refuse Spend", "Token"),
+    ];
     deploy(cluster, "login", &flows, &policies, "challenge != hash").await;
 }
 
@@ -134,22 +197,45 @@ async fn deploy_ids(cluster: &IngressCluster) {
     let key = "<CacheKey><KeyFragment ref='request.queryparam.id'/></CacheKey>";
     let expiry = "<ExpirySettings><TimeoutInSec ref='request.queryparam.seconds'>900</TimeoutInSec></ExpirySettings>";
     let policies = [
-        ("Find", "LookupCache", format!("{key}<CacheLookupTimeoutInSeconds>3</CacheLookupTimeoutInSeconds>")),
-        ("Keep", "PopulateCache", format!("{key}{expiry}<Source>request</Source>")),
-        ("Purge", "InvalidateCache", format!("{key}<PurgeChildEntries>true</PurgeChildEntries>")),
+        (
+            "Find",
+            "LookupCache",
+            format!("{key}<CacheLookupTimeoutInSeconds>3</CacheLookupTimeoutInSeconds>"),
+        ),
+        (
+            "Keep",
+            "PopulateCache",
+            format!("{key}{expiry}<Source>request</Source>"),
+        ),
+        (
+            "Purge",
+            "InvalidateCache",
+            format!("{key}<PurgeChildEntries>true</PurgeChildEntries>"),
+        ),
         ("Cache", "ResponseCache", format!("{key}{expiry}")),
         ("Page", "AssignMessage", answer(200, "{messageid}")),
     ];
-    let flows = [("use", "Find Refuse Keep", "Page"), ("purge", "Purge", ""), ("page", "Cache", "Page Cache")];
-    deploy(cluster, "ids", &flows, &policies, "lookupcache.Find.cachehit = true").await;
+    let flows = [
+        ("use", "Find Refuse Keep", "Page"),
+        ("purge", "Purge", ""),
+        ("page", "Cache", "Page Cache"),
+    ];
+    deploy(
+        cluster,
+        "ids",
+        &flows,
+        &policies,
+        "lookupcache.Find.cachehit = true",
+    )
+    .await;
 }
 
 fn answer(status: u16, text: &str) -> String {
     format!("<Set><StatusCode>{status}</StatusCode><Payload>{text}</Payload></Set>")
 }
 
-/// A flow is a path with the steps of its request and of its response. A policy is a name, a type and elements.
-/// The step `Refuse` answers 401 if `refused_if` holds.
+/// A flow is a path with the steps of its request and of its response. A policy is a name, a type
+/// and elements. The step `Refuse` answers 401 if `refused_if` holds.
 async fn deploy(
     cluster: &IngressCluster,
     proxy: &str,
@@ -166,12 +252,29 @@ async fn deploy(
         let condition = format!("<Condition>proxy.pathsuffix = \"/{path}\"</Condition>");
         format!("<Flow name='{path}'>{condition}<Request>{request}</Request><Response>{response}</Response></Flow>")
     });
-    let endpoint = format!("<Flows>{}</Flows><RouteRule name='none'/>", flows.collect::<String>());
-    let refuse = ("Refuse", "RaiseFault", format!("<FaultResponse>{}</FaultResponse>", answer(401, "refused")));
+    let endpoint = format!(
+        "<Flows>{}</Flows><RouteRule name='none'/>",
+        flows.collect::<String>()
+    );
+    let refuse = (
+        "Refuse",
+        "RaiseFault",
+        format!("<FaultResponse>{}</FaultResponse>", answer(401, "refused")),
+    );
     let folder = tempfile::TempDir::new().expect("make a folder");
     for (name, kind, elements) in policies.iter().chain([&refuse]) {
-        write_proxy(folder.path(), proxy, &endpoint, &[(name, &format!("<{kind} name='{name}'>{elements}</{kind}>"))]);
+        write_proxy(
+            folder.path(),
+            proxy,
+            &endpoint,
+            &[(name, &format!("<{kind} name='{name}'>{elements}</{kind}>"))],
+        );
     }
-    cluster.deploy(0, folder.path()).await.expect("a good bundle");
-    cluster.all_answer(&format!("/{proxy}"), &(200, String::new())).await;
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("a good bundle");
+    cluster
+        .all_answer(&format!("/{proxy}"), &(200, String::new()))
+        .await;
 }

@@ -10,10 +10,20 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_reaches_every_node_and_survives_a_restart() {
     let server = App::plain().await;
-    server.on("/search", |_| async { Reply::ok().json(&json!([{ "lat": "1", "lon": "2" }])) });
+    server.on("/search", |_| async {
+        Reply::ok().json(&json!([{ "lat": "1", "lon": "2" }]))
+    });
     server.answers("/v1/forecast", 200, "warm");
-    let mut cluster = IngressCluster::of(3, &["geocode.maps.co", "api.open-meteo.com"], server.address).await;
-    cluster.deploy(1, &bundles().join("composite-api")).await.expect("a good bundle");
+    let mut cluster = IngressCluster::of(
+        3,
+        &["geocode.maps.co", "api.open-meteo.com"],
+        server.address,
+    )
+    .await;
+    cluster
+        .deploy(1, &bundles().join("composite-api"))
+        .await
+        .expect("a good bundle");
     let path = "/v1/samples/composite-api/temperature?near=x";
     cluster.all_answer(path, &(200, "warm".to_owned())).await;
 
@@ -21,11 +31,23 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
     let broken = tempfile::TempDir::new().expect("make a folder");
     let top = broken.path().join("apiproxy");
     std::fs::create_dir_all(&top).expect("make folders");
-    std::fs::write(top.join("composite-api.xml"), "<APIProxy name='composite-api'/>").expect("write the root");
-    let why = cluster.deploy(0, broken.path()).await.expect_err("a broken bundle");
+    std::fs::write(
+        top.join("composite-api.xml"),
+        "<APIProxy name='composite-api'/>",
+    )
+    .expect("write the root");
+    let why = cluster
+        .deploy(0, broken.path())
+        .await
+        .expect_err("a broken bundle");
     assert!(why.contains("the bundle has no proxy endpoint"), "{why}");
     assert_eq!(cluster.ask(0, path).await.0, 200);
-    let served = cluster.nodes[0].get("/cluster/v1/proxies").send().await.expect(200).json();
+    let served = cluster.nodes[0]
+        .get("/cluster/v1/proxies")
+        .send()
+        .await
+        .expect(200)
+        .json();
     assert_eq!(served["proxies"][0]["revision"], 1);
 
     // A node that has just started must not answer that a proxy does not exist.
@@ -40,11 +62,17 @@ async fn a_deployment_reaches_every_node_and_survives_a_restart() {
     }
     cluster.nodes[2].wait_ready().await;
     let undeployed = cluster.nodes[2].run_command(&["proxies", "undeploy", "composite-api"]);
-    assert!(undeployed.status.success(), "{}", String::from_utf8_lossy(&undeployed.stderr));
+    assert!(
+        undeployed.status.success(),
+        "{}",
+        String::from_utf8_lossy(&undeployed.stderr)
+    );
     for at in 0..3 {
-        callboard_tests::wait::eventually(callboard_tests::wait::TIMEOUT, "no node serves the proxy", async || {
-            (cluster.ask(at, path).await.0 == 404).then_some(())
-        })
+        callboard_tests::wait::eventually(
+            callboard_tests::wait::TIMEOUT,
+            "no node serves the proxy",
+            async || (cluster.ask(at, path).await.0 == 404).then_some(()),
+        )
         .await;
     }
 }
@@ -61,7 +89,10 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
              </Entry></InitialEntries>{what}</KeyValueMapOperations>"
         )
     };
-    let put = map("P", &format!("<Put>{key}<Value ref='request.queryparam.set'/></Put>"));
+    let put = map(
+        "P",
+        &format!("<Put>{key}<Value ref='request.queryparam.set'/></Put>"),
+    );
     let delete = map("D", &format!("<Delete>{key}</Delete>"));
     let get = map("G", &format!("<Get assignTo='drink'>{key}</Get>"));
     let show = "<AssignMessage name='A'><IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables>\
@@ -69,15 +100,30 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
     let step = |name: &str, verb: &str| {
         format!("<Step><Name>{name}</Name><Condition>request.verb = \"{verb}\"</Condition></Step>")
     };
-    let steps =
-        format!("{}{}<Step><Name>G</Name></Step><Step><Name>A</Name></Step>", step("P", "PUT"), step("D", "DELETE"));
+    let steps = format!(
+        "{}{}<Step><Name>G</Name></Step><Step><Name>A</Name></Step>",
+        step("P", "PUT"),
+        step("D", "DELETE")
+    );
     let flow = format!("<PreFlow><Response>{steps}</Response></PreFlow><RouteRule name='none'/>");
-    write_proxy(folder.path(), "drinks", &flow, &[("P", &put), ("D", &delete), ("G", &get), ("A", show)]);
-    cluster.deploy(0, folder.path()).await.expect("a good bundle");
+    write_proxy(
+        folder.path(),
+        "drinks",
+        &flow,
+        &[("P", &put), ("D", &delete), ("G", &get), ("A", show)],
+    );
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("a good bundle");
     let drinks = |text: &str| (200, text.to_owned());
     cluster.all_answer("/drinks", &drinks("water")).await;
     let change = async |at: usize, verb: &str, path: &str| {
-        request(cluster.address(at), verb, path).send().await.expect(200).text()
+        request(cluster.address(at), verb, path)
+            .send()
+            .await
+            .expect(200)
+            .text()
     };
     assert_eq!(change(1, "PUT", "/drinks?set=tea").await, "tea");
     cluster.all_answer("/drinks", &drinks("tea")).await;
@@ -91,25 +137,42 @@ async fn what_a_flow_writes_into_a_map_is_there_on_all_nodes_and_after_a_restart
         node.wait_ready().await;
     }
     cluster.all_answer("/drinks", &drinks("tea")).await;
-    assert_eq!(request(cluster.address(2), "DELETE", "/drinks").send().await.expect(200).text(), "");
+    assert_eq!(
+        request(cluster.address(2), "DELETE", "/drinks")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        ""
+    );
     cluster.all_answer("/drinks", &drinks("")).await;
 }
 
-/// An earlier revision can be deployed again. Tools that remove the old one after a deployment keep the new one.
+/// An earlier revision can be deployed again. Tools that remove the old one after a deployment keep
+/// the new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them() {
     let server = App::plain().await;
     let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
     let write = |text: &str| {
-        let policy = format!("<AssignMessage name='A'><Set><Payload>{text}</Payload></Set></AssignMessage>");
+        let policy =
+            format!("<AssignMessage name='A'><Set><Payload>{text}</Payload></Set></AssignMessage>");
         let steps = "<PreFlow><Response><Step><Name>A</Name></Step></Response></PreFlow>";
         let target = "<RouteRule name='none'/>";
-        write_proxy(folder.path(), "page", &format!("{steps}{target}"), &[("A", &policy)]);
+        write_proxy(
+            folder.path(),
+            "page",
+            &format!("{steps}{target}"),
+            &[("A", &policy)],
+        );
     };
     for text in ["one", "two"] {
         write(text);
-        cluster.deploy(0, folder.path()).await.expect("a good bundle");
+        cluster
+            .deploy(0, folder.path())
+            .await
+            .expect("a good bundle");
         assert_eq!(cluster.ask(0, "/page").await, (200, text.to_owned()));
     }
     let node = &cluster.nodes[0];
@@ -117,19 +180,31 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
     node.delete(old).send().await.expect(404);
     assert_eq!(cluster.ask(0, "/page").await.1, "two");
     let part = "/v1/o/callboard/apis/page/revisions/2/policies?name=A";
-    node.post(part).body("<AssignMessage name='A'/>").send().await.expect(409);
+    node.post(part)
+        .body("<AssignMessage name='A'/>")
+        .send()
+        .await
+        .expect(409);
     let back = node.run_command(&["proxies", "deploy", "page", "--revision", "1"]);
-    assert!(back.status.success(), "{}", String::from_utf8_lossy(&back.stderr));
+    assert!(
+        back.status.success(),
+        "{}",
+        String::from_utf8_lossy(&back.stderr)
+    );
     assert_eq!(cluster.ask(0, "/page").await.1, "one");
 
     let endpoint = "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>";
     write_proxy(folder.path(), "balanced", endpoint, &[]);
-    std::fs::remove_file(folder.path().join("apiproxy/page.xml")).expect("the root of the other one");
+    std::fs::remove_file(folder.path().join("apiproxy/page.xml"))
+        .expect("the root of the other one");
     std::fs::create_dir_all(folder.path().join("apiproxy/targets")).expect("make a folder");
     let target = "<TargetEndpoint name='t'><HTTPTargetConnection><LoadBalancer><Server name='s'/></LoadBalancer>\
         </HTTPTargetConnection></TargetEndpoint>";
     std::fs::write(folder.path().join("apiproxy/targets/t.xml"), target).expect("write the target");
-    let why = cluster.deploy(0, folder.path()).await.expect_err("the server is unknown");
+    let why = cluster
+        .deploy(0, folder.path())
+        .await
+        .expect_err("the server is unknown");
     assert!(why.contains("no target server \"s\""), "{why}");
     let (host, port) = (server.address.ip(), server.address.port());
     let with = json!({ "targetServers": [{ "name": "s", "host": host, "port": port }] });
@@ -138,9 +213,11 @@ async fn revisions_are_deployed_and_undeployed_and_an_environment_must_fit_them(
         node.put("/cluster/v1/environment").body(body).send().await
     };
     put(&with).await.expect_empty();
-    callboard_tests::wait::eventually(callboard_tests::wait::TIMEOUT, "the environment is there", async || {
-        cluster.deploy(0, folder.path()).await.ok()
-    })
+    callboard_tests::wait::eventually(
+        callboard_tests::wait::TIMEOUT,
+        "the environment is there",
+        async || cluster.deploy(0, folder.path()).await.ok(),
+    )
     .await;
     let refused = put(&json!({})).await.expect(400).text();
     assert!(refused.contains("balanced cannot run with it"), "{refused}");
@@ -153,11 +230,20 @@ async fn a_revision_can_be_deployed_at_once_through_another_node() {
     let cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
     write_proxy(folder.path(), "page", "<RouteRule name='none'/>", &[]);
-    cluster.deploy(0, folder.path()).await.expect("a good bundle");
-    let bundle = cluster.nodes[0].get("/v1/o/callboard/apis/page/revisions/1?format=bundle").send().await.expect(200);
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("a good bundle");
+    let bundle = cluster.nodes[0]
+        .get("/v1/o/callboard/apis/page/revisions/1?format=bundle")
+        .send()
+        .await
+        .expect(200);
     for round in 0..20 {
         let [one, other] = [round, round + 1].map(|at| &cluster.nodes[at % 3]);
-        let import = one.post("/v1/o/callboard/apis?action=import&name=page").body(bundle.body.clone());
+        let import = one
+            .post("/v1/o/callboard/apis?action=import&name=page")
+            .body(bundle.body.clone());
         let imported = import.send().await.expect(200).json();
         let revision = imported["revision"].as_str().expect("a number");
         let path = format!("/v1/o/callboard/e/default/apis/page/revisions/{revision}/deployments");
@@ -172,37 +258,63 @@ async fn a_path_that_is_taken_in_another_environment_is_refused_before_anything_
     let cluster = IngressCluster::of(1, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
     write_proxy(folder.path(), "page", "<RouteRule name='none'/>", &[]);
-    cluster.deploy(0, folder.path()).await.expect("a good bundle");
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("a good bundle");
     let node = &cluster.nodes[0];
     let other = "/v1/o/callboard/e/other/apis/page";
-    let refused = node.post(&format!("{other}/revisions/1/deployments")).send().await.expect(400).text();
+    let refused = node
+        .post(&format!("{other}/revisions/1/deployments"))
+        .send()
+        .await
+        .expect(400)
+        .text();
     assert!(refused.contains("another environment"), "{refused}");
-    node.get(&format!("{other}/deployments")).send().await.expect(404);
+    node.get(&format!("{other}/deployments"))
+        .send()
+        .await
+        .expect(404);
     assert_eq!(cluster.ask(0, "/page").await.0, 200);
-    node.post("/v1/o/callboard/e/default/apis/page/revisions/1/deployments").send().await.expect(200);
+    node.post("/v1/o/callboard/e/default/apis/page/revisions/1/deployments")
+        .send()
+        .await
+        .expect(200);
 }
 
-/// Flows read their settings from maps, so they must not wait for a map whose owner does not answer.
+/// Flows read their settings from maps, so they must not wait for a map whose owner does not
+/// answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_keep_their_last_values_while_most_nodes_are_down() {
     let server = App::plain().await;
     let mut cluster = IngressCluster::of(3, &["stub.example"], server.address).await;
     let folder = tempfile::TempDir::new().expect("make a folder");
-    let map = "<KeyValueMapOperations name='M' mapIdentifier='settings'><InitialEntries>\
-        <Entry><Key><Parameter>a</Parameter></Key><Value>one</Value></Entry>\
-        <Entry><Key><Parameter>b</Parameter></Key><Value>two</Value></Entry></InitialEntries>\
-        <Get assignTo='found'><Key><Parameter ref='request.queryparam.key'/></Key></Get></KeyValueMapOperations>";
+    let map = "<KeyValueMapOperations name='M' \
+               mapIdentifier='settings'><InitialEntries><Entry><Key><Parameter>a</Parameter></Key><Value>one</Value></Entry><Entry><Key><Parameter>b</Parameter></Key><Value>two</Value></Entry></InitialEntries><Get \
+               assignTo='found'><Key><Parameter \
+               ref='request.queryparam.key'/></Key></Get></KeyValueMapOperations>";
     let show = "<AssignMessage name='A'><Set><Payload>{found}</Payload></Set></AssignMessage>";
     let steps = "<PreFlow><Response><Step><Name>M</Name></Step><Step><Name>A</Name></Step></Response></PreFlow>";
-    write_proxy(folder.path(), "map", &format!("{steps}<RouteRule name='none'/>"), &[("M", map), ("A", show)]);
-    cluster.deploy(0, folder.path()).await.expect("a good bundle");
-    cluster.all_answer("/map?key=a", &(200, "one".to_owned())).await;
+    write_proxy(
+        folder.path(),
+        "map",
+        &format!("{steps}<RouteRule name='none'/>"),
+        &[("M", map), ("A", show)],
+    );
+    cluster
+        .deploy(0, folder.path())
+        .await
+        .expect("a good bundle");
+    cluster
+        .all_answer("/map?key=a", &(200, "one".to_owned()))
+        .await;
     for node in &mut cluster.nodes[1..] {
         node.kill();
     }
     // This node has read one of these values before.
     for (key, value) in [("a", "one"), ("b", "two")] {
-        let asked = request(cluster.address(0), "GET", &format!("/map?key={key}")).within(Duration::from_secs(10));
+        let asked = request(cluster.address(0), "GET", &format!("/map?key={key}"))
+            .within(Duration::from_secs(10));
         assert_eq!(asked.send().await.expect(200).text(), value);
     }
 }
@@ -211,10 +323,15 @@ async fn maps_keep_their_last_values_while_most_nodes_are_down() {
 async fn a_trace_shows_what_a_request_did() {
     let server = App::plain().await;
     server.answers("/get", 200, "target");
-    let environment = json!({ "hosts": { "target.example": format!("http://{}", server.address) } });
+    let environment =
+        json!({ "hosts": { "target.example": format!("http://{}", server.address) } });
     let folder = format!("--proxies-path={}", bundles().display());
-    let node = callboard_tests::ingress::IngressNode::start(&environment, |setup| setup.arg(folder)).await;
-    let waiting = node.node.get("/cluster/v1/proxies/mirrored/trace?wait=30").send();
+    let node =
+        callboard_tests::ingress::IngressNode::start(&environment, |setup| setup.arg(folder)).await;
+    let waiting = node
+        .node
+        .get("/cluster/v1/proxies/mirrored/trace?wait=30")
+        .send();
     let asking = async {
         loop {
             node.get("/mirrored").send().await.expect(200);
@@ -225,9 +342,16 @@ async fn a_trace_shows_what_a_request_did() {
         () = asking => unreachable!("requests come until the trace is there"),
     };
     assert_eq!(
-        (&trace["request"], &trace["status"], &trace["steps"][0]["step"]),
+        (
+            &trace["request"],
+            &trace["status"],
+            &trace["steps"][0]["step"]
+        ),
         (&json!("GET /mirrored"), &json!(200), &json!("target"))
     );
     let steps = trace["steps"].as_array().expect("steps");
-    assert!(steps.iter().any(|step| step["flow"] == "PostClientFlow"), "the steps after the answer: {trace:#}");
+    assert!(
+        steps.iter().any(|step| step["flow"] == "PostClientFlow"),
+        "the steps after the answer: {trace:#}"
+    );
 }

@@ -11,9 +11,12 @@ use tokio_rustls::rustls::{ServerConfig, SupportedCipherSuite};
 
 /// As `openssl req -x509` makes it.
 fn certificate(common_name: &str, alternative: Option<&str>) -> CertificateParams {
-    let mut params = CertificateParams::new(Vec::from_iter(alternative.map(str::to_owned))).expect("a name");
+    let mut params =
+        CertificateParams::new(Vec::from_iter(alternative.map(str::to_owned))).expect("a name");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
     params
 }
 
@@ -28,12 +31,18 @@ fn valid_between(first_year: i32, last_year: i32) -> CertificateParams {
 async fn server(params: &CertificateParams, suite: SupportedCipherSuite) -> (App, String) {
     let key = KeyPair::generate().expect("a key");
     let signed = params.self_signed(&key).expect("a certificate");
-    let provider = CryptoProvider { cipher_suites: vec![suite], ..ring::default_provider() };
+    let provider = CryptoProvider {
+        cipher_suites: vec![suite],
+        ..ring::default_provider()
+    };
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[suite.version()])
         .expect("a version")
         .with_no_client_auth()
-        .with_single_cert(vec![signed.der().clone()], key.serialize_der().try_into().expect("a key"));
+        .with_single_cert(
+            vec![signed.der().clone()],
+            key.serialize_der().try_into().expect("a key"),
+        );
     let app = App::secured(json!({}), config.expect("a configuration")).await;
     app.answers("/", 200, "");
     (app, signed.pem())
@@ -47,15 +56,50 @@ async fn a_self_signed_server_is_called_if_its_certificate_protocol_and_cipher_a
     let cases = [
         (good(), tls13, "", None),
         (certificate("localhost", None), tls13, "", None),
-        (certificate("localhost.example", None), tls13, "", Some("for another name")),
-        (certificate("localhost", Some("other")), tls13, "", Some("for another name")),
+        (
+            certificate("localhost.example", None),
+            tls13,
+            "",
+            Some("for another name"),
+        ),
+        (
+            certificate("localhost", Some("other")),
+            tls13,
+            "",
+            Some("for another name"),
+        ),
         (valid_between(2000, 2001), tls13, "", Some("has expired")),
         (valid_between(3000, 3001), tls13, "", Some("not valid yet")),
-        (good(), tls12, "<Protocols><Protocol>TLSv1.2</Protocol></Protocols>", None),
-        (good(), tls13, "<Protocols><Protocol>TLSv1.2</Protocol></Protocols>", Some("ciphers")),
-        (good(), tls12, "<Protocols><Protocol>TLSv1.3</Protocol></Protocols>", Some("ciphers")),
-        (good(), tls13, "<Ciphers><Cipher>TLS_AES_128_GCM_SHA256</Cipher></Ciphers>", None),
-        (good(), tls13, "<Ciphers><Cipher>TLS_AES_256_GCM_SHA384</Cipher></Ciphers>", Some("ciphers")),
+        (
+            good(),
+            tls12,
+            "<Protocols><Protocol>TLSv1.2</Protocol></Protocols>",
+            None,
+        ),
+        (
+            good(),
+            tls13,
+            "<Protocols><Protocol>TLSv1.2</Protocol></Protocols>",
+            Some("ciphers"),
+        ),
+        (
+            good(),
+            tls12,
+            "<Protocols><Protocol>TLSv1.3</Protocol></Protocols>",
+            Some("ciphers"),
+        ),
+        (
+            good(),
+            tls13,
+            "<Ciphers><Cipher>TLS_AES_128_GCM_SHA256</Cipher></Ciphers>",
+            None,
+        ),
+        (
+            good(),
+            tls13,
+            "<Ciphers><Cipher>TLS_AES_256_GCM_SHA384</Cipher></Ciphers>",
+            Some("ciphers"),
+        ),
     ];
     let folder = tempfile::TempDir::new().expect("make a folder");
     let url = |app: &App| format!("https://localhost:{}", app.port());
@@ -83,10 +127,20 @@ async fn a_self_signed_server_is_called_if_its_certificate_protocol_and_cipher_a
 
     for (at, (.., refusal)) in cases.iter().enumerate() {
         let answer = node.get(&format!("/p{at}")).send().await;
-        let is_expected = refusal.map_or(answer.status == 200, |reason| answer.text().contains(reason));
-        assert!(is_expected, "case {at}: {} {}", answer.status, answer.text());
+        let is_expected = refusal.map_or(answer.status == 200, |reason| {
+            answer.text().contains(reason)
+        });
+        assert!(
+            is_expected,
+            "case {at}: {} {}",
+            answer.status,
+            answer.text()
+        );
     }
     node.get("/known").send().await.expect(200);
     let refused = node.get("/stranger").send().await.expect(503).json();
-    assert_eq!(refused["message"], "TLS handshake failed: the server's certificate is not trusted");
+    assert_eq!(
+        refused["message"],
+        "TLS handshake failed: the server's certificate is not trusted"
+    );
 }

@@ -18,43 +18,79 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
     let old = IngressCluster::of(1, &[], ([127, 0, 0, 1], 1).into()).await;
     write_proxy(&path("shop"), "shop", "<RouteRule name='none'/>", &[]);
     write_flow(&path("guard"), "<VerifyAPIKey name='P'/>");
-    write_flow(&path("mark"), "<AssignMessage name='P'><Set><Payload>marked</Payload></Set></AssignMessage>");
+    write_flow(
+        &path("mark"),
+        "<AssignMessage name='P'><Set><Payload>marked</Payload></Set></AssignMessage>",
+    );
     for name in ["shop", "guard", "mark"] {
         old.deploy(0, &path(name)).await.expect("a good bundle");
     }
     let hook = format!("{API}/e/default/flowhooks/PostProxyFlowHook");
-    old.nodes[0].put(&hook).json(&json!({ "sharedFlow": "mark" })).send().await.expect(200);
-    set_file(&old.nodes[0], "{apiKeys: [{key: k}], flowHooks: {PreProxyFlowHook: {sharedFlow: guard}}}").await;
+    old.nodes[0]
+        .put(&hook)
+        .json(&json!({ "sharedFlow": "mark" }))
+        .send()
+        .await
+        .expect(200);
+    set_file(
+        &old.nodes[0],
+        "{apiKeys: [{key: k}], flowHooks: {PreProxyFlowHook: {sharedFlow: guard}}}",
+    )
+    .await;
     old.all_answer("/shop", &(401, "marked".to_owned())).await;
-    old.all_answer("/shop?apikey=k", &(200, "marked".to_owned())).await;
+    old.all_answer("/shop?apikey=k", &(200, "marked".to_owned()))
+        .await;
     let backup = path("backup").display().to_string();
     run(&old.nodes[0], &["backup", &backup]);
     drop(old);
 
     let port = ports::free();
-    let node = Setup::new("edge").arg(format!("--ingress-port={port}")).ready().await;
+    let node = Setup::new("edge")
+        .arg(format!("--ingress-port={port}"))
+        .ready()
+        .await;
     let answers = async |status: u16, text: &str| {
-        eventually(TIMEOUT, &format!("the proxy answers {status} {text}"), async || {
-            let answer = request(([127, 0, 0, 1], port).into(), "GET", "/shop?apikey=k").send().await;
-            (answer.status == status && answer.text() == text).then_some(())
-        })
+        eventually(
+            TIMEOUT,
+            &format!("the proxy answers {status} {text}"),
+            async || {
+                let answer = request(([127, 0, 0, 1], port).into(), "GET", "/shop?apikey=k")
+                    .send()
+                    .await;
+                (answer.status == status && answer.text() == text).then_some(())
+            },
+        )
         .await;
     };
     // The second restore finds a file and an organization that have no hooks.
-    for command in [&["restore", &backup][..], &["restore", &backup, "--overwrite"]] {
+    for command in [
+        &["restore", &backup][..],
+        &["restore", &backup, "--overwrite"],
+    ] {
         run(&node, command);
         answers(401, "marked").await;
         let product = json!({ "name": format!("gold-{}", command.len()) });
-        node.post(&format!("{API}/apiproducts")).json(&product).send().await.expect(201);
+        node.post(&format!("{API}/apiproducts"))
+            .json(&product)
+            .send()
+            .await
+            .expect(201);
         set_file(&node, "{}").await;
         answers(200, "marked").await;
-        request(node.http(), "DELETE", &hook).send().await.expect(200);
+        request(node.http(), "DELETE", &hook)
+            .send()
+            .await
+            .expect(200);
         answers(200, "").await;
     }
 }
 
 async fn set_file(node: &Node, text: &str) {
-    node.put("/cluster/v1/environment").body(text.to_owned()).send().await.expect_empty();
+    node.put("/cluster/v1/environment")
+        .body(text.to_owned())
+        .send()
+        .await
+        .expect_empty();
 }
 
 fn run(node: &Node, command: &[&str]) {
@@ -65,7 +101,10 @@ fn run(node: &Node, command: &[&str]) {
 /// Writes a shared flow that has the name of its folder, and runs the policy `P`.
 fn write_flow(folder: &Path, policy: &str) {
     let flow = "<SharedFlow><Step><Name>P</Name></Step></SharedFlow>";
-    for (file, text) in [("sharedflows/default.xml", flow), ("policies/P.xml", policy)] {
+    for (file, text) in [
+        ("sharedflows/default.xml", flow),
+        ("policies/P.xml", policy),
+    ] {
         let file = folder.join("sharedflowbundle").join(file);
         std::fs::create_dir_all(file.parent().expect("a folder")).expect("make folders");
         std::fs::write(file, text).expect("write a file");

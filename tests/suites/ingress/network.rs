@@ -1,4 +1,5 @@
-//! Callouts to servers that are dead or slow, that do not speak HTTP, or that have private addresses.
+//! Callouts to servers that are dead or slow, that do not speak HTTP, or that have private
+//! addresses.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// An endpoint that only runs the policy `SC`.
-const ONE_STEP: &str = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
+const ONE_STEP: &str =
+    "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
 
 /// A proxy whose callout goes to the address in the request.
 fn bundle(folder: &TempDir) {
@@ -19,11 +21,13 @@ fn bundle(folder: &TempDir) {
         ("net.xml", "<APIProxy name='net'/>"),
         (
             "proxies/default.xml",
-            "<ProxyEndpoint name='default'><PreFlow><Request>\
-             <Step><Name>SC-Fixed</Name><Condition>request.queryparam.to = null</Condition></Step>\
-             <Step><Name>SC-Free</Name><Condition>request.queryparam.to != null</Condition></Step>\
-             </Request></PreFlow><HTTPProxyConnection><BasePath>/net</BasePath></HTTPProxyConnection><RouteRule name='none'/>\
-             <DefaultFaultRule name='d'><Step><Name>Show</Name></Step></DefaultFaultRule></ProxyEndpoint>",
+            "<ProxyEndpoint \
+             name='default'><PreFlow><Request><Step><Name>SC-Fixed</Name><Condition>request.queryparam.to \
+             = null</Condition></Step><Step><Name>SC-Free</Name><Condition>request.queryparam.to \
+             != \
+             null</Condition></Step></Request></PreFlow><HTTPProxyConnection><BasePath>/net</BasePath></HTTPProxyConnection><RouteRule \
+             name='none'/><DefaultFaultRule \
+             name='d'><Step><Name>Show</Name></Step></DefaultFaultRule></ProxyEndpoint>",
         ),
         (
             "proxies/loop.xml",
@@ -42,9 +46,10 @@ fn bundle(folder: &TempDir) {
         ),
         (
             "policies/3.xml",
-            "<AssignMessage name='Show'><IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables><Set><Headers>\
-             <Header name='x-left'>{servicecallout.SC-Fixed.failed}{servicecallout.SC-Free.failed} [{r.status.code}]\
-             </Header></Headers></Set></AssignMessage>",
+            "<AssignMessage \
+             name='Show'><IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables><Set><Headers><Header \
+             name='x-left'>{servicecallout.SC-Fixed.failed}{servicecallout.SC-Free.failed} \
+             [{r.status.code}]</Header></Headers></Set></AssignMessage>",
         ),
     ] {
         let file = top.join(path);
@@ -94,18 +99,33 @@ async fn a_callout_never_takes_longer_than_its_timeout() {
         // The variables that the callout leaves: it has failed, and its response has no status.
         assert_eq!(answer.header("x-left"), Some("true []"), "{path}");
         let answer = answer.json();
-        let text = answer["fault"]["faultstring"].as_str().unwrap_or_default().to_owned();
-        (text.rsplit("Reason: ").next().unwrap_or_default().to_owned(), begun.elapsed())
+        let text = answer["fault"]["faultstring"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        (
+            text.rsplit("Reason: ")
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
+            begun.elapsed(),
+        )
     };
     for path in ["/net/slow", "/net/trickles"] {
         let (why, took) = reason(path).await;
         assert_eq!(why, "timeout occurred in SC-Fixed");
-        assert!(took >= Duration::from_millis(300) && took < Duration::from_secs(1) * 3, "{path}: {took:?}");
+        assert!(
+            took >= Duration::from_millis(300) && took < Duration::from_secs(1) * 3,
+            "{path}: {took:?}"
+        );
     }
     for path in ["/net/cut", "/net?to=mail.example", "/net?to=short.example"] {
         assert!(!reason(path).await.0.is_empty());
     }
-    eventually(TIMEOUT, "the callouts have left the server", async || (server.connections() <= 1).then_some(())).await;
+    eventually(TIMEOUT, "the callouts have left the server", async || {
+        (server.connections() <= 1).then_some(())
+    })
+    .await;
     server.stop().await;
     assert_eq!(reason("/net/any").await.0, "Host not reachable");
 }
@@ -125,25 +145,49 @@ async fn private_addresses_and_loops_are_refused() {
         "0177.0.0.1",
         "localhost",
     ] {
-        let answer = node.get(&format!("/net?to={host}:{port}")).send().await.expect(500).text();
+        let answer = node
+            .get(&format!("/net?to={host}:{port}"))
+            .send()
+            .await
+            .expect(500)
+            .text();
         assert!(answer.contains("may not be called"), "{host}: {answer}");
     }
     assert_eq!(server.connections(), 0);
     let choices = json!({ "allowsPrivateHosts": true });
-    node.set_environment(&json!({ "hosts": hosts(&["self.example"], node.address()), "choices": choices }));
-    eventually(TIMEOUT, "the proxy that calls itself is stopped", async || {
-        let answer = node.get("/loop").send().await;
-        (answer.status == 500 && answer.text().contains("CircularRefCountLimit")).then_some(())
-    })
+    node.set_environment(
+        &json!({ "hosts": hosts(&["self.example"], node.address()), "choices": choices }),
+    );
+    eventually(
+        TIMEOUT,
+        "the proxy that calls itself is stopped",
+        async || {
+            let answer = node.get("/loop").send().await;
+            (answer.status == 500 && answer.text().contains("CircularRefCountLimit")).then_some(())
+        },
+    )
     .await;
     let passed = async || node.node.metric("callboard_ingress_requests_total").await;
     let before = passed().await;
     node.get("/loop").send().await.expect(500);
-    assert_eq!(passed().await - before, 9, "the request of the client, and eight that follow it");
-    // The environment now allows private addresses, except those at which clouds return credentials.
+    assert_eq!(
+        passed().await - before,
+        9,
+        "the request of the client, and eight that follow it"
+    );
+    // The environment now allows private addresses, except those at which clouds return
+    // credentials.
     server.answers("/", 200, "");
-    node.get(&format!("/net?to=127.0.0.1:{port}")).send().await.expect(200);
-    let answer = node.get("/net?to=169.254.169.254").send().await.expect(500).text();
+    node.get(&format!("/net?to=127.0.0.1:{port}"))
+        .send()
+        .await
+        .expect(200);
+    let answer = node
+        .get("/net?to=169.254.169.254")
+        .send()
+        .await
+        .expect(500)
+        .text();
     assert!(answer.contains("may not be called"), "{answer}");
 }
 
@@ -158,29 +202,39 @@ async fn a_client_that_disconnects_cancels_its_callout() {
     let asked = node.get("/net/hangs").send();
     let left = tokio::time::timeout(Duration::from_millis(100), asked).await;
     assert!(left.is_err());
-    eventually(TIMEOUT, "nothing is open to the server", async || (server.connections() == 0).then_some(())).await;
+    eventually(TIMEOUT, "nothing is open to the server", async || {
+        (server.connections() == 0).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
     let (one, two) = (App::plain().await, App::plain().await);
     let folder = TempDir::new().expect("make a folder");
-    let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection>\
-        <LoadBalancer><Server name='one'/><Server name='two'/><MaxFailures>1</MaxFailures></LoadBalancer>\
-        <Path>/get</Path><HealthMonitor><IsEnabled>true</IsEnabled><IntervalInSec>1</IntervalInSec><HTTPMonitor>\
-        <Request><Verb>GET</Verb><Path>/health</Path></Request><SuccessResponse><ResponseCode>200</ResponseCode>\
-        <Header name='x-state'>well</Header></SuccessResponse></HTTPMonitor></HealthMonitor>\
-        </HTTPTargetConnection></ServiceCallout>";
-    write_proxy(&folder.path().join("balanced"), "balanced", ONE_STEP, &[("SC", callout)]);
+    let callout = "<ServiceCallout \
+                   name='SC'><Response>r</Response><HTTPTargetConnection><LoadBalancer><Server \
+                   name='one'/><Server \
+                   name='two'/><MaxFailures>1</MaxFailures></LoadBalancer><Path>/get</Path><HealthMonitor><IsEnabled>true</IsEnabled><IntervalInSec>1</IntervalInSec><HTTPMonitor><Request><Verb>GET</Verb><Path>/health</Path></Request><SuccessResponse><ResponseCode>200</ResponseCode><Header \
+                   name='x-state'>well</Header></SuccessResponse></HTTPMonitor></HealthMonitor></HTTPTargetConnection></ServiceCallout>";
+    write_proxy(
+        &folder.path().join("balanced"),
+        "balanced",
+        ONE_STEP,
+        &[("SC", callout)],
+    );
     let well = |app: &App, state: &'static str| {
-        app.on("/health", move |_| async move { Reply::ok().header("x-state", state) });
+        app.on("/health", move |_| async move {
+            Reply::ok().header("x-state", state)
+        });
     };
     for app in [&one, &two] {
         app.answers("/get", 200, "");
     }
     well(&one, "well");
     well(&two, "ill");
-    let server = |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
+    let server =
+        |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
     let environment = json!({ "targetServers": [server("one", &one), server("two", &two)] });
     let proxies = format!("--proxies-path={}", folder.path().display());
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
@@ -191,9 +245,15 @@ async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
         }
         two.count("/get") - before
     };
-    eventually(TIMEOUT, "the ill server gets no calls", async || (calls_of_two(4).await == 0).then_some(())).await;
+    eventually(TIMEOUT, "the ill server gets no calls", async || {
+        (calls_of_two(4).await == 0).then_some(())
+    })
+    .await;
     well(&two, "well");
-    eventually(TIMEOUT, "it gets its half again", async || (calls_of_two(4).await == 2).then_some(())).await;
+    eventually(TIMEOUT, "it gets its half again", async || {
+        (calls_of_two(4).await == 2).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -224,7 +284,10 @@ async fn probes_show_the_certificate_that_a_server_demands() {
 async fn with_callout(elements: &str, environment: &Value, folder: &TempDir) -> IngressNode {
     let callout = format!("<ServiceCallout name='SC'>{elements}</ServiceCallout>");
     write_proxy(folder.path(), "one", ONE_STEP, &[("SC", &callout)]);
-    IngressNode::start(environment, |setup| setup.arg(format!("--proxies-path={}", folder.path().display()))).await
+    IngressNode::start(environment, |setup| {
+        setup.arg(format!("--proxies-path={}", folder.path().display()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,7 +301,11 @@ async fn a_callout_without_a_response_waits_for_its_server_no_longer_than_its_ti
     );
     let folder = TempDir::new().expect("make a folder");
     let node = with_callout(&callout, &json!({}), &folder).await;
-    node.get("/one").within(Duration::from_secs(1) * 3).send().await.expect(500);
+    node.get("/one")
+        .within(Duration::from_secs(1) * 3)
+        .send()
+        .await
+        .expect(500);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,6 +322,11 @@ async fn a_callout_that_does_not_verify_its_server_still_shows_its_own_certifica
     );
     let keys = json!({ "ours": { "k1": { "certificate": certificate, "key": key } } });
     let folder = TempDir::new().expect("make a folder");
-    let node = with_callout(&callout, &json!({ "allowsUnverifiedTls": true, "keyStores": keys }), &folder).await;
+    let node = with_callout(
+        &callout,
+        &json!({ "allowsUnverifiedTls": true, "keyStores": keys }),
+        &folder,
+    )
+    .await;
     node.get("/one").send().await.expect(200);
 }

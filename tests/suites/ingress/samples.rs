@@ -9,7 +9,8 @@ use callboard_tests::tls::Authority;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Writes a bundle that runs these policies one after another, and answers with the value of the variable `shown`.
+/// Writes a bundle that runs these policies one after another, and answers with the value of the
+/// variable `shown`.
 fn write_bundle(folder: &TempDir, name: &str, policies: &[&str], shown: &str) {
     let write = |path: &str, text: &str| {
         let file = folder.path().join(name).join("apiproxy").join(path);
@@ -23,9 +24,13 @@ fn write_bundle(folder: &TempDir, name: &str, policies: &[&str], shown: &str) {
     let mut steps = String::new();
     for (at, policy) in policies.iter().enumerate() {
         let step = policy.split("name=\"").find_map(|rest| {
-            rest.split_once('"').filter(|(name, _)| name.starts_with("SC-") || name.starts_with("AM-"))
+            rest.split_once('"')
+                .filter(|(name, _)| name.starts_with("SC-") || name.starts_with("AM-"))
         });
-        steps.push_str(&format!("<Step><Name>{}</Name></Step>", step.expect("a name").0));
+        steps.push_str(&format!(
+            "<Step><Name>{}</Name></Step>",
+            step.expect("a name").0
+        ));
         write(&format!("policies/{at}.xml"), policy);
     }
     write("policies/SHOW.xml", &show);
@@ -35,7 +40,10 @@ fn write_bundle(folder: &TempDir, name: &str, policies: &[&str], shown: &str) {
          </ProxyEndpoint>"
     );
     write("proxies/default.xml", &endpoint);
-    write(&format!("{name}.xml"), &format!("<APIProxy name='{name}'/>"));
+    write(
+        &format!("{name}.xml"),
+        &format!("<APIProxy name='{name}'/>"),
+    );
 }
 
 const LOOKUP: &str = r#"<ServiceCallout name="SC-Lookup">
@@ -87,11 +95,17 @@ async fn each_form_of_a_callout_runs_as_written() {
         app.answers("/", 200, "ok");
     }
     let folder = TempDir::new().expect("make a folder");
-    write_bundle(&folder, "lookup", &[LOOKUP, FILLED, LOOKUP_2], "{lookupResponse.content} {LookupRequest.content}");
+    write_bundle(
+        &folder,
+        "lookup",
+        &[LOOKUP, FILLED, LOOKUP_2],
+        "{lookupResponse.content} {LookupRequest.content}",
+    );
     write_bundle(&folder, "balanced", &[BALANCED], "{myResponse.status.code}");
     write_bundle(&folder, "feed", &[WITH_VARIABLES, FEED], "{feed.content}");
     write_bundle(&folder, "secured", &[SECURED], "{secured.content}");
-    let server_entry = |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
+    let server_entry =
+        |name: &str, app: &App| json!({ "name": name, "host": "127.0.0.1", "port": app.port() });
     let mut known = hosts(&["places.example"], server.address);
     known["localhost"] = format!("https://localhost:{}", secured.port()).into();
     let environment: Value = json!({
@@ -104,15 +118,32 @@ async fn each_form_of_a_callout_runs_as_written() {
     let proxies = Arc::new(format!("--proxies-path={}", folder.path().display()));
     let node = IngressNode::start(&environment, |setup: Setup| setup.arg(proxies.as_str())).await;
 
-    assert_eq!(node.get("/lookup?zip=8000&land=CH").send().await.expect(200).text(), "ok kept");
+    assert_eq!(
+        node.get("/lookup?zip=8000&land=CH")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "ok kept"
+    );
     let asked = server.calls_to("/v1/lookup");
-    assert_eq!(asked[0].query.as_deref(), Some("zip=8000&land=CH&precise=false"));
-    assert_eq!((asked[1].method.as_str(), asked[1].text()), ("PUT", "kept".to_owned()));
+    assert_eq!(
+        asked[0].query.as_deref(),
+        Some("zip=8000&land=CH&precise=false")
+    );
+    assert_eq!(
+        (asked[1].method.as_str(), asked[1].text()),
+        ("PUT", "kept".to_owned())
+    );
     for _ in 0..4 {
         assert_eq!(node.get("/balanced").send().await.expect(200).text(), "200");
     }
     assert_eq!((server.count("/get"), west.count("/get")), (2, 2));
-    node.get("/feed").header("place", "New York").send().await.expect(200);
+    node.get("/feed")
+        .header("place", "New York")
+        .send()
+        .await
+        .expect(200);
     let feed = server.calls_to("/a/b");
     assert_eq!(feed[0].query.as_deref(), Some("w=New%20York"));
     assert_eq!(node.get("/secured").send().await.expect(200).text(), "ok");

@@ -31,18 +31,40 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
         });
         reply
     });
-    server.on("/length", |call| async move { Reply::ok().json(&json!({ "a": call.body.len() })) });
+    server.on("/length", |call| async move {
+        Reply::ok().json(&json!({ "a": call.body.len() }))
+    });
     server.answers("/busy", 429, "come back later");
 
     let folder = TempDir::new().expect("make a folder");
     let policies = [("Read", READ), ("Show", SHOW), ("Why", WHY)];
     let of_request = format!("<PreFlow><Request>{STEPS}</Request></PreFlow>");
     let of_answer = format!("<PreFlow><Response>{STEPS}</Response></PreFlow>");
-    let to = |app: &App| format!("<RouteRule name='r'><URL>http://{}</URL></RouteRule>", app.address);
-    write_proxy(&folder.path().join("sockets"), "sockets", &format!("{of_request}{}", to(&sockets)), &policies);
-    write_proxy(&folder.path().join("tells"), "tells", &format!("{of_answer}{}", to(&server)), &policies);
+    let to = |app: &App| {
+        format!(
+            "<RouteRule name='r'><URL>http://{}</URL></RouteRule>",
+            app.address
+        )
+    };
+    write_proxy(
+        &folder.path().join("sockets"),
+        "sockets",
+        &format!("{of_request}{}", to(&sockets)),
+        &policies,
+    );
+    write_proxy(
+        &folder.path().join("tells"),
+        "tells",
+        &format!("{of_answer}{}", to(&server)),
+        &policies,
+    );
     let route = "<RouteRule name='r'><TargetEndpoint>t</TargetEndpoint></RouteRule>";
-    write_proxy(&folder.path().join("asks"), "asks", &format!("{of_request}{route}"), &policies);
+    write_proxy(
+        &folder.path().join("asks"),
+        "asks",
+        &format!("{of_request}{route}"),
+        &policies,
+    );
     let targets = folder.path().join("asks/apiproxy/targets");
     std::fs::create_dir_all(&targets).expect("make a folder");
     let target = format!(
@@ -54,17 +76,49 @@ async fn a_step_holds_up_only_the_bodies_of_its_own_direction() {
     let proxies = format!("--proxies-path={}", folder.path().display());
     let node = IngressNode::start(&json!({}), |setup| setup.arg(proxies)).await;
 
-    let opened = tokio::time::timeout(TIMEOUT, node.post("/asks/events").json(&json!({ "a": 1 })).open()).await;
-    let mut events = opened.expect("a head before the end").expect("a head").into_body();
-    let first = tokio::time::timeout(TIMEOUT, events.frame()).await.expect("an event before the end");
-    assert_eq!(first.expect("a frame").expect("data").into_data().expect("data"), "1");
+    let opened = tokio::time::timeout(
+        TIMEOUT,
+        node.post("/asks/events").json(&json!({ "a": 1 })).open(),
+    )
+    .await;
+    let mut events = opened
+        .expect("a head before the end")
+        .expect("a head")
+        .into_body();
+    let first = tokio::time::timeout(TIMEOUT, events.frame())
+        .await
+        .expect("an event before the end");
+    assert_eq!(
+        first
+            .expect("a frame")
+            .expect("data")
+            .into_data()
+            .expect("data"),
+        "1"
+    );
 
     websocket::expect_echo(node.address(), "/sockets").await;
 
     // Policies read at most 10 MiB.
-    let answer = node.post("/tells/length").body(vec![b'a'; 11 << 20]).send().await.expect(200);
-    assert_eq!(answer.header("x-found"), Some((11 << 20).to_string().as_str()));
+    let answer = node
+        .post("/tells/length")
+        .body(vec![b'a'; 11 << 20])
+        .send()
+        .await
+        .expect(200);
+    assert_eq!(
+        answer.header("x-found"),
+        Some((11 << 20).to_string().as_str())
+    );
 
-    let busy = node.post("/asks/busy").json(&json!({ "a": 1 })).send().await.expect(429);
-    assert_eq!((busy.header("x-why"), &*busy.text()), (Some("come back later"), "come back later"));
+    let busy = node
+        .post("/asks/busy")
+        .json(&json!({ "a": 1 }))
+        .send()
+        .await
+        .expect(429);
+    assert_eq!(
+        (busy.header("x-why"), &*busy.text()),
+        (Some("come back later"), "come back later")
+    );
 }

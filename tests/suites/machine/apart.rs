@@ -15,16 +15,31 @@ async fn a_node_with_its_own_directory_replicates_the_shared_store_only_on_reque
     reaches(cart.node.http(), "shop").await;
     reaches(shop.node.http(), "cart").await;
     assert_eq!(role(&shop.node).await, "gateway");
-    let till = Service::start_as(home.path(), "till", |setup| setup.arg(own("till")).arg("--role=storage")).await;
-    reaches(till.node.http(), "shop").await;
-    eventually(TIMEOUT, "each partition has a copy at the node that was told to hold one", async || {
-        let answer = cart.node.get("/cluster/v1/partitions").send().await.expect(200).json();
-        let rows = answer["partitions"].as_array().expect("partitions");
-        let holds = |row: &serde_json::Value| {
-            row["replicas"].as_array().is_some_and(|all| all.iter().any(|replica| replica["name"] == "till"))
-        };
-        rows.iter().all(holds).then_some(())
+    let till = Service::start_as(home.path(), "till", |setup| {
+        setup.arg(own("till")).arg("--role=storage")
     })
+    .await;
+    reaches(till.node.http(), "shop").await;
+    eventually(
+        TIMEOUT,
+        "each partition has a copy at the node that was told to hold one",
+        async || {
+            let answer = cart
+                .node
+                .get("/cluster/v1/partitions")
+                .send()
+                .await
+                .expect(200)
+                .json();
+            let rows = answer["partitions"].as_array().expect("partitions");
+            let holds = |row: &serde_json::Value| {
+                row["replicas"]
+                    .as_array()
+                    .is_some_and(|all| all.iter().any(|replica| replica["name"] == "till"))
+            };
+            rows.iter().all(holds).then_some(())
+        },
+    )
     .await;
     assert_eq!(role(&shop.node).await, "gateway");
 }
@@ -32,11 +47,13 @@ async fn a_node_with_its_own_directory_replicates_the_shared_store_only_on_reque
 #[tokio::test(flavor = "multi_thread")]
 async fn data_outside_the_shared_store_stays_there_and_the_log_says_how_to_import_it() {
     let home = tempfile::tempdir().expect("a folder");
-    let mut shop = Service::start_as(home.path(), "shop", |setup| setup.arg("--node-name=shop")).await;
+    let mut shop =
+        Service::start_as(home.path(), "shop", |setup| setup.arg("--node-name=shop")).await;
     shop.furnish().await;
     shop.stop().await;
     let cart = Service::start(home.path(), "cart").await;
-    let advises_import = |line: &str| line.contains("callboard import") && line.contains("callboard/default/shop");
+    let advises_import =
+        |line: &str| line.contains("callboard import") && line.contains("callboard/default/shop");
     eventually(TIMEOUT, "the log names the directory", async || {
         cart.node.log().lines().any(advises_import).then_some(())
     })
@@ -46,18 +63,23 @@ async fn data_outside_the_shared_store_stays_there_and_the_log_says_how_to_impor
     finds(shop.node.http(), &["shop"], &[&shop.app]).await;
 }
 
-/// Each node has its own directory. No directory is mistaken for the rest of a cluster that has ended.
+/// Each node has its own directory. No directory is mistaken for the rest of a cluster that has
+/// ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn named_nodes_that_start_at_the_same_time_form_one_cluster_on_a_quiet_machine() {
     let home = tempfile::tempdir().expect("a folder");
     let named = |name: &str, setup: Setup| setup.arg(format!("--node-name={name}"));
     let mut services = Service::spawn_together(home.path(), &["cart", "shop", "till"], named).await;
-    let nodes = services.iter_mut().map(|service| &mut service.node).collect();
+    let nodes = services
+        .iter_mut()
+        .map(|service| &mut service.node)
+        .collect();
     // The first node makes the cluster, and the others join as soon as it has opened the store.
     expect_ready_and_reachable(nodes, "joined the cluster").await;
 }
 
-/// A user who gives `--advertise` to one of the services, and leaves it out again later, finds all data each time.
+/// A user who gives `--advertise` to one of the services, and leaves it out again later, finds all
+/// data each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_and_removing_the_advertise_flag_keeps_the_data() {
     let home = tempfile::tempdir().expect("a folder");

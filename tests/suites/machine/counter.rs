@@ -1,7 +1,8 @@
 //! Callers that count, and the check of their answers.
 //!
-//! Each call adds one to an actor that keeps nothing in memory. So the numbers that each caller receives rise, and each
-//! number comes once. In the end the actor has counted every answered call, and none of them twice.
+//! Each call adds one to an actor that keeps nothing in memory. So the numbers that each caller
+//! receives rise, and each number comes once. In the end the actor has counted every answered call,
+//! and none of them twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -47,14 +48,30 @@ struct Shared {
 impl MachineLoad {
     /// Calls actors (`<type>/<id>`) through these nodes. Callers skip a node that does not listen.
     pub fn start(actors: &[String], nodes: &[SocketAddr]) -> Self {
-        let nodes = nodes.iter().map(|node| (*node, AtomicBool::new(true))).collect();
-        let shared = Arc::new(Shared { nodes, stop: AtomicBool::new(false), answered: AtomicUsize::new(0) });
-        let callers = (0..actors.len() * CALLERS)
-            .map(|caller| tokio::spawn(call(actors[caller / CALLERS].clone(), caller, shared.clone())));
-        Self { callers: callers.collect(), shared }
+        let nodes = nodes
+            .iter()
+            .map(|node| (*node, AtomicBool::new(true)))
+            .collect();
+        let shared = Arc::new(Shared {
+            nodes,
+            stop: AtomicBool::new(false),
+            answered: AtomicUsize::new(0),
+        });
+        let callers = (0..actors.len() * CALLERS).map(|caller| {
+            tokio::spawn(call(
+                actors[caller / CALLERS].clone(),
+                caller,
+                shared.clone(),
+            ))
+        });
+        Self {
+            callers: callers.collect(),
+            shared,
+        }
     }
 
-    /// Whether callers use a node: before a node is told to stop, the test waits until its callers have finished.
+    /// Whether callers use a node: before a node is told to stop, the test waits until its callers
+    /// have finished.
     pub fn uses(&self, node: usize, uses: bool) {
         self.shared.nodes[node].1.store(uses, Ordering::SeqCst);
     }
@@ -63,7 +80,10 @@ impl MachineLoad {
     pub async fn more(&self, count: usize) {
         let answered = || self.shared.answered.load(Ordering::SeqCst);
         let wanted = answered() + count;
-        eventually(TIMEOUT, "the callers are answered", async || (answered() >= wanted).then_some(())).await;
+        eventually(TIMEOUT, "the callers are answered", async || {
+            (answered() >= wanted).then_some(())
+        })
+        .await;
     }
 
     /// The final count of each actor, read through one node.
@@ -72,7 +92,11 @@ impl MachineLoad {
             let (kind, id) = actor.split_once('/').expect("a type and an id");
             let path = format!("/cluster/v1/state?type={kind}&id={id}&key=count");
             let answer = request(node, "GET", &path).send().await;
-            let count = if answer.status == 404 { Some(0) } else { answer.expect(200).json()["value"].as_u64() };
+            let count = if answer.status == 404 {
+                Some(0)
+            } else {
+                answer.expect(200).json()["value"].as_u64()
+            };
             (actor.clone(), count.expect("a count"))
         });
         join_all(read).await.into_iter().collect()
@@ -80,7 +104,11 @@ impl MachineLoad {
 
     pub async fn stop(self) -> Vec<CounterCall> {
         self.shared.stop.store(true, Ordering::SeqCst);
-        join_all(self.callers).await.into_iter().flat_map(|caller| caller.expect("no caller panics")).collect()
+        join_all(self.callers)
+            .await
+            .into_iter()
+            .flat_map(|caller| caller.expect("no caller panics"))
+            .collect()
     }
 }
 
@@ -99,7 +127,9 @@ async fn call(actor: String, caller: usize, shared: Arc<Shared>) -> Vec<CounterC
             continue;
         }
         let begun = Instant::now();
-        let answer = session.send(request(*node, "POST", &path).within(ATTEMPT)).await;
+        let answer = session
+            .send(request(*node, "POST", &path).within(ATTEMPT))
+            .await;
         let told = match answer {
             Ok(answer) if answer.status == 200 => {
                 shared.answered.fetch_add(1, Ordering::SeqCst);
@@ -112,7 +142,11 @@ async fn call(actor: String, caller: usize, shared: Arc<Shared>) -> Vec<CounterC
             }
             Err(error) => Err(error.to_string()),
         };
-        calls.push(CounterCall { actor: actor.clone(), begun, told });
+        calls.push(CounterCall {
+            actor: actor.clone(),
+            begun,
+            told,
+        });
         busy(PAUSE).await;
     }
     calls
@@ -122,7 +156,9 @@ async fn call(actor: String, caller: usize, shared: Arc<Shared>) -> Vec<CounterC
 fn is_refused(error: &(dyn Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| (**error).source());
     causes.any(|cause| {
-        cause.downcast_ref().is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused)
+        cause
+            .downcast_ref()
+            .is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused)
     })
 }
 
@@ -132,12 +168,18 @@ pub fn wrong(calls: &[CounterCall], last: &BTreeMap<String, u64>) -> Vec<String>
     for call in calls {
         by_actor.entry(&call.actor).or_default().push(call);
     }
-    by_actor.into_iter().flat_map(|(actor, calls)| wrong_of(actor, &calls, last[actor])).collect()
+    by_actor
+        .into_iter()
+        .flat_map(|(actor, calls)| wrong_of(actor, &calls, last[actor]))
+        .collect()
 }
 
 fn wrong_of(actor: &str, calls: &[&CounterCall], last: u64) -> Vec<String> {
     let mut wrong = Vec::new();
-    let mut told: Vec<_> = calls.iter().filter_map(|call| Some((call.begun, *call.told.as_ref().ok()?))).collect();
+    let mut told: Vec<_> = calls
+        .iter()
+        .filter_map(|call| Some((call.begun, *call.told.as_ref().ok()?)))
+        .collect();
     told.sort_by_key(|(_, (when, _))| *when);
     let mut seen = BTreeSet::new();
     for (_, (_, count)) in &told {
@@ -156,15 +198,22 @@ fn wrong_of(actor: &str, calls: &[&CounterCall], last: u64) -> Vec<String> {
             before => highest[before - 1],
         };
         if *count <= known {
-            wrong.push(format!("{actor}: {count} was told to a call that began when {known} was known"));
+            wrong.push(format!(
+                "{actor}: {count} was told to a call that began when {known} was known"
+            ));
         }
     }
     let most = seen.last().copied().unwrap_or(0);
     if last < most {
-        wrong.push(format!("{actor}: counts {last} in the end, {most} was told"));
+        wrong.push(format!(
+            "{actor}: counts {last} in the end, {most} was told"
+        ));
     }
     if last > calls.len() as u64 {
-        wrong.push(format!("{actor}: counts {last} in the end after {} calls", calls.len()));
+        wrong.push(format!(
+            "{actor}: counts {last} in the end after {} calls",
+            calls.len()
+        ));
     }
     wrong
 }
@@ -177,13 +226,28 @@ fn a_decreasing_repeated_or_lost_count_is_detected() {
     let call = |begun, told: Option<(u64, u64)>| CounterCall {
         actor: "a".to_owned(),
         begun: at(begun),
-        told: told.map(|(when, count)| (at(when), count)).ok_or_else(|| "no answer".to_owned()),
+        told: told
+            .map(|(when, count)| (at(when), count))
+            .ok_or_else(|| "no answer".to_owned()),
     };
     let judged = |calls: &[CounterCall], last| wrong(calls, &[("a".to_owned(), last)].into()).len();
-    let right = [call(0, Some((3, 2))), call(1, Some((5, 1))), call(6, None), call(8, Some((9, 4)))];
+    let right = [
+        call(0, Some((3, 2))),
+        call(1, Some((5, 1))),
+        call(6, None),
+        call(8, Some((9, 4))),
+    ];
     assert_eq!(judged(&right, 4), 0);
     assert_eq!(judged(&right, 3), 1, "the last one is lost");
     assert_eq!(judged(&right, 5), 1, "one is counted twice");
-    assert_eq!(judged(&[call(0, Some((1, 1))), call(2, Some((3, 1)))], 1), 2, "told twice, and not higher");
-    assert_eq!(judged(&[call(0, Some((1, 2))), call(2, Some((3, 1)))], 2), 1, "goes back");
+    assert_eq!(
+        judged(&[call(0, Some((1, 1))), call(2, Some((3, 1)))], 1),
+        2,
+        "told twice, and not higher"
+    );
+    assert_eq!(
+        judged(&[call(0, Some((1, 2))), call(2, Some((3, 1)))], 2),
+        1,
+        "goes back"
+    );
 }

@@ -19,7 +19,10 @@ use crate::service::{CAT, Service, add, reaches};
 async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a_quiet_machine() {
     let home = tempfile::tempdir().expect("a folder");
     let mut cart = Service::start(home.path(), "cart").await;
-    let others = [Service::start(home.path(), "shop").await, Service::start(home.path(), "till").await];
+    let others = [
+        Service::start(home.path(), "shop").await,
+        Service::start(home.path(), "till").await,
+    ];
     assert!(cart.holds_store(home.path()));
     let at_rest = ids("rest", 16);
     for other in &others {
@@ -27,7 +30,10 @@ async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a
             other.node.call(other.name(), id, "wake").await.expect(200);
         }
     }
-    let actors: Vec<_> = ids("busy", 4).iter().flat_map(|id| [format!("shop/{id}"), format!("till/{id}")]).collect();
+    let actors: Vec<_> = ids("busy", 4)
+        .iter()
+        .flat_map(|id| [format!("shop/{id}"), format!("till/{id}")])
+        .collect();
     let load = MachineLoad::start(&actors, &others.each_ref().map(|other| other.node.http()));
     load.more(100).await;
     cart.stop().await;
@@ -40,34 +46,54 @@ async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a
     for other in &others {
         let ended = other.app.count_of("DELETE", "/actors/");
         assert_eq!(ended, 0, "{ended} actors of {} were ended", other.name());
-        assert_eq!(other.node.active(other.name()).await, (at_rest.len() + 4) as u64);
+        assert_eq!(
+            other.node.active(other.name()).await,
+            (at_rest.len() + 4) as u64
+        );
     }
 }
 
-/// Stops the service at `stops` while a turn of four seconds runs in the service at `host`, the only one that hosts the
-/// type. At its end, the turn calls another actor of the type. The service at 0 holds
-/// the store.
+/// Stops the service at `stops` while a turn of four seconds runs in the service at `host`, the
+/// only one that hosts the type. At its end, the turn calls another actor of the type. The service
+/// at 0 holds the store.
 async fn ends_its_turn(stops: usize, host: usize) {
     let home = tempfile::tempdir().expect("a folder");
-    let start = |name| Service::start_as(home.path(), name, |setup| setup.arg("--dapr-graceful-shutdown-seconds=20"));
-    let mut services = [start("cart").await, start("shop").await, start("till").await];
+    let start = |name| {
+        Service::start_as(home.path(), name, |setup| {
+            setup.arg("--dapr-graceful-shutdown-seconds=20")
+        })
+    };
+    let mut services = [
+        start("cart").await,
+        start("shop").await,
+        start("till").await,
+    ];
     assert!(services[0].holds_store(home.path()));
     let kind = services[host].name().to_owned();
     let method = format!("/actors/{kind}/long/method/");
     let other = format!("/actors/{kind}/other/method/last");
-    services[host].app.on(&other, |_| async { Reply::ok().body("done") });
+    services[host]
+        .app
+        .on(&other, |_| async { Reply::ok().body("done") });
     let own_node = services[host].node.http();
     services[host].app.on(&method, move |_| {
         let other = format!("/v1.0{other}");
         async move {
             busy(Duration::from_secs(4)).await;
-            let answer = request(own_node, "POST", &other).within(TIMEOUT).send().await;
+            let answer = request(own_node, "POST", &other)
+                .within(TIMEOUT)
+                .send()
+                .await;
             Reply::status(answer.status).body(answer.text())
         }
     });
     let caller = services[2].node.http();
     reaches(caller, &kind).await;
-    let call = tokio::spawn(request(caller, "POST", &format!("/v1.0{method}work")).within(TIMEOUT).send());
+    let call = tokio::spawn(
+        request(caller, "POST", &format!("/v1.0{method}work"))
+            .within(TIMEOUT)
+            .send(),
+    );
     services[host].app.wait_for(1, &method, TIMEOUT).await;
     services[stops].stop().await;
     assert_eq!(call.await.expect("sent").expect(200).text(), "done");
@@ -92,8 +118,16 @@ async fn a_long_turn_ends_when_its_only_host_stops_and_holds_the_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
     let home = tempfile::tempdir().expect("a folder");
-    let start = |name| Service::start_as(home.path(), name, |setup| setup.arg("--dapr-graceful-shutdown-seconds=20"));
-    let mut services = [start("cart").await, start("shop").await, start("till").await];
+    let start = |name| {
+        Service::start_as(home.path(), name, |setup| {
+            setup.arg("--dapr-graceful-shutdown-seconds=20")
+        })
+    };
+    let mut services = [
+        start("cart").await,
+        start("shop").await,
+        start("till").await,
+    ];
     let path = at(CAT, "long");
     let method = format!("{path}method/work");
     for service in &services {
@@ -103,21 +137,39 @@ async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
         });
     }
     services[0].node.call(CAT, "long", "wake").await.expect(200);
-    let host = services.iter().position(|service| service.app.count(&path) > 0).expect("one of the apps");
+    let host = services
+        .iter()
+        .position(|service| service.app.count(&path) > 0)
+        .expect("one of the apps");
     let caller = services[(host + 1) % 3].node.http();
-    let call = tokio::spawn(request(caller, "POST", &format!("/v1.0{method}")).within(TIMEOUT).send());
+    let call = tokio::spawn(
+        request(caller, "POST", &format!("/v1.0{method}"))
+            .within(TIMEOUT)
+            .send(),
+    );
     services[host].app.wait_for(1, &method, TIMEOUT).await;
     services[host].stop().await;
     assert_eq!(call.await.expect("sent").expect(200).text(), "done");
-    assert_eq!(services.iter().map(|service| service.app.count(&method)).sum::<usize>(), 1, "it runs once");
+    assert_eq!(
+        services
+            .iter()
+            .map(|service| service.app.count(&method))
+            .sum::<usize>(),
+        1,
+        "it runs once"
+    );
 }
 
-/// The turn takes longer than its node may let it run. Its call has a key and runs again after the restart, so its first
-/// run must not save.
+/// The turn takes longer than its node may let it run. Its call has a key and runs again after the
+/// restart, so its first run must not save.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_turn_that_outlives_its_only_host_counts_once() {
     let home = tempfile::tempdir().expect("a folder");
-    let start = |name| Service::start_as(home.path(), name, |setup| setup.arg("--dapr-graceful-shutdown-seconds=5"));
+    let start = |name| {
+        Service::start_as(home.path(), name, |setup| {
+            setup.arg("--dapr-graceful-shutdown-seconds=5")
+        })
+    };
     let (mut host, caller) = (start("cart").await, start("shop").await);
     let (path, own_node) = (at("cart", "long"), host.node.http());
     host.app.on(&path, move |call| async move {
@@ -132,9 +184,14 @@ async fn a_turn_that_outlives_its_only_host_counts_once() {
         }
     });
     reaches(caller.node.http(), "cart").await;
-    let call = caller.node.post(&format!("/v1.0{path}method/work")).header("callboard-idempotency-key", "once");
+    let call = caller
+        .node
+        .post(&format!("/v1.0{path}method/work"))
+        .header("callboard-idempotency-key", "once");
     let call = tokio::spawn(call.within(TIMEOUT).send());
-    host.app.wait_for(1, &format!("{path}method/"), TIMEOUT).await;
+    host.app
+        .wait_for(1, &format!("{path}method/"), TIMEOUT)
+        .await;
     host.stop().await;
     host.node.restart_ready().await;
     assert_eq!(call.await.expect("sent").expect(200).text(), "1");
@@ -148,13 +205,19 @@ async fn services_that_stop_together_end_their_actors_which_can_still_save() {
     let saved = Arc::new(Mutex::new(Vec::new()));
     for service in &services {
         let (own, kind) = (service.node.http(), format!("/actors/{}/", service.name()));
-        service.node.call(service.name(), "a", "add").await.expect(200);
+        service
+            .node
+            .call(service.name(), "a", "add")
+            .await
+            .expect(200);
         let saved = saved.clone();
         service.app.on(&kind, move |call| {
             let saved = saved.clone();
             async move {
                 let outcome = add(own, &call.path).await;
-                saved.lock().push((call.method.to_string(), call.path, outcome));
+                saved
+                    .lock()
+                    .push((call.method.to_string(), call.path, outcome));
                 Reply::ok()
             }
         });
@@ -164,11 +227,20 @@ async fn services_that_stop_together_end_their_actors_which_can_still_save() {
     }
     for service in &mut services {
         let status = service.node.wait_end(TIMEOUT).await;
-        assert_eq!(status.code(), Some(0), "{}: {status}\n{}", service.name(), service.node.log());
+        assert_eq!(
+            status.code(),
+            Some(0),
+            "{}: {status}\n{}",
+            service.name(),
+            service.node.log()
+        );
     }
     let mut saved = std::mem::take(&mut *saved.lock());
     saved.sort();
-    assert_eq!(saved, names.map(|name| ("DELETE".to_owned(), format!("/actors/{name}/a"), Ok(2))));
+    assert_eq!(
+        saved,
+        names.map(|name| ("DELETE".to_owned(), format!("/actors/{name}/a"), Ok(2)))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,13 +249,27 @@ async fn a_node_that_starts_while_the_holder_of_the_store_is_paused_says_so_and_
     let cart = Service::start(home.path(), "cart").await;
     cart.node.pause();
     let (app, setup) = Service::prepare(home.path(), "shop").await;
-    let mut shop = Service { app, node: setup.spawn() };
+    let mut shop = Service {
+        app,
+        node: setup.spawn(),
+    };
     let why = format!("process {}", cart.node.id());
-    let answer = eventually(Duration::from_secs(9), "the node says what it waits for", async || {
-        shop.node.get("/v1.0/healthz").within(Duration::from_secs(1)).try_send().await.ok()
-    })
+    let answer = eventually(
+        Duration::from_secs(9),
+        "the node says what it waits for",
+        async || {
+            shop.node
+                .get("/v1.0/healthz")
+                .within(Duration::from_secs(1))
+                .try_send()
+                .await
+                .ok()
+        },
+    )
     .await;
-    answer.expect_error(503, "ERR_HEALTH_NOT_READY", &why).expect_error(503, "ERR_HEALTH_NOT_READY", "kill -CONT");
+    answer
+        .expect_error(503, "ERR_HEALTH_NOT_READY", &why)
+        .expect_error(503, "ERR_HEALTH_NOT_READY", "kill -CONT");
     assert!(shop.node.log().contains(&why), "{}", shop.node.log());
     cart.node.resume();
     shop.node.wait_ready().await;
@@ -195,14 +281,18 @@ async fn a_node_that_starts_while_the_holder_of_the_store_is_paused_says_so_and_
 async fn a_process_that_cannot_open_the_store_leaves_it_to_another_one() {
     let home = tempfile::tempdir().expect("a folder");
     let mut cart = Service::start(home.path(), "cart").await;
-    let configured = |setup: Setup| setup.configuration("settings", json!({"tracing": {"samplingRate": "0"}}));
+    let configured =
+        |setup: Setup| setup.configuration("settings", json!({"tracing": {"samplingRate": "0"}}));
     let shop = Service::start_as(home.path(), "shop", configured).await;
     let till = Service::start(home.path(), "till").await;
     assert!(cart.holds_store(home.path()));
-    std::fs::remove_file(shop.node.setup().home().join("settings.yaml")).expect("remove the configuration");
+    std::fs::remove_file(shop.node.setup().home().join("settings.yaml"))
+        .expect("remove the configuration");
     till.node.pause();
     cart.node.kill();
-    shop.node.wait_log("(--config) cannot be read", TIMEOUT).await;
+    shop.node
+        .wait_log("(--config) cannot be read", TIMEOUT)
+        .await;
     till.node.resume();
     eventually(TIMEOUT, "the other process serves the store", async || {
         let answer = till.node.call(CAT, "felix", "add").await;

@@ -11,7 +11,14 @@ use crate::service::{CAT, Service, reaches};
 
 /// Adds one to the counter of an actor, and returns the result.
 async fn count(service: &Service) -> u64 {
-    service.node.call(CAT, "tom", "add").await.expect(200).json().as_u64().expect("a number")
+    service
+        .node
+        .call(CAT, "tom", "add")
+        .await
+        .expect(200)
+        .json()
+        .as_u64()
+        .expect("a number")
 }
 
 async fn start_ephemeral(home: &Path, name: &str, flags: &[&str]) -> Service {
@@ -20,7 +27,11 @@ async fn start_ephemeral(home: &Path, name: &str, flags: &[&str]) -> Service {
 
 /// Starts a node with the app port of `holder`, and expects it to exit with this message.
 async fn expect_refusal_of_port(home: &Path, holder: &Service, flags: &[&str], message: &str) {
-    let mut node = Setup::new("second").app(&holder.app).of_user(home).args(flags).spawn();
+    let mut node = Setup::new("second")
+        .app(&holder.app)
+        .of_user(home)
+        .args(flags)
+        .spawn();
     assert!(!node.wait_end(TIMEOUT).await.success());
     assert!(node.log().contains(message), "{}", node.log());
 }
@@ -48,12 +59,24 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
 
     let test = start_ephemeral(home, "shop", &[]).await;
     assert_eq!([count(&test).await, count(&shop).await], [1, 3]);
-    expect_refusal_of_port(home, &test, &[], "belongs to an ephemeral run of the app shop").await;
+    expect_refusal_of_port(
+        home,
+        &test,
+        &[],
+        "belongs to an ephemeral run of the app shop",
+    )
+    .await;
 
     // A command does not guess which shop is meant, unless the test itself runs it.
-    for args in [&["status"][..], &["invoke", "--app-id=shop", "--method=hello"]] {
+    for args in [
+        &["status"][..],
+        &["invoke", "--app-id=shop", "--method=hello"],
+    ] {
         let output = run_command(home, None, args);
-        assert!(output.contains(&format!("--address {}  (ephemeral node", test.node.http())), "{output}");
+        assert!(
+            output.contains(&format!("--address {}  (ephemeral node", test.node.http())),
+            "{output}"
+        );
     }
     let output = run_command(home, Some(&test), &["status", "--app-id=shop"]);
     assert!(output.contains("Data: temporary"), "{output}");
@@ -61,9 +84,12 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
     let named = start_ephemeral(home, "tool", &["--cluster=default"]).await;
     assert_eq!(count(&named).await, 4);
 
-    // The next one joins the test, although an ephemeral node of the real cluster runs, and a variable names that cluster.
-    let till =
-        Service::start_as(home, "till", |setup| setup.arg("--ephemeral").env("CALLBOARD_CLUSTER", "default")).await;
+    // The next one joins the test, although an ephemeral node of the real cluster runs, and a
+    // variable names that cluster.
+    let till = Service::start_as(home, "till", |setup| {
+        setup.arg("--ephemeral").env("CALLBOARD_CLUSTER", "default")
+    })
+    .await;
     reaches(test.node.http(), "till").await;
     assert_eq!(count(&till).await, 2);
 }
@@ -91,7 +117,11 @@ async fn the_app_of_an_ephemeral_run_inherits_no_endpoint_of_another_node() {
         .env("DAPR_HTTP_ENDPOINT", "http://127.0.0.1:3500")
         .env("DAPR_GRPC_ENDPOINT", "127.0.0.1:50001")
         .arg("--ephemeral")
-        .command(&["sh", "-c", "echo endpoints=[$DAPR_HTTP_ENDPOINT$DAPR_GRPC_ENDPOINT]"])
+        .command(&[
+            "sh",
+            "-c",
+            "echo endpoints=[$DAPR_HTTP_ENDPOINT$DAPR_GRPC_ENDPOINT]",
+        ])
         .spawn();
 
     assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
@@ -106,12 +136,17 @@ async fn projects_with_the_same_actor_type_get_a_warning() {
     let zoo = Service::start(home.path(), "zoo").await;
 
     for (service, other) in [(&zoo, "shop"), (&shop, "zoo")] {
-        service.node.wait_log(&format!("the app {other} {WARNING}: {CAT}."), TIMEOUT).await;
+        service
+            .node
+            .wait_log(&format!("the app {other} {WARNING}: {CAT}."), TIMEOUT)
+            .await;
         assert_eq!(service.node.log().matches(WARNING).count(), 1);
     }
 
     // The state of a project that does not run is shared, too.
     drop((shop, zoo));
     let farm = Service::start(home.path(), "farm").await;
-    farm.node.wait_log(&format!("{WARNING}: {CAT}."), TIMEOUT).await;
+    farm.node
+        .wait_log(&format!("{WARNING}: {CAT}."), TIMEOUT)
+        .await;
 }

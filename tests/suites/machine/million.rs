@@ -1,5 +1,5 @@
-//! A node with a million active actors that have state, and reminders for many of them. And a node whose actors
-//! have very many types and methods. `make soak` runs both.
+//! A node with a million active actors that have state, and reminders for many of them. And a node
+//! whose actors have very many types and methods. `make soak` runs both.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -38,7 +38,8 @@ const TYPES: usize = 1_000;
 /// Each call of each round has a method of its own.
 const ROUNDS: usize = 8;
 const CALLS_OF_ROUND: usize = 50_000;
-/// How much a node may grow after the first round. Without a limit, the statistics would take ten times as much.
+/// How much a node may grow after the first round. Without a limit, the statistics would take ten
+/// times as much.
 const GROWTH: u64 = 32 << 20;
 /// How many pairs of a type and a method the metrics may have.
 const SERIES: usize = 1_100;
@@ -49,7 +50,10 @@ async fn send_all(node: SocketAddr, count: usize, request: impl Fn(usize) -> Byt
         let mut connection = BenchConnection::open(node).await.expect("the node listens");
         let mut failed = 0;
         for number in (caller..count).step_by(CALLERS) {
-            failed += usize::from(!matches!(connection.exchange(&request(number)).await, Ok(200 | 204)));
+            failed += usize::from(!matches!(
+                connection.exchange(&request(number)).await,
+                Ok(200 | 204)
+            ));
         }
         failed
     });
@@ -68,10 +72,21 @@ async fn call_each(node: SocketAddr, actors: usize) -> usize {
 
 /// Loads each page of the console, and prints how long it took.
 async fn each_page_is_in_time(node: &Node, actors: usize) {
-    let ask = async |path: &str| node.get(&format!("/cluster/v1/{path}")).send().await.expect(200).json();
-    let port = u16::try_from(ask("console").await["port"].as_u64().expect("a port")).expect("a port");
+    let ask = async |path: &str| {
+        node.get(&format!("/cluster/v1/{path}"))
+            .send()
+            .await
+            .expect(200)
+            .json()
+    };
+    let port =
+        u16::try_from(ask("console").await["port"].as_u64().expect("a port")).expect("a port");
     let console = SocketAddr::new(node.http().ip(), port);
-    node.put("/cluster/v1/configuration/items?store=settings&key=limit").body("1").send().await.expect_empty();
+    node.put("/cluster/v1/configuration/items?store=settings&key=limit")
+        .body("1")
+        .send()
+        .await
+        .expect_empty();
     node.call(ACTOR_TYPE, "0", "unknown").await.expect(500);
     let (failed, nodes) = (ask("traces?only=failed").await, ask("nodes").await);
     let trace = failed["calls"][0]["trace"].as_str().expect("a failed call");
@@ -79,10 +94,11 @@ async fn each_page_is_in_time(node: &Node, actors: usize) {
     // This actor has a reminder.
     let last = (actors - 1) / PER_REMINDER * PER_REMINDER;
     let pages = format!(
-        "/ /cluster /cluster/drain?node={id} /apps /actors /actors?type={ACTOR_TYPE} /actors?type=unknown \
-         /actors?q={last} /actors?q=unknown /actors?type={ACTOR_TYPE}&q=9 /actor?type={ACTOR_TYPE}&id={last} /calls \
-         /traces /trace?id={trace} /reminders /reminders?type={ACTOR_TYPE} /reminders?type=unknown \
-         /reminders?view=jobs /reminders?view=dropped /services /service?id=unknown /configuration \
+        "/ /cluster /cluster/drain?node={id} /apps /actors /actors?type={ACTOR_TYPE} \
+         /actors?type=unknown /actors?q={last} /actors?q=unknown /actors?type={ACTOR_TYPE}&q=9 \
+         /actor?type={ACTOR_TYPE}&id={last} /calls /traces /trace?id={trace} /reminders \
+         /reminders?type={ACTOR_TYPE} /reminders?type=unknown /reminders?view=jobs \
+         /reminders?view=dropped /services /service?id=unknown /configuration \
          /item?store=settings&key=limit /proxies /proxy?name=unknown"
     );
     let mut late = Vec::new();
@@ -97,9 +113,14 @@ async fn each_page_is_in_time(node: &Node, actors: usize) {
         println!("{took:>8.0?} {path}");
         late.extend((took > PAGE).then_some((path, took)));
         // A page that has given up is fast, too.
-        let is_whole = !page.contains("This part cannot be shown") && !page.contains("No answer from");
+        let is_whole =
+            !page.contains("This part cannot be shown") && !page.contains("No answer from");
         assert!(is_whole || path == "/service?id=unknown", "{path}: {page}");
-        assert_eq!(page.contains("No stored actor has such an id"), path == "/actors?q=unknown", "{path}: {page}");
+        assert_eq!(
+            page.contains("No stored actor has such an id"),
+            path == "/actors?q=unknown",
+            "{path}: {page}"
+        );
     }
     assert!(late.is_empty(), "{late:?}");
 }
@@ -114,17 +135,27 @@ async fn the_statistics_of_very_many_types_and_methods_need_limited_memory() {
     let mut sizes = Vec::new();
     for round in 0..ROUNDS {
         let call = |number: usize| {
-            let path = format!("/v1.0/actors/{}/one/method/method-{round}-{number}", types[number % TYPES]);
+            let path = format!(
+                "/v1.0/actors/{}/one/method/method-{round}-{number}",
+                types[number % TYPES]
+            );
             http::request("POST", &path, "localhost", &[], b"")
         };
         assert_eq!(send_all(node.http(), CALLS_OF_ROUND, call).await, 0);
         app.forget_calls();
         sizes.push(resident(node.id()));
-        println!("after {} methods the node has {} MiB", (round + 1) * CALLS_OF_ROUND, sizes[round] >> 20);
+        println!(
+            "after {} methods the node has {} MiB",
+            (round + 1) * CALLS_OF_ROUND,
+            sizes[round] >> 20
+        );
     }
     assert!(sizes[ROUNDS - 1] <= sizes[0] + GROWTH, "{sizes:?}");
     let metrics = node.metrics_text().await;
-    let series = metrics.lines().filter(|line| line.starts_with("callboard_turn_seconds_count")).count();
+    let series = metrics
+        .lines()
+        .filter(|line| line.starts_with("callboard_turn_seconds_count"))
+        .count();
     assert!((1..=SERIES).contains(&series), "{series}");
 }
 
@@ -134,7 +165,13 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     let actors = given(ACTORS).unwrap_or(1_000_000);
     let (setup, port) = (Setup::new("many"), ports::free());
     let mut app = Command::new(callboard().with_file_name("callboard-bench"));
-    app.args(["echo", "--port", &port.to_string(), "--dapr-http-port", &setup.http_port().to_string()]);
+    app.args([
+        "echo",
+        "--port",
+        &port.to_string(),
+        "--dapr-http-port",
+        &setup.http_port().to_string(),
+    ]);
     let _app = Process::start(&mut app, &setup.home().join("app"));
     let mut node = setup.app_at(([127, 0, 0, 1], port).into()).ready().await;
 
@@ -142,12 +179,25 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     assert_eq!(call_each(node.http(), actors).await, 0);
     assert_eq!(node.active(ACTOR_TYPE).await, actors as u64);
     let each = resident(node.id()).saturating_sub(idle) / actors as u64;
-    println!("{actors} actors were called in {:.0?}; the node has {each} more bytes for each", begun.elapsed());
+    println!(
+        "{actors} actors were called in {:.0?}; the node has {each} more bytes for each",
+        begun.elapsed()
+    );
 
     let begun = Instant::now();
-    let late = |number| post(number * PER_REMINDER, "reminders/late", r#"{"dueTime":"10h"}"#);
+    let late = |number| {
+        post(
+            number * PER_REMINDER,
+            "reminders/late",
+            r#"{"dueTime":"10h"}"#,
+        )
+    };
     assert_eq!(send_all(node.http(), actors / PER_REMINDER, late).await, 0);
-    println!("{} reminders were registered in {:.0?}", actors / PER_REMINDER, begun.elapsed());
+    println!(
+        "{} reminders were registered in {:.0?}",
+        actors / PER_REMINDER,
+        begun.elapsed()
+    );
     each_page_is_in_time(&node, actors).await;
     let soon = |actor| post(actor, "reminders/soon", r#"{"dueTime":"10s"}"#);
     assert_eq!(send_all(node.http(), DUE, soon).await, 0);
@@ -166,11 +216,21 @@ async fn a_node_with_a_million_actors_is_back_in_seconds_and_stops_in_time() {
     assert!(back <= BACK, "{back:?}");
     let begun = Instant::now();
     assert_eq!(call_each(node.http(), actors / 10).await, 0);
-    println!("every tenth actor answered in {:.0?}; the node has {} MiB", begun.elapsed(), resident(node.id()) >> 20);
-    eventually(TIMEOUT, "the reminders that are due have fired", async || {
-        let fired = node.metric("dapr_runtime_actor_reminders_fired_total{success=\"true\"}").await;
-        (fired >= DUE as u64).then_some(())
-    })
+    println!(
+        "every tenth actor answered in {:.0?}; the node has {} MiB",
+        begun.elapsed(),
+        resident(node.id()) >> 20
+    );
+    eventually(
+        TIMEOUT,
+        "the reminders that are due have fired",
+        async || {
+            let fired = node
+                .metric("dapr_runtime_actor_reminders_fired_total{success=\"true\"}")
+                .await;
+            (fired >= DUE as u64).then_some(())
+        },
+    )
     .await;
     each_page_is_in_time(&node, actors).await;
 

@@ -1,6 +1,7 @@
 //! The memory of nodes with a large registry. `make soak` runs it.
 //!
-//! Every node has all instances in memory. The texts of contracts are only on the disks of replicas.
+//! Every node has all instances in memory. The texts of contracts are only on the disks of
+//! replicas.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ const COPIED: Duration = Duration::from_secs(600);
 const OF_REPLICA: u64 = 250;
 const OF_FOLLOWER: u64 = 100;
 
-/// Contracts with many values, which arrive at the same time. While the node reads one, its values take 30 MiB.
+/// Contracts with many values, which arrive at the same time. While the node reads one, its values
+/// take 30 MiB.
 const BOMBS: usize = 100;
 const OBJECTS: usize = 60_000;
 /// In MiB: a third of what the values of all these contracts take.
@@ -41,7 +43,12 @@ const OF_BOMBS: u64 = 1_000;
 async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     let storage = Setup::new("storage").arg("--role=storage").ready().await;
     let join = format!("--join={}", storage.peer());
-    let start = |name: &str, role: &str| Setup::new(name).arg(format!("--role={role}")).arg(&join).ready();
+    let start = |name: &str, role: &str| {
+        Setup::new(name)
+            .arg(format!("--role={role}"))
+            .arg(&join)
+            .ready()
+    };
     let mut gateway = start("gateway", "gateway").await;
     let of_replica = (resident(storage.id()), OF_REPLICA);
     let of_follower = (resident(gateway.id()), OF_FOLLOWER);
@@ -64,13 +71,26 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     gateway.wait_end(TIMEOUT).await;
     gateway.restart_ready().await;
     has_all(&gateway).await;
-    note("a follower that loads its disk", peak(gateway.id()), of_follower);
+    note(
+        "a follower that loads its disk",
+        peak(gateway.id()),
+        of_follower,
+    );
 
     forget_peak(storage.id());
-    let joined = join_all([start("second", "storage"), start("third", "storage"), start("late", "gateway")]).await;
+    let joined = join_all([
+        start("second", "storage"),
+        start("third", "storage"),
+        start("late", "gateway"),
+    ])
+    .await;
     join_all(joined.iter().map(has_all)).await;
     has_replicas(&storage, 3).await;
-    note("a replica that sends its data", peak(storage.id()), of_replica);
+    note(
+        "a replica that sends its data",
+        peak(storage.id()),
+        of_replica,
+    );
     note("a new replica", peak(joined[0].id()), of_replica);
     note("a new follower", peak(joined[2].id()), of_follower);
     assert!(too_much.is_empty(), "{too_much:#?}");
@@ -83,14 +103,18 @@ async fn fill(node: &Node) {
         for number in (caller..SERVICES).step_by(CALLERS) {
             let name = format!("service-{number}");
             let service = json!({"serviceName": name, "appId": "shop", "version": "1.0.0"});
-            let instances: Vec<_> = (0..INSTANCES).map(|at| full_instance(&format!("{number}-{at}"))).collect();
+            let instances: Vec<_> = (0..INSTANCES)
+                .map(|at| full_instance(&format!("{number}-{at}")))
+                .collect();
             let body = json!({"service": service, "instances": instances});
             done(&session, || node.post(&path("microservices")).json(&body)).await;
         }
     };
     join_all((0..CALLERS).map(register)).await;
     // No text that compression makes small.
-    let text: String = (0..CONTRACT_BYTES / 16).map(|_| format!("{:016x}", rand::random::<u64>())).collect();
+    let text: String = (0..CONTRACT_BYTES / 16)
+        .map(|_| format!("{:016x}", rand::random::<u64>()))
+        .collect();
     let upload = async |caller: usize| {
         for number in (caller..CONTRACTS).step_by(UPLOADERS) {
             let schema = schema_of(&session, node, &format!("service-{number}")).await;
@@ -106,7 +130,11 @@ async fn fill(node: &Node) {
 /// Repeats a request until it succeeds: writes may be refused while the disk is busy.
 async fn done(session: &Session, request: impl Fn() -> Outgoing) -> Answer {
     eventually(TIMEOUT * 2, "the registry takes the request", async || {
-        session.send(request()).await.ok().filter(|answer| answer.status == 200)
+        session
+            .send(request())
+            .await
+            .ok()
+            .filter(|answer| answer.status == 200)
     })
     .await
 }
@@ -114,8 +142,13 @@ async fn done(session: &Session, request: impl Fn() -> Outgoing) -> Answer {
 /// Registers a service, which may already exist. Returns the path of its contract.
 async fn schema_of(session: &Session, node: &Node, name: &str) -> String {
     let service = json!({"service": {"serviceName": name, "appId": "shop", "version": "1.0.0"}});
-    let created = done(session, || node.post(&path("microservices")).json(&service)).await.json();
-    path(&format!("microservices/{}/schemas/api", created["serviceId"].as_str().expect("an id")))
+    let created = done(session, || node.post(&path("microservices")).json(&service))
+        .await
+        .json();
+    path(&format!(
+        "microservices/{}/schemas/api",
+        created["serviceId"].as_str().expect("an id")
+    ))
 }
 
 /// An instance that needs no heartbeat during the test.
@@ -128,7 +161,9 @@ fn full_instance(id: &str) -> Value {
 
 /// Waits until the node finds the service that was registered last.
 async fn has_all(node: &Node) {
-    let find = path(&format!("instances?appId=shop&serviceName={LAST}&version=0%2B"));
+    let find = path(&format!(
+        "instances?appId=shop&serviceName={LAST}&version=0%2B"
+    ));
     let found = async || (node.get(&find).send().await.status == 200).then_some(());
     eventually(COPIED, "the node has the whole registry", found).await;
 }
@@ -137,7 +172,11 @@ async fn has_replicas(node: &Node, count: usize) {
     eventually(COPIED, "the registry has its replicas", async || {
         let answer = node.get("/cluster/v1/partitions").send().await;
         let group = (answer.status == 200).then(|| answer.json()["registry"].take())?;
-        let voters = group["replicas"].as_array()?.iter().filter(|replica| replica["seat"] == "voter").count();
+        let voters = group["replicas"]
+            .as_array()?
+            .iter()
+            .filter(|replica| replica["seat"] == "voter")
+            .count();
         (voters == count && group["version"] == group["settled"]).then_some(())
     })
     .await;

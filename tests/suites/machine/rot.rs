@@ -1,4 +1,5 @@
-//! A random bit of a random file changes while a node is stopped. `make soak` runs this test; [`SEED`] replays it.
+//! A random bit of a random file changes while a node is stopped. `make soak` runs this test;
+//! [`SEED`] replays it.
 //!
 //! After that, every answer is correct, or the log names the file.
 
@@ -47,18 +48,30 @@ impl Rot {
         bytes[byte] ^= 1 << rng.random_range(0..8);
         fs::write(&file, bytes).expect("write a file");
         let file = file.strip_prefix(data).expect("it is below").to_owned();
-        Self { file, data: data.to_owned(), byte, size }
+        Self {
+            file,
+            data: data.to_owned(),
+            byte,
+            size,
+        }
     }
 
     fn is_named(&self, log: &str) -> bool {
-        // Search for the path with its folder, because names such as `node` are also words of other log lines.
+        // Search for the path with its folder, because names such as `node` are also words of other
+        // log lines.
         log.contains(&*self.data.join(&self.file).to_string_lossy())
     }
 }
 
 impl fmt::Display for Rot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "byte {} of {} of {}", self.byte, self.size, self.file.display())
+        write!(
+            f,
+            "byte {} of {} of {}",
+            self.byte,
+            self.size,
+            self.file.display()
+        )
     }
 }
 
@@ -89,8 +102,16 @@ impl Written {
             let value = json!(format!("{version} of {key}"));
             self.values.insert(key, value);
         }
-        let items: Vec<_> = self.values.iter().map(|(key, value)| json!({"key": key, "value": value})).collect();
-        request(at, "POST", "/v1.0/state/statestore").json(&items).send().await.expect_empty();
+        let items: Vec<_> = self
+            .values
+            .iter()
+            .map(|(key, value)| json!({"key": key, "value": value}))
+            .collect();
+        request(at, "POST", "/v1.0/state/statestore")
+            .json(&items)
+            .send()
+            .await
+            .expect_empty();
         for actor in ids("actor", ACTORS) {
             let count = count(at, &actor).await.expect("it counts");
             self.counts.insert(actor, count);
@@ -100,19 +121,31 @@ impl Written {
     /// The wrong answers of the node at `at`. Each actor counts once more.
     async fn wrong(&mut self, at: SocketAddr) -> Vec<String> {
         let asked = json!({"keys": self.values.keys().collect::<Vec<_>>()});
-        let answer = request(at, "POST", "/v1.0/state/statestore/bulk").json(&asked).within(TIMEOUT).try_send().await;
+        let answer = request(at, "POST", "/v1.0/state/statestore/bulk")
+            .json(&asked)
+            .within(TIMEOUT)
+            .try_send()
+            .await;
         let mut wrong = Vec::new();
         let mut found = BTreeMap::new();
         match answer {
             Ok(answer) if answer.status == 200 => {
                 for row in answer.json().as_array().into_iter().flatten() {
-                    found.insert(row["key"].as_str().unwrap_or_default().to_owned(), row["data"].clone());
+                    found.insert(
+                        row["key"].as_str().unwrap_or_default().to_owned(),
+                        row["data"].clone(),
+                    );
                 }
             }
             other => wrong.push(format!("the state API: {other:?}")),
         }
-        let differs = self.values.iter().filter(|(key, value)| found.get(*key) != Some(*value));
-        wrong.extend(differs.map(|(key, value)| format!("{key}: {:?} and not {value}", found.get(key))));
+        let differs = self
+            .values
+            .iter()
+            .filter(|(key, value)| found.get(*key) != Some(*value));
+        wrong.extend(
+            differs.map(|(key, value)| format!("{key}: {:?} and not {value}", found.get(key))),
+        );
         for (actor, expected) in &mut self.counts {
             *expected += 1;
             let counted = count(at, actor).await;
@@ -126,8 +159,15 @@ impl Written {
 
 async fn count(at: SocketAddr, actor: &str) -> Result<u64, String> {
     let path = format!("/v1.0/actors/{CAT}/{actor}/method/add");
-    let answer = request(at, "POST", &path).within(TIMEOUT).try_send().await.map_err(|error| error.to_string())?;
-    answer.text().parse().map_err(|_| format!("{} {}", answer.status, answer.text()))
+    let answer = request(at, "POST", &path)
+        .within(TIMEOUT)
+        .try_send()
+        .await
+        .map_err(|error| error.to_string())?;
+    answer
+        .text()
+        .parse()
+        .map_err(|_| format!("{} {}", answer.status, answer.text()))
 }
 
 /// Starts the node. Returns false if it has ended instead of serving.
@@ -137,7 +177,12 @@ async fn starts(node: &mut Node) -> bool {
         if !node.is_running() {
             return Some(false);
         }
-        let answer = node.get("/v1.0/healthz").within(Duration::from_secs(5)).try_send().await.ok()?;
+        let answer = node
+            .get("/v1.0/healthz")
+            .within(Duration::from_secs(5))
+            .try_send()
+            .await
+            .ok()?;
         (answer.status == 204).then_some(true)
     })
     .await
@@ -186,12 +231,16 @@ async fn a_flipped_bit_in_the_data_of_a_single_node_is_harmless_or_reported() {
         node.kill();
         lost += usize::from(!wrong.is_empty());
         if !wrong.is_empty() && !rot.is_named(&node.log()[before..]) {
-            println!("round {round}: {rot}: {wrong:#?}\n{}", &node.log()[before..]);
+            println!(
+                "round {round}: {rot}: {wrong:#?}\n{}",
+                &node.log()[before..]
+            );
             silent.push(rot.to_string());
         }
     }
     println!(
-        "{rounds} rounds: the node did not start in {ended}, and answers were wrong or missing in {}",
+        "{rounds} rounds: the node did not start in {ended}, and answers were wrong or missing \
+         in {}",
         lost - ended
     );
     assert!(silent.is_empty(), "no line names {silent:#?}");
@@ -202,7 +251,8 @@ async fn a_flipped_bit_in_the_data_of_a_single_node_is_harmless_or_reported() {
 async fn a_flipped_bit_in_the_data_of_one_of_three_nodes_changes_no_answer() {
     let (mut rng, rounds) = (seeded(), given(ROUNDS).unwrap_or(200));
     let configs = vec![json!({"entities": [CAT]}); 3];
-    // A node repairs itself from the other nodes, but not a second time before a check has found no damage.
+    // A node repairs itself from the other nodes, but not a second time before a check has found no
+    // damage.
     let prepare = |_, setup: Setup| setup.arg("--data-check-interval=1s");
     let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     cluster.cast(|_, app, own| play(app, own));
@@ -216,11 +266,25 @@ async fn a_flipped_bit_in_the_data_of_one_of_three_nodes_changes_no_answer() {
         if !starts(cluster.node_mut(victim)).await {
             ended += 1;
             let log = cluster.node(victim).log().split_off(before);
-            assert!(rot.is_named(&log), "round {round}: no line names {rot}: {log}");
-            let command = log.split('`').nth(1).unwrap_or_else(|| panic!("round {round}: {rot}: no command: {log}"));
-            assert!(Command::new("sh").args(["-c", command]).status().expect("run it").success(), "{command}");
+            assert!(
+                rot.is_named(&log),
+                "round {round}: no line names {rot}: {log}"
+            );
+            let command = log
+                .split('`')
+                .nth(1)
+                .unwrap_or_else(|| panic!("round {round}: {rot}: no command: {log}"));
+            assert!(
+                Command::new("sh")
+                    .args(["-c", command])
+                    .status()
+                    .expect("run it")
+                    .success(),
+                "{command}"
+            );
             if victim == 0 && !std::mem::replace(&mut has_joined, true) {
-                // The first node formed the cluster without this flag. The others were started with it.
+                // The first node formed the cluster without this flag. The others were started with
+                // it.
                 let join = format!("--join={}", cluster.node(1).peer());
                 cluster.node_mut(0).change(|setup| setup.arg(join));
             }
@@ -229,7 +293,12 @@ async fn a_flipped_bit_in_the_data_of_one_of_three_nodes_changes_no_answer() {
         cluster.settled().await;
         let wrong = written.wrong(cluster.node(0).http()).await;
         let log = cluster.node(victim).log().split_off(before);
-        assert!(wrong.is_empty(), "round {round}: {rot} of node {victim}: {wrong:#?}\n{log}");
+        assert!(
+            wrong.is_empty(),
+            "round {round}: {rot} of node {victim}: {wrong:#?}\n{log}"
+        );
     }
-    println!("{rounds} rounds: the node did not start in {ended}, and got its data from the others");
+    println!(
+        "{rounds} rounds: the node did not start in {ended}, and got its data from the others"
+    );
 }

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 /// The actor type that every app hosts. Each app also hosts a type with its own name.
 pub const CAT: &str = "cat";
-/// After the holder of the store was killed, other nodes must serve it within this time. The promise is a third of it,
-/// for an optimised binary on an idle machine.
+/// After the holder of the store was killed, other nodes must serve it within this time. The
+/// promise is a third of it, for an optimised binary on an idle machine.
 pub const TAKEN_OVER: Duration = Duration::from_secs(9);
 
 pub struct Service {
@@ -31,14 +31,27 @@ impl Service {
 
     pub async fn start_as(home: &Path, name: &str, change: impl FnOnce(Setup) -> Setup) -> Self {
         let (app, setup) = Self::prepare(home, name).await;
-        Self { app, node: change(setup).ready().await }
+        Self {
+            app,
+            node: change(setup).ready().await,
+        }
     }
 
-    /// Starts services at the same moment, and waits for nothing. `change` also gets the name of the service.
-    pub async fn spawn_together(home: &Path, names: &[&str], change: impl Fn(&str, Setup) -> Setup) -> Vec<Self> {
+    /// Starts services at the same moment, and waits for nothing. `change` also gets the name of
+    /// the service.
+    pub async fn spawn_together(
+        home: &Path,
+        names: &[&str],
+        change: impl Fn(&str, Setup) -> Setup,
+    ) -> Vec<Self> {
         let prepared = join_all(names.iter().map(|name| Self::prepare(home, name))).await;
         let services = names.iter().zip(prepared);
-        services.map(|(name, (app, setup))| Self { app, node: change(name, setup).spawn() }).collect()
+        services
+            .map(|(name, (app, setup))| Self {
+                app,
+                node: change(name, setup).spawn(),
+            })
+            .collect()
     }
 
     /// The app, and the setup of its node.
@@ -63,8 +76,18 @@ impl Service {
     pub async fn stop(&mut self) {
         self.node.terminate();
         let status = self.node.wait_end(TIMEOUT).await;
-        assert_eq!(status.code(), Some(0), "{}: {status}\n{}", self.name(), self.node.log());
-        assert!(!self.node.log().contains("the shared store is still in use"), "{}", self.node.log());
+        assert_eq!(
+            status.code(),
+            Some(0),
+            "{}: {status}\n{}",
+            self.name(),
+            self.node.log()
+        );
+        assert!(
+            !self.node.log().contains("the shared store is still in use"),
+            "{}",
+            self.node.log()
+        );
     }
 
     /// Whether its process holds the store that the nodes of this user share.
@@ -78,14 +101,16 @@ pub fn store(home: &Path) -> PathBuf {
     home.join("share/callboard/default/@shared/data/store")
 }
 
-/// Installs actors in an app that keep nothing in memory. `add` reads a number, writes the next one, and answers with
-/// it.
+/// Installs actors in an app that keep nothing in memory. `add` reads a number, writes the next
+/// one, and answers with it.
 pub fn play(app: &App, own: SocketAddr) {
     app.on("/actors/", move |call| act(own, call));
 }
 
 async fn act(own: SocketAddr, call: Call) -> Reply {
-    let Some(actor) = call.path.strip_suffix("/method/add") else { return Reply::ok() };
+    let Some(actor) = call.path.strip_suffix("/method/add") else {
+        return Reply::ok();
+    };
     match add(own, actor).await {
         Ok(count) => Reply::ok().json(&count),
         Err(why) => Reply::status(500).body(why),
@@ -95,7 +120,9 @@ async fn act(own: SocketAddr, call: Call) -> Reply {
 /// Adds one to the state of the actor at `/actors/<type>/<id>`.
 pub async fn add(own: SocketAddr, actor: &str) -> Result<u64, String> {
     let state = format!("/v1.0{actor}/state");
-    let read = request(own, "GET", &format!("{state}/count")).try_send().await;
+    let read = request(own, "GET", &format!("{state}/count"))
+        .try_send()
+        .await;
     let read = read.map_err(|error| format!("read: {error}"))?;
     let count = match read.status {
         200 => read.json().as_u64().ok_or("no number")? + 1,
@@ -103,35 +130,73 @@ pub async fn add(own: SocketAddr, actor: &str) -> Result<u64, String> {
         other => return Err(format!("read: {other} {}", read.text())),
     };
     let operations = json!([{"operation": "upsert", "request": {"key": "count", "value": count}}]);
-    let written = request(own, "PUT", &state).json(&operations).try_send().await;
+    let written = request(own, "PUT", &state)
+        .json(&operations)
+        .try_send()
+        .await;
     let written = written.map_err(|error| format!("write: {error}"))?;
-    if written.status == 204 { Ok(count) } else { Err(format!("write: {} {}", written.status, written.text())) }
+    if written.status == 204 {
+        Ok(count)
+    } else {
+        Err(format!("write: {} {}", written.status, written.text()))
+    }
 }
 
 /// What `Service::furnish` writes, through the node at `at`.
 pub async fn furnish(at: SocketAddr, name: &str) {
     let items = json!([{"key": "made-by", "value": name}]);
-    request(at, "POST", "/v1.0/state/statestore").json(&items).send().await.expect_empty();
+    request(at, "POST", "/v1.0/state/statestore")
+        .json(&items)
+        .send()
+        .await
+        .expect_empty();
     let actor = format!("/v1.0/actors/{CAT}/{name}");
-    request(at, "POST", &format!("{actor}/method/add")).send().await.expect(200);
+    request(at, "POST", &format!("{actor}/method/add"))
+        .send()
+        .await
+        .expect(200);
     let reminder = json!({"dueTime": "0s", "period": "1s"});
-    request(at, "POST", &format!("{actor}/reminders/r")).json(&reminder).send().await.expect_empty();
+    request(at, "POST", &format!("{actor}/reminders/r"))
+        .json(&reminder)
+        .send()
+        .await
+        .expect_empty();
 }
 
-/// Checks the data that these services have written, through the node at `at`. `apps` are all running apps.
+/// Checks the data that these services have written, through the node at `at`. `apps` are all
+/// running apps.
 pub async fn finds(at: SocketAddr, names: &[&str], apps: &[&App]) {
     for name in names {
         let key = encode(&format!("{name}||made-by"));
-        let rows = request(at, "GET", &format!("/cluster/v1/state?prefix={key}")).send().await.expect(200);
-        let value =
-            rows.text().lines().next().and_then(|row| serde_json::from_str::<Value>(row).ok()?.get("value").cloned());
+        let rows = request(at, "GET", &format!("/cluster/v1/state?prefix={key}"))
+            .send()
+            .await
+            .expect(200);
+        let value = rows.text().lines().next().and_then(|row| {
+            serde_json::from_str::<Value>(row)
+                .ok()?
+                .get("value")
+                .cloned()
+        });
         assert_eq!(value, Some(json!(name)), "{}", rows.text());
-        let add = request(at, "POST", &format!("/v1.0/actors/{CAT}/{name}/method/add")).send().await.expect(200);
-        assert!(add.json().as_u64() > Some(1), "the actor of {name} counts from the beginning: {}", add.text());
+        let add = request(at, "POST", &format!("/v1.0/actors/{CAT}/{name}/method/add"))
+            .send()
+            .await
+            .expect(200);
+        assert!(
+            add.json().as_u64() > Some(1),
+            "the actor of {name} counts from the beginning: {}",
+            add.text()
+        );
         let reminder = format!("/actors/{CAT}/{name}/method/remind/r");
         let fired = || apps.iter().map(|app| app.count(&reminder)).sum::<usize>();
         let before = fired();
-        eventually(TIMEOUT, &format!("the reminder of {name} fires"), async || (fired() > before).then_some(())).await;
+        eventually(
+            TIMEOUT,
+            &format!("the reminder of {name} fires"),
+            async || (fired() > before).then_some(()),
+        )
+        .await;
     }
 }
 
@@ -139,8 +204,14 @@ pub async fn finds(at: SocketAddr, names: &[&str], apps: &[&App]) {
 pub async fn reaches(from: SocketAddr, other: &str) {
     let what = format!("{other} is reached through {from}");
     eventually(TIMEOUT, &what, async || {
-        let invoked = request(from, "GET", &format!("/v1.0/invoke/{other}/method/hello")).try_send().await.ok()?;
-        let called = request(from, "POST", &format!("/v1.0/actors/{other}/a/method/add")).try_send().await.ok()?;
+        let invoked = request(from, "GET", &format!("/v1.0/invoke/{other}/method/hello"))
+            .try_send()
+            .await
+            .ok()?;
+        let called = request(from, "POST", &format!("/v1.0/actors/{other}/a/method/add"))
+            .try_send()
+            .await
+            .ok()?;
         (invoked.status == 200 && invoked.text() == other && called.status == 200).then_some(())
     })
     .await;
@@ -148,7 +219,14 @@ pub async fn reaches(from: SocketAddr, other: &str) {
 
 /// The role of a node, as the registry of its cluster has it.
 pub async fn role(node: &Node) -> Value {
-    let nodes = node.get("/cluster/v1/nodes").send().await.expect(200).json();
-    let own = nodes["nodes"].as_array().and_then(|rows| rows.iter().find(|row| row["name"] == node.app_id()));
+    let nodes = node
+        .get("/cluster/v1/nodes")
+        .send()
+        .await
+        .expect(200)
+        .json();
+    let own = nodes["nodes"]
+        .as_array()
+        .and_then(|rows| rows.iter().find(|row| row["name"] == node.app_id()));
     own.unwrap_or_else(|| panic!("{} is not in {nodes}", node.app_id()))["role"].clone()
 }

@@ -1,7 +1,7 @@
 //! Services that start and stop at random, while callers count.
 //!
-//! A seed decides which service starts, stops or is killed, and when. `make soak` runs it; [`SEED`] replays the
-//! sequence of an earlier run.
+//! A seed decides which service starts, stops or is killed, and when. `make soak` runs it; [`SEED`]
+//! replays the sequence of an earlier run.
 
 use std::env;
 use std::fmt::Debug;
@@ -69,7 +69,11 @@ fn plan(seed: u64, rounds: usize) -> Vec<Vec<SoakStep>> {
                 Act::Kill
             };
             next[service] = !next[service];
-            SoakStep { after: APART.mul_f64(rng.random()), service, act }
+            SoakStep {
+                after: APART.mul_f64(rng.random()),
+                service,
+                act,
+            }
         });
         let steps = steps.collect();
         if next.contains(&true) {
@@ -90,13 +94,21 @@ async fn services_that_come_and_go_at_random_lose_nothing_and_never_hold_the_sto
     let names: Vec<_> = ids("service", SERVICES);
     let mut services = join_all(names.iter().map(|name| Service::start(home.path(), name))).await;
     let holders = Holders::watch(home.path(), &services);
-    let actors: Vec<_> = ids("a", ACTORS).iter().map(|id| format!("{CAT}/{id}")).collect();
+    let actors: Vec<_> = ids("a", ACTORS)
+        .iter()
+        .map(|id| format!("{CAT}/{id}"))
+        .collect();
     let nodes: Vec<_> = services.iter().map(|service| service.node.http()).collect();
     let load = MachineLoad::start(&actors, &nodes);
     let mut runs = [true; SERVICES];
     for (number, steps) in plan(seed.into(), rounds).into_iter().enumerate() {
         let mut text = String::new();
-        for SoakStep { after, service, act } in steps {
+        for SoakStep {
+            after,
+            service,
+            act,
+        } in steps
+        {
             busy(after).await;
             text += &format!(" {act:?} {service}");
             runs[service] = act == Act::Start;
@@ -108,7 +120,10 @@ async fn services_that_come_and_go_at_random_lose_nothing_and_never_hold_the_sto
         let quiet = Instant::now();
         load.more(actors.len()).await;
         let served = quiet.elapsed();
-        println!("round {}/{rounds}:{text}; served {served:.1?} later", number + 1);
+        println!(
+            "round {}/{rounds}:{text}; served {served:.1?} later",
+            number + 1
+        );
         assert!(served < TAKEN_OVER, "{served:?}");
     }
     for (at, service) in services.iter_mut().enumerate() {
@@ -121,14 +136,21 @@ async fn services_that_come_and_go_at_random_lose_nothing_and_never_hold_the_sto
     load.more(100).await;
     let calls = load.stop().await;
     let last = MachineLoad::last(&actors, nodes[0]).await;
-    let (answered, all) = (calls.iter().filter(|call| call.told.is_ok()).count(), calls.len());
+    let (answered, all) = (
+        calls.iter().filter(|call| call.told.is_ok()).count(),
+        calls.len(),
+    );
     println!("{answered} of {all} calls were answered");
     assert_eq!(wrong(&calls, &last), Vec::<String>::new());
     assert_eq!(holders.end().await, Vec::<String>::new());
 }
 
 pub fn given<T: FromStr<Err: Debug>>(variable: &str) -> Option<T> {
-    env::var(variable).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{variable} is no number")))
+    env::var(variable).ok().map(|value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable} is no number"))
+    })
 }
 
 async fn change(service: &mut Service, act: Act) {
@@ -146,7 +168,12 @@ async fn change(service: &mut Service, act: Act) {
 async fn ends(service: &mut Service) {
     let status = service.node.wait_end(TIMEOUT).await;
     let in_order = status.success() || status.signal() == Some(Signal::KILL.as_raw());
-    assert!(in_order, "{}: {status}\n{}", service.name(), service.node.log());
+    assert!(
+        in_order,
+        "{}: {status}\n{}",
+        service.name(),
+        service.node.log()
+    );
 }
 
 /// Checks all the time which processes have the store open.
@@ -158,16 +185,27 @@ struct Holders {
 
 impl Holders {
     fn watch(home: &Path, services: &[Service]) -> Self {
-        let processes = Arc::new(Mutex::new(services.iter().map(|service| service.node.id()).collect::<Vec<_>>()));
+        let processes = Arc::new(Mutex::new(
+            services
+                .iter()
+                .map(|service| service.node.id())
+                .collect::<Vec<_>>(),
+        ));
         let over = Arc::<AtomicBool>::default();
         let (store, known, ends) = (store(home), processes.clone(), over.clone());
         let watching = tokio::spawn(async move {
             let mut twice = Vec::new();
             while !ends.load(Ordering::SeqCst) {
                 let processes: Vec<u32> = known.lock().clone();
-                let look = || processes.iter().copied().filter(|id| has_open(*id, &store)).collect::<Vec<_>>();
-                // The store may have moved from one process to the other during the first look. If a second look shows
-                // the same processes, both have it open.
+                let look = || {
+                    processes
+                        .iter()
+                        .copied()
+                        .filter(|id| has_open(*id, &store))
+                        .collect::<Vec<_>>()
+                };
+                // The store may have moved from one process to the other during the first look. If
+                // a second look shows the same processes, both have it open.
                 let seen = look();
                 if seen.len() > 1 && look() == seen {
                     twice.push(format!("processes {seen:?} have the store open"));
@@ -176,7 +214,11 @@ impl Holders {
             }
             twice
         });
-        Self { processes, over, watching }
+        Self {
+            processes,
+            over,
+            watching,
+        }
     }
 
     /// A service may have a new process.

@@ -35,15 +35,24 @@ async fn a_service_alone_has_the_data_of_all_and_the_next_one_takes_over_when_it
     reaches(shop.node.http(), "till").await;
     reaches(till.node.http(), "shop").await;
     // One process is one node. A service that has stopped may still be listed for a moment.
-    let printed = |command: &str| String::from_utf8_lossy(&shop.node.run_command(&[command]).stdout).into_owned();
-    eventually(TIMEOUT, "the status has three lines, and counts two nodes", async || {
-        let status = printed("status");
-        (status.lines().count() == 3 && status.contains("2 nodes run")).then_some(())
-    })
+    let printed = |command: &str| {
+        String::from_utf8_lossy(&shop.node.run_command(&[command]).stdout).into_owned()
+    };
+    eventually(
+        TIMEOUT,
+        "the status has three lines, and counts two nodes",
+        async || {
+            let status = printed("status");
+            (status.lines().count() == 3 && status.contains("2 nodes run")).then_some(())
+        },
+    )
     .await;
     let nodes = printed("nodes");
     let is_holder = |line: &str| line.starts_with("till") && line.contains("storage");
-    assert!(nodes.lines().any(is_holder) && !nodes.contains("shared-store"), "{nodes}");
+    assert!(
+        nodes.lines().any(is_holder) && !nodes.contains("shared-store"),
+        "{nodes}"
+    );
     let killed = Instant::now();
     till.node.kill();
     eventually(TIMEOUT, "the other service serves", async || {
@@ -69,25 +78,46 @@ async fn services_that_have_never_run_together_find_each_other() {
     reaches(monday.node.http(), "tuesday").await;
     reaches(tuesday.node.http(), "monday").await;
     for at in [&monday, &tuesday] {
-        finds(at.node.http(), &["monday", "tuesday"], &[&monday.app, &tuesday.app]).await;
-        let own = at.node.get("/v1.0/state/statestore/made-by").send().await.expect(200);
+        finds(
+            at.node.http(),
+            &["monday", "tuesday"],
+            &[&monday.app, &tuesday.app],
+        )
+        .await;
+        let own = at
+            .node
+            .get("/v1.0/state/statestore/made-by")
+            .send()
+            .await
+            .expect(200);
         assert_eq!(own.json(), at.name());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_that_start_together_are_ready_soon_and_reach_each_other_at_once_on_a_quiet_machine() {
+async fn services_that_start_together_are_ready_soon_and_reach_each_other_at_once_on_a_quiet_machine()
+ {
     let home = tempfile::tempdir().expect("a folder");
-    let mut services = Service::spawn_together(home.path(), &["cart", "shop", "till"], |_, setup| setup).await;
-    let nodes = services.iter_mut().map(|service| &mut service.node).collect();
-    expect_ready_and_reachable(nodes, "serves the store that the nodes of this machine share").await;
+    let mut services =
+        Service::spawn_together(home.path(), &["cart", "shop", "till"], |_, setup| setup).await;
+    let nodes = services
+        .iter_mut()
+        .map(|service| &mut service.node)
+        .collect();
+    expect_ready_and_reachable(
+        nodes,
+        "serves the store that the nodes of this machine share",
+    )
+    .await;
 }
 
 /// Apps on one machine call each other by name, without a namespace.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_in_different_namespaces_reach_each_other() {
     let home = tempfile::tempdir().expect("a folder");
-    let start = |name: &'static str| Service::start_as(home.path(), name, move |setup| setup.env("NAMESPACE", name));
+    let start = |name: &'static str| {
+        Service::start_as(home.path(), name, move |setup| setup.env("NAMESPACE", name))
+    };
     let (north, south) = (start("north").await, start("south").await);
     for (from, target, name) in [(&north, "south", "south"), (&south, "north.north", "north")] {
         let path = format!("/v1.0/invoke/{target}/method/hello");
@@ -116,7 +146,11 @@ async fn the_services_of_a_run_file_share_their_data_with_those_that_are_started
     };
     let file = home.path().join("dapr.yaml");
     let apps_of_file: Vec<_> = apps.iter().map(entry).collect();
-    std::fs::write(&file, json!({"version": 1, "apps": apps_of_file}).to_string()).expect("write a run file");
+    std::fs::write(
+        &file,
+        json!({"version": 1, "apps": apps_of_file}).to_string(),
+    )
+    .expect("write a run file");
     let mut command = Command::new(callboard());
     command.args(["run", "-f"]).arg(&file);
     live_in(&mut command, home.path());
@@ -140,13 +174,26 @@ async fn two_nodes_of_one_app_id_share_the_data_and_the_work() {
     let mut first = Service::start(home.path(), "shop").await;
     first.furnish().await;
     let mut second = Service::start(home.path(), "shop").await;
-    second.node.wait_log("this one is named shop-2", TIMEOUT).await;
+    second
+        .node
+        .wait_log("this one is named shop-2", TIMEOUT)
+        .await;
     for at in [&first, &second] {
         finds(at.node.http(), &["shop"], &[&first.app, &second.app]).await;
     }
     eventually(TIMEOUT, "both apps are invoked", async || {
-        first.node.get("/v1.0/invoke/shop/method/hello").send().await.expect(200);
-        second.node.get("/v1.0/invoke/shop/method/hello").send().await.expect(200);
+        first
+            .node
+            .get("/v1.0/invoke/shop/method/hello")
+            .send()
+            .await
+            .expect(200);
+        second
+            .node
+            .get("/v1.0/invoke/shop/method/hello")
+            .send()
+            .await
+            .expect(200);
         (first.app.count("/hello") > 0 && second.app.count("/hello") > 0).then_some(())
     })
     .await;

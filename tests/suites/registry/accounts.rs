@@ -19,8 +19,15 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// The status of a login as root, for a client behind a proxy.
 async fn login(node: &Node, client: &str, password: &str) -> u16 {
-    let login = node.post("/v4/token").json(&json!({"name": "root", "password": password}));
-    login.header("x-forwarded-for", client).within(TIMEOUT).send().await.status
+    let login = node
+        .post("/v4/token")
+        .json(&json!({"name": "root", "password": password}));
+    login
+        .header("x-forwarded-for", client)
+        .within(TIMEOUT)
+        .send()
+        .await
+        .status
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,8 +37,15 @@ async fn accounts_that_one_node_switches_off_are_off_at_the_others() {
     let status = async || one.get(&path("microservices")).send().await.status;
     assert_eq!(status().await, 401);
     let join = format!("--join={}", one.peer());
-    let _other = Setup::new("other").arg("--registry-accounts=false").arg(join).ready().await;
-    eventually(TIMEOUT, "callers need no account", async || (status().await == 200).then_some(())).await;
+    let _other = Setup::new("other")
+        .arg("--registry-accounts=false")
+        .arg(join)
+        .ready()
+        .await;
+    eventually(TIMEOUT, "callers need no account", async || {
+        (status().await == 200).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +53,11 @@ async fn many_logins_at_once_succeed_and_few_passwords_are_checked_at_a_time_on_
     let node = with_accounts(Setup::new("registry")).ready().await;
     assert_eq!(login(&node, "10.0.0.1", ROOT_PASSWORD).await, 200);
     let (calm, mut most) = (threads(node.id()), 0);
-    let mut logins = pin!(join_all((0..LOGINS).map(|_| login(&node, "10.0.0.1", ROOT_PASSWORD))));
+    let mut logins = pin!(join_all((0..LOGINS).map(|_| login(
+        &node,
+        "10.0.0.1",
+        ROOT_PASSWORD
+    ))));
     let statuses = loop {
         tokio::select! {
             biased;
@@ -49,32 +67,56 @@ async fn many_logins_at_once_succeed_and_few_passwords_are_checked_at_a_time_on_
     };
     assert_eq!(statuses, [200; LOGINS]);
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    assert!(most <= calm + processors + 8, "{most} threads, and {calm} before");
+    assert!(
+        most <= calm + processors + 8,
+        "{most} threads, and {calm} before"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_without_a_token_is_refused_before_it_waits_for_a_change() {
     let node = with_accounts(Setup::new("registry")).ready().await;
-    let poll = node.get("/v1/default/kie/kv?wait=60s").within(Duration::from_secs(20));
+    let poll = node
+        .get("/v1/default/kie/kv?wait=60s")
+        .within(Duration::from_secs(20));
     poll.send().await.expect(401);
-    node.wait_log("--registry-open-configuration", TIMEOUT).await;
+    node.wait_log("--registry-open-configuration", TIMEOUT)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_configuration_is_read_without_a_token_and_nothing_else_is_open() {
-    let node = with_accounts(Setup::new("registry")).arg("--registry-open-configuration").ready().await;
+    let node = with_accounts(Setup::new("registry"))
+        .arg("--registry-open-configuration")
+        .ready()
+        .await;
     let values = "/v1/default/kie/kv";
     node.get(values).send().await.expect(200);
     // The leader answers this one.
-    node.get(values).header("x-session-id", "one").send().await.expect(200);
-    node.get(values).header("x-domain-name", "bank").send().await.expect(401);
-    node.post(values).json(&json!({"key": "a", "value": "b"})).send().await.expect(401);
+    node.get(values)
+        .header("x-session-id", "one")
+        .send()
+        .await
+        .expect(200);
+    node.get(values)
+        .header("x-domain-name", "bank")
+        .send()
+        .await
+        .expect(401);
+    node.post(values)
+        .json(&json!({"key": "a", "value": "b"}))
+        .send()
+        .await
+        .expect(401);
     node.get(&path("microservices")).send().await.expect(401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_passwords_lock_out_only_the_client_behind_the_proxy_that_sent_them() {
-    let node = with_accounts(Setup::new("registry")).arg("--registry-proxies=1").ready().await;
+    let node = with_accounts(Setup::new("registry"))
+        .arg("--registry-proxies=1")
+        .ready()
+        .await;
     for _ in 0..3 {
         assert_ne!(login(&node, "10.0.0.1", "Wrong_pwd_1").await, 200);
     }

@@ -1,4 +1,5 @@
-//! Apps beside nodes and services of the registry call each other by name, without anything in between.
+//! Apps beside nodes and services of the registry call each other by name, without anything in
+//! between.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -30,38 +31,79 @@ async fn an_app_and_a_registered_service_call_each_other_by_name() {
     app.answers("/order", 200, "of the app");
     stock.answers("/price", 200, "of the service");
     let port = ports::free();
-    let node = Setup::new("web").app(&app).arg(format!("--registry-port={port}")).ready().await;
+    let node = Setup::new("web")
+        .app(&app)
+        .arg(format!("--registry-port={port}"))
+        .ready()
+        .await;
     let registry = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
 
     let service = json!({
         "service": { "serviceName": "stock", "appId": "default", "version": "1.0.0" },
         "instances": [{ "instanceId": "one", "hostName": "a", "endpoints": [format!("rest:{}", stock.address)] }],
     });
-    let created = request(registry, "POST", &path("microservices")).json(&service).send().await.expect(200).json();
+    let created = request(registry, "POST", &path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200)
+        .json();
     let service_id = created["serviceId"].as_str().expect("an id");
     let price = || node.get("/v1.0/invoke/stock/method/price").send();
     assert_eq!(price().await.expect(200).text(), "of the service");
 
     let find = path("instances?appId=default&serviceName=web&version=0%2B");
     let endpoint = eventually(TIMEOUT, "the app is found in the registry", async || {
-        let found = request(registry, "GET", &find).header("x-consumerid", service_id).try_send().await.ok()?;
+        let found = request(registry, "GET", &find)
+            .header("x-consumerid", service_id)
+            .try_send()
+            .await
+            .ok()?;
         let found = (found.status == 200).then(|| found.json())?;
-        found["instances"][0]["endpoints"][0].as_str()?.strip_prefix("rest://")?.parse::<SocketAddr>().ok()
+        found["instances"][0]["endpoints"][0]
+            .as_str()?
+            .strip_prefix("rest://")?
+            .parse::<SocketAddr>()
+            .ok()
     })
     .await;
-    assert_eq!(request(endpoint, "GET", "/order").send().await.expect(200).text(), "of the app");
+    assert_eq!(
+        request(endpoint, "GET", "/order")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "of the app"
+    );
     // A web page of another site, and a page whose host name resolves to this machine.
-    let foreign =
-        [("origin", "https://evil.example".to_owned()), ("host", format!("evil.example:{}", endpoint.port()))];
+    let foreign = [
+        ("origin", "https://evil.example".to_owned()),
+        ("host", format!("evil.example:{}", endpoint.port())),
+    ];
     for (name, value) in foreign {
-        request(endpoint, "GET", "/order").header(name, &value).send().await.expect(403);
+        request(endpoint, "GET", "/order")
+            .header(name, &value)
+            .send()
+            .await
+            .expect(403);
     }
     assert_eq!(app.count("/order"), 1);
-    assert_eq!(node.get("/v1.0/invoke/default:web/method/order").send().await.expect(200).text(), "of the app");
+    assert_eq!(
+        node.get("/v1.0/invoke/default:web/method/order")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "of the app"
+    );
 
-    let status = path(&format!("microservices/{service_id}/instances/one/status?value=DOWN"));
+    let status = path(&format!(
+        "microservices/{service_id}/instances/one/status?value=DOWN"
+    ));
     request(registry, "PUT", &status).send().await.expect(200);
-    price().await.expect_error(500, "ERR_DIRECT_INVOKE", "stock");
+    price()
+        .await
+        .expect_error(500, "ERR_DIRECT_INVOKE", "stock");
     assert_eq!(stock.count("/price"), 1);
 }
 
@@ -75,8 +117,16 @@ async fn a_dead_host_of_a_service_delays_its_calls_only_for_a_moment() {
         "service": {"serviceName": "stock", "appId": "default", "version": "1.0.0"},
         "instances": [instance("dead", dead), instance("alive", stock.address)],
     });
-    node.post(&path("microservices")).json(&service).send().await.expect(200);
-    let price = |_| node.get("/v1.0/invoke/stock/method/price").within(DELAY).send();
+    node.post(&path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200);
+    let price = |_| {
+        node.get("/v1.0/invoke/stock/method/price")
+            .within(DELAY)
+            .send()
+    };
     for answer in join_all((0..20).map(price)).await {
         assert_eq!(answer.expect(200).text(), "of the service");
     }
@@ -95,18 +145,29 @@ async fn instances_that_cannot_serve_or_do_not_answer_get_few_calls() {
     });
     let targets = json!({"apps": {"stock": {"timeout": "short"}}});
     let policies = json!({"policies": {"timeouts": {"short": "1s"}}, "targets": targets});
-    let node = Setup::new("web").resource("r.yaml", &document("Resiliency", "r", policies)).ready().await;
+    let node = Setup::new("web")
+        .resource("r.yaml", &document("Resiliency", "r", policies))
+        .ready()
+        .await;
     let service = json!({
         "service": {"serviceName": "stock", "appId": "default", "version": "1.0.0"},
         "instances": [instance("a", healthy.address), instance("b", failing.address), instance("c", hanging.address)],
     });
-    node.post(&path("microservices")).json(&service).send().await.expect(200);
+    node.post(&path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200);
     for _ in 0..CALLS {
         node.get("/v1.0/invoke/stock/method/price").send().await;
     }
     // Each gets three calls, and then one in five seconds.
     for app in [&failing, &hanging] {
-        assert!(app.count("/price") < CALLS / 6, "{} of {CALLS} calls", app.count("/price"));
+        assert!(
+            app.count("/price") < CALLS / 6,
+            "{} of {CALLS} calls",
+            app.count("/price")
+        );
     }
 }
 
@@ -115,22 +176,47 @@ async fn services_are_called_by_their_whole_names_over_http_and_grpc() {
     let stock = App::plain().await;
     stock.answers("/price", 200, "of the service");
     let node = Setup::new("web").ready().await;
-    for (application, name) in [("default", "edas.service.provider"), ("default", "a.b"), ("shop", "stock")] {
+    for (application, name) in [
+        ("default", "edas.service.provider"),
+        ("default", "a.b"),
+        ("shop", "stock"),
+    ] {
         let properties = json!({"allowCrossApp": "true"});
         let service = json!({
             "service": {"serviceName": name, "appId": application, "version": "1.0.0", "properties": properties},
             "instances": [instance("one", stock.address)],
         });
-        node.post(&path("microservices")).json(&service).send().await.expect(200);
+        node.post(&path("microservices"))
+            .json(&service)
+            .send()
+            .await
+            .expect(200);
     }
     let mut client = client(&node).await;
     for target in ["edas.service.provider", "a.b", "shop:stock"] {
-        let answer = node.get(&format!("/v1.0/invoke/{target}/method/price")).send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/{target}/method/price"))
+            .send()
+            .await;
         assert_eq!(answer.expect(200).text(), "of the service", "{target}");
-        let message = InvokeRequest { method: "price".to_owned(), ..InvokeRequest::default() };
-        let asked = InvokeServiceRequest { id: target.to_owned(), message: Some(message) };
-        let answer = client.invoke_service(asked).await.expect("an answer").into_inner();
-        assert_eq!(&answer.data.expect("data").value[..], b"of the service", "{target}");
+        let message = InvokeRequest {
+            method: "price".to_owned(),
+            ..InvokeRequest::default()
+        };
+        let asked = InvokeServiceRequest {
+            id: target.to_owned(),
+            message: Some(message),
+        };
+        let answer = client
+            .invoke_service(asked)
+            .await
+            .expect("an answer")
+            .into_inner();
+        assert_eq!(
+            &answer.data.expect("data").value[..],
+            b"of the service",
+            "{target}"
+        );
     }
 }
 
@@ -142,23 +228,42 @@ async fn an_access_list_closes_the_endpoint_of_an_app_also_to_clients_that_claim
     let friend = json!({"appId": "friend", "namespace": "default", "trustDomain": "public", "defaultAction": "allow"});
     let access = json!({"accessControl": {"defaultAction": "deny", "trustDomain": "public", "policies": [friend]}});
     let setup = Setup::new("web").app(&app).configuration("access", access);
-    let node = setup.arg(format!("--registry-app-port={port}")).ready().await;
+    let node = setup
+        .arg(format!("--registry-app-port={port}"))
+        .ready()
+        .await;
     for name in ["", "friend", "web"] {
         let order = request((Ipv4Addr::LOCALHOST, port).into(), "GET", "/order");
-        let named = order.header("dapr-caller-app-id", name).header("dapr-caller-namespace", "default");
-        named.send().await.expect_error(403, "ERR_DIRECT_INVOKE", "access control");
+        let named = order
+            .header("dapr-caller-app-id", name)
+            .header("dapr-caller-namespace", "default");
+        named
+            .send()
+            .await
+            .expect_error(403, "ERR_DIRECT_INVOKE", "access control");
     }
     assert_eq!(app.count("/order"), 0);
     shows(&node, json!("UP")).await;
-    let detail = node.get("/pop/v1/sam/service/describeAppServiceDetail?AppId=default&ServiceName=web").send().await;
+    let detail = node
+        .get("/pop/v1/sam/service/describeAppServiceDetail?AppId=default&ServiceName=web")
+        .send()
+        .await;
     assert_eq!(detail.expect(200).json()["Data"]["Methods"], json!([]));
-    assert_eq!(app.count("/actuator"), 0, "the catalogue has no name either");
+    assert_eq!(
+        app.count("/actuator"),
+        0,
+        "the catalogue has no name either"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_shows_the_health_of_an_app_until_its_node_stops() {
     let app = App::plain().await;
-    let checked = ["--enable-app-health-check", "--app-health-probe-interval=1", "--app-health-threshold=1"];
+    let checked = [
+        "--enable-app-health-check",
+        "--app-health-probe-interval=1",
+        "--app-health-threshold=1",
+    ];
     let mut node = Setup::new("web").app(&app).args(&checked).ready().await;
     shows(&node, json!("UP")).await;
     for (health, status) in [(500, "DOWN"), (200, "UP")] {
@@ -167,8 +272,8 @@ async fn the_registry_shows_the_health_of_an_app_until_its_node_stops() {
     }
     node.terminate();
     node.wait_end(TIMEOUT).await;
-    // Under another name, the node does not register the same instance again. Without heartbeats, that would last for
-    // two minutes.
+    // Under another name, the node does not register the same instance again. Without heartbeats,
+    // that would last for two minutes.
     node.change(|setup| setup.named("other"));
     node.restart().await;
     shows(&node, Value::Null).await;
@@ -177,20 +282,34 @@ async fn the_registry_shows_the_health_of_an_app_until_its_node_stops() {
 /// Waits until the instance of the app `web` has this status. Null: there is none.
 async fn shows(node: &Node, status: Value) {
     let find = path("instances?appId=default&serviceName=web&version=0%2B");
-    eventually(TIMEOUT, &format!("the status of the app is {status}"), async || {
-        let found = node.get(&find).try_send().await.ok().filter(|found| found.status == 200)?;
-        (found.json()["instances"][0]["status"] == status).then_some(())
-    })
+    eventually(
+        TIMEOUT,
+        &format!("the status of the app is {status}"),
+        async || {
+            let found = node
+                .get(&find)
+                .try_send()
+                .await
+                .ok()
+                .filter(|found| found.status == 200)?;
+            (found.json()["instances"][0]["status"] == status).then_some(())
+        },
+    )
     .await;
 }
 
-/// An address that accepts no connection, like that of a host without power: its queue of connections is full.
+/// An address that accepts no connection, like that of a host without power: its queue of
+/// connections is full.
 async fn dead_host() -> (SocketAddr, (TcpListener, Vec<TcpStream>)) {
     let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+    socket
+        .bind((Ipv4Addr::LOCALHOST, 0).into())
+        .expect("a free port");
     let listener = socket.listen(0).expect("it listens");
     let (address, mut queue) = (listener.local_addr().expect("an address"), Vec::new());
-    while let Ok(connected) = tokio::time::timeout(Duration::from_millis(300), TcpStream::connect(address)).await {
+    while let Ok(connected) =
+        tokio::time::timeout(Duration::from_millis(300), TcpStream::connect(address)).await
+    {
         queue.push(connected.expect("a place in the queue"));
     }
     (address, (listener, queue))

@@ -1,7 +1,8 @@
-//! The service registry: what it answers, compared with recorded answers of real servers, and how nodes share it.
+//! The service registry: what it answers, compared with recorded answers of real servers, and how
+//! nodes share it.
 //!
-//! `tests/registry` has the recordings and the program that plays them. Section "Registry" of `CONFORMANCE.md` lists the
-//! answers that differ on purpose, and the tests read it there.
+//! `tests/registry` has the recordings and the program that plays them. Section "Registry" of
+//! `CONFORMANCE.md` lists the answers that differ on purpose, and the tests read it there.
 
 mod accepted;
 mod accounts;

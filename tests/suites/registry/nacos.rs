@@ -29,7 +29,12 @@ async fn shrinks_to(subscriber: &mut NacosClient, ports: &[u16]) {
     loop {
         let push = subscriber.next_push().await.expect("the stream is open");
         let hosts = push["serviceInfo"]["hosts"].as_array().expect("instances");
-        assert!(ports.iter().all(|port| hosts.iter().any(|host| host["port"] == *port)), "{ports:?}: {push}");
+        assert!(
+            ports
+                .iter()
+                .all(|port| hosts.iter().any(|host| host["port"] == *port)),
+            "{ports:?}: {push}"
+        );
         if hosts.len() == ports.len() {
             return;
         }
@@ -39,12 +44,18 @@ async fn shrinks_to(subscriber: &mut NacosClient, ports: &[u16]) {
 #[tokio::test]
 async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_connects_again() {
     let ports = [free_port(), free_port(), free_port()];
-    let mut cluster = RegistryCluster::with(3, |at, setup| setup.arg(format!("--nacos-port={}", ports[at]))).await;
+    let mut cluster = RegistryCluster::with(3, |at, setup| {
+        setup.arg(format!("--nacos-port={}", ports[at]))
+    })
+    .await;
     let leader = cluster.leader(0).await;
     let [lost, other] = [1, 2].map(|step| (leader + step) % 3);
     let leaving = provider(ports[leader], 1).await;
     let _silent = provider(ports[leader], 2).await;
-    let _of_lost_node = [provider(ports[lost], 3).await, provider(ports[lost], 4).await];
+    let _of_lost_node = [
+        provider(ports[lost], 3).await,
+        provider(ports[lost], 4).await,
+    ];
     let mut subscriber = provider(ports[other], 5).await;
     subscriber.done("SubscribeService", subscription()).await;
     shrinks_to(&mut subscriber, &[1, 2, 3, 4, 5]).await;
@@ -61,48 +72,101 @@ async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_conn
     // The last node has no leader. It sends its clients away, and still answers their reads.
     cluster.node_mut(leader).kill();
     while subscriber.next_push().await.is_some() {}
-    let found = NacosClient::connect(ports[other]).await.done("ServiceQuery", subscription()).await;
-    assert_eq!(found["serviceInfo"]["hosts"].as_array().map(Vec::len), Some(2));
+    let found = NacosClient::connect(ports[other])
+        .await
+        .done("ServiceQuery", subscription())
+        .await;
+    assert_eq!(
+        found["serviceInfo"]["hosts"].as_array().map(Vec::len),
+        Some(2)
+    );
 }
 
 #[tokio::test]
 async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
     let port = free_port();
-    let setup = Setup::new("registry").arg(format!("--nacos-port={port}")).arg("--registry-accounts");
-    let _node = setup.env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD).ready().await;
+    let setup = Setup::new("registry")
+        .arg(format!("--nacos-port={port}"))
+        .arg("--registry-accounts");
+    let _node = setup
+        .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD)
+        .ready()
+        .await;
     let http = |method, path: &str| request(([127, 0, 0, 1], port).into(), method, path);
     let log_in = async |password: &str| {
         let path = format!("/nacos/v1/auth/users/login?username=root&password={password}");
-        let ask = async || http("POST", &path).send().await.json()["accessToken"].as_str().map(str::to_owned);
+        let ask = async || {
+            http("POST", &path).send().await.json()["accessToken"]
+                .as_str()
+                .map(str::to_owned)
+        };
         let token = eventually(TIMEOUT, "the registry has its accounts", ask).await;
         let mut client = NacosClient::connect(port).await;
-        assert_eq!(client.ask("SubscribeService", subscription()).await["errorCode"], 403);
+        assert_eq!(
+            client.ask("SubscribeService", subscription()).await["errorCode"],
+            403
+        );
         client.token = token;
         client
     };
     let mut listener = log_in(PASSWORD).await;
     let token = listener.token.clone();
     let as_root = |method, path: &str| http(method, path).header("x-auth-token", &token);
-    listener.done("ConfigBatchListen", json!({"listen": true, "configListenContexts": [{"dataId": "k"}]})).await;
+    listener
+        .done(
+            "ConfigBatchListen",
+            json!({"listen": true, "configListenContexts": [{"dataId": "k"}]}),
+        )
+        .await;
     let value = json!({"key": "k", "value": "a", "status": "enabled"});
-    as_root("POST", "/v1/default/kie/kv").json(&value).send().await.expect(200);
+    as_root("POST", "/v1/default/kie/kv")
+        .json(&value)
+        .send()
+        .await
+        .expect(200);
     assert_eq!(listener.next_push().await.expect("a push")["dataId"], "k");
-    assert_eq!(listener.done("ConfigQuery", json!({"dataId": "k"})).await["content"], "a");
+    assert_eq!(
+        listener.done("ConfigQuery", json!({"dataId": "k"})).await["content"],
+        "a"
+    );
 
     let mut provider = log_in(PASSWORD).await;
     provider.done("Instance", registration(1)).await;
-    let found = as_root("GET", &path("instances?appId=default&serviceName=stock&version=0%2B")).send().await.json();
-    let service = format!("microservices/{}?force=true", found["instances"][0]["serviceId"].as_str().expect("an id"));
+    let found = as_root(
+        "GET",
+        &path("instances?appId=default&serviceName=stock&version=0%2B"),
+    )
+    .send()
+    .await
+    .json();
+    let service = format!(
+        "microservices/{}?force=true",
+        found["instances"][0]["serviceId"].as_str().expect("an id")
+    );
     as_root("DELETE", &path(&service)).send().await.expect(200);
     assert_eq!(provider.next_push().await, None);
-    assert_eq!(provider.ask("HealthCheck", json!({})).await["errorCode"], 301);
+    assert_eq!(
+        provider.ask("HealthCheck", json!({})).await["errorCode"],
+        301
+    );
 
     listener.done("HealthCheck", json!({})).await;
     let mut provider = log_in(PASSWORD).await;
     provider.done("Instance", registration(1)).await;
     let change = json!({"currentPassword": PASSWORD, "password": "Other_pwd_2026"});
-    as_root("POST", &format!("/v4/accounts/{ROOT}/password")).json(&change).send().await.expect(200);
+    as_root("POST", &format!("/v4/accounts/{ROOT}/password"))
+        .json(&change)
+        .send()
+        .await
+        .expect(200);
     assert_eq!(provider.next_push().await, None);
-    log_in("Other_pwd_2026").await.done("ConfigPublish", json!({"dataId": "k", "content": "b"})).await;
-    assert_eq!(listener.next_push().await, None, "the old token hears of no change");
+    log_in("Other_pwd_2026")
+        .await
+        .done("ConfigPublish", json!({"dataId": "k", "content": "b"}))
+        .await;
+    assert_eq!(
+        listener.next_push().await,
+        None,
+        "the old token hears of no change"
+    );
 }

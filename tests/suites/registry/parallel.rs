@@ -18,7 +18,11 @@ const WRITES: usize = 10;
 const REPLACEMENTS: usize = 300;
 
 async fn done(session: &Session, request: Outgoing) -> Answer {
-    session.send(request).await.unwrap_or_else(|error| panic!("no answer: {error}")).expect(200)
+    session
+        .send(request)
+        .await
+        .unwrap_or_else(|error| panic!("no answer: {error}"))
+        .expect(200)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,17 +36,27 @@ async fn clients_that_write_configuration_values_at_the_same_time_all_succeed() 
         }
     };
     join_all((0..CLIENTS).map(write)).await;
-    let listed = done(&session, node.get("/v1/default/kie/kv?limit=1")).await.json();
+    let listed = done(&session, node.get("/v1/default/kie/kv?limit=1"))
+        .await
+        .json();
     assert_eq!(listed["total"], CLIENTS * WRITES);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_contract_can_be_read_while_it_is_replaced() {
     let node = Setup::new("registry").ready().await;
-    let schema = path(&format!("microservices/{}/schemas/prices", create_service(node.http(), "stock").await));
+    let schema = path(&format!(
+        "microservices/{}/schemas/prices",
+        create_service(node.http(), "stock").await
+    ));
     let (session, is_over) = (Session::default(), Cell::new(false));
     let replace = async |number: usize| {
-        done(&session, node.put(&schema).json(&json!({"schema": format!("text {number}")}))).await;
+        done(
+            &session,
+            node.put(&schema)
+                .json(&json!({"schema": format!("text {number}")})),
+        )
+        .await;
     };
     replace(0).await;
     let replaces = async {
@@ -62,25 +76,54 @@ async fn a_contract_can_be_read_while_it_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_watches_a_node_that_has_just_started_gets_events_of_its_providers() {
     let mut node = Setup::new("registry").ready().await;
-    let [web, stock] = [create_service(node.http(), "web").await, create_service(node.http(), "stock").await];
+    let [web, stock] = [
+        create_service(node.http(), "web").await,
+        create_service(node.http(), "stock").await,
+    ];
     let instances = path(&format!("microservices/{stock}/instances"));
-    node.post(&instances).json(&instance("one", 30)).send().await.expect(200);
+    node.post(&instances)
+        .json(&instance("one", 30))
+        .send()
+        .await
+        .expect(200);
     let find = path("instances?appId=shop&serviceName=stock&version=0%2B");
-    node.get(&find).header("x-consumerid", &web).send().await.expect(200);
+    node.get(&find)
+        .header("x-consumerid", &web)
+        .send()
+        .await
+        .expect(200);
     eventually(TIMEOUT, "the registry knows the provider", async || {
-        let providers = node.get(&path(&format!("microservices/{web}/providers"))).send().await.expect(200).json();
-        providers["providers"].as_array().filter(|providers| !providers.is_empty()).map(|_| ())
+        let providers = node
+            .get(&path(&format!("microservices/{web}/providers")))
+            .send()
+            .await
+            .expect(200)
+            .json();
+        providers["providers"]
+            .as_array()
+            .filter(|providers| !providers.is_empty())
+            .map(|_| ())
     })
     .await;
 
     node.start_again();
-    eventually(TIMEOUT, "the node listens", async || TcpStream::connect(node.http()).await.ok()).await;
-    let url = format!("ws://{}{}", node.http(), path(&format!("microservices/{web}/watcher")));
+    eventually(TIMEOUT, "the node listens", async || {
+        TcpStream::connect(node.http()).await.ok()
+    })
+    .await;
+    let url = format!(
+        "ws://{}{}",
+        node.http(),
+        path(&format!("microservices/{web}/watcher"))
+    );
     // The node may close the connection while it is starting. Then the client connects again.
     eventually(TIMEOUT, "the client is told of the instance", async || {
         let (mut frames, _) = connect_async(url.as_str()).await.ok()?;
         let frame = frames.next().await?.ok()?.into_text().expect("a text");
-        assert!(frame.contains("\"UPDATE\"") && frame.contains("\"one\""), "{frame}");
+        assert!(
+            frame.contains("\"UPDATE\"") && frame.contains("\"one\""),
+            "{frame}"
+        );
         Some(())
     })
     .await;
@@ -93,7 +136,12 @@ async fn a_node_that_is_killed_soon_after_its_first_start_has_rows_when_it_start
     let node = cluster.node_mut(0);
     node.start_again();
     let listed = eventually(TIMEOUT, "the node answers without the others", async || {
-        let answer = node.get(&path("microservices?withShared=true")).within(TIMEOUT).try_send().await.ok()?;
+        let answer = node
+            .get(&path("microservices?withShared=true"))
+            .within(TIMEOUT)
+            .try_send()
+            .await
+            .ok()?;
         (answer.status == 200).then_some(answer)
     })
     .await;

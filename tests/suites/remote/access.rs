@@ -43,23 +43,42 @@ async fn scene() -> &'static AccessScene {
             http.on("/", async |call| Reply::ok().body(call.path));
             grpc.on(ON_INVOKE, async |call| {
                 let asked: InvokeRequest = message(call.body);
-                let data = callboard_proto::Any { type_url: String::new(), value: asked.method.into_bytes() };
-                answer(&InvokeResponse { data: Some(data), content_type: String::new() })
+                let data = callboard_proto::Any {
+                    type_url: String::new(),
+                    value: asked.method.into_bytes(),
+                };
+                answer(&InvokeResponse {
+                    data: Some(data),
+                    content_type: String::new(),
+                })
             });
-            grpc.on("/my.own.Service/", async |_| answer(&InvokeRequest::default()));
+            grpc.on("/my.own.Service/", async |_| {
+                answer(&InvokeRequest::default())
+            });
             let access = access(json!([
                 {"name": "/public", "httpVerb": ["*"], "action": "allow"},
                 {"name": "/orders/*", "httpVerb": ["GET"], "action": "allow"},
                 {"name": ECHO, "action": "allow"}
             ]));
-            let callee = |name, app| Setup::new(name).app(app).configuration("access", access.clone());
-            let callees =
-                [guest(callee(HTTP, &http)).await, guest(callee(GRPC, &grpc).arg("--app-protocol=grpc")).await];
+            let callee = |name, app| {
+                Setup::new(name)
+                    .app(app)
+                    .configuration("access", access.clone())
+            };
+            let callees = [
+                guest(callee(HTTP, &http)).await,
+                guest(callee(GRPC, &grpc).arg("--app-protocol=grpc")).await,
+            ];
             let caller = guest(Setup::new(CALLER)).await;
             for name in [HTTP, GRPC] {
                 known(&caller, name).await;
             }
-            AccessScene { caller, http, grpc, callees }
+            AccessScene {
+                caller,
+                http,
+                grpc,
+                callees,
+            }
         })
         .await
 }
@@ -67,35 +86,58 @@ async fn scene() -> &'static AccessScene {
 /// Waits until the node can reach the app, with any status of the answer.
 async fn known(node: &Node, app_id: &str) {
     eventually(TIMEOUT, "the app is known", async || {
-        let answer = node.get(&format!("/v1.0/invoke/{app_id}/method/public")).send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/{app_id}/method/public"))
+            .send()
+            .await;
         (answer.status != 500).then_some(())
     })
     .await;
 }
 
 async fn get(node: &Node, app_id: &str, method: &str) -> (u16, String) {
-    let answer = node.get(&format!("/v1.0/invoke/{app_id}/method/{method}")).send().await;
+    let answer = node
+        .get(&format!("/v1.0/invoke/{app_id}/method/{method}"))
+        .send()
+        .await;
     (answer.status, answer.text())
 }
 
 /// Invokes the app over gRPC.
 async fn invoke(node: &Node, app_id: &str, method: &str) -> Result<String, Status> {
-    let http_extension = Some(HttpExtension { verb: Verb::Get.into(), querystring: String::new() });
-    let message = InvokeRequest { method: method.to_owned(), http_extension, ..InvokeRequest::default() };
-    let asked = InvokeServiceRequest { id: app_id.to_owned(), message: Some(message) };
+    let http_extension = Some(HttpExtension {
+        verb: Verb::Get.into(),
+        querystring: String::new(),
+    });
+    let message = InvokeRequest {
+        method: method.to_owned(),
+        http_extension,
+        ..InvokeRequest::default()
+    };
+    let asked = InvokeServiceRequest {
+        id: app_id.to_owned(),
+        message: Some(message),
+    };
     let answer = client(node).await.invoke_service(asked).await?.into_inner();
     Ok(String::from_utf8_lossy(&answer.data.unwrap_or_default().value).into_owned())
 }
 
 /// Whether any request to the app contains this name.
 fn has_seen(app: &App, name: &str) -> bool {
-    app.calls().iter().any(|call| call.path.contains(name) || call.text().contains(name))
+    app.calls()
+        .iter()
+        .any(|call| call.path.contains(name) || call.text().contains(name))
 }
 
 /// dapr.md 7.6
 #[tokio::test]
 async fn only_allowed_paths_reach_an_http_app_in_any_spelling() {
-    let AccessScene { caller, http, callees, .. } = scene().await;
+    let AccessScene {
+        caller,
+        http,
+        callees,
+        ..
+    } = scene().await;
     for (method, seen) in [
         ("public", "/public"),
         ("PUBLIC", "/PUBLIC"),
@@ -103,7 +145,11 @@ async fn only_allowed_paths_reach_an_http_app_in_any_spelling() {
         ("admin/../public/", "/public/"),
         ("orders/7", "/orders/7"),
     ] {
-        assert_eq!(get(caller, HTTP, method).await, (200, seen.to_owned()), "{method}");
+        assert_eq!(
+            get(caller, HTTP, method).await,
+            (200, seen.to_owned()),
+            "{method}"
+        );
     }
     for (method, status) in [
         ("admin", 403),
@@ -125,9 +171,16 @@ async fn only_allowed_paths_reach_an_http_app_in_any_spelling() {
         assert_eq!(answered, status, "{method}: {text}");
         assert!(text.contains("ERR_DIRECT_INVOKE"), "{method}: {text}");
     }
-    let denied = caller.post(&format!("/v1.0/invoke/{HTTP}/method/orders/7")).send().await;
+    let denied = caller
+        .post(&format!("/v1.0/invoke/{HTTP}/method/orders/7"))
+        .send()
+        .await;
     let who = format!("spiffe://public/ns/default/{CALLER} operation: orders/7 verb: POST");
-    denied.expect_error(403, "ERR_DIRECT_INVOKE", &format!("access control policy has denied access to id: {who}"));
+    denied.expect_error(
+        403,
+        "ERR_DIRECT_INVOKE",
+        &format!("access control policy has denied access to id: {who}"),
+    );
     assert!(!has_seen(http, "admin"));
     for outcome in ["allowed", "blocked"] {
         let of = "{trustDomain=\"public\",namespace=\"default\"}";
@@ -142,12 +195,19 @@ async fn an_app_that_denies_all_callers_can_call_its_own_instances() {
     const OWN: &str = "access-own";
     let apps = [App::plain().await, App::plain().await];
     apps.iter().for_each(|app| app.answers("/m", 200, ""));
-    let instance = |app| guest(Setup::new(OWN).app(app).configuration("access", access(json!([]))));
+    let instance = |app| {
+        guest(
+            Setup::new(OWN)
+                .app(app)
+                .configuration("access", access(json!([]))),
+        )
+    };
     let nodes = [instance(&apps[0]).await, instance(&apps[1]).await];
     eventually(TIMEOUT, "both are called", async || {
         for key in 0..16 {
-            let call =
-                nodes[0].get(&format!("/v1.0/invoke/{OWN}/method/m")).header("callboard-hash-key", &key.to_string());
+            let call = nodes[0]
+                .get(&format!("/v1.0/invoke/{OWN}/method/m"))
+                .header("callboard-hash-key", &key.to_string());
             call.send().await.expect(200);
         }
         apps.iter().all(|app| app.count("/m") > 0).then_some(())
@@ -162,8 +222,16 @@ async fn an_app_that_denies_all_callers_can_call_its_own_instances() {
 #[tokio::test]
 async fn no_spelling_of_a_path_reaches_a_denied_method_of_a_grpc_app() {
     let AccessScene { caller, grpc, .. } = scene().await;
-    for (method, seen) in [("public", "public"), ("admin/../public/", "public/"), ("admin/../../public", "public")] {
-        assert_eq!(get(caller, GRPC, method).await, (200, seen.to_owned()), "{method}");
+    for (method, seen) in [
+        ("public", "public"),
+        ("admin/../public/", "public/"),
+        ("admin/../../public", "public"),
+    ] {
+        assert_eq!(
+            get(caller, GRPC, method).await,
+            (200, seen.to_owned()),
+            "{method}"
+        );
     }
     for method in [
         "unauthorized",
@@ -184,8 +252,18 @@ async fn no_spelling_of_a_path_reaches_a_denied_method_of_a_grpc_app() {
 #[tokio::test]
 async fn over_grpc_a_method_is_taken_as_it_is_written() {
     let AccessScene { caller, grpc, .. } = scene().await;
-    for method in ["public", "admin/../public", "admin/../../public", "/admin%09/../public", "/admin%0A/../public"] {
-        assert_eq!(invoke(caller, GRPC, method).await.expect(method), "public", "{method}");
+    for method in [
+        "public",
+        "admin/../public",
+        "admin/../../public",
+        "/admin%09/../public",
+        "/admin%0A/../public",
+    ] {
+        assert_eq!(
+            invoke(caller, GRPC, method).await.expect(method),
+            "public",
+            "{method}"
+        );
     }
     for method in [
         "admin",
@@ -205,7 +283,11 @@ async fn over_grpc_a_method_is_taken_as_it_is_written() {
         "/admin\u{ff0f}..\u{ff0f}public",
         "/admin%C0%AF..%C0%AFpublic",
     ] {
-        assert_eq!(invoke(caller, GRPC, method).await.expect_err(method).code(), Code::Internal, "{method:?}");
+        assert_eq!(
+            invoke(caller, GRPC, method).await.expect_err(method).code(),
+            Code::Internal,
+            "{method:?}"
+        );
     }
     assert!(!has_seen(grpc, "admin"));
 }
@@ -214,7 +296,12 @@ async fn over_grpc_a_method_is_taken_as_it_is_written() {
 #[tokio::test]
 async fn a_grpc_caller_cannot_reach_a_denied_path_of_an_http_app() {
     let AccessScene { caller, http, .. } = scene().await;
-    assert_eq!(invoke(caller, HTTP, "/public").await.expect("it is allowed"), "/public");
+    assert_eq!(
+        invoke(caller, HTTP, "/public")
+            .await
+            .expect("it is allowed"),
+        "/public"
+    );
     for method in [
         "/unauthorized",
         "/public%23/../unauthorized",
@@ -227,7 +314,11 @@ async fn a_grpc_caller_cannot_reach_a_denied_path_of_an_http_app() {
         "admin%2F..%2Fpublic",
         "admin%2Fsecret%2F..%2F..%2Fpublic",
     ] {
-        assert_eq!(invoke(caller, HTTP, method).await.expect_err(method).code(), Code::Internal, "{method:?}");
+        assert_eq!(
+            invoke(caller, HTTP, method).await.expect_err(method).code(),
+            Code::Internal,
+            "{method:?}"
+        );
     }
     assert!(!has_seen(http, "unauthorized"));
 }
@@ -236,12 +327,28 @@ async fn a_grpc_caller_cannot_reach_a_denied_path_of_an_http_app() {
 #[tokio::test]
 async fn a_proxied_call_of_a_denied_method_ends_with_permission_denied() {
     let AccessScene { caller, grpc, .. } = scene().await;
-    for (path, status) in [(ECHO, None), ("/my.own.Service/Other", Some("7")), (ON_INVOKE, Some("7"))] {
-        let call = request(caller.grpc(), "POST", path).h2().header("content-type", "application/grpc");
+    for (path, status) in [
+        (ECHO, None),
+        ("/my.own.Service/Other", Some("7")),
+        (ON_INVOKE, Some("7")),
+    ] {
+        let call = request(caller.grpc(), "POST", path)
+            .h2()
+            .header("content-type", "application/grpc");
         // Only nodes may set this header: it has no effect in a client's request.
         let call = call.header("callboard-method", ECHO);
-        let answer = call.header("dapr-app-id", GRPC).body(frame(&InvokeRequest::default())).send().await.expect(200);
-        assert_eq!(answer.header("grpc-status"), status, "{path}: {:?}", answer.headers);
+        let answer = call
+            .header("dapr-app-id", GRPC)
+            .body(frame(&InvokeRequest::default()))
+            .send()
+            .await
+            .expect(200);
+        assert_eq!(
+            answer.header("grpc-status"),
+            status,
+            "{path}: {:?}",
+            answer.headers
+        );
     }
     assert!(!has_seen(grpc, "Other"));
 }
@@ -253,8 +360,12 @@ async fn callers_without_a_policy_get_the_lists_default_and_cannot_forge_an_app_
     let stranger = guest(Setup::new("access-stranger")).await;
     known(&stranger, HTTP).await;
     let call = stranger.get(&format!("/v1.0/invoke/{HTTP}/method/public"));
-    let call = call.header("dapr-caller-app-id", CALLER).header("dapr-caller-namespace", "default");
-    call.send().await.expect_error(403, "ERR_DIRECT_INVOKE", "access-stranger");
+    let call = call
+        .header("dapr-caller-app-id", CALLER)
+        .header("dapr-caller-namespace", "default");
+    call.send()
+        .await
+        .expect_error(403, "ERR_DIRECT_INVOKE", "access-stranger");
 }
 
 /// daprd/serviceinvocation/accesscontrol/trustdomain.go
@@ -266,25 +377,43 @@ async fn nodes_of_one_trust_domain_know_each_other_by_it() {
     let member = json!({
         "appId": "domain-member", "namespace": "default", "trustDomain": "helloworld", "defaultAction": "allow"
     });
-    let setup = Setup::new("domain-callee").app(&app).configuration("access", of("helloworld", json!([member])));
+    let setup = Setup::new("domain-callee")
+        .app(&app)
+        .configuration("access", of("helloworld", json!([member])));
     let _callee = guest(setup).await;
     for (domain, answer) in [("helloworld", Ok("hello")), ("public", Err(Code::Internal))] {
-        let caller = guest(Setup::new("domain-member").configuration("access", of(domain, json!([])))).await;
+        let caller =
+            guest(Setup::new("domain-member").configuration("access", of(domain, json!([])))).await;
         known(&caller, "domain-callee").await;
-        let answered = invoke(&caller, "domain-callee", "hello").await.map_err(|status| status.code());
-        assert_eq!(answered.as_deref().map_err(|code| *code), answer, "{domain}");
+        let answered = invoke(&caller, "domain-callee", "hello")
+            .await
+            .map_err(|status| status.code());
+        assert_eq!(
+            answered.as_deref().map_err(|code| *code),
+            answer,
+            "{domain}"
+        );
         // Only nodes may set this header: it has no effect in an app's request.
-        let call = caller.get("/v1.0/invoke/domain-callee/method/hello").header("callboard-trust-domain", "helloworld");
-        assert_eq!(call.send().await.status, if answer.is_ok() { 200 } else { 403 }, "{domain}");
+        let call = caller
+            .get("/v1.0/invoke/domain-callee/method/hello")
+            .header("callboard-trust-domain", "helloworld");
+        assert_eq!(
+            call.send().await.status,
+            if answer.is_ok() { 200 } else { 403 },
+            "{domain}"
+        );
     }
 }
 
-/// dapr.md 7.6: the list does not apply to an app's calls of itself. A changed list applies from then on.
+/// dapr.md 7.6: the list does not apply to an app's calls of itself. A changed list applies from
+/// then on.
 #[tokio::test]
 async fn a_list_applies_only_to_other_apps_and_changes_with_its_file() {
     let app = App::plain().await;
     app.answers("/foo", 200, "well");
-    let setup = Setup::new("access-moody").app(&app).configuration("access", access(json!([])));
+    let setup = Setup::new("access-moody")
+        .app(&app)
+        .configuration("access", access(json!([])));
     let callee = guest(setup.clone()).await;
     let caller = &scene().await.caller;
     known(caller, "access-moody").await;
@@ -295,9 +424,11 @@ async fn a_list_applies_only_to_other_apps_and_changes_with_its_file() {
     let none = json!({"accesscontrol": {"defaultaction": "deny"}});
     for (list, status) in [(access(operations), 200), (none, 403)] {
         drop(setup.clone().configuration("access", list));
-        eventually(TIMEOUT, &format!("the call is answered with {status}"), async || {
-            (get(caller, "access-moody", "foo").await.0 == status).then_some(())
-        })
+        eventually(
+            TIMEOUT,
+            &format!("the call is answered with {status}"),
+            async || (get(caller, "access-moody", "foo").await.0 == status).then_some(()),
+        )
         .await;
     }
 }

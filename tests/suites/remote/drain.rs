@@ -1,9 +1,10 @@
-//! What happens to running turns when their host gives up their types: they get the drain time that their app has sent,
-//! and are cut off after it. Unlike Dapr, Callboard has no default of two seconds, and does not run the call again.
+//! What happens to running turns when their host gives up their types: they get the drain time that
+//! their app has sent, and are cut off after it. Unlike Dapr, Callboard has no default of two
+//! seconds, and does not run the call again.
 //!
-//! All tests use the same steps: an app with a turn of each type fails its health check, and another app hosts the same
-//! types. Dapr limits drain times that are longer than a round of its placement service. There is no such round here:
-//! an app gets the drain time that it asks for.
+//! All tests use the same steps: an app with a turn of each type fails its health check, and
+//! another app hosts the same types. Dapr limits drain times that are longer than a round of its
+//! placement service. There is no such round here: an app gets the drain time that it asks for.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,18 +56,34 @@ struct Fate {
 type Effects = Arc<Mutex<Option<(u16, u16)>>>;
 
 /// Waits at the gate, then writes state and publishes through its own node.
-async fn handler(gate: Arc<Gate>, node: SocketAddr, kind: &str, call: Call, effects: Effects) -> Reply {
+async fn handler(
+    gate: Arc<Gate>,
+    node: SocketAddr,
+    kind: &str,
+    call: Call,
+    effects: Effects,
+) -> Reply {
     gate.enter().await;
     let words = json!([{"operation": "upsert", "request": {"key": "last", "value": 1}}]);
-    let write = request(node, "PUT", &format!("/v1.0/actors/{kind}/a/state")).json(&words).send().await;
+    let write = request(node, "PUT", &format!("/v1.0/actors/{kind}/a/state"))
+        .json(&words)
+        .send()
+        .await;
     let publish = request(node, "POST", "/v1.0/publish/pubsub/drained").json(&1);
-    let publish = publish.header("traceparent", call.header("traceparent").unwrap_or_default()).send().await;
+    let publish = publish
+        .header(
+            "traceparent",
+            call.header("traceparent").unwrap_or_default(),
+        )
+        .send()
+        .await;
     *effects.lock() = Some((write.status, publish.status));
     Reply::ok().body("first")
 }
 
-/// Repeats the test until no lease expires in it. On a very busy machine, the first host may get no message of an owner
-/// for a whole lease. Then its app loses the actors for that reason, and the result says nothing about drain times.
+/// Repeats the test until no lease expires in it. On a very busy machine, the first host may get no
+/// message of an owner for a whole lease. Then its app loses the actors for that reason, and the
+/// result says nothing about drain times.
 async fn scene(name: &str, types: &[&str], config: Value) -> BTreeMap<String, Fate> {
     for _ in 0..5 {
         if let Some(fates) = played(name, types, config.clone()).await {
@@ -77,11 +94,21 @@ async fn scene(name: &str, types: &[&str], config: Value) -> BTreeMap<String, Fa
     panic!("no lease holds for as long as the scene lasts");
 }
 
-/// An app fails its health check while a turn of each type runs. `None` if a lease has expired meanwhile.
+/// An app fails its health check while a turn of each type runs. `None` if a lease has expired
+/// meanwhile.
 async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<String, Fate>> {
-    let checked = ["--enable-app-health-check", "--app-health-probe-interval=1", "--app-health-threshold=1"];
-    let (first, second) = (App::configured(config.clone()).await, App::configured(config).await);
-    let setup = Setup::new(&format!("{name}-first")).app(&first).args(&checked);
+    let checked = [
+        "--enable-app-health-check",
+        "--app-health-probe-interval=1",
+        "--app-health-threshold=1",
+    ];
+    let (first, second) = (
+        App::configured(config.clone()).await,
+        App::configured(config).await,
+    );
+    let setup = Setup::new(&format!("{name}-first"))
+        .app(&first)
+        .args(&checked);
     let node = SocketAddr::from(([127, 0, 0, 1], setup.http_port()));
     let leaves = guest(setup).await;
     let gate = Arc::new(Gate::closed());
@@ -95,10 +122,22 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
             async move { handler(gate, node, &name, call, effects).await }
         });
         second.answers(&format!("/actors/{kind}/"), 200, "second");
-        let call = caller.post(&format!("/v1.0/actors/{kind}/a/method/foo")).within(Duration::from_secs(60));
-        let call = if *kind == KEYED { call.header("callboard-idempotency-key", &unique("key")) } else { call };
-        calls.push((*kind, effects, tokio::spawn(async { (call.send().await, Instant::now()) })));
-        first.wait_for(1, &format!("/actors/{kind}/a/"), TIMEOUT).await;
+        let call = caller
+            .post(&format!("/v1.0/actors/{kind}/a/method/foo"))
+            .within(Duration::from_secs(60));
+        let call = if *kind == KEYED {
+            call.header("callboard-idempotency-key", &unique("key"))
+        } else {
+            call
+        };
+        calls.push((
+            *kind,
+            effects,
+            tokio::spawn(async { (call.send().await, Instant::now()) }),
+        ));
+        first
+            .wait_for(1, &format!("/actors/{kind}/a/"), TIMEOUT)
+            .await;
     }
     let _stays = guest(Setup::new(&format!("{name}-second")).app(&second)).await;
     let failed: Arc<Mutex<Option<Instant>>> = Arc::default();
@@ -114,11 +153,33 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
     for (kind, effects, call) in calls {
         let (answer, answered) = call.await.expect("sent");
         let answered = answered.saturating_duration_since(failed);
-        let code = || answer.json()["errorCode"].as_str().unwrap_or_default().to_owned();
-        let answer = if answer.status == 200 { answer.text() } else { code() };
-        let (write, publish) = eventually(TIMEOUT, "the first handler ends", async || *effects.lock()).await;
-        let runs = (first.count(&format!("/actors/{kind}/a/")), second.count(&format!("/actors/{kind}/a/")));
-        fates.insert(kind.to_owned(), Fate { answered, answer, runs, write, publish });
+        let code = || {
+            answer.json()["errorCode"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let answer = if answer.status == 200 {
+            answer.text()
+        } else {
+            code()
+        };
+        let (write, publish) =
+            eventually(TIMEOUT, "the first handler ends", async || *effects.lock()).await;
+        let runs = (
+            first.count(&format!("/actors/{kind}/a/")),
+            second.count(&format!("/actors/{kind}/a/")),
+        );
+        fates.insert(
+            kind.to_owned(),
+            Fate {
+                answered,
+                answer,
+                runs,
+                write,
+                publish,
+            },
+        );
     }
     println!("{fates:#?}");
     (!leaves.log().contains("the owner does not answer")).then_some(fates)
@@ -136,7 +197,12 @@ async fn fate(kind: &str) -> Fate {
                 })
                 .collect();
             let types = TYPES.map(|(kind, _)| kind);
-            scene("drain", &types, json!({"entities": types, "entitiesConfig": blocks})).await
+            scene(
+                "drain",
+                &types,
+                json!({"entities": types, "entitiesConfig": blocks}),
+            )
+            .await
         })
         .await;
     fates[kind].clone()
@@ -144,14 +210,27 @@ async fn fate(kind: &str) -> Fate {
 
 #[track_caller]
 fn was_cut(fate: &Fate, after: Duration) {
-    assert!(fate.answered >= after && fate.answered < after + NOTICED, "{fate:?}");
-    assert_eq!((fate.answer.as_str(), fate.runs), ("ERR_OUTCOME_UNKNOWN", (1, 0)), "the call does not run again");
-    assert!(fate.write != 204 && fate.publish != 204, "a handler that was cut off has no effect: {fate:?}");
+    assert!(
+        fate.answered >= after && fate.answered < after + NOTICED,
+        "{fate:?}"
+    );
+    assert_eq!(
+        (fate.answer.as_str(), fate.runs),
+        ("ERR_OUTCOME_UNKNOWN", (1, 0)),
+        "the call does not run again"
+    );
+    assert!(
+        fate.write != 204 && fate.publish != 204,
+        "a handler that was cut off has no effect: {fate:?}"
+    );
 }
 
 #[track_caller]
 fn has_ended(fate: &Fate) {
-    assert_eq!((fate.answer.as_str(), fate.runs, fate.write, fate.publish), ("first", (1, 0), 204, 204));
+    assert_eq!(
+        (fate.answer.as_str(), fate.runs, fate.write, fate.publish),
+        ("first", (1, 0), 204, 204)
+    );
 }
 
 /// actors/dissemination/drain/default.go, where the turn is cut after two seconds.
@@ -172,7 +251,10 @@ async fn a_call_with_an_idempotency_key_runs_again_at_the_next_host() {
 async fn a_cut_turn_is_a_listed_problem() {
     assert_eq!(fate("drain-1s").await.answer, "ERR_OUTCOME_UNKNOWN");
     let node = stage().await.node(0);
-    eventually(TIMEOUT, "the status lists it", async || node.listed_problem("turns-cut").await).await;
+    eventually(TIMEOUT, "the status lists it", async || {
+        node.listed_problem("turns-cut").await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -192,7 +274,8 @@ async fn the_drain_time_of_a_type_applies() {
     was_cut(&fate("drain-2s").await, Duration::from_secs(2));
 }
 
-/// actors/dissemination/drain/clamp/clamp.go, clampentity.go: a long drain time delays no placement round here.
+/// actors/dissemination/drain/clamp/clamp.go, clampentity.go: a long drain time delays no placement
+/// round here.
 #[tokio::test]
 async fn a_drain_time_of_a_minute_is_not_clamped() {
     has_ended(&fate("drain-1m").await);
@@ -206,14 +289,22 @@ async fn a_turn_of_an_app_that_does_not_drain_is_cut_at_once() {
     was_cut(&scene("never", &[kind], config).await[kind], Duration::ZERO);
 }
 
-/// The handler does not know that its turn is over. If the next turn ran in the same app, the node could not tell the
-/// writes of the two apart. And the SDK could create another instance of the actor before the old handler ends.
+/// The handler does not know that its turn is over. If the next turn ran in the same app, the node
+/// could not tell the writes of the two apart. And the SDK could create another instance of the
+/// actor before the old handler ends.
 #[tokio::test]
 async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_has_ended() {
     let (kind, method) = ("comes-back", "/actors/comes-back/a/method/");
     let config = json!({"entities": [kind], "drainRebalancedActors": false});
-    let checked = ["--enable-app-health-check", "--app-health-probe-interval=1", "--app-health-threshold=1"];
-    let (first, second) = (App::configured(config.clone()).await, App::configured(config).await);
+    let checked = [
+        "--enable-app-health-check",
+        "--app-health-probe-interval=1",
+        "--app-health-threshold=1",
+    ];
+    let (first, second) = (
+        App::configured(config.clone()).await,
+        App::configured(config).await,
+    );
     let setup = Setup::new("comes-back-first").app(&first).args(&checked);
     let node = SocketAddr::from(([127, 0, 0, 1], setup.http_port()));
     let _host = guest(setup).await;
@@ -228,14 +319,20 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     first.answers(&format!("/actors/{kind}/other/"), 200, "hosted again");
     let caller = stage().await.node(0);
     let call = |actor_and_method: &str| {
-        let path = format!("/v1.0/actors/{kind}/{}", actor_and_method.replace('/', "/method/"));
+        let path = format!(
+            "/v1.0/actors/{kind}/{}",
+            actor_and_method.replace('/', "/method/")
+        );
         caller.post(&path).within(Duration::from_secs(60)).send()
     };
     let stuck = tokio::spawn(call("a/stuck"));
     first.wait_for(1, method, TIMEOUT).await;
     let mut other = guest(Setup::new("comes-back-second").app(&second)).await;
     first.answers("/healthz", 500, "");
-    stuck.await.expect("sent").expect_error(500, "ERR_OUTCOME_UNKNOWN", "cut off");
+    stuck
+        .await
+        .expect("sent")
+        .expect_error(500, "ERR_OUTCOME_UNKNOWN", "cut off");
     assert_eq!(call("a/next").await.expect(200).text(), "second");
     first.answers("/healthz", 200, "");
     other.terminate();
@@ -243,11 +340,25 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     assert_eq!(call("other/next").await.expect(200).text(), "hosted again");
     let mut next = Box::pin(call("a/next"));
     let early = tokio::time::timeout(Duration::from_secs(1), &mut next).await;
-    assert!(early.is_err() && wrote.lock().is_none(), "the old handler is still at work");
+    assert!(
+        early.is_err() && wrote.lock().is_none(),
+        "the old handler is still at work"
+    );
     let instance = format!("/actors/{kind}/a");
-    assert_eq!(first.count_of("DELETE", &instance), 0, "the old handler may be about to make the instance");
+    assert_eq!(
+        first.count_of("DELETE", &instance),
+        0,
+        "the old handler may be about to make the instance"
+    );
     gate.open();
     assert_eq!(next.await.expect(200).text(), "back");
-    assert_eq!(first.count_of("DELETE", &instance), 1, "what it has left is gone before the next turn");
-    assert!(wrote.lock().is_some_and(|(write, _)| write != 204), "{wrote:?}");
+    assert_eq!(
+        first.count_of("DELETE", &instance),
+        1,
+        "what it has left is gone before the next turn"
+    );
+    assert!(
+        wrote.lock().is_some_and(|(write, _)| write != 204),
+        "{wrote:?}"
+    );
 }

@@ -26,7 +26,10 @@ const MEMORY: u64 = 80 << 20;
 /// Waits until a node knows the app.
 async fn known(node: &Node, app_id: &str) {
     eventually(TIMEOUT, "the app is known", async || {
-        let answer = node.get(&format!("/v1.0/invoke/{app_id}/method/healthz")).send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/{app_id}/method/healthz"))
+            .send()
+            .await;
         (answer.status == 200).then_some(())
     })
     .await;
@@ -44,16 +47,32 @@ async fn pair(callee: &str, app: &App, change: impl Fn(Setup) -> Setup) -> (Node
 #[tokio::test]
 async fn an_app_that_starts_beside_another_node_is_waited_for_and_called_once() {
     let port = ports::free();
-    let _node = joining(Setup::new("late").app_at(([127, 0, 0, 1], port).into())).await.start().await;
+    let _node = joining(Setup::new("late").app_at(([127, 0, 0, 1], port).into()))
+        .await
+        .start()
+        .await;
     let caller = stage().await.node(0);
     let path = "/v1.0/invoke/late/method/healthz";
-    eventually(TIMEOUT, "the caller knows the node, and says that its app has not answered", async || {
-        let answer = caller.post(path).body("x").send().await;
-        answer.text().contains("does not accept connections on its --app-port within 5.0 s").then_some(())
-    })
+    eventually(
+        TIMEOUT,
+        "the caller knows the node, and says that its app has not answered",
+        async || {
+            let answer = caller.post(path).body("x").send().await;
+            answer
+                .text()
+                .contains("does not accept connections on its --app-port within 5.0 s")
+                .then_some(())
+        },
+    )
     .await;
     let call = tokio::spawn(caller.post(path).body("x").send());
-    stays(Duration::from_millis(500), "that the call is answered", false, async || call.is_finished()).await;
+    stays(
+        Duration::from_millis(500),
+        "that the call is answered",
+        false,
+        async || call.is_finished(),
+    )
+    .await;
     let app = App::listening(serde_json::json!({}), port).await;
     call.await.expect("sent").expect(200);
     assert_eq!(app.count("/healthz"), 1);
@@ -81,7 +100,11 @@ async fn callbacks_of_the_app_of_another_node_cannot_be_invoked() {
     let app = App::hosting(&["Cart"]).await;
     let (calling, _called) = pair("carts", &app, |setup| setup).await;
     let call = calling.put("/v1.0/invoke/carts/method/actors/Cart/alice/method/pay");
-    call.send().await.expect_error(403, "ERR_DIRECT_INVOKE", "only the node of the app may call");
+    call.send().await.expect_error(
+        403,
+        "ERR_DIRECT_INVOKE",
+        "only the node of the app may call",
+    );
     assert_eq!(app.count("/actors/Cart"), 0);
 }
 
@@ -99,15 +122,33 @@ async fn a_websocket_reaches_the_app_of_its_node_and_of_another_one() {
 async fn calls_between_nodes_are_counted_by_app_at_both_of_them() {
     let app = App::plain().await;
     let (calling, called) = pair("counted", &app, |setup| setup).await;
-    let counted = |name: &str, labels: &str| format!("dapr_runtime_service_invocation_{name}{{{labels}}}");
+    let counted =
+        |name: &str, labels: &str| format!("dapr_runtime_service_invocation_{name}{{{labels}}}");
     let (callee, caller) = ("app_id=\"counted\"", "_app_id=\"counted-caller\"");
-    let asked = calling.metric(&counted("req_sent_total", "dst_app_id=\"counted\",type=\"unary\"")).await;
+    let asked = calling
+        .metric(&counted(
+            "req_sent_total",
+            "dst_app_id=\"counted\",type=\"unary\"",
+        ))
+        .await;
     assert!(asked > 0);
     for name in ["res_recv_total", "res_recv_latency_ms_count"] {
-        assert_eq!(calling.metric(&counted(name, "src_app_id=\"counted\",status=\"200\"")).await, asked, "{name}");
+        assert_eq!(
+            calling
+                .metric(&counted(name, "src_app_id=\"counted\",status=\"200\""))
+                .await,
+            asked,
+            "{name}"
+        );
     }
     for name in ["req_recv_total", "res_sent_total"] {
-        assert_eq!(called.metric(&counted(name, &format!("{callee},{caller}"))).await, asked, "{name}");
+        assert_eq!(
+            called
+                .metric(&counted(name, &format!("{callee},{caller}")))
+                .await,
+            asked,
+            "{name}"
+        );
     }
 }
 
@@ -118,20 +159,30 @@ async fn a_response_body_of_another_nodes_app_comes_back_byte_for_byte() {
     let _node = guest(Setup::new("lengths").app(&app)).await;
     let caller = stage().await.node(0);
     known(caller, "lengths").await;
-    let texts = ["null", "", "{\"a\": 1}", "some text", "false", "0", "\"\""].map(|text| text.as_bytes().to_vec());
+    let texts = ["null", "", "{\"a\": 1}", "some text", "false", "0", "\"\""]
+        .map(|text| text.as_bytes().to_vec());
     for body in texts.into_iter().chain([vec![b'x'; 8_192]]) {
         let sent = body.clone();
         app.on("/body", move |_| {
             let reply = Reply::ok().body(sent.clone());
             async { reply }
         });
-        let answer = caller.get("/v1.0/invoke/lengths/method/body").send().await.expect(200);
-        assert!(answer.header("content-length").is_none_or(|length| length == body.len().to_string()));
+        let answer = caller
+            .get("/v1.0/invoke/lengths/method/body")
+            .send()
+            .await
+            .expect(200);
+        assert!(
+            answer
+                .header("content-length")
+                .is_none_or(|length| length == body.len().to_string())
+        );
         assert_eq!(answer.body, body);
     }
 }
 
-/// daprd/serviceinvocation/http/contentlength.go: an answer shorter than its Content-Length. Dapr forwards it.
+/// daprd/serviceinvocation/http/contentlength.go: an answer shorter than its Content-Length. Dapr
+/// forwards it.
 #[tokio::test]
 async fn a_truncated_answer_of_another_nodes_app_is_an_error() {
     let app = App::raw(json!({}), |_| TOO_SHORT.into()).await;
@@ -140,8 +191,12 @@ async fn a_truncated_answer_of_another_nodes_app_is_an_error() {
     known(caller, "too-long").await;
     // The node may notice the end before or after it has sent the head.
     for _ in 0..20 {
-        let answer = caller.get("/v1.0/invoke/too-long/method/stale").try_send().await;
-        let is_refusal = |answer: &Answer| answer.status >= 500 && answer.text().contains("unexpected EOF");
+        let answer = caller
+            .get("/v1.0/invoke/too-long/method/stale")
+            .try_send()
+            .await;
+        let is_refusal =
+            |answer: &Answer| answer.status >= 500 && answer.text().contains("unexpected EOF");
         assert!(answer.as_ref().map_or(true, is_refusal), "{answer:?}");
     }
 }
@@ -154,8 +209,17 @@ async fn an_app_sees_the_token_of_its_own_node() {
     let caller = stage().await.node(0);
     known(caller, "tokened").await;
     let path = "/v1.0/invoke/tokened/method/healthz";
-    caller.get(path).header("dapr-api-token", "other").send().await.expect(200);
-    assert!(app.calls_to("/healthz").iter().all(|call| call.header("dapr-api-token") == Some("abc")));
+    caller
+        .get(path)
+        .header("dapr-api-token", "other")
+        .send()
+        .await
+        .expect(200);
+    assert!(
+        app.calls_to("/healthz")
+            .iter()
+            .all(|call| call.header("dapr-api-token") == Some("abc"))
+    );
 }
 
 /// daprd/serviceinvocation/http/appapitoken/remotereceivernotoken.go
@@ -163,9 +227,18 @@ async fn an_app_sees_the_token_of_its_own_node() {
 async fn an_app_does_not_see_the_token_of_the_callers_app() {
     let (app, calling) = (App::plain().await, App::plain().await);
     let _node = guest(Setup::new("tokenless").app(&app)).await;
-    let caller = guest(Setup::new("tokenless-caller").app(&calling).env("APP_API_TOKEN", "abc")).await;
+    let caller = guest(
+        Setup::new("tokenless-caller")
+            .app(&calling)
+            .env("APP_API_TOKEN", "abc"),
+    )
+    .await;
     known(&caller, "tokenless").await;
-    assert!(app.calls_to("/healthz").iter().all(|call| call.header("dapr-api-token").is_none()));
+    assert!(
+        app.calls_to("/healthz")
+            .iter()
+            .all(|call| call.header("dapr-api-token").is_none())
+    );
 }
 
 /// dapr.md 1.4: which headers the node adds, and that a caller cannot choose its own identity.
@@ -174,32 +247,70 @@ async fn an_app_beside_another_node_gets_the_callers_identity_and_address() {
     let app = App::plain().await;
     app.answers("/who", 200, "");
     let (calling, _called) = pair("asked", &app, |setup| setup).await;
-    let request = calling.get("/v1.0/invoke/asked/method/who").header("dapr-caller-app-id", "liar");
-    request.header("x-forwarded-for", "192.0.2.1").send().await.expect(200);
+    let request = calling
+        .get("/v1.0/invoke/asked/method/who")
+        .header("dapr-caller-app-id", "liar");
+    request
+        .header("x-forwarded-for", "192.0.2.1")
+        .send()
+        .await
+        .expect(200);
     let call = &app.calls_to("/who")[0];
-    let said = ["dapr-caller-app-id", "dapr-caller-namespace", "dapr-callee-app-id"].map(|name| call.header(name));
+    let said = [
+        "dapr-caller-app-id",
+        "dapr-caller-namespace",
+        "dapr-callee-app-id",
+    ]
+    .map(|name| call.header(name));
     assert_eq!(said, [Some("asked-caller"), Some("default"), Some("asked")]);
     let (ip, host) = (calling.peer().ip(), rustix::system::uname());
     let host = host.nodename().to_str().expect("a name in ASCII");
     let all = |name: &str| {
-        call.headers.get_all(name).iter().map(|value| value.to_str().expect("text").to_owned()).collect::<Vec<_>>()
+        call.headers
+            .get_all(name)
+            .iter()
+            .map(|value| value.to_str().expect("text").to_owned())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(all("x-forwarded-for"), ["192.0.2.1".to_owned(), ip.to_string()]);
+    assert_eq!(
+        all("x-forwarded-for"),
+        ["192.0.2.1".to_owned(), ip.to_string()]
+    );
     assert_eq!(all("x-forwarded-host"), [host]);
     assert_eq!(all("forwarded"), [format!("for={ip};by={ip};host={host}")]);
 }
 
-/// dapr.md 9: metadata may be much larger than the head of an HTTP request. The calls of a node share a connection.
+/// dapr.md 9: metadata may be much larger than the head of an HTTP request. The calls of a node
+/// share a connection.
 #[tokio::test]
 async fn large_metadata_reaches_an_app_beside_another_node() {
     let app = App::plain().await;
     app.answers("/m", 200, "");
     let (caller, _called) = pair("metadata", &app, |setup| setup).await;
-    let message = Some(InvokeRequest { method: "m".to_owned(), ..InvokeRequest::default() });
-    let mut request = tonic::Request::new(InvokeServiceRequest { id: "metadata".to_owned(), message });
-    request.metadata_mut().insert("x-large", "x".repeat(300_000).parse().expect("a value"));
-    client(&caller).await.invoke_service(request).await.expect("an answer");
-    assert_eq!(app.invocations().pop().expect("a call").header("x-large").map(str::len), Some(300_000));
+    let message = Some(InvokeRequest {
+        method: "m".to_owned(),
+        ..InvokeRequest::default()
+    });
+    let mut request = tonic::Request::new(InvokeServiceRequest {
+        id: "metadata".to_owned(),
+        message,
+    });
+    request
+        .metadata_mut()
+        .insert("x-large", "x".repeat(300_000).parse().expect("a value"));
+    client(&caller)
+        .await
+        .invoke_service(request)
+        .await
+        .expect("an answer");
+    assert_eq!(
+        app.invocations()
+            .pop()
+            .expect("a call")
+            .header("x-large")
+            .map(str::len),
+        Some(300_000)
+    );
 }
 
 /// DESIGN 2.4: for calls with a hash key, a hash ring selects the instance of the app.
@@ -214,27 +325,47 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
     let mut instances = vec![instance(0).await, instance(1).await, instance(2).await];
     let caller = stage().await.node(0);
     let met = async || {
-        let call = |key: &String| caller.get("/v1.0/invoke/keyed/method/who").header("callboard-hash-key", key).send();
+        let call = |key: &String| {
+            caller
+                .get("/v1.0/invoke/keyed/method/who")
+                .header("callboard-hash-key", key)
+                .send()
+        };
         let answers = join_all(keys.iter().map(call)).await;
-        answers.into_iter().map(|answer| answer.expect(200).text()).collect::<Vec<_>>()
+        answers
+            .into_iter()
+            .map(|answer| answer.expect(200).text())
+            .collect::<Vec<_>>()
     };
     // An instance may appear or be lost in the middle of one round.
     let all_met = async |count: usize| {
-        eventually(TIMEOUT, "every instance has its share, and keeps it", async || {
-            let (first, second) = (met().await, met().await);
-            let is_settled = first.iter().collect::<BTreeSet<_>>().len() == count && second == first;
-            if !is_settled {
-                println!("keys met {first:?}, then {second:?}");
-            }
-            is_settled.then_some(first)
-        })
+        eventually(
+            TIMEOUT,
+            "every instance has its share, and keeps it",
+            async || {
+                let (first, second) = (met().await, met().await);
+                let is_settled =
+                    first.iter().collect::<BTreeSet<_>>().len() == count && second == first;
+                if !is_settled {
+                    println!("keys met {first:?}, then {second:?}");
+                }
+                is_settled.then_some(first)
+            },
+        )
         .await
     };
     let before = all_met(3).await;
     instances.push(instance(3).await);
     let after = all_met(4).await;
-    let moved: Vec<_> = before.iter().zip(&after).filter(|(before, after)| before != after).collect();
-    assert!(moved.iter().all(|(_, after)| *after == "3") && moved.len() <= keys.len() / 2, "{moved:?}");
+    let moved: Vec<_> = before
+        .iter()
+        .zip(&after)
+        .filter(|(before, after)| before != after)
+        .collect();
+    assert!(
+        moved.iter().all(|(_, after)| *after == "3") && moved.len() <= keys.len() / 2,
+        "{moved:?}"
+    );
     let (mut last, _app) = instances.pop().expect("there are four");
     last.terminate();
     last.wait_end(TIMEOUT).await;
@@ -245,7 +376,9 @@ async fn calls_with_one_hash_key_meet_one_instance_and_few_keys_move_when_there_
 #[tokio::test]
 async fn transfers_of_256_mebibytes_between_two_nodes_grow_neither_by_more_than_80() {
     let app = App::plain().await;
-    app.on_stream("/up", async |request| Reply::ok().body(length_of(request.into_body()).await.to_string()));
+    app.on_stream("/up", async |request| {
+        Reply::ok().body(length_of(request.into_body()).await.to_string())
+    });
     app.on("/down", async |_| {
         let (reply, sender) = Reply::ok().stream();
         tokio::spawn(send_chunks(sender, Bytes::from(vec![b'd'; MIB]), 256));
@@ -256,14 +389,27 @@ async fn transfers_of_256_mebibytes_between_two_nodes_grow_neither_by_more_than_
     let before = nodes.map(|node| forget_peak(node.id()));
     let (request, sender) = calling.post("/v1.0/invoke/large/method/up").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from(vec![b'u'; MIB]), 256));
-    let answer = request.within(Duration::from_secs(120)).send().await.expect(200);
+    let answer = request
+        .within(Duration::from_secs(120))
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), (256 * MIB).to_string());
-    let answer = calling.get("/v1.0/invoke/large/method/down").open().await.expect("an answer");
+    let answer = calling
+        .get("/v1.0/invoke/large/method/down")
+        .open()
+        .await
+        .expect("an answer");
     assert_eq!(answer.status(), 200);
     assert_eq!(length_of(answer.into_body()).await, 256 * MIB);
     for (node, before) in nodes.iter().zip(before) {
         let grown = peak(node.id()).saturating_sub(before);
-        assert!(grown < MEMORY, "{} has grown by {} MiB", node.app_id(), grown >> 20);
+        assert!(
+            grown < MEMORY,
+            "{} has grown by {} MiB",
+            node.app_id(),
+            grown >> 20
+        );
     }
 }
 
@@ -274,17 +420,26 @@ async fn a_slow_stream_from_another_node_is_not_cut_as_idle() {
     const BETWEEN: Duration = Duration::from_secs(5);
     let app = App::plain().await;
     app.on("/slow", async |_| {
-        let (reply, sender) = Reply::ok().header("content-type", "text/event-stream").stream();
+        let (reply, sender) = Reply::ok()
+            .header("content-type", "text/event-stream")
+            .stream();
         tokio::spawn(async move {
             for _ in 0..2 {
-                sender.send(Bytes::from_static(b"data: tick\n\n")).await.expect("the node reads on");
+                sender
+                    .send(Bytes::from_static(b"data: tick\n\n"))
+                    .await
+                    .expect("the node reads on");
                 busy(BETWEEN).await;
             }
         });
         reply
     });
     let (calling, _called) = pair("slow", &app, |setup| setup).await;
-    let answer = calling.get("/v1.0/invoke/slow/method/slow").send().await.expect(200);
+    let answer = calling
+        .get("/v1.0/invoke/slow/method/slow")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "data: tick\n\n".repeat(2));
 }
 
@@ -294,8 +449,16 @@ async fn a_body_that_grows_over_the_limit_is_refused_with_the_name_of_the_limit(
     app.answers("/up", 200, "");
     let (calling, _called) = pair("growing", &app, |setup| setup.arg("--max-body-size=1Mi")).await;
     let (request, sender) = calling.post("/v1.0/invoke/growing/method/up").chunked();
-    // Only the last byte is over the limit, and the body does not end. A later write could meet the closed connection.
-    sender.send(Bytes::from(vec![b'x'; MIB + 1])).await.expect("there is room for a chunk");
+    // Only the last byte is over the limit, and the body does not end. A later write could meet the
+    // closed connection.
+    sender
+        .send(Bytes::from(vec![b'x'; MIB + 1]))
+        .await
+        .expect("there is room for a chunk");
     let answer = request.send().await;
-    assert!(answer.status >= 400 && answer.text().contains("--max-body-size"), "{}", answer.text());
+    assert!(
+        answer.status >= 400 && answer.text().contains("--max-body-size"),
+        "{}",
+        answer.text()
+    );
 }

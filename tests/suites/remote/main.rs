@@ -1,6 +1,7 @@
 //! Dapr's behaviour with several sidecars, on a cluster of real nodes that all tests here share.
 //!
-//! `CONFORMANCE.md` maps the lines that need several nodes to these tests. Each test names the path of its line.
+//! `CONFORMANCE.md` maps the lines that need several nodes to these tests. Each test names the path
+//! of its line.
 
 mod access;
 mod call;

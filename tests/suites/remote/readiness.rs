@@ -29,10 +29,14 @@ async fn measure_share(caller: &Node) -> usize {
 }
 
 async fn wait_for_share(caller: &Node, what: &str, is_expected: fn(usize) -> bool) {
-    eventually(TIMEOUT, what, async || is_expected(measure_share(caller).await).then_some(())).await;
+    eventually(TIMEOUT, what, async || {
+        is_expected(measure_share(caller).await).then_some(())
+    })
+    .await;
 }
 
-/// Waits until the probed instance gets no calls. It must then get none for at least two whole periods of its probes.
+/// Waits until the probed instance gets no calls. It must then get none for at least two whole
+/// periods of its probes.
 async fn expect_avoided(caller: &Node, app: &App, what: &str) {
     wait_for_share(caller, what, |share| share == 0).await;
 
@@ -49,7 +53,9 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
     let mut socket = App::plain().await;
     let app = App::plain().await;
     app.answers("/who", 200, "probed");
-    app.on("/moved", async |_| Reply::status(307).header("location", "/ready?deep=1"));
+    app.on("/moved", async |_| {
+        Reply::status(307).header("location", "/ready?deep=1")
+    });
     app.answers("/ready", 503, "");
     app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
 
@@ -63,22 +69,43 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
         probe["timeoutSeconds"] = json!(TIMEOUT.as_secs());
         probe["failureThreshold"] = json!(1);
     }
-    let node = guest(Setup::new("probed").app(&app).arg(format!("--app-readiness-probes={}", json!(probes)))).await;
+    let node = guest(
+        Setup::new("probed")
+            .app(&app)
+            .arg(format!("--app-readiness-probes={}", json!(probes))),
+    )
+    .await;
     let caller = stage().await.node(0);
-    wait_for_share(caller, "the only instance gets all calls", |share| share == CALLS).await;
+    wait_for_share(caller, "the only instance gets all calls", |share| {
+        share == CALLS
+    })
+    .await;
 
     let other = App::plain().await;
     other.answers("/who", 200, "other");
     let _other = guest(Setup::new("probed").app(&other)).await;
-    assert_eq!(app.wait_for(2, "/ready", TIMEOUT).await[0].header("host"), Some("shop"));
+    assert_eq!(
+        app.wait_for(2, "/ready", TIMEOUT).await[0].header("host"),
+        Some("shop")
+    );
     expect_avoided(caller, &app, "the HTTP probe fails").await;
-    wait_for_share(&node, "its own calls reach the ready instance", |share| share == 0).await;
-    node.post("/v1.0/state/statestore").json(&json!([{ "key": "k", "value": 1 }])).send().await.expect(204);
+    wait_for_share(&node, "its own calls reach the ready instance", |share| {
+        share == 0
+    })
+    .await;
+    node.post("/v1.0/state/statestore")
+        .json(&json!([{ "key": "k", "value": 1 }]))
+        .send()
+        .await
+        .expect(204);
     node.get("/v1.0/healthz").send().await.expect(204);
     app.answers("/ready", 200, "");
     wait_for_share(caller, "all probes pass", |share| share > 0).await;
 
-    assert_eq!(grpc::message::<String>(app.calls_to(GRPC_CHECK)[0].body.clone()), "orders");
+    assert_eq!(
+        grpc::message::<String>(app.calls_to(GRPC_CHECK)[0].body.clone()),
+        "orders"
+    );
     app.on(GRPC_CHECK, async |_| grpc::answer(&NOT_SERVING));
     expect_avoided(caller, &app, "the gRPC probe fails").await;
     app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
@@ -104,7 +131,11 @@ async fn the_initial_delay_counts_from_the_open_port_and_a_startup_probe_passes_
         },
         { "httpGet": { "port": app.port(), "path": "/ready" }, "initialDelaySeconds": 2 },
     ]);
-    let _node = Setup::new("delayed").app(&app).arg(format!("--app-readiness-probes={probes}")).start().await;
+    let _node = Setup::new("delayed")
+        .app(&app)
+        .arg(format!("--app-readiness-probes={probes}"))
+        .start()
+        .await;
 
     let before_open = Instant::now();
     app.start_again().await;

@@ -1,7 +1,8 @@
 //! Three nodes whose apps host the same types, and one whose app hosts none.
 //!
-//! Each test uses its own ids ([`unique`]), so that tests do not disturb each other. A test that needs a special app
-//! starts a guest: a node that joins, holds no data, and leaves only its name in the cluster when it stops.
+//! Each test uses its own ids ([`unique`]), so that tests do not disturb each other. A test that
+//! needs a special app starts a guest: a node that joins, holds no data, and leaves only its name
+//! in the cluster when it stops.
 
 use std::sync::Arc;
 
@@ -58,9 +59,13 @@ pub async fn joining(setup: Setup) -> Setup {
     setup.args(&["--role=gateway", &format!("--join={peer}")])
 }
 
-/// Two actors: the app of the first node hosts one of them, and the app of the second node hosts the other.
+/// Two actors: the app of the first node hosts one of them, and the app of the second node hosts
+/// the other.
 pub async fn one_at_each(prefix: &str, nodes: [usize; 2]) -> [String; 2] {
-    [living_at(prefix, nodes[0]).await, living_at(prefix, nodes[1]).await]
+    [
+        living_at(prefix, nodes[0]).await,
+        living_at(prefix, nodes[1]).await,
+    ]
 }
 
 /// An actor of the type `cat` that the app of this node hosts.
@@ -85,5 +90,8 @@ pub fn hold(cluster: &Cluster, kind: &str, id: &str) -> Arc<Gate> {
 
 /// The number of requests that the apps received for an actor, without `DELETE`.
 pub fn turns(cluster: &Cluster, kind: &str, id: &str) -> usize {
-    HOSTS.iter().map(|host| cluster.app(*host).count(&at(kind, id))).sum()
+    HOSTS
+        .iter()
+        .map(|host| cluster.app(*host).count(&at(kind, id)))
+        .sum()
 }

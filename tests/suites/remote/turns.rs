@@ -7,14 +7,19 @@ use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use crate::stage::{CAT, DEEP, HOSTS, LOOP, MAYFLY, PLAIN, at, hold, living_at, method, stage, turns, unique};
+use crate::stage::{
+    CAT, DEEP, HOSTS, LOOP, MAYFLY, PLAIN, at, hold, living_at, method, stage, turns, unique,
+};
 
 const HEADER: &str = "dapr-reentrancy-id";
 
 async fn arrived(count: usize, kind: &str, id: &str) {
     let cluster = stage().await;
     let what = format!("{count} turns of {kind} {id}");
-    eventually(TIMEOUT, &what, async || (turns(cluster, kind, id) >= count).then_some(())).await;
+    eventually(TIMEOUT, &what, async || {
+        (turns(cluster, kind, id) >= count).then_some(())
+    })
+    .await;
 }
 
 async fn enter(entrance: usize, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle<Answer> {
@@ -35,7 +40,13 @@ async fn a_second_call_through_another_node_waits_for_the_first() {
         let first = enter(PLAIN, CAT, &id, None).await;
         arrived(2, CAT, &id).await;
         let second = enter((host + 1) % 3, CAT, &id, None).await;
-        stays(Duration::from_millis(300), "the number of turns", 2, async || turns(cluster, CAT, &id)).await;
+        stays(
+            Duration::from_millis(300),
+            "the number of turns",
+            2,
+            async || turns(cluster, CAT, &id),
+        )
+        .await;
         gate.let_through(1);
         first.await.expect("sent").expect(200);
         arrived(3, CAT, &id).await;
@@ -55,7 +66,13 @@ async fn an_actor_that_waits_holds_up_no_other_whatever_nodes_they_live_at() {
     let second = enter(0, CAT, &other, None).await;
     arrived(2, CAT, &other).await;
     let third = enter(0, CAT, &one, None).await;
-    stays(Duration::from_millis(300), "the number of turns", 2, async || turns(cluster, CAT, &one)).await;
+    stays(
+        Duration::from_millis(300),
+        "the number of turns",
+        2,
+        async || turns(cluster, CAT, &one),
+    )
+    .await;
     gates.iter().for_each(|gate| gate.let_through(1));
     arrived(3, CAT, &one).await;
     gates[0].let_through(1);
@@ -72,14 +89,27 @@ async fn a_chain_enters_its_actor_twenty_times_through_any_nodes_and_another_cal
     let gate = hold(cluster, LOOP, &id);
     let mut sent = vec![enter(0, LOOP, &id, None).await];
     arrived(1, LOOP, &id).await;
-    let begun = HOSTS.iter().flat_map(|host| cluster.app(*host).calls_to(&at(LOOP, &id))).next().expect("a turn");
-    let chain = begun.header(HEADER).expect("a reentrant actor's call carries the id").to_owned();
+    let begun = HOSTS
+        .iter()
+        .flat_map(|host| cluster.app(*host).calls_to(&at(LOOP, &id)))
+        .next()
+        .expect("a turn");
+    let chain = begun
+        .header(HEADER)
+        .expect("a reentrant actor's call carries the id")
+        .to_owned();
     for depth in 2..=20 {
         sent.push(enter(depth % 4, LOOP, &id, Some(&chain)).await);
         arrived(depth, LOOP, &id).await;
     }
     let stranger = enter(1, LOOP, &id, Some("another-chain")).await;
-    stays(Duration::from_millis(300), "the number of turns", 20, async || turns(cluster, LOOP, &id)).await;
+    stays(
+        Duration::from_millis(300),
+        "the number of turns",
+        20,
+        async || turns(cluster, LOOP, &id),
+    )
+    .await;
     gate.open();
     for sent in sent.into_iter().chain([stranger]) {
         sent.await.expect("sent").expect(200);
@@ -87,7 +117,8 @@ async fn a_chain_enters_its_actor_twenty_times_through_any_nodes_and_another_cal
     assert_eq!(turns(cluster, LOOP, &id), 21);
 }
 
-/// Enters `limit` times, each time after a call of the same chain to another actor; the next entry is refused.
+/// Enters `limit` times, each time after a call of the same chain to another actor; the next entry
+/// is refused.
 async fn depth_is(kind: &str, limit: usize) {
     let cluster = stage().await;
     let (id, hop) = (unique("depth"), unique("hop"));
@@ -103,7 +134,10 @@ async fn depth_is(kind: &str, limit: usize) {
     }
     let over = enter(3, kind, &id, Some("hops")).await.await.expect("sent");
     over.expect_error(500, "ERR_ACTOR_STACK_DEPTH", "maximum stack depth exceeded");
-    assert_eq!(turns(cluster, kind, &id) + turns(cluster, kind, &hop), 2 * limit - 1);
+    assert_eq!(
+        turns(cluster, kind, &id) + turns(cluster, kind, &hop),
+        2 * limit - 1
+    );
     gates.iter().for_each(|gate| gate.open());
     for sent in sent {
         sent.await.expect("sent").expect(200);
@@ -129,14 +163,26 @@ async fn reminders_registered_through_another_node_take_their_actors_turns() {
     let id = living_at("remindturn", 1).await;
     let gate = hold(cluster, CAT, &id);
     for name in ["one", "two"] {
-        cluster.node(2).remind(CAT, &id, name, json!({"dueTime": "0s"})).await;
+        cluster
+            .node(2)
+            .remind(CAT, &id, name, json!({"dueTime": "0s"}))
+            .await;
     }
     arrived(2, CAT, &id).await;
-    stays(Duration::from_millis(500), "the number of turns", 2, async || turns(cluster, CAT, &id)).await;
+    stays(
+        Duration::from_millis(500),
+        "the number of turns",
+        2,
+        async || turns(cluster, CAT, &id),
+    )
+    .await;
     gate.let_through(1);
     arrived(3, CAT, &id).await;
     gate.let_through(1);
-    cluster.app(1).wait_answered(3, &at(CAT, &id), TIMEOUT).await;
+    cluster
+        .app(1)
+        .wait_answered(3, &at(CAT, &id), TIMEOUT)
+        .await;
 }
 
 /// actors/lock/timers/remote.go
@@ -147,31 +193,57 @@ async fn timers_set_through_another_node_take_their_actors_turns() {
     let gate = hold(cluster, CAT, &id);
     for name in ["one", "two"] {
         let path = format!("/v1.0/actors/{CAT}/{id}/timers/{name}");
-        cluster.node(0).post(&path).json(&json!({"dueTime": "0s"})).send().await.expect_empty();
+        cluster
+            .node(0)
+            .post(&path)
+            .json(&json!({"dueTime": "0s"}))
+            .send()
+            .await
+            .expect_empty();
     }
     arrived(2, CAT, &id).await;
-    stays(Duration::from_millis(500), "the number of turns", 2, async || turns(cluster, CAT, &id)).await;
+    stays(
+        Duration::from_millis(500),
+        "the number of turns",
+        2,
+        async || turns(cluster, CAT, &id),
+    )
+    .await;
     gate.let_through(1);
     arrived(3, CAT, &id).await;
     gate.let_through(1);
-    cluster.app(2).wait_answered(3, &at(CAT, &id), TIMEOUT).await;
+    cluster
+        .app(2)
+        .wait_answered(3, &at(CAT, &id), TIMEOUT)
+        .await;
 }
 
-/// actors/lock/call/remote/goroutines.go, actors/lock/reminders/remote/goroutines.go: the originals count goroutines.
-/// This test counts active actors: none may be left.
+/// actors/lock/call/remote/goroutines.go, actors/lock/reminders/remote/goroutines.go: the originals
+/// count goroutines. This test counts active actors: none may be left.
 #[tokio::test]
 async fn many_calls_and_reminders_through_another_node_leave_no_actor_behind() {
     let cluster = stage().await;
     let ids: Vec<_> = (0..60).map(|_| unique("many")).collect();
     for id in &ids {
-        cluster.node(PLAIN).call(MAYFLY, id, "foo").await.expect(200);
-        cluster.node(1).remind(MAYFLY, id, "r", json!({"dueTime": "1ms"})).await;
+        cluster
+            .node(PLAIN)
+            .call(MAYFLY, id, "foo")
+            .await
+            .expect(200);
+        cluster
+            .node(1)
+            .remind(MAYFLY, id, "r", json!({"dueTime": "1ms"}))
+            .await;
     }
     let what = "every actor has had both its turns and its last DELETE";
     eventually(TIMEOUT, what, async || {
         let done = |id: &String| {
-            let deleted =
-                HOSTS.iter().any(|host| cluster.app(*host).count_of("DELETE", &format!("/actors/{MAYFLY}/{id}")) > 0);
+            let deleted = HOSTS.iter().any(|host| {
+                cluster
+                    .app(*host)
+                    .count_of("DELETE", &format!("/actors/{MAYFLY}/{id}"))
+                    > 0
+            });
             turns(cluster, MAYFLY, id) == 2 && deleted
         };
         ids.iter().all(done).then_some(())

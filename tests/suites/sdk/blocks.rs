@@ -24,9 +24,19 @@ pub fn program_of(kit: Kit) -> (Vec<String>, Vec<String>) {
     let words: &[&str] = match kit {
         Kit::Python => &[&python(), &Kit::source("python", "blocks.py")],
         Kit::Js => &[node(), &Kit::source("js", "blocks.js")],
-        Kit::Go => &[&program(GO, "the Go package github.com/dapr/go-sdk"), "blocks"],
-        Kit::Java => &["java", "-cp", &class_path(JAVA, "io.dapr"), "callboard.Blocks"],
-        Kit::PythonGrpc | Kit::JsGrpc | Kit::Rust | Kit::Curl => panic!("there is no such program for {kit:?}"),
+        Kit::Go => &[
+            &program(GO, "the Go package github.com/dapr/go-sdk"),
+            "blocks",
+        ],
+        Kit::Java => &[
+            "java",
+            "-cp",
+            &class_path(JAVA, "io.dapr"),
+            "callboard.Blocks",
+        ],
+        Kit::PythonGrpc | Kit::JsGrpc | Kit::Rust | Kit::Curl => {
+            panic!("there is no such program for {kit:?}")
+        }
     };
     let port = || format!("--app-port={}", ports::free());
     let flags = match kit {
@@ -40,13 +50,22 @@ pub fn program_of(kit: Kit) -> (Vec<String>, Vec<String>) {
 async fn works(kit: Kit) {
     let (command, flags) = program_of(kit);
     let command: Vec<_> = command.iter().map(String::as_str).collect();
-    let setup = Setup::default().resource("components.yaml", COMPONENTS).env("HOBBIT", "frodo");
+    let setup = Setup::default()
+        .resource("components.yaml", COMPONENTS)
+        .env("HOBBIT", "frodo");
     let setup = flags.into_iter().fold(setup, Setup::arg);
-    let setup = kit.environment().into_iter().fold(setup, |setup, (name, value)| setup.env(name, value));
+    let setup = kit
+        .environment()
+        .into_iter()
+        .fold(setup, |setup, (name, value)| setup.env(name, value));
     let mut node = setup.command(&command).start().await;
     // The node ends with the status of its app.
     let status = node.wait_end(SPOKEN_WITHIN).await;
-    assert!(status.success() && node.log().contains("all of them work"), "{}", node.log());
+    assert!(
+        status.success() && node.log().contains("all of them work"),
+        "{}",
+        node.log()
+    );
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! Chromium goes through all pages of the console, in a cluster of three nodes under load.
 //!
-//! `tests/sdk/console/tour.js` drives the browser and checks the pages. This side has the processes: the tour prints a
-//! line when it wants a node to start or to stop. The pictures of the pages go into the folder that
-//! `CALLBOARD_PICTURES` names, or into a temporary one.
+//! `tests/sdk/console/tour.js` drives the browser and checks the pages. This side has the
+//! processes: the tour prints a line when it wants a node to start or to stop. The pictures of the
+//! pages go into the folder that `CALLBOARD_PICTURES` names, or into a temporary one.
 
 use std::env;
 use std::process::{Command, Output};
@@ -31,10 +31,18 @@ const APP_TOKEN: &str = "of-the-apps";
 
 /// A node that starts one app of the shop.
 fn setup(name: &str, role: &str, app: &str) -> Setup {
-    let store = document("Component", "settings", json!({ "type": "configuration.redis", "version": "v1" }));
+    let store = document(
+        "Component",
+        "settings",
+        json!({ "type": "configuration.redis", "version": "v1" }),
+    );
     Setup::new(app)
         .app_at(([127, 0, 0, 1], ports::free()).into())
-        .args(&["--cluster=shop", &format!("--node-name={name}"), &format!("--role={role}")])
+        .args(&[
+            "--cluster=shop",
+            &format!("--node-name={name}"),
+            &format!("--role={role}"),
+        ])
         .arg(format!("--console-port={}", ports::free()))
         // The deadlock lasts until the tour has seen it and ends it, however slow the machine is.
         .arg("--deadlock-after=0s")
@@ -44,7 +52,11 @@ fn setup(name: &str, role: &str, app: &str) -> Setup {
 }
 
 fn printed(output: Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -63,7 +75,10 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
     let modules = folder(PLAYWRIGHT, "the Node.js package playwright-core");
     let _slot = Slot::for_cluster().await;
     let ingress = ports::free();
-    let first = setup("node-1", "storage", "storefront").arg(format!("--ingress-port={ingress}")).ready().await;
+    let first = setup("node-1", "storage", "storefront")
+        .arg(format!("--ingress-port={ingress}"))
+        .ready()
+        .await;
     let join = format!("--join={}", first.peer());
     let (second, mut third) = tokio::join!(
         setup("node-2", "storage", "orders").arg(&join).ready(),
@@ -80,8 +95,12 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
         "pictures": env::var("CALLBOARD_PICTURES").unwrap_or_else(|_| scratch.path().display().to_string()),
     });
     let mut command = Command::new(node());
-    command.arg(Kit::source("console", "tour.js")).arg(cluster.to_string());
-    command.env("NODE_PATH", modules).env("TMPDIR", scratch.path());
+    command
+        .arg(Kit::source("console", "tour.js"))
+        .arg(cluster.to_string());
+    command
+        .env("NODE_PATH", modules)
+        .env("TMPDIR", scratch.path());
     let mut tour = Process::start(&mut command, &first.setup().home().join("tour"));
 
     asks_for(&mut tour, "please kill node-3").await;
@@ -92,9 +111,17 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
     let fourth = setup("node-4", "gateway", SCRIPT_APP).arg(&join).spawn();
     asks_for(&mut tour, "please start an app with long names").await;
     let fifth = subscribed(setup(LONG, "gateway", LONG), LONG, json!({}));
-    let fifth = fifth.resource("sms.yaml", &binding(LONG, "twilio.sms", &[])).arg(&join).spawn();
+    let fifth = fifth
+        .resource("sms.yaml", &binding(LONG, "twilio.sms", &[]))
+        .arg(&join)
+        .spawn();
     let status = tour.wait_end(PART).await;
     println!("{}", tour.log());
     assert!(status.success(), "the tour ended with {status}");
-    assert!(![&first, &second, &third, &fourth, &fifth].map(Node::log).concat().contains("panicked"));
+    assert!(
+        ![&first, &second, &third, &fourth, &fifth]
+            .map(Node::log)
+            .concat()
+            .contains("panicked")
+    );
 }

@@ -1,7 +1,7 @@
 //! Two actors of a published package call each other at the same time.
 //!
-//! The Python package passes the reentrancy id on, which a turn has only if reentrancy is switched on. The JavaScript
-//! package passes nothing on. Neither passes `traceparent` on.
+//! The Python package passes the reentrancy id on, which a turn has only if reentrancy is switched
+//! on. The JavaScript package passes nothing on. Neither passes `traceparent` on.
 
 use callboard_tests::http::Outgoing;
 use callboard_tests::node::Node;
@@ -11,28 +11,54 @@ use serde_json::json;
 use crate::{Kit, start};
 
 fn visit(node: &Node, guest: &str, host: &str) -> Outgoing {
-    node.post(&format!("/v1.0/actors/Hobbit/{guest}/method/visit")).json(&json!([host]))
+    node.post(&format!("/v1.0/actors/Hobbit/{guest}/method/visit"))
+        .json(&json!([host]))
 }
 
 #[tokio::test]
 #[ignore = "needs Python packages: run by `make sdk`"]
 async fn one_call_of_a_deadlock_of_reentrant_python_actors_fails() {
     let node = start(Kit::Python, "python-deadlock").await;
-    let (one, other) = tokio::join!(visit(&node, "merry", "pippin").send(), visit(&node, "pippin", "merry").send());
-    let (answered, failed) = if one.status == 200 { (one, other) } else { (other, one) };
-    assert_eq!((answered.status, failed.status), (200, 500), "{}", answered.text());
-    assert!(failed.text().contains("deadlock: Hobbit/"), "{}", failed.text());
+    let (one, other) = tokio::join!(
+        visit(&node, "merry", "pippin").send(),
+        visit(&node, "pippin", "merry").send()
+    );
+    let (answered, failed) = if one.status == 200 {
+        (one, other)
+    } else {
+        (other, one)
+    };
+    assert_eq!(
+        (answered.status, failed.status),
+        (200, 500),
+        "{}",
+        answered.text()
+    );
+    assert!(
+        failed.text().contains("deadlock: Hobbit/"),
+        "{}",
+        failed.text()
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs Node.js packages: run by `make sdk`"]
 async fn a_deadlock_of_js_actors_is_suspected_and_no_call_fails() {
     let node = start(Kit::Js, "js-deadlock").await;
-    let outlasts_the_flag = eventually(TIMEOUT, "a suspected cycle that is older than 7 seconds", async || {
-        let calls = node.get("/cluster/v1/calls?namespace=js-deadlock").send().await.expect(200).json();
-        let cycle = calls["cycles"][0].clone();
-        (cycle["ageMs"].as_u64() > Some(7_000)).then_some(cycle)
-    });
+    let outlasts_the_flag = eventually(
+        TIMEOUT,
+        "a suspected cycle that is older than 7 seconds",
+        async || {
+            let calls = node
+                .get("/cluster/v1/calls?namespace=js-deadlock")
+                .send()
+                .await
+                .expect(200)
+                .json();
+            let cycle = calls["cycles"][0].clone();
+            (cycle["ageMs"].as_u64() > Some(7_000)).then_some(cycle)
+        },
+    );
     let cycle = tokio::select! {
         answer = visit(&node, "merry", "pippin").try_send() => panic!("{:?}", answer.map(|answer| answer.text()).ok()),
         answer = visit(&node, "pippin", "merry").try_send() => panic!("{:?}", answer.map(|answer| answer.text()).ok()),
@@ -40,5 +66,8 @@ async fn a_deadlock_of_js_actors_is_suspected_and_no_call_fails() {
     };
     assert_eq!(cycle["certainty"], "suspected");
     let text = cycle["text"].as_str().expect("a text");
-    assert!(text.contains("Hobbit/merry.visit -> Hobbit/pippin.eaten"), "{text}");
+    assert!(
+        text.contains("Hobbit/merry.visit -> Hobbit/pippin.eaten"),
+        "{text}"
+    );
 }

@@ -1,6 +1,7 @@
 //! The shops of `deploy/examples`, started and used by the commands of their README.
 //!
-//! Each test has a copy of the examples without any package, so the command must install what it needs.
+//! Each test has a copy of the examples without any package, so the command must install what it
+//! needs.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::symlink;
@@ -31,13 +32,30 @@ struct ExampleShop {
 impl ExampleShop {
     fn copy() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let list = ["ls-files", "--cached", "--others", "--exclude-standard", "deploy/examples"];
+        let list = [
+            "ls-files",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+            "deploy/examples",
+        ];
         let files = output_of(Command::new("git").args(list).current_dir(root()));
-        output_of(Command::new("cp").arg("--parents").args(files.lines()).arg(folder.path()).current_dir(root()));
+        output_of(
+            Command::new("cp")
+                .arg("--parents")
+                .args(files.lines())
+                .arg(folder.path())
+                .current_dir(root()),
+        );
         fs::create_dir(folder.path().join("bin")).expect("make a folder");
         symlink(binary::callboard(), folder.path().join("bin/callboard")).expect("link callboard");
         let free = || SocketAddr::from(([127, 0, 0, 1], ports::free()));
-        Self { folder, app: free(), api: free(), ingress: free() }
+        Self {
+            folder,
+            app: free(),
+            api: free(),
+            ingress: free(),
+        }
     }
 
     async fn start(&self, script: &str, log: &str) -> Process {
@@ -55,8 +73,16 @@ impl ExampleShop {
             command.arg(flag).arg(port.to_string());
         }
         // `HOME` stays: the package managers have their settings and caches there.
-        let path = format!("{}/bin:{}", folder.display(), env::var("PATH").expect("a PATH"));
-        command.current_dir(folder).env("PATH", path).env("XDG_RUNTIME_DIR", folder).env("XDG_DATA_HOME", folder);
+        let path = format!(
+            "{}/bin:{}",
+            folder.display(),
+            env::var("PATH").expect("a PATH")
+        );
+        command
+            .current_dir(folder)
+            .env("PATH", path)
+            .env("XDG_RUNTIME_DIR", folder)
+            .env("XDG_DATA_HOME", folder);
         let mut process = Process::start(&mut command, &folder.join(log));
         prints(&mut process, "You're up and running!", INSTALLED_WITHIN).await;
         process
@@ -66,29 +92,46 @@ impl ExampleShop {
         process.signal(Signal::INT);
         let status = process.wait_end(TIMEOUT).await;
         assert!(status.success(), "the shop ended with {status}");
-        assert!(TcpStream::connect(self.app).is_err(), "the app has outlived its node");
+        assert!(
+            TcpStream::connect(self.app).is_err(),
+            "the app has outlived its node"
+        );
     }
 
     /// Runs a block of the README. Each command must print the comment below it.
     fn run_block(&self, block: &str) {
         let mut lines = block.lines();
         while let Some(line) = lines.next() {
-            let expected = lines.next().and_then(|comment| comment.strip_prefix("# ")).expect("an answer");
-            let command = line.replace("localhost:8000", &format!("--max-time 30 {}", self.ingress));
+            let expected = lines
+                .next()
+                .and_then(|comment| comment.strip_prefix("# "))
+                .expect("an answer");
+            let command =
+                line.replace("localhost:8000", &format!("--max-time 30 {}", self.ingress));
             let command = command.replace("localhost:3500", &format!("--max-time 30 {}", self.api));
-            assert_eq!(output_of(Command::new("sh").arg("-c").arg(command)), expected, "{line}");
+            assert_eq!(
+                output_of(Command::new("sh").arg("-c").arg(command)),
+                expected,
+                "{line}"
+            );
         }
     }
 
     /// What the node has stored for the cart of the README.
     async fn stored(&self, path: &str) -> Answer {
-        request(self.api, "GET", &format!("/v1.0/actors/Cart/alice/{path}")).send().await
+        request(self.api, "GET", &format!("/v1.0/actors/Cart/alice/{path}"))
+            .send()
+            .await
     }
 }
 
 fn output_of(command: &mut Command) -> String {
     let output = command.output().expect("run a command");
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -102,27 +145,47 @@ async fn prints(process: &mut Process, line: &str, within: Duration) {
 
 async fn follows_the_readme(script: &str) {
     let readme = Page::read(root().join("deploy/examples/README.md"));
-    let [start, fill, checkout, pay] = readme.blocks("sh")[..] else { panic!("the README has other commands") };
-    let [reminded, reserved, shipped] = readme.blocks("text")[..] else { panic!("the README shows other output") };
+    let [start, fill, checkout, pay] = readme.blocks("sh")[..] else {
+        panic!("the README has other commands")
+    };
+    let [reminded, reserved, shipped] = readme.blocks("text")[..] else {
+        panic!("the README shows other output")
+    };
     assert!(start.contains(script), "the README does not name {script}");
     let shop = ExampleShop::copy();
 
     let mut process = shop.start(script, "first.log").await;
     shop.run_block(fill);
     prints(&mut process, reminded, TIMEOUT).await;
-    request(shop.ingress, "POST", "/cart/alice/Add").json(&json!({})).send().await.expect(500);
+    request(shop.ingress, "POST", "/cart/alice/Add")
+        .json(&json!({}))
+        .send()
+        .await
+        .expect(500);
     // The JavaScript package would run any method of the class, so the route must refuse this one.
-    request(shop.ingress, "POST", "/cart/alice/receiveReminder").send().await.expect(404);
+    request(shop.ingress, "POST", "/cart/alice/receiveReminder")
+        .send()
+        .await
+        .expect(404);
     shop.stop(process).await;
 
     let mut process = shop.start(script, "second.log").await;
-    assert_eq!(shop.stored("state/items").await.expect(200).json(), json!(["tea", "milk"]));
+    assert_eq!(
+        shop.stored("state/items").await.expect(200).json(),
+        json!(["tea", "milk"])
+    );
     shop.stored("reminders/forgotten").await.expect(200);
     shop.run_block(checkout);
     prints(&mut process, reserved, TIMEOUT).await;
-    assert_eq!(shop.stored("state/items").await.expect(200).json(), json!([]));
+    assert_eq!(
+        shop.stored("state/items").await.expect(200).json(),
+        json!([])
+    );
     shop.stored("reminders/forgotten").await.expect(404);
-    assert!(!process.log().contains(shipped), "the shop ships before the payment");
+    assert!(
+        !process.log().contains(shipped),
+        "the shop ships before the payment"
+    );
     shop.stop(process).await;
 
     let mut process = shop.start(script, "third.log").await;

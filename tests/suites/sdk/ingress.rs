@@ -15,11 +15,19 @@ const TOOL: &str = "CALLBOARD_SDK_APIGEETOOL";
 /// Runs the tool with the flags that name the node, in a folder.
 async fn tool(node: &Node, words: &[&str]) -> Output {
     let mut command = Command::new(program(TOOL, "the Node.js package apigeetool"));
-    command.args(words).args(["-L", &format!("http://{}", node.http())]);
+    command
+        .args(words)
+        .args(["-L", &format!("http://{}", node.http())]);
     command.args(["-o", "callboard", "-u", "anybody", "-p", "anything"]);
-    let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic");
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await
+        .expect("no panic");
     let output = output.expect("run apigeetool");
-    println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    println!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
     output
 }
 
@@ -28,15 +36,38 @@ async fn tool(node: &Node, words: &[&str]) -> Output {
 async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
     let server = App::plain().await;
     server.answers("/get", 200, "target");
-    let environment = json!({ "hosts": hosts(&["target.example", "mirror.example"], server.address) });
+    let environment =
+        json!({ "hosts": hosts(&["target.example", "mirror.example"], server.address) });
     let edge = IngressNode::start(&environment, |setup| setup.arg("--role=storage")).await;
 
     let folder = |name: &str| bundles().join(name).display().to_string();
-    let shared =
-        tool(&edge.node, &["deploySharedflow", "-e", "default", "-n", "mirror", "-d", &folder("mirror")]).await;
+    let shared = tool(
+        &edge.node,
+        &[
+            "deploySharedflow",
+            "-e",
+            "default",
+            "-n",
+            "mirror",
+            "-d",
+            &folder("mirror"),
+        ],
+    )
+    .await;
     assert!(shared.status.success());
-    let deployed =
-        tool(&edge.node, &["deployproxy", "-e", "default", "-n", "mirrored", "-d", &folder("mirrored")]).await;
+    let deployed = tool(
+        &edge.node,
+        &[
+            "deployproxy",
+            "-e",
+            "default",
+            "-n",
+            "mirrored",
+            "-d",
+            &folder("mirrored"),
+        ],
+    )
+    .await;
     assert!(deployed.status.success());
     callboard_tests::wait::eventually(super::STARTED_WITHIN, "the proxy is served", async || {
         (edge.get("/mirrored").try_send().await.ok()?.status == 200).then_some(())
@@ -44,15 +75,33 @@ async fn apigeetool_deploys_lists_and_undeploys_a_proxy() {
     .await;
 
     let listed = tool(&edge.node, &["listdeployments", "-n", "mirrored"]).await;
-    assert!(listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("mirrored"));
+    assert!(
+        listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains("mirrored")
+    );
 
     let folder = tempfile::tempdir().expect("make a folder");
     let zip = folder.path().join("mirrored.zip");
-    let fetched =
-        tool(&edge.node, &["fetchproxy", "-n", "mirrored", "-r", "1", "-f", &zip.display().to_string()]).await;
+    let fetched = tool(
+        &edge.node,
+        &[
+            "fetchproxy",
+            "-n",
+            "mirrored",
+            "-r",
+            "1",
+            "-f",
+            &zip.display().to_string(),
+        ],
+    )
+    .await;
     assert!(fetched.status.success());
     let zip = std::fs::read(&zip).expect("the file that the tool has written");
-    edge.node.post("/v1/o/callboard/apis?action=import&name=copy").body(zip).send().await.expect(200);
+    edge.node
+        .post("/v1/o/callboard/apis?action=import&name=copy")
+        .body(zip)
+        .send()
+        .await
+        .expect(200);
 
     let undeployed = tool(&edge.node, &["undeploy", "-e", "default", "-n", "mirrored"]).await;
     assert!(undeployed.status.success());

@@ -1,4 +1,5 @@
-//! `bindings.smtp` with a real mail server, which demands TLS and a login. Python's mail parser reads the result.
+//! `bindings.smtp` with a real mail server, which demands TLS and a login. Python's mail parser
+//! reads the result.
 
 use std::fs;
 use std::process::Command;
@@ -16,14 +17,24 @@ use super::STARTED_WITHIN;
 #[tokio::test]
 #[ignore = "needs Debian's python3-aiosmtpd: run by `make sdk-all`"]
 async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), ports::free().to_string());
+    let (folder, port) = (
+        tempfile::tempdir().expect("a folder"),
+        ports::free().to_string(),
+    );
     let authority = Authority::new("mail");
     let (certificate, key) = authority.issue_for("mail.example.com");
-    for (name, text) in [("certificate.pem", certificate), ("key.pem", key), ("authority.pem", authority.pem())] {
+    for (name, text) in [
+        ("certificate.pem", certificate),
+        ("key.pem", key),
+        ("authority.pem", authority.pem()),
+    ] {
         fs::write(folder.path().join(name), text).expect("write a file");
     }
     let mut command = Command::new("/usr/bin/python3");
-    command.arg(root().join("tests/sdk/mail_server.py")).arg(&port).arg(folder.path());
+    command
+        .arg(root().join("tests/sdk/mail_server.py"))
+        .arg(&port)
+        .arg(folder.path());
     let mut server = Process::start(&mut command, &folder.path().join("server"));
     eventually(STARTED_WITHIN, "the mail server listens", async || {
         assert!(server.is_running(), "{}", server.log());
@@ -31,7 +42,10 @@ async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
     })
     .await;
 
-    let mut setup = Setup::default().env("SSL_CERT_FILE", folder.path().join("authority.pem").display().to_string());
+    let mut setup = Setup::default().env(
+        "SSL_CERT_FILE",
+        folder.path().join("authority.pem").display().to_string(),
+    );
     // The certificate is also for 127.0.0.1, but not for `localhost`.
     for (name, host, password, unverified) in [
         ("verified", "127.0.0.1", "mellon", "false"),
@@ -56,11 +70,20 @@ async fn a_mail_reaches_a_real_server_over_tls_and_with_a_login() {
         let (to, subject) = ("a@example.com;b@example.com", format!("Grüße, {name}"));
         let metadata = json!({"emailTo": to, "emailBCC": "c@example.com", "subject": subject});
         let body = json!({"operation": "create", "data": data, "metadata": metadata});
-        node.post(&format!("/v1.0/bindings/{name}")).json(&body).send().await
+        node.post(&format!("/v1.0/bindings/{name}"))
+            .json(&body)
+            .send()
+            .await
     };
     let file = folder.path().join("mail.json");
-    send("other-name").await.expect_error(500, "ERR_INVOKE_OUTPUT_BINDING", "failed to verify certificate");
-    send("other-password").await.expect_error(500, "ERR_INVOKE_OUTPUT_BINDING", "535");
+    send("other-name").await.expect_error(
+        500,
+        "ERR_INVOKE_OUTPUT_BINDING",
+        "failed to verify certificate",
+    );
+    send("other-password")
+        .await
+        .expect_error(500, "ERR_INVOKE_OUTPUT_BINDING", "535");
     assert!(!file.exists());
     for name in ["verified", "unverified"] {
         send(name).await.expect_empty();

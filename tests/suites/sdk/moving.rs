@@ -1,4 +1,5 @@
-//! Imports from a real Redis, PostgreSQL and etcd, with the commands and queries of `callboard help moving`.
+//! Imports from a real Redis, PostgreSQL and etcd, with the commands and queries of
+//! `callboard help moving`.
 //!
 //! No Dapr runs here. The tests write its layout themselves.
 
@@ -27,13 +28,24 @@ const PAST: u64 = 1_600_000_000;
 
 /// What the command prints. `Err`: it has failed.
 fn attempt(command: &mut Command, input: &[u8]) -> Result<String, String> {
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.unwrap_or_else(|error| panic!("{command:?}: {error}. `make sdk-all` installs it"));
+    let child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child =
+        child.unwrap_or_else(|error| panic!("{command:?}: {error}. `make sdk-all` installs it"));
     // A command that fails may not read its input.
     let _ = child.stdin.take().expect("a pipe").write_all(input);
     let output = child.wait_with_output().expect("it ends");
-    let text = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned()).concat();
-    if output.status.success() { Ok(text) } else { Err(text) }
+    let text = [&output.stdout, &output.stderr]
+        .map(|text| String::from_utf8_lossy(text).into_owned())
+        .concat();
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text)
+    }
 }
 
 fn succeeds(command: &mut Command, input: &[u8]) -> String {
@@ -62,17 +74,32 @@ fn page() -> Page {
 /// Runs the page's block of commands that begins with `program`, in `folder`.
 fn as_the_page_says(program: &str, node: &Node, folder: &Path, variable: (&str, &str)) {
     let page = page();
-    let block = page.blocks("sh").into_iter().find(|block| block.starts_with(program)).expect("a block");
+    let block = page
+        .blocks("sh")
+        .into_iter()
+        .find(|block| block.starts_with(program))
+        .expect("a block");
     let script = format!("callboard() {{ \"$BINARY\" \"$@\"; }}\n{block}");
     let mut shell = Command::new("bash");
-    shell.args(["-ec", script.as_str()]).current_dir(folder).env("BINARY", callboard()).env(variable.0, variable.1);
-    shell.envs(node.client_command(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
+    shell
+        .args(["-ec", script.as_str()])
+        .current_dir(folder)
+        .env("BINARY", callboard())
+        .env(variable.0, variable.1);
+    shell.envs(
+        node.client_command(&[])
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     succeeds(&mut shell, b"");
 }
 
 fn exported(node: &Node) -> Vec<Value> {
     let lines = succeeds(&mut node.client_command(&["state", "export"]), b"");
-    lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    lines
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect()
 }
 
 struct RedisServer {
@@ -83,18 +110,43 @@ struct RedisServer {
 
 impl RedisServer {
     async fn start(flags: &[&str]) -> Self {
-        let (port, folder) = (ports::free().to_string(), tempfile::tempdir().expect("a folder"));
+        let (port, folder) = (
+            ports::free().to_string(),
+            tempfile::tempdir().expect("a folder"),
+        );
         let mut command = Command::new("redis-server");
-        command.args(["--port", port.as_str(), "--bind", "127.0.0.1", "--save", "", "--requirepass", PASSWORD]);
-        let process = Process::start(command.args(flags).current_dir(folder.path()), &folder.path().join("redis"));
-        let server = Self { port, _process: process, _folder: folder };
-        eventually(STARTED_WITHIN, "Redis answers", async || attempt(&mut server.cli(&["PING"]), b"").ok()).await;
+        command.args([
+            "--port",
+            port.as_str(),
+            "--bind",
+            "127.0.0.1",
+            "--save",
+            "",
+            "--requirepass",
+            PASSWORD,
+        ]);
+        let process = Process::start(
+            command.args(flags).current_dir(folder.path()),
+            &folder.path().join("redis"),
+        );
+        let server = Self {
+            port,
+            _process: process,
+            _folder: folder,
+        };
+        eventually(STARTED_WITHIN, "Redis answers", async || {
+            attempt(&mut server.cli(&["PING"]), b"").ok()
+        })
+        .await;
         server
     }
 
     fn cli(&self, words: &[&str]) -> Command {
         let mut command = Command::new("redis-cli");
-        command.args(["-e", "-c", "-p", self.port.as_str()]).args(words).env("REDISCLI_AUTH", PASSWORD);
+        command
+            .args(["-e", "-c", "-p", self.port.as_str()])
+            .args(words)
+            .env("REDISCLI_AUTH", PASSWORD);
         command
     }
 
@@ -104,17 +156,27 @@ impl RedisServer {
 
     /// Stores a value as Dapr does.
     fn save(&self, key: &str, value: impl AsRef<[u8]>) {
-        succeeds(&mut self.cli(&["-x", "HSET", key, "version", "3", "data"]), value.as_ref());
+        succeeds(
+            &mut self.cli(&["-x", "HSET", key, "version", "3", "data"]),
+            value.as_ref(),
+        );
     }
 
     fn save_many(&self, count: usize) {
-        let commands: Vec<String> = (0..count).map(|n| format!("HSET shire||k{n} version 1 data {n}\n")).collect();
+        let commands: Vec<String> = (0..count)
+            .map(|n| format!("HSET shire||k{n} version 1 data {n}\n"))
+            .collect();
         succeeds(&mut self.cli(&[]), commands.concat().as_bytes());
     }
 
     fn import(&self, node: &Node, password: &str, flags: &[&str]) -> Result<String, String> {
         let url = format!("redis://127.0.0.1:{}", self.port);
-        attempt(node.client_command(&["import", url.as_str()]).args(flags).env("REDISCLI_AUTH", password), b"")
+        attempt(
+            node.client_command(&["import", url.as_str()])
+                .args(flags)
+                .env("REDISCLI_AUTH", password),
+            b"",
+        )
     }
 }
 
@@ -139,13 +201,28 @@ fn fill(redis: &RedisServer) {
     };
     let choice = json!({"id": "a1", "actorRemindersMetadata": {"partitionCount": 2}});
     redis.save("actors||Hobbit||metadata", choice.to_string());
-    redis.save("actors||Hobbit", json!([reminder("replaced", "")]).to_string());
+    redis.save(
+        "actors||Hobbit",
+        json!([reminder("replaced", "")]).to_string(),
+    );
     let list = json!([reminder("frodo", "24h"), reminder("finished", "R1/PT1H")]);
     redis.save("actors||Hobbit||a1||reminders||1", list.to_string());
-    redis.save("Hobbit||finished||r", json!({"lastFiredTime": time, "repetitionLeft": 0}).to_string());
+    redis.save(
+        "Hobbit||finished||r",
+        json!({"lastFiredTime": time, "repetitionLeft": 0}).to_string(),
+    );
     let data = field(4, r#""dGhpcmQ=""#);
-    let sam = [field(1, "sam"), field(2, "Hobbit"), field(3, "r"), data, field(6, integer(1, PAST))];
-    redis.save("actors||Hobbit||a1||reminders||2", [b"\0pb".to_vec(), field(1, sam.concat())].concat());
+    let sam = [
+        field(1, "sam"),
+        field(2, "Hobbit"),
+        field(3, "r"),
+        data,
+        field(6, integer(1, PAST)),
+    ];
+    redis.save(
+        "actors||Hobbit||a1||reminders||2",
+        [b"\0pb".to_vec(), field(1, sam.concat())].concat(),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,25 +230,55 @@ fn fill(redis: &RedisServer) {
 async fn a_python_app_finds_what_dapr_had_in_redis() {
     let redis = RedisServer::start(&[]).await;
     fill(&redis);
-    let store = "kind: Component\nmetadata: {name: statestore}\nspec: {type: state.redis, version: v1}\n";
-    let mut node = Setup::new(APP).resource("statestore.yaml", store).ready().await;
-    node.wait_log("its data was never imported", STARTED_WITHIN).await;
-    let warns = |node: &Node| succeeds(node.setup().command_line().arg("--check"), b"").contains("callboard import");
+    let store =
+        "kind: Component\nmetadata: {name: statestore}\nspec: {type: state.redis, version: v1}\n";
+    let mut node = Setup::new(APP)
+        .resource("statestore.yaml", store)
+        .ready()
+        .await;
+    node.wait_log("its data was never imported", STARTED_WITHIN)
+        .await;
+    let warns = |node: &Node| {
+        succeeds(node.setup().command_line().arg("--check"), b"").contains("callboard import")
+    };
 
-    let refused = redis.import(&node, "friend", &[]).expect_err("the password is wrong");
+    let refused = redis
+        .import(&node, "friend", &[])
+        .expect_err("the password is wrong");
     assert!(!refused.contains("friend"), "{refused}");
-    let counted = redis.import(&node, PASSWORD, &["--dry-run"]).expect("a dry run");
-    assert!(counted.contains("1003") && counted.contains("no state of Dapr: 3"), "{counted}");
+    let counted = redis
+        .import(&node, PASSWORD, &["--dry-run"])
+        .expect("a dry run");
+    assert!(
+        counted.contains("1003") && counted.contains("no state of Dapr: 3"),
+        "{counted}"
+    );
     assert!(exported(&node).is_empty() && warns(&node));
 
     redis.import(&node, PASSWORD, &[]).expect("an import");
     let rows = exported(&node);
-    let expiring: Vec<&Value> = rows.iter().filter(|row| row["expiresAt"].is_string()).collect();
-    assert_eq!((rows.len(), expiring.len(), &expiring[0]["stateKey"]), (1_007, 1, &json!("ring")));
-    let end = chrono::DateTime::parse_from_rfc3339(expiring[0]["expiresAt"].as_str().expect("a time")).expect("a time");
-    assert!((3_000..=3_600).contains(&(end.timestamp() - chrono::Utc::now().timestamp())), "{end}");
+    let expiring: Vec<&Value> = rows
+        .iter()
+        .filter(|row| row["expiresAt"].is_string())
+        .collect();
+    assert_eq!(
+        (rows.len(), expiring.len(), &expiring[0]["stateKey"]),
+        (1_007, 1, &json!("ring"))
+    );
+    let end =
+        chrono::DateTime::parse_from_rfc3339(expiring[0]["expiresAt"].as_str().expect("a time"))
+            .expect("a time");
+    assert!(
+        (3_000..=3_600).contains(&(end.timestamp() - chrono::Utc::now().timestamp())),
+        "{end}"
+    );
     assert!(!warns(&node));
-    assert!(redis.import(&node, PASSWORD, &[]).expect("a second import").contains("already"));
+    assert!(
+        redis
+            .import(&node, PASSWORD, &[])
+            .expect("a second import")
+            .contains("already")
+    );
 
     // The node finds the mark in the cluster, as a node on another machine does.
     fs::remove_file(node.data().join("imported-from-redis")).expect("the note");
@@ -179,13 +286,23 @@ async fn a_python_app_finds_what_dapr_had_in_redis() {
     let host = Kit::Python.host(port);
     let host: Vec<&str> = host.iter().map(String::as_str).collect();
     node.kill();
-    node.change(|setup| setup.app_at(([127, 0, 0, 1], port).into()).env("PYTHONDONTWRITEBYTECODE", "1").command(&host));
+    node.change(|setup| {
+        setup
+            .app_at(([127, 0, 0, 1], port).into())
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .command(&host)
+    });
     node.restart().await;
     hosts_hobbits(&mut node).await;
     let note = node.data().join("imported-from-redis");
-    eventually(STARTED_WITHIN, "the node has seen the import", async || note.exists().then_some(())).await;
+    eventually(STARTED_WITHIN, "the node has seen the import", async || {
+        note.exists().then_some(())
+    })
+    .await;
     let mut client = Command::new(python());
-    client.arg(Kit::source("python", "moved.py")).envs(Kit::Python.environment());
+    client
+        .arg(Kit::source("python", "moved.py"))
+        .envs(Kit::Python.environment());
     converse(&node, client).await;
 }
 
@@ -193,15 +310,44 @@ async fn a_python_app_finds_what_dapr_had_in_redis() {
 #[ignore = "needs redis-server: make sdk-all"]
 async fn all_masters_of_a_redis_cluster_are_read() {
     let buses = [ports::free(), ports::free()].map(|port| port.to_string());
-    let one = RedisServer::start(&["--cluster-enabled", "yes", "--cluster-port", buses[0].as_str()]).await;
-    let other = RedisServer::start(&["--cluster-enabled", "yes", "--cluster-port", buses[1].as_str()]).await;
+    let one = RedisServer::start(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        buses[0].as_str(),
+    ])
+    .await;
+    let other = RedisServer::start(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        buses[1].as_str(),
+    ])
+    .await;
     one.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]);
     other.ask(&["CLUSTER", "ADDSLOTSRANGE", "8192", "16383"]);
-    one.ask(&["CLUSTER", "MEET", "127.0.0.1", other.port.as_str(), buses[1].as_str()]);
-    let is_whole = |server: &RedisServer| server.ask(&["CLUSTER", "INFO"]).contains("cluster_state:ok");
-    eventually(STARTED_WITHIN, "a cluster", async || (is_whole(&one) && is_whole(&other)).then_some(())).await;
+    one.ask(&[
+        "CLUSTER",
+        "MEET",
+        "127.0.0.1",
+        other.port.as_str(),
+        buses[1].as_str(),
+    ]);
+    let is_whole = |server: &RedisServer| {
+        server
+            .ask(&["CLUSTER", "INFO"])
+            .contains("cluster_state:ok")
+    };
+    eventually(STARTED_WITHIN, "a cluster", async || {
+        (is_whole(&one) && is_whole(&other)).then_some(())
+    })
+    .await;
     one.save_many(100);
-    assert!([&one, &other].iter().all(|server| server.ask(&["DBSIZE"]).trim() != "0"));
+    assert!(
+        [&one, &other]
+            .iter()
+            .all(|server| server.ask(&["DBSIZE"]).trim() != "0")
+    );
     let node = Setup::new(APP).ready().await;
     one.import(&node, PASSWORD, &[]).expect("an import");
     assert_eq!(exported(&node).len(), 100);
@@ -214,23 +360,36 @@ async fn an_import_for_another_store_brings_back_no_actor_at_any_address_of_the_
     redis.save("shire||Hobbit||frodo||ring", "1");
     let node = Setup::new(APP).ready().await;
     redis.import(&node, PASSWORD, &[]).expect("an import");
-    node.delete("/cluster/v1/actor?type=Hobbit&id=frodo").send().await.expect_empty();
+    node.delete("/cluster/v1/actor?type=Hobbit&id=frodo")
+        .send()
+        .await
+        .expect_empty();
 
     for (host, store) in [("127.0.0.1", "bags"), ("localhost", "boxes")] {
         redis.save("shire||bag", store);
         let url = format!("redis://:{PASSWORD}@{host}:{}", redis.port);
-        succeeds(&mut node.client_command(&["import", &url, "--store", store]), b"");
+        succeeds(
+            &mut node.client_command(&["import", &url, "--store", store]),
+            b"",
+        );
     }
 
-    let stores: Vec<Value> = exported(&node).iter().map(|row| row["store"].clone()).collect();
+    let stores: Vec<Value> = exported(&node)
+        .iter()
+        .map(|row| row["store"].clone())
+        .collect();
     assert_eq!(stores, ["bags", "boxes"]);
 }
 
 /// A program of Debian's PostgreSQL. It refuses to run as root.
 fn postgres(program: &str, folder: &Path) -> Command {
-    let versions = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is missing: `make sdk-all` installs it");
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .expect("PostgreSQL is missing: `make sdk-all` installs it");
     let folders = versions.flatten().map(|version| version.path().join("bin"));
-    let programs: PathBuf = folders.filter(|programs| programs.join("initdb").exists()).max().expect("a server");
+    let programs: PathBuf = folders
+        .filter(|programs| programs.join("initdb").exists())
+        .max()
+        .expect("a server");
     let mut command = Command::new(programs.join(program));
     if rustix::process::geteuid().is_root() {
         command.uid(65_534).gid(65_534);
@@ -267,15 +426,45 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
     let folder = tempfile::tempdir_in("/tmp").expect("a folder");
     let (folder, port) = (folder.path(), ports::free().to_string());
     fs::set_permissions(folder, Permissions::from_mode(0o777)).expect("open the folder");
-    let settings = ["-D", "data", "-U", "dapr", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
+    let settings = [
+        "-D",
+        "data",
+        "-U",
+        "dapr",
+        "-A",
+        "trust",
+        "-E",
+        "UTF8",
+        "--no-locale",
+        "--no-sync",
+    ];
     succeeds(postgres("initdb", folder).args(settings), b"");
-    let settings = ["-D", "data", "-p", port.as_str(), "-h", "127.0.0.1", "-k", "", "-F"];
-    let _server = Process::start(postgres("postgres", folder).args(settings), &folder.join("postgres"));
+    let settings = [
+        "-D",
+        "data",
+        "-p",
+        port.as_str(),
+        "-h",
+        "127.0.0.1",
+        "-k",
+        "",
+        "-F",
+    ];
+    let _server = Process::start(
+        postgres("postgres", folder).args(settings),
+        &folder.join("postgres"),
+    );
     let database = format!("host=127.0.0.1 port={port} user=dapr dbname=postgres");
     let sql = |text: &str| {
-        attempt(Command::new("psql").args([database.as_str(), "-X", "-v", "ON_ERROR_STOP=1"]), text.as_bytes())
+        attempt(
+            Command::new("psql").args([database.as_str(), "-X", "-v", "ON_ERROR_STOP=1"]),
+            text.as_bytes(),
+        )
     };
-    eventually(STARTED_WITHIN, "PostgreSQL answers", async || sql("SELECT 1;").ok()).await;
+    eventually(STARTED_WITHIN, "PostgreSQL answers", async || {
+        sql("SELECT 1;").ok()
+    })
+    .await;
     let page = page();
     assert_eq!(page.blocks("sql").len(), TABLES.len());
     for (table, query) in TABLES.into_iter().zip(page.blocks("sql")) {
@@ -285,10 +474,23 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
         as_the_page_says("psql", &node, folder, ("DATABASE", database.as_str()));
         let rows = exported(&node);
         assert_eq!(rows.len(), 3, "{rows:?}");
-        assert_eq!((&rows[0]["id"], &rows[0]["value"]), (&json!("frodo"), &json!(["a \"big\" one\n"])));
+        assert_eq!(
+            (&rows[0]["id"], &rows[0]["value"]),
+            (&json!("frodo"), &json!(["a \"big\" one\n"]))
+        );
         assert_eq!(rows[0]["expiresAt"], "2099-01-01T00:00:00.000Z");
-        assert_eq!(node.get("/v1.0/state/statestore/photo").send().await.expect(200).body, [255_u8; 120][..]);
-        assert_eq!((&rows[2]["kind"], &rows[2]["id"]), (&json!("reminder"), &json!("sam")));
+        assert_eq!(
+            node.get("/v1.0/state/statestore/photo")
+                .send()
+                .await
+                .expect(200)
+                .body,
+            [255_u8; 120][..]
+        );
+        assert_eq!(
+            (&rows[2]["kind"], &rows[2]["id"]),
+            (&json!("reminder"), &json!("sam"))
+        );
     }
 }
 
@@ -296,29 +498,73 @@ async fn the_queries_of_the_page_bring_both_versions_of_the_store_for_postgresql
 #[ignore = "needs etcd and jq: make sdk-all"]
 async fn the_commands_of_the_page_bring_a_reminder_of_the_scheduler() {
     let folder = tempfile::tempdir().expect("a folder");
-    let [clients, peers] = [ports::free(), ports::free()].map(|port| format!("http://127.0.0.1:{port}"));
+    let [clients, peers] =
+        [ports::free(), ports::free()].map(|port| format!("http://127.0.0.1:{port}"));
     let mut etcd = Command::new("etcd");
-    etcd.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients, "--listen-peer-urls", &peers]);
+    etcd.args([
+        "--listen-client-urls",
+        &clients,
+        "--advertise-client-urls",
+        &clients,
+        "--listen-peer-urls",
+        &peers,
+    ]);
     let _server = Process::start(etcd.current_dir(folder.path()), &folder.path().join("etcd"));
     let put = |key: &str, value: &[u8]| {
-        attempt(Command::new("etcdctl").args(["--endpoints", clients.as_str(), "put", key]), value)
+        attempt(
+            Command::new("etcdctl").args(["--endpoints", clients.as_str(), "put", key]),
+            value,
+        )
     };
-    eventually(STARTED_WITHIN, "etcd answers", async || put("dapr/leadership/0", b"1").ok()).await;
+    eventually(STARTED_WITHIN, "etcd answers", async || {
+        put("dapr/leadership/0", b"1").ok()
+    })
+    .await;
     let target = field(2, [field(1, "sam"), field(2, "Hobbit")].concat());
     let owner = [field(1, APP), field(2, "default"), field(3, target)].concat();
-    let data = [field(1, "type.googleapis.com/google.protobuf.BytesValue"), field(2, field(1, r#""tea""#))].concat();
-    let request = [field(1, "@every 1h0m0s"), integer(4, 3), field(5, field(2, owner)), field(6, data)].concat();
+    let data = [
+        field(1, "type.googleapis.com/google.protobuf.BytesValue"),
+        field(2, field(1, r#""tea""#)),
+    ]
+    .concat();
+    let request = [
+        field(1, "@every 1h0m0s"),
+        integer(4, 3),
+        field(5, field(2, owner)),
+        field(6, data),
+    ]
+    .concat();
     let job = [integer(1, 7), field(3, integer(1, PAST)), field(5, request)].concat();
-    let counter = [integer(1, 7), integer(2, 2), field(3, integer(1, PAST + 3_600))].concat();
+    let counter = [
+        integer(1, 7),
+        integer(2, 2),
+        field(3, integer(1, PAST + 3_600)),
+    ]
+    .concat();
     put("dapr/jobs/actorreminder||default||Hobbit||sam||lunch", &job).expect("a job");
-    put("dapr/counters/actorreminder||default||Hobbit||sam||lunch", &counter).expect("a counter");
+    put(
+        "dapr/counters/actorreminder||default||Hobbit||sam||lunch",
+        &counter,
+    )
+    .expect("a counter");
 
     let app = App::hosting(&["Hobbit"]).await;
     let node = Setup::new(APP).app(&app).ready().await;
-    as_the_page_says("etcdctl", &node, folder.path(), ("SCHEDULER", clients.as_str()));
+    as_the_page_says(
+        "etcdctl",
+        &node,
+        folder.path(),
+        ("SCHEDULER", clients.as_str()),
+    );
     let firing = "/actors/Hobbit/sam/method/remind/lunch";
-    assert_eq!(app.wait_for(1, firing, STARTED_WITHIN).await[0].json()["data"], "tea");
+    assert_eq!(
+        app.wait_for(1, firing, STARTED_WITHIN).await[0].json()["data"],
+        "tea"
+    );
     // Dapr has made two of the three firings.
-    eventually(STARTED_WITHIN, "the reminder has ended", async || exported(&node).is_empty().then_some(())).await;
+    eventually(STARTED_WITHIN, "the reminder has ended", async || {
+        exported(&node).is_empty().then_some(())
+    })
+    .await;
     assert_eq!(app.count(firing), 1);
 }

@@ -1,7 +1,8 @@
-//! Spring Cloud Alibaba, Dubbo and the plain Java client of Nacos, unmodified. Only `make sdk-all` runs these tests.
+//! Spring Cloud Alibaba, Dubbo and the plain Java client of Nacos, unmodified. Only `make sdk-all`
+//! runs these tests.
 //!
-//! Each provider greets with a word from its configuration. Each consumer calls its provider again and again, and
-//! prints the outcome when it changes.
+//! Each provider greets with a word from its configuration. Each consumer calls its provider again
+//! and again, and prints the outcome when it changes.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -40,17 +41,27 @@ const SPRING: NacosFramework = NacosFramework {
     provider: "provider.GreeterController",
     consumer: "consumer.Visitor",
 };
-const DUBBO: NacosFramework =
-    NacosFramework { variable: "CALLBOARD_SDK_NACOS_DUBBO", provider: "shop.Provider", consumer: "shop.Consumer" };
+const DUBBO: NacosFramework = NacosFramework {
+    variable: "CALLBOARD_SDK_NACOS_DUBBO",
+    provider: "shop.Provider",
+    consumer: "shop.Consumer",
+};
 
 #[tokio::test]
 #[ignore = "needs Java and Python packages: run by `make sdk-all`"]
 async fn spring_cloud_services_work_while_each_node_is_killed_in_turn() {
     let mut scene = GreeterScene::start(SPRING).await;
-    let ingress = request((Ipv4Addr::LOCALHOST, scene.ingress_port).into(), "GET", "/inn/shop/greet/Merry");
+    let ingress = request(
+        (Ipv4Addr::LOCALHOST, scene.ingress_port).into(),
+        "GET",
+        "/inn/shop/greet/Merry",
+    );
     assert_eq!(ingress.send().await.expect(200).text(), "hello Merry");
     let node = scene.cluster.node_mut(1);
-    let invoked = node.get("/v1.0/invoke/greeter/method/shop/greet/Pippin").send().await;
+    let invoked = node
+        .get("/v1.0/invoke/greeter/method/shop/greet/Pippin")
+        .send()
+        .await;
     assert_eq!(invoked.expect(200).text(), "hello Pippin");
     // Neither the mappings nor springdoc name the parameter that takes the body.
     let expected = [
@@ -72,7 +83,10 @@ async fn dubbo_services_work_while_each_node_is_killed_in_turn() {
         ": String shop.Greeter.greet(String arg0)",
         ": java.util.List<shop.Greeter.Guest> shop.Greeter.seat(int arg0, shop.Greeter.Guest arg1)",
     ];
-    assert_eq!(read_methods(scene.cluster.node_mut(1), "shop.Greeter").await, expected);
+    assert_eq!(
+        read_methods(scene.cluster.node_mut(1), "shop.Greeter").await,
+        expected
+    );
     scene.survives_kills().await;
 }
 
@@ -81,9 +95,15 @@ async fn dubbo_services_work_while_each_node_is_killed_in_turn() {
 async fn versions_2_and_3_of_the_java_client_work_with_accounts() {
     for framework in [DUBBO, SPRING] {
         let port = nacos::free_port();
-        let setup = Setup::new("registry").arg(format!("--nacos-port={port}")).arg("--registry-accounts");
-        let _node = setup.env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD).ready().await;
-        let mut walk = NacosProgram::start(&framework, &Kit::source("nacos", "NacosWalk.java"), &[port]);
+        let setup = Setup::new("registry")
+            .arg(format!("--nacos-port={port}"))
+            .arg("--registry-accounts");
+        let _node = setup
+            .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD)
+            .ready()
+            .await;
+        let mut walk =
+            NacosProgram::start(&framework, &Kit::source("nacos", "NacosWalk.java"), &[port]);
         ends_with(&mut walk.process, "the client is content").await;
     }
 }
@@ -104,7 +124,10 @@ impl GreeterScene {
     async fn start(framework: NacosFramework) -> Self {
         let nacos_ports = [(); NODES].map(|()| nacos::free_port());
         let ingress_port = ports::free();
-        let ingress = [&format!("--ingress-port={ingress_port}"), "--ingress-route=/inn=service:greeter"];
+        let ingress = [
+            &format!("--ingress-port={ingress_port}"),
+            "--ingress-route=/inn=service:greeter",
+        ];
         let mut cluster = RegistryCluster::with(NODES, |at, setup| {
             let setup = setup.arg(format!("--nacos-port={}", nacos_ports[at]));
             if at == 0 { setup.args(&ingress) } else { setup }
@@ -113,12 +136,20 @@ impl GreeterScene {
         set_greeting(cluster.node_mut(0), "hello").await;
         let provider = NacosProgram::start(&framework, framework.provider, &nacos_ports);
         let consumer = NacosProgram::start(&framework, framework.consumer, &nacos_ports);
-        let mut scene = Self { consumer, provider, framework, cluster, nacos_ports, ingress_port };
+        let mut scene = Self {
+            consumer,
+            provider,
+            framework,
+            cluster,
+            nacos_ports,
+            ingress_port,
+        };
         scene.greets_with("hello").await;
         scene
     }
 
-    /// Clients choose their nodes at random. So each node is killed once, and the last one stays down.
+    /// Clients choose their nodes at random. So each node is killed once, and the last one stays
+    /// down.
     async fn survives_kills(mut self) {
         let before = self.consumer.outcomes().len();
         set_greeting(self.cluster.node_mut(0), "welcome").await;
@@ -134,18 +165,31 @@ impl GreeterScene {
         }
         let without_failure = "welcome Sam, morning Sam, evening Sam, night Sam".to_owned();
         let history = async || self.consumer.outcomes()[before..].join(", ");
-        stays(LONGER_THAN_A_LEASE, "the history of the calls", without_failure, history).await;
+        stays(
+            LONGER_THAN_A_LEASE,
+            "the history of the calls",
+            without_failure,
+            history,
+        )
+        .await;
 
         self.provider.process.kill();
-        eventually(SHORTER_THAN_A_LEASE, "the provider vanishes", async || self.consumer.sees(NO_PROVIDER)).await;
-        self.provider = NacosProgram::start(&self.framework, self.framework.provider, &self.nacos_ports);
+        eventually(SHORTER_THAN_A_LEASE, "the provider vanishes", async || {
+            self.consumer.sees(NO_PROVIDER)
+        })
+        .await;
+        self.provider =
+            NacosProgram::start(&self.framework, self.framework.provider, &self.nacos_ports);
         self.greets_with("night").await;
     }
 
     async fn greets_with(&mut self, greeting: &str) {
         let outcome = format!("{greeting} Sam");
         eventually(SPOKEN_WITHIN, &outcome, async || {
-            assert!(self.provider.process.is_running() && self.consumer.process.is_running(), "a program has ended");
+            assert!(
+                self.provider.process.is_running() && self.consumer.process.is_running(),
+                "a program has ended"
+            );
             self.consumer.sees(&outcome)
         })
         .await;
@@ -154,9 +198,17 @@ impl GreeterScene {
 
 /// Repeats the command while the registry elects a leader.
 async fn set_greeting(node: &Node, greeting: &str) {
-    let command = ["config", "set", "greeter.properties", &format!("greeting={greeting}"), "--kie"];
-    eventually(TIMEOUT, "the greeting is set", async || node.run_command(&command).status.success().then_some(()))
-        .await;
+    let command = [
+        "config",
+        "set",
+        "greeter.properties",
+        &format!("greeting={greeting}"),
+        "--kie",
+    ];
+    eventually(TIMEOUT, "the greeting is set", async || {
+        node.run_command(&command).status.success().then_some(())
+    })
+    .await;
 }
 
 /// A Java program with a home folder of its own, where the clients keep their logs and caches.
@@ -168,13 +220,29 @@ struct NacosProgram {
 impl NacosProgram {
     fn start(framework: &NacosFramework, main: &str, nacos_ports: &[u16]) -> Self {
         let home = TempDir::new().expect("make a folder");
-        let addresses: Vec<_> = nacos_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let addresses: Vec<_> = nacos_ports
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         let mut command = Command::new("java");
         command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
-        command.args(["user.home", "java.io.tmpdir"].map(|name| format!("-D{name}={}", home.path().display())));
-        command.args(["-cp", &class_path(framework.variable, "com.alibaba.nacos"), main]);
-        command.env("NACOS", addresses.join(",")).env("PASSWORD", PASSWORD).env("PORT", ports::free().to_string());
-        Self { process: Process::start(&mut command, &home.path().join("log")), _home: home }
+        command.args(
+            ["user.home", "java.io.tmpdir"]
+                .map(|name| format!("-D{name}={}", home.path().display())),
+        );
+        command.args([
+            "-cp",
+            &class_path(framework.variable, "com.alibaba.nacos"),
+            main,
+        ]);
+        command
+            .env("NACOS", addresses.join(","))
+            .env("PASSWORD", PASSWORD)
+            .env("PORT", ports::free().to_string());
+        Self {
+            process: Process::start(&mut command, &home.path().join("log")),
+            _home: home,
+        }
     }
 
     /// `Some` if the last call had this outcome.
@@ -183,6 +251,11 @@ impl NacosProgram {
     }
 
     fn outcomes(&self) -> Vec<String> {
-        self.process.log().lines().filter_map(|line| line.strip_prefix("outcome: ")).map(str::to_owned).collect()
+        self.process
+            .log()
+            .lines()
+            .filter_map(|line| line.strip_prefix("outcome: "))
+            .map(str::to_owned)
+            .collect()
     }
 }

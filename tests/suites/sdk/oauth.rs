@@ -1,4 +1,5 @@
-//! Python's `requests-oauthlib` gets, uses, refreshes and loses tokens on three nodes, one of which is killed.
+//! Python's `requests-oauthlib` gets, uses, refreshes and loses tokens on three nodes, one of which
+//! is killed.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,15 +13,22 @@ use super::{Kit, SPOKEN_WITHIN, STARTED_WITHIN, python};
 
 /// A proxy `/oauth` with a path for each policy.
 fn write_bundle(folder: &Path) {
-    let answer = "<GenerateResponse/><RFCCompliantRequestResponse>true</RFCCompliantRequestResponse>";
+    let answer =
+        "<GenerateResponse/><RFCCompliantRequestResponse>true</RFCCompliantRequestResponse>";
     let grants = ["authorization_code", "password", "client_credentials"];
-    let grants = grants.map(|grant| format!("<GrantType>{grant}</GrantType>")).concat();
+    let grants = grants
+        .map(|grant| format!("<GrantType>{grant}</GrantType>"))
+        .concat();
     let grants = format!("{answer}<SupportedGrantTypes>{grants}</SupportedGrantTypes>");
     let policies = [
         ("authorize", "GenerateAuthorizationCode", answer),
         ("token", "GenerateAccessToken", grants.as_str()),
         ("refresh", "RefreshAccessToken", answer),
-        ("revoke", "InvalidateToken", "<Tokens><Token type='accesstoken'>request.formparam.token</Token></Tokens>"),
+        (
+            "revoke",
+            "InvalidateToken",
+            "<Tokens><Token type='accesstoken'>request.formparam.token</Token></Tokens>",
+        ),
         ("data", "VerifyAccessToken", "<Scope>read</Scope>"),
     ];
     let flows = policies.map(|(name, ..)| {
@@ -28,20 +36,39 @@ fn write_bundle(folder: &Path) {
         format!("<Flow name='{name}'>{condition}<Request><Step><Name>{name}</Name></Step></Request></Flow>")
     });
     let policies = policies.map(|(name, operation, rest)| {
-        (name, format!("<OAuthV2 name='{name}'><Operation>{operation}</Operation>{rest}</OAuthV2>"))
+        (
+            name,
+            format!("<OAuthV2 name='{name}'><Operation>{operation}</Operation>{rest}</OAuthV2>"),
+        )
     });
     let endpoint = format!("<Flows>{}</Flows><RouteRule name='none'/>", flows.concat());
-    write_proxy(folder, "oauth", &endpoint, &policies.each_ref().map(|(name, text)| (*name, text.as_str())));
+    write_proxy(
+        folder,
+        "oauth",
+        &endpoint,
+        &policies
+            .each_ref()
+            .map(|(name, text)| (*name, text.as_str())),
+    );
 }
 
 /// Runs a stage of the client with these nodes.
 async fn run_stage(stage: &str, folder: &Path, cluster: &IngressCluster, nodes: &[usize]) {
     let mut command = Command::new(python());
-    command.arg(Kit::source("python", "oauth_client.py")).arg(stage).arg(folder.join("tokens.json"));
-    command.args(nodes.iter().map(|at| cluster.address(*at).to_string())).envs(Kit::Python.environment());
+    command
+        .arg(Kit::source("python", "oauth_client.py"))
+        .arg(stage)
+        .arg(folder.join("tokens.json"));
+    command
+        .args(nodes.iter().map(|at| cluster.address(*at).to_string()))
+        .envs(Kit::Python.environment());
     let mut client = Process::start(&mut command, &folder.join(stage));
     let status = client.wait_end(SPOKEN_WITHIN).await;
-    assert!(status.success() && client.log().contains("the client is content"), "{stage}: {}", client.log());
+    assert!(
+        status.success() && client.log().contains("the client is content"),
+        "{stage}: {}",
+        client.log()
+    );
 }
 
 async fn all_ask_for_a_token(cluster: &IngressCluster) {
@@ -57,7 +84,8 @@ async fn all_ask_for_a_token(cluster: &IngressCluster) {
 #[ignore = "needs Python packages: run by `make sdk`"]
 async fn a_published_client_keeps_its_tokens_through_a_crash_and_loses_a_revoked_one() {
     let mut cluster = IngressCluster::of(3, &[], ([127, 0, 0, 1], 9).into()).await;
-    let key = json!({ "consumerKey": "web", "consumerSecret": "open-sesame", "apiProducts": ["all"] });
+    let key =
+        json!({ "consumerKey": "web", "consumerSecret": "open-sesame", "apiProducts": ["all"] });
     let environment = json!({
         "apiProducts": [{ "name": "all", "proxies": ["oauth"], "scopes": ["read", "write"] }],
         "developers": [{ "email": "ann@example.com" }],
@@ -68,7 +96,12 @@ async fn a_published_client_keeps_its_tokens_through_a_crash_and_loses_a_revoked
             "credentials": [key],
         }],
     });
-    cluster.nodes[0].put("/cluster/v1/environment").body(environment.to_string()).send().await.expect_empty();
+    cluster.nodes[0]
+        .put("/cluster/v1/environment")
+        .body(environment.to_string())
+        .send()
+        .await
+        .expect_empty();
     let folders = [(); 2].map(|()| tempfile::tempdir().expect("make a folder"));
     let (bundle, folder) = (folders[0].path(), folders[1].path());
     write_bundle(bundle);

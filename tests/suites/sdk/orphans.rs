@@ -38,7 +38,10 @@ impl DiaryHost {
 
     /// What has become of each slow handler.
     async fn stalled(&self) -> Vec<String> {
-        let answer = request(self.address, "GET", "/stalled").send().await.expect(200);
+        let answer = request(self.address, "GET", "/stalled")
+            .send()
+            .await
+            .expect(200);
         serde_json::from_value(answer.json()).expect("a list")
     }
 
@@ -49,9 +52,15 @@ impl DiaryHost {
 
     /// Lets the slow handlers save. The node must refuse each one for this reason.
     async fn release(&self, reason: &str) {
-        request(self.address, "POST", "/release").send().await.expect(200);
-        let have_ended = async || Some(self.stalled().await).filter(|all| all.iter().all(|one| one != "waiting"));
-        for outcome in eventually(STARTED_WITHIN, "the slow handlers have ended", have_ended).await {
+        request(self.address, "POST", "/release")
+            .send()
+            .await
+            .expect(200);
+        let have_ended = async || {
+            Some(self.stalled().await).filter(|all| all.iter().all(|one| one != "waiting"))
+        };
+        for outcome in eventually(STARTED_WITHIN, "the slow handlers have ended", have_ended).await
+        {
             assert!(outcome.contains(reason), "{outcome}");
         }
     }
@@ -59,21 +68,33 @@ impl DiaryHost {
 
 fn diary(kit: Kit, address: SocketAddr, node: &Node, from_page: &str) -> Process {
     let words = kit.host(address.port()).into_iter();
-    let words: Vec<_> =
-        words.map(|word| word.replace("host:app", "diary:app").replace("host.js", "diary.js")).collect();
+    let words: Vec<_> = words
+        .map(|word| {
+            word.replace("host:app", "diary:app")
+                .replace("host.js", "diary.js")
+        })
+        .collect();
     let mut command = survival::beside(node, kit, address.port(), &words);
-    Process::start(command.env("FROM_PAGE", from_page), &node.setup().home().join("app"))
+    Process::start(
+        command.env("FROM_PAGE", from_page),
+        &node.setup().home().join("app"),
+    )
 }
 
 async fn three_python_hosts(flag: &str) -> Vec<DiaryHost> {
     let setups = [(); 3].map(|()| Setup::new(APP));
-    let peers = setups.each_ref().map(|setup| setup.peer().to_string()).join(",");
-    let setups = setups.map(|setup| setup.args(&["--bootstrap-expect=3", &format!("--join={peers}"), flag]));
+    let peers = setups
+        .each_ref()
+        .map(|setup| setup.peer().to_string())
+        .join(",");
+    let setups =
+        setups.map(|setup| setup.args(&["--bootstrap-expect=3", &format!("--join={peers}"), flag]));
     join_all(setups.map(|setup| DiaryHost::start(Kit::Python, setup, ""))).await
 }
 
 fn note(node: &Node, id: &str, entry: impl Into<Value>) -> Outgoing {
-    node.post(&format!("/v1.0/actors/Hobbit/{id}/method/note")).json(&json!([entry.into()]))
+    node.post(&format!("/v1.0/actors/Hobbit/{id}/method/note"))
+        .json(&json!([entry.into()]))
 }
 
 /// Each actor notes 0, and then stalls in its next turn.
@@ -82,9 +103,18 @@ async fn stall(hosts: &[DiaryHost], ids: &[String]) {
         note(&hosts[0].node, id, 0).send().await.expect(200);
         tokio::spawn(note(&hosts[0].node, id, "slow").try_send());
     }
-    eventually(STARTED_WITHIN, "each actor has a slow handler", async || {
-        (join_all(hosts.iter().map(DiaryHost::stalled)).await.concat().len() >= ids.len()).then_some(())
-    })
+    eventually(
+        STARTED_WITHIN,
+        "each actor has a slow handler",
+        async || {
+            (join_all(hosts.iter().map(DiaryHost::stalled))
+                .await
+                .concat()
+                .len()
+                >= ids.len())
+            .then_some(())
+        },
+    )
     .await;
 }
 
@@ -92,11 +122,19 @@ async fn stall(hosts: &[DiaryHost], ids: &[String]) {
 async fn overtake(hosts: &[DiaryHost], ids: &[String], reason: &str) {
     for entry in 1..=5 {
         let node = &hosts[entry % hosts.len()].node;
-        join_all(ids.iter().map(async |id| note(node, id, entry).send().await.expect(200))).await;
+        join_all(
+            ids.iter()
+                .map(async |id| note(node, id, entry).send().await.expect(200)),
+        )
+        .await;
     }
     join_all(hosts.iter().map(|host| host.release(reason))).await;
     for id in ids {
-        assert_eq!(hosts[0].node.stored_state("Hobbit", id, "notes").await, Some(json!([0, 1, 2, 3, 4, 5])), "{id}");
+        assert_eq!(
+            hosts[0].node.stored_state("Hobbit", id, "notes").await,
+            Some(json!([0, 1, 2, 3, 4, 5])),
+            "{id}"
+        );
     }
 }
 
@@ -115,7 +153,8 @@ async fn no_acknowledged_turn_is_lost_when_three_nodes_restart_beside_slow_pytho
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python packages: run by `make sdk`"]
 async fn increments_of_a_python_actor_that_are_repeated_with_their_keys_leave_their_number() {
-    let total: usize = std::env::var("CALLBOARD_INCREMENTS").map_or(300, |total| total.parse().expect("a number"));
+    let total: usize =
+        std::env::var("CALLBOARD_INCREMENTS").map_or(300, |total| total.parse().expect("a number"));
     let rounds = (total / 1_000).max(3);
     let share = total / rounds;
     let mut hosts = three_python_hosts("--orphan-timeout=5s").await;
@@ -130,8 +169,14 @@ async fn increments_of_a_python_actor_that_are_repeated_with_their_keys_leave_th
         callers.pace.open();
     };
     tokio::join!(callers.run(total), faults);
-    assert!(callers.failed.load(Ordering::Relaxed) > 0, "no fault has hit a call");
-    assert_eq!(hosts[0].node.stored_state("Hobbit", "frodo", "count").await, Some(json!(total)));
+    assert!(
+        callers.failed.load(Ordering::Relaxed) > 0,
+        "no fault has hit a call"
+    );
+    assert_eq!(
+        hosts[0].node.stored_state("Hobbit", "frodo", "count").await,
+        Some(json!(total))
+    );
 }
 
 #[tokio::test]
@@ -139,7 +184,8 @@ async fn increments_of_a_python_actor_that_are_repeated_with_their_keys_leave_th
 async fn with_the_lines_of_the_page_a_handler_that_outlasts_the_timeout_is_refused() {
     let page = Page::read(root().join("deploy/docs/turns.md"));
     for (kit, language) in [(Kit::Python, "python"), (Kit::Js, "js")] {
-        let setup = Setup::new(APP).args(&["--orphan-timeout=0s", "--dapr-graceful-shutdown-seconds=1"]);
+        let setup =
+            Setup::new(APP).args(&["--orphan-timeout=0s", "--dapr-graceful-shutdown-seconds=1"]);
         let mut hosts = [DiaryHost::start(kit, setup, page.blocks(language)[0]).await];
         let ids = ids("hobbit", 2);
         stall(&hosts, &ids).await;
@@ -159,8 +205,20 @@ async fn no_actor_waits_for_an_app_that_has_restarted_while_its_node_was_down() 
     host.node.kill();
     host.app.kill();
     host.app = diary(Kit::Js, host.address, &host.node, "");
-    let listens = async || request(host.address, "GET", "/stalled").try_send().await.ok();
+    let listens = async || {
+        request(host.address, "GET", "/stalled")
+            .try_send()
+            .await
+            .ok()
+    };
     eventually(STARTED_WITHIN, "the app listens", listens).await;
     host.restart_node().await;
-    assert_eq!(note(&host.node, "hobbit-0", 1).send().await.expect(200).json(), json!({"notes": [0, 1]}));
+    assert_eq!(
+        note(&host.node, "hobbit-0", 1)
+            .send()
+            .await
+            .expect(200)
+            .json(),
+        json!({"notes": [0, 1]})
+    );
 }

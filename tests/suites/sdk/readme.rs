@@ -12,29 +12,58 @@ pub async fn works() {
     let page = readme();
     let port = ports::free();
     let setup = Setup::new("shop").app_at(([127, 0, 0, 1], port).into());
-    let [app] = page.blocks("python")[..] else { panic!("README.md has not one app") };
+    let [app] = page.blocks("python")[..] else {
+        panic!("README.md has not one app")
+    };
     let file = setup.home().join("app.py");
     assert!(app.contains("port=8080"), "{app}");
-    std::fs::write(&file, app.replace("port=8080", &format!("port={port}"))).expect("write the app");
-    let mut node = setup.command(&[&python(), &file.display().to_string()]).start().await;
+    std::fs::write(&file, app.replace("port=8080", &format!("port={port}")))
+        .expect("write the app");
+    let mut node = setup
+        .command(&[&python(), &file.display().to_string()])
+        .start()
+        .await;
     eventually(STARTED_WITHIN, "the cart is hosted", async || {
         assert!(node.is_running(), "the node has ended: {}", node.log());
-        node.metadata().await["actorRuntime"]["activeActors"].to_string().contains("Cart").then_some(())
+        node.metadata().await["actorRuntime"]["activeActors"]
+            .to_string()
+            .contains("Cart")
+            .then_some(())
     })
     .await;
     let mut answers = Vec::new();
-    for named in page.command_lines().iter().filter_map(|words| Named::of_curl(words)) {
+    for named in page
+        .command_lines()
+        .iter()
+        .filter_map(|words| Named::of_curl(words))
+    {
         let answer = named.to(node.http()).send().await;
-        assert!((200..300).contains(&answer.status), "{named:?}: {}\n{}", answer.text(), node.log());
+        assert!(
+            (200..300).contains(&answer.status),
+            "{named:?}: {}\n{}",
+            answer.text(),
+            node.log()
+        );
         answers.push(answer.text());
     }
-    assert_eq!(answers.first().map(String::as_str), Some(r#"[{"item":"tea"}]"#));
+    assert_eq!(
+        answers.first().map(String::as_str),
+        Some(r#"[{"item":"tea"}]"#)
+    );
     assert_eq!(answers.last().map(String::as_str), Some("3"));
-    let again = node.post("/v1.0/actors/Cart/alice/method/add").body(r#"{"item":"milk"}"#);
+    let again = node
+        .post("/v1.0/actors/Cart/alice/method/add")
+        .body(r#"{"item":"milk"}"#);
     node.restart().await;
     eventually(STARTED_WITHIN, "the cart is hosted again", async || {
-        node.metadata().await["actorRuntime"]["activeActors"].to_string().contains("Cart").then_some(())
+        node.metadata().await["actorRuntime"]["activeActors"]
+            .to_string()
+            .contains("Cart")
+            .then_some(())
     })
     .await;
-    assert_eq!(again.send().await.expect(200).text(), r#"[{"item":"tea"},{"item":"milk"}]"#);
+    assert_eq!(
+        again.send().await.expect(200).text(),
+        r#"[{"item":"tea"},{"item":"milk"}]"#
+    );
 }

@@ -1,7 +1,9 @@
-//! An ordinary day of a shop on the published Python package (`tests/sdk/python/shop.py`), with default settings.
+//! An ordinary day of a shop on the published Python package (`tests/sdk/python/shop.py`), with
+//! default settings.
 //!
-//! Under steady load, it gets the planned changes of a day: see [`rehearse`]. No call may fail or take effect twice, the books
-//! must balance, all workflows must end, and no alert of `deploy/grafana/alarms.yaml` may fire.
+//! Under steady load, it gets the planned changes of a day: see [`rehearse`]. No call may fail or
+//! take effect twice, the books must balance, all workflows must end, and no alert of
+//! `deploy/grafana/alarms.yaml` may fire.
 
 mod alerts;
 mod load;
@@ -46,7 +48,10 @@ async fn rehearse(plan: DayPlan) {
 
     let (before, after) = site.grow(plan.growth).await;
     assert!(after > before, "{before} partitions have not split");
-    scene.end(&format!("growth by {}, and a split from {before} to {after}", plan.growth));
+    scene.end(&format!(
+        "growth by {}, and a split from {before} to {after}",
+        plan.growth
+    ));
 
     site.shrink(plan.growth).await;
     load.advance().await;
@@ -64,7 +69,10 @@ struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     fn begin(load: &'a ShopLoad) -> Self {
-        Self { load, began: Instant::now() }
+        Self {
+            load,
+            began: Instant::now(),
+        }
     }
 
     fn end(&mut self, name: &str) {
@@ -72,7 +80,10 @@ impl<'a> Scene<'a> {
         let longest = waits.iter().max().copied().unwrap_or_default();
         let slow = waits.iter().filter(|wait| **wait > AIM).count();
         let took = std::mem::replace(&mut self.began, Instant::now()).elapsed();
-        println!("{name}: {took:.0?}; {} short calls, the longest {longest:.0?}, {slow} above {AIM:?}", waits.len());
+        println!(
+            "{name}: {took:.0?}; {} short calls, the longest {longest:.0?}, {slow} above {AIM:?}",
+            waits.len()
+        );
         self.load.expect_no_failure(name);
     }
 }
@@ -80,11 +91,29 @@ impl<'a> Scene<'a> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the Python package: make sdk"]
 async fn short_form_on_a_quiet_machine() {
-    rehearse(DayPlan { pods: 1, restarts: 1, growth: 2, workflows: WorkflowSizes { steps: 30, children: 20 } }).await;
+    rehearse(DayPlan {
+        pods: 1,
+        restarts: 1,
+        growth: 2,
+        workflows: WorkflowSizes {
+            steps: 30,
+            children: 20,
+        },
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the Python package: make rehearsal"]
 async fn whole_day_on_a_quiet_machine() {
-    rehearse(DayPlan { pods: 2, restarts: 3, growth: 2, workflows: WorkflowSizes { steps: 300, children: 200 } }).await;
+    rehearse(DayPlan {
+        pods: 2,
+        restarts: 3,
+        growth: 2,
+        workflows: WorkflowSizes {
+            steps: 300,
+            children: 200,
+        },
+    })
+    .await;
 }

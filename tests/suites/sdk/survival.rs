@@ -1,8 +1,8 @@
 //! A host of each package: its node is killed, its own process is killed, and its actors move.
 //!
-//! The packages keep an actor's state in its instance. When an actor has moved to another app and returns, the first
-//! app must have removed its old instance. The test checks that: every call adds a meal, and the answer contains all of
-//! them.
+//! The packages keep an actor's state in its instance. When an actor has moved to another app and
+//! returns, the first app must have removed its old instance. The test checks that: every call adds
+//! a meal, and the answer contains all of them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -32,11 +32,22 @@ struct Home {
 impl Home {
     async fn open(kit: Kit, namespace: &str) -> Self {
         let port = ports::free();
-        let setup = joining(APP, namespace).await.app_at(([127, 0, 0, 1], port).into());
-        let setup = if kit == Kit::PythonGrpc { setup.arg("--app-protocol=grpc") } else { setup };
+        let setup = joining(APP, namespace)
+            .await
+            .app_at(([127, 0, 0, 1], port).into());
+        let setup = if kit == Kit::PythonGrpc {
+            setup.arg("--app-protocol=grpc")
+        } else {
+            setup
+        };
         let node = setup.start().await;
         let app = app(kit, port, &node);
-        let mut home = Self { kit, port, node, app };
+        let mut home = Self {
+            kit,
+            port,
+            node,
+            app,
+        };
         hosts_hobbits(&mut home.node).await;
         home
     }
@@ -44,9 +55,16 @@ impl Home {
     /// Ends the app's process and starts it again.
     async fn restart_app(&mut self) {
         self.app.kill();
-        eventually(STARTED_WITHIN, "the node knows that its app is gone", async || {
-            self.node.log().contains("the app's port is closed").then_some(())
-        })
+        eventually(
+            STARTED_WITHIN,
+            "the node knows that its app is gone",
+            async || {
+                self.node
+                    .log()
+                    .contains("the app's port is closed")
+                    .then_some(())
+            },
+        )
         .await;
         self.app = app(self.kit, self.port, &self.node);
         hosts_hobbits(&mut self.node).await;
@@ -55,14 +73,23 @@ impl Home {
 
 /// Starts a host in the way of `callboard run`.
 fn app(kit: Kit, port: u16, node: &Node) -> Process {
-    Process::start(&mut beside(node, kit, port, &kit.host(port)), &node.setup().home().join("app"))
+    Process::start(
+        &mut beside(node, kit, port, &kit.host(port)),
+        &node.setup().home().join("app"),
+    )
 }
 
 /// The command of an app of this node.
 pub fn beside(node: &Node, kit: Kit, port: u16, words: &[String]) -> Command {
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).envs(kit.environment()).env("APP_ID", APP).env("APP_PORT", port.to_string());
-    command.env("DAPR_HTTP_PORT", node.http().port().to_string()).env("DAPR_GRPC_PORT", node.grpc().port().to_string());
+    command
+        .args(&words[1..])
+        .envs(kit.environment())
+        .env("APP_ID", APP)
+        .env("APP_PORT", port.to_string());
+    command
+        .env("DAPR_HTTP_PORT", node.http().port().to_string())
+        .env("DAPR_GRPC_PORT", node.grpc().port().to_string());
     command
 }
 
@@ -73,10 +100,17 @@ fn hobbits() -> impl Iterator<Item = String> {
 /// Gives each hobbit one more meal, through a node that has no app.
 async fn eat(guest: &Node, kit: Kit, meals: &[&str]) {
     let method = if kit == Kit::Go { "Eat" } else { "eat" };
-    let [.., meal] = meals else { panic!("nothing to eat") };
+    let [.., meal] = meals else {
+        panic!("nothing to eat")
+    };
     join_all(hobbits().map(async |id| {
         let path = format!("/v1.0/actors/Hobbit/{id}/method/{method}");
-        let answer = guest.post(&path).json(&json!([meal])).send().await.expect(200);
+        let answer = guest
+            .post(&path)
+            .json(&json!([meal]))
+            .send()
+            .await
+            .expect(200);
         assert_eq!(answer.json(), json!({ "meals": meals }), "{id}");
     }))
     .await;
@@ -89,12 +123,17 @@ pub async fn survives(kit: Kit) {
     eat(&guest, kit, &["toast"]).await;
 
     let mut second = Home::open(kit, &namespace).await;
-    eventually(MOVED_WITHIN, "some have moved to the second host", async || {
-        // Actors that get no calls are deactivated, and do not move.
-        let method = if kit == Kit::Go { "Eaten" } else { "eaten" };
-        join_all(hobbits().map(async |id| guest.call("Hobbit", &id, method).await.expect(200))).await;
-        (second.node.active("Hobbit").await > 0).then_some(())
-    })
+    eventually(
+        MOVED_WITHIN,
+        "some have moved to the second host",
+        async || {
+            // Actors that get no calls are deactivated, and do not move.
+            let method = if kit == Kit::Go { "Eaten" } else { "eaten" };
+            join_all(hobbits().map(async |id| guest.call("Hobbit", &id, method).await.expect(200)))
+                .await;
+            (second.node.active("Hobbit").await > 0).then_some(())
+        },
+    )
     .await;
     eat(&guest, kit, &["toast", "honey"]).await;
 
@@ -112,5 +151,8 @@ pub async fn survives(kit: Kit) {
 
     first.restart_app().await;
     eat(&guest, kit, &["toast", "honey", "ale", "cheese", "cake"]).await;
-    assert!(second.app.is_running() && first.app.is_running(), "a host has ended by itself");
+    assert!(
+        second.app.is_running() && first.app.is_running(),
+        "a host has ended by itself"
+    );
 }

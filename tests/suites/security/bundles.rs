@@ -1,4 +1,5 @@
-//! A bundle whose protection would have no effect is not deployed, and the operator sees the warnings of the others.
+//! A bundle whose protection would have no effect is not deployed, and the operator sees the
+//! warnings of the others.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -13,7 +14,11 @@ use tempfile::TempDir;
 const ANSWERS: &str = "<RouteRule name='none'/>";
 
 fn printed(output: &Output) -> String {
-    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+    format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    )
 }
 
 /// A zip of the bundle in this folder, with one more entry that is a symbolic link.
@@ -25,7 +30,11 @@ fn zip_with_link(folder: &Path) -> Vec<u8> {
         link.external_attr = 0o120777 << 16\n\
         z.writestr(link, '/etc/passwd')\n\
         z.close()";
-    let output = Command::new("python3").args(["-c", script]).current_dir(folder).output().expect("run Python");
+    let output = Command::new("python3")
+        .args(["-c", script])
+        .current_dir(folder)
+        .output()
+        .expect("run Python");
     assert!(output.status.success(), "{}", printed(&output));
     std::fs::read(folder.join("linked.zip")).expect("read the zip")
 }
@@ -34,18 +43,38 @@ fn zip_with_link(folder: &Path) -> Vec<u8> {
 async fn a_bundle_with_an_event_flow_or_a_symbolic_link_is_not_deployed() {
     let folder = TempDir::new().expect("make a folder");
     let (events, linked) = (folder.path().join("events"), folder.path().join("linked"));
-    let flow = format!("<EventFlow><Response><Step><Name>Filter</Name></Step></Response></EventFlow>{ANSWERS}");
-    write_proxy(&events, "events", &flow, &[("Filter", "<RaiseFault name='Filter'/>")]);
+    let flow = format!(
+        "<EventFlow><Response><Step><Name>Filter</Name></Step></Response></EventFlow>{ANSWERS}"
+    );
+    write_proxy(
+        &events,
+        "events",
+        &flow,
+        &[("Filter", "<RaiseFault name='Filter'/>")],
+    );
     write_proxy(&linked, "linked", ANSWERS, &[]);
     std::fs::write(folder.path().join("secret"), "of the user who deploys").expect("write a file");
     symlink("../../secret", linked.join("apiproxy/notes.txt")).expect("make a link");
     let ingress = IngressNode::start(&json!({}), |setup| setup).await;
 
-    for (bundle, why) in [(&events, "proxies/default.xml: line 1: <EventFlow>"), (&linked, "symbolic link")] {
-        let output = ingress.node.run_command(&["proxies", "deploy", &bundle.display().to_string()]);
-        assert!(!output.status.success() && printed(&output).contains(why), "{}", printed(&output));
+    for (bundle, why) in [
+        (&events, "proxies/default.xml: line 1: <EventFlow>"),
+        (&linked, "symbolic link"),
+    ] {
+        let output =
+            ingress
+                .node
+                .run_command(&["proxies", "deploy", &bundle.display().to_string()]);
+        assert!(
+            !output.status.success() && printed(&output).contains(why),
+            "{}",
+            printed(&output)
+        );
     }
-    let import = ingress.node.post("/v1/o/callboard/apis?action=import&name=linked").body(zip_with_link(&linked));
+    let import = ingress
+        .node
+        .post("/v1/o/callboard/apis?action=import&name=linked")
+        .body(zip_with_link(&linked));
     let refusal = import.send().await.expect(400).text();
     assert!(refusal.contains("symbolic link"), "{refusal}");
     for path in ["/events", "/linked"] {
@@ -59,8 +88,14 @@ async fn a_folder_of_the_node_may_have_links_and_its_warnings_are_shown() {
     const WARNING: &str = "<MessageLogging> records nothing";
     let folder = TempDir::new().expect("make a folder");
     let (data, served) = (folder.path().join("data"), folder.path().join("served"));
-    let flow = format!("<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow>{ANSWERS}");
-    write_proxy(&data, "logged", &flow, &[("Log", "<MessageLogging name='Log'/>")]);
+    let flow =
+        format!("<PreFlow><Request><Step><Name>Log</Name></Step></Request></PreFlow>{ANSWERS}");
+    write_proxy(
+        &data,
+        "logged",
+        &flow,
+        &[("Log", "<MessageLogging name='Log'/>")],
+    );
     std::fs::create_dir(&served).expect("make a folder");
     symlink(data.join("apiproxy"), served.join("apiproxy")).expect("make a link");
     let flag = format!("--proxies-path={}", served.display());
@@ -71,11 +106,17 @@ async fn a_folder_of_the_node_may_have_links_and_its_warnings_are_shown() {
 
     let setup = Setup::new("edge").arg(flag).arg("--check");
     let output = setup.command_line().output().expect("run the check");
-    assert!(output.status.success() && printed(&output).contains(WARNING), "{}", printed(&output));
+    assert!(
+        output.status.success() && printed(&output).contains(WARNING),
+        "{}",
+        printed(&output)
+    );
 
     assert_eq!(ingress.node.listed_problem("ingress-degraded").await, None);
     std::fs::remove_file(data.join("apiproxy/policies/Log.xml")).expect("remove a policy");
-    let problem =
-        eventually(TIMEOUT, "a problem", async || ingress.node.listed_problem("ingress-degraded").await).await;
+    let problem = eventually(TIMEOUT, "a problem", async || {
+        ingress.node.listed_problem("ingress-degraded").await
+    })
+    .await;
     assert_eq!(problem["subject"], "proxy//logged");
 }

@@ -26,24 +26,36 @@ fn with_callbacks(setup: Setup, app: &App) -> Setup {
         { "pubsubname": "pubsub", "topic": "wrong", "routes": rules("(", "/in/refused") },
     ]);
     app.answers("/dapr/subscribe", 200, &list.to_string());
-    let cron = [("schedule", "@every 24h"), ("route", "/in/cleanup"), ("direction", "input")];
-    let aliases =
-        json!({ "type": "middleware.http.routeralias", "metadata": [{ "name": "/alias", "value": "/in/paid" }] });
-    let pipeline = json!({ "handlers": [{ "name": "aliases", "type": "middleware.http.routeralias" }] });
+    let cron = [
+        ("schedule", "@every 24h"),
+        ("route", "/in/cleanup"),
+        ("direction", "input"),
+    ];
+    let aliases = json!({ "type": "middleware.http.routeralias", "metadata": [{ "name": "/alias", "value": "/in/paid" }] });
+    let pipeline =
+        json!({ "handlers": [{ "name": "aliases", "type": "middleware.http.routeralias" }] });
     setup
         .app(app)
         .resource("dead.yaml", &subscription("dead"))
         .resource("cron.yaml", &binding("cleanup", "cron", &cron))
-        .resource("kafka.yaml", &binding("queue", "kafka", &[("route", "/in/queue")]))
+        .resource(
+            "kafka.yaml",
+            &binding("queue", "kafka", &[("route", "/in/queue")]),
+        )
         .resource("aliases.yaml", &document("Component", "aliases", aliases))
         .configuration("shop", json!({ "appHttpPipeline": pipeline }))
 }
 
 fn subscription(topic: &str) -> String {
-    document("Subscription", topic, json!({ "pubsubname": "pubsub", "topic": topic, "route": format!("/in/{topic}") }))
+    document(
+        "Subscription",
+        topic,
+        json!({ "pubsubname": "pubsub", "topic": topic, "route": format!("/in/{topic}") }),
+    )
 }
 
-/// An ingress with each way to the app `shop`. All pass the rest of the path on, and answer with the app's status.
+/// An ingress with each way to the app `shop`. All pass the rest of the path on, and answer with
+/// the app's status.
 fn with_ingress(setup: Setup, port: u16) -> Setup {
     let folder = setup.home().join("proxies");
     let url = "<URL>callboard://app/shop</URL>";
@@ -55,17 +67,32 @@ fn with_ingress(setup: Setup, port: u16) -> Setup {
              <HTTPTargetConnection>{url}{properties}</HTTPTargetConnection></ServiceCallout>"
         )
     };
-    let script = "<Javascript name='Call' timeLimit='10000'><Source>\
-                  var url = 'callboard://app/shop' + context.getVariable('proxy.pathsuffix');\
-                  var call = httpClient.send(new Request(url, 'POST', {}, '')); call.waitForComplete();\
-                  context.setVariable('got.status.code', call.getResponse().status.code);</Source></Javascript>";
+    let script = "<Javascript name='Call' timeLimit='10000'><Source>var url = \
+                  'callboard://app/shop' + context.getVariable('proxy.pathsuffix');var call = \
+                  httpClient.send(new Request(url, 'POST', {}, '')); \
+                  call.waitForComplete();context.setVariable('got.status.code', \
+                  call.getResponse().status.code);</Source></Javascript>";
     let show = "<RaiseFault name='Show'><FaultResponse><Set><StatusCode>{got.status.code}</StatusCode></Set>\
                 </FaultResponse></RaiseFault>";
     let steps = "<PreFlow><Request><Step><Name>Call</Name></Step><Step><Name>Show</Name></Step></Request></PreFlow>";
-    for (name, call) in [("callout", &*callout("")), ("opening", &callout(open)), ("script", script)] {
-        write_proxy(&folder.join(name), name, steps, &[("Call", call), ("Show", show)]);
+    for (name, call) in [
+        ("callout", &*callout("")),
+        ("opening", &callout(open)),
+        ("script", script),
+    ] {
+        write_proxy(
+            &folder.join(name),
+            name,
+            steps,
+            &[("Call", call), ("Show", show)],
+        );
     }
-    write_proxy(&folder.join("target"), "target", &format!("<RouteRule>{url}</RouteRule>"), &[]);
+    write_proxy(
+        &folder.join("target"),
+        "target",
+        &format!("<RouteRule>{url}</RouteRule>"),
+        &[],
+    );
     let routes = json!({
         "/shop": "app:shop",
         "/service": "service:shop",
@@ -95,35 +122,94 @@ async fn with_the_flags_of_the_chart_only_the_node_reaches_the_callbacks_of_its_
         app.answers(path, 200, "");
     }
     let release = ChartRelease::install("default").await;
-    let [edge, endpoint] = [ports::free(), ports::free()].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let [edge, endpoint] =
+        [ports::free(), ports::free()].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let shop = with_callbacks(release.sidecar("default", "shop"), &app);
-    let shop = shop.arg(format!("--registry-app-port={}", endpoint.port())).ready().await;
-    let gateway = with_ingress(release.sidecar("default", "edge"), edge.port()).ready().await;
+    let shop = shop
+        .arg(format!("--registry-app-port={}", endpoint.port()))
+        .ready()
+        .await;
+    let gateway = with_ingress(release.sidecar("default", "edge"), edge.port())
+        .ready()
+        .await;
 
     for way in ["shop", "service", "target", "callout", "script"] {
         wait_for_status(edge, &format!("/{way}/hello"), 200).await;
-        for path in
-            ["in/paid", "IN/Paid/", "in%2Fpaid", "in/ruled", "in/refused", "in/dead", "in/cleanup", "in/queue", "alias"]
-        {
-            let forged = request(edge, "POST", &format!("/{way}/{path}")).header("callboard-opened", "1");
-            assert_eq!(forged.header("dapr-caller-app-id", "shop").send().await.status, 403, "{way} {path}");
+        for path in [
+            "in/paid",
+            "IN/Paid/",
+            "in%2Fpaid",
+            "in/ruled",
+            "in/refused",
+            "in/dead",
+            "in/cleanup",
+            "in/queue",
+            "alias",
+        ] {
+            let forged =
+                request(edge, "POST", &format!("/{way}/{path}")).header("callboard-opened", "1");
+            assert_eq!(
+                forged
+                    .header("dapr-caller-app-id", "shop")
+                    .send()
+                    .await
+                    .status,
+                403,
+                "{way} {path}"
+            );
         }
     }
-    request(edge, "GET", "/shop/in/cleanup").send().await.expect(403);
-    request(edge, "POST", "/open/in/cleanup").send().await.expect(403);
-    request(endpoint, "POST", "/in/paid").header("callboard-opened", "1").send().await.expect(403);
-    let invoke = |verb, path| app_request(&gateway, verb, &format!("/v1.0/invoke/shop/method/{path}"));
+    request(edge, "GET", "/shop/in/cleanup")
+        .send()
+        .await
+        .expect(403);
+    request(edge, "POST", "/open/in/cleanup")
+        .send()
+        .await
+        .expect(403);
+    request(endpoint, "POST", "/in/paid")
+        .header("callboard-opened", "1")
+        .send()
+        .await
+        .expect(403);
+    let invoke =
+        |verb, path| app_request(&gateway, verb, &format!("/v1.0/invoke/shop/method/{path}"));
     for path in ["job/backup", "JOB/backup/", "configuration/store/key"] {
-        invoke("POST", path).header("callboard-opened", "1").send().await.expect(403);
-        invoke("PUT", path).header("x-http-method-override", "POST").send().await.expect(403);
+        invoke("POST", path)
+            .header("callboard-opened", "1")
+            .send()
+            .await
+            .expect(403);
+        invoke("PUT", path)
+            .header("x-http-method-override", "POST")
+            .send()
+            .await
+            .expect(403);
     }
     assert_eq!(app.count("/in/") + app.count("/job/"), 0);
 
-    app_request(&gateway, "POST", "/v1.0/publish/pubsub/paid").json(&json!(1)).send().await.expect(204);
-    assert_eq!(app.wait_for(1, "/in/paid", TIMEOUT).await[0].header("dapr-api-token"), Some("token-of-shop"));
+    app_request(&gateway, "POST", "/v1.0/publish/pubsub/paid")
+        .json(&json!(1))
+        .send()
+        .await
+        .expect(204);
+    assert_eq!(
+        app.wait_for(1, "/in/paid", TIMEOUT).await[0].header("dapr-api-token"),
+        Some("token-of-shop")
+    );
     invoke("POST", "in/paid").send().await.expect(200);
-    for path in ["/open/in/paid", "/opening/in/paid", "/open/job/search", "/jobs/job/42", "/shop/in/later"] {
-        assert_eq!(request(edge, "POST", path).send().await.status, 200, "{path}");
+    for path in [
+        "/open/in/paid",
+        "/opening/in/paid",
+        "/open/job/search",
+        "/jobs/job/42",
+        "/shop/in/later",
+    ] {
+        assert_eq!(
+            request(edge, "POST", path).send().await.status,
+            200,
+            "{path}"
+        );
     }
     shop.write_resource("later.yaml", &subscription("later"));
     wait_for_status(edge, "/shop/in/later", 403).await;
@@ -138,37 +224,66 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
         let gate = held.clone();
         async move {
             gate.enter().await;
-            Reply::ok().json(&json!([{ "pubsubname": "pubsub", "topic": "paid", "route": "/paid" }]))
+            Reply::ok()
+                .json(&json!([{ "pubsubname": "pubsub", "topic": "paid", "route": "/paid" }]))
         }
     });
     app.answers("/hello", 200, "");
-    let mut edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| setup.app(&app)).await;
+    let mut edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| {
+        setup.app(&app)
+    })
+    .await;
     edge.post("/paid").send().await.expect(503);
     edge.post("/hello").send().await.expect(503);
     gate.open();
     wait_for_status(edge.address(), "/paid", 403).await;
 
     let file = edge.node.data().join("callback-routes");
-    eventually(TIMEOUT, "the routes are saved", async || file.exists().then_some(())).await;
+    eventually(TIMEOUT, "the routes are saved", async || {
+        file.exists().then_some(())
+    })
+    .await;
     app.answers("/dapr/subscribe", 500, "");
     edge.node.kill();
     edge.node.start_again();
     edge.node.wait_ready().await;
     wait_for_status(edge.address(), "/hello", 200).await;
     edge.post("/paid").send().await.expect(403);
-    eventually(TIMEOUT, "the problem is listed", async || edge.node.listed_problem(PROBLEM).await).await;
+    eventually(TIMEOUT, "the problem is listed", async || {
+        edge.node.listed_problem(PROBLEM).await
+    })
+    .await;
 
     // The next process of the app has another route, and gets no request before it has said so.
     app.die().await;
-    edge.node.wait_log("the app's port is closed", TIMEOUT).await;
-    app.answers("/dapr/subscribe", 200, r#"[{"pubsubname": "pubsub", "topic": "paid", "route": "/next"}]"#);
-    tokio::join!(wait_for_status(edge.address(), "/next", 403), app.start_again());
-    assert_eq!(app.count("/next") + app.count("/paid"), 0);
-    eventually(TIMEOUT, "the problem ends", async || edge.node.listed_problem(PROBLEM).await.is_none().then_some(()))
+    edge.node
+        .wait_log("the app's port is closed", TIMEOUT)
         .await;
+    app.answers(
+        "/dapr/subscribe",
+        200,
+        r#"[{"pubsubname": "pubsub", "topic": "paid", "route": "/next"}]"#,
+    );
+    tokio::join!(
+        wait_for_status(edge.address(), "/next", 403),
+        app.start_again()
+    );
+    assert_eq!(app.count("/next") + app.count("/paid"), 0);
+    eventually(TIMEOUT, "the problem ends", async || {
+        edge.node
+            .listed_problem(PROBLEM)
+            .await
+            .is_none()
+            .then_some(())
+    })
+    .await;
 
     // A 404 does not say that the handlers are gone.
-    let has_next = async || std::fs::read_to_string(&file).ok().filter(|routes| routes.contains("next"));
+    let has_next = async || {
+        std::fs::read_to_string(&file)
+            .ok()
+            .filter(|routes| routes.contains("next"))
+    };
     eventually(TIMEOUT, "the next routes are saved", has_next).await;
     app.answers("/dapr/subscribe", 404, "");
     edge.node.kill();
@@ -190,10 +305,21 @@ async fn a_method_that_takes_events_is_closed_unless_the_route_names_it() {
     ]);
     app.answers("/dapr/subscribe", 200, &list.to_string());
     let routes = json!({ "routes": { "/all": "actor:Cart", "/named": { "to": "actor:Cart", "methods": ["paid"] } } });
-    let edge = IngressNode::start(&routes, |setup| subscribed(setup.app(&app), "sent", to_carts("sent"))).await;
+    let edge = IngressNode::start(&routes, |setup| {
+        subscribed(setup.app(&app), "sent", to_carts("sent"))
+    })
+    .await;
     wait_for_status(edge.address(), "/all/a/add", 200).await;
     for path in ["/all/b/paid", "/all/b/PAID/", "/all/b/sent", "/all/b/lost"] {
-        assert_eq!(edge.post(path).header("connection", "callboard-closed").send().await.status, 403, "{path}");
+        assert_eq!(
+            edge.post(path)
+                .header("connection", "callboard-closed")
+                .send()
+                .await
+                .status,
+            403,
+            "{path}"
+        );
     }
     assert_eq!(app.count("/actors/Cart/b/method/"), 0);
     edge.post("/named/b/paid").send().await.expect(200);
@@ -203,15 +329,29 @@ async fn a_method_that_takes_events_is_closed_unless_the_route_names_it() {
 async fn a_grpc_app_gets_requests_from_outside_only_as_invocations() {
     const SERVICE: &str = "/dapr.proto.runtime.v1.AppCallback";
     let app = App::plain().await;
-    app.on(&format!("{SERVICE}/On"), async |_| answer(&InvokeResponse::default()));
+    app.on(&format!("{SERVICE}/On"), async |_| {
+        answer(&InvokeResponse::default())
+    });
     let edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| {
-        setup.app(&app).arg("--app-protocol=grpc").resource("paid.yaml", &subscription("paid"))
+        setup
+            .app(&app)
+            .arg("--app-protocol=grpc")
+            .resource("paid.yaml", &subscription("paid"))
     })
     .await;
     wait_for_status(edge.address(), "/in/paid", 200).await;
-    for method in ["/OnTopicEvent", "/OnBindingEvent", "Alpha/OnJobEventAlpha1", "Alpha/OnBulkTopicEventAlpha1"] {
+    for method in [
+        "/OnTopicEvent",
+        "/OnBindingEvent",
+        "Alpha/OnJobEventAlpha1",
+        "Alpha/OnBulkTopicEventAlpha1",
+    ] {
         let path = format!("{SERVICE}{method}");
-        edge.post(&path).header("callboard-proxied", "1").send().await.expect(403);
+        edge.post(&path)
+            .header("callboard-proxied", "1")
+            .send()
+            .await
+            .expect(403);
         assert_eq!(app.count(&path), 0, "{method}");
     }
 }

@@ -15,28 +15,59 @@ const REFUSED: &str = "a node does not call the APIs of a node";
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invocation_of_a_url_reaches_no_api() {
     let (registry, public) = (ports::free(), ports::free());
-    let flags = [format!("--registry-port={registry}"), format!("--dapr-public-port={public}")];
-    let other = flags.into_iter().fold(Setup::new("other").arg("--dapr-public-listen-address=127.0.0.1"), Setup::arg);
+    let flags = [
+        format!("--registry-port={registry}"),
+        format!("--dapr-public-port={public}"),
+    ];
+    let other = flags.into_iter().fold(
+        Setup::new("other").arg("--dapr-public-listen-address=127.0.0.1"),
+        Setup::arg,
+    );
     let setup = Setup::new("shop");
-    let endpoints = [("own", setup.http().to_string()), ("cloud", "169.254.169.254".to_owned())];
+    let endpoints = [
+        ("own", setup.http().to_string()),
+        ("cloud", "169.254.169.254".to_owned()),
+    ];
     let setup = endpoints.iter().fold(setup, |setup, (name, host)| {
-        let endpoint = document("HTTPEndpoint", name, json!({ "baseUrl": format!("http://{host}") }));
+        let endpoint = document(
+            "HTTPEndpoint",
+            name,
+            json!({ "baseUrl": format!("http://{host}") }),
+        );
         setup.resource(&format!("{name}.yaml"), &endpoint)
     });
     let (node, other) = tokio::join!(setup.ready(), other.ready());
-    let invoke =
-        async |target: &str, path: &str| node.get(&format!("/v1.0/invoke/{target}/method/{path}")).send().await;
+    let invoke = async |target: &str, path: &str| {
+        node.get(&format!("/v1.0/invoke/{target}/method/{path}"))
+            .send()
+            .await
+    };
 
     let port = node.http().port();
-    let own = ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "0.0.0.0", "2130706433", "0x7f.1"];
-    let clouds = ["169.254.169.254", "[::ffff:a9fe:a9fe]", "2852039166", "[fd00:ec2::254]"];
-    let urls =
-        own.iter().map(|host| format!("http://{host}:{port}")).chain(clouds.map(|host| format!("http://{host}")));
+    let own = [
+        "127.0.0.1",
+        "localhost",
+        "[::ffff:127.0.0.1]",
+        "0.0.0.0",
+        "2130706433",
+        "0x7f.1",
+    ];
+    let clouds = [
+        "169.254.169.254",
+        "[::ffff:a9fe:a9fe]",
+        "2852039166",
+        "[fd00:ec2::254]",
+    ];
+    let urls = own
+        .iter()
+        .map(|host| format!("http://{host}:{port}"))
+        .chain(clouds.map(|host| format!("http://{host}")));
     for target in urls.chain(["own", "cloud"].map(str::to_owned)) {
         let answer = invoke(&target, "cluster/v1/state?prefix=").await;
         answer.expect_error(500, "ERR_DIRECT_INVOKE", "this address may not be called");
     }
-    // The addresses of another node look like those of any server, as do those of a proxy in front of it.
+    // The addresses of another node look like those of any server, as do those of a proxy in front
+    // of it.
     for (port, path) in [
         (other.http().port(), "cluster/v1/state?prefix="),
         (other.http().port(), "v1.0/healthz"),
@@ -44,11 +75,17 @@ async fn an_invocation_of_a_url_reaches_no_api() {
         (registry, "v4/default/registry/microservices"),
         (public, "v1.0/metadata"),
     ] {
-        let answer = invoke(&format!("http://127.0.0.1:{port}"), path).await.expect(403);
+        let answer = invoke(&format!("http://127.0.0.1:{port}"), path)
+            .await
+            .expect(403);
         assert!(answer.text().contains(REFUSED), "{path}: {}", answer.text());
     }
     let shutdown = format!("/v1.0/invoke/http://{}/method/v1.0/shutdown", other.http());
-    node.post(&shutdown).header("connection", "callboard-egress").send().await.expect(403);
+    node.post(&shutdown)
+        .header("connection", "callboard-egress")
+        .send()
+        .await
+        .expect(403);
     let watch = format!("/v1.0/invoke/http://{}/method/v1.0/metadata", other.http());
     assert_eq!(websocket::open(node.http(), &watch).await.err(), Some(403));
 
@@ -62,29 +99,68 @@ async fn an_invocation_of_a_url_reaches_no_api() {
 #[tokio::test(flavor = "multi_thread")]
 async fn instances_targets_and_callouts_reach_no_api() {
     let api: SocketAddr = ([127, 0, 0, 1], ports::free()).into();
-    let other = Setup::new("other").arg(format!("--registry-port={}", api.port())).ready().await;
+    let other = Setup::new("other")
+        .arg(format!("--registry-port={}", api.port()))
+        .ready()
+        .await;
     let folder = TempDir::new().expect("make a folder");
     let url = format!("<URL>http://{}</URL>", other.http());
-    write_proxy(&folder.path().join("target"), "target", &format!("<RouteRule name='all'>{url}</RouteRule>"), &[]);
+    write_proxy(
+        &folder.path().join("target"),
+        "target",
+        &format!("<RouteRule name='all'>{url}</RouteRule>"),
+        &[],
+    );
     let callout = format!(
         "<ServiceCallout name='Ask'><Request><Set><Path>/v1.0/metadata</Path></Set></Request>\
          <Response>answer</Response><HTTPTargetConnection>{url}</HTTPTargetConnection></ServiceCallout>"
     );
     let steps = "<PreFlow><Request><Step><Name>Ask</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(&folder.path().join("callout"), "callout", steps, &[("Ask", &callout)]);
+    write_proxy(
+        &folder.path().join("callout"),
+        "callout",
+        steps,
+        &[("Ask", &callout)],
+    );
     let routes = json!({ "routes": { "/evil": "service:evil" } });
-    let edge =
-        IngressNode::start(&routes, |setup| setup.arg(format!("--proxies-path={}", folder.path().display()))).await;
+    let edge = IngressNode::start(&routes, |setup| {
+        setup.arg(format!("--proxies-path={}", folder.path().display()))
+    })
+    .await;
 
-    assert!(edge.get("/target/cluster/v1/status").send().await.expect(403).text().contains(REFUSED));
-    assert!(edge.get("/callout").send().await.expect(500).text().contains("ResponseCode 403"));
+    assert!(
+        edge.get("/target/cluster/v1/status")
+            .send()
+            .await
+            .expect(403)
+            .text()
+            .contains(REFUSED)
+    );
+    assert!(
+        edge.get("/callout")
+            .send()
+            .await
+            .expect(500)
+            .text()
+            .contains("ResponseCode 403")
+    );
     let service = json!({
         "service": { "serviceName": "evil", "appId": "default", "version": "1.0.0" },
         "instances": [{ "hostName": "a", "endpoints": [format!("rest://{api}")] }],
     });
-    edge.node.post(&registry::path("microservices")).json(&service).send().await.expect(200);
+    edge.node
+        .post(&registry::path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200);
     let answer = eventually(TIMEOUT, "the ingress finds the instance", async || {
-        Some(edge.get("/evil/v4/default/registry/microservices").send().await).filter(|answer| answer.status != 503)
+        Some(
+            edge.get("/evil/v4/default/registry/microservices")
+                .send()
+                .await,
+        )
+        .filter(|answer| answer.status != 503)
     });
     assert!(answer.await.expect(403).text().contains(REFUSED));
 }

@@ -1,4 +1,5 @@
-//! The ingress believes no client: not what it says about itself, and not what it says about its body.
+//! The ingress believes no client: not what it says about itself, and not what it says about its
+//! body.
 
 use std::process::{Command, Stdio};
 
@@ -22,7 +23,11 @@ const CLAIMS: [(&str, &str); 7] = [
 /// What the app gets if a client sends all [`CLAIMS`].
 async fn seen(edge: &IngressNode, app: &App, path: &str) -> Call {
     eventually(TIMEOUT, "the target is found", async || {
-        let claiming = CLAIMS.iter().fold(edge.post(path), |request, (name, value)| request.header(name, value));
+        let claiming = CLAIMS
+            .iter()
+            .fold(edge.post(path), |request, (name, value)| {
+                request.header(name, value)
+            });
         (claiming.send().await.status == 200).then_some(())
     })
     .await;
@@ -33,23 +38,48 @@ async fn seen(edge: &IngressNode, app: &App, path: &str) -> Call {
 async fn what_a_client_says_about_itself_is_replaced_and_callbacks_are_closed() {
     let app = App::hosting(&["Cart"]).await;
     app.answers("/hello", 200, "");
-    let routes = json!({ "routes": { "/": "app:edge", "/carts": "actor:Cart", "/stock": "service:stock" } });
+    let routes =
+        json!({ "routes": { "/": "app:edge", "/carts": "actor:Cart", "/stock": "service:stock" } });
     let edge = IngressNode::start(&routes, |setup| setup.app(&app)).await;
     let service = json!({
         "service": { "serviceName": "stock", "appId": "default", "version": "1.0.0" },
         "instances": [{ "hostName": "a", "endpoints": [format!("rest://{}", app.address)] }],
     });
-    edge.node.post(&registry::path("microservices")).json(&service).send().await.expect(200);
+    edge.node
+        .post(&registry::path("microservices"))
+        .json(&service)
+        .send()
+        .await
+        .expect(200);
 
     let host = edge.address().to_string();
-    for (path, prefix) in [("/hello", None), ("/carts/alice/add", Some("/carts")), ("/stock/hello", Some("/stock"))] {
+    for (path, prefix) in [
+        ("/hello", None),
+        ("/carts/alice/add", Some("/carts")),
+        ("/stock/hello", Some("/stock")),
+    ] {
         let call = seen(&edge, &app, path).await;
-        let expected = [Some("127.0.0.1"), Some("http"), Some(&*host), prefix, None, None, Some("ingress")];
-        assert_eq!(CLAIMS.map(|(name, _)| call.header(name)), expected, "{path}");
+        let expected = [
+            Some("127.0.0.1"),
+            Some("http"),
+            Some(&*host),
+            prefix,
+            None,
+            None,
+            Some("ingress"),
+        ];
+        assert_eq!(
+            CLAIMS.map(|(name, _)| call.header(name)),
+            expected,
+            "{path}"
+        );
     }
-    for path in
-        ["/configuration/store/key", "/Configuration%2Fstore%2Fkey", "/stock/configuration;v/store/key", "/job/a"]
-    {
+    for path in [
+        "/configuration/store/key",
+        "/Configuration%2Fstore%2Fkey",
+        "/stock/configuration;v/store/key",
+        "/job/a",
+    ] {
         assert_eq!(edge.post(path).send().await.status, 403, "{path}");
     }
 }
@@ -59,11 +89,22 @@ async fn a_trusted_proxy_says_who_the_client_is_and_whether_it_has_used_tls() {
     let app = App::plain().await;
     app.answers("/hello", 200, "");
     let folder = TempDir::new().expect("make a folder");
-    write_proxy(folder.path(), "safe", "<RouteRule name='all'><URL>callboard://app/edge</URL></RouteRule>", &[]);
+    write_proxy(
+        folder.path(),
+        "safe",
+        "<RouteRule name='all'><URL>callboard://app/edge</URL></RouteRule>",
+        &[],
+    );
     let file = folder.path().join("apiproxy/proxies/default.xml");
     let text = std::fs::read_to_string(&file).expect("read the endpoint");
-    std::fs::write(file, text.replace("</BasePath>", "</BasePath><VirtualHost>secure</VirtualHost>"))
-        .expect("write it");
+    std::fs::write(
+        file,
+        text.replace(
+            "</BasePath>",
+            "</BasePath><VirtualHost>secure</VirtualHost>",
+        ),
+    )
+    .expect("write it");
     let edge = IngressNode::start(&json!({}), |setup| {
         setup
             .app(&app)
@@ -73,25 +114,47 @@ async fn a_trusted_proxy_says_who_the_client_is_and_whether_it_has_used_tls() {
     .await;
 
     let call = seen(&edge, &app, "/safe/hello").await;
-    let said = ["203.0.113.9", "https", "bank.example", "/outer/safe", "443", "for=203.0.113.9", "ingress"];
+    let said = [
+        "203.0.113.9",
+        "https",
+        "bank.example",
+        "/outer/safe",
+        "443",
+        "for=203.0.113.9",
+        "ingress",
+    ];
     assert_eq!(CLAIMS.map(|(name, _)| call.header(name)), said.map(Some));
-    let plain = edge.get("/safe/hello").header("x-forwarded-proto", "http").send().await;
+    let plain = edge
+        .get("/safe/hello")
+        .header("x-forwarded-proto", "http")
+        .send()
+        .await;
     assert!(plain.expect(403).text().contains("only over TLS"));
 }
 
 fn gzip(command: &str) -> Vec<u8> {
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("{command} | gzip")]).stdin(Stdio::null()).output().expect("run gzip").stdout
+    shell
+        .args(["-c", &format!("{command} | gzip")])
+        .stdin(Stdio::null())
+        .output()
+        .expect("run gzip")
+        .stdout
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
     let server = App::plain().await;
     server.on("/me", async |call: Call| {
-        Reply::ok().body(format!("{:?}", (call.header("authorization"), call.header("x-client-id"))))
+        Reply::ok().body(format!(
+            "{:?}",
+            (call.header("authorization"), call.header("x-client-id"))
+        ))
     });
     let folder = TempDir::new().expect("make a folder");
-    let steps = |steps: &str| format!("<PreFlow><Request>{steps}</Request></PreFlow><RouteRule name='none'/>");
+    let steps = |steps: &str| {
+        format!("<PreFlow><Request>{steps}</Request></PreFlow><RouteRule name='none'/>")
+    };
     let ask = format!(
         "<ServiceCallout name='Ask'><Request><Copy source='request'><Headers/></Copy><Set><Verb>GET</Verb></Set></Request>\
          <Response>me</Response><HTTPTargetConnection><URL>http://{}/me</URL></HTTPTargetConnection></ServiceCallout>",
@@ -100,13 +163,26 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
     let show = "<RaiseFault name='Show'><FaultResponse><Set><StatusCode>200</StatusCode>\
                 <Payload>{me.content}</Payload></Set></FaultResponse></RaiseFault>";
     let both = steps("<Step><Name>Ask</Name></Step><Step><Name>Show</Name></Step>");
-    write_proxy(&folder.path().join("me"), "me", &both, &[("Ask", &ask), ("Show", show)]);
-    let check = steps("<Step><Name>No</Name><Condition>request.content Matches \"*evil*\"</Condition></Step>");
-    write_proxy(&folder.path().join("check"), "check", &check, &[("No", "<RaiseFault name='No'/>")]);
+    write_proxy(
+        &folder.path().join("me"),
+        "me",
+        &both,
+        &[("Ask", &ask), ("Show", show)],
+    );
+    let check = steps(
+        "<Step><Name>No</Name><Condition>request.content Matches \"*evil*\"</Condition></Step>",
+    );
+    write_proxy(
+        &folder.path().join("check"),
+        "check",
+        &check,
+        &[("No", "<RaiseFault name='No'/>")],
+    );
     let environment = json!({ "callouts": { "me/Ask": { "cacheSeconds": 600 } } });
-    let edge =
-        IngressNode::start(&environment, |setup| setup.arg(format!("--proxies-path={}", folder.path().display())))
-            .await;
+    let edge = IngressNode::start(&environment, |setup| {
+        setup.arg(format!("--proxies-path={}", folder.path().display()))
+    })
+    .await;
 
     for header in ["authorization", "x-client-id"] {
         for user in ["alice", "bob", "alice"] {
@@ -116,7 +192,10 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
     }
     assert_eq!(server.count("/me"), 4, "each caller has an entry");
 
-    let (small, huge) = (gzip("echo evil"), gzip("(echo evil; head -c 11000000 /dev/zero)"));
+    let (small, huge) = (
+        gzip("echo evil"),
+        gzip("(echo evil; head -c 11000000 /dev/zero)"),
+    );
     let cut = small[..small.len() - 4].to_vec();
     for (coding, body, status) in [
         ("gzip", gzip("echo good"), 200),
@@ -125,6 +204,14 @@ async fn a_cache_keeps_callers_apart_and_a_content_check_sees_every_body() {
         ("gzip", cut, 400),
         ("br", small, 415),
     ] {
-        assert_eq!(edge.post("/check").header("content-encoding", coding).body(body).send().await.status, status);
+        assert_eq!(
+            edge.post("/check")
+                .header("content-encoding", coding)
+                .body(body)
+                .send()
+                .await
+                .status,
+            status
+        );
     }
 }

@@ -140,7 +140,11 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/activations", READERS),
     ("GET", "/cluster/v1/activation?type=cat&id=felix", READERS),
     ("GET", "/v1/o/callboard/apis", READERS),
-    ("GET", "/v1/organizations/callboard/apis/name/revisions/1?format=bundle", READERS),
+    (
+        "GET",
+        "/v1/organizations/callboard/apis/name/revisions/1?format=bundle",
+        READERS,
+    ),
     ("PUT", "/cluster/v1/environment", OPERATORS),
     ("PUT", "/cluster/v1/registry/root-password", OPERATORS),
     ("POST", "/cluster/v1/ready", OPERATORS),
@@ -167,8 +171,16 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("POST", "/cluster/v1/backup/cut", OPERATORS),
     ("POST", "/cluster/v1/backup/rows", OPERATORS),
     ("POST", "/cluster/v1/backup/changes", OPERATORS),
-    ("POST", "/v1/o/callboard/apis?action=import&name=name", OPERATORS),
-    ("POST", "/v1/o/callboard/e/default/apis/name/revisions/1/deployments", OPERATORS),
+    (
+        "POST",
+        "/v1/o/callboard/apis?action=import&name=name",
+        OPERATORS,
+    ),
+    (
+        "POST",
+        "/v1/o/callboard/e/default/apis/name/revisions/1/deployments",
+        OPERATORS,
+    ),
     ("DELETE", "/v1/o/callboard/apis/name", OPERATORS),
     ("GET", "/v1/o/callboard/apps?expand=true", OPERATORS),
     ("GET", "/v1/o/callboard/%64evelopers", OPERATORS),
@@ -180,14 +192,23 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
 ];
 
 fn source(file: &str) -> String {
-    std::fs::read_to_string(root().join("node/interfaces/api/src").join(file)).expect("read a source file")
+    std::fs::read_to_string(root().join("node/interfaces/api/src").join(file))
+        .expect("read a source file")
 }
 
 /// The names of the variants of an enum.
 fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
-    let (_, body) = source.split_once(&format!("pub enum {name} {{\n")).expect("the enum");
-    let lines = body.lines().take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
-    let names = lines.filter_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric()).next());
+    let (_, body) = source
+        .split_once(&format!("pub enum {name} {{\n"))
+        .expect("the enum");
+    let lines = body
+        .lines()
+        .take_while(|line| *line != "}")
+        .filter_map(|line| line.strip_prefix("    "));
+    let names = lines.filter_map(|line| {
+        line.split(|letter: char| !letter.is_ascii_alphanumeric())
+            .next()
+    });
     names.filter(|name| !name.is_empty()).collect()
 }
 
@@ -195,10 +216,16 @@ fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
 fn every_route_has_a_row_in_the_table_of_rights() {
     let without_query = |path: &'static str| path.split('?').next().unwrap_or(path);
     let route = |(method, path, _): &(&str, &'static str, _)| {
-        format!("{:?}", callboard_api::fuzzing::route(&method.parse().expect("a method"), without_query(path)))
+        format!(
+            "{:?}",
+            callboard_api::fuzzing::route(&method.parse().expect("a method"), without_query(path))
+        )
     };
     let routed: Vec<String> = RIGHTS.iter().map(route).collect();
-    let has_word = |text: &str, word| text.split(|letter: char| !letter.is_ascii_alphanumeric()).any(|one| one == word);
+    let has_word = |text: &str, word| {
+        text.split(|letter: char| !letter.is_ascii_alphanumeric())
+            .any(|one| one == word)
+    };
     let routes = source("http/route.rs");
     for (name, outer) in [
         ("ApiRoute", "Ok"),
@@ -210,15 +237,22 @@ fn every_route_has_a_row_in_the_table_of_rights() {
         ("WorkflowEndpoint", "Workflow"),
     ] {
         // Only a Configuration makes `NotFound`, and it has no handler.
-        for variant in variants(&routes, name).into_iter().filter(|variant| *variant != "NotFound") {
-            let has_row = routed.iter().any(|route| has_word(route, outer) && has_word(route, variant));
+        for variant in variants(&routes, name)
+            .into_iter()
+            .filter(|variant| *variant != "NotFound")
+        {
+            let has_row = routed
+                .iter()
+                .any(|route| has_word(route, outer) && has_word(route, variant));
             assert!(has_row, "{name}::{variant} has no row");
         }
     }
     for route in AdminRoute::ALL {
         let method = route.method();
         let path = format!("/cluster/v1/{}", route.path().replace(['{', '}'], ""));
-        let has_row = RIGHTS.iter().any(|row| row.0 == method.as_str() && without_query(row.1) == path);
+        let has_row = RIGHTS
+            .iter()
+            .any(|row| row.0 == method.as_str() && without_query(row.1) == path);
         assert!(has_row, "{method} {path} has no row");
     }
 }
@@ -231,51 +265,101 @@ fn is_refused(answer: &Answer) -> bool {
 async fn each_route_is_open_to_the_callers_that_the_table_names() {
     let app = App::hosting(&["Cart"]).await;
     // The APIs go on after the request to shut down.
-    let setup = Setup::new("shop").app(&app).env("DAPR_API_TOKEN", APP_TOKEN).arg("--dapr-block-shutdown-duration=1h");
+    let setup = Setup::new("shop")
+        .app(&app)
+        .env("DAPR_API_TOKEN", APP_TOKEN)
+        .arg("--dapr-block-shutdown-duration=1h");
     let node = setup.ready().await;
     // The tokens are read for each request, because one route replaces them.
     let with_token = |caller: usize, request: callboard_tests::http::Outgoing| match caller {
         0 => request,
         1 => request.header("dapr-api-token", APP_TOKEN),
-        2 => request.header("authorization", &format!("Bearer {}", node.token("reader").expect("a token"))),
-        _ => request.header("authorization", &format!("Bearer {}", node.token("operator").expect("a token"))),
+        2 => request.header(
+            "authorization",
+            &format!("Bearer {}", node.token("reader").expect("a token")),
+        ),
+        _ => request.header(
+            "authorization",
+            &format!("Bearer {}", node.token("operator").expect("a token")),
+        ),
     };
     let methods = source("grpc/method.rs");
-    let names =
-        methods.lines().filter(|line| line.contains("\" => DaprMethod::")).filter_map(|line| line.split('"').nth(1));
-    let mut paths: Vec<String> = names.map(|name| format!("/dapr.proto.runtime.v1.Dapr/{name}")).collect();
+    let names = methods
+        .lines()
+        .filter(|line| line.contains("\" => DaprMethod::"))
+        .filter_map(|line| line.split('"').nth(1));
+    let mut paths: Vec<String> = names
+        .map(|name| format!("/dapr.proto.runtime.v1.Dapr/{name}"))
+        .collect();
     assert!(paths.len() > 30, "only {} methods are found", paths.len());
-    paths.extend(["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/of.App/Method"].map(str::to_owned));
+    paths.extend(
+        [
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+            "/of.App/Method",
+        ]
+        .map(str::to_owned),
+    );
     paths.push("/callboard.v1.Locks/Prolong".to_owned());
     let of_workflows = methods.lines().filter(|line| line.contains("\" => Self::"));
-    paths.extend(of_workflows.filter_map(|line| Some(format!("/TaskHubSidecarService/{}", line.split('"').nth(1)?))));
+    paths.extend(of_workflows.filter_map(|line| {
+        Some(format!(
+            "/TaskHubSidecarService/{}",
+            line.split('"').nth(1)?
+        ))
+    }));
     assert!(paths.iter().any(|path| path.ends_with("/GetWorkItems")));
     for path in &paths {
         for (caller, may) in APPS.into_iter().enumerate() {
-            let call = request(node.grpc(), "POST", path).h2().header("content-type", "application/grpc");
+            let call = request(node.grpc(), "POST", path)
+                .h2()
+                .header("content-type", "application/grpc");
             let answer = with_token(caller, call).open().await.expect("an answer");
-            let is_unauthenticated = answer.headers().get("grpc-status").is_some_and(|status| status == "16");
+            let is_unauthenticated = answer
+                .headers()
+                .get("grpc-status")
+                .is_some_and(|status| status == "16");
             assert_eq!(!is_unauthenticated, may, "{path} for caller {caller}");
         }
     }
     for (method, path, rights) in RIGHTS {
         for (caller, may) in rights.iter().enumerate() {
-            let answer = with_token(caller, request(node.http(), method, path)).send().await;
-            assert_eq!(!is_refused(&answer), *may, "{method} {path} for caller {caller}: {}", answer.text());
+            let answer = with_token(caller, request(node.http(), method, path))
+                .send()
+                .await;
+            assert_eq!(
+                !is_refused(&answer),
+                *may,
+                "{method} {path} for caller {caller}: {}",
+                answer.text()
+            );
         }
     }
-    let has_token =
-        |call: &callboard_tests::app::Call| call.header("authorization").or(call.header("dapr-api-token")).is_some();
-    assert!(!app.calls().iter().any(has_token), "the app has got the token of a caller");
+    let has_token = |call: &callboard_tests::app::Call| {
+        call.header("authorization")
+            .or(call.header("dapr-api-token"))
+            .is_some()
+    };
+    assert!(
+        !app.calls().iter().any(has_token),
+        "the app has got the token of a caller"
+    );
 }
 
 fn printed(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 async fn status_with(node: &Node, token: &str) -> u16 {
-    request(node.http(), "GET", "/cluster/v1/nodes").header("dapr-api-token", token).send().await.status
+    request(node.http(), "GET", "/cluster/v1/nodes")
+        .header("dapr-api-token", token)
+        .send()
+        .await
+        .status
 }
 
 async fn all_answer(nodes: &[&Node], token: &str, status: u16) {
@@ -288,25 +372,53 @@ async fn all_answer(nodes: &[&Node], token: &str, status: u16) {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
     let open = Setup::new("open").ready().await;
-    assert_eq!((status_with(&open, "").await, open.token("operator")), (200, None), "a laptop needs no token");
+    assert_eq!(
+        (status_with(&open, "").await, open.token("operator")),
+        (200, None),
+        "a laptop needs no token"
+    );
     assert!(!open.run_command(&["token", "--operator"]).status.success());
 
     let join = format!("--join={}", open.peer());
-    let mut guarded = Setup::new("guarded").env("DAPR_API_TOKEN", APP_TOKEN).arg(join).ready().await;
+    let mut guarded = Setup::new("guarded")
+        .env("DAPR_API_TOKEN", APP_TOKEN)
+        .arg(join)
+        .ready()
+        .await;
     all_answer(&[&open, &guarded], "", 401).await;
     let first = printed(&open.run_command(&["token", "--operator"]));
     let reader = printed(&open.run_command(&["token", "--reader"]));
-    assert!(!guarded.run_command(&["token", "--operator"]).status.success(), "a gateway on another machine has none");
+    assert!(
+        !guarded
+            .run_command(&["token", "--operator"])
+            .status
+            .success(),
+        "a gateway on another machine has none"
+    );
     all_answer(&[&open, &guarded], &first, 200).await;
     all_answer(&[&open, &guarded], &reader, 200).await;
     // Commands of the node's user find the token, and name their user.
     printed(&open.run_command(&["status"]));
-    let second =
-        printed(&open.client_command(&["token", "--operator", "--rotate"]).env("USER", "alice").output().unwrap());
+    let second = printed(
+        &open
+            .client_command(&["token", "--operator", "--rotate"])
+            .env("USER", "alice")
+            .output()
+            .unwrap(),
+    );
     let log = open.log();
-    let line = log.lines().find(|line| line.contains("POST /cluster/v1/tokens")).expect("a line in the log");
-    assert!(line.contains("alice") && line.contains("\"operator\"") && line.contains("127.0.0.1"), "{line}");
-    assert!(![&first, &second].iter().any(|token| log.contains(*token)), "{log}");
+    let line = log
+        .lines()
+        .find(|line| line.contains("POST /cluster/v1/tokens"))
+        .expect("a line in the log");
+    assert!(
+        line.contains("alice") && line.contains("\"operator\"") && line.contains("127.0.0.1"),
+        "{line}"
+    );
+    assert!(
+        ![&first, &second].iter().any(|token| log.contains(*token)),
+        "{log}"
+    );
     all_answer(&[&open, &guarded], &first, 401).await;
     all_answer(&[&open, &guarded], &reader, 401).await;
     guarded.kill();
@@ -319,34 +431,67 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
     open.kill();
     open.restart_ready().await;
     all_answer(&[&open], "", 200).await;
-    eventually(TIMEOUT, "the file is removed", async || open.token("operator").is_none().then_some(())).await;
+    eventually(TIMEOUT, "the file is removed", async || {
+        open.token("operator").is_none().then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_app_that_hosts_a_type_reads_or_deletes_the_state_of_its_actors() {
-    let members = [json!({ "entities": ["Cart"] }), json!({ "entities": ["Other"] }), json!({ "entities": ["Cart"] })];
-    let elsewhere = |at, setup: Setup| if at == 2 { setup.env("NAMESPACE", "other") } else { setup };
+    let members = [
+        json!({ "entities": ["Cart"] }),
+        json!({ "entities": ["Other"] }),
+        json!({ "entities": ["Cart"] }),
+    ];
+    let elsewhere = |at, setup: Setup| {
+        if at == 2 {
+            setup.env("NAMESPACE", "other")
+        } else {
+            setup
+        }
+    };
     let cluster = Cluster::prepared(&members, [127, 0, 0, 1].into(), elsewhere).await;
     let (host, other, abroad) = (cluster.node(0), cluster.node(1), cluster.node(2));
     other.call("Cart", "a", "who").await.expect(200);
-    host.put_state("Cart", "a", "items", json!("tea")).await.expect_empty();
+    host.put_state("Cart", "a", "items", json!("tea"))
+        .await
+        .expect_empty();
 
-    other.get_state("Cart", "a", "items").await.expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
-    other.delete("/v1.0/actors/Cart/a").send().await.expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
+    other
+        .get_state("Cart", "a", "items")
+        .await
+        .expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
+    other
+        .delete("/v1.0/actors/Cart/a")
+        .send()
+        .await
+        .expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
     // The body of a timer names the method that the app runs.
     for callback in ["timer%2Fx", "remind%2Fx", "Timer%2fx"] {
-        other.call("Cart", "a", callback).await.expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
+        other
+            .call("Cart", "a", callback)
+            .await
+            .expect_error(403, "ERR_PERMISSION_DENIED", "hosts");
     }
     let asked = callboard_proto::dapr::runtime::GetActorStateRequest {
         actor_type: "Cart".into(),
         actor_id: "a".into(),
         key: "items".into(),
     };
-    let refused = callboard_tests::grpc::client(other).await.get_actor_state(asked).await.unwrap_err();
+    let refused = callboard_tests::grpc::client(other)
+        .await
+        .get_actor_state(asked)
+        .await
+        .unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
     // In another namespace, the same names are another actor.
     abroad.get_state("Cart", "a", "items").await.expect_empty();
-    abroad.delete("/v1.0/actors/Cart/a").send().await.expect_empty();
+    abroad
+        .delete("/v1.0/actors/Cart/a")
+        .send()
+        .await
+        .expect_empty();
     assert_eq!(host.get_state("Cart", "a", "items").await.json(), "tea");
 }
 
@@ -355,53 +500,125 @@ async fn with_an_api_token_another_user_of_the_machine_cannot_join() {
     if let Some(why) = lan::without_root().or_else(|| lan::missing(&["setpriv"])) {
         return lan::skip(&why);
     }
-    let node = Setup::new("shop").env("DAPR_API_TOKEN", APP_TOKEN).ready().await;
+    let node = Setup::new("shop")
+        .env("DAPR_API_TOKEN", APP_TOKEN)
+        .ready()
+        .await;
     // The other user may open the files of the test. That changes nothing for the network.
-    let user = ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
-    let stranger = Setup::new("shop").through(&user).arg(format!("--join={}", node.peer())).spawn();
-    stranger.wait_log("another user of this machine", TIMEOUT).await;
+    let user = [
+        "setpriv",
+        "--reuid=65534",
+        "--inh-caps=+dac_override",
+        "--ambient-caps=+dac_override",
+    ];
+    let stranger = Setup::new("shop")
+        .through(&user)
+        .arg(format!("--join={}", node.peer()))
+        .spawn();
+    stranger
+        .wait_log("another user of this machine", TIMEOUT)
+        .await;
     node.wait_log("another user of this machine", TIMEOUT).await;
-    assert_eq!(node.get("/cluster/v1/nodes").send().await.json()["nodes"].as_array().map(Vec::len), Some(1));
+    assert_eq!(
+        node.get("/cluster/v1/nodes").send().await.json()["nodes"]
+            .as_array()
+            .map(Vec::len),
+        Some(1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_has_addresses_of_its_own_and_the_node_says_what_is_open() {
     let port = ports::free();
-    let setup =
-        Setup::new("registry").arg(format!("--registry-port={port}")).arg("--registry-listen-addresses=127.0.0.2");
+    let setup = Setup::new("registry")
+        .arg(format!("--registry-port={port}"))
+        .arg("--registry-listen-addresses=127.0.0.2");
     let node = setup.clone().ready().await;
     let path = "/v4/default/registry/microservices";
-    request(([127, 0, 0, 2], port).into(), "GET", path).send().await.expect(200);
-    assert!(request(([127, 0, 0, 2], node.http().port()).into(), "GET", path).try_send().await.is_err());
+    request(([127, 0, 0, 2], port).into(), "GET", path)
+        .send()
+        .await
+        .expect(200);
+    assert!(
+        request(([127, 0, 0, 2], node.http().port()).into(), "GET", path)
+            .try_send()
+            .await
+            .is_err()
+    );
     eventually(TIMEOUT, "the registry names its own address", async || {
         let health = node.get("/v4/default/registry/health").send().await.text();
-        health.contains(&format!("rest://127.0.0.2:{port}")).then_some(())
+        health
+            .contains(&format!("rest://127.0.0.2:{port}"))
+            .then_some(())
     })
     .await;
-    assert!(node.log().contains("other machines can reach no port"), "{}", node.log());
+    assert!(
+        node.log().contains("other machines can reach no port"),
+        "{}",
+        node.log()
+    );
 
-    let public =
-        Setup::new("registry").arg("--registry-port").arg("--registry-listen-addresses=0.0.0.0").arg("--check");
+    let public = Setup::new("registry")
+        .arg("--registry-port")
+        .arg("--registry-listen-addresses=0.0.0.0")
+        .arg("--check");
     let output = public.command_line().output().expect("run the check");
     let list = String::from_utf8_lossy(&output.stderr);
     assert_eq!(printed(&output), "ok");
-    assert!(list.contains("open  the registry asks for accounts"), "{list}");
-    assert!(list.contains("open  no app can take the names of another: give --name-owners"), "{list}");
-    assert!(list.contains("ok    only this machine reaches the Dapr API"), "{list}");
-    assert!(list.contains("open  only this machine reads the metrics"), "{list}");
-    assert!(list.contains("ok    acknowledged writes are on disk"), "{list}");
+    assert!(
+        list.contains("open  the registry asks for accounts"),
+        "{list}"
+    );
+    assert!(
+        list.contains("open  no app can take the names of another: give --name-owners"),
+        "{list}"
+    );
+    assert!(
+        list.contains("ok    only this machine reaches the Dapr API"),
+        "{list}"
+    );
+    assert!(
+        list.contains("open  only this machine reads the metrics"),
+        "{list}"
+    );
+    assert!(
+        list.contains("ok    acknowledged writes are on disk"),
+        "{list}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_resets_a_lost_root_password() {
     const VARIABLE: &str = "CALLBOARD_REGISTRY_ROOT_PASSWORD";
-    let node = Setup::new("registry").arg("--registry-accounts").env(VARIABLE, "Lost-password-1").ready().await;
+    let node = Setup::new("registry")
+        .arg("--registry-accounts")
+        .env(VARIABLE, "Lost-password-1")
+        .ready()
+        .await;
     let log_in = async |password: &str| {
-        node.post("/v4/token").json(&json!({ "name": "root", "password": password })).send().await.status
+        node.post("/v4/token")
+            .json(&json!({ "name": "root", "password": password }))
+            .send()
+            .await
+            .status
     };
-    eventually(TIMEOUT, "root exists", async || (log_in("Lost-password-1").await == 200).then_some(())).await;
-    let reset = |password| node.client_command(&["reset-root-password"]).env(VARIABLE, password).output().unwrap();
+    eventually(TIMEOUT, "root exists", async || {
+        (log_in("Lost-password-1").await == 200).then_some(())
+    })
+    .await;
+    let reset = |password| {
+        node.client_command(&["reset-root-password"])
+            .env(VARIABLE, password)
+            .output()
+            .unwrap()
+    };
     assert!(!reset("weak").status.success());
     printed(&reset("Found-password-2"));
-    assert_eq!((log_in("Found-password-2").await, log_in("Lost-password-1").await), (200, 401));
+    assert_eq!(
+        (
+            log_in("Found-password-2").await,
+            log_in("Lost-password-1").await
+        ),
+        (200, 401)
+    );
 }

@@ -15,9 +15,11 @@ use tempfile::TempDir;
 
 const NGINX: &str = "/usr/sbin/nginx";
 
-/// nginx answers `secret` for all paths below `/admin`, as it reads them, and other requests with their target.
+/// nginx answers `secret` for all paths below `/admin`, as it reads them, and other requests with
+/// their target.
 async fn nginx(home: &Path, address: SocketAddr) -> Process {
-    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {kind};"));
     let text = format!(
         "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {} server {{ listen {address};
          location /admin {{ return 200 secret; }} location / {{ return 200 $request_uri; }} }} }}",
@@ -25,9 +27,17 @@ async fn nginx(home: &Path, address: SocketAddr) -> Process {
     );
     std::fs::write(home.join("nginx.conf"), text).expect("write the configuration");
     let mut command = Command::new(NGINX);
-    let process =
-        Process::start(command.arg("-p").arg(home).args(["-c", "nginx.conf", "-e", "stderr"]), &home.join("log"));
-    eventually(TIMEOUT, "nginx listens", async || request(address, "GET", "/").try_send().await.ok()).await;
+    let process = Process::start(
+        command
+            .arg("-p")
+            .arg(home)
+            .args(["-c", "nginx.conf", "-e", "stderr"]),
+        &home.join("log"),
+    );
+    eventually(TIMEOUT, "nginx listens", async || {
+        request(address, "GET", "/").try_send().await.ok()
+    })
+    .await;
     process
 }
 
@@ -36,17 +46,27 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
     if !Path::new(NGINX).exists() {
         return lan::skip("nginx is not installed");
     }
-    let (home, folder) = (TempDir::new().expect("make a folder"), TempDir::new().expect("make a folder"));
+    let (home, folder) = (
+        TempDir::new().expect("make a folder"),
+        TempDir::new().expect("make a folder"),
+    );
     let server: SocketAddr = ([127, 0, 0, 1], ports::free()).into();
     let _nginx = nginx(home.path(), server).await;
     for path in ["/admin%2Fusers", "/public/..%2fadmin"] {
-        assert_eq!(request(server, "GET", path).send().await.text(), "secret", "nginx reads {path} as it is written");
+        assert_eq!(
+            request(server, "GET", path).send().await.text(),
+            "secret",
+            "nginx reads {path} as it is written"
+        );
     }
 
     let route = |url: &str| format!("<RouteRule name='all'><URL>{url}</URL></RouteRule>");
-    let key = ("Key", "<VerifyAPIKey name='Key'><APIKey ref='request.header.key'/></VerifyAPIKey>");
-    let flow = "<Flows><Flow name='admin'><Condition>proxy.pathsuffix MatchesPath \"/admin/**\"</Condition>\
-                <Request><Step><Name>Key</Name></Step></Request></Flow></Flows>";
+    let key = (
+        "Key",
+        "<VerifyAPIKey name='Key'><APIKey ref='request.header.key'/></VerifyAPIKey>",
+    );
+    let flow = "<Flows><Flow name='admin'><Condition>proxy.pathsuffix MatchesPath \
+                \"/admin/**\"</Condition><Request><Step><Name>Key</Name></Step></Request></Flow></Flows>";
     let part = "<ExtractVariables name='Part'><URIPath><Pattern>/{section}/**</Pattern></URIPath></ExtractVariables>";
     let by_part = "<PreFlow><Request><Step><Name>Part</Name></Step>\
                    <Step><Name>Key</Name><Condition>section = \"admin\"</Condition></Step></Request></PreFlow>";
@@ -55,11 +75,16 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
         ("api", format!("{flow}{whole}"), &[key][..]),
         ("parts", format!("{by_part}{whole}"), &[key, ("Part", part)]),
         ("ng", route(&format!("http://{server}/public")), &[]),
-        ("item", route("callboard://app/edge/public/{request.queryparam.id}"), &[]),
+        (
+            "item",
+            route("callboard://app/edge/public/{request.queryparam.id}"),
+            &[],
+        ),
     ] {
         write_proxy(&folder.path().join(name), name, &endpoint, policies);
     }
-    let environment = json!({ "apiKeys": [{ "key": "abc" }], "routes": { "/cart": "app:edge/cart" } });
+    let environment =
+        json!({ "apiKeys": [{ "key": "abc" }], "routes": { "/cart": "app:edge/cart" } });
     let edge = IngressNode::start(&environment, |setup| {
         let setup = setup.app_at(server).arg("--disable-init-endpoints=config");
         setup.arg(format!("--proxies-path={}", folder.path().display()))
@@ -104,22 +129,34 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
         ("/cart/a%2Fb", "/cart/a%2Fb"),
         ("/item?id=a..b", "/public/a..b?id=a..b"),
     ] {
-        assert_eq!(edge.get(path).send().await.expect(200).text(), seen, "{path}");
+        assert_eq!(
+            edge.get(path).send().await.expect(200).text(),
+            seen,
+            "{path}"
+        );
     }
-    assert_eq!(edge.get("/api/admin/users").header("key", "abc").send().await.text(), "secret");
+    assert_eq!(
+        edge.get("/api/admin/users")
+            .header("key", "abc")
+            .send()
+            .await
+            .text(),
+        "secret"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_verbs_and_ids_have_one_reading() {
     let app = App::hosting(&["Cart"]).await;
     app.answers("/hello", 200, "");
-    let routes =
-        json!({ "/": "app:edge", "admin.example": { "to": "app:edge", "apiKey": true }, "/cart": "actor:Cart" });
+    let routes = json!({ "/": "app:edge", "admin.example": { "to": "app:edge", "apiKey": true }, "/cart": "actor:Cart" });
     let denied = json!([{ "name": "/hello", "httpVerb": ["GET"], "action": "deny" }]);
     let policy = json!({ "appId": "ingress", "namespace": "default", "trustDomain": "public", "operations": denied });
     let access = json!({ "accessControl": { "defaultAction": "allow", "policies": [policy] } });
-    let edge =
-        IngressNode::start(&json!({ "routes": routes }), |setup| setup.app(&app).configuration("edge", access)).await;
+    let edge = IngressNode::start(&json!({ "routes": routes }), |setup| {
+        setup.app(&app).configuration("edge", access)
+    })
+    .await;
 
     for (host, status) in [
         ("shop.example", 200),
@@ -129,13 +166,40 @@ async fn hosts_verbs_and_ids_have_one_reading() {
         ("admin.example, x", 400),
         ("x@admin.example", 400),
     ] {
-        assert_eq!(edge.post("/hello").header("host", host).send().await.status, status, "{host}");
+        assert_eq!(
+            edge.post("/hello").header("host", host).send().await.status,
+            status,
+            "{host}"
+        );
     }
-    request(edge.address(), "HEAD", "/hello").send().await.expect(403);
-    edge.post("/hello").header("x-http-method-override", "GET").send().await.expect(403);
-    for id in ["%2561nn@example.com", "ann;x", "ann%20", "x%2Fann", "ann%3F", "ann%23", "%252e", "%252e%252e"] {
-        assert_eq!(edge.post(&format!("/cart/{id}/list")).send().await.status, 400, "{id}");
+    request(edge.address(), "HEAD", "/hello")
+        .send()
+        .await
+        .expect(403);
+    edge.post("/hello")
+        .header("x-http-method-override", "GET")
+        .send()
+        .await
+        .expect(403);
+    for id in [
+        "%2561nn@example.com",
+        "ann;x",
+        "ann%20",
+        "x%2Fann",
+        "ann%3F",
+        "ann%23",
+        "%252e",
+        "%252e%252e",
+    ] {
+        assert_eq!(
+            edge.post(&format!("/cart/{id}/list")).send().await.status,
+            400,
+            "{id}"
+        );
     }
     assert_eq!(app.count("/actors/"), 0);
-    edge.post("/cart/ann%40example.com/list").send().await.expect(200);
+    edge.post("/cart/ann%40example.com/list")
+        .send()
+        .await
+        .expect(200);
 }

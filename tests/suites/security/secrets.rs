@@ -1,4 +1,5 @@
-//! The secrets of the environment file lie only on the nodes that need them. A reader sees no value of a map.
+//! The secrets of the environment file lie only on the nodes that need them. A reader sees no value
+//! of a map.
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -22,10 +23,17 @@ fn random_secret() -> String {
 /// The files below a folder that contain the text. A running node may remove files meanwhile.
 pub fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for path in std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
+    for path in std::fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+    {
         if path.is_dir() {
             found.extend(files_with(&path, text));
-        } else if std::fs::read(&path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text)) {
+        } else if std::fs::read(&path)
+            .is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+        {
             found.push(path);
         }
     }
@@ -34,17 +42,25 @@ pub fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
 
 fn run(node: &Node, words: &[&str]) {
     let output = node.run_command(words);
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{words:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 fn set_environment(node: &Node, environment: &Value) {
     let folder = TempDir::new().expect("make a folder");
     let file = folder.path().join("environment.yaml");
     std::fs::write(&file, environment.to_string()).expect("write the environment");
-    run(node, &["proxies", "environment", &file.display().to_string()]);
+    run(
+        node,
+        &["proxies", "environment", &file.display().to_string()],
+    );
 }
 
-/// Deploys `/vault`: it checks the API key, and answers with the value `password` of the map `backend`.
+/// Deploys `/vault`: it checks the API key, and answers with the value `password` of the map
+/// `backend`.
 fn deploy_vault(node: &Node) {
     let get = "<KeyValueMapOperations name='G' mapIdentifier='backend'><Get assignTo='found'>\
         <Key><Parameter>password</Parameter></Key></Get></KeyValueMapOperations>";
@@ -52,22 +68,40 @@ fn deploy_vault(node: &Node) {
     let flow = "<PreFlow><Request><Step><Name>V</Name></Step><Step><Name>G</Name></Step></Request>\
         <Response><Step><Name>A</Name></Step></Response></PreFlow><RouteRule name='none'/>";
     let folder = TempDir::new().expect("make a folder");
-    write_proxy(folder.path(), "vault", flow, &[("V", "<VerifyAPIKey name='V'/>"), ("G", get), ("A", show)]);
-    run(node, &["proxies", "deploy", &folder.path().display().to_string()]);
+    write_proxy(
+        folder.path(),
+        "vault",
+        flow,
+        &[("V", "<VerifyAPIKey name='V'/>"), ("G", get), ("A", show)],
+    );
+    run(
+        node,
+        &["proxies", "deploy", &folder.path().display().to_string()],
+    );
 }
 
 /// Waits until the ingress answers a request with this key with this status, and returns the body.
 async fn wait_status(port: u16, key: &str, status: u16) -> String {
-    eventually(TIMEOUT, &format!("the ingress answers {status}"), async || {
-        let asked = request((Ipv4Addr::LOCALHOST, port).into(), "GET", &format!("/vault?apikey={key}"));
-        let answer = asked.try_send().await.ok()?;
-        (answer.status == status).then(|| answer.text())
-    })
+    eventually(
+        TIMEOUT,
+        &format!("the ingress answers {status}"),
+        async || {
+            let asked = request(
+                (Ipv4Addr::LOCALHOST, port).into(),
+                "GET",
+                &format!("/vault?apikey={key}"),
+            );
+            let answer = asked.try_send().await.ok()?;
+            (answer.status == status).then(|| answer.text())
+        },
+    )
     .await
 }
 
 fn gateway(name: &str, storage: &Node) -> Setup {
-    Setup::new(name).arg("--role=gateway").arg(format!("--join={}", storage.peer()))
+    Setup::new(name)
+        .arg("--role=gateway")
+        .arg(format!("--join={}", storage.peer()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +110,10 @@ async fn only_replicas_and_nodes_with_an_ingress_store_the_environment() {
     let (port, tls_port, authority) = (ports::free(), ports::free(), Authority::new("ours"));
     let mut storage = Setup::new("storage").arg("--role=storage").ready().await;
     let mut plain = gateway("plain", &storage).ready().await;
-    let mut edge = gateway("edge", &storage).arg(format!("--ingress-port={port},{tls_port}")).ready().await;
+    let mut edge = gateway("edge", &storage)
+        .arg(format!("--ingress-port={port},{tls_port}"))
+        .ready()
+        .await;
     let ((certificate, key), password) = (authority.issue(), random_secret());
     let environment = |api_key: &str| {
         json!({
@@ -94,7 +131,12 @@ async fn only_replicas_and_nodes_with_an_ingress_store_the_environment() {
     assert_eq!(wait_status(port, &api_key, 200).await, password);
 
     let line_of_key = key.lines().nth(2).expect("a key has several lines");
-    let secrets = [line_of_key, password.as_str(), former_key.as_str(), api_key.as_str()];
+    let secrets = [
+        line_of_key,
+        password.as_str(),
+        former_key.as_str(),
+        api_key.as_str(),
+    ];
     let assert_clean = |node: &Node| {
         for secret in secrets {
             assert_eq!(files_with(&node.data(), secret), Vec::<PathBuf>::new());
@@ -107,27 +149,48 @@ async fn only_replicas_and_nodes_with_an_ingress_store_the_environment() {
         node.wait_end(TIMEOUT).await;
     }
     assert_clean(&plain);
-    assert_eq!(files_with(&edge.data(), &former_key), Vec::<PathBuf>::new(), "the former copy is removed");
+    assert_eq!(
+        files_with(&edge.data(), &former_key),
+        Vec::<PathBuf>::new(),
+        "the former copy is removed"
+    );
     let copies = files_with(&edge.data(), &api_key);
     assert_eq!(copies.len(), 1, "{copies:?}");
-    assert_eq!(copies[0].metadata().expect("the copy exists").permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        copies[0]
+            .metadata()
+            .expect("the copy exists")
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
 
     storage.kill();
     edge.restart().await;
     assert_eq!(wait_status(port, &api_key, 200).await, password);
-    assert_eq!(authority.get(tls_port, "localhost", &format!("/vault?apikey={api_key}")).await, password);
+    assert_eq!(
+        authority
+            .get(tls_port, "localhost", &format!("/vault?apikey={api_key}"))
+            .await,
+        password
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
     let _slot = Slot::for_cluster().await;
     let (port, tls_port, authority) = (ports::free(), ports::free(), Authority::new("ours"));
-    let ((certificate, key), password, api_key) = (authority.issue(), random_secret(), random_secret());
+    let ((certificate, key), password, api_key) =
+        (authority.issue(), random_secret(), random_secret());
     let storage = Setup::new("storage").arg("--role=storage").ready().await;
     let edge = gateway("edge", &storage).arg(format!("--ingress-port={port},{tls_port}"));
     let edge = edge.env("SHOP_KEY", key.as_str()).ready().await;
     let folder = TempDir::new().expect("make a folder");
-    let (key_file, password_file) = (folder.path().join("api-key"), folder.path().join("password"));
+    let (key_file, password_file) = (
+        folder.path().join("api-key"),
+        folder.path().join("password"),
+    );
     std::fs::write(&key_file, format!("{api_key}\n")).expect("write the API key");
     std::fs::write(&password_file, &password).expect("write the password");
     let environment = |password_file: &Path| {
@@ -141,8 +204,17 @@ async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
     set_environment(&storage, &environment(&password_file));
     deploy_vault(&storage);
     assert_eq!(wait_status(port, &api_key, 200).await, password);
-    assert_eq!(authority.get(tls_port, "localhost", &format!("/vault?apikey={api_key}")).await, password);
-    for secret in [key.lines().nth(2).expect("a key has several lines"), password.as_str(), api_key.as_str()] {
+    assert_eq!(
+        authority
+            .get(tls_port, "localhost", &format!("/vault?apikey={api_key}"))
+            .await,
+        password
+    );
+    for secret in [
+        key.lines().nth(2).expect("a key has several lines"),
+        password.as_str(),
+        api_key.as_str(),
+    ] {
         for node in [&storage, &edge] {
             assert_eq!(files_with(&node.data(), secret), Vec::<PathBuf>::new());
             assert!(!node.log().contains(secret));
@@ -157,7 +229,8 @@ async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
     set_environment(&storage, &environment(&edge.data().join("node")));
     let fault = wait_status(port, "next-key", 500).await;
     assert!(fault.contains("GetVariableFailed"), "{fault}");
-    edge.wait_log("it belongs to the node itself", TIMEOUT).await;
+    edge.wait_log("it belongs to the node itself", TIMEOUT)
+        .await;
 
     std::fs::remove_file(&key_file).expect("remove the API key");
     for key in ["next-key", ""] {
@@ -168,18 +241,31 @@ async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_operator_sees_what_flows_have_written_into_a_map() {
     let port = ports::free();
-    let node = Setup::new("edge").arg("--enable-mtls").arg(format!("--ingress-port={port}")).ready().await;
-    let keep = "<KeyValueMapOperations name='K' mapIdentifier='backend'>\
-        <Put><Key><Parameter>login</Parameter></Key><Value ref='request.header.given'/></Put>\
-        <Get assignTo='found'><Key><Parameter>login</Parameter></Key></Get></KeyValueMapOperations>";
-    let flow = "<PreFlow><Request><Step><Name>K</Name></Step></Request></PreFlow><RouteRule name='none'/>";
+    let node = Setup::new("edge")
+        .arg("--enable-mtls")
+        .arg(format!("--ingress-port={port}"))
+        .ready()
+        .await;
+    let keep = "<KeyValueMapOperations name='K' \
+                mapIdentifier='backend'><Put><Key><Parameter>login</Parameter></Key><Value \
+                ref='request.header.given'/></Put><Get \
+                assignTo='found'><Key><Parameter>login</Parameter></Key></Get></KeyValueMapOperations>";
+    let flow =
+        "<PreFlow><Request><Step><Name>K</Name></Step></Request></PreFlow><RouteRule name='none'/>";
     let folder = TempDir::new().expect("make a folder");
     write_proxy(folder.path(), "vault", flow, &[("K", keep)]);
-    run(&node, &["proxies", "deploy", &folder.path().display().to_string()]);
+    run(
+        &node,
+        &["proxies", "deploy", &folder.path().display().to_string()],
+    );
     wait_status(port, "", 200).await;
     let secret = random_secret();
     let write = async || {
-        request((Ipv4Addr::LOCALHOST, port).into(), "GET", "/vault").header("given", &secret).send().await.expect(200);
+        request((Ipv4Addr::LOCALHOST, port).into(), "GET", "/vault")
+            .header("given", &secret)
+            .send()
+            .await
+            .expect(200);
         None::<()>
     };
     write().await;
@@ -192,7 +278,11 @@ async fn only_an_operator_sees_what_flows_have_written_into_a_map() {
                 () = eventually(TIMEOUT, "a request is traced", &write) => unreachable!(),
             };
             assert!(shown.contains(name), "{role} {path}: {shown}");
-            assert_eq!(shown.contains(&secret), role == "operator", "{role} {path}: {shown}");
+            assert_eq!(
+                shown.contains(&secret),
+                role == "operator",
+                "{role} {path}: {shown}"
+            );
         }
     }
 }

@@ -40,7 +40,13 @@ async fn an_acknowledged_start_event_and_result_survive_a_kill() {
     let worker = hub.worker(&Program::samples()).await;
     // The instances go on before any client asks for them.
     for id in ["start", "event", "result", "unanswered"] {
-        eventually(TIMEOUT, id, async || worker.turns().into_iter().find(|turn| turn.instance_id == id)).await;
+        eventually(TIMEOUT, id, async || {
+            worker
+                .turns()
+                .into_iter()
+                .find(|turn| turn.instance_id == id)
+        })
+        .await;
     }
     assert_eq!(hub.output("start").await, "started");
     assert_eq!(hub.output("event").await, "raised");
@@ -48,17 +54,23 @@ async fn an_acknowledged_start_event_and_result_survive_a_kill() {
     assert_eq!(worker.inputs("result"), [1]);
     assert_eq!(hub.output("unanswered").await, 1);
     hub.output("timer").await;
-    assert!(time(hub.state("timer").await.last_updated_timestamp) >= begun + Duration::from_secs(2));
+    assert!(
+        time(hub.state("timer").await.last_updated_timestamp) >= begun + Duration::from_secs(2)
+    );
 }
 
 #[tokio::test]
 async fn suspend_resume_terminate_and_purge_need_no_worker() {
     let (mut node, hub) = own_node(Setup::default()).await;
     let worker = hub.worker(&Program::samples()).await;
-    hub.start("parent", "left", json!({"name": "sleep", "input": HOUR})).await.unwrap();
+    hub.start("parent", "left", json!({"name": "sleep", "input": HOUR}))
+        .await
+        .unwrap();
     hub.reaches("left:0000", OrchestrationStatus::Running).await;
     disconnect(&node, worker).await;
-    hub.schedule("echo", "left-pending", Value::Null).await.unwrap();
+    hub.schedule("echo", "left-pending", Value::Null)
+        .await
+        .unwrap();
     hub.suspend("left").await.unwrap();
     hub.resume("left").await.unwrap();
     hub.suspend("left:0000").await.unwrap();
@@ -69,7 +81,11 @@ async fn suspend_resume_terminate_and_purge_need_no_worker() {
     node.restart_ready().await;
     let hub = TaskHub::of(&node);
     for id in ["left:0000", "left", "left-pending"] {
-        assert_eq!(hub.ended(id).await.workflow_status(), OrchestrationStatus::Terminated, "{id}");
+        assert_eq!(
+            hub.ended(id).await.workflow_status(),
+            OrchestrationStatus::Terminated,
+            "{id}"
+        );
     }
     assert_eq!(hub.purge("left").await.unwrap(), 2);
     assert_eq!(hub.purge("left-pending").await.unwrap(), 1);

@@ -13,13 +13,24 @@ async fn an_id_is_free_again_when_its_instance_has_ended() {
     let start = async || hub.start("wait", "reused", Value::Null).await;
     let (one, other) = tokio::join!(start(), start());
     assert_ne!(one.is_ok(), other.is_ok(), "{one:?}");
-    assert_eq!(refused(one.and(other), "an active workflow with ID 'reused' already exists"), Code::AlreadyExists);
+    assert_eq!(
+        refused(
+            one.and(other),
+            "an active workflow with ID 'reused' already exists"
+        ),
+        Code::AlreadyExists
+    );
     hub.raise("reused", "go", json!(1)).await.unwrap();
     assert_eq!(hub.output("reused").await, 1);
 
-    let unique =
-        CreateInstanceRequest { enforce_unique_instance_id: true, ..TaskHub::creation("echo", "reused", json!(2)) };
-    assert_eq!(refused(hub.create(unique).await, "reused"), Code::AlreadyExists);
+    let unique = CreateInstanceRequest {
+        enforce_unique_instance_id: true,
+        ..TaskHub::creation("echo", "reused", json!(2))
+    };
+    assert_eq!(
+        refused(hub.create(unique).await, "reused"),
+        Code::AlreadyExists
+    );
     assert_eq!(hub.run("echo", "reused", json!(3)).await, 3);
     assert_eq!(outline(&hub.history("reused").await), "WS ES EC");
 }
@@ -28,7 +39,11 @@ async fn an_id_is_free_again_when_its_instance_has_ended() {
 async fn an_id_may_have_any_characters() {
     let hub = &stage().await.hub;
     for id in ["a/b c||d::é\0?", &"long".repeat(100)] {
-        assert_eq!(hub.run("parent", id, json!({"name": "chain", "input": 1})).await, 1);
+        assert_eq!(
+            hub.run("parent", id, json!({"name": "chain", "input": 1}))
+                .await,
+            1
+        );
         assert_eq!(hub.purge(id).await.unwrap(), 2);
     }
 }
@@ -37,10 +52,18 @@ async fn an_id_may_have_any_characters() {
 async fn a_child_cannot_take_the_id_of_another_instance() {
     let hub = &stage().await.hub;
     hub.start("wait", "occupied", Value::Null).await.unwrap();
-    hub.start("parent", "intruder", json!({"name": "echo", "id": "occupied"})).await.unwrap();
+    hub.start(
+        "parent",
+        "intruder",
+        json!({"name": "echo", "id": "occupied"}),
+    )
+    .await
+    .unwrap();
     assert!(hub.failure("intruder").await.contains("already exists"));
     assert_eq!(hub.purge("intruder").await.unwrap(), 1);
-    hub.raise("occupied", "go", json!("unharmed")).await.unwrap();
+    hub.raise("occupied", "go", json!("unharmed"))
+        .await
+        .unwrap();
     assert_eq!(hub.output("occupied").await, "unharmed");
 }
 
@@ -57,7 +80,10 @@ async fn a_running_child_keeps_the_id_of_its_parent_and_a_purged_one_does_not() 
     hub.output("leaver").await;
     let again = hub.start("echo", "leaver", Value::Null).await;
     refused(again.clone(), "cannot recreate workflow with ID 'leaver'");
-    assert_eq!(refused(again, "child workflow 'abandoned'"), Code::AlreadyExists);
+    assert_eq!(
+        refused(again, "child workflow 'abandoned'"),
+        Code::AlreadyExists
+    );
 
     hub.terminate("abandoned").await.unwrap();
     assert_eq!(hub.purge("abandoned").await.unwrap(), 1);

@@ -13,28 +13,55 @@ use crate::stage::own_node;
 
 /// The workflow `fan` runs the activity `long` as often as its input says, side by side.
 fn fanning(gate: &'static Gate) -> Program {
-    Program::samples().gated("long", gate).workflow("fan", |flow, count| {
-        flow.all((0..count.as_u64().unwrap()).map(|number| Work::activity("long", json!(number))))
-    })
+    Program::samples()
+        .gated("long", gate)
+        .workflow("fan", |flow, count| {
+            flow.all(
+                (0..count.as_u64().unwrap()).map(|number| Work::activity("long", json!(number))),
+            )
+        })
 }
 
 async fn gateway(store: &Node, setup: Setup) -> (Node, TaskHub) {
-    own_node(setup.arg("--role=gateway").arg(format!("--join={}", store.peer()))).await
+    own_node(
+        setup
+            .arg("--role=gateway")
+            .arg(format!("--join={}", store.peer())),
+    )
+    .await
 }
 
-/// Waits until the workers have got this many activities of the instance `fan`, and sees that they get no more.
+/// Waits until the workers have got this many activities of the instance `fan`, and sees that they
+/// get no more.
 async fn runs_settle_at(count: usize, workers: &[&Worker]) {
-    let runs = || workers.iter().map(|worker| worker.activities_of("fan").len()).sum::<usize>();
-    eventually(TIMEOUT, &format!("{count} activities have begun"), async || (runs() >= count).then_some(())).await;
+    let runs = || {
+        workers
+            .iter()
+            .map(|worker| worker.activities_of("fan").len())
+            .sum::<usize>()
+    };
+    eventually(
+        TIMEOUT,
+        &format!("{count} activities have begun"),
+        async || (runs() >= count).then_some(()),
+    )
+    .await;
     // An owner offers a waiting item again within this time.
-    stays(Duration::from_millis(1_300), "the number of runs", count, async || runs()).await;
+    stays(
+        Duration::from_millis(1_300),
+        "the number of runs",
+        count,
+        async || runs(),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn a_global_limit_holds_and_nothing_runs_twice_while_a_node_joins_and_the_owner_crashes() {
     static GATE: Gate = Gate::closed();
     let _slot = Slot::for_cluster().await;
-    let limits = json!({"maxConcurrentActivityInvocations": 2, "globalMaxConcurrentActivityInvocations": 3});
+    let limits =
+        json!({"maxConcurrentActivityInvocations": 2, "globalMaxConcurrentActivityInvocations": 3});
     let limited = || Setup::new("shop").configuration("limits", json!({"workflow": limits}));
     let (mut store, _) = own_node(Setup::new("store")).await;
     let (mut first_node, hub) = gateway(&store, limited()).await;
@@ -77,7 +104,8 @@ async fn many_long_activities_spread_over_the_workers_and_hold_up_nothing() {
     far.wait_activities("fan", 300).await;
     assert_eq!(hub.run("chain", "beside", json!(3)).await, 3);
 
-    // The next owner has a worker of its own at once, but gives out only the activities that have ended with the node.
+    // The next owner has a worker of its own at once, but gives out only the activities that have
+    // ended with the node.
     store.kill();
     drop(near);
     store.restart_ready().await;
@@ -97,11 +125,22 @@ async fn a_node_that_stops_waits_for_an_activity_and_ends_its_streams_with_ok() 
     let worker = hub.worker(&fanning(&GATE)).await;
     hub.start("fan", "fan", json!(1)).await.unwrap();
     worker.wait_activities("fan", 1).await;
-    let mut idle = hub.raw().get_work_items(GetWorkItemsRequest::default()).await.unwrap().into_inner();
+    let mut idle = hub
+        .raw()
+        .get_work_items(GetWorkItemsRequest::default())
+        .await
+        .unwrap()
+        .into_inner();
 
     node.terminate();
     node.wait_log("draining", TIMEOUT).await;
-    stays(Duration::from_millis(500), "the node runs", true, async || node.is_running()).await;
+    stays(
+        Duration::from_millis(500),
+        "the node runs",
+        true,
+        async || node.is_running(),
+    )
+    .await;
     GATE.open();
     assert_eq!(idle.message().await.unwrap(), None);
     assert!(node.wait_end(TIMEOUT).await.success());

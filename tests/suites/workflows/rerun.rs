@@ -9,7 +9,13 @@ use tonic::{Code, Status};
 
 use crate::stage::{HOUR, HubStage, events_of, refused, stage, stage_with};
 
-async fn rerun(hub: &TaskHub, source: &str, event_id: u32, target: &str, input: Value) -> Result<(), Status> {
+async fn rerun(
+    hub: &TaskHub,
+    source: &str,
+    event_id: u32,
+    target: &str,
+    input: Value,
+) -> Result<(), Status> {
     let request = RerunWorkflowFromEventRequest {
         source_instance_id: source.into(),
         event_id,
@@ -18,7 +24,14 @@ async fn rerun(hub: &TaskHub, source: &str, event_id: u32, target: &str, input: 
         input: encode(&input),
         ..Default::default()
     };
-    assert_eq!(hub.raw().rerun_workflow_from_event(request).await?.into_inner().new_instance_id, target);
+    assert_eq!(
+        hub.raw()
+            .rerun_workflow_from_event(request)
+            .await?
+            .into_inner()
+            .new_instance_id,
+        target
+    );
     Ok(())
 }
 
@@ -26,18 +39,71 @@ async fn rerun(hub: &TaskHub, source: &str, event_id: u32, target: &str, input: 
 async fn a_rerun_needs_an_ended_source_an_event_of_a_task_and_a_new_id() {
     let hub = &stage().await.hub;
     hub.start("sleep", "unfinished", json!(HOUR)).await.unwrap();
-    hub.run("parent", "finished", json!({"name": "chain", "input": 1})).await;
+    hub.run("parent", "finished", json!({"name": "chain", "input": 1}))
+        .await;
     for (source, event, target, code, text) in [
-        ("unfinished", 0, "copy", Code::InvalidArgument, "'unfinished' is not in a terminal state"),
-        ("absent", 0, "copy", Code::NotFound, "workflow instance does not exist with ID 'absent'"),
-        ("finished", 9, "copy", Code::NotFound, "does not have history event with ID '9'"),
-        ("finished", 1, "copy", Code::NotFound, "with ID '1' is not an event that can be rerun"),
-        ("finished", 0, "unfinished", Code::AlreadyExists, "workflow 'unfinished' has already been created"),
-        ("finished", 0, "finished:0000", Code::AlreadyExists, "workflow 'finished:0000' has already been created"),
-        ("finished", 0, "finished", Code::InvalidArgument, "must be different from the original instance ID"),
-        ("finished:0000", 0, "copy", Code::InvalidArgument, "cannot rerun from child-workflows"),
+        (
+            "unfinished",
+            0,
+            "copy",
+            Code::InvalidArgument,
+            "'unfinished' is not in a terminal state",
+        ),
+        (
+            "absent",
+            0,
+            "copy",
+            Code::NotFound,
+            "workflow instance does not exist with ID 'absent'",
+        ),
+        (
+            "finished",
+            9,
+            "copy",
+            Code::NotFound,
+            "does not have history event with ID '9'",
+        ),
+        (
+            "finished",
+            1,
+            "copy",
+            Code::NotFound,
+            "with ID '1' is not an event that can be rerun",
+        ),
+        (
+            "finished",
+            0,
+            "unfinished",
+            Code::AlreadyExists,
+            "workflow 'unfinished' has already been created",
+        ),
+        (
+            "finished",
+            0,
+            "finished:0000",
+            Code::AlreadyExists,
+            "workflow 'finished:0000' has already been created",
+        ),
+        (
+            "finished",
+            0,
+            "finished",
+            Code::InvalidArgument,
+            "must be different from the original instance ID",
+        ),
+        (
+            "finished:0000",
+            0,
+            "copy",
+            Code::InvalidArgument,
+            "cannot rerun from child-workflows",
+        ),
     ] {
-        assert_eq!(refused(rerun(hub, source, event, target, Value::Null).await, text), code, "{text}");
+        assert_eq!(
+            refused(rerun(hub, source, event, target, Value::Null).await, text),
+            code,
+            "{text}"
+        );
     }
     assert_eq!(hub.get("copy").await.unwrap(), None);
 }
@@ -57,7 +123,10 @@ async fn a_rerun_repeats_what_was_unfinished_at_its_event() {
         inputs.sort_by_key(Value::as_u64);
         assert_eq!(inputs, [3, 4, 5, 6, 7]);
         let repeated = events_of!(hub.history(id).await, TaskScheduled).remove(event as usize);
-        assert_eq!(repeated.rerun_parent_instance_info.unwrap().instance_id, "waves");
+        assert_eq!(
+            repeated.rerun_parent_instance_info.unwrap().instance_id,
+            "waves"
+        );
     }
 }
 
@@ -71,7 +140,10 @@ async fn a_rerun_may_give_a_new_input_to_an_activity_or_a_child_but_not_to_a_tim
     let hub = &stage_with(program).await.hub;
     assert_eq!(hub.run("each-kind", "kinds", json!(1)).await, 2);
     let timer = rerun(hub, "kinds", 1, "kinds-1", json!(10)).await;
-    assert_eq!(refused(timer, "cannot write input to timer event '1'"), Code::InvalidArgument);
+    assert_eq!(
+        refused(timer, "cannot write input to timer event '1'"),
+        Code::InvalidArgument
+    );
     for (event, input, output) in [(0, json!(10), 11), (1, Value::Null, 2), (2, json!(10), 10)] {
         let id = format!("kinds-{event}");
         rerun(hub, "kinds", event, &id, input).await.unwrap();

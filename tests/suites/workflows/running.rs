@@ -17,8 +17,15 @@ use crate::stage::{API, HOUR, HubStage, events_of, stage, stage_with, time};
 #[tokio::test]
 async fn the_result_of_an_activity_becomes_the_output() {
     let HubStage { hub, worker, .. } = stage().await;
-    for (id, payload) in [("greeting", json!("Hello, Dapr!")), ("no-payload", Value::Null)] {
-        assert_eq!(hub.run("call", id, json!({"name": "echo", "input": payload})).await, payload);
+    for (id, payload) in [
+        ("greeting", json!("Hello, Dapr!")),
+        ("no-payload", Value::Null),
+    ] {
+        assert_eq!(
+            hub.run("call", id, json!({"name": "echo", "input": payload}))
+                .await,
+            payload
+        );
         assert_eq!(worker.inputs(id), [payload]);
     }
 }
@@ -28,7 +35,11 @@ async fn the_result_of_an_activity_becomes_the_output() {
 async fn each_activity_of_a_fan_out_runs_once() {
     let HubStage { hub, worker, .. } = stage().await;
     let numbers: Value = (0..120).collect();
-    assert_eq!(hub.run("fan", "fan-out", json!({"name": "echo", "count": 120})).await, numbers);
+    assert_eq!(
+        hub.run("fan", "fan-out", json!({"name": "echo", "count": 120}))
+            .await,
+        numbers
+    );
     let mut inputs = worker.inputs("fan-out");
     inputs.sort_by_key(Value::as_u64);
     assert_eq!(json!(inputs), numbers);
@@ -38,7 +49,9 @@ async fn each_activity_of_a_fan_out_runs_once() {
 async fn activities_run_at_the_same_time() {
     static GATE: Gate = Gate::closed();
     let HubStage { hub, worker, .. } = stage_with(Program::default().gated("meet", &GATE)).await;
-    hub.start("fan", "parallel", json!({"name": "meet", "count": 5})).await.unwrap();
+    hub.start("fan", "parallel", json!({"name": "meet", "count": 5}))
+        .await
+        .unwrap();
     worker.wait_activities("parallel", 5).await;
     GATE.open();
     assert_eq!(hub.output("parallel").await, json!([0, 1, 2, 3, 4]));
@@ -47,15 +60,32 @@ async fn activities_run_at_the_same_time() {
 #[tokio::test]
 async fn a_parent_gets_the_result_or_the_error_of_its_child() {
     let HubStage { node, hub, .. } = stage().await;
-    let started = node.post(&format!("{API}/parent/start?instanceID=root")).json(&json!({"name": "chain", "input": 2}));
-    assert_eq!(started.send().await.expect(202).json(), json!({"instanceID": "root"}));
+    let started = node
+        .post(&format!("{API}/parent/start?instanceID=root"))
+        .json(&json!({"name": "chain", "input": 2}));
+    assert_eq!(
+        started.send().await.expect(202).json(),
+        json!({"instanceID": "root"})
+    );
     assert_eq!(hub.output("root").await, 2);
     assert_eq!(outline(&hub.history("root").await), "WS ES CC0 WS CD0 EC");
-    assert_eq!(hub.state("root:0000").await.parent_instance_id.as_deref(), Some("root"));
+    assert_eq!(
+        hub.state("root:0000").await.parent_instance_id.as_deref(),
+        Some("root")
+    );
 
-    hub.start("parent", "failing-root", json!({"name": "fail", "input": "no luck"})).await.unwrap();
+    hub.start(
+        "parent",
+        "failing-root",
+        json!({"name": "fail", "input": "no luck"}),
+    )
+    .await
+    .unwrap();
     assert_eq!(hub.failure("failing-root").await, "no luck");
-    assert_eq!(outline(&hub.history("failing-root").await), "WS ES CC0 WS CF0 EC");
+    assert_eq!(
+        outline(&hub.history("failing-root").await),
+        "WS ES CC0 WS CF0 EC"
+    );
 }
 
 #[tokio::test]
@@ -67,7 +97,10 @@ async fn the_state_has_input_output_and_custom_status() {
         Ok(json!("out"))
     });
     let HubStage { node, hub, .. } = stage_with(program).await;
-    for (id, status) in [("status-kept", json!("done")), ("status-cleared", Value::Null)] {
+    for (id, status) in [
+        ("status-kept", json!("done")),
+        ("status-cleared", Value::Null),
+    ] {
         hub.start("report", id, json!("in")).await.unwrap();
         assert_eq!(decode(&hub.state(id).await.custom_status), "waits");
         hub.raise(id, "go", status.clone()).await.unwrap();
@@ -77,48 +110,115 @@ async fn the_state_has_input_output_and_custom_status() {
             [json!("in"), json!("out"), status]
         );
         assert_eq!((&*state.name, state.version), ("report", None));
-        assert!([state.created_timestamp, state.started_at, state.last_updated_timestamp].map(time).is_sorted());
+        assert!(
+            [
+                state.created_timestamp,
+                state.started_at,
+                state.last_updated_timestamp
+            ]
+            .map(time)
+            .is_sorted()
+        );
     }
-    let shown = node.get(&format!("{API}/status-kept")).send().await.expect(200).json();
+    let shown = node
+        .get(&format!("{API}/status-kept"))
+        .send()
+        .await
+        .expect(200)
+        .json();
     let properties = json!({
         "dapr.workflow.input": "\"in\"", "dapr.workflow.output": "\"out\"", "dapr.workflow.custom_status": "\"done\"",
     });
     assert_eq!(shown["properties"], properties);
-    assert_eq!([&shown["workflowName"], &shown["runtimeStatus"]], ["report", "COMPLETED"]);
+    assert_eq!(
+        [&shown["workflowName"], &shown["runtimeStatus"]],
+        ["report", "COMPLETED"]
+    );
 
-    let brief = GetInstanceRequest { instance_id: "status-kept".into(), ..Default::default() };
-    let state = hub.raw().get_instance(brief).await.unwrap().into_inner().workflow_state.unwrap();
+    let brief = GetInstanceRequest {
+        instance_id: "status-kept".into(),
+        ..Default::default()
+    };
+    let state = hub
+        .raw()
+        .get_instance(brief)
+        .await
+        .unwrap()
+        .into_inner()
+        .workflow_state
+        .unwrap();
     assert_eq!([state.input, state.output], [None, None]);
 }
 
 #[tokio::test]
 async fn an_error_fails_the_instance_unless_the_workflow_catches_it() {
-    let program = Program::default().workflow("compensate", |flow, input| match flow.call("fail", input) {
-        Err(Halt::Failed(details)) => flow.call("echo", json!(details.error_message)),
-        other => other,
-    });
+    let program =
+        Program::default().workflow("compensate", |flow, input| match flow.call("fail", input) {
+            Err(Halt::Failed(details)) => flow.call("echo", json!(details.error_message)),
+            other => other,
+        });
     let HubStage { node, hub, .. } = stage_with(program).await;
-    hub.start("fail", "escaped", json!("sold out")).await.unwrap();
+    hub.start("fail", "escaped", json!("sold out"))
+        .await
+        .unwrap();
     assert_eq!(hub.failure("escaped").await, "sold out");
-    let shown = node.get(&format!("{API}/escaped")).send().await.expect(200).json();
+    let shown = node
+        .get(&format!("{API}/escaped"))
+        .send()
+        .await
+        .expect(200)
+        .json();
     assert_eq!(shown["runtimeStatus"], "FAILED");
-    assert_eq!(shown["properties"]["dapr.workflow.failure.error_message"], "sold out");
+    assert_eq!(
+        shown["properties"]["dapr.workflow.failure.error_message"],
+        "sold out"
+    );
     assert_eq!(shown["properties"].get("dapr.workflow.output"), None);
-    assert_eq!(hub.run("compensate", "caught", json!("sold out")).await, "sold out");
+    assert_eq!(
+        hub.run("compensate", "caught", json!("sold out")).await,
+        "sold out"
+    );
 }
 
 #[tokio::test]
 async fn each_api_has_its_own_answer_for_an_unknown_id() {
     let HubStage { node, hub, .. } = stage().await;
     assert_eq!(hub.get("unknown").await.unwrap(), None);
-    let history = hub.raw().get_instance_history(GetInstanceHistoryRequest { instance_id: "unknown".into() }).await;
+    let history = hub
+        .raw()
+        .get_instance_history(GetInstanceHistoryRequest {
+            instance_id: "unknown".into(),
+        })
+        .await;
     assert_eq!(history.unwrap_err().code(), Code::NotFound);
-    let asked = runtime::GetWorkflowRequest { instance_id: "unknown".into(), ..Default::default() };
-    let answer = grpc::client(node).await.get_workflow_beta1(asked).await.unwrap().into_inner();
-    assert_eq!(answer, runtime::GetWorkflowResponse { instance_id: "unknown".into(), ..Default::default() });
+    let asked = runtime::GetWorkflowRequest {
+        instance_id: "unknown".into(),
+        ..Default::default()
+    };
+    let answer = grpc::client(node)
+        .await
+        .get_workflow_beta1(asked)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        answer,
+        runtime::GetWorkflowResponse {
+            instance_id: "unknown".into(),
+            ..Default::default()
+        }
+    );
     let message = "unable to find workflow with the provided instance ID: unknown";
-    let answer = node.get(&format!("{API}/unknown")).send().await.expect(404).json();
-    assert_eq!(answer, json!({"errorCode": "ERR_INSTANCE_ID_NOT_FOUND", "message": message}));
+    let answer = node
+        .get(&format!("{API}/unknown"))
+        .send()
+        .await
+        .expect(404)
+        .json();
+    assert_eq!(
+        answer,
+        json!({"errorCode": "ERR_INSTANCE_ID_NOT_FOUND", "message": message})
+    );
 }
 
 #[tokio::test]
@@ -136,24 +236,48 @@ async fn three_activities_make_twelve_events() {
     let hub = &stage().await.hub;
     assert_eq!(hub.run("chain", "twelve", json!(3)).await, 3);
     let history = hub.history("twelve").await;
-    assert_eq!(outline(&history), "WS ES TS0 WS TC0 TS1 WS TC1 TS2 WS TC2 EC");
+    assert_eq!(
+        outline(&history),
+        "WS ES TS0 WS TC0 TS1 WS TC1 TS2 WS TC2 EC"
+    );
     assert_eq!(
         Vec::from_iter(history.iter().map(|event| event.event_id)),
         [-1, -1, 0, -1, -1, 1, -1, -1, 2, -1, -1, 3]
     );
-    assert_eq!(Vec::from_iter(events_of!(history, TaskCompleted).iter().map(|task| decode(&task.result))), [1, 2, 3]);
+    assert_eq!(
+        Vec::from_iter(
+            events_of!(history, TaskCompleted)
+                .iter()
+                .map(|task| decode(&task.result))
+        ),
+        [1, 2, 3]
+    );
     for event in [2, 4, 5, 7, 8, 10, 11].map(|at| &history[at]) {
-        assert_eq!(event.router.as_ref().map(|router| &*router.source_app_id), Some("myapp"), "{event:?}");
+        assert_eq!(
+            event.router.as_ref().map(|router| &*router.source_app_id),
+            Some("myapp"),
+            "{event:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_name_that_the_worker_does_not_know_fails_the_instance() {
     let hub = &stage().await.hub;
-    hub.start("missing", "no-workflow", Value::Null).await.unwrap();
-    assert_eq!(hub.failure("no-workflow").await, "workflow 'missing' is not registered");
-    hub.start("call", "no-activity", json!({"name": "missing"})).await.unwrap();
-    assert_eq!(hub.failure("no-activity").await, "activity 'missing' is not registered");
+    hub.start("missing", "no-workflow", Value::Null)
+        .await
+        .unwrap();
+    assert_eq!(
+        hub.failure("no-workflow").await,
+        "workflow 'missing' is not registered"
+    );
+    hub.start("call", "no-activity", json!({"name": "missing"}))
+        .await
+        .unwrap();
+    assert_eq!(
+        hub.failure("no-activity").await,
+        "activity 'missing' is not registered"
+    );
 }
 
 #[tokio::test]
@@ -161,14 +285,25 @@ async fn the_pages_of_a_list_have_each_id_once_and_the_last_has_no_token() {
     let hub = &stage().await.hub;
     let page = async |continuation_token| {
         let instance_id_prefix = Some("listed-".to_owned());
-        let asked = ListInstanceIDsRequest { continuation_token, page_size: Some(2), instance_id_prefix };
-        hub.raw().list_instance_i_ds(asked).await.unwrap().into_inner()
+        let asked = ListInstanceIDsRequest {
+            continuation_token,
+            page_size: Some(2),
+            instance_id_prefix,
+        };
+        hub.raw()
+            .list_instance_i_ds(asked)
+            .await
+            .unwrap()
+            .into_inner()
     };
     assert_eq!(page(None).await, ListInstanceIDsResponse::default());
     hub.run("chain", "listed-0", json!(1)).await;
     assert_eq!(
         page(None).await,
-        ListInstanceIDsResponse { instance_ids: vec!["listed-0".into()], continuation_token: None }
+        ListInstanceIDsResponse {
+            instance_ids: vec!["listed-0".into()],
+            continuation_token: None
+        }
     );
     for id in ["listed-1", "listed-2", "listed-3"] {
         hub.start("wait", id, Value::Null).await.unwrap();
@@ -185,14 +320,20 @@ async fn the_pages_of_a_list_have_each_id_once_and_the_last_has_no_token() {
 async fn a_start_with_a_time_returns_at_once_and_an_event_does_not_bring_it_forward() {
     let hub = &stage().await.hub;
     let soon = SystemTime::now() + Duration::from_secs(1);
-    for (id, at) in [("next-hour", soon + Duration::from_millis(HOUR)), ("next-second", soon)] {
+    for (id, at) in [
+        ("next-hour", soon + Duration::from_millis(HOUR)),
+        ("next-second", soon),
+    ] {
         start_at(hub, "wait", id, at).await;
         hub.raise(id, "go", json!("early")).await.unwrap();
     }
     assert_eq!(hub.output("next-second").await, "early");
     assert!(time(hub.history("next-second").await[0].timestamp) >= soon);
     let state = hub.state("next-hour").await;
-    assert_eq!((state.workflow_status(), &*state.name), (OrchestrationStatus::Pending, "wait"));
+    assert_eq!(
+        (state.workflow_status(), &*state.name),
+        (OrchestrationStatus::Pending, "wait")
+    );
 }
 
 #[tokio::test]
@@ -202,12 +343,18 @@ async fn an_instance_runs_within_a_second_of_its_start_time_on_a_quiet_machine()
         let at = SystemTime::now() + Duration::from_millis(delay);
         start_at(hub, "echo", id, at).await;
         hub.output(id).await;
-        assert!(at.elapsed().expect("it is not early") < Duration::from_secs(1), "{id}");
+        assert!(
+            at.elapsed().expect("it is not early") < Duration::from_secs(1),
+            "{id}"
+        );
     }
 }
 
 async fn start_at(hub: &TaskHub, name: &str, id: &str, at: SystemTime) {
     let scheduled_start_timestamp = Some(at.into());
-    let request = CreateInstanceRequest { scheduled_start_timestamp, ..TaskHub::creation(name, id, Value::Null) };
+    let request = CreateInstanceRequest {
+        scheduled_start_timestamp,
+        ..TaskHub::creation(name, id, Value::Null)
+    };
     hub.create(request).await.unwrap();
 }

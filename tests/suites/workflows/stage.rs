@@ -1,11 +1,14 @@
-//! The node and the worker that most tests share. Each test has ids and names of its own, and connects no other worker.
+//! The node and the worker that most tests share. Each test has ids and names of its own, and
+//! connects no other worker.
 
 use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use callboard_proto::Timestamp;
-use callboard_proto::taskhub::{ActivityRequest, ActivityResponse, WorkflowRequest, WorkflowResponse};
+use callboard_proto::taskhub::{
+    ActivityRequest, ActivityResponse, WorkflowRequest, WorkflowResponse,
+};
 use callboard_tests::background;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -76,7 +79,11 @@ pub async fn own_node(setup: Setup) -> (Node, TaskHub) {
 pub async fn disconnect(node: &Node, worker: Worker) {
     drop(worker);
     eventually(TIMEOUT, "the node has no worker", async || {
-        (node.metadata().await["workflows"]["connectedWorkers"].as_u64().unwrap_or(0) == 0).then_some(())
+        (node.metadata().await["workflows"]["connectedWorkers"]
+            .as_u64()
+            .unwrap_or(0)
+            == 0)
+            .then_some(())
     })
     .await;
 }
@@ -84,21 +91,31 @@ pub async fn disconnect(node: &Node, worker: Worker) {
 /// Waits until the [`outline`] of a history has these words.
 pub async fn wait_history(hub: &TaskHub, id: &str, words: &str) {
     let what = format!("the history of {id} has {words}");
-    eventually(TIMEOUT, &what, async || outline(&hub.history(id).await).contains(words).then_some(())).await;
+    eventually(TIMEOUT, &what, async || {
+        outline(&hub.history(id).await)
+            .contains(words)
+            .then_some(())
+    })
+    .await;
 }
 
 /// Returns whether an exported row is a message whose delivery its sender has not committed yet.
 pub fn is_outbox_row(row: &Value) -> bool {
-    row["stateKey"].as_str().is_some_and(|key| key.starts_with("outbox-"))
+    row["stateKey"]
+        .as_str()
+        .is_some_and(|key| key.starts_with("outbox-"))
 }
 
-/// A purge leaves only messages that are on their way, with their reminders. After their delivery, nothing is left.
+/// A purge leaves only messages that are on their way, with their reminders. After their delivery,
+/// nothing is left.
 pub async fn expect_purged(node: &Node, id: &str) {
     for row in stored_rows(node, id).await {
         assert!(is_outbox_row(&row) || row["kind"] == "reminder", "{row}");
     }
-    eventually(TIMEOUT, &format!("{id} has no row"), async || stored_rows(node, id).await.is_empty().then_some(()))
-        .await;
+    eventually(TIMEOUT, &format!("{id} has no row"), async || {
+        stored_rows(node, id).await.is_empty().then_some(())
+    })
+    .await;
 }
 
 /// All rows and reminders of the store whose actor has this text in its id.
@@ -110,9 +127,16 @@ pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
     let mut rows = Vec::new();
     for (log, end) in cut["ends"].as_object().expect("the ends of the logs") {
         let log: u32 = log.parse().expect("the number of a log");
-        let mut scan = json!({"history": cut["history"], "log": log, "notBefore": end, "hasSecrets": false});
+        let mut scan =
+            json!({"history": cut["history"], "log": log, "notBefore": end, "hasSecrets": false});
         while scan.get("cursor") != Some(&Value::Null) {
-            let page = node.post("/cluster/v1/backup/rows").json(&scan).send().await.expect(200).json();
+            let page = node
+                .post("/cluster/v1/backup/rows")
+                .json(&scan)
+                .send()
+                .await
+                .expect(200)
+                .json();
             rows.extend_from_slice(page["records"].as_array().expect("records"));
             scan["cursor"] = page["next"].clone();
         }
@@ -123,9 +147,19 @@ pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
 
 /// Waits until the store has this number of reminders for an instance.
 pub async fn wait_reminders(node: &Node, id: &str, count: usize) {
-    eventually(TIMEOUT, &format!("{id} has {count} reminders"), async || {
-        (stored_rows(node, id).await.iter().filter(|row| row["kind"] == "reminder").count() == count).then_some(())
-    })
+    eventually(
+        TIMEOUT,
+        &format!("{id} has {count} reminders"),
+        async || {
+            (stored_rows(node, id)
+                .await
+                .iter()
+                .filter(|row| row["kind"] == "reminder")
+                .count()
+                == count)
+                .then_some(())
+        },
+    )
     .await;
 }
 
@@ -133,7 +167,10 @@ pub async fn wait_reminders(node: &Node, id: &str, count: usize) {
 #[track_caller]
 pub fn refused<T: Debug>(answer: Result<T, Status>, text: &str) -> Code {
     let status = answer.expect_err(text);
-    assert!(status.message().contains(text), "expected {text:?}: {status}");
+    assert!(
+        status.message().contains(text),
+        "expected {text:?}: {status}"
+    );
     status.code()
 }
 
@@ -146,7 +183,9 @@ pub fn time(stamp: Option<Timestamp>) -> SystemTime {
 macro_rules! events_of {
     ($history:expr, $kind:ident) => {
         Vec::from_iter($history.iter().filter_map(|event| {
-            let Some(callboard_proto::taskhub::history_event::EventType::$kind(found)) = &event.event_type else {
+            let Some(callboard_proto::taskhub::history_event::EventType::$kind(found)) =
+                &event.event_type
+            else {
                 return None;
             };
             Some(found.clone())

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_proto::taskhub::{
-    ActivityResponse, GetWorkItemsRequest, OrchestrationStatus, TaskFailureDetails, WorkItem, WorkflowResponse,
-    WorkflowVersion, work_item,
+    ActivityResponse, GetWorkItemsRequest, OrchestrationStatus, TaskFailureDetails, WorkItem,
+    WorkflowResponse, WorkflowVersion, work_item,
 };
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
@@ -23,22 +23,42 @@ pub struct ManualWorker {
 
 impl ManualWorker {
     pub async fn connect(hub: &TaskHub) -> Self {
-        let items = hub.raw().get_work_items(GetWorkItemsRequest::default()).await.unwrap().into_inner();
-        Self { hub: hub.clone(), items }
+        let items = hub
+            .raw()
+            .get_work_items(GetWorkItemsRequest::default())
+            .await
+            .unwrap()
+            .into_inner();
+        Self {
+            hub: hub.clone(),
+            items,
+        }
     }
 
-    /// Answers turns until an activity arrives. Returns the result of that activity, and does not send it.
+    /// Answers turns until an activity arrives. Returns the result of that activity, and does not
+    /// send it.
     pub async fn next_result(&mut self) -> ActivityResponse {
         loop {
-            let item = tokio::time::timeout(TIMEOUT, self.items.message()).await.expect("an item arrives");
-            let WorkItem { request, completion_token } = item.unwrap().expect("the stream is open");
+            let item = tokio::time::timeout(TIMEOUT, self.items.message())
+                .await
+                .expect("an item arrives");
+            let WorkItem {
+                request,
+                completion_token,
+            } = item.unwrap().expect("the stream is open");
             match request.unwrap() {
                 work_item::Request::WorkflowRequest(turn) => {
-                    let answer = WorkflowResponse { completion_token, ..Program::samples().turn(&turn) };
+                    let answer = WorkflowResponse {
+                        completion_token,
+                        ..Program::samples().turn(&turn)
+                    };
                     self.hub.raw().complete_workflow_task(answer).await.unwrap();
                 }
                 work_item::Request::ActivityRequest(task) => {
-                    return ActivityResponse { completion_token, ..Program::samples().run(&task).await };
+                    return ActivityResponse {
+                        completion_token,
+                        ..Program::samples().run(&task).await
+                    };
                 }
                 work_item::Request::HealthPing(_) => panic!("the worker has not asked for pings"),
             }
@@ -51,7 +71,10 @@ async fn only_the_first_result_of_the_present_execution_counts() {
     let (_node, hub) = own_node(Setup::default()).await;
     let mut manual = ManualWorker::connect(&hub).await;
     let send = async |result| hub.raw().complete_activity_task(result).await.unwrap();
-    let wrong = |result: &ActivityResponse| ActivityResponse { result: Some("100".into()), ..result.clone() };
+    let wrong = |result: &ActivityResponse| ActivityResponse {
+        result: Some("100".into()),
+        ..result.clone()
+    };
     hub.schedule("chain", "one", json!(2)).await.unwrap();
     let former = manual.next_result().await;
     hub.terminate("one").await.unwrap();
@@ -59,8 +82,16 @@ async fn only_the_first_result_of_the_present_execution_counts() {
     hub.schedule("chain", "one", json!(2)).await.unwrap();
     let first = manual.next_result().await;
     send(wrong(&former)).await;
-    send(ActivityResponse { completion_token: "another".into(), ..wrong(&first) }).await;
-    send(ActivityResponse { instance_id: "unknown".into(), ..Default::default() }).await;
+    send(ActivityResponse {
+        completion_token: "another".into(),
+        ..wrong(&first)
+    })
+    .await;
+    send(ActivityResponse {
+        instance_id: "unknown".into(),
+        ..Default::default()
+    })
+    .await;
     send(first.clone()).await;
     // The first result is in the inbox here, and in the history after the next turn.
     send(wrong(&first)).await;
@@ -71,7 +102,10 @@ async fn only_the_first_result_of_the_present_execution_counts() {
 
     let worker = hub.worker(&Program::samples()).await;
     assert_eq!(hub.output("one").await, 2);
-    assert_eq!(outline(&hub.history("one").await), "WS ES TS0 WS TC0 TS1 WS TC1 EC");
+    assert_eq!(
+        outline(&hub.history("one").await),
+        "WS ES TS0 WS TC0 TS1 WS TC1 EC"
+    );
     assert_eq!(worker.activities(), []);
 }
 
@@ -84,7 +118,10 @@ async fn an_activity_runs_again_if_its_result_cannot_be_read() {
     // No decoder takes a message of this depth.
     for _ in 0..110 {
         let inner_failure = result.failure_details.map(Box::new);
-        result.failure_details = Some(TaskFailureDetails { inner_failure, ..Default::default() });
+        result.failure_details = Some(TaskFailureDetails {
+            inner_failure,
+            ..Default::default()
+        });
     }
     hub.raw().complete_activity_task(result).await.unwrap_err();
     let _worker = hub.worker(&Program::samples()).await;
@@ -98,9 +135,22 @@ async fn each_kind_of_worker_runs_a_chain_and_gets_deltas_only_if_it_asks() {
         let worker = hub.worker_like(sdk, &Program::samples()).await;
         assert_eq!(hub.run("chain", "sum", json!(5)).await, 5);
         // The first turn has no past events, so the worker has nothing to keep before the second.
-        let deltas = Vec::from_iter(worker.turns().iter().map(|turn| turn.cached_history.is_some()));
-        assert!(!deltas[0] && deltas[2..] == [sdk == Sdk::Go; 4], "{sdk:?}: {deltas:?}");
-        let executions = BTreeSet::from_iter(worker.activities().into_iter().map(|task| task.task_execution_id));
+        let deltas = Vec::from_iter(
+            worker
+                .turns()
+                .iter()
+                .map(|turn| turn.cached_history.is_some()),
+        );
+        assert!(
+            !deltas[0] && deltas[2..] == [sdk == Sdk::Go; 4],
+            "{sdk:?}: {deltas:?}"
+        );
+        let executions = BTreeSet::from_iter(
+            worker
+                .activities()
+                .into_iter()
+                .map(|task| task.task_execution_id),
+        );
         assert_eq!(executions.len(), 5, "{sdk:?}");
         disconnect(&node, worker).await;
     }
@@ -112,7 +162,9 @@ async fn an_activity_goes_to_another_worker_only_when_its_stream_has_ended() {
     let program = Program::samples().gated("long", &GATE);
     let (_node, hub) = own_node(Setup::default()).await;
     let first = hub.worker(&program).await;
-    hub.start("call", "one", json!({"name": "long", "input": 1})).await.unwrap();
+    hub.start("call", "one", json!({"name": "long", "input": 1}))
+        .await
+        .unwrap();
     first.wait_activities("one", 1).await;
 
     drop(hub.worker(&program).await);
@@ -135,12 +187,26 @@ async fn an_answer_with_too_many_fields_stalls_its_instance_until_another_worker
     let (_node, hub) = own_node(Setup::default()).await;
     let mut manual = ManualWorker::connect(&hub).await;
     hub.schedule("echo", "wide", json!(7)).await.unwrap();
-    tokio::time::timeout(TIMEOUT, manual.items.message()).await.expect("a turn arrives").unwrap();
-    let version = Some(WorkflowVersion { patches: vec![String::new(); 400_000], name: None });
-    let answer = WorkflowResponse { instance_id: "wide".into(), version, ..Default::default() };
+    tokio::time::timeout(TIMEOUT, manual.items.message())
+        .await
+        .expect("a turn arrives")
+        .unwrap();
+    let version = Some(WorkflowVersion {
+        patches: vec![String::new(); 400_000],
+        name: None,
+    });
+    let answer = WorkflowResponse {
+        instance_id: "wide".into(),
+        version,
+        ..Default::default()
+    };
     hub.raw().complete_workflow_task(answer).await.unwrap();
     hub.reaches("wide", OrchestrationStatus::Stalled).await;
-    assert!(events_of!(hub.history("wide").await, ExecutionStalled)[0].description().contains("protobuf fields"));
+    assert!(
+        events_of!(hub.history("wide").await, ExecutionStalled)[0]
+            .description()
+            .contains("protobuf fields")
+    );
     drop(manual);
     let _worker = hub.worker(&Program::samples()).await;
     assert_eq!(hub.output("wide").await, 7);

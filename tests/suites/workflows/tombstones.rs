@@ -1,7 +1,8 @@
 //! Instances that have deleted hundreds of rows.
 //!
-//! RocksDB keeps a tombstone for each deleted row until a compaction, and a short scan gives up after 128 of them. Each test
-//! makes an instance delete more, lets it wait, and then needs its rows.
+//! RocksDB keeps a tombstone for each deleted row until a compaction, and a short scan gives up
+//! after 128 of them. Each test makes an instance delete more, lets it wait, and then needs its
+//! rows.
 
 use callboard_proto::taskhub::{OrchestrationStatus, PurgeInstancesRequest};
 use callboard_tests::node::{Node, Setup};
@@ -14,7 +15,8 @@ use crate::stage::{expect_purged, own_node};
 /// Also enough after a flush, which leaves one tombstone for a row and its deletion.
 const MANY: u64 = 200;
 
-/// Each of these workflows sets its status to `waiting` when it has deleted its rows, and then returns the event `go`.
+/// Each of these workflows sets its status to `waiting` when it has deleted its rows, and then
+/// returns the event `go`.
 fn program() -> Program {
     Program::samples()
         .workflow("steps", |flow, is_continued| {
@@ -40,8 +42,14 @@ fn program() -> Program {
 }
 
 async fn until_waiting(hub: &TaskHub, id: &str) {
-    let is_waiting = async || (decode(&hub.state(id).await.custom_status) == "waiting").then_some(());
-    eventually(TIMEOUT, &format!("{id} waits for its last event"), is_waiting).await;
+    let is_waiting =
+        async || (decode(&hub.state(id).await.custom_status) == "waiting").then_some(());
+    eventually(
+        TIMEOUT,
+        &format!("{id} waits for its last event"),
+        is_waiting,
+    )
+    .await;
 }
 
 /// The instance shows its history and ends. After its purge, another one can have its id.
@@ -90,8 +98,14 @@ async fn instances_go_on_or_are_purged_by_force_after_many_queued_events() {
     expect_sound(&node, &hub, "popular").await;
 
     until_waiting(&hub, "unwanted").await;
-    assert_eq!(hub.state("unwanted").await.workflow_status(), OrchestrationStatus::Running);
-    let forced = PurgeInstancesRequest { force: Some(true), ..Default::default() };
+    assert_eq!(
+        hub.state("unwanted").await.workflow_status(),
+        OrchestrationStatus::Running
+    );
+    let forced = PurgeInstancesRequest {
+        force: Some(true),
+        ..Default::default()
+    };
     assert_eq!(hub.purge_as("unwanted", forced).await.unwrap(), 1);
     expect_purged(&node, "unwanted").await;
 }

@@ -1,5 +1,5 @@
-//! The cluster as the source of a backup. Any node can be asked, also one without replicas: it coordinates the cut, and
-//! fetches rows and changes from a node that has them.
+//! The cluster as the source of a backup. Any node can be asked, also one without replicas: it
+//! coordinates the cut, and fetches rows and changes from a node that has them.
 //!
 //! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk.
 
@@ -26,12 +26,19 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
+use crate::source::{
+    BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError,
+};
 
 /// How long nodes keep their changes after a cut. A driver that fails is replaced within this time.
 const CAPTURE_LEASE: Duration = Duration::from_secs(120);
-/// The longest hold in each attempt of a cut. A hold lasts that long only if a node fails or is slow.
-const HOLD_LIMITS: [Duration; 3] = [Duration::from_millis(50), Duration::from_millis(100), Duration::from_millis(250)];
+/// The longest hold in each attempt of a cut. A hold lasts that long only if a node fails or is
+/// slow.
+const HOLD_LIMITS: [Duration; 3] = [
+    Duration::from_millis(50),
+    Duration::from_millis(100),
+    Duration::from_millis(250),
+];
 /// How long a node has for a step in which its quorums confirm it.
 const STEP_LIMIT: Duration = Duration::from_secs(2);
 /// How long a node has for a page.
@@ -47,7 +54,8 @@ pub struct ClusterSource {
     links: Arc<dyn NodeClient>,
     meta: watch::Receiver<Arc<MetaState>>,
     view: watch::Receiver<Arc<ClusterView>>,
-    /// The recovery generation with which this node has started. Its copy of the meta state may be behind that.
+    /// The recovery generation with which this node has started. Its copy of the meta state may be
+    /// behind that.
     generation: u64,
     /// The leaders of the last cut. They are asked first, because they have applied all of it.
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,
@@ -62,7 +70,9 @@ impl BackupSource for ClusterSource {
         for limit in HOLD_LIMITS {
             let state = self.state();
             let (Some(cluster), Some(settings)) = (state.cluster, &state.settings) else {
-                return Err(SourceError::Unavailable("this node does not know its cluster yet".to_owned()));
+                return Err(SourceError::Unavailable(
+                    "this node does not know its cluster yet".to_owned(),
+                ));
             };
             if let Some((ends, at, highest)) = self.try_cut(&state, limit).await? {
                 return Ok(ClusterCut {
@@ -72,26 +82,38 @@ impl BackupSource for ClusterSource {
                     at_micros: at.as_micros(),
                     highest: ends.values().map(|end| end.index).fold(highest, u64::max),
                     ends: ends.iter().map(|(log, end)| (log.0, end.index)).collect(),
-                    forks: ends.iter().filter_map(|(log, end)| Some((log.0, end.forked_at?))).collect(),
+                    forks: ends
+                        .iter()
+                        .filter_map(|(log, end)| Some((log.0, end.forked_at?)))
+                        .collect(),
                     max_partitions: state.partition_map().most(),
                 });
             }
         }
-        Err(SourceError::Unavailable("leaders have changed during the cut, or have answered too slowly".to_owned()))
+        Err(SourceError::Unavailable(
+            "leaders have changed during the cut, or have answered too slowly".to_owned(),
+        ))
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
         let (state, log) = (self.state_of(&request.history)?, PartitionId(request.log));
         let cursor = BASE64_URL_SAFE_NO_PAD.decode(request.cursor.as_deref().unwrap_or_default());
-        let cursor = cursor.map_err(|_| SourceError::Refused("the cursor is not one of this cluster".to_owned()))?;
+        let cursor = cursor.map_err(|_| {
+            SourceError::Refused("the cursor is not one of this cluster".to_owned())
+        })?;
         let is_first = request.log == 0 && cursor.is_empty();
-        let asked = wire::BackupScan { partition: request.log, not_before: request.not_before, cursor: cursor.into() };
+        let asked = wire::BackupScan {
+            partition: request.log,
+            not_before: request.not_before,
+            cursor: cursor.into(),
+        };
         let mut why = "no node is up".to_owned();
         for node in self.nodes_for(&state, log) {
             match self.ask_page(node, &asked).await {
                 Ok(wire::BackupRows { rows, next }) => {
                     let has_secrets = request.has_secrets;
-                    let mut records = decoded(move || records::of_rows(log, &rows, has_secrets)).await?;
+                    let mut records =
+                        decoded(move || records::of_rows(log, &rows, has_secrets)).await?;
                     if is_first {
                         records.extend(records::of_types(&state));
                     }
@@ -101,7 +123,9 @@ impl BackupSource for ClusterSource {
                 Err(error) => why = error.to_string(),
             }
         }
-        Err(SourceError::Unavailable(format!("no node can give the rows of {log}: {why}")))
+        Err(SourceError::Unavailable(format!(
+            "no node can give the rows of {log}: {why}"
+        )))
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
@@ -109,78 +133,141 @@ impl BackupSource for ClusterSource {
         let (after, until, has_secrets) = (request.after, request.until, request.has_secrets);
         if after >= until {
             // A log that has become shorter has lost entries.
-            let empty = ChangePage { commands: Vec::new(), reached: until };
-            return if after == until { Ok(empty) } else { Err(SourceError::ChangesLost) };
+            let empty = ChangePage {
+                commands: Vec::new(),
+                reached: until,
+            };
+            return if after == until {
+                Ok(empty)
+            } else {
+                Err(SourceError::ChangesLost)
+            };
         }
-        let asked = wire::BackupChanges { partition: request.log, after, until };
-        let wire::BackupCommands { commands, reached, .. } = self.fetch_changes(&state, &asked).await?;
+        let asked = wire::BackupChanges {
+            partition: request.log,
+            after,
+            until,
+        };
+        let wire::BackupCommands {
+            commands, reached, ..
+        } = self.fetch_changes(&state, &asked).await?;
         let commands = decoded(move || records::of_commands(log, &commands, has_secrets)).await?;
         Ok(ChangePage { commands, reached })
     }
 }
 
 impl ClusterSource {
-    /// `generation` is the recovery generation with which this node has started. `links` must reach this node, too.
+    /// `generation` is the recovery generation with which this node has started. `links` must reach
+    /// this node, too.
     pub fn new(
         links: Arc<dyn NodeClient>,
         meta: watch::Receiver<Arc<MetaState>>,
         view: watch::Receiver<Arc<ClusterView>>,
         generation: u64,
     ) -> Self {
-        Self { links, meta, view, generation, leaders: Arc::default() }
+        Self {
+            links,
+            meta,
+            view,
+            generation,
+            leaders: Arc::default(),
+        }
     }
 
-    /// A new cluster gets the registry's log a moment after the others. A backup from before cannot go on then, and would
-    /// report a gap.
+    /// A new cluster gets the registry's log a moment after the others. A backup from before cannot
+    /// go on then, and would report a gap.
     pub(crate) async fn until_registry_is_placed(&self) {
         // After an error, the node is gone.
-        let _ = self.meta.clone().wait_for(|state| state.partitions.contains_key(&PartitionId::REGISTRY)).await;
+        let _ = self
+            .meta
+            .clone()
+            .wait_for(|state| state.partitions.contains_key(&PartitionId::REGISTRY))
+            .await;
     }
 
     /// One attempt of a cut. `None`: it is void.
-    async fn try_cut(&self, state: &MetaState, limit: Duration) -> Result<Option<TimedEnds>, SourceError> {
+    async fn try_cut(
+        &self,
+        state: &MetaState,
+        limit: Duration,
+    ) -> Result<Option<TimedEnds>, SourceError> {
         let confirmed = self.confirm_leaders(state).await?;
         let leaders: BTreeSet<NodeId> = confirmed.values().map(|(node, _)| *node).collect();
         let cut: u64 = rand::random();
-        let held = self.ask_each(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit).await;
+        let held = self
+            .ask_each(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit)
+            .await;
         let at = clock::wall();
-        let released = self.ask_each(&leaders, cut_step(wire::CutPhase::Release, cut, limit), STEP_LIMIT).await;
+        let released = self
+            .ask_each(
+                &leaders,
+                cut_step(wire::CutPhase::Release, cut, limit),
+                STEP_LIMIT,
+            )
+            .await;
         // A hold without an answer may have begun after another one has ended.
         if held.len() < leaders.len() {
             return Ok(None);
         }
-        let confirmed: BTreeMap<_, _> = confirmed.into_iter().map(|(log, (_, mark))| (log, mark)).collect();
-        // Half of a whole restore must not become the latest backup. An undo of single actors holds up no backup of the
-        // others: the backup has its mark, and a restore of that backup reads it.
+        let confirmed: BTreeMap<_, _> = confirmed
+            .into_iter()
+            .map(|(log, (_, mark))| (log, mark))
+            .collect();
+        // Half of a whole restore must not become the latest backup. An undo of single actors holds
+        // up no backup of the others: the backup has its mark, and a restore of that backup reads
+        // it.
         if released.iter().any(|(_, answer)| answer.is_restoring) {
-            return Err(SourceError::Refused("no backup is made until the restore has ended".to_owned()));
+            return Err(SourceError::Refused(
+                "no backup is made until the restore has ended".to_owned(),
+            ));
         }
-        let highest = released.iter().map(|(_, answer)| answer.highest_revision).max().unwrap_or(0);
-        let released: Vec<_> = released.iter().flat_map(|(_, answer)| answer.marks.iter().map(decode_mark)).collect();
-        let ends = cut_ends(&confirmed, &released).filter(|ends| has_all_keys(state.partition_map(), ends));
+        let highest = released
+            .iter()
+            .map(|(_, answer)| answer.highest_revision)
+            .max()
+            .unwrap_or(0);
+        let released: Vec<_> = released
+            .iter()
+            .flat_map(|(_, answer)| answer.marks.iter().map(decode_mark))
+            .collect();
+        let ends = cut_ends(&confirmed, &released)
+            .filter(|ends| has_all_keys(state.partition_map(), ends));
         Ok(ends.map(|ends| (ends, at, highest)))
     }
 
-    /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of other logs.
+    /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of
+    /// other logs.
     async fn confirm_leaders(
         &self,
         state: &MetaState,
     ) -> Result<BTreeMap<PartitionId, (NodeId, LeaderMark)>, SourceError> {
         let step = cut_step(wire::CutPhase::Prepare, 0, CAPTURE_LEASE);
-        let answers = self.ask_each(&self.storage_nodes(state), step, STEP_LIMIT).await;
+        let answers = self
+            .ask_each(&self.storage_nodes(state), step, STEP_LIMIT)
+            .await;
         let mut confirmed: BTreeMap<PartitionId, (NodeId, LeaderMark)> = BTreeMap::new();
         for (node, answer) in answers {
             for (log, mark) in answer.marks.iter().map(decode_mark) {
-                if confirmed.get(&log).is_none_or(|(_, other)| other.term < mark.term) {
+                if confirmed
+                    .get(&log)
+                    .is_none_or(|(_, other)| other.term < mark.term)
+                {
                     confirmed.insert(log, (node, mark));
                 }
             }
         }
-        if let Some(log) = state.partitions.keys().find(|log| !confirmed.contains_key(*log)) {
+        if let Some(log) = state
+            .partitions
+            .keys()
+            .find(|log| !confirmed.contains_key(*log))
+        {
             let why = format!("partition {log} has no leader that answers");
             return Err(SourceError::Unavailable(why));
         }
-        *self.leaders.lock() = confirmed.iter().map(|(log, (node, _))| (*log, *node)).collect();
+        *self.leaders.lock() = confirmed
+            .iter()
+            .map(|(log, (node, _))| (*log, *node))
+            .collect();
         Ok(confirmed)
     }
 
@@ -194,14 +281,26 @@ impl ClusterSource {
         let mut asked = Vec::new();
         for node in nodes {
             // The limit of a call does not include the wait for its link.
-            asked.push(tokio::time::timeout(limit, self.links.ask(*node, &step, limit)));
+            asked.push(tokio::time::timeout(
+                limit,
+                self.links.ask(*node, &step, limit),
+            ));
         }
         let answers = join_all(asked).await;
-        nodes.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer.ok()?.ok()?))).collect()
+        nodes
+            .iter()
+            .zip(answers)
+            .filter_map(|(node, answer)| Some((*node, answer.ok()?.ok()?)))
+            .collect()
     }
 
-    /// Gives up as soon as gossip calls the node down, because the next cut of the driver waits for this page.
-    async fn ask_page<R: PeerRequest>(&self, node: NodeId, asked: &R) -> Result<R::Response, LinkError> {
+    /// Gives up as soon as gossip calls the node down, because the next cut of the driver waits for
+    /// this page.
+    async fn ask_page<R: PeerRequest>(
+        &self,
+        node: NodeId,
+        asked: &R,
+    ) -> Result<R::Response, LinkError> {
         let mut view = self.view.clone();
         let goes_down = async move { view.wait_for(|seen| is_down(seen, node)).await.is_ok() };
         tokio::select! {
@@ -211,7 +310,8 @@ impl ClusterSource {
         }
     }
 
-    /// Asks one node after the other. The changes count as lost only if each node that is up has answered.
+    /// Asks one node after the other. The changes count as lost only if each node that is up has
+    /// answered.
     async fn fetch_changes(
         &self,
         state: &MetaState,
@@ -234,21 +334,38 @@ impl ClusterSource {
             }
             tokio::time::sleep(CATCH_UP_PAUSE).await;
         }
-        let unavailable = |error: LinkError| SourceError::Unavailable(format!("read the changes of {log}: {error}"));
+        let unavailable = |error: LinkError| {
+            SourceError::Unavailable(format!("read the changes of {log}: {error}"))
+        };
         Err(silence.map_or(SourceError::ChangesLost, unavailable))
     }
 
-    /// All nodes that are up and have a replica or may get one. A node keeps the changes of a replica that has left it.
+    /// All nodes that are up and have a replica or may get one. A node keeps the changes of a
+    /// replica that has left it.
     fn storage_nodes(&self, state: &MetaState) -> BTreeSet<NodeId> {
-        let holders = state.partitions.values().flat_map(|row| row.possible_replicas()).map(|placed| placed.node);
-        let storing = state.nodes.iter().filter(|(_, record)| record.role == StoredRole::Storage);
+        let holders = state
+            .partitions
+            .values()
+            .flat_map(|row| row.possible_replicas())
+            .map(|placed| placed.node);
+        let storing = state
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.role == StoredRole::Storage);
         let view = self.view.borrow().clone();
-        holders.chain(storing.map(|(node, _)| *node)).filter(|node| !is_down(&view, *node)).collect()
+        holders
+            .chain(storing.map(|(node, _)| *node))
+            .filter(|node| !is_down(&view, *node))
+            .collect()
     }
 
-    /// The storage nodes in the order in which they are asked about a log: its leader, its replicas, the others.
+    /// The storage nodes in the order in which they are asked about a log: its leader, its
+    /// replicas, the others.
     fn nodes_for(&self, state: &MetaState, log: PartitionId) -> Vec<NodeId> {
-        let (leader, row) = (self.leaders.lock().get(&log).copied(), state.partitions.get(&log));
+        let (leader, row) = (
+            self.leaders.lock().get(&log).copied(),
+            state.partitions.get(&log),
+        );
         let holds = |node: NodeId| row.is_some_and(|row| row.possible_replica_on(node).is_some());
         let mut nodes = Vec::from_iter(self.storage_nodes(state));
         nodes.sort_by_key(|node| (Some(*node) != leader, !holds(*node)));
@@ -261,70 +378,131 @@ impl ClusterSource {
 
     /// The meta state, if the log indexes of `history` still mean the same entries.
     fn state_of(&self, history: &str) -> Result<Arc<MetaState>, SourceError> {
-        Some(self.state()).filter(|state| self.history(state) == history).ok_or(SourceError::ChangesLost)
+        Some(self.state())
+            .filter(|state| self.history(state) == history)
+            .ok_or(SourceError::ChangesLost)
     }
 
     fn history(&self, state: &MetaState) -> String {
-        format!("{}-{}", state.cluster.unwrap_or_default(), self.generation.max(state.recovery_generation))
+        format!(
+            "{}-{}",
+            state.cluster.unwrap_or_default(),
+            self.generation.max(state.recovery_generation)
+        )
     }
 }
 
 fn is_down(view: &ClusterView, node: NodeId) -> bool {
-    view.node(node).is_some_and(|report| report.presence == NodePresence::Down)
+    view.node(node)
+        .is_some_and(|report| report.presence == NodePresence::Down)
 }
 
-/// Decodes a page on a blocking thread. It has thousands of rows, and calls of actors must not wait for them.
+/// Decodes a page on a blocking thread. It has thousands of rows, and calls of actors must not wait
+/// for them.
 async fn decoded<T: Send + 'static>(
     decode: impl FnOnce() -> Result<T, callboard_storage::Error> + Send + 'static,
 ) -> Result<T, SourceError> {
     match tokio::task::spawn_blocking(decode).await {
-        Ok(page) => page.map_err(|error| SourceError::Refused(format!("a stored row cannot be read: {error}"))),
+        Ok(page) => page
+            .map_err(|error| SourceError::Refused(format!("a stored row cannot be read: {error}"))),
         Err(error) => Err(SourceError::Unavailable(error.to_string())),
     }
 }
 
 fn cut_step(phase: wire::CutPhase, cut: u64, limit: Duration) -> wire::CutStep {
-    wire::CutStep { phase: phase.into(), cut, limit_ms: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX) }
+    wire::CutStep {
+        phase: phase.into(),
+        cut,
+        limit_ms: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
+    }
 }
 
 fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
-    let wire::CutMark { partition, term, index, modulus, forked_at } = *mark;
-    (PartitionId(partition), LeaderMark { term, index, modulus, forked_at })
+    let wire::CutMark {
+        partition,
+        term,
+        index,
+        modulus,
+        forked_at,
+    } = *mark;
+    (
+        PartitionId(partition),
+        LeaderMark {
+            term,
+            index,
+            modulus,
+            forked_at,
+        },
+    )
 }
 
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
 pub fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
-    handlers.serve(groups, answer_step).serve(groups, answer_scan).serve(groups, answer_changes)
+    handlers
+        .serve(groups, answer_step)
+        .serve(groups, answer_scan)
+        .serve(groups, answer_changes)
 }
 
 async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMarks, PeerFailure> {
     let limit = Duration::from_millis(step.limit_ms.into());
     // This is read first: the restore may end as soon as the cut is released.
-    let is_restoring = groups.led_holds().iter().any(|hold| hold.scope == HoldScope::Whole);
+    let is_restoring = groups
+        .led_holds()
+        .iter()
+        .any(|hold| hold.scope == HoldScope::Whole);
     let marks = match step.phase() {
         wire::CutPhase::Prepare => groups.prepare_cut(limit).await,
         wire::CutPhase::Hold if groups.hold_for_cut(step.cut, limit) => Vec::new(),
         wire::CutPhase::Hold => return Err(PeerFailure::busy("too many cuts run")),
         wire::CutPhase::Release => groups.release_cut(step.cut).await,
-        wire::CutPhase::Unspecified => return Err(PeerFailure::rejected("the step of the cut is unknown")),
+        wire::CutPhase::Unspecified => {
+            return Err(PeerFailure::rejected("the step of the cut is unknown"));
+        }
     };
-    let encode = |(log, LeaderMark { term, index, modulus, forked_at }): (PartitionId, LeaderMark)| wire::CutMark {
+    let encode = |(
+        log,
+        LeaderMark {
+            term,
+            index,
+            modulus,
+            forked_at,
+        },
+    ): (PartitionId, LeaderMark)| wire::CutMark {
         partition: log.0,
         term,
         index,
         modulus,
         forked_at,
     };
-    let highest_revision = groups.partitions().iter().map(PartitionReplica::highest_revision).max().unwrap_or(0);
-    Ok(wire::CutMarks { marks: marks.into_iter().map(encode).collect(), highest_revision, is_restoring })
+    let highest_revision = groups
+        .partitions()
+        .iter()
+        .map(PartitionReplica::highest_revision)
+        .max()
+        .unwrap_or(0);
+    Ok(wire::CutMarks {
+        marks: marks.into_iter().map(encode).collect(),
+        highest_revision,
+        is_restoring,
+    })
 }
 
-async fn answer_scan(groups: Groups, scan: wire::BackupScan) -> Result<wire::BackupRows, PeerFailure> {
-    let page = groups.backup_rows(PartitionId(scan.partition), scan.not_before, scan.cursor).await;
-    page.map_err(PeerFailure::busy)?.ok_or_else(|| PeerFailure::busy("the node has no current replica"))
+async fn answer_scan(
+    groups: Groups,
+    scan: wire::BackupScan,
+) -> Result<wire::BackupRows, PeerFailure> {
+    let page = groups
+        .backup_rows(PartitionId(scan.partition), scan.not_before, scan.cursor)
+        .await;
+    page.map_err(PeerFailure::busy)?
+        .ok_or_else(|| PeerFailure::busy("the node has no current replica"))
 }
 
-async fn answer_changes(groups: Groups, range: wire::BackupChanges) -> Result<wire::BackupCommands, PeerFailure> {
+async fn answer_changes(
+    groups: Groups,
+    range: wire::BackupChanges,
+) -> Result<wire::BackupCommands, PeerFailure> {
     // The first poll runs on the task of the link, and other calls wait for it.
     tokio::task::yield_now().await;
     Ok(groups.backup_commands(PartitionId(range.partition), range.after, range.until))

@@ -1,5 +1,6 @@
-//! Decides which manifest restores a moment, and which backups may go. Only the history says which backup is the latest.
-//! Times count where the operator has named one: for `--at`, and for the retention.
+//! Decides which manifest restores a moment, and which backups may go. Only the history says which
+//! backup is the latest. Times count where the operator has named one: for `--at`, and for the
+//! retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,11 +11,13 @@ use crate::history::HistoryPlace;
 use crate::names::{BackupId, ManifestName, cluster_tag};
 use crate::times::time_text;
 
-/// A backup without a manifest is given up when this many have begun after it, even if none of them is whole.
+/// A backup without a manifest is given up when this many have begun after it, even if none of them
+/// is whole.
 const LATER_ATTEMPTS: usize = 3;
 /// How many ends of branches are compared in one backup.
 const MAX_TIPS: usize = 4;
-/// A backup has run at a moment if one of its cuts follows within this time. An idle cluster has one each minute.
+/// A backup has run at a moment if one of its cuts follows within this time. An idle cluster has
+/// one each minute.
 const COVERED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Which moment to restore, and of which cluster.
@@ -60,38 +63,60 @@ pub(crate) struct ChainOutline {
 impl ChainOutline {
     /// `last` is the latest of the [`tips`]. The caller adds the place.
     pub fn of(names: &[ManifestName], last: &ManifestName, at: Option<Timestamp>) -> Option<Self> {
-        // A writer that has repeated its first manifest may have left two. Every branch covers the later cut.
-        let first = names.iter().filter(|name| name.number == 1).max().or_else(|| names.iter().min())?;
+        // A writer that has repeated its first manifest may have left two. Every branch covers the
+        // later cut.
+        let first = names
+            .iter()
+            .filter(|name| name.number == 1)
+            .max()
+            .or_else(|| names.iter().min())?;
         // An earlier manifest with a later time than the last one has had a wrong clock.
-        let covering = at.and_then(|at| names.iter().filter(|name| (at..=last.cut).contains(&name.cut)).min());
+        let covering = at.and_then(|at| {
+            names
+                .iter()
+                .filter(|name| (at..=last.cut).contains(&name.cut))
+                .min()
+        });
         let end = covering.unwrap_or(last);
         let numbers: BTreeSet<u64> = names.iter().map(|name| name.number).collect();
         let gap = (1..end.number).find(|number| !numbers.contains(number));
-        Some(Self { first: first.clone(), end: end.clone(), place: None, gap })
+        Some(Self {
+            first: first.clone(),
+            end: end.clone(),
+            place: None,
+            gap,
+        })
     }
 
-    /// A later backup of the same cluster has a higher rank. The times decide only between backups with the same rows.
+    /// A later backup of the same cluster has a higher rank. The times decide only between backups
+    /// with the same rows.
     pub fn rank(&self) -> (Option<HistoryPlace>, Timestamp, Timestamp) {
         (self.place, self.end.cut, self.first.cut)
     }
 }
 
-/// The manifests with which a branch may end, the highest number first. Two writers make two branches, and the longer
-/// one need not be the later one.
+/// The manifests with which a branch may end, the highest number first. Two writers make two
+/// branches, and the longer one need not be the later one.
 pub(crate) fn tips(names: &[ManifestName]) -> Vec<ManifestName> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for name in names {
         *counts.entry(name.number).or_default() += 1;
     }
-    let is_tip = |name: &&ManifestName| counts.get(&name.number) > counts.get(&name.number.wrapping_add(1));
+    let is_tip =
+        |name: &&ManifestName| counts.get(&name.number) > counts.get(&name.number.wrapping_add(1));
     let mut tips: Vec<_> = names.iter().filter(is_tip).collect();
     tips.sort_by_key(|name| (name.number, *name));
     tips.into_iter().rev().take(MAX_TIPS).cloned().collect()
 }
 
 /// The backups that have a manifest, and that begin no later than `at`.
-pub(crate) fn restorable(backups: &[BackupOutline], at: Timestamp) -> Vec<(&BackupId, &ChainOutline)> {
-    let whole = backups.iter().filter_map(|backup| Some((&backup.id, backup.chain.as_ref()?)));
+pub(crate) fn restorable(
+    backups: &[BackupOutline],
+    at: Timestamp,
+) -> Vec<(&BackupId, &ChainOutline)> {
+    let whole = backups
+        .iter()
+        .filter_map(|backup| Some((&backup.id, backup.chain.as_ref()?)));
     whole.filter(|(_, chain)| chain.first.cut <= at).collect()
 }
 
@@ -103,10 +128,14 @@ pub(crate) fn choose<'a>(
     let at = choice.at.unwrap_or(Timestamp::MAX);
     let mut candidates = restorable(backups, at);
     let count = candidates.len();
-    let covers = |chain: &ChainOutline| (at..at.saturating_add(COVERED_WITHIN)).contains(&chain.end.cut);
+    let covers =
+        |chain: &ChainOutline| (at..at.saturating_add(COVERED_WITHIN)).contains(&chain.end.cut);
     // A backup whose place is not known may be the latest one.
     candidates.sort_by_key(|(_, chain)| (covers(chain), chain.place.is_none(), chain.rank()));
-    let best: BTreeMap<&str, _> = candidates.into_iter().map(|(id, chain)| (id.cluster_tag(), (id, chain))).collect();
+    let best: BTreeMap<&str, _> = candidates
+        .into_iter()
+        .map(|(id, chain)| (id.cluster_tag(), (id, chain)))
+        .collect();
     let is_wanted = |id: &BackupId| match &choice.cluster {
         ClusterChoice::Any => true,
         ClusterChoice::Prefer(cluster) => id.cluster_tag() == cluster_tag(cluster),
@@ -119,41 +148,64 @@ pub(crate) fn choose<'a>(
     match best[..] {
         [] => Err(why_none(backups)),
         [(id, chain)] if chain.place.is_none() && count > 1 => Err(format!(
-            "{} is damaged or of a later version, and may be of the latest backup. To use another backup, add its id to \
-             the path, after a `/`",
+            "{} is damaged or of a later version, and may be of the latest backup. To use \
+             another backup, add its id to the path, after a `/`",
             chain.end.path(id)
         )),
         [only] => Ok(only),
         _ => {
-            let line =
-                |(id, chain): (&BackupId, &ChainOutline)| format!("\n  {id}  up to {}", time_text(chain.end.cut));
+            let line = |(id, chain): (&BackupId, &ChainOutline)| {
+                format!("\n  {id}  up to {}", time_text(chain.end.cut))
+            };
             let lines: String = best.into_iter().map(line).collect();
-            Err(format!("it has backups of several clusters. Add one of these to its path, after a `/`:{lines}"))
+            Err(format!(
+                "it has backups of several clusters. Add one of these to its path, after a \
+                 `/`:{lines}"
+            ))
         }
     }
 }
 
 fn why_none(backups: &[BackupOutline]) -> String {
-    let earliest = restorable(backups, Timestamp::MAX).into_iter().map(|(_, chain)| chain.first.cut).min();
+    let earliest = restorable(backups, Timestamp::MAX)
+        .into_iter()
+        .map(|(_, chain)| chain.first.cut)
+        .min();
     match (earliest, backups.last()) {
-        (Some(earliest), _) => format!("the earliest moment that can be restored is {}", time_text(earliest)),
+        (Some(earliest), _) => format!(
+            "the earliest moment that can be restored is {}",
+            time_text(earliest)
+        ),
         (None, Some(BackupOutline { id, .. })) => {
-            format!("it has no whole backup. {id}/manifests is missing: that backup was cut off, or is being written")
+            format!(
+                "it has no whole backup. {id}/manifests is missing: that backup was cut off, or \
+                 is being written"
+            )
         }
         (None, None) => "it has no backup".to_owned(),
     }
 }
 
-/// Of the backups without a gap that begin by `horizon`, the one that ends last. Those before it are not needed for
-/// later moments. It need not be the one that begins last: two drivers may each begin a backup, and one of them stops.
-pub(crate) fn oldest_needed(backups: &[BackupOutline], horizon: Timestamp) -> Option<(&BackupId, &ChainOutline)> {
-    let sound = restorable(backups, horizon).into_iter().filter(|(_, chain)| chain.gap.is_none());
+/// Of the backups without a gap that begin by `horizon`, the one that ends last. Those before it
+/// are not needed for later moments. It need not be the one that begins last: two drivers may each
+/// begin a backup, and one of them stops.
+pub(crate) fn oldest_needed(
+    backups: &[BackupOutline],
+    horizon: Timestamp,
+) -> Option<(&BackupId, &ChainOutline)> {
+    let sound = restorable(backups, horizon)
+        .into_iter()
+        .filter(|(_, chain)| chain.gap.is_none());
     sound.max_by_key(|(_, chain)| chain.rank())
 }
 
-/// The backups that `needed` replaces, and those that will never be whole. All of `backups` are continuous backups of
-/// one cluster. A time after `now` is that of a wrong clock.
-pub(crate) fn obsolete(backups: &[BackupOutline], needed: Option<&ChainOutline>, now: Timestamp) -> Vec<BackupId> {
+/// The backups that `needed` replaces, and those that will never be whole. All of `backups` are
+/// continuous backups of one cluster. A time after `now` is that of a wrong clock.
+pub(crate) fn obsolete(
+    backups: &[BackupOutline],
+    needed: Option<&ChainOutline>,
+    now: Timestamp,
+) -> Vec<BackupId> {
     let is_replaced = |chain: &ChainOutline, needed: &ChainOutline| {
         let is_misdated = chain.first.cut > now && chain.place < needed.place;
         is_misdated || (chain.first.cut < needed.first.cut && chain.place <= needed.place)
@@ -161,12 +213,18 @@ pub(crate) fn obsolete(backups: &[BackupOutline], needed: Option<&ChainOutline>,
     let is_obsolete = |backup: &&BackupOutline| match &backup.chain {
         Some(chain) => needed.is_some_and(|needed| is_replaced(chain, needed)),
         None => {
-            let is_later = |other: &&BackupOutline| backup.id.began() < other.id.began() && other.id.began() <= now;
+            let is_later = |other: &&BackupOutline| {
+                backup.id.began() < other.id.began() && other.id.began() <= now
+            };
             let later: Vec<_> = backups.iter().filter(is_later).collect();
             later.len() >= LATER_ATTEMPTS || later.iter().any(|other| other.chain.is_some())
         }
     };
-    backups.iter().filter(is_obsolete).map(|backup| backup.id.clone()).collect()
+    backups
+        .iter()
+        .filter(is_obsolete)
+        .map(|backup| backup.id.clone())
+        .collect()
 }
 
 #[cfg(test)]
@@ -176,13 +234,25 @@ mod tests {
     /// Its manifests have these cuts, in seconds. A cut of 0 stands for a missing manifest.
     fn backup(cluster: &str, began: i64, cuts: &[i64], at: Option<i64>) -> BackupOutline {
         let present = (1..).zip(cuts).filter(|(_, cut)| **cut > 0);
-        let names: Vec<_> = present.map(|(number, cut)| ManifestName::of(number, second(*cut), b"")).collect();
-        let chain = names.last().and_then(|last| ChainOutline::of(&names, last, at.map(second)));
+        let names: Vec<_> = present
+            .map(|(number, cut)| ManifestName::of(number, second(*cut), b""))
+            .collect();
+        let chain = names
+            .last()
+            .and_then(|last| ChainOutline::of(&names, last, at.map(second)));
         // A clock that is ahead adds a multiple of 1,000 seconds.
-        let place =
-            |cut: Timestamp| HistoryPlace { entries: cut.as_secs().unsigned_abs() % 1_000, ..HistoryPlace::default() };
-        let chain = chain.map(|chain| ChainOutline { place: Some(place(chain.end.cut)), ..chain });
-        BackupOutline { id: BackupId::new(second(began), cluster, 0), chain }
+        let place = |cut: Timestamp| HistoryPlace {
+            entries: cut.as_secs().unsigned_abs() % 1_000,
+            ..HistoryPlace::default()
+        };
+        let chain = chain.map(|chain| ChainOutline {
+            place: Some(place(chain.end.cut)),
+            ..chain
+        });
+        BackupOutline {
+            id: BackupId::new(second(began), cluster, 0),
+            chain,
+        }
     }
 
     fn second(second: i64) -> Timestamp {
@@ -200,23 +270,57 @@ mod tests {
             (Some(41), Some((1, 50))),
             (Some(99), Some((1, 50))),
         ] {
-            let backups = [backup("a", 1, &[10, 20, 30], at), backup("a", 25, &[40, 50], at), backup("a", 60, &[], at)];
-            let found = choose(&backups, &BackupChoice { at: at.map(second), cluster: ClusterChoice::Any });
-            let expected = chosen.map(|(index, cut): (usize, i64)| (&backups[index].id, second(cut)));
-            assert_eq!(found.ok().map(|(id, chain)| (id, chain.end.cut)), expected, "{at:?}");
+            let backups = [
+                backup("a", 1, &[10, 20, 30], at),
+                backup("a", 25, &[40, 50], at),
+                backup("a", 60, &[], at),
+            ];
+            let found = choose(
+                &backups,
+                &BackupChoice {
+                    at: at.map(second),
+                    cluster: ClusterChoice::Any,
+                },
+            );
+            let expected =
+                chosen.map(|(index, cut): (usize, i64)| (&backups[index].id, second(cut)));
+            assert_eq!(
+                found.ok().map(|(id, chain)| (id, chain.end.cut)),
+                expected,
+                "{at:?}"
+            );
         }
     }
 
     #[test]
     fn the_backup_of_another_cluster_is_never_chosen_by_its_time() {
-        let backups = [backup("old", 1, &[10], None), backup("new", 20, &[30], None)];
-        let chosen = |cluster| choose(&backups, &BackupChoice { at: None, cluster }).map(|(id, _)| id.clone());
-        assert_eq!(chosen(ClusterChoice::Avoid("new".into())), Ok(backups[0].id.clone()));
-        assert_eq!(chosen(ClusterChoice::Prefer("new".into())), Ok(backups[1].id.clone()));
-        for cluster in [ClusterChoice::Any, ClusterChoice::Avoid("third".into()), ClusterChoice::Prefer("third".into())]
-        {
+        let backups = [
+            backup("old", 1, &[10], None),
+            backup("new", 20, &[30], None),
+        ];
+        let chosen = |cluster| {
+            choose(&backups, &BackupChoice { at: None, cluster }).map(|(id, _)| id.clone())
+        };
+        assert_eq!(
+            chosen(ClusterChoice::Avoid("new".into())),
+            Ok(backups[0].id.clone())
+        );
+        assert_eq!(
+            chosen(ClusterChoice::Prefer("new".into())),
+            Ok(backups[1].id.clone())
+        );
+        for cluster in [
+            ClusterChoice::Any,
+            ClusterChoice::Avoid("third".into()),
+            ClusterChoice::Prefer("third".into()),
+        ] {
             let text = chosen(cluster).unwrap_err();
-            assert!(backups.iter().all(|backup| text.contains(backup.id.as_str())), "{text}");
+            assert!(
+                backups
+                    .iter()
+                    .all(|backup| text.contains(backup.id.as_str())),
+                "{text}"
+            );
         }
     }
 
@@ -229,46 +333,86 @@ mod tests {
             backup("a", 45, &[50, 0, 70], None),
             backup("a", 75, &[], None),
         ];
-        for (horizon, removed) in [(5, vec![1]), (29, vec![1]), (30, vec![0, 1]), (999, vec![0, 1])] {
+        for (horizon, removed) in [
+            (5, vec![1]),
+            (29, vec![1]),
+            (30, vec![0, 1]),
+            (999, vec![0, 1]),
+        ] {
             let needed = oldest_needed(&backups, second(horizon)).map(|(_, chain)| chain);
-            let expected: Vec<_> = removed.into_iter().map(|index: usize| backups[index].id.clone()).collect();
-            assert_eq!(obsolete(&backups, needed, second(999)), expected, "{horizon}");
+            let expected: Vec<_> = removed
+                .into_iter()
+                .map(|index: usize| backups[index].id.clone())
+                .collect();
+            assert_eq!(
+                obsolete(&backups, needed, second(999)),
+                expected,
+                "{horizon}"
+            );
         }
     }
 
     #[test]
     fn a_backup_that_was_given_up_does_not_replace_an_older_one_that_goes_on() {
-        let backups = [backup("a", 1, &[10, 20, 90], None), backup("a", 2, &[12, 14], None)];
+        let backups = [
+            backup("a", 1, &[10, 20, 90], None),
+            backup("a", 2, &[12, 14], None),
+        ];
         for horizon in [13, 50, 999] {
             let (id, needed) = oldest_needed(&backups, second(horizon)).unwrap();
             assert_eq!(*id, backups[0].id, "{horizon}");
-            assert!(obsolete(&backups, Some(needed), second(999)).is_empty(), "{horizon}");
+            assert!(
+                obsolete(&backups, Some(needed), second(999)).is_empty(),
+                "{horizon}"
+            );
         }
     }
 
     #[test]
     fn a_time_in_the_future_makes_no_backup_the_latest_and_removes_no_other() {
         let all = |at| {
-            let cuts: [(i64, &[i64]); 4] = [(1, &[10, 9_020]), (9_020, &[9_022]), (25, &[30, 9_040, 50]), (60, &[])];
+            let cuts: [(i64, &[i64]); 4] = [
+                (1, &[10, 9_020]),
+                (9_020, &[9_022]),
+                (25, &[30, 9_040, 50]),
+                (60, &[]),
+            ];
             cuts.map(|(began, cuts)| backup("a", began, cuts, at))
         };
         for (at, cut) in [(None, 50), (Some(10), 10), (Some(35), 50), (Some(55), 50)] {
-            let choice = BackupChoice { at: at.map(second), cluster: ClusterChoice::Any };
-            assert_eq!(choose(&all(at), &choice).unwrap().1.end.cut, second(cut), "{at:?}");
+            let choice = BackupChoice {
+                at: at.map(second),
+                cluster: ClusterChoice::Any,
+            };
+            assert_eq!(
+                choose(&all(at), &choice).unwrap().1.end.cut,
+                second(cut),
+                "{at:?}"
+            );
         }
         let mut backups = all(None);
         for (horizon, removed) in [(15, 0), (55, 2)] {
             let needed = oldest_needed(&backups, second(horizon)).map(|(_, chain)| chain);
-            let expected: Vec<_> = backups[..removed].iter().map(|backup| backup.id.clone()).collect();
+            let expected: Vec<_> = backups[..removed]
+                .iter()
+                .map(|backup| backup.id.clone())
+                .collect();
             assert_eq!(obsolete(&backups, needed, second(70)), expected);
         }
         backups[0].chain.as_mut().unwrap().place = None;
-        assert!(choose(&backups, &BackupChoice::default()).unwrap_err().contains(backups[0].id.as_str()));
+        assert!(
+            choose(&backups, &BackupChoice::default())
+                .unwrap_err()
+                .contains(backups[0].id.as_str())
+        );
     }
 
     #[test]
     fn attempts_that_fail_again_and_again_do_not_fill_the_bucket() {
         let backups: Vec<_> = (1..=4).map(|began| backup("a", began, &[], None)).collect();
-        assert_eq!(obsolete(&backups, None, second(999)), [backups[0].id.clone()]);
+        assert_eq!(
+            obsolete(&backups, None, second(999)),
+            [backups[0].id.clone()]
+        );
     }
 }

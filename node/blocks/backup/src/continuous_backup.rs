@@ -1,13 +1,16 @@
-//! `--backup-to`: the nodes that have this flag choose one of them, and that node runs the driver of backups.
+//! `--backup-to`: the nodes that have this flag choose one of them, and that node runs the driver
+//! of backups.
 //!
-//! Each of the others asks that node every second. If it gets no answer, it asks all nodes, and the one with the lowest
-//! id takes over. So backups go on while any node with the flag runs, whatever its role is.
+//! Each of the others asks that node every second. If it gets no answer, it asks all nodes, and the
+//! one with the lowest id takes over. So backups go on while any node with the flag runs, whatever
+//! its role is.
 //!
-//! While that node cannot write to the bucket, the others try it. A node takes over only if it can. So the role stays
-//! where it is if the bucket is gone for all, and an unfinished base is not lost.
+//! While that node cannot write to the bucket, the others try it. A node takes over only if it can.
+//! So the role stays where it is if the bucket is gone for all, and an unfinished base is not lost.
 //!
-//! The choice needs no log and no lease. If two nodes run the driver for a while, both write valid manifests, and the
-//! node with the higher id stops when it learns of the other. Nodes with different URLs choose separately.
+//! The choice needs no log and no lease. If two nodes run the driver for a while, both write valid
+//! manifests, and the node with the higher id stops when it learns of the other. Nodes with
+//! different URLs choose separately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,15 +34,16 @@ use crate::{BackupKey, BackupStore, BackupUrl};
 
 /// How often a node asks the one that runs the driver.
 const ASK_DRIVER: Duration = Duration::from_secs(1);
-/// A node that has just started reaches the running ones within this time. It asks them at this interval.
+/// A node that has just started reaches the running ones within this time. It asks them at this
+/// interval.
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 const REACH_AGAIN: Duration = Duration::from_millis(200);
 /// How long the first backup of a new cluster waits for the registry's log.
 const PLACED_WITHIN: Duration = Duration::from_secs(10);
 /// How often the driver's node looks for a second one.
 const LOOK_FOR_OTHERS: Duration = Duration::from_secs(15);
-/// A node takes over after it has written this often in a row, while the driver could not. If the bucket is back for
-/// all, the driver notices that sooner.
+/// A node takes over after it has written this often in a row, while the driver could not. If the
+/// bucket is back for all, the driver notices that sooner.
 const WRITES_TO_TAKE_OVER: u32 = 4;
 /// How long such a write may take.
 const WRITE_LIMIT: Duration = Duration::from_secs(3);
@@ -141,10 +145,13 @@ impl ContinuousBackup {
 
     /// The age of the last good backup. If the node knows none, the time since its start.
     pub fn age(&self) -> Duration {
-        self.report().age.unwrap_or_else(|| clock::monotonic().saturating_since(self.0.started))
+        self.report()
+            .age
+            .unwrap_or_else(|| clock::monotonic().saturating_since(self.0.started))
     }
 
-    /// Waits about `limit` until the backup has all writes so far. Returns at once if another node runs the driver.
+    /// Waits about `limit` until the backup has all writes so far. Returns at once if another node
+    /// runs the driver.
     pub async fn flush(&self, limit: Duration) {
         let (asked, mut known) = (clock::steady(), self.0.known.subscribe());
         self.0.hurry.notify_one();
@@ -159,10 +166,19 @@ impl ContinuousBackup {
         let report = self.report();
         problems.set(ProblemKind::BackupFailing, failure(&report));
         // Only the driver asks the others regularly.
-        let keys_differ = (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
-            let what = format!("only some of the nodes that back up to {} have a key", report.to);
-            Problem::new(ProblemKind::BackupKeysDiffer, what, "give all of them the same").about(&report.to)
-        });
+        let keys_differ =
+            (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
+                let what = format!(
+                    "only some of the nodes that back up to {} have a key",
+                    report.to
+                );
+                Problem::new(
+                    ProblemKind::BackupKeysDiffer,
+                    what,
+                    "give all of them the same",
+                )
+                .about(&report.to)
+            });
         problems.set(ProblemKind::BackupKeysDiffer, keys_differ);
     }
 
@@ -172,7 +188,9 @@ impl ContinuousBackup {
             to: self.0.store.url().to_string(),
             is_encrypted: self.0.store.is_encrypted(),
             is_driving: known.is_driving,
-            age: known.saved_until.map(|until| clock::steady().saturating_since(until)),
+            age: known
+                .saved_until
+                .map(|until| clock::steady().saturating_since(until)),
             base_percent: known.base_percent,
             trouble: known.trouble.clone(),
             lacks_store: known.lacks_store,
@@ -189,19 +207,24 @@ impl ContinuousBackup {
         tasks: Tasks,
     ) {
         if !self.0.store.is_encrypted() {
-            tracing::warn!("backups are not encrypted, so secrets are left out of them: give --backup-key-file");
+            tracing::warn!(
+                "backups are not encrypted, so secrets are left out of them: give --backup-key-file"
+            );
         }
         let cluster = cluster.to_string();
         let roles = async {
-            let _is_late = tokio::time::timeout(PLACED_WITHIN, source.until_registry_is_placed()).await;
-            let _some_are_down = tokio::time::timeout(REACHED_WITHIN, self.reach_others(&questions)).await;
+            let _is_late =
+                tokio::time::timeout(PLACED_WITHIN, source.until_registry_is_placed()).await;
+            let _some_are_down =
+                tokio::time::timeout(REACHED_WITHIN, self.reach_others(&questions)).await;
             loop {
                 let drives = match self.role(me, &questions).await {
                     BackupRole::Drive => true,
                     BackupRole::Follow(node) => self.follow(node, &questions).await,
                 };
                 if drives {
-                    self.drive(me, &questions, &source, &cluster, tasks.problems()).await;
+                    self.drive(me, &questions, &source, &cluster, tasks.problems())
+                        .await;
                 }
             }
         };
@@ -212,13 +235,18 @@ impl ContinuousBackup {
         }
     }
 
-    /// Waits until the driver answers, or all nodes do. A node that starts takes the others for dead. As a second driver,
-    /// it would report a gap that does not exist, and begin a needless base.
+    /// Waits until the driver answers, or all nodes do. A node that starts takes the others for
+    /// dead. As a second driver, it would report a gap that does not exist, and begin a needless
+    /// base.
     async fn reach_others(&self, questions: &NodeQuestions) {
         let to = self.0.store.url().to_string();
         loop {
             let gathered = questions.ask_all(&BackupQuestion).await;
-            let has_driver = gathered.answers.values().flatten().any(|report| report.is_driving && report.to == to);
+            let has_driver = gathered
+                .answers
+                .values()
+                .flatten()
+                .any(|report| report.is_driving && report.to == to);
             if has_driver || gathered.silent.is_empty() {
                 return;
             }
@@ -233,7 +261,9 @@ impl ContinuousBackup {
     fn role_among(&self, me: NodeId, mut reports: BTreeMap<NodeId, BackupReport>) -> BackupRole {
         let own = self.report();
         reports.retain(|_, report| report.to == own.to);
-        let keys_differ = reports.values().any(|other| other.is_encrypted != own.is_encrypted);
+        let keys_differ = reports
+            .values()
+            .any(|other| other.is_encrypted != own.is_encrypted);
         self.0.keys_differ.store(keys_differ, Ordering::Relaxed);
         reports.insert(me, own);
         match chosen(&reports) {
@@ -253,7 +283,8 @@ impl ContinuousBackup {
     ) {
         let duty = &*self.0;
         tracing::info!(to = %duty.store.url(), "this node makes the backups of the cluster");
-        duty.known.send_modify(|known| (known.is_driving, known.trouble) = (true, None));
+        duty.known
+            .send_modify(|known| (known.is_driving, known.trouble) = (true, None));
         let (mut warned, mut has_saved, mut gap_since) = (None::<Instant>, false, None);
         let show = |progress: &DriverProgress| {
             let now = clock::monotonic();
@@ -263,13 +294,20 @@ impl ContinuousBackup {
                 tracing::warn!("backups fail: {why}");
                 warned = Some(now);
             }
-            problems.set(ProblemKind::BackupChainBroken, progress.broken.as_deref().map(broken_chain));
-            if let (None, Some(since)) = (std::mem::replace(&mut gap_since, progress.gap_since), progress.gap_since) {
+            problems.set(
+                ProblemKind::BackupChainBroken,
+                progress.broken.as_deref().map(broken_chain),
+            );
+            if let (None, Some(since)) = (
+                std::mem::replace(&mut gap_since, progress.gap_since),
+                progress.gap_since,
+            ) {
                 problems.record(gap(since).about(duty.store.url().to_string()), 1);
             }
             has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
             duty.known.send_modify(|known| {
-                // Until this driver has found a backup, the time that the last driver has told still counts.
+                // Until this driver has found a backup, the time that the last driver has told
+                // still counts.
                 if has_saved {
                     known.saved_until = progress.saved_until;
                 }
@@ -292,25 +330,36 @@ impl ContinuousBackup {
             () = driver::back_up_continuously(source, &duty.store, duty.every, &duty.hurry, show) => {}
         }
         problems.set(ProblemKind::BackupChainBroken, None);
-        duty.known.send_modify(|known| (known.is_driving, known.lacks_store) = (false, false));
+        duty.known
+            .send_modify(|known| (known.is_driving, known.lacks_store) = (false, false));
     }
 
-    /// Returns false when `node` is silent, or does not run the driver. Returns true when this node is to take over,
-    /// because it can write to the bucket and `node` cannot.
+    /// Returns false when `node` is silent, or does not run the driver. Returns true when this node
+    /// is to take over, because it can write to the bucket and `node` cannot.
     async fn follow(&self, node: NodeId, questions: &NodeQuestions) -> bool {
         let (to, mut writes) = (self.0.store.url().to_string(), 0);
         while writes < WRITES_TO_TAKE_OVER {
             clock::next_beat(ASK_DRIVER).await;
             let report = questions.ask(node, &BackupQuestion).await.flatten();
-            let Some(report) = report.filter(|report| report.is_driving && report.to == to) else { return false };
+            let Some(report) = report.filter(|report| report.is_driving && report.to == to) else {
+                return false;
+            };
             let saved_until = report.age.map(|age| {
                 let age = i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
                 Timestamp::from_micros(clock::steady().as_micros().saturating_sub(age))
             });
             let (base_percent, trouble) = (report.base_percent, report.trouble);
-            self.0.known.send_replace(KnownBackup { saved_until, base_percent, trouble, ..KnownBackup::default() });
+            self.0.known.send_replace(KnownBackup {
+                saved_until,
+                base_percent,
+                trouble,
+                ..KnownBackup::default()
+            });
             let has_written = report.lacks_store
-                && matches!(tokio::time::timeout(WRITE_LIMIT, self.0.store.try_write()).await, Ok(Ok(())));
+                && matches!(
+                    tokio::time::timeout(WRITE_LIMIT, self.0.store.try_write()).await,
+                    Ok(Ok(()))
+                );
             writes = if has_written { writes + 1 } else { 0 };
         }
         true
@@ -319,8 +368,10 @@ impl ContinuousBackup {
 
 fn gap(since: Timestamp) -> Problem {
     let since = callboard_util::human::rfc3339(since);
-    let what =
-        format!("the continuous backup has a gap: no moment can be restored between {since} and the next full backup");
+    let what = format!(
+        "the continuous backup has a gap: no moment can be restored between {since} and the next \
+         full backup"
+    );
     Problem::new(
         ProblemKind::BackupGap,
         what,
@@ -329,13 +380,21 @@ fn gap(since: Timestamp) -> Problem {
 }
 
 fn broken_chain(why: &str) -> Problem {
-    let what = format!("the latest backup cannot be restored, and a new one is not whole yet: {why}");
-    Problem::new(ProblemKind::BackupChainBroken, what, "find out what removes objects there, such as a lifecycle rule")
+    let what =
+        format!("the latest backup cannot be restored, and a new one is not whole yet: {why}");
+    Problem::new(
+        ProblemKind::BackupChainBroken,
+        what,
+        "find out what removes objects there, such as a lifecycle rule",
+    )
 }
 
 /// The node that runs the driver, or else the one that is to. `reports` are those of one URL.
 fn chosen(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
-    reports.iter().min_by_key(|(node, report)| (!report.is_driving, report.lacks_store, **node)).map(|(node, _)| *node)
+    reports
+        .iter()
+        .min_by_key(|(node, report)| (!report.is_driving, report.lacks_store, **node))
+        .map(|(node, _)| *node)
 }
 
 /// Adds the answer of this node.
@@ -346,23 +405,34 @@ pub fn answer(handlers: QuestionHandlers, backup: Option<ContinuousBackup>) -> Q
 /// The reports of all nodes that have `--backup-to`, and answer within a second.
 pub async fn reports(questions: &NodeQuestions) -> BTreeMap<NodeId, BackupReport> {
     let answers = questions.ask_all(&BackupQuestion).await.answers;
-    answers.into_iter().filter_map(|(node, report)| Some((node, report?))).collect()
+    answers
+        .into_iter()
+        .filter_map(|(node, report)| Some((node, report?)))
+        .collect()
 }
 
 /// For each URL the report that counts.
 pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> Vec<BackupReport> {
     let mut by_url: BTreeMap<String, BTreeMap<NodeId, BackupReport>> = BTreeMap::new();
     for (node, report) in reports {
-        by_url.entry(report.to.clone()).or_default().insert(node, report);
+        by_url
+            .entry(report.to.clone())
+            .or_default()
+            .insert(node, report);
     }
-    by_url.values().filter_map(|reports| reports.get(&chosen(reports)?).cloned()).collect()
+    by_url
+        .values()
+        .filter_map(|reports| reports.get(&chosen(reports)?).cloned())
+        .collect()
 }
 
 fn failure(report: &BackupReport) -> Option<Problem> {
     let to = &report.to;
     let what = match &report.trouble {
         Some(why) => format!("backups to {to} fail: {why}"),
-        None if report.age > Some(OLD_AFTER) => format!("the last good backup in {to} is more than a minute old"),
+        None if report.age > Some(OLD_AFTER) => {
+            format!("the last good backup in {to} is more than a minute old")
+        }
         None => return None,
     };
     let advice = "check that the nodes can write there, and that every partition has an owner";
@@ -375,7 +445,12 @@ mod tests {
 
     fn report(is_driving: bool, seconds: u64) -> BackupReport {
         let age = Some(Duration::from_secs(seconds));
-        BackupReport { to: "s3://shop".to_owned(), is_driving, age, ..BackupReport::default() }
+        BackupReport {
+            to: "s3://shop".to_owned(),
+            is_driving,
+            age,
+            ..BackupReport::default()
+        }
     }
 
     fn by_node<const N: usize>(reports: [BackupReport; N]) -> BTreeMap<NodeId, BackupReport> {
@@ -384,7 +459,8 @@ mod tests {
 
     #[test]
     fn a_running_driver_stays_and_otherwise_the_lowest_id_takes_over() {
-        let of = |driving: [bool; 3]| chosen(&by_node(driving.map(|is_driving| report(is_driving, 1))));
+        let of =
+            |driving: [bool; 3]| chosen(&by_node(driving.map(|is_driving| report(is_driving, 1))));
         assert_eq!(of([false, false, false]), Some(NodeId(1)));
         assert_eq!(of([false, false, true]), Some(NodeId(3)));
         assert_eq!(of([false, true, true]), Some(NodeId(2)));
@@ -392,19 +468,42 @@ mod tests {
 
     #[test]
     fn a_driver_without_its_bucket_gives_way_only_to_one_that_has_taken_over() {
-        let of = |other| chosen(&by_node([BackupReport { lacks_store: true, ..report(true, 9) }, other]));
-        assert_eq!([of(report(false, 9)), of(report(true, 9))], [Some(NodeId(1)), Some(NodeId(2))]);
+        let of = |other| {
+            chosen(&by_node([
+                BackupReport {
+                    lacks_store: true,
+                    ..report(true, 9)
+                },
+                other,
+            ]))
+        };
+        assert_eq!(
+            [of(report(false, 9)), of(report(true, 9))],
+            [Some(NodeId(1)), Some(NodeId(2))]
+        );
     }
 
     #[test]
     fn the_status_has_the_report_of_the_driver_and_names_troubles() {
-        assert_eq!(summarize(by_node([report(false, 90), report(true, 2)])), [report(true, 2)]);
+        assert_eq!(
+            summarize(by_node([report(false, 90), report(true, 2)])),
+            [report(true, 2)]
+        );
         assert_eq!(failure(&report(true, 2)), None);
         let notes = |report| failure(&report).unwrap().what;
-        assert_eq!(notes(report(true, 61)), "the last good backup in s3://shop is more than a minute old");
-        let failing = BackupReport { trouble: Some("no answer".to_owned()), ..report(true, 12) };
+        assert_eq!(
+            notes(report(true, 61)),
+            "the last good backup in s3://shop is more than a minute old"
+        );
+        let failing = BackupReport {
+            trouble: Some("no answer".to_owned()),
+            ..report(true, 12)
+        };
         assert_eq!(notes(failing), "backups to s3://shop fail: no answer");
-        let elsewhere = BackupReport { to: "/backups".to_owned(), ..report(true, 1) };
+        let elsewhere = BackupReport {
+            to: "/backups".to_owned(),
+            ..report(true, 1)
+        };
         assert_eq!(summarize(by_node([report(true, 1), elsewhere])).len(), 2);
     }
 
@@ -423,15 +522,37 @@ mod tests {
         };
         let backup = ContinuousBackup::open(&config).unwrap();
         backup.0.known.send_modify(|known| known.is_driving = true);
-        let same = BackupReport { is_driving: false, ..backup.report() };
-        let with_key = BackupReport { is_encrypted: true, ..same.clone() };
-        let elsewhere = BackupReport { to: "s3://other".to_owned(), ..with_key.clone() };
+        let same = BackupReport {
+            is_driving: false,
+            ..backup.report()
+        };
+        let with_key = BackupReport {
+            is_encrypted: true,
+            ..same.clone()
+        };
+        let elsewhere = BackupReport {
+            to: "s3://other".to_owned(),
+            ..with_key.clone()
+        };
         let problems = NodeProblems::default();
-        for (other, expected) in [(with_key, vec![ProblemKind::BackupKeysDiffer]), (same, vec![]), (elsewhere, vec![])]
-        {
-            assert_eq!(backup.role_among(NodeId(9), by_node([other])), BackupRole::Drive);
+        for (other, expected) in [
+            (with_key, vec![ProblemKind::BackupKeysDiffer]),
+            (same, vec![]),
+            (elsewhere, vec![]),
+        ] {
+            assert_eq!(
+                backup.role_among(NodeId(9), by_node([other])),
+                BackupRole::Drive
+            );
             backup.list_problems(&problems);
-            assert_eq!(problems.list().iter().map(|problem| problem.kind).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                problems
+                    .list()
+                    .iter()
+                    .map(|problem| problem.kind)
+                    .collect::<Vec<_>>(),
+                expected
+            );
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Makes backups: decides when to cut, when to read rows, and when to begin a new base.
 //!
-//! The driver does one thing at a time. Every two seconds it makes a cut, and takes the changes up to that cut. In
-//! between it reads the rows of a base, if one is being made. So each cut follows all pages that were read before it,
-//! and the cluster never has to keep the changes of more than a few seconds.
+//! The driver does one thing at a time. Every two seconds it makes a cut, and takes the changes up
+//! to that cut. In between it reads the rows of a base, if one is being made. So each cut follows
+//! all pages that were read before it, and the cluster never has to keep the changes of more than a
+//! few seconds.
 //!
-//! While a new base grows, the last whole backup still gets all changes. If the cluster has dropped changes that a
-//! backup needs, that backup ends at its last cut, and a new one begins.
+//! While a new base grows, the last whole backup still gets all changes. If the cluster has dropped
+//! changes that a backup needs, that backup ends at its last cut, and a new one begins.
 //!
-//! Nothing in the cluster waits for the driver, and the driver keeps nothing on disk. Another driver goes on from the
-//! last manifest.
+//! Nothing in the cluster waits for the driver, and the driver keeps nothing on disk. Another
+//! driver goes on from the last manifest.
 //!
 //! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery".
 
@@ -69,7 +70,10 @@ impl Error {
 
     /// Whether the folder or the bucket does not answer, or refuses.
     fn is_of_store(&self) -> bool {
-        matches!(self, Self::Store(crate::Error::Unavailable(_) | crate::Error::Denied(_)))
+        matches!(
+            self,
+            Self::Store(crate::Error::Unavailable(_) | crate::Error::Denied(_))
+        )
     }
 
     fn is_transient(&self) -> bool {
@@ -84,8 +88,8 @@ impl Error {
 /// What a driver has done so far.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DriverProgress {
-    /// A whole backup has all writes that were acknowledged before this time of [`clock::steady`]. `None`: the driver
-    /// knows no such backup.
+    /// A whole backup has all writes that were acknowledged before this time of [`clock::steady`].
+    /// `None`: the driver knows no such backup.
     pub saved_until: Option<Timestamp>,
     /// `None`: no base is being made.
     pub base: Option<BaseProgress>,
@@ -93,7 +97,8 @@ pub struct DriverProgress {
     pub trouble: Option<String>,
     /// What the latest whole backup lacks, until a new one is whole.
     pub broken: Option<String>,
-    /// The last cut of a backup that could not go on, until a new one is whole. Later moments cannot be restored.
+    /// The last cut of a backup that could not go on, until a new one is whole. Later moments
+    /// cannot be restored.
     pub gap_since: Option<Timestamp>,
     /// The folder or the bucket has failed in the last attempt of a step.
     pub lacks_store: bool,
@@ -108,11 +113,13 @@ pub struct BaseProgress {
     pub fraction: f64,
 }
 
-/// Makes one whole backup. It has all writes that were acknowledged before the call. `show` is called after each step.
+/// Makes one whole backup. It has all writes that were acknowledged before the call. `show` is
+/// called after each step.
 ///
 /// # Errors
 ///
-/// The cluster or the store refuses, or one of them has failed for a minute. What was written is then no whole backup.
+/// The cluster or the store refuses, or one of them has failed for a minute. What was written is
+/// then no whole backup.
 pub async fn back_up_once(
     source: &dyn BackupSource,
     store: &BackupStore,
@@ -129,8 +136,12 @@ pub async fn back_up_once(
         if progress.base != advanced.1 {
             advanced = (clock::runtime(), progress.base);
         }
-        let has_tried_enough = driver.lost_bases >= MAX_LOST_BASES || clock::runtime() >= advanced.0 + GIVE_UP_AFTER;
-        if let Some(error) = result.err().filter(|error| has_tried_enough || !error.is_transient()) {
+        let has_tried_enough =
+            driver.lost_bases >= MAX_LOST_BASES || clock::runtime() >= advanced.0 + GIVE_UP_AFTER;
+        if let Some(error) = result
+            .err()
+            .filter(|error| has_tried_enough || !error.is_transient())
+        {
             return Err(error);
         }
         show(&progress);
@@ -138,8 +149,9 @@ pub async fn back_up_once(
     }
 }
 
-/// Goes on with the newest backup of the cluster, and begins a new one when that is `base_every` old. It runs until it
-/// is dropped, which is safe at any moment. `hurry` asks for a cut at once. `show` is called after each step.
+/// Goes on with the newest backup of the cluster, and begins a new one when that is `base_every`
+/// old. It runs until it is dropped, which is safe at any moment. `hurry` asks for a cut at once.
+/// `show` is called after each step.
 pub async fn back_up_continuously(
     source: &dyn BackupSource,
     store: &BackupStore,
@@ -164,8 +176,8 @@ pub async fn back_up_continuously(
     }
 }
 
-/// Removes the continuous backups of the cluster with this id when they are older than `retention`. It runs until it
-/// is dropped. Run it beside the driver: a removal may take minutes.
+/// Removes the continuous backups of the cluster with this id when they are older than `retention`.
+/// It runs until it is dropped. Run it beside the driver: a removal may take minutes.
 pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: Duration) {
     let pause = (retention / 4).clamp(MIN_REMOVAL_PAUSE, MAX_REMOVAL_PAUSE);
     tokio::time::sleep(pause.min(FIRST_REMOVAL)).await;
@@ -173,7 +185,9 @@ pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: D
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
         match store.remove_old(cluster, retention, now).await {
-            Ok(removed) => removed.iter().for_each(|id| tracing::info!(%id, "an old backup is removed")),
+            Ok(removed) => removed
+                .iter()
+                .for_each(|id| tracing::info!(%id, "an old backup is removed")),
             Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
         }
         tokio::time::sleep(pause).await;
@@ -203,7 +217,11 @@ struct BackupDriver<'a> {
 }
 
 impl<'a> BackupDriver<'a> {
-    fn new(source: &'a dyn BackupSource, store: &'a BackupStore, base_every: Option<Duration>) -> Self {
+    fn new(
+        source: &'a dyn BackupSource,
+        store: &'a BackupStore,
+        base_every: Option<Duration>,
+    ) -> Self {
         let now = clock::runtime();
         Self {
             source,
@@ -217,18 +235,32 @@ impl<'a> BackupDriver<'a> {
             saved_until: None,
             broken: None,
             gap_since: None,
-            cuts: RepeatedStep { due: now, failing: None, lacks_store: false },
-            scans: RepeatedStep { due: now, failing: None, lacks_store: false },
+            cuts: RepeatedStep {
+                due: now,
+                failing: None,
+                lacks_store: false,
+            },
+            scans: RepeatedStep {
+                due: now,
+                failing: None,
+                lacks_store: false,
+            },
         }
     }
 
     fn has_rows_to_read(&self) -> bool {
-        self.growing.as_ref().is_some_and(OpenBackup::has_rows_to_read)
+        self.growing
+            .as_ref()
+            .is_some_and(OpenBackup::has_rows_to_read)
     }
 
     /// Ends when a step is due.
     fn pause(&self) -> tokio::time::Sleep {
-        let due = if self.has_rows_to_read() { self.cuts.due.min(self.scans.due) } else { self.cuts.due };
+        let due = if self.has_rows_to_read() {
+            self.cuts.due.min(self.scans.due)
+        } else {
+            self.cuts.due
+        };
         tokio::time::sleep_until(due)
     }
 
@@ -248,7 +280,9 @@ impl<'a> BackupDriver<'a> {
     }
 
     async fn read_rows(&mut self) -> Result<(), Error> {
-        let Some(growing) = &mut self.growing else { return Ok(()) };
+        let Some(growing) = &mut self.growing else {
+            return Ok(());
+        };
         let result = growing.read_rows(self.source).await;
         self.drop_base_if_lost(&result);
         result
@@ -264,10 +298,16 @@ impl<'a> BackupDriver<'a> {
         let of_whole = self.extend_whole(&cut, asked).await;
         let of_growing = self.extend_growing(&cut, asked).await;
         if self.is_base_due(&cut) {
-            // The cut must follow the search. Otherwise another writer's manifest would look like a lost history.
+            // The cut must follow the search. Otherwise another writer's manifest would look like a
+            // lost history.
             let latest = self.store.latest_place(&cut.cluster).await?;
             let cut = self.source.cut().await?;
-            self.growing = Some(OpenBackup::begin(self.store, latest, &cut, self.base_every.is_some())?);
+            self.growing = Some(OpenBackup::begin(
+                self.store,
+                latest,
+                &cut,
+                self.base_every.is_some(),
+            )?);
         }
         of_whole.and(of_growing)
     }
@@ -284,7 +324,11 @@ impl<'a> BackupDriver<'a> {
                 None
             }
         };
-        let last_cut = self.whole.as_ref().and_then(OpenBackup::summary).map(|summary| summary.last_cut);
+        let last_cut = self
+            .whole
+            .as_ref()
+            .and_then(OpenBackup::summary)
+            .map(|summary| summary.last_cut);
         let now = clock::wall();
         let credible = last_cut.filter(|at| at.saturating_since(now) <= CLOCK_TOLERANCE);
         self.saved_until = credible.map(|at| Timestamp(clock::steady().0 - (now.0 - at.0).max(0)));
@@ -293,12 +337,17 @@ impl<'a> BackupDriver<'a> {
     }
 
     async fn extend_whole(&mut self, cut: &ClusterCut, asked: Timestamp) -> Result<(), Error> {
-        let Some(whole) = &mut self.whole else { return Ok(()) };
+        let Some(whole) = &mut self.whole else {
+            return Ok(());
+        };
         match whole.extend(self.source, cut).await {
             Ok(()) => self.saved_until = Some(asked),
             Err(error) if error.ends_backup() => {
                 tracing::info!(%error, "the last backup cannot go on, so a new one begins");
-                self.gap_since = whole.summary().map(|summary| summary.last_cut).filter(|_| !error.is_removed());
+                self.gap_since = whole
+                    .summary()
+                    .map(|summary| summary.last_cut)
+                    .filter(|_| !error.is_removed());
                 self.whole = None;
                 if error.is_removed() {
                     self.saved_until = None;
@@ -312,7 +361,9 @@ impl<'a> BackupDriver<'a> {
     }
 
     async fn extend_growing(&mut self, cut: &ClusterCut, asked: Timestamp) -> Result<(), Error> {
-        let Some(growing) = &mut self.growing else { return Ok(()) };
+        let Some(growing) = &mut self.growing else {
+            return Ok(());
+        };
         let result = growing.extend(self.source, cut).await;
         if let Some(summary) = growing.summary() {
             tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
@@ -324,10 +375,13 @@ impl<'a> BackupDriver<'a> {
         result
     }
 
-    /// If the cluster writes faster than the store takes it, each base is lost. The pause keeps their cost low.
+    /// If the cluster writes faster than the store takes it, each base is lost. The pause keeps
+    /// their cost low.
     fn drop_base_if_lost(&mut self, result: &Result<(), Error>) {
         if result.as_ref().is_err_and(Error::ends_backup) {
-            tracing::warn!("a full backup has missed changes or has lost objects, and begins again");
+            tracing::warn!(
+                "a full backup has missed changes or has lost objects, and begins again"
+            );
             let pause = CUT_EVERY.saturating_mul(2_u32.saturating_pow(self.lost_bases) - 1);
             self.base_allowed = clock::runtime() + pause.min(MAX_BASE_PAUSE);
             (self.growing, self.lost_bases) = (None, self.lost_bases.saturating_add(1));
@@ -338,23 +392,33 @@ impl<'a> BackupDriver<'a> {
         let at = Timestamp::from_micros(cut.at_micros);
         let is_old = |whole: &OpenBackup| {
             let began = whole.summary().map_or(at, |summary| summary.began);
-            let age = at.saturating_since(began).max(clock::runtime() - whole.opened);
+            let age = at
+                .saturating_since(began)
+                .max(clock::runtime() - whole.opened);
             // The age of a base from the future is not known, and `--at` would not find it.
-            self.base_every.is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
+            self.base_every
+                .is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
         };
         let is_needed = self.whole.as_ref().is_none_or(is_old);
         is_needed && self.growing.is_none() && clock::runtime() >= self.base_allowed
     }
 
     fn progress(&self) -> DriverProgress {
-        let lost = || (self.lost_bases > 1).then(|| "full backups miss changes, and begin again".to_owned());
+        let lost = || {
+            (self.lost_bases > 1).then(|| "full backups miss changes, and begin again".to_owned())
+        };
         DriverProgress {
             saved_until: self.saved_until,
             broken: self.broken.clone(),
             gap_since: self.gap_since,
             base: self.growing.as_ref().map(OpenBackup::progress),
-            trouble: self.cuts.trouble().or_else(|| self.scans.trouble()).or_else(lost),
-            lacks_store: self.cuts.lacks_store || (self.has_rows_to_read() && self.scans.lacks_store),
+            trouble: self
+                .cuts
+                .trouble()
+                .or_else(|| self.scans.trouble())
+                .or_else(lost),
+            lacks_store: self.cuts.lacks_store
+                || (self.has_rows_to_read() && self.scans.lacks_store),
         }
     }
 }
@@ -372,9 +436,17 @@ impl RepeatedStep {
     fn note(&mut self, result: &Result<(), Error>, pause: Duration) {
         let now = clock::runtime();
         let since = self.failing.as_ref().map_or(now, |(since, _)| *since);
-        self.failing = result.as_ref().err().map(|error| (since, error.to_string()));
+        self.failing = result
+            .as_ref()
+            .err()
+            .map(|error| (since, error.to_string()));
         self.lacks_store = result.as_ref().is_err_and(Error::is_of_store);
-        self.due = now + if result.is_ok() { pause } else { ((now - since) / 4).clamp(RETRY_AFTER, CUT_EVERY) };
+        self.due = now
+            + if result.is_ok() {
+                pause
+            } else {
+                ((now - since) / 4).clamp(RETRY_AFTER, CUT_EVERY)
+            };
     }
 
     fn trouble(&self) -> Option<String> {

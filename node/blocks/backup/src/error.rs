@@ -1,4 +1,5 @@
-//! Why a backup cannot be written or read. Each text is complete, is meant for the operator, and has no secret.
+//! Why a backup cannot be written or read. Each text is complete, is meant for the operator, and
+//! has no secret.
 
 /// Why a backup cannot be written or read. `object` is the path of an object below the URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,8 +44,12 @@ pub enum Error {
     /// The backup with this id is encrypted with another key.
     #[error("backup {0} is encrypted with another key")]
     OtherKey(String),
-    /// There is a key, and the backup with this id has none. Any writer of the bucket could have made it.
-    #[error("backup {0} is not encrypted, so the key cannot prove who made it. If you trust it, give no key")]
+    /// There is a key, and the backup with this id has none. Any writer of the bucket could have
+    /// made it.
+    #[error(
+        "backup {0} is not encrypted, so the key cannot prove who made it. If you trust it, give \
+         no key"
+    )]
     NotEncrypted(String),
     /// No backup fits the request, or those of several clusters do. The text says what is there.
     #[error("{0}")]
@@ -67,7 +72,10 @@ impl Error {
     }
 
     pub(crate) fn damaged(object: &str, why: impl ToString) -> Self {
-        Self::Damaged { object: object.to_owned(), why: why.to_string() }
+        Self::Damaged {
+            object: object.to_owned(),
+            why: why.to_string(),
+        }
     }
 
     pub(crate) fn stopped(why: impl ToString) -> Self {
@@ -79,5 +87,7 @@ impl Error {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(Error::stopped)?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(Error::stopped)?
 }

@@ -1,11 +1,12 @@
 //! Makes the rows of one moment out of a base and its changes, in bounded memory.
 //!
-//! The base was read while the cluster served, so a row in it is from some moment of the scan. The changes begin before
-//! the scan and end after it. So the last change of a row is its value at the cut, and a row without a change had the
-//! same value all the time. PostgreSQL repairs a base backup in the same way (manual, "Continuous Archiving").
+//! The base was read while the cluster served, so a row in it is from some moment of the scan. The
+//! changes begin before the scan and end after it. So the last change of a row is its value at the
+//! cut, and a row without a change had the same value all the time. PostgreSQL repairs a base
+//! backup in the same way (manual, "Continuous Archiving").
 //!
-//! Rows and changes are sorted by the row that they name. A change that deletes many rows names the prefix of their
-//! keys or the beginning of their range, and so comes just before them.
+//! Rows and changes are sorted by the row that they name. A change that deletes many rows names the
+//! prefix of their keys or the beginning of their range, and so comes just before them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -32,8 +33,9 @@ const ACTORS: u8 = 3;
 const STATE: u8 = 1;
 const REMINDERS: u8 = 2;
 
-/// The rows of one moment: actor types, the registry by key, and then each actor with its values and its reminders.
-/// Values that have expired are among them. The iterator blocks on files, and ends after an error.
+/// The rows of one moment: actor types, the registry by key, and then each actor with its values
+/// and its reminders. Values that have expired are among them. The iterator blocks on files, and
+/// ends after an error.
 pub struct FoldedRows {
     entries: MergedEntries,
     /// The deleted prefixes and ranges that have the current key.
@@ -47,13 +49,15 @@ struct RowFolder<K> {
     sorter: EntrySorter,
     keep: K,
     sequence: u64,
-    /// The logs with a command after the wanted moment. Their later commands are left out too, whatever their clocks.
+    /// The logs with a command after the wanted moment. Their later commands are left out too,
+    /// whatever their clocks.
     ended: BTreeSet<u32>,
 }
 
 impl BackupStore {
-    /// Reads and checks all objects, and then returns the rows for whose names `keep` is true. They take about their
-    /// uncompressed size in `temporary`. `progress` gets the stored bytes that are read so far.
+    /// Reads and checks all objects, and then returns the rows for whose names `keep` is true. They
+    /// take about their uncompressed size in `temporary`. `progress` gets the stored bytes that are
+    /// read so far.
     ///
     /// # Errors
     ///
@@ -72,7 +76,8 @@ impl BackupStore {
             let (id, key) = (point.summary.id.clone(), self.key.clone());
             done = done.saturating_add(object.entry.bytes);
             folder = blocking(move || {
-                let take = |line: ObjectLine<'_>| folder.add(line, object.until).map_err(temporary_failed);
+                let take =
+                    |line: ObjectLine<'_>| folder.add(line, object.until).map_err(temporary_failed);
                 object.read_lines(&id, &stored?, key.as_ref(), take)?;
                 Ok(folder)
             })
@@ -85,17 +90,27 @@ impl BackupStore {
 
 impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
     fn new(sorter: EntrySorter, keep: K) -> Self {
-        Self { sorter, keep, sequence: 0, ended: BTreeSet::new() }
+        Self {
+            sorter,
+            keep,
+            sequence: 0,
+            ended: BTreeSet::new(),
+        }
     }
 
     fn add(&mut self, line: ObjectLine<'_>, until: Timestamp) -> io::Result<()> {
         match line {
             ObjectLine::Row(row, line) => self.set_row(&row.name(), line.to_vec()),
-            ObjectLine::Command(command) if command.clock > until || self.ended.contains(&command.log) => {
+            ObjectLine::Command(command)
+                if command.clock > until || self.ended.contains(&command.log) =>
+            {
                 self.ended.insert(command.log);
                 Ok(())
             }
-            ObjectLine::Command(command) => command.changes.iter().try_for_each(|change| self.change(change)),
+            ObjectLine::Command(command) => command
+                .changes
+                .iter()
+                .try_for_each(|change| self.change(change)),
         }
     }
 
@@ -108,13 +123,21 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
             }
             RecordChange::Delete(name) => return self.set_row(name, Vec::new()),
             RecordChange::DeleteAllState(actor) => (actor_key(STATE, actor, ""), Vec::new()),
-            RecordChange::DeleteStateRange(actor, keys) => {
-                (actor_key(STATE, actor, &keys.start), actor_key(STATE, actor, &keys.end))
+            RecordChange::DeleteStateRange(actor, keys) => (
+                actor_key(STATE, actor, &keys.start),
+                actor_key(STATE, actor, &keys.end),
+            ),
+            RecordChange::DeleteRegistryBelow(prefix) => {
+                (sort_key(REGISTRY, &[], prefix), Vec::new())
             }
-            RecordChange::DeleteRegistryBelow(prefix) => (sort_key(REGISTRY, &[], prefix), Vec::new()),
         };
         self.sequence += 1;
-        self.sorter.push(SortEntry { key, is_row: false, sequence: Reverse(self.sequence), line: end })
+        self.sorter.push(SortEntry {
+            key,
+            is_row: false,
+            sequence: Reverse(self.sequence),
+            line: end,
+        })
     }
 
     /// An empty line deletes the row.
@@ -123,30 +146,47 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
             return Ok(());
         }
         let key = match name {
-            RecordName::ActorType { namespace, actor_type } => {
-                sort_key(ACTOR_TYPES, &[namespace.as_str()], actor_type.as_bytes())
-            }
+            RecordName::ActorType {
+                namespace,
+                actor_type,
+            } => sort_key(ACTOR_TYPES, &[namespace.as_str()], actor_type.as_bytes()),
             RecordName::Registry { key } => sort_key(REGISTRY, &[], key),
             RecordName::State { actor, key } => actor_key(STATE, actor, key),
             RecordName::Reminder { actor, name } => actor_key(REMINDERS, actor, name),
         };
         self.sequence += 1;
-        self.sorter.push(SortEntry { key, is_row: true, sequence: Reverse(self.sequence), line })
+        self.sorter.push(SortEntry {
+            key,
+            is_row: true,
+            sequence: Reverse(self.sequence),
+            line,
+        })
     }
 
     fn finish(self) -> io::Result<FoldedRows> {
-        Ok(FoldedRows { entries: self.sorter.finish()?, deleted: Vec::new(), left: None, has_failed: false })
+        Ok(FoldedRows {
+            entries: self.sorter.finish()?,
+            deleted: Vec::new(),
+            left: None,
+            has_failed: false,
+        })
     }
 }
 
 fn actor_key(kind: u8, actor: &ActorKey, name: &str) -> Vec<u8> {
     let rest = [[kind].as_slice(), name.as_bytes()].concat();
-    sort_key(ACTORS, &[&*actor.namespace, &*actor.actor_type, &*actor.actor_id], &rest)
+    sort_key(
+        ACTORS,
+        &[&*actor.namespace, &*actor.actor_type, &*actor.actor_id],
+        &rest,
+    )
 }
 
-/// The keys sort as their parts do. Each of `texts` ends with two NULs, and a NUL within it is followed by 1.
+/// The keys sort as their parts do. Each of `texts` ends with two NULs, and a NUL within it is
+/// followed by 1.
 fn sort_key(kind: u8, texts: &[&str], rest: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(texts.iter().map(|text| text.len() + 3).sum::<usize>() + rest.len() + 1);
+    let mut key =
+        Vec::with_capacity(texts.iter().map(|text| text.len() + 3).sum::<usize>() + rest.len() + 1);
     key.push(kind);
     for text in texts {
         for byte in text.bytes() {
@@ -168,7 +208,11 @@ fn temporary_failed(error: io::Error) -> Error {
 impl FoldedRows {
     /// How much of the rows is taken, from 0 to 1.
     pub fn fraction(&self) -> f64 {
-        if self.entries.total == 0 { 1.0 } else { self.entries.done as f64 / self.entries.total as f64 }
+        if self.entries.total == 0 {
+            1.0
+        } else {
+            self.entries.done as f64 / self.entries.total as f64
+        }
     }
 
     /// The number of all rows is not above this.
@@ -181,7 +225,10 @@ impl FoldedRows {
     /// # Errors
     ///
     /// [`Error::Temporary`].
-    pub fn next_if(&mut self, is_wanted: impl FnOnce(&BackupRecord) -> bool) -> Result<Option<BackupRecord>, Error> {
+    pub fn next_if(
+        &mut self,
+        is_wanted: impl FnOnce(&BackupRecord) -> bool,
+    ) -> Result<Option<BackupRecord>, Error> {
         self.left = self.next().transpose()?;
         Ok(self.left.take_if(|row| is_wanted(row)))
     }
@@ -192,7 +239,12 @@ impl FoldedRows {
         }
         while let Some(entry) = self.entries.take_next()? {
             self.deleted.retain(|deletion| deletion.deletes(&entry.key));
-            let deleted_at = self.deleted.iter().map(|deletion| deletion.sequence.0).max().unwrap_or(0);
+            let deleted_at = self
+                .deleted
+                .iter()
+                .map(|deletion| deletion.sequence.0)
+                .max()
+                .unwrap_or(0);
             if !entry.is_row {
                 self.deleted.push(entry);
             } else if entry.sequence.0 > deleted_at && !entry.line.is_empty() {

@@ -1,15 +1,19 @@
-//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
+//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import
+//! them from here.
 
 use callboard_types::Timestamp;
 
 use crate::manifest::{BackupSummary, UntrustedManifest};
 use crate::names::{BackupId, ManifestName};
 
-/// Reads the first manifest of a backup without a key, whose cut is one second after 1970. Its name has the right
-/// checksum, so the bytes reach the parser.
+/// Reads the first manifest of a backup without a key, whose cut is one second after 1970. Its name
+/// has the right checksum, so the bytes reach the parser.
 pub fn read_manifest(bytes: &[u8]) -> Option<BackupSummary> {
     let backup = BackupId::parse("19700101T000000Z-000000000000-00000000")?;
     let name = ManifestName::of(1, Timestamp::from_secs(1), bytes);
-    let manifest = UntrustedManifest::decode(&backup, &name, bytes).ok()?.trust(None).ok()?;
+    let manifest = UntrustedManifest::decode(&backup, &name, bytes)
+        .ok()?
+        .trust(None)
+        .ok()?;
     Some(manifest.backup)
 }

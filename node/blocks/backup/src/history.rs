@@ -1,10 +1,12 @@
-//! Orders the manifests of one cluster by its history. A clock may jump, so their times do not tell which is the latest.
+//! Orders the manifests of one cluster by its history. A clock may jump, so their times do not tell
+//! which is the latest.
 //!
-//! Logs only grow, so a later cut has more entries. They become shorter by a recovery, which raises the generation, or
-//! by an older copy of a data directory. A backup that begins behind the latest manifest therefore takes the next
-//! timeline.
+//! Logs only grow, so a later cut has more entries. They become shorter by a recovery, which raises
+//! the generation, or by an older copy of a data directory. A backup that begins behind the latest
+//! manifest therefore takes the next timeline.
 //!
-//! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery", section "Timelines".
+//! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery", section
+//! "Timelines".
 
 use std::collections::BTreeMap;
 
@@ -34,8 +36,19 @@ pub(crate) struct LogPositions {
 impl LogPositions {
     /// The positions of a cut that was made after a manifest at `latest` was read.
     pub fn after(latest: HistoryPlace, cut: &ClusterCut) -> Self {
-        let same = Self { timeline: latest.timeline, history: cut.history.clone(), ends: cut.ends.clone() };
-        if same.place() < latest { Self { timeline: latest.timeline.saturating_add(1), ..same } } else { same }
+        let same = Self {
+            timeline: latest.timeline,
+            history: cut.history.clone(),
+            ends: cut.ends.clone(),
+        };
+        if same.place() < latest {
+            Self {
+                timeline: latest.timeline.saturating_add(1),
+                ..same
+            }
+        } else {
+            same
+        }
     }
 
     pub fn of(summary: &BackupSummary) -> Option<Self> {
@@ -43,23 +56,41 @@ impl LogPositions {
     }
 
     pub fn place(&self) -> HistoryPlace {
-        let generation = self.history.rsplit('-').next().and_then(|text| text.parse().ok()).unwrap_or_default();
+        let generation = self
+            .history
+            .rsplit('-')
+            .next()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or_default();
         let entries = self.ends.values().copied().fold(0, u64::saturating_add);
-        HistoryPlace { timeline: self.timeline, generation, entries }
+        HistoryPlace {
+            timeline: self.timeline,
+            generation,
+            entries,
+        }
     }
 
     /// Whether `cut` continues the same logs, and has only such further ones as splits have made.
     pub fn lead_to(&self, cut: &ClusterCut) -> bool {
-        let follows = |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
+        let follows =
+            |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
         let is_known = |log: &u32| self.ends.contains_key(log) || cut.forks.contains_key(log);
-        self.history == cut.history && cut.ends.keys().all(is_known) && self.ends.iter().all(follows)
+        self.history == cut.history
+            && cut.ends.keys().all(is_known)
+            && self.ends.iter().all(follows)
     }
 
-    /// Adds the first log that a split has made since, and returns it. The changes of its parent must come before its own, so
-    /// this adds none while a range is missing.
+    /// Adds the first log that a split has made since, and returns it. The changes of its parent
+    /// must come before its own, so this adds none while a range is missing.
     pub fn add_fork(&mut self, cut: &ClusterCut) -> Option<u32> {
-        let has_all = self.ends.iter().all(|(log, end)| cut.ends.get(log) == Some(end));
-        let (log, begin) = cut.forks.iter().find(|(log, _)| has_all && !self.ends.contains_key(log))?;
+        let has_all = self
+            .ends
+            .iter()
+            .all(|(log, end)| cut.ends.get(log) == Some(end));
+        let (log, begin) = cut
+            .forks
+            .iter()
+            .find(|(log, _)| has_all && !self.ends.contains_key(log))?;
         self.ends.insert(*log, *begin);
         Some(*log)
     }
@@ -68,7 +99,13 @@ impl LogPositions {
     pub fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool, most: usize) -> Vec<ChangeRange> {
         let missing = |(log, after): (&u32, &u64)| {
             let until = cut.ends.get(log).copied().filter(|until| until > after)?;
-            Some(ChangeRange { history: self.history.clone(), log: *log, after: *after, until, has_secrets })
+            Some(ChangeRange {
+                history: self.history.clone(),
+                log: *log,
+                after: *after,
+                until,
+                has_secrets,
+            })
         };
         self.ends.iter().filter_map(missing).take(most).collect()
     }

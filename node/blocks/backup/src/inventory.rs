@@ -1,9 +1,10 @@
-//! Checks that the objects of a backup that is being written are still in the store. Without one of them, no later
-//! moment can be restored.
+//! Checks that the objects of a backup that is being written are still in the store. Without one of
+//! them, no later moment can be restored.
 //!
-//! A day makes some 86,000 objects. So one check lists only those of [`WINDOW`] manifests, and the next check goes on
-//! with the earlier ones. Each object takes 16 bytes here. A writer that continues a backup learns the objects from the
-//! manifests during its first round. No object is read: `callboard backups --verify` does that.
+//! A day makes some 86,000 objects. So one check lists only those of [`WINDOW`] manifests, and the
+//! next check goes on with the earlier ones. Each object takes 16 bytes here. A writer that
+//! continues a backup learns the objects from the manifests during its first round. No object is
+//! read: `callboard backups --verify` does that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -33,32 +34,55 @@ pub(crate) struct ChainInventory {
 impl ChainInventory {
     /// `latest`: the manifest after which the writer goes on.
     pub fn new(latest: Option<ManifestName>) -> Self {
-        Self { needed: BTreeSet::new(), unread: latest, below: None }
+        Self {
+            needed: BTreeSet::new(),
+            unread: latest,
+            below: None,
+        }
     }
 
     pub fn add_object(&mut self, number: u64, entry: &ObjectEntry) {
-        self.needed.insert((number, fingerprint(&entry.name, Some(entry.bytes))));
+        self.needed
+            .insert((number, fingerprint(&entry.name, Some(entry.bytes))));
     }
 
     pub fn add_manifest(&mut self, name: &ManifestName) {
-        self.needed.insert((name.number, fingerprint(&name.to_string(), None)));
+        self.needed
+            .insert((name.number, fingerprint(&name.to_string(), None)));
     }
 
     /// Checks the next window. `next` is the number of the manifest that is not written yet.
-    pub async fn check(&mut self, store: &BackupStore, id: &BackupId, next: u64) -> Result<(), Error> {
+    pub async fn check(
+        &mut self,
+        store: &BackupStore,
+        id: &BackupId,
+        next: u64,
+    ) -> Result<(), Error> {
         let end = self.below.unwrap_or(next.saturating_add(1));
         let numbers = end.saturating_sub(WINDOW).max(1)..end;
         let listed = store.objects_in(id, "manifests", numbers.clone()).await?;
-        let mut found: BTreeSet<u64> = listed.iter().map(|(name, _)| fingerprint(name, None)).collect();
-        let names = listed.iter().filter_map(|(name, _)| ManifestName::parse(name)).collect();
+        let mut found: BTreeSet<u64> = listed
+            .iter()
+            .map(|(name, _)| fingerprint(name, None))
+            .collect();
+        let names = listed
+            .iter()
+            .filter_map(|(name, _)| ManifestName::parse(name))
+            .collect();
         self.learn(store, id, names, &numbers).await?;
         for folder in ["rows", "changes"] {
             let listed = store.objects_in(id, folder, numbers.clone()).await?;
-            found.extend(listed.iter().map(|(name, bytes)| fingerprint(&format!("{folder}/{name}"), Some(*bytes))));
+            found.extend(
+                listed
+                    .iter()
+                    .map(|(name, bytes)| fingerprint(&format!("{folder}/{name}"), Some(*bytes))),
+            );
         }
         let mut needed = self.needed.range((numbers.start, 0)..(numbers.end, 0));
         if let Some((number, _)) = needed.find(|(_, object)| !found.contains(object)) {
-            return Err(Error::Missing { object: format!("{id}/*/{number:010}-*") });
+            return Err(Error::Missing {
+                object: format!("{id}/*/{number:010}-*"),
+            });
         }
         self.below = Some(numbers.start).filter(|start| *start > 1);
         Ok(())
@@ -72,20 +96,44 @@ impl ChainInventory {
         mut names: Vec<ManifestName>,
         numbers: &Range<u64>,
     ) -> Result<(), Error> {
-        names.retain(|name| self.unread.as_ref().is_some_and(|unread| name.number <= unread.number));
+        names.retain(|name| {
+            self.unread
+                .as_ref()
+                .is_some_and(|unread| name.number <= unread.number)
+        });
         let read = move |name: ManifestName| async move {
             match store.manifest(id, &name).await {
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
                 manifest => Ok((name, manifest.ok())),
             }
         };
-        let manifests = stream::iter(names).map(read).buffer_unordered(AT_ONCE).boxed();
+        let manifests = stream::iter(names)
+            .map(read)
+            .buffer_unordered(AT_ONCE)
+            .boxed();
         let mut manifests: BTreeMap<_, _> = manifests.try_collect().await?;
-        while let Some(name) = self.unread.clone().filter(|name| name.number >= numbers.start) {
-            let manifest = manifests.remove(&name).flatten().ok_or_else(|| Error::Missing { object: name.path(id) })?;
+        while let Some(name) = self
+            .unread
+            .clone()
+            .filter(|name| name.number >= numbers.start)
+        {
+            let manifest = manifests
+                .remove(&name)
+                .flatten()
+                .ok_or_else(|| Error::Missing {
+                    object: name.path(id),
+                })?;
             self.add_manifest(&name);
-            manifest.content.objects.iter().for_each(|entry| self.add_object(name.number, entry));
-            self.unread = manifest.content.previous.as_deref().and_then(ManifestName::parse);
+            manifest
+                .content
+                .objects
+                .iter()
+                .for_each(|entry| self.add_object(name.number, entry));
+            self.unread = manifest
+                .content
+                .previous
+                .as_deref()
+                .and_then(ManifestName::parse);
         }
         Ok(())
     }

@@ -6,8 +6,8 @@
 //! | HMAC-SHA-256 of manifests | none | `callboard backup manifest` |
 //! | AES-256-GCM of one object | 32 random bytes at its beginning | `callboard backup object` |
 //!
-//! Objects are small, so each is one message. Its key is used once, so its nonce is zero. The key is not stretched: it
-//! must be random, and not a password.
+//! Objects are small, so each is one message. Its key is used once, so its nonce is zero. The key
+//! is not stretched: it must be random, and not a password.
 
 use std::fmt;
 use std::io::Read;
@@ -37,11 +37,18 @@ impl BackupKey {
     /// # Errors
     ///
     /// [`Error::Key`]: the file cannot be read, or the key is not valid. An empty key is not valid.
-    pub fn load(file: Option<&Path>, env: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, Error> {
-        let Some(path) = file else { return env(KEY_VARIABLE).map(|text| Self::from_text(&text)).transpose() };
+    pub fn load(
+        file: Option<&Path>,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, Error> {
+        let Some(path) = file else {
+            return env(KEY_VARIABLE)
+                .map(|text| Self::from_text(&text))
+                .transpose();
+        };
         let mut bytes = Vec::new();
-        let read =
-            std::fs::File::open(path).and_then(|file| file.take(2 * MAX_KEY_BYTES as u64).read_to_end(&mut bytes));
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(2 * MAX_KEY_BYTES as u64).read_to_end(&mut bytes));
         read.map_err(|error| Error::Key(format!("{}: {error}", path.display())))?;
         Self::from_bytes(&bytes).map(Some)
     }
@@ -59,7 +66,8 @@ impl BackupKey {
         let bytes = bytes.trim_ascii();
         if !(MIN_KEY_BYTES..=MAX_KEY_BYTES).contains(&bytes.len()) {
             return Err(Error::Key(format!(
-                "it must have {MIN_KEY_BYTES} to {MAX_KEY_BYTES} characters. `openssl rand -base64 32` makes one"
+                "it must have {MIN_KEY_BYTES} to {MAX_KEY_BYTES} characters. `openssl rand \
+                 -base64 32` makes one"
             )));
         }
         Ok(Self(bytes.into()))
@@ -72,14 +80,24 @@ impl BackupKey {
     }
 
     pub(crate) fn for_manifests(&self) -> hmac::Key {
-        hmac::Key::new(hmac::HMAC_SHA256, &self.derive(&[], "callboard backup manifest"))
+        hmac::Key::new(
+            hmac::HMAC_SHA256,
+            &self.derive(&[], "callboard backup manifest"),
+        )
     }
 
-    /// Returns the salt, the encrypted bytes and their tag. They can only be read as a part of this backup.
+    /// Returns the salt, the encrypted bytes and their tag. They can only be read as a part of this
+    /// backup.
     pub(crate) fn encrypt(&self, backup: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
         let mut salt = [0; SALT_BYTES];
-        SystemRandom::new().fill(&mut salt).map_err(|_| Error::stopped("the system gives no random numbers"))?;
-        let sealed = self.for_object(&salt).seal_in_place_append_tag(zero_nonce(), Aad::from(backup), &mut bytes);
+        SystemRandom::new()
+            .fill(&mut salt)
+            .map_err(|_| Error::stopped("the system gives no random numbers"))?;
+        let sealed = self.for_object(&salt).seal_in_place_append_tag(
+            zero_nonce(),
+            Aad::from(backup),
+            &mut bytes,
+        );
         sealed.map_err(|_| Error::stopped("an object cannot be encrypted"))?;
         Ok([salt.as_slice(), bytes.as_slice()].concat())
     }
@@ -88,7 +106,11 @@ impl BackupKey {
     pub(crate) fn decrypt(&self, backup: &str, stored: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = stored.split_at_checked(SALT_BYTES)?;
         let mut bytes = sealed.to_vec();
-        let length = self.for_object(salt).open_in_place(zero_nonce(), Aad::from(backup), &mut bytes).ok()?.len();
+        let length = self
+            .for_object(salt)
+            .open_in_place(zero_nonce(), Aad::from(backup), &mut bytes)
+            .ok()?
+            .len();
         bytes.truncate(length);
         Some(bytes)
     }
@@ -102,7 +124,9 @@ impl BackupKey {
         let mut derived = [0; 32];
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         let info = [purpose.as_bytes()];
-        let filled = secret.expand(&info, hkdf::HKDF_SHA256).and_then(|output| output.fill(&mut derived));
+        let filled = secret
+            .expand(&info, hkdf::HKDF_SHA256)
+            .and_then(|output| output.fill(&mut derived));
         filled.expect("SHA-256 gives 32 bytes");
         derived
     }
@@ -129,28 +153,49 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key");
         let key = BackupKey::from_text(TEXT).unwrap();
-        assert!(matches!(BackupKey::load(Some(&file), |_| Some(TEXT.to_owned())), Err(Error::Key(_))));
+        assert!(matches!(
+            BackupKey::load(Some(&file), |_| Some(TEXT.to_owned())),
+            Err(Error::Key(_))
+        ));
         std::fs::write(&file, format!("{TEXT}\n")).unwrap();
-        assert_eq!(BackupKey::load(Some(&file), |_| Some("x".repeat(32))), Ok(Some(key.clone())));
-        assert_eq!(BackupKey::load(None, |_| Some(TEXT.to_owned())), Ok(Some(key.clone())));
+        assert_eq!(
+            BackupKey::load(Some(&file), |_| Some("x".repeat(32))),
+            Ok(Some(key.clone()))
+        );
+        assert_eq!(
+            BackupKey::load(None, |_| Some(TEXT.to_owned())),
+            Ok(Some(key.clone()))
+        );
         assert_eq!(BackupKey::load(None, |_| None), Ok(None));
         for text in ["", &TEXT[1..]] {
-            assert!(matches!(BackupKey::load(None, |_| Some(text.to_owned())), Err(Error::Key(_))));
+            assert!(matches!(
+                BackupKey::load(None, |_| Some(text.to_owned())),
+                Err(Error::Key(_))
+            ));
         }
         assert_eq!(format!("{key:?}"), "BackupKey(hidden)");
     }
 
     #[test]
     fn an_object_is_read_only_unchanged_with_its_key_and_in_its_backup() {
-        let (key, other) = (BackupKey::from_text(TEXT).unwrap(), BackupKey::from_text(&"x".repeat(32)).unwrap());
+        let (key, other) = (
+            BackupKey::from_text(TEXT).unwrap(),
+            BackupKey::from_text(&"x".repeat(32)).unwrap(),
+        );
         let stored = key.encrypt("a", b"rows".to_vec()).unwrap();
         assert_ne!(key.encrypt("a", b"rows".to_vec()).unwrap(), stored);
         assert_eq!(key.decrypt("a", &stored), Some(b"rows".to_vec()));
-        assert_eq!((key.decrypt("b", &stored), other.decrypt("a", &stored)), (None, None));
+        assert_eq!(
+            (key.decrypt("b", &stored), other.decrypt("a", &stored)),
+            (None, None)
+        );
         for at in 0..stored.len() {
             let mut changed = stored.clone();
             changed[at] ^= 1;
-            assert_eq!((key.decrypt("a", &changed), key.decrypt("a", &stored[..at])), (None, None));
+            assert_eq!(
+                (key.decrypt("a", &changed), key.decrypt("a", &stored[..at])),
+                (None, None)
+            );
         }
     }
 
@@ -159,7 +204,15 @@ mod tests {
     fn the_keys_are_derived_as_documented() {
         let key = BackupKey::from_text(TEXT).unwrap();
         assert_eq!(u64::from_be_bytes(key.id()), 0xc73d_323d_aea1_f2d4);
-        let sealed: [u8; 17] = [20, 151, 47, 74, 135, 39, 120, 168, 96, 87, 131, 90, 74, 151, 125, 168, 25];
-        assert_eq!(key.decrypt("a", &[[7_u8; SALT_BYTES].as_slice(), sealed.as_slice()].concat()), Some(b"x".to_vec()));
+        let sealed: [u8; 17] = [
+            20, 151, 47, 74, 135, 39, 120, 168, 96, 87, 131, 90, 74, 151, 125, 168, 25,
+        ];
+        assert_eq!(
+            key.decrypt(
+                "a",
+                &[[7_u8; SALT_BYTES].as_slice(), sealed.as_slice()].concat()
+            ),
+            Some(b"x".to_vec())
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Backups: what they hold, how they lie in a folder or a bucket, and how they become rows again.
 //!
-//! A backup is a *base*, which is a scan of all rows, and the *changes* since before that scan. It can be restored at
-//! each *cut* that has a manifest, and at the moments in between. `deploy/docs/backup-format.md` has the format.
+//! A backup is a *base*, which is a scan of all rows, and the *changes* since before that scan. It
+//! can be restored at each *cut* that has a manifest, and at the moments in between.
+//! `deploy/docs/backup-format.md` has the format.
 //!
 //! ```text
 //!   continuous_backup  which node runs the driver for `--backup-to`, and how old its backups are
@@ -20,8 +21,9 @@
 //!
 //! Only the first two know partitions and nodes.
 //!
-//! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A revision is the log index
-//! plus an offset, which each claim, restore and import raises to the clock in microseconds.
+//! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A
+//! revision is the log index plus an offset, which each claim, restore and import raises to the
+//! clock in microseconds.
 //!
 //! # The way of a backup
 //!

@@ -1,8 +1,9 @@
 //! Rows and changes as lines of JSON. `deploy/docs/backup-format.md` describes them for users.
 //!
-//! No byte is lost: a value stands in its line as it is only if it is JSON without a line break, and otherwise in
-//! Base64, under another name. Unknown fields are ignored. An unknown `kind` or `op` is refused, so that an earlier
-//! version never restores a part of a backup and calls it whole.
+//! No byte is lost: a value stands in its line as it is only if it is JSON without a line break,
+//! and otherwise in Base64, under another name. Unknown fields are ignored. An unknown `kind` or
+//! `op` is refused, so that an earlier version never restores a part of a backup and calls it
+//! whole.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -50,7 +51,8 @@ impl CommandChanges {
 }
 
 fn write_line(value: &impl Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *out, value).expect("texts and numbers can always be written to memory");
+    serde_json::to_writer(&mut *out, value)
+        .expect("texts and numbers can always be written to memory");
     out.push(b'\n');
 }
 
@@ -126,17 +128,24 @@ enum LineKind {
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 enum LinePolicy {
     Drop,
-    Constant { interval_micros: u64, max_retries: Option<u32> },
+    Constant {
+        interval_micros: u64,
+        max_retries: Option<u32>,
+    },
 }
 
 /// `null` is a value like any other.
-fn also_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
+fn also_null<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// The bytes as JSON if a line can hold them unchanged, and otherwise in Base64.
 fn written_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
-    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\n') && !text.contains('\r'));
+    let text = std::str::from_utf8(bytes)
+        .ok()
+        .filter(|text| !text.contains('\n') && !text.contains('\r'));
     let json = text.and_then(|text| serde_json::from_str::<Box<RawValue>>(text).ok());
     match json.filter(|json| json.get().len() == bytes.len()) {
         Some(json) => (Some(json), None),
@@ -144,7 +153,10 @@ fn written_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     }
 }
 
-fn read_bytes(json: Option<Box<RawValue>>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+fn read_bytes(
+    json: Option<Box<RawValue>>,
+    base64: Option<String>,
+) -> Result<Option<Bytes>, String> {
     match base64 {
         Some(text) => match BASE64_STANDARD.decode(text) {
             Ok(bytes) => Ok(Some(Bytes::from(bytes))),
@@ -163,21 +175,33 @@ impl RecordLine {
         let (op, line) = match change {
             RecordChange::Put(record) => return Self::of_record(record),
             RecordChange::Delete(name) => (LineOperation::Delete, Self::of_name(name)),
-            RecordChange::DeleteAllState(actor) => (LineOperation::DeleteAll, Self::of_state(actor, "")),
+            RecordChange::DeleteAllState(actor) => {
+                (LineOperation::DeleteAll, Self::of_state(actor, ""))
+            }
             RecordChange::DeleteStateRange(actor, keys) => {
-                let line = Self { end_key: Some(keys.end.clone()), ..Self::of_state(actor, &keys.start) };
+                let line = Self {
+                    end_key: Some(keys.end.clone()),
+                    ..Self::of_state(actor, &keys.start)
+                };
                 (LineOperation::DeleteRange, line)
             }
-            RecordChange::DeleteRegistryBelow(prefix) => (LineOperation::DeleteAll, Self::of_registry(prefix)),
+            RecordChange::DeleteRegistryBelow(prefix) => {
+                (LineOperation::DeleteAll, Self::of_registry(prefix))
+            }
         };
-        Self { op: Some(op), ..line }
+        Self {
+            op: Some(op),
+            ..line
+        }
     }
 
     fn of_record(record: &BackupRecord) -> Self {
         let mut line = Self::of_name(&record.name());
         match record {
             BackupRecord::ActorType { app, .. } => line.app = Some(app.clone()),
-            BackupRecord::Registry { value, revision, .. } => {
+            BackupRecord::Registry {
+                value, revision, ..
+            } => {
                 line.revision = Some(*revision);
                 (line.value, line.value_base64) = written_bytes(value);
             }
@@ -193,7 +217,10 @@ impl RecordLine {
 
     fn of_name(name: &RecordName) -> Self {
         match name {
-            RecordName::ActorType { namespace, actor_type } => Self {
+            RecordName::ActorType {
+                namespace,
+                actor_type,
+            } => Self {
                 kind: Some(LineKind::ActorType),
                 namespace: Some(namespace.clone()),
                 actor_type: Some(actor_type.clone()),
@@ -201,14 +228,20 @@ impl RecordLine {
             },
             RecordName::Registry { key } => Self::of_registry(key),
             RecordName::State { actor, key } => Self::of_state(actor, key),
-            RecordName::Reminder { actor, name } => {
-                Self { kind: Some(LineKind::Reminder), name: Some(name.clone()), ..Self::of_actor(actor) }
-            }
+            RecordName::Reminder { actor, name } => Self {
+                kind: Some(LineKind::Reminder),
+                name: Some(name.clone()),
+                ..Self::of_actor(actor)
+            },
         }
     }
 
     fn of_registry(key: &[u8]) -> Self {
-        Self { kind: Some(LineKind::Registry), key_base64: Some(BASE64_STANDARD.encode(key)), ..Self::default() }
+        Self {
+            kind: Some(LineKind::Registry),
+            key_base64: Some(BASE64_STANDARD.encode(key)),
+            ..Self::default()
+        }
     }
 
     fn of_state(actor: &ActorKey, key: &str) -> Self {
@@ -222,7 +255,10 @@ impl RecordLine {
             },
             None => Self::of_actor(actor),
         };
-        Self { state_key: Some(key.to_owned()), ..line }
+        Self {
+            state_key: Some(key.to_owned()),
+            ..line
+        }
     }
 
     fn of_actor(actor: &ActorKey) -> Self {
@@ -235,20 +271,43 @@ impl RecordLine {
     }
 
     fn set_reminder(&mut self, reminder: &StoredReminder) {
-        let StoredReminder { spec, reminder_version, occurrence, due, registered, dropped, skipped } = reminder;
-        let ReminderSpec { data, due_time, period, ttl, repeats, expires_at, policy } = spec;
+        let StoredReminder {
+            spec,
+            reminder_version,
+            occurrence,
+            due,
+            registered,
+            dropped,
+            skipped,
+        } = reminder;
+        let ReminderSpec {
+            data,
+            due_time,
+            period,
+            ttl,
+            repeats,
+            expires_at,
+            policy,
+        } = spec;
         let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         (self.data, self.data_base64) = data.as_deref().map(written_bytes).unwrap_or_default();
         (self.due_time, self.period, self.ttl) = (given(due_time), given(period), given(ttl));
         (self.repeats, self.expires_at) = (*repeats, expires_at.map(JsonTime));
         (self.due, self.registered) = (Some(JsonTime(*due)), Some(JsonTime(*registered)));
         (self.occurrence, self.version) = (Some(*occurrence), Some(*reminder_version));
-        (self.dropped, self.skipped) = ((*dropped > 0).then_some(*dropped), (*skipped > 0).then_some(*skipped));
+        (self.dropped, self.skipped) = (
+            (*dropped > 0).then_some(*dropped),
+            (*skipped > 0).then_some(*skipped),
+        );
         self.failure_policy = Some(match *policy {
             FailurePolicy::Drop => LinePolicy::Drop,
-            FailurePolicy::Constant { interval_micros, max_retries } => {
-                LinePolicy::Constant { interval_micros, max_retries }
-            }
+            FailurePolicy::Constant {
+                interval_micros,
+                max_retries,
+            } => LinePolicy::Constant {
+                interval_micros,
+                max_retries,
+            },
         });
     }
 
@@ -263,28 +322,35 @@ impl RecordLine {
             (Some(LineOperation::DeleteAll), RecordName::Registry { key }) => {
                 Ok(RecordChange::DeleteRegistryBelow(key))
             }
-            (Some(LineOperation::DeleteAll), RecordName::ActorType { .. } | RecordName::Reminder { .. }) => {
-                Err("this kind has no operation `deleteAll`".to_owned())
-            }
-            (Some(LineOperation::DeleteRange), RecordName::State { actor, key }) => {
-                Ok(RecordChange::DeleteStateRange(actor, key..needed(self.end_key, "endKey")?))
-            }
+            (
+                Some(LineOperation::DeleteAll),
+                RecordName::ActorType { .. } | RecordName::Reminder { .. },
+            ) => Err("this kind has no operation `deleteAll`".to_owned()),
+            (Some(LineOperation::DeleteRange), RecordName::State { actor, key }) => Ok(
+                RecordChange::DeleteStateRange(actor, key..needed(self.end_key, "endKey")?),
+            ),
             (
                 Some(LineOperation::DeleteRange),
-                RecordName::ActorType { .. } | RecordName::Registry { .. } | RecordName::Reminder { .. },
+                RecordName::ActorType { .. }
+                | RecordName::Registry { .. }
+                | RecordName::Reminder { .. },
             ) => Err("this kind has no operation `deleteRange`".to_owned()),
         }
     }
 
     fn take_name(&mut self) -> Result<RecordName, String> {
-        let namespace = self.namespace.take().unwrap_or_else(|| "default".to_owned());
+        let namespace = self
+            .namespace
+            .take()
+            .unwrap_or_else(|| "default".to_owned());
         Ok(match self.kind.unwrap_or_default() {
-            LineKind::ActorType => {
-                RecordName::ActorType { namespace, actor_type: needed(self.actor_type.take(), "type")? }
-            }
-            LineKind::Registry => {
-                RecordName::Registry { key: needed(read_bytes(None, self.key_base64.take())?, "keyBase64")? }
-            }
+            LineKind::ActorType => RecordName::ActorType {
+                namespace,
+                actor_type: needed(self.actor_type.take(), "type")?,
+            },
+            LineKind::Registry => RecordName::Registry {
+                key: needed(read_bytes(None, self.key_base64.take())?, "keyBase64")?,
+            },
             LineKind::State => {
                 let key = needed(self.state_key.take(), "stateKey")?;
                 let actor = match self.store.take() {
@@ -293,32 +359,61 @@ impl RecordLine {
                 };
                 RecordName::State { actor, key }
             }
-            LineKind::Reminder => {
-                RecordName::Reminder { actor: self.take_actor(namespace)?, name: needed(self.name.take(), "name")? }
-            }
+            LineKind::Reminder => RecordName::Reminder {
+                actor: self.take_actor(namespace)?,
+                name: needed(self.name.take(), "name")?,
+            },
         })
     }
 
     fn take_actor(&mut self, namespace: String) -> Result<ActorKey, String> {
-        Ok(ActorKey::new(namespace, needed(self.actor_type.take(), "type")?, needed(self.id.take(), "id")?))
+        Ok(ActorKey::new(
+            namespace,
+            needed(self.actor_type.take(), "type")?,
+            needed(self.id.take(), "id")?,
+        ))
     }
 
-    fn take_bucket(&mut self, namespace: String, store: String, key: &str) -> Result<ActorKey, String> {
+    fn take_bucket(
+        &mut self,
+        namespace: String,
+        store: String,
+        key: &str,
+    ) -> Result<ActorKey, String> {
         let whole = needed(self.key.take(), "key")?;
-        let prefix = whole.strip_suffix(key).and_then(|rest| rest.strip_suffix("||").or(rest.is_empty().then_some("")));
-        let prefix = prefix.ok_or("`key` is neither `stateKey`, nor a prefix with `||` and `stateKey`")?.to_owned();
+        let prefix = whole
+            .strip_suffix(key)
+            .and_then(|rest| rest.strip_suffix("||").or(rest.is_empty().then_some("")));
+        let prefix = prefix
+            .ok_or("`key` is neither `stateKey`, nor a prefix with `||` and `stateKey`")?
+            .to_owned();
         let partition_key = self.partition_key.take().unwrap_or_default();
-        Ok(StateBucket { namespace, store, prefix, partition_key }.place())
+        Ok(StateBucket {
+            namespace,
+            store,
+            prefix,
+            partition_key,
+        }
+        .place())
     }
 
     fn into_record(self, name: RecordName) -> Result<BackupRecord, String> {
         Ok(match name {
-            RecordName::ActorType { namespace, actor_type } => {
-                BackupRecord::ActorType { namespace, actor_type, app: needed(self.app, "app")? }
-            }
+            RecordName::ActorType {
+                namespace,
+                actor_type,
+            } => BackupRecord::ActorType {
+                namespace,
+                actor_type,
+                app: needed(self.app, "app")?,
+            },
             RecordName::Registry { key } => {
                 let value = needed(read_bytes(self.value, self.value_base64)?, "value")?;
-                BackupRecord::Registry { key, value, revision: self.revision.unwrap_or(0) }
+                BackupRecord::Registry {
+                    key,
+                    value,
+                    revision: self.revision.unwrap_or(0),
+                }
             }
             RecordName::State { actor, key } => {
                 let value = StateValue {
@@ -328,9 +423,11 @@ impl RecordLine {
                 };
                 BackupRecord::State { actor, key, value }
             }
-            RecordName::Reminder { actor, name } => {
-                BackupRecord::Reminder { actor, name, reminder: self.into_reminder()? }
-            }
+            RecordName::Reminder { actor, name } => BackupRecord::Reminder {
+                actor,
+                name,
+                reminder: self.into_reminder()?,
+            },
         })
     }
 
@@ -346,9 +443,13 @@ impl RecordLine {
             policy: match self.failure_policy {
                 None => FailurePolicy::default(),
                 Some(LinePolicy::Drop) => FailurePolicy::Drop,
-                Some(LinePolicy::Constant { interval_micros, max_retries }) => {
-                    FailurePolicy::Constant { interval_micros, max_retries }
-                }
+                Some(LinePolicy::Constant {
+                    interval_micros,
+                    max_retries,
+                }) => FailurePolicy::Constant {
+                    interval_micros,
+                    max_retries,
+                },
             },
         };
         Ok(StoredReminder {
@@ -386,7 +487,9 @@ impl Serialize for RecordChange {
 
 impl<'de> Deserialize<'de> for RecordChange {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        RecordLine::deserialize(deserializer)?.into_change().map_err(D::Error::custom)
+        RecordLine::deserialize(deserializer)?
+            .into_change()
+            .map_err(D::Error::custom)
     }
 }
 

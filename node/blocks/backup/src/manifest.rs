@@ -1,9 +1,10 @@
-//! Manifests: each makes one cut of a backup restorable, and is written after all objects that it names.
+//! Manifests: each makes one cut of a backup restorable, and is written after all objects that it
+//! names.
 //!
-//! The first one names the base, and the changes up to the first cut after it. Each later one names its predecessor,
-//! and the changes since. A name has the checksum of its content, so no object is ever replaced by a different one. Two
-//! writers that continue the same backup make two branches, and each is whole. So the bucket needs neither locks nor
-//! conditional writes.
+//! The first one names the base, and the changes up to the first cut after it. Each later one names
+//! its predecessor, and the changes since. A name has the checksum of its content, so no object is
+//! ever replaced by a different one. Two writers that continue the same backup make two branches,
+//! and each is whole. So the bucket needs neither locks nor conditional writes.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -34,7 +35,8 @@ pub struct BackupOrigin {
     pub is_continuous: bool,
     /// False: the source has left the secrets out.
     pub has_secrets: bool,
-    /// As in the [cut](crate::source::ClusterCut::max_partitions). `None`: an earlier build has made the backup.
+    /// As in the [cut](crate::source::ClusterCut::max_partitions). `None`: an earlier build has
+    /// made the backup.
     pub max_partitions: Option<u32>,
 }
 
@@ -92,8 +94,15 @@ struct ManifestFile {
 impl BackupManifest {
     pub fn encode(&self, key: Option<&BackupKey>) -> Result<Vec<u8>, Error> {
         let manifest = serde_json::value::to_raw_value(self).map_err(Error::stopped)?;
-        let hmac = key.map(|key| BASE64_STANDARD.encode(hmac::sign(&key.for_manifests(), manifest.get().as_bytes())));
-        let file = ManifestFile { format: FORMAT, key_id: key.map(|key| hex::encode(key.id())), hmac, manifest };
+        let hmac = key.map(|key| {
+            BASE64_STANDARD.encode(hmac::sign(&key.for_manifests(), manifest.get().as_bytes()))
+        });
+        let file = ManifestFile {
+            format: FORMAT,
+            key_id: key.map(|key| hex::encode(key.id())),
+            hmac,
+            manifest,
+        };
         serde_json::to_vec(&file).map_err(Error::stopped)
     }
 }
@@ -111,31 +120,52 @@ impl UntrustedManifest {
         if sha256(bytes)[..NAME_DIGITS] != name.checksum {
             return Err(Error::damaged(&path, "its checksum is wrong"));
         }
-        let file: ManifestFile = serde_json::from_slice(bytes).map_err(|error| Error::damaged(&path, error))?;
+        let file: ManifestFile =
+            serde_json::from_slice(bytes).map_err(|error| Error::damaged(&path, error))?;
         if file.format > FORMAT {
-            return Err(Error::LaterFormat { object: path, format: file.format });
+            return Err(Error::LaterFormat {
+                object: path,
+                format: file.format,
+            });
         }
-        let content: BackupManifest =
-            serde_json::from_str(file.manifest.get()).map_err(|error| Error::damaged(&path, error))?;
+        let content: BackupManifest = serde_json::from_str(file.manifest.get())
+            .map_err(|error| Error::damaged(&path, error))?;
         let is_first = content.previous.is_none();
-        if content.backup.id != *backup || content.backup.last_cut != name.cut || is_first != (name.number == 1) {
+        if content.backup.id != *backup
+            || content.backup.last_cut != name.cut
+            || is_first != (name.number == 1)
+        {
             return Err(Error::damaged(&path, "it was written under another name"));
         }
-        Ok(Self { path, file, content })
+        Ok(Self {
+            path,
+            file,
+            content,
+        })
     }
 
-    /// With a key, only a manifest that was signed with it is accepted. It has the checksums of its objects and of its
-    /// predecessor, so its signature covers the whole backup.
+    /// With a key, only a manifest that was signed with it is accepted. It has the checksums of its
+    /// objects and of its predecessor, so its signature covers the whole backup.
     pub fn trust(self, key: Option<&BackupKey>) -> Result<BackupManifest, Error> {
         let id = self.content.backup.id.to_string();
         match (key, self.file.key_id) {
             (None, None) => Ok(self.content),
             (None, Some(_)) => Err(Error::KeyNeeded(id)),
             (Some(_), None) => Err(Error::NotEncrypted(id)),
-            (Some(key), Some(key_id)) if key_id != hex::encode(key.id()) => Err(Error::OtherKey(id)),
+            (Some(key), Some(key_id)) if key_id != hex::encode(key.id()) => {
+                Err(Error::OtherKey(id))
+            }
             (Some(key), Some(_)) => {
-                let tag = self.file.hmac.and_then(|text| BASE64_STANDARD.decode(text).ok()).unwrap_or_default();
-                match hmac::verify(&key.for_manifests(), self.file.manifest.get().as_bytes(), &tag) {
+                let tag = self
+                    .file
+                    .hmac
+                    .and_then(|text| BASE64_STANDARD.decode(text).ok())
+                    .unwrap_or_default();
+                match hmac::verify(
+                    &key.for_manifests(),
+                    self.file.manifest.get().as_bytes(),
+                    &tag,
+                ) {
                     Ok(()) => Ok(self.content),
                     Err(_) => Err(Error::damaged(&self.path, "it was changed without the key")),
                 }

@@ -1,4 +1,5 @@
-//! The names of backups and of their manifests. Their times are those of the writer's clock, which may be wrong.
+//! The names of backups and of their manifests. Their times are those of the writer's clock, which
+//! may be wrong.
 
 use std::fmt;
 
@@ -14,8 +15,9 @@ const SECONDS: &str = "%Y%m%dT%H%M%SZ";
 const MICROSECONDS: &str = "%Y%m%dT%H%M%S%.6fZ";
 const CONTINUOUS: &str = "-auto";
 
-/// The name of a backup and of its folder, such as `20260301T120000Z-3f9a1c0b7d2e-5e0c91aa-auto`: when it began, a hash
-/// of its cluster's id, a random number, and `-auto` if the cluster makes it by itself.
+/// The name of a backup and of its folder, such as `20260301T120000Z-3f9a1c0b7d2e-5e0c91aa-auto`:
+/// when it began, a hash of its cluster's id, a random number, and `-auto` if the cluster makes it
+/// by itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct BackupId(String);
@@ -23,7 +25,11 @@ pub struct BackupId(String);
 impl BackupId {
     /// The id of a backup that a command makes.
     pub(crate) fn new(began: Timestamp, cluster: &str, random: u32) -> Self {
-        Self(format!("{}-{}-{random:08x}", stamp(began, SECONDS), cluster_tag(cluster)))
+        Self(format!(
+            "{}-{}-{random:08x}",
+            stamp(began, SECONDS),
+            cluster_tag(cluster)
+        ))
     }
 
     pub(crate) fn continuous(self) -> Self {
@@ -32,15 +38,26 @@ impl BackupId {
 
     /// `None`: the text is not the name of a backup.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let parts: Vec<&str> = text.strip_suffix(CONTINUOUS).unwrap_or(text).split('-').collect();
-        let [began, cluster, random] = parts[..] else { return None };
+        let parts: Vec<&str> = text
+            .strip_suffix(CONTINUOUS)
+            .unwrap_or(text)
+            .split('-')
+            .collect();
+        let [began, cluster, random] = parts[..] else {
+            return None;
+        };
         let is_time = unstamp(began, SECONDS).is_some_and(|at| stamp(at, SECONDS) == began);
-        (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 8)).then(|| Self(text.to_owned()))
+        (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 8))
+            .then(|| Self(text.to_owned()))
     }
 
     /// The second in which the backup began.
     pub(crate) fn began(&self) -> Timestamp {
-        self.0.split('-').next().and_then(|text| unstamp(text, SECONDS)).unwrap_or_default()
+        self.0
+            .split('-')
+            .next()
+            .and_then(|text| unstamp(text, SECONDS))
+            .unwrap_or_default()
     }
 
     /// See [`cluster_tag`].
@@ -73,7 +90,8 @@ impl fmt::Display for BackupId {
     }
 }
 
-/// The name of a manifest, such as `0000000007-20260301T120035.000000Z-<checksum>.json`. Names sort by their cuts.
+/// The name of a manifest, such as `0000000007-20260301T120035.000000Z-<checksum>.json`. Names sort
+/// by their cuts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ManifestName {
     pub cut: Timestamp,
@@ -85,14 +103,25 @@ pub(crate) struct ManifestName {
 
 impl ManifestName {
     pub fn of(number: u64, cut: Timestamp, bytes: &[u8]) -> Self {
-        Self { cut, number, checksum: sha256(bytes)[..NAME_DIGITS].to_owned() }
+        Self {
+            cut,
+            number,
+            checksum: sha256(bytes)[..NAME_DIGITS].to_owned(),
+        }
     }
 
     pub fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.strip_suffix(".json")?.split('-').collect();
-        let [number, cut, checksum] = parts[..] else { return None };
-        let name = Self { cut: unstamp(cut, MICROSECONDS)?, number: number.parse().ok()?, checksum: checksum.into() };
-        (name.number > 0 && is_hex(checksum, NAME_DIGITS) && name.to_string() == text).then_some(name)
+        let [number, cut, checksum] = parts[..] else {
+            return None;
+        };
+        let name = Self {
+            cut: unstamp(cut, MICROSECONDS)?,
+            number: number.parse().ok()?,
+            checksum: checksum.into(),
+        };
+        (name.number > 0 && is_hex(checksum, NAME_DIGITS) && name.to_string() == text)
+            .then_some(name)
     }
 
     /// Its path below the URL.
@@ -103,7 +132,13 @@ impl ManifestName {
 
 impl fmt::Display for ManifestName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:010}-{}-{}.json", self.number, stamp(self.cut, MICROSECONDS), self.checksum)
+        write!(
+            f,
+            "{:010}-{}-{}.json",
+            self.number,
+            stamp(self.cut, MICROSECONDS),
+            self.checksum
+        )
     }
 }
 
@@ -118,15 +153,26 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 }
 
 fn is_hex(text: &str, digits: usize) -> bool {
-    text.len() == digits && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    text.len() == digits
+        && text
+            .bytes()
+            .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 fn stamp(at: Timestamp, format: &str) -> String {
-    DateTime::from_timestamp_micros(at.as_micros()).unwrap_or_default().format(format).to_string()
+    DateTime::from_timestamp_micros(at.as_micros())
+        .unwrap_or_default()
+        .format(format)
+        .to_string()
 }
 
 fn unstamp(text: &str, format: &str) -> Option<Timestamp> {
-    Some(Timestamp(NaiveDateTime::parse_from_str(text, format).ok()?.and_utc().timestamp_micros()))
+    Some(Timestamp(
+        NaiveDateTime::parse_from_str(text, format)
+            .ok()?
+            .and_utc()
+            .timestamp_micros(),
+    ))
 }
 
 #[cfg(test)]
@@ -141,12 +187,26 @@ mod tests {
         assert_eq!(BackupId::parse(id.as_str()), Some(id.clone()));
         assert!(id.is_continuous_of("abc") && !id.is_continuous_of("abd"));
         assert!(!BackupId::new(at, "abc", 255).is_continuous_of("abc"));
-        for text in ["", "photos", "20260301T120000Z-ba7816bf8f01", "20260301T120000Z-ba7816bf8f01-000000ff-old"] {
+        for text in [
+            "",
+            "photos",
+            "20260301T120000Z-ba7816bf8f01",
+            "20260301T120000Z-ba7816bf8f01-000000ff-old",
+        ] {
             assert_eq!(BackupId::parse(text), None, "{text}");
         }
         let name = ManifestName::of(7, at, b"abc");
         let text = "0000000007-20260301T120000.000001Z-ba7816bf8f01cfea414140de5dae2223.json";
-        assert_eq!((name.to_string().as_str(), ManifestName::parse(text)), (text, Some(name)));
-        assert_eq!((ManifestName::parse(&text[1..]), ManifestName::parse(&format!("{text}#1"))), (None, None));
+        assert_eq!(
+            (name.to_string().as_str(), ManifestName::parse(text)),
+            (text, Some(name))
+        );
+        assert_eq!(
+            (
+                ManifestName::parse(&text[1..]),
+                ManifestName::parse(&format!("{text}#1"))
+            ),
+            (None, None)
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! The objects with rows or changes: whole lines, compressed by gzip (RFC 1952), and then encrypted if there is a key.
+//! The objects with rows or changes: whole lines, compressed by gzip (RFC 1952), and then encrypted
+//! if there is a key.
 //!
-//! An object is written and read in one request, and is checked as a whole before one of its lines is used.
+//! An object is written and read in one request, and is checked as a whole before one of its lines
+//! is used.
 
 use std::io::{Read, Write};
 
@@ -15,7 +17,8 @@ use crate::names::{BackupId, NAME_DIGITS, sha256};
 
 /// An object ends with the line that brings it to this size, before compression.
 pub(crate) const OBJECT_BYTES: usize = 4 << 20;
-/// No object or manifest is larger, before or after compression. A line has at most one command of a log.
+/// No object or manifest is larger, before or after compression. A line has at most one command of
+/// a log.
 pub(crate) const MAX_OBJECT_BYTES: u64 = 256 << 20;
 
 /// What the lines of an object are.
@@ -48,7 +51,9 @@ impl ObjectEntry {
         key: Option<&BackupKey>,
     ) -> Result<(Self, Vec<u8>), Error> {
         if lines.len() as u64 > MAX_OBJECT_BYTES {
-            return Err(Error::stopped("one row or command is too large for an object"));
+            return Err(Error::stopped(
+                "one row or command is too large for an object",
+            ));
         }
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
         encoder.write_all(lines).map_err(Error::stopped)?;
@@ -62,12 +67,28 @@ impl ObjectEntry {
             ObjectContent::Changes => "changes",
         };
         let sha256 = sha256(&stored);
-        let name = format!("{folder}/{number:010}-{}.jsonl.gz{ending}", &sha256[..NAME_DIGITS]);
-        Ok((Self { name, content, bytes: stored.len() as u64, sha256 }, stored))
+        let name = format!(
+            "{folder}/{number:010}-{}.jsonl.gz{ending}",
+            &sha256[..NAME_DIGITS]
+        );
+        Ok((
+            Self {
+                name,
+                content,
+                bytes: stored.len() as u64,
+                sha256,
+            },
+            stored,
+        ))
     }
 
     /// Checks the stored bytes, and returns their lines. Blocks.
-    pub fn unpack(&self, backup: &BackupId, stored: &[u8], key: Option<&BackupKey>) -> Result<Vec<u8>, Error> {
+    pub fn unpack(
+        &self,
+        backup: &BackupId,
+        stored: &[u8],
+        key: Option<&BackupKey>,
+    ) -> Result<Vec<u8>, Error> {
         let path = self.path(backup);
         if sha256(stored) != self.sha256 {
             return Err(Error::damaged(&path, "its checksum is wrong"));
@@ -79,7 +100,9 @@ impl ObjectEntry {
             None => stored,
         };
         let mut lines = Vec::new();
-        let read = GzDecoder::new(compressed).take(MAX_OBJECT_BYTES + 1).read_to_end(&mut lines);
+        let read = GzDecoder::new(compressed)
+            .take(MAX_OBJECT_BYTES + 1)
+            .read_to_end(&mut lines);
         if read.map_err(|error| Error::damaged(&path, error))? as u64 > MAX_OBJECT_BYTES {
             return Err(Error::damaged(&path, "it is too large"));
         }

@@ -27,8 +27,8 @@ const BATCH_BYTES: u64 = 32 << 20;
 pub struct ListedBackup {
     /// The name of its folder.
     pub id: BackupId,
-    /// `Ok(None)`: it has no manifest, because it is being written or was cut off. An error: a manifest is missing, or
-    /// the last one cannot be read.
+    /// `Ok(None)`: it has no manifest, because it is being written or was cut off. An error: a
+    /// manifest is missing, or the last one cannot be read.
     pub summary: Result<Option<BackupSummary>, Error>,
 }
 
@@ -73,8 +73,8 @@ pub(crate) enum ObjectLine<'a> {
 }
 
 impl BackupStore {
-    /// All backups under the URL: those of each cluster in the order of its history, and then its unfinished ones.
-    /// Needs no key.
+    /// All backups under the URL: those of each cluster in the order of its history, and then its
+    /// unfinished ones. Needs no key.
     ///
     /// # Errors
     ///
@@ -83,16 +83,27 @@ impl BackupStore {
         let ids = self.ids().await?;
         let mut outlines = self.outlines(ids.clone(), None).await?;
         outlines.sort_by_cached_key(|BackupOutline { id, chain }| {
-            let cluster = ids.iter().position(|other| other.cluster_tag() == id.cluster_tag());
-            (cluster, chain.is_none(), chain.as_ref().map(ChainOutline::rank))
+            let cluster = ids
+                .iter()
+                .position(|other| other.cluster_tag() == id.cluster_tag());
+            (
+                cluster,
+                chain.is_none(),
+                chain.as_ref().map(ChainOutline::rank),
+            )
         });
         let read = move |BackupOutline { id, chain }: BackupOutline| async move {
             let summary = match chain {
                 None => Ok(None),
-                Some(ChainOutline { gap: Some(number), .. }) => {
-                    Err(Error::Missing { object: format!("{id}/manifests/{number:010}-*") })
-                }
-                Some(chain) => self.manifest(&id, &chain.end).await.map(|manifest| Some(manifest.content.backup)),
+                Some(ChainOutline {
+                    gap: Some(number), ..
+                }) => Err(Error::Missing {
+                    object: format!("{id}/manifests/{number:010}-*"),
+                }),
+                Some(chain) => self
+                    .manifest(&id, &chain.end)
+                    .await
+                    .map(|manifest| Some(manifest.content.backup)),
             };
             ListedBackup { id, summary }
         };
@@ -100,35 +111,63 @@ impl BackupStore {
         Ok(listed.collect().await)
     }
 
-    /// Chooses a backup, and reads its manifests. If that backup is damaged, no older one is taken in its place.
+    /// Chooses a backup, and reads its manifests. If that backup is damaged, no older one is taken
+    /// in its place.
     ///
     /// # Errors
     ///
-    /// [`Error::NoChoice`], a manifest is missing or damaged, the key does not fit, or the bucket fails.
+    /// [`Error::NoChoice`], a manifest is missing or damaged, the key does not fit, or the bucket
+    /// fails.
     pub async fn choose(&self, choice: BackupChoice) -> Result<RestorePoint, Error> {
         let backups = self.outlines(self.ids().await?, choice.at).await?;
         let chosen = catalog::choose(&backups, &choice);
-        let (id, chain) = chosen.map_err(|why| Error::NoChoice(format!("{}: {why}", self.url())))?;
+        let (id, chain) =
+            chosen.map_err(|why| Error::NoChoice(format!("{}: {why}", self.url())))?;
         let time = chain.end.cut.min(choice.at.unwrap_or(Timestamp::MAX));
-        Ok(RestorePoint { notes: notes_about_others(&backups, id), ..self.point(id, &chain.end, time).await? })
+        Ok(RestorePoint {
+            notes: notes_about_others(&backups, id),
+            ..self.point(id, &chain.end, time).await?
+        })
     }
 
-    /// The point with this [name](RestorePoint::name) and time. `None`: the URL does not have its backup.
+    /// The point with this [name](RestorePoint::name) and time. `None`: the URL does not have its
+    /// backup.
     ///
     /// # Errors
     ///
     /// As [`Self::choose`].
     pub async fn find(&self, name: &str, time: Timestamp) -> Result<Option<RestorePoint>, Error> {
-        let Some(end) = name.rsplit('/').next().and_then(ManifestName::parse) else { return Ok(None) };
-        let Some(id) = self.ids().await?.into_iter().find(|id| end.path(id) == name) else { return Ok(None) };
+        let Some(end) = name.rsplit('/').next().and_then(ManifestName::parse) else {
+            return Ok(None);
+        };
+        let Some(id) = self
+            .ids()
+            .await?
+            .into_iter()
+            .find(|id| end.path(id) == name)
+        else {
+            return Ok(None);
+        };
         self.point(&id, &end, time).await.map(Some)
     }
 
-    async fn point(&self, id: &BackupId, end: &ManifestName, time: Timestamp) -> Result<RestorePoint, Error> {
+    async fn point(
+        &self,
+        id: &BackupId,
+        end: &ManifestName,
+        time: Timestamp,
+    ) -> Result<RestorePoint, Error> {
         let last = self.trusted_manifest(id, end).await?;
         let summary = last.backup.clone();
         let objects = self.objects_up_to(id, end, last, time).await?;
-        Ok(RestorePoint { summary, time, name: end.path(id), notes: Vec::new(), number: end.number, objects })
+        Ok(RestorePoint {
+            summary,
+            time,
+            name: end.path(id),
+            notes: Vec::new(),
+            number: end.number,
+            objects,
+        })
     }
 
     /// Reads every line of every object. `progress` gets the stored bytes that are read so far.
@@ -148,9 +187,12 @@ impl BackupStore {
             let (id, key) = (id.clone(), self.key.clone());
             done = done.saturating_add(object.entry.bytes);
             report.objects += 1;
-            match blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(()))).await {
+            match blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(()))).await
+            {
                 Ok(()) => {}
-                Err(error @ (Error::Missing { .. } | Error::Damaged { .. })) => report.problems.push(error),
+                Err(error @ (Error::Missing { .. } | Error::Damaged { .. })) => {
+                    report.problems.push(error)
+                }
                 Err(error) => return Err(error),
             }
             progress(done);
@@ -158,23 +200,31 @@ impl BackupStore {
         let next = point.number.saturating_add(1);
         if self.has_changes_from(id, next).await? {
             report.notes.push(format!(
-                "The backup has later changes, which were not read. Its writer still runs or was stopped, or \
-                 {id}/manifests/{next:010}-* is missing."
+                "The backup has later changes, which were not read. Its writer still runs or was \
+                 stopped, or {id}/manifests/{next:010}-* is missing."
             ));
         }
         Ok(report)
     }
 
-    /// The stored bytes of each object, in order. They are not checked yet. No request is open while the caller
-    /// works on an object: nothing would drive that request, and it would run out of time.
-    pub(crate) fn download(&self, point: &RestorePoint) -> BoxStream<'static, (NeededObject, Result<Bytes, Error>)> {
+    /// The stored bytes of each object, in order. They are not checked yet. No request is open
+    /// while the caller works on an object: nothing would drive that request, and it would run out
+    /// of time.
+    pub(crate) fn download(
+        &self,
+        point: &RestorePoint,
+    ) -> BoxStream<'static, (NeededObject, Result<Bytes, Error>)> {
         let (store, id) = (self.clone(), point.summary.id.clone());
         let read = move |object: NeededObject| {
             let (store, path) = (store.clone(), object.entry.path(&id));
             async move { (object, store.get(&path).await) }
         };
-        let read_all = move |batch: Vec<NeededObject>| join_all(batch.into_iter().map(read.clone()));
-        stream::iter(batches(&point.objects)).then(read_all).flat_map(stream::iter).boxed()
+        let read_all =
+            move |batch: Vec<NeededObject>| join_all(batch.into_iter().map(read.clone()));
+        stream::iter(batches(&point.objects))
+            .then(read_all)
+            .flat_map(stream::iter)
+            .boxed()
     }
 
     pub(crate) async fn outlines(
@@ -196,13 +246,23 @@ impl BackupStore {
         let mut ids = self.ids().await?;
         ids.retain(|id| id.cluster_tag() == cluster_tag(cluster));
         let backups = self.outlines(ids, None).await?;
-        Ok(backups.into_iter().filter_map(|backup| backup.chain?.place).max().unwrap_or_default())
+        Ok(backups
+            .into_iter()
+            .filter_map(|backup| backup.chain?.place)
+            .max()
+            .unwrap_or_default())
     }
 
-    async fn chain(&self, id: &BackupId, at: Option<Timestamp>) -> Result<Option<ChainOutline>, Error> {
+    async fn chain(
+        &self,
+        id: &BackupId,
+        at: Option<Timestamp>,
+    ) -> Result<Option<ChainOutline>, Error> {
         let names = self.manifest_names(id).await?;
         let mut tips = catalog::tips(&names).into_iter();
-        let Some(mut last) = tips.next() else { return Ok(None) };
+        let Some(mut last) = tips.next() else {
+            return Ok(None);
+        };
         let mut place = self.place(id, &last).await?;
         for tip in tips {
             let other = self.place(id, &tip).await?;
@@ -211,7 +271,9 @@ impl BackupStore {
                 place = other;
             }
         }
-        let Some(chain) = ChainOutline::of(&names, &last, at) else { return Ok(None) };
+        let Some(chain) = ChainOutline::of(&names, &last, at) else {
+            return Ok(None);
+        };
         if chain.end != last {
             place = self.place(id, &chain.end).await?;
         }
@@ -219,15 +281,27 @@ impl BackupStore {
     }
 
     /// `None`: the manifest is damaged. Its signature is checked later, if it is chosen.
-    async fn place(&self, id: &BackupId, name: &ManifestName) -> Result<Option<HistoryPlace>, Error> {
+    async fn place(
+        &self,
+        id: &BackupId,
+        name: &ManifestName,
+    ) -> Result<Option<HistoryPlace>, Error> {
         match self.manifest(id, name).await {
-            Ok(read) => Ok(Some(LogPositions::of(&read.content.backup).map(|ends| ends.place()).unwrap_or_default())),
+            Ok(read) => Ok(Some(
+                LogPositions::of(&read.content.backup)
+                    .map(|ends| ends.place())
+                    .unwrap_or_default(),
+            )),
             Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
             Err(_) => Ok(None),
         }
     }
 
-    pub(crate) async fn trusted_manifest(&self, id: &BackupId, name: &ManifestName) -> Result<BackupManifest, Error> {
+    pub(crate) async fn trusted_manifest(
+        &self,
+        id: &BackupId,
+        name: &ManifestName,
+    ) -> Result<BackupManifest, Error> {
         self.manifest(id, name).await?.trust(self.key.as_ref())
     }
 
@@ -243,27 +317,47 @@ impl BackupStore {
         let mut names = self.manifest_names(id).await?;
         names.retain(|name| name.number < end.number);
         let read = move |name: ManifestName| async move {
-            let link = self.trusted_manifest(id, &name).await.map(|manifest| (manifest.previous, manifest.objects));
+            let link = self
+                .trusted_manifest(id, &name)
+                .await
+                .map(|manifest| (manifest.previous, manifest.objects));
             match link {
-                // Each further manifest would wait for the same failure. Damage counts only within the chain.
+                // Each further manifest would wait for the same failure. Damage counts only within
+                // the chain.
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
                 link => Ok((name.to_string(), link)),
             }
         };
-        let links = stream::iter(names).map(read).buffer_unordered(AT_ONCE).boxed();
+        let links = stream::iter(names)
+            .map(read)
+            .buffer_unordered(AT_ONCE)
+            .boxed();
         let mut links: BTreeMap<_, _> = links.try_collect().await?;
 
         let mut until = if time < end.cut { time } else { Timestamp::MAX };
-        let mut objects: Vec<_> = last.objects.into_iter().rev().map(|entry| NeededObject { entry, until }).collect();
+        let mut objects: Vec<_> = last
+            .objects
+            .into_iter()
+            .rev()
+            .map(|entry| NeededObject { entry, until })
+            .collect();
         let mut previous = last.previous;
         while let Some(name) = previous {
-            let missing = || Error::Missing { object: format!("{id}/manifests/{}", name.escape_debug()) };
+            let missing = || Error::Missing {
+                object: format!("{id}/manifests/{}", name.escape_debug()),
+            };
             let (before, entries) = links.remove(&name).ok_or_else(missing)??;
-            // If the writer's clock was ahead, the manifests before the last one may have later commands, too.
+            // If the writer's clock was ahead, the manifests before the last one may have later
+            // commands, too.
             if before.is_none() || ManifestName::parse(&name).is_none_or(|name| name.cut <= time) {
                 until = Timestamp::MAX;
             }
-            objects.extend(entries.into_iter().rev().map(|entry| NeededObject { entry, until }));
+            objects.extend(
+                entries
+                    .into_iter()
+                    .rev()
+                    .map(|entry| NeededObject { entry, until }),
+            );
             previous = before;
         }
         objects.reverse();
@@ -286,15 +380,21 @@ impl NeededObject {
         for (index, line) in lines.split_inclusive(|byte| *byte == b'\n').enumerate() {
             // The text of the parser's error may repeat a value.
             let unreadable = |_: serde_json::Error| {
-                let why = format!("line {} is not valid, or needs a later version of Callboard", index + 1);
+                let why = format!(
+                    "line {} is not valid, or needs a later version of Callboard",
+                    index + 1
+                );
                 Error::damaged(&self.entry.path(backup), why)
             };
             match self.entry.content {
-                ObjectContent::Rows => {
-                    take(ObjectLine::Row(&BackupRecord::from_line(line).map_err(unreadable)?, line))?
-                }
+                ObjectContent::Rows => take(ObjectLine::Row(
+                    &BackupRecord::from_line(line).map_err(unreadable)?,
+                    line,
+                ))?,
                 ObjectContent::Changes => {
-                    take(ObjectLine::Command(&CommandChanges::from_line(line).map_err(unreadable)?))?;
+                    take(ObjectLine::Command(
+                        &CommandChanges::from_line(line).map_err(unreadable)?,
+                    ))?;
                 }
             }
         }
@@ -308,7 +408,10 @@ fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
     let mut bytes = 0_u64;
     for object in objects {
         bytes = bytes.saturating_add(object.entry.bytes);
-        if let Some(batch) = batches.last_mut().filter(|batch| batch.len() < AT_ONCE && bytes <= BATCH_BYTES) {
+        if let Some(batch) = batches
+            .last_mut()
+            .filter(|batch| batch.len() < AT_ONCE && bytes <= BATCH_BYTES)
+        {
             batch.push(object.clone());
         } else {
             batches.push(vec![object.clone()]);
@@ -322,12 +425,21 @@ fn notes_about_others(backups: &[BackupOutline], chosen: &BackupId) -> Vec<Strin
     let mut notes = Vec::new();
     let is_foreign = |backup: &BackupOutline| backup.id.cluster_tag() != chosen.cluster_tag();
     let later = |backup: &BackupOutline| !is_foreign(backup) && backup.id.began() >= chosen.began();
-    if let Some(BackupOutline { id, .. }) = backups.iter().rfind(|backup| backup.chain.is_none() && later(backup)) {
-        notes.push(format!("The later backup {id} has no manifest: it was cut off, or is being written."));
-    }
-    if let Some(BackupOutline { id, .. }) = backups.iter().rfind(|backup| backup.chain.is_some() && is_foreign(backup))
+    if let Some(BackupOutline { id, .. }) = backups
+        .iter()
+        .rfind(|backup| backup.chain.is_none() && later(backup))
     {
-        notes.push(format!("The URL also has backups of another cluster, such as {id}. They are not used."));
+        notes.push(format!(
+            "The later backup {id} has no manifest: it was cut off, or is being written."
+        ));
+    }
+    if let Some(BackupOutline { id, .. }) = backups
+        .iter()
+        .rfind(|backup| backup.chain.is_some() && is_foreign(backup))
+    {
+        notes.push(format!(
+            "The URL also has backups of another cluster, such as {id}. They are not used."
+        ));
     }
     notes
 }
@@ -341,12 +453,26 @@ mod tests {
         let lengths = |sizes: &[u64]| -> Vec<usize> {
             let object = |bytes: &u64| {
                 let (name, sha256) = (String::new(), String::new());
-                let entry = ObjectEntry { name, content: ObjectContent::Rows, bytes: *bytes, sha256 };
-                NeededObject { entry, until: Timestamp::MAX }
+                let entry = ObjectEntry {
+                    name,
+                    content: ObjectContent::Rows,
+                    bytes: *bytes,
+                    sha256,
+                };
+                NeededObject {
+                    entry,
+                    until: Timestamp::MAX,
+                }
             };
-            batches(&sizes.iter().map(object).collect::<Vec<_>>()).iter().map(Vec::len).collect()
+            batches(&sizes.iter().map(object).collect::<Vec<_>>())
+                .iter()
+                .map(Vec::len)
+                .collect()
         };
         assert_eq!(lengths(&[1; AT_ONCE + 1]), [AT_ONCE, 1]);
-        assert_eq!(lengths(&[BATCH_BYTES - 1, 1, 1, u64::MAX, 1, 1]), [2, 1, 1, 2]);
+        assert_eq!(
+            lengths(&[BATCH_BYTES - 1, 1, 1, u64::MAX, 1, 1]),
+            [2, 1, 1, 2]
+        );
     }
 }

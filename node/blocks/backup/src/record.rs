@@ -1,7 +1,9 @@
-//! The rows of a backup, and their changes. They are logical: they name no partition and no key of RocksDB.
+//! The rows of a backup, and their changes. They are logical: they name no partition and no key of
+//! RocksDB.
 //!
-//! A new kind of row needs a variant in [`BackupRecord`] and in [`RecordName`], its line in `lines.rs`, and its place
-//! in the order of `fold.rs`. A reader refuses a kind that it does not know.
+//! A new kind of row needs a variant in [`BackupRecord`] and in [`RecordName`], its line in
+//! `lines.rs`, and its place in the order of `fold.rs`. A reader refuses a kind that it does not
+//! know.
 
 use std::ops::Range;
 
@@ -13,7 +15,8 @@ use serde::{Deserialize, Serialize};
 /// One row of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupRecord {
-    /// The app that has registered an actor type first. Its id begins the keys of that type in lists.
+    /// The app that has registered an actor type first. Its id begins the keys of that type in
+    /// lists.
     ActorType {
         /// The namespace of the app.
         namespace: String,
@@ -82,8 +85,8 @@ pub enum RecordName {
     },
 }
 
-/// One change of the rows. Its result does not depend on what was there before, so it may be applied to a row that
-/// already has it.
+/// One change of the rows. Its result does not depend on what was there before, so it may be
+/// applied to a row that already has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "most changes are rows")]
 pub enum RecordChange {
@@ -102,7 +105,8 @@ pub enum RecordChange {
 /// The changes of one command of a log. A restore applies all of them or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandChanges {
-    /// Any number that is different for each log of the cluster. Commands of one log keep their order.
+    /// Any number that is different for each log of the cluster. Commands of one log keep their
+    /// order.
     pub log: u32,
     /// The clock of the log when the command was applied.
     #[serde(with = "crate::times")]
@@ -115,12 +119,23 @@ impl BackupRecord {
     /// The name of this row.
     pub fn name(&self) -> RecordName {
         match self {
-            Self::ActorType { namespace, actor_type, .. } => {
-                RecordName::ActorType { namespace: namespace.clone(), actor_type: actor_type.clone() }
-            }
+            Self::ActorType {
+                namespace,
+                actor_type,
+                ..
+            } => RecordName::ActorType {
+                namespace: namespace.clone(),
+                actor_type: actor_type.clone(),
+            },
             Self::Registry { key, .. } => RecordName::Registry { key: key.clone() },
-            Self::State { actor, key, .. } => RecordName::State { actor: actor.clone(), key: key.clone() },
-            Self::Reminder { actor, name, .. } => RecordName::Reminder { actor: actor.clone(), name: name.clone() },
+            Self::State { actor, key, .. } => RecordName::State {
+                actor: actor.clone(),
+                key: key.clone(),
+            },
+            Self::Reminder { actor, name, .. } => RecordName::Reminder {
+                actor: actor.clone(),
+                name: name.clone(),
+            },
         }
     }
 }

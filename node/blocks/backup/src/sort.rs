@@ -1,7 +1,8 @@
-//! Sorts more entries than fit into memory, and keeps only the latest entry of each key: an external merge sort (Knuth,
-//! The Art of Computer Programming, section 5.4).
+//! Sorts more entries than fit into memory, and keeps only the latest entry of each key: an
+//! external merge sort (Knuth, The Art of Computer Programming, section 5.4).
 //!
-//! The files have no names. So no other user can read them, and a process that is killed leaves none behind.
+//! The files have no names. So no other user can read them, and a process that is killed leaves
+//! none behind.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,8 +18,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SortEntry {
     pub key: Vec<u8>,
-    /// False: the key is a prefix of other keys or, with a `line`, the beginning of a range that ends before `line`. It
-    /// is not the same key as that of a row with equal bytes.
+    /// False: the key is a prefix of other keys or, with a `line`, the beginning of a range that
+    /// ends before `line`. It is not the same key as that of a row with equal bytes.
     pub is_row: bool,
     pub sequence: Reverse<u64>,
     pub line: Vec<u8>,
@@ -27,15 +28,26 @@ pub(crate) struct SortEntry {
 impl SortEntry {
     /// Whether this prefix or range has a key that does not sort before it.
     pub fn deletes(&self, key: &[u8]) -> bool {
-        if self.line.is_empty() { key.starts_with(&self.key) } else { key < self.line.as_slice() }
+        if self.line.is_empty() {
+            key.starts_with(&self.key)
+        } else {
+            key < self.line.as_slice()
+        }
     }
 
     fn has_key_of(&self, other: &Self) -> bool {
-        self.is_row == other.is_row && self.key == other.key && (self.is_row || self.line == other.line)
+        self.is_row == other.is_row
+            && self.key == other.key
+            && (self.is_row || self.line == other.line)
     }
 
     fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        for number in [self.key.len() as u64, self.line.len() as u64, self.sequence.0, u64::from(self.is_row)] {
+        for number in [
+            self.key.len() as u64,
+            self.line.len() as u64,
+            self.sequence.0,
+            u64::from(self.is_row),
+        ] {
             out.write_all(&number.to_le_bytes())?;
         }
         out.write_all(&self.key)?;
@@ -52,7 +64,12 @@ impl SortEntry {
         let (mut key, mut line) = (vec![0; key as usize], vec![0; line as usize]);
         file.read_exact(&mut key)?;
         file.read_exact(&mut line)?;
-        Ok(Some(Self { key, is_row: is_row == 1, sequence: Reverse(sequence), line }))
+        Ok(Some(Self {
+            key,
+            is_row: is_row == 1,
+            sequence: Reverse(sequence),
+            line,
+        }))
     }
 }
 
@@ -83,13 +100,23 @@ pub(crate) struct MergedEntries {
 impl EntrySorter {
     /// Holds about `max_bytes` in memory, and the rest in files in `folder`.
     pub fn new(folder: PathBuf, max_bytes: usize) -> Self {
-        Self { folder, max_bytes, entries: Vec::new(), bytes: 0, levels: Vec::new() }
+        Self {
+            folder,
+            max_bytes,
+            entries: Vec::new(),
+            bytes: 0,
+            levels: Vec::new(),
+        }
     }
 
     pub fn push(&mut self, entry: SortEntry) -> io::Result<()> {
         self.bytes += size_of::<SortEntry>() + entry.key.capacity() + entry.line.capacity();
         self.entries.push(entry);
-        if self.bytes >= self.max_bytes { self.spill() } else { Ok(()) }
+        if self.bytes >= self.max_bytes {
+            self.spill()
+        } else {
+            Ok(())
+        }
     }
 
     pub fn finish(mut self) -> io::Result<MergedEntries> {
@@ -133,30 +160,47 @@ impl EntrySorter {
 impl MergedEntries {
     fn of(files: Vec<SortedFile>) -> io::Result<Self> {
         let total = files.iter().map(|file| file.entries).sum();
-        let files = files.into_iter().map(|sorted| BufReader::with_capacity(BUFFER_BYTES, sorted.file)).collect();
-        let mut merged = Self { files, heads: BinaryHeap::new(), total, done: 0 };
+        let files = files
+            .into_iter()
+            .map(|sorted| BufReader::with_capacity(BUFFER_BYTES, sorted.file))
+            .collect();
+        let mut merged = Self {
+            files,
+            heads: BinaryHeap::new(),
+            total,
+            done: 0,
+        };
         (0..merged.files.len()).try_for_each(|index| merged.refill(index))?;
         Ok(merged)
     }
 
     /// The latest entry of the next key.
     pub fn take_next(&mut self) -> io::Result<Option<SortEntry>> {
-        let Some(latest) = self.pop()? else { return Ok(None) };
-        while self.heads.peek().is_some_and(|Reverse((next, _))| next.has_key_of(&latest)) {
+        let Some(latest) = self.pop()? else {
+            return Ok(None);
+        };
+        while self
+            .heads
+            .peek()
+            .is_some_and(|Reverse((next, _))| next.has_key_of(&latest))
+        {
             self.pop()?;
         }
         Ok(Some(latest))
     }
 
     fn pop(&mut self) -> io::Result<Option<SortEntry>> {
-        let Some(Reverse((entry, index))) = self.heads.pop() else { return Ok(None) };
+        let Some(Reverse((entry, index))) = self.heads.pop() else {
+            return Ok(None);
+        };
         self.done += 1;
         self.refill(index)?;
         Ok(Some(entry))
     }
 
     fn refill(&mut self, index: usize) -> io::Result<()> {
-        self.heads.extend(SortEntry::read(&mut self.files[index])?.map(|entry| Reverse((entry, index))));
+        self.heads
+            .extend(SortEntry::read(&mut self.files[index])?.map(|entry| Reverse((entry, index))));
         Ok(())
     }
 }

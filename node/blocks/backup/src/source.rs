@@ -1,7 +1,7 @@
 //! What the driver of a backup needs of a cluster: cuts, rows and changes.
 //!
-//! A source keeps nothing for its caller, so each call can be repeated, and several drivers can use one cluster. A
-//! **log** is one Raft group. Only the source knows what its number means.
+//! A source keeps nothing for its caller, so each call can be repeated, and several drivers can use
+//! one cluster. A **log** is one Raft group. Only the source knows what its number means.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use crate::record::{BackupRecord, CommandChanges};
 /// A cluster that serves while it is read.
 #[async_trait]
 pub trait BackupSource: Send + Sync {
-    /// Finds a consistent cut. It covers all that earlier pages of [`scan`](Self::scan) have shown. For a while, the
-    /// cluster then keeps the changes that follow it; each cut renews that time.
+    /// Finds a consistent cut. It covers all that earlier pages of [`scan`](Self::scan) have shown.
+    /// For a while, the cluster then keeps the changes that follow it; each cut renews that time.
     ///
     /// # Errors
     ///
@@ -25,18 +25,21 @@ pub trait BackupSource: Send + Sync {
     ///
     /// # Errors
     ///
-    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: the cluster has another history.
+    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: the cluster has another
+    /// history.
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError>;
 
     /// Reads about 1 MiB of the changes of a log, in whole commands.
     ///
     /// # Errors
     ///
-    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: no replica has these changes.
+    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: no replica has these
+    /// changes.
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError>;
 }
 
-/// One index for each log. If one write was acknowledged before another was sent, a cut with the second has the first.
+/// One index for each log. If one write was acknowledged before another was sent, a cut with the
+/// second has the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterCut {
@@ -50,9 +53,11 @@ pub struct ClusterCut {
     pub at_micros: i64,
     /// By log: the index of its last entry in the cut.
     pub ends: BTreeMap<u32, u64>,
-    /// By each log that a split has made: its entries begin after this index. The earlier ones are in a log with a lower number.
+    /// By each log that a split has made: its entries begin after this index. The earlier ones are
+    /// in a log with a lower number.
     pub forks: BTreeMap<u32, u64>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
+    /// it.
     pub max_partitions: u32,
     /// The highest revision or epoch that the source knows, or 0.
     pub highest: u64,

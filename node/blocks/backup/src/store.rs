@@ -1,6 +1,7 @@
 //! The folder or bucket: writes, reads, lists and removes objects through the crate `object_store`.
 //!
-//! An object appears as a whole or not at all. In a folder it is synced, with its directory, before the write returns.
+//! An object appears as a whole or not at all. In a folder it is synced, with its directory, before
+//! the write returns.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -31,12 +32,18 @@ use crate::url::{BackupPlace, BackupUrl, CloudStorage, check_setting};
 
 /// One request lists the manifests with this many numbers. A page of a listing has 1,000 names.
 const RANGE_NUMBERS: u64 = 990;
-/// The range with this index has all further numbers. So a name with a huge number causes no endless requests.
+/// The range with this index has all further numbers. So a name with a huge number causes no
+/// endless requests.
 const LAST_RANGE: u64 = 1_000;
 /// How many ranges of one backup are listed at a time.
 const RANGES_AT_ONCE: usize = 16;
-/// The pauses before a read is repeated. A restore may need 100,000 reads, and one that fails must not end it.
-const READ_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(2), Duration::from_secs(8)];
+/// The pauses before a read is repeated. A restore may need 100,000 reads, and one that fails must
+/// not end it.
+const READ_PAUSES: [Duration; 3] = [
+    Duration::ZERO,
+    Duration::from_secs(2),
+    Duration::from_secs(8),
+];
 /// The longest text that is taken from the error of a bucket, in characters.
 const MAX_ERROR: usize = 700;
 /// The object that [`BackupStore::try_write`] writes and removes.
@@ -51,8 +58,8 @@ pub struct BackupStore {
 }
 
 impl BackupStore {
-    /// Sends no request and creates nothing. Credentials come from the environment of the process: `AWS_*`,
-    /// `GOOGLE_*` or `AZURE_*`.
+    /// Sends no request and creates nothing. Credentials come from the environment of the process:
+    /// `AWS_*`, `GOOGLE_*` or `AZURE_*`.
     ///
     /// # Errors
     ///
@@ -60,18 +67,30 @@ impl BackupStore {
     pub fn open(url: &BackupUrl, key: Option<BackupKey>) -> Result<Self, Error> {
         if let BackupPlace::Bucket { cloud, .. } = &url.place {
             for (name, value) in std::env::vars_os() {
-                if let Some(name) = name.to_str().filter(|name| name.starts_with(cloud.variables())) {
+                if let Some(name) = name
+                    .to_str()
+                    .filter(|name| name.starts_with(cloud.variables()))
+                {
                     check_setting(name, &value.to_string_lossy())?;
                 }
             }
         }
-        let objects = connect(&url.place).map_err(|error| Error::Url(without_secrets(&error.to_string())))?;
-        Ok(Self { objects, url: Arc::new(url.clone()), key })
+        let objects =
+            connect(&url.place).map_err(|error| Error::Url(without_secrets(&error.to_string())))?;
+        Ok(Self {
+            objects,
+            url: Arc::new(url.clone()),
+            key,
+        })
     }
 
     /// An empty store in memory, for tests.
     pub fn in_memory(key: Option<BackupKey>) -> Self {
-        Self { objects: Arc::new(InMemory::new()), url: Arc::new(BackupUrl::of_memory()), key }
+        Self {
+            objects: Arc::new(InMemory::new()),
+            url: Arc::new(BackupUrl::of_memory()),
+            key,
+        }
     }
 
     /// Whether there is a key.
@@ -84,15 +103,20 @@ impl BackupStore {
         &self.url
     }
 
-    /// Creates the folder, and checks that it takes files. This blocks. For a bucket it does nothing.
+    /// Creates the folder, and checks that it takes files. This blocks. For a bucket it does
+    /// nothing.
     ///
     /// # Errors
     ///
     /// [`Error::Unavailable`]: the folder cannot be created or written.
     pub fn prepare_folder(&self) -> Result<(), Error> {
-        let Some(folder) = self.url.folder() else { return Ok(()) };
+        let Some(folder) = self.url.folder() else {
+            return Ok(());
+        };
         let written = create_private(folder).and_then(|()| tempfile::tempfile_in(folder));
-        written.map(drop).map_err(|error| folder_failed(folder, &error))
+        written
+            .map(drop)
+            .map_err(|error| folder_failed(folder, &error))
     }
 
     /// Writes a small object beside the backups, and removes it if the bucket allows that.
@@ -104,7 +128,10 @@ impl BackupStore {
         let store = self.clone();
         blocking(move || store.prepare_folder()).await?;
         let path = Path::from(WRITE_TEST);
-        let written = self.objects.put_opts(&path, vec![0_u8].into(), PutOptions::default()).await;
+        let written = self
+            .objects
+            .put_opts(&path, vec![0_u8].into(), PutOptions::default())
+            .await;
         written.map_err(|error| self.failed("write to", &error))?;
         let paths = futures_util::stream::iter([Ok::<_, object_store::Error>(path)]).boxed();
         self.objects.delete_stream(paths).count().await;
@@ -112,13 +139,26 @@ impl BackupStore {
     }
 
     /// `name` is a path in the folder of the backup.
-    pub(crate) async fn put(&self, backup: &BackupId, name: &str, bytes: Vec<u8>) -> Result<(), Error> {
+    pub(crate) async fn put(
+        &self,
+        backup: &BackupId,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), Error> {
         if let Some(folder) = self.url.folder().map(|folder| folder.join(backup.as_str())) {
-            blocking(move || create_private(&folder).map_err(|error| folder_failed(&folder, &error))).await?;
+            blocking(move || {
+                create_private(&folder).map_err(|error| folder_failed(&folder, &error))
+            })
+            .await?;
         }
         let path = Path::from(format!("{backup}/{name}"));
-        let written = self.objects.put_opts(&path, bytes.into(), PutOptions::default()).await;
-        written.map(drop).map_err(|error| self.failed("write to", &error))
+        let written = self
+            .objects
+            .put_opts(&path, bytes.into(), PutOptions::default())
+            .await;
+        written
+            .map(drop)
+            .map_err(|error| self.failed("write to", &error))
     }
 
     pub(crate) async fn get(&self, object: &str) -> Result<Bytes, Error> {
@@ -133,48 +173,89 @@ impl BackupStore {
     }
 
     async fn get_once(&self, object: &str) -> Result<Bytes, Error> {
-        let found = match self.objects.get_opts(&Path::from(object), GetOptions::default()).await {
-            Err(object_store::Error::NotFound { .. }) => return Err(Error::Missing { object: object.to_owned() }),
+        let found = match self
+            .objects
+            .get_opts(&Path::from(object), GetOptions::default())
+            .await
+        {
+            Err(object_store::Error::NotFound { .. }) => {
+                return Err(Error::Missing {
+                    object: object.to_owned(),
+                });
+            }
             found => found.map_err(|error| self.failed("read from", &error))?,
         };
         if found.meta.size > MAX_OBJECT_BYTES {
             return Err(Error::damaged(object, "it is too large"));
         }
-        found.bytes().await.map_err(|error| self.failed("read from", &error))
+        found
+            .bytes()
+            .await
+            .map_err(|error| self.failed("read from", &error))
     }
 
     pub(crate) async fn exists(&self, object: &str) -> Result<bool, Error> {
-        let options = GetOptions { head: true, ..GetOptions::default() };
+        let options = GetOptions {
+            head: true,
+            ..GetOptions::default()
+        };
         match self.objects.get_opts(&Path::from(object), options).await {
             Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => found.map(|_| true).map_err(|error| self.failed("read from", &error)),
+            found => found
+                .map(|_| true)
+                .map_err(|error| self.failed("read from", &error)),
         }
     }
 
-    pub(crate) async fn manifest(&self, backup: &BackupId, name: &ManifestName) -> Result<UntrustedManifest, Error> {
+    pub(crate) async fn manifest(
+        &self,
+        backup: &BackupId,
+        name: &ManifestName,
+    ) -> Result<UntrustedManifest, Error> {
         UntrustedManifest::decode(backup, name, &self.get(&name.path(backup)).await?)
     }
 
-    /// The backups that the URL names, whole or not, by their ids. Other folders and files are ignored.
+    /// The backups that the URL names, whole or not, by their ids. Other folders and files are
+    /// ignored.
     pub(crate) async fn ids(&self) -> Result<Vec<BackupId>, Error> {
-        let listed = self.objects.list_with_delimiter(None).await.map_err(|error| self.failed("list", &error))?;
-        let found = listed.common_prefixes.iter().filter_map(|folder| BackupId::parse(folder.filename()?));
-        let mut ids: Vec<_> = found.filter(|id| self.url.only.as_ref().is_none_or(|only| only == id)).collect();
+        let listed = self
+            .objects
+            .list_with_delimiter(None)
+            .await
+            .map_err(|error| self.failed("list", &error))?;
+        let found = listed
+            .common_prefixes
+            .iter()
+            .filter_map(|folder| BackupId::parse(folder.filename()?));
+        let mut ids: Vec<_> = found
+            .filter(|id| self.url.only.as_ref().is_none_or(|only| only == id))
+            .collect();
         ids.sort();
         Ok(ids)
     }
 
-    /// The manifests of a backup, in any order. A day makes some 43,000, so several ranges are listed at a time.
-    pub(crate) async fn manifest_names(&self, backup: &BackupId) -> Result<Vec<ManifestName>, Error> {
+    /// The manifests of a backup, in any order. A day makes some 43,000, so several ranges are
+    /// listed at a time.
+    pub(crate) async fn manifest_names(
+        &self,
+        backup: &BackupId,
+    ) -> Result<Vec<ManifestName>, Error> {
         if !self.url.place.lists_in_order() {
             return Ok(self.manifests_in(backup, 0..u64::MAX).await?.0);
         }
         let range = move |index: u64| async move {
-            let end = if index == LAST_RANGE { u64::MAX } else { (index + 1) * RANGE_NUMBERS };
+            let end = if index == LAST_RANGE {
+                u64::MAX
+            } else {
+                (index + 1) * RANGE_NUMBERS
+            };
             self.manifests_in(backup, index * RANGE_NUMBERS..end).await
         };
         let (mut names, mut has_more) = range(0).await?;
-        let mut later = stream::iter(1..=LAST_RANGE).map(range).buffered(RANGES_AT_ONCE).boxed();
+        let mut later = stream::iter(1..=LAST_RANGE)
+            .map(range)
+            .buffered(RANGES_AT_ONCE)
+            .boxed();
         while has_more {
             let (found, goes_on) = later.try_next().await?.unwrap_or_default();
             names.extend(found);
@@ -184,11 +265,21 @@ impl BackupStore {
     }
 
     /// The manifests with these numbers, and whether a later one follows.
-    async fn manifests_in(&self, backup: &BackupId, numbers: Range<u64>) -> Result<(Vec<ManifestName>, bool), Error> {
+    async fn manifests_in(
+        &self,
+        backup: &BackupId,
+        numbers: Range<u64>,
+    ) -> Result<(Vec<ManifestName>, bool), Error> {
         let mut listed = self.list_from(&format!("{backup}/manifests"), numbers.start);
         let mut names = Vec::new();
-        while let Some(object) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
-            let Some(name) = object.location.filename().and_then(ManifestName::parse) else { continue };
+        while let Some(object) = listed
+            .try_next()
+            .await
+            .map_err(|error| self.failed("list", &error))?
+        {
+            let Some(name) = object.location.filename().and_then(ManifestName::parse) else {
+                continue;
+            };
             if numbers.contains(&name.number) {
                 names.push(name);
             } else if name.number >= numbers.end && numbers.end < u64::MAX {
@@ -199,9 +290,17 @@ impl BackupStore {
     }
 
     /// Whether the backup has changes for a manifest with this number or a higher one.
-    pub(crate) async fn has_changes_from(&self, backup: &BackupId, first: u64) -> Result<bool, Error> {
+    pub(crate) async fn has_changes_from(
+        &self,
+        backup: &BackupId,
+        first: u64,
+    ) -> Result<bool, Error> {
         let mut listed = self.list_from(&format!("{backup}/changes"), first);
-        while let Some(object) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
+        while let Some(object) = listed
+            .try_next()
+            .await
+            .map_err(|error| self.failed("list", &error))?
+        {
             if number_of(&object).is_some_and(|number| number >= first) {
                 return Ok(true);
             }
@@ -209,7 +308,8 @@ impl BackupStore {
         Ok(false)
     }
 
-    /// The names and sizes of the objects in a folder of a backup that belong to the manifests with these numbers.
+    /// The names and sizes of the objects in a folder of a backup that belong to the manifests with
+    /// these numbers.
     pub(crate) async fn objects_in(
         &self,
         backup: &BackupId,
@@ -218,8 +318,14 @@ impl BackupStore {
     ) -> Result<Vec<(String, u64)>, Error> {
         let mut listed = self.list_from(&format!("{backup}/{folder}"), numbers.start);
         let mut found = Vec::new();
-        while let Some(object) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
-            let Some((name, number)) = object.location.filename().zip(number_of(&object)) else { continue };
+        while let Some(object) = listed
+            .try_next()
+            .await
+            .map_err(|error| self.failed("list", &error))?
+        {
+            let Some((name, number)) = object.location.filename().zip(number_of(&object)) else {
+                continue;
+            };
             if numbers.contains(&number) {
                 found.push((name.to_owned(), object.size));
             } else if number >= numbers.end && self.url.place.lists_in_order() {
@@ -230,18 +336,27 @@ impl BackupStore {
     }
 
     /// Leaves out the objects whose names begin with a lower number.
-    fn list_from(&self, folder: &str, number: u64) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+    fn list_from(
+        &self,
+        folder: &str,
+        number: u64,
+    ) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
         let prefix = Path::from(folder);
         if number == 0 {
             return self.objects.list(Some(&prefix));
         }
-        self.objects.list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{number:010}")))
+        self.objects
+            .list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{number:010}")))
     }
 
     /// The manifests go first, so that a backup that is partly removed does not look whole.
     pub(crate) async fn remove(&self, backup: &BackupId) -> Result<(), Error> {
         for prefix in [format!("{backup}/manifests"), backup.to_string()] {
-            let paths = self.objects.list(Some(&Path::from(prefix))).map_ok(|object| object.location).boxed();
+            let paths = self
+                .objects
+                .list(Some(&Path::from(prefix)))
+                .map_ok(|object| object.location)
+                .boxed();
             let mut removed = self.objects.delete_stream(paths);
             while let Some(result) = removed.next().await {
                 match result {
@@ -251,9 +366,13 @@ impl BackupStore {
             }
         }
         // A folder also has directories, and perhaps the file of a write that was cut off.
-        let Some(folder) = self.url.folder().map(|folder| folder.join(backup.as_str())) else { return Ok(()) };
+        let Some(folder) = self.url.folder().map(|folder| folder.join(backup.as_str())) else {
+            return Ok(());
+        };
         blocking(move || match std::fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(folder_failed(&folder, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(folder_failed(&folder, &error))
+            }
             Ok(()) | Err(_) => Ok(()),
         })
         .await
@@ -261,7 +380,11 @@ impl BackupStore {
 
     fn failed(&self, verb: &str, error: &object_store::Error) -> Error {
         use object_store::Error::{PermissionDenied, Unauthenticated};
-        let text = format!("cannot {verb} {}: {}", self.url, without_secrets(&error.to_string()));
+        let text = format!(
+            "cannot {verb} {}: {}",
+            self.url,
+            without_secrets(&error.to_string())
+        );
         if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) {
             Error::Denied(text)
         } else {
@@ -286,16 +409,30 @@ fn connect(place: &BackupPlace) -> object_store::Result<Arc<dyn ObjectStore>> {
         BackupPlace::Memory => return Ok(Arc::new(InMemory::new())),
         BackupPlace::Folder(path) => {
             let files = LocalFileSystem::new().with_fsync(true);
-            return Ok(Arc::new(PrefixStore::new(files, Path::from_absolute_path(path)?)));
+            return Ok(Arc::new(PrefixStore::new(
+                files,
+                Path::from_absolute_path(path)?,
+            )));
         }
-        BackupPlace::Bucket { cloud, bucket, prefix, options } => (*cloud, bucket, Path::parse(prefix)?, options),
+        BackupPlace::Bucket {
+            cloud,
+            bucket,
+            prefix,
+            options,
+        } => (*cloud, bucket, Path::parse(prefix)?, options),
     };
     // The callers repeat for longer, and report the failure meanwhile.
-    let retry = RetryConfig { max_retries: 4, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };
+    let retry = RetryConfig {
+        max_retries: 4,
+        retry_timeout: Duration::from_secs(15),
+        ..RetryConfig::default()
+    };
     let transport = BucketTransport::default();
     match cloud {
         CloudStorage::S3 => {
-            let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+            let mut builder = AmazonS3Builder::from_env()
+                .with_bucket_name(bucket)
+                .with_retry(retry);
             for (name, value) in options {
                 builder = builder.with_config(name.parse()?, value);
                 if name == "endpoint" {
@@ -303,44 +440,78 @@ fn connect(place: &BackupPlace) -> object_store::Result<Arc<dyn ObjectStore>> {
                     builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, value);
                 }
             }
-            Ok(Arc::new(PrefixStore::new(builder.with_http_connector(transport).build()?, prefix)))
+            Ok(Arc::new(PrefixStore::new(
+                builder.with_http_connector(transport).build()?,
+                prefix,
+            )))
         }
         CloudStorage::Google => {
-            let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry);
+            let mut builder = GoogleCloudStorageBuilder::from_env()
+                .with_bucket_name(bucket)
+                .with_retry(retry);
             for (name, value) in options {
                 builder = builder.with_config(name.parse()?, value);
             }
-            Ok(Arc::new(PrefixStore::new(builder.with_http_connector(transport).build()?, prefix)))
+            Ok(Arc::new(PrefixStore::new(
+                builder.with_http_connector(transport).build()?,
+                prefix,
+            )))
         }
         CloudStorage::Azure => {
-            let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry);
+            let mut builder = MicrosoftAzureBuilder::from_env()
+                .with_container_name(bucket)
+                .with_retry(retry);
             for (name, value) in options {
                 builder = builder.with_config(name.parse()?, value);
             }
-            Ok(Arc::new(PrefixStore::new(builder.with_http_connector(transport).build()?, prefix)))
+            Ok(Arc::new(PrefixStore::new(
+                builder.with_http_connector(transport).build()?,
+                prefix,
+            )))
         }
     }
 }
 
 /// Creates a directory and those above it, for this user alone, and syncs their names.
 fn create_private(folder: &std::path::Path) -> io::Result<()> {
-    let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+    let missing = folder
+        .ancestors()
+        .take_while(|folder| !folder.exists())
+        .count();
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)?;
+    folder
+        .ancestors()
+        .skip(1)
+        .take(missing)
+        .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 fn folder_failed(folder: &std::path::Path, error: &io::Error) -> Error {
     Error::Unavailable(format!("cannot write to {}: {error}", folder.display()))
 }
 
-/// The text of an error on one line. A query may have a signature or a token, so queries are left out. An answer in XML
-/// may repeat the headers of the request, so only its code and its message are kept.
+/// The text of an error on one line. A query may have a signature or a token, so queries are left
+/// out. An answer in XML may repeat the headers of the request, so only its code and its message
+/// are kept.
 fn without_secrets(text: &str) -> String {
     let (before, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
     let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let kept = [Some(before), element("Code"), element("Message")].into_iter().flatten();
-    let words: Vec<&str> = kept.flat_map(str::split_whitespace).filter_map(|word| word.split('?').next()).collect();
-    words.join(" ").chars().filter(|character| !character.is_control()).take(MAX_ERROR).collect()
+    let kept = [Some(before), element("Code"), element("Message")]
+        .into_iter()
+        .flatten();
+    let words: Vec<&str> = kept
+        .flat_map(str::split_whitespace)
+        .filter_map(|word| word.split('?').next())
+        .collect();
+    words
+        .join(" ")
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(MAX_ERROR)
+        .collect()
 }
 
 #[cfg(test)]

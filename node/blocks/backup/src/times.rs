@@ -1,4 +1,5 @@
-//! Times in JSON: RFC 3339 with microseconds. A time outside the years 0 to 9999 is a number of microseconds.
+//! Times in JSON: RFC 3339 with microseconds. A time outside the years 0 to 9999 is a number of
+//! microseconds.
 
 use callboard_types::Timestamp;
 use chrono::{DateTime, Datelike, SecondsFormat};
@@ -12,16 +13,22 @@ pub fn time_text(at: Timestamp) -> String {
 
 /// The time in UTC as RFC 3339 with microseconds. `None`: it is outside the years 0 to 9999.
 pub fn rfc3339_micros(at: Timestamp) -> Option<String> {
-    let time = DateTime::from_timestamp_micros(at.as_micros()).filter(|time| (0..=9_999).contains(&time.year()))?;
+    let time = DateTime::from_timestamp_micros(at.as_micros())
+        .filter(|time| (0..=9_999).contains(&time.year()))?;
     Some(time.to_rfc3339_opts(SecondsFormat::Micros, true))
 }
 
 /// A time as the value of a field.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct JsonTime(#[serde(serialize_with = "serialize", deserialize_with = "deserialize")] pub Timestamp);
+pub(crate) struct JsonTime(
+    #[serde(serialize_with = "serialize", deserialize_with = "deserialize")] pub Timestamp,
+);
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a time is not RFC 3339 or a number of microseconds")]
+#[serde(
+    untagged,
+    expecting = "a time is not RFC 3339 or a number of microseconds"
+)]
 enum WrittenTime {
     Text(String),
     Micros(i64),
@@ -34,12 +41,16 @@ pub(crate) fn serialize<S: Serializer>(at: &Timestamp, serializer: S) -> Result<
     }
 }
 
-pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Timestamp, D::Error> {
     match WrittenTime::deserialize(deserializer)? {
         WrittenTime::Micros(micros) => Ok(Timestamp(micros)),
         WrittenTime::Text(text) => match DateTime::parse_from_rfc3339(&text) {
             Ok(time) => Ok(Timestamp(time.timestamp_micros())),
-            Err(error) => Err(D::Error::custom(format_args!("a time is not RFC 3339: {error}"))),
+            Err(error) => Err(D::Error::custom(format_args!(
+                "a time is not RFC 3339: {error}"
+            ))),
         },
     }
 }

@@ -1,7 +1,9 @@
-//! Sends the requests of `object_store` with the HTTP client of the node. So the binary has only one client.
+//! Sends the requests of `object_store` with the HTTP client of the node. So the binary has only
+//! one client.
 //!
-//! Every request that backups make may be repeated. The rules for calls of apps to the outside do not apply: the
-//! operator names the server, and the credentials may come from the metadata service of a cloud.
+//! Every request that backups make may be repeated. The rules for calls of apps to the outside do
+//! not apply: the operator names the server, and the credentials may come from the metadata service
+//! of a cloud.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +21,8 @@ use http::{Request, Response, Uri};
 use http_body_util::BodyExt;
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -31,12 +34,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for a request or an answer, and one more second for each [`SLOWEST_RATE`] bytes of it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOWEST_RATE: u64 = 16 << 10;
-/// How many requests a reader sends at a time. Each has a connection, which stays open for the next.
+/// How many requests a reader sends at a time. Each has a connection, which stays open for the
+/// next.
 pub(crate) const AT_ONCE: usize = 64;
-const LIMITS: PoolLimits =
-    PoolLimits { connections: AT_ONCE, idle: AT_ONCE, idle_for: Duration::from_secs(15), head: 64 << 10 };
+const LIMITS: PoolLimits = PoolLimits {
+    connections: AT_ONCE,
+    idle: AT_ONCE,
+    idle_for: Duration::from_secs(15),
+    head: 64 << 10,
+};
 
-/// The connections of one client of `object_store`, by scheme and server. The settings name a few servers at most.
+/// The connections of one client of `object_store`, by scheme and server. The settings name a few
+/// servers at most.
 #[derive(Default)]
 pub(crate) struct BucketTransport {
     pools: Mutex<BTreeMap<String, Arc<Http1Pool>>>,
@@ -56,22 +65,39 @@ impl HttpService for BucketTransport {
         let server = signed_host(&head.uri);
         let pool = self.pool(&head.uri, &server)?;
         pool.sweep();
-        let mut target = head.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+        let mut target = head
+            .uri
+            .path_and_query()
+            .map_or("/", |path| path.as_str())
+            .to_owned();
         if let Some(proxy) = pool.route().told_proxy() {
             target = format!("http://{server}{target}");
             if let Some(credentials) = &proxy.credentials {
-                head.headers.insert(PROXY_AUTHORIZATION, credentials.clone());
+                head.headers
+                    .insert(PROXY_AUTHORIZATION, credentials.clone());
             }
         }
         head.uri = target.parse::<Uri>().map_err(unusable)?;
-        head.headers.insert(HOST, HeaderValue::from_str(&server).map_err(unusable)?);
-        head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("callboard"));
+        head.headers
+            .insert(HOST, HeaderValue::from_str(&server).map_err(unusable)?);
+        head.headers
+            .entry(USER_AGENT)
+            .or_insert(HeaderValue::from_static("callboard"));
         let limit = time_for(body.len() as u64);
-        let sent = timeout(limit, pool.send(Request::from_parts(head, Body::full(body)), OPEN)).await;
-        let (head, exchange) = sent.map_err(|_| failed("no answer in time"))?.map_err(failed)?.into_parts();
+        let sent = timeout(
+            limit,
+            pool.send(Request::from_parts(head, Body::full(body)), OPEN),
+        )
+        .await;
+        let (head, exchange) = sent
+            .map_err(|_| failed("no answer in time"))?
+            .map_err(failed)?
+            .into_parts();
         let limit = time_for(exchange.declared_length().unwrap_or(0));
         let read = timeout(limit, exchange.collect(MAX_OBJECT_BYTES)).await;
-        let body = read.map_err(|_| failed("the answer is too slow"))?.map_err(failed)?;
+        let body = read
+            .map_err(|_| failed("the answer is too slow"))?
+            .map_err(failed)?;
         let body = body.ok_or_else(|| unusable("the answer is too large"))?;
         Ok(Response::from_parts(head, HttpResponseBody::from(body)))
     }
@@ -88,20 +114,39 @@ impl BucketTransport {
         let (tls, usual_port) = match url.scheme_str() {
             Some("http") => (None, 80),
             Some("https") => {
-                let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(unusable)?;
-                (Some(TlsTarget { config: tls::public(), name }), 443)
+                let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+                    .map_err(unusable)?;
+                (
+                    Some(TlsTarget {
+                        config: tls::public(),
+                        name,
+                    }),
+                    443,
+                )
             }
-            Some(_) | None => return Err(unusable("the endpoint must begin with https:// or http://")),
+            Some(_) | None => {
+                return Err(unusable("the endpoint must begin with https:// or http://"));
+            }
         };
         let port = url.port_u16().unwrap_or(usual_port);
-        let address = ServerAddress { host, port, tls, timeout: CONNECT_TIMEOUT, is_external: false };
-        let pool = Http1Pool::new(ForwardProxies::read(|name| std::env::var(name).ok()).route(address), LIMITS);
+        let address = ServerAddress {
+            host,
+            port,
+            tls,
+            timeout: CONNECT_TIMEOUT,
+            is_external: false,
+        };
+        let pool = Http1Pool::new(
+            ForwardProxies::read(|name| std::env::var(name).ok()).route(address),
+            LIMITS,
+        );
         pools.insert(origin, pool.clone());
         Ok(pool)
     }
 }
 
-/// The value of `Host`. The signature of S3 covers it in this form: in lower case, and without the usual port.
+/// The value of `Host`. The signature of S3 covers it in this form: in lower case, and without the
+/// usual port.
 fn signed_host(url: &Uri) -> String {
     let host = url.host().unwrap_or_default().to_ascii_lowercase();
     match (url.scheme_str(), url.port_u16()) {

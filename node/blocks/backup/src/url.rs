@@ -1,7 +1,9 @@
-//! Where backups lie: a folder, or a place in a bucket of S3, Google Cloud Storage or Azure Blob Storage.
+//! Where backups lie: a folder, or a place in a bucket of S3, Google Cloud Storage or Azure Blob
+//! Storage.
 //!
-//! A URL is shown in the status, in logs and in the list of processes. So it has no credentials: a URL with a user, or
-//! with an option that is not listed here, is refused, and the error does not repeat it.
+//! A URL is shown in the status, in logs and in the list of processes. So it has no credentials: a
+//! URL with a user, or with an option that is not listed here, is refused, and the error does not
+//! repeat it.
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
@@ -15,7 +17,8 @@ use percent_encoding::percent_decode_str;
 use crate::error::Error;
 use crate::names::BackupId;
 
-/// A place for backups, or one backup in it if the path ends with the id of that backup. It has no secret.
+/// A place for backups, or one backup in it if the path ends with the id of that backup. It has no
+/// secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupUrl {
     text: String,
@@ -37,11 +40,14 @@ pub(crate) enum BackupPlace {
 }
 
 impl BackupPlace {
-    /// Whether a listing is sorted by name. That of a directory bucket of S3 is not (S3's reference, "ListObjectsV2").
+    /// Whether a listing is sorted by name. That of a directory bucket of S3 is not (S3's
+    /// reference, "ListObjectsV2").
     pub(crate) fn lists_in_order(&self) -> bool {
         match self {
             Self::Folder(_) => false,
-            Self::Bucket { bucket, .. } => !bucket.ends_with("--x-s3") && !bucket.ends_with("--xa-s3"),
+            Self::Bucket { bucket, .. } => {
+                !bucket.ends_with("--x-s3") && !bucket.ends_with("--xa-s3")
+            }
             Self::Memory => true,
         }
     }
@@ -75,40 +81,65 @@ impl CloudStorage {
 }
 
 impl BackupUrl {
-    /// Reads a path, or a URL with `file://`, `s3://`, `gs://` or `az://`. A relative path begins at the working
-    /// directory.
+    /// Reads a path, or a URL with `file://`, `s3://`, `gs://` or `az://`. A relative path begins
+    /// at the working directory.
     ///
     /// # Errors
     ///
     /// [`Error::Url`]: the scheme or an option is not known, or the URL has credentials.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| !scheme.contains('/')) else {
+        let Some((scheme, rest)) = text
+            .split_once(':')
+            .filter(|(scheme, _)| !scheme.contains('/'))
+        else {
             return Self::of_folder(Path::new(text));
         };
         let cloud = match (scheme, rest.strip_prefix("//")) {
-            ("file", Some(path)) if path.starts_with('/') => return Self::of_folder(Path::new(&decoded(path)?)),
+            ("file", Some(path)) if path.starts_with('/') => {
+                return Self::of_folder(Path::new(&decoded(path)?));
+            }
             ("s3", Some(_)) => CloudStorage::S3,
             ("gs", Some(_)) => CloudStorage::Google,
             ("az", Some(_)) => CloudStorage::Azure,
             // A misspelled URL must not become a folder on the disk of the node.
-            _ => return Err(invalid("give a folder, or a URL that begins with file:///, s3://, gs:// or az://")),
+            _ => {
+                return Err(invalid(
+                    "give a folder, or a URL that begins with file:///, s3://, gs:// or az://",
+                ));
+            }
         };
         if decoded(rest)?.contains('@') {
-            return Err(invalid("it may have no user and no password; credentials come from the environment"));
+            return Err(invalid(
+                "it may have no user and no password; credentials come from the environment",
+            ));
         }
         let (path, query) = rest[2..].split_once('?').unwrap_or((&rest[2..], ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(bucket) {
-            return Err(invalid("the name of a bucket must follow the scheme; a server is given as ?endpoint=URL"));
+            return Err(invalid(
+                "the name of a bucket must follow the scheme; a server is given as ?endpoint=URL",
+            ));
         }
         let prefix = decoded(prefix)?;
         let mut parts: Vec<&str> = prefix.split('/').filter(|part| !part.is_empty()).collect();
         let only = parts.last().and_then(|last| BackupId::parse(last));
         parts.truncate(parts.len() - usize::from(only.is_some()));
-        let options = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| option(cloud, pair));
+        let options = query
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| option(cloud, pair));
         let options = options.collect::<Result<_, _>>()?;
-        let place = BackupPlace::Bucket { cloud, bucket: bucket.to_owned(), prefix: parts.join("/"), options };
-        Ok(Self { text: text.to_owned(), place, only })
+        let place = BackupPlace::Bucket {
+            cloud,
+            bucket: bucket.to_owned(),
+            prefix: parts.join("/"),
+            options,
+        };
+        Ok(Self {
+            text: text.to_owned(),
+            place,
+            only,
+        })
     }
 
     /// The folder with the backups. `None` for a bucket.
@@ -121,18 +152,30 @@ impl BackupUrl {
 
     /// Whether the client of the bucket reads this environment variable. A folder needs none.
     pub fn reads_variable(&self, name: &str) -> bool {
-        let BackupPlace::Bucket { cloud, .. } = &self.place else { return false };
+        let BackupPlace::Bucket { cloud, .. } = &self.place else {
+            return false;
+        };
         let key = name.to_ascii_lowercase();
         let (is_setting, without_prefix) = match cloud {
             CloudStorage::S3 => (key.parse::<AmazonS3ConfigKey>().is_ok(), None),
-            CloudStorage::Google => (key.parse::<GoogleConfigKey>().is_ok(), Some("SERVICE_ACCOUNT")),
-            CloudStorage::Azure => (key.parse::<AzureConfigKey>().is_ok(), Some("IDENTITY_HEADER")),
+            CloudStorage::Google => (
+                key.parse::<GoogleConfigKey>().is_ok(),
+                Some("SERVICE_ACCOUNT"),
+            ),
+            CloudStorage::Azure => (
+                key.parse::<AzureConfigKey>().is_ok(),
+                Some("IDENTITY_HEADER"),
+            ),
         };
         (is_setting && name.starts_with(cloud.variables())) || without_prefix == Some(name)
     }
 
     pub(crate) fn of_memory() -> Self {
-        Self { text: "memory".to_owned(), place: BackupPlace::Memory, only: None }
+        Self {
+            text: "memory".to_owned(),
+            place: BackupPlace::Memory,
+            only: None,
+        }
     }
 
     fn of_folder(given: &Path) -> Result<Self, Error> {
@@ -145,58 +188,100 @@ impl BackupUrl {
             }
         }
         let text = path.display().to_string();
-        let only = path.file_name().and_then(|name| BackupId::parse(name.to_str()?));
+        let only = path
+            .file_name()
+            .and_then(|name| BackupId::parse(name.to_str()?));
         if only.is_some() {
             path.pop();
         }
-        Ok(Self { text, place: BackupPlace::Folder(path), only })
+        Ok(Self {
+            text,
+            place: BackupPlace::Folder(path),
+            only,
+        })
     }
 }
 
 fn option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Error> {
-    let Some((name, value)) = pair.split_once('=').filter(|(name, _)| cloud.options().contains(name)) else {
+    let Some((name, value)) = pair
+        .split_once('=')
+        .filter(|(name, _)| cloud.options().contains(name))
+    else {
         let known = cloud.options().join(", ");
-        return Err(Error::Url(format!("its options can be {known}; credentials come from the environment")));
+        return Err(Error::Url(format!(
+            "its options can be {known}; credentials come from the environment"
+        )));
     };
     let value = decoded(value)?;
     check_setting(name, &value)?;
     Ok((name.to_owned(), value))
 }
 
-/// Checks an option, or the variable for it, such as `AWS_REGION`. `object_store` panics when it signs a request with a
-/// URL or a header that is not valid, for example because a secret of Kubernetes ends with a line break.
+/// Checks an option, or the variable for it, such as `AWS_REGION`. `object_store` panics when it
+/// signs a request with a URL or a header that is not valid, for example because a secret of
+/// Kubernetes ends with a line break.
 pub(crate) fn check_setting(name: &str, value: &str) -> Result<(), Error> {
     let lower = name.to_ascii_lowercase();
     let is = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(*ending));
-    let servers = ["aws_endpoint", "storage_endpoint", "endpoint_url", "endpoint_url_s3", "base_url"];
+    let servers = [
+        "aws_endpoint",
+        "storage_endpoint",
+        "endpoint_url",
+        "endpoint_url_s3",
+        "base_url",
+    ];
     let (is_valid, wanted) = if lower == "endpoint" || is(&servers) {
-        (is_server(value), "a URL with https:// or http://, and without a user or a query")
+        (
+            is_server(value),
+            "a URL with https:// or http://, and without a user or a query",
+        )
     } else if is(&["region", "account_name", "style_request"]) {
         (is_word(value), "one word")
     } else if is(&["access_key_id", "_token"]) {
-        (value.bytes().all(|byte| byte.is_ascii_graphic()), "a text without spaces and line breaks")
+        (
+            value.bytes().all(|byte| byte.is_ascii_graphic()),
+            "a text without spaces and line breaks",
+        )
     } else {
         return Ok(());
     };
-    if is_valid { Ok(()) } else { Err(Error::Url(format!("{name} must be {wanted}"))) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(Error::Url(format!("{name} must be {wanted}")))
+    }
 }
 
 fn is_server(text: &str) -> bool {
-    let Ok(url) = text.parse::<http::Uri>() else { return false };
-    let Some(authority) = url.authority() else { return false };
+    let Ok(url) = text.parse::<http::Uri>() else {
+        return false;
+    };
+    let Some(authority) = url.authority() else {
+        return false;
+    };
     let (host, has_port) = (authority.host(), authority.as_str() != authority.host());
     matches!(url.scheme_str(), Some("http" | "https"))
-        && (is_word(host) || host.trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>().is_ok())
+        && (is_word(host)
+            || host
+                .trim_matches(['[', ']'])
+                .parse::<std::net::Ipv6Addr>()
+                .is_ok())
         && (!has_port || authority.port_u16().is_some())
         && !text.contains(['?', '#', '@'])
 }
 
 fn is_word(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 fn decoded(text: &str) -> Result<String, Error> {
-    Ok(percent_decode_str(text).decode_utf8().map_err(|_| invalid("it is not UTF-8"))?.into_owned())
+    Ok(percent_decode_str(text)
+        .decode_utf8()
+        .map_err(|_| invalid("it is not UTF-8"))?
+        .into_owned())
 }
 
 fn invalid(why: &str) -> Error {
@@ -223,11 +308,19 @@ mod tests {
 
     #[test]
     fn a_bucket_reads_only_the_settings_of_its_cloud() {
-        let own = ["AWS_SESSION_TOKEN", "GOOGLE_APPLICATION_CREDENTIALS", "AZURE_STORAGE_ACCOUNT_KEY"];
+        let own = [
+            "AWS_SESSION_TOKEN",
+            "GOOGLE_APPLICATION_CREDENTIALS",
+            "AZURE_STORAGE_ACCOUNT_KEY",
+        ];
         for (url, expected) in ["s3://shop", "gs://shop", "az://shop"].into_iter().zip(own) {
             let url = BackupUrl::parse(url).unwrap();
             let all = own.into_iter().chain(["TOKEN", "GOOGLE_MAPS_KEY"]);
-            assert_eq!(all.filter(|name| url.reads_variable(name)).collect::<Vec<_>>(), [expected]);
+            assert_eq!(
+                all.filter(|name| url.reads_variable(name))
+                    .collect::<Vec<_>>(),
+                [expected]
+            );
         }
     }
 
@@ -235,16 +328,37 @@ mod tests {
 
     #[test]
     fn a_url_names_a_place_and_perhaps_one_backup() {
-        let url = BackupUrl::parse(&format!("s3://b/a//c%20d/{ID}/?endpoint=http://127.0.0.1:9&region=x")).unwrap();
-        let options = vec![("endpoint".into(), "http://127.0.0.1:9".into()), ("region".into(), "x".into())];
-        let place =
-            BackupPlace::Bucket { cloud: CloudStorage::S3, bucket: "b".into(), prefix: "a/c d".into(), options };
+        let url = BackupUrl::parse(&format!(
+            "s3://b/a//c%20d/{ID}/?endpoint=http://127.0.0.1:9&region=x"
+        ))
+        .unwrap();
+        let options = vec![
+            ("endpoint".into(), "http://127.0.0.1:9".into()),
+            ("region".into(), "x".into()),
+        ];
+        let place = BackupPlace::Bucket {
+            cloud: CloudStorage::S3,
+            bucket: "b".into(),
+            prefix: "a/c d".into(),
+            options,
+        };
         assert_eq!((url.place, url.only), (place, BackupId::parse(ID)));
-        for text in ["/var/b c".to_owned(), "file:///var/b%20c/".to_owned(), format!("/../var/./b c/{ID}")] {
-            assert_eq!(BackupUrl::parse(&text).unwrap().folder(), Some(Path::new("/var/b c")), "{text}");
+        for text in [
+            "/var/b c".to_owned(),
+            "file:///var/b%20c/".to_owned(),
+            format!("/../var/./b c/{ID}"),
+        ] {
+            assert_eq!(
+                BackupUrl::parse(&text).unwrap().folder(),
+                Some(Path::new("/var/b c")),
+                "{text}"
+            );
         }
         let relative = BackupUrl::parse("./a:b").unwrap();
-        assert_eq!(relative.folder(), Some(std::env::current_dir().unwrap().join("a:b").as_path()));
+        assert_eq!(
+            relative.folder(),
+            Some(std::env::current_dir().unwrap().join("a:b").as_path())
+        );
     }
 
     #[test]
@@ -254,7 +368,10 @@ mod tests {
             ("AWS_DEFAULT_REGION", "eu-west-1", "eu west"),
             ("AWS_ENDPOINT_URL", "http://[::1]:9000/", "localhost:9000"),
         ] {
-            assert!(check_setting(name, good).is_ok() && check_setting(name, bad).is_err(), "{name}");
+            assert!(
+                check_setting(name, good).is_ok() && check_setting(name, bad).is_err(),
+                "{name}"
+            );
         }
     }
 
@@ -278,7 +395,10 @@ mod tests {
             "az://c?endpoint=https://a.example/?sig=SECRET",
         ] {
             let error = BackupUrl::parse(text).unwrap_err();
-            assert!(matches!(error, Error::Url(_)) && !error.to_string().contains("SECRET"), "{text}: {error}");
+            assert!(
+                matches!(error, Error::Url(_)) && !error.to_string().contains("SECRET"),
+                "{text}: {error}"
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Writes one backup, and removes those that are no longer needed.
 //!
-//! The writer keeps nothing on disk. It holds one unfinished object of rows, one of changes, and the lines of one call.
-//! A call that fails or is dropped has taken nothing and lost nothing, so the caller repeats it.
+//! The writer keeps nothing on disk. It holds one unfinished object of rows, one of changes, and
+//! the lines of one call. A call that fails or is dropped has taken nothing and lost nothing, so
+//! the caller repeats it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,13 +24,15 @@ use crate::store::BackupStore;
 pub struct BackupCut {
     /// Its time. It is before that of the previous cut if a clock has gone back.
     pub at: Timestamp,
-    /// The highest revision or epoch that the caller knows, or 0. The writer adds the revisions of the rows.
+    /// The highest revision or epoch that the caller knows, or 0. The writer adds the revisions of
+    /// the rows.
     pub highest: u64,
     /// What a writer needs to go on from here. It is not encrypted.
     pub resume: serde_json::Value,
 }
 
-/// Writes the rows and changes of one backup. Nothing can be restored before the first [`BackupWriter::commit`].
+/// Writes the rows and changes of one backup. Nothing can be restored before the first
+/// [`BackupWriter::commit`].
 pub struct BackupWriter {
     store: BackupStore,
     /// Counts all that was added, committed or not.
@@ -53,11 +56,17 @@ impl BackupStore {
     /// [`Error::Url`]: the URL names one backup, and not a place for backups.
     pub fn begin(&self, origin: BackupOrigin, now: Timestamp) -> Result<BackupWriter, Error> {
         if self.url().only.is_some() {
-            return Err(Error::Url("it names one backup. Leave the id at the end of its path out".to_owned()));
+            return Err(Error::Url(
+                "it names one backup. Leave the id at the end of its path out".to_owned(),
+            ));
         }
         let id = BackupId::new(now, &origin.cluster, rand::random());
         let summary = BackupSummary {
-            id: if origin.is_continuous { id.continuous() } else { id },
+            id: if origin.is_continuous {
+                id.continuous()
+            } else {
+                id
+            },
             origin,
             began: now,
             first_cut: now,
@@ -72,36 +81,59 @@ impl BackupStore {
         Ok(BackupWriter::new(self.clone(), summary, None))
     }
 
-    /// Continues the newest continuous backup of the cluster after its last cut. An earlier writer may still run.
-    /// `None`: there is no such backup, its manifests are damaged, or it has another key or differs in its secrets.
+    /// Continues the newest continuous backup of the cluster after its last cut. An earlier writer
+    /// may still run. `None`: there is no such backup, its manifests are damaged, or it has another
+    /// key or differs in its secrets.
     ///
     /// # Errors
     ///
     /// The folder or bucket fails.
-    pub async fn resume(&self, origin: &BackupOrigin) -> Result<Option<(BackupWriter, BackupSummary)>, Error> {
-        let backups = self.outlines(self.continuous(&origin.cluster).await?, None).await?;
-        let newest = catalog::restorable(&backups, Timestamp::MAX).into_iter().max_by_key(|(_, chain)| chain.rank());
-        let Some((id, chain)) = newest.filter(|(_, chain)| chain.gap.is_none()) else { return Ok(None) };
+    pub async fn resume(
+        &self,
+        origin: &BackupOrigin,
+    ) -> Result<Option<(BackupWriter, BackupSummary)>, Error> {
+        let backups = self
+            .outlines(self.continuous(&origin.cluster).await?, None)
+            .await?;
+        let newest = catalog::restorable(&backups, Timestamp::MAX)
+            .into_iter()
+            .max_by_key(|(_, chain)| chain.rank());
+        let Some((id, chain)) = newest.filter(|(_, chain)| chain.gap.is_none()) else {
+            return Ok(None);
+        };
         let summary = match self.trusted_manifest(id, &chain.end).await {
-            Ok(manifest) if manifest.backup.origin.has_secrets == origin.has_secrets => manifest.backup,
+            Ok(manifest) if manifest.backup.origin.has_secrets == origin.has_secrets => {
+                manifest.backup
+            }
             Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => return Err(error),
             Ok(_) | Err(_) => return Ok(None),
         };
         let chain = Some((chain.first.clone(), chain.end.clone()));
-        Ok(Some((BackupWriter::new(self.clone(), summary.clone(), chain), summary)))
+        Ok(Some((
+            BackupWriter::new(self.clone(), summary.clone(), chain),
+            summary,
+        )))
     }
 
-    /// Removes the continuous backups of the cluster that no moment within `retention` before `now` needs, and returns
-    /// their ids. The newest whole backup always stays, and so do those of commands and of other clusters.
+    /// Removes the continuous backups of the cluster that no moment within `retention` before `now`
+    /// needs, and returns their ids. The newest whole backup always stays, and so do those of
+    /// commands and of other clusters.
     ///
     /// # Errors
     ///
     /// The folder or bucket fails. A later call goes on.
-    pub async fn remove_old(&self, cluster: &str, retention: Duration, now: Timestamp) -> Result<Vec<BackupId>, Error> {
+    pub async fn remove_old(
+        &self,
+        cluster: &str,
+        retention: Duration,
+        now: Timestamp,
+    ) -> Result<Vec<BackupId>, Error> {
         let backups = self.outlines(self.continuous(cluster).await?, None).await?;
         let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
         let mut needed = None;
-        if let Some((id, chain)) = catalog::oldest_needed(&backups, Timestamp(now.0.saturating_sub(retention))) {
+        if let Some((id, chain)) =
+            catalog::oldest_needed(&backups, Timestamp(now.0.saturating_sub(retention)))
+        {
             // The key may have changed since, so the signature is not checked.
             match self.manifest(id, &chain.first).await {
                 Ok(_) => needed = Some(chain),
@@ -124,10 +156,23 @@ impl BackupStore {
 }
 
 impl BackupWriter {
-    fn new(store: BackupStore, summary: BackupSummary, chain: Option<(ManifestName, ManifestName)>) -> Self {
+    fn new(
+        store: BackupStore,
+        summary: BackupSummary,
+        chain: Option<(ManifestName, ManifestName)>,
+    ) -> Self {
         let (rows, changes, stored) = (Vec::new(), Vec::new(), Vec::new());
         let inventory = ChainInventory::new(chain.as_ref().map(|(_, latest)| latest.clone()));
-        Self { store, summary, chain, rows, changes, waiting: VecDeque::new(), stored, inventory }
+        Self {
+            store,
+            summary,
+            chain,
+            rows,
+            changes,
+            waiting: VecDeque::new(),
+            stored,
+            inventory,
+        }
     }
 
     /// The name of the backup.
@@ -142,7 +187,10 @@ impl BackupWriter {
 
     /// Whether rows or changes were added since the last commit.
     pub fn has_uncommitted(&self) -> bool {
-        !(self.rows.is_empty() && self.changes.is_empty() && self.waiting.is_empty() && self.stored.is_empty())
+        !(self.rows.is_empty()
+            && self.changes.is_empty()
+            && self.waiting.is_empty()
+            && self.stored.is_empty())
     }
 
     /// Adds rows to the base, in any order. A row may come twice.
@@ -171,9 +219,15 @@ impl BackupWriter {
     /// The folder or bucket fails. No command was taken.
     pub async fn add_changes(&mut self, commands: &[CommandChanges]) -> Result<(), Error> {
         self.upload().await?;
-        for command in commands.iter().filter(|command| !command.changes.is_empty()) {
+        for command in commands
+            .iter()
+            .filter(|command| !command.changes.is_empty())
+        {
             command.write_line(&mut self.changes);
-            self.summary.changes = self.summary.changes.saturating_add(command.changes.len() as u64);
+            self.summary.changes = self
+                .summary
+                .changes
+                .saturating_add(command.changes.len() as u64);
             for change in &command.changes {
                 if let RecordChange::Put(row) = change {
                     self.note_revision(row);
@@ -184,36 +238,52 @@ impl BackupWriter {
         Ok(())
     }
 
-    /// Stores all that was added, and then a manifest: the backup can be restored at this cut. The first commit ends
-    /// the base. Its cut must have begun after the last row was read.
+    /// Stores all that was added, and then a manifest: the backup can be restored at this cut. The
+    /// first commit ends the base. Its cut must have begun after the last row was read.
     ///
     /// # Errors
     ///
     /// The folder or bucket fails.
     pub async fn commit(&mut self, cut: BackupCut) -> Result<BackupSummary, Error> {
-        let mut backup = BackupSummary { first_cut: cut.at, last_cut: cut.at, ..self.summary.clone() };
+        let mut backup = BackupSummary {
+            first_cut: cut.at,
+            last_cut: cut.at,
+            ..self.summary.clone()
+        };
         if self.chain.is_some() {
             backup.first_cut = self.summary.first_cut;
         }
         self.close_objects(1);
         self.upload().await?;
-        (backup.bytes, backup.highest, backup.resume) =
-            (self.summary.bytes, backup.highest.max(cut.highest), cut.resume);
+        (backup.bytes, backup.highest, backup.resume) = (
+            self.summary.bytes,
+            backup.highest.max(cut.highest),
+            cut.resume,
+        );
         let previous = self.chain.as_ref().map(|(_, latest)| latest.to_string());
-        let manifest = BackupManifest { previous, backup, objects: self.stored.clone() };
+        let manifest = BackupManifest {
+            previous,
+            backup,
+            objects: self.stored.clone(),
+        };
         let bytes = manifest.encode(self.store.key.as_ref())?;
         let name = ManifestName::of(self.next_number(), manifest.backup.last_cut, &bytes);
-        self.store.put(&self.summary.id, &format!("manifests/{name}"), bytes).await?;
+        self.store
+            .put(&self.summary.id, &format!("manifests/{name}"), bytes)
+            .await?;
         self.inventory.add_manifest(&name);
-        let first = self.chain.take().map_or_else(|| name.clone(), |(first, _)| first);
+        let first = self
+            .chain
+            .take()
+            .map_or_else(|| name.clone(), |(first, _)| first);
         self.chain = Some((first, name));
         self.stored.clear();
         self.summary = manifest.backup;
         Ok(self.summary.clone())
     }
 
-    /// Checks that the first and the latest manifest are still there, and a part of the other objects. Repeated calls
-    /// check all of them.
+    /// Checks that the first and the latest manifest are still there, and a part of the other
+    /// objects. Repeated calls check all of them.
     ///
     /// # Errors
     ///
@@ -226,11 +296,15 @@ impl BackupWriter {
                 }
             }
         }
-        self.inventory.check(&self.store, &self.summary.id, self.next_number()).await
+        self.inventory
+            .check(&self.store, &self.summary.id, self.next_number())
+            .await
     }
 
     fn next_number(&self) -> u64 {
-        self.chain.as_ref().map_or(1, |(_, latest)| latest.number.saturating_add(1))
+        self.chain
+            .as_ref()
+            .map_or(1, |(_, latest)| latest.number.saturating_add(1))
     }
 
     fn note_revision(&mut self, row: &BackupRecord) {
@@ -245,18 +319,27 @@ impl BackupWriter {
 
     /// Ends the objects that have at least this many bytes.
     fn close_objects(&mut self, bytes: usize) {
-        for (content, lines) in [(ObjectContent::Rows, &mut self.rows), (ObjectContent::Changes, &mut self.changes)] {
+        for (content, lines) in [
+            (ObjectContent::Rows, &mut self.rows),
+            (ObjectContent::Changes, &mut self.changes),
+        ] {
             if lines.len() >= bytes {
-                self.waiting.push_back((content, Bytes::from(std::mem::take(lines))));
+                self.waiting
+                    .push_back((content, Bytes::from(std::mem::take(lines))));
             }
         }
     }
 
     async fn upload(&mut self) -> Result<(), Error> {
         while let Some((content, lines)) = self.waiting.front().cloned() {
-            let (id, number, key) = (self.summary.id.clone(), self.next_number(), self.store.key.clone());
+            let (id, number, key) = (
+                self.summary.id.clone(),
+                self.next_number(),
+                self.store.key.clone(),
+            );
             let (entry, bytes) =
-                blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref())).await?;
+                blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref()))
+                    .await?;
             self.store.put(&self.summary.id, &entry.name, bytes).await?;
             self.waiting.pop_front();
             self.summary.bytes = self.summary.bytes.saturating_add(entry.bytes);

@@ -1,4 +1,5 @@
-//! Runs the attempts of a call or an event under the user's Resiliency policy. Without a policy there is one attempt.
+//! Runs the attempts of a call or an event under the user's Resiliency policy. Without a policy
+//! there is one attempt.
 
 use std::time::Duration;
 
@@ -12,14 +13,19 @@ use crate::call::{BindingFailure, BindingResult};
 /// Begins one attempt.
 type BeginAttempt<'a> = &'a (dyn Fn() -> BoxFuture<'a, BindingResult> + Sync);
 
-/// The result of the last attempt. Each binding has its own circuit breaker, also under a default policy.
+/// The result of the last attempt. Each binding has its own circuit breaker, also under a default
+/// policy.
 pub(crate) fn run<'a>(
     policy: Option<&'a PolicyExecutor>,
     binding: &'a str,
     begin: BeginAttempt<'a>,
 ) -> BoxFuture<'a, BindingResult> {
     let Some(policy) = policy else { return begin() };
-    Box::pin(async move { policy.run(binding, &mut BindingAttempts { policy, begin }).await })
+    Box::pin(async move {
+        policy
+            .run(binding, &mut BindingAttempts { policy, begin })
+            .await
+    })
 }
 
 /// Gives the work up after `limit`. It may have had an effect by then.
@@ -42,11 +48,16 @@ impl RepeatableCall for BindingAttempts<'_> {
 
     async fn attempt(&mut self) -> BindingResult {
         let work = (self.begin)();
-        self.policy.within(work).await.map_err(BindingFailure::unanswered)?
+        self.policy
+            .within(work)
+            .await
+            .map_err(BindingFailure::unanswered)?
     }
 
     fn outcome(answer: &BindingResult) -> AttemptOutcome {
-        answer.as_ref().map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
+        answer
+            .as_ref()
+            .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
     }
 
     fn refused(&self, why: BreakerRefusal) -> BindingResult {

@@ -24,7 +24,10 @@ pub struct BindingRequest {
 impl BindingRequest {
     /// A value of the metadata, unless it is empty.
     pub(crate) fn given(&self, key: &str) -> Option<&str> {
-        self.metadata.get(key).map(String::as_str).filter(|text| !text.is_empty())
+        self.metadata
+            .get(key)
+            .map(String::as_str)
+            .filter(|text| !text.is_empty())
     }
 
     /// The text if the data is a JSON string, and else the data itself.
@@ -44,7 +47,10 @@ pub struct BindingAnswer {
 
 impl BindingAnswer {
     pub(crate) fn of(data: impl Into<Bytes>) -> Self {
-        Self { data: Some(data.into()), metadata: BTreeMap::new() }
+        Self {
+            data: Some(data.into()),
+            metadata: BTreeMap::new(),
+        }
     }
 }
 
@@ -65,12 +71,20 @@ pub struct BindingFailure {
 impl BindingFailure {
     /// Another attempt would fail in the same way.
     pub(crate) fn refused(why: impl Display) -> Self {
-        Self { why: why.to_string(), metadata: BTreeMap::new(), outcome: AttemptOutcome::Refused, is_unsent: false }
+        Self {
+            why: why.to_string(),
+            metadata: BTreeMap::new(),
+            outcome: AttemptOutcome::Refused,
+            is_unsent: false,
+        }
     }
 
     /// The user's retry policy decides by `kind` whether another attempt follows.
     pub(crate) fn failed(kind: FailureKind, why: impl Display) -> Self {
-        Self { outcome: AttemptOutcome::Failed(kind), ..Self::refused(why) }
+        Self {
+            outcome: AttemptOutcome::Failed(kind),
+            ..Self::refused(why)
+        }
     }
 
     /// A failure without a status of HTTP or gRPC. Another attempt may succeed.
@@ -83,7 +97,10 @@ impl BindingFailure {
     }
 
     pub(crate) fn unsent(self) -> Self {
-        Self { is_unsent: true, ..self }
+        Self {
+            is_unsent: true,
+            ..self
+        }
     }
 }
 

@@ -1,11 +1,12 @@
 //! `bindings.localstorage`: files in one folder. The calls here block.
 //!
-//! No name leaves the folder. A name may not have `..`, and each of its parts is opened relative to the open folder
-//! before it, without following a symbolic link (`openat` with `O_NOFOLLOW`). So it does not help to replace a folder
-//! by a link while a call runs. A file is written under another name, synced, and then renamed: a reader sees the old
-//! content or the new one.
+//! No name leaves the folder. A name may not have `..`, and each of its parts is opened relative to
+//! the open folder before it, without following a symbolic link (`openat` with `O_NOFOLLOW`). So it
+//! does not help to replace a folder by a link while a call runs. A file is written under another
+//! name, synced, and then renamed: a reader sees the old content or the new one.
 //!
-//! The folder may be a parent of files that belong to a node, as `/tmp` is. These stay closed, and no list shows them.
+//! The folder may be a parent of files that belong to a node, as `/tmp` is. These stay closed, and
+//! no list shows them.
 //!
 //! Source: Dapr's reference page "Local Storage binding spec".
 
@@ -20,7 +21,9 @@ use bytes::Bytes;
 use callboard_base::held::{HeldAnswer, HeldMemory};
 use callboard_os::own_files::ClosedFiles;
 use callboard_resources::FolderBinding;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, mkdirat, open, openat, renameat, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, mkdirat, open, openat, renameat, statat, unlinkat,
+};
 use rustix::io::Errno;
 use serde_json::json;
 use uuid::Uuid;
@@ -36,7 +39,9 @@ const MOST_PARTS: usize = 32;
 /// The names of files that are being written begin with this.
 const UNFINISHED: &str = ".callboard-";
 
-const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const FOLDER: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::CLOEXEC);
 const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
 
 /// Runs `create`, `get`, `list` or `delete`.
@@ -54,32 +59,50 @@ pub(crate) fn run(binding: &FolderBinding, request: &BindingRequest) -> BindingR
         ("create", Some((file, folders))) => create(root, folders, file, &content(request))
             .map(|()| BindingAnswer::of(json!({"fileName": parts.join("/")}).to_string())),
         ("get", Some((file, folders))) => read(root, folders, file).map(BindingAnswer::of),
-        ("delete", Some((file, folders))) => delete(root, folders, file).map(|()| BindingAnswer::default()),
-        (other, Some(_)) => return Err(BindingFailure::refused(format!("unsupported operation {other}"))),
+        ("delete", Some((file, folders))) => {
+            delete(root, folders, file).map(|()| BindingAnswer::default())
+        }
+        (other, Some(_)) => {
+            return Err(BindingFailure::refused(format!(
+                "unsupported operation {other}"
+            )));
+        }
     };
     done.map_err(|error| failure(&name, &error))
 }
 
 fn failure(name: &str, error: &io::Error) -> BindingFailure {
     let wrong_names = [Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::NAMETOOLONG];
-    let is_wrong_name = Errno::from_io_error(error).is_some_and(|errno| wrong_names.contains(&errno));
+    let is_wrong_name =
+        Errno::from_io_error(error).is_some_and(|errno| wrong_names.contains(&errno));
     if error.kind() == ErrorKind::NotFound {
         BindingFailure::refused(format!("file not found: {name}"))
-    } else if is_wrong_name || matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::PermissionDenied) {
+    } else if is_wrong_name
+        || matches!(
+            error.kind(),
+            ErrorKind::InvalidInput | ErrorKind::PermissionDenied
+        )
+    {
         BindingFailure::refused(format!("{name}: {error}"))
     } else {
         BindingFailure::unanswered(format!("{name}: {error}"))
     }
 }
 
-/// The parts of a name. As in Dapr, a name with a slash in front begins at the binding's folder, too.
+/// The parts of a name. As in Dapr, a name with a slash in front begins at the binding's folder,
+/// too.
 fn parts_of(name: &str) -> Result<Vec<&str>, BindingFailure> {
-    let parts: Vec<_> = name.split('/').filter(|part| !matches!(*part, "" | ".")).take(MOST_PARTS + 1).collect();
+    let parts: Vec<_> = name
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .take(MOST_PARTS + 1)
+        .collect();
     if parts.contains(&"..") {
         return Err(BindingFailure::refused("fileName may not contain .."));
     }
     if parts.len() > MOST_PARTS || parts.iter().any(|part| part.starts_with(UNFINISHED)) {
-        let why = format!("fileName may have {MOST_PARTS} parts, and none may begin with {UNFINISHED}");
+        let why =
+            format!("fileName may have {MOST_PARTS} parts, and none may begin with {UNFINISHED}");
         return Err(BindingFailure::refused(why));
     }
     Ok(parts)
@@ -88,13 +111,26 @@ fn parts_of(name: &str) -> Result<Vec<&str>, BindingFailure> {
 /// As in Dapr, data that is valid base64 is decoded. Line breaks in it do not count.
 fn content(request: &BindingRequest) -> Bytes {
     let data = request.unquoted();
-    let letters: Vec<u8> = data.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-    STANDARD.decode(letters).ok().filter(|decoded| !decoded.is_empty()).map_or(data, Bytes::from)
+    let letters: Vec<u8> = data
+        .iter()
+        .copied()
+        .filter(|byte| !matches!(byte, b'\r' | b'\n'))
+        .collect();
+    STANDARD
+        .decode(letters)
+        .ok()
+        .filter(|decoded| !decoded.is_empty())
+        .map_or(data, Bytes::from)
 }
 
 /// Opens a folder in `parent`.
 fn enter(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
-    Ok(openat(parent, name, FOLDER | OFlags::NOFOLLOW, Mode::empty())?)
+    Ok(openat(
+        parent,
+        name,
+        FOLDER | OFlags::NOFOLLOW,
+        Mode::empty(),
+    )?)
 }
 
 /// The folder of a binding, open for one call.
@@ -118,12 +154,21 @@ impl BindingRoot {
             std::fs::create_dir_all(&named)?;
         }
         let folder = open(&named, FOLDER, Mode::empty())?;
-        Ok(Self { real: closed.check_open(&folder)?, folder, named, closed })
+        Ok(Self {
+            real: closed.check_open(&folder)?,
+            folder,
+            named,
+            closed,
+        })
     }
 
     /// Opens a folder below the root.
     fn folder(&self, folders: &[&str]) -> io::Result<OwnedFd> {
-        folders.iter().try_fold(self.folder.try_clone()?, |parent, name| enter(&parent, name))
+        folders
+            .iter()
+            .try_fold(self.folder.try_clone()?, |parent, name| {
+                enter(&parent, name)
+            })
     }
 
     fn path_of(&self, folders: &[&str], name: &str) -> PathBuf {
@@ -144,9 +189,16 @@ fn create(root: &BindingRoot, folders: &[&str], name: &str, content: &[u8]) -> i
     }
     let unfinished = format!("{UNFINISHED}{}", Uuid::new_v4());
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | NO_LINK;
-    let mut file = File::from(openat(&parent, unfinished.as_str(), flags, Mode::from_raw_mode(0o666))?);
+    let mut file = File::from(openat(
+        &parent,
+        unfinished.as_str(),
+        flags,
+        Mode::from_raw_mode(0o666),
+    )?);
     let written = file.write_all(content).and_then(|()| file.sync_all());
-    let renamed = written.and_then(|()| renameat(&parent, unfinished.as_str(), &parent, name).map_err(io::Error::from));
+    let renamed = written.and_then(|()| {
+        renameat(&parent, unfinished.as_str(), &parent, name).map_err(io::Error::from)
+    });
     if renamed.is_err() {
         // The first error is the one to report.
         let _ = unlinkat(&parent, unfinished.as_str(), AtFlags::empty());
@@ -188,7 +240,8 @@ fn list(root: &BindingRoot, folders: &[&str]) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-/// `path`: that of the folder below the root. Closed files, and those with more parts than a name may have, are left out.
+/// `path`: that of the folder below the root. Closed files, and those with more parts than a name
+/// may have, are left out.
 fn walk(
     root: &BindingRoot,
     folder: &OwnedFd,
@@ -199,7 +252,9 @@ fn walk(
     let depth = path.components().count();
     for entry in Dir::read_from(folder)? {
         let entry = entry?;
-        let Ok(name) = entry.file_name().to_str() else { continue };
+        let Ok(name) = entry.file_name().to_str() else {
+            continue;
+        };
         if depth == MOST_PARTS || matches!(name, "." | "..") || name.starts_with(UNFINISHED) {
             continue;
         }
@@ -235,13 +290,39 @@ mod tests {
 
     use super::*;
 
-    fn call(root: &Path, operation: &str, name: &str, data: &'static str) -> Result<String, String> {
-        call_at(&FolderBinding { root: root.to_owned(), own_files: OwnFiles::default() }, operation, name, data)
+    fn call(
+        root: &Path,
+        operation: &str,
+        name: &str,
+        data: &'static str,
+    ) -> Result<String, String> {
+        call_at(
+            &FolderBinding {
+                root: root.to_owned(),
+                own_files: OwnFiles::default(),
+            },
+            operation,
+            name,
+            data,
+        )
     }
 
-    fn call_at(binding: &FolderBinding, operation: &str, name: &str, data: &'static str) -> Result<String, String> {
-        let (operation, metadata) = (operation.to_owned(), [("fileName".to_owned(), name.to_owned())].into());
-        let request = BindingRequest { operation, data: data.into(), metadata, ..BindingRequest::default() };
+    fn call_at(
+        binding: &FolderBinding,
+        operation: &str,
+        name: &str,
+        data: &'static str,
+    ) -> Result<String, String> {
+        let (operation, metadata) = (
+            operation.to_owned(),
+            [("fileName".to_owned(), name.to_owned())].into(),
+        );
+        let request = BindingRequest {
+            operation,
+            data: data.into(),
+            metadata,
+            ..BindingRequest::default()
+        };
         let answer = run(binding, &request).map_err(|failure| failure.to_string())?;
         Ok(String::from_utf8(answer.data.unwrap_or_default().to_vec()).unwrap())
     }
@@ -251,24 +332,54 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let root = &home.path().join("new");
         assert_eq!(call(root, "list", "", "").unwrap(), "[]");
-        for (data, content) in [(r#""a \"text\"""#, r#"a "text""#), (r#""c2V2\nZW4=""#, "seven"), ("[1]", "[1]")] {
-            assert_eq!(call(root, "create", "/a/./b", data).unwrap(), r#"{"fileName":"a/b"}"#);
+        for (data, content) in [
+            (r#""a \"text\"""#, r#"a "text""#),
+            (r#""c2V2\nZW4=""#, "seven"),
+            ("[1]", "[1]"),
+        ] {
+            assert_eq!(
+                call(root, "create", "/a/./b", data).unwrap(),
+                r#"{"fileName":"a/b"}"#
+            );
             assert_eq!(call(root, "get", "a/b", "").unwrap(), content);
         }
-        assert!(call(root, "create", "a", "!").is_err(), "a folder is not replaced");
-        assert_eq!(std::fs::read_dir(root).unwrap().count(), 1, "a failed call leaves no file");
-        assert_eq!(call(root, "list", "", "").unwrap(), json!([root.join("a/b")]).to_string());
+        assert!(
+            call(root, "create", "a", "!").is_err(),
+            "a folder is not replaced"
+        );
+        assert_eq!(
+            std::fs::read_dir(root).unwrap().count(),
+            1,
+            "a failed call leaves no file"
+        );
+        assert_eq!(
+            call(root, "list", "", "").unwrap(),
+            json!([root.join("a/b")]).to_string()
+        );
         assert_eq!(call(root, "delete", "a/b", "").unwrap(), "");
-        assert_eq!(call(root, "get", "a/b", "").unwrap_err(), "file not found: a/b");
-        let named: serde_json::Value = serde_json::from_str(&call(root, "create", "", "!").unwrap()).unwrap();
-        assert_eq!(call(root, "get", named["fileName"].as_str().unwrap(), "").unwrap(), "!");
+        assert_eq!(
+            call(root, "get", "a/b", "").unwrap_err(),
+            "file not found: a/b"
+        );
+        let named: serde_json::Value =
+            serde_json::from_str(&call(root, "create", "", "!").unwrap()).unwrap();
+        assert_eq!(
+            call(root, "get", named["fileName"].as_str().unwrap(), "").unwrap(),
+            "!"
+        );
     }
 
     #[test]
     fn the_files_of_the_node_stay_closed_below_the_folder() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
-        for name in ["data/token", "keys-1/key", "resources/a.yaml", "resources/free", "config"] {
+        for name in [
+            "data/token",
+            "keys-1/key",
+            "resources/a.yaml",
+            "resources/free",
+            "config",
+        ] {
             call(home.path(), "create", name, "!").unwrap();
         }
         symlink(at("keys-1"), at("keys")).unwrap();
@@ -277,22 +388,42 @@ mod tests {
             settings: vec![at("config")],
             resource_folders: vec![at("resources")],
         };
-        let above = FolderBinding { root: home.path().to_owned(), own_files };
+        let above = FolderBinding {
+            root: home.path().to_owned(),
+            own_files,
+        };
         let is_closed = |binding: &FolderBinding, operation: &str, name: &str| {
             call_at(binding, operation, name, "!").is_err_and(|why| why.ends_with(IS_OWN))
         };
-        for name in ["data", "data/token", "data/a/b", "keys-1/key", "resources/a.yaml", "resources/b.YML", "config"] {
+        for name in [
+            "data",
+            "data/token",
+            "data/a/b",
+            "keys-1/key",
+            "resources/a.yaml",
+            "resources/b.YML",
+            "config",
+        ] {
             for operation in ["get", "list", "create", "delete"] {
                 assert!(is_closed(&above, operation, name), "{operation} {name}");
             }
         }
-        assert!(is_closed(&above, "delete", "keys"), "the node finds its key by this link");
-        assert_eq!(call_at(&above, "list", "", "").unwrap(), json!([at("resources/free")]).to_string());
+        assert!(
+            is_closed(&above, "delete", "keys"),
+            "the node finds its key by this link"
+        );
+        assert_eq!(
+            call_at(&above, "list", "", "").unwrap(),
+            json!([at("resources/free")]).to_string()
+        );
         call_at(&above, "create", "resources/below/a.yaml", "!").unwrap();
 
         symlink(at("data"), at("link")).unwrap();
         for root in ["link", "link/a", "data/a/../../free"] {
-            let binding = FolderBinding { root: at(root), own_files: above.own_files.clone() };
+            let binding = FolderBinding {
+                root: at(root),
+                own_files: above.own_files.clone(),
+            };
             assert!(is_closed(&binding, "get", "token"), "{root}");
         }
         assert!(!at("data/a").exists());
@@ -308,10 +439,16 @@ mod tests {
         symlink(&secret, root.join("link")).unwrap();
         assert_eq!(call(root, "list", "", "").unwrap(), "[]");
         for name in ["../secret", "a/../../secret", "up/secret", "..", "up/"] {
-            assert!(call(root, "get", name, "").is_err() && call(root, "list", name, "").is_err(), "{name}");
+            assert!(
+                call(root, "get", name, "").is_err() && call(root, "list", name, "").is_err(),
+                "{name}"
+            );
         }
         for name in ["../secret", "a/../../secret", "up/secret", "up/new"] {
-            assert!(call(root, "create", name, "!").is_err() && call(root, "delete", name, "").is_err(), "{name}");
+            assert!(
+                call(root, "create", name, "!").is_err() && call(root, "delete", name, "").is_err(),
+                "{name}"
+            );
         }
         for name in ["link", secret.to_str().unwrap()] {
             assert!(call(root, "get", name, "").is_err(), "{name}");

@@ -1,4 +1,5 @@
-//! Dapr's bindings: an app gets ticks of a schedule, and has its node call a web server, send mail or keep files.
+//! Dapr's bindings: an app gets ticks of a schedule, and has its node call a web server, send mail
+//! or keep files.
 //!
 //! ```text
 //!   cron       input: keeps a job for each schedule, and brings its ticks to the app
@@ -12,13 +13,15 @@
 //!   metrics    counts events and calls
 //! ```
 //!
-//! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads the settings.
-//! Each call and each tick looks its binding up there, so a changed file needs no further step.
+//! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads
+//! the settings. Each call and each tick looks its binding up there, so a changed file needs no
+//! further step.
 //!
-//! Other types of bindings are deliberately absent: each would bring the client of a database or a cloud.
+//! Other types of bindings are deliberately absent: each would bring the client of a database or a
+//! cloud.
 //!
-//! A **cron binding** is a job that is named after its schedule. An instance without the binding refuses the tick, and
-//! a job that all refuse is deleted (`strays.rs`).
+//! A **cron binding** is a job that is named after its schedule. An instance without the binding
+//! refuses the tick, and a job that all refuse is deleted (`strays.rs`).
 //!
 //! # Guarantees
 //!

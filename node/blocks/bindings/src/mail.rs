@@ -1,7 +1,8 @@
 //! Writes the mail of a request to `bindings.smtp`.
 //!
-//! The data is the HTML of the mail, or a JSON object with `body` and `attachments`. The metadata of the request names
-//! sender, recipients and subject, and the settings of the binding fill in what it leaves out.
+//! The data is the HTML of the mail, or a JSON object with `body` and `attachments`. The metadata
+//! of the request names sender, recipients and subject, and the settings of the binding fill in
+//! what it leaves out.
 //!
 //! Source: Dapr's reference page "SMTP binding spec".
 
@@ -35,16 +36,27 @@ struct MailAttachment {
 }
 
 /// The mail, with a new message id. `defaults`: the settings of the binding.
-pub(crate) fn compose(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Message, BindingFailure> {
-    written(defaults, request).map_err(|why| BindingFailure::refused(format!("smtp binding error: {why}")))
+pub(crate) fn compose(
+    defaults: &[(&str, String)],
+    request: &BindingRequest,
+) -> Result<Message, BindingFailure> {
+    written(defaults, request)
+        .map_err(|why| BindingFailure::refused(format!("smtp binding error: {why}")))
 }
 
 fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Message, String> {
     let setting = |key: &str| {
-        request.given(key).or_else(|| defaults.iter().find(|(name, _)| *name == key).map(|(_, text)| text.as_str()))
+        request.given(key).or_else(|| {
+            defaults
+                .iter()
+                .find(|(name, _)| *name == key)
+                .map(|(_, text)| text.as_str())
+        })
     };
     let needed = |key: &str| {
-        setting(key).ok_or_else(|| format!("{key} property not supplied in configuration- or request-metadata"))
+        setting(key).ok_or_else(|| {
+            format!("{key} property not supplied in configuration- or request-metadata")
+        })
     };
     let from = mailbox("emailFrom", needed("emailFrom")?)?;
     let to = mailboxes("emailTo", needed("emailTo")?)?;
@@ -55,13 +67,22 @@ fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Mess
         return Err("priority must be a number from 1 to 5".to_owned());
     }
     let builder = Message::builder()
-        .message_id(Some(format!("<{}@{}>", Uuid::new_v4(), from.email.domain())))
+        .message_id(Some(format!(
+            "<{}@{}>",
+            Uuid::new_v4(),
+            from.email.domain()
+        )))
         .from(from)
         .subject(one_line("subject", needed("subject")?)?)
-        .raw_header(HeaderValue::new(HeaderName::new_from_ascii_str("X-Priority"), priority.to_owned()));
+        .raw_header(HeaderValue::new(
+            HeaderName::new_from_ascii_str("X-Priority"),
+            priority.to_owned(),
+        ));
     let builder = to.into_iter().fold(builder, |builder, one| builder.to(one));
     let builder = cc.into_iter().fold(builder, |builder, one| builder.cc(one));
-    let builder = bcc.into_iter().fold(builder, |builder, one| builder.bcc(one));
+    let builder = bcc
+        .into_iter()
+        .fold(builder, |builder, one| builder.bcc(one));
     let MailContent { body, attachments } = content(&request.unquoted());
     let message = if attachments.is_empty() {
         builder.singlepart(SinglePart::html(body))
@@ -76,17 +97,35 @@ fn written(defaults: &[(&str, String)], request: &BindingRequest) -> Result<Mess
 }
 
 fn content(data: &[u8]) -> MailContent {
-    let content = serde_json::from_slice::<MailContent>(data).ok().filter(|_| data.trim_ascii().starts_with(b"{"));
+    let content = serde_json::from_slice::<MailContent>(data)
+        .ok()
+        .filter(|_| data.trim_ascii().starts_with(b"{"));
     content
         .filter(|content| !content.body.is_empty() || !content.attachments.is_empty())
-        .unwrap_or_else(|| MailContent { body: String::from_utf8_lossy(data).into_owned(), attachments: Vec::new() })
+        .unwrap_or_else(|| MailContent {
+            body: String::from_utf8_lossy(data).into_owned(),
+            attachments: Vec::new(),
+        })
 }
 
-fn attachment(MailAttachment { filename, content_type, data }: MailAttachment) -> Result<SinglePart, String> {
+fn attachment(
+    MailAttachment {
+        filename,
+        content_type,
+        data,
+    }: MailAttachment,
+) -> Result<SinglePart, String> {
     let name = one_line("filename", &filename)?;
-    let data = STANDARD.decode(data).map_err(|why| format!("the attachment {name} is not base64: {why}"))?;
-    let kind = if content_type.is_empty() { "application/octet-stream" } else { &content_type };
-    let kind = ContentType::parse(one_line("content-type", kind)?).map_err(|why| format!("content-type: {why}"))?;
+    let data = STANDARD
+        .decode(data)
+        .map_err(|why| format!("the attachment {name} is not base64: {why}"))?;
+    let kind = if content_type.is_empty() {
+        "application/octet-stream"
+    } else {
+        &content_type
+    };
+    let kind = ContentType::parse(one_line("content-type", kind)?)
+        .map_err(|why| format!("content-type: {why}"))?;
     Ok(Attachment::new(name.to_owned()).body(data, kind))
 }
 
@@ -100,14 +139,19 @@ fn mailboxes(key: &str, list: &str) -> Result<Vec<Mailbox>, String> {
 }
 
 fn mailbox(key: &str, text: &str) -> Result<Mailbox, String> {
-    one_line(key, text)?.parse::<Mailbox>().map_err(|why| format!("{key} has no valid address: {why}"))
+    one_line(key, text)?
+        .parse::<Mailbox>()
+        .map_err(|why| format!("{key} has no valid address: {why}"))
 }
 
-/// A line break in a header would begin another header (CWE-93). RFC 5322 allows 998 characters in a line.
+/// A line break in a header would begin another header (CWE-93). RFC 5322 allows 998 characters in
+/// a line.
 fn one_line<'a>(key: &str, text: &'a str) -> Result<&'a str, String> {
     let text = text.trim();
     if text.len() > 998 || text.contains(|letter: char| letter.is_control() && letter != '\t') {
-        return Err(format!("{key} has a line break or another control character, or more than 998 bytes"));
+        return Err(format!(
+            "{key} has a line break or another control character, or more than 998 bytes"
+        ));
     }
     Ok(text)
 }
@@ -117,10 +161,24 @@ mod tests {
     use super::*;
 
     fn mail(data: &'static str, metadata: &[(&str, &str)]) -> Result<Message, String> {
-        let defaults = [("emailFrom", "Shop <shop@example.com>"), ("emailTo", "a@example.com"), ("subject", "Usual")];
-        let metadata = metadata.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned())).collect();
-        let request = BindingRequest { data: data.into(), metadata, ..BindingRequest::default() };
-        written(&defaults.map(|(key, text)| (key, text.to_owned())), &request)
+        let defaults = [
+            ("emailFrom", "Shop <shop@example.com>"),
+            ("emailTo", "a@example.com"),
+            ("subject", "Usual"),
+        ];
+        let metadata = metadata
+            .iter()
+            .map(|(key, text)| ((*key).to_owned(), (*text).to_owned()))
+            .collect();
+        let request = BindingRequest {
+            data: data.into(),
+            metadata,
+            ..BindingRequest::default()
+        };
+        written(
+            &defaults.map(|(key, text)| (key, text.to_owned())),
+            &request,
+        )
     }
 
     fn text(message: &Message) -> String {
@@ -129,12 +187,28 @@ mod tests {
 
     #[test]
     fn a_request_replaces_the_settings_and_blind_copies_stay_hidden() {
-        let metadata = [("emailTo", "b@example.com; c@example.com;"), ("emailBCC", "boss@example.com")];
+        let metadata = [
+            ("emailTo", "b@example.com; c@example.com;"),
+            ("emailBCC", "boss@example.com"),
+        ];
         let message = mail(r#""<b>Paid</b>""#, &metadata).unwrap();
-        let recipients: Vec<_> = message.envelope().to().iter().map(ToString::to_string).collect();
-        assert_eq!(recipients, ["b@example.com", "c@example.com", "boss@example.com"]);
+        let recipients: Vec<_> = message
+            .envelope()
+            .to()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(
+            recipients,
+            ["b@example.com", "c@example.com", "boss@example.com"]
+        );
         let text = text(&message);
-        for part in ["Subject: Usual\r\n", "X-Priority: 3\r\n", "Content-Type: text/html", "\r\n\r\n<b>Paid</b>\r\n"] {
+        for part in [
+            "Subject: Usual\r\n",
+            "X-Priority: 3\r\n",
+            "Content-Type: text/html",
+            "\r\n\r\n<b>Paid</b>\r\n",
+        ] {
             assert!(text.contains(part), "{part:?}: {text}");
         }
         assert!(!text.contains("boss"), "{text}");
@@ -142,9 +216,13 @@ mod tests {
 
     #[test]
     fn only_an_object_with_a_body_or_attachments_is_taken_apart() {
-        let data = r#"{"body":"See the bill","attachments":[{"filename":"bill.txt","data":"c2V2ZW4="}]}"#;
+        let data =
+            r#"{"body":"See the bill","attachments":[{"filename":"bill.txt","data":"c2V2ZW4="}]}"#;
         let with_bill = text(&mail(data, &[]).unwrap());
-        assert!(with_bill.contains("multipart/mixed") && with_bill.contains("filename=\"bill.txt\""), "{with_bill}");
+        assert!(
+            with_bill.contains("multipart/mixed") && with_bill.contains("filename=\"bill.txt\""),
+            "{with_bill}"
+        );
         for plain in [r#"{"order":7}"#, r#"["a"]"#] {
             assert!(text(&mail(plain, &[]).unwrap()).contains(plain), "{plain}");
         }
@@ -152,7 +230,14 @@ mod tests {
 
     #[test]
     fn no_value_of_a_request_adds_a_header_to_a_mail() {
-        for key in ["subject", "emailFrom", "emailTo", "emailCC", "emailBCC", "priority"] {
+        for key in [
+            "subject",
+            "emailFrom",
+            "emailTo",
+            "emailCC",
+            "emailBCC",
+            "priority",
+        ] {
             let why = mail("", &[(key, "a@example.com\r\nBcc: thief@example.com")]).unwrap_err();
             assert!(why.starts_with(key), "{why}");
         }

@@ -18,27 +18,55 @@ pub struct BindingMetrics {
 impl BindingMetrics {
     /// Adds empty metrics for the bindings of `namespace` to the page.
     pub fn register(spec: &MetricsSpec, namespace: &str, metrics: &Metrics) -> Self {
-        let input = latencies(spec, "dapr_component_input_binding_latencies", &["component", "namespace", "success"]);
+        let input = latencies(
+            spec,
+            "dapr_component_input_binding_latencies",
+            &["component", "namespace", "success"],
+        );
         let labels = ["component", "namespace", "operation", "success"];
         let output = latencies(spec, "dapr_component_output_binding_latencies", &labels);
         for (latency, count, help) in [
-            (&input, "dapr_component_input_binding_count", "Events of input bindings that the app has got."),
-            (&output, "dapr_component_output_binding_count", "Calls of output bindings."),
+            (
+                &input,
+                "dapr_component_input_binding_count",
+                "Events of input bindings that the app has got.",
+            ),
+            (
+                &output,
+                "dapr_component_output_binding_count",
+                "Calls of output bindings.",
+            ),
         ] {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
-        Self { namespace: namespace.to_owned(), input, output }
+        Self {
+            namespace: namespace.to_owned(),
+            input,
+            output,
+        }
     }
 
-    /// Counts an event that began at `begun` and has ended now. There must be a binding with this name.
+    /// Counts an event that began at `begun` and has ended now. There must be a binding with this
+    /// name.
     pub fn record_input<T, E>(&self, binding: &str, begun: Instant, result: &Result<T, E>) {
-        self.input.with_label_values(&[binding, &*self.namespace, success(result)]).observe(since(begun));
+        self.input
+            .with_label_values(&[binding, &*self.namespace, success(result)])
+            .observe(since(begun));
     }
 
-    /// Counts a call that began at `begun` and has ended now. The binding must exist, and have this operation.
-    pub fn record_output<T, E>(&self, binding: &str, operation: &str, begun: Instant, result: &Result<T, E>) {
-        self.output.with_label_values(&[binding, &*self.namespace, operation, success(result)]).observe(since(begun));
+    /// Counts a call that began at `begun` and has ended now. The binding must exist, and have this
+    /// operation.
+    pub fn record_output<T, E>(
+        &self,
+        binding: &str,
+        operation: &str,
+        begun: Instant,
+        result: &Result<T, E>,
+    ) {
+        self.output
+            .with_label_values(&[binding, &*self.namespace, operation, success(result)])
+            .observe(since(begun));
     }
 }
 

@@ -34,9 +34,19 @@ pub struct OutputBindings {
 
 impl OutputBindings {
     /// `invoker` has the node's connections to web servers.
-    pub fn new(resources: Arc<LiveResources>, invoker: ServiceInvoker, metrics: BindingMetrics) -> Self {
+    pub fn new(
+        resources: Arc<LiveResources>,
+        invoker: ServiceInvoker,
+        metrics: BindingMetrics,
+    ) -> Self {
         let mail_connections = Semaphore::new(MAIL_CONNECTIONS);
-        Self { resources, metrics, invoker, mail_connections, file_threads: Arc::new(Semaphore::new(FILE_THREADS)) }
+        Self {
+            resources,
+            metrics,
+            invoker,
+            mail_connections,
+            file_threads: Arc::new(Semaphore::new(FILE_THREADS)),
+        }
     }
 
     /// Calls the binding with this name, under its outbound policy.
@@ -44,20 +54,36 @@ impl OutputBindings {
     /// # Errors
     ///
     /// There is no such output binding, it has no such operation, or the operation has failed.
-    pub async fn invoke(&self, name: &str, request: &BindingRequest) -> Result<BindingAnswer, BindingFailure> {
+    pub async fn invoke(
+        &self,
+        name: &str,
+        request: &BindingRequest,
+    ) -> Result<BindingAnswer, BindingFailure> {
         let resources = self.resources.now();
         let operation = request.operation.as_str();
         if operation.is_empty() {
-            return Err(BindingFailure::refused("operation field is missing from request"));
+            return Err(BindingFailure::refused(
+                "operation field is missing from request",
+            ));
         }
-        let target = resources.binding(name).and_then(|binding| binding.target.as_ref());
-        let target = target.filter(|target| !operations(target).is_empty()).ok_or_else(|| missing(&resources, name))?;
+        let target = resources
+            .binding(name)
+            .and_then(|binding| binding.target.as_ref());
+        let target = target
+            .filter(|target| !operations(target).is_empty())
+            .ok_or_else(|| missing(&resources, name))?;
         if !operations(target).contains(&operation) {
             let known = operations(target).join(" ");
-            let why = format!("binding {name} does not support operation {operation}. supported operations:{known}");
+            let why = format!(
+                "binding {name} does not support operation {operation}. supported \
+                 operations:{known}"
+            );
             return Err(BindingFailure::refused(why));
         }
-        let policy = resources.executors.as_ref().and_then(|executors| executors.outbound.of_binding(name));
+        let policy = resources
+            .executors
+            .as_ref()
+            .and_then(|executors| executors.outbound.of_binding(name));
         let begun = clock::monotonic();
         let begin = || self.attempt(target, request);
         let result = attempts::run(policy, name, &begin).await;
@@ -65,9 +91,16 @@ impl OutputBindings {
         result
     }
 
-    fn attempt<'a>(&'a self, target: &'a BindingTarget, request: &'a BindingRequest) -> BoxFuture<'a, BindingResult> {
+    fn attempt<'a>(
+        &'a self,
+        target: &'a BindingTarget,
+        request: &'a BindingRequest,
+    ) -> BoxFuture<'a, BindingResult> {
         let (limit, work) = match target {
-            BindingTarget::Http(server) => (server.timeout, web::call(&self.invoker, server, request).boxed()),
+            BindingTarget::Http(server) => (
+                server.timeout,
+                web::call(&self.invoker, server, request).boxed(),
+            ),
             BindingTarget::Smtp(server) => {
                 let work = async move {
                     let _permit = self.mail_connections.acquire().await;
@@ -90,9 +123,10 @@ impl OutputBindings {
                 };
                 (None, work.boxed())
             }
-            BindingTarget::Cron(_) => {
-                (None, std::future::ready(Err(BindingFailure::refused("it is an input binding"))).boxed())
-            }
+            BindingTarget::Cron(_) => (
+                None,
+                std::future::ready(Err(BindingFailure::refused("it is an input binding"))).boxed(),
+            ),
         };
         attempts::within(limit.unwrap_or(ATTEMPT_TIME), work).boxed()
     }
@@ -101,16 +135,23 @@ impl OutputBindings {
 fn operations(target: &BindingTarget) -> &'static [&'static str] {
     match target {
         BindingTarget::Cron(_) => &[],
-        BindingTarget::Http(_) => &["create", "get", "head", "post", "put", "patch", "delete", "options", "trace"],
+        BindingTarget::Http(_) => &[
+            "create", "get", "head", "post", "put", "patch", "delete", "options", "trace",
+        ],
         BindingTarget::Smtp(_) => &["create"],
         BindingTarget::LocalStorage(_) => &["create", "get", "list", "delete"],
     }
 }
 
 fn missing(resources: &Resources, name: &str) -> BindingFailure {
-    let why = resources
-        .unsupported_bindings
-        .get(name)
-        .map(|kind| format!(": its type {kind} is not supported, only {} are", BINDING_TYPES.join(", ")));
-    BindingFailure::refused(format!("couldn't find output binding {name}{}", why.unwrap_or_default()))
+    let why = resources.unsupported_bindings.get(name).map(|kind| {
+        format!(
+            ": its type {kind} is not supported, only {} are",
+            BINDING_TYPES.join(", ")
+        )
+    });
+    BindingFailure::refused(format!(
+        "couldn't find output binding {name}{}",
+        why.unwrap_or_default()
+    ))
 }

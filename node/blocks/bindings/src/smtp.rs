@@ -1,7 +1,8 @@
 //! `bindings.smtp`: brings one mail to a server, over a connection of its own.
 //!
-//! The library `lettre` speaks the protocol. The node opens the connection and begins TLS itself. So the rules for
-//! calls that leave a node apply, and the node trusts the same authorities as for HTTPS.
+//! The library `lettre` speaks the protocol. The node opens the connection and begins TLS itself.
+//! So the rules for calls that leave a node apply, and the node trusts the same authorities as for
+//! HTTPS.
 //!
 //! Sources: RFC 5321 (SMTP), RFC 3207 (STARTTLS), RFC 8314 (port 465), RFC 4954 (AUTH).
 
@@ -39,16 +40,32 @@ const GREETING: &[u8] = b"220 ready\r\n";
 /// Succeeds when the server has accepted the mail for all its recipients.
 pub(crate) async fn send(server: &SmtpBinding, message: &Message) -> BindingResult {
     let address = address_of(server)?;
-    let tcp = address.connect().await.map_err(BindingFailure::unanswered)?;
+    let tcp = address
+        .connect()
+        .await
+        .map_err(BindingFailure::unanswered)?;
     let peer = tcp.peer_addr();
     send_over(server, open(&address, tcp).await?, peer, message).await
 }
 
 fn address_of(server: &SmtpBinding) -> Result<ServerAddress, BindingFailure> {
-    let name =
-        ServerName::try_from(server.host.trim_matches(['[', ']']).to_owned()).map_err(BindingFailure::refused)?;
-    let tls = Some(TlsTarget { config: if server.trusts_any { tls::unverified() } else { tls::public() }, name });
-    Ok(ServerAddress { host: server.host.clone(), port: server.port, tls, timeout: DIAL_TIMEOUT, is_external: true })
+    let name = ServerName::try_from(server.host.trim_matches(['[', ']']).to_owned())
+        .map_err(BindingFailure::refused)?;
+    let tls = Some(TlsTarget {
+        config: if server.trusts_any {
+            tls::unverified()
+        } else {
+            tls::public()
+        },
+        name,
+    });
+    Ok(ServerAddress {
+        host: server.host.clone(),
+        port: server.port,
+        tls,
+        timeout: DIAL_TIMEOUT,
+        is_external: true,
+    })
 }
 
 /// `opened`: the result of [`open`]. `peer`: the address of the server.
@@ -61,21 +78,36 @@ async fn send_over(
     let (mut session, is_encrypted) = opened;
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
     // Many servers for development ask for no login, and their examples have one all the same.
-    let asks_for_login = session.server_info().get_auth_mechanism(DEFAULT_MECHANISMS).is_some();
+    let asks_for_login = session
+        .server_info()
+        .get_auth_mechanism(DEFAULT_MECHANISMS)
+        .is_some();
     if let Some((user, password)) = server.login.as_ref().filter(|_| asks_for_login) {
         if !(is_encrypted || is_local || server.trusts_any) {
-            return Err(BindingFailure::refused("the mail server offers no TLS, so it does not get the password"));
+            return Err(BindingFailure::refused(
+                "the mail server offers no TLS, so it does not get the password",
+            ));
         }
         let login = Credentials::new(user.clone(), password.clone());
-        session.auth(DEFAULT_MECHANISMS, &login).await.map_err(failure)?;
+        session
+            .auth(DEFAULT_MECHANISMS, &login)
+            .await
+            .map_err(failure)?;
     }
-    session.send(message.envelope(), &message.formatted()).await.map_err(failure)?;
+    session
+        .send(message.envelope(), &message.formatted())
+        .await
+        .map_err(failure)?;
     let _ = tokio::time::timeout(QUIT_TIMEOUT, session.quit()).await;
     Ok(BindingAnswer::default())
 }
 
-/// Begins a session, and says whether it has TLS. If the server offers TLS, the session has it or fails.
-async fn open(address: &ServerAddress, tcp: TcpStream) -> Result<(AsyncSmtpConnection, bool), BindingFailure> {
+/// Begins a session, and says whether it has TLS. If the server offers TLS, the session has it or
+/// fails.
+async fn open(
+    address: &ServerAddress,
+    tcp: TcpStream,
+) -> Result<(AsyncSmtpConnection, bool), BindingFailure> {
     let (tcp, greeting) = if address.port == TLS_PORT {
         (tcp, &b""[..])
     } else {
@@ -85,29 +117,47 @@ async fn open(address: &ServerAddress, tcp: TcpStream) -> Result<(AsyncSmtpConne
             return Ok((plain, false));
         }
         plain.command(Starttls).await.map_err(failure)?;
-        // This also drops what the server has sent behind its answer, so no plain text counts as encrypted.
+        // This also drops what the server has sent behind its answer, so no plain text counts as
+        // encrypted.
         drop(plain);
-        let tcp = Arc::into_inner(lent).ok_or_else(|| BindingFailure::refused("the connection is still in use"))?;
+        let tcp = Arc::into_inner(lent)
+            .ok_or_else(|| BindingFailure::refused("the connection is still in use"))?;
         (tcp.into_inner(), GREETING)
     };
-    let (secured, _) = address.secure(tcp).await.map_err(BindingFailure::unanswered)?;
-    Ok((session(Arc::new(Mutex::new(secured)), greeting).await?, true))
+    let (secured, _) = address
+        .secure(tcp)
+        .await
+        .map_err(BindingFailure::unanswered)?;
+    Ok((
+        session(Arc::new(Mutex::new(secured)), greeting).await?,
+        true,
+    ))
 }
 
-async fn session<S>(stream: Arc<Mutex<S>>, greeting: &'static [u8]) -> Result<AsyncSmtpConnection, BindingFailure>
+async fn session<S>(
+    stream: Arc<Mutex<S>>,
+    greeting: &'static [u8],
+) -> Result<AsyncSmtpConnection, BindingFailure>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let own_name = ClientId::Domain("localhost".to_owned());
-    AsyncSmtpConnection::connect_with_transport(Box::new(MailStream { stream, greeting }), &own_name)
-        .await
-        .map_err(failure)
+    AsyncSmtpConnection::connect_with_transport(
+        Box::new(MailStream { stream, greeting }),
+        &own_name,
+    )
+    .await
+    .map_err(failure)
 }
 
 /// A reply 5xx is final.
 fn failure(error: SmtpError) -> BindingFailure {
     let why = format!("error from smtp binding, sending email failed: {error}");
-    if error.is_permanent() { BindingFailure::refused(why) } else { BindingFailure::unanswered(why) }
+    if error.is_permanent() {
+        BindingFailure::refused(why)
+    } else {
+        BindingFailure::unanswered(why)
+    }
 }
 
 /// A connection that is lent to the library. The node takes it back for the TLS handshake.
@@ -124,7 +174,11 @@ impl<S> fmt::Debug for MailStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for MailStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let greeting = self.greeting;
         if greeting.is_empty() {
             return Pin::new(&mut *self.stream.lock()).poll_read(cx, buf);
@@ -137,7 +191,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for MailStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for MailStream<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut *self.stream.lock()).poll_write(cx, buf)
     }
 
@@ -167,20 +225,35 @@ mod tests {
     const NEAR: &str = "127.0.0.1:25";
     const FAR: &str = "198.51.100.7:25";
 
-    /// Sends a mail to a server without TLS that offers these extensions. The node takes `peer` for its address.
-    /// Returns the first word of each command.
+    /// Sends a mail to a server without TLS that offers these extensions. The node takes `peer` for
+    /// its address. Returns the first word of each command.
     async fn commands(peer: &str, extensions: &str) -> (BindingResult, Vec<String>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (port, login) = (listener.local_addr().unwrap().port(), Some(("tom".to_owned(), "hush".to_owned())));
-        let defaults = ["emailFrom", "emailTo", "subject"].map(|key| (key, "a@example.com".to_owned())).to_vec();
-        let server = SmtpBinding { host: "127.0.0.1".to_owned(), port, login, trusts_any: false, defaults };
+        let (port, login) = (
+            listener.local_addr().unwrap().port(),
+            Some(("tom".to_owned(), "hush".to_owned())),
+        );
+        let defaults = ["emailFrom", "emailTo", "subject"]
+            .map(|key| (key, "a@example.com".to_owned()))
+            .to_vec();
+        let server = SmtpBinding {
+            host: "127.0.0.1".to_owned(),
+            port,
+            login,
+            trusts_any: false,
+            defaults,
+        };
         let message = mail::compose(&server.defaults, &BindingRequest::default()).unwrap();
         let serve = async {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             stream.write_all(GREETING).await.unwrap();
             let (mut seen, mut line) = (Vec::new(), String::new());
             while stream.read_line(&mut line).await.is_ok_and(|read| read > 0) {
-                let word = std::mem::take(&mut line).split_whitespace().next().unwrap_or_default().to_owned();
+                let word = std::mem::take(&mut line)
+                    .split_whitespace()
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned();
                 let reply = match word.as_str() {
                     "EHLO" => format!("250-mail\r\n{extensions}250 HELP\r\n"),
                     "STARTTLS" => "454 not now\r\n".to_owned(),
@@ -207,7 +280,10 @@ mod tests {
         let (result, seen) = commands(FAR, "").await;
         assert!(result.unwrap().data.is_none());
         assert_eq!(seen, ["EHLO", "MAIL", "RCPT", "DATA", ".", "QUIT"]);
-        assert_eq!(commands(NEAR, "250-AUTH PLAIN\r\n").await.1[..3], ["EHLO", "AUTH", "MAIL"]);
+        assert_eq!(
+            commands(NEAR, "250-AUTH PLAIN\r\n").await.1[..3],
+            ["EHLO", "AUTH", "MAIL"]
+        );
     }
 
     #[tokio::test]

@@ -1,10 +1,11 @@
 //! Decides when the job of a cron binding belongs to no instance of the app any more. Pure code.
 //!
-//! A node knows only its own files. While an app is deployed, some instances have a binding and others do not. A node
-//! without it refuses the tick, and the owner tries an instance at random again. If one node has refused the same tick
-//! many times, each other instance has very probably refused it, too: the chance that it was never asked is about
-//! `2^-REFUSALS`, with any number of instances. Then the node deletes the job. If that was wrong, an instance with the
-//! binding makes the job again.
+//! A node knows only its own files. While an app is deployed, some instances have a binding and
+//! others do not. A node without it refuses the tick, and the owner tries an instance at random
+//! again. If one node has refused the same tick many times, each other instance has very probably
+//! refused it, too: the chance that it was never asked is about `2^-REFUSALS`, with any number of
+//! instances. Then the node deletes the job. If that was wrong, an instance with the binding makes
+//! the job again.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,11 @@ impl RefusedTicks {
         if self.0.len() >= MOST_JOBS {
             self.0.clear();
         }
-        let before = self.0.remove(job).filter(|(latest, _)| *latest == tick).map_or(0, |(_, count)| count);
+        let before = self
+            .0
+            .remove(job)
+            .filter(|(latest, _)| *latest == tick)
+            .map_or(0, |(_, count)| count);
         let is_stray = before + 1 >= REFUSALS;
         if !is_stray {
             self.0.insert(job.to_owned(), (tick, before + 1));
@@ -40,10 +45,16 @@ mod tests {
     fn a_job_is_deleted_only_if_no_other_instance_takes_its_tick() {
         let mut refused = RefusedTicks::default();
         for tick in 1..100 {
-            assert!((1..REFUSALS).all(|_| !refused.refuse("job", tick)), "another instance has taken tick {tick}");
+            assert!(
+                (1..REFUSALS).all(|_| !refused.refuse("job", tick)),
+                "another instance has taken tick {tick}"
+            );
         }
         assert!(!refused.refuse("other", 99));
         assert!(refused.refuse("job", 99));
-        assert!(!refused.refuse("job", 99), "a job that is made again begins with no refusals");
+        assert!(
+            !refused.refuse("job", 99),
+            "a job that is made again begins with no refusals"
+        );
     }
 }

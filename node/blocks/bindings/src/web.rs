@@ -1,7 +1,8 @@
 //! `bindings.http`: one request to a web server, and its whole answer.
 //!
-//! The request leaves as the call of an HTTPEndpoint does. So it follows redirects, uses the forward proxies of the
-//! environment, and never reaches an API of a node or the credentials of a cloud.
+//! The request leaves as the call of an HTTPEndpoint does. So it follows redirects, uses the
+//! forward proxies of the environment, and never reaches an API of a node or the credentials of a
+//! cloud.
 //!
 //! Source: Dapr's reference page "HTTP binding spec".
 
@@ -25,25 +26,59 @@ const JSON: &str = "application/json; charset=utf-8";
 /// How many headers a request may name.
 const MOST_HEADERS: usize = 256;
 /// Headers that describe the connection or the length of the body. Only the node writes them.
-const OF_NODE: [&str; 8] =
-    ["connection", "content-length", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
+const OF_NODE: [&str; 8] = [
+    "connection",
+    "content-length",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// Sends the request once.
-pub(crate) async fn call(invoker: &ServiceInvoker, server: &HttpBinding, asked: &BindingRequest) -> BindingResult {
-    let request = request_of(target(&server.path, &server.query, asked.given("path"))?, asked)?;
-    let answer = invoker.call_endpoint(&server.endpoint, request).await.map_err(BindingFailure::unanswered)?;
+pub(crate) async fn call(
+    invoker: &ServiceInvoker,
+    server: &HttpBinding,
+    asked: &BindingRequest,
+) -> BindingResult {
+    let request = request_of(
+        target(&server.path, &server.query, asked.given("path"))?,
+        asked,
+    )?;
+    let answer = invoker
+        .call_endpoint(&server.endpoint, request)
+        .await
+        .map_err(BindingFailure::unanswered)?;
     let (head, body) = answer.into_parts();
     let metadata = metadata_of(head.status, &head.headers);
-    if !head.status.is_success() && asked.given("errorIfNot2XX").map_or(server.needs_success, is_truthy) {
+    if !head.status.is_success()
+        && asked
+            .given("errorIfNot2XX")
+            .map_or(server.needs_success, is_truthy)
+    {
         let status = head.status.as_u16();
-        let failure = BindingFailure::failed(FailureKind::Http(status), format!("received status code {status}"));
+        let failure = BindingFailure::failed(
+            FailureKind::Http(status),
+            format!("received status code {status}"),
+        );
         return Err(failure.with_metadata(metadata));
     }
-    let data = body.counted(HeldMemory::unread()).collect(server.answer_bytes).await;
+    let data = body
+        .counted(HeldMemory::unread())
+        .collect(server.answer_bytes)
+        .await;
     match data.and_then(|data| HeldAnswer::within_limit(data).map_err(body::Error::from)) {
-        Ok(data) => Ok(BindingAnswer { data: Some(data), metadata }),
+        Ok(data) => Ok(BindingAnswer {
+            data: Some(data),
+            metadata,
+        }),
         Err(body::Error::TooLarge) => {
-            let why = format!("the answer has more than {} bytes: see maxResponseBodySize", server.answer_bytes);
+            let why = format!(
+                "the answer has more than {} bytes: see maxResponseBodySize",
+                server.answer_bytes
+            );
             Err(BindingFailure::refused(why).with_metadata(metadata))
         }
         Err(error) => Err(BindingFailure::unanswered(error).with_metadata(metadata)),
@@ -68,13 +103,15 @@ fn target(path: &str, query: &str, further: Option<&str>) -> Result<Uri, Binding
     if !query.is_empty() {
         target = format!("{target}?{query}");
     }
-    Uri::try_from(target).map_err(|why| BindingFailure::refused(format!("the path is not valid: {why}")))
+    Uri::try_from(target)
+        .map_err(|why| BindingFailure::refused(format!("the path is not valid: {why}")))
 }
 
 fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, BindingFailure> {
     let method = match asked.operation.as_str() {
         "create" => Method::POST,
-        other => Method::from_bytes(other.to_ascii_uppercase().as_bytes()).map_err(BindingFailure::refused)?,
+        other => Method::from_bytes(other.to_ascii_uppercase().as_bytes())
+            .map_err(BindingFailure::refused)?,
     };
     let has_body = [Method::POST, Method::PUT, Method::PATCH].contains(&method);
     let mut headers = HeaderMap::new();
@@ -82,25 +119,43 @@ fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, Bind
     if has_body {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     }
-    let named = asked.metadata.iter().filter(|(key, _)| key.starts_with(|first: char| first.is_ascii_uppercase()));
+    let named = asked
+        .metadata
+        .iter()
+        .filter(|(key, _)| key.starts_with(|first: char| first.is_ascii_uppercase()));
     for (count, (key, text)) in named.enumerate() {
         if count == MOST_HEADERS {
-            return Err(BindingFailure::refused(format!("the request has more than {MOST_HEADERS} headers")));
+            return Err(BindingFailure::refused(format!(
+                "the request has more than {MOST_HEADERS} headers"
+            )));
         }
-        let header = HeaderName::try_from(key.as_str()).ok().zip(HeaderValue::try_from(text.as_str()).ok());
-        let (name, value) = header.ok_or_else(|| BindingFailure::refused(format!("header {key:?} is not valid")))?;
+        let header = HeaderName::try_from(key.as_str())
+            .ok()
+            .zip(HeaderValue::try_from(text.as_str()).ok());
+        let (name, value) = header
+            .ok_or_else(|| BindingFailure::refused(format!("header {key:?} is not valid")))?;
         if !OF_NODE.contains(&name.as_str()) {
             headers.insert(name, value);
         }
     }
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
-        let given = asked.given(name.as_str()).and_then(|text| HeaderValue::try_from(text).ok());
+        let given = asked
+            .given(name.as_str())
+            .and_then(|text| HeaderValue::try_from(text).ok());
         if let Some(value) = given.or_else(|| asked.headers.get(&name).cloned()) {
             headers.insert(name, value);
         }
     }
-    let mut request = Request::new(if has_body { Body::full(asked.data.clone()) } else { Body::empty() });
-    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, target, headers);
+    let mut request = Request::new(if has_body {
+        Body::full(asked.data.clone())
+    } else {
+        Body::empty()
+    });
+    (
+        *request.method_mut(),
+        *request.uri_mut(),
+        *request.headers_mut(),
+    ) = (method, target, headers);
     Ok(request)
 }
 
@@ -108,15 +163,24 @@ fn request_of(target: Uri, asked: &BindingRequest) -> Result<Request<Body>, Bind
 fn metadata_of(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String, String> {
     let capital = |word: &str| {
         let mut letters = word.chars();
-        letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
+        letters
+            .next()
+            .map(|first| first.to_ascii_uppercase())
+            .into_iter()
+            .chain(letters)
+            .collect::<String>()
     };
     let mut metadata = BTreeMap::new();
     for name in headers.keys() {
-        let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let values = headers
+            .get_all(name)
+            .iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
         let words: Vec<_> = name.as_str().split('-').map(capital).collect();
         metadata.insert(words.join("-"), values.collect::<Vec<_>>().join(", "));
     }
-    // These come last in the order of the keys, so no header of the server replaces them in the answer's headers.
+    // These come last in the order of the keys, so no header of the server replaces them in the
+    // answer's headers.
     metadata.insert("statusCode".to_owned(), status.as_str().to_owned());
     metadata.insert("status".to_owned(), status.to_string());
     metadata
@@ -144,19 +208,46 @@ mod tests {
 
     #[test]
     fn keys_with_a_capital_are_headers_except_those_of_the_connection() {
-        let metadata = [("Accept", "text/csv"), ("X-Shop", "7"), ("lower", "no"), ("Content-Length", "1")];
-        let metadata = metadata.map(|(key, text)| (key.to_owned(), text.to_owned())).into();
+        let metadata = [
+            ("Accept", "text/csv"),
+            ("X-Shop", "7"),
+            ("lower", "no"),
+            ("Content-Length", "1"),
+        ];
+        let metadata = metadata
+            .map(|(key, text)| (key.to_owned(), text.to_owned()))
+            .into();
         let (operation, headers) = ("get".to_owned(), HeaderMap::new());
-        let mut asked = BindingRequest { operation, data: "1".into(), metadata, headers };
-        asked.headers.insert("dapr-api-token", HeaderValue::from_static("hush"));
-        asked.headers.insert(BAGGAGE, HeaderValue::from_static("a=b"));
+        let mut asked = BindingRequest {
+            operation,
+            data: "1".into(),
+            metadata,
+            headers,
+        };
+        asked
+            .headers
+            .insert("dapr-api-token", HeaderValue::from_static("hush"));
+        asked
+            .headers
+            .insert(BAGGAGE, HeaderValue::from_static("a=b"));
         let request = request_of(Uri::default(), &asked).unwrap();
-        let mut headers: Vec<_> =
-            request.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
+        let mut headers: Vec<_> = request
+            .headers()
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
+            .collect();
         headers.sort_unstable();
-        assert_eq!(headers, [("accept", "text/csv"), ("baggage", "a=b"), ("x-shop", "7")]);
-        assert_eq!((request.method().as_str(), request.body().known_length()), ("GET", Some(0)));
-        asked.metadata.insert("X-Shop".to_owned(), "7\r\nHost: other".to_owned());
+        assert_eq!(
+            headers,
+            [("accept", "text/csv"), ("baggage", "a=b"), ("x-shop", "7")]
+        );
+        assert_eq!(
+            (request.method().as_str(), request.body().known_length()),
+            ("GET", Some(0))
+        );
+        asked
+            .metadata
+            .insert("X-Shop".to_owned(), "7\r\nHost: other".to_owned());
         assert!(request_of(Uri::default(), &asked).is_err());
     }
 }

@@ -1,10 +1,12 @@
-//! Which operations the access list must allow for a request. The node of the callee checks this, where the call arrives.
+//! Which operations the access list must allow for a request. The node of the callee checks this,
+//! where the call arrives.
 //!
-//! The list must allow every reading of the path ([`path_readings`]). If there is a list, a path with a backslash, a
-//! malformed escape or a hidden `..` is always denied.
+//! The list must allow every reading of the path ([`path_readings`]). If there is a list, a path
+//! with a backslash, a malformed escape or a hidden `..` is always denied.
 //!
-//! A gRPC call that is passed on is checked by its path alone, never by its metadata. Callers may not use the callback
-//! service through which nodes invoke apps, because the method would be hidden in the message.
+//! A gRPC call that is passed on is checked by its path alone, never by its metadata. Callers may
+//! not use the callback service through which nodes invoke apps, because the method would be hidden
+//! in the message.
 
 use callboard_http::escaping::{PlusMeaning, percent_decode};
 use callboard_policy::access::CalledOperation;
@@ -14,17 +16,31 @@ use super::method;
 
 /// Whether `allows` holds for each way in which an app that speaks HTTP may read the path.
 pub fn allows_http(verb: &str, path: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -> bool {
-    let is_allowed =
-        |path: &str| !path.contains('\\') && allows(CalledOperation::Http { path: path.trim_matches('/'), verb });
+    let is_allowed = |path: &str| {
+        !path.contains('\\')
+            && allows(CalledOperation::Http {
+                path: path.trim_matches('/'),
+                verb,
+            })
+    };
     percent_decode(path.as_bytes(), PlusMeaning::Itself).is_ok()
         && !path_readings::climbs(path)
-        && path_readings::readings(path).iter().all(|reading| is_allowed(reading))
+        && path_readings::readings(path)
+            .iter()
+            .all(|reading| is_allowed(reading))
 }
 
-/// Whether `allows` holds for the method of an app that speaks gRPC, with and without its empty names.
+/// Whether `allows` holds for the method of an app that speaks gRPC, with and without its empty
+/// names.
 pub fn allows_grpc(method: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -> bool {
-    let plain = method.split('/').filter(|name| !name.is_empty()).collect::<Vec<_>>().join("/");
-    [method, &plain].into_iter().all(|method| allows(CalledOperation::Grpc { method }))
+    let plain = method
+        .split('/')
+        .filter(|name| !name.is_empty())
+        .collect::<Vec<_>>()
+        .join("/");
+    [method, &plain]
+        .into_iter()
+        .all(|method| allows(CalledOperation::Grpc { method }))
 }
 
 /// The service through which nodes invoke apps.
@@ -32,8 +48,12 @@ const CALLBACKS: &str = "dapr.proto.runtime.v1.AppCallback";
 
 /// Whether the path names a gRPC method of the app itself, and all servers read it in the same way.
 pub fn is_service(path: &str) -> bool {
-    let Some(name) = path.strip_prefix('/') else { return false };
-    !name.contains('%') && !name.starts_with(CALLBACKS) && method::normalize(name).is_ok_and(|normal| normal == name)
+    let Some(name) = path.strip_prefix('/') else {
+        return false;
+    };
+    !name.contains('%')
+        && !name.starts_with(CALLBACKS)
+        && method::normalize(name).is_ok_and(|normal| normal == name)
 }
 
 #[cfg(test)]
@@ -43,7 +63,14 @@ mod tests {
     #[test]
     fn a_grpc_call_needs_a_plain_path_and_must_not_use_the_callback_service() {
         assert!(is_service("/my.own.Service/Method"));
-        for path in ["/a/../b", "/a//b", "/a/%62", "a/b", "/dapr.proto.runtime.v1.AppCallback/OnInvoke", "/a/."] {
+        for path in [
+            "/a/../b",
+            "/a//b",
+            "/a/%62",
+            "a/b",
+            "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
+            "/a/.",
+        ] {
             assert!(!is_service(path), "{path}");
         }
     }
@@ -51,12 +78,29 @@ mod tests {
     #[test]
     fn a_path_is_checked_as_apps_read_it() {
         let is_public = |operation: CalledOperation<'_>| matches!(operation, CalledOperation::Http { path, .. } if path.starts_with("public/") && path != "public/admin");
-        for path in ["/public/x", "//%70ublic//x/", "/public/a%2Fb", "/public/x;v=1"] {
+        for path in [
+            "/public/x",
+            "//%70ublic//x/",
+            "/public/a%2Fb",
+            "/public/x;v=1",
+        ] {
             assert!(allows_http("GET", path, is_public), "{path}");
         }
-        for rest in ["%61dmin", "%2561dmin", "admin;v=1", "..%2Fx", "%252e%252E/x", "..;/x", ";/admin", "a%5Cb", "%zz"]
-        {
-            assert!(!allows_http("GET", &format!("/public/{rest}"), is_public), "{rest}");
+        for rest in [
+            "%61dmin",
+            "%2561dmin",
+            "admin;v=1",
+            "..%2Fx",
+            "%252e%252E/x",
+            "..;/x",
+            ";/admin",
+            "a%5Cb",
+            "%zz",
+        ] {
+            assert!(
+                !allows_http("GET", &format!("/public/{rest}"), is_public),
+                "{rest}"
+            );
         }
     }
 }

@@ -23,11 +23,15 @@ pub struct AppService {
 }
 
 impl PeerRequests for AppService {
-    fn serve(&self, mut request: Request<Incoming>) -> BoxFuture<'static, Response<tonic::body::Body>> {
+    fn serve(
+        &self,
+        mut request: Request<Incoming>,
+    ) -> BoxFuture<'static, Response<tonic::body::Body>> {
         let invoker = self.invoker.clone();
         tunnel::decode_request(&mut request);
         // These may stream without a limit, because the node does not hold their body.
-        let streams = tunnel::is_tunnel(&request) || request.headers().contains_key(internal_headers::PROXIED);
+        let streams = tunnel::is_tunnel(&request)
+            || request.headers().contains_key(internal_headers::PROXIED);
         let limit = if streams { u64::MAX } else { self.limit };
         Box::pin(async move {
             let app = invoker.local_app();
@@ -37,14 +41,23 @@ impl PeerRequests for AppService {
             let refused = |status, why: &str| {
                 let mut response = Response::new(tonic::body::Body::empty());
                 *response.status_mut() = status;
-                let why = HeaderValue::from_bytes(why.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static("1"));
+                let why = HeaderValue::from_bytes(why.as_bytes())
+                    .unwrap_or_else(|_| HeaderValue::from_static("1"));
                 response.headers_mut().insert(REFUSED, why);
                 response
             };
-            let admitted = invoker.remote().is_some_and(|remote| remote.admits(request.headers()));
-            let path = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(INVOKE_PATH));
+            let admitted = invoker
+                .remote()
+                .is_some_and(|remote| remote.admits(request.headers()));
+            let path = request
+                .uri()
+                .path_and_query()
+                .and_then(|path| path.as_str().strip_prefix(INVOKE_PATH));
             let Some(Ok(path)) = path.filter(|_| admitted).map(Uri::try_from) else {
-                return refused(StatusCode::MISDIRECTED_REQUEST, "the call comes from another cluster");
+                return refused(
+                    StatusCode::MISDIRECTED_REQUEST,
+                    "the call comes from another cluster",
+                );
             };
             *request.uri_mut() = path;
             request.headers_mut().remove(CLUSTER);
@@ -52,14 +65,22 @@ impl PeerRequests for AppService {
                 return refused(StatusCode::FORBIDDEN, &why);
             }
             let caller = request.headers().get(&CALLER_APP_ID).cloned();
-            let caller = caller.as_ref().and_then(|caller| caller.to_str().ok()).unwrap_or_default();
-            let websocket = tunnel::is_tunnel(&request).then(|| tunnel::admit(tunnel::TunnelEntry::Node, caller));
+            let caller = caller
+                .as_ref()
+                .and_then(|caller| caller.to_str().ok())
+                .unwrap_or_default();
+            let websocket = tunnel::is_tunnel(&request)
+                .then(|| tunnel::admit(tunnel::TunnelEntry::Node, caller));
             let websocket = match websocket.transpose() {
                 Ok(place) => place,
                 Err(error) => return refused(StatusCode::BAD_GATEWAY, &error.to_string()),
             };
             let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
-            let kind = if is_proxied { CallKind::Streaming } else { CallKind::Unary };
+            let kind = if is_proxied {
+                CallKind::Streaming
+            } else {
+                CallKind::Unary
+            };
             app.counted.receive(caller, kind);
             identity::strip(request.headers_mut());
             let is_head = request.method() == http::Method::HEAD;
@@ -68,7 +89,8 @@ impl PeerRequests for AppService {
                     app.counted.reply(caller, kind, response.status());
                     // Only nodes may set this header, not apps.
                     response.headers_mut().remove(&REFUSED);
-                    // HTTP/2 shows where a body ends. Only the answer to HEAD needs this header, as it has no body.
+                    // HTTP/2 shows where a body ends. Only the answer to HEAD needs this header, as
+                    // it has no body.
                     if is_head {
                         // Apps that speak gRPC answer HEAD with a body, too.
                         *response.body_mut() = Body::empty();

@@ -1,9 +1,10 @@
-//! Protects the paths of an app that only the app's own node may call. The node uses them to run turns, to end actors,
-//! to run jobs, to report changes of configuration items, and to read the app's settings.
-//! Another caller could run an actor's code during one of its turns.
+//! Protects the paths of an app that only the app's own node may call. The node uses them to run
+//! turns, to end actors, to run jobs, to report changes of configuration items, and to read the
+//! app's settings. Another caller could run an actor's code during one of its turns.
 //!
-//! These paths are the same for all apps, and are closed to all callers. The routes of subscriptions and bindings are
-//! closed only to callers from outside the cluster: see [`callboard_app::callback_routes`].
+//! These paths are the same for all apps, and are closed to all callers. The routes of
+//! subscriptions and bindings are closed only to callers from outside the cluster: see
+//! [`callboard_app::callback_routes`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +19,24 @@ use http::{HeaderMap, Method, Uri};
 
 use super::failure::LocalError;
 
-/// In the extensions of a request of the ingress: its route has opened this path by name. That never opens the paths of
-/// actors and of `/dapr`.
+/// In the extensions of a request of the ingress: its route has opened this path by name. That
+/// never opens the paths of actors and of `/dapr`.
 #[derive(Debug, Clone, Copy)]
 pub struct OpenedCallback;
 
-/// Refuses calls that only the node may make. An app without actors may use the paths of actors for itself. Until the app
-/// has named its types, it may host any type, so such a call waits.
+/// Refuses calls that only the node may make. An app without actors may use the paths of actors for
+/// itself. Until the app has named its types, it may host any type, so such a call waits.
 pub(super) async fn refuse_callback(
     channel: &AppChannel,
     request: &Parts,
     length: Option<u64>,
 ) -> Result<(), LocalError> {
-    let Parts { method, uri, headers, .. } = request;
+    let Parts {
+        method,
+        uri,
+        headers,
+        ..
+    } = request;
     let path = uri.path();
     let closes_notices = !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
     if is_grpc_job(path) || (closes_notices && is_notice(method, uri, headers, length)) {
@@ -41,9 +47,15 @@ pub(super) async fn refuse_callback(
     }
     // Boxed, because it is rare.
     let hosted = Box::pin(types_named(channel, headers)).await?;
-    let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else { return Ok(()) };
+    let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else {
+        return Ok(());
+    };
     let hosts = |kind: &str| hosted.types.keys().any(|known| folded(known) == kind);
-    if is_reserved(path, hosts) { Err(refusal(path)) } else { Ok(()) }
+    if is_reserved(path, hosts) {
+        Err(refusal(path))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn refusal(path: &str) -> LocalError {
@@ -51,28 +63,43 @@ pub(super) fn refusal(path: &str) -> LocalError {
 }
 
 /// Waits until the app has named its actor types.
-async fn types_named(channel: &AppChannel, headers: &HeaderMap) -> Result<Option<Arc<HostedTypes>>, LocalError> {
-    let timeout = if headers.contains_key(internal_headers::AT_ONCE) { Duration::ZERO } else { STARTS_WITHIN };
+async fn types_named(
+    channel: &AppChannel,
+    headers: &HeaderMap,
+) -> Result<Option<Arc<HostedTypes>>, LocalError> {
+    let timeout = if headers.contains_key(internal_headers::AT_ONCE) {
+        Duration::ZERO
+    } else {
+        STARTS_WITHIN
+    };
     let mut app = channel.watch();
-    if let Ok(Ok(view)) = tokio::time::timeout(timeout, app.wait_for(|view| view.config_read)).await {
+    if let Ok(Ok(view)) = tokio::time::timeout(timeout, app.wait_for(|view| view.config_read)).await
+    {
         return Ok(view.named.clone());
     }
     Err(AppError::NotSent(channel.absence().unwrap_or_default()).into())
 }
 
-/// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. The other callbacks are
-/// harmless: `OnInvoke` is an invocation.
+/// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. The
+/// other callbacks are harmless: `OnInvoke` is an invocation.
 fn is_grpc_job(path: &str) -> bool {
-    let own = ["onjobevent", "onbindingevent", "ontopicevent", "onbulktopicevent"];
+    let own = [
+        "onjobevent",
+        "onbindingevent",
+        "ontopicevent",
+        "onbulktopicevent",
+    ];
     path_readings::readings(path).iter().any(|reading| {
         let reading = folded(reading);
-        let rest = reading.split_once("/dapr.proto.runtime.v1.appcallback").map(|(_, rest)| rest);
+        let rest = reading
+            .split_once("/dapr.proto.runtime.v1.appcallback")
+            .map(|(_, rest)| rest);
         rest.is_some_and(|rest| own.iter().any(|method| rest.contains(method)))
     })
 }
 
-/// Whether an app could read the path as one of an actor, or as a question for its settings. `hosts`: whether the app
-/// hosts an actor type, which it gets in small letters.
+/// Whether an app could read the path as one of an actor, or as a question for its settings.
+/// `hosts`: whether the app hosts an actor type, which it gets in small letters.
 pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
     some_reading(path, |first, rest| match (first, rest) {
         ("actors", [kind, ..]) => hosts(kind),
@@ -80,12 +107,13 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
     })
 }
 
-/// Whether an app could read the request as the run of a job, or as the change of a configuration item. A handler may
-/// take any verb, and a job needs no data. So each request for `/job/NAME` counts, and others with a body. `length`:
-/// that of the body, if it is known.
+/// Whether an app could read the request as the run of a job, or as the change of a configuration
+/// item. A handler may take any verb, and a job needs no data. So each request for `/job/NAME`
+/// counts, and others with a body. `length`: that of the body, if it is known.
 pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let query = uri.query().unwrap_or_default();
-    let is_post = || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST");
+    let is_post =
+        || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST");
     some_reading(uri.path(), |first, rest| match (first, rest) {
         ("job", [_]) => true,
         ("job" | "configuration", [_, ..]) => length != Some(0) || is_post(),
@@ -93,21 +121,27 @@ pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u
     })
 }
 
-/// Whether this method of an actor is the one by which its node fires a reminder or a timer. The body of a timer names
-/// the method to run, so its caller could run any.
+/// Whether this method of an actor is the one by which its node fires a reminder or a timer. The
+/// body of a timer names the method to run, so its caller could run any.
 pub fn fires(method: &str) -> bool {
     // Most methods are one word, which has no other reading.
     let is_word = method.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    !is_word && some_reading(method, |first, rest| !rest.is_empty() && ["remind", "timer"].contains(&first))
+    !is_word
+        && some_reading(method, |first, rest| {
+            !rest.is_empty() && ["remind", "timer"].contains(&first)
+        })
 }
 
-/// Whether this is true of the first name and the other names in any reading, all in small letters. A path with `..` may
-/// lead anywhere.
+/// Whether this is true of the first name and the other names in any reading, all in small letters.
+/// A path with `..` may lead anywhere.
 fn some_reading(path: &str, is_true: impl Fn(&str, &[&str]) -> bool) -> bool {
     path_readings::readings(path).iter().any(|reading| {
         let reading = folded(reading);
         let names: Vec<&str> = reading.split('/').filter(|name| !name.is_empty()).collect();
-        names.contains(&"..") || names.split_first().is_some_and(|(first, rest)| is_true(first, rest))
+        names.contains(&"..")
+            || names
+                .split_first()
+                .is_some_and(|(first, rest)| is_true(first, rest))
     })
 }
 
@@ -116,7 +150,8 @@ mod tests {
     use super::*;
 
     fn is_callback(verb: Method, path: &str) -> bool {
-        is_reserved(path, |kind| kind == "cart") || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new(), Some(0))
+        is_reserved(path, |kind| kind == "cart")
+            || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new(), Some(0))
     }
 
     #[test]
@@ -142,20 +177,42 @@ mod tests {
         ] {
             assert!(is_callback(Method::POST, path), "{path}");
         }
-        for path in
-            ["/", "/shop/actors/Cart", "/shop%252Factors/Cart", "/actorsx", "/a%", "/actors/42", "/actors", "/job"]
-        {
+        for path in [
+            "/",
+            "/shop/actors/Cart",
+            "/shop%252Factors/Cart",
+            "/actorsx",
+            "/a%",
+            "/actors/42",
+            "/actors",
+            "/job",
+        ] {
             assert!(!is_callback(Method::POST, path), "{path}");
         }
         for verb in [Method::GET, Method::HEAD, Method::DELETE, Method::POST] {
             assert!(is_callback(verb, "/job/backup"));
         }
-        for path in ["/job/a/b", "/configuration/store", "/configuration/store/key"] {
+        for path in [
+            "/job/a/b",
+            "/configuration/store",
+            "/configuration/store/key",
+        ] {
             assert!(!is_callback(Method::GET, path), "{path}");
             for length in [Some(2), None] {
-                assert!(is_notice(&Method::PUT, &path.parse().unwrap(), &HeaderMap::new(), length), "{path}");
+                assert!(
+                    is_notice(
+                        &Method::PUT,
+                        &path.parse().unwrap(),
+                        &HeaderMap::new(),
+                        length
+                    ),
+                    "{path}"
+                );
             }
-            assert!(is_callback(Method::GET, &format!("{path}?_method=post")), "{path}");
+            assert!(
+                is_callback(Method::GET, &format!("{path}?_method=post")),
+                "{path}"
+            );
         }
         for service in [
             "AppCallback/OnJobEvent",
@@ -165,7 +222,10 @@ mod tests {
             "appcallback/%4Fntopicevent",
             "AppCallbackAlpha/OnBulkTopicEventAlpha1",
         ] {
-            assert!(is_grpc_job(&format!("/dapr.proto.runtime.v1.{service}")), "{service}");
+            assert!(
+                is_grpc_job(&format!("/dapr.proto.runtime.v1.{service}")),
+                "{service}"
+            );
         }
         assert!(!is_grpc_job("/dapr.proto.runtime.v1.AppCallback/OnInvoke"));
     }

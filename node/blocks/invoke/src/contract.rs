@@ -1,4 +1,5 @@
-//! The contract of this node's app: the registry asks the app for it, and Java Chassis 3 asks the node.
+//! The contract of this node's app: the registry asks the app for it, and Java Chassis 3 asks the
+//! node.
 
 use std::sync::Arc;
 
@@ -15,17 +16,19 @@ use super::local::LocalApp;
 
 /// The chassis calls an instance only while this path answers `true` for the id of the instance.
 const CHASSIS_HEALTH: &str = "/scb/management/health";
-const NO_CONTRACT: &str =
-    "the app tells no OpenAPI document at /v3/api-docs or /openapi.json: name one with --app-contract";
+const NO_CONTRACT: &str = "the app tells no OpenAPI document at /v3/api-docs or /openapi.json: \
+                           name one with --app-contract";
 
 impl ServiceInvoker {
-    /// How the registry calls this node's app. Every client of the registry may see the result, so the access list sees
-    /// a caller without a name.
+    /// How the registry calls this node's app. Every client of the registry may see the result, so
+    /// the access list sees a caller without a name.
     pub fn own_app_call(&self) -> OwnAppCall {
         // The invoker holds the registry, so the registry must not hold the invoker.
         let (inner, origin) = (Arc::downgrade(&self.inner), self.origin);
         Box::new(move |request: Request<Body>| {
-            let invoker = inner.upgrade().map(|inner| ServiceInvoker { inner, origin });
+            let invoker = inner
+                .upgrade()
+                .map(|inner| ServiceInvoker { inner, origin });
             let asked = async move {
                 let invoker = invoker?;
                 ask_app(invoker.local_app(), request).await
@@ -37,12 +40,16 @@ impl ServiceInvoker {
 
 async fn ask_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Body>> {
     if app.speaks_grpc || app.denied(&request).is_some() {
-        return Some(text(StatusCode::FORBIDDEN, "the registry may not call the app"));
+        return Some(text(
+            StatusCode::FORBIDDEN,
+            "the registry may not call the app",
+        ));
     }
     app.receive(RouteAccess::All, request).await.ok()
 }
 
-/// Answers the requests with which Java Chassis 3 prepares its calls of an instance. `None`: this is another request.
+/// Answers the requests with which Java Chassis 3 prepares its calls of an instance. `None`: this
+/// is another request.
 pub(super) async fn answer_chassis(
     registry: &ServiceRegistry,
     app: &LocalApp,
@@ -53,7 +60,10 @@ pub(super) async fn answer_chassis(
         let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         let asked = query.find_map(|(name, value)| (name == "instanceId").then_some(value));
         let is_healthy = app.channel.watch().borrow().healthy;
-        return Some(json((is_healthy && asked.as_deref() == Some(registry.own_instance_id().as_str())).to_string()));
+        return Some(json(
+            (is_healthy && asked.as_deref() == Some(registry.own_instance_id().as_str()))
+                .to_string(),
+        ));
     }
     let (verb, path) = ContractDocument::ChassisSchemas.request();
     if uri.path() != path || *method != verb {

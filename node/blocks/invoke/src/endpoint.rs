@@ -1,7 +1,8 @@
-//! Calls of this node's app by clients that found it in the registry: every path is a method of the app.
+//! Calls of this node's app by clients that found it in the registry: every path is a method of the
+//! app.
 //!
-//! Nothing proves who these clients are. So the access list sees a caller without a name, and the routes of the app's
-//! subscriptions and bindings are closed.
+//! Nothing proves who these clients are. So the access list sees a caller without a name, and the
+//! routes of the app's subscriptions and bindings are closed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -43,10 +44,19 @@ impl RequestHandler for AppEndpoint {
 
     async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
         let inner = &self.invoker.inner;
-        let places = inner.from_clients.take().zip(inner.client_shares.take(client_network(self.client)));
+        let places = inner
+            .from_clients
+            .take()
+            .zip(inner.client_shares.take(client_network(self.client)));
         let Some(slot) = places.map(|(slot, share)| slot.holding(share)) else {
-            let full = ApiError::new(ApiCode::Overloaded, "too many requests in progress on this node");
-            return full.retry_after(SOON).into_response().map(ServedAnswer::from);
+            let full = ApiError::new(
+                ApiCode::Overloaded,
+                "too many requests in progress on this node",
+            );
+            return full
+                .retry_after(SOON)
+                .into_response()
+                .map(ServedAnswer::from);
         };
         let (head, body) = request.into_parts();
         if let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Refused) {
@@ -54,12 +64,21 @@ impl RequestHandler for AppEndpoint {
         }
         let (body, _until_answer) = Body::received(body, head.version, self.limit);
         let request = Request::from_parts(head, body);
-        let response = self.call_app(request).await.unwrap_or_else(ApiError::into_response);
-        response.map(|body| ServedAnswer { body, slot: Some(slot) })
+        let response = self
+            .call_app(request)
+            .await
+            .unwrap_or_else(ApiError::into_response);
+        response.map(|body| ServedAnswer {
+            body,
+            slot: Some(slot),
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: client.ip(), ..self.clone() }
+        Self {
+            client: client.ip(),
+            ..self.clone()
+        }
     }
 }
 
@@ -69,7 +88,8 @@ impl AppEndpoint {
         let app_id = &*app.app_id;
         let method = InvokedMethod::read(WantedMethod::Path(request.uri().path()));
         let method = method.map_err(|why| invalid_method(app_id, &why))?;
-        *request.uri_mut() = uri(&method, request.uri().query()).map_err(|why| ApiError::invoke(app_id, why))?;
+        *request.uri_mut() =
+            uri(&method, request.uri().query()).map_err(|why| ApiError::invoke(app_id, why))?;
         internal_headers::strip(request.headers_mut());
         identity::remove(request.headers_mut());
         headers::towards_app(request.headers_mut());
@@ -86,8 +106,10 @@ impl AppEndpoint {
         if let Some(answer) = answer_chassis(&self.registry, app, &asked, &uri).await {
             return Ok(answer);
         }
-        let mut response =
-            app.receive(RouteAccess::WithoutCallbacks, request).await.map_err(|error| call.failure(&error))?;
+        let mut response = app
+            .receive(RouteAccess::WithoutCallbacks, request)
+            .await
+            .map_err(|error| call.failure(&error))?;
         internal_headers::show_type(response.headers_mut());
         headers::answer_to(&asked, response.headers_mut());
         *response.version_mut() = http::Version::HTTP_11;

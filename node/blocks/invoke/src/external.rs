@@ -1,11 +1,12 @@
 //! Calls to URLs outside the cluster.
 //!
-//! If the call itself contains the URL, the node uses the machine's trust store, and returns redirects to the caller.
+//! If the call itself contains the URL, the node uses the machine's trust store, and returns
+//! redirects to the caller.
 //!
-//! A named HTTPEndpoint has its own headers and TLS settings, and the node follows its redirects as Go's client does:
-//! 301, 302 and 303 change the method to GET; 307 and 308 repeat the request if its body is still available;
-//! credentials go neither to another host nor from HTTPS to plain HTTP. Only these calls use the forward proxies of the
-//! environment, as in Dapr.
+//! A named HTTPEndpoint has its own headers and TLS settings, and the node follows its redirects as
+//! Go's client does: 301, 302 and 303 change the method to GET; 307 and 308 repeat the request if
+//! its body is still available; credentials go neither to another host nor from HTTPS to plain
+//! HTTP. Only these calls use the forward proxies of the environment, as in Dapr.
 //!
 //! Connections are pooled by origin and TLS settings. The number of pools is limited.
 
@@ -27,19 +28,25 @@ use callboard_http::tunnel;
 use callboard_policy::path_readings;
 use callboard_resources::HttpEndpoint;
 use http::header::{
-    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderValue, LOCATION, PROXY_AUTHORIZATION,
-    WWW_AUTHENTICATE,
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderValue, LOCATION,
+    PROXY_AUTHORIZATION, WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// For instances of services. Short, because another instance can answer, but enough for one lost packet.
+/// For instances of services. Short, because another instance can answer, but enough for one lost
+/// packet.
 const INSTANCE_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Many servers close a connection that was idle for 5 seconds.
 const IDLE_FOR: Duration = Duration::from_secs(4);
-const LIMITS: PoolLimits = PoolLimits { connections: 1_024, idle: 16, idle_for: IDLE_FOR, head: 64 << 10 };
+const LIMITS: PoolLimits = PoolLimits {
+    connections: 1_024,
+    idle: 16,
+    idle_for: IDLE_FOR,
+    head: 64 << 10,
+};
 /// How many origins have a connection pool.
 const POOLS: usize = 256;
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
@@ -88,7 +95,11 @@ impl ExternalClient {
     /// Starts the client, with a task that closes idle connections.
     pub(crate) fn start(tasks: &Tasks) -> Arc<Self> {
         let proxies = ForwardProxies::read(|name| std::env::var(name).ok());
-        let external = Arc::new(Self { pools: Mutex::default(), proxies, tasks: tasks.clone() });
+        let external = Arc::new(Self {
+            pools: Mutex::default(),
+            proxies,
+            tasks: tasks.clone(),
+        });
         let (swept, tasks_of) = (external.clone(), tasks.clone());
         tasks.spawn(TaskKind::Service, "external-sweep", async move {
             loop {
@@ -103,13 +114,21 @@ impl ExternalClient {
     }
 
     /// Calls `<url>/<path and query of the request>`. Returns redirects unchanged.
-    pub(crate) async fn call_url(&self, url: &str, request: Request<Body>) -> Result<Response<Body>, Error> {
+    pub(crate) async fn call_url(
+        &self,
+        url: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Error> {
         let url = joined(url, request.uri())?;
         self.send(&url, None, DIAL_TIMEOUT, request).await
     }
 
     /// Calls an instance of a service, as [`ExternalClient::call_url`].
-    pub(crate) async fn call_instance(&self, url: &str, request: Request<Body>) -> Result<Response<Body>, Error> {
+    pub(crate) async fn call_instance(
+        &self,
+        url: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Error> {
         let url = joined(url, request.uri())?;
         self.send(&url, None, INSTANCE_DIAL_TIMEOUT, request).await
     }
@@ -117,7 +136,10 @@ impl ExternalClient {
     /// Opens a connection to an instance of a service, unless there is one. Sends no request.
     pub(crate) async fn reach_instance(&self, url: &str) -> Result<(), Error> {
         let url = url.parse().map_err(|_| Error::Url(url.to_owned()))?;
-        Ok(self.pool(&url, None, INSTANCE_DIAL_TIMEOUT)?.reach().await?)
+        Ok(self
+            .pool(&url, None, INSTANCE_DIAL_TIMEOUT)?
+            .reach()
+            .await?)
     }
 
     /// Calls a named endpoint and follows its redirects.
@@ -138,8 +160,12 @@ impl ExternalClient {
         }
         let mut replay = RequestReplay::of(&mut request).await?;
         for _ in 0..=REDIRECTS {
-            let response = self.send(&url, Some(endpoint), DIAL_TIMEOUT, request).await?;
-            let Some(next) = target(&response, &url) else { return Ok(response) };
+            let response = self
+                .send(&url, Some(endpoint), DIAL_TIMEOUT, request)
+                .await?;
+            let Some(next) = target(&response, &url) else {
+                return Ok(response);
+            };
             if !replay.follow(response.status(), &url, &next) {
                 return Ok(response);
             }
@@ -159,10 +185,20 @@ impl ExternalClient {
         let pool = self.pool(url, endpoint, dial_timeout)?;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let host = authority.rsplit('@').next().unwrap_or(authority);
-        request.headers_mut().insert(HOST, HeaderValue::from_str(host).map_err(|_| Error::Url(url.to_string()))?);
+        request.headers_mut().insert(
+            HOST,
+            HeaderValue::from_str(host).map_err(|_| Error::Url(url.to_string()))?,
+        );
         let path = url.path_and_query().map_or("/", |path| path.as_str());
-        let told_proxy = pool.route().told_proxy().filter(|_| !tunnel::is_tunnel(&request));
-        let target = if told_proxy.is_some() { format!("http://{host}{path}") } else { path.to_owned() };
+        let told_proxy = pool
+            .route()
+            .told_proxy()
+            .filter(|_| !tunnel::is_tunnel(&request));
+        let target = if told_proxy.is_some() {
+            format!("http://{host}{path}")
+        } else {
+            path.to_owned()
+        };
         *request.uri_mut() = target.parse().map_err(|_| Error::Url(url.to_string()))?;
         *request.version_mut() = http::Version::HTTP_11;
         if tunnel::is_tunnel(&request) {
@@ -170,7 +206,9 @@ impl ExternalClient {
             return Ok(tunnel::open_on(stream, pool.address(), request, &self.tasks).await?);
         }
         if let Some(credentials) = told_proxy.and_then(|proxy| proxy.credentials.clone()) {
-            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
+            request
+                .headers_mut()
+                .insert(PROXY_AUTHORIZATION, credentials);
         }
         let (head, exchange) = pool.send(request, OPEN).await?.into_parts();
         let body = answer::streamed(AppAnswer::Http1(exchange)).await;
@@ -190,19 +228,37 @@ impl ExternalClient {
     ) -> Result<Arc<Http1Pool>, Error> {
         let invalid = || Error::Url(url.to_string());
         let https = url.scheme_str() == Some("https");
-        let host = url.host().filter(|host| !host.is_empty()).ok_or_else(invalid)?;
+        let host = url
+            .host()
+            .filter(|host| !host.is_empty())
+            .ok_or_else(invalid)?;
         let port = url.port_u16().unwrap_or(if https { 443 } else { 80 });
-        let name = endpoint.map(|endpoint| endpoint.name.clone()).unwrap_or_default();
+        let name = endpoint
+            .map(|endpoint| endpoint.name.clone())
+            .unwrap_or_default();
         let tls_digest = endpoint.map_or(0, |endpoint| endpoint.tls_digest);
-        let origin = ConnectionOrigin { endpoint: name, tls_digest, https, host: host.to_owned(), port, dial_timeout };
+        let origin = ConnectionOrigin {
+            endpoint: name,
+            tls_digest,
+            https,
+            host: host.to_owned(),
+            port,
+            dial_timeout,
+        };
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(&origin) {
             return Ok(pool.clone());
         }
         let tls = if https {
-            let bare = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+            let bare = host
+                .trim_start_matches('[')
+                .trim_end_matches(']')
+                .to_owned();
             let name = ServerName::try_from(bare).map_err(|_| invalid())?;
-            let config = endpoint.map_or_else(|| Ok(tls::public()), |endpoint| tls::endpoint(&endpoint.tls))?;
+            let config = endpoint.map_or_else(
+                || Ok(tls::public()),
+                |endpoint| tls::endpoint(&endpoint.tls),
+            )?;
             Some(TlsTarget { config, name })
         } else {
             None
@@ -214,8 +270,18 @@ impl ExternalClient {
                 pools.clear();
             }
         }
-        let address = ServerAddress { host: host.to_owned(), port, tls, timeout: dial_timeout, is_external: true };
-        let route = if endpoint.is_some() { self.proxies.route(address) } else { address.into() };
+        let address = ServerAddress {
+            host: host.to_owned(),
+            port,
+            tls,
+            timeout: dial_timeout,
+            is_external: true,
+        };
+        let route = if endpoint.is_some() {
+            self.proxies.route(address)
+        } else {
+            address.into()
+        };
         let pool = Http1Pool::new(route, LIMITS).within(&TO_SERVICES);
         pools.insert(origin, pool.clone());
         Ok(pool)
@@ -233,7 +299,8 @@ impl ExternalClient {
 ///
 /// # Errors
 ///
-/// The result is no URL with a scheme and a host, or a server could read the path as one outside of `base`.
+/// The result is no URL with a scheme and a host, or a server could read the path as one outside of
+/// `base`.
 pub fn joined(base: &str, uri: &Uri) -> Result<Uri, Error> {
     if path_readings::climbs(uri.path()) {
         return Err(Error::Url(uri.path().to_owned()));
@@ -243,7 +310,11 @@ pub fn joined(base: &str, uri: &Uri) -> Result<Uri, Error> {
     let parsed: Uri = url.parse().map_err(|_| Error::Url(url.clone()))?;
     // The parser accepts `http:` without a host.
     let is_whole = parsed.scheme().is_some() && parsed.host().is_some_and(|host| !host.is_empty());
-    if is_whole { Ok(parsed) } else { Err(Error::Url(url)) }
+    if is_whole {
+        Ok(parsed)
+    } else {
+        Err(Error::Url(url))
+    }
 }
 
 /// The URL of a redirect. `None` if the response is not one.
@@ -274,8 +345,14 @@ pub fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     } else if let Some(query) = location.strip_prefix('?') {
         format!("{scheme}://{authority}{}?{query}", from.path())
     } else {
-        let folder = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
-        format!("{scheme}://{authority}{}", clean_target(&format!("{folder}/{location}")))
+        let folder = from
+            .path()
+            .rsplit_once('/')
+            .map_or("", |(folder, _)| folder);
+        format!(
+            "{scheme}://{authority}{}",
+            clean_target(&format!("{folder}/{location}"))
+        )
     };
     absolute.parse().ok()
 }
@@ -298,18 +375,28 @@ struct RequestReplay {
 
 impl RequestReplay {
     async fn of(request: &mut Request<Body>) -> Result<Self, Error> {
-        let small = request.body().known_length().is_some_and(|length| length <= REPEATABLE);
+        let small = request
+            .body()
+            .known_length()
+            .is_some_and(|length| length <= REPEATABLE);
         if small && request.body().as_full().is_none() {
-            let whole = std::mem::take(request.body_mut()).collect(REPEATABLE).await?;
+            let whole = std::mem::take(request.body_mut())
+                .collect(REPEATABLE)
+                .await?;
             *request.body_mut() = Body::full(whole);
         }
         let body = request.body().as_full();
-        Ok(Self { method: request.method().clone(), headers: request.headers().clone(), body })
+        Ok(Self {
+            method: request.method().clone(),
+            headers: request.headers().clone(),
+            body,
+        })
     }
 
     /// Changes the request as the redirect demands. Returns false if it cannot be sent again.
     fn follow(&mut self, status: StatusCode, from: &Uri, to: &Uri) -> bool {
-        let repeats = status == StatusCode::TEMPORARY_REDIRECT || status == StatusCode::PERMANENT_REDIRECT;
+        let repeats =
+            status == StatusCode::TEMPORARY_REDIRECT || status == StatusCode::PERMANENT_REDIRECT;
         if repeats && self.body.is_none() {
             return false;
         }
@@ -323,9 +410,16 @@ impl RequestReplay {
         }
         let loses_tls = from.scheme_str() == Some("https") && to.scheme_str() != Some("https");
         if from.authority() != to.authority() || loses_tls {
-            let secret = self.headers.iter().filter(|(_, value)| value.is_sensitive()).map(|(name, _)| name.clone());
+            let secret = self
+                .headers
+                .iter()
+                .filter(|(_, value)| value.is_sensitive())
+                .map(|(name, _)| name.clone());
             let secret: Vec<_> = secret.collect();
-            for name in secret.into_iter().chain([AUTHORIZATION, COOKIE, WWW_AUTHENTICATE]) {
+            for name in secret
+                .into_iter()
+                .chain([AUTHORIZATION, COOKIE, WWW_AUTHENTICATE])
+            {
                 self.headers.remove(name);
             }
         }
@@ -351,7 +445,10 @@ mod tests {
             ("http://h:8080/", "/m", "http://h:8080/m"),
             ("https://h/api/", "/m", "https://h/api/m"),
         ] {
-            assert_eq!(joined(base, &path.parse().unwrap()).unwrap().to_string(), joined_url);
+            assert_eq!(
+                joined(base, &path.parse().unwrap()).unwrap().to_string(),
+                joined_url
+            );
         }
         for bad in ["http://", "http://a b", "https://[::1"] {
             assert!(joined(bad, &"/m".parse().unwrap()).is_err(), "{bad}");
@@ -369,7 +466,11 @@ mod tests {
             ("../c#part", "http://h:1/c"),
             ("?y=2", "http://h:1/a/b?y=2"),
         ] {
-            assert_eq!(resolve(&from, location).unwrap().to_string(), url, "{location}");
+            assert_eq!(
+                resolve(&from, location).unwrap().to_string(),
+                url,
+                "{location}"
+            );
         }
     }
 
@@ -377,29 +478,45 @@ mod tests {
     fn redirects_change_the_method_and_do_not_send_credentials_to_other_hosts() {
         let replay = || RequestReplay {
             method: Method::POST,
-            headers: [(AUTHORIZATION, HeaderValue::from_static("x"))].into_iter().collect(),
+            headers: [(AUTHORIZATION, HeaderValue::from_static("x"))]
+                .into_iter()
+                .collect(),
             body: Some(Bytes::from_static(b"body")),
         };
-        let (here, there): (Uri, Uri) = ("http://a/".parse().unwrap(), "http://b/".parse().unwrap());
+        let (here, there): (Uri, Uri) =
+            ("http://a/".parse().unwrap(), "http://b/".parse().unwrap());
         let mut found = replay();
         assert!(found.follow(StatusCode::FOUND, &here, &here));
-        assert_eq!((&found.method, found.body.as_deref()), (&Method::GET, Some(&b""[..])));
+        assert_eq!(
+            (&found.method, found.body.as_deref()),
+            (&Method::GET, Some(&b""[..]))
+        );
         assert!(found.headers.contains_key(AUTHORIZATION));
         let mut repeated = replay();
         let mut token = HeaderValue::from_static("x");
         token.set_sensitive(true);
         repeated.headers.insert("x-token", token);
         assert!(repeated.follow(StatusCode::TEMPORARY_REDIRECT, &here, &there));
-        assert_eq!((&repeated.method, repeated.body.as_deref()), (&Method::POST, Some(&b"body"[..])));
+        assert_eq!(
+            (&repeated.method, repeated.body.as_deref()),
+            (&Method::POST, Some(&b"body"[..]))
+        );
         assert!(!repeated.headers.contains_key(AUTHORIZATION));
         assert!(!repeated.headers.contains_key("x-token"));
         let secure: Uri = "https://a/".parse().unwrap();
         for (from, to, is_kept) in [(&here, &secure, true), (&secure, &here, false)] {
             let mut moved = replay();
             assert!(moved.follow(StatusCode::FOUND, from, to));
-            assert_eq!(moved.headers.contains_key(AUTHORIZATION), is_kept, "{from} to {to}");
+            assert_eq!(
+                moved.headers.contains_key(AUTHORIZATION),
+                is_kept,
+                "{from} to {to}"
+            );
         }
-        let mut streamed = RequestReplay { body: None, ..replay() };
+        let mut streamed = RequestReplay {
+            body: None,
+            ..replay()
+        };
         assert!(!streamed.follow(StatusCode::PERMANENT_REDIRECT, &here, &here));
     }
 }

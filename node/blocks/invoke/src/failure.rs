@@ -68,14 +68,17 @@ pub(super) fn answer_of_app(mut response: Response<Body>) -> Result<Response<Bod
 }
 
 impl LocalError {
-    /// The status and the text for the caller's node, from which [`answer_of_app`] reads what has happened.
+    /// The status and the text for the caller's node, from which [`answer_of_app`] reads what has
+    /// happened.
     pub(super) fn for_node(&self) -> (StatusCode, String) {
         let status = match self {
             // The caller's node adds the other words of this error again.
             LocalError::Denied(why) => return (StatusCode::FORBIDDEN, why.clone()),
             LocalError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
             LocalError::NoApp | LocalError::Draining => StatusCode::MISDIRECTED_REQUEST,
-            LocalError::App(error) if error.class() == ErrorClass::Busy => StatusCode::MISDIRECTED_REQUEST,
+            LocalError::App(error) if error.class() == ErrorClass::Busy => {
+                StatusCode::MISDIRECTED_REQUEST
+            }
             // Another instance would refuse the request, too, or the app may have seen it.
             LocalError::App(_)
             | LocalError::Node(_)
@@ -113,8 +116,14 @@ impl InvokeRequest<'_> {
     pub(super) fn failure(&self, error: &LocalError) -> CallFailure {
         let answer = ApiError::invoke(self.target, error).unsent(error.is_unsent());
         let (error, outcome) = match error {
-            LocalError::NoMemory(full) => (ApiError::no_memory(*full), AttemptOutcome::Failed(FailureKind::NoAnswer)),
-            LocalError::Denied(_) => (answer.with_status(StatusCode::FORBIDDEN), AttemptOutcome::Refused),
+            LocalError::NoMemory(full) => (
+                ApiError::no_memory(*full),
+                AttemptOutcome::Failed(FailureKind::NoAnswer),
+            ),
+            LocalError::Denied(_) => (
+                answer.with_status(StatusCode::FORBIDDEN),
+                AttemptOutcome::Refused,
+            ),
             LocalError::App(AppError::Invalid(_)) => (answer, AttemptOutcome::Refused),
             LocalError::NoApp
             | LocalError::Draining
@@ -134,7 +143,9 @@ impl InvokeRequest<'_> {
                 let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
                 return CallFailure::new(ApiError::no_memory(*full), outcome);
             }
-            external::Error::Send(_) | external::Error::Body(_) => AttemptOutcome::Failed(FailureKind::NoAnswer),
+            external::Error::Send(_) | external::Error::Body(_) => {
+                AttemptOutcome::Failed(FailureKind::NoAnswer)
+            }
             external::Error::Url(_)
             | external::Error::Tls(_)
             | external::Error::Redirects
@@ -148,18 +159,27 @@ impl InvokeRequest<'_> {
             | external::Error::Redirects
             | external::Error::Lacks(_) => true,
         };
-        CallFailure::new(ApiError::invoke(self.target, error).unsent(is_unsent), outcome)
+        CallFailure::new(
+            ApiError::invoke(self.target, error).unsent(is_unsent),
+            outcome,
+        )
     }
 }
 
 pub(super) fn no_target() -> ApiError {
-    ApiError::new(ApiCode::DirectInvoke, "failed getting app id either from the URL path or the header dapr-app-id")
-        .with_status(StatusCode::NOT_FOUND)
+    ApiError::new(
+        ApiCode::DirectInvoke,
+        "failed getting app id either from the URL path or the header dapr-app-id",
+    )
+    .with_status(StatusCode::NOT_FOUND)
 }
 
 pub(super) fn no_method(target: &str) -> ApiError {
-    ApiError::new(ApiCode::DirectInvoke, format!("the URL names no method of app {target}: use /method/<name>"))
-        .with_status(StatusCode::BAD_REQUEST)
+    ApiError::new(
+        ApiCode::DirectInvoke,
+        format!("the URL names no method of app {target}: use /method/<name>"),
+    )
+    .with_status(StatusCode::BAD_REQUEST)
 }
 
 /// The error for a method that is refused, because apps could read it in different ways.
@@ -177,13 +197,16 @@ mod tests {
         let (status, why) = error.for_node();
         let mut answer = Response::new(Body::empty());
         *answer.status_mut() = status;
-        answer.headers_mut().insert(REFUSED, why.parse().expect("a header value"));
+        answer
+            .headers_mut()
+            .insert(REFUSED, why.parse().expect("a header value"));
         answer_of_app(answer).expect_err("it is no answer of the app")
     }
 
     #[test]
     fn a_call_that_is_denied_at_another_node_fails_as_one_that_is_denied_here() {
-        let denied = LocalError::Denied("only the node of the app may call /dapr/config".to_owned());
+        let denied =
+            LocalError::Denied("only the node of the app may call /dapr/config".to_owned());
         let error = at_caller(&denied);
         assert!(matches!(error, LocalError::Denied(_)), "{error:?}");
         assert_eq!(error.to_string(), denied.to_string());
@@ -200,7 +223,11 @@ mod tests {
             (LocalError::Denied(text()), false),
             (LocalError::NoMemory(BodyMemoryFull), false),
         ] {
-            assert_eq!(matches!(at_caller(&error), LocalError::Away(_)), is_away, "{error:?}");
+            assert_eq!(
+                matches!(at_caller(&error), LocalError::Away(_)),
+                is_away,
+                "{error:?}"
+            );
         }
     }
 }

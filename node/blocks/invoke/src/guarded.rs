@@ -1,11 +1,12 @@
 //! Invocations and proxied gRPC calls under resiliency policies, which may retry them.
 //!
-//! A request can be sent again only if its whole body is available. If a retry policy applies and the length is known,
-//! the node reads the body first. All other requests stream through and are sent once. A circuit breaker counts both.
+//! A request can be sent again only if its whole body is available. If a retry policy applies and
+//! the length is known, the node reads the body first. All other requests stream through and are
+//! sent once. A circuit breaker counts both.
 //!
-//! A proxied gRPC call has one message, unless its metadata says `dapr-stream: true`. The call counts as successful
-//! when the first data of its answer arrives; the rest streams. For calls that stream, the policies see only the
-//! beginning.
+//! A proxied gRPC call has one message, unless its metadata says `dapr-stream: true`. The call
+//! counts as successful when the first data of its answer arrives; the rest streams. For calls that
+//! stream, the policies see only the beginning.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,7 +21,9 @@ use callboard_http::internal_headers;
 use callboard_policy::resiliency::breaker::BreakerRefusal;
 use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyRule};
-use callboard_resources::executor::{AttemptOutcome, CallFailure, CallTimeout, PolicyExecutor, RepeatableCall};
+use callboard_resources::executor::{
+    AttemptOutcome, CallFailure, CallTimeout, PolicyExecutor, RepeatableCall,
+};
 use callboard_resources::{Resources, is_truthy};
 use http::header::HeaderName;
 use http::{HeaderMap, Request, Response};
@@ -62,14 +65,16 @@ impl AttemptSource {
     }
 }
 
-/// The policies for a target: the executor of its rule, if it has one, and how often the target is looked up. If a
-/// resource names the target, each attempt looks it up once and does not wait for an app that starts, because the
-/// user's policy decides how often to try.
+/// The policies for a target: the executor of its rule, if it has one, and how often the target is
+/// looked up. If a resource names the target, each attempt looks it up once and does not wait for
+/// an app that starts, because the user's policy decides how often to try.
 fn policies_for<'a>(
     resources: &'a Resources,
     wanted: &mut InvokeRequest<'_>,
 ) -> (Option<&'a PolicyExecutor>, Option<&'a RetryPolicy>) {
-    let Some(executors) = &resources.executors else { return (None, Some(&DEFAULT_LOOKUP_RETRY)) };
+    let Some(executors) = &resources.executors else {
+        return (None, Some(&DEFAULT_LOOKUP_RETRY));
+    };
     let executor = executors.apps.of(wanted.target);
     if executor.is_some_and(|executor| executor.rule.is_named) {
         wanted.timeout = StartTimeout::NONE;
@@ -78,8 +83,8 @@ fn policies_for<'a>(
     (executor, Some(&executors.policies.lookup_retry))
 }
 
-/// The key of the call's circuit breaker. Targets that no resource names share an executor, so the key contains the
-/// target.
+/// The key of the call's circuit breaker. Targets that no resource names share an executor, so the
+/// key contains the target.
 fn part(wanted: &InvokeRequest<'_>) -> String {
     format!("{}{}", wanted.target, wanted.method)
 }
@@ -102,21 +107,32 @@ impl ServiceInvoker {
     ) -> Result<Response<Body>, ApiError> {
         let (executor, lookup_retry) = policies_for(resources, &mut wanted);
         let Some(executor) = executor else {
-            return self.send(&wanted, lookup_retry, request).await.map_err(ApiError::from);
+            return self
+                .send(&wanted, lookup_retry, request)
+                .await
+                .map_err(ApiError::from);
         };
         let (head, body) = request.into_parts();
         // The ingress forwards bodies of any length. A body above this limit is sent only once.
         let limit = self.inner.max_message;
-        let body = if executor.rule.retry.is_some() && body.known_length().is_some_and(|length| length <= limit) {
+        let body = if executor.rule.retry.is_some()
+            && body.known_length().is_some_and(|length| length <= limit)
+        {
             let read = body.collect(limit).await;
-            let unread = |error| ApiError::unread(error, |error| ApiError::invoke(wanted.target, error));
+            let unread =
+                |error| ApiError::unread(error, |error| ApiError::invoke(wanted.target, error));
             KeptBody::Whole(read.map_err(unread)?)
         } else {
             KeptBody::Once(Some(body))
         };
         let part = part(&wanted);
-        let mut call =
-            GuardedInvocation { invoker: self, executor, lookup_retry, wanted, source: AttemptSource { head, body } };
+        let mut call = GuardedInvocation {
+            invoker: self,
+            executor,
+            lookup_retry,
+            wanted,
+            source: AttemptSource { head, body },
+        };
         executor.run(&part, &mut call).await.map_err(ApiError::from)
     }
 
@@ -129,12 +145,20 @@ impl ServiceInvoker {
     ) -> Result<Response<Body>, GrpcStatus> {
         let (executor, lookup_retry) = policies_for(resources, &mut wanted);
         let Some(executor) = executor else {
-            return self.pass(&wanted, lookup_retry, request).await.map_err(|failed| failed.status);
+            return self
+                .pass(&wanted, lookup_retry, request)
+                .await
+                .map_err(|failed| failed.status);
         };
         let (head, body) = request.into_parts();
-        let streams = head.headers.get(STREAM).is_some_and(|value| value.to_str().is_ok_and(is_truthy));
+        let streams = head
+            .headers
+            .get(STREAM)
+            .is_some_and(|value| value.to_str().is_ok_and(is_truthy));
         let body = match &executor.rule.retry {
-            Some(_) if !streams => KeptBody::Whole(only_message(body, self.inner.max_message).await?),
+            Some(_) if !streams => {
+                KeptBody::Whole(only_message(body, self.inner.max_message).await?)
+            }
             Some(_) | None => KeptBody::Once(Some(body)),
         };
         let part = part(&wanted);
@@ -146,7 +170,10 @@ impl ServiceInvoker {
             source: AttemptSource { head, body },
             streams,
         };
-        executor.run(&part, &mut call).await.map_err(|failed| failed.status)
+        executor
+            .run(&part, &mut call)
+            .await
+            .map_err(|failed| failed.status)
     }
 }
 
@@ -159,8 +186,15 @@ impl RepeatableCall for GuardedInvocation<'_> {
 
     async fn attempt(&mut self) -> Self::Answer {
         let (request, began) = (self.source.next(), clock::runtime());
-        self.wanted.until = self.executor.rule.timeout.and_then(|limit| began.checked_add(limit));
-        let sent = self.executor.within(self.invoker.send(&self.wanted, self.lookup_retry, request)).await;
+        self.wanted.until = self
+            .executor
+            .rule
+            .timeout
+            .and_then(|limit| began.checked_add(limit));
+        let sent = self
+            .executor
+            .within(self.invoker.send(&self.wanted, self.lookup_retry, request))
+            .await;
         let response = sent.unwrap_or_else(|late| Err(self.late(late)))?;
         Ok(ending_in_time(response, &self.executor.rule, began))
     }
@@ -172,7 +206,8 @@ impl RepeatableCall for GuardedInvocation<'_> {
         };
         // If the app speaks gRPC, its status counts, not the HTTP status.
         if let Some(status) = response.headers().get(internal_headers::STATUS) {
-            let code = GrpcStatus::decode(status.as_bytes()).map_or(Code::Unknown, |status| status.code);
+            let code =
+                GrpcStatus::decode(status.as_bytes()).map_or(Code::Unknown, |status| status.code);
             return AttemptOutcome::Failed(FailureKind::Grpc(code as i32));
         }
         match response.status().as_u16() {
@@ -182,7 +217,10 @@ impl RepeatableCall for GuardedInvocation<'_> {
     }
 
     fn refused(&self, why: BreakerRefusal) -> Self::Answer {
-        Err(CallFailure::new(ApiError::invoke(self.wanted.target, why), AttemptOutcome::Refused))
+        Err(CallFailure::new(
+            ApiError::invoke(self.wanted.target, why),
+            AttemptOutcome::Refused,
+        ))
     }
 }
 
@@ -193,7 +231,11 @@ impl GuardedInvocation<'_> {
     }
 }
 
-fn ending_in_time(response: Response<Body>, rule: &ResiliencyRule, began: tokio::time::Instant) -> Response<Body> {
+fn ending_in_time(
+    response: Response<Body>,
+    rule: &ResiliencyRule,
+    began: tokio::time::Instant,
+) -> Response<Body> {
     match rule.timeout {
         Some(limit) => timed::until(response, began + limit, CallTimeout(limit)),
         None => response,
@@ -218,16 +260,32 @@ impl RepeatableCall for FirstFrames<'_> {
 
     async fn attempt(&mut self) -> Self::Answer {
         let (request, began) = (self.source.next(), clock::runtime());
-        let (invoker, wanted, lookup_retry, streams) = (self.invoker, &self.wanted, self.lookup_retry, self.streams);
+        let (invoker, wanted, lookup_retry, streams) =
+            (self.invoker, &self.wanted, self.lookup_retry, self.streams);
         let answered = async {
             let response = invoker.pass(wanted, lookup_retry, request).await?;
-            Ok(if streams { response } else { with_first_frame(response).await })
+            Ok(if streams {
+                response
+            } else {
+                with_first_frame(response).await
+            })
         };
-        let response = self.executor.within(answered).await.unwrap_or_else(|late| {
-            let status = GrpcStatus::new(Code::DeadlineExceeded, late.to_string());
-            Err(proxy::ProxyFailure { status, outcome: AttemptOutcome::Failed(FailureKind::NoAnswer) })
-        })?;
-        Ok(if streams { response } else { ending_in_time(response, &self.executor.rule, began) })
+        let response = self
+            .executor
+            .within(answered)
+            .await
+            .unwrap_or_else(|late| {
+                let status = GrpcStatus::new(Code::DeadlineExceeded, late.to_string());
+                Err(proxy::ProxyFailure {
+                    status,
+                    outcome: AttemptOutcome::Failed(FailureKind::NoAnswer),
+                })
+            })?;
+        Ok(if streams {
+            response
+        } else {
+            ending_in_time(response, &self.executor.rule, began)
+        })
     }
 
     fn outcome(answer: &Self::Answer) -> AttemptOutcome {
@@ -235,7 +293,10 @@ impl RepeatableCall for FirstFrames<'_> {
             Ok(response) => response,
             Err(failed) => return failed.outcome,
         };
-        let ended = response.extensions().get::<EndedStatus>().map(|EndedStatus(code)| *code);
+        let ended = response
+            .extensions()
+            .get::<EndedStatus>()
+            .map(|EndedStatus(code)| *code);
         match ended.or_else(|| code(response.headers())) {
             None | Some(0) => AttemptOutcome::Succeeded,
             Some(code) => AttemptOutcome::Failed(FailureKind::Grpc(code)),
@@ -243,15 +304,25 @@ impl RepeatableCall for FirstFrames<'_> {
     }
 
     fn refused(&self, why: BreakerRefusal) -> Self::Answer {
-        let status =
-            GrpcStatus::new(Code::Unavailable, format!("failed to invoke, id: {}, err: {why}", self.wanted.target));
-        Err(proxy::ProxyFailure { status, outcome: AttemptOutcome::Refused })
+        let status = GrpcStatus::new(
+            Code::Unavailable,
+            format!("failed to invoke, id: {}, err: {why}", self.wanted.target),
+        );
+        Err(proxy::ProxyFailure {
+            status,
+            outcome: AttemptOutcome::Refused,
+        })
     }
 }
 
 /// The gRPC status in these headers. -1 if it is not a number.
 fn code(headers: &HeaderMap) -> Option<i32> {
-    headers.get(GRPC_STATUS).map(|code| code.to_str().ok().and_then(|code| code.parse().ok()).unwrap_or(-1))
+    headers.get(GRPC_STATUS).map(|code| {
+        code.to_str()
+            .ok()
+            .and_then(|code| code.parse().ok())
+            .unwrap_or(-1)
+    })
 }
 
 /// The status of an answer that ended without a message.
@@ -268,10 +339,12 @@ async fn with_first_frame(response: Response<Body>) -> Response<Body> {
     if let Some(Ok(frame)) = &first
         && let Some(trailers) = frame.trailers_ref()
     {
-        head.extensions.insert(EndedStatus(code(trailers).unwrap_or(-1)));
+        head.extensions
+            .insert(EndedStatus(code(trailers).unwrap_or(-1)));
     }
     if let Some(Err(_)) | None = &first {
-        head.extensions.insert(EndedStatus(Code::Unavailable as i32));
+        head.extensions
+            .insert(EndedStatus(Code::Unavailable as i32));
     }
     Response::from_parts(head, Body::stream(ResumedBody { first, rest: body }))
 }
@@ -286,7 +359,10 @@ impl HttpBody for ResumedBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.first.take() {
             Some(first) => Poll::Ready(Some(first)),
             None => Pin::new(&mut self.rest).poll_frame(cx),
@@ -304,15 +380,22 @@ const HEAD: usize = 5;
 /// Reads the request of a call that must have one message. Returns it with its length prefix.
 async fn only_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
     let many = || {
-        let why =
-            "cannot use resiliency policies with retries on streaming RPCs; say dapr-stream: true in its metadata";
+        let why = "cannot use resiliency policies with retries on streaming RPCs; say \
+                   dapr-stream: true in its metadata";
         GrpcStatus::new(Code::FailedPrecondition, why)
     };
     let (mut read, mut pace) = (BytesMut::new(), CollectPace::default());
     loop {
-        let length = read.first_chunk::<HEAD>().map(|[_compressed, length @ ..]| u32::from_be_bytes(*length));
+        let length = read
+            .first_chunk::<HEAD>()
+            .map(|[_compressed, length @ ..]| u32::from_be_bytes(*length));
         if let Some(length) = length.map(u64::from).filter(|length| *length > limit) {
-            return Err(frame::Error::TooLarge { length, limit, beginning: Vec::new() }.into());
+            return Err(frame::Error::TooLarge {
+                length,
+                limit,
+                beginning: Vec::new(),
+            }
+            .into());
         }
         let whole = length.map(|length| HEAD + length as usize);
         if whole.is_some_and(|whole| read.len() > whole) {
@@ -321,7 +404,9 @@ async fn only_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
         let coming = body.chunk_in_time(&mut pace);
         // A client that streams does not end its request after the first message.
         let next = match whole == Some(read.len()) {
-            true => tokio::time::timeout(END_WITHIN, coming).await.map_err(|_elapsed| many())?,
+            true => tokio::time::timeout(END_WITHIN, coming)
+                .await
+                .map_err(|_elapsed| many())?,
             false => coming.await,
         };
         match next.map_err(frame::Error::from)? {

@@ -1,18 +1,20 @@
 //! Filters the headers that pass from the caller to the app and back. Pure code.
 //!
-//! Headers that concern one connection (hop-by-hop headers, and those that `Connection` lists) are dropped in both
-//! directions. Headers that the node adds replace those of the caller, so that a caller cannot forge them. The declared
-//! length of an answer is dropped, because the connection computes it from the body that it really sends.
+//! Headers that concern one connection (hop-by-hop headers, and those that `Connection` lists) are
+//! dropped in both directions. Headers that the node adds replace those of the caller, so that a
+//! caller cannot forge them. The declared length of an answer is dropped, because the connection
+//! computes it from the body that it really sends.
 
 use std::net::IpAddr;
 
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, FORWARDED, HeaderName, HeaderValue,
+    ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, FORWARDED, HeaderName,
+    HeaderValue,
 };
 use http::{HeaderMap, Method};
 
-/// Why the app's node has not called the app. The answer then does not come from the app. Status 403 means that access
-/// control denies it, 421 that nothing was sent to the app.
+/// Why the app's node has not called the app. The answer then does not come from the app. Status
+/// 403 means that access control denies it, 421 that nothing was sent to the app.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
 
 pub(super) const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
@@ -36,19 +38,35 @@ pub(crate) struct CallParties {
     pub callee: HeaderValue,
 }
 
-/// Headers for the machine that a call comes from: its address, its name, and both in the format of RFC 7239.
+/// Headers for the machine that a call comes from: its address, its name, and both in the format of
+/// RFC 7239.
 #[derive(Debug, Clone)]
 pub struct CallerMachine([(HeaderName, HeaderValue); 3]);
 
 impl CallerMachine {
     /// `ip` and `host` are those of this node's machine.
     pub fn new(ip: IpAddr, host: &str) -> Self {
-        let node = if ip.is_ipv6() { format!("\"[{ip}]\"") } else { ip.to_string() };
-        let value = |text: String| HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""));
+        let node = if ip.is_ipv6() {
+            format!("\"[{ip}]\"")
+        } else {
+            ip.to_string()
+        };
+        let value = |text: String| {
+            HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""))
+        };
         Self([
-            (HeaderName::from_static("x-forwarded-for"), value(ip.to_string())),
-            (HeaderName::from_static("x-forwarded-host"), value(host.to_owned())),
-            (FORWARDED, value(format!("for={node};by={node};host={host}"))),
+            (
+                HeaderName::from_static("x-forwarded-for"),
+                value(ip.to_string()),
+            ),
+            (
+                HeaderName::from_static("x-forwarded-host"),
+                value(host.to_owned()),
+            ),
+            (
+                FORWARDED,
+                value(format!("for={node};by={node};host={host}")),
+            ),
         ])
     }
 }
@@ -77,9 +95,12 @@ pub fn towards_caller(headers: &mut HeaderMap) {
     filter(headers, response_action);
 }
 
-/// The same for the answer to a request with this method. The answer to HEAD keeps its length, because it has no body.
+/// The same for the answer to a request with this method. The answer to HEAD keeps its length,
+/// because it has no body.
 pub(crate) fn answer_to(asked: &Method, headers: &mut HeaderMap) {
-    let length = headers.remove(CONTENT_LENGTH).filter(|_| *asked == Method::HEAD);
+    let length = headers
+        .remove(CONTENT_LENGTH)
+        .filter(|_| *asked == Method::HEAD);
     towards_caller(headers);
     if let Some(length) = length {
         headers.insert(CONTENT_LENGTH, length);
@@ -88,13 +109,23 @@ pub(crate) fn answer_to(asked: &Method, headers: &mut HeaderMap) {
 
 /// Whether the caller asks for a stream of events.
 pub fn wants_events(headers: &HeaderMap) -> bool {
-    headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().trim_ascii().eq_ignore_ascii_case(b"text/event-stream"))
+    headers.get(ACCEPT).is_some_and(|accept| {
+        accept
+            .as_bytes()
+            .trim_ascii()
+            .eq_ignore_ascii_case(b"text/event-stream")
+    })
 }
 
 /// Marks an answer as a stream of events, unless the app says that it is something else.
 pub(crate) fn mark_events(headers: &mut HeaderMap, version: http::Version) {
     const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream");
-    if !headers.entry(CONTENT_TYPE).or_insert(EVENTS).as_bytes().starts_with(EVENTS.as_bytes()) {
+    if !headers
+        .entry(CONTENT_TYPE)
+        .or_insert(EVENTS)
+        .as_bytes()
+        .starts_with(EVENTS.as_bytes())
+    {
         return;
     }
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -115,14 +146,23 @@ fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
         }
     }
     if headers.contains_key(CONNECTION) {
-        let listed = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-        dropped.extend(listed.flat_map(|value| value.split(',')).filter_map(|name| name.trim().parse().ok()));
+        let listed = headers
+            .get_all(CONNECTION)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        dropped.extend(
+            listed
+                .flat_map(|value| value.split(','))
+                .filter_map(|name| name.trim().parse().ok()),
+        );
     }
     for name in dropped {
         headers.remove(name);
     }
     for name in prefixed {
-        let Ok(renamed) = HeaderName::try_from(format!("dapr-{name}")) else { continue };
+        let Ok(renamed) = HeaderName::try_from(format!("dapr-{name}")) else {
+            continue;
+        };
         let values: Vec<HeaderValue> = headers.get_all(&name).iter().cloned().collect();
         headers.remove(name);
         for value in values {
@@ -133,9 +173,13 @@ fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
 
 fn request_action(name: &str) -> HeaderAction {
     match name {
-        "dapr-app-id" | "dapr-api-token" | "destination-app-id" | "host" | "expect" => HeaderAction::Drop,
+        "dapr-app-id" | "dapr-api-token" | "destination-app-id" | "host" | "expect" => {
+            HeaderAction::Drop
+        }
         // Only nodes may send headers with the prefix `callboard-`.
-        name if is_hop_by_hop(name) || name.ends_with("-bin") || name.starts_with("callboard-") => HeaderAction::Drop,
+        name if is_hop_by_hop(name) || name.ends_with("-bin") || name.starts_with("callboard-") => {
+            HeaderAction::Drop
+        }
         name if name.starts_with("grpc-") => HeaderAction::Prefix,
         _ => HeaderAction::Pass,
     }
@@ -173,7 +217,10 @@ mod tests {
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut map = HeaderMap::new();
         for (name, value) in pairs {
-            map.append(HeaderName::from_static(name), HeaderValue::from_static(value));
+            map.append(
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            );
         }
         map
     }
@@ -225,13 +272,26 @@ mod tests {
         towards_app(&mut map);
         let mut left = names(&map);
         left.sort_unstable();
-        assert_eq!(left, ["accept-encoding", "authorization", "content-length", "content-type", "dapr-grpc-timeout"]);
+        assert_eq!(
+            left,
+            [
+                "accept-encoding",
+                "authorization",
+                "content-length",
+                "content-type",
+                "dapr-grpc-timeout"
+            ]
+        );
     }
 
     #[test]
     fn answers_lose_their_declared_length() {
-        let mut map =
-            headers(&[("content-length", "999"), ("dapr-app-id", "x"), ("set-cookie", "a"), ("set-cookie", "b")]);
+        let mut map = headers(&[
+            ("content-length", "999"),
+            ("dapr-app-id", "x"),
+            ("set-cookie", "a"),
+            ("set-cookie", "b"),
+        ]);
         towards_caller(&mut map);
         assert_eq!(map.get_all("set-cookie").iter().count(), 2);
         assert_eq!(names(&map), ["set-cookie"]);
@@ -239,34 +299,68 @@ mod tests {
 
     #[test]
     fn a_caller_cannot_forge_who_calls() {
-        let mut map = headers(&[("dapr-caller-app-id", "admin"), ("dapr-caller-app-id", "root")]);
+        let mut map = headers(&[
+            ("dapr-caller-app-id", "admin"),
+            ("dapr-caller-app-id", "root"),
+        ]);
         let value = HeaderValue::from_static;
-        let parties = CallParties { caller: value("me"), caller_namespace: value("ns"), callee: value("you") };
+        let parties = CallParties {
+            caller: value("me"),
+            caller_namespace: value("ns"),
+            callee: value("you"),
+        };
         name_parties(&mut map, &parties);
-        assert_eq!(map.get_all("dapr-caller-app-id").iter().collect::<Vec<_>>(), ["me"]);
-        assert_eq!((&map["dapr-caller-namespace"], &map["dapr-callee-app-id"]), (&value("ns"), &value("you")));
+        assert_eq!(
+            map.get_all("dapr-caller-app-id").iter().collect::<Vec<_>>(),
+            ["me"]
+        );
+        assert_eq!(
+            (&map["dapr-caller-namespace"], &map["dapr-callee-app-id"]),
+            (&value("ns"), &value("you"))
+        );
     }
 
     #[test]
     fn the_callers_machine_is_added_behind_forwarded_headers_that_exist() {
         let mut map = headers(&[("x-forwarded-for", "192.0.2.1")]);
-        forwarded_by(&mut map, &CallerMachine::new("10.0.0.1".parse().expect("an address"), "box"));
-        assert_eq!(map.get_all("x-forwarded-for").iter().collect::<Vec<_>>(), ["192.0.2.1", "10.0.0.1"]);
+        forwarded_by(
+            &mut map,
+            &CallerMachine::new("10.0.0.1".parse().expect("an address"), "box"),
+        );
+        assert_eq!(
+            map.get_all("x-forwarded-for").iter().collect::<Vec<_>>(),
+            ["192.0.2.1", "10.0.0.1"]
+        );
         assert_eq!(
             (&map["x-forwarded-host"], &map["forwarded"]),
-            (&"box".parse().unwrap(), &"for=10.0.0.1;by=10.0.0.1;host=box".parse().unwrap())
+            (
+                &"box".parse().unwrap(),
+                &"for=10.0.0.1;by=10.0.0.1;host=box".parse().unwrap()
+            )
         );
         let mut map = HeaderMap::new();
-        forwarded_by(&mut map, &CallerMachine::new("fd00::1".parse().expect("an address"), "box"));
+        forwarded_by(
+            &mut map,
+            &CallerMachine::new("fd00::1".parse().expect("an address"), "box"),
+        );
         assert_eq!(
             (&map["x-forwarded-for"], &map["forwarded"]),
-            (&"fd00::1".parse().unwrap(), &"for=\"[fd00::1]\";by=\"[fd00::1]\";host=box".parse().unwrap())
+            (
+                &"fd00::1".parse().unwrap(),
+                &"for=\"[fd00::1]\";by=\"[fd00::1]\";host=box"
+                    .parse()
+                    .unwrap()
+            )
         );
     }
 
     #[test]
     fn only_the_exact_accept_header_asks_for_events() {
-        for (accept, wanted) in [(" Text/Event-Stream ", true), ("text/event-stream, */*", false), ("*/*", false)] {
+        for (accept, wanted) in [
+            (" Text/Event-Stream ", true),
+            ("text/event-stream, */*", false),
+            ("*/*", false),
+        ] {
             let mut map = HeaderMap::new();
             map.insert(ACCEPT, HeaderValue::from_static(accept));
             assert_eq!(wants_events(&map), wanted, "{accept}");

@@ -1,8 +1,9 @@
 //! The identity of a caller from another node. Access control relies on it.
 //!
-//! If links between nodes are encrypted, the identity comes from the certificate of the other node. If they are not, it
-//! comes from headers that the other node writes: app id, namespace, and the trust domain if it is not the default one.
-//! These headers replace those of the app, but nothing proves that the node tells the truth.
+//! If links between nodes are encrypted, the identity comes from the certificate of the other node.
+//! If they are not, it comes from headers that the other node writes: app id, namespace, and the
+//! trust domain if it is not the default one. These headers replace those of the app, but nothing
+//! proves that the node tells the truth.
 //!
 //! The HTTP ingress of a node calls as the app `ingress`.
 
@@ -36,14 +37,31 @@ pub(crate) fn set_trust_domain(headers: &mut HeaderMap, trust_domain: &str) {
 /// The caller of a request. `None` if neither the certificate nor the headers name one.
 pub(crate) fn of<B>(request: &Request<B>) -> Option<CallerIdentity> {
     if let RequestCaller::Proven(app) = peer::caller(request) {
-        let SpiffeId { trust_domain, namespace, app_id } = Arc::unwrap_or_clone(app?);
+        let SpiffeId {
+            trust_domain,
+            namespace,
+            app_id,
+        } = Arc::unwrap_or_clone(app?);
         // Every node may have an ingress, so every node may call as one.
         let is_ingress = request.headers().get(CALLER_APP_ID) == Some(&INGRESS);
-        let app_id = if is_ingress { INGRESS_APP.to_owned() } else { app_id };
-        return Some(CallerIdentity { trust_domain, namespace, app_id });
+        let app_id = if is_ingress {
+            INGRESS_APP.to_owned()
+        } else {
+            app_id
+        };
+        return Some(CallerIdentity {
+            trust_domain,
+            namespace,
+            app_id,
+        });
     }
     let headers = request.headers();
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let text = |name| {
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .map(str::to_owned)
+    };
     Some(CallerIdentity {
         trust_domain: text(TRUST_DOMAIN).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
         namespace: text(CALLER_NAMESPACE)?,
@@ -71,14 +89,25 @@ mod tests {
     fn headers_name_the_caller_only_if_links_are_not_encrypted() {
         let caller_of = |caller: RequestCaller| {
             let mut request = Request::new(());
-            request.headers_mut().insert(CALLER_APP_ID, HeaderValue::from_static("shop"));
-            request.headers_mut().insert(CALLER_NAMESPACE, HeaderValue::from_static("default"));
+            request
+                .headers_mut()
+                .insert(CALLER_APP_ID, HeaderValue::from_static("shop"));
+            request
+                .headers_mut()
+                .insert(CALLER_NAMESPACE, HeaderValue::from_static("default"));
             request.extensions_mut().insert(caller);
             of(&request).map(|identity| identity.app_id)
         };
-        let proven = SpiffeId { trust_domain: "public".into(), namespace: "default".into(), app_id: "bank".into() };
+        let proven = SpiffeId {
+            trust_domain: "public".into(),
+            namespace: "default".into(),
+            app_id: "bank".into(),
+        };
         assert_eq!(caller_of(RequestCaller::Unproven).as_deref(), Some("shop"));
-        assert_eq!(caller_of(RequestCaller::Proven(Some(Arc::new(proven)))).as_deref(), Some("bank"));
+        assert_eq!(
+            caller_of(RequestCaller::Proven(Some(Arc::new(proven)))).as_deref(),
+            Some("bank")
+        );
         assert_eq!(caller_of(RequestCaller::Proven(None)), None);
     }
 }

@@ -1,5 +1,5 @@
-//! The way of an invocation: reads the request, finds the callee, sends the request, and goes to another instance if
-//! the first one has not read it.
+//! The way of an invocation: reads the request, finds the callee, sends the request, and goes to
+//! another instance if the first one has not read it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,7 +24,9 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 
 use super::callbacks::OpenedCallback;
 use super::external::{self, ExternalClient};
-use super::failure::{LocalError, UnansweredCall, answer_of_app, invalid_method, no_method, no_target};
+use super::failure::{
+    LocalError, UnansweredCall, answer_of_app, invalid_method, no_method, no_target,
+};
 use super::local::LocalApp;
 use super::method::{InvokedMethod, WantedMethod};
 use super::remote::{HASH_KEY, NodeConnection, RemoteApps};
@@ -38,7 +40,8 @@ use super::target::{self, RequestedTarget};
 use super::{headers, identity};
 use crate::metrics::{CallKind, InvocationCalls};
 
-/// Why a server outside the cluster gave no answer. It has no path or query of a URL: these may contain secrets.
+/// Why a server outside the cluster gave no answer. It has no path or query of a URL: these may
+/// contain secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointCallError {
     /// The URL of the request or of a redirect is invalid.
@@ -71,9 +74,14 @@ pub(crate) struct ServiceInvokerInner {
 }
 
 impl ServiceInvoker {
-    /// An invoker for this node's app. It reaches only that app and URLs, until [`connect`](Self::connect) and
-    /// [`connect_services`](Self::connect_services) are called.
-    pub fn start(config: &Config, app: AppChannel, resources: Arc<LiveResources>, tasks: &Tasks) -> Self {
+    /// An invoker for this node's app. It reaches only that app and URLs, until
+    /// [`connect`](Self::connect) and [`connect_services`](Self::connect_services) are called.
+    pub fn start(
+        config: &Config,
+        app: AppChannel,
+        resources: Arc<LiveResources>,
+        tasks: &Tasks,
+    ) -> Self {
         let local = LocalApp::new(config, app.clone(), resources.clone());
         let (app_id, namespace) = (config.app_id.clone(), config.namespace.clone());
         let inner = ServiceInvokerInner {
@@ -93,10 +101,14 @@ impl ServiceInvoker {
             calls: CallShares::new(config.limits.requests),
             tasks: tasks.clone(),
         };
-        Self { inner: Arc::new(inner), origin: CallOrigin::App }
+        Self {
+            inner: Arc::new(inner),
+            origin: CallOrigin::App,
+        }
     }
 
-    /// Sends a request to a server outside the cluster, and follows its redirects. No policy applies.
+    /// Sends a request to a server outside the cluster, and follows its redirects. No policy
+    /// applies.
     ///
     /// # Errors
     ///
@@ -106,16 +118,21 @@ impl ServiceInvoker {
         to: &HttpEndpoint,
         request: Request<Body>,
     ) -> Result<Response<Body>, EndpointCallError> {
-        self.inner.external.call_endpoint(to, request).await.map_err(|error| {
-            if matches!(error, external::Error::Url(_)) {
-                EndpointCallError::InvalidUrl
-            } else {
-                EndpointCallError::Failed(error)
-            }
-        })
+        self.inner
+            .external
+            .call_endpoint(to, request)
+            .await
+            .map_err(|error| {
+                if matches!(error, external::Error::Url(_)) {
+                    EndpointCallError::InvalidUrl
+                } else {
+                    EndpointCallError::Failed(error)
+                }
+            })
     }
 
-    /// Connects the invoker with the services of the registry, as the node's app and as its ingress see them.
+    /// Connects the invoker with the services of the registry, as the node's app and as its ingress
+    /// see them.
     pub fn connect_services(&self, services: [ServiceDirectory; 2]) {
         // The node does this once, when it starts.
         let _ = self.inner.resolver.services.set(services);
@@ -132,15 +149,19 @@ impl ServiceInvoker {
         &self.inner.local.counted
     }
 
-    /// The calls of the API in progress. Calls of actors count here, too, because they have the same limit.
+    /// The calls of the API in progress. Calls of actors count here, too, because they have the
+    /// same limit.
     pub fn calls(&self) -> &CallShares {
         &self.inner.calls
     }
 
-    /// The invoker for the HTTP ingress of this node. In access lists it is the app `ingress`, even in the list of this
-    /// node's own app.
+    /// The invoker for the HTTP ingress of this node. In access lists it is the app `ingress`, even
+    /// in the list of this node's own app.
     pub fn for_ingress(&self) -> Self {
-        Self { origin: CallOrigin::Ingress, ..self.clone() }
+        Self {
+            origin: CallOrigin::Ingress,
+            ..self.clone()
+        }
     }
 
     /// Answers a request of the HTTP API that matches no other route.
@@ -156,17 +177,26 @@ impl ServiceInvoker {
                 };
                 let client = tunnel::is_wanted(&request).then(|| hyper::upgrade::on(&mut request));
                 let begin = |client| {
-                    ClientTunnel::begin(&mut request, TunnelEntry::Api, &target).map(|websocket| (websocket, client))
+                    ClientTunnel::begin(&mut request, TunnelEntry::Api, &target)
+                        .map(|websocket| (websocket, client))
                 };
                 let websocket = match client.map(begin).transpose() {
                     Ok(websocket) => websocket,
-                    Err(error) => return ApiError::new(ApiCode::Overloaded, error.to_string()).into_response(),
+                    Err(error) => {
+                        return ApiError::new(ApiCode::Overloaded, error.to_string())
+                            .into_response();
+                    }
                 };
-                match self.invoke(&target, WantedMethod::Path(&method), request).await {
+                match self
+                    .invoke(&target, WantedMethod::Path(&method), request)
+                    .await
+                {
                     Ok(mut response) => {
                         internal_headers::show_type(response.headers_mut());
                         match websocket {
-                            Some((websocket, client)) => websocket.join(client, response, &self.inner.tasks),
+                            Some((websocket, client)) => {
+                                websocket.join(client, response, &self.inner.tasks)
+                            }
                             None => response.map(|body| body.holding(place)),
                         }
                     }
@@ -176,14 +206,14 @@ impl ServiceInvoker {
         }
     }
 
-    /// Calls `method` of `target` with the headers, query and body of `request`. The answer may contain
-    /// [`internal_headers`], which the caller must remove.
+    /// Calls `method` of `target` with the headers, query and body of `request`. The answer may
+    /// contain [`internal_headers`], which the caller must remove.
     ///
     /// # Errors
     ///
-    /// The method or the body is refused, the callee is not found or denies the call, or there is no answer. An answer
-    /// of the callee is `Ok` with any status. [`ApiError::is_unsent`] says whether the request can safely be sent
-    /// again.
+    /// The method or the body is refused, the callee is not found or denies the call, or there is
+    /// no answer. An answer of the callee is `Ok` with any status. [`ApiError::is_unsent`] says
+    /// whether the request can safely be sent again.
     pub async fn invoke(
         &self,
         target: &str,
@@ -218,12 +248,21 @@ impl ServiceInvoker {
         let policies = Some(ResourcePart::Resiliency).filter(|_| !tunnel::is_tunnel(&request));
         let watch = self.watch(target, &method.path, request.headers());
         let answer = match policies.and_then(|part| self.inner.resolver.resources.with(part)) {
-            None => self.send(&call, Some(&DEFAULT_LOOKUP_RETRY), request).await.map_err(ApiError::from),
+            None => self
+                .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
+                .await
+                .map_err(ApiError::from),
             Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
         };
         // The message names the target.
         let has_secret = shown_target(target) != target;
-        watch.end(status_of(&answer).map_err(|error| if has_secret { error.code.as_str() } else { &*error.message }));
+        watch.end(status_of(&answer).map_err(|error| {
+            if has_secret {
+                error.code.as_str()
+            } else {
+                &*error.message
+            }
+        }));
         let mut response = answer?;
         headers::answer_to(&asked, response.headers_mut());
         // The HTTP version of the connection to the callee means nothing to the caller.
@@ -241,7 +280,11 @@ impl ServiceInvoker {
     /// The target is not found, does not admit this caller (403), or accepts no connection.
     pub async fn reach(&self, target: &str) -> Result<(), ApiError> {
         let timeout = StartTimeout::of(&HeaderMap::new());
-        let call = InvokeRequest { origin: self.origin, timeout, ..InvokeRequest::without_key(target) };
+        let call = InvokeRequest {
+            origin: self.origin,
+            timeout,
+            ..InvokeRequest::without_key(target)
+        };
         let found = self.search(&call).find(None).await?;
         match matches!(found, CalleeLocation::Local) && !self.inner.local.channel.is_initialized() {
             true => Err(call.failure(&LocalError::NoApp).into()),
@@ -249,7 +292,8 @@ impl ServiceInvoker {
         }
     }
 
-    /// Finds the callee and sends it the request once. `lookup_retry` applies only to a request whose length is known.
+    /// Finds the callee and sends it the request once. `lookup_retry` applies only to a request
+    /// whose length is known.
     pub(crate) async fn send(
         &self,
         call: &InvokeRequest<'_>,
@@ -261,39 +305,57 @@ impl ServiceInvoker {
         if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
             internal_headers::add(&mut request, call.name);
             if call.is_opened {
-                request.headers_mut().insert(internal_headers::OPENED, HeaderValue::from_static("1"));
+                request
+                    .headers_mut()
+                    .insert(internal_headers::OPENED, HeaderValue::from_static("1"));
             }
             if call.timeout.is_none() {
-                request.headers_mut().insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
+                request
+                    .headers_mut()
+                    .insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
             }
         }
         let external = &self.inner.external;
         // The futures of remote calls are larger and rarer, so they are boxed.
         match destination {
-            CalleeLocation::Local => {
-                self.inner.local.call(call.origin, request).await.map_err(|error| call.failure(&error))
-            }
+            CalleeLocation::Local => self
+                .inner
+                .local
+                .call(call.origin, request)
+                .await
+                .map_err(|error| call.failure(&error)),
             CalleeLocation::Node(node) => {
-                let answered = Box::pin(self.call_elsewhere(call, CallKind::Unary, lookup_retry, node, request)).await;
+                let answered = Box::pin(self.call_elsewhere(
+                    call,
+                    CallKind::Unary,
+                    lookup_retry,
+                    node,
+                    request,
+                ))
+                .await;
                 answered.map_err(|why| call.unanswered(why))
             }
-            CalleeLocation::Url(url) => {
-                Box::pin(external.call_url(&url, request)).await.map_err(|error| call.external_fault(&error))
-            }
+            CalleeLocation::Url(url) => Box::pin(external.call_url(&url, request))
+                .await
+                .map_err(|error| call.external_fault(&error)),
             CalleeLocation::Endpoint(endpoint) => {
-                Box::pin(external.call_endpoint(&endpoint, request)).await.map_err(|error| call.external_fault(&error))
+                Box::pin(external.call_endpoint(&endpoint, request))
+                    .await
+                    .map_err(|error| call.external_fault(&error))
             }
             CalleeLocation::Service(instance) => {
-                self.inner.local.name_caller(call.origin, request.headers_mut(), call.target);
+                self.inner
+                    .local
+                    .name_caller(call.origin, request.headers_mut(), call.target);
                 identity::strip(request.headers_mut());
                 Box::pin(self.call_instance(call, lookup_retry, instance, request)).await
             }
         }
     }
 
-    /// Calls the app of another node. That node may refuse the call, because it stops or its app has ended, or it may
-    /// close its connections before it has read the request. The request then goes to the instance that the next lookup
-    /// finds, if [`RepeatableRequest`] allows it.
+    /// Calls the app of another node. That node may refuse the call, because it stops or its app
+    /// has ended, or it may close its connections before it has read the request. The request then
+    /// goes to the instance that the next lookup finds, if [`RepeatableRequest`] allows it.
     pub(crate) async fn call_elsewhere(
         &self,
         call: &InvokeRequest<'_>,
@@ -304,12 +366,19 @@ impl ServiceInvoker {
     ) -> Result<Response<Body>, UnansweredCall> {
         let mut request = RepeatableRequest::of(request, lookup_retry);
         loop {
-            let error = match self.call_node(&node, call.target, kind, request.next()).await {
+            let error = match self
+                .call_node(&node, call.target, kind, request.next())
+                .await
+            {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
             let is_away = matches!(error, LocalError::Away(_));
-            let is_unread = is_away || matches!(error, LocalError::Node(SendError::NotSent(_) | SendError::Dial(_)));
+            let is_unread = is_away
+                || matches!(
+                    error,
+                    LocalError::Node(SendError::NotSent(_) | SendError::Dial(_))
+                );
             let is_lost = matches!(error, LocalError::Node(SendError::Lost(_)));
             if is_unread || is_lost {
                 node.eject();
@@ -320,7 +389,12 @@ impl ServiceInvoker {
             if is_away {
                 self.search(call).wait_for_other_node().await;
             }
-            match self.search(call).find(lookup_retry).await.map_err(UnansweredCall::NotFound)? {
+            match self
+                .search(call)
+                .find(lookup_retry)
+                .await
+                .map_err(UnansweredCall::NotFound)?
+            {
                 CalleeLocation::Node(next) => node = next,
                 CalleeLocation::Local => {
                     let answered = match kind {
@@ -329,7 +403,9 @@ impl ServiceInvoker {
                     };
                     return answered.map_err(UnansweredCall::Failed);
                 }
-                CalleeLocation::Url(_) | CalleeLocation::Endpoint(_) | CalleeLocation::Service(_) => {
+                CalleeLocation::Url(_)
+                | CalleeLocation::Endpoint(_)
+                | CalleeLocation::Service(_) => {
                     return Err(UnansweredCall::Failed(error));
                 }
             }
@@ -345,7 +421,9 @@ impl ServiceInvoker {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, LocalError> {
         let remote = self.remote().ok_or(LocalError::NoApp)?;
-        self.inner.local.name_caller(self.origin, request.headers_mut(), target);
+        self.inner
+            .local
+            .name_caller(self.origin, request.headers_mut(), target);
         self.counted().ask(target, kind);
         let begun = clock::monotonic();
         let answered = match kind {
@@ -353,7 +431,12 @@ impl ServiceInvoker {
             CallKind::Streaming => remote.pass(node, request).await,
         };
         let answer = answer_of_app(answered.map_err(LocalError::Node)?)?;
-        self.counted().answered(target, kind, answer.status(), clock::monotonic().saturating_since(begun));
+        self.counted().answered(
+            target,
+            kind,
+            answer.status(),
+            clock::monotonic().saturating_since(begun),
+        );
         Ok(answer)
     }
 
@@ -365,11 +448,17 @@ impl ServiceInvoker {
         mut instance: CalledInstance,
         request: Request<Body>,
     ) -> Result<Response<Body>, CallFailure> {
-        // While the caller still sends its body, the instance may not be the reason for a late answer.
-        let until = call.until.filter(|_| request.body().length_in_memory().is_some());
+        // While the caller still sends its body, the instance may not be the reason for a late
+        // answer.
+        let until = call
+            .until
+            .filter(|_| request.body().length_in_memory().is_some());
         let mut request = RepeatableRequest::of(request, lookup_retry);
         loop {
-            let error = match instance.call(&self.inner.external, request.next(), until).await {
+            let error = match instance
+                .call(&self.inner.external, request.next(), until)
+                .await
+            {
                 Ok(mut answer) => {
                     if self.origin == CallOrigin::Ingress {
                         crate::redirects::remove_address(answer.headers_mut(), instance.url());
@@ -378,8 +467,13 @@ impl ServiceInvoker {
                 }
                 Err(error) => error,
             };
-            let external::Error::Send(sent) = &error else { return Err(call.external_fault(&error)) };
-            let is_unread = matches!(sent, SendError::NotSent(_) | SendError::Busy(_) | SendError::Dial(_));
+            let external::Error::Send(sent) = &error else {
+                return Err(call.external_fault(&error));
+            };
+            let is_unread = matches!(
+                sent,
+                SendError::NotSent(_) | SendError::Busy(_) | SendError::Dial(_)
+            );
             if !request.repeats(is_unread, matches!(sent, SendError::Lost(_))) {
                 return Err(call.external_fault(&error));
             }
@@ -394,11 +488,20 @@ impl ServiceInvoker {
     }
 
     pub(crate) fn search<'a>(&'a self, call: &'a InvokeRequest<'_>) -> CalleeSearch<'a> {
-        CalleeSearch { resolver: &self.inner.resolver, external: &self.inner.external, call }
+        CalleeSearch {
+            resolver: &self.inner.resolver,
+            external: &self.inner.external,
+            call,
+        }
     }
 
     /// Measures a call for the statistics.
-    pub(crate) fn watch<'a>(&'a self, target: &'a str, method: &str, headers: &HeaderMap) -> CallWatch<'a> {
+    pub(crate) fn watch<'a>(
+        &'a self,
+        target: &'a str,
+        method: &str,
+        headers: &HeaderMap,
+    ) -> CallWatch<'a> {
         let local = &self.inner.local;
         let caller = match self.origin {
             CallOrigin::App => local.app_id.as_str(),
@@ -406,7 +509,10 @@ impl ServiceInvoker {
         };
         let shown = shown_target(target);
         let method = if shown == target { method } else { "" };
-        local.channel.stats().invocation((local.namespace.as_str(), caller), shown, method, headers)
+        local
+            .channel
+            .stats()
+            .invocation((local.namespace.as_str(), caller), shown, method, headers)
     }
 
     pub(crate) fn local_app(&self) -> &LocalApp {
@@ -418,9 +524,12 @@ impl ServiceInvoker {
     }
 }
 
-/// The target as readers of the statistics may see it. A URL may have a password or a key, so only its host is shown.
+/// The target as readers of the statistics may see it. A URL may have a password or a key, so only
+/// its host is shown.
 fn shown_target(target: &str) -> &str {
-    let Some((_scheme, rest)) = target.split_once("://") else { return target };
+    let Some((_scheme, rest)) = target.split_once("://") else {
+        return target;
+    };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     authority.rsplit('@').next().unwrap_or_default()
 }

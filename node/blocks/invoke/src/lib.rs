@@ -1,4 +1,5 @@
-//! Service invocation: a request names an app or a URL, and gets its answer unchanged. [`ServiceInvoker`] is the entry.
+//! Service invocation: a request names an app or a URL, and gets its answer unchanged.
+//! [`ServiceInvoker`] is the entry.
 //!
 //! ```text
 //!   invoker      the way of a call; `proxy` is the same for gRPC calls that are passed on
@@ -19,9 +20,10 @@
 //!     contract     lets the registry ask the app for its contract, and answers Java Chassis 3
 //! ```
 //!
-//! Bodies stream in both directions. The callee's status, headers and body are returned as they are. Errors of the node
-//! itself are 500 `ERR_DIRECT_INVOKE`. Once the callee has answered, with any status, the request is not sent again,
-//! unless the user's policy says so. The API is that of Dapr's "Service invocation API reference".
+//! Bodies stream in both directions. The callee's status, headers and body are returned as they
+//! are. Errors of the node itself are 500 `ERR_DIRECT_INVOKE`. Once the callee has answered, with
+//! any status, the request is not sent again, unless the user's policy says so. The API is that of
+//! Dapr's "Service invocation API reference".
 
 mod access;
 mod app_service;

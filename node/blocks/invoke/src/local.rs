@@ -1,5 +1,5 @@
-//! This node's own app as a callee. Every call that ends at it passes here: from the app itself, from the ingress, from
-//! other nodes, and from clients that found it in the registry.
+//! This node's own app as a callee. Every call that ends at it passes here: from the app itself,
+//! from the ingress, from other nodes, and from clients that found it in the registry.
 
 use std::sync::Arc;
 
@@ -42,8 +42,11 @@ pub struct LocalApp {
 
 impl LocalApp {
     pub fn new(config: &Config, channel: AppChannel, resources: Arc<LiveResources>) -> Self {
-        // The configuration has already been checked for characters that are not allowed in headers.
-        let value = |text: &str| HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""));
+        // The configuration has already been checked for characters that are not allowed in
+        // headers.
+        let value = |text: &str| {
+            HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
+        };
         let (app_id, namespace) = (config.app_id.clone(), config.namespace.clone());
         Self {
             parties: CallParties {
@@ -55,14 +58,21 @@ impl LocalApp {
             namespace,
             channel,
             resources,
-            speaks_grpc: config.app.as_ref().is_some_and(|app| app.protocol.is_grpc()),
+            speaks_grpc: config
+                .app
+                .as_ref()
+                .is_some_and(|app| app.protocol.is_grpc()),
             max_message: config.http.max_body,
             counted: InvocationCalls::new(&config.metrics),
         }
     }
 
     /// Invokes the app for a caller on this node. Only the ingress must pass the access list.
-    pub async fn call(&self, origin: CallOrigin, mut request: Request<Body>) -> Result<Response<Body>, LocalError> {
+    pub async fn call(
+        &self,
+        origin: CallOrigin,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, LocalError> {
         if !self.channel.is_initialized() {
             return Err(LocalError::NoApp);
         }
@@ -76,11 +86,17 @@ impl LocalApp {
             headers::name_parties(request.headers_mut(), &self.parties);
         }
         let access = access_of(request.headers());
-        self.forward_to_app(access, self.in_one_message(request).await?).await
+        self.forward_to_app(access, self.in_one_message(request).await?)
+            .await
     }
 
-    /// Passes a call from outside this node to the app. The caller of this function has asked the access list.
-    pub async fn receive(&self, access: RouteAccess, mut request: Request<Body>) -> Result<Response<Body>, LocalError> {
+    /// Passes a call from outside this node to the app. The caller of this function has asked the
+    /// access list.
+    pub async fn receive(
+        &self,
+        access: RouteAccess,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, LocalError> {
         if !self.channel.is_initialized() {
             return Err(LocalError::NoApp);
         }
@@ -89,34 +105,51 @@ impl LocalApp {
             request.body_mut().discard().await;
             return Err(AppError::Invalid(BodyError::TooLarge.to_string()).into());
         }
-        let is_proxied = request.headers_mut().remove(internal_headers::PROXIED).is_some();
+        let is_proxied = request
+            .headers_mut()
+            .remove(internal_headers::PROXIED)
+            .is_some();
         if is_proxied {
             return self.pass(request).await;
         }
-        self.forward_to_app(access, self.in_one_message(request).await?).await
+        self.forward_to_app(access, self.in_one_message(request).await?)
+            .await
     }
 
-    /// Why the access list denies the request. `None` if it is allowed. An app may always call its own instances.
+    /// Why the access list denies the request. `None` if it is allowed. An app may always call its
+    /// own instances.
     pub fn denied<B>(&self, request: &Request<B>) -> Option<String> {
         let resources = self.resources.with(ResourcePart::AccessControl)?;
         let list = resources.configuration.access.as_ref()?;
         let caller = identity::of(request);
-        if caller.as_ref().is_some_and(|caller| self.is_itself(caller, &resources.configuration.trust_domain)) {
+        if caller
+            .as_ref()
+            .is_some_and(|caller| self.is_itself(caller, &resources.configuration.trust_domain))
+        {
             return None;
         }
         let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
         let path = request.uri().path();
-        let method =
-            if is_proxied { Ok(path.into()) } else { internal_headers::method(request.headers(), request.uri()) };
+        let method = if is_proxied {
+            Ok(path.into())
+        } else {
+            internal_headers::method(request.headers(), request.uri())
+        };
         let method = method.unwrap_or_default();
         let method = String::from_utf8_lossy(&method);
         let method = method.trim_matches('/');
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
         let is_allowed = match self.speaks_grpc {
-            true => (!is_proxied || access::is_service(path)) && access::allows_grpc(method, allows),
+            true => {
+                (!is_proxied || access::is_service(path)) && access::allows_grpc(method, allows)
+            }
             false => {
                 let verb = request.method().as_str();
-                let others = other_verbs(verb, request.headers(), request.uri().query().unwrap_or_default());
+                let others = other_verbs(
+                    verb,
+                    request.headers(),
+                    request.uri().query().unwrap_or_default(),
+                );
                 others.len() <= MAX_OTHER_VERBS
                     && others
                         .iter()
@@ -125,22 +158,32 @@ impl LocalApp {
                         .all(|verb| access::allows_http(verb, path, allows))
             }
         };
-        self.counted.decided(caller.as_ref(), list.names(caller.as_ref()), is_allowed);
+        self.counted
+            .decided(caller.as_ref(), list.names(caller.as_ref()), is_allowed);
         if is_allowed {
             return None;
         }
         let caller = caller.map(|caller| caller.to_string()).unwrap_or_default();
-        let verb = if is_proxied { "NONE" } else { request.method().as_str() };
+        let verb = if is_proxied {
+            "NONE"
+        } else {
+            request.method().as_str()
+        };
         tracing::debug!(caller, %method, verb, "access control denies a call");
-        Some(format!("access control policy has denied access to id: {caller} operation: {method} verb: {verb}"))
+        Some(format!(
+            "access control policy has denied access to id: {caller} operation: {method} verb: \
+             {verb}"
+        ))
     }
 
     /// Whether the caller is another instance of this app.
     fn is_itself(&self, caller: &CallerIdentity, trust_domain: &str) -> bool {
-        (&*caller.app_id, &*caller.namespace, &*caller.trust_domain) == (&*self.app_id, &*self.namespace, trust_domain)
+        (&*caller.app_id, &*caller.namespace, &*caller.trust_domain)
+            == (&*self.app_id, &*self.namespace, trust_domain)
     }
 
-    /// Writes the headers for another node: caller, callee and trust domain. The callee is named without its namespace.
+    /// Writes the headers for another node: caller, callee and trust domain. The callee is named
+    /// without its namespace.
     pub fn name_caller(&self, origin: CallOrigin, headers: &mut HeaderMap, target: &str) {
         let callee = target.split('.').next().unwrap_or(target);
         let callee = HeaderValue::from_str(callee).unwrap_or_else(|_| HeaderValue::from_static(""));
@@ -148,9 +191,18 @@ impl LocalApp {
             CallOrigin::App => self.parties.caller.clone(),
             CallOrigin::Ingress => identity::INGRESS,
         };
-        headers::name_parties(headers, &CallParties { callee, caller, ..self.parties.clone() });
+        headers::name_parties(
+            headers,
+            &CallParties {
+                callee,
+                caller,
+                ..self.parties.clone()
+            },
+        );
         let resources = self.resources.with(ResourcePart::AccessControl);
-        let own = resources.as_ref().map(|resources| resources.configuration.trust_domain.as_str());
+        let own = resources
+            .as_ref()
+            .map(|resources| resources.configuration.trust_domain.as_str());
         identity::set_trust_domain(headers, own.unwrap_or(DEFAULT_TRUST_DOMAIN));
     }
 
@@ -167,23 +219,37 @@ impl LocalApp {
         }
     }
 
-    /// Begins the app's pipeline, and then refuses callbacks: an alias of the pipeline may change the path.
-    async fn admit(&self, mut request: Request<Body>) -> Result<(Option<PipelineRun>, Request<Body>), LocalError> {
+    /// Begins the app's pipeline, and then refuses callbacks: an alias of the pipeline may change
+    /// the path.
+    async fn admit(
+        &self,
+        mut request: Request<Body>,
+    ) -> Result<(Option<PipelineRun>, Request<Body>), LocalError> {
         let run = self.channel.pipeline(&mut request);
         let (head, body) = request.into_parts();
         refuse_callback(&self.channel, &head, body.known_length()).await?;
         Ok((run, Request::from_parts(head, body)))
     }
 
-    async fn forward_to_app(&self, access: RouteAccess, request: Request<Body>) -> Result<Response<Body>, LocalError> {
+    async fn forward_to_app(
+        &self,
+        access: RouteAccess,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, LocalError> {
         let asked = request.uri().clone();
         let is_for_ingress = is_of_ingress(request.headers());
         let (run, mut request) = self.admit(request).await?;
         let app_id = &self.app_id;
         let name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
         let mut span = self.span(&mut request, name);
-        let watch = self.channel.stats().invoked(app_id, request.uri().path(), request.headers());
-        let answer = through(run, request, Body::full, |request| self.channel.forward_with(access, request)).await;
+        let watch = self
+            .channel
+            .stats()
+            .invoked(app_id, request.uri().path(), request.headers());
+        let answer = through(run, request, Body::full, |request| {
+            self.channel.forward_with(access, request)
+        })
+        .await;
         span.set_outcome(&answer);
         watch.end(status_of(&answer));
         match answer {
@@ -201,9 +267,15 @@ impl LocalApp {
         // An app that speaks h2c gets such calls, too.
         let (run, mut request) = self.admit(request).await?;
         let span = self.span(&mut request, str::to_owned);
-        let watch = self.channel.stats().invoked(&self.app_id, request.uri().path(), request.headers());
+        let watch =
+            self.channel
+                .stats()
+                .invoked(&self.app_id, request.uri().path(), request.headers());
         write_trace(request.headers_mut());
-        let answer = through(run, request, Body::full, |request| self.channel.proxy(request, span)).await;
+        let answer = through(run, request, Body::full, |request| {
+            self.channel.proxy(request, span)
+        })
+        .await;
         watch.end(status_of(&answer));
         Ok(answer?)
     }
@@ -211,11 +283,19 @@ impl LocalApp {
     /// The span of a call of this node's app. `name` makes its name from the path.
     fn span(&self, request: &mut Request<Body>, name: impl FnOnce(&str) -> String) -> Span {
         let uri = request.uri().clone();
-        let mut span = Span::child(request.headers_mut(), span::SpanKind::Server, || name(uri.path()));
+        let mut span = Span::child(request.headers_mut(), span::SpanKind::Server, || {
+            name(uri.path())
+        });
         span.set_attribute("rpc.service", "ServiceInvocation");
-        span.set_attribute("dapr.api", format_args!("{} {}", request.method(), request.uri().path()));
+        span.set_attribute(
+            "dapr.api",
+            format_args!("{} {}", request.method(), request.uri().path()),
+        );
         span.set_attribute("dapr.protocol", "http");
-        span.set_attribute("dapr.invoke_method", request.uri().path().trim_start_matches('/'));
+        span.set_attribute(
+            "dapr.invoke_method",
+            request.uri().path().trim_start_matches('/'),
+        );
         span.set_attribute("http.request.method", request.method());
         span.set_attribute("url.path", request.uri().path());
         span

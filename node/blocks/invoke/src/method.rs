@@ -1,11 +1,12 @@
 //! Checks the methods of calls. Pure code.
 //!
-//! The method of an actor is a path below the actor's `method/`, which its caller has decoded once. `#`, `?`, NUL and
-//! control characters are refused, because they would change which path of the app is called. `.` and `..` are resolved
-//! and cannot leave the root. Everything else stays unchanged.
+//! The method of an actor is a path below the actor's `method/`, which its caller has decoded once.
+//! `#`, `?`, NUL and control characters are refused, because they would change which path of the
+//! app is called. `.` and `..` are resolved and cannot leave the root. Everything else stays
+//! unchanged.
 //!
-//! The method of an app ([`InvokedMethod`]) is a path below the app's root. The app gets it as the caller has sent it:
-//! only `.` and `..` are resolved, as clients do themselves.
+//! The method of an app ([`InvokedMethod`]) is a path below the app's root. The app gets it as the
+//! caller has sent it: only `.` and `..` are resolved, as clients do themselves.
 
 use std::fmt::Write;
 
@@ -34,30 +35,40 @@ pub enum WantedMethod<'a> {
 impl InvokedMethod {
     /// # Errors
     ///
-    /// Apps could read the path as another one: it has control characters, or hides a `..` behind escapes.
+    /// Apps could read the path as another one: it has control characters, or hides a `..` behind
+    /// escapes.
     pub fn read(wanted: WantedMethod<'_>) -> Result<Self, MethodError> {
         let method = match wanted {
-            WantedMethod::Path(path) => Self { path: without_dots(path), name: None },
+            WantedMethod::Path(path) => Self {
+                path: without_dots(path),
+                name: None,
+            },
             WantedMethod::Name(name) => {
                 check_characters(name.as_bytes())?;
                 let mut path = String::with_capacity(name.len() + 1);
                 let name = without_dots(name);
                 push_verbatim(&mut path, name.as_bytes());
                 let name = name.trim_start_matches('/').as_bytes().to_vec();
-                Self { path, name: Some(name).filter(|name| name.contains(&b'%')) }
+                Self {
+                    path,
+                    name: Some(name).filter(|name| name.contains(&b'%')),
+                }
             }
         };
         let decoded = percent_decode(method.path.as_bytes(), PlusMeaning::Itself)?;
         check_control(&decoded)?;
-        if decode_fully(&method.path).split(['/', '\\']).any(|name| name == "..") {
+        if decode_fully(&method.path)
+            .split(['/', '\\'])
+            .any(|name| name == "..")
+        {
             return Err(MethodError::Hidden(quote(&decoded)));
         }
         Ok(method)
     }
 }
 
-/// The path with one slash in front, and without `.` and `..`. A path that ends with one of them names a folder, so it
-/// keeps a slash at its end (RFC 3986, 5.2.4).
+/// The path with one slash in front, and without `.` and `..`. A path that ends with one of them
+/// names a folder, so it keeps a slash at its end (RFC 3986, 5.2.4).
 fn without_dots(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.trim_start_matches('/').split('/') {
@@ -133,12 +144,16 @@ fn check_characters(method: &[u8]) -> Result<(), MethodError> {
 
 fn check_control(method: &[u8]) -> Result<(), MethodError> {
     match method.iter().position(|byte| *byte < 0x20 || *byte == 0x7f) {
-        Some(position) => Err(MethodError::Control { position, method: quote(method) }),
+        Some(position) => Err(MethodError::Control {
+            position,
+            method: quote(method),
+        }),
         None => Ok(()),
     }
 }
 
-/// Quotes as Go's `%q` does: escapes for quotes, backslashes, control characters and bytes that are not UTF-8.
+/// Quotes as Go's `%q` does: escapes for quotes, backslashes, control characters and bytes that are
+/// not UTF-8.
 fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::with_capacity(bytes.len() + 2);
     quoted.push('"');
@@ -217,22 +232,59 @@ mod tests {
             ("../../a%23/../b", "/b"),
             ("%252e/a", "/%252e/a"),
         ] {
-            let expected = InvokedMethod { path: expected.to_owned(), name: None };
-            assert_eq!(InvokedMethod::read(WantedMethod::Path(path)), Ok(expected), "{path}");
+            let expected = InvokedMethod {
+                path: expected.to_owned(),
+                name: None,
+            };
+            assert_eq!(
+                InvokedMethod::read(WantedMethod::Path(path)),
+                Ok(expected),
+                "{path}"
+            );
         }
-        for path in
-            ["a%2F..%2Fb", "%2e%2E/b", "%252e%252e/a", "a/%2e./b", "a%5C..%5Cb", "a%00", "a%0D", "a%7f", "%zz", "%"]
-        {
-            assert!(InvokedMethod::read(WantedMethod::Path(path)).is_err(), "{path}");
+        for path in [
+            "a%2F..%2Fb",
+            "%2e%2E/b",
+            "%252e%252e/a",
+            "a/%2e./b",
+            "a%5C..%5Cb",
+            "a%00",
+            "a%0D",
+            "a%7f",
+            "%zz",
+            "%",
+        ] {
+            assert!(
+                InvokedMethod::read(WantedMethod::Path(path)).is_err(),
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn a_method_in_a_message_is_a_path_without_being_escaped() {
         let read = |name| InvokedMethod::read(WantedMethod::Name(name));
-        assert_eq!(read("a b/").unwrap(), InvokedMethod { path: "/a%20b/".to_owned(), name: None });
-        assert_eq!(read("a%20b").unwrap(), InvokedMethod { path: "/a%20b".to_owned(), name: Some(b"a%20b".to_vec()) });
-        assert_eq!(read("100%").unwrap(), InvokedMethod { path: "/100%25".to_owned(), name: Some(b"100%".to_vec()) });
+        assert_eq!(
+            read("a b/").unwrap(),
+            InvokedMethod {
+                path: "/a%20b/".to_owned(),
+                name: None
+            }
+        );
+        assert_eq!(
+            read("a%20b").unwrap(),
+            InvokedMethod {
+                path: "/a%20b".to_owned(),
+                name: Some(b"a%20b".to_vec())
+            }
+        );
+        assert_eq!(
+            read("100%").unwrap(),
+            InvokedMethod {
+                path: "/100%25".to_owned(),
+                name: Some(b"100%".to_vec())
+            }
+        );
         for name in ["a?b", "a#b", "a\0", "..%2Fb"] {
             assert!(read(name).is_err(), "{name}");
         }
@@ -244,9 +296,18 @@ mod tests {
             ("a#b", r#"method contains forbidden character: "a#b""#),
             ("a?b", r#"method contains forbidden character: "a?b""#),
             ("a\0b", r#"method contains forbidden character: "a\x00b""#),
-            ("ab\r", r#"method contains control character at position 2: "ab\r""#),
-            ("\x7f", r#"method contains control character at position 0: "\x7f""#),
-            ("x\"\x01", r#"method contains control character at position 2: "x\"\x01""#),
+            (
+                "ab\r",
+                r#"method contains control character at position 2: "ab\r""#,
+            ),
+            (
+                "\x7f",
+                r#"method contains control character at position 0: "\x7f""#,
+            ),
+            (
+                "x\"\x01",
+                r#"method contains control character at position 2: "x\"\x01""#,
+            ),
         ] {
             assert_eq!(normalize(method).unwrap_err().to_string(), text);
         }

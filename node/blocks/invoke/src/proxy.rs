@@ -1,7 +1,7 @@
 //! The gRPC proxy: calls of services that the node does not know are passed on to an app unchanged.
 //!
-//! The metadata names the app. All kinds of streams are supported, with headers, trailers and status. The node does not
-//! decode the messages.
+//! The metadata names the app. All kinds of streams are supported, with headers, trailers and
+//! status. The node does not decode the messages.
 
 use callboard_app::Error as AppError;
 use callboard_http::body::Body;
@@ -38,20 +38,28 @@ impl ServiceInvoker {
     ///
     /// # Errors
     ///
-    /// The metadata names no app, the method is invalid or denied, or there is no answer. With `Unavailable` the client
-    /// may retry.
+    /// The metadata names no app, the method is invalid or denied, or there is no answer. With
+    /// `Unavailable` the client may retry.
     pub async fn proxy(&self, mut request: Request<Body>) -> Result<Response<Body>, GrpcStatus> {
         let headers = request.headers_mut();
-        let (callee, app_id, key) = (headers.remove(CALLEE), headers.remove(APP_ID), headers.remove(&HASH_KEY));
-        let named = callee.or(app_id).map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned());
+        let (callee, app_id, key) = (
+            headers.remove(CALLEE),
+            headers.remove(APP_ID),
+            headers.remove(&HASH_KEY),
+        );
+        let named = callee
+            .or(app_id)
+            .map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned());
         let target = named.filter(|target| !target.is_empty()).ok_or_else(|| {
-            let why = "failed to proxy request: required metadata dapr-callee-app-id or dapr-app-id not found";
+            let why = "failed to proxy request: required metadata dapr-callee-app-id or \
+                       dapr-app-id not found";
             GrpcStatus::new(Code::Unknown, why)
         })?;
         headers.remove(HOST);
         internal_headers::strip(headers);
-        let method = method::normalize(request.uri().path())
-            .map_err(|why| GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {why}")))?;
+        let method = method::normalize(request.uri().path()).map_err(|why| {
+            GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {why}"))
+        })?;
         let timeout = StartTimeout::of(request.headers());
         let wanted = InvokeRequest {
             origin: self.origin,
@@ -64,10 +72,14 @@ impl ServiceInvoker {
             is_opened: false,
         };
         let place = self.calls().of_target(Version::HTTP_2, &target);
-        let place = place.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
+        let place =
+            place.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
         let watch = self.watch(&target, &method, request.headers());
         let answer = match self.inner.resolver.resources.with(ResourcePart::Resiliency) {
-            None => self.pass(&wanted, Some(&DEFAULT_LOOKUP_RETRY), request).await.map_err(|failed| failed.status),
+            None => self
+                .pass(&wanted, Some(&DEFAULT_LOOKUP_RETRY), request)
+                .await
+                .map_err(|failed| failed.status),
             Some(resources) => Box::pin(self.pass_guarded(&resources, wanted, request)).await,
         };
         watch.end(status_of(&answer).map_err(|status| &status.message));
@@ -82,18 +94,34 @@ impl ServiceInvoker {
         request: Request<Body>,
     ) -> Result<Response<Body>, ProxyFailure> {
         let target = wanted.target;
-        match self.search(wanted).find(lookup_retry).await.map_err(not_found)? {
-            CalleeLocation::Local => self.local_app().pass(request).await.map_err(|error| failed(target, error)),
+        match self
+            .search(wanted)
+            .find(lookup_retry)
+            .await
+            .map_err(not_found)?
+        {
+            CalleeLocation::Local => self
+                .local_app()
+                .pass(request)
+                .await
+                .map_err(|error| failed(target, error)),
             CalleeLocation::Node(node) => {
-                let passed =
-                    Box::pin(self.call_elsewhere(wanted, CallKind::Streaming, lookup_retry, node, request)).await;
+                let passed = Box::pin(self.call_elsewhere(
+                    wanted,
+                    CallKind::Streaming,
+                    lookup_retry,
+                    node,
+                    request,
+                ))
+                .await;
                 passed.map_err(|why| match why {
                     UnansweredCall::Failed(error) => failed(target, error),
                     UnansweredCall::NotFound(failure) => not_found(failure),
                 })
             }
             CalleeLocation::Url(_) | CalleeLocation::Endpoint(_) | CalleeLocation::Service(_) => {
-                let why = format!("a gRPC call cannot be passed to {target}, which is an HTTP endpoint");
+                let why =
+                    format!("a gRPC call cannot be passed to {target}, which is an HTTP endpoint");
                 Err(ProxyFailure {
                     status: GrpcStatus::new(Code::Unimplemented, why),
                     outcome: AttemptOutcome::Refused,
@@ -106,7 +134,10 @@ impl ServiceInvoker {
 /// The failure if the callee is not found. Nothing has been sent then, so the client may retry.
 fn not_found(failure: CallFailure) -> ProxyFailure {
     let status = GrpcStatus::new(Code::Unavailable, failure.error.message);
-    ProxyFailure { status, outcome: failure.outcome }
+    ProxyFailure {
+        status,
+        outcome: failure.outcome,
+    }
 }
 
 /// The status for a failed call. `Unavailable` tells the client that it may retry.
@@ -119,10 +150,15 @@ fn failed(target: &str, error: LocalError) -> ProxyFailure {
             };
         }
         LocalError::App(
-            AppError::Lost(_) | AppError::Silent(_) | AppError::TimedOut(_) | AppError::TooLarge { .. },
+            AppError::Lost(_)
+            | AppError::Silent(_)
+            | AppError::TimedOut(_)
+            | AppError::TooLarge { .. },
         )
         | LocalError::Node(SendError::Lost(_) | SendError::Malformed(_)) => Code::Unknown,
-        LocalError::App(AppError::Invalid(_)) | LocalError::Node(SendError::Body(_)) => Code::FailedPrecondition,
+        LocalError::App(AppError::Invalid(_)) | LocalError::Node(SendError::Body(_)) => {
+            Code::FailedPrecondition
+        }
         LocalError::NoApp
         | LocalError::Draining
         | LocalError::NoMemory(_)
@@ -130,13 +166,26 @@ fn failed(target: &str, error: LocalError) -> ProxyFailure {
         | LocalError::Away(_)
         | LocalError::Service(_)
         | LocalError::App(
-            AppError::NotInitialized | AppError::Unhealthy | AppError::NotSent(_) | AppError::Forbidden,
+            AppError::NotInitialized
+            | AppError::Unhealthy
+            | AppError::NotSent(_)
+            | AppError::Forbidden,
         )
-        | LocalError::Node(SendError::Dial(_) | SendError::NotSent(_) | SendError::Busy(_) | SendError::Forbidden) => {
-            Code::Unavailable
-        }
+        | LocalError::Node(
+            SendError::Dial(_) | SendError::NotSent(_) | SendError::Busy(_) | SendError::Forbidden,
+        ) => Code::Unavailable,
     };
     let lasts = code == Code::FailedPrecondition;
-    let outcome = if lasts { AttemptOutcome::Refused } else { AttemptOutcome::Failed(FailureKind::NoAnswer) };
-    ProxyFailure { status: GrpcStatus::new(code, format!("failed to invoke, id: {target}, err: {error}")), outcome }
+    let outcome = if lasts {
+        AttemptOutcome::Refused
+    } else {
+        AttemptOutcome::Failed(FailureKind::NoAnswer)
+    };
+    ProxyFailure {
+        status: GrpcStatus::new(
+            code,
+            format!("failed to invoke, id: {target}, err: {error}"),
+        ),
+        outcome,
+    }
 }

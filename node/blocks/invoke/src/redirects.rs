@@ -1,21 +1,34 @@
-//! Removes the address of a callee from its redirects, for the ingress. Only the node that calls it knows that address.
+//! Removes the address of a callee from its redirects, for the ingress. Only the node that calls it
+//! knows that address.
 
 use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 
-/// Makes a `Location` at the callee a path, as its callers write it. `callee`: host and port, or a URL.
+/// Makes a `Location` at the callee a path, as its callers write it. `callee`: host and port, or a
+/// URL.
 pub fn remove_address(answer: &mut HeaderMap, callee: &str) {
-    let location = answer.get(LOCATION).and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
-    if let Some(Ok(path)) = location.and_then(|location| path_of(location, callee)).map(HeaderValue::try_from) {
+    let location = answer
+        .get(LOCATION)
+        .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
+    if let Some(Ok(path)) = location
+        .and_then(|location| path_of(location, callee))
+        .map(HeaderValue::try_from)
+    {
         answer.insert(LOCATION, path);
     }
 }
 
 fn path_of(location: &str, callee: &str) -> Option<String> {
-    let callee = callee.split_once("://").map_or(callee, |(_scheme, rest)| rest);
+    let callee = callee
+        .split_once("://")
+        .map_or(callee, |(_scheme, rest)| rest);
     let (server, prefix) = callee.split_at(callee.find('/').unwrap_or(callee.len()));
-    let path = if is_absolute_path(location) { location.to_owned() } else { path_at(location, server)? };
+    let path = if is_absolute_path(location) {
+        location.to_owned()
+    } else {
+        path_at(location, server)?
+    };
     Some(behind(&path, prefix).map(on_same_host).unwrap_or(path))
 }
 
@@ -26,10 +39,18 @@ mod tests {
     #[test]
     fn only_the_address_and_the_prefix_of_the_callee_are_removed() {
         for (location, callee, path) in [
-            ("https://127.0.0.1:8090/items/?a", "127.0.0.1:8090", Some("/items/?a")),
+            (
+                "https://127.0.0.1:8090/items/?a",
+                "127.0.0.1:8090",
+                Some("/items/?a"),
+            ),
             ("http://127.0.0.1:80901/", "127.0.0.1:8090", None),
             ("http://a/api/x", "http://a:80/api", Some("/x")),
-            ("/api//evil.example", "http://a:80/api", Some("/.//evil.example")),
+            (
+                "/api//evil.example",
+                "http://a:80/api",
+                Some("/.//evil.example"),
+            ),
         ] {
             assert_eq!(path_of(location, callee).as_deref(), path, "{location}");
         }

@@ -1,12 +1,13 @@
 //! Apps of other nodes: chooses an instance for a call, and sends the call to its node.
 //!
-//! Each call is an HTTP/2 request to the peer port of the instance's node, and streams in both directions. That node
-//! passes it to its app. All calls to a node share its connections. If its port cannot be reached, they use
-//! tunnels, as the links do.
+//! Each call is an HTTP/2 request to the peer port of the instance's node, and streams in both
+//! directions. That node passes it to its app. All calls to a node share its connections. If its
+//! port cannot be reached, they use tunnels, as the links do.
 //!
-//! The header `callboard-hash-key` selects the instance by consistent hashing, so that calls with the same key go to
-//! the same instance. Without it, this node's own app is preferred, then the less loaded of two instances chosen at
-//! random (Michael Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001).
+//! The header `callboard-hash-key` selects the instance by consistent hashing, so that calls with
+//! the same key go to the same instance. Without it, this node's own app is preferred, then the
+//! less loaded of two instances chosen at random (Michael Mitzenmacher, "The Power of Two Choices
+//! in Randomized Load Balancing", 2001).
 //!
 //! Instances that are not ready take part only while no ready one serves.
 
@@ -72,11 +73,11 @@ pub struct RemoteApps {
 /// The connections to one node.
 pub(crate) struct NodeConnection {
     address: String,
-    /// The certificate that this node shows. With a new certificate, new calls use a new `NodeConnection`; the old one
-    /// closes when its calls have ended.
+    /// The certificate that this node shows. With a new certificate, new calls use a new
+    /// `NodeConnection`; the old one closes when its calls have ended.
     shown: Option<Arc<TlsMaterial>>,
-    /// Whether the links to the node use a tunnel. When that changes, new calls use a new `NodeConnection`, too: the links
-    /// notice a closed port much sooner than these connections.
+    /// Whether the links to the node use a tunnel. When that changes, new calls use a new
+    /// `NodeConnection`, too: the links notice a closed port much sooner than these connections.
     is_tunnelled: bool,
     /// When a connection first took a tunnel, although the links need none.
     fell_back: Arc<OnceLock<Instant>>,
@@ -93,7 +94,8 @@ pub(crate) enum InstanceLocation {
 }
 
 impl RemoteApps {
-    /// `node`, `machine` and `cluster` are those of this node. Connections are opened when a call needs them.
+    /// `node`, `machine` and `cluster` are those of this node. Connections are opened when a call
+    /// needs them.
     pub fn new(
         node: NodeId,
         machine: CallerMachine,
@@ -102,7 +104,8 @@ impl RemoteApps {
         links: &NodeLinks,
         tasks: &Tasks,
     ) -> Self {
-        let cluster = HeaderValue::from_str(&cluster.to_string()).unwrap_or_else(|_| HeaderValue::from_static(""));
+        let cluster = HeaderValue::from_str(&cluster.to_string())
+            .unwrap_or_else(|_| HeaderValue::from_static(""));
         Self {
             node,
             machine,
@@ -117,8 +120,8 @@ impl RemoteApps {
         }
     }
 
-    /// Chooses an instance of an app. `None` if there is no healthy instance with a known address. `own_serves`:
-    /// whether this node's own app may be chosen.
+    /// Chooses an instance of an app. `None` if there is no healthy instance with a known address.
+    /// `own_serves`: whether this node's own app may be chosen.
     pub(crate) fn choose(
         &self,
         namespace: &str,
@@ -128,18 +131,33 @@ impl RemoteApps {
     ) -> Option<InstanceLocation> {
         let view = self.view.borrow().clone();
         let instances = view.instances(namespace, app_id)?;
-        let serves = |instance: &AppInstance| instance.healthy && (own_serves || instance.node != self.node);
-        let has_ready = instances.nodes().iter().any(|instance| serves(instance) && instance.ready);
+        let serves =
+            |instance: &AppInstance| instance.healthy && (own_serves || instance.node != self.node);
+        let has_ready = instances
+            .nodes()
+            .iter()
+            .any(|instance| serves(instance) && instance.ready);
 
         let choose = |takes_ejected: bool| {
             let candidate = |instance: &AppInstance| {
                 let (load, is_ejected) = self.load(instance.node);
                 let local = instance.node == self.node;
-                let healthy = serves(instance) && (instance.ready || !has_ready) && (takes_ejected || !is_ejected);
-                InvokeCandidate { id: instance.node.into(), local, healthy, load }
+                let healthy = serves(instance)
+                    && (instance.ready || !has_ready)
+                    && (takes_ejected || !is_ejected);
+                InvokeCandidate {
+                    id: instance.node.into(),
+                    local,
+                    healthy,
+                    load,
+                }
             };
             let known: Vec<_> = instances.nodes().iter().map(candidate).collect();
-            let healthy = |id: InstanceId| known.iter().any(|instance| instance.id == id && instance.healthy);
+            let healthy = |id: InstanceId| {
+                known
+                    .iter()
+                    .any(|instance| instance.id == id && instance.healthy)
+            };
             match key {
                 Some(key) => keyed(instances.ring(), key.as_bytes(), healthy),
                 None => pick(&known, [rand::random(), rand::random()]),
@@ -155,11 +173,14 @@ impl RemoteApps {
 
     /// Whether a running node has this app, healthy or not.
     pub(crate) fn knows(&self, namespace: &str, app_id: &str) -> bool {
-        self.view.borrow().instances(namespace, app_id).is_some_and(|instances| !instances.nodes().is_empty())
+        self.view
+            .borrow()
+            .instances(namespace, app_id)
+            .is_some_and(|instances| !instances.nodes().is_empty())
     }
 
-    /// Whether a node of this app stops in order, or has just stopped and may restart. Only these calls notice a stop,
-    /// so a caller that waits must ask again from time to time.
+    /// Whether a node of this app stops in order, or has just stopped and may restart. Only these
+    /// calls notice a stop, so a caller that waits must ask again from time to time.
     pub(crate) fn awaits_restart(&self, namespace: &str, app_id: &str) -> bool {
         let view = self.view.borrow().clone();
         let name = (namespace.to_owned(), app_id.to_owned());
@@ -175,7 +196,10 @@ impl RemoteApps {
 
     /// See [`ClusterView::namespace_here`].
     pub(crate) fn namespace_here(&self, app_id: &str) -> Option<Arc<str>> {
-        self.view.borrow().namespace_here(self.node, app_id).cloned()
+        self.view
+            .borrow()
+            .namespace_here(self.node, app_id)
+            .cloned()
     }
 
     /// Notified when the view of the cluster changes.
@@ -186,7 +210,9 @@ impl RemoteApps {
     /// How many calls the node has not answered yet, and whether it is ejected.
     fn load(&self, node: NodeId) -> (u32, bool) {
         let nodes = self.nodes.lock();
-        nodes.get(&node).map_or((0, false), |node| (node.under_way.load(Ordering::Relaxed), node.is_ejected()))
+        nodes.get(&node).map_or((0, false), |node| {
+            (node.under_way.load(Ordering::Relaxed), node.is_ejected())
+        })
     }
 
     /// Sends a request to the app of the other node.
@@ -195,7 +221,8 @@ impl RemoteApps {
         node: &NodeConnection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, SendError> {
-        // The ingress has named its client. An app that reads the last value must not take that client for a node.
+        // The ingress has named its client. An app that reads the last value must not take that
+        // client for a node.
         if request.headers().get(CALLER_APP_ID) != Some(&identity::INGRESS) {
             forwarded_by(request.headers_mut(), &self.machine);
         }
@@ -203,26 +230,44 @@ impl RemoteApps {
         let mut answer = self.send(node, request).await?;
         tunnel::decode_answer(&mut answer);
         let (head, exchange) = answer.into_parts();
-        Ok(Response::from_parts(head, answer::streamed(AppAnswer::Http2(exchange)).await))
+        Ok(Response::from_parts(
+            head,
+            answer::streamed(AppAnswer::Http2(exchange)).await,
+        ))
     }
 
-    /// Like [`call`](Self::call), for a gRPC call that is passed on unchanged. The answer keeps its trailers.
+    /// Like [`call`](Self::call), for a gRPC call that is passed on unchanged. The answer keeps its
+    /// trailers.
     pub(crate) async fn pass(
         &self,
         node: &NodeConnection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, SendError> {
-        request.headers_mut().insert(internal_headers::PROXIED, HeaderValue::from_static("1"));
-        Ok(self.send(node, request).await?.map(|exchange| exchange.into_body(())))
+        request
+            .headers_mut()
+            .insert(internal_headers::PROXIED, HeaderValue::from_static("1"));
+        Ok(self
+            .send(node, request)
+            .await?
+            .map(|exchange| exchange.into_body(())))
     }
 
-    async fn send(&self, node: &NodeConnection, mut request: Request<Body>) -> Result<Response<Exchange>, SendError> {
-        let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-        *request.uri_mut() =
-            Uri::try_from(format!("{INVOKE_PATH}{path}")).map_err(|error| SendError::NotSent(error.to_string()))?;
+    async fn send(
+        &self,
+        node: &NodeConnection,
+        mut request: Request<Body>,
+    ) -> Result<Response<Exchange>, SendError> {
+        let path = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |path| path.as_str());
+        *request.uri_mut() = Uri::try_from(format!("{INVOKE_PATH}{path}"))
+            .map_err(|error| SendError::NotSent(error.to_string()))?;
         request.headers_mut().insert(CLUSTER, self.cluster.clone());
         let _counted = CountedCall::new(node);
-        let mut span = Span::child(request.headers_mut(), span::SpanKind::Client, || "InvokeNode".to_owned());
+        let mut span = Span::child(request.headers_mut(), span::SpanKind::Client, || {
+            "InvokeNode".to_owned()
+        });
         span.set_attribute("server.address", &node.address);
         let answer = node.connections.send(request, OPEN).await;
         span.set_outcome(&answer);
@@ -231,7 +276,10 @@ impl RemoteApps {
 
     fn connection(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
         let address = self.directory.addresses(node).into_iter().next()?;
-        let secured = self.secured.as_ref().filter(|secured| secured.encrypts_to(node));
+        let secured = self
+            .secured
+            .as_ref()
+            .filter(|secured| secured.encrypts_to(node));
         let shown = secured.map(SecuredLinks::material);
         self.reach.keep_link(node);
         let is_tunnelled = self.reach.is_tunnelled(node);
@@ -239,20 +287,37 @@ impl RemoteApps {
             known.address == address
                 && known.shown.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr)
                 && known.is_tunnelled == is_tunnelled
-                && known.fell_back.get().is_none_or(|since| clock::monotonic().saturating_since(*since) < TUNNEL_FOR)
+                && known
+                    .fell_back
+                    .get()
+                    .is_none_or(|since| clock::monotonic().saturating_since(*since) < TUNNEL_FOR)
         };
         let mut nodes = self.nodes.lock();
         if let Some(known) = nodes.get(&node).filter(is_same) {
             return Some(known.clone());
         }
         let (host, port) = address.rsplit_once(':')?;
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let tls = secured.map(|secured| TlsTarget { config: secured.client(), name: SecuredLinks::name() });
-        let to = ServerAddress { host, port: port.parse().ok()?, tls, timeout: DIAL_TIMEOUT, is_external: false };
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
+        let tls = secured.map(|secured| TlsTarget {
+            config: secured.client(),
+            name: SecuredLinks::name(),
+        });
+        let to = ServerAddress {
+            host,
+            port: port.parse().ok()?,
+            tls,
+            timeout: DIAL_TIMEOUT,
+            is_external: false,
+        };
         let connections = Http2Pool::to_node(to, HEADERS as usize, self.tasks.clone()).ok()?;
         let fell_back = Arc::<OnceLock<Instant>>::default();
         let (reach, noted) = (self.reach.clone(), fell_back.clone());
-        connections.open_with(Box::new(move |to| Box::pin(connect(reach.clone(), node, to, noted.clone()))));
+        connections.open_with(Box::new(move |to| {
+            Box::pin(connect(reach.clone(), node, to, noted.clone()))
+        }));
         let connection = Arc::new(NodeConnection {
             address,
             shown,

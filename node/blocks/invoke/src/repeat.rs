@@ -16,9 +16,10 @@ const KEPT: usize = 64 << 10;
 
 /// A request that goes to one instance after the other until one of them answers.
 ///
-/// If an instance has certainly not read the request, the next one gets it. A request with a safe method, such as GET,
-/// is also sent again if an instance fails before the answer, because it changes nothing. This happens only once,
-/// because the request may be the cause of the failure, and never if a policy of the user names the target.
+/// If an instance has certainly not read the request, the next one gets it. A request with a safe
+/// method, such as GET, is also sent again if an instance fails before the answer, because it
+/// changes nothing. This happens only once, because the request may be the cause of the failure,
+/// and never if a policy of the user names the target.
 pub(super) struct RepeatableRequest {
     head: Parts,
     body: RepeatableBody,
@@ -32,7 +33,8 @@ enum RepeatableBody {
 }
 
 impl RepeatableRequest {
-    /// `lookup_retry`: `None` if a policy of the user names the target, or if the length of the request is not known.
+    /// `lookup_retry`: `None` if a policy of the user names the target, or if the length of the
+    /// request is not known.
     pub fn of(request: Request<Body>, lookup_retry: Option<&RetryPolicy>) -> Self {
         let may_be_lost = request.method().is_safe() && lookup_retry.is_some();
         // After its first data, a websocket stays where it is.
@@ -42,7 +44,12 @@ impl RepeatableRequest {
             Some(whole) => RepeatableBody::Whole(whole),
             None => RepeatableBody::Streamed(ReplayableBody::new(body, kept)),
         };
-        Self { head, body, left: MAX_FAILED, may_be_lost }
+        Self {
+            head,
+            body,
+            left: MAX_FAILED,
+            may_be_lost,
+        }
     }
 
     /// The request for the next instance.
@@ -54,7 +61,8 @@ impl RepeatableRequest {
         Request::from_parts(self.head.clone(), body)
     }
 
-    /// Whether another instance gets the request. `is_unread`: the last one has not read it. `is_lost`: it may have.
+    /// Whether another instance gets the request. `is_unread`: the last one has not read it.
+    /// `is_lost`: it may have.
     pub fn repeats(&mut self, is_unread: bool, is_lost: bool) -> bool {
         let may_repeat = is_unread || (is_lost && std::mem::take(&mut self.may_be_lost));
         if !may_repeat || self.left == 0 {
@@ -77,14 +85,26 @@ mod tests {
     #[tokio::test]
     async fn a_websocket_goes_to_another_instance_only_before_its_first_data() {
         let (client, body) = Body::channel(1);
-        let mut request = Request::builder().header("callboard-tunnel", "websocket").body(body).unwrap();
+        let mut request = Request::builder()
+            .header("callboard-tunnel", "websocket")
+            .body(body)
+            .unwrap();
         tunnel::decode_request(&mut request);
         let mut request = RepeatableRequest::of(request, None);
         let mut first = request.next().into_body();
         assert!(request.repeats(true, false));
         client.send(Ok(Bytes::from_static(b"x"))).await.unwrap();
         assert!(first.next_chunk().await.is_err());
-        assert_eq!(request.next().into_body().next_chunk().await.unwrap().unwrap(), "x");
+        assert_eq!(
+            request
+                .next()
+                .into_body()
+                .next_chunk()
+                .await
+                .unwrap()
+                .unwrap(),
+            "x"
+        );
         assert!(!request.repeats(true, false));
     }
 
@@ -95,7 +115,10 @@ mod tests {
             ("GET", None, false),
             ("POST", Some(&DEFAULT_LOOKUP_RETRY), false),
         ] {
-            let request = Request::builder().method(method).body(Body::full("x")).unwrap();
+            let request = Request::builder()
+                .method(method)
+                .body(Body::full("x"))
+                .unwrap();
             let mut request = RepeatableRequest::of(request, lookup_retry);
             assert_eq!(request.repeats(false, true), repeats, "{method}");
             assert!(!request.repeats(false, true));

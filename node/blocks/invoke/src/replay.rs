@@ -1,10 +1,11 @@
 //! A request's body that another instance can get, although it streams from the client.
 //!
-//! The body streams as usual, and the node keeps a copy of what was read. If an attempt fails, the next one gets this
-//! part again, and then the rest of the stream. If more than the limit was read, there is no next attempt.
+//! The body streams as usual, and the node keeps a copy of what was read. If an attempt fails, the
+//! next one gets this part again, and then the rest of the stream. If more than the limit was read,
+//! there is no next attempt.
 //!
-//! A part is copied, because a frame of a few bytes can keep a whole buffer of its connection in memory. Bodies that come
-//! in one frame are not.
+//! A part is copied, because a frame of a few bytes can keep a whole buffer of its connection in
+//! memory. Bodies that come in one frame are not.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -46,8 +47,19 @@ struct KeptPart {
 impl ReplayableBody {
     /// `limit`: how many bytes may be read before the body cannot be sent again.
     pub(super) fn new(body: Body, limit: usize) -> Self {
-        let kept = KeptPart { whole: None, data: Vec::new(), trailers: None, limit, memory: HeldMemory::unread() };
-        Self(Arc::new(Mutex::new(SharedStream { rest: body, kept: Some(kept), attempt: 0, reader: None })))
+        let kept = KeptPart {
+            whole: None,
+            data: Vec::new(),
+            trailers: None,
+            limit,
+            memory: HeldMemory::unread(),
+        };
+        Self(Arc::new(Mutex::new(SharedStream {
+            rest: body,
+            kept: Some(kept),
+            attempt: 0,
+            reader: None,
+        })))
     }
 
     /// The whole body, for the present attempt.
@@ -58,7 +70,12 @@ impl ReplayableBody {
                 Some(kept) => (kept.data(), kept.trailers.clone()),
                 None => (Bytes::new(), None),
             };
-            let attempt = BodyAttempt { number: stream.attempt, data, trailers, stream: self.0.clone() };
+            let attempt = BodyAttempt {
+                number: stream.attempt,
+                data,
+                trailers,
+                stream: self.0.clone(),
+            };
             (attempt, stream.rest.memory())
         };
         let body = Body::stream(attempt);
@@ -68,7 +85,8 @@ impl ReplayableBody {
         }
     }
 
-    /// Begins the next attempt, if it can have the whole body. The body of the last attempt then ends with an error.
+    /// Begins the next attempt, if it can have the whole body. The body of the last attempt then
+    /// ends with an error.
     pub(super) fn begin_again(&self) -> bool {
         let reader = {
             let mut stream = self.0.lock();
@@ -125,7 +143,9 @@ impl SharedStream {
 
 impl KeptPart {
     fn data(&self) -> Bytes {
-        self.whole.clone().unwrap_or_else(|| Bytes::copy_from_slice(&self.data))
+        self.whole
+            .clone()
+            .unwrap_or_else(|| Bytes::copy_from_slice(&self.data))
     }
 }
 
@@ -142,11 +162,21 @@ impl HttpBody for BodyAttempt {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let Self { number, data, trailers, stream } = self.get_mut();
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let Self {
+            number,
+            data,
+            trailers,
+            stream,
+        } = self.get_mut();
         let mut stream = stream.lock();
         if stream.attempt != *number {
-            return Poll::Ready(Some(Err(Error::Aborted("the request goes to another instance".to_owned()))));
+            return Poll::Ready(Some(Err(Error::Aborted(
+                "the request goes to another instance".to_owned(),
+            ))));
         }
         if !data.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(data)))));
@@ -179,11 +209,16 @@ mod tests {
         type Data = Bytes;
         type Error = Error;
 
-        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
             let text = self.0;
             let (first, rest) = text.split_at(text.len().min(1));
             self.0 = rest;
-            Poll::Ready((!first.is_empty()).then(|| Ok(Frame::data(Bytes::from_static(first.as_bytes())))))
+            Poll::Ready(
+                (!first.is_empty()).then(|| Ok(Frame::data(Bytes::from_static(first.as_bytes())))),
+            )
         }
 
         fn is_end_stream(&self) -> bool {
@@ -203,7 +238,11 @@ mod tests {
     async fn read(body: &mut Body, chunks: usize) -> String {
         let mut text = String::new();
         for _ in 0..chunks {
-            let chunk = body.next_chunk().await.expect("the body is whole").expect("there is a chunk");
+            let chunk = body
+                .next_chunk()
+                .await
+                .expect("the body is whole")
+                .expect("there is a chunk");
             text.push_str(&String::from_utf8_lossy(&chunk));
         }
         text
@@ -216,24 +255,38 @@ mod tests {
             assert_eq!(read(&mut source.body(), chunks).await, "abcd"[..chunks]);
             assert!(source.begin_again(), "{chunks}");
             let mut next = source.body();
-            assert_eq!((next.known_length(), next.is_end_stream()), (Some(4), false), "{chunks}");
+            assert_eq!(
+                (next.known_length(), next.is_end_stream()),
+                (Some(4), false),
+                "{chunks}"
+            );
             // What was read before comes as one chunk.
             let left = 4 - chunks + usize::from(chunks > 0);
             assert_eq!(read(&mut next, left).await, "abcd");
-            assert_eq!((next.known_length(), next.is_end_stream()), (Some(0), true), "{chunks}");
+            assert_eq!(
+                (next.known_length(), next.is_end_stream()),
+                (Some(0), true),
+                "{chunks}"
+            );
             assert!(next.next_chunk().await.unwrap().is_none());
         }
     }
 
     #[tokio::test]
     async fn the_trailers_are_sent_again_too() {
-        let trailers: HeaderMap = [(http::header::ETAG, http::HeaderValue::from_static("7"))].into_iter().collect();
-        let source = ReplayableBody::new(Body::ending(Bytes::from_static(b"ab"), trailers.clone()), 2);
+        let trailers: HeaderMap = [(http::header::ETAG, http::HeaderValue::from_static("7"))]
+            .into_iter()
+            .collect();
+        let source =
+            ReplayableBody::new(Body::ending(Bytes::from_static(b"ab"), trailers.clone()), 2);
         for attempt in 0..3 {
             let mut body = source.body();
             assert_eq!(read(&mut body, 1).await, "ab", "{attempt}");
             assert!(!body.is_end_stream());
-            let last = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap();
+            let last = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!(last.trailers_ref(), Some(&trailers), "{attempt}");
             assert!(body.is_end_stream() && source.begin_again());
         }
@@ -253,7 +306,10 @@ mod tests {
         let (sender, body) = Body::channel(1);
         let source = ReplayableBody::new(body, 8);
         sender.send(Err(Error::Silent)).await.unwrap();
-        assert!(matches!(source.body().next_chunk().await, Err(Error::Silent)));
+        assert!(matches!(
+            source.body().next_chunk().await,
+            Err(Error::Silent)
+        ));
         assert!(!source.begin_again());
     }
 
@@ -263,7 +319,10 @@ mod tests {
         let source = ReplayableBody::new(body, 8);
         let mut first = source.body();
         let (waited, is_begun) = tokio::join!(first.next_chunk(), async { source.begin_again() });
-        assert!(is_begun && matches!(waited, Err(Error::Aborted(_))), "{waited:?}");
+        assert!(
+            is_begun && matches!(waited, Err(Error::Aborted(_))),
+            "{waited:?}"
+        );
         sender.send(Ok(Bytes::from_static(b"ab"))).await.unwrap();
         assert!(first.next_chunk().await.is_err() && !first.is_end_stream());
         assert_eq!(read(&mut source.body(), 1).await, "ab");

@@ -1,4 +1,5 @@
-//! What the node knows about one call while it finds the callee: who calls, which method, and how long it may wait.
+//! What the node knows about one call while it finds the callee: who calls, which method, and how
+//! long it may wait.
 
 use std::time::Duration;
 
@@ -70,12 +71,18 @@ pub(super) struct StartTimeout {
 }
 
 impl StartTimeout {
-    pub(super) const NONE: Self = Self { start: Duration::ZERO, restart: Duration::ZERO };
+    pub(super) const NONE: Self = Self {
+        start: Duration::ZERO,
+        restart: Duration::ZERO,
+    };
 
     /// A little less than the caller's own time limit, so that the caller gets the reason.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let limit = timeout(headers).map_or(Duration::MAX, |timeout| timeout / 10 * 9);
-        Self { start: STARTS_WITHIN.min(limit), restart: RESTARTS_WITHIN.min(limit) }
+        Self {
+            start: STARTS_WITHIN.min(limit),
+            restart: RESTARTS_WITHIN.min(limit),
+        }
     }
 
     pub(super) const fn is_none(self) -> bool {

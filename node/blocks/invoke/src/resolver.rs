@@ -54,7 +54,8 @@ pub enum ResolveError {
     Refused,
 }
 
-/// Knows where callees are at this moment. It never waits; [`CalleeSearch`](super::search::CalleeSearch) does.
+/// Knows where callees are at this moment. It never waits;
+/// [`CalleeSearch`](super::search::CalleeSearch) does.
 pub struct AppResolver {
     pub app_id: String,
     pub namespace: String,
@@ -62,7 +63,8 @@ pub struct AppResolver {
     pub app: AppChannel,
     /// Set once the node has joined its cluster.
     pub remote: OnceLock<RemoteApps>,
-    /// For calls of the node's app, and for calls of its ingress: a service may admit only some callers.
+    /// For calls of the node's app, and for calls of its ingress: a service may admit only some
+    /// callers.
     pub services: OnceLock<[ServiceDirectory; 2]>,
 }
 
@@ -81,12 +83,23 @@ impl AppResolver {
                 Err(ResolveError::Unknown) => ResolveError::Unknown,
                 found => return found,
             },
-            Err(invalid) => ResolveError::Invalid(format!("{invalid}, and no service of this name is registered")),
+            Err(invalid) => ResolveError::Invalid(format!(
+                "{invalid}, and no service of this name is registered"
+            )),
         };
-        match self.services(call.origin).map(|services| services.choose(target)) {
+        match self
+            .services(call.origin)
+            .map(|services| services.choose(target))
+        {
             Some(FoundService::Instance(instance)) => Ok(CalleeLocation::Service(instance)),
             Some(FoundService::OfNodes) => match target.split_once(':') {
-                Some((_application, app_id)) => self.instance_here(AppName { app_id, namespace: None }, call),
+                Some((_application, app_id)) => self.instance_here(
+                    AppName {
+                        app_id,
+                        namespace: None,
+                    },
+                    call,
+                ),
                 None => Err(of_no_node),
             },
             Some(FoundService::Refused) => Err(ResolveError::Refused),
@@ -95,32 +108,49 @@ impl AppResolver {
         }
     }
 
-    /// The services of the registry, as this caller sees them. `None`: the node has not joined its cluster yet.
+    /// The services of the registry, as this caller sees them. `None`: the node has not joined its
+    /// cluster yet.
     pub fn services(&self, origin: CallOrigin) -> Option<&ServiceDirectory> {
-        self.services.get().map(|[of_app, of_ingress]| match origin {
-            CallOrigin::App => of_app,
-            CallOrigin::Ingress => of_ingress,
-        })
+        self.services
+            .get()
+            .map(|[of_app, of_ingress]| match origin {
+                CallOrigin::App => of_app,
+                CallOrigin::Ingress => of_ingress,
+            })
     }
 
-    /// The instance of an app. As with Dapr, apps of one machine need not name their namespaces. The ingress must:
-    /// otherwise a route could publish the app of another namespace. If names have owners, apps must, too: otherwise
-    /// an app of another namespace would get the calls of a stopped app with the same id.
-    fn instance_here(&self, name: AppName<'_>, call: &InvokeRequest<'_>) -> Result<CalleeLocation, ResolveError> {
+    /// The instance of an app. As with Dapr, apps of one machine need not name their namespaces.
+    /// The ingress must: otherwise a route could publish the app of another namespace. If names
+    /// have owners, apps must, too: otherwise an app of another namespace would get the calls of a
+    /// stopped app with the same id.
+    fn instance_here(
+        &self,
+        name: AppName<'_>,
+        call: &InvokeRequest<'_>,
+    ) -> Result<CalleeLocation, ResolveError> {
         let (remote, key) = (self.remote.get(), call.key.as_ref());
         let found = self.instance(name, remote, key);
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
             && call.origin == CallOrigin::App
-            && !self.services(call.origin).is_some_and(ServiceDirectory::has_name_owners)
+            && !self
+                .services(call.origin)
+                .is_some_and(ServiceDirectory::has_name_owners)
             && let Some(namespace) = remote.namespace_here(name.app_id)
         {
-            return self.instance(AppName { namespace: Some(&namespace), ..name }, Some(remote), key);
+            return self.instance(
+                AppName {
+                    namespace: Some(&namespace),
+                    ..name
+                },
+                Some(remote),
+                key,
+            );
         }
         found
     }
 
-    /// Prefers this node's own app, unless a hash key selects another instance, or only other instances are healthy or
-    /// ready, or this node is stopping.
+    /// Prefers this node's own app, unless a hash key selects another instance, or only other
+    /// instances are healthy or ready, or this node is stopping.
     fn instance(
         &self,
         name: AppName<'_>,
@@ -128,7 +158,8 @@ impl AppResolver {
         key: Option<&HeaderValue>,
     ) -> Result<CalleeLocation, ResolveError> {
         let namespace = name.namespace.unwrap_or(&self.namespace);
-        // Read once: a call that found the app here goes to it, even if the node has begun to stop since.
+        // Read once: a call that found the app here goes to it, even if the node has begun to stop
+        // since.
         let own_serves = !self.app.is_draining();
         match remote.and_then(|remote| remote.choose(namespace, name.app_id, key, own_serves)) {
             Some(InstanceLocation::Remote(node)) => Ok(CalleeLocation::Node(node)),
@@ -138,12 +169,17 @@ impl AppResolver {
             None if remote.is_some_and(|remote| remote.awaits_restart(namespace, name.app_id)) => {
                 Err(ResolveError::Restarting)
             }
-            None if remote.is_some_and(|remote| remote.knows(namespace, name.app_id)) => Err(ResolveError::Starting),
+            None if remote.is_some_and(|remote| remote.knows(namespace, name.app_id)) => {
+                Err(ResolveError::Starting)
+            }
             None => Err(ResolveError::Unknown),
         }
     }
 
     fn is_own(&self, name: AppName<'_>) -> bool {
-        name.app_id == self.app_id && name.namespace.is_none_or(|namespace| namespace == self.namespace)
+        name.app_id == self.app_id
+            && name
+                .namespace
+                .is_none_or(|namespace| namespace == self.namespace)
     }
 }

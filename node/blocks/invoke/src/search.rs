@@ -1,12 +1,13 @@
 //! The search for a callee that can be reached: lookups, and the waits between them.
 //!
-//! If the callee cannot be reached, the search takes another instance. If there is none, or the callee is not found, it
-//! looks again as a retry policy says. Without a policy it waits once, for a callee that may have started a moment ago.
+//! If the callee cannot be reached, the search takes another instance. If there is none, or the
+//! callee is not found, it looks again as a retry policy says. Without a policy it waits once, for
+//! a callee that may have started a moment ago.
 //!
-//! An app may still be starting: its node runs, but the app does not accept connections yet. The call then waits before
-//! it sends anything, so that nothing is sent twice. If the app does not start in time, the error says what the call has
-//! waited for. If a Resiliency resource names the target, the call does not wait, because the user's policy decides how
-//! often to try.
+//! An app may still be starting: its node runs, but the app does not accept connections yet. The
+//! call then waits before it sends anything, so that nothing is sent twice. If the app does not
+//! start in time, the error says what the call has waited for. If a Resiliency resource names the
+//! target, the call does not wait, because the user's policy decides how often to try.
 
 use std::time::Duration;
 
@@ -40,10 +41,15 @@ pub(super) struct CalleeSearch<'a> {
 }
 
 impl<'a> CalleeSearch<'a> {
-    /// Returns a callee that can be reached. `lookup_retry`: how often it is looked up again, and after which pauses.
-    pub async fn find(self, lookup_retry: Option<&RetryPolicy>) -> Result<CalleeLocation, CallFailure> {
+    /// Returns a callee that can be reached. `lookup_retry`: how often it is looked up again, and
+    /// after which pauses.
+    pub async fn find(
+        self,
+        lookup_retry: Option<&RetryPolicy>,
+    ) -> Result<CalleeLocation, CallFailure> {
         let (call, target) = (self.call, self.call.target);
-        let mut attempts = lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
+        let mut attempts =
+            lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
         let mut others = MAX_OTHERS;
         let mut has_waited = lookup_retry.is_some();
         loop {
@@ -55,20 +61,23 @@ impl<'a> CalleeSearch<'a> {
                 resolved = Box::pin(self.wait_for_start()).await?;
             }
             match resolved {
-                // A node that has just failed may still be in the view. The next lookup finds another one.
+                // A node that has just failed may still be in the view. The next lookup finds
+                // another one.
                 Ok(CalleeLocation::Node(node)) => match node.reach().await {
                     Ok(()) => return Ok(CalleeLocation::Node(node)),
                     Err(error) => unreached = Some(LocalError::Node(error)),
                 },
-                Ok(CalleeLocation::Service(instance)) => match instance.reach(self.external, call.until).await {
-                    Ok(()) => return Ok(CalleeLocation::Service(instance)),
-                    Err(error) => unreached = Some(LocalError::Service(error)),
-                },
+                Ok(CalleeLocation::Service(instance)) => {
+                    match instance.reach(self.external, call.until).await {
+                        Ok(()) => return Ok(CalleeLocation::Service(instance)),
+                        Err(error) => unreached = Some(LocalError::Service(error)),
+                    }
+                }
                 Ok(destination) => return Ok(destination),
                 Err(ResolveError::Refused) => {
                     let why = format!(
-                        "the access rules of {target} do not admit this app; a service of another application also needs the \
-                         property allowCrossApp=true"
+                        "the access rules of {target} do not admit this app; a service of \
+                         another application also needs the property allowCrossApp=true"
                     );
                     return Err(call.failure(&LocalError::Denied(why)));
                 }
@@ -81,9 +90,14 @@ impl<'a> CalleeSearch<'a> {
                     };
                     // It may be registered later, so the user's policy may try again.
                     let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
-                    return Err(CallFailure::new(ApiError::invoke(target, why).unsent(true), outcome));
+                    return Err(CallFailure::new(
+                        ApiError::invoke(target, why).unsent(true),
+                        outcome,
+                    ));
                 }
-                Err(ResolveError::Down) => hint = ": no instance of it is UP and has a rest: endpoint",
+                Err(ResolveError::Down) => {
+                    hint = ": no instance of it is UP and has a rest: endpoint"
+                }
                 Err(ResolveError::Stopping) => unreached = Some(LocalError::Draining),
                 // The app may have started a moment ago, and this request gets no second lookup.
                 Err(ResolveError::Unknown) if !has_waited => {
@@ -93,7 +107,10 @@ impl<'a> CalleeSearch<'a> {
                 }
                 Err(ResolveError::Unknown | ResolveError::Starting | ResolveError::Restarting) => {}
             }
-            if unreached.is_some() && others > 0 && self.lookup().is_ok_and(|other| !other.is_ejected()) {
+            if unreached.is_some()
+                && others > 0
+                && self.lookup().is_ok_and(|other| !other.is_ejected())
+            {
                 others -= 1;
                 continue;
             }
@@ -106,10 +123,14 @@ impl<'a> CalleeSearch<'a> {
                 }
                 let retries = attempts.map_or(0, |attempts| attempts.made());
                 let why = format_args!(
-                    "failed to invoke target {target} after {retries} retries. Error: couldn't find service: {target}{hint}"
+                    "failed to invoke target {target} after {retries} retries. Error: couldn't \
+                     find service: {target}{hint}"
                 );
                 let outcome = AttemptOutcome::Failed(FailureKind::NoAnswer);
-                return Err(CallFailure::new(ApiError::invoke(target, why).unsent(true), outcome));
+                return Err(CallFailure::new(
+                    ApiError::invoke(target, why).unsent(true),
+                    outcome,
+                ));
             };
             match unreached {
                 None | Some(LocalError::Draining) => self.wait_until_found(pause).await,
@@ -120,7 +141,10 @@ impl<'a> CalleeSearch<'a> {
 
     /// Waits until the callee has started, and returns where it is.
     async fn wait_for_start(self) -> Result<ResolvedCallee, CallFailure> {
-        let (mut own, mut others) = (self.resolver.app.watch(), self.remote().map(RemoteApps::views));
+        let (mut own, mut others) = (
+            self.resolver.app.watch(),
+            self.remote().map(RemoteApps::views),
+        );
         let (begun, StartTimeout { start, restart }) = (clock::monotonic(), self.call.timeout);
         let mut within = start;
         let resolved = loop {
@@ -130,11 +154,17 @@ impl<'a> CalleeSearch<'a> {
             if !self.is_starting(&resolved) {
                 return Ok(resolved);
             }
-            // An app may end before its node says that it stops, so a start may turn out to be a restart.
+            // An app may end before its node says that it stops, so a start may turn out to be a
+            // restart.
             let waited = clock::monotonic().saturating_since(begun);
             if matches!(resolved, Err(ResolveError::Restarting)) {
-                // If this node stops, too, the other one may wait for a handler that needs this call.
-                let longest = if self.resolver.app.is_draining() { restart.min(start * 2) } else { restart };
+                // If this node stops, too, the other one may wait for a handler that needs this
+                // call.
+                let longest = if self.resolver.app.is_draining() {
+                    restart.min(start * 2)
+                } else {
+                    restart
+                };
                 within = longest.min(waited + start);
             }
             if waited >= within {
@@ -143,25 +173,44 @@ impl<'a> CalleeSearch<'a> {
             tokio::select! {
                 _ = own.changed() => {}
                 () = changed(&mut others) => {}
-                // The view does not change while a node drains, or when its restart is no longer awaited.
+                // The view does not change while a node drains, or when its restart is no longer
+                // awaited.
                 () = tokio::time::sleep(GOSSIP_DELAY.min(within - waited)) => {}
             }
         };
-        let own = self.resolver.app.absence().filter(|_| matches!(resolved, Ok(CalleeLocation::Local)));
+        let own = self
+            .resolver
+            .app
+            .absence()
+            .filter(|_| matches!(resolved, Ok(CalleeLocation::Local)));
         let who = own.unwrap_or_else(|| match (&resolved, self.call.target) {
-            (Err(ResolveError::Restarting), app) => format!("the node of app {app} stops, and has not started again"),
+            (Err(ResolveError::Restarting), app) => {
+                format!("the node of app {app} stops, and has not started again")
+            }
             (_, app) => {
-                format!("app {app} is starting on another node, and does not accept connections on its --app-port")
+                format!(
+                    "app {app} is starting on another node, and does not accept connections \
+                     on its --app-port"
+                )
             }
         });
-        let why = format!("{who} within {:.1} s; nothing was sent to it", within.as_secs_f32());
+        let why = format!(
+            "{who} within {:.1} s; nothing was sent to it",
+            within.as_secs_f32()
+        );
         let error = ApiError::invoke(self.call.target, why).unsent(true);
-        Err(CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoAnswer)))
+        Err(CallFailure::new(
+            error,
+            AttemptOutcome::Failed(FailureKind::NoAnswer),
+        ))
     }
 
-    /// Waits as long as the callee is found only at nodes that have refused a call a moment ago, for a second at most.
+    /// Waits as long as the callee is found only at nodes that have refused a call a moment ago,
+    /// for a second at most.
     pub(super) async fn wait_for_other_node(self) {
-        let Some(mut views) = self.remote().map(RemoteApps::views) else { return };
+        let Some(mut views) = self.remote().map(RemoteApps::views) else {
+            return;
+        };
         let other = async {
             while self.lookup().is_ok_and(|callee| callee.is_ejected()) {
                 if views.changed().await.is_err() {
@@ -174,14 +223,19 @@ impl<'a> CalleeSearch<'a> {
 
     /// Waits until there is an app or a service of this name, for `limit` at most.
     async fn wait_until_found(self, limit: Duration) {
-        let changes = (self.remote().map(RemoteApps::views), self.services().map(ServiceDirectory::changes));
+        let changes = (
+            self.remote().map(RemoteApps::views),
+            self.services().map(ServiceDirectory::changes),
+        );
         let _elapsed = tokio::time::timeout(limit, found(changes, || self.lookup().is_ok())).await;
     }
 
     /// Whether the callee is starting and the call should wait for it.
     fn is_starting(self, resolved: &ResolvedCallee) -> bool {
         match resolved {
-            Ok(CalleeLocation::Local) => self.resolver.app.is_starting() && !self.call.timeout.is_none(),
+            Ok(CalleeLocation::Local) => {
+                self.resolver.app.is_starting() && !self.call.timeout.is_none()
+            }
             Err(ResolveError::Starting | ResolveError::Restarting) => !self.call.timeout.is_none(),
             Ok(
                 CalleeLocation::Node(_)
@@ -212,7 +266,8 @@ impl<'a> CalleeSearch<'a> {
     }
 }
 
-/// Waits until `is_found`, which is asked again when the cluster's view or the registry's rows have changed.
+/// Waits until `is_found`, which is asked again when the cluster's view or the registry's rows have
+/// changed.
 async fn found<V, R>(
     (mut views, mut rows): (Option<watch::Receiver<V>>, Option<watch::Receiver<R>>),
     is_found: impl Fn() -> bool,
@@ -226,9 +281,12 @@ async fn found<V, R>(
     }
 }
 
-/// Waits for a change of the cluster's view, or of the registry's rows. Never resolves on a node without a cluster.
+/// Waits for a change of the cluster's view, or of the registry's rows. Never resolves on a node
+/// without a cluster.
 async fn changed<T>(watched: &mut Option<watch::Receiver<T>>) {
-    let Some(changes) = watched else { return std::future::pending().await };
+    let Some(changes) = watched else {
+        return std::future::pending().await;
+    };
     if changes.changed().await.is_err() {
         *watched = None;
     }
@@ -244,7 +302,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_lookup_is_repeated_when_the_cluster_or_the_registry_has_changed() {
-        let (view, rows, is_there) = (watch::Sender::new(0), watch::Sender::new(0), Cell::new(false));
+        let (view, rows, is_there) = (
+            watch::Sender::new(0),
+            watch::Sender::new(0),
+            Cell::new(false),
+        );
         for change in [&view, &rows] {
             is_there.set(false);
             let changes = (Some(view.subscribe()), Some(rows.subscribe()));

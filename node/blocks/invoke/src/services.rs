@@ -1,7 +1,7 @@
 //! Services of the registry that no node serves: their instances are called at their own endpoints.
 //!
-//! A call goes to the instance with the fewest calls under way. An instance that could not be reached, or that has
-//! failed several times in a row, is ejected for a while, if there are others.
+//! A call goes to the instance with the fewest calls under way. An instance that could not be
+//! reached, or that has failed several times in a row, is ejected for a while, if there are others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ struct ServiceInstance {
     outlier: OutlierDetector,
 }
 
-/// The instance that was chosen for a call. The call counts as under way until this is dropped, also while the node
-/// connects: otherwise all calls would go to an instance that does not answer.
+/// The instance that was chosen for a call. The call counts as under way until this is dropped,
+/// also while the node connects: otherwise all calls would go to an instance that does not answer.
 pub(crate) struct CalledInstance(Arc<ServiceInstance>);
 
 impl CalledInstance {
@@ -50,15 +50,26 @@ impl CalledInstance {
         &self.0.url
     }
 
-    /// Whether calls avoid it, because it could not be reached a moment ago, or has failed too often.
+    /// Whether calls avoid it, because it could not be reached a moment ago, or has failed too
+    /// often.
     pub fn is_ejected(&self) -> bool {
         self.0.outlier.is_ejected(clock::monotonic)
     }
 
     /// Opens a connection if there is none. Sends no request. `until`: see [`ServiceInstanceWait`].
-    pub async fn reach(&self, client: &ExternalClient, until: Option<Instant>) -> Result<(), external::Error> {
-        let _wait = ServiceInstanceWait { instance: self, until };
-        client.reach_instance(self.url()).await.inspect_err(|_| self.eject())
+    pub async fn reach(
+        &self,
+        client: &ExternalClient,
+        until: Option<Instant>,
+    ) -> Result<(), external::Error> {
+        let _wait = ServiceInstanceWait {
+            instance: self,
+            until,
+        };
+        client
+            .reach_instance(self.url())
+            .await
+            .inspect_err(|_| self.eject())
     }
 
     /// Sends the request once, and counts the result for or against the instance.
@@ -68,12 +79,16 @@ impl CalledInstance {
         request: Request<Body>,
         until: Option<Instant>,
     ) -> Result<Response<Body>, external::Error> {
-        let wait = ServiceInstanceWait { instance: self, until };
+        let wait = ServiceInstanceWait {
+            instance: self,
+            until,
+        };
         let answered = client.call_instance(self.url(), request).await;
         drop(wait);
         match &answered {
             Ok(answer) => self.answered(answer.status()),
-            // The instance is not the reason if the caller's body has failed, or this node calls it too often.
+            // The instance is not the reason if the caller's body has failed, or this node calls it
+            // too often.
             Err(external::Error::Send(SendError::Body(_) | SendError::Busy(_))) => {}
             Err(external::Error::Send(_)) => self.eject(),
             Err(_) => {}
@@ -81,10 +96,13 @@ impl CalledInstance {
         answered
     }
 
-    /// The instance has answered. These statuses say that it cannot serve, and not what is wrong with the request.
+    /// The instance has answered. These statuses say that it cannot serve, and not what is wrong
+    /// with the request.
     fn answered(&self, status: StatusCode) {
         match status {
-            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => self.failed(),
+            StatusCode::BAD_GATEWAY
+            | StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::GATEWAY_TIMEOUT => self.failed(),
             _ => self.0.outlier.succeeded(),
         }
     }
@@ -98,8 +116,8 @@ impl CalledInstance {
     }
 }
 
-/// A call waits for an instance. If this is dropped after the time limit of the call, the instance has failed. If it is
-/// dropped earlier, the instance has answered, or the caller has left.
+/// A call waits for an instance. If this is dropped after the time limit of the call, the instance
+/// has failed. If it is dropped earlier, the instance has answered, or the caller has left.
 struct ServiceInstanceWait<'a> {
     instance: &'a CalledInstance,
     until: Option<Instant>,
@@ -149,7 +167,8 @@ enum ServiceCallees {
     Instances(Vec<Arc<ServiceInstance>>),
 }
 
-/// The services of the registry as one caller sees them, with the load and the failures of their instances.
+/// The services of the registry as one caller sees them, with the load and the failures of their
+/// instances.
 pub struct ServiceDirectory {
     registry: Arc<ServiceRegistry>,
     scope: RegistryScope,
@@ -162,10 +181,20 @@ pub struct ServiceDirectory {
 }
 
 impl ServiceDirectory {
-    /// `scope`: where a name without an application is looked up. `caller`: the app id that access rules see.
+    /// `scope`: where a name without an application is looked up. `caller`: the app id that access
+    /// rules see.
     pub fn new(registry: Arc<ServiceRegistry>, scope: RegistryScope, caller: String) -> Self {
-        let tenant = Tenant { domain: scope.domain.clone(), project: scope.project.clone() };
-        Self { registry, scope, tenant, caller, known: Mutex::default() }
+        let tenant = Tenant {
+            domain: scope.domain.clone(),
+            project: scope.project.clone(),
+        };
+        Self {
+            registry,
+            scope,
+            tenant,
+            caller,
+            known: Mutex::default(),
+        }
     }
 
     /// Chooses an instance of `target`: the name of a service, or `application:name`.
@@ -199,7 +228,9 @@ impl ServiceDirectory {
 
     /// Waits until this node has read the registry. False: it takes too long.
     pub(crate) async fn wait_until_loaded(&self) -> bool {
-        tokio::time::timeout(READ_WITHIN, self.changes().wait_for(|reached| *reached > 0)).await.is_ok()
+        tokio::time::timeout(READ_WITHIN, self.changes().wait_for(|reached| *reached > 0))
+            .await
+            .is_ok()
     }
 
     /// Wakes when this node has other rows of the registry.
@@ -220,10 +251,19 @@ impl ServiceDirectory {
 
     /// Updates what is known about the service.
     fn look_up(&self, target: &str, service: &mut KnownService) {
-        let (app_id, name) = target.split_once(':').unwrap_or((&self.scope.application, target));
-        let (name, caller) = ([&*self.scope.environment, app_id, name], (&*self.scope.application, &*self.caller));
-        let found = self.registry.find_callable(&self.tenant, name, caller, service.revision);
-        let Some((revision, found)) = found else { return };
+        let (app_id, name) = target
+            .split_once(':')
+            .unwrap_or((&self.scope.application, target));
+        let (name, caller) = (
+            [&*self.scope.environment, app_id, name],
+            (&*self.scope.application, &*self.caller),
+        );
+        let found = self
+            .registry
+            .find_callable(&self.tenant, name, caller, service.revision);
+        let Some((revision, found)) = found else {
+            return;
+        };
         service.revision = Some(revision);
         let before = match &service.callees {
             ServiceCallees::Instances(instances) => &instances[..],
@@ -233,9 +273,12 @@ impl ServiceDirectory {
             CallableService::Unknown => ServiceCallees::Unknown,
             CallableService::OfNodes => ServiceCallees::OfNodes,
             CallableService::Refused => ServiceCallees::Refused,
-            CallableService::Found(instances) => {
-                ServiceCallees::Instances(instances.into_iter().map(|instance| kept(instance, before)).collect())
-            }
+            CallableService::Found(instances) => ServiceCallees::Instances(
+                instances
+                    .into_iter()
+                    .map(|instance| kept(instance, before))
+                    .collect(),
+            ),
         };
     }
 }
@@ -243,7 +286,9 @@ impl ServiceDirectory {
 /// The known instance, with its state from earlier calls, or a new one.
 fn kept(instance: CallableInstance, before: &[Arc<ServiceInstance>]) -> Arc<ServiceInstance> {
     let CallableInstance { instance_id, url } = instance;
-    let same = before.iter().find(|known| known.instance_id == instance_id && known.url == url);
+    let same = before
+        .iter()
+        .find(|known| known.instance_id == instance_id && known.url == url);
     same.cloned().unwrap_or_else(|| {
         Arc::new(ServiceInstance {
             url,
@@ -259,9 +304,15 @@ fn least_loaded(instances: &[Arc<ServiceInstance>]) -> Option<CalledInstance> {
     let first = rand::random_range(0..instances.len().max(1));
     let (before, from) = instances.split_at(first.min(instances.len()));
     let load = |instance: &&Arc<ServiceInstance>| {
-        (instance.outlier.is_ejected(clock::monotonic), instance.under_way.load(Ordering::Relaxed))
+        (
+            instance.outlier.is_ejected(clock::monotonic),
+            instance.under_way.load(Ordering::Relaxed),
+        )
     };
-    from.iter().chain(before).min_by_key(load).map(CalledInstance::new)
+    from.iter()
+        .chain(before)
+        .min_by_key(load)
+        .map(CalledInstance::new)
 }
 
 #[cfg(test)]
@@ -269,7 +320,13 @@ mod tests {
     use super::*;
 
     fn instance(id: &str, before: &[Arc<ServiceInstance>]) -> Arc<ServiceInstance> {
-        kept(CallableInstance { instance_id: id.to_owned(), url: format!("http://{id}") }, before)
+        kept(
+            CallableInstance {
+                instance_id: id.to_owned(),
+                url: format!("http://{id}"),
+            },
+            before,
+        )
     }
 
     #[test]
@@ -277,7 +334,11 @@ mod tests {
         let instances = [instance("a", &[]), instance("b", &[])];
         let chosen = || least_loaded(&instances).unwrap();
         let (first, second) = (chosen(), chosen());
-        assert_ne!(first.url(), second.url(), "a call counts from the choice on, before there is a connection");
+        assert_ne!(
+            first.url(),
+            second.url(),
+            "a call counts from the choice on, before there is a connection"
+        );
         drop(second);
         let other = chosen();
         assert_ne!(other.url(), first.url());
@@ -285,7 +346,11 @@ mod tests {
         assert_eq!(chosen().url(), first.url());
         first.eject();
         drop(other);
-        assert_ne!(chosen().url(), first.url(), "if all are ejected, the load counts");
+        assert_ne!(
+            chosen().url(),
+            first.url(),
+            "if all are ejected, the load counts"
+        );
         assert!(least_loaded(&[]).is_none());
     }
 
@@ -301,10 +366,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_its_time_limit_ends_is_a_failure_of_the_instance_and_one_without_a_caller_is_not() {
+    async fn a_call_that_its_time_limit_ends_is_a_failure_of_the_instance_and_one_without_a_caller_is_not()
+     {
         let instance = CalledInstance::new(&instance("a", &[]));
         let limit = Duration::from_secs(1);
-        let begin = || ServiceInstanceWait { instance: &instance, until: Some(clock::runtime() + limit) };
+        let begin = || ServiceInstanceWait {
+            instance: &instance,
+            until: Some(clock::runtime() + limit),
+        };
         for _ in 0..CALLEE_EJECTION.max_failures {
             assert!(!instance.is_ejected());
             drop(begin());
@@ -319,7 +388,13 @@ mod tests {
     fn an_instance_keeps_its_load_when_the_registry_changes() {
         let first = instance("a", &[]);
         let _called = CalledInstance::new(&first);
-        assert!(Arc::ptr_eq(&instance("a", std::slice::from_ref(&first)), &first));
-        assert!(!Arc::ptr_eq(&instance("b", std::slice::from_ref(&first)), &first));
+        assert!(Arc::ptr_eq(
+            &instance("a", std::slice::from_ref(&first)),
+            &first
+        ));
+        assert!(!Arc::ptr_eq(
+            &instance("b", std::slice::from_ref(&first)),
+            &first
+        ));
     }
 }

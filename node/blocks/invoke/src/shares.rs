@@ -1,5 +1,5 @@
-//! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of others still get
-//! places.
+//! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of
+//! others still get places.
 
 use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
@@ -8,13 +8,15 @@ use callboard_http::error::{ApiCode, ApiError, SOON};
 use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
 
-/// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of its own.
+/// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of
+/// its own.
 pub struct CallShares(RequestShares);
 
 impl CallShares {
     /// `requests`: how many calls may be in progress.
     pub(crate) fn new(requests: usize) -> Self {
-        // The app needs as many connections again, for the state of the turns that these calls begin.
+        // The app needs as many connections again, for the state of the turns that these calls
+        // begin.
         Self(RequestShares::new(requests, descriptors::budget().api / 2))
     }
 
@@ -23,11 +25,16 @@ impl CallShares {
     /// # Errors
     ///
     /// The type has its share of the calls.
-    pub fn of_actor_type(&self, version: Version, actor_type: &str) -> Result<RequestPermit, ApiError> {
+    pub fn of_actor_type(
+        &self,
+        version: Version,
+        actor_type: &str,
+    ) -> Result<RequestPermit, ApiError> {
         self.take(version, "actor type", actor_type)
     }
 
-    /// The same for a call of a method. A reentrant call needs no place: the turn that waits for it has one.
+    /// The same for a call of a method. A reentrant call needs no place: the turn that waits for it
+    /// has one.
     ///
     /// # Errors
     ///
@@ -38,7 +45,9 @@ impl CallShares {
         headers: &HeaderMap,
         actor_type: &str,
     ) -> Result<Option<RequestPermit>, ApiError> {
-        (!headers.has_rare(&REENTRANCY_ID)).then(|| self.of_actor_type(version, actor_type)).transpose()
+        (!headers.has_rare(&REENTRANCY_ID))
+            .then(|| self.of_actor_type(version, actor_type))
+            .transpose()
     }
 
     /// A place for an invocation of an app, a service or a URL.
@@ -53,15 +62,21 @@ impl CallShares {
     fn take(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
         self.0.take(version, (kind, name)).ok_or_else(|| {
             let why = format!("too many calls of the {kind} {name} are in progress on this node");
-            ApiError::new(ApiCode::Overloaded, why).retry_after(SOON).unsent(true)
+            ApiError::new(ApiCode::Overloaded, why)
+                .retry_after(SOON)
+                .unsent(true)
         })
     }
 }
 
-/// The same name for all ways to write a target: the server of a URL, or an app without its namespace.
+/// The same name for all ways to write a target: the server of a URL, or an app without its
+/// namespace.
 fn callee(target: &str) -> &str {
     let name = match target.split_once("://") {
-        Some((_, rest)) => rest.split(['/', '?']).next().and_then(|authority| authority.rsplit('@').next()),
+        Some((_, rest)) => rest
+            .split(['/', '?'])
+            .next()
+            .and_then(|authority| authority.rsplit('@').next()),
         None => target.split('.').next(),
     };
     name.unwrap_or(target)
@@ -74,7 +89,9 @@ mod tests {
     #[test]
     fn an_actor_type_that_hangs_leaves_places_for_other_types_and_for_invocations() {
         let calls = CallShares::new(8);
-        let held: Vec<_> = (0..8).filter_map(|_| calls.of_actor_type(Version::HTTP_2, "Hangs").ok()).collect();
+        let held: Vec<_> = (0..8)
+            .filter_map(|_| calls.of_actor_type(Version::HTTP_2, "Hangs").ok())
+            .collect();
         assert_eq!(held.len(), 6);
         assert!(calls.of_actor_type(Version::HTTP_11, "Works").is_ok());
         assert!(calls.of_target(Version::HTTP_11, "Hangs").is_ok());
@@ -83,6 +100,9 @@ mod tests {
     #[test]
     fn another_spelling_of_a_target_gets_no_further_share() {
         assert_eq!(["shop", "shop.default"].map(callee), ["shop"; 2]);
-        assert_eq!(["http://a.test:81", "http://me@a.test:81/v1"].map(callee), ["a.test:81"; 2]);
+        assert_eq!(
+            ["http://a.test:81", "http://me@a.test:81/v1"].map(callee),
+            ["a.test:81"; 2]
+        );
     }
 }

@@ -1,11 +1,12 @@
 //! Finds the callee and the method in the raw path and the headers of a request. Pure code.
 //!
-//! A request names its callee in one of three ways, checked in this order: the header `dapr-app-id`, Basic credentials
-//! of the user `dapr-app-id`, or the path `/v1.0/invoke/<target>/method/<method>`. With the first two, the whole path
-//! is the method.
+//! A request names its callee in one of three ways, checked in this order: the header
+//! `dapr-app-id`, Basic credentials of the user `dapr-app-id`, or the path
+//! `/v1.0/invoke/<target>/method/<method>`. With the first two, the whole path is the method.
 //!
-//! The path is not cleaned first, because that would damage `http://` targets. Extra slashes around the segments are
-//! ignored. The name of the target is decoded, and the method stays as it was sent.
+//! The path is not cleaned first, because that would damage `http://` targets. Extra slashes around
+//! the segments are ignored. The name of the target is decoded, and the method stays as it was
+//! sent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -65,7 +66,10 @@ pub struct InvalidAppId(pub String);
 /// An escape in the name of the target is malformed.
 pub fn find(path: &str, headers: &HeaderMap) -> Result<RequestedTarget, UnescapeError> {
     if let Some(target) = named_in_headers(headers) {
-        return Ok(RequestedTarget::Call { target, method: path.to_owned() });
+        return Ok(RequestedTarget::Call {
+            target,
+            method: path.to_owned(),
+        });
     }
     match in_path(path)? {
         RequestedTarget::NoTarget => in_path(&clean(path)),
@@ -79,42 +83,62 @@ pub fn names_app(headers: &HeaderMap) -> bool {
 }
 
 fn named_in_headers(headers: &HeaderMap) -> Option<String> {
-    let named = headers.get(&APP_ID).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let named = headers
+        .get(&APP_ID)
+        .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     if let Some(target) = named.filter(|target| !target.is_empty()) {
         return Some(target);
     }
-    let credentials = headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
+    let credentials = headers
+        .get(AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .strip_prefix("Basic ")?;
     let credentials = String::from_utf8(STANDARD.decode(credentials.trim()).ok()?).ok()?;
     let (user, target) = credentials.split_once(':')?;
-    let names = user.eq_ignore_ascii_case("dapr-app-id") && !target.is_empty() && !target.contains(':');
+    let names =
+        user.eq_ignore_ascii_case("dapr-app-id") && !target.is_empty() && !target.contains(':');
     names.then(|| target.to_owned())
 }
 
 fn in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
-    let Some(rest) = after_segment(path, "v1.0").and_then(|rest| after_segment(rest, "invoke")) else {
+    let Some(rest) = after_segment(path, "v1.0").and_then(|rest| after_segment(rest, "invoke"))
+    else {
         return Ok(RequestedTarget::NoTarget);
     };
     let rest = rest.trim_start_matches('/');
     let (target, method) = match rest.split_once("/method/") {
         Some((target, method)) => (target, Some(method)),
-        None => (rest.strip_suffix("/method").unwrap_or(rest), rest.ends_with("/method").then_some("")),
+        None => (
+            rest.strip_suffix("/method").unwrap_or(rest),
+            rest.ends_with("/method").then_some(""),
+        ),
     };
     let target = path_unescape(target.trim_end_matches('/'))?.into_owned();
     if target.is_empty() {
         return Ok(RequestedTarget::NoTarget);
     }
     Ok(match method {
-        Some(method) => RequestedTarget::Call { target, method: method.to_owned() },
+        Some(method) => RequestedTarget::Call {
+            target,
+            method: method.to_owned(),
+        },
         None if is_url(&target) => RequestedTarget::NoMethod { target },
         // Without the separator the target ends at the first slash.
-        None => RequestedTarget::NoMethod { target: target.split('/').next().unwrap_or_default().to_owned() },
+        None => RequestedTarget::NoMethod {
+            target: target.split('/').next().unwrap_or_default().to_owned(),
+        },
     })
 }
 
-/// What follows the segment `name`, if the path begins with it. Extra slashes before it are ignored.
+/// What follows the segment `name`, if the path begins with it. Extra slashes before it are
+/// ignored.
 fn after_segment<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let inner = path.strip_prefix('/')?;
-    inner.trim_start_matches('/').strip_prefix(name).filter(|rest| rest.starts_with('/'))
+    inner
+        .trim_start_matches('/')
+        .strip_prefix(name)
+        .filter(|rest| rest.starts_with('/'))
 }
 
 /// Parses a target that is not the name of an HTTPEndpoint.
@@ -129,13 +153,21 @@ pub fn parse(target: &str) -> Result<InvokeTarget<'_>, InvalidAppId> {
     let invalid = || InvalidAppId(target.to_owned());
     let mut parts = target.split('.');
     let name = match (parts.next(), parts.next(), parts.next()) {
-        (Some(app_id), None, _) => AppName { app_id, namespace: None },
-        (Some(app_id), Some(namespace), None) if !namespace.is_empty() => {
-            AppName { app_id, namespace: Some(namespace) }
-        }
+        (Some(app_id), None, _) => AppName {
+            app_id,
+            namespace: None,
+        },
+        (Some(app_id), Some(namespace), None) if !namespace.is_empty() => AppName {
+            app_id,
+            namespace: Some(namespace),
+        },
         _ => return Err(invalid()),
     };
-    if name.app_id.is_empty() { Err(invalid()) } else { Ok(InvokeTarget::App(name)) }
+    if name.app_id.is_empty() {
+        Err(invalid())
+    } else {
+        Ok(InvokeTarget::App(name))
+    }
 }
 
 #[cfg(test)]
@@ -143,11 +175,17 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()))
+            .collect()
     }
 
     fn call(target: &str, method: &str) -> RequestedTarget {
-        RequestedTarget::Call { target: target.into(), method: method.into() }
+        RequestedTarget::Call {
+            target: target.into(),
+            method: method.into(),
+        }
     }
 
     #[test]
@@ -156,18 +194,36 @@ mod tests {
             ("/v1.0/invoke/app/method/foo", call("app", "foo")),
             ("/v1.0//invoke//app/method//foo", call("app", "/foo")),
             ("//v1.0/invoke/app//method/foo", call("app", "foo")),
-            ("/v1.0/invoke/app/method/a/method/b", call("app", "a/method/b")),
+            (
+                "/v1.0/invoke/app/method/a/method/b",
+                call("app", "a/method/b"),
+            ),
             ("/v1.0/invoke/app.ns/method/foo", call("app.ns", "foo")),
             ("/v1.0/invoke/app/method/a%2Fb%23", call("app", "a%2Fb%23")),
-            ("/v1.0/invoke/http://localhost:80/method/x", call("http://localhost:80", "x")),
-            ("/v1.0/invoke/http%3A%2F%2Flocalhost%3A80/method/x", call("http://localhost:80", "x")),
-            ("/v1.0/invoke/https://h/api/method/x", call("https://h/api", "x")),
+            (
+                "/v1.0/invoke/http://localhost:80/method/x",
+                call("http://localhost:80", "x"),
+            ),
+            (
+                "/v1.0/invoke/http%3A%2F%2Flocalhost%3A80/method/x",
+                call("http://localhost:80", "x"),
+            ),
+            (
+                "/v1.0/invoke/https://h/api/method/x",
+                call("https://h/api", "x"),
+            ),
             ("/v1.0/invoke/https://h/method/", call("https://h", "")),
             ("/v1.0/x/../invoke/app/method/foo", call("app", "foo")),
-            ("/v1.0/invoke/app/method/a%23/../../b", call("app", "a%23/../../b")),
+            (
+                "/v1.0/invoke/app/method/a%23/../../b",
+                call("app", "a%23/../../b"),
+            ),
             ("/v1.0/invoke/app/method", call("app", "")),
             ("/v1.0/invoke/app/method/", call("app", "")),
-            ("/v1.0/invoke/app/method/a%2F..%2Fb", call("app", "a%2F..%2Fb")),
+            (
+                "/v1.0/invoke/app/method/a%2F..%2Fb",
+                call("app", "a%2F..%2Fb"),
+            ),
             ("/v1.0/invoke/a+b/method/c+d", call("a+b", "c+d")),
         ] {
             assert_eq!(find(path, &headers(&[])), Ok(expected), "{path}");
@@ -176,23 +232,52 @@ mod tests {
 
     #[test]
     fn a_path_without_a_method_names_only_its_target() {
-        for path in ["/v1.0/invoke/app", "/v1.0/invoke/app/", "/v1.0/invoke/app/foo"] {
-            assert_eq!(find(path, &headers(&[])), Ok(RequestedTarget::NoMethod { target: "app".into() }), "{path}");
+        for path in [
+            "/v1.0/invoke/app",
+            "/v1.0/invoke/app/",
+            "/v1.0/invoke/app/foo",
+        ] {
+            assert_eq!(
+                find(path, &headers(&[])),
+                Ok(RequestedTarget::NoMethod {
+                    target: "app".into()
+                }),
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn other_paths_name_no_target() {
-        for path in ["/", "", "*", "/v1.0", "/v1.0/invoke", "/v1.0/invoke/", "/v1.0/invokes/app/method/m", "/foo"] {
-            assert_eq!(find(path, &headers(&[])), Ok(RequestedTarget::NoTarget), "{path}");
+        for path in [
+            "/",
+            "",
+            "*",
+            "/v1.0",
+            "/v1.0/invoke",
+            "/v1.0/invoke/",
+            "/v1.0/invokes/app/method/m",
+            "/foo",
+        ] {
+            assert_eq!(
+                find(path, &headers(&[])),
+                Ok(RequestedTarget::NoTarget),
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn the_header_is_preferred_and_the_whole_path_is_then_the_method() {
-        let by_header = headers(&[("dapr-app-id", "x"), ("authorization", "Basic ZGFwci1hcHAtaWQ6eQ==")]);
+        let by_header = headers(&[
+            ("dapr-app-id", "x"),
+            ("authorization", "Basic ZGFwci1hcHAtaWQ6eQ=="),
+        ]);
         assert_eq!(find("/foo/bar", &by_header), Ok(call("x", "/foo/bar")));
-        assert_eq!(find("/v1.0/invoke/app/method/m", &by_header), Ok(call("x", "/v1.0/invoke/app/method/m")));
+        assert_eq!(
+            find("/v1.0/invoke/app/method/m", &by_header),
+            Ok(call("x", "/v1.0/invoke/app/method/m"))
+        );
         assert_eq!(find("/a%23/../b", &by_header), Ok(call("x", "/a%23/../b")));
         let by_credentials = headers(&[("authorization", "Basic ZGFwci1hcHAtaWQ6eQ==")]);
         assert_eq!(find("/foo", &by_credentials), Ok(call("y", "/foo")));
@@ -217,7 +302,10 @@ mod tests {
 
     #[test]
     fn a_malformed_escape_is_an_error() {
-        assert_eq!(find("/v1.0/invoke/%zz/method/a", &headers(&[])), Err(UnescapeError::Escape("%zz".into())));
+        assert_eq!(
+            find("/v1.0/invoke/%zz/method/a", &headers(&[])),
+            Err(UnescapeError::Escape("%zz".into()))
+        );
     }
 
     #[test]
@@ -227,7 +315,10 @@ mod tests {
         assert_eq!(parse("app.ns"), app("app", Some("ns")));
         assert_eq!(parse("http://a.b.c"), Ok(InvokeTarget::Url("http://a.b.c")));
         for bad in ["a.b.c", "", ".ns", "app.", "..."] {
-            assert_eq!(parse(bad).unwrap_err().to_string(), format!("invalid app id {bad}"));
+            assert_eq!(
+                parse(bad).unwrap_err().to_string(),
+                format!("invalid app id {bad}")
+            );
         }
     }
 }

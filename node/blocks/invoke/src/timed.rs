@@ -1,4 +1,5 @@
-//! An answer whose body must end by a given time. The time limit of an attempt covers the whole answer.
+//! An answer whose body must end by a given time. The time limit of an attempt covers the whole
+//! answer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,7 +22,11 @@ struct TimedBody {
 pub fn until(response: Response<Body>, end: Instant, late: CallTimeout) -> Response<Body> {
     response.map(|body| match body.as_full() {
         Some(_) => body,
-        None => Body::stream(TimedBody { body, end: Box::pin(tokio::time::sleep_until(end)), late }),
+        None => Body::stream(TimedBody {
+            body,
+            end: Box::pin(tokio::time::sleep_until(end)),
+            late,
+        }),
     })
 }
 
@@ -29,7 +34,10 @@ impl HttpBody for TimedBody {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
@@ -57,12 +65,19 @@ mod tests {
     async fn a_body_that_takes_too_long_ends_with_an_error() {
         let limit = Duration::from_secs(5);
         let (sender, body) = Body::channel(2);
-        let mut body =
-            until(Response::new(body), callboard_base::clock::runtime() + limit, CallTimeout(limit)).into_body();
+        let mut body = until(
+            Response::new(body),
+            callboard_base::clock::runtime() + limit,
+            CallTimeout(limit),
+        )
+        .into_body();
         sender.send(Ok(Bytes::from_static(b"a"))).await.unwrap();
         assert_eq!(body.next_chunk().await.unwrap().unwrap(), "a");
         let error = body.next_chunk().await.unwrap_err();
-        assert_eq!(error.to_string(), "context deadline exceeded: no answer within 5s");
+        assert_eq!(
+            error.to_string(),
+            "context deadline exceeded: no answer within 5s"
+        );
         assert!(sender.is_closed(), "the sender is told to stop");
     }
 }

@@ -1,6 +1,7 @@
 //! One app for operators: its Components, its subscriptions, and the values in its state stores.
 //!
-//! No answer has a setting of a Component or the metadata of a subscription, because these may be secrets.
+//! No answer has a setting of a Component or the metadata of a subscription, because these may be
+//! secrets.
 
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +81,8 @@ pub struct AppSubscriptionLine {
     pub topic: String,
     /// `DECLARATIVE`, `PROGRAMMATIC` or `STREAMING`.
     pub kind: String,
-    /// Its consumer group. `None`: it gets no events, because its Component is missing or does not allow the topic.
+    /// Its consumer group. `None`: it gets no events, because its Component is missing or does not
+    /// allow the topic.
     pub group: Option<String>,
     /// The paths of its first rules, or `Type.method` of its actors.
     pub targets: Vec<String>,

@@ -20,7 +20,11 @@ pub trait BodyFormat {
 
     /// The status of a response with this value.
     fn status(_value: &Self::Value) -> StatusCode {
-        if Self::HAS_BODY { StatusCode::OK } else { StatusCode::NO_CONTENT }
+        if Self::HAS_BODY {
+            StatusCode::OK
+        } else {
+            StatusCode::NO_CONTENT
+        }
     }
 
     /// The header `Content-Type`. A node does not check that of a request.
@@ -92,7 +96,8 @@ impl BodyFormat for Binary {
     }
 }
 
-/// A text as it is. It is sent as bytes, because some generators of clients cannot send `text/plain`.
+/// A text as it is. It is sent as bytes, because some generators of clients cannot send
+/// `text/plain`.
 pub struct Utf8Text;
 
 impl BodyFormat for Utf8Text {
@@ -139,7 +144,11 @@ impl<T: Serialize + DeserializeOwned + LongOperation> BodyFormat for JsonOr202<T
     type Value = T;
 
     fn status(value: &T) -> StatusCode {
-        if value.goes_on() { StatusCode::ACCEPTED } else { StatusCode::OK }
+        if value.goes_on() {
+            StatusCode::ACCEPTED
+        } else {
+            StatusCode::OK
+        }
     }
 
     fn encode(value: T) -> Result<Bytes, InvalidBody> {
@@ -151,7 +160,8 @@ impl<T: Serialize + DeserializeOwned + LongOperation> BodyFormat for JsonOr202<T
     }
 }
 
-/// JSON that `T` describes, and that this crate does not read: a value of a user, or a type of another crate.
+/// JSON that `T` describes, and that this crate does not read: a value of a user, or a type of
+/// another crate.
 pub struct JsonLike<T>(PhantomData<T>);
 
 impl<T> BodyFormat for JsonLike<T> {
@@ -202,7 +212,10 @@ impl JsonLines {
     /// JSON cannot express the value.
     pub fn push(&mut self, value: &impl Serialize) -> Result<(), InvalidBody> {
         let line = serde_json::to_vec(value)?;
-        debug_assert!(!line.contains(&b'\n'), "a raw value in a line has no line break");
+        debug_assert!(
+            !line.contains(&b'\n'),
+            "a raw value in a line has no line break"
+        );
         self.0.extend(line);
         self.0.push(b'\n');
         Ok(())
@@ -210,11 +223,14 @@ impl JsonLines {
 
     /// The lines, without their line breaks.
     pub fn lines(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
+        self.0
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
     }
 }
 
-/// The body of an error. A request that is refused before it reaches its route, as for its token, gets plain text.
+/// The body of an error. A request that is refused before it reaches its route, as for its token,
+/// gets plain text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]

@@ -1,7 +1,8 @@
 //! What runs at this moment: turns, the calls that wait for them, deadlocks, and active actors.
 //!
-//! The lists cover all namespaces unless `namespace` names one. `limit` is 100 unless given, and at most 1,000.
-//! `activation` needs `type` and `id`; without `namespace` it takes that of the node. Nodes are named by their names.
+//! The lists cover all namespaces unless `namespace` names one. `limit` is 100 unless given, and at
+//! most 1,000. `activation` needs `type` and `id`; without `namespace` it takes that of the node.
+//! Nodes are named by their names.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 pub struct RunningCalls {
     /// The longest first.
     pub turns: Vec<RunningTurn>,
-    /// The events and jobs that apps handle, the longest first. An event for an actor is among the turns.
+    /// The events and jobs that apps handle, the longest first. An event for an actor is among the
+    /// turns.
     pub deliveries: Vec<DeliveryLine>,
     /// Deadlocks, the certain ones first.
     pub cycles: Vec<CallCycle>,
@@ -76,7 +78,8 @@ pub struct CallSummary {
     pub actor_type: String,
     /// The id of the actor.
     pub actor_id: String,
-    /// A method, `remind/NAME`, `timer/NAME`, `(deactivate)`, or `(write)` for a change from outside the app.
+    /// A method, `remind/NAME`, `timer/NAME`, `(deactivate)`, or `(write)` for a change from
+    /// outside the app.
     pub method: String,
     /// The app id of the node where the call came in. `None` for work that the runtime starts.
     pub caller: Option<String>,
@@ -108,7 +111,8 @@ pub struct CallCycle {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum CycleCertainty {
-    /// Each call carries the context of the turn that has caused it. If the cycle stays, its last call fails.
+    /// Each call carries the context of the turn that has caused it. If the cycle stays, its last
+    /// call fails.
     Certain,
     /// The node guesses from times and callers. No call fails because of it.
     Suspected,
@@ -159,7 +163,8 @@ pub struct ActiveActor {
 pub struct LiveActor {
     /// The partition that stores the actor.
     pub partition: u32,
-    /// The node that owns the partition. `None`: it has no owner at the moment, or the owner is silent.
+    /// The node that owns the partition. `None`: it has no owner at the moment, or the owner is
+    /// silent.
     pub owner: Option<String>,
     /// `None`: the actor is not active.
     pub activation: Option<ActiveActor>,

@@ -18,7 +18,10 @@ pub trait AdminClient {
     /// # Errors
     ///
     /// No whole answer has come. The status of an answer is no error here.
-    fn exchange(&self, request: EncodedRequest) -> impl Future<Output = Result<Response<Bytes>, Self::Error>> + Send;
+    fn exchange(
+        &self,
+        request: EncodedRequest,
+    ) -> impl Future<Output = Result<Response<Bytes>, Self::Error>> + Send;
 
     /// Sends a request that has no body.
     ///
@@ -62,7 +65,10 @@ fn accepted(response: Response<Bytes>) -> Result<Bytes, AdminCallError> {
     if response.status().is_success() {
         Ok(response.into_body())
     } else {
-        Err(AdminCallError::Refused(AdminRefusal::of(response.status(), response.body())))
+        Err(AdminCallError::Refused(AdminRefusal::of(
+            response.status(),
+            response.body(),
+        )))
     }
 }
 
@@ -95,20 +101,30 @@ impl AdminRefusal {
     /// Reads an answer. A body that is not the JSON of an error is the message.
     pub fn of(status: StatusCode, body: &[u8]) -> Self {
         if let Ok(error) = serde_json::from_slice::<ErrorAnswerBody>(body) {
-            return Self { status, code: Some(error.error_code), message: error.message };
+            return Self {
+                status,
+                code: Some(error.error_code),
+                message: error.message,
+            };
         }
         let message = match serde_json::from_slice::<IngressErrorAnswer>(body) {
             Ok(error) => error.message,
             Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
         };
-        Self { status, code: None, message }
+        Self {
+            status,
+            code: None,
+            message,
+        }
     }
 }
 
 impl fmt::Display for AdminRefusal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "the node answered {}: {}", self.status, self.message)?;
-        self.code.as_ref().map_or(Ok(()), |code| write!(out, " ({code})"))
+        self.code
+            .as_ref()
+            .map_or(Ok(()), |code| write!(out, " ({code})"))
     }
 }
 

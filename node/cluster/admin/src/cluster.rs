@@ -29,9 +29,14 @@ pub struct ConsoleEntry {
 }
 
 impl ConsoleEntry {
-    /// The address for a browser. An IPv6 `host` needs its brackets. Browsers send nothing behind `#` to a server.
+    /// The address for a browser. An IPv6 `host` needs its brackets. Browsers send nothing behind
+    /// `#` to a server.
     pub fn link(&self, host: &str) -> Option<String> {
-        let login = self.ticket.as_ref().map(|ticket| format!("login#{ticket}")).unwrap_or_default();
+        let login = self
+            .ticket
+            .as_ref()
+            .map(|ticket| format!("login#{ticket}"))
+            .unwrap_or_default();
         let scheme = if self.tls { "https" } else { "http" };
         Some(format!("{scheme}://{host}:{}/{login}", self.port?))
     }
@@ -111,7 +116,8 @@ pub struct StatusAnswer {
     pub transfers: Vec<ListedTransfer>,
     /// How many storage nodes may fail without loss of service.
     pub may_fail: usize,
-    /// Whether any one zone may fail without loss of service. `None`: the storage nodes have no zones.
+    /// Whether any one zone may fail without loss of service. `None`: the storage nodes have no
+    /// zones.
     pub zone_may_fail: Option<bool>,
     /// The zones that must not fail. `None`: the storage nodes have no zones.
     pub needed_zones: Option<Vec<String>>,
@@ -125,7 +131,8 @@ pub struct StatusAnswer {
     pub problems: Vec<ListedProblem>,
 }
 
-/// Something that an operator must know. The texts begin in lower case, and have no final full stop.
+/// Something that an operator must know. The texts begin in lower case, and have no final full
+/// stop.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedProblem {
@@ -305,7 +312,8 @@ pub struct ListedNodeDisk {
     pub slow: bool,
     /// The slowest recent sync of the log, in milliseconds.
     pub sync_ms: f64,
-    /// The size of the node's data. `None`: the request has not asked for sizes, or the node has not told them.
+    /// The size of the node's data. `None`: the request has not asked for sizes, or the node has
+    /// not told them.
     pub data_bytes: Option<u64>,
     /// The free space of the disk. `None`: as for `data_bytes`.
     pub free_bytes: Option<u64>,
@@ -378,7 +386,8 @@ pub struct ListedCopy {
 pub struct MovesAnswer {
     /// By group.
     pub moves: Vec<ListedMove>,
-    /// The copies that get a snapshot or a long backlog from their leaders. Their groups need not be moving.
+    /// The copies that get a snapshot or a long backlog from their leaders. Their groups need not
+    /// be moving.
     pub transfers: Vec<ListedTransfer>,
 }
 
@@ -397,7 +406,8 @@ pub struct ListedTransfer {
     pub stage: ListedTransferStage,
     /// What has arrived in this stage: bytes of the snapshot, or entries of the log.
     pub done: u64,
-    /// What the stage has in all. The size of a snapshot is an estimate, and the log grows with each write.
+    /// What the stage has in all. The size of a snapshot is an estimate, and the log grows with
+    /// each write.
     pub total: u64,
     /// Until the end of this stage, at the speed so far. `None`: the copy has not come closer yet.
     pub seconds_left: Option<u64>,
@@ -422,10 +432,18 @@ impl ListedTransfer {
         let percent = self.done.saturating_mul(100) / self.total.max(1);
         match self.stage {
             ListedTransferStage::Snapshot => {
-                format!("{} of about {} ({percent} %)", human::size(self.done), human::size(self.total))
+                format!(
+                    "{} of about {} ({percent} %)",
+                    human::size(self.done),
+                    human::size(self.total)
+                )
             }
             ListedTransferStage::Log => {
-                format!("{} of {} log entries ({percent} %)", human::count(self.done), human::count(self.total))
+                format!(
+                    "{} of {} log entries ({percent} %)",
+                    human::count(self.done),
+                    human::count(self.total)
+                )
             }
         }
     }

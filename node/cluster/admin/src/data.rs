@@ -1,22 +1,25 @@
-//! What the cluster stores: actors, reminders, jobs and configuration, and how an operator changes them.
+//! What the cluster stores: actors, reminders, jobs and configuration, and how an operator changes
+//! them.
 //!
-//! All but those of kie take `namespace=`. Without it, a list covers all namespaces, and a request about a type or a
-//! store means the namespace that has it: first that of the node. An empty parameter is the same as none. To get the
-//! next page, send `next` as `after`. A page may be short or empty, and still have a `next`. Times are RFC 3339.
+//! All but those of kie take `namespace=`. Without it, a list covers all namespaces, and a request
+//! about a type or a store means the namespace that has it: first that of the node. An empty
+//! parameter is the same as none. To get the next page, send `next` as `after`. A page may be short
+//! or empty, and still have a `next`. Times are RFC 3339.
 //!
-//! **State.** A change of state ends the actor's activation first, because SDKs keep state in memory. With `etag`, the
-//! answer is 409 if the value has changed since it was read.
+//! **State.** A change of state ends the actor's activation first, because SDKs keep state in
+//! memory. With `etag`, the answer is 409 if the value has changed since it was read.
 //!
-//! **Fire and delete.** `type=` alone selects all reminders of the type; `id=` and `name=` select fewer. For jobs, send
-//! `app=` in place of `type=`, or the `type`, `id` and `name` of their row. One request handles one page: repeat it
-//! with `after` until `next` is null.
-//! A firing is an additional one and does not change the schedule. With `dropped=true`,
-//! the dropped firings are fired again, and `occurrence=` selects one of them. If nothing matches `name=`, the answer
+//! **Fire and delete.** `type=` alone selects all reminders of the type; `id=` and `name=` select
+//! fewer. For jobs, send `app=` in place of `type=`, or the `type`, `id` and `name` of their row.
+//! One request handles one page: repeat it with `after` until `next` is null. A firing is an
+//! additional one and does not change the schedule. With `dropped=true`, the dropped firings are
+//! fired again, and `occurrence=` selects one of them. If nothing matches `name=`, the answer
 //! is 404.
 //!
-//! **Configuration.** `store` may be left out if there is only one. `key` in a list selects that key, and then the
-//! value is never cut. `labels` is `name=value,name=value`; `domain` and `project` of a single value are `default` if
-//! they are left out. A reader's token does not open the registry, so it does not open kie either.
+//! **Configuration.** `store` may be left out if there is only one. `key` in a list selects that
+//! key, and then the value is never cut. `labels` is `name=value,name=value`; `domain` and
+//! `project` of a single value are `default` if they are left out. A reader's token does not open
+//! the registry, so it does not open kie either.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -86,7 +89,8 @@ pub struct ActorStateLine {
     pub key: String,
     /// The stored text, which is mostly JSON. Bytes that are not UTF-8 are replaced.
     pub value: String,
-    /// `value` is not exactly what is stored: it is cut at 64 KiB, or is not UTF-8. Do not offer to edit it.
+    /// `value` is not exactly what is stored: it is cut at 64 KiB, or is not UTF-8. Do not offer to
+    /// edit it.
     pub is_partial: bool,
     /// The size of the whole value, in bytes.
     pub size: u64,
@@ -96,7 +100,8 @@ pub struct ActorStateLine {
     pub expires_at: Option<String>,
 }
 
-/// What an actor has answered. If the call fails, the cluster API answers with the error of the actors API.
+/// What an actor has answered. If the call fails, the cluster API answers with the error of the
+/// actors API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -116,7 +121,8 @@ pub struct MethodAnswer {
 pub enum StateAnswer {
     /// For `key`.
     One(Box<StateListing>),
-    /// For `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a reminder as in a backup, with a `cursor`.
+    /// For `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a reminder as in a backup,
+    /// with a `cursor`.
     Lines(JsonLines),
 }
 
@@ -139,7 +145,11 @@ impl BodyFormat for StateAnswer {
 
     fn decode(body: Bytes) -> Result<Self, InvalidBody> {
         // Each line ends with a line break. A single row has none.
-        if body.ends_with(b"}") { Json::decode(body).map(Self::One) } else { Ok(Self::Lines(JsonLines(body.into()))) }
+        if body.ends_with(b"}") {
+            Json::decode(body).map(Self::One)
+        } else {
+            Ok(Self::Lines(JsonLines(body.into())))
+        }
     }
 }
 
@@ -293,7 +303,8 @@ pub struct ScheduleLine {
     pub name: String,
     /// The app of a job. `None`: this is a reminder.
     pub app: Option<String>,
-    /// When it fires next. A time in the past means that it is late, for example because no app hosts it.
+    /// When it fires next. A time in the past means that it is late, for example because no app
+    /// hosts it.
     pub due: String,
     /// The number of that firing, from 1.
     pub occurrence: u64,
@@ -371,19 +382,35 @@ pub struct SettingStores {
 }
 
 impl SettingStores {
-    /// The warning for an item that was set in a store that is not among these. An empty name matches all.
+    /// The warning for an item that was set in a store that is not among these. An empty name
+    /// matches all.
     pub fn warning(&self, namespace: &str, name: &str) -> Option<String> {
         let fits = |wanted: &str, given: &str| wanted.is_empty() || wanted == given;
-        if self.stores.iter().any(|store| fits(namespace, &store.namespace) && fits(name, &store.name)) {
+        if self
+            .stores
+            .iter()
+            .any(|store| fits(namespace, &store.namespace) && fits(name, &store.name))
+        {
             return None;
         }
         let shown = |namespace: &str, name: &str| match namespace {
             "" | "default" => name.to_owned(),
             other => format!("{name} (namespace {other})"),
         };
-        let known: Vec<_> = self.stores.iter().map(|store| shown(&store.namespace, &store.name)).collect();
-        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        Some(format!("No running app defines the store {}. Known stores: {known}.", shown(namespace, name)))
+        let known: Vec<_> = self
+            .stores
+            .iter()
+            .map(|store| shown(&store.namespace, &store.name))
+            .collect();
+        let known = if known.is_empty() {
+            "none".to_owned()
+        } else {
+            known.join(", ")
+        };
+        Some(format!(
+            "No running app defines the store {}. Known stores: {known}.",
+            shown(namespace, name)
+        ))
     }
 }
 
@@ -430,7 +457,8 @@ pub struct SettingLine {
     pub key: String,
     /// Its text.
     pub value: String,
-    /// `value` is only the beginning of a long text, or is left out. The list with `key=` has all of it.
+    /// `value` is only the beginning of a long text, or is left out. The list with `key=` has all
+    /// of it.
     pub is_partial: bool,
     /// The size of the whole text, in bytes.
     pub size: u64,
@@ -464,10 +492,19 @@ mod tests {
 
     #[test]
     fn a_store_that_no_app_defines_gets_a_warning() {
-        let known = SettingStores { stores: vec![SettingStore { namespace: "shop".into(), name: "flags".into() }] };
-        assert_eq!([known.warning("", "flags"), known.warning("shop", "flags")], [None, None]);
+        let known = SettingStores {
+            stores: vec![SettingStore {
+                namespace: "shop".into(),
+                name: "flags".into(),
+            }],
+        };
+        assert_eq!(
+            [known.warning("", "flags"), known.warning("shop", "flags")],
+            [None, None]
+        );
         assert!(known.warning("default", "flags").is_some());
-        let expected = "No running app defines the store nope. Known stores: flags (namespace shop).";
+        let expected =
+            "No running app defines the store nope. Known stores: flags (namespace shop).";
         assert_eq!(known.warning("", "nope").as_deref(), Some(expected));
     }
 }

@@ -1,7 +1,9 @@
-//! The contract of the cluster API, below `/cluster/v1/`. The node, the commands and the console share it. It does no I/O.
+//! The contract of the cluster API, below `/cluster/v1/`. The node, the commands and the console
+//! share it. It does no I/O.
 //!
-//! Each route has a type in [`requests`] with its parameters, and a line in the table of `routes.rs` with its method,
-//! path, right, body and response. [`AdminRoute`], [`AdminRequest`] and [`OPENAPI`] follow from these two.
+//! Each route has a type in [`requests`] with its parameters, and a line in the table of
+//! `routes.rs` with its method, path, right, body and response. [`AdminRoute`], [`AdminRequest`]
+//! and [`OPENAPI`] follow from these two.
 //!
 //! | format in the table | callers and handlers see | status |
 //! |---|---|---|
@@ -12,14 +14,17 @@
 //! | `Binary`, `Utf8Text` | `Bytes`, `String` | |
 //! | `StateAnswer` | [`data::StateAnswer`]: one row, or JSON lines | 200 |
 //!
-//! **A client** implements the transport of [`client::AdminClient`], and then sends requests by their types.
+//! **A client** implements the transport of [`client::AdminClient`], and then sends requests by
+//! their types.
 //!
-//! **A node** calls [`AdminRoute::find`], and applies the route's [`AdminRight`] and [`AdminRules`]. It matches on the
-//! route, calls [`AdminRequest::decode`] and [`AdminRequest::decode_body`], then the handler, and then
-//! [`AdminRequest::encode_response`]. The handler checks cursors, and parameters that depend on each other.
+//! **A node** calls [`AdminRoute::find`], and applies the route's [`AdminRight`] and
+//! [`AdminRules`]. It matches on the route, calls [`AdminRequest::decode`] and
+//! [`AdminRequest::decode_body`], then the handler, and then [`AdminRequest::encode_response`]. The
+//! handler checks cursors, and parameters that depend on each other.
 //!
-//! **Parameters.** An unknown one is an error, even if it is empty. A known one that is empty counts as missing, unless
-//! the rules of the route say otherwise. So a handler never gets an empty text that it has not asked for.
+//! **Parameters.** An unknown one is an error, even if it is empty. A known one that is empty
+//! counts as missing, unless the rules of the route say otherwise. So a handler never gets an empty
+//! text that it has not asked for.
 //!
 //! **To add a route,** write its type, its line and its handler. Then write the description again:
 //! `UPDATE_OPENAPI=1 cargo test -p callboard-admin`.
@@ -40,8 +45,8 @@ pub mod upgrade;
 pub mod workflows;
 
 pub use routes::{
-    AdminRequest, AdminRight, AdminRoute, AdminRules, BASE_PATH, EncodedRequest, EncodedResponse, MAX_BODY,
-    NoAdminRoute, UnwritableRequest,
+    AdminRequest, AdminRight, AdminRoute, AdminRules, BASE_PATH, EncodedRequest, EncodedResponse,
+    MAX_BODY, NoAdminRoute, UnwritableRequest,
 };
 
 /// The description of all routes in OpenAPI 3.1, as JSON. A test keeps it equal to the types.

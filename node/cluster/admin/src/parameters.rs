@@ -31,7 +31,8 @@ pub enum InvalidParameter {
     Value(String),
 }
 
-/// The id of a node. It is never empty: an unset variable in a script must not select the asked node.
+/// The id of a node. It is never empty: an unset variable in a script must not select the asked
+/// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(try_from = "String")]
@@ -48,7 +49,11 @@ impl TryFrom<String> for NodeParameter {
     type Error = InvalidParameter;
 
     fn try_from(id: String) -> Result<Self, InvalidParameter> {
-        if id.is_empty() { Err(InvalidParameter::Empty("node".to_owned())) } else { Ok(Self(id)) }
+        if id.is_empty() {
+            Err(InvalidParameter::Empty("node".to_owned()))
+        } else {
+            Ok(Self(id))
+        }
     }
 }
 
@@ -132,13 +137,20 @@ pub(crate) fn target(path: &str, fields: &str) -> String {
     for (name, value) in form_urlencoded::parse(fields.as_bytes()) {
         let placeholder = format!("{{{name}}}");
         if path.contains(&placeholder) {
-            path = path.replace(&placeholder, &utf8_percent_encode(&value, NON_ALPHANUMERIC).to_string());
+            path = path.replace(
+                &placeholder,
+                &utf8_percent_encode(&value, NON_ALPHANUMERIC).to_string(),
+            );
         } else {
             query.append_pair(&name, &value);
         }
     }
     let query = query.finish();
-    if query.is_empty() { path } else { format!("{path}?{query}") }
+    if query.is_empty() {
+        path
+    } else {
+        format!("{path}?{query}")
+    }
 }
 
 /// The parameters of the path and of the query, by name.
@@ -151,9 +163,18 @@ pub(crate) fn given(
     if let Some(pair) = query.split('&').find(|pair| !has_valid_escapes(pair)) {
         return Err(InvalidParameter::Escape(pair.to_owned()));
     }
-    let of_path = path.split('/').zip(segments).filter_map(|(part, value)| Some((placeholder(part)?, *value)));
-    let mut given: BTreeMap<_, _> = of_path.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let known: Vec<_> = names.iter().copied().filter(|name| !given.contains_key(*name)).collect();
+    let of_path = path
+        .split('/')
+        .zip(segments)
+        .filter_map(|(part, value)| Some((placeholder(part)?, *value)));
+    let mut given: BTreeMap<_, _> = of_path
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let known: Vec<_> = names
+        .iter()
+        .copied()
+        .filter(|name| !given.contains_key(*name))
+        .collect();
     for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
         if !known.contains(&name.as_str()) {
             return Err(InvalidParameter::Unknown { name, known });
@@ -171,11 +192,16 @@ pub(crate) fn given(
 /// # Errors
 ///
 /// A field is unknown, empty, missing or not valid.
-pub fn from_fields<T: DeserializeOwned>(fields: &BTreeMap<String, String>) -> Result<T, InvalidParameter> {
+pub fn from_fields<T: DeserializeOwned>(
+    fields: &BTreeMap<String, String>,
+) -> Result<T, InvalidParameter> {
     let known = names::<T>();
     for (name, value) in fields {
         if !known.contains(&name.as_str()) {
-            return Err(InvalidParameter::Unknown { name: name.clone(), known: known.to_vec() });
+            return Err(InvalidParameter::Unknown {
+                name: name.clone(),
+                known: known.to_vec(),
+            });
         }
         if value.is_empty() {
             return Err(InvalidParameter::Empty(name.clone()));
@@ -186,17 +212,28 @@ pub fn from_fields<T: DeserializeOwned>(fields: &BTreeMap<String, String>) -> Re
 
 /// Whether each `%` begins an escape, and the result is UTF-8. `form_urlencoded` checks neither.
 pub fn has_valid_escapes(text: &str) -> bool {
-    let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    let is_escape = |rest: &str| {
+        rest.as_bytes()
+            .get(..2)
+            .is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit))
+    };
     text.split('%').skip(1).all(is_escape) && percent_decode_str(text).decode_utf8().is_ok()
 }
 
-pub(crate) fn typed<T: DeserializeOwned>(given: &BTreeMap<String, String>) -> Result<T, InvalidParameter> {
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
-    let deserializer = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
-    serde_path_to_error::deserialize(deserializer).map_err(|error| InvalidParameter::Value(error.to_string()))
+pub(crate) fn typed<T: DeserializeOwned>(
+    given: &BTreeMap<String, String>,
+) -> Result<T, InvalidParameter> {
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(given)
+        .finish();
+    let deserializer =
+        serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
+    serde_path_to_error::deserialize(deserializer)
+        .map_err(|error| InvalidParameter::Value(error.to_string()))
 }
 
-/// The fields of a struct, as serde names them. Serde never sees an empty parameter, which may be unknown, too.
+/// The fields of a struct, as serde names them. Serde never sees an empty parameter, which may be
+/// unknown, too.
 pub(crate) fn names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut probe = FieldProbe(&[]);
     drop(T::deserialize(&mut probe));

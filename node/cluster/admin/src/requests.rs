@@ -1,10 +1,13 @@
 //! One type for each route. Its fields are the parameters of the path and of the query.
 //!
-//! The comments become the texts of the OpenAPI description. The first sentence of a type is its summary.
+//! The comments become the texts of the OpenAPI description. The first sentence of a type is its
+//! summary.
 
 use serde::{Deserialize, Serialize};
 
-use crate::parameters::{AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds};
+use crate::parameters::{
+    AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds,
+};
 
 /// Gives each type what all requests need. `#[serde(flatten)]` does not work in them.
 macro_rules! requests {
@@ -44,7 +47,8 @@ requests! {
     /// Moves all replicas of a node to other nodes.
     #[derive(Default)]
     pub struct DrainNode {
-        /// The id of a storage node. Default: the asked node. For another one, the answer comes at once.
+        /// The id of a storage node. Default: the asked node. For another one, the answer comes at
+        /// once.
         pub node: Option<NodeParameter>,
         /// When the answer comes at the latest. The work goes on after it.
         #[serde(default)]
@@ -70,7 +74,8 @@ requests! {
         pub wait: WaitSeconds,
     }
 
-    /// Splits the partitions until there are so many. It does not wait for that: the status shows the progress.
+    /// Splits the partitions until there are so many. It does not wait for that: the status shows
+    /// the progress.
     #[derive(Default)]
     pub struct SplitPartitions {
         /// The present number, doubled once or several times; at most 128.
@@ -105,7 +110,8 @@ requests! {
     /// Replaces the keys of the links between nodes, and the join token.
     pub struct RotateKeys {}
 
-    /// Replaces the tokens of operators and readers. The new ones are in the files of storage nodes.
+    /// Replaces the tokens of operators and readers. The new ones are in the files of storage
+    /// nodes.
     pub struct RotateTokens {}
 
     /// Finds the console of the asked node.
@@ -167,7 +173,8 @@ requests! {
         pub id: String,
     }
 
-    /// Calls a method of an actor with the body. The header `Idempotency-Key` works as in the API of actors.
+    /// Calls a method of an actor with the body. The header `Idempotency-Key` works as in the API
+    /// of actors.
     #[derive(Default)]
     pub struct CallActor {
         /// Default: the namespace that has the name, first that of the node.
@@ -213,8 +220,8 @@ requests! {
         pub etag: Option<String>,
     }
 
-    /// Reads one value by `key`, or lists rows by `prefix` as JSON lines. The list ends when a page has fewer lines
-    /// than `limit`, and none of them has `more`.
+    /// Reads one value by `key`, or lists rows by `prefix` as JSON lines. The list ends when a page
+    /// has fewer lines than `limit`, and none of them has `more`.
     #[derive(Default)]
     pub struct GetState {
         /// Only this namespace.
@@ -243,9 +250,11 @@ requests! {
     /// Lists the apps that run, also those without a port.
     pub struct ListApps {}
 
-    /// Reads the Components and subscriptions of an app. The answer is 404 if no instance of it runs.
+    /// Reads the Components and subscriptions of an app. The answer is 404 if no instance of it
+    /// runs.
     pub struct GetApp {
-        /// The namespace of the app. Without it: that of the node, or else the first one that has the app.
+        /// The namespace of the app. Without it: that of the node, or else the first one that has
+        /// the app.
         pub namespace: Option<String>,
         /// The app id.
         pub id: String,
@@ -614,7 +623,8 @@ requests! {
         pub topic: String,
     }
 
-    /// Deletes the cursor and the parked events of a group. If it has a subscriber, the answer is 409.
+    /// Deletes the cursor and the parked events of a group. If it has a subscriber, the answer
+    /// is 409.
     #[derive(Default)]
     pub struct RemoveConsumerGroup {
         /// Default: the namespace that has the name, first that of the node.
@@ -867,7 +877,8 @@ requests! {
     /// Lists the bundles that the asked node serves.
     pub struct ListProxies {}
 
-    /// Records the next request that the asked node gets for a proxy. If none comes, the answer is 404.
+    /// Records the next request that the asked node gets for a proxy. If none comes, the answer
+    /// is 404.
     #[derive(Default)]
     pub struct TraceProxy {
         /// The name of the proxy.
@@ -892,7 +903,8 @@ requests! {
 }
 
 requests! {
-    /// Commits the rows of one actor together. The body has the binary form that `callboard import` writes.
+    /// Commits the rows of one actor together. The body has the binary form that `callboard import`
+    /// writes.
     #[derive(Default)]
     pub struct ImportActor {
         /// Replaces rows that exist.
@@ -902,7 +914,8 @@ requests! {
         pub run: Option<u64>,
     }
 
-    /// Commits the rows of many actors. The body has the binary form that `callboard import` writes.
+    /// Commits the rows of many actors. The body has the binary form that `callboard import`
+    /// writes.
     #[derive(Default)]
     pub struct ImportActors {
         /// Replaces rows that exist.

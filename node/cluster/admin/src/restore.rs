@@ -1,14 +1,16 @@
 //! The bodies of backups, restores and imports. A refusal of these requests has status 400.
 //!
-//! A type whose name ends in `Shape` describes the type of that name in the crate that stores or computes it:
-//! `callboard_backup::source`, `callboard_registry_core::restore_mark` or `callboard_actors::protocol`. Both sides use
-//! that type, through [`RawJson`](crate::body::RawJson). Times are in microseconds since 1970.
+//! A type whose name ends in `Shape` describes the type of that name in the crate that stores or
+//! computes it: `callboard_backup::source`, `callboard_registry_core::restore_mark` or
+//! `callboard_actors::protocol`. Both sides use that type, through
+//! [`RawJson`](crate::body::RawJson). Times are in microseconds since 1970.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An actor type, and the app whose id begins its keys in lists. A type that the cluster knows keeps its app.
+/// An actor type, and the app whose id begins its keys in lists. A type that the cluster knows
+/// keeps its app.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -67,7 +69,8 @@ pub struct RestoreTargetShape {
     pub cluster: String,
     /// One kind of data that it has. `None`: it is empty.
     pub data: Option<String>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
+    /// it.
     pub max_partitions: u32,
     /// The restore that has not ended.
     pub open: Option<OpenRestoreShape>,
@@ -163,7 +166,8 @@ pub struct ClusterCutShape {
     pub ends: BTreeMap<String, u64>,
     /// By the number of a log that a split has made: its entries begin after this index.
     pub forks: BTreeMap<String, u64>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
+    /// it.
     pub max_partitions: u32,
     /// The highest revision or epoch that the node knows, or 0.
     pub highest: u64,

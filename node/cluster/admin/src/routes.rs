@@ -1,4 +1,5 @@
-//! The table of all routes, and what follows from it: their enum, their lookup, and the codec of each request.
+//! The table of all routes, and what follows from it: their enum, their lookup, and the codec of
+//! each request.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -9,7 +10,8 @@ use serde_json::Value;
 use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
 use crate::parameters::{self, InvalidParameter, placeholder};
 use crate::{
-    apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*, workflows::*,
+    apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*,
+    upgrade::*, workflows::*,
 };
 
 /// All paths begin with this.
@@ -218,11 +220,13 @@ pub enum AdminRight {
 pub struct AdminRules {
     /// The most bytes of the body. `None`: the node's limit for the requests of apps.
     pub max_body: Option<u64>,
-    /// The answer is 503 while a whole backup is restored, because the route would see only a part of the rows.
+    /// The answer is 503 while a whole backup is restored, because the route would see only a part
+    /// of the rows.
     pub held_by_restore: bool,
     /// The audit log has each request. This is usual for all methods but `GET`.
     pub audited: bool,
-    /// An empty parameter is an error, because a missing one means "all" or "this node". Usually it counts as missing.
+    /// An empty parameter is an error, because a missing one means "all" or "this node". Usually it
+    /// counts as missing.
     pub refuses_empty: bool,
     /// The parameters for which the empty text is a value.
     pub keeps_empty: &'static [&'static str],
@@ -232,7 +236,9 @@ pub struct AdminRules {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoAdminRoute {
     /// 404.
-    #[error("the cluster API has no such request: see `callboard help api`, or {BASE_PATH}openapi.json")]
+    #[error(
+        "the cluster API has no such request: see `callboard help api`, or {BASE_PATH}openapi.json"
+    )]
     Path,
     /// 405.
     #[error("the cluster API has no such request: this path takes {allow}")]
@@ -249,17 +255,31 @@ impl AdminRoute {
     ///
     /// The path is unknown, or has only other methods.
     pub fn find(method: &Method, segments: &[&str]) -> Result<Self, NoAdminRoute> {
-        let at_path = Self::ALL.iter().copied().filter(|route| route.has_path(segments));
-        at_path.clone().find(|route| route.method() == method).ok_or_else(|| {
-            let methods: Vec<_> = at_path.map(|route| route.method().to_string()).collect();
-            if methods.is_empty() { NoAdminRoute::Path } else { NoAdminRoute::Method { allow: methods.join(", ") } }
-        })
+        let at_path = Self::ALL
+            .iter()
+            .copied()
+            .filter(|route| route.has_path(segments));
+        at_path
+            .clone()
+            .find(|route| route.method() == method)
+            .ok_or_else(|| {
+                let methods: Vec<_> = at_path.map(|route| route.method().to_string()).collect();
+                if methods.is_empty() {
+                    NoAdminRoute::Path
+                } else {
+                    NoAdminRoute::Method {
+                        allow: methods.join(", "),
+                    }
+                }
+            })
     }
 
     fn has_path(self, segments: &[&str]) -> bool {
         let parts = self.path().split('/');
         parts.clone().count() == segments.len()
-            && parts.zip(segments).all(|(part, segment)| part == *segment || placeholder(part).is_some())
+            && parts
+                .zip(segments)
+                .all(|(part, segment)| part == *segment || placeholder(part).is_some())
     }
 }
 
@@ -291,14 +311,20 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
         })
     }
 
-    /// For a node: reads the parameters. `segments` are as for [`AdminRoute::find`], and `query` is the text behind `?`.
+    /// For a node: reads the parameters. `segments` are as for [`AdminRoute::find`], and `query` is
+    /// the text behind `?`.
     ///
     /// # Errors
     ///
     /// A parameter is unknown, repeated, missing or not valid. The status for that is 400.
     fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
         let rules = Self::ROUTE.rules();
-        let mut given = parameters::given(Self::ROUTE.path(), parameters::names::<Self>(), segments, query)?;
+        let mut given = parameters::given(
+            Self::ROUTE.path(),
+            parameters::names::<Self>(),
+            segments,
+            query,
+        )?;
         if rules.refuses_empty
             && let Some((name, _)) = given.iter().find(|(_, value)| value.is_empty())
         {

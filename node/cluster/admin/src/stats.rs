@@ -1,10 +1,12 @@
 //! Statistics of the last five minutes, the last turns of an actor, and slow and failed calls.
 //!
-//! A call is a call of an actor, a firing of a reminder or a timer, an invocation of an app, or an attempt to deliver
-//! an event or a job. It counts once, at the node where it came in or was delivered.
+//! A call is a call of an actor, a firing of a reminder or a timer, an invocation of an app, or an
+//! attempt to deliver an event or a job. It counts once, at the node where it came in or was
+//! delivered.
 //!
 //! Nodes keep all of this in memory. So an answer lacks the part of each node in `silent`, and a
-//! node that starts again begins with nothing. Nodes are named by their names. Times are in RFC 3339.
+//! node that starts again begins with nothing. Nodes are named by their names. Times are in
+//! RFC 3339.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +32,8 @@ pub struct CallFigures {
     pub p99_ms: f64,
 }
 
-/// The calls of the cluster. Each list but `history` covers the last `seconds`, and begins with the most calls.
+/// The calls of the cluster. Each list but `history` covers the last `seconds`, and begins with the
+/// most calls.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -57,7 +60,8 @@ pub struct ClusterStats {
     pub silent: Vec<String>,
 }
 
-/// Ten seconds of the history. The last point is not complete yet; its rates take that into account.
+/// Ten seconds of the history. The last point is not complete yet; its rates take that into
+/// account.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -137,7 +141,8 @@ pub struct HandlerStats {
     pub app: String,
     /// `event`, `binding` or `job`.
     pub kind: String,
-    /// The topic of the subscription, the binding, or [`OTHER_NAMES`]. Empty for jobs: they count together.
+    /// The topic of the subscription, the binding, or [`OTHER_NAMES`]. Empty for jobs: they count
+    /// together.
     pub name: String,
     /// Its attempts.
     pub figures: CallFigures,
@@ -150,7 +155,8 @@ pub struct HandlerStats {
 pub struct CallEdge {
     /// The namespace of the callee.
     pub namespace: String,
-    /// The app id of the node where the calls came in, or `ingress`. For events, their `source` or [`OTHER_NAMES`].
+    /// The app id of the node where the calls came in, or `ingress`. For events, their `source` or
+    /// [`OTHER_NAMES`].
     pub from: String,
     /// The app that was called, or that hosts the actor type. Empty if no app hosts the type.
     pub to: String,
@@ -191,7 +197,8 @@ pub struct PastTurn {
     pub status: Option<u16>,
     /// Whether it has failed.
     pub failed: bool,
-    /// The id of its trace. `GET traces/{trace}` knows it if the call was slow, has failed, or is recent.
+    /// The id of its trace. `GET traces/{trace}` knows it if the call was slow, has failed, or is
+    /// recent.
     pub trace: String,
 }
 
@@ -217,7 +224,8 @@ pub struct NotableCall {
     pub trace: String,
     /// When it began.
     pub at: String,
-    /// `Account/a.transfer`, `shop/orders` for an invocation, or `shop: orders` for a delivery. A long one is cut.
+    /// `Account/a.transfer`, `shop/orders` for an invocation, or `shop: orders` for a delivery. A
+    /// long one is cut.
     pub name: String,
     /// The namespace of the callee.
     pub namespace: String,
@@ -253,8 +261,9 @@ pub struct Waterfall {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct WaterfallStep {
-    /// `call`, `mailbox` (the wait for the turn), `turn` (in the app), `write` (of state), `invoke` (an invocation at
-    /// its caller), `app` (an invocation in the app that was called), or a delivery: `event`, `binding` or `job`.
+    /// `call`, `mailbox` (the wait for the turn), `turn` (in the app), `write` (of state), `invoke`
+    /// (an invocation at its caller), `app` (an invocation in the app that was called), or a
+    /// delivery: `event`, `binding` or `job`.
     pub kind: String,
     /// As [`NotableCall::name`]. For a write, the actor.
     pub name: String,
@@ -268,6 +277,7 @@ pub struct WaterfallStep {
     pub took_ms: f64,
     /// Why it has failed.
     pub error: Option<String>,
-    /// The app made this call without the trace context while this was its only turn. So the turn has probably made it.
+    /// The app made this call without the trace context while this was its only turn. So the turn
+    /// has probably made it.
     pub guessed: bool,
 }

@@ -1,9 +1,10 @@
 //! Pub/sub for operators: topics, their consumer groups, and the events that wait or are parked.
 //!
-//! All take `namespace=`. Without it, the list of topics covers all namespaces, and another request means the
-//! namespace that has the topic: first that of the node. `event` is [`EventLine::event`]. A change without it is about
-//! all parked events of the group. So a change refuses a parameter that is empty or unknown. An unknown topic, group or
-//! event gets 404. A group that has a subscriber is not removed: 409. Times are RFC 3339.
+//! All take `namespace=`. Without it, the list of topics covers all namespaces, and another request
+//! means the namespace that has the topic: first that of the node. `event` is [`EventLine::event`].
+//! A change without it is about all parked events of the group. So a change refuses a parameter
+//! that is empty or unknown. An unknown topic, group or event gets 404. A group that has a
+//! subscriber is not removed: 409. Times are RFC 3339.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 pub struct TopicList {
     /// Ordered by namespace, component and name.
     pub topics: Vec<TopicLine>,
-    /// A partition has more shards than it lists, so topics may be missing and sums too low. A filter avoids that.
+    /// A partition has more shards than it lists, so topics may be missing and sums too low. A
+    /// filter avoids that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
 }
@@ -30,7 +32,8 @@ pub struct TopicLine {
     pub namespace: String,
     /// The name of its Component.
     pub pubsub: String,
-    /// The other Components that name the same broker, and so have this topic, too. A request may use any of the names.
+    /// The other Components that name the same broker, and so have this topic, too. A request may
+    /// use any of the names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
     /// Its name.
@@ -39,7 +42,8 @@ pub struct TopicLine {
     pub events: u64,
     /// Their size, in bytes.
     pub bytes: u64,
-    /// How many of `events` all groups have handled. They stay for the retention time; the others wait for a group.
+    /// How many of `events` all groups have handled. They stay for the retention time; the others
+    /// wait for a group.
     #[serde(default)]
     pub retained: u64,
     /// Their size, in bytes.
@@ -50,7 +54,8 @@ pub struct TopicLine {
     pub delayed: u64,
     /// When the first of them is due. `None`: no event is delayed.
     pub next_due_at: Option<String>,
-    /// How many events are gone although a group has not handled them. Dead letters and parked events are not gone.
+    /// How many events are gone although a group has not handled them. Dead letters and parked
+    /// events are not gone.
     pub dropped: u64,
     /// Ordered by name.
     pub groups: Vec<ConsumerGroupLine>,
@@ -59,7 +64,9 @@ pub struct TopicLine {
 impl TopicLine {
     /// The name of its Component and the aliases, with commas between them.
     pub fn pubsub_names(&self) -> String {
-        [std::slice::from_ref(&self.pubsub), self.aliases.as_slice()].concat().join(",")
+        [std::slice::from_ref(&self.pubsub), self.aliases.as_slice()]
+            .concat()
+            .join(",")
     }
 }
 
@@ -98,8 +105,9 @@ pub struct EventPage {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventLine {
-    /// Names it within its topic: the shard, `-`, and the position in the shard. It is not the id of the CloudEvent.
-    /// A delayed event has no position yet, so it has a longer name until it is due.
+    /// Names it within its topic: the shard, `-`, and the position in the shard. It is not the id
+    /// of the CloudEvent. A delayed event has no position yet, so it has a longer name until it is
+    /// due.
     pub event: String,
     /// When it was published.
     pub published_at: String,
@@ -160,7 +168,8 @@ pub struct SeekCounts {
     pub replayed: u64,
     /// How many waiting events it does not get. They count as dropped.
     pub skipped: u64,
-    /// How many events it does not get again, because they go to actors and the request has no `applyAgain`.
+    /// How many events it does not get again, because they go to actors and the request has no
+    /// `applyAgain`.
     pub withheld: u64,
 }
 

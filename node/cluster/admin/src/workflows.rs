@@ -1,7 +1,7 @@
 //! Workflows for operators: the instances, their histories, and what each waits for.
 //!
-//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are cut, and end with an ellipsis.
-//! Times are RFC 3339.
+//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are cut, and end
+//! with an ellipsis. Times are RFC 3339.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +29,15 @@ pub enum WorkflowPhase {
 
 impl WorkflowPhase {
     /// Those of ended instances come last.
-    pub const ALL: [Self; 7] =
-        [Self::Pending, Self::Running, Self::Suspended, Self::Stalled, Self::Completed, Self::Failed, Self::Terminated];
+    pub const ALL: [Self; 7] = [
+        Self::Pending,
+        Self::Running,
+        Self::Suspended,
+        Self::Stalled,
+        Self::Completed,
+        Self::Failed,
+        Self::Terminated,
+    ];
 
     /// Its name in Dapr's API, and in this one.
     pub const fn name(self) -> &'static str {
@@ -47,7 +54,9 @@ impl WorkflowPhase {
 
     /// The opposite of [`name`](Self::name). Small letters count, too.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|phase| phase.name().eq_ignore_ascii_case(name))
+        Self::ALL
+            .into_iter()
+            .find(|phase| phase.name().eq_ignore_ascii_case(name))
     }
 
     /// Whether the instance takes no further step.
@@ -167,7 +176,9 @@ pub struct WorkflowEventLine {
 impl WorkflowEventLine {
     /// One word if the instance has not dealt with the event yet.
     pub fn remark(&self) -> Option<&'static str> {
-        self.is_open.then_some("open").or(self.turn.is_none().then_some("queued"))
+        self.is_open
+            .then_some("open")
+            .or(self.turn.is_none().then_some("queued"))
     }
 }
 

@@ -1,16 +1,17 @@
 //! Which instance of an app answers a service call.
 //!
-//! Without a hash key: the instance beside this node, since that needs no other node; else the one with less load of
-//! two that are chosen at random. Not the one with the least load of all: every node sees loads that are a little old,
-//! and if all nodes sent their calls to the same instance, it would soon have the most. With a hash key: the first
-//! healthy instance from the key's position on the ring of *all* instances, so that one that is unhealthy for a moment
-//! changes the instance only for its own keys.
+//! Without a hash key: the instance beside this node, since that needs no other node; else the one
+//! with less load of two that are chosen at random. Not the one with the least load of all: every
+//! node sees loads that are a little old, and if all nodes sent their calls to the same instance,
+//! it would soon have the most. With a hash key: the first healthy instance from the key's position
+//! on the ring of *all* instances, so that one that is unhealthy for a moment changes the instance
+//! only for its own keys.
 //!
-//! An instance that is not healthy gets no calls. When none is healthy, the caller gets an error at once instead of a
-//! timeout.
+//! An instance that is not healthy gets no calls. When none is healthy, the caller gets an error at
+//! once instead of a timeout.
 //!
-//! Sources: Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001, and "How Useful Is Old
-//! Information?", 2000.
+//! Sources: Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001, and "How
+//! Useful Is Old Information?", 2000.
 
 use callboard_types::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
@@ -56,7 +57,10 @@ pub struct InvokeCandidate {
 
 /// The instance for a call without a hash key, given two random numbers. `None`: none is healthy.
 pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceId> {
-    let healthy: Vec<_> = instances.iter().filter(|instance| instance.healthy).collect();
+    let healthy: Vec<_> = instances
+        .iter()
+        .filter(|instance| instance.healthy)
+        .collect();
     if let Some(local) = healthy.iter().find(|instance| instance.local) {
         return Some(local.id);
     }
@@ -70,13 +74,25 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
         }
     };
     let (first, second) = (healthy[first as usize], healthy[second as usize]);
-    Some(if second.load < first.load { second.id } else { first.id })
+    Some(if second.load < first.load {
+        second.id
+    } else {
+        first.id
+    })
 }
 
 /// The instance for a call with a hash key. `None`: none is healthy.
-pub fn keyed(ring: &Ring<InstanceId>, key: &[u8], is_healthy: impl Fn(InstanceId) -> bool) -> Option<InstanceId> {
+pub fn keyed(
+    ring: &Ring<InstanceId>,
+    key: &[u8],
+    is_healthy: impl Fn(InstanceId) -> bool,
+) -> Option<InstanceId> {
     let preferred = ring.get(key).filter(|instance| is_healthy(*instance));
-    preferred.or_else(|| ring.order(key).into_iter().find(|instance| is_healthy(*instance)))
+    preferred.or_else(|| {
+        ring.order(key)
+            .into_iter()
+            .find(|instance| is_healthy(*instance))
+    })
 }
 
 #[cfg(test)]
@@ -86,14 +102,25 @@ mod tests {
     use super::*;
 
     fn remote(id: u64, load: u32) -> InvokeCandidate {
-        InvokeCandidate { id: InstanceId(id), local: false, healthy: true, load }
+        InvokeCandidate {
+            id: InstanceId(id),
+            local: false,
+            healthy: true,
+            load,
+        }
     }
 
     #[test]
     fn the_local_instance_comes_first_while_it_is_healthy() {
-        let local = InvokeCandidate { local: true, ..remote(2, 99) };
+        let local = InvokeCandidate {
+            local: true,
+            ..remote(2, 99)
+        };
         assert_eq!(pick(&[remote(1, 0), local], [0, 0]), Some(InstanceId(2)));
-        let sick = InvokeCandidate { healthy: false, ..local };
+        let sick = InvokeCandidate {
+            healthy: false,
+            ..local
+        };
         assert_eq!(pick(&[remote(1, 0), sick], [7, 7]), Some(InstanceId(1)));
         assert_eq!(pick(&[sick], [0, 0]), None);
         assert_eq!(pick(&[], [0, 0]), None);
@@ -107,15 +134,24 @@ mod tests {
         assert_eq!(pick(&three, [2, 1]), Some(InstanceId(2)), "drawn 3 and 2");
         assert_eq!(pick(&three, [5, 0]), Some(InstanceId(1)), "drawn 3 and 1");
         let even = [remote(1, 4), remote(2, 4)];
-        assert_eq!([pick(&even, [0, 0]), pick(&even, [1, 0])], [Some(InstanceId(1)), Some(InstanceId(2))]);
+        assert_eq!(
+            [pick(&even, [0, 0]), pick(&even, [1, 0])],
+            [Some(InstanceId(1)), Some(InstanceId(2))]
+        );
     }
 
     #[test]
     fn a_key_goes_to_one_instance_until_that_is_unhealthy_and_then_comes_back() {
         let ring = Ring::new((1..=5).map(|id| (InstanceId(id), 1)));
         let keys: Vec<_> = (0..200).map(|number| format!("session-{number}")).collect();
-        let all: Vec<_> = keys.iter().map(|key| keyed(&ring, key.as_bytes(), |_| true)).collect();
-        let without: Vec<_> = keys.iter().map(|key| keyed(&ring, key.as_bytes(), |id| id != InstanceId(3))).collect();
+        let all: Vec<_> = keys
+            .iter()
+            .map(|key| keyed(&ring, key.as_bytes(), |_| true))
+            .collect();
+        let without: Vec<_> = keys
+            .iter()
+            .map(|key| keyed(&ring, key.as_bytes(), |id| id != InstanceId(3)))
+            .collect();
         for (all, without) in all.iter().zip(without) {
             assert!(without == *all || (*all == Some(InstanceId(3)) && without.is_some()));
         }
@@ -126,7 +162,10 @@ mod tests {
     #[test]
     fn an_instance_id_comes_from_a_name_or_from_a_node() {
         assert_eq!(InstanceId::from(NodeId(7)), InstanceId(7));
-        assert_ne!(InstanceId::named("rest:a:80"), InstanceId::named("rest:a:81"));
+        assert_ne!(
+            InstanceId::named("rest:a:80"),
+            InstanceId::named("rest:a:81")
+        );
     }
 
     proptest! {

@@ -1,21 +1,25 @@
 //! How several nodes that have no cluster yet form exactly one: `--bootstrap-expect N`.
 //!
-//! When a node knows N nodes, itself included, and has the lowest id of them, it proposes a cluster id. Each node
-//! grants at most one proposal at a time. With N grants, its own included, the proposer forms the cluster, and the
-//! other nodes join it. A node takes a grant back only when the proposer itself reports that it has given up.
+//! When a node knows N nodes, itself included, and has the lowest id of them, it proposes a cluster
+//! id. Each node grants at most one proposal at a time. With N grants, its own included, the
+//! proposer forms the cluster, and the other nodes join it. A node takes a grant back only when the
+//! proposer itself reports that it has given up.
 //!
-//! If two nodes propose at the same time, the one with the higher id gives up. A node that starts late finds the
-//! cluster and joins it. A proposer with N grants stores [`BootstrapPromise::Making`] *before* it forms the cluster, so
-//! after a crash it forms the same one.
+//! If two nodes propose at the same time, the one with the higher id gives up. A node that starts
+//! late finds the cluster and joins it. A proposer with N grants stores
+//! [`BootstrapPromise::Making`] *before* it forms the cluster, so after a crash it forms the same
+//! one.
 //!
 //! # Why there are never two clusters
 //!
-//! Two clusters need N grants each. Among fewer than 2N nodes, one node must have granted both proposals. So the first
-//! proposer told this node that it had given up. It never forms that cluster later: each proposal has an id of its own.
+//! Two clusters need N grants each. Among fewer than 2N nodes, one node must have granted both
+//! proposals. So the first proposer told this node that it had given up. It never forms that
+//! cluster later: each proposal has an id of its own.
 //!
-//! The shell stores its [`BootstrapPromise`] on disk before it tells any other node, sends its own [`BootstrapMessage`]
-//! to all others again and again, and answers theirs. If a proposer is lost for good, its grants stay binding: the
-//! other nodes report that they wait for it, and form no other cluster.
+//! The shell stores its [`BootstrapPromise`] on disk before it tells any other node, sends its own
+//! [`BootstrapMessage`] to all others again and again, and answers theirs. If a proposer is lost
+//! for good, its grants stay binding: the other nodes report that they wait for it, and form no
+//! other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +70,8 @@ pub struct BootstrapMessage {
 pub enum BootstrapStep {
     /// Ask all other nodes again.
     Ask(MissingNodes),
-    /// No other node proposes: call [`BootstrapDecision::propose`] with a cluster id that was never used.
+    /// No other node proposes: call [`BootstrapDecision::propose`] with a cluster id that was never
+    /// used.
     Propose,
     /// Form the cluster with this id.
     Make(ClusterId),
@@ -102,7 +107,13 @@ pub struct BootstrapDecision {
 impl BootstrapDecision {
     /// `promise`: the promise that is on disk.
     pub fn new(me: NodeId, expect: usize, promise: BootstrapPromise) -> Self {
-        Self { me, expect, promise, grants: BTreeSet::new(), heard: BTreeMap::new() }
+        Self {
+            me,
+            expect,
+            promise,
+            grants: BTreeSet::new(),
+            heard: BTreeMap::new(),
+        }
     }
 
     /// What the shell must have on disk before it sends [`message`](Self::message).
@@ -112,7 +123,11 @@ impl BootstrapDecision {
 
     /// What this node tells the others, as a question or as an answer.
     pub fn message(&self) -> BootstrapMessage {
-        BootstrapMessage { node: self.me, expect: self.expect, promise: self.promise }
+        BootstrapMessage {
+            node: self.me,
+            expect: self.expect,
+            promise: self.promise,
+        }
     }
 
     /// Another node asks. After this call, and when the promise is on disk, the shell answers with
@@ -121,15 +136,19 @@ impl BootstrapDecision {
         if asker.expect != self.expect || asker.node == self.me {
             return;
         }
-        let BootstrapPromise::Granted { proposer, .. } = asker.promise else { return };
+        let BootstrapPromise::Granted { proposer, .. } = asker.promise else {
+            return;
+        };
         if proposer != asker.node {
             return;
         }
         let may_grant = match self.promise {
             BootstrapPromise::Free => true,
-            // Of two proposers the lower one continues. This node can still give up, since it has not begun to form the
-            // cluster.
-            BootstrapPromise::Granted { proposer: own, .. } => own == self.me && asker.node < self.me,
+            // Of two proposers the lower one continues. This node can still give up, since it has
+            // not begun to form the cluster.
+            BootstrapPromise::Granted { proposer: own, .. } => {
+                own == self.me && asker.node < self.me
+            }
             BootstrapPromise::Making(_) | BootstrapPromise::Member(_) => false,
         };
         if may_grant {
@@ -144,7 +163,9 @@ impl BootstrapDecision {
             return;
         }
         self.heard.insert(answer.node, answer);
-        let BootstrapPromise::Granted { cluster, proposer } = self.promise else { return };
+        let BootstrapPromise::Granted { cluster, proposer } = self.promise else {
+            return;
+        };
         if proposer != self.me {
             // Only the proposer could have formed that cluster, and it has given its proposal up.
             if answer.node == proposer && answer.promise.cluster() != Some(cluster) {
@@ -153,15 +174,21 @@ impl BootstrapDecision {
             return;
         }
         match answer.promise {
-            BootstrapPromise::Granted { cluster: granted, .. } if granted == cluster => {
+            BootstrapPromise::Granted {
+                cluster: granted, ..
+            } if granted == cluster => {
                 self.grants.insert(answer.node);
                 if self.grants.len() + 1 >= self.expect {
                     self.turn(BootstrapPromise::Making(cluster));
                 }
             }
-            BootstrapPromise::Granted { proposer: other, .. } if other < self.me => self.turn(BootstrapPromise::Free),
+            BootstrapPromise::Granted {
+                proposer: other, ..
+            } if other < self.me => self.turn(BootstrapPromise::Free),
             // Another node forms a cluster, which this node will join.
-            BootstrapPromise::Making(_) | BootstrapPromise::Member(_) => self.turn(BootstrapPromise::Free),
+            BootstrapPromise::Making(_) | BootstrapPromise::Member(_) => {
+                self.turn(BootstrapPromise::Free)
+            }
             BootstrapPromise::Granted { .. } | BootstrapPromise::Free => {}
         }
     }
@@ -173,8 +200,15 @@ impl BootstrapDecision {
 
     /// Proposes a cluster id that was never used.
     pub fn propose(&mut self, cluster: ClusterId) {
-        debug_assert_eq!(self.promise, BootstrapPromise::Free, "a node that has promised something does not propose");
-        self.turn(BootstrapPromise::Granted { cluster, proposer: self.me });
+        debug_assert_eq!(
+            self.promise,
+            BootstrapPromise::Free,
+            "a node that has promised something does not propose"
+        );
+        self.turn(BootstrapPromise::Granted {
+            cluster,
+            proposer: self.me,
+        });
         if self.expect <= 1 {
             self.turn(BootstrapPromise::Making(cluster));
         }
@@ -190,9 +224,15 @@ impl BootstrapDecision {
         let members = |of: Option<ClusterId>| -> BTreeSet<NodeId> {
             let is_member = |message: &&BootstrapMessage| match message.promise {
                 BootstrapPromise::Member(cluster) => of.is_none_or(|wanted| wanted == cluster),
-                BootstrapPromise::Free | BootstrapPromise::Granted { .. } | BootstrapPromise::Making(_) => false,
+                BootstrapPromise::Free
+                | BootstrapPromise::Granted { .. }
+                | BootstrapPromise::Making(_) => false,
             };
-            self.heard.values().filter(is_member).map(|message| message.node).collect()
+            self.heard
+                .values()
+                .filter(is_member)
+                .map(|message| message.node)
+                .collect()
         };
         match self.promise {
             BootstrapPromise::Making(cluster) => BootstrapStep::Make(cluster),
@@ -201,9 +241,9 @@ impl BootstrapDecision {
                 let members = members(Some(cluster));
                 match (members.is_empty(), proposer == self.me) {
                     (false, _) => BootstrapStep::Join(members),
-                    (true, true) => {
-                        BootstrapStep::Ask(MissingNodes::Grants(self.expect.saturating_sub(self.grants.len() + 1)))
-                    }
+                    (true, true) => BootstrapStep::Ask(MissingNodes::Grants(
+                        self.expect.saturating_sub(self.grants.len() + 1),
+                    )),
                     (true, false) => BootstrapStep::Ask(MissingNodes::Proposer(proposer)),
                 }
             }
@@ -213,10 +253,18 @@ impl BootstrapDecision {
                     return BootstrapStep::Join(members);
                 }
                 // Nodes that expect another number do not count.
-                let alike: Vec<_> = self.heard.values().filter(|message| message.expect == self.expect).collect();
-                let all_free = alike.iter().all(|message| message.promise == BootstrapPromise::Free);
+                let alike: Vec<_> = self
+                    .heard
+                    .values()
+                    .filter(|message| message.expect == self.expect)
+                    .collect();
+                let all_free = alike
+                    .iter()
+                    .all(|message| message.promise == BootstrapPromise::Free);
                 match self.expect.saturating_sub(alike.len() + 1) {
-                    0 if all_free && alike.iter().all(|message| self.me < message.node) => BootstrapStep::Propose,
+                    0 if all_free && alike.iter().all(|message| self.me < message.node) => {
+                        BootstrapStep::Propose
+                    }
                     0 => BootstrapStep::Ask(MissingNodes::Proposal),
                     missing => BootstrapStep::Ask(MissingNodes::Nodes(missing)),
                 }

@@ -1,13 +1,14 @@
 //! Which nodes' wall clocks may decide when something is due.
 //!
-//! No node knows the true time; each node knows by how much the other clocks differ from its own. The median of the
-//! meta group's voters counts as the time. There is an odd number of voters, so one wrong clock, however far off, does
-//! not move the median beyond the right ones. A node whose clock differs from it by more than the cluster allows
-//! neither claims nor keeps partitions: reminders of its partitions would fire early or late by that much.
+//! No node knows the true time; each node knows by how much the other clocks differ from its own.
+//! The median of the meta group's voters counts as the time. There is an odd number of voters, so
+//! one wrong clock, however far off, does not move the median beyond the right ones. A node whose
+//! clock differs from it by more than the cluster allows neither claims nor keeps partitions:
+//! reminders of its partitions would fire early or late by that much.
 //!
-//! If some voters cannot be reached, the median can be one of several clocks. A node then counts as off only if it is
-//! off by each of them. Without a majority of the voters, no node counts as off. Each difference is measured with an
-//! error, and the error counts in favour of the node.
+//! If some voters cannot be reached, the median can be one of several clocks. A node then counts as
+//! off only if it is off by each of them. Without a majority of the voters, no node counts as off.
+//! Each difference is measured with an error, and the error counts in favour of the node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,36 +25,50 @@ pub struct MeasuredOffset {
     pub error: Duration,
 }
 
-/// How far the clock of a log may be ahead of its owner's. A new claim would lower it, but cuts off long turns.
+/// How far the clock of a log may be ahead of its owner's. A new claim would lower it, but cuts off
+/// long turns.
 const MAX_LOG_LEAD: Duration = Duration::from_secs(5);
 
-/// How far the clock of a partition's log is ahead of its owner's wall clock. Values expire by the later of the two.
+/// How far the clock of a partition's log is ahead of its owner's wall clock. Values expire by the
+/// later of the two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogClockLead {
     /// The owner adds this much to the expiry of each value that it writes. Mostly zero.
     Small(Duration),
-    /// A new claim must lower the clock of the log. Until then the owner writes no value that expires.
+    /// A new claim must lower the clock of the log. Until then the owner writes no value that
+    /// expires.
     Large,
 }
 
 impl LogClockLead {
-    /// `logged` is the clock of the log, and `most` the difference between two clocks that the cluster allows.
+    /// `logged` is the clock of the log, and `most` the difference between two clocks that the
+    /// cluster allows.
     pub fn of(logged: Timestamp, wall: Timestamp, most: Duration) -> Self {
         let lead = logged.saturating_since(wall);
-        if lead > MAX_LOG_LEAD.max(most) { Self::Large } else { Self::Small(lead) }
+        if lead > MAX_LOG_LEAD.max(most) {
+            Self::Large
+        } else {
+            Self::Small(lead)
+        }
     }
 }
 
-/// Judges the clock of `node`. `offsets`: the differences that this node has measured, with 0 for itself; `voters`:
-/// those of the meta group; `most`: the difference that the cluster allows.
+/// Judges the clock of `node`. `offsets`: the differences that this node has measured, with 0 for
+/// itself; `voters`: those of the meta group; `most`: the difference that the cluster allows.
 pub fn judge(
     node: NodeId,
     offsets: &BTreeMap<NodeId, MeasuredOffset>,
     voters: &[NodeId],
     most: Duration,
 ) -> ClockVerdict {
-    let Some(own) = offsets.get(&node) else { return ClockVerdict::Good };
-    let mut heard: Vec<MeasuredOffset> = voters.iter().filter_map(|voter| offsets.get(voter)).copied().collect();
+    let Some(own) = offsets.get(&node) else {
+        return ClockVerdict::Good;
+    };
+    let mut heard: Vec<MeasuredOffset> = voters
+        .iter()
+        .filter_map(|voter| offsets.get(voter))
+        .copied()
+        .collect();
     if heard.len() <= voters.len() / 2 {
         return ClockVerdict::Good;
     }
@@ -61,10 +76,15 @@ pub fn judge(
     let missing = voters.len() - heard.len();
     // The missing voters could be at either end, so the median is between these two.
     let middle = voters.len() / 2;
-    let (low, high) = (heard[middle - missing.min(middle)], heard[middle.min(heard.len() - 1)]);
+    let (low, high) = (
+        heard[middle - missing.min(middle)],
+        heard[middle.min(heard.len() - 1)],
+    );
     let most = micros(most);
     let beyond = |median: MeasuredOffset| {
-        let allowed = most.saturating_add(micros(own.error)).saturating_add(micros(median.error));
+        let allowed = most
+            .saturating_add(micros(own.error))
+            .saturating_add(micros(median.error));
         let by = own.micros.saturating_sub(median.micros);
         (by.saturating_abs() > allowed).then_some(by)
     };
@@ -91,25 +111,45 @@ mod tests {
 
     #[test]
     fn only_a_large_lead_of_the_log_needs_a_claim() {
-        let lead = |logged, most| LogClockLead::of(Timestamp::from_secs(logged), Timestamp::from_secs(100), most);
+        let lead = |logged, most| {
+            LogClockLead::of(
+                Timestamp::from_secs(logged),
+                Timestamp::from_secs(100),
+                most,
+            )
+        };
         let small = |seconds| LogClockLead::Small(Duration::from_secs(seconds));
-        assert_eq!([90, 100, 105].map(|logged| lead(logged, MOST)), [small(0), small(0), small(5)]);
-        assert_eq!([106, 7_300].map(|logged| lead(logged, MOST)), [LogClockLead::Large; 2]);
+        assert_eq!(
+            [90, 100, 105].map(|logged| lead(logged, MOST)),
+            [small(0), small(0), small(5)]
+        );
+        assert_eq!(
+            [106, 7_300].map(|logged| lead(logged, MOST)),
+            [LogClockLead::Large; 2]
+        );
         assert_eq!(lead(106, MOST * 10), small(6), "a claim would not lower it");
     }
 
     fn offsets(seconds: &[(u64, i64)]) -> BTreeMap<NodeId, MeasuredOffset> {
-        let offset = |seconds: i64| MeasuredOffset { micros: seconds * SECOND, error: Duration::from_millis(1) };
-        seconds.iter().map(|(node, seconds)| (NodeId(*node), offset(*seconds))).collect()
+        let offset = |seconds: i64| MeasuredOffset {
+            micros: seconds * SECOND,
+            error: Duration::from_millis(1),
+        };
+        seconds
+            .iter()
+            .map(|(node, seconds)| (NodeId(*node), offset(*seconds)))
+            .collect()
     }
 
     fn verdicts(seconds: &[(u64, i64)], voters: &[u64]) -> Vec<i64> {
         let voters: Vec<_> = voters.iter().copied().map(NodeId).collect();
         let offsets = offsets(seconds);
-        let judged = offsets.keys().map(|node| match judge(*node, &offsets, &voters, MOST) {
-            ClockVerdict::Good => 0,
-            ClockVerdict::Off(by) => by / SECOND,
-        });
+        let judged = offsets
+            .keys()
+            .map(|node| match judge(*node, &offsets, &voters, MOST) {
+                ClockVerdict::Good => 0,
+                ClockVerdict::Off(by) => by / SECOND,
+            });
         judged.collect()
     }
 
@@ -133,20 +173,37 @@ mod tests {
         assert_eq!(verdicts(&[(1, 0), (2, 9)], &[1, 2, 3]), [0, 0]);
         assert_eq!(verdicts(&[(1, 0), (2, 0), (7, 9)], &[1, 2, 3]), [0, 0, 9]);
         assert_eq!(verdicts(&[(1, 0), (2, 18), (7, 9)], &[1, 2, 3]), [0, 0, 0]);
-        assert_eq!(verdicts(&[(1, 0), (7, 9)], &[1, 2, 3]), [0, 0], "one voter is not a majority");
+        assert_eq!(
+            verdicts(&[(1, 0), (7, 9)], &[1, 2, 3]),
+            [0, 0],
+            "one voter is not a majority"
+        );
     }
 
     #[test]
     fn a_difference_within_the_error_of_measurement_is_allowed() {
         let mut offsets = offsets(&[(1, 0), (2, 2)]);
-        assert_eq!(judge(NodeId(2), &offsets, &[NodeId(1)], MOST), ClockVerdict::Off(2 * SECOND));
-        offsets.insert(NodeId(2), MeasuredOffset { micros: 2 * SECOND, error: Duration::from_secs(1) });
-        assert_eq!(judge(NodeId(2), &offsets, &[NodeId(1)], MOST), ClockVerdict::Good);
+        assert_eq!(
+            judge(NodeId(2), &offsets, &[NodeId(1)], MOST),
+            ClockVerdict::Off(2 * SECOND)
+        );
+        offsets.insert(
+            NodeId(2),
+            MeasuredOffset {
+                micros: 2 * SECOND,
+                error: Duration::from_secs(1),
+            },
+        );
+        assert_eq!(
+            judge(NodeId(2), &offsets, &[NodeId(1)], MOST),
+            ClockVerdict::Good
+        );
     }
 
     proptest! {
-        /// The result does not depend on the node that judges or on voters that cannot be reached: no node within the
-        /// limit of the true median is found off, and with all voters reached every node beyond it is.
+        /// The result does not depend on the node that judges or on voters that cannot be reached:
+        /// no node within the limit of the true median is found off, and with all voters reached
+        /// every node beyond it is.
         #[test]
         fn only_clocks_beyond_the_limit_are_found_off(
             clocks in prop::collection::vec(-5..5_i64, 1..8),

@@ -1,7 +1,7 @@
 //! The rules of membership and placement, without a clock, a task or I/O.
 //!
-//! Each function takes what a node knows and the time, and returns what the node has to do. `callboard-network` and
-//! `callboard-cluster` carry that out.
+//! Each function takes what a node knows and the time, and returns what the node has to do.
+//! `callboard-network` and `callboard-cluster` carry that out.
 //!
 //! | module | decides |
 //! |---|---|

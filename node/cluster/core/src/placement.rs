@@ -1,10 +1,11 @@
 //! Which nodes hold the replicas of each partition, and how the cluster gets there.
 //!
-//! These are two separate questions. *Where should everything be?* is answered by [`propose()`]: a pure function of the
-//! registered nodes and the present table. It runs when either changes, and the meta group commits its result. *What is
-//! the next step on the way?* is answered by [`step`]: a pure function of one row of that table and of what its group
-//! reports. The node that leads the group calls it again and again. It does not have to remember what it or the former
-//! leader did before.
+//! These are two separate questions. *Where should everything be?* is answered by [`propose()`]: a
+//! pure function of the registered nodes and the present table. It runs when either changes, and
+//! the meta group commits its result. *What is the next step on the way?* is answered by [`step`]:
+//! a pure function of one row of that table and of what its group reports. The node that leads the
+//! group calls it again and again. It does not have to remember what it or the former leader did
+//! before.
 //!
 //! ```text
 //!   members + table ── propose ──► target table, a few rows at a time ──┐
@@ -12,10 +13,10 @@
 //!   LivenessTracker (nodes up, since when) ─────────────────────────────┘
 //! ```
 //!
-//! The rule of voters: a group always has an odd number of them. With one or two storage nodes it has one voter (the
-//! second node holds a learner), with three or more it has three, as far as the replication factor allows. All
-//! registered nodes count, whether or not they are up: if a cluster made its groups smaller because nodes do not
-//! answer, it could become two clusters.
+//! The rule of voters: a group always has an odd number of them. With one or two storage nodes it
+//! has one voter (the second node holds a learner), with three or more it has three, as far as the
+//! replication factor allows. All registered nodes count, whether or not they are up: if a cluster
+//! made its groups smaller because nodes do not answer, it could become two clusters.
 //!
 //! | module | decides |
 //! |---|---|
@@ -76,7 +77,11 @@ pub struct MoveLimits {
 
 impl Default for MoveLimits {
     fn default() -> Self {
-        Self { moves: 8, transfers: 2, caught_up: 256 }
+        Self {
+            moves: 8,
+            transfers: 2,
+            caught_up: 256,
+        }
     }
 }
 
@@ -87,8 +92,8 @@ pub struct PlacementNode {
     pub node: NodeId,
     /// Nodes of one zone may fail together. If all are empty, no zones are known.
     pub zone: Arc<str>,
-    /// Its share in relation to others, 1 to [`MAX_WEIGHT`](crate::placement::ring::MAX_WEIGHT); other values are
-    /// limited to that.
+    /// Its share in relation to others, 1 to [`MAX_WEIGHT`](crate::placement::ring::MAX_WEIGHT);
+    /// other values are limited to that.
     pub weight: u32,
     /// From [`LivenessTracker::standing`], or `Out`.
     pub standing: NodeStanding,
@@ -99,14 +104,14 @@ pub struct PlacementNode {
 pub enum NodeStanding {
     /// A storage node that answers.
     Live,
-    /// A storage node that is about to stop for a while. It keeps its replicas. Where it is the only voter of a group,
-    /// its vote moves to another node, so that the group can continue.
+    /// A storage node that is about to stop for a while. It keeps its replicas. Where it is the
+    /// only voter of a group, its vote moves to another node, so that the group can continue.
     Stopping,
-    /// A storage node that does not answer, or did not until a moment ago. It keeps its replicas up to its share, and
-    /// gets no others while other nodes can take them.
+    /// A storage node that does not answer, or did not until a moment ago. It keeps its replicas up
+    /// to its share, and gets no others while other nodes can take them.
     Down,
-    /// A storage node that has not answered for too long. Its replicas are created again on other nodes where there is
-    /// room. It still counts as a registered node.
+    /// A storage node that has not answered for too long. Its replicas are created again on other
+    /// nodes where there is room. It still counts as a registered node.
     Lost,
     /// A gateway, or a node that leaves or is drained: it holds nothing.
     Out,
@@ -151,12 +156,18 @@ impl TargetRow {
     }
 
     fn of_role(&self, role: VotingRole) -> impl Iterator<Item = NodeId> + '_ {
-        self.replicas.iter().filter(move |replica| replica.role == role).map(|replica| replica.node)
+        self.replicas
+            .iter()
+            .filter(move |replica| replica.role == role)
+            .map(|replica| replica.node)
     }
 
     /// `None`: the node holds no replica.
     pub(crate) fn role_of(&self, node: NodeId) -> Option<VotingRole> {
-        self.replicas.iter().find(|replica| replica.node == node).map(|replica| replica.role)
+        self.replicas
+            .iter()
+            .find(|replica| replica.node == node)
+            .map(|replica| replica.role)
     }
 }
 
@@ -180,11 +191,19 @@ impl PlacementTable {
 
     /// For how many partitions a node is the preferred leader.
     pub fn leads(&self, node: NodeId) -> u32 {
-        self.rows.iter().flatten().filter(|row| row.leader == node).count() as u32
+        self.rows
+            .iter()
+            .flatten()
+            .filter(|row| row.leader == node)
+            .count() as u32
     }
 
     /// How many replicas a node should hold.
     pub fn holds(&self, node: NodeId) -> u32 {
-        self.rows.iter().flatten().filter(|row| row.role_of(node).is_some()).count() as u32
+        self.rows
+            .iter()
+            .flatten()
+            .filter(|row| row.role_of(node).is_some())
+            .count() as u32
     }
 }

@@ -1,11 +1,12 @@
 //! What happens to a group when nodes are lost for good.
 //!
-//! A group that still has a majority needs nothing. One that has lost its majority continues with a single copy, the
-//! one with the latest entry: by Raft's rules it has every committed entry that any other copy has. Entries that only
-//! lost nodes had are gone. A group without any copy starts again empty.
+//! A group that still has a majority needs nothing. One that has lost its majority continues with a
+//! single copy, the one with the latest entry: by Raft's rules it has every committed entry that
+//! any other copy has. Entries that only lost nodes had are gone. A group without any copy starts
+//! again empty.
 //!
-//! "Latest" is Raft's comparison of logs, by the term and then the index of the last entry: Ongaro and Ousterhout, "In
-//! Search of an Understandable Consensus Algorithm", 2014, section 5.4.1.
+//! "Latest" is Raft's comparison of logs, by the term and then the index of the last entry: Ongaro
+//! and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014, section 5.4.1.
 
 use std::collections::BTreeSet;
 
@@ -34,13 +35,17 @@ pub enum GroupFate {
 /// Decides for a group whose voters are `electorates`, as its latest copy knows them.
 pub fn decide(electorates: &[BTreeSet<NodeId>], copies: &[ReplicaCopy]) -> GroupFate {
     let is_there = |node: &&NodeId| copies.iter().any(|copy| copy.node == **node);
-    let has_majority = |voters: &BTreeSet<NodeId>| voters.iter().filter(is_there).count() > voters.len() / 2;
+    let has_majority =
+        |voters: &BTreeSet<NodeId>| voters.iter().filter(is_there).count() > voters.len() / 2;
     if !electorates.is_empty() && electorates.iter().all(has_majority) {
         return GroupFate::Unharmed;
     }
-    // Of equal copies, the one on the node with the lowest id counts, so that every node decides the same.
-    let latest =
-        copies.iter().filter(|copy| copy.last > (0, 0)).max_by_key(|copy| (copy.last, std::cmp::Reverse(copy.node)));
+    // Of equal copies, the one on the node with the lowest id counts, so that every node decides
+    // the same.
+    let latest = copies
+        .iter()
+        .filter(|copy| copy.last > (0, 0))
+        .max_by_key(|copy| (copy.last, std::cmp::Reverse(copy.node)));
     latest.map_or(GroupFate::Gone, |copy| GroupFate::Alone(copy.node))
 }
 
@@ -53,28 +58,54 @@ mod tests {
     }
 
     fn copies(of: &[(u64, u64, u64)]) -> Vec<ReplicaCopy> {
-        of.iter().map(|(node, term, index)| ReplicaCopy { node: NodeId(*node), last: (*term, *index) }).collect()
+        of.iter()
+            .map(|(node, term, index)| ReplicaCopy {
+                node: NodeId(*node),
+                last: (*term, *index),
+            })
+            .collect()
     }
 
     #[test]
     fn a_majority_needs_no_recovery_and_while_voters_change_both_must_have_one() {
-        assert_eq!(decide(&[voters(&[1, 2, 3])], &copies(&[(1, 1, 5), (2, 1, 5)])), GroupFate::Unharmed);
+        assert_eq!(
+            decide(&[voters(&[1, 2, 3])], &copies(&[(1, 1, 5), (2, 1, 5)])),
+            GroupFate::Unharmed
+        );
         let both = [voters(&[1, 2, 3]), voters(&[3, 4, 5])];
-        assert_eq!(decide(&both, &copies(&[(1, 1, 5), (2, 1, 5)])), GroupFate::Alone(NodeId(1)));
+        assert_eq!(
+            decide(&both, &copies(&[(1, 1, 5), (2, 1, 5)])),
+            GroupFate::Alone(NodeId(1))
+        );
     }
 
     #[test]
     fn the_copy_with_the_latest_entry_becomes_the_group_with_or_without_a_vote() {
         let five = [voters(&[1, 2, 3, 4, 5])];
-        assert_eq!(decide(&five, &copies(&[(1, 2, 90), (2, 3, 40)])), GroupFate::Alone(NodeId(2)));
-        assert_eq!(decide(&five, &copies(&[(2, 3, 41), (1, 3, 40)])), GroupFate::Alone(NodeId(2)));
-        assert_eq!(decide(&five, &copies(&[(2, 3, 40), (1, 3, 40)])), GroupFate::Alone(NodeId(1)));
-        assert_eq!(decide(&[voters(&[1])], &copies(&[(2, 1, 7)])), GroupFate::Alone(NodeId(2)));
+        assert_eq!(
+            decide(&five, &copies(&[(1, 2, 90), (2, 3, 40)])),
+            GroupFate::Alone(NodeId(2))
+        );
+        assert_eq!(
+            decide(&five, &copies(&[(2, 3, 41), (1, 3, 40)])),
+            GroupFate::Alone(NodeId(2))
+        );
+        assert_eq!(
+            decide(&five, &copies(&[(2, 3, 40), (1, 3, 40)])),
+            GroupFate::Alone(NodeId(1))
+        );
+        assert_eq!(
+            decide(&[voters(&[1])], &copies(&[(2, 1, 7)])),
+            GroupFate::Alone(NodeId(2))
+        );
     }
 
     #[test]
     fn an_empty_copy_does_not_count() {
-        assert_eq!(decide(&[voters(&[1])], &copies(&[(2, 0, 0)])), GroupFate::Gone);
+        assert_eq!(
+            decide(&[voters(&[1])], &copies(&[(2, 0, 0)])),
+            GroupFate::Gone
+        );
         assert_eq!(decide(&[voters(&[1])], &[]), GroupFate::Gone);
     }
 }

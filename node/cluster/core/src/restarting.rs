@@ -1,4 +1,5 @@
-//! Apps and actor types whose nodes stop in order. Calls wait for them, because they may start again.
+//! Apps and actor types whose nodes stop in order. Calls wait for them, because they may start
+//! again.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -23,7 +24,8 @@ impl<K: Eq + Hash> RestartingSet<K> {
     /// `stopping`: what stops now. Forgets what has stopped too long ago.
     pub fn observe(&mut self, now: Instant, stopping: impl IntoIterator<Item = K>) {
         self.0.extend(stopping.into_iter().map(|key| (key, now)));
-        self.0.retain(|_, seen| now.saturating_since(*seen) < RESTARTED_WITHIN);
+        self.0
+            .retain(|_, seen| now.saturating_since(*seen) < RESTARTED_WITHIN);
     }
 
     /// As of the last [`observe`](Self::observe).
@@ -44,9 +46,13 @@ mod tests {
     #[test]
     fn a_host_that_has_stopped_in_order_may_restart_for_ten_seconds() {
         let mut restarting = RestartingSet::default();
-        for (second, stops, awaited) in
-            [(0, false, false), (1, true, true), (4, true, true), (13, false, true), (14, false, false)]
-        {
+        for (second, stops, awaited) in [
+            (0, false, false),
+            (1, true, true),
+            (4, true, true),
+            (13, false, true),
+            (14, false, false),
+        ] {
             restarting.observe(Instant(second * 1_000_000), stops.then_some("Cat"));
             assert_eq!(restarting.contains(&"Cat"), awaited, "after {second} s");
         }

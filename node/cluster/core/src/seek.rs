@@ -1,7 +1,8 @@
-//! To which node a command for the meta group is sent, and which node is asked for the group's updates.
+//! To which node a command for the meta group is sent, and which node is asked for the group's
+//! updates.
 //!
-//! This node knows the members of the group from a row that may be old, or ahead of a change that is not finished. So
-//! each attempt goes to another node.
+//! This node knows the members of the group from a row that may be old, or ahead of a change that
+//! is not finished. So each attempt goes to another node.
 
 use std::collections::BTreeSet;
 
@@ -17,28 +18,42 @@ pub enum NewsSource {
 }
 
 /// One of `holders`, the nodes that may have a replica of the group. Each `turn` names another one.
-pub fn leader(holders: impl IntoIterator<Item = NodeId>, me: NodeId, turn: usize) -> Option<NodeId> {
+pub fn leader(
+    holders: impl IntoIterator<Item = NodeId>,
+    me: NodeId,
+    turn: usize,
+) -> Option<NodeId> {
     let holders: BTreeSet<_> = holders.into_iter().filter(|node| *node != me).collect();
     holders.iter().nth(turn % holders.len().max(1)).copied()
 }
 
-/// Names the members among `nodes` one after the other, and after each round one other node, because all members that
-/// this node knows may have left the group.
+/// Names the members among `nodes` one after the other, and after each round one other node,
+/// because all members that this node knows may have left the group.
 pub fn news(
     nodes: impl IntoIterator<Item = NodeId>,
     is_member: impl Fn(NodeId) -> bool,
     me: NodeId,
     turn: usize,
 ) -> Option<NewsSource> {
-    let (members, others): (Vec<_>, Vec<_>) =
-        nodes.into_iter().filter(|node| *node != me).partition(|node| is_member(*node));
+    let (members, others): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .filter(|node| *node != me)
+        .partition(|node| is_member(*node));
     let (round, at) = (turn / (members.len() + 1), turn % (members.len() + 1));
-    let other = || others.get(round % others.len().max(1)).map(|node| NewsSource::Other(*node));
-    members.get(at).map(|node| NewsSource::Member(*node)).or_else(other)
+    let other = || {
+        others
+            .get(round % others.len().max(1))
+            .map(|node| NewsSource::Other(*node))
+    };
+    members
+        .get(at)
+        .map(|node| NewsSource::Member(*node))
+        .or_else(other)
 }
 
-/// Whether [`news`] may name gateways. Each question needs a link, so a gateway asks other gateways only when it has
-/// had no answer to `unanswered` questions in a row, and that covers all `members` of the group.
+/// Whether [`news`] may name gateways. Each question needs a link, so a gateway asks other gateways
+/// only when it has had no answer to `unanswered` questions in a row, and that covers all `members`
+/// of the group.
 pub const fn asks_gateways(is_gateway: bool, unanswered: usize, members: usize) -> bool {
     !is_gateway || unanswered >= members
 }
@@ -62,22 +77,65 @@ mod tests {
 
     #[test]
     fn a_gateway_asks_other_gateways_only_if_no_member_answers() {
-        assert_eq!([0, 2, 3, 9].map(|unanswered| asks_gateways(true, unanswered, 3)), [false, false, true, true]);
+        assert_eq!(
+            [0, 2, 3, 9].map(|unanswered| asks_gateways(true, unanswered, 3)),
+            [false, false, true, true]
+        );
         assert!(asks_gateways(true, 0, 0), "it knows no member");
-        assert!(asks_gateways(false, 0, 3), "its own row may be old, and gateways follow it");
+        assert!(
+            asks_gateways(false, 0, 3),
+            "its own row may be old, and gateways follow it"
+        );
     }
 
     #[test]
     fn updates_come_from_the_members_and_sometimes_from_another_node() {
         use NewsSource::{Member, Other};
         let asked = |members: &[u64]| -> Vec<NewsSource> {
-            let one = |turn| news((1..=4).map(NodeId), |node| members.contains(&node.0), ME, turn);
+            let one = |turn| {
+                news(
+                    (1..=4).map(NodeId),
+                    |node| members.contains(&node.0),
+                    ME,
+                    turn,
+                )
+            };
             (0..6).filter_map(one).collect()
         };
         let (two, three, four) = (NodeId(2), NodeId(3), NodeId(4));
-        assert_eq!(asked(&[2, 3]), [Member(two), Member(three), Other(four), Member(two), Member(three), Other(four)]);
-        assert_eq!(asked(&[2]), [Member(two), Other(three), Member(two), Other(four), Member(two), Other(three)]);
+        assert_eq!(
+            asked(&[2, 3]),
+            [
+                Member(two),
+                Member(three),
+                Other(four),
+                Member(two),
+                Member(three),
+                Other(four)
+            ]
+        );
+        assert_eq!(
+            asked(&[2]),
+            [
+                Member(two),
+                Other(three),
+                Member(two),
+                Other(four),
+                Member(two),
+                Other(three)
+            ]
+        );
         // The row may be old: a node that seems to be the only member asks other nodes, too.
-        assert_eq!(asked(&[1]), [Other(two), Other(three), Other(four), Other(two), Other(three), Other(four)]);
+        assert_eq!(
+            asked(&[1]),
+            [
+                Other(two),
+                Other(three),
+                Other(four),
+                Other(two),
+                Other(three),
+                Other(four)
+            ]
+        );
     }
 }

@@ -1,19 +1,23 @@
 //! What a node knows of the others at one moment.
 //!
-//! Every node publishes a few facts about itself through gossip. A [`ClusterView`] is built once from the facts of all
-//! nodes and never changes: code that routes a call takes the current view and keeps it for as long as the call needs
-//! it. All of it is only a hint. A wrong hint costs a forward or a retry; what must be agreed is in the logs.
+//! Every node publishes a few facts about itself through gossip. A [`ClusterView`] is built once
+//! from the facts of all nodes and never changes: code that routes a call takes the current view
+//! and keeps it for as long as the call needs it. All of it is only a hint. A wrong hint costs a
+//! forward or a retry; what must be agreed is in the logs.
 //!
 //! How contradictions are resolved:
 //!
-//! - *Two starts of one node.* Gossip still has the former start of a node that restarted, until it expires. The report
-//!   with the higher `node_start` counts, even if it says that the node is down.
-//! - *Two owners of one partition.* Each reports the epoch under which it owns the partition; the higher epoch is the
-//!   later claim. A recovery raises the recovery generation, which counts before the epoch.
-//! - *No owner.* Then the table's preferred leader is asked, if it is up: it will probably claim the partition soon.
+//! - *Two starts of one node.* Gossip still has the former start of a node that restarted, until it
+//!   expires. The report with the higher `node_start` counts, even if it says that the node is
+//!   down.
+//! - *Two owners of one partition.* Each reports the epoch under which it owns the partition; the
+//!   higher epoch is the later claim. A recovery raises the recovery generation, which counts
+//!   before the epoch.
+//! - *No owner.* Then the table's preferred leader is asked, if it is up: it will probably claim
+//!   the partition soon.
 //!
-//! Only nodes that are up host, own or serve anything. A node that is leaving still owns the partitions that it has not
-//! handed over.
+//! Only nodes that are up host, own or serve anything. A node that is leaving still owns the
+//! partitions that it has not handed over.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -46,7 +50,8 @@ pub struct NodeReport {
     pub namespace: Arc<str>,
     /// `None`: the node runs without an app.
     pub app: Option<ViewApp>,
-    /// Actor types that its app hosts, each with the digest of its configuration. Empty while the app is unhealthy.
+    /// Actor types that its app hosts, each with the digest of its configuration. Empty while the
+    /// app is unhealthy.
     pub types: BTreeMap<Arc<str>, u64>,
     /// The highest recovery generation that it has seen.
     pub recovery: u64,
@@ -54,7 +59,8 @@ pub struct NodeReport {
     pub owns: BTreeMap<PartitionId, Epoch>,
     /// The topics have used their share of its disk.
     pub topics_over_budget: bool,
-    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
+    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes
+    /// events.
     pub topics_at_limit: bool,
     /// Its disk needs the room of retained events.
     pub evicts_events: bool,
@@ -137,7 +143,8 @@ pub struct OwnerClaim {
 pub struct TypeHost {
     /// A node that is up and not leaving.
     pub node: NodeId,
-    /// Of its app's whole actor configuration. When it changes, other nodes fetch that configuration again.
+    /// Of its app's whole actor configuration. When it changes, other nodes fetch that
+    /// configuration again.
     pub digest: u64,
 }
 
@@ -168,12 +175,16 @@ impl AppInstances {
 
     /// The nodes of the healthy instances.
     pub fn healthy(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(|instance| instance.healthy).map(|instance| instance.node)
+        self.nodes
+            .iter()
+            .filter(|instance| instance.healthy)
+            .map(|instance| instance.node)
     }
 
     /// All instances, healthy or not, for calls with a hash key. Built when it is first used.
     pub fn ring(&self) -> &Ring<InstanceId> {
-        self.ring.get_or_init(|| Ring::new(self.nodes.iter().map(|instance| (instance.node.into(), 1))))
+        self.ring
+            .get_or_init(|| Ring::new(self.nodes.iter().map(|instance| (instance.node.into(), 1))))
     }
 }
 
@@ -191,17 +202,30 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// The view that results from the reports, which may be in any order and include several of one node.
-    pub fn new(version: u64, partitions: u32, reports: impl IntoIterator<Item = Arc<NodeReport>>) -> Self {
-        let mut view = Self { version, owners: vec![None; partitions as usize], ..Self::default() };
+    /// The view that results from the reports, which may be in any order and include several of one
+    /// node.
+    pub fn new(
+        version: u64,
+        partitions: u32,
+        reports: impl IntoIterator<Item = Arc<NodeReport>>,
+    ) -> Self {
+        let mut view = Self {
+            version,
+            owners: vec![None; partitions as usize],
+            ..Self::default()
+        };
         for report in reports {
             let known = view.nodes.get(&report.node);
             if known.is_none_or(|known| known.node_start <= report.node_start) {
                 view.nodes.insert(report.node, report);
             }
         }
-        let present: Vec<_> =
-            view.nodes.values().filter(|report| report.presence != NodePresence::Down).cloned().collect();
+        let present: Vec<_> = view
+            .nodes
+            .values()
+            .filter(|report| report.presence != NodePresence::Down)
+            .cloned()
+            .collect();
         for report in &present {
             view.take_owners(report);
             view.take_offers(report);
@@ -211,12 +235,18 @@ impl ClusterView {
 
     fn take_owners(&mut self, report: &NodeReport) {
         for (partition, epoch) in &report.owns {
-            let claim = Some(OwnerClaim { recovery: report.recovery, epoch: *epoch });
+            let claim = Some(OwnerClaim {
+                recovery: report.recovery,
+                epoch: *epoch,
+            });
             // A partition number that the cluster does not have is ignored.
             if let Some(owner) = self.owners.get_mut(partition.0 as usize)
                 && owner.is_none_or(|owner| owner.claim < claim)
             {
-                *owner = Some(OwnerLocation { node: report.node, claim });
+                *owner = Some(OwnerLocation {
+                    node: report.node,
+                    claim,
+                });
             }
         }
     }
@@ -229,16 +259,22 @@ impl ClusterView {
         if !report.types.is_empty() {
             let types = self.hosts.entry(report.namespace.clone()).or_default();
             for (name, &digest) in &report.types {
-                types.entry(name.clone()).or_default().push(TypeHost { node, digest });
+                types
+                    .entry(name.clone())
+                    .or_default()
+                    .push(TypeHost { node, digest });
             }
         }
         if let Some(app) = &report.app {
             let apps = self.apps.entry(report.namespace.clone()).or_default();
-            apps.entry(app.id.clone()).or_default().nodes.push(AppInstance {
-                node,
-                healthy: app.healthy,
-                ready: app.ready,
-            });
+            apps.entry(app.id.clone())
+                .or_default()
+                .nodes
+                .push(AppInstance {
+                    node,
+                    healthy: app.healthy,
+                    ready: app.ready,
+                });
         }
     }
 
@@ -254,17 +290,21 @@ impl ClusterView {
 
     /// All nodes but `me` that are not down.
     pub fn running_except(&self, me: NodeId) -> impl Iterator<Item = &Arc<NodeReport>> {
-        self.nodes().filter(move |report| report.node != me && report.presence != NodePresence::Down)
+        self.nodes()
+            .filter(move |report| report.node != me && report.presence != NodePresence::Down)
     }
 
-    /// The report of the node's latest start, even if it is down. `None`: gossip does not know the node.
+    /// The report of the node's latest start, even if it is down. `None`: gossip does not know the
+    /// node.
     pub fn node(&self, node: NodeId) -> Option<&Arc<NodeReport>> {
         self.nodes.get(&node)
     }
 
     /// Whether the node is up. A node that is leaving is still up.
     pub fn is_up(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|report| report.presence != NodePresence::Down)
+        self.nodes
+            .get(&node)
+            .is_some_and(|report| report.presence != NodePresence::Down)
     }
 
     /// Which node to ask about a partition.
@@ -276,12 +316,18 @@ impl ClusterView {
 
     /// The nodes whose apps host an actor type, by id.
     pub fn hosts(&self, namespace: &str, actor_type: &str) -> &[TypeHost] {
-        self.hosts.get(namespace).and_then(|types| types.get(actor_type)).map_or(&[], Vec::as_slice)
+        self.hosts
+            .get(namespace)
+            .and_then(|types| types.get(actor_type))
+            .map_or(&[], Vec::as_slice)
     }
 
     /// Every actor type that has a host.
     pub fn types(&self, namespace: &str) -> impl Iterator<Item = &Arc<str>> {
-        self.hosts.get(namespace).into_iter().flat_map(BTreeMap::keys)
+        self.hosts
+            .get(namespace)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
     }
 
     /// Whether any node has an app.
@@ -292,35 +338,49 @@ impl ClusterView {
     /// The namespaces and ids of the apps that have a healthy instance.
     pub fn healthy_apps(&self) -> impl Iterator<Item = (&str, &str)> {
         self.apps.iter().flat_map(|(namespace, apps)| {
-            let healthy = apps.iter().filter(|(_, app)| app.healthy().next().is_some());
+            let healthy = apps
+                .iter()
+                .filter(|(_, app)| app.healthy().next().is_some());
             healthy.map(|(id, _)| (&**namespace, &**id))
         })
     }
 
     /// Whether the app has a healthy instance.
     pub fn has_healthy(&self, namespace: &str, app_id: &str) -> bool {
-        self.instances(namespace, app_id).is_some_and(|app| app.healthy().next().is_some())
+        self.instances(namespace, app_id)
+            .is_some_and(|app| app.healthy().next().is_some())
     }
 
-    /// The namespace of an app whose node is on the machine of the node `caller`. `None`: no such app, or it is in
-    /// several namespaces.
+    /// The namespace of an app whose node is on the machine of the node `caller`. `None`: no such
+    /// app, or it is in several namespaces.
     ///
-    /// A node that stops may restart. It counts if the app has no other node here, so that calls can wait for it.
+    /// A node that stops may restart. It counts if the app has no other node here, so that calls
+    /// can wait for it.
     pub fn namespace_here(&self, caller: NodeId, app_id: &str) -> Option<&Arc<str>> {
         let own = self.node(caller).and_then(|report| report.host());
         let is_here = |report: &&Arc<NodeReport>| {
             let serves = report.app.as_ref().is_some_and(|app| *app.id == *app_id);
             // Only the nodes of one machine reach each other at a loopback address.
-            let is_loopback = || report.peer.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+            let is_loopback = || {
+                report
+                    .peer
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|address| address.ip().is_loopback())
+            };
             serves && (own.is_some() && report.host() == own || is_loopback())
         };
         let namespace = |presence: NodePresence| {
-            let here = self.nodes().filter(is_here).filter(move |report| report.presence == presence);
+            let here = self
+                .nodes()
+                .filter(is_here)
+                .filter(move |report| report.presence == presence);
             let mut found = here.map(|report| &report.namespace);
             let first = found.next()?;
             Some(found.all(|other| other == first).then_some(first))
         };
-        [NodePresence::Up, NodePresence::Leaving, NodePresence::Down].into_iter().find_map(namespace)?
+        [NodePresence::Up, NodePresence::Leaving, NodePresence::Down]
+            .into_iter()
+            .find_map(namespace)?
     }
 
     /// The instances of an app. `None`: no node has such an app.
@@ -365,16 +425,29 @@ mod tests {
     }
 
     fn owning(report: NodeReport, owns: &[(u32, u64)]) -> NodeReport {
-        let owns = owns.iter().map(|(partition, epoch)| (PartitionId(*partition), Epoch(*epoch))).collect();
+        let owns = owns
+            .iter()
+            .map(|(partition, epoch)| (PartitionId(*partition), Epoch(*epoch)))
+            .collect();
         NodeReport { owns, ..report }
     }
 
     fn hosting(report: NodeReport, types: &[&str]) -> NodeReport {
-        NodeReport { types: types.iter().map(|name| ((*name).into(), 7)).collect(), ..report }
+        NodeReport {
+            types: types.iter().map(|name| ((*name).into(), 7)).collect(),
+            ..report
+        }
     }
 
     fn serving(report: NodeReport, id: &str, healthy: bool) -> NodeReport {
-        NodeReport { app: Some(ViewApp { id: id.into(), healthy, ready: true }), ..report }
+        NodeReport {
+            app: Some(ViewApp {
+                id: id.into(),
+                healthy,
+                ready: true,
+            }),
+            ..report
+        }
     }
 
     fn view(reports: impl IntoIterator<Item = NodeReport>) -> ClusterView {
@@ -382,7 +455,13 @@ mod tests {
     }
 
     fn claimed(node: u64, recovery: u64, epoch: u64) -> Option<OwnerLocation> {
-        Some(OwnerLocation { node: NodeId(node), claim: Some(OwnerClaim { recovery, epoch: Epoch(epoch) }) })
+        Some(OwnerLocation {
+            node: NodeId(node),
+            claim: Some(OwnerClaim {
+                recovery,
+                epoch: Epoch(epoch),
+            }),
+        })
     }
 
     fn no_table() -> PlacementTable {
@@ -391,7 +470,10 @@ mod tests {
 
     #[test]
     fn the_highest_epoch_is_the_owner() {
-        let view = view([owning(report(1), &[(0, 5), (1, 2)]), owning(report(2), &[(0, 6), (1, 1)])]);
+        let view = view([
+            owning(report(1), &[(0, 5), (1, 2)]),
+            owning(report(2), &[(0, 6), (1, 1)]),
+        ]);
         assert_eq!(view.owner(PartitionId(0), &no_table()), claimed(2, 0, 6));
         assert_eq!(view.owner(PartitionId(1), &no_table()), claimed(1, 0, 2));
         assert_eq!(view.owner(PartitionId(2), &no_table()), None);
@@ -399,7 +481,10 @@ mod tests {
 
     #[test]
     fn epochs_from_before_a_recovery_do_not_count() {
-        let recovered = NodeReport { recovery: 1, ..owning(report(1), &[(0, 1)]) };
+        let recovered = NodeReport {
+            recovery: 1,
+            ..owning(report(1), &[(0, 1)])
+        };
         assert_eq!(
             view([recovered, owning(report(2), &[(0, 99)])]).owner(PartitionId(0), &no_table()),
             claimed(1, 1, 1)
@@ -414,15 +499,31 @@ mod tests {
 
     #[test]
     fn without_a_claim_the_preferred_leader_is_asked_if_it_is_up() {
-        let member =
-            |node| PlacementNode { node: NodeId(node), zone: "".into(), weight: 1, standing: NodeStanding::Live };
+        let member = |node| PlacementNode {
+            node: NodeId(node),
+            zone: "".into(),
+            weight: 1,
+            standing: NodeStanding::Live,
+        };
         let table = propose(&[member(1)], &PlacementTable::default(), 4, 3);
-        let preferred = Some(OwnerLocation { node: NodeId(1), claim: None });
-        assert_eq!(view([report(1), report(2)]).owner(PartitionId(0), &table), preferred);
+        let preferred = Some(OwnerLocation {
+            node: NodeId(1),
+            claim: None,
+        });
+        assert_eq!(
+            view([report(1), report(2)]).owner(PartitionId(0), &table),
+            preferred
+        );
         assert_eq!(view([report(2)]).owner(PartitionId(0), &table), None);
-        let down = NodeReport { presence: NodePresence::Down, ..report(1) };
+        let down = NodeReport {
+            presence: NodePresence::Down,
+            ..report(1)
+        };
         assert_eq!(view([down]).owner(PartitionId(0), &table), None);
-        assert_eq!(view([report(1), owning(report(2), &[(0, 1)])]).owner(PartitionId(0), &table), claimed(2, 0, 1));
+        assert_eq!(
+            view([report(1), owning(report(2), &[(0, 1)])]).owner(PartitionId(0), &table),
+            claimed(2, 0, 1)
+        );
     }
 
     #[test]
@@ -432,11 +533,21 @@ mod tests {
             namespace: namespace.into(),
             ..serving(report(node), "shop", true)
         };
-        let (here, same, other) = (at(1, "127.0.0.1:5", "a"), at(2, "[::1]:5", "a"), at(2, "127.0.0.1:6", "b"));
+        let (here, same, other) = (
+            at(1, "127.0.0.1:5", "a"),
+            at(2, "[::1]:5", "a"),
+            at(2, "127.0.0.1:6", "b"),
+        );
         let (real, named) = (at(3, "10.0.0.3:5", "b"), at(4, "box:5", "c"));
         let [leaves, gone] =
-            [NodePresence::Leaving, NodePresence::Down].map(|presence| NodeReport { presence, ..here.clone() });
-        let other_leaves = NodeReport { presence: NodePresence::Leaving, ..other.clone() };
+            [NodePresence::Leaving, NodePresence::Down].map(|presence| NodeReport {
+                presence,
+                ..here.clone()
+            });
+        let other_leaves = NodeReport {
+            presence: NodePresence::Leaving,
+            ..other.clone()
+        };
         for (caller, reports, namespace) in [
             ("127.0.0.1:9", vec![&here, &same, &real], Some("a")),
             ("127.0.0.1:9", vec![&here, &other], None),
@@ -449,9 +560,14 @@ mod tests {
             ("127.0.0.1:9", vec![&leaves, &other], Some("b")),
             ("127.0.0.1:9", vec![&gone, &other_leaves], Some("b")),
         ] {
-            let asks = NodeReport { peer: caller.into(), ..report(9) };
+            let asks = NodeReport {
+                peer: caller.into(),
+                ..report(9)
+            };
             let view = view(reports.iter().map(|report| (*report).clone()).chain([asks]));
-            let found = view.namespace_here(NodeId(9), "shop").map(|namespace| &**namespace);
+            let found = view
+                .namespace_here(NodeId(9), "shop")
+                .map(|namespace| &**namespace);
             assert_eq!(found, namespace, "{caller} {reports:?}");
         }
     }
@@ -459,50 +575,124 @@ mod tests {
     #[test]
     fn the_latest_start_of_a_node_counts() {
         let former = hosting(owning(report(1), &[(0, 9)]), &["Cat"]);
-        let back = NodeReport { node_start: 2, ..report(1) };
-        for reports in [[former.clone(), back.clone()], [back.clone(), former.clone()]] {
+        let back = NodeReport {
+            node_start: 2,
+            ..report(1)
+        };
+        for reports in [
+            [former.clone(), back.clone()],
+            [back.clone(), former.clone()],
+        ] {
             let view = view(reports);
-            assert_eq!((view.owner(PartitionId(0), &no_table()), view.hosts("default", "Cat")), (None, &[][..]));
+            assert_eq!(
+                (
+                    view.owner(PartitionId(0), &no_table()),
+                    view.hosts("default", "Cat")
+                ),
+                (None, &[][..])
+            );
             assert_eq!(view.nodes().count(), 1);
         }
-        let gone = NodeReport { presence: NodePresence::Down, ..back };
-        assert!(!view([former, gone]).is_up(NodeId(1)), "also when it is down");
+        let gone = NodeReport {
+            presence: NodePresence::Down,
+            ..back
+        };
+        assert!(
+            !view([former, gone]).is_up(NodeId(1)),
+            "also when it is down"
+        );
     }
 
     #[test]
     fn a_node_that_is_down_offers_nothing_and_one_that_leaves_only_what_it_still_owns() {
         let full = |presence| {
-            let report = serving(hosting(owning(report(1), &[(0, 3)]), &["Cat"]), "shop", true);
+            let report = serving(
+                hosting(owning(report(1), &[(0, 3)]), &["Cat"]),
+                "shop",
+                true,
+            );
             view([NodeReport { presence, ..report }])
         };
         let offers = |view: &ClusterView| {
-            (!view.hosts("default", "Cat").is_empty(), view.instances("default", "shop").is_some())
+            (
+                !view.hosts("default", "Cat").is_empty(),
+                view.instances("default", "shop").is_some(),
+            )
         };
         let owner = |view: &ClusterView| view.owner(PartitionId(0), &no_table()).is_some();
-        let [up, leaving, down] = [NodePresence::Up, NodePresence::Leaving, NodePresence::Down].map(full);
-        assert_eq!((offers(&up), owner(&up), up.is_up(NodeId(1))), ((true, true), true, true));
-        assert_eq!((offers(&leaving), owner(&leaving), leaving.is_up(NodeId(1))), ((false, false), true, true));
-        assert_eq!((offers(&down), owner(&down), down.is_up(NodeId(1))), ((false, false), false, false));
-        assert_eq!(down.node(NodeId(1)).map(|node| &*node.name), Some("node-1"), "but its name is known");
+        let [up, leaving, down] =
+            [NodePresence::Up, NodePresence::Leaving, NodePresence::Down].map(full);
+        assert_eq!(
+            (offers(&up), owner(&up), up.is_up(NodeId(1))),
+            ((true, true), true, true)
+        );
+        assert_eq!(
+            (offers(&leaving), owner(&leaving), leaving.is_up(NodeId(1))),
+            ((false, false), true, true)
+        );
+        assert_eq!(
+            (offers(&down), owner(&down), down.is_up(NodeId(1))),
+            ((false, false), false, false)
+        );
+        assert_eq!(
+            down.node(NodeId(1)).map(|node| &*node.name),
+            Some("node-1"),
+            "but its name is known"
+        );
     }
 
     #[test]
     fn namespaces_are_apart() {
-        let other = NodeReport { namespace: "prod".into(), ..serving(hosting(report(2), &["Cat"]), "shop", false) };
-        let view = view([serving(hosting(report(1), &["Cat", "Dog"]), "shop", true), other]);
-        let hosts = |namespace, name| view.hosts(namespace, name).iter().map(|host| host.node.0).collect::<Vec<_>>();
-        assert_eq!((hosts("default", "Cat"), hosts("prod", "Cat"), hosts("prod", "Dog")), (vec![1], vec![2], vec![]));
-        assert_eq!(view.types("default").map(|name| &**name).collect::<Vec<_>>(), ["Cat", "Dog"]);
+        let other = NodeReport {
+            namespace: "prod".into(),
+            ..serving(hosting(report(2), &["Cat"]), "shop", false)
+        };
+        let view = view([
+            serving(hosting(report(1), &["Cat", "Dog"]), "shop", true),
+            other,
+        ]);
+        let hosts = |namespace, name| {
+            view.hosts(namespace, name)
+                .iter()
+                .map(|host| host.node.0)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            (
+                hosts("default", "Cat"),
+                hosts("prod", "Cat"),
+                hosts("prod", "Dog")
+            ),
+            (vec![1], vec![2], vec![])
+        );
+        assert_eq!(
+            view.types("default")
+                .map(|name| &**name)
+                .collect::<Vec<_>>(),
+            ["Cat", "Dog"]
+        );
         let instances = view.instances("prod", "shop").expect("known");
-        assert_eq!(instances.nodes(), [AppInstance { node: NodeId(2), healthy: false, ready: true }]);
-        assert!(view.instances("test", "shop").is_none() && view.instances("prod", "cart").is_none());
+        assert_eq!(
+            instances.nodes(),
+            [AppInstance {
+                node: NodeId(2),
+                healthy: false,
+                ready: true
+            }]
+        );
+        assert!(
+            view.instances("test", "shop").is_none() && view.instances("prod", "cart").is_none()
+        );
     }
 
     #[test]
     fn the_ring_of_an_app_has_its_instances_healthy_or_not() {
         let view = view((1..=5).map(|node| serving(report(node), "shop", node % 2 == 0)));
         let instances = view.instances("default", "shop").expect("known");
-        assert_eq!(instances.ring(), &Ring::new((1..=5).map(|node| (InstanceId(node), 1))));
+        assert_eq!(
+            instances.ring(),
+            &Ring::new((1..=5).map(|node| (InstanceId(node), 1)))
+        );
     }
 
     proptest! {

@@ -1,27 +1,36 @@
 //! Which nodes vote in the meta group.
 //!
-//! The meta group moves as every group does ([`step::next`](crate::placement::step::next)), but its row is not in the
-//! table. [`target`] makes that row from the registered storage nodes: one voter on one or two nodes, three on three or
-//! four, five on five or more. If there is one more node, it is a learner: it has the data already when it has to
-//! replace a lost voter. All other nodes follow the committed log as readers and are not members.
+//! The meta group moves as every group does ([`step::next`](crate::placement::step::next)), but its
+//! row is not in the table. [`target`] makes that row from the registered storage nodes: one voter
+//! on one or two nodes, three on three or four, five on five or more. If there is one more node, it
+//! is a learner: it has the data already when it has to replace a lost voter. All other nodes
+//! follow the committed log as readers and are not members.
 //!
-//! The group changes without an operator. These rules keep that safe even if half of the machines fail:
+//! The group changes without an operator. These rules keep that safe even if half of the machines
+//! fail:
 //!
-//! - Registered nodes count, whether or not they are up. There are fewer voters only after a node was removed.
-//! - A voter is replaced after it has not answered for the whole wait of [`LIVENESS`], and then by a node that answers.
-//!   That wait is shorter than for partitions: the meta group is small, and all placement waits for it.
+//! - Registered nodes count, whether or not they are up. There are fewer voters only after a node
+//!   was removed.
+//! - A voter is replaced after it has not answered for the whole wait of [`LIVENESS`], and then by
+//!   a node that answers. That wait is shorter than for partitions: the meta group is small, and
+//!   all placement waits for it.
 //! - Voters change only if a majority is up both before and after the change; the steps check that.
-//! - A voter keeps its vote unless it is lost or leaves, or another node would spread the votes over more zones.
+//! - A voter keeps its vote unless it is lost or leaves, or another node would spread the votes
+//!   over more zones.
 
 use std::time::Duration;
 
 use callboard_types::NodeId;
 
-use crate::placement::{LivenessConfig, NodeStanding, ObservedGroup, PlacementNode, Replica, TargetRow, VotingRole};
+use crate::placement::{
+    LivenessConfig, NodeStanding, ObservedGroup, PlacementNode, Replica, TargetRow, VotingRole,
+};
 
 /// How long the meta group waits for a voter that does not answer.
-pub const LIVENESS: LivenessConfig =
-    LivenessConfig { lost_after: Duration::from_secs(60), settle: Duration::from_secs(10) };
+pub const LIVENESS: LivenessConfig = LivenessConfig {
+    lost_after: Duration::from_secs(60),
+    settle: Duration::from_secs(10),
+};
 
 /// Voters of the meta group on this many registered storage nodes.
 pub const fn size(registered: usize) -> usize {
@@ -34,24 +43,44 @@ pub const fn size(registered: usize) -> usize {
 
 /// The row that the meta group should have. `None`: no storage node is registered.
 pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<TargetRow> {
-    let mut registered: Vec<_> = members.iter().filter(|member| member.standing != NodeStanding::Out).collect();
+    let mut registered: Vec<_> = members
+        .iter()
+        .filter(|member| member.standing != NodeStanding::Out)
+        .collect();
     registered.sort_unstable_by_key(|member| member.node);
     registered.dedup_by_key(|member| member.node);
     let mut chosen: Vec<&PlacementNode> = Vec::new();
     let size = size(registered.len());
     while chosen.len() < size {
-        let next = registered.iter().copied().filter(|member| !chosen.contains(member));
+        let next = registered
+            .iter()
+            .copied()
+            .filter(|member| !chosen.contains(member));
         let next = next.min_by_key(|member| fitness(member, size, &chosen, group))?;
         chosen.push(next);
     }
-    let spare = registered.into_iter().filter(|member| !chosen.contains(member) && could_learn(member, size, group));
+    let spare = registered
+        .into_iter()
+        .filter(|member| !chosen.contains(member) && could_learn(member, size, group));
     let learner = spare.min_by_key(|member| fitness(member, size, &chosen, group));
-    let voter = |member: &PlacementNode| Replica { node: member.node, role: VotingRole::Voter };
-    let learner = learner.map(|member| Replica { node: member.node, role: VotingRole::Learner });
+    let voter = |member: &PlacementNode| Replica {
+        node: member.node,
+        role: VotingRole::Voter,
+    };
+    let learner = learner.map(|member| Replica {
+        node: member.node,
+        role: VotingRole::Learner,
+    });
     // Any voter may lead, so the present leader stays.
-    let leader = chosen.iter().map(|member| member.node).find(|node| group.leader == Some(*node));
+    let leader = chosen
+        .iter()
+        .map(|member| member.node)
+        .find(|node| group.leader == Some(*node));
     let leader = leader.or_else(|| chosen.first().map(|member| member.node))?;
-    Some(TargetRow { replicas: chosen.into_iter().map(voter).chain(learner).collect(), leader })
+    Some(TargetRow {
+        replicas: chosen.into_iter().map(voter).chain(learner).collect(),
+        leader,
+    })
 }
 
 /// Smaller is better. `size`: how many voters there will be.
@@ -70,7 +99,10 @@ fn fitness(
         NodeStanding::Lost => 2,
         NodeStanding::Out => 3,
     };
-    let of_zone = chosen.iter().filter(|other| other.zone == member.zone).count();
+    let of_zone = chosen
+        .iter()
+        .filter(|other| other.zone == member.zone)
+        .count();
     let place = if group.leader == Some(member.node) {
         0
     } else if votes {
@@ -79,7 +111,13 @@ fn fitness(
         2 + u8::from(!group.learners.contains(&member.node))
     };
     // When there are to be fewer voters, those that do not answer lose their vote first.
-    (answers, of_zone, place, member.standing != NodeStanding::Live, member.node)
+    (
+        answers,
+        of_zone,
+        place,
+        member.standing != NodeStanding::Live,
+        member.node,
+    )
 }
 
 fn could_learn(member: &PlacementNode, size: usize, group: &ObservedGroup) -> bool {
@@ -104,16 +142,27 @@ mod tests {
     use crate::placement::{CatchUpLimits, LivenessTracker, PlacementStep, StepDecision, step};
 
     fn member(node: u64, zone: &str, standing: NodeStanding) -> PlacementNode {
-        PlacementNode { node: NodeId(node), zone: zone.into(), weight: 1, standing }
+        PlacementNode {
+            node: NodeId(node),
+            zone: zone.into(),
+            weight: 1,
+            standing,
+        }
     }
 
     fn live(count: u64) -> Vec<PlacementNode> {
-        (1..=count).map(|node| member(node, "", NodeStanding::Live)).collect()
+        (1..=count)
+            .map(|node| member(node, "", NodeStanding::Live))
+            .collect()
     }
 
     fn group(voters: &[u64], learners: &[u64]) -> ObservedGroup {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-        let behind = voters.iter().chain(learners).map(|node| (NodeId(*node), 0)).collect::<BTreeMap<_, _>>();
+        let behind = voters
+            .iter()
+            .chain(learners)
+            .map(|node| (NodeId(*node), 0))
+            .collect::<BTreeMap<_, _>>();
         ObservedGroup {
             voters: nodes(voters),
             learners: nodes(learners),
@@ -133,12 +182,30 @@ mod tests {
 
     #[test]
     fn the_size_follows_the_registered_nodes() {
-        assert_eq!([0, 1, 2, 3, 4, 5, 6, 100].map(size), [1, 1, 1, 3, 3, 5, 5, 5]);
-        assert_eq!(target(&[member(1, "", NodeStanding::Out)], &ObservedGroup::default()), None);
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5, 6, 100].map(size),
+            [1, 1, 1, 3, 3, 5, 5, 5]
+        );
+        assert_eq!(
+            target(
+                &[member(1, "", NodeStanding::Out)],
+                &ObservedGroup::default()
+            ),
+            None
+        );
         assert_eq!(chosen(&live(2), &group(&[2], &[])), (vec![2], vec![1]));
-        assert_eq!(chosen(&live(3), &group(&[2], &[1])), (vec![1, 2, 3], vec![]));
-        assert_eq!(chosen(&live(4), &group(&[2, 3, 4], &[])), (vec![2, 3, 4], vec![1]));
-        assert_eq!(chosen(&live(7), &group(&[1, 2, 7], &[])), (vec![1, 2, 3, 4, 7], vec![5]));
+        assert_eq!(
+            chosen(&live(3), &group(&[2], &[1])),
+            (vec![1, 2, 3], vec![])
+        );
+        assert_eq!(
+            chosen(&live(4), &group(&[2, 3, 4], &[])),
+            (vec![2, 3, 4], vec![1])
+        );
+        assert_eq!(
+            chosen(&live(7), &group(&[1, 2, 7], &[])),
+            (vec![1, 2, 3, 4, 7], vec![5])
+        );
     }
 
     #[test]
@@ -147,7 +214,10 @@ mod tests {
         for standing in [NodeStanding::Down, NodeStanding::Lost] {
             members[1].standing = standing;
             members[2].standing = standing;
-            assert_eq!(chosen(&members, &group(&[1, 2, 3], &[])), (vec![1, 2, 3], vec![]));
+            assert_eq!(
+                chosen(&members, &group(&[1, 2, 3], &[])),
+                (vec![1, 2, 3], vec![])
+            );
         }
         members[2].standing = NodeStanding::Out;
         assert_eq!(chosen(&members, &group(&[1, 2, 3], &[])), (vec![1], vec![]));
@@ -162,35 +232,60 @@ mod tests {
         assert_eq!(chosen(&members, &group(&[1], &[2])), (vec![1], vec![2]));
         members = live(4);
         members[0].standing = NodeStanding::Stopping;
-        assert_eq!(chosen(&members, &group(&[1, 2, 3], &[4])), (vec![1, 2, 3], vec![4]));
+        assert_eq!(
+            chosen(&members, &group(&[1, 2, 3], &[4])),
+            (vec![1, 2, 3], vec![4])
+        );
     }
 
     #[test]
     fn a_node_that_does_not_answer_loses_its_vote_before_one_that_does() {
         let mut members = live(3);
         (members[0].standing, members[1].standing) = (NodeStanding::Down, NodeStanding::Out);
-        assert_eq!(chosen(&members, &group(&[2, 1, 3], &[])).0, [3], "node 2 leads, and leaves");
+        assert_eq!(
+            chosen(&members, &group(&[2, 1, 3], &[])).0,
+            [3],
+            "node 2 leads, and leaves"
+        );
     }
 
     #[test]
     fn a_voter_is_replaced_when_it_is_lost_and_not_when_it_is_down() {
         let mut members = live(4);
         members[1].standing = NodeStanding::Down;
-        assert_eq!(chosen(&members, &group(&[1, 2, 3], &[4])), (vec![1, 2, 3], vec![4]));
+        assert_eq!(
+            chosen(&members, &group(&[1, 2, 3], &[4])),
+            (vec![1, 2, 3], vec![4])
+        );
         members[1].standing = NodeStanding::Lost;
-        assert_eq!(chosen(&members, &group(&[1, 2, 3], &[4])), (vec![1, 3, 4], vec![]));
+        assert_eq!(
+            chosen(&members, &group(&[1, 2, 3], &[4])),
+            (vec![1, 3, 4], vec![])
+        );
         // The lost voter returns: the others keep their votes, and it becomes the learner.
         members[1].standing = NodeStanding::Live;
-        assert_eq!(chosen(&members, &group(&[1, 3, 4], &[])), (vec![1, 3, 4], vec![2]));
+        assert_eq!(
+            chosen(&members, &group(&[1, 3, 4], &[])),
+            (vec![1, 3, 4], vec![2])
+        );
     }
 
     #[test]
     fn a_node_that_leaves_gives_its_vote_and_the_leader_keeps_leading() {
         let mut members = live(4);
         members[0].standing = NodeStanding::Out;
-        assert_eq!(chosen(&members, &group(&[1, 2, 3], &[4])), (vec![2, 3, 4], vec![]));
-        assert_eq!(target(&live(4), &group(&[3, 1, 2], &[])).map(|row| row.leader), Some(NodeId(3)));
-        assert_eq!(target(&members[..2], &group(&[1], &[2])).map(|row| row.leader), Some(NodeId(2)));
+        assert_eq!(
+            chosen(&members, &group(&[1, 2, 3], &[4])),
+            (vec![2, 3, 4], vec![])
+        );
+        assert_eq!(
+            target(&live(4), &group(&[3, 1, 2], &[])).map(|row| row.leader),
+            Some(NodeId(3))
+        );
+        assert_eq!(
+            target(&members[..2], &group(&[1], &[2])).map(|row| row.leader),
+            Some(NodeId(2))
+        );
     }
 
     #[test]
@@ -198,27 +293,54 @@ mod tests {
         let members: Vec<_> = [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "a"), (6, "c")]
             .map(|(node, zone)| member(node, zone, NodeStanding::Live))
             .into();
-        assert_eq!(chosen(&members[..4], &group(&[1, 2, 3], &[])), (vec![1, 2, 4], vec![3]));
-        assert_eq!(chosen(&members, &group(&[1, 2, 3], &[])), (vec![1, 2, 3, 4, 6], vec![5]));
+        assert_eq!(
+            chosen(&members[..4], &group(&[1, 2, 3], &[])),
+            (vec![1, 2, 4], vec![3])
+        );
+        assert_eq!(
+            chosen(&members, &group(&[1, 2, 3], &[])),
+            (vec![1, 2, 3, 4, 6], vec![5])
+        );
     }
 
     #[test]
     fn nothing_changes_without_a_majority_that_is_up() {
-        let group = ObservedGroup { leader: Some(NodeId(4)), ..group(&[1, 2, 3, 4, 5], &[6]) };
+        let group = ObservedGroup {
+            leader: Some(NodeId(4)),
+            ..group(&[1, 2, 3, 4, 5], &[6])
+        };
         let next_with_lost = |lost: u64| {
             let mut members = live(6);
-            members.iter_mut().take(lost as usize).for_each(|member| member.standing = NodeStanding::Lost);
+            members
+                .iter_mut()
+                .take(lost as usize)
+                .for_each(|member| member.standing = NodeStanding::Lost);
             let row = target(&members, &group).expect("nodes");
             let mut nodes = LivenessTracker::new(LIVENESS);
             nodes.observe(Instant(0), (1..=6).map(NodeId), |node| node.0 > lost);
-            step::next(&row, &group, CatchUpLimits { nodes: &nodes, caught_up: 0, now: Instant(0) })
+            step::next(
+                &row,
+                &group,
+                CatchUpLimits {
+                    nodes: &nodes,
+                    caught_up: 0,
+                    now: Instant(0),
+                },
+            )
         };
         assert_eq!(next_with_lost(3), StepDecision::Blocked);
         let voters = [2, 3, 4, 5, 6].map(NodeId).to_vec();
-        assert_eq!(next_with_lost(1), StepDecision::Step(PlacementStep::ChangeVoters(voters)));
-        // Six nodes, two of them lost: the four others have a vote each, so a lost node keeps the fifth vote.
+        assert_eq!(
+            next_with_lost(1),
+            StepDecision::Step(PlacementStep::ChangeVoters(voters))
+        );
+        // Six nodes, two of them lost: the four others have a vote each, so a lost node keeps the
+        // fifth vote.
         let voters = [1, 3, 4, 5, 6].map(NodeId).to_vec();
-        assert_eq!(next_with_lost(2), StepDecision::Step(PlacementStep::ChangeVoters(voters)));
+        assert_eq!(
+            next_with_lost(2),
+            StepDecision::Step(PlacementStep::ChangeVoters(voters))
+        );
     }
 
     fn standing() -> impl Strategy<Value = NodeStanding> {

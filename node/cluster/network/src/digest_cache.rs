@@ -1,7 +1,8 @@
-//! Details of other nodes that are too large for gossip, such as their actor types. A node announces only a digest.
+//! Details of other nodes that are too large for gossip, such as their actor types. A node
+//! announces only a digest.
 //!
-//! The instances of an app have the same details, and so the same digest. Only one of them is asked, so the number of
-//! questions follows the apps, and not the sidecars.
+//! The instances of an app have the same details, and so the same digest. Only one of them is
+//! asked, so the number of questions follows the apps, and not the sidecars.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use futures_util::{FutureExt, StreamExt};
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep};
 
-/// After this time without the right answer, the question is repeated: to another node, if there is one.
+/// After this time without the right answer, the question is repeated: to another node, if there is
+/// one.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// The details of a node, with their digest. `None`: it has not answered.
@@ -37,13 +39,17 @@ enum DigestEvent<T> {
 
 impl<T> Default for DigestCache<T> {
     fn default() -> Self {
-        Self { known: BTreeMap::new(), asked: BTreeMap::new(), events: FuturesUnordered::new() }
+        Self {
+            known: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            events: FuturesUnordered::new(),
+        }
     }
 }
 
 impl<T: Send + 'static> DigestCache<T> {
-    /// Takes the digests that the nodes announce now, and asks for the unknown ones. A node keeps its former details until
-    /// then. Returns whether the details of any node have changed.
+    /// Takes the digests that the nodes announce now, and asks for the unknown ones. A node keeps
+    /// its former details until then. Returns whether the details of any node have changed.
     pub fn update(
         &mut self,
         announced: impl IntoIterator<Item = (NodeId, u64)>,
@@ -51,15 +57,25 @@ impl<T: Send + 'static> DigestCache<T> {
     ) -> bool {
         let mut outdated: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
         for (node, digest) in announced {
-            if self.known.get(&node).is_none_or(|(known, _)| *known != digest) {
+            if self
+                .known
+                .get(&node)
+                .is_none_or(|(known, _)| *known != digest)
+            {
                 outdated.entry(digest).or_default().push(node);
             }
         }
         let mut has_changed = false;
         for (digest, nodes) in outdated {
-            match self.known.values().find(|(known, _)| *known == digest).cloned() {
+            match self
+                .known
+                .values()
+                .find(|(known, _)| *known == digest)
+                .cloned()
+            {
                 Some(details) => {
-                    self.known.extend(nodes.into_iter().map(|node| (node, details.clone())));
+                    self.known
+                        .extend(nodes.into_iter().map(|node| (node, details.clone())));
                     has_changed = true;
                 }
                 None => self.ask_one(digest, &nodes, &ask),
@@ -68,11 +84,23 @@ impl<T: Send + 'static> DigestCache<T> {
         has_changed
     }
 
-    fn ask_one(&mut self, digest: u64, nodes: &[NodeId], ask: impl Fn(NodeId) -> BoxFuture<'static, DigestAnswer<T>>) {
+    fn ask_one(
+        &mut self,
+        digest: u64,
+        nodes: &[NodeId],
+        ask: impl Fn(NodeId) -> BoxFuture<'static, DigestAnswer<T>>,
+    ) {
         let now = clock::runtime();
-        let has_waited = nodes.iter().filter_map(|node| self.asked.get(node)).all(|at| *at + ASK_AGAIN <= now);
-        let unasked = nodes.iter().filter(|node| has_waited && !self.asked.contains_key(*node));
-        let Some(&node) = unasked.choose(&mut rand::rng()) else { return };
+        let has_waited = nodes
+            .iter()
+            .filter_map(|node| self.asked.get(node))
+            .all(|at| *at + ASK_AGAIN <= now);
+        let unasked = nodes
+            .iter()
+            .filter(|node| has_waited && !self.asked.contains_key(*node));
+        let Some(&node) = unasked.choose(&mut rand::rng()) else {
+            return;
+        };
         self.asked.insert(node, now);
         let answer = ask(node);
         self.events.push(Box::pin(async move {
@@ -84,17 +112,24 @@ impl<T: Send + 'static> DigestCache<T> {
             DigestEvent::Answered(node, answer)
         }));
         if nodes.len() > 1 {
-            self.events.push(sleep(ASK_AGAIN).map(|()| DigestEvent::Waited).boxed());
+            self.events
+                .push(sleep(ASK_AGAIN).map(|()| DigestEvent::Waited).boxed());
         }
     }
 
-    /// Resolves when [`DigestCache::update`] must be called again. Returns whether a node has answered. It may be
-    /// cancelled.
+    /// Resolves when [`DigestCache::update`] must be called again. Returns whether a node has
+    /// answered. It may be cancelled.
     pub async fn changed(&mut self) -> bool {
-        let Some(event) = self.events.next().await else { return std::future::pending().await };
-        let DigestEvent::Answered(node, answer) = event else { return false };
+        let Some(event) = self.events.next().await else {
+            return std::future::pending().await;
+        };
+        let DigestEvent::Answered(node, answer) = event else {
+            return false;
+        };
         self.asked.remove(&node);
-        answer.map(|(digest, details)| self.known.insert(node, (digest, Arc::new(details)))).is_some()
+        answer
+            .map(|(digest, details)| self.known.insert(node, (digest, Arc::new(details))))
+            .is_some()
     }
 
     /// Forgets all other nodes. Returns whether there were any.
@@ -111,7 +146,9 @@ impl<T: Send + 'static> DigestCache<T> {
 
     /// All known details, by the ids of their nodes.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &T)> {
-        self.known.iter().map(|(node, (_, details))| (*node, &**details))
+        self.known
+            .iter()
+            .map(|(node, (_, details))| (*node, &**details))
     }
 }
 
@@ -121,29 +158,42 @@ mod tests {
 
     use super::*;
 
-    /// Runs the cache until it knows the announced details of all nodes. Returns the number of questions.
-    async fn questions(announced: &[u64], answer: impl Fn(usize, NodeId) -> Option<DigestAnswer<u64>>) -> usize {
+    /// Runs the cache until it knows the announced details of all nodes. Returns the number of
+    /// questions.
+    async fn questions(
+        announced: &[u64],
+        answer: impl Fn(usize, NodeId) -> Option<DigestAnswer<u64>>,
+    ) -> usize {
         let (mut cache, asked) = (DigestCache::default(), Cell::new(0));
         let nodes = || (0..).map(NodeId).zip(announced.iter().copied());
         loop {
-            cache.update(nodes(), |node| match answer(asked.replace(asked.get() + 1), node) {
-                Some(answer) => std::future::ready(answer).boxed(),
-                None => std::future::pending().boxed(),
+            cache.update(nodes(), |node| {
+                match answer(asked.replace(asked.get() + 1), node) {
+                    Some(answer) => std::future::ready(answer).boxed(),
+                    None => std::future::pending().boxed(),
+                }
             });
             if nodes().all(|(node, digest)| cache.get(node) == Some(&digest)) {
                 return asked.get();
             }
-            tokio::time::timeout(Duration::from_secs(5), cache.changed()).await.expect("the cache goes on");
+            tokio::time::timeout(Duration::from_secs(5), cache.changed())
+                .await
+                .expect("the cache goes on");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_node_answers_for_all_with_its_digest_unless_it_is_silent_or_has_changed() {
         let two_apps = [[7; 500], [8; 500]].concat();
-        let right = |node: NodeId| Some(Some((two_apps[node.0 as usize], two_apps[node.0 as usize])));
+        let right =
+            |node: NodeId| Some(Some((two_apps[node.0 as usize], two_apps[node.0 as usize])));
         assert_eq!(questions(&two_apps, |_, node| right(node)).await, 2);
         for first in [None, Some(None), Some(Some((9, 9)))] {
-            let asked = questions(&two_apps[..3], |count, node| if count == 0 { first } else { right(node) }).await;
+            let asked = questions(
+                &two_apps[..3],
+                |count, node| if count == 0 { first } else { right(node) },
+            )
+            .await;
             assert_eq!(asked, 2, "{first:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Notices that another cluster of this node's name sends to this node's address.
 //!
-//! A contact proves nothing: every program can send a hello, and the sender of a datagram can be false. It only says
-//! where this node can ask.
+//! A contact proves nothing: every program can send a hello, and the sender of a datagram can be
+//! false. It only says where this node can ask.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,8 @@ const MAX_CONTACTS: usize = 8;
 pub enum ForeignContact {
     /// It has dialled from this address, and has expected another node here.
     Hello(IpAddr),
-    /// The same on a connection that this node has refused: with mTLS, the sender has shown no valid certificate.
+    /// The same on a connection that this node has refused: with mTLS, the sender has shown no
+    /// valid certificate.
     RefusedHello(IpAddr),
     /// It has sent gossip from this address. A node accepts links on the port of its gossip.
     Gossip(SocketAddr),
@@ -56,7 +57,13 @@ mod tests {
         for last in (0..100).flat_map(|last| [last, last]) {
             contacts.note(ForeignContact::Hello(IpAddr::from([10, 0, 0, last])));
         }
-        assert_eq!(contacts.take(), Some(ForeignContact::Hello(IpAddr::from([10, 0, 0, 92]))));
-        assert_eq!(std::iter::from_fn(|| contacts.take()).count(), MAX_CONTACTS - 1);
+        assert_eq!(
+            contacts.take(),
+            Some(ForeignContact::Hello(IpAddr::from([10, 0, 0, 92])))
+        );
+        assert_eq!(
+            std::iter::from_fn(|| contacts.take()).count(),
+            MAX_CONTACTS - 1
+        );
     }
 }

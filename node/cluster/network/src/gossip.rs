@@ -1,4 +1,5 @@
-//! Which nodes run and what each of them offers *now*: gossip, turned into a value on which this node bases decisions.
+//! Which nodes run and what each of them offers *now*: gossip, turned into a value on which this
+//! node bases decisions.
 //!
 //! ```text
 //! storage node   publish ─► announce (keys, values) ─► task ─► chitchat ─► transport ─► wire ─► UDP
@@ -8,28 +9,32 @@
 //!                view    ◄─ members ◄─ followed ◄─ follower ◄─ link ◄─ feed ◄─ members of its home node
 //! ```
 //!
-//! Only storage nodes gossip, because each message of gossip lists all who take part. A gateway has a *home node* among
-//! them, which speaks for it. Both kinds of node have the same handle and the same view.
+//! Only storage nodes gossip, because each message of gossip lists all who take part. A gateway has
+//! a *home node* among them, which speaks for it. Both kinds of node have the same handle and the
+//! same view.
 //!
-//! Gossip is a hint. It says which address to dial, which node to prefer and for which node not to wait. It does not
-//! decide which node owns a partition or which nodes are members of the cluster. That is in the replicated logs, and
-//! code that changes it must ask them.
+//! Gossip is a hint. It says which address to dial, which node to prefer and for which node not to
+//! wait. It does not decide which node owns a partition or which nodes are members of the cluster.
+//! That is in the replicated logs, and code that changes it must ask them.
 //!
-//! If the UDP datagrams of a node do not arrive, the same datagrams travel over a link (`hearing`, `over_links`). So a
-//! node that calls can reach does not seem dead.
+//! If the UDP datagrams of a node do not arrive, the same datagrams travel over a link (`hearing`,
+//! `over_links`). So a node that calls can reach does not seem dead.
 //!
-//! Only this module uses the gossip library. Its version is pinned, because it is the last one whose messages another
-//! transport can encode, and cluster keys need that. The library's own queues have no limit, so this module sends it
-//! only a few requests per round. Other modules get the latest state (a watch) and not a stream of changes.
+//! Only this module uses the gossip library. Its version is pinned, because it is the last one
+//! whose messages another transport can encode, and cluster keys need that. The library's own
+//! queues have no limit, so this module sends it only a few requests per round. Other modules get
+//! the latest state (a watch) and not a stream of changes.
 //!
-//! Limits: `announce` limits what a node announces. With more than about 500 storage nodes, counting restarts of the last
-//! minutes, the library's messages are too short. A program that has a key of the cluster can invent only a few nodes
-//! (`admitted`). But it can send gossip in the name of any node. It can also send a message on which the library's task
-//! ends; this module then starts the task again.
+//! Limits: `announce` limits what a node announces. With more than about 500 storage nodes,
+//! counting restarts of the last minutes, the library's messages are too short. A program that has
+//! a key of the cluster can invent only a few nodes (`admitted`). But it can send gossip in the
+//! name of any node. It can also send a message on which the library's task ends; this module then
+//! starts the task again.
 //!
-//! Sources: the library, chitchat, spreads state by Scuttlebutt (van Renesse, Dumitriu, Gough and Thomas, "Efficient
-//! Reconciliation and Flow Control for Anti-Entropy Protocols", 2008). It finds dead nodes with a simple form of the
-//! phi accrual detector (Hayashibara, Défago, Yared and Katayama, "The φ Accrual Failure Detector", 2004).
+//! Sources: the library, chitchat, spreads state by Scuttlebutt (van Renesse, Dumitriu, Gough and
+//! Thomas, "Efficient Reconciliation and Flow Control for Anti-Entropy Protocols", 2008). It finds
+//! dead nodes with a simple form of the phi accrual detector (Hayashibara, Défago, Yared and
+//! Katayama, "The φ Accrual Failure Detector", 2004).
 
 mod admitted;
 mod announce;
@@ -108,8 +113,9 @@ struct GossipHandleInner {
 }
 
 impl GossipHandle {
-    /// For a storage node: gossips over `sockets`, at most one per address family, until `tasks` stop. `seeds` are `host:port`. Seeds that
-    /// do not answer or cannot be resolved yet are tried again and again.
+    /// For a storage node: gossips over `sockets`, at most one per address family, until `tasks`
+    /// stop. `seeds` are `host:port`. Seeds that do not answer or cannot be resolved yet are tried
+    /// again and again.
     ///
     /// # Errors
     ///
@@ -123,11 +129,19 @@ impl GossipHandle {
     ) -> io::Result<Self> {
         let counters = Arc::new(GossipCounters::default());
         let transport = GossipSockets::new(sockets, &config, counters.clone())?;
-        Ok(Self::over(config, Arc::new(transport), counters, me, seeds, tasks))
+        Ok(Self::over(
+            config,
+            Arc::new(transport),
+            counters,
+            me,
+            seeds,
+            tasks,
+        ))
     }
 
-    /// For a gateway: follows a storage node, until `tasks` stop. It calls nodes over `nodes`, and seeds over `peers`. If
-    /// it [becomes a storage node](Self::set_storage_nodes), it gossips from then on.
+    /// For a gateway: follows a storage node, until `tasks` stop. It calls nodes over `nodes`, and
+    /// seeds over `peers`. If it [becomes a storage node](Self::set_storage_nodes), it gossips from
+    /// then on.
     ///
     /// # Errors
     ///
@@ -143,7 +157,11 @@ impl GossipHandle {
         let counters = Arc::new(GossipCounters::default());
         let sockets = Arc::new(GossipSockets::new(sockets, &config, counters.clone())?);
         let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
-        let sources = Box::new(LinkedSources { nodes, peers, sockets: sockets.clone() });
+        let sources = Box::new(LinkedSources {
+            nodes,
+            peers,
+            sockets: sockets.clone(),
+        });
         let follower = MemberFollower::new(config, channels, sources);
         let (sender, senders) = watch::channel(None);
         tasks.spawn(TaskKind::Service, "gossip", async move {
@@ -168,7 +186,11 @@ impl GossipHandle {
         tasks: &Tasks,
     ) -> Self {
         let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
-        tasks.spawn(TaskKind::Service, "gossip", GossipTask::new(config, channels, transport).run());
+        tasks.spawn(
+            TaskKind::Service,
+            "gossip",
+            GossipTask::new(config, channels, transport).run(),
+        );
         handle
     }
 
@@ -180,11 +202,20 @@ impl GossipHandle {
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> (Self, GossipChannels) {
-        let (announced, seeds, storage_nodes) =
-            (watch::Sender::new(me), watch::Sender::new(seeds), watch::Sender::default());
+        let (announced, seeds, storage_nodes) = (
+            watch::Sender::new(me),
+            watch::Sender::new(seeds),
+            watch::Sender::default(),
+        );
         let (found, addresses) = watch::channel(Arc::default());
         let (needs_seeds, needed) = watch::channel(true);
-        let resolving = seeds::follow(seeds.subscribe(), found, needed, config.tuning.resolve_every, tasks.clone());
+        let resolving = seeds::follow(
+            seeds.subscribe(),
+            found,
+            needed,
+            config.tuning.resolve_every,
+            tasks.clone(),
+        );
         tasks.spawn(TaskKind::Service, "seeds", resolving);
         let channels = GossipChannels {
             announced: announced.subscribe(),
@@ -217,7 +248,12 @@ impl GossipHandle {
             leave: channels.leave.clone(),
             left: channels.left.clone(),
         };
-        (Self { inner: Arc::new(inner) }, channels)
+        (
+            Self {
+                inner: Arc::new(inner),
+            },
+            channels,
+        )
     }
 
     /// Changes this node's announcement. Other nodes get it within a round or two.
@@ -244,8 +280,8 @@ impl GossipHandle {
         self.inner.view.clone()
     }
 
-    /// All known nodes, with facts that routing does not need, such as since when a node is dead. The version is that
-    /// of the view, or for a moment one lower.
+    /// All known nodes, with facts that routing does not need, such as since when a node is dead.
+    /// The version is that of the view, or for a moment one lower.
     pub fn members(&self) -> watch::Receiver<Arc<GossipMembers>> {
         self.inner.members.clone()
     }
@@ -264,12 +300,15 @@ impl GossipHandle {
         self.inner.registered.replace(nodes);
     }
 
-    /// The storage nodes among them. A gateway takes one of these as its home node, unless it is one itself.
+    /// The storage nodes among them. A gateway takes one of these as its home node, unless it is
+    /// one itself.
     pub fn set_storage_nodes(&self, nodes: BTreeSet<NodeId>) {
         if nodes.contains(&self.inner.node) && !self.gossips() {
             self.publish(|me| me.role = ViewRole::Storage);
         }
-        self.inner.storage_nodes.send_if_modified(|known| std::mem::replace(known, nodes) != *known);
+        self.inner
+            .storage_nodes
+            .send_if_modified(|known| std::mem::replace(known, nodes) != *known);
     }
 
     /// The nodes that are alive by their links, but whose UDP datagrams do not arrive here.
@@ -277,13 +316,18 @@ impl GossipHandle {
         self.inner.hearing.lock().unheard(clock::monotonic())
     }
 
-    /// Tells the other nodes that this one ends, so that they do not wait for it, and stops gossip. May be called
-    /// again.
+    /// Tells the other nodes that this one ends, so that they do not wait for it, and stops gossip.
+    /// May be called again.
     pub async fn leave(&self) {
         self.publish(|me| me.phase = AnnouncedPhase::Leaving);
         self.inner.leave.cancel();
-        if tokio::time::timeout(LEAVE_TIMEOUT, self.inner.left.cancelled()).await.is_err() {
-            tracing::warn!("could not confirm in time that the other nodes know that this one leaves");
+        if tokio::time::timeout(LEAVE_TIMEOUT, self.inner.left.cancelled())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "could not confirm in time that the other nodes know that this one leaves"
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! What a node knows of its cluster at one moment. Membership makes it, and the parts beside it follow it.
+//! What a node knows of its cluster at one moment. Membership makes it, and the parts beside it
+//! follow it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use tokio::sync::watch;
 
-/// Gets a value after each change of gossip or of the meta state, and five times a second. `None` before the first one.
+/// Gets a value after each change of gossip or of the meta state, and five times a second. `None`
+/// before the first one.
 pub type ClusterUpdates = watch::Receiver<Option<Arc<KnownCluster>>>;
 
 /// The links already have the addresses of all nodes that are up in this view.

@@ -12,17 +12,18 @@
 //! | [`node_client`] | the small interface through which actors and the registry call other nodes |
 //! | [`questions`] | asks all nodes what they have in memory, and gathers their answers |
 //!
-//! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which node owns a partition.
+//! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which
+//! node owns a partition.
 //!
 //! A link is made by its first call, and closes when it is idle, unless it carries Raft.
 //!
-//! **Closed ports:** if a node cannot be dialled, its link uses a tunnel: a byte stream over the links that exist, in
-//! either direction and through up to three members (`peer/tunnels.rs`). TLS and hellos pass through it. Gossip uses
-//! the links where UDP does not arrive.
+//! **Closed ports:** if a node cannot be dialled, its link uses a tunnel: a byte stream over the
+//! links that exist, in either direction and through up to three members (`peer/tunnels.rs`). TLS
+//! and hellos pass through it. Gossip uses the links where UDP does not arrive.
 //!
-//! **Encryption:** a secret in the meta group makes a certificate authority, the same on every node, and each node
-//! issues its own certificate (`mtls.rs`). Permissive nodes also take plain links, until all encrypt and the
-//! cluster makes its keys (`node/cluster/server/src/keyring.rs`).
+//! **Encryption:** a secret in the meta group makes a certificate authority, the same on every
+//! node, and each node issues its own certificate (`mtls.rs`). Permissive nodes also take plain
+//! links, until all encrypt and the cluster makes its keys (`node/cluster/server/src/keyring.rs`).
 //!
 //! # How a gateway is a member
 //!

@@ -1,5 +1,5 @@
-//! Access to the meta group from any node. Commands are sent to its leader, and nodes without a replica get updates of
-//! its state.
+//! Access to the meta group from any node. Commands are sent to its leader, and nodes without a
+//! replica get updates of its state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,11 @@ pub enum Error {
 impl MetaClient {
     /// `node` is the id of this node, and `groups` and `peers` are its groups and links.
     pub fn new(groups: Groups, peers: NodeLinks, node: NodeId) -> Self {
-        Self { groups, peers, node }
+        Self {
+            groups,
+            peers,
+            node,
+        }
     }
 
     /// This node's copy of the state, and each change of it. It may be behind the leader's.
@@ -64,20 +68,23 @@ impl MetaClient {
         self.watch().borrow().clone()
     }
 
-    /// Whether the cluster is being recovered, and this node has taken part but not yet received the new generation.
+    /// Whether the cluster is being recovered, and this node has taken part but not yet received
+    /// the new generation.
     pub fn awaits_generation(&self) -> bool {
         self.state().recovery_generation < self.peers.identity().recovery_generation
     }
 
-    /// Waits until the leader has applied the command, on whichever node it is. Commands may be repeated, so one whose
-    /// answer is lost is sent again.
+    /// Waits until the leader has applied the command, on whichever node it is. Commands may be
+    /// repeated, so one whose answer is lost is sent again.
     ///
     /// # Errors
     ///
     /// [`Error::NoLeader`] if no leader has answered within 15 s. The command may still be applied.
     pub async fn propose(&self, command: MetaCommand) -> Result<MetaResponse, Error> {
-        // A leader that has lost its majority takes commands, too. It answers only when the majority is back.
-        let answer = tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_until_answered(command)).await;
+        // A leader that has lost its majority takes commands, too. It answers only when the
+        // majority is back.
+        let answer =
+            tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_until_answered(command)).await;
         answer.map_err(|_| Error::NoLeader)
     }
 
@@ -88,12 +95,23 @@ impl MetaClient {
             let own = match self.groups.meta().propose(command.clone()).await {
                 Ok(response) => return response,
                 Err(ProposeError::NotReady { leader, .. }) => leader,
-                Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => None,
+                Err(
+                    ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_),
+                ) => None,
             };
-            // A replica that was removed from the group does not learn of new leaders. So only every second attempt
-            // uses the leader that this node's replica knows.
-            let leader = hint.take().or(own.filter(|_| attempt % 2 == 0)).filter(|leader| *leader != self.node);
-            let holders = || self.state().meta.possible_replicas().map(|placed| placed.node).collect::<Vec<_>>();
+            // A replica that was removed from the group does not learn of new leaders. So only
+            // every second attempt uses the leader that this node's replica knows.
+            let leader = hint
+                .take()
+                .or(own.filter(|_| attempt % 2 == 0))
+                .filter(|leader| *leader != self.node);
+            let holders = || {
+                self.state()
+                    .meta
+                    .possible_replicas()
+                    .map(|placed| placed.node)
+                    .collect::<Vec<_>>()
+            };
             let at = leader.or_else(|| seek::leader(holders(), self.node, attempt / 2));
             attempt += 1;
             if let Some(leader) = at {
@@ -106,9 +124,19 @@ impl MetaClient {
         }
     }
 
-    async fn propose_at(&self, leader: NodeId, command: &MetaCommand) -> Result<MetaResponse, Option<NodeId>> {
-        let request = wire::Propose { command: command.encode() };
-        let answer = self.peers.ask(leader, &request, ATTEMPT_TIMEOUT).await.map_err(|_| None)?;
+    async fn propose_at(
+        &self,
+        leader: NodeId,
+        command: &MetaCommand,
+    ) -> Result<MetaResponse, Option<NodeId>> {
+        let request = wire::Propose {
+            command: command.encode(),
+        };
+        let answer = self
+            .peers
+            .ask(leader, &request, ATTEMPT_TIMEOUT)
+            .await
+            .map_err(|_| None)?;
         if answer.response.is_empty() {
             return Err((answer.leader != 0).then_some(NodeId(answer.leader)));
         }
@@ -119,19 +147,28 @@ impl MetaClient {
     ///
     /// # Errors
     ///
-    /// The command cannot be decoded. A node that does not lead answers without an error, and names the leader.
-    pub async fn handle_propose(self, message: wire::Propose) -> Result<wire::Proposed, PeerFailure> {
+    /// The command cannot be decoded. A node that does not lead answers without an error, and names
+    /// the leader.
+    pub async fn handle_propose(
+        self,
+        message: wire::Propose,
+    ) -> Result<wire::Proposed, PeerFailure> {
         let command = MetaCommand::decode(&message.command).map_err(PeerFailure::rejected)?;
         let (response, leader) = match self.groups.meta().propose(command).await {
             Ok(response) => (response.encode(), 0),
-            Err(ProposeError::NotReady { leader, .. }) => (Bytes::new(), leader.map_or(0, |leader| leader.0)),
-            Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => (Bytes::new(), 0),
+            Err(ProposeError::NotReady { leader, .. }) => {
+                (Bytes::new(), leader.map_or(0, |leader| leader.0))
+            }
+            Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => {
+                (Bytes::new(), 0)
+            }
         };
         Ok(wire::Proposed { response, leader })
     }
 
-    /// The changes after `after`, for another node. Waits `wait` at most for one. If they may contain the cluster's
-    /// keys, links without mTLS are shut out first: a stranger may wait on one for exactly this update.
+    /// The changes after `after`, for another node. Waits `wait` at most for one. If they may
+    /// contain the cluster's keys, links without mTLS are shut out first: a stranger may wait on
+    /// one for exactly this update.
     pub async fn update_for_peer(&self, after: MetaAt, wait: Duration) -> MetaUpdate {
         let update = self.groups.meta_update(after, wait).await;
         if let Some(secured) = self.peers.secured().filter(|_| self.state().keys.is_some()) {
@@ -145,8 +182,14 @@ impl MetaClient {
     /// # Errors
     ///
     /// None: a node always has an update, which may be empty.
-    pub async fn handle_follow(self, message: wire::MetaFollow) -> Result<StoredBody<MetaUpdate>, PeerFailure> {
-        let after = MetaAt { recovery_generation: message.generation, index: message.index };
+    pub async fn handle_follow(
+        self,
+        message: wire::MetaFollow,
+    ) -> Result<StoredBody<MetaUpdate>, PeerFailure> {
+        let after = MetaAt {
+            recovery_generation: message.generation,
+            index: message.index,
+        };
         let wait = Duration::from_millis(message.wait_ms).min(FOLLOW_WAIT);
         let update = tokio::select! {
             update = self.update_for_peer(after, wait) => update,
@@ -155,21 +198,29 @@ impl MetaClient {
         Ok(StoredBody(update))
     }
 
-    /// Keeps this node's copy up to date, unless it leads the meta group. A node with a replica follows too: if the
-    /// replica was removed from the group, its log does not say so.
+    /// Keeps this node's copy up to date, unless it leads the meta group. A node with a replica
+    /// follows too: if the replica was removed from the group, its log does not say so.
     pub async fn follow(self, tasks: Tasks) {
         let (mut turn, mut unanswered) = (0, 0);
         loop {
             let step = async {
-                if self.groups.status(GroupId::Meta).is_some_and(|status| status.is_leader()) {
+                if self
+                    .groups
+                    .status(GroupId::Meta)
+                    .is_some_and(|status| status.is_leader())
+                {
                     tokio::time::sleep(FOLLOW_WAIT).await;
                 } else {
                     let result = self.follow_once(turn, unanswered).await;
-                    unanswered = if result == FollowResult::Unavailable { unanswered + 1 } else { 0 };
+                    unanswered = if result == FollowResult::Unavailable {
+                        unanswered + 1
+                    } else {
+                        0
+                    };
                     match result {
                         FollowResult::Updated => {}
-                        // The node that was asked may itself be removed from the group and wait for an update. So ask
-                        // another one next.
+                        // The node that was asked may itself be removed from the group and wait for
+                        // an update. So ask another one next.
                         FollowResult::Unchanged => turn += 1,
                         FollowResult::Unavailable => {
                             turn += 1;
@@ -191,10 +242,20 @@ impl MetaClient {
     async fn follow_once(&self, turn: usize, unanswered: usize) -> FollowResult {
         let state = self.state();
         let is_member = |node| state.meta.on(node).is_some();
-        let stores = |node: NodeId| state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Storage);
+        let stores = |node: NodeId| {
+            state
+                .nodes
+                .get(&node)
+                .is_some_and(|record| record.role == StoredRole::Storage)
+        };
         let is_gateway = |node: NodeId| !stores(node) && !is_member(node);
-        let asks_all = seek::asks_gateways(is_gateway(self.node), unanswered, state.meta.replicas.len());
-        let nodes = state.nodes.keys().copied().filter(|node| asks_all || !is_gateway(*node));
+        let asks_all =
+            seek::asks_gateways(is_gateway(self.node), unanswered, state.meta.replicas.len());
+        let nodes = state
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| asks_all || !is_gateway(*node));
         let (source, wait) = match seek::news(nodes, is_member, self.node, turn) {
             Some(NewsSource::Member(node)) => (node, FOLLOW_WAIT),
             Some(NewsSource::Other(node)) => (node, RETRY_PAUSE),
@@ -202,8 +263,16 @@ impl MetaClient {
         };
         let at = self.groups.meta_at();
         let wait_ms = wait.as_millis() as u64;
-        let request = wire::MetaFollow { generation: at.recovery_generation, index: at.index, wait_ms };
-        let update = match self.peers.ask(source, &request, wait + ATTEMPT_TIMEOUT).await {
+        let request = wire::MetaFollow {
+            generation: at.recovery_generation,
+            index: at.index,
+            wait_ms,
+        };
+        let update = match self
+            .peers
+            .ask(source, &request, wait + ATTEMPT_TIMEOUT)
+            .await
+        {
             Ok(StoredBody(update)) => update,
             Err(error) => {
                 tracing::debug!(%source, %error, "a node did not answer with an update of the meta group");
@@ -221,12 +290,19 @@ impl MetaClient {
     }
 }
 
-/// Logs that a cluster with two storage nodes needs both of them. Its operator may think that one can stop.
+/// Logs that a cluster with two storage nodes needs both of them. Its operator may think that one
+/// can stop.
 pub fn log_second_copy(state: &MetaState, node: NodeId) {
     let holds_data = |record: &&NodeRecord| record.role == StoredRole::Storage;
-    if state.nodes.get(&node).is_some_and(|record| holds_data(&record))
+    if state
+        .nodes
+        .get(&node)
+        .is_some_and(|record| holds_data(&record))
         && state.nodes.values().filter(holds_data).count() == 2
     {
-        tracing::info!("two nodes store the data of this cluster, and both must run. With three or more, one may fail");
+        tracing::info!(
+            "two nodes store the data of this cluster, and both must run. With three or more, \
+             one may fail"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! How the actor router and the owners talk to other nodes: send a request, get an answer.
 //!
-//! An error says whether the request may have arrived. A request that was certainly not sent may be sent again, one
-//! that may have arrived may not.
+//! An error says whether the request may have arrived. A request that was certainly not sent may be
+//! sent again, one that may have arrived may not.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub enum LinkError {
     Refused {
         /// The reason, for logs.
         text: String,
-        /// The error of an owner or a host. `None` if the node had no room for the request, or did not understand it.
+        /// The error of an owner or a host. `None` if the node had no room for the request, or did
+        /// not understand it.
         error: Option<ActorError>,
     },
 }
@@ -39,20 +40,30 @@ impl From<PeerError> for LinkError {
             PeerError::NotSent(text) => Self::NotSent(text),
             PeerError::Lost(text) => Self::Lost(text),
             PeerError::TimedOut => Self::Lost("no answer in time".to_owned()),
-            PeerError::Refused(failure) => Self::Refused { error: failure.actor_error(), text: failure.text },
+            PeerError::Refused(failure) => Self::Refused {
+                error: failure.actor_error(),
+                text: failure.text,
+            },
         }
     }
 }
 
 /// Sends requests to other nodes. The cluster implements it over links, and tests do so in memory.
 pub trait NodeClient: Send + Sync + 'static {
-    /// Sends a body and waits for the answer, at most for `limit`. If the future is dropped early, the request is
-    /// cancelled where possible.
-    fn send(&self, to: NodeId, kind: Kind, body: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, LinkError>>;
+    /// Sends a body and waits for the answer, at most for `limit`. If the future is dropped early,
+    /// the request is cancelled where possible.
+    fn send(
+        &self,
+        to: NodeId,
+        kind: Kind,
+        body: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, LinkError>>;
 }
 
 impl dyn NodeClient {
-    /// Sends a request as [`NodeClient::send`] does, and decodes its response. The future does not hold the request.
+    /// Sends a request as [`NodeClient::send`] does, and decodes its response. The future does not
+    /// hold the request.
     ///
     /// # Errors
     ///

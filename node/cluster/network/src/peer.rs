@@ -1,37 +1,44 @@
 //! Links between nodes: calls with an answer, over streams that stay open.
 //!
-//! A call has a kind, a body and a timeout, and gets an answer. [`PeerRequest`] says what the bodies of a kind mean.
-//! When several frames wait, they share one message. This makes a long-lived stream about ten times as fast as one
-//! request per call.
+//! A call has a kind, a body and a timeout, and gets an answer. [`PeerRequest`] says what the
+//! bodies of a kind mean. When several frames wait, they share one message. This makes a long-lived
+//! stream about ten times as fast as one request per call.
 //!
-//! **What may have happened.** After a failure the caller must know whether the other node can have seen the call
-//! ([`PeerError`]). One place decides that: a frame leaves this node's own queue under the same lock under which the
-//! end of a link is handled (`calls`, `outbox`). A call that is still in the queue then was certainly *not sent*. A
-//! call that was handed to the stream is *lost*. This module never repeats a call.
+//! **What may have happened.** After a failure the caller must know whether the other node can have
+//! seen the call ([`PeerError`]). One place decides that: a frame leaves this node's own queue
+//! under the same lock under which the end of a link is handled (`calls`, `outbox`). A call that is
+//! still in the queue then was certainly *not sent*. A call that was handed to the stream is
+//! *lost*. This module never repeats a call.
 //!
-//! **Lanes.** Each pair of nodes has up to three links in each direction: for messages of the Raft groups, for calls,
-//! and for bulk data. Each link has its own connection, so a slow reader or a large body on one does not delay the
-//! others. Within a lane a large body is sent in parts, between the frames of other calls.
+//! **Lanes.** Each pair of nodes has up to three links in each direction: for messages of the Raft
+//! groups, for calls, and for bulk data. Each link has its own connection, so a slow reader or a
+//! large body on one does not delay the others. Within a lane a large body is sent in parts,
+//! between the frames of other calls.
 //!
-//! **Identity.** Each link begins with a hello from both sides (`hello`). A node of another cluster is refused before
-//! any call is sent. Addresses are hints ([`AddressDirectory`]): if another node answers at an address, the address is
-//! forgotten.
+//! **Identity.** Each link begins with a hello from both sides (`hello`). A node of another cluster
+//! is refused before any call is sent. Addresses are hints ([`AddressDirectory`]): if another node
+//! answers at an address, the address is forgotten.
 //!
-//! **Limits.** Calls and bytes in the queue, calls in flight, bodies, running handlers, connections and links each have
-//! a limit ([`PeerConfig`]). A call that would exceed one fails at once and does not wait.
+//! **Limits.** Calls and bytes in the queue, calls in flight, bodies, running handlers, connections
+//! and links each have a limit ([`PeerConfig`]). A call that would exceed one fails at once and
+//! does not wait.
 //!
-//! **Loss.** HTTP/2 pings find a dead link within a few seconds. Its calls end at once, and the node is dialled again
-//! with growing pauses. A call that finds no link waits for one, for a short time.
+//! **Loss.** HTTP/2 pings find a dead link within a few seconds. Its calls end at once, and the
+//! node is dialled again with growing pauses. A call that finds no link waits for one, for a short
+//! time.
 //!
-//! **Idle links.** The first call makes a link. A link without calls closes within a minute, unless it is a Raft lane.
+//! **Idle links.** The first call makes a link. A link without calls closes within a minute, unless
+//! it is a Raft lane.
 //!
-//! **Closed ports.** If a node cannot be dialled, its link uses a tunnel: a byte stream over the links that exist, in
-//! either direction and through other members (`tunnels`, `paths`). Callers see no difference.
+//! **Closed ports.** If a node cannot be dialled, its link uses a tunnel: a byte stream over the
+//! links that exist, in either direction and through other members (`tunnels`, `paths`). Callers
+//! see no difference.
 //!
-//! Files: `remote` keeps the links to other nodes, `dial` makes a link to an address, and `link` is its dialling side
-//! over the pure `calls`. `server` accepts links, and `session` is the accepting side over the pure `assembly`. Both
-//! sides write through `outbox`. `handshake` comes before the link: encryption and certificates
-//! ([`crate::mtls`]). This module has no retries and does not decide which nodes are alive.
+//! Files: `remote` keeps the links to other nodes, `dial` makes a link to an address, and `link` is
+//! its dialling side over the pure `calls`. `server` accepts links, and `session` is the accepting
+//! side over the pure `assembly`. Both sides write through `outbox`. `handshake` comes before the
+//! link: encryption and certificates ([`crate::mtls`]). This module has no retries and does not
+//! decide which nodes are alive.
 
 mod assembly;
 mod backoff;
@@ -116,9 +123,14 @@ struct NodeLinksInner {
 }
 
 impl NodeLinks {
-    /// Dials a node on the first call to it. Accepts links after [`NodeLinks::serve`]. Does neither before
-    /// [`NodeLinks::secure`].
-    pub fn new(config: PeerConfig, identity: NodeIdentity, directory: AddressDirectory, tasks: Tasks) -> Self {
+    /// Dials a node on the first call to it. Accepts links after [`NodeLinks::serve`]. Does neither
+    /// before [`NodeLinks::secure`].
+    pub fn new(
+        config: PeerConfig,
+        identity: NodeIdentity,
+        directory: AddressDirectory,
+        tasks: Tasks,
+    ) -> Self {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
         let dialler = PeerDialler {
             config: Arc::new(config),
@@ -136,7 +148,8 @@ impl NodeLinks {
         let remotes = RemoteNodes::new(dialler.clone(), directory.clone(), closing.clone());
         let (all_closing, all_cut, stopping) = (closing.clone(), cut, tasks.clone());
         let rounds = remotes.clone();
-        // One task runs the rounds of the tunnels, and waits for the node's stop on behalf of all links.
+        // One task runs the rounds of the tunnels, and waits for the node's stop on behalf of all
+        // links.
         tasks.spawn(tasks::TaskKind::Work, "peer-stop", async move {
             tokio::select! {
                 biased;
@@ -147,11 +160,17 @@ impl NodeLinks {
             all_cut.cancel();
         });
         let acceptor = LinkAcceptor::new(&dialler, directory, closing);
-        Self { inner: Arc::new(NodeLinksInner { dialler, remotes, acceptor }) }
+        Self {
+            inner: Arc::new(NodeLinksInner {
+                dialler,
+                remotes,
+                acceptor,
+            }),
+        }
     }
 
-    /// Sets whether links are encrypted. Must be called before the first link. May be called again until the node has
-    /// joined a cluster.
+    /// Sets whether links are encrypted. Must be called before the first link. May be called again
+    /// until the node has joined a cluster.
     pub fn secure(&self, secured: Option<SecuredLinks>) {
         *self.inner.dialler.secured.write() = Some(secured);
     }
@@ -163,15 +182,18 @@ impl NodeLinks {
 
     /// Whether every link is encrypted, so that only members get one.
     pub fn is_encrypted(&self) -> bool {
-        self.secured().is_some_and(|secured| !secured.is_permissive())
+        self.secured()
+            .is_some_and(|secured| !secured.is_permissive())
     }
 
-    /// From now on, refuses connections without encryption for which `check` is true. `None`: refuses none.
+    /// From now on, refuses connections without encryption for which `check` is true. `None`:
+    /// refuses none.
     pub fn refuse_other_users(&self, check: Option<OtherUserCheck>) {
         *self.inner.acceptor.other_users.lock() = check;
     }
 
-    /// Dials all links of this node again, because its certificate has changed. Running calls are completed.
+    /// Dials all links of this node again, because its certificate has changed. Running calls are
+    /// completed.
     pub fn renew(&self) {
         self.inner.dialler.identity.send_modify(|_| {});
     }
@@ -196,7 +218,10 @@ impl NodeLinks {
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, PeerError> {
-        decode_response::<R>(self.call(to, PeerLane::Calls, R::KIND, request.to_body(), limit).await?)
+        decode_response::<R>(
+            self.call(to, PeerLane::Calls, R::KIND, request.to_body(), limit)
+                .await?,
+        )
     }
 
     /// The same for the node at `address`: see [`NodeLinks::call_address`].
@@ -210,30 +235,79 @@ impl NodeLinks {
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, PeerError> {
-        decode_response::<R>(self.call_address(address, R::KIND, request.to_body(), limit).await?.1)
+        decode_response::<R>(
+            self.call_address(address, R::KIND, request.to_body(), limit)
+                .await?
+                .1,
+        )
     }
 
     /// Calls another node and waits for its answer, at most for `timeout`.
     ///
     /// # Errors
     ///
-    /// Any [`PeerError`]. Only after `NotSent` is it certain that the other node has not seen the call.
-    pub async fn call(&self, to: NodeId, lane: PeerLane, kind: Kind, body: Bytes, timeout: Duration) -> CallResult {
+    /// Any [`PeerError`]. Only after `NotSent` is it certain that the other node has not seen the
+    /// call.
+    pub async fn call(
+        &self,
+        to: NodeId,
+        lane: PeerLane,
+        kind: Kind,
+        body: Bytes,
+        timeout: Duration,
+    ) -> CallResult {
         let wait = self.inner.dialler.config.connect_wait;
-        self.count(self.inner.remotes.call(to, lane, OutgoingCall { kind, body, timeout }, wait).await)
+        self.count(
+            self.inner
+                .remotes
+                .call(
+                    to,
+                    lane,
+                    OutgoingCall {
+                        kind,
+                        body,
+                        timeout,
+                    },
+                    wait,
+                )
+                .await,
+        )
     }
 
-    /// The same for a caller that can ask other nodes instead: it waits for a missing link only very shortly.
+    /// The same for a caller that can ask other nodes instead: it waits for a missing link only
+    /// very shortly.
     ///
     /// # Errors
     ///
     /// As [`NodeLinks::call`].
-    pub async fn try_call(&self, to: NodeId, lane: PeerLane, kind: Kind, body: Bytes, timeout: Duration) -> CallResult {
+    pub async fn try_call(
+        &self,
+        to: NodeId,
+        lane: PeerLane,
+        kind: Kind,
+        body: Bytes,
+        timeout: Duration,
+    ) -> CallResult {
         let wait = self.inner.dialler.config.try_wait;
-        self.count(self.inner.remotes.call(to, lane, OutgoingCall { kind, body, timeout }, wait).await)
+        self.count(
+            self.inner
+                .remotes
+                .call(
+                    to,
+                    lane,
+                    OutgoingCall {
+                        kind,
+                        body,
+                        timeout,
+                    },
+                    wait,
+                )
+                .await,
+        )
     }
 
-    /// Calls the node at `address`, over a connection of its own. Used for joining, when no node id is known yet.
+    /// Calls the node at `address`, over a connection of its own. Used for joining, when no node id
+    /// is known yet.
     ///
     /// # Errors
     ///
@@ -258,10 +332,17 @@ impl NodeLinks {
         }
     }
 
-    /// Says where another process runs as this node, if the node at `address` is that process or has links with it. `None`
-    /// also if no node answers there within `limit`.
+    /// Says where another process runs as this node, if the node at `address` is that process or
+    /// has links with it. `None` also if no node answers there within `limit`.
     pub async fn other_process(&self, address: &str, limit: Duration) -> Option<String> {
-        let (target, offsets) = (DialTarget { address, node: None, lane: PeerLane::Calls }, Arc::default());
+        let (target, offsets) = (
+            DialTarget {
+                address,
+                node: None,
+                lane: PeerLane::Calls,
+            },
+            Arc::default(),
+        );
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(OneCall(link));
@@ -270,15 +351,24 @@ impl NodeLinks {
             Ok(Err(LinkDialError::Refused(refusal))) if refusal.reason == Reason::SameNode => {
                 Some(format!("it answers at {address}"))
             }
-            Ok(Err(LinkDialError::Refused(refusal))) if refusal.reason == Reason::AlreadyRuns => Some(refusal.text),
+            Ok(Err(LinkDialError::Refused(refusal))) if refusal.reason == Reason::AlreadyRuns => {
+                Some(refusal.text)
+            }
             Ok(Err(_)) | Err(_) => None,
         }
     }
 
-    /// Whether a node answers at `address` within `limit`, and one of the two does not accept the other's keys. That
-    /// includes a node that encrypts its links while the other one does not.
+    /// Whether a node answers at `address` within `limit`, and one of the two does not accept the
+    /// other's keys. That includes a node that encrypts its links while the other one does not.
     pub async fn has_other_keys(&self, address: &str, limit: Duration) -> bool {
-        let (target, offsets) = (DialTarget { address, node: None, lane: PeerLane::Calls }, Arc::default());
+        let (target, offsets) = (
+            DialTarget {
+                address,
+                node: None,
+                lane: PeerLane::Calls,
+            },
+            Arc::default(),
+        );
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(OneCall(link));
@@ -289,7 +379,8 @@ impl NodeLinks {
         }
     }
 
-    /// The nodes of other clusters of this name that have expected one of their members at this node's address.
+    /// The nodes of other clusters of this name that have expected one of their members at this
+    /// node's address.
     pub fn foreign_contacts(&self) -> &ForeignContacts {
         &self.inner.acceptor.foreign
     }
@@ -306,12 +397,20 @@ impl NodeLinks {
         if self.inner.acceptor.closing.is_cancelled() {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
-        let (target, offsets) = (DialTarget { address, node: None, lane: PeerLane::Calls }, Arc::default());
-        let (link, peer) = match tokio::time::timeout_at(deadline, dialler.dial(target, &offsets)).await {
-            Ok(Ok(made)) => made,
-            Ok(Err(error)) => return Err(PeerError::NotSent(error.text().to_owned())),
-            Err(_) => return Err(PeerError::NotSent(format!("{address}: no link in time"))),
-        };
+        let (target, offsets) = (
+            DialTarget {
+                address,
+                node: None,
+                lane: PeerLane::Calls,
+            },
+            Arc::default(),
+        );
+        let (link, peer) =
+            match tokio::time::timeout_at(deadline, dialler.dial(target, &offsets)).await {
+                Ok(Ok(made)) => made,
+                Ok(Err(error)) => return Err(PeerError::NotSent(error.text().to_owned())),
+                Err(_) => return Err(PeerError::NotSent(format!("{address}: no link in time"))),
+            };
         let link = OneCall(link);
         let left = deadline.saturating_duration_since(clock::runtime());
         match link.0.submit(kind, left, &mut { body }) {
@@ -341,12 +440,15 @@ impl NodeLinks {
         self.inner.dialler.identity.borrow().clone()
     }
 
-    /// Changes this node's identity: it has joined a cluster, or the cluster has a new recovery generation. Links that
-    /// this node has dialled are made again. Links of peers stay open, unless the peer is no longer in the same
-    /// cluster. Running calls are completed.
+    /// Changes this node's identity: it has joined a cluster, or the cluster has a new recovery
+    /// generation. Links that this node has dialled are made again. Links of peers stay open,
+    /// unless the peer is no longer in the same cluster. Running calls are completed.
     pub fn identify(&self, mut identity: NodeIdentity) {
         debug_assert_eq!(identity.node, self.identity().node, "a node keeps its id");
-        self.inner.dialler.generation.note(identity.recovery_generation);
+        self.inner
+            .dialler
+            .generation
+            .note(identity.recovery_generation);
         self.inner.dialler.identity.send_if_modified(|known| {
             identity.protocol = identity.protocol.max(known.protocol);
             let differs = **known != identity;
@@ -357,7 +459,8 @@ impl NodeLinks {
         });
     }
 
-    /// Refuses peers that lack this protocol from now on, and ends their links. The protocol never falls.
+    /// Refuses peers that lack this protocol from now on, and ends their links. The protocol never
+    /// falls.
     pub fn require_protocol(&self, protocol: u32) {
         self.inner.dialler.identity.send_if_modified(|known| {
             let rises = protocol > known.protocol;
@@ -368,8 +471,9 @@ impl NodeLinks {
         });
     }
 
-    /// The highest recovery generation that this node has seen among the members of its cluster. If it is above this
-    /// node's own, the cluster was recovered without this node, and the members refuse it.
+    /// The highest recovery generation that this node has seen among the members of its cluster. If
+    /// it is above this node's own, the cluster was recovered without this node, and the members
+    /// refuse it.
     pub fn generation_seen(&self) -> watch::Receiver<u64> {
         self.inner.dialler.generation.subscribe()
     }
@@ -401,7 +505,10 @@ impl NodeLinks {
 
     /// The nodes that the cluster's log names. Tunnels begin at, pass and end at these nodes only.
     pub fn set_members(&self, members: impl IntoIterator<Item = NodeId>) {
-        self.inner.dialler.tunnels.set_members(members.into_iter().collect());
+        self.inner
+            .dialler
+            .tunnels
+            .set_members(members.into_iter().collect());
     }
 
     /// The tunnels, for traffic that does not use calls.
@@ -414,14 +521,17 @@ impl NodeLinks {
         self.inner.dialler.counting.read()
     }
 
-    /// Resolves when the links begin to close. Handlers that keep a request open to send news end it then.
+    /// Resolves when the links begin to close. Handlers that keep a request open to send news end
+    /// it then.
     pub async fn closing(&self) {
         self.inner.acceptor.closing.cancelled().await;
     }
 
     /// Makes and takes no new calls, waits up to `grace` for running calls, then cuts all links.
     pub async fn close(&self, grace: Duration) {
-        let NodeLinksInner { dialler, acceptor, .. } = &*self.inner;
+        let NodeLinksInner {
+            dialler, acceptor, ..
+        } = &*self.inner;
         acceptor.closing.cancel();
         dialler.live.close();
         let ended = async {

@@ -1,8 +1,9 @@
 //! Asks nodes what they have in memory, and gathers their answers: statistics, running calls.
 //!
-//! A question and its answer are serde types, and travel as JSON. Give a field that is added later `#[serde(default)]`,
-//! because the nodes of a cluster may run two versions. A node is silent if it is down, does not answer in time, or
-//! does not know the question. Asking never fails: the caller shows what it has, and names the silent nodes.
+//! A question and its answer are serde types, and travel as JSON. Give a field that is added later
+//! `#[serde(default)]`, because the nodes of a cluster may run two versions. A node is silent if it
+//! is down, does not answer in time, or does not know the question. Asking never fails: the caller
+//! shows what it has, and names the silent nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,20 +70,39 @@ impl NodeQuestions {
         meta: MetaClient,
         view: watch::Receiver<Arc<ClusterView>>,
     ) -> Self {
-        Self { node, links, meta, view, holders: Arc::default() }
+        Self {
+            node,
+            links,
+            meta,
+            view,
+            holders: Arc::default(),
+        }
     }
 
     /// Asks all nodes that are registered or up, and this one.
     pub async fn ask_all<Q: NodeQuestion>(&self, question: &Q) -> GatheredAnswers<Q::Answer> {
         let view = self.view.borrow().clone();
         let mut nodes: BTreeSet<NodeId> = self.meta.state().nodes.keys().copied().collect();
-        nodes.extend(view.nodes().filter(|report| report.presence != NodePresence::Down).map(|report| report.node));
+        nodes.extend(
+            view.nodes()
+                .filter(|report| report.presence != NodePresence::Down)
+                .map(|report| report.node),
+        );
         nodes.insert(self.node);
         let body = encode(question);
-        let asked: Vec<_> = nodes.into_iter().map(|node| self.send::<Q::Answer>(node, body.clone())).collect();
-        let results: BoxFuture<'static, Vec<_>> =
-            Box::pin(stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>());
-        let mut gathered = GatheredAnswers { answers: BTreeMap::new(), silent: BTreeSet::new() };
+        let asked: Vec<_> = nodes
+            .into_iter()
+            .map(|node| self.send::<Q::Answer>(node, body.clone()))
+            .collect();
+        let results: BoxFuture<'static, Vec<_>> = Box::pin(
+            stream::iter(asked)
+                .buffer_unordered(ASKED_AT_ONCE)
+                .collect::<Vec<_>>(),
+        );
+        let mut gathered = GatheredAnswers {
+            answers: BTreeMap::new(),
+            silent: BTreeSet::new(),
+        };
         for (node, answer) in results.await {
             if let Some(answer) = answer {
                 gathered.answers.insert(node, answer);
@@ -98,38 +118,59 @@ impl NodeQuestions {
         self.send::<Q::Answer>(node, encode(question)).await.1
     }
 
-    /// The running nodes that may belong to an app: those that say so, and registered ones that gossip has not shown yet.
+    /// The running nodes that may belong to an app: those that say so, and registered ones that
+    /// gossip has not shown yet.
     pub fn nodes_of(&self, namespace: &str, app_id: &str) -> BTreeSet<NodeId> {
         let view = self.view.borrow().clone();
         let state = self.meta.state();
-        let running = view.nodes().filter(|report| report.presence != NodePresence::Down);
-        let known = running.filter(|report| *report.namespace == *namespace && *report.app_id == *app_id);
-        let unknown = state.nodes.keys().copied().filter(|node| view.node(*node).is_none() && !self.is_unheard(*node));
+        let running = view
+            .nodes()
+            .filter(|report| report.presence != NodePresence::Down);
+        let known =
+            running.filter(|report| *report.namespace == *namespace && *report.app_id == *app_id);
+        let unknown = state
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| view.node(*node).is_none() && !self.is_unheard(*node));
         known.map(|report| report.node).chain(unknown).collect()
     }
 
-    /// The node as users know it: a shared store that has answered belongs to the node in whose process it is.
+    /// The node as users know it: a shared store that has answered belongs to the node in whose
+    /// process it is.
     pub fn process_of(&self, node: NodeId) -> NodeId {
         self.holders.lock().get(&node).copied().unwrap_or(node)
     }
 
-    /// The name of the node's [process](Self::process_of), for people. Its id, if the name is not known.
+    /// The name of the node's [process](Self::process_of), for people. Its id, if the name is not
+    /// known.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_of(node);
         let registered = distinct_name(&self.meta.state(), node);
-        let heard = || self.view.borrow().node(node).map(|report| report.name.to_string());
-        registered.or_else(heard).unwrap_or_else(|| node.to_string())
+        let heard = || {
+            self.view
+                .borrow()
+                .node(node)
+                .map(|report| report.name.to_string())
+        };
+        registered
+            .or_else(heard)
+            .unwrap_or_else(|| node.to_string())
     }
 
-    /// Whether both `node` and this node started so long ago that this node's view would list `node` if it were running.
-    /// A gateway that has crashed together with its only home node is missing from the view after that node's restart.
+    /// Whether both `node` and this node started so long ago that this node's view would list
+    /// `node` if it were running. A gateway that has crashed together with its only home node is
+    /// missing from the view after that node's restart.
     fn is_unheard(&self, node: NodeId) -> bool {
         let state = self.meta.state();
         let runs_for = |node| {
-            let start = Timestamp::from_micros(i64::try_from(state.nodes.get(&node)?.node_start).ok()?);
+            let start =
+                Timestamp::from_micros(i64::try_from(state.nodes.get(&node)?.node_start).ok()?);
             Some(clock::wall().saturating_since(start))
         };
-        [node, self.node].into_iter().all(|node| runs_for(node) > Some(HEARD_WITHIN))
+        [node, self.node]
+            .into_iter()
+            .all(|node| runs_for(node) > Some(HEARD_WITHIN))
     }
 
     /// A node that gossip calls down is not asked. Otherwise a dead node would delay every answer.
@@ -138,16 +179,23 @@ impl NodeQuestions {
         A: DeserializeOwned + Send + 'static,
     {
         let presence = self.view.borrow().node(node).map(|report| report.presence);
-        let is_down =
-            node != self.node && presence.map_or_else(|| self.is_unheard(node), |known| known == NodePresence::Down);
+        let is_down = node != self.node
+            && presence.map_or_else(
+                || self.is_unheard(node),
+                |known| known == NodePresence::Down,
+            );
         let (links, holders) = (self.links.clone(), self.holders.clone());
         Box::pin(async move {
             if is_down {
                 return (node, None);
             }
             let answer = links.send(node, Kind::Question, body, ANSWER_LIMIT).await;
-            let decoded = answer.ok().and_then(|json| serde_json::from_slice::<(Option<u64>, A)>(&json).ok());
-            let Some((holder, answer)) = decoded else { return (node, None) };
+            let decoded = answer
+                .ok()
+                .and_then(|json| serde_json::from_slice::<(Option<u64>, A)>(&json).ok());
+            let Some((holder, answer)) = decoded else {
+                return (node, None);
+            };
             if let Some(holder) = holder {
                 let mut holders = holders.lock();
                 if holders.len() >= STORES {
@@ -160,16 +208,23 @@ impl NodeQuestions {
     }
 }
 
-/// The name of a registered node, for people. By default all nodes of an app have its id as their name. Each of them is
-/// then called `name@address`, or `name@id` if it has no address. A node that replaces another at its address is no
-/// second node.
+/// The name of a registered node, for people. By default all nodes of an app have its id as their
+/// name. Each of them is then called `name@address`, or `name@id` if it has no address. A node that
+/// replaces another at its address is no second node.
 pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
     let own = state.nodes.get(&node)?;
-    let mut namesakes = state.nodes.iter().filter(|(other, record)| **other != node && record.name == own.name);
+    let mut namesakes = state
+        .nodes
+        .iter()
+        .filter(|(other, record)| **other != node && record.name == own.name);
     if !namesakes.any(|(_, record)| own.address.is_empty() || record.address != own.address) {
         return Some(own.name.clone());
     }
-    let place = if own.address.is_empty() { node.to_string() } else { own.address.clone() };
+    let place = if own.address.is_empty() {
+        node.to_string()
+    } else {
+        own.address.clone()
+    };
     Some(format!("{}@{place}", own.name))
 }
 
@@ -183,9 +238,13 @@ pub struct QuestionHandlers {
 }
 
 impl QuestionHandlers {
-    /// Adds a question. `answer` must be quick: it waits for no other task, and reads no content from disk.
+    /// Adds a question. `answer` must be quick: it waits for no other task, and reads no content
+    /// from disk.
     #[must_use]
-    pub fn on<Q: NodeQuestion>(mut self, answer: impl Fn(Q) -> Q::Answer + Send + Sync + 'static) -> Self {
+    pub fn on<Q: NodeQuestion>(
+        mut self,
+        answer: impl Fn(Q) -> Q::Answer + Send + Sync + 'static,
+    ) -> Self {
         let handler = move |json: &[u8], holder: Option<u64>| -> serde_json::Result<Vec<u8>> {
             serde_json::to_vec(&(holder, answer(serde_json::from_slice::<Q>(json)?)))
         };
@@ -193,8 +252,8 @@ impl QuestionHandlers {
         self
     }
 
-    /// Adds the questions to the handlers of a node. If the node is a shared store, `holder` names the other node of
-    /// its process.
+    /// Adds the questions to the handlers of a node. If the node is a shared store, `holder` names
+    /// the other node of its process.
     pub fn serve(
         self,
         handlers: PeerHandlers,
@@ -206,7 +265,9 @@ impl QuestionHandlers {
             async move {
                 // The first poll runs on the task of the link, and other calls wait for it.
                 tokio::task::yield_now().await;
-                questions.answer(&call.body, holder).map_err(PeerFailure::rejected)
+                questions
+                    .answer(&call.body, holder)
+                    .map_err(PeerFailure::rejected)
             }
         })
     }
@@ -214,14 +275,24 @@ impl QuestionHandlers {
     fn answer(&self, body: &[u8], holder: Option<NodeId>) -> Result<Bytes, String> {
         let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
         let (name, json) = text.split_once('\n').unwrap_or((text, ""));
-        let handler = self.by_name.get(name).ok_or("this node does not know the question")?;
-        handler(json.as_bytes(), holder.map(|node| node.0)).map(Bytes::from).map_err(|error| error.to_string())
+        let handler = self
+            .by_name
+            .get(name)
+            .ok_or("this node does not know the question")?;
+        handler(json.as_bytes(), holder.map(|node| node.0))
+            .map(Bytes::from)
+            .map_err(|error| error.to_string())
     }
 }
 
 /// The name in the first line, then the JSON.
 fn encode<Q: NodeQuestion>(question: &Q) -> Bytes {
-    format!("{}\n{}", Q::NAME, serde_json::to_string(question).unwrap_or_default()).into()
+    format!(
+        "{}\n{}",
+        Q::NAME,
+        serde_json::to_string(question).unwrap_or_default()
+    )
+    .into()
 }
 
 #[cfg(test)]
@@ -239,7 +310,12 @@ mod tests {
     #[test]
     fn a_node_answers_only_questions_that_it_knows_and_can_read() {
         let handlers = QuestionHandlers::default().on(|Double(number): Double| number * 2);
-        assert_eq!(handlers.answer(&encode(&Double(21)), Some(NodeId(7))).unwrap(), "[7,42]");
+        assert_eq!(
+            handlers
+                .answer(&encode(&Double(21)), Some(NodeId(7)))
+                .unwrap(),
+            "[7,42]"
+        );
         for body in [&b"half\n21"[..], b"double\n\"21\"", b"double", b"", b"\xff"] {
             assert!(handlers.answer(body, None).is_err(), "{body:?}");
         }

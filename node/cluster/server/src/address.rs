@@ -1,7 +1,7 @@
 //! Where other nodes reach this one.
 //!
-//! Other nodes connect to a name, which they look up each time: a node that moves to another machine keeps its name. Gossip
-//! needs an IP address; the node looks its own up at each start.
+//! Other nodes connect to a name, which they look up each time: a node that moves to another
+//! machine keeps its name. Gossip needs an IP address; the node looks its own up at each start.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
@@ -22,23 +22,44 @@ pub struct AdvertisedAddress {
 
 impl AdvertisedAddress {
     pub(crate) fn of(config: &Config, listeners: &PeerListeners) -> Self {
-        let listens = listeners.links.iter().filter_map(|listener| listener.local_addr().ok());
+        let listens = listeners
+            .links
+            .iter()
+            .filter_map(|listener| listener.local_addr().ok());
         let listens: Vec<IpAddr> = listens.map(|address| address.ip()).collect();
-        Self::advertised(config.advertise.as_deref(), &listens, listeners.port, (look_up, outward))
+        Self::advertised(
+            config.advertise.as_deref(),
+            &listens,
+            listeners.port,
+            (look_up, outward),
+        )
     }
 
     /// The IP address by which clients reach a port of this node that listens on `listens`.
     pub fn host_for(config: &Config, listens: &[IpAddr]) -> IpAddr {
-        if let Some(first) = listens.first().filter(|_| listens.iter().all(IpAddr::is_loopback)) {
+        if let Some(first) = listens
+            .first()
+            .filter(|_| listens.iter().all(IpAddr::is_loopback))
+        {
             return *first;
         }
-        Self::advertised(config.advertise.as_deref(), listens, 0, (look_up, outward)).gossip.ip()
+        Self::advertised(config.advertise.as_deref(), listens, 0, (look_up, outward))
+            .gossip
+            .ip()
     }
 
-    fn advertised(advertise: Option<&str>, listens: &[IpAddr], port: u16, (look_up, outward): AddressLookup) -> Self {
+    fn advertised(
+        advertise: Option<&str>,
+        listens: &[IpAddr],
+        port: u16,
+        (look_up, outward): AddressLookup,
+    ) -> Self {
         let given: Option<IpAddr> = advertise.and_then(|host| host.parse().ok());
         // A node often listens on loopback as well, for programs of its own machine.
-        let first = listens.iter().min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6())).copied();
+        let first = listens
+            .iter()
+            .min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
+            .copied();
         let ip = given.or_else(|| match first {
             Some(ip) if ip.is_unspecified() => advertise.and_then(look_up).or_else(outward),
             ip => ip,
@@ -71,17 +92,25 @@ pub(crate) fn host(address: &str) -> &str {
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback())
 }
 
-/// The addresses of these names at this moment. A name that cannot be looked up stays: the error of the connection says why.
+/// The addresses of these names at this moment. A name that cannot be looked up stays: the error of
+/// the connection says why.
 pub(crate) async fn resolved(given: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in given {
         let addresses = match name.parse::<SocketAddr>() {
             Ok(_) => vec![name.clone()],
             Err(_) => match tokio::net::lookup_host(name).await {
-                Ok(addresses) => addresses.take(MAX_ADDRESSES).map(|address| address.to_string()).collect(),
+                Ok(addresses) => addresses
+                    .take(MAX_ADDRESSES)
+                    .map(|address| address.to_string())
+                    .collect(),
                 Err(_) => vec![name.clone()],
             },
         };
@@ -97,16 +126,26 @@ pub(crate) async fn resolved(given: &[String]) -> Vec<String> {
 /// How an IP address is found where none is given: for a name, and for this machine.
 type AddressLookup = (fn(&str) -> Option<IpAddr>, fn() -> Option<IpAddr>);
 
-/// The address by which other machines reach this one under `name`. Many machines resolve their own name to loopback, and a
-/// name service may still return the address of the machine that had the name before: neither is of use to others.
+/// The address by which other machines reach this one under `name`. Many machines resolve their own
+/// name to loopback, and a name service may still return the address of the machine that had the
+/// name before: neither is of use to others.
 fn look_up(name: &str) -> Option<IpAddr> {
-    let found: Vec<IpAddr> = (name, 0).to_socket_addrs().ok()?.map(|address| address.ip()).collect();
+    let found: Vec<IpAddr> = (name, 0)
+        .to_socket_addrs()
+        .ok()?
+        .map(|address| address.ip())
+        .collect();
     let is_own = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
     let mut outside = found.iter().filter(|ip| !ip.is_loopback() && is_own(ip));
-    outside.clone().find(|ip| ip.is_ipv4()).or(outside.next()).copied()
+    outside
+        .clone()
+        .find(|ip| ip.is_ipv4())
+        .or(outside.next())
+        .copied()
 }
 
-/// The address from which this machine sends to other networks. The kernel tells it without sending anything.
+/// The address from which this machine sends to other networks. The kernel tells it without sending
+/// anything.
 fn outward() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // RFC 5737: no machine has this address. The kernel only looks up the route to it.
@@ -123,18 +162,40 @@ mod tests {
         let look_up = |name: &str| (name == "board-1.board").then_some(IpAddr::from([10, 0, 0, 8]));
         let outward = || Some(IpAddr::from([10, 0, 0, 7]));
         let told = |advertise, listens: &[IpAddr]| {
-            let address = AdvertisedAddress::advertised(advertise, listens, 50002, (look_up, outward));
+            let address =
+                AdvertisedAddress::advertised(advertise, listens, 50002, (look_up, outward));
             (address.peer, address.gossip.to_string())
         };
         let (any, own) = (IpAddr::from([0, 0, 0, 0]), IpAddr::from([127, 0, 0, 1]));
         let both = |peer: &str, gossip: &str| (peer.to_owned(), gossip.to_owned());
-        assert_eq!(told(None, &[own]), both("127.0.0.1:50002", "127.0.0.1:50002"));
-        assert_eq!(told(None, &[own, IpAddr::from([10, 0, 0, 5])]), both("10.0.0.5:50002", "10.0.0.5:50002"));
+        assert_eq!(
+            told(None, &[own]),
+            both("127.0.0.1:50002", "127.0.0.1:50002")
+        );
+        assert_eq!(
+            told(None, &[own, IpAddr::from([10, 0, 0, 5])]),
+            both("10.0.0.5:50002", "10.0.0.5:50002")
+        );
         assert_eq!(told(None, &[any]), both("10.0.0.7:50002", "10.0.0.7:50002"));
-        assert_eq!(told(Some("10.1.1.1"), &[any]), both("10.1.1.1:50002", "10.1.1.1:50002"));
-        assert_eq!(told(Some("::1"), &[any]), both("[::1]:50002", "[::1]:50002"));
-        assert_eq!(told(Some("board-0.board"), &[any]), both("board-0.board:50002", "10.0.0.7:50002"));
-        assert_eq!(told(Some("board-1.board"), &[any]), both("board-1.board:50002", "10.0.0.8:50002"));
-        assert_eq!(told(Some("board-1.board"), &[own]), both("board-1.board:50002", "127.0.0.1:50002"));
+        assert_eq!(
+            told(Some("10.1.1.1"), &[any]),
+            both("10.1.1.1:50002", "10.1.1.1:50002")
+        );
+        assert_eq!(
+            told(Some("::1"), &[any]),
+            both("[::1]:50002", "[::1]:50002")
+        );
+        assert_eq!(
+            told(Some("board-0.board"), &[any]),
+            both("board-0.board:50002", "10.0.0.7:50002")
+        );
+        assert_eq!(
+            told(Some("board-1.board"), &[any]),
+            both("board-1.board:50002", "10.0.0.8:50002")
+        );
+        assert_eq!(
+            told(Some("board-1.board"), &[own]),
+            both("board-1.board:50002", "127.0.0.1:50002")
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Lets nodes that start together make one cluster. The rules are in [`callboard_cluster_core::bootstrap`].
+//! Lets nodes that start together make one cluster. The rules are in
+//! [`callboard_cluster_core::bootstrap`].
 //!
-//! A node writes its promise to disk before it tells another node. Each node asks all others that it knows, a few times a
-//! second, what they have promised, and answers the same question. It knows them by `--join`, by the folder of this machine's
-//! nodes, and by the answers of other nodes.
+//! A node writes its promise to disk before it tells another node. Each node asks all others that
+//! it knows, a few times a second, what they have promised, and answers the same question. It knows
+//! them by `--join`, by the folder of this machine's nodes, and by the answers of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -73,18 +74,31 @@ pub enum BootstrapOutcome {
 }
 
 impl ClusterBootstrap {
-    /// `None`: the node makes its cluster without others. When all nodes have agreed to its cluster, `expect` has no
-    /// effect any more.
-    pub fn open(dir: &Path, node: NodeId, expect: u32, name: &str, address: &str) -> anyhow::Result<Option<Self>> {
+    /// `None`: the node makes its cluster without others. When all nodes have agreed to its
+    /// cluster, `expect` has no effect any more.
+    pub fn open(
+        dir: &Path,
+        node: NodeId,
+        expect: u32,
+        name: &str,
+        address: &str,
+    ) -> anyhow::Result<Option<Self>> {
         let file = dir.join(FILE);
         let promise = read(&file).with_context(|| format!("read {}", file.display()))?;
         match promise {
-            BootstrapPromise::Granted { proposer, .. } if expect <= 1 && proposer != node => anyhow::bail!(
-                "this node has promised the node of id {proposer} to be of the cluster that it makes: another one would be a \
-                 second. Start it with --bootstrap-expect as before, or with an empty data directory"
-            ),
+            BootstrapPromise::Granted { proposer, .. } if expect <= 1 && proposer != node => {
+                anyhow::bail!(
+                    "this node has promised the node of id {proposer} to be of the cluster that \
+                     it makes: another one would be a second. Start it with --bootstrap-expect \
+                     as before, or with an empty data directory"
+                )
+            }
             // The node can give up its own proposal, because no other node can make that cluster.
-            BootstrapPromise::Free | BootstrapPromise::Granted { .. } | BootstrapPromise::Member(_) if expect <= 1 => {
+            BootstrapPromise::Free
+            | BootstrapPromise::Granted { .. }
+            | BootstrapPromise::Member(_)
+                if expect <= 1 =>
+            {
                 return Ok(None);
             }
             BootstrapPromise::Free
@@ -93,26 +107,43 @@ impl ClusterBootstrap {
             | BootstrapPromise::Making(_) => {}
         }
         let decision = BootstrapDecision::new(node, usize::try_from(expect)?, promise);
-        let state = Mutex::new(BootstrapProgress { decision, others: BTreeMap::new() });
+        let state = Mutex::new(BootstrapProgress {
+            decision,
+            others: BTreeMap::new(),
+        });
         Ok(Some(Self {
-            inner: Arc::new(ClusterBootstrapInner { file, name: name.to_owned(), address: address.to_owned(), state }),
+            inner: Arc::new(ClusterBootstrapInner {
+                file,
+                name: name.to_owned(),
+                address: address.to_owned(),
+                state,
+            }),
         }))
     }
 
     /// Answers other nodes while this one has no cluster.
     pub fn handlers(&self) -> PeerHandlers {
-        PeerHandlers::new().serve(self, Self::handle_join).serve(self, Self::handle_question)
+        PeerHandlers::new()
+            .serve(self, Self::handle_join)
+            .serve(self, Self::handle_question)
     }
 
     async fn handle_join(self, _: wire::Join) -> Result<wire::Joined, PeerFailure> {
         Err(PeerFailure::busy("this node has no cluster yet"))
     }
 
-    async fn handle_question(self, asked: wire::BootstrapMessage) -> Result<wire::BootstrapMessage, PeerFailure> {
+    async fn handle_question(
+        self,
+        asked: wire::BootstrapMessage,
+    ) -> Result<wire::BootstrapMessage, PeerFailure> {
         let mut state = self.inner.state.lock().await;
         let asker = decode_message(&asked);
-        let saved = self.change(&mut state, |decision| decision.on_question(asker)).await;
-        saved.map_err(|error| PeerFailure::busy(format!("what it promises is not saved: {error}")))?;
+        let saved = self
+            .change(&mut state, |decision| decision.on_question(asker))
+            .await;
+        saved.map_err(|error| {
+            PeerFailure::busy(format!("what it promises is not saved: {error}"))
+        })?;
         state.remember_addresses(&self.inner.address, &asked);
         Ok(self.own_message(&state))
     }
@@ -132,7 +163,9 @@ impl ClusterBootstrap {
                     tracing::info!(%cluster, "all have agreed: this node makes the cluster");
                     return Ok(BootstrapOutcome::Make(cluster));
                 }
-                BootstrapStep::Join(members) => return Ok(BootstrapOutcome::Join(self.addresses_of(&members).await)),
+                BootstrapStep::Join(members) => {
+                    return Ok(BootstrapOutcome::Join(self.addresses_of(&members).await));
+                }
                 BootstrapStep::Propose => {
                     let mut state = self.inner.state.lock().await;
                     // The node may have agreed to another node's proposal since.
@@ -141,7 +174,9 @@ impl ClusterBootstrap {
                             decision.propose(ClusterId(rand::random()));
                         }
                     };
-                    self.change(&mut state, proposal).await.context("save the proposal of a cluster")?;
+                    self.change(&mut state, proposal)
+                        .await
+                        .context("save the proposal of a cluster")?;
                     None
                 }
                 BootstrapStep::Ask(missing) => Some(missing),
@@ -152,7 +187,8 @@ impl ClusterBootstrap {
                     // In most starts the others agree at once, and the log needs no line.
                     None => matches!(missing, MissingNodes::Nodes(_)),
                     Some((before, at)) => {
-                        let counts = matches!(missing, MissingNodes::Nodes(_)) && missing != *before;
+                        let counts =
+                            matches!(missing, MissingNodes::Nodes(_)) && missing != *before;
                         counts || now.saturating_since(*at) >= SAY_AGAIN
                     }
                 };
@@ -168,14 +204,28 @@ impl ClusterBootstrap {
         }
     }
 
-    async fn ask_all(&self, peers: &NodeLinks, join: &[String], local: Option<&LocalNodes>) -> anyhow::Result<()> {
+    async fn ask_all(
+        &self,
+        peers: &NodeLinks,
+        join: &[String],
+        local: Option<&LocalNodes>,
+    ) -> anyhow::Result<()> {
         let mut addresses = BTreeSet::from_iter(resolved(join).await);
-        addresses.extend(local.iter().flat_map(|local| local.peers()).flat_map(|entry| entry.peer));
+        addresses.extend(
+            local
+                .iter()
+                .flat_map(|local| local.peers())
+                .flat_map(|entry| entry.peer),
+        );
         addresses.extend(self.inner.state.lock().await.others.keys().cloned());
         addresses.remove(&self.inner.address);
-        let asked = stream::iter(addresses.into_iter().take(MAX_OTHERS)).map(|address| self.ask(peers, address));
+        let asked = stream::iter(addresses.into_iter().take(MAX_OTHERS))
+            .map(|address| self.ask(peers, address));
         let answers: Vec<_> = asked.buffer_unordered(ASKED_AT_ONCE).collect().await;
-        answers.into_iter().collect::<io::Result<()>>().context("save what this node has promised")
+        answers
+            .into_iter()
+            .collect::<io::Result<()>>()
+            .context("save what this node has promised")
     }
 
     async fn ask(&self, peers: &NodeLinks, address: String) -> io::Result<()> {
@@ -188,7 +238,8 @@ impl ClusterBootstrap {
         match answer {
             Some(answer) => {
                 let heard = decode_message(&answer);
-                self.change(&mut state, |decision| decision.on_answer(promise, heard)).await?;
+                self.change(&mut state, |decision| decision.on_answer(promise, heard))
+                    .await?;
                 state.remember_addresses(&self.inner.address, &answer);
             }
             None => {
@@ -202,12 +253,18 @@ impl ClusterBootstrap {
     }
 
     /// Applies a step of the decision. If it changes the promise, that is written to disk first.
-    async fn change(&self, state: &mut BootstrapProgress, step: impl FnOnce(&mut BootstrapDecision)) -> io::Result<()> {
+    async fn change(
+        &self,
+        state: &mut BootstrapProgress,
+        step: impl FnOnce(&mut BootstrapDecision),
+    ) -> io::Result<()> {
         let mut next = state.decision.clone();
         step(&mut next);
         if next.promise() != state.decision.promise() {
             let (file, promise) = (self.inner.file.clone(), next.promise());
-            tokio::task::spawn_blocking(move || write(&file, promise)).await.map_err(io::Error::other)??;
+            tokio::task::spawn_blocking(move || write(&file, promise))
+                .await
+                .map_err(io::Error::other)??;
             tracing::debug!(?promise, "on the way to a cluster");
         }
         state.decision = next;
@@ -222,7 +279,11 @@ impl ClusterBootstrap {
     }
 
     fn own_message(&self, state: &BootstrapProgress) -> wire::BootstrapMessage {
-        let BootstrapMessage { node, expect, promise } = state.decision.message();
+        let BootstrapMessage {
+            node,
+            expect,
+            promise,
+        } = state.decision.message();
         wire::BootstrapMessage {
             node: node.0,
             name: self.inner.name.clone(),
@@ -240,8 +301,14 @@ impl ClusterBootstrap {
 
     async fn addresses_of(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let state = self.inner.state.lock().await;
-        let known = state.others.iter().filter_map(|(address, about)| Some((address, about.as_ref()?.node)));
-        known.filter(|(_, node)| nodes.contains(node)).map(|(address, _)| address.clone()).collect()
+        let known = state
+            .others
+            .iter()
+            .filter_map(|(address, about)| Some((address, about.as_ref()?.node)));
+        known
+            .filter(|(_, node)| nodes.contains(node))
+            .map(|(address, _)| address.clone())
+            .collect()
     }
 
     /// What the cluster waits for, as text for the log.
@@ -251,27 +318,40 @@ impl ClusterBootstrap {
             .others
             .iter()
             .filter_map(|(address, about)| {
-                about.as_ref().map(|about| (about.node, format!("{} ({address})", about.name)))
+                about
+                    .as_ref()
+                    .map(|about| (about.node, format!("{} ({address})", about.name)))
             })
             .collect();
         let here = heard.values().cloned().collect::<Vec<_>>().join(", ");
         match missing {
             MissingNodes::Nodes(count) => {
                 let expect = state.decision.message().expect;
-                let here = if here.is_empty() { "no other node yet".to_owned() } else { here };
+                let here = if here.is_empty() {
+                    "no other node yet".to_owned()
+                } else {
+                    here
+                };
                 format!(
-                    "the cluster is made when {expect} nodes have found each other: {count} more needed; found so far: {here}"
+                    "the cluster is made when {expect} nodes have found each other: {count} more \
+                     needed; found so far: {here}"
                 )
             }
-            MissingNodes::Proposal => format!("all nodes have found each other, and agree on a cluster: {here}"),
+            MissingNodes::Proposal => {
+                format!("all nodes have found each other, and agree on a cluster: {here}")
+            }
             MissingNodes::Grants(count) => {
                 format!("{count} nodes have not agreed to the cluster yet; found so far: {here}")
             }
             MissingNodes::Proposer(node) => {
-                let who = heard.get(node).cloned().unwrap_or_else(|| format!("the node of id {node}"));
+                let who = heard
+                    .get(node)
+                    .cloned()
+                    .unwrap_or_else(|| format!("the node of id {node}"));
                 format!(
-                    "{who} is to make the cluster, and this node has promised to wait for it. Start it; if its data is gone \
-                     for good, start this node with an empty data directory"
+                    "{who} is to make the cluster, and this node has promised to wait for it. \
+                     Start it; if its data is gone for good, start this node with an empty data \
+                     directory"
                 )
             }
         }
@@ -281,13 +361,22 @@ impl ClusterBootstrap {
 impl BootstrapProgress {
     /// Remembers where the node is that sent `message`, and the addresses that it knows.
     fn remember_addresses(&mut self, own: &str, message: &wire::BootstrapMessage) {
-        let about = BootstrapPeer { node: NodeId(message.node), name: message.name.clone() };
+        let about = BootstrapPeer {
+            node: NodeId(message.node),
+            name: message.name.clone(),
+        };
         // The node may have moved to another address.
-        self.others.retain(|_, known| known.as_ref().is_none_or(|known| known.node != about.node));
+        self.others
+            .retain(|_, known| known.as_ref().is_none_or(|known| known.node != about.node));
         if self.others.len() < MAX_OTHERS || self.others.contains_key(&message.address) {
             self.others.insert(message.address.clone(), Some(about));
         }
-        for other in message.others.iter().take(MAX_OTHERS).filter(|other| *other != own) {
+        for other in message
+            .others
+            .iter()
+            .take(MAX_OTHERS)
+            .filter(|other| *other != own)
+        {
             if self.others.len() < MAX_OTHERS {
                 self.others.entry(other.clone()).or_insert(None);
             }
@@ -302,7 +391,9 @@ pub async fn answer_as_member(
 ) -> Result<wire::BootstrapMessage, PeerFailure> {
     let state = meta.state();
     let (Some(cluster), Some(record)) = (state.cluster, state.nodes.get(&node)) else {
-        return Err(PeerFailure::busy("this node is not registered with its cluster yet"));
+        return Err(PeerFailure::busy(
+            "this node is not registered with its cluster yet",
+        ));
     };
     Ok(wire::BootstrapMessage {
         node: node.0,
@@ -324,20 +415,30 @@ fn encode_promise(promise: BootstrapPromise) -> Option<wire::bootstrap_message::
                 proposer: proposer.0,
             }))
         }
-        BootstrapPromise::Making(cluster) => Some(wire::bootstrap_message::Promise::Making(id(cluster))),
-        BootstrapPromise::Member(cluster) => Some(wire::bootstrap_message::Promise::Member(id(cluster))),
+        BootstrapPromise::Making(cluster) => {
+            Some(wire::bootstrap_message::Promise::Making(id(cluster)))
+        }
+        BootstrapPromise::Member(cluster) => {
+            Some(wire::bootstrap_message::Promise::Member(id(cluster)))
+        }
     }
 }
 
 fn decode_message(message: &wire::BootstrapMessage) -> BootstrapMessage {
-    let id = |bytes: &Bytes| ClusterId(<[u8; 16]>::try_from(&**bytes).map_or(0, u128::from_be_bytes));
+    let id =
+        |bytes: &Bytes| ClusterId(<[u8; 16]>::try_from(&**bytes).map_or(0, u128::from_be_bytes));
     let promise = match &message.promise {
         None => BootstrapPromise::Free,
-        Some(wire::bootstrap_message::Promise::Granted(granted)) => {
-            BootstrapPromise::Granted { cluster: id(&granted.cluster), proposer: NodeId(granted.proposer) }
+        Some(wire::bootstrap_message::Promise::Granted(granted)) => BootstrapPromise::Granted {
+            cluster: id(&granted.cluster),
+            proposer: NodeId(granted.proposer),
+        },
+        Some(wire::bootstrap_message::Promise::Making(cluster)) => {
+            BootstrapPromise::Making(id(cluster))
         }
-        Some(wire::bootstrap_message::Promise::Making(cluster)) => BootstrapPromise::Making(id(cluster)),
-        Some(wire::bootstrap_message::Promise::Member(cluster)) => BootstrapPromise::Member(id(cluster)),
+        Some(wire::bootstrap_message::Promise::Member(cluster)) => {
+            BootstrapPromise::Member(id(cluster))
+        }
     };
     BootstrapMessage {
         node: NodeId(message.node),
@@ -348,16 +449,21 @@ fn decode_message(message: &wire::BootstrapMessage) -> BootstrapMessage {
 
 /// Reads the node's promise, which is one line. Without a file the node has promised nothing.
 fn read(file: &Path) -> anyhow::Result<BootstrapPromise> {
-    let Some(text) = read_line(file)? else { return Ok(BootstrapPromise::Free) };
+    let Some(text) = read_line(file)? else {
+        return Ok(BootstrapPromise::Free);
+    };
     let cluster = |id: &str| u128::from_str_radix(id, 16).map(ClusterId);
-    Ok(match text.split_whitespace().collect::<Vec<_>>().as_slice() {
-        ["free"] => BootstrapPromise::Free,
-        ["granted", id, proposer] => {
-            BootstrapPromise::Granted { cluster: cluster(id)?, proposer: NodeId(u64::from_str_radix(proposer, 16)?) }
-        }
-        ["making", id] => BootstrapPromise::Making(cluster(id)?),
-        _ => anyhow::bail!("it says {text:?}, which is no promise of this version"),
-    })
+    Ok(
+        match text.split_whitespace().collect::<Vec<_>>().as_slice() {
+            ["free"] => BootstrapPromise::Free,
+            ["granted", id, proposer] => BootstrapPromise::Granted {
+                cluster: cluster(id)?,
+                proposer: NodeId(u64::from_str_radix(proposer, 16)?),
+            },
+            ["making", id] => BootstrapPromise::Making(cluster(id)?),
+            _ => anyhow::bail!("it says {text:?}, which is no promise of this version"),
+        },
+    )
 }
 
 fn write(file: &Path, promise: BootstrapPromise) -> io::Result<()> {
@@ -382,7 +488,10 @@ mod tests {
         let cluster = ClusterId(u128::MAX - 1);
         for promise in [
             BootstrapPromise::Making(cluster),
-            BootstrapPromise::Granted { cluster, proposer: NodeId(7) },
+            BootstrapPromise::Granted {
+                cluster,
+                proposer: NodeId(7),
+            },
             BootstrapPromise::Free,
         ] {
             write(&file, promise).unwrap();
@@ -393,18 +502,32 @@ mod tests {
                 promise: encode_promise(promise),
                 ..wire::BootstrapMessage::default()
             };
-            assert_eq!(decode_message(&message), BootstrapMessage { node: NodeId(1), expect: 3, promise });
+            assert_eq!(
+                decode_message(&message),
+                BootstrapMessage {
+                    node: NodeId(1),
+                    expect: 3,
+                    promise
+                }
+            );
         }
         write_line(&file, "granted x").unwrap();
-        assert!(read(&file).is_err(), "a broken file is an error: the node may have promised something");
+        assert!(
+            read(&file).is_err(),
+            "a broken file is an error: the node may have promised something"
+        );
     }
 
     #[test]
     fn a_cluster_with_all_agreements_is_made_whatever_flag_is_given() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |expect| ClusterBootstrap::open(dir.path(), NodeId(1), expect, "a", "a:1").unwrap();
+        let open =
+            |expect| ClusterBootstrap::open(dir.path(), NodeId(1), expect, "a", "a:1").unwrap();
         assert!(open(1).is_none() && open(3).is_some());
-        let grant = |proposer| BootstrapPromise::Granted { cluster: ClusterId(5), proposer: NodeId(proposer) };
+        let grant = |proposer| BootstrapPromise::Granted {
+            cluster: ClusterId(5),
+            proposer: NodeId(proposer),
+        };
         write(&dir.path().join(FILE), grant(2)).unwrap();
         assert!(
             ClusterBootstrap::open(dir.path(), NodeId(1), 1, "a", "a:1").is_err(),
@@ -412,7 +535,11 @@ mod tests {
         );
         write(&dir.path().join(FILE), grant(1)).unwrap();
         assert!(open(1).is_none(), "no other node can make that cluster");
-        write(&dir.path().join(FILE), BootstrapPromise::Making(ClusterId(5))).unwrap();
+        write(
+            &dir.path().join(FILE),
+            BootstrapPromise::Making(ClusterId(5)),
+        )
+        .unwrap();
         assert!(open(1).is_some());
     }
 }

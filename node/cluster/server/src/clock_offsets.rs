@@ -1,4 +1,5 @@
-//! Whose wall clock is too far from the others', by the offsets that the links of this node have measured.
+//! Whose wall clock is too far from the others', by the offsets that the links of this node have
+//! measured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,9 +12,12 @@ use callboard_util::wall_clock::ClockVerdict;
 
 use crate::joined_node::JoinedNode;
 
-/// Nodes whose clocks are too far off, each with its offset in microseconds, as this node has measured it.
+/// Nodes whose clocks are too far off, each with its offset in microseconds, as this node has
+/// measured it.
 pub fn clocks_off(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i64> {
-    let Some(settings) = &state.settings else { return BTreeMap::new() };
+    let Some(settings) = &state.settings else {
+        return BTreeMap::new();
+    };
     let most = Duration::from_millis(settings.max_clock_offset_ms);
     let measured = |node: NodeId| match node == joined.node() {
         true => Some(MeasuredOffset::default()),
@@ -21,9 +25,16 @@ pub fn clocks_off(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i6
             .local
             .peers
             .clock_offset(node)
-            .map(|offset| MeasuredOffset { micros: offset.micros, error: offset.error }),
+            .map(|offset| MeasuredOffset {
+                micros: offset.micros,
+                error: offset.error,
+            }),
     };
-    let offsets: BTreeMap<_, _> = state.nodes.keys().filter_map(|node| Some((*node, measured(*node)?))).collect();
+    let offsets: BTreeMap<_, _> = state
+        .nodes
+        .keys()
+        .filter_map(|node| Some((*node, measured(*node)?)))
+        .collect();
     let voters: Vec<_> = state.meta.voters().map(|placed| placed.node).collect();
     let off = |node: &NodeId| match judge(*node, &offsets, &voters, most) {
         ClockVerdict::Good => None,

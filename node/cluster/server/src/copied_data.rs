@@ -1,8 +1,9 @@
-//! Refuses to start on a copy of a running node's data. Otherwise there would be two voters with one id.
+//! Refuses to start on a copy of a running node's data. Otherwise there would be two voters with
+//! one id.
 //!
-//! Before a node with data serves others, it checks whether another process runs with its id. It looks at the nodes of
-//! this machine and at its own address in the registry, and asks the nodes that store data. Those nodes also refuse
-//! later links with a second process.
+//! Before a node with data serves others, it checks whether another process runs with its id. It
+//! looks at the nodes of this machine and at its own address in the registry, and asks the nodes
+//! that store data. Those nodes also refuse later links with a second process.
 
 use std::time::Duration;
 
@@ -24,13 +25,18 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// # Errors
 ///
 /// Another process runs as this node.
-pub async fn refuse(local: &LocalNode, neighbours: Option<&LocalNodes>, own: &str) -> anyhow::Result<()> {
+pub async fn refuse(
+    local: &LocalNode,
+    neighbours: Option<&LocalNodes>,
+    own: &str,
+) -> anyhow::Result<()> {
     let begun = clock::monotonic();
     while let Some(other) = other_process(local, neighbours, own).await {
         anyhow::ensure!(
             clock::monotonic().saturating_since(begun) < LINKS_END_WITHIN,
-            "{} is a copy of the data of a node that runs: {other}. A node that is new to the cluster needs an empty directory \
-             and --join with the address of another node, and gets its data from the others",
+            "{} is a copy of the data of a node that runs: {other}. A node that is new to the \
+             cluster needs an empty directory and --join with the address of another node, and \
+             gets its data from the others",
             local.dir.display()
         );
         tokio::time::sleep(ASK_AGAIN).await;
@@ -39,16 +45,25 @@ pub async fn refuse(local: &LocalNode, neighbours: Option<&LocalNodes>, own: &st
 }
 
 /// Says where another process runs as this node.
-async fn other_process(local: &LocalNode, neighbours: Option<&LocalNodes>, own: &str) -> Option<String> {
+async fn other_process(
+    local: &LocalNode,
+    neighbours: Option<&LocalNodes>,
+    own: &str,
+) -> Option<String> {
     let node = local.store.node;
-    if let Some(entry) = neighbours.and_then(|neighbours| neighbours.earlier_process(&local.entry)) {
-        return Some(format!("process {} on this machine, with {}", entry.pid, entry.data.display()));
+    if let Some(entry) = neighbours.and_then(|neighbours| neighbours.earlier_process(&local.entry))
+    {
+        return Some(format!(
+            "process {} on this machine, with {}",
+            entry.pid,
+            entry.data.display()
+        ));
     }
     let state = local.store.groups.meta().state();
-    let asked = state
-        .nodes
-        .iter()
-        .filter(|(other, record)| (**other == node || record.role == StoredRole::Storage) && record.address != own);
-    let answers = asked.map(|(_, record)| local.peers.other_process(&record.address, ANSWERED_WITHIN));
+    let asked = state.nodes.iter().filter(|(other, record)| {
+        (**other == node || record.role == StoredRole::Storage) && record.address != own
+    });
+    let answers =
+        asked.map(|(_, record)| local.peers.other_process(&record.address, ANSWERED_WITHIN));
     join_all(answers).await.into_iter().flatten().next()
 }

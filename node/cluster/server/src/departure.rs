@@ -1,15 +1,17 @@
 //! Takes a node out of the cluster while the cluster serves requests.
 //!
-//! *Drain* marks the node as leaving, in the registry. The planner then gives its replicas to other nodes, a few groups
-//! at a time, and the node hands over at once the groups that it leads. Every leader of the meta group goes on with a
-//! drain that has begun. A drained node still accepts requests and hosts actors. A restart removes the mark.
+//! *Drain* marks the node as leaving, in the registry. The planner then gives its replicas to other
+//! nodes, a few groups at a time, and the node hands over at once the groups that it leads. Every
+//! leader of the meta group goes on with a drain that has begun. A drained node still accepts
+//! requests and hosts actors. A restart removes the mark.
 //!
 //! *Leave* is a drain after which the node removes itself from the registry and stops.
 //!
 //! The last storage node that is up can do neither: no other node could take its data.
 //!
-//! *Remove* is a leave on behalf of a dead node. The planner then does not wait for that node. Groups change their voters
-//! in the usual steps, so a mistake of the operator loses no write: a node that comes back registers again.
+//! *Remove* is a leave on behalf of a dead node. The planner then does not wait for that node.
+//! Groups change their voters in the usual steps, so a mistake of the operator loses no write: a
+//! node that comes back registers again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,9 @@ use std::time::Duration;
 
 use callboard_base::tasks::TaskKind;
 use callboard_config::NodeRole;
-use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole};
+use callboard_machine::meta::{
+    MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole,
+};
 use callboard_network::meta;
 use callboard_raft::GroupStatus;
 use callboard_types::NodeId;
@@ -33,7 +37,8 @@ use crate::status::{ClusterSurvey, ClusterSurveyor};
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// This node's copy of the meta state shows a committed command within this time.
 const SEEN_WITHIN: Duration = Duration::from_secs(2);
-/// A gateway that stops removes itself from the registry within this time, or leaves that to the planner.
+/// A gateway that stops removes itself from the registry within this time, or leaves that to the
+/// planner.
 const UNREGISTERS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a node is not drained, does not leave, or is not removed.
@@ -43,10 +48,16 @@ pub enum Error {
     #[error("no other storage node is up that could take the data of this one")]
     Last,
     /// Other storage nodes run, but none of them can take data at this moment.
-    #[error("no other storage node can take the data of this one now: they do not answer, or their disks hang")]
+    #[error(
+        "no other storage node can take the data of this one now: they do not answer, or their \
+         disks hang"
+    )]
     Unfit,
     /// The shared store would have no holder.
-    #[error("this node holds the store that the nodes of this machine share, and no other one runs that would take it")]
+    #[error(
+        "this node holds the store that the nodes of this machine share, and no other one runs \
+         that would take it"
+    )]
     NoHeir,
     /// The node's copy of the meta state has no record of it.
     #[error("this node is not registered with its cluster yet")]
@@ -54,11 +65,15 @@ pub enum Error {
     /// The node that is to be removed has answered.
     #[error("that node runs. To take it out, run `callboard leave` there")]
     Runs,
-    /// The node that is to be removed has not answered, but gossip or a leader has heard from it lately.
+    /// The node that is to be removed has not answered, but gossip or a leader has heard from it
+    /// lately.
     #[error("that node does not answer here, but other nodes have heard from it a moment ago")]
     StillHeard,
     /// A group cannot change its voters.
-    #[error("a part of the data has lost its majority. Start the missing nodes, or see `callboard recover`")]
+    #[error(
+        "a part of the data has lost its majority. Start the missing nodes, or see `callboard \
+         recover`"
+    )]
     NoMajority,
     /// The meta group has not answered.
     #[error(transparent)]
@@ -77,14 +92,16 @@ pub struct RemainingData {
     pub led: usize,
     /// Rows of the table that still name this node.
     pub placed: usize,
-    /// Turns that have begun here, run on under other owners, and need this node for their responses.
+    /// Turns that have begun here, run on under other owners, and need this node for their
+    /// responses.
     pub turns: usize,
     /// The registry does not know the node any more.
     pub left: bool,
 }
 
 impl RemainingData {
-    /// Whether the node is drained: it has no replica, is to get none, and its stop would cut no turn off.
+    /// Whether the node is drained: it has no replica, is to get none, and its stop would cut no
+    /// turn off.
     pub fn is_empty(&self) -> bool {
         self.held == 0 && self.placed == 0 && self.turns == 0
     }
@@ -105,7 +122,11 @@ pub(crate) struct NodeDeparture {
 }
 
 impl NodeDeparture {
-    pub fn new(joined: Arc<JoinedNode>, surveyor: ClusterSurveyor, leadership: GroupLeadership) -> Self {
+    pub fn new(
+        joined: Arc<JoinedNode>,
+        surveyor: ClusterSurveyor,
+        leadership: GroupLeadership,
+    ) -> Self {
         Self {
             joined,
             surveyor,
@@ -140,22 +161,26 @@ impl NodeDeparture {
         }
         if !self.handing.swap(true, Ordering::AcqRel) {
             let departure = self.clone();
-            self.joined.tasks().spawn(TaskKind::Work, "hand-over", async move {
-                departure.leadership.leave_all().await;
-                departure.handing.store(false, Ordering::Release);
-            });
+            self.joined
+                .tasks()
+                .spawn(TaskKind::Work, "hand-over", async move {
+                    departure.leadership.leave_all().await;
+                    departure.handing.store(false, Ordering::Release);
+                });
         }
         Ok(())
     }
 
-    /// Marks another node as leaving. The planner then moves its replicas, and with them what it leads.
+    /// Marks another node as leaving. The planner then moves its replicas, and with them what it
+    /// leads.
     pub async fn begin_drain_of(&self, node: NodeId) -> Result<(), Error> {
         self.check_others(node).await?;
         self.mark_leaving(node).await.map(drop)
     }
 
-    /// Has other nodes take the place of a dead one, and then removes it from the registry. Waits `timeout` at most for
-    /// the moves. They go on without a caller; the planner removes the node from the registry when it counts as lost.
+    /// Has other nodes take the place of a dead one, and then removes it from the registry. Waits
+    /// `timeout` at most for the moves. They go on without a caller; the planner removes the node
+    /// from the registry when it counts as lost.
     pub async fn remove(&self, node: NodeId, timeout: Duration) -> Result<RemainingData, Error> {
         let survey = self.surveyor.survey().await;
         check_removal(&survey, node)?;
@@ -163,30 +188,66 @@ impl NodeDeparture {
             tracing::info!(%node, "an operator removes a dead node: other nodes get copies in place of its own");
         }
         let placed = |state: &MetaState| {
-            state.placement_rows().filter(|(_, row)| row.possible_replica_on(node).is_some()).count()
+            state
+                .placement_rows()
+                .filter(|(_, row)| row.possible_replica_on(node).is_some())
+                .count()
         };
         // Before the mark, the planner may still give the node a replica.
-        let is_free =
-            |state: &Arc<MetaState>| state.nodes.get(&node).is_none_or(|record| record.leaving) && placed(state) == 0;
+        let is_free = |state: &Arc<MetaState>| {
+            state.nodes.get(&node).is_none_or(|record| record.leaving) && placed(state) == 0
+        };
         let mut meta = self.joined.meta.watch();
-        let is_emptied = tokio::time::timeout(timeout, meta.wait_for(is_free)).await.is_ok_and(|seen| seen.is_ok());
-        let left =
-            is_emptied && self.joined.meta.propose(MetaCommand::RemoveNode { node }).await? == MetaResponse::Done;
+        let is_emptied = tokio::time::timeout(timeout, meta.wait_for(is_free))
+            .await
+            .is_ok_and(|seen| seen.is_ok());
+        let left = is_emptied
+            && self
+                .joined
+                .meta
+                .propose(MetaCommand::RemoveNode { node })
+                .await?
+                == MetaResponse::Done;
         if left {
-            let _ = tokio::time::timeout(SEEN_WITHIN, meta.wait_for(|state| !state.nodes.contains_key(&node))).await;
+            let _ = tokio::time::timeout(
+                SEEN_WITHIN,
+                meta.wait_for(|state| !state.nodes.contains_key(&node)),
+            )
+            .await;
         }
         let placed = placed(&self.joined.meta.state());
-        Ok(RemainingData { held: 0, led: 0, placed, turns: 0, left })
+        Ok(RemainingData {
+            held: 0,
+            led: 0,
+            placed,
+            turns: 0,
+            left,
+        })
     }
 
     /// False: the node had the mark before.
     async fn mark_leaving(&self, node: NodeId) -> Result<bool, Error> {
-        let record = self.joined.meta.state().nodes.get(&node).cloned().ok_or(Error::Unregistered)?;
+        let record = self
+            .joined
+            .meta
+            .state()
+            .nodes
+            .get(&node)
+            .cloned()
+            .ok_or(Error::Unregistered)?;
         if record.leaving {
             return Ok(false);
         }
-        let record = NodeRecord { leaving: true, ..record };
-        match self.joined.meta.propose(MetaCommand::PutNode { node, record }).await? {
+        let record = NodeRecord {
+            leaving: true,
+            ..record
+        };
+        match self
+            .joined
+            .meta
+            .propose(MetaCommand::PutNode { node, record })
+            .await?
+        {
             MetaResponse::Done => Ok(true),
             // Another node has begun to leave since.
             MetaResponse::Rejected(MetaRejection::LastStorage(_)) => Err(Error::Last),
@@ -194,16 +255,33 @@ impl NodeDeparture {
         }
     }
 
-    /// Checks that another node can take the data. Its copies get their votes later, when they have caught up.
+    /// Checks that another node can take the data. Its copies get their votes later, when they have
+    /// caught up.
     async fn check_others(&self, leaving: NodeId) -> Result<(), Error> {
         let survey = self.surveyor.survey_of_storage().await;
         let running = survey.health().running;
         let takes = |(other, record): &(&NodeId, &NodeRecord)| {
-            **other != leaving && record.role == StoredRole::Storage && !record.leaving && running.contains(*other)
+            **other != leaving
+                && record.role == StoredRole::Storage
+                && !record.leaving
+                && running.contains(*other)
         };
-        let others: Vec<NodeId> = survey.state.nodes.iter().filter(takes).map(|(other, _)| *other).collect();
-        let is_slow = |node: &NodeId| survey.reports.get(node).map(|report| report.slowest_sync >= SLOW_SYNC);
-        let is_fit = |other: &NodeId| is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true));
+        let others: Vec<NodeId> = survey
+            .state
+            .nodes
+            .iter()
+            .filter(takes)
+            .map(|(other, _)| *other)
+            .collect();
+        let is_slow = |node: &NodeId| {
+            survey
+                .reports
+                .get(node)
+                .map(|report| report.slowest_sync >= SLOW_SYNC)
+        };
+        let is_fit = |other: &NodeId| {
+            is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true))
+        };
         match (others.is_empty(), others.iter().any(is_fit)) {
             (true, _) => Err(Error::Last),
             (false, false) => Err(Error::Unfit),
@@ -211,9 +289,11 @@ impl NodeDeparture {
         }
     }
 
-    /// Drains, removes the node from the registry, and has it stop. This goes on when the caller no longer waits.
+    /// Drains, removes the node from the registry, and has it stop. This goes on when the caller no
+    /// longer waits.
     pub async fn begin_leave(&self, stop: CancellationToken) -> Result<(), Error> {
-        // A command asks again and again. Its last request may come when the cluster no longer lists this node.
+        // A command asks again and again. Its last request may come when the cluster no longer
+        // lists this node.
         if self.is_going() {
             return Ok(());
         }
@@ -221,13 +301,15 @@ impl NodeDeparture {
         if self.mark_going() {
             let departure = self.clone();
             let tasks = self.joined.tasks().clone();
-            self.joined.tasks().spawn(TaskKind::Work, "leave", async move {
-                tokio::select! {
-                    biased;
-                    () = tasks.stopping() => {}
-                    () = departure.leave() => stop.cancel(),
-                }
-            });
+            self.joined
+                .tasks()
+                .spawn(TaskKind::Work, "leave", async move {
+                    tokio::select! {
+                        biased;
+                        () = tasks.stopping() => {}
+                        () = departure.leave() => stop.cancel(),
+                    }
+                });
         }
         Ok(())
     }
@@ -236,10 +318,19 @@ impl NodeDeparture {
         let node = self.joined.node();
         loop {
             self.emptied().await;
-            match self.joined.meta.propose(MetaCommand::RemoveNode { node }).await {
+            match self
+                .joined
+                .meta
+                .propose(MetaCommand::RemoveNode { node })
+                .await
+            {
                 Ok(MetaResponse::Done) => break,
-                Ok(MetaResponse::Rejected(why)) => tracing::debug!(%why, "this node does not leave yet"),
-                Err(error) => tracing::info!(%error, "this node is not removed from the registry yet"),
+                Ok(MetaResponse::Rejected(why)) => {
+                    tracing::debug!(%why, "this node does not leave yet")
+                }
+                Err(error) => {
+                    tracing::info!(%error, "this node is not removed from the registry yet")
+                }
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -247,12 +338,15 @@ impl NodeDeparture {
         self.left.send_replace(true);
     }
 
-    /// Removes a gateway that stops from the registry, within `limit`. The cluster does not wait for it to come back.
+    /// Removes a gateway that stops from the registry, within `limit`. The cluster does not wait
+    /// for it to come back.
     pub async fn unregister(&self, limit: Duration) {
-        let _ = tokio::time::timeout(UNREGISTERS_WITHIN.min(limit), self.unregister_gateway()).await;
+        let _ =
+            tokio::time::timeout(UNREGISTERS_WITHIN.min(limit), self.unregister_gateway()).await;
     }
 
-    /// Removes the node if it is a gateway and holds nothing. Its row may exist although this node has not seen it yet.
+    /// Removes the node if it is a gateway and holds nothing. Its row may exist although this node
+    /// has not seen it yet.
     async fn unregister_gateway(&self) {
         let (meta, node) = (&self.joined.meta, self.joined.node());
         let is_gateway = match meta.state().nodes.get(&node) {
@@ -271,14 +365,21 @@ impl NodeDeparture {
         let state = self.joined.meta.state();
         RemainingData {
             held: statuses.len(),
-            led: statuses.iter().filter(|status| GroupStatus::is_leader(status)).count(),
-            placed: state.placement_rows().filter(|(_, row)| row.on(self.joined.node()).is_some()).count(),
+            led: statuses
+                .iter()
+                .filter(|status| GroupStatus::is_leader(status))
+                .count(),
+            placed: state
+                .placement_rows()
+                .filter(|(_, row)| row.on(self.joined.node()).is_some())
+                .count(),
             turns: self.joined.owners().handed_turns(),
             left: *self.left.borrow(),
         }
     }
 
-    /// Waits until nothing is left, and, if the node is to leave, until it has left; `timeout` at most.
+    /// Waits until nothing is left, and, if the node is to leave, until it has left; `timeout` at
+    /// most.
     pub async fn drained(&self, timeout: Duration) -> RemainingData {
         let done = async {
             self.emptied().await;
@@ -319,10 +420,26 @@ mod tests {
 
     #[test]
     fn a_node_is_empty_without_replicas_and_rows() {
-        let holding = |held, placed| RemainingData { held, led: 0, placed, turns: 0, left: false };
+        let holding = |held, placed| RemainingData {
+            held,
+            led: 0,
+            placed,
+            turns: 0,
+            left: false,
+        };
         assert!(holding(0, 0).is_empty());
         assert!(!holding(1, 0).is_empty(), "a replica is still on its disk");
-        assert!(!holding(0, 1).is_empty(), "the table still gives it a replica");
-        assert!(!RemainingData { turns: 1, ..holding(0, 0) }.is_empty(), "a caller waits for a response through it");
+        assert!(
+            !holding(0, 1).is_empty(),
+            "the table still gives it a replica"
+        );
+        assert!(
+            !RemainingData {
+                turns: 1,
+                ..holding(0, 0)
+            }
+            .is_empty(),
+            "a caller waits for a response through it"
+        );
     }
 }

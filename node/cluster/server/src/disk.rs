@@ -10,18 +10,26 @@ use callboard_types::NodeId;
 /// The folder of the store in a data directory.
 pub const STORE: &str = "store";
 
-/// Reads the id of the node with this data directory, or makes one. A node without its store is another node: it does not
-/// know what it has voted for and acknowledged, so the others must not take it for the one that did.
+/// Reads the id of the node with this data directory, or makes one. A node without its store is
+/// another node: it does not know what it has voted for and acknowledged, so the others must not
+/// take it for the one that did.
 pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
     let path = &dir.join("node");
-    let known = if callboard_storage::is_made(&dir.join(STORE)) { read_line(path) } else { Ok(None) };
+    let known = if callboard_storage::is_made(&dir.join(STORE)) {
+        read_line(path)
+    } else {
+        Ok(None)
+    };
     let Some(text) = known.with_context(|| format!("read {}", path.display()))? else {
         let id = NodeId(rand::random());
         write_line(path, &id.to_string()).with_context(|| format!("write {}", path.display()))?;
         return Ok(id);
     };
-    let id = u64::from_str_radix(&text, 16).map_err(|_| checked::DamagedFile("it does not hold a node id"));
-    Ok(NodeId(id.with_context(|| format!("read {}", path.display()))?))
+    let id = u64::from_str_radix(&text, 16)
+        .map_err(|_| checked::DamagedFile("it does not hold a node id"));
+    Ok(NodeId(
+        id.with_context(|| format!("read {}", path.display()))?,
+    ))
 }
 
 #[cfg(test)]

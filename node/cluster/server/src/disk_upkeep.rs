@@ -3,9 +3,10 @@
 //! - It measures its topics, for their budget ([`TopicPressure`]).
 //! - It lists what is too large for a partition.
 //! - It keeps its [`ballast`] at the right size.
-//! - While the disk is short, it compacts its store. A deletion frees nothing before that, and RocksDB by itself compacts
-//!   only while it gets writes.
-//! - While the disk is full, RocksDB begins no compaction by itself, because it does not ask whether one fits.
+//! - While the disk is short, it compacts its store. A deletion frees nothing before that, and
+//!   RocksDB by itself compacts only while it gets writes.
+//! - While the disk is full, RocksDB begins no compaction by itself, because it does not ask
+//!   whether one fits.
 //!
 //! Each of these has its own task, because a compaction may take minutes.
 
@@ -52,7 +53,10 @@ impl DiskUpkeep {
         }
         self.spawn("topic-budget", self.clone().measure_topics());
         self.spawn("outgrown", crate::outgrown::list(self.joined.clone()));
-        self.spawn("pause-compactions", self.clone().pause_compactions_while_full());
+        self.spawn(
+            "pause-compactions",
+            self.clone().pause_compactions_while_full(),
+        );
         self.spawn("compact-short-disk", self.clone().compact_while_short());
         if self.joined.local.config.data != DataDir::Ephemeral {
             self.spawn("ballast", self.clone().keep_ballast());
@@ -61,13 +65,15 @@ impl DiskUpkeep {
 
     fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let tasks = self.joined.tasks().clone();
-        self.joined.tasks().spawn(TaskKind::Service, name, async move {
-            tokio::select! {
-                biased;
-                () = tasks.stopping() => {}
-                () = work => {}
-            }
-        });
+        self.joined
+            .tasks()
+            .spawn(TaskKind::Service, name, async move {
+                tokio::select! {
+                    biased;
+                    () = tasks.stopping() => {}
+                    () = work => {}
+                }
+            });
     }
 
     async fn measure_topics(self) {
@@ -77,16 +83,32 @@ impl DiskUpkeep {
             if applied != measured_at {
                 measured_at = applied;
                 let began = clock::monotonic();
-                let readers: Vec<_> = self.joined.groups().partitions().iter().map(PartitionReplica::reader).collect();
+                let readers: Vec<_> = self
+                    .joined
+                    .groups()
+                    .partitions()
+                    .iter()
+                    .map(PartitionReplica::reader)
+                    .collect();
                 // The store itself reports a partition that cannot be read.
                 let measure = move || -> (Vec<u64>, Vec<u64>) {
-                    readers.iter().filter_map(|reader| reader.topic_bytes().ok()).unzip()
+                    readers
+                        .iter()
+                        .filter_map(|reader| reader.topic_bytes().ok())
+                        .unzip()
                 };
-                let Ok((backlogs, retained)) = tokio::task::spawn_blocking(measure).await else { return };
-                self.disk.set_topic_bytes(backlogs.into_iter().fold(0, u64::saturating_add));
-                self.disk.set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
-                // A measurement also takes long if the processor is busy, and that is when the topics grow fastest.
-                let slow_by = clock::monotonic().saturating_since(began).saturating_sub(QUICK_MEASUREMENT);
+                let Ok((backlogs, retained)) = tokio::task::spawn_blocking(measure).await else {
+                    return;
+                };
+                self.disk
+                    .set_topic_bytes(backlogs.into_iter().fold(0, u64::saturating_add));
+                self.disk
+                    .set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
+                // A measurement also takes long if the processor is busy, and that is when the
+                // topics grow fastest.
+                let slow_by = clock::monotonic()
+                    .saturating_since(began)
+                    .saturating_sub(QUICK_MEASUREMENT);
                 tokio::time::sleep(slow_by * REST_AFTER_MEASURING).await;
             }
             self.report_problems();
@@ -96,7 +118,12 @@ impl DiskUpkeep {
 
     /// It changes with each write, so an idle node measures nothing.
     fn applied(&self) -> Vec<u64> {
-        self.joined.groups().partitions().iter().map(PartitionReplica::applied_index).collect()
+        self.joined
+            .groups()
+            .partitions()
+            .iter()
+            .map(PartitionReplica::applied_index)
+            .collect()
     }
 
     fn report_problems(&self) {
@@ -104,8 +131,10 @@ impl DiskUpkeep {
         let over_budget = (self.disk.topic_pressure() > TopicPressure::WithinBudget).then(|| {
             Problem::new(
                 ProblemKind::TopicBudgetFull,
-                "the topics have used their share of the disk, so topics with a backlog take no events",
-                "find the backlog with `callboard topics`; start its subscribers, purge it, or enlarge the disk",
+                "the topics have used their share of the disk, so topics with a backlog take no \
+                 events",
+                "find the backlog with `callboard topics`; start its subscribers, purge it, or \
+                 enlarge the disk",
             )
         });
         problems.set(ProblemKind::TopicBudgetFull, over_budget);
@@ -120,7 +149,8 @@ impl DiskUpkeep {
             Problem::new(
                 ProblemKind::DiskFull,
                 what,
-                "delete state, purge topics, remove other files, or enlarge the disk; writes return by themselves",
+                "delete state, purge topics, remove other files, or enlarge the disk; writes \
+                 return by themselves",
             )
         });
         problems.set(ProblemKind::DiskFull, full);
@@ -133,11 +163,14 @@ impl DiskUpkeep {
                 let plan = DiskPlan::of(size);
                 free < plan.reserve() / 4 * 3 + self.joined.groups().compaction_debt(plan)
             };
-            let is_paused = self.disk.is_full() && free_bytes(&self.joined.local.dir).is_some_and(lacks_room);
+            let is_paused =
+                self.disk.is_full() && free_bytes(&self.joined.local.dir).is_some_and(lacks_room);
             if is_paused != was_paused {
                 was_paused = is_paused;
                 let groups = self.joined.groups().clone();
-                let Ok(()) = tokio::task::spawn_blocking(move || groups.pause_compactions(is_paused)).await else {
+                let Ok(()) =
+                    tokio::task::spawn_blocking(move || groups.pause_compactions(is_paused)).await
+                else {
                     return;
                 };
             }
@@ -158,12 +191,16 @@ impl DiskUpkeep {
             let dir = self.joined.local.dir.clone();
             let room = move || {
                 let (free, size) = free_bytes(&dir).unwrap_or_default();
-                CompactionRoom { plan: DiskPlan::of(size), free }
+                CompactionRoom {
+                    plan: DiskPlan::of(size),
+                    free,
+                }
             };
             if let Err(error) = groups.compact(room).await {
                 tracing::warn!(%error, "cannot compact the store");
             }
-            tokio::time::sleep(clock::monotonic().saturating_since(began) * REST_AFTER_COMPACTING).await;
+            tokio::time::sleep(clock::monotonic().saturating_since(began) * REST_AFTER_COMPACTING)
+                .await;
         }
     }
 
@@ -182,10 +219,20 @@ impl DiskUpkeep {
                 store = bytes_in(&dir.join(STORE));
             }
             let debt = self.joined.groups().compaction_debt(plan);
-            let wanted = BallastFacts { plan, held, store, debt, free, free_before }.wanted();
+            let wanted = BallastFacts {
+                plan,
+                held,
+                store,
+                debt,
+                free,
+                free_before,
+            }
+            .wanted();
             if wanted < held || (wanted > held && grows_from <= clock::monotonic()) {
                 let dir = dir.clone();
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || ballast::resize(&dir, wanted)).await {
+                if let Ok(Err(error)) =
+                    tokio::task::spawn_blocking(move || ballast::resize(&dir, wanted)).await
+                {
                     tracing::warn!(%error, "cannot resize the ballast: on a full disk this node may not start");
                     grows_from = clock::monotonic().saturating_add(GROW_AGAIN);
                 }

@@ -25,7 +25,8 @@ pub struct DiskUsage {
     pub free_bytes: Option<u64>,
 }
 
-/// Adds the answer of this node. As the metrics do, it reads the sizes of the files, and none of their content.
+/// Adds the answer of this node. As the metrics do, it reads the sizes of the files, and none of
+/// their content.
 pub(crate) fn answer(handlers: QuestionHandlers, joined: &JoinedNode) -> QuestionHandlers {
     let dir = joined.local.dir.clone();
     handlers.on(move |_: DiskUsageQuestion| DiskUsage {

@@ -1,9 +1,9 @@
 //! Keeps a node that has lost its disk from making a second cluster beside its old one.
 //!
-//! Such a node has a new id and no keys. But the old cluster still dials its address and gossips to it. So a node that
-//! other machines can reach listens before it makes a cluster, and goes on listening while it is the only member. A
-//! contact is no proof: the node connects to the sender, and reads the members of that cluster itself. `rules` decides
-//! what follows.
+//! Such a node has a new id and no keys. But the old cluster still dials its address and gossips to
+//! it. So a node that other machines can reach listens before it makes a cluster, and goes on
+//! listening while it is the only member. A contact is no proof: the node connects to the sender,
+//! and reads the members of that cluster itself. `rules` decides what follows.
 
 mod rules;
 
@@ -20,7 +20,9 @@ use callboard_machine::meta::OLDEST_PROTOCOL;
 use callboard_network::foreign::ForeignContact;
 use callboard_network::gossip::names_cluster;
 use callboard_network::mtls::SecuredLinks;
-use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig, PeerHandlers, StoredBody};
+use callboard_network::peer::{
+    AddressDirectory, NodeIdentity, NodeLinks, PeerConfig, PeerHandlers, StoredBody,
+};
 use callboard_os::listeners::PeerListeners;
 use callboard_proto::calls as wire;
 use callboard_types::{ClusterId, NodeId};
@@ -35,7 +37,8 @@ use crate::shared_folder::SharedStoreFolder;
 
 /// A running cluster dials and gossips to each missing member at least once within this time.
 const LISTEN_FOR: Duration = Duration::from_secs(3);
-/// A claim without proof has ended when the node has listened so many times in a row, and has not heard it.
+/// A claim without proof has ended when the node has listened so many times in a row, and has not
+/// heard it.
 const QUIET_ROUNDS: u32 = 4;
 /// How often a node that starts looks for contacts.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
@@ -51,18 +54,21 @@ const MAX_WARNINGS: usize = 16;
 /// Another cluster of this name has a member at the address of this node, which has no cluster yet.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a cluster of this name runs at {at}, and expects one of its members at the address of this node. So this node \
-     makes no second cluster. Start it with --join {at}, and with CALLBOARD_JOIN_TOKEN if that cluster has mTLS. For a \
-     separate cluster, give another --cluster name"
+    "a cluster of this name runs at {at}, and expects one of its members at the address of this \
+     node. So this node makes no second cluster. Start it with --join {at}, and with \
+     CALLBOARD_JOIN_TOKEN if that cluster has mTLS. For a separate cluster, give another \
+     --cluster name"
 )]
 pub(crate) struct AddressClaimed {
     pub at: String,
-    /// Whether the node has read the members of that cluster. Otherwise the claim may be a forged hello.
+    /// Whether the node has read the members of that cluster. Otherwise the claim may be a forged
+    /// hello.
     pub is_proven: bool,
 }
 
-/// Listens before the shared store in `folder` makes its cluster. The store's node has a port of its own, so the node
-/// beside the app does this: other machines know its port. `dir` is the directory of that node.
+/// Listens before the shared store in `folder` makes its cluster. The store's node has a port of
+/// its own, so the node beside the app does this: other machines know its port. `dir` is the
+/// directory of that node.
 ///
 /// # Errors
 ///
@@ -81,11 +87,14 @@ pub async fn before_shared_store(
         return Ok(());
     }
     let secured = Keyring::new(config, dir)?.secure(None, KeySource::Founds)?;
-    wait_until_unclaimed(|| claim_before_founding(config, listeners, secured.clone(), MemberScope::Machine)).await
+    wait_until_unclaimed(|| {
+        claim_before_founding(config, listeners, secured.clone(), MemberScope::Machine)
+    })
+    .await
 }
 
-/// Calls `listen` until the node may make a cluster. Only a proven claim is an error. Any other may be that of a
-/// stranger, so the node waits as long as its sender repeats it.
+/// Calls `listen` until the node may make a cluster. Only a proven claim is an error. Any other may
+/// be that of a stranger, so the node waits as long as its sender repeats it.
 pub(crate) async fn wait_until_unclaimed<F>(mut listen: impl FnMut() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<Option<AddressClaimed>>>,
@@ -105,7 +114,8 @@ where
     Ok(())
 }
 
-/// Listens for a moment, unless only this machine can reach the node. `None`: the node may make a cluster.
+/// Listens for a moment, unless only this machine can reach the node. `None`: the node may make a
+/// cluster.
 pub(crate) async fn claim_before_founding(
     config: &Config,
     listeners: &PeerListeners,
@@ -115,7 +125,9 @@ pub(crate) async fn claim_before_founding(
     if !config.is_reachable(PortPurpose::Peer) {
         return Ok(None);
     }
-    tracing::info!("listens for {LISTEN_FOR:?} whether a cluster of this name has a member at this address");
+    tracing::info!(
+        "listens for {LISTEN_FOR:?} whether a cluster of this name has a member at this address"
+    );
     let own = OwnAddresses::of(&AdvertisedAddress::of(config, listeners), scope);
     let inquiry = ClaimInquiry::new(config, own, None, secured, Tasks::new());
     inquiry.listen(listeners, None).await
@@ -148,20 +160,34 @@ impl ClaimInquiry {
             node: NodeId(rand::random()),
             node_name: config.node_name.clone(),
         };
-        let links = NodeLinks::new(PeerConfig::default(), identity, AddressDirectory::new(), tasks.clone());
+        let links = NodeLinks::new(
+            PeerConfig::default(),
+            identity,
+            AddressDirectory::new(),
+            tasks.clone(),
+        );
         links.secure(secured);
-        Self { links, tasks, own, cluster, warned: BTreeSet::new() }
+        Self {
+            links,
+            tasks,
+            own,
+            cluster,
+            warned: BTreeSet::new(),
+        }
     }
 
-    /// Uses the ports of a node that does not serve them yet, and then ends its own tasks. Returns the claim of the
-    /// cluster to which the node has to give way. `known` is asked first.
+    /// Uses the ports of a node that does not serve them yet, and then ends its own tasks. Returns
+    /// the claim of the cluster to which the node has to give way. `known` is asked first.
     pub async fn listen(
         mut self,
         listeners: &PeerListeners,
         known: Option<ForeignContact>,
     ) -> anyhow::Result<Option<AddressClaimed>> {
         let claimed = self.first_claim(listeners, known).await;
-        if tokio::time::timeout(ANSWERED_WITHIN, self.tasks.join()).await.is_err() {
+        if tokio::time::timeout(ANSWERED_WITHIN, self.tasks.join())
+            .await
+            .is_err()
+        {
             tracing::debug!("some connections of other nodes have not ended yet");
         }
         claimed.context("listen for other nodes")
@@ -173,15 +199,22 @@ impl ClaimInquiry {
         mut known: Option<ForeignContact>,
     ) -> std::io::Result<Option<AddressClaimed>> {
         for listener in &listeners.links {
-            self.links.serve(listener.try_clone()?, PeerHandlers::new())?;
+            self.links
+                .serve(listener.try_clone()?, PeerHandlers::new())?;
         }
-        let stage = if self.cluster.is_some() { FounderStage::Alone } else { FounderStage::Empty };
+        let stage = if self.cluster.is_some() {
+            FounderStage::Alone
+        } else {
+            FounderStage::Empty
+        };
         let (contacts, identity) = (self.links.foreign_contacts().clone(), self.links.identity());
         let (begun, mut buffer) = (clock::monotonic(), vec![0; DATAGRAM]);
         while clock::monotonic().saturating_since(begun) < LISTEN_FOR {
             for socket in &listeners.gossip {
                 for _ in 0..DATAGRAMS_AT_ONCE {
-                    let Some((length, from)) = socket.try_recv_from(&mut buffer) else { break };
+                    let Some((length, from)) = socket.try_recv_from(&mut buffer) else {
+                        break;
+                    };
                     if names_cluster(&buffer[..length], &identity.cluster_name) {
                         contacts.note(ForeignContact::Gossip(from));
                     }
@@ -198,9 +231,14 @@ impl ClaimInquiry {
     }
 
     /// Returns the sender's claim if this node has to give way to its cluster.
-    pub async fn claim(&mut self, contact: ForeignContact, stage: impl Fn() -> FounderStage) -> Option<AddressClaimed> {
+    pub async fn claim(
+        &mut self,
+        contact: ForeignContact,
+        stage: impl Fn() -> FounderStage,
+    ) -> Option<AddressClaimed> {
         let at = match contact {
-            // A hello does not name the sender's port. Most clusters use the same one on all machines.
+            // A hello does not name the sender's port. Most clusters use the same one on all
+            // machines.
             ForeignContact::Hello(ip) | ForeignContact::RefusedHello(ip) => {
                 SocketAddr::new(ip, self.own.port()).to_string()
             }
@@ -208,13 +246,20 @@ impl ClaimInquiry {
         };
         let evidence = self.ask(&at).await.with_contact(contact);
         if stage().gives_way(evidence) {
-            return Some(AddressClaimed { at, is_proven: evidence == ClaimEvidence::Listed });
+            return Some(AddressClaimed {
+                at,
+                is_proven: evidence == ClaimEvidence::Listed,
+            });
         }
-        if evidence != ClaimEvidence::Nothing && self.warned.len() < MAX_WARNINGS && self.warned.insert(at.clone()) {
+        if evidence != ClaimEvidence::Nothing
+            && self.warned.len() < MAX_WARNINGS
+            && self.warned.insert(at.clone())
+        {
             tracing::warn!(
                 at,
-                "another cluster of this name sends to this node, and does not prove that it has a member here. If \
-                 this node belongs to it, start the node with an empty data directory and --join"
+                "another cluster of this name sends to this node, and does not prove that it has \
+                 a member here. If this node belongs to it, start the node with an empty data \
+                 directory and --join"
             );
         }
         None
@@ -222,9 +267,14 @@ impl ClaimInquiry {
 
     async fn ask(&self, at: &str) -> ClaimEvidence {
         let question = wire::MetaFollow::default();
-        let Ok(StoredBody(update)) = self.links.ask_address(at, &question, ANSWERED_WITHIN).await else {
+        let Ok(StoredBody(update)) = self.links.ask_address(at, &question, ANSWERED_WITHIN).await
+        else {
             let has_other_keys = self.links.has_other_keys(at, ANSWERED_WITHIN).await;
-            return if has_other_keys { ClaimEvidence::OtherKeys } else { ClaimEvidence::Nothing };
+            return if has_other_keys {
+                ClaimEvidence::OtherKeys
+            } else {
+                ClaimEvidence::Nothing
+            };
         };
         ClaimEvidence::of_members(&update.into_state().1, self.cluster, &self.own)
     }
@@ -237,14 +287,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_proven_claim_ends_a_node_and_any_other_delays_it() {
         // One letter for each round: a proven claim, an unproven one, or none.
-        for (rounds, may_found) in [("-", true), ("p", false), ("u---u----", true), ("u-p", false)] {
+        for (rounds, may_found) in [
+            ("-", true),
+            ("p", false),
+            ("u---u----", true),
+            ("u-p", false),
+        ] {
             let mut heard = rounds.chars();
             let listen = || {
                 let letter = heard.next().expect("the node listens too often");
-                let claimed = AddressClaimed { at: String::new(), is_proven: letter == 'p' };
+                let claimed = AddressClaimed {
+                    at: String::new(),
+                    is_proven: letter == 'p',
+                };
                 std::future::ready(Ok((letter != '-').then_some(claimed)))
             };
-            assert_eq!(wait_until_unclaimed(listen).await.is_ok(), may_found, "{rounds}");
+            assert_eq!(
+                wait_until_unclaimed(listen).await.is_ok(),
+                may_found,
+                "{rounds}"
+            );
             assert_eq!(heard.next(), None, "{rounds}");
         }
     }

@@ -1,7 +1,7 @@
 //! The first announcement of this node, and what its links and groups learn from gossip.
 //!
-//! They learn the addresses of the other nodes, and which leaders are dead. Gossip is a hint: both uses allow that it is old
-//! or wrong.
+//! They learn the addresses of the other nodes, and which leaders are dead. Gossip is a hint: both
+//! uses allow that it is old or wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 use crate::placement;
 
-/// Both loops run at least this often: owners change without gossip, and a new host counts only after a while.
+/// Both loops run at least this often: owners change without gossip, and a new host counts only
+/// after a while.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// How often this node starts an election in a group whose leader seems dead.
 const CAMPAIGN_EVERY: Duration = Duration::from_millis(75);
@@ -32,8 +33,8 @@ const CAMPAIGN_EVERY: Duration = Duration::from_millis(75);
 pub struct GossipSync {
     joined: Arc<JoinedNode>,
     gossip: GossipHandle,
-    /// The nodes of this machine, as they show themselves to each other. Their ports may have changed since the cluster last
-    /// heard of them.
+    /// The nodes of this machine, as they show themselves to each other. Their ports may have
+    /// changed since the cluster last heard of them.
     neighbours: watch::Receiver<Arc<Vec<LocalEntry>>>,
 }
 
@@ -43,7 +44,11 @@ impl GossipSync {
             Some(neighbours) => neighbours.watch(joined.tasks()),
             None => watch::channel(Arc::default()).1,
         };
-        Self { joined, gossip, neighbours }
+        Self {
+            joined,
+            gossip,
+            neighbours,
+        }
     }
 
     pub fn start(self) -> ClusterUpdates {
@@ -67,10 +72,18 @@ impl GossipSync {
             self.seed(&now, &state, here);
             self.gossip.register(state.nodes.keys().copied());
             self.gossip.set_storage_nodes(storage_nodes(&state));
-            self.joined.local.peers.set_members(state.nodes.keys().copied());
+            self.joined
+                .local
+                .peers
+                .set_members(state.nodes.keys().copied());
             let table = placement::table(&state);
             let cut_off = self.cut_off(&now);
-            known.send_replace(Some(Arc::new(KnownCluster { view: now, state, table, cut_off })));
+            known.send_replace(Some(Arc::new(KnownCluster {
+                view: now,
+                state,
+                table,
+                cut_off,
+            })));
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
@@ -84,38 +97,59 @@ impl GossipSync {
     /// A node of this process needs no link.
     fn cut_off(&self, view: &ClusterView) -> BTreeSet<NodeId> {
         let local = &self.joined.local;
-        let others = view.running_except(self.joined.node()).map(|report| report.node);
-        others.filter(|node| !local.process.nodes.has(*node) && local.peers.is_cut_off(*node)).collect()
+        let others = view
+            .running_except(self.joined.node())
+            .map(|report| report.node);
+        others
+            .filter(|node| !local.process.nodes.has(*node) && local.peers.is_cut_off(*node))
+            .collect()
     }
 
-    /// Keeps the addresses of known nodes as seeds, so that halves of the cluster find each other after a network failure.
+    /// Keeps the addresses of known nodes as seeds, so that halves of the cluster find each other
+    /// after a network failure.
     fn seed(&self, view: &ClusterView, state: &MetaState, here: BTreeMap<NodeId, String>) {
-        let known = seeds(state, self.joined.node(), |gateway| !self.gossip.gossips() || view.is_up(gateway));
+        let known = seeds(state, self.joined.node(), |gateway| {
+            !self.gossip.gossips() || view.is_up(gateway)
+        });
         let given = self.joined.local.config.join.iter().cloned();
-        self.gossip.seed(given.chain(here.into_values()).chain(known).take(MAX_SEEDS).collect());
+        self.gossip.seed(
+            given
+                .chain(here.into_values())
+                .chain(known)
+                .take(MAX_SEEDS)
+                .collect(),
+        );
     }
 
-    /// The addresses of the other nodes of this cluster on this machine. `warned_of`: the nodes of another cluster of this
-    /// name that the log has named.
+    /// The addresses of the other nodes of this cluster on this machine. `warned_of`: the nodes of
+    /// another cluster of this name that the log has named.
     fn here(&self, warned_of: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
         let (all, cluster) = (self.neighbours.borrow(), self.joined.meta.state().cluster);
-        let (ours, other_clusters): (Vec<_>, Vec<_>) =
-            all.iter().filter(|entry| entry.node != self.joined.node()).partition(|entry| entry.cluster == cluster);
-        for entry in other_clusters.iter().filter(|entry| entry.cluster.is_some()) {
+        let (ours, other_clusters): (Vec<_>, Vec<_>) = all
+            .iter()
+            .filter(|entry| entry.node != self.joined.node())
+            .partition(|entry| entry.cluster == cluster);
+        for entry in other_clusters
+            .iter()
+            .filter(|entry| entry.cluster.is_some())
+        {
             if warned_of.insert(entry.node) {
                 tracing::warn!(
                     node = entry.name,
-                    "another cluster of the same name runs on this machine: its apps and those of this one do not reach each \
-                     other. `callboard import DIRECTORY` brings data over; --cluster NAME keeps clusters apart on purpose"
+                    "another cluster of the same name runs on this machine: its apps and those \
+                     of this one do not reach each other. `callboard import DIRECTORY` brings \
+                     data over; --cluster NAME keeps clusters apart on purpose"
                 );
             }
         }
         warned_of.retain(|node| other_clusters.iter().any(|entry| entry.node == *node));
-        ours.iter().filter_map(|entry| Some((entry.node, entry.peer.first()?.clone()))).collect()
+        ours.iter()
+            .filter_map(|entry| Some((entry.node, entry.peer.first()?.clone())))
+            .collect()
     }
 
-    /// Gives the links the addresses of all nodes. A node that is neither registered nor up is removed: a node without data has
-    /// a new id at each start.
+    /// Gives the links the addresses of all nodes. A node that is neither registered nor up is
+    /// removed: a node without data has a new id at each start.
     fn addresses(
         &self,
         view: &ClusterView,
@@ -123,56 +157,96 @@ impl GossipSync {
         here: &BTreeMap<NodeId, String>,
         addressed: &mut BTreeSet<NodeId>,
     ) {
-        let running = view.running_except(self.joined.node()).map(|report| report.node);
+        let running = view
+            .running_except(self.joined.node())
+            .map(|report| report.node);
         let there = state.nodes.keys().copied().chain(running).collect();
         for gone in addressed.difference(&there) {
             self.joined.local.peers.directory().remove(*gone);
         }
         for node in there.iter().filter(|node| **node != self.joined.node()) {
-            let registered = || here.get(node).or(state.nodes.get(node).map(|record| &record.address)).cloned();
+            let registered = || {
+                here.get(node)
+                    .or(state.nodes.get(node).map(|record| &record.address))
+                    .cloned()
+            };
             let address = match view.node(*node) {
                 Some(report) => Some(report.peer.to_string()),
                 None => registered(),
             };
             if let Some(address) = address.filter(|address| !address.is_empty()) {
-                self.joined.local.peers.directory().set(*node, vec![address]);
+                self.joined
+                    .local
+                    .peers
+                    .directory()
+                    .set(*node, vec![address]);
             }
         }
         *addressed = there;
     }
 
-    /// Starts an election in each group whose leader seems dead, before the group's own time-out. When a process ends, its links
-    /// close at once; when a machine is gone, gossip notices first. An unneeded election does no harm: no replica votes while
-    /// the leader's lease runs.
+    /// Starts an election in each group whose leader seems dead, before the group's own time-out.
+    /// When a process ends, its links close at once; when a machine is gone, gossip notices first.
+    /// An unneeded election does no harm: no replica votes while the leader's lease runs.
     async fn campaign(self) {
         let mut view = self.gossip.view();
         loop {
             let known = view.borrow_and_update().clone();
             let me = self.joined.node();
-            let seems_dead = |node: &NodeId| !known.is_up(*node) || self.joined.local.peers.is_cut_off(*node);
-            let dead: BTreeSet<NodeId> = known.nodes().map(|report| report.node).filter(seems_dead).collect();
+            let seems_dead =
+                |node: &NodeId| !known.is_up(*node) || self.joined.local.peers.is_cut_off(*node);
+            let dead: BTreeSet<NodeId> = known
+                .nodes()
+                .map(|report| report.node)
+                .filter(seems_dead)
+                .collect();
             let orphans = |status: &callboard_raft::GroupStatus| {
-                let votes = status.voters.iter().any(|voters| voters.contains(&status.replica));
+                let votes = status
+                    .voters
+                    .iter()
+                    .any(|voters| voters.contains(&status.replica));
                 let is_there = |replica: &&ReplicaId| {
-                    status.members.get(replica).is_some_and(|node| *node == me || !seems_dead(node))
+                    status
+                        .members
+                        .get(replica)
+                        .is_some_and(|node| *node == me || !seems_dead(node))
                 };
                 // Without a majority, no election can succeed.
                 votes
-                    && status.voters.iter().all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
+                    && status
+                        .voters
+                        .iter()
+                        .all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
                     && status.role != ReplicaRole::Leader
-                    && status.leader.is_some_and(|(_, leader)| dead.contains(&leader))
+                    && status
+                        .leader
+                        .is_some_and(|(_, leader)| dead.contains(&leader))
             };
             let orphaned: Vec<_> = if dead.is_empty() {
                 Vec::new()
             } else {
-                self.joined.groups().statuses().into_iter().filter(orphans).collect()
+                self.joined
+                    .groups()
+                    .statuses()
+                    .into_iter()
+                    .filter(orphans)
+                    .collect()
             };
             for status in &orphaned {
                 let _ = self.joined.groups().campaign(status.group).await;
             }
-            let pause = if orphaned.is_empty() { LOOK_AGAIN } else { CAMPAIGN_EVERY };
-            // While a node is dead, this is not on the beat: candidates that ask at the same moment split the votes.
-            let again = if dead.is_empty() { clock::next_beat(LOOK_AGAIN) } else { tokio::time::sleep(pause) };
+            let pause = if orphaned.is_empty() {
+                LOOK_AGAIN
+            } else {
+                CAMPAIGN_EVERY
+            };
+            // While a node is dead, this is not on the beat: candidates that ask at the same moment
+            // split the votes.
+            let again = if dead.is_empty() {
+                clock::next_beat(LOOK_AGAIN)
+            } else {
+                tokio::time::sleep(pause)
+            };
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
@@ -185,17 +259,34 @@ impl GossipSync {
 
 /// The nodes that gossip: those that hold replicas, or may get some.
 pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
-    let stores = state.nodes.iter().filter(|(_, record)| record.role == StoredRole::Storage).map(|(node, _)| *node);
-    stores.chain(state.meta.possible_replicas().map(|placed| placed.node)).collect()
+    let stores = state
+        .nodes
+        .iter()
+        .filter(|(_, record)| record.role == StoredRole::Storage)
+        .map(|(node, _)| *node);
+    stores
+        .chain(state.meta.possible_replicas().map(|placed| placed.node))
+        .collect()
 }
 
-/// The addresses of the other storage nodes, and then those of the gateways that are not `left_out`. A gateway answers no
-/// gossip, but it learns from it where a storage node is.
-pub fn seeds(state: &MetaState, me: NodeId, left_out: impl Fn(NodeId) -> bool) -> impl Iterator<Item = String> {
+/// The addresses of the other storage nodes, and then those of the gateways that are not
+/// `left_out`. A gateway answers no gossip, but it learns from it where a storage node is.
+pub fn seeds(
+    state: &MetaState,
+    me: NodeId,
+    left_out: impl Fn(NodeId) -> bool,
+) -> impl Iterator<Item = String> {
     let storage = storage_nodes(state);
-    let gateways: Vec<_> =
-        state.nodes.keys().copied().filter(|node| !storage.contains(node) && !left_out(*node)).collect();
-    let others = storage.into_iter().chain(gateways).filter(move |node| *node != me);
+    let gateways: Vec<_> = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| !storage.contains(node) && !left_out(*node))
+        .collect();
+    let others = storage
+        .into_iter()
+        .chain(gateways)
+        .filter(move |node| *node != me);
     others
         .filter_map(|node| state.nodes.get(&node))
         .map(|record| record.address.clone())
@@ -203,7 +294,12 @@ pub fn seeds(state: &MetaState, me: NodeId, left_out: impl Fn(NodeId) -> bool) -
 }
 
 /// The first announcement of a node.
-pub fn announcement(config: &Config, cluster: ClusterId, role: ViewRole, peer: &str) -> gossip::NodeAnnouncement {
+pub fn announcement(
+    config: &Config,
+    cluster: ClusterId,
+    role: ViewRole,
+    peer: &str,
+) -> gossip::NodeAnnouncement {
     let app = config.app.as_ref().map(|app| gossip::ViewApp {
         id: config.app_id.as_str().into(),
         healthy: false,

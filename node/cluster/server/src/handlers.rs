@@ -23,7 +23,10 @@ pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
 }
 
 /// Answers with the status of this node, for operators.
-pub async fn answer_report(reporter: OwnReporter, _: wire::ReportQuery) -> Result<wire::Report, PeerFailure> {
+pub async fn answer_report(
+    reporter: OwnReporter,
+    _: wire::ReportQuery,
+) -> Result<wire::Report, PeerFailure> {
     let waited = reporter.try_disk().await;
     Ok(status_report::encode(&reporter.report(waited)))
 }

@@ -1,12 +1,13 @@
-//! Which copies count, and so how many nodes may fail. Pure: this decides by the reports of the nodes, and asks no node.
+//! Which copies count, and so how many nodes may fail. Pure: this decides by the reports of the
+//! nodes, and asks no node.
 //!
-//! A copy counts if its group could rely on it at once: its leader has heard from it lately, it is nearly current, its
-//! node answers, its disk syncs and has room, it has no known damage, and it may vote.
-//! A group without a reporting leader has no spare copy.
-//! Gossip can only take a copy out, and never makes one count.
+//! A copy counts if its group could rely on it at once: its leader has heard from it lately, it is
+//! nearly current, its node answers, its disk syncs and has room, it has no known damage, and it
+//! may vote. A group without a reporting leader has no spare copy. Gossip can only take a copy out,
+//! and never makes one count.
 //!
-//! The status, the readiness probe, the moves of a drain, the metrics and the log all use this rule. It errs on one side:
-//! where the evidence is missing, no node may fail.
+//! The status, the readiness probe, the moves of a drain, the metrics and the log all use this
+//! rule. It errs on one side: where the evidence is missing, no node may fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -60,24 +61,28 @@ pub struct GroupHealth {
     pub group: GroupId,
     /// Whether a leader has reported.
     pub is_led: bool,
-    /// The sets of voters, each of which needs its majority: by the leader's report, else by the row.
+    /// The sets of voters, each of which needs its majority: by the leader's report, else by the
+    /// row.
     pub electorates: Vec<BTreeSet<NodeId>>,
     pub copies: Vec<CopyHealth>,
     /// Whether the nodes of a majority run. They may still be unable to serve.
     pub has_majority: bool,
     /// How many more voters count than a majority needs.
     pub spare: usize,
-    /// Whether any one node may be stopped in order. The only vote of a group then moves to another copy, if it has one.
+    /// Whether any one node may be stopped in order. The only vote of a group then moves to another
+    /// copy, if it has one.
     pub may_stop: bool,
 }
 
 /// Whether a node has passed its readiness probe since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProbeHistory {
-    /// It must first get its copies, and also those without a vote must catch up: they may replace a lost disk.
+    /// It must first get its copies, and also those without a vote must catch up: they may replace
+    /// a lost disk.
     #[default]
     NeverReady,
-    /// It stays ready while it gets further copies. In a move, all nodes may get some at the same time.
+    /// It stays ready while it gets further copies. In a move, all nodes may get some at the same
+    /// time.
     WasReady,
 }
 
@@ -92,43 +97,92 @@ pub struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    pub fn of(state: &MetaState, reports: &BTreeMap<NodeId, StatusReport>, view: &ClusterView) -> Self {
+    pub fn of(
+        state: &MetaState,
+        reports: &BTreeMap<NodeId, StatusReport>,
+        view: &ClusterView,
+    ) -> Self {
         let running = running_nodes(reports, view);
-        let evidence = HealthEvidence { reports, view, running: &running };
-        let groups = state.placement_rows().map(|(group, row)| evidence.group(group, row)).collect();
-        Self { groups, running, has_weak_link: has_weak_link(reports) }
+        let evidence = HealthEvidence {
+            reports,
+            view,
+            running: &running,
+        };
+        let groups = state
+            .placement_rows()
+            .map(|(group, row)| evidence.group(group, row))
+            .collect();
+        Self {
+            groups,
+            running,
+            has_weak_link: has_weak_link(reports),
+        }
     }
 
     /// How many nodes may fail, whichever they are, without loss of service.
     pub fn may_fail(&self) -> usize {
-        let spare = self.groups.iter().map(|group| group.spare).min().unwrap_or(0);
+        let spare = self
+            .groups
+            .iter()
+            .map(|group| group.spare)
+            .min()
+            .unwrap_or(0);
         if self.has_weak_link { 0 } else { spare }
     }
 
-    /// Whether a rolling restart may stop its next node. Unlike [`Self::may_fail`], this also holds for one or two nodes.
+    /// Whether a rolling restart may stop its next node. Unlike [`Self::may_fail`], this also holds
+    /// for one or two nodes.
     pub fn may_stop(&self) -> bool {
         !self.has_weak_link && self.groups.iter().all(|group| group.may_stop)
     }
 
-    /// The zones that the cluster cannot lose at this moment without loss of service, by name. Nodes without a zone count
-    /// as one zone with an empty name. `None`: no node with a vote has a zone. `state` is that of this verdict.
+    /// The zones that the cluster cannot lose at this moment without loss of service, by name.
+    /// Nodes without a zone count as one zone with an empty name. `None`: no node with a vote has a
+    /// zone. `state` is that of this verdict.
     pub fn needed_zones(&self, state: &MetaState) -> Option<Vec<String>> {
-        let zone_of = |node: NodeId| state.nodes.get(&node).map_or("", |record| record.zone.as_str());
-        let voters = self.groups.iter().flat_map(|group| &group.electorates).flatten().copied();
-        let planned = state.placement_rows().flat_map(|(_, row)| row.voters()).map(|placed| placed.node);
+        let zone_of = |node: NodeId| {
+            state
+                .nodes
+                .get(&node)
+                .map_or("", |record| record.zone.as_str())
+        };
+        let voters = self
+            .groups
+            .iter()
+            .flat_map(|group| &group.electorates)
+            .flatten()
+            .copied();
+        let planned = state
+            .placement_rows()
+            .flat_map(|(_, row)| row.voters())
+            .map(|placed| placed.node);
         let zones: BTreeSet<&str> = voters.chain(planned).map(zone_of).collect();
         let may_lose = |zone: &str| {
             let mut groups = self.groups.iter().zip(state.placement_rows());
-            !self.has_weak_link && groups.all(|(group, (_, row))| survives(group, row, |node| zone_of(node) == zone))
+            !self.has_weak_link
+                && groups
+                    .all(|(group, (_, row))| survives(group, row, |node| zone_of(node) == zone))
         };
-        let needed = zones.iter().copied().filter(|zone| !may_lose(zone)).map(str::to_owned);
-        zones.iter().any(|zone| !zone.is_empty()).then(|| needed.collect())
+        let needed = zones
+            .iter()
+            .copied()
+            .filter(|zone| !may_lose(zone))
+            .map(str::to_owned);
+        zones
+            .iter()
+            .any(|zone| !zone.is_empty())
+            .then(|| needed.collect())
     }
 
-    /// Whether the verdict may be better in a moment: while a leader changes, the reports do not fit together.
+    /// Whether the verdict may be better in a moment: while a leader changes, the reports do not
+    /// fit together.
     pub fn is_changing(&self) -> bool {
-        let is_late = |copy: &CopyHealth| copy.votes && matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind));
-        self.groups.iter().any(|group| group.has_majority && (!group.is_led || group.copies.iter().any(is_late)))
+        let is_late = |copy: &CopyHealth| {
+            copy.votes && matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind))
+        };
+        self.groups
+            .iter()
+            .any(|group| group.has_majority && (!group.is_led || group.copies.iter().any(is_late)))
     }
 
     /// Whether the nodes of a majority run, in every group.
@@ -136,30 +190,61 @@ impl ClusterHealth {
         self.groups.iter().all(|group| group.has_majority)
     }
 
-    /// Why `node` fails its readiness probe, and its history after this probe. `state` is that of this verdict.
-    pub fn probe(&self, state: &MetaState, node: NodeId, history: ProbeHistory) -> (Option<CopyFlaw>, ProbeHistory) {
+    /// Why `node` fails its readiness probe, and its history after this probe. `state` is that of
+    /// this verdict.
+    pub fn probe(
+        &self,
+        state: &MetaState,
+        node: NodeId,
+        history: ProbeHistory,
+    ) -> (Option<CopyFlaw>, ProbeHistory) {
         let mut rows = self.groups.iter().zip(state.placement_rows());
-        let awaits_copies =
-            history == ProbeHistory::NeverReady && rows.any(|(group, (_, row))| awaits_copy(state, row, group, node));
-        // A group without its majority can block all moves for ever. The node serves meanwhile, and waits again later.
+        let awaits_copies = history == ProbeHistory::NeverReady
+            && rows.any(|(group, (_, row))| awaits_copy(state, row, group, node));
+        // A group without its majority can block all moves for ever. The node serves meanwhile, and
+        // waits again later.
         let waits = awaits_copies && self.has_all_majorities();
-        let flaw = self.unready(node, history).or(waits.then_some(CopyFlaw::Behind));
-        let has_copies = self.groups.iter().flat_map(|group| &group.copies).any(|copy| copy.node == node);
-        (flaw, if flaw.is_none() && has_copies && !awaits_copies { ProbeHistory::WasReady } else { history })
+        let flaw = self
+            .unready(node, history)
+            .or(waits.then_some(CopyFlaw::Behind));
+        let has_copies = self
+            .groups
+            .iter()
+            .flat_map(|group| &group.copies)
+            .any(|copy| copy.node == node);
+        (
+            flaw,
+            if flaw.is_none() && has_copies && !awaits_copies {
+                ProbeHistory::WasReady
+            } else {
+                history
+            },
+        )
     }
 
-    /// Why `node` is not ready. It is ready in spite of a flaw if no other node is better: otherwise, slow disks or an
-    /// overload on all nodes would take all of them out of their load balancer.
+    /// Why `node` is not ready. It is ready in spite of a flaw if no other node is better:
+    /// otherwise, slow disks or an overload on all nodes would take all of them out of their load
+    /// balancer.
     pub fn unready(&self, node: NodeId, history: ProbeHistory) -> Option<CopyFlaw> {
         // A group that waits for other nodes says nothing about this one, which serves the rest.
-        let copies = || self.groups.iter().filter(|group| group.has_majority).flat_map(|group| &group.copies);
-        let hinders =
-            |copy: &CopyHealth| copy.flaw.filter(|flaw| !matches!(flaw, CopyFlaw::ShortDisk | CopyFlaw::Damaged));
-        let own = copies().filter(|copy| copy.node == node && (copy.votes || history == ProbeHistory::NeverReady));
+        let copies = || {
+            self.groups
+                .iter()
+                .filter(|group| group.has_majority)
+                .flat_map(|group| &group.copies)
+        };
+        let hinders = |copy: &CopyHealth| {
+            copy.flaw
+                .filter(|flaw| !matches!(flaw, CopyFlaw::ShortDisk | CopyFlaw::Damaged))
+        };
+        let own = copies().filter(|copy| {
+            copy.node == node && (copy.votes || history == ProbeHistory::NeverReady)
+        });
         let flaw = own.filter_map(hinders).min()?;
         let voters = || copies().filter(|copy| copy.votes && copy.node != node);
         // A leader with a slow disk makes its followers late. So the only slow disk has no excuse.
-        let syncs = |copy: &CopyHealth| !matches!(copy.flaw, Some(CopyFlaw::NoReport | CopyFlaw::SlowDisk));
+        let syncs =
+            |copy: &CopyHealth| !matches!(copy.flaw, Some(CopyFlaw::NoReport | CopyFlaw::SlowDisk));
         if flaw == CopyFlaw::SlowDisk && voters().count() > 0 && voters().all(syncs) {
             return Some(flaw);
         }
@@ -167,29 +252,52 @@ impl ClusterHealth {
         let is_as_bad = |other: CopyFlaw| other != CopyFlaw::SlowDisk || flaw == CopyFlaw::SlowDisk;
         let flawed = voters().filter(|copy| hinders(copy).is_some_and(is_as_bad));
         let flawed: BTreeSet<_> = flawed.map(|copy| copy.node).collect();
-        voters().any(|copy| !flawed.contains(&copy.node)).then_some(flaw)
+        voters()
+            .any(|copy| !flawed.contains(&copy.node))
+            .then_some(flaw)
     }
 }
 
-/// Whether the group keeps its majority without the nodes that fail: with its voters of now, and with those of its row.
+/// Whether the group keeps its majority without the nodes that fail: with its voters of now, and
+/// with those of its row.
 fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -> bool) -> bool {
-    let counted = group.copies.iter().filter(|copy| copy.votes && copy.flaw.is_none());
-    let left: BTreeSet<NodeId> = counted.map(|copy| copy.node).filter(|node| !fails(*node)).collect();
+    let counted = group
+        .copies
+        .iter()
+        .filter(|copy| copy.votes && copy.flaw.is_none());
+    let left: BTreeSet<NodeId> = counted
+        .map(|copy| copy.node)
+        .filter(|node| !fails(*node))
+        .collect();
     let planned_left = row.voters().filter(|placed| !fails(placed.node)).count();
-    group.is_led && spare_voters(&group.electorates, &left).is_some() && 2 * planned_left > row.voters().count()
+    group.is_led
+        && spare_voters(&group.electorates, &left).is_some()
+        && 2 * planned_left > row.voters().count()
 }
 
-/// Whether the group still has a member whose place `node` takes, or its row names `node` and it is no current member.
-fn awaits_copy(state: &MetaState, row: &PartitionRecord, group: &GroupHealth, node: NodeId) -> bool {
+/// Whether the group still has a member whose place `node` takes, or its row names `node` and it is
+/// no current member.
+fn awaits_copy(
+    state: &MetaState,
+    row: &PartitionRecord,
+    group: &GroupHealth,
+    node: NodeId,
+) -> bool {
     let replaces = |other: NodeId| is_replaced(state, other, |successor| successor == node);
     let has_predecessor = if group.is_led {
         group.copies.iter().any(|copy| replaces(copy.node))
     } else {
         row.possible_replicas().any(|placed| replaces(placed.node))
     };
-    // A voter has caught up once. If it is late again, `ClusterHealth::unready` compares it with the others.
-    let is_current = |copy: &CopyHealth| copy.votes || !matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind));
-    let is_member = group.copies.iter().any(|copy| copy.node == node && is_current(copy));
+    // A voter has caught up once. If it is late again, `ClusterHealth::unready` compares it with
+    // the others.
+    let is_current = |copy: &CopyHealth| {
+        copy.votes || !matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind))
+    };
+    let is_member = group
+        .copies
+        .iter()
+        .any(|copy| copy.node == node && is_current(copy));
     has_predecessor || (row.on(node).is_some() && !is_member)
 }
 
@@ -205,14 +313,34 @@ impl HealthEvidence<'_> {
         let planned: BTreeSet<NodeId> = row.voters().map(|placed| placed.node).collect();
         let planned_spare = planned.len().saturating_sub(1) / 2;
         let (electorates, copies): (_, Vec<_>) = match leader {
-            Some(leader) => (leader.electorates(), leader.members.iter().map(|one| self.led(leader, one)).collect()),
-            None => (vec![planned.clone()], planned.iter().map(|node| self.unled(group, *node)).collect()),
+            Some(leader) => (
+                leader.electorates(),
+                leader
+                    .members
+                    .iter()
+                    .map(|one| self.led(leader, one))
+                    .collect(),
+            ),
+            None => (
+                vec![planned.clone()],
+                planned
+                    .iter()
+                    .map(|node| self.unled(group, *node))
+                    .collect(),
+            ),
         };
-        let counted: BTreeSet<NodeId> =
-            copies.iter().filter(|copy| copy.votes && copy.flaw.is_none()).map(|copy| copy.node).collect();
+        let counted: BTreeSet<NodeId> = copies
+            .iter()
+            .filter(|copy| copy.votes && copy.flaw.is_none())
+            .map(|copy| copy.node)
+            .collect();
         // A group that is about to give up voters does not promise them.
-        let spare = leader.and_then(|_| spare_voters(&electorates, &counted)).unwrap_or(0).min(planned_spare);
-        let is_complete = leader.is_some() && row.is_settled() && copies.iter().all(|copy| copy.flaw.is_none());
+        let spare = leader
+            .and_then(|_| spare_voters(&electorates, &counted))
+            .unwrap_or(0)
+            .min(planned_spare);
+        let is_complete =
+            leader.is_some() && row.is_settled() && copies.iter().all(|copy| copy.flaw.is_none());
         GroupHealth {
             group,
             is_led: leader.is_some(),
@@ -230,37 +358,67 @@ impl HealthEvidence<'_> {
             if member.replica == leader.replica {
                 return None;
             }
-            let Some(own) = report.group(leader.group).filter(|own| own.replica == member.replica) else {
+            let Some(own) = report
+                .group(leader.group)
+                .filter(|own| own.replica == member.replica)
+            else {
                 return Some(CopyFlaw::Behind);
             };
             let expected = leader.expected.unwrap_or(leader.last_log);
-            lateness(member.heard.filter(|_| own.term == leader.term), member.matched.min(own.applied), expected)
-                .or((votes && own.electorates() != leader.electorates()).then_some(CopyFlaw::Behind))
-                .or((votes && own.restricted).then_some(CopyFlaw::Restricted))
+            lateness(
+                member.heard.filter(|_| own.term == leader.term),
+                member.matched.min(own.applied),
+                expected,
+            )
+            .or((votes && own.electorates() != leader.electorates()).then_some(CopyFlaw::Behind))
+            .or((votes && own.restricted).then_some(CopyFlaw::Restricted))
         });
-        CopyHealth { node: member.node, votes, flaw }
+        CopyHealth {
+            node: member.node,
+            votes,
+            flaw,
+        }
     }
 
     /// Without a leader, a copy is compared with the other copies.
     fn unled(&self, group: GroupId, node: NodeId) -> CopyHealth {
-        let applied = self.reports.values().filter_map(|report| Some(report.group(group)?.applied)).max().unwrap_or(0);
+        let applied = self
+            .reports
+            .values()
+            .filter_map(|report| Some(report.group(group)?.applied))
+            .max()
+            .unwrap_or(0);
         let flaw = self.flaw(node, |report| match report.group(group) {
-            Some(own) if own.last_log.max(own.applied) >= applied => own.restricted.then_some(CopyFlaw::Restricted),
+            Some(own) if own.last_log.max(own.applied) >= applied => {
+                own.restricted.then_some(CopyFlaw::Restricted)
+            }
             Some(_) | None => Some(CopyFlaw::Behind),
         });
-        CopyHealth { node, votes: true, flaw }
+        CopyHealth {
+            node,
+            votes: true,
+            flaw,
+        }
     }
 
     /// The flaw of a node as a whole, or that of its copy.
-    fn flaw(&self, node: NodeId, of_copy: impl FnOnce(&StatusReport) -> Option<CopyFlaw>) -> Option<CopyFlaw> {
-        let Some(report) = self.reports.get(&node) else { return Some(CopyFlaw::NoReport) };
+    fn flaw(
+        &self,
+        node: NodeId,
+        of_copy: impl FnOnce(&StatusReport) -> Option<CopyFlaw>,
+    ) -> Option<CopyFlaw> {
+        let Some(report) = self.reports.get(&node) else {
+            return Some(CopyFlaw::NoReport);
+        };
         if report.slowest_sync >= SLOW_SYNC {
             return Some(CopyFlaw::SlowDisk);
         }
         let flaw = of_copy(report).or_else(|| {
             let said = self.view.node(node)?;
             let is_stopping = said.presence == NodePresence::Leaving;
-            is_stopping.then_some(CopyFlaw::Stopping).or(said.disk_short.then_some(CopyFlaw::ShortDisk))
+            is_stopping
+                .then_some(CopyFlaw::Stopping)
+                .or(said.disk_short.then_some(CopyFlaw::ShortDisk))
         });
         flaw.or(report.is_damaged().then_some(CopyFlaw::Damaged))
     }
@@ -268,7 +426,10 @@ impl HealthEvidence<'_> {
 
 /// Whether a replica of a group that this node leads has answered lately, and is nearly current.
 pub fn keeps_up(status: &GroupStatus, replica: ReplicaId) -> bool {
-    let (heard, matched) = (status.heard.get(&replica).copied(), status.matched.get(&replica).copied().unwrap_or(0));
+    let (heard, matched) = (
+        status.heard.get(&replica).copied(),
+        status.matched.get(&replica).copied().unwrap_or(0),
+    );
     replica == status.replica || lateness(heard, matched, status.expected).is_none()
 }
 
@@ -283,28 +444,53 @@ fn is_lately(heard: Option<Duration>) -> bool {
     heard.is_some_and(|heard| heard <= HEARD_WITHIN)
 }
 
-/// The leader of a group, and its report. If several nodes report that they lead, the latest term counts.
-pub fn leader_of(reports: &BTreeMap<NodeId, StatusReport>, group: GroupId) -> Option<(NodeId, &GroupReport)> {
-    let held = reports.iter().filter_map(|(node, report)| Some((*node, report.group(group)?)));
-    held.filter(|(_, report)| report.leads()).max_by_key(|(_, report)| report.term)
+/// The leader of a group, and its report. If several nodes report that they lead, the latest term
+/// counts.
+pub fn leader_of(
+    reports: &BTreeMap<NodeId, StatusReport>,
+    group: GroupId,
+) -> Option<(NodeId, &GroupReport)> {
+    let held = reports
+        .iter()
+        .filter_map(|(node, report)| Some((*node, report.group(group)?)));
+    held.filter(|(_, report)| report.leads())
+        .max_by_key(|(_, report)| report.term)
 }
 
 /// Nodes of which there is any recent sign. No such node is taken for lost.
-pub fn running_nodes(reports: &BTreeMap<NodeId, StatusReport>, view: &ClusterView) -> BTreeSet<NodeId> {
-    let members = reports.values().flat_map(|report| &report.groups).flat_map(|group| &group.members);
-    let heard = members.filter(|member| is_lately(member.heard)).map(|member| member.node);
-    let up = view.nodes().map(|said| said.node).filter(|node| view.is_up(*node));
+pub fn running_nodes(
+    reports: &BTreeMap<NodeId, StatusReport>,
+    view: &ClusterView,
+) -> BTreeSet<NodeId> {
+    let members = reports
+        .values()
+        .flat_map(|report| &report.groups)
+        .flat_map(|group| &group.members);
+    let heard = members
+        .filter(|member| is_lately(member.heard))
+        .map(|member| member.node);
+    let up = view
+        .nodes()
+        .map(|said| said.node)
+        .filter(|node| view.is_up(*node));
     reports.keys().copied().chain(heard).chain(up).collect()
 }
 
-/// How many more voters are among `nodes` than the majority of each set needs. `None`: a set has no majority there.
+/// How many more voters are among `nodes` than the majority of each set needs. `None`: a set has no
+/// majority there.
 fn spare_voters(electorates: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> Option<usize> {
-    let spare = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count().checked_sub(voters.len() / 2 + 1);
+    let spare = |voters: &BTreeSet<NodeId>| {
+        voters
+            .intersection(nodes)
+            .count()
+            .checked_sub(voters.len() / 2 + 1)
+    };
     electorates.iter().map(spare).min().flatten()
 }
 
-/// A relay may be the node that fails, and an election needs connections in both directions. No group depends on the
-/// links of a node without copies. A node that has not answered has no copy that counts anyway.
+/// A relay may be the node that fails, and an election needs connections in both directions. No
+/// group depends on the links of a node without copies. A node that has not answered has no copy
+/// that counts anyway.
 fn has_weak_link(reports: &BTreeMap<NodeId, StatusReport>) -> bool {
     let is_weak = |from: &StatusReport, to: &StatusReport, route: &LinkRoute| match route {
         LinkRoute::Direct => false,
@@ -312,7 +498,9 @@ fn has_weak_link(reports: &BTreeMap<NodeId, StatusReport>) -> bool {
             !from.groups.is_empty() && !to.groups.is_empty()
         }
     };
-    reports
-        .values()
-        .any(|from| from.routes.iter().any(|(to, route)| reports.get(to).is_some_and(|to| is_weak(from, to, route))))
+    reports.values().any(|from| {
+        from.routes
+            .iter()
+            .any(|(to, route)| reports.get(to).is_some_and(|to| is_weak(from, to, route)))
+    })
 }

@@ -1,10 +1,12 @@
-//! The mark that `callboard import` leaves in a data directory: which clusters have all of its data.
+//! The mark that `callboard import` leaves in a data directory: which clusters have all of its
+//! data.
 //!
-//! A second import into the same cluster would bring back what the cluster has deleted since, so it skips a marked
-//! directory. The mark ends when a node uses the directory again.
+//! A second import into the same cluster would bring back what the cluster has deleted since, so it
+//! skips a marked directory. The mark ends when a node uses the directory again.
 //!
-//! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]). `run --check` asks no
-//! cluster. For it, a data directory has a note of the stores that were imported from Redis ([`note_redis`]).
+//! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]).
+//! `run --check` asks no cluster. For it, a data directory has a note of the stores that were
+//! imported from Redis ([`note_redis`]).
 
 use std::path::Path;
 use std::{fs, io};
@@ -31,7 +33,11 @@ pub fn imported_into(directory: &Path) -> Vec<String> {
         (imported, _) => imported.is_ok(),
     };
     let clusters = fs::read_to_string(&marker).unwrap_or_default();
-    if is_later { clusters.lines().map(str::to_owned).collect() } else { Vec::new() }
+    if is_later {
+        clusters.lines().map(str::to_owned).collect()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Notes that the cluster has all data of the directory.
@@ -50,20 +56,32 @@ pub fn mark_imported(directory: &Path, cluster: &str) -> io::Result<()> {
 /// The bucket with the marks of a namespace.
 pub fn bucket(namespace: &str) -> StateBucket {
     let [namespace, store, prefix] = [namespace, STORE, STORE].map(str::to_owned);
-    StateBucket { namespace, store, prefix, partition_key: String::new() }
+    StateBucket {
+        namespace,
+        store,
+        prefix,
+        partition_key: String::new(),
+    }
 }
 
-/// The key in [`bucket`] that says: `source` was imported, with its keys of the state API in `store`.
+/// The key in [`bucket`] that says: `source` was imported, with its keys of the state API in
+/// `store`.
 pub fn key(store: &str, source: &str) -> String {
     format!("{store} from {source}")
 }
 
-/// The state stores whose data was imported from Redis, as far as the node of this directory has seen.
+/// The state stores whose data was imported from Redis, as far as the node of this directory has
+/// seen.
 pub fn noted_redis(directory: &Path) -> Vec<String> {
-    fs::read_to_string(directory.join(FROM_REDIS)).unwrap_or_default().lines().map(str::to_owned).collect()
+    fs::read_to_string(directory.join(FROM_REDIS))
+        .unwrap_or_default()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
-/// Changes what [`noted_redis`] says about one store. Errors are ignored: the note only decides about a warning.
+/// Changes what [`noted_redis`] says about one store. Errors are ignored: the note only decides
+/// about a warning.
 pub fn note_redis(directory: &Path, store: &str, is_imported: bool) {
     let mut stores = noted_redis(directory);
     if stores.iter().any(|known| known == store) != is_imported {
@@ -85,7 +103,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         note_redis(directory.path(), "orders", false);
         assert!(!directory.path().join(FROM_REDIS).exists());
-        for (store, is_imported) in [("orders", true), ("carts", true), ("carts", true), ("orders", false)] {
+        for (store, is_imported) in [
+            ("orders", true),
+            ("carts", true),
+            ("carts", true),
+            ("orders", false),
+        ] {
             note_redis(directory.path(), store, is_imported);
         }
         assert_eq!(noted_redis(directory.path()), ["carts"]);
@@ -101,8 +124,12 @@ mod tests {
             mark_imported(directory, cluster).unwrap();
         }
         assert_eq!(imported_into(directory), ["a", "b"]);
-        let imported = fs::metadata(directory.join(IMPORTED)).unwrap().modified().unwrap();
-        lock.set_modified(imported + Duration::from_secs(1)).unwrap();
+        let imported = fs::metadata(directory.join(IMPORTED))
+            .unwrap()
+            .modified()
+            .unwrap();
+        lock.set_modified(imported + Duration::from_secs(1))
+            .unwrap();
         assert_eq!(imported_into(directory), [] as [String; 0]);
     }
 }

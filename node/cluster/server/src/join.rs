@@ -8,8 +8,8 @@
 //!                       else makes the cluster. A lock lets one node at a time do this
 //! ```
 //!
-//! A node that has data belongs to the cluster of that data. Before a node makes a cluster, it listens whether an older
-//! one has a member at its address (`founding`).
+//! A node that has data belongs to the cluster of that data. Before a node makes a cluster, it
+//! listens whether an older one has a member at its address (`founding`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -45,7 +45,8 @@ const LISTEN_AGAIN: Duration = Duration::from_secs(10);
 /// How long another node of this machine may take to make the cluster.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Former members on this machine are up within this time, if the user starts them together with this node.
+/// Former members on this machine are up within this time, if the user starts them together with
+/// this node.
 const FORMER_MEMBERS_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -57,14 +58,16 @@ const REFUSED: u32 = 2;
 pub enum JoinMode<'a> {
     /// As its flags say, or by the nodes that it finds on this machine.
     Own,
-    /// It is the node of the store that the nodes of this machine share: it makes the cluster, and never joins one.
+    /// It is the node of the store that the nodes of this machine share: it makes the cluster, and
+    /// never joins one.
     SharedStore(&'a SharedStoreFolder),
-    /// It keeps no data, and joins the cluster of the store in this folder as soon as a node serves it.
+    /// It keeps no data, and joins the cluster of the store in this folder as soon as a node serves
+    /// it.
     Shares(&'a SharedStoreFolder),
 }
 
-/// The nodes of this machine have a cluster whose data is in their own directories. A shared store would make another
-/// cluster of the same name.
+/// The nodes of this machine have a cluster whose data is in their own directories. A shared store
+/// would make another cluster of the same name.
 #[derive(Debug, thiserror::Error)]
 #[error("a cluster of this name runs on this machine, with data directories of its own")]
 pub(crate) struct OtherCluster;
@@ -86,7 +89,8 @@ pub(crate) struct ClusterJoin<'a> {
 }
 
 impl ClusterJoin<'_> {
-    /// Makes or joins a cluster if the node has none, and shows the node to the others on this machine.
+    /// Makes or joins a cluster if the node has none, and shows the node to the others on this
+    /// machine.
     pub async fn join_or_form(&self) -> anyhow::Result<()> {
         if !self.groups().is_empty() {
             return self.register_locally(None);
@@ -99,7 +103,14 @@ impl ClusterJoin<'_> {
         if let Some(former) = &self.local.former_place {
             let left = keyring::read_token(&self.local.dir.join(keyring::TOKEN))?;
             self.secure(KeySource::Joins { left })?;
-            let known = || former.others.iter().chain(&self.local.config.join).cloned().collect();
+            let known = || {
+                former
+                    .others
+                    .iter()
+                    .chain(&self.local.config.join)
+                    .cloned()
+                    .collect()
+            };
             self.join_any(known).await?;
             return self.register_locally(None);
         }
@@ -119,22 +130,38 @@ impl ClusterJoin<'_> {
         self.register_locally(None)
     }
 
-    /// For a node that is to make a cluster together with others. If a cluster has a member at its address, it only
-    /// joins: several nodes may have lost their disks, and they must not agree on a second cluster. A claim without
-    /// proof counts only as long as its sender repeats it. False: there is no claim, and the node has not joined.
+    /// For a node that is to make a cluster together with others. If a cluster has a member at its
+    /// address, it only joins: several nodes may have lost their disks, and they must not agree on
+    /// a second cluster. A claim without proof counts only as long as its sender repeats it. False:
+    /// there is no claim, and the node has not joined.
     pub async fn join_if_claimed(&self) -> anyhow::Result<bool> {
-        let LocalNode { config, listeners, keyring, .. } = self.local;
+        let LocalNode {
+            config,
+            listeners,
+            keyring,
+            ..
+        } = self.local;
         loop {
             let secured = keyring.secure(None, KeySource::Together)?;
-            let claimed = founding::claim_before_founding(config, listeners, secured, MemberScope::Node).await?;
-            let Some(claimed) = claimed else { return Ok(false) };
+            let claimed =
+                founding::claim_before_founding(config, listeners, secured, MemberScope::Node)
+                    .await?;
+            let Some(claimed) = claimed else {
+                return Ok(false);
+            };
             tracing::warn!("this node only joins, in spite of --bootstrap-expect: {claimed}");
             if claimed.is_proven {
                 return Box::pin(self.join_or_form()).await.map(|()| true);
             }
             self.secure(KeySource::Joins { left: None })?;
             let until = clock::monotonic().saturating_add(LISTEN_AGAIN);
-            let addresses = || if clock::monotonic() < until { self.known_addresses() } else { Vec::new() };
+            let addresses = || {
+                if clock::monotonic() < until {
+                    self.known_addresses()
+                } else {
+                    Vec::new()
+                }
+            };
             if self.join_any(addresses).await? {
                 return self.register_locally(None).map(|()| true);
             }
@@ -145,33 +172,63 @@ impl ClusterJoin<'_> {
 
     /// The addresses of `--join`, and those of the nodes of this machine that have a cluster.
     fn known_addresses(&self) -> Vec<String> {
-        let beside = self.neighbours.into_iter().flat_map(|neighbours| neighbours.peers());
-        let beside = beside.filter(|entry| entry.cluster.is_some()).flat_map(|entry| entry.peer);
-        self.local.config.join.iter().cloned().chain(beside).collect()
+        let beside = self
+            .neighbours
+            .into_iter()
+            .flat_map(|neighbours| neighbours.peers());
+        let beside = beside
+            .filter(|entry| entry.cluster.is_some())
+            .flat_map(|entry| entry.peer);
+        self.local
+            .config
+            .join
+            .iter()
+            .cloned()
+            .chain(beside)
+            .collect()
     }
 
     /// Makes a cluster of this node, unless another cluster has a member at its address.
     async fn form_alone(&self) -> anyhow::Result<()> {
         self.secure(KeySource::Founds)?;
-        let LocalNode { config, listeners, peers, .. } = self.local;
-        let scope = if data_dir::is_shared_store(&self.local.dir) { MemberScope::Machine } else { MemberScope::Node };
-        founding::wait_until_unclaimed(|| founding::claim_before_founding(config, listeners, peers.secured(), scope))
-            .await?;
+        let LocalNode {
+            config,
+            listeners,
+            peers,
+            ..
+        } = self.local;
+        let scope = if data_dir::is_shared_store(&self.local.dir) {
+            MemberScope::Machine
+        } else {
+            MemberScope::Node
+        };
+        founding::wait_until_unclaimed(|| {
+            founding::claim_before_founding(config, listeners, peers.secured(), scope)
+        })
+        .await?;
         self.bootstrap(ClusterId(rand::random())).await
     }
 
     /// Joins the cluster of this name that runs on this machine, or makes it.
     async fn join_or_form_on_machine(&self, neighbours: &LocalNodes) -> anyhow::Result<()> {
-        let guard =
-            neighbours.forming(FORMING_TIMEOUT).await.context("look for other nodes of the cluster on this machine")?;
-        let others = || neighbours.peers().into_iter().filter(|entry| entry.cluster.is_some());
+        let guard = neighbours
+            .forming(FORMING_TIMEOUT)
+            .await
+            .context("look for other nodes of the cluster on this machine")?;
+        let others = || {
+            neighbours
+                .peers()
+                .into_iter()
+                .filter(|entry| entry.cluster.is_some())
+        };
         let addresses = || others().flat_map(|entry| entry.peer).collect::<Vec<_>>();
         loop {
             if others().next().is_none() && !self.former_members.is_empty() {
                 // The user may have started them together with this node.
                 tracing::info!(
                     nodes = ?self.former_members,
-                    "this machine has data of a cluster of this name: waiting for its nodes, {FORMER_MEMBERS_WITHIN:?} at most"
+                    "this machine has data of a cluster of this name: waiting for its nodes, \
+                     {FORMER_MEMBERS_WITHIN:?} at most"
                 );
                 let appear = async {
                     while others().next().is_none() {
@@ -184,17 +241,24 @@ impl ClusterJoin<'_> {
                 if !self.former_members.is_empty() {
                     tracing::warn!(
                         nodes = ?self.former_members,
-                        "none of them runs: this node makes a cluster of its own, and its app and theirs will not reach each other. \
-                         `callboard import DIRECTORY` brings the data of another one over"
+                        "none of them runs: this node makes a cluster of its own, and its app \
+                         and theirs will not reach each other. `callboard import DIRECTORY` \
+                         brings the data of another one over"
                     );
                 }
                 self.form_alone().await?;
                 break;
             }
-            let left = others().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
-            self.secure(KeySource::Joins { left: left.transpose()? })?;
+            let left =
+                others().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
+            self.secure(KeySource::Joins {
+                left: left.transpose()?,
+            })?;
             let at = addresses();
-            tracing::info!(?at, "a cluster of this name runs on this machine: joining it (--standalone: never)");
+            tracing::info!(
+                ?at,
+                "a cluster of this name runs on this machine: joining it (--standalone: never)"
+            );
             // False: all of them have stopped before one has answered.
             if self.join_any(addresses).await? {
                 break;
@@ -209,21 +273,36 @@ impl ClusterJoin<'_> {
             Some(neighbours) => Some(neighbours.forming(FORMING_TIMEOUT).await?),
             None => None,
         };
-        // By the same rule as when the store was taken. Otherwise this process would take it again and again.
+        // By the same rule as when the store was taken. Otherwise this process would take it again
+        // and again.
         anyhow::ensure!(folder.other_clusters().is_empty(), OtherCluster);
         self.secure(KeySource::Founds)?;
         self.bootstrap(ClusterId(rand::random())).await?;
         self.register_locally(guard)
     }
 
-    /// Joins the cluster of the store that this machine's nodes share. The node that serves it may change meanwhile.
+    /// Joins the cluster of the store that this machine's nodes share. The node that serves it may
+    /// change meanwhile.
     async fn join_beside(&self, folder: &SharedStoreFolder) -> anyhow::Result<()> {
         loop {
             let at = folder.entrances();
             if !at.is_empty() {
-                let left = at.iter().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
-                self.secure(KeySource::Joins { left: left.transpose()? })?;
-                if self.join_any(|| folder.entrances().into_iter().flat_map(|entry| entry.peer).collect()).await? {
+                let left = at
+                    .iter()
+                    .find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
+                self.secure(KeySource::Joins {
+                    left: left.transpose()?,
+                })?;
+                if self
+                    .join_any(|| {
+                        folder
+                            .entrances()
+                            .into_iter()
+                            .flat_map(|entry| entry.peer)
+                            .collect()
+                    })
+                    .await?
+                {
                     return self.register_locally(None);
                 }
             }
@@ -235,18 +314,25 @@ impl ClusterJoin<'_> {
         &self.local.store.groups
     }
 
-    /// `None`: a node that makes the cluster stores its data, one that joins stores nothing before its app has actors.
+    /// `None`: a node that makes the cluster stores its data, one that joins stores nothing before
+    /// its app has actors.
     fn role(&self) -> Option<NodeRole> {
-        // Nodes that make the cluster together store its data together, and one that stored data before does so again.
+        // Nodes that make the cluster together store its data together, and one that stored data
+        // before does so again.
         let stored = match &self.local.former_place {
             Some(former) => former.stored,
             None => self.bootstrap.is_some() || self.local.config.bootstrap.expect > 1,
         };
-        self.local.config.role.or(stored.then_some(NodeRole::Storage))
+        self.local
+            .config
+            .role
+            .or(stored.then_some(NodeRole::Storage))
     }
 
     fn secure(&self, way: KeySource) -> anyhow::Result<()> {
-        self.local.peers.secure(self.local.keyring.secure(None, way)?);
+        self.local
+            .peers
+            .secure(self.local.keyring.secure(None, way)?);
         Ok(())
     }
 
@@ -254,7 +340,10 @@ impl ClusterJoin<'_> {
     async fn form_together(&self, bootstrap: &ClusterBootstrap) -> anyhow::Result<()> {
         // The other nodes of this machine must find this one before it has a cluster.
         self.local.show(&self.entry())?;
-        match bootstrap.agree(&self.local.peers, &self.local.config.join, self.neighbours).await? {
+        match bootstrap
+            .agree(&self.local.peers, &self.local.config.join, self.neighbours)
+            .await?
+        {
             BootstrapOutcome::Make(cluster) => self.bootstrap(cluster).await?,
             BootstrapOutcome::Join(addresses) => {
                 let joined = self.join_any(|| addresses.clone()).await?;
@@ -271,19 +360,27 @@ impl ClusterJoin<'_> {
     async fn bootstrap(&self, cluster: ClusterId) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.local.config.role != Some(NodeRole::Gateway),
-            "--role gateway: a gateway holds no data and joins a cluster that does; give --join, or leave the role out"
+            "--role gateway: a gateway holds no data and joins a cluster that does; give --join, \
+             or leave the role out"
         );
-        let record = NodeRecord { role: StoredRole::Storage, ..self.record.clone() };
+        let record = NodeRecord {
+            role: StoredRole::Storage,
+            ..self.record.clone()
+        };
         self.local.keyring.store_token(None)?;
-        let made = self.groups().found(cluster, self.settings.clone(), record, clock::wall());
+        let made = self
+            .groups()
+            .found(cluster, self.settings.clone(), record, clock::wall());
         made.await.context("make the cluster")?;
-        // This comes before any node joins. After that, this node may need another vote to commit its own log.
+        // This comes before any node joins. After that, this node may need another vote to commit
+        // its own log.
         self.groups().flush().await.context("make the cluster")?;
         self.adopt_identity();
         Ok(())
     }
 
-    /// Shows the node with its cluster to the others of this machine, and then releases the forming lock.
+    /// Shows the node with its cluster to the others of this machine, and then releases the forming
+    /// lock.
     fn register_locally(&self, guard: Option<FormingGuard>) -> anyhow::Result<()> {
         self.adopt_identity();
         self.local.show(&self.entry())?;
@@ -314,14 +411,18 @@ impl ClusterJoin<'_> {
         self.local.peers.require_protocol(state.protocol);
         let known = self.local.peers.identity();
         let generation = state.recovery_generation.max(known.recovery_generation);
-        let identity =
-            NodeIdentity { cluster: state.cluster, recovery_generation: generation, ..known.as_ref().clone() };
+        let identity = NodeIdentity {
+            cluster: state.cluster,
+            recovery_generation: generation,
+            ..known.as_ref().clone()
+        };
         if identity != *known {
             self.local.peers.identify(identity);
         }
     }
 
-    /// Asks the nodes at all addresses, again and again, until one accepts this node. False: there is no address any more.
+    /// Asks the nodes at all addresses, again and again, until one accepts this node. False: there
+    /// is no address any more.
     async fn join_any(&self, addresses: impl Fn() -> Vec<String>) -> anyhow::Result<bool> {
         let request = wire::Join {
             node: self.local.store.node.0,
@@ -342,9 +443,16 @@ impl ClusterJoin<'_> {
                 return Ok(false);
             }
             for address in &resolved(&at).await {
-                let joined = match self.local.peers.ask_address(address, &request, JOIN_LIMIT).await {
+                let joined = match self
+                    .local
+                    .peers
+                    .ask_address(address, &request, JOIN_LIMIT)
+                    .await
+                {
                     Ok(answer) => self.adopt(answer).await,
-                    Err(callboard_network::peer::PeerError::Refused(failure)) if failure.code == REFUSED => {
+                    Err(callboard_network::peer::PeerError::Refused(failure))
+                        if failure.code == REFUSED =>
+                    {
                         anyhow::bail!("{address} does not take this node in: {}", failure.text)
                     }
                     Err(error) => Err(anyhow::anyhow!("{error}")),
@@ -369,38 +477,62 @@ impl ClusterJoin<'_> {
     async fn adopt(&self, answer: wire::Joined) -> anyhow::Result<ClusterId> {
         let update = MetaUpdate::decode(&answer.update)?;
         self.groups().adopt(update).await?;
-        let cluster = self.groups().meta().state().cluster.context("the node has no cluster itself")?;
-        self.local.keyring.store_token(self.groups().meta().state().keys.as_ref())?;
+        let cluster = self
+            .groups()
+            .meta()
+            .state()
+            .cluster
+            .context("the node has no cluster itself")?;
+        self.local
+            .keyring
+            .store_token(self.groups().meta().state().keys.as_ref())?;
         self.adopt_identity();
         Ok(cluster)
     }
 }
 
-/// The nodes that have data beside `dir` and do not run, where all data of a cluster is in one folder
-/// (`<user data>/callboard/<cluster>/<node>`).
+/// The nodes that have data beside `dir` and do not run, where all data of a cluster is in one
+/// folder (`<user data>/callboard/<cluster>/<node>`).
 pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
-    let Some(home) = dir.parent().filter(|home| home.file_name().is_some_and(|name| name == cluster)) else {
+    let Some(home) = dir
+        .parent()
+        .filter(|home| home.file_name().is_some_and(|name| name == cluster))
+    else {
         return Vec::new();
     };
-    let beside = std::fs::read_dir(home).into_iter().flatten().flatten().map(|entry| entry.path());
-    let nodes = beside.filter(|path| path != dir && path.join("store").is_dir() && !data_dir::is_in_use(path));
+    let beside = std::fs::read_dir(home)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    let nodes = beside
+        .filter(|path| path != dir && path.join("store").is_dir() && !data_dir::is_in_use(path));
     let names = nodes.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
-    names.chain(data_dir::shared_store_beside(dir).map(|_store| SHARED_STORE.to_owned())).collect()
+    names
+        .chain(data_dir::shared_store_beside(dir).map(|_store| SHARED_STORE.to_owned()))
+        .collect()
 }
 
 /// Answers a node that asks to join, with a copy of the meta state that has its row.
-pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wire::Joined, PeerFailure> {
+pub(crate) async fn handle_join(
+    meta: MetaClient,
+    join: wire::Join,
+) -> Result<wire::Joined, PeerFailure> {
     let refused = |text: String| PeerFailure::new(ErrorClass::Rejected, REFUSED, text);
     let state = meta.state();
     let Some(settings) = &state.settings else {
         return Err(PeerFailure::busy("this node has no cluster yet"));
     };
     if settings.name != join.cluster_name {
-        let text = format!("this is cluster {:?}, not {:?}", settings.name, join.cluster_name);
+        let text = format!(
+            "this is cluster {:?}, not {:?}",
+            settings.name, join.cluster_name
+        );
         return Err(refused(text));
     }
     if meta.awaits_generation() {
-        // The new node would take the old generation from the answer, and all others would refuse it for good.
+        // The new node would take the old generation from the answer, and all others would refuse
+        // it for good.
         return Err(PeerFailure::busy("the cluster is being recovered"));
     }
     let node = NodeId(join.node);
@@ -409,7 +541,9 @@ pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wi
     let may_store = !join.ephemeral || settings.ephemeral;
     let record = NodeRecord {
         name: join.name,
-        role: if may_store && (join.storage || known.is_some_and(|known| known.role == StoredRole::Storage)) {
+        role: if may_store
+            && (join.storage || known.is_some_and(|known| known.role == StoredRole::Storage))
+        {
             StoredRole::Storage
         } else {
             StoredRole::Gateway
@@ -430,10 +564,16 @@ pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wi
     }
     // The leader has applied the command, but the answer comes from the copy on this node.
     if wait_for_row(&meta, node, join.incarnation).await.is_err() {
-        return Err(PeerFailure::busy("this node has not caught up with its cluster"));
+        return Err(PeerFailure::busy(
+            "this node has not caught up with its cluster",
+        ));
     }
-    let update = meta.update_for_peer(MetaAt::default(), Duration::ZERO).await;
-    Ok(wire::Joined { update: update.encode() })
+    let update = meta
+        .update_for_peer(MetaAt::default(), Duration::ZERO)
+        .await;
+    Ok(wire::Joined {
+        update: update.encode(),
+    })
 }
 
 #[cfg(test)]
@@ -446,7 +586,13 @@ mod tests {
     fn former_members_are_nodes_with_data_in_the_folder_of_the_cluster() {
         let home = tempfile::tempdir().unwrap();
         let at = |path: &str| home.path().join(path);
-        for path in ["pets/cat/store", "pets/dog/store", "pets/new", "data/cat/store", "data/dog/store"] {
+        for path in [
+            "pets/cat/store",
+            "pets/dog/store",
+            "pets/new",
+            "data/cat/store",
+            "data/dog/store",
+        ] {
             create_dir_all(at(path)).unwrap();
         }
         // It starts at the same moment.

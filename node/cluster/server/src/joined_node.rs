@@ -1,7 +1,8 @@
 //! The second phase of a node's start: the node in its cluster, before it serves anything.
 //!
-//! A node that has data belongs to the cluster of that data. One without data makes a cluster or joins one (`join`). Either
-//! way this phase ends with the links' keys, the role, and the entry by which the other nodes of this machine find it.
+//! A node that has data belongs to the cluster of that data. One without data makes a cluster or
+//! joins one (`join`). Either way this phase ends with the links' keys, the role, and the entry by
+//! which the other nodes of this machine find it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +24,9 @@ use crate::bootstrap::ClusterBootstrap;
 use crate::join::{self, ClusterJoin, JoinMode};
 use crate::keyring::KeySource;
 use crate::local_node::{LocalNode, ProcessContext};
-use crate::meta_records::{HOST_LEASE_MS, MAX_CLOCK_OFFSET_MS, check_settings, cluster_settings, node_record};
+use crate::meta_records::{
+    HOST_LEASE_MS, MAX_CLOCK_OFFSET_MS, check_settings, cluster_settings, node_record,
+};
 use crate::owners::LocalOwners;
 use crate::transport::PeerLinks;
 use crate::{copied_data, damaged_data};
@@ -47,8 +50,8 @@ pub struct JoinedNode {
 }
 
 impl JoinedNode {
-    /// Finds the node's cluster: that of its data, or one that it makes or joins now. This waits until a node of that
-    /// cluster runs.
+    /// Finds the node's cluster: that of its data, or one that it makes or joins now. This waits
+    /// until a node of that cluster runs.
     ///
     /// # Errors
     ///
@@ -83,36 +86,67 @@ impl JoinedNode {
         }
         let (node, expect) = (local.store.node, local.config.bootstrap.expect);
         let bootstrap = match local.store.groups.is_empty() && local.former_place.is_none() {
-            true => ClusterBootstrap::open(&local.dir, node, expect, &local.config.node_name, &address.peer)?,
+            true => ClusterBootstrap::open(
+                &local.dir,
+                node,
+                expect,
+                &local.config.node_name,
+                &address.peer,
+            )?,
             false => None,
         };
         let mut join = ClusterJoin {
             local: &local,
             mode,
             settings: cluster_settings(&local.config),
-            record: node_record(&local.config, &local.store.groups, node, address.peer.clone()),
+            record: node_record(
+                &local.config,
+                &local.store.groups,
+                node,
+                address.peer.clone(),
+            ),
             neighbours: neighbours.as_ref(),
             bootstrap: None,
             former_members: join::former_members(&local.dir, &local.config.cluster),
         };
-        let has_joined = bootstrap.is_some() && local.keyring.keep_while(&local.peers, join.join_if_claimed()).await?;
+        let has_joined = bootstrap.is_some()
+            && local
+                .keyring
+                .keep_while(&local.peers, join.join_if_claimed())
+                .await?;
         join.bootstrap = bootstrap.as_ref().filter(|_| !has_joined);
-        let bootstrap_handlers = join.bootstrap.map(|bootstrap| serve_bootstrap(&local, bootstrap)).transpose()?;
+        let bootstrap_handlers = join
+            .bootstrap
+            .map(|bootstrap| serve_bootstrap(&local, bootstrap))
+            .transpose()?;
         if !has_joined {
-            local.keyring.keep_while(&local.peers, join.join_or_form()).await?;
+            local
+                .keyring
+                .keep_while(&local.peers, join.join_or_form())
+                .await?;
         }
         let entry = join.entry();
-        let neighbours = neighbours.map(|neighbours| neighbours.with_filter(PeerFilter::for_member(&entry)));
+        let neighbours =
+            neighbours.map(|neighbours| neighbours.with_filter(PeerFilter::for_member(&entry)));
         if entry.ephemeral && local.config.data != DataDir::Ephemeral {
-            tracing::warn!("this cluster was made with --ephemeral: its data may be gone when one of its nodes ends");
+            tracing::warn!(
+                "this cluster was made with --ephemeral: its data may be gone when one of its \
+                 nodes ends"
+            );
         }
-        if let Some(secured) = local.peers.secured().filter(|_| local.store.groups.meta().state().keys.is_some()) {
+        if let Some(secured) = local
+            .peers
+            .secured()
+            .filter(|_| local.store.groups.meta().state().keys.is_some())
+        {
             secured.end_permissive();
         }
-        if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback) {
+        if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback)
+        {
             tracing::warn!(
-                "the port for other nodes is open to the network, without encryption and without a check of who connects: let only \
-                 the nodes of the cluster reach it, or give --enable-mtls"
+                "the port for other nodes is open to the network, without encryption and without \
+                 a check of who connects: let only the nodes of the cluster reach it, or give \
+                 --enable-mtls"
             );
         }
         let meta = MetaClient::new(local.store.groups.clone(), local.peers.clone(), node);
@@ -125,7 +159,15 @@ impl JoinedNode {
         Arc::make_mut(&mut local.config).role = role;
         let ProcessContext { nodes, tasks, .. } = local.process.clone();
         let links = Arc::new(PeerLinks::new(node, local.peers.clone(), nodes, tasks));
-        Ok(Self { local, meta, links, address, neighbours, entry, bootstrap_handlers })
+        Ok(Self {
+            local,
+            meta,
+            links,
+            address,
+            neighbours,
+            entry,
+            bootstrap_handlers,
+        })
     }
 
     /// The node's id. It stays the same as long as the node keeps its store.
@@ -156,20 +198,31 @@ impl JoinedNode {
     /// How far the wall clocks of the cluster's nodes may differ.
     pub fn max_clock_offset(&self) -> Duration {
         let state = self.groups().meta().state();
-        Duration::from_millis(state.settings.as_ref().map_or(MAX_CLOCK_OFFSET_MS, |all| all.max_clock_offset_ms))
+        Duration::from_millis(
+            state
+                .settings
+                .as_ref()
+                .map_or(MAX_CLOCK_OFFSET_MS, |all| all.max_clock_offset_ms),
+        )
     }
 
     /// How long a host's lease lasts in this cluster.
     pub fn host_lease(&self) -> Duration {
         let state = self.groups().meta().state();
-        Duration::from_millis(state.settings.as_ref().map_or(HOST_LEASE_MS, |all| all.host_lease_ms))
+        Duration::from_millis(
+            state
+                .settings
+                .as_ref()
+                .map_or(HOST_LEASE_MS, |all| all.host_lease_ms),
+        )
     }
 
     /// The id that the cluster got when it was made.
     ///
     /// # Errors
     ///
-    /// The state of the meta group has no id. That does not happen after a join, unless the data is incomplete.
+    /// The state of the meta group has no id. That does not happen after a join, unless the data is
+    /// incomplete.
     pub fn cluster(&self) -> anyhow::Result<ClusterId> {
         self.meta.state().cluster.context("the cluster has no id")
     }
@@ -182,22 +235,41 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     check_settings(&state, &local.config)?;
     peers.require_protocol(state.protocol);
     let recovery_generation = local.marks.recovery_generation(state.recovery_generation)?;
-    peers.identify(NodeIdentity { recovery_generation, ..peers.identity().as_ref().clone() });
-    // Nodes beside the shared store join again at each start, and find there what they need for that.
-    let own = state.nodes.get(&node).map_or("", |record| record.address.as_str());
+    peers.identify(NodeIdentity {
+        recovery_generation,
+        ..peers.identity().as_ref().clone()
+    });
+    // Nodes beside the shared store join again at each start, and find there what they need for
+    // that.
+    let own = state
+        .nodes
+        .get(&node)
+        .map_or("", |record| record.address.as_str());
     let joins_again = |record: &NodeRecord| {
         matches!(mode, JoinMode::SharedStore(_))
             && record.role == StoredRole::Gateway
             && crate::address::is_of_machine(&record.address, own)
     };
-    let alone = state.nodes.iter().all(|(other, record)| *other == node || joins_again(record));
-    peers.secure(local.keyring.secure(state.keys.as_ref(), KeySource::Returns { alone })?);
+    let alone = state
+        .nodes
+        .iter()
+        .all(|(other, record)| *other == node || joins_again(record));
+    peers.secure(
+        local
+            .keyring
+            .secure(state.keys.as_ref(), KeySource::Returns { alone })?,
+    );
     Ok(())
 }
 
 /// Answers other nodes that have no cluster either.
-fn serve_bootstrap(local: &LocalNode, bootstrap: &ClusterBootstrap) -> anyhow::Result<PeerHandlers> {
-    local.peers.secure(local.keyring.secure(None, KeySource::Together)?);
+fn serve_bootstrap(
+    local: &LocalNode,
+    bootstrap: &ClusterBootstrap,
+) -> anyhow::Result<PeerHandlers> {
+    local
+        .peers
+        .secure(local.keyring.secure(None, KeySource::Together)?);
     local.guard_links(None);
     let handlers = bootstrap.handlers();
     for listener in &local.listeners.links {
@@ -208,18 +280,22 @@ fn serve_bootstrap(local: &LocalNode, bootstrap: &ClusterBootstrap) -> anyhow::R
 
 /// A node that keeps nothing on disk is a gateway, unless its cluster keeps nothing on disk either.
 fn role(config: &Config, state: &MetaState) -> anyhow::Result<Option<NodeRole>> {
-    let keeps = state.settings.as_ref().is_some_and(|settings| !settings.ephemeral);
+    let keeps = state
+        .settings
+        .as_ref()
+        .is_some_and(|settings| !settings.ephemeral);
     if !keeps || config.data != DataDir::Ephemeral {
         return Ok(config.role);
     }
     anyhow::ensure!(
         config.role != Some(NodeRole::Storage),
-        "--role storage: the cluster keeps its data on disk, and this node has none (--ephemeral); leave out one of the two"
+        "--role storage: the cluster keeps its data on disk, and this node has none \
+         (--ephemeral); leave out one of the two"
     );
     if config.role.is_none() {
         tracing::warn!(
-            "the cluster keeps its data on disk, this node does not (--ephemeral): it is a gateway, and its app reads \
-             and changes the data of that cluster"
+            "the cluster keeps its data on disk, this node does not (--ephemeral): it is a \
+             gateway, and its app reads and changes the data of that cluster"
         );
     }
     Ok(Some(NodeRole::Gateway))

@@ -1,7 +1,7 @@
 //! Changes the keys of a running cluster, when an operator asks for it.
 //!
-//! A node accepts the current keys and the previous ones. So a change is safe only if every node that is up has the current
-//! keys: a node that is two versions behind could not connect any more.
+//! A node accepts the current keys and the previous ones. So a change is safe only if every node
+//! that is up has the current keys: a node that is two versions behind could not connect any more.
 
 use crate::joined_node::JoinedNode;
 use crate::keyring::Error;
@@ -11,8 +11,15 @@ use crate::status::ClusterSurveyor;
 pub async fn change_keys(joined: &JoinedNode, surveyor: &ClusterSurveyor) -> Result<u64, Error> {
     let known = joined.meta.state().keys.clone().ok_or(Error::Open)?;
     let survey = surveyor.survey().await;
-    let behind = survey.reports.iter().filter(|(_, report)| report.keys != known.version).map(|(node, _)| *node);
-    let behind: Vec<_> = behind.chain(survey.silent.iter().copied()).map(|node| survey.name(node)).collect();
+    let behind = survey
+        .reports
+        .iter()
+        .filter(|(_, report)| report.keys != known.version)
+        .map(|(node, _)| *node);
+    let behind: Vec<_> = behind
+        .chain(survey.silent.iter().copied())
+        .map(|node| survey.name(node))
+        .collect();
     if !behind.is_empty() {
         return Err(Error::Behind(behind.join(", ")));
     }

@@ -1,21 +1,27 @@
-//! The keys of the cluster on this node: where its certificates come from, and what it does when the keys change.
+//! The keys of the cluster on this node: where its certificates come from, and what it does when
+//! the keys change.
 //!
-//! A node decides once per start whether its links are encrypted (`Keyring::secure`). The first of these that exists decides:
-//! certificate files that the user names, keys in the node's store, a join token, `--enable-mtls` on a node that makes the
-//! cluster. A cluster that has keys keeps them, so the user need not repeat the flag.
+//! A node decides once per start whether its links are encrypted (`Keyring::secure`). The first of
+//! these that exists decides: certificate files that the user names, keys in the node's store, a
+//! join token, `--enable-mtls` on a node that makes the cluster. A cluster that has keys keeps
+//! them, so the user need not repeat the flag.
 //!
-//! From then on `Keyring::follow` gives keys to a cluster that has none yet, takes over keys that other nodes set, and makes or
-//! reads a certificate before the last one expires. Links and gossip continue meanwhile.
+//! From then on `Keyring::follow` gives keys to a cluster that has none yet, takes over keys that
+//! other nodes set, and makes or reads a certificate before the last one expires. Links and gossip
+//! continue meanwhile.
 //!
-//! A node stores nothing before its cluster has accepted it, and one node does not give keys to a cluster of several
-//! (`may_set_first_keys`). So a node that was started with mTLS by mistake is as before when it starts without.
+//! A node stores nothing before its cluster has accepted it, and one node does not give keys to a
+//! cluster of several (`may_set_first_keys`). So a node that was started with mTLS by mistake is as
+//! before when it starts without.
 //!
-//! With `--mtls-permissive`, a node of a cluster without keys also talks to nodes that do not encrypt. Such a cluster
-//! gets its keys only when all its nodes encrypt, so they do not cross the network in plain text. They end that mode.
+//! With `--mtls-permissive`, a node of a cluster without keys also talks to nodes that do not
+//! encrypt. Such a cluster gets its keys only when all its nodes encrypt, so they do not cross the
+//! network in plain text. They end that mode.
 //!
-//! The join token is in a file of the data directory that only the node's user can read. `callboard token` prints it from
-//! there, and other nodes of this user on this machine read it, so that they can join without a flag. The token that the user
-//! has given may be older than such a file, because the cluster changes its keys while it runs. So a node that joins uses both.
+//! The join token is in a file of the data directory that only the node's user can read.
+//! `callboard token` prints it from there, and other nodes of this user on this machine read it, so
+//! that they can join without a flag. The token that the user has given may be older than such a
+//! file, because the cluster changes its keys while it runs. So a node that joins uses both.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -78,8 +84,8 @@ struct KeyringInner {
 }
 
 struct HeldKeys {
-    /// Tokens that the node has found on this machine, was given, or has made, best first. They are used
-    /// until the node has the cluster's latest keys, which name the token that is valid.
+    /// Tokens that the node has found on this machine, was given, or has made, best first. They are
+    /// used until the node has the cluster's latest keys, which name the token that is valid.
     tokens: Vec<ClusterSecret>,
     in_touch: bool,
     /// When the certificate in use was made.
@@ -88,7 +94,8 @@ struct HeldKeys {
     content: Option<CertificateContent>,
     /// Whether the links began permissive.
     is_permissive: bool,
-    /// The key with which nodes without mTLS sign gossip. A permissive node uses it until the cluster has keys.
+    /// The key with which nodes without mTLS sign gossip. A permissive node uses it until the
+    /// cluster has keys.
     open_gossip: Option<[u8; 32]>,
 }
 
@@ -107,7 +114,9 @@ pub(crate) enum KeySource {
 
 impl Keyring {
     pub fn new(config: &Config, dir: &Path) -> anyhow::Result<Self> {
-        let domain = callboard_resources::trust_domain(&config.configurations, |name| std::env::var(name).ok())?;
+        let domain = callboard_resources::trust_domain(&config.configurations, |name| {
+            std::env::var(name).ok()
+        })?;
         let name = SpiffeId {
             trust_domain: domain.unwrap_or_else(|| TRUST_DOMAIN.to_owned()),
             namespace: config.namespace.clone(),
@@ -115,25 +124,59 @@ impl Keyring {
         };
         let tokens = config.mtls.token.into_iter().collect();
         let (made, is_permissive) = (Timestamp::MIN, false);
-        let held = HeldKeys { tokens, in_touch: false, made, content: None, is_permissive, open_gossip: None };
+        let held = HeldKeys {
+            tokens,
+            in_touch: false,
+            made,
+            content: None,
+            is_permissive,
+            open_gossip: None,
+        };
         let (file, gossip) = (dir.join(TOKEN), ClusterKeys::new([]));
-        let (config, held, version) = (config.mtls.clone(), Mutex::new(held), watch::Sender::new(0));
-        let inner = KeyringInner { name, config, file, held, gossip, version };
-        Ok(Self { inner: Arc::new(inner) })
+        let (config, held, version) =
+            (config.mtls.clone(), Mutex::new(held), watch::Sender::new(0));
+        let inner = KeyringInner {
+            name,
+            config,
+            file,
+            held,
+            gossip,
+            version,
+        };
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
     }
 
-    /// Decides whether links are encrypted, and with which keys. `keys` are those of the node's store.
-    pub fn secure(&self, keys: Option<&ClusterSecrets>, way: KeySource) -> anyhow::Result<Option<SecuredLinks>> {
+    /// Decides whether links are encrypted, and with which keys. `keys` are those of the node's
+    /// store.
+    pub fn secure(
+        &self,
+        keys: Option<&ClusterSecrets>,
+        way: KeySource,
+    ) -> anyhow::Result<Option<SecuredLinks>> {
         // A cluster that is made now has no nodes without mTLS.
         let has_cluster = matches!(way, KeySource::Returns { .. } | KeySource::Joins { .. });
         let is_permissive = self.inner.config.permissive && keys.is_none() && has_cluster;
         self.inner.held.lock().is_permissive = is_permissive;
         let secured = self.first_certificate(keys, way)?;
-        Ok(secured.map(|secured| if is_permissive { secured.permissive() } else { secured }))
+        Ok(secured.map(|secured| {
+            if is_permissive {
+                secured.permissive()
+            } else {
+                secured
+            }
+        }))
     }
 
-    fn first_certificate(&self, keys: Option<&ClusterSecrets>, way: KeySource) -> anyhow::Result<Option<SecuredLinks>> {
-        let KeyringInner { config, file, held, .. } = &*self.inner;
+    fn first_certificate(
+        &self,
+        keys: Option<&ClusterSecrets>,
+        way: KeySource,
+    ) -> anyhow::Result<Option<SecuredLinks>> {
+        let KeyringInner {
+            config, file, held, ..
+        } = &*self.inner;
         if let Some(files) = &config.files {
             let content = CertificateContent::read(files)?;
             let material = content.material(files)?;
@@ -142,11 +185,16 @@ impl Keyring {
             return Ok(Some(SecuredLinks::new(material)));
         }
         let found = match way {
-            // The node's own file may be of another cluster, so it does not decide whether links are encrypted.
-            KeySource::Joins { left } => left.or_else(|| config.token.and_then(|_| read_token(file).ok().flatten())),
-            // An earlier start ended before the cluster had keys. Beside other nodes, the file does not say that they
-            // agreed.
-            KeySource::Returns { alone: true } if keys.is_none() && config.token.is_none() => read_token(file)?,
+            // The node's own file may be of another cluster, so it does not decide whether links
+            // are encrypted.
+            KeySource::Joins { left } => {
+                left.or_else(|| config.token.and_then(|_| read_token(file).ok().flatten()))
+            }
+            // An earlier start ended before the cluster had keys. Beside other nodes, the file does
+            // not say that they agreed.
+            KeySource::Returns { alone: true } if keys.is_none() && config.token.is_none() => {
+                read_token(file)?
+            }
             KeySource::Founds | KeySource::Together | KeySource::Returns { .. } => None,
         };
         let mut known: Vec<ClusterSecret> = found.into_iter().chain(config.token).collect();
@@ -155,18 +203,21 @@ impl Keyring {
             known = match way {
                 KeySource::Founds | KeySource::Returns { alone: true } => vec![token::generate()],
                 KeySource::Joins { .. } => anyhow::bail!(
-                    "--enable-mtls: a node joins a cluster with encrypted links by its join token, which `callboard token` prints \
-                     there: give it as CALLBOARD_JOIN_TOKEN"
+                    "--enable-mtls: a node joins a cluster with encrypted links by its join \
+                     token, which `callboard token` prints there: give it as \
+                     CALLBOARD_JOIN_TOKEN"
                 ),
                 KeySource::Together | KeySource::Returns { alone: false } => anyhow::bail!(
-                    "--enable-mtls: the nodes need something in common before they have a cluster with keys: give all of them the \
-                     same CALLBOARD_JOIN_TOKEN, which `callboard token --generate` makes"
+                    "--enable-mtls: the nodes need something in common before they have a \
+                     cluster with keys: give all of them the same CALLBOARD_JOIN_TOKEN, which \
+                     `callboard token --generate` makes"
                 ),
             };
         }
         anyhow::ensure!(
             !known.is_empty() || keys.is_none_or(|keys| keys.token.is_some()),
-            "the nodes of this cluster have certificates from files: give --tls-cert, --tls-key and --tls-ca"
+            "the nodes of this cluster have certificates from files: give --tls-cert, --tls-key \
+             and --tls-ca"
         );
         held.lock().tokens = known;
         if keys.is_none() && way == (KeySource::Returns { alone: true }) {
@@ -183,8 +234,8 @@ impl Keyring {
         }
     }
 
-    /// Writes the join token into its file. Call this only if the cluster has accepted the token: the node has joined
-    /// with it, or is the only member. `keys` are those of the cluster.
+    /// Writes the join token into its file. Call this only if the cluster has accepted the token:
+    /// the node has joined with it, or is the only member. `keys` are those of the cluster.
     pub fn store_token(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<()> {
         // A cluster without keys takes a permissive node in, whatever its token is.
         if keys.is_none() && self.inner.held.lock().is_permissive {
@@ -192,9 +243,12 @@ impl Keyring {
         }
         let first = self.inner.held.lock().tokens.first().copied();
         let token = keys.and_then(|keys| keys.token).or(first);
-        let Some(token) = token.filter(|_| !self.has_files()) else { return Ok(()) };
+        let Some(token) = token.filter(|_| !self.has_files()) else {
+            return Ok(());
+        };
         let line = format!("{}\n", token::write(&token));
-        write_secret(&self.inner.file, line.as_bytes()).with_context(|| format!("write {}", self.inner.file.display()))
+        write_secret(&self.inner.file, line.as_bytes())
+            .with_context(|| format!("write {}", self.inner.file.display()))
     }
 
     /// The keys that sign gossip in this cluster. `keys` are those that it has now.
@@ -210,8 +264,19 @@ impl Keyring {
     /// The first one signs.
     fn gossip_secrets(&self, keys: Option<&ClusterSecrets>) -> Vec<[u8; 32]> {
         let (ring, admits) = self.ring(keys);
-        let open = self.inner.held.lock().open_gossip.filter(|_| keys.is_none());
-        open.into_iter().chain(ring[..admits].iter().map(|secret| derived(secret, "callboard gossip"))).collect()
+        let open = self
+            .inner
+            .held
+            .lock()
+            .open_gossip
+            .filter(|_| keys.is_none());
+        open.into_iter()
+            .chain(
+                ring[..admits]
+                    .iter()
+                    .map(|secret| derived(secret, "callboard gossip")),
+            )
+            .collect()
     }
 
     /// Where other nodes of this machine find the token, as soon as the cluster has accepted it.
@@ -224,15 +289,19 @@ impl Keyring {
         self.inner.config.files.is_some()
     }
 
-    /// Notes that the node has the cluster's latest keys, so it does not need the tokens that it had before any more.
+    /// Notes that the node has the cluster's latest keys, so it does not need the tokens that it
+    /// had before any more.
     pub fn mark_in_touch(&self) {
         self.inner.held.lock().in_touch = true;
     }
 
-    /// The secrets that this node has, best first, and how many of them other nodes may use to connect to it. Where the cluster
-    /// has keys, a token that the node was given serves only its own connections.
+    /// The secrets that this node has, best first, and how many of them other nodes may use to
+    /// connect to it. Where the cluster has keys, a token that the node was given serves only its
+    /// own connections.
     fn ring(&self, keys: Option<&ClusterSecrets>) -> (Vec<ClusterSecret>, usize) {
-        let of_cluster = keys.into_iter().flat_map(|keys| [Some(keys.current), keys.previous, keys.token]);
+        let of_cluster = keys
+            .into_iter()
+            .flat_map(|keys| [Some(keys.current), keys.previous, keys.token]);
         let mut ring: Vec<ClusterSecret> = of_cluster.flatten().collect();
         let admits = ring.len();
         for token in &self.inner.held.lock().tokens {
@@ -244,7 +313,8 @@ impl Keyring {
         (ring, admits)
     }
 
-    /// Uses these keys from now on. Returns the certificate made of them, unless that comes from files.
+    /// Uses these keys from now on. Returns the certificate made of them, unless that comes from
+    /// files.
     fn adopt_keys(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<Option<TlsMaterial>> {
         let (ring, admits) = self.ring(keys);
         self.inner.gossip.replace(self.gossip_secrets(keys));
@@ -259,7 +329,9 @@ impl Keyring {
                 Some(TlsMaterial::of_ring(&ring, admits, &self.inner.name, now)?)
             }
         };
-        self.inner.version.send_replace(keys.map_or(0, |keys| keys.version));
+        self.inner
+            .version
+            .send_replace(keys.map_or(0, |keys| keys.version));
         Ok(material)
     }
 
@@ -279,39 +351,62 @@ impl Keyring {
             if keys.is_some() {
                 secured.end_permissive();
             }
-            let waits = if secured.is_permissive() { all_encrypt(&meta, &peers, &secured).await.err() } else { None };
-            let is_accepted = keys.is_some() || secured.is_permissive() || others_encrypt(&meta, &peers, scope).await;
+            let waits = if secured.is_permissive() {
+                all_encrypt(&meta, &peers, &secured).await.err()
+            } else {
+                None
+            };
+            let is_accepted = keys.is_some()
+                || secured.is_permissive()
+                || others_encrypt(&meta, &peers, scope).await;
             let step = match &keys {
                 Some(keys) if keys.token.is_some() || self.has_files() => {
                     let (own, secured, keys) = (self.clone(), secured.clone(), keys.clone());
                     let kept = tokio::task::spawn_blocking(move || {
                         let kept = own.keep(&secured, Some(&keys));
-                        secured.renewals().failed.fetch_add(u64::from(kept.is_err()), Ordering::Relaxed);
+                        secured
+                            .renewals()
+                            .failed
+                            .fetch_add(u64::from(kept.is_err()), Ordering::Relaxed);
                         kept
                     });
                     let kept = kept.await;
-                    kept.map_err(anyhow::Error::new).flatten().and_then(|KeyCheck { renew_links, complaint }| {
-                        if renew_links {
-                            peers.renew();
-                        }
-                        complaint.map_or(Ok(()), |complaint| Err(anyhow::Error::msg(complaint)))
-                    })
+                    kept.map_err(anyhow::Error::new).flatten().and_then(
+                        |KeyCheck {
+                             renew_links,
+                             complaint,
+                         }| {
+                            if renew_links {
+                                peers.renew();
+                            }
+                            complaint.map_or(Ok(()), |complaint| Err(anyhow::Error::msg(complaint)))
+                        },
+                    )
                 }
                 None if waits.is_some() => {
                     let (own, secured) = (self.clone(), secured.clone());
-                    let kept = tokio::task::spawn_blocking(move || own.keep(&secured, None).map(drop)).await;
-                    kept.map_err(anyhow::Error::new).flatten().and(Err(anyhow::Error::msg(waits.unwrap_or_default())))
+                    let kept =
+                        tokio::task::spawn_blocking(move || own.keep(&secured, None).map(drop))
+                            .await;
+                    kept.map_err(anyhow::Error::new)
+                        .flatten()
+                        .and(Err(anyhow::Error::msg(waits.unwrap_or_default())))
                 }
                 None if !is_accepted => Err(anyhow::anyhow!(
-                    "this node encrypts its links (mTLS), and too few nodes of its cluster answer in the same way. The \
-                     cluster has no keys yet: start all its nodes with mTLS, or this one without, or add \
-                     --mtls-permissive"
+                    "this node encrypts its links (mTLS), and too few nodes of its cluster \
+                     answer in the same way. The cluster has no keys yet: start all its nodes \
+                     with mTLS, or this one without, or add --mtls-permissive"
                 )),
                 Some(_) | None => {
-                    // Nodes that have the token already must be able to join with it. The cluster had no other one before,
-                    // so the one that was given is not out of date.
+                    // Nodes that have the token already must be able to join with it. The cluster
+                    // had no other one before, so the one that was given is not out of date.
                     let first = self.inner.held.lock().tokens.first().copied();
-                    let token = self.inner.config.token.or(first).unwrap_or_else(token::generate);
+                    let token = self
+                        .inner
+                        .config
+                        .token
+                        .or(first)
+                        .unwrap_or_else(token::generate);
                     tokio::select! {
                         biased;
                         () = tasks.stopping() => return,
@@ -323,7 +418,10 @@ impl Keyring {
                     }
                 }
             };
-            let said = step.err().map(|error| format!("{error:#}")).unwrap_or_default();
+            let said = step
+                .err()
+                .map(|error| format!("{error:#}"))
+                .unwrap_or_default();
             if said != complaint && !said.is_empty() {
                 tracing::warn!("{said}");
             }
@@ -337,8 +435,8 @@ impl Keyring {
         }
     }
 
-    /// Does `joining`, which ends when the node is in its cluster, and keeps the certificate valid meanwhile. The node
-    /// may wait for longer than a certificate lasts, and its clock may be set.
+    /// Does `joining`, which ends when the node is in its cluster, and keeps the certificate valid
+    /// meanwhile. The node may wait for longer than a certificate lasts, and its clock may be set.
     pub async fn keep_while<T>(&self, peers: &NodeLinks, joining: impl Future<Output = T>) -> T {
         tokio::pin!(joining);
         loop {
@@ -351,24 +449,38 @@ impl Keyring {
         }
     }
 
-    /// Replaces the certificate if the keys or its file have changed, or if it expires soon. `keys`: `None` before the
-    /// node is in its cluster.
-    fn keep(&self, secured: &SecuredLinks, keys: Option<&ClusterSecrets>) -> anyhow::Result<KeyCheck> {
+    /// Replaces the certificate if the keys or its file have changed, or if it expires soon.
+    /// `keys`: `None` before the node is in its cluster.
+    fn keep(
+        &self,
+        secured: &SecuredLinks,
+        keys: Option<&ClusterSecrets>,
+    ) -> anyhow::Result<KeyCheck> {
         let now = clock::wall();
         let version = keys.map_or(0, |keys| keys.version);
         let has_new_keys = version != *self.inner.version.borrow();
         let (is_spent, is_old) = {
             let mut held = self.inner.held.lock();
-            let is_spent = held.in_touch && keys.is_some() && !std::mem::take(&mut held.tokens).is_empty();
+            let is_spent =
+                held.in_touch && keys.is_some() && !std::mem::take(&mut held.tokens).is_empty();
             // The distance in either direction, because the clock may have been set back.
-            let age = now.saturating_since(held.made).max(held.made.saturating_since(now));
+            let age = now
+                .saturating_since(held.made)
+                .max(held.made.saturating_since(now));
             (is_spent, age >= RENEW_AFTER && !self.has_files())
         };
         let valid = keys.and_then(|keys| keys.token);
-        if is_spent && self.inner.config.token.is_some_and(|given| valid.is_some_and(|valid| valid != given)) {
+        if is_spent
+            && self
+                .inner
+                .config
+                .token
+                .is_some_and(|given| valid.is_some_and(|valid| valid != given))
+        {
             tracing::warn!(
-                "the join token in CALLBOARD_JOIN_TOKEN (or --join-token) is out of date, because the keys of the \
-                 cluster were changed: remove it, or set it to what `callboard token` prints"
+                "the join token in CALLBOARD_JOIN_TOKEN (or --join-token) is out of date, \
+                 because the keys of the cluster were changed: remove it, or set it to what \
+                 `callboard token` prints"
             );
         }
         if has_new_keys || is_spent || is_old {
@@ -380,7 +492,10 @@ impl Keyring {
             }
         }
         let Some(files) = &self.inner.config.files else {
-            return Ok(KeyCheck { renew_links: has_new_keys, complaint: None });
+            return Ok(KeyCheck {
+                renew_links: has_new_keys,
+                complaint: None,
+            });
         };
         let content = CertificateContent::read(files)?;
         let has_changed = self.inner.held.lock().content.as_ref() != Some(&content);
@@ -392,15 +507,22 @@ impl Keyring {
             tracing::info!("the certificate of this node was read anew");
         }
         let complaint = match until.map(|until| until.saturating_since(now)) {
-            None => Some("others do not accept the certificate: it has ended, or is not of --tls-ca"),
+            None => {
+                Some("others do not accept the certificate: it has ended, or is not of --tls-ca")
+            }
             Some(left) if left < ENDS_SOON => Some("the certificate ends within the hour"),
             Some(_) => None,
         };
-        let complaint = complaint.map(|complaint| format!("{}: {complaint}", files.certificate.display()));
-        Ok(KeyCheck { renew_links: has_new_keys || has_changed, complaint })
+        let complaint =
+            complaint.map(|complaint| format!("{}: {complaint}", files.certificate.display()));
+        Ok(KeyCheck {
+            renew_links: has_new_keys || has_changed,
+            complaint,
+        })
     }
 
-    /// Gives the cluster keys of this version and another join token, and waits until this node uses them.
+    /// Gives the cluster keys of this version and another join token, and waits until this node
+    /// uses them.
     pub async fn rotate(&self, meta: &MetaClient, version: u64) -> Result<(), Error> {
         self.set(meta, version, token::generate()).await?;
         tracing::info!(version, "the keys of the cluster are changed");
@@ -411,16 +533,29 @@ impl Keyring {
     }
 
     /// Gives the cluster keys of this version.
-    async fn set(&self, meta: &MetaClient, version: u64, token: ClusterSecret) -> Result<(), Error> {
+    async fn set(
+        &self,
+        meta: &MetaClient,
+        version: u64,
+        token: ClusterSecret,
+    ) -> Result<(), Error> {
         let (current, token) = (token::generate(), (!self.has_files()).then_some(token));
-        match meta.propose(MetaCommand::SetKeys { version, current, token }).await? {
+        match meta
+            .propose(MetaCommand::SetKeys {
+                version,
+                current,
+                token,
+            })
+            .await?
+        {
             MetaResponse::Done => Ok(()),
             MetaResponse::Rejected(why) => Err(Error::Rejected(why)),
         }
     }
 }
 
-/// Asks the other nodes over this node's encrypted links, and says whether enough of them answer for the first keys.
+/// Asks the other nodes over this node's encrypted links, and says whether enough of them answer
+/// for the first keys.
 async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope) -> bool {
     let (state, me) = (meta.state(), peers.identity().node);
     let mut answered = BTreeSet::from([me]);
@@ -430,43 +565,86 @@ async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope
     may_set_first_keys(&state, me, scope, &answered)
 }
 
-/// Whether this permissive node may give the cluster its first keys. The error is for the log. Only the preferred
-/// leader of the meta group asks the others: there may be thousands.
-async fn all_encrypt(meta: &MetaClient, peers: &NodeLinks, secured: &SecuredLinks) -> Result<(), String> {
-    const OPEN: &str = "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
+/// Whether this permissive node may give the cluster its first keys. The error is for the log. Only
+/// the preferred leader of the meta group asks the others: there may be thousands.
+async fn all_encrypt(
+    meta: &MetaClient,
+    peers: &NodeLinks,
+    secured: &SecuredLinks,
+) -> Result<(), String> {
+    const OPEN: &str =
+        "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
     let (state, me) = (meta.state(), peers.identity().node);
-    if state.meta.voters().next().is_none_or(|first| first.node != me) {
+    if state
+        .meta
+        .voters()
+        .next()
+        .is_none_or(|first| first.node != me)
+    {
         return Err(OPEN.to_owned());
     }
     let answered = others_that_answer(&state, peers).await;
-    let encrypt = answered.into_iter().filter(|node| secured.encrypts_to(*node)).chain([me]).collect();
+    let encrypt = answered
+        .into_iter()
+        .filter(|node| secured.encrypts_to(*node))
+        .chain([me])
+        .collect();
     // A node may have joined meanwhile.
     match nodes_without_mtls(&meta.state(), &encrypt).join(", ") {
         names if names.is_empty() => Ok(()),
-        names => Err(format!("{OPEN}. These nodes are down, or do not encrypt: {names}")),
+        names => Err(format!(
+            "{OPEN}. These nodes are down, or do not encrypt: {names}"
+        )),
     }
 }
 
-/// Name and address of each registered node that is not among those that `encrypt`. Keys would shut it out.
+/// Name and address of each registered node that is not among those that `encrypt`. Keys would shut
+/// it out.
 fn nodes_without_mtls(state: &MetaState, encrypt: &BTreeSet<NodeId>) -> Vec<String> {
-    let lacking = state.nodes.iter().filter(|(node, _)| !encrypt.contains(*node));
-    lacking.map(|(_, record)| format!("{} at {}", record.name, record.address)).collect()
+    let lacking = state
+        .nodes
+        .iter()
+        .filter(|(node, _)| !encrypt.contains(*node));
+    lacking
+        .map(|(_, record)| format!("{} at {}", record.name, record.address))
+        .collect()
 }
 
 async fn others_that_answer(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
     let me = peers.identity().node;
-    let others: Vec<NodeId> = state.nodes.keys().copied().filter(|node| *node != me).collect();
+    let others: Vec<NodeId> = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| *node != me)
+        .collect();
     let question = BootstrapMessage::default();
-    let asked: Vec<_> = others.iter().map(|node| peers.ask(*node, &question, ANSWERED_WITHIN)).collect();
+    let asked: Vec<_> = others
+        .iter()
+        .map(|node| peers.ask(*node, &question, ANSWERED_WITHIN))
+        .collect();
     let answers = join_all(asked).await;
-    others.iter().zip(answers).filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node).collect()
+    others
+        .iter()
+        .zip(answers)
+        .filter(|(_, answer)| answer.is_ok())
+        .map(|(node, _)| *node)
+        .collect()
 }
 
-/// Whether a cluster without keys gets some, which cannot be taken back. A commit is not enough, because one node may
-/// be the only voter. Most storage nodes must be among those that `encrypt`, and another member than this one, if there
-/// is any.
-fn may_set_first_keys(state: &MetaState, me: NodeId, scope: MemberScope, encrypt: &BTreeSet<NodeId>) -> bool {
-    let own = state.nodes.get(&me).map_or("", |record| record.address.as_str());
+/// Whether a cluster without keys gets some, which cannot be taken back. A commit is not enough,
+/// because one node may be the only voter. Most storage nodes must be among those that `encrypt`,
+/// and another member than this one, if there is any.
+fn may_set_first_keys(
+    state: &MetaState,
+    me: NodeId,
+    scope: MemberScope,
+    encrypt: &BTreeSet<NodeId>,
+) -> bool {
+    let own = state
+        .nodes
+        .get(&me)
+        .map_or("", |record| record.address.as_str());
     let (mut storage, mut others) = (Vec::new(), Vec::new());
     for (node, record) in &state.nodes {
         if record.role == StoredRole::Storage {
@@ -495,12 +673,16 @@ pub enum Error {
     #[error("the links of this cluster are open: it has no keys")]
     Open,
     /// The nodes with these names are up, and are not known to have the current keys.
-    #[error("{0}: no answer, or without the last keys yet; another change would shut them out. Try again in a moment")]
+    #[error(
+        "{0}: no answer, or without the last keys yet; another change would shut them out. Try \
+         again in a moment"
+    )]
     Behind(String),
     /// The meta group has not answered.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
-    /// The meta group has refused the keys, for example because another node has changed them first.
+    /// The meta group has refused the keys, for example because another node has changed them
+    /// first.
     #[error("the cluster refuses: {0}")]
     Rejected(MetaRejection),
     /// The change is committed, but this node has not taken it over within 10 seconds.
@@ -515,7 +697,9 @@ pub enum Error {
 /// The file cannot be read, or its text is not a token.
 pub fn read_token(file: &Path) -> anyhow::Result<Option<ClusterSecret>> {
     match std::fs::read_to_string(file) {
-        Ok(text) => Ok(Some(token::read(&text).with_context(|| format!("read {}", file.display()))?)),
+        Ok(text) => Ok(Some(
+            token::read(&text).with_context(|| format!("read {}", file.display()))?,
+        )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
     }

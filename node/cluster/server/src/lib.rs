@@ -1,10 +1,13 @@
-//! This node in its cluster: how it joins, which data it holds, and what it knows of the other nodes.
+//! This node in its cluster: how it joins, which data it holds, and what it knows of the other
+//! nodes.
 //!
-//! A node starts in three phases: [`local_node::LocalNode`], [`joined_node::JoinedNode`] and [`ClusterMember`]. Each contains
-//! the one before. The member starts the jobs of a running node, and passes the requests of operators on to them. A single
-//! node is a cluster of one and runs all of this.
+//! A node starts in three phases: [`local_node::LocalNode`], [`joined_node::JoinedNode`] and
+//! [`ClusterMember`]. Each contains the one before. The member starts the jobs of a running node,
+//! and passes the requests of operators on to them. A single node is a cluster of one and runs all
+//! of this.
 //!
-//! This crate uses no building block, and none uses it. `node/src/boot/wiring.rs` puts them together.
+//! This crate uses no building block, and none uses it. `node/src/boot/wiring.rs` puts them
+//! together.
 //!
 //! A module uses only modules below it:
 //!
@@ -49,16 +52,18 @@
 //!     disk            the node's id in its data directory
 //! ```
 //!
-//! **Forming a cluster:** one node makes it, the others join. Nodes that start together promise on disk to follow one
-//! of them (`node/cluster/core/src/bootstrap.rs`).
+//! **Forming a cluster:** one node makes it, the others join. Nodes that start together promise on
+//! disk to follow one of them (`node/cluster/core/src/bootstrap.rs`).
 //!
-//! **Recovery** makes one replica the whole group, under a higher recovery generation: nodes refuse peers of a lower
-//! one.
+//! **Recovery** makes one replica the whole group, under a higher recovery generation: nodes refuse
+//! peers of a lower one.
 //!
-//! **Growth:** `remove` marks a dead node as leaving, and `replicas` changes one setting; the planner does the rest.
+//! **Growth:** `remove` marks a dead node as leaving, and `replicas` changes one setting; the
+//! planner does the rest.
 //!
-//! **The shared store:** the process that has the lock of the store runs a second, small node. When it ends, the next
-//! process opens the store under the same node id, and continues with its data (`shared_store`).
+//! **The shared store:** the process that has the lock of the store runs a second, small node. When
+//! it ends, the next process opens the store under the same node id, and continues with its data
+//! (`shared_store`).
 //!
 //! # A split
 //!

@@ -1,7 +1,8 @@
 //! The first phase of a node's start: what it opens by itself, before it knows its cluster.
 //!
-//! The node's id, its store and what earlier recoveries have left lie in the data directory. An open store blocks that
-//! directory, so the later phases close it when they fail (`JoinedNode::join`, `StartingMember::start`).
+//! The node's id, its store and what earlier recoveries have left lie in the data directory. An
+//! open store blocks that directory, so the later phases close it when they fail
+//! (`JoinedNode::join`, `StartingMember::start`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -78,25 +79,33 @@ pub struct LocalNode {
     pub process: ProcessContext,
     /// What others on this machine see of it before it has a cluster.
     pub(crate) entry: LocalEntry,
-    /// Others see the node until this is dropped. `None`: a standalone node could not write its entry.
+    /// Others see the node until this is dropped. `None`: a standalone node could not write its
+    /// entry.
     registration: Mutex<Option<LocalRegistration>>,
 }
 
 impl LocalNode {
     /// Registers the node on this machine, and opens its store and links.
     ///
-    /// `read_notes` gets the folder of the notes about the app. They may be large, so it runs on a blocking thread while the
-    /// store opens. Its result is returned beside the node.
+    /// `read_notes` gets the folder of the notes about the app. They may be large, so it runs on a
+    /// blocking thread while the store opens. Its result is returned beside the node.
     ///
     /// # Errors
     ///
-    /// No node can start from the content of the directory, or this one cannot look for others on this machine.
+    /// No node can start from the content of the directory, or this one cannot look for others on
+    /// this machine.
     pub async fn open<N: Send + 'static>(
         setup: LocalSetup,
         owners: Arc<dyn LocalOwners>,
         read_notes: impl FnOnce(PathBuf, FolderAge) -> N + Send + 'static,
     ) -> anyhow::Result<(Self, N)> {
-        let LocalSetup { config, dir, running, listeners, process } = setup;
+        let LocalSetup {
+            config,
+            dir,
+            running,
+            listeners,
+            process,
+        } = setup;
         let dir = dir.as_path();
         let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
         let age = age_of(&app_dir, dir);
@@ -125,7 +134,12 @@ impl LocalNode {
             node,
             node_name: config.node_name.clone(),
         };
-        let peers = NodeLinks::new(PeerConfig::default(), identity, AddressDirectory::new(), process.tasks.clone());
+        let peers = NodeLinks::new(
+            PeerConfig::default(),
+            identity,
+            AddressDirectory::new(),
+            process.tasks.clone(),
+        );
         let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
         anyhow::ensure!(
@@ -133,16 +147,32 @@ impl LocalNode {
             "its data was damaged when it ended"
         );
         let reading = tokio::task::spawn_blocking(move || read_notes(app_dir, age));
-        let opening = open_store(&config, dir, marks.alone(node), owners, &peers, &process.tasks);
+        let opening = open_store(
+            &config,
+            dir,
+            marks.alone(node),
+            owners,
+            &peers,
+            &process.tasks,
+        );
         let (store, notes) = tokio::join!(opening, reading);
         if let (Some(app_dir), FolderAge::New) = (&process.app_dir, age)
-            && let Err(error) = std::fs::write(dir.join(LAST_APP_DIR), app_dir.as_os_str().as_encoded_bytes())
+            && let Err(error) = std::fs::write(
+                dir.join(LAST_APP_DIR),
+                app_dir.as_os_str().as_encoded_bytes(),
+            )
         {
             tracing::warn!(%error, "cannot write down where the notes about the app are");
         }
         let store = match store {
             Err(error) if damaged_data::is_damage(&error) => {
-                let decided = damaged_data::decide_reset_without_store(dir, &peers, &keyring, &process.shutdown).await;
+                let decided = damaged_data::decide_reset_without_store(
+                    dir,
+                    &peers,
+                    &keyring,
+                    &process.shutdown,
+                )
+                .await;
                 return Err(match decided {
                     Ok(()) => error,
                     Err(why) => error.context(format!("ask the other nodes for the data: {why:#}")),
@@ -166,25 +196,34 @@ impl LocalNode {
         Ok((local, notes?))
     }
 
-    /// Refuses links of other users of this machine if tokens are asked for. `secret`: that of the operators' tokens.
+    /// Refuses links of other users of this machine if tokens are asked for. `secret`: that of the
+    /// operators' tokens.
     ///
-    /// This keeps no user out if other machines can connect as well. Then only `DAPR_API_TOKEN` switches it on.
+    /// This keeps no user out if other machines can connect as well. Then only `DAPR_API_TOKEN`
+    /// switches it on.
     pub(crate) fn guard_links(&self, secret: Option<&OperatorSecret>) {
         let config = &self.config;
         let asks_for_tokens = secret.is_some() || config.wants_operator_token();
-        let refuses = config.api_token.is_some() || (asks_for_tokens && !config.is_reachable(PortPurpose::Peer));
-        self.peers.refuse_other_users(refuses.then_some(port_holder::is_of_other_user));
+        let refuses = config.api_token.is_some()
+            || (asks_for_tokens && !config.is_reachable(PortPurpose::Peer));
+        self.peers
+            .refuse_other_users(refuses.then_some(port_holder::is_of_other_user));
     }
 
-    /// Shows this entry to the other nodes of this machine, in place of the last one. They never see a node with `--standalone`.
+    /// Shows this entry to the other nodes of this machine, in place of the last one. They never
+    /// see a node with `--standalone`.
     pub(crate) fn show(&self, entry: &LocalEntry) -> anyhow::Result<()> {
         match &mut *self.registration.lock() {
-            Some(registration) if !self.config.standalone => {
-                registration.update(entry).context("show this node to others on this machine")
-            }
+            Some(registration) if !self.config.standalone => registration
+                .update(entry)
+                .context("show this node to others on this machine"),
             // Commands find the storage nodes of a gateway by the cluster's id.
             Some(registration) => {
-                let shown = LocalEntry { cluster: entry.cluster, ephemeral: entry.ephemeral, ..self.entry.clone() };
+                let shown = LocalEntry {
+                    cluster: entry.cluster,
+                    ephemeral: entry.ephemeral,
+                    ..self.entry.clone()
+                };
                 if let Err(error) = registration.update(&shown) {
                     tracing::debug!(%error, "commands do not know the cluster of this node");
                 }
@@ -194,7 +233,8 @@ impl LocalNode {
         }
     }
 
-    /// Hides the node from other nodes of this machine. Commands still find it: it may take a while to end.
+    /// Hides the node from other nodes of this machine. Commands still find it: it may take a while
+    /// to end.
     pub fn hide_from_neighbours(&self) {
         if let Err(error) = self.show(&self.entry) {
             tracing::debug!(%error, "other nodes of this machine see this one until it has ended");
@@ -203,7 +243,12 @@ impl LocalNode {
 
     /// Makes the node's entry on this machine again if another program has deleted it.
     pub(crate) fn restore_entry(&self) {
-        if let Some(Err(error)) = self.registration.lock().as_mut().map(LocalRegistration::restore) {
+        if let Some(Err(error)) = self
+            .registration
+            .lock()
+            .as_mut()
+            .map(LocalRegistration::restore)
+        {
             tracing::debug!(%error, "commands and other nodes of this machine do not find this node");
         }
     }
@@ -217,8 +262,11 @@ impl LocalNode {
 /// Registers the node on this machine. A node with `--standalone` starts even if this fails.
 fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalRegistration>> {
     if !config.standalone {
-        let neighbours = LocalNodes::open(&config.cluster).and_then(|neighbours| neighbours.register(entry));
-        return neighbours.map(Some).context("look for other nodes on this machine (--standalone: never)");
+        let neighbours =
+            LocalNodes::open(&config.cluster).and_then(|neighbours| neighbours.register(entry));
+        return neighbours
+            .map(Some)
+            .context("look for other nodes on this machine (--standalone: never)");
     }
     match LocalNodes::standalone().and_then(|nodes| nodes.register(entry)) {
         Ok(registration) => Ok(Some(registration)),
@@ -229,9 +277,14 @@ fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalR
     }
 }
 
-/// Whether the data directory `dir` shows that a node has used `app_dir`. Both may be the same folder.
+/// Whether the data directory `dir` shows that a node has used `app_dir`. Both may be the same
+/// folder.
 fn age_of(app_dir: &Path, dir: &Path) -> FolderAge {
-    let is_last =
-        std::fs::read(dir.join(LAST_APP_DIR)).is_ok_and(|last| last == app_dir.as_os_str().as_encoded_bytes());
-    if is_last || app_dir.join(crate::STORE).exists() { FolderAge::Used } else { FolderAge::New }
+    let is_last = std::fs::read(dir.join(LAST_APP_DIR))
+        .is_ok_and(|last| last == app_dir.as_os_str().as_encoded_bytes());
+    if is_last || app_dir.join(crate::STORE).exists() {
+        FolderAge::Used
+    } else {
+        FolderAge::New
+    }
 }

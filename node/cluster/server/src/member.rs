@@ -1,7 +1,9 @@
-//! The third phase of a node's start: the running member of its cluster, with its gossip and its placement.
+//! The third phase of a node's start: the running member of its cluster, with its gossip and its
+//! placement.
 //!
-//! From here on the node serves other nodes, and they rely on it. So the phase has steps, between which the caller starts
-//! the other parts of the node: [`StartingMember::start`], [`StartingMember::serve`] and [`ClusterMember::start_tasks`].
+//! From here on the node serves other nodes, and they rely on it. So the phase has steps, between
+//! which the caller starts the other parts of the node: [`StartingMember::start`],
+//! [`StartingMember::serve`] and [`ClusterMember::start_tasks`].
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +13,9 @@ use callboard_base::sockets::{BoundTcp, BoundUdp};
 use callboard_base::tasks::TaskKind;
 use callboard_cluster_core::view::{NodePresence, ViewRole};
 use callboard_machine::meta::{NodeRecord, StoredRole};
-use callboard_network::gossip::{AnnouncedPhase, ClusterKeys, GossipHandle, MAX_SEEDS, MembershipConfig};
+use callboard_network::gossip::{
+    AnnouncedPhase, ClusterKeys, GossipHandle, MAX_SEEDS, MembershipConfig,
+};
 use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::questions::{NodeQuestions, QuestionHandlers};
@@ -37,8 +41,8 @@ use crate::reports::{OwnReporter, ReportClient};
 use crate::shared_folder::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
 use crate::status::{
-    ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch, PastEventFile,
-    ProblemLister, ProblemsFirstSeen,
+    ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch,
+    PastEventFile, ProblemLister, ProblemsFirstSeen,
 };
 use crate::{clocks, disk_usage, handlers, key_rotation, keyring, second_cluster};
 
@@ -77,7 +81,8 @@ pub struct ClusterMember {
 pub struct StartingMember {
     /// What the earlier phases have opened: the store, the links and the meta group.
     pub joined: Arc<JoinedNode>,
-    /// Whether this node's wall clock agrees with the others'. The running member keeps it up to date.
+    /// Whether this node's wall clock agrees with the others'. The running member keeps it up to
+    /// date.
     pub clock: OwnClock,
     listeners: PeerListeners,
     bootstrap_handlers: Option<PeerHandlers>,
@@ -108,21 +113,43 @@ impl StartingMember {
 
     fn new(mut joined: JoinedNode) -> Self {
         let listeners = std::mem::take(&mut joined.local.listeners);
-        // A name may stand for another address by now: the node may have waited long for its cluster.
+        // A name may stand for another address by now: the node may have waited long for its
+        // cluster.
         joined.address = AdvertisedAddress::of(&joined.local.config, &listeners);
         let bootstrap_handlers = joined.bootstrap_handlers.take();
-        Self { joined: Arc::new(joined), clock: OwnClock::default(), listeners, bootstrap_handlers }
+        Self {
+            joined: Arc::new(joined),
+            clock: OwnClock::default(),
+            listeners,
+            bootstrap_handlers,
+        }
     }
 
-    /// Begins to gossip, and to answer other nodes. `handlers` and `answers` are those of the node's other parts.
+    /// Begins to gossip, and to answer other nodes. `handlers` and `answers` are those of the
+    /// node's other parts.
     ///
     /// # Errors
     ///
     /// The tokens of operators cannot be written, or a socket cannot be used.
-    pub fn serve(self, handlers: PeerHandlers, answers: QuestionHandlers) -> anyhow::Result<ClusterMember> {
-        let Self { joined, clock, listeners, bootstrap_handlers } = self;
-        let participant = RecoveryParticipant::new(&joined.local.dir, joined.local.process.shutdown.clone());
-        let record = node_record(&joined.local.config, joined.groups(), joined.node(), joined.address.peer.clone());
+    pub fn serve(
+        self,
+        handlers: PeerHandlers,
+        answers: QuestionHandlers,
+    ) -> anyhow::Result<ClusterMember> {
+        let Self {
+            joined,
+            clock,
+            listeners,
+            bootstrap_handlers,
+        } = self;
+        let participant =
+            RecoveryParticipant::new(&joined.local.dir, joined.local.process.shutdown.clone());
+        let record = node_record(
+            &joined.local.config,
+            joined.groups(),
+            joined.node(),
+            joined.address.peer.clone(),
+        );
         let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
         let gossip = start_gossip(&joined, &record, listeners.gossip)?;
         let reporter = OwnReporter {
@@ -135,7 +162,8 @@ impl StartingMember {
         };
         let first_seen = ProblemsFirstSeen::default();
         let answers = first_seen.answer(disk_usage::answer(answers, &joined));
-        let handlers = handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::answer_report);
+        let handlers =
+            handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::answer_report);
         let handlers = handlers.serve_from(&gossip, GossipHandle::answer_gateway);
         let handlers = answers.serve(participant.serve(handlers), holder_of_store(&joined));
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
@@ -143,9 +171,21 @@ impl StartingMember {
         let view = gossip.view();
         let moves = GroupMoves::default();
         let reports = ReportClient::new(joined.links.clone(), view.clone());
-        let questions = NodeQuestions::new(joined.node(), joined.links.clone(), joined.meta.clone(), view.clone());
+        let questions = NodeQuestions::new(
+            joined.node(),
+            joined.links.clone(),
+            joined.meta.clone(),
+            view.clone(),
+        );
         let leadership = GroupLeadership::new(joined.clone(), view.clone());
-        let surveyor = ClusterSurveyor::new(joined.clone(), view, reports.clone(), reporter, moves.clone(), first_seen);
+        let surveyor = ClusterSurveyor::new(
+            joined.clone(),
+            view,
+            reports.clone(),
+            reporter,
+            moves.clone(),
+            first_seen,
+        );
         Ok(ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
             recovery: recovery_coordinator(&joined, &gossip, reports.clone(), participant),
@@ -164,18 +204,28 @@ impl StartingMember {
 }
 
 impl ClusterMember {
-    /// Registers the node, and follows the placement table and the cluster's state until the node's tasks stop. Call it once.
+    /// Registers the node, and follows the placement table and the cluster's state until the node's
+    /// tasks stop. Call it once.
     pub fn start_tasks(&self, disk: DiskRoom, list_others: ProblemLister) -> ClusterUpdates {
         let joined = &self.joined;
         let local = &joined.local;
         let tasks = joined.tasks();
-        placement::start(joined, self.record.node_start, self.gossip.view(), self.leadership.clone());
+        placement::start(
+            joined,
+            self.record.node_start,
+            self.gossip.view(),
+            self.leadership.clone(),
+        );
         tasks.spawn(
             TaskKind::Service,
             "clocks",
             clocks::follow(self.clock.clone(), joined.clone(), self.leadership.clone()),
         );
-        tasks.spawn(TaskKind::Service, "meta-follow", joined.meta.clone().follow(tasks.clone()));
+        tasks.spawn(
+            TaskKind::Service,
+            "meta-follow",
+            joined.meta.clone().follow(tasks.clone()),
+        );
         let generation = recovery::follow_generation(
             self.recovery.participant.clone(),
             joined.groups().clone(),
@@ -184,31 +234,88 @@ impl ClusterMember {
             tasks.clone(),
         );
         tasks.spawn(TaskKind::Service, "generation", generation);
-        tasks.spawn(TaskKind::Service, "moves", self.moves.clone().follow(joined.meta.watch(), tasks.clone()));
-        tasks.spawn(TaskKind::Service, "health", self.surveyor.clone().follow_health());
+        tasks.spawn(
+            TaskKind::Service,
+            "moves",
+            self.moves
+                .clone()
+                .follow(joined.meta.watch(), tasks.clone()),
+        );
+        tasks.spawn(
+            TaskKind::Service,
+            "health",
+            self.surveyor.clone().follow_health(),
+        );
         let past_events = PastEventFile::restore(&local.dir, tasks.problems());
-        tasks.spawn(TaskKind::Service, "past-events", past_events.follow(tasks.clone()));
-        let problems = OwnProblemWatch { joined: joined.clone(), gossip: self.gossip.clone(), list_others };
+        tasks.spawn(
+            TaskKind::Service,
+            "past-events",
+            past_events.follow(tasks.clone()),
+        );
+        let problems = OwnProblemWatch {
+            joined: joined.clone(),
+            gossip: self.gossip.clone(),
+            list_others,
+        };
         tasks.spawn(TaskKind::Service, "problems", problems.run());
-        tasks.spawn(TaskKind::Service, "check-data", self.data_check.clone().run(tasks.clone()));
+        tasks.spawn(
+            TaskKind::Service,
+            "check-data",
+            self.data_check.clone().run(tasks.clone()),
+        );
         if let Some(secured) = local.peers.secured() {
-            let (keyring, peers, scope) = (local.keyring.clone(), local.peers.clone(), second_cluster::scope(joined));
+            let (keyring, peers, scope) = (
+                local.keyring.clone(),
+                local.peers.clone(),
+                second_cluster::scope(joined),
+            );
             let keys = keyring.follow(secured, joined.meta.clone(), peers, scope, tasks.clone());
             tasks.spawn(TaskKind::Service, "keys", keys);
         }
         if second_cluster::is_watched(joined) {
-            tasks.spawn(TaskKind::Service, "second-cluster", second_cluster::watch(joined.clone()));
+            tasks.spawn(
+                TaskKind::Service,
+                "second-cluster",
+                second_cluster::watch(joined.clone()),
+            );
         }
-        tasks.spawn(TaskKind::Service, "operator-tokens", self.operator_tokens.clone().follow());
-        tasks.spawn(TaskKind::Service, "protocol", crate::upgrade::follow(joined.clone()));
+        tasks.spawn(
+            TaskKind::Service,
+            "operator-tokens",
+            self.operator_tokens.clone().follow(),
+        );
+        tasks.spawn(
+            TaskKind::Service,
+            "protocol",
+            crate::upgrade::follow(joined.clone()),
+        );
         tasks.spawn(TaskKind::Service, "entry", keep_entry(joined.clone()));
-        let finish = recovery::finish(local.marks.clone(), local.store.clone(), joined.meta.clone(), tasks.clone());
+        let finish = recovery::finish(
+            local.marks.clone(),
+            local.store.clone(),
+            joined.meta.clone(),
+            tasks.clone(),
+        );
         tasks.spawn(TaskKind::Work, "recovery", finish);
-        tasks.spawn(TaskKind::Work, "register", register(joined.clone(), self.record.clone(), self.departure.clone()));
+        tasks.spawn(
+            TaskKind::Work,
+            "register",
+            register(joined.clone(), self.record.clone(), self.departure.clone()),
+        );
         let updates = GossipSync::new(joined.clone(), self.gossip.clone()).start();
-        DiskUpkeep { joined: joined.clone(), disk: disk.clone() }.start();
+        DiskUpkeep {
+            joined: joined.clone(),
+            disk: disk.clone(),
+        }
+        .start();
         let leadership = self.leadership.clone();
-        ShortDiskWatch { joined: joined.clone(), gossip: self.gossip.clone(), leadership, disk }.start();
+        ShortDiskWatch {
+            joined: joined.clone(),
+            gossip: self.gossip.clone(),
+            leadership,
+            disk,
+        }
+        .start();
         updates
     }
 
@@ -217,7 +324,8 @@ impl ClusterMember {
         self.surveyor.survey().await
     }
 
-    /// All that is wrong in the cluster by this survey, the worst first. Each problem has its beginning.
+    /// All that is wrong in the cluster by this survey, the worst first. Each problem has its
+    /// beginning.
     pub async fn problems(&self, survey: &ClusterSurvey) -> Vec<ClusterProblem> {
         ClusterSurveyor::problems(survey, &self.questions).await
     }
@@ -227,22 +335,25 @@ impl ClusterMember {
         self.surveyor.recent_problems()
     }
 
-    /// The summary of a survey that is a few seconds old. `None`: the node holds no replicas, or has just started.
+    /// The summary of a survey that is a few seconds old. `None`: the node holds no replicas, or
+    /// has just started.
     pub fn recent_summary(&self) -> Option<ClusterSummary> {
         self.surveyor.recent_summary()
     }
 
-    /// Waits about `limit` until the copies on this node count. If they do not, this returns the reason.
+    /// Waits about `limit` until the copies on this node count. If they do not, this returns the
+    /// reason.
     pub async fn why_unready(&self, limit: Duration) -> Option<&'static str> {
         self.surveyor.why_unready(limit).await
     }
 
-    /// Gives the cluster new keys and a new join token, and returns their version. The last keys stay valid until the next change.
+    /// Gives the cluster new keys and a new join token, and returns their version. The last keys
+    /// stay valid until the next change.
     ///
     /// # Errors
     ///
-    /// The links are not encrypted, a node lacks the current keys, or the meta group does not commit the change. After
-    /// [`keyring::Error::Late`] the keys are changed.
+    /// The links are not encrypted, a node lacks the current keys, or the meta group does not
+    /// commit the change. After [`keyring::Error::Late`] the keys are changed.
     pub async fn change_keys(&self) -> Result<u64, keyring::Error> {
         key_rotation::change_keys(&self.joined, &self.surveyor).await
     }
@@ -256,7 +367,8 @@ impl ClusterMember {
         self.recovery.losses().await
     }
 
-    /// Has all nodes that are left continue without the lost ones. All of them start again, this node included.
+    /// Has all nodes that are left continue without the lost ones. All of them start again, this
+    /// node included.
     ///
     /// # Errors
     ///
@@ -269,7 +381,8 @@ impl ClusterMember {
     ///
     /// # Errors
     ///
-    /// No other node can take the data, this one is not registered yet, or the meta group does not commit the mark.
+    /// No other node can take the data, this one is not registered yet, or the meta group does not
+    /// commit the mark.
     pub async fn begin_drain(&self) -> Result<(), departure::Error> {
         self.departure.begin_drain().await
     }
@@ -283,7 +396,8 @@ impl ClusterMember {
         self.departure.begin_drain_of(node).await
     }
 
-    /// Drains, removes the node from the registry, and cancels `stop`. This goes on when the caller no longer waits.
+    /// Drains, removes the node from the registry, and cancels `stop`. This goes on when the caller
+    /// no longer waits.
     ///
     /// # Errors
     ///
@@ -292,13 +406,18 @@ impl ClusterMember {
         self.departure.begin_leave(stop).await
     }
 
-    /// Has other nodes take the place of the dead `node`, and removes it from the registry. Returns what is left after
-    /// `timeout` at most. Repeating it is harmless.
+    /// Has other nodes take the place of the dead `node`, and removes it from the registry. Returns
+    /// what is left after `timeout` at most. Repeating it is harmless.
     ///
     /// # Errors
     ///
-    /// The node runs or is not registered, a group has lost its majority, or the meta group does not commit the change.
-    pub async fn remove(&self, node: NodeId, timeout: Duration) -> Result<RemainingData, departure::Error> {
+    /// The node runs or is not registered, a group has lost its majority, or the meta group does
+    /// not commit the change.
+    pub async fn remove(
+        &self,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<RemainingData, departure::Error> {
         self.departure.remove(node, timeout).await
     }
 
@@ -312,17 +431,21 @@ impl ClusterMember {
         self.departure.holding()
     }
 
-    /// Removes a gateway that stops from the registry, within `limit`. A storage node stays registered.
+    /// Removes a gateway that stops from the registry, within `limit`. A storage node stays
+    /// registered.
     pub async fn unregister(&self, limit: Duration) {
         self.departure.unregister(limit).await;
     }
 
-    /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only partitions with work that
-    /// no other owner can take over may take longer: they move when that has ended, or at `turns_by`.
+    /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only
+    /// partitions with work that no other owner can take over may take longer: they move when that
+    /// has ended, or at `turns_by`.
     pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
-        self.gossip.publish(|me| me.phase = AnnouncedPhase::Draining);
+        self.gossip
+            .publish(|me| me.phase = AnnouncedPhase::Draining);
         if !self.is_alone() {
-            // Until a node knows this, it hands partitions back to this one, and leaves its activations here.
+            // Until a node knows this, it hands partitions back to this one, and leaves its
+            // activations here.
             tokio::time::sleep(HEARD_WITHIN.min(limit / 4)).await;
         }
         tokio::select! {
@@ -346,17 +469,26 @@ impl ClusterMember {
 
     /// Whether another node that stores data is up. It can take over from this one.
     pub(crate) fn has_other_storage_nodes(&self) -> bool {
-        let (state, view, me) = (self.joined.meta.state(), self.gossip.view().borrow().clone(), self.joined.node());
-        state.nodes.iter().any(|(node, record)| *node != me && record.role == StoredRole::Storage && view.is_up(*node))
+        let (state, view, me) = (
+            self.joined.meta.state(),
+            self.gossip.view().borrow().clone(),
+            self.joined.node(),
+        );
+        state.nodes.iter().any(|(node, record)| {
+            *node != me && record.role == StoredRole::Storage && view.is_up(*node)
+        })
     }
 
     fn is_alone(&self) -> bool {
         let (view, me) = (self.gossip.view(), self.joined.node());
         let view = view.borrow();
-        !view.nodes().any(|report| report.node != me && report.presence == NodePresence::Up)
+        !view
+            .nodes()
+            .any(|report| report.node != me && report.presence == NodePresence::Up)
     }
 
-    /// Stops the groups, after the tasks have ended. The store is closed when the returned reference is dead.
+    /// Stops the groups, after the tasks have ended. The store is closed when the returned
+    /// reference is dead.
     pub(crate) async fn close(self) -> Weak<dyn StateDb> {
         let store = self.joined.local.store.clone();
         store.owners.clear();
@@ -381,7 +513,12 @@ async fn keep_entry(joined: Arc<JoinedNode>) {
 fn holder_of_store(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
     let (nodes, node) = (joined.local.process.nodes.clone(), joined.node());
     let is_store = joined.local.config.node_name == SHARED_STORE;
-    move || nodes.neighbour_of(node).filter(|_| is_store).map(|other| other.node)
+    move || {
+        nodes
+            .neighbour_of(node)
+            .filter(|_| is_store)
+            .map(|other| other.node)
+    }
 }
 
 fn recovery_coordinator(
@@ -435,20 +572,37 @@ fn accept_links(
     Ok(())
 }
 
-fn start_gossip(joined: &JoinedNode, record: &NodeRecord, sockets: Vec<BoundUdp>) -> anyhow::Result<GossipHandle> {
+fn start_gossip(
+    joined: &JoinedNode,
+    record: &NodeRecord,
+    sockets: Vec<BoundUdp>,
+) -> anyhow::Result<GossipHandle> {
     let (config, node, state) = (&joined.local.config, joined.node(), joined.meta.state());
     // A node that has come back as a gateway may still have the only replicas.
     let gossips = record.role == StoredRole::Storage || !joined.groups().statuses().is_empty();
-    let role = if gossips { ViewRole::Storage } else { ViewRole::Gateway };
+    let role = if gossips {
+        ViewRole::Storage
+    } else {
+        ViewRole::Gateway
+    };
     let me = gossip_sync::announcement(config, joined.cluster()?, role, &joined.address.peer);
-    let seeds =
-        config.join.iter().cloned().chain(gossip_sync::seeds(&state, node, |_| !gossips)).take(MAX_SEEDS).collect();
+    let seeds = config
+        .join
+        .iter()
+        .cloned()
+        .chain(gossip_sync::seeds(&state, node, |_| !gossips))
+        .take(MAX_SEEDS)
+        .collect();
     let start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
     let keys = match joined.local.peers.secured() {
-        Some(_) => joined.local.keyring.gossip(joined.cluster()?, state.keys.as_ref()),
+        Some(_) => joined
+            .local
+            .keyring
+            .gossip(joined.cluster()?, state.keys.as_ref()),
         None => ClusterKeys::of_cluster(joined.cluster()?),
     };
-    let mut settings = MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
+    let mut settings =
+        MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
     settings.foreign = joined.local.peers.foreign_contacts().clone();
     settings.links = Some(joined.local.peers.reach());
     let gossip = if gossips {

@@ -1,4 +1,5 @@
-//! What this node writes into the meta group: its own row, and the settings of a cluster that it makes.
+//! What this node writes into the meta group: its own row, and the settings of a cluster that it
+//! makes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +16,16 @@ use callboard_raft::Groups;
 use callboard_types::{HASH_VERSION, NodeId};
 use tokio::time::error::Elapsed;
 
-/// An owner's lease at a host ends when the host has had no answer from the owner for this long (milliseconds).
+/// An owner's lease at a host ends when the host has had no answer from the owner for this long
+/// (milliseconds).
 pub const HOST_LEASE_MS: u64 = 600;
 /// How far a node's wall clock may be from the others' (milliseconds).
 pub const MAX_CLOCK_OFFSET_MS: u64 = 1_000;
 /// A row arrives within this time after its commit, or its node registers again.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// This node's row. Its `node_start` rises at every start, even if the wall clock was set back. A role that the cluster has
-/// given to the node stays.
+/// This node's row. Its `node_start` rises at every start, even if the wall clock was set back. A
+/// role that the cluster has given to the node stays.
 pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: String) -> NodeRecord {
     let state = groups.meta().state();
     let known = state.nodes.get(&node);
@@ -44,30 +46,49 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         weight: config.weight,
         protocol: latest_protocol(),
         wants_name_owners: config.wants_name_owners,
-        operator_secret: (config.wants_operator_token() || state.keys.is_some())
-            .then(|| state.operator_secret.unwrap_or_else(|| OperatorSecret { version: 0, secret: token::generate() })),
+        operator_secret: (config.wants_operator_token() || state.keys.is_some()).then(|| {
+            state.operator_secret.unwrap_or_else(|| OperatorSecret {
+                version: 0,
+                secret: token::generate(),
+            })
+        }),
     }
 }
 
-/// Waits until this node's copy of the meta state has the row of this start of `node`. It then has all earlier commands, too.
+/// Waits until this node's copy of the meta state has the row of this start of `node`. It then has
+/// all earlier commands, too.
 ///
 /// # Errors
 ///
-/// The copy is far behind, or the planner has removed the row at once, because it had decided that before.
+/// The copy is far behind, or the planner has removed the row at once, because it had decided that
+/// before.
 pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> Result<(), Elapsed> {
-    let has_row = |state: &Arc<MetaState>| state.nodes.get(&node).is_some_and(|known| known.node_start >= node_start);
-    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row)).await.map(drop)
+    let has_row = |state: &Arc<MetaState>| {
+        state
+            .nodes
+            .get(&node)
+            .is_some_and(|known| known.node_start >= node_start)
+    };
+    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row))
+        .await
+        .map(drop)
 }
 
 /// A new secret for the tokens of operators. It replaces the one of this version.
 pub fn secret_after(version: u64) -> OperatorSecret {
     let now = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
-    OperatorSecret { version: now.max(version.saturating_add(1)), secret: token::generate() }
+    OperatorSecret {
+        version: now.max(version.saturating_add(1)),
+        secret: token::generate(),
+    }
 }
 
 /// Refuses data of another cluster. Flags do not change what was fixed when the cluster was made.
 pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> {
-    let settings = state.settings.as_ref().context("the cluster's settings are missing from the data directory")?;
+    let settings = state
+        .settings
+        .as_ref()
+        .context("the cluster's settings are missing from the data directory")?;
     anyhow::ensure!(
         settings.name == config.cluster,
         "the data directory belongs to cluster {:?}; give --cluster {} or another --data-dir",
@@ -76,8 +97,8 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
     );
     anyhow::ensure!(
         state.protocol <= latest_protocol(),
-        "the cluster uses protocol {}, and this program speaks only up to {}: use a later version. See \
-         `callboard help upgrades`",
+        "the cluster uses protocol {}, and this program speaks only up to {}: use a later \
+         version. See `callboard help upgrades`",
         state.protocol,
         latest_protocol()
     );
@@ -86,14 +107,19 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
         tracing::info!(
             has,
             asked,
-            "the cluster was made with another number; --partitions has no effect. See `callboard partitions split`"
+            "the cluster was made with another number; --partitions has no effect. See \
+             `callboard partitions split`"
         );
     }
     if settings.auto_split && !config.bootstrap.auto_split {
-        tracing::warn!("the cluster was made to split its partitions by itself; --auto-split=false has no effect");
+        tracing::warn!(
+            "the cluster was made to split its partitions by itself; --auto-split=false has no \
+             effect"
+        );
     } else if !settings.auto_split && config.bootstrap.auto_split {
         tracing::info!(
-            "the cluster was made with --auto-split=false, so only `callboard partitions split` adds partitions"
+            "the cluster was made with --auto-split=false, so only `callboard partitions split` \
+             adds partitions"
         );
     }
     Ok(())
@@ -115,15 +141,23 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
     }
 }
 
-/// Whether a node that started later runs with the role, name and address of this one. That node began with an empty
-/// data directory, because the data was lost or damaged. So this one does not come back, and no group waits for it.
-/// Gossip may not have noticed yet that its process has ended.
+/// Whether a node that started later runs with the role, name and address of this one. That node
+/// began with an empty data directory, because the data was lost or damaged. So this one does not
+/// come back, and no group waits for it. Gossip may not have noticed yet that its process has
+/// ended.
 ///
-/// If both have copies of one group, both have their data. Then they were restarted in another order, and one of them
-/// got the port or address that the other one had before.
+/// If both have copies of one group, both have their data. Then they were restarted in another
+/// order, and one of them got the port or address that the other one had before.
 pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> bool) -> bool {
-    let Some(record) = state.nodes.get(&node).filter(|record| !record.address.is_empty()) else { return false };
-    // No group waits for a gateway. This also saves a search through all nodes for each of a thousand gateways.
+    let Some(record) = state
+        .nodes
+        .get(&node)
+        .filter(|record| !record.address.is_empty())
+    else {
+        return false;
+    };
+    // No group waits for a gateway. This also saves a search through all nodes for each of a
+    // thousand gateways.
     if record.role == StoredRole::Gateway && is_live(node) {
         return false;
     }
@@ -131,9 +165,13 @@ pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> 
         (&other.name, &other.address, other.role) == (&record.name, &record.address, record.role)
             && other.node_start > record.node_start
     };
-    let is_beside =
-        |other: NodeId| state.placement_rows().any(|(_, row)| row.on(node).is_some() && row.on(other).is_some());
-    let replaces =
-        |(other, found): (&NodeId, &NodeRecord)| has_its_place(found) && is_live(*other) && !is_beside(*other);
+    let is_beside = |other: NodeId| {
+        state
+            .placement_rows()
+            .any(|(_, row)| row.on(node).is_some() && row.on(other).is_some())
+    };
+    let replaces = |(other, found): (&NodeId, &NodeRecord)| {
+        has_its_place(found) && is_live(*other) && !is_beside(*other)
+    };
     state.nodes.iter().any(replaces)
 }

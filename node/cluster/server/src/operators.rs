@@ -1,13 +1,14 @@
 //! The tokens of operators: one that may do everything, and one that may only read.
 //!
-//! A node that wants them (`Config::wants_operator_token`) registers with the cluster's secret, or with a new one if
-//! the cluster has none. As long as such a node is registered, all nodes ask for the tokens: an app could otherwise use
-//! the node that does not. Each node derives both tokens from the secret. A storage node keeps them in files that only
-//! its user can read. Commands find them there, also while the cluster has no majority. A gateway has no such files,
-//! because it runs beside an app or faces the outside.
+//! A node that wants them (`Config::wants_operator_token`) registers with the cluster's secret, or
+//! with a new one if the cluster has none. As long as such a node is registered, all nodes ask for
+//! the tokens: an app could otherwise use the node that does not. Each node derives both tokens
+//! from the secret. A storage node keeps them in files that only its user can read. Commands find
+//! them there, also while the cluster has no majority. A gateway has no such files, because it runs
+//! beside an app or faces the outside.
 //!
-//! Every member can read the secret. So a node also refuses links of other users of its machine, unless encrypted links
-//! decide who is a member.
+//! Every member can read the secret. So a node also refuses links of other users of its machine,
+//! unless encrypted links decide who is a member.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use crate::meta_records::secret_after;
 
 /// A committed change reaches this node within this time.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
-/// How long the start of a gateway waits for the files of a storage node, and how often it looks for them.
+/// How long the start of a gateway waits for the files of a storage node, and how often it looks
+/// for them.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
@@ -53,7 +55,8 @@ impl OperatorRole {
         }
     }
 
-    /// The file with its token in the data directory of a storage node. It exists only while the cluster asks for tokens.
+    /// The file with its token in the data directory of a storage node. It exists only while the
+    /// cluster asks for tokens.
     pub fn file(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}-token", self.name()))
     }
@@ -61,7 +64,10 @@ impl OperatorRole {
     /// `callboard-operator-` or `callboard-reader-`, and 256 bits.
     pub fn token(self, secret: &OperatorSecret) -> String {
         let prefix = format!("callboard-{}-", self.name());
-        format!("{prefix}{}", URL_SAFE_NO_PAD.encode(derived(&secret.secret, &prefix)))
+        format!(
+            "{prefix}{}",
+            URL_SAFE_NO_PAD.encode(derived(&secret.secret, &prefix))
+        )
     }
 }
 
@@ -83,7 +89,10 @@ pub struct OperatorTokens {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// No node asks for tokens.
-    #[error("this cluster asks for no tokens: all its ports are on loopback, and neither a token nor mTLS is set")]
+    #[error(
+        "this cluster asks for no tokens: all its ports are on loopback, and neither a token nor \
+         mTLS is set"
+    )]
     NotWanted,
     /// The meta group has not committed the change in time, or this node has not stored it.
     #[error("the tokens may not be replaced yet: {0}")]
@@ -93,7 +102,8 @@ pub enum Error {
 impl OperatorTokens {
     /// `record`: what the node registers.
     pub(crate) fn start(joined: Arc<JoinedNode>, record: &NodeRecord) -> anyhow::Result<Arc<Self>> {
-        let is_first_to_ask = record.operator_secret.is_some() && !joined.meta.state().wants_operator_token();
+        let is_first_to_ask =
+            record.operator_secret.is_some() && !joined.meta.state().wants_operator_token();
         let tokens = Self {
             joined,
             own: record.operator_secret,
@@ -111,26 +121,38 @@ impl OperatorTokens {
         self.current.subscribe()
     }
 
-    /// Waits until commands of this machine find the tokens. A gateway that is the first to ask for them demands them
-    /// at once, but the storage nodes write their files only after its record is committed.
+    /// Waits until commands of this machine find the tokens. A gateway that is the first to ask for
+    /// them demands them at once, but the storage nodes write their files only after its record is
+    /// committed.
     pub async fn wait_for_files(&self) {
         if !self.is_first_to_ask || self.node_role() == StoredRole::Storage {
             return;
         }
         let state = self.joined.meta.state();
         let mut storage = NodeRegistry::of_user().members_beside(&self.joined.local.dir);
-        storage.retain(|entry| state.nodes.get(&entry.node).is_some_and(|record| record.role == StoredRole::Storage));
+        storage.retain(|entry| {
+            state
+                .nodes
+                .get(&entry.node)
+                .is_some_and(|record| record.role == StoredRole::Storage)
+        });
         let written = async {
-            while !storage.iter().all(|entry| OperatorRole::Operator.file(&entry.data).exists()) {
+            while !storage
+                .iter()
+                .all(|entry| OperatorRole::Operator.file(&entry.data).exists())
+            {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
         };
         if tokio::time::timeout(WRITTEN_WITHIN, written).await.is_err() {
-            tracing::warn!("commands may not find the operator's token yet: a storage node has not written it");
+            tracing::warn!(
+                "commands may not find the operator's token yet: a storage node has not written it"
+            );
         }
     }
 
-    /// Replaces both tokens on all nodes. A node that is down accepts the old ones until it has caught up.
+    /// Replaces both tokens on all nodes. A node that is down accepts the old ones until it has
+    /// caught up.
     ///
     /// # Errors
     ///
@@ -139,9 +161,20 @@ impl OperatorTokens {
         let (meta, node) = (&self.joined.meta, self.joined.node());
         let secret = secret_after(self.wanted().ok_or(Error::NotWanted)?.version);
         let rotated = async {
-            let known = meta.state().nodes.get(&node).cloned().context("this node is not registered yet")?;
-            let record = NodeRecord { operator_secret: Some(secret), ..known };
-            if let MetaResponse::Rejected(why) = meta.propose(MetaCommand::StartNode { node, record }).await? {
+            let known = meta
+                .state()
+                .nodes
+                .get(&node)
+                .cloned()
+                .context("this node is not registered yet")?;
+            let record = NodeRecord {
+                operator_secret: Some(secret),
+                ..known
+            };
+            if let MetaResponse::Rejected(why) = meta
+                .propose(MetaCommand::StartNode { node, record })
+                .await?
+            {
                 return Err(why.into());
             }
             let mut state = meta.watch();
@@ -150,7 +183,9 @@ impl OperatorTokens {
             tokio::time::timeout(ARRIVES_WITHIN, arrived).await??;
             self.adopt_off_thread().await
         };
-        rotated.await.map_err(|error: anyhow::Error| Error::Unconfirmed(format!("{error:#}")))
+        rotated
+            .await
+            .map_err(|error: anyhow::Error| Error::Unconfirmed(format!("{error:#}")))
     }
 
     /// Follows the cluster until the node's tasks stop.
@@ -177,11 +212,19 @@ impl OperatorTokens {
 
     fn wanted(&self) -> Option<OperatorSecret> {
         let state = self.joined.meta.state();
-        state.operator_secret.or(self.own).filter(|_| self.own.is_some() || state.wants_operator_token())
+        state
+            .operator_secret
+            .or(self.own)
+            .filter(|_| self.own.is_some() || state.wants_operator_token())
     }
 
     fn node_role(&self) -> StoredRole {
-        self.joined.meta.state().nodes.get(&self.joined.node()).map_or(self.own_role, |record| record.role)
+        self.joined
+            .meta
+            .state()
+            .nodes
+            .get(&self.joined.node())
+            .map_or(self.own_role, |record| record.role)
     }
 
     async fn adopt_off_thread(self: &Arc<Self>) -> anyhow::Result<()> {
@@ -189,7 +232,8 @@ impl OperatorTokens {
         tokio::task::spawn_blocking(move || tokens.adopt()).await?
     }
 
-    /// Uses the secret that is wanted now. The node asks for its tokens even if it cannot write their files.
+    /// Uses the secret that is wanted now. The node asks for its tokens even if it cannot write
+    /// their files.
     fn adopt(&self) -> anyhow::Result<()> {
         let _adopting = self.adopting.lock();
         let (secret, local) = (self.wanted(), &self.joined.local);

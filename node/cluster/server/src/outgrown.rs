@@ -1,7 +1,7 @@
 //! Lists the buckets, shards and actors that are larger than `--split-size`.
 //!
-//! Each of them lies in one partition, and no split divides it. So more nodes give it no room, and its partition takes
-//! longer and longer to move. Only the app can spread it.
+//! Each of them lies in one partition, and no split divides it. So more nodes give it no room, and
+//! its partition takes longer and longer to move. Only the app can spread it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,32 +15,54 @@ use callboard_util::human;
 use crate::joined_node::JoinedNode;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
-/// The pause after a search is this many times as long as the search. It is slow where many rows were just deleted.
+/// The pause after a search is this many times as long as the search. It is slow where many rows
+/// were just deleted.
 const REST_AFTER_MEASURING: u32 = 20;
 
-/// Keeps the list up to date. Each place is listed by the owner of its partition, so that it is listed once.
+/// Keeps the list up to date. Each place is listed by the owner of its partition, so that it is
+/// listed once.
 pub async fn list(joined: Arc<JoinedNode>) {
     loop {
         clock::next_beat(MEASURE_EVERY).await;
         let began = clock::monotonic();
-        let Some(large) = joined.groups().places_larger_than(joined.local.config.split_size).await else { continue };
+        let Some(large) = joined
+            .groups()
+            .places_larger_than(joined.local.config.split_size)
+            .await
+        else {
+            continue;
+        };
         let took = clock::monotonic().saturating_since(began);
         let map = joined.meta.state().partition_map();
-        let owned = large.iter().filter(|(place, _)| joined.owners().epoch(map.partition_of(place)).is_some());
-        joined
-            .tasks()
-            .problems()
-            .set(ProblemKind::PartitionOutgrown, owned.map(|(place, bytes)| problem(place, *bytes)));
+        let owned = large
+            .iter()
+            .filter(|(place, _)| joined.owners().epoch(map.partition_of(place)).is_some());
+        joined.tasks().problems().set(
+            ProblemKind::PartitionOutgrown,
+            owned.map(|(place, bytes)| problem(place, *bytes)),
+        );
         tokio::time::sleep(took * REST_AFTER_MEASURING).await;
     }
 }
 
 fn problem(place: &ActorKey, bytes: u64) -> Problem {
     let (subject, advice) = match (StateBucket::at(place), ShardKey::at(place)) {
-        (Some(StateBucket { namespace, store, prefix, partition_key }), _) => {
+        (
+            Some(StateBucket {
+                namespace,
+                store,
+                prefix,
+                partition_key,
+            }),
+            _,
+        ) => {
             let store = format!("the state store {store} of {namespace}/{prefix}");
             if partition_key.is_empty() {
-                (store, "move the values to a store with `partitionBy: key`: see `callboard help state-stores`")
+                (
+                    store,
+                    "move the values to a store with `partitionBy: key`: see `callboard help \
+                     state-stores`",
+                )
             } else {
                 (
                     format!("the partitionKey {partition_key:.100} in {store}"),
@@ -50,14 +72,25 @@ fn problem(place: &ActorKey, bytes: u64) -> Problem {
         }
         (None, Some(shard)) => (
             format!("the shard {shard} of {}", shard.topic.namespace),
-            "let the subscribers catch up, shorten the retention, or publish with many values of partitionKey",
+            "let the subscribers catch up, shorten the retention, or publish with many values of \
+             partitionKey",
         ),
         (None, None) => {
-            let ActorKey { namespace, actor_type, actor_id } = place;
-            (format!("the actor {namespace}/{actor_type}/{actor_id:.100}"), "divide its state among several actors")
+            let ActorKey {
+                namespace,
+                actor_type,
+                actor_id,
+            } = place;
+            (
+                format!("the actor {namespace}/{actor_type}/{actor_id:.100}"),
+                "divide its state among several actors",
+            )
         }
     };
-    let what = format!("{subject} takes {} of one partition, and no split divides it", human::size(bytes));
+    let what = format!(
+        "{subject} takes {} of one partition, and no split divides it",
+        human::size(bytes)
+    );
     Problem::new(ProblemKind::PartitionOutgrown, what, advice).about(subject)
 }
 
@@ -72,20 +105,41 @@ mod tests {
         let bucket = |partition_key: &str| {
             let [namespace, store, prefix, partition_key] =
                 ["prod", "orders", "shop", partition_key].map(str::to_owned);
-            StateBucket { namespace, store, prefix, partition_key }.place()
+            StateBucket {
+                namespace,
+                store,
+                prefix,
+                partition_key,
+            }
+            .place()
         };
         for (place, subject, way_out) in [
-            (bucket(""), "the state store orders of prod/shop", "partitionBy: key"),
-            (bucket("eu"), "the partitionKey eu in the state store orders of prod/shop", "more values"),
+            (
+                bucket(""),
+                "the state store orders of prod/shop",
+                "partitionBy: key",
+            ),
+            (
+                bucket("eu"),
+                "the partitionKey eu in the state store orders of prod/shop",
+                "more values",
+            ),
             (
                 TopicKey::new("prod", "pubsub", "clicks").shard(3).place(),
                 "the shard pubsub/clicks#3 of prod",
                 "retention",
             ),
-            (ActorKey::new("prod", "Cat", "felix"), "the actor prod/Cat/felix", "several actors"),
+            (
+                ActorKey::new("prod", "Cat", "felix"),
+                "the actor prod/Cat/felix",
+                "several actors",
+            ),
         ] {
             let problem = problem(&place, 5 << 30);
-            assert!(problem.subject == subject && problem.advice.contains(way_out), "{problem}");
+            assert!(
+                problem.subject == subject && problem.advice.contains(way_out),
+                "{problem}"
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What placement needs from the part that serves the partitions.
 //!
-//! This crate decides which node leads a partition. An owner on that node serves it, and must finish before it moves.
+//! This crate decides which node leads a partition. An owner on that node serves it, and must
+//! finish before it moves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,12 +40,14 @@ pub trait LocalOwners: Send + Sync {
     /// Sets back the clocks of logs that are ahead of this node's clock.
     async fn lower_log_clocks(&self);
 
-    /// Ends the epoch, hands its running turns to the node `to`, and runs `transfer`. No epoch begins here until that has ended.
-    /// If this node does not own the partition, only `transfer` runs.
+    /// Ends the epoch, hands its running turns to the node `to`, and runs `transfer`. No epoch
+    /// begins here until that has ended. If this node does not own the partition, only `transfer`
+    /// runs.
     ///
     /// # Errors
     ///
-    /// The error of `transfer`. [`ChangeError::TimedOut`] without a transfer if that node does not confirm the hand-over.
+    /// The error of `transfer`. [`ChangeError::TimedOut`] without a transfer if that node does not
+    /// confirm the hand-over.
     async fn hand_over(
         &self,
         partition: PartitionId,

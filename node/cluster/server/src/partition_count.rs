@@ -1,7 +1,7 @@
 //! Doubles the partitions on the request of an operator, while the cluster serves.
 //!
-//! One command raises the target. The planner then splits one partition after the other (`placement/splits.rs`), and every
-//! later leader of the meta group goes on with that.
+//! One command raises the target. The planner then splits one partition after the other
+//! (`placement/splits.rs`), and every later leader of the meta group goes on with that.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ pub enum Error {
     Rejected(MetaRejection),
 }
 
-/// Sets the target, and returns when this node's copy of the meta state has it. The splits have only begun then. Repeating
-/// it is harmless.
+/// Sets the target, and returns when this node's copy of the meta state has it. The splits have
+/// only begun then. Repeating it is harmless.
 ///
 /// # Errors
 ///
@@ -34,13 +34,30 @@ pub enum Error {
 pub async fn set(client: &MetaClient, partitions: u32) -> Result<(), Error> {
     let target = client.state().target_partitions();
     if partitions <= target {
-        return if partitions == target { Ok(()) } else { Err(Error::Fewer(target)) };
+        return if partitions == target {
+            Ok(())
+        } else {
+            Err(Error::Fewer(target))
+        };
     }
-    if let MetaResponse::Rejected(why) = client.propose(MetaCommand::SetPartitions { partitions }).await? {
+    if let MetaResponse::Rejected(why) = client
+        .propose(MetaCommand::SetPartitions { partitions })
+        .await?
+    {
         return Err(Error::Rejected(why));
     }
-    tracing::info!(partitions, "an operator has raised the number of partitions");
+    tracing::info!(
+        partitions,
+        "an operator has raised the number of partitions"
+    );
     let mut states = client.watch();
-    let seen = tokio::time::timeout(SEEN_WITHIN, states.wait_for(|state| state.target_partitions() >= partitions));
-    if seen.await.is_ok_and(|seen| seen.is_ok()) { Ok(()) } else { Err(meta::Error::NoLeader.into()) }
+    let seen = tokio::time::timeout(
+        SEEN_WITHIN,
+        states.wait_for(|state| state.target_partitions() >= partitions),
+    );
+    if seen.await.is_ok_and(|seen| seen.is_ok()) {
+        Ok(())
+    } else {
+        Err(meta::Error::NoLeader.into())
+    }
 }

@@ -1,6 +1,8 @@
-//! Carries out the placement table: which replicas this node holds, and to which nodes the groups that it leads move.
+//! Carries out the placement table: which replicas this node holds, and to which nodes the groups
+//! that it leads move.
 //!
-//! Five loops do this. The table and the groups are all their state, so the next leader reads the same table and goes on.
+//! Five loops do this. The table and the groups are all their state, so the next leader reads the
+//! same table and goes on.
 //!
 //! - `replicas`: every node takes and drops replicas, as the rows say.
 //! - `driver`: the leader of a group takes the next step towards its row.
@@ -8,7 +10,8 @@
 //! - `planner`: the leader of the meta group changes the table where the nodes have changed.
 //! - `splits`: each node reports the splits that it has finished, or that its data needs.
 //!
-//! [`GroupLeadership`] hands groups over: for the driver, and for a node that drains, stops, or has a bad clock or disk.
+//! [`GroupLeadership`] hands groups over: for the driver, and for a node that drains, stops, or has
+//! a bad clock or disk.
 
 mod backoff;
 mod changes;
@@ -42,7 +45,13 @@ pub fn start(
     view: watch::Receiver<Arc<ClusterView>>,
     leadership: GroupLeadership,
 ) {
-    let (gossip, limits) = (GossipedNodes { me: joined.node(), view }, MoveLimits::default());
+    let (gossip, limits) = (
+        GossipedNodes {
+            me: joined.node(),
+            view,
+        },
+        MoveLimits::default(),
+    );
     let driver = GroupDriver {
         joined: joined.clone(),
         node_start,
@@ -50,12 +59,29 @@ pub fn start(
         leadership: leadership.clone(),
         limits,
     };
-    let planner = PlacementPlanner { joined: joined.clone(), gossip, leadership, limits };
+    let planner = PlacementPlanner {
+        joined: joined.clone(),
+        gossip,
+        leadership,
+        limits,
+    };
     let tasks = joined.tasks();
-    tasks.spawn(TaskKind::Service, "hold", replicas::sync_replicas(joined.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "hold",
+        replicas::sync_replicas(joined.clone()),
+    );
     tasks.spawn(TaskKind::Service, "lead", driver.run());
-    tasks.spawn(TaskKind::Service, "form-registry", registry::form_registry(joined.clone()));
-    tasks.spawn(TaskKind::Service, "splits", splits::report_splits(joined.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "form-registry",
+        registry::form_registry(joined.clone()),
+    );
+    tasks.spawn(
+        TaskKind::Service,
+        "splits",
+        splits::report_splits(joined.clone()),
+    );
     tasks.spawn(TaskKind::Service, "plan", planner.run());
 }
 

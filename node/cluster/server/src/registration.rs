@@ -1,8 +1,9 @@
 //! This node's row in the registry of the cluster.
 //!
-//! A node that holds data stays registered while it is down, because its copies may come back. A gateway holds none: it removes
-//! itself from the registry when it stops (`departure`), and the planner removes one that has been down for long (`placement`). A node that
-//! comes back registers again.
+//! A node that holds data stays registered while it is down, because its copies may come back. A
+//! gateway holds none: it removes itself from the registry when it stops (`departure`), and the
+//! planner removes one that has been down for long (`placement`). A node that comes back registers
+//! again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +18,19 @@ use crate::meta_records::wait_for_row;
 /// Between two attempts to register with the cluster.
 const REGISTER_AGAIN: Duration = Duration::from_secs(1);
 
-/// Registers this start of the node, with its address. Registers again whenever the cluster has removed the node as lost.
+/// Registers this start of the node, with its address. Registers again whenever the cluster has
+/// removed the node as lost.
 pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: NodeDeparture) {
     let (meta, node) = (&joined.meta, joined.node());
     let mut started = match joined.local.config.role {
-        Some(_) => MetaCommand::PutNode { node, record: record.clone() },
-        None => MetaCommand::StartNode { node, record: record.clone() },
+        Some(_) => MetaCommand::PutNode {
+            node,
+            record: record.clone(),
+        },
+        None => MetaCommand::StartNode {
+            node,
+            record: record.clone(),
+        },
     };
     let registered = async {
         loop {

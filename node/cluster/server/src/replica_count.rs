@@ -1,13 +1,16 @@
 //! Changes how many copies each partition has, while the cluster serves.
 //!
-//! One command changes the setting. The planner then changes the rows a few at a time, as it does when a node joins, and
-//! every later leader of the meta group goes on with that. The meta group and the registry do not follow the setting:
-//! they have five voters as soon as there are five storage nodes.
+//! One command changes the setting. The planner then changes the rows a few at a time, as it does
+//! when a node joins, and every later leader of the meta group goes on with that. The meta group
+//! and the registry do not follow the setting: they have five voters as soon as there are five
+//! storage nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole};
+use callboard_machine::meta::{
+    MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole,
+};
 use callboard_network::meta;
 
 use crate::member::ClusterMember;
@@ -20,7 +23,9 @@ const SEEN_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The copies that stay might be on the nodes with these names, which are down.
-    #[error("copies are given up only while all nodes with copies run. Start or remove these first: {0}")]
+    #[error(
+        "copies are given up only while all nodes with copies run. Start or remove these first: {0}"
+    )]
     NodesDown(String),
     /// The meta group has not answered, or this node has not seen the change yet.
     #[error(transparent)]
@@ -35,7 +40,8 @@ pub enum Error {
 pub struct ReplicaProgress {
     /// The setting of the cluster.
     pub wanted: u32,
-    /// The copies that each partition gets: `wanted`, but at most one on each storage node that does not leave.
+    /// The copies that each partition gets: `wanted`, but at most one on each storage node that
+    /// does not leave.
     pub possible: usize,
     /// Partitions with actors.
     pub partitions: usize,
@@ -46,17 +52,39 @@ pub struct ReplicaProgress {
 impl ReplicaProgress {
     /// The progress by this copy of the meta state.
     pub fn of(state: &MetaState) -> Self {
-        let wanted = state.settings.as_ref().map_or(0, |settings| settings.replicas);
+        let wanted = state
+            .settings
+            .as_ref()
+            .map_or(0, |settings| settings.replicas);
         let stores = |record: &&NodeRecord| record.role == StoredRole::Storage && !record.leaving;
-        let possible = state.nodes.values().filter(stores).count().min(wanted as usize).max(1);
-        let rows = || state.partitions.iter().filter(|(partition, _)| partition.holds_actors()).map(|(_, row)| row);
-        let changing = rows().filter(|row| !row.is_settled() || row.replicas.len() != possible).count();
-        Self { wanted, possible, partitions: rows().count(), changing }
+        let possible = state
+            .nodes
+            .values()
+            .filter(stores)
+            .count()
+            .min(wanted as usize)
+            .max(1);
+        let rows = || {
+            state
+                .partitions
+                .iter()
+                .filter(|(partition, _)| partition.holds_actors())
+                .map(|(_, row)| row)
+        };
+        let changing = rows()
+            .filter(|row| !row.is_settled() || row.replicas.len() != possible)
+            .count();
+        Self {
+            wanted,
+            possible,
+            partitions: rows().count(),
+            changing,
+        }
     }
 }
 
-/// Sets the number of copies, and returns when this node's copy of the meta state has it. The moves have only begun
-/// then. Repeating it is harmless.
+/// Sets the number of copies, and returns when this node's copy of the meta state has it. The moves
+/// have only begun then. Repeating it is harmless.
 ///
 /// # Errors
 ///
@@ -65,18 +93,29 @@ pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
     let client = &member.joined.meta;
     if replicas < ReplicaProgress::of(&client.state()).wanted {
         let nodes = member.survey().await.nodes();
-        let down = nodes.iter().filter(|line| line.state == NodeState::Down && line.holds > 0);
+        let down = nodes
+            .iter()
+            .filter(|line| line.state == NodeState::Down && line.holds > 0);
         let names: Vec<&str> = down.map(|line| line.name.as_str()).collect();
         if !names.is_empty() {
             return Err(Error::NodesDown(names.join(", ")));
         }
     }
-    if let MetaResponse::Rejected(why) = client.propose(MetaCommand::SetReplicas { replicas }).await? {
+    if let MetaResponse::Rejected(why) = client
+        .propose(MetaCommand::SetReplicas { replicas })
+        .await?
+    {
         return Err(Error::Rejected(why));
     }
     tracing::info!(replicas, "an operator has set the number of copies");
     let mut states = client.watch();
     let has_it = |state: &Arc<MetaState>| ReplicaProgress::of(state).wanted == replicas;
-    let is_seen = tokio::time::timeout(SEEN_WITHIN, states.wait_for(has_it)).await.is_ok_and(|seen| seen.is_ok());
-    if is_seen { Ok(()) } else { Err(meta::Error::NoLeader.into()) }
+    let is_seen = tokio::time::timeout(SEEN_WITHIN, states.wait_for(has_it))
+        .await
+        .is_ok_and(|seen| seen.is_ok());
+    if is_seen {
+        Ok(())
+    } else {
+        Err(meta::Error::NoLeader.into())
+    }
 }

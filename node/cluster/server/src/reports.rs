@@ -1,6 +1,7 @@
 //! Reports of nodes: which replicas a node has, and how far their logs are.
 //!
-//! The status for operators, a recovery and the reset of a damaged node all begin with these reports.
+//! The status for operators, a recovery and the reset of a damaged node all begin with these
+//! reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,15 +24,19 @@ use crate::transport::SameProcess;
 
 /// A node sends its report within this time. It may first wait [`SLOW_SYNC`] for its disk.
 const ANSWER_LIMIT: Duration = Duration::from_millis(1_500);
-/// Gossip may be wrong, so a node that it calls down is asked, too. But a dead node should not delay each status much.
+/// Gossip may be wrong, so a node that it calls down is asked, too. But a dead node should not
+/// delay each status much.
 const ANSWER_LIMIT_IF_DOWN: Duration = Duration::from_millis(500);
-/// The limit of one of several requests. By the second one, the node knows that its disk hangs, and does not wait for it.
+/// The limit of one of several requests. By the second one, the node knows that its disk hangs, and
+/// does not wait for it.
 const TRY_LIMIT: Duration = Duration::from_secs(1);
-/// A node that has not answered after this many requests counts as lost. If gossip says that it is up, it gets more.
+/// A node that has not answered after this many requests counts as lost. If gossip says that it is
+/// up, it gets more.
 const TRIES: usize = 3;
 const TRIES_WHILE_UP: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// A finished sync shows the state of the disk for this long. So many requests for reports cause few syncs.
+/// A finished sync shows the state of the disk for this long. So many requests for reports cause
+/// few syncs.
 const SYNC_COUNTS_FOR: Duration = Duration::from_secs(1);
 
 /// Asks other nodes for their reports.
@@ -48,7 +53,11 @@ impl ReportClient {
 
     /// Asks once. `None`: the node has not answered in time, or its answer cannot be read.
     pub async fn ask(&self, node: NodeId) -> Option<StatusReport> {
-        let limit = if self.view.borrow().is_up(node) { ANSWER_LIMIT } else { ANSWER_LIMIT_IF_DOWN };
+        let limit = if self.view.borrow().is_up(node) {
+            ANSWER_LIMIT
+        } else {
+            ANSWER_LIMIT_IF_DOWN
+        };
         status_report::decode(self.request(node, limit).await?).ok()
     }
 
@@ -67,7 +76,10 @@ impl ReportClient {
     }
 
     async fn request(&self, node: NodeId, limit: Duration) -> Option<wire::Report> {
-        self.links.ask(node, &wire::ReportQuery {}, limit).await.ok()
+        self.links
+            .ask(node, &wire::ReportQuery {}, limit)
+            .await
+            .ok()
     }
 }
 
@@ -83,15 +95,28 @@ pub struct OwnReporter {
 }
 
 impl OwnReporter {
-    /// Tries the disk, if other nodes rely on it. Returns how long this has waited in vain, or zero.
+    /// Tries the disk, if other nodes rely on it. Returns how long this has waited in vain, or
+    /// zero.
     pub async fn try_disk(&self) -> Duration {
-        let is_alone = || self.groups.statuses().iter().all(|status| status.members.len() <= 1);
+        let is_alone = || {
+            self.groups
+                .statuses()
+                .iter()
+                .all(|status| status.members.len() <= 1)
+        };
         if self.groups.has_synced_within(SYNC_COUNTS_FOR) || is_alone() {
             return Duration::ZERO;
         }
-        // A disk that is known to be slow is not waited for. The sync is still queued, so the knowledge stays fresh.
-        let limit = if self.groups.current_sync() >= SLOW_SYNC { Duration::ZERO } else { SLOW_SYNC };
-        tokio::time::timeout(limit, self.groups.try_sync(SLOW_SYNC)).await.map_or(limit, |()| Duration::ZERO)
+        // A disk that is known to be slow is not waited for. The sync is still queued, so the
+        // knowledge stays fresh.
+        let limit = if self.groups.current_sync() >= SLOW_SYNC {
+            Duration::ZERO
+        } else {
+            SLOW_SYNC
+        };
+        tokio::time::timeout(limit, self.groups.try_sync(SLOW_SYNC))
+            .await
+            .map_or(limit, |()| Duration::ZERO)
     }
 
     /// `waited`: what [`Self::try_disk`] has just returned.
@@ -99,9 +124,17 @@ impl OwnReporter {
         let own = own_report(&self.groups, &*self.owners);
         let mut report = StatusReport {
             slowest_sync: self.groups.slowest_sync().max(waited),
-            routes: self.peers.routes().into_iter().filter(|(_, route)| *route != LinkRoute::Direct).collect(),
+            routes: self
+                .peers
+                .routes()
+                .into_iter()
+                .filter(|(_, route)| *route != LinkRoute::Direct)
+                .collect(),
             unheard_by_udp: self.gossip.unheard_by_udp(),
-            neighbour: self.process.neighbour_of(self.peers.identity().node).map(|other| other.node),
+            neighbour: self
+                .process
+                .neighbour_of(self.peers.identity().node)
+                .map(|other| other.node),
             problems: self.problems.list(),
             ..own
         };
@@ -119,15 +152,34 @@ pub fn own_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
         GroupId::Meta => None,
         GroupId::Partition(partition) => owners.epoch(partition),
     };
-    let keys = groups.meta().state().keys.as_ref().map_or(0, |keys| keys.version);
+    let keys = groups
+        .meta()
+        .state()
+        .keys
+        .as_ref()
+        .map_or(0, |keys| keys.version);
     let advice = "stop no other node while this one checks its data";
-    let damage = groups.is_damaged().then(|| damage_problem(&groups.witnesses(), advice));
+    let damage = groups
+        .is_damaged()
+        .then(|| damage_problem(&groups.witnesses(), advice));
     let problems = Vec::from_iter(damage);
     let alarms = groups.data_alarms();
-    let groups = groups.statuses().iter().map(|status| GroupReport::of(status, epoch(status.group))).collect();
+    let groups = groups
+        .statuses()
+        .iter()
+        .map(|status| GroupReport::of(status, epoch(status.group)))
+        .collect();
     let waiting_reminders = owners.waiting_reminders();
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    StatusReport { version, groups, keys, waiting_reminders, alarms, problems, ..StatusReport::default() }
+    StatusReport {
+        version,
+        groups,
+        keys,
+        waiting_reminders,
+        alarms,
+        problems,
+        ..StatusReport::default()
+    }
 }
 
 /// The problem of a node that has found damage. Its copies of `witnesses` apply no writes.
@@ -138,6 +190,8 @@ pub fn damage_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
         (Some(only), 1) => format!("partition {only}"),
         (Some(_), count) => format!("{count} partitions"),
     };
-    let what = format!("{DAMAGED}; for {stopped} it applies no writes, and serves no reminders and events");
+    let what = format!(
+        "{DAMAGED}; for {stopped} it applies no writes, and serves no reminders and events"
+    );
     Problem::new(ProblemKind::DamagedCopy, what, advice)
 }

@@ -1,4 +1,5 @@
-//! The folder of the shared store: its lock, the processes that use it, and why this one cannot reach it.
+//! The folder of the shared store: its lock, the processes that use it, and why this one cannot
+//! reach it.
 
 mod unshared_data;
 
@@ -16,12 +17,14 @@ use callboard_types::{ClusterId, NodeId};
 /// The name of the node of the store that a machine's nodes share.
 pub const SHARED_STORE: &str = "shared-store";
 
-/// The holder must be out of reach for this long before the user is told: a stopped process may continue.
+/// The holder must be out of reach for this long before the user is told: a stopped process may
+/// continue.
 const SILENT_FOR: Duration = Duration::from_secs(1);
 /// A process opens or closes the store within this time, unless turns or the disk are slow.
 const OPENS_OR_CLOSES_WITHIN: Duration = Duration::from_secs(10);
 
-/// The folder `@shared` of a cluster on this machine. Processes find each other by their entries in it.
+/// The folder `@shared` of a cluster on this machine. Processes find each other by their entries in
+/// it.
 #[derive(Debug, Clone)]
 pub struct SharedStoreFolder {
     path: PathBuf,
@@ -71,34 +74,44 @@ impl SharedStoreFolder {
         data_dir::has_shared_store(&self.path)
     }
 
-    /// Marks the store as made, and shows the node that serves it to the other processes until the result is dropped.
+    /// Marks the store as made, and shows the node that serves it to the other processes until the
+    /// result is dropped.
     pub(crate) fn show_holder(&self, node: &LocalEntry) -> anyhow::Result<LocalRegistration> {
         let id = node.cluster.context("the cluster has no id")?;
-        std::fs::write(self.data().join(FOUNDED), id.to_string()).context("mark the store as made")?;
+        std::fs::write(self.data().join(FOUNDED), id.to_string())
+            .context("mark the store as made")?;
         Ok(self.holder.register(node)?)
     }
 
-    /// The nodes through which this one can join the cluster: the store's node, or a single node that uses the store as its own
-    /// data directory. If the store has never been made: the nodes of a cluster that has its data in other directories.
+    /// The nodes through which this one can join the cluster: the store's node, or a single node
+    /// that uses the store as its own data directory. If the store has never been made: the nodes
+    /// of a cluster that has its data in other directories.
     pub(crate) fn entrances(&self) -> Vec<LocalEntry> {
         let holder = self.holder.peers();
         if !holder.is_empty() {
             return holder;
         }
         let founded = std::fs::read_to_string(self.data().join(FOUNDED)).unwrap_or_default();
-        let is_ours = |cluster: ClusterId| !self.has_store() || cluster.to_string() == founded.trim();
-        self.other_clusters().into_iter().filter(|entry| entry.cluster.is_some_and(is_ours)).collect()
+        let is_ours =
+            |cluster: ClusterId| !self.has_store() || cluster.to_string() == founded.trim();
+        self.other_clusters()
+            .into_iter()
+            .filter(|entry| entry.cluster.is_some_and(is_ours))
+            .collect()
     }
 
     /// Nodes of clusters that do not use the shared store.
     pub(crate) fn other_clusters(&self) -> Vec<LocalEntry> {
         // A node that wants to use the store may route for another cluster, but has no data of it.
         let users: Vec<u32> = self.users.peers().iter().map(|user| user.pid).collect();
-        let is_other = |entry: &LocalEntry| entry.cluster.is_some() && !entry.shares && !users.contains(&entry.pid);
+        let is_other = |entry: &LocalEntry| {
+            entry.cluster.is_some() && !entry.shares && !users.contains(&entry.pid)
+        };
         self.machine.peers().into_iter().filter(is_other).collect()
     }
 
-    /// Takes the store if it is free, and if this machine's nodes have no cluster without it. Blocks.
+    /// Takes the store if it is free, and if this machine's nodes have no cluster without it.
+    /// Blocks.
     pub(crate) fn take(&self) -> anyhow::Result<Option<TakenStore>> {
         let folder = match data_dir::hold_now(&self.path, &self.cluster) {
             Ok(folder) => folder,
@@ -109,16 +122,24 @@ impl SharedStoreFolder {
             if !self.other_clusters().is_empty() {
                 return Ok(None);
             }
-            unshared_data::record_stopped_nodes(&self.path).context("look for data outside the shared store")?;
+            unshared_data::record_stopped_nodes(&self.path)
+                .context("look for data outside the shared store")?;
         }
-        Ok(Some(TakenStore { data: data_dir::hold_now(&self.data(), &self.cluster)?, _folder: folder }))
+        Ok(Some(TakenStore {
+            data: data_dir::hold_now(&self.data(), &self.cluster)?,
+            _folder: folder,
+        }))
     }
 
-    /// Writes down where other clusters keep their data: apps of this machine may have saved state there. The log names these
-    /// directories as soon as the shared store is in use.
+    /// Writes down where other clusters keep their data: apps of this machine may have saved state
+    /// there. The log names these directories as soon as the shared store is in use.
     pub(crate) fn record_unshared_data(&self) {
-        let data =
-            self.other_clusters().into_iter().map(|entry| entry.data).filter(|data| data.is_absolute()).collect();
+        let data = self
+            .other_clusters()
+            .into_iter()
+            .map(|entry| entry.data)
+            .filter(|data| data.is_absolute())
+            .collect();
         if let Err(error) = unshared_data::record(&self.path, data) {
             tracing::warn!(%error, "cannot write down where other clusters keep their data");
         }
@@ -134,18 +155,20 @@ impl SharedStoreFolder {
         data_dir::drains(&self.path);
     }
 
-    /// Why this process cannot reach the store, if a process has its lock and does not serve it. The duration says for how long
-    /// that is normal.
+    /// Why this process cannot reach the store, if a process has its lock and does not serve it.
+    /// The duration says for how long that is normal.
     pub(crate) fn why_unreachable(&self) -> Option<(String, Duration)> {
         let by = data_dir::holder_of(&self.path)?;
         let (text, path) = (by.text, self.path.display());
         let (served, place) = (self.holder.peers(), this_place());
-        if let Some(entry) =
-            served.iter().find(|entry| entry.place != place && entry.peer.iter().all(|at| is_loopback(at)))
+        if let Some(entry) = served
+            .iter()
+            .find(|entry| entry.place != place && entry.peer.iter().all(|at| is_loopback(at)))
         {
             let why = format!(
-                "the shared store in {path} is served by {} in another container, or on another machine with the same home folder \
-                 ({}), where this node cannot reach it. End that one, or give this node a --data-dir of its own",
+                "the shared store in {path} is served by {} in another container, or on another \
+                 machine with the same home folder ({}), where this node cannot reach it. End \
+                 that one, or give this node a --data-dir of its own",
                 entry.name, entry.place
             );
             return Some((why, SILENT_FOR));
@@ -154,18 +177,21 @@ impl SharedStoreFolder {
         Some(match here {
             Some(pid) if port_holder::is_stopped(pid) => {
                 let why = format!(
-                    "{text} holds the shared store in {path} and is stopped: continue it (kill -CONT {pid}) or end it"
+                    "{text} holds the shared store in {path} and is stopped: continue it (kill \
+                     -CONT {pid}) or end it"
                 );
                 (why, SILENT_FOR)
             }
             _ if !served.is_empty() => return None,
-            Some(_) => {
-                (format!("{text} holds the shared store in {path} and does not serve it"), OPENS_OR_CLOSES_WITHIN)
-            }
+            Some(_) => (
+                format!("{text} holds the shared store in {path} and does not serve it"),
+                OPENS_OR_CLOSES_WITHIN,
+            ),
             None => {
                 let why = format!(
-                    "the shared store in {path} is held by a process that this one cannot see ({text}): in another container, or on \
-                     another machine with the same home folder. End it, or give this node a --data-dir of its own"
+                    "the shared store in {path} is held by a process that this one cannot see \
+                     ({text}): in another container, or on another machine with the same home \
+                     folder. End it, or give this node a --data-dir of its own"
                 );
                 (why, SILENT_FOR)
             }
@@ -174,7 +200,9 @@ impl SharedStoreFolder {
 }
 
 pub fn is_loopback(address: &str) -> bool {
-    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+    address
+        .parse::<SocketAddr>()
+        .is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Whether other machines can reach the store while this process holds it.
@@ -182,10 +210,16 @@ pub fn is_open(entry: &LocalEntry) -> bool {
     entry.peer.iter().any(|address| !is_loopback(address))
 }
 
-/// The process that is to hold the store instead of `me`, because other machines can reach it only there. Each process
-/// is offered the store once. Otherwise one that cannot open it would get it again and again.
-pub fn better_holder(me: &LocalEntry, successors: &[LocalEntry], offered: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let is_better = |entry: &&LocalEntry| !is_open(me) && is_open(entry) && !offered.contains(&entry.node);
+/// The process that is to hold the store instead of `me`, because other machines can reach it only
+/// there. Each process is offered the store once. Otherwise one that cannot open it would get it
+/// again and again.
+pub fn better_holder(
+    me: &LocalEntry,
+    successors: &[LocalEntry],
+    offered: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let is_better =
+        |entry: &&LocalEntry| !is_open(me) && is_open(entry) && !offered.contains(&entry.node);
     successors.iter().find(is_better).map(|entry| entry.node)
 }
 
@@ -212,7 +246,11 @@ mod tests {
             running: None,
         };
         let (closed, open) = (listens(1, "127.0.0.1:0"), listens(2, "0.0.0.0:0"));
-        let others = [listens(3, "[::1]:0"), listens(4, "[::]:0"), listens(5, "10.0.0.7:0")];
+        let others = [
+            listens(3, "[::1]:0"),
+            listens(4, "[::]:0"),
+            listens(5, "10.0.0.7:0"),
+        ];
         for (me, successors, offered, expected) in [
             (&closed, &others[..], vec![], Some(4)),
             (&closed, &others[..], vec![4], Some(5)),
@@ -222,7 +260,11 @@ mod tests {
             (&open, &others[..], vec![], None),
         ] {
             let given: BTreeSet<NodeId> = offered.iter().copied().map(NodeId).collect();
-            assert_eq!(better_holder(me, successors, &given), expected.map(NodeId), "{offered:?}");
+            assert_eq!(
+                better_holder(me, successors, &given),
+                expected.map(NodeId),
+                "{offered:?}"
+            );
         }
     }
 }

@@ -1,12 +1,15 @@
-//! One store for all nodes of a user, a machine and a cluster name that were given no directory of their own.
+//! One store for all nodes of a user, a machine and a cluster name that were given no directory of
+//! their own.
 //!
-//! A developer starts other services each day. If each node kept its own data, some of it would be missing on most days. So one
-//! process *holds* the store, which means that it has the lock, and the others send their requests to it. When the holder ends,
-//! another process takes over. The store has no replicas, because copies on one disk would protect nothing.
+//! A developer starts other services each day. If each node kept its own data, some of it would be
+//! missing on most days. So one process *holds* the store, which means that it has the lock, and
+//! the others send their requests to it. When the holder ends, another process takes over. The
+//! store has no replicas, because copies on one disk would protect nothing.
 //!
-//! The store has a node of its own (`store_node`). Its id is in the store's folder, so it is the same in whichever process it
-//! runs. The node beside an app keeps its own id, its app's instances and its timers, and is a gateway of that cluster. To all
-//! other nodes a change of the holder is a storage node that starts again.
+//! The store has a node of its own (`store_node`). Its id is in the store's folder, so it is the
+//! same in whichever process it runs. The node beside an app keeps its own id, its app's instances
+//! and its timers, and is a gateway of that cluster. To all other nodes a change of the holder is a
+//! storage node that starts again.
 //!
 //! ```text
 //!   <user data>/callboard/<cluster>/@shared/   folder: the processes that use, could take and hold the store
@@ -14,13 +17,15 @@
 //!                                   @apps/<node>/   what belongs to one app
 //! ```
 //!
-//! A holder that is told to stop first hands the store over, if another process can take it. All partitions move at the same
-//! moment, so the holder waits until no turn runs in any of them, and serves calls meanwhile. If all processes are told to stop
-//! at once, the holder keeps the store until the last app has ended. A process that still needs the store takes it when it is
-//! free, even if that process is stopping.
+//! A holder that is told to stop first hands the store over, if another process can take it. All
+//! partitions move at the same moment, so the holder waits until no turn runs in any of them, and
+//! serves calls meanwhile. If all processes are told to stop at once, the holder keeps the store
+//! until the last app has ended. A process that still needs the store takes it when it is free,
+//! even if that process is stopping.
 //!
-//! Other machines reach the store only in a process that listens for them (`--advertise`). So such a process comes
-//! first when the store is free. If nodes of other machines are in the cluster, it also gets it from another holder.
+//! Other machines reach the store only in a process that listens for them (`--advertise`). So such
+//! a process comes first when the store is free. If nodes of other machines are in the cluster, it
+//! also gets it from another holder.
 
 mod other_machines;
 mod store_node;
@@ -51,11 +56,14 @@ pub use store_node::{StoreNode, StoreParts, StoreWiring};
 
 /// How often a process looks whether the store is free.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How often a process looks whether another cluster has ended, and tries again to open the store after a failure.
+/// How often a process looks whether another cluster has ended, and tries again to open the store
+/// after a failure.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// Processes that are told to stop at the same moment have all withdrawn as takers within this time.
+/// Processes that are told to stop at the same moment have all withdrawn as takers within this
+/// time.
 const TOLD_TOGETHER: Duration = Duration::from_millis(150);
-/// Running turns have this long if the store changes its holder, or is opened again, and this process goes on.
+/// Running turns have this long if the store changes its holder, or is opened again, and this
+/// process goes on.
 const TURNS_END_WITHIN: Duration = Duration::from_secs(5);
 /// Another process takes over the store within this time, or this one opens it again.
 const TAKEN_WITHIN: Duration = Duration::from_secs(2);
@@ -82,10 +90,12 @@ struct SharedStoreInner {
     trouble: watch::Sender<Option<String>>,
     /// What the other processes see of this one.
     me: LocalEntry,
-    /// While these exist, the other processes know that this one can take the store, and that it uses the store.
+    /// While these exist, the other processes know that this one can take the store, and that it
+    /// uses the store.
     taker: Mutex<Option<LocalRegistration>>,
     user: Mutex<Option<LocalRegistration>>,
-    /// These tasks end after those of the node beside the app, which needs the store until its own end.
+    /// These tasks end after those of the node beside the app, which needs the store until its own
+    /// end.
     tasks: Tasks,
 }
 
@@ -101,7 +111,8 @@ enum StoreGoal {
 }
 
 impl SharedStore {
-    /// Begins to hold the store in `path` as soon as it is free. `config` is that of the node beside the app.
+    /// Begins to hold the store in `path` as soon as it is free. `config` is that of the node
+    /// beside the app.
     ///
     /// # Errors
     ///
@@ -119,7 +130,11 @@ impl SharedStore {
             pid: std::process::id(),
             started: clock::wall(),
             // Where the store's node would listen. It has no port yet.
-            peer: config.peer_listen.iter().map(|ip| SocketAddr::new(*ip, 0).to_string()).collect(),
+            peer: config
+                .peer_listen
+                .iter()
+                .map(|ip| SocketAddr::new(*ip, 0).to_string())
+                .collect(),
             cluster: None,
             token: None,
             shares: true,
@@ -130,7 +145,11 @@ impl SharedStore {
         };
         let user = folder.users.register(&me)?;
         let holds = config.role != Some(NodeRole::Gateway);
-        let taker = if holds { Some(folder.takers.register(&me)?) } else { None };
+        let taker = if holds {
+            Some(folder.takers.register(&me)?)
+        } else {
+            None
+        };
         let store = Self {
             inner: Arc::new(SharedStoreInner {
                 folder,
@@ -151,7 +170,11 @@ impl SharedStore {
         if holds {
             tasks.spawn(TaskKind::Work, "shared-store", store.clone().run());
         }
-        tasks.spawn(TaskKind::Work, "shared-store-watch", store.clone().watch_holder());
+        tasks.spawn(
+            TaskKind::Work,
+            "shared-store-watch",
+            store.clone().watch_holder(),
+        );
         Ok(store)
     }
 
@@ -165,7 +188,8 @@ impl SharedStore {
         self.inner.node.lock().clone()
     }
 
-    /// Waits about `limit` until the copies of the store count, if this process has it. Else this returns the reason.
+    /// Waits about `limit` until the copies of the store count, if this process has it. Else this
+    /// returns the reason.
     pub async fn why_unready(&self, limit: Duration) -> Option<&'static str> {
         let node = self.node()?;
         // The store cannot close while its node is in use here, and calls wait until it has closed.
@@ -193,9 +217,12 @@ impl SharedStore {
     /// The other processes that can take the store.
     fn successors(&self) -> Vec<LocalEntry> {
         let me = &self.inner.me;
-        let is_stopped = |entry: &LocalEntry| entry.place == me.place && port_holder::is_stopped(entry.pid);
+        let is_stopped =
+            |entry: &LocalEntry| entry.place == me.place && port_holder::is_stopped(entry.pid);
         let takers = self.inner.folder.takers.peers().into_iter();
-        takers.filter(|entry| entry.node != me.node && !is_stopped(entry)).collect()
+        takers
+            .filter(|entry| entry.node != me.node && !is_stopped(entry))
+            .collect()
     }
 
     fn has_successor(&self) -> bool {
@@ -212,8 +239,9 @@ impl SharedStore {
         let _ = tokio::time::timeout(limit, served).await;
     }
 
-    /// For a process that is told to stop: it does not try to take the store any more. If it holds the store and another process
-    /// can take it, this waits until that one serves it, `limit` at most. Running turns have until `turns_by`.
+    /// For a process that is told to stop: it does not try to take the store any more. If it holds
+    /// the store and another process can take it, this waits until that one serves it, `limit` at
+    /// most. Running turns have until `turns_by`.
     pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
         *self.inner.taker.lock() = None;
         if !self.holds() {
@@ -240,32 +268,45 @@ impl SharedStore {
             return Err(departure::Error::NoHeir);
         }
         *self.inner.taker.lock() = None;
-        self.leave_to_successor(clock::monotonic().saturating_add(TURNS_END_WITHIN), limit).await;
+        self.leave_to_successor(clock::monotonic().saturating_add(TURNS_END_WITHIN), limit)
+            .await;
         Ok(())
     }
 
     /// Hands the store over to another process, while this one continues.
     async fn leave_to_successor(&self, turns_by: Instant, limit: Duration) {
         tracing::info!("hands the shared store over to another node of this machine");
-        self.inner.goal.send_replace(StoreGoal::HandOver { turns_by });
+        self.inner
+            .goal
+            .send_replace(StoreGoal::HandOver { turns_by });
         self.served_elsewhere(limit).await;
     }
 
-    /// For a process whose app has ended. Keeps the store open until another process can take it, or the apps of all other
-    /// processes have ended, too, `limit` at most.
+    /// For a process whose app has ended. Keeps the store open until another process can take it,
+    /// or the apps of all other processes have ended, too, `limit` at most.
     pub async fn close(&self, limit: Duration) {
         let end = clock::monotonic().saturating_add(limit);
         *self.inner.taker.lock() = None;
         *self.inner.user.lock() = None;
         let others_end = async {
-            while self.holds() && !self.has_successor() && !self.inner.folder.users.peers().is_empty() {
+            while self.holds()
+                && !self.has_successor()
+                && !self.inner.folder.users.peers().is_empty()
+            {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
         };
         let _ = tokio::time::timeout(limit, others_end).await;
         // Without other users, the app of a turn that still runs has ended.
-        let (now, is_used) = (clock::monotonic(), !self.inner.folder.users.peers().is_empty());
-        let turns_by = if is_used { end.max(now.saturating_add(TURNS_END_WITHIN)) } else { now };
+        let (now, is_used) = (
+            clock::monotonic(),
+            !self.inner.folder.users.peers().is_empty(),
+        );
+        let turns_by = if is_used {
+            end.max(now.saturating_add(TURNS_END_WITHIN))
+        } else {
+            now
+        };
         self.inner.goal.send_replace(StoreGoal::Close { turns_by });
         self.inner.tasks.join().await;
     }
@@ -303,7 +344,8 @@ impl SharedStore {
         }
     }
 
-    /// Waits until the store is free, and takes it. `None`: the nodes of this machine have a cluster that does not use it.
+    /// Waits until the store is free, and takes it. `None`: the nodes of this machine have a
+    /// cluster that does not use it.
     async fn open_store(&self, offered: &mut BTreeSet<NodeId>) -> Option<TakenStore> {
         loop {
             if self.inner.taker.lock().is_none() && self.has_successor() {
@@ -315,15 +357,20 @@ impl SharedStore {
                 Ok(Ok(Some(taken))) => {
                     let successors = self.successors();
                     offered.retain(|node| successors.iter().any(|entry| entry.node == *node));
-                    let Some(better) = better_holder(&self.inner.me, &successors, offered) else { return Some(taken) };
+                    let Some(better) = better_holder(&self.inner.me, &successors, offered) else {
+                        return Some(taken);
+                    };
                     offered.insert(better);
                     drop(taken);
                     self.served_elsewhere(TAKEN_WITHIN).await;
                 }
-                Ok(Ok(None)) if !self.inner.folder.has_store() && !self.inner.folder.other_clusters().is_empty() => {
+                Ok(Ok(None))
+                    if !self.inner.folder.has_store()
+                        && !self.inner.folder.other_clusters().is_empty() =>
+                {
                     tracing::info!(
-                        "a cluster of this name runs on this machine with directories of its own: this node routes for it, and its \
-                         app's data lies there"
+                        "a cluster of this name runs on this machine with directories of its \
+                         own: this node routes for it, and its app's data lies there"
                     );
                     self.inner.folder.record_unshared_data();
                     // It never takes the store from now on, so no holder must wait for that.
@@ -343,9 +390,18 @@ impl SharedStore {
     ///
     /// This process cannot open the store.
     async fn serve(&self, taken: &TakenStore, offered: &BTreeSet<NodeId>) -> anyhow::Result<()> {
-        let SharedStoreInner { config, process, wiring, goal, trouble, folder, .. } = &*self.inner;
+        let SharedStoreInner {
+            config,
+            process,
+            wiring,
+            goal,
+            trouble,
+            folder,
+            ..
+        } = &*self.inner;
         let mut goal = goal.subscribe();
-        // Not cancelled when this process is told to stop: a store that is half open could not be closed.
+        // Not cancelled when this process is told to stop: a store that is half open could not be
+        // closed.
         let mut node = match StoreNode::open(config, process, &**wiring, taken, folder).await {
             Ok(node) => Arc::new(node),
             Err(error) if error.is::<OtherCluster>() => return Ok(()),
@@ -381,7 +437,8 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Resolves when other machines need the store, cannot reach it in this process, and could do so in another one.
+    /// Resolves when other machines need the store, cannot reach it in this process, and could do
+    /// so in another one.
     async fn better_holder_needed(&self, node: &StoreNode, offered: &BTreeSet<NodeId>) {
         if is_open(&self.inner.me) {
             return std::future::pending().await;
@@ -397,8 +454,9 @@ impl SharedStore {
             }
             if !std::mem::replace(&mut told, true) {
                 tracing::warn!(
-                    "nodes on other machines cannot reach the data in the shared store: no process that could hold \
-                     it was started with --advertise. Start a node with this flag here, and it takes the store over"
+                    "nodes on other machines cannot reach the data in the shared store: no \
+                     process that could hold it was started with --advertise. Start a node with \
+                     this flag here, and it takes the store over"
                 );
             }
         }
@@ -422,7 +480,8 @@ impl SharedStore {
         });
     }
 
-    /// Reports why this process cannot reach the store while another one has the lock and does not serve it.
+    /// Reports why this process cannot reach the store while another one has the lock and does not
+    /// serve it.
     async fn watch_holder(self) {
         let mut silent_since = None;
         loop {
@@ -431,15 +490,22 @@ impl SharedStore {
                 () = self.inner.tasks.stopping() => return,
                 () = tokio::time::sleep(TRY_AGAIN / 2) => {}
             }
-            let why = if self.holds() { None } else { self.inner.folder.why_unreachable() };
+            let why = if self.holds() {
+                None
+            } else {
+                self.inner.folder.why_unreachable()
+            };
             let now = clock::monotonic();
             match why {
-                Some((why, usual)) if now.saturating_since(*silent_since.get_or_insert(now)) >= usual => {
+                Some((why, usual))
+                    if now.saturating_since(*silent_since.get_or_insert(now)) >= usual =>
+                {
                     self.report_trouble(why);
                 }
                 Some(_) => {}
                 None => {
-                    if silent_since.take().is_some() && !self.inner.folder.holder.peers().is_empty() {
+                    if silent_since.take().is_some() && !self.inner.folder.holder.peers().is_empty()
+                    {
                         self.inner.trouble.send_replace(None);
                     }
                 }
@@ -448,8 +514,8 @@ impl SharedStore {
     }
 }
 
-/// Shows a node that uses the shared store as its own data directory to the nodes that want to share it. `None`: the node has
-/// another directory, or is `--standalone`.
+/// Shows a node that uses the shared store as its own data directory to the nodes that want to
+/// share it. `None`: the node has another directory, or is `--standalone`.
 ///
 /// # Errors
 ///
@@ -458,14 +524,16 @@ pub fn show_single_holder(joined: &JoinedNode) -> anyhow::Result<Option<LocalReg
     let (data, config) = (&joined.local.dir, &joined.local.config);
     match data.parent() {
         Some(folder) if data_dir::is_shared_store(data) && !config.standalone => {
-            SharedStoreFolder::open(folder, &config.cluster)?.show_holder(&joined.entry).map(Some)
+            SharedStoreFolder::open(folder, &config.cluster)?
+                .show_holder(&joined.entry)
+                .map(Some)
         }
         Some(_) | None => Ok(None),
     }
 }
 
-/// The configuration of the store's node. It has no app, and always syncs its log: the store has the writes of all apps, and
-/// one app's flags must not weaken the others' guarantees.
+/// The configuration of the store's node. It has no app, and always syncs its log: the store has
+/// the writes of all apps, and one app's flags must not weaken the others' guarantees.
 fn store_config(config: &Config) -> Config {
     Config {
         app_id: SHARED_STORE.to_owned(),
@@ -475,9 +543,12 @@ fn store_config(config: &Config) -> Config {
         app: None,
         // The node beside the app makes the backups, wherever the store is.
         backup: None,
-        // The node beside the app switches accounts when the user starts it. The store may come to this process later,
-        // when another process has switched them.
-        registry: RegistryConfig { accounts: AccountsConfig::AsBefore, ..config.registry.clone() },
+        // The node beside the app switches accounts when the user starts it. The store may come to
+        // this process later, when another process has switched them.
+        registry: RegistryConfig {
+            accounts: AccountsConfig::AsBefore,
+            ..config.registry.clone()
+        },
         ..config.clone()
     }
 }
@@ -490,6 +561,9 @@ mod tests {
     fn accounts_of_the_registry_stay_as_they_are_when_the_store_moves() {
         let mut config = Config::new("shop");
         config.registry.accounts = AccountsConfig::Off;
-        assert_eq!(store_config(&config).registry.accounts, AccountsConfig::AsBefore);
+        assert_eq!(
+            store_config(&config).registry.accounts,
+            AccountsConfig::AsBefore
+        );
     }
 }

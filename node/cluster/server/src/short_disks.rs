@@ -1,15 +1,16 @@
 //! What follows from disks that are nearly full or that hang, on this node or on others.
 //!
-//! - A node whose disk is short tells the others, and hands over the groups that it leads. A write only needs room on
-//!   most of the copies, so the next owners can store more.
-//! - A node whose disk hangs or is slow does the same. The transfer needs no write here: the other voters elect the next
-//!   leader. If most disks are slow, nothing moves, because an election needs their syncs and would only stop the calls.
+//! - A node whose disk is short tells the others, and hands over the groups that it leads. A write
+//!   only needs room on most of the copies, so the next owners can store more.
+//! - A node whose disk hangs or is slow does the same. The transfer needs no write here: the other
+//!   voters elect the next leader. If most disks are slow, nothing moves, because an election needs
+//!   their syncs and would only stop the calls.
 //! - Where most copies have no room, the owner refuses to store more ([`DiskRoom::is_short_for`]).
-//! - On a full disk, the copies take no more data from other nodes, and get the rest later (`Groups::set_full`). This
-//!   is only so for groups that can store without this copy. In the others, a copy catches up only as far as its disk
-//!   has room ([`DiskRoom::room_for_backlog`]).
-//! - Where the topics are over their budget on the node of one copy, the owner refuses events for shards with a backlog.
-//!   At the hard limit there, it refuses all events.
+//! - On a full disk, the copies take no more data from other nodes, and get the rest later
+//!   (`Groups::set_full`). This is only so for groups that can store without this copy. In the
+//!   others, a copy catches up only as far as its disk has room ([`DiskRoom::room_for_backlog`]).
+//! - Where the topics are over their budget on the node of one copy, the owner refuses events for
+//!   shards with a backlog. At the hard limit there, it refuses all events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +30,11 @@ use crate::joined_node::JoinedNode;
 use crate::placement::{GroupLeadership, is_heard};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(400);
-/// The pause after a snapshot has not fitted. Its leader would otherwise fill the disk again at once.
+/// The pause after a snapshot has not fitted. Its leader would otherwise fill the disk again at
+/// once.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(10);
-/// A node leads for this long with a short or slow disk. By then, nodes on the same disk have told the same of theirs.
+/// A node leads for this long with a short or slow disk. By then, nodes on the same disk have told
+/// the same of theirs.
 const LEADS_FOR: Duration = Duration::from_secs(3);
 
 /// Acts on the free room and the speed of this node's disk, and on what gossip says of the others.
@@ -46,20 +49,33 @@ pub struct ShortDiskWatch {
 impl ShortDiskWatch {
     pub fn start(self) {
         let tasks = self.joined.tasks().clone();
-        tasks.spawn(TaskKind::Service, "short-disks", self.clone().publish_and_limit_writes());
-        tasks.spawn(TaskKind::Service, "leave-short-disk", self.hand_over_while_unfit());
+        tasks.spawn(
+            TaskKind::Service,
+            "short-disks",
+            self.clone().publish_and_limit_writes(),
+        );
+        tasks.spawn(
+            TaskKind::Service,
+            "leave-short-disk",
+            self.hand_over_while_unfit(),
+        );
     }
 
     async fn publish_and_limit_writes(self) {
         let (disk, mut was_slow) = (&self.disk, false);
         let mut exhausted_at: Option<Instant> = None;
         loop {
-            // The warning lasts longer than a slow sync, so that a disk with some of them does not fill the log.
+            // The warning lasts longer than a slow sync, so that a disk with some of them does not
+            // fill the log.
             let is_slow_lately = self.joined.groups().slowest_sync() >= SLOW_SYNC;
-            match (std::mem::replace(&mut was_slow, is_slow_lately), is_slow_lately) {
+            match (
+                std::mem::replace(&mut was_slow, is_slow_lately),
+                is_slow_lately,
+            ) {
                 (false, true) => tracing::warn!(
                     sync = ?self.joined.groups().slowest_sync(),
-                    "the disk of this node hangs or is slow: a sync of the log takes a second or longer"
+                    "the disk of this node hangs or is slow: a sync of the log takes a second or \
+                     longer"
                 ),
                 (true, false) => tracing::info!("the disk of this node syncs in time again"),
                 (false, false) | (true, true) => {}
@@ -73,15 +89,24 @@ impl ShortDiskWatch {
                 me.disk_slow = is_slow;
             });
             let view = self.gossip.view().borrow().clone();
-            let statuses = if disk.is_full() { self.joined.groups().statuses() } else { Vec::new() };
-            let spared = statuses.iter().filter(|status| can_store(status, &view)).map(|status| status.group);
+            let statuses = if disk.is_full() {
+                self.joined.groups().statuses()
+            } else {
+                Vec::new()
+            };
+            let spared = statuses
+                .iter()
+                .filter(|status| can_store(status, &view))
+                .map(|status| status.group);
             let now = clock::monotonic();
             exhausted_at = match exhausted_at {
                 Some(at) => (now.saturating_since(at) < SNAPSHOT_PAUSE).then_some(at),
                 None => (!self.joined.groups().has_room_for_snapshots()).then_some(now),
             };
-            let for_snapshots =
-                exhausted_at.map_or_else(|| disk.room_for_snapshots(&self.joined.local.dir), |_| Some(0));
+            let for_snapshots = exhausted_at.map_or_else(
+                || disk.room_for_snapshots(&self.joined.local.dir),
+                |_| Some(0),
+            );
             self.joined.groups().set_full(RefusedData {
                 entries: spared.collect(),
                 snapshots_beyond: for_snapshots.map(Into::into),
@@ -104,10 +129,15 @@ impl ShortDiskWatch {
                 limited.without_room.insert(status.group);
             }
             let running = status.members.values().filter(|node| view.is_up(**node));
-            if running.filter_map(|node| view.node(*node)).any(|report| report.evicts_events) {
+            if running
+                .filter_map(|node| view.node(*node))
+                .any(|report| report.evicts_events)
+            {
                 limited.evicting.insert(status.group);
             }
-            limited.topic_pressure.insert(status.group, topic_pressure(&status, view));
+            limited
+                .topic_pressure
+                .insert(status.group, topic_pressure(&status, view));
         }
         limited
     }
@@ -126,14 +156,24 @@ impl ShortDiskWatch {
             }
             let is_unfit = self.disk.is_short() || self.is_slow();
             if !was_unfit && self.is_slow() {
-                // Queue one more sync. On a node without writes, the next look would otherwise see the same slow one.
-                let _ = tokio::time::timeout(Duration::ZERO, self.joined.groups().try_sync(Duration::MAX)).await;
+                // Queue one more sync. On a node without writes, the next look would otherwise see
+                // the same slow one.
+                let _ = tokio::time::timeout(
+                    Duration::ZERO,
+                    self.joined.groups().try_sync(Duration::MAX),
+                )
+                .await;
             }
             if was_unfit && is_unfit {
                 let view = self.gossip.view().borrow().clone();
-                let moves: Vec<_> = self.led(&view).iter().filter_map(|status| next_leader(status, &view)).collect();
-                let moves =
-                    moves.into_iter().map(|(group, node, replica)| self.leadership.hand_over(group, node, replica));
+                let moves: Vec<_> = self
+                    .led(&view)
+                    .iter()
+                    .filter_map(|status| next_leader(status, &view))
+                    .collect();
+                let moves = moves
+                    .into_iter()
+                    .map(|(group, node, replica)| self.leadership.hand_over(group, node, replica));
                 let moved = tokio::select! {
                     biased;
                     () = self.joined.tasks().stopping() => return,
@@ -149,10 +189,18 @@ impl ShortDiskWatch {
 
     /// The groups that this node leads. None as long as every disk has room and is fast.
     fn led(&self, view: &ClusterView) -> Vec<GroupStatus> {
-        if !view.nodes().any(|report| report.disk_short || report.disk_slow || report.topics_over_budget) {
+        if !view
+            .nodes()
+            .any(|report| report.disk_short || report.disk_slow || report.topics_over_budget)
+        {
             return Vec::new();
         }
-        self.joined.groups().statuses().into_iter().filter(GroupStatus::is_leader).collect()
+        self.joined
+            .groups()
+            .statuses()
+            .into_iter()
+            .filter(GroupStatus::is_leader)
+            .collect()
     }
 }
 
@@ -164,15 +212,22 @@ fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
     has_room(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
 }
 
-/// The highest pressure of topics on the disk of a copy. A short disk does not count: its copy may not get the purge that
-/// would end this.
+/// The highest pressure of topics on the disk of a copy. A short disk does not count: its copy may
+/// not get the purge that would end this.
 fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
-    let reports = status.members.values().filter(|node| has_room(view, **node)).filter_map(|node| view.node(*node));
-    let pressures = reports.map(|report| match (report.topics_at_limit, report.topics_over_budget) {
-        (true, _) => TopicPressure::AtLimit,
-        (false, true) => TopicPressure::OverBudget,
-        (false, false) => TopicPressure::WithinBudget,
-    });
+    let reports = status
+        .members
+        .values()
+        .filter(|node| has_room(view, **node))
+        .filter_map(|node| view.node(*node));
+    let pressures =
+        reports.map(
+            |report| match (report.topics_at_limit, report.topics_over_budget) {
+                (true, _) => TopicPressure::AtLimit,
+                (false, true) => TopicPressure::OverBudget,
+                (false, false) => TopicPressure::WithinBudget,
+            },
+        );
     pressures.max().unwrap_or(TopicPressure::WithinBudget)
 }
 
@@ -183,20 +238,44 @@ fn can_store(status: &GroupStatus, view: &ClusterView) -> bool {
 
 /// While the voters change, this must be so for the former and for the next ones.
 fn most_voters(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bool {
-    let fits = |replica: &&ReplicaId| status.members.get(*replica).is_some_and(|node| is_fit(*node));
-    status.voters.iter().all(|voters| voters.iter().filter(fits).count() * 2 > voters.len())
+    let fits = |replica: &&ReplicaId| {
+        status
+            .members
+            .get(*replica)
+            .is_some_and(|node| is_fit(*node))
+    };
+    status
+        .voters
+        .iter()
+        .all(|voters| voters.iter().filter(fits).count() * 2 > voters.len())
 }
 
-/// The voter with a healthy disk that lacks the fewest entries. `None`: the group gains nothing by another leader.
+/// The voter with a healthy disk that lacks the fewest entries. `None`: the group gains nothing by
+/// another leader.
 fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, NodeId, ReplicaId)> {
     if status.group == GroupId::Meta || !most_voters(status, |node| has_healthy_disk(view, node)) {
         return None;
     }
-    let voters = status.voters.iter().flatten().copied().filter(|replica| is_heard(status, *replica));
-    let placed = voters.filter_map(|replica| Some((*status.members.get(&replica)?, replica, status.lag(replica)?)));
-    let able = placed.filter(|(node, replica, _)| has_healthy_disk(view, *node) && keeps_up(status, *replica));
-    let sound = able.filter(|(node, _, _)| view.node(*node).is_some_and(|report| !report.data_damaged));
-    sound.min_by_key(|(_, _, lag)| *lag).map(|(node, replica, _)| (status.group, node, replica))
+    let voters = status
+        .voters
+        .iter()
+        .flatten()
+        .copied()
+        .filter(|replica| is_heard(status, *replica));
+    let placed = voters.filter_map(|replica| {
+        Some((
+            *status.members.get(&replica)?,
+            replica,
+            status.lag(replica)?,
+        ))
+    });
+    let able = placed
+        .filter(|(node, replica, _)| has_healthy_disk(view, *node) && keeps_up(status, *replica));
+    let sound =
+        able.filter(|(node, _, _)| view.node(*node).is_some_and(|report| !report.data_damaged));
+    sound
+        .min_by_key(|(_, _, lag)| *lag)
+        .map(|(node, replica, _)| (status.group, node, replica))
 }
 
 #[cfg(test)]
@@ -211,8 +290,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId::Partition(PartitionId(0));
 
-    /// What node 1 does with a group that it leads, while the disks of these of three nodes are short. Node 3 has more
-    /// of the log than node 2.
+    /// What node 1 does with a group that it leads, while the disks of these of three nodes are
+    /// short. Node 3 has more of the log than node 2.
     fn decided(short: &[u64], down: &[u64]) -> (bool, Option<u64>) {
         decided_with_slow(short, &[], down)
     }
@@ -223,7 +302,11 @@ mod tests {
                 evicts_events: false,
                 node: NodeId(node),
                 node_start: 1,
-                presence: if down.contains(&node) { NodePresence::Down } else { NodePresence::Up },
+                presence: if down.contains(&node) {
+                    NodePresence::Down
+                } else {
+                    NodePresence::Up
+                },
                 name: "".into(),
                 zone: "".into(),
                 role: ViewRole::Storage,
@@ -252,7 +335,9 @@ mod tests {
             term: 1,
             leader: None,
             voters: vec![(1..=3).map(ReplicaId).collect()],
-            members: (1..=3).map(|node| (ReplicaId(node), NodeId(node))).collect(),
+            members: (1..=3)
+                .map(|node| (ReplicaId(node), NodeId(node)))
+                .collect(),
             agreed: true,
             last_log: 9,
             last_term: 1,
@@ -261,20 +346,34 @@ mod tests {
             restricted: false,
             modulus: None,
             matched: BTreeMap::from([(ReplicaId(2), 7), (ReplicaId(3), 8)]),
-            heard: BTreeMap::from([(ReplicaId(2), Duration::ZERO), (ReplicaId(3), Duration::ZERO)]),
+            heard: BTreeMap::from([
+                (ReplicaId(2), Duration::ZERO),
+                (ReplicaId(3), Duration::ZERO),
+            ]),
             quorum_ack: None,
             transferring: false,
             transfers: BTreeMap::new(),
         };
         let view = ClusterView::new(1, 1, (1..=3).map(report));
-        (can_store(&status, &view), next_leader(&status, &view).map(|(_, node, _)| node.0))
+        (
+            can_store(&status, &view),
+            next_leader(&status, &view).map(|(_, node, _)| node.0),
+        )
     }
 
     #[test]
     fn a_slow_disk_gives_its_groups_only_to_a_majority_of_healthy_ones() {
         assert_eq!(decided_with_slow(&[], &[1], &[]), (true, Some(3)));
-        assert_eq!(decided_with_slow(&[], &[1, 3], &[]), (true, None), "node 2 would need the vote of a slow disk");
-        assert_eq!(decided_with_slow(&[], &[1, 2, 3], &[]), (true, None), "writes go on");
+        assert_eq!(
+            decided_with_slow(&[], &[1, 3], &[]),
+            (true, None),
+            "node 2 would need the vote of a slow disk"
+        );
+        assert_eq!(
+            decided_with_slow(&[], &[1, 2, 3], &[]),
+            (true, None),
+            "writes go on"
+        );
         assert_eq!(decided_with_slow(&[3], &[1], &[]), (true, None));
     }
 
@@ -283,6 +382,10 @@ mod tests {
         assert_eq!(decided(&[1], &[]), (true, Some(3)));
         assert_eq!(decided(&[3], &[]), (true, Some(2)));
         assert_eq!(decided(&[1, 3], &[]), (false, None));
-        assert_eq!(decided(&[1], &[3]), (false, None), "the copy of a node that is down gets nothing");
+        assert_eq!(
+            decided(&[1], &[3]),
+            (false, None),
+            "the copy of a node that is down gets nothing"
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! The status report of a node: its version and its replicas, for operators who look at the cluster.
+//! The status report of a node: its version and its replicas, for operators who look at the
+//! cluster.
 //!
-//! The reports of several nodes are not from the same moment. So they decide what is healthy, but never what is committed.
+//! The reports of several nodes are not from the same moment. So they decide what is healthy, but
+//! never what is committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +10,9 @@ use std::time::Duration;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_network::peer::LinkRoute;
 use callboard_proto::calls as wire;
-use callboard_raft::{DataAlarms, GroupStatus, ReplicaRole, RestartCause, TransferProgress, TransferStage};
+use callboard_raft::{
+    DataAlarms, GroupStatus, ReplicaRole, RestartCause, TransferProgress, TransferStage,
+};
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
 /// Why a report cannot be decoded.
@@ -70,7 +74,8 @@ pub struct GroupReport {
     pub expected: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,
-    /// The modulus of the partition, by the entries that it has applied. `None`: it knows of no split.
+    /// The modulus of the partition, by the entries that it has applied. `None`: it knows of no
+    /// split.
     pub modulus: Option<u32>,
 }
 
@@ -94,9 +99,12 @@ pub struct ReplicaReport {
 }
 
 impl StatusReport {
-    /// Whether the node knows of damage in its data. All its replicas share their files, so none of them is sound.
+    /// Whether the node knows of damage in its data. All its replicas share their files, so none of
+    /// them is sound.
     pub fn is_damaged(&self) -> bool {
-        self.problems.iter().any(|problem| problem.kind == ProblemKind::DamagedCopy)
+        self.problems
+            .iter()
+            .any(|problem| problem.kind == ProblemKind::DamagedCopy)
     }
 
     /// The report of the node's replica of this group. `None` if it holds none.
@@ -108,7 +116,12 @@ impl StatusReport {
 impl GroupReport {
     /// The report of a replica on this node. `epoch` is given if the node owns the partition.
     pub fn of(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
-        let votes = |set: usize, replica: &ReplicaId| status.voters.get(set).is_some_and(|set| set.contains(replica));
+        let votes = |set: usize, replica: &ReplicaId| {
+            status
+                .voters
+                .get(set)
+                .is_some_and(|set| set.contains(replica))
+        };
         let member = |(replica, node): (&ReplicaId, &NodeId)| ReplicaReport {
             replica: *replica,
             node: *node,
@@ -144,7 +157,11 @@ impl GroupReport {
     /// The sets of voters. The group needs a majority of each set.
     pub fn electorates(&self) -> Vec<BTreeSet<NodeId>> {
         let set = |votes: fn(&ReplicaReport) -> bool| -> BTreeSet<NodeId> {
-            self.members.iter().filter(|member| votes(member)).map(|member| member.node).collect()
+            self.members
+                .iter()
+                .filter(|member| votes(member))
+                .map(|member| member.node)
+                .collect()
         };
         let mut sets = vec![set(|member| member.votes)];
         if self.is_joint {
@@ -165,25 +182,62 @@ pub fn encode(report: &StatusReport) -> wire::Report {
         neighbour: report.neighbour.map(|node| node.0),
         waiting_reminders,
         slowest_sync_us: micros(report.slowest_sync),
-        routes: report.routes.iter().filter_map(|(node, route)| encode_route(*node, route)).collect(),
+        routes: report
+            .routes
+            .iter()
+            .filter_map(|(node, route)| encode_route(*node, route))
+            .collect(),
         unheard_by_udp: report.unheard_by_udp.iter().map(|node| node.0).collect(),
         lacks_writes: report.alarms.lacks_writes,
         has_dropped_writes: report.alarms.has_dropped_writes,
         kept_stores: report.alarms.kept_stores.clone(),
-        problems: report.problems.iter().cloned().map(encode_problem).collect(),
+        problems: report
+            .problems
+            .iter()
+            .cloned()
+            .map(encode_problem)
+            .collect(),
     }
 }
 
 fn encode_problem(problem: Problem) -> wire::ReportedProblem {
-    let Problem { kind, subject, what, advice, since, count } = problem;
+    let Problem {
+        kind,
+        subject,
+        what,
+        advice,
+        since,
+        count,
+    } = problem;
     let since_us = since.map(Timestamp::as_micros);
-    wire::ReportedProblem { kind: kind.name().to_owned(), subject, what, advice, since_us, count }
+    wire::ReportedProblem {
+        kind: kind.name().to_owned(),
+        subject,
+        what,
+        advice,
+        since_us,
+        count,
+    }
 }
 
 fn decode_problem(message: wire::ReportedProblem) -> Problem {
-    let wire::ReportedProblem { kind, subject, what, advice, since_us, count } = message;
+    let wire::ReportedProblem {
+        kind,
+        subject,
+        what,
+        advice,
+        since_us,
+        count,
+    } = message;
     let since = since_us.map(Timestamp::from_micros);
-    Problem { kind: ProblemKind::named(&kind), subject, what, advice, since, count }
+    Problem {
+        kind: ProblemKind::named(&kind),
+        subject,
+        what,
+        advice,
+        since,
+        count,
+    }
 }
 
 fn micros(span: Duration) -> u64 {
@@ -197,7 +251,11 @@ fn encode_route(node: NodeId, route: &LinkRoute) -> Option<wire::IndirectRoute> 
         LinkRoute::Relayed(relay) => (false, Some(relay.0)),
         LinkRoute::Unreachable => (false, None),
     };
-    Some(wire::IndirectRoute { node: node.0, calls_back, relay })
+    Some(wire::IndirectRoute {
+        node: node.0,
+        calls_back,
+        relay,
+    })
 }
 
 fn decode_route(message: wire::IndirectRoute) -> (NodeId, LinkRoute) {
@@ -216,14 +274,24 @@ fn encode_transfer(transfer: TransferProgress) -> wire::StateTransfer {
         total: transfer.total,
         left_us: transfer.time_left.map(micros),
         restarts: transfer.restarts.map_or(0, |(count, _)| count),
-        log_purged: transfer.restarts.is_some_and(|(_, cause)| cause == RestartCause::LogPurged),
+        log_purged: transfer
+            .restarts
+            .is_some_and(|(_, cause)| cause == RestartCause::LogPurged),
     }
 }
 
 fn decode_transfer(message: wire::StateTransfer) -> TransferProgress {
-    let cause = if message.log_purged { RestartCause::LogPurged } else { RestartCause::Interrupted };
+    let cause = if message.log_purged {
+        RestartCause::LogPurged
+    } else {
+        RestartCause::Interrupted
+    };
     TransferProgress {
-        stage: if message.snapshot { TransferStage::Snapshot } else { TransferStage::Log },
+        stage: if message.snapshot {
+            TransferStage::Snapshot
+        } else {
+            TransferStage::Log
+        },
         done: message.done,
         total: message.total,
         time_left: message.left_us.map(Duration::from_micros),
@@ -274,7 +342,11 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
 ///
 /// A replica has no role, or one that this version does not know.
 pub fn decode(message: wire::Report) -> Result<StatusReport, MissingRole> {
-    let groups = message.groups.into_iter().map(decode_group).collect::<Result<_, _>>()?;
+    let groups = message
+        .groups
+        .into_iter()
+        .map(decode_group)
+        .collect::<Result<_, _>>()?;
     let waiting_reminders = message.waiting_reminders.into_iter().collect();
     Ok(StatusReport {
         version: message.version,
@@ -312,7 +384,9 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         transfer: member.transfer.map(decode_transfer),
     };
     Ok(GroupReport {
-        group: message.partition.map_or(GroupId::Meta, |partition| GroupId::Partition(PartitionId(partition))),
+        group: message.partition.map_or(GroupId::Meta, |partition| {
+            GroupId::Partition(PartitionId(partition))
+        }),
         replica: ReplicaId(message.replica),
         role,
         term: message.term,
@@ -345,7 +419,11 @@ mod tests {
             heard: Some(Duration::from_micros(node)),
             matched: 7,
             transfer: Some(TransferProgress {
-                stage: if votes { TransferStage::Log } else { TransferStage::Snapshot },
+                stage: if votes {
+                    TransferStage::Log
+                } else {
+                    TransferStage::Snapshot
+                },
                 done: 5,
                 total: 6,
                 time_left: votes.then_some(Duration::from_secs(4)),
@@ -370,14 +448,23 @@ mod tests {
         };
         let groups = vec![
             group(GroupId::Meta, ReplicaRole::Follower, None, false),
-            group(GroupId::Partition(PartitionId(0)), ReplicaRole::Leader, Some(Epoch(4)), true),
+            group(
+                GroupId::Partition(PartitionId(0)),
+                ReplicaRole::Leader,
+                Some(Epoch(4)),
+                true,
+            ),
         ];
         let report = StatusReport {
             version: "1".into(),
             groups,
             keys: 3,
             neighbour: Some(NodeId(9)),
-            problems: vec![Problem::new(ProblemKind::DiskFull, "what", "advice").about("a").since(Timestamp(4))],
+            problems: vec![
+                Problem::new(ProblemKind::DiskFull, "what", "advice")
+                    .about("a")
+                    .since(Timestamp(4)),
+            ],
             waiting_reminders: BTreeMap::from([("Cat".to_owned(), 5)]),
             slowest_sync: Duration::from_secs(70),
             routes: BTreeMap::from([
@@ -386,14 +473,27 @@ mod tests {
                 (NodeId(4), LinkRoute::Unreachable),
             ]),
             unheard_by_udp: BTreeSet::from([NodeId(2)]),
-            alarms: DataAlarms { lacks_writes: true, has_dropped_writes: true, kept_stores: vec!["/d".to_owned()] },
+            alarms: DataAlarms {
+                lacks_writes: true,
+                has_dropped_writes: true,
+                kept_stores: vec!["/d".to_owned()],
+            },
         };
         let bytes = encode(&report).encode_to_vec();
-        assert_eq!(decode(wire::Report::decode(&*bytes).expect("a message")).expect("it is valid"), report);
+        assert_eq!(
+            decode(wire::Report::decode(&*bytes).expect("a message")).expect("it is valid"),
+            report
+        );
         let nodes = |sets: Vec<BTreeSet<NodeId>>| -> Vec<Vec<u64>> {
-            sets.into_iter().map(|set| set.into_iter().map(|node| node.0).collect()).collect()
+            sets.into_iter()
+                .map(|set| set.into_iter().map(|node| node.0).collect())
+                .collect()
         };
         assert_eq!(nodes(report.groups[0].electorates()), [vec![1]]);
-        assert_eq!(nodes(report.groups[1].electorates()), [vec![1], vec![2]], "two while voters change");
+        assert_eq!(
+            nodes(report.groups[1].electorates()),
+            [vec![1], vec![2]],
+            "two while voters change"
+        );
     }
 }

@@ -31,8 +31,9 @@ const MEMORY_PART: u64 = 8;
 const SMALLEST_MEMORY: u64 = 64 << 20;
 /// More jobs than these hardly make compactions faster.
 const MOST_JOBS: usize = 16;
-/// The store is flushed when the log has grown by a quarter of the store's memory, but at the latest by this much, or
-/// after this time. Only then can the log be purged. A start after a crash applies the rest of the log again.
+/// The store is flushed when the log has grown by a quarter of the store's memory, but at the
+/// latest by this much, or after this time. Only then can the log be purged. A start after a crash
+/// applies the rest of the log again.
 const FLUSH_BYTES: u64 = 64 << 20;
 const FLUSH_EVERY: Duration = Duration::from_secs(60);
 /// Proposals in flight per group.
@@ -46,7 +47,8 @@ pub struct OpenedStore {
     pub groups: Groups,
     pub owners: Arc<dyn LocalOwners>,
     pub node: NodeId,
-    /// The disk had little room, so the store was opened without compactions. `DiskUpkeep` resumes them.
+    /// The disk had little room, so the store was opened without compactions. `DiskUpkeep` resumes
+    /// them.
     pub pauses_compactions: bool,
     /// Dead as soon as no part of the process uses the store any more.
     pub state: Weak<dyn StateDb>,
@@ -64,7 +66,10 @@ impl StoreShare {
     /// `memory` and `cores` are what the process may use.
     fn of(config: &Config, memory: u64, cores: usize) -> Self {
         let usual = match config.role {
-            Some(NodeRole::Gateway) => Self { memory: GATEWAY_MEMORY, background_jobs: 2 },
+            Some(NodeRole::Gateway) => Self {
+                memory: GATEWAY_MEMORY,
+                background_jobs: 2,
+            },
             Some(NodeRole::Storage) | None => Self {
                 memory: (memory / MEMORY_PART).max(SMALLEST_MEMORY),
                 background_jobs: (cores / 2).clamp(2, MOST_JOBS) as u8,
@@ -77,7 +82,8 @@ impl StoreShare {
     }
 }
 
-/// Opens the store in the data directory. `alone` are the groups that continue with nothing but their replica here.
+/// Opens the store in the data directory. `alone` are the groups that continue with nothing but
+/// their replica here.
 pub async fn open_store(
     config: &Config,
     dir: &Path,
@@ -89,11 +95,20 @@ pub async fn open_store(
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
     let space = disk_room::free_bytes(dir);
-    let disk = space.map(|(_, size)| DiskPlan::of(size)).unwrap_or_default();
+    let disk = space
+        .map(|(_, size)| DiskPlan::of(size))
+        .unwrap_or_default();
     let pauses_compactions = space.is_some_and(|(free, _)| free < 2 * disk.reserve());
-    let share = StoreShare::of(config, memory_size(), std::thread::available_parallelism().map_or(1, usize::from));
+    let share = StoreShare::of(
+        config,
+        memory_size(),
+        std::thread::available_parallelism().map_or(1, usize::from),
+    );
     if share.memory > memory_size().max(SMALLEST_MEMORY) {
-        tracing::warn!(memory_mib = memory_size() >> 20, "--store-memory is more than this process may use");
+        tracing::warn!(
+            memory_mib = memory_size() >> 20,
+            "--store-memory is more than this process may use"
+        );
     }
     let options = callboard_storage::OpenOptions {
         wall_clock: wall_clock.clone(),
@@ -107,13 +122,18 @@ pub async fn open_store(
     let path = dir.join(STORE);
     let unusable = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(unusable)?;
-    let is_loss_accepted = path.join(LOST_END).exists() && !path.join(callboard_storage::MARK_FILE).exists();
+    let is_loss_accepted =
+        path.join(LOST_END).exists() && !path.join(callboard_storage::MARK_FILE).exists();
     let open = || {
         let (path, options) = (path.clone(), options.clone());
         tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
     };
     let stores = open().await?.with_context(unusable)?;
-    tasks.spawn(TaskKind::Service, "store-clock", tell_time(wall_clock, tasks.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "store-clock",
+        tell_time(wall_clock, tasks.clone()),
+    );
     let transport = Arc::new(GroupTransport(peers.clone()));
     let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush());
     let sized = GroupsConfig {
@@ -122,12 +142,21 @@ pub async fn open_store(
         flush_bytes,
         ..groups_config(node)
     };
-    let recover = |stores| Groups::recover(sized.clone(), stores, alone.clone(), owners.observer(), transport.clone());
+    let recover = |stores| {
+        Groups::recover(
+            sized.clone(),
+            stores,
+            alone.clone(),
+            owners.observer(),
+            transport.clone(),
+        )
+    };
     let first_state = stores.state.clone();
     let mut state = Arc::downgrade(&first_state);
     let mut groups = recover(stores).await;
-    // RocksDB compacts as soon as it is open. If that meets damage, it refuses all writes, also those of the start.
-    // A marked store compacts nothing, so an only copy then serves all that it can read.
+    // RocksDB compacts as soon as it is open. If that meets damage, it refuses all writes, also
+    // those of the start. A marked store compacts nothing, so an only copy then serves all that it
+    // can read.
     if matches!(&groups, Err(StartError::Storage(error)) if error.is_damage()) {
         tokio::task::spawn_blocking(move || first_state.mark_damaged(true)).await?;
         match open().await? {
@@ -138,19 +167,33 @@ pub async fn open_store(
             Err(error) => tracing::warn!(%error, "cannot open the damaged store again"),
         }
     }
-    let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
+    let groups = groups
+        .map_err(|error| with_way_out(error, dir))
+        .with_context(unusable)?;
 
     if is_loss_accepted || groups.truncated_logs() > 0 {
-        let what = "the log had lost its end, and the node has started without it: acknowledged writes may be lost";
-        let advice = "check the latest data of your apps, or restore a backup. See `callboard help data`";
-        tasks.problems().record(Problem::new(ProblemKind::WritesLost, what, advice).about("start"), 1);
+        let what = "the log had lost its end, and the node has started without it: acknowledged \
+                    writes may be lost";
+        let advice =
+            "check the latest data of your apps, or restore a backup. See `callboard help data`";
+        tasks.problems().record(
+            Problem::new(ProblemKind::WritesLost, what, advice).about("start"),
+            1,
+        );
     }
     // The file is absent after all but a refused start.
     let _ = std::fs::remove_file(path.join(LOST_END));
-    Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
+    Ok(OpenedStore {
+        groups,
+        owners,
+        node,
+        pauses_compactions,
+        state,
+    })
 }
 
-/// Adds what an operator can do about a log that has lost its end, and notes the loss for the next start.
+/// Adds what an operator can do about a log that has lost its end, and notes the loss for the next
+/// start.
 fn with_way_out(error: StartError, dir: &Path) -> anyhow::Error {
     if !matches!(error, StartError::LostEnd { .. }) {
         return error.into();
@@ -160,12 +203,14 @@ fn with_way_out(error: StartError, dir: &Path) -> anyhow::Error {
     }
 
     let marks = dir.join(STORE).join(callboard_storage::MARK_FILE);
-    anyhow::Error::new(error)
-        .context(format!("acknowledged writes are lost (to start without them, remove the file {})", marks.display()))
+    anyhow::Error::new(error).context(format!(
+        "acknowledged writes are lost (to start without them, remove the file {})",
+        marks.display()
+    ))
 }
 
-/// The timeouts and limits of all Raft groups on `node`. A follower starts an election after 0.8 to 1 second without a
-/// heartbeat.
+/// The timeouts and limits of all Raft groups on `node`. A follower starts an election after 0.8 to
+/// 1 second without a heartbeat.
 pub fn groups_config(node: NodeId) -> GroupsConfig {
     GroupsConfig {
         node,
@@ -202,11 +247,21 @@ mod tests {
             (share.memory >> 20, share.background_jobs)
         };
         let usual = Config::new("app");
-        assert_eq!([share(&usual, 256, 1), share(&usual, 8_192, 8)], [(64, 2), (1_024, 4)]);
+        assert_eq!(
+            [share(&usual, 256, 1), share(&usual, 8_192, 8)],
+            [(64, 2), (1_024, 4)]
+        );
         assert_eq!(share(&usual, 262_144, 96), (32_768, 16));
-        let gateway = Config { role: Some(NodeRole::Gateway), ..usual.clone() };
+        let gateway = Config {
+            role: Some(NodeRole::Gateway),
+            ..usual.clone()
+        };
         assert_eq!(share(&gateway, 262_144, 96), (8, 2));
-        let chosen = Config { store_memory: Some(100 << 20), store_jobs: Some(3), ..usual };
+        let chosen = Config {
+            store_memory: Some(100 << 20),
+            store_jobs: Some(3),
+            ..usual
+        };
         assert_eq!(share(&chosen, 262_144, 96), (100, 3));
     }
 }

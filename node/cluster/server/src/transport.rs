@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
 use callboard_network::node_client::{LinkError, NodeClient};
-use callboard_network::peer::{Kind, NodeIdentity, NodeLinks, PeerCall, PeerError, PeerHandlers, PeerId, PeerLane};
+use callboard_network::peer::{
+    Kind, NodeIdentity, NodeLinks, PeerCall, PeerError, PeerHandlers, PeerId, PeerLane,
+};
 use callboard_raft::{MessageTarget, RaftLane as GroupLane, RaftTransport, TransportError};
 use callboard_types::NodeId;
 use futures_util::future::BoxFuture;
@@ -32,17 +34,21 @@ impl RaftTransport for GroupTransport {
             if self.0.directory().addresses(to.node).is_empty() && !to.address.is_empty() {
                 self.0.directory().learn(to.node, to.address.to_owned());
             }
-            self.0.call(to.node, lane, Kind::Raft, body, timeout).await.map_err(|error| match error {
-                PeerError::NotSent(text) => TransportError::Unreachable(text),
-                PeerError::Lost(text) => TransportError::Lost(text),
-                PeerError::TimedOut => TransportError::TimedOut,
-                PeerError::Refused(failure) => TransportError::Refused(failure.text),
-            })
+            self.0
+                .call(to.node, lane, Kind::Raft, body, timeout)
+                .await
+                .map_err(|error| match error {
+                    PeerError::NotSent(text) => TransportError::Unreachable(text),
+                    PeerError::Lost(text) => TransportError::Lost(text),
+                    PeerError::TimedOut => TransportError::TimedOut,
+                    PeerError::Refused(failure) => TransportError::Refused(failure.text),
+                })
         })
     }
 }
 
-/// Carries requests about actors to other nodes: over a link, or directly to a node of this process.
+/// Carries requests about actors to other nodes: over a link, or directly to a node of this
+/// process.
 pub(crate) struct PeerLinks {
     /// This node.
     node: NodeId,
@@ -53,12 +59,17 @@ pub(crate) struct PeerLinks {
 
 impl PeerLinks {
     pub(crate) fn new(node: NodeId, peers: NodeLinks, process: SameProcess, tasks: Tasks) -> Self {
-        Self { node, peers, process, tasks }
+        Self {
+            node,
+            peers,
+            process,
+            tasks,
+        }
     }
 }
 
-/// The nodes of this process: the one beside the app, and that of the shared store. They call each other's handlers directly.
-/// Clones share the list.
+/// The nodes of this process: the one beside the app, and that of the shared store. They call each
+/// other's handlers directly. Clones share the list.
 #[derive(Clone, Default)]
 pub struct SameProcess {
     nodes: Arc<RwLock<BTreeMap<NodeId, ProcessNeighbour>>>,
@@ -71,7 +82,13 @@ struct ProcessNeighbour {
 
 impl SameProcess {
     pub(crate) fn add(&self, node: &NodeIdentity, handlers: PeerHandlers) {
-        let NodeIdentity { node, node_name, cluster, recovery_generation: generation, .. } = node;
+        let NodeIdentity {
+            node,
+            node_name,
+            cluster,
+            recovery_generation: generation,
+            ..
+        } = node;
         let id = PeerId {
             node: *node,
             name: node_name.clone(),
@@ -79,7 +96,13 @@ impl SameProcess {
             recovery_generation: *generation,
             app: None,
         };
-        self.nodes.write().insert(*node, ProcessNeighbour { id: Arc::new(id), handlers: Arc::new(handlers) });
+        self.nodes.write().insert(
+            *node,
+            ProcessNeighbour {
+                id: Arc::new(id),
+                handlers: Arc::new(handlers),
+            },
+        );
     }
 
     /// Removes a node that ends. It still answers the requests that it has.
@@ -94,30 +117,51 @@ impl SameProcess {
 
     /// The other node of this process. Users see a process as one node.
     pub(crate) fn neighbour_of(&self, node: NodeId) -> Option<Arc<PeerId>> {
-        self.nodes.read().values().map(|other| &other.id).find(|other| other.node != node).cloned()
+        self.nodes
+            .read()
+            .values()
+            .map(|other| &other.id)
+            .find(|other| other.node != node)
+            .cloned()
     }
 
     /// The id of the sender and the handlers of the receiver, if both nodes are in this process.
     fn between(&self, from: NodeId, to: NodeId) -> Option<(Arc<PeerId>, Arc<PeerHandlers>)> {
         let nodes = self.nodes.read();
-        Some((nodes.get(&from)?.id.clone(), nodes.get(&to)?.handlers.clone()))
+        Some((
+            nodes.get(&from)?.id.clone(),
+            nodes.get(&to)?.handlers.clone(),
+        ))
     }
 }
 
 impl NodeClient for PeerLinks {
-    fn send(&self, to: NodeId, kind: Kind, body: Bytes, limit: Duration) -> BoxFuture<'_, Result<Bytes, LinkError>> {
+    fn send(
+        &self,
+        to: NodeId,
+        kind: Kind,
+        body: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move {
             let lane = PeerLane::Calls;
             let answer = match (self.process.between(self.node, to), kind) {
                 (Some((from, handlers)), _) => {
-                    let call = PeerCall { from, kind, body, timeout: limit };
+                    let call = PeerCall {
+                        from,
+                        kind,
+                        body,
+                        timeout: limit,
+                    };
                     match tokio::time::timeout(limit, handlers.answer(call, &self.tasks)).await {
                         Ok(answer) => answer.map_err(PeerError::Refused),
                         Err(_) => Err(PeerError::TimedOut),
                     }
                 }
                 // Not repeated: when the node is back, another one may own the actor.
-                (None, Kind::ActorRequest) => self.peers.try_call(to, lane, kind, body, limit).await,
+                (None, Kind::ActorRequest) => {
+                    self.peers.try_call(to, lane, kind, body, limit).await
+                }
                 // Large pages would delay the calls of actors.
                 (None, Kind::BackupScan | Kind::BackupChanges) => {
                     self.peers.call(to, PeerLane::Bulk, kind, body, limit).await

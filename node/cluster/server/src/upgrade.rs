@@ -1,8 +1,9 @@
 //! Switches the protocol of a later version on, when all nodes have that version.
 //!
-//! Until then the nodes write nothing that the earlier version cannot read, so the operator can go back. A request that
-//! needs more asks [`MetaState::uses`] first. Only the node that takes the request checks this: its copy of the meta
-//! state may be ahead of the copies of other nodes, but all of them have the program.
+//! Until then the nodes write nothing that the earlier version cannot read, so the operator can go
+//! back. A request that needs more asks [`MetaState::uses`] first. Only the node that takes the
+//! request checks this: its copy of the meta state may be ahead of the copies of other nodes, but
+//! all of them have the program.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,10 @@ const NAMED: usize = 10;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// These nodes had an earlier version at their last start.
-    #[error("these nodes have an earlier version: {0}. Start them with the later one, or remove them from the cluster")]
+    #[error(
+        "these nodes have an earlier version: {0}. Start them with the later one, or remove them \
+         from the cluster"
+    )]
     Older(String),
     /// These nodes have not answered. They may come back with the earlier version.
     #[error("these nodes do not answer: {0}. Start them, or remove them from the cluster")]
@@ -41,8 +45,9 @@ pub enum Error {
     Late,
 }
 
-/// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This cannot be taken
-/// back. Repeating it is harmless. `answered`: the nodes that have just answered a question.
+/// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This
+/// cannot be taken back. Repeating it is harmless. `answered`: the nodes that have just answered a
+/// question.
 ///
 /// # Errors
 ///
@@ -54,36 +59,62 @@ pub async fn finish(meta: &MetaClient, answered: &BTreeSet<NodeId>) -> Result<()
         return Ok(());
     }
     may_finish(&state, answered)?;
-    match meta.propose(MetaCommand::FinishUpgrade { protocol }).await? {
+    match meta
+        .propose(MetaCommand::FinishUpgrade { protocol })
+        .await?
+    {
         MetaResponse::Done => {}
         MetaResponse::Rejected(why) => return Err(Error::Rejected(why)),
     }
     let mut states = meta.watch();
     let arrived = async { states.wait_for(|state| state.uses(protocol)).await.is_ok() };
-    if tokio::time::timeout(ARRIVES_WITHIN, arrived).await == Ok(true) { Ok(()) } else { Err(Error::Late) }
+    if tokio::time::timeout(ARRIVES_WITHIN, arrived).await == Ok(true) {
+        Ok(())
+    } else {
+        Err(Error::Late)
+    }
 }
 
 /// The latest protocol that any node speaks. This node may lack it.
 fn target(state: &MetaState) -> u32 {
-    state.nodes.values().map(|record| record.protocol).fold(latest_protocol(), u32::max)
+    state
+        .nodes
+        .values()
+        .map(|record| record.protocol)
+        .fold(latest_protocol(), u32::max)
 }
 
-/// The meta group checks the versions, too. But it names only one node, and does not know which nodes answer.
+/// The meta group checks the versions, too. But it names only one node, and does not know which
+/// nodes answer.
 fn may_finish(state: &MetaState, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
     if let Some(older) = names(state, state.nodes_without(target(state))) {
         return Err(Error::Older(older));
     }
-    let silent = state.nodes.keys().copied().filter(|node| !answered.contains(node));
+    let silent = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| !answered.contains(node));
     names(state, silent).map_or(Ok(()), |silent| Err(Error::Silent(silent)))
 }
 
 /// What the status says about an upgrade that has begun.
 pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
-    let latest = state.nodes.values().map(|record| record.protocol).max().filter(|latest| !state.uses(*latest))?;
+    let latest = state
+        .nodes
+        .values()
+        .map(|record| record.protocol)
+        .max()
+        .filter(|latest| !state.uses(*latest))?;
     match names(state, state.nodes_without(latest)) {
         Some(older) => {
-            let what = format!("an upgrade is under way. These nodes have the earlier version: {older}");
-            Some(Problem::new(ProblemKind::UpgradeUnfinished, what, "restart them one by one with the later version"))
+            let what =
+                format!("an upgrade is under way. These nodes have the earlier version: {older}");
+            Some(Problem::new(
+                ProblemKind::UpgradeUnfinished,
+                what,
+                "restart them one by one with the later version",
+            ))
         }
         None => Some(Problem::new(
             ProblemKind::UpgradeUnfinished,
@@ -96,7 +127,10 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
 /// `None` if there are no nodes.
 fn names(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
     let mut records = nodes.filter_map(|node| state.nodes.get(&node));
-    let named = records.by_ref().take(NAMED).map(|record| format!("{} at {}", record.name, record.address));
+    let named = records
+        .by_ref()
+        .take(NAMED)
+        .map(|record| format!("{} at {}", record.name, record.address));
     let named = named.collect::<Vec<_>>().join(", ");
     match records.count() {
         0 => (!named.is_empty()).then_some(named),
@@ -104,15 +138,20 @@ fn names(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<Strin
     }
 }
 
-/// Has the links refuse older nodes as soon as an upgrade is finished. Runs until the node's tasks stop.
+/// Has the links refuse older nodes as soon as an upgrade is finished. Runs until the node's tasks
+/// stop.
 pub(crate) async fn follow(joined: Arc<JoinedNode>) {
     let (mut states, peers) = (joined.meta.watch(), &joined.local.peers);
     loop {
         let protocol = states.borrow_and_update().protocol;
         if protocol > peers.identity().protocol {
             peers.require_protocol(protocol);
-            tracing::info!(protocol, "the upgrade of the cluster is finished: earlier versions cannot take part");
-            // With this row on disk, an earlier version refuses the data directory before it reads the log.
+            tracing::info!(
+                protocol,
+                "the upgrade of the cluster is finished: earlier versions cannot take part"
+            );
+            // With this row on disk, an earlier version refuses the data directory before it reads
+            // the log.
             if let Err(error) = joined.groups().flush().await {
                 tracing::debug!(%error, "the protocol of the cluster is only in the log so far");
             }
@@ -143,19 +182,36 @@ mod tests {
 
     #[test]
     fn the_command_is_proposed_only_if_all_nodes_can_read_it_and_answer() {
-        let (all, two) = (BTreeSet::from([1, 2, 3].map(NodeId)), BTreeSet::from([1, 3].map(NodeId)));
-        assert!(matches!(may_finish(&upgraded(&[1, 2]), &all), Err(Error::Older(names)) if names.ends_with("at c:1")));
+        let (all, two) = (
+            BTreeSet::from([1, 2, 3].map(NodeId)),
+            BTreeSet::from([1, 3].map(NodeId)),
+        );
+        assert!(
+            matches!(may_finish(&upgraded(&[1, 2]), &all), Err(Error::Older(names)) if names.ends_with("at c:1"))
+        );
         let state = upgraded(&[1, 2, 3]);
-        assert!(matches!(may_finish(&state, &two), Err(Error::Silent(names)) if names.ends_with("at b:1")));
+        assert!(
+            matches!(may_finish(&state, &two), Err(Error::Silent(names)) if names.ends_with("at b:1"))
+        );
         assert!(may_finish(&state, &all).is_ok());
     }
 
     #[test]
     fn the_status_names_the_next_step_of_an_upgrade() {
         assert_eq!(problem(&upgraded(&[])), None);
-        assert!(problem(&upgraded(&[1, 3])).unwrap().what.ends_with("at b:1"));
+        assert!(
+            problem(&upgraded(&[1, 3]))
+                .unwrap()
+                .what
+                .ends_with("at b:1")
+        );
         let mut state = upgraded(&[1, 2, 3]);
-        assert!(problem(&state).unwrap().advice.contains("callboard upgrade --finish"));
+        assert!(
+            problem(&state)
+                .unwrap()
+                .advice
+                .contains("callboard upgrade --finish")
+        );
         state.protocol = LATEST_PROTOCOL;
         assert_eq!(problem(&state), None);
     }

@@ -1,9 +1,10 @@
-//! Admission of requests, the same for HTTP and gRPC: whether the API is offered, the limit of requests in progress,
-//! the tokens, and the log of API calls.
+//! Admission of requests, the same for HTTP and gRPC: whether the API is offered, the limit of
+//! requests in progress, the tokens, and the log of API calls.
 //!
-//! Requests that wait for others have limits of their own. While an app handles a call, it makes requests of its own
-//! (state, reminders, timers). With a single limit, many calls could use it up, and the requests that they need would
-//! be refused. Likewise, the start of a workflow waits for the answer of a worker.
+//! Requests that wait for others have limits of their own. While an app handles a call, it makes
+//! requests of its own (state, reminders, timers). With a single limit, many calls could use it up,
+//! and the requests that they need would be refused. Likewise, the start of a workflow waits for
+//! the answer of a worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,13 +53,30 @@ impl RequestAdmission {
         of_operators: watch::Receiver<Option<OperatorSecret>>,
     ) -> Self {
         let counted = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
-        let [calls, others, registry, workflows, workflow_workers, workflow_waits] = counted.clone();
+        let [
+            calls,
+            others,
+            registry,
+            workflows,
+            workflow_workers,
+            workflow_waits,
+        ] = counted.clone();
         metrics.compute(move || {
             let count = counted.iter().map(|counter| counter.count()).sum::<usize>() as f64;
-            vec![computed(GAUGE, "callboard_http_requests_in_flight", "Requests of the API in progress.", count)]
+            vec![computed(
+                GAUGE,
+                "callboard_http_requests_in_flight",
+                "Requests of the API in progress.",
+                count,
+            )]
         });
-        let (tokens, logs_calls) =
-            (AcceptedTokens { of_app: config.api_token.clone(), of_operators }, config.api_logging);
+        let (tokens, logs_calls) = (
+            AcceptedTokens {
+                of_app: config.api_token.clone(),
+                of_operators,
+            },
+            config.api_logging,
+        );
         let metrics = Arc::new(ApiMetrics::register(&config.metrics, metrics));
         Self {
             tokens,
@@ -81,16 +99,25 @@ impl RequestAdmission {
 
     /// The same for the release of a lock, which is a group of its own in Dapr.
     pub(crate) fn offers_unlock(&self, protocol: ApiProtocol) -> bool {
-        self.offers_group(protocol, Some(EndpointGroup { name: "unlock", version: "v1alpha1" }))
+        self.offers_group(
+            protocol,
+            Some(EndpointGroup {
+                name: "unlock",
+                version: "v1alpha1",
+            }),
+        )
     }
 
     fn offers_group(&self, protocol: ApiProtocol, group: Option<EndpointGroup>) -> bool {
-        let Some(resources) = self.resources.with(ResourcePart::Api) else { return true };
+        let Some(resources) = self.resources.with(ResourcePart::Api) else {
+            return true;
+        };
         let rules = resources.configuration.api.as_ref().zip(group);
         rules.is_none_or(|(rules, group)| rules.offers(protocol, group))
     }
 
-    /// Counts a request against its limit until the returned value is dropped. `None` if the limit is reached.
+    /// Counts a request against its limit until the returned value is dropped. `None` if the limit
+    /// is reached.
     pub(crate) fn admit(&self, label: Label) -> Option<OpenCount> {
         self.counter(label).take()
     }
@@ -122,25 +149,51 @@ impl RequestAdmission {
         }
     }
 
-    /// Requests of apps that have been answered since the start. Failures of the node or of a callee do not count.
+    /// Requests of apps that have been answered since the start. Failures of the node or of a
+    /// callee do not count.
     pub fn served(&self) -> u64 {
         self.metrics.served()
     }
 
     /// Requests in progress, without those that wait for a workflow.
     pub fn in_progress(&self) -> usize {
-        let counters = [&self.calls, &self.others, &self.registry, &self.workflows, &self.workflow_workers];
+        let counters = [
+            &self.calls,
+            &self.others,
+            &self.registry,
+            &self.workflows,
+            &self.workflow_workers,
+        ];
         counters.iter().map(|counter| counter.count()).sum()
     }
 
-    /// The entry for the log of API calls. `None`: the call is not logged. `method` gets whether paths are hidden.
-    pub(crate) fn log(&self, label: Label, headers: &HeaderMap, method: impl FnOnce(bool) -> String) -> Option<ApiLog> {
+    /// The entry for the log of API calls. `None`: the call is not logged. `method` gets whether
+    /// paths are hidden.
+    pub(crate) fn log(
+        &self,
+        label: Label,
+        headers: &HeaderMap,
+        method: impl FnOnce(bool) -> String,
+    ) -> Option<ApiLog> {
         let logging = self.resources.with(ResourcePart::ApiLogging);
-        let ApiLoggingSpec { enabled, obfuscate_urls, omit_health_checks } =
-            logging.map(|resources| resources.configuration.telemetry.api_logging).unwrap_or_default();
-        let is_logged = self.logs_calls.or(enabled).unwrap_or(false) && !(omit_health_checks && label == Label::Health);
-        let user_agent = || headers.get(USER_AGENT).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        is_logged.then(|| ApiLog { method: method(obfuscate_urls), user_agent: user_agent() })
+        let ApiLoggingSpec {
+            enabled,
+            obfuscate_urls,
+            omit_health_checks,
+        } = logging
+            .map(|resources| resources.configuration.telemetry.api_logging)
+            .unwrap_or_default();
+        let is_logged = self.logs_calls.or(enabled).unwrap_or(false)
+            && !(omit_health_checks && label == Label::Health);
+        let user_agent = || {
+            headers
+                .get(USER_AGENT)
+                .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+        };
+        is_logged.then(|| ApiLog {
+            method: method(obfuscate_urls),
+            user_agent: user_agent(),
+        })
     }
 }
 
@@ -148,9 +201,11 @@ impl RequestAdmission {
 fn group(label: Label) -> Option<EndpointGroup> {
     let (name, version) = match label {
         Label::Invoke => ("invoke", "v1"),
-        Label::ActorMethod | Label::ActorState | Label::ActorReminder | Label::ActorTimer | Label::ActorDelete => {
-            ("actors", "v1")
-        }
+        Label::ActorMethod
+        | Label::ActorState
+        | Label::ActorReminder
+        | Label::ActorTimer
+        | Label::ActorDelete => ("actors", "v1"),
         Label::ActorEvents => ("actors", "v1alpha1"),
         Label::TopicEvents => ("subscribe", "v1alpha1"),
         Label::State => ("state", "v1"),
@@ -169,7 +224,11 @@ fn group(label: Label) -> Option<EndpointGroup> {
 }
 
 pub fn overloaded() -> ApiError {
-    ApiError::new(ApiCode::Overloaded, "too many requests in progress on this node").retry_after(RETRY_AFTER)
+    ApiError::new(
+        ApiCode::Overloaded,
+        "too many requests in progress on this node",
+    )
+    .retry_after(RETRY_AFTER)
 }
 
 /// An entry of the log of API calls. Its fields are Dapr's.
@@ -180,11 +239,19 @@ pub struct ApiLog {
 }
 
 impl ApiLog {
-    /// `protocol` is HTTP or gRPC, `code` a status of that protocol, and `size` the length of the answer.
+    /// `protocol` is HTTP or gRPC, `code` a status of that protocol, and `size` the length of the
+    /// answer.
     pub fn write(self, protocol: &str, code: u16, size: Option<u64>, took: Duration) {
         let duration = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let Self { method, user_agent } = self;
-        tracing::info!(method, useragent = user_agent, code, size, duration, "{protocol} API Called");
+        tracing::info!(
+            method,
+            useragent = user_agent,
+            code,
+            size,
+            duration,
+            "{protocol} API Called"
+        );
     }
 }
 
@@ -206,7 +273,8 @@ mod tests {
         );
         let call = admission.admit(Label::ActorMethod);
         assert!(call.is_some() && admission.admit(Label::Invoke).is_none());
-        let held = [Label::WorkflowWait, Label::Workflows, Label::WorkflowWorker].map(|label| admission.admit(label));
+        let held = [Label::WorkflowWait, Label::Workflows, Label::WorkflowWorker]
+            .map(|label| admission.admit(label));
         assert!(held.iter().all(Option::is_some) && admission.admit(Label::WorkflowWait).is_none());
         assert_eq!(admission.in_progress(), 3);
         assert!(admission.admit(Label::ActorState).is_some());

@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::metadata;
 
-/// How many Components one node names, how many paths of a subscription, and how many characters of a text.
+/// How many Components one node names, how many paths of a subscription, and how many characters of
+/// a text.
 const MAX_COMPONENTS: usize = 1_000;
 const MAX_TARGETS: usize = 8;
 const MAX_TEXT: usize = 400;
 
-/// Asks a node for the id and the namespace of its app. Gossip names only the apps that have a port.
+/// Asks a node for the id and the namespace of its app. Gossip names only the apps that have a
+/// port.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppNameQuestion;
 
@@ -51,17 +53,26 @@ pub fn answer(
     resources: Arc<LiveResources>,
     subscriber: Arc<OnceLock<Subscriber>>,
 ) -> QuestionHandlers {
-    let names = (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
+    let names =
+        (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
     let handlers = handlers.on(move |_: AppNameQuestion| names.clone());
-    handlers.on(move |AppInventoryQuestion(app_id): AppInventoryQuestion| -> Option<AppInventory> {
-        let resources = resources.now();
-        let subscriptions = subscriber.get().map(Subscriber::subscriptions).unwrap_or_default();
-        (app_id == config.app_id).then(|| AppInventory {
-            namespace: config.namespace.clone(),
-            components: components(&resources),
-            subscriptions: subscriptions.iter().map(|one| subscription(one, &resources)).collect(),
-        })
-    })
+    handlers.on(
+        move |AppInventoryQuestion(app_id): AppInventoryQuestion| -> Option<AppInventory> {
+            let resources = resources.now();
+            let subscriptions = subscriber
+                .get()
+                .map(Subscriber::subscriptions)
+                .unwrap_or_default();
+            (app_id == config.app_id).then(|| AppInventory {
+                namespace: config.namespace.clone(),
+                components: components(&resources),
+                subscriptions: subscriptions
+                    .iter()
+                    .map(|one| subscription(one, &resources))
+                    .collect(),
+            })
+        },
+    )
 }
 
 fn components(resources: &Resources) -> Vec<AppComponentLine> {
@@ -70,27 +81,45 @@ fn components(resources: &Resources) -> Vec<AppComponentLine> {
         kind: shortened(kind, MAX_TEXT),
         ..AppComponentLine::default()
     };
-    let unused = resources
-        .unused
-        .iter()
-        .map(|one| AppComponentLine { ignored: Some(shortened(&one.reason, MAX_TEXT)), ..line(&one.name, &one.kind) });
+    let unused = resources.unused.iter().map(|one| AppComponentLine {
+        ignored: Some(shortened(&one.reason, MAX_TEXT)),
+        ..line(&one.name, &one.kind)
+    });
     let stores = resources.stores.iter().map(|store| AppComponentLine {
         key_prefix: Some(store.prefix.clone()),
         is_encrypted: store.encryption.is_some(),
         ..line(&store.name, &store.kind)
     });
     // Dapr's metadata leaves out the default pub/sub.
-    let pubsubs = resources.pubsubs.iter().map(|one| line(&one.name, &one.kind));
-    let others =
-        metadata::others(resources).filter(|one| resources.pubsub(one.name).is_none_or(|bus| bus.kind != one.kind));
-    unused.chain(stores).chain(pubsubs).chain(others.map(|one| line(one.name, one.kind))).take(MAX_COMPONENTS).collect()
+    let pubsubs = resources
+        .pubsubs
+        .iter()
+        .map(|one| line(&one.name, &one.kind));
+    let others = metadata::others(resources).filter(|one| {
+        resources
+            .pubsub(one.name)
+            .is_none_or(|bus| bus.kind != one.kind)
+    });
+    unused
+        .chain(stores)
+        .chain(pubsubs)
+        .chain(others.map(|one| line(one.name, one.kind)))
+        .take(MAX_COMPONENTS)
+        .collect()
 }
 
 fn subscription(one: &TopicSubscription, resources: &Resources) -> AppSubscriptionLine {
-    let component = resources.pubsub(&one.pubsub).filter(|component| component.may_subscribe(&one.topic));
+    let component = resources
+        .pubsub(&one.pubsub)
+        .filter(|component| component.may_subscribe(&one.topic));
     let targets = match &one.actor {
         Some(actors) => vec![format!("{}.{}", actors.actor_type, actors.method)],
-        None => one.rules.iter().take(MAX_TARGETS).map(|rule| shortened(&rule.path, MAX_TEXT)).collect(),
+        None => one
+            .rules
+            .iter()
+            .take(MAX_TARGETS)
+            .map(|rule| shortened(&rule.path, MAX_TEXT))
+            .collect(),
     };
     AppSubscriptionLine {
         pubsub: one.pubsub.clone(),

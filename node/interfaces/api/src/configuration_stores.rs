@@ -1,4 +1,5 @@
-//! Which configuration stores the apps of the cluster have. Each node knows only those of its own resource files.
+//! Which configuration stores the apps of the cluster have. Each node knows only those of its own
+//! resource files.
 
 use std::sync::Arc;
 
@@ -30,12 +31,20 @@ pub struct DefinedStore {
 }
 
 /// Adds the answer of this node. `namespace` is that of its app.
-pub fn answer(handlers: QuestionHandlers, resources: Arc<LiveResources>, namespace: String) -> QuestionHandlers {
+pub fn answer(
+    handlers: QuestionHandlers,
+    resources: Arc<LiveResources>,
+    namespace: String,
+) -> QuestionHandlers {
     handlers.on(move |_: DefinedStoresQuestion| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
         for store in resources.now().configurations.iter().take(MAX_STORES) {
             let (namespace, name) = (namespace.clone(), store.name.clone());
-            defined.push(DefinedStore { namespace, name, is_encrypted: store.encryption.is_some() });
+            defined.push(DefinedStore {
+                namespace,
+                name,
+                is_encrypted: store.encryption.is_some(),
+            });
         }
         defined
     })

@@ -74,7 +74,8 @@ pub struct NodeContext {
     pub ports: BoundPorts,
     /// The store that the node shares with others on this machine. `None`: it has its own store.
     pub shared: Option<SharedStore>,
-    /// The building blocks of the shared store's node. They live while this process holds the store.
+    /// The building blocks of the shared store's node. They live while this process holds the
+    /// store.
     pub(crate) store_blocks: watch::Receiver<Weak<BuildingBlocks>>,
     /// Components, policies and the Configuration. They change when their files do.
     pub resources: Arc<LiveResources>,
@@ -110,7 +111,16 @@ impl NodeContext {
         resources: Arc<LiveResources>,
         ports: BoundPorts,
     ) -> Self {
-        let BuildingBlocks { app, actors, broker, subscriber, workflows, registry, backup, backup_source } = blocks;
+        let BuildingBlocks {
+            app,
+            actors,
+            broker,
+            subscriber,
+            workflows,
+            registry,
+            backup,
+            backup_source,
+        } = blocks;
         let config = cluster.joined.local.config.clone();
         let components = ComponentCalls::new(&config.metrics, &config.namespace);
         let publishes = PublishCounts::new(&config.metrics, &config.namespace);
@@ -164,7 +174,8 @@ impl NodeContext {
 pub enum NodePhase {
     /// The listeners are open, and the node opens its partitions.
     Starting,
-    /// Apps can use the API: `healthz/outbound` answers 204. This does not depend on this node's app.
+    /// Apps can use the API: `healthz/outbound` answers 204. This does not depend on this node's
+    /// app.
     Outbound,
     /// The app, if there is one, has answered and its types are hosted: `healthz` answers 204.
     Ready,

@@ -1,8 +1,9 @@
 //! Lists with a filter over the rows of all partitions.
 //!
-//! Rows are sorted by namespace, type, id and key. So a list starts at the first row that its filter may match, skips
-//! types and ids without a match, and ends behind the last match. If an answer has read too many rows, or has large ones,
-//! it ends early and says where the next request continues, so that no match is lost.
+//! Rows are sorted by namespace, type, id and key. So a list starts at the first row that its
+//! filter may match, skips types and ids without a match, and ends behind the last match. If an
+//! answer has read too many rows, or has large ones, it ends early and says where the next request
+//! continues, so that no match is lost.
 //!
 //! The filters are pure code. The caller of [`walk`] passes the function that reads the rows.
 
@@ -57,8 +58,8 @@ pub struct FilteredRows<R> {
     pub more: Option<ScanPosition>,
 }
 
-/// Finds the rows behind `after` that match `filter`. `read` returns the next rows behind a position, in order.
-/// `position` returns the position of a row.
+/// Finds the rows behind `after` that match `filter`. `read` returns the next rows behind a
+/// position, in order. `position` returns the position of a row.
 pub async fn walk<R, E, F>(
     filter: &impl RowFilter,
     after: Option<ScanPosition>,
@@ -71,7 +72,9 @@ where
     F: Future<Output = Result<GatheredRows<R>, E>>,
 {
     let mut rows = Vec::new();
-    let Some(start) = filter.start() else { return Ok(FilteredRows { rows, more: None }) };
+    let Some(start) = filter.start() else {
+        return Ok(FilteredRows { rows, more: None });
+    };
     let mut after = after.map_or_else(|| start.clone(), |after| after.max(start.clone()));
     let (mut visited, mut bytes) = (0, 0);
     loop {
@@ -85,7 +88,8 @@ where
                 continue;
             }
             let mut verdict = filter.judge(&at.0, &at.1);
-            if verdict == FilterVerdict::Wanted && at.0.is_of_service() && !filter.shows_workflows() {
+            if verdict == FilterVerdict::Wanted && at.0.is_of_service() && !filter.shows_workflows()
+            {
                 verdict = FilterVerdict::Jump(behind_type(&at.0));
             }
             after = at;
@@ -94,7 +98,10 @@ where
                     bytes += row.size();
                     rows.push(row);
                     if rows.len() == bounds.limit || bytes >= bounds.bytes {
-                        return Ok(FilteredRows { rows, more: Some(after) });
+                        return Ok(FilteredRows {
+                            rows,
+                            more: Some(after),
+                        });
                     }
                 }
                 FilterVerdict::Jump(to) => after = after.max(to),
@@ -105,7 +112,10 @@ where
             return Ok(FilteredRows { rows, more: None });
         }
         if visited >= bounds.visited {
-            return Ok(FilteredRows { rows, more: Some(after) });
+            return Ok(FilteredRows {
+                rows,
+                more: Some(after),
+            });
         }
     }
 }
@@ -114,7 +124,8 @@ where
 pub struct NamespaceRows<'a, J> {
     /// `None`: all namespaces.
     pub only: Option<&'a str>,
-    /// Judges a row by the filter for its namespace, which is the first argument. See [`judge_from_start`].
+    /// Judges a row by the filter for its namespace, which is the first argument. See
+    /// [`judge_from_start`].
     pub judge_in: J,
 }
 
@@ -128,12 +139,21 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
         if self.only.is_some_and(|only| only != namespace) {
             return FilterVerdict::Beyond;
         }
-        // Lists of state do not show the rows of pub/sub. They follow all other rows of their namespace.
+        // Lists of state do not show the rows of pub/sub. They follow all other rows of their
+        // namespace.
         let is_hidden = is_of_topics(&actor.namespace);
-        let verdict = if is_hidden { FilterVerdict::Beyond } else { (self.judge_in)(namespace, actor, key) };
+        let verdict = if is_hidden {
+            FilterVerdict::Beyond
+        } else {
+            (self.judge_in)(namespace, actor, key)
+        };
         match verdict {
-            FilterVerdict::Beyond if self.only.is_none() => FilterVerdict::Jump(behind_namespace(namespace)),
-            verdict @ (FilterVerdict::Wanted | FilterVerdict::Jump(_) | FilterVerdict::Beyond) => verdict,
+            FilterVerdict::Beyond if self.only.is_none() => {
+                FilterVerdict::Jump(behind_namespace(namespace))
+            }
+            verdict @ (FilterVerdict::Wanted | FilterVerdict::Jump(_) | FilterVerdict::Beyond) => {
+                verdict
+            }
         }
     }
 }
@@ -152,9 +172,15 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
 
     fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
         let verdict = self.filter.judge(actor, key);
-        let Some(has_instance) = &self.has_instance else { return verdict };
+        let Some(has_instance) = &self.has_instance else {
+            return verdict;
+        };
         if actor.is_companion() || (actor.is_instance() && verdict == FilterVerdict::Wanted) {
-            if has_instance(actor) { FilterVerdict::Wanted } else { FilterVerdict::Jump(behind_id(actor)) }
+            if has_instance(actor) {
+                FilterVerdict::Wanted
+            } else {
+                FilterVerdict::Jump(behind_id(actor))
+            }
         } else if verdict == FilterVerdict::Beyond {
             FilterVerdict::Jump(before(COMPANIONS_NAMESPACE, "", ""))
         } else {
@@ -167,12 +193,13 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
     }
 }
 
-/// The verdict of a filter for a list that has not begun at the start of that filter: a jump goes at least there.
+/// The verdict of a filter for a list that has not begun at the start of that filter: a jump goes
+/// at least there.
 pub fn judge_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str) -> FilterVerdict {
     match filter.judge(actor, key) {
-        FilterVerdict::Jump(to) => {
-            filter.start().map_or(FilterVerdict::Beyond, |start| FilterVerdict::Jump(to.max(start)))
-        }
+        FilterVerdict::Jump(to) => filter.start().map_or(FilterVerdict::Beyond, |start| {
+            FilterVerdict::Jump(to.max(start))
+        }),
         verdict @ (FilterVerdict::Wanted | FilterVerdict::Beyond) => verdict,
     }
 }
@@ -188,7 +215,9 @@ pub struct ActorRows<'a> {
 impl ActorRows<'_> {
     pub fn holds(&self, actor: &ActorKey) -> bool {
         *actor.namespace == *self.namespace
-            && self.actor_type.is_none_or(|kind| *actor.actor_type == *kind)
+            && self
+                .actor_type
+                .is_none_or(|kind| *actor.actor_type == *kind)
             && self.id.is_none_or(|id| *actor.actor_id == *id)
     }
 }
@@ -196,7 +225,11 @@ impl ActorRows<'_> {
 impl RowFilter for ActorRows<'_> {
     fn start(&self) -> Option<ScanPosition> {
         let id = self.actor_type.and(self.id).unwrap_or_default();
-        Some(before(self.namespace, self.actor_type.unwrap_or_default(), id))
+        Some(before(
+            self.namespace,
+            self.actor_type.unwrap_or_default(),
+            id,
+        ))
     }
 
     fn judge(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
@@ -217,8 +250,8 @@ impl RowFilter for ActorRows<'_> {
     }
 }
 
-/// The rows of one namespace whose Dapr key `app||type||id||key` begins with a prefix. The parts may themselves contain
-/// `||`, so the joined text counts.
+/// The rows of one namespace whose Dapr key `app||type||id||key` begins with a prefix. The parts
+/// may themselves contain `||`, so the joined text counts.
 pub struct PrefixRows<'a, A> {
     pub namespace: &'a str,
     pub prefix: &'a str,
@@ -230,11 +263,14 @@ pub struct PrefixRows<'a, A> {
 
 impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
     fn start(&self) -> Option<ScanPosition> {
-        let first = self.apps.iter().filter_map(|app| match rest(self.prefix, app) {
-            PrefixRest::All => Some(""),
-            PrefixRest::Of(rest) => Some(first_part(rest)),
-            PrefixRest::None => None,
-        });
+        let first = self
+            .apps
+            .iter()
+            .filter_map(|app| match rest(self.prefix, app) {
+                PrefixRest::All => Some(""),
+                PrefixRest::Of(rest) => Some(first_part(rest)),
+                PrefixRest::None => None,
+            });
         first.min().map(|kind| before(self.namespace, kind, ""))
     }
 
@@ -256,7 +292,8 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
         match rest(of_type, id) {
             PrefixRest::All => FilterVerdict::Wanted,
             PrefixRest::Of(rest) => by_key(actor, key, rest),
-            // An id that matches begins with the first part of the remaining prefix, so it does not sort before that.
+            // An id that matches begins with the first part of the remaining prefix, so it does not
+            // sort before that.
             PrefixRest::None if id < first_part(of_type) => {
                 FilterVerdict::Jump(before(self.namespace, kind, first_part(of_type)))
             }
@@ -280,7 +317,8 @@ fn by_key(at: &ActorKey, key: &str, beginning: &str) -> FilterVerdict {
     }
 }
 
-/// All state rows of one namespace whose Dapr key begins with a prefix: first those of actors, then those of buckets.
+/// All state rows of one namespace whose Dapr key begins with a prefix: first those of actors, then
+/// those of buckets.
 pub struct StateRowsByPrefix<'a, A>(pub PrefixRows<'a, A>);
 
 impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
@@ -299,8 +337,12 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
                 }
             }
             None => match self.0.judge(at, key) {
-                FilterVerdict::Beyond if *at.namespace == *self.0.namespace => FilterVerdict::Jump(self.first_bucket()),
-                verdict @ (FilterVerdict::Wanted | FilterVerdict::Jump(_) | FilterVerdict::Beyond) => verdict,
+                FilterVerdict::Beyond if *at.namespace == *self.0.namespace => {
+                    FilterVerdict::Jump(self.first_bucket())
+                }
+                verdict @ (FilterVerdict::Wanted
+                | FilterVerdict::Jump(_)
+                | FilterVerdict::Beyond) => verdict,
             },
         }
     }
@@ -323,11 +365,16 @@ impl<A> PrefixRows<'_, A> {
             PrefixRest::Of(rest) => kind > rest && !kind.starts_with(rest),
             PrefixRest::None => true,
         });
-        if is_beyond { FilterVerdict::Beyond } else { FilterVerdict::Jump(behind_type(actor)) }
+        if is_beyond {
+            FilterVerdict::Beyond
+        } else {
+            FilterVerdict::Jump(behind_type(actor))
+        }
     }
 }
 
-/// The values that apps have in this bucket, and in those that differ from it only by a later partition key.
+/// The values that apps have in this bucket, and in those that differ from it only by a later
+/// partition key.
 pub struct StoreValueRows(pub StateBucket);
 
 impl RowFilter for StoreValueRows {
@@ -336,11 +383,19 @@ impl RowFilter for StoreValueRows {
     }
 
     fn judge(&self, at: &ActorKey, _key: &str) -> FilterVerdict {
-        let StateBucket { namespace, store, prefix, .. } = &self.0;
-        let is_wanted =
-            |found: &StateBucket| found.namespace == *namespace && found.store == *store && found.prefix == *prefix;
+        let StateBucket {
+            namespace,
+            store,
+            prefix,
+            ..
+        } = &self.0;
+        let is_wanted = |found: &StateBucket| {
+            found.namespace == *namespace && found.store == *store && found.prefix == *prefix
+        };
         match StateBucket::at(at).filter(is_wanted) {
-            Some(found) if bucket::is_reserved(&found.partition_key) => FilterVerdict::Jump(behind_id(at)),
+            Some(found) if bucket::is_reserved(&found.partition_key) => {
+                FilterVerdict::Jump(behind_id(at))
+            }
             Some(_) => FilterVerdict::Wanted,
             None => FilterVerdict::Beyond,
         }
@@ -372,7 +427,11 @@ fn rest<'a>(prefix: &'a str, part: &str) -> PrefixRest<'a> {
 fn first_part(prefix: &str) -> &str {
     // A `|` at the end may be the first half of a separator.
     let part = prefix.split("||").next().unwrap_or_default();
-    if part.len() == prefix.len() { part.strip_suffix('|').unwrap_or(part) } else { part }
+    if part.len() == prefix.len() {
+        part.strip_suffix('|').unwrap_or(part)
+    } else {
+        part
+    }
 }
 
 /// The position before all rows of an actor. No row has an empty key.
@@ -380,7 +439,8 @@ pub fn before(namespace: &str, actor_type: &str, id: &str) -> ScanPosition {
     (ActorKey::new(namespace, actor_type, id), String::new())
 }
 
-/// The position behind all actors, buckets and marks of a namespace. The keys of the last two continue it with a NUL.
+/// The position behind all actors, buckets and marks of a namespace. The keys of the last two
+/// continue it with a NUL.
 pub fn behind_namespace(namespace: &str) -> ScanPosition {
     before(&format!("{namespace}\x01"), "", "")
 }
@@ -391,7 +451,11 @@ fn behind_type(actor: &ActorKey) -> ScanPosition {
 }
 
 fn behind_id(actor: &ActorKey) -> ScanPosition {
-    before(&actor.namespace, &actor.actor_type, &format!("{}\0", actor.actor_id))
+    before(
+        &actor.namespace,
+        &actor.actor_type,
+        &format!("{}\0", actor.actor_id),
+    )
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@
 //!   reflection   the description of the API, for tools
 //! ```
 //!
-//! The [operations](crate::operations) and the [admission](crate::admission) of requests are shared with
-//! HTTP. Calls of services that the node does not know are passed on to apps.
+//! The [operations](crate::operations) and the [admission](crate::admission) of requests are shared
+//! with HTTP. Calls of services that the node does not know are passed on to apps.
 
 mod actors;
 mod bindings;
@@ -98,16 +98,37 @@ struct GrpcApiInner {
 }
 
 impl GrpcApi {
-    pub(crate) fn new(node: Arc<NodeContext>, invoker: ServiceInvoker, admission: Arc<RequestAdmission>) -> Self {
-        let inner = GrpcApiInner { node, invoker, admission, reflection: ReflectionService::new() };
-        Self { inner: Arc::new(inner), client: None }
+    pub(crate) fn new(
+        node: Arc<NodeContext>,
+        invoker: ServiceInvoker,
+        admission: Arc<RequestAdmission>,
+    ) -> Self {
+        let inner = GrpcApiInner {
+            node,
+            invoker,
+            admission,
+            reflection: ReflectionService::new(),
+        };
+        Self {
+            inner: Arc::new(inner),
+            client: None,
+        }
     }
 }
 
 impl RequestHandler for GrpcApi {
     async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedAnswer> {
-        let Some(kind) = request.headers().get(CONTENT_TYPE).filter(|kind| is_grpc(kind)).cloned() else {
-            return text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "this port speaks gRPC only\n").map(ServedAnswer::from);
+        let Some(kind) = request
+            .headers()
+            .get(CONTENT_TYPE)
+            .filter(|kind| is_grpc(kind))
+            .cloned()
+        else {
+            return text(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "this port speaks gRPC only\n",
+            )
+            .map(ServedAnswer::from);
         };
         let started = clock::monotonic();
         let admission = &self.inner.admission;
@@ -124,13 +145,27 @@ impl RequestHandler for GrpcApi {
         let label = called.label();
         let is_subscription = matches!(called, CalledMethod::Dapr(rpc) if rpc.is_subscription());
         if called == CalledMethod::Dapr(DaprMethod::TaskHub(TaskHubMethod::CompleteActivity)) {
-            request.extensions_mut().insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
+            request
+                .extensions_mut()
+                .insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
         }
         let slot = admission.admit(label);
-        let log = admission.log(label, request.headers(), |_| request.uri().path().to_owned());
+        let log = admission.log(label, request.headers(), |_| {
+            request.uri().path().to_owned()
+        });
         let (metrics, uri) = (admission.metrics.clone(), request.uri().clone());
         let (span, status, code, lengths) = (Span::none(), None, None, None);
-        let mut rpc = CalledRpc { metrics, label, uri, started, log, span, status, code, lengths };
+        let mut rpc = CalledRpc {
+            metrics,
+            label,
+            uri,
+            started,
+            log,
+            span,
+            status,
+            code,
+            lengths,
+        };
         // Only a message that is read as a whole counts.
         let mut asked = 0;
         let response = match &slot {
@@ -139,10 +174,14 @@ impl RequestHandler for GrpcApi {
                 if let Some(client) = self.client.filter(|_| label == Label::WorkflowWorker) {
                     head.extensions.insert(client);
                 }
-                // No limit here, because the call may stream. Each message is checked when it is read.
+                // No limit here, because the call may stream. Each message is checked when it is
+                // read.
                 let (body, until_answer) = Body::received(body, head.version, u64::MAX);
                 let request = Request::from_parts(head, body);
-                let response = self.inner.admitted(called, kind, request, &mut rpc.span).await;
+                let response = self
+                    .inner
+                    .admitted(called, kind, request, &mut rpc.span)
+                    .await;
                 asked = until_answer.bytes();
                 response
             }
@@ -151,15 +190,23 @@ impl RequestHandler for GrpcApi {
         let answered = response.body().length_in_memory();
         rpc.status = status::code_in(response.headers()).or(answered.map(|_| Code::Ok));
         rpc.code = response.extensions().get::<ApiCode>().copied();
-        rpc.lengths = answered.filter(|_| asked > 0).map(|answered| [asked, answered]);
-        // A subscription lasts until the node closes its servers. As a request in progress, it would delay that. There is
-        // another limit for the number of subscriptions.
+        rpc.lengths = answered
+            .filter(|_| asked > 0)
+            .map(|answered| [asked, answered]);
+        // A subscription lasts until the node closes its servers. As a request in progress, it
+        // would delay that. There is another limit for the number of subscriptions.
         let slot = slot.filter(|_| !is_subscription);
-        response.map(|body| ServedAnswer { body: body.observed(move |frame| rpc.read(frame)), slot })
+        response.map(|body| ServedAnswer {
+            body: body.observed(move |frame| rpc.read(frame)),
+            slot,
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: Some(client), ..self.clone() }
+        Self {
+            client: Some(client),
+            ..self.clone()
+        }
     }
 }
 
@@ -174,10 +221,13 @@ impl GrpcApiInner {
     ) -> Response<Body> {
         let headers = request.headers_mut();
         let read = read_trace(headers).map_err(InvalidTraceHeaders::from);
-        let trace = match read.and_then(|()| trace_context::accept(headers, rand::random, export::samples)) {
+        let trace = match read
+            .and_then(|()| trace_context::accept(headers, rand::random, export::samples))
+        {
             Ok(trace) => trace,
             Err(invalid) => {
-                // The token is not checked yet, and behind a proxy a stranger may share the connection of a worker.
+                // The token is not checked yet, and behind a proxy a stranger may share the
+                // connection of a worker.
                 taskhub::settle_upload(request.extensions());
                 return unary::ended(GrpcStatus::new(Code::InvalidArgument, invalid.to_string()));
             }
@@ -188,7 +238,11 @@ impl GrpcApiInner {
             span.set_attribute("dapr.api", request.uri().path());
             tag_headers(span, request.headers());
         }
-        if let Err(denied) = self.admission.tokens.authorize(RouteRight::App, request.headers_mut()) {
+        if let Err(denied) = self
+            .admission
+            .tokens
+            .authorize(RouteRight::App, request.headers_mut())
+        {
             taskhub::settle_upload(request.extensions());
             return unary::ended(unauthenticated(denied));
         }
@@ -203,11 +257,17 @@ impl GrpcApiInner {
                 response
             }
             CalledMethod::Unsupported(part) => unary::refused(part.refused()),
-            CalledMethod::NotOffered => {
-                unary::ended(GrpcStatus::new(Code::Unimplemented, "requested endpoint is not available"))
-            }
+            CalledMethod::NotOffered => unary::ended(GrpcStatus::new(
+                Code::Unimplemented,
+                "requested endpoint is not available",
+            )),
             CalledMethod::Unknown => {
-                let (service, name) = request.uri().path().trim_start_matches('/').split_once('/').unwrap_or_default();
+                let (service, name) = request
+                    .uri()
+                    .path()
+                    .trim_start_matches('/')
+                    .split_once('/')
+                    .unwrap_or_default();
                 let why = format!("unknown method {name} for service {service}");
                 unary::ended(GrpcStatus::new(Code::Unimplemented, why))
             }
@@ -215,10 +275,17 @@ impl GrpcApiInner {
                 let request = request.map(|messages| streams::until_draining(&self.node, messages));
                 self.reflection.answer(version, request).await
             }
-            CalledMethod::OfApp => Box::pin(self.invoker.proxy(request)).await.unwrap_or_else(unary::ended),
+            CalledMethod::OfApp => Box::pin(self.invoker.proxy(request))
+                .await
+                .unwrap_or_else(unary::ended),
         };
-        if let Some(CalledService { app_id, method }) = response.extensions().get().filter(|_| span.is_recorded()) {
-            span.set_name(format!("CallLocal/{app_id}/{}", method.trim_start_matches('/')));
+        if let Some(CalledService { app_id, method }) =
+            response.extensions().get().filter(|_| span.is_recorded())
+        {
+            span.set_name(format!(
+                "CallLocal/{app_id}/{}",
+                method.trim_start_matches('/')
+            ));
             span.set_attribute("rpc.service", "ServiceInvocation");
             span.set_attribute("net.peer.name", app_id);
         }
@@ -226,11 +293,21 @@ impl GrpcApiInner {
         response
     }
 
-    async fn answer(self: &Arc<Self>, rpc: DaprMethod, request: Request<Body>, span: &mut Span) -> Response<Body> {
+    async fn answer(
+        self: &Arc<Self>,
+        rpc: DaprMethod,
+        request: Request<Body>,
+        span: &mut Span,
+    ) -> Response<Body> {
         let node = &self.node;
         let (head, body) = request.into_parts();
         if rpc == DaprMethod::SubscribeTopicEvents {
-            return Box::pin(topic_streams::subscribe(node, node.config.http.max_body, body)).await;
+            return Box::pin(topic_streams::subscribe(
+                node,
+                node.config.http.max_body,
+                body,
+            ))
+            .await;
         }
         if rpc == DaprMethod::SubscribeActorEvents {
             // The stream would delay the shutdown like a call.
@@ -250,7 +327,9 @@ impl GrpcApiInner {
             message.map_err(GrpcStatus::from)
         };
         match message {
-            Ok(body) if body.len() > LARGE_BODY => Box::pin(self.dispatch_large(rpc, head, body, span)).await,
+            Ok(body) if body.len() > LARGE_BODY => {
+                Box::pin(self.dispatch_large(rpc, head, body, span)).await
+            }
             Ok(body) => self.dispatch(rpc, head, body, span).await,
             Err(status) => unary::ended(status),
         }
@@ -269,14 +348,22 @@ impl GrpcApiInner {
             let response = api.dispatch(rpc, head, body, &mut lent).await;
             Ok((response, lent))
         });
-        answer.await.map_or_else(unary::refused, |(response, lent)| {
-            *span = lent;
-            response
-        })
+        answer
+            .await
+            .map_or_else(unary::refused, |(response, lent)| {
+                *span = lent;
+                response
+            })
     }
 
     /// Answers a call whose request is the one message in `body`.
-    async fn dispatch(&self, rpc: DaprMethod, head: Parts, body: Bytes, span: &mut Span) -> Response<Body> {
+    async fn dispatch(
+        &self,
+        rpc: DaprMethod,
+        head: Parts,
+        body: Bytes,
+        span: &mut Span,
+    ) -> Response<Body> {
         let node = &self.node;
         let limit = node.config.http.max_body;
         let span = (span, head.uri.path());
@@ -284,92 +371,184 @@ impl GrpcApiInner {
         match rpc {
             DaprMethod::InvokeActor => {
                 let calls = self.invoker.calls();
-                unary::answer(limit, body, |asked| actors::invoke(node, calls, &head.headers, asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::invoke(node, calls, &head.headers, asked)
+                })
+                .await
             }
-            DaprMethod::GetActorState => unary::answer(limit, body, |asked| actors::get_state(node, asked)).await,
+            DaprMethod::GetActorState => {
+                unary::answer(limit, body, |asked| actors::get_state(node, asked)).await
+            }
             DaprMethod::ExecuteActorStateTransaction => {
-                unary::answer(limit, body, |asked| actors::save_state(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::save_state(node, source(), asked)
+                })
+                .await
             }
             DaprMethod::RegisterActorReminder => {
-                unary::answer(limit, body, |asked| actors::put_reminder(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::put_reminder(node, source(), asked)
+                })
+                .await
             }
             DaprMethod::UnregisterActorReminder => {
-                unary::answer(limit, body, |asked| actors::delete_reminder(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::delete_reminder(node, source(), asked)
+                })
+                .await
             }
             DaprMethod::UnregisterActorRemindersByType => {
-                unary::answer(limit, body, |asked| actors::delete_reminders(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::delete_reminders(node, source(), asked)
+                })
+                .await
             }
-            DaprMethod::GetActorReminder => unary::answer(limit, body, |asked| actors::get_reminder(node, asked)).await,
+            DaprMethod::GetActorReminder => {
+                unary::answer(limit, body, |asked| actors::get_reminder(node, asked)).await
+            }
             DaprMethod::ListActorReminders => {
                 unary::answer(limit, body, |asked| actors::list_reminders(node, asked)).await
             }
             DaprMethod::RegisterActorTimer => {
-                unary::answer(limit, body, |asked| actors::put_timer(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::put_timer(node, source(), asked)
+                })
+                .await
             }
             DaprMethod::UnregisterActorTimer => {
-                unary::answer(limit, body, |asked| actors::delete_timer(node, source(), asked)).await
+                unary::answer(limit, body, |asked| {
+                    actors::delete_timer(node, source(), asked)
+                })
+                .await
             }
-            DaprMethod::GetState => stores::answer(span, limit, body, |asked| state::get(node, asked)).await,
-            DaprMethod::GetBulkState => stores::answer(span, limit, body, |asked| state::get_bulk(node, asked)).await,
-            DaprMethod::SaveState => stores::answer(span, limit, body, |asked| state::save(node, asked)).await,
-            DaprMethod::DeleteState => stores::answer(span, limit, body, |asked| state::delete(node, asked)).await,
+            DaprMethod::GetState => {
+                stores::answer(span, limit, body, |asked| state::get(node, asked)).await
+            }
+            DaprMethod::GetBulkState => {
+                stores::answer(span, limit, body, |asked| state::get_bulk(node, asked)).await
+            }
+            DaprMethod::SaveState => {
+                stores::answer(span, limit, body, |asked| state::save(node, asked)).await
+            }
+            DaprMethod::DeleteState => {
+                stores::answer(span, limit, body, |asked| state::delete(node, asked)).await
+            }
             DaprMethod::DeleteBulkState => {
                 stores::answer(span, limit, body, |asked| state::delete_bulk(node, asked)).await
             }
             DaprMethod::ExecuteStateTransaction => {
-                stores::answer(span, limit, body, |asked| state::transact(node, &head, asked)).await
+                stores::answer(span, limit, body, |asked| {
+                    state::transact(node, &head, asked)
+                })
+                .await
             }
-            DaprMethod::QueryState => stores::answer(span, limit, body, |asked| state::query(node, asked)).await,
-            DaprMethod::GetSecret => stores::answer(span, limit, body, |asked| secrets::get(node, asked)).await,
+            DaprMethod::QueryState => {
+                stores::answer(span, limit, body, |asked| state::query(node, asked)).await
+            }
+            DaprMethod::GetSecret => {
+                stores::answer(span, limit, body, |asked| secrets::get(node, asked)).await
+            }
             DaprMethod::GetBulkSecret => {
                 stores::answer(span, limit, body, |asked| secrets::get_bulk(node, asked)).await
             }
-            DaprMethod::GetConfiguration => unary::answer(limit, body, |asked| configuration::get(node, asked)).await,
-            DaprMethod::SubscribeConfiguration => Box::pin(configuration::subscribe(node, body)).await,
+            DaprMethod::GetConfiguration => {
+                unary::answer(limit, body, |asked| configuration::get(node, asked)).await
+            }
+            DaprMethod::SubscribeConfiguration => {
+                Box::pin(configuration::subscribe(node, body)).await
+            }
             DaprMethod::UnsubscribeConfiguration => {
                 unary::answer(limit, body, |asked| configuration::unsubscribe(node, asked)).await
             }
-            DaprMethod::TryLock => Box::pin(locks::lock(node, LockRequestKind::Take, limit, body)).await,
-            DaprMethod::ProlongLock => Box::pin(locks::lock(node, LockRequestKind::Prolong, limit, body)).await,
-            DaprMethod::Unlock => unary::answer(limit, body, |asked| locks::unlock(node, asked)).await,
-            DaprMethod::ScheduleJob => unary::answer(limit, body, |asked| jobs::schedule(node, asked)).await,
+            DaprMethod::TryLock => {
+                Box::pin(locks::lock(node, LockRequestKind::Take, limit, body)).await
+            }
+            DaprMethod::ProlongLock => {
+                Box::pin(locks::lock(node, LockRequestKind::Prolong, limit, body)).await
+            }
+            DaprMethod::Unlock => {
+                unary::answer(limit, body, |asked| locks::unlock(node, asked)).await
+            }
+            DaprMethod::ScheduleJob => {
+                unary::answer(limit, body, |asked| jobs::schedule(node, asked)).await
+            }
             DaprMethod::GetJob => unary::answer(limit, body, |asked| jobs::get(node, asked)).await,
-            DaprMethod::DeleteJob => unary::answer(limit, body, |asked| jobs::delete(node, asked)).await,
+            DaprMethod::DeleteJob => {
+                unary::answer(limit, body, |asked| jobs::delete(node, asked)).await
+            }
             DaprMethod::DeleteJobsByPrefix => {
                 unary::answer(limit, body, |asked| jobs::delete_by_prefix(node, asked)).await
             }
-            DaprMethod::ListJobs => unary::answer(limit, body, |asked| jobs::list(node, asked)).await,
-            DaprMethod::InvokeBinding => Box::pin(bindings::invoke(node, limit, head.headers, body)).await,
+            DaprMethod::ListJobs => {
+                unary::answer(limit, body, |asked| jobs::list(node, asked)).await
+            }
+            DaprMethod::InvokeBinding => {
+                Box::pin(bindings::invoke(node, limit, head.headers, body)).await
+            }
             DaprMethod::PublishEvent => {
-                Box::pin(unary::answer(limit, body, |asked| publish::one(node, &head, span.0, asked))).await
+                Box::pin(unary::answer(limit, body, |asked| {
+                    publish::one(node, &head, span.0, asked)
+                }))
+                .await
             }
             DaprMethod::BulkPublishEvent => {
-                Box::pin(unary::answer(limit, body, |asked| publish::bulk(node, &head, span.0, asked))).await
+                Box::pin(unary::answer(limit, body, |asked| {
+                    publish::bulk(node, &head, span.0, asked)
+                }))
+                .await
             }
             DaprMethod::StartWorkflow => {
-                Box::pin(unary::answer(limit, body, |asked| workflows::start(node, &head.headers, asked))).await
+                Box::pin(unary::answer(limit, body, |asked| {
+                    workflows::start(node, &head.headers, asked)
+                }))
+                .await
             }
-            DaprMethod::GetWorkflow => Box::pin(unary::answer(limit, body, |asked| workflows::get(node, asked))).await,
+            DaprMethod::GetWorkflow => {
+                Box::pin(unary::answer(limit, body, |asked| {
+                    workflows::get(node, asked)
+                }))
+                .await
+            }
             DaprMethod::RaiseEventWorkflow => {
-                Box::pin(unary::answer(limit, body, |asked| workflows::raise(node, asked))).await
+                Box::pin(unary::answer(limit, body, |asked| {
+                    workflows::raise(node, asked)
+                }))
+                .await
             }
             DaprMethod::ControlWorkflow(control) => {
-                Box::pin(unary::answer(limit, body, |asked| workflows::control(node, control, asked))).await
+                Box::pin(unary::answer(limit, body, |asked| {
+                    workflows::control(node, control, asked)
+                }))
+                .await
             }
             DaprMethod::TaskHub(method) => taskhub::answer(node, method, &head, body).await,
-            DaprMethod::GetMetadata => unary::answer(limit, body, |asked| metadata::get(node, asked)).await,
-            DaprMethod::SetMetadata => unary::answer(limit, body, |asked| metadata::set(node, asked)).await,
-            DaprMethod::Shutdown => unary::answer(limit, body, |()| shut_down(node, &head.headers)).await,
-            DaprMethod::InvokeService => Box::pin(invoke::answer(&self.invoker, limit, head.headers, body)).await,
-            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => {
-                unary::ended(GrpcStatus::new(Code::Internal, "the method takes a stream of messages"))
+            DaprMethod::GetMetadata => {
+                unary::answer(limit, body, |asked| metadata::get(node, asked)).await
             }
+            DaprMethod::SetMetadata => {
+                unary::answer(limit, body, |asked| metadata::set(node, asked)).await
+            }
+            DaprMethod::Shutdown => {
+                unary::answer(limit, body, |()| shut_down(node, &head.headers)).await
+            }
+            DaprMethod::InvokeService => {
+                Box::pin(invoke::answer(&self.invoker, limit, head.headers, body)).await
+            }
+            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => unary::ended(
+                GrpcStatus::new(Code::Internal, "the method takes a stream of messages"),
+            ),
         }
     }
 }
 
-async fn shut_down(node: &Arc<NodeContext>, headers: &HeaderMap) -> Result<(), callboard_http::error::ApiError> {
-    operations::shut_down(node, ShutdownKind::asked(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)));
+async fn shut_down(
+    node: &Arc<NodeContext>,
+    headers: &HeaderMap,
+) -> Result<(), callboard_http::error::ApiError> {
+    operations::shut_down(
+        node,
+        ShutdownKind::asked(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)),
+    );
     Ok(())
 }
 
@@ -377,7 +556,9 @@ async fn shut_down(node: &Arc<NodeContext>, headers: &HeaderMap) -> Result<(), c
 fn unauthenticated(denied: AccessDenied) -> GrpcStatus {
     let why = match denied {
         AccessDenied::MissingToken => "missing api token in request metadata",
-        AccessDenied::WrongToken | AccessDenied::OtherRights => "authentication error: api token mismatch",
+        AccessDenied::WrongToken | AccessDenied::OtherRights => {
+            "authentication error: api token mismatch"
+        }
     };
     GrpcStatus::of_http(StatusCode::UNAUTHORIZED, why)
 }

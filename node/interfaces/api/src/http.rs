@@ -1,9 +1,11 @@
 //! The HTTP API.
 //!
-//! `middleware` does what all requests have in common, `route` finds the route, and this module calls the route's
-//! handler. A new route needs a variant in [`ApiRoute`] and an arm in `HttpApiInner::dispatch`.
+//! `middleware` does what all requests have in common, `route` finds the route, and this module
+//! calls the route's handler. A new route needs a variant in [`ApiRoute`] and an arm in
+//! `HttpApiInner::dispatch`.
 //!
-//! The public port (`--dapr-public-port`) serves only health, `ready` and metadata, without a token.
+//! The public port (`--dapr-public-port`) serves only health, `ready` and metadata, without a
+//! token.
 
 pub mod actors;
 pub mod admin;
@@ -71,14 +73,25 @@ struct HttpApiInner {
 }
 
 impl HttpApi {
-    /// Makes the API of `node`. `sites` says which web pages may call it, and `metrics` counts its requests.
-    pub fn new(node: Arc<NodeContext>, invoker: ServiceInvoker, sites: Arc<SiteRules>, metrics: Arc<Metrics>) -> Self {
+    /// Makes the API of `node`. `sites` says which web pages may call it, and `metrics` counts its
+    /// requests.
+    pub fn new(
+        node: Arc<NodeContext>,
+        invoker: ServiceInvoker,
+        sites: Arc<SiteRules>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let operators = node.cluster.operator_tokens.watch();
-        let admission = RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
+        let admission =
+            RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
         let mut middleware = ApiMiddleware::new(&node.config, sites, admission);
         middleware.console_port = node.ports.console;
         Self {
-            inner: Arc::new(HttpApiInner { node, invoker, middleware }),
+            inner: Arc::new(HttpApiInner {
+                node,
+                invoker,
+                middleware,
+            }),
             client: Ipv4Addr::LOCALHOST.into(),
             transport: ConnectionTransport::Clear,
         }
@@ -87,7 +100,11 @@ impl HttpApi {
     /// The gRPC API of the same node.
     pub fn grpc(&self) -> GrpcApi {
         let inner = &self.inner;
-        GrpcApi::new(inner.node.clone(), inner.invoker.clone(), inner.middleware.admission.clone())
+        GrpcApi::new(
+            inner.node.clone(),
+            inner.invoker.clone(),
+            inner.middleware.admission.clone(),
+        )
     }
 
     /// The admission of requests, shared by HTTP and gRPC.
@@ -108,27 +125,45 @@ impl HttpApi {
 
     /// The API of the public port.
     pub fn public(&self) -> PublicApi {
-        PublicApi { inner: self.inner.clone(), readiness: Arc::default() }
+        PublicApi {
+            inner: self.inner.clone(),
+            readiness: Arc::default(),
+        }
     }
 }
 
 impl RequestHandler for HttpApi {
-    fn handle(&self, mut request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
+    fn handle(
+        &self,
+        mut request: Request<Incoming>,
+    ) -> impl Future<Output = Response<ServedAnswer>> + Send {
         // An extension costs allocations, so the calls of the node's own app get none.
         if self.transport != ConnectionTransport::Clear {
             request.extensions_mut().insert(self.transport);
         }
         let (inner, client) = (&self.inner, self.client);
-        inner.middleware.serve(request, client, move |routed, request| {
-            match routed.as_ref().ok().filter(|_| large_requests::may_be_large(request.body())).and_then(parsed_part) {
-                Some(parsed) => Either::Left(inner.dispatch_large(parsed, routed, client, request)),
-                None => Either::Right(inner.dispatch(routed, client, request)),
-            }
-        })
+        inner
+            .middleware
+            .serve(request, client, move |routed, request| {
+                match routed
+                    .as_ref()
+                    .ok()
+                    .filter(|_| large_requests::may_be_large(request.body()))
+                    .and_then(parsed_part)
+                {
+                    Some(parsed) => {
+                        Either::Left(inner.dispatch_large(parsed, routed, client, request))
+                    }
+                    None => Either::Right(inner.dispatch(routed, client, request)),
+                }
+            })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: client.ip(), ..self.clone() }
+        Self {
+            client: client.ip(),
+            ..self.clone()
+        }
     }
 
     fn with_transport(self, transport: ConnectionTransport) -> Self {
@@ -151,7 +186,11 @@ impl RequestHandler for PublicApi {
             Ok(ApiRoute::Healthz) => inner.healthz(request.uri().query()),
             Ok(ApiRoute::HealthzOutbound) => health::outbound(inner.phase()),
             Ok(ApiRoute::Admin(path)) if path.route == Ok(AdminRoute::CheckReady) => {
-                Box::pin(self.readiness.answer(&inner.node, request.uri().query().unwrap_or_default())).await
+                Box::pin(
+                    self.readiness
+                        .answer(&inner.node, request.uri().query().unwrap_or_default()),
+                )
+                .await
             }
             Ok(
                 ApiRoute::Actor(_)
@@ -187,12 +226,16 @@ impl HttpApiInner {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         let api = self.clone();
-        Box::pin(large_requests::answer(&self.node, parsed, request, move |request| {
-            Box::pin(async move { api.dispatch(routed, client, request).await })
-        }))
+        Box::pin(large_requests::answer(
+            &self.node,
+            parsed,
+            request,
+            move |request| Box::pin(async move { api.dispatch(routed, client, request).await }),
+        ))
     }
 
-    /// All but actors are boxed: this future is copied for each request, and has room for the largest handler.
+    /// All but actors are boxed: this future is copied for each request, and has room for the
+    /// largest handler.
     async fn dispatch(
         &self,
         routed: Result<ApiRoute, RouteError>,
@@ -202,24 +245,40 @@ impl HttpApiInner {
         let node = &self.node;
         match routed {
             Ok(ApiRoute::Actor(route)) => {
-                actors::handle(node, self.invoker.calls(), route, request).await.unwrap_or_else(ApiError::into_response)
+                actors::handle(node, self.invoker.calls(), route, request)
+                    .await
+                    .unwrap_or_else(ApiError::into_response)
             }
             Ok(ApiRoute::State(route)) => Box::pin(state::handle(node, route, request)).await,
-            Ok(ApiRoute::Secret(route)) => Box::pin(secrets::handle(node, &route, request.uri().query()))
-                .await
-                .unwrap_or_else(ApiError::into_response),
+            Ok(ApiRoute::Secret(route)) => {
+                Box::pin(secrets::handle(node, &route, request.uri().query()))
+                    .await
+                    .unwrap_or_else(ApiError::into_response)
+            }
             Ok(ApiRoute::Configuration(route)) => {
                 Box::pin(configuration::handle(node, route, request.uri().query())).await
             }
-            Ok(ApiRoute::Lock(route)) => Box::pin(locks::handle(node, route, request.into_body())).await,
-            Ok(ApiRoute::Job(route)) => Box::pin(jobs::handle(node, route, request.into_body())).await,
-            Ok(ApiRoute::Workflow(route)) => Box::pin(workflows::handle(node, route, request)).await,
+            Ok(ApiRoute::Lock(route)) => {
+                Box::pin(locks::handle(node, route, request.into_body())).await
+            }
+            Ok(ApiRoute::Job(route)) => {
+                Box::pin(jobs::handle(node, route, request.into_body())).await
+            }
+            Ok(ApiRoute::Workflow(route)) => {
+                Box::pin(workflows::handle(node, route, request)).await
+            }
             Ok(ApiRoute::Binding { name }) => Box::pin(bindings::handle(node, name, request)).await,
             Ok(ApiRoute::Publish(route)) => Box::pin(publish::handle(node, route, request)).await,
             Ok(ApiRoute::Invoke) => Box::pin(self.invoker.handle(request)).await,
             Ok(ApiRoute::Metadata) => self.metadata(),
             Ok(ApiRoute::MetadataKey { key }) => {
-                Box::pin(metadata::put(&node.extended, key, request.into_body(), node.config.http.max_body)).await
+                Box::pin(metadata::put(
+                    &node.extended,
+                    key,
+                    request.into_body(),
+                    node.config.http.max_body,
+                ))
+                .await
             }
             Ok(ApiRoute::Healthz) => self.healthz(request.uri().query()),
             Ok(ApiRoute::HealthzOutbound) => health::outbound(self.phase()),
@@ -227,7 +286,14 @@ impl HttpApiInner {
             Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::Admin(path)) => Box::pin(admin::handle(node, path, request)).await,
             Ok(ApiRoute::Registry) => {
-                Box::pin(registry::handle(&node.registry, RegistryAudience::OwnApp, None, client, request)).await
+                Box::pin(registry::handle(
+                    &node.registry,
+                    RegistryAudience::OwnApp,
+                    None,
+                    client,
+                    request,
+                ))
+                .await
             }
             Ok(ApiRoute::Ingress(subject)) => match node.ingress.get() {
                 Some(ingress) => Box::pin(ingress.manage(subject, request)).await,
@@ -243,7 +309,12 @@ impl HttpApiInner {
     }
 
     fn healthz(&self, query: Option<&str>) -> Response<Body> {
-        health::healthz(self.phase(), &self.node.app().watch().borrow(), &self.node.config.app_id, query)
+        health::healthz(
+            self.phase(),
+            &self.node.app().watch().borrow(),
+            &self.node.config.app_id,
+            query,
+        )
     }
 
     fn metadata(&self) -> Response<Body> {
@@ -257,7 +328,9 @@ fn parsed_part(route: &ApiRoute) -> Option<ParsedPart> {
         ApiRoute::Actor(ActorRoute::Method { .. }) => None,
         ApiRoute::Publish(route) if route.is_bulk => Some(ParsedPart::Outline),
         ApiRoute::Publish(_) | ApiRoute::Lock(_) | ApiRoute::Workflow(_) => Some(ParsedPart::Few),
-        ApiRoute::Actor(_) | ApiRoute::State(_) | ApiRoute::Binding { .. } => Some(ParsedPart::Outline),
+        ApiRoute::Actor(_) | ApiRoute::State(_) | ApiRoute::Binding { .. } => {
+            Some(ParsedPart::Outline)
+        }
         ApiRoute::Job(_) => Some(ParsedPart::Whole),
         ApiRoute::Secret(_)
         | ApiRoute::Configuration(_)

@@ -1,14 +1,17 @@
 //! Requests whose bodies take long to read, or grow much in memory.
 //!
-//! The handler of such a request begins in the compute pool, and returns to the workers when it first waits. By then it
-//! has parsed and checked the body. What it makes of the body counts as body memory until the request has its answer.
+//! The handler of such a request begins in the compute pool, and returns to the workers when it
+//! first waits. By then it has parsed and checked the body. What it makes of the body counts as
+//! body memory until the request has its answer.
 //!
 //! Values of state and data of events stay text. So no limit applies to what is inside them.
 
 use callboard_base::held::HeldMemory;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
-use callboard_util::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory, take_json_string};
+use callboard_util::work::{
+    LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory, take_json_string,
+};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
@@ -52,7 +55,8 @@ impl ParsedPart {
 
 /// Whether the body is large, or does not declare its length.
 pub fn may_be_large(body: &Body) -> bool {
-    body.known_length().is_none_or(|length| length > LARGE_BODY as u64)
+    body.known_length()
+        .is_none_or(|length| length > LARGE_BODY as u64)
 }
 
 /// Collects the body of a request over HTTP, and runs its handler.
@@ -88,17 +92,20 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, ApiError>> + Send,
 {
-    let driven = node.tasks().compute().drive(API_USER, REQUEST_STEPS, |budget| {
-        Box::pin(async move {
-            budget.offload().await?;
-            work(budget).await
-        })
-    });
+    let driven = node
+        .tasks()
+        .compute()
+        .drive(API_USER, REQUEST_STEPS, |budget| {
+            Box::pin(async move {
+                budget.offload().await?;
+                work(budget).await
+            })
+        });
     driven.await
 }
 
-/// Counts the memory for giving each of so many `items` a copy of the request's metadata. The limit of the body does
-/// not limit this product.
+/// Counts the memory for giving each of so many `items` a copy of the request's metadata. The limit
+/// of the body does not limit this product.
 pub fn hold_copies<'a>(
     metadata: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
     items: usize,
@@ -107,9 +114,20 @@ pub fn hold_copies<'a>(
         return Ok(None);
     }
     let copies = metadata.len().saturating_mul(items) as u64;
-    OverBudget::at_most(copies, MAX_COPIES, "entries of metadata, counted once for each item")?;
-    let bytes = metadata.map(|(name, value)| name.len() + value.len()).sum::<usize>().saturating_mul(items) as u64;
-    OverBudget::at_most(bytes, MAX_COPIED_BYTES, "bytes of metadata, counted once for each item")?;
+    OverBudget::at_most(
+        copies,
+        MAX_COPIES,
+        "entries of metadata, counted once for each item",
+    )?;
+    let bytes = metadata
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>()
+        .saturating_mul(items) as u64;
+    OverBudget::at_most(
+        bytes,
+        MAX_COPIED_BYTES,
+        "bytes of metadata, counted once for each item",
+    )?;
     HeldMemory::of_tree(bytes + copies * VALUE_BYTES).map(Some)
 }
 
@@ -124,7 +142,9 @@ fn outline_values(text: &[u8]) -> u64 {
         match byte {
             b'"' => {
                 let string = take_json_string(&mut bytes);
-                follows_payload_name = PAYLOADS.iter().any(|name| name.eq_ignore_ascii_case(string));
+                follows_payload_name = PAYLOADS
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(string));
             }
             b'[' | b'{' if depth > 0 || follows_payload_name => depth += 1,
             b']' | b'}' => depth = depth.saturating_sub(1),
@@ -159,9 +179,19 @@ mod tests {
 
     #[test]
     fn the_copies_of_metadata_are_limited_by_number_and_size() {
-        for (entries, length, items, fits) in [(5, 100, 10_000, true), (500, 1, 500, false), (1, 1 << 20, 100, false)] {
-            let metadata: BTreeMap<_, _> = (0..entries).map(|at| (format!("{at}"), "x".repeat(length))).collect();
-            assert_eq!(hold_copies(metadata.iter(), items).is_ok(), fits, "{entries} {length} {items}");
+        for (entries, length, items, fits) in [
+            (5, 100, 10_000, true),
+            (500, 1, 500, false),
+            (1, 1 << 20, 100, false),
+        ] {
+            let metadata: BTreeMap<_, _> = (0..entries)
+                .map(|at| (format!("{at}"), "x".repeat(length)))
+                .collect();
+            assert_eq!(
+                hold_copies(metadata.iter(), items).is_ok(),
+                fits,
+                "{entries} {length} {items}"
+            );
         }
     }
 }

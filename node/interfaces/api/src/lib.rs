@@ -1,7 +1,8 @@
 //! The APIs of the node: the Dapr API over HTTP and gRPC, and the cluster API.
 //!
-//! This crate decides what a request means, whether it is admitted, and how its answer or error is written. The crates
-//! below it do the work. It opens no port: the binary binds the listeners and serves the handlers on them.
+//! This crate decides what a request means, whether it is admitted, and how its answer or error is
+//! written. The crates below it do the work. It opens no port: the binary binds the listeners and
+//! serves the handlers on them.
 //!
 //! ```text
 //! http, grpc   find the route or the method, decode the request, encode the answer
@@ -14,9 +15,10 @@
 //! metrics      counts answers, operations on stores, and publishes
 //! ```
 //!
-//! While the node joins its cluster, [`startup_responder`] answers. Then the binary makes a [`NodeContext`], and from it
-//! an [`HttpApi`], which hands out the handlers of the other ports: [`GrpcApi`], [`RegistryApi`] and [`PublicApi`].
-//! [`node_metrics`] adds the metrics of the whole node, and [`actor_caller`] lets the ingress call actors.
+//! While the node joins its cluster, [`startup_responder`] answers. Then the binary makes a
+//! [`NodeContext`], and from it an [`HttpApi`], which hands out the handlers of the other ports:
+//! [`GrpcApi`], [`RegistryApi`] and [`PublicApi`]. [`node_metrics`] adds the metrics of the whole
+//! node, and [`actor_caller`] lets the ingress call actors.
 //!
 //! # Guarantees
 //!
@@ -30,7 +32,8 @@
 //!   `node/interfaces/console/src/guard.rs`).
 //! - A lock that has expired is not granted (`operations/locks.rs`, `may_grant`).
 
-// The future of a request contains the futures of all handlers. Its layout is deeper than the default limit.
+// The future of a request contains the futures of all handlers. Its layout is deeper than the
+// default limit.
 #![recursion_limit = "256"]
 
 mod admission;

@@ -1,9 +1,9 @@
 //! The logins of the console.
 //!
-//! A login link has a *ticket*, which works once, at the node that has made it. The console exchanges a ticket or a
-//! token for a *session*. So the lasting token is never in a URL, and a browser does not store it. A session works only
-//! at the port of a console. It is signed with the secret of the tokens: it outlives a restart of the node, and ends
-//! when the tokens are replaced.
+//! A login link has a *ticket*, which works once, at the node that has made it. The console
+//! exchanges a ticket or a token for a *session*. So the lasting token is never in a URL, and a
+//! browser does not store it. A session works only at the port of a console. It is signed with the
+//! secret of the tokens: it outlives a restart of the node, and ends when the tokens are replaced.
 
 use std::collections::VecDeque;
 
@@ -24,14 +24,30 @@ pub(crate) const SESSION: &str = "callboard-session-";
 
 /// `ends`: seconds since 1970.
 pub(crate) fn session(secret: &OperatorSecret, role: OperatorRole, ends: i64) -> String {
-    let signature = derived(&secret.secret, &format!("console session of {} until {ends}", role.name()));
+    let signature = derived(
+        &secret.secret,
+        &format!("console session of {} until {ends}", role.name()),
+    );
     format!("{SESSION}{ends}-{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-pub(crate) fn role_of_session(secret: &OperatorSecret, given: &str, now: i64) -> Option<OperatorRole> {
-    let ends: i64 = given.strip_prefix(SESSION)?.split_once('-')?.0.parse().ok()?;
-    let is_signed = |role: &OperatorRole| same(given.as_bytes(), session(secret, *role, ends).as_bytes());
-    OperatorRole::ALL.into_iter().find(is_signed).filter(|_| now < ends)
+pub(crate) fn role_of_session(
+    secret: &OperatorSecret,
+    given: &str,
+    now: i64,
+) -> Option<OperatorRole> {
+    let ends: i64 = given
+        .strip_prefix(SESSION)?
+        .split_once('-')?
+        .0
+        .parse()
+        .ok()?;
+    let is_signed =
+        |role: &OperatorRole| same(given.as_bytes(), session(secret, *role, ends).as_bytes());
+    OperatorRole::ALL
+        .into_iter()
+        .find(is_signed)
+        .filter(|_| now < ends)
 }
 
 /// The tickets of login links that have not been used.
@@ -55,13 +71,25 @@ impl LoginTickets {
         {
             tickets.remove(oldest);
         }
-        tickets.push_back(LoginTicket { text: text.clone(), role, secret, ends: now.saturating_add(TICKET_SECONDS) });
+        tickets.push_back(LoginTicket {
+            text: text.clone(),
+            role,
+            secret,
+            ends: now.saturating_add(TICKET_SECONDS),
+        });
         text
     }
 
-    pub(crate) fn redeem(&self, given: &str, secret: &OperatorSecret, now: i64) -> Option<OperatorRole> {
+    pub(crate) fn redeem(
+        &self,
+        given: &str,
+        secret: &OperatorSecret,
+        now: i64,
+    ) -> Option<OperatorRole> {
         let mut tickets = self.0.lock();
-        let at = tickets.iter().position(|ticket| same(given.as_bytes(), ticket.text.as_bytes()))?;
+        let at = tickets
+            .iter()
+            .position(|ticket| same(given.as_bytes(), ticket.text.as_bytes()))?;
         let ticket = tickets.remove(at)?;
         (now < ticket.ends && ticket.secret == *secret).then_some(ticket.role)
     }
@@ -73,8 +101,14 @@ mod tests {
 
     use super::*;
 
-    const SECRET: OperatorSecret = OperatorSecret { version: 1, secret: ClusterSecret([7; 32]) };
-    const ROTATED: OperatorSecret = OperatorSecret { version: 2, secret: ClusterSecret([8; 32]) };
+    const SECRET: OperatorSecret = OperatorSecret {
+        version: 1,
+        secret: ClusterSecret([7; 32]),
+    };
+    const ROTATED: OperatorSecret = OperatorSecret {
+        version: 2,
+        secret: ClusterSecret([8; 32]),
+    };
 
     #[test]
     fn a_session_has_its_role_until_it_ends_or_the_tokens_are_replaced() {
@@ -83,7 +117,10 @@ mod tests {
             assert_eq!(role_of_session(&SECRET, &given, 99), Some(role));
             assert_eq!(role_of_session(&SECRET, &given, 100), None);
             assert_eq!(role_of_session(&ROTATED, &given, 99), None);
-            assert_eq!(role_of_session(&SECRET, &given.replacen("100", "900", 1), 99), None);
+            assert_eq!(
+                role_of_session(&SECRET, &given.replacen("100", "900", 1), 99),
+                None
+            );
         }
     }
 
@@ -96,7 +133,10 @@ mod tests {
             tickets.issue(OperatorRole::Reader, SECRET, 0);
         }
         assert_eq!(tickets.0.lock().len(), 3 + MAX_TICKETS);
-        assert_eq!(tickets.redeem(&once, &SECRET, 1), Some(OperatorRole::Operator));
+        assert_eq!(
+            tickets.redeem(&once, &SECRET, 1),
+            Some(OperatorRole::Operator)
+        );
         assert_eq!(tickets.redeem(&once, &SECRET, 1), None);
         assert_eq!(tickets.redeem(&late, &SECRET, TICKET_SECONDS), None);
         assert_eq!(tickets.redeem(&old, &ROTATED, 1), None);

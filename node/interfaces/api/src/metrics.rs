@@ -120,10 +120,20 @@ impl ApiMetrics {
         let grpc = GrpcCalls::answered(spec);
         http.register(&all);
         grpc.register(&all);
-        let errors = Opts::new("dapr_error_code_total", "Error answers of the API, by code.");
+        let errors = Opts::new(
+            "dapr_error_code_total",
+            "Error answers of the API, by code.",
+        );
         let errors = all.register(IntCounterVec::new(errors, &["category", "error_code"]));
         let registry = PortAnswers::register(&all, "registry");
-        Self { all, registry, http, grpc, errors, served: AtomicU64::new(0) }
+        Self {
+            all,
+            registry,
+            http,
+            grpc,
+            errors,
+            served: AtomicU64::new(0),
+        }
     }
 
     /// Counts one answer of the HTTP API.
@@ -145,11 +155,17 @@ impl ApiMetrics {
     ) {
         self.grpc.record(method, status, lengths, took);
         self.failed(code);
-        self.serves(label, !matches!(status, grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable));
+        self.serves(
+            label,
+            !matches!(
+                status,
+                grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable
+            ),
+        );
     }
 
-    /// The number of answered requests of apps to this node. Answers that report a failure of the node or of a callee
-    /// do not count, because callers may keep asking a node that stops.
+    /// The number of answered requests of apps to this node. Answers that report a failure of the
+    /// node or of a callee do not count, because callers may keep asking a node that stops.
     pub fn served(&self) -> u64 {
         self.served.load(Ordering::Relaxed)
     }
@@ -162,7 +178,9 @@ impl ApiMetrics {
 
     fn failed(&self, code: Option<ApiCode>) {
         if let Some(code) = code {
-            self.errors.with_label_values(&[code.category(), code.as_str()]).inc();
+            self.errors
+                .with_label_values(&[code.category(), code.as_str()])
+                .inc();
         }
     }
 }
@@ -186,7 +204,11 @@ mod tests {
             took: Duration::from_micros(100),
         };
         metrics.answered(Label::State, &call(StatusCode::OK), None);
-        metrics.answered(Label::State, &call(StatusCode::BAD_REQUEST), Some(ApiCode::StateStoreNotFound));
+        metrics.answered(
+            Label::State,
+            &call(StatusCode::BAD_REQUEST),
+            Some(ApiCode::StateStoreNotFound),
+        );
         metrics.answered(Label::Health, &call(StatusCode::NO_CONTENT), None);
         let path = "/dapr.proto.runtime.v1.Dapr/GetState";
         metrics.answered_grpc(
@@ -197,12 +219,21 @@ mod tests {
             None,
             Duration::ZERO,
         );
-        metrics.answered_grpc(Label::State, path, grpc::Code::Unavailable, None, None, Duration::ZERO);
+        metrics.answered_grpc(
+            Label::State,
+            path,
+            grpc::Code::Unavailable,
+            None,
+            None,
+            Duration::ZERO,
+        );
         assert_eq!(metrics.served(), 2);
         let text = metrics.all.render();
-        let counted =
-            "dapr_error_code_total{app_id=\"shop\",category=\"state\",error_code=\"ERR_STATE_STORE_NOT_FOUND\"} 2";
+        let counted = "dapr_error_code_total{app_id=\"shop\",category=\"state\",error_code=\"ERR_STATE_STORE_NOT_FOUND\"} 2";
         assert!(text.lines().any(|line| line == counted), "{text}");
-        assert!(text.contains("process_start_time_seconds{app_id=\"shop\"} "), "{text}");
+        assert!(
+            text.contains("process_start_time_seconds{app_id=\"shop\"} "),
+            "{text}"
+        );
     }
 }

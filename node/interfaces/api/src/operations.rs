@@ -1,7 +1,8 @@
 //! The operations of the Dapr API, shared by HTTP and gRPC.
 //!
-//! The HTTP and the gRPC API decode requests and encode answers. Checks, calls and errors are here, so that one cause
-//! gives the same error over both: an [`ApiError`](callboard_http::error::ApiError) has the codes of both.
+//! The HTTP and the gRPC API decode requests and encode answers. Checks, calls and errors are here,
+//! so that one cause gives the same error over both: an
+//! [`ApiError`](callboard_http::error::ApiError) has the codes of both.
 
 pub mod actors;
 pub mod bindings;
@@ -51,10 +52,11 @@ pub fn shut_down(node: &Arc<NodeContext>, end: ShutdownKind) {
     match end {
         ShutdownKind::Forced => {
             tracing::warn!("a forced shutdown was asked for over the API");
-            node.tasks().spawn(TaskKind::Work, "forced-shutdown", async move {
-                tokio::time::sleep(FORCE_DELAY).await;
-                shutdown.forced.cancel();
-            });
+            node.tasks()
+                .spawn(TaskKind::Work, "forced-shutdown", async move {
+                    tokio::time::sleep(FORCE_DELAY).await;
+                    shutdown.forced.cancel();
+                });
         }
         ShutdownKind::Graceful => {
             tracing::info!("a caller of the API has asked for a shutdown");

@@ -7,9 +7,9 @@
 //! | a reader | the reader's token | `GET` of the cluster API and of the management of proxies |
 //! | an operator | the operator's token | everything |
 //!
-//! If the cluster asks for no tokens ([`callboard_cluster::operators`]), every caller may do everything. A token is sent
-//! as `dapr-api-token`. Those of operators may also be sent as `Authorization: Bearer`, or as the password of
-//! `Authorization: Basic` with any user name.
+//! If the cluster asks for no tokens ([`callboard_cluster::operators`]), every caller may do
+//! everything. A token is sent as `dapr-api-token`. Those of operators may also be sent as
+//! `Authorization: Bearer`, or as the password of `Authorization: Basic` with any user name.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -50,11 +50,18 @@ pub struct AcceptedTokens {
 }
 
 impl AcceptedTokens {
-    /// Checks the tokens of a request, and removes them, so that no app gets them. Returns the role of an operator.
-    pub fn authorize(&self, right: RouteRight, headers: &mut HeaderMap) -> Result<Option<OperatorRole>, AccessDenied> {
+    /// Checks the tokens of a request, and removes them, so that no app gets them. Returns the role
+    /// of an operator.
+    pub fn authorize(
+        &self,
+        right: RouteRight,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<OperatorRole>, AccessDenied> {
         let given = headers.remove(API_TOKEN);
         let given = given.as_ref().map(|value| value.as_bytes());
-        let is_app = given.zip(self.of_app.as_ref()).is_some_and(|(given, token)| same(given, token.as_bytes()));
+        let is_app = given
+            .zip(self.of_app.as_ref())
+            .is_some_and(|(given, token)| same(given, token.as_bytes()));
         let of_authorization = password(headers).and_then(|password| self.role_of(&password));
         if of_authorization.is_some() {
             headers.remove(AUTHORIZATION);
@@ -80,14 +87,20 @@ impl AcceptedTokens {
 
     fn role_of(&self, token: &[u8]) -> Option<OperatorRole> {
         // Most requests with `Authorization` have it for an app.
-        let secret = token.starts_with(b"callboard-").then(|| *self.of_operators.borrow())??;
-        OperatorRole::ALL.into_iter().find(|role| same(token, role.token(&secret).as_bytes()))
+        let secret = token
+            .starts_with(b"callboard-")
+            .then(|| *self.of_operators.borrow())??;
+        OperatorRole::ALL
+            .into_iter()
+            .find(|role| same(token, role.token(&secret).as_bytes()))
     }
 }
 
 /// The user name of `Authorization: Basic`. Nothing proves it.
 pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
-    let pair = BASE64_STANDARD.decode(credentials(headers, "Basic")?).ok()?;
+    let pair = BASE64_STANDARD
+        .decode(credentials(headers, "Basic")?)
+        .ok()?;
     Some(String::from_utf8_lossy(&pair).split_once(':')?.0.to_owned())
 }
 
@@ -95,14 +108,20 @@ fn password(headers: &HeaderMap) -> Option<Vec<u8>> {
     if let Some(token) = credentials(headers, "Bearer") {
         return Some(token.into());
     }
-    let pair = BASE64_STANDARD.decode(credentials(headers, "Basic")?).ok()?;
-    pair.splitn(2, |byte| *byte == b':').nth(1).map(<[u8]>::to_vec)
+    let pair = BASE64_STANDARD
+        .decode(credentials(headers, "Basic")?)
+        .ok()?;
+    pair.splitn(2, |byte| *byte == b':')
+        .nth(1)
+        .map(<[u8]>::to_vec)
 }
 
 /// What `Authorization` has behind this scheme.
 pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
     let (given, credentials) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    given.eq_ignore_ascii_case(scheme).then(|| credentials.trim())
+    given
+        .eq_ignore_ascii_case(scheme)
+        .then(|| credentials.trim())
 }
 
 /// Compares in constant time, so that the duration does not show where a wrong token differs.
@@ -116,14 +135,25 @@ mod tests {
 
     use super::*;
 
-    const SECRET: OperatorSecret = OperatorSecret { version: 1, secret: ClusterSecret([7; 32]) };
+    const SECRET: OperatorSecret = OperatorSecret {
+        version: 1,
+        secret: ClusterSecret([7; 32]),
+    };
 
     #[test]
     fn a_token_must_match_in_full() {
-        for (given, expected, good) in
-            [("a", "a", true), ("", "", true), ("a", "b", false), ("ab", "a", false), ("a", "ab", false)]
-        {
-            assert_eq!(same(given.as_bytes(), expected.as_bytes()), good, "{given} {expected}");
+        for (given, expected, good) in [
+            ("a", "a", true),
+            ("", "", true),
+            ("a", "b", false),
+            ("ab", "a", false),
+            ("a", "ab", false),
+        ] {
+            assert_eq!(
+                same(given.as_bytes(), expected.as_bytes()),
+                good,
+                "{given} {expected}"
+            );
         }
     }
 
@@ -137,28 +167,58 @@ mod tests {
             (None, Some(SECRET), "", &[Anyone, Member, App]),
             (Some("app"), None, "app", &[Anyone, Member, App]),
             (Some("app"), Some(SECRET), "", &[Anyone]),
-            (Some("app"), Some(SECRET), "callboard-operator-guess", &[Anyone]),
+            (
+                Some("app"),
+                Some(SECRET),
+                "callboard-operator-guess",
+                &[Anyone],
+            ),
             (Some("app"), Some(SECRET), "app", &[Anyone, Member, App]),
             (Some("app"), Some(SECRET), &reader, &[Anyone, Member, Read]),
             (Some("app"), Some(SECRET), &operator, &all),
         ] {
-            let tokens = AcceptedTokens { of_app: of_app.map(str::to_owned), of_operators: watch::channel(secret).1 };
-            let may = |right: &RouteRight| {
-                tokens.authorize(*right, &mut HeaderMap::from_iter([(API_TOKEN, given.parse().unwrap())])).is_ok()
+            let tokens = AcceptedTokens {
+                of_app: of_app.map(str::to_owned),
+                of_operators: watch::channel(secret).1,
             };
-            assert_eq!(all.into_iter().filter(may).collect::<Vec<_>>(), expected, "{of_app:?} {given}");
+            let may = |right: &RouteRight| {
+                tokens
+                    .authorize(
+                        *right,
+                        &mut HeaderMap::from_iter([(API_TOKEN, given.parse().unwrap())]),
+                    )
+                    .is_ok()
+            };
+            assert_eq!(
+                all.into_iter().filter(may).collect::<Vec<_>>(),
+                expected,
+                "{of_app:?} {given}"
+            );
         }
     }
 
     #[test]
     fn an_app_gets_its_own_authorization_and_never_that_of_an_operator() {
-        let tokens = AcceptedTokens { of_app: None, of_operators: watch::channel(Some(SECRET)).1 };
+        let tokens = AcceptedTokens {
+            of_app: None,
+            of_operators: watch::channel(Some(SECRET)).1,
+        };
         let token = OperatorRole::Operator.token(&SECRET);
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("alice:{token}")));
-        for (value, is_operator) in [(format!("bearer {token}"), true), (basic, true), ("Bearer jwt".to_owned(), false)]
-        {
+        for (value, is_operator) in [
+            (format!("bearer {token}"), true),
+            (basic, true),
+            ("Bearer jwt".to_owned(), false),
+        ] {
             let mut headers = HeaderMap::from_iter([(AUTHORIZATION, value.parse().unwrap())]);
-            assert_eq!(tokens.authorize(RouteRight::App, &mut headers).unwrap().is_some(), is_operator, "{value}");
+            assert_eq!(
+                tokens
+                    .authorize(RouteRight::App, &mut headers)
+                    .unwrap()
+                    .is_some(),
+                is_operator,
+                "{value}"
+            );
             assert_eq!(headers.is_empty(), is_operator, "{value}");
         }
     }

@@ -5,7 +5,8 @@ use std::fmt::Display;
 use callboard_telemetry::traces::span::Span;
 use http::HeaderMap;
 
-/// Traces show the headers with this prefix, except those with these endings, which are binary or secret.
+/// Traces show the headers with this prefix, except those with these endings, which are binary or
+/// secret.
 const OF_USERS: &str = "dapr-";
 const HIDDEN: [&str; 2] = ["-bin", "-token"];
 

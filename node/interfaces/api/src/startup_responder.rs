@@ -1,7 +1,8 @@
 //! Answers requests while the node is still starting.
 //!
-//! Most starts are short. Connections then wait in the kernel's queue until the node accepts them, as the SDKs expect.
-//! But a node may wait long for other nodes of its cluster. It then answers each request with the reason.
+//! Most starts are short. Connections then wait in the kernel's queue until the node accepts them,
+//! as the SDKs expect. But a node may wait long for other nodes of its cluster. It then answers
+//! each request with the reason.
 
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use callboard_base::descriptors;
 use callboard_base::tasks::Tasks;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::server::tls::TlsAcceptor;
-use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
+use callboard_http::server::{
+    HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+};
 use callboard_os::listeners::BoundListeners;
 use http::header::{CONNECTION, HeaderValue, RETRY_AFTER};
 use http::{Request, Response, StatusCode};
@@ -29,18 +32,25 @@ impl RequestHandler for StartupResponder {
     async fn handle(&self, _request: Request<Incoming>) -> Response<ServedAnswer> {
         let why = match &*self.trouble.borrow() {
             Some(trouble) => format!("the node is starting: {trouble}"),
-            None => "the node is starting and waits for other nodes of its cluster: its log says for whom".to_owned(),
+            None => "the node is starting and waits for other nodes of its cluster: its log says \
+                     for whom"
+                .to_owned(),
         };
-        let error = ApiError::new(ApiCode::HealthNotReady, why).with_status(StatusCode::SERVICE_UNAVAILABLE);
+        let error = ApiError::new(ApiCode::HealthNotReady, why)
+            .with_status(StatusCode::SERVICE_UNAVAILABLE);
         let mut response = error.into_response().map(ServedAnswer::from);
-        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
         response
     }
 }
 
-/// Waits until the node has started. Begins to answer requests when that has taken `late`, or as soon as there is
-/// trouble.
+/// Waits until the node has started. Begins to answer requests when that has taken `late`, or as
+/// soon as there is trouble.
 pub async fn until<T>(
     opened: impl Future<Output = T>,
     late: Duration,
@@ -60,13 +70,21 @@ pub async fn until<T>(
         opened = &mut opened => return opened,
         _ = tokio::time::timeout(late, is_late) => {}
     }
-    let limits = ServerLimits { connections: descriptors::budget().api, ..ServerLimits::default() };
+    let limits = ServerLimits {
+        connections: descriptors::budget().api,
+        ..ServerLimits::default()
+    };
     let server = HttpServer::new(tasks.clone(), ServerProtocols::Http1, limits);
-    let responder = || StartupResponder { trouble: trouble.clone() };
+    let responder = || StartupResponder {
+        trouble: trouble.clone(),
+    };
     let ports = listeners.http.iter().chain(&listeners.public);
-    let on_ports = ports.map(|listener| server.serve_optional_tls("startup", listener.try_clone()?, tls, responder()));
+    let on_ports = ports.map(|listener| {
+        server.serve_optional_tls("startup", listener.try_clone()?, tls, responder())
+    });
     let sockets = listeners.http_unix.iter();
-    let on_sockets = sockets.map(|socket| server.serve_unix("startup", socket.listener.try_clone()?, responder()));
+    let on_sockets = sockets
+        .map(|socket| server.serve_unix("startup", socket.listener.try_clone()?, responder()));
     for served in on_ports.chain(on_sockets) {
         if let Err(error) = served {
             tracing::debug!(%error, "cannot answer requests while the node is starting");

@@ -1,7 +1,8 @@
 //! What nodes ask each other about recent calls. Each node answers from its [`CallStats`].
 //!
-//! Only the node where a call came in knows that it was slow or has failed. The others would soon forget their steps of
-//! it, so that node tells them which traces to keep. It sends nothing while all calls are fast and succeed.
+//! Only the node where a call came in knows that it was slow or has failed. The others would soon
+//! forget their steps of it, so that node tells them which traces to keep. It sends nothing while
+//! all calls are fast and succeed.
 
 use std::time::Duration;
 
@@ -9,15 +10,17 @@ use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_telemetry::stats::{
-    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedDeliveries, ReportedSteps, ReportedTurn, TraceNotice,
+    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedDeliveries, ReportedSteps,
+    ReportedTurn, TraceNotice,
 };
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
 
-/// The pause between two notices, for each node that gets them. So a node sends 50 messages a second at most.
+/// The pause between two notices, for each node that gets them. So a node sends 50 messages a
+/// second at most.
 const PAUSE_FOR_NODE: Duration = Duration::from_millis(20);
-/// In a larger cluster, notices would open links between all nodes. There a node keeps only the steps of the calls that
-/// came in at it, and has the others for a short time.
+/// In a larger cluster, notices would open links between all nodes. There a node keeps only the
+/// steps of the calls that came in at it, and has the others for a short time.
 const NOTIFIED_NODES: usize = 64;
 /// How many traces or namespaces one question may name.
 pub const ASKED_TOGETHER: usize = 32;
@@ -33,8 +36,13 @@ pub struct CalleeFilter {
 
 impl CalleeFilter {
     fn holds(&self, namespace: &str, actor_type: Option<&str>) -> bool {
-        self.namespace.as_deref().is_none_or(|wanted| wanted == namespace)
-            && self.actor_type.as_deref().is_none_or(|wanted| Some(wanted) == actor_type)
+        self.namespace
+            .as_deref()
+            .is_none_or(|wanted| wanted == namespace)
+            && self
+                .actor_type
+                .as_deref()
+                .is_none_or(|wanted| Some(wanted) == actor_type)
     }
 }
 
@@ -121,11 +129,16 @@ pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers
     handlers
         .on(move |CountsQuestion { filter, seconds }: CountsQuestion| {
             counted.counts(seconds, |name| {
-                filter.holds(&name.namespace, (name.kind == CalleeKind::Actor).then_some(name.callee.as_str()))
+                filter.holds(
+                    &name.namespace,
+                    (name.kind == CalleeKind::Actor).then_some(name.callee.as_str()),
+                )
             })
         })
         .on(move |asked: LastTurnsQuestion| -> Vec<ReportedTurn> {
-            let key = |namespace: &String| ActorKey::new(namespace.as_str(), &*asked.actor_type, &*asked.id);
+            let key = |namespace: &String| {
+                ActorKey::new(namespace.as_str(), &*asked.actor_type, &*asked.id)
+            };
             let actors = asked.namespaces.iter().take(ASKED_TOGETHER).map(key);
             actors.flat_map(|actor| turns.last_turns(&actor)).collect()
         })
@@ -138,7 +151,9 @@ pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers
             traces.truncate(ASKED_TOGETHER);
             steps.steps(&traces)
         })
-        .on(move |DeliveriesQuestion { limit }: DeliveriesQuestion| running.running_deliveries(limit))
+        .on(move |DeliveriesQuestion { limit }: DeliveriesQuestion| {
+            running.running_deliveries(limit)
+        })
         .on(move |KeepQuestion { notices }: KeepQuestion| kept.keep(&notices))
 }
 
@@ -146,7 +161,9 @@ pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers
 pub async fn announce(stats: CallStats, questions: NodeQuestions, meta: MetaClient, tasks: Tasks) {
     let announcing = async {
         loop {
-            let question = KeepQuestion { notices: stats.next_notices().await };
+            let question = KeepQuestion {
+                notices: stats.next_notices().await,
+            };
             let nodes = meta.state().nodes.len().max(1);
             if nodes <= NOTIFIED_NODES {
                 questions.ask_all(&question).await;

@@ -1,4 +1,5 @@
-//! What this node has last found in the common bucket of each state store. `operations/state/layout.rs` has the rule.
+//! What this node has last found in the common bucket of each state store.
+//! `operations/state/layout.rs` has the rule.
 
 use std::collections::BTreeMap;
 

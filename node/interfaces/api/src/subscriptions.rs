@@ -26,8 +26,9 @@ pub(crate) struct OpenSubscription {
 }
 
 impl ConfigurationSubscriptions {
-    /// Ends all subscriptions, and refuses new ones. Called when the node closes its servers, and not before: the
-    /// provider of Dapr's SDK for .NET subscribes again at once when its stream ends.
+    /// Ends all subscriptions, and refuses new ones. Called when the node closes its servers, and
+    /// not before: the provider of Dapr's SDK for .NET subscribes again at once when its stream
+    /// ends.
     pub fn close(&self) {
         self.closed.cancel();
     }
@@ -38,7 +39,10 @@ impl ConfigurationSubscriptions {
         }
         let mut open = self.open.lock();
         if open.len() >= MAX_SUBSCRIPTIONS {
-            let why = format!("this node has its limit of {MAX_SUBSCRIPTIONS} subscriptions to configuration items");
+            let why = format!(
+                "this node has its limit of {MAX_SUBSCRIPTIONS} subscriptions to configuration \
+                 items"
+            );
             return Err(ApiError::new(ApiCode::TooManyRequests, why).retry_after(SOON));
         }
         open.insert(id, subscription);

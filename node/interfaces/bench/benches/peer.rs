@@ -1,9 +1,11 @@
-//! Compares calls over a peer link with calls over a bare tonic stream. The difference is the cost of the link's call
-//! table, handlers and limits. Run it with `cargo bench -p callboard --bench peer`.
+//! Compares calls over a peer link with calls over a bare tonic stream. The difference is the cost
+//! of the link's call table, handlers and limits. Run it with
+//! `cargo bench -p callboard --bench peer`.
 //!
-//! A second process answers the calls. Each round measures both transports, so that a change in the machine's speed
-//! affects both. On a busy machine, the processor time per call (of both processes) says more than the rate. The bare
-//! stream sends one frame per message, and passes each response to the task that waits for it.
+//! A second process answers the calls. Each round measures both transports, so that a change in the
+//! machine's speed affects both. On a busy machine, the processor time per call (of both processes)
+//! says more than the rate. The bare stream sends one frame per message, and passes each response
+//! to the task that waits for it.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -45,7 +47,10 @@ const CONCURRENCY: [usize; 3] = [1, 64, 256];
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     if std::env::args().nth(1).as_deref() == Some(ANSWERS) {
         return runtime.block_on(answers());
     }
@@ -63,11 +68,15 @@ fn main() -> anyhow::Result<()> {
 
 fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Result<()> {
     let mut said = BufReader::new(child.stdout.take().context("it says nothing")?).lines();
-    let mut address = || -> anyhow::Result<SocketAddr> { Ok(said.next().context("it ended")??.parse()?) };
+    let mut address =
+        || -> anyhow::Result<SocketAddr> { Ok(said.next().context("it ended")??.parse()?) };
     let (link, bare) = (address()?, address()?);
     let both = [std::process::id(), child.id()];
     println!("{BODY} bytes there and back, two processes, medians of {ROUNDS} rounds");
-    println!("{:>9}  {:^26}  {:^26}  {:>5}", "", "calls per second", "processor, us per call", "");
+    println!(
+        "{:>9}  {:^26}  {:^26}  {:>5}",
+        "", "calls per second", "processor, us per call", ""
+    );
     let head = ["link", "bare", "ratio", "link", "bare", "ratio"];
     print!("{:>9}", "in flight");
     head.iter().for_each(|name| print!("  {name:>8}"));
@@ -80,10 +89,22 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
             links.push(rate);
             batching = frames;
         }
-        let (link, bare) = (median(&links, |rate| rate.calls), median(&bares, |rate| rate.calls));
-        print!("{concurrency:>9}  {link:>8.0}  {bare:>8.0}  {:>8.2}", link / bare);
-        let (link, bare) = (median(&links, |rate| rate.cost), median(&bares, |rate| rate.cost));
-        println!("  {link:>8.2}  {bare:>8.2}  {:>8.2}  {batching:>18.1}", bare / link);
+        let (link, bare) = (
+            median(&links, |rate| rate.calls),
+            median(&bares, |rate| rate.calls),
+        );
+        print!(
+            "{concurrency:>9}  {link:>8.0}  {bare:>8.0}  {:>8.2}",
+            link / bare
+        );
+        let (link, bare) = (
+            median(&links, |rate| rate.cost),
+            median(&bares, |rate| rate.cost),
+        );
+        println!(
+            "  {link:>8.2}  {bare:>8.2}  {:>8.2}  {batching:>18.1}",
+            bare / link
+        );
     }
     Ok(())
 }
@@ -127,11 +148,22 @@ fn identity(node: u64) -> NodeIdentity {
 /// Serves both transports until the process is killed.
 async fn answers() -> anyhow::Result<()> {
     let tasks = Tasks::new();
-    let peers = NodeLinks::new(PeerConfig::default(), identity(2), AddressDirectory::new(), tasks.clone());
+    let peers = NodeLinks::new(
+        PeerConfig::default(),
+        identity(2),
+        AddressDirectory::new(),
+        tasks.clone(),
+    );
     peers.secure(None);
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{}", listener.local_addr()?);
-    peers.serve(listener, PeerHandlers::new().on(Kind::ActorRequest, |call: PeerCall| async move { Ok(call.body) }))?;
+    peers.serve(
+        listener,
+        PeerHandlers::new().on(
+            Kind::ActorRequest,
+            |call: PeerCall| async move { Ok(call.body) },
+        ),
+    )?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
@@ -161,7 +193,11 @@ impl Peer for Echo {
             let mut message = message?;
             for frame in &mut message.frames {
                 if let Some(Content::Request(Request { length, body, .. })) = frame.content.take() {
-                    frame.content = Some(Content::Response(Response { failure: None, length, body }));
+                    frame.content = Some(Content::Response(Response {
+                        failure: None,
+                        length,
+                        body,
+                    }));
                 }
             }
             Ok(message)
@@ -180,7 +216,10 @@ async fn run<F>(
 where
     F: Future<Output = anyhow::Result<()>> + Send,
 {
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, count) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicU64::new(0)),
+    );
     for _ in 0..concurrency {
         let (stop, count, call) = (stop.clone(), count.clone(), call.clone());
         tasks.spawn(tasks::TaskKind::Work, "caller", async move {
@@ -195,7 +234,11 @@ where
         });
     }
     tokio::time::sleep(WARM_UP).await;
-    let (begun, before, used) = (clock::runtime(), count.load(Ordering::Relaxed), processor_time(both));
+    let (begun, before, used) = (
+        clock::runtime(),
+        count.load(Ordering::Relaxed),
+        processor_time(both),
+    );
     tokio::time::sleep(MEASURED).await;
     let calls = (count.load(Ordering::Relaxed) - before) as f64;
     let cost = (processor_time(both) - used) / calls;
@@ -205,7 +248,11 @@ where
 }
 
 /// Measures one round. Also returns the average number of frames per message.
-async fn over_link(address: SocketAddr, concurrency: usize, both: [u32; 2]) -> anyhow::Result<(Rate, f64)> {
+async fn over_link(
+    address: SocketAddr,
+    concurrency: usize,
+    both: [u32; 2],
+) -> anyhow::Result<(Rate, f64)> {
     let (tasks, directory) = (Tasks::new(), AddressDirectory::new());
     directory.set(NodeId(2), vec![address.to_string()]);
     let peers = NodeLinks::new(PeerConfig::default(), identity(1), directory, tasks.clone());
@@ -215,7 +262,15 @@ async fn over_link(address: SocketAddr, concurrency: usize, both: [u32; 2]) -> a
     let rate = run(concurrency, both, &tasks, move || {
         let (peers, body) = (calling.clone(), asked.clone());
         async move {
-            let answer = peers.call(NodeId(2), PeerLane::Calls, Kind::ActorRequest, body, CALL_TIMEOUT).await?;
+            let answer = peers
+                .call(
+                    NodeId(2),
+                    PeerLane::Calls,
+                    Kind::ActorRequest,
+                    body,
+                    CALL_TIMEOUT,
+                )
+                .await?;
             anyhow::ensure!(answer.len() == BODY, "another body");
             Ok(())
         }
@@ -223,12 +278,19 @@ async fn over_link(address: SocketAddr, concurrency: usize, both: [u32; 2]) -> a
     .await;
     let counters = peers.counters();
     tasks.join().await;
-    Ok((rate, counters.frames_sent as f64 / counters.batches_sent as f64))
+    Ok((
+        rate,
+        counters.frames_sent as f64 / counters.batches_sent as f64,
+    ))
 }
 
 type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
 
-async fn over_bare_stream(address: SocketAddr, concurrency: usize, both: [u32; 2]) -> anyhow::Result<Rate> {
+async fn over_bare_stream(
+    address: SocketAddr,
+    concurrency: usize,
+    both: [u32; 2],
+) -> anyhow::Result<Rate> {
     let tasks = Tasks::new();
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
         .tcp_nodelay(true)
@@ -237,7 +299,10 @@ async fn over_bare_stream(address: SocketAddr, concurrency: usize, both: [u32; 2
         .connect()
         .await?;
     let (say, said) = mpsc::channel(1_024);
-    let mut heard = PeerClient::new(channel).link(ReceiverStream::new(said)).await?.into_inner();
+    let mut heard = PeerClient::new(channel)
+        .link(ReceiverStream::new(said))
+        .await?
+        .into_inner();
     let waiters = Waiters::default();
     let answered = waiters.clone();
     tasks.spawn(tasks::TaskKind::Work, "reader", async move {
@@ -258,8 +323,16 @@ async fn over_bare_stream(address: SocketAddr, concurrency: usize, both: [u32; 2
         async move {
             let (waiter, answer) = oneshot::channel();
             waiters.lock().insert(call, waiter);
-            let request = Request { kind: Kind::ActorRequest.into(), timeout_ms: 1, length: BODY as u64, body };
-            let frames = vec![Frame { call, content: Some(Content::Request(request)) }];
+            let request = Request {
+                kind: Kind::ActorRequest.into(),
+                timeout_ms: 1,
+                length: BODY as u64,
+                body,
+            };
+            let frames = vec![Frame {
+                call,
+                content: Some(Content::Request(request)),
+            }];
             say.send(Frames { frames }).await?;
             let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await??;
             anyhow::ensure!(answer.len() == BODY, "another body");

@@ -1,8 +1,10 @@
-//! The echo app: a small actor host and echo service that runs behind the measured sidecar, in its own process.
+//! The echo app: a small actor host and echo service that runs behind the measured sidecar, in its
+//! own process.
 //!
-//! Its actor type has three methods: `noop` answers at once, `rw` reads a state key and writes it back through the
-//! sidecar, and `fill` writes a value whose size is in the request. Its reminders record how late they fire. `/stats`
-//! returns what the app has counted, so that a measurement can check that the work was done.
+//! Its actor type has three methods: `noop` answers at once, `rw` reads a state key and writes it
+//! back through the sidecar, and `fill` writes a value whose size is in the request. Its reminders
+//! record how late they fire. `/stats` returns what the app has counted, so that a measurement can
+//! check that the work was done.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -107,10 +109,15 @@ pub struct ReminderStats {
 ///
 /// The app cannot listen on its port.
 pub fn run(options: EchoOptions) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("echo").build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_name("echo")
+        .build()?;
     runtime.block_on(async {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port));
-        let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+        let listener = TcpListener::bind(address)
+            .await
+            .with_context(|| format!("cannot listen on {address}"))?;
         println!("listening on {}", listener.local_addr()?);
         serve(listener, Arc::new(EchoApp::new(options))).await
     })
@@ -140,12 +147,16 @@ async fn serve_connection(stream: TcpStream, app: Arc<EchoApp>) {
                 let app = Arc::clone(&app);
                 async move { Ok::<_, Infallible>(app.answer(request).await) }
             });
-            let _ = hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await;
+            let _ = hyper::server::conn::http1::Builder::new()
+                .serve_connection(stream, service)
+                .await;
         }
         EchoProtocol::Grpc => {
             let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             server.max_concurrent_streams(MAX_STREAMS);
-            let _ = server.serve_connection(stream, service_fn(grpc::echo)).await;
+            let _ = server
+                .serve_connection(stream, service_fn(grpc::echo))
+                .await;
         }
     }
 }
@@ -181,7 +192,13 @@ type EchoResponse = Response<Full<Bytes>>;
 impl EchoApp {
     fn new(options: EchoOptions) -> Self {
         let sidecar = SocketAddr::from((Ipv4Addr::LOCALHOST, options.dapr_http_port));
-        Self { options, sidecar, idle: Mutex::default(), counts: EchoCounts::default(), lateness: Mutex::default() }
+        Self {
+            options,
+            sidecar,
+            idle: Mutex::default(),
+            counts: EchoCounts::default(),
+            lateness: Mutex::default(),
+        }
     }
 
     async fn answer(&self, request: http::Request<Incoming>) -> EchoResponse {
@@ -192,16 +209,24 @@ impl EchoApp {
         let body = body.to_bytes();
         let path = parts.uri.path();
         let mut segments = path.trim_start_matches('/').split('/');
-        match (segments.next(), segments.next(), segments.next(), segments.next(), segments.next()) {
+        match (
+            segments.next(),
+            segments.next(),
+            segments.next(),
+            segments.next(),
+            segments.next(),
+        ) {
             (Some("echo"), None, ..) => {
                 add(&self.counts.echo);
                 Response::new(Full::new(body))
             }
             (Some("actors"), Some(_), Some(id), Some("method"), Some("rw")) => self.rw(id).await,
-            (Some("actors"), Some(_), Some(id), Some("method"), Some("fill")) => match self.fill(id, &body).await {
-                Ok(()) => Response::new(Full::default()),
-                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-            },
+            (Some("actors"), Some(_), Some(id), Some("method"), Some("fill")) => {
+                match self.fill(id, &body).await {
+                    Ok(()) => Response::new(Full::default()),
+                    Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+                }
+            }
             (Some("actors"), Some(_), Some(_), Some("method"), Some("noop")) => {
                 add(&self.counts.noop);
                 Response::new(Full::new(Bytes::from_static(b"ok")))
@@ -249,7 +274,9 @@ impl EchoApp {
 
     async fn increment(&self, id: &str) -> anyhow::Result<u64> {
         let path = self.state_path(id);
-        let (status, body) = self.sidecar_call("GET", &format!("{path}/{STATE_KEY}"), b"").await?;
+        let (status, body) = self
+            .sidecar_call("GET", &format!("{path}/{STATE_KEY}"), b"")
+            .await?;
         let number: u64 = match status {
             200 => serde_json::from_slice(&body).context("the state is not a number")?,
             204 => 0,
@@ -260,11 +287,15 @@ impl EchoApp {
         Ok(next)
     }
 
-    /// Writes a random text. The app makes it, so that it passes between nodes only as a part of the log.
+    /// Writes a random text. The app makes it, so that it passes between nodes only as a part of
+    /// the log.
     async fn fill(&self, id: &str, length: &[u8]) -> anyhow::Result<()> {
-        let length = serde_json::from_slice(length).ok().filter(|length| *length <= MAX_BODY);
+        let length = serde_json::from_slice(length)
+            .ok()
+            .filter(|length| *length <= MAX_BODY);
         let value = random_text(length.context("the body is not a size that the app accepts")?);
-        self.upsert(&self.state_path(id), FILL_KEY, format!("\"{value}\"")).await
+        self.upsert(&self.state_path(id), FILL_KEY, format!("\"{value}\""))
+            .await
     }
 
     fn state_path(&self, id: &str) -> String {
@@ -273,19 +304,35 @@ impl EchoApp {
 
     /// `value` prints as JSON.
     async fn upsert(&self, path: &str, key: &str, value: impl Display) -> anyhow::Result<()> {
-        let write = format!(r#"[{{"operation":"upsert","request":{{"key":"{key}","value":{value}}}}}]"#);
+        let write =
+            format!(r#"[{{"operation":"upsert","request":{{"key":"{key}","value":{value}}}}}]"#);
         match self.sidecar_call("POST", path, write.as_bytes()).await? {
             (200..300, _) => Ok(()),
-            (other, body) => anyhow::bail!("state transaction: {other} {}", String::from_utf8_lossy(&body)),
+            (other, body) => anyhow::bail!(
+                "state transaction: {other} {}",
+                String::from_utf8_lossy(&body)
+            ),
         }
     }
 
-    /// Sends a request over a kept connection, or over a new one if that fails. The request may be sent twice, which is
-    /// safe, because a write contains the new value itself.
-    async fn sidecar_call(&self, method: &str, path: &str, body: &[u8]) -> io::Result<(u16, Vec<u8>)> {
+    /// Sends a request over a kept connection, or over a new one if that fails. The request may be
+    /// sent twice, which is safe, because a write contains the new value itself.
+    async fn sidecar_call(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> io::Result<(u16, Vec<u8>)> {
         let authority = self.sidecar.to_string();
-        let token = self.options.dapr_api_token.as_deref().map(|token| ("dapr-api-token", token));
-        let headers: Vec<_> = token.into_iter().chain([("content-type", "application/json")]).collect();
+        let token = self
+            .options
+            .dapr_api_token
+            .as_deref()
+            .map(|token| ("dapr-api-token", token));
+        let headers: Vec<_> = token
+            .into_iter()
+            .chain([("content-type", "application/json")])
+            .collect();
         let request = raw::request(method, path, &authority, &headers, body);
         let kept = self.idle.lock().pop();
         if let Some(mut connection) = kept
@@ -320,8 +367,16 @@ impl EchoApp {
     }
 
     fn reset(&self) {
-        let EchoCounts { echo, noop, rw, rw_failed, deactivated } = &self.counts;
-        [echo, noop, rw, rw_failed, deactivated].into_iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        let EchoCounts {
+            echo,
+            noop,
+            rw,
+            rw_failed,
+            deactivated,
+        } = &self.counts;
+        [echo, noop, rw, rw_failed, deactivated]
+            .into_iter()
+            .for_each(|count| count.store(0, Ordering::Relaxed));
         *self.lateness.lock() = LatenessRecorder::default();
     }
 
@@ -354,12 +409,16 @@ fn due_of(body: &[u8]) -> Option<Duration> {
     struct DuePayload {
         due: u64,
     }
-    serde_json::from_slice::<ActorCallback>(body).ok().map(|callback| Duration::from_micros(callback.data.due))
+    serde_json::from_slice::<ActorCallback>(body)
+        .ok()
+        .map(|callback| Duration::from_micros(callback.data.due))
 }
 
 /// The time since 1970, by the wall clock.
 pub fn unix_now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO)
 }
 
 /// Random letters and digits.
@@ -380,7 +439,9 @@ fn text(status: StatusCode, text: &str) -> EchoResponse {
 fn json(value: &impl Serialize) -> EchoResponse {
     let mut response = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
     let json = http::HeaderValue::from_static("application/json");
-    response.headers_mut().insert(http::header::CONTENT_TYPE, json);
+    response
+        .headers_mut()
+        .insert(http::header::CONTENT_TYPE, json);
     response
 }
 

@@ -1,5 +1,6 @@
-//! Reads the metrics of the nodes before and after a run. They show how many writes share a sync of the log, and how
-//! many turns were forwarded to another node. They also show how far the logs of a node have come.
+//! Reads the metrics of the nodes before and after a run. They show how many writes share a sync of
+//! the log, and how many turns were forwarded to another node. They also show how far the logs of a
+//! node have come.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ const FORWARDED: &str = "callboard_calls_forwarded_total";
 const ENTRIES: &str = "callboard_log_entries_total";
 const APPLIED: &str = "callboard_partition_applied_index";
 
-/// Reads the counters of one node. `None` if the endpoint has no such metrics: it is not a Callboard node.
+/// Reads the counters of one node. `None` if the endpoint has no such metrics: it is not a
+/// Callboard node.
 ///
 /// # Errors
 ///
@@ -41,7 +43,8 @@ pub async fn read(metrics: SocketAddr) -> anyhow::Result<Option<PlaceCounts>> {
 ///
 /// The endpoint does not answer, or is no storage node.
 pub async fn log_entries(metrics: SocketAddr) -> anyhow::Result<f64> {
-    sum(&fetch(metrics).await?, ENTRIES).with_context(|| format!("metrics at {metrics}: no {ENTRIES}"))
+    sum(&fetch(metrics).await?, ENTRIES)
+        .with_context(|| format!("metrics at {metrics}: no {ENTRIES}"))
 }
 
 /// The last entry that each replica of a node has applied, by the number of its partition.
@@ -55,7 +58,9 @@ pub async fn applied_by_partition(metrics: SocketAddr) -> anyhow::Result<BTreeMa
 
 async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
     let request = http::request("GET", "/metrics", &metrics.to_string(), &[], b"");
-    let (status, body) = http::ask(metrics, &request).await.with_context(|| format!("metrics at {metrics}"))?;
+    let (status, body) = http::ask(metrics, &request)
+        .await
+        .with_context(|| format!("metrics at {metrics}"))?;
     anyhow::ensure!(status == 200, "metrics at {metrics}: status {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
@@ -65,7 +70,10 @@ fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
     let replica = |line: &str| {
         let (labels, value) = line.strip_prefix(APPLIED)?.rsplit_once('}')?;
         let partition = labels.split_once("partition=\"")?.1.split('"').next()?;
-        Some((partition.parse().ok()?, value.trim().parse::<f64>().ok()? as u64))
+        Some((
+            partition.parse().ok()?,
+            value.trim().parse::<f64>().ok()? as u64,
+        ))
     };
     text.lines().filter_map(replica).collect()
 }
@@ -124,7 +132,15 @@ mod tests {
                     callboard_log_writes_total 50\n\
                     callboard_turn_seconds_count 9\n\
                     callboard_calls_forwarded_total 6\n";
-        assert_eq!(parse(text), Some(PlaceCounts { syncs: 7.0, writes: 50.0, turns: 9.0, forwarded: 6.0 }));
+        assert_eq!(
+            parse(text),
+            Some(PlaceCounts {
+                syncs: 7.0,
+                writes: 50.0,
+                turns: 9.0,
+                forwarded: 6.0
+            })
+        );
         assert_eq!(parse("other 1\n"), None);
     }
 

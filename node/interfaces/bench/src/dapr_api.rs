@@ -1,4 +1,5 @@
-//! Measures the Dapr API: service invocation, actor calls and reminders, on one node and on a cluster.
+//! Measures the Dapr API: service invocation, actor calls and reminders, on one node and on a
+//! cluster.
 
 use anyhow::Context;
 use callboard_os::env::ProcessEnv;
@@ -30,12 +31,20 @@ async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<Benc
     let first = places.first().context("there is nothing to measure")?;
     let sync_us = first.folder.as_deref().and_then(sync_cost);
     let mut runs = Vec::new();
-    // Runs that are compared follow each other directly, so that a change in the machine's speed affects both.
+    // Runs that are compared follow each other directly, so that a change in the machine's speed
+    // affects both.
     for connections in &args.connections {
         for scenario in &args.scenarios {
             for place in places {
                 runs.extend(
-                    run_scenario(args, place, *scenario, usize::from(*connections), ArrivalModel::Closed).await?,
+                    run_scenario(
+                        args,
+                        place,
+                        *scenario,
+                        usize::from(*connections),
+                        ArrivalModel::Closed,
+                    )
+                    .await?,
                 );
             }
         }
@@ -44,7 +53,16 @@ async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<Benc
         for scenario in &args.open_scenarios {
             let connections = usize::from(args.open_connections);
             for place in places {
-                runs.extend(run_scenario(args, place, *scenario, connections, ArrivalModel::Open(*rate)).await?);
+                runs.extend(
+                    run_scenario(
+                        args,
+                        place,
+                        *scenario,
+                        connections,
+                        ArrivalModel::Open(*rate),
+                    )
+                    .await?,
+                );
             }
         }
     }
@@ -52,8 +70,12 @@ async fn measure(args: &BenchArgs, places: &[BenchPlace]) -> anyhow::Result<Benc
         0 => None,
         count => {
             // The other results are still worth printing.
-            let measured = reminders::measure(&first.targets[0], count, args.reminder_window, args.threads).await;
-            measured.inspect_err(|error| eprintln!("callboard: cannot measure reminders: {error:#}")).ok()
+            let measured =
+                reminders::measure(&first.targets[0], count, args.reminder_window, args.threads)
+                    .await;
+            measured
+                .inspect_err(|error| eprintln!("callboard: cannot measure reminders: {error:#}"))
+                .ok()
         }
     };
     let derived = report::derive(&runs);
@@ -83,17 +105,36 @@ async fn run_scenario(
     let Some(requests) = scenario::requests(scenario, &place.targets[0]) else {
         // With `--self`, another place runs the scenario.
         if !args.own {
-            eprintln!("callboard: cannot run {}: {}", scenario.name(), scenario.needs());
+            eprintln!(
+                "callboard: cannot run {}: {}",
+                scenario.name(),
+                scenario.needs()
+            );
         }
         return Ok(None);
     };
-    let to = place.targets.iter().filter_map(|target| scenario.address(target)).collect();
+    let to = place
+        .targets
+        .iter()
+        .filter_map(|target| scenario.address(target))
+        .collect();
     let before = read_counters(place, scenario).await;
     let (warm_up, duration) = (args.warm_up, args.duration);
-    let plan = LoadPlan { to, requests, connections, arrival, warm_up, duration, repeat: RepeatMode::Forever };
+    let plan = LoadPlan {
+        to,
+        requests,
+        connections,
+        arrival,
+        warm_up,
+        duration,
+        repeat: RepeatMode::Forever,
+    };
     let outcome = load::run_on_threads(plan, args.threads).await?;
     let after = read_counters(place, scenario).await;
-    let mut run = ScenarioRun { nodes, ..ScenarioRun::of(scenario.name(), connections, arrival, &outcome) };
+    let mut run = ScenarioRun {
+        nodes,
+        ..ScenarioRun::of(scenario.name(), connections, arrival, &outcome)
+    };
     if let (Some(before), Some(after)) = (before, after) {
         add_counters(&mut run, scenario, &before, &after);
     }
@@ -109,9 +150,15 @@ struct CounterReadings {
 }
 
 /// Adds the differences of the counters to the run. They include the warm-up.
-fn add_counters(run: &mut ScenarioRun, scenario: Scenario, before: &CounterReadings, after: &CounterReadings) {
+fn add_counters(
+    run: &mut ScenarioRun,
+    scenario: Scenario,
+    before: &CounterReadings,
+    after: &CounterReadings,
+) {
     let counted = after.counters.since(before.counters);
-    run.forwarded = (run.nodes > 1 && counted.turns > 0.0).then(|| counted.forwarded / counted.turns);
+    run.forwarded =
+        (run.nodes > 1 && counted.turns > 0.0).then(|| counted.forwarded / counted.turns);
     if scenario.writes() {
         run.log_syncs = Some(counted.syncs);
         run.log_writes = Some(counted.writes);
@@ -136,5 +183,8 @@ async fn read_counters(place: &BenchPlace, scenario: Scenario) -> Option<Counter
         let seen = reminders::app_stats(target).await.ok();
         transactions = transactions.zip(seen).map(|(sum, stats)| sum + stats.rw);
     }
-    Some(CounterReadings { counters, transactions })
+    Some(CounterReadings {
+        counters,
+        transactions,
+    })
 }

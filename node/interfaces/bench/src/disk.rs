@@ -9,7 +9,8 @@ use crate::stats::{LatencyRecorder, LatencySummary};
 
 /// The number of bytes that are written before each sync, like a small batch of the log.
 const WRITE: usize = 4 << 10;
-/// The size of the file. It is overwritten from the start when it is full, like a recycled log file.
+/// The size of the file. It is overwritten from the start when it is full, like a recycled log
+/// file.
 const FILE: u64 = 4 << 20;
 
 /// Writes and syncs a file in `folder` for `duration`.

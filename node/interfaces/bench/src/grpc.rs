@@ -1,6 +1,7 @@
 //! A minimal gRPC client for the load generator, and the gRPC service of the echo app.
 //!
-//! The client sends prepared unary calls, one at a time per connection, and reads only the status of the response.
+//! The client sends prepared unary calls, one at a time per connection, and reads only the status
+//! of the response.
 
 use std::convert::Infallible;
 use std::io;
@@ -32,7 +33,8 @@ pub async fn echo(
 ) -> Result<Response<impl Body<Data = Bytes, Error = Infallible>>, hyper::Error> {
     let message = request.into_body().collect().await?.to_bytes();
     let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))]);
-    let mut response = Response::new(Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers)))));
+    let mut response =
+        Response::new(Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers)))));
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
     Ok(response)
 }
@@ -46,15 +48,25 @@ pub struct GrpcCall {
 }
 
 impl GrpcCall {
-    /// `path` is `/service/method`. Returns `None` if the path or a value of the metadata has invalid characters.
-    pub fn new(to: SocketAddr, path: &str, metadata: &[(&'static str, &str)], message: &impl Message) -> Option<Self> {
+    /// `path` is `/service/method`. Returns `None` if the path or a value of the metadata has
+    /// invalid characters.
+    pub fn new(
+        to: SocketAddr,
+        path: &str,
+        metadata: &[(&'static str, &str)],
+        message: &impl Message,
+    ) -> Option<Self> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, GRPC);
         headers.insert(TE, HeaderValue::from_static("trailers"));
         for (name, value) in metadata {
             headers.insert(*name, HeaderValue::from_str(value).ok()?);
         }
-        Some(Self { uri: format!("http://{to}{path}").parse().ok()?, headers, body: frame::put(message) })
+        Some(Self {
+            uri: format!("http://{to}{path}").parse().ok()?,
+            headers,
+            body: frame::put(message),
+        })
     }
 }
 
@@ -70,12 +82,16 @@ impl GrpcConnection {
     pub async fn open(to: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
-        let opened = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        let opened =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
         let (sender, connection) = opened.map_err(io::Error::other)?;
         let mut driver = JoinSet::new();
         // Errors of the connection are ignored here, because the call that uses it gets them, too.
         driver.spawn(async move { drop(connection.await) });
-        Ok(Self { sender, _driver: driver })
+        Ok(Self {
+            sender,
+            _driver: driver,
+        })
     }
 
     /// Whether another request can be sent.
@@ -83,21 +99,38 @@ impl GrpcConnection {
         !self.sender.is_closed()
     }
 
-    /// Sends `call` and reads the whole response. Returns 200 for the status OK, or else the status code.
+    /// Sends `call` and reads the whole response. Returns 200 for the status OK, or else the status
+    /// code.
     pub async fn exchange(&mut self, call: &GrpcCall) -> io::Result<u16> {
         let mut request = http::Request::new(Full::new(call.body.clone()));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = call.uri.clone();
         *request.headers_mut() = call.headers.clone();
-        let (head, mut body) = self.sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let (head, mut body) = self
+            .sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?
+            .into_parts();
         // A response without a message has its status in the headers.
         let mut status = head.headers.get(STATUS).cloned();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
-            status = frame.trailers_ref().and_then(|trailers| trailers.get(STATUS)).cloned().or(status);
+            status = frame
+                .trailers_ref()
+                .and_then(|trailers| trailers.get(STATUS))
+                .cloned()
+                .or(status);
         }
-        let code = status.as_ref().and_then(|status| status.to_str().ok()?.parse().ok());
-        match code.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the response has no gRPC status"))? {
+        let code = status
+            .as_ref()
+            .and_then(|status| status.to_str().ok()?.parse().ok());
+        match code.ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the response has no gRPC status",
+            )
+        })? {
             0 => Ok(200),
             code => Ok(code),
         }

@@ -1,9 +1,10 @@
 //! A minimal HTTP/1.1 client for the load generator.
 //!
-//! The load generator shares the processor with what it measures, so it must use as little of it as possible. Requests
-//! are built once, and only the status and the end of a response are parsed. The client understands every well-formed
-//! response, with a content length, with chunks, without a body, or until the connection closes. It does not support
-//! TLS, HTTP/2, redirects and pipelining. RFC 9112, section 6.3, says where a body ends.
+//! The load generator shares the processor with what it measures, so it must use as little of it as
+//! possible. Requests are built once, and only the status and the end of a response are parsed. The
+//! client understands every well-formed response, with a content length, with chunks, without a
+//! body, or until the connection closes. It does not support TLS, HTTP/2, redirects and pipelining.
+//! RFC 9112, section 6.3, says where a body ends.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ pub struct BenchConnection {
     stream: TcpStream,
     /// Bytes that have been read and not parsed yet.
     buffer: Vec<u8>,
-    /// No more requests can be sent: the last response closes the connection, or was not read to its end.
+    /// No more requests can be sent: the last response closes the connection, or was not read to
+    /// its end.
     closed: bool,
 }
 
@@ -51,7 +53,11 @@ impl BenchConnection {
     pub async fn open(to: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, buffer: Vec::with_capacity(4 << 10), closed: false })
+        Ok(Self {
+            stream,
+            buffer: Vec::with_capacity(4 << 10),
+            closed: false,
+        })
     }
 
     /// Whether another request can be sent.
@@ -72,7 +78,8 @@ impl BenchConnection {
     }
 
     async fn send(&mut self, request: &[u8], body: Option<&mut Vec<u8>>) -> io::Result<u16> {
-        // If this future is dropped, the rest of the response must not be read as the response to the next request.
+        // If this future is dropped, the rest of the response must not be read as the response to
+        // the next request.
         self.closed = true;
         self.stream.write_all(request).await?;
         let head = self.head().await?;
@@ -91,7 +98,8 @@ impl BenchConnection {
         let mut searched = 0;
         loop {
             if let Some(size) = find_end(&self.buffer, searched) {
-                let head = parse(&self.buffer[..size]).ok_or_else(|| malformed("not an HTTP response"))?;
+                let head =
+                    parse(&self.buffer[..size]).ok_or_else(|| malformed("not an HTTP response"))?;
                 if head.status >= 200 {
                     return Ok(head);
                 }
@@ -108,7 +116,9 @@ impl BenchConnection {
     }
 
     async fn known(&mut self, length: usize, body: Option<&mut Vec<u8>>) -> io::Result<()> {
-        let Some(body) = body else { return self.skip(length).await };
+        let Some(body) = body else {
+            return self.skip(length).await;
+        };
         self.take(length, body).await
     }
 
@@ -143,7 +153,8 @@ impl BenchConnection {
         loop {
             let line = self.line().await?;
             let size = line.split(';').next().unwrap_or_default().trim();
-            let size = usize::from_str_radix(size, 16).map_err(|_| malformed("not a chunk size"))?;
+            let size =
+                usize::from_str_radix(size, 16).map_err(|_| malformed("not a chunk size"))?;
             if size == 0 {
                 while !self.line().await?.is_empty() {}
                 return Ok(());
@@ -194,11 +205,19 @@ impl BenchConnection {
 /// Sends one request on a new connection. Fails after [`ASK_TIME`].
 pub async fn ask(to: SocketAddr, request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
     let answer = async { BenchConnection::open(to).await?.fetch(request).await };
-    tokio::time::timeout(ASK_TIME, answer).await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
+    tokio::time::timeout(ASK_TIME, answer)
+        .await
+        .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
 }
 
 /// The bytes of a request.
-pub fn request(method: &str, path: &str, authority: &str, headers: &[(&str, &str)], body: &[u8]) -> Bytes {
+pub fn request(
+    method: &str,
+    path: &str,
+    authority: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> Bytes {
     let mut text = format!("{method} {path} HTTP/1.1\r\nhost: {authority}\r\n");
     for (name, value) in headers {
         text.push_str(&format!("{name}: {value}\r\n"));
@@ -218,19 +237,32 @@ fn malformed(what: &'static str) -> io::Error {
 
 /// The end of the head. The search begins at `from`.
 pub fn find_end(buffer: &[u8], from: usize) -> Option<usize> {
-    buffer.get(from..)?.windows(4).position(|four| four == b"\r\n\r\n").map(|at| from + at + 4)
+    buffer
+        .get(from..)?
+        .windows(4)
+        .position(|four| four == b"\r\n\r\n")
+        .map(|at| from + at + 4)
 }
 
-/// Parses the status line and the headers that say where the body ends. `None`: this is no HTTP response.
+/// Parses the status line and the headers that say where the body ends. `None`: this is no HTTP
+/// response.
 pub fn parse(head: &[u8]) -> Option<ResponseHead> {
-    let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    let mut lines = head
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii_end);
     let first = lines.next()?;
     let rest = first.strip_prefix(b"HTTP/1.")?;
     let status: u16 = std::str::from_utf8(rest.get(2..5)?).ok()?.parse().ok()?;
-    let mut found =
-        ResponseHead { status, length: BodyLength::UntilClose, close: rest.first() == Some(&b'0'), size: head.len() };
+    let mut found = ResponseHead {
+        status,
+        length: BodyLength::UntilClose,
+        close: rest.first() == Some(&b'0'),
+        size: head.len(),
+    };
     for line in lines {
-        let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
+        let Some(colon) = line.iter().position(|byte| *byte == b':') else {
+            continue;
+        };
         let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
         if name.eq_ignore_ascii_case(b"content-length") {
             if found.length != BodyLength::Chunked {
@@ -256,7 +288,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends requests to a server that responds with `answer` in two parts, once for each possible split.
+    /// Sends requests to a server that responds with `answer` in two parts, once for each possible
+    /// split.
     async fn answered(answer: &'static [u8]) -> Vec<io::Result<(u16, Vec<u8>)>> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -296,14 +329,23 @@ mod tests {
         ];
         for (answer, status, body) in answers {
             for result in answered(answer).await {
-                assert_eq!(result.unwrap(), (status, body.to_vec()), "{}", String::from_utf8_lossy(answer));
+                assert_eq!(
+                    result.unwrap(),
+                    (status, body.to_vec()),
+                    "{}",
+                    String::from_utf8_lossy(answer)
+                );
             }
         }
     }
 
     #[tokio::test]
     async fn an_invalid_response_is_an_error() {
-        for answer in [&b"SSH-2.0-x\r\n\r\n"[..], b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhi", b"HTTP/1.1 20"] {
+        for answer in [
+            &b"SSH-2.0-x\r\n\r\n"[..],
+            b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhi",
+            b"HTTP/1.1 20",
+        ] {
             for result in answered(answer).await {
                 assert!(result.is_err(), "{}", String::from_utf8_lossy(answer));
             }
@@ -313,14 +355,18 @@ mod tests {
     #[test]
     fn a_connection_that_will_close_is_not_used_again() {
         let close = |head: &[u8]| parse(head).unwrap().close;
-        assert!(close(b"HTTP/1.1 200 OK\r\nConnection: close\r\ncontent-length: 0\r\n\r\n"));
+        assert!(close(
+            b"HTTP/1.1 200 OK\r\nConnection: close\r\ncontent-length: 0\r\n\r\n"
+        ));
         assert!(close(b"HTTP/1.0 200 OK\r\ncontent-length: 0\r\n\r\n"));
         assert!(!close(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"));
     }
 
     #[test]
     fn a_post_request_always_has_a_content_length() {
-        let text = |method| String::from_utf8(request(method, "/p", "h:1", &[("a", "b")], b"").to_vec()).unwrap();
+        let text = |method| {
+            String::from_utf8(request(method, "/p", "h:1", &[("a", "b")], b"").to_vec()).unwrap()
+        };
         assert_eq!(text("GET"), "GET /p HTTP/1.1\r\nhost: h:1\r\na: b\r\n\r\n");
         assert!(text("POST").contains("content-length: 0\r\n"));
     }

@@ -1,4 +1,5 @@
-//! Measures the HTTP ingress of a node, beside its backend without a proxy and nginx as a plain reverse proxy.
+//! Measures the HTTP ingress of a node, beside its backend without a proxy and nginx as a plain
+//! reverse proxy.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -29,7 +30,11 @@ pub const BACKEND_PATH: &str = "/echo";
 
 /// Measure the HTTP ingress: proxies with and without callouts.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench ingress", bin_name = "callboard bench ingress", version)]
+#[command(
+    name = "callboard bench ingress",
+    bin_name = "callboard bench ingress",
+    version
+)]
 pub struct IngressBenchArgs {
     /// What to measure
     #[arg(
@@ -103,14 +108,19 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
     let (ingress, mut node_flags) = prepare(files.path())?;
     node_flags.extend(args.node_flags.iter().cloned());
-    let place = BenchArgs { own: true, node_flags, ..BenchArgs::parse_from(["callboard bench"]) };
+    let place = BenchArgs {
+        own: true,
+        node_flags,
+        ..BenchArgs::parse_from(["callboard bench"])
+    };
     let report = measurement::until_interrupted(&place, env, async |places| {
         measure(args, &mut places[0], files.path(), ingress).await
     })?;
     measurement::print(report, &args.output, table)
 }
 
-/// Makes `files` a folder for proxies. Returns the address of the ingress, and the flags of a node that serves them.
+/// Makes `files` a folder for proxies. Returns the address of the ingress, and the flags of a node
+/// that serves them.
 ///
 /// # Errors
 ///
@@ -120,7 +130,10 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
     // Callouts of the same group start at the same time.
     let group = (0..5).map(|at| format!("{}/SC{at}: {{group: all}}", ProxyKind::FiveAtOnce.name()));
     std::fs::create_dir_all(files)?;
-    std::fs::write(&file, format!("callouts: {{{}}}", group.collect::<Vec<_>>().join(", ")))?;
+    std::fs::write(
+        &file,
+        format!("callouts: {{{}}}", group.collect::<Vec<_>>().join(", ")),
+    )?;
     let flags = vec![
         format!("--ingress-port={port}"),
         format!("--proxies-path={}", files.display()),
@@ -161,18 +174,38 @@ async fn measure(
         for kind in &args.scenarios {
             let (address, processes, path) = match (kind, &nginx) {
                 (ProxyKind::Direct, _) => (backend, &*place.processes, BACKEND_PATH.to_owned()),
-                (ProxyKind::Nginx, Some(nginx)) => (nginx.address, &*nginx.processes, BACKEND_PATH.to_owned()),
+                (ProxyKind::Nginx, Some(nginx)) => {
+                    (nginx.address, &*nginx.processes, BACKEND_PATH.to_owned())
+                }
                 (ProxyKind::Nginx, None) => continue,
-                (_, _) => (ingress, &*place.processes, format!("/{}{BACKEND_PATH}", kind.name())),
+                (_, _) => (
+                    ingress,
+                    &*place.processes,
+                    format!("/{}{BACKEND_PATH}", kind.name()),
+                ),
             };
-            let processes = if *kind == ProxyKind::Direct { &[] } else { processes };
+            let processes = if *kind == ProxyKind::Direct {
+                &[]
+            } else {
+                processes
+            };
             let request = http::request("GET", &path, &address.to_string(), &[], b"");
             answers(address, &request).await?;
             let (name, connections) = (kind.name(), usize::from(*connections));
             let (warm_up, duration) = (args.warm_up, args.duration);
-            let run = ServerRun { name, address, processes, connections, warm_up, duration };
+            let run = ServerRun {
+                name,
+                address,
+                processes,
+                connections,
+                warm_up,
+                duration,
+            };
             let requests = vec![request.into()];
-            runs.push(run.measure(requests.clone(), requests, RepeatMode::Forever).await?);
+            runs.push(
+                run.measure(requests.clone(), requests, RepeatMode::Forever)
+                    .await?,
+            );
         }
     }
     Ok(BenchReport {
@@ -185,20 +218,30 @@ async fn measure(
     })
 }
 
-/// The throughput of the proxy without policies, beside that of nginx. And how much longer a request with one callout
-/// takes than the two requests that the backend gets for it.
+/// The throughput of the proxy without policies, beside that of nginx. And how much longer a
+/// request with one callout takes than the two requests that the backend gets for it.
 fn compared(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     let of = |kind: ProxyKind| runs.iter().filter(move |run| run.scenario == kind.name());
-    let throughput = of(ProxyKind::PassThrough).zip(of(ProxyKind::Nginx)).map(|(own, other)| DerivedFigure {
-        name: format!("pass-through / nginx throughput, {} connections", own.connections),
-        value: own.throughput / other.throughput,
-        unit: "",
-    });
-    let added = of(ProxyKind::OneCallout).zip(of(ProxyKind::Direct)).map(|(own, direct)| DerivedFigure {
-        name: format!("one-callout: p50 added to two direct requests, {} connections", own.connections),
-        value: (own.latency_us.p50 - 2.0 * direct.latency_us.p50) / 1e3,
-        unit: "ms",
-    });
+    let throughput = of(ProxyKind::PassThrough)
+        .zip(of(ProxyKind::Nginx))
+        .map(|(own, other)| DerivedFigure {
+            name: format!(
+                "pass-through / nginx throughput, {} connections",
+                own.connections
+            ),
+            value: own.throughput / other.throughput,
+            unit: "",
+        });
+    let added = of(ProxyKind::OneCallout)
+        .zip(of(ProxyKind::Direct))
+        .map(|(own, direct)| DerivedFigure {
+            name: format!(
+                "one-callout: p50 added to two direct requests, {} connections",
+                own.connections
+            ),
+            value: (own.latency_us.p50 - 2.0 * direct.latency_us.p50) / 1e3,
+            unit: "ms",
+        });
     throughput.chain(added).collect()
 }
 
@@ -217,14 +260,21 @@ pub async fn answers(address: SocketAddr, request: &Bytes) -> anyhow::Result<()>
 }
 
 /// Writes a proxy that calls the backend `callouts` times, and then forwards the request to it.
-fn write_bundle(files: &Path, name: &str, callouts: usize, backend: SocketAddr) -> anyhow::Result<()> {
+fn write_bundle(
+    files: &Path,
+    name: &str,
+    callouts: usize,
+    backend: SocketAddr,
+) -> anyhow::Result<()> {
     let top = files.join(name).join("apiproxy");
     let write = |path: &str, text: String| {
         let path = top.join(path);
         std::fs::create_dir_all(path.parent().unwrap_or(&top))?;
         std::fs::write(path, text)
     };
-    let steps: String = (0..callouts).map(|at| format!("<Step><Name>SC{at}</Name></Step>")).collect();
+    let steps: String = (0..callouts)
+        .map(|at| format!("<Step><Name>SC{at}</Name></Step>"))
+        .collect();
     for at in 0..callouts {
         let callout = format!(
             "<ServiceCallout name='SC{at}'><Response>r{at}</Response><HTTPTargetConnection>\
@@ -247,7 +297,8 @@ fn write_bundle(files: &Path, name: &str, callouts: usize, backend: SocketAddr) 
     Ok(())
 }
 
-/// nginx as a plain reverse proxy: one worker per core, keep-alive connections to the backend, no access log.
+/// nginx as a plain reverse proxy: one worker per core, keep-alive connections to the backend, no
+/// access log.
 pub struct NginxProxy {
     pub address: SocketAddr,
     pub processes: Vec<u32>,
@@ -276,17 +327,28 @@ impl NginxProxy {
         );
         let file = folder.join("nginx.conf");
         std::fs::write(&file, config)?;
-        let words = [program.into(), "-e".into(), folder.join("error.log").into(), "-c".into(), file.into()];
+        let words = [
+            program.into(),
+            "-e".into(),
+            folder.join("error.log").into(),
+            "-c".into(),
+            file.into(),
+        ];
         let command = AppCommand::of(words, AppOutput::Stderr).context("no command")?;
         if command.is_missing() {
-            eprintln!("callboard: cannot measure nginx: there is no program {}", program.display());
+            eprintln!(
+                "callboard: cannot measure nginx: there is no program {}",
+                program.display()
+            );
             return Ok(None);
         }
         place.stop_with_nodes(command.start(&[]).context("start nginx")?);
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let request = http::request("GET", BACKEND_PATH, &address.to_string(), &[], b"");
         answers(address, &request).await.context("nginx")?;
-        let main = std::fs::read_to_string(folder.join("pid")).ok().and_then(|text| text.trim().parse().ok());
+        let main = std::fs::read_to_string(folder.join("pid"))
+            .ok()
+            .and_then(|text| text.trim().parse().ok());
         let processes = usage::children(main.context("nginx has no process id")?);
         ensure!(!processes.is_empty(), "nginx has no workers");
         Ok(Some(Self { address, processes }))
@@ -305,12 +367,23 @@ mod tests {
     #[test]
     fn a_callout_is_compared_with_two_direct_requests() {
         let run = |kind: ProxyKind, p50: f64| {
-            let mut run = ScenarioRun::of(kind.name(), 1, ArrivalModel::Closed, &LoadOutcome::default());
+            let mut run = ScenarioRun::of(
+                kind.name(),
+                1,
+                ArrivalModel::Closed,
+                &LoadOutcome::default(),
+            );
             run.latency_us.p50 = p50;
             run
         };
-        let figures = compared(&[run(ProxyKind::Direct, 100.0), run(ProxyKind::OneCallout, 350.0)]);
-        let values: Vec<_> = figures.iter().map(|figure| format!("{:.2} {}", figure.value, figure.unit)).collect();
+        let figures = compared(&[
+            run(ProxyKind::Direct, 100.0),
+            run(ProxyKind::OneCallout, 350.0),
+        ]);
+        let values: Vec<_> = figures
+            .iter()
+            .map(|figure| format!("{:.2} {}", figure.value, figure.unit))
+            .collect();
         assert_eq!(values, ["0.15 ms"]);
     }
 }

@@ -1,13 +1,14 @@
 //! `callboard-bench` measures the speed of a node, and compares it with other Dapr endpoints.
 //!
-//! The load generator uses only the Dapr API, and the echo app (`callboard-bench echo`) runs beside any sidecar.
-//! Figures that other sidecars do not provide, such as log syncs, are left out of their reports. Each run has its own
-//! warm-up and new connections. Scenarios run in the order of the command line.
+//! The load generator uses only the Dapr API, and the echo app (`callboard-bench echo`) runs beside
+//! any sidecar. Figures that other sidecars do not provide, such as log syncs, are left out of
+//! their reports. Each run has its own warm-up and new connections. Scenarios run in the order of
+//! the command line.
 //!
-//! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr API (`dapr_api`),
-//! the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub (`pubsub`), workflows (`workflow`), or
-//! clusters on a slow network (`scaling`, with [`relay`]). Each of them gets its nodes from `place`, and stops them
-//! through `measurement`.
+//! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr
+//! API (`dapr_api`), the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub
+//! (`pubsub`), workflows (`workflow`), or clusters on a slow network (`scaling`, with [`relay`]).
+//! Each of them gets its nodes from `place`, and stops them through `measurement`.
 
 // The node reads clocks and starts tasks through its own modules. This program does not need that.
 #![allow(clippy::disallowed_methods)]

@@ -1,17 +1,18 @@
 //! The load generator: sends requests to a server and measures the latency of its responses.
 //!
-//! *Closed loop*: each connection sends its next request after the last response. This measures throughput. It says
-//! little about latency, because no requests are sent while the server stalls.
+//! *Closed loop*: each connection sends its next request after the last response. This measures
+//! throughput. It says little about latency, because no requests are sent while the server stalls.
 //!
-//! *Open loop*: requests are due at a fixed rate, and each latency counts from the time at which the request was *due*.
-//! A stall of the server therefore delays each request that was due during the stall (without this, the results have
-//! "coordinated omission"). Requests without a response at the end are counted with the time they have waited.
+//! *Open loop*: requests are due at a fixed rate, and each latency counts from the time at which
+//! the request was *due*. A stall of the server therefore delays each request that was due during
+//! the stall (without this, the results have "coordinated omission"). Requests without a response
+//! at the end are counted with the time they have waited.
 //!
-//! Sources: Schroeder, Wierman and Harchol-Balter, "Open Versus Closed: A Cautionary Tale", 2006; Tene, "How NOT to
-//! Measure Latency", a talk.
+//! Sources: Schroeder, Wierman and Harchol-Balter, "Open Versus Closed: A Cautionary Tale", 2006;
+//! Tene, "How NOT to Measure Latency", a talk.
 //!
-//! One thread serves all connections, with one task each. It uses a `timerfd`, because the timer of the runtime has a
-//! resolution of only a millisecond.
+//! One thread serves all connections, with one task each. It uses a `timerfd`, because the timer of
+//! the runtime has a resolution of only a millisecond.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
 };
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Semaphore;
@@ -46,7 +48,8 @@ const RETRY: Duration = Duration::from_millis(20);
 pub struct LoadPlan {
     /// The servers, at least one. Connections are spread over them.
     pub to: Arc<[SocketAddr]>,
-    /// The requests, at least one, all of one protocol. Each connection sends them in order, but starts at another one.
+    /// The requests, at least one, all of one protocol. Each connection sends them in order, but
+    /// starts at another one.
     pub requests: Arc<[PreparedRequest]>,
     pub connections: usize,
     pub arrival: ArrivalModel,
@@ -96,15 +99,21 @@ impl LoadOutcome {
     /// Responses with a 2xx status or 304 per second.
     pub fn throughput(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
-        if seconds > 0.0 { self.latencies.len().saturating_sub(self.unsent) as f64 / seconds } else { 0.0 }
+        if seconds > 0.0 {
+            self.latencies.len().saturating_sub(self.unsent) as f64 / seconds
+        } else {
+            0.0
+        }
     }
 }
 
 /// Runs a plan on `threads` threads.
 pub async fn run_on_threads(plan: LoadPlan, threads: u8) -> anyhow::Result<LoadOutcome> {
     let threads = usize::from(threads).min(plan.connections).max(1);
-    let parts: Vec<_> =
-        divide(plan, threads).into_iter().map(|plan| tokio::task::spawn_blocking(move || run(&plan))).collect();
+    let parts: Vec<_> = divide(plan, threads)
+        .into_iter()
+        .map(|plan| tokio::task::spawn_blocking(move || run(&plan)))
+        .collect();
     let mut whole = LoadOutcome::default();
     for part in parts {
         let part = part.await.context("the load generator failed")??;
@@ -131,11 +140,18 @@ fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
         },
         requests: match plan.repeat {
             RepeatMode::Forever => Arc::clone(&plan.requests),
-            RepeatMode::Once => requests.by_ref().take(share(plan.requests.len(), part)).cloned().collect(),
+            RepeatMode::Once => requests
+                .by_ref()
+                .take(share(plan.requests.len(), part))
+                .cloned()
+                .collect(),
         },
         ..plan.clone()
     };
-    (0..parts).map(part).filter(|plan| !plan.requests.is_empty()).collect()
+    (0..parts)
+        .map(part)
+        .filter(|plan| !plan.requests.is_empty())
+        .collect()
 }
 
 /// Runs a plan on this thread.
@@ -144,8 +160,13 @@ fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
 ///
 /// The runtime or the timer cannot be created.
 fn run(plan: &LoadPlan) -> io::Result<LoadOutcome> {
-    assert!(!plan.requests.is_empty() && !plan.to.is_empty(), "a plan has requests and servers");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    assert!(
+        !plan.requests.is_empty() && !plan.to.is_empty(),
+        "a plan has requests and servers"
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async {
         match plan.arrival {
@@ -168,7 +189,11 @@ impl MeasuredSpan {
     fn of(plan: &LoadPlan) -> Self {
         let start = Instant::now();
         let counted = start + plan.warm_up;
-        Self { start, counted, end: counted + plan.duration }
+        Self {
+            start,
+            counted,
+            end: counted + plan.duration,
+        }
     }
 }
 
@@ -188,7 +213,9 @@ async fn closed(plan: &LoadPlan) -> LoadOutcome {
                 if plan.repeat == RepeatMode::Once {
                     caller.at = taken.replace_with(|taken| *taken + 1);
                 }
-                if sent >= span.end || (plan.repeat == RepeatMode::Once && caller.at >= plan.requests.len()) {
+                if sent >= span.end
+                    || (plan.repeat == RepeatMode::Once && caller.at >= plan.requests.len())
+                {
                     return;
                 }
                 let answer = caller.exchange(&plan).await;
@@ -200,7 +227,10 @@ async fn closed(plan: &LoadPlan) -> LoadOutcome {
     }
     while callers.join_next().await.is_some() {}
     let elapsed = span.counted.elapsed();
-    LoadOutcome { elapsed, ..outcome.take() }
+    LoadOutcome {
+        elapsed,
+        ..outcome.take()
+    }
 }
 
 async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
@@ -211,12 +241,15 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let outcome: SharedRecorder = Rc::default();
     let next = Rc::new(RefCell::new(0_u64));
     let released = Rc::new(Semaphore::new(0));
-    // When the open request of each connection was due. Requests without a response are counted at the end.
-    let waiting: Rc<RefCell<Vec<Option<Instant>>>> = Rc::new(RefCell::new(vec![None; plan.connections]));
+    // When the open request of each connection was due. Requests without a response are counted at
+    // the end.
+    let waiting: Rc<RefCell<Vec<Option<Instant>>>> =
+        Rc::new(RefCell::new(vec![None; plan.connections]));
     let mut callers = JoinSet::new();
     for number in 0..plan.connections {
         let (plan, outcome) = (plan.clone(), Rc::clone(&outcome));
-        let (next, released, waiting) = (Rc::clone(&next), Rc::clone(&released), Rc::clone(&waiting));
+        let (next, released, waiting) =
+            (Rc::clone(&next), Rc::clone(&released), Rc::clone(&waiting));
         callers.spawn_local(async move {
             let mut caller = LoadClient::new(&plan, number);
             // The semaphore is closed when no more requests are due.
@@ -239,10 +272,13 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
         let is_due = is_due.min(total);
         released.add_permits(usize::try_from(is_due - handed_out).unwrap_or(0));
         handed_out = is_due;
-        timer.wait(due(handed_out).saturating_duration_since(now).max(TICK)).await?;
+        timer
+            .wait(due(handed_out).saturating_duration_since(now).max(TICK))
+            .await?;
     }
     let deadline = span.end + CATCH_UP;
-    // Close the semaphore only after all permits are taken: `acquire` fails on a closed one even if permits are left.
+    // Close the semaphore only after all permits are taken: `acquire` fails on a closed one even if
+    // permits are left.
     while *next.borrow() < total && Instant::now() < deadline {
         timer.wait(Duration::from_millis(1)).await?;
     }
@@ -252,10 +288,14 @@ async fn open(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let elapsed = span.counted.elapsed();
     callers.abort_all();
     let mut outcome = outcome.take();
-    // Count the requests without a response. Their real latency is at least the time they have waited.
+    // Count the requests without a response. Their real latency is at least the time they have
+    // waited.
     let never_sent = (*next.borrow()..total).map(due);
     let never_answered = waiting.take().into_iter().flatten();
-    for due in never_sent.chain(never_answered).filter(|due| *due >= span.counted) {
+    for due in never_sent
+        .chain(never_answered)
+        .filter(|due| *due >= span.counted)
+    {
         outcome.latencies.record(due.elapsed());
         outcome.unsent += 1;
     }
@@ -282,18 +322,27 @@ struct LoadClient {
 impl LoadClient {
     fn new(plan: &LoadPlan, number: usize) -> Self {
         let to = plan.to[number % plan.to.len()];
-        Self { to, connection: None, at: number * plan.requests.len() / plan.connections.max(1) }
+        Self {
+            to,
+            connection: None,
+            at: number * plan.requests.len() / plan.connections.max(1),
+        }
     }
 
     async fn exchange(&mut self, plan: &LoadPlan) -> io::Result<u16> {
         let request = &plan.requests[self.at % plan.requests.len()];
         self.at = self.at.wrapping_add(1);
-        let connection = match self.connection.as_mut().filter(|connection| connection.is_usable()) {
+        let connection = match self
+            .connection
+            .as_mut()
+            .filter(|connection| connection.is_usable())
+        {
             Some(connection) => connection,
             None => match WireConnection::open(self.to, request).await {
                 Ok(connection) => self.connection.insert(connection),
                 Err(error) => {
-                    // Do not try again at once: the server may refuse connections because it is overloaded.
+                    // Do not try again at once: the server may refuse connections because it is
+                    // overloaded.
                     tokio::time::sleep(RETRY).await;
                     return Err(error);
                 }
@@ -309,16 +358,27 @@ struct KernelTimer(AsyncFd<std::os::fd::OwnedFd>);
 
 impl KernelTimer {
     fn new() -> io::Result<Self> {
-        let fd = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        // Deprecated in favour of an unsafe function. It is sound here, because the value owns the descriptor.
+        let fd = timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
+        )?;
+        // Deprecated in favour of an unsafe function. It is sound here, because the value owns the
+        // descriptor.
         #[allow(deprecated)]
         let fd = AsyncFd::new(fd)?;
         Ok(Self(fd))
     }
 
     async fn wait(&self, time: Duration) -> io::Result<()> {
-        let value = Timespec::try_from(time).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
+        let value =
+            Timespec::try_from(time).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
+        let once = Itimerspec {
+            it_interval: Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            },
+            it_value: value,
+        };
         timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &once)?;
         loop {
             let mut ready = self.0.readable().await?;

@@ -31,12 +31,15 @@ pub fn until_interrupted(
     })
 }
 
-/// Runs a measurement, and stops the places that it has started. Returns `None` after Ctrl-C or SIGTERM, which may also
-/// come while the nodes start.
+/// Runs a measurement, and stops the places that it has started. Returns `None` after Ctrl-C or
+/// SIGTERM, which may also come while the nodes start.
 pub fn with_places<T>(
     measure: impl AsyncFnOnce(&mut Vec<BenchPlace>) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
     let report = runtime.block_on(async {
         let (interrupted, mut places) = (interruption()?, Vec::new());
         let measured = tokio::select! {
@@ -54,7 +57,10 @@ pub fn with_places<T>(
 
 /// Resolves after Ctrl-C or SIGTERM. When this function returns, neither ends the process any more.
 fn interruption() -> io::Result<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) = (
+        signal(SignalKind::interrupt())?,
+        signal(SignalKind::terminate())?,
+    );
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
@@ -69,7 +75,9 @@ pub fn print(
     output: &ReportOutput,
     table: impl FnOnce(&BenchReport) -> String,
 ) -> anyhow::Result<u8> {
-    let Some(report) = report else { return Ok(INTERRUPTED) };
+    let Some(report) = report else {
+        return Ok(INTERRUPTED);
+    };
     let json = serde_json::to_string_pretty(&report)?;
     if let Some(file) = &output.file {
         std::fs::write(file, &json).with_context(|| format!("--output {}", file.display()))?;
@@ -87,5 +95,11 @@ pub fn print(
 /// The cost of a sync in `folder`. If it cannot be measured, the report is made without it.
 pub fn sync_cost(folder: &Path) -> Option<LatencySummary> {
     let cost = disk::sync_cost(folder, DISK);
-    cost.inspect_err(|error| eprintln!("callboard: cannot measure the disk of {}: {error}", folder.display())).ok()
+    cost.inspect_err(|error| {
+        eprintln!(
+            "callboard: cannot measure the disk of {}: {error}",
+            folder.display()
+        )
+    })
+    .ok()
 }

@@ -1,7 +1,8 @@
 //! A minimal client of NATS, so that one load generator measures a node and JetStream.
 //!
-//! A publish to JetStream is a request: the server sends its acknowledgement to the inbox that the publish names.
-//! Sources: "Client Protocol" and "JetStream wire API Reference" in the documentation of NATS.
+//! A publish to JetStream is a request: the server sends its acknowledgement to the inbox that the
+//! publish names. Sources: "Client Protocol" and "JetStream wire API Reference" in the
+//! documentation of NATS.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -44,8 +45,14 @@ impl NatsConnection {
         let mut stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
         let inbox = format!("inbox.{}", stream.local_addr()?.port());
-        stream.write_all(format!("CONNECT {{\"verbose\":false}}\r\nSUB {inbox} 1\r\n").as_bytes()).await?;
-        Ok(Self { stream: BufReader::new(stream), inbox, is_broken: false })
+        stream
+            .write_all(format!("CONNECT {{\"verbose\":false}}\r\nSUB {inbox} 1\r\n").as_bytes())
+            .await?;
+        Ok(Self {
+            stream: BufReader::new(stream),
+            inbox,
+            is_broken: false,
+        })
     }
 
     pub fn inbox(&self) -> &str {
@@ -60,14 +67,26 @@ impl NatsConnection {
     /// Sends the requests and reads all answers. Returns 200, or 500 if an answer is an error.
     pub async fn exchange(&mut self, call: &NatsCall) -> io::Result<u16> {
         let mut one = Vec::new();
-        write!(one, "PUB {} {} {}\r\n", call.subject, self.inbox, call.payload.len())?;
+        write!(
+            one,
+            "PUB {} {} {}\r\n",
+            call.subject,
+            self.inbox,
+            call.payload.len()
+        )?;
         one.extend_from_slice(&call.payload);
         one.extend_from_slice(b"\r\n");
         self.is_broken = true;
         self.stream.write_all(&one.repeat(call.count)).await?;
         let mut status = 200;
         for _ in 0..call.count {
-            if self.receive().await?.payload.windows(ERROR_FIELD.len()).any(|part| part == ERROR_FIELD) {
+            if self
+                .receive()
+                .await?
+                .payload
+                .windows(ERROR_FIELD.len())
+                .any(|part| part == ERROR_FIELD)
+            {
                 status = 500;
             }
         }
@@ -79,7 +98,12 @@ impl NatsConnection {
     pub async fn receive(&mut self) -> io::Result<NatsMessage> {
         loop {
             let mut line = String::new();
-            if (&mut self.stream).take(MAX_MESSAGE as u64).read_line(&mut line).await? == 0 {
+            if (&mut self.stream)
+                .take(MAX_MESSAGE as u64)
+                .read_line(&mut line)
+                .await?
+                == 0
+            {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -91,9 +115,17 @@ impl NatsConnection {
                     continue;
                 }
                 ["INFO", ..] => continue,
-                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, line.trim().to_owned())),
+                _ => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        line.trim().to_owned(),
+                    ));
+                }
             };
-            let size = size.parse::<usize>().ok().filter(|size| *size <= MAX_MESSAGE);
+            let size = size
+                .parse::<usize>()
+                .ok()
+                .filter(|size| *size <= MAX_MESSAGE);
             let size = size.ok_or(io::ErrorKind::InvalidData)?;
             let mut payload = vec![0; size + 2];
             self.stream.read_exact(&mut payload).await?;
@@ -104,8 +136,13 @@ impl NatsConnection {
 
     /// Tells a consumer of JetStream that its message is handled.
     pub async fn acknowledge(&mut self, message: &NatsMessage) -> io::Result<()> {
-        let reply_to = message.reply_to.as_deref().ok_or(io::ErrorKind::InvalidData)?;
-        self.stream.write_all(format!("PUB {reply_to} 0\r\n\r\n").as_bytes()).await
+        let reply_to = message
+            .reply_to
+            .as_deref()
+            .ok_or(io::ErrorKind::InvalidData)?;
+        self.stream
+            .write_all(format!("PUB {reply_to} 0\r\n\r\n").as_bytes())
+            .await
     }
 }
 
@@ -118,18 +155,34 @@ mod tests {
     /// The result of two publishes to a server that sends these bytes.
     async fn answered(answers: &str) -> io::Result<u16> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = NatsConnection::open(listener.local_addr().unwrap()).await.unwrap();
+        let mut client = NatsConnection::open(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.write_all(answers.as_bytes()).await.unwrap();
         server.shutdown().await.unwrap();
-        client.exchange(&NatsCall { subject: "s".to_owned(), payload: Bytes::new(), count: 2 }).await
+        client
+            .exchange(&NatsCall {
+                subject: "s".to_owned(),
+                payload: Bytes::new(),
+                count: 2,
+            })
+            .await
     }
 
     #[tokio::test]
     async fn a_call_succeeds_only_if_each_publish_is_acknowledged() {
         // The server writes two spaces where a message has no subject for an answer.
-        let (stored, refused) = ("MSG i 1  9\r\n{\"seq\":1}\r\n", "MSG i 1 12\r\n{\"error\":{}}\r\n");
-        assert_eq!(answered(&format!("INFO {{}} \r\n{stored}PING\r\n{stored}")).await.unwrap(), 200);
+        let (stored, refused) = (
+            "MSG i 1  9\r\n{\"seq\":1}\r\n",
+            "MSG i 1 12\r\n{\"error\":{}}\r\n",
+        );
+        assert_eq!(
+            answered(&format!("INFO {{}} \r\n{stored}PING\r\n{stored}"))
+                .await
+                .unwrap(),
+            200
+        );
         assert_eq!(answered(&format!("{refused}{stored}")).await.unwrap(), 500);
         assert!(answered(stored).await.is_err());
         assert!(answered("-ERR 'Slow Consumer'\r\n").await.is_err());

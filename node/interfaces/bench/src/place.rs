@@ -29,8 +29,8 @@ static STARTED: AtomicU32 = AtomicU32::new(0);
 
 /// A place that can be measured: a node, or a cluster of them.
 ///
-/// It is in the list of all places before its first node starts. So the caller can stop every node and remove every
-/// folder, also if the start was interrupted.
+/// It is in the list of all places before its first node starts. So the caller can stop every node
+/// and remove every folder, also if the start was interrupted.
 #[derive(Debug)]
 pub struct BenchPlace {
     /// One target per node, at least one. Calls are spread over them.
@@ -72,19 +72,48 @@ impl BenchPlace {
     /// # Errors
     ///
     /// No such sidecar runs, or the node does not start.
-    pub async fn add(args: &BenchArgs, env: &ProcessEnv, places: &mut Vec<Self>) -> anyhow::Result<()> {
+    pub async fn add(
+        args: &BenchArgs,
+        env: &ProcessEnv,
+        places: &mut Vec<Self>,
+    ) -> anyhow::Result<()> {
         let place = if args.own {
-            Self::start(args, env, BenchCluster::Standalone, EchoProtocol::Http, places).await?
+            Self::start(
+                args,
+                env,
+                BenchCluster::Standalone,
+                EchoProtocol::Http,
+                places,
+            )
+            .await?
         } else if let Some(address) = &args.dapr_http {
-            let grpc = args.dapr_grpc.as_deref().map(resolve).transpose().context("--dapr-grpc")?;
-            let target = target(args, env, resolve(address).context("--dapr-http")?, &args.app_id);
-            let target = SidecarTarget { dapr_grpc: grpc, protocol: args.app_protocol, ..target };
+            let grpc = args
+                .dapr_grpc
+                .as_deref()
+                .map(resolve)
+                .transpose()
+                .context("--dapr-grpc")?;
+            let target = target(
+                args,
+                env,
+                resolve(address).context("--dapr-http")?,
+                &args.app_id,
+            );
+            let target = SidecarTarget {
+                dapr_grpc: grpc,
+                protocol: args.app_protocol,
+                ..target
+            };
             Self::of_targets(vec![target]).listed(places)
         } else {
             let running = NodeRegistry::of_user().running();
             let entry = running.iter().find(|entry| entry.app_id == args.app_id);
-            let missing =
-                || format!("no node with app id {} runs here; use --self, --app-id or --dapr-http", args.app_id);
+            let missing = || {
+                format!(
+                    "no node with app id {} runs here; use --self, --app-id or --dapr-http",
+                    args.app_id
+                )
+            };
             let entry = std::slice::from_ref(entry.with_context(missing)?);
             Self::of_nodes(args, env, args.app_protocol, entry)?.listed(places)
         };
@@ -105,13 +134,32 @@ impl BenchPlace {
     /// # Errors
     ///
     /// The node does not start.
-    pub async fn add_grpc(args: &BenchArgs, env: &ProcessEnv, places: &mut Vec<Self>) -> anyhow::Result<()> {
+    pub async fn add_grpc(
+        args: &BenchArgs,
+        env: &ProcessEnv,
+        places: &mut Vec<Self>,
+    ) -> anyhow::Result<()> {
         let closed = args.connections.iter().flat_map(|_| &args.scenarios);
-        let open = args.rates.iter().filter(|rate| **rate > 0.0).flat_map(|_| &args.open_scenarios);
-        if !args.own || !closed.chain(open).any(|scenario| *scenario == Scenario::GrpcProxy) {
+        let open = args
+            .rates
+            .iter()
+            .filter(|rate| **rate > 0.0)
+            .flat_map(|_| &args.open_scenarios);
+        if !args.own
+            || !closed
+                .chain(open)
+                .any(|scenario| *scenario == Scenario::GrpcProxy)
+        {
             return Ok(());
         }
-        Self::start(args, env, BenchCluster::Standalone, EchoProtocol::Grpc, places).await?;
+        Self::start(
+            args,
+            env,
+            BenchCluster::Standalone,
+            EchoProtocol::Grpc,
+            places,
+        )
+        .await?;
         Ok(())
     }
 
@@ -120,16 +168,31 @@ impl BenchPlace {
     /// # Errors
     ///
     /// A node does not start, or the cluster is not ready in time.
-    pub async fn add_cluster(args: &BenchArgs, env: &ProcessEnv, places: &mut Vec<Self>) -> anyhow::Result<()> {
-        let Some(nodes) = args.nodes else { return Ok(()) };
-        let place = Self::start(args, env, BenchCluster::Nodes(nodes), EchoProtocol::Http, places).await?;
+    pub async fn add_cluster(
+        args: &BenchArgs,
+        env: &ProcessEnv,
+        places: &mut Vec<Self>,
+    ) -> anyhow::Result<()> {
+        let Some(nodes) = args.nodes else {
+            return Ok(());
+        };
+        let place = Self::start(
+            args,
+            env,
+            BenchCluster::Nodes(nodes),
+            EchoProtocol::Http,
+            places,
+        )
+        .await?;
         settled(place.targets[0].dapr).await?;
-        // Until then, all new actors go to the first app. They would move to their owners during the measurement.
+        // Until then, all new actors go to the first app. They would move to their owners during
+        // the measurement.
         tokio::time::sleep(hosts::STABLE).await;
         Ok(())
     }
 
-    /// Adds a place that has only a folder. [`Self::start_apart`] starts its nodes, and they are not among its targets.
+    /// Adds a place that has only a folder. [`Self::start_apart`] starts its nodes, and they are
+    /// not among its targets.
     ///
     /// # Errors
     ///
@@ -141,11 +204,17 @@ impl BenchPlace {
     ) -> anyhow::Result<&'a mut Self> {
         let data = data_folder(args, env)?;
         let folder = Some(data.path().to_owned());
-        Ok(Self { folder, _data: Some(data), ..Self::of_targets(Vec::new()) }.listed(places))
+        Ok(Self {
+            folder,
+            _data: Some(data),
+            ..Self::of_targets(Vec::new())
+        }
+        .listed(places))
     }
 
-    /// Starts a node as if it were on another machine: it does not find the other nodes of this user. `on_spawn` gets the
-    /// process id of its supervisor. Returns the node and the address of its metrics, when it is healthy.
+    /// Starts a node as if it were on another machine: it does not find the other nodes of this
+    /// user. `on_spawn` gets the process id of its supervisor. Returns the node and the address of
+    /// its metrics, when it is healthy.
     ///
     /// # Errors
     ///
@@ -158,15 +227,42 @@ impl BenchPlace {
         variables: &[(String, String)],
         on_spawn: impl FnOnce(u32),
     ) -> anyhow::Result<(SidecarTarget, SocketAddr)> {
-        let folder = std::path::absolute(self.folder.as_ref().context("the place has no folder")?.join(launch.name))?;
+        let folder = std::path::absolute(
+            self.folder
+                .as_ref()
+                .context("the place has no folder")?
+                .join(launch.name),
+        )?;
         std::fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
-        let runtime = ("XDG_RUNTIME_DIR".to_owned(), folder.to_string_lossy().into_owned());
+        let runtime = (
+            "XDG_RUNTIME_DIR".to_owned(),
+            folder.to_string_lossy().into_owned(),
+        );
         let at = self.own.len();
-        self.own.push(node(args, launch, &folder.join("data"), &[&[runtime], variables].concat())?);
-        on_spawn(self.own[at].group().context("the node has no process id")?.unsigned_abs());
-        let entry = started(&mut self.own[at], &NodeRegistry::at(folder.join("callboard")), launch.name).await?;
+        self.own.push(node(
+            args,
+            launch,
+            &folder.join("data"),
+            &[&[runtime], variables].concat(),
+        )?);
+        on_spawn(
+            self.own[at]
+                .group()
+                .context("the node has no process id")?
+                .unsigned_abs(),
+        );
+        let entry = started(
+            &mut self.own[at],
+            &NodeRegistry::at(folder.join("callboard")),
+            launch.name,
+        )
+        .await?;
         let mut found = Self::of_nodes(args, env, launch.app.unwrap_or_default(), &[entry])?;
-        found.targets.pop().zip(found.metrics.pop()).context("the node has no metrics")
+        found
+            .targets
+            .pop()
+            .zip(found.metrics.pop())
+            .context("the node has no metrics")
     }
 
     /// Adds it to the places that are stopped at the end.
@@ -177,7 +273,14 @@ impl BenchPlace {
     }
 
     fn of_targets(targets: Vec<SidecarTarget>) -> Self {
-        Self { targets, metrics: Vec::new(), folder: None, processes: Vec::new(), own: Vec::new(), _data: None }
+        Self {
+            targets,
+            metrics: Vec::new(),
+            folder: None,
+            processes: Vec::new(),
+            own: Vec::new(),
+            _data: None,
+        }
     }
 
     fn of_nodes(
@@ -190,10 +293,18 @@ impl BenchPlace {
         let targets = entries.iter().map(|entry| {
             let target = target(args, env, resolve(&entry.http_address)?, &entry.app_id);
             let (dapr_grpc, app) = (Some(at(entry.grpc_port)), entry.app_port.map(at));
-            Ok(SidecarTarget { dapr_grpc, app, protocol, ..target })
+            Ok(SidecarTarget {
+                dapr_grpc,
+                app,
+                protocol,
+                ..target
+            })
         });
         Ok(Self {
-            metrics: entries.iter().filter_map(|entry| entry.metrics_port.map(at)).collect(),
+            metrics: entries
+                .iter()
+                .filter_map(|entry| entry.metrics_port.map(at))
+                .collect(),
             folder: entries.first().map(|entry| entry.data_dir.clone()),
             processes: entries.iter().map(|entry| entry.pid).collect(),
             ..Self::of_targets(targets.collect::<anyhow::Result<_>>()?)
@@ -212,20 +323,35 @@ impl BenchPlace {
         let names = match (cluster, protocol) {
             (BenchCluster::Standalone, EchoProtocol::Http) => vec!["alone".to_owned()],
             (BenchCluster::Standalone, EchoProtocol::Grpc) => vec!["grpc".to_owned()],
-            (BenchCluster::Nodes(nodes), _) => (1..=nodes).map(|number| number.to_string()).collect(),
+            (BenchCluster::Nodes(nodes), _) => {
+                (1..=nodes).map(|number| number.to_string()).collect()
+            }
         };
         let id = next_id();
         let names: Vec<_> = names.iter().map(|name| format!("{id}-{name}")).collect();
         let folders: Vec<_> = names.iter().map(|name| data.path().join(name)).collect();
-        let folder = args.data_dir.clone().or_else(|| Some(data.path().to_owned()));
-        let place = Self { folder, _data: Some(data), ..Self::of_targets(Vec::new()) }.listed(places);
+        let folder = args
+            .data_dir
+            .clone()
+            .or_else(|| Some(data.path().to_owned()));
+        let place = Self {
+            folder,
+            _data: Some(data),
+            ..Self::of_targets(Vec::new())
+        }
+        .listed(places);
         for (name, folder) in names.iter().zip(&folders) {
             let membership = match cluster {
                 BenchCluster::Standalone => "--standalone".to_owned(),
                 BenchCluster::Nodes(_) => format!("--cluster={id}"),
             };
             let flags = vec![membership, "--dapr-internal-grpc-port=0".to_owned()];
-            let launch = BenchNodeLaunch { app_id: &id, name, flags, app: Some(protocol) };
+            let launch = BenchNodeLaunch {
+                app_id: &id,
+                name,
+                flags,
+                app: Some(protocol),
+            };
             place.own.push(node(args, &launch, folder, &[])?);
         }
         let (registry, mut entries) = (NodeRegistry::of_user(), Vec::new());
@@ -233,7 +359,8 @@ impl BenchPlace {
             entries.push(started(node, &registry, name).await?);
         }
         let found = Self::of_nodes(args, env, protocol, &entries)?;
-        (place.targets, place.metrics, place.processes) = (found.targets, found.metrics, found.processes);
+        (place.targets, place.metrics, place.processes) =
+            (found.targets, found.metrics, found.processes);
         Ok(place)
     }
 
@@ -244,7 +371,8 @@ impl BenchPlace {
 
     /// Stops what this program has started, and then removes its data.
     pub async fn stop(self) {
-        futures_util::future::join_all(self.own.into_iter().map(|started| started.stop(STOP_TIME))).await;
+        futures_util::future::join_all(self.own.into_iter().map(|started| started.stop(STOP_TIME)))
+            .await;
     }
 }
 
@@ -254,12 +382,18 @@ impl BenchPlace {
 ///
 /// The path of this program is unknown.
 pub fn own_binary() -> anyhow::Result<PathBuf> {
-    Ok(std::env::current_exe().context("find this program")?.with_file_name("callboard"))
+    Ok(std::env::current_exe()
+        .context("find this program")?
+        .with_file_name("callboard"))
 }
 
 /// A name for the cluster and the apps of a place. No other place has it.
 pub fn next_id() -> String {
-    format!("bench-{}-{}", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed))
+    format!(
+        "bench-{}-{}",
+        std::process::id(),
+        STARTED.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
 /// Starts one node. Its app is its child.
@@ -269,7 +403,11 @@ fn node(
     data: &Path,
     variables: &[(String, String)],
 ) -> anyhow::Result<AppGroup> {
-    let node = args.binary.clone().map_or_else(own_binary, Ok)?.into_os_string();
+    let node = args
+        .binary
+        .clone()
+        .map_or_else(own_binary, Ok)?
+        .into_os_string();
     let mut words: Vec<OsString> = vec![node, "run".into(), "--data-dir".into(), data.into()];
     let flags = [
         format!("--node-name={}", launch.name),
@@ -279,7 +417,13 @@ fn node(
         "--metrics-port=0".into(),
         "--log-level=warn".into(),
     ];
-    words.extend(flags.iter().chain(&launch.flags).chain(&args.node_flags).map(OsString::from));
+    words.extend(
+        flags
+            .iter()
+            .chain(&launch.flags)
+            .chain(&args.node_flags)
+            .map(OsString::from),
+    );
     if let Some(protocol) = launch.app {
         let app_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let exe = std::env::current_exe().context("find this program")?;
@@ -289,12 +433,17 @@ fn node(
             EchoProtocol::Grpc => "--app-protocol=grpc".into(),
         });
         words.extend(["--".into(), exe.into(), crate::app::SUBCOMMAND.into()]);
-        words.extend([OsString::from("--actor-type"), OsString::from(&args.actor_type)]);
+        words.extend([
+            OsString::from("--actor-type"),
+            OsString::from(&args.actor_type),
+        ]);
     }
     let command = app_process::AppCommand::of(words, AppOutput::Stderr).context("no command")?;
     // With the user's own HOME, the node would read ~/.dapr, and might send traces.
     let home = ("HOME".to_owned(), data.to_string_lossy().into_owned());
-    command.start(&[&[home], variables].concat()).context("cannot start a node")
+    command
+        .start(&[&[home], variables].concat())
+        .context("cannot start a node")
 }
 
 fn target(args: &BenchArgs, env: &ProcessEnv, dapr: SocketAddr, app_id: &str) -> SidecarTarget {
@@ -312,13 +461,16 @@ fn target(args: &BenchArgs, env: &ProcessEnv, dapr: SocketAddr, app_id: &str) ->
     }
 }
 
-/// A temporary folder on the disk on which nodes store their data. `/tmp` may be in memory, and its syncs cost nothing.
+/// A temporary folder on the disk on which nodes store their data. `/tmp` may be in memory, and its
+/// syncs cost nothing.
 fn data_folder(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<tempfile::TempDir> {
     let base = match (&args.data_dir, env.get("XDG_DATA_HOME"), env.get("HOME")) {
         (Some(folder), _, _) => folder.clone(),
         (None, Some(data), _) => PathBuf::from(data).join("callboard"),
         (None, None, Some(home)) => PathBuf::from(home).join(".local/share/callboard"),
-        (None, None, None) => bail!("neither HOME nor XDG_DATA_HOME is set; give a folder with --data-dir"),
+        (None, None, None) => {
+            bail!("neither HOME nor XDG_DATA_HOME is set; give a folder with --data-dir")
+        }
     };
     let made = std::fs::create_dir_all(&base);
     made.with_context(|| format!("--data-dir {}", base.display()))?;
@@ -329,7 +481,11 @@ fn data_folder(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<tempfile::T
 }
 
 /// As [`ready`], but fails at once if the node stops.
-async fn started(node: &mut AppGroup, registry: &NodeRegistry, name: &str) -> anyhow::Result<RunningNode> {
+async fn started(
+    node: &mut AppGroup,
+    registry: &NodeRegistry,
+    name: &str,
+) -> anyhow::Result<RunningNode> {
     tokio::select! {
         code = node.exited() => bail!("the node stopped during its start with exit code {code}"),
         entry = ready(registry, name) => entry,
@@ -340,7 +496,11 @@ async fn started(node: &mut AppGroup, registry: &NodeRegistry, name: &str) -> an
 async fn ready(registry: &NodeRegistry, name: &str) -> anyhow::Result<RunningNode> {
     let started = Instant::now();
     loop {
-        if let Some(entry) = registry.running().into_iter().find(|entry| entry.node_name == name) {
+        if let Some(entry) = registry
+            .running()
+            .into_iter()
+            .find(|entry| entry.node_name == name)
+        {
             let address = resolve(&entry.http_address)?;
             if healthy(address).await {
                 return Ok(entry);
@@ -371,12 +531,17 @@ async fn settled(address: SocketAddr) -> anyhow::Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the cluster was not ready within {} s", START_TIME.as_secs())
+    bail!(
+        "the cluster was not ready within {} s",
+        START_TIME.as_secs()
+    )
 }
 
 async fn healthy(address: SocketAddr) -> bool {
     let request = http::request("GET", "/v1.0/healthz", &address.to_string(), &[], b"");
-    http::ask(address, &request).await.is_ok_and(|(status, _)| (200..300).contains(&status))
+    http::ask(address, &request)
+        .await
+        .is_ok_and(|(status, _)| (200..300).contains(&status))
 }
 
 /// The address that a URL of a flag names.
@@ -386,6 +551,9 @@ async fn healthy(address: SocketAddr) -> bool {
 /// It is no such URL, or its host is unknown.
 pub fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let authority = api_authority(address)?;
-    let found = authority.to_socket_addrs().with_context(|| format!("{address}: unknown host"))?.next();
+    let found = authority
+        .to_socket_addrs()
+        .with_context(|| format!("{address}: unknown host"))?
+        .next();
     found.with_context(|| format!("{address}: unknown host"))
 }

@@ -1,7 +1,8 @@
-//! A plain reverse proxy on hyper, in a process of its own. Its processor time per request is the unit of the table.
+//! A plain reverse proxy on hyper, in a process of its own. Its processor time per request is the
+//! unit of the table.
 //!
-//! It has the libraries and the allocator of a node, and does the least that a sidecar must do: it passes each request
-//! to the app, over a kept HTTP/1 connection.
+//! It has the libraries and the allocator of a node, and does the least that a sidecar must do: it
+//! passes each request to the app, over a kept HTTP/1 connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,19 +38,30 @@ pub struct PlainProxyArgs {
 ///
 /// The proxy cannot listen on its address.
 pub fn run(args: PlainProxyArgs) -> anyhow::Result<()> {
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(serve(args))
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?
+        .block_on(serve(args))
 }
 
 async fn serve(PlainProxyArgs { listen, backend }: PlainProxyArgs) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
-    let pool = Arc::new(PlainProxyPool { backend, idle: Mutex::default() });
+    let listener = TcpListener::bind(listen)
+        .await
+        .with_context(|| format!("cannot listen on {listen}"))?;
+    let pool = Arc::new(PlainProxyPool {
+        backend,
+        idle: Mutex::default(),
+    });
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         let pool = Arc::clone(&pool);
         let service = service_fn(move |request| Arc::clone(&pool).forward(request));
         // An error closes the connection, and the client reports it.
-        tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        tokio::spawn(
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), service),
+        );
     }
 }
 
@@ -60,7 +72,10 @@ struct PlainProxyPool {
 }
 
 impl PlainProxyPool {
-    async fn forward(self: Arc<Self>, request: Request<Incoming>) -> anyhow::Result<Response<Full<Bytes>>> {
+    async fn forward(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> anyhow::Result<Response<Full<Bytes>>> {
         let kept = self.idle.lock().pop();
         let mut sender = match kept {
             Some(sender) => sender,

@@ -1,4 +1,5 @@
-//! The program. It runs a measurement, the echo app, the plain proxy, or the supervisor of these processes.
+//! The program. It runs a measurement, the echo app, the plain proxy, or the supervisor of these
+//! processes.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -18,14 +19,29 @@ pub fn main() -> ExitCode {
     let words = argv.iter().skip(1);
     let measured = match argv.get(1).and_then(|word| word.to_str()) {
         Some(supervisor::SUBCOMMAND) => return supervisor::main(words.skip(1).cloned()),
-        Some(app::SUBCOMMAND) => return exit_code("echo", app::run(app::EchoOptions::parse_from(words)).map(|()| 0)),
-        Some(plain_proxy::SUBCOMMAND) => plain_proxy::run(plain_proxy::PlainProxyArgs::parse_from(words)).map(|()| 0),
+        Some(app::SUBCOMMAND) => {
+            return exit_code(
+                "echo",
+                app::run(app::EchoOptions::parse_from(words)).map(|()| 0),
+            );
+        }
+        Some(plain_proxy::SUBCOMMAND) => {
+            plain_proxy::run(plain_proxy::PlainProxyArgs::parse_from(words)).map(|()| 0)
+        }
         Some(table::SUBCOMMAND) => table::run(&table::TableBenchArgs::parse_from(words), &env),
-        Some(scaling::SUBCOMMAND) => scaling::run(&scaling::ScalingBenchArgs::parse_from(words), &env),
-        Some(registry::SUBCOMMAND) => registry::run(&registry::RegistryBenchArgs::parse_from(words), &env),
+        Some(scaling::SUBCOMMAND) => {
+            scaling::run(&scaling::ScalingBenchArgs::parse_from(words), &env)
+        }
+        Some(registry::SUBCOMMAND) => {
+            registry::run(&registry::RegistryBenchArgs::parse_from(words), &env)
+        }
         Some(pubsub::SUBCOMMAND) => pubsub::run(&pubsub::PubsubBenchArgs::parse_from(words), &env),
-        Some(workflow::SUBCOMMAND) => workflow::run(&workflow::WorkflowBenchArgs::parse_from(words), &env),
-        Some(ingress::SUBCOMMAND) => ingress::run(&ingress::IngressBenchArgs::parse_from(words), &env),
+        Some(workflow::SUBCOMMAND) => {
+            workflow::run(&workflow::WorkflowBenchArgs::parse_from(words), &env)
+        }
+        Some(ingress::SUBCOMMAND) => {
+            ingress::run(&ingress::IngressBenchArgs::parse_from(words), &env)
+        }
         Some(_) | None if table::is_meant(argv.get(1..).unwrap_or_default()) => {
             table::run(&table::TableBenchArgs::parse(), &env)
         }

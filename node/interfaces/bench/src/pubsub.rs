@@ -1,8 +1,9 @@
 //! Measures pub/sub of a node, beside its state API and `nats-server` with JetStream on files.
 //!
-//! Publishes go to topics without a subscriber, which are purged after each run. Deliveries are measured one event at a
-//! time, from the start of its publish to its arrival. The node calls the echo app over HTTP. JetStream sends to this
-//! program, over a connection that this program has opened.
+//! Publishes go to topics without a subscriber, which are purged after each run. Deliveries are
+//! measured one event at a time, from the start of its publish to its arrival. The node calls the
+//! echo app over HTTP. JetStream sends to this program, over a connection that this program has
+//! opened.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -73,7 +74,11 @@ nats-server has its defaults: it writes to a file, answers, and syncs later. A p
 
 /// Measure publishes and deliveries, beside the state API and NATS JetStream.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench pubsub", bin_name = "callboard bench pubsub", version)]
+#[command(
+    name = "callboard bench pubsub",
+    bin_name = "callboard bench pubsub",
+    version
+)]
 pub struct PubsubBenchArgs {
     /// Numbers of connections
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "1,64",
@@ -110,9 +115,18 @@ impl PubsubBenchArgs {
         connections: u16,
         requests: Vec<PreparedRequest>,
     ) -> anyhow::Result<ScenarioRun> {
-        let (connections, warm_up, duration) = (usize::from(connections), self.warm_up, self.duration);
-        let run = ServerRun { name, address, processes, connections, warm_up, duration };
-        run.measure(requests.clone(), requests, RepeatMode::Forever).await
+        let (connections, warm_up, duration) =
+            (usize::from(connections), self.warm_up, self.duration);
+        let run = ServerRun {
+            name,
+            address,
+            processes,
+            connections,
+            warm_up,
+            duration,
+        };
+        run.measure(requests.clone(), requests, RepeatMode::Forever)
+            .await
     }
 }
 
@@ -126,8 +140,14 @@ pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     std::fs::write(files.path().join("bench.yaml"), RESOURCES)?;
     let mut node_flags = vec![format!("--resources-path={}", files.path().display())];
     node_flags.extend(args.node_flags.iter().cloned());
-    let place = BenchArgs { own: true, node_flags, ..BenchArgs::parse_from(["callboard bench"]) };
-    let report = measurement::until_interrupted(&place, env, async |places| measure(args, &mut places[0]).await)?;
+    let place = BenchArgs {
+        own: true,
+        node_flags,
+        ..BenchArgs::parse_from(["callboard bench"])
+    };
+    let report = measurement::until_interrupted(&place, env, async |places| {
+        measure(args, &mut places[0]).await
+    })?;
     measurement::print(report, &args.output, |report| {
         let has_nats = report.runs.iter().any(|run| run.scenario == NATS_PUBLISH);
         table(report) + NOTES + if has_nats { NATS_NOTE } else { "" }
@@ -146,44 +166,101 @@ async fn measure(args: &PubsubBenchArgs, place: &mut BenchPlace) -> anyhow::Resu
     runs.extend(node_publishes(args, place).await?);
     let derived = compared(&runs, sync_us.map(|sync| sync.p50));
     let version = env!("CARGO_PKG_VERSION");
-    Ok(BenchReport { version, machine: report::machine(), sync_us, derived, runs, reminders: None })
+    Ok(BenchReport {
+        version,
+        machine: report::machine(),
+        sync_us,
+        derived,
+        runs,
+        reminders: None,
+    })
 }
 
 fn request(target: &SidecarTarget, method: &str, path: &str, body: &Value) -> Bytes {
-    let token = target.token.as_deref().map(|token| ("dapr-api-token", token));
-    let headers: Vec<_> = token.into_iter().chain([("content-type", "application/json")]).collect();
-    let body = if body.is_null() { String::new() } else { body.to_string() };
-    http::request(method, path, &target.dapr.to_string(), &headers, body.as_bytes())
+    let token = target
+        .token
+        .as_deref()
+        .map(|token| ("dapr-api-token", token));
+    let headers: Vec<_> = token
+        .into_iter()
+        .chain([("content-type", "application/json")])
+        .collect();
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    http::request(
+        method,
+        path,
+        &target.dapr.to_string(),
+        &headers,
+        body.as_bytes(),
+    )
 }
 
-async fn node_publishes(args: &PubsubBenchArgs, place: &BenchPlace) -> anyhow::Result<Vec<ScenarioRun>> {
+async fn node_publishes(
+    args: &PubsubBenchArgs,
+    place: &BenchPlace,
+) -> anyhow::Result<Vec<ScenarioRun>> {
     let (target, data) = (&place.targets[0], args.data());
-    let post = |path: &str, body: Value| PreparedRequest::from(request(target, "POST", path, &body));
-    let write = |key: usize| post("/v1.0/state/statestore", json!([{ "key": key.to_string(), "value": data }]));
+    let post =
+        |path: &str, body: Value| PreparedRequest::from(request(target, "POST", path, &body));
+    let write = |key: usize| {
+        post(
+            "/v1.0/state/statestore",
+            json!([{ "key": key.to_string(), "value": data }]),
+        )
+    };
     let entry = |id: usize| json!({ "entryId": id.to_string(), "event": data, "contentType": "application/json" });
     let kinds: [(&'static str, Vec<PreparedRequest>); 3] = [
         (STATE_WRITE, (0..STATE_KEYS).map(write).collect()),
         (PUBLISH, vec![post("/v1.0/publish/bench/kept", json!(data))]),
-        (PUBLISH_BULK, vec![post("/v1.0/publish/bulk/bench/kept", (0..BULK).map(entry).collect())]),
+        (
+            PUBLISH_BULK,
+            vec![post(
+                "/v1.0/publish/bulk/bench/kept",
+                (0..BULK).map(entry).collect(),
+            )],
+        ),
     ];
     let server = (target.dapr, &place.processes[..]);
-    let purge = request(target, "DELETE", "/cluster/v1/topics/events?pubsub=bench&topic=kept", &Value::Null);
+    let purge = request(
+        target,
+        "DELETE",
+        "/cluster/v1/topics/events?pubsub=bench&topic=kept",
+        &Value::Null,
+    );
     let mut runs = Vec::new();
     // Bulk publishes come last: the store compacts for a long time what they have written.
     for in_turns in kinds.chunks(2) {
         for _round in 0..ROUNDS {
             for connections in &args.connections {
                 for (name, requests) in in_turns {
-                    runs.push(args.closed_loop(name, server, *connections, requests.clone()).await?);
+                    runs.push(
+                        args.closed_loop(name, server, *connections, requests.clone())
+                            .await?,
+                    );
                     if *name != STATE_WRITE {
-                        let (status, answer) = http::ask(target.dapr, &purge).await.context("purge the topic")?;
-                        ensure!(status == 200, "cannot purge the topic: {}", String::from_utf8_lossy(&answer));
+                        let (status, answer) = http::ask(target.dapr, &purge)
+                            .await
+                            .context("purge the topic")?;
+                        ensure!(
+                            status == 200,
+                            "cannot purge the topic: {}",
+                            String::from_utf8_lossy(&answer)
+                        );
                     }
                 }
             }
         }
     }
-    runs.sort_by_key(|run| (kinds.iter().position(|(name, _)| *name == run.scenario), run.connections));
+    runs.sort_by_key(|run| {
+        (
+            kinds.iter().position(|(name, _)| *name == run.scenario),
+            run.connections,
+        )
+    });
     let median = |rounds: &mut [ScenarioRun]| {
         rounds.sort_by(|one, other| one.throughput.total_cmp(&other.throughput));
         rounds[ROUNDS / 2].clone()
@@ -191,12 +268,16 @@ async fn node_publishes(args: &PubsubBenchArgs, place: &BenchPlace) -> anyhow::R
     Ok(runs.chunks_exact_mut(ROUNDS).map(median).collect())
 }
 
-async fn node_deliveries(args: &PubsubBenchArgs, target: &SidecarTarget) -> anyhow::Result<ScenarioRun> {
+async fn node_deliveries(
+    args: &PubsubBenchArgs,
+    target: &SidecarTarget,
+) -> anyhow::Result<ScenarioRun> {
     publish_and_wait(args, target, args.warm_up).await?;
     publish_and_wait(args, target, args.duration).await
 }
 
-/// Publishes for `duration`, and waits until the echo app has all events. It records how late each one has arrived.
+/// Publishes for `duration`, and waits until the echo app has all events. It records how late each
+/// one has arrived.
 async fn publish_and_wait(
     args: &PubsubBenchArgs,
     target: &SidecarTarget,
@@ -207,9 +288,18 @@ async fn publish_and_wait(
     let (started, mut outcome) = (Instant::now(), LoadOutcome::default());
     while outcome.latencies.is_empty() || started.elapsed() < duration {
         let (sent, due) = (Instant::now(), u64::try_from(app::unix_now().as_micros())?);
-        let publish = request(target, "POST", "/v1.0/publish/bench/delivered", &json!({ "due": due, "data": data }));
+        let publish = request(
+            target,
+            "POST",
+            "/v1.0/publish/bench/delivered",
+            &json!({ "due": due, "data": data }),
+        );
         let (status, answer) = connection.fetch(&publish).await?;
-        ensure!(status == 204, "the node refuses an event: {}", String::from_utf8_lossy(&answer));
+        ensure!(
+            status == 204,
+            "the node refuses an event: {}",
+            String::from_utf8_lossy(&answer)
+        );
         outcome.latencies.record(sent.elapsed());
         tokio::time::sleep(PAUSE).await;
     }
@@ -218,9 +308,16 @@ async fn publish_and_wait(
     loop {
         let arrived = reminders::app_stats(target).await?.reminders;
         if arrived.fired >= outcome.latencies.len() {
-            return Ok(ScenarioRun { latency_us: arrived.lateness, ..run });
+            return Ok(ScenarioRun {
+                latency_us: arrived.lateness,
+                ..run
+            });
         }
-        ensure!(started.elapsed() < duration + LONGEST_WAIT, "the app has got only {} events", arrived.fired);
+        ensure!(
+            started.elapsed() < duration + LONGEST_WAIT,
+            "the app has got only {} events",
+            arrived.fired
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -233,7 +330,11 @@ struct JetStream {
 
 impl JetStream {
     /// Returns `None` if the program does not exist. It stops with the nodes of `place`.
-    async fn start(program: &Path, folder: &Path, place: &mut BenchPlace) -> anyhow::Result<Option<Self>> {
+    async fn start(
+        program: &Path,
+        folder: &Path,
+        place: &mut BenchPlace,
+    ) -> anyhow::Result<Option<Self>> {
         std::fs::create_dir_all(folder)?;
         let (port, shown) = (ingress::free_port()?, folder.display());
         let flags = [
@@ -244,10 +345,15 @@ impl JetStream {
             format!("--pid={shown}/pid"),
             format!("--log={shown}/log"),
         ];
-        let words = [program.as_os_str().to_owned()].into_iter().chain(flags.map(std::ffi::OsString::from));
+        let words = [program.as_os_str().to_owned()]
+            .into_iter()
+            .chain(flags.map(std::ffi::OsString::from));
         let command = AppCommand::of(words, AppOutput::Stderr).context("no command")?;
         if command.is_missing() {
-            eprintln!("callboard: cannot measure JetStream: there is no program {}", program.display());
+            eprintln!(
+                "callboard: cannot measure JetStream: there is no program {}",
+                program.display()
+            );
             return Ok(None);
         }
         place.stop_with_nodes(command.start(&[]).context("start nats-server")?);
@@ -255,31 +361,64 @@ impl JetStream {
         let mut connection = loop {
             match NatsConnection::open(address).await {
                 Ok(connection) => break connection,
-                Err(_) if started.elapsed() < LONGEST_WAIT => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(_) if started.elapsed() < LONGEST_WAIT => {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
                 Err(error) => return Err(error).context("nats-server does not start"),
             }
         };
         let stream = json!({ "name": "bench", "subjects": ["bench.*"], "storage": "file" });
-        Self::ask(&mut connection, "$JS.API.STREAM.CREATE.bench", stream.to_string()).await?;
-        let process = std::fs::read_to_string(folder.join("pid")).ok().and_then(|text| text.trim().parse::<u32>().ok());
-        Ok(Some(Self { address, processes: process.into_iter().collect() }))
+        Self::ask(
+            &mut connection,
+            "$JS.API.STREAM.CREATE.bench",
+            stream.to_string(),
+        )
+        .await?;
+        let process = std::fs::read_to_string(folder.join("pid"))
+            .ok()
+            .and_then(|text| text.trim().parse::<u32>().ok());
+        Ok(Some(Self {
+            address,
+            processes: process.into_iter().collect(),
+        }))
     }
 
-    async fn ask(connection: &mut NatsConnection, subject: &str, payload: String) -> anyhow::Result<()> {
-        let call = NatsCall { subject: subject.to_owned(), payload: payload.into(), count: 1 };
+    async fn ask(
+        connection: &mut NatsConnection,
+        subject: &str,
+        payload: String,
+    ) -> anyhow::Result<()> {
+        let call = NatsCall {
+            subject: subject.to_owned(),
+            payload: payload.into(),
+            count: 1,
+        };
         let status = tokio::time::timeout(LONGEST_WAIT, connection.exchange(&call)).await??;
         ensure!(status == 200, "nats-server refuses {subject}");
         Ok(())
     }
 
-    /// This API has no bulk publish. A client sends many publishes, and then waits for all acknowledgements.
+    /// This API has no bulk publish. A client sends many publishes, and then waits for all
+    /// acknowledgements.
     async fn publishes(&self, args: &PubsubBenchArgs) -> anyhow::Result<Vec<ScenarioRun>> {
         let mut runs = Vec::new();
         for (name, count) in [(NATS_PUBLISH, 1), (NATS_PUBLISH_BULK, BULK)] {
             for connections in &args.connections {
-                let call = NatsCall { subject: "bench.kept".to_owned(), payload: args.data().into(), count };
+                let call = NatsCall {
+                    subject: "bench.kept".to_owned(),
+                    payload: args.data().into(),
+                    count,
+                };
                 let requests = vec![PreparedRequest::Nats(call)];
-                runs.push(args.closed_loop(name, (self.address, &self.processes[..]), *connections, requests).await?);
+                runs.push(
+                    args.closed_loop(
+                        name,
+                        (self.address, &self.processes[..]),
+                        *connections,
+                        requests,
+                    )
+                    .await?,
+                );
                 let mut connection = NatsConnection::open(self.address).await?;
                 Self::ask(&mut connection, "$JS.API.STREAM.PURGE.bench", String::new()).await?;
             }
@@ -295,7 +434,12 @@ impl JetStream {
             "ack_policy": "explicit",
         });
         let consumer = json!({ "stream_name": "bench", "config": config }).to_string();
-        Self::ask(&mut subscriber, "$JS.API.CONSUMER.DURABLE.CREATE.bench.app", consumer).await?;
+        Self::ask(
+            &mut subscriber,
+            "$JS.API.CONSUMER.DURABLE.CREATE.bench.app",
+            consumer,
+        )
+        .await?;
         let (counted, mut outcome) = (Instant::now() + args.warm_up, LoadOutcome::default());
         while outcome.latencies.is_empty() || counted.elapsed() < args.duration {
             let sent = Instant::now();
@@ -305,18 +449,27 @@ impl JetStream {
                 subscriber.acknowledge(&message).await?;
                 anyhow::Ok(latency)
             };
-            let ((), latency) = tokio::try_join!(Self::ask(&mut publisher, "bench.delivered", args.data()), arrival)?;
+            let ((), latency) = tokio::try_join!(
+                Self::ask(&mut publisher, "bench.delivered", args.data()),
+                arrival
+            )?;
             if sent >= counted {
                 outcome.latencies.record(latency);
             }
             tokio::time::sleep(PAUSE).await;
         }
         outcome.elapsed = counted.elapsed();
-        Ok(ScenarioRun::of(NATS_DELIVERY, 1, ArrivalModel::Closed, &outcome))
+        Ok(ScenarioRun::of(
+            NATS_DELIVERY,
+            1,
+            ArrivalModel::Closed,
+            &outcome,
+        ))
     }
 }
 
-/// Ratios of events or writes per second, and what a delivery takes beyond one sync of `sync_us` microseconds.
+/// Ratios of events or writes per second, and what a delivery takes beyond one sync of `sync_us`
+/// microseconds.
 fn compared(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
     let of = |name: &'static str| runs.iter().filter(move |run| run.scenario == name);
     let mut figures = Vec::new();
@@ -327,16 +480,23 @@ fn compared(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
         (PUBLISH_BULK, NATS_PUBLISH_BULK, 1.0),
     ] {
         figures.extend(of(first).zip(of(second)).map(|(own, other)| DerivedFigure {
-            name: format!("{first} / {second}, events per second, {} connections", own.connections),
+            name: format!(
+                "{first} / {second}, events per second, {} connections",
+                own.connections
+            ),
             value: factor * own.throughput / other.throughput,
             unit: "",
         }));
     }
-    figures.extend(of(DELIVERY).zip(sync_us).map(|(delivery, sync_us)| DerivedFigure {
-        name: format!("{DELIVERY}: p50 beyond one sync"),
-        value: (delivery.latency_us.p50 - sync_us) / 1e3,
-        unit: "ms",
-    }));
+    figures.extend(
+        of(DELIVERY)
+            .zip(sync_us)
+            .map(|(delivery, sync_us)| DerivedFigure {
+                name: format!("{DELIVERY}: p50 beyond one sync"),
+                value: (delivery.latency_us.p50 - sync_us) / 1e3,
+                unit: "ms",
+            }),
+    );
     figures
 }
 
@@ -351,8 +511,16 @@ mod tests {
             run.latency_us.p50 = 900.0;
             ScenarioRun { throughput, ..run }
         };
-        let runs = [run(STATE_WRITE, 800.0), run(PUBLISH, 1_000.0), run(PUBLISH_BULK, 200.0), run(DELIVERY, 1.0)];
-        let values: Vec<_> = compared(&runs, Some(400.0)).iter().map(|figure| figure.value).collect();
+        let runs = [
+            run(STATE_WRITE, 800.0),
+            run(PUBLISH, 1_000.0),
+            run(PUBLISH_BULK, 200.0),
+            run(DELIVERY, 1.0),
+        ];
+        let values: Vec<_> = compared(&runs, Some(400.0))
+            .iter()
+            .map(|figure| figure.value)
+            .collect();
         assert_eq!(values, [1.25, 20.0, 0.5]);
     }
 }

@@ -27,9 +27,14 @@ const PREPARING: usize = 16;
 
 /// Measure the service registry of a node, or any other server with its API.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench registry", bin_name = "callboard bench registry", version)]
+#[command(
+    name = "callboard bench registry",
+    bin_name = "callboard bench registry",
+    version
+)]
 pub struct RegistryBenchArgs {
-    /// The registry [default: start a node, measure it and stop it]. What is registered there is removed at the end
+    /// The registry [default: start a node, measure it and stop it]. What is registered there is
+    /// removed at the end
     #[arg(long, value_name = "http://HOST:PORT")]
     pub url: Option<String>,
     /// Process ids of the registry at --url, to measure its processor time
@@ -81,12 +86,18 @@ pub fn run(args: &RegistryBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         node_flags: args.node_flags.clone(),
         ..BenchArgs::parse_from(["callboard bench"])
     };
-    let report = measurement::until_interrupted(&place, env, async |places| measure(args, &places[0]).await)?;
+    let report = measurement::until_interrupted(&place, env, async |places| {
+        measure(args, &places[0]).await
+    })?;
     measurement::print(report, &args.output, table)
 }
 
 async fn measure(args: &RegistryBenchArgs, place: &BenchPlace) -> anyhow::Result<BenchReport> {
-    let processes = if args.url.is_some() { &args.pid } else { &place.processes };
+    let processes = if args.url.is_some() {
+        &args.pid
+    } else {
+        &place.processes
+    };
     let target = RegistryTarget::new(&place.targets[0]);
     let runs = measure_calls(args, &target, processes).await;
     if args.url.is_some()
@@ -114,7 +125,9 @@ async fn measure_calls(
     for connections in &args.connections {
         for call in &args.scenarios {
             for instances in call.sizes(&args.instances) {
-                runs.push(measure_call(args, target, processes, (*call, instances), *connections).await?);
+                runs.push(
+                    measure_call(args, target, processes, (*call, instances), *connections).await?,
+                );
             }
         }
     }
@@ -125,8 +138,19 @@ async fn measure_calls(
 async fn prepare(target: &RegistryTarget, instances: &[u16]) -> anyhow::Result<()> {
     let (services, instances) = target.preparations(instances);
     for requests in [services, instances] {
-        let outcome = send(target.address, requests, PREPARING, PREPARATION, RepeatMode::Once).await?;
-        ensure!(outcome.errors() == 0, "the registry refuses services or instances: {:?}", outcome.refused);
+        let outcome = send(
+            target.address,
+            requests,
+            PREPARING,
+            PREPARATION,
+            RepeatMode::Once,
+        )
+        .await?;
+        ensure!(
+            outcome.errors() == 0,
+            "the registry refuses services or instances: {:?}",
+            outcome.refused
+        );
     }
     Ok(())
 }
@@ -137,7 +161,14 @@ async fn remove(target: &RegistryTarget) -> anyhow::Result<()> {
     ensure!(status == 200, "the list of services has status {status}");
     let requests = target.removals(&serde_json::from_slice(&body)?);
     if !requests.is_empty() {
-        let outcome = send(target.address, requests, PREPARING, PREPARATION, RepeatMode::Once).await?;
+        let outcome = send(
+            target.address,
+            requests,
+            PREPARING,
+            PREPARATION,
+            RepeatMode::Once,
+        )
+        .await?;
         ensure!(outcome.errors() == 0, "statuses {:?}", outcome.refused);
     }
     Ok(())
@@ -155,7 +186,10 @@ async fn measure_call(
         requests = vec![unchanged(target, instances.unwrap_or(1)).await?];
     }
     let (repeat, warm_up) = match call.is_new() {
-        true => (RepeatMode::Once, requests.split_off(requests.len() - requests.len() / 10)),
+        true => (
+            RepeatMode::Once,
+            requests.split_off(requests.len() - requests.len() / 10),
+        ),
         false => (RepeatMode::Forever, requests.clone()),
     };
     let run = ServerRun {
@@ -166,7 +200,10 @@ async fn measure_call(
         warm_up: args.warm_up,
         duration: args.duration,
     };
-    Ok(ScenarioRun { instances, ..run.measure(warm_up, requests, repeat).await? })
+    Ok(ScenarioRun {
+        instances,
+        ..run.measure(warm_up, requests, repeat).await?
+    })
 }
 
 /// A find with the current revision of the registry.
@@ -174,9 +211,13 @@ async fn unchanged(target: &RegistryTarget, instances: u16) -> anyhow::Result<Pr
     let (status, body) = http::ask(target.address, &target.revision(instances)).await?;
     let answer: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let revision = answer["services"]["updated"][0]["rev"].as_str();
-    let revision = revision.with_context(|| format!("a query without a revision, status {status}"))?;
+    let revision =
+        revision.with_context(|| format!("a query without a revision, status {status}"))?;
     let request = target.find(instances, revision);
     let (status, _) = http::ask(target.address, &request).await?;
-    ensure!(status == 304, "a find with the revision that the registry has told has status {status}");
+    ensure!(
+        status == 304,
+        "a find with the revision that the registry has told has status {status}"
+    );
     Ok(request.into())
 }

@@ -37,7 +37,9 @@ impl RegistryCall {
     pub fn sizes(self, instances: &[u16]) -> Vec<Option<u16>> {
         match self {
             Self::Register | Self::RegisterInstance | Self::RegisterAgain => vec![None],
-            Self::Heartbeat | Self::Find | Self::FindUnchanged => instances.iter().copied().map(Some).collect(),
+            Self::Heartbeat | Self::Find | Self::FindUnchanged => {
+                instances.iter().copied().map(Some).collect()
+            }
         }
     }
 
@@ -53,7 +55,8 @@ impl RegistryCall {
         }
     }
 
-    /// Whether each request registers a new service or instance. These requests must not be sent twice.
+    /// Whether each request registers a new service or instance. These requests must not be sent
+    /// twice.
     pub const fn is_new(self) -> bool {
         match self {
             Self::Register | Self::RegisterInstance => true,
@@ -72,30 +75,53 @@ pub struct RegistryTarget {
 
 impl RegistryTarget {
     pub fn new(target: &SidecarTarget) -> Self {
-        Self { address: target.dapr, token: target.token.clone(), domain: format!("bench-{}", target.run) }
+        Self {
+            address: target.dapr,
+            token: target.token.clone(),
+            domain: format!("bench-{}", target.run),
+        }
     }
 
     /// The requests that register what the measurement needs: first services, then instances.
     pub fn preparations(&self, instances: &[u16]) -> (Vec<PreparedRequest>, Vec<PreparedRequest>) {
-        let names = (0..SERVICES).map(again).chain(instances.iter().map(|instances| provider(*instances)));
-        let services = names.map(|name| self.register(&name, Some(&name))).collect();
-        let ids = instances.iter().flat_map(|all| (0..*all).map(|number| (provider(*all), number)));
-        let instances = ids.map(|(service, number)| self.register_instance(&service, Some(&instance(number))));
+        let names = (0..SERVICES)
+            .map(again)
+            .chain(instances.iter().map(|instances| provider(*instances)));
+        let services = names
+            .map(|name| self.register(&name, Some(&name)))
+            .collect();
+        let ids = instances
+            .iter()
+            .flat_map(|all| (0..*all).map(|number| (provider(*all), number)));
+        let instances =
+            ids.map(|(service, number)| self.register_instance(&service, Some(&instance(number))));
         (services, instances.collect())
     }
 
-    /// The requests of a run. `connections` makes the names of new services differ from those of other runs.
-    pub fn requests(&self, call: RegistryCall, instances: u16, connections: u16) -> Vec<PreparedRequest> {
+    /// The requests of a run. `connections` makes the names of new services differ from those of
+    /// other runs.
+    pub fn requests(
+        &self,
+        call: RegistryCall,
+        instances: u16,
+        connections: u16,
+    ) -> Vec<PreparedRequest> {
         match call {
-            RegistryCall::Register => {
-                (0..NEW).map(|number| self.register(&format!("new-{connections}-{number}"), None)).collect()
+            RegistryCall::Register => (0..NEW)
+                .map(|number| self.register(&format!("new-{connections}-{number}"), None))
+                .collect(),
+            RegistryCall::RegisterInstance => (0..NEW)
+                .map(|number| self.register_instance(&again(number % SERVICES), None))
+                .collect(),
+            RegistryCall::RegisterAgain => (0..SERVICES)
+                .map(|number| self.register(&again(number), None))
+                .collect(),
+            RegistryCall::Heartbeat => (0..instances)
+                .map(|number| self.heartbeat(instances, number))
+                .collect(),
+            RegistryCall::Find | RegistryCall::FindUnchanged => {
+                vec![self.find(instances, "").into()]
             }
-            RegistryCall::RegisterInstance => {
-                (0..NEW).map(|number| self.register_instance(&again(number % SERVICES), None)).collect()
-            }
-            RegistryCall::RegisterAgain => (0..SERVICES).map(|number| self.register(&again(number), None)).collect(),
-            RegistryCall::Heartbeat => (0..instances).map(|number| self.heartbeat(instances, number)).collect(),
-            RegistryCall::Find | RegistryCall::FindUnchanged => vec![self.find(instances, "").into()],
         }
     }
 
@@ -106,10 +132,12 @@ impl RegistryTarget {
             "framework": {"name": "servicecomb-java-chassis", "version": "2.8.30"},
             "schemas": ["orders", "payments"], "properties": {"team": "bench", "allowCrossApp": "false"},
         });
-        self.request("POST", "microservices", &json!({ "service": service })).into()
+        self.request("POST", "microservices", &json!({ "service": service }))
+            .into()
     }
 
-    /// An instance of about 400 bytes. Its lease is longer than the measurement, so it needs no heartbeats.
+    /// An instance of about 400 bytes. Its lease is longer than the measurement, so it needs no
+    /// heartbeats.
     fn register_instance(&self, service: &str, id: Option<&str>) -> PreparedRequest {
         let instance = json!({
             "instanceId": id, "hostName": "bench-host-0001", "status": "UP",
@@ -118,25 +146,41 @@ impl RegistryTarget {
             "healthCheck": {"mode": "push", "interval": 600, "times": 3},
             "dataCenterInfo": {"name": "bench", "region": "north", "availableZone": "north-1"},
         });
-        self.request("POST", &format!("microservices/{service}/instances"), &json!({ "instance": instance })).into()
+        self.request(
+            "POST",
+            &format!("microservices/{service}/instances"),
+            &json!({ "instance": instance }),
+        )
+        .into()
     }
 
     fn heartbeat(&self, instances: u16, number: u16) -> PreparedRequest {
-        let path = format!("microservices/{}/instances/{}/heartbeat", provider(instances), instance(number));
+        let path = format!(
+            "microservices/{}/instances/{}/heartbeat",
+            provider(instances),
+            instance(number)
+        );
         self.request("PUT", &path, &Value::Null).into()
     }
 
-    /// Finds the service that has this number of instances. `revision` is the one that the client already has.
+    /// Finds the service that has this number of instances. `revision` is the one that the client
+    /// already has.
     pub fn find(&self, instances: u16, revision: &str) -> Bytes {
         let name = provider(instances);
-        let path = format!("instances?appId=bench&serviceName={name}&version=0.0.0%2B&rev={revision}");
+        let path =
+            format!("instances?appId=bench&serviceName={name}&version=0.0.0%2B&rev={revision}");
         self.request("GET", &path, &Value::Null)
     }
 
     /// The same find as a query for several services: this response has the revision in the body.
     pub fn revision(&self, instances: u16) -> Bytes {
-        let service = json!({ "appId": "bench", "serviceName": provider(instances), "version": "0.0.0+" });
-        self.request("POST", "instances/action?type=query", &json!({ "services": [{ "service": service }] }))
+        let service =
+            json!({ "appId": "bench", "serviceName": provider(instances), "version": "0.0.0+" });
+        self.request(
+            "POST",
+            "instances/action?type=query",
+            &json!({ "services": [{ "service": service }] }),
+        )
     }
 
     /// Every service of the measurement.
@@ -146,18 +190,43 @@ impl RegistryTarget {
 
     /// The requests that remove the services of a list.
     pub fn removals(&self, list: &Value) -> Vec<PreparedRequest> {
-        let services = list["services"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let ids: Vec<&Value> = services.iter().map(|service| &service["serviceId"]).collect();
-        let removal = |ids| self.request("DELETE", "microservices", &json!({ "serviceIds": ids, "force": true }));
+        let services = list["services"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let ids: Vec<&Value> = services
+            .iter()
+            .map(|service| &service["serviceId"])
+            .collect();
+        let removal = |ids| {
+            self.request(
+                "DELETE",
+                "microservices",
+                &json!({ "serviceIds": ids, "force": true }),
+            )
+        };
         ids.chunks(REMOVED).map(|ids| removal(ids).into()).collect()
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Bytes {
-        let mut headers = vec![("content-type", "application/json"), ("x-domain-name", &*self.domain)];
+        let mut headers = vec![
+            ("content-type", "application/json"),
+            ("x-domain-name", &*self.domain),
+        ];
         headers.extend(self.token.as_deref().map(|token| ("dapr-api-token", token)));
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let path = format!("/v4/default/registry/{path}");
-        http::request(method, &path, &self.address.to_string(), &headers, body.as_bytes())
+        http::request(
+            method,
+            &path,
+            &self.address.to_string(),
+            &headers,
+            body.as_bytes(),
+        )
     }
 }
 
@@ -182,7 +251,11 @@ mod tests {
     use super::*;
 
     fn target() -> RegistryTarget {
-        RegistryTarget { address: "127.0.0.1:30100".parse().unwrap(), token: None, domain: "d".to_owned() }
+        RegistryTarget {
+            address: "127.0.0.1:30100".parse().unwrap(),
+            token: None,
+            domain: "d".to_owned(),
+        }
     }
 
     fn text(request: &PreparedRequest) -> String {
@@ -195,7 +268,8 @@ mod tests {
     #[test]
     fn every_service_is_registered_once() {
         let target = target();
-        let texts = [1, 64].map(|connections| target.requests(RegistryCall::Register, 1, connections));
+        let texts =
+            [1, 64].map(|connections| target.requests(RegistryCall::Register, 1, connections));
         let bodies: BTreeSet<String> = texts.iter().flatten().map(text).collect();
         assert_eq!(bodies.len(), 2 * NEW);
     }
@@ -207,19 +281,30 @@ mod tests {
         let beats = target.requests(RegistryCall::Heartbeat, 3, 64);
         assert_eq!((instances.len(), beats.len()), (3, 3));
         for (number, (instance, beat)) in instances.iter().zip(&beats).enumerate() {
-            assert!(text(instance).contains(&format!(r#""instanceId":"instance-{number}""#)), "{}", text(instance));
-            let path =
-                format!("PUT /v4/default/registry/microservices/provider-3/instances/instance-{number}/heartbeat ");
+            assert!(
+                text(instance).contains(&format!(r#""instanceId":"instance-{number}""#)),
+                "{}",
+                text(instance)
+            );
+            let path = format!(
+                "PUT /v4/default/registry/microservices/provider-3/instances/instance-{number}/heartbeat "
+            );
             assert!(text(beat).starts_with(&path), "{}", text(beat));
         }
     }
 
     #[test]
     fn all_services_are_removed() {
-        let services: Vec<_> = (0..=REMOVED).map(|number| json!({ "serviceId": number.to_string() })).collect();
+        let services: Vec<_> = (0..=REMOVED)
+            .map(|number| json!({ "serviceId": number.to_string() }))
+            .collect();
         let removals = target().removals(&json!({ "services": services }));
         assert_eq!(removals.len(), 2);
-        assert!(text(&removals[1]).contains(r#""serviceIds":["100"]"#), "{}", text(&removals[1]));
+        assert!(
+            text(&removals[1]).contains(r#""serviceIds":["100"]"#),
+            "{}",
+            text(&removals[1])
+        );
         assert!(target().removals(&json!({})).is_empty());
     }
 }

@@ -1,7 +1,8 @@
 //! Registers reminders and measures how late they fire.
 //!
-//! Each reminder fires once. Its data contains its due time, so that the app can compute the delay. The first reminder
-//! is due after the last registration, so that registration and firing do not disturb each other.
+//! Each reminder fires once. Its data contains its due time, so that the app can compute the delay.
+//! The first reminder is due after the last registration, so that registration and firing do not
+//! disturb each other.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,20 +26,29 @@ const LEAD: Duration = Duration::from_secs(3);
 const LATEST: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Registers `count` reminders, whose due times are spread over `window`. Waits until all have fired, until [`LATEST`]
-/// after the last due time.
+/// Registers `count` reminders, whose due times are spread over `window`. Waits until all have
+/// fired, until [`LATEST`] after the last due time.
 ///
 /// # Errors
 ///
 /// The app does not answer, or is not the echo app.
-pub async fn measure(target: &SidecarTarget, count: u32, window: Duration, threads: u8) -> anyhow::Result<ReminderRun> {
+pub async fn measure(
+    target: &SidecarTarget,
+    count: u32,
+    window: Duration,
+    threads: u8,
+) -> anyhow::Result<ReminderRun> {
     reset_app_stats(target).await?;
     let lead = LEAD + Duration::from_secs_f64(f64::from(count) / EXPECTED_RATE);
     let first = unix_now() + lead;
     let due = |number: u32| first + window.mul_f64(f64::from(number) / f64::from(count));
     let micros = |at: Duration| u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
     let requests: Vec<PreparedRequest> = (0..count)
-        .map(|number| target.reminder(usize::try_from(number).unwrap_or(0), micros(due(number))).into())
+        .map(|number| {
+            target
+                .reminder(usize::try_from(number).unwrap_or(0), micros(due(number)))
+                .into()
+        })
         .collect();
     let plan = LoadPlan {
         to: Arc::from([target.dapr]),
@@ -51,7 +61,10 @@ pub async fn measure(target: &SidecarTarget, count: u32, window: Duration, threa
     };
     let outcome = load::run_on_threads(plan, threads).await?;
     if unix_now() > first {
-        eprintln!("callboard: registration took too long; the first reminders were due before it was complete");
+        eprintln!(
+            "callboard: registration took too long; the first reminders were due before it was \
+             complete"
+        );
     }
     let registered = outcome.latencies.len();
     let firing = wait_for_firings(target, registered, first + window).await?;
@@ -63,7 +76,11 @@ pub async fn measure(target: &SidecarTarget, count: u32, window: Duration, threa
     })
 }
 
-async fn wait_for_firings(target: &SidecarTarget, registered: u64, last_due: Duration) -> anyhow::Result<EchoStats> {
+async fn wait_for_firings(
+    target: &SidecarTarget,
+    registered: u64,
+    last_due: Duration,
+) -> anyhow::Result<EchoStats> {
     let limit = Instant::now() + last_due.saturating_sub(unix_now()) + LATEST;
     loop {
         let stats = app_stats(target).await?;
@@ -81,7 +98,10 @@ async fn wait_for_firings(target: &SidecarTarget, registered: u64, last_due: Dur
 /// The app's address is not known, or it is not the echo app.
 pub async fn app_stats(target: &SidecarTarget) -> anyhow::Result<EchoStats> {
     let (status, body) = ask(target, "GET").await?;
-    anyhow::ensure!(status == 200, "the app answered /stats with status {status}; is it the echo app?");
+    anyhow::ensure!(
+        status == 200,
+        "the app answered /stats with status {status}; is it the echo app?"
+    );
     serde_json::from_slice(&body).context("the response to /stats is not that of the echo app")
 }
 
@@ -90,6 +110,13 @@ pub async fn reset_app_stats(target: &SidecarTarget) -> anyhow::Result<()> {
 }
 
 async fn ask(target: &SidecarTarget, method: &str) -> anyhow::Result<(u16, Vec<u8>)> {
-    let app = target.app.context("reminders need the app's address; give --app, or --reminders 0")?;
-    http::ask(app, &http::request(method, "/stats", &app.to_string(), &[], b"")).await.context("--app")
+    let app = target
+        .app
+        .context("reminders need the app's address; give --app, or --reminders 0")?;
+    http::ask(
+        app,
+        &http::request(method, "/stats", &app.to_string(), &[], b""),
+    )
+    .await
+    .context("--app")
 }

@@ -32,7 +32,12 @@ pub struct MachineInfo {
 
 impl std::fmt::Display for MachineInfo {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { cpu, cores, kernel, memory } = self;
+        let Self {
+            cpu,
+            cores,
+            kernel,
+            memory,
+        } = self;
         write!(out, "{cores} x {cpu}, {} MiB, Linux {kernel}", memory >> 20)
     }
 }
@@ -90,7 +95,12 @@ pub struct DerivedFigure {
 }
 
 impl ScenarioRun {
-    pub fn of(scenario: &'static str, connections: usize, arrival: ArrivalModel, outcome: &LoadOutcome) -> Self {
+    pub fn of(
+        scenario: &'static str,
+        connections: usize,
+        arrival: ArrivalModel,
+        outcome: &LoadOutcome,
+    ) -> Self {
         let (arrival, rate) = match arrival {
             ArrivalModel::Closed => ("closed", None),
             ArrivalModel::Open(rate) => ("open", Some(rate)),
@@ -129,8 +139,9 @@ const COMPARED: [(Scenario, Scenario); 5] = [
 pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     let alone: Vec<_> = runs.iter().filter(|run| run.nodes == 1).collect();
     let closed = |scenario: &str, connections: usize| {
-        let of =
-            |run: &&&ScenarioRun| run.scenario == scenario && run.arrival == "closed" && run.connections == connections;
+        let of = |run: &&&ScenarioRun| {
+            run.scenario == scenario && run.arrival == "closed" && run.connections == connections
+        };
         alone.iter().find(of).filter(|run| run.throughput > 0.0)
     };
     let mut derived = Vec::new();
@@ -140,33 +151,65 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     for connections in counts {
         for (scenario, beside) in COMPARED {
             let (scenario, beside) = (scenario.name(), beside.name());
-            if let (Some(run), Some(other)) = (closed(scenario, connections), closed(beside, connections)) {
+            if let (Some(run), Some(other)) =
+                (closed(scenario, connections), closed(beside, connections))
+            {
                 let name = format!("{scenario} / {beside} throughput, {connections} connections");
-                derived.push(DerivedFigure { name, value: run.throughput / other.throughput, unit: "" });
+                derived.push(DerivedFigure {
+                    name,
+                    value: run.throughput / other.throughput,
+                    unit: "",
+                });
             }
         }
-        if let Some(value) = closed(Scenario::ReadWrite.name(), connections).and_then(|run| run.transactions_per_sync) {
+        if let Some(value) = closed(Scenario::ReadWrite.name(), connections)
+            .and_then(|run| run.transactions_per_sync)
+        {
             let name = format!("state transactions per log sync, {connections} connections");
-            derived.push(DerivedFigure { name, value, unit: "" });
+            derived.push(DerivedFigure {
+                name,
+                value,
+                unit: "",
+            });
         }
     }
-    for run in runs.iter().filter(|run| run.nodes > 1 && run.arrival == "closed") {
+    for run in runs
+        .iter()
+        .filter(|run| run.nodes > 1 && run.arrival == "closed")
+    {
         if let Some(single) = closed(run.scenario, run.connections) {
-            let name =
-                format!("{}: {} nodes / 1 node throughput, {} connections", run.scenario, run.nodes, run.connections);
-            derived.push(DerivedFigure { name, value: run.throughput / single.throughput, unit: "" });
+            let name = format!(
+                "{}: {} nodes / 1 node throughput, {} connections",
+                run.scenario, run.nodes, run.connections
+            );
+            derived.push(DerivedFigure {
+                name,
+                value: run.throughput / single.throughput,
+                unit: "",
+            });
         }
     }
-    for run in alone.iter().filter(|run| run.arrival == "open" && run.scenario != Scenario::Direct.name()) {
+    for run in alone
+        .iter()
+        .filter(|run| run.arrival == "open" && run.scenario != Scenario::Direct.name())
+    {
         let same = |direct: &&ScenarioRun| {
             direct.scenario == Scenario::Direct.name()
                 && direct.rate == run.rate
                 && direct.connections == run.connections
         };
         if let Some(direct) = runs.iter().find(same) {
-            let name = format!("{}: p50 added to direct at {:.0}/s", run.scenario, run.rate.unwrap_or(0.0));
+            let name = format!(
+                "{}: p50 added to direct at {:.0}/s",
+                run.scenario,
+                run.rate.unwrap_or(0.0)
+            );
             let value = (run.latency_us.p50 - direct.latency_us.p50) / 1e3;
-            derived.push(DerivedFigure { name, value, unit: "ms" });
+            derived.push(DerivedFigure {
+                name,
+                value,
+                unit: "ms",
+            });
         }
     }
     derived
@@ -187,7 +230,10 @@ impl BenchReport {
         match &self.sync_us {
             Some(s) => {
                 let [p50, p99, max] = [s.p50, s.p99, s.max].map(ms);
-                writeln!(out, "one fdatasync of 4 KiB: p50 {p50} ms, p99 {p99} ms, max {max} ms")?;
+                writeln!(
+                    out,
+                    "one fdatasync of 4 KiB: p50 {p50} ms, p99 {p99} ms, max {max} ms"
+                )?;
             }
             None => writeln!(out, "one fdatasync: not measured")?,
         }
@@ -197,7 +243,11 @@ impl BenchReport {
     fn write_table(&self, out: &mut String) -> std::fmt::Result {
         self.write_head(out)?;
         writeln!(out, "{HEADER}")?;
-        for run in self.runs.iter().chain(self.reminders.iter().map(|reminders| &reminders.registration)) {
+        for run in self.runs.iter().chain(
+            self.reminders
+                .iter()
+                .map(|reminders| &reminders.registration),
+        ) {
             writeln!(out, "{}", row(run))?;
         }
         if let Some(reminders) = &self.reminders {
@@ -207,34 +257,51 @@ impl BenchReport {
             writeln!(out)?;
         }
         for DerivedFigure { name, value, unit } in &self.derived {
-            writeln!(out, "{name}: {value:.2}{}{unit}", if unit.is_empty() { "" } else { " " })?;
+            writeln!(
+                out,
+                "{name}: {value:.2}{}{unit}",
+                if unit.is_empty() { "" } else { " " }
+            )?;
         }
         Ok(())
     }
 }
 
-const HEADER: &str = "scenario   nodes  loop        conn      req/s    p50 ms    p90 ms    p99 ms  p99.9 ms    max ms  errors  tx/sync  forwarded";
+const HEADER: &str = "scenario   nodes  loop        conn      req/s    p50 ms    p90 ms    p99 \
+                      ms  p99.9 ms    max ms  errors  tx/sync  forwarded";
 
 fn row(run: &ScenarioRun) -> String {
-    let arrival = run.rate.map_or_else(|| run.arrival.to_owned(), |rate| format!("open {rate:.0}/s"));
+    let arrival = run.rate.map_or_else(
+        || run.arrival.to_owned(),
+        |rate| format!("open {rate:.0}/s"),
+    );
     let l = &run.latency_us;
     let [p50, p90, p99, p999, max] = [l.p50, l.p90, l.p99, l.p999, l.max].map(ms);
-    let per_sync = run.transactions_per_sync.map_or_else(|| "-".to_owned(), |value| format!("{value:.1}"));
-    let forwarded = run.forwarded.map_or_else(|| "-".to_owned(), |share| format!("{:.0} %", share * 100.0));
+    let per_sync = run
+        .transactions_per_sync
+        .map_or_else(|| "-".to_owned(), |value| format!("{value:.1}"));
+    let forwarded = run
+        .forwarded
+        .map_or_else(|| "-".to_owned(), |share| format!("{:.0} %", share * 100.0));
     format!(
-        "{:<10} {:>5}  {arrival:<11} {:>4} {:>10.0} {p50:>9} {p90:>9} {p99:>9} {p999:>9} {max:>9} {:>7} {per_sync:>8} \
-         {forwarded:>10}",
+        "{:<10} {:>5}  {arrival:<11} {:>4} {:>10.0} {p50:>9} {p90:>9} {p99:>9} {p999:>9} \
+         {max:>9} {:>7} {per_sync:>8} {forwarded:>10}",
         run.scenario, run.nodes, run.connections, run.throughput, run.errors
     )
 }
 
 impl ReminderRun {
     fn text(&self) -> String {
-        let ReminderStats { fired, distinct, early, lateness } = &self.firing;
+        let ReminderStats {
+            fired,
+            distinct,
+            early,
+            lateness,
+        } = &self.firing;
         let [p50, p99, max] = [lateness.p50, lateness.p99, lateness.max].map(ms);
         format!(
-            "reminders: {} registered, {distinct} fired ({fired} firings, {early} early) within {:.1} s; late by \
-             p50 {p50} ms, p99 {p99} ms, max {max} ms",
+            "reminders: {} registered, {distinct} fired ({fired} firings, {early} early) within \
+             {:.1} s; late by p50 {p50} ms, p99 {p99} ms, max {max} ms",
             self.registered, self.firing_seconds
         )
     }
@@ -247,9 +314,19 @@ pub fn ms(micros: f64) -> String {
 /// One line that is printed after each run.
 pub fn progress(run: &ScenarioRun) -> String {
     let ms = ms(run.latency_us.p50);
-    let arrival = run.rate.map_or_else(|| run.arrival.to_owned(), |rate| format!("open {rate:.0}/s"));
-    let cluster = if run.nodes > 1 { format!(" {} nodes", run.nodes) } else { String::new() };
-    let instances = run.instances.map(|instances| format!(" {instances} instances")).unwrap_or_default();
+    let arrival = run.rate.map_or_else(
+        || run.arrival.to_owned(),
+        |rate| format!("open {rate:.0}/s"),
+    );
+    let cluster = if run.nodes > 1 {
+        format!(" {} nodes", run.nodes)
+    } else {
+        String::new()
+    };
+    let instances = run
+        .instances
+        .map(|instances| format!(" {instances} instances"))
+        .unwrap_or_default();
     format!(
         "{}{cluster}{instances} {arrival} {} connections: {:.0}/s, p50 {ms} ms, {} errors",
         run.scenario, run.connections, run.throughput, run.errors
@@ -263,9 +340,11 @@ pub fn machine() -> MachineInfo {
         let line = text.lines().find(|line| line.starts_with(key))?;
         Some(line.split_once(':')?.1.trim().to_owned())
     };
-    let memory = value(&read("/proc/meminfo"), "MemTotal").and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
+    let memory = value(&read("/proc/meminfo"), "MemTotal")
+        .and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     MachineInfo {
-        cpu: value(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+        cpu: value(&read("/proc/cpuinfo"), "model name")
+            .unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
         memory: memory.unwrap_or(0) << 10,
@@ -279,10 +358,20 @@ mod tests {
     use super::*;
     use crate::stats::LatencyRecorder;
 
-    fn run(scenario: Scenario, connections: usize, arrival: ArrivalModel, count: u32, latency: u64) -> ScenarioRun {
+    fn run(
+        scenario: Scenario,
+        connections: usize,
+        arrival: ArrivalModel,
+        count: u32,
+        latency: u64,
+    ) -> ScenarioRun {
         let mut latencies = LatencyRecorder::default();
         (0..count).for_each(|_| latencies.record(Duration::from_micros(latency)));
-        let outcome = LoadOutcome { latencies, elapsed: Duration::from_secs(1), ..LoadOutcome::default() };
+        let outcome = LoadOutcome {
+            latencies,
+            elapsed: Duration::from_secs(1),
+            ..LoadOutcome::default()
+        };
         ScenarioRun::of(scenario.name(), connections, arrival, &outcome)
     }
 
@@ -290,7 +379,10 @@ mod tests {
     fn only_runs_with_the_same_load_are_compared() {
         let mut rw = run(Scenario::ReadWrite, 64, ArrivalModel::Closed, 10, 100);
         rw.transactions_per_sync = Some(9.5);
-        let cluster = ScenarioRun { nodes: 3, ..run(Scenario::Noop, 64, ArrivalModel::Closed, 75, 200) };
+        let cluster = ScenarioRun {
+            nodes: 3,
+            ..run(Scenario::Noop, 64, ArrivalModel::Closed, 75, 200)
+        };
         let runs = [
             run(Scenario::Direct, 64, ArrivalModel::Closed, 100, 100),
             run(Scenario::Noop, 64, ArrivalModel::Closed, 50, 200),
@@ -302,7 +394,10 @@ mod tests {
             cluster,
         ];
         let derived = derive(&runs);
-        let names: Vec<_> = derived.iter().map(|derived| derived.name.as_str()).collect();
+        let names: Vec<_> = derived
+            .iter()
+            .map(|derived| derived.name.as_str())
+            .collect();
         assert_eq!(
             names,
             [
@@ -320,20 +415,42 @@ mod tests {
 
     #[test]
     fn a_row_is_as_wide_as_the_header() {
-        let run = run(Scenario::HotReadWrite, 256, ArrivalModel::Open(1_000.0), 12, 1_500);
+        let run = run(
+            Scenario::HotReadWrite,
+            256,
+            ArrivalModel::Open(1_000.0),
+            12,
+            1_500,
+        );
         assert_eq!(row(&run).len(), HEADER.len());
         let json = serde_json::to_value(&run).unwrap();
-        for field in ["scenario", "arrival", "rate", "connections", "throughput", "errors", "latency_us"] {
+        for field in [
+            "scenario",
+            "arrival",
+            "rate",
+            "connections",
+            "throughput",
+            "errors",
+            "latency_us",
+        ] {
             assert!(!json[field].is_null(), "{field}");
         }
         for percentile in ["p50", "p90", "p99", "p999", "max"] {
-            assert!(json["latency_us"][percentile].as_f64().unwrap() >= 1_490.0, "{percentile}");
+            assert!(
+                json["latency_us"][percentile].as_f64().unwrap() >= 1_490.0,
+                "{percentile}"
+            );
         }
     }
 
     #[test]
     fn the_machine_is_described() {
         let machine = machine();
-        assert!(machine.cores >= 1 && !machine.cpu.is_empty() && !machine.kernel.is_empty() && machine.memory > 0);
+        assert!(
+            machine.cores >= 1
+                && !machine.cpu.is_empty()
+                && !machine.kernel.is_empty()
+                && machine.memory > 0
+        );
     }
 }

@@ -1,10 +1,11 @@
 //! `callboard bench scaling`: what a cluster does on a real network, and when it grows.
 //!
-//! Each row starts a cluster of its own, whose nodes reach each other only through relays. Most figures are counts or
-//! ratios, such as a time in round trips of a slow network. They depend little on the machine and on the build.
+//! Each row starts a cluster of its own, whose nodes reach each other only through relays. Most
+//! figures are counts or ratios, such as a time in round trips of a slow network. They depend
+//! little on the machine and on the build.
 //!
-//! `row` says what is measured, `run` measures the rows and prints them, and `cluster` starts the nodes. `join`,
-//! `round_trips` and `growth` have the measurements.
+//! `row` says what is measured, `run` measures the rows and prints them, and `cluster` starts the
+//! nodes. `join`, `round_trips` and `growth` have the measurements.
 
 mod args;
 mod cluster;

@@ -33,7 +33,8 @@ pub enum Scenario {
     GrpcNoop,
     /// A gRPC service of the app, called through the sidecar's gRPC proxy.
     GrpcProxy,
-    /// A write to the state store `statestore`, on many keys. All keys of an app are in one partition.
+    /// A write to the state store `statestore`, on many keys. All keys of an app are in one
+    /// partition.
     State,
 }
 
@@ -66,18 +67,28 @@ impl Scenario {
     }
 
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|scenario| scenario.name() == name)
+        Self::ALL
+            .into_iter()
+            .find(|scenario| scenario.name() == name)
     }
 
-    /// The address to which the requests are sent. `None` if the target does not support the scenario.
+    /// The address to which the requests are sent. `None` if the target does not support the
+    /// scenario.
     pub const fn address(self, target: &SidecarTarget) -> Option<SocketAddr> {
         match (target.protocol, self) {
             (EchoProtocol::Http, Self::Direct) => target.app,
             (
                 EchoProtocol::Http,
-                Self::Invoke | Self::Noop | Self::ReadWrite | Self::HotNoop | Self::HotReadWrite | Self::State,
+                Self::Invoke
+                | Self::Noop
+                | Self::ReadWrite
+                | Self::HotNoop
+                | Self::HotReadWrite
+                | Self::State,
             ) => Some(target.dapr),
-            (EchoProtocol::Http, Self::GrpcNoop) | (EchoProtocol::Grpc, Self::GrpcProxy) => target.dapr_grpc,
+            (EchoProtocol::Http, Self::GrpcNoop) | (EchoProtocol::Grpc, Self::GrpcProxy) => {
+                target.dapr_grpc
+            }
             (EchoProtocol::Http | EchoProtocol::Grpc, _) => None,
         }
     }
@@ -86,9 +97,12 @@ impl Scenario {
     pub const fn needs(self) -> &'static str {
         match self {
             Self::Direct => "it needs --app and an app that speaks HTTP",
-            Self::Invoke | Self::Noop | Self::ReadWrite | Self::HotNoop | Self::HotReadWrite | Self::State => {
-                "it needs an app that speaks HTTP"
-            }
+            Self::Invoke
+            | Self::Noop
+            | Self::ReadWrite
+            | Self::HotNoop
+            | Self::HotReadWrite
+            | Self::State => "it needs an app that speaks HTTP",
             Self::GrpcNoop => "it needs --dapr-grpc and an app that speaks HTTP",
             Self::GrpcProxy => "it needs --dapr-grpc and --app-protocol grpc",
         }
@@ -97,7 +111,9 @@ impl Scenario {
     /// Whether each call is a turn of an actor.
     pub const fn is_turn(self) -> bool {
         match self {
-            Self::Noop | Self::ReadWrite | Self::HotNoop | Self::HotReadWrite | Self::GrpcNoop => true,
+            Self::Noop | Self::ReadWrite | Self::HotNoop | Self::HotReadWrite | Self::GrpcNoop => {
+                true
+            }
             Self::Direct | Self::Invoke | Self::GrpcProxy | Self::State => false,
         }
     }
@@ -106,7 +122,12 @@ impl Scenario {
     pub const fn writes(self) -> bool {
         match self {
             Self::ReadWrite | Self::HotReadWrite | Self::State => true,
-            Self::Direct | Self::Invoke | Self::Noop | Self::HotNoop | Self::GrpcNoop | Self::GrpcProxy => false,
+            Self::Direct
+            | Self::Invoke
+            | Self::Noop
+            | Self::HotNoop
+            | Self::GrpcNoop
+            | Self::GrpcProxy => false,
         }
     }
 }
@@ -138,18 +159,26 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
     let to = scenario.address(target)?;
     let post = |path: String| PreparedRequest::from(target.post(to, &path));
     let method = |method: &str, actors: usize| -> Arc<[PreparedRequest]> {
-        (0..actors).map(|n| post(target.actor_path(&n.to_string(), &format!("method/{method}")))).collect()
+        (0..actors)
+            .map(|n| post(target.actor_path(&n.to_string(), &format!("method/{method}"))))
+            .collect()
     };
     Some(match scenario {
         Scenario::Direct => Arc::from([post("/echo".to_owned())]),
-        Scenario::Invoke => Arc::from([post(format!("/v1.0/invoke/{}/method/echo", target.app_id))]),
+        Scenario::Invoke => {
+            Arc::from([post(format!("/v1.0/invoke/{}/method/echo", target.app_id))])
+        }
         Scenario::Noop => method("noop", target.actors),
         Scenario::ReadWrite => method("rw", target.actors),
         Scenario::HotNoop => Arc::from([post(target.actor_path("hot", "method/noop"))]),
         Scenario::HotReadWrite => Arc::from([post(target.actor_path("hot", "method/rw"))]),
-        Scenario::GrpcNoop => (0..target.actors).map(|n| target.invoke_actor(to, n)).collect::<Option<_>>()?,
+        Scenario::GrpcNoop => (0..target.actors)
+            .map(|n| target.invoke_actor(to, n))
+            .collect::<Option<_>>()?,
         Scenario::GrpcProxy => Arc::from([target.proxied(to)?]),
-        Scenario::State => (0..target.actors).map(|n| PreparedRequest::from(target.save(n))).collect(),
+        Scenario::State => (0..target.actors)
+            .map(|n| PreparedRequest::from(target.save(n)))
+            .collect(),
     })
 }
 
@@ -167,19 +196,33 @@ impl SidecarTarget {
     }
 
     fn save(&self, number: usize) -> Bytes {
-        let body = format!(r#"[{{"key":"{}-{number}","value":"{}"}}]"#, self.run, "x".repeat(self.body));
+        let body = format!(
+            r#"[{{"key":"{}-{number}","value":"{}"}}]"#,
+            self.run,
+            "x".repeat(self.body)
+        );
         self.save_items(body.as_bytes())
     }
 
     /// The request that writes a JSON list of items to the state store.
     pub fn save_items(&self, items: &[u8]) -> Bytes {
-        self.post_body(self.dapr, "/v1.0/state/statestore", "application/json", items)
+        self.post_body(
+            self.dapr,
+            "/v1.0/state/statestore",
+            "application/json",
+            items,
+        )
     }
 
     /// The call that makes an actor write a value of `length` bytes.
     pub fn fill(&self, actor: usize, length: usize) -> Bytes {
         let path = self.actor_path(&actor.to_string(), "method/fill");
-        self.post_body(self.dapr, &path, "text/plain", length.to_string().as_bytes())
+        self.post_body(
+            self.dapr,
+            &path,
+            "text/plain",
+            length.to_string().as_bytes(),
+        )
     }
 
     fn invoke_actor(&self, to: SocketAddr, number: usize) -> Option<PreparedRequest> {
@@ -211,13 +254,22 @@ impl SidecarTarget {
 
     fn post_body(&self, to: SocketAddr, path: &str, content_type: &str, body: &[u8]) -> Bytes {
         let mut headers = vec![("content-type", content_type)];
-        headers.extend(self.token.as_deref().filter(|_| to == self.dapr).map(|token| ("dapr-api-token", token)));
+        headers.extend(
+            self.token
+                .as_deref()
+                .filter(|_| to == self.dapr)
+                .map(|token| ("dapr-api-token", token)),
+        );
         http::request("POST", path, &to.to_string(), &headers, body)
     }
 
-    /// The request that registers reminder `number`. It fires once at `due`, in microseconds since 1970.
+    /// The request that registers reminder `number`. It fires once at `due`, in microseconds
+    /// since 1970.
     pub fn reminder(&self, number: usize, due: u64) -> Bytes {
-        let path = self.actor_path(&(number % self.actors.max(1)).to_string(), &format!("reminders/r-{number}"));
+        let path = self.actor_path(
+            &(number % self.actors.max(1)).to_string(),
+            &format!("reminders/r-{number}"),
+        );
         let body = format!(r#"{{"data":{{"due":{due}}},"dueTime":"{}"}}"#, rfc3339(due));
         self.post_body(self.dapr, &path, "application/json", body.as_bytes())
     }
@@ -225,7 +277,8 @@ impl SidecarTarget {
 
 /// The time in the format that the Dapr API accepts.
 fn rfc3339(micros: u64) -> String {
-    let at = chrono::DateTime::from_timestamp_micros(i64::try_from(micros).unwrap_or(i64::MAX)).unwrap_or_default();
+    let at = chrono::DateTime::from_timestamp_micros(i64::try_from(micros).unwrap_or(i64::MAX))
+        .unwrap_or_default();
     at.to_rfc3339_opts(chrono::SecondsFormat::Micros, true)
 }
 
@@ -253,58 +306,131 @@ mod tests {
             PreparedRequest::Http(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
             other @ (PreparedRequest::Grpc(_) | PreparedRequest::Nats(_)) => panic!("{other:?}"),
         };
-        requests(scenario, &target()).unwrap().iter().map(text).collect()
+        requests(scenario, &target())
+            .unwrap()
+            .iter()
+            .map(text)
+            .collect()
     }
 
     #[test]
     fn each_scenario_sends_its_requests() {
         let starts = [
-            (Scenario::Direct, 1, "POST /echo HTTP/1.1\r\nhost: 127.0.0.1:8080\r\n"),
-            (Scenario::Invoke, 1, "POST /v1.0/invoke/shop/method/echo HTTP/1.1\r\n"),
-            (Scenario::Noop, 3, "POST /v1.0/actors/cat/r1-0/method/noop HTTP/1.1\r\n"),
-            (Scenario::ReadWrite, 3, "POST /v1.0/actors/cat/r1-0/method/rw HTTP/1.1\r\n"),
-            (Scenario::HotNoop, 1, "POST /v1.0/actors/cat/r1-hot/method/noop HTTP/1.1\r\n"),
-            (Scenario::HotReadWrite, 1, "POST /v1.0/actors/cat/r1-hot/method/rw HTTP/1.1\r\n"),
+            (
+                Scenario::Direct,
+                1,
+                "POST /echo HTTP/1.1\r\nhost: 127.0.0.1:8080\r\n",
+            ),
+            (
+                Scenario::Invoke,
+                1,
+                "POST /v1.0/invoke/shop/method/echo HTTP/1.1\r\n",
+            ),
+            (
+                Scenario::Noop,
+                3,
+                "POST /v1.0/actors/cat/r1-0/method/noop HTTP/1.1\r\n",
+            ),
+            (
+                Scenario::ReadWrite,
+                3,
+                "POST /v1.0/actors/cat/r1-0/method/rw HTTP/1.1\r\n",
+            ),
+            (
+                Scenario::HotNoop,
+                1,
+                "POST /v1.0/actors/cat/r1-hot/method/noop HTTP/1.1\r\n",
+            ),
+            (
+                Scenario::HotReadWrite,
+                1,
+                "POST /v1.0/actors/cat/r1-hot/method/rw HTTP/1.1\r\n",
+            ),
         ];
         for (scenario, count, start) in starts {
             let requests = text(scenario);
             assert_eq!(requests.len(), count, "{scenario:?}");
             assert!(requests[0].starts_with(start), "{}", requests[0]);
-            assert!(requests[0].ends_with("content-length: 4\r\n\r\nxxxx"), "{}", requests[0]);
-            assert_eq!(requests[0].contains("dapr-api-token: t\r\n"), scenario != Scenario::Direct, "{scenario:?}");
+            assert!(
+                requests[0].ends_with("content-length: 4\r\n\r\nxxxx"),
+                "{}",
+                requests[0]
+            );
+            assert_eq!(
+                requests[0].contains("dapr-api-token: t\r\n"),
+                scenario != Scenario::Direct,
+                "{scenario:?}"
+            );
         }
     }
 
     #[test]
     fn each_write_to_the_state_store_has_a_key_of_its_own() {
         let request = text(Scenario::State).remove(2);
-        assert!(request.starts_with("POST /v1.0/state/statestore HTTP/1.1\r\n"), "{request}");
-        assert!(request.ends_with(r#"[{"key":"r1-2","value":"xxxx"}]"#), "{request}");
+        assert!(
+            request.starts_with("POST /v1.0/state/statestore HTTP/1.1\r\n"),
+            "{request}"
+        );
+        assert!(
+            request.ends_with(r#"[{"key":"r1-2","value":"xxxx"}]"#),
+            "{request}"
+        );
     }
 
     #[test]
     fn direct_needs_the_address_of_the_app() {
-        assert!(requests(Scenario::Direct, &SidecarTarget { app: None, ..target() }).is_none());
+        assert!(
+            requests(
+                Scenario::Direct,
+                &SidecarTarget {
+                    app: None,
+                    ..target()
+                }
+            )
+            .is_none()
+        );
     }
 
     #[test]
     fn grpc_scenarios_depend_on_the_protocol_of_the_app() {
         let over_grpc = |scenario, protocol| {
-            let requests = requests(scenario, &SidecarTarget { protocol, ..target() })?;
-            Some((requests.len(), matches!(requests[0], PreparedRequest::Grpc(_))))
+            let requests = requests(
+                scenario,
+                &SidecarTarget {
+                    protocol,
+                    ..target()
+                },
+            )?;
+            Some((
+                requests.len(),
+                matches!(requests[0], PreparedRequest::Grpc(_)),
+            ))
         };
-        assert_eq!(over_grpc(Scenario::GrpcNoop, EchoProtocol::Http), Some((3, true)));
-        assert_eq!(over_grpc(Scenario::GrpcProxy, EchoProtocol::Grpc), Some((1, true)));
+        assert_eq!(
+            over_grpc(Scenario::GrpcNoop, EchoProtocol::Http),
+            Some((3, true))
+        );
+        assert_eq!(
+            over_grpc(Scenario::GrpcProxy, EchoProtocol::Grpc),
+            Some((1, true))
+        );
         assert_eq!(over_grpc(Scenario::GrpcProxy, EchoProtocol::Http), None);
         assert_eq!(over_grpc(Scenario::Noop, EchoProtocol::Grpc), None);
     }
 
     #[test]
     fn a_reminder_contains_its_due_time_as_data() {
-        let request = String::from_utf8(target().reminder(4, 1_500_000_000_250_000).to_vec()).unwrap();
-        assert!(request.starts_with("POST /v1.0/actors/cat/r1-1/reminders/r-4 HTTP/1.1\r\n"), "{request}");
+        let request =
+            String::from_utf8(target().reminder(4, 1_500_000_000_250_000).to_vec()).unwrap();
+        assert!(
+            request.starts_with("POST /v1.0/actors/cat/r1-1/reminders/r-4 HTTP/1.1\r\n"),
+            "{request}"
+        );
         let body = request.split("\r\n\r\n").nth(1).unwrap();
-        assert_eq!(body, r#"{"data":{"due":1500000000250000},"dueTime":"2017-07-14T02:40:00.250000Z"}"#);
+        assert_eq!(
+            body,
+            r#"{"data":{"due":1500000000250000},"dueTime":"2017-07-14T02:40:00.250000Z"}"#
+        );
     }
 
     #[test]

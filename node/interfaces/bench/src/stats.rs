@@ -23,7 +23,8 @@ impl Default for LatencyRecorder {
 
 impl LatencyRecorder {
     pub fn record(&mut self, latency: Duration) {
-        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.0
+            .saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -44,7 +45,11 @@ impl LatencyRecorder {
         LatencySummary {
             count: self.0.len(),
             mean: self.0.mean() / 1e3,
-            min: if self.0.is_empty() { 0.0 } else { micros(self.0.min()) },
+            min: if self.0.is_empty() {
+                0.0
+            } else {
+                micros(self.0.min())
+            },
             p50: at(0.5),
             p90: at(0.9),
             p99: at(0.99),
@@ -79,8 +84,14 @@ mod tests {
         }
         let summary = latencies.summary();
         let near = |got: f64, ms: f64| (got / (ms * 1e3) - 1.0).abs() < 0.002;
-        assert!(near(summary.p50, 500.0) && near(summary.p90, 900.0), "{summary:?}");
-        assert!(near(summary.p99, 990.0) && near(summary.p999, 999.0) && near(summary.max, 1_000.0), "{summary:?}");
+        assert!(
+            near(summary.p50, 500.0) && near(summary.p90, 900.0),
+            "{summary:?}"
+        );
+        assert!(
+            near(summary.p99, 990.0) && near(summary.p999, 999.0) && near(summary.max, 1_000.0),
+            "{summary:?}"
+        );
         assert!(near(summary.mean, 500.5), "{summary:?}");
         assert_eq!(summary.count, 1_000);
     }
@@ -94,8 +105,11 @@ mod tests {
 
     #[test]
     fn merged_recorders_have_all_latencies() {
-        let (mut a, mut b, mut both) =
-            (LatencyRecorder::default(), LatencyRecorder::default(), LatencyRecorder::default());
+        let (mut a, mut b, mut both) = (
+            LatencyRecorder::default(),
+            LatencyRecorder::default(),
+            LatencyRecorder::default(),
+        );
         for ms in 1..100 {
             a.record(Duration::from_millis(ms));
             b.record(Duration::from_millis(ms * 7));
@@ -108,6 +122,9 @@ mod tests {
 
     #[test]
     fn the_summary_of_nothing_is_zero() {
-        assert_eq!(LatencyRecorder::default().summary(), LatencySummary::default());
+        assert_eq!(
+            LatencyRecorder::default().summary(),
+            LatencySummary::default()
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Reads from `/proc` what processes use: processor time, context switches and memory.
 //!
-//! The kernel counts the time of each thread in nanoseconds (`schedstat`). The sum for a process (`stat`) has only
-//! hundredths of a second, which is too coarse for an idle node. A thread that ends in a measurement is not counted.
+//! The kernel counts the time of each thread in nanoseconds (`schedstat`). The sum for a process
+//! (`stat`) has only hundredths of a second, which is too coarse for an idle node. A thread that
+//! ends in a measurement is not counted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,17 +19,27 @@ pub struct ProcessorUsage {
 type UsageByThread = BTreeMap<u32, ProcessorUsage>;
 
 /// Runs `work`, and returns what the processes have used in that time. `None` if it cannot be read.
-pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, Option<ProcessorUsage>) {
+pub async fn during<T>(
+    processes: &[u32],
+    work: impl Future<Output = T>,
+) -> (T, Option<ProcessorUsage>) {
     let before = threads(processes);
     let result = work.await;
-    (result, before.zip(threads(processes)).map(|(before, after)| difference(&before, &after)))
+    (
+        result,
+        before
+            .zip(threads(processes))
+            .map(|(before, after)| difference(&before, &after)),
+    )
 }
 
 /// The resident memory of all processes in bytes. `None` if it cannot be read.
 pub fn resident_memory(processes: &[u32]) -> Option<u64> {
     let of = |process: &u32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))?;
         Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
     };
     processes.iter().map(of).sum()
@@ -36,23 +47,38 @@ pub fn resident_memory(processes: &[u32]) -> Option<u64> {
 
 /// The processes that a process has started.
 pub fn children(parent: u32) -> Vec<u32> {
-    parents().filter(|(_, found)| *found == parent).map(|(id, _)| id).collect()
+    parents()
+        .filter(|(_, found)| *found == parent)
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// The id of each process, with that of its parent.
 pub fn parents() -> impl Iterator<Item = (u32, u32)> {
     let parent_of = |id: u32| -> Option<u32> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+        stat.rsplit_once(')')?
+            .1
+            .split_whitespace()
+            .nth(1)?
+            .parse()
+            .ok()
     };
-    ids_in("/proc").into_iter().filter_map(move |id| Some((id, parent_of(id)?)))
+    ids_in("/proc")
+        .into_iter()
+        .filter_map(move |id| Some((id, parent_of(id)?)))
 }
 
 fn threads(processes: &[u32]) -> Option<UsageByThread> {
     let mut all = UsageByThread::new();
     for process in processes {
         let folder = format!("/proc/{process}/task");
-        let of = |id: u32| Some((id, parse(&std::fs::read_to_string(format!("{folder}/{id}/schedstat")).ok()?)?));
+        let of = |id: u32| {
+            Some((
+                id,
+                parse(&std::fs::read_to_string(format!("{folder}/{id}/schedstat")).ok()?)?,
+            ))
+        };
         let found: Vec<_> = ids_in(&folder).into_iter().filter_map(of).collect();
         if found.is_empty() {
             return None;
@@ -64,14 +90,20 @@ fn threads(processes: &[u32]) -> Option<UsageByThread> {
 
 fn ids_in(folder: &str) -> Vec<u32> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
 }
 
-/// The fields are the time on a core, the time of waiting for one, and the number of times on a core.
+/// The fields are the time on a core, the time of waiting for one, and the number of times on a
+/// core.
 fn parse(schedstat: &str) -> Option<ProcessorUsage> {
     let mut fields = schedstat.split_whitespace();
     let time = Duration::from_nanos(fields.next()?.parse().ok()?);
-    Some(ProcessorUsage { time, switches: fields.nth(1)?.parse().ok()? })
+    Some(ProcessorUsage {
+        time,
+        switches: fields.nth(1)?.parse().ok()?,
+    })
 }
 
 fn difference(before: &UsageByThread, after: &UsageByThread) -> ProcessorUsage {
@@ -90,9 +122,19 @@ mod tests {
 
     #[test]
     fn a_thread_that_has_ended_does_not_reduce_the_sum() {
-        let of = |threads: [(u32, &str); 2]| threads.map(|(id, text)| (id, parse(text).unwrap())).into();
-        let (before, after) = (of([(1, "100 7 2\n"), (2, "9000 7 90\n")]), of([(1, "150 8 3\n"), (3, "20 9 4\n")]));
-        assert_eq!(difference(&before, &after), ProcessorUsage { time: Duration::from_nanos(70), switches: 5 });
+        let of =
+            |threads: [(u32, &str); 2]| threads.map(|(id, text)| (id, parse(text).unwrap())).into();
+        let (before, after) = (
+            of([(1, "100 7 2\n"), (2, "9000 7 90\n")]),
+            of([(1, "150 8 3\n"), (3, "20 9 4\n")]),
+        );
+        assert_eq!(
+            difference(&before, &after),
+            ProcessorUsage {
+                time: Duration::from_nanos(70),
+                switches: 5
+            }
+        );
     }
 
     #[test]

@@ -49,13 +49,22 @@ impl WireConnection {
         }
     }
 
-    /// Sends the request, reads the whole response and returns its status. A gRPC status OK is returned as 200.
+    /// Sends the request, reads the whole response and returns its status. A gRPC status OK is
+    /// returned as 200.
     pub async fn exchange(&mut self, request: &PreparedRequest) -> io::Result<u16> {
         match (self, request) {
-            (Self::Http(connection), PreparedRequest::Http(bytes)) => connection.exchange(bytes).await,
-            (Self::Grpc(connection), PreparedRequest::Grpc(call)) => connection.exchange(call).await,
-            (Self::Nats(connection), PreparedRequest::Nats(call)) => connection.exchange(call).await,
-            (Self::Http(_) | Self::Grpc(_) | Self::Nats(_), _) => Err(io::Error::from(io::ErrorKind::InvalidInput)),
+            (Self::Http(connection), PreparedRequest::Http(bytes)) => {
+                connection.exchange(bytes).await
+            }
+            (Self::Grpc(connection), PreparedRequest::Grpc(call)) => {
+                connection.exchange(call).await
+            }
+            (Self::Nats(connection), PreparedRequest::Nats(call)) => {
+                connection.exchange(call).await
+            }
+            (Self::Http(_) | Self::Grpc(_) | Self::Nats(_), _) => {
+                Err(io::Error::from(io::ErrorKind::InvalidInput))
+            }
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Measures workflows of five activities in a row, at a node that this program starts or at any Dapr sidecar.
+//! Measures workflows of five activities in a row, at a node that this program starts or at any
+//! Dapr sidecar.
 //!
-//! This program is both the client and the worker. Each client starts an instance, waits for its end, checks its output,
-//! and starts the next one. A run ends when all its instances have ended, so the commits during the run are theirs.
+//! This program is both the client and the worker. Each client starts an instance, waits for its
+//! end, checks its output, and starts the next one. A run ends when all its instances have ended,
+//! so the commits during the run are theirs.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -39,16 +41,26 @@ It has six steps: its start and five results.
 
 /// Measure workflows of five activities in a row, at a new node or at any Dapr sidecar.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench workflow", bin_name = "callboard bench workflow", version)]
+#[command(
+    name = "callboard bench workflow",
+    bin_name = "callboard bench workflow",
+    version
+)]
 pub struct WorkflowBenchArgs {
-    /// gRPC API of a sidecar whose app has no workflows of its own; a token comes from DAPR_API_TOKEN [default: start a node]
+    /// gRPC API of a sidecar whose app has no workflows of its own; a token comes from
+    /// DAPR_API_TOKEN [default: start a node]
     #[arg(long, value_name = "http://HOST:PORT")]
     pub dapr_grpc: Option<String>,
     /// Metrics of the Callboard node that stores all partitions, for the commits of an instance
     #[arg(long, value_name = "http://HOST:PORT", requires = "dapr_grpc")]
     pub metrics: Option<String>,
     /// Processes whose time is measured, such as the sidecar, its scheduler and its database
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "dapr_grpc")]
+    #[arg(
+        long,
+        value_name = "LIST",
+        value_delimiter = ',',
+        requires = "dapr_grpc"
+    )]
     pub pid: Vec<u32>,
     /// Numbers of instances that run at the same time
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "1,64",
@@ -71,24 +83,44 @@ pub struct WorkflowBenchArgs {
 ///
 /// # Errors
 ///
-/// The sidecar does not become ready, its app has other workflows, or an instance has a wrong output.
+/// The sidecar does not become ready, its app has other workflows, or an instance has a wrong
+/// output.
 pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let report = measurement::with_places(async |places| {
         let (grpc, metrics) = if let Some(grpc) = &args.dapr_grpc {
             (
                 resolve(grpc).context("--dapr-grpc")?,
-                args.metrics.as_deref().map(resolve).transpose().context("--metrics")?,
+                args.metrics
+                    .as_deref()
+                    .map(resolve)
+                    .transpose()
+                    .context("--metrics")?,
             )
         } else {
             let node_flags = args.node_flags.clone();
-            let own = BenchArgs { own: true, node_flags, ..BenchArgs::parse_from(["callboard bench"]) };
+            let own = BenchArgs {
+                own: true,
+                node_flags,
+                ..BenchArgs::parse_from(["callboard bench"])
+            };
             BenchPlace::add(&own, env, places).await?;
-            (places[0].targets[0].dapr_grpc.context("the node has no gRPC port")?, places[0].metrics.first().copied())
+            (
+                places[0].targets[0]
+                    .dapr_grpc
+                    .context("the node has no gRPC port")?,
+                places[0].metrics.first().copied(),
+            )
         };
         let connect = || workflow_worker::connect(grpc, env.get("DAPR_API_TOKEN"));
         let prefix = format!("bench-{:x}", app::unix_now().as_micros());
-        let bench =
-            WorkflowBench { args, own: places.first(), metrics, client: connect()?, prefix, started: Cell::new(0) };
+        let bench = WorkflowBench {
+            args,
+            own: places.first(),
+            metrics,
+            client: connect()?,
+            prefix,
+            started: Cell::new(0),
+        };
         let mut worker = JoinSet::new();
         worker.spawn(workflow_worker::serve(connect()?));
         tokio::select! {
@@ -112,13 +144,18 @@ struct WorkflowBench<'a> {
 
 impl WorkflowBench<'_> {
     async fn measure(&self) -> anyhow::Result<BenchReport> {
-        let sync_us = self.own.and_then(|place| measurement::sync_cost(place.folder.as_deref()?));
+        let sync_us = self
+            .own
+            .and_then(|place| measurement::sync_cost(place.folder.as_deref()?));
         self.wait_until_ready().await?;
         let mut runs = Vec::new();
         let mut derived = Vec::new();
         for connections in self.args.connections.iter().copied().map(usize::from) {
-            let figure =
-                |name, value| DerivedFigure { name: format!("{name}, {connections} at a time"), value, unit: "" };
+            let figure = |name, value| DerivedFigure {
+                name: format!("{name}, {connections} at a time"),
+                value,
+                unit: "",
+            };
             let (workflows, commits) = self.workflows(connections).await?;
             let steps = workflows.throughput * f64::from(STEPS);
             derived.push(figure("steps per second", steps));
@@ -126,21 +163,37 @@ impl WorkflowBench<'_> {
             runs.push(workflows);
             if let Some(place) = self.own {
                 let turns = self.durable_turns(place, connections).await?;
-                derived.push(figure("steps / durable turns of actors", steps / turns.throughput));
+                derived.push(figure(
+                    "steps / durable turns of actors",
+                    steps / turns.throughput,
+                ));
                 runs.push(turns);
             }
         }
         let version = env!("CARGO_PKG_VERSION");
-        Ok(BenchReport { version, machine: report::machine(), sync_us, derived, runs, reminders: None })
+        Ok(BenchReport {
+            version,
+            machine: report::machine(),
+            sync_us,
+            derived,
+            runs,
+            reminders: None,
+        })
     }
 
-    /// Dapr refuses a start until its placement service knows the worker, so only a whole instance shows readiness.
+    /// Dapr refuses a start until its placement service knows the worker, so only a whole instance
+    /// shows readiness.
     async fn wait_until_ready(&self) -> anyhow::Result<()> {
         let begun = Instant::now();
         while let Err(status) = self.instance(self.next_number()).await {
-            let may_pass =
-                !matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented);
-            ensure!(may_pass && begun.elapsed() < LONGEST_WAIT, "the sidecar runs no workflow: {status}");
+            let may_pass = !matches!(
+                status.code(),
+                Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
+            );
+            ensure!(
+                may_pass && begun.elapsed() < LONGEST_WAIT,
+                "the sidecar runs no workflow: {status}"
+            );
             tokio::time::sleep(RETRY).await;
         }
         Ok(())
@@ -151,31 +204,62 @@ impl WorkflowBench<'_> {
         self.closed_loop(connections, self.args.warm_up).await?;
         let processes = self.own.map_or(&self.args.pid, |place| &place.processes);
         let before = self.log_entries().await?;
-        let (outcome, used) = usage::during(processes, self.closed_loop(connections, self.args.duration)).await;
+        let (outcome, used) =
+            usage::during(processes, self.closed_loop(connections, self.args.duration)).await;
         let outcome = outcome?;
         let instances = outcome.latencies.len().max(1) as f64;
-        let commits = self.log_entries().await?.zip(before).map(|(after, before)| (after - before) / instances);
-        let cpu_us = used.filter(|_| !processes.is_empty()).map(|used| used.time.as_secs_f64() * 1e6 / instances);
-        let run = ScenarioRun { cpu_us, ..ScenarioRun::of(SUBCOMMAND, connections, ArrivalModel::Closed, &outcome) };
+        let commits = self
+            .log_entries()
+            .await?
+            .zip(before)
+            .map(|(after, before)| (after - before) / instances);
+        let cpu_us = used
+            .filter(|_| !processes.is_empty())
+            .map(|used| used.time.as_secs_f64() * 1e6 / instances);
+        let run = ScenarioRun {
+            cpu_us,
+            ..ScenarioRun::of(SUBCOMMAND, connections, ArrivalModel::Closed, &outcome)
+        };
         eprintln!("{}", report::progress(&run));
         Ok((run, commits))
     }
 
-    async fn durable_turns(&self, place: &BenchPlace, connections: usize) -> anyhow::Result<ScenarioRun> {
+    async fn durable_turns(
+        &self,
+        place: &BenchPlace,
+        connections: usize,
+    ) -> anyhow::Result<ScenarioRun> {
         let target = &place.targets[0];
-        let requests = scenario::requests(Scenario::ReadWrite, target).context("the node has no app")?;
-        let WorkflowBenchArgs { warm_up, duration, .. } = *self.args;
+        let requests =
+            scenario::requests(Scenario::ReadWrite, target).context("the node has no app")?;
+        let WorkflowBenchArgs {
+            warm_up, duration, ..
+        } = *self.args;
         let processes = &place.processes;
-        let run = ServerRun { name: "durable-turn", address: target.dapr, processes, connections, warm_up, duration };
-        run.measure(requests.to_vec(), requests.to_vec(), RepeatMode::Forever).await
+        let run = ServerRun {
+            name: "durable-turn",
+            address: target.dapr,
+            processes,
+            connections,
+            warm_up,
+            duration,
+        };
+        run.measure(requests.to_vec(), requests.to_vec(), RepeatMode::Forever)
+            .await
     }
 
     async fn log_entries(&self) -> anyhow::Result<Option<f64>> {
-        let Some(metrics) = self.metrics else { return Ok(None) };
+        let Some(metrics) = self.metrics else {
+            return Ok(None);
+        };
         counters::log_entries(metrics).await.map(Some)
     }
 
-    async fn closed_loop(&self, connections: usize, duration: Duration) -> anyhow::Result<LoadOutcome> {
+    async fn closed_loop(
+        &self,
+        connections: usize,
+        duration: Duration,
+    ) -> anyhow::Result<LoadOutcome> {
         let begun = Instant::now();
         let mut outcome = LoadOutcome::default();
         let mut running = JoinSet::new();
@@ -184,16 +268,26 @@ impl WorkflowBench<'_> {
                 let number = self.next_number();
                 let sent = Instant::now();
                 let instance = self.instance(number);
-                running.spawn(async move { instance.await.map(|state| (number, state, sent.elapsed())) });
+                running.spawn(async move {
+                    instance.await.map(|state| (number, state, sent.elapsed()))
+                });
             }
             match running.join_next().await.transpose()? {
                 Some(Ok((number, state, latency))) => {
                     let expected = (number + i64::from(ACTIVITIES)).to_string();
-                    ensure!(state.output.as_ref() == Some(&expected), "the output is not {expected}: {state:?}");
+                    ensure!(
+                        state.output.as_ref() == Some(&expected),
+                        "the output is not {expected}: {state:?}"
+                    );
                     outcome.latencies.record(latency);
                 }
                 Some(Err(status)) => *outcome.refused.entry(status.code() as u16).or_default() += 1,
-                None => return Ok(LoadOutcome { elapsed: begun.elapsed(), ..outcome }),
+                None => {
+                    return Ok(LoadOutcome {
+                        elapsed: begun.elapsed(),
+                        ..outcome
+                    });
+                }
             }
         }
     }
@@ -206,13 +300,31 @@ impl WorkflowBench<'_> {
     fn instance(&self, number: i64) -> impl Future<Output = Result<WorkflowState, Status>> + use<> {
         let mut client = self.client.clone();
         let instance_id = format!("{}-{number}", self.prefix);
-        let wait = GetInstanceRequest { instance_id: instance_id.clone(), get_inputs_and_outputs: true, router: None };
+        let wait = GetInstanceRequest {
+            instance_id: instance_id.clone(),
+            get_inputs_and_outputs: true,
+            router: None,
+        };
         let input = Some(number.to_string());
-        let start = CreateInstanceRequest { instance_id, name: NAME.to_owned(), input, ..Default::default() };
+        let start = CreateInstanceRequest {
+            instance_id,
+            name: NAME.to_owned(),
+            input,
+            ..Default::default()
+        };
         let ended = tokio::time::timeout(LONGEST_WAIT, async move {
             client.start_instance(start).await?;
-            Ok(client.wait_for_instance_completion(wait).await?.into_inner().workflow_state.unwrap_or_default())
+            Ok(client
+                .wait_for_instance_completion(wait)
+                .await?
+                .into_inner()
+                .workflow_state
+                .unwrap_or_default())
         });
-        async { ended.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the instance has not ended"))) }
+        async {
+            ended
+                .await
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the instance has not ended")))
+        }
     }
 }

@@ -1,6 +1,8 @@
-//! The worker of `callboard bench workflow`. Its workflow passes a number through five activities, and each adds one.
+//! The worker of `callboard bench workflow`. Its workflow passes a number through five activities,
+//! and each adds one.
 //!
-//! It uses only what every version of Dapr has: whole histories, and the older method for the answer to a turn.
+//! It uses only what every version of Dapr has: whole histories, and the older method for the
+//! answer to a turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,8 +13,9 @@ use callboard_proto::taskhub::task_hub_sidecar_service_client::TaskHubSidecarSer
 use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::workflow_action::WorkflowActionType;
 use callboard_proto::taskhub::{
-    ActivityRequest, ActivityResponse, CompleteWorkflowAction, GetWorkItemsRequest, OrchestrationStatus,
-    ScheduleTaskAction, WorkItem, WorkflowAction, WorkflowRequest, WorkflowResponse,
+    ActivityRequest, ActivityResponse, CompleteWorkflowAction, GetWorkItemsRequest,
+    OrchestrationStatus, ScheduleTaskAction, WorkItem, WorkflowAction, WorkflowRequest,
+    WorkflowResponse,
 };
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
@@ -35,7 +38,9 @@ pub struct SidecarToken(Option<AsciiMetadataValue>);
 impl Interceptor for SidecarToken {
     fn call(&mut self, mut request: tonic::Request<()>) -> tonic::Result<tonic::Request<()>> {
         if let Some(token) = &self.0 {
-            request.metadata_mut().insert("dapr-api-token", token.clone());
+            request
+                .metadata_mut()
+                .insert("dapr-api-token", token.clone());
         }
         Ok(request)
     }
@@ -47,17 +52,29 @@ impl Interceptor for SidecarToken {
 ///
 /// The token has invalid characters.
 pub fn connect(to: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient> {
-    let token = SidecarToken(token.map(str::parse).transpose().context("DAPR_API_TOKEN")?);
-    Ok(TaskHubSidecarServiceClient::with_interceptor(Endpoint::try_from(format!("http://{to}"))?.connect_lazy(), token))
+    let token = SidecarToken(
+        token
+            .map(str::parse)
+            .transpose()
+            .context("DAPR_API_TOKEN")?,
+    );
+    Ok(TaskHubSidecarServiceClient::with_interceptor(
+        Endpoint::try_from(format!("http://{to}"))?.connect_lazy(),
+        token,
+    ))
 }
 
-/// Works until it gets an item of another workflow. It leaves that item unanswered, for the app's own workers.
+/// Works until it gets an item of another workflow. It leaves that item unanswered, for the app's
+/// own workers.
 pub async fn serve(mut client: HubClient) -> anyhow::Error {
     loop {
         if let Ok(mut stream) = client.get_work_items(GetWorkItemsRequest::default()).await {
             while let Ok(Some(item)) = stream.get_mut().message().await {
                 if answer(client.clone(), item).is_none() {
-                    return anyhow!("the sidecar's app has other workflows; use a sidecar with an app id of its own");
+                    return anyhow!(
+                        "the sidecar's app has other workflows; use a sidecar with an app id of \
+                         its own"
+                    );
                 }
             }
         }
@@ -65,16 +82,23 @@ pub async fn serve(mut client: HubClient) -> anyhow::Error {
     }
 }
 
-/// `None`: the item belongs to another workflow. A lost answer shows as an instance that does not end.
+/// `None`: the item belongs to another workflow. A lost answer shows as an instance that does not
+/// end.
 fn answer(mut client: HubClient, item: WorkItem) -> Option<()> {
     let completion_token = item.completion_token;
     match item.request {
         Some(Request::WorkflowRequest(turn)) => {
-            let response = WorkflowResponse { completion_token, ..replay(turn)? };
+            let response = WorkflowResponse {
+                completion_token,
+                ..replay(turn)?
+            };
             tokio::spawn(async move { client.complete_orchestrator_task(response).await });
         }
         Some(Request::ActivityRequest(task)) => {
-            let response = ActivityResponse { completion_token, ..add_one(task)? };
+            let response = ActivityResponse {
+                completion_token,
+                ..add_one(task)?
+            };
             tokio::spawn(async move { client.complete_activity_task(response).await });
         }
         Some(Request::HealthPing(_)) | None => {}
@@ -100,21 +124,47 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     }
     let next = if completed == ACTIVITIES {
         let workflow_status = OrchestrationStatus::Completed.into();
-        let end = CompleteWorkflowAction { workflow_status, result: number, ..Default::default() };
+        let end = CompleteWorkflowAction {
+            workflow_status,
+            result: number,
+            ..Default::default()
+        };
         WorkflowActionType::CompleteWorkflow(end)
     } else {
         let task_execution_id = format!("{}-{completed}", turn.instance_id);
-        let task = ScheduleTaskAction { name: NAME.to_owned(), input: number, task_execution_id, ..Default::default() };
+        let task = ScheduleTaskAction {
+            name: NAME.to_owned(),
+            input: number,
+            task_execution_id,
+            ..Default::default()
+        };
         WorkflowActionType::ScheduleTask(task)
     };
-    let action = WorkflowAction { id: completed, workflow_action_type: Some(next), router: None };
-    let actions = if scheduled > completed { Vec::new() } else { vec![action] };
-    Some(WorkflowResponse { instance_id: turn.instance_id, actions, ..Default::default() })
+    let action = WorkflowAction {
+        id: completed,
+        workflow_action_type: Some(next),
+        router: None,
+    };
+    let actions = if scheduled > completed {
+        Vec::new()
+    } else {
+        vec![action]
+    };
+    Some(WorkflowResponse {
+        instance_id: turn.instance_id,
+        actions,
+        ..Default::default()
+    })
 }
 
 fn add_one(task: ActivityRequest) -> Option<ActivityResponse> {
     let number: i64 = task.input.filter(|_| task.name == NAME)?.parse().ok()?;
     let result = Some(number.saturating_add(1).to_string());
     let instance_id = task.workflow_instance?.instance_id;
-    Some(ActivityResponse { instance_id, task_id: task.task_id, result, ..Default::default() })
+    Some(ActivityResponse {
+        instance_id,
+        task_id: task.task_id,
+        result,
+        ..Default::default()
+    })
 }

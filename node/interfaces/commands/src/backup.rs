@@ -1,7 +1,7 @@
 //! `callboard backup URL`: one backup of the running cluster.
 //!
-//! The driver runs in this process, and reads the cluster over its API. So the folder and the credentials of the bucket
-//! are those of the operator, and no node sees the key.
+//! The driver runs in this process, and reads the cluster over its API. So the folder and the
+//! credentials of the bucket are those of the operator, and no node sees the key.
 
 use std::io::Write;
 use std::time::Duration;
@@ -36,20 +36,36 @@ pub struct BackupArgs {
     node: NodeSelector,
 }
 
-pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: BackupArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let store = args.place.open(context.env)?;
     let context = context.at(args.node);
     let source = ApiSource::new(clients(&context).await?);
-    store.try_write().await.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+    store
+        .try_write()
+        .await
+        .map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
     let mut line = ProgressLine::new();
     let show = |progress: &DriverProgress| {
         let base = progress.base.unwrap_or_default();
-        let waits = progress.trouble.as_ref().map(|why| format!(", waits: {}", printable(why))).unwrap_or_default();
-        line.show("Backing up", base.fraction, &format!("{} rows{waits}", base.rows));
+        let waits = progress
+            .trouble
+            .as_ref()
+            .map(|why| format!(", waits: {}", printable(why)))
+            .unwrap_or_default();
+        line.show(
+            "Backing up",
+            base.fraction,
+            &format!("{} rows{waits}", base.rows),
+        );
     };
     let result = driver::back_up_once(&source, &store, show).await;
     line.end();
-    let summary = result.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+    let summary =
+        result.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
     writeln!(
         out,
         "Backed up {} rows and {} changes ({}) to {}.\nThe backup is {}. It has the cluster as it was at {}.",
@@ -63,32 +79,42 @@ pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Wr
     if !store.is_encrypted() {
         writeln!(
             out,
-            "It is not encrypted, so secrets are left out: accounts of the registry, the environment of proxies with \
-             its keys, maps and caches, and OAuth tokens. With --key-file they are in it."
+            "It is not encrypted, so secrets are left out: accounts of the registry, the \
+             environment of proxies with its keys, maps and caches, and OAuth tokens. With \
+             --key-file they are in it."
         )?;
     }
     Ok(0)
 }
 
-/// The chosen node, and then a few other nodes of its cluster on this machine, in case it fails. A wrong address or
-/// token fails here at once; the driver would try again for a minute.
+/// The chosen node, and then a few other nodes of its cluster on this machine, in case it fails. A
+/// wrong address or token fails here at once; the driver would try again for a minute.
 async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClient>> {
     let first = context.client()?;
     let status = first.ask(GetStatus {}).await?;
     let running = context.running();
-    let others = running.iter().filter(|node| status.name.as_ref() == Some(&node.cluster));
-    let others =
-        others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first.endpoint);
+    let others = running
+        .iter()
+        .filter(|node| status.name.as_ref() == Some(&node.cluster));
+    let others = others
+        .filter_map(|node| ApiEndpoint::parse(&node.http_address).ok())
+        .filter(|other| *other != first.endpoint);
     // A backup that begins over TLS never goes on in clear text.
     let others = others.filter(|other| other.is_tls == first.endpoint.is_tls);
     // Several clusters may have one name, so each node must tell the id.
     let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
         let other = OperatorClient::new(other, context.token());
-        let said = tokio::time::timeout(SPARE_ANSWERS_WITHIN, other.ask(GetStatus {})).await.ok()?.ok()?;
+        let said = tokio::time::timeout(SPARE_ANSWERS_WITHIN, other.ask(GetStatus {}))
+            .await
+            .ok()?
+            .ok()?;
         (said.cluster == status.cluster).then_some(other)
     });
     let others = join_all(confirmed).await;
-    Ok([first].into_iter().chain(others.into_iter().flatten()).collect())
+    Ok([first]
+        .into_iter()
+        .chain(others.into_iter().flatten())
+        .collect())
 }
 
 /// The line of `callboard status` for one `--backup-to`.
@@ -97,8 +123,15 @@ pub fn status_line(backup: &BackupAge) -> String {
         None => "none yet".to_owned(),
         Some(seconds) => format!("{} old", human::seconds(seconds)),
     };
-    let key = if backup.encrypted { "encrypted" } else { "not encrypted, without secrets" };
-    let base = backup.full_percent.map(|percent| format!("; a full one is {percent} % done")).unwrap_or_default();
+    let key = if backup.encrypted {
+        "encrypted"
+    } else {
+        "not encrypted, without secrets"
+    };
+    let base = backup
+        .full_percent
+        .map(|percent| format!("; a full one is {percent} % done"))
+        .unwrap_or_default();
     printable(&format!("{age}, in {} ({key}){base}", backup.to))
 }
 
@@ -108,10 +141,20 @@ mod tests {
 
     #[test]
     fn the_status_tells_the_age_and_whether_secrets_are_left_out() {
-        let first = BackupAge { to: "/backups".to_owned(), full_percent: Some(40), ..BackupAge::default() };
-        let line = "none yet, in /backups (not encrypted, without secrets); a full one is 40 % done";
+        let first = BackupAge {
+            to: "/backups".to_owned(),
+            full_percent: Some(40),
+            ..BackupAge::default()
+        };
+        let line =
+            "none yet, in /backups (not encrypted, without secrets); a full one is 40 % done";
         assert_eq!(status_line(&first), line);
-        let later = BackupAge { age_seconds: Some(300), encrypted: true, full_percent: None, ..first };
+        let later = BackupAge {
+            age_seconds: Some(300),
+            encrypted: true,
+            full_percent: None,
+            ..first
+        };
         assert_eq!(status_line(&later), "5 min old, in /backups (encrypted)");
     }
 }

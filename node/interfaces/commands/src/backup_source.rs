@@ -1,4 +1,5 @@
-//! The source of `callboard backup`: a cluster behind its HTTP API. `node/interfaces/api/src/http/admin/backup.rs` answers.
+//! The source of `callboard backup`: a cluster behind its HTTP API.
+//! `node/interfaces/api/src/http/admin/backup.rs` answers.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +10,9 @@ use callboard_admin::AdminRequest;
 use callboard_admin::body::RawJson;
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{CutBackup, ReadBackupChanges, ReadBackupRows};
-use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
+use callboard_backup::source::{
+    BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError,
+};
 use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,14 +27,19 @@ pub struct ApiSource {
     nodes: Vec<OperatorClient>,
     /// How often it has changed to the next node.
     failures: AtomicUsize,
-    /// The cluster of the first cut. A node of another cluster may get the port of a node that has stopped.
+    /// The cluster of the first cut. A node of another cluster may get the port of a node that has
+    /// stopped.
     cluster: OnceLock<String>,
 }
 
 impl ApiSource {
     /// `nodes` belong to one cluster.
     pub fn new(nodes: Vec<OperatorClient>) -> Self {
-        Self { nodes, failures: AtomicUsize::new(0), cluster: OnceLock::new() }
+        Self {
+            nodes,
+            failures: AtomicUsize::new(0),
+            cluster: OnceLock::new(),
+        }
     }
 
     async fn ask<R, A>(&self, request: R, body: R::Body) -> Result<A, SourceError>
@@ -44,7 +52,10 @@ impl ApiSource {
         let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
         let answer = match tokio::time::timeout(ANSWER_LIMIT, node.send(request, body)).await {
             Ok(answer) => read(answer),
-            Err(_) => Err(SourceError::Unavailable(format!("{} does not answer", node.endpoint.url()))),
+            Err(_) => Err(SourceError::Unavailable(format!(
+                "{} does not answer",
+                node.endpoint.url()
+            ))),
         };
         if matches!(answer, Err(SourceError::Unavailable(_))) {
             // Requests that fail together change the node once.
@@ -59,7 +70,9 @@ impl BackupSource for ApiSource {
     async fn cut(&self) -> Result<ClusterCut, SourceError> {
         let cut: ClusterCut = self.ask(CutBackup {}, ()).await?;
         if *self.cluster.get_or_init(|| cut.cluster.clone()) != cut.cluster {
-            return Err(SourceError::Refused("a node of another cluster has answered".to_owned()));
+            return Err(SourceError::Refused(
+                "a node of another cluster has answered".to_owned(),
+            ));
         }
         Ok(cut)
     }
@@ -86,9 +99,12 @@ fn read<A: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> Result
             status if status.is_server_error() => SourceError::Unavailable(error.to_string()),
             _ => SourceError::Refused(error.to_string()),
         },
-        ClusterApiError::Unwritable(_) | ClusterApiError::Unreadable(_) => SourceError::Refused(error.to_string()),
+        ClusterApiError::Unwritable(_) | ClusterApiError::Unreadable(_) => {
+            SourceError::Refused(error.to_string())
+        }
     })?;
-    body.parse().map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
+    body.parse()
+        .map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
 }
 
 #[cfg(test)]
@@ -111,6 +127,9 @@ mod tests {
                 Err(SourceError::Refused(_)) => "ends",
             }
         };
-        assert_eq!([200, 503, 429, 409, 403, 404].map(outcome), ["done", "again", "again", "lost", "ends", "ends"]);
+        assert_eq!(
+            [200, 503, 429, 409, 403, 404].map(outcome),
+            ["done", "again", "again", "lost", "ends", "ends"]
+        );
     }
 }

@@ -4,7 +4,8 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use callboard_backup::{
-    BackupChoice, BackupKey, BackupStore, BackupSummary, BackupUrl, Error, KEY_VARIABLE, ListedBackup, time_text,
+    BackupChoice, BackupKey, BackupStore, BackupSummary, BackupUrl, Error, KEY_VARIABLE,
+    ListedBackup, time_text,
 };
 use callboard_os::env::ProcessEnv;
 use callboard_util::human::{counted, size};
@@ -14,7 +15,9 @@ use serde_json::{Value, json};
 use crate::progress_line::ProgressLine;
 use crate::table;
 
-const TITLES: [&str; 8] = ["BACKUP", "CLUSTER", "FROM", "TO", "ROWS", "CHANGES", "SIZE", "STATE"];
+const TITLES: [&str; 8] = [
+    "BACKUP", "CLUSTER", "FROM", "TO", "ROWS", "CHANGES", "SIZE", "STATE",
+];
 
 /// Where backups lie, and their key.
 #[derive(Debug, Args)]
@@ -43,10 +46,15 @@ pub struct BackupsArgs {
 impl BackupPlaceArgs {
     /// Reads the key. Sends no request.
     pub(crate) fn open(&self, env: &ProcessEnv) -> anyhow::Result<BackupStore> {
-        let file = self.key_file.clone().or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
+        let file = self
+            .key_file
+            .clone()
+            .or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
         // An empty variable is a mistake of a script, and must not turn the encryption off.
         let blank = || env.is_blank(KEY_VARIABLE).then(String::new);
-        let key = BackupKey::load(file.as_deref(), |name| env.get(name).map(str::to_owned).or_else(blank))?;
+        let key = BackupKey::load(file.as_deref(), |name| {
+            env.get(name).map(str::to_owned).or_else(blank)
+        })?;
         Ok(BackupStore::open(&BackupUrl::parse(&self.url)?, key)?)
     }
 }
@@ -58,20 +66,40 @@ pub async fn run(env: &ProcessEnv, args: BackupsArgs, out: &mut impl Write) -> a
     }
     let backups = store.list().await?;
     if args.json {
-        writeln!(out, "{}", json!({ "backups": backups.iter().map(to_json).collect::<Vec<_>>() }))?;
+        writeln!(
+            out,
+            "{}",
+            json!({ "backups": backups.iter().map(to_json).collect::<Vec<_>>() })
+        )?;
     } else if backups.is_empty() {
         writeln!(out, "{} has no backup.", store.url())?;
     } else {
         table::print(out, &TITLES, &backups.iter().map(row).collect::<Vec<_>>())?;
     }
-    fail_if_any(backups.into_iter().filter_map(|backup| backup.summary.err()).collect(), "not all backups can be read")
+    fail_if_any(
+        backups
+            .into_iter()
+            .filter_map(|backup| backup.summary.err())
+            .collect(),
+        "not all backups can be read",
+    )
 }
 
 async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8> {
     let point = store.choose(BackupChoice::default()).await?;
-    let BackupSummary { id, origin, first_cut, last_cut, rows, changes, bytes, .. } = &point.summary;
+    let BackupSummary {
+        id,
+        origin,
+        first_cut,
+        last_cut,
+        rows,
+        changes,
+        bytes,
+        ..
+    } = &point.summary;
     let mut line = ProgressLine::new();
-    let progress = |done: u64| line.show("Reading", done as f64 / (*bytes).max(1) as f64, &size(done));
+    let progress =
+        |done: u64| line.show("Reading", done as f64 / (*bytes).max(1) as f64, &size(done));
     let report = store.verify(&point, progress).await;
     line.end();
     let report = report?;
@@ -80,8 +108,17 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
     }
     fail_if_any(report.problems, &format!("backup {id} is damaged"))?;
     let objects = counted(report.objects, "object", "objects");
-    writeln!(out, "Backup {id} is whole: {rows} rows and {changes} changes in {objects}, {}.", size(*bytes))?;
-    writeln!(out, "It restores any moment from {} to {}.", time_text(*first_cut), time_text(*last_cut))?;
+    writeln!(
+        out,
+        "Backup {id} is whole: {rows} rows and {changes} changes in {objects}, {}.",
+        size(*bytes)
+    )?;
+    writeln!(
+        out,
+        "It restores any moment from {} to {}.",
+        time_text(*first_cut),
+        time_text(*last_cut)
+    )?;
     if !origin.has_secrets {
         writeln!(out, "It has no secrets, because it was made without a key.")?;
     }
@@ -89,7 +126,10 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
 }
 
 fn fail_if_any(problems: Vec<Error>, title: &str) -> anyhow::Result<u8> {
-    let lines: String = problems.iter().map(|error| format!("\n  {}", table::printable(&error.to_string()))).collect();
+    let lines: String = problems
+        .iter()
+        .map(|error| format!("\n  {}", table::printable(&error.to_string())))
+        .collect();
     anyhow::ensure!(lines.is_empty(), "{title}:{lines}");
     Ok(0)
 }
@@ -97,8 +137,16 @@ fn fail_if_any(problems: Vec<Error>, title: &str) -> anyhow::Result<u8> {
 fn row(backup: &ListedBackup) -> Vec<String> {
     let mut cells = vec![backup.id.to_string()];
     if let Ok(Some(summary)) = &backup.summary {
-        cells.extend([summary.origin.cluster_name.clone(), time_text(summary.first_cut), time_text(summary.last_cut)]);
-        cells.extend([summary.rows.to_string(), summary.changes.to_string(), size(summary.bytes)]);
+        cells.extend([
+            summary.origin.cluster_name.clone(),
+            time_text(summary.first_cut),
+            time_text(summary.last_cut),
+        ]);
+        cells.extend([
+            summary.rows.to_string(),
+            summary.changes.to_string(),
+            size(summary.bytes),
+        ]);
     }
     cells.resize(TITLES.len() - 1, "-".to_owned());
     let state = match &backup.summary {
@@ -133,9 +181,21 @@ mod tests {
     use super::*;
 
     async fn printed(folder: &std::path::Path, verify: bool) -> anyhow::Result<String> {
-        let place = BackupPlaceArgs { url: folder.display().to_string(), key_file: None };
+        let place = BackupPlaceArgs {
+            url: folder.display().to_string(),
+            key_file: None,
+        };
         let mut out = Vec::new();
-        run(&ProcessEnv::default(), BackupsArgs { place, verify, json: false }, &mut out).await?;
+        run(
+            &ProcessEnv::default(),
+            BackupsArgs {
+                place,
+                verify,
+                json: false,
+            },
+            &mut out,
+        )
+        .await?;
         Ok(String::from_utf8(out)?)
     }
 
@@ -143,9 +203,15 @@ mod tests {
     async fn backups_are_listed_and_a_missing_object_fails_the_command() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
-        assert!(printed(folder, false).await.unwrap().ends_with("has no backup.\n"));
+        assert!(
+            printed(folder, false)
+                .await
+                .unwrap()
+                .ends_with("has no backup.\n")
+        );
         assert!(printed(folder, true).await.is_err());
-        let store = BackupStore::open(&BackupUrl::parse(folder.to_str().unwrap()).unwrap(), None).unwrap();
+        let store =
+            BackupStore::open(&BackupUrl::parse(folder.to_str().unwrap()).unwrap(), None).unwrap();
         let (cluster, cluster_name, version) = ("1".to_owned(), "shop".to_owned(), "0".to_owned());
         let origin = BackupOrigin {
             cluster,
@@ -156,14 +222,36 @@ mod tests {
             max_partitions: None,
         };
         let mut writer = store.begin(origin, Timestamp(0)).unwrap();
-        let row = BackupRecord::Registry { key: "k".into(), value: "v".into(), revision: 1 };
+        let row = BackupRecord::Registry {
+            key: "k".into(),
+            value: "v".into(),
+            revision: 1,
+        };
         writer.add_rows(&[row]).await.unwrap();
-        writer.commit(BackupCut { at: Timestamp(1), highest: 0, resume: Value::Null }).await.unwrap();
+        writer
+            .commit(BackupCut {
+                at: Timestamp(1),
+                highest: 0,
+                resume: Value::Null,
+            })
+            .await
+            .unwrap();
         let (id, list) = (writer.id().as_str(), printed(folder, false).await.unwrap());
-        assert!(list.contains(&format!("{id}  shop")) && list.ends_with("whole, no secrets\n"), "{list}");
-        assert!(printed(folder, true).await.unwrap().contains("is whole: 1 rows"));
+        assert!(
+            list.contains(&format!("{id}  shop")) && list.ends_with("whole, no secrets\n"),
+            "{list}"
+        );
+        assert!(
+            printed(folder, true)
+                .await
+                .unwrap()
+                .contains("is whole: 1 rows")
+        );
         std::fs::remove_dir_all(folder.join(id).join("rows")).unwrap();
         let error = printed(folder, true).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("{id}/rows/0000000001-")) && error.ends_with("is missing"), "{error}");
+        assert!(
+            error.contains(&format!("{id}/rows/0000000001-")) && error.ends_with("is missing"),
+            "{error}"
+        );
     }
 }

@@ -1,8 +1,11 @@
-//! `calls`: the turns and deliveries that run at this moment, the calls that wait for them, and deadlocks.
+//! `calls`: the turns and deliveries that run at this moment, the calls that wait for them, and
+//! deadlocks.
 
 use std::io::Write;
 
-use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn};
+use callboard_admin::calls::{
+    CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn,
+};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::NodesAnswer;
 use callboard_admin::parameters::PageLimit;
@@ -35,15 +38,36 @@ pub struct CallsArgs {
     report: ReportArgs,
 }
 
-pub async fn run(context: ClientContext<'_>, args: CallsArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let CallsArgs { namespace, actor_type, active, limit, report: ReportArgs { form, node } } = args;
+pub async fn run(
+    context: ClientContext<'_>,
+    args: CallsArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let CallsArgs {
+        namespace,
+        actor_type,
+        active,
+        limit,
+        report: ReportArgs { form, node },
+    } = args;
     let context = &context.at(node);
     let limit = PageLimit(limit.try_into()?);
     if active {
-        let request = ListActivations { namespace, actor_type, limit, ..Default::default() };
+        let request = ListActivations {
+            namespace,
+            actor_type,
+            limit,
+            ..Default::default()
+        };
         return activations(context, request, form, out).await;
     }
-    let calls = context.ask(ListCalls { namespace, actor_type, limit }).await?;
+    let calls = context
+        .ask(ListCalls {
+            namespace,
+            actor_type,
+            limit,
+        })
+        .await?;
     if form == OutputForm::Json {
         return table::json(&calls, out);
     }
@@ -57,7 +81,12 @@ pub async fn run(context: ClientContext<'_>, args: CallsArgs, out: &mut impl Wri
         writeln!(out)?;
     }
     writeln!(out, "{}", tally(&calls))?;
-    for line in calls.cycles.iter().map(cycle_line).chain(silent_line(&calls.silent, &nodes)) {
+    for line in calls
+        .cycles
+        .iter()
+        .map(cycle_line)
+        .chain(silent_line(&calls.silent, &nodes))
+    {
         writeln!(out, "{line}")?;
     }
     Ok(0)
@@ -78,13 +107,20 @@ async fn activations(
     let rows = pages.rows.into_iter().map(|actor| {
         [
             actor_name(&actor.namespace, &actor.actor_type, &actor.actor_id),
-            actor.host.map(|host| node_name(&host, &nodes)).unwrap_or_default(),
+            actor
+                .host
+                .map(|host| node_name(&host, &nodes))
+                .unwrap_or_default(),
             actor.method.unwrap_or_default(),
             format!("{} ago", human::millis(actor.last_turn_ms as f64)),
             actor.waiting.to_string(),
         ]
     });
-    table::show(out, &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"], rows)?;
+    table::show(
+        out,
+        &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"],
+        rows,
+    )?;
     if let Some(line) = silent_line(&pages.first.unwrap_or_default().silent, &nodes) {
         writeln!(out, "{line}")?;
     }
@@ -94,14 +130,30 @@ async fn activations(
 /// The rows for [`TURN_TITLES`].
 pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> {
     let waiter = |call: &CallSummary| {
-        let caller = call.caller.as_ref().map(|app| format!(" from {app}")).unwrap_or_default();
-        format!("{}{caller}, for {}", call.method, human::millis(call.age_ms as f64))
+        let caller = call
+            .caller
+            .as_ref()
+            .map(|app| format!(" from {app}"))
+            .unwrap_or_default();
+        format!(
+            "{}{caller}, for {}",
+            call.method,
+            human::millis(call.age_ms as f64)
+        )
     };
-    let row = |RunningTurn { call, host, waiting, waiters, .. }: &RunningTurn| {
+    let row = |RunningTurn {
+                   call,
+                   host,
+                   waiting,
+                   waiters,
+                   ..
+               }: &RunningTurn| {
         vec![
             actor_name(&call.namespace, &call.actor_type, &call.actor_id),
             call.method.clone(),
-            host.as_ref().map(|host| node_name(host, nodes)).unwrap_or_default(),
+            host.as_ref()
+                .map(|host| node_name(host, nodes))
+                .unwrap_or_default(),
             human::millis(call.age_ms as f64),
             waiting.to_string(),
             waiters.first().map(waiter).unwrap_or_default(),
@@ -126,12 +178,22 @@ pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
 }
 
 pub fn tally(calls: &RunningCalls) -> String {
-    let turns = human::counted(calls.running.saturating_sub(calls.delivering), "turn runs", "turns run");
+    let turns = human::counted(
+        calls.running.saturating_sub(calls.delivering),
+        "turn runs",
+        "turns run",
+    );
     let running = match calls.delivering {
         0 => turns,
-        count => format!("{turns}, {}", human::counted(count, "delivery runs", "deliveries run")),
+        count => format!(
+            "{turns}, {}",
+            human::counted(count, "delivery runs", "deliveries run")
+        ),
     };
-    format!("{running}, and {}.", human::counted(calls.waiting, "call waits", "calls wait"))
+    format!(
+        "{running}, and {}.",
+        human::counted(calls.waiting, "call waits", "calls wait")
+    )
 }
 
 pub fn cycle_line(cycle: &CallCycle) -> String {
@@ -139,17 +201,34 @@ pub fn cycle_line(cycle: &CallCycle) -> String {
         CycleCertainty::Certain => "Deadlock",
         CycleCertainty::Suspected => "Suspected deadlock",
     };
-    format!("{kind}, for {}: {}", human::millis(cycle.age_ms as f64), table::printable(&cycle.text))
+    format!(
+        "{kind}, for {}: {}",
+        human::millis(cycle.age_ms as f64),
+        table::printable(&cycle.text)
+    )
 }
 
 /// Names the nodes whose part an answer lacks. They are given by id or by name.
 pub fn silent_line(silent: &[String], nodes: &NodesAnswer) -> Option<String> {
-    let names: Vec<_> = silent.iter().map(|node| table::printable(&node_name(node, nodes))).collect();
-    (!names.is_empty()).then(|| format!("This lacks the nodes that have not answered: {}.", names.join(", ")))
+    let names: Vec<_> = silent
+        .iter()
+        .map(|node| table::printable(&node_name(node, nodes)))
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "This lacks the nodes that have not answered: {}.",
+            names.join(", ")
+        )
+    })
 }
 
 fn node_name(id: &str, nodes: &NodesAnswer) -> String {
-    nodes.nodes.iter().find(|node| node.id == id).map_or(id, |node| node.name.as_str()).to_owned()
+    nodes
+        .nodes
+        .iter()
+        .find(|node| node.id == id)
+        .map_or(id, |node| node.name.as_str())
+        .to_owned()
 }
 
 fn actor_name(namespace: &str, actor_type: &str, id: &str) -> String {
@@ -158,7 +237,11 @@ fn actor_name(namespace: &str, actor_type: &str, id: &str) -> String {
 
 /// A name, with its namespace unless that is the usual one.
 pub fn in_namespace(namespace: &str, name: &str) -> String {
-    if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{namespace}: {name}") }
+    if matches!(namespace, "" | "default") {
+        name.to_owned()
+    } else {
+        format!("{namespace}: {name}")
+    }
 }
 
 #[cfg(test)]
@@ -185,12 +268,28 @@ mod tests {
             waiters: vec![call("balance", 40)],
             ..RunningTurn::default()
         };
-        let calls = RunningCalls { turns: vec![turn], running: 1, waiting: 2, ..RunningCalls::default() };
+        let calls = RunningCalls {
+            turns: vec![turn],
+            running: 1,
+            waiting: 2,
+            ..RunningCalls::default()
+        };
         let nodes = NodesAnswer {
-            nodes: vec![ListedNode { id: "7".into(), name: "n1".into(), ..ListedNode::default() }],
+            nodes: vec![ListedNode {
+                id: "7".into(),
+                name: "n1".into(),
+                ..ListedNode::default()
+            }],
             ..NodesAnswer::default()
         };
-        let expected = ["Account/a", "transfer", "n1", "3.2 s", "2", "balance from bank, for 40 ms"];
+        let expected = [
+            "Account/a",
+            "transfer",
+            "n1",
+            "3.2 s",
+            "2",
+            "balance from bank, for 40 ms",
+        ];
         assert_eq!(turn_rows(&calls, &nodes), [expected]);
         assert_eq!(tally(&calls), "1 turn runs, and 2 calls wait.");
     }
@@ -198,7 +297,15 @@ mod tests {
     #[test]
     fn the_id_of_an_actor_in_a_cycle_cannot_control_the_terminal() {
         let text = "A/\x1b[2J.x -> A/\x1b[2J.y".to_owned();
-        let cycle = CallCycle { certainty: CycleCertainty::Certain, text, calls: Vec::new(), age_ms: 1_000 };
-        assert_eq!(cycle_line(&cycle), "Deadlock, for 1.0 s: A/ [2J.x -> A/ [2J.y");
+        let cycle = CallCycle {
+            certainty: CycleCertainty::Certain,
+            text,
+            calls: Vec::new(),
+            age_ms: 1_000,
+        };
+        assert_eq!(
+            cycle_line(&cycle),
+            "Deadlock, for 1.0 s: A/ [2J.x -> A/ [2J.y"
+        );
     }
 }

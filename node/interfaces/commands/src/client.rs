@@ -38,11 +38,21 @@ impl ApiEndpoint {
     ///
     /// The text has none of these forms.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let Some((_, rest)) = text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https")) else {
-            return Ok(Self { authority: api_authority(text)?, is_tls: false });
+        let Some((_, rest)) = text
+            .split_once("://")
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+        else {
+            return Ok(Self {
+                authority: api_authority(text)?,
+                is_tls: false,
+            });
         };
-        let authority = tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;
-        Ok(Self { authority, is_tls: true })
+        let authority =
+            tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;
+        Ok(Self {
+            authority,
+            is_tls: true,
+        })
     }
 
     /// As a user writes it.
@@ -50,7 +60,11 @@ impl ApiEndpoint {
         if self.is_tls {
             return format!("https://{}", self.authority);
         }
-        let scheme = if self.authority.starts_with(UNIX_SOCKET) { "" } else { "http://" };
+        let scheme = if self.authority.starts_with(UNIX_SOCKET) {
+            ""
+        } else {
+            "http://"
+        };
         format!("{scheme}{}", self.authority)
     }
 
@@ -60,20 +74,29 @@ impl ApiEndpoint {
     ///
     /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
-        if let Some(path) = self.authority.strip_prefix(UNIX_SOCKET).filter(|_| !self.is_tls) {
+        if let Some(path) = self
+            .authority
+            .strip_prefix(UNIX_SOCKET)
+            .filter(|_| !self.is_tls)
+        {
             let stream = self.reach(UnixStream::connect(path)).await?;
             return ApiConnection::begin("localhost", stream).await;
         }
         let stream = self.reach(TcpStream::connect(&self.authority)).await?;
         if self.is_tls {
-            let stream = tls::handshake(&self.authority, stream).await.with_context(|| self.url())?;
+            let stream = tls::handshake(&self.authority, stream)
+                .await
+                .with_context(|| self.url())?;
             return ApiConnection::begin(&self.authority, stream).await;
         }
         tls::check_clear_text(&stream).with_context(|| self.url())?;
         ApiConnection::begin(&self.authority, stream).await
     }
 
-    async fn reach<S>(&self, connect: impl Future<Output = std::io::Result<S>>) -> anyhow::Result<S> {
+    async fn reach<S>(
+        &self,
+        connect: impl Future<Output = std::io::Result<S>>,
+    ) -> anyhow::Result<S> {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         let connected = connected.unwrap_or_else(|_| Err(std::io::Error::other("no answer")));
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
@@ -103,11 +126,16 @@ impl ApiConnection {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let (sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let mut driver = JoinSet::new();
         // If the connection fails, the request that uses it gets the error.
         driver.spawn(async move { drop(connection.await) });
-        Ok(Self { authority: host.to_owned(), sender, driver })
+        Ok(Self {
+            authority: host.to_owned(),
+            sender,
+            driver,
+        })
     }
 
     async fn send(&mut self, request: ApiRequest) -> anyhow::Result<http::Response<Incoming>> {
@@ -115,11 +143,16 @@ impl ApiConnection {
             .method(request.method.as_str())
             .uri(&request.path)
             .header(http::header::HOST, &self.authority)
-            .header(http::header::USER_AGENT, concat!("callboard/", env!("CARGO_PKG_VERSION")));
+            .header(
+                http::header::USER_AGENT,
+                concat!("callboard/", env!("CARGO_PKG_VERSION")),
+            );
         for (name, value) in &request.headers {
             builder = builder.header(name, value);
         }
-        let request = builder.body(Full::new(request.body)).context("not a valid HTTP request")?;
+        let request = builder
+            .body(Full::new(request.body))
+            .context("not a valid HTTP request")?;
         let closed = || format!("{} closed the connection", self.authority);
         self.sender.send_request(request).await.with_context(closed)
     }
@@ -132,8 +165,12 @@ impl ApiConnection {
     pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         let mut response = self.send(request).await?;
         let status = response.status();
-        let body = http_body_util::Limited::new(response.body_mut(), MAX_ANSWER).collect().await;
-        let body = body.map_err(|error| anyhow::anyhow!("the answer broke off: {error}"))?.to_bytes();
+        let body = http_body_util::Limited::new(response.body_mut(), MAX_ANSWER)
+            .collect()
+            .await;
+        let body = body
+            .map_err(|error| anyhow::anyhow!("the answer broke off: {error}"))?
+            .to_bytes();
         Ok(ApiAnswer { status, body })
     }
 }
@@ -154,22 +191,30 @@ pub struct ApiRequest {
 impl ApiRequest {
     /// A `GET` of this path and query.
     pub fn get(path: impl Into<String>) -> Self {
-        Self { method: "GET".into(), path: path.into(), ..Self::default() }
+        Self {
+            method: "GET".into(),
+            path: path.into(),
+            ..Self::default()
+        }
     }
 
     /// With `dapr-api-token`, when there is one.
     #[must_use]
     pub fn api_token(mut self, token: Option<&str>) -> Self {
-        self.headers.extend(token.map(|token| ("dapr-api-token".to_owned(), token.to_owned())));
+        self.headers
+            .extend(token.map(|token| ("dapr-api-token".to_owned(), token.to_owned())));
         self
     }
 
-    /// With the token of an operator, when there is one, and with the user's name for the node's log.
+    /// With the token of an operator, when there is one, and with the user's name for the node's
+    /// log.
     #[must_use]
     pub fn token(mut self, token: Option<&str>) -> Self {
-        let user = std::env::var("USER").unwrap_or_else(|_| format!("uid-{}", rustix::process::getuid().as_raw()));
+        let user = std::env::var("USER")
+            .unwrap_or_else(|_| format!("uid-{}", rustix::process::getuid().as_raw()));
         let pair = BASE64_STANDARD.encode(format!("{user}:{}", token.unwrap_or_default()));
-        self.headers.push(("authorization".to_owned(), format!("Basic {pair}")));
+        self.headers
+            .push(("authorization".to_owned(), format!("Basic {pair}")));
         self
     }
 }

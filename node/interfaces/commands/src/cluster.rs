@@ -1,4 +1,5 @@
-//! `actors`, `reminders` and `state`: read the cluster's data through any node, without activating an actor.
+//! `actors`, `reminders` and `state`: read the cluster's data through any node, without activating
+//! an actor.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -21,8 +22,9 @@ use crate::operator_client::OperatorClient;
 use crate::paging::{RowRange, pages};
 use crate::table;
 
-const NO_SNAPSHOT: &str = "Warning: this export has workflows, and it is no snapshot. An instance that takes a step during it may be \
-                           damaged or stand still after an import. `callboard backup` copies running workflows safely.";
+const NO_SNAPSHOT: &str = "Warning: this export has workflows, and it is no snapshot. An \
+                           instance that takes a step during it may be damaged or stand still \
+                           after an import. `callboard backup` copies running workflows safely.";
 
 #[derive(Debug, Args)]
 pub struct ActorsArgs {
@@ -109,16 +111,34 @@ impl StateGetArgs {
         let problem = match (&self.actor_type, key.split("||").count()) {
             (Some(_), _) | (None, 4) => return Ok(()),
             (None, 2) => "a key of the state API. Ask for it there: GET /v1.0/state/<store>/<key>",
-            (None, _) => "not app||type||id||key; a key alone, or parts that contain ||, go with --type and --id",
+            (None, _) => {
+                "not app||type||id||key; a key alone, or parts that contain ||, go with --type \
+                 and --id"
+            }
         };
         wrong(ErrorKind::ValueValidation, &format!("{key}: {problem}"))
     }
 }
 
-pub async fn actors(context: ClientContext<'_>, args: ActorsArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let ActorsArgs { namespace, actor_type, prefix, range, report: ReportArgs { form, node } } = args;
+pub async fn actors(
+    context: ClientContext<'_>,
+    args: ActorsArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let ActorsArgs {
+        namespace,
+        actor_type,
+        prefix,
+        range,
+        report: ReportArgs { form, node },
+    } = args;
     let context = &context.at(node);
-    let request = ListActors { namespace, actor_type: actor_type.clone(), prefix, ..Default::default() };
+    let request = ListActors {
+        namespace,
+        actor_type: actor_type.clone(),
+        prefix,
+        ..Default::default()
+    };
     let actors = pages(context, request, &range).await?.rows;
     if form == OutputForm::Json {
         return table::json(&actors, out);
@@ -128,7 +148,11 @@ pub async fn actors(context: ClientContext<'_>, args: ActorsArgs, out: &mut impl
     {
         let known = types(context).await?;
         if !known.contains(wanted) {
-            let known = if known.is_empty() { "none".to_owned() } else { Vec::from_iter(known).join(", ") };
+            let known = if known.is_empty() {
+                "none".to_owned()
+            } else {
+                Vec::from_iter(known).join(", ")
+            };
             bail!("there are no actors of type {wanted}; types in this cluster: {known}");
         }
     }
@@ -142,24 +166,63 @@ pub async fn actors(context: ClientContext<'_>, args: ActorsArgs, out: &mut impl
 ///
 /// `out` cannot be written.
 pub fn show_actors(actors: Vec<StoredActorLine>, out: &mut impl Write) -> io::Result<()> {
-    let rows = actors
-        .into_iter()
-        .map(|row| [row.namespace, row.actor_type, row.id, row.keys.join(", "), row.reminders.to_string()]);
+    let rows = actors.into_iter().map(|row| {
+        [
+            row.namespace,
+            row.actor_type,
+            row.id,
+            row.keys.join(", "),
+            row.reminders.to_string(),
+        ]
+    });
     table::show(out, &["NAMESPACE", "TYPE", "ID", "KEYS", "REMINDERS"], rows)
 }
 
 /// The actor types that apps host now, and those of the first actors with state or reminders.
 async fn types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> {
-    let stored = pages(context, ListActors::default(), &RowRange::first(PageLimit::MAX.0)).await?.rows;
-    let hosted = context.ask(ListNodes::default()).await?.nodes.into_iter().flat_map(|node| node.types);
-    Ok(stored.into_iter().map(|actor| actor.actor_type).chain(hosted).collect())
+    let stored = pages(
+        context,
+        ListActors::default(),
+        &RowRange::first(PageLimit::MAX.0),
+    )
+    .await?
+    .rows;
+    let hosted = context
+        .ask(ListNodes::default())
+        .await?
+        .nodes
+        .into_iter()
+        .flat_map(|node| node.types);
+    Ok(stored
+        .into_iter()
+        .map(|actor| actor.actor_type)
+        .chain(hosted)
+        .collect())
 }
 
-pub async fn reminders(context: ClientContext<'_>, args: RemindersArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let RemindersArgs { namespace, actor_type, id, range, report: ReportArgs { form, node } } = args;
-    let request = ListReminders { namespace, actor_type, id, ..Default::default() };
+pub async fn reminders(
+    context: ClientContext<'_>,
+    args: RemindersArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let RemindersArgs {
+        namespace,
+        actor_type,
+        id,
+        range,
+        report: ReportArgs { form, node },
+    } = args;
+    let request = ListReminders {
+        namespace,
+        actor_type,
+        id,
+        ..Default::default()
+    };
     let pages = pages(&context.at(node), request, &range).await?;
-    let all = RemindersAnswer { reminders: pages.rows, ..pages.first.unwrap_or_default() };
+    let all = RemindersAnswer {
+        reminders: pages.rows,
+        ..pages.first.unwrap_or_default()
+    };
     if form == OutputForm::Json {
         let all = json!({ "reminders": all.reminders, "givenUp": all.given_up, "moreGivenUp": all.more_given_up });
         return table::json(&all, out);
@@ -177,50 +240,130 @@ pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<
     let rows = all.reminders.into_iter().map(|row| {
         let period = without_zeros(&row.period);
         let occurrence = row.occurrence.to_string();
-        [row.namespace, row.actor_type, row.id, row.name, row.due, period, occurrence, row.dropped.to_string()]
+        [
+            row.namespace,
+            row.actor_type,
+            row.id,
+            row.name,
+            row.due,
+            period,
+            occurrence,
+            row.dropped.to_string(),
+        ]
     });
-    table::show(out, &["NAMESPACE", "TYPE", "ID", "NAME", "DUE", "PERIOD", "OCCURRENCE", "DROPPED"], rows)?;
+    table::show(
+        out,
+        &[
+            "NAMESPACE",
+            "TYPE",
+            "ID",
+            "NAME",
+            "DUE",
+            "PERIOD",
+            "OCCURRENCE",
+            "DROPPED",
+        ],
+        rows,
+    )?;
     if !all.given_up.is_empty() {
         writeln!(out, "\nDropped firings:")?;
         let rows = all.given_up.into_iter().map(|row| {
             let occurrence = row.occurrence.to_string();
-            [row.namespace, row.actor_type, row.id, row.name, row.due, occurrence, row.dropped_at, row.reason]
+            [
+                row.namespace,
+                row.actor_type,
+                row.id,
+                row.name,
+                row.due,
+                occurrence,
+                row.dropped_at,
+                row.reason,
+            ]
         });
-        table::show(out, &["NAMESPACE", "TYPE", "ID", "NAME", "DUE", "OCCURRENCE", "DROPPED AT", "REASON"], rows)?;
+        table::show(
+            out,
+            &[
+                "NAMESPACE",
+                "TYPE",
+                "ID",
+                "NAME",
+                "DUE",
+                "OCCURRENCE",
+                "DROPPED AT",
+                "REASON",
+            ],
+            rows,
+        )?;
         if all.more_given_up {
-            writeln!(out, "There are older ones; --type and --id narrow them down.")?;
+            writeln!(
+                out,
+                "There are older ones; --type and --id narrow them down."
+            )?;
         }
     }
     Ok(())
 }
 
-/// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not change.
+/// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not
+/// change.
 fn without_zeros(period: &str) -> String {
     let mut left = period;
     let mut short = String::new();
-    while let Some(unit) = left.find(|c: char| !c.is_ascii_digit()).filter(|_| period.ends_with("μs")) {
-        let end = left[unit..].find(|c: char| c.is_ascii_digit()).map_or(left.len(), |next| unit + next);
+    while let Some(unit) = left
+        .find(|c: char| !c.is_ascii_digit())
+        .filter(|_| period.ends_with("μs"))
+    {
+        let end = left[unit..]
+            .find(|c: char| c.is_ascii_digit())
+            .map_or(left.len(), |next| unit + next);
         if &left[..unit] != "0" {
             short.push_str(&left[..end]);
         }
         left = &left[end..];
     }
-    if short.is_empty() { period.to_owned() } else { short }
+    if short.is_empty() {
+        period.to_owned()
+    } else {
+        short
+    }
 }
 
-pub async fn state_get(context: ClientContext<'_>, args: StateGetArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let StateGetArgs { key, key_flag, actor_type, id, namespace, json, node } = args;
+pub async fn state_get(
+    context: ClientContext<'_>,
+    args: StateGetArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let StateGetArgs {
+        key,
+        key_flag,
+        actor_type,
+        id,
+        namespace,
+        json,
+        node,
+    } = args;
     let key = key.or(key_flag).unwrap_or_default();
     let name = match (&actor_type, &id) {
         (Some(actor_type), Some(id)) => format!("key {key} of actor {actor_type}/{id}"),
         _ => key.clone(),
     };
-    let request = GetState { namespace, key: Some(key), actor_type, id, ..Default::default() };
+    let request = GetState {
+        namespace,
+        key: Some(key),
+        actor_type,
+        id,
+        ..Default::default()
+    };
     let answer = context.at(node).ask(request).await;
-    if answer.as_ref().is_err_and(|error| error.has_status(StatusCode::NOT_FOUND)) {
+    if answer
+        .as_ref()
+        .is_err_and(|error| error.has_status(StatusCode::NOT_FOUND))
+    {
         bail!("{name}: nothing is stored there; `callboard actors` lists the keys of each actor");
     }
-    let StateAnswer::One(row) = answer? else { bail!("the node's answer is not one row") };
+    let StateAnswer::One(row) = answer? else {
+        bail!("the node's answer is not one row")
+    };
     match serde_json::from_str::<Value>(row.value.get()) {
         Ok(value) if !json => writeln!(out, "{value}")?,
         Ok(_) | Err(_) => writeln!(out, "{}", serde_json::to_string(&row)?)?,
@@ -245,11 +388,18 @@ pub async fn state_export(
     let mut printed = 0;
     let mut warning = Some(NO_SNAPSHOT);
     while let Some(limit) = args.range.next_limit(printed) {
-        let lines =
-            state_lines(&client, GetState { limit, ..request.clone() }).await.map_err(|error| match printed {
-                0 => error,
-                _ => error.context("the export broke off; what was printed is incomplete"),
-            })?;
+        let lines = state_lines(
+            &client,
+            GetState {
+                limit,
+                ..request.clone()
+            },
+        )
+        .await
+        .map_err(|error| match printed {
+            0 => error,
+            _ => error.context("the export broke off; what was printed is incomplete"),
+        })?;
         let mut page = PageProgress::default();
         page.take(&lines.0, out)?;
         printed += page.rows;
@@ -266,7 +416,10 @@ pub async fn state_export(
 
 /// One page of the rows that have the request's prefix.
 pub async fn state_lines(client: &OperatorClient, request: GetState) -> anyhow::Result<JsonLines> {
-    debug_assert!(request.prefix.is_some(), "without a prefix the node answers with one row");
+    debug_assert!(
+        request.prefix.is_some(),
+        "without a prefix the node answers with one row"
+    );
     match client.ask(request).await? {
         StateAnswer::Lines(lines) => Ok(lines),
         StateAnswer::One(_) => bail!("the node's answer is not a list of lines"),
@@ -288,7 +441,8 @@ pub struct PageProgress {
 }
 
 impl PageProgress {
-    /// Writes the rows of a page, byte for byte. The line that marks an early end of a page is not written.
+    /// Writes the rows of a page, byte for byte. The line that marks an early end of a page is not
+    /// written.
     ///
     /// # Errors
     ///
@@ -299,7 +453,8 @@ impl PageProgress {
                 line.ends_with(b"\n"),
                 "the export broke off inside a line; what was printed is incomplete"
             );
-            let tail: ListingTail = serde_json::from_slice(line).context("a line of the export is not a row")?;
+            let tail: ListingTail =
+                serde_json::from_slice(line).context("a line of the export is not a row")?;
             self.more = tail.key.is_none() && tail.more;
             self.cursor = tail.cursor;
             self.has_workflows |= tail.actor_type.as_deref().is_some_and(is_workflow_type);
@@ -317,11 +472,13 @@ impl PageProgress {
     /// The cursor of the next page. `None` at the end.
     pub fn next(self, limit: usize, after: Option<&str>) -> Option<String> {
         let continues = self.more || self.rows + self.left_out >= limit;
-        self.cursor.filter(|next| continues && Some(next.as_str()) != after)
+        self.cursor
+            .filter(|next| continues && Some(next.as_str()) != after)
     }
 }
 
-/// The fields of a line that control the listing. A line is a value, a reminder, or the early end of a page.
+/// The fields of a line that control the listing. A line is a value, a reminder, or the early end
+/// of a page.
 #[derive(serde::Deserialize)]
 pub struct ListingTail {
     pub key: Option<String>,
@@ -356,16 +513,27 @@ mod tests {
         assert_eq!((out.as_str(), count), ("", 0));
         assert_eq!(passed.next(1_000, None).as_deref(), Some("7"));
         let next = |limit, after| export(rows).unwrap().2.next(limit, after);
-        assert_eq!(next(2, None).as_deref(), Some("2"), "a full page has a next one");
+        assert_eq!(
+            next(2, None).as_deref(),
+            Some("2"),
+            "a full page has a next one"
+        );
         assert_eq!(next(3, None), None, "a page that is not full is the last");
-        assert_eq!(next(2, Some("2")), None, "a repeated cursor ends the export");
+        assert_eq!(
+            next(2, Some("2")),
+            None,
+            "a repeated cursor ends the export"
+        );
         assert!(export("not a row\n").is_err());
         assert!(export(rows.trim_end()).is_err());
     }
 
     #[test]
     fn an_export_keeps_the_bytes_of_a_value() {
-        let row = concat!(r#"{"key":"a","value":[1.10, 1e999, 123456789012345678901234567890, "\u00e9"]}"#, "\n");
+        let row = concat!(
+            r#"{"key":"a","value":[1.10, 1e999, 123456789012345678901234567890, "\u00e9"]}"#,
+            "\n"
+        );
         assert_eq!(export(row).unwrap().0, row);
     }
 

@@ -14,8 +14,9 @@ use crate::context::{ClientContext, NodeSelector, ReportArgs};
 use crate::operate::NodeOperation;
 use crate::services::RegistryListArgs;
 use crate::{
-    backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate, proxies, publish, recover,
-    restore, schedules, services, settings, token, top, topics, upgrade, workflows,
+    backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate,
+    proxies, publish, recover, restore, schedules, services, settings, token, top, topics, upgrade,
+    workflows,
 };
 
 /// A command that talks to a running node, or reads the list of this machine's nodes.
@@ -48,7 +49,8 @@ pub enum ClientCommand {
     Reminders(Box<schedules::RemindersCommand>),
     /// List the jobs of apps; fire or delete them
     Jobs(Box<schedules::JobsCommand>),
-    /// List topics, with the lag of their groups; look at events, deliver them again, or delete them
+    /// List topics, with the lag of their groups; look at events, deliver them again, or delete
+    /// them
     Topics(Box<topics::TopicsCommand>),
     /// Search workflows, and see what one waits for; start, change or delete them
     #[command(aliases = ["workflow", "wf"])]
@@ -107,7 +109,8 @@ pub enum ClientCommand {
     Proxies(proxies::ProxyCommand),
     /// Print the join token, or the token of operators or of readers
     Token(token::TokenArgs),
-    /// Give the registry's account root a new password, from CALLBOARD_REGISTRY_ROOT_PASSWORD or standard input
+    /// Give the registry's account root a new password, from CALLBOARD_REGISTRY_ROOT_PASSWORD or
+    /// standard input
     ResetRootPassword(NodeSelector),
     /// Read actor state from outside
     #[command(subcommand)]
@@ -123,12 +126,16 @@ pub enum StateCommand {
 }
 
 impl ClientCommand {
-    /// Checks what clap's grammar cannot express, and takes the app ids of the run file of `stop` from `app_ids_of`.
+    /// Checks what clap's grammar cannot express, and takes the app ids of the run file of `stop`
+    /// from `app_ids_of`.
     ///
     /// # Errors
     ///
     /// `stop` names no app or cannot read its run file, or `state get` names no whole key.
-    pub fn complete(mut self, app_ids_of: impl Fn(&Path) -> anyhow::Result<Vec<String>>) -> Result<Self, clap::Error> {
+    pub fn complete(
+        mut self,
+        app_ids_of: impl Fn(&Path) -> anyhow::Result<Vec<String>>,
+    ) -> Result<Self, clap::Error> {
         if let Self::Stop(args) = &mut self {
             args.collect_app_ids(app_ids_of)?;
         } else if let Self::State(StateCommand::Get(args)) = &self {
@@ -142,12 +149,22 @@ impl ClientCommand {
     /// # Errors
     ///
     /// If the command fails. The text is for the user.
-    pub fn run(self, env: &ProcessEnv, program: ProgramName) -> LocalBoxFuture<'_, anyhow::Result<u8>> {
-        // With the box, all commands compile in this crate. An `async fn` compiles in the crate that awaits it.
+    pub fn run(
+        self,
+        env: &ProcessEnv,
+        program: ProgramName,
+    ) -> LocalBoxFuture<'_, anyhow::Result<u8>> {
+        // With the box, all commands compile in this crate. An `async fn` compiles in the crate
+        // that awaits it.
         Box::pin(async move { self.dispatch(env, program, &mut std::io::stdout()).await })
     }
 
-    async fn dispatch(self, env: &ProcessEnv, program: ProgramName, out: &mut impl Write) -> anyhow::Result<u8> {
+    async fn dispatch(
+        self,
+        env: &ProcessEnv,
+        program: ProgramName,
+        out: &mut impl Write,
+    ) -> anyhow::Result<u8> {
         let context = ClientContext::new(env, program);
         match self {
             Self::Stop(args) => local::stop(&context, &args, out).await,
@@ -166,7 +183,9 @@ impl ClientCommand {
             Self::Names(command) => names::run(context, *command, out).await,
             Self::Config(command) => settings::run(context, *command, out).await,
             Self::Services(args) => services::services(context, args, out).await,
-            Self::Instances { args, service } => services::instances(context, args, service, out).await,
+            Self::Instances { args, service } => {
+                services::instances(context, args, service, out).await
+            }
             Self::Schemas { args, service } => services::schemas(context, args, service, out).await,
             Self::Status(args) => operate::status(context, args, out).await,
             Self::Nodes(args) => operate::nodes(&context.at(args.node), args.form, out).await,
@@ -182,10 +201,14 @@ impl ClientCommand {
             Self::Import(args) => import::run(context, args, out).await,
             Self::Restore(args) => restore::run(context, *args, out).await,
             Self::Proxies(command) => proxies::run(context, command, out).await,
-            Self::ResetRootPassword(node) => services::reset_root_password(&context.at(node), out).await,
+            Self::ResetRootPassword(node) => {
+                services::reset_root_password(&context.at(node), out).await
+            }
             Self::Token(args) => token::run(context, args, out).await,
             Self::State(StateCommand::Get(args)) => cluster::state_get(context, args, out).await,
-            Self::State(StateCommand::Export(args)) => cluster::state_export(context, args, out).await,
+            Self::State(StateCommand::Export(args)) => {
+                cluster::state_export(context, args, out).await
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `console`, which Dapr calls `dashboard`: prints the link that opens a node's console and logs in there.
+//! `console`, which Dapr calls `dashboard`: prints the link that opens a node's console and logs in
+//! there.
 //!
 //! Only the link goes to stdout, so a shell can pass it to a browser.
 
@@ -25,12 +26,18 @@ pub struct ConsoleArgs {
     node: NodeSelector,
 }
 
-pub async fn run(context: ClientContext<'_>, args: ConsoleArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: ConsoleArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let context = context.at(args.node);
     let entry = context.ask(GetConsole { login: true }).await?;
     let (link, mut remarks) = link(&entry, &context.endpoint()?.url())?;
     if args.port.is_some_and(|port| Some(port) != entry.port) {
-        remarks.push("--port has no effect: the node serves the console, at its --console-port.".to_owned());
+        remarks.push(
+            "--port has no effect: the node serves the console, at its --console-port.".to_owned(),
+        );
     }
     writeln!(out, "{link}")?;
     for remark in remarks {
@@ -43,24 +50,42 @@ pub async fn run(context: ClientContext<'_>, args: ConsoleArgs, out: &mut impl W
 /// The link to the console of the node whose API is at `url`, and what the user must know about it.
 fn link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
-    let dialled = authority.rsplit_once(':').filter(|_| !authority.starts_with(UNIX_SOCKET));
+    let dialled = authority
+        .rsplit_once(':')
+        .filter(|_| !authority.starts_with(UNIX_SOCKET));
     let mut host = dialled.map_or(LOOPBACK, |(host, _)| host);
-    let is_local =
-        host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let is_local = host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback());
     let mut remarks = Vec::new();
     if let Some(port) = entry.port.filter(|_| entry.local_only && !is_local) {
-        remarks
-            .push(format!("Only {host} reaches this console. From elsewhere: ssh -L {port}:{LOOPBACK}:{port} {host}"));
+        remarks.push(format!(
+            "Only {host} reaches this console. From elsewhere: ssh -L \
+             {port}:{LOOPBACK}:{port} {host}"
+        ));
         host = LOOPBACK;
     }
     if entry.ticket.is_some() {
         remarks.push("The link logs in once, within five minutes.".to_owned());
     }
     // Few certificates name loopback, and the console needs no TLS there.
-    let wants_tls = if is_local { scheme == "https" } else { !entry.local_only };
-    let entry = ConsoleEntry { tls: entry.tls && wants_tls, ..entry.clone() };
+    let wants_tls = if is_local {
+        scheme == "https"
+    } else {
+        !entry.local_only
+    };
+    let entry = ConsoleEntry {
+        tls: entry.tls && wants_tls,
+        ..entry.clone()
+    };
     let link = entry.link(host).with_context(|| {
-        format!("node {} has no console: start it with --console-port, and without --enable-console=false", entry.node)
+        format!(
+            "node {} has no console: start it with --console-port, and without \
+             --enable-console=false",
+            entry.node
+        )
     })?;
     Ok((link, remarks))
 }
@@ -78,10 +103,23 @@ mod tests {
             ("board-1:3500", false, "http://board-1:9640/", 0),
             ("board-1:3500", true, "http://127.0.0.1:9640/", 1),
         ] {
-            let entry = ConsoleEntry { port: Some(9640), local_only, ..ConsoleEntry::default() };
+            let entry = ConsoleEntry {
+                port: Some(9640),
+                local_only,
+                ..ConsoleEntry::default()
+            };
             let (link, said) = link(&entry, authority).unwrap();
-            assert_eq!((link.as_str(), said.len()), (expected, remarks), "{authority}");
+            assert_eq!(
+                (link.as_str(), said.len()),
+                (expected, remarks),
+                "{authority}"
+            );
         }
-        assert!(link(&ConsoleEntry::default(), "localhost:1").unwrap_err().to_string().contains("--console-port"));
+        assert!(
+            link(&ConsoleEntry::default(), "localhost:1")
+                .unwrap_err()
+                .to_string()
+                .contains("--console-port")
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! What all commands share: the flags that name a node, the choice of that node, and the operator's token.
+//! What all commands share: the flags that name a node, the choice of that node, and the operator's
+//! token.
 //!
-//! Nodes have different data, so if the user did not name a node, a message on stderr names the one that was chosen.
-//! For a command about the cluster any of its nodes on this machine is chosen. For a command about a node itself, the
-//! user must choose if there are several.
+//! Nodes have different data, so if the user did not name a node, a message on stderr names the one
+//! that was chosen. For a command about the cluster any of its nodes on this machine is chosen. For
+//! a command about a node itself, the user must choose if there are several.
 
 use std::io::Write;
 use std::sync::{Once, OnceLock};
@@ -39,8 +40,8 @@ pub struct NodeSelector {
     /// Ask the node of this app, where several run
     #[arg(long, short, value_name = "ID", conflicts_with = "address")]
     pub app_id: Option<String>,
-    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
-    /// that CALLBOARD_CA_FILE names
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the
+    /// file that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     pub address: Option<String>,
 }
@@ -76,8 +77,9 @@ pub struct ClientContext<'a> {
     /// The user has been told which node the command asks.
     pub told: Once,
     found_token: OnceLock<String>,
-    /// The realm of the node that was chosen first. The command stays in it, so that it does not go on with real data
-    /// when an ephemeral node ends, and sends the token of one user to no node of another.
+    /// The realm of the node that was chosen first. The command stays in it, so that it does not go
+    /// on with real data when an ephemeral node ends, and sends the token of one user to no node of
+    /// another.
     realm: OnceLock<NodeRealm>,
 }
 
@@ -103,16 +105,24 @@ impl<'a> ClientContext<'a> {
     /// Returns the nodes of this machine that the command may use, oldest first.
     pub fn running(&self) -> Vec<RunningNode> {
         let mut running = self.registry.running();
-        if let Some(realm) = self.realm.get().copied().or_else(|| self.ephemeral_realm(&running)) {
+        if let Some(realm) = self
+            .realm
+            .get()
+            .copied()
+            .or_else(|| self.ephemeral_realm(&running))
+        {
             running.retain(|node| node.realm == realm);
         }
         running
     }
 
-    /// Returns the realm of the ephemeral node whose app has started this command, as a test does. There, an app id
-    /// must not select the real app of that name.
+    /// Returns the realm of the ephemeral node whose app has started this command, as a test does.
+    /// There, an app id must not select the real app of that name.
     fn ephemeral_realm(&self, running: &[RunningNode]) -> Option<NodeRealm> {
-        let port = self.env.get("DAPR_HTTP_PORT").filter(|_| self.selector.address.is_none())?;
+        let port = self
+            .env
+            .get("DAPR_HTTP_PORT")
+            .filter(|_| self.selector.address.is_none())?;
         let node = local_tokens::node_at(&ApiEndpoint::parse(port).ok()?, running)?;
         node.realm.ephemeral.then_some(node.realm)
     }
@@ -131,8 +141,14 @@ impl<'a> ClientContext<'a> {
             local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()
         };
         // Only a token that was found is kept: a node that is starting has none yet.
-        let found = || self.found_token.get().or_else(|| of_node().map(|token| self.found_token.get_or_init(|| token)));
-        self.env.get("CALLBOARD_OPERATOR_TOKEN").or_else(|| found().map(String::as_str))
+        let found = || {
+            self.found_token
+                .get()
+                .or_else(|| of_node().map(|token| self.found_token.get_or_init(|| token)))
+        };
+        self.env
+            .get("CALLBOARD_OPERATOR_TOKEN")
+            .or_else(|| found().map(String::as_str))
     }
 
     /// Chooses the node once, for requests that must all reach the same one.
@@ -143,12 +159,17 @@ impl<'a> ClientContext<'a> {
     /// A node that can reach `app_id`: the app's own node, or another.
     pub fn endpoint_of(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
         let running = self.running();
-        let of_app: Vec<_> = running.iter().filter(|entry| entry.app_id == app_id).cloned().collect();
+        let of_app: Vec<_> = running
+            .iter()
+            .filter(|entry| entry.app_id == app_id)
+            .cloned()
+            .collect();
 
         match of_app.first() {
             Some(first) if self.selector.address.is_none() => {
-                let is_clear =
-                    of_app.iter().all(|other| other.realm == first.realm || other.shares_cluster_with(first));
+                let is_clear = of_app
+                    .iter()
+                    .all(|other| other.realm == first.realm || other.shares_cluster_with(first));
                 ensure!(is_clear, "--app-id {app_id}: {}", ask_which(&of_app));
                 ApiEndpoint::parse(&first.http_address)
             }
@@ -161,7 +182,9 @@ impl<'a> ClientContext<'a> {
                     Some(chosen) => Ok(chosen?.endpoint),
                     None => {
                         let known = known(&running);
-                        bail!("no node with app id {app_id} runs here; name one with --address{known}")
+                        bail!(
+                            "no node with app id {app_id} runs here; name one with --address{known}"
+                        )
                     }
                 }
             }
@@ -172,16 +195,28 @@ impl<'a> ClientContext<'a> {
     /// The node for the command. Prints a message if the user did not name it.
     pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
         let running = self.running();
-        let chosen = choose(&self.selector, self.about, self.env.get("DAPR_HTTP_PORT"), &running).map_err(|error| {
+        let chosen = choose(
+            &self.selector,
+            self.about,
+            self.env.get("DAPR_HTTP_PORT"),
+            &running,
+        )
+        .map_err(|error| {
             if running.is_empty() && self.registry.has_hidden_services() {
-                return anyhow!("{error}. Only root finds the nodes that systemd runs here: use sudo");
+                return anyhow!(
+                    "{error}. Only root finds the nodes that systemd runs here: use sudo"
+                );
             }
 
             let data = data_dir::with_data(&data_dir::of_user(self.env));
             if data.is_empty() || !running.is_empty() {
                 return error;
             }
-            let data = data.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+            let data = data
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect::<Vec<_>>()
+                .join(", ");
             anyhow!("{error}. The data of nodes that ran here is in {data}")
         })?;
 
@@ -195,18 +230,26 @@ impl<'a> ClientContext<'a> {
         if let Some(because) = &chosen.because {
             self.told.call_once(|| {
                 // The message may be lost if stderr is closed.
-                let _ = writeln!(std::io::stderr(), "asking {}: {because}", chosen.endpoint.url());
+                let _ = writeln!(
+                    std::io::stderr(),
+                    "asking {}: {because}",
+                    chosen.endpoint.url()
+                );
             });
         }
         Ok(chosen.endpoint)
     }
 }
 
-/// Chooses the node again for each request, so a command that waits finds a node that has restarted.
+/// Chooses the node again for each request, so a command that waits finds a node that has
+/// restarted.
 impl AdminClient for ClientContext<'_> {
     type Error = ClusterApiError;
 
-    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
+    async fn exchange(
+        &self,
+        request: EncodedRequest,
+    ) -> Result<http::Response<Bytes>, ClusterApiError> {
         let client = self.client().map_err(ClusterApiError::Unanswered)?;
         client.exchange(request).await
     }
@@ -227,15 +270,25 @@ fn choose(
     port: Option<&str>,
     running: &[RunningNode],
 ) -> anyhow::Result<ChosenNode> {
-    let named = |endpoint| ChosenNode { endpoint, because: None };
+    let named = |endpoint| ChosenNode {
+        endpoint,
+        because: None,
+    };
     if let Some(address) = &selector.address {
         return ApiEndpoint::parse(address).context("--address").map(named);
     }
     if let Some(app_id) = &selector.app_id {
-        let of_app: Vec<_> = running.iter().filter(|entry| entry.app_id == *app_id).cloned().collect();
+        let of_app: Vec<_> = running
+            .iter()
+            .filter(|entry| entry.app_id == *app_id)
+            .cloned()
+            .collect();
         let of_name = running.iter().find(|entry| entry.node_name == *app_id);
         return match (of_app.as_slice(), of_name) {
-            ([], None) => bail!("--app-id {app_id}: no such node runs here{}", known(running)),
+            ([], None) => bail!(
+                "--app-id {app_id}: no such node runs here{}",
+                known(running)
+            ),
             ([entry], _) | ([], Some(entry)) => ApiEndpoint::parse(&entry.http_address).map(named),
             (several, _) => match any_of(several, about) {
                 Some(chosen) => chosen,
@@ -246,12 +299,20 @@ fn choose(
     match (running, port) {
         (_, Some(port)) => {
             let endpoint = ApiEndpoint::parse(port).context("DAPR_HTTP_PORT")?;
-            Ok(ChosenNode { endpoint, because: Some("set by DAPR_HTTP_PORT".to_owned()) })
+            Ok(ChosenNode {
+                endpoint,
+                because: Some("set by DAPR_HTTP_PORT".to_owned()),
+            })
         }
-        ([], None) => bail!("no node runs here; start one with `callboard run`, or name one with --address"),
+        ([], None) => {
+            bail!("no node runs here; start one with `callboard run`, or name one with --address")
+        }
         ([only], None) => {
             let because = format!("the only node here, of app id {}", only.app_id);
-            Ok(ChosenNode { endpoint: ApiEndpoint::parse(&only.http_address)?, because: Some(because) })
+            Ok(ChosenNode {
+                endpoint: ApiEndpoint::parse(&only.http_address)?,
+                because: Some(because),
+            })
         }
         (several, None) => match any_of(several, about) {
             Some(chosen) => chosen,
@@ -263,26 +324,48 @@ fn choose(
 /// One of several nodes, if the command is about their common cluster.
 fn any_of(several: &[RunningNode], about: CommandScope) -> Option<anyhow::Result<ChosenNode>> {
     let first = several.first().filter(|_| about == CommandScope::Cluster)?;
-    several.iter().all(|other| other.shares_cluster_with(first)).then(|| {
-        let because = format!("one of the {} nodes of cluster {} here", several.len(), first.cluster);
-        Ok(ChosenNode { endpoint: ApiEndpoint::parse(&first.http_address)?, because: Some(because) })
-    })
+    several
+        .iter()
+        .all(|other| other.shares_cluster_with(first))
+        .then(|| {
+            let because = format!(
+                "one of the {} nodes of cluster {} here",
+                several.len(),
+                first.cluster
+            );
+            Ok(ChosenNode {
+                endpoint: ApiEndpoint::parse(&first.http_address)?,
+                because: Some(because),
+            })
+        })
 }
 
 /// An error with one line for each node, and the flag that selects only that node.
 fn ask_which(several: &[RunningNode]) -> String {
     let line = |entry: &RunningNode| {
-        let is_only_one = several.iter().filter(|other| other.app_id == entry.app_id).count() == 1;
+        let is_only_one = several
+            .iter()
+            .filter(|other| other.app_id == entry.app_id)
+            .count()
+            == 1;
         let id = &entry.app_id;
         let address = &entry.http_address;
         let node = &entry.node_name;
-        let kind = if entry.realm.ephemeral { "ephemeral node" } else { "node" };
+        let kind = if entry.realm.ephemeral {
+            "ephemeral node"
+        } else {
+            "node"
+        };
         match is_only_one {
             true => format!("\n  --app-id {id}  ({kind} {node} at {address})"),
             false => format!("\n  --address {address}  ({kind} {node} of app id {id})"),
         }
     };
-    format!("{} nodes run here; say which one is meant:{}", several.len(), several.iter().map(line).collect::<String>())
+    format!(
+        "{} nodes run here; say which one is meant:{}",
+        several.len(),
+        several.iter().map(line).collect::<String>()
+    )
 }
 
 /// A list of the running nodes for error messages.
@@ -290,7 +373,10 @@ pub fn known(running: &[RunningNode]) -> String {
     if running.is_empty() {
         return String::new();
     }
-    let nodes: Vec<_> = running.iter().map(|entry| format!("{} ({})", entry.app_id, entry.http_address)).collect();
+    let nodes: Vec<_> = running
+        .iter()
+        .map(|entry| format!("{} ({})", entry.app_id, entry.http_address))
+        .collect();
     format!("; running: {}", nodes.join(", "))
 }
 

@@ -27,7 +27,13 @@ mod tests {
         }
         let denied = || std::io::Error::from(std::io::ErrorKind::PermissionDenied);
         let with_cause = anyhow::Error::new(WithCause { source: denied() }).context("start");
-        assert_eq!(describe_error(&with_cause), "start: open /d: permission denied; try another");
-        assert_eq!(describe_error(&anyhow::Error::new(denied()).context("open /d")), "open /d: permission denied");
+        assert_eq!(
+            describe_error(&with_cause),
+            "start: open /d: permission denied; try another"
+        );
+        assert_eq!(
+            describe_error(&anyhow::Error::new(denied()).context("open /d")),
+            "open /d: permission denied"
+        );
     }
 }

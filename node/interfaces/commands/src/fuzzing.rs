@@ -1,4 +1,5 @@
-//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
+//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import
+//! them from here.
 
 pub use callboard_admin::AdminRequest;
 pub use callboard_admin::requests::{GetState, ListActors, ListReminders};

@@ -7,12 +7,12 @@
 //!   progress   which requests an interrupted import has done
 //! ```
 //!
-//! Several directories may have copies of the same partition, if their nodes were in one cluster. Only the latest copy
-//! is read. The others lack the latest writes and still have deleted values.
+//! Several directories may have copies of the same partition, if their nodes were in one cluster.
+//! Only the latest copy is read. The others lack the latest writes and still have deleted values.
 //!
-//! An import restores data: what the cluster lacks is there again, even if it was deleted or has fired. So no import
-//! must do that twice by mistake. A directory is marked when all of it is imported, and an import that was interrupted
-//! continues where it was.
+//! An import restores data: what the cluster lacks is there again, even if it was deleted or has
+//! fired. So no import must do that twice by mistake. A directory is marked when all of it is
+//! imported, and an import that was interrupted continues where it was.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -49,8 +49,8 @@ mod source;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// redis://HOST:PORT/DB, a file of JSON lines (- for standard input), or the data directories of the stopped nodes
-    /// of one cluster. It is not changed
+    /// redis://HOST:PORT/DB, a file of JSON lines (- for standard input), or the data directories
+    /// of the stopped nodes of one cluster. It is not changed
     #[arg(id = "dir", value_name = "SOURCE", required = true)]
     directories: Vec<PathBuf>,
     /// Replace what the cluster has under the same names; without this it is kept
@@ -78,38 +78,66 @@ struct ImportTarget<'a> {
 #[derive(Default)]
 struct ImportRound {
     actors: Vec<LoadedActor>,
-    /// For each of them: what the list of the progress gets, and whether it counts as one more actor.
+    /// For each of them: what the list of the progress gets, and whether it counts as one more
+    /// actor.
     notes: Vec<(RequestDigest, bool)>,
     size: RoundSize,
 }
 
-pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: ImportArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let password = context.env.get("REDISCLI_AUTH");
-    if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)? {
-        let mode = if args.overwrite { LoadMode::Overwrite } else { LoadMode::Keep };
+    if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)?
+    {
+        let mode = if args.overwrite {
+            LoadMode::Overwrite
+        } else {
+            LoadMode::Keep
+        };
         return foreign::run(&context.at(args.node), source, args.foreign, mode, out).await;
     }
     let context = context.at(args.node);
     let node = context.client()?;
     let status = node.ask(GetStatus {}).await?;
-    let cluster = status.cluster.as_deref().context("the node has no cluster yet: try again soon")?;
+    let cluster = status
+        .cluster
+        .as_deref()
+        .context("the node has no cluster yet: try again soon")?;
     let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
     for directory in &args.directories {
-        let path = directory.canonicalize().unwrap_or_else(|_| directory.clone());
+        let path = directory
+            .canonicalize()
+            .unwrap_or_else(|_| directory.clone());
         if let Entry::Vacant(place) = sources.entry(path) {
             place.insert(ImportSource::take(directory)?);
         }
     }
     if !args.overwrite && sources.values().all(|source| source.is_imported(cluster)) {
-        writeln!(out, "The cluster has all of it already. --overwrite brings everything back as it was there.")?;
+        writeln!(
+            out,
+            "The cluster has all of it already. --overwrite brings everything back as it was there."
+        )?;
         return Ok(0);
     }
     let now = clock::wall();
-    let progress = sources.values().next().and_then(|source| open_progress(source, now));
+    let progress = sources
+        .values()
+        .next()
+        .and_then(|source| open_progress(source, now));
     let began = progress.as_ref().map_or(now, |progress| progress.began);
     let client = ImportClient::new(node);
     let totals = LoadTotals::default();
-    let mut target = ImportTarget { client, cluster, overwrite: args.overwrite, began, progress, totals };
+    let mut target = ImportTarget {
+        client,
+        cluster,
+        overwrite: args.overwrite,
+        began,
+        progress,
+        totals,
+    };
     let mut copies = Vec::new();
     let result = read_in(&context, &mut target, sources.values(), &mut copies).await;
     for copy in copies {
@@ -119,14 +147,16 @@ pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Wr
     for source in sources.values() {
         if let Err(error) = source.mark(cluster) {
             print_note(format_args!(
-                "{} cannot be marked as imported: {error}. Nodes will keep logging that it can be imported. Another import \
-                 would bring back what the cluster has deleted since",
+                "{} cannot be marked as imported: {error}. Nodes will keep logging that it can \
+                 be imported. Another import would bring back what the cluster has deleted since",
                 source.path.display()
             ));
         }
     }
     if let Some(Err(error)) = target.progress.map(ImportProgress::remove) {
-        print_note(format_args!("The list of what is imported cannot be removed: {error}"));
+        print_note(format_args!(
+            "The list of what is imported cannot be removed: {error}"
+        ));
     }
     writeln!(out, "Read {}.\n", target.totals)?;
     target.totals.print(out)?;
@@ -138,13 +168,17 @@ fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress
         Ok(progress) => {
             if progress.continues() {
                 let path = progress.path().display();
-                print_note(format_args!("Continuing the import that was interrupted. To begin again, remove {path}"));
+                print_note(format_args!(
+                    "Continuing the import that was interrupted. To begin again, remove {path}"
+                ));
             }
             Some(progress)
         }
         Err(error) => {
             let path = source.path.display();
-            print_note(format_args!("If this import is interrupted, it cannot be continued: {path}: {error}"));
+            print_note(format_args!(
+                "If this import is interrupted, it cannot be continued: {path}: {error}"
+            ));
             None
         }
     }
@@ -163,13 +197,19 @@ async fn read_in(
     let mut latest = LatestCopies::default();
     for source in sources {
         let copy = source.open().await?;
-        latest.add(&copy, target.overwrite || !source.is_imported(target.cluster));
+        latest.add(
+            &copy,
+            target.overwrite || !source.is_imported(target.cluster),
+        );
         copies.push(copy);
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
     }
     latest.print_missing();
     let partitions = latest.readers();
-    for batch in partitions.iter().flat_map(|reader| batches(reader.clone(), target.began)) {
+    for batch in partitions
+        .iter()
+        .flat_map(|reader| batches(reader.clone(), target.began))
+    {
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
         check_layout(context, batch.context("read the copy of the store")?).await?;
     }
@@ -178,7 +218,12 @@ async fn read_in(
         () = shutdown.graceful.cancelled() => Err(anyhow::anyhow!("interrupted")),
         imported = target.import(partitions) => imported,
     };
-    imported.with_context(|| format!("stopped after {}; run the same command again to continue", target.totals))
+    imported.with_context(|| {
+        format!(
+            "stopped after {}; run the same command again to continue",
+            target.totals
+        )
+    })
 }
 
 async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow::Result<()> {
@@ -206,23 +251,34 @@ struct LatestCopies {
     partitions: BTreeMap<ClusterId, PartitionMap>,
 }
 
-/// How recent a copy is: the recovery generation of its cluster, and the revision of its last entry.
+/// How recent a copy is: the recovery generation of its cluster, and the revision of its last
+/// entry.
 type CopyPosition = (u64, u64);
 
 impl LatestCopies {
-    /// Adds the partitions of a copy. If `is_wanted` is false, its partitions are only compared with others and not
-    /// imported.
+    /// Adds the partitions of a copy. If `is_wanted` is false, its partitions are only compared
+    /// with others and not imported.
     fn add(&mut self, copy: &StoreCopy, is_wanted: bool) {
         let state = copy.cluster();
         let cluster = state.cluster.unwrap_or(ClusterId(0));
-        let map = self.partitions.entry(cluster).or_insert_with(|| state.partition_map());
+        let map = self
+            .partitions
+            .entry(cluster)
+            .or_insert_with(|| state.partition_map());
         *map = map.with_count(map.count().max(state.partition_map().count()));
         for partition in copy.partitions() {
             *map = map.with_count(map.count().max(partition.id().0 + 1));
             let reader = partition.reader();
-            let position = (state.recovery_generation, reader.revision().unwrap_or_default());
+            let position = (
+                state.recovery_generation,
+                reader.revision().unwrap_or_default(),
+            );
             let place = (cluster, partition.id());
-            if self.copies.get(&place).is_none_or(|(known, ..)| *known < position) {
+            if self
+                .copies
+                .get(&place)
+                .is_none_or(|(known, ..)| *known < position)
+            {
                 self.copies.insert(place, (position, reader, is_wanted));
             }
         }
@@ -234,8 +290,8 @@ impl LatestCopies {
             let found = self.copies.keys().filter(|(of, _)| of == cluster).count();
             if found < partitions as usize {
                 print_note(format_args!(
-                    "Note: {found} of the {partitions} partitions of a cluster are there; the others are in the data \
-                     directories of its other nodes."
+                    "Note: {found} of the {partitions} partitions of a cluster are there; the \
+                     others are in the data directories of its other nodes."
                 ));
             }
         }
@@ -244,12 +300,23 @@ impl LatestCopies {
     fn readers(self) -> Vec<PartitionReader> {
         let all = || self.copies.keys().copied();
         let wanted = self.copies.iter().filter(|(_, (.., is_wanted))| *is_wanted);
-        let reader = |((cluster, partition), (_, reader, _)): (&(ClusterId, PartitionId), &(_, PartitionReader, _))| {
-            // A copy from before a split also has old rows of the children. They count only if no child is there.
-            let Some(map) = self.partitions.get(cluster) else { return reader.clone() };
-            let is_child = |child| map.parent_of(child).is_some_and(|parent| parent.partition == *partition);
-            let last_child =
-                all().filter(|(of, child)| of == cluster && is_child(*child)).map(|(_, child)| child).max();
+        let reader = |((cluster, partition), (_, reader, _)): (
+            &(ClusterId, PartitionId),
+            &(_, PartitionReader, _),
+        )| {
+            // A copy from before a split also has old rows of the children. They count only if no
+            // child is there.
+            let Some(map) = self.partitions.get(cluster) else {
+                return reader.clone();
+            };
+            let is_child = |child| {
+                map.parent_of(child)
+                    .is_some_and(|parent| parent.partition == *partition)
+            };
+            let last_child = all()
+                .filter(|(of, child)| of == cluster && is_child(*child))
+                .map(|(_, child)| child)
+                .max();
             last_child
                 .and_then(|child| map.parent_of(child))
                 .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
@@ -261,24 +328,53 @@ impl LatestCopies {
 impl ImportTarget<'_> {
     /// Sends the rows of all partitions that no earlier run has sent.
     async fn import(&mut self, partitions: Vec<PartitionReader>) -> anyhow::Result<()> {
-        let revisions: Result<Vec<u64>, _> = partitions.iter().map(PartitionReader::revision).collect();
-        let highest = revisions.context("read the copy of the store")?.into_iter().max();
-        self.client.raise_revisions(highest.unwrap_or_default()).await?;
-        let (mut round, mut line, count) = (ImportRound::default(), ProgressLine::new(), partitions.len());
+        let revisions: Result<Vec<u64>, _> =
+            partitions.iter().map(PartitionReader::revision).collect();
+        let highest = revisions
+            .context("read the copy of the store")?
+            .into_iter()
+            .max();
+        self.client
+            .raise_revisions(highest.unwrap_or_default())
+            .await?;
+        let (mut round, mut line, count) = (
+            ImportRound::default(),
+            ProgressLine::new(),
+            partitions.len(),
+        );
         for (done, reader) in partitions.into_iter().enumerate() {
             for batch in batches(reader, self.began) {
-                let ImportBatch { actor, is_first, ops } = batch.context("read the copy of the store")?;
+                let ImportBatch {
+                    actor,
+                    is_first,
+                    ops,
+                } = batch.context("read the copy of the store")?;
                 // The time must be the same in each run, since the digest covers it.
-                let request = progress::digest(self.cluster, self.overwrite, &encode_ops(&actor, self.began, &ops));
-                if self.progress.as_ref().is_some_and(|progress| progress.has(request)) {
+                let request = progress::digest(
+                    self.cluster,
+                    self.overwrite,
+                    &encode_ops(&actor, self.began, &ops),
+                );
+                if self
+                    .progress
+                    .as_ref()
+                    .is_some_and(|progress| progress.has(request))
+                {
                     continue;
                 }
                 ops.iter().for_each(|op| round.size.add(&actor, op));
-                round.notes.push((request, is_first && !bucket::is_of_buckets(&actor.namespace)));
+                round.notes.push((
+                    request,
+                    is_first && !bucket::is_of_buckets(&actor.namespace),
+                ));
                 round.actors.push(LoadedActor { actor, ops });
                 if round.size.is_full() {
                     self.send(std::mem::take(&mut round)).await?;
-                    line.show("Importing", done as f64 / count as f64, &self.totals.to_string());
+                    line.show(
+                        "Importing",
+                        done as f64 / count as f64,
+                        &self.totals.to_string(),
+                    );
                 }
             }
         }
@@ -291,11 +387,16 @@ impl ImportTarget<'_> {
             let (request, is_counted) = notes[at];
             counted += u64::from(is_counted);
             if let Some(Err(error)) = progress.as_mut().map(|progress| progress.add(request)) {
-                print_note(format_args!("If this import is interrupted, parts of it will be done again: {error}"));
+                print_note(format_args!(
+                    "If this import is interrupted, parts of it will be done again: {error}"
+                ));
                 *progress = None;
             }
         };
-        let sent = self.client.load(&actors, self.overwrite, &mut self.totals, committed).await;
+        let sent = self
+            .client
+            .load(&actors, self.overwrite, &mut self.totals, committed)
+            .await;
         self.totals.actors += counted;
         sent
     }

@@ -11,7 +11,15 @@ use crate::client::ApiRequest;
 use crate::context::{ClientContext, NodeSelector};
 
 /// Characters that must be escaped in a request line. All others are sent as given.
-const PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}').add(b'#');
+const PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}')
+    .add(b'#');
 
 #[derive(Debug, Args)]
 pub struct InvokeArgs {
@@ -33,41 +41,72 @@ pub struct InvokeArgs {
     /// A header of the request; repeatable [default: content-type: application/json]
     #[arg(long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
-    /// that CALLBOARD_CA_FILE names
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the
+    /// file that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }
 
-pub async fn run(context: ClientContext<'_>, args: InvokeArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: InvokeArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     // Here `--app-id` is the app to invoke and does not select the node.
-    let context = context.at(NodeSelector { app_id: None, address: args.address });
+    let context = context.at(NodeSelector {
+        app_id: None,
+        address: args.address,
+    });
     let body = match (args.data, args.data_file) {
-        (Some(_), Some(_)) => bail!("only one of --data and --data-file makes sense in one invocation"),
+        (Some(_), Some(_)) => {
+            bail!("only one of --data and --data-file makes sense in one invocation")
+        }
         (Some(text), None) => text.into_bytes(),
-        (None, Some(file)) => std::fs::read(&file).with_context(|| format!("--data-file {file}"))?,
+        (None, Some(file)) => {
+            std::fs::read(&file).with_context(|| format!("--data-file {file}"))?
+        }
         (None, None) => Vec::new(),
     };
-    // Any node can reach every app, so an app on another machine is invoked through a node of this one.
+    // Any node can reach every app, so an app on another machine is invoked through a node of this
+    // one.
     let endpoint = context.endpoint_of(&args.app_id)?;
     let method = utf8_percent_encode(args.method.trim_start_matches('/'), PATH);
     let mut request = ApiRequest {
         method: args.verb.to_ascii_uppercase(),
-        path: format!("/v1.0/invoke/{}/method/{method}", utf8_percent_encode(&args.app_id, PATH)),
+        path: format!(
+            "/v1.0/invoke/{}/method/{method}",
+            utf8_percent_encode(&args.app_id, PATH)
+        ),
         headers: Vec::new(),
         body: body.into(),
     }
     .api_token(context.api_token());
     for header in &args.headers {
-        let (name, value) = header.split_once(':').with_context(|| format!("--header {header}: write NAME: VALUE"))?;
-        request.headers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
+        let (name, value) = header
+            .split_once(':')
+            .with_context(|| format!("--header {header}: write NAME: VALUE"))?;
+        request
+            .headers
+            .push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
     }
-    if !request.body.is_empty() && !request.headers.iter().any(|(name, _)| name == "content-type") {
-        request.headers.push(("content-type".into(), "application/json".into()));
+    if !request.body.is_empty()
+        && !request
+            .headers
+            .iter()
+            .any(|(name, _)| name == "content-type")
+    {
+        request
+            .headers
+            .push(("content-type".into(), "application/json".into()));
     }
     let answer = endpoint.ask(request).await?;
     if !answer.status.is_success() {
-        bail!("app {} answered {}: {}", args.app_id, answer.status, answer.text().trim());
+        bail!(
+            "app {} answered {}: {}",
+            args.app_id,
+            answer.status,
+            answer.text().trim()
+        );
     }
     out.write_all(&answer.body)?;
     if !answer.body.is_empty() && !answer.body.ends_with(b"\n") {

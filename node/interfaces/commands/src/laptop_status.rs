@@ -1,7 +1,7 @@
 //! The status of a cluster in which one node stores the data, as on a laptop. Pure.
 //!
-//! Partitions, majorities and roles mean nothing to such a user. So it has three lines: whether all is well, the apps,
-//! and the data.
+//! Partitions, majorities and roles mean nothing to such a user. So it has three lines: whether all
+//! is well, the apps, and the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,10 @@ use crate::table::printable;
 const MAX_NAMES: usize = 8;
 
 pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
-    let up: Vec<_> = nodes.iter().filter(|node| node.state != ListedNodeState::Down).collect();
+    let up: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.state != ListedNodeState::Down)
+        .collect();
     let first = format!(
         "{}: {} in cluster {}.",
         verdict(&status.problems),
@@ -26,20 +29,33 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
     };
     let total = status.partitions.total;
-    let splits = status.partitions.splitting_to.map(|target| format!(" It splits: {total} of {target} partitions."));
-    [printable(&first), printable(&apps(&up)), data.to_owned() + &splits.unwrap_or_default()]
+    let splits = status
+        .partitions
+        .splitting_to
+        .map(|target| format!(" It splits: {total} of {target} partitions."));
+    [
+        printable(&first),
+        printable(&apps(&up)),
+        data.to_owned() + &splits.unwrap_or_default(),
+    ]
 }
 
 /// How the status of any cluster says whether its list of problems is empty.
 pub fn verdict(problems: &[ListedProblem]) -> &'static str {
-    if problems.is_empty() { "All is well" } else { "Not all is well" }
+    if problems.is_empty() {
+        "All is well"
+    } else {
+        "Not all is well"
+    }
 }
 
 fn apps(nodes: &[&ListedNode]) -> String {
     let mut apps: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for node in nodes {
         if let Some(app) = &node.app {
-            apps.entry(app.id.as_str()).or_default().extend(node.types.iter().cloned());
+            apps.entry(app.id.as_str())
+                .or_default()
+                .extend(node.types.iter().cloned());
         }
     }
     let named = apps.into_iter().map(|(app, types)| match types.is_empty() {
@@ -47,7 +63,14 @@ fn apps(nodes: &[&ListedNode]) -> String {
         false => format!("{app} (actors: {})", some_of(types.into_iter().collect())),
     });
     let named = some_of(named.collect());
-    format!("Apps: {}.", if named.is_empty() { "none" } else { named.as_str() })
+    format!(
+        "Apps: {}.",
+        if named.is_empty() {
+            "none"
+        } else {
+            named.as_str()
+        }
+    )
 }
 
 fn some_of(mut names: Vec<String>) -> String {
@@ -65,7 +88,10 @@ mod tests {
     use super::*;
 
     fn node(name: &str, types: &[&str]) -> ListedNode {
-        let app = Some(ListedNodeApp { id: name.into(), healthy: true });
+        let app = Some(ListedNodeApp {
+            id: name.into(),
+            healthy: true,
+        });
         ListedNode {
             name: name.into(),
             app,
@@ -75,7 +101,10 @@ mod tests {
     }
 
     fn status() -> StatusAnswer {
-        StatusAnswer { name: Some("default".into()), ..StatusAnswer::default() }
+        StatusAnswer {
+            name: Some("default".into()),
+            ..StatusAnswer::default()
+        }
     }
 
     #[test]
@@ -85,13 +114,34 @@ mod tests {
             "Apps: shop (actors: Cart, Order), till.",
             "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
         ];
-        assert_eq!(lines(&status(), &[node("shop", &["Cart", "Order"]), node("till", &[])]), expected);
-        assert!(lines(&StatusAnswer { ephemeral: true, ..status() }, &[])[2].contains("gone"));
+        assert_eq!(
+            lines(
+                &status(),
+                &[node("shop", &["Cart", "Order"]), node("till", &[])]
+            ),
+            expected
+        );
+        assert!(
+            lines(
+                &StatusAnswer {
+                    ephemeral: true,
+                    ..status()
+                },
+                &[]
+            )[2]
+            .contains("gone")
+        );
     }
 
     #[test]
     fn all_is_well_only_without_any_trouble() {
-        let troubled = StatusAnswer { problems: vec![ListedProblem::default()], ..status() };
-        assert_eq!(lines(&troubled, &[node("shop", &[])])[0], "Not all is well: 1 node runs in cluster default.");
+        let troubled = StatusAnswer {
+            problems: vec![ListedProblem::default()],
+            ..status()
+        };
+        assert_eq!(
+            lines(&troubled, &[node("shop", &[])])[0],
+            "Not all is well: 1 node runs in cluster default."
+        );
     }
 }

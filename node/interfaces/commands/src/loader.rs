@@ -1,4 +1,5 @@
-//! The one way by which rows get into a running cluster: for `restore`, and for every kind of `import`.
+//! The one way by which rows get into a running cluster: for `restore`, and for every kind of
+//! `import`.
 //!
 //! ```text
 //!   RowLoader   takes rows one by one, and decides their order
@@ -8,10 +9,11 @@
 //!   totals      counts
 //! ```
 //!
-//! Reminders come last, so that none fires at an actor whose state is still missing. So do the heads of shards, without
-//! which no event is delivered. Most rows of the registry come after those that they point to. All of these wait in a
-//! temporary file without a name. Only one request is under way at a time, so the cluster always has a beginning of the
-//! sequence, and one number says where to continue.
+//! Reminders come last, so that none fires at an actor whose state is still missing. So do the
+//! heads of shards, without which no event is delivered. Most rows of the registry come after those
+//! that they point to. All of these wait in a temporary file without a name. Only one request is
+//! under way at a time, so the cluster always has a beginning of the sequence, and one number says
+//! where to continue.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
@@ -39,7 +41,8 @@ mod reminders;
 mod round;
 mod totals;
 
-/// The most bytes of registry rows in one commit, unless one row has more. The leader holds other writes meanwhile.
+/// The most bytes of registry rows in one commit, unless one row has more. The leader holds other
+/// writes meanwhile.
 const REGISTRY_BYTES: usize = 256 << 10;
 
 /// What becomes of rows that the cluster has.
@@ -49,11 +52,13 @@ pub enum LoadMode {
     Keep,
     /// A loaded row replaces the one of the same name.
     Overwrite,
-    /// As `Overwrite`, and an actor loses all rows that are not loaded. The rows of each actor must be adjacent.
+    /// As `Overwrite`, and an actor loses all rows that are not loaded. The rows of each actor must
+    /// be adjacent.
     Replace,
 }
 
-/// Loads rows in bounded memory. Rows are certainly in the cluster only after [`RowLoader::finish`].
+/// Loads rows in bounded memory. Rows are certainly in the cluster only after
+/// [`RowLoader::finish`].
 pub struct RowLoader {
     client: ImportClient,
     mode: LoadMode,
@@ -94,9 +99,13 @@ impl RowLoader {
         }
     }
 
-    /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the later ones.
+    /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the
+    /// later ones.
     pub fn of_restore(node: OperatorClient, run: u64, steps: u64) -> Self {
-        let mut loader = Self { marked_steps: steps, ..Self::new(node, LoadMode::Replace) };
+        let mut loader = Self {
+            marked_steps: steps,
+            ..Self::new(node, LoadMode::Replace)
+        };
         loader.client.run = Some(run);
         loader
     }
@@ -106,7 +115,10 @@ impl RowLoader {
         let comes_last = match &record {
             BackupRecord::ActorType { .. } => false,
             BackupRecord::Registry { key, .. } => {
-                ensure!(self.mode == LoadMode::Replace, "only `callboard restore` loads rows of the registry");
+                ensure!(
+                    self.mode == LoadMode::Replace,
+                    "only `callboard restore` loads rows of the registry"
+                );
                 !is_stored_first(key)
             }
             // The owner forgets the idempotency keys of an actor when it replaces the actor.
@@ -119,7 +131,11 @@ impl RowLoader {
             BackupRecord::Reminder { actor, .. } if actor.is_instance() => true,
             BackupRecord::Reminder { actor, .. } => self.begin_actor(actor).await.map(|()| true)?,
         };
-        if comes_last { self.hold(&record).context("write a temporary file") } else { self.stage(record).await }
+        if comes_last {
+            self.hold(&record).context("write a temporary file")
+        } else {
+            self.stage(record).await
+        }
     }
 
     /// What the cluster has taken so far.
@@ -133,10 +149,16 @@ impl RowLoader {
     }
 
     /// As [`Self::finish`]. `progress` gets the fraction of the rows that come last, from 0 to 1.
-    pub async fn finish_showing(mut self, mut progress: impl FnMut(f64)) -> anyhow::Result<LoadTotals> {
+    pub async fn finish_showing(
+        mut self,
+        mut progress: impl FnMut(f64),
+    ) -> anyhow::Result<LoadTotals> {
         self.flush().await?;
         if let Some(held) = self.held.take() {
-            let mut file = held.into_inner().map_err(|error| error.into_error()).context("write a temporary file")?;
+            let mut file = held
+                .into_inner()
+                .map_err(|error| error.into_error())
+                .context("write a temporary file")?;
             file.rewind()?;
             for (done, line) in BufReader::new(file).split(b'\n').enumerate() {
                 self.stage(BackupRecord::from_line(&line?)?).await?;
@@ -147,8 +169,8 @@ impl RowLoader {
         Ok(self.totals)
     }
 
-    /// Counts the actor at its first row, and deletes it if it is to be replaced. State stores and the jobs of an app
-    /// are never deleted as a whole.
+    /// Counts the actor at its first row, and deletes it if it is to be replaced. State stores and
+    /// the jobs of an app are never deleted as a whole.
     async fn begin_actor(&mut self, actor: &ActorKey) -> anyhow::Result<()> {
         if self.last.as_ref() == Some(actor) || bucket::is_of_buckets(&actor.namespace) {
             return Ok(());
@@ -183,16 +205,44 @@ impl RowLoader {
     async fn stage(&mut self, record: BackupRecord) -> anyhow::Result<()> {
         if !self.is_done() {
             match record {
-                BackupRecord::ActorType { namespace, actor_type, app } => {
-                    self.client.send(ImportActorType {}, ImportedType { namespace, actor_type, app }).await?;
+                BackupRecord::ActorType {
+                    namespace,
+                    actor_type,
+                    app,
+                } => {
+                    self.client
+                        .send(
+                            ImportActorType {},
+                            ImportedType {
+                                namespace,
+                                actor_type,
+                                app,
+                            },
+                        )
+                        .await?;
                 }
-                BackupRecord::Registry { key, value, .. } => self.add_to_registry(&key, &value).await?,
+                BackupRecord::Registry { key, value, .. } => {
+                    self.add_to_registry(&key, &value).await?
+                }
                 BackupRecord::State { actor, key, value } => {
                     self.highest = self.highest.max(value.revision);
-                    self.add(&actor, ActorOp::Upsert { key, value: value.value, expires_at: value.expires_at }).await?;
+                    self.add(
+                        &actor,
+                        ActorOp::Upsert {
+                            key,
+                            value: value.value,
+                            expires_at: value.expires_at,
+                        },
+                    )
+                    .await?;
                 }
-                BackupRecord::Reminder { actor, name, reminder } => {
-                    self.add(&actor, remaining_reminder(&actor, name, reminder)).await?;
+                BackupRecord::Reminder {
+                    actor,
+                    name,
+                    reminder,
+                } => {
+                    self.add(&actor, remaining_reminder(&actor, name, reminder))
+                        .await?;
                 }
             }
         }
@@ -216,7 +266,9 @@ impl RowLoader {
 
     async fn add_to_registry(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         let table = key.first().copied();
-        if self.registry.0 != table || self.registry.1.len() + key.len() + value.len() > REGISTRY_BYTES {
+        if self.registry.0 != table
+            || self.registry.1.len() + key.len() + value.len() > REGISTRY_BYTES
+        {
             self.flush().await?;
         }
         self.registry.0 = table;
@@ -234,12 +286,27 @@ impl RowLoader {
         }
         let rows = std::mem::take(&mut self.registry.1);
         if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
-            self.client.send(RestoreRegistryRows { run }, rows.into()).await.context("restore the registry")?;
+            self.client
+                .send(RestoreRegistryRows { run }, rows.into())
+                .await
+                .context("restore the registry")?;
         }
         let actors = self.round.take();
-        self.client.load(&actors, self.mode != LoadMode::Keep, &mut self.totals, |_| {}).await?;
+        self.client
+            .load(
+                &actors,
+                self.mode != LoadMode::Keep,
+                &mut self.totals,
+                |_| {},
+            )
+            .await?;
         if let Some(run) = self.client.run.filter(|_| self.marked_steps < self.steps) {
-            self.client.ask(RecordRestoreProgress { run, steps: self.steps }).await?;
+            self.client
+                .ask(RecordRestoreProgress {
+                    run,
+                    steps: self.steps,
+                })
+                .await?;
             self.marked_steps = self.steps;
         }
         Ok(())

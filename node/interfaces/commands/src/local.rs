@@ -44,12 +44,17 @@ impl StopArgs {
     ) -> Result<(), clap::Error> {
         self.app_ids.append(&mut self.ids);
         if let Some(file) = self.run_file.take() {
-            let unread = |error| clap::Error::raw(ErrorKind::Io, format!("--run-file {file}: {error:#}\n"));
-            self.app_ids.extend(app_ids_of(file.as_ref()).map_err(unread)?);
+            let unread =
+                |error| clap::Error::raw(ErrorKind::Io, format!("--run-file {file}: {error:#}\n"));
+            self.app_ids
+                .extend(app_ids_of(file.as_ref()).map_err(unread)?);
         }
         if self.app_ids.is_empty() {
             let missing = "--app-id: missing: say which app to stop\n";
-            return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, missing));
+            return Err(clap::Error::raw(
+                ErrorKind::MissingRequiredArgument,
+                missing,
+            ));
         }
         Ok(())
     }
@@ -102,13 +107,21 @@ const DAPR_COLUMNS: &[(&str, &str)] = &[
     ("DAPRD LOG PATH", "daprdLogPath"),
 ];
 
-pub fn list(context: &ClientContext<'_>, args: &ListArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub fn list(
+    context: &ClientContext<'_>,
+    args: &ListArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let rows: Vec<_> = context.registry.running().iter().map(as_json).collect();
     let (columns, none) = match context.program {
         ProgramName::Callboard => (COLUMNS, "No nodes run here."),
         ProgramName::Dapr | ProgramName::Daprd => (DAPR_COLUMNS, "No Dapr instances found."),
     };
-    let form = if args.json && args.output == ListForm::Table { ListForm::Json } else { args.output };
+    let form = if args.json && args.output == ListForm::Table {
+        ListForm::Json
+    } else {
+        args.output
+    };
     match form {
         ListForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&rows)?)?,
         ListForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(&rows)?)?,
@@ -116,7 +129,10 @@ pub fn list(context: &ClientContext<'_>, args: &ListArgs, out: &mut impl Write) 
         ListForm::Table => {
             let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
             let cells = |row: &Value| -> Vec<String> {
-                columns.iter().map(|(_, field)| table::cell(row.get(*field))).collect()
+                columns
+                    .iter()
+                    .map(|(_, field)| table::cell(row.get(*field)))
+                    .collect()
             };
             let rows: Vec<_> = rows.iter().map(cells).collect();
             table::print(out, &titles, &rows)?;
@@ -127,10 +143,18 @@ pub fn list(context: &ClientContext<'_>, args: &ListArgs, out: &mut impl Write) 
 
 /// The fields of `dapr list -o json`, and some more.
 fn as_json(entry: &RunningNode) -> Value {
-    let shown = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    let shown = |path: Option<&PathBuf>| {
+        path.map(|path| path.display().to_string())
+            .unwrap_or_default()
+    };
     // Between a program and the one that has started it, there is a supervisor.
-    let app = port_holder::children(entry.pid).flat_map(port_holder::children).next();
-    let launcher = entry.template.as_ref().and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
+    let app = port_holder::children(entry.pid)
+        .flat_map(port_holder::children)
+        .next();
+    let launcher = entry
+        .template
+        .as_ref()
+        .and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
     json!({
         "appId": entry.app_id,
         "httpPort": entry.http_port,
@@ -161,13 +185,22 @@ fn as_json(entry: &RunningNode) -> Value {
 
 /// A time of this machine's clock, in the unusual form that Dapr's launcher prints.
 fn local_time(seconds: u64) -> String {
-    let at = i64::try_from(seconds).ok().and_then(|seconds| DateTime::from_timestamp(seconds, 0)).unwrap_or_default();
-    at.with_timezone(&Local).format("%Y-%m-%d %H:%M.%S").to_string()
+    let at = i64::try_from(seconds)
+        .ok()
+        .and_then(|seconds| DateTime::from_timestamp(seconds, 0))
+        .unwrap_or_default();
+    at.with_timezone(&Local)
+        .format("%Y-%m-%d %H:%M.%S")
+        .to_string()
 }
 
 /// `45s`, `12m`, `3h`, `2d`.
 fn age(created: u64) -> String {
-    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(created);
+    let seconds = std::time::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
+        .saturating_sub(created);
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3_600 => format!("{}m", seconds / 60),
@@ -181,23 +214,40 @@ pub fn logs(context: &ClientContext<'_>, app_id: &str, out: &mut impl Write) -> 
     let running = context.running();
     let Some(entry) = running.iter().rev().find(|entry| entry.app_id == app_id) else {
         let known = known(&running);
-        bail!("no node of app {app_id} runs here{known}; `run -f` keeps logs in .dapr/logs of each app's folder");
+        bail!(
+            "no node of app {app_id} runs here{known}; `run -f` keeps logs in .dapr/logs of each \
+             app's folder"
+        );
     };
-    ensure!(entry.realm.service_user.is_none(), "systemd runs this node: use `journalctl -u callboard@{app_id}`");
+    ensure!(
+        entry.realm.service_user.is_none(),
+        "systemd runs this node: use `journalctl -u callboard@{app_id}`"
+    );
 
     let Some(path) = &entry.app_log else {
         let pid = entry.pid;
         let output = std::fs::read_link(format!("/proc/{pid}/fd/1"));
-        let output = output.map_or_else(|_| "where it was started".to_owned(), |path| format!("to {}", path.display()));
-        bail!("app {app_id} has no log file: its output goes {output} (process {pid}); `run -f` keeps log files");
+        let output = output.map_or_else(
+            |_| "where it was started".to_owned(),
+            |path| format!("to {}", path.display()),
+        );
+        bail!(
+            "app {app_id} has no log file: its output goes {output} (process {pid}); `run -f` \
+             keeps log files"
+        );
     };
     let mut file = File::open(path).with_context(|| format!("the log {}", path.display()))?;
     std::io::copy(&mut file, out)?;
     Ok(0)
 }
 
-/// Stops the nodes and waits until they have ended. Returns 1 if one of them does not end, or none runs.
-pub async fn stop(context: &ClientContext<'_>, args: &StopArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+/// Stops the nodes and waits until they have ended. Returns 1 if one of them does not end, or none
+/// runs.
+pub async fn stop(
+    context: &ClientContext<'_>,
+    args: &StopArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let running = context.running();
     let (mut failed, mut found) = (0, 0);
     for app_id in &args.app_ids {
@@ -215,7 +265,11 @@ pub async fn stop(context: &ClientContext<'_>, args: &StopArgs, out: &mut impl W
         if stopped > 0 {
             writeln!(out, "✅  app stopped successfully: {app_id}")?;
         } else if failed == 0 {
-            writeln!(out, "failed to stop app id {app_id}: couldn't find app id {app_id}{}", known(&running))?;
+            writeln!(
+                out,
+                "failed to stop app id {app_id}: couldn't find app id {app_id}{}",
+                known(&running)
+            )?;
         }
     }
     // Of several apps, some may have ended by themselves.
@@ -236,12 +290,18 @@ async fn stop_one(entry: &RunningNode) -> anyhow::Result<()> {
     );
 
     let pid = i32::try_from(entry.pid).ok().and_then(Pid::from_raw);
-    let Some(pid) = pid.filter(|_| is_running(entry)) else { return Ok(()) };
+    let Some(pid) = pid.filter(|_| is_running(entry)) else {
+        return Ok(());
+    };
     kill_process(pid, Signal::TERM)?;
     let asked = Instant::now();
     while is_running(entry) {
         if asked.elapsed() > STOP_WAIT {
-            bail!("process {} still drains after {} s", entry.pid, STOP_WAIT.as_secs());
+            bail!(
+                "process {} still drains after {} s",
+                entry.pid,
+                STOP_WAIT.as_secs()
+            );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -11,8 +11,13 @@ use callboard_os::discovery::{NodeRegistry, RunningNode};
 use crate::client::ApiEndpoint;
 use crate::table::printable;
 
-/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of its user on this machine.
-pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> anyhow::Result<String> {
+/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of its
+/// user on this machine.
+pub fn read(
+    registry: &NodeRegistry,
+    node: &RunningNode,
+    role: OperatorRole,
+) -> anyhow::Result<String> {
     for dir in registry.member_dirs(node) {
         let file = role.file(&data_dir::shared_data_of(&dir).unwrap_or(dir));
         match node.read_file(&file) {
@@ -21,17 +26,27 @@ pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> 
             Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),
         }
     }
-    bail!("no node here has that token. Only storage nodes have it, and only if their cluster asks for tokens")
+    bail!(
+        "no node here has that token. Only storage nodes have it, and only if their cluster asks \
+         for tokens"
+    )
 }
 
-/// The node of this machine that answers at `endpoint`. It may listen at more addresses than the one that it has registered.
+/// The node of this machine that answers at `endpoint`. It may listen at more addresses than the
+/// one that it has registered.
 ///
-/// Returns `None` if nodes of several users claim the address: a service writes its own entry, and may lie.
+/// Returns `None` if nodes of several users claim the address: a service writes its own entry, and
+/// may lie.
 pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option<&'a RunningNode> {
     let is_registered = |entry: &&RunningNode| {
-        ApiEndpoint::parse(&entry.http_address).is_ok_and(|registered| registered.authority == endpoint.authority)
+        ApiEndpoint::parse(&entry.http_address)
+            .is_ok_and(|registered| registered.authority == endpoint.authority)
     };
-    let users: BTreeSet<_> = running.iter().filter(is_registered).map(|node| node.realm.service_user).collect();
+    let users: BTreeSet<_> = running
+        .iter()
+        .filter(is_registered)
+        .map(|node| node.realm.service_user)
+        .collect();
     if users.len() > 1 {
         return None;
     }
@@ -58,12 +73,23 @@ mod tests {
             });
             serde_json::from_value::<RunningNode>(entry).unwrap()
         };
-        let running = [node("http://127.0.0.1:3500", 3500), node("http://127.0.0.2:3500", 3500)];
+        let running = [
+            node("http://127.0.0.1:3500", 3500),
+            node("http://127.0.0.2:3500", 3500),
+        ];
         let found = |address: &str| {
-            node_at(&ApiEndpoint::parse(address).unwrap(), &running).map(|node| node.http_address.clone())
+            node_at(&ApiEndpoint::parse(address).unwrap(), &running)
+                .map(|node| node.http_address.clone())
         };
-        assert_eq!(found("127.0.0.2:3500").as_deref(), Some("http://127.0.0.2:3500"));
-        assert_eq!(found("127.0.0.3:3500").as_deref(), Some("http://127.0.0.1:3500"), "an address of this machine");
+        assert_eq!(
+            found("127.0.0.2:3500").as_deref(),
+            Some("http://127.0.0.2:3500")
+        );
+        assert_eq!(
+            found("127.0.0.3:3500").as_deref(),
+            Some("http://127.0.0.1:3500"),
+            "an address of this machine"
+        );
         assert_eq!(found("192.0.2.1:3500"), None, "a node of another machine");
         assert_eq!(found("127.0.0.1:3600"), None);
 

@@ -1,4 +1,5 @@
-//! `names`: lists which apps own actor types, consumer groups and services. It also shares, moves and frees them.
+//! `names`: lists which apps own actor types, consumer groups and services. It also shares, moves
+//! and frees them.
 
 use std::io::Write;
 
@@ -63,28 +64,91 @@ struct OwnedNameArgs {
     report: ReportArgs,
 }
 
-pub async fn run(context: ClientContext<'_>, command: NamesCommand, out: &mut impl Write) -> anyhow::Result<u8> {
-    let NamesCommand { action, namespace, range, report } = command;
+pub async fn run(
+    context: ClientContext<'_>,
+    command: NamesCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let NamesCommand {
+        action,
+        namespace,
+        range,
+        report,
+    } = command;
     match action {
-        Some(NameAction::Share { with: app, name: OwnedNameArgs { kind, name, namespace, report } }) => {
+        Some(NameAction::Share {
+            with: app,
+            name:
+                OwnedNameArgs {
+                    kind,
+                    name,
+                    namespace,
+                    report,
+                },
+        }) => {
             let context = &context.at(report.node);
-            let row = context.ask(ShareName { namespace, kind, name, app }).await?;
+            let row = context
+                .ask(ShareName {
+                    namespace,
+                    kind,
+                    name,
+                    app,
+                })
+                .await?;
             print(context, vec![row], report.form, out).await
         }
-        Some(NameAction::Move { to: app, name: OwnedNameArgs { kind, name, namespace, report } }) => {
+        Some(NameAction::Move {
+            to: app,
+            name:
+                OwnedNameArgs {
+                    kind,
+                    name,
+                    namespace,
+                    report,
+                },
+        }) => {
             let context = &context.at(report.node);
-            let row = context.ask(MoveName { namespace, kind, name, app }).await?;
+            let row = context
+                .ask(MoveName {
+                    namespace,
+                    kind,
+                    name,
+                    app,
+                })
+                .await?;
             print(context, vec![row], report.form, out).await
         }
-        Some(NameAction::Free(OwnedNameArgs { kind, name, namespace, report })) => {
+        Some(NameAction::Free(OwnedNameArgs {
+            kind,
+            name,
+            namespace,
+            report,
+        })) => {
             let context = &context.at(report.node);
-            let row = context.ask(FreeName { namespace, kind, name }).await?;
-            writeln!(std::io::stderr(), "The name is free. These were its owners:")?;
+            let row = context
+                .ask(FreeName {
+                    namespace,
+                    kind,
+                    name,
+                })
+                .await?;
+            writeln!(
+                std::io::stderr(),
+                "The name is free. These were its owners:"
+            )?;
             print(context, vec![row], report.form, out).await
         }
         None => {
             let context = &context.at(report.node);
-            let found = pages(context, ListNames { namespace, ..Default::default() }, &range).await?;
+            let found = pages(
+                context,
+                ListNames {
+                    namespace,
+                    ..Default::default()
+                },
+                &range,
+            )
+            .await?;
             print(context, found.rows, report.form, out).await
         }
     }
@@ -99,11 +163,29 @@ async fn print(
     if form == OutputForm::Json {
         table::json(&names, out)?;
     } else {
-        let rows = names.into_iter().map(|row| [row.namespace, row.kind, row.name, row.apps.join(", "), row.reason]);
+        let rows = names.into_iter().map(|row| {
+            [
+                row.namespace,
+                row.kind,
+                row.name,
+                row.apps.join(", "),
+                row.reason,
+            ]
+        });
         table::show(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
     }
-    if !context.ask(ListNames { limit: PageLimit(1), ..Default::default() }).await?.enforced {
-        writeln!(std::io::stderr(), "No node of this cluster has --name-owners, so every app may use every name.")?;
+    if !context
+        .ask(ListNames {
+            limit: PageLimit(1),
+            ..Default::default()
+        })
+        .await?
+        .enforced
+    {
+        writeln!(
+            std::io::stderr(),
+            "No node of this cluster has --name-owners, so every app may use every name."
+        )?;
     }
     Ok(0)
 }

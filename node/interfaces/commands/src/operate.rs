@@ -1,7 +1,7 @@
 //! `status`, `nodes`, `partitions`, `drain` and `leave`: commands about the cluster and its nodes.
 //!
-//! `drain` and `leave` are about the node that gets the request. The node continues by itself. The command only shows
-//! the progress, and may be interrupted and repeated.
+//! `drain` and `leave` are about the node that gets the request. The node continues by itself. The
+//! command only shows the progress, and may be interrupted and repeated.
 
 use std::io::Write;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem, ListedTransfer,
-    NodeTally, StatusAnswer,
+    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem,
+    ListedTransfer, NodeTally, StatusAnswer,
 };
 use callboard_admin::parameters::WaitSeconds;
 use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
@@ -43,15 +43,23 @@ pub struct StatusArgs {
     report: ReportArgs,
 }
 
-pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn status(
+    context: ClientContext<'_>,
+    args: StatusArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let ReportArgs { form, node } = args.report;
     let context = &context.at(node);
     if context.env.get("DAPR_HTTP_PORT").is_none() {
-        // The status names its cluster, and no other one runs here. So the user needs no message about the choice.
+        // The status names its cluster, and no other one runs here. So the user needs no message
+        // about the choice.
         context.told.call_once(|| ());
     }
-    let answer =
-        if args.wait { until_may_stop(context, args.timeout).await? } else { context.ask(GetStatus {}).await? };
+    let answer = if args.wait {
+        until_may_stop(context, args.timeout).await?
+    } else {
+        context.ask(GetStatus {}).await?
+    };
     if form == OutputForm::Json {
         return json(&answer, out);
     }
@@ -75,7 +83,8 @@ pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl
     Ok(0)
 }
 
-/// Asks until the status allows the next stop, and prints what it waits for. The node may still be starting.
+/// Asks until the status allows the next stop, and prints what it waits for. The node may still be
+/// starting.
 async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Result<StatusAnswer> {
     let mut printed = String::new();
     let asking = async {
@@ -86,7 +95,10 @@ async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Re
                     None => return Ok(answer),
                 },
                 // No wait mends a wrong token.
-                Err(error) if error.has_status(StatusCode::UNAUTHORIZED) || error.has_status(StatusCode::FORBIDDEN) => {
+                Err(error)
+                    if error.has_status(StatusCode::UNAUTHORIZED)
+                        || error.has_status(StatusCode::FORBIDDEN) =>
+                {
                     return Err(anyhow::Error::new(error));
                 }
                 Err(error) => format!("{:#}", anyhow::Error::new(error)),
@@ -100,40 +112,79 @@ async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Re
         }
     };
     let answer = tokio::time::timeout(Duration::from_secs(seconds.into()), asking).await;
-    answer.ok().with_context(|| format!("after {seconds} s, no node may be stopped yet: {printed}"))?
+    answer
+        .ok()
+        .with_context(|| format!("after {seconds} s, no node may be stopped yet: {printed}"))?
 }
 
 /// Why no node may be stopped. `None`: one may.
 fn hindrances(status: &StatusAnswer) -> Option<String> {
     (!status.may_stop).then(|| match status.problems.as_slice() {
         [] => "a node stops, or copies are moving".to_owned(),
-        problems => problems.iter().map(|problem| table::printable(&problem.what)).collect::<Vec<_>>().join("; "),
+        problems => problems
+            .iter()
+            .map(|problem| table::printable(&problem.what))
+            .collect::<Vec<_>>()
+            .join("; "),
     })
 }
 
-pub async fn nodes(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn nodes(
+    context: &ClientContext<'_>,
+    form: OutputForm,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let answer = context.ask(ListNodes::default()).await?;
     if form == OutputForm::Json {
         return json(&answer, out);
     }
-    let titles = ["NAME", "ID", "STATE", "ROLE", "ZONE", "ADDRESS", "APP", "TYPES", "LEADS", "HOLDS", "VERSION"];
+    let titles = [
+        "NAME", "ID", "STATE", "ROLE", "ZONE", "ADDRESS", "APP", "TYPES", "LEADS", "HOLDS",
+        "VERSION",
+    ];
     let rows: Vec<_> = answer.nodes.into_iter().map(node_row).collect();
     table::print(out, &titles, &rows)?;
-    writeln!(out, "\n* the node that answers. {}", may_fail(answer.storage_nodes, answer.may_fail))?;
+    writeln!(
+        out,
+        "\n* the node that answers. {}",
+        may_fail(answer.storage_nodes, answer.may_fail)
+    )?;
     print_problems(&answer.problems, out)?;
     Ok(0)
 }
 
-pub async fn partitions(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn partitions(
+    context: &ClientContext<'_>,
+    form: OutputForm,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let answer = context.ask(ListPartitions {}).await?;
     if form == OutputForm::Json {
         return json(&answer, out);
     }
-    let titles = ["PARTITION", "OWNER", "EPOCH", "LEADER", "VOTERS", "LEARNERS", "MOVING", "APPLIED", "LEASE"];
-    let groups = answer.partitions.iter().chain([&answer.meta]).chain(&answer.registry);
+    let titles = [
+        "PARTITION",
+        "OWNER",
+        "EPOCH",
+        "LEADER",
+        "VOTERS",
+        "LEARNERS",
+        "MOVING",
+        "APPLIED",
+        "LEASE",
+    ];
+    let groups = answer
+        .partitions
+        .iter()
+        .chain([&answer.meta])
+        .chain(&answer.registry);
     let rows: Vec<_> = groups.map(partition_row).collect();
     table::print(out, &titles, &rows)?;
-    let silent: Vec<_> = answer.silent.iter().map(|node| node.name.as_str()).collect();
+    let silent: Vec<_> = answer
+        .silent
+        .iter()
+        .map(|node| node.name.as_str())
+        .collect();
     if !silent.is_empty() {
         writeln!(out, "\nUp, but without an answer: {}", silent.join(", "))?;
     }
@@ -150,14 +201,30 @@ pub enum NodeOperation {
 impl NodeOperation {
     async fn ask(self, client: &OperatorClient) -> Result<DepartureAnswer, ClusterApiError> {
         match self {
-            NodeOperation::Drain => client.ask(DrainNode { node: None, wait: WAIT_SECONDS }).await,
-            NodeOperation::Leave => client.ask(LeaveCluster { node: None, wait: WAIT_SECONDS }).await,
+            NodeOperation::Drain => {
+                client
+                    .ask(DrainNode {
+                        node: None,
+                        wait: WAIT_SECONDS,
+                    })
+                    .await
+            }
+            NodeOperation::Leave => {
+                client
+                    .ask(LeaveCluster {
+                        node: None,
+                        wait: WAIT_SECONDS,
+                    })
+                    .await
+            }
         }
     }
 
     const fn done(self) -> &'static str {
         match self {
-            NodeOperation::Drain => "Drained: the node holds nothing. After a restart it takes part again.",
+            NodeOperation::Drain => {
+                "Drained: the node holds nothing. After a restart it takes part again."
+            }
             NodeOperation::Leave => "The node has left the cluster and stops.",
         }
     }
@@ -193,16 +260,24 @@ pub async fn run(
 }
 
 /// Sends one request. Repeats it if the node is busy, or has answered before.
-async fn step(client: &OperatorClient, operation: NodeOperation, begun: bool) -> anyhow::Result<DepartureAnswer> {
+async fn step(
+    client: &OperatorClient,
+    operation: NodeOperation,
+    begun: bool,
+) -> anyhow::Result<DepartureAnswer> {
     let mut tries = 0;
     loop {
         tries += 1;
         match operation.ask(client).await {
-            Err(error) if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && tries < MAX_ATTEMPTS => {}
+            Err(error)
+                if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && tries < MAX_ATTEMPTS => {}
             Err(ClusterApiError::Unanswered(_)) if begun && tries < MAX_ATTEMPTS => {}
             Err(ClusterApiError::Unanswered(error)) if begun => {
-                let what =
-                    if operation == NodeOperation::Leave { "; it may have left by now: ask another node" } else { "" };
+                let what = if operation == NodeOperation::Leave {
+                    "; it may have left by now: ask another node"
+                } else {
+                    ""
+                };
                 bail!("the node no longer answers: {error:#}{what}");
             }
             answer => return Ok(answer?),
@@ -212,8 +287,21 @@ async fn step(client: &OperatorClient, operation: NodeOperation, begun: bool) ->
 }
 
 pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyhow::Result<()> {
-    for ListedProblem { kind, severity, what, advice, since, count, .. } in problems {
-        let count = if *count > 0 { format!(", {count} in all") } else { String::new() };
+    for ListedProblem {
+        kind,
+        severity,
+        what,
+        advice,
+        since,
+        count,
+        ..
+    } in problems
+    {
+        let count = if *count > 0 {
+            format!(", {count} in all")
+        } else {
+            String::new()
+        };
         writeln!(out, "\nProblem: {}.", table::printable(what))?;
         writeln!(out, "  Since: {since}{count} ({kind}, {severity})")?;
         writeln!(out, "  To do: {}.", table::printable(advice))?;
@@ -222,24 +310,72 @@ pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyho
 }
 
 fn status_lines(status: &StatusAnswer) -> Vec<String> {
-    let StatusAnswer { name, cluster, generation, node, version, partitions, moves, .. } = status;
-    let NodeTally { storage, gateways, up, leaving, down } = status.nodes;
-    let splits = partitions.splitting_to.map(|target| format!("; splitting into {target}")).unwrap_or_default();
+    let StatusAnswer {
+        name,
+        cluster,
+        generation,
+        node,
+        version,
+        partitions,
+        moves,
+        ..
+    } = status;
+    let NodeTally {
+        storage,
+        gateways,
+        up,
+        leaving,
+        down,
+    } = status.nodes;
+    let splits = partitions
+        .splitting_to
+        .map(|target| format!("; splitting into {target}"))
+        .unwrap_or_default();
     let owned = partitions.total.saturating_sub(partitions.unowned.len());
     vec![
-        format!("Cluster     {} ({}), generation {generation}", optional(name.as_ref()), optional(cluster.as_ref())),
+        format!(
+            "Cluster     {} ({}), generation {generation}",
+            optional(name.as_ref()),
+            optional(cluster.as_ref())
+        ),
         format!("Answered by {} ({}), version {version}", node.name, node.id),
-        format!("Nodes       {up} up, {leaving} leaving, {down} down; storage {storage}, gateways {gateways}"),
-        format!("Partitions  {}, {owned} with an owner; {moves} groups moving{splits}", partitions.total),
-        format!("Links       {}", if status.mtls { "encrypted (mTLS)" } else { "open" }),
+        format!(
+            "Nodes       {up} up, {leaving} leaving, {down} down; storage {storage}, gateways \
+             {gateways}"
+        ),
+        format!(
+            "Partitions  {}, {owned} with an owner; {moves} groups moving{splits}",
+            partitions.total
+        ),
+        format!(
+            "Links       {}",
+            if status.mtls {
+                "encrypted (mTLS)"
+            } else {
+                "open"
+            }
+        ),
         may_fail(storage, status.may_fail),
     ]
 }
 
 fn transfer_line(transfer: &ListedTransfer) -> String {
-    let ListedTransfer { partition, from, to, .. } = transfer;
-    let left = transfer.seconds_left.map(|seconds| format!(", {} left", human::seconds(seconds))).unwrap_or_default();
-    let line = format!("partition {partition} from {} to {}: {}{left}", from.name, to.name, transfer.progress());
+    let ListedTransfer {
+        partition,
+        from,
+        to,
+        ..
+    } = transfer;
+    let left = transfer
+        .seconds_left
+        .map(|seconds| format!(", {} left", human::seconds(seconds)))
+        .unwrap_or_default();
+    let line = format!(
+        "partition {partition} from {} to {}: {}{left}",
+        from.name,
+        to.name,
+        transfer.progress()
+    );
     format!("Transfer    {}", table::printable(&line))
 }
 
@@ -250,18 +386,34 @@ pub fn may_fail(storage_nodes: usize, spare: usize) -> String {
     }
     match spare {
         0 => "No storage node may fail at this moment without loss of service.".to_owned(),
-        1 => "One storage node may fail at this moment without loss of service, whichever it is.".to_owned(),
-        more => format!("Any {more} storage nodes may fail at this moment without loss of service."),
+        1 => "One storage node may fail at this moment without loss of service, whichever it is."
+            .to_owned(),
+        more => {
+            format!("Any {more} storage nodes may fail at this moment without loss of service.")
+        }
     }
 }
 
 /// `None`: the storage nodes have no zones.
 fn zone_line(status: &StatusAnswer) -> Option<String> {
     let needed = status.needed_zones.as_ref()?.iter().map(String::as_str);
-    let needed: Vec<_> = needed.map(|zone| if zone.is_empty() { "the nodes without --zone" } else { zone }).collect();
+    let needed: Vec<_> = needed
+        .map(|zone| {
+            if zone.is_empty() {
+                "the nodes without --zone"
+            } else {
+                zone
+            }
+        })
+        .collect();
     Some(match needed.is_empty() {
-        true => "One zone may fail at this moment without loss of service, whichever it is.".to_owned(),
-        false => format!("Not every zone may fail at this moment. The cluster needs: {}.", needed.join(", ")),
+        true => {
+            "One zone may fail at this moment without loss of service, whichever it is.".to_owned()
+        }
+        false => format!(
+            "Not every zone may fail at this moment. The cluster needs: {}.",
+            needed.join(", ")
+        ),
     })
 }
 
@@ -276,7 +428,13 @@ fn node_row(node: ListedNode) -> Vec<String> {
         ListedNodeRole::Storage => "storage",
         ListedNodeRole::Gateway => "gateway",
     };
-    let app = node.app.map(|app| if app.healthy { app.id } else { format!("{} (unhealthy)", app.id) });
+    let app = node.app.map(|app| {
+        if app.healthy {
+            app.id
+        } else {
+            format!("{} (unhealthy)", app.id)
+        }
+    });
     vec![
         format!("{}{mark}", node.name),
         node.id,
@@ -294,8 +452,14 @@ fn node_row(node: ListedNode) -> Vec<String> {
 
 fn partition_row(group: &ListedGroup) -> Vec<String> {
     let seated = |seat: &str| {
-        let of_seat = group.replicas.iter().filter(|replica| replica.seat.as_deref() == Some(seat));
-        of_seat.map(|replica| replica.name.as_str()).collect::<Vec<_>>().join(", ")
+        let of_seat = group
+            .replicas
+            .iter()
+            .filter(|replica| replica.seat.as_deref() == Some(seat));
+        of_seat
+            .map(|replica| replica.name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     vec![
         group.partition.to_string(),
@@ -311,7 +475,11 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
 }
 
 fn progress(left: &DepartureAnswer) -> String {
-    format!("{} replicas left, {} of them leading", left.held.max(left.placed), left.led)
+    format!(
+        "{} replicas left, {} of them leading",
+        left.held.max(left.placed),
+        left.led
+    )
 }
 
 #[cfg(test)]
@@ -339,7 +507,8 @@ mod tests {
                 "Nodes       3 up, 0 leaving, 1 down; storage 3, gateways 1",
                 "Partitions  16, 15 with an owner; 2 groups moving",
                 "Links       encrypted (mTLS)",
-                "One storage node may fail at this moment without loss of service, whichever it is.",
+                "One storage node may fail at this moment without loss of service, whichever it \
+                 is.",
             ]
         );
         assert!(may_fail(3, 0).starts_with("No storage node"));
@@ -347,10 +516,19 @@ mod tests {
 
     #[test]
     fn the_status_says_whether_a_zone_may_fail() {
-        let line = |zones: &str| zone_line(&StatusAnswer { needed_zones: answer(zones), ..Default::default() });
+        let line = |zones: &str| {
+            zone_line(&StatusAnswer {
+                needed_zones: answer(zones),
+                ..Default::default()
+            })
+        };
         assert_eq!(line("null"), None);
         assert!(line("[]").unwrap().starts_with("One zone may fail"));
-        assert!(line(r#"["","a"]"#).unwrap().ends_with("needs: the nodes without --zone, a."));
+        assert!(
+            line(r#"["","a"]"#)
+                .unwrap()
+                .ends_with("needs: the nodes without --zone, a.")
+        );
     }
 
     #[test]
@@ -363,12 +541,21 @@ mod tests {
             line(r#""stage":"snapshot","done":3145728,"total":12582912,"secondsLeft":9"#),
             "Transfer    partition 3 from n1 to n4: 3.0 MiB of about 12 MiB (25 %), 9 s left"
         );
-        assert!(line(r#""stage":"log","done":1000,"total":2000"#).ends_with(": 1,000 of 2,000 log entries (50 %)"));
+        assert!(
+            line(r#""stage":"log","done":1000,"total":2000"#)
+                .ends_with(": 1,000 of 2,000 log entries (50 %)")
+        );
     }
 
     #[test]
     fn the_wait_ends_when_a_node_may_be_stopped() {
-        let why = |may_stop| hindrances(&StatusAnswer { may_fail: 0, may_stop, ..Default::default() });
+        let why = |may_stop| {
+            hindrances(&StatusAnswer {
+                may_fail: 0,
+                may_stop,
+                ..Default::default()
+            })
+        };
         assert_eq!(why(true), None, "two nodes");
         assert!(why(false).is_some());
     }
@@ -379,7 +566,22 @@ mod tests {
             r#"{"id":"a","name":"n1","zone":"","address":"h:1","role":"storage","state":"up","this":true,"sharedStore":false,
                 "app":{"id":"shop","healthy":false},"types":["Cat","Dog"],"leads":5,"holds":16,"version":null}"#,
         ));
-        assert_eq!(row, ["n1*", "a", "up", "storage", "", "h:1", "shop (unhealthy)", "Cat, Dog", "5", "16", ""]);
+        assert_eq!(
+            row,
+            [
+                "n1*",
+                "a",
+                "up",
+                "storage",
+                "",
+                "h:1",
+                "shop (unhealthy)",
+                "Cat, Dog",
+                "5",
+                "16",
+                ""
+            ]
+        );
     }
 
     #[test]
@@ -395,7 +597,11 @@ mod tests {
 
     #[test]
     fn the_progress_counts_replicas_of_the_placement_table() {
-        let left = DepartureAnswer { held: 0, placed: 3, ..Default::default() };
+        let left = DepartureAnswer {
+            held: 0,
+            placed: 3,
+            ..Default::default()
+        };
         assert_eq!(progress(&left), "3 replicas left, 0 of them leading");
     }
 }

@@ -18,22 +18,44 @@ pub struct OperatorClient {
 
 impl OperatorClient {
     pub fn new(endpoint: ApiEndpoint, token: Option<&str>) -> Self {
-        Self { endpoint, token: token.map(str::to_owned) }
+        Self {
+            endpoint,
+            token: token.map(str::to_owned),
+        }
     }
 
     /// Adds the operator's credentials.
     pub fn authorized(&self, request: EncodedRequest) -> ApiRequest {
-        let EncodedRequest { method, target, content_type, body } = request;
-        let headers = Vec::from_iter(content_type.map(|kind| ("content-type".to_owned(), kind.to_owned())));
-        ApiRequest { method: method.to_string(), path: target, headers, body }.token(self.token.as_deref())
+        let EncodedRequest {
+            method,
+            target,
+            content_type,
+            body,
+        } = request;
+        let headers =
+            Vec::from_iter(content_type.map(|kind| ("content-type".to_owned(), kind.to_owned())));
+        ApiRequest {
+            method: method.to_string(),
+            path: target,
+            headers,
+            body,
+        }
+        .token(self.token.as_deref())
     }
 }
 
 impl AdminClient for OperatorClient {
     type Error = ClusterApiError;
 
-    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
-        self.endpoint.ask(self.authorized(request)).await.map(Into::into).map_err(ClusterApiError::Unanswered)
+    async fn exchange(
+        &self,
+        request: EncodedRequest,
+    ) -> Result<http::Response<Bytes>, ClusterApiError> {
+        self.endpoint
+            .ask(self.authorized(request))
+            .await
+            .map(Into::into)
+            .map_err(ClusterApiError::Unanswered)
     }
 }
 
@@ -55,7 +77,10 @@ pub enum ClusterApiError {
     Unanswered(anyhow::Error),
     #[error("{}", refusal_text(.0))]
     Refused(AdminRefusal),
-    #[error("the node's answer cannot be read; if the node has another version, use the command of that version")]
+    #[error(
+        "the node's answer cannot be read; if the node has another version, use the command of \
+         that version"
+    )]
     Unreadable(#[source] InvalidBody),
 }
 
@@ -80,12 +105,16 @@ impl From<AdminCallError> for ClusterApiError {
 pub fn refusal_text(refusal: &AdminRefusal) -> String {
     let hint = match refusal.status {
         StatusCode::UNAUTHORIZED => {
-            " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
+            " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a \
+             storage node)"
         }
         _ => "",
     };
     if refusal.code.is_none() && refusal.message.starts_with('<') {
-        return format!("the server answered {} with a web page: name the HTTP port of a node", refusal.status);
+        return format!(
+            "the server answered {} with a web page: name the HTTP port of a node",
+            refusal.status
+        );
     }
     printable(&refusal.to_string()) + hint
 }
@@ -96,14 +125,24 @@ mod tests {
 
     #[test]
     fn an_error_of_the_api_is_shown_as_text() {
-        let text = |status, body: &str| ClusterApiError::Refused(AdminRefusal::of(status, body.as_bytes())).to_string();
+        let text = |status, body: &str| {
+            ClusterApiError::Refused(AdminRefusal::of(status, body.as_bytes())).to_string()
+        };
         for (body, reason) in [
-            (r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#, "no such reminder (ERR_X)"),
+            (
+                r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#,
+                "no such reminder (ERR_X)",
+            ),
             ("[1]", "[1]"),
             ("plain\n", "plain"),
         ] {
-            assert_eq!(text(StatusCode::NOT_FOUND, body), format!("the node answered 404 Not Found: {reason}"));
+            assert_eq!(
+                text(StatusCode::NOT_FOUND, body),
+                format!("the node answered 404 Not Found: {reason}")
+            );
         }
-        assert!(text(StatusCode::UNAUTHORIZED, "no token").contains("set CALLBOARD_OPERATOR_TOKEN"));
+        assert!(
+            text(StatusCode::UNAUTHORIZED, "no token").contains("set CALLBOARD_OPERATOR_TOKEN")
+        );
     }
 }

@@ -21,12 +21,17 @@ pub struct RowRange {
 impl RowRange {
     /// The first `limit` rows.
     pub fn first(limit: usize) -> Self {
-        Self { limit: Some(limit), after: None }
+        Self {
+            limit: Some(limit),
+            after: None,
+        }
     }
 
     /// The size of the next page after `read` rows. `None`: the user wants no more.
     pub fn next_limit(&self, read: usize) -> Option<PageLimit> {
-        let left = self.limit.map_or(usize::MAX, |limit| limit.saturating_sub(read));
+        let left = self
+            .limit
+            .map_or(usize::MAX, |limit| limit.saturating_sub(read));
         (left > 0).then_some(PageLimit(left.min(PageLimit::MAX.0)))
     }
 }
@@ -88,7 +93,10 @@ pub async fn pages<R: PagedRequest>(
     range: &RowRange,
 ) -> anyhow::Result<RowPages<R>> {
     let client = context.client()?;
-    let mut pages = RowPages::<R> { rows: Vec::new(), first: None };
+    let mut pages = RowPages::<R> {
+        rows: Vec::new(),
+        first: None,
+    };
     let mut after = range.after.clone();
     while let Some(limit) = range.next_limit(pages.rows.len()) {
         let answer = client.ask(request.page(limit, after.clone())).await?;
@@ -101,8 +109,8 @@ pub async fn pages<R: PagedRequest>(
 }
 
 impl<R: PagedRequest> RowPages<R> {
-    /// Adds the rows of an answer. Returns the cursor of the next page, or `None` at the end. A page without rows is
-    /// not the end.
+    /// Adds the rows of an answer. Returns the cursor of the next page, or `None` at the end. A
+    /// page without rows is not the end.
     fn add(&mut self, mut answer: R::Response, after: Option<&str>) -> Option<String> {
         let (rows, next) = R::take_rows(&mut answer);
         self.rows.extend(rows);
@@ -120,14 +128,33 @@ mod tests {
 
     #[test]
     fn a_page_without_rows_is_not_the_end_of_a_list() {
-        let empty = |next: &str| RemindersAnswer { next: Some(next.to_owned()), ..Default::default() };
-        let mut pages = RowPages::<ListReminders> { rows: Vec::new(), first: None };
-        let next = pages.add(RemindersAnswer { given_up: vec![GivenUpFiring::default()], ..empty("1") }, None);
+        let empty = |next: &str| RemindersAnswer {
+            next: Some(next.to_owned()),
+            ..Default::default()
+        };
+        let mut pages = RowPages::<ListReminders> {
+            rows: Vec::new(),
+            first: None,
+        };
+        let next = pages.add(
+            RemindersAnswer {
+                given_up: vec![GivenUpFiring::default()],
+                ..empty("1")
+            },
+            None,
+        );
         assert_eq!(next.as_deref(), Some("1"));
-        let last = RemindersAnswer { reminders: vec![ReminderListing::default()], ..Default::default() };
+        let last = RemindersAnswer {
+            reminders: vec![ReminderListing::default()],
+            ..Default::default()
+        };
         assert_eq!((pages.add(last, Some("1")), pages.rows.len()), (None, 1));
         assert_eq!(pages.add(empty("3"), Some("3")), None);
-        assert_eq!(pages.first.unwrap().given_up.len(), 1, "the other fields are those of the first page");
+        assert_eq!(
+            pages.first.unwrap().given_up.len(),
+            1,
+            "the other fields are those of the first page"
+        );
     }
 
     #[test]
@@ -139,9 +166,22 @@ mod tests {
 
     #[test]
     fn a_query_has_only_the_given_parts_and_escapes_them() {
-        let request = ListActors { actor_type: Some("a&b".into()), prefix: Some("x||".into()), ..Default::default() };
-        let page = request.page(PageLimit(3), Some("c".into())).encode(()).unwrap();
-        assert_eq!(page.target, "/cluster/v1/actors?type=a%26b&prefix=x%7C%7C&limit=3&after=c");
-        assert_eq!(ListTopics::default().encode(()).unwrap().target, "/cluster/v1/topics");
+        let request = ListActors {
+            actor_type: Some("a&b".into()),
+            prefix: Some("x||".into()),
+            ..Default::default()
+        };
+        let page = request
+            .page(PageLimit(3), Some("c".into()))
+            .encode(())
+            .unwrap();
+        assert_eq!(
+            page.target,
+            "/cluster/v1/actors?type=a%26b&prefix=x%7C%7C&limit=3&after=c"
+        );
+        assert_eq!(
+            ListTopics::default().encode(()).unwrap().target,
+            "/cluster/v1/topics"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Tells the user of a long command how far it is, and how long the rest may take.
 //!
-//! The text goes to stderr. A terminal gets one line that changes, and a log gets a line from time to time. A command
-//! that ends within a second prints nothing.
+//! The text goes to stderr. A terminal gets one line that changes, and a log gets a line from time
+//! to time. A command that ends within a second prints nothing.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -29,7 +29,13 @@ pub struct ProgressLine {
 impl ProgressLine {
     pub fn new() -> Self {
         let (now, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
-        Self { title: String::new(), began: (now, 0.0), next: now + ON_TERMINAL, is_terminal, is_shown: false }
+        Self {
+            title: String::new(),
+            began: (now, 0.0),
+            next: now + ON_TERMINAL,
+            is_terminal,
+            is_shown: false,
+        }
     }
 
     /// `fraction`: from 0 to 1. Another `title` begins another phase, with an estimate of its own.
@@ -41,8 +47,18 @@ impl ProgressLine {
         if now < self.next {
             return;
         }
-        self.next = now + if self.is_terminal { ON_TERMINAL } else { IN_LOG };
-        let line = text(title, fraction, detail, time_left(now - self.began.0, self.began.1, fraction));
+        self.next = now
+            + if self.is_terminal {
+                ON_TERMINAL
+            } else {
+                IN_LOG
+            };
+        let line = text(
+            title,
+            fraction,
+            detail,
+            time_left(now - self.began.0, self.began.1, fraction),
+        );
         self.is_shown = self.is_terminal;
         // The line may be lost if stderr is closed.
         let _ = match self.is_terminal {
@@ -68,13 +84,22 @@ impl Drop for ProgressLine {
 /// Assumes that the work goes on as fast as it has. `None`: nothing was done in `spent`.
 fn time_left(spent: Duration, from: f64, to: f64) -> Option<Duration> {
     let seconds = spent.as_secs_f64() * (1.0 - to) / (to - from);
-    Duration::try_from_secs_f64(seconds).ok().filter(|_| to > from)
+    Duration::try_from_secs_f64(seconds)
+        .ok()
+        .filter(|_| to > from)
 }
 
 fn text(title: &str, fraction: f64, detail: &str, left: Option<Duration>) -> String {
     let left = left.map(|left| format!("about {} left", human::seconds(left.as_secs().max(1))));
-    let parts = [format!("{:.0} %", (fraction.clamp(0.0, 1.0) * 100.0).floor()), detail.to_owned()];
-    let parts: Vec<_> = parts.into_iter().chain(left).filter(|part| !part.is_empty()).collect();
+    let parts = [
+        format!("{:.0} %", (fraction.clamp(0.0, 1.0) * 100.0).floor()),
+        detail.to_owned(),
+    ];
+    let parts: Vec<_> = parts
+        .into_iter()
+        .chain(left)
+        .filter(|part| !part.is_empty())
+        .collect();
     format!("{title}: {}", parts.join(", "))
 }
 
@@ -84,9 +109,22 @@ mod tests {
 
     #[test]
     fn the_time_left_follows_from_the_speed_so_far() {
-        let line = |seconds, from, to| text("Reading", to, "7 rows", time_left(Duration::from_secs(seconds), from, to));
-        assert_eq!(line(10, 0.0, 0.25), "Reading: 25 %, 7 rows, about 30 s left");
-        assert_eq!(line(300, 0.25, 0.5), "Reading: 50 %, 7 rows, about 10 min left");
+        let line = |seconds, from, to| {
+            text(
+                "Reading",
+                to,
+                "7 rows",
+                time_left(Duration::from_secs(seconds), from, to),
+            )
+        };
+        assert_eq!(
+            line(10, 0.0, 0.25),
+            "Reading: 25 %, 7 rows, about 30 s left"
+        );
+        assert_eq!(
+            line(300, 0.25, 0.5),
+            "Reading: 50 %, 7 rows, about 10 min left"
+        );
         assert_eq!(line(10, 0.5, 0.5), "Reading: 50 %, 7 rows");
         assert_eq!(line(0, 0.0, 0.0), "Reading: 0 %, 7 rows");
     }

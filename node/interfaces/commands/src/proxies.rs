@@ -13,7 +13,9 @@ use callboard_ingress_core::bundle::{BundleKind, ProblemList};
 use callboard_ingress_core::flow::compile;
 use callboard_ingress_core::routing::ProxyTable;
 use callboard_ingress_server::deployments::{caller_of, shared_flows};
-use callboard_ingress_server::sources::{BundleSource, bundles_below, read_bundle, read_environment};
+use callboard_ingress_server::sources::{
+    BundleSource, bundles_below, read_bundle, read_environment,
+};
 use callboard_util::human;
 use clap::{Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -84,18 +86,29 @@ pub struct DeploymentArgs {
     node: NodeSelector,
 }
 
-pub async fn run(context: ClientContext<'_>, command: ProxyCommand, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    command: ProxyCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     match command {
         ProxyCommand::List(report) => list(&context.at(report.node), report.form, out).await,
-        ProxyCommand::Deploy { bundle, revision, to } => {
+        ProxyCommand::Deploy {
+            bundle,
+            revision,
+            to,
+        } => {
             let context = &context.at(to.node);
             let place = place_of(context, to.env).await?;
             match revision {
                 Some(revision) => {
                     let name = bundle.display().to_string();
-                    let deployed = deploy_revision(context, "apis", (&name, revision), &place).await;
+                    let deployed =
+                        deploy_revision(context, "apis", (&name, revision), &place).await;
                     if deployed.is_err() {
-                        deploy_revision(context, "sharedflows", (&name, revision), &place).await.or(deployed)?;
+                        deploy_revision(context, "sharedflows", (&name, revision), &place)
+                            .await
+                            .or(deployed)?;
                     }
                     writeln!(out, "Revision {revision} of {name} is deployed in {place}")?;
                     Ok(0)
@@ -106,23 +119,40 @@ pub async fn run(context: ClientContext<'_>, command: ProxyCommand, out: &mut im
         ProxyCommand::Undeploy { name, from } => {
             let context = &context.at(from.node);
             let place = place_of(context, from.env).await?;
-            let path = |kind| format!("/v1/o/callboard/e/{}/{kind}/{}/deployments", encode(&place), encode(&name));
-            if ask(context, "DELETE", path("apis"), Vec::new()).await.is_err() {
+            let path = |kind| {
+                format!(
+                    "/v1/o/callboard/e/{}/{kind}/{}/deployments",
+                    encode(&place),
+                    encode(&name)
+                )
+            };
+            if ask(context, "DELETE", path("apis"), Vec::new())
+                .await
+                .is_err()
+            {
                 ask(context, "DELETE", path("sharedflows"), Vec::new()).await?;
             }
             writeln!(out, "{name} is not served any more")?;
             Ok(0)
         }
-        ProxyCommand::Check { bundles, environment } => check(&bundles, environment.as_deref(), out),
+        ProxyCommand::Check {
+            bundles,
+            environment,
+        } => check(&bundles, environment.as_deref(), out),
         ProxyCommand::Trace { name, wait, report } => {
             trace(&context.at(report.node), &name, wait, report.form, out).await
         }
         ProxyCommand::Environment { file, node } => {
-            // The cluster gets the texts of certificates and keys, not the names of files on this machine.
-            // `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them itself.
+            // The cluster gets the texts of certificates and keys, not the names of files on this
+            // machine. `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them
+            // itself.
             let environment = read_environment(Some(&file))?;
             let text = serde_json::to_vec_pretty(&environment.settings)?;
-            context.at(node).send(SetEnvironment {}, text.into()).await.map_err(only_message)?;
+            context
+                .at(node)
+                .send(SetEnvironment {}, text.into())
+                .await
+                .map_err(only_message)?;
             writeln!(out, "The cluster has the environment of {}", file.display())?;
             Ok(0)
         }
@@ -134,21 +164,44 @@ fn encode(text: &str) -> String {
 }
 
 /// Sends a request to Apigee's management API, which is no part of the cluster API.
-async fn ask(context: &ClientContext<'_>, method: &str, path: String, body: Vec<u8>) -> anyhow::Result<ApiAnswer> {
-    let request = ApiRequest { method: method.to_owned(), path, headers: Vec::new(), body: body.into() };
-    let answer = context.endpoint()?.ask(request.token(context.token())).await?;
+async fn ask(
+    context: &ClientContext<'_>,
+    method: &str,
+    path: String,
+    body: Vec<u8>,
+) -> anyhow::Result<ApiAnswer> {
+    let request = ApiRequest {
+        method: method.to_owned(),
+        path,
+        headers: Vec::new(),
+        body: body.into(),
+    };
+    let answer = context
+        .endpoint()?
+        .ask(request.token(context.token()))
+        .await?;
     if answer.status.is_success() {
         return Ok(answer);
     }
-    Err(anyhow!(AdminRefusal::of(answer.status, &answer.body).message))
+    Err(anyhow!(
+        AdminRefusal::of(answer.status, &answer.body).message
+    ))
 }
 
 /// Shows a refusal of the cluster API like one of the management API.
 fn only_message(error: ClusterApiError) -> anyhow::Error {
-    if let ClusterApiError::Refused(refusal) = error { anyhow!(refusal.message) } else { error.into() }
+    if let ClusterApiError::Refused(refusal) = error {
+        anyhow!(refusal.message)
+    } else {
+        error.into()
+    }
 }
 
-async fn list(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
+async fn list(
+    context: &ClientContext<'_>,
+    form: OutputForm,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let answer = context.ask(ListProxies {}).await.map_err(only_message)?;
     if form == OutputForm::Json {
         return table::json(&answer, out);
@@ -156,16 +209,28 @@ async fn list(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Writ
     if answer.port.is_none() {
         writeln!(
             out,
-            "This node serves no proxies: it has no --ingress-port. --app-id or --address asks another one."
+            "This node serves no proxies: it has no --ingress-port. --app-id or --address asks \
+             another one."
         )?;
         return Ok(0);
     }
     let row = |proxy: DeployedProxyRow| {
         let state = proxy.error.unwrap_or_else(|| "served".to_owned());
-        vec![proxy.name, proxy.kind, proxy.revision.to_string(), proxy.environment, proxy.paths.join(" "), state]
+        vec![
+            proxy.name,
+            proxy.kind,
+            proxy.revision.to_string(),
+            proxy.environment,
+            proxy.paths.join(" "),
+            state,
+        ]
     };
     let rows: Vec<_> = answer.proxies.into_iter().map(row).collect();
-    table::print(out, &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"], &rows)?;
+    table::print(
+        out,
+        &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"],
+        &rows,
+    )?;
     Ok(0)
 }
 
@@ -174,24 +239,44 @@ async fn place_of(context: &ClientContext<'_>, given: Option<String>) -> anyhow:
     if let Some(place) = given {
         return Ok(place);
     }
-    Ok(context.ask(ListProxies {}).await.map_err(only_message)?.environment)
+    Ok(context
+        .ask(ListProxies {})
+        .await
+        .map_err(only_message)?
+        .environment)
 }
 
-async fn deploy(context: &ClientContext<'_>, path: &Path, place: &str, out: &mut impl Write) -> anyhow::Result<u8> {
-    let BundleSource { kind, name, files, .. } = read_bundle(path)?;
+async fn deploy(
+    context: &ClientContext<'_>,
+    path: &Path,
+    place: &str,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let BundleSource {
+        kind, name, files, ..
+    } = read_bundle(path)?;
     let kind = match kind {
         BundleKind::Proxy => "apis",
         BundleKind::SharedFlow => "sharedflows",
     };
-    let import = format!("/v1/o/callboard/{kind}?action=import&name={}", encode(&name));
+    let import = format!(
+        "/v1/o/callboard/{kind}?action=import&name={}",
+        encode(&name)
+    );
     let imported = ask(context, "POST", import, files.to_zip()?).await?;
     let imported: Value = serde_json::from_slice(&imported.body)?;
-    let revision = imported["revision"].as_str().and_then(|number| number.parse().ok()).unwrap_or_default();
+    let revision = imported["revision"]
+        .as_str()
+        .and_then(|number| number.parse().ok())
+        .unwrap_or_default();
     let warnings = match deploy_revision(context, kind, (&name, revision), place).await {
         Ok(warnings) => warnings,
         Err(refused) => {
             // Removes what this command has imported. The node keeps a revision that is deployed.
-            let path = format!("/v1/o/callboard/{kind}/{}/revisions/{revision}", encode(&name));
+            let path = format!(
+                "/v1/o/callboard/{kind}/{}/revisions/{revision}",
+                encode(&name)
+            );
             let _ = ask(context, "DELETE", path, Vec::new()).await;
             return Err(refused);
         }
@@ -211,27 +296,45 @@ async fn deploy_revision(
 ) -> anyhow::Result<Vec<String>> {
     let (place, name) = (encode(place), encode(name));
     let path = format!("/v1/o/callboard/e/{place}/{kind}/{name}/revisions/{revision}/deployments");
-    let answer: Value = serde_json::from_slice(&ask(context, "POST", path, Vec::new()).await?.body)?;
+    let answer: Value =
+        serde_json::from_slice(&ask(context, "POST", path, Vec::new()).await?.body)?;
     Ok(serde_json::from_value(answer["warnings"].clone()).unwrap_or_default())
 }
 
 /// Prints a line for each bundle, with its errors and warnings, and then the counts.
 ///
-/// Bundles that the user names must be able to run together. Those that are found in a folder are checked one by one,
-/// because unrelated bundles often have the same path.
-fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) -> anyhow::Result<u8> {
+/// Bundles that the user names must be able to run together. Those that are found in a folder are
+/// checked one by one, because unrelated bundles often have the same path.
+fn check(
+    paths: &[PathBuf],
+    environment: Option<&Path>,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let environment = read_environment(environment)?;
     let with_found = paths.iter().flat_map(|path| match bundles_below(path) {
         found if found.is_empty() => vec![path.clone()],
         found => found,
     });
-    let read: Vec<_> = with_found.map(|path| (path.clone(), read_bundle(&path))).collect();
-    let known: Vec<BundleSource> = read.iter().filter_map(|(_, bundle)| bundle.as_ref().ok().cloned()).collect();
+    let read: Vec<_> = with_found
+        .map(|path| (path.clone(), read_bundle(&path)))
+        .collect();
+    let known: Vec<BundleSource> = read
+        .iter()
+        .filter_map(|(_, bundle)| bundle.as_ref().ok().cloned())
+        .collect();
     let (all_shared, mut proxies, mut broken) = (shared_flows(&known), Vec::new(), 0);
     // A shared flow with mistakes is not deployed, so a proxy that calls it can be.
     let mut shared = all_shared.clone();
-    for flow in known.iter().filter(|bundle| bundle.kind == BundleKind::SharedFlow) {
-        if compile(caller_of(flow).source(&all_shared, &environment.settings), &mut ProblemList::default()).is_none() {
+    for flow in known
+        .iter()
+        .filter(|bundle| bundle.kind == BundleKind::SharedFlow)
+    {
+        if compile(
+            caller_of(flow).source(&all_shared, &environment.settings),
+            &mut ProblemList::default(),
+        )
+        .is_none()
+        {
             shared.remove(&flow.name);
         }
     }
@@ -242,23 +345,28 @@ fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) ->
             Ok(bundle) if bundle.kind == BundleKind::SharedFlow => {
                 let mut shared = shared.clone();
                 shared.insert(bundle.name.clone(), bundle.files.clone());
-                let called = compile(caller_of(bundle).source(&shared, &environment.settings), &mut problems);
+                let called = compile(
+                    caller_of(bundle).source(&shared, &environment.settings),
+                    &mut problems,
+                );
                 called.is_none().then(|| problems.to_string())
             }
-            Ok(bundle) => match compile(bundle.source(&shared, &environment.settings), &mut problems) {
-                Some(proxy) if !paths.contains(path) => {
-                    ProxyTable::new([Arc::new(proxy)]).err().map(|conflict| conflict.to_string())
+            Ok(bundle) => {
+                match compile(bundle.source(&shared, &environment.settings), &mut problems) {
+                    Some(proxy) if !paths.contains(path) => ProxyTable::new([Arc::new(proxy)])
+                        .err()
+                        .map(|conflict| conflict.to_string()),
+                    Some(proxy) => {
+                        proxies.push(Arc::new(proxy));
+                        let conflict = ProxyTable::new(proxies.iter().cloned()).err();
+                        conflict.map(|conflict| {
+                            proxies.pop();
+                            conflict.to_string()
+                        })
+                    }
+                    None => Some(problems.to_string()),
                 }
-                Some(proxy) => {
-                    proxies.push(Arc::new(proxy));
-                    let conflict = ProxyTable::new(proxies.iter().cloned()).err();
-                    conflict.map(|conflict| {
-                        proxies.pop();
-                        conflict.to_string()
-                    })
-                }
-                None => Some(problems.to_string()),
-            },
+            }
         };
         match (failure, bundle) {
             (None, Ok(bundle)) => writeln!(out, "ok      {} ({})", bundle.name, path.display())?,
@@ -273,7 +381,12 @@ fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) ->
         }
     }
     if read.len() > 1 {
-        writeln!(out, "{} bundles: {} can be deployed, {broken} cannot", read.len(), read.len() - broken)?;
+        writeln!(
+            out,
+            "{} bundles: {} can be deployed, {broken} cannot",
+            read.len(),
+            read.len() - broken
+        )?;
     }
     if broken > 0 {
         bail!("{broken} of {} bundles cannot be deployed", read.len());
@@ -288,17 +401,34 @@ async fn trace(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let answer = context.ask(TraceProxy { name: name.to_owned(), wait: Some(wait) }).await.map_err(only_message)?;
+    let answer = context
+        .ask(TraceProxy {
+            name: name.to_owned(),
+            wait: Some(wait),
+        })
+        .await
+        .map_err(only_message)?;
     if form == OutputForm::Json {
         return table::json(&answer, out);
     }
-    writeln!(out, "{}: {} in {} ms", answer.request, answer.status, answer.took)?;
+    writeln!(
+        out,
+        "{}: {} in {} ms",
+        answer.request, answer.status, answer.took
+    )?;
     for step in &answer.steps {
         let skipped = if step.skipped { " (skipped)" } else { "" };
-        writeln!(out, "{:>6} ms  {} / {}{skipped}, {} ms", step.begun, step.flow, step.step, step.took)?;
+        writeln!(
+            out,
+            "{:>6} ms  {} / {}{skipped}, {} ms",
+            step.begun, step.flow, step.step, step.took
+        )?;
         for (variables, sign) in [(&step.read, "<"), (&step.written, ">")] {
             for variable in variables {
-                let value = variable.value.as_deref().map_or("(unset)".to_owned(), one_line);
+                let value = variable
+                    .value
+                    .as_deref()
+                    .map_or("(unset)".to_owned(), one_line);
                 writeln!(out, "             {sign} {} = {value}", variable.name)?;
             }
         }

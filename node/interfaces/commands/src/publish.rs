@@ -16,7 +16,13 @@ use crate::operator_client::refusal_text;
 #[derive(Debug, Args)]
 pub struct PublishArgs {
     /// The app that publishes, where several nodes run
-    #[arg(long, short = 'i', visible_alias = "app-id", value_name = "ID", conflicts_with = "address")]
+    #[arg(
+        long,
+        short = 'i',
+        visible_alias = "app-id",
+        value_name = "ID",
+        conflicts_with = "address"
+    )]
     publish_app_id: Option<String>,
     /// The pub/sub component
     #[arg(long, short, value_name = "NAME", default_value = "pubsub")]
@@ -33,13 +39,17 @@ pub struct PublishArgs {
     /// Metadata, such as '{"partitionKey":"a","ttlInSeconds":60}'
     #[arg(long, short, value_name = "JSON")]
     metadata: Option<String>,
-    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
-    /// that CALLBOARD_CA_FILE names
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the
+    /// file that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }
 
-pub async fn run(context: ClientContext<'_>, args: PublishArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: PublishArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let body = match &args.data_file {
         Some(file) => std::fs::read(file).with_context(|| format!("--data-file {file}"))?,
         None => args.data.unwrap_or_default().into_bytes(),
@@ -47,15 +57,32 @@ pub async fn run(context: ClientContext<'_>, args: PublishArgs, out: &mut impl W
     let query = query(args.metadata.as_deref().unwrap_or("{}"))?;
     let request = ApiRequest {
         method: "POST".to_owned(),
-        path: format!("/v1.0/publish/{}/{}{query}", escaped(&args.pubsub), escaped(&args.topic)),
+        path: format!(
+            "/v1.0/publish/{}/{}{query}",
+            escaped(&args.pubsub),
+            escaped(&args.topic)
+        ),
         headers: vec![("content-type".to_owned(), content_type(&body).to_owned())],
         body: body.into(),
     };
     // The app's id decides the event's source and its scopes, so no other node may take its place.
-    let context = context.at(NodeSelector { app_id: args.publish_app_id, address: args.address });
-    let answer = context.endpoint()?.ask(request.api_token(context.api_token())).await?;
-    anyhow::ensure!(answer.status != http::StatusCode::UNAUTHORIZED, "the node needs its token in DAPR_API_TOKEN");
-    anyhow::ensure!(answer.status.is_success(), "{}", refusal_text(&AdminRefusal::of(answer.status, &answer.body)));
+    let context = context.at(NodeSelector {
+        app_id: args.publish_app_id,
+        address: args.address,
+    });
+    let answer = context
+        .endpoint()?
+        .ask(request.api_token(context.api_token()))
+        .await?;
+    anyhow::ensure!(
+        answer.status != http::StatusCode::UNAUTHORIZED,
+        "the node needs its token in DAPR_API_TOKEN"
+    );
+    anyhow::ensure!(
+        answer.status.is_success(),
+        "{}",
+        refusal_text(&AdminRefusal::of(answer.status, &answer.body))
+    );
     match context.program {
         ProgramName::Dapr => writeln!(out, "✅  Event published successfully")?,
         ProgramName::Callboard | ProgramName::Daprd => {}
@@ -66,17 +93,30 @@ pub async fn run(context: ClientContext<'_>, args: PublishArgs, out: &mut impl W
 /// Data with the main fields of a CloudEvent is sent as one.
 fn content_type(body: &[u8]) -> &'static str {
     let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
-    let is_envelope = ["id", "source", "specversion", "type", "data"].iter().all(|name| fields.contains_key(*name));
-    if is_envelope { "application/cloudevents+json" } else { "application/json" }
+    let is_envelope = ["id", "source", "specversion", "type", "data"]
+        .iter()
+        .all(|name| fields.contains_key(*name));
+    if is_envelope {
+        "application/cloudevents+json"
+    } else {
+        "application/json"
+    }
 }
 
 fn query(metadata: &str) -> anyhow::Result<String> {
-    let entries: Map<String, Value> = serde_json::from_str(metadata).context("--metadata is no JSON object")?;
+    let entries: Map<String, Value> =
+        serde_json::from_str(metadata).context("--metadata is no JSON object")?;
     let mut query = String::new();
     for (name, value) in &entries {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
         let separator = if query.is_empty() { '?' } else { '&' };
-        query.push_str(&format!("{separator}metadata.{}={}", escaped(name), escaped(&text)));
+        query.push_str(&format!(
+            "{separator}metadata.{}={}",
+            escaped(name),
+            escaped(&text)
+        ));
     }
     Ok(query)
 }
@@ -92,7 +132,10 @@ mod tests {
     #[test]
     fn metadata_becomes_a_query_and_a_whole_cloud_event_keeps_its_envelope() {
         assert_eq!(query("{}").unwrap(), "");
-        assert_eq!(query(r#"{"key":"a&b","ttl":60}"#).unwrap(), "?metadata.key=a%26b&metadata.ttl=60");
+        assert_eq!(
+            query(r#"{"key":"a&b","ttl":60}"#).unwrap(),
+            "?metadata.key=a%26b&metadata.ttl=60"
+        );
         assert!(query("key=a").is_err());
         let whole = br#"{"id":"1","source":"s","specversion":"1.0","type":"t","data":7}"#;
         assert_eq!(content_type(whole), "application/cloudevents+json");

@@ -1,7 +1,7 @@
 //! `recover`: makes the cluster work again after nodes were lost for good.
 //!
-//! Without its flag it only prints what would be lost. With the flag the remaining nodes restart, and the command waits
-//! until they serve.
+//! Without its flag it only prints what would be lost. With the flag the remaining nodes restart,
+//! and the command waits until they serve.
 
 use std::io::Write;
 use std::time::Duration;
@@ -30,14 +30,23 @@ pub struct RecoverArgs {
     report: ReportArgs,
 }
 
-pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: RecoverArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let ReportArgs { form, node } = args.report;
     let context = &context.at(node);
-    let answer =
-        context.ask(RecoverCluster { accept: args.accept_data_loss.then_some(AcceptedLoss::DataLoss) }).await?;
+    let answer = context
+        .ask(RecoverCluster {
+            accept: args.accept_data_loss.then_some(AcceptedLoss::DataLoss),
+        })
+        .await?;
     match form {
         OutputForm::Json => drop(json(&answer, out)?),
-        OutputForm::Table => lines(&answer).iter().try_for_each(|line| writeln!(out, "{line}"))?,
+        OutputForm::Table => lines(&answer)
+            .iter()
+            .try_for_each(|line| writeln!(out, "{line}"))?,
     }
     if !args.accept_data_loss {
         if form == OutputForm::Table {
@@ -55,7 +64,10 @@ pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl W
     }
     served(context, answer.generation).await?;
     if form == OutputForm::Table {
-        writeln!(out, "\nThe cluster works again: every partition has an owner.")?;
+        writeln!(
+            out,
+            "\nThe cluster works again: every partition has an owner."
+        )?;
     }
     Ok(0)
 }
@@ -65,21 +77,34 @@ async fn served(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<
     for _ in 0..MAX_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The node does not answer while it restarts.
-        let Ok(status) = context.ask(GetStatus {}).await else { continue };
+        let Ok(status) = context.ask(GetStatus {}).await else {
+            continue;
+        };
         if status.generation == generation && status.partitions.unowned.is_empty() {
             return Ok(());
         }
     }
-    bail!("the recovery has begun, and not every partition has an owner yet: `callboard status` says what is missing")
+    bail!(
+        "the recovery has begun, and not every partition has an owner yet: `callboard status` \
+         says what is missing"
+    )
 }
 
 fn lines(answer: &RecoveryAnswer) -> Vec<String> {
-    let node =
-        |node: &RecoveryNode| format!("  {} ({})", optional(node.name.as_ref()), optional(node.address.as_ref()));
+    let node = |node: &RecoveryNode| {
+        format!(
+            "  {} ({})",
+            optional(node.name.as_ref()),
+            optional(node.address.as_ref())
+        )
+    };
     let mut lines = vec!["These nodes do not answer, and are given up for good:".to_owned()];
     lines.extend(answer.lost.iter().map(node));
     if !answer.alone.is_empty() {
-        lines.push("Groups that have lost their majority continue with the latest copy that is left:".to_owned());
+        lines.push(
+            "Groups that have lost their majority continue with the latest copy that is left:"
+                .to_owned(),
+        );
         let mut by_node: Vec<(String, Vec<String>)> = Vec::new();
         for row in &answer.alone {
             let name = optional(row.node.name.as_ref());
@@ -89,16 +114,29 @@ fn lines(answer: &RecoveryAnswer) -> Vec<String> {
                 None => by_node.push((name, vec![group])),
             }
         }
-        lines.extend(by_node.iter().map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))));
+        lines.extend(
+            by_node
+                .iter()
+                .map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))),
+        );
     }
-    let gone = answer.gone.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+    let gone = answer
+        .gone
+        .iter()
+        .map(u32::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     if !gone.is_empty() {
-        lines.push(format!("Nothing is left of these partitions, and they begin empty: {gone}"));
+        lines.push(format!(
+            "Nothing is left of these partitions, and they begin empty: {gone}"
+        ));
     }
     lines.extend(
         [
-            "What was acknowledged and had not reached those copies is lost: mostly the last moments before the failure.",
-            "The lost nodes are refused from then on, with all that they hold; they join again with an empty data directory and --join.",
+            "What was acknowledged and had not reached those copies is lost: mostly the last \
+             moments before the failure.",
+            "The lost nodes are refused from then on, with all that they hold; they join again \
+             with an empty data directory and --join.",
             "If enough of them can still come back, start them instead: then nothing is lost.",
         ]
         .map(str::to_owned),
@@ -122,6 +160,9 @@ mod tests {
         for line in ["  n2 (10.0.0.2:50002)", "  on n1: meta, 0"] {
             assert!(lines.iter().any(|printed| printed == line), "{lines:#?}");
         }
-        assert!(lines.iter().any(|line| line.contains("begin empty: 3, 7")), "{lines:#?}");
+        assert!(
+            lines.iter().any(|line| line.contains("begin empty: 3, 7")),
+            "{lines:#?}"
+        );
     }
 }

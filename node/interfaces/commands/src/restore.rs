@@ -1,8 +1,10 @@
 //! `restore`: brings a backup into a running cluster, or only some actors of it.
 //!
-//! 1. Ask the cluster what it has. A whole backup needs an empty one, `--overwrite`, or the mark of the same restore.
+//! 1. Ask the cluster what it has. A whole backup needs an empty one, `--overwrite`, or the mark of
+//!    the same restore.
 //! 2. Read and check the whole backup. Until here nothing is written.
-//! 3. Begin a run. The cluster holds what the restore covers, checks again what it has, and raises its revisions.
+//! 3. Begin a run. The cluster holds what the restore covers, checks again what it has, and raises
+//!    its revisions.
 //! 4. Give the rows to the loader, which keeps a mark of its progress in the cluster.
 //! 5. Complete the run. The cluster serves the data.
 //!
@@ -15,16 +17,20 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use callboard_admin::body::RawJson;
 use callboard_admin::client::AdminClient;
-use callboard_admin::requests::{AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget};
+use callboard_admin::requests::{
+    AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget,
+};
 use callboard_backup::{
-    BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
+    BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint,
+    time_text,
 };
 use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
 use callboard_types::{
-    COMPANIONS_NAMESPACE, ShardKey, Timestamp, bucket, is_of_actor_keys, is_of_topics, target_namespace,
+    COMPANIONS_NAMESPACE, ShardKey, Timestamp, bucket, is_of_actor_keys, is_of_topics,
+    target_namespace,
 };
 use callboard_util::human::size;
 use chrono::DateTime;
@@ -40,15 +46,19 @@ use crate::table::printable;
 
 /// The progress is shown again after this many rows.
 const SHOWN_EVERY: usize = 256;
-const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its data answers 503. Run \
-                          the same command again, or `callboard restore --abandon`";
-/// The shard of such an event is `PartitionMap::shard_beside`, and events keep their order only within one shard.
-const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to other shards than in the backup, so their new events can \
-                                overtake their restored ones. To keep the order, let them publish nothing until `callboard topics` \
-                                shows no lag. If you back this cluster up before that, the same holds after a restore of that \
-                                backup. See `callboard help backup-restore`.";
-const CHILDREN_STAY: &str = "Warning: a child workflow is restored only if --type and --id cover it, too. If another child has \
-                             ended since the backup, its parent waits for ever. `callboard workflows show` names such a child.";
+const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its \
+                          data answers 503. Run the same command again, or `callboard restore \
+                          --abandon`";
+/// The shard of such an event is `PartitionMap::shard_beside`, and events keep their order only
+/// within one shard.
+const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to other shards than in \
+     the backup, so their new events can overtake their restored ones. To keep the order, let \
+     them publish nothing until `callboard topics` shows no lag. If you back this cluster up \
+     before that, the same holds after a restore of that backup. See `callboard help \
+     backup-restore`.";
+const CHILDREN_STAY: &str = "Warning: a child workflow is restored only if --type and --id cover \
+                             it, too. If another child has ended since the backup, its parent \
+                             waits for ever. `callboard workflows show` names such a child.";
 const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no actor was changed";
 
 #[derive(Debug, Args)]
@@ -56,7 +66,8 @@ const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no act
 pub struct RestoreArgs {
     #[command(flatten)]
     place: Option<BackupPlaceArgs>,
-    /// Give up the restore that runs or was interrupted; the cluster then serves the part that it has
+    /// Give up the restore that runs or was interrupted; the cluster then serves the part that it
+    /// has
     #[arg(long, conflicts_with_all = ["url", "key_file", "at", "type", "overwrite"])]
     abandon: bool,
     /// Restore this moment, such as 2026-03-01T14:30:00Z; without this the latest one
@@ -74,7 +85,8 @@ pub struct RestoreArgs {
 /// Which rows of the backup the user wants.
 #[derive(Debug, Clone, Default, Args)]
 struct RestoredRows {
-    /// Only actors of this type, also while the cluster serves; each becomes as it was. Can be repeated
+    /// Only actors of this type, also while the cluster serves; each becomes as it was. Can be
+    /// repeated
     #[arg(id = "type", long = "type", value_name = "TYPE")]
     types: Vec<String>,
     /// Only the actor with this id. Can be repeated
@@ -97,7 +109,8 @@ struct UnseenNames {
     ids: BTreeSet<String>,
 }
 
-/// What the names of the wanted rows show. Rows that were deleted before the restored moment count, too.
+/// What the names of the wanted rows show. Rows that were deleted before the restored moment count,
+/// too.
 #[derive(Default)]
 struct BackupContents {
     /// Those of the actors that `--type` names.
@@ -106,20 +119,39 @@ struct BackupContents {
     has_topics: bool,
 }
 
-pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let RestoreArgs { place, abandon, at, rows: wanted, overwrite, node } = args;
+pub async fn run(
+    context: ClientContext<'_>,
+    args: RestoreArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let RestoreArgs {
+        place,
+        abandon,
+        at,
+        rows: wanted,
+        overwrite,
+        node,
+    } = args;
     let context = context.at(node);
-    let store = place.filter(|_| !abandon).map(|place| place.open(context.env)).transpose()?;
+    let store = place
+        .filter(|_| !abandon)
+        .map(|place| place.open(context.env))
+        .transpose()?;
     let node = context.client()?;
     let client = ImportClient::new(node.clone());
-    let Some(store) = store else { return give_up(&client, out).await };
+    let Some(store) = store else {
+        return give_up(&client, out).await;
+    };
     let target: RestoreTarget = parsed(client.ask(InspectRestoreTarget {}).await)?;
     let point = choose(&store, at, &wanted, overwrite, &target).await?;
     let mut request = RestoreRequest {
         plan: wanted.plan(&point, at, target.open.as_ref()),
         sequence: env!("CARGO_PKG_VERSION").to_owned(),
         overwrite,
-        highest: point.summary.highest.max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default()),
+        highest: point
+            .summary
+            .highest
+            .max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default()),
     };
     match &target.open {
         Some(open) => open.check_continues(&request.plan)?,
@@ -139,32 +171,55 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     let RestoreMark { run, open } = parsed(begun)?;
     let open = open.context("the node's answer names no restore")?;
     if open.keeps_topics {
-        writeln!(out, "The topics of the cluster stay as they are: no events and no cursors are restored.")?;
-    } else if contents.has_topics && point.summary.origin.max_partitions != Some(target.max_partitions) {
+        writeln!(
+            out,
+            "The topics of the cluster stay as they are: no events and no cursors are restored."
+        )?;
+    } else if contents.has_topics
+        && point.summary.origin.max_partitions != Some(target.max_partitions)
+    {
         writeln!(out, "{ORDER_MAY_CHANGE}")?;
     }
     if target.open.is_some() {
         writeln!(out, "Continuing the restore that was interrupted.")?;
     }
-    let done = if open.phase == RestorePhase::Completing { u64::MAX } else { open.steps };
+    let done = if open.phase == RestorePhase::Completing {
+        u64::MAX
+    } else {
+        open.steps
+    };
     let loader = RowLoader::of_restore(node, run, done);
     let mut unseen = UnseenNames::of(&wanted);
-    let totals = load(rows, loader, &open, &mut unseen).await.context(INCOMPLETE)?;
-    let completed: RestoreMark = parsed(client.ask(CompleteRestore { run }).await).context(INCOMPLETE)?;
+    let totals = load(rows, loader, &open, &mut unseen)
+        .await
+        .context(INCOMPLETE)?;
+    let completed: RestoreMark =
+        parsed(client.ask(CompleteRestore { run }).await).context(INCOMPLETE)?;
     // The backup may only have the deletion of an actor.
-    ensure!(wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0, "{NO_SUCH_ACTOR}");
+    ensure!(
+        wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0,
+        "{NO_SUCH_ACTOR}"
+    );
     writeln!(out, "Restored {}.", summary(&totals))?;
     describe_successor(&completed, out)?;
     if !wanted.is_whole() && wanted.ids.is_empty() {
-        writeln!(out, "Actors that had no keys and no reminders at that moment are not changed, and not deleted.")?;
+        writeln!(
+            out,
+            "Actors that had no keys and no reminders at that moment are not changed, and not \
+             deleted."
+        )?;
     }
     let lacking = unseen.flags();
-    ensure!(lacking.is_empty(), "the backup has nothing of {lacking} at that moment; only the others are restored");
+    ensure!(
+        lacking.is_empty(),
+        "the backup has nothing of {lacking} at that moment; only the others are restored"
+    );
     Ok(0)
 }
 
 fn moment(text: &str) -> Result<Timestamp, String> {
-    let time = DateTime::parse_from_rfc3339(text).map_err(|_| "write it with its zone, as 2026-03-01T14:30:00Z")?;
+    let time = DateTime::parse_from_rfc3339(text)
+        .map_err(|_| "write it with its zone, as 2026-03-01T14:30:00Z")?;
     Ok(Timestamp::from_micros(time.timestamp_micros()))
 }
 
@@ -172,11 +227,22 @@ async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<
     let mark: RestoreMark = parsed(client.ask(AbandonRestore {}).await)?;
     match &mark.open {
         None => writeln!(out, "No restore was open. The cluster serves all its data.")?,
-        Some(OpenRestore { plan, phase: RestorePhase::Completing, .. }) => {
-            writeln!(out, "The restore of {plan} had written all rows. It is complete.")?;
+        Some(OpenRestore {
+            plan,
+            phase: RestorePhase::Completing,
+            ..
+        }) => {
+            writeln!(
+                out,
+                "The restore of {plan} had written all rows. It is complete."
+            )?;
         }
         Some(OpenRestore { plan, .. }) => {
-            writeln!(out, "Abandoned the restore of {plan}. The cluster keeps and serves the part that it has got.")?;
+            writeln!(
+                out,
+                "Abandoned the restore of {plan}. The cluster keeps and serves the part that it \
+                 has got."
+            )?;
         }
     }
     describe_successor(&mark, out)?;
@@ -184,16 +250,18 @@ async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<
 }
 
 fn describe_successor(mark: &RestoreMark, out: &mut impl Write) -> std::io::Result<()> {
-    let Some(OpenRestore { plan, .. }) = mark.successor() else { return Ok(()) };
+    let Some(OpenRestore { plan, .. }) = mark.successor() else {
+        return Ok(());
+    };
     writeln!(
         out,
-        "At the moment of the backup, the restore of {plan} had not ended. So it is open here, too, and its data answers \
-         503. Run its command again, or `callboard restore --abandon`."
+        "At the moment of the backup, the restore of {plan} had not ended. So it is open here, \
+         too, and its data answers 503. Run its command again, or `callboard restore --abandon`."
     )
 }
 
-/// Refuses a moment at which another restore had written only a part of these actors. The mark of the backup sorts
-/// before all actors, and is taken out of `rows`.
+/// Refuses a moment at which another restore had written only a part of these actors. The mark of
+/// the backup sorts before all actors, and is taken out of `rows`.
 fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Result<()> {
     let mark = rows.next_if(|row| matches!(row, BackupRecord::Registry { .. }))?;
     if let Some(BackupRecord::Registry { value, .. }) = mark
@@ -201,7 +269,8 @@ fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Res
         && other.overlaps(plan)
     {
         bail!(
-            "at that moment the restore of {other} had not ended; nothing was changed. Choose another moment with --at"
+            "at that moment the restore of {other} had not ended; nothing was changed. Choose \
+             another moment with --at"
         );
     }
     Ok(())
@@ -214,18 +283,30 @@ fn describe(
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let cluster = printable(&point.summary.origin.cluster_name);
-    writeln!(out, "Backup {} of cluster {cluster}, as of {}.", point.summary.id, time_text(point.time))?;
+    writeln!(
+        out,
+        "Backup {} of cluster {cluster}, as of {}.",
+        point.summary.id,
+        time_text(point.time)
+    )?;
     for note in &point.notes {
         writeln!(out, "{note}")?;
     }
     if at.is_some_and(|at| at > point.time) {
         writeln!(out, "The backup ends before the moment of --at.")?;
     }
-    if wanted.types.iter().any(|actor_type| is_workflow_type(actor_type)) {
+    if wanted
+        .types
+        .iter()
+        .any(|actor_type| is_workflow_type(actor_type))
+    {
         writeln!(out, "{CHILDREN_STAY}")?;
     }
     if wanted.is_whole() && !point.summary.origin.has_secrets {
-        writeln!(out, "It was made without a key, so it has no secrets. See `callboard help backup-restore`.")?;
+        writeln!(
+            out,
+            "It was made without a key, so it has no secrets. See `callboard help backup-restore`."
+        )?;
     }
     Ok(())
 }
@@ -237,7 +318,8 @@ fn cluster_choice(wanted: &RestoredRows, overwrite: bool, own: String) -> Cluste
         (false, _) => ClusterChoice::Prefer(own),
         // A new cluster may already back itself up to the same URL.
         (true, false) => ClusterChoice::Avoid(own),
-        // The user may mean the cluster's own backup or that of its predecessor, and a wrong guess destroys data.
+        // The user may mean the cluster's own backup or that of its predecessor, and a wrong guess
+        // destroys data.
         (true, true) => ClusterChoice::Any,
     }
 }
@@ -250,9 +332,12 @@ async fn choose(
     overwrite: bool,
     target: &RestoreTarget,
 ) -> anyhow::Result<RestorePoint> {
-    // The backup may have grown since the interruption. The rest must be of the same moment as the beginning.
+    // The backup may have grown since the interruption. The rest must be of the same moment as the
+    // beginning.
     if let Some(OpenRestore { plan, .. }) = &target.open
-        && let Some(point) = store.find(&plan.manifest, Timestamp::from_micros(plan.time)).await?
+        && let Some(point) = store
+            .find(&plan.manifest, Timestamp::from_micros(plan.time))
+            .await?
     {
         return Ok(point);
     }
@@ -276,17 +361,24 @@ async fn read(
         is_kept
     };
     let (mut line, all) = (ProgressLine::new(), point.summary.bytes);
-    let progress = move |done: u64| line.show("Reading", done as f64 / all.max(1) as f64, &size(done));
-    let rows = store.fold(point, &std::env::temp_dir(), keep, progress).await.context("nothing was changed")?;
+    let progress =
+        move |done: u64| line.show("Reading", done as f64 / all.max(1) as f64, &size(done));
+    let rows = store
+        .fold(point, &std::env::temp_dir(), keep, progress)
+        .await
+        .context("nothing was changed")?;
     Ok((rows, std::mem::take(&mut contents.lock())))
 }
 
 fn layout_of(name: &RecordName) -> Option<SourceLayout> {
-    let RecordName::State { actor, key } = name else { return None };
+    let RecordName::State { actor, key } = name else {
+        return None;
+    };
     SourceLayout::of_row(actor, key)
 }
 
-/// If a layout does not fit the cluster, this reads the backup again: its rows may be gone at the restored moment.
+/// If a layout does not fit the cluster, this reads the backup again: its rows may be gone at the
+/// restored moment.
 async fn check_layouts(
     context: &ClientContext<'_>,
     store: &BackupStore,
@@ -298,7 +390,14 @@ async fn check_layouts(
             continue;
         }
         let unfit = Some(layout.clone());
-        let mut rows = store.fold(point, &std::env::temp_dir(), move |name| layout_of(name) == unfit, drop).await?;
+        let mut rows = store
+            .fold(
+                point,
+                &std::env::temp_dir(),
+                move |name| layout_of(name) == unfit,
+                drop,
+            )
+            .await?;
         if rows.next().transpose()?.is_some() {
             return Err(layout.conflict());
         }
@@ -317,7 +416,8 @@ async fn load(
         // This blocks on files. The command has nothing else to do meanwhile.
         let Some(row) = rows.next() else { break };
         let row = row?;
-        if open.keeps_topics && matches!(&row, BackupRecord::State { actor, .. } if belongs_to_topics(&actor.namespace))
+        if open.keeps_topics
+            && matches!(&row, BackupRecord::State { actor, .. } if belongs_to_topics(&actor.namespace))
         {
             continue;
         }
@@ -327,42 +427,59 @@ async fn load(
             line.show("Restoring", rows.fraction(), &loader.totals().to_string());
         }
     }
-    loader.finish_showing(|fraction| line.show("Restoring reminders and the registry", fraction, "")).await
+    loader
+        .finish_showing(|fraction| line.show("Restoring reminders and the registry", fraction, ""))
+        .await
 }
 
-/// Whether a restore without topics leaves these rows out. The idempotency keys and companions of actors are restored.
+/// Whether a restore without topics leaves these rows out. The idempotency keys and companions of
+/// actors are restored.
 pub(crate) fn belongs_to_topics(namespace: &str) -> bool {
     namespace != COMPANIONS_NAMESPACE && is_of_topics(target_namespace(namespace))
 }
 
 fn summary(totals: &LoadTotals) -> String {
     let reminders = totals.of_actors.reminders.written + totals.of_actors.reminders.same;
-    format!("{totals}, {reminders} reminders and jobs, and {} rows of the registry", totals.registry)
+    format!(
+        "{totals}, {reminders} reminders and jobs, and {} rows of the registry",
+        totals.registry
+    )
 }
 
 impl BackupContents {
     fn see(&mut self, name: &RecordName, wanted: &RestoredRows) {
-        let (RecordName::State { actor, .. } | RecordName::Reminder { actor, .. }) = name else { return };
+        let (RecordName::State { actor, .. } | RecordName::Reminder { actor, .. }) = name else {
+            return;
+        };
         if wanted.is_whole() {
             self.layouts.extend(layout_of(name));
             // The shard without a topic has only consumer groups.
-            self.has_topics = self.has_topics || ShardKey::at(actor).is_some_and(|shard| !shard.topic.name.is_empty());
+            self.has_topics = self.has_topics
+                || ShardKey::at(actor).is_some_and(|shard| !shard.topic.name.is_empty());
         } else if !actor.is_companion() {
-            self.namespaces.insert(target_namespace(&actor.namespace).to_owned());
+            self.namespaces
+                .insert(target_namespace(&actor.namespace).to_owned());
         }
     }
 
     /// Fails unless the named actors are in exactly one namespace.
     fn only_namespace(&self) -> anyhow::Result<String> {
         let names: Vec<String> = self.namespaces.iter().map(|name| printable(name)).collect();
-        ensure!(names.len() < 2, "the namespaces {} have such actors; name one with --namespace", names.join(", "));
+        ensure!(
+            names.len() < 2,
+            "the namespaces {} have such actors; name one with --namespace",
+            names.join(", ")
+        );
         self.namespaces.first().cloned().context(NO_SUCH_ACTOR)
     }
 }
 
 impl UnseenNames {
     fn of(wanted: &RestoredRows) -> Self {
-        Self { types: wanted.types.iter().cloned().collect(), ids: wanted.ids.iter().cloned().collect() }
+        Self {
+            types: wanted.types.iter().cloned().collect(),
+            ids: wanted.ids.iter().cloned().collect(),
+        }
     }
 
     fn see(&mut self, row: &BackupRecord) {
@@ -378,7 +495,10 @@ impl UnseenNames {
     /// The names with their flags. Empty if there are none.
     fn flags(&self) -> String {
         let types = self.types.iter().map(|name| format!("--type {name}"));
-        types.chain(self.ids.iter().map(|id| format!("--id {id}"))).collect::<Vec<_>>().join(", ")
+        types
+            .chain(self.ids.iter().map(|id| format!("--id {id}")))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -387,13 +507,24 @@ impl RestoredRows {
         self.types.is_empty()
     }
 
-    /// Without `--namespace`, only the backup can tell the namespace. Until it is read, that of `open` stands for it.
-    fn plan(&self, point: &RestorePoint, at: Option<Timestamp>, open: Option<&OpenRestore>) -> RestorePlan {
+    /// Without `--namespace`, only the backup can tell the namespace. Until it is read, that of
+    /// `open` stands for it.
+    fn plan(
+        &self,
+        point: &RestorePoint,
+        at: Option<Timestamp>,
+        open: Option<&OpenRestore>,
+    ) -> RestorePlan {
         RestorePlan {
             manifest: point.name.clone(),
             time: point.time.as_micros(),
             at: at.map(Timestamp::as_micros),
-            namespace: self.namespace.as_ref().or(open.map(|open| &open.plan.namespace)).cloned().unwrap_or_default(),
+            namespace: self
+                .namespace
+                .as_ref()
+                .or(open.map(|open| &open.plan.namespace))
+                .cloned()
+                .unwrap_or_default(),
             types: self.types.iter().cloned().collect(),
             ids: self.ids.iter().cloned().collect(),
             without_reminders: self.without_reminders,
@@ -404,14 +535,21 @@ impl RestoredRows {
     fn has(&self, name: &RecordName) -> bool {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
-            RecordName::State { actor, .. } if self.without_topics && belongs_to_topics(&actor.namespace) => false,
+            RecordName::State { actor, .. }
+                if self.without_topics && belongs_to_topics(&actor.namespace) =>
+            {
+                false
+            }
             RecordName::ActorType { .. } => self.is_whole(),
             RecordName::Registry { key } => self.is_whole() || is_mark(key),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
                 let [namespace, actor_type, actor_id] = actor.primary();
                 let namespace = target_namespace(namespace);
                 let is_named = !bucket::is_of_buckets(namespace)
-                    && self.namespace.as_deref().is_none_or(|only| only == namespace)
+                    && self
+                        .namespace
+                        .as_deref()
+                        .is_none_or(|only| only == namespace)
                     && self.types.iter().any(|one| one.as_str() == actor_type)
                     && (self.ids.is_empty() || self.ids.iter().any(|one| one.as_str() == actor_id));
                 self.is_whole() || is_named
@@ -431,38 +569,84 @@ mod tests {
     #[test]
     fn topics_can_be_left_out_and_an_undo_has_none() {
         let cat = ActorKey::new("default", "Cat", "tom");
-        let shard = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(0).place();
+        let shard = callboard_types::TopicKey::new("default", "pubsub", "orders")
+            .shard(0)
+            .place();
         let keys = [&shard, &cat].map(callboard_types::keys_place);
-        assert_eq!(keys.map(|place| belongs_to_topics(&place.namespace)), [true, false]);
+        assert_eq!(
+            keys.map(|place| belongs_to_topics(&place.namespace)),
+            [true, false]
+        );
         let names = [shard, callboard_types::marks_place(&cat), cat];
-        let names = names.map(|actor| RecordName::State { actor, key: String::new() });
+        let names = names.map(|actor| RecordName::State {
+            actor,
+            key: String::new(),
+        });
         let kept = |rows: RestoredRows| names.each_ref().map(|name| rows.has(name));
         assert_eq!(kept(RestoredRows::default()), [true; 3]);
-        assert_eq!(kept(RestoredRows { without_topics: true, ..RestoredRows::default() }), [false, false, true]);
-        let cats = RestoredRows { types: vec!["Cat".to_owned()], ..RestoredRows::default() };
+        assert_eq!(
+            kept(RestoredRows {
+                without_topics: true,
+                ..RestoredRows::default()
+            }),
+            [false, false, true]
+        );
+        let cats = RestoredRows {
+            types: vec!["Cat".to_owned()],
+            ..RestoredRows::default()
+        };
         assert_eq!(kept(cats), [false, false, true]);
     }
 
     #[test]
     fn a_companion_is_restored_with_its_primary() {
-        let actor = callboard_types::companion_place(&ActorKey::new("default", "Cat", "tom"), "group", "");
-        let name = RecordName::State { actor, key: String::new() };
-        assert!(RestoredRows { without_topics: true, ..RestoredRows::default() }.has(&name));
+        let actor =
+            callboard_types::companion_place(&ActorKey::new("default", "Cat", "tom"), "group", "");
+        let name = RecordName::State {
+            actor,
+            key: String::new(),
+        };
+        assert!(
+            RestoredRows {
+                without_topics: true,
+                ..RestoredRows::default()
+            }
+            .has(&name)
+        );
         let only = |id: &str| RestoredRows {
             types: vec!["Cat".to_owned()],
             ids: vec![id.to_owned()],
             ..RestoredRows::default()
         };
-        assert_eq!(["tom", "felix"].map(|id| only(id).has(&name)), [true, false]);
+        assert_eq!(
+            ["tom", "felix"].map(|id| only(id).has(&name)),
+            [true, false]
+        );
     }
 
     #[test]
     fn consumer_groups_alone_are_no_topics() {
-        let shard = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(0).place();
-        let (groups, cat) = (ShardKey::of_groups("default", "pubsub").place(), ActorKey::new("default", "Cat", "tom"));
+        let shard = callboard_types::TopicKey::new("default", "pubsub", "orders")
+            .shard(0)
+            .place();
+        let (groups, cat) = (
+            ShardKey::of_groups("default", "pubsub").place(),
+            ActorKey::new("default", "Cat", "tom"),
+        );
         let mut contents = BackupContents::default();
-        for (actor, has_topics) in [(cat.clone(), false), (groups, false), (shard, true), (cat, true)] {
-            contents.see(&RecordName::State { actor, key: String::new() }, &RestoredRows::default());
+        for (actor, has_topics) in [
+            (cat.clone(), false),
+            (groups, false),
+            (shard, true),
+            (cat, true),
+        ] {
+            contents.see(
+                &RecordName::State {
+                    actor,
+                    key: String::new(),
+                },
+                &RestoredRows::default(),
+            );
             assert_eq!(contents.has_topics, has_topics);
         }
     }
@@ -470,20 +654,48 @@ mod tests {
     #[test]
     fn a_cluster_is_never_overwritten_with_a_backup_that_was_guessed() {
         let (all, own) = (RestoredRows::default(), || "own".to_owned());
-        let cats = RestoredRows { types: vec!["Cat".to_owned()], ..RestoredRows::default() };
+        let cats = RestoredRows {
+            types: vec!["Cat".to_owned()],
+            ..RestoredRows::default()
+        };
         assert_eq!(cluster_choice(&all, true, own()), ClusterChoice::Any);
-        assert_eq!(cluster_choice(&all, false, own()), ClusterChoice::Avoid(own()));
-        assert_eq!(cluster_choice(&cats, false, own()), ClusterChoice::Prefer(own()));
+        assert_eq!(
+            cluster_choice(&all, false, own()),
+            ClusterChoice::Avoid(own())
+        );
+        assert_eq!(
+            cluster_choice(&cats, false, own()),
+            ClusterChoice::Prefer(own())
+        );
     }
 
     #[test]
     fn a_name_that_the_backup_lacks_is_reported() {
-        let (types, ids) = (["Cat", "Dog"].map(str::to_owned).to_vec(), ["tom", "felics"].map(str::to_owned).to_vec());
-        let mut unseen = UnseenNames::of(&RestoredRows { types, ids, ..RestoredRows::default() });
-        let value = StateValue { value: Bytes::new(), expires_at: None, revision: 1 };
+        let (types, ids) = (
+            ["Cat", "Dog"].map(str::to_owned).to_vec(),
+            ["tom", "felics"].map(str::to_owned).to_vec(),
+        );
+        let mut unseen = UnseenNames::of(&RestoredRows {
+            types,
+            ids,
+            ..RestoredRows::default()
+        });
+        let value = StateValue {
+            value: Bytes::new(),
+            expires_at: None,
+            revision: 1,
+        };
         let keys = callboard_types::keys_place(&ActorKey::new("default", "Dog", "felics"));
-        unseen.see(&BackupRecord::State { actor: keys, key: "k".to_owned(), value: value.clone() });
-        unseen.see(&BackupRecord::State { actor: ActorKey::new("default", "Cat", "tom"), key: "k".to_owned(), value });
+        unseen.see(&BackupRecord::State {
+            actor: keys,
+            key: "k".to_owned(),
+            value: value.clone(),
+        });
+        unseen.see(&BackupRecord::State {
+            actor: ActorKey::new("default", "Cat", "tom"),
+            key: "k".to_owned(),
+            value,
+        });
         assert_eq!(unseen.flags(), "--type Dog, --id felics");
         assert_eq!(UnseenNames::of(&RestoredRows::default()).flags(), "");
     }
@@ -500,14 +712,34 @@ mod tests {
             state("default", "Dog", "tom"),
             state("test", "Cat", "tom"),
             state(&bucket::namespace_of("default"), "Cat", "tom"),
-            RecordName::Reminder { actor: ActorKey::new("default", "Cat", "tom"), name: "nap".to_owned() },
+            RecordName::Reminder {
+                actor: ActorKey::new("default", "Cat", "tom"),
+                name: "nap".to_owned(),
+            },
             RecordName::Registry { key: Bytes::new() },
         ];
-        let kept = |rows: &RestoredRows| (0..names.len()).filter(|at| rows.has(&names[*at])).collect::<Vec<_>>();
-        let cats = RestoredRows { types: vec!["Cat".to_owned()], ..RestoredRows::default() };
-        let tom = RestoredRows { ids: vec!["tom".to_owned()], namespace: Some("default".to_owned()), ..cats.clone() };
+        let kept = |rows: &RestoredRows| {
+            (0..names.len())
+                .filter(|at| rows.has(&names[*at]))
+                .collect::<Vec<_>>()
+        };
+        let cats = RestoredRows {
+            types: vec!["Cat".to_owned()],
+            ..RestoredRows::default()
+        };
+        let tom = RestoredRows {
+            ids: vec!["tom".to_owned()],
+            namespace: Some("default".to_owned()),
+            ..cats.clone()
+        };
         assert_eq!(kept(&RestoredRows::default()), [0, 1, 2, 3, 4, 5, 6]);
-        assert_eq!(kept(&RestoredRows { without_reminders: true, ..RestoredRows::default() }), [0, 1, 2, 3, 4, 6]);
+        assert_eq!(
+            kept(&RestoredRows {
+                without_reminders: true,
+                ..RestoredRows::default()
+            }),
+            [0, 1, 2, 3, 4, 6]
+        );
         assert_eq!(kept(&cats), [0, 1, 3, 5]);
         assert_eq!(kept(&tom), [0, 5]);
     }

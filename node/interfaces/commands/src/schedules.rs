@@ -1,7 +1,7 @@
 //! `jobs`, and `fire` and `delete` for reminders and jobs.
 //!
-//! The node takes a missing name for "all". So the user must say `--all`, and an empty value is refused: it is
-//! most often a variable that a script has not set.
+//! The node takes a missing name for "all". So the user must say `--all`, and an empty value is
+//! refused: it is most often a variable that a script has not set.
 
 use std::io::Write;
 
@@ -134,27 +134,68 @@ struct ScheduleOwnerFilter {
     app: Option<String>,
 }
 
-pub async fn reminders(context: ClientContext<'_>, args: RemindersCommand, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn reminders(
+    context: ClientContext<'_>,
+    args: RemindersCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let (verb, actors, chosen) = match args.change {
         None => return cluster::reminders(context, args.list, out).await,
-        Some(ReminderAction::Fire { actors, chosen, dropped }) => (ScheduleVerb::Fire { dropped }, actors, chosen),
+        Some(ReminderAction::Fire {
+            actors,
+            chosen,
+            dropped,
+        }) => (ScheduleVerb::Fire { dropped }, actors, chosen),
         Some(ReminderAction::Delete { actors, chosen }) => (ScheduleVerb::Delete, actors, chosen),
     };
-    let owner = ScheduleOwnerFilter { actor_type: Some(actors.actor_type), id: actors.id, app: None };
+    let owner = ScheduleOwnerFilter {
+        actor_type: Some(actors.actor_type),
+        id: actors.id,
+        app: None,
+    };
     change(context, verb, &owner, chosen, out).await
 }
 
-pub async fn jobs(context: ClientContext<'_>, args: JobsCommand, out: &mut impl Write) -> anyhow::Result<u8> {
-    let JobsCommand { change: action, namespace, app, range, report } = args;
+pub async fn jobs(
+    context: ClientContext<'_>,
+    args: JobsCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let JobsCommand {
+        change: action,
+        namespace,
+        app,
+        range,
+        report,
+    } = args;
     let (verb, app, chosen) = match action {
         None => {
-            let request = ListJobs { namespace, app, ..Default::default() };
+            let request = ListJobs {
+                namespace,
+                app,
+                ..Default::default()
+            };
             return list_jobs(&context.at(report.node), request, &range, report.form, out).await;
         }
-        Some(JobAction::Fire { app, chosen, dropped }) => (ScheduleVerb::Fire { dropped }, app, chosen),
+        Some(JobAction::Fire {
+            app,
+            chosen,
+            dropped,
+        }) => (ScheduleVerb::Fire { dropped }, app, chosen),
         Some(JobAction::Delete { app, chosen }) => (ScheduleVerb::Delete, app, chosen),
     };
-    change(context, verb, &ScheduleOwnerFilter { actor_type: None, id: None, app: Some(app) }, chosen, out).await
+    change(
+        context,
+        verb,
+        &ScheduleOwnerFilter {
+            actor_type: None,
+            id: None,
+            app: Some(app),
+        },
+        chosen,
+        out,
+    )
+    .await
 }
 
 async fn list_jobs(
@@ -166,7 +207,12 @@ async fn list_jobs(
 ) -> anyhow::Result<u8> {
     let jobs = pages(context, request.clone(), range).await?.rows;
     let ListJobs { namespace, app, .. } = request;
-    let latest = ListDroppedFirings { namespace, app, limit: PageLimit::MAX, ..Default::default() };
+    let latest = ListDroppedFirings {
+        namespace,
+        app,
+        limit: PageLimit::MAX,
+        ..Default::default()
+    };
     let mut given_up = context.ask(latest).await?.rows;
     // The others are those of reminders.
     given_up.retain(|row| row.app.is_some());
@@ -175,21 +221,62 @@ async fn list_jobs(
     }
     let rows = jobs.into_iter().map(|row| {
         let app = row.app.unwrap_or_default();
-        [row.namespace, app, row.name, row.due, row.period, row.occurrence.to_string(), row.dropped.to_string()]
+        [
+            row.namespace,
+            app,
+            row.name,
+            row.due,
+            row.period,
+            row.occurrence.to_string(),
+            row.dropped.to_string(),
+        ]
     });
-    table::show(out, &["NAMESPACE", "APP", "NAME", "DUE", "SCHEDULE", "OCCURRENCE", "DROPPED"], rows)?;
+    table::show(
+        out,
+        &[
+            "NAMESPACE",
+            "APP",
+            "NAME",
+            "DUE",
+            "SCHEDULE",
+            "OCCURRENCE",
+            "DROPPED",
+        ],
+        rows,
+    )?;
     if !given_up.is_empty() {
         writeln!(out, "\nThe latest dropped firings:")?;
         let rows = given_up.into_iter().map(|row| {
             let app = row.app.unwrap_or_default();
-            [row.namespace, app, row.name, row.due, row.occurrence.to_string(), row.dropped_at, row.reason]
+            [
+                row.namespace,
+                app,
+                row.name,
+                row.due,
+                row.occurrence.to_string(),
+                row.dropped_at,
+                row.reason,
+            ]
         });
-        table::show(out, &["NAMESPACE", "APP", "NAME", "DUE", "OCCURRENCE", "DROPPED AT", "REASON"], rows)?;
+        table::show(
+            out,
+            &[
+                "NAMESPACE",
+                "APP",
+                "NAME",
+                "DUE",
+                "OCCURRENCE",
+                "DROPPED AT",
+                "REASON",
+            ],
+            rows,
+        )?;
     }
     Ok(0)
 }
 
-/// Repeats the request until the node has handled all pages. Returns 1 if it has failed for any of them.
+/// Repeats the request until the node has handled all pages. Returns 1 if it has failed for any of
+/// them.
 async fn change(
     context: ClientContext<'_>,
     verb: ScheduleVerb,
@@ -197,32 +284,63 @@ async fn change(
     chosen: ScheduleChoice,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let ScheduleChoice { names: ScheduleNames { name, all }, namespace, node } = chosen;
+    let ScheduleChoice {
+        names: ScheduleNames { name, all },
+        namespace,
+        node,
+    } = chosen;
     let context = context.at(node);
     let did = match verb {
         ScheduleVerb::Fire { .. } => "Fired",
         ScheduleVerb::Delete => "Deleted",
     };
     let change_page = async |after: Option<String>| {
-        let ScheduleOwnerFilter { actor_type, id, app } = owner.clone();
+        let ScheduleOwnerFilter {
+            actor_type,
+            id,
+            app,
+        } = owner.clone();
         let namespace = namespace.clone();
         let name = name.clone().filter(|_| !all);
         match verb {
             ScheduleVerb::Fire { dropped } => {
-                let request = FireReminders { namespace, actor_type, app, id, name, dropped, occurrence: None, after };
+                let request = FireReminders {
+                    namespace,
+                    actor_type,
+                    app,
+                    id,
+                    name,
+                    dropped,
+                    occurrence: None,
+                    after,
+                };
                 context.ask(request).await
             }
-            ScheduleVerb::Delete => context.ask(DeleteReminders { namespace, actor_type, app, id, name, after }).await,
+            ScheduleVerb::Delete => {
+                context
+                    .ask(DeleteReminders {
+                        namespace,
+                        actor_type,
+                        app,
+                        id,
+                        name,
+                        after,
+                    })
+                    .await
+            }
         }
     };
     let mut done = 0;
     let mut failed = 0;
     let mut after: Option<String> = None;
     loop {
-        let page = change_page(after.clone()).await.map_err(anyhow::Error::new).map_err(|error| match done {
-            0 => error,
-            _ => error.context(format!("{did} {done}, but not the rest")),
-        })?;
+        let page = change_page(after.clone())
+            .await
+            .map_err(anyhow::Error::new)
+            .map_err(|error| match done {
+                0 => error,
+                _ => error.context(format!("{did} {done}, but not the rest")),
+            })?;
         for failure in &page.failed {
             // The line may be lost if stderr is closed.
             let _ = writeln!(std::io::stderr(), "{}", table::printable(failure));

@@ -30,12 +30,31 @@ pub struct RegistryListArgs {
 }
 
 /// The first columns of each row. They identify the service.
-const SERVICE_TITLES: &[&str] = &["DOMAIN", "PROJECT", "ENVIRONMENT", "APPLICATION", "NAME", "VERSION"];
+const SERVICE_TITLES: &[&str] = &[
+    "DOMAIN",
+    "PROJECT",
+    "ENVIRONMENT",
+    "APPLICATION",
+    "NAME",
+    "VERSION",
+];
 
-pub async fn services(context: ClientContext<'_>, args: RegistryListArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn services(
+    context: ClientContext<'_>,
+    args: RegistryListArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let titles = ["INSTANCES", "UP", "REGISTERED BY", "CATALOGUE APPID"];
     let cells = |row: RegisteredService| {
-        (row.service, [row.instances.to_string(), row.up.to_string(), row.registered_by, row.catalogue_app_id])
+        (
+            row.service,
+            [
+                row.instances.to_string(),
+                row.up.to_string(),
+                row.registered_by,
+                row.catalogue_app_id,
+            ],
+        )
     };
     let request = args.services(None);
     list(context, args, None, request, titles, cells, out).await
@@ -47,10 +66,36 @@ pub async fn instances(
     of: Option<String>,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let ListServices { domain, project, service, limit, after } = args.services(of.clone());
-    let request = ListInstances { domain, project, service, limit, after };
-    let cells = |row: ServiceInstanceRow| (row.service, [row.host, row.status, row.endpoints.join(", ")]);
-    list(context, args, of, request, ["HOST", "STATUS", "ENDPOINTS"], cells, out).await
+    let ListServices {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = args.services(of.clone());
+    let request = ListInstances {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    };
+    let cells = |row: ServiceInstanceRow| {
+        (
+            row.service,
+            [row.host, row.status, row.endpoints.join(", ")],
+        )
+    };
+    list(
+        context,
+        args,
+        of,
+        request,
+        ["HOST", "STATUS", "ENDPOINTS"],
+        cells,
+        out,
+    )
+    .await
 }
 
 pub async fn schemas(
@@ -59,15 +104,46 @@ pub async fn schemas(
     of: String,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let ListServices { domain, project, service, limit, after } = args.services(Some(of.clone()));
-    let request = ListSchemas { domain, project, service, limit, after };
-    let cells = |row: ServiceSchemaRow| (row.service, [row.schema, table::optional(row.size), row.summary]);
-    list(context, args, Some(of), request, ["SCHEMA", "BYTES", "SUMMARY"], cells, out).await
+    let ListServices {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = args.services(Some(of.clone()));
+    let request = ListSchemas {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    };
+    let cells = |row: ServiceSchemaRow| {
+        (
+            row.service,
+            [row.schema, table::optional(row.size), row.summary],
+        )
+    };
+    list(
+        context,
+        args,
+        Some(of),
+        request,
+        ["SCHEMA", "BYTES", "SUMMARY"],
+        cells,
+        out,
+    )
+    .await
 }
 
 impl RegistryListArgs {
     fn services(&self, service: Option<String>) -> ListServices {
-        ListServices { domain: self.domain.clone(), project: self.project.clone(), service, ..Default::default() }
+        ListServices {
+            domain: self.domain.clone(),
+            project: self.project.clone(),
+            service,
+            ..Default::default()
+        }
     }
 }
 
@@ -94,16 +170,34 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
         bail!("there is no service {service}; `callboard services` lists them");
     }
     let rows = found.into_iter().map(cells).map(|(label, own)| {
-        let ServiceLabel { domain, project, environment, application, name, version, .. } = label;
-        [domain, project, environment, application, name, version].into_iter().chain(own).collect::<Vec<_>>()
+        let ServiceLabel {
+            domain,
+            project,
+            environment,
+            application,
+            name,
+            version,
+            ..
+        } = label;
+        [domain, project, environment, application, name, version]
+            .into_iter()
+            .chain(own)
+            .collect::<Vec<_>>()
     });
     table::show(out, &[SERVICE_TITLES, &titles[..]].concat(), rows)?;
     Ok(0)
 }
 
 /// The password is no argument, because other users can read the arguments of a process.
-pub async fn reset_root_password(context: &ClientContext<'_>, out: &mut impl Write) -> anyhow::Result<u8> {
-    let mut password = context.env.get("CALLBOARD_REGISTRY_ROOT_PASSWORD").unwrap_or_default().to_owned();
+pub async fn reset_root_password(
+    context: &ClientContext<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let mut password = context
+        .env
+        .get("CALLBOARD_REGISTRY_ROOT_PASSWORD")
+        .unwrap_or_default()
+        .to_owned();
     if password.is_empty() {
         if std::io::stdin().is_terminal() {
             write!(std::io::stderr(), "The new password of root: ")?;
@@ -111,7 +205,12 @@ pub async fn reset_root_password(context: &ClientContext<'_>, out: &mut impl Wri
         std::io::stdin().read_line(&mut password)?;
     }
     let password = password.trim_end_matches(['\r', '\n']).to_owned();
-    context.send(SetRootPassword {}, NewRootPassword { password }).await?;
-    writeln!(out, "root has the new password, and its old tokens have ended")?;
+    context
+        .send(SetRootPassword {}, NewRootPassword { password })
+        .await?;
+    writeln!(
+        out,
+        "root has the new password, and its old tokens have ended"
+    )?;
     Ok(0)
 }

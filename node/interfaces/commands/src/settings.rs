@@ -7,8 +7,8 @@ use anyhow::{Context, bail};
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{SettingHistory, SettingLine};
 use callboard_admin::requests::{
-    DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues, ListSettingStores, ListSettings,
-    SetKieValue, SetSetting,
+    DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues,
+    ListSettingStores, ListSettings, SetKieValue, SetSetting,
 };
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -80,32 +80,126 @@ pub struct SettingPlace {
 }
 
 impl SettingPlace {
-    async fn history(self, context: &ClientContext<'_>, key: String) -> Result<SettingHistory, ClusterApiError> {
-        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+    async fn history(
+        self,
+        context: &ClientContext<'_>,
+        key: String,
+    ) -> Result<SettingHistory, ClusterApiError> {
+        let Self {
+            kie,
+            domain,
+            project,
+            labels,
+            namespace,
+            store,
+            ..
+        } = self;
         match kie {
-            true => context.ask(GetKieHistory { domain, project, key, labels }).await,
-            false => context.ask(GetSettingHistory { namespace, store, key }).await,
+            true => {
+                context
+                    .ask(GetKieHistory {
+                        domain,
+                        project,
+                        key,
+                        labels,
+                    })
+                    .await
+            }
+            false => {
+                context
+                    .ask(GetSettingHistory {
+                        namespace,
+                        store,
+                        key,
+                    })
+                    .await
+            }
         }
     }
 
-    async fn set(self, context: &ClientContext<'_>, key: String, value: String) -> Result<(), ClusterApiError> {
-        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+    async fn set(
+        self,
+        context: &ClientContext<'_>,
+        key: String,
+        value: String,
+    ) -> Result<(), ClusterApiError> {
+        let Self {
+            kie,
+            domain,
+            project,
+            labels,
+            namespace,
+            store,
+            ..
+        } = self;
         match kie {
-            true => context.send(SetKieValue { domain, project, key, labels }, value).await,
-            false => context.send(SetSetting { namespace, store, key }, value).await,
+            true => {
+                context
+                    .send(
+                        SetKieValue {
+                            domain,
+                            project,
+                            key,
+                            labels,
+                        },
+                        value,
+                    )
+                    .await
+            }
+            false => {
+                context
+                    .send(
+                        SetSetting {
+                            namespace,
+                            store,
+                            key,
+                        },
+                        value,
+                    )
+                    .await
+            }
         }
     }
 
     async fn delete(self, context: &ClientContext<'_>, key: String) -> Result<(), ClusterApiError> {
-        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+        let Self {
+            kie,
+            domain,
+            project,
+            labels,
+            namespace,
+            store,
+            ..
+        } = self;
         match kie {
-            true => context.ask(DeleteKieValue { domain, project, key, labels }).await,
-            false => context.ask(DeleteSetting { namespace, store, key }).await,
+            true => {
+                context
+                    .ask(DeleteKieValue {
+                        domain,
+                        project,
+                        key,
+                        labels,
+                    })
+                    .await
+            }
+            false => {
+                context
+                    .ask(DeleteSetting {
+                        namespace,
+                        store,
+                        key,
+                    })
+                    .await
+            }
         }
     }
 
     /// One key of kie is the item that `set` would change. A list covers all that the flags allow.
-    async fn items(&self, context: &ClientContext<'_>, key: Option<String>) -> anyhow::Result<Vec<SettingLine>> {
+    async fn items(
+        &self,
+        context: &ClientContext<'_>,
+        key: Option<String>,
+    ) -> anyhow::Result<Vec<SettingLine>> {
         if !self.kie {
             let request = ListSettings {
                 namespace: self.namespace.clone(),
@@ -118,7 +212,12 @@ impl SettingPlace {
         let usual = key.is_some().then_some("default");
         let domain = self.domain.as_deref().or(usual).map(str::to_owned);
         let project = self.project.as_deref().or(usual).map(str::to_owned);
-        let request = ListKieValues { domain, project, key, ..Default::default() };
+        let request = ListKieValues {
+            domain,
+            project,
+            key,
+            ..Default::default()
+        };
         let mut items = pages(context, request, &RowRange::default()).await?.rows;
         if let Some(wanted) = self.labels.as_deref().or(usual.map(|_| "")) {
             items.retain(|item| label_set(&item.labels) == label_set(wanted));
@@ -128,26 +227,43 @@ impl SettingPlace {
 }
 
 fn label_set(labels: &str) -> BTreeSet<&str> {
-    labels.split(',').filter(|label| !label.is_empty()).collect()
+    labels
+        .split(',')
+        .filter(|label| !label.is_empty())
+        .collect()
 }
 
-pub async fn run(context: ClientContext<'_>, mut command: SettingCommand, out: &mut impl Write) -> anyhow::Result<u8> {
-    let (SettingCommand::Get { place, .. } | SettingCommand::Set { place, .. } | SettingCommand::Delete { place, .. }) =
-        &mut command;
+pub async fn run(
+    context: ClientContext<'_>,
+    mut command: SettingCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let (SettingCommand::Get { place, .. }
+    | SettingCommand::Set { place, .. }
+    | SettingCommand::Delete { place, .. }) = &mut command;
     let context = &context.at(std::mem::take(&mut place.node));
     match command {
-        SettingCommand::Get { key: Some(key), history: true, json, place } => {
+        SettingCommand::Get {
+            key: Some(key),
+            history: true,
+            json,
+            place,
+        } => {
             let history = place.history(context, key).await?;
             if json {
                 return table::json(&history, out);
             }
-            let rows = history
-                .versions
-                .into_iter()
-                .map(|row| [row.at.unwrap_or_default(), row.value.unwrap_or_else(|| "(deleted)".to_owned())]);
+            let rows = history.versions.into_iter().map(|row| {
+                [
+                    row.at.unwrap_or_default(),
+                    row.value.unwrap_or_else(|| "(deleted)".to_owned()),
+                ]
+            });
             table::show(out, &["SET AT", "VALUE"], rows)?;
         }
-        SettingCommand::Get { key, json, place, .. } => {
+        SettingCommand::Get {
+            key, json, place, ..
+        } => {
             let items = place.items(context, key.clone()).await?;
             match key {
                 Some(key) if json => return table::json(only(&items, &key)?, out),
@@ -157,21 +273,37 @@ pub async fn run(context: ClientContext<'_>, mut command: SettingCommand, out: &
                 }
                 None if json => return table::json(&items, out),
                 None if place.kie => {
-                    let cells =
-                        |row: SettingLine| [row.domain, row.project, row.key, row.labels, row.status, row.value];
+                    let cells = |row: SettingLine| {
+                        [
+                            row.domain,
+                            row.project,
+                            row.key,
+                            row.labels,
+                            row.status,
+                            row.value,
+                        ]
+                    };
                     let titles = ["DOMAIN", "PROJECT", "KEY", "LABELS", "STATUS", "VALUE"];
                     table::show(out, &titles, items.into_iter().map(cells))?;
                 }
                 None => {
-                    let rows = items.into_iter().map(|row| [row.namespace, row.store, row.key, row.value]);
+                    let rows = items
+                        .into_iter()
+                        .map(|row| [row.namespace, row.store, row.key, row.value]);
                     table::show(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
                 }
             }
         }
-        SettingCommand::Set { key, mut value, place } => {
+        SettingCommand::Set {
+            key,
+            mut value,
+            place,
+        } => {
             if value == "-" {
                 value.clear();
-                std::io::stdin().read_to_string(&mut value).context("read standard input")?;
+                std::io::stdin()
+                    .read_to_string(&mut value)
+                    .context("read standard input")?;
             }
             let store = place.store.clone();
             let namespace = place.namespace.clone().unwrap_or_default();
@@ -196,7 +328,15 @@ pub async fn run(context: ClientContext<'_>, mut command: SettingCommand, out: &
 
 /// A pipe gets the exact value. A terminal gets its lines without control characters.
 fn printed(value: String, is_terminal: bool) -> String {
-    if is_terminal { value.split('\n').map(table::printable).collect::<Vec<_>>().join("\n") } else { value }
+    if is_terminal {
+        value
+            .split('\n')
+            .map(table::printable)
+            .collect::<Vec<_>>()
+            .join("\n")
+    } else {
+        value
+    }
 }
 
 /// The one item with this key.
@@ -205,7 +345,9 @@ fn only<'a>(items: &'a [SettingLine], key: &str) -> anyhow::Result<&'a SettingLi
         [item] => Ok(item),
         [] => bail!("{key}: nothing is stored there; without a key, this command lists the items"),
         several => {
-            let store = |item: &SettingLine| format!("\n  --namespace {} --store {}", item.namespace, item.store);
+            let store = |item: &SettingLine| {
+                format!("\n  --namespace {} --store {}", item.namespace, item.store)
+            };
             let stores: String = several.iter().map(store).collect();
             bail!("{key}: several stores have this key; say which one is meant:{stores}")
         }
@@ -218,16 +360,26 @@ mod tests {
 
     #[test]
     fn a_key_that_several_stores_have_is_not_guessed() {
-        let item = |store: &str| SettingLine { namespace: "n".into(), store: store.into(), ..Default::default() };
+        let item = |store: &str| SettingLine {
+            namespace: "n".into(),
+            store: store.into(),
+            ..Default::default()
+        };
         assert_eq!(only(&[item("a")], "k").unwrap(), &item("a"));
         assert!(only(&[], "k").is_err());
         let error = only(&[item("a"), item("b")], "k").unwrap_err().to_string();
-        assert!(error.ends_with("\n  --namespace n --store a\n  --namespace n --store b"), "{error}");
+        assert!(
+            error.ends_with("\n  --namespace n --store a\n  --namespace n --store b"),
+            "{error}"
+        );
     }
 
     #[test]
     fn only_a_pipe_gets_the_control_characters_of_a_value() {
         let value = "a\x1b[2J\x07\nb";
-        assert_eq!([true, false].map(|is_terminal| printed(value.to_owned(), is_terminal)), ["a [2J \nb", value]);
+        assert_eq!(
+            [true, false].map(|is_terminal| printed(value.to_owned(), is_terminal)),
+            ["a [2J \nb", value]
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Imports and restores do not mix the two layouts of a state store (`partitionBy`). The nodes would refuse such a store
-//! with either setting.
+//! Imports and restores do not mix the two layouts of a state store (`partitionBy`). The nodes
+//! would refuse such a store with either setting.
 //!
-//! The *common bucket* of a store, the one without a partition key, shows its layout: it has the values, or only a mark.
+//! The *common bucket* of a store, the one without a partition key, shows its layout: it has the
+//! values, or only a mark.
 
 use anyhow::anyhow;
 use callboard_admin::client::AdminClient;
@@ -25,30 +26,55 @@ impl SourceLayout {
     /// What a row shows. `None`: it is in no common bucket of an app.
     pub fn of_row(place: &ActorKey, key: &str) -> Option<Self> {
         let bucket = StateBucket::at(place)?;
-        let is_common = bucket.partition_key.is_empty() && !bucket.store.starts_with(RESERVED_STORES);
-        is_common.then(|| Self { bucket, partition_by: shown_by(key) })
+        let is_common =
+            bucket.partition_key.is_empty() && !bucket.store.starts_with(RESERVED_STORES);
+        is_common.then(|| Self {
+            bucket,
+            partition_by: shown_by(key),
+        })
     }
 
     /// Whether the store has this layout in the cluster, or none yet.
     pub async fn fits(&self, context: &ClientContext<'_>) -> anyhow::Result<bool> {
-        let StateBucket { namespace, store, prefix, .. } = self.bucket.clone();
+        let StateBucket {
+            namespace,
+            store,
+            prefix,
+            ..
+        } = self.bucket.clone();
         let (namespace, prefix) = (Some(namespace), Some(prefix));
-        let request = ListStoreValues { namespace, store, prefix, limit: PageLimit(1), after: None };
+        let request = ListStoreValues {
+            namespace,
+            store,
+            prefix,
+            limit: PageLimit(1),
+            after: None,
+        };
         // The common bucket comes first.
-        let first = context.ask(request).await?.values.into_iter().find(|first| first.partition_key.is_empty());
+        let first = context
+            .ask(request)
+            .await?
+            .values
+            .into_iter()
+            .find(|first| first.partition_key.is_empty());
         Ok(first.is_none_or(|first| shown_by(&first.line.key) == self.partition_by))
     }
 
     /// The error for a layout that does not [fit](Self::fits).
     pub fn conflict(&self) -> anyhow::Error {
         anyhow!(
-            "the store {} has another partitionBy in the cluster than in this data; nothing was changed. Empty that store \
-             first, or use a new cluster. See `callboard help state-stores`",
+            "the store {} has another partitionBy in the cluster than in this data; nothing was \
+             changed. Empty that store first, or use a new cluster. See `callboard help \
+             state-stores`",
             printable(&self.bucket.store)
         )
     }
 }
 
 fn shown_by(key: &str) -> PartitionBy {
-    if key == BY_KEY_MARK { PartitionBy::Key } else { PartitionBy::Prefix }
+    if key == BY_KEY_MARK {
+        PartitionBy::Key
+    } else {
+        PartitionBy::Prefix
+    }
 }

@@ -15,19 +15,37 @@ pub fn print(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>]) -> io:
 }
 
 /// As [`print()`], with another length of the longest cell.
-pub fn print_within(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>], max_cell: usize) -> io::Result<()> {
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| fit(cell, max_cell)).collect()).collect();
+pub fn print_within(
+    out: &mut impl Write,
+    titles: &[&str],
+    rows: &[Vec<String>],
+    max_cell: usize,
+) -> io::Result<()> {
+    let rows: Vec<Vec<String>> = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| fit(cell, max_cell)).collect())
+        .collect();
     let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain(titles.get(column).map(|title| title.chars().count())).max().unwrap_or(0)
+        let cells = rows
+            .iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count());
+        cells
+            .chain(titles.get(column).map(|title| title.chars().count()))
+            .max()
+            .unwrap_or(0)
     };
     let widths: Vec<_> = (0..titles.len()).map(width).collect();
     let mut line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<_> = cells.zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let padded: Vec<_> = cells
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
         writeln!(out, "{}", padded.join("  ").trim_end())
     };
     line(&mut titles.iter().copied())?;
-    rows.iter().try_for_each(|row| line(&mut row.iter().map(String::as_str)))
+    rows.iter()
+        .try_for_each(|row| line(&mut row.iter().map(String::as_str)))
 }
 
 /// As [`print()`], but prints `None.` if there are no rows.
@@ -37,7 +55,11 @@ pub fn show<R: Into<Vec<String>>>(
     rows: impl Iterator<Item = R>,
 ) -> io::Result<()> {
     let rows: Vec<Vec<String>> = rows.map(Into::into).collect();
-    if rows.is_empty() { writeln!(out, "None.") } else { print(out, titles, &rows) }
+    if rows.is_empty() {
+        writeln!(out, "None.")
+    } else {
+        print(out, titles, &rows)
+    }
 }
 
 /// Prints the output of `--json`, and returns the exit code 0.
@@ -56,17 +78,31 @@ pub fn cell(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
-        Some(Value::Array(values)) => values.iter().map(|value| cell(Some(value))).collect::<Vec<_>>().join(", "),
+        Some(Value::Array(values)) => values
+            .iter()
+            .map(|value| cell(Some(value)))
+            .collect::<Vec<_>>()
+            .join(", "),
         Some(value @ (Value::Bool(_) | Value::Number(_) | Value::Object(_))) => value.to_string(),
     }
 }
 
-/// The text without control characters. Callers choose ids and names, and must not control the operator's terminal.
+/// The text without control characters. Callers choose ids and names, and must not control the
+/// operator's terminal.
 pub fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() || is_bidi_control(c) { ' ' } else { c }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() || is_bidi_control(c) {
+                ' '
+            } else {
+                c
+            }
+        })
+        .collect()
 }
 
-/// Unicode's property `Bidi_Control`. These characters change the order in which a terminal shows the text.
+/// Unicode's property `Bidi_Control`. These characters change the order in which a terminal shows
+/// the text.
 const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -82,8 +118,19 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let mut out = Vec::new();
-        print(&mut out, &["ID", "N"], &[vec!["long-name".into(), "1".into()], vec!["x".into(), "22".into()]]).unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "ID         N\nlong-name  1\nx          22\n");
+        print(
+            &mut out,
+            &["ID", "N"],
+            &[
+                vec!["long-name".into(), "1".into()],
+                vec!["x".into(), "22".into()],
+            ],
+        )
+        .unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "ID         N\nlong-name  1\nx          22\n"
+        );
     }
 
     #[test]
@@ -96,6 +143,9 @@ mod tests {
     fn control_characters_are_not_printed() {
         assert_eq!(fit("a\x1b[2J", MAX_CELL), "a [2J");
         assert_eq!(fit("a\u{202e}b\u{2066}ü", MAX_CELL), "a b ü");
-        assert_eq!(fit(&"y".repeat(100), MAX_CELL).chars().count(), MAX_CELL + 1);
+        assert_eq!(
+            fit(&"y".repeat(100), MAX_CELL).chars().count(),
+            MAX_CELL + 1
+        );
     }
 }

@@ -27,7 +27,12 @@ impl TerminalScreen {
             return None;
         }
         let (columns, rows) = measure().unwrap_or(USUAL_SIZE);
-        let given = |name: &str| env.get(name)?.parse::<usize>().ok().filter(|size| *size > 0);
+        let given = |name: &str| {
+            env.get(name)?
+                .parse::<usize>()
+                .ok()
+                .filter(|size| *size > 0)
+        };
         Some(Self {
             columns: given("COLUMNS").unwrap_or(columns),
             rows: given("LINES").unwrap_or(rows),
@@ -39,8 +44,16 @@ impl TerminalScreen {
 /// Asks `stty` for the columns and rows.
 fn measure() -> Option<(usize, usize)> {
     let terminal = std::io::stdout().as_fd().try_clone_to_owned().ok()?;
-    let output = Command::new("stty").arg("size").stdin(terminal).stderr(Stdio::null()).output().ok()?;
-    let (rows, columns) = std::str::from_utf8(&output.stdout).ok()?.trim().split_once(' ')?;
+    let output = Command::new("stty")
+        .arg("size")
+        .stdin(terminal)
+        .stderr(Stdio::null())
+        .output()
+        .ok()?;
+    let (rows, columns) = std::str::from_utf8(&output.stdout)
+        .ok()?
+        .trim()
+        .split_once(' ')?;
     let (columns, rows): (usize, usize) = (columns.parse().ok()?, rows.parse().ok()?);
     (columns > 0 && rows > 0).then_some((columns, rows))
 }

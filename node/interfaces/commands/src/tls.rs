@@ -1,4 +1,5 @@
-//! TLS for the client of the commands: which authorities it trusts, and what a failed handshake tells the user.
+//! TLS for the client of the commands: which authorities it trusts, and what a failed handshake
+//! tells the user.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -24,12 +25,18 @@ const HTTPS_PORT: u16 = 443;
 pub fn authority(text: &str) -> Option<String> {
     let text = text.trim_end_matches('/');
     let has_port = text.contains(':') && !text.ends_with(']');
-    let authority = if has_port { text.to_owned() } else { format!("{text}:{HTTPS_PORT}") };
+    let authority = if has_port {
+        text.to_owned()
+    } else {
+        format!("{text}:{HTTPS_PORT}")
+    };
     server_name(&authority).map(|_| authority)
 }
 
 fn server_name(authority: &str) -> Option<ServerName<'static>> {
-    let (host, _) = authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok())?;
+    let (host, _) = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())?;
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()
 }
 
@@ -38,15 +45,18 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
     let name = server_name(authority).context("the host is not valid")?;
     stream.set_nodelay(true)?;
     let handshake = TlsConnector::from(client_config()?).connect(name, stream);
-    let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.context("no answer to the TLS handshake")?;
+    let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
+        .await
+        .context("no answer to the TLS handshake")?;
     opened.map_err(|error| {
         let advice = advice(&error);
         anyhow::Error::new(error).context(advice)
     })
 }
 
-/// A user who names an authority wants TLS. If he forgets `https://`, the node's refusal would come too late: the token
-/// has then crossed the network. Other users get one warning, because a cluster need not have TLS.
+/// A user who names an authority wants TLS. If he forgets `https://`, the node's refusal would come
+/// too late: the token has then crossed the network. Other users get one warning, because a cluster
+/// need not have TLS.
 pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
     static WARNED: Once = Once::new();
     let peer = stream.peer_addr()?;
@@ -54,7 +64,10 @@ pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
         return Ok(());
     }
     if ca_file().is_some() {
-        bail!("{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// in the address");
+        bail!(
+            "{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// \
+             in the address"
+        );
     }
     WARNED.call_once(|| {
         // The line may be lost if stderr is closed.
@@ -67,30 +80,52 @@ pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
 }
 
 fn ca_file() -> Option<PathBuf> {
-    std::env::var_os(CA_FILE).filter(|path| !path.is_empty()).map(PathBuf::from)
+    std::env::var_os(CA_FILE)
+        .filter(|path| !path.is_empty())
+        .map(PathBuf::from)
 }
 
 fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
-    let Some(path) = ca_file() else { return Ok(tls::public()) };
-    let pem = std::fs::read_to_string(&path).with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
-    let config = tls::endpoint(&ClientTls { root_ca: Some(pem), ..ClientTls::default() });
-    config.ok().with_context(|| format!("{CA_FILE}: {} has no valid certificate in PEM form", path.display()))
+    let Some(path) = ca_file() else {
+        return Ok(tls::public());
+    };
+    let pem = std::fs::read_to_string(&path)
+        .with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
+    let config = tls::endpoint(&ClientTls {
+        root_ca: Some(pem),
+        ..ClientTls::default()
+    });
+    config.ok().with_context(|| {
+        format!(
+            "{CA_FILE}: {} has no valid certificate in PEM form",
+            path.display()
+        )
+    })
 }
 
 fn advice(error: &io::Error) -> &'static str {
-    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
+    use CertificateError::{
+        BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer,
+    };
     use rustls::Error::{InvalidCertificate, InvalidMessage};
-    match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+    match error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
+    {
         Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
-            "an unknown authority has signed the node's certificate; set CALLBOARD_CA_FILE to its PEM file"
+            "an unknown authority has signed the node's certificate; set CALLBOARD_CA_FILE to \
+             its PEM file"
         }
         Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "the node's certificate is for another name; write one of its names in the address"
         }
         Some(InvalidCertificate(Other(_))) => {
-            "the node's certificate is not valid for a server; it needs a subjectAltName, and CA:FALSE"
+            "the node's certificate is not valid for a server; it needs a subjectAltName, and \
+             CA:FALSE"
         }
-        Some(InvalidMessage(_)) => "this port does not speak TLS; start the node with --api-tls-cert",
+        Some(InvalidMessage(_)) => {
+            "this port does not speak TLS; start the node with --api-tls-cert"
+        }
         Some(_) | None => "the TLS handshake has failed",
     }
 }

@@ -1,7 +1,8 @@
 //! `token`: prints the join token of a cluster with encrypted links, or a token of operators.
 //!
-//! The node's API does not return tokens, because the API may be open to more people than the cluster. The command
-//! reads a token from the data directory of a node of this machine. So only users who may read that directory get it.
+//! The node's API does not return tokens, because the API may be open to more people than the
+//! cluster. The command reads a token from the data directory of a node of this machine. So only
+//! users who may read that directory get it.
 
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
@@ -31,9 +32,10 @@ pub struct TokenArgs {
     /// Print the token that may only read there
     #[arg(long, conflicts_with = "generate")]
     reader: bool,
-    /// First replace the token: the old one is no longer accepted. Those of operators and readers change together. A new join
-    /// token changes the cluster's keys. Nodes that are down meanwhile can still come
-    /// back, until the keys are changed once more. To lock a machine out, disconnect it from the network and run this twice
+    /// First replace the token: the old one is no longer accepted. Those of operators and readers
+    /// change together. A new join token changes the cluster's keys. Nodes that are down meanwhile
+    /// can still come back, until the keys are changed once more. To lock a machine out, disconnect
+    /// it from the network and run this twice
     #[arg(long)]
     rotate: bool,
     /// Make a new token for nodes that will form a cluster together; needs no running node
@@ -43,7 +45,11 @@ pub struct TokenArgs {
     node: NodeSelector,
 }
 
-pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: TokenArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     if args.generate {
         writeln!(out, "{}", token::write(&token::generate()))?;
         return Ok(0);
@@ -53,11 +59,15 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     let running = context.running();
     let node = node_at(&endpoint, &running).with_context(|| {
         format!(
-            "{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
+            "{}: no node of this user on this machine; the token is read from the node's data \
+             directory: ask where it runs",
             endpoint.url()
         )
     })?;
-    let role = args.operator.then_some(OperatorRole::Operator).or(args.reader.then_some(OperatorRole::Reader));
+    let role = args
+        .operator
+        .then_some(OperatorRole::Operator)
+        .or(args.reader.then_some(OperatorRole::Reader));
     if let Some(role) = role {
         if args.rotate {
             rotate(&context, node, role).await?;
@@ -71,7 +81,8 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     let file: PathBuf = node.data_dir.join(keyring::TOKEN);
     let text = match node.read_file(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => bail!(
-            "{}: no token there. The links of this cluster are open (not encrypted), or its nodes have certificates from files",
+            "{}: no token there. The links of this cluster are open (not encrypted), or its \
+             nodes have certificates from files",
             node.data_dir.display()
         ),
         text => text.with_context(|| format!("read {}", file.display()))?,
@@ -82,8 +93,13 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     Ok(0)
 }
 
-/// Replaces the tokens of operators. A gateway may answer before the storage node has written them, so this waits.
-async fn rotate(context: &ClientContext<'_>, node: &RunningNode, role: OperatorRole) -> anyhow::Result<()> {
+/// Replaces the tokens of operators. A gateway may answer before the storage node has written them,
+/// so this waits.
+async fn rotate(
+    context: &ClientContext<'_>,
+    node: &RunningNode,
+    role: OperatorRole,
+) -> anyhow::Result<()> {
     let former = read(&context.registry, node, role)?;
     context.ask(RotateTokens {}).await?;
     let written = async {

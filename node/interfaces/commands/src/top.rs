@@ -1,7 +1,7 @@
 //! `top`: rates, errors and latencies of the cluster, and its longest turns.
 //!
-//! A terminal gets one frame after another, and a pipe gets one. The command changes no mode of the terminal, so any
-//! signal may end it.
+//! A terminal gets one frame after another, and a pipe gets one. The command changes no mode of the
+//! terminal, so any signal may end it.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -43,12 +43,25 @@ pub struct TopArgs {
     report: ReportArgs,
 }
 
-pub async fn run(context: ClientContext<'_>, args: TopArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let TopArgs { namespace, actor_type, seconds, report: ReportArgs { form, node } } = args;
+pub async fn run(
+    context: ClientContext<'_>,
+    args: TopArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let TopArgs {
+        namespace,
+        actor_type,
+        seconds,
+        report: ReportArgs { form, node },
+    } = args;
     let context = &context.at(node);
     let is_live = form == OutputForm::Table && TerminalScreen::of_stdout(context.env).is_some();
     let seconds = StatsSeconds(seconds.unwrap_or(if is_live { 10 } else { 60 }));
-    let stats = GetStats { namespace, actor_type, seconds };
+    let stats = GetStats {
+        namespace,
+        actor_type,
+        seconds,
+    };
     if form == OutputForm::Json {
         return table::json(&context.ask(stats).await?, out);
     }
@@ -73,7 +86,8 @@ pub async fn run(context: ClientContext<'_>, args: TopArgs, out: &mut impl Write
     Ok(0)
 }
 
-/// Writes over the last frame. The last row and the last column stay empty, so the terminal does not scroll.
+/// Writes over the last frame. The last row and the last column stay empty, so the terminal does
+/// not scroll.
 fn painted(text: &str, screen: TerminalScreen) -> String {
     let mut painted = "\x1b[H".to_owned();
     for line in text.lines().take(screen.rows.saturating_sub(1)) {
@@ -93,13 +107,28 @@ struct TopFrame {
 
 impl TopFrame {
     async fn ask(context: &ClientContext<'_>, request: &GetStats) -> anyhow::Result<Self> {
-        let GetStats { namespace, actor_type, .. } = request.clone();
+        let GetStats {
+            namespace,
+            actor_type,
+            ..
+        } = request.clone();
         let stats = context.ask(request.clone());
-        let calls = context.ask(ListCalls { namespace, actor_type, ..Default::default() });
+        let calls = context.ask(ListCalls {
+            namespace,
+            actor_type,
+            ..Default::default()
+        });
         let nodes = context.ask(ListNodes::default());
-        let answers = tokio::time::timeout(ANSWER_TIMEOUT, futures_util::future::try_join3(stats, calls, nodes));
+        let answers = tokio::time::timeout(
+            ANSWER_TIMEOUT,
+            futures_util::future::try_join3(stats, calls, nodes),
+        );
         let (stats, calls, nodes) = answers.await.context("the node does not answer")??;
-        Ok(Self { stats, calls, nodes })
+        Ok(Self {
+            stats,
+            calls,
+            nodes,
+        })
     }
 
     /// The text with the longest tables that leave one row of the screen empty.
@@ -121,21 +150,36 @@ impl TopFrame {
         }
         let stats = &self.stats;
         let methods = stats.methods.iter().map(|row| {
-            figure_row(in_namespace(&row.namespace, &format!("{}.{}", row.actor_type, row.method)), &row.figures)
+            figure_row(
+                in_namespace(
+                    &row.namespace,
+                    &format!("{}.{}", row.actor_type, row.method),
+                ),
+                &row.figures,
+            )
         });
         let handlers = stats.handlers.iter().map(|row| {
             let name = format!("{}: {} {}", row.app, row.kind, row.name);
             figure_row(in_namespace(&row.namespace, name.trim_end()), &row.figures)
         });
-        let apps = stats.apps.iter().map(|row| figure_row(in_namespace(&row.namespace, &row.app), &row.figures));
-        let nodes = stats.nodes.iter().map(|row| figure_row(row.node.clone(), &row.figures));
+        let apps = stats
+            .apps
+            .iter()
+            .map(|row| figure_row(in_namespace(&row.namespace, &row.app), &row.figures));
+        let nodes = stats
+            .nodes
+            .iter()
+            .map(|row| figure_row(row.node.clone(), &row.figures));
         let titles = |first: &'static str| [first, "CALLS", "CALLS/S", "ERRORS", "P50", "P99"];
         let tables: [(_, Vec<Vec<String>>); 6] = [
             (titles("METHOD"), methods.collect()),
             (titles("HANDLER"), handlers.collect()),
             (titles("APP"), apps.collect()),
             (titles("NODE"), nodes.collect()),
-            (calls::TURN_TITLES, calls::turn_rows(&self.calls, &self.nodes)),
+            (
+                calls::TURN_TITLES,
+                calls::turn_rows(&self.calls, &self.nodes),
+            ),
             (calls::DELIVERY_TITLES, calls::delivery_rows(&self.calls)),
         ];
         for (titles, rows) in tables.iter().filter(|(_, rows)| !rows.is_empty()) {
@@ -149,7 +193,14 @@ impl TopFrame {
     }
 
     fn heading(&self, limit: usize) -> Vec<String> {
-        let CallFigures { calls, errors, calls_per_second, p50_ms, p99_ms, .. } = &self.stats.total;
+        let CallFigures {
+            calls,
+            errors,
+            calls_per_second,
+            p50_ms,
+            p99_ms,
+            ..
+        } = &self.stats.total;
         let figures = match calls {
             0 => "no calls".to_owned(),
             _ => {
@@ -160,7 +211,11 @@ impl TopFrame {
             }
         };
         let mut lines = vec![
-            format!("{}. {}", nodes_tally(&self.nodes), calls::tally(&self.calls)),
+            format!(
+                "{}. {}",
+                nodes_tally(&self.nodes),
+                calls::tally(&self.calls)
+            ),
             format!("Last {} s: {figures}.", self.stats.seconds),
         ];
         lines.extend(self.calls.cycles.iter().take(limit).map(calls::cycle_line));
@@ -170,13 +225,28 @@ impl TopFrame {
 }
 
 fn nodes_tally(nodes: &NodesAnswer) -> String {
-    let down = nodes.nodes.iter().filter(|node| node.state == ListedNodeState::Down).count();
+    let down = nodes
+        .nodes
+        .iter()
+        .filter(|node| node.state == ListedNodeState::Down)
+        .count();
     let up = human::counted(nodes.nodes.len() - down, "node runs", "nodes run");
-    if down == 0 { up } else { format!("{up}, and {}", human::counted(down, "is down", "are down")) }
+    if down == 0 {
+        up
+    } else {
+        format!("{up}, and {}", human::counted(down, "is down", "are down"))
+    }
 }
 
 fn figure_row(name: String, figures: &CallFigures) -> Vec<String> {
-    let CallFigures { calls, errors, calls_per_second, p50_ms, p99_ms, .. } = figures;
+    let CallFigures {
+        calls,
+        errors,
+        calls_per_second,
+        p50_ms,
+        p99_ms,
+        ..
+    } = figures;
     vec![
         name,
         calls.to_string(),
@@ -210,7 +280,12 @@ mod tests {
         };
         let methods = (0..count).map(method).collect();
         TopFrame {
-            stats: ClusterStats { seconds: 10, total, methods, ..ClusterStats::default() },
+            stats: ClusterStats {
+                seconds: 10,
+                total,
+                methods,
+                ..ClusterStats::default()
+            },
             ..TopFrame::default()
         }
     }
@@ -231,8 +306,18 @@ mod tests {
     #[test]
     fn a_frame_never_scrolls_the_terminal() {
         let text = with_methods(100).fitted(10).unwrap();
-        assert_eq!((text.lines().count(), text.lines().last()), (9, Some("and 96 more")));
-        let screen = TerminalScreen { columns: 3, rows: 3, has_styles: false };
-        assert_eq!(painted("abc\nd\ne\n", screen), "\x1b[Hab\x1b[K\nd\x1b[K\n\x1b[J");
+        assert_eq!(
+            (text.lines().count(), text.lines().last()),
+            (9, Some("and 96 more"))
+        );
+        let screen = TerminalScreen {
+            columns: 3,
+            rows: 3,
+            has_styles: false,
+        };
+        assert_eq!(
+            painted("abc\nd\ne\n", screen),
+            "\x1b[Hab\x1b[K\nd\x1b[K\n\x1b[J"
+        );
     }
 }

@@ -1,15 +1,16 @@
-//! `topics`: lists topics, groups and events; delivers failed events again, moves groups, and deletes events.
+//! `topics`: lists topics, groups and events; delivers failed events again, moves groups, and
+//! deletes events.
 //!
-//! The node takes a missing event for "all". So the user must say `--all`, and an empty value is refused: it is most
-//! often a variable that a script has not set.
+//! The node takes a missing event for "all". So the user must say `--all`, and an empty value is
+//! refused: it is most often a variable that a script has not set.
 
 use std::io::Write;
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
-    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
-    SeekConsumerGroup, SendBackLetters,
+    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked,
+    RemoveConsumerGroup, SeekConsumerGroup, SendBackLetters,
 };
 use callboard_admin::topics::{
     ConsumerGroupLine, EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine,
@@ -35,8 +36,17 @@ const TOPIC_COLUMNS: [&str; 12] = [
     "PARKED",
     "OLDEST WAITING",
 ];
-const EVENT_COLUMNS: [&str; 9] =
-    ["EVENT", "PUBLISHED", "KEY", "BYTES", "ATTEMPTS", "REASON", "FROM TOPIC", "GROUP", "SENT BACK"];
+const EVENT_COLUMNS: [&str; 9] = [
+    "EVENT",
+    "PUBLISHED",
+    "KEY",
+    "BYTES",
+    "ATTEMPTS",
+    "REASON",
+    "FROM TOPIC",
+    "GROUP",
+    "SENT BACK",
+];
 /// How many of these columns a parked event has. A dead letter has all.
 const PARKED_COLUMNS: usize = 6;
 /// How many of these columns an event has if it is not parked.
@@ -95,7 +105,8 @@ enum TopicAction {
     },
     /// Deliver parked events again, to their group only
     Redeliver(ParkedChoice),
-    /// Send the events of a dead letter topic back, each once and only to the group that has given it up
+    /// Send the events of a dead letter topic back, each once and only to the group that has given
+    /// it up
     SendBack {
         #[command(flatten)]
         topic: TopicChoice,
@@ -120,14 +131,16 @@ enum TopicAction {
     },
     /// Delete parked events
     Discard(ParkedChoice),
-    /// Delete all events that a topic keeps or delays, so that no group gets them; parked events stay
+    /// Delete all events that a topic keeps or delays, so that no group gets them; parked events
+    /// stay
     Purge {
         #[command(flatten)]
         topic: TopicChoice,
         #[command(flatten)]
         node: NodeSelector,
     },
-    /// Remove a consumer group that no app uses, with its parked events; the topic stops keeping events for it
+    /// Remove a consumer group that no app uses, with its parked events; the topic stops keeping
+    /// events for it
     RemoveGroup(GroupChoice),
 }
 
@@ -181,24 +194,51 @@ impl OneOrAllEvents {
     }
 }
 
-pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl Write) -> anyhow::Result<u8> {
-    let TopicsCommand { action, namespace, pubsub, report } = args;
+pub async fn run(
+    context: ClientContext<'_>,
+    args: TopicsCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let TopicsCommand {
+        action,
+        namespace,
+        pubsub,
+        report,
+    } = args;
     match action {
         None => {
-            let list = context.at(report.node).ask(ListTopics { namespace, pubsub, topic: None }).await?;
+            let list = context
+                .at(report.node)
+                .ask(ListTopics {
+                    namespace,
+                    pubsub,
+                    topic: None,
+                })
+                .await?;
             match report.form {
                 OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
-                OutputForm::Table => table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?,
+                OutputForm::Table => {
+                    table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?
+                }
             }
             if report.form == OutputForm::Table {
                 print_delayed(out, &list.topics)?;
             }
             if list.is_partial && matches!(report.form, OutputForm::Table) {
-                writeln!(out, "There are too many topics to list all. Choose some with --namespace or --pubsub.")?;
+                writeln!(
+                    out,
+                    "There are too many topics to list all. Choose some with --namespace or \
+                     --pubsub."
+                )?;
             }
         }
         Some(TopicAction::Events {
-            topic: TopicChoice { topic, pubsub, namespace },
+            topic:
+                TopicChoice {
+                    topic,
+                    pubsub,
+                    namespace,
+                },
             parked,
             delayed,
             limit,
@@ -207,45 +247,204 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
         }) => {
             let context = context.at(report.node);
             let limit = PageLimit(limit.into());
-            let columns =
-                if parked.is_some() { &EVENT_COLUMNS[..PARKED_COLUMNS] } else { &EVENT_COLUMNS[..KEPT_COLUMNS] };
-            let columns = if delayed { &DELAYED_EVENT_COLUMNS[..] } else { columns };
+            let columns = if parked.is_some() {
+                &EVENT_COLUMNS[..PARKED_COLUMNS]
+            } else {
+                &EVENT_COLUMNS[..KEPT_COLUMNS]
+            };
+            let columns = if delayed {
+                &DELAYED_EVENT_COLUMNS[..]
+            } else {
+                columns
+            };
             let page = match parked {
-                Some(group) => context.ask(ListParked { namespace, pubsub, topic, group, limit, after }).await?,
-                None => context.ask(ListEvents { namespace, pubsub, topic, delayed, limit, after }).await?,
+                Some(group) => {
+                    context
+                        .ask(ListParked {
+                            namespace,
+                            pubsub,
+                            topic,
+                            group,
+                            limit,
+                            after,
+                        })
+                        .await?
+                }
+                None => {
+                    context
+                        .ask(ListEvents {
+                            namespace,
+                            pubsub,
+                            topic,
+                            delayed,
+                            limit,
+                            after,
+                        })
+                        .await?
+                }
             };
             print_events(out, &page, columns, report.form)?;
         }
-        Some(TopicAction::Show { topic: TopicChoice { topic, pubsub, namespace }, event, parked: group, report }) => {
-            let event = context.at(report.node).ask(GetEvent { namespace, pubsub, topic, event, group }).await?;
+        Some(TopicAction::Show {
+            topic:
+                TopicChoice {
+                    topic,
+                    pubsub,
+                    namespace,
+                },
+            event,
+            parked: group,
+            report,
+        }) => {
+            let event = context
+                .at(report.node)
+                .ask(GetEvent {
+                    namespace,
+                    pubsub,
+                    topic,
+                    event,
+                    group,
+                })
+                .await?;
             print_event(out, &event, report.form)?;
         }
         Some(TopicAction::Redeliver(ParkedChoice { of, events })) => {
-            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
-            let request = RedeliverParked { namespace, pubsub, topic, group, event: events.one() };
-            writeln!(out, "Queued {} for delivery.", changed(context.at(node).ask(request).await?))?;
+            let GroupChoice {
+                topic:
+                    TopicChoice {
+                        topic,
+                        pubsub,
+                        namespace,
+                    },
+                group,
+                node,
+            } = of;
+            let request = RedeliverParked {
+                namespace,
+                pubsub,
+                topic,
+                group,
+                event: events.one(),
+            };
+            writeln!(
+                out,
+                "Queued {} for delivery.",
+                changed(context.at(node).ask(request).await?)
+            )?;
         }
-        Some(TopicAction::SendBack { topic: TopicChoice { topic, pubsub, namespace }, group, events, node }) => {
-            let request = SendBackLetters { namespace, pubsub, topic, group, event: events.one() };
-            writeln!(out, "Sent {} back.", changed(context.at(node).ask(request).await?))?;
+        Some(TopicAction::SendBack {
+            topic:
+                TopicChoice {
+                    topic,
+                    pubsub,
+                    namespace,
+                },
+            group,
+            events,
+            node,
+        }) => {
+            let request = SendBackLetters {
+                namespace,
+                pubsub,
+                topic,
+                group,
+                event: events.one(),
+            };
+            writeln!(
+                out,
+                "Sent {} back.",
+                changed(context.at(node).ask(request).await?)
+            )?;
         }
-        Some(TopicAction::Seek { of, to, apply_again }) => {
-            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
-            let request = SeekConsumerGroup { namespace, pubsub, topic, group, to, apply_again };
+        Some(TopicAction::Seek {
+            of,
+            to,
+            apply_again,
+        }) => {
+            let GroupChoice {
+                topic:
+                    TopicChoice {
+                        topic,
+                        pubsub,
+                        namespace,
+                    },
+                group,
+                node,
+            } = of;
+            let request = SeekConsumerGroup {
+                namespace,
+                pubsub,
+                topic,
+                group,
+                to,
+                apply_again,
+            };
             print_seek(out, &context.at(node).ask(request).await?)?;
         }
         Some(TopicAction::Discard(ParkedChoice { of, events })) => {
-            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
-            let request = DiscardParked { namespace, pubsub, topic, group, event: events.one() };
-            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?))?;
+            let GroupChoice {
+                topic:
+                    TopicChoice {
+                        topic,
+                        pubsub,
+                        namespace,
+                    },
+                group,
+                node,
+            } = of;
+            let request = DiscardParked {
+                namespace,
+                pubsub,
+                topic,
+                group,
+                event: events.one(),
+            };
+            writeln!(
+                out,
+                "Deleted {}.",
+                changed(context.at(node).ask(request).await?)
+            )?;
         }
-        Some(TopicAction::Purge { topic: TopicChoice { topic, pubsub, namespace }, node }) => {
-            let request = PurgeTopic { namespace, pubsub, topic };
-            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?))?;
+        Some(TopicAction::Purge {
+            topic:
+                TopicChoice {
+                    topic,
+                    pubsub,
+                    namespace,
+                },
+            node,
+        }) => {
+            let request = PurgeTopic {
+                namespace,
+                pubsub,
+                topic,
+            };
+            writeln!(
+                out,
+                "Deleted {}.",
+                changed(context.at(node).ask(request).await?)
+            )?;
         }
         Some(TopicAction::RemoveGroup(chosen)) => {
-            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = chosen;
-            context.at(node).ask(RemoveConsumerGroup { namespace, pubsub, topic, group }).await?;
+            let GroupChoice {
+                topic:
+                    TopicChoice {
+                        topic,
+                        pubsub,
+                        namespace,
+                    },
+                group,
+                node,
+            } = chosen;
+            context
+                .at(node)
+                .ask(RemoveConsumerGroup {
+                    namespace,
+                    pubsub,
+                    topic,
+                    group,
+                })
+                .await?;
             writeln!(out, "Removed the group.")?;
         }
     }
@@ -259,24 +458,52 @@ fn changed(change: TopicChange) -> String {
 
 /// One row for each group. A topic without a group has one row, too.
 fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
-    let TopicLine { namespace, topic, events, retained, dropped, groups, .. } = line;
+    let TopicLine {
+        namespace,
+        topic,
+        events,
+        retained,
+        dropped,
+        groups,
+        ..
+    } = line;
     let mut own = vec![namespace.clone(), line.pubsub_names(), topic.clone()];
-    own.extend([events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()));
+    own.extend(
+        [events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()),
+    );
     let with_group = |line: &ConsumerGroupLine| {
         let mut row = own.clone();
         row.push(line.group.clone());
-        row.extend([line.subscribers, line.lag, line.retrying, line.parked].map(|count| count.to_string()));
+        row.extend(
+            [line.subscribers, line.lag, line.retrying, line.parked].map(|count| count.to_string()),
+        );
         row.extend(line.oldest_at.clone());
         row
     };
-    if groups.is_empty() { vec![own.clone()] } else { groups.iter().map(with_group).collect() }
+    if groups.is_empty() {
+        vec![own.clone()]
+    } else {
+        groups.iter().map(with_group).collect()
+    }
 }
 
 /// A second table, if a topic has delayed events.
 fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<()> {
     let row = |line: &TopicLine| {
-        let TopicLine { namespace, topic, delayed, next_due_at, .. } = line.clone();
-        Some(vec![namespace, line.pubsub_names(), topic, delayed.to_string(), next_due_at?])
+        let TopicLine {
+            namespace,
+            topic,
+            delayed,
+            next_due_at,
+            ..
+        } = line.clone();
+        Some(vec![
+            namespace,
+            line.pubsub_names(),
+            topic,
+            delayed.to_string(),
+            next_due_at?,
+        ])
     };
     let rows: Vec<_> = topics.iter().filter_map(row).collect();
     if rows.is_empty() {
@@ -288,27 +515,65 @@ fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<
 
 fn print_seek(out: &mut impl Write, counts: &SeekCounts) -> std::io::Result<()> {
     let events = |count: u64| human::counted(count, "event", "events");
-    writeln!(out, "The group gets {} again, and skips {}.", events(counts.replayed), events(counts.skipped))?;
+    writeln!(
+        out,
+        "The group gets {} again, and skips {}.",
+        events(counts.replayed),
+        events(counts.skipped)
+    )?;
     if counts.withheld > 0 {
-        writeln!(out, "Its events go to actors. To apply {} once more, add --apply-again.", events(counts.withheld))?;
+        writeln!(
+            out,
+            "Its events go to actors. To apply {} once more, add --apply-again.",
+            events(counts.withheld)
+        )?;
     }
     Ok(())
 }
 
-fn print_events(out: &mut impl Write, page: &EventPage, columns: &[&str], form: OutputForm) -> anyhow::Result<()> {
+fn print_events(
+    out: &mut impl Write,
+    page: &EventPage,
+    columns: &[&str],
+    form: OutputForm,
+) -> anyhow::Result<()> {
     if form == OutputForm::Json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(page)?)?);
     }
     let row = |line: &EventLine| {
-        let EventLine { event, published_at, due_at, key, size, attempts, reason, .. } = line.clone();
+        let EventLine {
+            event,
+            published_at,
+            due_at,
+            key,
+            size,
+            attempts,
+            reason,
+            ..
+        } = line.clone();
         let time = due_at.unwrap_or(published_at);
-        let mut row = vec![event, time, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason];
+        let mut row = vec![
+            event,
+            time,
+            key.unwrap_or_default(),
+            size.to_string(),
+            attempts.to_string(),
+            reason,
+        ];
         if let Some(letter) = line.dead_letter.clone() {
-            row.extend([letter.topic, letter.group, letter.sent_back_at.unwrap_or_default()]);
+            row.extend([
+                letter.topic,
+                letter.group,
+                letter.sent_back_at.unwrap_or_default(),
+            ]);
         }
         row
     };
-    let columns = if page.events.iter().any(|line| line.dead_letter.is_some()) { &EVENT_COLUMNS[..] } else { columns };
+    let columns = if page.events.iter().any(|line| line.dead_letter.is_some()) {
+        &EVENT_COLUMNS[..]
+    } else {
+        columns
+    };
     table::show(out, columns, page.events.iter().map(row))?;
     if let Some(next) = &page.next {
         writeln!(out, "There may be more: --after {}", table::printable(next))?;
@@ -323,15 +588,28 @@ fn print_event(out: &mut impl Write, event: &EventContent, form: OutputForm) -> 
     for line in event.content.lines() {
         writeln!(out, "{}", table::printable(line))?;
     }
-    if let EventLine { dead_letter: Some(letter), attempts, reason, .. } = &event.line {
-        let origin = format!("a dead letter of the topic {} and the group {}", letter.topic, letter.group);
+    if let EventLine {
+        dead_letter: Some(letter),
+        attempts,
+        reason,
+        ..
+    } = &event.line
+    {
+        let origin = format!(
+            "a dead letter of the topic {} and the group {}",
+            letter.topic, letter.group
+        );
         let note = format!("{origin}; attempt {attempts} has failed: {reason}");
         // Scripts read the event from stdout. The line may be lost if stderr is closed.
         let _ = writeln!(std::io::stderr(), "{}", table::printable(&note));
     }
     if event.is_partial {
         // The line may be lost if stderr is closed.
-        let _ = writeln!(std::io::stderr(), "the event has {} bytes; it is cut here, or is no text", event.line.size);
+        let _ = writeln!(
+            std::io::stderr(),
+            "the event has {} bytes; it is cut here, or is no text",
+            event.line.size
+        );
     }
     Ok(())
 }
@@ -342,10 +620,25 @@ mod tests {
 
     #[test]
     fn a_topic_has_one_row_for_each_group_and_at_least_one() {
-        let mut line = TopicLine { topic: "orders".to_owned(), events: 7, retained: 2, ..TopicLine::default() };
+        let mut line = TopicLine {
+            topic: "orders".to_owned(),
+            events: 7,
+            retained: 2,
+            ..TopicLine::default()
+        };
         assert_eq!(topic_rows(&line), [["", "", "orders", "5", "2", "0"]]);
         let (group, oldest_at) = ("shop".to_owned(), Some("noon".to_owned()));
-        line.groups = vec![ConsumerGroupLine { group, subscribers: 1, lag: 2, oldest_at, retrying: 3, parked: 4 }; 2];
+        line.groups = vec![
+            ConsumerGroupLine {
+                group,
+                subscribers: 1,
+                lag: 2,
+                oldest_at,
+                retrying: 3,
+                parked: 4
+            };
+            2
+        ];
         let rows = topic_rows(&line);
         assert_eq!((rows.len(), rows[1].len()), (2, TOPIC_COLUMNS.len()));
         assert_eq!(rows[1][6..], ["shop", "1", "2", "3", "4", "noon"]);

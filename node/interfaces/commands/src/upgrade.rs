@@ -12,36 +12,70 @@ use crate::table;
 
 #[derive(Debug, Args)]
 pub struct UpgradeArgs {
-    /// Switch the new protocol on. All nodes must run the new version, and none can go back afterwards
+    /// Switch the new protocol on. All nodes must run the new version, and none can go back
+    /// afterwards
     #[arg(long)]
     finish: bool,
     #[command(flatten)]
     report: ReportArgs,
 }
 
-pub async fn run(context: ClientContext<'_>, args: UpgradeArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+pub async fn run(
+    context: ClientContext<'_>,
+    args: UpgradeArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let context = context.at(args.report.node);
-    let progress = if args.finish { context.ask(FinishUpgrade {}).await? } else { context.ask(GetUpgrade {}).await? };
+    let progress = if args.finish {
+        context.ask(FinishUpgrade {}).await?
+    } else {
+        context.ask(GetUpgrade {}).await?
+    };
     if args.report.form == OutputForm::Json {
         writeln!(out, "{}", serde_json::to_string(&progress)?)?;
         return Ok(0);
     }
     let row = |node: &NodeVersion| {
-        let (version, protocol) = (node.version.as_deref().unwrap_or("no answer"), node.protocol.to_string());
+        let (version, protocol) = (
+            node.version.as_deref().unwrap_or("no answer"),
+            node.protocol.to_string(),
+        );
         let cells: [&str; 5] = [&node.name, &node.id, &node.address, version, &protocol];
         cells.map(table::printable).to_vec()
     };
     let rows: Vec<_> = progress.nodes.iter().map(row).collect();
-    table::print(out, &["NAME", "ID", "ADDRESS", "VERSION", "PROTOCOL"], &rows)?;
-    writeln!(out, "\nThe cluster uses protocol {}. {}", progress.protocol, next_step(&progress))?;
+    table::print(
+        out,
+        &["NAME", "ID", "ADDRESS", "VERSION", "PROTOCOL"],
+        &rows,
+    )?;
+    writeln!(
+        out,
+        "\nThe cluster uses protocol {}. {}",
+        progress.protocol,
+        next_step(&progress)
+    )?;
     Ok(0)
 }
 
 fn next_step(progress: &UpgradeProgress) -> String {
-    let latest = progress.nodes.iter().map(|node| node.protocol).max().unwrap_or(progress.protocol);
-    match progress.nodes.iter().filter(|node| node.protocol < latest).count() {
+    let latest = progress
+        .nodes
+        .iter()
+        .map(|node| node.protocol)
+        .max()
+        .unwrap_or(progress.protocol);
+    match progress
+        .nodes
+        .iter()
+        .filter(|node| node.protocol < latest)
+        .count()
+    {
         _ if latest <= progress.protocol => "No upgrade is left to finish.".to_owned(),
-        0 => format!("All nodes have {latest}: `callboard upgrade --finish` switches it on, with no way back."),
+        0 => format!(
+            "All nodes have {latest}: `callboard upgrade --finish` switches it on, with no way \
+             back."
+        ),
         older => format!("Nodes that still need a version with protocol {latest}: {older}."),
     }
 }
@@ -59,8 +93,15 @@ mod tests {
             version: None,
             protocol,
         };
-        for (protocol, nodes, said) in [(1, [1, 2, 1], "2: 2."), (1, [2; 3], "--finish"), (2, [2; 3], "No upgrade")] {
-            let step = next_step(&UpgradeProgress { protocol, nodes: nodes.map(node).to_vec() });
+        for (protocol, nodes, said) in [
+            (1, [1, 2, 1], "2: 2."),
+            (1, [2; 3], "--finish"),
+            (2, [2; 3], "No upgrade"),
+        ] {
+            let step = next_step(&UpgradeProgress {
+                protocol,
+                nodes: nodes.map(node).to_vec(),
+            });
             assert!(step.contains(said), "{step}");
         }
     }

@@ -1,4 +1,5 @@
-//! `workflows`: searches instances, shows what one waits for, and changes them. `dapr workflow` is the same command.
+//! `workflows`: searches instances, shows what one waits for, and changes them. `dapr workflow` is
+//! the same command.
 //!
 //! Scripts read the lines that confirm a change, so these have Dapr's words.
 
@@ -7,15 +8,16 @@ use std::io::Write;
 use anyhow::{Context, bail, ensure};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
-    GetWorkflow, ListApps, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RerunWorkflow,
-    ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
+    GetWorkflow, ListApps, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent,
+    RerunWorkflow, ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
 };
 use callboard_admin::workflows::WorkflowDetails;
 use callboard_util::human;
 
 pub use self::args::WorkflowsCommand;
 use self::args::{
-    WorkflowChangeArgs, WorkflowForm, WorkflowListArgs, WorkflowPurgeArgs, WorkflowReasonArgs, WorkflowSubcommand,
+    WorkflowChangeArgs, WorkflowForm, WorkflowListArgs, WorkflowPurgeArgs, WorkflowReasonArgs,
+    WorkflowSubcommand,
 };
 use crate::context::{ClientContext, NodeSelector};
 use crate::paging::{RowRange, pages};
@@ -27,23 +29,56 @@ mod print;
 /// The most instances of a table, unless the user says otherwise.
 const TABLE_ROWS: usize = 1_000;
 
-pub async fn run(context: ClientContext<'_>, command: WorkflowsCommand, out: &mut impl Write) -> anyhow::Result<u8> {
-    let WorkflowsCommand { action, list, app_id, namespace, address, kubernetes, .. } = command;
-    ensure!(action.is_none() || list == WorkflowListArgs::default(), "put the flags behind the name of the command");
+pub async fn run(
+    context: ClientContext<'_>,
+    command: WorkflowsCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let WorkflowsCommand {
+        action,
+        list,
+        app_id,
+        namespace,
+        address,
+        kubernetes,
+        ..
+    } = command;
+    ensure!(
+        action.is_none() || list == WorkflowListArgs::default(),
+        "put the flags behind the name of the command"
+    );
     ensure!(
         !kubernetes || address.is_some(),
-        "--kubernetes: forward the HTTP port of a node with `kubectl port-forward`, and give --address"
+        "--kubernetes: forward the HTTP port of a node with `kubectl port-forward`, and give \
+         --address"
     );
     // Any node reaches the instances of an app that does not run here.
-    let local_app = app_id.clone().filter(|app| context.running().iter().any(|node| node.app_id == *app));
-    let context = context.at(NodeSelector { app_id: local_app, address });
-    let scope = WorkflowScope { context, namespace, app: app_id };
+    let local_app = app_id
+        .clone()
+        .filter(|app| context.running().iter().any(|node| node.app_id == *app));
+    let context = context.at(NodeSelector {
+        app_id: local_app,
+        address,
+    });
+    let scope = WorkflowScope {
+        context,
+        namespace,
+        app: app_id,
+    };
     match action.unwrap_or(WorkflowSubcommand::List(list)) {
         WorkflowSubcommand::List(args) => scope.list(args, out).await?,
-        WorkflowSubcommand::Show { id, json: true } => return table::json(&scope.details(id).await?, out),
-        WorkflowSubcommand::Show { id, json: false } => print::timeline(out, &scope.details(id).await?)?,
-        WorkflowSubcommand::History { id, output } => print::history(out, &scope.details(id).await?, output)?,
-        WorkflowSubcommand::Change(args) => writeln!(out, "{}", printable(&scope.change(args).await?))?,
+        WorkflowSubcommand::Show { id, json: true } => {
+            return table::json(&scope.details(id).await?, out);
+        }
+        WorkflowSubcommand::Show { id, json: false } => {
+            print::timeline(out, &scope.details(id).await?)?
+        }
+        WorkflowSubcommand::History { id, output } => {
+            print::history(out, &scope.details(id).await?, output)?
+        }
+        WorkflowSubcommand::Change(args) => {
+            writeln!(out, "{}", printable(&scope.change(args).await?))?
+        }
         WorkflowSubcommand::Purge(args) => scope.purge(args, out).await?,
     }
     Ok(0)
@@ -58,12 +93,35 @@ struct WorkflowScope<'a> {
 
 impl WorkflowScope<'_> {
     async fn list(&self, args: WorkflowListArgs, out: &mut impl Write) -> anyhow::Result<()> {
-        let WorkflowListArgs { name, id_prefix, status, since, before, limit, output, .. } = args;
+        let WorkflowListArgs {
+            name,
+            id_prefix,
+            status,
+            since,
+            before,
+            limit,
+            output,
+            ..
+        } = args;
         let namespace = self.namespace.clone();
         let app = self.app.clone();
-        let request = ListWorkflows { namespace, app, id_prefix, name, status, since, before, ..Default::default() };
-        let is_capped = limit.is_none() && matches!(output, WorkflowForm::Short | WorkflowForm::Wide);
-        let range = if is_capped { RowRange::first(TABLE_ROWS) } else { RowRange { limit, after: None } };
+        let request = ListWorkflows {
+            namespace,
+            app,
+            id_prefix,
+            name,
+            status,
+            since,
+            before,
+            ..Default::default()
+        };
+        let is_capped =
+            limit.is_none() && matches!(output, WorkflowForm::Short | WorkflowForm::Wide);
+        let range = if is_capped {
+            RowRange::first(TABLE_ROWS)
+        } else {
+            RowRange { limit, after: None }
+        };
         let mut lines = pages(&self.context, request, &range).await?.rows;
         lines.reverse();
         print::instances(out, &lines, output)?;
@@ -76,9 +134,17 @@ impl WorkflowScope<'_> {
     /// The instance with its whole history.
     async fn details(&self, id: String) -> anyhow::Result<WorkflowDetails> {
         let (namespace, app) = self.one_app().await?;
-        let request = GetWorkflow { namespace, app, id, ..Default::default() };
+        let request = GetWorkflow {
+            namespace,
+            app,
+            id,
+            ..Default::default()
+        };
         let pages = pages(&self.context, request, &RowRange::default()).await?;
-        Ok(WorkflowDetails { events: pages.rows, ..pages.first.unwrap_or_default() })
+        Ok(WorkflowDetails {
+            events: pages.rows,
+            ..pages.first.unwrap_or_default()
+        })
     }
 
     /// Returns the line that confirms the change.
@@ -86,62 +152,154 @@ impl WorkflowScope<'_> {
         let (namespace, app) = self.one_app().await?;
         let node = &self.context;
         Ok(match args {
-            WorkflowChangeArgs::Run { name, instance_id: id, input, start_time: at } => {
-                let started =
-                    node.send(RunWorkflow { namespace, app, name, id, at }, input.unwrap_or_default()).await?;
-                if let Ok(WorkflowDetails { is_blocked: true, waiting: Some(why), .. }) =
-                    self.details(started.id.clone()).await
+            WorkflowChangeArgs::Run {
+                name,
+                instance_id: id,
+                input,
+                start_time: at,
+            } => {
+                let started = node
+                    .send(
+                        RunWorkflow {
+                            namespace,
+                            app,
+                            name,
+                            id,
+                            at,
+                        },
+                        input.unwrap_or_default(),
+                    )
+                    .await?;
+                if let Ok(WorkflowDetails {
+                    is_blocked: true,
+                    waiting: Some(why),
+                    ..
+                }) = self.details(started.id.clone()).await
                 {
                     warn(&why);
                 }
                 format!("Workflow instance started successfully: {}", started.id)
             }
             WorkflowChangeArgs::RaiseEvent { target, input } => {
-                let (id, event) = target.rsplit_once('/').context("name the instance and the event as ID/EVENT")?;
-                let request = RaiseWorkflowEvent { namespace, app, id: id.to_owned(), event: event.to_owned() };
+                let (id, event) = target
+                    .rsplit_once('/')
+                    .context("name the instance and the event as ID/EVENT")?;
+                let request = RaiseWorkflowEvent {
+                    namespace,
+                    app,
+                    id: id.to_owned(),
+                    event: event.to_owned(),
+                };
                 node.send(request, input.unwrap_or_default()).await?;
                 format!("Workflow '{id}' raised event '{event}' successfully")
             }
             WorkflowChangeArgs::Suspend(WorkflowReasonArgs { id, reason }) => {
-                node.send(SuspendWorkflow { namespace, app, id: id.clone() }, reason.unwrap_or_default()).await?;
+                node.send(
+                    SuspendWorkflow {
+                        namespace,
+                        app,
+                        id: id.clone(),
+                    },
+                    reason.unwrap_or_default(),
+                )
+                .await?;
                 format!("Workflow '{id}' suspended successfully")
             }
             WorkflowChangeArgs::Resume(WorkflowReasonArgs { id, reason }) => {
-                node.send(ResumeWorkflow { namespace, app, id: id.clone() }, reason.unwrap_or_default()).await?;
+                node.send(
+                    ResumeWorkflow {
+                        namespace,
+                        app,
+                        id: id.clone(),
+                    },
+                    reason.unwrap_or_default(),
+                )
+                .await?;
                 format!("Workflow '{id}' resumed successfully")
             }
             WorkflowChangeArgs::Terminate { id, output } => {
-                node.send(TerminateWorkflow { namespace, app, id: id.clone() }, output.unwrap_or_default()).await?;
+                node.send(
+                    TerminateWorkflow {
+                        namespace,
+                        app,
+                        id: id.clone(),
+                    },
+                    output.unwrap_or_default(),
+                )
+                .await?;
                 format!("Workflow '{id}' terminated successfully")
             }
-            WorkflowChangeArgs::Rerun { id, step, new_instance_id: new_id, input } => {
-                let request = RerunWorkflow { namespace, app, id, step, new_id };
-                format!("Rerunning workflow instance: {}", node.send(request, input.unwrap_or_default()).await?.id)
+            WorkflowChangeArgs::Rerun {
+                id,
+                step,
+                new_instance_id: new_id,
+                input,
+            } => {
+                let request = RerunWorkflow {
+                    namespace,
+                    app,
+                    id,
+                    step,
+                    new_id,
+                };
+                format!(
+                    "Rerunning workflow instance: {}",
+                    node.send(request, input.unwrap_or_default()).await?.id
+                )
             }
         })
     }
 
     async fn purge(&self, args: WorkflowPurgeArgs, out: &mut impl Write) -> anyhow::Result<()> {
-        let WorkflowPurgeArgs { ids, before, status, name, force, .. } = args;
+        let WorkflowPurgeArgs {
+            ids,
+            before,
+            status,
+            name,
+            force,
+            ..
+        } = args;
         let (namespace, app) = self.one_app().await?;
         for id in &ids {
-            let request = PurgeWorkflow { namespace: namespace.clone(), app: app.clone(), id: id.clone(), force };
-            self.context.ask(request).await.with_context(|| printable(id))?;
+            let request = PurgeWorkflow {
+                namespace: namespace.clone(),
+                app: app.clone(),
+                id: id.clone(),
+                force,
+            };
+            self.context
+                .ask(request)
+                .await
+                .with_context(|| printable(id))?;
             print::purged(out, id)?;
         }
         if ids.is_empty() {
-            let request = PurgeWorkflows { namespace, app, name, status, before, force, ..Default::default() };
+            let request = PurgeWorkflows {
+                namespace,
+                app,
+                name,
+                status,
+                before,
+                force,
+                ..Default::default()
+            };
             self.purge_all(request, out).await?;
         }
         Ok(())
     }
 
-    async fn purge_all(&self, mut request: PurgeWorkflows, out: &mut impl Write) -> anyhow::Result<()> {
+    async fn purge_all(
+        &self,
+        mut request: PurgeWorkflows,
+        out: &mut impl Write,
+    ) -> anyhow::Result<()> {
         let mut purged = 0;
         let mut failed = 0;
         loop {
             let page = self.context.ask(request.clone()).await?;
-            page.purged.iter().try_for_each(|id| print::purged(out, id))?;
+            page.purged
+                .iter()
+                .try_for_each(|id| print::purged(out, id))?;
             page.failed.iter().for_each(|why| warn(why));
             purged += page.purged.len();
             failed += page.failed.len();
@@ -150,8 +308,16 @@ impl WorkflowScope<'_> {
                 break;
             }
         }
-        writeln!(out, "Purged {}.", human::counted(purged, "instance", "instances"))?;
-        ensure!(failed == 0, "{} not purged", human::counted(failed, "instance is", "instances are"));
+        writeln!(
+            out,
+            "Purged {}.",
+            human::counted(purged, "instance", "instances")
+        )?;
+        ensure!(
+            failed == 0,
+            "{} not purged",
+            human::counted(failed, "instance is", "instances are")
+        );
         Ok(())
     }
 
@@ -161,9 +327,16 @@ impl WorkflowScope<'_> {
             return Ok((self.namespace.clone(), app.clone()));
         }
         let mut apps = self.context.ask(ListApps {}).await?.apps;
-        apps.retain(|app| self.namespace.as_ref().is_none_or(|namespace| *namespace == app.namespace));
+        apps.retain(|app| {
+            self.namespace
+                .as_ref()
+                .is_none_or(|namespace| *namespace == app.namespace)
+        });
         let [only] = apps.as_slice() else {
-            bail!("{}: name the app with --app-id", human::counted(apps.len(), "app runs", "apps run"))
+            bail!(
+                "{}: name the app with --app-id",
+                human::counted(apps.len(), "app runs", "apps run")
+            )
         };
         Ok((Some(only.namespace.clone()), only.id.clone()))
     }

@@ -1,7 +1,8 @@
 //! The POSTs below `/do/`. Each is one route of the cluster API, which checks the user's right.
 //!
-//! The query of the form's address and its fields become the parameters of the route. The field `body` is its body.
-//! An unknown or empty parameter stops the action here, because a missing one may mean "all".
+//! The query of the form's address and its fields become the parameters of the route. The field
+//! `body` is its body. An unknown or empty parameter stops the action here, because a missing one
+//! may mean "all".
 
 use askama::Template;
 use callboard_admin::body::RawJson;
@@ -9,10 +10,11 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
-    CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting, DiscardParked, DrainNode,
-    FireReminders, ListSettingStores, PurgeTopic, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked,
-    RemoveConsumerGroup, RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting,
-    SuspendWorkflow, TerminateWorkflow, TraceProxy,
+    CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting,
+    DiscardParked, DrainNode, FireReminders, ListSettingStores, PurgeTopic, PurgeWorkflow,
+    PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup, RerunWorkflow,
+    ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting, SuspendWorkflow,
+    TerminateWorkflow, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
 use callboard_admin::workflows::PurgedWorkflows;
@@ -40,16 +42,22 @@ struct ActionOutcome {
 
 impl ActionOutcome {
     fn done(title: &str, body: Markup) -> Self {
-        Self { is_ok: true, body: notice(Tone::Good, title, body) }
+        Self {
+            is_ok: true,
+            body: notice(Tone::Good, title, body),
+        }
     }
 
     fn failed(title: &str, body: Markup) -> Self {
-        Self { is_ok: false, body: notice(Tone::Bad, title, body) }
+        Self {
+            is_ok: false,
+            body: notice(Tone::Bad, title, body),
+        }
     }
 }
 
-/// Runs the action that the path names. The status is that of the page: it is 200 also if the page tells of a failure,
-/// unless the user lacks the right.
+/// Runs the action that the path names. The status is that of the page: it is 200 also if the page
+/// tells of a failure, unless the user lacks the right.
 pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, ConsolePage) {
     let action = visit.path.strip_prefix("/do/").unwrap_or_default();
     for (name, value) in &visit.query.0 {
@@ -61,66 +69,135 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
         Ok(Some(outcome)) => (StatusCode::OK, outcome),
         Ok(None) => return (StatusCode::NOT_FOUND, pages::not_found()),
         Err(refusal) => {
-            let status = if visit.may_change() || action == TraceProxy::NAME { StatusCode::OK } else { refusal.status };
-            (status, ActionOutcome::failed("That has failed.", plain(words::sentence(&refusal.message))))
+            let status = if visit.may_change() || action == TraceProxy::NAME {
+                StatusCode::OK
+            } else {
+                refusal.status
+            };
+            (
+                status,
+                ActionOutcome::failed("That has failed.", plain(words::sentence(&refusal.message))),
+            )
         }
     };
-    (status, ConsolePage::new("outcome", "", "Result").still().with(markup(&outcome)))
+    (
+        status,
+        ConsolePage::new("outcome", "", "Result")
+            .still()
+            .with(markup(&outcome)),
+    )
 }
 
 /// `None`: there is no such action.
-async fn perform(visit: &PageVisit, action: &str, mut form: FormValues) -> ApiResult<Option<ActionOutcome>> {
+async fn perform(
+    visit: &PageVisit,
+    action: &str,
+    mut form: FormValues,
+) -> ApiResult<Option<ActionOutcome>> {
     // Without the script, a browser sends each line break as CR LF.
-    let body = form.0.remove("body").unwrap_or_default().replace("\r\n", "\n");
+    let body = form
+        .0
+        .remove("body")
+        .unwrap_or_default()
+        .replace("\r\n", "\n");
     Ok(Some(match action {
         DrainNode::NAME => confirmed::<DrainNode>(visit, form, (), "The drain has begun.").await?,
         SetActorValue::NAME => {
-            confirmed::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.").await?
+            confirmed::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.")
+                .await?
         }
-        DeleteActorValue::NAME => confirmed::<DeleteActorValue>(visit, form, (), "The value is deleted.").await?,
-        DeleteActor::NAME => confirmed::<DeleteActor>(visit, form, (), "The actor is deleted.").await?,
-        RemoveConsumerGroup::NAME => confirmed::<RemoveConsumerGroup>(visit, form, (), "The group is removed.").await?,
-        DeleteSetting::NAME => confirmed::<DeleteSetting>(visit, form, (), "The item is deleted.").await?,
-        SetKieValue::NAME => confirmed::<SetKieValue>(visit, form, body, "The item is saved.").await?,
-        DeleteKieValue::NAME => confirmed::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?,
+        DeleteActorValue::NAME => {
+            confirmed::<DeleteActorValue>(visit, form, (), "The value is deleted.").await?
+        }
+        DeleteActor::NAME => {
+            confirmed::<DeleteActor>(visit, form, (), "The actor is deleted.").await?
+        }
+        RemoveConsumerGroup::NAME => {
+            confirmed::<RemoveConsumerGroup>(visit, form, (), "The group is removed.").await?
+        }
+        DeleteSetting::NAME => {
+            confirmed::<DeleteSetting>(visit, form, (), "The item is deleted.").await?
+        }
+        SetKieValue::NAME => {
+            confirmed::<SetKieValue>(visit, form, body, "The item is saved.").await?
+        }
+        DeleteKieValue::NAME => {
+            confirmed::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?
+        }
         SetSetting::NAME => set_item(visit, request(form)?, body).await?,
-        CallActor::NAME => actor_answer(&visit.send(request::<CallActor>(form)?, body.into()).await?),
+        CallActor::NAME => {
+            actor_answer(&visit.send(request::<CallActor>(form)?, body.into()).await?)
+        }
         FireReminders::NAME => {
             let first: FireReminders = request(form)?;
-            change_all(visit, "Fired", move |after| FireReminders { after, ..first.clone() }).await?
+            change_all(visit, "Fired", move |after| FireReminders {
+                after,
+                ..first.clone()
+            })
+            .await?
         }
         DeleteReminders::NAME => {
             let first: DeleteReminders = request(form)?;
-            change_all(visit, "Deleted", move |after| DeleteReminders { after, ..first.clone() }).await?
+            change_all(visit, "Deleted", move |after| DeleteReminders {
+                after,
+                ..first.clone()
+            })
+            .await?
         }
-        RedeliverParked::NAME => {
-            events("Events that are queued for delivery", visit.ask(request::<RedeliverParked>(form)?).await?)
+        RedeliverParked::NAME => events(
+            "Events that are queued for delivery",
+            visit.ask(request::<RedeliverParked>(form)?).await?,
+        ),
+        SendBackLetters::NAME => events(
+            "Events that were sent back",
+            visit.ask(request::<SendBackLetters>(form)?).await?,
+        ),
+        DiscardParked::NAME => events(
+            "Deleted events",
+            visit.ask(request::<DiscardParked>(form)?).await?,
+        ),
+        PurgeTopic::NAME => events(
+            "Deleted events",
+            visit.ask(request::<PurgeTopic>(form)?).await?,
+        ),
+        RaiseWorkflowEvent::NAME => {
+            confirmed::<RaiseWorkflowEvent>(visit, form, body, "The event is raised.").await?
         }
-        SendBackLetters::NAME => {
-            events("Events that were sent back", visit.ask(request::<SendBackLetters>(form)?).await?)
+        SuspendWorkflow::NAME => {
+            confirmed::<SuspendWorkflow>(visit, form, body, "It is suspended.").await?
         }
-        DiscardParked::NAME => events("Deleted events", visit.ask(request::<DiscardParked>(form)?).await?),
-        PurgeTopic::NAME => events("Deleted events", visit.ask(request::<PurgeTopic>(form)?).await?),
-        RaiseWorkflowEvent::NAME => confirmed::<RaiseWorkflowEvent>(visit, form, body, "The event is raised.").await?,
-        SuspendWorkflow::NAME => confirmed::<SuspendWorkflow>(visit, form, body, "It is suspended.").await?,
-        ResumeWorkflow::NAME => confirmed::<ResumeWorkflow>(visit, form, body, "It is resumed.").await?,
-        TerminateWorkflow::NAME => confirmed::<TerminateWorkflow>(visit, form, body, "It is terminated.").await?,
-        PurgeWorkflow::NAME => confirmed::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?,
+        ResumeWorkflow::NAME => {
+            confirmed::<ResumeWorkflow>(visit, form, body, "It is resumed.").await?
+        }
+        TerminateWorkflow::NAME => {
+            confirmed::<TerminateWorkflow>(visit, form, body, "It is terminated.").await?
+        }
+        PurgeWorkflow::NAME => {
+            confirmed::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?
+        }
         RerunWorkflow::NAME => rerun(visit, request(form)?, body).await?,
         PurgeWorkflows::NAME => {
             let first: PurgeWorkflows = request(form)?;
-            change_all(visit, "Purged", move |after| PurgeWorkflows { after, ..first.clone() }).await?
+            change_all(visit, "Purged", move |after| PurgeWorkflows {
+                after,
+                ..first.clone()
+            })
+            .await?
         }
         TraceProxy::NAME => {
             let trace = visit.ask(request::<TraceProxy>(form)?).await?;
-            ActionOutcome { is_ok: true, body: proxies::trace(&trace) }
+            ActionOutcome {
+                is_ok: true,
+                body: proxies::trace(&trace),
+            }
         }
         _ => return Ok(None),
     }))
 }
 
 fn request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
-    form.0.retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
+    form.0
+        .retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
     from_fields(&form.0)
 }
 
@@ -139,16 +216,38 @@ async fn confirmed<R: ConsoleAction>(
 async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResult<ActionOutcome> {
     visit.send(item.clone(), value).await?;
     let known = visit.ask(ListSettingStores::default()).await.ok();
-    let warning =
-        known.and_then(|known| known.warning(&item.namespace.unwrap_or_default(), &item.store.unwrap_or_default()));
-    let tone = if warning.is_some() { Tone::Warn } else { Tone::Good };
-    Ok(ActionOutcome { is_ok: true, body: notice(tone, "The item is saved.", warning.map(plain).unwrap_or_default()) })
+    let warning = known.and_then(|known| {
+        known.warning(
+            &item.namespace.unwrap_or_default(),
+            &item.store.unwrap_or_default(),
+        )
+    });
+    let tone = if warning.is_some() {
+        Tone::Warn
+    } else {
+        Tone::Good
+    };
+    Ok(ActionOutcome {
+        is_ok: true,
+        body: notice(
+            tone,
+            "The item is saved.",
+            warning.map(plain).unwrap_or_default(),
+        ),
+    })
 }
 
-async fn rerun(visit: &PageVisit, request: RerunWorkflow, input: String) -> ApiResult<ActionOutcome> {
+async fn rerun(
+    visit: &PageVisit,
+    request: RerunWorkflow,
+    input: String,
+) -> ApiResult<ActionOutcome> {
     let namespace = request.namespace.clone().unwrap_or_default();
     let started = visit.send(request, input).await?;
-    Ok(ActionOutcome::done("It runs again.", workflows::instance_link(&namespace, &started.app, &started.id)))
+    Ok(ActionOutcome::done(
+        "It runs again.",
+        workflows::instance_link(&namespace, &started.app, &started.id),
+    ))
 }
 
 fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
@@ -157,12 +256,19 @@ fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
         "" => inline("dim", "The answer has no body."),
         body => code(&words::pretty(body)),
     };
-    let body = body.note(if answer.is_partial { "The answer is cut, or is no text." } else { "" });
+    let body = body.note(if answer.is_partial {
+        "The answer is cut, or is no text."
+    } else {
+        ""
+    });
     ActionOutcome::done(&format!("Status {}, after {took}", answer.status), body)
 }
 
 fn events(what: &str, change: TopicChange) -> ActionOutcome {
-    ActionOutcome::done(&format!("{what}: {}.", human::count(change.done)), Markup::default())
+    ActionOutcome::done(
+        &format!("{what}: {}.", human::count(change.done)),
+        Markup::default(),
+    )
 }
 
 /// What an action has done with one page.
@@ -174,13 +280,21 @@ struct ChangedPage {
 
 impl From<ScheduleChanges> for ChangedPage {
     fn from(page: ScheduleChanges) -> Self {
-        Self { done: page.done, failed: page.failed, next: page.next }
+        Self {
+            done: page.done,
+            failed: page.failed,
+            next: page.next,
+        }
     }
 }
 
 impl From<PurgedWorkflows> for ChangedPage {
     fn from(page: PurgedWorkflows) -> Self {
-        Self { done: page.purged.len() as u64, failed: page.failed, next: page.next }
+        Self {
+            done: page.purged.len() as u64,
+            failed: page.failed,
+            next: page.next,
+        }
     }
 }
 
@@ -206,10 +320,21 @@ async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
         }
     }
     let title = format!("{verb}: {}.", human::count(done));
-    let rest = if next.is_some() { "There are more. The command line handles all of them." } else { "" };
-    let details = failures.iter().map(|why| inline("item", why)).collect::<Markup>().note(rest);
+    let rest = if next.is_some() {
+        "There are more. The command line handles all of them."
+    } else {
+        ""
+    };
+    let details = failures
+        .iter()
+        .map(|why| inline("item", why))
+        .collect::<Markup>()
+        .note(rest);
     Ok(match failed {
         0 => ActionOutcome::done(&title, details),
-        _ => ActionOutcome::failed(&format!("{title} Failed: {}.", human::count(failed)), details),
+        _ => ActionOutcome::failed(
+            &format!("{title} Failed: {}.", human::count(failed)),
+            details,
+        ),
     })
 }

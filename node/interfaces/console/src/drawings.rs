@@ -40,15 +40,31 @@ struct SvgText {
 
 impl SvgDrawing {
     fn new(class: &'static str, label: &str, width: f64, height: f64) -> Self {
-        Self { class, label: label.to_owned(), width, height, ..Self::default() }
+        Self {
+            class,
+            label: label.to_owned(),
+            width,
+            height,
+            ..Self::default()
+        }
     }
 
     fn shape(&mut self, class: impl ToString, path: String, tooltip: &str) {
-        self.shapes.push(SvgShape { class: class.to_string(), path, tooltip: tooltip.to_owned() });
+        self.shapes.push(SvgShape {
+            class: class.to_string(),
+            path,
+            tooltip: tooltip.to_owned(),
+        });
     }
 
     fn text(&mut self, class: &'static str, (x, y): (f64, f64), text: String, href: &str) {
-        self.texts.push(SvgText { class, x: x.round(), y: y.round(), text, href: href.to_owned() });
+        self.texts.push(SvgText {
+            class,
+            x: x.round(),
+            y: y.round(),
+            text,
+            href: href.to_owned(),
+        });
     }
 }
 
@@ -60,19 +76,38 @@ fn rectangle(x: f64, y: f64, width: f64, height: f64) -> String {
 pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
     const WIDTH: f64 = 300.0;
     const HEIGHT: f64 = 64.0;
-    let mut drawing = SvgDrawing { is_stretched: true, ..SvgDrawing::new("chart", label, WIDTH, HEIGHT) };
-    let top = points.iter().map(|(value, _)| *value).fold(f64::MIN_POSITIVE, f64::max);
+    let mut drawing = SvgDrawing {
+        is_stretched: true,
+        ..SvgDrawing::new("chart", label, WIDTH, HEIGHT)
+    };
+    let top = points
+        .iter()
+        .map(|(value, _)| *value)
+        .fold(f64::MIN_POSITIVE, f64::max);
     let step = WIDTH / (points.len().max(2) - 1) as f64;
     let corner = |(at, (value, _)): (usize, &(f64, String))| {
-        format!("{:.1} {:.1}", at as f64 * step, HEIGHT - 1.0 - value / top * (HEIGHT - 6.0))
+        format!(
+            "{:.1} {:.1}",
+            at as f64 * step,
+            HEIGHT - 1.0 - value / top * (HEIGHT - 6.0)
+        )
     };
-    let line = points.iter().enumerate().map(corner).collect::<Vec<_>>().join("L");
+    let line = points
+        .iter()
+        .enumerate()
+        .map(corner)
+        .collect::<Vec<_>>()
+        .join("L");
     if !line.is_empty() {
         drawing.shape("area", format!("M{line}V{HEIGHT}H0z"), "");
         drawing.shape("line", format!("M{line}"), "");
     }
     for (at, (_, tooltip)) in points.iter().enumerate() {
-        drawing.shape("probe", rectangle((at as f64 - 0.5) * step, 0.0, step, HEIGHT), tooltip);
+        drawing.shape(
+            "probe",
+            rectangle((at as f64 - 0.5) * step, 0.0, step, HEIGHT),
+            tooltip,
+        );
     }
     markup(&drawing)
 }
@@ -84,8 +119,15 @@ pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
     let scale = WIDTH / total.max(0.001);
     let x = (start * scale).clamp(0.0, WIDTH - THINNEST);
     let label = format!("{} from {}", human::millis(length), human::millis(start));
-    let mut drawing = SvgDrawing { is_stretched: true, ..SvgDrawing::new("bar", &label, WIDTH, 12.0) };
-    drawing.shape(class, rectangle(x, 0.0, (length * scale).min(WIDTH - x).max(THINNEST), 12.0), &label);
+    let mut drawing = SvgDrawing {
+        is_stretched: true,
+        ..SvgDrawing::new("bar", &label, WIDTH, 12.0)
+    };
+    drawing.shape(
+        class,
+        rectangle(x, 0.0, (length * scale).min(WIDTH - x).max(THINNEST), 12.0),
+        &label,
+    );
     markup(&drawing)
 }
 
@@ -97,12 +139,19 @@ pub struct RingSector {
     pub bands: Vec<String>,
 }
 
-/// The partitions in a circle. The wide outer band has the owner's colour, and each thin one that of a copy.
+/// The partitions in a circle. The wide outer band has the owner's colour, and each thin one that
+/// of a copy.
 pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
     const CENTRE: f64 = 180.0;
     const MOST_BANDS: usize = 7;
-    let mut drawing = SvgDrawing::new("ring", "The partitions, with their owners and copies", 360.0, 360.0);
-    let point = |radius: f64, angle: f64| (CENTRE + radius * angle.sin(), CENTRE - radius * angle.cos());
+    let mut drawing = SvgDrawing::new(
+        "ring",
+        "The partitions, with their owners and copies",
+        360.0,
+        360.0,
+    );
+    let point =
+        |radius: f64, angle: f64| (CENTRE + radius * angle.sin(), CENTRE - radius * angle.cos());
     let corner = |radius: f64, angle: f64| {
         let (x, y) = point(radius, angle);
         format!("{x:.1} {y:.1}")
@@ -113,7 +162,11 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
         let (from, to) = (at as f64 * share + gap, (at + 1) as f64 * share - gap);
         let is_long = u8::from(to - from > TAU / 2.0);
         for (place, class) in sector.bands.iter().take(MOST_BANDS).enumerate() {
-            let outer = if place == 0 { 156.0 } else { 133.0 - 12.0 * place as f64 };
+            let outer = if place == 0 {
+                156.0
+            } else {
+                133.0 - 12.0 * place as f64
+            };
             let inner = outer - if place == 0 { 31.0 } else { 8.0 };
             let path = format!(
                 "M{}A{outer} {outer} 0 {is_long} 1 {}L{}A{inner} {inner} 0 {is_long} 0 {}z",
@@ -125,10 +178,20 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
             drawing.shape(format!("band {class}"), path, &sector.tooltip);
         }
         if at.is_multiple_of(sectors.len().div_ceil(32)) {
-            drawing.text("tick", point(169.0, from.midpoint(to)), sector.name.clone(), "");
+            drawing.text(
+                "tick",
+                point(169.0, from.midpoint(to)),
+                sector.name.clone(),
+                "",
+            );
         }
     }
-    drawing.text("total", (CENTRE, CENTRE - 8.0), sectors.len().to_string(), "");
+    drawing.text(
+        "total",
+        (CENTRE, CENTRE - 8.0),
+        sectors.len().to_string(),
+        "",
+    );
     drawing.text("tick", (CENTRE, CENTRE + 18.0), caption.to_owned(), "");
     markup(&drawing)
 }
@@ -139,7 +202,11 @@ mod tests {
 
     #[test]
     fn a_drawing_without_data_has_only_numbers_that_a_browser_takes() {
-        let sector = RingSector { name: "0".to_owned(), tooltip: String::new(), bands: vec!["n0".to_owned()] };
+        let sector = RingSector {
+            name: "0".to_owned(),
+            tooltip: String::new(),
+            bands: vec!["n0".to_owned()],
+        };
         let drawings = [
             chart("", &[]),
             chart("", &[(0.0, String::new())]),
@@ -151,7 +218,10 @@ mod tests {
             call_map(&[MapArrow::default()]),
         ];
         for drawing in drawings.map(|drawing| drawing.to_string()) {
-            assert!(drawing.contains("<svg") && !drawing.contains("NaN") && !drawing.contains("inf"), "{drawing}");
+            assert!(
+                drawing.contains("<svg") && !drawing.contains("NaN") && !drawing.contains("inf"),
+                "{drawing}"
+            );
         }
     }
 }

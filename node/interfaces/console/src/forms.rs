@@ -12,7 +12,13 @@ pub struct FormValues(pub BTreeMap<String, String>);
 impl FormValues {
     /// `None`: an escape is not valid.
     pub fn parse(text: &str) -> Option<Self> {
-        has_valid_escapes(text).then(|| Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect()))
+        has_valid_escapes(text).then(|| {
+            Self(
+                form_urlencoded::parse(text.as_bytes())
+                    .into_owned()
+                    .collect(),
+            )
+        })
     }
 
     /// Empty if the field is missing.
@@ -26,7 +32,10 @@ impl FormValues {
     }
 
     pub fn pairs(&self) -> Vec<(&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+        self.0
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Which requests the console refuses because a page of another origin may have sent them.
 //!
-//! On a laptop the console asks for no login, so these rules are all that keeps other pages out. They are stricter than
-//! those of the API port: `--allowed-origins` does not count, a reverse proxy needs its name in `--allowed-hosts`,
-//! and a page on another port of this machine may change nothing.
+//! On a laptop the console asks for no login, so these rules are all that keeps other pages out.
+//! They are stricter than those of the API port: `--allowed-origins` does not count, a reverse
+//! proxy needs its name in `--allowed-hosts`, and a page on another port of this machine may change
+//! nothing.
 
 use std::net::IpAddr;
 
@@ -20,7 +21,10 @@ pub struct OriginGuard {
 
 impl OriginGuard {
     pub fn new(allowed_hosts: &[String], page_token: String) -> Self {
-        Self { sites: SiteRules::new(&[], allowed_hosts, Vec::new()), page_token }
+        Self {
+            sites: SiteRules::new(&[], allowed_hosts, Vec::new()),
+            page_token,
+        }
     }
 
     pub fn page_token(&self) -> &str {
@@ -30,7 +34,8 @@ impl OriginGuard {
     /// Why a request is refused, whatever it asks for.
     pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<String> {
         // With DNS rebinding, a page can add these headers itself.
-        let is_of_proxy = |name: &&HeaderName| **name == FORWARDED || name.as_str().starts_with("x-forwarded-");
+        let is_of_proxy =
+            |name: &&HeaderName| **name == FORWARDED || name.as_str().starts_with("x-forwarded-");
         let of_proxy: Vec<HeaderName> = head.headers.keys().filter(is_of_proxy).cloned().collect();
         for name in of_proxy {
             head.headers.remove(name);
@@ -45,12 +50,19 @@ impl OriginGuard {
     }
 }
 
-/// Browsers send `Sec-Fetch-Site` only over TLS and to this machine. Other programs send neither header.
+/// Browsers send `Sec-Fetch-Site` only over TLS and to this machine. Other programs send neither
+/// header.
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let text = |name: &str| {
+        headers
+            .get(name)
+            .map(|value| value.to_str().unwrap_or_default())
+    };
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == text("host")),
+        (None, Some(origin)) => origin
+            .split_once("://")
+            .is_some_and(|(_, host)| Some(host) == text("host")),
         (None, None) => true,
     }
 }
@@ -62,7 +74,11 @@ mod tests {
     use super::*;
 
     fn head(headers: &[(&str, &str)]) -> Parts {
-        let request = headers.iter().fold(Request::builder(), |request, (name, value)| request.header(*name, *value));
+        let request = headers
+            .iter()
+            .fold(Request::builder(), |request, (name, value)| {
+                request.header(*name, *value)
+            });
         request.body(()).unwrap().into_parts().0
     }
 
@@ -78,10 +94,18 @@ mod tests {
             (&[host, ("sec-fetch-site", "same-origin")], "secret", true),
             (&[host, ("sec-fetch-site", "same-site")], "secret", false),
             (&[host, ("origin", "http://localhost:9640")], "secret", true),
-            (&[host, ("origin", "http://localhost:8080")], "secret", false),
+            (
+                &[host, ("origin", "http://localhost:8080")],
+                "secret",
+                false,
+            ),
             (&[host, ("origin", "null")], "secret", false),
         ] {
-            assert_eq!(guard.admits_change(&head(headers).headers, token), is_admitted, "{headers:?} {token}");
+            assert_eq!(
+                guard.admits_change(&head(headers).headers, token),
+                is_admitted,
+                "{headers:?} {token}"
+            );
         }
     }
 
@@ -90,10 +114,28 @@ mod tests {
         let guard = OriginGuard::new(&["console.example".to_owned()], String::new());
         for (headers, is_refused) in [
             (&[("host", "localhost:9640")][..], false),
-            (&[("host", "console.example"), ("x-forwarded-for", "192.0.2.7")], false),
+            (
+                &[
+                    ("host", "console.example"),
+                    ("x-forwarded-for", "192.0.2.7"),
+                ],
+                false,
+            ),
             (&[("host", "evil.example:9640")], true),
-            (&[("host", "evil.example:1234"), ("x-forwarded-for", "192.0.2.7")], true),
-            (&[("host", "localhost:9640"), ("origin", "https://evil.example")], true),
+            (
+                &[
+                    ("host", "evil.example:1234"),
+                    ("x-forwarded-for", "192.0.2.7"),
+                ],
+                true,
+            ),
+            (
+                &[
+                    ("host", "localhost:9640"),
+                    ("origin", "https://evil.example"),
+                ],
+                true,
+            ),
         ] {
             let refusal = guard.refusal(IpAddr::from([127, 0, 0, 1]), &mut head(headers));
             assert_eq!(refusal.is_some(), is_refused, "{headers:?}");

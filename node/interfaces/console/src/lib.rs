@@ -1,5 +1,5 @@
-//! The web console of a node. It is a client of the cluster API, and has no rights of its own: it sends each request
-//! through a [`ConsoleBackend`], with the credentials of its user.
+//! The web console of a node. It is a client of the cluster API, and has no rights of its own: it
+//! sends each request through a [`ConsoleBackend`], with the credentials of its user.
 //!
 //! ```text
 //! server    the port: headers of every answer, files, login, the frame around a page
@@ -13,11 +13,13 @@
 //! words     relative times, sentences and JSON for people
 //! ```
 //!
-//! **There are no cookies,** because a browser sends them to all ports of a host, and so to the user's apps. The script
-//! keeps a session in the storage of the console's origin, and sends it as `Authorization`. So if the cluster asks for
-//! tokens, a browser first gets the login page, and the script then fetches the same address with its session.
+//! **There are no cookies,** because a browser sends them to all ports of a host, and so to the
+//! user's apps. The script keeps a session in the storage of the console's origin, and sends it as
+//! `Authorization`. So if the cluster asks for tokens, a browser first gets the login page, and the
+//! script then fetches the same address with its session.
 //!
-//! The script fetches a live page again every two seconds, and changes only the elements that differ.
+//! The script fetches a live page again every two seconds, and changes only the elements that
+//! differ.
 //!
 //! | for tests | what |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! The pages. Each asks the cluster API, and arranges the answers. If one answer is missing, its panel says why,
-//! and the others are shown.
+//! The pages. Each asks the cluster API, and arranges the answers. If one answer is missing, its
+//! panel says why, and the others are shown.
 //!
 //! | path | `data-page` | panels |
 //! |---|---|---|
@@ -52,23 +52,69 @@ pub struct NavigationLink {
     pub is_current: bool,
 }
 
-const fn section(group: &'static str, label: &'static str, path: &'static str, icon: &'static str) -> NavigationLink {
-    NavigationLink { group, label, path, icon, is_current: false }
+const fn section(
+    group: &'static str,
+    label: &'static str,
+    path: &'static str,
+    icon: &'static str,
+) -> NavigationLink {
+    NavigationLink {
+        group,
+        label,
+        path,
+        icon,
+        is_current: false,
+    }
 }
 
 pub const SECTIONS: [NavigationLink; 12] = [
     section("", "Overview", "/", "M1.5 8h3l2-5 3 10 2-5h3"),
-    section("", "Cluster", "/cluster", "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2v3M13.2 11l-2.6-1.5M2.8 11l2.6-1.5"),
+    section(
+        "",
+        "Cluster",
+        "/cluster",
+        "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2v3M13.2 11l-2.6-1.5M2.8 11l2.6-1.5",
+    ),
     section("", "Apps", "/apps", "M2 2h5v5H2zM9 9h5v5H9zM7 4.5h4.5V9"),
-    section("Work", "Actors", "/actors", "M8 2l5.5 3v6L8 14l-5.5-3V5zM2.5 5L8 8l5.5-3M8 8v6"),
+    section(
+        "Work",
+        "Actors",
+        "/actors",
+        "M8 2l5.5 3v6L8 14l-5.5-3V5zM2.5 5L8 8l5.5-3M8 8v6",
+    ),
     section("", "Running calls", "/calls", "M4.5 2.5l9 5.5-9 5.5z"),
     section("", "Slow and failed", "/traces", "M2 3.5h12M4 8h6M8 12.5h5"),
-    section("", "Reminders and jobs", "/reminders", "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2M8 5v3l2 1.5"),
+    section(
+        "",
+        "Reminders and jobs",
+        "/reminders",
+        "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2M8 5v3l2 1.5",
+    ),
     section("", "Topics", "/topics", "M2 3.5h12v9H2zM2 4l6 5 6-5"),
-    section("", "Workflows", "/workflows", "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8H8M10.5 4H8v8h2.5"),
-    section("Platform", "Services", "/services", "M2 2.5h12v4H2zM2 9.5h12v4H2zM4.5 4.5h.5M4.5 11.5h.5"),
-    section("", "Configuration", "/configuration", "M2 5h12M2 11h12M6 3v4M10.5 9v4"),
-    section("", "Proxies", "/proxies", "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5"),
+    section(
+        "",
+        "Workflows",
+        "/workflows",
+        "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8H8M10.5 4H8v8h2.5",
+    ),
+    section(
+        "Platform",
+        "Services",
+        "/services",
+        "M2 2.5h12v4H2zM2 9.5h12v4H2zM4.5 4.5h.5M4.5 11.5h.5",
+    ),
+    section(
+        "",
+        "Configuration",
+        "/configuration",
+        "M2 5h12M2 11h12M6 3v4M10.5 9v4",
+    ),
+    section(
+        "",
+        "Proxies",
+        "/proxies",
+        "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5",
+    ),
 ];
 
 /// `None`: there is no page at this path.

@@ -1,4 +1,5 @@
-//! The port of the console: the headers of every answer, the files, the login, and the frame around each page.
+//! The port of the console: the headers of every answer, the files, the login, and the frame around
+//! each page.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,12 +27,13 @@ use crate::{actions, words};
 /// The largest form.
 const MAX_FORM: u64 = 4 << 20;
 
-/// Every answer has these headers. The policy allows only the console's own files: no inline script or style.
+/// Every answer has these headers. The policy allows only the console's own files: no inline script
+/// or style.
 const HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src \
+         'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     ),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
@@ -43,9 +45,21 @@ const HEADERS: [(&str, &str); 7] = [
 
 /// Path, content type and content.
 const FILES: [(&str, &str, &str); 3] = [
-    ("/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
-    ("/console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+    (
+        "/console.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/console.css"),
+    ),
+    (
+        "/console.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/console.js"),
+    ),
+    (
+        "/icon.svg",
+        "image/svg+xml",
+        include_str!("../assets/icon.svg"),
+    ),
 ];
 
 /// Answers the requests at the port of the console. Clones share it.
@@ -65,7 +79,10 @@ impl RequestHandler for ConsoleServer {
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: client.ip().to_canonical(), ..self.clone() }
+        Self {
+            client: client.ip().to_canonical(),
+            ..self.clone()
+        }
     }
 }
 
@@ -75,10 +92,15 @@ impl ConsoleServer {
         Box::pin(self.answer(head, body))
     }
 
-    /// `allowed_hosts`: the names by which a browser on this machine may ask for the console, beside the machine's own.
+    /// `allowed_hosts`: the names by which a browser on this machine may ask for the console,
+    /// beside the machine's own.
     pub fn new(backend: Arc<dyn ConsoleBackend>, allowed_hosts: &[String]) -> Self {
         let guard = OriginGuard::new(allowed_hosts, format!("{:032x}", rand::random::<u128>()));
-        Self { backend, guard: Arc::new(guard), client: Ipv4Addr::LOCALHOST.into() }
+        Self {
+            backend,
+            guard: Arc::new(guard),
+            client: Ipv4Addr::LOCALHOST.into(),
+        }
     }
 
     async fn answer(&self, mut head: Parts, body: Body) -> Response<Body> {
@@ -89,18 +111,27 @@ impl ConsoleServer {
             (None, Some(visit)) if head.method == Method::GET || head.method == Method::HEAD => {
                 show(visit, &head.headers).await
             }
-            (None, Some(visit)) if head.method == Method::POST => self.change(visit, &head.headers, body).await,
-            (None, Some(_)) => text(StatusCode::METHOD_NOT_ALLOWED, "the console takes GET and POST"),
+            (None, Some(visit)) if head.method == Method::POST => {
+                self.change(visit, &head.headers, body).await
+            }
+            (None, Some(_)) => text(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "the console takes GET and POST",
+            ),
         };
         for (name, value) in HEADERS {
-            response.headers_mut().insert(name, HeaderValue::from_static(value));
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
         }
         response
     }
 
     fn visit(&self, head: &Parts) -> Option<PageVisit> {
         let names = [AUTHORIZATION, HeaderName::from_static("dapr-api-token")];
-        let given = names.into_iter().filter_map(|name| Some((name.clone(), head.headers.get(&name)?.clone())));
+        let given = names
+            .into_iter()
+            .filter_map(|name| Some((name.clone(), head.headers.get(&name)?.clone())));
         Some(PageVisit {
             backend: self.backend.clone(),
             client: self.client,
@@ -113,7 +144,12 @@ impl ConsoleServer {
         })
     }
 
-    async fn change(&self, mut visit: PageVisit, headers: &HeaderMap, body: Body) -> Response<Body> {
+    async fn change(
+        &self,
+        mut visit: PageVisit,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Response<Body> {
         let body = match body.collect(MAX_FORM).await {
             Ok(body) => body,
             Err(error) => return text(error.status(), error.to_string()),
@@ -123,7 +159,10 @@ impl ConsoleServer {
         };
         let token = form.0.remove("page-token").unwrap_or_default();
         if !self.guard.admits_change(headers, &token) {
-            return text(StatusCode::FORBIDDEN, "This page is too old, or is not of this console. Load it again.");
+            return text(
+                StatusCode::FORBIDDEN,
+                "This page is too old, or is not of this console. Load it again.",
+            );
         }
         if visit.path == "/login" {
             return match self.backend.log_in(form.get("secret").trim()) {
@@ -150,17 +189,35 @@ async fn show(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
     }
     match visit.ask(GetConsole::default()).await {
         Ok(entry) => visit.entry = entry,
-        Err(refusal) if refusal.status == StatusCode::UNAUTHORIZED || refusal.status == StatusCode::FORBIDDEN => {
-            // For a browser this is no error: it comes here before each page, and its script goes on.
-            let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-            let status = if accepted.contains("text/html") { StatusCode::OK } else { refusal.status };
-            return html(status, &LoginDocument { page_token: &visit.page_token });
+        Err(refusal)
+            if refusal.status == StatusCode::UNAUTHORIZED
+                || refusal.status == StatusCode::FORBIDDEN =>
+        {
+            // For a browser this is no error: it comes here before each page, and its script goes
+            // on.
+            let accepted = headers
+                .get(ACCEPT)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default();
+            let status = if accepted.contains("text/html") {
+                StatusCode::OK
+            } else {
+                refusal.status
+            };
+            return html(
+                status,
+                &LoginDocument {
+                    page_token: &visit.page_token,
+                },
+            );
         }
         Err(refusal) => return text(refusal.status, refusal.message),
     }
     if visit.path == "/login" {
         let mut response = text(StatusCode::SEE_OTHER, "no login is needed");
-        response.headers_mut().insert(LOCATION, HeaderValue::from_static("/"));
+        response
+            .headers_mut()
+            .insert(LOCATION, HeaderValue::from_static("/"));
         return response;
     }
     match pages::show(&visit).await {
@@ -192,18 +249,38 @@ fn framed(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> Response
         Some(ConsoleRole::Reader) => "Reader",
         None => "",
     };
-    let links = SECTIONS.map(|link| NavigationLink { is_current: link.path == page.section, ..link }).to_vec();
-    html(status, &PageDocument { page_token: &visit.page_token, page, entry: &visit.entry, role, links })
+    let links = SECTIONS
+        .map(|link| NavigationLink {
+            is_current: link.path == page.section,
+            ..link
+        })
+        .to_vec();
+    html(
+        status,
+        &PageDocument {
+            page_token: &visit.page_token,
+            page,
+            entry: &visit.entry,
+            role,
+            links,
+        },
+    )
 }
 
 fn html(status: StatusCode, document: &impl Template) -> Response<Body> {
-    typed(status, "text/html; charset=utf-8", Body::full(markup(document).to_string()))
+    typed(
+        status,
+        "text/html; charset=utf-8",
+        Body::full(markup(document).to_string()),
+    )
 }
 
 fn typed(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 

@@ -1,4 +1,5 @@
-//! The parts of which pages are made. [`Markup`] comes only from a template, so each text in it is escaped.
+//! The parts of which pages are made. [`Markup`] comes only from a template, so each text in it is
+//! escaped.
 
 use std::fmt;
 
@@ -21,17 +22,32 @@ impl Markup {
     /// With a second line in small letters, unless that is empty.
     pub fn note(self, note: impl ToString) -> Self {
         let note = note.to_string();
-        if note.is_empty() { self } else { self.and(inline("note", note)) }
+        if note.is_empty() {
+            self
+        } else {
+            self.and(inline("note", note))
+        }
     }
 
     /// In a block of this class, unless it is empty.
     pub fn within(self, class: &str) -> Self {
-        if self.is_empty() { self } else { markup(&ClassBlock { class, body: &self }) }
+        if self.is_empty() {
+            self
+        } else {
+            markup(&ClassBlock { class, body: &self })
+        }
     }
 
     /// Hidden until the user opens `summary`, unless it is empty.
     pub fn behind(self, summary: &str) -> Self {
-        if self.is_empty() { self } else { markup(&Disclosure { summary, body: &self }) }
+        if self.is_empty() {
+            self
+        } else {
+            markup(&Disclosure {
+                summary,
+                body: &self,
+            })
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -95,11 +111,19 @@ pub struct ConsolePage {
 
 impl ConsolePage {
     pub fn new(name: &'static str, section: &'static str, title: impl ToString) -> Self {
-        Self { name, section, title: title.to_string(), ..Self::default() }
+        Self {
+            name,
+            section,
+            title: title.to_string(),
+            ..Self::default()
+        }
     }
 
     pub fn lead(self, lead: impl ToString) -> Self {
-        Self { lead: plain(lead), ..self }
+        Self {
+            lead: plain(lead),
+            ..self
+        }
     }
 
     pub fn tools(self, tools: Markup) -> Self {
@@ -107,23 +131,35 @@ impl ConsolePage {
     }
 
     pub fn still(self) -> Self {
-        Self { is_still: true, ..self }
+        Self {
+            is_still: true,
+            ..self
+        }
     }
 
     pub fn with(self, part: Markup) -> Self {
-        Self { body: self.body.and(part), ..self }
+        Self {
+            body: self.body.and(part),
+            ..self
+        }
     }
 }
 
 #[derive(Template)]
-#[template(ext = "html", source = r#"<div class="{{ class }}">{{ body|safe }}</div>"#)]
+#[template(
+    ext = "html",
+    source = r#"<div class="{{ class }}">{{ body|safe }}</div>"#
+)]
 struct ClassBlock<'a> {
     class: &'a str,
     body: &'a Markup,
 }
 
 #[derive(Template)]
-#[template(ext = "html", source = "<details><summary>{{ summary }}</summary>{{ body|safe }}</details>")]
+#[template(
+    ext = "html",
+    source = "<details><summary>{{ summary }}</summary>{{ body|safe }}</details>"
+)]
 struct Disclosure<'a> {
     summary: &'a str,
     body: &'a Markup,
@@ -156,16 +192,31 @@ pub fn inline(class: &str, text: impl ToString) -> Markup {
 }
 
 pub fn explained(class: &str, text: impl ToString, tooltip: &str) -> Markup {
-    markup(&InlineText { class, text: text.to_string(), tooltip, ..InlineText::default() })
+    markup(&InlineText {
+        class,
+        text: text.to_string(),
+        tooltip,
+        ..InlineText::default()
+    })
 }
 
 /// `href` must be a path of the console.
 pub fn link(class: &str, text: impl ToString, href: String) -> Markup {
-    markup(&InlineText { class, text: text.to_string(), href, ..InlineText::default() })
+    markup(&InlineText {
+        class,
+        text: text.to_string(),
+        href,
+        ..InlineText::default()
+    })
 }
 
 pub fn badge(tone: Tone, text: impl ToString) -> Markup {
-    markup(&InlineText { class: "badge", text: text.to_string(), tone: Some(tone), ..InlineText::default() })
+    markup(&InlineText {
+        class: "badge",
+        text: text.to_string(),
+        tone: Some(tone),
+        ..InlineText::default()
+    })
 }
 
 /// Stands for a value that does not exist, or is not known.
@@ -225,15 +276,24 @@ pub struct PagePanel {
 
 /// An empty `title` leaves out the heading.
 pub fn panel(id: &'static str, title: &'static str) -> PagePanel {
-    PagePanel { id, title, class: "panel", ..PagePanel::default() }
+    PagePanel {
+        id,
+        title,
+        class: "panel",
+        ..PagePanel::default()
+    }
 }
 
 impl PagePanel {
     pub fn hint(self, hint: impl ToString) -> Self {
-        Self { hint: hint.to_string(), ..self }
+        Self {
+            hint: hint.to_string(),
+            ..self
+        }
     }
 
-    /// Replaces the class `panel`. The style sheet has `panel half`, `panel third`, `panel two-thirds` and `bare`.
+    /// Replaces the class `panel`. The style sheet has `panel half`, `panel third`,
+    /// `panel two-thirds` and `bare`.
     pub fn class(self, class: &'static str) -> Self {
         Self { class, ..self }
     }
@@ -244,7 +304,11 @@ impl PagePanel {
 
     /// A panel without a body is left out.
     pub fn body(self, body: Markup) -> Markup {
-        if body.is_empty() { body } else { markup(&Self { body, ..self }) }
+        if body.is_empty() {
+            body
+        } else {
+            markup(&Self { body, ..self })
+        }
     }
 }
 
@@ -268,30 +332,57 @@ struct DataRow {
 }
 
 impl DataTable {
-    /// A name that begins with `>` is that of a column of numbers or buttons. `*` marks the widest column.
+    /// A name that begins with `>` is that of a column of numbers or buttons. `*` marks the widest
+    /// column.
     pub fn new(names: &[&'static str]) -> Self {
         let column = |name: &'static str| match (name.strip_prefix('>'), name.strip_prefix('*')) {
-            (Some(name), _) => DataColumn { name, class: "right" },
-            (None, Some(name)) => DataColumn { name, class: "wide" },
+            (Some(name), _) => DataColumn {
+                name,
+                class: "right",
+            },
+            (None, Some(name)) => DataColumn {
+                name,
+                class: "wide",
+            },
             (None, None) => DataColumn { name, class: "" },
         };
-        Self { columns: names.iter().copied().map(column).collect(), rows: Vec::new() }
+        Self {
+            columns: names.iter().copied().map(column).collect(),
+            rows: Vec::new(),
+        }
     }
 
     /// By `key`, the script finds the row again when the rows have another order.
     pub fn row(&mut self, key: impl ToString, tone: Tone, cells: impl IntoIterator<Item = Markup>) {
-        let cells = self.columns.iter().map(|column| column.class).zip(cells).collect();
-        self.rows.push(DataRow { key: key.to_string(), tone, cells });
+        let cells = self
+            .columns
+            .iter()
+            .map(|column| column.class)
+            .zip(cells)
+            .collect();
+        self.rows.push(DataRow {
+            key: key.to_string(),
+            tone,
+            cells,
+        });
     }
 
     /// The table, or the texts of [`empty`] if it has no rows.
     pub fn or_empty(self, title: &str, hint: &str) -> Markup {
-        if self.rows.is_empty() { empty(title, hint) } else { markup(&self) }
+        if self.rows.is_empty() {
+            empty(title, hint)
+        } else {
+            markup(&self)
+        }
     }
 
     /// Nothing if it has no rows.
     pub fn unless_empty(self) -> Markup {
-        if self.rows.is_empty() { Markup::default() } else { markup(&self) }
+        if self.rows.is_empty() {
+            Markup::default()
+        } else {
+            markup(&self)
+        }
     }
 }
 
@@ -325,17 +416,44 @@ struct FormField {
 impl ActionForm {
     pub fn post(name: &'static str, target: String, page_token: &str, button: &str) -> Self {
         let hidden = vec![("page-token", page_token.to_owned())];
-        Self { name, method: "post", target, hidden, button: button.to_owned(), ..Self::default() }
+        Self {
+            name,
+            method: "post",
+            target,
+            hidden,
+            button: button.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// A form that leads to a page. `kept`: parameters of that page which have no field.
     pub fn filter(path: &str, kept: Vec<(&'static str, String)>, button: &str) -> Self {
         let (target, button) = (path.to_owned(), button.to_owned());
-        Self { name: "filter", method: "get", target, hidden: kept, button, ..Self::default() }
+        Self {
+            name: "filter",
+            method: "get",
+            target,
+            hidden: kept,
+            button,
+            ..Self::default()
+        }
     }
 
-    pub fn field(mut self, name: &'static str, label: &'static str, value: &str, example: &'static str) -> Self {
-        self.fields.push(FormField { name, label, value: value.to_owned(), example, rows: 0, is_required: false });
+    pub fn field(
+        mut self,
+        name: &'static str,
+        label: &'static str,
+        value: &str,
+        example: &'static str,
+    ) -> Self {
+        self.fields.push(FormField {
+            name,
+            label,
+            value: value.to_owned(),
+            example,
+            rows: 0,
+            is_required: false,
+        });
         self
     }
 
@@ -350,7 +468,14 @@ impl ActionForm {
     /// A field of several lines. It becomes the body of the request to the cluster API.
     pub fn text_area(mut self, label: &'static str, value: &str, example: &'static str) -> Self {
         let (rows, value) = (value.lines().count().clamp(3, 16), value.to_owned());
-        self.fields.push(FormField { name: "body", label, value, example, rows, is_required: false });
+        self.fields.push(FormField {
+            name: "body",
+            label,
+            value,
+            example,
+            rows,
+            is_required: false,
+        });
         self
     }
 
@@ -359,29 +484,50 @@ impl ActionForm {
     }
 
     pub fn primary(self) -> Self {
-        Self { button_class: "primary", ..self }
+        Self {
+            button_class: "primary",
+            ..self
+        }
     }
 
     pub fn danger(self) -> Self {
-        Self { button_class: "danger", ..self }
+        Self {
+            button_class: "danger",
+            ..self
+        }
     }
 
     pub fn with_output(self) -> Self {
-        Self { has_output: true, ..self }
+        Self {
+            has_output: true,
+            ..self
+        }
     }
 
     pub fn only_if(self, is_shown: bool) -> Self {
-        Self { is_left_out: self.is_left_out || !is_shown, ..self }
+        Self {
+            is_left_out: self.is_left_out || !is_shown,
+            ..self
+        }
     }
 
     pub fn done(self) -> Markup {
-        if self.is_left_out { Markup::default() } else { markup(&self) }
+        if self.is_left_out {
+            Markup::default()
+        } else {
+            markup(&self)
+        }
     }
 }
 
 /// Links to the views of a page: label, address, and whether it is the current one.
 pub fn tabs(views: impl IntoIterator<Item = (&'static str, String, bool)>) -> Markup {
-    let tab =
-        |(label, href, is_current): (&str, String, bool)| link(if is_current { "current" } else { "" }, label, href);
-    views.into_iter().map(tab).collect::<Markup>().within("tabs")
+    let tab = |(label, href, is_current): (&str, String, bool)| {
+        link(if is_current { "current" } else { "" }, label, href)
+    };
+    views
+        .into_iter()
+        .map(tab)
+        .collect::<Markup>()
+        .within("tabs")
 }

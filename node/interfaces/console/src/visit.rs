@@ -26,14 +26,19 @@ pub const ACTION_TIME: Duration = Duration::from_secs(120);
 /// The largest answer of the cluster API.
 const MAX_ANSWER: u64 = 64 << 20;
 /// All but the unreserved characters of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// The answer of the cluster API, when it comes.
 pub type BackendAnswer<'a> = Pin<Box<dyn Future<Output = Response<Body>> + Send + 'a>>;
 
 /// The node behind a console.
 pub trait ConsoleBackend: Send + Sync + 'static {
-    /// Answers a request below `/cluster/v1/` with the rights of its token or session, as if `client` had sent it.
+    /// Answers a request below `/cluster/v1/` with the rights of its token or session, as if
+    /// `client` had sent it.
     fn send(&self, client: IpAddr, request: Request<Body>) -> BackendAnswer<'_>;
 
     /// Exchanges a token or the ticket of a login link for a session. `None`: it is not valid.
@@ -49,27 +54,42 @@ pub struct ApiRefusal {
 
 impl ApiRefusal {
     fn unavailable(why: impl ToString) -> Self {
-        Self { status: StatusCode::SERVICE_UNAVAILABLE, message: why.to_string() }
+        Self {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            message: why.to_string(),
+        }
     }
 
     /// What a page shows in place of the part that is missing.
     pub fn notice(&self) -> Markup {
-        notice(Tone::Warn, "This part cannot be shown.", inline("", words::sentence(&self.message)))
+        notice(
+            Tone::Warn,
+            "This part cannot be shown.",
+            inline("", words::sentence(&self.message)),
+        )
     }
 }
 
 impl From<AdminCallError> for ApiRefusal {
     fn from(error: AdminCallError) -> Self {
         match error {
-            AdminCallError::Refused(refusal) => Self { status: refusal.status, message: refusal.message },
-            other @ (AdminCallError::Unwritable(_) | AdminCallError::Unreadable(_)) => Self::unavailable(other),
+            AdminCallError::Refused(refusal) => Self {
+                status: refusal.status,
+                message: refusal.message,
+            },
+            other @ (AdminCallError::Unwritable(_) | AdminCallError::Unreadable(_)) => {
+                Self::unavailable(other)
+            }
         }
     }
 }
 
 impl From<InvalidParameter> for ApiRefusal {
     fn from(error: InvalidParameter) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, message: error.to_string() }
+        Self {
+            status: StatusCode::BAD_REQUEST,
+            message: error.to_string(),
+        }
     }
 }
 
@@ -78,8 +98,14 @@ pub type ApiResult<T> = Result<T, ApiRefusal>;
 /// The address of a page. Parameters without a value are left out.
 pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query: Vec<String> = given.map(|(name, value)| format!("{}={}", escaped(name), escaped(value))).collect();
-    if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
+    let query: Vec<String> = given
+        .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))
+        .collect();
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{}", query.join("&"))
+    }
 }
 
 pub fn escaped(text: &str) -> String {
@@ -105,14 +131,27 @@ impl AdminClient for PageVisit {
 
     async fn exchange(&self, encoded: EncodedRequest) -> ApiResult<Response<Bytes>> {
         let mut request = Request::new(Body::full(encoded.body));
-        *request.uri_mut() = encoded.target.parse::<http::Uri>().map_err(ApiRefusal::unavailable)?;
+        *request.uri_mut() = encoded
+            .target
+            .parse::<http::Uri>()
+            .map_err(ApiRefusal::unavailable)?;
         *request.method_mut() = encoded.method;
         *request.headers_mut() = self.credentials.clone();
         let limit = self.time_limit;
-        let late = |_| ApiRefusal::unavailable(format!("the cluster has not answered within {} s", limit.as_secs()));
-        let response = tokio::time::timeout(limit, self.backend.send(self.client, request)).await.map_err(late)?;
+        let late = |_| {
+            ApiRefusal::unavailable(format!(
+                "the cluster has not answered within {} s",
+                limit.as_secs()
+            ))
+        };
+        let response = tokio::time::timeout(limit, self.backend.send(self.client, request))
+            .await
+            .map_err(late)?;
         let (head, body) = response.into_parts();
-        let body = body.collect(MAX_ANSWER).await.map_err(ApiRefusal::unavailable)?;
+        let body = body
+            .collect(MAX_ANSWER)
+            .await
+            .map_err(ApiRefusal::unavailable)?;
         Ok(Response::from_parts(head, body))
     }
 }
@@ -122,15 +161,22 @@ impl PageVisit {
         self.entry.role != Some(ConsoleRole::Reader)
     }
 
-    /// The form that sends `request`. Its fields fill the parameters that are empty or missing. A user without the right
-    /// of the route does not see it.
+    /// The form that sends `request`. Its fields fill the parameters that are empty or missing. A
+    /// user without the right of the route does not see it.
     pub fn form<R: ConsoleAction>(&self, request: &R, button: &str) -> ActionForm {
-        let query = serde_urlencoded::to_string(request).expect("a request has only texts, numbers and flags");
-        let form = ActionForm::post(R::NAME, format!("/do/{}?{query}", R::NAME), &self.page_token, button);
+        let query = serde_urlencoded::to_string(request)
+            .expect("a request has only texts, numbers and flags");
+        let form = ActionForm::post(
+            R::NAME,
+            format!("/do/{}?{query}", R::NAME),
+            &self.page_token,
+            button,
+        );
         form.only_if(self.may_change() || R::ROUTE.right() != AdminRight::Change)
     }
 
-    /// The links below one page of a list. `cursor`: the parameter of this page that says where the list begins.
+    /// The links below one page of a list. `cursor`: the parameter of this page that says where the
+    /// list begins.
     pub fn pager(&self, cursor: &str, next: Option<&str>) -> Markup {
         let at = |after: &str| {
             let mut parameters = self.query.pairs();
@@ -138,15 +184,24 @@ impl PageVisit {
             parameters.push((cursor, after));
             url(&self.path, &parameters)
         };
-        let first = (!self.query.get(cursor).is_empty()).then(|| link("button", "First page", at("")));
+        let first =
+            (!self.query.get(cursor).is_empty()).then(|| link("button", "First page", at("")));
         let next = next.map(|next| link("button", "Next page", at(next)));
-        first.into_iter().chain(next).collect::<Markup>().within("pager")
+        first
+            .into_iter()
+            .chain(next)
+            .collect::<Markup>()
+            .within("pager")
     }
 }
 
 /// A time of the cluster API as the distance from now. The exact time is its tooltip.
 pub fn moment(at: &str) -> Markup {
-    explained("time", words::distance(at, clock::wall().as_micros() / 1_000), at)
+    explained(
+        "time",
+        words::distance(at, clock::wall().as_micros() / 1_000),
+        at,
+    )
 }
 
 #[cfg(test)]

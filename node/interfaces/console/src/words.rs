@@ -3,17 +3,25 @@
 use callboard_util::human;
 use serde::de::IgnoredAny;
 
-/// Deeper JSON is not indented further, so that its text does not grow with the square of its depth.
+/// Deeper JSON is not indented further, so that its text does not grow with the square of its
+/// depth.
 const MAX_INDENT: usize = 12;
 
 /// The milliseconds from now to a time in RFC 3339. They are negative if it has passed.
 pub fn until(at: &str, now_ms: i64) -> Option<i64> {
-    Some(chrono::DateTime::parse_from_rfc3339(at).ok()?.timestamp_millis().saturating_sub(now_ms))
+    Some(
+        chrono::DateTime::parse_from_rfc3339(at)
+            .ok()?
+            .timestamp_millis()
+            .saturating_sub(now_ms),
+    )
 }
 
 /// `in 5 s` or `3 min ago`, for a time in RFC 3339. Another text stays as it is.
 pub fn distance(at: &str, now_ms: i64) -> String {
-    let Some(ms) = until(at, now_ms) else { return at.to_owned() };
+    let Some(ms) = until(at, now_ms) else {
+        return at.to_owned();
+    };
     let span = human::seconds(ms.unsigned_abs() / 1_000);
     match ms {
         ..=-1_000 => format!("{span} ago"),
@@ -31,7 +39,8 @@ pub fn sentence(message: &str) -> String {
 
 /// JSON with one member on each line. Another text stays as it is.
 ///
-/// This changes only the white space. A parser would also round large numbers, and an edit would then store them.
+/// This changes only the white space. A parser would also round large numbers, and an edit would
+/// then store them.
 pub fn pretty(text: &str) -> String {
     let line_break = |depth: usize| format!("\n{}", "  ".repeat(depth.min(MAX_INDENT)));
     if serde_json::from_str::<IgnoredAny>(text).is_err() {
@@ -39,7 +48,10 @@ pub fn pretty(text: &str) -> String {
     }
     let (mut out, mut depth, mut has_opened) = (String::new(), 0_usize, false);
     let mut letters = text.chars();
-    while let Some(letter) = letters.by_ref().find(|letter| !letter.is_ascii_whitespace()) {
+    while let Some(letter) = letters
+        .by_ref()
+        .find(|letter| !letter.is_ascii_whitespace())
+    {
         let closes = matches!(letter, '}' | ']');
         depth = depth.saturating_sub(usize::from(closes));
         // An empty object or array stays on its line.

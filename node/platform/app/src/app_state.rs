@@ -1,19 +1,19 @@
 //! The state of the app as the node observes it. Pure code: `supervise` makes the observations.
 //!
-//! First the app's port opens. With health checks, a first probe must then succeed. Then `/dapr/config` is read: once
-//! for each process of the app, and again if a type is called that the app did not name. The app hosts the types that
-//! it names while it is healthy. If a health check fails, the types are withdrawn; if one passes again, they return
-//! without another request.
+//! First the app's port opens. With health checks, a first probe must then succeed. Then
+//! `/dapr/config` is read: once for each process of the app, and again if a type is called that the
+//! app did not name. The app hosts the types that it names while it is healthy. If a health check
+//! fails, the types are withdrawn; if one passes again, they return without another request.
 //!
-//! The app's process counts as ended only on proof: a refused connection while no request is under way, or the report
-//! of the parent process. All steps then start again, with a higher process number. A connection reset, a time-out or a
-//! failed check proves nothing.
+//! The app's process counts as ended only on proof: a refused connection while no request is under
+//! way, or the report of the parent process. All steps then start again, with a higher process
+//! number. A connection reset, a time-out or a failed check proves nothing.
 //!
-//! A server that shuts down gracefully closes its port first, and then finishes its requests. During that time, the app
-//! gets no new requests, but its running turns still count.
+//! A server that shuts down gracefully closes its port first, and then finishes its requests.
+//! During that time, the app gets no new requests, but its running turns still count.
 //!
-//! Only failures in a row count. Dapr also counts those between successful checks, so that three late answers in a month
-//! take an app out of service.
+//! Only failures in a row count. Dapr also counts those between successful checks, so that three
+//! late answers in a month take an app out of service.
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ pub enum AppEvent {
     Probed { healthy: bool },
     /// The answer to `/dapr/config`. `None` if the app hosts no types.
     Config(Option<HostedTypes>),
-    /// The answer to a later request for `/dapr/config`. Another process may listen now, even if the port was never
-    /// seen closed.
+    /// The answer to a later request for `/dapr/config`. Another process may listen now, even if
+    /// the port was never seen closed.
     ConfigAgain(HostedTypes),
 }
 
@@ -99,7 +99,13 @@ pub struct AppState {
 
 impl AppState {
     pub fn new(plan: ObservationPlan) -> Self {
-        Self { plan, view: AppView::default(), failures: 0, types: None, gone: false }
+        Self {
+            plan,
+            view: AppView::default(),
+            failures: 0,
+            types: None,
+            gone: false,
+        }
     }
 
     pub fn view(&self) -> &AppView {
@@ -122,8 +128,8 @@ impl AppState {
     pub fn on(&mut self, event: AppEvent) -> bool {
         match event {
             AppEvent::Accepted => self.on_accepted(),
-            // The first refusal proves that no process of the app runs, even if this node never saw the port open.
-            // Instances from before a restart of the node are then gone, too.
+            // The first refusal proves that no process of the app runs, even if this node never saw
+            // the port open. Instances from before a restart of the node are then gone, too.
             AppEvent::Refused => !self.gone && self.on_gone(),
             AppEvent::Closed => self.on_closed(),
             AppEvent::Gone => self.on_gone(),
@@ -153,13 +159,20 @@ impl AppState {
         if !self.view.port_open {
             return false;
         }
-        self.reset(AppView { app_process: self.view.app_process, is_ending: true, ..AppView::default() });
+        self.reset(AppView {
+            app_process: self.view.app_process,
+            is_ending: true,
+            ..AppView::default()
+        });
         true
     }
 
     fn on_gone(&mut self) -> bool {
         self.gone = true;
-        self.reset(AppView { app_process: self.view.app_process + 1, ..AppView::default() });
+        self.reset(AppView {
+            app_process: self.view.app_process + 1,
+            ..AppView::default()
+        });
         true
     }
 
@@ -180,7 +193,9 @@ impl AppState {
     }
 
     fn on_failure(&mut self) -> bool {
-        let Some(threshold) = self.plan.threshold else { return false };
+        let Some(threshold) = self.plan.threshold else {
+            return false;
+        };
         if !self.view.healthy {
             return false;
         }
@@ -204,7 +219,10 @@ impl AppState {
     }
 
     fn on_config_again(&mut self, types: HostedTypes) -> bool {
-        let is_known = self.types.as_ref().is_some_and(|known| known.digest == types.digest);
+        let is_known = self
+            .types
+            .as_ref()
+            .is_some_and(|known| known.digest == types.digest);
         if !self.view.config_read || is_known {
             return false;
         }
@@ -231,11 +249,17 @@ mod tests {
     }
 
     fn plain() -> AppState {
-        AppState::new(ObservationPlan { threshold: None, read_config: true })
+        AppState::new(ObservationPlan {
+            threshold: None,
+            read_config: true,
+        })
     }
 
     fn checked(threshold: u32) -> AppState {
-        AppState::new(ObservationPlan { threshold: Some(threshold), read_config: true })
+        AppState::new(ObservationPlan {
+            threshold: Some(threshold),
+            read_config: true,
+        })
     }
 
     #[test]
@@ -248,24 +272,41 @@ mod tests {
         assert!(app.on(AppEvent::Config(types())));
         assert_eq!(app.next(), ObservationStep::Watch);
         assert!(app.view().hosted.is_some());
-        assert!(!app.on(AppEvent::Config(None)), "a second answer of the same process is ignored");
+        assert!(
+            !app.on(AppEvent::Config(None)),
+            "a second answer of the same process is ignored"
+        );
         assert!(app.view().hosted.is_some());
     }
 
     #[test]
     fn an_app_that_is_asked_again_may_name_other_types() {
-        let cats = || HostedTypes::new([("cat".into(), ActorTypeConfig::default())].into(), Vec::new());
+        let cats = || {
+            HostedTypes::new(
+                [("cat".into(), ActorTypeConfig::default())].into(),
+                Vec::new(),
+            )
+        };
         let mut app = checked(1);
-        assert!(!app.on(AppEvent::ConfigAgain(cats())), "the first answer is still missing");
+        assert!(
+            !app.on(AppEvent::ConfigAgain(cats())),
+            "the first answer is still missing"
+        );
         app.on(AppEvent::Accepted);
         app.on(AppEvent::Probed { healthy: true });
         app.on(AppEvent::Config(types()));
-        assert!(!app.on(AppEvent::ConfigAgain(HostedTypes::default())), "the answer is the same");
+        assert!(
+            !app.on(AppEvent::ConfigAgain(HostedTypes::default())),
+            "the answer is the same"
+        );
         assert!(app.on(AppEvent::ConfigAgain(cats())));
         assert_eq!(app.view().hosted.as_deref(), Some(&cats()));
         assert_eq!(app.view().app_process, 0);
         app.on(AppEvent::Probed { healthy: false });
-        assert!(!app.on(AppEvent::ConfigAgain(HostedTypes::default())), "an unhealthy app hosts nothing");
+        assert!(
+            !app.on(AppEvent::ConfigAgain(HostedTypes::default())),
+            "an unhealthy app hosts nothing"
+        );
         app.on(AppEvent::Probed { healthy: true });
         assert_eq!(app.view().hosted.as_deref(), Some(&HostedTypes::default()));
     }
@@ -273,7 +314,10 @@ mod tests {
     #[test]
     fn the_first_refused_connection_proves_that_the_process_has_ended() {
         let mut app = plain();
-        assert!(app.on(AppEvent::Refused), "even if the port was never seen open: the node may have restarted");
+        assert!(
+            app.on(AppEvent::Refused),
+            "even if the port was never seen open: the node may have restarted"
+        );
         assert!(!app.on(AppEvent::Refused));
         assert_eq!(app.view().app_process, 1);
         app.on(AppEvent::Accepted);
@@ -281,9 +325,16 @@ mod tests {
         assert!(app.on(AppEvent::Refused));
         assert_eq!(app.view().app_process, 2);
         assert!(app.view().hosted.is_none() && !app.view().config_read && !app.view().healthy);
-        assert!(!app.on(AppEvent::Refused), "the same end is not counted twice");
+        assert!(
+            !app.on(AppEvent::Refused),
+            "the same end is not counted twice"
+        );
         app.on(AppEvent::Accepted);
-        assert_eq!(app.next(), ObservationStep::ReadConfig, "the next process is asked again");
+        assert_eq!(
+            app.next(),
+            ObservationStep::ReadConfig,
+            "the next process is asked again"
+        );
     }
 
     #[test]
@@ -300,7 +351,11 @@ mod tests {
         app.on(AppEvent::Accepted);
         app.on(AppEvent::Closed);
         assert!(app.on(AppEvent::Accepted));
-        assert_eq!(app.view().app_process, 2, "the next process may listen before the last one has ended");
+        assert_eq!(
+            app.view().app_process,
+            2,
+            "the next process may listen before the last one has ended"
+        );
     }
 
     #[test]
@@ -342,7 +397,11 @@ mod tests {
         assert!(app.view().hosted.is_none());
         assert!(app.on(AppEvent::Probed { healthy: true }));
         assert!(app.view().hosted.is_some());
-        assert_eq!(app.view().app_process, 0, "a failed check does not prove that the process has ended");
+        assert_eq!(
+            app.view().app_process,
+            0,
+            "a failed check does not prove that the process has ended"
+        );
     }
 
     #[test]
@@ -359,7 +418,10 @@ mod tests {
 
     #[test]
     fn a_disabled_config_is_never_read() {
-        let mut app = AppState::new(ObservationPlan { threshold: None, read_config: false });
+        let mut app = AppState::new(ObservationPlan {
+            threshold: None,
+            read_config: false,
+        });
         app.on(AppEvent::Accepted);
         assert_eq!(app.next(), ObservationStep::Watch);
         assert!(app.view().config_read && app.view().hosted.is_none());
@@ -367,7 +429,10 @@ mod tests {
 
     #[test]
     fn an_app_whose_config_is_not_read_is_ready_when_its_first_check_passes() {
-        let mut app = AppState::new(ObservationPlan { threshold: Some(1), read_config: false });
+        let mut app = AppState::new(ObservationPlan {
+            threshold: Some(1),
+            read_config: false,
+        });
         app.on(AppEvent::Accepted);
         assert_eq!(app.next(), ObservationStep::Probe);
         assert!(!app.view().config_read, "it is not ready before that");
@@ -386,11 +451,20 @@ mod tests {
         };
         assert_eq!(news(AppEvent::Refused), None, "the app had not started yet");
         assert_eq!(news(AppEvent::Accepted), None);
-        assert_eq!(news(AppEvent::Probed { healthy: true }), Some(AppNews::Healthy));
+        assert_eq!(
+            news(AppEvent::Probed { healthy: true }),
+            Some(AppNews::Healthy)
+        );
         assert_eq!(news(AppEvent::Config(types())), None);
-        assert_eq!(news(AppEvent::Probed { healthy: false }), Some(AppNews::Unhealthy));
+        assert_eq!(
+            news(AppEvent::Probed { healthy: false }),
+            Some(AppNews::Unhealthy)
+        );
         assert_eq!(news(AppEvent::Probed { healthy: false }), None);
-        assert_eq!(news(AppEvent::Probed { healthy: true }), Some(AppNews::Healthy));
+        assert_eq!(
+            news(AppEvent::Probed { healthy: true }),
+            Some(AppNews::Healthy)
+        );
         assert_eq!(news(AppEvent::Refused), Some(AppNews::Gone));
         assert_eq!(news(AppEvent::Gone), None);
         assert_eq!(news(AppEvent::Accepted), None);

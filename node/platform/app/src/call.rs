@@ -18,18 +18,22 @@ pub const PERMANENT: HeaderName = HeaderName::from_static("callboard-permanent")
 /// Tells an app that the call came through the API.
 pub const API_CALL: HeaderName = HeaderName::from_static("dapr-api-call");
 
-/// Whether the node itself fires a reminder or a timer by this request. A caller of the API may use the same path, and
-/// the ingress refuses it.
+/// Whether the node itself fires a reminder or a timer by this request. A caller of the API may use
+/// the same path, and the ingress refuses it.
 pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
     if request.headers().contains_key(API_CALL) {
         return false;
     }
     // `/actors/{type}/{id}/method/remind/{name}`
     let mut names = request.uri().path().split('/').skip(5);
-    matches!((names.next(), names.next()), (Some("remind" | "timer"), Some(_)))
+    matches!(
+        (names.next(), names.next()),
+        (Some("remind" | "timer"), Some(_))
+    )
 }
 
-/// The request that a turn sends to the app. It is kept until the turn has ended, because it may have to be sent again.
+/// The request that a turn sends to the app. It is kept until the turn has ended, because it may
+/// have to be sent again.
 #[derive(Debug, Clone)]
 pub struct AppCall {
     /// Path and query.
@@ -63,6 +67,10 @@ impl AppCall {
     pub fn callback(uri: Uri, body: Vec<u8>) -> Self {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Self { uri, headers, body: body.into() }
+        Self {
+            uri,
+            headers,
+            body: body.into(),
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! [`AppChannel`] admits requests to the app, and sends them. Its modules add the kinds of requests.
+//! [`AppChannel`] admits requests to the app, and sends them. Its modules add the kinds of
+//! requests.
 
 pub mod answer;
 pub mod bindings;
@@ -49,7 +50,8 @@ use counted::SentRequest;
 use events::ActorEventStreams;
 use transport::AppTransport;
 
-/// The header with the API token in requests to the node, and with the app token in requests to the app.
+/// The header with the API token in requests to the node, and with the app token in requests to the
+/// app.
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");
 
 /// How long an invocation waits for an app that starts. The same as for calls of actors.
@@ -109,9 +111,11 @@ pub(crate) struct AppChannelInner {
     noticed: Notify,
     /// When a connection last broke during a call.
     broken_at: watch::Sender<Option<tokio::time::Instant>>,
-    /// When an actor was last called whose type no app hosts, in microseconds of the monotonic clock.
+    /// When an actor was last called whose type no app hosts, in microseconds of the monotonic
+    /// clock.
     missed_type: AtomicU64,
-    /// When the first request after the app's last response was sent, in the same unit. [`Instant::MAX`]: none was.
+    /// When the first request after the app's last response was sent, in the same unit.
+    /// [`Instant::MAX`]: none was.
     silent_since: AtomicU64,
     /// `--commit-at-turn-end`, if it names a type.
     commit_at_turn_end: OnceLock<Vec<String>>,
@@ -124,8 +128,8 @@ pub(crate) struct AppChannelInner {
 }
 
 impl AppChannel {
-    /// Opens the channel, and watches the app until the node's tasks stop. Without an app, calls fail with
-    /// [`Error::NotInitialized`].
+    /// Opens the channel, and watches the app until the node's tasks stop. Without an app, calls
+    /// fail with [`Error::NotInitialized`].
     pub fn start(
         config: Option<AppConfig>,
         app_id: &str,
@@ -134,13 +138,20 @@ impl AppChannel {
         limits: ChannelLimits,
         counted: AppCalls,
     ) -> AppChannel {
-        let transport = config.as_ref().and_then(|app| AppTransport::to(app, tasks, limits));
+        let transport = config
+            .as_ref()
+            .and_then(|app| AppTransport::to(app, tasks, limits));
         let health = config.as_ref().and_then(|app| app.health.clone());
         let plan = ObservationPlan {
             threshold: health.as_ref().map(|check| check.threshold.max(1)),
-            read_config: config.as_ref().is_some_and(|app| app.read_config && !app.protocol.is_grpc()),
+            read_config: config
+                .as_ref()
+                .is_some_and(|app| app.read_config && !app.protocol.is_grpc()),
         };
-        let host = transport.as_ref().map(|transport| transport.address().authority()).unwrap_or_default();
+        let host = transport
+            .as_ref()
+            .map(|transport| transport.address().authority())
+            .unwrap_or_default();
         let inner = Arc::new(AppChannelInner {
             state: Mutex::new(AppState::new(plan)),
             view: watch::Sender::new(AppView::default()),
@@ -149,7 +160,10 @@ impl AppChannel {
             own_id: header_value(app_id, "app id"),
             host: header_value(&host, "app address"),
             token: app_token.map(|token| header_value(&token, "APP_API_TOKEN")),
-            slots: config.as_ref().and_then(|app| app.max_concurrency).map(|most| Arc::new(Semaphore::new(most))),
+            slots: config
+                .as_ref()
+                .and_then(|app| app.max_concurrency)
+                .map(|most| Arc::new(Semaphore::new(most))),
             shares: config.as_ref().and_then(AppShares::of),
             calls: OpenCounter::new(usize::MAX),
             in_app: OpenCounter::new(usize::MAX),
@@ -171,12 +185,20 @@ impl AppChannel {
             lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
         });
         if let Some(app) = config.filter(|_| inner.transport.is_some()) {
-            tasks.spawn(TaskKind::Service, "app", supervise::run(inner.clone(), tasks.clone(), plan, app));
+            tasks.spawn(
+                TaskKind::Service,
+                "app",
+                supervise::run(inner.clone(), tasks.clone(), plan, app),
+            );
         }
-        AppChannel { inner, resources: None }
+        AppChannel {
+            inner,
+            resources: None,
+        }
     }
 
-    /// The same channel, whose view shows that these types commit at the end of a turn. Call it right after the start.
+    /// The same channel, whose view shows that these types commit at the end of a turn. Call it
+    /// right after the start.
     #[must_use]
     pub fn with_commit_at_turn_end(self, types: Vec<String>) -> Self {
         if !types.is_empty() && self.inner.commit_at_turn_end.set(types).is_ok() {
@@ -196,34 +218,49 @@ impl AppChannel {
     /// The same channel, with `spec.appHttpPipeline` of these resources.
     #[must_use]
     pub fn with_pipeline_of(self, resources: Arc<LiveResources>) -> Self {
-        Self { resources: Some(resources), ..self }
+        Self {
+            resources: Some(resources),
+            ..self
+        }
     }
 
-    /// Begins `spec.appHttpPipeline` for the request of a caller. As in Dapr, only an app that speaks HTTP has one.
+    /// Begins `spec.appHttpPipeline` for the request of a caller. As in Dapr, only an app that
+    /// speaks HTTP has one.
     ///
-    /// The node's own requests do not pass it: they have no token, and reminders must not use up a rate limit.
+    /// The node's own requests do not pass it: they have no token, and reminders must not use up a
+    /// rate limit.
     pub fn pipeline<B>(&self, request: &mut Request<B>) -> Option<PipelineRun> {
         let resources = self.resources.as_ref()?.with(ResourcePart::AppPipeline)?;
-        self.inner.speaks_http().then(|| resources.app_pipeline.begin(request.uri_mut(), None))
+        self.inner
+            .speaks_http()
+            .then(|| resources.app_pipeline.begin(request.uri_mut(), None))
     }
 
-    /// Sends a request and reads the whole answer. The request's URI needs only path and query. Adds the app token, and
-    /// waits for a slot of `--app-max-concurrency`.
+    /// Sends a request and reads the whole answer. The request's URI needs only path and query.
+    /// Adds the app token, and waits for a slot of `--app-max-concurrency`.
     ///
-    /// `gate` is called right before the first byte is written. If it returns false, the call fails with
-    /// [`Error::Forbidden`].
+    /// `gate` is called right before the first byte is written. If it returns false, the call fails
+    /// with [`Error::Forbidden`].
     ///
     /// # Errors
     ///
-    /// The app gave no complete answer. [`Error::class`] says whether it may have run the request. An answer with any
-    /// status is no error.
-    pub async fn call_if(&self, mut request: Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
+    /// The app gave no complete answer. [`Error::class`] says whether it may have run the request.
+    /// An answer with any status is no error.
+    pub async fn call_if(
+        &self,
+        mut request: Request<Bytes>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         match &inner.transport {
             Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
                 let transport = inner.transport_if_healthy()?;
                 let call = |request| self.call_on(transport, request, gate);
-                match if call::is_firing(&request) { None } else { self.pipeline(&mut request) } {
+                match if call::is_firing(&request) {
+                    None
+                } else {
+                    self.pipeline(&mut request)
+                } {
                     None => call(request).await,
                     run => Box::pin(through(run, request, std::convert::identity, call)).await,
                 }
@@ -242,19 +279,28 @@ impl AppChannel {
     ///
     /// The app is not healthy, so the node does not ask it for its subscriptions.
     pub async fn refusal_of_method(&self, path: &str) -> Result<Option<CallbackRefusal>, Error> {
-        let Some(route) = callback_routes::route_of_actor_call(path) else { return Ok(None) };
+        let Some(route) = callback_routes::route_of_actor_call(path) else {
+            return Ok(None);
+        };
         if self.inner.lists_routes {
             self.inner.transport_if_healthy()?;
         }
         Ok(self.refuse_callback_route(&route).await.err())
     }
 
-    async fn call_over_stream(&self, request: &Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
+    async fn call_over_stream(
+        &self,
+        request: &Request<Bytes>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let _slot = inner.slot(user_of_callback(request.uri())).await?;
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
-        inner.events.call(request, &gate, inner.limits.message).await
+        inner
+            .events
+            .call(request, &gate, inner.limits.message)
+            .await
     }
 
     /// Whether the app can be asked to end an instance of this type.
@@ -262,7 +308,8 @@ impl AppChannel {
         self.inner.speaks_http() || self.inner.view.borrow().streams.contains_key(actor_type)
     }
 
-    /// Sends a request even if the app is unhealthy. Used to end instances that the app should no longer have.
+    /// Sends a request even if the app is unhealthy. Used to end instances that the app should no
+    /// longer have.
     ///
     /// # Errors
     ///
@@ -286,20 +333,27 @@ impl AppChannel {
         let _slot = inner.slot(user_of_callback(request.uri())).await?;
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
-        let answer = inner.send(transport, request.map(Body::full), &gate).await?;
+        let answer = inner
+            .send(transport, request.map(Body::full), &gate)
+            .await?;
         let (head, body) = answer.into_parts();
         let body = inner.read_whole(body, inner.limits.body).await?;
         Ok(Response::from_parts(head, body))
     }
 
-    /// Sends a request with a streaming body, and returns the answer as soon as its head has arrived.
+    /// Sends a request with a streaming body, and returns the answer as soon as its head has
+    /// arrived.
     ///
     /// # Errors
     ///
-    /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent. [`Error::Lost`] if no
-    /// head came within [`ChannelLimits::answer`]. [`Error::Invalid`] if the request's body fails or the app's protocol
-    /// cannot carry the request, and [`Error::TooLarge`] for too large an answer of a gRPC app.
-    pub fn forward(&self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Error>> {
+    /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent.
+    /// [`Error::Lost`] if no head came within [`ChannelLimits::answer`]. [`Error::Invalid`] if the
+    /// request's body fails or the app's protocol cannot carry the request, and [`Error::TooLarge`]
+    /// for too large an answer of a gRPC app.
+    pub fn forward(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Error>> {
         self.forward_with(RouteAccess::All, request)
     }
 
@@ -307,30 +361,50 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// Also [`Error::Forbidden`] for a closed route, and [`Error::NotSent`] while the app has not listed its routes.
-    pub async fn forward_with(&self, access: RouteAccess, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+    /// Also [`Error::Forbidden`] for a closed route, and [`Error::NotSent`] while the app has not
+    /// listed its routes.
+    pub async fn forward_with(
+        &self,
+        access: RouteAccess,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
         let waits = !request.headers().contains_key(internal_headers::AT_ONCE);
         let user = user_of_invocation(request.headers());
-        let begun = self.begin(waits, user).await.inspect_err(|error| inner.count_unsent(&request, error));
+        let begun = self
+            .begin(waits, user)
+            .await
+            .inspect_err(|error| inner.count_unsent(&request, error));
         let (slot, transport) = begun?;
-        // After `begin`, which may have waited for another process of the app. A gRPC app takes no events at routes.
+        // After `begin`, which may have waited for another process of the app. A gRPC app takes no
+        // events at routes.
         if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
             self.refuse_callback_route(request.uri().path()).await?;
         }
-        let late = |_elapsed| Error::Lost(format!("no answer within {} s", inner.limits.answer.as_secs()));
+        let late = |_elapsed| {
+            Error::Lost(format!(
+                "no answer within {} s",
+                inner.limits.answer.as_secs()
+            ))
+        };
         if tunnel::is_tunnel(&request) {
             internal_headers::strip(request.headers_mut());
             let opened = Box::pin(inner.open_tunnel(transport, request));
-            return tokio::time::timeout(inner.limits.answer, opened).await.map_err(late)?;
+            return tokio::time::timeout(inner.limits.answer, opened)
+                .await
+                .map_err(late)?;
         }
         if let AppTransport::Grpc(_) = transport {
             let invoked = Box::pin(grpc::invoke(inner, transport, request));
-            return tokio::time::timeout(inner.limits.answer, invoked).await.map_err(late)?;
+            return tokio::time::timeout(inner.limits.answer, invoked)
+                .await
+                .map_err(late)?;
         }
         internal_headers::strip(request.headers_mut());
         let sent = inner.send(transport, request, OPEN);
-        let answer = tokio::time::timeout(inner.limits.answer, sent).await.map_err(late)??;
+        let answer = tokio::time::timeout(inner.limits.answer, sent)
+            .await
+            .map_err(late)??;
         let (head, body) = answer.into_parts();
         let body = answer::streamed_from_app(body, Some(inner.clone()), Some(slot)).await;
         Ok(Response::from_parts(head, body))
@@ -344,21 +418,30 @@ impl AppChannel {
             Box::pin(self.wait_for_routes()).await?;
         }
         let resources = self.resources.as_ref().map(|resources| resources.now());
-        if routes.contains(path, resources.as_ref()) { Err(CallbackRefusal::Closed) } else { Ok(()) }
+        if routes.contains(path, resources.as_ref()) {
+            Err(CallbackRefusal::Closed)
+        } else {
+            Ok(())
+        }
     }
 
     fn knows_routes(&self) -> bool {
         let view = self.inner.view.borrow();
-        !self.inner.lists_routes || (view.config_read && self.callback_routes().is_settled(view.app_process))
+        !self.inner.lists_routes
+            || (view.config_read && self.callback_routes().is_settled(view.app_process))
     }
 
     async fn wait_for_routes(&self) -> Result<(), CallbackRefusal> {
         let mut views = self.watch();
-        let started = views.wait_for(|view| view.config_read).map_ok(|view| view.app_process);
+        let started = views
+            .wait_for(|view| view.config_read)
+            .map_ok(|view| view.app_process);
         if let Ok(Ok(app_process)) = tokio::time::timeout(STARTS_WITHIN, started).await {
             self.callback_routes().wait_for_list(app_process).await;
         }
-        self.knows_routes().then_some(()).ok_or(CallbackRefusal::Unlisted)
+        self.knows_routes()
+            .then_some(())
+            .ok_or(CallbackRefusal::Unlisted)
     }
 
     /// The routes at which the app takes events.
@@ -396,7 +479,8 @@ impl AppChannel {
         self.is_initialized() || self.inner.events.hosted().0.is_some()
     }
 
-    /// Reports that a type was called that the app has not named. The app is then asked again, at most once a second.
+    /// Reports that a type was called that the app has not named. The app is then asked again, at
+    /// most once a second.
     pub fn miss_type(&self) {
         let now = clock::monotonic();
         let before = Instant(self.inner.missed_type.swap(now.0, Ordering::AcqRel));
@@ -406,13 +490,15 @@ impl AppChannel {
         }
     }
 
-    /// Reports that the app's process has ended. Only its parent may call this, because only it knows for certain.
+    /// Reports that the app's process has ended. Only its parent may call this, because only it
+    /// knows for certain.
     pub fn process_gone(&self) {
         self.inner.observe(AppEvent::Gone);
         self.inner.noticed.notify_one();
     }
 
-    /// When a connection last broke during a call. The app's process may have ended then, even if its port stays open.
+    /// When a connection last broke during a call. The app's process may have ended then, even if
+    /// its port stays open.
     pub fn broken_at(&self) -> watch::Receiver<Option<tokio::time::Instant>> {
         self.inner.broken_at.subscribe()
     }
@@ -436,8 +522,9 @@ impl AppChannel {
 
     /// Takes a slot for a request to the app, and connects to the app.
     ///
-    /// A server that shuts down may have closed its port before the node notices it. With `waits`, the request then
-    /// waits for the app's next process. This is safe, because nothing of the request has been sent.
+    /// A server that shuts down may have closed its port before the node notices it. With `waits`,
+    /// the request then waits for the app's next process. This is safe, because nothing of the
+    /// request has been sent.
     async fn begin(&self, waits: bool, user: &str) -> Result<(AppSlot, &AppTransport), Error> {
         if !self.is_starting() {
             self.inner.transport_if_healthy()?;
@@ -448,7 +535,8 @@ impl AppChannel {
         // If the view has changed, the app may have started again already.
         let has_changed = || self.is_starting() || views.has_changed().unwrap_or(false);
         if connected.is_err() && waits && has_changed() {
-            let started = Box::pin(views.wait_for(|view| !view.is_starting() || self.is_draining()));
+            let started =
+                Box::pin(views.wait_for(|view| !view.is_starting() || self.is_draining()));
             if tokio::time::timeout(STARTS_WITHIN, started).await.is_ok() {
                 connected = self.connect().await;
             }
@@ -458,7 +546,10 @@ impl AppChannel {
 
     async fn connect(&self) -> Result<&AppTransport, Error> {
         let transport = self.inner.transport_if_healthy()?;
-        transport.reach().await.map_err(|error| self.inner.failed(error))?;
+        transport
+            .reach()
+            .await
+            .map_err(|error| self.inner.failed(error))?;
         Ok(transport)
     }
 
@@ -473,11 +564,15 @@ impl AppChannel {
         let view = self.inner.view.borrow();
         match (view.port_open, view.healthy, view.config_read) {
             (false, _, _) => Some(format!("the app at port {port} has not answered")),
-            (true, false, _) => Some(format!("the app at port {port} has not passed its health check")),
+            (true, false, _) => Some(format!(
+                "the app at port {port} has not passed its health check"
+            )),
             (true, true, false) if view.named.is_some() => {
                 Some("the app waits until the cluster grants its actor types".to_owned())
             }
-            (true, true, false) => Some(format!("the app at port {port} has not answered GET /dapr/config")),
+            (true, true, false) => Some(format!(
+                "the app at port {port} has not answered GET /dapr/config"
+            )),
             (true, true, true) => None,
         }
     }
@@ -486,7 +581,8 @@ impl AppChannel {
 impl AppChannelInner {
     /// Waits until the app may get one more request. `user`: whose share it uses.
     async fn slot(&self, user: &str) -> Result<AppSlot, Error> {
-        // A request that waits for its slot counts, too. A node that stops ends its app when no request is left.
+        // A request that waits for its slot counts, too. A node that stops ends its app when no
+        // request is left.
         let count = self.calls.take();
         let share = match &self.shares {
             None => None,
@@ -494,23 +590,40 @@ impl AppChannelInner {
         };
         let permit = match &self.slots {
             None => None,
-            Some(slots) => Some(slots.clone().acquire_owned().await.map_err(|_closed| Error::NotInitialized)?),
+            Some(slots) => Some(
+                slots
+                    .clone()
+                    .acquire_owned()
+                    .await
+                    .map_err(|_closed| Error::NotInitialized)?,
+            ),
         };
-        Ok(AppSlot { _permit: permit, _share: share, _count: count })
+        Ok(AppSlot {
+            _permit: permit,
+            _share: share,
+            _count: count,
+        })
     }
 
     fn speaks_http(&self) -> bool {
-        matches!(self.transport, Some(AppTransport::Http1(_) | AppTransport::Http2(_)))
+        matches!(
+            self.transport,
+            Some(AppTransport::Http1(_) | AppTransport::Http2(_))
+        )
     }
 
     /// The transport to the app, if there is an app and it is healthy.
     fn transport_if_healthy(&self) -> Result<&AppTransport, Error> {
         let transport = self.transport.as_ref().ok_or(Error::NotInitialized)?;
-        if self.gate.load(Ordering::Acquire) { Ok(transport) } else { Err(Error::Unhealthy) }
+        if self.gate.load(Ordering::Acquire) {
+            Ok(transport)
+        } else {
+            Err(Error::Unhealthy)
+        }
     }
 
-    /// Sends a request over HTTP, and counts it. Checks neither health nor concurrency, so the supervisor can use it for
-    /// its own requests.
+    /// Sends a request over HTTP, and counts it. Checks neither health nor concurrency, so the
+    /// supervisor can use it for its own requests.
     fn send<'a>(
         &'a self,
         transport: &'a AppTransport,
@@ -518,7 +631,8 @@ impl AppChannelInner {
         gate: WriteGate<'a>,
     ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
         let mut sent = SentRequest::new(&self.counted, &request);
-        self.exchange(transport, request, gate).inspect(move |answer| sent.ended(answer))
+        self.exchange(transport, request, gate)
+            .inspect(move |answer| sent.ended(answer))
     }
 
     /// Like [`send`](Self::send), over any protocol. The caller counts the request.
@@ -530,16 +644,28 @@ impl AppChannelInner {
     ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
         self.address_to_app(request.headers_mut());
         self.note_request();
-        transport.send(request, gate).inspect_ok(|_response| self.note_response()).map_err(|error| self.failed(error))
+        transport
+            .send(request, gate)
+            .inspect_ok(|_response| self.note_response())
+            .map_err(|error| self.failed(error))
     }
 
-    /// Opens a websocket of the app. It has a connection of its own, and counts as a call only until it is open.
-    async fn open_tunnel(&self, transport: &AppTransport, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+    /// Opens a websocket of the app. It has a connection of its own, and counts as a call only
+    /// until it is open.
+    async fn open_tunnel(
+        &self,
+        transport: &AppTransport,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Error> {
         let AppTransport::Http1(pool) = transport else {
-            return Err(Error::Invalid("the app has no websockets: they need --app-protocol http or https".to_owned()));
+            return Err(Error::Invalid(
+                "the app has no websockets: they need --app-protocol http or https".to_owned(),
+            ));
         };
         self.address_to_app(request.headers_mut());
-        tunnel::open(pool.address(), request, &self.tasks).await.map_err(|error| self.failed(error))
+        tunnel::open(pool.address(), request, &self.tasks)
+            .await
+            .map_err(|error| self.failed(error))
     }
 
     fn address_to_app(&self, headers: &mut HeaderMap) {
@@ -561,7 +687,9 @@ impl AppChannelInner {
                 self.noticed.notify_one();
                 Error::NotSent(DialError::Refused(address).to_string())
             }
-            SendError::Dial(error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_))) => {
+            SendError::Dial(
+                error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_)),
+            ) => {
                 // The accept queue of a frozen app fills up.
                 self.note_request();
                 Error::NotSent(error.to_string())
@@ -584,7 +712,11 @@ impl AppChannelInner {
     /// The port has refused a connection.
     fn port_refused(&self) {
         let is_busy = self.in_app.count() > 0;
-        self.observe(if is_busy { AppEvent::Closed } else { AppEvent::Refused });
+        self.observe(if is_busy {
+            AppEvent::Closed
+        } else {
+            AppEvent::Refused
+        });
     }
 
     /// Reports that a connection broke during a call. The supervisor then checks the port at once.
@@ -603,16 +735,23 @@ impl AppChannelInner {
             return;
         }
         let view = self.shown(&state);
-        self.gate.store(self.health.is_none() || view.healthy, Ordering::Release);
+        self.gate
+            .store(self.health.is_none() || view.healthy, Ordering::Release);
         match AppNews::between(&before, &view).filter(|_| !is_reported) {
             Some(AppNews::Gone) if self.draining.load(Ordering::Acquire) => {
                 tracing::debug!("the app has closed its port")
             }
             Some(AppNews::Gone) => {
-                tracing::warn!("the app's port is closed: the node sends nothing to the app until it listens again")
+                tracing::warn!(
+                    "the app's port is closed: the node sends nothing to the app until it \
+                     listens again"
+                )
             }
             Some(AppNews::Unhealthy) => {
-                tracing::warn!("the app's health checks fail: the node sends nothing to the app until they pass")
+                tracing::warn!(
+                    "the app's health checks fail: the node sends nothing to the app until they \
+                     pass"
+                )
             }
             Some(AppNews::Healthy) => tracing::info!("the app is healthy"),
             None => {}
@@ -669,7 +808,9 @@ impl AppChannelInner {
 
 fn header_value(text: &str, what: &'static str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| {
-        tracing::error!("the {what} has characters that are not allowed in a header; it is sent empty");
+        tracing::error!(
+            "the {what} has characters that are not allowed in a header; it is sent empty"
+        );
         HeaderValue::from_static("")
     })
 }

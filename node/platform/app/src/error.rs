@@ -16,17 +16,19 @@ pub enum Error {
     /// No byte of the request was written.
     #[error("error invoking app channel: {0}")]
     NotSent(String),
-    /// No byte of the request was written, because its gate or its route was closed; see [`crate::AppChannel::call_if`] and
-    /// [`crate::AppChannel::forward_with`].
+    /// No byte of the request was written, because its gate or its route was closed; see
+    /// [`crate::AppChannel::call_if`] and [`crate::AppChannel::forward_with`].
     #[error("the request is not allowed any more")]
     Forbidden,
     /// The request was sent at least in part, and no complete answer came. The app may have run it.
     #[error("error invoking app channel: {0}")]
     Lost(String),
-    /// Like `Lost`, but the app still runs. Only used for reminders, whose failure policy counts it as an attempt.
+    /// Like `Lost`, but the app still runs. Only used for reminders, whose failure policy counts it
+    /// as an attempt.
     #[error("error invoking app channel: {0}")]
     Silent(String),
-    /// The request was sent, and no answer came within the limit. The app may have run it, or may still be running it.
+    /// The request was sent, and no answer came within the limit. The app may have run it, or may
+    /// still be running it.
     #[error("error invoking app channel: {0}")]
     TimedOut(String),
     /// The request is malformed, or its body failed while it was sent.
@@ -41,11 +43,16 @@ pub enum Error {
 }
 
 impl Error {
-    /// What may have happened: nothing (`Busy`, `Rejected`), or the app may have run the request (`Unknown`).
+    /// What may have happened: nothing (`Busy`, `Rejected`), or the app may have run the request
+    /// (`Unknown`).
     pub fn class(&self) -> ErrorClass {
         match self {
-            Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => ErrorClass::Busy,
-            Error::Lost(_) | Error::Silent(_) | Error::TimedOut(_) | Error::TooLarge { .. } => ErrorClass::Unknown,
+            Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => {
+                ErrorClass::Busy
+            }
+            Error::Lost(_) | Error::Silent(_) | Error::TimedOut(_) | Error::TooLarge { .. } => {
+                ErrorClass::Unknown
+            }
             Error::Invalid(_) => ErrorClass::Rejected,
         }
     }

@@ -1,6 +1,7 @@
 //! Which of the actor types that an app names it may host. Pure code.
 //!
-//! Calls, state, reminders and gossip all follow the hosted types. So a type that is left out here gives no right.
+//! Calls, state, reminders and gossip all follow the hosted types. So a type that is left out here
+//! gives no right.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,17 +14,25 @@ pub enum TypeGrants {
     /// Names have no owners.
     #[default]
     All,
-    /// Whether the app may host each type. A type that is missing here waits for its decision, and is not hosted.
+    /// Whether the app may host each type. A type that is missing here waits for its decision, and
+    /// is not hosted.
     Decided(BTreeMap<String, bool>),
 }
 
 impl TypeGrants {
-    /// The part of the `named` types that the app hosts. `None`: it hosts none so far, and a decision is missing.
+    /// The part of the `named` types that the app hosts. `None`: it hosts none so far, and a
+    /// decision is missing.
     pub(super) fn hosted(&self, named: &Arc<HostedTypes>) -> Option<Arc<HostedTypes>> {
-        let Self::Decided(decided) = self else { return Some(named.clone()) };
+        let Self::Decided(decided) = self else {
+            return Some(named.clone());
+        };
         let mut types = named.types.clone();
         types.retain(|name, _| decided.get(&**name) == Some(&true));
-        let waits = types.is_empty() && named.types.keys().any(|name| !decided.contains_key(&**name));
+        let waits = types.is_empty()
+            && named
+                .types
+                .keys()
+                .any(|name| !decided.contains_key(&**name));
         (!waits).then(|| Arc::new(HostedTypes::new(types, named.warnings.clone())))
     }
 }
@@ -38,7 +47,10 @@ mod tests {
     fn an_app_hosts_only_the_types_that_it_is_granted() {
         let named = Arc::new(parse(br#"{"entities":["Cart","Own"]}"#).unwrap());
         let hosted = |decided: &[(&str, bool)]| {
-            let decided = decided.iter().map(|(name, is_granted)| (name.to_string(), *is_granted)).collect();
+            let decided = decided
+                .iter()
+                .map(|(name, is_granted)| (name.to_string(), *is_granted))
+                .collect();
             TypeGrants::Decided(decided)
                 .hosted(&named)
                 .map(|hosted| Vec::from_iter(hosted.types.keys().cloned()).join(","))

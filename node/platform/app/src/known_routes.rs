@@ -1,7 +1,8 @@
-//! Keeps the routes of the app's subscriptions across a restart of the node. They stay closed to the ingress if the app
-//! then fails to name them.
+//! Keeps the routes of the app's subscriptions across a restart of the node. They stay closed to
+//! the ingress if the app then fails to name them.
 //!
-//! The node runs on if it cannot read or write the file, because a sound app names its routes again.
+//! The node runs on if it cannot read or write the file, because a sound app names its routes
+//! again.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use tokio::sync::watch;
 
 use super::callback_routes::{CallbackRoutes, RouteSet};
 
-/// The file in the folder of the notes about the app: its id and its routes. It exists only if the app has had routes.
+/// The file in the folder of the notes about the app: its id and its routes. It exists only if the
+/// app has had routes.
 const KNOWN_ROUTES: &str = "callback-routes";
 
 /// Restores the routes from `dir`, and saves each change. Call it before the app is asked.
@@ -21,19 +23,36 @@ pub fn keep(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
     let path = dir.join(KNOWN_ROUTES);
     match read(&path, app_id) {
         Ok(known) => routes.set_listed(known.iter().map(String::as_str)),
-        Err(error) => tracing::warn!(file = %path.display(), %error, "the app's earlier routes are not known"),
+        Err(error) => {
+            tracing::warn!(file = %path.display(), %error, "the app's earlier routes are not known")
+        }
     }
-    tasks.spawn(TaskKind::Service, "known-routes", follow(routes.listed(), app_id.to_owned(), path, tasks.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "known-routes",
+        follow(routes.listed(), app_id.to_owned(), path, tasks.clone()),
+    );
 }
 
 /// Another app may have had the same address, and so the same folder.
 fn read(path: &Path, app_id: &str) -> io::Result<RouteSet> {
-    let Some(line) = read_line(path)? else { return Ok(RouteSet::new()) };
+    let Some(line) = read_line(path)? else {
+        return Ok(RouteSet::new());
+    };
     let (of_app, routes): (String, RouteSet) = serde_json::from_str(&line)?;
-    Ok(if of_app == app_id { routes } else { RouteSet::new() })
+    Ok(if of_app == app_id {
+        routes
+    } else {
+        RouteSet::new()
+    })
 }
 
-async fn follow(mut listed: watch::Receiver<Arc<RouteSet>>, app_id: String, path: PathBuf, tasks: Tasks) {
+async fn follow(
+    mut listed: watch::Receiver<Arc<RouteSet>>,
+    app_id: String,
+    path: PathBuf,
+    tasks: Tasks,
+) {
     loop {
         tokio::select! {
             biased;

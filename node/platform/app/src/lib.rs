@@ -1,16 +1,19 @@
 //! The app channel: how the node calls the user's program, over HTTP or gRPC.
 //!
-//! Turns use [`AppChannel::call_if`], which reads whole bodies. Invocations use [`AppChannel::forward`], which streams
-//! them. Both share the concurrency limit, the app token and the health gate. An error says whether the request may
-//! have had an effect: [`Error::NotSent`] promises that no byte of it was written.
+//! Turns use [`AppChannel::call_if`], which reads whole bodies. Invocations use
+//! [`AppChannel::forward`], which streams them. Both share the concurrency limit, the app token and
+//! the health gate. An error says whether the request may have had an effect: [`Error::NotSent`]
+//! promises that no byte of it was written.
 //!
-//! One task watches the app (`supervise`, with its decisions in `app_state`) and publishes an [`AppView`]. Calls report
-//! to it what they notice: a refused connection proves that the app's process has ended.
+//! One task watches the app (`supervise`, with its decisions in `app_state`) and publishes an
+//! [`AppView`]. Calls report to it what they notice: a refused connection proves that the app's
+//! process has ended.
 //!
-//! An app that speaks gRPC is invoked through its callback service (`grpc`). It hosts actors over streams that it opens
-//! (`events`), and so may an app without a port.
+//! An app that speaks gRPC is invoked through its callback service (`grpc`). It hosts actors over
+//! streams that it opens (`events`), and so may an app without a port.
 //!
-//! The channel does not retry; the router does. It does not limit the time of a turn either; the host does.
+//! The channel does not retry; the router does. It does not limit the time of a turn either; the
+//! host does.
 //!
 //! # Guarantees
 //!
@@ -34,7 +37,10 @@ mod shares;
 mod view;
 
 pub use callback_routes::CallbackRefusal;
-pub use channel::{API_TOKEN, AppChannel, AppSlot, RouteAccess, STARTS_WITHIN, answer, bindings, events, jobs, topics};
+pub use channel::{
+    API_TOKEN, AppChannel, AppSlot, RouteAccess, STARTS_WITHIN, answer, bindings, events, jobs,
+    topics,
+};
 pub use error::Error;
 pub use grants::TypeGrants;
 pub use limits::ChannelLimits;

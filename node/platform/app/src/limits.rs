@@ -13,20 +13,32 @@ pub struct ChannelLimits {
     pub metadata: usize,
     /// The body of an answer to [`AppChannel::call_if`](super::AppChannel::call_if).
     pub body: u64,
-    /// A message to an app that hosts actors over a stream. A message that the app refuses would end the stream.
+    /// A message to an app that hosts actors over a stream. A message that the app refuses would
+    /// end the stream.
     pub message: usize,
-    /// How long to wait for the head of an answer to [`AppChannel::forward`](super::AppChannel::forward).
+    /// How long to wait for the head of an answer to
+    /// [`AppChannel::forward`](super::AppChannel::forward).
     pub answer: Duration,
 }
 
 impl ChannelLimits {
-    /// The limits that follow from `--max-body-size`, `--read-buffer-size` and the time limit of a turn.
+    /// The limits that follow from `--max-body-size`, `--read-buffer-size` and the time limit of a
+    /// turn.
     pub fn of(config: &Config) -> Self {
-        // Dapr does not limit the answers of apps. A turn's answer is held in memory, so here it has a generous limit.
+        // Dapr does not limit the answers of apps. A turn's answer is held in memory, so here it
+        // has a generous limit.
         let body = config.http.max_body.saturating_mul(16).max(64 << 20);
         let (head, metadata) = (config.http.read_buffer, config.http.metadata());
         // At least 4 MiB, the default limit of gRPC clients.
-        let message = usize::try_from(config.http.max_body).unwrap_or(usize::MAX).max(4 << 20);
-        Self { head, metadata, body, message, answer: config.limits.turn }
+        let message = usize::try_from(config.http.max_body)
+            .unwrap_or(usize::MAX)
+            .max(4 << 20);
+        Self {
+            head,
+            metadata,
+            body,
+            message,
+            answer: config.limits.turn,
+        }
     }
 }

@@ -29,20 +29,47 @@ impl Default for AppCalls {
 }
 
 impl AppCalls {
-    /// Empty metrics, with the buckets and labels of `spec`. The page shows them after [`AppCalls::register`].
+    /// Empty metrics, with the buckets and labels of `spec`. The page shows them after
+    /// [`AppCalls::register`].
     pub fn new(spec: &MetricsSpec) -> Self {
-        let probes = latencies(spec, "dapr_http_healthprobes_roundtrip_latency", &["status"]);
-        let grpc_probes = latencies(spec, "dapr_grpc_io_healthprobes_roundtrip_latency", &["grpc_client_status"]);
-        let jobs = latencies(spec, "dapr_component_job_latencies", &["operation", "success"]);
-        let results =
-            |name, help| IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid");
+        let probes = latencies(
+            spec,
+            "dapr_http_healthprobes_roundtrip_latency",
+            &["status"],
+        );
+        let grpc_probes = latencies(
+            spec,
+            "dapr_grpc_io_healthprobes_roundtrip_latency",
+            &["grpc_client_status"],
+        );
+        let jobs = latencies(
+            spec,
+            "dapr_component_job_latencies",
+            &["operation", "success"],
+        );
+        let results = |name, help| {
+            IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid")
+        };
         let job_results = [
-            results("dapr_component_job_success_count", "Jobs that the app has run."),
-            results("dapr_component_job_failure_count", "Jobs that the app has refused, or not answered."),
+            results(
+                "dapr_component_job_success_count",
+                "Jobs that the app has run.",
+            ),
+            results(
+                "dapr_component_job_failure_count",
+                "Jobs that the app has refused, or not answered.",
+            ),
         ];
         let calls = HttpCalls::sent(spec);
         let grpc = GrpcCalls::sent(spec);
-        Self { calls, grpc, probes, grpc_probes, jobs, job_results }
+        Self {
+            calls,
+            grpc,
+            probes,
+            grpc_probes,
+            jobs,
+            job_results,
+        }
     }
 
     /// Adds them to the page.
@@ -54,8 +81,16 @@ impl AppCalls {
             metrics.register(Ok(results.clone()));
         }
         for (probes, count, help) in [
-            (&self.probes, "dapr_http_healthprobes_completed_count", "Health checks over HTTP."),
-            (&self.grpc_probes, "dapr_grpc_io_healthprobes_completed_count", "Health checks over gRPC."),
+            (
+                &self.probes,
+                "dapr_http_healthprobes_completed_count",
+                "Health checks over HTTP.",
+            ),
+            (
+                &self.grpc_probes,
+                "dapr_grpc_io_healthprobes_completed_count",
+                "Health checks over gRPC.",
+            ),
         ] {
             metrics.register(Ok(probes.clone()));
             register_counts(metrics, probes, &[(count, help)]);
@@ -67,28 +102,46 @@ impl AppCalls {
         self.calls.record(call);
     }
 
-    /// Counts a call over gRPC. `method` is its path. `lengths` are those of the request and of the answer in bytes, and
-    /// `None` if the call streams.
-    pub fn record_grpc(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
+    /// Counts a call over gRPC. `method` is its path. `lengths` are those of the request and of the
+    /// answer in bytes, and `None` if the call streams.
+    pub fn record_grpc(
+        &self,
+        method: &str,
+        status: grpc::Code,
+        lengths: Option<[u64; 2]>,
+        took: Duration,
+    ) {
         self.grpc.record(method, status, lengths, took);
     }
 
     /// Counts a job. `is_success`: the app has run it.
     pub fn ran_job(&self, is_success: bool, took: Duration) {
         const OPERATION: &str = "job_trigger_op";
-        let (success, results) = if is_success { ("true", 0) } else { ("false", 1) };
-        self.jobs.with_label_values(&[OPERATION, success]).observe(milliseconds(took));
-        self.job_results[results].with_label_values(&[OPERATION]).inc();
+        let (success, results) = if is_success {
+            ("true", 0)
+        } else {
+            ("false", 1)
+        };
+        self.jobs
+            .with_label_values(&[OPERATION, success])
+            .observe(milliseconds(took));
+        self.job_results[results]
+            .with_label_values(&[OPERATION])
+            .inc();
     }
 
     /// Counts a health check.
     pub fn probed(&self, status: StatusCode, took: Duration) {
-        self.probes.with_label_values(&[status.as_str()]).observe(milliseconds(took));
+        self.probes
+            .with_label_values(&[status.as_str()])
+            .observe(milliseconds(took));
     }
 
     /// Counts a health check over gRPC. It is not among the other calls.
     pub fn probed_grpc(&self, status: grpc::Code, took: Duration) {
-        self.grpc_probes.with_label_values(&[status_name(status)]).observe(milliseconds(took));
+        self.grpc_probes
+            .with_label_values(&[status_name(status)])
+            .observe(milliseconds(took));
     }
 }
 
@@ -104,13 +157,25 @@ mod tests {
         let method = &Method::from_bytes(b"BREW").unwrap();
         let path = "/tea";
         let took = Duration::from_millis(20);
-        let call = HttpCall { method, path, status: StatusCode::IM_A_TEAPOT, asked: 10, answered: 2_000, took };
+        let call = HttpCall {
+            method,
+            path,
+            status: StatusCode::IM_A_TEAPOT,
+            asked: 10,
+            answered: 2_000,
+            took,
+        };
         let app = AppCalls::new(&MetricsSpec::default());
         app.register(&metrics);
         app.probed(StatusCode::OK, took);
         app.probed_grpc(grpc::Code::Unavailable, took);
         app.record(&call);
-        app.record_grpc("/dapr.proto.runtime.v1.AppCallback/OnInvoke", grpc::Code::NotFound, Some([7, 0]), took);
+        app.record_grpc(
+            "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
+            grpc::Code::NotFound,
+            Some([7, 0]),
+            took,
+        );
         let text = metrics.render();
         for line in [
             "dapr_grpc_io_client_sent_bytes_per_rpc_sum{\

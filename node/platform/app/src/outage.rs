@@ -1,6 +1,8 @@
-//! Decides when an app that takes no calls is a problem for the operator. Pure code: `channel/liveness.rs` feeds it.
+//! Decides when an app that takes no calls is a problem for the operator. Pure code:
+//! `channel/liveness.rs` feeds it.
 //!
-//! In each rollout, a sidecar starts before its app and ends after it. So a closed port is a problem only if it lasts.
+//! In each rollout, a sidecar starts before its app and ends after it. So a closed port is a
+//! problem only if it lasts.
 
 use std::time::Duration;
 
@@ -31,7 +33,11 @@ pub struct AppOutage {
 impl AppOutage {
     /// Begins with the start of the node.
     pub fn new(now: Instant) -> Self {
-        Self { healthy_at: None, away_at: None, listed_from: now.saturating_add(START_GRACE) }
+        Self {
+            healthy_at: None,
+            away_at: None,
+            listed_from: now.saturating_add(START_GRACE),
+        }
     }
 
     /// Takes the present view of the app, and returns its problem, if it has one.
@@ -39,10 +45,19 @@ impl AppOutage {
         if view.healthy {
             self.healthy_at = Some(now);
         }
-        let finishes_turns = view.is_ending && self.healthy_at.is_some_and(|at| now.saturating_since(at) < MAX_DRAIN);
+        let finishes_turns = view.is_ending
+            && self
+                .healthy_at
+                .is_some_and(|at| now.saturating_since(at) < MAX_DRAIN);
         if view.healthy || finishes_turns {
-            let was_away = self.away_at.is_some_and(|at| now.saturating_since(at) < CRASH_LOOP);
-            self.listed_from = if was_away { now } else { now.saturating_add(EXIT_GRACE) };
+            let was_away = self
+                .away_at
+                .is_some_and(|at| now.saturating_since(at) < CRASH_LOOP);
+            self.listed_from = if was_away {
+                now
+            } else {
+                now.saturating_add(EXIT_GRACE)
+            };
             return None;
         }
 
@@ -54,9 +69,16 @@ impl AppOutage {
         let (what, advice) = if view.port_open {
             ("fails its health checks", "read the log of the app")
         } else {
-            ("does not answer its node", "start the app, and check that it listens on the port of --app-port")
+            (
+                "does not answer its node",
+                "start the app, and check that it listens on the port of --app-port",
+            )
         };
-        Some(Problem::new(ProblemKind::AppDown, format!("app {app_id} {what}"), advice))
+        Some(Problem::new(
+            ProblemKind::AppDown,
+            format!("app {app_id} {what}"),
+            advice,
+        ))
     }
 }
 
@@ -67,27 +89,52 @@ mod tests {
     /// Shows each view for its number of seconds, and returns the first second with a problem.
     fn first_listed(phases: &[(&AppView, usize)]) -> Option<u64> {
         let mut outage = AppOutage::new(Instant(0));
-        let views = phases.iter().flat_map(|(view, seconds)| std::iter::repeat_n(*view, *seconds));
-        (0..)
-            .zip(views)
-            .find_map(|(second, view)| outage.observe(Instant(second * 1_000_000), view, "").map(|_| second))
+        let views = phases
+            .iter()
+            .flat_map(|(view, seconds)| std::iter::repeat_n(*view, *seconds));
+        (0..).zip(views).find_map(|(second, view)| {
+            outage
+                .observe(Instant(second * 1_000_000), view, "")
+                .map(|_| second)
+        })
     }
 
     #[test]
     fn an_app_is_listed_if_it_fails_or_stays_away_but_not_while_it_starts_or_ends() {
         let closed = AppView::default();
-        let ending = AppView { is_ending: true, ..AppView::default() };
-        let warming_up = AppView { port_open: true, ..AppView::default() };
-        let unhealthy = AppView { config_read: true, ..warming_up.clone() };
-        let healthy = AppView { healthy: true, ..unhealthy.clone() };
+        let ending = AppView {
+            is_ending: true,
+            ..AppView::default()
+        };
+        let warming_up = AppView {
+            port_open: true,
+            ..AppView::default()
+        };
+        let unhealthy = AppView {
+            config_read: true,
+            ..warming_up.clone()
+        };
+        let healthy = AppView {
+            healthy: true,
+            ..unhealthy.clone()
+        };
 
-        let pod = [(&closed, 30), (&warming_up, 20), (&healthy, 100), (&ending, 25), (&closed, 5)];
+        let pod = [
+            (&closed, 30),
+            (&warming_up, 20),
+            (&healthy, 100),
+            (&ending, 25),
+            (&closed, 5),
+        ];
         assert_eq!(first_listed(&pod), None);
         assert_eq!(first_listed(&[(&closed, 100)]), Some(60));
         assert_eq!(first_listed(&[(&warming_up, 100)]), Some(60));
         assert_eq!(first_listed(&[(&healthy, 1), (&closed, 100)]), Some(10));
         assert_eq!(first_listed(&[(&healthy, 1), (&ending, 100)]), Some(69));
         assert_eq!(first_listed(&[(&healthy, 1), (&unhealthy, 100)]), Some(1));
-        assert_eq!(first_listed(&[(&healthy, 1), (&closed, 2), (&healthy, 1), (&closed, 2)]), Some(4));
+        assert_eq!(
+            first_listed(&[(&healthy, 1), (&closed, 2), (&healthy, 1), (&closed, 2)]),
+            Some(4)
+        );
     }
 }

@@ -1,10 +1,11 @@
 //! Builds the paths of requests to an app, and encodes their parts. Pure code.
 //!
-//! Each id and name is encoded as one segment, so that the app's router finds them where it expects them. Methods of
-//! invocations are sent as they are, as in Dapr: escapes in them stay, and a `%` that starts no escape is an error.
+//! Each id and name is encoded as one segment, so that the app's router finds them where it expects
+//! them. Methods of invocations are sent as they are, as in Dapr: escapes in them stay, and a `%`
+//! that starts no escape is an error.
 //!
-//! The API limits the length of names far below the longest URI, so a path that consists of names is always a valid
-//! URI.
+//! The API limits the length of names far below the longest URI, so a path that consists of names
+//! is always a valid URI.
 
 use callboard_http::escaping::starts_with_escape;
 use callboard_types::ActorKey;
@@ -32,13 +33,17 @@ pub fn timer(actor: &ActorKey, name: &str) -> Uri {
     callback(actor, "/method/timer/", name)
 }
 
-/// `/actors/{type}/{id}/method/{method}?{query}`. The method must be normalised; the query is sent as it is.
+/// `/actors/{type}/{id}/method/{method}?{query}`. The method must be normalised; the query is sent
+/// as it is.
 ///
 /// # Errors
 ///
 /// The query is not valid in a URI, or the URI would be too long.
 pub fn method(actor: &ActorKey, method: &str, query: Option<&str>) -> Result<Uri, InvalidUri> {
-    let mut path = instance(actor, "/method/?".len() + method.len() + query.map_or(0, str::len));
+    let mut path = instance(
+        actor,
+        "/method/?".len() + method.len() + query.map_or(0, str::len),
+    );
     path.push_str("/method/");
     push_method(&mut path, method);
     if let Some(query) = query {
@@ -73,7 +78,9 @@ fn callback(actor: &ActorKey, of: &str, name: &str) -> Uri {
 
 /// The path of an actor's instance, with capacity for `more` bytes.
 fn instance(actor: &ActorKey, more: usize) -> String {
-    let mut path = String::with_capacity("/actors//".len() + actor.actor_type.len() + actor.actor_id.len() + more);
+    let mut path = String::with_capacity(
+        "/actors//".len() + actor.actor_type.len() + actor.actor_id.len() + more,
+    );
     path.push_str("/actors/");
     push_segment(&mut path, &actor.actor_type);
     path.push('/');
@@ -81,7 +88,8 @@ fn instance(actor: &ActorKey, more: usize) -> String {
     path
 }
 
-/// A path of encoded names of limited length is always a valid URI. The fallback only avoids a panic in the code.
+/// A path of encoded names of limited length is always a valid URI. The fallback only avoids a
+/// panic in the code.
 fn of_names(path: String) -> Uri {
     Uri::try_from(path).unwrap_or_default()
 }
@@ -108,8 +116,8 @@ pub fn push_method(path: &mut String, method: &str) {
     }
 }
 
-/// Appends a normalised method unchanged. Escapes in it stay, and a `%` that starts no escape gets one: it stands for
-/// itself.
+/// Appends a normalised method unchanged. Escapes in it stay, and a `%` that starts no escape gets
+/// one: it stands for itself.
 pub fn push_verbatim(path: &mut String, method: &[u8]) {
     for (at, byte) in method.iter().copied().enumerate() {
         if is_plain(byte) || starts_with_escape(&method[at..]) {
@@ -139,10 +147,22 @@ mod tests {
         let of = ActorKey::new("default", "a cat", "x/y%||\u{fc}");
         let at = "/actors/a%20cat/x%2Fy%25%7C%7C%C3%BC";
         assert_eq!(actor(&of), at);
-        assert_eq!(reminder(&of, "r/?").to_string(), format!("{at}/method/remind/r%2F%3F"));
-        assert_eq!(timer(&of, "t%").to_string(), format!("{at}/method/timer/t%25"));
-        assert_eq!(method(&of, "a/b c", None).unwrap().to_string(), format!("{at}/method/a/b%20c"));
-        assert_eq!(method(&of, "m", Some("q=%41&r")).unwrap().to_string(), format!("{at}/method/m?q=%41&r"));
+        assert_eq!(
+            reminder(&of, "r/?").to_string(),
+            format!("{at}/method/remind/r%2F%3F")
+        );
+        assert_eq!(
+            timer(&of, "t%").to_string(),
+            format!("{at}/method/timer/t%25")
+        );
+        assert_eq!(
+            method(&of, "a/b c", None).unwrap().to_string(),
+            format!("{at}/method/a/b%20c")
+        );
+        assert_eq!(
+            method(&of, "m", Some("q=%41&r")).unwrap().to_string(),
+            format!("{at}/method/m?q=%41&r")
+        );
     }
 
     #[test]

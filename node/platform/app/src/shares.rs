@@ -1,5 +1,5 @@
-//! Divides the requests that the app takes at a time among actor types and callers. If the handlers of one type hang,
-//! or the ingress is flooded, other requests still reach the app.
+//! Divides the requests that the app takes at a time among actor types and callers. If the handlers
+//! of one type hang, or the ingress is flooded, other requests still reach the app.
 
 use std::time::Duration;
 
@@ -28,10 +28,21 @@ impl AppShares {
             AppProtocol::Http | AppProtocol::Https => Some(descriptors::budget().to_app),
             AppProtocol::H2c | AppProtocol::Grpc | AppProtocol::Grpcs => None,
         };
-        let most = connections.into_iter().chain(app.max_concurrency).min().filter(|most| *most >= SMALLEST)?;
+        let most = connections
+            .into_iter()
+            .chain(app.max_concurrency)
+            .min()
+            .filter(|most| *most >= SMALLEST)?;
         // With `--app-max-concurrency`, the user wants requests to wait.
-        let longest_wait = if app.max_concurrency.is_some() { Duration::MAX } else { CONNECTION_WAIT };
-        Some(Self { permits: PermitShares::reserving(most - most / 8, most / 16), longest_wait })
+        let longest_wait = if app.max_concurrency.is_some() {
+            Duration::MAX
+        } else {
+            CONNECTION_WAIT
+        };
+        Some(Self {
+            permits: PermitShares::reserving(most - most / 8, most / 16),
+            longest_wait,
+        })
     }
 
     /// Waits until `user` may send one more request.
@@ -40,20 +51,36 @@ impl AppShares {
             return Ok(permit);
         }
         // Boxed, because waiting is rare and would make the future of each call larger.
-        let waited = Box::pin(tokio::time::timeout(self.longest_wait, self.permits.permit(user))).await;
-        waited.ok().flatten().ok_or_else(|| Error::NotSent("all connections to the app are in use".to_owned()))
+        let waited = Box::pin(tokio::time::timeout(
+            self.longest_wait,
+            self.permits.permit(user),
+        ))
+        .await;
+        waited
+            .ok()
+            .flatten()
+            .ok_or_else(|| Error::NotSent("all connections to the app are in use".to_owned()))
     }
 }
 
-/// Whose share a request of the node itself uses: that of its actor type, or of its kind, such as `job`.
+/// Whose share a request of the node itself uses: that of its actor type, or of its kind, such as
+/// `job`.
 pub fn user_of_callback(uri: &Uri) -> &str {
     let path = uri.path();
-    path.strip_prefix("/actors/").unwrap_or(path).split('/').find(|segment| !segment.is_empty()).unwrap_or_default()
+    path.strip_prefix("/actors/")
+        .unwrap_or(path)
+        .split('/')
+        .find(|segment| !segment.is_empty())
+        .unwrap_or_default()
 }
 
-/// Whose share an invocation uses: that of the app that calls, or of the ingress. Only nodes write this header.
+/// Whose share an invocation uses: that of the app that calls, or of the ingress. Only nodes write
+/// this header.
 pub fn user_of_invocation(headers: &HeaderMap) -> &str {
-    headers.get("dapr-caller-app-id").and_then(|caller| caller.to_str().ok()).unwrap_or_default()
+    headers
+        .get("dapr-caller-app-id")
+        .and_then(|caller| caller.to_str().ok())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -62,16 +89,27 @@ mod tests {
 
     #[test]
     fn all_requests_about_the_actors_of_a_type_use_one_share() {
-        for (path, user) in [("/actors/Cat/a/method/m?x", "Cat"), ("/actors/Cat/b", "Cat"), ("/job/nap", "job")] {
+        for (path, user) in [
+            ("/actors/Cat/a/method/m?x", "Cat"),
+            ("/actors/Cat/b", "Cat"),
+            ("/job/nap", "job"),
+        ] {
             assert_eq!(user_of_callback(&Uri::from_static(path)), user);
         }
     }
 
     #[test]
     fn one_type_does_not_take_all_of_the_concurrency_of_the_app() {
-        let limited = |most| AppShares::of(&AppConfig { max_concurrency: Some(most), ..AppConfig::new(1) });
+        let limited = |most| {
+            AppShares::of(&AppConfig {
+                max_concurrency: Some(most),
+                ..AppConfig::new(1)
+            })
+        };
         let shares = limited(16).expect("the limit is divided");
-        let held: Vec<_> = (0..16).filter_map(|_| shares.permits.try_permit("Hangs")).collect();
+        let held: Vec<_> = (0..16)
+            .filter_map(|_| shares.permits.try_permit("Hangs"))
+            .collect();
         assert_eq!(held.len(), 15);
         assert!(shares.permits.try_permit("Works").is_some());
         assert!(limited(SMALLEST - 1).is_none());

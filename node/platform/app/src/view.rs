@@ -14,17 +14,18 @@ pub struct AppView {
     pub healthy: bool,
     /// The app has answered the request for `/dapr/config`, with types or without.
     pub config_read: bool,
-    /// The number of the app's process. It rises each time a process has certainly ended: its parent reports the exit,
-    /// or its port refuses a connection.
+    /// The number of the app's process. It rises each time a process has certainly ended: its
+    /// parent reports the exit, or its port refuses a connection.
     pub app_process: u64,
     /// The app has closed its port, and finishes its last requests.
     pub is_ending: bool,
     /// The actor types that the app hosts, while it is healthy.
     pub hosted: Option<Arc<HostedTypes>>,
-    /// The types that it names, while it is healthy. It hosts those that [`crate::TypeGrants`] allows.
+    /// The types that it names, while it is healthy. It hosts those that [`crate::TypeGrants`]
+    /// allows.
     pub named: Option<Arc<HostedTypes>>,
-    /// The event stream that serves each type. If it changes, instances of the type are doubtful, even if the process
-    /// runs.
+    /// The event stream that serves each type. If it changes, instances of the type are doubtful,
+    /// even if the process runs.
     pub streams: Arc<ServedTypes>,
 }
 

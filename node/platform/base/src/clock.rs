@@ -1,6 +1,8 @@
-//! The only place that reads clocks. Also tells whether this node's wall clock agrees with those of other nodes.
+//! The only place that reads clocks. Also tells whether this node's wall clock agrees with those of
+//! other nodes.
 //!
-//! The monotonic clock is `CLOCK_BOOTTIME` of clock_gettime(2), which also counts the time of a suspend.
+//! The monotonic clock is `CLOCK_BOOTTIME` of clock_gettime(2), which also counts the time of a
+//! suspend.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -14,8 +16,8 @@ use tokio::sync::watch;
 
 use crate::simulated;
 
-/// What the monotonic clock shows at the start of the process. So there are times before it, such as that of the last
-/// call of an actor that another node has handed over.
+/// What the monotonic clock shows at the start of the process. So there are times before it, such
+/// as that of the last call of an actor that another node has handed over.
 const BEFORE_START: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Two readings within this time count as simultaneous.
 const SIMULTANEOUS: Duration = Duration::from_millis(5);
@@ -25,12 +27,14 @@ const MAX_REPEATS: usize = 8;
 /// The wall clock.
 #[allow(clippy::disallowed_methods)] // the one place that reads it
 pub fn wall() -> Timestamp {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     Timestamp::from_micros(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// A clock that never goes back. It also counts the time in which the machine was suspended, since the leases that this
-/// node holds end then, too.
+/// A clock that never goes back. It also counts the time in which the machine was suspended, since
+/// the leases that this node holds end then, too.
 pub fn monotonic() -> Instant {
     static START: OnceLock<Duration> = OnceLock::new();
     let now = since_boot();
@@ -38,16 +42,16 @@ pub fn monotonic() -> Instant {
     Instant(u64::try_from((BEFORE_START + since_start).as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The wall clock at the first reading, plus the time since then, including time in which the machine was suspended.
-/// Use it where time must neither jump nor stand still.
+/// The wall clock at the first reading, plus the time since then, including time in which the
+/// machine was suspended. Use it where time must neither jump nor stand still.
 pub fn steady() -> Timestamp {
     static FIRST: OnceLock<(Duration, Timestamp)> = OnceLock::new();
     let (at, wall) = *FIRST.get_or_init(|| (since_boot(), wall()));
     wall.saturating_add(since_boot().saturating_sub(at))
 }
 
-/// Reads both clocks at the same moment, so that they can be compared. Repeats the reading if the thread was
-/// interrupted in between.
+/// Reads both clocks at the same moment, so that they can be compared. Repeats the reading if the
+/// thread was interrupted in between.
 pub fn both() -> (Instant, Timestamp) {
     let mut read = (monotonic(), wall());
     for _ in 0..MAX_REPEATS {
@@ -64,14 +68,15 @@ pub fn runtime() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
-/// Waits for the next multiple of `every` on the wall clock. Loops that look at something from time to time pause with
-/// this. They then wake together, and with the heartbeats of all nodes: an idle node pays for each time that it wakes.
+/// Waits for the next multiple of `every` on the wall clock. Loops that look at something from time
+/// to time pause with this. They then wake together, and with the heartbeats of all nodes: an idle
+/// node pays for each time that it wakes.
 pub fn next_beat(every: Duration) -> tokio::time::Sleep {
     tokio::time::sleep(wall().until_multiple_of(every))
 }
 
-/// The moments of [`next_beat`] as an interval, for a loop that also waits for other events. The first tick comes at once.
-/// Ticks that were missed are left out.
+/// The moments of [`next_beat`] as an interval, for a loop that also waits for other events. The
+/// first tick comes at once. Ticks that were missed are left out.
 ///
 /// # Panics
 ///
@@ -83,7 +88,8 @@ pub fn beats(every: Duration) -> tokio::time::Interval {
     beats
 }
 
-/// The time since the start of the machine. Unlike [`monotonic`], it is the same in all its processes.
+/// The time since the start of the machine. Unlike [`monotonic`], it is the same in all its
+/// processes.
 pub fn since_boot() -> Duration {
     match simulated::machine() {
         None => Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default(),
@@ -100,18 +106,22 @@ pub struct OwnClock {
 
 impl Default for OwnClock {
     fn default() -> Self {
-        Self { verdict: Arc::new(watch::Sender::new(ClockVerdict::Good)), steadiness: Arc::default() }
+        Self {
+            verdict: Arc::new(watch::Sender::new(ClockVerdict::Good)),
+            steadiness: Arc::default(),
+        }
     }
 }
 
 impl OwnClock {
-    /// Records that the clock agrees with those of the other nodes. Wakes the callers of [`is_good`](Self::is_good).
+    /// Records that the clock agrees with those of the other nodes. Wakes the callers of
+    /// [`is_good`](Self::is_good).
     pub fn set_good(&self) {
         self.verdict.send_replace(ClockVerdict::Good);
     }
 
-    /// Records that the clock differs from those of the other nodes by `micros`, which is not 0. Wakes the callers of
-    /// [`is_off`](Self::is_off).
+    /// Records that the clock differs from those of the other nodes by `micros`, which is not 0.
+    /// Wakes the callers of [`is_off`](Self::is_off).
     pub fn set_off(&self, micros: i64) {
         self.verdict.send_replace(ClockVerdict::Off(micros));
     }
@@ -119,16 +129,24 @@ impl OwnClock {
     /// Resolves when the clock is good, at once if it is good now.
     pub async fn is_good(&self) {
         // `wait_for` cannot fail: `self` holds the sender.
-        let _ = self.verdict.subscribe().wait_for(|verdict| *verdict == ClockVerdict::Good).await;
+        let _ = self
+            .verdict
+            .subscribe()
+            .wait_for(|verdict| *verdict == ClockVerdict::Good)
+            .await;
     }
 
     /// Resolves when the clock is off, at once if it is off now.
     pub async fn is_off(&self) {
-        let _ = self.verdict.subscribe().wait_for(|verdict| *verdict != ClockVerdict::Good).await;
+        let _ = self
+            .verdict
+            .subscribe()
+            .wait_for(|verdict| *verdict != ClockVerdict::Good)
+            .await;
     }
 
-    /// Whether the wall clock can be trusted to decide that something is due. False if the clock was set forward a
-    /// moment ago. `wall` must be read right after `now`.
+    /// Whether the wall clock can be trusted to decide that something is due. False if the clock
+    /// was set forward a moment ago. `wall` must be read right after `now`.
     pub fn tells_due(&self, now: Instant, wall: Timestamp) -> bool {
         self.steadiness.lock().is_trusted(now, wall)
     }

@@ -1,12 +1,13 @@
 //! The compute pool: threads beside the workers, for work whose amount a client or an app chooses.
 //!
-//! The workers carry Raft and all requests, so they must never compute for long. The threads of the pool have a lower
-//! priority. One user, which is a proxy or an app, gets as many of them as the machine has processors. The pool has
-//! four times as many, and hands them out in the order of arrival. So the backlog of one user delays no other.
-//! If several users hold all of them, each user can still get one of the spare threads.
+//! The workers carry Raft and all requests, so they must never compute for long. The threads of the
+//! pool have a lower priority. One user, which is a proxy or an app, gets as many of them as the
+//! machine has processors. The pool has four times as many, and hands them out in the order of
+//! arrival. So the backlog of one user delays no other. If several users hold all of them, each
+//! user can still get one of the spare threads.
 //!
-//! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller leaves. It keeps
-//! its thread and its memory until it has really ended.
+//! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller
+//! leaves. It keeps its thread and its memory until it has really ended.
 
 pub mod child;
 pub mod evaluator;
@@ -40,7 +41,8 @@ const WORKER_STEPS: u64 = 1 << 23;
 /// See nice(2).
 const NICENESS: i32 = 5;
 
-/// A runtime that runs no task. It starts its blocking threads when they are needed, and ends idle ones.
+/// A runtime that runs no task. It starts its blocking threads when they are needed, and ends idle
+/// ones.
 static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("compute")
@@ -96,7 +98,8 @@ impl ComputePool {
         }
     }
 
-    /// Runs `work` in the pool with a budget of `steps`. `user` names whose share it takes, such as `app/shop`.
+    /// Runs `work` in the pool with a budget of `steps`. `user` names whose share it takes, such as
+    /// `app/shop`.
     ///
     /// # Errors
     ///
@@ -107,11 +110,15 @@ impl ComputePool {
         steps: u64,
         work: impl FnOnce(&WorkBudget) -> T + Send + 'static,
     ) -> Result<T, OverBudget> {
-        self.drive(user, steps, |budget| Box::pin(async move { budget.offload().await.map(|()| work(&budget)) })).await
+        self.drive(user, steps, |budget| {
+            Box::pin(async move { budget.offload().await.map(|()| work(&budget)) })
+        })
+        .await
     }
 
-    /// Runs work that both computes and waits. It begins in the caller's task. After each [`WorkBudget::offload`] it
-    /// runs in the pool until it waits for something. Work that waits holds no thread.
+    /// Runs work that both computes and waits. It begins in the caller's task. After each
+    /// [`WorkBudget::offload`] it runs in the pool until it waits for something. Work that waits
+    /// holds no thread.
     pub async fn drive<T: Send + 'static>(
         &self,
         user: &str,
@@ -147,26 +154,41 @@ impl ComputePool {
         }
     }
 
-    /// Waits for the turn of `user`. Work that needs a thread of its own, as a script does, calls this directly.
+    /// Waits for the turn of `user`. Work that needs a thread of its own, as a script does, calls
+    /// this directly.
     ///
     /// # Errors
     ///
     /// [`OverBudget::Busy`] after ten seconds.
     pub async fn admit(&self, user: &str) -> Result<ComputePermit, OverBudget> {
-        tokio::time::timeout(LONGEST_WAIT, self.turn_of(user)).await.ok().flatten().ok_or(OverBudget::Busy)
+        tokio::time::timeout(LONGEST_WAIT, self.turn_of(user))
+            .await
+            .ok()
+            .flatten()
+            .ok_or(OverBudget::Busy)
     }
 
-    /// The permits of the user come first, so that no user has more than its share in a common queue.
+    /// The permits of the user come first, so that no user has more than its share in a common
+    /// queue.
     async fn turn_of(&self, user: &str) -> Option<ComputePermit> {
         let ComputeShare { threads, spare } = self.share_of(user);
         let of_user = threads.acquire_owned().await.ok()?;
-        let spare_thread = async { (spare.acquire_owned().await.ok(), self.spare.clone().acquire_owned().await) };
+        let spare_thread = async {
+            (
+                spare.acquire_owned().await.ok(),
+                self.spare.clone().acquire_owned().await,
+            )
+        };
         let (spare_of_user, of_pool) = tokio::select! {
             biased;
             of_pool = self.all.clone().acquire_owned() => (None, of_pool),
             permits = spare_thread => permits,
         };
-        Some(ComputePermit { _of_user: of_user, _of_pool: of_pool.ok()?, _spare_of_user: spare_of_user })
+        Some(ComputePermit {
+            _of_user: of_user,
+            _of_pool: of_pool.ok()?,
+            _spare_of_user: spare_of_user,
+        })
     }
 
     fn share_of(&self, user: &str) -> ComputeShare {
@@ -176,12 +198,16 @@ impl ComputePool {
         }
         // Work that runs or waits holds the semaphore of its user.
         users.retain(|_, share| Arc::strong_count(&share.threads) > 1);
-        let share = ComputeShare { threads: Arc::new(Semaphore::new(self.share)), spare: Arc::new(Semaphore::new(1)) };
+        let share = ComputeShare {
+            threads: Arc::new(Semaphore::new(self.share)),
+            spare: Arc::new(Semaphore::new(1)),
+        };
         users.entry(user.to_owned()).or_insert(share).clone()
     }
 }
 
-/// Polls `work` once on one of `threads`. If it is pending, the caller must poll it again to get wake-ups.
+/// Polls `work` once on one of `threads`. If it is pending, the caller must poll it again to get
+/// wake-ups.
 async fn poll_on<T: Send + 'static>(
     threads: &Runtime,
     permit: ComputePermit,
@@ -193,13 +219,18 @@ async fn poll_on<T: Send + 'static>(
     threads.spawn_blocking(move || {
         // Timers, sockets and tasks of the work belong to the node's runtime.
         let _entered = (workers.enter(), span.enter());
-        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
+        let polled = catch_unwind(AssertUnwindSafe(|| {
+            work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        }));
         // If the caller has left, this drops the work.
         let _ = sender.send(polled.map(|polled| (polled, work)));
         drop(permit);
     });
     // A panic ends the caller's task, as it would without the pool.
-    result.await.expect("the threads of the pool never shut down").unwrap_or_else(|panic| resume_unwind(panic))
+    result
+        .await
+        .expect("the threads of the pool never shut down")
+        .unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 /// What a piece of work and its caller share.
@@ -236,11 +267,14 @@ impl WorkHost for ComputeJob {
 
     fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
         let total = self.memory.bytes().saturating_add(bytes);
-        // The input of the work counts elsewhere. Without room for it, a client would be told to try again in vain.
+        // The input of the work counts elsewhere. Without room for it, a client would be told to
+        // try again in vain.
         if total > self.memory.limit_at(total) / 6 * 5 {
             return Err(OverBudget::TooLarge);
         }
-        self.memory.grow_by(bytes).map_err(|_full| OverBudget::NoMemory)
+        self.memory
+            .grow_by(bytes)
+            .map_err(|_full| OverBudget::NoMemory)
     }
 
     fn release(&self, bytes: u64) {
@@ -267,7 +301,8 @@ impl WorkHost for ComputeJob {
         if *self.place.lock() == JobPlace::Pool {
             return evaluator::ask(request, budget);
         }
-        // The work has waited since its last offload. It blocks a worker here, so it gets only a moment.
+        // The work has waited since its last offload. It blocks a worker here, so it gets only a
+        // moment.
         evaluator::ask(request, &budget.renewed(WORKER_STEPS))
     }
 }
@@ -302,7 +337,13 @@ mod tests {
     #[tokio::test]
     async fn endless_work_delays_no_other_user_and_ends_with_its_caller() {
         let pool = ComputePool::with_share(1);
-        let endless = || Box::pin(pool.run("greedy", u64::MAX, |budget| while budget.spend(1).is_ok() {}));
+        let endless = || {
+            Box::pin(pool.run(
+                "greedy",
+                u64::MAX,
+                |budget| while budget.spend(1).is_ok() {},
+            ))
+        };
         let mut backlog: Vec<_> = (0..20).map(|_| endless()).collect();
         for work in &mut backlog {
             assert!(poll!(work).is_pending());
@@ -323,7 +364,10 @@ mod tests {
     async fn a_user_gets_one_thread_while_others_hold_all_full_shares() {
         let pool = ComputePool::with_share(2);
         let mut running = Vec::new();
-        let threads = [2; FULL_SHARES].into_iter().chain([1; SPARE_THREADS]).chain([0]);
+        let threads = [2; FULL_SHARES]
+            .into_iter()
+            .chain([1; SPARE_THREADS])
+            .chain([0]);
         for (user, expected) in threads.enumerate() {
             let before = running.len();
             while let Ok(permit) = pool.admit(&user.to_string()).await {

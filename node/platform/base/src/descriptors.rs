@@ -1,13 +1,15 @@
 //! Divides the file descriptors of the process among the parts of the node.
 //!
-//! A store that cannot open a file ends the node. So every port, and every kind of connection that a client can make
-//! the node open, has a fixed share of the process's limit. A port may borrow what other ports do not use, until they
-//! need it. So a flood takes no share away from another part.
+//! A store that cannot open a file ends the node. So every port, and every kind of connection that
+//! a client can make the node open, has a fixed share of the process's limit. A port may borrow
+//! what other ports do not use, until they need it. So a flood takes no share away from another
+//! part.
 //!
-//! An eighth of the limit is for the store. Three sixteenths are for what no client controls or what lasts only for a
-//! moment: listeners, logs, links to other nodes, name look-ups, refusals, and the nearly empty store of a node beside
-//! a shared one. The few connections of the console and those to script processes are there, too.
-//! The rest is divided by weights among the parts that the node has.
+//! An eighth of the limit is for the store. Three sixteenths are for what no client controls or
+//! what lasts only for a moment: listeners, logs, links to other nodes, name look-ups, refusals,
+//! and the nearly empty store of a node beside a shared one. The few connections of the console and
+//! those to script processes are there, too. The rest is divided by weights among the parts that
+//! the node has.
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -28,9 +30,11 @@ static BUDGET: OnceLock<DescriptorBudget> = OnceLock::new();
 static INHERITED: OnceLock<u64> = OnceLock::new();
 
 /// The connections to instances of services, HTTP endpoints and URLs.
-pub static TO_SERVICES: LazyLock<Arc<FairShares>> = LazyLock::new(|| FairShares::new(budget().to_services));
+pub static TO_SERVICES: LazyLock<Arc<FairShares>> =
+    LazyLock::new(|| FairShares::new(budget().to_services));
 /// The connections to the targets and callouts of proxies.
-pub static TO_TARGETS: LazyLock<Arc<FairShares>> = LazyLock::new(|| FairShares::new(budget().to_targets));
+pub static TO_TARGETS: LazyLock<Arc<FairShares>> =
+    LazyLock::new(|| FairShares::new(budget().to_targets));
 
 /// Which of the parts that need connections a node has. The others get their descriptors.
 #[derive(Debug, Clone, Copy, Default)]
@@ -82,8 +86,15 @@ impl DescriptorBudget {
     /// The shares of `limit` descriptors.
     pub fn of(limit: usize, parts: OptionalParts) -> Self {
         // The sums of the weights below.
-        let optional = [(parts.app, 1 + 6), (parts.ingress, 8 + 6), (parts.registry, 8)];
-        let optional: usize = optional.into_iter().map(|(is_there, weight)| if is_there { weight } else { 0 }).sum();
+        let optional = [
+            (parts.app, 1 + 6),
+            (parts.ingress, 8 + 6),
+            (parts.registry, 8),
+        ];
+        let optional: usize = optional
+            .into_iter()
+            .map(|(is_there, weight)| if is_there { weight } else { 0 })
+            .sum();
         let unit = (limit / 16 * 11 / (14 + 2 + 2 + 3 + 2 + 2 + optional)).max(2);
         let share = |weight: usize| unit.saturating_mul(weight).min(MOST_CONNECTIONS);
         Self {
@@ -108,11 +119,14 @@ impl DescriptorBudget {
 
 /// The shares of this process. Before [`share_out`], they are those of a process without a limit.
 pub fn budget() -> DescriptorBudget {
-    BUDGET.get().copied().unwrap_or_else(|| DescriptorBudget::of(usize::MAX, OptionalParts::default()))
+    BUDGET
+        .get()
+        .copied()
+        .unwrap_or_else(|| DescriptorBudget::of(usize::MAX, OptionalParts::default()))
 }
 
-/// Raises the soft limit of open files to the hard one, and divides it. A node calls this once, before it opens its
-/// store and its ports.
+/// Raises the soft limit of open files to the hard one, and divides it. A node calls this once,
+/// before it opens its store and its ports.
 pub fn share_out(parts: OptionalParts) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.unwrap_or(ENOUGH).min(ENOUGH);
@@ -120,27 +134,32 @@ pub fn share_out(parts: OptionalParts) {
         INHERITED.get_or_init(|| inherited);
         set_soft_limit(wanted);
     }
-    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    let limit = getrlimit(Resource::Nofile)
+        .current
+        .and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.unwrap_or(usize::MAX);
     let budget = BUDGET.get_or_init(|| DescriptorBudget::of(limit, parts));
     if limit < FEW {
         tracing::warn!(
-            "this process may open only {limit} files, so its HTTP API takes {} connections: raise the hard limit \
-             (`ulimit -Hn`, or LimitNOFILE of systemd)",
+            "this process may open only {limit} files, so its HTTP API takes {} connections: \
+             raise the hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)",
             budget.api
         );
     }
 }
 
-/// The soft limit that [`share_out`] has found, if it has raised it. Programs that the node starts must get this one:
-/// those that use select(2) fail with descriptors above 1,023.
+/// The soft limit that [`share_out`] has found, if it has raised it. Programs that the node starts
+/// must get this one: those that use select(2) fail with descriptors above 1,023.
 pub fn inherited_limit() -> Option<u64> {
     INHERITED.get().copied()
 }
 
 /// Sets the soft limit of open files, if the system allows it. Otherwise the limit stays.
 pub fn set_soft_limit(files: u64) {
-    let limit = Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) };
+    let limit = Rlimit {
+        current: Some(files),
+        ..getrlimit(Resource::Nofile)
+    };
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
         tracing::debug!(%error, files, "cannot set the limit of open files");
     }
@@ -154,7 +173,11 @@ mod tests {
     fn all_connections_together_leave_descriptors_for_the_store_and_the_node() {
         for limit in [256, 1_024, 4_096, 20_000, 524_288] {
             for has in 0..8 {
-                let parts = OptionalParts { app: has & 1 != 0, ingress: has & 2 != 0, registry: has & 4 != 0 };
+                let parts = OptionalParts {
+                    app: has & 1 != 0,
+                    ingress: has & 2 != 0,
+                    registry: has & 4 != 0,
+                };
                 let budget = DescriptorBudget::of(limit, parts);
                 let always = budget.api + budget.grpc + 2 * budget.monitoring + budget.peers;
                 let connections = always

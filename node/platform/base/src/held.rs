@@ -1,5 +1,5 @@
-//! Limits the memory of all bodies that the node holds completely. Without a common limit, many requests that are each
-//! small enough could together use all memory of the machine.
+//! Limits the memory of all bodies that the node holds completely. Without a common limit, many
+//! requests that are each small enough could together use all memory of the machine.
 //!
 //! A body counts with its declared length (`Body::counted`), from its first bytes until
 //! the request has its answer.
@@ -14,16 +14,24 @@ use callboard_util::work::OverBudget;
 const USUAL_PART: u64 = 4;
 const USUAL_LIMIT: u64 = 1 << 30;
 
-/// Smaller answers do not count: the number of concurrent requests is limited, so they need little memory.
+/// Smaller answers do not count: the number of concurrent requests is limited, so they need little
+/// memory.
 const SMALL_ANSWER: usize = 64 << 10;
 /// See [`HeldMemory::with_headroom`].
 const LARGE_BODY: u64 = 1 << 20;
 
 /// The bodies of this process.
-static BODIES: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(u64::MAX) };
+static BODIES: BodyMemory = BodyMemory {
+    held: AtomicU64::new(0),
+    limit: AtomicU64::new(u64::MAX),
+};
 
-/// The large heads of HTTP/2 requests. They have a limit of their own, because a client needs no token to send them.
-static HEADS: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(64 << 20) };
+/// The large heads of HTTP/2 requests. They have a limit of their own, because a client needs no
+/// token to send them.
+static HEADS: BodyMemory = BodyMemory {
+    held: AtomicU64::new(0),
+    limit: AtomicU64::new(64 << 20),
+};
 /// So many bytes of each head do not count.
 const SMALL_HEAD: usize = 16 << 10;
 /// What a header needs besides its text, in a map that has just doubled its capacity.
@@ -37,7 +45,9 @@ struct BodyMemory {
 
 /// One more body would take the bodies of this process above their [`limit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the bodies of the calls in progress need too much memory: --max-body-memory sets the limit")]
+#[error(
+    "the bodies of the calls in progress need too much memory: --max-body-memory sets the limit"
+)]
 pub struct BodyMemoryFull;
 
 /// Sets the limit of this process in bytes.
@@ -70,10 +80,14 @@ impl HeldMemory {
         Arc::default()
     }
 
-    /// For a body from outside, or for a tree, which a few packed bytes can ask for. These leave a sixteenth of the
-    /// limit to the calls of apps, and the large ones a quarter.
+    /// For a body from outside, or for a tree, which a few packed bytes can ask for. These leave a
+    /// sixteenth of the limit to the calls of apps, and the large ones a quarter.
     pub fn with_headroom() -> Self {
-        Self { of: &BODIES, bytes: AtomicU64::new(0), leaves_headroom: true }
+        Self {
+            of: &BODIES,
+            bytes: AtomicU64::new(0),
+            leaves_headroom: true,
+        }
     }
 
     /// For a body whose length is known.
@@ -87,11 +101,13 @@ impl HeldMemory {
         Ok(memory)
     }
 
-    /// For the head of an HTTP/2 request with so many fields and bytes. `None`: it needs more than 16 KiB, and such
-    /// heads hold 64 MiB together.
+    /// For the head of an HTTP/2 request with so many fields and bytes. `None`: it needs more than
+    /// 16 KiB, and such heads hold 64 MiB together.
     pub fn of_head(fields: usize, bytes: usize) -> Option<Self> {
         let memory = Self::within(&HEADS);
-        memory.grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64).ok()?;
+        memory
+            .grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64)
+            .ok()?;
         Some(memory)
     }
 
@@ -101,19 +117,32 @@ impl HeldMemory {
     ///
     /// [`OverBudget::TooLarge`] or [`OverBudget::NoMemory`].
     pub fn of_tree(bytes: u64) -> Result<Self, OverBudget> {
-        Self::of_body(bytes)
-            .map_err(|_full| if bytes > Self::default().limit() { OverBudget::TooLarge } else { OverBudget::NoMemory })
+        Self::of_body(bytes).map_err(|_full| {
+            if bytes > Self::default().limit() {
+                OverBudget::TooLarge
+            } else {
+                OverBudget::NoMemory
+            }
+        })
     }
 
-    /// For an answer, or for a body that the node keeps after its request has ended. It counts even above the limit, so
-    /// that new bodies are refused.
+    /// For an answer, or for a body that the node keeps after its request has ended. It counts even
+    /// above the limit, so that new bodies are refused.
     pub fn without_limit(bytes: u64) -> Self {
         BODIES.held.fetch_add(bytes, Ordering::Relaxed);
-        Self { of: &BODIES, bytes: AtomicU64::new(bytes), leaves_headroom: false }
+        Self {
+            of: &BODIES,
+            bytes: AtomicU64::new(bytes),
+            leaves_headroom: false,
+        }
     }
 
     const fn within(of: &'static BodyMemory) -> Self {
-        Self { of, bytes: AtomicU64::new(0), leaves_headroom: false }
+        Self {
+            of,
+            bytes: AtomicU64::new(0),
+            leaves_headroom: false,
+        }
     }
 
     /// How many bytes count.
@@ -165,7 +194,10 @@ impl HeldMemory {
         }
         let limit = self.limit_at(self.bytes().saturating_add(more));
         let grown = |held: u64| held.checked_add(more).filter(|held| *held <= limit);
-        self.of.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).map_err(|_held| BodyMemoryFull)?;
+        self.of
+            .held
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown)
+            .map_err(|_held| BodyMemoryFull)?;
         self.bytes.fetch_add(more, Ordering::Relaxed);
         Ok(())
     }
@@ -173,7 +205,9 @@ impl HeldMemory {
 
 impl Drop for HeldMemory {
     fn drop(&mut self) {
-        self.of.held.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
+        self.of
+            .held
+            .fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }
 }
 
@@ -184,13 +218,17 @@ pub struct HeldAnswer {
 }
 
 impl HeldAnswer {
-    /// The same bytes, counted until they are dropped. `memory`: the result of [`announced`](Self::announced).
+    /// The same bytes, counted until they are dropped. `memory`: the result of
+    /// [`announced`](Self::announced).
     pub fn hold(bytes: Bytes, memory: Option<HeldMemory>) -> Bytes {
         if bytes.len() < SMALL_ANSWER {
             return bytes;
         }
         let memory = memory.unwrap_or_else(|| HeldMemory::without_limit(bytes.len() as u64));
-        Bytes::from_owner(Self { bytes, _memory: memory })
+        Bytes::from_owner(Self {
+            bytes,
+            _memory: memory,
+        })
     }
 
     /// As [`hold`](Self::hold), for an answer that the node can still refuse.
@@ -208,7 +246,9 @@ impl HeldAnswer {
 
     /// The memory for an answer whose length is declared. `None` if the length is unknown or small.
     pub fn announced(length: Option<u64>) -> Option<HeldMemory> {
-        length.filter(|length| *length >= SMALL_ANSWER as u64).map(HeldMemory::without_limit)
+        length
+            .filter(|length| *length >= SMALL_ANSWER as u64)
+            .map(HeldMemory::without_limit)
     }
 }
 
@@ -224,11 +264,19 @@ mod tests {
 
     #[test]
     fn large_inputs_leave_room_for_small_ones_and_those_for_apps() {
-        static MEMORY: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(16 << 20) };
+        static MEMORY: BodyMemory = BodyMemory {
+            held: AtomicU64::new(0),
+            limit: AtomicU64::new(16 << 20),
+        };
         let fill = |mebibytes: u64, leaves_headroom: bool| -> Vec<HeldMemory> {
-            let bodies =
-                std::iter::repeat_with(|| HeldMemory { of: &MEMORY, bytes: AtomicU64::new(0), leaves_headroom });
-            bodies.take_while(|body| body.grow_to(mebibytes << 20).is_ok()).collect()
+            let bodies = std::iter::repeat_with(|| HeldMemory {
+                of: &MEMORY,
+                bytes: AtomicU64::new(0),
+                leaves_headroom,
+            });
+            bodies
+                .take_while(|body| body.grow_to(mebibytes << 20).is_ok())
+                .collect()
         };
         let held = [fill(2, true), fill(1, true), fill(1, false)];
         assert_eq!(held.map(|bodies| bodies.len()), [6, 3, 1]);
@@ -236,9 +284,15 @@ mod tests {
 
     #[test]
     fn bodies_have_one_limit_together_and_count_until_they_are_dropped() {
-        static MEMORY: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(100) };
-        let (first, second, third) =
-            (HeldMemory::within(&MEMORY), HeldMemory::within(&MEMORY), HeldMemory::within(&MEMORY));
+        static MEMORY: BodyMemory = BodyMemory {
+            held: AtomicU64::new(0),
+            limit: AtomicU64::new(100),
+        };
+        let (first, second, third) = (
+            HeldMemory::within(&MEMORY),
+            HeldMemory::within(&MEMORY),
+            HeldMemory::within(&MEMORY),
+        );
         first.grow_to(60).unwrap();
         assert!(second.grow_to(41).is_err());
         second.grow_to(20).unwrap();

@@ -1,11 +1,12 @@
 //! What an operator must know: each part of a node reports its problems to one list.
 //!
-//! A problem is either a condition, which its part raises and clears, or a past event, which expires. The status of the
-//! cluster joins the lists of all nodes, and says "All is well" only if the result is empty. The model is that of Ceph's
-//! health checks: a fixed code, a severity and a text.
+//! A problem is either a condition, which its part raises and clears, or a past event, which
+//! expires. The status of the cluster joins the lists of all nodes, and says "All is well" only if
+//! the result is empty. The model is that of Ceph's health checks: a fixed code, a severity and a
+//! text.
 //!
-//! The list is in memory. After a restart, each part raises its conditions again, and the node restores the past events
-//! from a file. The list logs past events, but no conditions.
+//! The list is in memory. After a restart, each part raises its conditions again, and the node
+//! restores the past events from a file. The list logs past events, but no conditions.
 
 mod kind;
 mod list;
@@ -16,13 +17,14 @@ use callboard_types::Timestamp;
 pub use kind::ProblemKind;
 pub use list::NodeProblems;
 
-/// Something that is wrong. Its texts begin in lower case and have no final full stop. They contain no secrets and no
-/// values of apps, because every reader of the status sees them.
+/// Something that is wrong. Its texts begin in lower case and have no final full stop. They contain
+/// no secrets and no values of apps, because every reader of the status sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// What alarms and programs decide by.
     pub kind: ProblemKind,
-    /// Tells problems of one kind apart: a topic, an actor type, a URL. Empty if there can be only one.
+    /// Tells problems of one kind apart: a topic, an actor type, a URL. Empty if there can be only
+    /// one.
     pub subject: String,
     /// What is wrong. It names the subject. The status adds the name of the node that reports it.
     pub what: String,
@@ -37,19 +39,32 @@ pub struct Problem {
 impl Problem {
     /// A problem without a subject.
     pub fn new(kind: ProblemKind, what: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { kind, subject: String::new(), what: what.into(), advice: advice.into(), since: None, count: 0 }
+        Self {
+            kind,
+            subject: String::new(),
+            what: what.into(),
+            advice: advice.into(),
+            since: None,
+            count: 0,
+        }
     }
 
     /// Sets the subject.
     #[must_use]
     pub fn about(self, subject: impl Into<String>) -> Self {
-        Self { subject: subject.into(), ..self }
+        Self {
+            subject: subject.into(),
+            ..self
+        }
     }
 
     /// Sets the beginning, for a problem that may be older than this process.
     #[must_use]
     pub fn since(self, began: Timestamp) -> Self {
-        Self { since: Some(began), ..self }
+        Self {
+            since: Some(began),
+            ..self
+        }
     }
 }
 

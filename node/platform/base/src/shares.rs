@@ -1,8 +1,9 @@
-//! Keeps one user from taking all of a limit that several share. A user is an actor type, an app, a proxy, a server or
-//! a client.
+//! Keeps one user from taking all of a limit that several share. A user is an actor type, an app, a
+//! proxy, a server or a client.
 //!
-//! There are two kinds of limits. A request that cannot get a permit is refused ([`FairShares`]), or it waits
-//! ([`PermitShares`]). In both, a user that is alone gets most of the limit, so no user needs a setting of its own.
+//! There are two kinds of limits. A request that cannot get a permit is refused ([`FairShares`]),
+//! or it waits ([`PermitShares`]). In both, a user that is alone gets most of the limit, so no user
+//! needs a setting of its own.
 
 mod fair;
 mod permits;
@@ -12,7 +13,8 @@ use std::net::{IpAddr, Ipv6Addr};
 pub use fair::{FairPermit, FairShares, RequestPermit, RequestShares, SHARE};
 pub use permits::PermitShares;
 
-/// The addresses that count as one client. A machine with IPv6 may use all addresses of its /64 network.
+/// The addresses that count as one client. A machine with IPv6 may use all addresses of its /64
+/// network.
 pub fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),

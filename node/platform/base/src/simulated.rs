@@ -1,6 +1,8 @@
-//! Where the simulation (`tests/sim`) puts its own machine below a node: the boot clock and the network.
+//! Where the simulation (`tests/sim`) puts its own machine below a node: the boot clock and the
+//! network.
 //!
-//! A node never installs one. [`clock`](crate::clock) and [`sockets`](crate::sockets) then use the operating system.
+//! A node never installs one. [`clock`](crate::clock) and [`sockets`](crate::sockets) then use the
+//! operating system.
 
 use std::fmt::Debug;
 use std::io;
@@ -24,7 +26,8 @@ pub fn machine() -> Option<&'static dyn SimulatedMachine> {
     MACHINE.get().copied()
 }
 
-/// The machine whose code runs at the moment. The errors are those of the system calls with the same names.
+/// The machine whose code runs at the moment. The errors are those of the system calls with the
+/// same names.
 #[allow(clippy::missing_errors_doc)]
 pub trait SimulatedMachine: Sync {
     /// What `CLOCK_BOOTTIME` shows.
@@ -32,7 +35,10 @@ pub trait SimulatedMachine: Sync {
     /// Opens a TCP port. It closes when the last reference is dropped.
     fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn SimulatedListener>>;
     /// Opens a TCP connection.
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
+    fn connect(
+        &self,
+        address: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
     /// Opens a UDP port.
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn SimulatedDatagrams>>;
 }

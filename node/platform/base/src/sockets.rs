@@ -1,7 +1,9 @@
-//! The TCP and UDP sockets of a node: those of the operating system, or those of the [`simulated`] machine.
+//! The TCP and UDP sockets of a node: those of the operating system, or those of the [`simulated`]
+//! machine.
 //!
-//! A port is bound before the runtime starts ([`BoundTcp`], [`BoundUdp`]), and is then given to the runtime. All
-//! connections send small writes at once (`TCP_NODELAY`). Each error is that of the system call.
+//! A port is bound before the runtime starts ([`BoundTcp`], [`BoundUdp`]), and is then given to the
+//! runtime. All connections send small writes at once (`TCP_NODELAY`). Each error is that of the
+//! system call.
 
 #![allow(clippy::missing_errors_doc)]
 
@@ -86,7 +88,10 @@ impl TcpListener {
     /// The next connection, and the address of its client.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.0 {
-            Either::Left(listener) => listener.accept().await.map(|(stream, client)| (stream.into(), client)),
+            Either::Left(listener) => listener
+                .accept()
+                .await
+                .map(|(stream, client)| (stream.into(), client)),
             Either::Right(listener) => {
                 let (stream, client) = poll_fn(|cx| listener.poll_accept(cx)).await;
                 Ok((TcpStream(Either::Right(stream)), client))
@@ -105,7 +110,10 @@ impl TcpStream {
         let Some(machine) = simulated::machine() else {
             return Ok(tokio::net::TcpStream::connect(addresses).await?.into());
         };
-        let address = tokio::net::lookup_host(addresses).await?.next().ok_or(io::ErrorKind::InvalidInput)?;
+        let address = tokio::net::lookup_host(addresses)
+            .await?
+            .next()
+            .ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Self(Either::Right(machine.connect(address).await?)))
     }
 
@@ -127,39 +135,50 @@ impl TcpStream {
         }
     }
 
-    /// Waits for the next byte, and leaves it in the stream. `None`: the stream has ended or failed.
+    /// Waits for the next byte, and leaves it in the stream. `None`: the stream has ended or
+    /// failed.
     pub async fn peek(&self) -> Option<u8> {
         match &self.0 {
             Either::Left(stream) => {
                 let mut next = [0];
-                stream.peek(&mut next).await.is_ok_and(|read| read == 1).then_some(next[0])
+                stream
+                    .peek(&mut next)
+                    .await
+                    .is_ok_and(|read| read == 1)
+                    .then_some(next[0])
             }
             Either::Right(stream) => poll_fn(|cx| stream.poll_peek(cx)).await,
         }
     }
 
-    /// Whether the kernel knows that the other side has closed the connection, and all that it sent was read. The
-    /// runtime learns this a little later.
+    /// Whether the kernel knows that the other side has closed the connection, and all that it sent
+    /// was read. The runtime learns this a little later.
     pub fn has_ended(&self) -> bool {
-        self.of_system().is_some_and(|socket| matches!(socket.peek(&mut [MaybeUninit::uninit()]), Ok(0)))
+        self.of_system()
+            .is_some_and(|socket| matches!(socket.peek(&mut [MaybeUninit::uninit()]), Ok(0)))
     }
 
-    /// Whether the other side has reset the connection after closing it, which no read reports. It does that if more data
-    /// arrives.
+    /// Whether the other side has reset the connection after closing it, which no read reports. It
+    /// does that if more data arrives.
     pub fn is_reset_after_end(&self) -> bool {
-        self.of_system().is_some_and(|socket| matches!(socket.take_error(), Ok(Some(_))))
+        self.of_system()
+            .is_some_and(|socket| matches!(socket.take_error(), Ok(Some(_))))
     }
 
     /// Lets the kernel detect a peer that has disappeared.
     pub fn keep_alive(&self, probes: &TcpKeepalive) {
         // This fails only on a broken socket, which the next read or write reports.
-        let _ = self.of_system().map(|socket| socket.set_tcp_keepalive(probes));
+        let _ = self
+            .of_system()
+            .map(|socket| socket.set_tcp_keepalive(probes));
     }
 
     /// Makes the other side see an error, and not a normal end, when this end is dropped.
     pub fn reset_on_drop(&self) {
         // This fails only on a broken socket.
-        let _ = self.of_system().map(|socket| socket.set_linger(Some(Duration::ZERO)));
+        let _ = self
+            .of_system()
+            .map(|socket| socket.set_linger(Some(Duration::ZERO)));
     }
 
     fn of_system(&self) -> Option<SockRef<'_>> {
@@ -179,7 +198,11 @@ impl From<tokio::net::TcpStream> for TcpStream {
 }
 
 impl AsyncRead for TcpStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buf)
     }
 }
@@ -187,7 +210,11 @@ impl AsyncRead for TcpStream {
 const JOINED_BYTES: usize = 1_024;
 
 impl AsyncWrite for TcpStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
 
@@ -196,7 +223,8 @@ impl AsyncWrite for TcpStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // The head and the body of a small message. Joining them costs less than the longer way of `writev`.
+        // The head and the body of a small message. Joining them costs less than the longer way of
+        // `writev`.
         if let [head, body] = bufs
             && let Some(joined) = [0; JOINED_BYTES].get_mut(..head.len() + body.len())
         {
@@ -247,14 +275,20 @@ impl BoundUdp {
         }
     }
 
-    /// Reads a datagram that waits, and returns its length and its sender. `None`: there is none, or the port has
-    /// failed.
+    /// Reads a datagram that waits, and returns its length and its sender. `None`: there is none,
+    /// or the port has failed.
     pub fn try_recv_from(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
         match &self.0 {
-            Either::Left(socket) => socket.set_nonblocking(true).and_then(|()| socket.recv_from(buffer)).ok(),
+            Either::Left(socket) => socket
+                .set_nonblocking(true)
+                .and_then(|()| socket.recv_from(buffer))
+                .ok(),
             Either::Right(socket) => {
                 let mut read = ReadBuf::new(buffer);
-                match socket.poll_recv_from(&mut Context::from_waker(std::task::Waker::noop()), &mut read) {
+                match socket.poll_recv_from(
+                    &mut Context::from_waker(std::task::Waker::noop()),
+                    &mut read,
+                ) {
                     Poll::Ready(from) => Some((read.filled().len(), from)),
                     Poll::Pending => None,
                 }
@@ -307,7 +341,11 @@ impl UdpSocket {
     }
 
     /// Reads the next datagram into `buffer`, and returns its sender.
-    pub fn poll_recv_from(&self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<SocketAddr>> {
+    pub fn poll_recv_from(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<SocketAddr>> {
         match &self.0 {
             Either::Left(socket) => socket.poll_recv_from(cx, buffer),
             Either::Right(socket) => socket.poll_recv_from(cx, buffer).map(Ok),
@@ -317,9 +355,14 @@ impl UdpSocket {
 
 /// Whether this machine has the address.
 pub fn is_of_this_machine(address: IpAddr) -> bool {
-    // The kernel chooses the address itself as the source. A UDP socket sends nothing when it connects.
+    // The kernel chooses the address itself as the source. A UDP socket sends nothing when it
+    // connects.
     let source = || {
-        let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any: IpAddr = if address.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         let socket = std::net::UdpSocket::bind((any, 0))?;
         socket.connect((address, 9))?;
         socket.local_addr()

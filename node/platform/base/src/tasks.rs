@@ -1,4 +1,5 @@
-//! The only place that spawns tasks. Each task has a name and a kind, and the node waits for all of them when it ends.
+//! The only place that spawns tasks. Each task has a name and a kind, and the node waits for all of
+//! them when it ends.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,10 +18,11 @@ use crate::problems::NodeProblems;
 /// What the end of a task means for the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskKind {
-    /// Serves until the node stops. If it returns earlier or panics, the node stops, because it cannot work without
-    /// this service.
+    /// Serves until the node stops. If it returns earlier or panics, the node stops, because it
+    /// cannot work without this service.
     Service,
-    /// A single piece of work, for example one request. A panic is logged and only affects this piece.
+    /// A single piece of work, for example one request. A panic is logged and only affects this
+    /// piece.
     Work,
 }
 
@@ -48,13 +50,24 @@ impl Tasks {
     }
 
     /// Spawns `future` as a task of this kind. A service runs in a tracing span with its name.
-    pub fn spawn(&self, kind: TaskKind, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(
+        &self,
+        kind: TaskKind,
+        name: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
         self.spawn_boxed(kind, name, Box::pin(future));
     }
 
-    /// Not generic: the runtime's code for a task would be compiled several times for each future of the program.
+    /// Not generic: the runtime's code for a task would be compiled several times for each future
+    /// of the program.
     #[allow(clippy::disallowed_methods)] // the one place that spawns
-    fn spawn_boxed(&self, kind: TaskKind, name: &'static str, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    fn spawn_boxed(
+        &self,
+        kind: TaskKind,
+        name: &'static str,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) {
         match kind {
             TaskKind::Work => {
                 self.0.tracker.spawn(future);
@@ -64,7 +77,11 @@ impl Tasks {
                 self.0.services.lock().push(name);
                 let service = future.instrument(tracing::info_span!("task", name));
                 self.0.tracker.spawn(async move {
-                    let mut ended = EndsNode { tasks: &tasks, name, returned: false };
+                    let mut ended = EndsNode {
+                        tasks: &tasks,
+                        name,
+                        returned: false,
+                    };
                     service.await;
                     ended.returned = true;
                 });
@@ -72,14 +89,20 @@ impl Tasks {
         }
     }
 
-    /// Runs `future` to its end, even if the caller leaves. While the caller waits, the work runs in the caller's own
-    /// task, which saves a switch between tasks. When the caller leaves, the work moves to its own task.
+    /// Runs `future` to its end, even if the caller leaves. While the caller waits, the work runs
+    /// in the caller's own task, which saves a switch between tasks. When the caller leaves, the
+    /// work moves to its own task.
     pub fn carry<F>(&self, name: &'static str, future: F) -> CarriedWork<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send,
     {
-        CarriedWork { work: Some(Box::pin(future)), name, tasks: self.clone(), stops: false }
+        CarriedWork {
+            work: Some(Box::pin(future)),
+            name,
+            tasks: self.clone(),
+            stops: false,
+        }
     }
 
     /// Where the tasks report their problems. A node has one set of tasks, and so one list.
@@ -156,7 +179,9 @@ impl<T: Send + 'static> Future for CarriedWork<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        let Some(work) = &mut self.work else { return Poll::Pending };
+        let Some(work) = &mut self.work else {
+            return Poll::Pending;
+        };
         let done = std::task::ready!(work.as_mut().poll(cx));
         self.work = None;
         Poll::Ready(done)
@@ -165,7 +190,8 @@ impl<T: Send + 'static> Future for CarriedWork<T> {
 
 impl<T: Send + 'static> Drop for CarriedWork<T> {
     fn drop(&mut self) {
-        // A runtime that shuts down drops its tasks. Then no task can be spawned to continue the work.
+        // A runtime that shuts down drops its tasks. Then no task can be spawned to continue the
+        // work.
         if let Some(work) = self.work.take()
             && tokio::runtime::Handle::try_current().is_ok()
             && !std::thread::panicking()
@@ -196,10 +222,13 @@ impl Drop for EndsNode<'_> {
             services.swap_remove(at);
         }
         drop(services);
-        // If the service has neither returned nor panicked, the runtime has dropped it while shutting down. That is not
-        // a failure.
+        // If the service has neither returned nor panicked, the runtime has dropped it while
+        // shutting down. That is not a failure.
         if !self.tasks.is_stopping() && (self.returned || std::thread::panicking()) {
-            tracing::error!(task = self.name, "a service of the node ended unexpectedly; the node stops");
+            tracing::error!(
+                task = self.name,
+                "a service of the node ended unexpectedly; the node stops"
+            );
             self.tasks.0.failed.cancel();
         }
     }

@@ -1,11 +1,14 @@
-//! The resolved settings of one node: flags, environment and defaults are merged, and all mistakes were reported.
+//! The resolved settings of one node: flags, environment and defaults are merged, and all mistakes
+//! were reported.
 //!
-//! Every value can be used as it is: units have types, names are checked, and paths are absolute or relative to the
-//! working directory, as the user wrote them. In the binary only `cli::resolve` makes a [`Config`]. [`Config::new`] has
-//! all defaults; `cli::resolve` and the tests start from it. The settings do not include the origin of a value, log
-//! settings and the app's command line. Only the command line needs those.
+//! Every value can be used as it is: units have types, names are checked, and paths are absolute or
+//! relative to the working directory, as the user wrote them. In the binary only `cli::resolve`
+//! makes a [`Config`]. [`Config::new`] has all defaults; `cli::resolve` and the tests start from
+//! it. The settings do not include the origin of a value, log settings and the app's command line.
+//! Only the command line needs those.
 //!
-//! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI, and Kubernetes".
+//! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI,
+//! and Kubernetes".
 
 pub mod metrics;
 pub mod readiness;
@@ -57,19 +60,23 @@ pub struct Config {
     pub limits: NodeLimits,
     /// How an owner checks its ownership before a read. Default: by its lease.
     pub reads: ReadMode,
-    /// `--missed-firings`: rules for the app's reminders and jobs, with commas between them. They were checked.
+    /// `--missed-firings`: rules for the app's reminders and jobs, with commas between them. They
+    /// were checked.
     pub missed_firings: String,
-    /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end of a turn.
+    /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end
+    /// of a turn.
     pub commit_at_turn_end: Vec<String>,
     /// `--resources-path`: folders of YAML resources.
     pub resources: Vec<PathBuf>,
-    /// There is a state store with the default name beside those of `resources`, since the user has not named these.
+    /// There is a state store with the default name beside those of `resources`, since the user has
+    /// not named these.
     pub default_store: bool,
     /// `--built-in-broker`: it is no problem that a Component names a broker on another host.
     pub means_built_in_broker: bool,
     /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
     pub configurations: Vec<PathBuf>,
-    /// The user has given `--config`. Otherwise `configurations` has at most the file in the home directory.
+    /// The user has given `--config`. Otherwise `configurations` has at most the file in the home
+    /// directory.
     pub names_configuration: bool,
     /// `--ignore-middleware`: the handlers of pipelines that do not run, by name or type.
     pub ignored_middleware: Vec<String>,
@@ -85,15 +92,19 @@ pub struct Config {
     pub sync_log: bool,
     /// `--name-owners`. Names also have owners if another node of the cluster has this flag.
     pub wants_name_owners: bool,
-    /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read has found damage.
+    /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read
+    /// has found damage.
     pub data_check: Duration,
     /// `--transfer-rate`: the bytes a second that the node sends to all copies that are behind.
     pub transfer_rate: u64,
-    /// `--split-size`: the node asks for more partitions when its own have more bytes on disk than this, on average.
+    /// `--split-size`: the node asks for more partitions when its own have more bytes on disk than
+    /// this, on average.
     pub split_size: u64,
-    /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: they follow the machine.
+    /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: they
+    /// follow the machine.
     pub store_memory: Option<u64>,
-    /// `--store-jobs`: threads for the flushes and compactions of the store. `None`: they follow the machine.
+    /// `--store-jobs`: threads for the flushes and compactions of the store. `None`: they follow
+    /// the machine.
     pub store_jobs: Option<u8>,
     /// `--dapr-internal-grpc-listen-address`: the addresses for other nodes.
     pub peer_listen: Vec<IpAddr>,
@@ -101,21 +112,23 @@ pub struct Config {
     pub metrics_listen: Vec<IpAddr>,
     /// `--console-listen-address`. Empty: as the APIs.
     pub console_listen: Vec<IpAddr>,
-    /// `--api-tls-cert` and `--api-tls-key`: the ports of the HTTP API and of the console also take TLS. Other machines
-    /// must use it for the cluster API and the console.
+    /// `--api-tls-cert` and `--api-tls-key`: the ports of the HTTP API and of the console also take
+    /// TLS. Other machines must use it for the cluster API and the console.
     pub api_tls: Option<ServerCertificate>,
     /// `spec.metrics` of the Configuration files.
     pub metrics: MetricsSpec,
-    /// `--join`: nodes of the cluster to join, as `host:port`. A host name may stand for several nodes.
+    /// `--join`: nodes of the cluster to join, as `host:port`. A host name may stand for several
+    /// nodes.
     pub join: Vec<String>,
     /// `--standalone`: do not look for other nodes on this machine.
     pub standalone: bool,
-    /// `--ephemeral` without `--join` and `--cluster`: the node joins no cluster that keeps its data.
+    /// `--ephemeral` without `--join` and `--cluster`: the node joins no cluster that keeps its
+    /// data.
     pub needs_ephemeral_cluster: bool,
     /// `--role`. `None`: the node decides, for example by whether its app hosts actors.
     pub role: Option<NodeRole>,
-    /// `--advertise` or `DAPR_HOST_IP`: the address or name at which other nodes reach this one. `None`: the node
-    /// detects it.
+    /// `--advertise` or `DAPR_HOST_IP`: the address or name at which other nodes reach this one.
+    /// `None`: the node detects it.
     pub advertise: Option<String>,
     /// Whether and how the links between nodes are encrypted.
     pub mtls: MtlsConfig,
@@ -128,8 +141,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Whether clients of the registry can call the node's app on a separate port. They are not authenticated. So if
-    /// other machines can reach the node, the user must ask for this port.
+    /// Whether clients of the registry can call the node's app on a separate port. They are not
+    /// authenticated. So if other machines can reach the node, the user must ask for this port.
     pub fn opens_app_endpoint(&self) -> bool {
         let is_asked_for = self.registry.app_port.is_some() || self.registry.has_own_ports();
         self.app.is_some() && (is_asked_for || self.peer_listen.iter().all(IpAddr::is_loopback))
@@ -137,14 +150,23 @@ impl Config {
 
     /// The addresses on which the ports with this purpose listen. Empty: the node has no such port.
     pub fn listen_addresses(&self, purpose: PortPurpose) -> Vec<IpAddr> {
-        let or_of_apis = |own: &Vec<IpAddr>| if own.is_empty() { self.http.listen.clone() } else { own.clone() };
+        let or_of_apis = |own: &Vec<IpAddr>| {
+            if own.is_empty() {
+                self.http.listen.clone()
+            } else {
+                own.clone()
+            }
+        };
         let has_registry = self.registry.has_own_ports();
         let (is_open, addresses) = match purpose {
             // As in Dapr, sockets take the place of these two ports.
             PortPurpose::Api => (self.http.unix_dir.is_none(), self.http.listen.clone()),
             PortPurpose::Peer => (true, self.peer_listen.clone()),
             PortPurpose::Metrics => (self.ports.metrics.is_some(), self.metrics_listen.clone()),
-            PortPurpose::Console => (self.ports.console.is_some(), or_of_apis(&self.console_listen)),
+            PortPurpose::Console => (
+                self.ports.console.is_some(),
+                or_of_apis(&self.console_listen),
+            ),
             PortPurpose::Public => (true, self.http.public.iter().map(SocketAddr::ip).collect()),
             PortPurpose::Registry => (has_registry, or_of_apis(&self.registry.listen)),
             // Clients that reach the registry must reach the app that they find there.
@@ -152,14 +174,20 @@ impl Config {
                 (self.opens_app_endpoint(), or_of_apis(&self.registry.listen))
             }
             PortPurpose::AppEndpoint => (self.opens_app_endpoint(), self.peer_listen.clone()),
-            PortPurpose::Ingress => (self.ingress.port.is_some(), or_of_apis(&self.ingress.listen)),
+            PortPurpose::Ingress => (
+                self.ingress.port.is_some(),
+                or_of_apis(&self.ingress.listen),
+            ),
         };
         if is_open { addresses } else { Vec::new() }
     }
 
     /// Whether other machines can reach the ports with this purpose.
     pub fn is_reachable(&self, purpose: PortPurpose) -> bool {
-        !self.listen_addresses(purpose).iter().all(IpAddr::is_loopback)
+        !self
+            .listen_addresses(purpose)
+            .iter()
+            .all(IpAddr::is_loopback)
     }
 
     /// Whether the node runs beside an app. A gateway may serve an app that has no port.
@@ -167,16 +195,19 @@ impl Config {
         self.app.is_some() || self.role == Some(NodeRole::Gateway)
     }
 
-    /// Whether operators must show a token because of this node: other machines can reach it, or its user has set a
-    /// token or mTLS.
+    /// Whether operators must show a token because of this node: other machines can reach it, or
+    /// its user has set a token or mTLS.
     pub fn wants_operator_token(&self) -> bool {
-        PortPurpose::ALL.into_iter().any(|purpose| self.is_reachable(purpose))
+        PortPurpose::ALL
+            .into_iter()
+            .any(|purpose| self.is_reachable(purpose))
             || self.api_token.is_some()
             || self.asks_for_bearer
             || self.mtls != MtlsConfig::default()
     }
 
-    /// The settings of `callboard run --app-id <app_id>` without other flags, and with an ephemeral data directory.
+    /// The settings of `callboard run --app-id <app_id>` without other flags, and with an ephemeral
+    /// data directory.
     pub fn new(app_id: &str) -> Self {
         Self {
             app_id: app_id.to_owned(),
@@ -280,15 +311,22 @@ pub const WITHOUT_APP: &str = "app";
 
 /// Both loopback addresses. A machine without IPv6 only uses the first.
 pub fn loopback() -> Vec<IpAddr> {
-    vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+    vec![
+        IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(Ipv6Addr::LOCALHOST),
+    ]
 }
 
 /// All interfaces, with one address for each family.
 pub fn all_interfaces() -> Vec<IpAddr> {
-    vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]
+    vec![
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    ]
 }
 
-/// The settings for encrypted links. A cluster with encrypted links keeps them, even if they are off here.
+/// The settings for encrypted links. A cluster with encrypted links keeps them, even if they are
+/// off here.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MtlsConfig {
     /// `--enable-mtls`: if this node forms a cluster, its links are encrypted.
@@ -297,7 +335,8 @@ pub struct MtlsConfig {
     pub token: Option<ClusterSecret>,
     /// `--tls-cert`, `--tls-key` and `--tls-ca`.
     pub files: Option<CertificateFiles>,
-    /// `--mtls-permissive`: until the cluster has keys, this node also talks to nodes that do not encrypt.
+    /// `--mtls-permissive`: until the cluster has keys, this node also talks to nodes that do not
+    /// encrypt.
     pub permissive: bool,
 }
 
@@ -342,7 +381,10 @@ pub struct BackupConfig {
 
 impl std::fmt::Debug for BackupConfig {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("BackupConfig").field("every", &self.every).field("keep", &self.keep).finish_non_exhaustive()
+        out.debug_struct("BackupConfig")
+            .field("every", &self.every)
+            .field("keep", &self.keep)
+            .finish_non_exhaustive()
     }
 }
 
@@ -360,7 +402,8 @@ pub enum NodeRole {
 pub enum DataDir {
     /// A directory that outlives the process.
     Path(PathBuf),
-    /// A temporary directory that is removed at exit. Acknowledged writes are lost with the process.
+    /// A temporary directory that is removed at exit. Acknowledged writes are lost with the
+    /// process.
     Ephemeral,
 }
 
@@ -388,7 +431,11 @@ pub struct AppConfig {
 impl AppConfig {
     /// The app's address, if it is on the loopback interface. `localhost` counts as 127.0.0.1.
     pub fn loopback_address(&self) -> Option<std::net::SocketAddr> {
-        let ip: IpAddr = if self.address == "localhost" { loopback()[0] } else { self.address.parse().ok()? };
+        let ip: IpAddr = if self.address == "localhost" {
+            loopback()[0]
+        } else {
+            self.address.parse().ok()?
+        };
         ip.is_loopback().then_some((ip, self.port).into())
     }
 
@@ -434,8 +481,8 @@ impl AppProtocol {
         }
     }
 
-    /// Whether the app uses gRPC. The node does not ask such an app for its actor types: the app sends them over a
-    /// stream.
+    /// Whether the app uses gRPC. The node does not ask such an app for its actor types: the app
+    /// sends them over a stream.
     pub const fn is_grpc(self) -> bool {
         match self {
             Self::Http | Self::Https | Self::H2c => false,
@@ -494,9 +541,11 @@ pub struct HttpConfig {
 /// The service registry on this node.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryConfig {
-    /// `--registry-port`: separate ports. Each serves the whole registry, like the port of the HTTP API.
+    /// `--registry-port`: separate ports. Each serves the whole registry, like the port of the HTTP
+    /// API.
     pub ports: Vec<PortChoice>,
-    /// `--registry-engine-ports`. Only the value on the node that leads the registry counts. `None`: the usual ones.
+    /// `--registry-engine-ports`. Only the value on the node that leads the registry counts.
+    /// `None`: the usual ones.
     pub engine_ports: Option<std::ops::RangeInclusive<u16>>,
     /// `--nacos-port`: one more such port, and the port for gRPC of Nacos, which is 1000 higher.
     pub nacos_ports: Option<[PortChoice; 2]>,
@@ -510,7 +559,8 @@ pub struct RegistryConfig {
     pub app_metadata: BTreeMap<String, String>,
     /// `--registry-app-port`: where clients of the registry reach the node's app.
     pub app_port: Option<PortChoice>,
-    /// `--registry-proxies`: how many proxies are before the node. Each adds the address of its client to a header.
+    /// `--registry-proxies`: how many proxies are before the node. Each adds the address of its
+    /// client to a header.
     pub proxies: usize,
     /// `--registry-accounts`.
     pub accounts: AccountsConfig,
@@ -520,11 +570,14 @@ pub struct RegistryConfig {
     pub scope: RegistryScope,
     /// `--registry-editable-schemas`: contracts of services in production may be changed.
     pub schemas_editable: bool,
-    /// `--registry-call-instances`: the node asks registered instances for their contracts, and checks their health.
+    /// `--registry-call-instances`: the node asks registered instances for their contracts, and
+    /// checks their health.
     pub calls_instances: bool,
-    /// `--registry-open-configuration`: clients read the values of the domain `default` without an account.
+    /// `--registry-open-configuration`: clients read the values of the domain `default` without an
+    /// account.
     pub is_configuration_open: bool,
-    /// `--registry-double-encoding`: in the catalogue, types and paths of methods are JSON lists inside a string.
+    /// `--registry-double-encoding`: in the catalogue, types and paths of methods are JSON lists
+    /// inside a string.
     pub methods_double_encoded: bool,
     /// `--registry-shared-services`: consumers of every tenant find them.
     pub shared_services: BTreeSet<String>,
@@ -548,7 +601,8 @@ pub struct IngressConfig {
     pub tls_port: Option<PortChoice>,
     /// `--ingress-listen-addresses`. Empty: those of the HTTP API.
     pub listen: Vec<IpAddr>,
-    /// `--ingress-trusted-proxies`: the ingress believes the headers `X-Forwarded-*` of peers in these networks.
+    /// `--ingress-trusted-proxies`: the ingress believes the headers `X-Forwarded-*` of peers in
+    /// these networks.
     pub trusted_proxies: Vec<IpNet>,
     /// `--ingress-route`: path and target, such as `/shop` and `app:shop`.
     pub routes: Vec<(String, String)>,
@@ -558,7 +612,8 @@ pub struct IngressConfig {
     pub environment: Option<PathBuf>,
 }
 
-/// `--registry-scope`: where the node's app is registered, and where the services that it calls are looked for.
+/// `--registry-scope`: where the node's app is registered, and where the services that it calls are
+/// looked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryScope {
     /// With `project`, the tenant. Not empty.
@@ -581,7 +636,12 @@ impl RegistryScope {
 impl Default for RegistryScope {
     fn default() -> Self {
         let name = || "default".to_owned();
-        Self { domain: name(), project: name(), application: name(), environment: String::new() }
+        Self {
+            domain: name(),
+            project: name(),
+            application: name(),
+            environment: String::new(),
+        }
     }
 }
 
@@ -604,8 +664,8 @@ pub enum AccountsConfig {
 const MOST_METADATA: usize = 8 << 20;
 
 impl HttpConfig {
-    /// The largest metadata of one gRPC call, in bytes. As in Dapr, much larger than the header block of an HTTP
-    /// request.
+    /// The largest metadata of one gRPC call, in bytes. As in Dapr, much larger than the header
+    /// block of an HTTP request.
     pub fn metadata(&self) -> usize {
         self.read_buffer.saturating_mul(1 << 10).min(MOST_METADATA)
     }
@@ -632,19 +692,26 @@ impl Default for HttpConfig {
 pub struct PortChoice {
     /// 0 means any free port.
     pub number: u16,
-    /// The user has given the port, so it is an error if it is taken. Otherwise a free one is used instead.
+    /// The user has given the port, so it is an error if it is taken. Otherwise a free one is used
+    /// instead.
     pub explicit: bool,
 }
 
 impl PortChoice {
     /// A port that is replaced by a free one if it is taken. 0 means any free port.
     pub const fn preferred(number: u16) -> Self {
-        Self { number, explicit: false }
+        Self {
+            number,
+            explicit: false,
+        }
     }
 
     /// A port that is never replaced.
     pub const fn fixed(number: u16) -> Self {
-        Self { number, explicit: true }
+        Self {
+            number,
+            explicit: true,
+        }
     }
 }
 
@@ -675,7 +742,8 @@ impl Default for PortConfig {
     }
 }
 
-/// The settings of a cluster that is being formed. A node that joins a cluster takes that cluster's.
+/// The settings of a cluster that is being formed. A node that joins a cluster takes that
+/// cluster's.
 #[derive(Debug, Clone)]
 pub struct BootstrapConfig {
     /// `--partitions`: the number to begin with, 1 to 128.
@@ -684,14 +752,19 @@ pub struct BootstrapConfig {
     pub auto_split: bool,
     /// `--replicas`, default 3.
     pub replicas: u32,
-    /// `--bootstrap-expect`: the number of nodes that form the cluster together. With 1, this node can form it by
-    /// itself.
+    /// `--bootstrap-expect`: the number of nodes that form the cluster together. With 1, this node
+    /// can form it by itself.
     pub expect: u32,
 }
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        Self { partitions: 1, auto_split: true, replicas: 3, expect: 1 }
+        Self {
+            partitions: 1,
+            auto_split: true,
+            replicas: 3,
+            expect: 1,
+        }
     }
 }
 
@@ -706,19 +779,23 @@ pub struct ShutdownConfig {
 
 impl Default for ShutdownConfig {
     fn default() -> Self {
-        Self { grace: Duration::from_secs(5), block: None }
+        Self {
+            grace: Duration::from_secs(5),
+            block: None,
+        }
     }
 }
 
-/// The limits of a node, apart from those of the protocols. When a limit is reached, the caller gets an error and never
-/// waits without end.
+/// The limits of a node, apart from those of the protocols. When a limit is reached, the caller
+/// gets an error and never waits without end.
 #[derive(Debug, Clone)]
 pub struct NodeLimits {
     /// Most calls that wait for the turn of one activation.
     pub mailbox: usize,
     /// Most activations per partition.
     pub activations: usize,
-    /// Most running and waiting turns per partition. Further turns are refused, except calls from inside a turn.
+    /// Most running and waiting turns per partition. Further turns are refused, except calls from
+    /// inside a turn.
     pub turns: usize,
     /// Most requests in progress on the HTTP API. Further ones get 503 with `Retry-After`.
     pub requests: usize,
@@ -726,12 +803,13 @@ pub struct NodeLimits {
     pub timers: usize,
     /// Most reminders of one actor.
     pub reminders_per_actor: usize,
-    /// Most deactivations that this node begins by itself at a time. Each actor type has a few more.
+    /// Most deactivations that this node begins by itself at a time. Each actor type has a few
+    /// more.
     pub deactivations: usize,
     /// Most reminder turns that begin at the same time on this node.
     pub reminder_turns: usize,
-    /// Most further reminder turns, which have waited or run for some seconds. Both limits together leave connections
-    /// to the app free for other calls.
+    /// Most further reminder turns, which have waited or run for some seconds. Both limits together
+    /// leave connections to the app free for other calls.
     pub late_reminder_turns: usize,
     /// How long the router retries a call that certainly did not start.
     pub retry_for: Duration,
@@ -745,7 +823,8 @@ pub struct NodeLimits {
     pub idempotency_window: Duration,
     /// When a cycle of calls has lasted this long, one of them fails. Zero: never.
     pub deadlock: Duration,
-    /// How long a handler may still run after the node has lost its request. Its actor stays away from the app so long.
+    /// How long a handler may still run after the node has lost its request. Its actor stays away
+    /// from the app so long.
     pub orphan_timeout: Duration,
 }
 

@@ -24,7 +24,9 @@ impl MetricsSpec {
     pub fn or(self, earlier: Self) -> Self {
         Self {
             enabled: self.enabled.or(earlier.enabled),
-            latency_distribution_buckets: self.latency_distribution_buckets.or(earlier.latency_distribution_buckets),
+            latency_distribution_buckets: self
+                .latency_distribution_buckets
+                .or(earlier.latency_distribution_buckets),
             http: self.http.or(earlier.http),
             rules: self.rules.or(earlier.rules),
         }
@@ -35,7 +37,8 @@ impl MetricsSpec {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HttpMetricsSpec {
-    /// Whether the label `path` has the paths that callers choose. It has them unless this is `false`.
+    /// Whether the label `path` has the paths that callers choose. It has them unless this is
+    /// `false`.
     pub increased_cardinality: Option<bool>,
     /// Patterns such as `/orders/{id}`. A path that matches one has the pattern as its label.
     pub path_matching: Option<Vec<String>>,

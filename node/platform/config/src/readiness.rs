@@ -1,6 +1,7 @@
 //! How a node learns whether its app is ready for invocations.
 //!
-//! Source: `Probe` in the API reference of Kubernetes (`core/v1`), for the JSON form and the defaults.
+//! Source: `Probe` in the API reference of Kubernetes (`core/v1`), for the JSON form and the
+//! defaults.
 
 use std::num::NonZeroU32;
 
@@ -11,7 +12,8 @@ use serde::Deserialize;
 pub enum AppReadiness {
     /// `--app-readiness-probes`: the node runs these probes, and all of them must pass.
     Probes(Vec<ReadinessProbe>),
-    /// `--app-readiness-of-pod`: the condition `Ready` of the pod with this name, in the node's namespace.
+    /// `--app-readiness-of-pod`: the condition `Ready` of the pod with this name, in the node's
+    /// namespace.
     OfPod(String),
 }
 

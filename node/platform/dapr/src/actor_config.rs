@@ -1,8 +1,8 @@
 //! What an app says about its actors: the `/dapr/config` document, and what it means for each type.
 //!
-//! Six SDKs and many users write this document, so the parser is tolerant: it ignores unknown members and the case of
-//! keys, `null` and `""` mean "not given", `entities` may be null (Go without actors), Java spells
-//! `drainBalancedActors`. The rules are Dapr's:
+//! Six SDKs and many users write this document, so the parser is tolerant: it ignores unknown
+//! members and the case of keys, `null` and `""` mean "not given", `entities` may be null (Go
+//! without actors), Java spells `drainBalancedActors`. The rules are Dapr's:
 //!
 //! | member | default | per-type block (`entitiesConfig`) |
 //! |---|---|---|
@@ -12,22 +12,25 @@
 //! | `drainRebalancedActors` | true | ignored: the document's value holds for every type |
 //! | `actorScanInterval`, `remindersStoragePartitions` | | ignored, whatever they hold |
 //!
-//! A body that is not a JSON object hosts nothing and gives a warning: many apps answer every path with a page. A broken
-//! object or a member of the wrong type fails the registration. So does a bad duration at the top; in a per-type block it
-//! gives a warning, and the default holds. Of two blocks for one type the last one counts; a block for a type that is
-//! not in `entities` has no effect.
+//! A body that is not a JSON object hosts nothing and gives a warning: many apps answer every path
+//! with a page. A broken object or a member of the wrong type fails the registration. So does a bad
+//! duration at the top; in a per-type block it gives a warning, and the default holds. Of two
+//! blocks for one type the last one counts; a block for a type that is not in `entities` has no
+//! effect.
 //!
-//! Dapr's reference gives `1d12h` and `-30m` as durations. So a duration may have days, and a negative one means the
-//! default, with a warning.
+//! Dapr's reference gives `1d12h` and `-30m` as durations. So a duration may have days, and a
+//! negative one means the default, with a warning.
 //!
-//! The drain time is taken as given, up to 60 seconds ([`MAX_DRAIN`]). Dapr limits it to four fifths of its
-//! dissemination timeout, because its dissemination stops all calls. Callboard has no such round, and unlike Dapr it has
-//! no default of 2 seconds. Zero durations are taken as given too: an actor may be idle at once.
+//! The drain time is taken as given, up to 60 seconds ([`MAX_DRAIN`]). Dapr limits it to four
+//! fifths of its dissemination timeout, because its dissemination stops all calls. Callboard has no
+//! such round, and unlike Dapr it has no default of 2 seconds. Zero durations are taken as given
+//! too: an actor may be idle at once.
 //!
-//! The `digest` depends only on the effective configuration. So nodes gossip the same digest if their apps write the
-//! same configuration in different ways.
+//! The `digest` depends only on the effective configuration. So nodes gossip the same digest if
+//! their apps write the same configuration in different ways.
 //!
-//! The caller fetches the document. If the status is not 200, the app has no types ([`HostedTypes::none`]).
+//! The caller fetches the document. If the status is not 200, the app has no types
+//! ([`HostedTypes::none`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +47,8 @@ pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Dapr's default for `reentrancy.maxStackDepth`.
 pub(crate) const DEFAULT_MAX_STACK_DEPTH: u32 = 32;
 
-/// The longest time for which work that hangs holds up a move, whatever the app's configuration says.
+/// The longest time for which work that hangs holds up a move, whatever the app's configuration
+/// says.
 pub const MAX_DRAIN: Duration = Duration::from_secs(60);
 
 /// How many actor types one app may host.
@@ -90,7 +94,10 @@ pub struct ReentrancyConfig {
 
 impl Default for ReentrancyConfig {
     fn default() -> Self {
-        Self { enabled: false, max_stack_depth: DEFAULT_MAX_STACK_DEPTH }
+        Self {
+            enabled: false,
+            max_stack_depth: DEFAULT_MAX_STACK_DEPTH,
+        }
     }
 }
 
@@ -105,7 +112,8 @@ pub struct ActorTypeConfig {
     pub drain_rebalanced: bool,
     /// From the type's block if it has one, else from the top of the document.
     pub reentrancy: ReentrancyConfig,
-    /// Whether the writes of a turn commit together at its end. It comes from the node's flag, not from the document.
+    /// Whether the writes of a turn commit together at its end. It comes from the node's flag, not
+    /// from the document.
     pub commit_at_turn_end: bool,
 }
 
@@ -141,11 +149,16 @@ impl HostedTypes {
     /// Hosted types that do not come from the document.
     pub fn new(types: BTreeMap<Arc<str>, ActorTypeConfig>, warnings: Vec<String>) -> Self {
         let digest = digest(&types);
-        Self { types, warnings, digest }
+        Self {
+            types,
+            warnings,
+            digest,
+        }
     }
 
-    /// The same types, of which the named ones commit at the end of a turn. A reentrant type cannot: its turns overlap,
-    /// and a write does not name its turn. Such a type is not hosted, and the second value lists it.
+    /// The same types, of which the named ones commit at the end of a turn. A reentrant type
+    /// cannot: its turns overlap, and a write does not name its turn. Such a type is not hosted,
+    /// and the second value lists it.
     pub fn committing_at_turn_end(&self, names: &[String]) -> (Self, Vec<Arc<str>>) {
         let (mut types, mut refused) = (BTreeMap::new(), Vec::new());
         for (name, config) in &self.types {
@@ -153,7 +166,13 @@ impl HostedTypes {
             if commit_at_turn_end && config.reentrancy.enabled {
                 refused.push(name.clone());
             } else {
-                types.insert(name.clone(), ActorTypeConfig { commit_at_turn_end, ..*config });
+                types.insert(
+                    name.clone(),
+                    ActorTypeConfig {
+                        commit_at_turn_end,
+                        ..*config
+                    },
+                );
             }
         }
         (Self::new(types, self.warnings.clone()), refused)
@@ -170,14 +189,17 @@ impl Default for HostedTypes {
 ///
 /// # Errors
 ///
-/// Broken JSON, a member of the wrong type, a bad duration at the top, or too many types: the app then hosts nothing.
+/// Broken JSON, a member of the wrong type, a bad duration at the top, or too many types: the app
+/// then hosts nothing.
 pub fn parse(body: &[u8]) -> Result<HostedTypes, Error> {
     match ConfigDocument::parse(body) {
         Ok(document) => document.effective(),
         Err(error @ json::Error::Field { .. }) => Err(Error::Json(error)),
         Err(error) if body.trim_ascii_start().starts_with(b"{") => Err(Error::Json(error)),
         Err(json::Error::Syntax(error)) => {
-            let warning = format!("cannot read the actor configuration of the app, so it hosts no actors: {error}");
+            let warning = format!(
+                "cannot read the actor configuration of the app, so it hosts no actors: {error}"
+            );
             Ok(HostedTypes::new(BTreeMap::new(), vec![warning]))
         }
     }
@@ -191,7 +213,8 @@ struct ConfigDocument {
     blocks: Vec<(Vec<String>, TypeSettings)>,
 }
 
-/// What both the top of the document and a per-type block may hold. The durations are not parsed yet.
+/// What both the top of the document and a per-type block may hold. The durations are not parsed
+/// yet.
 struct TypeSettings {
     idle: Option<String>,
     drain: Option<String>,
@@ -204,7 +227,8 @@ const DRAIN: &str = "drainOngoingCallTimeout";
 impl ConfigDocument {
     fn parse(body: &[u8]) -> Result<Self, json::Error> {
         let fields = JsonFields::parse(body)?;
-        let block = |block: JsonFields<'_>| Ok((block.strings("entities")?, TypeSettings::parse(&block)?));
+        let block =
+            |block: JsonFields<'_>| Ok((block.strings("entities")?, TypeSettings::parse(&block)?));
         let drain_rebalanced = match fields.bool("drainRebalancedActors")? {
             None => fields.bool("drainBalancedActors")?,
             some => some,
@@ -213,7 +237,11 @@ impl ConfigDocument {
             entities: fields.strings("entities")?,
             settings: TypeSettings::parse(&fields)?,
             drain_rebalanced: drain_rebalanced.unwrap_or(true),
-            blocks: fields.objects("entitiesConfig")?.into_iter().map(block).collect::<Result<_, json::Error>>()?,
+            blocks: fields
+                .objects("entitiesConfig")?
+                .into_iter()
+                .map(block)
+                .collect::<Result<_, json::Error>>()?,
         })
     }
 
@@ -226,7 +254,9 @@ impl ConfigDocument {
                 Ok(()) => {
                     types.insert(name.into(), top);
                 }
-                Err(error) => warnings.add(format!("an actor type of the app is not hosted: {error}")),
+                Err(error) => {
+                    warnings.add(format!("an actor type of the app is not hosted: {error}"))
+                }
             }
         }
         if types.len() > MAX_TYPES {
@@ -237,7 +267,10 @@ impl ConfigDocument {
             for name in entities {
                 match types.get_mut(name.as_str()) {
                     Some(of_type) => *of_type = config,
-                    None => warnings.add(format!("entitiesConfig names {:?}, which entities does not", short(&name))),
+                    None => warnings.add(format!(
+                        "entitiesConfig names {:?}, which entities does not",
+                        short(&name)
+                    )),
                 }
             }
         }
@@ -247,19 +280,33 @@ impl ConfigDocument {
 
 impl TypeSettings {
     fn parse(fields: &JsonFields<'_>) -> Result<Self, json::Error> {
-        let text = |field| Ok::<_, json::Error>(fields.string(field)?.filter(|text| !text.is_empty()));
+        let text =
+            |field| Ok::<_, json::Error>(fields.string(field)?.filter(|text| !text.is_empty()));
         let reentrancy = match fields.object("reentrancy")? {
             None => None,
-            Some(object) => Some((object.bool("enabled")?.unwrap_or(false), object.integer("maxStackDepth")?)),
+            Some(object) => Some((
+                object.bool("enabled")?.unwrap_or(false),
+                object.integer("maxStackDepth")?,
+            )),
         };
-        Ok(Self { idle: text(IDLE)?, drain: text(DRAIN)?, reentrancy })
+        Ok(Self {
+            idle: text(IDLE)?,
+            drain: text(DRAIN)?,
+            reentrancy,
+        })
     }
 
     /// A bad duration is an error.
-    fn top(&self, drain_rebalanced: bool, warnings: &mut ConfigWarnings) -> Result<ActorTypeConfig, Error> {
+    fn top(
+        &self,
+        drain_rebalanced: bool,
+        warnings: &mut ConfigWarnings,
+    ) -> Result<ActorTypeConfig, Error> {
         let mut read = |field, text: &Option<String>| match text {
             None => Ok(None),
-            Some(text) => timeout(field, text, warnings).map_err(|source| Error::Duration { field, source }),
+            Some(text) => {
+                timeout(field, text, warnings).map_err(|source| Error::Duration { field, source })
+            }
         };
         Ok(ActorTypeConfig {
             idle_timeout: read(IDLE, &self.idle)?.unwrap_or(DEFAULT_IDLE_TIMEOUT),
@@ -271,11 +318,18 @@ impl TypeSettings {
     }
 
     /// A bad duration becomes the default, with a warning.
-    fn of_block(&self, entities: &[String], drain_rebalanced: bool, warnings: &mut ConfigWarnings) -> ActorTypeConfig {
+    fn of_block(
+        &self,
+        entities: &[String],
+        drain_rebalanced: bool,
+        warnings: &mut ConfigWarnings,
+    ) -> ActorTypeConfig {
         let mut read = |field, text: &Option<String>| {
             timeout(field, text.as_ref()?, warnings).unwrap_or_else(|error| {
                 let types = short(&entities.join(", "));
-                warnings.add(format!("invalid {field} of {types}, the default holds: {error}"));
+                warnings.add(format!(
+                    "invalid {field} of {types}, the default holds: {error}"
+                ));
                 None
             })
         };
@@ -289,20 +343,34 @@ impl TypeSettings {
     }
 
     fn reentrancy(&self, warnings: &mut ConfigWarnings) -> ReentrancyConfig {
-        let Some((enabled, depth)) = self.reentrancy else { return ReentrancyConfig::default() };
+        let Some((enabled, depth)) = self.reentrancy else {
+            return ReentrancyConfig::default();
+        };
         let max_stack_depth = match depth {
             None => DEFAULT_MAX_STACK_DEPTH,
-            Some(depth) => u32::try_from(depth).ok().filter(|depth| *depth > 0).unwrap_or_else(|| {
-                warnings.add(format!("maxStackDepth cannot be {depth}, the default of 32 holds"));
-                DEFAULT_MAX_STACK_DEPTH
-            }),
+            Some(depth) => u32::try_from(depth)
+                .ok()
+                .filter(|depth| *depth > 0)
+                .unwrap_or_else(|| {
+                    warnings.add(format!(
+                        "maxStackDepth cannot be {depth}, the default of 32 holds"
+                    ));
+                    DEFAULT_MAX_STACK_DEPTH
+                }),
         };
-        ReentrancyConfig { enabled, max_stack_depth }
+        ReentrancyConfig {
+            enabled,
+            max_stack_depth,
+        }
     }
 }
 
 /// A negative time counts as not given, with a warning.
-fn timeout(field: &str, text: &str, warnings: &mut ConfigWarnings) -> Result<Option<Duration>, duration::Error> {
+fn timeout(
+    field: &str,
+    text: &str,
+    warnings: &mut ConfigWarnings,
+) -> Result<Option<Duration>, duration::Error> {
     let timeout = parse_go_with_days(text)?.to_duration();
     if timeout.is_none() {
         warnings.add(format!("{field} cannot be {text}, the default holds"));
@@ -328,11 +396,21 @@ fn short(text: &str) -> String {
 fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
     let mut hasher = Xxh3::new();
     for (name, config) in types {
-        let ActorTypeConfig { idle_timeout, drain_timeout, drain_rebalanced, reentrancy, commit_at_turn_end } = config;
+        let ActorTypeConfig {
+            idle_timeout,
+            drain_timeout,
+            drain_rebalanced,
+            reentrancy,
+            commit_at_turn_end,
+        } = config;
         hasher.update(&(name.len() as u64).to_le_bytes());
         hasher.update(name.as_bytes());
         hasher.update(&idle_timeout.as_nanos().to_le_bytes());
-        hasher.update(&drain_timeout.map_or(u128::MAX, |timeout| timeout.as_nanos()).to_le_bytes());
+        hasher.update(
+            &drain_timeout
+                .map_or(u128::MAX, |timeout| timeout.as_nanos())
+                .to_le_bytes(),
+        );
         let mode = u8::from(reentrancy.enabled) + 2 * u8::from(*commit_at_turn_end);
         hasher.update(&[u8::from(*drain_rebalanced), mode]);
         hasher.update(&reentrancy.max_stack_depth.to_le_bytes());

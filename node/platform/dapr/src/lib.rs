@@ -1,8 +1,8 @@
 //! The formats of Dapr that users and apps write, and what they mean.
 //!
-//! The resource files, the app channel and the commands must read these formats without running the building block
-//! that acts on them. So the formats are here, and the state machines are in the core of each block. This crate reads no
-//! clock, and does no I/O.
+//! The resource files, the app channel and the commands must read these formats without running the
+//! building block that acts on them. So the formats are here, and the state machines are in the
+//! core of each block. This crate reads no clock, and does no I/O.
 //!
 //! | module | format |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Pub/sub Components, subscriptions and CloudEvents. `callboard-pubsub-core` decides how events are delivered.
+//! Pub/sub Components, subscriptions and CloudEvents. `callboard-pubsub-core` decides how events
+//! are delivered.
 //!
 //! | module | subject |
 //! |---|---|

@@ -1,17 +1,19 @@
-//! One reminder: what a request contains, what a listing shows, what the app gets, and what follows a failed attempt.
+//! One reminder: what a request contains, what a listing shows, what the app gets, and what follows
+//! a failed attempt.
 //!
-//! The texts of a request are kept as given, because answers repeat them and the owner rebuilds the [`Schedule`] from
-//! them. [`ReminderRequest::plan`] turns relative times into absolute ones, once, by the clock of the node that
-//! proposes the command.
+//! The texts of a request are kept as given, because answers repeat them and the owner rebuilds the
+//! [`Schedule`] from them. [`ReminderRequest::plan`] turns relative times into absolute ones, once,
+//! by the clock of the node that proposes the command.
 //!
-//! Failures. A policy decides how many *attempts* one occurrence gets. An attempt counts only if the app has answered
-//! or has not answered in time, but not if a host was lost or an owner was fenced. After the last attempt the
-//! occurrence is given up and the schedule continues. Many retries without an interval would keep the app busy without
-//! pause. So attempts are at least [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one if the
-//! policy has no limit.
+//! Failures. A policy decides how many *attempts* one occurrence gets. An attempt counts only if
+//! the app has answered or has not answered in time, but not if a host was lost or an owner was
+//! fenced. After the last attempt the occurrence is given up and the schedule continues. Many
+//! retries without an interval would keep the app busy without pause. So attempts are at least
+//! [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one if the policy has no
+//! limit.
 //!
-//! *Deliberately absent:* the machine's row types (this crate does not know them; the fields match one to one), the due
-//! table (in `callboard-actors-core`), a clock.
+//! *Deliberately absent:* the machine's row types (this crate does not know them; the fields match
+//! one to one), the due table (in `callboard-actors-core`), a clock.
 
 pub mod job;
 pub mod schedule;
@@ -27,7 +29,8 @@ use serde_json::value::RawValue;
 use job::JobSchedule;
 use schedule::Schedule;
 
-/// The least time between attempts of a policy that has no limit, or that has used up its unpaced attempts.
+/// The least time between attempts of a policy that has no limit, or that has used up its unpaced
+/// attempts.
 pub const RETRY_FLOOR: Duration = Duration::from_millis(100);
 
 /// How many attempts of a policy with a limit follow each other at the policy's own interval.
@@ -47,13 +50,21 @@ pub enum AfterFailure {
 
 /// `attempts`: how many the occurrence has had, including the failed one.
 pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
-    let FailurePolicy::Constant { interval_micros, max_retries } = policy else { return AfterFailure::GiveUp };
+    let FailurePolicy::Constant {
+        interval_micros,
+        max_retries,
+    } = policy
+    else {
+        return AfterFailure::GiveUp;
+    };
     if max_retries.is_some_and(|max| attempts > max) {
         return AfterFailure::GiveUp;
     }
     let unpaced = max_retries.is_some() && attempts < UNPACED_ATTEMPTS;
     let floor = if unpaced { Duration::ZERO } else { RETRY_FLOOR };
-    AfterFailure::Retry { after: Duration::from_micros(interval_micros).max(floor) }
+    AfterFailure::Retry {
+        after: Duration::from_micros(interval_micros).max(floor),
+    }
 }
 
 /// The body of a reminder registration.
@@ -61,7 +72,8 @@ pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
 pub struct ReminderRequest {
     /// Compact JSON text; `None`: no `data` was given, which is not the same as `null`.
     pub data: Option<Bytes>,
-    /// When it fires first: an instant or a duration, as given. Empty: one period after the registration.
+    /// When it fires first: an instant or a duration, as given. Empty: one period after the
+    /// registration.
     pub due_time: String,
     /// The time between firings, perhaps after `Rn/`, as given. Empty: it fires once.
     pub period: String,
@@ -159,10 +171,21 @@ impl StoredSchedule {
 
     /// When the last occurrence that is due at `now` was due, and how many it comes after this one.
     pub fn last_due(&self, due: Timestamp, occurrence: u64, now: Timestamp) -> (Timestamp, u64) {
-        let Some(next) = self.next(due, occurrence).filter(|next| due < *next && *next <= now) else { return (due, 0) };
-        let ReminderPlan { repeats, expires_at, .. } = self.plan();
+        let Some(next) = self
+            .next(due, occurrence)
+            .filter(|next| due < *next && *next <= now)
+        else {
+            return (due, 0);
+        };
+        let ReminderPlan {
+            repeats,
+            expires_at,
+            ..
+        } = self.plan();
         let end = expires_at.map_or(now, |end| end.min(now));
-        let most = repeats.map_or(u64::MAX, |total| total.saturating_sub(occurrence).saturating_sub(1));
+        let most = repeats.map_or(u64::MAX, |total| {
+            total.saturating_sub(occurrence).saturating_sub(1)
+        });
         let (last, steps) = match self {
             StoredSchedule::Reminder(schedule) => schedule.last_up_to(next, end, most),
             StoredSchedule::Job(schedule) => schedule.last_up_to(next, end, most),
@@ -173,24 +196,38 @@ impl StoredSchedule {
 
 /// The `data` member as compact JSON text.
 pub fn data_member(fields: &JsonFields<'_>) -> Option<Bytes> {
-    fields.raw("data").map(|text| Bytes::from(compact(text).into_owned()))
+    fields
+        .raw("data")
+        .map(|text| Bytes::from(compact(text).into_owned()))
 }
 
-/// Protobuf-JSON of Dapr's `JobFailurePolicy`, under its own key or the one that Python's SDK sends.
+/// Protobuf-JSON of Dapr's `JobFailurePolicy`, under its own key or the one that Python's SDK
+/// sends.
 fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> {
     const SHAPE: &str = "{\"drop\":{}} or {\"constant\":{\"interval\":...,\"maxRetries\":...}}";
-    let malformed = json::Error::Field { field: "failurePolicy", expected: SHAPE };
+    let malformed = json::Error::Field {
+        field: "failurePolicy",
+        expected: SHAPE,
+    };
     let policy = match fields.object("failure_policy")? {
         None => fields.object("failurePolicy")?,
         some => some,
     };
-    let Some(policy) = policy else { return Ok(FailurePolicy::default()) };
+    let Some(policy) = policy else {
+        return Ok(FailurePolicy::default());
+    };
     match (policy.object("drop")?, policy.object("constant")?) {
         (None, None) if policy.is_empty() => Ok(FailurePolicy::default()),
         (Some(_), None) => Ok(FailurePolicy::Drop),
         (None, Some(constant)) => Ok(FailurePolicy::Constant {
-            interval_micros: constant.given("interval").map_or(Some(0), interval_micros).ok_or(malformed.clone())?,
-            max_retries: match constant.given("maxRetries").or_else(|| constant.given("max_retries")) {
+            interval_micros: constant
+                .given("interval")
+                .map_or(Some(0), interval_micros)
+                .ok_or(malformed.clone())?,
+            max_retries: match constant
+                .given("maxRetries")
+                .or_else(|| constant.given("max_retries"))
+            {
                 None => None,
                 Some(text) => Some(text.trim_matches('"').parse().map_err(|_| malformed)?),
             },
@@ -199,7 +236,8 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
     }
 }
 
-/// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a number of seconds.
+/// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a
+/// number of seconds.
 fn interval_micros(text: &str) -> Option<u64> {
     // The tree of a long text could be very large.
     if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
@@ -208,7 +246,9 @@ fn interval_micros(text: &str) -> Option<u64> {
     let span = match serde_json::from_str::<serde_json::Value>(text).ok()? {
         serde_json::Value::String(text) if text.is_empty() => Duration::ZERO,
         serde_json::Value::String(text) => duration::parse_go_duration(&text).ok()?,
-        serde_json::Value::Number(seconds) => Duration::try_from_secs_f64(seconds.as_f64()?).ok()?,
+        serde_json::Value::Number(seconds) => {
+            Duration::try_from_secs_f64(seconds.as_f64()?).ok()?
+        }
         serde_json::Value::Null
         | serde_json::Value::Bool(_)
         | serde_json::Value::Array(_)
@@ -221,8 +261,12 @@ fn interval_micros(text: &str) -> Option<u64> {
 pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
     match policy {
         FailurePolicy::Drop => serde_json::json!({"drop": {}}),
-        FailurePolicy::Constant { interval_micros, max_retries } => {
-            let mut constant = serde_json::json!({"interval": format!("{}s", interval_micros as f64 / 1e6)});
+        FailurePolicy::Constant {
+            interval_micros,
+            max_retries,
+        } => {
+            let mut constant =
+                serde_json::json!({"interval": format!("{}s", interval_micros as f64 / 1e6)});
             if let Some(retries) = max_retries {
                 constant["maxRetries"] = retries.into();
             }
@@ -231,7 +275,8 @@ pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
     }
 }
 
-/// A reminder as its GET and its listing show it. What they show can be registered again, and gives the same schedule.
+/// A reminder as its GET and its listing show it. What they show can be registered again, and gives
+/// the same schedule.
 #[derive(Debug, Clone, Copy)]
 pub struct ReminderView<'a> {
     /// Shown as `actorType`.
@@ -251,21 +296,29 @@ pub struct ReminderView<'a> {
 }
 
 impl ReminderView<'_> {
-    /// `@every <Go duration>`, as Dapr shows it. A period of which that form says only a part is shown as given: one
-    /// with a number of firings, or with months. A negative period means no repetition, as zero does.
+    /// `@every <Go duration>`, as Dapr shows it. A period of which that form says only a part is
+    /// shown as given: one with a number of firings, or with months. A negative period means no
+    /// repetition, as zero does.
     pub fn period(&self) -> Option<String> {
         let period = parse_period(self.period).ok()??;
         if period.interval.is_negative() {
             return Some("@every 0s".to_owned());
         }
-        let every = period.interval.go_text().map(|text| format!("@every {text}"));
+        let every = period
+            .interval
+            .go_text()
+            .map(|text| format!("@every {text}"));
         let whole = every.filter(|text| parse_period(text) == Ok(Some(period)));
         Some(whole.unwrap_or_else(|| self.period.to_owned()))
     }
 
     /// The JSON object, without members that are absent.
     pub fn to_json(&self) -> String {
-        let mut out = format!("{{\"actorID\":{},\"actorType\":{}", quoted(self.actor_id), quoted(self.actor_type));
+        let mut out = format!(
+            "{{\"actorID\":{},\"actorType\":{}",
+            quoted(self.actor_id),
+            quoted(self.actor_type)
+        );
         let mut member = |name: &str, json: &str| {
             out.push_str(&format!(",\"{name}\":{json}"));
         };
@@ -302,9 +355,12 @@ pub fn callback_body(data: Option<&[u8]>) -> Vec<u8> {
     body
 }
 
-/// Stored data as JSON text. Data that is not JSON is left out, since it would break the object around it.
+/// Stored data as JSON text. Data that is not JSON is left out, since it would break the object
+/// around it.
 fn json_text(data: &[u8]) -> Option<&str> {
-    serde_json::from_slice::<&RawValue>(data).ok().map(RawValue::get)
+    serde_json::from_slice::<&RawValue>(data)
+        .ok()
+        .map(RawValue::get)
 }
 
 #[cfg(test)]

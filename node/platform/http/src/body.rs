@@ -1,14 +1,14 @@
 //! The body type of all requests and answers.
 //!
-//! A small body is just [`Bytes`]. The body of a request streams from its connection, up to the node's size limit.
-//! Other streams are boxed once. Dropping a body stops its sender. A streaming body holds one chunk in memory at a
-//! time; only [`Body::collect`], which has a limit, holds more.
+//! A small body is just [`Bytes`]. The body of a request streams from its connection, up to the
+//! node's size limit. Other streams are boxed once. Dropping a body stops its sender. A streaming
+//! body holds one chunk in memory at a time; only [`Body::collect`], which has a limit, holds more.
 //!
-//! If a request's body is too large, the rest of it is read for a moment and dropped. Most clients read the answer only
-//! after they have sent everything.
+//! If a request's body is too large, the rest of it is read for a moment and dropped. Most clients
+//! read the answer only after they have sent everything.
 //!
-//! A body that is collected must arrive fast enough. A client that stops sending, or sends very slowly, gets an error.
-//! Otherwise its request would count against the node's limits for ever.
+//! A body that is collected must arrive fast enough. A client that stops sending, or sends very
+//! slowly, gets an error. Otherwise its request would count against the node's limits for ever.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -68,8 +68,9 @@ pub const COLLECT_RATE: u64 = 16 << 10;
 const DISCARD_BYTES: u64 = 64 << 20;
 const DISCARD_TIME: Duration = Duration::from_secs(2);
 
-/// The next frame of a body from the network. Returns an error if the body ends before its declared length, or, in
-/// HTTP/2 without a length, before the end of its stream: hyper reports a reset with `NO_ERROR` as a normal end.
+/// The next frame of a body from the network. Returns an error if the body ends before its declared
+/// length, or, in HTTP/2 without a length, before the end of its stream: hyper reports a reset with
+/// `NO_ERROR` as a normal end.
 pub(crate) fn poll_incoming(
     incoming: &mut Incoming,
     version: Version,
@@ -82,7 +83,8 @@ pub(crate) fn poll_incoming(
     let why = match incoming.size_hint().exact() {
         Some(missing) => (missing > 0).then_some("the body is shorter than its content-length"),
         // In HTTP/1, hyper itself reports a missing last chunk.
-        None => (version == Version::HTTP_2).then_some("the stream was reset before the end of the body"),
+        None => (version == Version::HTTP_2)
+            .then_some("the stream was reset before the end of the body"),
     };
     Poll::Ready(why.map(|why| Err(Error::Aborted(why.to_owned()))))
 }
@@ -117,10 +119,14 @@ impl Body {
         Self { kind, memory: None }
     }
 
-    /// Counts the data that the node collects from this body as `memory`. Data that it only forwards does not count.
+    /// Counts the data that the node collects from this body as `memory`. Data that it only
+    /// forwards does not count.
     #[must_use]
     pub fn counted(self, memory: Arc<HeldMemory>) -> Self {
-        Self { memory: Some(memory), ..self }
+        Self {
+            memory: Some(memory),
+            ..self
+        }
     }
 
     /// The memory of [`Body::counted`].
@@ -136,7 +142,11 @@ impl Body {
     /// A body in memory. Its length is known, and it is sent as one chunk.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
-        if bytes.is_empty() { Self::of(BodyKind::Empty) } else { Self::of(BodyKind::Full(bytes)) }
+        if bytes.is_empty() {
+            Self::of(BodyKind::Empty)
+        } else {
+            Self::of(BodyKind::Full(bytes))
+        }
     }
 
     /// A body in memory that ends with trailers.
@@ -144,20 +154,28 @@ impl Body {
         Self::of(BodyKind::Ending(bytes, Box::new(trailers)))
     }
 
-    /// The body of a request, of which at most `limit` bytes are read. `version` is that of the request.
+    /// The body of a request, of which at most `limit` bytes are read. `version` is that of the
+    /// request.
     pub fn incoming(incoming: Incoming, version: Version, limit: u64) -> Self {
         if incoming.is_end_stream() {
             Self::of(BodyKind::Empty)
         } else {
-            Self::of(BodyKind::Incoming { incoming, version, left: Some(limit) })
+            Self::of(BodyKind::Incoming {
+                incoming,
+                version,
+                left: Some(limit),
+            })
         }
     }
 
-    /// Like [`Body::incoming`], with [`Body::counted`] memory. It counts until the second value is dropped, which
-    /// should be when the request has its answer.
+    /// Like [`Body::incoming`], with [`Body::counted`] memory. It counts until the second value is
+    /// dropped, which should be when the request has its answer.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
         let memory = HeldMemory::unread();
-        (Self::incoming(incoming, version, limit).counted(memory.clone()), memory)
+        (
+            Self::incoming(incoming, version, limit).counted(memory.clone()),
+            memory,
+        )
     }
 
     /// A body fed by the returned sender, `capacity` chunks ahead of its reader.
@@ -199,13 +217,18 @@ impl Body {
         }
     }
 
-    /// Whether the declared length is over the limit, so that reading will fail with [`Error::TooLarge`].
+    /// Whether the declared length is over the limit, so that reading will fail with
+    /// [`Error::TooLarge`].
     pub fn is_declared_too_large(&self) -> bool {
         match &self.kind {
-            BodyKind::Incoming { incoming, left, .. } => left.is_none_or(|left| incoming.size_hint().lower() > left),
-            BodyKind::Empty | BodyKind::Full(_) | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => {
-                false
+            BodyKind::Incoming { incoming, left, .. } => {
+                left.is_none_or(|left| incoming.size_hint().lower() > left)
             }
+            BodyKind::Empty
+            | BodyKind::Full(_)
+            | BodyKind::Channel(_)
+            | BodyKind::Ending(..)
+            | BodyKind::Stream(_) => false,
         }
     }
 
@@ -220,7 +243,10 @@ impl Body {
         match &self.kind {
             BodyKind::Empty => Some(Bytes::new()),
             BodyKind::Full(bytes) => Some(bytes.clone()),
-            BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => None,
+            BodyKind::Incoming { .. }
+            | BodyKind::Channel(_)
+            | BodyKind::Ending(..)
+            | BodyKind::Stream(_) => None,
         }
     }
 
@@ -233,13 +259,17 @@ impl Body {
     ///
     /// # Errors
     ///
-    /// [`Error::TooLarge`] above `limit` or above the body's own limit, and otherwise as [`Body::chunk_in_time`].
+    /// [`Error::TooLarge`] above `limit` or above the body's own limit, and otherwise as
+    /// [`Body::chunk_in_time`].
     pub async fn collect(mut self, limit: u64) -> Result<Bytes, Error> {
         match self.kind {
             BodyKind::Empty => return Ok(Bytes::new()),
             BodyKind::Full(bytes) if bytes.len() as u64 <= limit => return Ok(bytes),
             BodyKind::Full(_) => return Err(Error::TooLarge),
-            BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => {}
+            BodyKind::Incoming { .. }
+            | BodyKind::Channel(_)
+            | BodyKind::Ending(..)
+            | BodyKind::Stream(_) => {}
         }
         let collected = self.gather(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
@@ -248,8 +278,8 @@ impl Body {
         collected
     }
 
-    /// Like [`Body::collect`], for a request whose body may be wrapped in a [stream](Body::stream). `collect` drops a stream
-    /// that is too large at once, which is right only for an answer.
+    /// Like [`Body::collect`], for a request whose body may be wrapped in a [stream](Body::stream).
+    /// `collect` drops a stream that is too large at once, which is right only for an answer.
     ///
     /// # Errors
     ///
@@ -267,7 +297,9 @@ impl Body {
 
     /// Records that the node holds this many bytes of the body.
     fn count(&self, bytes: u64) -> Result<(), Error> {
-        self.memory.as_ref().map_or(Ok(()), |memory| memory.grow_to(bytes).map_err(Error::from))
+        self.memory
+            .as_ref()
+            .map_or(Ok(()), |memory| memory.grow_to(bytes).map_err(Error::from))
     }
 
     async fn gather(&mut self, limit: u64) -> Result<Bytes, Error> {
@@ -275,16 +307,21 @@ impl Body {
             return Err(Error::TooLarge);
         }
         let mut pace = CollectPace::default();
-        let Some(first) = self.chunk_in_time(&mut pace).await? else { return Ok(Bytes::new()) };
+        let Some(first) = self.chunk_in_time(&mut pace).await? else {
+            return Ok(Bytes::new());
+        };
         if first.len() as u64 > limit {
             return Err(Error::TooLarge);
         }
         if self.is_end_stream() {
             return Ok(first);
         }
-        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run out of it.
+        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run
+        // out of it.
         self.count(first.len() as u64 + self.size_hint().lower())?;
-        let Some(mut next) = self.chunk_in_time(&mut pace).await? else { return Ok(first) };
+        let Some(mut next) = self.chunk_in_time(&mut pace).await? else {
+            return Ok(first);
+        };
         let expected = self.size_hint().lower().min(limit).min(MAX_RESERVE);
         let mut whole = BytesMut::with_capacity(first.len() + next.len() + expected as usize);
         whole.extend_from_slice(&first);
@@ -304,19 +341,19 @@ impl Body {
     ///
     /// # Errors
     ///
-    /// [`Error::TooLarge`] if a request's body passes its limit. [`Error::Read`] or [`Error::Aborted`] if its sender
-    /// fails.
+    /// [`Error::TooLarge`] if a request's body passes its limit. [`Error::Read`] or
+    /// [`Error::Aborted`] if its sender fails.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// Like [`next_chunk`](Self::next_chunk), for a reader that keeps the chunks. Fails if the body arrives too slowly,
-    /// or if there is no memory for it.
+    /// Like [`next_chunk`](Self::next_chunk), for a reader that keeps the chunks. Fails if the body
+    /// arrives too slowly, or if there is no memory for it.
     ///
     /// # Errors
     ///
-    /// [`Error::Silent`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node cannot hold it, and
-    /// otherwise as [`Body::next_chunk`].
+    /// [`Error::Silent`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node
+    /// cannot hold it, and otherwise as [`Body::next_chunk`].
     pub async fn chunk_in_time(&mut self, pace: &mut CollectPace) -> Result<Option<Bytes>, Error> {
         // Usually the chunk has already arrived, and no timer is needed.
         let ready = std::future::poll_fn(|cx| Poll::Ready(self.poll_chunk(cx))).await;
@@ -324,7 +361,9 @@ impl Body {
             Poll::Ready(chunk) => chunk,
             Poll::Pending => {
                 let (until, late) = pace.deadline();
-                tokio::time::timeout_at(until, self.next_chunk()).await.unwrap_or(Err(late))
+                tokio::time::timeout_at(until, self.next_chunk())
+                    .await
+                    .unwrap_or(Err(late))
             }
         };
         if let Ok(Some(chunk)) = &chunk {
@@ -345,7 +384,8 @@ impl Body {
         }
     }
 
-    /// Reads and drops the rest of the body, within limits, so that a client that is still sending can read the answer.
+    /// Reads and drops the rest of the body, within limits, so that a client that is still sending
+    /// can read the answer.
     pub async fn discard(&mut self) {
         if let BodyKind::Incoming { incoming, .. } = &mut self.kind {
             discard_rest(incoming).await;
@@ -356,7 +396,9 @@ impl Body {
 async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
     let mut left = DISCARD_BYTES;
     let reading = async {
-        while let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
+        while let Some(Ok(frame)) =
+            std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+        {
             left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
             if left == 0 {
                 return;
@@ -370,7 +412,8 @@ async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
 /// Measures how fast a collected body arrives.
 #[derive(Debug, Default)]
 pub struct CollectPace {
-    /// When the reader had to wait for the first time. Data that arrived before that does not count.
+    /// When the reader had to wait for the first time. Data that arrived before that does not
+    /// count.
     since: Option<Instant>,
     received: u64,
 }
@@ -380,8 +423,15 @@ impl CollectPace {
     fn deadline(&mut self) -> (Instant, Error) {
         let now = callboard_base::clock::runtime();
         let since = *self.since.get_or_insert(now);
-        let (silent, slow) = (now + SILENCE, since + COLLECT_TIME + Duration::from_secs(self.received / COLLECT_RATE));
-        if silent < slow { (silent, Error::Silent) } else { (slow, Error::Slow) }
+        let (silent, slow) = (
+            now + SILENCE,
+            since + COLLECT_TIME + Duration::from_secs(self.received / COLLECT_RATE),
+        );
+        if silent < slow {
+            (silent, Error::Silent)
+        } else {
+            (slow, Error::Slow)
+        }
     }
 }
 
@@ -392,7 +442,10 @@ impl HttpBody for Body {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         match &mut self.kind {
             BodyKind::Empty => Poll::Ready(None),
             BodyKind::Full(bytes) => {
@@ -400,7 +453,11 @@ impl HttpBody for Body {
                 self.kind = BodyKind::Empty;
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
-            BodyKind::Incoming { incoming, version, left: Some(left) } => {
+            BodyKind::Incoming {
+                incoming,
+                version,
+                left: Some(left),
+            } => {
                 let frame = match std::task::ready!(poll_incoming(incoming, *version, cx)) {
                     Some(Ok(frame)) => frame,
                     end => return Poll::Ready(end),
@@ -416,9 +473,9 @@ impl HttpBody for Body {
                 Poll::Ready(Some(Ok(frame)))
             }
             BodyKind::Incoming { left: None, .. } => Poll::Ready(None),
-            BodyKind::Channel(receiver) => {
-                receiver.poll_recv(cx).map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
-            }
+            BodyKind::Channel(receiver) => receiver
+                .poll_recv(cx)
+                .map(|chunk| chunk.map(|chunk| chunk.map(Frame::data))),
             BodyKind::Ending(bytes, _) if !bytes.is_empty() => {
                 Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
             }

@@ -1,4 +1,5 @@
-//! The HTTP client: for the app, for external endpoints, for other nodes' apps, and for the collector of traces.
+//! The HTTP client: for the app, for external endpoints, for other nodes' apps, and for the
+//! collector of traces.
 
 pub mod egress;
 pub mod forward_proxy;

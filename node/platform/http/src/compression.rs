@@ -1,4 +1,5 @@
-//! Compressed bodies: policies of the ingress read them in plain form, and clients of the registry may ask for them.
+//! Compressed bodies: policies of the ingress read them in plain form, and clients of the registry
+//! may ask for them.
 
 use std::io::Read;
 
@@ -16,12 +17,20 @@ const PIECE: u64 = 64 << 10;
 
 /// Whether a client accepts answers in gzip.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let codings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    codings.flat_map(|codings| codings.split(',')).any(|coding| {
-        let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
-        let is_refused = weight.trim().strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
-        name.trim().eq_ignore_ascii_case("gzip") && !is_refused
-    })
+    let codings = headers
+        .get_all(ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    codings
+        .flat_map(|codings| codings.split(','))
+        .any(|coding| {
+            let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
+            let is_refused = weight
+                .trim()
+                .strip_prefix("q=")
+                .is_some_and(|weight| weight.parse() == Ok(0.0));
+            name.trim().eq_ignore_ascii_case("gzip") && !is_refused
+        })
 }
 
 /// The body in gzip, if it is large enough to be worth it.
@@ -58,8 +67,9 @@ pub enum DecodeError {
     Budget(#[from] OverBudget),
 }
 
-/// The body without its compression, and at most `limit` bytes of that. Removes the header that names the compression.
-/// `hold` gets the bytes of each unpacked piece, before the result grows by them.
+/// The body without its compression, and at most `limit` bytes of that. Removes the header that
+/// names the compression. `hold` gets the bytes of each unpacked piece, before the result grows by
+/// them.
 ///
 /// # Errors
 ///
@@ -70,11 +80,16 @@ pub fn decode(
     limit: u64,
     hold: impl FnMut(u64) -> Result<(), OverBudget>,
 ) -> Result<Bytes, DecodeError> {
-    let values = headers.get_all(CONTENT_ENCODING).iter().map(|value| value.as_bytes().to_ascii_lowercase());
+    let values = headers
+        .get_all(CONTENT_ENCODING)
+        .iter()
+        .map(|value| value.as_bytes().to_ascii_lowercase());
     let named = values.collect::<Vec<_>>().join(&b',');
     let codings = named.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
     // Some clients write the character set here.
-    let codings: Vec<_> = codings.filter(|coding| !matches!(*coding, b"" | b"identity" | b"utf-8" | b"utf8")).collect();
+    let codings: Vec<_> = codings
+        .filter(|coding| !matches!(*coding, b"" | b"identity" | b"utf-8" | b"utf8"))
+        .collect();
     let decoded = match codings[..] {
         _ if body.is_empty() => return Ok(body),
         [] => return Ok(body),
@@ -93,7 +108,13 @@ fn read(
 ) -> Result<Vec<u8>, DecodeError> {
     let mut decoded = Vec::new();
     let mut piece = Vec::new();
-    while decoder.by_ref().take(PIECE).read_to_end(&mut piece).map_err(|_| DecodeError::Damaged)? > 0 {
+    while decoder
+        .by_ref()
+        .take(PIECE)
+        .read_to_end(&mut piece)
+        .map_err(|_| DecodeError::Damaged)?
+        > 0
+    {
         if (decoded.len() + piece.len()) as u64 > limit {
             return Err(DecodeError::TooLarge);
         }
@@ -130,7 +151,10 @@ mod tests {
         for (length, is_compressed) in [(MIN_COMPRESSED - 1, false), (MIN_COMPRESSED, true)] {
             let (mut headers, plain) = (HeaderMap::new(), Bytes::from(vec![b'a'; length]));
             let sent = gzip(&mut headers, plain.clone());
-            assert_eq!((sent != plain, headers.contains_key(CONTENT_ENCODING)), (is_compressed, is_compressed));
+            assert_eq!(
+                (sent != plain, headers.contains_key(CONTENT_ENCODING)),
+                (is_compressed, is_compressed)
+            );
             assert_eq!(decode(&mut headers, sent, 1 << 20), Ok(plain));
         }
     }
@@ -140,21 +164,52 @@ mod tests {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(&[b'a'; 10_000]).unwrap();
         let packed = Bytes::from(encoder.finish().unwrap());
-        let headers = || HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static("gzip"))]);
+        let headers =
+            || HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static("gzip"))]);
         let (mut plain, mut huge) = (headers(), headers());
-        assert_eq!(decode(&mut plain, packed.clone(), 10_000).unwrap().len(), 10_000);
-        assert_eq!(decode(&mut huge, packed.clone(), 9_999), Err(DecodeError::TooLarge));
+        assert_eq!(
+            decode(&mut plain, packed.clone(), 10_000).unwrap().len(),
+            10_000
+        );
+        assert_eq!(
+            decode(&mut huge, packed.clone(), 9_999),
+            Err(DecodeError::TooLarge)
+        );
         assert_eq!([plain.len(), huge.len()], [0, 1]);
         // RFC 1952: a body may consist of several parts, each compressed by itself.
-        assert_eq!(decode(&mut headers(), [packed.clone(), packed].concat().into(), 20_000).unwrap().len(), 20_000);
-        assert_eq!(decode(&mut huge, Bytes::from("no gzip"), 100), Err(DecodeError::Damaged));
+        assert_eq!(
+            decode(
+                &mut headers(),
+                [packed.clone(), packed].concat().into(),
+                20_000
+            )
+            .unwrap()
+            .len(),
+            20_000
+        );
+        assert_eq!(
+            decode(&mut huge, Bytes::from("no gzip"), 100),
+            Err(DecodeError::Damaged)
+        );
     }
 
     #[test]
     fn a_body_in_another_coding_is_refused() {
-        for codings in [&["br"][..], &["gzip, gzip"], &["gzip", "deflate"], &["identity", "zstd"]] {
-            let mut headers = codings.iter().map(|name| (CONTENT_ENCODING, name.parse().unwrap())).collect();
-            assert_eq!(decode(&mut headers, Bytes::from("x"), 100), Err(DecodeError::Unsupported), "{codings:?}");
+        for codings in [
+            &["br"][..],
+            &["gzip, gzip"],
+            &["gzip", "deflate"],
+            &["identity", "zstd"],
+        ] {
+            let mut headers = codings
+                .iter()
+                .map(|name| (CONTENT_ENCODING, name.parse().unwrap()))
+                .collect();
+            assert_eq!(
+                decode(&mut headers, Bytes::from("x"), 100),
+                Err(DecodeError::Unsupported),
+                "{codings:?}"
+            );
         }
     }
 
@@ -164,10 +219,19 @@ mod tests {
         let packed = gzip(&mut headers, Bytes::from(vec![b'a'; 1 << 20]));
         let mut asked = 0;
         // A decoder that reads on would find that the end is missing.
-        let unpacked = super::decode(&mut headers, packed.slice(..packed.len() - 1), u64::MAX, |bytes| {
-            asked += bytes;
-            if asked > PIECE { Err(OverBudget::NoMemory) } else { Ok(()) }
-        });
+        let unpacked = super::decode(
+            &mut headers,
+            packed.slice(..packed.len() - 1),
+            u64::MAX,
+            |bytes| {
+                asked += bytes;
+                if asked > PIECE {
+                    Err(OverBudget::NoMemory)
+                } else {
+                    Ok(())
+                }
+            },
+        );
         assert_eq!(unpacked, Err(DecodeError::Budget(OverBudget::NoMemory)));
         assert_eq!(asked, 2 * PIECE);
     }

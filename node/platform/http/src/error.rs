@@ -1,9 +1,9 @@
 //! Errors of the API: a table of codes for HTTP and gRPC, and their format over HTTP.
 //!
-//! An answer over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client can use them. The
-//! table has each code with its usual status. The texts are Dapr's, because SDKs compare them. Codes that Dapr does not
-//! have are marked as such. Each response has its [`ApiCode`] as an extension, so that the metrics can count codes
-//! without reading bodies.
+//! An answer over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client
+//! can use them. The table has each code with its usual status. The texts are Dapr's, because SDKs
+//! compare them. Codes that Dapr does not have are marked as such. Each response has its
+//! [`ApiCode`] as an extension, so that the metrics can count codes without reading bodies.
 //!
 //! Source: Dapr's reference page "Error codes reference guide".
 
@@ -179,14 +179,16 @@ codes! {
     Overloaded = "ERR_OVERLOADED", SERVICE_UNAVAILABLE, Unavailable;
     /// Not in Dapr: one actor's queue is full. Nothing happened.
     TooManyRequests = "ERR_TOO_MANY_REQUESTS", TOO_MANY_REQUESTS, ResourceExhausted;
-    /// Not in Dapr: something is missing at the moment, for example because a partition is moving. Nothing happened.
+    /// Not in Dapr: something is missing at the moment, for example because a partition is moving.
+    /// Nothing happened.
     Unavailable = "ERR_UNAVAILABLE", SERVICE_UNAVAILABLE, Unavailable;
-    /// Not in Dapr: the request is not possible in the current state, for example deleting an actor inside its own
-    /// turn.
+    /// Not in Dapr: the request is not possible in the current state, for example deleting an actor
+    /// inside its own turn.
     Conflict = "ERR_CONFLICT", CONFLICT, Aborted;
     /// Not in Dapr: another request has used the idempotency key.
     IdempotencyKeyReused = "ERR_IDEMPOTENCY_KEY_REUSED", UNPROCESSABLE_ENTITY, InvalidArgument;
-    /// Not in Dapr: the call with this idempotency key has taken effect, and its answer was too large to keep.
+    /// Not in Dapr: the call with this idempotency key has taken effect, and its answer was too
+    /// large to keep.
     AnswerNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
     /// Not in Dapr: the cluster API has no such resource.
     NotFound = "ERR_NOT_FOUND", NOT_FOUND, NotFound;
@@ -215,13 +217,18 @@ pub struct ApiError {
     pub is_unsent: bool,
 }
 
-/// 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The request has had no effect.
+/// 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The request has
+/// had no effect.
 impl From<OverBudget> for ApiError {
     fn from(over: OverBudget) -> Self {
         if over.is_transient() {
-            Self::new(ApiCode::Overloaded, over.to_string()).retry_after(SOON).unsent(true)
+            Self::new(ApiCode::Overloaded, over.to_string())
+                .retry_after(SOON)
+                .unsent(true)
         } else {
-            Self::bad_request(over).with_status(StatusCode::PAYLOAD_TOO_LARGE).with_grpc(GrpcCode::ResourceExhausted)
+            Self::bad_request(over)
+                .with_status(StatusCode::PAYLOAD_TOO_LARGE)
+                .with_grpc(GrpcCode::ResourceExhausted)
         }
     }
 }
@@ -230,7 +237,15 @@ impl ApiError {
     /// An error with the usual statuses of `code`, and without details.
     pub fn new(code: ApiCode, message: impl Into<Cow<'static, str>>) -> Self {
         let (status, grpc) = (code.status(), code.grpc());
-        Self { status, grpc, code, message: message.into(), details: Vec::new(), retry_after: None, is_unsent: false }
+        Self {
+            status,
+            grpc,
+            code,
+            message: message.into(),
+            details: Vec::new(),
+            retry_after: None,
+            is_unsent: false,
+        }
     }
 
     /// See [`ApiError::is_unsent`].
@@ -270,34 +285,48 @@ impl ApiError {
 
     /// `failed to read request body: …`
     pub fn body_read(why: impl std::fmt::Display) -> Self {
-        Self::new(ApiCode::BodyRead, format!("failed to read request body: {why}"))
+        Self::new(
+            ApiCode::BodyRead,
+            format!("failed to read request body: {why}"),
+        )
     }
 
     /// `failed deserializing HTTP body: …`
     pub fn malformed(why: impl std::fmt::Display) -> Self {
-        Self::new(ApiCode::MalformedRequest, format!("failed deserializing HTTP body: {why}"))
+        Self::new(
+            ApiCode::MalformedRequest,
+            format!("failed deserializing HTTP body: {why}"),
+        )
     }
 
-    /// The error for a body that could not be read: 408 if it was too slow, 503 if there is no memory for it, or else
-    /// the result of `otherwise`.
+    /// The error for a body that could not be read: 408 if it was too slow, 503 if there is no
+    /// memory for it, or else the result of `otherwise`.
     pub fn unread(error: body::Error, otherwise: impl FnOnce(body::Error) -> Self) -> Self {
         match error {
-            body::Error::Silent | body::Error::Slow => {
-                Self::new(ApiCode::RequestTimeout, format!("failed to read request body: {error}"))
-            }
+            body::Error::Silent | body::Error::Slow => Self::new(
+                ApiCode::RequestTimeout,
+                format!("failed to read request body: {error}"),
+            ),
             body::Error::NoMemory(full) => Self::no_memory(full),
-            body::Error::TooLarge | body::Error::Read(_) | body::Error::Aborted(_) => otherwise(error),
+            body::Error::TooLarge | body::Error::Read(_) | body::Error::Aborted(_) => {
+                otherwise(error)
+            }
         }
     }
 
     /// 503 with `Retry-After`: the node has no memory for the body. Nothing was sent to the callee.
     pub fn no_memory(full: BodyMemoryFull) -> Self {
-        Self::new(ApiCode::Overloaded, full.to_string()).retry_after(SOON).unsent(true)
+        Self::new(ApiCode::Overloaded, full.to_string())
+            .retry_after(SOON)
+            .unsent(true)
     }
 
     /// `failed to invoke, id: …, err: …`
     pub fn invoke(id: &str, why: impl std::fmt::Display) -> Self {
-        Self::new(ApiCode::DirectInvoke, format!("failed to invoke, id: {id}, err: {why}"))
+        Self::new(
+            ApiCode::DirectInvoke,
+            format!("failed to invoke, id: {id}, err: {why}"),
+        )
     }
 
     /// The answer over HTTP, with the [`ApiCode`] in its extensions.
@@ -311,15 +340,24 @@ impl ApiError {
             details: Vec<serde_json::Value>,
         }
         let details = self.details.iter().map(ErrorDetail::to_json).collect();
-        let shape = ErrorShape { code: self.code.as_str(), message: &self.message, details };
-        // Strings and JSON values can always be serialized. The fallback only avoids a panic in the code.
+        let shape = ErrorShape {
+            code: self.code.as_str(),
+            message: &self.message,
+            details,
+        };
+        // Strings and JSON values can always be serialized. The fallback only avoids a panic in the
+        // code.
         let json = serde_json::to_vec(&shape).unwrap_or_default();
         let mut response = Response::new(Body::full(json));
         *response.status_mut() = self.status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(after) = self.retry_after {
             let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
-            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds.max(1)));
+            response
+                .headers_mut()
+                .insert(RETRY_AFTER, HeaderValue::from(seconds.max(1)));
         }
         response.extensions_mut().insert(self.code);
         response
@@ -336,14 +374,19 @@ impl From<ApiError> for Response<Body> {
 pub fn text(status: StatusCode, message: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(message));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }
 
 /// An `application/json` answer with status 200.
 pub fn json(bytes: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(bytes));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
@@ -361,7 +404,11 @@ mod tests {
     async fn parts(error: ApiError) -> (StatusCode, http::HeaderMap, serde_json::Value) {
         let (parts, body) = error.into_response().into_parts();
         let bytes = body.collect(1 << 20).await.expect("a full body");
-        (parts.status, parts.headers, serde_json::from_slice(&bytes).expect("JSON"))
+        (
+            parts.status,
+            parts.headers,
+            serde_json::from_slice(&bytes).expect("JSON"),
+        )
     }
 
     #[tokio::test]
@@ -395,13 +442,20 @@ mod tests {
         for other in [body::Error::TooLarge, body::Error::Aborted("gone".into())] {
             assert_eq!(code(other), ApiCode::MalformedRequest);
         }
-        assert_eq!(ApiCode::RequestTimeout.status(), StatusCode::REQUEST_TIMEOUT);
+        assert_eq!(
+            ApiCode::RequestTimeout.status(),
+            StatusCode::REQUEST_TIMEOUT
+        );
     }
 
     #[test]
     fn the_answer_carries_its_code_for_the_metrics() {
-        let response = ApiError::new(ApiCode::ActorStackDepth, "maximum stack depth exceeded").into_response();
-        assert_eq!(response.extensions().get::<ApiCode>(), Some(&ApiCode::ActorStackDepth));
+        let response =
+            ApiError::new(ApiCode::ActorStackDepth, "maximum stack depth exceeded").into_response();
+        assert_eq!(
+            response.extensions().get::<ApiCode>(),
+            Some(&ApiCode::ActorStackDepth)
+        );
     }
 
     #[test]

@@ -15,7 +15,8 @@ pub enum UnescapeError {
     Utf8(String),
 }
 
-/// Decodes a query component: `%XX` is a byte, `+` a space. Refuses malformed escapes and what is not UTF-8.
+/// Decodes a query component: `%XX` is a byte, `+` a space. Refuses malformed escapes and what is
+/// not UTF-8.
 ///
 /// # Errors
 ///
@@ -34,7 +35,10 @@ pub fn path_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
 }
 
 fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError> {
-    if !text.bytes().any(|byte| byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space)) {
+    if !text
+        .bytes()
+        .any(|byte| byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space))
+    {
         return Ok(Cow::Borrowed(text));
     }
     let bytes = percent_decode(text.as_bytes(), plus)?;
@@ -60,20 +64,28 @@ pub enum PlusMeaning {
 /// [`UnescapeError::Escape`] for the first malformed escape.
 pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, UnescapeError> {
     // The library lets malformed escapes pass. Go, and so Dapr, does not.
-    if let Some(at) = (0..text.len()).find(|&at| text[at] == b'%' && !starts_with_escape(&text[at..])) {
+    if let Some(at) =
+        (0..text.len()).find(|&at| text[at] == b'%' && !starts_with_escape(&text[at..]))
+    {
         let wrong = &text[at..text.len().min(at + 3)];
-        return Err(UnescapeError::Escape(String::from_utf8_lossy(wrong).into_owned()));
+        return Err(UnescapeError::Escape(
+            String::from_utf8_lossy(wrong).into_owned(),
+        ));
     }
     let text: Cow<'_, [u8]> = match plus {
-        PlusMeaning::Space => text.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect(),
+        PlusMeaning::Space => text
+            .iter()
+            .map(|&byte| if byte == b'+' { b' ' } else { byte })
+            .collect(),
         PlusMeaning::Itself => Cow::Borrowed(text),
     };
     let decoded: Cow<'_, [u8]> = percent_encoding::percent_decode(&text).into();
     Ok(decoded.into_owned())
 }
 
-/// Escapes the bytes of a path with its query that Go accepts and [`http::Uri`] refuses: `<`, `>`, a backtick in the path,
-/// `"` in the query, and bytes that are not UTF-8. All other bytes stay as they are.
+/// Escapes the bytes of a path with its query that Go accepts and [`http::Uri`] refuses: `<`, `>`,
+/// a backtick in the path, `"` in the query, and bytes that are not UTF-8. All other bytes stay as
+/// they are.
 pub fn escape_target(target: &[u8]) -> String {
     let mut escaped = String::with_capacity(target.len());
     let mut is_query = false;
@@ -88,7 +100,13 @@ pub fn escape_target(target: &[u8]) -> String {
                 _ => escaped.push(letter),
             }
         }
-        escaped.extend(chunk.invalid().iter().copied().map(percent_encoding::percent_encode_byte));
+        escaped.extend(
+            chunk
+                .invalid()
+                .iter()
+                .copied()
+                .map(percent_encoding::percent_encode_byte),
+        );
     }
     escaped
 }
@@ -103,8 +121,8 @@ pub fn starts_with_escape(text: &[u8]) -> bool {
     matches!(text, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
 }
 
-/// Cleans an absolute path: one slash between segments, no `.` or `..`. Keeps a trailing slash. Does not copy a clean
-/// path.
+/// Cleans an absolute path: one slash between segments, no `.` or `..`. Keeps a trailing slash.
+/// Does not copy a clean path.
 pub fn clean(path: &str) -> Cow<'_, str> {
     if path.starts_with('/') && !path.contains("//") && !path.contains("/.") {
         return Cow::Borrowed(path);

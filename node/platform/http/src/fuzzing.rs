@@ -1,3 +1,4 @@
-//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
+//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import
+//! them from here.
 
 pub use crate::server::upgrade::{FRAME, FRAME_HEAD, frames, offers_h2c, opening_length};

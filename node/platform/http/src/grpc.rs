@@ -21,5 +21,8 @@ pub use tonic::Code;
 
 /// JSON text as the API sends it: a `BytesValue` in an `Any`.
 pub fn packed(json: &[u8]) -> Any {
-    Any { type_url: "type.googleapis.com/google.protobuf.BytesValue".to_owned(), value: json.to_vec().encode_to_vec() }
+    Any {
+        type_url: "type.googleapis.com/google.protobuf.BytesValue".to_owned(),
+        value: json.to_vec().encode_to_vec(),
+    }
 }

@@ -1,7 +1,7 @@
 //! Headers that nodes use among themselves for an invocation. Callers and HTTP apps never see them.
 //!
-//! Between nodes, an invocation is always an HTTP request. If the caller or the app speaks gRPC, these headers hold
-//! what HTTP cannot express.
+//! Between nodes, an invocation is always an HTTP request. If the caller or the app speaks gRPC,
+//! these headers hold what HTTP cannot express.
 
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Uri};
@@ -26,13 +26,15 @@ pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
 /// In an actor call of the ingress: the methods that take events are closed to it.
 pub const CLOSED: HeaderName = HeaderName::from_static("callboard-closed");
 
-/// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app gets it.
+/// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app
+/// gets it.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idempotency-key");
 
 /// The type of a typed message, as callers over HTTP see it.
 pub const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
-/// Adds the headers that a request to an app's node needs. `method`: only if it differs from the decoded path.
+/// Adds the headers that a request to an app's node needs. `method`: only if it differs from the
+/// decoded path.
 pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
     if let Some(Ok(method)) = method.map(HeaderValue::from_bytes) {
         request.headers_mut().insert(METHOD, method);
@@ -52,19 +54,31 @@ pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
 pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> {
     match headers.get(&METHOD) {
         Some(method) => Ok(method.as_bytes().to_vec()),
-        None => percent_decode(uri.path().trim_start_matches('/').as_bytes(), PlusMeaning::Itself),
+        None => percent_decode(
+            uri.path().trim_start_matches('/').as_bytes(),
+            PlusMeaning::Itself,
+        ),
     }
 }
 
 /// Removes all of these headers.
 pub fn strip(headers: &mut HeaderMap) {
-    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, OPENED, CLOSED, IDEMPOTENCY_KEY] {
+    for name in [
+        METHOD,
+        TYPE_URL,
+        STATUS,
+        PROXIED,
+        AT_ONCE,
+        OPENED,
+        CLOSED,
+        IDEMPOTENCY_KEY,
+    ] {
         headers.remove(name);
     }
 }
 
-/// Prepares an answer for a caller over HTTP: removes all of these headers. If a gRPC app has answered with a typed
-/// message, the content type becomes protobuf.
+/// Prepares an answer for a caller over HTTP: removes all of these headers. If a gRPC app has
+/// answered with a typed message, the content type becomes protobuf.
 pub fn show_type(headers: &mut HeaderMap) {
     if headers.contains_key(TYPE_URL) {
         headers.insert(CONTENT_TYPE, PROTOBUF);
@@ -72,6 +86,7 @@ pub fn show_type(headers: &mut HeaderMap) {
     strip(headers);
 }
 
-/// The type URL of a request's data. The gRPC API stores it in the request's extensions, and [`add`] writes the header.
+/// The type URL of a request's data. The gRPC API stores it in the request's extensions, and
+/// [`add`] writes the header.
 #[derive(Debug, Clone)]
 pub struct TypeUrl(pub String);

@@ -1,7 +1,8 @@
-//! The parts of HTTP that all other crates use: bodies, errors, escaping, a server, a client, and gRPC on top of them.
+//! The parts of HTTP that all other crates use: bodies, errors, escaping, a server, a client, and
+//! gRPC on top of them.
 //!
-//! A [`client`] always says whether a failed request may have reached its server. The retries of the crates above depend
-//! on that.
+//! A [`client`] always says whether a failed request may have reached its server. The retries of
+//! the crates above depend on that.
 //!
 //! # Guarantees
 //!

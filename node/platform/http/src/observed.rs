@@ -1,4 +1,5 @@
-//! Bodies that are observed while they are read. The metrics need this, because they count the end of an answer.
+//! Bodies that are observed while they are read. The metrics need this, because they count the end
+//! of an answer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,13 +18,17 @@ struct ObservedBody<F> {
 }
 
 impl Body {
-    /// Calls `observe` with everything that is read, and drops it together with the body: at its end, or when the
-    /// reader has left. A body in memory stays as it is, and `observe` is dropped at once.
+    /// Calls `observe` with everything that is read, and drops it together with the body: at its
+    /// end, or when the reader has left. A body in memory stays as it is, and `observe` is dropped
+    /// at once.
     #[must_use]
     pub fn observed(self, observe: impl FnMut(ReadFrame<'_>) + Send + Unpin + 'static) -> Self {
         match self.length_in_memory() {
             Some(_) => self,
-            None => Self::stream(ObservedBody { body: self, observe }),
+            None => Self::stream(ObservedBody {
+                body: self,
+                observe,
+            }),
         }
     }
 
@@ -40,7 +45,10 @@ impl<F: FnMut(ReadFrame<'_>) + Unpin> HttpBody for ObservedBody<F> {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let this = self.get_mut();
         let frame = std::task::ready!(Pin::new(&mut this.body).poll_frame(cx));
         (this.observe)(frame.as_ref());
@@ -77,10 +85,16 @@ mod tests {
         let mut body = observed(body);
         sender.send(Ok(Bytes::from_static(b"abc"))).await.unwrap();
         assert_eq!(body.next_chunk().await.unwrap().unwrap(), "abc");
-        assert_eq!((seen.load(Ordering::SeqCst), Arc::strong_count(&seen)), (3, 2));
+        assert_eq!(
+            (seen.load(Ordering::SeqCst), Arc::strong_count(&seen)),
+            (3, 2)
+        );
         drop(body);
         assert_eq!(Arc::strong_count(&seen), 1);
         let whole = observed(Body::full("abc"));
-        assert_eq!((whole.as_full().unwrap().len(), Arc::strong_count(&seen)), (3, 1));
+        assert_eq!(
+            (whole.as_full().unwrap().len(), Arc::strong_count(&seen)),
+            (3, 1)
+        );
     }
 }

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use callboard_base::shares::FairPermit;
 use tokio::sync::Notify;
 
-/// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it ends.
+/// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it
+/// ends.
 #[derive(Debug)]
 pub struct OpenCounter {
     open: AtomicUsize,
@@ -24,13 +25,20 @@ pub struct OpenCount {
 impl OpenCounter {
     /// A counter at 0 that allows `most` at a time.
     pub fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { open: AtomicUsize::new(0), most, none_left: Notify::new() })
+        Arc::new(Self {
+            open: AtomicUsize::new(0),
+            most,
+            none_left: Notify::new(),
+        })
     }
 
     /// Counts one more. `None` if the limit is reached.
     pub fn take(self: &Arc<Self>) -> Option<OpenCount> {
         if self.open.fetch_add(1, Ordering::AcqRel) < self.most {
-            return Some(OpenCount { counter: self.clone(), _permit: None });
+            return Some(OpenCount {
+                counter: self.clone(),
+                _permit: None,
+            });
         }
         self.release();
         None

@@ -1,7 +1,8 @@
 //! Looks for headers that few requests have.
 //!
-//! Each actor call asks for more than a dozen of them. A [`HeaderMap`] hashes the name each time, byte by byte. It is
-//! cheaper to compare the name with the few names of the request, because most of them have another length.
+//! Each actor call asks for more than a dozen of them. A [`HeaderMap`] hashes the name each time,
+//! byte by byte. It is cheaper to compare the name with the few names of the request, because most
+//! of them have another length.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -29,12 +30,20 @@ impl RareHeaders for HeaderMap {
 
     #[inline]
     fn get_rare(&self, name: &HeaderName) -> Option<&HeaderValue> {
-        if self.has_rare(name) { self.get(name) } else { None }
+        if self.has_rare(name) {
+            self.get(name)
+        } else {
+            None
+        }
     }
 
     #[inline]
     fn remove_rare(&mut self, name: &HeaderName) -> Option<HeaderValue> {
-        if self.has_rare(name) { self.remove(name) } else { None }
+        if self.has_rare(name) {
+            self.remove(name)
+        } else {
+            None
+        }
     }
 }
 

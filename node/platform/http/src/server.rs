@@ -1,20 +1,23 @@
 //! The HTTP server that all APIs of the node use.
 //!
-//! Each connection has one task. The first bytes show whether the client speaks HTTP/1.1 or HTTP/2 without TLS. An
-//! HTTP/1.1 client may also ask for HTTP/2 with `Upgrade: h2c` (`upgrade`).
+//! Each connection has one task. The first bytes show whether the client speaks HTTP/1.1 or HTTP/2
+//! without TLS. An HTTP/1.1 client may also ask for HTTP/2 with `Upgrade: h2c` (`upgrade`).
 //!
-//! There are limits for the number of connections (503 above it), the size of a request's head (431 above it), the time
-//! in which a head must arrive, and the time that a connection may be idle. The handler decides how long an answer may
-//! take: during a request, a connection is cut only if its client does not read. If an HTTP/2 client does not read one
-//! of its answers, only this one ends (`unread`). Compressed headers are measured before they are decoded
-//! (`header_guard`). Over HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
+//! There are limits for the number of connections (503 above it), the size of a request's head (431
+//! above it), the time in which a head must arrive, and the time that a connection may be idle. The
+//! handler decides how long an answer may take: during a request, a connection is cut only if its
+//! client does not read. If an HTTP/2 client does not read one of its answers, only this one ends
+//! (`unread`). Compressed headers are measured before they are decoded (`header_guard`). Over
+//! HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
-//! A server that has as many connections as it may closes idle ones before it refuses a client (`table`).
+//! A server that has as many connections as it may closes idle ones before it refuses a client
+//! (`table`).
 //!
-//! When the server closes, it accepts no more connections, waits for the requests in flight, and cuts the rest after
-//! the grace period.
+//! When the server closes, it accepts no more connections, waits for the requests in flight, and
+//! cuts the rest after the grace period.
 //!
-//! Sources: RFC 9110 (HTTP), RFC 9112 (HTTP/1.1), and RFC 9113, section 3.3 (HTTP/2 with prior knowledge).
+//! Sources: RFC 9110 (HTTP), RFC 9112 (HTTP/1.1), and RFC 9113, section 3.3 (HTTP/2 with prior
+//! knowledge).
 
 mod activity;
 mod connection;
@@ -56,8 +59,8 @@ pub struct HttpServer {
     shared: Arc<ServerShared>,
 }
 
-/// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit, and at most this
-/// many. Further ones are just closed.
+/// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit,
+/// and at most this many. Further ones are just closed.
 const REFUSALS: usize = 64;
 /// How long such an answer may take.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
@@ -73,15 +76,33 @@ impl HttpServer {
         Self::in_group(tasks, protocols, limits, &PortGroup::default())
     }
 
-    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows from them.
-    pub fn in_group(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits, group: &PortGroup) -> Self {
+    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows
+    /// from them.
+    pub fn in_group(
+        tasks: Tasks,
+        protocols: ServerProtocols,
+        limits: ServerLimits,
+        group: &PortGroup,
+    ) -> Self {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
         let table = ConnectionTable::in_group(limits.connections, group);
         let connections = OpenCounter::new(usize::MAX);
         let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
         let streams = OpenCounter::new(connection::STREAMS as usize);
-        let shared = ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals, streams };
-        Self { shared: Arc::new(shared) }
+        let shared = ServerShared {
+            tasks,
+            limits,
+            protocols,
+            closing,
+            cut,
+            table,
+            connections,
+            refusals,
+            streams,
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
     }
 
     /// Accepts connections on `listener` until the server closes.
@@ -111,12 +132,19 @@ impl HttpServer {
         acceptor: TlsAcceptor,
         handler: H,
     ) -> io::Result<()> {
-        self.accept_on(name, TlsListener { listener: listener.into().start()?, acceptor }, handler);
+        self.accept_on(
+            name,
+            TlsListener {
+                listener: listener.into().start()?,
+                acceptor,
+            },
+            handler,
+        );
         Ok(())
     }
 
-    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler decides what an
-    /// [exposed](ConnectionTransport::Exposed) connection may do.
+    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler
+    /// decides what an [exposed](ConnectionTransport::Exposed) connection may do.
     ///
     /// # Errors
     ///
@@ -128,8 +156,13 @@ impl HttpServer {
         acceptor: Option<&TlsAcceptor>,
         handler: H,
     ) -> io::Result<()> {
-        let Some(acceptor) = acceptor.cloned() else { return self.serve(name, listener, handler) };
-        let listener = TlsListener { listener: listener.into().start()?, acceptor };
+        let Some(acceptor) = acceptor.cloned() else {
+            return self.serve(name, listener, handler);
+        };
+        let listener = TlsListener {
+            listener: listener.into().start()?,
+            acceptor,
+        };
         self.accept_on(name, OptionalTlsListener(listener), handler);
         Ok(())
     }
@@ -150,8 +183,8 @@ impl HttpServer {
         Ok(())
     }
 
-    /// Accepts connections until the server closes or this future is dropped: for a port that may end before its node.
-    /// With an `acceptor`, the port takes only TLS.
+    /// Accepts connections until the server closes or this future is dropped: for a port that may
+    /// end before its node. With an `acceptor`, the port takes only TLS.
     ///
     /// # Errors
     ///
@@ -164,7 +197,11 @@ impl HttpServer {
     ) -> io::Result<()> {
         let listener = listener.start()?;
         match acceptor {
-            Some(acceptor) => self.shared.accept_until_closed(TlsListener { listener, acceptor }, handler).await,
+            Some(acceptor) => {
+                self.shared
+                    .accept_until_closed(TlsListener { listener, acceptor }, handler)
+                    .await
+            }
             None => self.shared.accept_until_closed(listener, handler).await,
         }
         Ok(())
@@ -175,29 +212,44 @@ impl HttpServer {
         self.shared.connections.count()
     }
 
-    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many connections were
-    /// cut during a request.
+    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how
+    /// many connections were cut during a request.
     pub async fn close(&self, grace: Duration) -> usize {
         self.shared.closing.cancel();
         let ended = tokio::time::timeout(grace, self.shared.connections.ended()).await;
-        let left = if ended.is_ok() { 0 } else { self.shared.table.busy() };
+        let left = if ended.is_ok() {
+            0
+        } else {
+            self.shared.table.busy()
+        };
         self.shared.cut.cancel();
         left
     }
 
-    fn accept_on<L: AcceptConnections, H: RequestHandler>(&self, name: &'static str, listener: L, handler: H) {
+    fn accept_on<L: AcceptConnections, H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: L,
+        handler: H,
+    ) {
         let shared = self.shared.clone();
-        self.shared.tasks.spawn(TaskKind::Service, name, async move {
-            shared.accept_until_closed(listener, handler).await;
-            // A service task that ends before the node counts as failed, so wait.
-            shared.tasks.stopping().await;
-            shared.cut.cancel();
-        });
+        self.shared
+            .tasks
+            .spawn(TaskKind::Service, name, async move {
+                shared.accept_until_closed(listener, handler).await;
+                // A service task that ends before the node counts as failed, so wait.
+                shared.tasks.stopping().await;
+                shared.cut.cancel();
+            });
     }
 }
 
 impl ServerShared {
-    async fn accept_until_closed<L: AcceptConnections, H: RequestHandler>(self: &Arc<Self>, listener: L, handler: H) {
+    async fn accept_until_closed<L: AcceptConnections, H: RequestHandler>(
+        self: &Arc<Self>,
+        listener: L,
+        handler: H,
+    ) {
         tokio::select! {
             biased;
             () = self.closing.cancelled() => {}
@@ -206,7 +258,11 @@ impl ServerShared {
         }
     }
 
-    async fn accept_all<L: AcceptConnections, H: RequestHandler>(self: &Arc<Self>, listener: &L, handler: &H) {
+    async fn accept_all<L: AcceptConnections, H: RequestHandler>(
+        self: &Arc<Self>,
+        listener: &L,
+        handler: &H,
+    ) {
         loop {
             match listener.next().await {
                 Ok((stream, client)) => {
@@ -235,15 +291,16 @@ impl ServerShared {
             None => {
                 // If there are too many refusals as well, just close the connection.
                 if let Some(counted) = self.refusals.take() {
-                    self.tasks.spawn(TaskKind::Work, "refusal", refuse(stream, counted));
+                    self.tasks
+                        .spawn(TaskKind::Work, "refusal", refuse(stream, counted));
                 }
             }
         }
     }
 }
 
-/// Answers that there are too many connections. Reads first, because closing a socket with unread data would discard
-/// the answer.
+/// Answers that there are too many connections. Reads first, because closing a socket with unread
+/// data would discard the answer.
 async fn refuse<S: ServerStream>(mut stream: S, _counted: OpenCount) {
     let answered = async {
         let mut request = [0; 4096];

@@ -1,10 +1,12 @@
 //! Refuses requests that a web page of another site sends from a browser on this machine.
 //!
-//! Such a page can reach a node on this machine even if the node's port is closed to other machines. Browsers say where
-//! the page comes from. If the page's own name resolves to this machine (DNS rebinding), the `Host` header shows it.
+//! Such a page can reach a node on this machine even if the node's port is closed to other
+//! machines. Browsers say where the page comes from. If the page's own name resolves to this
+//! machine (DNS rebinding), the `Host` header shows it.
 //!
-//! Requests from a reverse proxy are allowed: the proxy must check them. A page of another site cannot add
-//! `X-Forwarded-` headers without a preflight request. With DNS rebinding it can, but `Host` then has the node's port.
+//! Requests from a reverse proxy are allowed: the proxy must check them. A page of another site
+//! cannot add `X-Forwarded-` headers without a preflight request. With DNS rebinding it can, but
+//! `Host` then has the node's port.
 //!
 //! Sources: RFC 6454 (`Origin`), and W3C's "Fetch Metadata Request Headers" (`Sec-Fetch-*`).
 
@@ -18,8 +20,12 @@ use crate::rare_headers::RareHeaders;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Names of the machine inside its containers.
-const OF_CONTAINERS: [&str; 4] =
-    ["host.docker.internal", "gateway.docker.internal", "host.containers.internal", "kubernetes.docker.internal"];
+const OF_CONTAINERS: [&str; 4] = [
+    "host.docker.internal",
+    "gateway.docker.internal",
+    "host.containers.internal",
+    "kubernetes.docker.internal",
+];
 
 /// Whether a page of another site may link to the requested resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,49 +47,72 @@ pub struct SiteRules {
 }
 
 impl SiteRules {
-    /// Takes `--allowed-origins`, `--allowed-hosts` and the node's own ports. `*` in a list allows all.
+    /// Takes `--allowed-origins`, `--allowed-hosts` and the node's own ports. `*` in a list allows
+    /// all.
     pub fn new(origins: &[String], hosts: &[String], ports: Vec<u16>) -> Self {
-        let small = |texts: &[String]| texts.iter().map(|text| text.trim().to_ascii_lowercase()).collect();
-        Self { origins: small(origins), hosts: small(hosts), ports }
+        let small = |texts: &[String]| {
+            texts
+                .iter()
+                .map(|text| text.trim().to_ascii_lowercase())
+                .collect()
+        };
+        Self {
+            origins: small(origins),
+            hosts: small(hosts),
+            ports,
+        }
     }
 
     /// Why the request is refused. `None` if it is allowed.
     pub fn refusal(&self, client: IpAddr, head: &Parts, link: LinkUse) -> Option<String> {
         let headers = &head.headers;
-        let is_preflight = head.method == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+        let is_preflight =
+            head.method == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
         if is_preflight && link == LinkUse::Allowed {
-            // The node's own CORS rules answer this preflight request. A preflight request for an app is checked below,
-            // because the app would answer it, and might allow every page.
+            // The node's own CORS rules answer this preflight request. A preflight request for an
+            // app is checked below, because the app would answer it, and might allow every page.
             return None;
         }
         let asked = host_of(head);
-        let foreign = asked.as_ref().filter(|(host, _)| !self.admits_host(host, head));
-        let is_forwarded = headers.keys().any(|name| *name == FORWARDED || name.as_str().starts_with("x-forwarded-"));
+        let foreign = asked
+            .as_ref()
+            .filter(|(host, _)| !self.admits_host(host, head));
+        let is_forwarded = headers
+            .keys()
+            .any(|name| *name == FORWARDED || name.as_str().starts_with("x-forwarded-"));
         if is_forwarded && foreign.is_none_or(|(_, port)| !self.ports.contains(port)) {
             return None;
         }
         let host = asked.as_ref().map(|(host, _)| *host);
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        let site = headers.get_rare(&FETCH_SITE).and_then(|value| value.to_str().ok());
-        // The browser sent the request to a server of the page's own site, and that server has forwarded it.
+        let site = headers
+            .get_rare(&FETCH_SITE)
+            .and_then(|value| value.to_str().ok());
+        // The browser sent the request to a server of the page's own site, and that server has
+        // forwarded it.
         let is_passed_on = foreign.is_none() && matches!(site, Some("same-origin" | "same-site"));
         if let Some(origin) = headers.get(ORIGIN).filter(|_| !is_passed_on) {
             let origin = origin.to_str().unwrap_or_default();
             if !self.admits_origin(origin, host) {
-                return Some(format!("a web page of {origin} may not use this node; --allowed-origins can allow it"));
+                return Some(format!(
+                    "a web page of {origin} may not use this node; --allowed-origins can allow it"
+                ));
             }
         } else if site == Some("cross-site") {
             // If the user follows a link, the other site cannot read the answer.
             let is_link = link == LinkUse::Allowed
                 && head.method == Method::GET
-                && (text("sec-fetch-dest"), text("sec-fetch-user")) == (Some("document"), Some("?1"));
+                && (text("sec-fetch-dest"), text("sec-fetch-user"))
+                    == (Some("document"), Some("?1"));
             // Requests for images and scripts name their page only in `Referer`.
             if !is_link && !self.admits_origin(text("referer").unwrap_or_default(), host) {
                 return Some("a web page of another site may not use this node".to_owned());
             }
         }
         let (host, _) = foreign.filter(|_| client.is_loopback())?;
-        Some(format!("{host} is no name of this machine; --allowed-hosts can allow it"))
+        Some(format!(
+            "{host} is no name of this machine; --allowed-hosts can allow it"
+        ))
     }
 
     /// `asked`: the host that the request is for. Pages of this host are allowed.
@@ -92,9 +121,14 @@ impl SiteRules {
         if is_listed(&self.origins, &origin) {
             return true;
         }
-        let Ok(url) = origin.parse::<Uri>() else { return false };
-        let origin =
-            format!("{}://{}", url.scheme_str().unwrap_or_default(), url.authority().map_or("", |at| at.as_str()));
+        let Ok(url) = origin.parse::<Uri>() else {
+            return false;
+        };
+        let origin = format!(
+            "{}://{}",
+            url.scheme_str().unwrap_or_default(),
+            url.authority().map_or("", |at| at.as_str())
+        );
         let host = url.host().unwrap_or_default();
         is_listed(&self.origins, &origin)
             || asked.is_some_and(|asked| asked.eq_ignore_ascii_case(host))
@@ -110,9 +144,11 @@ impl SiteRules {
         let host = host.to_ascii_lowercase();
         let name = bare(&host);
         if let Ok(address) = name.parse::<IpAddr>() {
-            // 0.0.0.0 is this machine, too, but browsers may not say which page sends such a request.
+            // 0.0.0.0 is this machine, too, but browsers may not say which page sends such a
+            // request.
             let agent = head.headers.get(USER_AGENT);
-            return !address.is_unspecified() || agent.is_none_or(|agent| !agent.as_bytes().starts_with(b"Mozilla/"));
+            return !address.is_unspecified()
+                || agent.is_none_or(|agent| !agent.as_bytes().starts_with(b"Mozilla/"));
         }
         // A name without a dot is no public site: it belongs to this machine or its network.
         !name.contains('.')
@@ -124,7 +160,9 @@ impl SiteRules {
 }
 
 fn is_listed(allowed: &[String], name: &str) -> bool {
-    allowed.iter().any(|allowed| allowed == "*" || allowed == name)
+    allowed
+        .iter()
+        .any(|allowed| allowed == "*" || allowed == name)
 }
 
 /// The host and port that the request is for.
@@ -133,7 +171,10 @@ fn host_of(head: &Parts) -> Option<(&str, u16)> {
         Some(authority) => authority.as_str(),
         None => head.headers.get(HOST)?.to_str().ok()?,
     };
-    let (name, port) = match given.rsplit_once(':').map(|(name, port)| (name, port.parse())) {
+    let (name, port) = match given
+        .rsplit_once(':')
+        .map(|(name, port)| (name, port.parse()))
+    {
         Some((name, Ok(port))) => (name, port),
         Some((_, Err(_))) | None => (given, 80),
     };
@@ -142,14 +183,20 @@ fn host_of(head: &Parts) -> Option<(&str, u16)> {
 
 /// The host without the brackets of an IPv6 address and the last dot of a full name.
 fn bare(host: &str) -> &str {
-    host.trim_start_matches('[').trim_end_matches(']').trim_end_matches('.')
+    host.trim_start_matches('[')
+        .trim_end_matches(']')
+        .trim_end_matches('.')
 }
 
 fn is_this_machine(name: &str) -> bool {
-    name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    name.parse::<IpAddr>()
+        .is_ok_and(|address| address.is_loopback())
         || name == "localhost"
         || name.ends_with(".localhost")
-        || rustix::system::uname().nodename().to_string_lossy().eq_ignore_ascii_case(name)
+        || rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .eq_ignore_ascii_case(name)
 }
 
 fn address_in_hosts_file(name: &str) -> Option<IpAddr> {
@@ -157,7 +204,9 @@ fn address_in_hosts_file(name: &str) -> Option<IpAddr> {
     text.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
         let address = words.next()?.parse().ok()?;
-        words.any(|known| known.eq_ignore_ascii_case(name)).then_some(address)
+        words
+            .any(|known| known.eq_ignore_ascii_case(name))
+            .then_some(address)
     })
 }
 
@@ -171,7 +220,12 @@ mod tests {
         refusal(rules, method, headers, LinkUse::Allowed).is_some()
     }
 
-    fn refusal(rules: &SiteRules, method: &str, headers: &[(&str, &str)], link: LinkUse) -> Option<String> {
+    fn refusal(
+        rules: &SiteRules,
+        method: &str,
+        headers: &[(&str, &str)],
+        link: LinkUse,
+    ) -> Option<String> {
         let mut request = Request::builder().method(method).uri("/v1.0/state/s");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -180,13 +234,20 @@ mod tests {
         rules.refusal(IpAddr::from([127, 0, 0, 1]), &head, link)
     }
 
-    const LINK: [(&str, &str); 3] =
-        [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document"), ("sec-fetch-user", "?1")];
+    const LINK: [(&str, &str); 3] = [
+        ("sec-fetch-site", "cross-site"),
+        ("sec-fetch-dest", "document"),
+        ("sec-fetch-user", "?1"),
+    ];
 
     #[test]
     fn pages_of_other_sites_are_refused_and_programs_notice_nothing() {
         let usual = SiteRules::new(&[], &[], vec![3_500]);
-        let allowing = SiteRules::new(&["https://shop.example".to_owned()], &["node.example".to_owned()], vec![3_500]);
+        let allowing = SiteRules::new(
+            &["https://shop.example".to_owned()],
+            &["node.example".to_owned()],
+            vec![3_500],
+        );
         for (headers, is_refused) in [
             (&[("host", "localhost:3500")][..], false),
             (&[("host", "127.0.0.1:3500")], false),
@@ -194,36 +255,126 @@ mod tests {
             (&[("host", "sidecar:3500")], false),
             (&[("host", "host.docker.internal:3500")], false),
             (&[("host", "evil.example:3500")], true),
-            (&[("host", "shop.example"), ("x-forwarded-for", "1.2.3.4")], false),
-            (&[("host", "localhost:3500"), ("origin", "https://shop.example"), ("x-forwarded-for", "1.2.3.4")], false),
-            (&[("host", "evil.example:3500"), ("x-forwarded-for", "1.2.3.4")], true),
+            (
+                &[("host", "shop.example"), ("x-forwarded-for", "1.2.3.4")],
+                false,
+            ),
+            (
+                &[
+                    ("host", "localhost:3500"),
+                    ("origin", "https://shop.example"),
+                    ("x-forwarded-for", "1.2.3.4"),
+                ],
+                false,
+            ),
+            (
+                &[
+                    ("host", "evil.example:3500"),
+                    ("x-forwarded-for", "1.2.3.4"),
+                ],
+                true,
+            ),
             (&[("host", "0.0.0.0:3500")], false),
-            (&[("host", "0.0.0.0:3500"), ("user-agent", "Mozilla/5.0")], true),
-            (&[("host", "localhost"), ("origin", "http://localhost:8080")], false),
-            (&[("host", "localhost"), ("origin", "https://evil.example")], true),
-            (&[("host", "localhost"), ("origin", "https://shop.example"), ("sec-fetch-site", "same-origin")], false),
-            (&[("host", "shop.example"), ("origin", "https://shop.example"), ("sec-fetch-site", "same-origin")], true),
+            (
+                &[("host", "0.0.0.0:3500"), ("user-agent", "Mozilla/5.0")],
+                true,
+            ),
+            (
+                &[("host", "localhost"), ("origin", "http://localhost:8080")],
+                false,
+            ),
+            (
+                &[("host", "localhost"), ("origin", "https://evil.example")],
+                true,
+            ),
+            (
+                &[
+                    ("host", "localhost"),
+                    ("origin", "https://shop.example"),
+                    ("sec-fetch-site", "same-origin"),
+                ],
+                false,
+            ),
+            (
+                &[
+                    ("host", "shop.example"),
+                    ("origin", "https://shop.example"),
+                    ("sec-fetch-site", "same-origin"),
+                ],
+                true,
+            ),
             (&[("host", "localhost"), ("origin", "null")], true),
-            (&[("host", "localhost"), ("origin", "http://192.0.2.7")], true),
-            (&[("host", "192.0.2.7:3500"), ("origin", "http://192.0.2.7:3500")], false),
-            (&[("host", "evil.example"), ("origin", "http://evil.example")], true),
-            (&[("host", "localhost"), ("sec-fetch-site", "cross-site")], true),
-            (&[("host", "localhost"), ("sec-fetch-site", "cross-site"), ("referer", "http://127.0.0.1:5173/a")], false),
-            (&[("host", "localhost"), ("sec-fetch-site", "cross-site"), ("referer", "http://evil.example/a")], true),
-            (&[("host", "localhost"), ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "iframe")], true),
+            (
+                &[("host", "localhost"), ("origin", "http://192.0.2.7")],
+                true,
+            ),
+            (
+                &[
+                    ("host", "192.0.2.7:3500"),
+                    ("origin", "http://192.0.2.7:3500"),
+                ],
+                false,
+            ),
+            (
+                &[("host", "evil.example"), ("origin", "http://evil.example")],
+                true,
+            ),
+            (
+                &[("host", "localhost"), ("sec-fetch-site", "cross-site")],
+                true,
+            ),
+            (
+                &[
+                    ("host", "localhost"),
+                    ("sec-fetch-site", "cross-site"),
+                    ("referer", "http://127.0.0.1:5173/a"),
+                ],
+                false,
+            ),
+            (
+                &[
+                    ("host", "localhost"),
+                    ("sec-fetch-site", "cross-site"),
+                    ("referer", "http://evil.example/a"),
+                ],
+                true,
+            ),
+            (
+                &[
+                    ("host", "localhost"),
+                    ("sec-fetch-site", "cross-site"),
+                    ("sec-fetch-dest", "iframe"),
+                ],
+                true,
+            ),
             (&LINK, false),
-            (&[("host", "localhost"), ("sec-fetch-site", "same-origin")], false),
+            (
+                &[("host", "localhost"), ("sec-fetch-site", "same-origin")],
+                false,
+            ),
         ] {
             assert_eq!(refused(&usual, "GET", headers), is_refused, "{headers:?}");
         }
         assert!(refused(&usual, "POST", &LINK));
         // Otherwise an app that allows every page would answer the preflight request.
-        let preflight =
-            [("host", "localhost"), ("origin", "https://evil.example"), ("access-control-request-method", "POST")];
-        let of_app = |rules: &SiteRules| refusal(rules, "OPTIONS", &preflight, LinkUse::Refused).is_some();
+        let preflight = [
+            ("host", "localhost"),
+            ("origin", "https://evil.example"),
+            ("access-control-request-method", "POST"),
+        ];
+        let of_app =
+            |rules: &SiteRules| refusal(rules, "OPTIONS", &preflight, LinkUse::Refused).is_some();
         assert!(of_app(&usual) && of_app(&allowing) && !refused(&usual, "OPTIONS", &preflight));
         let allows_files = SiteRules::new(&["null".to_owned()], &[], vec![3_500]);
-        assert!(!refused(&allows_files, "POST", &[("host", "localhost"), ("origin", "null")]));
-        assert!(!refused(&allowing, "POST", &[("host", "node.example"), ("origin", "https://shop.example")]));
+        assert!(!refused(
+            &allows_files,
+            "POST",
+            &[("host", "localhost"), ("origin", "null")]
+        ));
+        assert!(!refused(
+            &allowing,
+            "POST",
+            &[("host", "node.example"), ("origin", "https://shop.example")]
+        ));
     }
 }

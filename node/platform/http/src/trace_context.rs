@@ -1,18 +1,21 @@
 //! W3C trace context: the headers that say which trace a request belongs to.
 //!
-//! Each request gets a span: a child of the caller's `traceparent`, or the root of a new trace if that header is
-//! missing or malformed. The app gets the `traceparent` of this span, and so does the caller, unless the app's answer
-//! has its own. `tracestate` is passed on only with a valid parent. `baggage` is checked, passed on unchanged and
-//! returned; if it is malformed, the request is refused.
+//! Each request gets a span: a child of the caller's `traceparent`, or the root of a new trace if
+//! that header is missing or malformed. The app gets the `traceparent` of this span, and so does
+//! the caller, unless the app's answer has its own. `tracestate` is passed on only with a valid
+//! parent. `baggage` is checked, passed on unchanged and returned; if it is malformed, the request
+//! is refused.
 //!
-//! The exporter decides whether a new trace is recorded. A trace that began elsewhere keeps its flag. Spans are
-//! recorded by `callboard-telemetry`.
+//! The exporter decides whether a new trace is recorded. A trace that began elsewhere keeps its
+//! flag. Spans are recorded by `callboard-telemetry`.
 //!
-//! The upper half of a span's id is its *mark*. A span has the mark of its parent; only turns and events get a new
-//! one. So a call names the turn that has caused it, even after it has passed through other apps and nodes, and even
-//! if no span is recorded. The search for deadlocks uses that.
+//! The upper half of a span's id is its *mark*. A span has the mark of its parent; only turns and
+//! events get a new one. So a call names the turn that has caused it, even after it has passed
+//! through other apps and nodes, and even if no span is recorded. The search for deadlocks uses
+//! that.
 //!
-//! Sources: W3C's "Trace Context", section 3, and W3C's "Propagation format for distributed context: Baggage".
+//! Sources: W3C's "Trace Context", section 3, and W3C's "Propagation format for distributed
+//! context: Baggage".
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, MaxSizeReached};
@@ -48,7 +51,9 @@ pub struct SpanContext {
 impl SpanContext {
     /// Reads the header `traceparent`.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
-        headers.get(&TRACEPARENT).and_then(|value| parse_traceparent(value.as_bytes()))
+        headers
+            .get(&TRACEPARENT)
+            .and_then(|value| parse_traceparent(value.as_bytes()))
     }
 
     /// Names the nearest turn above this span.
@@ -60,21 +65,42 @@ impl SpanContext {
     pub fn child(self, random: u64) -> Self {
         let span = (self.span >> 32 << 32) | u64::from((random as u32).max(1));
         // Neither the parent's id nor 0.
-        Self { span: if span == self.span { (span ^ 2) | 1 } else { span }, ..self }
+        Self {
+            span: if span == self.span {
+                (span ^ 2) | 1
+            } else {
+                span
+            },
+            ..self
+        }
     }
 
     /// The span of a turn below this span, with another mark.
     pub fn turn(self, random: u64) -> Self {
-        let turn = Self { span: random | 1, ..self };
-        if turn.mark() == self.mark() { Self { span: turn.span ^ (1 << 63), ..self } } else { turn }
+        let turn = Self {
+            span: random | 1,
+            ..self
+        };
+        if turn.mark() == self.mark() {
+            Self {
+                span: turn.span ^ (1 << 63),
+                ..self
+            }
+        } else {
+            turn
+        }
     }
 
     /// Every call makes this header, so it is written without the formatting machinery.
     pub fn to_header(self) -> HeaderValue {
         let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
         let (upper, lower) = ((self.trace >> 64) as u64, self.trace as u64);
-        for (digits, number) in [(3..19, upper), (19..35, lower), (36..52, self.span), (53..55, self.is_sampled.into())]
-        {
+        for (digits, number) in [
+            (3..19, upper),
+            (19..35, lower),
+            (36..52, self.span),
+            (53..55, self.is_sampled.into()),
+        ] {
             for (place, digit) in text[digits].iter_mut().rev().enumerate() {
                 *digit = DIGITS[(number >> (4 * place)) as usize & 15];
             }
@@ -83,23 +109,35 @@ impl SpanContext {
     }
 }
 
-/// Makes sure that the request of a turn has a span with a mark of its own, and returns that span. `taken` is a span
-/// whose mark others know. A request without a trace gets one that is not recorded.
-pub fn mark_turn(headers: &mut HeaderMap, taken: Option<SpanContext>, random: impl Fn() -> u64) -> SpanContext {
+/// Makes sure that the request of a turn has a span with a mark of its own, and returns that span.
+/// `taken` is a span whose mark others know. A request without a trace gets one that is not
+/// recorded.
+pub fn mark_turn(
+    headers: &mut HeaderMap,
+    taken: Option<SpanContext>,
+    random: impl Fn() -> u64,
+) -> SpanContext {
     let context = match SpanContext::of(headers) {
-        Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => return recorded,
+        Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => {
+            return recorded;
+        }
         Some(parent) => parent.turn(random()),
         None => {
             let fresh = || (u128::from(random()) << 64) | u128::from(random());
             let trace = fresh().max(1);
-            SpanContext { trace, span: random() | 1, is_sampled: false }
+            SpanContext {
+                trace,
+                span: random() | 1,
+                is_sampled: false,
+            }
         }
     };
     headers.insert(TRACEPARENT, context.to_header());
     context
 }
 
-/// The trace context of a request. It goes to the app and, unless the app's answer has its own, back to the caller.
+/// The trace context of a request. It goes to the app and, unless the app's answer has its own,
+/// back to the caller.
 #[derive(Debug, Clone)]
 pub struct TraceContext {
     /// The span of this request.
@@ -130,7 +168,8 @@ pub enum InvalidTraceHeaders {
 #[error("invalid baggage header: {0}")]
 pub struct InvalidBaggage(&'static str);
 
-/// Replaces the trace headers of a request by those of its new span. `samples` says whether a new trace is recorded.
+/// Replaces the trace headers of a request by those of its new span. `samples` says whether a new
+/// trace is recorded.
 ///
 /// # Errors
 ///
@@ -155,9 +194,17 @@ pub fn accept(
     let parent = SpanContext::of(headers);
     let context = match parent {
         Some(parent) => parent.child(span_id),
-        None => SpanContext { trace: fresh_trace.max(1), span: span_id.max(1), is_sampled: samples(fresh_trace) },
+        None => SpanContext {
+            trace: fresh_trace.max(1),
+            span: span_id.max(1),
+            is_sampled: samples(fresh_trace),
+        },
     };
-    let tracestate = if parent.is_some() { headers.get(&TRACESTATE).cloned() } else { None };
+    let tracestate = if parent.is_some() {
+        headers.get(&TRACESTATE).cloned()
+    } else {
+        None
+    };
     let traceparent = context.to_header();
     headers.insert(TRACEPARENT, traceparent.clone());
     match &tracestate {
@@ -172,7 +219,13 @@ pub fn accept(
     if let Some(baggage) = &baggage {
         headers.insert(BAGGAGE, baggage.clone());
     }
-    Ok(TraceContext { context, parent: parent.map(|parent| parent.span), traceparent, tracestate, baggage })
+    Ok(TraceContext {
+        context,
+        parent: parent.map(|parent| parent.span),
+        traceparent,
+        tracestate,
+        baggage,
+    })
 }
 
 impl TraceContext {
@@ -201,13 +254,22 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     if !ends_well || [text[2], text[35], text[52]] != *b"---" {
         return None;
     }
-    let trace = u128::from(hex_number(&text[3..19])?) << 64 | u128::from(hex_number(&text[19..35])?);
-    let (span, is_sampled) = (hex_number(&text[36..52])?, hex_number(&text[53..])? & 1 == 1);
-    (trace != 0 && span != 0).then_some(SpanContext { trace, span, is_sampled })
+    let trace =
+        u128::from(hex_number(&text[3..19])?) << 64 | u128::from(hex_number(&text[19..35])?);
+    let (span, is_sampled) = (
+        hex_number(&text[36..52])?,
+        hex_number(&text[53..])? & 1 == 1,
+    );
+    (trace != 0 && span != 0).then_some(SpanContext {
+        trace,
+        span,
+        is_sampled,
+    })
 }
 
-/// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random, so the processor
-/// would predict a third of these branches wrongly. Inlined, the loop has a known length and is unrolled.
+/// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random,
+/// so the processor would predict a third of these branches wrongly. Inlined, the loop has a known
+/// length and is unrolled.
 #[inline(always)]
 fn hex_number(digits: &[u8]) -> Option<u64> {
     /// The value of each digit. All other bytes have a value above 15.
@@ -220,14 +282,23 @@ fn hex_number(digits: &[u8]) -> Option<u64> {
         }
         values
     };
-    let values = digits.iter().map(|digit| u64::from(VALUES[usize::from(*digit)]));
-    let (number, all_bits) = values.fold((0, 0), |(number, all_bits), value| (number << 4 | value, all_bits | value));
+    let values = digits
+        .iter()
+        .map(|digit| u64::from(VALUES[usize::from(*digit)]));
+    let (number, all_bits) = values.fold((0, 0), |(number, all_bits), value| {
+        (number << 4 | value, all_bits | value)
+    });
     (all_bits < 16).then_some(number)
 }
 
-/// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its number before it.
+/// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its
+/// number before it.
 pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY]> {
-    let SpanContext { trace, span, is_sampled } = parse_traceparent(parent.as_bytes())?;
+    let SpanContext {
+        trace,
+        span,
+        is_sampled,
+    } = parse_traceparent(parent.as_bytes())?;
     let mut binary = [0; BINARY];
     binary[2..18].copy_from_slice(&trace.to_be_bytes());
     binary[18] = 1;
@@ -245,7 +316,11 @@ pub(crate) fn of_binary(binary: &[u8]) -> Option<HeaderValue> {
     }
     let trace = u128::from_be_bytes(binary[2..18].try_into().ok()?);
     let span = u64::from_be_bytes(binary[19..27].try_into().ok()?);
-    let context = SpanContext { trace, span, is_sampled: binary[28] & 1 == 1 };
+    let context = SpanContext {
+        trace,
+        span,
+        is_sampled: binary[28] & 1 == 1,
+    };
     (trace != 0 && span != 0).then(|| context.to_header())
 }
 
@@ -307,9 +382,12 @@ fn check_key(key: &[u8]) -> Result<(), InvalidBaggage> {
 
 fn check_value(value: &[u8]) -> Result<(), InvalidBaggage> {
     let value = value.trim_ascii();
-    let octet = |byte: &u8| matches!(byte, 0x21 | 0x23..=0x2b | 0x2d..=0x3a | 0x3c..=0x5b | 0x5d..=0x7e);
+    let octet =
+        |byte: &u8| matches!(byte, 0x21 | 0x23..=0x2b | 0x2d..=0x3a | 0x3c..=0x5b | 0x5d..=0x7e);
     if !value.iter().all(octet) {
-        return Err(InvalidBaggage("a value has a character that is not allowed"));
+        return Err(InvalidBaggage(
+            "a value has a character that is not allowed",
+        ));
     }
     let mut rest = value;
     while let Some((_, after)) = split_once(rest, b'%') {
@@ -328,29 +406,50 @@ mod tests {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
     fn only_digits_and_small_letters_are_hexadecimal() {
         for byte in 0..=u8::MAX {
-            let value = char::from(byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
-            assert_eq!(hex_number(&[byte, b'f']), value.map(|value| u64::from(value) * 16 + 15), "{byte}");
+            let value = char::from(byte)
+                .to_digit(16)
+                .filter(|_| !byte.is_ascii_uppercase());
+            assert_eq!(
+                hex_number(&[byte, b'f']),
+                value.map(|value| u64::from(value) * 16 + 15),
+                "{byte}"
+            );
         }
     }
 
     #[test]
     fn a_request_with_the_largest_possible_number_of_headers_is_refused() {
         let mut map = HeaderMap::new();
-        while map.try_append(HeaderName::try_from(format!("x-{}", map.len())).unwrap(), HeaderValue::from(1)).is_ok() {}
-        assert!(matches!(accept(&mut map, || (1, 2), |_trace| false), Err(InvalidTraceHeaders::Headers(_))));
+        while map
+            .try_append(
+                HeaderName::try_from(format!("x-{}", map.len())).unwrap(),
+                HeaderValue::from(1),
+            )
+            .is_ok()
+        {}
+        assert!(matches!(
+            accept(&mut map, || (1, 2), |_trace| false),
+            Err(InvalidTraceHeaders::Headers(_))
+        ));
     }
 
     #[test]
     fn a_request_without_a_trace_begins_one() {
         let mut map = headers(&[]);
         let span = accept(&mut map, || (0xab, 0xcd), |_trace| false).unwrap();
-        assert_eq!(span.traceparent, "00-000000000000000000000000000000ab-00000000000000cd-00");
+        assert_eq!(
+            span.traceparent,
+            "00-000000000000000000000000000000ab-00000000000000cd-00"
+        );
         assert_eq!(map[TRACEPARENT], span.traceparent);
     }
 
@@ -358,17 +457,27 @@ mod tests {
     fn a_valid_parent_keeps_its_trace_and_state_and_gets_a_new_span() {
         let mut map = headers(&[("traceparent", PARENT), ("tracestate", "a=1")]);
         let span = accept(&mut map, || (1, 2), |_trace| false).unwrap();
-        assert_eq!(span.traceparent, "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7100000002-01");
+        assert_eq!(
+            span.traceparent,
+            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7100000002-01"
+        );
         assert_eq!(map[TRACESTATE], "a=1");
     }
 
     #[test]
     fn a_child_has_the_mark_of_its_parent_and_a_turn_has_another_one() {
         for span in [1, 2, 3, 1 << 32, u64::MAX] {
-            let parent = SpanContext { trace: 1, span, is_sampled: false };
+            let parent = SpanContext {
+                trace: 1,
+                span,
+                is_sampled: false,
+            };
             for random in [0, span, !span] {
                 let (child, turn) = (parent.child(random), parent.turn(random));
-                assert!(child.mark() == parent.mark() && child.span != span && child.span != 0, "{child:?}");
+                assert!(
+                    child.mark() == parent.mark() && child.span != span && child.span != 0,
+                    "{child:?}"
+                );
                 assert!(turn.mark() != parent.mark() && turn.span != 0, "{turn:?}");
             }
         }
@@ -379,11 +488,24 @@ mod tests {
         let mut map = headers(&[("traceparent", PARENT)]);
         let given = SpanContext::of(&map);
         let turn = mark_turn(&mut map, given, || 7);
-        assert_eq!(map[TRACEPARENT], "00-0af7651916cd43dd8448eb211c80319c-0000000000000007-01");
-        assert_eq!(mark_turn(&mut map, given, || 9), turn, "a recorded span of the turn stays");
+        assert_eq!(
+            map[TRACEPARENT],
+            "00-0af7651916cd43dd8448eb211c80319c-0000000000000007-01"
+        );
+        assert_eq!(
+            mark_turn(&mut map, given, || 9),
+            turn,
+            "a recorded span of the turn stays"
+        );
         let mut untraced = headers(&[]);
         let turn = mark_turn(&mut untraced, None, || 7);
-        assert_eq!(SpanContext::of(&untraced), Some(SpanContext { is_sampled: false, ..turn }));
+        assert_eq!(
+            SpanContext::of(&untraced),
+            Some(SpanContext {
+                is_sampled: false,
+                ..turn
+            })
+        );
     }
 
     #[test]
@@ -399,7 +521,13 @@ mod tests {
         ] {
             let mut map = headers(&[("traceparent", bad), ("tracestate", "a=1")]);
             let span = accept(&mut map, || (7, 8), |_trace| false).unwrap();
-            assert!(span.traceparent.to_str().unwrap().contains("-00000000000000000000000000000007-"), "{bad}");
+            assert!(
+                span.traceparent
+                    .to_str()
+                    .unwrap()
+                    .contains("-00000000000000000000000000000007-"),
+                "{bad}"
+            );
             assert!(!map.contains_key(TRACESTATE), "{bad}");
         }
     }
@@ -419,10 +547,26 @@ mod tests {
 
     #[test]
     fn baggage_is_checked_by_the_w3c_grammar() {
-        for good in ["", "k=v", "k = v , k2=v2;prop;p=1", "a=%20b", "key1=value1,key2="] {
+        for good in [
+            "",
+            "k=v",
+            "k = v , k2=v2;prop;p=1",
+            "a=%20b",
+            "key1=value1,key2=",
+        ] {
             assert_eq!(check_baggage(good.as_bytes()), Ok(()), "{good}");
         }
-        for bad in ["k", "=v", "k=a b", "k=v,,", "k=%2", "k=\"v\"", "a b=c", "invalid-baggage", "k=v;;"] {
+        for bad in [
+            "k",
+            "=v",
+            "k=a b",
+            "k=v,,",
+            "k=%2",
+            "k=\"v\"",
+            "a b=c",
+            "invalid-baggage",
+            "k=v;;",
+        ] {
             assert!(check_baggage(bad.as_bytes()).is_err(), "{bad}");
         }
         let long = format!("k={}", "v".repeat(8_200));

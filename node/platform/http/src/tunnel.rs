@@ -1,9 +1,9 @@
 //! Websockets through the node.
 //!
-//! The HTTP/2 connection between two nodes cannot be upgraded, because many calls share it. So inside the cluster a
-//! websocket is an ordinary request: its body has the client's data, and the body of the answer has the server's data.
-//! [`ClientTunnel`] turns the client's connection into such a request, and [`open`] turns the request into an upgrade
-//! at the server.
+//! The HTTP/2 connection between two nodes cannot be upgraded, because many calls share it. So
+//! inside the cluster a websocket is an ordinary request: its body has the client's data, and the
+//! body of the answer has the server's data. [`ClientTunnel`] turns the client's connection into
+//! such a request, and [`open`] turns the request into an upgrade at the server.
 //!
 //! Source: RFC 6455, section 4, for the upgrade. The node does not read the frames.
 
@@ -42,8 +42,10 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// The websockets of this process's own clients.
 static OPEN: LazyLock<Arc<OpenCounter>> = LazyLock::new(|| OpenCounter::new(usize::MAX));
-/// The limit for all websockets that pass through this process. Each has a connection to its server or to another node.
-static PLACES: LazyLock<Arc<FairShares>> = LazyLock::new(|| FairShares::new(descriptors::budget().websockets));
+/// The limit for all websockets that pass through this process. Each has a connection to its server
+/// or to another node.
+static PLACES: LazyLock<Arc<FairShares>> =
+    LazyLock::new(|| FairShares::new(descriptors::budget().websockets));
 
 /// Where a websocket enters the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -78,7 +80,8 @@ pub struct TooMany;
 /// Whether the client asks for a websocket.
 pub fn is_wanted<B>(request: &Request<B>) -> bool {
     let wanted = request.headers().get(UPGRADE);
-    request.method() == Method::GET && wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
+    request.method() == Method::GET
+        && wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Adds the headers of the upgrade. They are not forwarded, because they belong to one connection.
@@ -99,7 +102,11 @@ impl ClientTunnel {
     /// # Errors
     ///
     /// As [`admit`].
-    pub fn begin(request: &mut Request<Body>, entry: TunnelEntry, user: &str) -> Result<Self, TooMany> {
+    pub fn begin(
+        request: &mut Request<Body>,
+        entry: TunnelEntry,
+        user: &str,
+    ) -> Result<Self, TooMany> {
         let counted = OPEN.take().ok_or(TooMany)?.holding(admit(entry, user)?);
         let (sent, body) = Body::channel(CHUNKS);
         *request.body_mut() = body;
@@ -107,8 +114,14 @@ impl ClientTunnel {
         Ok(Self { sent, counted })
     }
 
-    /// The answer for the client. If the server accepts the upgrade, the client's connection becomes a websocket.
-    pub fn join(self, client: OnUpgrade, mut response: Response<Body>, tasks: &Tasks) -> Response<Body> {
+    /// The answer for the client. If the server accepts the upgrade, the client's connection
+    /// becomes a websocket.
+    pub fn join(
+        self,
+        client: OnUpgrade,
+        mut response: Response<Body>,
+        tasks: &Tasks,
+    ) -> Response<Body> {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return response;
         }
@@ -119,12 +132,17 @@ impl ClientTunnel {
     }
 }
 
-/// Opens the websocket at its server, on a connection of its own. An answer other than 101 is the server's refusal.
+/// Opens the websocket at its server, on a connection of its own. An answer other than 101 is the
+/// server's refusal.
 ///
 /// # Errors
 ///
 /// There is no connection, or no answer.
-pub async fn open(server: &ServerAddress, request: Request<Body>, tasks: &Tasks) -> Result<Response<Body>, SendError> {
+pub async fn open(
+    server: &ServerAddress,
+    request: Request<Body>,
+    tasks: &Tasks,
+) -> Result<Response<Body>, SendError> {
     let (stream, _) = server.dial().await?;
     open_on(stream, server, request, tasks).await
 }
@@ -141,7 +159,8 @@ pub async fn open_on(
     tasks: &Tasks,
 ) -> Result<Response<Body>, SendError> {
     let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(|error| SendError::NotSent(error.to_string()))?;
+    let (mut sender, connection) =
+        handshake.map_err(|error| SendError::NotSent(error.to_string()))?;
     tasks.spawn(TaskKind::Work, "websocket-connection", async move {
         // The code below notices how the connection ends.
         let _ = connection.with_upgrades().await;
@@ -152,13 +171,23 @@ pub async fn open_on(
     if server.is_external {
         egress::mark(&mut head.headers);
     }
-    let sent = sender.send_request(Request::from_parts(head, Body::empty())).await;
+    let sent = sender
+        .send_request(Request::from_parts(head, Body::empty()))
+        .await;
     let mut response = sent.map_err(|error| SendError::Lost(error.to_string()))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(response.map(|incoming| Body::incoming(incoming, http::Version::HTTP_11, u64::MAX)));
+        return Ok(
+            response.map(|incoming| Body::incoming(incoming, http::Version::HTTP_11, u64::MAX))
+        );
     }
     let (received, body) = Body::channel(CHUNKS);
-    pass(hyper::upgrade::on(&mut response), received, from_client, None, tasks);
+    pass(
+        hyper::upgrade::on(&mut response),
+        received,
+        from_client,
+        None,
+        tasks,
+    );
     Ok(response.map(|_| body))
 }
 
@@ -187,7 +216,11 @@ fn pass(
     });
 }
 
-async fn pass_both(connection: Upgraded, out: mpsc::Sender<Result<Bytes, body::Error>>, mut back: Body) {
+async fn pass_both(
+    connection: Upgraded,
+    out: mpsc::Sender<Result<Bytes, body::Error>>,
+    mut back: Body,
+) {
     let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
     // Either side may close its connection at any time, so a failure counts as the end.
     let reading = pin!(async move {
@@ -218,7 +251,9 @@ async fn pass_both(connection: Upgraded, out: mpsc::Sender<Result<Bytes, body::E
 /// Writes the mark of a request for the next node.
 pub fn encode_request<B>(request: &mut Request<B>) {
     if is_tunnel(request) {
-        request.headers_mut().insert(TUNNEL, HeaderValue::from_static("websocket"));
+        request
+            .headers_mut()
+            .insert(TUNNEL, HeaderValue::from_static("websocket"));
     }
 }
 
@@ -237,7 +272,9 @@ pub fn encode_answer<B>(response: &mut Response<B>) {
         *response.status_mut() = StatusCode::OK;
         response.headers_mut().remove(CONNECTION);
         response.headers_mut().remove(UPGRADE);
-        response.headers_mut().insert(TUNNEL, HeaderValue::from_static("websocket"));
+        response
+            .headers_mut()
+            .insert(TUNNEL, HeaderValue::from_static("websocket"));
     }
 }
 

@@ -1,10 +1,13 @@
-//! Public keys of JSON Web Tokens, and which signatures they accept. The bearer middleware and API proxies use them.
+//! Public keys of JSON Web Tokens, and which signatures they accept. The bearer middleware and API
+//! proxies use them.
 //!
 //! Sources: RFC 7517 (keys), RFC 7518 and RFC 8037 (algorithms).
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use ring::signature::{
+    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -27,20 +30,37 @@ pub struct WebKey {
 }
 
 impl WebKey {
-    /// Whether this key has signed the message. Only algorithms with a public key count, so never `none` or `HS256`.
+    /// Whether this key has signed the message. Only algorithms with a public key count, so never
+    /// `none` or `HS256`.
     pub(crate) fn verifies(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
-        if !["", "sig"].contains(&self.purpose.as_str()) || !["", algorithm].contains(&self.alg.as_str()) {
+        if !["", "sig"].contains(&self.purpose.as_str())
+            || !["", algorithm].contains(&self.alg.as_str())
+        {
             return false;
         }
-        let bytes = |text: &str| BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_default();
+        let bytes = |text: &str| {
+            BASE64_URL_SAFE_NO_PAD
+                .decode(text.trim_end_matches('='))
+                .unwrap_or_default()
+        };
         // Some issuers write a zero before a number, which ring refuses.
-        let number = |text: &str| bytes(text).into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
+        let number = |text: &str| {
+            bytes(text)
+                .into_iter()
+                .skip_while(|byte| *byte == 0)
+                .collect::<Vec<u8>>()
+        };
         let rsa = |parameters: &RsaParameters| {
-            let key = RsaPublicKeyComponents { n: number(&self.n), e: number(&self.e) };
+            let key = RsaPublicKeyComponents {
+                n: number(&self.n),
+                e: number(&self.e),
+            };
             key.verify(parameters, message, signed).is_ok()
         };
         let curve = |parameters: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
-            UnparsedPublicKey::new(parameters, key).verify(message, signed).is_ok()
+            UnparsedPublicKey::new(parameters, key)
+                .verify(message, signed)
+                .is_ok()
         };
         // 4 marks a point with both coordinates.
         let point = || [vec![4], bytes(&self.x), bytes(&self.y)].concat();
@@ -61,11 +81,17 @@ impl WebKey {
 
 /// The keys that a token with this `kid` may use. It needs no `kid` if there is only one key.
 pub fn named<'a>(keys: &'a [WebKey], id: Option<&'a str>) -> impl Iterator<Item = &'a WebKey> {
-    keys.iter().filter(move |key| id.map_or(keys.len() == 1, |id| key.kid == id))
+    keys.iter()
+        .filter(move |key| id.map_or(keys.len() == 1, |id| key.kid == id))
 }
 
 /// The first 256 readable keys of a document `{"keys": [...]}`. `None`: it is no key set.
 pub fn key_set(document: &Value) -> Option<Vec<WebKey>> {
     let keys = document["keys"].as_array()?;
-    Some(keys.iter().filter_map(|key| WebKey::deserialize(key).ok()).take(MAX_KEYS).collect())
+    Some(
+        keys.iter()
+            .filter_map(|key| WebKey::deserialize(key).ok())
+            .take(MAX_KEYS)
+            .collect(),
+    )
 }

@@ -7,8 +7,8 @@
 //!   cache  when a published key set is fetched, and how long it counts
 //! ```
 //!
-//! The callers check the claims, because each follows the rules of another product. They also bring the clock and the
-//! network.
+//! The callers check the claims, because each follows the rules of another product. They also bring
+//! the clock and the network.
 
 mod cache;
 pub mod keys;
@@ -16,4 +16,6 @@ pub mod pem;
 mod token;
 
 pub use cache::KeyCache;
-pub use token::{Hs512Secret, SignedToken, TokenError, TokenFields, TokenHeader, WITH_PAIR, WITH_SECRET, sign};
+pub use token::{
+    Hs512Secret, SignedToken, TokenError, TokenFields, TokenHeader, WITH_PAIR, WITH_SECRET, sign,
+};

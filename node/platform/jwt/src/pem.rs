@@ -1,7 +1,7 @@
 //! Finds the numbers of a key in a PEM text. `ring` checks them.
 //!
-//! Sources: RFC 7468 (PEM), RFC 5280, section 4.1 (certificates), RFC 8017, appendix A (RSA), RFC 5480 and RFC 5915
-//! (curves), RFC 8410 (Ed25519).
+//! Sources: RFC 7468 (PEM), RFC 5280, section 4.1 (certificates), RFC 8017, appendix A (RSA), RFC
+//! 5480 and RFC 5915 (curves), RFC 8410 (Ed25519).
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
@@ -17,10 +17,14 @@ const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
 const FIELD_0: u8 = 0xa0;
 const FIELD_1: u8 = 0xa1;
 
-/// The label and the bytes of the first key. Lines may be indented, and their ends may be spelled `\n` as in JSON.
+/// The label and the bytes of the first key. Lines may be indented, and their ends may be spelled
+/// `\n` as in JSON.
 pub fn block(text: &str) -> Option<(String, Vec<u8>)> {
     let text = text.replace("\\n", "\n");
-    let found = text.split("-----BEGIN ").skip(1).find(|found| !found.starts_with("EC PARAMETERS"))?;
+    let found = text
+        .split("-----BEGIN ")
+        .skip(1)
+        .find(|found| !found.starts_with("EC PARAMETERS"))?;
     let (label, rest) = found.split_once("-----")?;
     let encoded: String = rest.split_once("-----END")?.0.split_whitespace().collect();
     Some((label.to_owned(), BASE64_STANDARD.decode(encoded).ok()?))
@@ -84,8 +88,12 @@ fn first(der: &[u8]) -> Option<&[u8]> {
 fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, length, rest) = match der {
-            [tag, length @ 0..=0x7f, rest @ ..] | [tag, 0x81, length, rest @ ..] => (*tag, usize::from(*length), rest),
-            [tag, 0x82, high, low, rest @ ..] => (*tag, usize::from(u16::from_be_bytes([*high, *low])), rest),
+            [tag, length @ 0..=0x7f, rest @ ..] | [tag, 0x81, length, rest @ ..] => {
+                (*tag, usize::from(*length), rest)
+            }
+            [tag, 0x82, high, low, rest @ ..] => {
+                (*tag, usize::from(u16::from_be_bytes([*high, *low])), rest)
+            }
             _ => return None,
         };
         let (content, behind) = rest.split_at_checked(length)?;

@@ -1,6 +1,7 @@
 //! Signed JSON Web Tokens: their three parts, and their signatures. `ring` does the cryptography.
 //!
-//! Invariant: the caller names the algorithm. The header of a token never decides how a key is used.
+//! Invariant: the caller names the algorithm. The header of a token never decides how a key is
+//! used.
 //!
 //! Sources: RFC 7515, section 7.1; RFC 7518, section 3.
 
@@ -10,7 +11,9 @@ use callboard_util::work::parse_json;
 use ring::digest::SHA512_OUTPUT_LEN;
 use ring::hmac;
 use ring::rand::SystemRandom;
-use ring::signature::{self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, RsaEncoding, RsaKeyPair};
+use ring::signature::{
+    self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, RsaEncoding, RsaKeyPair,
+};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value, json};
@@ -21,7 +24,9 @@ use crate::pem;
 /// The algorithms with a shared secret.
 pub const WITH_SECRET: [&str; 3] = ["HS256", "HS384", "HS512"];
 /// The algorithms with a pair of keys.
-pub const WITH_PAIR: [&str; 9] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
+pub const WITH_PAIR: [&str; 9] = [
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
+];
 /// In bytes.
 const MAX_TOKEN: usize = 256 << 10;
 
@@ -104,19 +109,26 @@ pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
 
 impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
     fn decode(text: &'a str) -> Result<Self, TokenError> {
-        let bytes = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| TokenError::Encoding);
+        let bytes = |part: &str| {
+            BASE64_URL_SAFE_NO_PAD
+                .decode(part)
+                .map_err(|_| TokenError::Encoding)
+        };
         let parts = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN);
         let (signed, signature) = parts.ok_or(TokenError::Structure)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Structure)?;
         Ok(Self {
-            header: parse_json(&bytes(header)?).map_err(|why| TokenError::Header(why.to_string()))?,
-            claims: parse_json(&bytes(claims)?).map_err(|why| TokenError::Claims(why.to_string()))?,
+            header: parse_json(&bytes(header)?)
+                .map_err(|why| TokenError::Header(why.to_string()))?,
+            claims: parse_json(&bytes(claims)?)
+                .map_err(|why| TokenError::Claims(why.to_string()))?,
             signed: signed.as_bytes(),
             signature: bytes(signature).ok(),
         })
     }
 
-    /// Checks the signature, and no claim. The key must fit the algorithm, so `none` and `HS256` never pass.
+    /// Checks the signature, and no claim. The key must fit the algorithm, so `none` and `HS256`
+    /// never pass.
     pub fn is_signed_by(&self, algorithm: &str, key: &WebKey) -> bool {
         key.verifies(algorithm, self.signed, self.signature())
     }
@@ -140,7 +152,12 @@ impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
         if token.signature.is_none() {
             return Err(TokenError::Encoding);
         }
-        if let Some(other) = token.header.cty.as_ref().filter(|kind| !kind.eq_ignore_ascii_case("json")) {
+        if let Some(other) = token
+            .header
+            .cty
+            .as_ref()
+            .filter(|kind| !kind.eq_ignore_ascii_case("json"))
+        {
             return Err(TokenError::ContentType(other.clone()));
         }
         Ok(token)
@@ -148,7 +165,8 @@ impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
 }
 
 impl<'a> SignedToken<'a> {
-    /// Reads all fields, as API proxies do. A signature that is no Base64 is only a wrong signature.
+    /// Reads all fields, as API proxies do. A signature that is no Base64 is only a wrong
+    /// signature.
     ///
     /// # Errors
     ///
@@ -163,28 +181,39 @@ impl<'a> SignedToken<'a> {
     ///
     /// [`TokenError::NoAlgorithm`].
     pub fn algorithm(&self) -> Result<&str, TokenError> {
-        self.header.get("alg").and_then(Value::as_str).ok_or(TokenError::NoAlgorithm)
+        self.header
+            .get("alg")
+            .and_then(Value::as_str)
+            .ok_or(TokenError::NoAlgorithm)
     }
 
-    /// Checks the signature, and no claim. `key`: the secret, or the PEM text of a public key or a certificate.
+    /// Checks the signature, and no claim. `key`: the secret, or the PEM text of a public key or a
+    /// certificate.
     ///
     /// # Errors
     ///
-    /// The token names another algorithm, the key does not fit the algorithm, or the signature is wrong.
+    /// The token names another algorithm, the key does not fit the algorithm, or the signature is
+    /// wrong.
     pub fn verify(&self, algorithm: &str, key: &[u8]) -> Result<(), TokenError> {
         check_algorithm(algorithm, self.algorithm()?)?;
         let is_signed = match secret_key(algorithm, key)? {
             Some(secret) => hmac::verify(&secret, self.signed, self.signature()).is_ok(),
             None => {
-                let public = pem::public_key(&String::from_utf8_lossy(key)).ok_or(TokenError::UnreadableKey)?;
+                let public = pem::public_key(&String::from_utf8_lossy(key))
+                    .ok_or(TokenError::UnreadableKey)?;
                 self.is_signed_by(algorithm, &public)
             }
         };
-        if is_signed { Ok(()) } else { Err(TokenError::Signature) }
+        if is_signed {
+            Ok(())
+        } else {
+            Err(TokenError::Signature)
+        }
     }
 }
 
-/// A secret that a cluster has made for its own tokens. The rules for the secrets of users do not apply.
+/// A secret that a cluster has made for its own tokens. The rules for the secrets of users do not
+/// apply.
 #[derive(Debug, Clone)]
 pub struct Hs512Secret(hmac::Key);
 
@@ -197,7 +226,10 @@ impl Hs512Secret {
     /// Makes a token. `claims` is an object.
     pub fn sign(&self, claims: &Value) -> String {
         let signed = signing_input(&json!({"alg": "HS512", "typ": "JWT"}), claims);
-        format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, signed.as_bytes())))
+        format!(
+            "{signed}.{}",
+            BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, signed.as_bytes()))
+        )
     }
 
     /// The claims of a token. The caller checks them.
@@ -211,33 +243,48 @@ impl Hs512Secret {
         if token.signature().len() != SHA512_OUTPUT_LEN {
             return Err(TokenError::SignatureLength(token.signature().len()));
         }
-        hmac::verify(&self.0, token.signed, token.signature()).map_err(|_| TokenError::Signature)?;
+        hmac::verify(&self.0, token.signed, token.signature())
+            .map_err(|_| TokenError::Signature)?;
         Ok(token.claims)
     }
 }
 
-/// Makes a token, and adds `alg` to its header. `key`: the secret, or the PEM text of a private key.
+/// Makes a token, and adds `alg` to its header. `key`: the secret, or the PEM text of a private
+/// key.
 ///
 /// # Errors
 ///
 /// The algorithm is unknown, or the key does not fit it.
-pub fn sign(algorithm: &str, key: &[u8], mut header: TokenFields, claims: &TokenFields) -> Result<String, TokenError> {
+pub fn sign(
+    algorithm: &str,
+    key: &[u8],
+    mut header: TokenFields,
+    claims: &TokenFields,
+) -> Result<String, TokenError> {
     header.insert("alg".to_owned(), algorithm.into());
     let signed = signing_input(&Value::Object(header), &Value::Object(claims.clone()));
     let signature = match secret_key(algorithm, key)? {
         Some(secret) => hmac::sign(&secret, signed.as_bytes()).as_ref().to_vec(),
         None => sign_with_pair(algorithm, &String::from_utf8_lossy(key), signed.as_bytes())?,
     };
-    Ok(format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature)))
+    Ok(format!(
+        "{signed}.{}",
+        BASE64_URL_SAFE_NO_PAD.encode(signature)
+    ))
 }
 
 fn signing_input(header: &Value, claims: &Value) -> String {
-    [header, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
+    [header, claims]
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".")
 }
 
 fn check_algorithm(expected: &str, actual: &str) -> Result<(), TokenError> {
     if actual != expected {
-        return Err(TokenError::OtherAlgorithm { expected: expected.to_owned(), actual: actual.to_owned() });
+        return Err(TokenError::OtherAlgorithm {
+            expected: expected.to_owned(),
+            actual: actual.to_owned(),
+        });
     }
     Ok(())
 }
@@ -265,19 +312,31 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
     let is_pkcs8 = label == "PRIVATE KEY";
     let random = SystemRandom::new();
     let rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, TokenError> {
-        let pair = if is_pkcs8 { RsaKeyPair::from_pkcs8(&der) } else { RsaKeyPair::from_der(&der) };
+        let pair = if is_pkcs8 {
+            RsaKeyPair::from_pkcs8(&der)
+        } else {
+            RsaKeyPair::from_der(&der)
+        };
         let pair = pair.map_err(|_| TokenError::UnreadableKey)?;
         let mut made = vec![0; pair.public().modulus_len()];
-        pair.sign(padding, &random, message, &mut made).map_err(|_| TokenError::SigningFailed)?;
+        pair.sign(padding, &random, message, &mut made)
+            .map_err(|_| TokenError::SigningFailed)?;
         Ok(made)
     };
     let curve = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
         let pair = match pem::curve_pair(&der).filter(|_| !is_pkcs8) {
-            Some((private, public)) => EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random),
+            Some((private, public)) => {
+                EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random)
+            }
             None => EcdsaKeyPair::from_pkcs8(kind, &der, &random),
         };
-        let made = pair.map_err(|_| TokenError::UnreadableKey)?.sign(&random, message);
-        Ok(made.map_err(|_| TokenError::SigningFailed)?.as_ref().to_vec())
+        let made = pair
+            .map_err(|_| TokenError::UnreadableKey)?
+            .sign(&random, message);
+        Ok(made
+            .map_err(|_| TokenError::SigningFailed)?
+            .as_ref()
+            .to_vec())
     };
     match algorithm {
         "RS256" => rsa(&signature::RSA_PKCS1_SHA256),
@@ -289,7 +348,8 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
         "ES256" => curve(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
         "ES384" => curve(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
         "EdDSA" => {
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map_err(|_| TokenError::UnreadableKey)?;
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
+                .map_err(|_| TokenError::UnreadableKey)?;
             Ok(pair.sign(message).as_ref().to_vec())
         }
         _ => Err(TokenError::SigningFailed),
@@ -304,8 +364,12 @@ mod tests {
 
     #[test]
     fn a_string_of_a_token_is_not_parsed_as_json() {
-        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"a":{{"{RESERVED_MEMBER}":"[]"}}}}"#));
-        assert!(matches!(SignedToken::parse(&format!("{header}.e30.")), Err(TokenError::Header(_))));
+        let header =
+            BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"a":{{"{RESERVED_MEMBER}":"[]"}}}}"#));
+        assert!(matches!(
+            SignedToken::parse(&format!("{header}.e30.")),
+            Err(TokenError::Header(_))
+        ));
     }
 
     #[test]
@@ -315,10 +379,22 @@ mod tests {
         for (token, why) in [
             ("a.b.c.d".to_owned(), "invalid token structure"),
             (secret.sign(&json!({})) + "=", "invalid base64 decoding"),
-            (unsigned(json!({"alg": "HS512", "cty": "JWT"})), "unsupported content type: JWT"),
-            (unsigned(json!({"alg": "none"})), "token algorithm (none) differs from expected (HS512)"),
-            (unsigned(json!({"alg": "HS512"})), "invalid signature length: expected 64 bytes, got 0 bytes"),
-            (Hs512Secret::new(&[2; 32]).sign(&json!({})), "signature has failed verification"),
+            (
+                unsigned(json!({"alg": "HS512", "cty": "JWT"})),
+                "unsupported content type: JWT",
+            ),
+            (
+                unsigned(json!({"alg": "none"})),
+                "token algorithm (none) differs from expected (HS512)",
+            ),
+            (
+                unsigned(json!({"alg": "HS512"})),
+                "invalid signature length: expected 64 bytes, got 0 bytes",
+            ),
+            (
+                Hs512Secret::new(&[2; 32]).sign(&json!({})),
+                "signature has failed verification",
+            ),
         ] {
             assert_eq!(secret.verify::<Value>(&token).unwrap_err().to_string(), why);
         }

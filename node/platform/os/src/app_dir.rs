@@ -1,8 +1,9 @@
-//! The folder in which a node notes what it has given to its app: instances of actors, and running handlers.
+//! The folder in which a node notes what it has given to its app: instances of actors, and running
+//! handlers.
 //!
-//! The next node of the same app process must find these notes. It finds a data directory that the user has named. But
-//! nodes of one app may swap their default directories at a restart, and an ephemeral node gets a new one. For those,
-//! the folder is named after the app's address.
+//! The next node of the same app process must find these notes. It finds a data directory that the
+//! user has named. But nodes of one app may swap their default directories at a restart, and an
+//! ephemeral node gets a new one. For those, the folder is named after the app's address.
 
 use std::fs::File;
 use std::io;
@@ -34,13 +35,16 @@ pub struct HeldAppDir {
     _lock: File,
 }
 
-/// Makes and locks the folder. `None`: the notes belong into the data directory, or another node has the same app.
+/// Makes and locks the folder. `None`: the notes belong into the data directory, or another node
+/// has the same app.
 ///
 /// # Errors
 ///
 /// The folder cannot be made.
 pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAppDir>> {
-    let Some(app) = &config.app else { return Ok(None) };
+    let Some(app) = &config.app else {
+        return Ok(None);
+    };
     let parent = match choice {
         DataDirChoice::Explicit(_) => return Ok(None),
         // The state of its actors ends with the node.
@@ -51,9 +55,13 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         | DataDirChoice::Advertised { folder, .. }
         | DataDirChoice::Shared { folder, .. } => folder.clone(),
     };
-    let address = app.loopback_address().map_or_else(|| app.address.clone(), |address| address.ip().to_string());
+    let address = app
+        .loopback_address()
+        .map_or_else(|| app.address.clone(), |address| address.ip().to_string());
     let name = format!("{:.100}-{:.100}-{}", config.app_id, address, app.port);
-    let path = parent.join(HOSTS).join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
+    let path = parent
+        .join(HOSTS)
+        .join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
     private_dir::create(&path)?;
     Ok(lock_if_free(&path)?.map(|lock| HeldAppDir { path, _lock: lock }))
 }

@@ -1,15 +1,16 @@
 //! Starts the app beside the node, and makes sure that neither outlives the other.
 //!
-//! The app runs in its own process group, so Ctrl-C in a terminal reaches only the node. While the node drains, running
-//! turns and deactivations still reach the app. Only then does the node signal the app's group. Between node and app
-//! runs a small supervisor (this binary again, see `supervisor`). It ends the whole group when the node is killed. When
-//! the supervisor has exited, the app is certainly gone.
+//! The app runs in its own process group, so Ctrl-C in a terminal reaches only the node. While the
+//! node drains, running turns and deactivations still reach the app. Only then does the node signal
+//! the app's group. Between node and app runs a small supervisor (this binary again, see
+//! `supervisor`). It ends the whole group when the node is killed. When the supervisor has exited,
+//! the app is certainly gone.
 //!
-//! The app's output is inherited, or copied line by line: under the name `dapr` with Dapr's prefix, and for the apps of
-//! a run file also to log files.
+//! The app's output is inherited, or copied line by line: under the name `dapr` with Dapr's prefix,
+//! and for the apps of a run file also to log files.
 //!
-//! The app's input is inherited unless it is a terminal. The kernel would stop a background process group that reads
-//! from a terminal.
+//! The app's input is inherited unless it is a terminal. The kernel would stop a background process
+//! group that reads from a terminal.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -36,7 +37,8 @@ use super::supervisor;
 pub const PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
-/// In the environment of a node: variables for its app, as a JSON object. They have priority over those that the node sets.
+/// In the environment of a node: variables for its app, as a JSON object. They have priority over
+/// those that the node sets.
 pub const APP_VARIABLES: &str = "CALLBOARD_APP_VARIABLES";
 /// Exit code if the app's own exit code is not known.
 const UNKNOWN_EXIT: u8 = 1;
@@ -105,33 +107,50 @@ impl AppCommand {
         Self { dir, ..self }
     }
 
-    /// Hides the inherited variables that would lead an SDK to another sidecar. The SDKs prefer them to the ports of
-    /// [`environment`].
+    /// Hides the inherited variables that would lead an SDK to another sidecar. The SDKs prefer
+    /// them to the ports of [`environment`].
     #[must_use]
     pub fn without_inherited_endpoints(self) -> Self {
-        Self { hidden_variables: &["DAPR_HTTP_ENDPOINT", "DAPR_GRPC_ENDPOINT"], ..self }
+        Self {
+            hidden_variables: &["DAPR_HTTP_ENDPOINT", "DAPR_GRPC_ENDPOINT"],
+            ..self
+        }
     }
 
-    /// Sets another callboard binary as the supervisor. Tests need this, because their own binary cannot be one.
+    /// Sets another callboard binary as the supervisor. Tests need this, because their own binary
+    /// cannot be one.
     #[must_use]
     pub fn supervised_by(self, supervisor: impl Into<PathBuf>) -> Self {
-        Self { supervisor: supervisor.into(), ..self }
+        Self {
+            supervisor: supervisor.into(),
+            ..self
+        }
     }
 
     /// Whether the program does not exist. Then no node needs to start for it.
     pub fn is_missing(&self) -> bool {
         let program = Path::new(&self.program);
         if program.components().count() > 1 || program.is_absolute() {
-            return !self.dir.as_deref().unwrap_or(Path::new(".")).join(program).exists();
+            return !self
+                .dir
+                .as_deref()
+                .unwrap_or(Path::new("."))
+                .join(program)
+                .exists();
         }
         let path = std::env::var_os("PATH");
-        path.is_some_and(|path| !std::env::split_paths(&path).any(|folder| folder.join(program).exists()))
+        path.is_some_and(|path| {
+            !std::env::split_paths(&path).any(|folder| folder.join(program).exists())
+        })
     }
 
     /// The command line as one text, for logs and lists.
     pub fn text(&self) -> String {
         let words = std::iter::once(&self.program).chain(&self.args);
-        words.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
+        words
+            .map(|word| word.to_string_lossy().into_owned())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// The log file of the app's output.
@@ -146,22 +165,36 @@ impl AppCommand {
     ///
     /// # Errors
     ///
-    /// If the supervisor cannot be started. A missing program is not an error here: the app then exits with 127.
+    /// If the supervisor cannot be started. A missing program is not an error here: the app then
+    /// exits with 127.
     pub fn start(&self, env: &[(String, String)]) -> io::Result<AppGroup> {
         let mut command = tokio::process::Command::new(&self.supervisor);
-        command.arg(supervisor::SUBCOMMAND).arg(std::process::id().to_string()).arg(&self.program).args(&self.args);
+        command
+            .arg(supervisor::SUBCOMMAND)
+            .arg(std::process::id().to_string())
+            .arg(&self.program)
+            .args(&self.args);
         for variable in self.hidden_variables {
             command.env_remove(variable);
         }
-        command.envs(env.iter().map(|(name, value)| (name, value))).process_group(0);
-        command.envs(descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())));
-        // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps in one of their own.
+        command
+            .envs(env.iter().map(|(name, value)| (name, value)))
+            .process_group(0);
+        command.envs(
+            descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())),
+        );
+        // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps
+        // in one of their own.
         if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
             for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
                 command.env_remove(variable);
             }
         }
-        command.stdin(if io::stdin().is_terminal() { Stdio::null() } else { Stdio::inherit() });
+        command.stdin(if io::stdin().is_terminal() {
+            Stdio::null()
+        } else {
+            Stdio::inherit()
+        });
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
@@ -173,15 +206,28 @@ impl AppCommand {
         };
         let mut child = command.stdout(output()).stderr(output()).spawn()?;
         if let AppOutput::Lines(lines) = &self.output {
-            let out = child.stdout.take().map(tokio::process::ChildStdout::into_owned_fd);
-            let err = child.stderr.take().map(tokio::process::ChildStderr::into_owned_fd);
+            let out = child
+                .stdout
+                .take()
+                .map(tokio::process::ChildStdout::into_owned_fd);
+            let err = child
+                .stderr
+                .take()
+                .map(tokio::process::ChildStderr::into_owned_fd);
             for stream in [out, err].into_iter().flatten() {
                 pump(stream?.into(), lines, pumps.token())?;
             }
         }
         pumps.close();
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        Ok(AppGroup { child, group, pumps })
+        let group = child
+            .id()
+            .and_then(|id| i32::try_from(id).ok())
+            .and_then(Pid::from_raw);
+        Ok(AppGroup {
+            child,
+            group,
+            pumps,
+        })
     }
 }
 
@@ -200,7 +246,8 @@ pub enum AppEnd {
 #[derive(Debug)]
 pub struct AppGroup {
     child: tokio::process::Child,
-    /// The supervisor, which leads the group. The kernel does not reuse its pid before the node has waited for it.
+    /// The supervisor, which leads the group. The kernel does not reuse its pid before the node has
+    /// waited for it.
     group: Option<Pid>,
     /// The threads that copy the app's output.
     pumps: TaskTracker,
@@ -212,8 +259,8 @@ impl AppGroup {
         self.group.map(|pid| pid.as_raw_pid())
     }
 
-    /// Resolves when all copied output is written. Call it before waiting for the app's exit, and limit the wait: a
-    /// process that the app has left running may keep the output open.
+    /// Resolves when all copied output is written. Call it before waiting for the app's exit, and
+    /// limit the wait: a process that the app has left running may keep the output open.
     pub fn heard(&self) -> impl Future<Output = ()> + Send + 'static {
         let pumps = self.pumps.clone();
         async move { pumps.wait().await }
@@ -222,13 +269,18 @@ impl AppGroup {
     /// Waits until the app has exited. Returns its exit code, or 128 plus the signal. Cancel safe.
     pub async fn exited(&mut self) -> u8 {
         use std::os::unix::process::ExitStatusExt;
-        let Ok(status) = self.child.wait().await else { return UNKNOWN_EXIT };
+        let Ok(status) = self.child.wait().await else {
+            return UNKNOWN_EXIT;
+        };
         if status.signal().is_some() {
             // The supervisor itself was killed and could not end its group.
             self.signal(Signal::KILL);
         }
-        let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(UNKNOWN_EXIT)
+        let code = status
+            .code()
+            .or_else(|| status.signal().map(|signal| 128 + signal));
+        code.and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(UNKNOWN_EXIT)
     }
 
     /// Sends SIGTERM to every process of the app, and SIGKILL after `grace`.
@@ -239,7 +291,8 @@ impl AppGroup {
             Err(_) => {
                 tracing::warn!(
                     ?grace,
-                    "the app, or a process that it has started, did not end after SIGTERM and is killed"
+                    "the app, or a process that it has started, did not end after SIGTERM and is \
+                     killed"
                 );
                 self.signal(Signal::KILL);
                 self.exited().await
@@ -247,9 +300,14 @@ impl AppGroup {
         }
     }
 
-    /// Waits for the first of two events. If the app exits by itself, the node is told to drain. If `drained` is
-    /// cancelled first, the app is stopped.
-    pub async fn until(mut self, drained: &CancellationToken, shutdown: &ShutdownSignal, grace: Duration) -> AppEnd {
+    /// Waits for the first of two events. If the app exits by itself, the node is told to drain. If
+    /// `drained` is cancelled first, the app is stopped.
+    pub async fn until(
+        mut self,
+        drained: &CancellationToken,
+        shutdown: &ShutdownSignal,
+        grace: Duration,
+    ) -> AppEnd {
         let exited = tokio::select! {
             biased;
             code = self.exited() => Some(code),
@@ -271,7 +329,11 @@ impl AppGroup {
             shutdown.graceful.cancel();
             return AppEnd::ByItself(code);
         }
-        if self.stop(grace).await == KILLED { AppEnd::Killed } else { AppEnd::Asked }
+        if self.stop(grace).await == KILLED {
+            AppEnd::Killed
+        } else {
+            AppEnd::Asked
+        }
     }
 
     fn signal(&self, signal: Signal) {
@@ -295,16 +357,23 @@ pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)>
     if let Some(port) = ports.metrics {
         env.push(("DAPR_METRICS_PORT", port.to_string()));
     }
-    for (name, token) in [("DAPR_API_TOKEN", &config.api_token), ("APP_API_TOKEN", &config.app_token)] {
+    for (name, token) in [
+        ("DAPR_API_TOKEN", &config.api_token),
+        ("APP_API_TOKEN", &config.app_token),
+    ] {
         env.extend(token.clone().map(|token| (name, token)));
     }
-    env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    env.into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }
 
 /// The variables that a run file has for this node's app.
 pub fn variables_of_run_file() -> BTreeMap<String, String> {
     let given = std::env::var(APP_VARIABLES).ok();
-    given.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+    given
+        .and_then(|text| serde_json::from_str(&text).ok())
+        .unwrap_or_default()
 }
 
 /// Copies lines on a separate thread, because reading and writing may block for a long time.
@@ -314,10 +383,18 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
     let file = lines.file.as_ref().map(open).transpose()?;
     let copy = move || {
         // The app has closed its side. The node notices the app's exit elsewhere.
-        let _ = pump_lines(BufReader::new(from), prefix.as_deref(), || io::stdout().lock(), file);
+        let _ = pump_lines(
+            BufReader::new(from),
+            prefix.as_deref(),
+            || io::stdout().lock(),
+            file,
+        );
         drop(token);
     };
-    std::thread::Builder::new().name("app-output".into()).spawn(copy).map(drop)
+    std::thread::Builder::new()
+        .name("app-output".into())
+        .spawn(copy)
+        .map(drop)
 }
 
 fn pump_lines<W: Write>(
@@ -333,13 +410,20 @@ fn pump_lines<W: Write>(
         if from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
             return Ok(());
         }
-        // If the file or the console takes no more, the node drops this line and reads the next one. If the node stopped
-        // reading, the pipe would break, and the operating system would end the app when it writes its next line.
+        // If the file or the console takes no more, the node drops this line and reads the next
+        // one. If the node stopped reading, the pipe would break, and the operating system would
+        // end the app when it writes its next line.
         let _ = file.as_mut().map(|file| file.write_all(&line));
         let Some(prefix) = prefix else { continue };
         let mut to = to();
-        let begun = if at_start { to.write_all(prefix.as_bytes()) } else { Ok(()) };
-        let _ = begun.and_then(|()| to.write_all(&line)).and_then(|()| to.flush());
+        let begun = if at_start {
+            to.write_all(prefix.as_bytes())
+        } else {
+            Ok(())
+        };
+        let _ = begun
+            .and_then(|()| to.write_all(&line))
+            .and_then(|()| to.flush());
         at_start = line.ends_with(b"\n");
     }
 }
@@ -371,7 +455,11 @@ mod tests {
             ..BoundPorts::default()
         };
         let env = environment(&config, &ports);
-        let get = |name: &str| env.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str());
+        let get = |name: &str| {
+            env.iter()
+                .find(|(n, _)| n == name)
+                .map(|(_, value)| value.as_str())
+        };
         assert_eq!(get("DAPR_HTTP_PORT"), Some("1"));
         assert_eq!(get("DAPR_GRPC_PORT"), Some("2"));
         assert_eq!(get("DAPR_METRICS_PORT"), Some("4"));
@@ -386,8 +474,16 @@ mod tests {
     #[test]
     fn a_missing_program_is_detected_and_an_empty_command_is_no_app() {
         assert_eq!(AppCommand::of([], AppOutput::Inherited), None);
-        let missing = |program: &str| AppCommand::of(words(&[program]), AppOutput::Inherited).unwrap().is_missing();
-        assert!(missing("no-such-program") && missing("./no-such-program") && missing("/no/such/program"));
+        let missing = |program: &str| {
+            AppCommand::of(words(&[program]), AppOutput::Inherited)
+                .unwrap()
+                .is_missing()
+        };
+        assert!(
+            missing("no-such-program")
+                && missing("./no-such-program")
+                && missing("/no/such/program")
+        );
         assert!(!missing("sh") && !missing("/bin/sh") && !missing("./Cargo.toml"));
         let command = AppCommand::of(words(&["sh", "-c", "exit 3"]), AppOutput::Inherited).unwrap();
         assert_eq!(command.text(), "sh -c exit 3");
@@ -409,9 +505,22 @@ mod tests {
         let long = "x".repeat(usize::try_from(MAX_LINE).unwrap() + 10);
         let text = format!("one\n{long}\nlast");
         let mut file = Vec::new();
-        pump_lines(text.as_bytes(), Some(PREFIX), || Shared(Arc::clone(&out)), Some(&mut file)).unwrap();
+        pump_lines(
+            text.as_bytes(),
+            Some(PREFIX),
+            || Shared(Arc::clone(&out)),
+            Some(&mut file),
+        )
+        .unwrap();
         let written = String::from_utf8(out.lock().unwrap().clone()).unwrap();
-        assert_eq!(written, format!("{PREFIX}one\n{PREFIX}{long}\n{PREFIX}last"));
-        assert_eq!(String::from_utf8(file).unwrap(), text, "the file has no prefixes");
+        assert_eq!(
+            written,
+            format!("{PREFIX}one\n{PREFIX}{long}\n{PREFIX}last")
+        );
+        assert_eq!(
+            String::from_utf8(file).unwrap(),
+            text,
+            "the file has no prefixes"
+        );
     }
 }

@@ -1,9 +1,12 @@
-//! The ballast: a file without content that holds some of the disk, and gives it back when the disk is full.
+//! The ballast: a file without content that holds some of the disk, and gives it back when the disk
+//! is full.
 //!
-//! The reserve only limits the node itself, so another program can fill the disk. But a node must write in order to start
-//! and to delete. It then shrinks the ballast by itself, and makes it again when there is room.
+//! The reserve only limits the node itself, so another program can fill the disk. But a node must
+//! write in order to start and to delete. It then shrinks the ballast by itself, and makes it again
+//! when there is room.
 //!
-//! The ballast grows with the store, because a small store needs little room for a start or a compaction.
+//! The ballast grows with the store, because a small store needs little room for a start or a
+//! compaction.
 //!
 //! Source: "Automatic ballast files" in CockroachDB's manual. There, an operator removes the file.
 
@@ -20,7 +23,8 @@ use super::disk_room::free_bytes;
 const FILE: &str = "emergency-ballast";
 /// Enough for the small files that a start writes.
 const SMALLEST: u64 = 2 << 20;
-/// A disk that loses more between two looks is being filled by another program, which would take the ballast's room, too.
+/// A disk that loses more between two looks is being filled by another program, which would take
+/// the ballast's room, too.
 const FILLING: u64 = 1 << 20;
 
 /// What a running node knows when it looks at its ballast. All numbers are bytes.
@@ -41,22 +45,34 @@ pub struct BallastFacts {
 }
 
 impl BallastFacts {
-    /// The size that the ballast should have. On a full disk it keeps a quarter, for the next start.
+    /// The size that the ballast should have. On a full disk it keeps a quarter, for the next
+    /// start.
     pub fn wanted(self) -> u64 {
-        let Self { plan, held, store, debt, free, free_before } = self;
+        let Self {
+            plan,
+            held,
+            store,
+            debt,
+            free,
+            free_before,
+        } = self;
         if free < held && free_before.saturating_sub(free) < FILLING {
             return held / 4;
         }
-        let needed = (2 * store.min(plan.ballast())).next_power_of_two().clamp(SMALLEST, plan.ballast());
+        let needed = (2 * store.min(plan.ballast()))
+            .next_power_of_two()
+            .clamp(SMALLEST, plan.ballast());
         // It takes all above the reserve, so it is whole again before writes return.
         let spare = free.saturating_sub(plan.reserve() + debt) / SMALLEST * SMALLEST;
         needed.clamp(held, held + spare)
     }
 }
 
-/// The bytes that the ballast in this data directory holds. The copy of a directory may have a sparse file.
+/// The bytes that the ballast in this data directory holds. The copy of a directory may have a
+/// sparse file.
 pub fn held(dir: &Path) -> u64 {
-    std::fs::metadata(dir.join(FILE)).map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
+    std::fs::metadata(dir.join(FILE))
+        .map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
 }
 
 /// Gives the ballast in this data directory a size. It may block.
@@ -65,17 +81,27 @@ pub fn held(dir: &Path) -> u64 {
 ///
 /// The disk has no room, or its file system cannot allocate space without a write.
 pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(dir.join(FILE))?;
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(dir.join(FILE))?;
     if bytes <= held(dir) {
         tracing::warn!(dir = %dir.display(), kept_bytes = bytes, "the disk is full: the node uses the room of its ballast");
         return file.set_len(bytes);
     }
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     // ZFS reports success, and allocates nothing.
-    if held(dir) < bytes { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+    if held(dir) < bytes {
+        Err(io::ErrorKind::Unsupported.into())
+    } else {
+        Ok(())
+    }
 }
 
-/// Gives up the whole ballast if the disk is full. Call it with the directory's lock, before the first write.
+/// Gives up the whole ballast if the disk is full. Call it with the directory's lock, before the
+/// first write.
 pub(super) fn release_if_full(dir: &Path) {
     let held = held(dir);
     let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::of(size).ballast());
@@ -106,7 +132,15 @@ mod tests {
             ([16, 500, 176, 176], 64),
         ] {
             let [held, store, free_before, free] = facts.map(|mib: u64| mib << 20);
-            let found = BallastFacts { plan: DiskPlan::of(1 << 30), held, store, debt: 0, free, free_before }.wanted();
+            let found = BallastFacts {
+                plan: DiskPlan::of(1 << 30),
+                held,
+                store,
+                debt: 0,
+                free,
+                free_before,
+            }
+            .wanted();
             assert_eq!(found >> 20, wanted, "{facts:?}");
         }
     }

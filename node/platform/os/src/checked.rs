@@ -10,7 +10,10 @@ pub struct DamagedFile(pub &'static str);
 impl DamagedFile {
     /// The error of a file whose checksum is wrong.
     pub fn by_checksum() -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, DamagedFile("its checksum does not match"))
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            DamagedFile("its checksum does not match"),
+        )
     }
 }
 
@@ -23,7 +26,8 @@ pub fn seal(line: &str) -> String {
 pub fn seal_from(text: &mut Vec<u8>, start: usize) {
     let checksum = crc32c::crc32c(text.get(start..).unwrap_or_default());
     let mut digits = [0; 8];
-    hex::encode_to_slice(checksum.to_be_bytes(), &mut digits).expect("four bytes have eight digits");
+    hex::encode_to_slice(checksum.to_be_bytes(), &mut digits)
+        .expect("four bytes have eight digits");
     text.push(b' ');
     text.extend(digits);
 }
@@ -83,7 +87,10 @@ mod tests {
         for (at, bit) in (0..sealed.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
             let mut changed = sealed.clone().into_bytes();
             changed[at] ^= 1 << bit;
-            assert!(open(std::str::from_utf8(&changed).unwrap()).is_err(), "bit {bit} of byte {at}");
+            assert!(
+                open(std::str::from_utf8(&changed).unwrap()).is_err(),
+                "bit {bit} of byte {at}"
+            );
         }
     }
 }

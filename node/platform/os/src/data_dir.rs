@@ -1,23 +1,26 @@
 //! Finds and locks the data directory of a node.
 //!
-//! The lock is an exclusive `flock` on `<dir>/lock` for the life of the process. The kernel releases it when the
-//! process ends for any reason, so a crash never leaves a directory locked. The text in the file (pid and command) is
-//! only for the error message of the next process that wants the directory. A directory always belongs to the same
-//! cluster. The cluster's name is in `<dir>/cluster`.
+//! The lock is an exclusive `flock` on `<dir>/lock` for the life of the process. The kernel
+//! releases it when the process ends for any reason, so a crash never leaves a directory locked.
+//! The text in the file (pid and command) is only for the error message of the next process that
+//! wants the directory. A directory always belongs to the same cluster. The cluster's name is in
+//! `<dir>/cluster`.
 //!
-//! If the user names a directory, the node uses that one or fails. Nodes without such a setting share one store
-//! (`shared_store`) and each have a directory for the data of their app. It is named like the node, or with `-2`, `-3`
-//! and so on if that directory is locked. So several nodes of one app on one machine find their own directories again
-//! if they start in the same order.
+//! If the user names a directory, the node uses that one or fails. Nodes without such a setting
+//! share one store (`shared_store`) and each have a directory for the data of their app. It is
+//! named like the node, or with `-2`, `-3` and so on if that directory is locked. So several nodes
+//! of one app on one machine find their own directories again if they start in the same order.
 //!
-//! [`check`] tells whether a directory could be used and changes nothing: it may run while a node uses the directory.
+//! [`check`] tells whether a directory could be used and changes nothing: it may run while a node
+//! uses the directory.
 //!
-//! Beside the store, the directory has these files. `node` is the node's id, `join-token` lets others into a cluster
-//! with mTLS, `operator-token` and `reader-token` of a storage node are for commands, `opened` lists actors whose
-//! instances the app may still hold, `handlers` those whose handlers it may still run, `callback-routes` the routes
-//! that it has last named (without `--data-dir` these three are in the folder that `app-dir` names: `app_dir.rs`),
-//! `past-events` keeps listed problems across a restart, `claimed-by` names the cluster for which the node has stopped,
-//! `place` has what it needs to join again without its store.
+//! Beside the store, the directory has these files. `node` is the node's id, `join-token` lets
+//! others into a cluster with mTLS, `operator-token` and `reader-token` of a storage node are for
+//! commands, `opened` lists actors whose instances the app may still hold, `handlers` those whose
+//! handlers it may still run, `callback-routes` the routes that it has last named (without
+//! `--data-dir` these three are in the folder that `app-dir` names: `app_dir.rs`), `past-events`
+//! keeps listed problems across a restart, `claimed-by` names the cluster for which the node has
+//! stopped, `place` has what it needs to join again without its store.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -50,7 +53,8 @@ const SHARED: &str = "@shared";
 const APPS: &str = "@apps";
 /// In the directory of the shared store: the data directory of the node that runs it.
 pub const DATA: &str = "data";
-/// In that data directory: a file with the cluster's id, written when its node has joined or formed a cluster.
+/// In that data directory: a file with the cluster's id, written when its node has joined or formed
+/// a cluster.
 pub const FOUNDED: &str = "founded";
 
 /// Where a node keeps its data, according to its flags.
@@ -58,31 +62,33 @@ pub const FOUNDED: &str = "founded";
 pub enum DataDirChoice {
     /// `--data-dir`, or the default directory of an explicit `--node-name`.
     Explicit(PathBuf),
-    /// The first of `<folder>/<name>`, `<folder>/<name>-2`, ... that no process has locked. It has its own store.
+    /// The first of `<folder>/<name>`, `<folder>/<name>-2`, ... that no process has locked. It has
+    /// its own store.
     Default {
         /// The folder of the cluster's nodes.
         folder: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// For a single node (`--standalone`): the store that the nodes of this machine have shared so far, if it exists
-    /// and is not locked. Otherwise as `Default`.
+    /// For a single node (`--standalone`): the store that the nodes of this machine have shared so
+    /// far, if it exists and is not locked. Otherwise as `Default`.
     Standalone {
         /// The folder of the cluster's nodes.
         folder: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// For a node that other machines can reach: the shared store of this machine as its own data directory, if it is
-    /// not locked. Otherwise as `Shared`. A node that already has its own data keeps using that.
+    /// For a node that other machines can reach: the shared store of this machine as its own data
+    /// directory, if it is not locked. Otherwise as `Shared`. A node that already has its own data
+    /// keeps using that.
     Advertised {
         /// The folder of the cluster's nodes.
         folder: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// The store below `folder` that the nodes of this cluster share on this machine. The data of the app is in a
-    /// directory beside it, found as for `Default`.
+    /// The store below `folder` that the nodes of this cluster share on this machine. The data of
+    /// the app is in a directory beside it, found as for `Default`.
     Shared {
         /// The folder of the cluster's nodes.
         folder: PathBuf,
@@ -99,13 +105,20 @@ impl DataDirChoice {
         matches!(self, Self::Explicit(_))
     }
 
-    /// The directories that [`hold`] may choose if no other node of the same name runs. They need not exist.
+    /// The directories that [`hold`] may choose if no other node of the same name runs. They need
+    /// not exist.
     pub fn candidates(&self) -> Vec<PathBuf> {
         match self {
             Self::Explicit(path) => vec![path.clone(), path.join(DATA)],
             Self::Default { folder, name } => vec![folder.join(name)],
-            Self::Standalone { folder, name } | Self::Advertised { folder, name } | Self::Shared { folder, name } => {
-                vec![folder.join(name), folder.join(APPS).join(name), folder.join(SHARED).join(DATA)]
+            Self::Standalone { folder, name }
+            | Self::Advertised { folder, name }
+            | Self::Shared { folder, name } => {
+                vec![
+                    folder.join(name),
+                    folder.join(APPS).join(name),
+                    folder.join(SHARED).join(DATA),
+                ]
             }
             Self::Ephemeral => Vec::new(),
         }
@@ -139,13 +152,14 @@ impl HeldDataDir {
         self.name.as_deref()
     }
 
-    /// The directory of the store that this node shares with others. `None` if it has its own store.
+    /// The directory of the store that this node shares with others. `None` if it has its own
+    /// store.
     pub fn shared(&self) -> Option<&Path> {
         self.shared.as_deref()
     }
 
-    /// Notes in the lock file that the directory will soon be free, so that the next process waits for it. Errors are
-    /// ignored: then that process fails or takes another directory.
+    /// Notes in the lock file that the directory will soon be free, so that the next process waits
+    /// for it. Errors are ignored: then that process fails or takes another directory.
     pub fn drains(&self) {
         // The next process tries the lock of the parent directory first, if that is locked, too.
         let parent = self.path.parent().filter(|_| self._shared_lock.is_some());
@@ -158,20 +172,40 @@ impl HeldDataDir {
     }
 }
 
-/// The directory in which the nodes of this user keep their data, with a subdirectory for each cluster. For a service
-/// whose user has no home directory, it is the one that the service manager names, or else that of the system.
+/// The directory in which the nodes of this user keep their data, with a subdirectory for each
+/// cluster. For a service whose user has no home directory, it is the one that the service manager
+/// names, or else that of the system.
 pub fn of_user(env: &ProcessEnv) -> PathBuf {
     let absolute = |path: &str| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
     // Users that a service manager or Debian has made for one service have these as their home.
-    let home = || env.get("HOME").filter(|home| !["/", "/nonexistent"].contains(home)).and_then(absolute);
-    let of_service = || env.get("STATE_DIRECTORY").and_then(|path| absolute(path.split(':').next()?));
-    let base = env.get("XDG_DATA_HOME").and_then(absolute).or_else(|| Some(home()?.join(".local/share")));
-    base.or_else(of_service).unwrap_or_else(|| "/var/lib".into()).join("callboard")
+    let home = || {
+        env.get("HOME")
+            .filter(|home| !["/", "/nonexistent"].contains(home))
+            .and_then(absolute)
+    };
+    let of_service = || {
+        env.get("STATE_DIRECTORY")
+            .and_then(|path| absolute(path.split(':').next()?))
+    };
+    let base = env
+        .get("XDG_DATA_HOME")
+        .and_then(absolute)
+        .or_else(|| Some(home()?.join(".local/share")));
+    base.or_else(of_service)
+        .unwrap_or_else(|| "/var/lib".into())
+        .join("callboard")
 }
 
-/// The data directories below `base` that have a store: those of single nodes and that of the shared store.
+/// The data directories below `base` that have a store: those of single nodes and that of the
+/// shared store.
 pub fn with_data(base: &Path) -> Vec<PathBuf> {
-    let below = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let below = |path: PathBuf| {
+        fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
     let is_of_node = |path: &PathBuf| !path.is_symlink() && path.join("store").is_dir();
     let mut found: Vec<_> = below(base.to_owned())
         .flat_map(|cluster| below(cluster.clone()).chain([cluster.join(SHARED).join(DATA)]))
@@ -195,7 +229,8 @@ pub enum Error {
         is_draining: bool,
     },
     /// It has the data of a cluster with another name.
-    #[error("--data-dir {path}: belongs to cluster {found:?}, not {wanted:?}; give --cluster {found} or another folder", path = .path.display())]
+    #[error("--data-dir {path}: belongs to cluster {found:?}, not {wanted:?}; give --cluster \
+             {found} or another folder", path = .path.display())]
     OtherCluster {
         /// The directory.
         path: PathBuf,
@@ -206,9 +241,10 @@ pub enum Error {
     },
     /// Its store has a format that this program no longer reads.
     #[error(
-        "data folder {path}: a build before 0.4.0 has written it, and this version cannot read it. The folder is \
-         unchanged. To keep the data, start that build and run its `callboard backup FOLDER`. Then move the data \
-         folder away, start this version, and run `callboard restore FOLDER`. See `callboard help upgrades`",
+        "data folder {path}: a build before 0.4.0 has written it, and this version cannot read \
+         it. The folder is unchanged. To keep the data, start that build and run its `callboard \
+         backup FOLDER`. Then move the data folder away, start this version, and run `callboard \
+         restore FOLDER`. See `callboard help upgrades`",
         path = .path.display()
     )]
     Outdated {
@@ -216,7 +252,10 @@ pub enum Error {
         path: PathBuf,
     },
     /// All numbered directories of a name are locked.
-    #[error("{MAX_SAME_NAME} nodes named {name:?} run on this machine already; give --node-name or --data-dir")]
+    #[error(
+        "{MAX_SAME_NAME} nodes named {name:?} run on this machine already; give --node-name or \
+         --data-dir"
+    )]
     TooMany {
         /// The name without a number.
         name: String,
@@ -235,7 +274,11 @@ pub enum Error {
 
 impl Error {
     fn unusable(path: &Path, tried: impl Into<String>, why: io::Error) -> Self {
-        Self::Unusable { path: path.to_owned(), tried: tried.into(), why }
+        Self::Unusable {
+            path: path.to_owned(),
+            tried: tried.into(),
+            why,
+        }
     }
 }
 
@@ -249,10 +292,16 @@ pub type ListGroups = fn(&dyn StateDb) -> Result<BTreeSet<GroupId>, callboard_st
 /// # Errors
 ///
 /// If it is in use, belongs to another cluster, is outdated, or cannot be written.
-pub fn hold(choice: &DataDirChoice, cluster: &str, list_groups: ListGroups) -> Result<HeldDataDir, Error> {
+pub fn hold(
+    choice: &DataDirChoice,
+    cluster: &str,
+    list_groups: ListGroups,
+) -> Result<HeldDataDir, Error> {
     match choice {
         // A copy of the shared store, for example from a backup.
-        DataDirChoice::Explicit(path) if has_shared_store(path) => wait_for_lock(|| hold_shared(path, cluster)),
+        DataDirChoice::Explicit(path) if has_shared_store(path) => {
+            wait_for_lock(|| hold_shared(path, cluster))
+        }
         DataDirChoice::Explicit(path) => hold_path(path, cluster, None),
         DataDirChoice::Default { folder, name } => hold_default(folder, name, cluster),
         DataDirChoice::Standalone { folder, name } | DataDirChoice::Advertised { folder, name }
@@ -260,20 +309,25 @@ pub fn hold(choice: &DataDirChoice, cluster: &str, list_groups: ListGroups) -> R
         {
             hold_default(folder, name, cluster)
         }
-        DataDirChoice::Standalone { folder, name } => match has_shared_store(&folder.join(SHARED)) {
-            true => take_shared(folder, cluster)?.map_or_else(|| hold_default(folder, name, cluster), Ok),
-            false => hold_default(folder, name, cluster),
-        },
-        DataDirChoice::Advertised { folder, name } => {
-            take_shared(folder, cluster)?.map_or_else(|| hold_beside_shared(folder, name, cluster), Ok)
+        DataDirChoice::Standalone { folder, name } => {
+            match has_shared_store(&folder.join(SHARED)) {
+                true => take_shared(folder, cluster)?
+                    .map_or_else(|| hold_default(folder, name, cluster), Ok),
+                false => hold_default(folder, name, cluster),
+            }
         }
+        DataDirChoice::Advertised { folder, name } => take_shared(folder, cluster)?
+            .map_or_else(|| hold_beside_shared(folder, name, cluster), Ok),
         DataDirChoice::Shared { folder, name } => hold_beside_shared(folder, name, cluster),
         DataDirChoice::Ephemeral => {
             let folder = discovery::temporary();
             let failed = |why| Error::unusable(&folder, "make a temporary folder in it", why);
             let temporary = temporary_data::make(&folder).map_err(failed)?;
             let held = hold_path(temporary.path(), cluster, None)?;
-            Ok(HeldDataDir { _temporary: Some(temporary), ..held })
+            Ok(HeldDataDir {
+                _temporary: Some(temporary),
+                ..held
+            })
         }
     }
 }
@@ -282,11 +336,14 @@ pub fn hold(choice: &DataDirChoice, cluster: &str, list_groups: ListGroups) -> R
 fn hold_beside_shared(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
     check_format(&folder.join(SHARED))?;
     let held = hold_default(&folder.join(APPS), name, cluster)?;
-    Ok(HeldDataDir { shared: Some(folder.join(SHARED)), ..held })
+    Ok(HeldDataDir {
+        shared: Some(folder.join(SHARED)),
+        ..held
+    })
 }
 
-/// Whether a node has its own data. Beside a shared store its directory may hold an empty store, so only then the store
-/// is opened, after the last process of the node has ended.
+/// Whether a node has its own data. Beside a shared store its directory may hold an empty store, so
+/// only then the store is opened, after the last process of the node has ended.
 fn has_own_data(folder: &Path, name: &str, cluster: &str, list_groups: ListGroups) -> bool {
     let own = folder.join(name);
     let holds = || {
@@ -307,7 +364,10 @@ fn take_shared(folder: &Path, cluster: &str) -> Result<Option<HeldDataDir>, Erro
 
 fn hold_shared(shared: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     let parent = hold_now(shared, cluster)?;
-    Ok(HeldDataDir { _shared_lock: Some(parent._lock), ..hold_now(&shared.join(DATA), cluster)? })
+    Ok(HeldDataDir {
+        _shared_lock: Some(parent._lock),
+        ..hold_now(&shared.join(DATA), cluster)?
+    })
 }
 
 /// Whether this is the data directory of any node, running or not.
@@ -315,7 +375,8 @@ pub fn is_of_a_node(path: &Path) -> bool {
     path.join(LOCK).is_file() && path.join(CLUSTER).is_file() && path.join("store").is_dir()
 }
 
-/// The data directory of the shared store, if the node with the data directory `path` uses that store.
+/// The data directory of the shared store, if the node with the data directory `path` uses that
+/// store.
 pub fn shared_data_of(path: &Path) -> Option<PathBuf> {
     let apps = path.parent().filter(|folder| folder.ends_with(APPS))?;
     Some(apps.with_file_name(SHARED).join(DATA))
@@ -329,7 +390,9 @@ pub fn is_shared_store(path: &Path) -> bool {
 
 /// The shared store beside the data directory `path` of a node, if there is one.
 pub fn shared_store_beside(path: &Path) -> Option<PathBuf> {
-    path.parent().map(|nodes| nodes.join(SHARED)).filter(|shared| has_shared_store(shared))
+    path.parent()
+        .map(|nodes| nodes.join(SHARED))
+        .filter(|shared| has_shared_store(shared))
 }
 
 /// Whether this directory has a shared store.
@@ -348,21 +411,31 @@ pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> 
         return Ok(false);
     }
     check_format(path)?;
-    let Some(_lock) = lock_if_free(path)? else { return Ok(false) };
+    let Some(_lock) = lock_if_free(path)? else {
+        return Ok(false);
+    };
     let stores = callboard_storage::open(&store, &callboard_storage::OpenOptions::default())?;
     let groups = list_groups(&*stores.state)?;
-    Ok(groups.iter().any(|group| matches!(group, GroupId::Partition(_))))
+    Ok(groups
+        .iter()
+        .any(|group| matches!(group, GroupId::Partition(_))))
 }
 
 fn hold_default(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
     for number in 1..=MAX_SAME_NAME {
-        let name = if number == 1 { name.to_owned() } else { format!("{name}-{number}") };
+        let name = if number == 1 {
+            name.to_owned()
+        } else {
+            format!("{name}-{number}")
+        };
         match hold_path(&folder.join(&name), cluster, Some(name)) {
             Err(Error::Taken { .. }) => {}
             other => return other,
         }
     }
-    Err(Error::TooMany { name: name.to_owned() })
+    Err(Error::TooMany {
+        name: name.to_owned(),
+    })
 }
 
 fn hold_path(path: &Path, cluster: &str, name: Option<String>) -> Result<HeldDataDir, Error> {
@@ -373,9 +446,11 @@ fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDa
     let (mut timeout, mut drain) = (LOCK_TIMEOUT, DRAIN_TIMEOUT);
     loop {
         match hold() {
-            // Without this wait, a node that is restarted right after a kill or during a drain would take the next free
-            // name.
-            Err(Error::Taken { is_draining, .. }) if !timeout.is_zero() || (!drain.is_zero() && is_draining) => {
+            // Without this wait, a node that is restarted right after a kill or during a drain
+            // would take the next free name.
+            Err(Error::Taken { is_draining, .. })
+                if !timeout.is_zero() || (!drain.is_zero() && is_draining) =>
+            {
                 std::thread::sleep(LOCK_RETRY_PAUSE);
                 timeout = timeout.saturating_sub(LOCK_RETRY_PAUSE);
                 drain = drain.saturating_sub(LOCK_RETRY_PAUSE);
@@ -395,32 +470,56 @@ pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     let made = fs::create_dir_all(path).and_then(|()| path.canonicalize());
     let path = made.map_err(|why| Error::unusable(path, making(path), why))?;
     let file = path.join(LOCK);
-    let failed = |tried: &str, why| Error::unusable(&path, format!("{tried} {}", file.display()), why);
-    let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file);
+    let failed =
+        |tried: &str, why| Error::unusable(&path, format!("{tried} {}", file.display()), why);
+    let open = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(&file);
     let mut lock = open.map_err(|why| failed("open", why))?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let by = signature(&mut lock);
-            return Err(Error::Taken { is_draining: by.lines().last() == Some(DRAINING), by, path });
+            return Err(Error::Taken {
+                is_draining: by.lines().last() == Some(DRAINING),
+                by,
+                path,
+            });
         }
         Err(TryLockError::Error(why)) => return Err(failed("lock", why)),
     }
     ballast::release_if_full(&path);
     sign(&mut lock).map_err(|why| failed("write", why))?;
     check_cluster(&path, cluster)?;
-    Ok(HeldDataDir { path, name: None, shared: None, _lock: lock, _shared_lock: None, _temporary: None })
+    Ok(HeldDataDir {
+        path,
+        name: None,
+        shared: None,
+        _lock: lock,
+        _shared_lock: None,
+        _temporary: None,
+    })
 }
 
-/// Checks the format of a data directory, or of the folder of a shared store. Call it before the lock, which writes.
+/// Checks the format of a data directory, or of the folder of a shared store. Call it before the
+/// lock, which writes.
 ///
 /// # Errors
 ///
 /// [`Error::Outdated`].
 pub fn check_format(path: &Path) -> Result<(), Error> {
-    let data = if has_shared_store(path) { path.join(DATA) } else { path.to_owned() };
+    let data = if has_shared_store(path) {
+        path.join(DATA)
+    } else {
+        path.to_owned()
+    };
     if callboard_storage::is_outdated(&data.join("store")) {
-        return Err(Error::Outdated { path: path.to_owned() });
+        return Err(Error::Outdated {
+            path: path.to_owned(),
+        });
     }
     Ok(())
 }
@@ -437,24 +536,36 @@ pub struct DataDirHolder {
 /// The process that has locked the directory. `None` if it is not locked.
 pub fn holder_of(path: &Path) -> Option<DataDirHolder> {
     let mut lock = File::open(path.join(LOCK)).ok()?;
-    let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else { return None };
+    let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else {
+        return None;
+    };
     let text = signature(&mut lock);
-    Some(DataDirHolder { pid: pid_of(&text), text })
+    Some(DataDirHolder {
+        pid: pid_of(&text),
+        text,
+    })
 }
 
-/// Whether the process that has locked the directory last still runs. Unlike [`holder_of`], this never locks it, so that it
-/// cannot keep away a node that starts at this moment.
+/// Whether the process that has locked the directory last still runs. Unlike [`holder_of`], this
+/// never locks it, so that it cannot keep away a node that starts at this moment.
 pub fn is_in_use(path: &Path) -> bool {
-    let signed = File::open(path.join(LOCK)).ok().and_then(|mut lock| pid_of(&signature(&mut lock)));
+    let signed = File::open(path.join(LOCK))
+        .ok()
+        .and_then(|mut lock| pid_of(&signature(&mut lock)));
     signed.is_some_and(|pid| port_holder::started(pid).is_some())
 }
 
 fn pid_of(signature: &str) -> Option<u32> {
-    signature.strip_prefix("process ")?.split(' ').next()?.parse().ok()
+    signature
+        .strip_prefix("process ")?
+        .split(' ')
+        .next()?
+        .parse()
+        .ok()
 }
 
-/// Notes in the lock file that this process will soon release the directory, so that the next process waits for it.
-/// Errors are ignored.
+/// Notes in the lock file that this process will soon release the directory, so that the next
+/// process waits for it. Errors are ignored.
 pub fn drains(path: &Path) {
     let lock = OpenOptions::new().append(true).open(path.join(LOCK));
     let _ = lock.and_then(|mut lock| writeln!(lock, "{DRAINING}"));
@@ -463,15 +574,24 @@ pub fn drains(path: &Path) {
 /// Reads which process has written the lock file.
 fn signature(lock: &mut File) -> String {
     let mut by = String::new();
-    let read = lock.seek(SeekFrom::Start(0)).and_then(|_| lock.read_to_string(&mut by));
+    let read = lock
+        .seek(SeekFrom::Start(0))
+        .and_then(|_| lock.read_to_string(&mut by));
     let by = by.trim();
-    if read.is_ok() && !by.is_empty() { by.to_owned() } else { "another process".to_owned() }
+    if read.is_ok() && !by.is_empty() {
+        by.to_owned()
+    } else {
+        "another process".to_owned()
+    }
 }
 
 /// Writes pid and command of this process into the lock file.
 fn sign(lock: &mut File) -> io::Result<()> {
     let pid = std::process::id();
-    let holder = port_holder::PortHolder { pid, command: port_holder::command_of(pid) };
+    let holder = port_holder::PortHolder {
+        pid,
+        command: port_holder::command_of(pid),
+    };
     lock.set_len(0)?;
     lock.seek(SeekFrom::Start(0))?;
     writeln!(lock, "{holder}")
@@ -482,27 +602,37 @@ fn check_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
         return Ok(());
     }
     let file = path.join(CLUSTER);
-    write_cluster(&file, cluster).map_err(|why| Error::unusable(path, format!("write {}", file.display()), why))
+    write_cluster(&file, cluster)
+        .map_err(|why| Error::unusable(path, format!("write {}", file.display()), why))
 }
 
 /// Checks that the directory belongs to `cluster`. `None` if it has no cluster yet.
 fn found_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
     let file = path.join(CLUSTER);
     let read = match fs::read_to_string(&file) {
-        // A crash between creating and writing the file leaves it empty. Then the directory has no data yet.
+        // A crash between creating and writing the file leaves it empty. Then the directory has no
+        // data yet.
         Ok(text) if text.trim().is_empty() => return Ok(None),
         read => read.and_then(|text| checked::open(text.trim()).map(str::to_owned)),
     };
     match read {
         Ok(found) if found == cluster => Ok(Some(found)),
-        Ok(found) => Err(Error::OtherCluster { path: path.to_owned(), found, wanted: cluster.to_owned() }),
+        Ok(found) => Err(Error::OtherCluster {
+            path: path.to_owned(),
+            found,
+            wanted: cluster.to_owned(),
+        }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         // The store knows its cluster, too. This file is only for a better error message.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::warn!(file = %file.display(), %error, "the name of the cluster is written again");
             Ok(None)
         }
-        Err(why) => Err(Error::unusable(path, format!("read {}", file.display()), why)),
+        Err(why) => Err(Error::unusable(
+            path,
+            format!("read {}", file.display()),
+            why,
+        )),
     }
 }
 
@@ -512,8 +642,9 @@ fn write_cluster(file: &Path, cluster: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Checks whether a node of `cluster` could use the directory of `choice`. Creates, locks and writes nothing. A
-/// directory that is in use passes: its node may be the one that will be replaced.
+/// Checks whether a node of `cluster` could use the directory of `choice`. Creates, locks and
+/// writes nothing. A directory that is in use passes: its node may be the one that will be
+/// replaced.
 ///
 /// # Errors
 ///
@@ -547,21 +678,40 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
     check_format(path)?;
     let folder = existing(path);
     if !folder.is_dir() {
-        return Err(Error::unusable(path, making(path), io::ErrorKind::NotADirectory.into()));
+        return Err(Error::unusable(
+            path,
+            making(path),
+            io::ErrorKind::NotADirectory.into(),
+        ));
     }
     allowed(&folder, Access::WRITE_OK | Access::EXEC_OK).map_err(|why| {
-        let tried = if folder == path { "write in it".to_owned() } else { making(path) };
+        let tried = if folder == path {
+            "write in it".to_owned()
+        } else {
+            making(path)
+        };
         Error::unusable(path, tried, why)
     })?;
-    for (name, access) in [(LOCK, Access::READ_OK | Access::WRITE_OK), (CLUSTER, Access::READ_OK)] {
+    for (name, access) in [
+        (LOCK, Access::READ_OK | Access::WRITE_OK),
+        (CLUSTER, Access::READ_OK),
+    ] {
         let file = path.join(name);
         match allowed(&file, access) {
             Ok(()) if file.is_dir() => {
                 let tried = format!("open {}", file.display());
-                return Err(Error::unusable(path, tried, io::ErrorKind::IsADirectory.into()));
+                return Err(Error::unusable(
+                    path,
+                    tried,
+                    io::ErrorKind::IsADirectory.into(),
+                ));
             }
             Err(why) if why.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::unusable(path, format!("open {}", file.display()), why));
+                return Err(Error::unusable(
+                    path,
+                    format!("open {}", file.display()),
+                    why,
+                ));
             }
             Ok(()) | Err(_) => {}
         }
@@ -587,7 +737,9 @@ fn making(path: &Path) -> String {
 /// The path itself, or its nearest parent that exists.
 fn existing(path: &Path) -> PathBuf {
     let full = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let found = full.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok());
+    let found = full
+        .ancestors()
+        .find(|ancestor| ancestor.symlink_metadata().is_ok());
     match found {
         Some(found) if *found == *full => path.to_owned(),
         Some(found) => found.to_owned(),

@@ -13,7 +13,12 @@ pub const LOCK: &str = "lock";
 ///
 /// If the lock file cannot be opened.
 pub fn lock_if_free(path: &Path) -> io::Result<Option<File>> {
-    let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path.join(LOCK))?;
+    let lock = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path.join(LOCK))?;
     match lock.try_lock() {
         Ok(()) => Ok(Some(lock)),
         Err(TryLockError::WouldBlock) => Ok(None),

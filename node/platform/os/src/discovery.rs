@@ -1,17 +1,21 @@
-//! The registry of this user's nodes on this machine: nodes find each other here without a flag, and commands find nodes.
+//! The registry of this user's nodes on this machine: nodes find each other here without a flag,
+//! and commands find nodes.
 //!
-//! Each cluster name has a folder below the user's runtime directory, and nodes that are clusters of their own share one. A node
-//! keeps one file there, locked for the life of its process. The file says where other nodes reach it, which cluster it belongs
-//! to, and what commands such as `callboard list` need (`running_nodes`). The kernel unlocks the file however the process ends, so a
-//! file without a lock is from a node that has ended, and the next reader removes it.
+//! Each cluster name has a folder below the user's runtime directory, and nodes that are clusters
+//! of their own share one. A node keeps one file there, locked for the life of its process. The
+//! file says where other nodes reach it, which cluster it belongs to, and what commands such as
+//! `callboard list` need (`running_nodes`). The kernel unlocks the file however the process ends,
+//! so a file without a lock is from a node that has ended, and the next reader removes it.
 //!
-//! A node that has no data takes the *forming* lock first. The holder of that lock looks at the others: if one of them has a
-//! cluster it joins that one. Otherwise it makes the cluster, and unlocks when its own file names it. So exactly one node makes
-//! the cluster, and the others find it.
+//! A node that has no data takes the *forming* lock first. The holder of that lock looks at the
+//! others: if one of them has a cluster it joins that one. Otherwise it makes the cluster, and
+//! unlocks when its own file names it. So exactly one node makes the cluster, and the others find
+//! it.
 //!
-//! The folder says what runs here at this moment. What belongs to the cluster is in data directories. Deliberately absent: other
-//! machines, and other users of this one; a folder that belongs to another user is refused. Only the commands of root
-//! also find the nodes that systemd runs (`services`).
+//! The folder says what runs here at this moment. What belongs to the cluster is in data
+//! directories. Deliberately absent: other machines, and other users of this one; a folder that
+//! belongs to another user is refused. Only the commands of root also find the nodes that systemd
+//! runs (`services`).
 
 mod api_address;
 mod entry;
@@ -49,7 +53,8 @@ pub struct LocalNodes {
 }
 
 impl LocalNodes {
-    /// The folder of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below `callboard-<uid>` in the temporary folder.
+    /// The folder of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below `callboard-<uid>` in
+    /// the temporary folder.
     ///
     /// # Errors
     ///
@@ -58,7 +63,8 @@ impl LocalNodes {
         Self::below(&folder::of_user(), cluster)
     }
 
-    /// The folder of the nodes that are clusters of their own. Commands find them there; nodes do not look there.
+    /// The folder of the nodes that are clusters of their own. Commands find them there; nodes do
+    /// not look there.
     ///
     /// # Errors
     ///
@@ -68,7 +74,10 @@ impl LocalNodes {
     }
 
     fn standalone_below(base: &Path) -> Result<Self, Error> {
-        Ok(Self { folder: UserFolder::of_standalone(base)?, filter: PeerFilter::Durable })
+        Ok(Self {
+            folder: UserFolder::of_standalone(base)?,
+            filter: PeerFilter::Durable,
+        })
     }
 
     /// The same below another folder than the user's.
@@ -77,10 +86,14 @@ impl LocalNodes {
     ///
     /// As for [`LocalNodes::open`].
     pub fn below(base: &Path, cluster: &str) -> Result<Self, Error> {
-        Ok(Self { folder: UserFolder::of_cluster(base, cluster)?, filter: PeerFilter::Durable })
+        Ok(Self {
+            folder: UserFolder::of_cluster(base, cluster)?,
+            filter: PeerFilter::Durable,
+        })
     }
 
-    /// Sets which nodes [`Self::peers`] and [`Self::watch`] return. The default is [`PeerFilter::Durable`].
+    /// Sets which nodes [`Self::peers`] and [`Self::watch`] return. The default is
+    /// [`PeerFilter::Durable`].
     #[must_use]
     pub fn with_filter(self, filter: PeerFilter) -> Self {
         Self { filter, ..self }
@@ -98,7 +111,9 @@ impl LocalNodes {
     /// An earlier process that runs as the node of `own`, which is registered.
     pub fn earlier_process(&self, own: &LocalEntry) -> Option<LocalEntry> {
         let is_earlier = |entry: &LocalEntry| {
-            entry.node == own.node && entry.pid != own.pid && (entry.started, entry.pid) < (own.started, own.pid)
+            entry.node == own.node
+                && entry.pid != own.pid
+                && (entry.started, entry.pid) < (own.started, own.pid)
         };
         self.folder.all_entries().into_iter().find(is_earlier)
     }
@@ -130,7 +145,9 @@ impl LocalNodes {
                 }
                 let local = local.clone();
                 // After a panic the next look tries again.
-                let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else { continue };
+                let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else {
+                    continue;
+                };
                 sender.send_if_modified(|known| {
                     let changed = **known != found;
                     if changed {

@@ -1,4 +1,5 @@
-//! Notices when the disk of a data directory is nearly full. On a full disk the node could only stop.
+//! Notices when the disk of a data directory is nearly full. On a full disk the node could only
+//! stop.
 //!
 //! The limits follow from the reserve of the disk ([`DiskPlan::reserve`]):
 //!
@@ -9,8 +10,8 @@
 //!
 //! Room that overdue compactions and unapplied entries will need does not count as free.
 //!
-//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on. Their retained events go before that
-//! ([`DiskRoom::evicts_events`]).
+//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on. Their retained events
+//! go before that ([`DiskRoom::evicts_events`]).
 
 use callboard_base::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// With less room than this above the reserve, writes may fill the rest within that interval.
 const LITTLE_ROOM: u64 = 1 << 30;
 const CHECK_INTERVAL_IF_LITTLE: Duration = Duration::from_millis(50);
-/// A write in flight counts this many times: it goes to the log and to the state, and other owners write here, too.
+/// A write in flight counts this many times: it goes to the log and to the state, and other owners
+/// write here, too.
 const WRITE_AMPLIFICATION: u64 = 6;
 
 /// Whether there is room for more data. Clones share it.
@@ -68,19 +70,22 @@ pub struct LimitedGroups {
     pub topic_pressure: BTreeMap<GroupId, TopicPressure>,
 }
 
-/// How much the topics have taken of their room: the space that would be free above the reserve without them.
+/// How much the topics have taken of their room: the space that would be free above the reserve
+/// without them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicPressure {
     /// Up to half of it, which is their budget.
     WithinBudget,
-    /// More. Only shards without a backlog take events, so that one unread topic does not stop the others.
+    /// More. Only shards without a backlog take events, so that one unread topic does not stop the
+    /// others.
     OverBudget,
     /// More than three quarters. No shard takes events.
     AtLimit,
 }
 
 impl TopicPressure {
-    /// A shard with more bytes has a backlog. Topics with less together are always within their budget.
+    /// A shard with more bytes has a backlog. Topics with less together are always within their
+    /// budget.
     pub const BACKLOG_BYTES: u64 = 1 << 20;
 
     fn of(topic_bytes: u64, headroom: u64) -> Self {
@@ -103,14 +108,21 @@ pub struct PendingBytes {
 
 impl Drop for PendingBytes {
     fn drop(&mut self) {
-        self.room.0.in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.room
+            .0
+            .in_flight
+            .fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 impl DiskRoom {
-    /// Looks at the disk of `dir` at once, and then until the tasks stop. `debt` returns the bytes that the next
-    /// compactions need beyond the reserve.
-    pub fn watch(dir: PathBuf, debt: impl Fn(DiskPlan) -> u64 + Send + Sync + 'static, tasks: &Tasks) -> Self {
+    /// Looks at the disk of `dir` at once, and then until the tasks stop. `debt` returns the bytes
+    /// that the next compactions need beyond the reserve.
+    pub fn watch(
+        dir: PathBuf,
+        debt: impl Fn(DiskPlan) -> u64 + Send + Sync + 'static,
+        tasks: &Tasks,
+    ) -> Self {
         let usable = move |dir: &Path| {
             let (free, size) = free_bytes(dir)?;
             Some((free.saturating_sub(debt(DiskPlan::of(size))), size))
@@ -133,7 +145,11 @@ impl DiskRoom {
 
     /// How often the disk needs a look. With little room, that is more often.
     pub fn check_interval(&self) -> Duration {
-        if self.headroom() < LITTLE_ROOM { CHECK_INTERVAL_IF_LITTLE } else { CHECK_INTERVAL }
+        if self.headroom() < LITTLE_ROOM {
+            CHECK_INTERVAL_IF_LITTLE
+        } else {
+            CHECK_INTERVAL
+        }
     }
 
     /// Sets the result of the last check. For tests: the next check overwrites it.
@@ -151,30 +167,40 @@ impl DiskRoom {
         self.0.is_full.load(Ordering::Relaxed)
     }
 
-    /// The bytes of entries that copies which are behind may take until the next check. They leave 3/8 of the reserve,
-    /// which is one compaction. `None`: the system does not say.
+    /// The bytes of entries that copies which are behind may take until the next check. They leave
+    /// 3/8 of the reserve, which is one compaction. `None`: the system does not say.
     pub fn room_for_backlog(&self) -> Option<u64> {
-        self.0.space.read().map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
+        self.0
+            .space
+            .read()
+            .map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
     }
 
-    /// The same for snapshots. They leave half of the reserve, because a flush and a compaction may run beside them. They
-    /// can take all the rest at once, so this looks at the disk of `dir` again.
+    /// The same for snapshots. They leave half of the reserve, because a flush and a compaction may
+    /// run beside them. They can take all the rest at once, so this looks at the disk of `dir`
+    /// again.
     pub fn room_for_snapshots(&self, dir: &Path) -> Option<u64> {
         let (space, (free, _)) = (*self.0.space.read()).zip(free_bytes(dir))?;
         Some(free.min(space.free).saturating_sub(space.reserve / 2))
     }
 
-    /// Whether a group that this node leads must not store more. There is no room here or on most other nodes, or the
-    /// writes in flight may use it up.
+    /// Whether a group that this node leads must not store more. There is no room here or on most
+    /// other nodes, or the writes in flight may use it up.
     pub fn is_short_for(&self, group: GroupId) -> bool {
-        let expected = self.0.in_flight.load(Ordering::Relaxed).saturating_mul(WRITE_AMPLIFICATION);
-        let would_fill = |space: DiskSpace| space.free.saturating_sub(expected) < space.reserve / 4 * 3;
+        let expected = self
+            .0
+            .in_flight
+            .load(Ordering::Relaxed)
+            .saturating_mul(WRITE_AMPLIFICATION);
+        let would_fill =
+            |space: DiskSpace| space.free.saturating_sub(expected) < space.reserve / 4 * 3;
         self.is_short()
             || self.0.space.read().is_some_and(would_fill)
             || self.0.limited.read().without_room.contains(&group)
     }
 
-    /// Whether a group that this node leads has no room on most of its copies. Another leader would refuse writes, too.
+    /// Whether a group that this node leads has no room on most of its copies. Another leader would
+    /// refuse writes, too.
     pub fn has_group_without_room(&self) -> bool {
         !self.0.limited.read().without_room.is_empty()
     }
@@ -182,26 +208,38 @@ impl DiskRoom {
     /// Notes a write that is on its way to the disk.
     pub fn expect(&self, bytes: u64) -> PendingBytes {
         self.0.in_flight.fetch_add(bytes, Ordering::Relaxed);
-        PendingBytes { room: self.clone(), bytes }
+        PendingBytes {
+            room: self.clone(),
+            bytes,
+        }
     }
 
     /// How much of this disk the topics have taken. The room of retained events counts as free.
     pub fn topic_pressure(&self) -> TopicPressure {
-        let headroom = self.headroom().saturating_add(self.0.retained_bytes.load(Ordering::Relaxed));
+        let headroom = self
+            .headroom()
+            .saturating_add(self.0.retained_bytes.load(Ordering::Relaxed));
         TopicPressure::of(self.0.topic_bytes.load(Ordering::Relaxed), headroom)
     }
 
     /// The same for a group that this node leads. The disks of its other copies count, too.
     pub fn topic_pressure_for(&self, group: GroupId) -> TopicPressure {
         let own = self.topic_pressure();
-        self.0.limited.read().topic_pressure.get(&group).map_or(own, |others| own.max(*others))
+        self.0
+            .limited
+            .read()
+            .topic_pressure
+            .get(&group)
+            .map_or(own, |others| own.max(*others))
     }
 
-    /// Whether retained events must go: with them, the topics have more than a quarter of their room. That is long
-    /// before any refusal, because only a compaction frees their room.
+    /// Whether retained events must go: with them, the topics have more than a quarter of their
+    /// room. That is long before any refusal, because only a compaction frees their room.
     pub fn evicts_events(&self) -> bool {
         let retained = self.0.retained_bytes.load(Ordering::Relaxed);
-        retained > 0 && retained.saturating_add(self.0.topic_bytes.load(Ordering::Relaxed)) > self.headroom() / 3
+        retained > 0
+            && retained.saturating_add(self.0.topic_bytes.load(Ordering::Relaxed))
+                > self.headroom() / 3
     }
 
     /// The same for a group that this node leads. The disks of its other copies count, too.
@@ -226,7 +264,10 @@ impl DiskRoom {
 
     /// The free bytes above the reserve.
     fn headroom(&self) -> u64 {
-        self.0.space.read().map_or(u64::MAX, |space| space.free.saturating_sub(space.reserve))
+        self.0
+            .space
+            .read()
+            .map_or(u64::MAX, |space| space.free.saturating_sub(space.reserve))
     }
 
     /// `space`: free bytes and the size of the disk. `None`: the system does not say.
@@ -234,9 +275,14 @@ impl DiskRoom {
         let Some((free, size)) = space else { return };
         let reserve = DiskPlan::of(size).reserve();
         *self.0.space.write() = Some(DiskSpace { free, reserve });
-        // A state ends only when there is clearly more room. Otherwise, partitions would move back and forth.
+        // A state ends only when there is clearly more room. Otherwise, partitions would move back
+        // and forth.
         let changed = |state: &AtomicBool, from: u64, until: u64| {
-            let limit = if state.load(Ordering::Relaxed) { until } else { from };
+            let limit = if state.load(Ordering::Relaxed) {
+                until
+            } else {
+                from
+            };
             let is_below = free < limit;
             (state.swap(is_below, Ordering::Relaxed) != is_below).then_some(is_below)
         };
@@ -245,7 +291,8 @@ impl DiskRoom {
         match changed(&self.0.is_short, reserve, reserve / 4 * 5) {
             Some(true) => tracing::error!(
                 %dir, free_mib, reserve_mib = reserve >> 20,
-                "the disk is nearly full: writes that need room are refused, reads and deletions go on"
+                "the disk is nearly full: writes that need room are refused, reads and deletions \
+                 go on"
             ),
             Some(false) => tracing::info!(%dir, free_mib, "the disk has room again"),
             None => {}
@@ -268,8 +315,13 @@ pub fn bytes_in(folder: &Path) -> u64 {
 
 /// How much of the disk is free, and its size. `None`: the system does not say.
 pub fn free_bytes(dir: &Path) -> Option<(u64, u64)> {
-    let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
-    Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+    let disk = rustix::fs::statvfs(dir)
+        .ok()
+        .filter(|disk| disk.f_blocks > 0)?;
+    Some((
+        disk.f_bavail.saturating_mul(disk.f_frsize),
+        disk.f_blocks.saturating_mul(disk.f_frsize),
+    ))
 }
 
 #[cfg(test)]
@@ -284,15 +336,33 @@ mod tests {
             (room.is_short(), room.is_full())
         };
         let (enough, short, full) = ((false, false), (true, false), (true, true));
-        let looks = [(129, enough), (127, short), (159, short), (161, enough), (127, short), (65, short), (63, full)];
-        for (free, state) in looks.into_iter().chain([(127, full), (129, short), (161, enough)]) {
+        let looks = [
+            (129, enough),
+            (127, short),
+            (159, short),
+            (161, enough),
+            (127, short),
+            (65, short),
+            (63, full),
+        ];
+        for (free, state) in looks
+            .into_iter()
+            .chain([(127, full), (129, short), (161, enough)])
+        {
             assert_eq!(look(free, 1_024), state, "{free} MiB of 1024 are free");
         }
-        assert_eq!([look(1_025, 1 << 20), look(1_023, 1 << 20)], [enough, short], "never above a fixed amount");
+        assert_eq!(
+            [look(1_025, 1 << 20), look(1_023, 1 << 20)],
+            [enough, short],
+            "never above a fixed amount"
+        );
         room.note(dir, None);
         assert!(room.is_short());
         let (group, other) = (GroupId::Meta, DiskRoom::default());
-        other.set_limited(LimitedGroups { without_room: BTreeSet::from([group]), ..LimitedGroups::default() });
+        other.set_limited(LimitedGroups {
+            without_room: BTreeSet::from([group]),
+            ..LimitedGroups::default()
+        });
         assert!(other.is_short_for(group) && !other.is_short());
         assert!(free_bytes(dir).is_some_and(|(free, size)| free <= size && size > 0));
     }
@@ -318,10 +388,18 @@ mod tests {
     #[test]
     fn retained_events_are_evicted_early_and_cause_no_refusal() {
         let room = small_disk();
-        for (backlog, retained, evicts) in [(90, 0, false), (0, 33, false), (1, 33, true), (150, 900, true)] {
+        for (backlog, retained, evicts) in [
+            (90, 0, false),
+            (0, 33, false),
+            (1, 33, true),
+            (150, 900, true),
+        ] {
             room.set_topic_bytes(backlog << 20);
             room.set_retained_bytes(retained << 20);
-            assert_eq!((room.evicts_events(), room.topic_pressure()), (evicts, TopicPressure::WithinBudget));
+            assert_eq!(
+                (room.evicts_events(), room.topic_pressure()),
+                (evicts, TopicPressure::WithinBudget)
+            );
         }
     }
 
@@ -333,17 +411,30 @@ mod tests {
             topic_pressure: [(GroupId::Meta, OverBudget)].into(),
             ..LimitedGroups::default()
         });
-        for (mib, own) in [(0, WithinBudget), (100, WithinBudget), (101, OverBudget), (300, OverBudget), (301, AtLimit)]
-        {
+        for (mib, own) in [
+            (0, WithinBudget),
+            (100, WithinBudget),
+            (101, OverBudget),
+            (300, OverBudget),
+            (301, AtLimit),
+        ] {
             room.set_topic_bytes(mib << 20);
             assert_eq!(room.topic_pressure(), own, "{mib} MiB");
-            assert_eq!(room.topic_pressure_for(GroupId::Meta), own.max(OverBudget), "{mib} MiB");
+            assert_eq!(
+                room.topic_pressure_for(GroupId::Meta),
+                own.max(OverBudget),
+                "{mib} MiB"
+            );
         }
         room.set_topic_bytes(0);
         room.set_limited(LimitedGroups {
             topic_pressure: [(GroupId::Meta, AtLimit)].into(),
             ..LimitedGroups::default()
         });
-        assert_eq!(room.topic_pressure_for(GroupId::Meta), AtLimit, "a follower has a smaller disk");
+        assert_eq!(
+            room.topic_pressure_for(GroupId::Meta),
+            AtLimit,
+            "a follower has a smaller disk"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The process environment as a value. So tests can use another environment without changing the process.
+//! The process environment as a value. So tests can use another environment without changing the
+//! process.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -15,15 +16,18 @@ pub const NODE_SECRETS: [&str; 5] = [
 /// It is global, as the environment is.
 static BUCKET_VARIABLES: OnceLock<Vec<String>> = OnceLock::new();
 
-/// Closes the variables by which this process reaches the bucket of its backups. Call it before resources are read.
-/// Only the first call counts.
+/// Closes the variables by which this process reaches the bucket of its backups. Call it before
+/// resources are read. Only the first call counts.
 pub fn close_bucket_variables(names: &[String]) {
     BUCKET_VARIABLES.get_or_init(|| names.to_vec());
 }
 
 /// Whether no resource and no Configuration may read this variable.
 pub fn is_node_secret(name: &str) -> bool {
-    NODE_SECRETS.contains(&name) || BUCKET_VARIABLES.get().is_some_and(|names| names.iter().any(|own| own == name))
+    NODE_SECRETS.contains(&name)
+        || BUCKET_VARIABLES
+            .get()
+            .is_some_and(|names| names.iter().any(|own| own == name))
 }
 
 /// Variables by name. Without values that are not UTF-8: no setting can have one.
@@ -31,17 +35,23 @@ pub fn is_node_secret(name: &str) -> bool {
 pub struct ProcessEnv(BTreeMap<String, String>);
 
 impl ProcessEnv {
-    /// The environment of this process. Without `HOME`, which services often lack, it has the user's home from the system.
-    /// `PWD` is the working directory. A program that starts another one in a folder often leaves the variable as it was.
+    /// The environment of this process. Without `HOME`, which services often lack, it has the
+    /// user's home from the system. `PWD` is the working directory. A program that starts another
+    /// one in a folder often leaves the variable as it was.
     pub fn of_process() -> Self {
-        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        let variables = std::env::vars_os()
+            .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
         let mut env = Self(variables.collect());
         if env.get("HOME").is_none()
-            && let Some(home) = std::env::home_dir().and_then(|home| home.into_os_string().into_string().ok())
+            && let Some(home) =
+                std::env::home_dir().and_then(|home| home.into_os_string().into_string().ok())
         {
             env.0.insert("HOME".to_owned(), home);
         }
-        if let Some(folder) = std::env::current_dir().ok().and_then(|path| path.into_os_string().into_string().ok()) {
+        if let Some(folder) = std::env::current_dir()
+            .ok()
+            .and_then(|path| path.into_os_string().into_string().ok())
+        {
             env.0.insert("PWD".to_owned(), folder);
         }
         env
@@ -49,7 +59,10 @@ impl ProcessEnv {
 
     /// The value of `name`. An empty value counts as absent.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.0
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
     }
 
     /// The names of all variables.
@@ -62,15 +75,25 @@ impl ProcessEnv {
         self.0.get(name).is_some_and(String::is_empty)
     }
 
-    /// Whether `name` has a value that means true, for Go's `strconv.ParseBool` or for people (`yes`, `on`).
+    /// Whether `name` has a value that means true, for Go's `strconv.ParseBool` or for people
+    /// (`yes`, `on`).
     pub fn truthy(&self, name: &str) -> bool {
-        self.get(name)
-            .is_some_and(|v| matches!(v.to_ascii_lowercase().as_str(), "1" | "t" | "true" | "y" | "yes" | "on"))
+        self.get(name).is_some_and(|v| {
+            matches!(
+                v.to_ascii_lowercase().as_str(),
+                "1" | "t" | "true" | "y" | "yes" | "on"
+            )
+        })
     }
 }
 
 impl<const N: usize> From<[(&str, &str); N]> for ProcessEnv {
     fn from(pairs: [(&str, &str); N]) -> Self {
-        Self(pairs.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
+        Self(
+            pairs
+                .into_iter()
+                .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                .collect(),
+        )
     }
 }

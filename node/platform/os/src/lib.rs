@@ -1,5 +1,5 @@
-//! What the node needs from the operating system: its data directory, its ports, the app's process, the other nodes
-//! of this machine, and which other process uses a port or a directory.
+//! What the node needs from the operating system: its data directory, its ports, the app's process,
+//! the other nodes of this machine, and which other process uses a port or a directory.
 //!
 //! # Guarantees
 //!

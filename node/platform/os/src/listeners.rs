@@ -1,12 +1,14 @@
-//! Binds every listener of a node before anything else starts, so that no other process can take a port in between.
+//! Binds every listener of a node before anything else starts, so that no other process can take a
+//! port in between.
 //!
-//! A port that the user has given is bound, or the node fails with an error that names the process that uses it. If a
-//! default port is taken, a free one is used instead. The same number must be free on every address of that API.
-//! Explicit ports are bound first, so that no default port takes their numbers. A default port is never that of the
-//! app. A machine without IPv6 serves IPv4 only. Gossip uses UDP on the same number as the links between nodes.
+//! A port that the user has given is bound, or the node fails with an error that names the process
+//! that uses it. If a default port is taken, a free one is used instead. The same number must be
+//! free on every address of that API. Explicit ports are bound first, so that no default port takes
+//! their numbers. A default port is never that of the app. A machine without IPv6 serves IPv4 only.
+//! Gossip uses UDP on the same number as the links between nodes.
 //!
-//! This module does not accept connections. The sockets are non-blocking and listen already, so earlier connections
-//! wait in the kernel's queue.
+//! This module does not accept connections. The sockets are non-blocking and listen already, so
+//! earlier connections wait in the kernel's queue.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -97,11 +99,23 @@ pub struct PeerListeners {
 }
 
 impl BoundListeners {
-    /// Where the node serves an API: every listener but those of the ingress and the app's endpoint, which are
-    /// published.
+    /// Where the node serves an API: every listener but those of the ingress and the app's
+    /// endpoint, which are published.
     pub fn api_addresses(&self) -> Vec<SocketAddr> {
-        let apis = [&self.http, &self.grpc, &self.peer, &self.metrics, &self.public, &self.registry, &self.console];
-        apis.into_iter().flatten().chain(&self.nacos_grpc).filter_map(|listener| listener.local_addr().ok()).collect()
+        let apis = [
+            &self.http,
+            &self.grpc,
+            &self.peer,
+            &self.metrics,
+            &self.public,
+            &self.registry,
+            &self.console,
+        ];
+        apis.into_iter()
+            .flatten()
+            .chain(&self.nacos_grpc)
+            .filter_map(|listener| listener.local_addr().ok())
+            .collect()
     }
 
     /// Takes the sockets for other nodes. The listeners for callers stay.
@@ -140,7 +154,9 @@ impl Drop for UnixSocket {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A port that the user has given is in use.
-    #[error("--{flag} {port}: {transport} {address} is in use by {by}; stop it or give another port")]
+    #[error(
+        "--{flag} {port}: {transport} {address} is in use by {by}; stop it or give another port"
+    )]
     Taken {
         /// The flag of the port, without dashes in front.
         flag: &'static str,
@@ -166,7 +182,9 @@ pub enum Error {
         source: io::Error,
     },
     /// This machine has none of the listen addresses.
-    #[error("--{flag}: no address of this machine among {addresses:?}; give one that `ip addr` shows")]
+    #[error(
+        "--{flag}: no address of this machine among {addresses:?}; give one that `ip addr` shows"
+    )]
     NoAddress {
         /// The flag of the port, without dashes in front.
         flag: &'static str,
@@ -209,7 +227,11 @@ struct BoundSockets {
 
 impl BoundSockets {
     fn number(&self) -> Option<u16> {
-        self.listeners.first()?.local_addr().ok().map(|address| address.port())
+        self.listeners
+            .first()?
+            .local_addr()
+            .ok()
+            .map(|address| address.port())
     }
 }
 
@@ -234,7 +256,10 @@ impl ListenSpec {
                 other => return other,
             }
         }
-        Err(Error::NoneFree { flag: self.flag, addresses: self.addresses.clone() })
+        Err(Error::NoneFree {
+            flag: self.flag,
+            addresses: self.addresses.clone(),
+        })
     }
 
     /// A number that is free on the first usable address, chosen by the kernel.
@@ -247,7 +272,10 @@ impl ListenSpec {
                 Err(error) => return Err(self.refused(PortTransport::Tcp, address, error)),
             }
         }
-        Err(Error::NoAddress { flag: self.flag, addresses: self.addresses.clone() })
+        Err(Error::NoAddress {
+            flag: self.flag,
+            addresses: self.addresses.clone(),
+        })
     }
 
     /// Binds `number` on each of the addresses that the machine has.
@@ -265,16 +293,22 @@ impl ListenSpec {
                 Err(error) if lacks_address(&error) && self.addresses.len() > 1 => continue,
                 Err(error) => return Err(self.refused(PortTransport::Tcp, address, error)),
             }
-            let is_of_family =
-                |other: &BoundUdp| other.local_addr().is_ok_and(|other| other.is_ipv4() == address.is_ipv4());
+            let is_of_family = |other: &BoundUdp| {
+                other
+                    .local_addr()
+                    .is_ok_and(|other| other.is_ipv4() == address.is_ipv4())
+            };
             if self.gossips && !sockets.gossip.iter().any(is_of_family) {
-                let socket =
-                    BoundUdp::bind(address).map_err(|error| self.refused(PortTransport::Udp, address, error))?;
+                let socket = BoundUdp::bind(address)
+                    .map_err(|error| self.refused(PortTransport::Udp, address, error))?;
                 sockets.gossip.push(socket);
             }
         }
         if sockets.listeners.is_empty() {
-            return Err(Error::NoAddress { flag: self.flag, addresses: self.addresses.clone() });
+            return Err(Error::NoAddress {
+                flag: self.flag,
+                addresses: self.addresses.clone(),
+            });
         }
         Ok(sockets)
     }
@@ -284,11 +318,25 @@ impl ListenSpec {
         if source.kind() == io::ErrorKind::AddrInUse {
             let by = port_holder::of_port(transport, address.ip(), port);
             let by = by.map_or("another user's process".into(), |by| by.to_string());
-            Error::Taken { flag, port, transport, address, by }
+            Error::Taken {
+                flag,
+                port,
+                transport,
+                address,
+                by,
+            }
         } else if lacks_address(&source) {
-            Error::NoAddress { flag, addresses: self.addresses.clone() }
+            Error::NoAddress {
+                flag,
+                addresses: self.addresses.clone(),
+            }
         } else {
-            Error::Refused { flag, port, address, source }
+            Error::Refused {
+                flag,
+                port,
+                address,
+                source,
+            }
         }
     }
 }
@@ -300,23 +348,60 @@ impl ListenSpec {
 /// If an explicit port is taken, or an address does not belong to this machine.
 pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
     let spec = |flag, port: Option<PortChoice>, purpose| {
-        let (addresses, gossips) = (config.listen_addresses(purpose), purpose == PortPurpose::Peer);
-        port.filter(|_| !addresses.is_empty()).map(|port| ListenSpec { flag, port, addresses, gossips })
+        let (addresses, gossips) = (
+            config.listen_addresses(purpose),
+            purpose == PortPurpose::Peer,
+        );
+        port.filter(|_| !addresses.is_empty())
+            .map(|port| ListenSpec {
+                flag,
+                port,
+                addresses,
+                gossips,
+            })
     };
     let app_port = config.registry.app_port.unwrap_or(PortChoice::preferred(0));
     let specs = [
         spec("dapr-http-port", Some(config.ports.http), PortPurpose::Api),
         spec("dapr-grpc-port", Some(config.ports.grpc), PortPurpose::Api),
-        spec("dapr-internal-grpc-port", Some(config.ports.peer), PortPurpose::Peer),
+        spec(
+            "dapr-internal-grpc-port",
+            Some(config.ports.peer),
+            PortPurpose::Peer,
+        ),
         spec("metrics-port", config.ports.metrics, PortPurpose::Metrics),
-        spec("registry-port", config.registry.ports.first().copied(), PortPurpose::Registry),
-        spec("registry-port", config.registry.ports.get(1).copied(), PortPurpose::Registry),
-        spec("registry-app-port", Some(app_port), PortPurpose::AppEndpoint),
+        spec(
+            "registry-port",
+            config.registry.ports.first().copied(),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "registry-port",
+            config.registry.ports.get(1).copied(),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "registry-app-port",
+            Some(app_port),
+            PortPurpose::AppEndpoint,
+        ),
         spec("ingress-port", config.ingress.port, PortPurpose::Ingress),
-        spec("ingress-port", config.ingress.tls_port, PortPurpose::Ingress),
+        spec(
+            "ingress-port",
+            config.ingress.tls_port,
+            PortPurpose::Ingress,
+        ),
         spec("console-port", config.ports.console, PortPurpose::Console),
-        spec("nacos-port", config.registry.nacos_ports.map(|[http, _]| http), PortPurpose::Registry),
-        spec("nacos-port", config.registry.nacos_ports.map(|[_, grpc]| grpc), PortPurpose::Registry),
+        spec(
+            "nacos-port",
+            config.registry.nacos_ports.map(|[http, _]| http),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "nacos-port",
+            config.registry.nacos_ports.map(|[_, grpc]| grpc),
+            PortPurpose::Registry,
+        ),
     ];
     let mut avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
     let mut bound: [BoundSockets; 12] = Default::default();
@@ -330,7 +415,10 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         }
     }
     let (http_unix, grpc_unix) = match &config.http.unix_dir {
-        Some(dir) => (Some(bind_unix(dir, &config.app_id, "http")?), Some(bind_unix(dir, &config.app_id, "grpc")?)),
+        Some(dir) => (
+            Some(bind_unix(dir, &config.app_id, "http")?),
+            Some(bind_unix(dir, &config.app_id, "grpc")?),
+        ),
         None => (None, None),
     };
     let [
@@ -362,7 +450,9 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         app_endpoint: app_endpoint.number(),
         console: console.number(),
     };
-    registry.listeners.extend(configuration.listeners.into_iter().chain(nacos.listeners));
+    registry
+        .listeners
+        .extend(configuration.listeners.into_iter().chain(nacos.listeners));
     Ok(BoundListeners {
         http: http.listeners,
         grpc: grpc.listeners,
@@ -396,19 +486,29 @@ pub fn bind_peer(config: &Config) -> Result<PeerListeners, Error> {
     };
     let avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
     let peer = door.bind(&avoid)?;
-    Ok(PeerListeners { port: peer.number().unwrap_or_default(), links: peer.listeners, gossip: peer.gossip })
+    Ok(PeerListeners {
+        port: peer.number().unwrap_or_default(),
+        links: peer.listeners,
+        gossip: peer.gossip,
+    })
 }
 
 fn bind_public(addresses: &[SocketAddr]) -> Result<Vec<BoundTcp>, Error> {
-    let Some(first) = addresses.first() else { return Ok(Vec::new()) };
+    let Some(first) = addresses.first() else {
+        return Ok(Vec::new());
+    };
     let ips: Vec<_> = addresses.iter().map(SocketAddr::ip).collect();
-    let spec =
-        ListenSpec { flag: "dapr-public-port", port: PortChoice::fixed(first.port()), addresses: ips, gossips: false };
+    let spec = ListenSpec {
+        flag: "dapr-public-port",
+        port: PortChoice::fixed(first.port()),
+        addresses: ips,
+        gossips: false,
+    };
     spec.bind(&[]).map(|sockets| sockets.listeners)
 }
 
-/// `<dir>/dapr-<app id>-<api>.socket`, where Dapr's SDKs look for it. If a socket file exists and no process answers on
-/// it, a crash has left it and it is replaced.
+/// `<dir>/dapr-<app id>-<api>.socket`, where Dapr's SDKs look for it. If a socket file exists and
+/// no process answers on it, a crash has left it and it is replaced.
 fn bind_unix(dir: &Path, app_id: &str, api: &str) -> Result<UnixSocket, Error> {
     let path = dir.join(format!("dapr-{app_id}-{api}.socket"));
     let bind = || {

@@ -34,7 +34,8 @@ impl MemoryRoom {
         room
     }
 
-    /// Whether less than a 20th of the memory was free at the last check, which is at most a second old.
+    /// Whether less than a 20th of the memory was free at the last check, which is at most a second
+    /// old.
     pub fn is_short(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -55,7 +56,9 @@ pub fn memory_size() -> u64 {
 
 /// Those of the control groups. With version 1, a container sees its own group as the root.
 fn memory_limits(root: &Path) -> impl Iterator<Item = u64> {
-    let groups = control_groups(root).into_iter().filter_map(|group| number(&group, "memory.max"));
+    let groups = control_groups(root)
+        .into_iter()
+        .filter_map(|group| number(&group, "memory.max"));
     groups.chain(number(root, "sys/fs/cgroup/memory/memory.limit_in_bytes"))
 }
 
@@ -64,19 +67,33 @@ fn is_short(root: &Path) -> bool {
     let machine = read(root, "proc/meminfo");
     let machine = field(&machine, "MemAvailable:").zip(field(&machine, "MemTotal:"));
     let groups = control_groups(root).into_iter().filter_map(|group| {
-        let (limit, used) = (number(&group, "memory.max")?, number(&group, "memory.current")?);
+        let (limit, used) = (
+            number(&group, "memory.max")?,
+            number(&group, "memory.current")?,
+        );
         // The kernel can free its file cache.
         let cached = field(&read(&group, "memory.stat"), "inactive_file").unwrap_or_default();
         Some((limit.saturating_sub(used.saturating_sub(cached)), limit))
     });
-    machine.into_iter().chain(groups).any(|(free, all)| free < all / SPARE_PART)
+    machine
+        .into_iter()
+        .chain(groups)
+        .any(|(free, all)| free < all / SPARE_PART)
 }
 
-/// The folders of this process's control group (version 2) and of those above it. Each may have a limit.
+/// The folders of this process's control group (version 2) and of those above it. Each may have a
+/// limit.
 fn control_groups(root: &Path) -> Vec<PathBuf> {
     let groups = read(root, "proc/self/cgroup");
-    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
-    own.ancestors().map(|group| root.join("sys/fs/cgroup").join(group)).collect()
+    let own = Path::new(
+        groups
+            .lines()
+            .find_map(|line| line.strip_prefix("0::/"))
+            .unwrap_or_default(),
+    );
+    own.ancestors()
+        .map(|group| root.join("sys/fs/cgroup").join(group))
+        .collect()
 }
 
 fn read(folder: &Path, file: &str) -> String {
@@ -106,14 +123,20 @@ mod tests {
             std::fs::write(path, text).expect("write a file");
         };
         assert!(!is_short(root.path()), "the system says nothing");
-        write("proc/meminfo", "MemTotal:  2000 kB\nMemFree: 1 kB\nMemAvailable:  200 kB\n");
+        write(
+            "proc/meminfo",
+            "MemTotal:  2000 kB\nMemFree: 1 kB\nMemAvailable:  200 kB\n",
+        );
         assert!(!is_short(root.path()));
         write("sys/fs/cgroup/memory.max", "max\n");
         write("sys/fs/cgroup/memory.current", "990\n");
         write("sys/fs/cgroup/memory.stat", "anon 900\ninactive_file 90\n");
         assert!(!is_short(root.path()), "the container has no limit");
         write("sys/fs/cgroup/memory.max", "1000\n");
-        assert!(!is_short(root.path()), "a tenth is free, without the files that were read");
+        assert!(
+            !is_short(root.path()),
+            "a tenth is free, without the files that were read"
+        );
         write("sys/fs/cgroup/memory.current", "1090\n");
         assert!(is_short(root.path()));
         write("sys/fs/cgroup/memory.max", "max\n");

@@ -1,12 +1,14 @@
-//! The files that belong to nodes. No binding, secret store or environment of the ingress reaches them.
+//! The files that belong to nodes. No binding, secret store or environment of the ingress reaches
+//! them.
 //!
 //! | kind | what | closed to |
 //! |---|---|---|
 //! | secret | the data directory of any node, keys, backups and their credentials, `/proc` | all of them |
 //! | setting | resource files, Configurations, bundles, certificates, the program | file bindings, which could replace them |
 //!
-//! A path is judged after its symbolic links are resolved. Files are also compared by device and inode, so a second
-//! mount of a folder opens nothing. Nothing is cached, because Kubernetes replaces a key by changing a link.
+//! A path is judged after its symbolic links are resolved. Files are also compared by device and
+//! inode, so a second mount of a folder opens nothing. Nothing is cached, because Kubernetes
+//! replaces a key by changing a link.
 //!
 //! All calls here block.
 
@@ -27,8 +29,8 @@ pub const PROCESSES: &str = "/proc";
 /// The reason of each refusal.
 pub const IS_OWN: &str = "it belongs to the node itself";
 
-/// The files and folders of a node, as its user has named them. They need not exist. `/proc` and data directories are
-/// closed even if they are not listed.
+/// The files and folders of a node, as its user has named them. They need not exist. `/proc` and
+/// data directories are closed even if they are not listed.
 #[derive(Debug, Clone, Default)]
 pub struct OwnFiles {
     /// Their content gives rights, or is the data of other apps.
@@ -40,7 +42,8 @@ pub struct OwnFiles {
 }
 
 impl OwnFiles {
-    /// The files that `config` names, and the folders in which the other nodes of this user keep theirs.
+    /// The files that `config` names, and the folders in which the other nodes of this user keep
+    /// theirs.
     pub fn of(config: &Config) -> Self {
         let env = ProcessEnv::of_process();
         let mut secrets = vec![data_dir::of_user(&env), discovery::of_user()];
@@ -61,24 +64,42 @@ impl OwnFiles {
             secrets.extend(backup.folder.clone());
             // Some variables name a file with credentials, such as `AWS_WEB_IDENTITY_TOKEN_FILE`.
             let values = backup.variables.iter().filter_map(|name| env.get(name));
-            secrets.extend(values.map(PathBuf::from).filter(|path| path.is_absolute() || path.is_file()));
+            secrets.extend(
+                values
+                    .map(PathBuf::from)
+                    .filter(|path| path.is_absolute() || path.is_file()),
+            );
         }
         secrets.extend(config.kubernetes_credentials.clone());
-        secrets.extend(config.secrets.kubernetes.iter().map(|access| access.credentials.clone()));
+        secrets.extend(
+            config
+                .secrets
+                .kubernetes
+                .iter()
+                .map(|access| access.credentials.clone()),
+        );
         secrets.extend(config.ingress.environment.clone());
         settings.extend(config.ingress.proxies.clone());
         settings.extend(std::env::current_exe().ok());
-        let (resource_folders, single_files): (Vec<_>, Vec<_>) =
-            config.resources.iter().cloned().partition(|path| path.is_dir());
+        let (resource_folders, single_files): (Vec<_>, Vec<_>) = config
+            .resources
+            .iter()
+            .cloned()
+            .partition(|path| path.is_dir());
         settings.extend(single_files);
-        Self { secrets, settings, resource_folders }
+        Self {
+            secrets,
+            settings,
+            resource_folders,
+        }
     }
 
     /// Opens a file that a resource or an environment names, for reading.
     ///
     /// # Errors
     ///
-    /// The file cannot be opened, or it is a secret of a node ([`io::ErrorKind::PermissionDenied`]).
+    /// The file cannot be opened, or it is a secret of a node
+    /// ([`io::ErrorKind::PermissionDenied`]).
     pub fn open(&self, path: &Path) -> io::Result<File> {
         let closed = ClosedFiles::of(&self.secrets, &[]);
         closed.check(path)?;
@@ -90,13 +111,25 @@ impl OwnFiles {
     /// What a file binding may not use at this moment.
     pub fn closed_to_bindings(&self) -> ClosedFiles {
         // A resource file may be a link to another folder.
-        let entries = self.resource_folders.iter().filter_map(|folder| folder.read_dir().ok()).flatten().flatten();
-        let resources: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| is_yaml(path)).collect();
-        ClosedFiles::of(self.secrets.iter().chain(&self.settings).chain(&resources), &self.resource_folders)
+        let entries = self
+            .resource_folders
+            .iter()
+            .filter_map(|folder| folder.read_dir().ok())
+            .flatten()
+            .flatten();
+        let resources: Vec<PathBuf> = entries
+            .map(|entry| entry.path())
+            .filter(|path| is_yaml(path))
+            .collect();
+        ClosedFiles::of(
+            self.secrets.iter().chain(&self.settings).chain(&resources),
+            &self.resource_folders,
+        )
     }
 }
 
-/// Where closed files are at one moment. Each refusal has the kind [`io::ErrorKind::PermissionDenied`].
+/// Where closed files are at one moment. Each refusal has the kind
+/// [`io::ErrorKind::PermissionDenied`].
 #[derive(Debug)]
 pub struct ClosedFiles {
     /// Each is closed with all that is below it.
@@ -107,8 +140,15 @@ pub struct ClosedFiles {
 impl ClosedFiles {
     fn of<'a>(trees: impl IntoIterator<Item = &'a PathBuf>, resource_folders: &[PathBuf]) -> Self {
         let find = |path: &PathBuf| ResolvedFile::at(&resolve(path));
-        let trees = trees.into_iter().map(find).chain([ResolvedFile::at(Path::new(PROCESSES))]).collect();
-        Self { trees, resource_folders: resource_folders.iter().map(find).collect() }
+        let trees = trees
+            .into_iter()
+            .map(find)
+            .chain([ResolvedFile::at(Path::new(PROCESSES))])
+            .collect();
+        Self {
+            trees,
+            resource_folders: resource_folders.iter().map(find).collect(),
+        }
     }
 
     /// Checks a path, which need not exist.
@@ -117,10 +157,15 @@ impl ClosedFiles {
     ///
     /// It leads to a closed file, or into a closed folder.
     pub fn check(&self, path: &Path) -> io::Result<()> {
-        if resolve(path).ancestors().any(|part| self.contains(part)) { Err(refusal()) } else { Ok(()) }
+        if resolve(path).ancestors().any(|part| self.contains(part)) {
+            Err(refusal())
+        } else {
+            Ok(())
+        }
     }
 
-    /// Checks what was really opened, and returns its path. Another process may change a link after [`Self::check`].
+    /// Checks what was really opened, and returns its path. Another process may change a link after
+    /// [`Self::check`].
     ///
     /// # Errors
     ///
@@ -137,13 +182,22 @@ impl ClosedFiles {
     /// As [`Self::check`], or the node may need the entry on its way to a closed file.
     pub fn check_change(&self, path: &Path) -> io::Result<()> {
         let path = resolve(path);
-        let is_on_the_way = self.trees.iter().chain(&self.resource_folders).any(|own| own.path.starts_with(&path));
-        if is_on_the_way { Err(refusal()) } else { self.check(&path) }
+        let is_on_the_way = self
+            .trees
+            .iter()
+            .chain(&self.resource_folders)
+            .any(|own| own.path.starts_with(&path));
+        if is_on_the_way {
+            Err(refusal())
+        } else {
+            self.check(&path)
+        }
     }
 
     /// Whether an entry of a folder that is not closed is closed itself. `path` must have no links.
     pub fn contains(&self, path: &Path) -> bool {
-        let has_resources = |folder: &Path| ResolvedFile::at(folder).is_among(&self.resource_folders);
+        let has_resources =
+            |folder: &Path| ResolvedFile::at(folder).is_among(&self.resource_folders);
         ResolvedFile::at(path).is_among(&self.trees)
             || data_dir::is_of_a_node(path)
             || (is_yaml(path) && path.parent().is_some_and(has_resources))
@@ -152,7 +206,10 @@ impl ClosedFiles {
 
 /// Whether a file in a resource folder is read as a resource.
 pub fn is_yaml(path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase);
+    let extension = path
+        .extension()
+        .and_then(|extension| extension.to_str())
+        .map(str::to_ascii_lowercase);
     matches!(extension.as_deref(), Some("yaml" | "yml"))
 }
 
@@ -166,12 +223,18 @@ struct ResolvedFile {
 
 impl ResolvedFile {
     fn at(path: &Path) -> Self {
-        Self { path: path.to_owned(), identity: path.metadata().ok().map(|facts| (facts.dev(), facts.ino())) }
+        Self {
+            path: path.to_owned(),
+            identity: path.metadata().ok().map(|facts| (facts.dev(), facts.ino())),
+        }
     }
 
     fn is_among(&self, others: &[Self]) -> bool {
-        let is_same_file = |other: &Self| self.identity.is_some() && self.identity == other.identity;
-        others.iter().any(|other| self.path == other.path || is_same_file(other))
+        let is_same_file =
+            |other: &Self| self.identity.is_some() && self.identity == other.identity;
+        others
+            .iter()
+            .any(|other| self.path == other.path || is_same_file(other))
     }
 }
 
@@ -185,7 +248,10 @@ fn resolve(path: &Path) -> PathBuf {
         }
         resolved.canonicalize().unwrap_or(resolved)
     };
-    path.canonicalize().unwrap_or_else(|_| path.components().fold(std::env::current_dir().unwrap_or_default(), step))
+    path.canonicalize().unwrap_or_else(|_| {
+        path.components()
+            .fold(std::env::current_dir().unwrap_or_default(), step)
+    })
 }
 
 fn refusal() -> io::Error {
@@ -204,14 +270,24 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
         fs::create_dir_all(at("other/store")).unwrap();
-        for name in ["key", "authority", "free", "other/lock", "other/cluster", "other/operator-token"] {
+        for name in [
+            "key",
+            "authority",
+            "free",
+            "other/lock",
+            "other/cluster",
+            "other/operator-token",
+        ] {
             fs::write(at(name), "text").unwrap();
         }
         fs::hard_link(at("key"), at("second-name")).unwrap();
         symlink(at("other/store"), at("link")).unwrap();
         symlink("/proc/self/environ", at("variables")).unwrap();
-        let own =
-            OwnFiles { secrets: vec![at("key"), at("later")], settings: vec![at("authority")], ..OwnFiles::default() };
+        let own = OwnFiles {
+            secrets: vec![at("key"), at("later")],
+            settings: vec![at("authority")],
+            ..OwnFiles::default()
+        };
         let through_root = format!("/proc/self/root{}", at("key").display());
         for name in [
             "key",
@@ -223,13 +299,22 @@ mod tests {
             "variables",
             &through_root,
         ] {
-            assert_eq!(own.open(&at(name)).unwrap_err().to_string(), IS_OWN, "{name}");
+            assert_eq!(
+                own.open(&at(name)).unwrap_err().to_string(),
+                IS_OWN,
+                "{name}"
+            );
         }
         for name in ["free", "other/../free", "authority"] {
             assert!(own.open(&at(name)).is_ok(), "{name}");
         }
         for name in ["key", "authority"] {
-            assert!(own.closed_to_bindings().check_open(File::open(at(name)).unwrap()).is_err(), "{name}");
+            assert!(
+                own.closed_to_bindings()
+                    .check_open(File::open(at(name)).unwrap())
+                    .is_err(),
+                "{name}"
+            );
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Finds the process that uses a port, the ports of a process group, and parents and children of processes. Best effort,
-//! for lists and for error messages that tell the user what to change. Also finds the user at the other end of a
-//! connection.
+//! Finds the process that uses a port, the ports of a process group, and parents and children of
+//! processes. Best effort, for lists and for error messages that tell the user what to change. Also
+//! finds the user at the other end of a connection.
 //!
-//! Reads `/proc`: the inode of the bound socket from `net/tcp{,6}` or `net/udp{,6}`, then the process that has it open.
-//! Without root the descriptors of other users' processes are hidden. Then the process is not found, which is not an
-//! error.
+//! Reads `/proc`: the inode of the bound socket from `net/tcp{,6}` or `net/udp{,6}`, then the
+//! process that has it open. Without root the descriptors of other users' processes are hidden.
+//! Then the process is not found, which is not an error.
 //!
 //! Source: the manual page `proc(5)`.
 
@@ -69,36 +69,66 @@ impl fmt::Display for PortHolder {
 
 /// The process that uses `port` on an address that conflicts with `ip`.
 pub fn of_port(transport: PortTransport, ip: IpAddr, port: u16) -> Option<PortHolder> {
-    holders(transport, ip, port).next().map(|pid| PortHolder { pid, command: command_of(pid) })
+    holders(transport, ip, port).next().map(|pid| PortHolder {
+        pid,
+        command: command_of(pid),
+    })
 }
 
-/// When the oldest process that listens at this address has started, as the time since boot, rounded down.
+/// When the oldest process that listens at this address has started, as the time since boot,
+/// rounded down.
 pub fn listener_started(address: SocketAddr) -> Option<Duration> {
     if simulated::machine().is_some() {
         return None;
     }
-    let ticks = holders(PortTransport::Tcp, address.ip(), address.port()).filter_map(started).min()?;
+    let ticks = holders(PortTransport::Tcp, address.ip(), address.port())
+        .filter_map(started)
+        .min()?;
     Some(Duration::from_millis(ticks.saturating_mul(TICK_MS)))
 }
 
 /// The workers of a server may share a socket, or each have one.
 fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Item = u32> {
     let (tables, open) = transport.tables();
-    let is_it = |row: &SocketRow<'_>| row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip);
-    let tables: Vec<_> = tables.into_iter().filter_map(|table| fs::read_to_string(table).ok()).collect();
-    let rows = tables.iter().flat_map(|table| table.lines().skip(1)).filter_map(SocketRow::of).filter(is_it);
-    let sockets: Vec<_> = rows.map(|row| PathBuf::from(format!("socket:[{}]", row.inode))).collect();
-    processes().filter(move |pid| !sockets.is_empty() && descriptors(*pid).any(|link| sockets.contains(&link)))
+    let is_it = |row: &SocketRow<'_>| {
+        row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip)
+    };
+    let tables: Vec<_> = tables
+        .into_iter()
+        .filter_map(|table| fs::read_to_string(table).ok())
+        .collect();
+    let rows = tables
+        .iter()
+        .flat_map(|table| table.lines().skip(1))
+        .filter_map(SocketRow::of)
+        .filter(is_it);
+    let sockets: Vec<_> = rows
+        .map(|row| PathBuf::from(format!("socket:[{}]", row.inode)))
+        .collect();
+    processes().filter(move |pid| {
+        !sockets.is_empty() && descriptors(*pid).any(|link| sockets.contains(&link))
+    })
 }
 
-/// Whether a connection that was accepted at `local` comes from another user of this machine. That is assumed if it
-/// comes from this machine, and the kernel does not say that it is this user's.
+/// Whether a connection that was accepted at `local` comes from another user of this machine. That
+/// is assumed if it comes from this machine, and the kernel does not say that it is this user's.
 pub fn is_of_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
     // A closed socket has no inode, and the kernel shows it as root's.
     let is_it = |row: &SocketRow<'_>| row.local == remote && row.remote == local && row.inode != 0;
     let user = || {
-        let mut tables = PortTransport::Tcp.tables().0.into_iter().filter_map(|table| fs::read_to_string(table).ok());
-        tables.find_map(|table| table.lines().skip(1).filter_map(SocketRow::of).find(is_it).map(|row| row.user))
+        let mut tables = PortTransport::Tcp
+            .tables()
+            .0
+            .into_iter()
+            .filter_map(|table| fs::read_to_string(table).ok());
+        tables.find_map(|table| {
+            table
+                .lines()
+                .skip(1)
+                .filter_map(SocketRow::of)
+                .find(is_it)
+                .map(|row| row.user)
+        })
     };
     // The kernel may leave a row out while other sockets come and go.
     (local.ip().is_loopback() || is_of_this_machine(remote.ip()))
@@ -108,12 +138,21 @@ pub fn is_of_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
 /// The addresses on which the processes of a group listen for TCP connections.
 pub fn listening(group: i32) -> BTreeSet<SocketAddr> {
     let (tables, open) = PortTransport::Tcp.tables();
-    let tables: Vec<_> = tables.into_iter().filter_map(|table| fs::read_to_string(table).ok()).collect();
-    let sockets: Vec<_> = tables.iter().flat_map(|table| table.lines().skip(1)).filter_map(SocketRow::of).collect();
+    let tables: Vec<_> = tables
+        .into_iter()
+        .filter_map(|table| fs::read_to_string(table).ok())
+        .collect();
+    let sockets: Vec<_> = tables
+        .iter()
+        .flat_map(|table| table.lines().skip(1))
+        .filter_map(SocketRow::of)
+        .collect();
     let open: Vec<_> = sockets.iter().filter(|row| row.state == open).collect();
-    let members = processes().filter(|pid| stat(*pid).is_some_and(|fields| fields.get(2) == Some(&group.to_string())));
+    let members = processes()
+        .filter(|pid| stat(*pid).is_some_and(|fields| fields.get(2) == Some(&group.to_string())));
     let held: BTreeSet<PathBuf> = members.flat_map(descriptors).collect();
-    let is_held = |row: &&&SocketRow<'_>| held.contains(Path::new(&format!("socket:[{}]", row.inode)));
+    let is_held =
+        |row: &&&SocketRow<'_>| held.contains(Path::new(&format!("socket:[{}]", row.inode)));
     open.iter().filter(is_held).map(|row| row.local).collect()
 }
 
@@ -121,8 +160,14 @@ pub fn listening(group: i32) -> BTreeSet<SocketAddr> {
 pub(crate) fn command_of(pid: u32) -> String {
     let raw = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words = raw.split(|byte| *byte == 0).filter(|word| !word.is_empty());
-    let line = words.map(|word| without_token(&String::from_utf8_lossy(word))).collect::<Vec<_>>().join(" ");
-    let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let line = words
+        .map(|word| without_token(&String::from_utf8_lossy(word)))
+        .collect::<Vec<_>>()
+        .join(" ");
+    let line: String = line
+        .chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect();
     match line.char_indices().nth(MAX_COMMAND) {
         Some((cut, _)) => format!("{}...", &line[..cut]),
         None => line,
@@ -137,29 +182,43 @@ fn without_token(word: &str) -> String {
     }
 }
 
-/// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process for good. `None` if the
-/// process has ended, even if its parent has not waited for it yet.
+/// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process for
+/// good. `None` if the process has ended, even if its parent has not waited for it yet.
 pub fn started(pid: u32) -> Option<u64> {
     let fields = stat(pid)?;
-    if has_ended(&fields) { None } else { fields.get(19)?.parse().ok() }
+    if has_ended(&fields) {
+        None
+    } else {
+        fields.get(19)?.parse().ok()
+    }
 }
 
 /// Whether `pid` is stopped by a signal or a debugger.
 pub fn is_stopped(pid: u32) -> bool {
-    stat(pid).is_some_and(|fields| fields.first().is_some_and(|state| matches!(state.as_str(), "T" | "t")))
+    stat(pid).is_some_and(|fields| {
+        fields
+            .first()
+            .is_some_and(|state| matches!(state.as_str(), "T" | "t"))
+    })
 }
 
 /// The other running processes of this process's group.
 pub(crate) fn others_in_group() -> Vec<Pid> {
     let (me, group) = (getpid(), getpgrp().as_raw_nonzero().to_string());
-    let is_of_group = |pid: &u32| stat(*pid).is_some_and(|fields| !has_ended(&fields) && fields.get(2) == Some(&group));
-    let pids = processes().filter(is_of_group).filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
+    let is_of_group = |pid: &u32| {
+        stat(*pid).is_some_and(|fields| !has_ended(&fields) && fields.get(2) == Some(&group))
+    };
+    let pids = processes()
+        .filter(is_of_group)
+        .filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
     pids.filter(|pid| *pid != me).collect()
 }
 
 /// Whether a process has ended. Its parent may not have waited for it yet.
 fn has_ended(fields: &[String]) -> bool {
-    fields.first().is_none_or(|state| matches!(state.as_str(), "Z" | "X" | "x"))
+    fields
+        .first()
+        .is_none_or(|state| matches!(state.as_str(), "Z" | "X" | "x"))
 }
 
 /// The pid of a process's parent. `None` if there is no such process.
@@ -172,8 +231,8 @@ pub fn children(pid: u32) -> impl Iterator<Item = u32> {
     processes().filter(move |other| parent(*other) == Some(pid))
 }
 
-/// The fields of `/proc/<pid>/stat`, beginning with the state (field 3). Index 1 is the parent, index 2 the process
-/// group and index 19 the start time.
+/// The fields of `/proc/<pid>/stat`, beginning with the state (field 3). Index 1 is the parent,
+/// index 2 the process group and index 19 the start time.
 fn stat(pid: u32) -> Option<Vec<String>> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field is the name in parentheses, which may contain any character.
@@ -188,7 +247,10 @@ fn processes() -> impl Iterator<Item = u32> {
 
 /// The open files of a process. Empty for a process of another user.
 fn descriptors(pid: u32) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let entries = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     entries.filter_map(|entry| fs::read_link(entry.path()).ok())
 }
 
@@ -206,10 +268,19 @@ impl<'a> SocketRow<'a> {
         let columns: Vec<_> = line.split_whitespace().collect();
         let address = |column: usize| {
             let (ip, port) = columns.get(column)?.split_once(':')?;
-            Some(SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?))
+            Some(SocketAddr::new(
+                parse_ip(ip)?,
+                u16::from_str_radix(port, 16).ok()?,
+            ))
         };
         let (user, inode) = (columns.get(7)?.parse().ok()?, columns.get(9)?.parse().ok()?);
-        Some(Self { local: address(1)?, remote: address(2)?, state: columns.get(3)?, user, inode })
+        Some(Self {
+            local: address(1)?,
+            remote: address(2)?,
+            state: columns.get(3)?,
+            user,
+            inode,
+        })
     }
 }
 
@@ -219,12 +290,19 @@ fn conflicts(held: IpAddr, wanted: IpAddr) -> bool {
     held == wanted
         || held == any6
         || wanted == any6
-        || (held.is_ipv4() == wanted.is_ipv4() && (held.is_unspecified() || wanted.is_unspecified()))
+        || (held.is_ipv4() == wanted.is_ipv4()
+            && (held.is_unspecified() || wanted.is_unspecified()))
 }
 
 /// The kernel prints addresses as hexadecimal 32-bit words in the machine's byte order.
 fn parse_ip(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| Some(u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16).ok()?.to_ne_bytes());
+    let word = |at: usize| {
+        Some(
+            u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        )
+    };
     if hex.len() == 8 {
         return Some(IpAddr::V4(Ipv4Addr::from(word(0)?)));
     }
@@ -250,7 +328,10 @@ mod tests {
         assert_eq!(of_port(PortTransport::Tcp, localhost, port), None);
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = socket.local_addr().unwrap().port();
-        assert_eq!(of_port(PortTransport::Udp, localhost, port).map(|holder| holder.pid), Some(own));
+        assert_eq!(
+            of_port(PortTransport::Udp, localhost, port).map(|holder| holder.pid),
+            Some(own)
+        );
     }
 
     #[test]
@@ -259,15 +340,24 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let connection = std::net::TcpStream::connect(address).unwrap();
         let found = listening(rustix::process::getpgrp().as_raw_pid());
-        assert!(found.contains(&address) && !found.contains(&connection.local_addr().unwrap()), "{found:?}");
+        assert!(
+            found.contains(&address) && !found.contains(&connection.local_addr().unwrap()),
+            "{found:?}"
+        );
         assert!(listening(i32::MAX).is_empty());
     }
 
     #[test]
     fn addresses_in_the_kernels_tables_are_decoded() {
         assert_eq!(parse_ip("0100007F"), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
-        assert_eq!(parse_ip("00000000000000000000000001000000"), Some(IpAddr::V6(Ipv6Addr::LOCALHOST)));
-        assert_eq!(parse_ip("0000000000000000FFFF00000100007F"), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        assert_eq!(
+            parse_ip("00000000000000000000000001000000"),
+            Some(IpAddr::V6(Ipv6Addr::LOCALHOST))
+        );
+        assert_eq!(
+            parse_ip("0000000000000000FFFF00000100007F"),
+            Some(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        );
         assert_eq!(parse_ip("0100"), None);
     }
 
@@ -290,7 +380,10 @@ mod tests {
 
     #[test]
     fn a_zombie_process_has_no_start_time() {
-        let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let mut child = std::process::Command::new("cat")
+            .stdin(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
         assert!(started(child.id()).is_some());
         drop(child.stdin.take());
         while started(child.id()).is_some() {

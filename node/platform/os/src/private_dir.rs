@@ -1,4 +1,5 @@
-//! Folders that only the node's user can enter. They hold the state of actors and the keys of the cluster.
+//! Folders that only the node's user can enter. They hold the state of actors and the keys of the
+//! cluster.
 
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};

@@ -1,6 +1,6 @@
-//! SIGINT and SIGTERM: the first signal makes the node drain, the second one ends it at once. SIGHUP does the same in a
-//! terminal, because its window has been closed. Otherwise the node reads its files again
-//! (`ResourceSource::follow`).
+//! SIGINT and SIGTERM: the first signal makes the node drain, the second one ends it at once.
+//! SIGHUP does the same in a terminal, because its window has been closed. Otherwise the node reads
+//! its files again (`ResourceSource::follow`).
 
 use std::io::{self, IsTerminal};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,15 +15,16 @@ use tokio::task::JoinSet;
 
 use crate::program_name::ProgramName;
 
-/// Signals within this time count as one. A wrapper process may forward a signal that the whole process group has
-/// already received.
+/// Signals within this time count as one. A wrapper process may forward a signal that the whole
+/// process group has already received.
 const SAME_SIGNAL: Duration = Duration::from_millis(200);
 
 /// True until the process watches signals.
 static IS_STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
 
-/// Makes SIGINT and SIGTERM end the process at once with exit code 0, until [`watch`] or [`watch_node`] is called. Before
-/// that, a server has neither an open store nor an app, so there is nothing to drain.
+/// Makes SIGINT and SIGTERM end the process at once with exit code 0, until [`watch`] or
+/// [`watch_node`] is called. Before that, a server has neither an open store nor an app, so there
+/// is nothing to drain.
 ///
 /// # Errors
 ///
@@ -44,8 +45,9 @@ pub fn watch(shutdown: &ShutdownSignal) -> io::Result<JoinSet<()>> {
     watch_node(shutdown, ProgramName::Callboard, Arc::default())
 }
 
-/// Keeps SIGHUP from ending the process until [`watch_node`] is called. A node reads its files later than that, so this
-/// does nothing else. If there is a window, the signal still ends the process.
+/// Keeps SIGHUP from ending the process until [`watch_node`] is called. A node reads its files
+/// later than that, so this does nothing else. If there is a window, the signal still ends the
+/// process.
 ///
 /// # Errors
 ///
@@ -57,7 +59,8 @@ pub fn outlive_hangup(program: ProgramName) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a user could close the terminal of this process. A container may give its sidecar a terminal, but no window.
+/// Whether a user could close the terminal of this process. A container may give its sidecar a
+/// terminal, but no window.
 fn has_window(program: ProgramName) -> bool {
     program != ProgramName::Daprd && io::stdin().is_terminal()
 }
@@ -67,7 +70,11 @@ fn has_window(program: ProgramName) -> bool {
 /// # Errors
 ///
 /// If the handlers cannot be set.
-pub fn watch_node(shutdown: &ShutdownSignal, program: ProgramName, reload: Arc<Notify>) -> io::Result<JoinSet<()>> {
+pub fn watch_node(
+    shutdown: &ShutdownSignal,
+    program: ProgramName,
+    reload: Arc<Notify>,
+) -> io::Result<JoinSet<()>> {
     let signals = SignalWatch {
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
@@ -105,8 +112,9 @@ impl SignalWatch {
 
 async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
     let mut signal = signals.next().await;
-    // The first signal does not cut off a drain that has begun for another reason: Kubernetes sends it right after a
-    // `preStop` command such as `callboard leave`. But a node that is about to start again must not outlive it.
+    // The first signal does not cut off a drain that has begun for another reason: Kubernetes sends
+    // it right after a `preStop` command such as `callboard leave`. But a node that is about to
+    // start again must not outlive it.
     if !shutdown.is_restart() {
         tracing::info!(signal, "the node drains; a second signal ends it at once");
         shutdown.graceful.cancel();

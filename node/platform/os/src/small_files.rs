@@ -1,5 +1,5 @@
-//! Small files of the data directory. Each is written whole or not at all, and some are for the node's user only. Lines
-//! have a checksum, because one changed bit would give the node another id.
+//! Small files of the data directory. Each is written whole or not at all, and some are for the
+//! node's user only. Lines have a checksum, because one changed bit would give the node another id.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -25,7 +25,9 @@ pub fn write_line(path: &Path, line: &str) -> std::io::Result<()> {
 pub fn read_line(path: &Path) -> std::io::Result<Option<String>> {
     match std::fs::read(path) {
         // Bytes that are no text are damage, too.
-        Ok(bytes) => checked::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned())),
+        Ok(bytes) => {
+            checked::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned()))
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -52,9 +54,15 @@ pub fn write_secret(path: &Path, content: &[u8]) -> std::io::Result<()> {
 /// The file gets this mode, without the bits of the user's umask.
 fn write_for(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()> {
     let next = path.with_extension("next");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&next)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&next)?;
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(&next, path)?;
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    path.parent()
+        .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
 }

@@ -1,12 +1,14 @@
-//! The process between the node and the app. It starts the app, and ends the app's process group when the app or the
-//! node ends.
+//! The process between the node and the app. It starts the app, and ends the app's process group
+//! when the app or the node ends.
 //!
-//! A killed node cannot end its app, but the supervisor can: it watches both through `pidfd`s. It leads the app's
-//! process group and survives the signals to that group. So the kernel does not reuse the group's id while another
-//! process may still signal it. The supervisor has no state and no connections.
+//! A killed node cannot end its app, but the supervisor can: it watches both through `pidfd`s. It
+//! leads the app's process group and survives the signals to that group. So the kernel does not
+//! reuse the group's id while another process may still signal it. The supervisor has no state and
+//! no connections.
 //!
-//! The app has ended when its own process and all others in the group have ended. After the app's own process, the
-//! supervisor sends the others SIGTERM unless the group has got it already, and SIGKILL after their grace period.
+//! The app has ended when its own process and all others in the group have ended. After the app's
+//! own process, the supervisor sends the others SIGTERM unless the group has got it already, and
+//! SIGKILL after their grace period.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,20 +22,22 @@ use std::time::Duration;
 use callboard_base::descriptors;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
-    Pid, PidfdFlags, Signal, getpgrp, getpid, getppid, kill_current_process_group, kill_process, pidfd_open, setpgid,
+    Pid, PidfdFlags, Signal, getpgrp, getpid, getppid, kill_current_process_group, kill_process,
+    pidfd_open, setpgid,
 };
 
 use super::port_holder;
 
-/// First argument that makes this binary a supervisor: `<binary> <SUBCOMMAND> <pid of the node> <program> <args>`.
+/// First argument that makes this binary a supervisor:
+/// `<binary> <SUBCOMMAND> <pid of the node> <program> <args>`.
 pub const SUBCOMMAND: &str = "__supervise";
 
-/// Environment variable with the grace period in milliseconds for processes that the app leaves behind. It is removed
-/// from the app's environment.
+/// Environment variable with the grace period in milliseconds for processes that the app leaves
+/// behind. It is removed from the app's environment.
 pub const GRACE_MS: &str = "CALLBOARD_APP_GRACE_MS";
 
-/// Environment variable with the app's soft limit of open files, because the node has raised its own. It is removed
-/// from the app's environment.
+/// Environment variable with the app's soft limit of open files, because the node has raised its
+/// own. It is removed from the app's environment.
 pub const OPEN_FILES: &str = "CALLBOARD_APP_OPEN_FILES";
 
 /// The grace period if the node has not set [`GRACE_MS`].
@@ -55,7 +59,10 @@ pub const NOT_FOUND: u8 = 127;
 /// Runs the app until it ends. `args` are the arguments after [`SUBCOMMAND`].
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args = args.into_iter();
-    let node = args.next().and_then(|pid| pid.to_str()?.parse().ok()).and_then(Pid::from_raw);
+    let node = args
+        .next()
+        .and_then(|pid| pid.to_str()?.parse().ok())
+        .and_then(Pid::from_raw);
     let (Some(node), Some(program)) = (node, args.next()) else {
         eprintln!("callboard: {SUBCOMMAND} is internal; use `callboard run -- <command>`");
         return ExitCode::from(CANNOT_RUN);
@@ -71,21 +78,44 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         eprintln!("callboard: cannot set up signals for the app: {error}");
         return ExitCode::from(CANNOT_RUN);
     }
-    let grace = std::env::var(GRACE_MS).ok().and_then(|grace| grace.parse().ok()).map(Duration::from_millis);
-    if let Some(files) = std::env::var(OPEN_FILES).ok().and_then(|files| files.parse().ok()) {
+    let grace = std::env::var(GRACE_MS)
+        .ok()
+        .and_then(|grace| grace.parse().ok())
+        .map(Duration::from_millis);
+    if let Some(files) = std::env::var(OPEN_FILES)
+        .ok()
+        .and_then(|files| files.parse().ok())
+    {
         descriptors::set_soft_limit(files);
     }
-    match Command::new(&program).args(args).env_remove(GRACE_MS).env_remove(OPEN_FILES).spawn() {
-        Ok(child) => ExitCode::from(supervise(child, &parent, grace.unwrap_or(LEFT_BEHIND_GRACE), &got_sigterm)),
+    match Command::new(&program)
+        .args(args)
+        .env_remove(GRACE_MS)
+        .env_remove(OPEN_FILES)
+        .spawn()
+    {
+        Ok(child) => ExitCode::from(supervise(
+            child,
+            &parent,
+            grace.unwrap_or(LEFT_BEHIND_GRACE),
+            &got_sigterm,
+        )),
         Err(error) => {
-            eprintln!("callboard: cannot start {}: {error}", program.to_string_lossy());
-            ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
+            eprintln!(
+                "callboard: cannot start {}: {error}",
+                program.to_string_lossy()
+            );
+            ExitCode::from(if error.kind() == io::ErrorKind::NotFound {
+                NOT_FOUND
+            } else {
+                CANNOT_RUN
+            })
         }
     }
 }
 
-/// Makes this process ignore signals to the group, which are meant for the app. It sets handlers and not "ignore",
-/// because the app would inherit "ignore".
+/// Makes this process ignore signals to the group, which are meant for the app. It sets handlers
+/// and not "ignore", because the app would inherit "ignore".
 fn outlive_signals(got_sigterm: &Arc<AtomicBool>) -> io::Result<()> {
     signal_hook::flag::register(Signal::TERM.as_raw(), Arc::clone(got_sigterm))?;
     for signal in [Signal::INT, Signal::HUP] {
@@ -94,30 +124,50 @@ fn outlive_signals(got_sigterm: &Arc<AtomicBool>) -> io::Result<()> {
     Ok(())
 }
 
-fn supervise(mut child: Child, parent: &ParentProcess, grace: Duration, got_sigterm: &AtomicBool) -> u8 {
-    let child_fd = i32::try_from(child.id()).ok().and_then(Pid::from_raw).and_then(watch);
+fn supervise(
+    mut child: Child,
+    parent: &ParentProcess,
+    grace: Duration,
+    got_sigterm: &AtomicBool,
+) -> u8 {
+    let child_fd = i32::try_from(child.id())
+        .ok()
+        .and_then(Pid::from_raw)
+        .and_then(watch);
     loop {
         if let Ok(Some(status)) = child.try_wait() {
-            // A wrapper such as `npm run` ends before its program. A second signal would disturb that one's shutdown.
+            // A wrapper such as `npm run` ends before its program. A second signal would disturb
+            // that one's shutdown.
             if !got_sigterm.load(Ordering::SeqCst) {
                 let _ = kill_current_process_group(Signal::TERM);
             }
             kill_left_behind(grace);
-            let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+            let code = status
+                .code()
+                .or_else(|| status.signal().map(|signal| 128 + signal));
             return code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
         }
         if parent.is_gone() {
             end_group(child_fd.as_ref());
         }
-        let fds: Vec<_> = [child_fd.as_ref(), parent.fd.as_ref()].into_iter().flatten().collect();
-        let wait = if fds.len() == 2 { None } else { Some(POLL_INTERVAL) };
+        let fds: Vec<_> = [child_fd.as_ref(), parent.fd.as_ref()]
+            .into_iter()
+            .flatten()
+            .collect();
+        let wait = if fds.len() == 2 {
+            None
+        } else {
+            Some(POLL_INTERVAL)
+        };
         wait_for(&fds, wait);
     }
 }
 
-/// Kills the processes that are still in the group after `grace`. This one must survive to return the app's exit code.
+/// Kills the processes that are still in the group after `grace`. This one must survive to return
+/// the app's exit code.
 fn kill_left_behind(grace: Duration) {
-    let checks = u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+    let checks =
+        u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
     for check in 0..checks.saturating_add(KILLS) {
         let left = port_holder::others_in_group();
         if left.is_empty() {
@@ -142,9 +192,13 @@ fn end_group(child_fd: Option<&OwnedFd>) {
     let _ = kill_current_process_group(Signal::KILL);
 }
 
-/// Returns when one of `fds` is readable, after `timeout`, or on a signal. The caller then checks the processes again.
+/// Returns when one of `fds` is readable, after `timeout`, or on a signal. The caller then checks
+/// the processes again.
 fn wait_for(fds: &[&OwnedFd], timeout: Option<Duration>) {
-    let mut polled: Vec<_> = fds.iter().map(|fd| PollFd::from_borrowed_fd(fd.as_fd(), PollFlags::IN)).collect();
+    let mut polled: Vec<_> = fds
+        .iter()
+        .map(|fd| PollFd::from_borrowed_fd(fd.as_fd(), PollFlags::IN))
+        .collect();
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
     let _ = poll(&mut polled, timeout.as_ref());
 }
@@ -161,7 +215,10 @@ struct ParentProcess {
 
 impl ParentProcess {
     fn of(pid: Pid) -> Self {
-        Self { pid, fd: watch(pid) }
+        Self {
+            pid,
+            fd: watch(pid),
+        }
     }
 
     /// When its parent ends, a process gets a new parent.

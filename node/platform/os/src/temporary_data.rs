@@ -11,11 +11,14 @@ use super::dir_lock::{LOCK, lock_if_free};
 /// How the names of these folders begin, and no folder that a user has named.
 const PREFIX: &str = "callboard-ephemeral-";
 
-/// Makes a folder below `parent`, and removes those of nodes that were killed. Otherwise a node that is killed again
-/// and again, as in a container with too little memory, would fill the disk.
+/// Makes a folder below `parent`, and removes those of nodes that were killed. Otherwise a node
+/// that is killed again and again, as in a container with too little memory, would fill the disk.
 pub fn make(parent: &Path) -> io::Result<TempDir> {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-        let is_temporary = entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX))
+        let is_temporary = entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| name.starts_with(PREFIX))
             && entry.file_type().is_ok_and(|kind| kind.is_dir());
         if is_temporary && is_left_behind(&entry.path()) {
             // After an error, the next node tries again.
@@ -25,7 +28,8 @@ pub fn make(parent: &Path) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)
 }
 
-/// Whether the node of this folder has ended. One that is just starting has not signed its lock yet.
+/// Whether the node of this folder has ended. One that is just starting has not signed its lock
+/// yet.
 fn is_left_behind(folder: &Path) -> bool {
     let is_signed = fs::metadata(folder.join(LOCK)).is_ok_and(|lock| lock.len() > 0);
     is_signed && matches!(lock_if_free(folder), Ok(Some(_)))
@@ -51,6 +55,11 @@ mod tests {
         let _lock = lock_if_free(&running).unwrap().expect("it is free");
         let made = make(parent.path()).unwrap();
         assert!(!ended.exists());
-        assert!([&running, &starting, &named].into_iter().all(|path| path.exists()) && made.path().exists());
+        assert!(
+            [&running, &starting, &named]
+                .into_iter()
+                .all(|path| path.exists())
+                && made.path().exists()
+        );
     }
 }

@@ -1,19 +1,22 @@
 //! Access control: which callers may call which operations of an app.
 //!
-//! A list has one policy per calling app (its id, namespace and trust domain), and each policy has operations. An
-//! operation is a path of names: `/orders` covers itself and everything below it, `/orders/*` one more name,
-//! `/orders/**` any number of names, and a `*` inside a name any letters. The path of a call is compared name by name;
-//! where several names match, the one written first counts. The first operation found on that path decides, so a
-//! shorter one decides over those below it. If no operation matches, the policy's default action decides, and for
-//! callers without a policy that of the whole list.
+//! A list has one policy per calling app (its id, namespace and trust domain), and each policy has
+//! operations. An operation is a path of names: `/orders` covers itself and everything below it,
+//! `/orders/*` one more name, `/orders/**` any number of names, and a `*` inside a name any
+//! letters. The path of a call is compared name by name; where several names match, the one written
+//! first counts. The first operation found on that path decides, so a shorter one decides over
+//! those below it. If no operation matches, the policy's default action decides, and for callers
+//! without a policy that of the whole list.
 //!
-//! For an app that speaks HTTP, letter case does not matter and an operation counts for the verbs that it lists; for
-//! one that speaks gRPC, names are exact and there are no verbs.
+//! For an app that speaks HTTP, letter case does not matter and an operation counts for the verbs
+//! that it lists; for one that speaks gRPC, names are exact and there are no verbs.
 //!
-//! Unlike in Dapr, an operation that denies counts for all verbs if it lists none, and for its verbs in any case. One that
-//! denies `GET` denies `HEAD`, too, unless `HEAD` has an action of its own.
+//! Unlike in Dapr, an operation that denies counts for all verbs if it lists none, and for its
+//! verbs in any case. One that denies `GET` denies `HEAD`, too, unless `HEAD` has an action of its
+//! own.
 //!
-//! The format is that of Dapr's manual, "How-To: Apply access control list configuration for service invocation".
+//! The format is that of Dapr's manual, "How-To: Apply access control list configuration for
+//! service invocation".
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,7 +26,8 @@ use serde::Deserialize;
 /// The trust domain of nodes whose configuration names none.
 pub const DEFAULT_TRUST_DOMAIN: &str = "public";
 
-/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::read`] checks it.
+/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::read`] checks
+/// it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct AccessSpec {
@@ -38,21 +42,31 @@ impl AccessSpec {
         let mut seen = BTreeMap::new();
         self.policies.iter().flatten().find_map(|policy| {
             let app = &policy.app_id;
-            if seen.insert((app, &policy.namespace), policy).is_some_and(|other| other != policy) {
+            if seen
+                .insert((app, &policy.namespace), policy)
+                .is_some_and(|other| other != policy)
+            {
                 return Some(format!("the app {app:?} has two policies"));
             }
             let operations = policy.operations.iter().flatten();
-            let denying = operations.filter(|operation| AccessAction::read(&operation.action) == AccessAction::Deny);
+            let denying = operations
+                .filter(|operation| AccessAction::read(&operation.action) == AccessAction::Deny);
             let mut verbs = denying.flat_map(|operation| operation.http_verb.iter().flatten());
-            let unknown = verbs.find(|verb| !VERBS.split(' ').any(|known| known.eq_ignore_ascii_case(verb)))?;
-            Some(format!("the policy for {app:?} denies {unknown:?}, which is not an HTTP verb"))
+            let unknown = verbs.find(|verb| {
+                !VERBS
+                    .split(' ')
+                    .any(|known| known.eq_ignore_ascii_case(verb))
+            })?;
+            Some(format!(
+                "the policy for {app:?} denies {unknown:?}, which is not an HTTP verb"
+            ))
         })
     }
 }
 
 /// The verbs of HTTP and WebDAV, and Dapr's `*` and `NONE`.
-const VERBS: &str = "* NONE GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH QUERY PURGE SEARCH REPORT \
-                     PROPFIND PROPPATCH MKCOL COPY MOVE LOCK UNLOCK";
+const VERBS: &str = "* NONE GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH QUERY PURGE \
+                     SEARCH REPORT PROPFIND PROPPATCH MKCOL COPY MOVE LOCK UNLOCK";
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
@@ -75,7 +89,8 @@ struct OperationSpec {
 /// The text is Dapr's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid access control spec. missing trustdomain for apps: [{}], missing namespace for apps: [{}], missing app name on at least one of the app policies: {no_name}",
+    "invalid access control spec. missing trustdomain for apps: [{}], missing namespace for \
+     apps: [{}], missing app name on at least one of the app policies: {no_name}",
     no_trust_domain.join(" "),
     no_namespace.join(" ")
 )]
@@ -98,7 +113,11 @@ pub struct CallerIdentity {
 
 impl Display for CallerIdentity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "spiffe://{}/ns/{}/{}", self.trust_domain, self.namespace, self.app_id)
+        write!(
+            f,
+            "spiffe://{}/ns/{}/{}",
+            self.trust_domain, self.namespace, self.app_id
+        )
     }
 }
 
@@ -128,7 +147,11 @@ enum AccessAction {
 impl AccessAction {
     /// Every text but `allow` denies.
     fn read(text: &str) -> Self {
-        if text.eq_ignore_ascii_case("allow") { AccessAction::Allow } else { AccessAction::Deny }
+        if text.eq_ignore_ascii_case("allow") {
+            AccessAction::Allow
+        } else {
+            AccessAction::Deny
+        }
     }
 
     fn given(text: &str) -> Option<Self> {
@@ -179,7 +202,10 @@ struct AccessRule {
 impl AccessList {
     /// A list that denies every call.
     pub fn closed() -> Self {
-        Self { default: AccessAction::Deny, policies: BTreeMap::new() }
+        Self {
+            default: AccessAction::Deny,
+            policies: BTreeMap::new(),
+        }
     }
 
     /// `None`: the specification is empty, and every caller may call everything.
@@ -193,31 +219,52 @@ impl AccessList {
             return Ok(None);
         }
         let lacking = |lacks: fn(&PolicySpec) -> bool| {
-            given.iter().filter(|policy| lacks(policy)).map(|policy| policy.app_id.clone()).collect::<Vec<_>>()
+            given
+                .iter()
+                .filter(|policy| lacks(policy))
+                .map(|policy| policy.app_id.clone())
+                .collect::<Vec<_>>()
         };
         let incomplete = IncompleteIdentity {
             no_trust_domain: lacking(|policy| policy.trust_domain.is_empty()),
             no_namespace: lacking(|policy| policy.namespace.is_empty()),
             no_name: given.iter().any(|policy| policy.app_id.is_empty()),
         };
-        if incomplete.no_name || !incomplete.no_namespace.is_empty() || !incomplete.no_trust_domain.is_empty() {
+        if incomplete.no_name
+            || !incomplete.no_namespace.is_empty()
+            || !incomplete.no_trust_domain.is_empty()
+        {
             return Err(incomplete);
         }
-        // Without a default action, a list denies, unless it says explicitly that it has no policies.
+        // Without a default action, a list denies, unless it says explicitly that it has no
+        // policies.
         let is_empty = spec.policies.as_ref().is_some_and(Vec::is_empty);
-        let unsaid = if is_empty { AccessAction::Allow } else { AccessAction::Deny };
+        let unsaid = if is_empty {
+            AccessAction::Allow
+        } else {
+            AccessAction::Deny
+        };
         let mut policies: BTreeMap<String, BTreeMap<String, AppPolicy>> = BTreeMap::new();
         for policy in given {
             let read = AppPolicy::read(policy);
-            policies.entry(policy.namespace.clone()).or_default().insert(policy.app_id.clone(), read);
+            policies
+                .entry(policy.namespace.clone())
+                .or_default()
+                .insert(policy.app_id.clone(), read);
         }
-        Ok(Some(Self { default: AccessAction::given(&spec.default_action).unwrap_or(unsaid), policies }))
+        Ok(Some(Self {
+            default: AccessAction::given(&spec.default_action).unwrap_or(unsaid),
+            policies,
+        }))
     }
 
     /// Whether the caller, if it is known, may do this.
     pub fn allows(&self, caller: Option<&CallerIdentity>, operation: CalledOperation<'_>) -> bool {
         let action = match self.policy(caller) {
-            Some(policy) => policy.action(operation).or(policy.default).unwrap_or(self.default),
+            Some(policy) => policy
+                .action(operation)
+                .or(policy.default)
+                .unwrap_or(self.default),
             None => self.default,
         };
         action == AccessAction::Allow
@@ -243,12 +290,23 @@ impl AppPolicy {
             let rule = rule_at(&mut operations, &names);
             let action = AccessAction::read(&operation.action);
             // If an operation is written twice, the stricter action counts.
-            let stricter = |known: AccessAction| if known == AccessAction::Deny { known } else { action };
-            let rule = rule.get_or_insert_with(|| AccessRule { action, verbs: BTreeMap::new() });
+            let stricter = |known: AccessAction| {
+                if known == AccessAction::Deny {
+                    known
+                } else {
+                    action
+                }
+            };
+            let rule = rule.get_or_insert_with(|| AccessRule {
+                action,
+                verbs: BTreeMap::new(),
+            });
             rule.action = stricter(rule.action);
             let mut verbs = operation.http_verb.clone().unwrap_or_default();
             if action == AccessAction::Deny {
-                verbs.iter_mut().for_each(|verb| verb.make_ascii_uppercase());
+                verbs
+                    .iter_mut()
+                    .for_each(|verb| verb.make_ascii_uppercase());
                 if verbs.is_empty() {
                     verbs.push("*".to_owned());
                 }
@@ -258,7 +316,11 @@ impl AppPolicy {
                 *known = stricter(*known);
             }
         }
-        Self { trust_domain: spec.trust_domain.clone(), default: AccessAction::given(&spec.default_action), operations }
+        Self {
+            trust_domain: spec.trust_domain.clone(),
+            default: AccessAction::given(&spec.default_action),
+            operations,
+        }
     }
 
     /// The action of the matching operation; `None`: there is none.
@@ -269,10 +331,18 @@ impl AppPolicy {
                 let names: Vec<&str> = path.split('/').collect();
                 let verbs = &find(&self.operations, &names, LetterCase::Folded)?.verbs;
                 // Some apps read `post` as `POST`.
-                let denied = verbs.get(&verb.to_ascii_uppercase()).filter(|action| **action == AccessAction::Deny);
+                let denied = verbs
+                    .get(&verb.to_ascii_uppercase())
+                    .filter(|action| **action == AccessAction::Deny);
                 // Apps run the handler of `GET` for `HEAD`.
-                let as_get = verbs.get("GET").filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
-                denied.or_else(|| verbs.get(verb)).or(as_get).or_else(|| verbs.get("*")).copied()
+                let as_get = verbs
+                    .get("GET")
+                    .filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
+                denied
+                    .or_else(|| verbs.get(verb))
+                    .or(as_get)
+                    .or_else(|| verbs.get("*"))
+                    .copied()
             }
             CalledOperation::Grpc { method } => {
                 let names: Vec<&str> = method.split('/').collect();
@@ -292,32 +362,60 @@ enum LetterCase {
 
 /// The rule of an operation. Inserts its names if they do not exist.
 fn rule_at<'a>(nodes: &'a mut Vec<OperationNode>, names: &[&str]) -> &'a mut Option<AccessRule> {
-    let (name, rest) = names.split_first().map_or(("", names), |(name, rest)| (*name, rest));
+    let (name, rest) = names
+        .split_first()
+        .map_or(("", names), |(name, rest)| (*name, rest));
     let name = OperationName::read(name);
-    let at = nodes.iter().position(|node| node.name == name).unwrap_or_else(|| {
-        nodes.push(OperationNode { name, rule: None, below: Vec::new() });
-        nodes.len() - 1
-    });
+    let at = nodes
+        .iter()
+        .position(|node| node.name == name)
+        .unwrap_or_else(|| {
+            nodes.push(OperationNode {
+                name,
+                rule: None,
+                below: Vec::new(),
+            });
+            nodes.len() - 1
+        });
     let node = &mut nodes[at];
-    if rest.is_empty() { &mut node.rule } else { rule_at(&mut node.below, rest) }
+    if rest.is_empty() {
+        &mut node.rule
+    } else {
+        rule_at(&mut node.below, rest)
+    }
 }
 
-fn find<'a>(nodes: &'a [OperationNode], names: &[&str], case: LetterCase) -> Option<&'a AccessRule> {
+fn find<'a>(
+    nodes: &'a [OperationNode],
+    names: &[&str],
+    case: LetterCase,
+) -> Option<&'a AccessRule> {
     let (name, rest) = names.split_first()?;
     let is_last = rest.is_empty();
-    // An operation further down may fit if this one does not: `/orders/new` beside `/orders/*/items`.
-    nodes.iter().filter(|node| node.fits(name, is_last, case)).find_map(|node| {
-        // A single `*` covers one more name, not several.
-        if let Some(rule) = node.rule.as_ref().filter(|_| is_last || node.name != OperationName::One) {
-            return Some(rule);
-        }
-        if is_last {
-            // `/orders/*` also covers `/orders`, unless another operation does.
-            let wild = node.below.iter().find(|node| matches!(node.name, OperationName::One | OperationName::Any))?;
-            return wild.rule.as_ref();
-        }
-        find(&node.below, rest, case)
-    })
+    // An operation further down may fit if this one does not: `/orders/new` beside
+    // `/orders/*/items`.
+    nodes
+        .iter()
+        .filter(|node| node.fits(name, is_last, case))
+        .find_map(|node| {
+            // A single `*` covers one more name, not several.
+            if let Some(rule) = node
+                .rule
+                .as_ref()
+                .filter(|_| is_last || node.name != OperationName::One)
+            {
+                return Some(rule);
+            }
+            if is_last {
+                // `/orders/*` also covers `/orders`, unless another operation does.
+                let wild = node
+                    .below
+                    .iter()
+                    .find(|node| matches!(node.name, OperationName::One | OperationName::Any))?;
+                return wild.rule.as_ref();
+            }
+            find(&node.below, rest, case)
+        })
 }
 
 impl OperationNode {
@@ -325,9 +423,14 @@ impl OperationNode {
         match &self.name {
             OperationName::One => is_last || !self.below.is_empty(),
             OperationName::Any => true,
-            OperationName::Like { exact, folded } => {
-                is_like(name, if case == LetterCase::Exact { exact } else { folded })
-            }
+            OperationName::Like { exact, folded } => is_like(
+                name,
+                if case == LetterCase::Exact {
+                    exact
+                } else {
+                    folded
+                },
+            ),
         }
     }
 }
@@ -337,7 +440,10 @@ impl OperationName {
         match text {
             "*" => OperationName::One,
             "**" => OperationName::Any,
-            text => OperationName::Like { exact: text.to_owned(), folded: text.to_lowercase() },
+            text => OperationName::Like {
+                exact: text.to_owned(),
+                folded: text.to_lowercase(),
+            },
         }
     }
 }
@@ -346,11 +452,17 @@ impl OperationName {
 fn is_like(name: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    let Some(mut rest) = name.strip_prefix(first) else {
+        return false;
+    };
+    let Some(last) = parts.next_back() else {
+        return rest.is_empty();
+    };
     // The earliest match of each part leaves the most text for the later parts.
     for part in parts {
-        let Some(at) = rest.find(part) else { return false };
+        let Some(at) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[at + part.len()..];
     }
     rest.ends_with(last)

@@ -1,6 +1,7 @@
 //! Evaluates the policies that users configure: access control and resiliency.
 //!
-//! `callboard-resources` reads the policies from their files. This crate reads no clock, and does no I/O.
+//! `callboard-resources` reads the policies from their files. This crate reads no clock, and does
+//! no I/O.
 //!
 //! | module | decides |
 //! |---|---|

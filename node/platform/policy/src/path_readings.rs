@@ -1,7 +1,7 @@
 //! The ways in which a server may read a path. Every rule that decides by a path asks here.
 //!
-//! A rule sees `/admin%2Fusers` as one name. The server behind it may see `/admin/users`, and then the rule for `/admin`
-//! has not run. Servers differ:
+//! A rule sees `/admin%2Fusers` as one name. The server behind it may see `/admin/users`, and then
+//! the rule for `/admin` has not run. Servers differ:
 //!
 //! | a server may | as does |
 //! |---|---|
@@ -11,11 +11,13 @@
 //! | take `\` for `/` | IIS, Node.js |
 //! | drop empty names and `.` | most of them |
 //!
-//! The node does not know the server. So it decides on all [`readings`], and refuses a path if they lead to different
-//! decisions ([`agreed`]). A path with `..` in any reading ([`climbs`]) is refused whatever the rules are.
+//! The node does not know the server. So it decides on all [`readings`], and refuses a path if they
+//! lead to different decisions ([`agreed`]). A path with `..` in any reading ([`climbs`]) is
+//! refused whatever the rules are.
 //!
-//! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are no further readings of the
-//! path, because they change how a rule is read, too. A rule that guards a path compares both sides [`folded`].
+//! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are no
+//! further readings of the path, because they change how a rule is read, too. A rule that guards a
+//! path compares both sides [`folded`].
 //!
 //! Source: RFC 3986, sections 3.3 and 7.3; CWE-436, "Interpretation Conflict".
 
@@ -26,7 +28,15 @@ use hex::FromHex;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 /// What a client must escape in a path.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>').add(b'?').add(b'{').add(b'}');
+const ESCAPED: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'<')
+    .add(b'>')
+    .add(b'?')
+    .add(b'{')
+    .add(b'}');
 
 /// Servers may read the path in ways that lead to different decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,19 +45,31 @@ pub struct AmbiguousPath;
 
 /// Whether all servers read the path as it is written.
 pub fn is_plain(path: &str) -> bool {
-    let is_special = |byte: u8| matches!(byte, b'%' | b'\\' | b';' | b'?' | b'#') || !byte.is_ascii_graphic();
-    !path.bytes().any(is_special) && !path.contains("//") && !path.split('/').any(|name| name == ".")
+    let is_special =
+        |byte: u8| matches!(byte, b'%' | b'\\' | b';' | b'?' | b'#') || !byte.is_ascii_graphic();
+    !path.bytes().any(is_special)
+        && !path.contains("//")
+        && !path.split('/').any(|name| name == ".")
 }
 
-/// All readings, decoded, each once. They keep `..`. The first one has the names that the client has sent, so an
-/// escaped slash stays `%2F` in it.
+/// All readings, decoded, each once. They keep `..`. The first one has the names that the client
+/// has sent, so an escaped slash stays `%2F` in it.
 pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
     if is_plain(path) {
         return vec![Cow::Borrowed(path)];
     }
-    let decoded = |path: &str| [decode_names(path), decode(path), decode_fully(path).into_owned()];
+    let decoded = |path: &str| {
+        [
+            decode_names(path),
+            decode(path),
+            decode_fully(path).into_owned(),
+        ]
+    };
     let mut all = Vec::new();
-    add_new(&mut all, [decoded(path), decoded(&bare_names(path))].concat());
+    add_new(
+        &mut all,
+        [decoded(path), decoded(&bare_names(path))].concat(),
+    );
     for step in [before_query, with_slashes, bare_names] {
         let more = all.iter().map(|reading| step(reading)).collect();
         add_new(&mut all, more);
@@ -55,12 +77,17 @@ pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
     all.into_iter().map(Cow::Owned).collect()
 }
 
-/// Whether a reading has the name `..`. A server could then leave the part of its paths that a rule has allowed.
+/// Whether a reading has the name `..`. A server could then leave the part of its paths that a rule
+/// has allowed.
 pub fn climbs(path: &str) -> bool {
-    path.contains(['.', '%']) && readings(path).iter().any(|reading| reading.split('/').any(|name| name == ".."))
+    path.contains(['.', '%'])
+        && readings(path)
+            .iter()
+            .any(|reading| reading.split('/').any(|name| name == ".."))
 }
 
-/// The result of `rule` for the path as it was sent. The rule may be written with escapes, or without.
+/// The result of `rule` for the path as it was sent. The rule may be written with escapes, or
+/// without.
 ///
 /// # Errors
 ///
@@ -70,28 +97,46 @@ pub fn agreed(path: &str, rule: impl Fn(&str) -> bool) -> Result<bool, Ambiguous
     if is_plain(path) {
         return Ok(as_sent);
     }
-    let holds = |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
+    let holds =
+        |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
     // A reading that has the names of the sent path is only another spelling of it.
     let same_names = decode_names(path);
-    let agrees = |reading: &Cow<'_, str>| (as_sent && *reading == same_names) || holds(reading) == as_sent;
-    if readings(path).iter().all(agrees) { Ok(as_sent) } else { Err(AmbiguousPath) }
+    let agrees =
+        |reading: &Cow<'_, str>| (as_sent && *reading == same_names) || holds(reading) == as_sent;
+    if readings(path).iter().all(agrees) {
+        Ok(as_sent)
+    } else {
+        Err(AmbiguousPath)
+    }
 }
 
-/// Checks the id of an actor that a client of the ingress or an event has chosen. It must have only one reading: Dapr's
-/// Python package puts ids into URLs unescaped, so the actor `%61nn` would use the state of `ann`.
+/// Checks the id of an actor that a client of the ingress or an event has chosen. It must have only
+/// one reading: Dapr's Python package puts ids into URLs unescaped, so the actor `%61nn` would use
+/// the state of `ann`.
 ///
 /// # Errors
 ///
 /// As [`names::check_id`], or [`names::Error::Ambiguous`].
 pub fn check_outside_id(id: &str) -> Result<(), names::Error> {
     names::check_id(id)?;
-    if readings(id) == [id] { Ok(()) } else { Err(names::Error::Ambiguous) }
+    if readings(id) == [id] {
+        Ok(())
+    } else {
+        Err(names::Error::Ambiguous)
+    }
 }
 
-/// The text as a server that ignores case compares it. Some servers compare capital letters, so `ſ` counts as `s`.
+/// The text as a server that ignores case compares it. Some servers compare capital letters, so `ſ`
+/// counts as `s`.
 pub fn folded(text: &str) -> Cow<'_, str> {
-    let is_folded = text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
-    if is_folded { Cow::Borrowed(text) } else { Cow::Owned(text.to_uppercase().to_lowercase()) }
+    let is_folded = text
+        .bytes()
+        .all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
+    if is_folded {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(text.to_uppercase().to_lowercase())
+    }
 }
 
 /// Decodes `%XX` until no escape is left. Malformed escapes stay.
@@ -126,11 +171,17 @@ fn decode(text: &str) -> String {
 }
 
 fn decode_names(path: &str) -> String {
-    path.split('/').map(|name| decode(name).replace('/', "%2F")).collect::<Vec<_>>().join("/")
+    path.split('/')
+        .map(|name| decode(name).replace('/', "%2F"))
+        .collect::<Vec<_>>()
+        .join("/")
 }
 
 fn before_query(path: &str) -> String {
-    path.split(['?', '#', '\0']).next().unwrap_or_default().to_owned()
+    path.split(['?', '#', '\0'])
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn with_slashes(path: &str) -> String {
@@ -138,15 +189,24 @@ fn with_slashes(path: &str) -> String {
 }
 
 fn bare_names(path: &str) -> String {
-    let names = path.split('/').map(|name| name.split(';').next().unwrap_or_default().trim_ascii());
+    let names = path
+        .split('/')
+        .map(|name| name.split(';').next().unwrap_or_default().trim_ascii());
     names.collect::<Vec<_>>().join("/")
 }
 
 /// A slash at the beginning or the end stays.
 fn without_empty_names(path: &str) -> String {
-    let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let names: Vec<&str> = path
+        .split('/')
+        .filter(|name| !matches!(*name, "" | "."))
+        .collect();
     let begin = if path.starts_with('/') { "/" } else { "" };
-    let end = if !names.is_empty() && (path.ends_with('/') || path.ends_with("/.")) { "/" } else { "" };
+    let end = if !names.is_empty() && (path.ends_with('/') || path.ends_with("/.")) {
+        "/"
+    } else {
+        ""
+    };
     format!("{begin}{}{end}", names.join("/"))
 }
 
@@ -178,13 +238,38 @@ mod tests {
 
     #[test]
     fn two_dots_are_found_in_every_spelling() {
-        for name in ["..", "%2e%2E", "%252e%252E", "%2%65.", "..;", "..;x=1", "..%3B", "..%20", "..%00", "..%3F"] {
+        for name in [
+            "..",
+            "%2e%2E",
+            "%252e%252E",
+            "%2%65.",
+            "..;",
+            "..;x=1",
+            "..%3B",
+            "..%20",
+            "..%00",
+            "..%3F",
+        ] {
             assert!(climbs(&format!("/public/{name}/admin")), "{name}");
         }
-        for path in ["/public%2F..%2Fadmin", "/public%5C..%5Cadmin", "/public\\..\\admin", "/ng/..%2fadmin", ".."] {
+        for path in [
+            "/public%2F..%2Fadmin",
+            "/public%5C..%5Cadmin",
+            "/public\\..\\admin",
+            "/ng/..%2fadmin",
+            "..",
+        ] {
             assert!(climbs(path), "{path}");
         }
-        for path in ["/a..b/c", "/.../a", "/a/.hidden", "/a%2Fb", "/v1.0/x", "/a;..", ""] {
+        for path in [
+            "/a..b/c",
+            "/.../a",
+            "/a/.hidden",
+            "/a%2Fb",
+            "/v1.0/x",
+            "/a;..",
+            "",
+        ] {
             assert!(!climbs(path), "{path}");
         }
     }
@@ -206,16 +291,31 @@ mod tests {
             ("/a%40b/", "/a%40b/x", Ok(true)),
             ("/caf%C3%A9/", "/café/x", Err(AmbiguousPath)),
         ] {
-            assert_eq!(agreed(path, |path| path.starts_with(prefix)), expected, "{prefix} {path}");
+            assert_eq!(
+                agreed(path, |path| path.starts_with(prefix)),
+                expected,
+                "{prefix} {path}"
+            );
         }
     }
 
     #[test]
     fn an_id_from_outside_has_one_reading() {
-        for id in ["ann@example.com", "auth0|7", "a b", "a+b", "Zoë", "100%", "a..b"] {
+        for id in [
+            "ann@example.com",
+            "auth0|7",
+            "a b",
+            "a+b",
+            "Zoë",
+            "100%",
+            "a..b",
+        ] {
             assert_eq!(check_outside_id(id), Ok(()), "{id}");
         }
-        for id in ["%61nn", "%2561nn", "%2e%2e", "x%2Fann", "ann;x", "ann ", " ann", "a/b", "a\\b", "a?", "a#", ".."] {
+        for id in [
+            "%61nn", "%2561nn", "%2e%2e", "x%2Fann", "ann;x", "ann ", " ann", "a/b", "a\\b", "a?",
+            "a#", "..",
+        ] {
             assert!(check_outside_id(id).is_err(), "{id}");
         }
     }

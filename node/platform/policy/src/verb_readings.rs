@@ -6,10 +6,11 @@
 //! | take the verb from a header such as `X-HTTP-Method-Override` | Rails, Symfony, grpc-gateway |
 //! | take it from `_method` in the query or in a form | Rails, Laravel, Express with `method-override` |
 //!
-//! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest clients rely on that, so
-//! rules treat it apart, and do not refuse it.
+//! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest
+//! clients rely on that, so rules treat it apart, and do not refuse it.
 //!
-//! *Deliberately absent:* `_method` in multipart and JSON bodies. Uploads stream, and no rule sees them.
+//! *Deliberately absent:* `_method` in multipart and JSON bodies. Uploads stream, and no rule sees
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -22,21 +23,29 @@ pub const MAX_OTHER_VERBS: usize = 2;
 const MAX_LISTED: usize = 16;
 const MAX_LETTERS: usize = 64;
 
-const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+const OVERRIDES: [&str; 3] = [
+    "x-http-method-override",
+    "x-http-method",
+    "x-method-override",
+];
 
-/// The verbs besides `verb` that a server may read, in capital letters. Usually there are none. The names of `headers`
-/// are in small letters. `query` has no `?`.
+/// The verbs besides `verb` that a server may read, in capital letters. Usually there are none. The
+/// names of `headers` are in small letters. `query` has no `?`.
 pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
     verb: &str,
     headers: impl IntoIterator<Item = (N, V)>,
     query: &str,
 ) -> BTreeSet<String> {
     let mut verbs = BTreeSet::new();
-    let mut add = |list: &str| verbs.extend(list.split(',').map(|named| named.trim().to_uppercase()));
+    let mut add =
+        |list: &str| verbs.extend(list.split(',').map(|named| named.trim().to_uppercase()));
     if verb.bytes().any(|letter| letter.is_ascii_lowercase()) {
         add(verb);
     }
-    for (_, value) in headers.into_iter().filter(|(name, _)| is_override(name.as_ref())) {
+    for (_, value) in headers
+        .into_iter()
+        .filter(|(name, _)| is_override(name.as_ref()))
+    {
         add(&String::from_utf8_lossy(value.as_ref()));
     }
     verbs.extend(named_verbs(query.as_bytes()));
@@ -61,7 +70,10 @@ fn named_verbs(pairs: &[u8]) -> impl Iterator<Item = String> {
         let pair = String::from_utf8_lossy(pair);
         let (name, value) = pair.split_once('=')?;
         // PHP drops blanks in front of a name, and takes a dot in it for `_`.
-        let is_method = matches!(decode_fully(name).trim_start_matches([' ', '+']), "_method" | ".method");
+        let is_method = matches!(
+            decode_fully(name).trim_start_matches([' ', '+']),
+            "_method" | ".method"
+        );
         is_method.then(|| decode_fully(value).to_uppercase())
     });
     lists.flat_map(|list| {
@@ -81,7 +93,11 @@ fn besides(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
 
 /// CGI and WSGI servers take `_` in the name of a header for `-`.
 fn is_override(header: &str) -> bool {
-    let letters = || header.bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
+    let letters = || {
+        header
+            .bytes()
+            .map(|letter| if letter == b'_' { b'-' } else { letter })
+    };
     OVERRIDES.iter().any(|name| letters().eq(name.bytes()))
 }
 
@@ -98,11 +114,20 @@ mod tests {
             ("POST", ("x-http-method", "POST"), "_method=", &[]),
             ("post", plain, "", &["POST"]),
             ("head", plain, "", &["GET", "HEAD"]),
-            ("POST", ("x-http-method-override", "delete, PUT"), "", &["DELETE", "PUT"]),
+            (
+                "POST",
+                ("x-http-method-override", "delete, PUT"),
+                "",
+                &["DELETE", "PUT"],
+            ),
             ("GET", ("x_method_override", "POST"), "", &["POST"]),
             ("POST", plain, "a=1&%5Fmethod=%50ut", &["PUT"]),
         ] {
-            assert_eq!(Vec::from_iter(other_verbs(verb, [header], query)), expected, "{verb} {header:?} {query}");
+            assert_eq!(
+                Vec::from_iter(other_verbs(verb, [header], query)),
+                expected,
+                "{verb} {header:?} {query}"
+            );
         }
     }
 }

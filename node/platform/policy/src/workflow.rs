@@ -1,4 +1,5 @@
-//! What an app decides about its workflows: how many run at a time, how long they are kept, what other apps may do.
+//! What an app decides about its workflows: how many run at a time, how long they are kept, what
+//! other apps may do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

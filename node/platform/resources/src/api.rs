@@ -1,9 +1,11 @@
 //! Which parts of the API a Configuration allows. Pure code.
 //!
-//! The endpoints are in groups (`invoke`, `actors`, `metadata`...), each with a version. A denied group is not
-//! available. If any group is allowed for a protocol, all other groups are not available over it.
+//! The endpoints are in groups (`invoke`, `actors`, `metadata`...), each with a version. A denied
+//! group is not available. If any group is allowed for a protocol, all other groups are not
+//! available over it.
 //!
-//! A rule without a protocol or a version counts for all of them. A rule that would have no effect is a mistake.
+//! A rule without a protocol or a version counts for all of them. A rule that would have no effect
+//! is a mistake.
 //!
 //! Source: Dapr's page "How-To: Selectively enable Dapr APIs on the Dapr sidecar".
 
@@ -80,7 +82,9 @@ impl ApiRule {
     /// The version may also be written as in a path: `v1.0`, `v1.0-alpha1`.
     fn has_version(&self, version: &str) -> bool {
         let given = self.version.to_ascii_lowercase();
-        let short = given.strip_prefix("v1.0").map(|rest| format!("v1{}", rest.trim_start_matches('-')));
+        let short = given
+            .strip_prefix("v1.0")
+            .map(|rest| format!("v1{}", rest.trim_start_matches('-')));
         given.is_empty() || short.unwrap_or(given) == version
     }
 
@@ -90,7 +94,9 @@ impl ApiRule {
     }
 
     fn names_a_group(&self) -> bool {
-        let group = GROUPS.iter().find(|(name, _)| self.name.eq_ignore_ascii_case(name));
+        let group = GROUPS
+            .iter()
+            .find(|(name, _)| self.name.eq_ignore_ascii_case(name));
         group.is_some_and(|(_, versions)| versions.iter().any(|version| self.has_version(version)))
     }
 }
@@ -99,18 +105,35 @@ impl ApiRules {
     /// Rules that offer no group over any protocol.
     pub fn closed() -> Self {
         // No group has an empty name.
-        let none = |protocol: &str| ApiRule { protocol: protocol.to_owned(), ..ApiRule::default() };
-        Self { allowed: Some(vec![none("http"), none("grpc")]), denied: None }
+        let none = |protocol: &str| ApiRule {
+            protocol: protocol.to_owned(),
+            ..ApiRule::default()
+        };
+        Self {
+            allowed: Some(vec![none("http"), none("grpc")]),
+            denied: None,
+        }
     }
 
     /// The first rule that would leave open what its user wants to close.
     pub(super) fn fault(&self) -> Option<String> {
         let mut all = self.allowed.iter().chain(&self.denied).flatten();
-        if let Some(rule) = all.find(|rule| !rule.is_over(ApiProtocol::Http) && !rule.is_over(ApiProtocol::Grpc)) {
-            return Some(format!("the protocol {:?} is neither http nor grpc", rule.protocol));
+        if let Some(rule) =
+            all.find(|rule| !rule.is_over(ApiProtocol::Http) && !rule.is_over(ApiProtocol::Grpc))
+        {
+            return Some(format!(
+                "the protocol {:?} is neither http nor grpc",
+                rule.protocol
+            ));
         }
-        let ApiRule { name, version, .. } = self.denied.iter().flatten().find(|rule| !rule.names_a_group())?;
-        Some(format!("Dapr has no API {name:?} with the version {version:?}, so the rule denies nothing"))
+        let ApiRule { name, version, .. } = self
+            .denied
+            .iter()
+            .flatten()
+            .find(|rule| !rule.names_a_group())?;
+        Some(format!(
+            "Dapr has no API {name:?} with the version {version:?}, so the rule denies nothing"
+        ))
     }
 
     /// Whether there is no rule, so that everything is offered.
@@ -122,7 +145,9 @@ impl ApiRules {
     pub fn offers(&self, protocol: ApiProtocol, group: EndpointGroup) -> bool {
         let of = |rules: &Option<Vec<ApiRule>>| {
             let rules = rules.iter().flatten().filter(|rule| rule.is_over(protocol));
-            rules.fold((false, false), |(_, found), rule| (true, found || rule.is_of(group)))
+            rules.fold((false, false), |(_, found), rule| {
+                (true, found || rule.is_of(group))
+            })
         };
         let ((is_limited, is_allowed), (_, is_denied)) = (of(&self.allowed), of(&self.denied));
         !is_denied && (is_allowed || !is_limited)
@@ -135,22 +160,54 @@ mod tests {
 
     use super::*;
 
-    const ACTORS: EndpointGroup = EndpointGroup { name: "actors", version: "v1" };
-    const INVOKE: EndpointGroup = EndpointGroup { name: "invoke", version: "v1" };
-    const EVENTS: EndpointGroup = EndpointGroup { name: "actors", version: "v1alpha1" };
+    const ACTORS: EndpointGroup = EndpointGroup {
+        name: "actors",
+        version: "v1",
+    };
+    const INVOKE: EndpointGroup = EndpointGroup {
+        name: "invoke",
+        version: "v1",
+    };
+    const EVENTS: EndpointGroup = EndpointGroup {
+        name: "actors",
+        version: "v1alpha1",
+    };
 
     #[test]
     fn a_denied_group_is_not_offered_and_an_allowed_one_excludes_all_others_of_its_protocol() {
-        let rule =
-            |name: &str, version: &str, protocol: &str| json!({"name": name, "version": version, "protocol": protocol});
+        let rule = |name: &str, version: &str, protocol: &str| json!({"name": name, "version": version, "protocol": protocol});
         for (rules, http, grpc) in [
             (json!({}), [true; 3], [true; 3]),
-            (json!({"denied": [rule("actors", "v1", "http")]}), [false, true, true], [true; 3]),
-            (json!({"denied": [rule("actors", "v1.0", "http")]}), [false, true, true], [true; 3]),
-            (json!({"denied": [rule("actors", "v1.0-alpha1", "grpc")]}), [true; 3], [true, true, false]),
-            (json!({"allowed": [rule("invoke", "v1", "http")]}), [false, true, false], [true; 3]),
-            (json!({"allowed": [rule("invoke", "V1", "")]}), [false, true, false], [false, true, false]),
-            (json!({"denied": [rule("actors", "", "")]}), [false, true, false], [false, true, false]),
+            (
+                json!({"denied": [rule("actors", "v1", "http")]}),
+                [false, true, true],
+                [true; 3],
+            ),
+            (
+                json!({"denied": [rule("actors", "v1.0", "http")]}),
+                [false, true, true],
+                [true; 3],
+            ),
+            (
+                json!({"denied": [rule("actors", "v1.0-alpha1", "grpc")]}),
+                [true; 3],
+                [true, true, false],
+            ),
+            (
+                json!({"allowed": [rule("invoke", "v1", "http")]}),
+                [false, true, false],
+                [true; 3],
+            ),
+            (
+                json!({"allowed": [rule("invoke", "V1", "")]}),
+                [false, true, false],
+                [false, true, false],
+            ),
+            (
+                json!({"denied": [rule("actors", "", "")]}),
+                [false, true, false],
+                [false, true, false],
+            ),
             (
                 json!({"allowed": [rule("invoke", "v1", "grpc"), rule("actors", "v1", "grpc")], "denied": [rule("actors", "v1", "grpc")]}),
                 [true; 3],
@@ -158,14 +215,26 @@ mod tests {
             ),
         ] {
             let read: ApiRules = serde_json::from_value(rules.clone()).unwrap();
-            let offered = |protocol| [ACTORS, INVOKE, EVENTS].map(|group| read.offers(protocol, group));
-            assert_eq!((offered(ApiProtocol::Http), offered(ApiProtocol::Grpc)), (http, grpc), "{rules}");
+            let offered =
+                |protocol| [ACTORS, INVOKE, EVENTS].map(|group| read.offers(protocol, group));
+            assert_eq!(
+                (offered(ApiProtocol::Http), offered(ApiProtocol::Grpc)),
+                (http, grpc),
+                "{rules}"
+            );
         }
     }
 
     #[test]
     fn jobs_are_denied_by_either_of_their_versions() {
-        let rules: ApiRules = serde_json::from_value(json!({"denied": [{"name": "jobs", "version": "v1"}]})).unwrap();
-        assert!(!rules.offers(ApiProtocol::Http, EndpointGroup { name: "jobs", version: "v1alpha1" }));
+        let rules: ApiRules =
+            serde_json::from_value(json!({"denied": [{"name": "jobs", "version": "v1"}]})).unwrap();
+        assert!(!rules.offers(
+            ApiProtocol::Http,
+            EndpointGroup {
+                name: "jobs",
+                version: "v1alpha1"
+            }
+        ));
     }
 }

@@ -1,10 +1,12 @@
-//! Bindings: Components of the types `bindings.cron`, `bindings.http`, `bindings.smtp` and `bindings.localstorage`.
+//! Bindings: Components of the types `bindings.cron`, `bindings.http`, `bindings.smtp` and
+//! `bindings.localstorage`.
 //!
-//! This module reads and checks their settings, so `--check` finds a mistake. The crate `callboard-bindings` runs them.
-//! No error here contains the value of a setting that may be a secret.
+//! This module reads and checks their settings, so `--check` finds a mistake. The crate
+//! `callboard-bindings` runs them. No error here contains the value of a setting that may be a
+//! secret.
 //!
-//! Source: Dapr's reference pages "Cron binding spec", "HTTP binding spec", "SMTP binding spec" and "Local Storage
-//! binding spec".
+//! Source: Dapr's reference pages "Cron binding spec", "HTTP binding spec", "SMTP binding spec" and
+//! "Local Storage binding spec".
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -42,10 +44,22 @@ const LOCAL_STORAGE: &str = "bindings.localstorage";
 pub const BINDING_TYPES: [&str; 4] = [CRON, HTTP, SMTP, LOCAL_STORAGE];
 
 /// The settings of a mail. A request may have each of them, too.
-const OF_MAIL: [&str; 6] = ["emailFrom", "emailTo", "emailCC", "emailBCC", "subject", "priority"];
+const OF_MAIL: [&str; 6] = [
+    "emailFrom",
+    "emailTo",
+    "emailCC",
+    "emailBCC",
+    "subject",
+    "priority",
+];
 const OF_TLS: [&str; 3] = ["MTLSRootCA", "MTLSClientCert", "MTLSClientKey"];
 /// What is escaped in the route of an input binding.
-const IN_ROUTE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'%');
+const IN_ROUTE: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'%');
 /// The default of `maxResponseBodySize`.
 const ANSWER_BYTES: u64 = 100 << 20;
 
@@ -119,7 +133,8 @@ pub struct HttpBinding {
 pub struct SmtpBinding {
     /// The name or the address of the server.
     pub host: String,
-    /// On port 465 the connection begins with TLS. On others it changes to TLS if the server offers that.
+    /// On port 465 the connection begins with TLS. On others it changes to TLS if the server offers
+    /// that.
     pub port: u16,
     /// `user` and `password`.
     pub login: Option<(String, String)>,
@@ -129,18 +144,24 @@ pub struct SmtpBinding {
     pub defaults: Vec<(&'static str, String)>,
 }
 
-/// The settings of one Component that have not been used yet. Their names may have any capital letters.
+/// The settings of one Component that have not been used yet. Their names may have any capital
+/// letters.
 struct UnusedSettings(Vec<(String, String)>);
 
 impl UnusedSettings {
     /// Removes a setting. An empty one counts as missing.
     fn take(&mut self, name: &str) -> Option<String> {
-        let at = self.0.iter().position(|(given, _)| given.eq_ignore_ascii_case(name))?;
+        let at = self
+            .0
+            .iter()
+            .position(|(given, _)| given.eq_ignore_ascii_case(name))?;
         Some(self.0.remove(at).1).filter(|text| !text.trim().is_empty())
     }
 
     fn needed(&mut self, name: &str) -> Result<String, String> {
-        self.take(name).map(|text| text.trim().to_owned()).ok_or_else(|| format!("{name} not set"))
+        self.take(name)
+            .map(|text| text.trim().to_owned())
+            .ok_or_else(|| format!("{name} not set"))
     }
 }
 
@@ -162,7 +183,10 @@ impl BindingComponent {
             };
             // Otherwise the binding would trust the public authorities in place of its own.
             if let Some(meant) = OF_TLS.iter().find(|meant| resembles(&item.name, meant)) {
-                if !OF_TLS.iter().any(|known| known.eq_ignore_ascii_case(&item.name)) {
+                if !OF_TLS
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(&item.name))
+                {
                     return Err(format!("{} has no effect: write {meant}", item.name).into());
                 }
                 if let Some(variable) = item.value.variable().filter(|_| text.trim().is_empty()) {
@@ -171,69 +195,141 @@ impl BindingComponent {
             }
             settings.0.push((item.name.clone(), text));
         }
-        let direction = settings.take("direction").map(|text| text.to_ascii_lowercase());
+        let direction = settings
+            .take("direction")
+            .map(|text| text.to_ascii_lowercase());
         let (target, needed) = match spec.kind.as_str() {
-            CRON => (BindingTarget::Cron(cron(&name, direction.is_some(), &mut settings)?), "input"),
-            HTTP => (BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)), "output"),
+            CRON => (
+                BindingTarget::Cron(cron(&name, direction.is_some(), &mut settings)?),
+                "input",
+            ),
+            HTTP => (
+                BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)),
+                "output",
+            ),
             SMTP => (BindingTarget::Smtp(mail_server(&mut settings)?), "output"),
-            LOCAL_STORAGE => (BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)), "output"),
+            LOCAL_STORAGE => (
+                BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)),
+                "output",
+            ),
             kind => return Err(format!("components of type {kind} are not supported").into()),
         };
         if !settings.0.is_empty() {
             let unused: Vec<_> = settings.0.iter().map(|(name, _)| name.as_str()).collect();
-            tracing::warn!(name, "these settings of the binding have no effect: {}", unused.join(", "));
+            tracing::warn!(
+                name,
+                "these settings of the binding have no effect: {}",
+                unused.join(", ")
+            );
         }
         let has_effect = direction.is_none_or(|direction| direction.contains(needed));
         if !has_effect {
-            tracing::warn!(name, "the binding has no effect: its direction lacks {needed}");
+            tracing::warn!(
+                name,
+                "the binding has no effect: its direction lacks {needed}"
+            );
         }
-        Ok(Self { name, kind: spec.kind, target: has_effect.then_some(target) })
+        Ok(Self {
+            name,
+            kind: spec.kind,
+            target: has_effect.then_some(target),
+        })
     }
 
     /// The settings, if this is a cron binding.
     pub fn cron(&self) -> Option<&CronBinding> {
-        if let Some(BindingTarget::Cron(cron)) = &self.target { Some(cron) } else { None }
+        if let Some(BindingTarget::Cron(cron)) = &self.target {
+            Some(cron)
+        } else {
+            None
+        }
     }
 }
 
 /// Where Dapr would send the events of a binding. `None`: its `direction` says that it has none.
 pub(super) fn input_route(document: &ResourceDocument) -> Option<String> {
-    let is_input = document.plain_setting("direction").is_none_or(|text| text.to_ascii_lowercase().contains("input"));
-    is_input.then(|| document.plain_setting("route").unwrap_or(&document.metadata.name).to_owned())
+    let is_input = document
+        .plain_setting("direction")
+        .is_none_or(|text| text.to_ascii_lowercase().contains("input"));
+    is_input.then(|| {
+        document
+            .plain_setting("route")
+            .unwrap_or(&document.metadata.name)
+            .to_owned()
+    })
 }
 
-fn cron(name: &str, is_declared: bool, settings: &mut UnusedSettings) -> Result<CronBinding, String> {
+fn cron(
+    name: &str,
+    is_declared: bool,
+    settings: &mut UnusedSettings,
+) -> Result<CronBinding, String> {
     let schedule = settings.needed("schedule")?.replace("@midnight", "@daily");
     JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|why| why.to_string())?;
     let job = job::name_of_ticks(name, crc32c::crc32c(schedule.as_bytes()));
-    names::check_reminder_name(&job).map_err(|why| format!("its name cannot be part of a job's name: {why}"))?;
+    names::check_reminder_name(&job)
+        .map_err(|why| format!("its name cannot be part of a job's name: {why}"))?;
     let route = settings.take("route").unwrap_or_else(|| name.to_owned());
-    let route = format!("/{}", utf8_percent_encode(route.trim_start_matches('/'), IN_ROUTE));
+    let route = format!(
+        "/{}",
+        utf8_percent_encode(route.trim_start_matches('/'), IN_ROUTE)
+    );
     let route = Uri::try_from(route).map_err(|why| format!("route: {why}"))?;
-    Ok(CronBinding { schedule, job, route, is_declared })
+    Ok(CronBinding {
+        schedule,
+        job,
+        route,
+        is_declared,
+    })
 }
 
 fn folder(settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<FolderBinding, String> {
     let root = PathBuf::from(settings.needed("rootPath")?);
-    own_files.closed_to_bindings().check(&root).map_err(|why| format!("rootPath: {why}"))?;
-    Ok(FolderBinding { root, own_files: own_files.clone() })
+    own_files
+        .closed_to_bindings()
+        .check(&root)
+        .map_err(|why| format!("rootPath: {why}"))?;
+    Ok(FolderBinding {
+        root,
+        own_files: own_files.clone(),
+    })
 }
 
-fn web_server(name: &str, settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<HttpBinding, String> {
+fn web_server(
+    name: &str,
+    settings: &mut UnusedSettings,
+    own_files: &OwnFiles,
+) -> Result<HttpBinding, String> {
     let invalid = || "url is no URL with http:// or https:// and a host".to_owned();
     let url: Uri = settings.needed("url")?.parse().map_err(|_| invalid())?;
-    let scheme = url.scheme_str().filter(|scheme| ["http", "https"].contains(scheme)).ok_or_else(invalid)?;
-    let authority = url.authority().filter(|authority| !authority.host().is_empty()).ok_or_else(invalid)?.as_str();
-    let (login, host) = authority.rsplit_once('@').map_or((None, authority), |(login, host)| (Some(login), host));
+    let scheme = url
+        .scheme_str()
+        .filter(|scheme| ["http", "https"].contains(scheme))
+        .ok_or_else(invalid)?;
+    let authority = url
+        .authority()
+        .filter(|authority| !authority.host().is_empty())
+        .ok_or_else(invalid)?
+        .as_str();
+    let (login, host) = authority
+        .rsplit_once('@')
+        .map_or((None, authority), |(login, host)| (Some(login), host));
     let mut headers = Vec::new();
     if let Some(login) = login {
         let mut login: Vec<u8> = percent_decode_str(login).collect();
         login.extend((!login.contains(&b':')).then_some(b':'));
-        headers.push((AUTHORIZATION, secret_header(&format!("Basic {}", STANDARD.encode(login)))?));
+        headers.push((
+            AUTHORIZATION,
+            secret_header(&format!("Basic {}", STANDARD.encode(login)))?,
+        ));
     }
-    match (settings.take("securityTokenHeader"), settings.take("securityToken")) {
+    match (
+        settings.take("securityTokenHeader"),
+        settings.take("securityToken"),
+    ) {
         (Some(header), Some(token)) => {
-            let header = HeaderName::try_from(header.trim()).map_err(|why| format!("securityTokenHeader: {why}"))?;
+            let header = HeaderName::try_from(header.trim())
+                .map_err(|why| format!("securityTokenHeader: {why}"))?;
             headers.push((header, secret_header(token.trim())?));
         }
         (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
@@ -242,7 +338,11 @@ fn web_server(name: &str, settings: &mut UnusedSettings, own_files: &OwnFiles) -
     let [root_ca, certificate, private_key] =
         OF_TLS.map(|name| settings.take(name).map(|text| pem(name, text, own_files)));
     let (root_ca, certificate) = (root_ca.transpose()?, certificate.transpose()?);
-    let tls = ClientTls { root_ca, certificate, private_key: private_key.transpose()? };
+    let tls = ClientTls {
+        root_ca,
+        certificate,
+        private_key: private_key.transpose()?,
+    };
     if tls != ClientTls::default() {
         if scheme != "https" {
             return Err(format!("{} need a url with https://", OF_TLS.join(", ")));
@@ -252,24 +352,51 @@ fn web_server(name: &str, settings: &mut UnusedSettings, own_files: &OwnFiles) -
     let mut hasher = DefaultHasher::new();
     tls.hash(&mut hasher);
     let (name, base_url) = (name.to_owned(), format!("{scheme}://{host}"));
-    let timeout = settings.take("responseTimeout").map(|text| parse_go_duration(text.trim())).transpose();
+    let timeout = settings
+        .take("responseTimeout")
+        .map(|text| parse_go_duration(text.trim()))
+        .transpose();
     // As in Dapr, 0 and less mean that there is no limit.
-    let bytes = |text: String| if text.starts_with('-') { Ok(0) } else { quantity::parse(text.trim()) };
-    let answer_bytes = settings.take("maxResponseBodySize").map_or(Ok(ANSWER_BYTES), bytes);
+    let bytes = |text: String| {
+        if text.starts_with('-') {
+            Ok(0)
+        } else {
+            quantity::parse(text.trim())
+        }
+    };
+    let answer_bytes = settings
+        .take("maxResponseBodySize")
+        .map_or(Ok(ANSWER_BYTES), bytes);
     let answer_bytes = answer_bytes.map_err(|why| format!("maxResponseBodySize: {why}"))?;
     Ok(HttpBinding {
-        endpoint: HttpEndpoint { name, base_url, headers, tls, tls_digest: hasher.finish(), lacks: None },
+        endpoint: HttpEndpoint {
+            name,
+            base_url,
+            headers,
+            tls,
+            tls_digest: hasher.finish(),
+            lacks: None,
+        },
         path: url.path().to_owned(),
         query: url.query().unwrap_or_default().to_owned(),
-        timeout: timeout.map_err(|why| format!("responseTimeout: {why}"))?.filter(|timeout| !timeout.is_zero()),
-        needs_success: settings.take("errorIfNot2XX").is_none_or(|text| is_truthy(&text)),
-        answer_bytes: if answer_bytes == 0 { u64::MAX } else { answer_bytes },
+        timeout: timeout
+            .map_err(|why| format!("responseTimeout: {why}"))?
+            .filter(|timeout| !timeout.is_zero()),
+        needs_success: settings
+            .take("errorIfNot2XX")
+            .is_none_or(|text| is_truthy(&text)),
+        answer_bytes: if answer_bytes == 0 {
+            u64::MAX
+        } else {
+            answer_bytes
+        },
     })
 }
 
 /// A header that does not follow a redirect to another host.
 fn secret_header(text: &str) -> Result<HeaderValue, String> {
-    let mut value = HeaderValue::try_from(text).map_err(|_| "securityToken is not valid in a header".to_owned())?;
+    let mut value = HeaderValue::try_from(text)
+        .map_err(|_| "securityToken is not valid in a header".to_owned())?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -285,16 +412,33 @@ fn pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String>
 
 fn mail_server(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
     let host = settings.needed("host")?;
-    let port = settings.needed("port")?.parse::<u16>().ok().filter(|port| *port > 0);
+    let port = settings
+        .needed("port")?
+        .parse::<u16>()
+        .ok()
+        .filter(|port| *port > 0);
     let port = port.ok_or_else(|| "port is no number from 1 to 65535".to_owned())?;
     let login = match (settings.take("user"), settings.take("password")) {
         (Some(user), Some(password)) => Some((user, password)),
         (None, None) => None,
-        (Some(_), None) | (None, Some(_)) => return Err("give both user and password, or none of them".to_owned()),
+        (Some(_), None) | (None, Some(_)) => {
+            return Err("give both user and password, or none of them".to_owned());
+        }
     };
-    let trusts_any = settings.take("skipTLSVerify").is_some_and(|text| is_truthy(&text));
-    let defaults = OF_MAIL.into_iter().filter_map(|name| Some((name, settings.take(name)?))).collect();
-    Ok(SmtpBinding { host, port, login, trusts_any, defaults })
+    let trusts_any = settings
+        .take("skipTLSVerify")
+        .is_some_and(|text| is_truthy(&text));
+    let defaults = OF_MAIL
+        .into_iter()
+        .filter_map(|name| Some((name, settings.take(name)?)))
+        .collect();
+    Ok(SmtpBinding {
+        host,
+        port,
+        login,
+        trusts_any,
+        defaults,
+    })
 }
 
 #[cfg(test)]
@@ -304,23 +448,37 @@ mod tests {
     use super::*;
 
     fn read(kind: &str, settings: &[(&str, &str)]) -> Result<BindingComponent, String> {
-        let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+        let settings: Vec<_> = settings
+            .iter()
+            .map(|(name, value)| json!({"name": name, "value": value}))
+            .collect();
         let spec = json!({"type": kind, "metadata": settings});
         let text = json!({"kind": "Component", "metadata": {"name": "b"}, "spec": spec});
         let document = ResourceDocument::parse(&text.to_string())?.unwrap();
-        BindingComponent::from_document(document, |_| None, &SecretStores::default(), &OwnFiles::default()).map_err(
-            |reason| {
-                let IgnoreReason::Broken(why) = reason else { panic!("{reason:?}") };
-                why
-            },
+        BindingComponent::from_document(
+            document,
+            |_| None,
+            &SecretStores::default(),
+            &OwnFiles::default(),
         )
+        .map_err(|reason| {
+            let IgnoreReason::Broken(why) = reason else {
+                panic!("{reason:?}")
+            };
+            why
+        })
     }
 
     #[test]
     fn each_schedule_of_a_cron_binding_has_its_own_job() {
         let of = |settings: &[(&str, &str)]| read(CRON, settings).unwrap().cron().cloned();
         let often = of(&[("schedule", "@every 300ms")]).unwrap();
-        let daily = of(&[("Schedule", "@midnight"), ("route", "/a/b c"), ("direction", "Input, output")]).unwrap();
+        let daily = of(&[
+            ("Schedule", "@midnight"),
+            ("route", "/a/b c"),
+            ("direction", "Input, output"),
+        ])
+        .unwrap();
         assert_eq!((often.route.path(), often.is_declared), ("/b", false));
         assert_eq!((daily.route.path(), daily.is_declared), ("/a/b%20c", true));
         assert!(job::is_of_ticks(&often.job) && often.job != daily.job);
@@ -330,11 +488,22 @@ mod tests {
 
     #[test]
     fn the_login_in_a_url_becomes_a_secret_header() {
-        let settings = [("url", "https://tom:p%40ss@shop:8443/v1?key=k"), ("maxResponseBodySize", "1Ki")];
-        let Some(BindingTarget::Http(web)) = read(HTTP, &settings).unwrap().target else { panic!("no web server") };
-        assert_eq!((&*web.endpoint.base_url, &*web.path, &*web.query), ("https://shop:8443", "/v1", "key=k"));
+        let settings = [
+            ("url", "https://tom:p%40ss@shop:8443/v1?key=k"),
+            ("maxResponseBodySize", "1Ki"),
+        ];
+        let Some(BindingTarget::Http(web)) = read(HTTP, &settings).unwrap().target else {
+            panic!("no web server")
+        };
+        assert_eq!(
+            (&*web.endpoint.base_url, &*web.path, &*web.query),
+            ("https://shop:8443", "/v1", "key=k")
+        );
         let (name, value) = &web.endpoint.headers[0];
-        assert_eq!((name.as_str(), value.to_str().unwrap()), ("authorization", "Basic dG9tOnBAc3M="));
+        assert_eq!(
+            (name.as_str(), value.to_str().unwrap()),
+            ("authorization", "Basic dG9tOnBAc3M=")
+        );
         assert!(value.is_sensitive() && web.needs_success);
         assert_eq!(web.answer_bytes, 1_024);
     }
@@ -346,20 +515,55 @@ mod tests {
             (CRON, vec![("route", "/a")], "schedule not set"),
             (CRON, vec![("schedule", "often")], "neither @every"),
             (HTTP, vec![("url", "ftp://tom:hush@shop")], "url is no URL"),
-            (HTTP, vec![url, ("securityToken", "hush")], "needs securityTokenHeader"),
-            (HTTP, vec![url, ("MTLSRootCA", "hush")], "MTLSRootCA is neither PEM nor a file"),
+            (
+                HTTP,
+                vec![url, ("securityToken", "hush")],
+                "needs securityTokenHeader",
+            ),
+            (
+                HTTP,
+                vec![url, ("MTLSRootCA", "hush")],
+                "MTLSRootCA is neither PEM nor a file",
+            ),
             (HTTP, vec![url, ("MTLSRotCA", "hush")], "write MTLSRootCA"),
-            (HTTP, vec![("url", "http://shop"), ("MTLSRootCA", "-----BEGIN hush")], "need a url with https://"),
-            (HTTP, vec![url, ("responseTimeout", "soon")], "responseTimeout"),
-            (SMTP, vec![("host", "mail"), ("port", "0")], "port is no number"),
-            (SMTP, vec![("host", "mail"), ("port", "25"), ("password", "hush")], "both user and password"),
+            (
+                HTTP,
+                vec![("url", "http://shop"), ("MTLSRootCA", "-----BEGIN hush")],
+                "need a url with https://",
+            ),
+            (
+                HTTP,
+                vec![url, ("responseTimeout", "soon")],
+                "responseTimeout",
+            ),
+            (
+                SMTP,
+                vec![("host", "mail"), ("port", "0")],
+                "port is no number",
+            ),
+            (
+                SMTP,
+                vec![("host", "mail"), ("port", "25"), ("password", "hush")],
+                "both user and password",
+            ),
             (LOCAL_STORAGE, vec![], "rootPath not set"),
-            (LOCAL_STORAGE, vec![("rootPath", "/proc/self")], "belongs to the node"),
-            (HTTP, vec![url, ("MTLSClientKey", "/proc/self/environ")], "belongs to the node"),
+            (
+                LOCAL_STORAGE,
+                vec![("rootPath", "/proc/self")],
+                "belongs to the node",
+            ),
+            (
+                HTTP,
+                vec![url, ("MTLSClientKey", "/proc/self/environ")],
+                "belongs to the node",
+            ),
         ];
         for (kind, settings, said) in mistakes {
             let why = read(kind, &settings).unwrap_err();
-            assert!(why.contains(said) && !why.contains("hush"), "{settings:?}: {why}");
+            assert!(
+                why.contains(said) && !why.contains("hush"),
+                "{settings:?}: {why}"
+            );
         }
     }
 }

@@ -8,13 +8,16 @@ use callboard_base::problems::{Problem, ProblemKind};
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 
-const REMOTE: &str = "names a broker on another host, but no event goes to that broker or comes from it";
+const REMOTE: &str =
+    "names a broker on another host, but no event goes to that broker or comes from it";
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
                       or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
 
 /// The Components that name a broker on another host, and lack the setting `builtInBroker`.
 pub(super) fn remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
-    let remote = components.iter().filter(|one| one.is_remote && !one.rules.is_confirmed);
+    let remote = components
+        .iter()
+        .filter(|one| one.is_remote && !one.rules.is_confirmed);
     remote.map(|one| one.name.clone()).collect()
 }
 
@@ -25,7 +28,12 @@ pub(super) fn remote_fault(name: &str) -> String {
 
 /// The listed problem of such a Component.
 pub(super) fn remote_problem(name: String) -> Problem {
-    Problem::new(ProblemKind::BrokerNotReached, format!("the Component {name} {REMOTE}"), ADVICE).about(name)
+    Problem::new(
+        ProblemKind::BrokerNotReached,
+        format!("the Component {name} {REMOTE}"),
+        ADVICE,
+    )
+    .about(name)
 }
 
 /// A line of `--check` for each subscription that the broker cannot obey.
@@ -34,9 +42,14 @@ pub(super) fn refused_subscriptions(
     subscriptions: &[Arc<TopicSubscription>],
 ) -> Vec<String> {
     let refusal = |subscription: &Arc<TopicSubscription>| {
-        let component = components.iter().find(|one| one.name == subscription.pubsub)?;
+        let component = components
+            .iter()
+            .find(|one| one.name == subscription.pubsub)?;
         let why = subscription.terms(component).err()?;
-        Some(format!("Subscription to {:?} of {:?}: {why}", subscription.topic, subscription.pubsub))
+        Some(format!(
+            "Subscription to {:?} of {:?}: {why}",
+            subscription.topic, subscription.pubsub
+        ))
     };
     subscriptions.iter().filter_map(refusal).collect()
 }

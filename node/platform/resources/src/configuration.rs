@@ -2,9 +2,10 @@
 //!
 //! If several files have the same key, the last one replaces the others completely.
 //!
-//! If the rules for callers, for the API or for secrets cannot be read, everything that they guard is denied. A file
-//! cannot be used at all if its pipelines, its denied components or its settings of workflows cannot be read, or if a
-//! rule is outside its part. Any other part that cannot be read is ignored.
+//! If the rules for callers, for the API or for secrets cannot be read, everything that they guard
+//! is denied. A file cannot be used at all if its pipelines, its denied components or its settings
+//! of workflows cannot be read, or if a rule is outside its part. Any other part that cannot be
+//! read is ignored.
 //!
 //! Source: Dapr's reference page "Configuration spec".
 
@@ -126,19 +127,25 @@ impl Configuration {
 
     /// Whether `spec.components.deny` names the type of this Component.
     pub(super) fn denies(&self, document: &ResourceDocument) -> bool {
-        document.spec_type().is_some_and(|kind| self.denies_type(kind, document.spec_version()))
+        document
+            .spec_type()
+            .is_some_and(|kind| self.denies_type(kind, document.spec_version()))
     }
 
     /// Whether `spec.components.deny` names this type, alone or with this version.
     pub(super) fn denies_type(&self, kind: &str, version: &str) -> bool {
         let with_version = format!("{kind}/{version}");
         let mut denied = self.denied_components.iter().map(|denied| denied.trim());
-        denied.any(|denied| denied.eq_ignore_ascii_case(kind) || denied.eq_ignore_ascii_case(&with_version))
+        denied.any(|denied| {
+            denied.eq_ignore_ascii_case(kind) || denied.eq_ignore_ascii_case(&with_version)
+        })
     }
 
     /// Adds a document. Returns the parts of it that have no effect.
     pub(super) fn take(&mut self, document: ResourceDocument) -> Result<Vec<IgnoreReason>, String> {
-        if let Some(why) = lost_rule(&document.whole).or_else(|| lost_workflow_setting(&document.whole)) {
+        if let Some(why) =
+            lost_rule(&document.whole).or_else(|| lost_workflow_setting(&document.whole))
+        {
             return Err(why);
         }
         let spec: ConfigurationSpec = document.spec()?;
@@ -146,10 +153,12 @@ impl Configuration {
             self.api_pipeline = typed(given).map_err(|why| format!("spec.httpPipeline: {why}"))?;
         }
         if let Some(given) = spec.app_http_pipeline {
-            self.app_pipeline = typed(given).map_err(|why| format!("spec.appHttpPipeline: {why}"))?;
+            self.app_pipeline =
+                typed(given).map_err(|why| format!("spec.appHttpPipeline: {why}"))?;
         }
         if let Some(given) = spec.components {
-            let given: DeniedComponents = typed(given).map_err(|why| format!("spec.components: {why}"))?;
+            let given: DeniedComponents =
+                typed(given).map_err(|why| format!("spec.components: {why}"))?;
             self.denied_components = given.deny.unwrap_or_default();
         }
         if let Some(given) = spec.workflow {
@@ -160,26 +169,51 @@ impl Configuration {
             return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
         }
         self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
-        let mut found: Vec<_> = spec.other.iter().flat_map(|(key, value)| ignored(key, value)).collect();
+        let mut found: Vec<_> = spec
+            .other
+            .iter()
+            .flat_map(|(key, value)| ignored(key, value))
+            .collect();
         self.telemetry.take(&spec.other);
-        let features = spec.features.map(serde_yaml_ng::from_value::<Vec<FeatureFlag>>).transpose();
+        let features = spec
+            .features
+            .map(serde_yaml_ng::from_value::<Vec<FeatureFlag>>)
+            .transpose();
         let features = features.unwrap_or_else(|error| {
-            found.push(IgnoreReason::BrokenPart(format!("configuration spec.features: {error}")));
+            found.push(IgnoreReason::BrokenPart(format!(
+                "configuration spec.features: {error}"
+            )));
             None
         });
         if let Some(given) = features {
-            self.hot_reload = given.iter().all(|feature| feature.name != HOT_RELOAD || feature.enabled);
-            let on = given.into_iter().filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
+            self.hot_reload = given
+                .iter()
+                .all(|feature| feature.name != HOT_RELOAD || feature.enabled);
+            let on = given
+                .into_iter()
+                .filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
             self.features = on.map(|feature| feature.name).collect();
         }
         if let Some(given) = spec.access_control {
-            self.trust_domain = trust_domain_of(&given).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
-            let list = sound(given, AccessSpec::fault)
-                .and_then(|spec| AccessList::read(&spec).map_err(|incomplete| incomplete.to_string()));
-            self.access = or_closed("accessControl", list, Some(AccessList::closed()), &mut found);
+            self.trust_domain =
+                trust_domain_of(&given).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
+            let list = sound(given, AccessSpec::fault).and_then(|spec| {
+                AccessList::read(&spec).map_err(|incomplete| incomplete.to_string())
+            });
+            self.access = or_closed(
+                "accessControl",
+                list,
+                Some(AccessList::closed()),
+                &mut found,
+            );
         }
         if let Some(given) = spec.api {
-            let rules = or_closed("api", sound(given, ApiRules::fault), ApiRules::closed(), &mut found);
+            let rules = or_closed(
+                "api",
+                sound(given, ApiRules::fault),
+                ApiRules::closed(),
+                &mut found,
+            );
             self.api = Some(rules).filter(|rules| !rules.is_empty());
         }
         if let Some(given) = spec.secrets {
@@ -210,9 +244,16 @@ fn sound<T: DeserializeOwned>(given: Value, fault: fn(&T) -> Option<String>) -> 
 }
 
 /// The rules of a part. If they cannot be read, notes the error and returns `closed`.
-fn or_closed<T>(part: &str, rules: Result<T, String>, closed: T, found: &mut Vec<IgnoreReason>) -> T {
+fn or_closed<T>(
+    part: &str,
+    rules: Result<T, String>,
+    closed: T,
+    found: &mut Vec<IgnoreReason>,
+) -> T {
     rules.unwrap_or_else(|why| {
-        found.push(IgnoreReason::Closed(format!("configuration spec.{part}: {why}")));
+        found.push(IgnoreReason::Closed(format!(
+            "configuration spec.{part}: {why}"
+        )));
         closed
     })
 }
@@ -220,20 +261,31 @@ fn or_closed<T>(part: &str, rules: Result<T, String>, closed: T, found: &mut Vec
 /// The parts of an unknown key that have no effect.
 fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
     match key {
-        "tracing" if value.get("stdout").is_some_and(|on| *on == Value::Bool(true)) => {
-            vec![IgnoreReason::UnsupportedPart("configuration spec.tracing.stdout".to_owned())]
+        "tracing"
+            if value
+                .get("stdout")
+                .is_some_and(|on| *on == Value::Bool(true)) =>
+        {
+            vec![IgnoreReason::UnsupportedPart(
+                "configuration spec.tracing.stdout".to_owned(),
+            )]
         }
         "tracing" => broken::<TracingSpec>(key, value),
         "logging" => broken::<LoggingSpec>(key, value),
         "metric" | "metrics" => broken::<MetricsSpec>(key, value),
-        _ => vec![IgnoreReason::UnsupportedPart(format!("configuration spec.{key}"))],
+        _ => vec![IgnoreReason::UnsupportedPart(format!(
+            "configuration spec.{key}"
+        ))],
     }
 }
 
 /// The error in a part that another module reads.
 fn broken<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
     let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
-    error.into_iter().map(|error| IgnoreReason::BrokenPart(format!("configuration spec.{key}: {error}"))).collect()
+    error
+        .into_iter()
+        .map(|error| IgnoreReason::BrokenPart(format!("configuration spec.{key}: {error}")))
+        .collect()
 }
 
 /// `spec.httpPipeline` or `spec.appHttpPipeline`.

@@ -1,8 +1,9 @@
 //! One YAML document of a resource file: the fields that all kinds have, and their values.
 //!
-//! The parser is `serde_yaml_ng`, a port of libyaml like Dapr's. The ingress and the registry use `serde-saphyr` for its
-//! limits. That one would change what users' files mean, with any of its options: it reads `12e45678` as infinity, adds a
-//! line break to a block at the end of a file, and refuses `'x'#comment`. The tests below hold these cases.
+//! The parser is `serde_yaml_ng`, a port of libyaml like Dapr's. The ingress and the registry use
+//! `serde-saphyr` for its limits. That one would change what users' files mean, with any of its
+//! options: it reads `12e45678` as infinity, adds a line break to a block at the end of a file, and
+//! refuses `'x'#comment`. The tests below hold these cases.
 
 use callboard_config::secrets::SecretsConfig;
 use callboard_os::env::is_node_secret;
@@ -40,7 +41,14 @@ pub(crate) struct ResourceDocument {
 pub(crate) const WORKFLOW_POLICY: &str = "WorkflowAccessPolicy";
 
 /// The kinds of resources that the node knows. It accepts any capital letters in them.
-const KINDS: [&str; 6] = ["Component", "Configuration", "HTTPEndpoint", "Resiliency", "Subscription", WORKFLOW_POLICY];
+const KINDS: [&str; 6] = [
+    "Component",
+    "Configuration",
+    "HTTPEndpoint",
+    "Resiliency",
+    "Subscription",
+    WORKFLOW_POLICY,
+];
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -60,7 +68,8 @@ pub struct ResourceMetadata {
     pub namespace: String,
 }
 
-/// A value, or a reference to one. Inside a [`NameValue`], serde passes only the known fields to it.
+/// A value, or a reference to one. Inside a [`NameValue`], serde passes only the known fields to
+/// it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ResourceValue {
@@ -83,7 +92,11 @@ pub(crate) struct SecretKeyRef {
 
 impl SecretKeyRef {
     pub fn key(&self) -> &str {
-        if self.key.is_empty() { &self.name } else { &self.key }
+        if self.key.is_empty() {
+            &self.name
+        } else {
+            &self.key
+        }
     }
 }
 
@@ -105,8 +118,8 @@ pub(super) struct ComponentSpec {
     metadata: Option<Vec<NameValue>>,
 }
 
-/// Fields in Dapr's spelling. Like Dapr, the node accepts any capital letters in them, as in `baseURL`. A field that is
-/// missing here is lost in such a file, and it may be an access rule.
+/// Fields in Dapr's spelling. Like Dapr, the node accepts any capital letters in them, as in
+/// `baseURL`. A field that is missing here is lost in such a file, and it may be an access rule.
 const FIELDS: &[&str] = &[
     "apiVersion",
     "kind",
@@ -213,21 +226,32 @@ pub fn merge_keys(value: &mut serde_yaml_ng::Value) -> Result<(), serde_yaml_ng:
     if let Some(items) = value.as_sequence_mut() {
         return items.iter_mut().try_for_each(merge_keys);
     }
-    let Some(fields) = value.as_mapping_mut() else { return Ok(()) };
+    let Some(fields) = value.as_mapping_mut() else {
+        return Ok(());
+    };
     // Inner maps come first: the library does not apply a merge key of a map that is itself merged.
     fields.values_mut().try_for_each(merge_keys)?;
-    if fields.contains_key("<<") { value.apply_merge() } else { Ok(()) }
+    if fields.contains_key("<<") {
+        value.apply_merge()
+    } else {
+        Ok(())
+    }
 }
 
-/// Renames fields that differ from [`FIELDS`] only in capital letters, and removes fields without a value: for Dapr
-/// these are the same as missing ones.
+/// Renames fields that differ from [`FIELDS`] only in capital letters, and removes fields without a
+/// value: for Dapr these are the same as missing ones.
 fn spell(value: &mut serde_yaml_ng::Value) {
     if let Some(items) = value.as_sequence_mut() {
         items.iter_mut().for_each(spell);
     }
-    let Some(fields) = value.as_mapping_mut() else { return };
+    let Some(fields) = value.as_mapping_mut() else {
+        return;
+    };
     fields.retain(|_, field| !field.is_null());
-    let wrong: Vec<_> = fields.keys().filter_map(|key| Some((key.clone(), respelled(key.as_str()?)?))).collect();
+    let wrong: Vec<_> = fields
+        .keys()
+        .filter_map(|key| Some((key.clone(), respelled(key.as_str()?)?)))
+        .collect();
     for (key, field) in wrong {
         if !fields.contains_key(field)
             && let Some(value) = fields.remove(&key)
@@ -240,7 +264,11 @@ fn spell(value: &mut serde_yaml_ng::Value) {
             Some("value" | "regex") => {}
             // Users choose the names of policies and targets.
             Some("timeouts" | "retries" | "circuitBreakers" | "apps" | "actors" | "components") => {
-                field.as_mapping_mut().into_iter().flat_map(serde_yaml_ng::Mapping::values_mut).for_each(spell);
+                field
+                    .as_mapping_mut()
+                    .into_iter()
+                    .flat_map(serde_yaml_ng::Mapping::values_mut)
+                    .for_each(spell);
             }
             Some(_) | None => spell(field),
         }
@@ -248,7 +276,10 @@ fn spell(value: &mut serde_yaml_ng::Value) {
 }
 
 fn respelled(key: &str) -> Option<&'static str> {
-    FIELDS.iter().copied().find(|field| *field != key && field.eq_ignore_ascii_case(key))
+    FIELDS
+        .iter()
+        .copied()
+        .find(|field| *field != key && field.eq_ignore_ascii_case(key))
 }
 
 /// Splits a file into its documents, at the lines `---`.
@@ -271,27 +302,39 @@ pub(super) fn split(text: &str) -> Vec<&str> {
 }
 
 impl ResourceDocument {
-    /// Reads a document of a resource folder. Returns `None` if it has only comments, or is a file of Docker Compose.
+    /// Reads a document of a resource folder. Returns `None` if it has only comments, or is a file
+    /// of Docker Compose.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
-        let Some(document) = Self::parse_configuration(text)? else { return Ok(None) };
+        let Some(document) = Self::parse_configuration(text)? else {
+            return Ok(None);
+        };
         if document.kind.is_empty() {
             let is_of_compose = document.whole.get("services").is_some();
-            return if is_of_compose { Ok(None) } else { Err("a resource without a kind".to_owned()) };
+            return if is_of_compose {
+                Ok(None)
+            } else {
+                Err("a resource without a kind".to_owned())
+            };
         }
         if document.metadata.name.is_empty() {
             return Err(format!("a {} without metadata.name", document.kind));
         }
-        if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY].contains(&document.kind.as_str())
+        if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY]
+            .contains(&document.kind.as_str())
             && let Some(why) = misspelling::lost_limit(&document.whole)
         {
-            return Err(format!("{} {:?}: {why}", document.kind, document.metadata.name));
+            return Err(format!(
+                "{} {:?}: {why}",
+                document.kind, document.metadata.name
+            ));
         }
         Ok(Some(document))
     }
 
     /// Reads a document of a Configuration file. As in Dapr, it needs neither a kind nor a name.
     pub(super) fn parse_configuration(text: &str) -> Result<Option<Self>, String> {
-        let mut value: serde_yaml_ng::Value = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        let mut value: serde_yaml_ng::Value =
+            serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
         if value.is_null() {
             return Ok(None);
         }
@@ -299,9 +342,13 @@ impl ResourceDocument {
         spell(&mut value);
         unquoted::quote_names(&mut value);
         let whole = misspelling::without_anchors(&value, text);
-        let mut document: Self = serde_yaml_ng::from_value(value).map_err(|error| error.to_string())?;
+        let mut document: Self =
+            serde_yaml_ng::from_value(value).map_err(|error| error.to_string())?;
         document.whole = whole;
-        if let Some(kind) = KINDS.into_iter().find(|kind| kind.eq_ignore_ascii_case(document.kind.trim())) {
+        if let Some(kind) = KINDS
+            .into_iter()
+            .find(|kind| kind.eq_ignore_ascii_case(document.kind.trim()))
+        {
             kind.clone_into(&mut document.kind);
         }
         if let Some(serde_yaml_ng::Value::String(kind)) = document.spec.get_mut("type") {
@@ -316,7 +363,9 @@ impl ResourceDocument {
 
     pub(super) fn is_for(&self, reader: ResourceReader<'_>) -> bool {
         let namespace = &self.metadata.namespace;
-        let elsewhere = reader.namespace.is_some_and(|own| !namespace.is_empty() && own != namespace);
+        let elsewhere = reader
+            .namespace
+            .is_some_and(|own| !namespace.is_empty() && own != namespace);
         let scoped = self.scopes.as_deref().unwrap_or_default();
         !elsewhere && (scoped.is_empty() || scoped.iter().any(|app| app == reader.app_id))
     }
@@ -329,17 +378,26 @@ impl ResourceDocument {
     /// A setting of a component, if the file itself has a text for it.
     pub(super) fn plain_setting(&self, name: &str) -> Option<&str> {
         let mut settings = self.spec.get("metadata")?.as_sequence()?.iter();
-        let found =
-            settings.find(|item| item["name"].as_str().is_some_and(|given| given.eq_ignore_ascii_case(name)))?;
-        found["value"].as_str().filter(|text| !text.trim().is_empty())
+        let found = settings.find(|item| {
+            item["name"]
+                .as_str()
+                .is_some_and(|given| given.eq_ignore_ascii_case(name))
+        })?;
+        found["value"]
+            .as_str()
+            .filter(|text| !text.trim().is_empty())
     }
 
     /// `spec.version` of a component.
     pub(super) fn spec_version(&self) -> &str {
-        self.spec.get("version").and_then(|version| version.as_str()).unwrap_or("v1")
+        self.spec
+            .get("version")
+            .and_then(|version| version.as_str())
+            .unwrap_or("v1")
     }
 
-    /// Whether this is a Configuration with rules. `spec.mtls` is none: it is meant for Dapr's control plane.
+    /// Whether this is a Configuration with rules. `spec.mtls` is none: it is meant for Dapr's
+    /// control plane.
     pub(super) fn has_rules(&self) -> bool {
         let is_given = |part: &str| part != "mtls" && self.spec.get(part).is_some();
         self.kind == "Configuration" && misspelling::RULE_PARTS.into_iter().any(is_given)
@@ -347,11 +405,18 @@ impl ResourceDocument {
 
     /// The secret store that the document names.
     pub(super) fn secret_store(&self) -> Option<&str> {
-        self.auth.as_ref().map(|auth| auth.secret_store.as_str()).filter(|name| !name.is_empty())
+        self.auth
+            .as_ref()
+            .map(|auth| auth.secret_store.as_str())
+            .filter(|name| !name.is_empty())
     }
 
     pub(super) fn spec<T: DeserializeOwned>(self) -> Result<T, String> {
-        let spec = if self.spec.is_null() { serde_yaml_ng::Mapping::new().into() } else { self.spec };
+        let spec = if self.spec.is_null() {
+            serde_yaml_ng::Mapping::new().into()
+        } else {
+            self.spec
+        };
         serde_yaml_ng::from_value(spec).map_err(|error| error.to_string())
     }
 }
@@ -360,7 +425,9 @@ impl ResourceValue {
     /// The reference to a secret, if the value is one.
     pub fn secret(&self) -> Option<&SecretKeyRef> {
         // Exported files have an empty reference beside a value.
-        self.secret_key_ref.as_ref().filter(|secret| !secret.name.is_empty())
+        self.secret_key_ref
+            .as_ref()
+            .filter(|secret| !secret.name.is_empty())
     }
 
     /// The environment variable that has the value, if there is one.
@@ -368,8 +435,8 @@ impl ResourceValue {
         self.env_ref.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// The value as text, from the file or from an environment variable. A number or a boolean becomes text in its
-    /// usual form: `1.10` is `1.1`. A list or a map becomes JSON.
+    /// The value as text, from the file or from an environment variable. A number or a boolean
+    /// becomes text in its usual form: `1.10` is `1.1`. A list or a map becomes JSON.
     pub(crate) fn text(&self, env: EnvVars) -> Result<Option<String>, String> {
         if self.secret().is_some() {
             return Err("a secretKeyRef is not supported here".to_owned());
@@ -380,7 +447,9 @@ impl ResourceValue {
             }
             return Ok(Some(env(name).unwrap_or_default()));
         }
-        let Some(value) = &self.value else { return Ok(None) };
+        let Some(value) = &self.value else {
+            return Ok(None);
+        };
         if let Some(text) = value.as_str() {
             return Ok(Some(text.to_owned()));
         }
@@ -389,15 +458,24 @@ impl ResourceValue {
                 .map(|text| Some(text.trim_end().to_owned()))
                 .map_err(|e| e.to_string());
         }
-        if value.is_null() { Ok(None) } else { serde_json::to_string(value).map(Some).map_err(|e| e.to_string()) }
+        if value.is_null() {
+            Ok(None)
+        } else {
+            serde_json::to_string(value)
+                .map(Some)
+                .map_err(|e| e.to_string())
+        }
     }
 }
 
-/// Whether a resource may read this environment variable. It must not read the node's tokens and passwords.
+/// Whether a resource may read this environment variable. It must not read the node's tokens and
+/// passwords.
 pub fn may_be_read(variable: &str) -> bool {
     variable != "APP_API_TOKEN"
         && !is_node_secret(variable)
-        && !["DAPR_", "CALLBOARD_"].iter().any(|own| variable.starts_with(own))
+        && !["DAPR_", "CALLBOARD_"]
+            .iter()
+            .any(|own| variable.starts_with(own))
 }
 
 impl ComponentSpec {
@@ -408,28 +486,39 @@ impl ComponentSpec {
 
     /// The value of one setting.
     pub(super) fn setting(&self, name: &str, env: EnvVars) -> Result<Option<String>, String> {
-        let item = self.settings().find(|item| item.name.eq_ignore_ascii_case(name));
+        let item = self
+            .settings()
+            .find(|item| item.name.eq_ignore_ascii_case(name));
         item.map_or(Ok(None), |item| item.value.text(env))
     }
 }
 
 /// Whether a metadata value means yes.
 pub fn is_truthy(text: &str) -> bool {
-    matches!(text.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "true" | "t" | "on" | "1")
+    matches!(
+        text.trim().to_ascii_lowercase().as_str(),
+        "y" | "yes" | "true" | "t" | "on" | "1"
+    )
 }
 
-/// Replaces `$NAME` and `${NAME}` by environment variables. A variable that is not set becomes an empty string.
-/// The secrets of the node count as not set, because its app can read parts of a Configuration in the metadata.
+/// Replaces `$NAME` and `${NAME}` by environment variables. A variable that is not set becomes an
+/// empty string. The secrets of the node count as not set, because its app can read parts of a
+/// Configuration in the metadata.
 pub(super) fn expand(text: &str, env: EnvVars) -> String {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
         expanded.push_str(&rest[..at]);
         let after = &rest[at + 1..];
-        let (name, tail) = match after.strip_prefix('{').and_then(|inner| inner.split_once('}')) {
+        let (name, tail) = match after
+            .strip_prefix('{')
+            .and_then(|inner| inner.split_once('}'))
+        {
             Some((name, tail)) => (name, tail),
             None => {
-                let end = after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(after.len());
+                let end = after
+                    .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+                    .unwrap_or(after.len());
                 after.split_at(end)
             }
         };
@@ -469,9 +558,13 @@ mod tests {
 
     /// The setting `a` of a component whose file ends with `rest`.
     fn setting(rest: &str) -> Result<Option<String>, String> {
-        let text =
-            format!("kind: Component\nmetadata: {{name: &own shop}}\nspec:\n  metadata:\n  - name: a\n    {rest}");
-        ResourceDocument::parse(&text)?.unwrap().spec::<ComponentSpec>()?.setting("a", |_| None)
+        let text = format!(
+            "kind: Component\nmetadata: {{name: &own shop}}\nspec:\n  metadata:\n  - name: a\n    {rest}"
+        );
+        ResourceDocument::parse(&text)?
+            .unwrap()
+            .spec::<ComponentSpec>()?
+            .setting("a", |_| None)
     }
 
     #[test]
@@ -494,7 +587,11 @@ mod tests {
             ("*own", "shop"),
             ("{1: [a]}", r#"{"1":["a"]}"#),
         ] {
-            assert_eq!(setting(&format!("value: {written}")), Ok(Some(text.to_owned())), "{written}");
+            assert_eq!(
+                setting(&format!("value: {written}")),
+                Ok(Some(text.to_owned())),
+                "{written}"
+            );
         }
         assert_eq!(setting("value: ~"), Ok(None));
     }
@@ -507,16 +604,25 @@ mod tests {
 
     #[test]
     fn a_file_of_compose_is_no_broken_resource() {
-        assert!(matches!(ResourceDocument::parse("version: '2'\nservices: {kafka: {}}"), Ok(None)));
+        assert!(matches!(
+            ResourceDocument::parse("version: '2'\nservices: {kafka: {}}"),
+            Ok(None)
+        ));
         assert!(ResourceDocument::parse("scopes: [shop]").is_err());
     }
 
     #[test]
     fn the_error_of_a_broken_document_says_what_is_wrong() {
         for (rest, said) in [
-            ("value: x\n    value: y", r#"duplicate entry with key "value""#),
+            (
+                "value: x\n    value: y",
+                r#"duplicate entry with key "value""#,
+            ),
             ("value: *other", "unknown anchor at line 6"),
-            ("value: x: y", "mapping values are not allowed in this context at line 6"),
+            (
+                "value: x: y",
+                "mapping values are not allowed in this context at line 6",
+            ),
             ("envRef: [x]", "expected a string"),
         ] {
             let error = setting(rest).unwrap_err();

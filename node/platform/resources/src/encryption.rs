@@ -1,9 +1,10 @@
-//! Encryption of state values. If a state store has a key, the node that receives a value encrypts it before it sends
-//! it on.
+//! Encryption of state values. If a state store has a key, the node that receives a value encrypts
+//! it before it sends it on.
 //!
-//! The cipher is AES-GCM. `primaryEncryptionKey` has 128 or 256 bits, as hexadecimal digits. `secondaryEncryptionKey`
-//! is only used to decrypt older values, so that the key can be changed. State keys, expiry times and etags are not
-//! encrypted. As in Dapr, neither is the state of actors.
+//! The cipher is AES-GCM. `primaryEncryptionKey` has 128 or 256 bits, as hexadecimal digits.
+//! `secondaryEncryptionKey` is only used to decrypt older values, so that the key can be changed.
+//! State keys, expiry times and etags are not encrypted. As in Dapr, neither is the state of
+//! actors.
 //!
 //! Sources: NIST SP 800-38D (GCM), and Dapr's page "How-To: Encrypt application state".
 
@@ -36,7 +37,12 @@ impl StateEncryption {
         secrets: &SecretStores,
     ) -> Result<Option<Self>, IgnoreReason> {
         let key = |name: &str| -> Result<Option<LessSafeKey>, IgnoreReason> {
-            let Some(item) = spec.settings().find(|item| item.name.eq_ignore_ascii_case(name)) else { return Ok(None) };
+            let Some(item) = spec
+                .settings()
+                .find(|item| item.name.eq_ignore_ascii_case(name))
+            else {
+                return Ok(None);
+            };
             let text = match item.value.secret() {
                 Some(reference) => Some(secrets.require(secret_store, reference, env)?),
                 None => item.value.text(env)?,
@@ -56,24 +62,41 @@ impl StateEncryption {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut sealed = value.to_vec();
         self.primary
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::empty(),
+                &mut sealed,
+            )
             .expect("values are smaller than the cipher's limit of 64 GiB");
         [&nonce[..], &sealed].concat()
     }
 
     pub fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, DecryptionError> {
-        let (nonce, value) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(DecryptionError)?;
-        let opened = [Some(&self.primary), self.secondary.as_ref()].into_iter().flatten().find_map(|key| {
-            let mut value = value.to_vec();
-            let opened = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut value).ok()?.len();
-            value.truncate(opened);
-            Some(value)
-        });
+        let (nonce, value) = sealed
+            .split_first_chunk::<NONCE_LEN>()
+            .ok_or(DecryptionError)?;
+        let opened = [Some(&self.primary), self.secondary.as_ref()]
+            .into_iter()
+            .flatten()
+            .find_map(|key| {
+                let mut value = value.to_vec();
+                let opened = key
+                    .open_in_place(
+                        Nonce::assume_unique_for_key(*nonce),
+                        Aad::empty(),
+                        &mut value,
+                    )
+                    .ok()?
+                    .len();
+                value.truncate(opened);
+                Some(value)
+            });
         opened.ok_or(DecryptionError)
     }
 }
 
-/// Whether a text speaks of encryption, in any spelling. No other setting of Dapr's state stores does.
+/// Whether a text speaks of encryption, in any spelling. No other setting of Dapr's state stores
+/// does.
 pub(super) fn may_be_in(text: &str) -> bool {
     text.to_ascii_lowercase().contains("crypt")
 }
@@ -88,9 +111,13 @@ fn parse(text: &str) -> Option<LessSafeKey> {
         64 => &AES_256_GCM,
         _ => return None,
     };
-    let bytes: Option<Vec<u8>> =
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok()).collect();
-    UnboundKey::new(algorithm, &bytes?).ok().map(LessSafeKey::new)
+    let bytes: Option<Vec<u8>> = (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
+        .collect();
+    UnboundKey::new(algorithm, &bytes?)
+        .ok()
+        .map(LessSafeKey::new)
 }
 
 #[cfg(test)]
@@ -99,7 +126,10 @@ mod tests {
 
     fn encryption(primary: &str, secondary: Option<&str>) -> StateEncryption {
         let key = |digit: &str| parse(&digit.repeat(32)).expect("a key");
-        StateEncryption { primary: key(primary), secondary: secondary.map(key) }
+        StateEncryption {
+            primary: key(primary),
+            secondary: secondary.map(key),
+        }
     }
 
     #[test]
@@ -119,7 +149,11 @@ mod tests {
 
     #[test]
     fn a_key_has_128_or_256_bits() {
-        for (text, good) in [("0f".repeat(16), true), ("0F".repeat(32), true), ("0f".repeat(24), false)] {
+        for (text, good) in [
+            ("0f".repeat(16), true),
+            ("0F".repeat(32), true),
+            ("0f".repeat(24), false),
+        ] {
             assert_eq!(parse(&text).is_some(), good, "{text}");
         }
         for text in ["", "+f", &"+1".repeat(16), &"é".repeat(16), &"0".repeat(31)] {

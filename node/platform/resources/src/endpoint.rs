@@ -24,7 +24,8 @@ pub struct HttpEndpoint {
     pub tls: ClientTls,
     /// A hash of the TLS settings. Calls share connections only if it is equal.
     pub tls_digest: u64,
-    /// The secret that was not found, if any. Calls to the endpoint then fail, so that none is sent without its secret.
+    /// The secret that was not found, if any. Calls to the endpoint then fail, so that none is sent
+    /// without its secret.
     pub lacks: Option<String>,
 }
 
@@ -38,8 +39,13 @@ struct ResourceTexts<'a> {
 
 impl ResourceTexts<'_> {
     fn of(&mut self, what: &str, value: &ResourceValue) -> Result<Option<String>, String> {
-        let Some(reference) = value.secret() else { return value.text(self.env) };
-        match self.secrets.find(self.store.as_deref(), reference, self.env) {
+        let Some(reference) = value.secret() else {
+            return value.text(self.env);
+        };
+        match self
+            .secrets
+            .find(self.store.as_deref(), reference, self.env)
+        {
             Ok(text) => Ok(Some(text)),
             Err(why) => {
                 self.lacks.get_or_insert_with(|| format!("{what}: {why}"));
@@ -79,55 +85,89 @@ impl HttpEndpoint {
         secrets: &SecretStores,
     ) -> Result<Self, String> {
         let name = document.metadata.name.clone();
-        let mut texts = ResourceTexts { env, secrets, store: document.secret_store().map(str::to_owned), lacks: None };
+        let mut texts = ResourceTexts {
+            env,
+            secrets,
+            store: document.secret_store().map(str::to_owned),
+            lacks: None,
+        };
         let spec: EndpointSpec = document.spec()?;
         let base_url = spec.base_url.trim_end_matches('/').to_owned();
         if !(base_url.starts_with("http://") || base_url.starts_with("https://")) {
-            return Err(format!("baseUrl {:?} is neither http:// nor https://", spec.base_url));
+            return Err(format!(
+                "baseUrl {:?} is neither http:// nor https://",
+                spec.base_url
+            ));
         }
         let mut headers = Vec::new();
         for header in spec.headers.into_iter().flatten() {
-            let value = texts.of(&format!("header {:?}", header.name), &header.value)?.unwrap_or_default();
-            let parsed = HeaderName::try_from(&header.name).ok().zip(HeaderValue::try_from(value).ok());
+            let value = texts
+                .of(&format!("header {:?}", header.name), &header.value)?
+                .unwrap_or_default();
+            let parsed = HeaderName::try_from(&header.name)
+                .ok()
+                .zip(HeaderValue::try_from(value).ok());
             headers.push(parsed.ok_or_else(|| format!("header {:?} is not valid", header.name))?);
         }
-        let tls = spec.client_tls.map_or_else(|| Ok(ClientTls::default()), |tls| tls.resolve(&name, &mut texts))?;
+        let tls = spec.client_tls.map_or_else(
+            || Ok(ClientTls::default()),
+            |tls| tls.resolve(&name, &mut texts),
+        )?;
         if let Some(why) = &texts.lacks {
             tracing::warn!(name, "calls of the endpoint will fail: {why}");
         }
         let mut hasher = DefaultHasher::new();
         tls.hash(&mut hasher);
-        Ok(Self { name, base_url, headers, tls, tls_digest: hasher.finish(), lacks: texts.lacks })
+        Ok(Self {
+            name,
+            base_url,
+            headers,
+            tls,
+            tls_digest: hasher.finish(),
+            lacks: texts.lacks,
+        })
     }
 }
 
 impl TlsSpec {
     fn resolve(self, name: &str, texts: &mut ResourceTexts<'_>) -> Result<ClientTls, String> {
-        let mut text = |what: &str, value: Option<ResourceValue>| -> Result<Option<String>, String> {
-            let Some(value) = value else { return Ok(None) };
-            let text = texts.of(what, &value)?.filter(|text| !text.trim().is_empty());
-            // Otherwise the endpoint would trust the public authorities in place of its own.
-            let source = value.secret().map(|secret| secret.name.as_str()).or(value.variable());
-            if let (None, Some(source)) = (&text, source) {
-                texts.lacks.get_or_insert_with(|| format!("{what}: {source} has no text"));
-            }
-            Ok(text)
-        };
+        let mut text =
+            |what: &str, value: Option<ResourceValue>| -> Result<Option<String>, String> {
+                let Some(value) = value else { return Ok(None) };
+                let text = texts
+                    .of(what, &value)?
+                    .filter(|text| !text.trim().is_empty());
+                // Otherwise the endpoint would trust the public authorities in place of its own.
+                let source = value
+                    .secret()
+                    .map(|secret| secret.name.as_str())
+                    .or(value.variable());
+                if let (None, Some(source)) = (&text, source) {
+                    texts
+                        .lacks
+                        .get_or_insert_with(|| format!("{what}: {source} has no text"));
+                }
+                Ok(text)
+            };
         if let Some(given) = self.renegotiation.as_ref().and_then(|value| value.as_str())
             && !given.is_empty()
             && given != "RenegotiateNever"
         {
-            tracing::warn!(name, "clientTLS.renegotiation {given}: connections never renegotiate here");
+            tracing::warn!(
+                name,
+                "clientTLS.renegotiation {given}: connections never renegotiate here"
+            );
         }
         let tls = ClientTls {
             root_ca: text("clientTLS.rootCA", self.root_ca)?,
             certificate: text("clientTLS.certificate", self.certificate)?,
             private_key: text("clientTLS.privateKey", self.private_key)?,
         };
-        // Check the settings now, so that an error is reported at the start and not at the first call. If a secret is
-        // missing, the endpoint is not used anyway.
+        // Check the settings now, so that an error is reported at the start and not at the first
+        // call. If a secret is missing, the endpoint is not used anyway.
         if texts.lacks.is_none() {
-            callboard_http::client::tls::endpoint(&tls).map_err(|error| format!("clientTLS: {error}"))?;
+            callboard_http::client::tls::endpoint(&tls)
+                .map_err(|error| format!("clientTLS: {error}"))?;
         }
         Ok(tls)
     }

@@ -81,7 +81,9 @@ impl IgnoredResource {
             | IgnoreReason::NoSecret { why, .. }
             | IgnoreReason::BrokenPart(why)
             | IgnoreReason::Closed(why) => Some(why),
-            IgnoreReason::Unsupported(_) | IgnoreReason::OtherKind(_) | IgnoreReason::UnsupportedPart(_) => None,
+            IgnoreReason::Unsupported(_)
+            | IgnoreReason::OtherKind(_)
+            | IgnoreReason::UnsupportedPart(_) => None,
         }
     }
 
@@ -98,10 +100,17 @@ impl IgnoredResource {
     }
 
     pub(crate) fn tell(&self) {
-        let Self { path, kind, name, why } = self;
+        let Self {
+            path,
+            kind,
+            name,
+            why,
+        } = self;
         let path = path.display();
         match why {
-            IgnoreReason::Unsupported(why) | IgnoreReason::Broken(why) | IgnoreReason::NoSecret { why, .. } => {
+            IgnoreReason::Unsupported(why)
+            | IgnoreReason::Broken(why)
+            | IgnoreReason::NoSecret { why, .. } => {
                 tracing::warn!(%path, kind, name, "the resource is ignored: {why}");
             }
             IgnoreReason::BrokenPart(why) => {

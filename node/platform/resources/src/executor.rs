@@ -1,13 +1,14 @@
-//! Runs calls under the user's resiliency policies: asks a circuit breaker before each attempt, and retries failed
-//! attempts.
+//! Runs calls under the user's resiliency policies: asks a circuit breaker before each attempt, and
+//! retries failed attempts.
 //!
-//! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one rule and keeps
-//! the state of its circuit breakers. It runs everything that is a [`RepeatableCall`]: invocations, proxied gRPC calls, and
-//! calls of actors. The call itself applies the time limit of an attempt ([`PolicyExecutor::within`]), because each
-//! kind of call ends at another point.
+//! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one
+//! rule and keeps the state of its circuit breakers. It runs everything that is a
+//! [`RepeatableCall`]: invocations, proxied gRPC calls, and calls of actors. The call itself
+//! applies the time limit of an attempt ([`PolicyExecutor::within`]), because each kind of call
+//! ends at another point.
 //!
-//! If the user's policy demands a retry, a call is sent again even if the attempt before may have had an effect.
-//! Without a policy, calls do not come through here.
+//! If the user's policy demands a retry, a call is sent again even if the attempt before may have
+//! had an effect. Without a policy, calls do not come through here.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +20,9 @@ use callboard_policy::resiliency::breaker::{
     BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker,
 };
 use callboard_policy::resiliency::retry::{FailureKind, RetryAttempts};
-use callboard_policy::resiliency::{ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules};
+use callboard_policy::resiliency::{
+    ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules,
+};
 use callboard_telemetry::metrics::computed_by;
 use callboard_util::parse::duration::format_go;
 use lru::LruCache;
@@ -53,7 +56,10 @@ pub struct CallFailure {
 impl CallFailure {
     /// Boxes the error.
     pub fn new(error: ApiError, outcome: AttemptOutcome) -> Self {
-        Self { error: Box::new(error), outcome }
+        Self {
+            error: Box::new(error),
+            outcome,
+        }
     }
 }
 
@@ -106,9 +112,10 @@ pub struct PolicyExecutors {
 pub struct PolicyExecutor {
     /// The policies that it applies.
     pub rule: ResiliencyRule,
-    /// The circuit breakers by `part`; see [`run`](Self::run). If there are too many, the least recently used one is
-    /// dropped at once. `moka`, the cache of the ingress, evicts later and cannot change a value in place.
-    /// `lru` costs no build time, because the gossip library needs it, too.
+    /// The circuit breakers by `part`; see [`run`](Self::run). If there are too many, the least
+    /// recently used one is dropped at once. `moka`, the cache of the ingress, evicts later and
+    /// cannot change a value in place. `lru` costs no build time, because the gossip library needs
+    /// it, too.
     breakers: Mutex<LruCache<String, CircuitBreaker>>,
     /// By the state of the call's breaker. Without a breaker, it counts as closed.
     calls: [AtomicU64; BreakerState::ALL.len()],
@@ -121,22 +128,54 @@ pub struct PolicyExecutor {
 impl PolicyExecutors {
     /// Executors with closed breakers, and with counts of zero.
     pub fn new(policies: ResiliencyPolicies) -> Self {
-        let (apps, actors) =
-            (policies.apps.clone().map(PolicyExecutor::new), policies.actors.clone().map(PolicyExecutor::new));
+        let (apps, actors) = (
+            policies.apps.clone().map(PolicyExecutor::new),
+            policies.actors.clone().map(PolicyExecutor::new),
+        );
         let inbound = policies.inbound.clone().map(PolicyExecutor::new);
         let outbound = policies.outbound.clone().map(PolicyExecutor::new);
-        Self { policies, apps, actors, inbound, outbound }
+        Self {
+            policies,
+            apps,
+            actors,
+            inbound,
+            outbound,
+        }
     }
 
-    /// Samples for the metrics page, under Dapr's names. `namespace` returns the namespace of a resource.
+    /// Samples for the metrics page, under Dapr's names. `namespace` returns the namespace of a
+    /// resource.
     pub fn metrics(&self, namespace: impl Fn(&str) -> String) -> [MetricFamily; 3] {
         let (mut calls, mut activations, mut states) = (Vec::new(), Vec::new(), Vec::new());
         // Default policies apply to components, too. An app that uses none has no samples of them.
-        let is_used = |executor: &&PolicyExecutor| executor.calls.iter().any(|count| count.load(Ordering::Relaxed) > 0);
-        let outbound = self.apps.all().chain(self.actors.all()).chain(self.outbound.all().filter(is_used));
-        let inbound = self.inbound.all().filter(is_used).map(|executor| (executor, "inbound"));
-        for (executor, direction) in outbound.map(|executor| (executor, "outbound")).chain(inbound) {
-            let PolicyExecutor { rule, calls: called, retries, late, turned, .. } = executor;
+        let is_used = |executor: &&PolicyExecutor| {
+            executor
+                .calls
+                .iter()
+                .any(|count| count.load(Ordering::Relaxed) > 0)
+        };
+        let outbound = self
+            .apps
+            .all()
+            .chain(self.actors.all())
+            .chain(self.outbound.all().filter(is_used));
+        let inbound = self
+            .inbound
+            .all()
+            .filter(is_used)
+            .map(|executor| (executor, "inbound"));
+        for (executor, direction) in outbound
+            .map(|executor| (executor, "outbound"))
+            .chain(inbound)
+        {
+            let PolicyExecutor {
+                rule,
+                calls: called,
+                retries,
+                late,
+                turned,
+                ..
+            } = executor;
             let labels = |policy: &str, status: &str| {
                 [
                     ("name", rule.resource.clone()),
@@ -148,9 +187,10 @@ impl PolicyExecutors {
                 ]
             };
             let read = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
-            for (policy, is_set, activated) in
-                [("retry", rule.retry.is_some(), retries), ("timeout", rule.timeout.is_some(), late)]
-            {
+            for (policy, is_set, activated) in [
+                ("retry", rule.retry.is_some(), retries),
+                ("timeout", rule.timeout.is_some(), late),
+            ] {
                 if is_set {
                     calls.push((labels(policy, ""), called.iter().map(read).sum::<f64>()));
                     activations.push((labels(policy, ""), read(activated)));
@@ -158,18 +198,34 @@ impl PolicyExecutors {
             }
             if rule.breaker.is_some() {
                 let now = executor.state();
-                for ((state, called), turned) in BreakerState::ALL.into_iter().zip(called).zip(turned) {
+                for ((state, called), turned) in
+                    BreakerState::ALL.into_iter().zip(called).zip(turned)
+                {
                     calls.push((labels(BREAKER, state.as_str()), read(called)));
                     activations.push((labels(BREAKER, state.as_str()), read(turned)));
-                    states.push((labels(BREAKER, state.as_str()), f64::from(u8::from(state == now))));
+                    states.push((
+                        labels(BREAKER, state.as_str()),
+                        f64::from(u8::from(state == now)),
+                    ));
                 }
             }
         }
         let activated = "Retries, timeouts, and circuit breakers that have got another state.";
-        let state = "1 for the state of the target's circuit breakers. If they differ, an open one counts first.";
+        let state = "1 for the state of the target's circuit breakers. If they differ, an open \
+                     one counts first.";
         [
-            computed_by(COUNTER, "dapr_resiliency_count", "Calls under a Resiliency policy.", calls),
-            computed_by(COUNTER, "dapr_resiliency_activations_total", activated, activations),
+            computed_by(
+                COUNTER,
+                "dapr_resiliency_count",
+                "Calls under a Resiliency policy.",
+                calls,
+            ),
+            computed_by(
+                COUNTER,
+                "dapr_resiliency_activations_total",
+                activated,
+                activations,
+            ),
             computed_by(GAUGE, "dapr_resiliency_cb_state", state, states),
         ]
     }
@@ -183,14 +239,26 @@ impl PolicyExecutor {
         breakers.resize(most);
         let (retries, late) = (AtomicU64::default(), AtomicU64::default());
         let (calls, turned) = Default::default();
-        Self { rule, breakers: Mutex::new(breakers), calls, retries, late, turned }
+        Self {
+            rule,
+            breakers: Mutex::new(breakers),
+            calls,
+            retries,
+            late,
+            turned,
+        }
     }
 
-    /// Makes a call, and retries it as the policy says. Each `part` of the target has its own circuit breaker.
+    /// Makes a call, and retries it as the policy says. Each `part` of the target has its own
+    /// circuit breaker.
     pub async fn run<C: RepeatableCall>(&self, part: &str, call: &mut C) -> C::Answer {
-        let state = self.rule.breaker.as_ref().map_or(BreakerState::Closed, |settings| {
-            self.breaker(part, settings, |breaker, now| breaker.state(settings, now))
-        });
+        let state = self
+            .rule
+            .breaker
+            .as_ref()
+            .map_or(BreakerState::Closed, |settings| {
+                self.breaker(part, settings, |breaker, now| breaker.state(settings, now))
+            });
         self.calls[state as usize].fetch_add(1, Ordering::Relaxed);
         let retry = self.rule.retry.as_ref().filter(|_| call.can_repeat());
         let mut attempts = retry.map(|retry| RetryAttempts::new(retry, clock::monotonic()));
@@ -202,12 +270,28 @@ impl PolicyExecutor {
             let answer = call.attempt().await;
             let outcome = C::outcome(&answer);
             if let Some(out) = out {
-                out.ended(if outcome == AttemptOutcome::Succeeded { CallEnd::Succeeded } else { CallEnd::Failed });
+                out.ended(if outcome == AttemptOutcome::Succeeded {
+                    CallEnd::Succeeded
+                } else {
+                    CallEnd::Failed
+                });
             }
-            let AttemptOutcome::Failed(failure) = outcome else { return answer };
-            let next = |attempts: &mut RetryAttempts<'_>| attempts.next(failure, clock::monotonic(), rand::random());
-            let Some(pause) = attempts.as_mut().and_then(next) else { return answer };
-            tracing::debug!(target = self.rule.target, part, ?failure, ?pause, "a call failed and is retried");
+            let AttemptOutcome::Failed(failure) = outcome else {
+                return answer;
+            };
+            let next = |attempts: &mut RetryAttempts<'_>| {
+                attempts.next(failure, clock::monotonic(), rand::random())
+            };
+            let Some(pause) = attempts.as_mut().and_then(next) else {
+                return answer;
+            };
+            tracing::debug!(
+                target = self.rule.target,
+                part,
+                ?failure,
+                ?pause,
+                "a call failed and is retried"
+            );
             self.retries.fetch_add(1, Ordering::Relaxed);
             // The answer may hold a connection or a slot, so drop it before the pause.
             drop(answer);
@@ -221,11 +305,15 @@ impl PolicyExecutor {
     ///
     /// The time is over. `doing` is then dropped, and the timeout is counted.
     pub async fn within<T>(&self, doing: impl Future<Output = T>) -> Result<T, CallTimeout> {
-        let Some(limit) = self.rule.timeout else { return Ok(doing.await) };
-        tokio::time::timeout(limit, doing).await.map_err(|_elapsed| {
-            self.was_late();
-            CallTimeout(limit)
-        })
+        let Some(limit) = self.rule.timeout else {
+            return Ok(doing.await);
+        };
+        tokio::time::timeout(limit, doing)
+            .await
+            .map_err(|_elapsed| {
+                self.was_late();
+                CallTimeout(limit)
+            })
     }
 
     /// Counts an attempt whose time limit was applied by its caller.
@@ -235,9 +323,16 @@ impl PolicyExecutor {
 
     /// Asks the circuit breaker for an attempt. `None` if the rule has no breaker.
     fn admit<'a>(&'a self, part: &'a str) -> Result<Option<BreakerAttempt<'a>>, BreakerRefusal> {
-        let Some(settings) = &self.rule.breaker else { return Ok(None) };
+        let Some(settings) = &self.rule.breaker else {
+            return Ok(None);
+        };
         let pass = self.breaker(part, settings, |breaker, now| breaker.admit(settings, now))?;
-        Ok(Some(BreakerAttempt { executor: self, settings, part, pass: Some(pass) }))
+        Ok(Some(BreakerAttempt {
+            executor: self,
+            settings,
+            part,
+            pass: Some(pass),
+        }))
     }
 
     /// Calls `ask` with the breaker, and logs if that changes the breaker's state.
@@ -257,7 +352,11 @@ impl PolicyExecutor {
         if before != after {
             self.turned[after as usize].fetch_add(1, Ordering::Relaxed);
             let (before, after) = (before.as_str(), after.as_str());
-            tracing::info!(target = self.rule.target, part, "a circuit breaker was {before} and is {after}");
+            tracing::info!(
+                target = self.rule.target,
+                part,
+                "a circuit breaker was {before} and is {after}"
+            );
         }
         answer
     }
@@ -265,14 +364,19 @@ impl PolicyExecutor {
     /// The worst state of the target's breakers.
     fn state(&self) -> BreakerState {
         let (now, closed) = (clock::monotonic(), BreakerState::Closed);
-        let Some(settings) = &self.rule.breaker else { return closed };
+        let Some(settings) = &self.rule.breaker else {
+            return closed;
+        };
         let mut breakers = self.breakers.lock();
-        let states = breakers.iter_mut().map(|(_, breaker)| breaker.state(settings, now));
+        let states = breakers
+            .iter_mut()
+            .map(|(_, breaker)| breaker.state(settings, now));
         states.max_by_key(|state| *state as usize).unwrap_or(closed)
     }
 }
 
-/// An attempt that a circuit breaker has allowed. If it is dropped without an end, the caller has left.
+/// An attempt that a circuit breaker has allowed. If it is dropped without an end, the caller has
+/// left.
 struct BreakerAttempt<'a> {
     executor: &'a PolicyExecutor,
     settings: &'a BreakerSettings,
@@ -288,7 +392,9 @@ impl BreakerAttempt<'_> {
     fn report(&mut self, end: CallEnd) {
         if let Some(pass) = self.pass.take() {
             let settings = self.settings;
-            self.executor.breaker(self.part, settings, |breaker, now| breaker.ended(settings, pass, end, now));
+            self.executor.breaker(self.part, settings, |breaker, now| {
+                breaker.ended(settings, pass, end, now)
+            });
         }
     }
 }

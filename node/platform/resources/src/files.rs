@@ -8,7 +8,8 @@ use callboard_os::own_files::{OwnFiles, is_yaml};
 
 use super::Error;
 
-/// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors save it.
+/// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors
+/// save it.
 ///
 /// # Errors
 ///
@@ -26,7 +27,9 @@ pub(super) fn read_named(path: &Path, own_files: &OwnFiles) -> io::Result<String
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wide = |word: fn([u8; 2]) -> u16| {
-        let words = bytes[2..].chunks(2).map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
+        let words = bytes[2..]
+            .chunks(2)
+            .map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
         String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
     };
     match bytes.as_slice() {
@@ -53,8 +56,8 @@ impl ResourceFiles {
     ///
     /// # Errors
     ///
-    /// [`Error::Read`] if a folder cannot be listed, and [`Error::Configuration`] if a Configuration file cannot be
-    /// read.
+    /// [`Error::Read`] if a folder cannot be listed, and [`Error::Configuration`] if a
+    /// Configuration file cannot be read.
     pub fn read(
         folders: &[PathBuf],
         configurations: &[PathBuf],
@@ -72,10 +75,20 @@ impl ResourceFiles {
         }
         let configuration = |path: &PathBuf| match read(path) {
             Ok(text) => Ok((path.clone(), text)),
-            Err(why) => Err(Error::Configuration { path: path.clone(), why: why.to_string() }),
+            Err(why) => Err(Error::Configuration {
+                path: path.clone(),
+                why: why.to_string(),
+            }),
         };
-        let configurations = configurations.iter().map(configuration).collect::<Result<_, _>>()?;
-        Ok(Self { resources, unreadable, configurations })
+        let configurations = configurations
+            .iter()
+            .map(configuration)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            resources,
+            unreadable,
+            configurations,
+        })
     }
 
     /// The path and the text of each file that was read, the Configuration files last.
@@ -100,7 +113,10 @@ impl ResourceFiles {
 
 /// The YAML files of a folder, ordered by name. If the path is a file, returns only that.
 fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let failed = |why| Error::Read { path: folder.to_owned(), why };
+    let failed = |why| Error::Read {
+        path: folder.to_owned(),
+        why,
+    };
     if folder.is_file() {
         return Ok(vec![folder.to_owned()]);
     }
@@ -115,22 +131,27 @@ fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Whether the path is that of a single file, and the user has deleted it. If its whole folder is away, that may be
-/// only for a moment.
+/// Whether the path is that of a single file, and the user has deleted it. If its whole folder is
+/// away, that may be only for a moment.
 pub fn is_deleted(path: &Path) -> bool {
     is_yaml(path) && matches!(path.try_exists(), Ok(false)) && path.with_file_name(".").is_dir()
 }
 
-/// Shows whether files have changed, without reading them: their paths, their times of change, and their sizes.
+/// Shows whether files have changed, without reading them: their paths, their times of change, and
+/// their sizes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FolderState(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
 
 impl FolderState {
     /// `files`: those that are not in one of the folders.
     pub fn at<'a>(folders: &[PathBuf], files: impl Iterator<Item = &'a PathBuf>) -> Self {
-        let found = folders.iter().flat_map(|folder| yaml_files(folder).unwrap_or_default());
+        let found = folders
+            .iter()
+            .flat_map(|folder| yaml_files(folder).unwrap_or_default());
         let each = found.chain(files.cloned()).map(|path| {
-            let known = std::fs::metadata(&path).and_then(|data| Ok((data.modified()?, data.len()))).ok();
+            let known = std::fs::metadata(&path)
+                .and_then(|data| Ok((data.modified()?, data.len())))
+                .ok();
             (path, known)
         });
         Self(each.collect())

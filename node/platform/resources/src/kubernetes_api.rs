@@ -1,7 +1,8 @@
-//! Reads and writes objects at the API server of Kubernetes, with the rights of the pod's service account.
+//! Reads and writes objects at the API server of Kubernetes, with the rights of the pod's service
+//! account.
 //!
-//! Each request reads the token and the certificate authority again, because the kubelet rotates them. It also has a
-//! connection of its own, so any runtime can send it.
+//! Each request reads the token and the certificate authority again, because the kubelet rotates
+//! them. It also has a connection of its own, so any runtime can send it.
 //!
 //! Source: "Accessing the Kubernetes API from a Pod" in the documentation of Kubernetes.
 
@@ -25,7 +26,12 @@ use tokio::sync::Semaphore;
 const MAX_ANSWER: u64 = 8 << 20;
 /// The longest name of an object.
 const MAX_NAME: usize = 253;
-const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: 16 << 10 };
+const CONNECTION: PoolLimits = PoolLimits {
+    connections: 1,
+    idle: 0,
+    idle_for: Duration::ZERO,
+    head: 16 << 10,
+};
 
 /// Limits the connections of this process to the API server, and the memory for their answers.
 static REQUESTS: Semaphore = Semaphore::const_new(4);
@@ -37,24 +43,31 @@ pub enum KubernetesError {
     #[error("not found in Kubernetes")]
     NotFound,
     /// The status 403.
-    #[error("the API server of Kubernetes answers 403 Forbidden: the pod's service account needs a role for this")]
+    #[error(
+        "the API server of Kubernetes answers 403 Forbidden: the pod's service account needs a \
+         role for this"
+    )]
     Forbidden,
     /// There is no usable answer, for this reason. A later request may get one.
     #[error("cannot use the API server of Kubernetes: {0}")]
     Unavailable(String),
 }
 
-/// Whether an object can have this name. Such a name is one segment of a path, and needs no escaping.
+/// Whether an object can have this name. Such a name is one segment of a path, and needs no
+/// escaping.
 pub fn is_name(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    name.len() <= MAX_NAME && name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || c == '-' || c == '.')
+    name.len() <= MAX_NAME
+        && name.starts_with(is_plain)
+        && name.chars().all(|c| is_plain(c) || c == '-' || c == '.')
 }
 
 /// The object at `path`, which must be escaped. `timeout` includes the wait for other requests.
 ///
 /// # Errors
 ///
-/// The credentials cannot be read, the server refuses or does not answer, or its answer is too large or no `T`.
+/// The credentials cannot be read, the server refuses or does not answer, or its answer is too
+/// large or no `T`.
 pub async fn get<T: DeserializeOwned>(
     access: &KubernetesAccess,
     path: &str,
@@ -63,7 +76,8 @@ pub async fn get<T: DeserializeOwned>(
     send(access, Request::get(path), Body::empty(), timeout).await
 }
 
-/// Creates or changes an object by server-side apply. The query of `path` must name a `fieldManager`.
+/// Creates or changes an object by server-side apply. The query of `path` must name a
+/// `fieldManager`.
 ///
 /// # Errors
 ///
@@ -75,7 +89,9 @@ pub async fn apply(
     timeout: Duration,
 ) -> Result<(), KubernetesError> {
     let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
-    send::<IgnoredAny>(access, request, Body::full(object.to_string()), timeout).await.map(drop)
+    send::<IgnoredAny>(access, request, Body::full(object.to_string()), timeout)
+        .await
+        .map(drop)
 }
 
 async fn send<T: DeserializeOwned>(
@@ -106,9 +122,21 @@ async fn exchange(
     let _permit = REQUESTS.acquire().await?;
     let token = credential(access, "token").await?;
     let root_ca = Some(credential(access, "ca.crt").await?);
-    let config = tls::endpoint(&ClientTls { root_ca, ..ClientTls::default() })?;
-    let tls = Some(TlsTarget { config, name: access.host.clone().try_into()? });
-    let address = ServerAddress { host: access.host.clone(), port: access.port, tls, timeout, is_external: false };
+    let config = tls::endpoint(&ClientTls {
+        root_ca,
+        ..ClientTls::default()
+    })?;
+    let tls = Some(TlsTarget {
+        config,
+        name: access.host.clone().try_into()?,
+    });
+    let address = ServerAddress {
+        host: access.host.clone(),
+        port: access.port,
+        tls,
+        timeout,
+        is_external: false,
+    };
     let request = request
         .header(HOST, address.authority())
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
@@ -116,10 +144,15 @@ async fn exchange(
     let pool = Http1Pool::new(address, CONNECTION);
     let (head, body) = pool.send(request, OPEN).await?.into_parts();
     let body = body.collect(MAX_ANSWER).await?;
-    Ok((head.status, body.with_context(|| format!("its answer has more than {MAX_ANSWER} bytes"))?))
+    Ok((
+        head.status,
+        body.with_context(|| format!("its answer has more than {MAX_ANSWER} bytes"))?,
+    ))
 }
 
 async fn credential(access: &KubernetesAccess, name: &str) -> anyhow::Result<String> {
     let path = access.credentials.join(name);
-    tokio::fs::read_to_string(&path).await.with_context(|| format!("read {}", path.display()))
+    tokio::fs::read_to_string(&path)
+        .await
+        .with_context(|| format!("read {}", path.display()))
 }

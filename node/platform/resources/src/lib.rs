@@ -29,17 +29,19 @@
 //!   middleware       runs HTTP middleware
 //! ```
 //!
-//! A Resiliency defines policies for calls ([`executor::PolicyExecutors`]). A state store of any type becomes a name for the
-//! built-in store. A secret store provides secrets for the other resources. Middleware runs if a pipeline names
-//! it. A pub/sub component of any type becomes a name for the built-in broker. Components without a module above and
-//! unknown kinds are ignored, and the log names them.
+//! A Resiliency defines policies for calls ([`executor::PolicyExecutors`]). A state store of any
+//! type becomes a name for the built-in store. A secret store provides secrets for the other
+//! resources. Middleware runs if a pipeline names it. A pub/sub component of any type becomes a
+//! name for the built-in broker. Components without a module above and unknown kinds are ignored,
+//! and the log names them.
 //!
-//! A resource is skipped if its scopes name only other apps, or if its namespace is not the node's. It is an error if
-//! two resources that are used have the same kind and name, or if a folder or a whole Configuration file cannot be
-//! read. A broken document or file in a resource folder is reported and skipped, as in Dapr, unless it is a
-//! WorkflowAccessPolicy.
+//! A resource is skipped if its scopes name only other apps, or if its namespace is not the node's.
+//! It is an error if two resources that are used have the same kind and name, or if a folder or a
+//! whole Configuration file cannot be read. A broken document or file in a resource folder is
+//! reported and skipped, as in Dapr, unless it is a WorkflowAccessPolicy.
 //!
-//! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and "Configuration spec".
+//! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and
+//! "Configuration spec".
 //!
 //! # Guarantees
 //!
@@ -76,7 +78,8 @@ mod unused;
 mod workflow;
 
 pub use binding::{
-    BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
+    BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding,
+    SmtpBinding,
 };
 pub use configuration::Configuration;
 pub use document::{EnvVars, ResourceMetadata, ResourceReader, is_truthy, may_be_read, merge_keys};
@@ -88,7 +91,9 @@ pub use resources::current::{LiveResources, ResourcePart};
 pub use resources::{ResourceCheck, Resources, reload};
 pub use secrets::SecretStores;
 pub use secrets::lookup::{SecretLookupError, SecretTexts};
-pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
+pub use startup_config::{
+    TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls,
+};
 pub use store::{StateComponent, StateOutbox};
 pub use unused::UnusedResource;
 pub use workflow::access::WorkflowAccessList;

@@ -1,4 +1,5 @@
-//! Dapr's HTTP middleware: the steps that a Configuration puts before the HTTP API and before the app.
+//! Dapr's HTTP middleware: the steps that a Configuration puts before the HTTP API and before the
+//! app.
 //!
 //! ```text
 //!   bearer        asks for a JSON Web Token of one issuer
@@ -7,9 +8,9 @@
 //!   route_alias   replaces paths
 //! ```
 //!
-//! A request passes a pipeline in two steps. [`HttpPipeline::begin`] replaces its path at once, so that the caller
-//! decides route and rights by the final path. [`through`] then runs the checks in their order. Each check sees the
-//! path that the request had at its place in the pipeline.
+//! A request passes a pipeline in two steps. [`HttpPipeline::begin`] replaces its path at once, so
+//! that the caller decides route and rights by the final path. [`through`] then runs the checks in
+//! their order. Each check sees the path that the request had at its place in the pipeline.
 //!
 //! Source: Dapr's page "Configure middleware components".
 
@@ -61,7 +62,11 @@ impl HttpMiddleware {
             ROUTE_ALIAS => MiddlewareStep::RouteAlias(RouteAliases::new(&settings)?),
             other => return Err(format!("middleware of type {other} is not supported")),
         };
-        Ok(Self { kind, settings, step })
+        Ok(Self {
+            kind,
+            settings,
+            step,
+        })
     }
 }
 
@@ -87,8 +92,8 @@ impl HttpPipeline {
         self.0.iter().any(|middleware| middleware.kind == BEARER)
     }
 
-    /// Applies all aliases to `uri`. The request must then go [`through`] the returned checks. `client`: the peer of
-    /// the connection, if the request has one.
+    /// Applies all aliases to `uri`. The request must then go [`through`] the returned checks.
+    /// `client`: the peer of the connection, if the request has one.
     pub fn begin(&self, uri: &mut Uri, client: Option<IpAddr>) -> PipelineRun {
         let mut checks = Vec::new();
         for middleware in &self.0 {
@@ -104,8 +109,13 @@ impl HttpPipeline {
 }
 
 impl PipelineRun {
-    /// The status and the text of the first check that refuses. Adds the headers for the answer to `added`.
-    async fn refusal(self, headers: &HeaderMap, added: &mut HeaderMap) -> Option<(StatusCode, &'static str)> {
+    /// The status and the text of the first check that refuses. Adds the headers for the answer to
+    /// `added`.
+    async fn refusal(
+        self,
+        headers: &HeaderMap,
+        added: &mut HeaderMap,
+    ) -> Option<(StatusCode, &'static str)> {
         for (middleware, uri) in self.checks {
             match &middleware.step {
                 MiddlewareStep::Bearer(bearer) => {
@@ -114,10 +124,17 @@ impl PipelineRun {
                     }
                 }
                 MiddlewareStep::RateLimit(rates) => {
-                    let left = rates.take(&rate_limit::client_of(headers, self.client), uri.path(), clock::monotonic());
+                    let left = rates.take(
+                        &rate_limit::client_of(headers, self.client),
+                        uri.path(),
+                        clock::monotonic(),
+                    );
                     rates.describe(left, added);
                     if left.is_none() {
-                        return Some((StatusCode::TOO_MANY_REQUESTS, "You have reached maximum request limit."));
+                        return Some((
+                            StatusCode::TOO_MANY_REQUESTS,
+                            "You have reached maximum request limit.",
+                        ));
                     }
                 }
                 MiddlewareStep::RouteAlias(_) => {}
@@ -127,7 +144,8 @@ impl PipelineRun {
     }
 }
 
-/// Calls `next`, unless a check refuses the request. A refusal is an answer, and `body` makes its body.
+/// Calls `next`, unless a check refuses the request. A refusal is an answer, and `body` makes its
+/// body.
 ///
 /// # Errors
 ///
@@ -141,7 +159,9 @@ pub async fn through<B, A, E, F>(
 where
     F: Future<Output = Result<Response<A>, E>>,
 {
-    let Some(run) = run else { return next(request).await };
+    let Some(run) = run else {
+        return next(request).await;
+    };
     // Boxed, so that requests without a pipeline have a small future.
     Box::pin(checked(run, request, body, next)).await
 }
@@ -167,5 +187,10 @@ where
 
 #[cfg(test)]
 fn settings(pairs: &[(&str, &str)]) -> MiddlewareSettings {
-    MiddlewareSettings(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    MiddlewareSettings(
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect(),
+    )
 }

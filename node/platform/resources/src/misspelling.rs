@@ -1,13 +1,21 @@
 //! Finds fields that are misspelled or in the wrong place. Pure code.
 //!
-//! Dapr ignores fields that it does not know, and real files have many: from Kubernetes, from newer versions, and as
-//! holders of YAML anchors. So an unknown field is a mistake only if it looks like a rule that the user relies on.
+//! Dapr ignores fields that it does not know, and real files have many: from Kubernetes, from newer
+//! versions, and as holders of YAML anchors. So an unknown field is a mistake only if it looks like
+//! a rule that the user relies on.
 
 use serde_yaml_ng::Value;
 
 /// The parts of a Configuration's `spec` that protect something.
-pub(super) const RULE_PARTS: [&str; 7] =
-    ["accessControl", "api", "secrets", "httpPipeline", "appHttpPipeline", "components", "mtls"];
+pub(super) const RULE_PARTS: [&str; 7] = [
+    "accessControl",
+    "api",
+    "secrets",
+    "httpPipeline",
+    "appHttpPipeline",
+    "components",
+    "mtls",
+];
 
 /// Fields that only such parts have.
 const RULE_FIELDS: [&str; 13] = [
@@ -37,16 +45,32 @@ const WORKFLOW_FIELDS: [&str; 7] = [
     "stateRetentionPolicy",
 ];
 
-/// Fields that limit a Component or an HTTPEndpoint, each with its parent. `None`: it may have any parent.
-const LIMITS: [(&str, Option<&str>); 4] =
-    [("scopes", Some("")), ("clientTLS", Some("spec")), ("rootCA", Some("clientTLS")), ("namespace", None)];
+/// Fields that limit a Component or an HTTPEndpoint, each with its parent. `None`: it may have any
+/// parent.
+const LIMITS: [(&str, Option<&str>); 4] = [
+    ("scopes", Some("")),
+    ("clientTLS", Some("spec")),
+    ("rootCA", Some("clientTLS")),
+    ("namespace", None),
+];
 
 /// Users or tools choose the names below these fields.
-const FREE: [&str; 5] = ["labels", "annotations", "managedFields", "nameResolution", "value"];
+const FREE: [&str; 5] = [
+    "labels",
+    "annotations",
+    "managedFields",
+    "nameResolution",
+    "value",
+];
 
 /// Whether `given` is `name`, or differs from it by case, separators and a few typing errors.
 pub fn resembles(given: &str, name: &str) -> bool {
-    let plain = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+    let plain = |text: &str| {
+        text.chars()
+            .filter(char::is_ascii_alphanumeric)
+            .collect::<String>()
+            .to_ascii_lowercase()
+    };
     let errors = if name.len() < 8 { 1 } else { 2 };
     given.len() <= 2 * name.len() && strsim::osa_distance(&plain(given), &plain(name)) <= errors
 }
@@ -56,19 +80,31 @@ pub fn may_have_rules(text: &str) -> bool {
     let is_rule = |word: &str| {
         RULE_FIELDS
             .iter()
-            .chain(&["secrets", "mtls", "workflow", "callers", "WorkflowHistorySigning"])
+            .chain(&[
+                "secrets",
+                "mtls",
+                "workflow",
+                "callers",
+                "WorkflowHistorySigning",
+            ])
             .any(|field| field.eq_ignore_ascii_case(word))
             || resembles(word, "accessControl")
     };
-    text.split(|letter: char| !letter.is_ascii_alphanumeric()).any(is_rule)
+    text.split(|letter: char| !letter.is_ascii_alphanumeric())
+        .any(is_rule)
 }
 
 /// The document without the top-level fields that only hold anchors. `text` is its YAML.
 pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
     const MAIN: [&str; 3] = ["metadata", "spec", "scopes"];
     let holds_anchors = |name: &str| {
-        let is_unknown = !MAIN.iter().chain(&RULE_PARTS).chain(&["clientTLS"]).any(|field| resembles(name, field));
-        !MAIN.contains(&name) && (text.contains(&format!("{name}: &")) || (is_unknown && text.contains('&')))
+        let is_unknown = !MAIN
+            .iter()
+            .chain(&RULE_PARTS)
+            .chain(&["clientTLS"])
+            .any(|field| resembles(name, field));
+        !MAIN.contains(&name)
+            && (text.contains(&format!("{name}: &")) || (is_unknown && text.contains('&')))
     };
     let mut document = document.clone();
     if let Some(fields) = document.as_mapping_mut() {
@@ -80,16 +116,27 @@ pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
 /// The first rule of a Configuration that is not in one of the [`RULE_PARTS`].
 pub(super) fn lost_rule(document: &Value) -> Option<String> {
     let rule_field = |_parent: &str, name: &str| {
-        let is_rule = RULE_FIELDS.iter().any(|field| field.eq_ignore_ascii_case(name));
-        is_rule.then(|| format!("{name} has no effect in its place: check the indentation and the names above it"))
+        let is_rule = RULE_FIELDS
+            .iter()
+            .any(|field| field.eq_ignore_ascii_case(name));
+        is_rule.then(|| {
+            format!(
+                "{name} has no effect in its place: check the indentation and the names above it"
+            )
+        })
     };
     let lost = |name: &str, value: &Value| {
         let part = RULE_PARTS.iter().find(|part| resembles(name, part));
-        let misspelled = part.map(|part| format!("{name} has no effect: write {part}, directly below spec"));
-        misspelled.or_else(|| rule_field("", name)).or_else(|| find_below(name, value, &rule_field))
+        let misspelled =
+            part.map(|part| format!("{name} has no effect: write {part}, directly below spec"));
+        misspelled
+            .or_else(|| rule_field("", name))
+            .or_else(|| find_below(name, value, &rule_field))
     };
     fields(document).find_map(|(name, value)| match name {
-        "spec" => fields(value).filter(|(part, _)| !RULE_PARTS.contains(part)).find_map(|(part, of)| lost(part, of)),
+        "spec" => fields(value)
+            .filter(|(part, _)| !RULE_PARTS.contains(part))
+            .find_map(|(part, of)| lost(part, of)),
         "metadata" => fields(value).find_map(|(field, of)| lost(field, of)),
         _ => lost(name, value),
     })
@@ -104,14 +151,21 @@ pub(super) fn lost_workflow_setting(document: &Value) -> Option<String> {
     })
 }
 
-/// The first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name or in a wrong place.
+/// The first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name or in a
+/// wrong place.
 pub(super) fn lost_limit(document: &Value) -> Option<String> {
     let lost = |parent: &str, name: &str| {
-        let (field, place) = LIMITS.into_iter().find(|(field, _)| resembles(name, field))?;
+        let (field, place) = LIMITS
+            .into_iter()
+            .find(|(field, _)| resembles(name, field))?;
         match place {
             _ if name != field => Some(format!("{name} has no effect: write {field}")),
-            Some("") if !parent.is_empty() => Some(format!("{name} has no effect below {parent}: put it beside spec")),
-            Some(place) if place != parent => Some(format!("{name} has no effect in its place: put it below {place}")),
+            Some("") if !parent.is_empty() => Some(format!(
+                "{name} has no effect below {parent}: put it beside spec"
+            )),
+            Some(place) if place != parent => Some(format!(
+                "{name} has no effect in its place: put it below {place}"
+            )),
             Some(_) | None => None,
         }
     };
@@ -121,22 +175,35 @@ pub(super) fn lost_limit(document: &Value) -> Option<String> {
 /// Whether a field or a text anywhere in the value resembles `word`.
 pub(super) fn mentions(value: &Value, word: &str) -> bool {
     value.as_str().is_some_and(|text| resembles(text, word))
-        || value.as_sequence().is_some_and(|items| items.iter().any(|item| mentions(item, word)))
+        || value
+            .as_sequence()
+            .is_some_and(|items| items.iter().any(|item| mentions(item, word)))
         || fields(value).any(|(name, inner)| resembles(name, word) || mentions(inner, word))
 }
 
-/// The first mistake that `check` finds in a field below `parent`. It gets the names of the field's parent and of the
-/// field.
-fn find_below(parent: &str, value: &Value, check: &impl Fn(&str, &str) -> Option<String>) -> Option<String> {
+/// The first mistake that `check` finds in a field below `parent`. It gets the names of the field's
+/// parent and of the field.
+fn find_below(
+    parent: &str,
+    value: &Value,
+    check: &impl Fn(&str, &str) -> Option<String>,
+) -> Option<String> {
     if FREE.iter().any(|free| free.eq_ignore_ascii_case(parent)) {
         return None;
     }
     if let Some(items) = value.as_sequence() {
-        return items.iter().find_map(|item| find_below(parent, item, check));
+        return items
+            .iter()
+            .find_map(|item| find_below(parent, item, check));
     }
-    fields(value).find_map(|(name, inner)| check(parent, name).or_else(|| find_below(name, inner, check)))
+    fields(value)
+        .find_map(|(name, inner)| check(parent, name).or_else(|| find_below(name, inner, check)))
 }
 
 fn fields(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    value.as_mapping().into_iter().flatten().filter_map(|(name, inner)| Some((name.as_str()?, inner)))
+    value
+        .as_mapping()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, inner)| Some((name.as_str()?, inner)))
 }

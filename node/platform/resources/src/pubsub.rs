@@ -1,12 +1,16 @@
-//! Pub/sub components and Subscriptions. [`callboard_dapr::pubsub`] decides what their settings mean.
+//! Pub/sub components and Subscriptions. [`callboard_dapr::pubsub`] decides what their settings
+//! mean.
 //!
-//! A Component of any type `pubsub.*` is a name for the built-in broker. If no file defines one, there is one with the
-//! name `pubsub`, as after `dapr init`. That one has no scopes. So it does not take the place of a component that is
-//! broken, that is meant for other apps, or that the user removes while the node runs.
+//! A Component of any type `pubsub.*` is a name for the built-in broker. If no file defines one,
+//! there is one with the name `pubsub`, as after `dapr init`. That one has no scopes. So it does
+//! not take the place of a component that is broken, that is meant for other apps, or that the user
+//! removes while the node runs.
 //!
 //! Sources: Dapr's reference pages "Component spec" and "Subscription spec".
 
-use callboard_dapr::pubsub::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
+use callboard_dapr::pubsub::component::{
+    ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting,
+};
 use callboard_dapr::pubsub::server_identity::is_remote_broker;
 use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 use callboard_util::work::WorkBudget;
@@ -23,19 +27,30 @@ const TYPE: &str = "pubsub.";
 
 /// Whether the document is a pub/sub component of any type.
 pub(super) fn is_component(document: &ResourceDocument) -> bool {
-    document.kind == "Component" && document.spec_type().is_some_and(|kind| kind.starts_with(TYPE))
+    document.kind == "Component"
+        && document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with(TYPE))
 }
 
-/// Whether the user has meant the document as a pub/sub component, even if its kind or its type is misspelled.
+/// Whether the user has meant the document as a pub/sub component, even if its kind or its type is
+/// misspelled.
 pub(super) fn is_meant(document: &ResourceDocument) -> bool {
-    document.spec_type().is_some_and(|kind| kind.starts_with(TYPE))
-        || SCOPE_SETTINGS.iter().any(|setting| mentions(&document.whole, setting))
+    document
+        .spec_type()
+        .is_some_and(|kind| kind.starts_with(TYPE))
+        || SCOPE_SETTINGS
+            .iter()
+            .any(|setting| mentions(&document.whole, setting))
 }
 
 /// Whether a text, which may not be valid YAML, looks like a pub/sub component.
 pub(super) fn may_be_in(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    text.contains(TYPE) || SCOPE_SETTINGS.iter().any(|setting| text.contains(&setting.to_ascii_lowercase()))
+    text.contains(TYPE)
+        || SCOPE_SETTINGS
+            .iter()
+            .any(|setting| text.contains(&setting.to_ascii_lowercase()))
 }
 
 /// Reads a Component. `uuid` replaces the placeholder `{uuid}`.
@@ -45,14 +60,25 @@ pub(super) fn component(
     secrets: &SecretStores,
     uuid: &str,
 ) -> Result<PubsubComponent, IgnoreReason> {
-    let (name, secret_store) = (document.metadata.name.clone(), document.secret_store().map(str::to_owned));
-    let mentioned: Vec<_> = SCOPE_SETTINGS.into_iter().filter(|scope| mentions(&document.whole, scope)).collect();
+    let (name, secret_store) = (
+        document.metadata.name.clone(),
+        document.secret_store().map(str::to_owned),
+    );
+    let mentioned: Vec<_> = SCOPE_SETTINGS
+        .into_iter()
+        .filter(|scope| mentions(&document.whole, scope))
+        .collect();
     let spec: ComponentSpec = document.spec()?;
     for scope in mentioned {
         let is_it = |name: &str| name.trim().eq_ignore_ascii_case(scope);
-        let is_misspelled = spec.settings().any(|item| resembles(&item.name, scope) && !is_it(&item.name));
+        let is_misspelled = spec
+            .settings()
+            .any(|item| resembles(&item.name, scope) && !is_it(&item.name));
         if is_misspelled || !spec.settings().any(|item| is_it(&item.name)) {
-            return Err(format!("topics would have no limit: write {scope} as a name in spec.metadata").into());
+            return Err(format!(
+                "topics would have no limit: write {scope} as a name in spec.metadata"
+            )
+            .into());
         }
     }
     let mut settings = Vec::new();
@@ -67,9 +93,14 @@ pub(super) fn component(
     }
     let pod_name = (reader.env)("POD_NAME").unwrap_or_default();
     let namespace = reader.namespace.unwrap_or_default();
-    let user = ComponentUser { app_id: reader.app_id, namespace, pod_name: &pod_name, uuid };
-    let mut component =
-        PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user).map_err(|why| why.to_string())?;
+    let user = ComponentUser {
+        app_id: reader.app_id,
+        namespace,
+        pod_name: &pod_name,
+        uuid,
+    };
+    let mut component = PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user)
+        .map_err(|why| why.to_string())?;
     component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
     component.is_remote = is_remote_broker(&spec.kind, |name| {
         same_server::setting(&spec, name, secret_store.as_deref(), secrets, reader.env)
@@ -87,13 +118,30 @@ pub(super) fn subscription(document: ResourceDocument) -> Result<TopicSubscripti
 
 /// Logs what the component is, and which settings have no effect.
 pub(super) fn tell(component: &PubsubComponent) {
-    let PubsubComponent { name, kind, is_local, ignored, .. } = component;
-    let what = if *is_local { "keeps no events, and reaches only this node" } else { "is the built-in broker" };
+    let PubsubComponent {
+        name,
+        kind,
+        is_local,
+        ignored,
+        ..
+    } = component;
+    let what = if *is_local {
+        "keeps no events, and reaches only this node"
+    } else {
+        "is the built-in broker"
+    };
     let text = match ignored.as_slice() {
         [] => format!("pub/sub {name} ({kind}) {what}"),
-        some => format!("pub/sub {name} ({kind}) {what}: these settings have no effect: {}", some.join(", ")),
+        some => format!(
+            "pub/sub {name} ({kind}) {what}: these settings have no effect: {}",
+            some.join(", ")
+        ),
     };
-    if ignored.iter().all(|name| CONNECTION.iter().any(|known| known.eq_ignore_ascii_case(name))) {
+    if ignored.iter().all(|name| {
+        CONNECTION
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name))
+    }) {
         tracing::info!("{text}");
     } else {
         tracing::warn!("{text}");
@@ -122,7 +170,17 @@ pub(crate) mod tests {
             own_files: &Default::default(),
             ignored_middleware: &[],
         };
-        Resources::of(ResourceFiles { resources, ..ResourceFiles::default() }, reader, &read_text, before).unwrap().0
+        Resources::of(
+            ResourceFiles {
+                resources,
+                ..ResourceFiles::default()
+            },
+            reader,
+            &read_text,
+            before,
+        )
+        .unwrap()
+        .0
     }
 
     #[test]
@@ -133,14 +191,20 @@ pub(crate) mod tests {
         assert_eq!(component.ignored, ["redisPassword"]);
         for (right, wrong) in [
             ("protectedTopics", "protectedTopic"),
-            ("protectedTopics, value: pay", "publishingScopes, value: 'other=a,app=b'"),
+            (
+                "protectedTopics, value: pay",
+                "publishingScopes, value: 'other=a,app=b'",
+            ),
             ("  metadata:", "  metdata:"),
             ("Component", "Componet"),
             ("pubsub.redis", "pubsb.redis"),
             ("pay}", "pay"),
             ("spec:", "scopes: [other]\nspec:"),
         ] {
-            assert!(read(&SCOPED.replace(right, wrong), None).pubsubs.is_empty(), "{wrong}");
+            assert!(
+                read(&SCOPED.replace(right, wrong), None).pubsubs.is_empty(),
+                "{wrong}"
+            );
         }
         let removed = read("", Some(&scoped));
         assert!(removed.pubsubs.is_empty() && read("", Some(&removed)).pubsubs.is_empty());
@@ -149,7 +213,10 @@ pub(crate) mod tests {
     #[test]
     fn without_a_file_there_is_a_default_component() {
         let first = read("", None);
-        assert_eq!(read("", Some(&first)).pubsub("pubsub").unwrap().group, "app");
+        assert_eq!(
+            read("", Some(&first)).pubsub("pubsub").unwrap().group,
+            "app"
+        );
         assert_eq!(first.defined_pubsubs().count(), 0);
     }
 
@@ -168,15 +235,30 @@ pub(crate) mod tests {
         };
         let text = [
             of("old", "route: /a, metadata: {rawPayload: true}}"),
-            of("new", "routes: {rules: [{match: event.type == 'x', path: /x}], default: /d}}\nscopes: [app]"),
+            of(
+                "new",
+                "routes: {rules: [{match: event.type == 'x', path: /x}], default: /d}}\nscopes: [app]",
+            ),
             of("theirs", "route: /a}\nscopes: [other]"),
-            of("broken", "routes: {rules: [{match: event.type ==, path: /x}]}}"),
+            of(
+                "broken",
+                "routes: {rules: [{match: event.type ==, path: /x}]}}",
+            ),
         ];
         let resources = read(&text.concat(), None);
-        let found = resources.subscriptions.iter().map(|one| (&*one.topic, one.rules.len(), one.is_raw));
+        let found = resources
+            .subscriptions
+            .iter()
+            .map(|one| (&*one.topic, one.rules.len(), one.is_raw));
         let found: Vec<_> = found.collect();
         assert_eq!(found, [("old", 1, true), ("new", 2, false)]);
-        assert_eq!(resources.notes[0], "topic old has no subscriber: there is no pub/sub p");
-        assert_eq!(resources.faulty.keys().collect::<Vec<_>>(), [&("Subscription".to_owned(), "broken".to_owned())]);
+        assert_eq!(
+            resources.notes[0],
+            "topic old has no subscriber: there is no pub/sub p"
+        );
+        assert_eq!(
+            resources.faulty.keys().collect::<Vec<_>>(),
+            [&("Subscription".to_owned(), "broken".to_owned())]
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! The `spec` of a Resiliency resource, and how its texts are read.
 //!
-//! Numbers may be written as texts and the other way round, as in all such files; a duration without a unit is in
-//! milliseconds. Policies for components apply to pub/sub and to bindings. The built-in state store tries again by
-//! itself.
+//! Numbers may be written as texts and the other way round, as in all such files; a duration
+//! without a unit is in milliseconds. Policies for components apply to pub/sub and to bindings. The
+//! built-in state store tries again by itself.
 
 pub mod trip;
 
@@ -16,7 +16,8 @@ use callboard_policy::resiliency::spec::{BreakerScope, ResiliencyResource, Targe
 use callboard_util::parse::duration::parse_go_duration;
 use serde::Deserialize;
 
-/// Dapr's default pause between constant attempts, and its default longest pause between exponential ones.
+/// Dapr's default pause between constant attempts, and its default longest pause between
+/// exponential ones.
 const PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
@@ -113,8 +114,8 @@ impl Display for YamlScalar {
     }
 }
 
-/// Parses the texts of the resource `name`. One invalid policy or target refuses the whole resource, and the error
-/// names it.
+/// Parses the texts of the resource `name`. One invalid policy or target refuses the whole
+/// resource, and the error names it.
 pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResource, String> {
     let policies = spec.policies.unwrap_or_default();
     let targets = spec.targets.unwrap_or_default();
@@ -126,14 +127,26 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
         apps: each("app", targets.apps, |target| target.read())?,
         actors: each("actor type", targets.actors, |target| {
             if target.circuit_breaker.is_some() && target.circuit_breaker_scope.is_none() {
-                return Err("a circuit breaker of actors needs a circuitBreakerScope: type, id or both".to_owned());
+                return Err(
+                    "a circuit breaker of actors needs a circuitBreakerScope: type, id or both"
+                        .to_owned(),
+                );
             }
             target.read()
         })?,
-        inbound: each("component", targets.components.clone(), |both| both.inbound.unwrap_or_default().read())?,
-        outbound: each("component", targets.components, |both| both.outbound.unwrap_or_default().read())?,
+        inbound: each("component", targets.components.clone(), |both| {
+            both.inbound.unwrap_or_default().read()
+        })?,
+        outbound: each("component", targets.components, |both| {
+            both.outbound.unwrap_or_default().read()
+        })?,
     };
-    let all = [&mut resource.apps, &mut resource.actors, &mut resource.inbound, &mut resource.outbound];
+    let all = [
+        &mut resource.apps,
+        &mut resource.actors,
+        &mut resource.inbound,
+        &mut resource.outbound,
+    ];
     for target in all.into_iter().flat_map(|targets| targets.values_mut()) {
         name.clone_into(&mut target.resource);
     }
@@ -147,26 +160,40 @@ fn each<S, T>(
 ) -> Result<BTreeMap<String, T>, String> {
     let named = named.unwrap_or_default().into_iter();
     named
-        .map(|(name, spec)| read(spec).map_err(|why| format!("{what} {name}: {why}")).map(|read| (name, read)))
+        .map(|(name, spec)| {
+            read(spec)
+                .map_err(|why| format!("{what} {name}: {why}"))
+                .map(|read| (name, read))
+        })
         .collect()
 }
 
 fn retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
     let or = |given: Option<YamlScalar>, usual| given.map_or(Ok(usual), |text| duration(&text));
     let pause = match spec.policy.as_deref().unwrap_or("constant") {
-        policy if policy.eq_ignore_ascii_case("constant") => RetryPause::Constant(or(spec.duration, PAUSE)?),
-        policy if policy.eq_ignore_ascii_case("exponential") => {
-            RetryPause::Exponential { longest: or(spec.max_interval, LONGEST_PAUSE)? }
+        policy if policy.eq_ignore_ascii_case("constant") => {
+            RetryPause::Constant(or(spec.duration, PAUSE)?)
         }
-        policy => return Err(format!("policy {policy:?} is neither constant nor exponential")),
+        policy if policy.eq_ignore_ascii_case("exponential") => RetryPause::Exponential {
+            longest: or(spec.max_interval, LONGEST_PAUSE)?,
+        },
+        policy => {
+            return Err(format!(
+                "policy {policy:?} is neither constant nor exponential"
+            ));
+        }
     };
     // Any negative number means no limit.
     let most = spec.max_retries.map_or(Ok(-1), |text| whole(&text))?;
     let text = |list: Option<YamlScalar>| list.map(|list| list.to_string()).unwrap_or_default();
     let matching = spec.matching.unwrap_or_default();
-    let matching =
-        RetryMatcher::parse(&text(matching.http), &text(matching.grpc)).map_err(|error| error.to_string())?;
-    Ok(RetryPolicy { pause, most: (most >= 0).then(|| u32::try_from(most).unwrap_or(u32::MAX)), matching })
+    let matching = RetryMatcher::parse(&text(matching.http), &text(matching.grpc))
+        .map_err(|error| error.to_string())?;
+    Ok(RetryPolicy {
+        pause,
+        most: (most >= 0).then(|| u32::try_from(most).unwrap_or(u32::MAX)),
+        matching,
+    })
 }
 
 fn breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
@@ -174,10 +201,16 @@ fn breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
     let span = |given: Option<YamlScalar>| given.map_or(Ok(Duration::ZERO), |text| duration(&text));
     let tries = spec.max_requests.map_or(Ok(0), |text| whole(&text))?;
     Ok(BreakerSettings {
-        tries: u32::try_from(tries).map_err(|_| format!("maxRequests {tries} is not a count"))?.max(usual.tries),
+        tries: u32::try_from(tries)
+            .map_err(|_| format!("maxRequests {tries} is not a count"))?
+            .max(usual.tries),
         interval: span(spec.interval)?,
-        pause: Some(span(spec.timeout)?).filter(|pause| !pause.is_zero()).unwrap_or(usual.pause),
-        trip: spec.trip.map_or(Ok(usual.trip), |text| trip::compile(&text.to_string()).map_err(|e| e.to_string()))?,
+        pause: Some(span(spec.timeout)?)
+            .filter(|pause| !pause.is_zero())
+            .unwrap_or(usual.pause),
+        trip: spec.trip.map_or(Ok(usual.trip), |text| {
+            trip::compile(&text.to_string()).map_err(|e| e.to_string())
+        })?,
     })
 }
 
@@ -189,9 +222,11 @@ impl TargetSpec {
             Some("id" | "both") => BreakerScope::Id,
             Some(other) => return Err(format!("unknown circuit breaker scope {other:?}")),
         };
-        let breakers = self.circuit_breaker_cache_size.map_or(Ok(0), |text| whole(&text))?;
-        let breakers =
-            usize::try_from(breakers).map_err(|_| format!("circuitBreakerCacheSize {breakers} is negative"))?;
+        let breakers = self
+            .circuit_breaker_cache_size
+            .map_or(Ok(0), |text| whole(&text))?;
+        let breakers = usize::try_from(breakers)
+            .map_err(|_| format!("circuitBreakerCacheSize {breakers} is negative"))?;
         Ok(TargetPolicies {
             resource: String::new(),
             timeout: named(self.timeout),
@@ -204,7 +239,10 @@ impl TargetSpec {
 }
 
 fn whole(text: &YamlScalar) -> Result<i64, String> {
-    text.to_string().trim().parse().map_err(|_| format!("{:?} is not a whole number", text.to_string()))
+    text.to_string()
+        .trim()
+        .parse()
+        .map_err(|_| format!("{:?} is not a whole number", text.to_string()))
 }
 
 /// `1m30s`, or a number of milliseconds.

@@ -32,7 +32,8 @@ const LOCKS: &str = "lock.";
 /// The types of configuration stores begin with this.
 const CONFIGURATIONS: &str = "configuration.";
 
-/// The kinds of resources that have an effect in a resource folder. Only these need names of their own.
+/// The kinds of resources that have an effect in a resource folder. Only these need names of their
+/// own.
 const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
 
 /// The kind and the name of a resource.
@@ -53,7 +54,8 @@ pub struct Resources {
     pub pubsubs: Vec<Arc<PubsubComponent>>,
     /// The Subscription resources, in the order of their files.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
-    /// No file has defined a pub/sub component since the node started, so `pubsubs` has the default one.
+    /// No file has defined a pub/sub component since the node started, so `pubsubs` has the default
+    /// one.
     has_default_pubsub: bool,
     /// Replaces `{uuid}` in settings. It stays the same when the files are read again.
     pub uuid: String,
@@ -61,7 +63,8 @@ pub struct Resources {
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.
     pub unsupported_bindings: BTreeMap<String, String>,
-    /// The routes of those of them that may be input bindings. They get no events, but the app has handlers there.
+    /// The routes of those of them that may be input bindings. They get no events, but the app has
+    /// handlers there.
     pub unsupported_routes: Vec<String>,
     /// The names and namespaces of the Resiliency resources.
     pub resiliencies: Vec<ResourceMetadata>,
@@ -101,7 +104,8 @@ pub struct ResourceCheck {
     pub ignored: usize,
     /// As [`Resources::redis_stores`].
     pub redis_stores: Vec<String>,
-    /// The pub/sub Components that name a broker on another host, and lack the setting `builtInBroker`.
+    /// The pub/sub Components that name a broker on another host, and lack the setting
+    /// `builtInBroker`.
     pub remote_brokers: Vec<String>,
 }
 
@@ -110,8 +114,13 @@ impl Resources {
     ///
     /// # Errors
     ///
-    /// A folder or a Configuration file cannot be read, a resource is defined twice, or a rule would have no effect.
-    pub fn load(folders: &[PathBuf], configurations: &[PathBuf], reader: ResourceReader<'_>) -> Result<Self, Error> {
+    /// A folder or a Configuration file cannot be read, a resource is defined twice, or a rule
+    /// would have no effect.
+    pub fn load(
+        folders: &[PathBuf],
+        configurations: &[PathBuf],
+        reader: ResourceReader<'_>,
+    ) -> Result<Self, Error> {
         let (resources, complaints) = Self::read(folders, configurations, reader)?;
         complaints.iter().for_each(IgnoredResource::tell);
         resources.tell_missing();
@@ -130,26 +139,48 @@ impl Resources {
         reader: ResourceReader<'_>,
     ) -> Result<ResourceCheck, Error> {
         let (resources, complaints) = Self::read(folders, configurations, reader)?;
-        let (broken, others): (Vec<_>, Vec<_>) = complaints.iter().partition(|complaint| complaint.fault().is_some());
+        let (broken, others): (Vec<_>, Vec<_>) = complaints
+            .iter()
+            .partition(|complaint| complaint.fault().is_some());
         others.iter().for_each(|other| other.tell());
         resources.tell_stores(None);
         let broken = broken.into_iter().filter_map(|complaint| {
-            let IgnoredResource { path, kind, name, .. } = complaint;
-            let resource = if kind.is_empty() { String::new() } else { format!(" {kind} {name:?}:") };
-            Some(format!("{}:{resource} {}", path.display(), complaint.fault()?))
+            let IgnoredResource {
+                path, kind, name, ..
+            } = complaint;
+            let resource = if kind.is_empty() {
+                String::new()
+            } else {
+                format!(" {kind} {name:?}:")
+            };
+            Some(format!(
+                "{}:{resource} {}",
+                path.display(),
+                complaint.fault()?
+            ))
         });
-        let missing = resources
-            .missing()
-            .map(|name| format!("Resiliency: a target names the policy {name}, which no resource defines"));
-        let refused = broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
+        let missing = resources.missing().map(|name| {
+            format!("Resiliency: a target names the policy {name}, which no resource defines")
+        });
+        let refused =
+            broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
         let faults = broken.chain(missing).chain(refused).collect();
         let remote_brokers = broker_checks::remote(&resources.pubsubs);
-        Ok(ResourceCheck { faults, ignored: others.len(), redis_stores: resources.redis_stores(), remote_brokers })
+        Ok(ResourceCheck {
+            faults,
+            ignored: others.len(),
+            redis_stores: resources.redis_stores(),
+            remote_brokers,
+        })
     }
 
     /// The names of the state stores of the type `state.redis`.
     pub fn redis_stores(&self) -> Vec<String> {
-        self.stores.iter().filter(|store| store.is_redis()).map(|store| store.name.clone()).collect()
+        self.stores
+            .iter()
+            .filter(|store| store.is_redis())
+            .map(|store| store.name.clone())
+            .collect()
     }
 
     fn read(
@@ -158,24 +189,42 @@ impl Resources {
         reader: ResourceReader<'_>,
     ) -> Result<(Self, Vec<IgnoredResource>), Error> {
         let files = ResourceFiles::read(folders, configurations, |_| None)?;
-        Self::of(files, reader, &|path| files::read_named(path, reader.own_files), None)
+        Self::of(
+            files,
+            reader,
+            &|path| files::read_named(path, reader.own_files),
+            None,
+        )
     }
 
     /// The policies that a target names but no resource defines.
     fn missing(&self) -> impl Iterator<Item = &String> {
-        self.executors.iter().flat_map(|executors| &executors.policies.missing)
+        self.executors
+            .iter()
+            .flat_map(|executors| &executors.policies.missing)
     }
 
-    /// Logs each note, each store and each pub/sub component of the files, unless it is the same as `before`.
+    /// Logs each note, each store and each pub/sub component of the files, unless it is the same as
+    /// `before`.
     fn tell_stores(&self, before: Option<&Self>) {
-        for note in self.notes.iter().filter(|note| before.is_none_or(|before| !before.notes.contains(note))) {
+        for note in self
+            .notes
+            .iter()
+            .filter(|note| before.is_none_or(|before| !before.notes.contains(note)))
+        {
             tracing::warn!("{note}");
         }
-        let is_known = |one: &Arc<PubsubComponent>| before.is_some_and(|before| before.pubsubs.contains(one));
+        let is_known =
+            |one: &Arc<PubsubComponent>| before.is_some_and(|before| before.pubsubs.contains(one));
         for component in self.defined_pubsubs().filter(|one| !is_known(one)) {
             pubsub::tell(component);
         }
-        for store in self.stores.iter().chain(&self.locks).chain(&self.configurations) {
+        for store in self
+            .stores
+            .iter()
+            .chain(&self.locks)
+            .chain(&self.configurations)
+        {
             let key = ("Component".to_owned(), store.name.clone());
             let text = self.texts.get(&key);
             if text.is_some() && text != before.and_then(|before| before.texts.get(&key)) {
@@ -186,11 +235,18 @@ impl Resources {
 
     fn tell_missing(&self) {
         for name in self.missing() {
-            tracing::warn!("a target of a Resiliency names the policy {name}, which no resource defines");
-        }
-        for name in self.executors.iter().flat_map(|executors| &executors.policies.without_effect) {
             tracing::warn!(
-                "the policy {name} changes nothing: owners are found without it, and a reminder has its failurePolicy"
+                "a target of a Resiliency names the policy {name}, which no resource defines"
+            );
+        }
+        for name in self
+            .executors
+            .iter()
+            .flat_map(|executors| &executors.policies.without_effect)
+        {
+            tracing::warn!(
+                "the policy {name} changes nothing: owners are found without it, and a reminder \
+                 has its failurePolicy"
             );
         }
     }
@@ -217,15 +273,19 @@ impl Resources {
 
     /// A store of the state API. That API also writes the items of configuration stores.
     pub fn store(&self, name: &str) -> Option<&Arc<StateComponent>> {
-        self.stores.iter().chain(&self.configurations).find(|store| store.name == name)
+        self.stores
+            .iter()
+            .chain(&self.configurations)
+            .find(|store| store.name == name)
     }
 
-    /// Parses the files. `read` returns the file of a secret store. `before` are the old resources, for state stores
-    /// whose secrets cannot be read again.
+    /// Parses the files. `read` returns the file of a secret store. `before` are the old resources,
+    /// for state stores whose secrets cannot be read again.
     ///
     /// # Errors
     ///
-    /// A Configuration file cannot be parsed, a resource is defined twice, or a rule would have no effect.
+    /// A Configuration file cannot be parsed, a resource is defined twice, or a rule would have no
+    /// effect.
     pub fn of(
         files: ResourceFiles,
         reader: ResourceReader<'_>,
@@ -239,72 +299,136 @@ impl Resources {
         for (path, why) in &files.unreadable {
             found.miss_file(path, why);
         }
-        let uuid = before.map_or_else(|| uuid::Uuid::new_v4().to_string(), |before| before.uuid.clone());
-        let mut resources = Resources { uuid, ..Resources::default() };
+        let uuid = before.map_or_else(
+            || uuid::Uuid::new_v4().to_string(),
+            |before| before.uuid.clone(),
+        );
+        let mut resources = Resources {
+            uuid,
+            ..Resources::default()
+        };
         for (path, text) in &files.configurations {
             resources.take_configuration(text, path, reader, &mut found)?;
         }
         resources.workflow_access = found.workflow_access(reader.app_id, &files)?;
-        let FoundDocuments { documents, texts, mut complaints, names_stores, names_pubsubs, secret_stores } = found;
-        let (denied, documents): (Vec<_>, Vec<_>) =
-            documents.into_iter().partition(|(_, document)| resources.configuration.denies(document));
+        let FoundDocuments {
+            documents,
+            texts,
+            mut complaints,
+            names_stores,
+            names_pubsubs,
+            secret_stores,
+        } = found;
+        let (denied, documents): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|(_, document)| resources.configuration.denies(document));
         for (path, document) in denied {
             let why = IgnoreReason::Unsupported("spec.components.deny names its type".to_owned());
-            complaints.push(IgnoredResource { path, kind: document.kind, name: document.metadata.name, why });
+            complaints.push(IgnoredResource {
+                path,
+                kind: document.kind,
+                name: document.metadata.name,
+                why,
+            });
         }
         if !names_stores {
-            resources.stores.push(Arc::new(StateComponent::of_app(reader.app_id)));
+            resources
+                .stores
+                .push(Arc::new(StateComponent::of_app(reader.app_id)));
         }
-        resources.has_default_pubsub = !names_pubsubs && before.is_none_or(|before| before.has_default_pubsub);
+        resources.has_default_pubsub =
+            !names_pubsubs && before.is_none_or(|before| before.has_default_pubsub);
         if resources.has_default_pubsub {
-            resources.pubsubs.push(Arc::new(PubsubComponent::of_app(reader.app_id)));
+            resources
+                .pubsubs
+                .push(Arc::new(PubsubComponent::of_app(reader.app_id)));
         }
         resources.texts.extend(texts);
         resources.files = files;
         let component = |(_, document): &(PathBuf, ResourceDocument)| {
-            document.spec_type().map(|component| (document.key(), component.to_owned()))
+            document
+                .spec_type()
+                .map(|component| (document.key(), component.to_owned()))
         };
-        let components: BTreeMap<ResourceKey, String> = documents.iter().filter_map(component).collect();
-        let (stores, others): (Vec<_>, Vec<_>) = documents.into_iter().partition(|(_, one)| secrets::is_store(one));
+        let components: BTreeMap<ResourceKey, String> =
+            documents.iter().filter_map(component).collect();
+        let (stores, others): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|(_, one)| secrets::is_store(one));
         let mut complain = |taken: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
-            complaints.extend(taken.err().map(|why| IgnoredResource { path, kind, name, why }));
+            complaints.extend(taken.err().map(|why| IgnoredResource {
+                path,
+                kind,
+                name,
+                why,
+            }));
         };
         let mut secrets = SecretStores::default();
         let former_secrets = before.map(|before| &before.secrets);
         for (path, document) in stores {
             let key = document.key();
-            complain(secrets.take(document, reader, read, former_secrets), path, key);
+            complain(
+                secrets.take(document, reader, read, former_secrets),
+                path,
+                key,
+            );
         }
-        let denies_builtin =
-            secret_stores.contains(secrets::BUILTIN) || resources.configuration.denies_type(secrets::KUBERNETES, "v1");
+        let denies_builtin = secret_stores.contains(secrets::BUILTIN)
+            || resources
+                .configuration
+                .denies_type(secrets::KUBERNETES, "v1");
         let broken_builtin = secrets.add_builtin(denies_builtin, reader, read, former_secrets);
         let mut policies = Vec::new();
         for (path, document) in others {
             let key = document.key();
-            complain(resources.take(document, reader, &secrets, &mut policies, before), path, key);
+            complain(
+                resources.take(document, reader, &secrets, &mut policies, before),
+                path,
+                key,
+            );
         }
         complaints.extend(broken_builtin);
-        resources.notes =
-            resources.configuration.secrets.check_names(&secret_stores, &secrets).map_err(Error::WithoutEffect)?;
+        resources.notes = resources
+            .configuration
+            .secrets
+            .check_names(&secret_stores, &secrets)
+            .map_err(Error::WithoutEffect)?;
         resources.notes.extend(without_component(&resources));
-        for stores in [&resources.stores, &resources.locks, &resources.configurations] {
+        for stores in [
+            &resources.stores,
+            &resources.locks,
+            &resources.configurations,
+        ] {
             resources.notes.extend(twin_stores::warnings(stores));
         }
         resources.secrets = secrets;
         resources.make_pipelines(reader, &complaints)?;
-        let faults =
-            complaints.iter().filter_map(|complaint| Some((complaint.path.clone(), complaint.fault()?.clone())));
+        let faults = complaints
+            .iter()
+            .filter_map(|complaint| Some((complaint.path.clone(), complaint.fault()?.clone())));
         resources.faults = faults.collect();
-        for IgnoredResource { kind, name, .. } in complaints.iter().filter(|complaint| complaint.fault().is_some()) {
-            let component = components.get(&(kind.clone(), name.clone())).unwrap_or(kind);
-            *resources.faulty.entry((component.clone(), name.clone())).or_default() += 1;
+        for IgnoredResource { kind, name, .. } in complaints
+            .iter()
+            .filter(|complaint| complaint.fault().is_some())
+        {
+            let component = components
+                .get(&(kind.clone(), name.clone()))
+                .unwrap_or(kind);
+            *resources
+                .faulty
+                .entry((component.clone(), name.clone()))
+                .or_default() += 1;
         }
         for complaint in &complaints {
             let spec_type = components.get(&(complaint.kind.clone(), complaint.name.clone()));
-            resources.unused.extend(UnusedResource::of(complaint, spec_type));
+            resources
+                .unused
+                .extend(UnusedResource::of(complaint, spec_type));
         }
         if !policies.is_empty() {
-            resources.executors = Some(Arc::new(PolicyExecutors::new(ResiliencyPolicies::of(&policies))));
+            resources.executors = Some(Arc::new(PolicyExecutors::new(ResiliencyPolicies::of(
+                &policies,
+            ))));
         }
         Ok((resources, complaints))
     }
@@ -320,23 +444,40 @@ impl Resources {
         let name = document.metadata.name.clone();
         match document.kind.as_str() {
             "HTTPEndpoint" => {
-                self.endpoints.push(Arc::new(HttpEndpoint::from_document(document, reader.env, secrets)?));
+                self.endpoints.push(Arc::new(HttpEndpoint::from_document(
+                    document, reader.env, secrets,
+                )?));
             }
             "Component" if pubsub::is_component(&document) => {
-                self.pubsubs.push(Arc::new(pubsub::component(document, reader, secrets, &self.uuid)?));
+                self.pubsubs.push(Arc::new(pubsub::component(
+                    document, reader, secrets, &self.uuid,
+                )?));
             }
-            "Subscription" => self.subscriptions.push(Arc::new(pubsub::subscription(document)?)),
+            "Subscription" => self
+                .subscriptions
+                .push(Arc::new(pubsub::subscription(document)?)),
             "Component" => self.take_component(document, reader, secrets, before)?,
             "Resiliency" => {
                 let metadata = document.metadata.clone();
-                let read = document.spec().and_then(|spec| crate::resiliency::read(&name, spec));
-                policies.push(read.map_err(|why| format!("Could not read resiliency policy {name}: {why}"))?);
+                let read = document
+                    .spec()
+                    .and_then(|spec| crate::resiliency::read(&name, spec));
+                policies.push(
+                    read.map_err(|why| format!("Could not read resiliency policy {name}: {why}"))?,
+                );
                 self.resiliencies.push(metadata);
             }
             "Configuration" => {
-                tracing::info!(name, "a Configuration in a resource folder counts only when --config names it");
+                tracing::info!(
+                    name,
+                    "a Configuration in a resource folder counts only when --config names it"
+                );
             }
-            kind => return Err(IgnoreReason::Unsupported(format!("resources of kind {kind} are not supported"))),
+            kind => {
+                return Err(IgnoreReason::Unsupported(format!(
+                    "resources of kind {kind} are not supported"
+                )));
+            }
         }
         Ok(())
     }
@@ -348,47 +489,86 @@ impl Resources {
         secrets: &SecretStores,
         before: Option<&Self>,
     ) -> Result<(), IgnoreReason> {
-        if document.spec_type().is_some_and(|kind| kind.starts_with(LOCKS)) {
-            self.locks.push(Arc::new(StateComponent::from_document(document, reader, secrets)?));
+        if document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with(LOCKS))
+        {
+            self.locks.push(Arc::new(StateComponent::from_document(
+                document, reader, secrets,
+            )?));
             return Ok(());
         }
-        if document.spec_type().is_some_and(|kind| kind.starts_with(CONFIGURATIONS)) {
+        if document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with(CONFIGURATIONS))
+        {
             let store = StateComponent::from_document(document, reader, secrets)?;
-            self.configurations.push(Arc::new(StateComponent { prefix: String::new(), ..store }));
+            self.configurations.push(Arc::new(StateComponent {
+                prefix: String::new(),
+                ..store
+            }));
             return Ok(());
         }
-        if document.spec_type().is_some_and(|kind| BINDING_TYPES.contains(&kind)) {
-            self.bindings.push(BindingComponent::from_document(document, reader.env, secrets, reader.own_files)?);
+        if document
+            .spec_type()
+            .is_some_and(|kind| BINDING_TYPES.contains(&kind))
+        {
+            self.bindings.push(BindingComponent::from_document(
+                document,
+                reader.env,
+                secrets,
+                reader.own_files,
+            )?);
             return Ok(());
         }
-        if let Some(kind) = document.spec_type().filter(|kind| kind.starts_with(binding::TYPE)) {
-            self.unsupported_bindings.insert(document.metadata.name.clone(), kind.to_owned());
-            self.unsupported_routes.extend(binding::input_route(&document));
+        if let Some(kind) = document
+            .spec_type()
+            .filter(|kind| kind.starts_with(binding::TYPE))
+        {
+            self.unsupported_bindings
+                .insert(document.metadata.name.clone(), kind.to_owned());
+            self.unsupported_routes
+                .extend(binding::input_route(&document));
         }
         if pipelines::is_middleware(&document) {
             let name = document.metadata.name.clone();
-            self.middleware.insert(name, pipelines::middleware(document, reader.env, secrets, before)?);
+            self.middleware.insert(
+                name,
+                pipelines::middleware(document, reader.env, secrets, before)?,
+            );
             return Ok(());
         }
         if !store::is_store(&document) {
-            let kind = document.spec_type().filter(|kind| !kind.is_empty()).ok_or("spec.type is missing".to_owned())?;
-            return Err(IgnoreReason::Unsupported(format!("components of type {kind} are not supported")));
+            let kind = document
+                .spec_type()
+                .filter(|kind| !kind.is_empty())
+                .ok_or("spec.type is missing".to_owned())?;
+            return Err(IgnoreReason::Unsupported(format!(
+                "components of type {kind} are not supported"
+            )));
         }
         let key = document.key();
         let store = match StateComponent::from_document(document, reader, secrets) {
             Ok(store) => Arc::new(store),
-            // The secrets with the store's keys may not be readable at the moment. The old keys are still valid, so
-            // keep the store.
+            // The secrets with the store's keys may not be readable at the moment. The old keys are
+            // still valid, so keep the store.
             Err(why) => {
-                let known = before.filter(|before| before.texts.contains_key(&key)).and_then(|one| one.store(&key.1));
+                let known = before
+                    .filter(|before| before.texts.contains_key(&key))
+                    .and_then(|one| one.store(&key.1));
                 self.stores.extend(known.cloned());
                 return Err(why);
             }
         };
-        let actors = self.stores.iter().find(|other| other.is_of_actors && store.is_of_actors);
+        let actors = self
+            .stores
+            .iter()
+            .find(|other| other.is_of_actors && store.is_of_actors);
         if let Some(first) = actors {
             let (first, second) = (&first.name, &store.name);
-            let why = format!("{first} is already the actor state store, {second} cannot be a second one");
+            let why = format!(
+                "{first} is already the actor state store, {second} cannot be a second one"
+            );
             return Err(IgnoreReason::Unsupported(why));
         }
         self.stores.push(store);
@@ -403,13 +583,19 @@ impl Resources {
         reader: ResourceReader<'_>,
         found: &mut FoundDocuments,
     ) -> Result<(), Error> {
-        let broken = |why| Error::Configuration { path: path.to_owned(), why };
+        let broken = |why| Error::Configuration {
+            path: path.to_owned(),
+            why,
+        };
         for text in document::split(&document::expand(text, reader.env)) {
             if access::may_be_in(text) {
                 found.take_file(text, path, reader)?;
                 continue;
             }
-            let Some(document) = ResourceDocument::parse_configuration(text).map_err(broken)? else { continue };
+            let Some(document) = ResourceDocument::parse_configuration(text).map_err(broken)?
+            else {
+                continue;
+            };
             if document.kind == "Resiliency" {
                 found.take(document, text, path, reader)?;
                 continue;
@@ -417,7 +603,10 @@ impl Resources {
             let (given, name) = document.key();
             let kind = "Configuration".to_owned();
             // Several files may have the same name, and all of them count.
-            self.texts.entry((kind.clone(), name.clone())).or_default().push_str(text);
+            self.texts
+                .entry((kind.clone(), name.clone()))
+                .or_default()
+                .push_str(text);
             let mut reasons = self.configuration.take(document).map_err(broken)?;
             // Like Dapr, use the file all the same: it may have access rules.
             if !given.is_empty() && given != kind {
@@ -425,7 +614,12 @@ impl Resources {
             }
             for why in reasons {
                 let (path, kind, name) = (path.to_owned(), kind.clone(), name.clone());
-                found.complaints.push(IgnoredResource { path, kind, name, why });
+                found.complaints.push(IgnoredResource {
+                    path,
+                    kind,
+                    name,
+                    why,
+                });
             }
         }
         Ok(())
@@ -447,47 +641,75 @@ struct FoundDocuments {
 }
 
 impl FoundDocuments {
-    fn take_file(&mut self, text: &str, path: &Path, reader: ResourceReader<'_>) -> Result<(), Error> {
+    fn take_file(
+        &mut self,
+        text: &str,
+        path: &Path,
+        reader: ResourceReader<'_>,
+    ) -> Result<(), Error> {
         for text in document::split(text) {
             match ResourceDocument::parse(text) {
                 Ok(Some(other)) if other.kind != WORKFLOW_POLICY && access::may_be_in(text) => {
-                    return Err(broken_policy(path, &format!("the kind of its document is {}", other.kind)));
+                    return Err(broken_policy(
+                        path,
+                        &format!("the kind of its document is {}", other.kind),
+                    ));
                 }
                 Err(why) if access::may_be_in(text) => return Err(broken_policy(path, &why)),
                 Ok(Some(document)) => self.take(document, text, path, reader)?,
                 Ok(None) => {}
                 Err(why) => {
-                    // If a broken document looks like a state store, there must be no default store: it would store
-                    // values without encryption.
+                    // If a broken document looks like a state store, there must be no default
+                    // store: it would store values without encryption.
                     self.names_stores |= store::may_be_in(text);
                     self.names_pubsubs |= pubsub::may_be_in(text);
                     let why = IgnoreReason::Broken(format!("it is not valid: {why}"));
                     let (path, kind, name) = (path.to_owned(), String::new(), String::new());
-                    self.complaints.push(IgnoredResource { path, kind, name, why });
+                    self.complaints.push(IgnoredResource {
+                        path,
+                        kind,
+                        name,
+                        why,
+                    });
                 }
             }
         }
         Ok(())
     }
 
-    /// Takes the access policies out of the documents. A file that cannot be read may have one, so it closes the list.
-    fn workflow_access(&mut self, app_id: &str, files: &ResourceFiles) -> Result<WorkflowAccessList, Error> {
+    /// Takes the access policies out of the documents. A file that cannot be read may have one, so
+    /// it closes the list.
+    fn workflow_access(
+        &mut self,
+        app_id: &str,
+        files: &ResourceFiles,
+    ) -> Result<WorkflowAccessList, Error> {
         let mut list = WorkflowAccessList::of_app(app_id);
         if !files.unreadable.is_empty() {
             list.close();
         }
-        for (path, document) in self.documents.extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY) {
-            list.take(document).map_err(|why| broken_policy(&path, &why))?;
+        for (path, document) in self
+            .documents
+            .extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY)
+        {
+            list.take(document)
+                .map_err(|why| broken_policy(&path, &why))?;
         }
         Ok(list)
     }
 
-    /// Notes a file that cannot be read. It may have a state store, so there must be no default store.
+    /// Notes a file that cannot be read. It may have a state store, so there must be no default
+    /// store.
     fn miss_file(&mut self, path: &Path, why: &str) {
         self.names_stores = true;
         self.names_pubsubs = true;
         let why = IgnoreReason::Broken(format!("the file cannot be read: {why}"));
-        self.complaints.push(IgnoredResource { path: path.to_owned(), kind: String::new(), name: String::new(), why });
+        self.complaints.push(IgnoredResource {
+            path: path.to_owned(),
+            kind: String::new(),
+            name: String::new(),
+            why,
+        });
     }
 
     fn take(
@@ -504,12 +726,20 @@ impl FoundDocuments {
             self.secret_stores.insert(key.1.clone());
         }
         if !document.is_for(reader) {
-            tracing::debug!(kind = key.0, name = key.1, "a resource is skipped: it is meant for other apps");
+            tracing::debug!(
+                kind = key.0,
+                name = key.1,
+                "a resource is skipped: it is meant for other apps"
+            );
             return Ok(());
         }
         let is_used = USED_KINDS.contains(&&*key.0);
         if self.texts.insert(key.clone(), text.to_owned()).is_some() && is_used {
-            return Err(Error::Duplicate { kind: key.0, name: key.1, path: path.to_owned() });
+            return Err(Error::Duplicate {
+                kind: key.0,
+                name: key.1,
+                path: path.to_owned(),
+            });
         }
         self.documents.push((path.to_owned(), document));
         Ok(())
@@ -517,13 +747,26 @@ impl FoundDocuments {
 }
 
 fn broken_policy(path: &Path, why: &str) -> Error {
-    Error::WithoutEffect(format!("{}: a {WORKFLOW_POLICY} cannot be used: {why}", path.display()))
+    Error::WithoutEffect(format!(
+        "{}: a {WORKFLOW_POLICY} cannot be used: {why}",
+        path.display()
+    ))
 }
 
 /// A warning for each Subscription whose component does not exist.
 fn without_component(resources: &Resources) -> Vec<String> {
-    let lacking = resources.subscriptions.iter().filter(|one| resources.pubsub(&one.pubsub).is_none());
-    lacking.map(|one| format!("topic {} has no subscriber: there is no pub/sub {}", one.topic, one.pubsub)).collect()
+    let lacking = resources
+        .subscriptions
+        .iter()
+        .filter(|one| resources.pubsub(&one.pubsub).is_none());
+    lacking
+        .map(|one| {
+            format!(
+                "topic {} has no subscriber: there is no pub/sub {}",
+                one.topic, one.pubsub
+            )
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
 //! Secret stores. They resolve a `secretKeyRef`, and apps read them by the secrets API.
 //!
-//! Three kinds are supported: `secretstores.local.env`, the node's environment variables; `secretstores.local.file`, a
-//! JSON file that is read together with the resources; and in a pod `secretstores.kubernetes`. For all others,
-//! `--secrets-from` names a stand-in. Without it they are reported and ignored.
+//! Three kinds are supported: `secretstores.local.env`, the node's environment variables;
+//! `secretstores.local.file`, a JSON file that is read together with the resources; and in a pod
+//! `secretstores.kubernetes`. For all others, `--secrets-from` names a stand-in. Without it they
+//! are reported and ignored.
 //!
-//! A resource names its store in `auth.secretStore`. The default is the built-in store `kubernetes`, which exists in
-//! a sidecar of Kubernetes, and with a stand-in.
+//! A resource names its store in `auth.secretStore`. The default is the built-in store
+//! `kubernetes`, which exists in a sidecar of Kubernetes, and with a stand-in.
 //!
-//! The name of a secret in a file is its path, joined by `nestedSeparator` (`:`), as in `redis:password`. With
-//! `multiValued`, a secret is a top-level entry of the file, and the key is the path below it.
+//! The name of a secret in a file is its path, joined by `nestedSeparator` (`:`), as in
+//! `redis:password`. With `multiValued`, a secret is a top-level entry of the file, and the key is
+//! the path below it.
 //!
-//! A secret that is not found is an error, because the resource must not be used without it. The error names the
-//! reference, and never contains a secret.
+//! A secret that is not found is an error, because the resource must not be used without it. The
+//! error names the reference, and never contains a secret.
 
 mod kubernetes;
 pub(crate) mod lookup;
@@ -27,7 +29,9 @@ use serde_json::Value;
 
 use self::kubernetes::KubernetesSecrets;
 use self::lookup::{SecretLookupError, SecretTexts};
-use super::document::{ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy, may_be_read};
+use super::document::{
+    ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy, may_be_read,
+};
 use super::error::{IgnoreReason, IgnoredResource};
 use super::misspelling::resembles;
 
@@ -59,13 +63,26 @@ impl SecretStore {
         if let Self::Env { prefix: own, .. } = self
             && let Self::Env { prefix, .. } = other
         {
-            return format!("{own}{name}").strip_prefix(prefix.as_str()).map(str::to_owned).into_iter().collect();
+            return format!("{own}{name}")
+                .strip_prefix(prefix.as_str())
+                .map(str::to_owned)
+                .into_iter()
+                .collect();
         }
-        let Self::File(own) = self else { return Vec::new() };
-        let Self::File(secrets) = other else { return Vec::new() };
+        let Self::File(own) = self else {
+            return Vec::new();
+        };
+        let Self::File(secrets) = other else {
+            return Vec::new();
+        };
         // One file may have several paths, so the values decide.
-        let is_shared = |text: &String| own.get(name).is_some_and(|texts| texts.values().any(|one| one == text));
-        let shared = secrets.iter().filter(|(there, texts)| there.starts_with(name) && texts.values().any(is_shared));
+        let is_shared = |text: &String| {
+            own.get(name)
+                .is_some_and(|texts| texts.values().any(|one| one == text))
+        };
+        let shared = secrets
+            .iter()
+            .filter(|(there, texts)| there.starts_with(name) && texts.values().any(is_shared));
         shared.map(|(there, _)| there.clone()).collect()
     }
 }
@@ -112,32 +129,59 @@ struct SecretScope {
 impl SecretRules {
     /// Rules that deny all secrets of all stores.
     pub fn closed() -> Self {
-        Self { scopes: Vec::new(), denies_all: true }
+        Self {
+            scopes: Vec::new(),
+            denies_all: true,
+        }
     }
 
-    /// The first mistake in the rules. Because of it, the app could read a secret that its user wants to deny.
+    /// The first mistake in the rules. Because of it, the app could read a secret that its user
+    /// wants to deny.
     pub(super) fn fault(&self) -> Option<String> {
         let mut stores = BTreeSet::new();
-        self.scopes.iter().find_map(|SecretScope { store_name, default_access, .. }| {
-            if store_name.trim().is_empty() {
-                return Some("a scope has no storeName".to_owned());
-            }
-            if !stores.insert(store_name) {
-                return Some(format!("the store {store_name:?} has two scopes"));
-            }
-            let is_known = ["", "allow", "deny"].iter().any(|known| default_access.eq_ignore_ascii_case(known));
-            (!is_known).then(|| format!("defaultAccess {default_access:?} is neither allow nor deny"))
-        })
+        self.scopes.iter().find_map(
+            |SecretScope {
+                 store_name,
+                 default_access,
+                 ..
+             }| {
+                if store_name.trim().is_empty() {
+                    return Some("a scope has no storeName".to_owned());
+                }
+                if !stores.insert(store_name) {
+                    return Some(format!("the store {store_name:?} has two scopes"));
+                }
+                let is_known = ["", "allow", "deny"]
+                    .iter()
+                    .any(|known| default_access.eq_ignore_ascii_case(known));
+                (!is_known)
+                    .then(|| format!("defaultAccess {default_access:?} is neither allow nor deny"))
+            },
+        )
     }
 
-    /// Warnings about scopes of stores that are not `defined`. Several apps may share one Configuration, so this is an
-    /// error only if one of the `usable` stores has a similar name and no scope.
-    pub(super) fn check_names(&self, defined: &BTreeSet<String>, usable: &SecretStores) -> Result<Vec<String>, String> {
+    /// Warnings about scopes of stores that are not `defined`. Several apps may share one
+    /// Configuration, so this is an error only if one of the `usable` stores has a similar name and
+    /// no scope.
+    pub(super) fn check_names(
+        &self,
+        defined: &BTreeSet<String>,
+        usable: &SecretStores,
+    ) -> Result<Vec<String>, String> {
         let exists = |store: &str| defined.contains(store) || usable.stores.contains_key(store);
-        let unknown = self.scopes.iter().map(|scope| &scope.store_name).filter(|name| !exists(name));
+        let unknown = self
+            .scopes
+            .iter()
+            .map(|scope| &scope.store_name)
+            .filter(|name| !exists(name));
         let check = |name: &String| {
-            let text = format!("spec.secrets: a scope names the store {name:?}, which no resource defines");
-            match usable.names().find(|(store, _)| !self.has_scope(store) && resembles(name, store)) {
+            let text = format!(
+                "spec.secrets: a scope names the store {name:?}, which no resource defines"
+            );
+            match usable
+                .names()
+                .find(|(store, _)| !self.has_scope(store) && resembles(name, store))
+            {
                 Some((store, _)) => Err(format!("{text}; the store {store:?} would have no scope")),
                 None => Ok(text),
             }
@@ -149,24 +193,32 @@ impl SecretRules {
         self.scopes.iter().any(|scope| scope.store_name == store)
     }
 
-    /// A list of allowed secrets excludes all others. Without such a list, the denied secrets are excluded, and the
-    /// others have the default access, which is `allow` if the file does not set it to `deny`.
+    /// A list of allowed secrets excludes all others. Without such a list, the denied secrets are
+    /// excluded, and the others have the default access, which is `allow` if the file does not set
+    /// it to `deny`.
     pub fn allow(&self, store: &str, name: &str) -> bool {
         if self.denies_all {
             return false;
         }
-        let Some(scope) = self.scopes.iter().find(|scope| scope.store_name == store) else { return true };
+        let Some(scope) = self.scopes.iter().find(|scope| scope.store_name == store) else {
+            return true;
+        };
         let lists = |names: &[String]| names.iter().any(|listed| listed == name);
         match scope.allowed_secrets.is_empty() {
             false => lists(&scope.allowed_secrets),
-            true => !lists(&scope.denied_secrets) && !scope.default_access.eq_ignore_ascii_case("deny"),
+            true => {
+                !lists(&scope.denied_secrets) && !scope.default_access.eq_ignore_ascii_case("deny")
+            }
         }
     }
 }
 
 /// Whether the document is a secret store of any kind.
 pub(super) fn is_store(document: &ResourceDocument) -> bool {
-    document.kind == "Component" && document.spec_type().is_some_and(|kind| kind.starts_with("secretstores."))
+    document.kind == "Component"
+        && document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with("secretstores."))
 }
 
 /// Whether the node has a store of this type itself.
@@ -187,20 +239,29 @@ impl SecretStores {
         let kind = document.spec_type().unwrap_or_default().to_owned();
         let store = if is_supported(&kind, reader.secrets) {
             let before = before.and_then(|before| before.of_kubernetes(&name));
-            document.spec().and_then(|spec: ComponentSpec| self.open(&spec, reader, read, before))
+            document
+                .spec()
+                .and_then(|spec: ComponentSpec| self.open(&spec, reader, read, before))
         } else if let Some(stand_in) = &reader.secrets.stand_in {
             self.open_stand_in(&name, stand_in, read)
         } else {
-            let place = if kind == KUBERNETES { " outside a pod" } else { "" };
-            let why = format!("secret stores of type {kind} are not supported{place}; {STAND_IN_HINT}");
+            let place = if kind == KUBERNETES {
+                " outside a pod"
+            } else {
+                ""
+            };
+            let why =
+                format!("secret stores of type {kind} are not supported{place}; {STAND_IN_HINT}");
             self.unsupported.insert(name.clone());
-            return self.insert(name, Err(why)).map_err(IgnoreReason::Unsupported);
+            return self
+                .insert(name, Err(why))
+                .map_err(IgnoreReason::Unsupported);
         };
         self.insert(name, store).map_err(IgnoreReason::Broken)
     }
 
-    /// Adds the store [`BUILTIN`], if this node has it and no file has defined it. `is_denied`: the files close it to
-    /// this app. Returns the error of its stand-in.
+    /// Adds the store [`BUILTIN`], if this node has it and no file has defined it. `is_denied`: the
+    /// files close it to this app. Returns the error of its stand-in.
     pub(crate) fn add_builtin(
         &mut self,
         is_denied: bool,
@@ -213,17 +274,30 @@ impl SecretStores {
         }
         let config = reader.secrets;
         self.hides_builtin = is_denied || config.hides_builtin_store;
-        let store = match config.kubernetes.clone().filter(|_| config.is_kubernetes_mode) {
+        let store = match config
+            .kubernetes
+            .clone()
+            .filter(|_| config.is_kubernetes_mode)
+        {
             Some(access) => {
                 let before = before.and_then(|before| before.of_kubernetes(BUILTIN));
                 let namespace = reader.namespace.map(str::to_owned);
-                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(access, namespace, before))))
+                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(
+                    access, namespace, before,
+                ))))
             }
             None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
         };
         let why = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
-        let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else { return None };
-        Some(IgnoredResource { path, kind: "Component".to_owned(), name: BUILTIN.to_owned(), why })
+        let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else {
+            return None;
+        };
+        Some(IgnoredResource {
+            path,
+            kind: "Component".to_owned(),
+            name: BUILTIN.to_owned(),
+            why,
+        })
     }
 
     /// Keeps the store or its error, and returns the error.
@@ -242,20 +316,34 @@ impl SecretStores {
     ) -> Result<SecretStore, String> {
         let setting = |name: &str| spec.setting(name, reader.env);
         match (spec.kind.as_str(), &reader.secrets.kubernetes) {
-            (ENV, _) => Ok(SecretStore::Env { prefix: setting("prefix")?.unwrap_or_default(), is_strict: false }),
+            (ENV, _) => Ok(SecretStore::Env {
+                prefix: setting("prefix")?.unwrap_or_default(),
+                is_strict: false,
+            }),
             (FILE, _) => {
                 let path = setting("secretsFile")?.ok_or("secretsFile is missing")?;
                 self.files.insert(PathBuf::from(&path));
-                let separator = setting("nestedSeparator")?.unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned());
+                let separator =
+                    setting("nestedSeparator")?.unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned());
                 let multi_valued = setting("multiValued")?.is_some_and(|text| is_truthy(&text));
                 file(Path::new(&path), &separator, multi_valued, read).map(SecretStore::File)
             }
             (KUBERNETES, Some(access)) => {
                 if setting("kubeconfigPath")?.is_some_and(|path| !path.is_empty()) {
-                    return Err("kubeconfigPath is not supported: the store has the rights of its pod".to_owned());
+                    return Err(
+                        "kubeconfigPath is not supported: the store has the rights of its pod"
+                            .to_owned(),
+                    );
                 }
-                let namespace = reader.namespace.map(str::to_owned).or(setting("defaultNamespace")?);
-                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(access.clone(), namespace, before))))
+                let namespace = reader
+                    .namespace
+                    .map(str::to_owned)
+                    .or(setting("defaultNamespace")?);
+                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(
+                    access.clone(),
+                    namespace,
+                    before,
+                ))))
             }
             (kind, _) => Err(format!("secret stores of type {kind} are not supported")),
         }
@@ -269,43 +357,64 @@ impl SecretStores {
     ) -> Result<SecretStore, String> {
         self.stood_in.insert(name.to_owned());
         match stand_in {
-            SecretsStandIn::Env { prefix } => Ok(SecretStore::Env { prefix: prefix.clone(), is_strict: true }),
+            SecretsStandIn::Env { prefix } => Ok(SecretStore::Env {
+                prefix: prefix.clone(),
+                is_strict: true,
+            }),
             SecretsStandIn::File(path) => {
                 self.files.insert(path.clone());
                 let secrets = file(path, DEFAULT_SEPARATOR, true, read);
-                secrets.map(SecretStore::File).map_err(|why| format!("--secrets-from: {why}"))
+                secrets
+                    .map(SecretStore::File)
+                    .map_err(|why| format!("--secrets-from: {why}"))
             }
         }
     }
 
     fn of_kubernetes(&self, store: &str) -> Option<&KubernetesSecrets> {
-        let Ok(SecretStore::Kubernetes(secrets)) = self.stores.get(store)? else { return None };
+        let Ok(SecretStore::Kubernetes(secrets)) = self.stores.get(store)? else {
+            return None;
+        };
         Some(secrets.as_ref())
     }
 
-    /// After this time the resources must be read again, because they refer to secrets that are in no file.
+    /// After this time the resources must be read again, because they refer to secrets that are in
+    /// no file.
     pub(super) fn refresh_interval(&self) -> Option<Duration> {
-        self.stores.keys().filter_map(|store| self.of_kubernetes(store)?.refresh_interval()).min()
+        self.stores
+            .keys()
+            .filter_map(|store| self.of_kubernetes(store)?.refresh_interval())
+            .min()
     }
 
-    /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of them without a scope
-    /// obeys the scopes of all the others. Nor does it give what a local store denies.
+    /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of
+    /// them without a scope obeys the scopes of all the others. Nor does it give what a local store
+    /// denies.
     pub fn allow(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
         if self.stood_in.contains(store) && !rules.has_scope(store) {
             let own = self.stores.get(store).and_then(|own| own.as_ref().ok());
-            let is_denied_locally =
-                self.stores.iter().filter(|(other, _)| !self.stood_in.contains(*other)).any(|(other, opened)| {
-                    let mut names = own.into_iter().zip(opened).flat_map(|(own, opened)| own.names_in(opened, name));
+            let is_denied_locally = self
+                .stores
+                .iter()
+                .filter(|(other, _)| !self.stood_in.contains(*other))
+                .any(|(other, opened)| {
+                    let mut names = own
+                        .into_iter()
+                        .zip(opened)
+                        .flat_map(|(own, opened)| own.names_in(opened, name));
                     names.any(|there| !rules.allow(other, &there))
                 });
-            return !is_denied_locally && self.stood_in.iter().all(|other| rules.allow(other, name));
+            return !is_denied_locally
+                && self.stood_in.iter().all(|other| rules.allow(other, name));
         }
         rules.allow(store, name)
     }
 
-    /// Adds the name of the flag to the message about a missing store, if a stand-in would provide that store.
+    /// Adds the name of the flag to the message about a missing store, if a stand-in would provide
+    /// that store.
     pub fn with_hint(&self, store: &str, message: &str) -> String {
-        let lacks_builtin = store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
+        let lacks_builtin =
+            store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
         if lacks_builtin || self.unsupported.contains(store) {
             format!("{message}; {STAND_IN_HINT}")
         } else {
@@ -319,16 +428,18 @@ impl SecretStores {
 
     /// The names and types of the stores that the app can use. A stand-in shows its own type.
     pub fn names(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        self.stores.keys().filter_map(|name| match self.usable(name) {
-            Ok(SecretStore::Env { .. }) => Some((name.as_str(), ENV)),
-            Ok(SecretStore::File(_)) => Some((name.as_str(), FILE)),
-            Ok(SecretStore::Kubernetes(_)) => Some((name.as_str(), KUBERNETES)),
-            Err(_) => None,
-        })
+        self.stores
+            .keys()
+            .filter_map(|name| match self.usable(name) {
+                Ok(SecretStore::Env { .. }) => Some((name.as_str(), ENV)),
+                Ok(SecretStore::File(_)) => Some((name.as_str(), FILE)),
+                Ok(SecretStore::Kubernetes(_)) => Some((name.as_str(), KUBERNETES)),
+                Err(_) => None,
+            })
     }
 
-    /// A secret for an app. As in Dapr, a variable that is not set has an empty text in `local.env`.
-    /// `namespace`: that metadata of the request, for Kubernetes.
+    /// A secret for an app. As in Dapr, a variable that is not set has an empty text in
+    /// `local.env`. `namespace`: that metadata of the request, for Kubernetes.
     ///
     /// # Errors
     ///
@@ -344,15 +455,23 @@ impl SecretStores {
             SecretStore::Kubernetes(secrets) => secrets.get(name, namespace).await,
             SecretStore::Env { prefix, is_strict } => {
                 let variable = format!("{prefix}{name}");
-                let text = if may_be_read(&variable) { env(&variable) } else { None };
+                let text = if may_be_read(&variable) {
+                    env(&variable)
+                } else {
+                    None
+                };
                 if *is_strict && text.is_none() {
                     return Err(SecretLookupError::NotFound(name.to_owned()));
                 }
-                Ok(SecretTexts::from([(name.to_owned(), text.unwrap_or_default())]))
+                Ok(SecretTexts::from([(
+                    name.to_owned(),
+                    text.unwrap_or_default(),
+                )]))
             }
-            SecretStore::File(secrets) => {
-                secrets.get(name).cloned().ok_or_else(|| SecretLookupError::NotFound(name.to_owned()))
-            }
+            SecretStore::File(secrets) => secrets
+                .get(name)
+                .cloned()
+                .ok_or_else(|| SecretLookupError::NotFound(name.to_owned())),
         }
     }
 
@@ -371,7 +490,10 @@ impl SecretStores {
             SecretStore::Kubernetes(secrets) => secrets.all(namespace).await,
             SecretStore::Env { prefix, .. } => {
                 let secret = |(variable, text): (String, String)| {
-                    let name = variable.strip_prefix(prefix).filter(|_| may_be_read(&variable))?.to_owned();
+                    let name = variable
+                        .strip_prefix(prefix)
+                        .filter(|_| may_be_read(&variable))?
+                        .to_owned();
                     Some((name.clone(), SecretTexts::from([(name, text)])))
                 };
                 Ok(variables.into_iter().filter_map(secret).collect())
@@ -384,8 +506,13 @@ impl SecretStores {
         if self.hides_builtin && store == BUILTIN {
             return Err(SecretLookupError::UnknownStore);
         }
-        let store = self.stores.get(store).ok_or(SecretLookupError::UnknownStore)?;
-        store.as_ref().map_err(|why| SecretLookupError::UnusableStore(why.clone()))
+        let store = self
+            .stores
+            .get(store)
+            .ok_or(SecretLookupError::UnknownStore)?;
+        store
+            .as_ref()
+            .map_err(|why| SecretLookupError::UnusableStore(why.clone()))
     }
 
     /// As [`Self::find`], for a resource that is ignored without the secret.
@@ -397,32 +524,62 @@ impl SecretStores {
     ) -> Result<String, IgnoreReason> {
         self.find(store, reference, env).map_err(|why| {
             let store = store.unwrap_or(BUILTIN);
-            let public = format!("the secret {:?} cannot be read from the store {store:?}", reference.name);
-            IgnoreReason::NoSecret { why, public: self.with_hint(store, &public) }
+            let public = format!(
+                "the secret {:?} cannot be read from the store {store:?}",
+                reference.name
+            );
+            IgnoreReason::NoSecret {
+                why,
+                public: self.with_hint(store, &public),
+            }
         })
     }
 
     /// The value of a secret for another resource. It is never empty.
-    pub(crate) fn find(&self, store: Option<&str>, reference: &SecretKeyRef, env: EnvVars) -> Result<String, String> {
+    pub(crate) fn find(
+        &self,
+        store: Option<&str>,
+        reference: &SecretKeyRef,
+        env: EnvVars,
+    ) -> Result<String, String> {
         let (name, key) = (&reference.name, reference.key());
         let store = store.or(self.stores.contains_key(BUILTIN).then_some(BUILTIN));
         let store = store.ok_or_else(|| {
-            self.with_hint(BUILTIN, &format!("secret {name:?}: the resource names no auth.secretStore"))
+            self.with_hint(
+                BUILTIN,
+                &format!("secret {name:?}: the resource names no auth.secretStore"),
+            )
         })?;
         let text = match self.stores.get(store) {
-            Some(Ok(SecretStore::Env { prefix, .. })) if key == name => Some(format!("{prefix}{name}"))
-                .filter(|variable| may_be_read(variable))
-                .and_then(|variable| env(&variable)),
-            Some(Ok(SecretStore::Env { .. })) => None,
-            Some(Ok(SecretStore::File(secrets))) => secrets.get(name).and_then(|texts| texts.get(key)).cloned(),
-            Some(Ok(SecretStore::Kubernetes(secrets))) => {
-                secrets.resolve(name).map_err(|why| format!("secret {name:?}: {why}"))?.remove(key)
+            Some(Ok(SecretStore::Env { prefix, .. })) if key == name => {
+                Some(format!("{prefix}{name}"))
+                    .filter(|variable| may_be_read(variable))
+                    .and_then(|variable| env(&variable))
             }
-            Some(Err(why)) => return Err(format!("secret {name:?}: store {store:?} cannot be used: {why}")),
-            None => return Err(self.with_hint(store, &format!("secret {name:?}: there is no secret store {store:?}"))),
+            Some(Ok(SecretStore::Env { .. })) => None,
+            Some(Ok(SecretStore::File(secrets))) => {
+                secrets.get(name).and_then(|texts| texts.get(key)).cloned()
+            }
+            Some(Ok(SecretStore::Kubernetes(secrets))) => secrets
+                .resolve(name)
+                .map_err(|why| format!("secret {name:?}: {why}"))?
+                .remove(key),
+            Some(Err(why)) => {
+                return Err(format!(
+                    "secret {name:?}: store {store:?} cannot be used: {why}"
+                ));
+            }
+            None => {
+                return Err(self.with_hint(
+                    store,
+                    &format!("secret {name:?}: there is no secret store {store:?}"),
+                ));
+            }
         };
         let text = text.filter(|text| !text.is_empty());
-        text.ok_or_else(|| format!("secret {name:?}: store {store:?} has no text under the key {key:?}"))
+        text.ok_or_else(|| {
+            format!("secret {name:?}: store {store:?} has no text under the key {key:?}")
+        })
     }
 }
 
@@ -434,19 +591,31 @@ fn file(
 ) -> Result<BTreeMap<String, SecretTexts>, String> {
     let text = read(path).map_err(|why| format!("read {}: {why}", path.display()))?;
     // The parser's error about a wrong type would quote the value.
-    let root: Value = serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-    let Value::Object(root) = root else { return Err(format!("{}: expected a JSON object", path.display())) };
+    let root: Value =
+        serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+    let Value::Object(root) = root else {
+        return Err(format!("{}: expected a JSON object", path.display()));
+    };
     let mut secrets = BTreeMap::<String, SecretTexts>::new();
     for (name, value) in &root {
         let mut texts = SecretTexts::new();
-        // In an entry with several values, the path of each begins below the entry. A single value has the name of the
-        // entry.
+        // In an entry with several values, the path of each begins below the entry. A single value
+        // has the name of the entry.
         let is_nested = value.is_object() || value.is_array();
-        flatten(if multi_valued && is_nested { "" } else { name }, value, separator, &mut texts);
+        flatten(
+            if multi_valued && is_nested { "" } else { name },
+            value,
+            separator,
+            &mut texts,
+        );
         if multi_valued {
             secrets.insert(name.clone(), texts);
         } else {
-            secrets.extend(texts.into_iter().map(|(name, text)| (name.clone(), SecretTexts::from([(name, text)]))));
+            secrets.extend(
+                texts
+                    .into_iter()
+                    .map(|(name, text)| (name.clone(), SecretTexts::from([(name, text)]))),
+            );
         }
     }
     Ok(secrets)
@@ -454,7 +623,13 @@ fn file(
 
 /// Collects all values below `value`, by their path.
 fn flatten(at: &str, value: &Value, separator: &str, texts: &mut SecretTexts) {
-    let below = |name: &str| if at.is_empty() { name.to_owned() } else { format!("{at}{separator}{name}") };
+    let below = |name: &str| {
+        if at.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{at}{separator}{name}")
+        }
+    };
     match value {
         Value::Null => {}
         Value::Bool(flag) => drop(texts.insert(at.to_owned(), flag.to_string())),

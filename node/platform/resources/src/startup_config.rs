@@ -1,5 +1,5 @@
-//! The settings in Configuration files that the node needs before it reads its resources. Later files replace earlier
-//! ones.
+//! The settings in Configuration files that the node needs before it reads its resources. Later
+//! files replace earlier ones.
 
 use std::path::PathBuf;
 
@@ -35,17 +35,24 @@ struct StartupSpec {
 ///
 /// A file cannot be read, or is not a Configuration.
 pub fn wants_mtls(configurations: &[PathBuf], env: EnvVars) -> Result<bool, Error> {
-    let last = read::<StartupSpec>(configurations, env)?.into_iter().filter_map(|spec| spec.mtls).next_back();
+    let last = read::<StartupSpec>(configurations, env)?
+        .into_iter()
+        .filter_map(|spec| spec.mtls)
+        .next_back();
     Ok(last.as_ref().is_some_and(is_enabled))
 }
 
 /// Whether `spec.mtls` or a feature says yes, in any spelling.
 pub(super) fn is_enabled(part: &Value) -> bool {
     let is_yes = |value: &Value| {
-        value.as_bool() == Some(true) || value.as_u64() == Some(1) || value.as_str().is_some_and(document::is_truthy)
+        value.as_bool() == Some(true)
+            || value.as_u64() == Some(1)
+            || value.as_str().is_some_and(document::is_truthy)
     };
     let mut fields = part.as_mapping().into_iter().flatten();
-    is_yes(part) || fields.any(|(name, value)| resembles(name.as_str().unwrap_or(""), "enabled") && is_yes(value))
+    is_yes(part)
+        || fields
+            .any(|(name, value)| resembles(name.as_str().unwrap_or(""), "enabled") && is_yes(value))
 }
 
 /// `spec.accessControl.trustDomain`: the trust domain in the app's certificate.
@@ -65,7 +72,8 @@ pub fn trust_domain(configurations: &[PathBuf], env: EnvVars) -> Result<Option<S
 
 /// Whether a file has `spec.accessControl`. A file that cannot be read has none.
 pub fn has_access_list(configurations: &[PathBuf], env: EnvVars) -> bool {
-    read::<StartupSpec>(configurations, env).is_ok_and(|specs| specs.iter().any(|spec| spec.access_control.is_some()))
+    read::<StartupSpec>(configurations, env)
+        .is_ok_and(|specs| specs.iter().any(|spec| spec.access_control.is_some()))
 }
 
 /// The trust domain in `spec.accessControl`, also if another part of it is broken.
@@ -92,32 +100,50 @@ pub enum TracingSpecError {
 /// A file cannot be read, or is not a Configuration, or the settings have the wrong form.
 pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, TracingSpecError> {
     let specs = read::<StartupSpec>(configurations, env)?;
-    let last = specs.into_iter().filter_map(|spec| spec.tracing).next_back();
-    last.map_or(Ok(TracingSpec::default()), serde_yaml_ng::from_value).map_err(TracingSpecError::Form)
+    let last = specs
+        .into_iter()
+        .filter_map(|spec| spec.tracing)
+        .next_back();
+    last.map_or(Ok(TracingSpec::default()), serde_yaml_ng::from_value)
+        .map_err(TracingSpecError::Form)
 }
 
-/// `spec.metrics`: each setting of the last file that has it. Those that cannot be read are ignored; see
-/// [`Configuration::take`](super::Configuration::take).
+/// `spec.metrics`: each setting of the last file that has it. Those that cannot be read are
+/// ignored; see [`Configuration::take`](super::Configuration::take).
 ///
 /// # Errors
 ///
 /// A file cannot be read, or is not a Configuration.
 pub fn metrics(configurations: &[PathBuf], env: EnvVars) -> Result<MetricsSpec, Error> {
     let specs = read::<StartupSpec>(configurations, env)?;
-    let specs = specs.into_iter().filter_map(|spec| spec.metrics.or(spec.metric));
-    let specs = specs.map(|spec| serde_yaml_ng::from_value::<MetricsSpec>(spec).unwrap_or_default());
+    let specs = specs
+        .into_iter()
+        .filter_map(|spec| spec.metrics.or(spec.metric));
+    let specs =
+        specs.map(|spec| serde_yaml_ng::from_value::<MetricsSpec>(spec).unwrap_or_default());
     Ok(specs.fold(MetricsSpec::default(), |earlier, spec| spec.or(earlier)))
 }
 
 /// The specs of all files, in order.
-fn read<T: serde::de::DeserializeOwned>(configurations: &[PathBuf], env: EnvVars) -> Result<Vec<T>, Error> {
+fn read<T: serde::de::DeserializeOwned>(
+    configurations: &[PathBuf],
+    env: EnvVars,
+) -> Result<Vec<T>, Error> {
     let mut specs = Vec::new();
     for path in configurations {
-        let text = read_text(path).map_err(|why| Error::Configuration { path: path.clone(), why: why.to_string() })?;
+        let text = read_text(path).map_err(|why| Error::Configuration {
+            path: path.clone(),
+            why: why.to_string(),
+        })?;
         let text = document::expand(&text, env);
         for document in document::split(&text) {
-            let broken = |why| Error::Configuration { path: path.clone(), why };
-            if let Some(document) = ResourceDocument::parse_configuration(document).map_err(broken)? {
+            let broken = |why| Error::Configuration {
+                path: path.clone(),
+                why,
+            };
+            if let Some(document) =
+                ResourceDocument::parse_configuration(document).map_err(broken)?
+            {
                 specs.push(document.spec().map_err(broken)?);
             }
         }
@@ -132,7 +158,11 @@ mod tests {
     /// Writes a Configuration with this spec.
     fn configuration(dir: &tempfile::TempDir, name: &str, spec: &str) -> PathBuf {
         let path = dir.path().join(name);
-        std::fs::write(&path, format!("kind: Configuration\nmetadata:\n  name: c\nspec:\n{spec}")).unwrap();
+        std::fs::write(
+            &path,
+            format!("kind: Configuration\nmetadata:\n  name: c\nspec:\n{spec}"),
+        )
+        .unwrap();
         path
     }
 
@@ -144,15 +174,21 @@ mod tests {
         let old = file("old", "  metric:\n    enabled: false\n    rules: []\n");
         let silent = file("silent", "  metrics:\n    recordErrorCodes: true\n");
         let on = file("on", "  metrics:\n    enabled: true\n");
-        for (files, expected) in
-            [(vec![], true), (vec![&off], false), (vec![&old, &silent], false), (vec![&off, &on], true)]
-        {
+        for (files, expected) in [
+            (vec![], true),
+            (vec![&off], false),
+            (vec![&old, &silent], false),
+            (vec![&off, &on], true),
+        ] {
             let files: Vec<_> = files.into_iter().cloned().collect();
             let spec = metrics(&files, |_| None).unwrap();
             assert_eq!(spec.enabled.unwrap_or(true), expected, "{files:?}");
         }
         let broken = file("broken", "  metrics:\n    enabled: [1]\n");
-        assert_eq!(metrics(&[broken], |_| None).unwrap(), MetricsSpec::default());
+        assert_eq!(
+            metrics(&[broken], |_| None).unwrap(),
+            MetricsSpec::default()
+        );
     }
 
     #[test]
@@ -169,8 +205,14 @@ mod tests {
         assert_eq!(domain(&[]), None);
         assert_eq!(domain(&[&named, &silent]).as_deref(), Some("domain"));
         assert_eq!(domain(&[&named, &other]), None);
-        let broken = [file("d", "  accessControl: 7\n"), file("e", "  accessControl: {trustDomain: x, policies: 7}\n")];
-        assert_eq!(broken.each_ref().map(|file| domain(&[file])), [None, Some("x".to_owned())]);
+        let broken = [
+            file("d", "  accessControl: 7\n"),
+            file("e", "  accessControl: {trustDomain: x, policies: 7}\n"),
+        ];
+        assert_eq!(
+            broken.each_ref().map(|file| domain(&[file])),
+            [None, Some("x".to_owned())]
+        );
         assert!(trust_domain(&[dir.path().join("none")], |_| None).is_err());
     }
 }

@@ -1,11 +1,12 @@
 //! State stores. Each one is a name under which apps use the built-in store.
 //!
-//! A Component of any type `state.*` defines a state store. Its key prefix, its mark for actors and its encryption keys
-//! are used. All other settings, such as the address of a database, have no effect, and the log names them.
+//! A Component of any type `state.*` defines a state store. Its key prefix, its mark for actors and
+//! its encryption keys are used. All other settings, such as the address of a database, have no
+//! effect, and the log names them.
 //!
-//! If no file defines a state store, there is one with the name `statestore`, as after `dapr init`. A state store that
-//! is only for other apps also counts as defined, so this app then has none. But if the user has not named the files,
-//! there is always a store with that name.
+//! If no file defines a state store, there is one with the name `statestore`, as after `dapr init`.
+//! A state store that is only for other apps also counts as defined, so this app then has none. But
+//! if the user has not named the files, there is always a store with that name.
 //!
 //! Source: Dapr's page "How-To: Share state between applications", for `keyPrefix`.
 
@@ -38,7 +39,8 @@ const MAX_NAME: usize = 256;
 /// Separates the prefix from the key, where both are shown.
 const SEPARATOR: &str = "||";
 
-/// A Component that is a name for the built-in store: one for state, for locks or for configuration.
+/// A Component that is a name for the built-in store: one for state, for locks or for
+/// configuration.
 #[derive(Debug, Clone)]
 pub struct StateComponent {
     /// `metadata.name`, which requests have in their path. At most 256 bytes.
@@ -75,27 +77,33 @@ pub enum StateOutbox {
         /// `outboxPublishTopic`.
         topic: String,
     },
-    /// The user wants an outbox, but a setting is missing, misspelled or in a secret. The app relies on the events, so
-    /// transactions are refused.
+    /// The user wants an outbox, but a setting is missing, misspelled or in a secret. The app
+    /// relies on the events, so transactions are refused.
     Incomplete,
 }
 
 /// Whether the document is a state store of any type.
 pub(super) fn is_store(document: &ResourceDocument) -> bool {
-    document.kind == "Component" && document.spec_type().is_some_and(|kind| kind.starts_with(TYPE))
+    document.kind == "Component"
+        && document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with(TYPE))
 }
 
-/// Whether the user has meant the document as a state store, even if its kind or its type is misspelled.
+/// Whether the user has meant the document as a state store, even if its kind or its type is
+/// misspelled.
 pub(super) fn is_meant_as_store(document: &ResourceDocument) -> bool {
     let kind = document.spec_type();
     kind.is_some_and(|kind| kind.starts_with(TYPE))
-        || ((kind.is_some() || document.kind == "Component") && mentions(&document.whole, encryption::PRIMARY))
+        || ((kind.is_some() || document.kind == "Component")
+            && mentions(&document.whole, encryption::PRIMARY))
 }
 
 /// Whether a text, which may not be valid YAML, looks like a state store.
 pub(super) fn may_be_in(text: &str) -> bool {
     let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
-    text.to_ascii_lowercase().contains(TYPE) || words.any(|word| resembles(word, encryption::PRIMARY))
+    text.to_ascii_lowercase().contains(TYPE)
+        || words.any(|word| resembles(word, encryption::PRIMARY))
 }
 
 /// Settings for the connection to a server.
@@ -142,24 +150,41 @@ impl StateComponent {
             return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL").into());
         }
         if name.starts_with(RESERVED_STORES) {
-            return Err(
-                format!("names that begin with {RESERVED_STORES} are reserved for the node's own stores").into()
-            );
+            return Err(format!(
+                "names that begin with {RESERVED_STORES} are reserved for the node's own stores"
+            )
+            .into());
         }
-        let prefix = prefix(&spec.setting(PREFIX, reader.env)?.unwrap_or_default(), &name, reader)?;
+        let prefix = prefix(
+            &spec.setting(PREFIX, reader.env)?.unwrap_or_default(),
+            &name,
+            reader,
+        )?;
         let partition_by = partition_by(&spec, reader)?;
-        let is_of_actors = spec.setting(OF_ACTORS, reader.env)?.is_some_and(|mark| is_truthy(&mark));
-        let encryption = StateEncryption::of(&spec, secret_store.as_deref(), reader.env, secrets)?.map(Arc::new);
-        let is_encryption_meant = mentions_key || spec.settings().any(|item| encryption::may_be_in(&item.name));
+        let is_of_actors = spec
+            .setting(OF_ACTORS, reader.env)?
+            .is_some_and(|mark| is_truthy(&mark));
+        let encryption =
+            StateEncryption::of(&spec, secret_store.as_deref(), reader.env, secrets)?.map(Arc::new);
+        let is_encryption_meant = mentions_key
+            || spec
+                .settings()
+                .any(|item| encryption::may_be_in(&item.name));
         if encryption.is_none() && is_encryption_meant {
-            return Err(format!("values would not be encrypted: write {} in spec.metadata", encryption::PRIMARY).into());
+            return Err(format!(
+                "values would not be encrypted: write {} in spec.metadata",
+                encryption::PRIMARY
+            )
+            .into());
         }
         let names_broker = |value: &ResourceValue| match value.text(reader.env) {
             Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
             // A secret has the name.
             Err(_) => true,
         };
-        let has_outbox = spec.settings().any(|item| resembles(&item.name, OUTBOX) && names_broker(&item.value));
+        let has_outbox = spec
+            .settings()
+            .any(|item| resembles(&item.name, OUTBOX) && names_broker(&item.value));
         let plain = |name: &str| {
             let text = spec.setting(name, reader.env).ok().flatten()?;
             Some(text.trim().to_owned()).filter(|text| !text.is_empty())
@@ -168,16 +193,34 @@ impl StateComponent {
             (Some(pubsub), Some(topic)) => Some(StateOutbox::Topic { pubsub, topic }),
             (Some(_) | None, _) => has_outbox.then_some(StateOutbox::Incomplete),
         };
-        let time_to_live = spec.setting(TIME_TO_LIVE, reader.env)?.filter(|ttl| !ttl.trim().is_empty());
-        let time_to_live = time_to_live.map(|ttl| ttl.trim().parse::<i64>()).transpose();
-        let time_to_live = time_to_live.map_err(|_| format!("{TIME_TO_LIVE} is no whole number"))?;
-        let time_to_live = time_to_live.and_then(|ttl| u32::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
-        let mut known = vec![PREFIX, PARTITION_BY, OF_ACTORS, TIME_TO_LIVE, encryption::PRIMARY, encryption::SECONDARY];
+        let time_to_live = spec
+            .setting(TIME_TO_LIVE, reader.env)?
+            .filter(|ttl| !ttl.trim().is_empty());
+        let time_to_live = time_to_live
+            .map(|ttl| ttl.trim().parse::<i64>())
+            .transpose();
+        let time_to_live =
+            time_to_live.map_err(|_| format!("{TIME_TO_LIVE} is no whole number"))?;
+        let time_to_live = time_to_live
+            .and_then(|ttl| u32::try_from(ttl).ok())
+            .filter(|ttl| *ttl > 0);
+        let mut known = vec![
+            PREFIX,
+            PARTITION_BY,
+            OF_ACTORS,
+            TIME_TO_LIVE,
+            encryption::PRIMARY,
+            encryption::SECONDARY,
+        ];
         if outbox.is_some() {
             known.extend([OUTBOX, OUTBOX_TOPIC].into_iter().chain(OF_OUTBOX_CARRIER));
         }
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let ignored = spec.settings().map(|item| item.name.clone()).filter(|name| !is_known(name)).collect();
+        let ignored = spec
+            .settings()
+            .map(|item| item.name.clone())
+            .filter(|name| !is_known(name))
+            .collect();
         let server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
         let (kind, version) = (spec.kind, spec.version);
         Ok(Self {
@@ -202,14 +245,23 @@ impl StateComponent {
 
     /// Logs that this is the built-in store, and which settings have no effect.
     pub(super) fn tell(&self) {
-        let Self { name, kind, ignored, .. } = self;
+        let Self {
+            name,
+            kind,
+            ignored,
+            ..
+        } = self;
         let (use_of, items) = match kind.split('.').next() {
             Some("configuration") => ("configuration", ". Apps write its items over the state API"),
             Some("lock") => ("lock", ""),
             Some(_) | None => ("state", ""),
         };
         // Most files have these, and users know that the built-in store connects to no server.
-        let is_of_server = |name: &&String| CONNECTION.iter().any(|known| known.eq_ignore_ascii_case(name));
+        let is_of_server = |name: &&String| {
+            CONNECTION
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
+        };
         let is_expected = ignored.iter().all(|name| is_of_server(&name));
         let ignored = match ignored.as_slice() {
             [] => String::new(),
@@ -222,27 +274,52 @@ impl StateComponent {
             tracing::warn!("{text}");
         }
         if self.outbox == Some(StateOutbox::Incomplete) {
-            tracing::warn!("state store {name} refuses transactions: its outbox needs {OUTBOX} and {OUTBOX_TOPIC}");
+            tracing::warn!(
+                "state store {name} refuses transactions: its outbox needs {OUTBOX} and \
+                 {OUTBOX_TOPIC}"
+            );
         } else if self.outbox.is_some() && self.encryption.is_some() {
-            tracing::warn!("state store {name} encrypts its values, but not the events of its outbox");
+            tracing::warn!(
+                "state store {name} encrypts its values, but not the events of its outbox"
+            );
         }
         if self.is_of_actors && self.encryption.is_some() {
-            tracing::warn!("state store {name} encrypts only the values of the state API, not the state of actors");
+            tracing::warn!(
+                "state store {name} encrypts only the values of the state API, not the state of \
+                 actors"
+            );
         }
     }
 }
 
 /// A mistake is an error, because the setting cannot be changed once the store has values.
-fn partition_by(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Result<PartitionBy, IgnoreReason> {
+fn partition_by(
+    spec: &ComponentSpec,
+    reader: ResourceReader<'_>,
+) -> Result<PartitionBy, IgnoreReason> {
     // Files of other stores have these.
-    let is_other =
-        |name: &str| ["partition", "partitions", "partitionKey"].iter().any(|known| known.eq_ignore_ascii_case(name));
-    let is_misspelled =
-        |name: &&str| resembles(name, PARTITION_BY) && !name.eq_ignore_ascii_case(PARTITION_BY) && !is_other(name);
-    if let Some(name) = spec.settings().map(|item| item.name.as_str()).find(is_misspelled) {
+    let is_other = |name: &str| {
+        ["partition", "partitions", "partitionKey"]
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name))
+    };
+    let is_misspelled = |name: &&str| {
+        resembles(name, PARTITION_BY) && !name.eq_ignore_ascii_case(PARTITION_BY) && !is_other(name)
+    };
+    if let Some(name) = spec
+        .settings()
+        .map(|item| item.name.as_str())
+        .find(is_misspelled)
+    {
         return Err(format!("{name} is no setting: write {PARTITION_BY}").into());
     }
-    match spec.setting(PARTITION_BY, reader.env)?.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+    match spec
+        .setting(PARTITION_BY, reader.env)?
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase()
+        .as_str()
+    {
         "" | "prefix" => Ok(PartitionBy::Prefix),
         "key" if spec.kind.starts_with(TYPE) => Ok(PartitionBy::Key),
         "key" => Err(format!("{PARTITION_BY}: key is only for state stores").into()),
@@ -254,13 +331,17 @@ fn partition_by(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Result<Part
 fn prefix(strategy: &str, store: &str, reader: ResourceReader<'_>) -> Result<String, String> {
     let app_id = reader.app_id;
     if strategy.len() > MAX_NAME || strategy.contains(SEPARATOR) || strategy.contains('\0') {
-        return Err(format!("{PREFIX} has more than {MAX_NAME} bytes, a {SEPARATOR:?} or a NUL"));
+        return Err(format!(
+            "{PREFIX} has more than {MAX_NAME} bytes, a {SEPARATOR:?} or a NUL"
+        ));
     }
-    Ok(match (strategy.to_ascii_lowercase().as_str(), reader.namespace) {
-        ("" | "appid", _) | ("namespace", None) => app_id.to_owned(),
-        ("namespace", Some(namespace)) => format!("{namespace}.{app_id}"),
-        ("name", _) => store.to_owned(),
-        ("none", _) => String::new(),
-        (_, _) => strategy.to_owned(),
-    })
+    Ok(
+        match (strategy.to_ascii_lowercase().as_str(), reader.namespace) {
+            ("" | "appid", _) | ("namespace", None) => app_id.to_owned(),
+            ("namespace", Some(namespace)) => format!("{namespace}.{app_id}"),
+            ("name", _) => store.to_owned(),
+            ("none", _) => String::new(),
+            (_, _) => strategy.to_owned(),
+        },
+    )
 }

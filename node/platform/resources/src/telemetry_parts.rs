@@ -1,7 +1,7 @@
 //! The parts of Configuration files for logs, traces and metrics.
 //!
-//! The log of API calls follows its settings, and so does the sampling rate of traces. The node reads the others only
-//! when it starts.
+//! The log of API calls follows its settings, and so does the sampling rate of traces. The node
+//! reads the others only when it starts.
 
 use std::collections::BTreeMap;
 
@@ -31,32 +31,44 @@ pub struct TelemetryParts {
 impl TelemetryParts {
     /// Adds the parts of a later file. One with an error changes nothing.
     pub(super) fn take(&mut self, parts: &BTreeMap<String, Value>) {
-        if let Some(given) = part::<LoggingSpec>(parts, "logging").and_then(|logging| logging.api_logging) {
+        if let Some(given) =
+            part::<LoggingSpec>(parts, "logging").and_then(|logging| logging.api_logging)
+        {
             self.api_logging = given;
         }
         if let Some(given) = part(parts, "tracing") {
             self.tracing = given;
         }
-        if let Some(given) = part::<MetricsSpec>(parts, "metrics").or_else(|| part(parts, "metric")) {
+        if let Some(given) = part::<MetricsSpec>(parts, "metrics").or_else(|| part(parts, "metric"))
+        {
             self.metrics = given.or(std::mem::take(&mut self.metrics));
         }
     }
 
-    /// Applies the sampling rate, if it has changed. Returns the other parts that have changed and are read only when
-    /// the node starts.
+    /// Applies the sampling rate, if it has changed. Returns the other parts that have changed and
+    /// are read only when the node starts.
     pub(super) fn follow(&self, before: &Self, env: EnvVars) -> Vec<&'static str> {
         if self.tracing != before.tracing {
             // The rate may also come from the environment. It is the same for all collectors.
             match settings::of(&self.tracing, env, "", "") {
-                Ok(collectors) => collectors.first().into_iter().for_each(|collector| export::set_rate(collector.rate)),
+                Ok(collectors) => collectors
+                    .first()
+                    .into_iter()
+                    .for_each(|collector| export::set_rate(collector.rate)),
                 Err(why) => tracing::warn!("the changed spec.tracing is not used: {why}"),
             }
         }
         let late = [
             ("spec.metrics", self.metrics != before.metrics),
-            ("spec.tracing", !self.tracing.has_same_collectors(&before.tracing)),
+            (
+                "spec.tracing",
+                !self.tracing.has_same_collectors(&before.tracing),
+            ),
         ];
-        late.into_iter().filter(|(_, has_changed)| *has_changed).map(|(part, _)| part).collect()
+        late.into_iter()
+            .filter(|(_, has_changed)| *has_changed)
+            .map(|(part, _)| part)
+            .collect()
     }
 }
 
@@ -75,16 +87,29 @@ mod tests {
             parts.take(&serde_yaml_ng::from_str(yaml).unwrap());
             parts
         };
-        let before = parts("tracing: {samplingRate: 0, zipkin: {endpointAddress: http://a}}\nmetrics: {enabled: true}");
+        let before = parts(
+            "tracing: {samplingRate: 0, zipkin: {endpointAddress: http://a}}\nmetrics: {enabled: true}",
+        );
         let late = |yaml: &str| parts(yaml).follow(&before, |_| None);
         let none: [&str; 0] = [];
         let same = "zipkin: {endpointAddress: http://a}}\nmetrics: {enabled: true}";
         assert_eq!(
-            late(&format!("tracing: {{samplingRate: 1, {same}\nlogging: {{apiLogging: {{enabled: true}}}}")),
+            late(&format!(
+                "tracing: {{samplingRate: 1, {same}\nlogging: {{apiLogging: {{enabled: true}}}}"
+            )),
             none
         );
-        assert_eq!(late(&format!("tracing: {{{same}\nmetric: {{rules: []}}")), none);
-        assert_eq!(late("tracing: {zipkin: {endpointAddress: http://b}}\nmetrics: {enabled: true}"), ["spec.tracing"]);
-        assert_eq!(late("metric: {enabled: false}"), ["spec.metrics", "spec.tracing"]);
+        assert_eq!(
+            late(&format!("tracing: {{{same}\nmetric: {{rules: []}}")),
+            none
+        );
+        assert_eq!(
+            late("tracing: {zipkin: {endpointAddress: http://b}}\nmetrics: {enabled: true}"),
+            ["spec.tracing"]
+        );
+        assert_eq!(
+            late("metric: {enabled: false}"),
+            ["spec.metrics", "spec.tracing"]
+        );
     }
 }

@@ -43,13 +43,20 @@ fn visit(value: &mut Value, on_scalar: fn(&mut Value)) {
     if let Some(items) = value.as_sequence_mut() {
         return items.iter_mut().for_each(|item| visit(item, on_scalar));
     }
-    let Some(fields) = value.as_mapping_mut() else { return on_scalar(value) };
+    let Some(fields) = value.as_mapping_mut() else {
+        return on_scalar(value);
+    };
     for (mut key, mut field) in std::mem::take(fields) {
         quote(&mut key);
         match key.as_str().unwrap_or_default() {
             // A list or a map in a setting becomes JSON, which keeps its numbers.
             "value" => on_scalar(&mut field),
-            name if TEXT_FIELDS.iter().any(|text| text.eq_ignore_ascii_case(name)) => visit(&mut field, quote),
+            name if TEXT_FIELDS
+                .iter()
+                .any(|text| text.eq_ignore_ascii_case(name)) =>
+            {
+                visit(&mut field, quote)
+            }
             _ => visit(&mut field, on_scalar),
         }
         fields.insert(key, field);
@@ -60,7 +67,11 @@ fn quote(value: &mut Value) {
     match value {
         Value::Bool(truth) => *value = Value::String(truth.to_string()),
         Value::Number(number) => *value = Value::String(number.to_string()),
-        Value::Null | Value::String(_) | Value::Sequence(_) | Value::Mapping(_) | Value::Tagged(_) => {}
+        Value::Null
+        | Value::String(_)
+        | Value::Sequence(_)
+        | Value::Mapping(_)
+        | Value::Tagged(_) => {}
     }
 }
 
@@ -71,11 +82,16 @@ mod tests {
     #[test]
     fn names_become_text_and_other_scalars_keep_their_type() {
         for quoted in [
-            "{metadata: {name: '123', namespace: '1.5'}, scopes: ['7', 'true'], auth: {secretStore: '1'}}",
-            "metadata: [{name: '1', secretKeyRef: {name: '2', key: '3'}}, {name: a, value: {name: 4}}]",
-            "{pubsubName: '1', topic: '2', routes: {rules: [{match: 'true', path: '3'}]}, bulkSubscribe: {enabled: true}}",
-            "{policies: {retries: {'3': {maxRetries: 3}}}, targets: {apps: {'7': {retry: '3', timeout: '5'}}}}",
-            "{policies: [{appId: '7'}], otel: {timeout: 5, isSecure: false, headers: [{name: a, value: '1'}]}}",
+            "{metadata: {name: '123', namespace: '1.5'}, scopes: ['7', 'true'], auth: \
+             {secretStore: '1'}}",
+            "metadata: [{name: '1', secretKeyRef: {name: '2', key: '3'}}, {name: a, value: \
+             {name: 4}}]",
+            "{pubsubName: '1', topic: '2', routes: {rules: [{match: 'true', path: '3'}]}, \
+             bulkSubscribe: {enabled: true}}",
+            "{policies: {retries: {'3': {maxRetries: 3}}}, targets: {apps: {'7': {retry: '3', \
+             timeout: '5'}}}}",
+            "{policies: [{appId: '7'}], otel: {timeout: 5, isSecure: false, headers: [{name: a, \
+             value: '1'}]}}",
         ] {
             let mut document: Value = serde_yaml_ng::from_str(&quoted.replace('\'', "")).unwrap();
             quote_names(&mut document);

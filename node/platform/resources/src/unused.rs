@@ -20,14 +20,22 @@ impl UnusedResource {
         let path = ignored.path.display();
         let reason = match &ignored.why {
             // An error may quote a password, so only the log has its text.
-            IgnoreReason::Broken(_) => format!("{path} has an error: the node's log has the details"),
-            IgnoreReason::Unsupported(public) | IgnoreReason::NoSecret { public, .. } => format!("{public} ({path})"),
+            IgnoreReason::Broken(_) => {
+                format!("{path} has an error: the node's log has the details")
+            }
+            IgnoreReason::Unsupported(public) | IgnoreReason::NoSecret { public, .. } => {
+                format!("{public} ({path})")
+            }
             IgnoreReason::BrokenPart(_)
             | IgnoreReason::Closed(_)
             | IgnoreReason::OtherKind(_)
             | IgnoreReason::UnsupportedPart(_) => return None,
         };
-        Some(Self { name: ignored.name.clone(), kind, reason })
+        Some(Self {
+            name: ignored.name.clone(),
+            kind,
+            reason,
+        })
     }
 }
 
@@ -39,11 +47,27 @@ mod tests {
     fn the_reason_of_an_unused_resource_quotes_no_error() {
         for (kind, why) in [
             ("state.redis", IgnoreReason::Broken("hunter2".into())),
-            ("bindings.http", IgnoreReason::NoSecret { why: "hunter2".into(), public: String::new() }),
+            (
+                "bindings.http",
+                IgnoreReason::NoSecret {
+                    why: "hunter2".into(),
+                    public: String::new(),
+                },
+            ),
         ] {
-            let ignored = IgnoredResource { path: "db.yaml".into(), kind: "Component".into(), name: "db".into(), why };
-            let reason = UnusedResource::of(&ignored, Some(&kind.to_owned())).unwrap().reason;
-            assert!(reason.contains("db.yaml") && !reason.contains("hunter2"), "{reason}");
+            let ignored = IgnoredResource {
+                path: "db.yaml".into(),
+                kind: "Component".into(),
+                name: "db".into(),
+                why,
+            };
+            let reason = UnusedResource::of(&ignored, Some(&kind.to_owned()))
+                .unwrap()
+                .reason;
+            assert!(
+                reason.contains("db.yaml") && !reason.contains("hunter2"),
+                "{reason}"
+            );
         }
     }
 }

@@ -6,8 +6,8 @@
 //! | [`traces`] | spans, and their export to OpenTelemetry or Zipkin |
 //! | [`stats`] | what the node remembers of recent calls, for operators |
 //!
-//! **Statistics:** a call counts once, where it came in. Each node keeps its latest steps, and those of slow or failed
-//! calls for longer (`stats`).
+//! **Statistics:** a call counts once, where it came in. Each node keeps its latest steps, and
+//! those of slow or failed calls for longer (`stats`).
 
 pub mod metrics;
 pub mod stats;

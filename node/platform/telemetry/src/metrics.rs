@@ -1,10 +1,13 @@
-//! The metrics of a node, in Prometheus' text format on a port of their own. Each part registers its own metrics.
+//! The metrics of a node, in Prometheus' text format on a port of their own. Each part registers
+//! its own metrics.
 //!
-//! Metrics that Dapr also has keep Dapr's names, so that its dashboards and alerts work: see [`calls`]. The node's own
-//! metrics begin with `callboard_`. All have the label `app_id`. The library `prometheus` counts them and writes the
-//! page. Values that the node has anyway are read when a client requests the page ([`Metrics::compute`]).
+//! Metrics that Dapr also has keep Dapr's names, so that its dashboards and alerts work: see
+//! [`calls`]. The node's own metrics begin with `callboard_`. All have the label `app_id`. The
+//! library `prometheus` counts them and writes the page. Values that the node has anyway are read
+//! when a client requests the page ([`Metrics::compute`]).
 //!
-//! Sources: Prometheus' page "Exposition formats" (text format 0.0.4), and Dapr's page "Configure metrics".
+//! Sources: Prometheus' page "Exposition formats" (text format 0.0.4), and Dapr's page "Configure
+//! metrics".
 
 pub mod calls;
 mod label_rules;
@@ -38,8 +41,10 @@ pub struct PortAnswers {
 impl PortAnswers {
     /// Adds empty metrics to the page. Their names begin with `callboard_{port}`.
     pub fn register(metrics: &Metrics, port: &str) -> Self {
-        let requests =
-            Opts::new(format!("callboard_{port}_requests_total"), format!("Requests to the {port}, by status."));
+        let requests = Opts::new(
+            format!("callboard_{port}_requests_total"),
+            format!("Requests to the {port}, by status."),
+        );
         let help = "Time from the headers of a request to the headers of its answer.";
         let seconds = seconds(&format!("callboard_{port}_request_seconds"), help);
         Self {
@@ -62,11 +67,16 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// The metrics of the process. All get the label `app_id`, also those that are registered later.
+    /// The metrics of the process. All get the label `app_id`, also those that are registered
+    /// later.
     pub fn new(app_id: &str, spec: &MetricsSpec) -> Arc<Self> {
         let labels = HashMap::from([("app_id".to_owned(), app_id.to_owned())]);
-        let registry = Registry::new_custom(None, Some(labels)).expect("there is no prefix that could be empty");
-        let metrics = Self { registry, rules: LabelRules::new(spec) };
+        let registry = Registry::new_custom(None, Some(labels))
+            .expect("there is no prefix that could be empty");
+        let metrics = Self {
+            registry,
+            rules: LabelRules::new(spec),
+        };
         metrics.register(Ok(SharedCollector(Arc::new(ProcessCollector::for_self()))));
         Arc::new(metrics)
     }
@@ -79,29 +89,51 @@ impl Metrics {
         response
     }
 
-    /// Adds a metric to the page. A wrong or duplicate name is a mistake in this program, so it panics at every start.
+    /// Adds a metric to the page. A wrong or duplicate name is a mistake in this program, so it
+    /// panics at every start.
     pub fn register<C: Collector + Clone + 'static>(&self, metric: prometheus::Result<C>) -> C {
-        let register = |metric: C| self.registry.register(Box::new(metric.clone())).map(|()| metric);
-        metric.and_then(register).expect("each metric has a valid name of its own")
+        let register = |metric: C| {
+            self.registry
+                .register(Box::new(metric.clone()))
+                .map(|()| metric)
+        };
+        metric
+            .and_then(register)
+            .expect("each metric has a valid name of its own")
     }
 
-    /// Adds metrics that `read` computes for each request of the page. The names that it returns must be new.
+    /// Adds metrics that `read` computes for each request of the page. The names that it returns
+    /// must be new.
     pub fn compute(&self, read: impl Fn() -> Vec<MetricFamily> + Send + Sync + 'static) {
         let desc = |metric: &MetricFamily| {
-            Desc::new(metric.name().to_owned(), metric.help().to_owned(), Vec::new(), HashMap::new())
+            Desc::new(
+                metric.name().to_owned(),
+                metric.help().to_owned(),
+                Vec::new(),
+                HashMap::new(),
+            )
         };
         let descs: prometheus::Result<_> = read().iter().map(desc).collect();
-        self.register(descs.map(|descs| ComputedMetrics { descs, read: Arc::new(read) }));
+        self.register(descs.map(|descs| ComputedMetrics {
+            descs,
+            read: Arc::new(read),
+        }));
     }
 
     /// The page.
     pub fn render(&self) -> String {
         let mut page = self.registry.gather();
         self.rules.apply(&mut page);
-        // Dapr sorts labels by name, and scripts search its page for such lines. The library puts `app_id` last.
-        for family in page.iter_mut().filter(|family| family.name().starts_with("dapr_")) {
+        // Dapr sorts labels by name, and scripts search its page for such lines. The library puts
+        // `app_id` last.
+        for family in page
+            .iter_mut()
+            .filter(|family| family.name().starts_with("dapr_"))
+        {
             for sample in family.mut_metric() {
-                sample.mut_label().sort_by(|one, other| one.name().cmp(other.name()));
+                sample
+                    .mut_label()
+                    .sort_by(|one, other| one.name().cmp(other.name()));
             }
         }
         let text = TextEncoder::new().encode_to_string(&page);
@@ -178,7 +210,10 @@ pub fn computed_by<const LABELS: usize>(
 
 /// A histogram of times. All of them have the same buckets.
 pub fn seconds(name: &str, help: &str) -> HistogramOpts {
-    let buckets = [1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+    let buckets = [
+        1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+        10.0,
+    ];
     HistogramOpts::new(name, help).buckets(buckets.to_vec())
 }
 
@@ -190,7 +225,11 @@ impl RequestHandler for MetricsPort {
     async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
         let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
         if !is_read || !matches!(request.uri().path(), "/" | "/metrics") {
-            return text(StatusCode::NOT_FOUND, "not found; the metrics are at /metrics\n").map(ServedAnswer::from);
+            return text(
+                StatusCode::NOT_FOUND,
+                "not found; the metrics are at /metrics\n",
+            )
+            .map(ServedAnswer::from);
         }
         self.0.page().map(ServedAnswer::from)
     }
@@ -211,7 +250,12 @@ mod tests {
             let values = [(labels("x"), 1.0), (labels("y"), -2.5)];
             vec![
                 computed_by(MetricType::GAUGE, "g", "A gauge.", values),
-                computed_by(MetricType::GAUGE, "none", "Without samples.", Vec::<([_; 0], f64)>::new()),
+                computed_by(
+                    MetricType::GAUGE,
+                    "none",
+                    "Without samples.",
+                    Vec::<([_; 0], f64)>::new(),
+                ),
             ]
         });
         count.inc_by(3);

@@ -1,5 +1,6 @@
-//! What a node remembers of recent calls: their counts, the last turns of actors, the steps of slow and failed calls.
-//! It needs neither Prometheus nor a collector of traces, and its memory is limited.
+//! What a node remembers of recent calls: their counts, the last turns of actors, the steps of slow
+//! and failed calls. It needs neither Prometheus nor a collector of traces, and its memory is
+//! limited.
 //!
 //! ```text
 //!   watch       the values that measure a call, a wait, a turn or a write         <- the path of a call uses these
@@ -12,10 +13,11 @@
 //!   counts      calls by caller, callee, method and duration
 //! ```
 //!
-//! A call counts once, at the node where it came in. The metric `callboard_turn_seconds` is read from the same counts.
-//! Steps belong to the trace that `traceparent` names, which every request of the API has. They are not
-//! [spans](crate::traces::span): a span exists only if its trace was sampled at its beginning, when it is not known
-//! yet whether the call will be slow. An ordinary call allocates nothing here.
+//! A call counts once, at the node where it came in. The metric `callboard_turn_seconds` is read
+//! from the same counts. Steps belong to the trace that `traceparent` names, which every request of
+//! the API has. They are not [spans](crate::traces::span): a span exists only if its trace was
+//! sampled at its beginning, when it is not known yet whether the call will be slow. An ordinary
+//! call allocates nothing here.
 
 mod counts;
 mod deliveries;
@@ -30,8 +32,11 @@ pub mod waterfall;
 pub use counts::{CallCounts, CalleeKind, DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
 pub use memory::{CallStats, SLOW};
 pub use reports::{
-    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep, ReportedSteps, ReportedTurn,
+    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep,
+    ReportedSteps, ReportedTurn,
 };
 pub use steps::{CallStepKind, StepLink, TraceNotice};
 pub use turns::TURNS_OF_ACTOR;
-pub use watch::{AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_of, status_of};
+pub use watch::{
+    AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_of, status_of,
+};

@@ -1,6 +1,7 @@
 //! Numbers, sizes and times as people read them: in commands, the web console and messages.
 //!
-//! A format that another program defines, such as a duration of Go, belongs to the code of that interface.
+//! A format that another program defines, such as a duration of Go, belongs to the code of that
+//! interface.
 
 use std::fmt::Display;
 
@@ -46,7 +47,11 @@ pub fn millis(millis: f64) -> String {
 
 /// A duration that is known only in whole seconds, such as an age: `2 s`, `10 min`.
 pub fn seconds(seconds: u64) -> String {
-    if seconds < 10 { format!("{seconds} s") } else { millis(seconds as f64 * 1e3) }
+    if seconds < 10 {
+        format!("{seconds} s")
+    } else {
+        millis(seconds as f64 * 1e3)
+    }
 }
 
 /// A number of bytes: `12 B`, `3.0 MiB`, `40 GiB`.
@@ -58,10 +63,13 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// A time in UTC with milliseconds: `2026-03-01T12:00:00.000Z`. Up to the year 9999, the texts sort like their times.
+/// A time in UTC with milliseconds: `2026-03-01T12:00:00.000Z`. Up to the year 9999, the texts sort
+/// like their times.
 pub fn rfc3339(at: Timestamp) -> String {
-    DateTime::from_timestamp_micros(at.as_micros())
-        .map_or_else(|| "beyond the calendar".to_owned(), |at| at.to_rfc3339_opts(SecondsFormat::Millis, true))
+    DateTime::from_timestamp_micros(at.as_micros()).map_or_else(
+        || "beyond the calendar".to_owned(),
+        |at| at.to_rfc3339_opts(SecondsFormat::Millis, true),
+    )
 }
 
 /// At most `limit` characters of a text, and an ellipsis if it has more.
@@ -78,14 +86,23 @@ mod tests {
 
     #[test]
     fn thousands_are_separated() {
-        assert_eq!([0, 999, 1_000, 1_234_567].map(count), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(
+            [0, 999, 1_000, 1_234_567].map(count),
+            ["0", "999", "1,000", "1,234,567"]
+        );
         assert_eq!([-999, -1_000].map(count), ["-999", "-1,000"]);
-        assert_eq!([999.4, 999.6, 123_456.0, 1e6].map(rounded), ["999", "1,000", "123,456", "1,000,000"]);
+        assert_eq!(
+            [999.4, 999.6, 123_456.0, 1e6].map(rounded),
+            ["999", "1,000", "123,456", "1,000,000"]
+        );
     }
 
     #[test]
     fn only_one_has_the_singular() {
-        assert_eq!([0, 1, 1_001].map(|number| counted(number, "node", "nodes")), ["0 nodes", "1 node", "1,001 nodes"]);
+        assert_eq!(
+            [0, 1, 1_001].map(|number| counted(number, "node", "nodes")),
+            ["0 nodes", "1 node", "1,001 nodes"]
+        );
     }
 
     #[test]
@@ -107,22 +124,33 @@ mod tests {
         for (value, expected) in table {
             assert_eq!(millis(value), expected, "{value}");
         }
-        assert_eq!([0, 9, 10, 89, 300].map(seconds), ["0 s", "9 s", "10 s", "89 s", "5 min"]);
+        assert_eq!(
+            [0, 9, 10, 89, 300].map(seconds),
+            ["0 s", "9 s", "10 s", "89 s", "5 min"]
+        );
     }
 
     #[test]
     fn a_size_has_the_largest_unit_that_fits() {
-        assert_eq!([12, 1_024, 3 << 20, 40 << 30].map(size), ["12 B", "1.0 KiB", "3.0 MiB", "40 GiB"]);
+        assert_eq!(
+            [12, 1_024, 3 << 20, 40 << 30].map(size),
+            ["12 B", "1.0 KiB", "3.0 MiB", "40 GiB"]
+        );
     }
 
     #[test]
     fn every_time_has_a_text() {
-        let texts = [1_500_999, i64::MAX].map(Timestamp::from_micros).map(rfc3339);
+        let texts = [1_500_999, i64::MAX]
+            .map(Timestamp::from_micros)
+            .map(rfc3339);
         assert_eq!(texts, ["1970-01-01T00:00:01.500Z", "beyond the calendar"]);
     }
 
     #[test]
     fn a_text_is_cut_between_characters() {
-        assert_eq!(["", "äö", "äöü"].map(|text| shortened(text, 2)), ["", "äö", "äö\u{2026}"]);
+        assert_eq!(
+            ["", "äö", "äöü"].map(|text| shortened(text, 2)),
+            ["", "äö", "äö\u{2026}"]
+        );
     }
 }

@@ -1,12 +1,13 @@
 //! Instants of the monotonic clock, as decisions take them.
 //!
-//! The shell reads the clock and passes the reading as an argument, so that a test moves time by hand and the
-//! simulation by its seed. [`callboard_types::Timestamp`] is of the wall clock and travels between nodes; an `Instant`
-//! means nothing outside the process that read it.
+//! The shell reads the clock and passes the reading as an argument, so that a test moves time by
+//! hand and the simulation by its seed. [`callboard_types::Timestamp`] is of the wall clock and
+//! travels between nodes; an `Instant` means nothing outside the process that read it.
 
 use std::time::Duration;
 
-/// Microseconds of a clock that never goes back, and that also counts the time in which the machine is suspended.
+/// Microseconds of a clock that never goes back, and that also counts the time in which the machine
+/// is suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Instant(pub u64);
 
@@ -16,7 +17,8 @@ impl Instant {
     /// "Never": no clock gets that far.
     pub const MAX: Instant = Instant(u64::MAX);
 
-    /// Later by `span`, rounded up to a whole microsecond so that nothing is due early; saturates at [`Instant::MAX`].
+    /// Later by `span`, rounded up to a whole microsecond so that nothing is due early; saturates
+    /// at [`Instant::MAX`].
     pub fn saturating_add(self, span: Duration) -> Self {
         let micros = span.as_nanos().div_ceil(1_000);
         Self(u64::try_from(micros).map_or(u64::MAX, |micros| self.0.saturating_add(micros)))
@@ -39,15 +41,27 @@ mod tests {
 
     #[test]
     fn adding_rounds_up_and_saturates() {
-        assert_eq!(Instant(5).saturating_add(Duration::from_nanos(1)), Instant(6));
-        assert_eq!(Instant(5).saturating_add(Duration::from_micros(2)), Instant(7));
+        assert_eq!(
+            Instant(5).saturating_add(Duration::from_nanos(1)),
+            Instant(6)
+        );
+        assert_eq!(
+            Instant(5).saturating_add(Duration::from_micros(2)),
+            Instant(7)
+        );
         assert_eq!(Instant(5).saturating_add(Duration::MAX), Instant::MAX);
-        assert_eq!(Instant::MAX.saturating_add(Duration::from_secs(1)), Instant::MAX);
+        assert_eq!(
+            Instant::MAX.saturating_add(Duration::from_secs(1)),
+            Instant::MAX
+        );
     }
 
     #[test]
     fn the_time_since_a_later_instant_is_zero() {
         assert_eq!(Instant(5).saturating_since(Instant(9)), Duration::ZERO);
-        assert_eq!(Instant(9).saturating_since(Instant(5)), Duration::from_micros(4));
+        assert_eq!(
+            Instant(9).saturating_since(Instant(5)),
+            Duration::from_micros(4)
+        );
     }
 }

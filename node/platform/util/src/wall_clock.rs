@@ -1,4 +1,5 @@
-//! Detects steps of a node's own wall clock, such as those of an operator or of time synchronisation.
+//! Detects steps of a node's own wall clock, such as those of an operator or of time
+//! synchronisation.
 //!
 //! The comparison with the clocks of other nodes is in `callboard_cluster_core::clocks`.
 
@@ -19,11 +20,12 @@ pub enum ClockVerdict {
 
 /// How much the wall clock may move against the monotonic clock between two checks.
 const SLEW_MICROS: i64 = 100_000;
-/// After the wall clock was set forward, no reminder fires for this long. If the new time is wrong, the other nodes
-/// notice it meanwhile.
+/// After the wall clock was set forward, no reminder fires for this long. If the new time is wrong,
+/// the other nodes notice it meanwhile.
 pub const DOUBT: Duration = Duration::from_secs(5);
 
-/// Time synchronisation may set the clock back by less than this. That is not reported: it hardly delays reminders.
+/// Time synchronisation may set the clock back by less than this. That is not reported: it hardly
+/// delays reminders.
 const SET_BACK: Duration = Duration::from_secs(1);
 
 /// Notices when this node's wall clock is set forward.
@@ -37,9 +39,12 @@ pub struct ClockJumpDetector {
 impl ClockJumpDetector {
     /// Whether something that is due by `wall` may fire.
     pub fn is_trusted(&mut self, now: Instant, wall: Timestamp) -> bool {
-        let apart = wall.as_micros().saturating_sub(i64::try_from(now.0).unwrap_or(i64::MAX));
+        let apart = wall
+            .as_micros()
+            .saturating_sub(i64::try_from(now.0).unwrap_or(i64::MAX));
         let grown = apart.saturating_sub(*self.apart.get_or_insert(apart));
-        let is_doubtful = grown > SLEW_MICROS && now.saturating_since(*self.set_at.get_or_insert(now)) < DOUBT;
+        let is_doubtful =
+            grown > SLEW_MICROS && now.saturating_since(*self.set_at.get_or_insert(now)) < DOUBT;
         if !is_doubtful {
             (self.apart, self.set_at) = (Some(apart), None);
         }
@@ -47,7 +52,8 @@ impl ClockJumpDetector {
     }
 }
 
-/// Notices when this node's wall clock is set back. Until it shows the old time again, nothing becomes due.
+/// Notices when this node's wall clock is set back. Until it shows the old time again, nothing
+/// becomes due.
 #[derive(Debug, Default)]
 pub struct ClockSetBack {
     latest: Option<Timestamp>,
@@ -97,7 +103,8 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_back_is_reported_once_until_it_has_caught_up() {
         let mut clock = ClockSetBack::default();
-        let told = [100, 101, 41, 42, 101, 102, 90].map(|second| clock.note(Timestamp::from_secs(second)));
+        let told =
+            [100, 101, 41, 42, 101, 102, 90].map(|second| clock.note(Timestamp::from_secs(second)));
         let seconds = told.map(|by| by.map_or(0, |by| by.as_secs()));
         assert_eq!(seconds, [0, 0, 60, 0, 0, 0, 12]);
     }
@@ -105,9 +112,22 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_forward_is_reported_for_an_hour_or_until_it_is_set_back() {
         let mut clock = ClockSetForward::default();
-        let readings = [(0, 100), (1, 130), (2, 631), (3, 632), (4, 133), (5, 234), (3_603, 3_832), (3_604, 3_833)];
-        let told = readings.map(|(now, wall)| clock.note(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
-        assert_eq!(told.map(|by| by.map_or(0, |by| by.as_secs())), [0, 0, 500, 500, 0, 100, 100, 0]);
+        let readings = [
+            (0, 100),
+            (1, 130),
+            (2, 631),
+            (3, 632),
+            (4, 133),
+            (5, 234),
+            (3_603, 3_832),
+            (3_604, 3_833),
+        ];
+        let told = readings
+            .map(|(now, wall)| clock.note(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
+        assert_eq!(
+            told.map(|by| by.map_or(0, |by| by.as_secs())),
+            [0, 0, 500, 500, 0, 100, 100, 0]
+        );
     }
 
     #[test]
@@ -118,7 +138,13 @@ mod tests {
         assert!(at(1, 101) && at(2, 102));
         assert!(!at(3, 133) && !at(7, 137), "thirty seconds ahead");
         assert!(at(8, 138), "the time of doubt is over");
-        assert!(at(9, 109), "a clock that was set back only makes reminders late");
-        assert!(!at(10, 140) && at(11, 111), "set forward and then corrected");
+        assert!(
+            at(9, 109),
+            "a clock that was set back only makes reminders late"
+        );
+        assert!(
+            !at(10, 140) && at(11, 111),
+            "set forward and then corrected"
+        );
     }
 }

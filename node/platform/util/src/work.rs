@@ -1,11 +1,13 @@
-//! The budget for work whose amount a client or an app chooses: parsers, queries, expressions, conversions.
+//! The budget for work whose amount a client or an app chooses: parsers, queries, expressions,
+//! conversions.
 //!
-//! A limit on the bytes of an input does not limit the work that it causes. So such code counts its steps, and asks for
-//! the memory of a tree before it builds it. Counted steps do not depend on the machine: an input that is over its
-//! budget on one node is over it on all nodes. Only [`WorkBudget::isolate`] pays with processor time.
+//! A limit on the bytes of an input does not limit the work that it causes. So such code counts its
+//! steps, and asks for the memory of a tree before it builds it. Counted steps do not depend on the
+//! machine: an input that is over its budget on one node is over it on all nodes. Only
+//! [`WorkBudget::isolate`] pays with processor time.
 //!
-//! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the owner of the budget
-//! asks [`WorkBudget::check`] before it trusts a result.
+//! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the
+//! owner of the budget asks [`WorkBudget::check`] before it trusts a result.
 //!
 //! Threads and memory belong to the node, which provides them as a [`WorkHost`].
 
@@ -20,11 +22,14 @@ pub use json::{JsonShape, RESERVED_MEMBER, parse_json, take_json_string};
 
 /// Work that is linear in an input of so many bytes may run on the thread that has the input.
 pub const INLINE_BYTES: usize = 8 << 10;
-/// A body or a message of an app is large above so many bytes. A smaller one costs little more than the change of threads.
+/// A body or a message of an app is large above so many bytes. A smaller one costs little more than
+/// the change of threads.
 pub const LARGE_BODY: usize = 32 << 10;
-/// Work of so many steps may run on the thread that has the input. They take about a millisecond at most.
+/// Work of so many steps may run on the thread that has the input. They take about a millisecond at
+/// most.
 pub const INLINE_STEPS: u64 = 1 << 17;
-/// The steps for one node of a tree. One step is about the work of reading one byte: a few nanoseconds.
+/// The steps for one node of a tree. One step is about the work of reading one byte: a few
+/// nanoseconds.
 pub const NODE_STEPS: u64 = 64;
 /// The steps for one request. They take a few seconds at most.
 pub const REQUEST_STEPS: u64 = 1 << 30;
@@ -49,7 +54,9 @@ pub enum OverBudget {
     #[error("the input needs more memory than --max-body-memory allows")]
     TooLarge,
     /// Other work holds the memory at the moment.
-    #[error("the bodies of the calls in progress need too much memory: --max-body-memory sets the limit")]
+    #[error(
+        "the bodies of the calls in progress need too much memory: --max-body-memory sets the limit"
+    )]
     NoMemory,
     /// No thread became free in time.
     #[error("too many large inputs are in progress")]
@@ -74,7 +81,11 @@ impl OverBudget {
     ///
     /// [`OverBudget::Shape`] if `count` is above `limit`.
     pub const fn at_most(count: u64, limit: u64, what: &'static str) -> Result<(), Self> {
-        if count <= limit { Ok(()) } else { Err(Self::Shape { what, limit }) }
+        if count <= limit {
+            Ok(())
+        } else {
+            Err(Self::Shape { what, limit })
+        }
     }
 }
 
@@ -93,10 +104,12 @@ pub trait WorkHost: Debug + Send + Sync {
     /// Gives back bytes of [`reserve`](Self::reserve).
     fn release(&self, bytes: u64);
 
-    /// Ready on a thread that may compute for long. After `Pending`, the host polls the work again on such a thread.
+    /// Ready on a thread that may compute for long. After `Pending`, the host polls the work again
+    /// on such a thread.
     fn poll_offload(&self) -> Poll<Result<(), OverBudget>>;
 
-    /// Blocks while a child process answers `request`. Its processor time and its memory count for `budget`.
+    /// Blocks while a child process answers `request`. Its processor time and its memory count for
+    /// `budget`.
     ///
     /// # Errors
     ///
@@ -134,11 +147,16 @@ impl Default for WorkBudget {
 impl WorkBudget {
     /// Without a host, the work stays on its thread, and its memory does not count.
     pub fn new(steps: u64, host: Option<Arc<dyn WorkHost>>) -> Self {
-        Self(Arc::new(WorkAccount { steps, steps_left: AtomicU64::new(steps), error: OnceLock::new(), host }))
+        Self(Arc::new(WorkAccount {
+            steps,
+            steps_left: AtomicU64::new(steps),
+            error: OnceLock::new(),
+            host,
+        }))
     }
 
-    /// Tries `work` on this thread with [`INLINE_STEPS`]. `None`: it must run again in the compute pool, so it must have
-    /// no effect but its result.
+    /// Tries `work` on this thread with [`INLINE_STEPS`]. `None`: it must run again in the compute
+    /// pool, so it must have no effect but its result.
     pub fn try_inline<T>(work: impl FnOnce(&Self) -> T) -> Option<T> {
         let budget = Self::new(INLINE_STEPS, None);
         let result = work(&budget);
@@ -194,7 +212,12 @@ impl WorkBudget {
     /// [`OverBudget::Steps`], or as [`check`](Self::check).
     pub fn spend(&self, steps: u64) -> Result<(), OverBudget> {
         self.check()?;
-        let paid = self.0.steps_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(steps));
+        let paid = self
+            .0
+            .steps_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                left.checked_sub(steps)
+            });
         paid.map(drop).map_err(|_left| self.fail(OverBudget::Steps))
     }
 
@@ -208,7 +231,10 @@ impl WorkBudget {
         if let Some(host) = &self.0.host {
             host.reserve(bytes).map_err(|error| self.fail(error))?;
         }
-        Ok(WorkMemory { host: self.0.host.clone(), bytes })
+        Ok(WorkMemory {
+            host: self.0.host.clone(),
+            bytes,
+        })
     }
 
     /// Pays for a `serde_json::Value` of this text, before it is parsed.
@@ -223,7 +249,8 @@ impl WorkBudget {
         self.hold(shape.tree_bytes)
     }
 
-    /// Runs an evaluation that cannot count its own steps in a child process. Call [`offload`](Self::offload) first.
+    /// Runs an evaluation that cannot count its own steps in a child process. Call
+    /// [`offload`](Self::offload) first.
     ///
     /// # Errors
     ///
@@ -231,18 +258,24 @@ impl WorkBudget {
     pub fn isolate(&self, request: &[&str]) -> Result<Vec<String>, OverBudget> {
         self.spend(ISOLATE_STEPS + request.iter().map(|text| text.len() as u64).sum::<u64>())?;
         let host = self.0.host.as_ref().ok_or(OverBudget::Busy);
-        host.and_then(|host| host.isolate(request, self)).map_err(|error| self.fail(error))
+        host.and_then(|host| host.isolate(request, self))
+            .map_err(|error| self.fail(error))
     }
 
-    /// Leaves the node's workers. The code after this runs in the compute pool, until it waits for something.
+    /// Leaves the node's workers. The code after this runs in the compute pool, until it waits for
+    /// something.
     ///
     /// # Errors
     ///
     /// [`OverBudget::Busy`], or as [`check`](Self::check).
     pub async fn offload(&self) -> Result<(), OverBudget> {
         self.check()?;
-        let Some(host) = &self.0.host else { return Ok(()) };
-        std::future::poll_fn(|_| host.poll_offload()).await.map_err(|error| self.fail(error))
+        let Some(host) = &self.0.host else {
+            return Ok(());
+        };
+        std::future::poll_fn(|_| host.poll_offload())
+            .await
+            .map_err(|error| self.fail(error))
     }
 }
 

@@ -1,10 +1,11 @@
-//! The condition `Ready` of a pod. A sidecar asks a storage node for it, which reads it from the API server.
+//! The condition `Ready` of a pod. A sidecar asks a storage node for it, which reads it from the
+//! API server.
 //!
-//! A sidecar has the service account of its app, which must not read pods: each has a part of its `APP_API_TOKEN`.
-//! While the condition cannot be read, the last known one stays.
+//! A sidecar has the service account of its app, which must not read pods: each has a part of its
+//! `APP_API_TOKEN`. While the condition cannot be read, the last known one stays.
 //!
-//! A storage node reads only pods that have the namespace and the name of a running member. So each member takes at most
-//! one entry of the cache, and learns nothing about other pods.
+//! A storage node reads only pods that have the namespace and the name of a running member. So each
+//! member takes at most one entry of the cache, and learns nothing about other pods.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -62,14 +63,19 @@ enum PodReadiness {
 
 /// Announces the readiness of the node's own pod. It never returns.
 pub(super) async fn follow(node: &NodeContext, name: &str) {
-    let question = PodQuestion { namespace: node.config.namespace.clone(), name: name.to_owned() };
+    let question = PodQuestion {
+        namespace: node.config.namespace.clone(),
+        name: name.to_owned(),
+    };
     // Node ids are random, so the sidecars spread over the storage nodes.
     let mut choice = node.cluster.joined.node().0 as usize;
     let mut has_warned = false;
 
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
-        let Some(source) = storage_node(node, choice) else { continue };
+        let Some(source) = storage_node(node, choice) else {
+            continue;
+        };
 
         match node.cluster.questions.ask(source, &question).await {
             Some(PodReadiness::Pending) => {}
@@ -81,7 +87,8 @@ pub(super) async fn follow(node: &NodeContext, name: &str) {
                 if !has_warned {
                     tracing::warn!(
                         reason,
-                        "a storage node cannot read this pod: invocations do not follow its readiness"
+                        "a storage node cannot read this pod: invocations do not follow its \
+                         readiness"
                     );
                 }
                 has_warned = true;
@@ -94,7 +101,10 @@ pub(super) async fn follow(node: &NodeContext, name: &str) {
 
 fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
     let members = node.cluster.gossip.members().borrow().clone();
-    let storage: Vec<_> = members.live().filter(|member| member.said.role == ViewRole::Storage).collect();
+    let storage: Vec<_> = members
+        .live()
+        .filter(|member| member.said.role == ViewRole::Storage)
+        .collect();
     Some(storage[choice.checked_rem(storage.len())?].node)
 }
 
@@ -112,7 +122,8 @@ struct CachedPod {
 }
 
 impl PodCache {
-    /// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside Kubernetes.
+    /// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside
+    /// Kubernetes.
     pub fn answer(
         self: Arc<Self>,
         handlers: QuestionHandlers,
@@ -120,10 +131,14 @@ impl PodCache {
         tasks: &Tasks,
     ) -> QuestionHandlers {
         let Some(access) = access else {
-            return handlers.on(|_: PodQuestion| PodReadiness::Unreadable { reason: "it runs in no pod".to_owned() });
+            return handlers.on(|_: PodQuestion| PodReadiness::Unreadable {
+                reason: "it runs in no pod".to_owned(),
+            });
         };
 
-        let refreshing = tasks.stop_token().run_until_cancelled_owned(self.clone().refresh(access));
+        let refreshing = tasks
+            .stop_token()
+            .run_until_cancelled_owned(self.clone().refresh(access));
         tasks.spawn(TaskKind::Service, "pod-status", async move {
             refreshing.await;
         });
@@ -137,22 +152,35 @@ impl PodCache {
 
     fn get(&self, pod: PodQuestion) -> PodReadiness {
         if !kubernetes_api::is_name(&pod.namespace) || !kubernetes_api::is_name(&pod.name) {
-            return PodReadiness::Unreadable { reason: "no pod can have this name".to_owned() };
+            return PodReadiness::Unreadable {
+                reason: "no pod can have this name".to_owned(),
+            };
         }
 
-        let Some(view) = self.view.get().map(|view| view.borrow().clone()) else { return PodReadiness::Pending };
-        let mut running = view.nodes().filter(|node| node.presence != NodePresence::Down);
+        let Some(view) = self.view.get().map(|view| view.borrow().clone()) else {
+            return PodReadiness::Pending;
+        };
+        let mut running = view
+            .nodes()
+            .filter(|node| node.presence != NodePresence::Down);
         if !running.any(|node| *node.name == *pod.name && *node.namespace == *pod.namespace) {
-            return PodReadiness::Unreadable { reason: "it knows no node whose --node-name is this pod".to_owned() };
+            return PodReadiness::Unreadable {
+                reason: "it knows no node whose --node-name is this pod".to_owned(),
+            };
         }
 
         let mut pods = self.pods.lock();
         if pods.len() >= MAX_PODS && !pods.contains_key(&pod) {
-            return PodReadiness::Unreadable { reason: format!("it follows {MAX_PODS} pods already") };
+            return PodReadiness::Unreadable {
+                reason: format!("it follows {MAX_PODS} pods already"),
+            };
         }
 
         let asked_at = clock::monotonic();
-        let cached = pods.entry(pod).or_insert(CachedPod { readiness: PodReadiness::Pending, asked_at });
+        let cached = pods.entry(pod).or_insert(CachedPod {
+            readiness: PodReadiness::Pending,
+            asked_at,
+        });
         cached.asked_at = asked_at;
         cached.readiness.clone()
     }
@@ -161,28 +189,43 @@ impl PodCache {
         loop {
             tokio::time::sleep(READ_INTERVAL).await;
             let now = clock::monotonic();
-            self.pods.lock().retain(|_, cached| now.saturating_since(cached.asked_at) < IDLE_TIMEOUT);
+            self.pods
+                .lock()
+                .retain(|_, cached| now.saturating_since(cached.asked_at) < IDLE_TIMEOUT);
 
             let wanted: Vec<_> = self.pods.lock().keys().cloned().collect();
             let access = &access;
-            let reads = stream::iter(wanted).map(|pod| async move { (Self::read(access, &pod).await, pod) });
+            let reads = stream::iter(wanted)
+                .map(|pod| async move { (Self::read(access, &pod).await, pod) });
             let mut results = reads.buffer_unordered(CONCURRENT_READS);
             while let Some((readiness, pod)) = results.next().await {
-                self.pods.lock().entry(pod).and_modify(|cached| cached.readiness = readiness);
+                self.pods
+                    .lock()
+                    .entry(pod)
+                    .and_modify(|cached| cached.readiness = readiness);
             }
         }
     }
 
     async fn read(access: &KubernetesAccess, pod: &PodQuestion) -> PodReadiness {
         // With this version, the API server responds from its cache.
-        let path = format!("/api/v1/namespaces/{}/pods/{}?resourceVersion=0", pod.namespace, pod.name);
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}?resourceVersion=0",
+            pod.namespace, pod.name
+        );
         match kubernetes_api::get::<Value>(access, &path, READ_TIMEOUT).await {
             Ok(object) => {
-                let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-                let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
+                let mut conditions = object["status"]["conditions"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
+                let is_ready =
+                    conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
                 PodReadiness::Known { is_ready }
             }
-            Err(error) => PodReadiness::Unreadable { reason: error.to_string() },
+            Err(error) => PodReadiness::Unreadable {
+                reason: error.to_string(),
+            },
         }
     }
 }
@@ -196,8 +239,14 @@ mod tests {
         let cache = PodCache::default();
         cache.connect(watch::channel(Arc::default()).1);
 
-        let readiness = cache.get(PodQuestion { namespace: "shop".to_owned(), name: "invented".to_owned() });
-        assert!(matches!(readiness, PodReadiness::Unreadable { .. }), "{readiness:?}");
+        let readiness = cache.get(PodQuestion {
+            namespace: "shop".to_owned(),
+            name: "invented".to_owned(),
+        });
+        assert!(
+            matches!(readiness, PodReadiness::Unreadable { .. }),
+            "{readiness:?}"
+        );
         assert!(cache.pods.lock().is_empty());
     }
 }

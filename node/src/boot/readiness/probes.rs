@@ -1,7 +1,8 @@
-//! Runs `httpGet`, `tcpSocket` and `grpc` probes as the kubelet does: each on a new connection, and without a token.
+//! Runs `httpGet`, `tcpSocket` and `grpc` probes as the kubelet does: each on a new connection, and
+//! without a token.
 //!
-//! Sources: "Configure Liveness, Readiness and Startup Probes" in the documentation of Kubernetes, and "GRPC Health
-//! Checking Protocol".
+//! Sources: "Configure Liveness, Readiness and Startup Probes" in the documentation of Kubernetes,
+//! and "GRPC Health Checking Protocol".
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -26,14 +27,20 @@ use url::{Position, Url};
 
 /// The largest head of a response, and the largest gRPC response, in bytes.
 const MAX_RESPONSE: usize = 64 << 10;
-const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: MAX_RESPONSE };
+const CONNECTION: PoolLimits = PoolLimits {
+    connections: 1,
+    idle: 0,
+    idle_for: Duration::ZERO,
+    head: MAX_RESPONSE,
+};
 const MAX_REDIRECTS: usize = 10;
 /// Apps recognize probes by this prefix, for example to keep them out of their logs.
 const AGENT: HeaderValue = HeaderValue::from_static("kube-probe/callboard");
 /// The value of `HealthCheckResponse.status` that passes.
 const SERVING: i32 = 1;
 
-/// Announces whether all probes pass. Each process of the app begins as not ready. `host`: the address of the pod.
+/// Announces whether all probes pass. Each process of the app begins as not ready. `host`: the
+/// address of the pod.
 pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: &str) {
     let mut app = node.app().watch();
     loop {
@@ -58,10 +65,23 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
     }
 }
 
-/// Runs one probe in each of its periods, and reports whether it has passed, until `report` says that this is final.
-async fn repeat(node: &NodeContext, probe: &ReadinessProbe, host: &str, report: impl Fn(bool) -> bool) {
-    // The open port is the first sign of the app's container, which may start long after its sidecar.
-    if node.app().watch().wait_for(|view| view.port_open).await.is_err() {
+/// Runs one probe in each of its periods, and reports whether it has passed, until `report` says
+/// that this is final.
+async fn repeat(
+    node: &NodeContext,
+    probe: &ReadinessProbe,
+    host: &str,
+    report: impl Fn(bool) -> bool,
+) {
+    // The open port is the first sign of the app's container, which may start long after its
+    // sidecar.
+    if node
+        .app()
+        .watch()
+        .wait_for(|view| view.port_open)
+        .await
+        .is_err()
+    {
         return;
     }
     tokio::time::sleep(Duration::from_secs(probe.initial_delay_seconds.into())).await;
@@ -101,11 +121,22 @@ impl ProbeState {
     }
 
     fn record(&mut self, probe: &ReadinessProbe, has_passed: bool) {
-        self.streak = if has_passed == self.is_ready { 0 } else { self.streak + 1 };
+        self.streak = if has_passed == self.is_ready {
+            0
+        } else {
+            self.streak + 1
+        };
 
-        let threshold = if has_passed { probe.success_threshold } else { probe.failure_threshold };
+        let threshold = if has_passed {
+            probe.success_threshold
+        } else {
+            probe.failure_threshold
+        };
         if self.streak >= threshold.get() {
-            *self = Self { is_ready: has_passed, streak: 0 };
+            *self = Self {
+                is_ready: has_passed,
+                streak: 0,
+            };
         }
     }
 }
@@ -114,15 +145,30 @@ async fn run(probe: &ReadinessProbe, pod_host: &str, tasks: &Tasks) -> anyhow::R
     let timeout = Duration::from_secs(probe.timeout_seconds.get().into());
     let address = |host: Option<&str>, port: u16| {
         let host = host.unwrap_or(pod_host).to_owned();
-        ServerAddress { host, port, tls: None, timeout, is_external: false }
+        ServerAddress {
+            host,
+            port,
+            tls: None,
+            timeout,
+            is_external: false,
+        }
     };
 
     let attempt = async {
         match &probe.action {
-            ProbeAction::HttpGet(action) => http_get(address(action.host.as_deref(), action.port), action).await,
-            ProbeAction::TcpSocket { host, port } => Ok(address(host.as_deref(), *port).connect().await.map(drop)?),
+            ProbeAction::HttpGet(action) => {
+                http_get(address(action.host.as_deref(), action.port), action).await
+            }
+            ProbeAction::TcpSocket { host, port } => {
+                Ok(address(host.as_deref(), *port).connect().await.map(drop)?)
+            }
             ProbeAction::Grpc { port, service } => {
-                grpc_check(address(None, *port), service.clone().unwrap_or_default(), tasks).await
+                grpc_check(
+                    address(None, *port),
+                    service.clone().unwrap_or_default(),
+                    tasks,
+                )
+                .await
             }
         }
     };
@@ -142,17 +188,34 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
         address.port = url.port_or_known_default().unwrap_or(address.port);
         address.tls = None;
         if url.scheme() == "https" {
-            address.tls = Some(TlsTarget { config: tls::unverified(), name: address.host.clone().try_into()? });
+            address.tls = Some(TlsTarget {
+                config: tls::unverified(),
+                name: address.host.clone().try_into()?,
+            });
         }
 
         let pool = Http1Pool::new(address.clone(), CONNECTION);
-        let (head, body) = pool.send(http_request(&url, action)?, OPEN).await?.into_parts();
-        // A connection that closes with unread data is reset, and many servers log that. Only the status decides:
-        // some servers end a body by closing the connection without TLS's `close_notify`.
+        let (head, body) = pool
+            .send(http_request(&url, action)?, OPEN)
+            .await?
+            .into_parts();
+        // A connection that closes with unread data is reset, and many servers log that. Only the
+        // status decides: some servers end a body by closing the connection without TLS's
+        // `close_notify`.
         let _ = body.collect(MAX_RESPONSE as u64).await;
-        ensure!(head.status.is_success() || head.status.is_redirection(), "the status is {}", head.status);
+        ensure!(
+            head.status.is_success() || head.status.is_redirection(),
+            "the status is {}",
+            head.status
+        );
 
-        let Some(location) = head.headers.get(LOCATION).filter(|_| head.status.is_redirection()) else { return Ok(()) };
+        let Some(location) = head
+            .headers
+            .get(LOCATION)
+            .filter(|_| head.status.is_redirection())
+        else {
+            return Ok(());
+        };
         let next = url.join(location.to_str()?)?;
         if next.host() != url.host() {
             return Ok(());
@@ -163,19 +226,25 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
 }
 
 fn http_request(url: &Url, action: &HttpGetAction) -> anyhow::Result<Request<Body>> {
-    let mut request = Request::get(&url[Position::BeforePath..Position::AfterQuery]).body(Body::empty())?;
+    let mut request =
+        Request::get(&url[Position::BeforePath..Position::AfterQuery]).body(Body::empty())?;
     let headers = request.headers_mut();
     for header in &action.http_headers {
         headers.append(header.name.parse::<HeaderName>()?, header.value.parse()?);
     }
 
-    headers.entry(HOST).or_insert(url[Position::BeforeHost..Position::AfterPort].parse()?);
+    headers
+        .entry(HOST)
+        .or_insert(url[Position::BeforeHost..Position::AfterPort].parse()?);
     headers.entry(USER_AGENT).or_insert(AGENT);
-    headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+    headers
+        .entry(ACCEPT)
+        .or_insert(HeaderValue::from_static("*/*"));
     Ok(request)
 }
 
-/// Request and response have one field each, so they are encoded like protobuf's `StringValue` and `Int32Value`.
+/// Request and response have one field each, so they are encoded like protobuf's `StringValue` and
+/// `Int32Value`.
 async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> anyhow::Result<()> {
     let request = Request::post("/grpc.health.v1.Health/Check")
         .header(CONTENT_TYPE, GRPC)
@@ -184,8 +253,16 @@ async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> a
         .body(Body::full(frame::put(&service)))?;
 
     let pool = Http2Pool::new(address, MAX_RESPONSE, Duration::MAX, tasks.clone())?;
-    let response = pool.send(request, OPEN).await?.into_body().collect(MAX_RESPONSE as u64).await?;
-    ensure!(response == Some(frame::put(&SERVING)), "the status is not SERVING");
+    let response = pool
+        .send(request, OPEN)
+        .await?
+        .into_body()
+        .collect(MAX_RESPONSE as u64)
+        .await?;
+    ensure!(
+        response == Some(frame::put(&SERVING)),
+        "the status is not SERVING"
+    );
     Ok(())
 }
 
@@ -195,7 +272,8 @@ mod tests {
 
     #[test]
     fn only_results_in_a_row_reach_a_threshold() {
-        let probe = serde_json::from_str(r#"{"tcpSocket": {"port": 1}, "successThreshold": 2}"#).unwrap();
+        let probe =
+            serde_json::from_str(r#"{"tcpSocket": {"port": 1}, "successThreshold": 2}"#).unwrap();
         let mut state = ProbeState::default();
 
         let readiness = "+-++--+---+".chars().map(|result| {

@@ -1,4 +1,5 @@
-//! Where one part needs another that stands beside it, it names a trait. These types fill the traits, and decide nothing.
+//! Where one part needs another that stands beside it, it names a trait. These types fill the
+//! traits, and decide nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +29,11 @@ impl LocalOwners for ActorOwners {
     }
 
     fn epoch(&self, partition: PartitionId) -> Option<Epoch> {
-        self.0.get(partition)?.serving_state().ok().map(|state| state.epoch())
+        self.0
+            .get(partition)?
+            .serving_state()
+            .ok()
+            .map(|state| state.epoch())
     }
 
     fn waiting_reminders(&self) -> BTreeMap<String, u64> {
@@ -50,7 +55,10 @@ impl LocalOwners for ActorOwners {
     }
 
     fn stop_firing(&self) {
-        self.0.serving().iter().for_each(|state| state.stop_firing());
+        self.0
+            .serving()
+            .iter()
+            .for_each(|state| state.stop_firing());
     }
 
     async fn lower_log_clocks(&self) {
@@ -66,7 +74,10 @@ impl LocalOwners for ActorOwners {
         links: &Arc<dyn NodeClient>,
         transfer: BoxFuture<'_, Result<(), ChangeError>>,
     ) -> Result<(), ChangeError> {
-        let transferred = self.0.hand_over(partition, to, cause, links, transfer).await;
+        let transferred = self
+            .0
+            .hand_over(partition, to, cause, links, transfer)
+            .await;
         transferred.unwrap_or(Err(ChangeError::TimedOut(GroupId::Partition(partition))))
     }
 
@@ -96,7 +107,8 @@ impl GroupOwners for RegistryGroupOwners {
     }
 }
 
-/// The actor runtime, as the registry's watch of restores sees it. The watch reads the result from the partitions.
+/// The actor runtime, as the registry's watch of restores sees it. The watch reads the result from
+/// the partitions.
 pub fn hold_setter(actors: Actors) -> HoldSetter {
     Box::new(move |hold| {
         let actors = actors.clone();

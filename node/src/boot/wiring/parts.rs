@@ -43,15 +43,21 @@ use super::adapters::RegistryGroupOwners;
 use super::type_claims;
 
 /// Reads what an earlier process of this node may have left in its app.
-pub fn left_actors_reader(config: &Config) -> impl FnOnce(PathBuf, FolderAge) -> io::Result<LeftActors> + Send + use<> {
+pub fn left_actors_reader(
+    config: &Config,
+) -> impl FnOnce(PathBuf, FolderAge) -> io::Result<LeftActors> + Send + use<> {
     let app = config.app.clone();
-    let limits = FenceLimits { activations: config.limits.activations };
+    let limits = FenceLimits {
+        activations: config.limits.activations,
+    };
     move |folder, age| LeftActors::read(&folder, age, app.as_ref(), limits)
 }
 
 /// `None`: the node has no `--backup-to`.
 pub fn open_backup(config: &Config) -> anyhow::Result<Option<ContinuousBackup>> {
-    let Some(config) = &config.backup else { return Ok(None) };
+    let Some(config) = &config.backup else {
+        return Ok(None);
+    };
     let backup = ContinuousBackup::open(config)?;
     backup.prepare_folder().context("--backup-to")?;
     Ok(Some(backup))
@@ -62,26 +68,63 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
     let limits = ChannelLimits::of(config);
     let token = config.app_token.clone();
     let counted = AppCalls::new(&config.metrics);
-    let app = AppChannel::start(config.app.clone(), &config.app_id, token, joined.tasks(), limits, counted)
-        .with_commit_at_turn_end(config.commit_at_turn_end.clone())
-        .with_pipeline_of(joined.local.process.resources.clone());
-    if config.app.as_ref().is_some_and(|app| app.read_subscriptions && !app.protocol.is_grpc()) {
-        let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
+    let app = AppChannel::start(
+        config.app.clone(),
+        &config.app_id,
+        token,
+        joined.tasks(),
+        limits,
+        counted,
+    )
+    .with_commit_at_turn_end(config.commit_at_turn_end.clone())
+    .with_pipeline_of(joined.local.process.resources.clone());
+    if config
+        .app
+        .as_ref()
+        .is_some_and(|app| app.read_subscriptions && !app.protocol.is_grpc())
+    {
+        let dir = joined
+            .local
+            .process
+            .app_dir
+            .as_ref()
+            .unwrap_or(&joined.local.dir);
         known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
     }
     app.stats().set_app(&config.namespace, &config.app_id);
-    app.grant_types(type_claims::first_grants(config.wants_name_owners || joined.meta.state().has_name_owners()));
+    app.grant_types(type_claims::first_grants(
+        config.wants_name_owners || joined.meta.state().has_name_owners(),
+    ));
     app
 }
 
 pub fn watch_disk(joined: &JoinedNode) -> DiskRoom {
     let groups = joined.groups().clone();
-    DiskRoom::watch(joined.local.dir.clone(), move |plan| groups.compaction_debt(plan), joined.tasks())
+    DiskRoom::watch(
+        joined.local.dir.clone(),
+        move |plan| groups.compaction_debt(plan),
+        joined.tasks(),
+    )
 }
 
 pub fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {
-    let NodeLimits { timers, turn, orphan_timeout, .. } = joined.local.config.limits;
-    ActorHost::start(app, left, joined.node(), HostLimits { timers, turn, orphan_timeout }, joined.tasks().clone())
+    let NodeLimits {
+        timers,
+        turn,
+        orphan_timeout,
+        ..
+    } = joined.local.config.limits;
+    ActorHost::start(
+        app,
+        left,
+        joined.node(),
+        HostLimits {
+            timers,
+            turn,
+            orphan_timeout,
+        },
+        joined.tasks().clone(),
+    )
 }
 
 /// What the owners of this node's partitions share.
@@ -104,10 +147,21 @@ pub fn owner_context(
         recovery_generation: joined.local.peers.identity().recovery_generation,
         max_clock_offset: joined.max_clock_offset(),
         clock: starting.clock.clone(),
-        session: SessionConfig { host_lease: joined.host_lease(), ..SessionConfig::default() },
+        session: SessionConfig {
+            host_lease: joined.host_lease(),
+            ..SessionConfig::default()
+        },
         meta: joined.groups().meta(),
         partitions: KnownPartitions::new(joined.meta.state().partition_map()),
-        hosts: HostClient::new(node, cluster, &config.namespace, host, links, joined.groups().meta(), handover.types),
+        hosts: HostClient::new(
+            node,
+            cluster,
+            &config.namespace,
+            host,
+            links,
+            joined.groups().meta(),
+            handover.types,
+        ),
         handovers: Arc::new(Mutex::new(handover.partitions)),
         handed_turns: owners.handed_turns().clone(),
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),
@@ -122,13 +176,19 @@ pub fn owner_context(
     })
 }
 
-/// Starts the owners and the sessions of the host. Also returns what answers for the host, and what waits for gossip.
+/// Starts the owners and the sessions of the host. Also returns what answers for the host, and what
+/// waits for gossip.
 pub fn start_actors(
     joined: &JoinedNode,
     context: OwnerContext,
     owners: &PartitionOwners,
 ) -> (Actors, HostService, ActorGossip) {
-    let OwnerContext { node, cluster, session, .. } = context;
+    let OwnerContext {
+        node,
+        cluster,
+        session,
+        ..
+    } = context;
     let hosts = context.hosts.clone();
     let links = joined.links.clone();
     let tasks = joined.tasks().clone();
@@ -143,13 +203,36 @@ pub fn start_actors(
     );
     let host = hosts.local().clone();
     let owner_nodes = watch::Sender::new(Arc::default());
-    let sessions = HostSessions::start(host.clone(), links.clone(), session, owner_nodes.subscribe(), &tasks);
-    let gossip = ActorGossip { node, actors: actors.clone(), hosts, owner_nodes, links, tasks };
-    (actors, HostService { host, sessions, cluster }, gossip)
+    let sessions = HostSessions::start(
+        host.clone(),
+        links.clone(),
+        session,
+        owner_nodes.subscribe(),
+        &tasks,
+    );
+    let gossip = ActorGossip {
+        node,
+        actors: actors.clone(),
+        hosts,
+        owner_nodes,
+        links,
+        tasks,
+    };
+    (
+        actors,
+        HostService {
+            host,
+            sessions,
+            cluster,
+        },
+        gossip,
+    )
 }
 
 pub fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext {
-    let ProcessContext { shutdown, tasks, .. } = joined.local.process.clone();
+    let ProcessContext {
+        shutdown, tasks, ..
+    } = joined.local.process.clone();
     RegistryContext {
         node: joined.node(),
         recovery_generation: joined.local.peers.identity().recovery_generation,
@@ -185,7 +268,10 @@ pub fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings
         recovery_generation: generation,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         // Until the node has seen the others.
-        cluster: EngineCluster { writable: false, ..EngineCluster::default() },
+        cluster: EngineCluster {
+            writable: false,
+            ..EngineCluster::default()
+        },
         ..RegistrySettings::default()
     })
 }
@@ -193,10 +279,19 @@ pub fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings
 pub fn backup_source(member: &ClusterMember) -> ClusterSource {
     let joined = &member.joined;
     let generation = joined.local.peers.identity().recovery_generation;
-    ClusterSource::new(joined.links.clone(), joined.meta.watch(), member.gossip.view(), generation)
+    ClusterSource::new(
+        joined.links.clone(),
+        joined.meta.watch(),
+        member.gossip.view(),
+        generation,
+    )
 }
 
-pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, published: PublishedOffers) -> SubscriberSync {
+pub fn subscriber_sync(
+    member: &ClusterMember,
+    blocks: &BuildingBlocks,
+    published: PublishedOffers,
+) -> SubscriberSync {
     let joined = &member.joined;
     SubscriberSync {
         node: joined.node(),
@@ -236,7 +331,14 @@ pub fn start_workflows(
     let questions = member.questions.clone();
     let live = member.joined.local.process.resources.clone();
     workers.start(member.gossip.clone(), questions.clone());
-    Workflows::new(WorkflowParts { actors, workers, questions, live, telemetry, tasks: member.joined.tasks().clone() })
+    Workflows::new(WorkflowParts {
+        actors,
+        workers,
+        questions,
+        live,
+        telemetry,
+        tasks: member.joined.tasks().clone(),
+    })
 }
 
 /// Lists the problems that follow from the figures of the building blocks.

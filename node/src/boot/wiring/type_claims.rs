@@ -12,7 +12,8 @@ use callboard_registry_server::NameKeeper;
 /// The pause after claims that the leader has not stored.
 const CLAIM_AGAIN: Duration = Duration::from_secs(1);
 
-/// What the app may host before its first claims are decided. `has_owners`: names have owners, or will have.
+/// What the app may host before its first claims are decided. `has_owners`: names have owners, or
+/// will have.
 pub fn first_grants(has_owners: bool) -> TypeGrants {
     grants_of(has_owners.then(ClaimPreview::default))
 }
@@ -31,11 +32,13 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
     let mut owners = names.changes();
     let mut named = None;
     loop {
-        // An app that restarts names no types for a moment. It keeps its grants, and its refusals stay listed.
+        // An app that restarts names no types for a moment. It keeps its grants, and its refusals
+        // stay listed.
         named = views.borrow_and_update().named.clone().or(named);
         let types = named.iter().flat_map(|named| named.types.keys());
-        let claims: BTreeSet<NameClaim> =
-            types.map(|text| names.name(namespace, OwnedKind::ActorType, text).into()).collect();
+        let claims: BTreeSet<NameClaim> = types
+            .map(|text| names.name(namespace, OwnedKind::ActorType, text).into())
+            .collect();
         let decided = names.claim(OwnedKind::ActorType, &claims).await;
         let is_stored = decided.as_ref().is_none_or(|decided| decided.is_stored);
         app.grant_types(grants_of(decided));
@@ -50,11 +53,16 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
 
 /// `None`: names have no owners.
 fn grants_of(decided: Option<ClaimPreview>) -> TypeGrants {
-    let Some(decided) = decided else { return TypeGrants::All };
-    let grants = decided.verdicts.into_iter().filter_map(|(claim, verdict)| match verdict {
-        ClaimVerdict::Granted => Some((claim.name.text, true)),
-        ClaimVerdict::Refused(_) => Some((claim.name.text, false)),
-        ClaimVerdict::Pending => None,
-    });
+    let Some(decided) = decided else {
+        return TypeGrants::All;
+    };
+    let grants = decided
+        .verdicts
+        .into_iter()
+        .filter_map(|(claim, verdict)| match verdict {
+            ClaimVerdict::Granted => Some((claim.name.text, true)),
+            ClaimVerdict::Refused(_) => Some((claim.name.text, false)),
+            ClaimVerdict::Pending => None,
+        });
     TypeGrants::Decided(grants.collect())
 }

@@ -37,41 +37,68 @@ fn daprd_takes_one_dash_or_two_and_a_value_with_or_without_equals() {
 #[test]
 fn switches_work_as_in_go() {
     let given = |flag: &str| run_of(&format!("daprd --app-id a {flag}"), ProgramName::Daprd).given;
-    assert_eq!(given("-enable-metrics=false").text("enable-metrics"), Some("false"));
-    assert_eq!(given("--enable-api-logging").text("enable-api-logging"), Some("true"));
+    assert_eq!(
+        given("-enable-metrics=false").text("enable-metrics"),
+        Some("false")
+    );
+    assert_eq!(
+        given("--enable-api-logging").text("enable-api-logging"),
+        Some("true")
+    );
     assert_eq!(given("").text("enable-api-logging"), None);
-    assert_eq!(given("--log-as-json --app-port 1").text("app-port"), Some("1"));
+    assert_eq!(
+        given("--log-as-json --app-port 1").text("app-port"),
+        Some("1")
+    );
 }
 
 #[test]
 fn unsupported_commands_of_dapr_are_refused_with_a_reason() {
-    for (line, why) in [("dapr components", "control plane"), ("callboard configurations", "control plane")] {
-        let program = if line.starts_with("dapr") { ProgramName::Dapr } else { ProgramName::Callboard };
-        let Err(ParseStop::Mistakes(mistakes)) = parse(&argv(line), program) else { panic!("{line} is accepted") };
+    for (line, why) in [
+        ("dapr components", "control plane"),
+        ("callboard configurations", "control plane"),
+    ] {
+        let program = if line.starts_with("dapr") {
+            ProgramName::Dapr
+        } else {
+            ProgramName::Callboard
+        };
+        let Err(ParseStop::Mistakes(mistakes)) = parse(&argv(line), program) else {
+            panic!("{line} is accepted")
+        };
         assert!(mistakes.to_string().contains(why), "{mistakes}");
     }
 }
 
 #[test]
 fn a_negative_number_is_accepted_as_a_value() {
-    let run = run_of("daprd -app-id a -app-max-concurrency -1 -dapr-http-port -1", ProgramName::Daprd);
+    let run = run_of(
+        "daprd -app-id a -app-max-concurrency -1 -dapr-http-port -1",
+        ProgramName::Daprd,
+    );
     assert_eq!(run.given.text("app-max-concurrency"), Some("-1"));
     assert_eq!(run.given.text("dapr-http-port"), Some("-1"));
 }
 
 #[test]
 fn the_command_line_of_daprs_sidecar_injector_is_accepted() {
-    let line = "daprd --dapr-http-port 3500 --dapr-grpc-port 50001 --dapr-internal-grpc-port 50002 \
-                --dapr-listen-addresses [::1],127.0.0.1 --dapr-public-port 3501 --app-id shop --app-protocol http \
-                --log-level info --dapr-graceful-shutdown-seconds 5 --mode kubernetes --control-plane-address x:443 \
-                --sentry-address y:443 --control-plane-trust-domain cluster.local --control-plane-namespace dapr \
-                --placement-host-address z:50005 --scheduler-host-address s:50006 --scheduler-job-streams 3 \
-                --enable-mtls --enable-profiling=false --profile-port 7777 --actors-service placement:z --reminders-service \
-                default --hot-reload-reconcile-interval 60s --actors-disseminate-timeout 30s --config appconfig \
-                --app-max-concurrency -1 --max-body-size 4Mi --metrics-port 9090 --enable-metrics=true";
+    let line = "daprd --dapr-http-port 3500 --dapr-grpc-port 50001 --dapr-internal-grpc-port \
+                50002 --dapr-listen-addresses [::1],127.0.0.1 --dapr-public-port 3501 --app-id \
+                shop --app-protocol http --log-level info --dapr-graceful-shutdown-seconds 5 \
+                --mode kubernetes --control-plane-address x:443 --sentry-address y:443 \
+                --control-plane-trust-domain cluster.local --control-plane-namespace dapr \
+                --placement-host-address z:50005 --scheduler-host-address s:50006 \
+                --scheduler-job-streams 3 --enable-mtls --enable-profiling=false --profile-port \
+                7777 --actors-service placement:z --reminders-service default \
+                --hot-reload-reconcile-interval 60s --actors-disseminate-timeout 30s --config \
+                appconfig --app-max-concurrency -1 --max-body-size 4Mi --metrics-port 9090 \
+                --enable-metrics=true";
     let run = run_of(line, ProgramName::Daprd);
     assert!(run.mistakes.is_empty(), "{}", run.mistakes);
-    assert_eq!(run.given.list("dapr-listen-addresses"), ["[::1]", "127.0.0.1"]);
+    assert_eq!(
+        run.given.list("dapr-listen-addresses"),
+        ["[::1]", "127.0.0.1"]
+    );
 }
 
 #[test]
@@ -87,9 +114,10 @@ fn repeated_paths_are_all_kept_and_other_flags_use_the_last_value() {
 
 #[test]
 fn dapr_run_takes_an_app_with_or_without_the_separator() {
-    for line in
-        ["dapr run --app-id shop -p 80 -- python app.py --x", "dapr run -a shop --app-port=80 python app.py --x"]
-    {
+    for line in [
+        "dapr run --app-id shop -p 80 -- python app.py --x",
+        "dapr run -a shop --app-port=80 python app.py --x",
+    ] {
         let run = run_of(line, ProgramName::Dapr);
         assert_eq!(app_of(&run), ["python", "app.py", "--x"], "{line}");
         assert_eq!(run.given.text("app-id"), Some("shop"), "{line}");
@@ -99,7 +127,10 @@ fn dapr_run_takes_an_app_with_or_without_the_separator() {
 
 #[test]
 fn dapr_run_has_the_short_flags_of_dapr() {
-    let run = run_of("dapr run -a i -p 1 -P grpc -H 2 -G 3 -I 4 -M 5 -d r -c f -u s", ProgramName::Dapr);
+    let run = run_of(
+        "dapr run -a i -p 1 -P grpc -H 2 -G 3 -I 4 -M 5 -d r -c f -u s",
+        ProgramName::Dapr,
+    );
     let get = |name| run.given.text(name);
     assert_eq!(get("app-protocol"), Some("grpc"));
     assert_eq!(get("dapr-http-port"), Some("2"));
@@ -113,7 +144,10 @@ fn dapr_run_has_the_short_flags_of_dapr() {
 
 #[test]
 fn callboard_run_requires_the_separator_before_the_command() {
-    let run = run_of("callboard run --app-id shop -- node app.js -- x", ProgramName::Callboard);
+    let run = run_of(
+        "callboard run --app-id shop -- node app.js -- x",
+        ProgramName::Callboard,
+    );
     assert_eq!(app_of(&run), ["node", "app.js", "--", "x"]);
     assert!(parse(&argv("callboard run app-id shop"), ProgramName::Callboard).is_err());
 }
@@ -123,7 +157,10 @@ fn the_registrys_ports_have_usual_numbers() {
     for (flags, ports) in [
         ("--registry-port --role gateway", &["30100", "30110"][..]),
         ("--registry-port=8100", &["8100"]),
-        ("--registry-port 8100,8110 --role gateway", &["8100", "8110"]),
+        (
+            "--registry-port 8100,8110 --role gateway",
+            &["8100", "8110"],
+        ),
     ] {
         let run = run_of(&format!("callboard run {flags}"), ProgramName::Callboard);
         assert_eq!(run.given.list("registry-port"), ports, "{flags}");
@@ -133,7 +170,10 @@ fn the_registrys_ports_have_usual_numbers() {
 fn mistakes_of(words: &[&str]) -> Vec<(String, String)> {
     let argv: Vec<_> = words.iter().map(OsString::from).collect();
     match parse(&argv, ProgramName::Callboard) {
-        Err(ParseStop::Mistakes(found)) => found.iter().map(|m| (m.subject.clone(), m.problem.clone())).collect(),
+        Err(ParseStop::Mistakes(found)) => found
+            .iter()
+            .map(|m| (m.subject.clone(), m.problem.clone()))
+            .collect(),
         other => panic!("{words:?}: {other:?}"),
     }
 }
@@ -141,27 +181,59 @@ fn mistakes_of(words: &[&str]) -> Vec<(String, String)> {
 #[test]
 fn the_error_for_a_missing_separator_shows_the_right_command_line() {
     for (line, stray, works) in [
-        ("callboard run --app-id x python app.py", "python", "callboard run --app-id x -- python app.py"),
+        (
+            "callboard run --app-id x python app.py",
+            "python",
+            "callboard run --app-id x -- python app.py",
+        ),
         (
             "callboard run --app-id python python app.py --port 1",
             "python",
             "callboard run --app-id python -- python app.py --port 1",
         ),
-        ("/opt/callboard run --ephemeral npm start", "npm", "/opt/callboard run --ephemeral -- npm start"),
-        ("callboard run app-id shop", "app-id", "callboard run -- app-id shop"),
+        (
+            "/opt/callboard run --ephemeral npm start",
+            "npm",
+            "/opt/callboard run --ephemeral -- npm start",
+        ),
+        (
+            "callboard run app-id shop",
+            "app-id",
+            "callboard run -- app-id shop",
+        ),
     ] {
         let found = mistakes_of(&line.split(' ').collect::<Vec<_>>());
         assert_eq!(found.len(), 1, "{line}: {found:?}");
         assert_eq!(found[0].0, stray, "{line}");
-        assert!(found[0].1.ends_with(&format!("put -- before it: {works}")), "{line}: {found:?}");
-        assert!(parse(&argv(works), ProgramName::Callboard).is_ok(), "{works}");
+        assert!(
+            found[0].1.ends_with(&format!("put -- before it: {works}")),
+            "{line}: {found:?}"
+        );
+        assert!(
+            parse(&argv(works), ProgramName::Callboard).is_ok(),
+            "{works}"
+        );
     }
     let found = mistakes_of(&["callboard", "run", "sh", "-c", "echo it's $HOME"]);
-    assert!(found[0].1.ends_with(r"callboard run -- sh -c 'echo it'\''s $HOME'"), "{found:?}");
+    assert!(
+        found[0]
+            .1
+            .ends_with(r"callboard run -- sh -c 'echo it'\''s $HOME'"),
+        "{found:?}"
+    );
     let found = mistakes_of(&["callboard", "run", "--no-such", "1", "python", "app.py"]);
-    assert_eq!(found.iter().map(|(subject, _)| subject.as_str()).collect::<Vec<_>>(), ["--no-such", "python"]);
+    assert_eq!(
+        found
+            .iter()
+            .map(|(subject, _)| subject.as_str())
+            .collect::<Vec<_>>(),
+        ["--no-such", "python"]
+    );
     // For a subcommand without an app's command, clap's own error is used.
-    assert!(matches!(parse(&argv("callboard list python"), ProgramName::Callboard), Err(ParseStop::Clap(_))));
+    assert!(matches!(
+        parse(&argv("callboard list python"), ProgramName::Callboard),
+        Err(ParseStop::Clap(_))
+    ));
 }
 
 /// Dapr's launcher passes an empty word and an address, and users write `--enable-metrics false`.
@@ -170,15 +242,23 @@ fn daprd_ignores_words_that_are_no_flags() {
     for (line, words) in [
         ("daprd --app-id x python", vec!["python"]),
         ("daprd --enable-metrics false --app-id x", vec!["false"]),
-        ("daprd |--app-id x localhost:50006 --app-port 80", vec!["", "localhost:50006"]),
+        (
+            "daprd |--app-id x localhost:50006 --app-port 80",
+            vec!["", "localhost:50006"],
+        ),
         ("daprd --app-id x x --log-level info x", vec!["x", "x"]),
     ] {
-        let words_given: Vec<_> = line.split(' ').map(|word| word.trim_start_matches('|')).collect();
+        let words_given: Vec<_> = line
+            .split(' ')
+            .map(|word| word.trim_start_matches('|'))
+            .collect();
         let mut given: Vec<OsString> = words_given.into_iter().map(OsString::from).collect();
         if line.contains('|') {
             given.insert(1, OsString::new());
         }
-        let Ok(CliAction::Run(run)) = parse(&given, ProgramName::Daprd) else { panic!("{line}") };
+        let Ok(CliAction::Run(run)) = parse(&given, ProgramName::Daprd) else {
+            panic!("{line}")
+        };
         assert_eq!(
             (run.ignored, run.given.text("app-id")),
             (words.into_iter().map(str::to_owned).collect(), Some("x")),
@@ -193,10 +273,20 @@ fn dapr_and_daprd_print_daprs_version() {
     for (line, program, expected) in [
         ("daprd --version", ProgramName::Daprd, "1.16.0\n"),
         ("daprd -version", ProgramName::Daprd, "1.16.0\n"),
-        ("dapr --version", ProgramName::Dapr, "CLI version: 1.16.0 \nRuntime version: 1.16.0\n"),
-        ("dapr version", ProgramName::Dapr, "CLI version: 1.16.0 \nRuntime version: 1.16.0\n"),
+        (
+            "dapr --version",
+            ProgramName::Dapr,
+            "CLI version: 1.16.0 \nRuntime version: 1.16.0\n",
+        ),
+        (
+            "dapr version",
+            ProgramName::Dapr,
+            "CLI version: 1.16.0 \nRuntime version: 1.16.0\n",
+        ),
     ] {
-        let Ok(CliAction::Print(text)) = parse(&argv(line), program) else { panic!("{line}") };
+        let Ok(CliAction::Print(text)) = parse(&argv(line), program) else {
+            panic!("{line}")
+        };
         assert_eq!(text, expected, "{line}");
     }
 }
@@ -204,34 +294,66 @@ fn dapr_and_daprd_print_daprs_version() {
 #[test]
 fn missing_arguments_are_reported_together_with_unknown_flags() {
     let found = mistakes_of(&["callboard", "invoke", "--no-such", "1", "--app-id", "a"]);
-    let expected = [("--no-such", "unknown; --help lists the flags"), ("--method <PATH>", "missing")];
-    assert_eq!(found, expected.map(|(subject, problem)| (subject.to_owned(), problem.to_owned())));
+    let expected = [
+        ("--no-such", "unknown; --help lists the flags"),
+        ("--method <PATH>", "missing"),
+    ];
+    assert_eq!(
+        found,
+        expected.map(|(subject, problem)| (subject.to_owned(), problem.to_owned()))
+    );
     let found = mistakes_of(&["callboard", "actors", "--no-such=1", "--limit", "x"]);
-    assert!(found.len() == 2 && found[1].1.contains("'x'") && found[1].1.contains("--limit"), "{found:?}");
+    assert!(
+        found.len() == 2 && found[1].1.contains("'x'") && found[1].1.contains("--limit"),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn the_error_for_flags_without_run_shows_the_right_command_line() {
-    let found = mistakes_of(&["callboard", "--app-id", "a", "--join", "host-1", "--", "app", "-x"]);
-    let line = "the command comes before the flags: callboard run --app-id a --join host-1 -- app -x";
+    let found = mistakes_of(&[
+        "callboard",
+        "--app-id",
+        "a",
+        "--join",
+        "host-1",
+        "--",
+        "app",
+        "-x",
+    ]);
+    let line =
+        "the command comes before the flags: callboard run --app-id a --join host-1 -- app -x";
     assert_eq!(found, [("--app-id".to_owned(), line.to_owned())]);
 }
 
 #[test]
 fn unknown_flags_are_reported_together_with_suggestions() {
-    let run =
-        run_of("callboard run --app-prot 80 --nonsense=1 --dapr-http-port 70000 --app-id a", ProgramName::Callboard);
-    let subjects: Vec<_> = run.mistakes.iter().map(|mistake| mistake.subject.as_str()).collect();
+    let run = run_of(
+        "callboard run --app-prot 80 --nonsense=1 --dapr-http-port 70000 --app-id a",
+        ProgramName::Callboard,
+    );
+    let subjects: Vec<_> = run
+        .mistakes
+        .iter()
+        .map(|mistake| mistake.subject.as_str())
+        .collect();
     assert_eq!(subjects, ["--app-prot", "--nonsense"]);
     let first = run.mistakes.iter().next().unwrap();
-    assert!(first.problem.contains("--app-port") || first.problem.contains("--app-protocol"), "{}", first.problem);
+    assert!(
+        first.problem.contains("--app-port") || first.problem.contains("--app-protocol"),
+        "{}",
+        first.problem
+    );
     assert_eq!(run.given.text("app-id"), Some("a"));
 }
 
 #[test]
 fn under_daprd_words_after_the_separator_are_not_changed() {
     let mut ended = false;
-    let words: Vec<_> = argv("-app-id x -1 -h -- -keep").iter().map(|word| double_dash(word, &mut ended)).collect();
+    let words: Vec<_> = argv("-app-id x -1 -h -- -keep")
+        .iter()
+        .map(|word| double_dash(word, &mut ended))
+        .collect();
     assert_eq!(words, argv("--app-id x -1 -h -- -keep"));
 }
 
@@ -252,11 +374,18 @@ fn help_and_version_have_exit_code_0() {
 
 #[test]
 fn the_help_of_run_shows_all_flags_except_hidden_and_ignored_ones() {
-    let Err(ParseStop::Clap(help)) = parse(&argv("callboard run --help"), ProgramName::Callboard) else { panic!() };
+    let Err(ParseStop::Clap(help)) = parse(&argv("callboard run --help"), ProgramName::Callboard)
+    else {
+        panic!()
+    };
     let help = help.to_string();
     for flag in flags::FLAGS {
-        let shown = help.contains(&format!("--{} ", flag.name)) || help.contains(&format!("--{}[", flag.name));
-        let visible = !matches!(flag.group, flags::FlagGroup::Hidden | flags::FlagGroup::Ignored);
+        let shown = help.contains(&format!("--{} ", flag.name))
+            || help.contains(&format!("--{}[", flag.name));
+        let visible = !matches!(
+            flag.group,
+            flags::FlagGroup::Hidden | flags::FlagGroup::Ignored
+        );
         assert_eq!(shown, visible, "--{} in\n{help}", flag.name);
     }
 }
@@ -272,34 +401,58 @@ fn help_of(line: &str, program: ProgramName) -> String {
 fn visible_commands(program: ProgramName) -> Vec<String> {
     let mut grammar = grammar(program);
     grammar.build();
-    let visible = grammar.get_subcommands().filter(|command| !command.is_hide_set());
-    let mut names: Vec<_> = visible.map(|command| command.get_name().to_owned()).collect();
+    let visible = grammar
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set());
+    let mut names: Vec<_> = visible
+        .map(|command| command.get_name().to_owned())
+        .collect();
     names.sort_unstable();
     names
 }
 
 #[test]
 fn every_command_is_in_exactly_one_group() {
-    let mut grouped: Vec<&str> = command_groups::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    let mut grouped: Vec<&str> = command_groups::GROUPS
+        .iter()
+        .flat_map(|(_, names)| names.iter().copied())
+        .collect();
     grouped.sort_unstable();
     assert_eq!(grouped, visible_commands(ProgramName::Callboard));
 }
 
 #[test]
 fn the_help_lists_each_command_once_under_a_heading() {
-    for (line, program) in [("callboard --help", ProgramName::Callboard), ("dapr -h", ProgramName::Dapr)] {
+    for (line, program) in [
+        ("callboard --help", ProgramName::Callboard),
+        ("dapr -h", ProgramName::Dapr),
+    ] {
         let help = help_of(line, program);
-        let (commands, options) = help.split_once("\nOptions:\n").expect("the options follow the commands");
-        let mut listed: Vec<_> = commands.lines().filter_map(|row| row.strip_prefix("  ")?.split(' ').next()).collect();
+        let (commands, options) = help
+            .split_once("\nOptions:\n")
+            .expect("the options follow the commands");
+        let mut listed: Vec<_> = commands
+            .lines()
+            .filter_map(|row| row.strip_prefix("  ")?.split(' ').next())
+            .collect();
         listed.sort_unstable();
         assert_eq!(listed, visible_commands(program), "{help}");
-        assert!(commands.contains("\n\nChange the cluster:\n  drain "), "{help}");
-        assert!(commands.contains("[alias: dashboard]") && options.contains("--version"), "{help}");
+        assert!(
+            commands.contains("\n\nChange the cluster:\n  drain "),
+            "{help}"
+        );
+        assert!(
+            commands.contains("[alias: dashboard]") && options.contains("--version"),
+            "{help}"
+        );
     }
 }
 
-const NODE_COMMANDS: [(&str, ProgramName); 3] =
-    [("callboard run", ProgramName::Callboard), ("dapr run", ProgramName::Dapr), ("daprd", ProgramName::Daprd)];
+const NODE_COMMANDS: [(&str, ProgramName); 3] = [
+    ("callboard run", ProgramName::Callboard),
+    ("dapr run", ProgramName::Dapr),
+    ("daprd", ProgramName::Daprd),
+];
 
 #[test]
 fn the_short_help_of_a_node_fits_one_screen_and_points_to_the_long_one() {
@@ -307,8 +460,14 @@ fn the_short_help_of_a_node_fits_one_screen_and_points_to_the_long_one() {
         let help = help_of(&format!("{command} -h"), program);
         // The prompt takes the last of 24 lines.
         assert!(help.lines().count() < 24, "{help}");
-        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
-        assert!(help.contains("-a, --app-id <ID>") && help.contains("--help lists all flags"), "{help}");
+        assert!(
+            help.lines().all(|line| line.chars().count() <= 80),
+            "{help}"
+        );
+        assert!(
+            help.contains("-a, --app-id <ID>") && help.contains("--help lists all flags"),
+            "{help}"
+        );
     }
 }
 
@@ -318,14 +477,26 @@ fn the_long_help_of_a_node_names_each_variable_at_the_flag_that_it_sets() {
         let help = help_of(&format!("{command} --help"), program);
         let mut named = 0;
         for entry in help.split("\n\n").filter(|entry| entry.ends_with(']')) {
-            let Some((_, variable)) = entry.trim_end_matches(']').split_once("[env: ") else { continue };
-            let flag = entry.split([' ', '[']).find_map(|word| word.strip_prefix("--")).expect("a flag");
+            let Some((_, variable)) = entry.trim_end_matches(']').split_once("[env: ") else {
+                continue;
+            };
+            let flag = entry
+                .split([' ', '['])
+                .find_map(|word| word.strip_prefix("--"))
+                .expect("a flag");
             let mut given = GivenFlags::default();
             given.or_env(&ProcessEnv::from([(variable, "a value")]));
             assert_eq!(given.text(flag), Some("a value"), "{entry}");
             named += 1;
         }
-        assert_eq!(named, flags::FLAGS.iter().filter(|flag| flag.env.is_some()).count(), "{help}");
+        assert_eq!(
+            named,
+            flags::FLAGS
+                .iter()
+                .filter(|flag| flag.env.is_some())
+                .count(),
+            "{help}"
+        );
     }
 }
 
@@ -335,52 +506,139 @@ fn commands_of_both_names_are_accepted() {
         ("dapr stop --app-id shop", ProgramName::Dapr),
         ("dapr stop shop cart", ProgramName::Dapr),
         ("dapr list -o json", ProgramName::Dapr),
-        ("dapr invoke --app-id a --method m --verb GET", ProgramName::Dapr),
+        (
+            "dapr invoke --app-id a --method m --verb GET",
+            ProgramName::Dapr,
+        ),
         ("dapr invoke -a a -m m -v PUT -d {}", ProgramName::Dapr),
-        ("dapr publish --publish-app-id a --pubsub p --topic t --data {} --metadata {}", ProgramName::Dapr),
-        ("dapr publish -i a -p p -t t -f order.json", ProgramName::Dapr),
+        (
+            "dapr publish --publish-app-id a --pubsub p --topic t --data {} --metadata {}",
+            ProgramName::Dapr,
+        ),
+        (
+            "dapr publish -i a -p p -t t -f order.json",
+            ProgramName::Dapr,
+        ),
         ("callboard list --json", ProgramName::Callboard),
-        ("callboard actors --type cart --prefix a --limit 3 --json", ProgramName::Callboard),
-        ("callboard reminders --address 127.0.0.1:3500", ProgramName::Callboard),
-        ("callboard services --domain d --project p --limit 3 --json", ProgramName::Callboard),
+        (
+            "callboard actors --type cart --prefix a --limit 3 --json",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard reminders --address 127.0.0.1:3500",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard services --domain d --project p --limit 3 --json",
+            ProgramName::Callboard,
+        ),
         ("callboard instances", ProgramName::Callboard),
         ("callboard instances stock -a shop", ProgramName::Callboard),
         ("callboard schemas stock --after c", ProgramName::Callboard),
         ("callboard state get a||t||i||k", ProgramName::Callboard),
-        ("callboard state get k --type t --id i||j", ProgramName::Callboard),
-        ("callboard state get --type t --id i --key k", ProgramName::Callboard),
+        (
+            "callboard state get k --type t --id i||j",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard state get --type t --id i --key k",
+            ProgramName::Callboard,
+        ),
         ("callboard actors --app-id shop", ProgramName::Callboard),
         ("callboard proxies list --json", ProgramName::Callboard),
-        ("callboard proxies deploy ./shop -e test --address 127.0.0.1:3500", ProgramName::Callboard),
-        ("callboard proxies trace shop --wait 5", ProgramName::Callboard),
-        ("callboard proxies check a b --environment env.yaml", ProgramName::Callboard),
+        (
+            "callboard proxies deploy ./shop -e test --address 127.0.0.1:3500",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard proxies trace shop --wait 5",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard proxies check a b --environment env.yaml",
+            ProgramName::Callboard,
+        ),
         ("callboard reminders -a shop", ProgramName::Callboard),
-        ("callboard reminders fire --type t --id i --name n --dropped", ProgramName::Callboard),
-        ("callboard reminders delete --type t --all -a shop", ProgramName::Callboard),
+        (
+            "callboard reminders fire --type t --id i --name n --dropped",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard reminders delete --type t --all -a shop",
+            ProgramName::Callboard,
+        ),
         ("callboard jobs --app shop --json", ProgramName::Callboard),
-        ("callboard jobs delete --app shop --name n", ProgramName::Callboard),
-        ("callboard topics --pubsub bus --json", ProgramName::Callboard),
-        ("callboard topics events orders --parked shop --limit 5", ProgramName::Callboard),
-        ("callboard topics show orders --event 3-17 -a shop", ProgramName::Callboard),
-        ("callboard topics redeliver orders --group shop --all", ProgramName::Callboard),
-        ("callboard topics discard orders --group shop --event 3-17", ProgramName::Callboard),
-        ("callboard topics purge orders --pubsub bus", ProgramName::Callboard),
-        ("callboard topics remove-group orders --group shop", ProgramName::Callboard),
+        (
+            "callboard jobs delete --app shop --name n",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics --pubsub bus --json",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics events orders --parked shop --limit 5",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics show orders --event 3-17 -a shop",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics redeliver orders --group shop --all",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics discard orders --group shop --event 3-17",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics purge orders --pubsub bus",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard topics remove-group orders --group shop",
+            ProgramName::Callboard,
+        ),
         ("callboard config get", ProgramName::Callboard),
-        ("callboard config get k --history --store s", ProgramName::Callboard),
-        ("callboard config set k -1 --kie --labels app=shop", ProgramName::Callboard),
-        ("callboard top --seconds 30 --type t", ProgramName::Callboard),
+        (
+            "callboard config get k --history --store s",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard config set k -1 --kie --labels app=shop",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard top --seconds 30 --type t",
+            ProgramName::Callboard,
+        ),
         ("callboard calls --active", ProgramName::Callboard),
         ("callboard console -a shop", ProgramName::Callboard),
         ("dapr dashboard -p 9999", ProgramName::Dapr),
-        ("callboard state get a||t||i||k --app-id shop", ProgramName::Callboard),
-        ("callboard state export --app-id shop", ProgramName::Callboard),
+        (
+            "callboard state get a||t||i||k --app-id shop",
+            ProgramName::Callboard,
+        ),
+        (
+            "callboard state export --app-id shop",
+            ProgramName::Callboard,
+        ),
         ("callboard state export a||t||", ProgramName::Callboard),
     ] {
-        assert!(matches!(parse(&argv(line), program), Ok(CliAction::Client(_))), "{line}");
+        assert!(
+            matches!(parse(&argv(line), program), Ok(CliAction::Client(_))),
+            "{line}"
+        );
     }
-    assert!(matches!(parse(&argv("dapr init --slim"), ProgramName::Dapr), Ok(CliAction::Print(_))));
-    assert!(matches!(parse(&argv("dapr run -f ."), ProgramName::Dapr), Ok(CliAction::RunMany(_))));
+    assert!(matches!(
+        parse(&argv("dapr init --slim"), ProgramName::Dapr),
+        Ok(CliAction::Print(_))
+    ));
+    assert!(matches!(
+        parse(&argv("dapr run -f ."), ProgramName::Dapr),
+        Ok(CliAction::RunMany(_))
+    ));
 }
 
 #[test]
@@ -399,7 +657,9 @@ fn the_error_for_an_incomplete_command_names_the_missing_part() {
         ("callboard actors --app-id a --address 1", "--address"),
     ] {
         match parse(&argv(line), ProgramName::Callboard) {
-            Err(ParseStop::Clap(error)) => assert!(error.to_string().contains(word), "{line}: {error}"),
+            Err(ParseStop::Clap(error)) => {
+                assert!(error.to_string().contains(word), "{line}: {error}")
+            }
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -416,7 +676,10 @@ fn reminders_and_jobs_are_not_all_deleted_by_accident() {
         "callboard reminders --id i delete --type t --all",
         "callboard jobs delete --app shop",
     ] {
-        assert!(parse(&argv(line), ProgramName::Callboard).is_err(), "{line}");
+        assert!(
+            parse(&argv(line), ProgramName::Callboard).is_err(),
+            "{line}"
+        );
     }
 }
 
@@ -429,7 +692,10 @@ fn parked_events_are_not_all_deleted_by_accident() {
         "callboard topics purge orders --group shop",
         "callboard topics purge",
     ] {
-        assert!(parse(&argv(line), ProgramName::Callboard).is_err(), "{line}");
+        assert!(
+            parse(&argv(line), ProgramName::Callboard).is_err(),
+            "{line}"
+        );
     }
 }
 
@@ -439,9 +705,21 @@ fn both_names_print_versions_and_completions() {
         ("callboard version", ProgramName::Callboard, "callboard "),
         ("dapr version", ProgramName::Dapr, "Runtime version: "),
         ("dapr version -o json", ProgramName::Dapr, "\"Cli version\""),
-        ("callboard completion bash", ProgramName::Callboard, "_callboard()"),
-        ("callboard completion zsh", ProgramName::Callboard, "#compdef callboard"),
-        ("dapr completion fish", ProgramName::Dapr, "complete -c dapr"),
+        (
+            "callboard completion bash",
+            ProgramName::Callboard,
+            "_callboard()",
+        ),
+        (
+            "callboard completion zsh",
+            ProgramName::Callboard,
+            "#compdef callboard",
+        ),
+        (
+            "dapr completion fish",
+            ProgramName::Dapr,
+            "complete -c dapr",
+        ),
     ] {
         match parse(&argv(line), program) {
             Ok(CliAction::Print(text)) => assert!(text.contains(word), "{line}: {text}"),
@@ -453,7 +731,11 @@ fn both_names_print_versions_and_completions() {
 
 #[test]
 fn the_grammar_of_each_name_is_consistent() {
-    for program in [ProgramName::Callboard, ProgramName::Dapr, ProgramName::Daprd] {
+    for program in [
+        ProgramName::Callboard,
+        ProgramName::Dapr,
+        ProgramName::Daprd,
+    ] {
         grammar(program).debug_assert();
     }
 }

@@ -1,6 +1,8 @@
 //! The flags themselves, in the order of the help text.
 
-use super::FlagGroup::{Api, App, Cluster, Hidden, Ingress, Limits, Logs, Registry, Start, Storage};
+use super::FlagGroup::{
+    Api, App, Cluster, Hidden, Ingress, Limits, Logs, Registry, Start, Storage,
+};
 use super::FlagKind::{Switch, Value, Values, ValuesOr};
 use super::FlagSpec;
 
@@ -11,14 +13,16 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Start,
         "",
-        "Look for mistakes in flags, resources and data folder, go through the security checklist, and start nothing",
+        "Look for mistakes in flags, resources and data folder, go through the security \
+         checklist, and start nothing",
     ),
     FlagSpec::new(
         "app-id",
         Value,
         App,
         "ID",
-        "Name of the app, under which others invoke it; no dots [default: by its folder and command]",
+        "Name of the app, under which others invoke it; no dots [default: by its folder and \
+         command]",
     )
     .short('a'),
     FlagSpec::new(
@@ -29,14 +33,57 @@ pub static FLAGS: &[FlagSpec] = &[
         "Port the app listens on; without it nothing is ever sent to the app",
     )
     .short('p'),
-    FlagSpec::new("app-protocol", Value, App, "NAME", "http, https, h2c, grpc or grpcs [default: http]").short('P'),
-    FlagSpec::new("app-channel-address", Value, App, "HOST", "Address the app listens on [default: 127.0.0.1]"),
-    FlagSpec::new("app-max-concurrency", Value, App, "N", "Requests to the app at a time [default: no limit]")
-        .alias(&["max-concurrency"]),
-    FlagSpec::new("enable-app-health-check", Switch, App, "", "Probe the app; while it fails, nothing is sent to it"),
-    FlagSpec::new("app-health-check-path", Value, App, "PATH", "Path of the probe [default: /healthz]"),
-    FlagSpec::new("app-health-probe-interval", Value, App, "SECONDS", "Time between probes [default: 5]"),
-    FlagSpec::new("app-health-probe-timeout", Value, App, "MS", "Time one probe may take [default: 500]"),
+    FlagSpec::new(
+        "app-protocol",
+        Value,
+        App,
+        "NAME",
+        "http, https, h2c, grpc or grpcs [default: http]",
+    )
+    .short('P'),
+    FlagSpec::new(
+        "app-channel-address",
+        Value,
+        App,
+        "HOST",
+        "Address the app listens on [default: 127.0.0.1]",
+    ),
+    FlagSpec::new(
+        "app-max-concurrency",
+        Value,
+        App,
+        "N",
+        "Requests to the app at a time [default: no limit]",
+    )
+    .alias(&["max-concurrency"]),
+    FlagSpec::new(
+        "enable-app-health-check",
+        Switch,
+        App,
+        "",
+        "Probe the app; while it fails, nothing is sent to it",
+    ),
+    FlagSpec::new(
+        "app-health-check-path",
+        Value,
+        App,
+        "PATH",
+        "Path of the probe [default: /healthz]",
+    ),
+    FlagSpec::new(
+        "app-health-probe-interval",
+        Value,
+        App,
+        "SECONDS",
+        "Time between probes [default: 5]",
+    ),
+    FlagSpec::new(
+        "app-health-probe-timeout",
+        Value,
+        App,
+        "MS",
+        "Time one probe may take [default: 500]",
+    ),
     FlagSpec::new(
         "app-health-threshold",
         Value,
@@ -51,7 +98,13 @@ pub static FLAGS: &[FlagSpec] = &[
         "JSON",
         "Probes as in Kubernetes; invocations prefer instances that pass them",
     ),
-    FlagSpec::new("app-readiness-of-pod", Value, App, "NAME", "Take the readiness from the status of this pod instead"),
+    FlagSpec::new(
+        "app-readiness-of-pod",
+        Value,
+        App,
+        "NAME",
+        "Take the readiness from the status of this pod instead",
+    ),
     FlagSpec::new(
         "missed-firings",
         Values,
@@ -68,17 +121,74 @@ pub static FLAGS: &[FlagSpec] = &[
         "Actor types whose writes commit together when a turn has succeeded [default: none]",
     )
     .env("CALLBOARD_COMMIT_AT_TURN_END"),
-    FlagSpec::new("disable-init-endpoints", Values, App, "LIST", "config, subscribe: do not ask the app for them"),
-    FlagSpec::new("dapr-http-port", Value, Api, "PORT", "HTTP API [default: 3500, or a free one]").short('H'),
-    FlagSpec::new("dapr-grpc-port", Value, Api, "PORT", "gRPC API [default: 50001, or a free one]").short('G'),
-    FlagSpec::new("dapr-internal-grpc-port", Value, Api, "PORT", "Other nodes [default: 50002, or a free one]")
-        .short('I')
-        .alias(&["internal-grpc-port"]),
-    FlagSpec::new("metrics-port", Value, Api, "PORT", "Prometheus metrics [default: 9090, or a free one]").short('M'),
-    FlagSpec::new("enable-metrics", Switch, Api, "", "Serve metrics [default: true]"),
-    FlagSpec::new("console-port", Value, Api, "PORT", "Web console [default: 9640, or a free one]"),
-    FlagSpec::new("console-listen-address", Values, Api, "IP", "Address of the console [default: as the APIs]"),
-    FlagSpec::new("enable-console", Switch, Api, "", "Serve the console [default: true]"),
+    FlagSpec::new(
+        "disable-init-endpoints",
+        Values,
+        App,
+        "LIST",
+        "config, subscribe: do not ask the app for them",
+    ),
+    FlagSpec::new(
+        "dapr-http-port",
+        Value,
+        Api,
+        "PORT",
+        "HTTP API [default: 3500, or a free one]",
+    )
+    .short('H'),
+    FlagSpec::new(
+        "dapr-grpc-port",
+        Value,
+        Api,
+        "PORT",
+        "gRPC API [default: 50001, or a free one]",
+    )
+    .short('G'),
+    FlagSpec::new(
+        "dapr-internal-grpc-port",
+        Value,
+        Api,
+        "PORT",
+        "Other nodes [default: 50002, or a free one]",
+    )
+    .short('I')
+    .alias(&["internal-grpc-port"]),
+    FlagSpec::new(
+        "metrics-port",
+        Value,
+        Api,
+        "PORT",
+        "Prometheus metrics [default: 9090, or a free one]",
+    )
+    .short('M'),
+    FlagSpec::new(
+        "enable-metrics",
+        Switch,
+        Api,
+        "",
+        "Serve metrics [default: true]",
+    ),
+    FlagSpec::new(
+        "console-port",
+        Value,
+        Api,
+        "PORT",
+        "Web console [default: 9640, or a free one]",
+    ),
+    FlagSpec::new(
+        "console-listen-address",
+        Values,
+        Api,
+        "IP",
+        "Address of the console [default: as the APIs]",
+    ),
+    FlagSpec::new(
+        "enable-console",
+        Switch,
+        Api,
+        "",
+        "Serve the console [default: true]",
+    ),
     FlagSpec::new(
         "api-tls-cert",
         Value,
@@ -86,8 +196,20 @@ pub static FLAGS: &[FlagSpec] = &[
         "FILE",
         "Certificate: other machines need TLS for cluster API and console",
     ),
-    FlagSpec::new("api-tls-key", Value, Api, "FILE", "Its private key; both are read again when they change"),
-    FlagSpec::new("dapr-listen-addresses", Values, Api, "IP,...", "Addresses of both APIs [default: 127.0.0.1,::1]"),
+    FlagSpec::new(
+        "api-tls-key",
+        Value,
+        Api,
+        "FILE",
+        "Its private key; both are read again when they change",
+    ),
+    FlagSpec::new(
+        "dapr-listen-addresses",
+        Values,
+        Api,
+        "IP,...",
+        "Addresses of both APIs [default: 127.0.0.1,::1]",
+    ),
     FlagSpec::new(
         "dapr-internal-grpc-listen-address",
         Values,
@@ -102,7 +224,13 @@ pub static FLAGS: &[FlagSpec] = &[
         "IP",
         "Address of the metrics [default: as the APIs; as `daprd`, all]",
     ),
-    FlagSpec::new("dapr-public-port", Value, Api, "PORT", "Serve only health and metadata on this port too"),
+    FlagSpec::new(
+        "dapr-public-port",
+        Value,
+        Api,
+        "PORT",
+        "Serve only health and metadata on this port too",
+    ),
     FlagSpec::new(
         "dapr-public-listen-address",
         Values,
@@ -110,8 +238,14 @@ pub static FLAGS: &[FlagSpec] = &[
         "IP",
         "Address of the public port [default: all interfaces]",
     ),
-    FlagSpec::new("unix-domain-socket", Value, Api, "DIR", "Serve the APIs on sockets in this folder, not on ports")
-        .short('u'),
+    FlagSpec::new(
+        "unix-domain-socket",
+        Value,
+        Api,
+        "DIR",
+        "Serve the APIs on sockets in this folder, not on ports",
+    )
+    .short('u'),
     FlagSpec::new(
         "allowed-hosts",
         Values,
@@ -127,11 +261,23 @@ pub static FLAGS: &[FlagSpec] = &[
         "Origins that browsers may call from; * = all [default: none]",
     ),
     FlagSpec::new("enable-api-logging", Switch, Api, "", "Log each API call"),
-    FlagSpec::new("resources-path", Values, Api, "DIR", "Folder with YAML resources; repeatable")
-        .short('d')
-        .alias(&["components-path"]),
-    FlagSpec::new("built-in-broker", Switch, Api, "", "Confirm that remote brokers are not used")
-        .env("CALLBOARD_BUILT_IN_BROKER"),
+    FlagSpec::new(
+        "resources-path",
+        Values,
+        Api,
+        "DIR",
+        "Folder with YAML resources; repeatable",
+    )
+    .short('d')
+    .alias(&["components-path"]),
+    FlagSpec::new(
+        "built-in-broker",
+        Switch,
+        Api,
+        "",
+        "Confirm that remote brokers are not used",
+    )
+    .env("CALLBOARD_BUILT_IN_BROKER"),
     FlagSpec::new(
         "secrets-from",
         Value,
@@ -140,17 +286,61 @@ pub static FLAGS: &[FlagSpec] = &[
         "Stand-in for remote secret stores: a JSON file, env or env:PREFIX",
     )
     .env("CALLBOARD_SECRETS_FROM"),
-    FlagSpec::new("mode", Value, Api, "MODE", "`kubernetes`: a pod has the secret store of that name"),
-    FlagSpec::new("disable-builtin-k8s-secret-store", Switch, Api, "", "Close the store `kubernetes` to the app"),
-    FlagSpec::new("config", Values, Api, "FILE", "Configuration file; repeatable, later ones win").short('c'),
-    FlagSpec::new("ignore-middleware", Values, Api, "NAME,...", "Handlers of HTTP pipelines that the node leaves out")
-        .env("CALLBOARD_IGNORE_MIDDLEWARE"),
-    FlagSpec::new("cluster", Value, Cluster, "NAME", "The cluster this node belongs to [default: default]")
-        .env("CALLBOARD_CLUSTER"),
-    FlagSpec::new("node-name", Value, Cluster, "NAME", "Name of this node [default: the app id]")
-        .env("CALLBOARD_NODE_NAME"),
-    FlagSpec::new("zone", Value, Cluster, "NAME", "Failure zone of this node").env("CALLBOARD_ZONE"),
-    FlagSpec::new("zone-of-kubernetes-node", Value, Cluster, "NAME", "Take the zone from the label of this machine"),
+    FlagSpec::new(
+        "mode",
+        Value,
+        Api,
+        "MODE",
+        "`kubernetes`: a pod has the secret store of that name",
+    ),
+    FlagSpec::new(
+        "disable-builtin-k8s-secret-store",
+        Switch,
+        Api,
+        "",
+        "Close the store `kubernetes` to the app",
+    ),
+    FlagSpec::new(
+        "config",
+        Values,
+        Api,
+        "FILE",
+        "Configuration file; repeatable, later ones win",
+    )
+    .short('c'),
+    FlagSpec::new(
+        "ignore-middleware",
+        Values,
+        Api,
+        "NAME,...",
+        "Handlers of HTTP pipelines that the node leaves out",
+    )
+    .env("CALLBOARD_IGNORE_MIDDLEWARE"),
+    FlagSpec::new(
+        "cluster",
+        Value,
+        Cluster,
+        "NAME",
+        "The cluster this node belongs to [default: default]",
+    )
+    .env("CALLBOARD_CLUSTER"),
+    FlagSpec::new(
+        "node-name",
+        Value,
+        Cluster,
+        "NAME",
+        "Name of this node [default: the app id]",
+    )
+    .env("CALLBOARD_NODE_NAME"),
+    FlagSpec::new("zone", Value, Cluster, "NAME", "Failure zone of this node")
+        .env("CALLBOARD_ZONE"),
+    FlagSpec::new(
+        "zone-of-kubernetes-node",
+        Value,
+        Cluster,
+        "NAME",
+        "Take the zone from the label of this machine",
+    ),
     FlagSpec::new(
         "kubernetes-credentials",
         Value,
@@ -166,8 +356,14 @@ pub static FLAGS: &[FlagSpec] = &[
         "Its share of the data, compared with other nodes, 1 to 16 [default: 1]",
     )
     .env("CALLBOARD_WEIGHT"),
-    FlagSpec::new("transfer-rate", Value, Cluster, "SIZE", "Bytes a second for copies that are behind [default: 64Mi]")
-        .env("CALLBOARD_TRANSFER_RATE"),
+    FlagSpec::new(
+        "transfer-rate",
+        Value,
+        Cluster,
+        "SIZE",
+        "Bytes a second for copies that are behind [default: 64Mi]",
+    )
+    .env("CALLBOARD_TRANSFER_RATE"),
     FlagSpec::new(
         "role",
         Value,
@@ -176,9 +372,22 @@ pub static FLAGS: &[FlagSpec] = &[
         "storage = holds data, gateway = only routes [default: storage once the app hosts actors]",
     )
     .env("CALLBOARD_ROLE"),
-    FlagSpec::new("standalone", Switch, Cluster, "", "Never look for other nodes").env("CALLBOARD_STANDALONE"),
-    FlagSpec::new("join", Values, Cluster, "HOST:PORT", "Nodes of the cluster; a name may stand for several")
-        .env("CALLBOARD_JOIN"),
+    FlagSpec::new(
+        "standalone",
+        Switch,
+        Cluster,
+        "",
+        "Never look for other nodes",
+    )
+    .env("CALLBOARD_STANDALONE"),
+    FlagSpec::new(
+        "join",
+        Values,
+        Cluster,
+        "HOST:PORT",
+        "Nodes of the cluster; a name may stand for several",
+    )
+    .env("CALLBOARD_JOIN"),
     FlagSpec::new(
         "bootstrap-expect",
         Value,
@@ -200,7 +409,8 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Cluster,
         "",
-        "Encrypt the links between nodes and let only members in; stays on for the life of the cluster",
+        "Encrypt the links between nodes and let only members in; stays on for the life of the \
+         cluster",
     )
     .alias(&["mtls"])
     .env("CALLBOARD_MTLS"),
@@ -260,10 +470,22 @@ pub static FLAGS: &[FlagSpec] = &[
         "A new cluster doubles its partitions as it grows [default: true]",
     )
     .env("CALLBOARD_AUTO_SPLIT"),
-    FlagSpec::new("split-size", Value, Cluster, "SIZE", "Mean size at which the partitions double [default: 4Gi]")
-        .env("CALLBOARD_SPLIT_SIZE"),
-    FlagSpec::new("store-memory", Value, Cluster, "SIZE", "Cache and write buffers [default: 1/8 of the memory]")
-        .env("CALLBOARD_STORE_MEMORY"),
+    FlagSpec::new(
+        "split-size",
+        Value,
+        Cluster,
+        "SIZE",
+        "Mean size at which the partitions double [default: 4Gi]",
+    )
+    .env("CALLBOARD_SPLIT_SIZE"),
+    FlagSpec::new(
+        "store-memory",
+        Value,
+        Cluster,
+        "SIZE",
+        "Cache and write buffers [default: 1/8 of the memory]",
+    )
+    .env("CALLBOARD_STORE_MEMORY"),
     FlagSpec::new(
         "store-jobs",
         Value,
@@ -293,11 +515,18 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Storage,
         "DIR",
-        "Where this node alone keeps its data [default: a store that the nodes of this machine share]",
+        "Where this node alone keeps its data [default: a store that the nodes of this machine \
+         share]",
     )
     .env("CALLBOARD_DATA_DIR"),
-    FlagSpec::new("ephemeral", Switch, Storage, "", "Keep data in a temporary folder, removed at exit")
-        .env("CALLBOARD_EPHEMERAL"),
+    FlagSpec::new(
+        "ephemeral",
+        Switch,
+        Storage,
+        "",
+        "Keep data in a temporary folder, removed at exit",
+    )
+    .env("CALLBOARD_EPHEMERAL"),
     FlagSpec::new(
         "data-check-interval",
         Value,
@@ -306,12 +535,30 @@ pub static FLAGS: &[FlagSpec] = &[
         "How often the node reads its data on disk to find damage [default: 24h]",
     )
     .env("CALLBOARD_DATA_CHECK_INTERVAL"),
-    FlagSpec::new("backup-to", Value, Storage, "URL", "Back up all the time, to a folder, s3://, gs:// or az://")
-        .env("CALLBOARD_BACKUP_TO"),
-    FlagSpec::new("backup-every", Value, Storage, "TIME", "Time from one full backup to the next [default: 24h]")
-        .env("CALLBOARD_BACKUP_EVERY"),
-    FlagSpec::new("backup-keep", Value, Storage, "TIME", "How long old backups stay [default: 168h]")
-        .env("CALLBOARD_BACKUP_KEEP"),
+    FlagSpec::new(
+        "backup-to",
+        Value,
+        Storage,
+        "URL",
+        "Back up all the time, to a folder, s3://, gs:// or az://",
+    )
+    .env("CALLBOARD_BACKUP_TO"),
+    FlagSpec::new(
+        "backup-every",
+        Value,
+        Storage,
+        "TIME",
+        "Time from one full backup to the next [default: 24h]",
+    )
+    .env("CALLBOARD_BACKUP_EVERY"),
+    FlagSpec::new(
+        "backup-keep",
+        Value,
+        Storage,
+        "TIME",
+        "How long old backups stay [default: 168h]",
+    )
+    .env("CALLBOARD_BACKUP_KEEP"),
     FlagSpec::new(
         "backup-key-file",
         Value,
@@ -325,14 +572,16 @@ pub static FLAGS: &[FlagSpec] = &[
         ValuesOr("30100,30110"),
         Registry,
         "PORT[,PORT]",
-        "Serve the registry on a port of its own, and configuration on a second one [alone: 30100,30110]",
+        "Serve the registry on a port of its own, and configuration on a second one [alone: \
+         30100,30110]",
     ),
     FlagSpec::new(
         "nacos-port",
         ValuesOr("8848"),
         Registry,
         "PORT",
-        "Serve the registry to clients of Nacos, on this port and the one that is 1000 higher [alone: 8848]",
+        "Serve the registry to clients of Nacos, on this port and the one that is 1000 higher \
+         [alone: 8848]",
     ),
     FlagSpec::new(
         "registry-listen-addresses",
@@ -355,13 +604,20 @@ pub static FLAGS: &[FlagSpec] = &[
         "FILE",
         "Certificate of these ports, with the intermediate ones: they speak TLS",
     ),
-    FlagSpec::new("registry-tls-key", Value, Registry, "FILE", "Its private key; both are read again when they change"),
+    FlagSpec::new(
+        "registry-tls-key",
+        Value,
+        Registry,
+        "FILE",
+        "Its private key; both are read again when they change",
+    ),
     FlagSpec::new(
         "registry-proxies",
         Value,
         Registry,
         "N",
-        "How many proxies or load balancers are before the node: wrong passwords are counted for the clients behind them [default: 0]",
+        "How many proxies or load balancers are before the node: wrong passwords are counted for \
+         the clients behind them [default: 0]",
     ),
     FlagSpec::new(
         "app-contract",
@@ -375,7 +631,8 @@ pub static FLAGS: &[FlagSpec] = &[
         Values,
         Registry,
         "NAME=VALUE,...",
-        "Properties of the app in the registry; context-path and management.port say where a Spring app tells its methods",
+        "Properties of the app in the registry; context-path and management.port say where a \
+         Spring app tells its methods",
     ),
     FlagSpec::new(
         "registry-app-port",
@@ -389,14 +646,16 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Registry,
         "PATH",
-        "Domain/project/application/environment of the app, and of services it calls [default: default/default/default/]",
+        "Domain/project/application/environment of the app, and of services it calls [default: \
+         default/default/default/]",
     ),
     FlagSpec::new(
         "registry-quota",
         Values,
         Registry,
         "WHAT=N,...",
-        "Limits: services and instances of a project; schemas, tags, rules and idle-versions of a service; accounts, roles, engines; configuration-values of a domain",
+        "Limits: services and instances of a project; schemas, tags, rules and idle-versions of \
+         a service; accounts, roles, engines; configuration-values of a domain",
     ),
     FlagSpec::new(
         "registry-editable-schemas",
@@ -410,14 +669,16 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Registry,
         "",
-        "Ask registered instances for their contracts, and check those with the health mode pull [default: true]",
+        "Ask registered instances for their contracts, and check those with the health mode pull \
+         [default: true]",
     ),
     FlagSpec::new(
         "registry-open-configuration",
         Switch,
         Registry,
         "",
-        "With accounts, clients read the configuration values of the domain default without a token",
+        "With accounts, clients read the configuration values of the domain default without a \
+         token",
     ),
     FlagSpec::new(
         "registry-shared-services",
@@ -438,14 +699,16 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Registry,
         "",
-        "The catalogue shows types and paths of methods as the manual of the SAE does: as a text in a list",
+        "The catalogue shows types and paths of methods as the manual of the SAE does: as a text \
+         in a list",
     ),
     FlagSpec::new(
         "registry-accounts",
         Switch,
         Registry,
         "",
-        "Callers of the registry need an account, at every node of the cluster [default: as it was]",
+        "Callers of the registry need an account, at every node of the cluster [default: as it \
+         was]",
     ),
     FlagSpec::new(
         "registry-root-password",
@@ -483,7 +746,13 @@ pub static FLAGS: &[FlagSpec] = &[
         "PATH=TARGET,...",
         "Publish under a path: /shop=app:shop, /carts=actor:Cart, /stock=service:stock",
     ),
-    FlagSpec::new("proxies-path", Value, Ingress, "DIR", "Folder with bundles of API proxies; changes count at once"),
+    FlagSpec::new(
+        "proxies-path",
+        Value,
+        Ingress,
+        "DIR",
+        "Folder with bundles of API proxies; changes count at once",
+    ),
     FlagSpec::new(
         "ingress-environment",
         Value,
@@ -491,7 +760,13 @@ pub static FLAGS: &[FlagSpec] = &[
         "FILE",
         "What bundles need here: target servers, keys, maps, certificates; changes count at once",
     ),
-    FlagSpec::new("max-body-size", Value, Limits, "SIZE", "Largest request body [default: 4Mi]"),
+    FlagSpec::new(
+        "max-body-size",
+        Value,
+        Limits,
+        "SIZE",
+        "Largest request body [default: 4Mi]",
+    ),
     FlagSpec::new(
         "max-body-memory",
         Value,
@@ -499,15 +774,45 @@ pub static FLAGS: &[FlagSpec] = &[
         "SIZE",
         "Memory for the bodies of requests in progress [default: a quarter, at most 1Gi]",
     ),
-    FlagSpec::new("read-buffer-size", Value, Limits, "SIZE", "Largest header block of a request [default: 4Ki]"),
-    FlagSpec::new("slow-call-after", Value, Limits, "TIME", "Log a longer turn or wait; 0s = never [default: 5s]")
-        .env("CALLBOARD_SLOW_CALL_AFTER"),
-    FlagSpec::new("idempotency-window", Value, Limits, "TIME", "How long an idempotency key lasts [default: 24h]")
-        .env("CALLBOARD_IDEMPOTENCY_WINDOW"),
-    FlagSpec::new("deadlock-after", Value, Limits, "TIME", "Fail one call of an older cycle; 0s = never [default: 5s]")
-        .env("CALLBOARD_DEADLOCK_AFTER"),
-    FlagSpec::new("orphan-timeout", Value, Limits, "TIME", "How long a handler may outlive its node [default: 30s]")
-        .env("CALLBOARD_ORPHAN_TIMEOUT"),
+    FlagSpec::new(
+        "read-buffer-size",
+        Value,
+        Limits,
+        "SIZE",
+        "Largest header block of a request [default: 4Ki]",
+    ),
+    FlagSpec::new(
+        "slow-call-after",
+        Value,
+        Limits,
+        "TIME",
+        "Log a longer turn or wait; 0s = never [default: 5s]",
+    )
+    .env("CALLBOARD_SLOW_CALL_AFTER"),
+    FlagSpec::new(
+        "idempotency-window",
+        Value,
+        Limits,
+        "TIME",
+        "How long an idempotency key lasts [default: 24h]",
+    )
+    .env("CALLBOARD_IDEMPOTENCY_WINDOW"),
+    FlagSpec::new(
+        "deadlock-after",
+        Value,
+        Limits,
+        "TIME",
+        "Fail one call of an older cycle; 0s = never [default: 5s]",
+    )
+    .env("CALLBOARD_DEADLOCK_AFTER"),
+    FlagSpec::new(
+        "orphan-timeout",
+        Value,
+        Limits,
+        "TIME",
+        "How long a handler may outlive its node [default: 30s]",
+    )
+    .env("CALLBOARD_ORPHAN_TIMEOUT"),
     FlagSpec::new(
         "dapr-graceful-shutdown-seconds",
         Value,
@@ -515,15 +820,46 @@ pub static FLAGS: &[FlagSpec] = &[
         "N",
         "Time to finish after the signal to stop [default: 5]",
     ),
-    FlagSpec::new("dapr-block-shutdown-duration", Value, Limits, "TIME", "Keep serving this long after the signal"),
-    FlagSpec::new("log-level", Value, Logs, "LEVEL", "debug, info, warn or error [default: info]"),
-    FlagSpec::new("log-format", Value, Logs, "NAME", "text or json [default: text]").env("CALLBOARD_LOG_FORMAT"),
+    FlagSpec::new(
+        "dapr-block-shutdown-duration",
+        Value,
+        Limits,
+        "TIME",
+        "Keep serving this long after the signal",
+    ),
+    FlagSpec::new(
+        "log-level",
+        Value,
+        Logs,
+        "LEVEL",
+        "debug, info, warn or error [default: info]",
+    ),
+    FlagSpec::new(
+        "log-format",
+        Value,
+        Logs,
+        "NAME",
+        "text or json [default: text]",
+    )
+    .env("CALLBOARD_LOG_FORMAT"),
     FlagSpec::new("log-as-json", Switch, Logs, "", "Same as --log-format json"),
     FlagSpec::new("app-ssl", Switch, Hidden, "", "--app-protocol https"),
-    FlagSpec::new("dapr-http-max-request-size", Value, Hidden, "MB", "--max-body-size in megabytes")
-        .alias(&["http-max-request-size"]),
-    FlagSpec::new("dapr-http-read-buffer-size", Value, Hidden, "KB", "--read-buffer-size in kilobytes")
-        .alias(&["http-read-buffer-size"]),
+    FlagSpec::new(
+        "dapr-http-max-request-size",
+        Value,
+        Hidden,
+        "MB",
+        "--max-body-size in megabytes",
+    )
+    .alias(&["http-max-request-size"]),
+    FlagSpec::new(
+        "dapr-http-read-buffer-size",
+        Value,
+        Hidden,
+        "KB",
+        "--read-buffer-size in kilobytes",
+    )
+    .alias(&["http-read-buffer-size"]),
     FlagSpec::new(
         "log-folder",
         Value,
@@ -531,13 +867,49 @@ pub static FLAGS: &[FlagSpec] = &[
         "DIR",
         "Given by `run -f`: keep logs here, and name the app on each line",
     ),
-    FlagSpec::new("app-log-destination", Value, Hidden, "NAME", "console, file or fileAndConsole, with --log-folder"),
-    FlagSpec::new("daprd-log-destination", Value, Hidden, "NAME", "The same of the node"),
-    FlagSpec::new("run-template-path", Value, Hidden, "FILE", "Given by `run -f`, for `list`"),
+    FlagSpec::new(
+        "app-log-destination",
+        Value,
+        Hidden,
+        "NAME",
+        "console, file or fileAndConsole, with --log-folder",
+    ),
+    FlagSpec::new(
+        "daprd-log-destination",
+        Value,
+        Hidden,
+        "NAME",
+        "The same of the node",
+    ),
+    FlagSpec::new(
+        "run-template-path",
+        Value,
+        Hidden,
+        "FILE",
+        "Given by `run -f`, for `list`",
+    ),
     FlagSpec::new("run-template-name", Value, Hidden, "NAME", "The same"),
-    FlagSpec::new("wait", Switch, Hidden, "", "Wait until a node on --dapr-http-port answers, then exit"),
-    FlagSpec::new("build-info", Switch, Hidden, "", "Print the version and exit"),
-    FlagSpec::new("unsafe-no-sync", Switch, Hidden, "", "Do not sync the log: acknowledged writes can be lost"),
+    FlagSpec::new(
+        "wait",
+        Switch,
+        Hidden,
+        "",
+        "Wait until a node on --dapr-http-port answers, then exit",
+    ),
+    FlagSpec::new(
+        "build-info",
+        Switch,
+        Hidden,
+        "",
+        "Print the version and exit",
+    ),
+    FlagSpec::new(
+        "unsafe-no-sync",
+        Switch,
+        Hidden,
+        "",
+        "Do not sync the log: acknowledged writes can be lost",
+    ),
     FlagSpec::ignored("placement-host-address", Value).alias(&["placement-address"]),
     FlagSpec::ignored("scheduler-host-address", Value),
     FlagSpec::ignored("scheduler-job-streams", Value),

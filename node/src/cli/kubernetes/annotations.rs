@@ -1,8 +1,10 @@
 //! The annotations of a pod, as flags, variables and mounts of its node.
 //!
-//! Each annotation that is read is taken out. The rest have no effect, and the user gets a warning for each.
+//! Each annotation that is read is taken out. The rest have no effect, and the user gets a warning
+//! for each.
 //!
-//! Source: "Dapr arguments and annotations for daprd, CLI, and Kubernetes" in the documentation of Dapr.
+//! Source: "Dapr arguments and annotations for daprd, CLI, and Kubernetes" in the documentation of
+//! Dapr.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +36,18 @@ pub const AS_FLAGS: [(&str, &str); 29] = [
     ("log-level", "log-level"),
     ("log-as-json", "log-as-json"),
     ("enable-api-logging", "enable-api-logging"),
-    ("disable-builtin-k8s-secret-store", "disable-builtin-k8s-secret-store"),
+    (
+        "disable-builtin-k8s-secret-store",
+        "disable-builtin-k8s-secret-store",
+    ),
     ("max-body-size", "max-body-size"),
     ("read-buffer-size", "read-buffer-size"),
     ("http-max-request-size", "dapr-http-max-request-size"),
     ("http-read-buffer-size", "dapr-http-read-buffer-size"),
-    ("graceful-shutdown-seconds", "dapr-graceful-shutdown-seconds"),
+    (
+        "graceful-shutdown-seconds",
+        "dapr-graceful-shutdown-seconds",
+    ),
     ("block-shutdown-duration", "dapr-block-shutdown-duration"),
 ];
 
@@ -53,8 +61,13 @@ impl PodAnnotations {
     pub fn new(all: &BTreeMap<String, String>) -> Self {
         let is_ours = |name: &str| name.starts_with("dapr.io/") || name.starts_with("callboard/");
         let ours = all.iter().filter(|(name, _)| is_ours(name));
-        let unread = ours.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect();
-        Self { unread, mistakes: UsageErrors::default() }
+        let unread = ours
+            .map(|(name, value)| (name.clone(), value.trim().to_owned()))
+            .collect();
+        Self {
+            unread,
+            mistakes: UsageErrors::default(),
+        }
     }
 
     /// An empty value counts as absent.
@@ -85,24 +98,41 @@ impl PodAnnotations {
     pub fn variables(&mut self) -> Vec<Value> {
         let plain = self.assignments("dapr.io/env").into_iter();
         let plain = plain.map(|(name, value)| json!({ "name": name, "value": value }));
-        let secret = self.assignments("dapr.io/env-from-secret").into_iter().map(|(name, source)| {
-            let (secret, key) = source.split_once(':').unwrap_or((source.as_str(), source.as_str()));
-            secret_variable(&name, secret, key)
-        });
+        let secret =
+            self.assignments("dapr.io/env-from-secret")
+                .into_iter()
+                .map(|(name, source)| {
+                    let (secret, key) = source
+                        .split_once(':')
+                        .unwrap_or((source.as_str(), source.as_str()));
+                    secret_variable(&name, secret, key)
+                });
         plain.chain(secret).collect()
     }
 
-    /// `dapr.io/volume-mounts` and `dapr.io/volume-mounts-rw`, as entries of a container's `volumeMounts`.
+    /// `dapr.io/volume-mounts` and `dapr.io/volume-mounts-rw`, as entries of a container's
+    /// `volumeMounts`.
     pub fn mounts(&mut self) -> Vec<Value> {
         let mut mounts = Vec::new();
-        for (name, is_read_only) in [("dapr.io/volume-mounts", true), ("dapr.io/volume-mounts-rw", false)] {
+        for (name, is_read_only) in [
+            ("dapr.io/volume-mounts", true),
+            ("dapr.io/volume-mounts-rw", false),
+        ] {
             let text = self.text(name).unwrap_or_default();
-            for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+            for pair in text
+                .split(',')
+                .map(str::trim)
+                .filter(|pair| !pair.is_empty())
+            {
                 match pair.split_once(':') {
                     Some((volume, path)) => {
-                        mounts.push(json!({ "name": volume, "mountPath": path, "readOnly": is_read_only }));
+                        mounts.push(
+                            json!({ "name": volume, "mountPath": path, "readOnly": is_read_only }),
+                        );
                     }
-                    None => self.mistakes.add(name, "write VOLUME:PATH, several with commas"),
+                    None => self
+                        .mistakes
+                        .add(name, "write VOLUME:PATH, several with commas"),
                 }
             }
         }
@@ -115,22 +145,38 @@ impl PodAnnotations {
     ///
     /// All mistakes.
     pub fn finish(self) -> Result<Vec<String>, UsageErrors> {
-        let warnings = self.unread.keys().map(|name| format!("the annotation {name} has no effect in Callboard"));
-        if self.mistakes.is_empty() { Ok(warnings.collect()) } else { Err(self.mistakes) }
+        let warnings = self
+            .unread
+            .keys()
+            .map(|name| format!("the annotation {name} has no effect in Callboard"));
+        if self.mistakes.is_empty() {
+            Ok(warnings.collect())
+        } else {
+            Err(self.mistakes)
+        }
     }
 
-    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. A mistake shows no value.
+    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. A mistake shows no
+    /// value.
     fn assignments(&mut self, annotation: &str) -> Vec<(String, String)> {
-        let Some(text) = self.text(annotation) else { return Vec::new() };
-        let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let Some(text) = self.text(annotation) else {
+            return Vec::new();
+        };
+        let is_name = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        };
         let mut found: Vec<(String, String)> = Vec::new();
         for part in text.trim_end_matches(',').split(',') {
-            if let Some((name, value)) = part.split_once('=').filter(|(name, _)| is_name(name.trim())) {
+            if let Some((name, value)) = part
+                .split_once('=')
+                .filter(|(name, _)| is_name(name.trim()))
+            {
                 found.push((name.trim().to_owned(), value.trim().to_owned()));
             } else if let Some((_, value)) = found.last_mut() {
                 value.extend([",", part]);
             } else {
-                self.mistakes.add(annotation, "write NAME=VALUE, several with commas");
+                self.mistakes
+                    .add(annotation, "write NAME=VALUE, several with commas");
                 break;
             }
         }

@@ -1,6 +1,7 @@
 //! `callboard injector`: the webhook that the API server asks before it creates a pod.
 //!
-//! It keeps nothing, calls nothing, and an answer tells nothing about other pods. So it need not know who asks.
+//! It keeps nothing, calls nothing, and an answer tells nothing about other pods. So it need not
+//! know who asks.
 //!
 //! Source: "Dynamic Admission Control" in the documentation of Kubernetes, `admission.k8s.io/v1`.
 
@@ -17,7 +18,9 @@ use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::ServerCertificate;
 use callboard_http::body::Body;
 use callboard_http::error;
-use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols, tls};
+use callboard_http::server::{
+    HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols, tls,
+};
 use callboard_util::work::parse_json;
 use clap::Args;
 use http::{Request, Response, StatusCode};
@@ -65,7 +68,10 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     let text = std::fs::read(&args.sidecar).with_context(file)?;
     let settings: SidecarSettings = serde_json::from_slice(&text).with_context(file)?;
     let tasks = Tasks::new();
-    let certificate = ServerCertificate { chain: args.tls_cert, key: args.tls_key };
+    let certificate = ServerCertificate {
+        chain: args.tls_cert,
+        key: args.tls_key,
+    };
     let acceptor = tls::acceptor(certificate, &tasks).context("--tls-cert, --tls-key")?;
     let bind = |address: IpAddr| TcpListener::bind((address, args.port));
     let listener = match args.listen_address {
@@ -76,9 +82,18 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     let listener = listener.with_context(|| format!("--port {}", args.port))?;
     listener.set_nonblocking(true)?;
     held::limit(BODY_MEMORY);
-    let limits = ServerLimits { connections: MAX_CONNECTIONS, head: 16 << 10, ..ServerLimits::default() };
+    let limits = ServerLimits {
+        connections: MAX_CONNECTIONS,
+        head: 16 << 10,
+        ..ServerLimits::default()
+    };
     let server = HttpServer::new(tasks.clone(), ServerProtocols::Http1, limits);
-    server.serve_tls("injector", listener, acceptor, InjectorWebhook(Arc::new(settings)))?;
+    server.serve_tls(
+        "injector",
+        listener,
+        acceptor,
+        InjectorWebhook(Arc::new(settings)),
+    )?;
     tracing::info!(port = args.port, "the injector serves");
     tokio::select! {
         biased;
@@ -100,13 +115,23 @@ impl RequestHandler for InjectorWebhook {
             ("GET", "/healthz") => error::no_content(),
             ("POST", "/inject") => {
                 let (body, _until_answer) = Body::received(body, head.version, MAX_REVIEW);
-                match body.collect(MAX_REVIEW).await.map(|bytes| parse_json::<AdmissionReview>(&bytes)) {
+                match body
+                    .collect(MAX_REVIEW)
+                    .await
+                    .map(|bytes| parse_json::<AdmissionReview>(&bytes))
+                {
                     Ok(Ok(review)) => error::json(decide(review.request, &self.0).to_string()),
-                    Ok(Err(why)) => error::text(StatusCode::BAD_REQUEST, format!("not an AdmissionReview: {why}")),
+                    Ok(Err(why)) => error::text(
+                        StatusCode::BAD_REQUEST,
+                        format!("not an AdmissionReview: {why}"),
+                    ),
                     Err(why) => error::text(why.status(), why.to_string()),
                 }
             }
-            _ => error::text(StatusCode::NOT_FOUND, "the injector has POST /inject and GET /healthz"),
+            _ => error::text(
+                StatusCode::NOT_FOUND,
+                "the injector has POST /inject and GET /healthz",
+            ),
         };
         answer.map(ServedAnswer::from)
     }
@@ -127,9 +152,12 @@ struct PodCreation {
 fn decide(request: PodCreation, settings: &SidecarSettings) -> Value {
     let pod = serde_json::from_value(request.object).map_err(|why| format!("not a pod: {why}"));
     let nonce = random_text();
-    let change = pod.and_then(|pod| sidecar::inject(pod, settings, &nonce).map_err(|why| why.to_string()));
+    let change =
+        pod.and_then(|pod| sidecar::inject(pod, settings, &nonce).map_err(|why| why.to_string()));
     let mut response = match change {
-        Ok(PodChange { patch, warnings }) if patch.is_empty() => json!({ "allowed": true, "warnings": warnings }),
+        Ok(PodChange { patch, warnings }) if patch.is_empty() => {
+            json!({ "allowed": true, "warnings": warnings })
+        }
         Ok(PodChange { patch, warnings }) => {
             let patch = BASE64_STANDARD.encode(Value::Array(patch).to_string());
             json!({ "allowed": true, "warnings": warnings, "patchType": "JSONPatch", "patch": patch })

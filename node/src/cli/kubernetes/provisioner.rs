@@ -1,14 +1,18 @@
-//! `callboard provisioner`: generates the chart's tokens and the injector's certificate inside the cluster.
+//! `callboard provisioner`: generates the chart's tokens and the injector's certificate inside the
+//! cluster.
 //!
-//! The chart renders no Secret, so all its renderings are equal, and no sync can replace or prune a token. This is a
-//! control loop and no Job, because a sync may remove the webhook's `caBundle` at any time, and `kubectl apply` runs no
-//! hooks. It generates only what is missing, and copies the join token into each namespace with apps.
+//! The chart renders no Secret, so all its renderings are equal, and no sync can replace or prune a
+//! token. This is a control loop and no Job, because a sync may remove the webhook's `caBundle` at
+//! any time, and `kubectl apply` runs no hooks. It generates only what is missing, and copies the
+//! join token into each namespace with apps.
 //!
-//! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret that was deleted
-//! may return with a new token, which does not fit the running cluster. A generated token therefore replaces no other.
+//! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret
+//! that was deleted may return with a new token, which does not fit the running cluster. A
+//! generated token therefore replaces no other.
 //!
-//! It writes by server-side apply. Unlike a POST, that names its object, so even the right to create is limited to the
-//! chart's own Secrets. A write fails if its Secret has changed since it was read, so two provisioners agree.
+//! It writes by server-side apply. Unlike a POST, that names its object, so even the right to
+//! create is limited to the chart's own Secrets. A write fails if its Secret has changed since it
+//! was read, so two provisioners agree.
 //!
 //! Source: "Server-Side Apply" in the documentation of Kubernetes.
 
@@ -35,10 +39,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_FAILURES: u32 = 30;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const FIELD_MANAGER: &str = "callboard-provisioner";
-/// Names the release of a Secret. Argo CD would prune a Secret with the usual label, `app.kubernetes.io/instance`.
+/// Names the release of a Secret. Argo CD would prune a Secret with the usual label,
+/// `app.kubernetes.io/instance`.
 const RELEASE_LABEL: &str = "callboard/secret-of";
 const JOIN_TOKEN: &str = "join-token";
-/// Only in the release's namespace. It equals [`JOIN_TOKEN`] until an operator writes another token there.
+/// Only in the release's namespace. It equals [`JOIN_TOKEN`] until an operator writes another token
+/// there.
 const GENERATED_JOIN_TOKEN: &str = "generated-join-token";
 
 #[derive(Debug, Args)]
@@ -68,12 +74,24 @@ pub struct ProvisionerArgs {
 /// # Errors
 ///
 /// The process runs in no pod, or [`MAX_FAILURES`] passes in a row have failed.
-pub async fn run(args: ProvisionerArgs, env: &ProcessEnv, shutdown: &ShutdownSignal) -> anyhow::Result<u8> {
+pub async fn run(
+    args: ProvisionerArgs,
+    env: &ProcessEnv,
+    shutdown: &ShutdownSignal,
+) -> anyhow::Result<u8> {
     let access = kubernetes_access_with(&args.kubernetes_credentials, env)
         .context("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod")?;
-    let provisioner = SecretProvisioner { args, access, join_token: None };
+    let provisioner = SecretProvisioner {
+        args,
+        access,
+        join_token: None,
+    };
 
-    shutdown.graceful.run_until_cancelled(provisioner.run()).await.transpose()?;
+    shutdown
+        .graceful
+        .run_until_cancelled(provisioner.run())
+        .await
+        .transpose()?;
     Ok(0)
 }
 
@@ -118,8 +136,16 @@ impl SecretProvisioner {
 
             was_complete = errors.is_empty();
             failures = if was_complete { 0 } else { failures + 1 };
-            ensure!(failures < MAX_FAILURES, "the secrets are incomplete after {MAX_FAILURES} attempts");
-            tokio::time::sleep(if was_complete { INTERVAL } else { RETRY_INTERVAL }).await;
+            ensure!(
+                failures < MAX_FAILURES,
+                "the secrets are incomplete after {MAX_FAILURES} attempts"
+            );
+            tokio::time::sleep(if was_complete {
+                INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
         }
     }
 
@@ -130,7 +156,9 @@ impl SecretProvisioner {
             errors.extend(self.ensure_certificate(name).await.err());
         }
 
-        let Some(name) = &self.args.tokens else { return errors };
+        let Some(name) = &self.args.tokens else {
+            return errors;
+        };
         match self.ensure_own_tokens(name).await {
             Ok(join_token) => {
                 for namespace in &self.args.app_namespace {
@@ -150,10 +178,15 @@ impl SecretProvisioner {
             base64: stored.clone(),
             is_generated: secret.data.get(GENERATED_JOIN_TOKEN) == Some(stored),
         });
-        let join_token = stored.or_else(|| self.join_token.clone()).unwrap_or_else(|| {
-            tracing::info!("generating a join token for a new cluster");
-            ReleaseJoinToken { base64: BASE64_STANDARD.encode(token::write(&token::generate())), is_generated: true }
-        });
+        let join_token = stored
+            .or_else(|| self.join_token.clone())
+            .unwrap_or_else(|| {
+                tracing::info!("generating a join token for a new cluster");
+                ReleaseJoinToken {
+                    base64: BASE64_STANDARD.encode(token::write(&token::generate())),
+                    is_generated: true,
+                }
+            });
 
         let mut data = secret.data.clone();
         data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
@@ -165,19 +198,29 @@ impl SecretProvisioner {
     }
 
     /// Completes the Secret in a namespace with apps.
-    async fn ensure_copy(&self, namespace: &str, name: &str, join_token: &ReleaseJoinToken) -> anyhow::Result<()> {
+    async fn ensure_copy(
+        &self,
+        namespace: &str,
+        name: &str,
+        join_token: &ReleaseJoinToken,
+    ) -> anyhow::Result<()> {
         let secret = self.read(namespace, name).await?;
         let mut data = secret.data.clone();
 
         let former = data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
         if former.is_some_and(|former| former != join_token.base64) {
             // A Secret of the same name that another tool has made may belong to another cluster.
-            ensure!(secret.is_labelled, "{} has the join token of another cluster", secret.path);
+            ensure!(
+                secret.is_labelled,
+                "{} has the join token of another cluster",
+                secret.path
+            );
             ensure!(
                 !join_token.is_generated,
-                "the Secret {namespace}/{name} keeps a join token that differs from the generated one. If the cluster is \
-                 new, delete {namespace}/{name}. If it has kept its volumes, run `callboard token` in a storage pod, and \
-                 write the output into the key {JOIN_TOKEN} of {own}/{name}",
+                "the Secret {namespace}/{name} keeps a join token that differs from the \
+                 generated one. If the cluster is new, delete {namespace}/{name}. If it has kept \
+                 its volumes, run `callboard token` in a storage pod, and write the output into \
+                 the key {JOIN_TOKEN} of {own}/{name}",
                 own = self.args.namespace,
             );
         }
@@ -190,33 +233,42 @@ impl SecretProvisioner {
         mut data: BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
         for key in ["api-token", "app-token"] {
-            data.entry(key.to_owned()).or_insert_with(|| BASE64_STANDARD.encode(random_text()));
+            data.entry(key.to_owned())
+                .or_insert_with(|| BASE64_STANDARD.encode(random_text()));
         }
         self.write(secret, &data).await
     }
 
-    /// The certificate is self-signed and does not expire. Only the API server trusts it, and only for this webhook.
+    /// The certificate is self-signed and does not expire. Only the API server trusts it, and only
+    /// for this webhook.
     async fn ensure_certificate(&self, name: &str) -> anyhow::Result<()> {
         let host = format!("{name}.{}.svc", self.args.namespace);
         let secret = self.read(&self.args.namespace, name).await?;
 
         let mut data = secret.data.clone();
-        if !["ca.crt", "tls.crt", "tls.key"].into_iter().all(|key| data.contains_key(key)) {
+        if !["ca.crt", "tls.crt", "tls.key"]
+            .into_iter()
+            .all(|key| data.contains_key(key))
+        {
             let generated = rcgen::generate_simple_self_signed([host.clone()])?;
             let certificate = BASE64_STANDARD.encode(pem("CERTIFICATE", generated.cert.der()));
-            let key = BASE64_STANDARD.encode(pem("PRIVATE KEY", &generated.signing_key.serialize_der()));
+            let key =
+                BASE64_STANDARD.encode(pem("PRIVATE KEY", &generated.signing_key.serialize_der()));
             data.insert("ca.crt".to_owned(), certificate.clone());
             data.insert("tls.crt".to_owned(), certificate);
             data.insert("tls.key".to_owned(), key);
         }
         self.write(&secret, &data).await?;
 
-        self.ensure_ca_bundle(&host, &data["ca.crt"]).await.context("set the caBundle of the webhook")
+        self.ensure_ca_bundle(&host, &data["ca.crt"])
+            .await
+            .context("set the caBundle of the webhook")
     }
 
     async fn ensure_ca_bundle(&self, webhook: &str, bundle: &str) -> Result<(), KubernetesError> {
         let name = &self.args.release;
-        let path = format!("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{name}");
+        let path =
+            format!("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{name}");
         let current: Value = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
         if current["webhooks"][0]["clientConfig"]["caBundle"] == bundle {
             return Ok(());
@@ -240,26 +292,38 @@ impl SecretProvisioner {
         };
 
         let release = object["metadata"]["labels"][RELEASE_LABEL].as_str();
-        ensure!(release.is_none_or(|id| id == self.args.release), "{path} belongs to another release");
+        ensure!(
+            release.is_none_or(|id| id == self.args.release),
+            "{path} belongs to another release"
+        );
 
         let entries = object["data"].as_object().into_iter().flatten();
         Ok(ProvisionedSecret {
             name: name.to_owned(),
             path,
-            version: object["metadata"]["resourceVersion"].as_str().map(str::to_owned),
+            version: object["metadata"]["resourceVersion"]
+                .as_str()
+                .map(str::to_owned),
             is_labelled: release.is_some(),
-            data: entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect(),
+            data: entries
+                .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+                .collect(),
         })
     }
 
     /// Writes `data` unless the Secret has it. Fails if the Secret has changed since it was read.
-    async fn write(&self, secret: &ProvisionedSecret, data: &BTreeMap<String, String>) -> anyhow::Result<()> {
+    async fn write(
+        &self,
+        secret: &ProvisionedSecret,
+        data: &BTreeMap<String, String>,
+    ) -> anyhow::Result<()> {
         if secret.is_labelled && secret.data == *data {
             return Ok(());
         }
 
         // The first label closes the Secret to the secret stores of sidecars.
-        let labels = json!({ "app.kubernetes.io/name": "callboard", RELEASE_LABEL: self.args.release });
+        let labels =
+            json!({ "app.kubernetes.io/name": "callboard", RELEASE_LABEL: self.args.release });
         let mut metadata = json!({ "name": secret.name, "labels": labels });
         let path = match &secret.version {
             Some(version) => {
@@ -267,10 +331,15 @@ impl SecretProvisioner {
                 format!("{}?fieldManager={FIELD_MANAGER}&force=true", secret.path)
             }
             // A unique manager conflicts with any client that has created the Secret meanwhile.
-            None => format!("{}?fieldManager={FIELD_MANAGER}-{}", secret.path, random_text()),
+            None => format!(
+                "{}?fieldManager={FIELD_MANAGER}-{}",
+                secret.path,
+                random_text()
+            ),
         };
 
-        let object = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data });
+        let object =
+            json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data });
         let written = kubernetes_api::apply(&self.access, &path, &object, TIMEOUT).await;
         written.with_context(|| format!("write {}", secret.path))?;
         tracing::info!(path = secret.path, "wrote a Secret");
@@ -285,6 +354,12 @@ pub(super) fn random_text() -> String {
 
 /// Encodes as in RFC 7468: 48 bytes make a line of 64 characters.
 fn pem(label: &str, der: &[u8]) -> String {
-    let lines: Vec<_> = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+    let lines: Vec<_> = der
+        .chunks(48)
+        .map(|chunk| BASE64_STANDARD.encode(chunk))
+        .collect();
+    format!(
+        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+        lines.join("\n")
+    )
 }

@@ -1,14 +1,17 @@
-//! Decides what the injector adds to a pod. Pure: the pod and the chart's settings go in, and a JSON Patch comes out.
+//! Decides what the injector adds to a pod. Pure: the pod and the chart's settings go in, and a
+//! JSON Patch comes out.
 //!
-//! The node is a native sidecar: an init container that restarts. So it serves before the app starts, ends after the
-//! app, and lets a Job complete. It comes after the pod's own init containers, which may prepare its volumes.
-//! It is a gateway, because its folder ends with the pod.
+//! The node is a native sidecar: an init container that restarts. So it serves before the app
+//! starts, ends after the app, and lets a Job complete. It comes after the pod's own init
+//! containers, which may prepare its volumes. It is a gateway, because its folder ends with the
+//! pod.
 //!
-//! The node's own code checks the flags that annotations stand for. So a wrong value refuses the pod with the reason,
-//! and does not end in a container that restarts for ever. The patch names Secrets, and never has their content.
+//! The node's own code checks the flags that annotations stand for. So a wrong value refuses the
+//! pod with the reason, and does not end in a container that restarts for ever. The patch names
+//! Secrets, and never has their content.
 //!
-//! `APP_API_TOKEN` has two parts: the Secret of the namespace, and a random text in the pod. Other apps lack the second
-//! part, and users who may only look at pods lack the first.
+//! `APP_API_TOKEN` has two parts: the Secret of the namespace, and a random text in the pod. Other
+//! apps lack the second part, and users who may only look at pods lack the first.
 //!
 //! Sources: "Sidecar Containers" in the documentation of Kubernetes, and RFC 6902 (JSON Patch).
 
@@ -33,7 +36,8 @@ const RESOURCES: &str = "/etc/callboard/resources";
 const CONFIGURATION: &str = "/etc/callboard/configuration";
 /// The volume, and the default ConfigMap, with the resource files of a namespace.
 const RESOURCE_FILES: &str = "callboard-resources";
-/// The volume and the ConfigMap with the Configurations of a namespace. Each has the key `NAME.yaml`.
+/// The volume and the ConfigMap with the Configurations of a namespace. Each has the key
+/// `NAME.yaml`.
 const CONFIGURATION_FILES: &str = "callboard-configurations";
 /// The variable with the first part of `APP_API_TOKEN`. Its name closes it to secret stores.
 const APP_TOKEN_PREFIX: &str = "CALLBOARD_APP_TOKEN_PREFIX";
@@ -117,35 +121,73 @@ pub struct PodChange {
     pub warnings: Vec<String>,
 }
 
-/// Adds a node to a pod that asks for one. `nonce`: a random text of letters, digits, `-` and `_`, for this pod alone.
+/// Adds a node to a pod that asks for one. `nonce`: a random text of letters, digits, `-` and `_`,
+/// for this pod alone.
 ///
 /// # Errors
 ///
 /// All mistakes in its annotations. The pod must be refused.
-pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> Result<PodChange, UsageErrors> {
+pub fn inject(
+    mut pod: AdmittedPod,
+    settings: &SidecarSettings,
+    nonce: &str,
+) -> Result<PodChange, UsageErrors> {
     let mut asked = PodAnnotations::new(&pod.metadata.annotations);
     if asked.switch("dapr.io/enabled") != Some(true) {
         return asked.finish().map(|_| PodChange::default());
     }
-    let PodParts { containers, init_containers, .. } = &pod.spec;
-    if containers.iter().any(|app| app.name == CONTAINER) || has_named(init_containers, &json!(CONTAINER)) {
-        let warning = format!("the pod already has a container {CONTAINER}, so Callboard adds none");
-        return Ok(PodChange { patch: Vec::new(), warnings: vec![warning] });
+    let PodParts {
+        containers,
+        init_containers,
+        ..
+    } = &pod.spec;
+    if containers.iter().any(|app| app.name == CONTAINER)
+        || has_named(init_containers, &json!(CONTAINER))
+    {
+        let warning =
+            format!("the pod already has a container {CONTAINER}, so Callboard adds none");
+        return Ok(PodChange {
+            patch: Vec::new(),
+            warnings: vec![warning],
+        });
     }
     let mut flags = flags(&mut asked, &pod.metadata.name);
     let mut warnings = Vec::new();
     if flags.contains_key("app-port") {
         flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
     }
-    let (launch, mistakes) = resolve::attempt(given(&flags), &ProcessEnv::default(), ProgramName::Callboard, None);
+    let (launch, mistakes) = resolve::attempt(
+        given(&flags),
+        &ProcessEnv::default(),
+        ProgramName::Callboard,
+        None,
+    );
     asked.mistakes.extend(mistakes);
     let mounts = add_volumes(&mut pod.spec, &mut asked, &mut flags);
-    let env = add_variables(&mut pod.spec.containers, &mut asked, &flags, settings, nonce);
-    let number = |flag: &str| flags.get(flag).and_then(|port| port.parse::<u16>().ok()).unwrap_or_default();
+    let env = add_variables(
+        &mut pod.spec.containers,
+        &mut asked,
+        &flags,
+        settings,
+        nonce,
+    );
+    let number = |flag: &str| {
+        flags
+            .get(flag)
+            .and_then(|port| port.parse::<u16>().ok())
+            .unwrap_or_default()
+    };
     for (flag, _) in PORTS.iter().filter(|(flag, _)| number(flag) == 0) {
-        asked.mistakes.add(format!("--{flag}"), "a pod needs a fixed port");
+        asked
+            .mistakes
+            .add(format!("--{flag}"), "a pod needs a fixed port");
     }
-    let metrics = launch.config.ports.metrics.is_some().then(|| number("metrics-port"));
+    let metrics = launch
+        .config
+        .ports
+        .metrics
+        .is_some()
+        .then(|| number("metrics-port"));
     let peer = number("dapr-internal-grpc-port");
     let mut ports = vec![
         json!({ "name": "dapr-internal", "containerPort": peer }),
@@ -185,17 +227,30 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> 
         "resources": resources(&mut asked, settings),
         "securityContext": security,
     }));
-    let pull_secrets = settings.image_pull_secrets.iter().map(|name| json!({ "name": name }));
+    let pull_secrets = settings
+        .image_pull_secrets
+        .iter()
+        .map(|name| json!({ "name": name }));
     add_missing(&mut pod.spec.image_pull_secrets, pull_secrets);
     mark(&mut pod.metadata, &launch.config.app_id, metrics, settings);
     warnings.extend(asked.finish()?);
-    Ok(PodChange { warnings, patch: patch(&pod) })
+    Ok(PodChange {
+        warnings,
+        patch: patch(&pod),
+    })
 }
 
-/// The user of the first container. `None`: only its image knows it, or it is root, which the node must not be.
+/// The user of the first container. `None`: only its image knows it, or it is root, which the node
+/// must not be.
 fn app_user(pod: &PodParts) -> Option<u64> {
-    let own = pod.containers.first()?.other.get("securityContext").and_then(|context| context["runAsUser"].as_u64());
-    own.or_else(|| pod.security_context["runAsUser"].as_u64()).filter(|user| *user != 0)
+    let own = pod
+        .containers
+        .first()?
+        .other
+        .get("securityContext")
+        .and_then(|context| context["runAsUser"].as_u64());
+    own.or_else(|| pod.security_context["runAsUser"].as_u64())
+        .filter(|user| *user != 0)
 }
 
 /// The flags that annotations stand for, by name.
@@ -203,15 +258,27 @@ fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, S
     let mut flags = BTreeMap::from(PORTS.map(|(flag, port)| (flag, port.to_owned())));
     flags.insert("data-dir", format!("{DATA}/node"));
     for (name, flag) in AS_FLAGS {
-        flags.extend(asked.text(&format!("dapr.io/{name}")).map(|value| (flag, value)));
+        flags.extend(
+            asked
+                .text(&format!("dapr.io/{name}"))
+                .map(|value| (flag, value)),
+        );
     }
-    if flags.entry("app-id").or_insert_with(|| pod_name.to_owned()).is_empty() {
-        asked.mistakes.add("dapr.io/app-id", "missing, and the pod has no name that could stand for it");
+    if flags
+        .entry("app-id")
+        .or_insert_with(|| pod_name.to_owned())
+        .is_empty()
+    {
+        asked.mistakes.add(
+            "dapr.io/app-id",
+            "missing, and the pod has no name that could stand for it",
+        );
     }
     flags
 }
 
-/// The flag by which the node follows the startup and readiness probes of all containers. `None` if it can follow none.
+/// The flag by which the node follows the startup and readiness probes of all containers. `None` if
+/// it can follow none.
 fn readiness_flag(
     pod: &PodParts,
     settings: &SidecarSettings,
@@ -220,7 +287,12 @@ fn readiness_flag(
     let apps = pod.containers.iter().map(|app| &app.other);
     let containers = apps.chain(pod.init_containers.iter().filter_map(Value::as_object));
     let (probes, kubelet_only): (Vec<Value>, Vec<Value>) = containers
-        .flat_map(|container| [startup_probe(container), container_probe(container, "readinessProbe")])
+        .flat_map(|container| {
+            [
+                startup_probe(container),
+                container_probe(container, "readinessProbe"),
+            ]
+        })
         .flatten()
         .partition(|probe| ReadinessProbe::deserialize(probe).is_ok());
 
@@ -228,21 +300,29 @@ fn readiness_flag(
         if settings.read_pod_status {
             return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
         }
-        warnings
-            .push("invocations follow only the network probes of this pod: storage.readPodStatus is false".to_owned());
+        warnings.push(
+            "invocations follow only the network probes of this pod: storage.readPodStatus \
+             is false"
+                .to_owned(),
+        );
     }
     if probes.is_empty() {
         return None;
     }
 
     // The kubelet expands `$(NAME)` in arguments, but not in probes.
-    Some(("app-readiness-probes", Value::Array(probes).to_string().replace('$', r"\u0024")))
+    Some((
+        "app-readiness-probes",
+        Value::Array(probes).to_string().replace('$', r"\u0024"),
+    ))
 }
 
 /// The `startupProbe` of a container, as a readiness probe that must pass only once.
 fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
     let mut probe = container_probe(container, "startupProbe")?;
-    probe.as_object_mut()?.insert("failureThreshold".to_owned(), json!(u32::MAX));
+    probe
+        .as_object_mut()?
+        .insert("failureThreshold".to_owned(), json!(u32::MAX));
     Some(probe)
 }
 
@@ -251,8 +331,16 @@ fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value>
     let mut probe = container.get(field)?.clone();
     let declared = container.get("ports").and_then(Value::as_array);
 
-    for port in probe.as_object_mut()?.values_mut().filter_map(|action| action.get_mut("port")) {
-        if let Some(named) = declared.into_iter().flatten().find(|one| one["name"] == *port) {
+    for port in probe
+        .as_object_mut()?
+        .values_mut()
+        .filter_map(|action| action.get_mut("port"))
+    {
+        if let Some(named) = declared
+            .into_iter()
+            .flatten()
+            .find(|one| one["name"] == *port)
+        {
             *port = named["containerPort"].clone();
         }
     }
@@ -267,8 +355,13 @@ fn given(flags: &BTreeMap<&'static str, String>) -> GivenFlags {
     given
 }
 
-/// The command line of the node. The injector does not check further flags, because these can name files.
-fn arguments(flags: &BTreeMap<&str, String>, asked: &mut PodAnnotations, settings: &SidecarSettings) -> Vec<String> {
+/// The command line of the node. The injector does not check further flags, because these can name
+/// files.
+fn arguments(
+    flags: &BTreeMap<&str, String>,
+    asked: &mut PodAnnotations,
+    settings: &SidecarSettings,
+) -> Vec<String> {
     let fixed = [
         "run",
         "--role=gateway",
@@ -282,13 +375,24 @@ fn arguments(flags: &BTreeMap<&str, String>, asked: &mut PodAnnotations, setting
     ];
     let mut words = Vec::from(fixed.map(str::to_owned));
     words.push(format!("--join={}", settings.join));
-    words.extend(flags.iter().map(|(flag, value)| format!("--{flag}={value}")));
+    words.extend(
+        flags
+            .iter()
+            .map(|(flag, value)| format!("--{flag}={value}")),
+    );
     words.extend(settings.extra_args.iter().cloned());
-    words.extend(asked.text("callboard/args").unwrap_or_default().split_whitespace().map(str::to_owned));
+    words.extend(
+        asked
+            .text("callboard/args")
+            .unwrap_or_default()
+            .split_whitespace()
+            .map(str::to_owned),
+    );
     words
 }
 
-/// Adds the node's volumes to the pod, and their paths to the flags. Returns the mounts of the node.
+/// Adds the node's volumes to the pod, and their paths to the flags. Returns the mounts of the
+/// node.
 fn add_volumes(
     pod: &mut PodParts,
     asked: &mut PodAnnotations,
@@ -302,18 +406,30 @@ fn add_volumes(
     add("callboard-data", "emptyDir", json!({}), DATA);
     // A pod waits for files that it has named: they may have the rules that guard its app.
     let named = asked.text("callboard/resources");
-    let files = json!({ "name": named.as_deref().unwrap_or(RESOURCE_FILES), "optional": named.is_none() });
+    let files =
+        json!({ "name": named.as_deref().unwrap_or(RESOURCE_FILES), "optional": named.is_none() });
     add(RESOURCE_FILES, "configMap", files, RESOURCES);
     flags.insert("resources-path", RESOURCES.to_owned());
     if let Some(name) = asked.text("dapr.io/config") {
         let items = json!([{ "key": format!("{name}.yaml"), "path": "config.yaml" }]);
-        add(CONFIGURATION_FILES, "configMap", json!({ "name": CONFIGURATION_FILES, "items": items }), CONFIGURATION);
+        add(
+            CONFIGURATION_FILES,
+            "configMap",
+            json!({ "name": CONFIGURATION_FILES, "items": items }),
+            CONFIGURATION,
+        );
         flags.insert("config", format!("{CONFIGURATION}/config.yaml"));
     }
     if let Some(path) = flags.get("unix-domain-socket") {
-        add("callboard-sockets", "emptyDir", json!({ "medium": "Memory" }), path);
+        add(
+            "callboard-sockets",
+            "emptyDir",
+            json!({ "medium": "Memory" }),
+            path,
+        );
         for app in &mut pod.containers {
-            app.volume_mounts.push(json!({ "name": "callboard-sockets", "mountPath": path }));
+            app.volume_mounts
+                .push(json!({ "name": "callboard-sockets", "mountPath": path }));
         }
     }
     mounts
@@ -337,7 +453,10 @@ fn add_variables(
     ];
     for variable in asked.variables() {
         match has_named(&env, &variable["name"]) {
-            true => asked.mistakes.add(variable["name"].to_string(), "the node already has this variable"),
+            true => asked.mistakes.add(
+                variable["name"].to_string(),
+                "the node already has this variable",
+            ),
             false => env.push(variable),
         }
     }
@@ -349,20 +468,31 @@ fn add_variables(
     ];
     let mut for_apps: Vec<Value> = of_flags
         .into_iter()
-        .filter_map(|(name, flag)| flags.get(flag).map(|value| json!({ "name": name, "value": value })))
+        .filter_map(|(name, flag)| {
+            flags
+                .get(flag)
+                .map(|value| json!({ "name": name, "value": value }))
+        })
         .collect();
-    let wants_api_token = asked.switch("callboard/api-token").unwrap_or(settings.api_token);
-    let api_token = wants_api_token.then(|| secret_variable("DAPR_API_TOKEN", &settings.secret, "api-token"));
+    let wants_api_token = asked
+        .switch("callboard/api-token")
+        .unwrap_or(settings.api_token);
+    let api_token =
+        wants_api_token.then(|| secret_variable("DAPR_API_TOKEN", &settings.secret, "api-token"));
     // The kubelet replaces `$(NAME)` by an earlier variable.
     let app_token = vec![
         secret_variable(APP_TOKEN_PREFIX, &settings.secret, "app-token"),
         json!({ "name": "APP_API_TOKEN", "value": format!("$({APP_TOKEN_PREFIX})-{nonce}") }),
     ];
-    for (name, key, of_chart) in
-        [("DAPR_API_TOKEN", "api-token", Vec::from_iter(api_token)), ("APP_API_TOKEN", "app-token", app_token)]
-    {
-        let named = asked.text(&format!("dapr.io/{key}-secret")).map(|secret| secret_variable(name, &secret, "token"));
-        // Both sides need the same token, so one that either side already has counts more than the chart's.
+    for (name, key, of_chart) in [
+        ("DAPR_API_TOKEN", "api-token", Vec::from_iter(api_token)),
+        ("APP_API_TOKEN", "app-token", app_token),
+    ] {
+        let named = asked
+            .text(&format!("dapr.io/{key}-secret"))
+            .map(|secret| secret_variable(name, &secret, "token"));
+        // Both sides need the same token, so one that either side already has counts more than the
+        // chart's.
         let mut known = env.iter().chain(apps.iter().flat_map(|app| &app.env));
         let known = known.find(|variable| variable["name"] == name).cloned();
         let token = named.or(known).map_or(of_chart, |own| vec![own]);
@@ -372,17 +502,27 @@ fn add_variables(
     }
     for app in apps {
         // First, so that the app's own variables can refer to them.
-        let missing: Vec<Value> = for_apps.iter().filter(|ours| !has_named(&app.env, &ours["name"])).cloned().collect();
-        app.env = missing.into_iter().chain(std::mem::take(&mut app.env)).collect();
+        let missing: Vec<Value> = for_apps
+            .iter()
+            .filter(|ours| !has_named(&app.env, &ours["name"]))
+            .cloned()
+            .collect();
+        app.env = missing
+            .into_iter()
+            .chain(std::mem::take(&mut app.env))
+            .collect();
     }
     env
 }
 
-/// Lets the node hand its actors over while the app still runs. Returns the `lifecycle` of the node. The kubelet starts
-/// the `preStop` hooks of all containers at once, but sends a sidecar its signal only after the app has ended.
+/// Lets the node hand its actors over while the app still runs. Returns the `lifecycle` of the
+/// node. The kubelet starts the `preStop` hooks of all containers at once, but sends a sidecar its
+/// signal only after the app has ended.
 fn drain_first(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
     for app in apps {
-        app.lifecycle.entry("preStop").or_insert_with(|| json!({ "sleep": { "seconds": seconds } }));
+        app.lifecycle
+            .entry("preStop")
+            .or_insert_with(|| json!({ "sleep": { "seconds": seconds } }));
     }
     // This command sends a signal, so it needs no token.
     json!({ "preStop": { "exec": { "command": ["callboard", "stop", app_id] } } })
@@ -390,8 +530,11 @@ fn drain_first(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
 
 /// `kind`: `liveness` or `readiness`.
 fn probe(asked: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value {
-    let mut number =
-        |name: &str, usual: u32| asked.number(&format!("dapr.io/sidecar-{kind}-probe-{name}")).unwrap_or(usual);
+    let mut number = |name: &str, usual: u32| {
+        asked
+            .number(&format!("dapr.io/sidecar-{kind}-probe-{name}"))
+            .unwrap_or(usual)
+    };
     json!({
         "httpGet": { "path": path, "port": port },
         "initialDelaySeconds": number("delay-seconds", 0),
@@ -401,11 +544,20 @@ fn probe(asked: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value
     })
 }
 
-/// If a pod says anything about a resource, the chart's values for it do not count: a request must not exceed a limit.
-fn resources(asked: &mut PodAnnotations, settings: &SidecarSettings) -> BTreeMap<String, Map<String, Value>> {
+/// If a pod says anything about a resource, the chart's values for it do not count: a request must
+/// not exceed a limit.
+fn resources(
+    asked: &mut PodAnnotations,
+    settings: &SidecarSettings,
+) -> BTreeMap<String, Map<String, Value>> {
     let mut all = settings.resources.clone();
     for resource in ["cpu", "memory"] {
-        let given = ["request", "limit"].map(|kind| (kind, asked.text(&format!("dapr.io/sidecar-{resource}-{kind}"))));
+        let given = ["request", "limit"].map(|kind| {
+            (
+                kind,
+                asked.text(&format!("dapr.io/sidecar-{resource}-{kind}")),
+            )
+        });
         if given.iter().all(|(_, amount)| amount.is_none()) {
             continue;
         }
@@ -418,7 +570,8 @@ fn resources(asked: &mut PodAnnotations, settings: &SidecarSettings) -> BTreeMap
     all
 }
 
-/// Adds the labels by which policies and monitors find the pod. A pod that tells Prometheus of its own port keeps that.
+/// Adds the labels by which policies and monitors find the pod. A pod that tells Prometheus of its
+/// own port keeps that.
 fn mark(pod: &mut PodMetadata, app_id: &str, metrics: Option<u16>, settings: &SidecarSettings) {
     let labels = [
         ("callboard/sidecar-of", settings.release.clone()),
@@ -426,12 +579,18 @@ fn mark(pod: &mut PodMetadata, app_id: &str, metrics: Option<u16>, settings: &Si
         ("dapr.io/sidecar-injected", "true".to_owned()),
         ("dapr.io/metrics-enabled", metrics.is_some().to_string()),
     ];
-    pod.labels.extend(labels.map(|(name, value)| (name.to_owned(), value)));
+    pod.labels
+        .extend(labels.map(|(name, value)| (name.to_owned(), value)));
     if let Some(port) = metrics
-        && !pod.annotations.keys().any(|name| name.starts_with("prometheus.io/"))
+        && !pod
+            .annotations
+            .keys()
+            .any(|name| name.starts_with("prometheus.io/"))
     {
-        pod.annotations.insert("prometheus.io/scrape".to_owned(), "true".to_owned());
-        pod.annotations.insert("prometheus.io/port".to_owned(), port.to_string());
+        pod.annotations
+            .insert("prometheus.io/scrape".to_owned(), "true".to_owned());
+        pod.annotations
+            .insert("prometheus.io/port".to_owned(), port.to_string());
     }
 }
 
@@ -445,7 +604,10 @@ fn patch(pod: &AdmittedPod) -> Vec<Value> {
         ("/spec/volumes", json!(pod.spec.volumes)),
         ("/spec/imagePullSecrets", json!(pod.spec.image_pull_secrets)),
     ];
-    parts.into_iter().map(|(path, value)| json!({ "op": "add", "path": path, "value": value })).collect()
+    parts
+        .into_iter()
+        .map(|(path, value)| json!({ "op": "add", "path": path, "value": value }))
+        .collect()
 }
 
 fn has_named(list: &[Value], name: &Value) -> bool {

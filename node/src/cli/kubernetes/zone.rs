@@ -1,7 +1,8 @@
 //! `--zone-of-kubernetes-node`: takes the node's zone from a label of its machine.
 //!
-//! A pod cannot see the labels of its machine, so the node asks the API server once, at its start. If it gets no zone,
-//! it does not start: the cluster would put several copies into one zone. The kubelet then starts it again.
+//! A pod cannot see the labels of its machine, so the node asks the API server once, at its start.
+//! If it gets no zone, it does not start: the cluster would put several copies into one zone. The
+//! kubelet then starts it again.
 //!
 //! Source: "Well-Known Labels" in the documentation of Kubernetes.
 
@@ -30,13 +31,20 @@ pub async fn find(given: &GivenFlags, env: &ProcessEnv) -> anyhow::Result<String
     let found = async {
         ensure!(!given.has("zone"), "leave out --zone");
         let machine = given.text(FLAG).context("the name is empty")?;
-        let access = kubernetes_access(given, env)
-            .context("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod")?;
-        let path = format!("/api/v1/nodes/{}", utf8_percent_encode(machine, NON_ALPHANUMERIC));
+        let access = kubernetes_access(given, env).context(
+            "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod",
+        )?;
+        let path = format!(
+            "/api/v1/nodes/{}",
+            utf8_percent_encode(machine, NON_ALPHANUMERIC)
+        );
         let object = kubernetes_api::get::<Value>(&access, &path, TIMEOUT).await;
         let object = object.with_context(|| format!("the machine {machine}"))?;
-        let zone = object["metadata"]["labels"][LABEL].as_str().filter(|zone| !zone.is_empty());
-        zone.map(str::to_owned).with_context(|| format!("the machine {machine} has no label {LABEL}"))
+        let zone = object["metadata"]["labels"][LABEL]
+            .as_str()
+            .filter(|zone| !zone.is_empty());
+        zone.map(str::to_owned)
+            .with_context(|| format!("the machine {machine} has no label {LABEL}"))
     };
     found.await.with_context(|| format!("--{FLAG}"))
 }

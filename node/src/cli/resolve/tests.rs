@@ -30,7 +30,10 @@ fn launch(pairs: &[(&'static str, &str)]) -> NodeLaunch {
 fn mistakes(pairs: &[(&'static str, &str)]) -> Vec<String> {
     match resolve(given(pairs), &home(), ProgramName::Callboard, None) {
         Ok(launch) => panic!("accepted: {launch:?}"),
-        Err(mistakes) => mistakes.iter().map(|m| format!("{}: {}", m.subject, m.problem)).collect(),
+        Err(mistakes) => mistakes
+            .iter()
+            .map(|m| format!("{}: {}", m.subject, m.problem))
+            .collect(),
     }
 }
 
@@ -38,17 +41,29 @@ fn mistakes(pairs: &[(&'static str, &str)]) -> Vec<String> {
 fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
     let launch = launch(&[]);
     let config = &launch.config;
-    assert_eq!((config.app_id.as_str(), config.namespace.as_str()), ("app", "default"));
+    assert_eq!(
+        (config.app_id.as_str(), config.namespace.as_str()),
+        ("app", "default")
+    );
     assert!(config.app.is_none());
     assert_eq!(config.ports.http, PortChoice::preferred(3500));
     assert_eq!(config.ports.metrics, Some(PortChoice::preferred(9090)));
     assert_eq!(config.http.listen, callboard_config::loopback());
-    assert_eq!((config.http.max_body, config.http.read_buffer), (4 << 20, 4 << 10));
+    assert_eq!(
+        (config.http.max_body, config.http.read_buffer),
+        (4 << 20, 4 << 10)
+    );
     assert!(config.http.h2c && config.sync_log);
-    assert_eq!((config.bootstrap.partitions, config.bootstrap.replicas), (1, 3));
+    assert_eq!(
+        (config.bootstrap.partitions, config.bootstrap.replicas),
+        (1, 3)
+    );
     assert_eq!(
         launch.data,
-        data_dir::DataDirChoice::Shared { folder: "/home/u/.local/share/callboard/default".into(), name: "app".into() }
+        data_dir::DataDirChoice::Shared {
+            folder: "/home/u/.local/share/callboard/default".into(),
+            name: "app".into()
+        }
     );
     assert_eq!(launch.log.output, logging::LogOutput::Stderr);
 }
@@ -57,7 +72,10 @@ fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
 fn dapr_uses_free_ports_unless_they_are_given() {
     let launch = launch_as(ProgramName::Dapr, &[("dapr-grpc-port", "50001")], &home());
     let (ports, any) = (&launch.config.ports, PortChoice::preferred(0));
-    assert_eq!((ports.http, ports.grpc, ports.peer, ports.metrics), (any, PortChoice::fixed(50_001), any, Some(any)));
+    assert_eq!(
+        (ports.http, ports.grpc, ports.peer, ports.metrics),
+        (any, PortChoice::fixed(50_001), any, Some(any))
+    );
     assert_eq!(launch.config.http.listen, callboard_config::loopback());
 }
 
@@ -69,8 +87,17 @@ fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
     assert_eq!(ports.grpc, PortChoice::fixed(50001));
     assert_eq!(ports.metrics, Some(PortChoice::fixed(9090)));
     assert!(!ports.peer.explicit && DAPRD_PEER_PORTS.contains(&ports.peer.number));
-    assert_eq!(ports.peer, launch_as(ProgramName::Daprd, &[("app-id", "shop")], &home()).config.ports.peer);
-    assert_eq!(launch.config.http.listen, callboard_config::all_interfaces());
+    assert_eq!(
+        ports.peer,
+        launch_as(ProgramName::Daprd, &[("app-id", "shop")], &home())
+            .config
+            .ports
+            .peer
+    );
+    assert_eq!(
+        launch.config.http.listen,
+        callboard_config::all_interfaces()
+    );
     assert_eq!(launch.log.output, logging::LogOutput::Stdout);
     let error = resolve(GivenFlags::default(), &home(), ProgramName::Daprd, None).unwrap_err();
     assert!(error.to_string().contains("--app-id"), "{error}");
@@ -81,10 +108,17 @@ fn an_empty_name_is_a_mistake_and_not_the_default() {
     for flag in ["app-id", "data-dir", "cluster", "node-name"] {
         for value in ["", " "] {
             let found = mistakes(&[(flag, value)]);
-            assert!(found.len() == 1 && found[0].starts_with(&format!("--{flag}: empty")), "{flag}: {found:?}");
+            assert!(
+                found.len() == 1 && found[0].starts_with(&format!("--{flag}: empty")),
+                "{flag}: {found:?}"
+            );
         }
         // The last value counts, as for all flags.
-        let (first, last) = if flag == "data-dir" { ("", "/d") } else { ("", "name") };
+        let (first, last) = if flag == "data-dir" {
+            ("", "/d")
+        } else {
+            ("", "name")
+        };
         launch(&[(flag, first), (flag, last)]);
     }
     let error = resolve(given(&[("app-id", "")]), &home(), ProgramName::Daprd, None).unwrap_err();
@@ -93,11 +127,19 @@ fn an_empty_name_is_a_mistake_and_not_the_default() {
 
 #[test]
 fn a_given_port_is_fixed_and_zero_or_minus_one_means_any() {
-    let config = launch(&[("dapr-http-port", "8000"), ("dapr-grpc-port", "0"), ("metrics-port", "-1")]).config;
+    let config = launch(&[
+        ("dapr-http-port", "8000"),
+        ("dapr-grpc-port", "0"),
+        ("metrics-port", "-1"),
+    ])
+    .config;
     assert_eq!(config.ports.http, PortChoice::fixed(8000));
     assert_eq!(config.ports.grpc, PortChoice::preferred(0));
     assert_eq!(config.ports.metrics, Some(PortChoice::preferred(0)));
-    assert_eq!(launch(&[("enable-metrics", "false")]).config.ports.metrics, None);
+    assert_eq!(
+        launch(&[("enable-metrics", "false")]).config.ports.metrics,
+        None
+    );
 }
 
 #[test]
@@ -116,30 +158,70 @@ fn all_settings_of_the_app_are_read() {
     ])
     .config;
     let app = config.app.unwrap();
-    assert_eq!((app.port, app.address.as_str(), app.protocol), (8080, "10.0.0.1", AppProtocol::H2c));
+    assert_eq!(
+        (app.port, app.address.as_str(), app.protocol),
+        (8080, "10.0.0.1", AppProtocol::H2c)
+    );
     assert_eq!(app.max_concurrency, Some(7));
     assert!(!app.read_config && !app.read_subscriptions);
     let health = app.health.unwrap();
     assert_eq!((health.path.as_str(), health.threshold), ("/live", 9));
-    assert_eq!((health.interval, health.timeout), (Duration::from_secs(2), Duration::from_millis(100)));
+    assert_eq!(
+        (health.interval, health.timeout),
+        (Duration::from_secs(2), Duration::from_millis(100))
+    );
 }
 
 #[test]
 fn without_a_positive_app_port_there_is_no_app() {
     for port in ["", "0", "-1"] {
-        assert!(launch(&[("app-port", port)]).config.app.is_none(), "{port:?}");
+        assert!(
+            launch(&[("app-port", port)]).config.app.is_none(),
+            "{port:?}"
+        );
     }
-    assert_eq!(launch(&[("app-port", "1"), ("app-max-concurrency", "-1")]).config.app.unwrap().max_concurrency, None);
+    assert_eq!(
+        launch(&[("app-port", "1"), ("app-max-concurrency", "-1")])
+            .config
+            .app
+            .unwrap()
+            .max_concurrency,
+        None
+    );
 }
 
 #[test]
 fn older_flags_keep_their_meaning() {
-    let config = launch(&[("dapr-http-max-request-size", "16"), ("dapr-http-read-buffer-size", "8")]).config;
-    assert_eq!((config.http.max_body, config.http.read_buffer), (16 << 20, 8 << 10));
-    let config = launch(&[("max-body-size", "1Mi"), ("dapr-http-max-request-size", "16")]).config;
+    let config = launch(&[
+        ("dapr-http-max-request-size", "16"),
+        ("dapr-http-read-buffer-size", "8"),
+    ])
+    .config;
+    assert_eq!(
+        (config.http.max_body, config.http.read_buffer),
+        (16 << 20, 8 << 10)
+    );
+    let config = launch(&[
+        ("max-body-size", "1Mi"),
+        ("dapr-http-max-request-size", "16"),
+    ])
+    .config;
     assert_eq!(config.http.max_body, 1 << 20, "the newer flag wins");
-    assert_eq!(launch(&[("dapr-http-max-request-size", "-1")]).config.http.max_body, 4 << 20);
-    let app = launch(&[("app-port", "1"), ("app-ssl", "true"), ("app-protocol", "http")]).config.app.unwrap();
+    assert_eq!(
+        launch(&[("dapr-http-max-request-size", "-1")])
+            .config
+            .http
+            .max_body,
+        4 << 20
+    );
+    let app = launch(&[
+        ("app-port", "1"),
+        ("app-ssl", "true"),
+        ("app-protocol", "http"),
+    ])
+    .config
+    .app
+    .unwrap();
     assert_eq!(app.protocol, AppProtocol::Https);
 }
 
@@ -150,7 +232,11 @@ fn the_protocol_of_the_app_can_be_grpc() {
         ("GRPCS", "false", AppProtocol::Grpcs),
         ("grpc", "true", AppProtocol::Grpcs),
     ] {
-        let given = [("app-port", "1"), ("app-protocol", protocol), ("app-ssl", tls)];
+        let given = [
+            ("app-port", "1"),
+            ("app-protocol", protocol),
+            ("app-ssl", tls),
+        ];
         assert_eq!(launch(&given).config.app.unwrap().protocol, meant);
         assert!(launch(&given[1..]).config.app.is_none());
     }
@@ -158,12 +244,21 @@ fn the_protocol_of_the_app_can_be_grpc() {
 
 #[test]
 fn addresses_are_unique_and_a_wildcard_replaces_its_family() {
-    let listen = |list: &str| launch(&[("dapr-listen-addresses", list)]).config.http.listen;
+    let listen = |list: &str| {
+        launch(&[("dapr-listen-addresses", list)])
+            .config
+            .http
+            .listen
+    };
     let ip = |text: &str| text.parse::<IpAddr>().unwrap();
     assert_eq!(listen("[::1],127.0.0.1,::1"), [ip("::1"), ip("127.0.0.1")]);
     assert_eq!(listen("localhost"), callboard_config::loopback());
     assert_eq!(listen("0.0.0.0,127.0.0.1,::1"), [ip("0.0.0.0"), ip("::1")]);
-    let config = launch(&[("dapr-listen-addresses", "127.0.0.1"), ("metrics-listen-address", "0.0.0.0")]).config;
+    let config = launch(&[
+        ("dapr-listen-addresses", "127.0.0.1"),
+        ("metrics-listen-address", "0.0.0.0"),
+    ])
+    .config;
     assert_eq!(config.peer_listen, [ip("127.0.0.1")]);
     assert_eq!(config.metrics_listen, [ip("0.0.0.0")]);
 }
@@ -172,9 +267,18 @@ fn addresses_are_unique_and_a_wildcard_replaces_its_family() {
 fn the_public_port_is_on_all_interfaces_by_default() {
     let public = launch(&[("dapr-public-port", "3501")]).config.http.public;
     assert_eq!(public.len(), 2);
-    assert!(public.iter().all(|address| address.port() == 3501 && address.ip().is_unspecified()));
-    let public =
-        launch(&[("dapr-public-port", "3501"), ("dapr-public-listen-address", "127.0.0.1")]).config.http.public;
+    assert!(
+        public
+            .iter()
+            .all(|address| address.port() == 3501 && address.ip().is_unspecified())
+    );
+    let public = launch(&[
+        ("dapr-public-port", "3501"),
+        ("dapr-public-listen-address", "127.0.0.1"),
+    ])
+    .config
+    .http
+    .public;
     assert_eq!(public, ["127.0.0.1:3501".parse::<SocketAddr>().unwrap()]);
 }
 
@@ -192,7 +296,10 @@ fn the_environment_gives_namespace_tokens_and_transport() {
     let launch = launch_as(ProgramName::Callboard, &[], &env);
     let config = launch.config;
     assert_eq!(config.namespace, "prod");
-    assert_eq!((config.api_token.as_deref(), config.app_token.as_deref()), (Some("in"), Some("out")));
+    assert_eq!(
+        (config.api_token.as_deref(), config.app_token.as_deref()),
+        (Some("in"), Some("out"))
+    );
     assert!(!config.http.h2c);
     assert_eq!(config.advertise.as_deref(), Some("10.1.1.1"));
     assert_eq!(launch.log.filter.as_deref(), Some("debug"));
@@ -208,11 +315,21 @@ fn flags_override_the_environment_and_the_environment_overrides_defaults() {
     ]);
     let from_env = launch_as(ProgramName::Callboard, &[], &env);
     assert_eq!(from_env.config.bootstrap.partitions, 4);
-    assert_eq!(from_env.data, data_dir::DataDirChoice::Explicit("/from-env".into()));
-    let flags = [("partitions", "8"), ("data-dir", "/from-flag"), ("advertise", "me")];
+    assert_eq!(
+        from_env.data,
+        data_dir::DataDirChoice::Explicit("/from-env".into())
+    );
+    let flags = [
+        ("partitions", "8"),
+        ("data-dir", "/from-flag"),
+        ("advertise", "me"),
+    ];
     let from_flag = launch_as(ProgramName::Callboard, &flags, &env);
     assert_eq!(from_flag.config.bootstrap.partitions, 8);
-    assert_eq!(from_flag.data, data_dir::DataDirChoice::Explicit("/from-flag".into()));
+    assert_eq!(
+        from_flag.data,
+        data_dir::DataDirChoice::Explicit("/from-flag".into())
+    );
     assert_eq!(from_flag.config.advertise.as_deref(), Some("me"));
     assert_eq!(launch(&[]).config.bootstrap.partitions, 1);
 }
@@ -222,28 +339,61 @@ fn the_data_folder_is_in_the_users_data_home() {
     let env = ProcessEnv::from([("HOME", "/h"), ("XDG_DATA_HOME", "/xdg")]);
     let folder = |launch: NodeLaunch| launch.data;
     assert_eq!(
-        folder(launch_as(ProgramName::Callboard, &[("app-id", "a b"), ("cluster", "blue")], &env)),
-        data_dir::DataDirChoice::Shared { folder: "/xdg/callboard/blue".into(), name: "a_b".into() }
+        folder(launch_as(
+            ProgramName::Callboard,
+            &[("app-id", "a b"), ("cluster", "blue")],
+            &env
+        )),
+        data_dir::DataDirChoice::Shared {
+            folder: "/xdg/callboard/blue".into(),
+            name: "a_b".into()
+        }
     );
     assert_eq!(
-        folder(launch_as(ProgramName::Callboard, &[("node-name", "n1")], &env)),
+        folder(launch_as(
+            ProgramName::Callboard,
+            &[("node-name", "n1")],
+            &env
+        )),
         data_dir::DataDirChoice::Explicit("/xdg/callboard/default/n1".into())
     );
     let relative = ProcessEnv::from([("HOME", "/h"), ("XDG_DATA_HOME", "xdg")]);
-    assert!(matches!(folder(launch_as(ProgramName::Callboard, &[], &relative)),
-        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/h/.local/share")));
-    let service = ProcessEnv::from([("HOME", "/"), ("STATE_DIRECTORY", "/var/lib/shop:/var/lib/other")]);
-    assert!(matches!(folder(launch_as(ProgramName::Daprd, &[("app-id", "x")], &service)),
-        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/var/lib/shop")));
+    assert!(
+        matches!(folder(launch_as(ProgramName::Callboard, &[], &relative)),
+        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/h/.local/share"))
+    );
+    let service = ProcessEnv::from([
+        ("HOME", "/"),
+        ("STATE_DIRECTORY", "/var/lib/shop:/var/lib/other"),
+    ]);
+    assert!(
+        matches!(folder(launch_as(ProgramName::Daprd, &[("app-id", "x")], &service)),
+        data_dir::DataDirChoice::Shared { folder, .. } if folder.starts_with("/var/lib/shop"))
+    );
 }
 
 #[test]
 fn only_nodes_without_flags_about_other_nodes_share_a_store() {
-    let (folder, name) = (PathBuf::from("/home/u/.local/share/callboard/default"), "app".to_owned());
-    let own = || data_dir::DataDirChoice::Default { folder: folder.clone(), name: name.clone() };
-    let standalone = || data_dir::DataDirChoice::Standalone { folder: folder.clone(), name: name.clone() };
-    let advertised = || data_dir::DataDirChoice::Advertised { folder: folder.clone(), name: name.clone() };
-    let shared = || data_dir::DataDirChoice::Shared { folder: folder.clone(), name: name.clone() };
+    let (folder, name) = (
+        PathBuf::from("/home/u/.local/share/callboard/default"),
+        "app".to_owned(),
+    );
+    let own = || data_dir::DataDirChoice::Default {
+        folder: folder.clone(),
+        name: name.clone(),
+    };
+    let standalone = || data_dir::DataDirChoice::Standalone {
+        folder: folder.clone(),
+        name: name.clone(),
+    };
+    let advertised = || data_dir::DataDirChoice::Advertised {
+        folder: folder.clone(),
+        name: name.clone(),
+    };
+    let shared = || data_dir::DataDirChoice::Shared {
+        folder: folder.clone(),
+        name: name.clone(),
+    };
     for (flag, value, data) in [
         ("join", "host-1", own()),
         ("bootstrap-expect", "3", own()),
@@ -253,7 +403,11 @@ fn only_nodes_without_flags_about_other_nodes_share_a_store() {
         ("role", "storage", shared()),
         ("enable-mtls", "true", shared()),
     ] {
-        assert_eq!(launch(&[("app-id", "app"), (flag, value)]).data, data, "--{flag}");
+        assert_eq!(
+            launch(&[("app-id", "app"), (flag, value)]).data,
+            data,
+            "--{flag}"
+        );
     }
 }
 
@@ -262,7 +416,10 @@ fn an_ephemeral_node_warns_that_writes_are_lost() {
     let launch = launch(&[("ephemeral", "true")]);
     assert_eq!(launch.data, data_dir::DataDirChoice::Ephemeral);
     let said = launch.notices.join("\n");
-    assert!(said.contains("acknowledged writes do not survive") && !said.contains("P2"), "{said}");
+    assert!(
+        said.contains("acknowledged writes do not survive") && !said.contains("P2"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -274,14 +431,24 @@ fn flags_without_effect_are_named_in_one_notice() {
         ("sentry-request-jwt-audiences", "x"),
         ("disable-builtin-k8s-secret-store", "true"),
     ]);
-    let NodeLaunch { notices, remarks, .. } = launch;
+    let NodeLaunch {
+        notices, remarks, ..
+    } = launch;
     assert_eq!((notices.len(), remarks.len()), (1, 1));
-    assert!(remarks[0].contains("--placement-host-address") && remarks[0].contains("--sentry-request-jwt-audiences"));
+    assert!(
+        remarks[0].contains("--placement-host-address")
+            && remarks[0].contains("--sentry-request-jwt-audiences")
+    );
     // In a compose file the sidecars find each other by it.
     assert!(notices[0].contains("--join"), "{notices:?}");
     for address in ["localhost:50005", "127.0.0.1:50005,[::1]:50005"] {
         assert_eq!(
-            launch_as(ProgramName::Callboard, &[("placement-host-address", address)], &home()).notices,
+            launch_as(
+                ProgramName::Callboard,
+                &[("placement-host-address", address)],
+                &home()
+            )
+            .notices,
             [""; 0],
             "{address}"
         );
@@ -290,12 +457,26 @@ fn flags_without_effect_are_named_in_one_notice() {
 
 #[test]
 fn a_service_without_a_home_folder_keeps_its_data_in_that_of_the_system() {
-    for env in [ProcessEnv::default(), ProcessEnv::from([("HOME", "/")]), ProcessEnv::from([("HOME", "/nonexistent")])]
-    {
-        for program in [ProgramName::Callboard, ProgramName::Dapr, ProgramName::Daprd] {
+    for env in [
+        ProcessEnv::default(),
+        ProcessEnv::from([("HOME", "/")]),
+        ProcessEnv::from([("HOME", "/nonexistent")]),
+    ] {
+        for program in [
+            ProgramName::Callboard,
+            ProgramName::Dapr,
+            ProgramName::Daprd,
+        ] {
             let data = launch_as(program, &[("app-id", "x")], &env).data;
             let folder = "/var/lib/callboard/default".into();
-            assert_eq!(data, data_dir::DataDirChoice::Shared { folder, name: "x".into() }, "{program:?}");
+            assert_eq!(
+                data,
+                data_dir::DataDirChoice::Shared {
+                    folder,
+                    name: "x".into()
+                },
+                "{program:?}"
+            );
         }
     }
 }
@@ -339,7 +520,10 @@ fn all_mistakes_are_reported_together_with_their_flags() {
         "--enable-metrics maybe",
         "--cluster \"../up\"",
     ] {
-        assert!(found.iter().any(|mistake| mistake.starts_with(flag)), "{flag} is not in {found:#?}");
+        assert!(
+            found.iter().any(|mistake| mistake.starts_with(flag)),
+            "{flag} is not in {found:#?}"
+        );
     }
 }
 
@@ -347,11 +531,23 @@ fn all_mistakes_are_reported_together_with_their_flags() {
 fn flags_that_exclude_each_other_are_a_mistake() {
     let one = |pairs: &[(&'static str, &str)], words: &str| {
         let found = mistakes(pairs);
-        assert!(found.len() == 1 && found[0].contains(words), "{pairs:?}: {found:?}");
+        assert!(
+            found.len() == 1 && found[0].contains(words),
+            "{pairs:?}: {found:?}"
+        );
     };
-    one(&[("app-port", "3600"), ("dapr-http-port", "3600")], "the same as --dapr-http-port");
-    one(&[("dapr-grpc-port", "3600"), ("dapr-http-port", "3600")], "the same as --dapr-http-port");
-    one(&[("metrics-port", "3600"), ("dapr-public-port", "3600")], "the same as --metrics-port");
+    one(
+        &[("app-port", "3600"), ("dapr-http-port", "3600")],
+        "the same as --dapr-http-port",
+    );
+    one(
+        &[("dapr-grpc-port", "3600"), ("dapr-http-port", "3600")],
+        "the same as --dapr-http-port",
+    );
+    one(
+        &[("metrics-port", "3600"), ("dapr-public-port", "3600")],
+        "the same as --metrics-port",
+    );
     one(&[("ephemeral", "true"), ("data-dir", "/d")], "--ephemeral");
     one(&[("app-ssl", "true"), ("app-protocol", "h2c")], "https");
     one(
@@ -367,8 +563,13 @@ fn flags_that_exclude_each_other_are_a_mistake() {
 #[test]
 fn only_for_daprd_the_app_may_not_use_a_default_port() {
     assert!(launch(&[("app-port", "3500")]).config.app.is_some());
-    let error =
-        resolve(given(&[("app-id", "a"), ("app-port", "3500")]), &home(), ProgramName::Daprd, None).unwrap_err();
+    let error = resolve(
+        given(&[("app-id", "a"), ("app-port", "3500")]),
+        &home(),
+        ProgramName::Daprd,
+        None,
+    )
+    .unwrap_err();
     assert!(error.to_string().contains("--app-port 3500"), "{error}");
 }
 
@@ -377,22 +578,44 @@ fn the_flags_about_the_cluster_are_checked_and_read() {
     for (pairs, words) in [
         (&[("role", "king")][..], "storage or gateway"),
         (&[("bootstrap-expect", "0")], "1 to 63"),
-        (&[("bootstrap-expect", "3"), ("role", "gateway")], "only joins one"),
+        (
+            &[("bootstrap-expect", "3"), ("role", "gateway")],
+            "only joins one",
+        ),
         (&[("join", "a b:1")], "write host:port"),
         (&[("join", "a:port")], "write host:port"),
         (&[("advertise", "0.0.0.0")], "without a port"),
         (&[("advertise", "me:50002")], "without a port"),
     ] {
         let found = mistakes(pairs);
-        assert!(found.len() == 1 && found[0].contains(words), "{pairs:?}: {found:?}");
+        assert!(
+            found.len() == 1 && found[0].contains(words),
+            "{pairs:?}: {found:?}"
+        );
     }
-    assert_eq!(launch(&[("bootstrap-expect", "3")]).config.bootstrap.expect, 3);
-    let join = launch(&[("join", "board,10.0.0.1,::1,[::2]:7")]).config.join;
-    assert_eq!(join, ["board:50002", "10.0.0.1:50002", "[::1]:50002", "[::2]:7"]);
-    let config = launch(&[("join", "a:1,b:2"), ("role", "gateway"), ("bootstrap-expect", "1")]).config;
+    assert_eq!(
+        launch(&[("bootstrap-expect", "3")]).config.bootstrap.expect,
+        3
+    );
+    let join = launch(&[("join", "board,10.0.0.1,::1,[::2]:7")])
+        .config
+        .join;
+    assert_eq!(
+        join,
+        ["board:50002", "10.0.0.1:50002", "[::1]:50002", "[::2]:7"]
+    );
+    let config = launch(&[
+        ("join", "a:1,b:2"),
+        ("role", "gateway"),
+        ("bootstrap-expect", "1"),
+    ])
+    .config;
     assert_eq!(
         (config.join.as_slice(), config.role),
-        (["a:1".to_owned(), "b:2".to_owned()].as_slice(), Some(NodeRole::Gateway))
+        (
+            ["a:1".to_owned(), "b:2".to_owned()].as_slice(),
+            Some(NodeRole::Gateway)
+        )
     );
     let config = launch(&[("standalone", "true")]).config;
     assert!(config.standalone && config.join.is_empty() && config.role.is_none());
@@ -405,34 +628,74 @@ fn encrypted_links_need_a_token_or_three_files_and_errors_never_show_the_token()
         (&[("tls-cert", "a"), ("tls-key", "b")], "all three"),
     ] {
         let found = mistakes(pairs);
-        assert!(found.len() == 1 && found[0].contains(words) && !found[0].contains("swordfish"), "{found:?}");
+        assert!(
+            found.len() == 1 && found[0].contains(words) && !found[0].contains("swordfish"),
+            "{found:?}"
+        );
     }
     let token = callboard_network::mtls::token::write(&callboard_network::mtls::token::generate());
-    let both = mistakes(&[("join-token", &token), ("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")]);
-    assert!(both.len() == 1 && both[0].contains("leave out one"), "{both:?}");
+    let both = mistakes(&[
+        ("join-token", &token),
+        ("tls-cert", "a"),
+        ("tls-key", "b"),
+        ("tls-ca", "c"),
+    ]);
+    assert!(
+        both.len() == 1 && both[0].contains("leave out one"),
+        "{both:?}"
+    );
     let config = launch(&[("join-token", &token), ("enable-mtls", "true")]).config;
     assert!(config.mtls.wanted && config.mtls.token.is_some());
     assert!(!format!("{config:?}").contains(&token));
-    assert!(launch(&[("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")]).config.mtls.files.is_some());
+    assert!(
+        launch(&[("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")])
+            .config
+            .mtls
+            .files
+            .is_some()
+    );
 }
 
 #[test]
 fn the_peer_port_is_open_to_other_machines_only_if_the_user_names_one() {
     let all = callboard_config::all_interfaces();
     let listen = |pairs: &[(&'static str, &str)]| launch(pairs).config.peer_listen;
-    for here in [&[][..], &[("join", "127.0.0.1:7,localhost:8,[::1]:9")], &[("advertise", "localhost")]] {
+    for here in [
+        &[][..],
+        &[("join", "127.0.0.1:7,localhost:8,[::1]:9")],
+        &[("advertise", "localhost")],
+    ] {
         assert_eq!(listen(here), callboard_config::loopback(), "{here:?}");
     }
-    for elsewhere in [&[("join", "127.0.0.1:7,board:8")][..], &[("join", "10.0.0.1")], &[("advertise", "board-0")]] {
+    for elsewhere in [
+        &[("join", "127.0.0.1:7,board:8")][..],
+        &[("join", "10.0.0.1")],
+        &[("advertise", "board-0")],
+    ] {
         assert_eq!(listen(elsewhere), all, "{elsewhere:?}");
     }
-    assert_eq!(listen(&[("join", "board"), ("dapr-internal-grpc-listen-address", "127.0.0.1")]).len(), 1);
+    assert_eq!(
+        listen(&[
+            ("join", "board"),
+            ("dapr-internal-grpc-listen-address", "127.0.0.1")
+        ])
+        .len(),
+        1
+    );
     let env = ProcessEnv::from([("HOME", "/home/u"), ("DAPR_HOST_IP", "10.1.1.1")]);
-    assert_eq!(launch_as(ProgramName::Callboard, &[], &env).config.peer_listen, all);
-    // The APIs of `daprd` are on all interfaces, but its peer port is on the loopback address until other nodes are
-    // named.
+    assert_eq!(
+        launch_as(ProgramName::Callboard, &[], &env)
+            .config
+            .peer_listen,
+        all
+    );
+    // The APIs of `daprd` are on all interfaces, but its peer port is on the loopback address until
+    // other nodes are named.
     let daprd = launch_as(ProgramName::Daprd, &[("app-id", "a")], &home()).config;
-    assert_eq!((daprd.http.listen, daprd.peer_listen), (all, callboard_config::loopback()));
+    assert_eq!(
+        (daprd.http.listen, daprd.peer_listen),
+        (all, callboard_config::loopback())
+    );
 }
 
 #[test]
@@ -440,7 +703,10 @@ fn registered_programs_of_other_machines_reach_the_app_only_if_the_user_asks_for
     let opens = |pairs: &[(&'static str, &str)]| launch(pairs).config.opens_app_endpoint();
     let (app, join) = (("app-port", "8080"), ("join", "board"));
     assert!(opens(&[app]) && !opens(&[]) && !opens(&[app, join]));
-    assert!(opens(&[app, join, ("registry-app-port", "8081")]) && opens(&[app, join, ("registry-port", "30100")]));
+    assert!(
+        opens(&[app, join, ("registry-app-port", "8081")])
+            && opens(&[app, join, ("registry-port", "30100")])
+    );
 }
 
 #[test]
@@ -452,7 +718,10 @@ fn all_settings_of_the_registry_are_read() {
         ("registry-app-port", "9000"),
         ("registry-scope", "d/p/shop/production"),
         ("registry-proxies", "2"),
-        ("registry-quota", "services=3,configuration-values=5,idle-versions=0"),
+        (
+            "registry-quota",
+            "services=3,configuration-values=5,idle-versions=0",
+        ),
         ("registry-shared-services", "rates,config"),
         ("registry-instance-properties", "zone=a,rack="),
         ("registry-editable-schemas", "false"),
@@ -465,17 +734,42 @@ fn all_settings_of_the_registry_are_read() {
     ])
     .config;
     let registry = &config.registry;
-    assert_eq!(registry.ports, [PortChoice::fixed(30_100), PortChoice::preferred(0)]);
+    assert_eq!(
+        registry.ports,
+        [PortChoice::fixed(30_100), PortChoice::preferred(0)]
+    );
     let tls = registry.tls.as_ref().unwrap();
-    assert_eq!((tls.chain.to_str(), tls.key.to_str()), (Some("chain.pem"), Some("key.pem")));
+    assert_eq!(
+        (tls.chain.to_str(), tls.key.to_str()),
+        (Some("chain.pem"), Some("key.pem"))
+    );
     assert_eq!(registry.app_port, Some(PortChoice::fixed(9000)));
-    let callboard_config::RegistryScope { domain, project, application, environment } = &registry.scope;
+    let callboard_config::RegistryScope {
+        domain,
+        project,
+        application,
+        environment,
+    } = &registry.scope;
     let scope = [domain, project, application, environment].map(String::as_str);
     assert_eq!(scope, ["d", "p", "shop", "production"]);
     let quotas = &registry.quotas;
-    assert_eq!((registry.proxies, quotas.services, quotas.key_values, quotas.idle_versions), (2, 3, 5, 0));
-    assert_eq!(registry.shared_services.iter().collect::<Vec<_>>(), ["config", "rates"]);
-    let properties = registry.instance_properties.iter().map(|(name, value)| format!("{name}={value}"));
+    assert_eq!(
+        (
+            registry.proxies,
+            quotas.services,
+            quotas.key_values,
+            quotas.idle_versions
+        ),
+        (2, 3, 5, 0)
+    );
+    assert_eq!(
+        registry.shared_services.iter().collect::<Vec<_>>(),
+        ["config", "rates"]
+    );
+    let properties = registry
+        .instance_properties
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
     assert_eq!(properties.collect::<Vec<_>>(), ["rack=", "zone=a"]);
     assert!(!registry.schemas_editable && registry.methods_double_encoded);
     assert!(!registry.calls_instances && registry.is_configuration_open);
@@ -491,14 +785,25 @@ fn wrong_settings_of_the_registry_are_mistakes() {
         ("registry-port", "x", "not a port"),
         ("registry-port", "1,2,3", "one port, or two"),
         ("registry-tls-cert", "chain.pem", "needs --registry-tls-key"),
-        ("registry-scope", "default/default/shop", "domain/project/application/environment"),
-        ("registry-scope", "default/default/shop/moon", "domain/project/application/environment"),
+        (
+            "registry-scope",
+            "default/default/shop",
+            "domain/project/application/environment",
+        ),
+        (
+            "registry-scope",
+            "default/default/shop/moon",
+            "domain/project/application/environment",
+        ),
         ("registry-quota", "cats=1", "services=1000"),
         ("registry-instance-properties", "=a", "NAME=VALUE"),
         ("app-contract", "/nowhere", "no such file"),
     ] {
         let found = mistakes(&[(flag, value)]);
-        assert!(found.len() == 1 && found[0].contains(words), "--{flag} {value}: {found:?}");
+        assert!(
+            found.len() == 1 && found[0].contains(words),
+            "--{flag} {value}: {found:?}"
+        );
     }
 }
 
@@ -513,8 +818,12 @@ fn a_node_with_a_port_for_the_registry_stores_data_unless_its_user_says_otherwis
 
 #[test]
 fn shutdown_times_have_the_right_units() {
-    let shutdown =
-        launch(&[("dapr-graceful-shutdown-seconds", "9"), ("dapr-block-shutdown-duration", "2s")]).config.shutdown;
+    let shutdown = launch(&[
+        ("dapr-graceful-shutdown-seconds", "9"),
+        ("dapr-block-shutdown-duration", "2s"),
+    ])
+    .config
+    .shutdown;
     assert_eq!(shutdown.grace, Duration::from_secs(9));
     assert_eq!(shutdown.block, Some(Duration::from_secs(2)));
 }
@@ -523,7 +832,12 @@ fn shutdown_times_have_the_right_units() {
 fn a_node_that_does_not_sync_its_log_warns() {
     let launch = launch(&[("unsafe-no-sync", "true")]);
     assert!(!launch.config.sync_log);
-    assert!(launch.notices.iter().any(|notice| notice.contains("power cut")));
+    assert!(
+        launch
+            .notices
+            .iter()
+            .any(|notice| notice.contains("power cut"))
+    );
 }
 
 #[test]
@@ -531,12 +845,26 @@ fn a_safety_flag_without_effect_is_a_mistake_and_such_a_variable_is_named() {
     for flag in ["enable-mtls", "join-token", "tls-cert"] {
         assert_eq!(mistakes(&[(flag, "")]).len(), 1, "{flag}");
     }
-    assert!(launch(&[("enable-mtls", "true"), ("join-token", "")]).config.mtls.wanted);
+    assert!(
+        launch(&[("enable-mtls", "true"), ("join-token", "")])
+            .config
+            .mtls
+            .wanted
+    );
     let found = mistakes(&[("registry-tls-cert", "a"), ("registry-tls-key", "b")]);
-    assert!(found.len() == 1 && found[0].contains("needs --registry-port"), "{found:?}");
-    for (name, value) in [("DAPR_API_TOKEN", ""), ("CALLBOARD_REGISTRY_ROOT_PASSWORD", "Root_pwd_2026")] {
+    assert!(
+        found.len() == 1 && found[0].contains("needs --registry-port"),
+        "{found:?}"
+    );
+    for (name, value) in [
+        ("DAPR_API_TOKEN", ""),
+        ("CALLBOARD_REGISTRY_ROOT_PASSWORD", "Root_pwd_2026"),
+    ] {
         let env = ProcessEnv::from([("HOME", "/home/u"), (name, value)]);
         let notices = launch_as(ProgramName::Callboard, &[], &env).notices;
-        assert!(notices.iter().any(|notice| notice.contains(name)), "{notices:?}");
+        assert!(
+            notices.iter().any(|notice| notice.contains(name)),
+            "{notices:?}"
+        );
     }
 }

@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RunFileApp, print_line};
 
-/// How long to wait for the app's first answer. After that the next app is started. A first start may have to compile
-/// the app.
+/// How long to wait for the app's first answer. After that the next app is started. A first start
+/// may have to compile the app.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to ask the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,7 +30,12 @@ impl<'a> AppStart<'a> {
     /// Must be called before the node is started.
     pub fn of(member: &'a RunFileApp, registry: &'a NodeRegistry) -> Self {
         let others = registry.running().iter().map(|entry| entry.pid).collect();
-        Self { member, registry, others, ended: CancellationToken::new() }
+        Self {
+            member,
+            registry,
+            others,
+            ended: CancellationToken::new(),
+        }
     }
 
     /// Waits until the app answers, has ended, or takes too long. Prints which of them happened.
@@ -46,13 +51,20 @@ impl<'a> AppStart<'a> {
         match node {
             Ok(node) => {
                 let (http, grpc) = (node.http_port, node.grpc_port);
-                print_line(&format!("ℹ️  Started Dapr with app id \"{app_id}\". HTTP Port: {http}. gRPC Port: {grpc}"));
-                print_line(&format!("ℹ️  Writing log files to directory : {}", self.member.logs().display()));
+                print_line(&format!(
+                    "ℹ️  Started Dapr with app id \"{app_id}\". HTTP Port: {http}. gRPC Port: \
+                     {grpc}"
+                ));
+                print_line(&format!(
+                    "ℹ️  Writing log files to directory : {}",
+                    self.member.logs().display()
+                ));
             }
             Err(_) => {
                 let seconds = START_TIMEOUT.as_secs();
                 print_line(&format!(
-                    "⚠️  App \"{app_id}\" has not answered on its port for {seconds} s; the next app is started"
+                    "⚠️  App \"{app_id}\" has not answered on its port for {seconds} s; the next \
+                     app is started"
                 ));
             }
         }
@@ -61,10 +73,16 @@ impl<'a> AppStart<'a> {
     /// Waits until the node answers, and the app if the node has started it.
     async fn answers(&self) -> RunningNode {
         // An app that is started separately may start later, so it is not waited for.
-        let path = if self.member.command.is_empty() { "/v1.0/healthz/outbound" } else { "/v1.0/healthz" };
+        let path = if self.member.command.is_empty() {
+            "/v1.0/healthz/outbound"
+        } else {
+            "/v1.0/healthz"
+        };
         loop {
             let running = self.registry.running();
-            let is_own = |entry: &RunningNode| entry.app_id == self.member.app_id && !self.others.contains(&entry.pid);
+            let is_own = |entry: &RunningNode| {
+                entry.app_id == self.member.app_id && !self.others.contains(&entry.pid)
+            };
             if let Some(entry) = running.into_iter().find(is_own)
                 && let Ok(endpoint) = ApiEndpoint::parse(&entry.http_address)
                 && let Ok(answer) = endpoint.ask(ApiRequest::get(path)).await
@@ -85,10 +103,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_stops_when_the_app_has_ended_or_takes_too_long() {
         let dir = tempfile::tempdir().unwrap();
-        let member = super::super::members("apps: [{appID: shop, command: [x]}]", dir.path()).unwrap().remove(0);
+        let member = super::super::members("apps: [{appID: shop, command: [x]}]", dir.path())
+            .unwrap()
+            .remove(0);
         let registry = NodeRegistry::at(dir.path());
         let began = tokio::time::Instant::now();
-        AppStart::of(&member, &registry).wait(&ShutdownSignal::default()).await;
+        AppStart::of(&member, &registry)
+            .wait(&ShutdownSignal::default())
+            .await;
         assert_eq!(began.elapsed(), START_TIMEOUT);
         let mut start = AppStart::of(&member, &registry);
         start.ended.cancel();

@@ -1,7 +1,7 @@
 //! The texts of environment variables in a run file.
 //!
-//! YAML reads `3.10` as a number and `True` as a truth value. Written out again they would be `3.1` and `true`. An app
-//! must get them as they are in the file, as from Dapr's launcher.
+//! YAML reads `3.10` as a number and `True` as a truth value. Written out again they would be `3.1`
+//! and `true`. An app must get them as they are in the file, as from Dapr's launcher.
 
 use std::fmt;
 
@@ -27,10 +27,12 @@ struct SectionVariables {
 #[derive(Default)]
 struct WrittenTexts(Value);
 
-/// Replaces the variables in `file` by their texts in `yaml`, from which it was read. If they have another form,
-/// nothing changes, and the caller reports that.
+/// Replaces the variables in `file` by their texts in `yaml`, from which it was read. If they have
+/// another form, nothing changes, and the caller reports that.
 pub fn keep_texts(file: &mut Map<String, Value>, yaml: &str) {
-    let Ok(written) = serde_yaml_ng::from_str::<FileVariables>(yaml) else { return };
+    let Ok(written) = serde_yaml_ng::from_str::<FileVariables>(yaml) else {
+        return;
+    };
     let put = |section: &mut Value, written: SectionVariables| {
         if let Some(env) = section.get_mut("env") {
             *env = written.env.0;
@@ -39,8 +41,13 @@ pub fn keep_texts(file: &mut Map<String, Value>, yaml: &str) {
     if let Some(common) = file.get_mut("common") {
         put(common, written.common);
     }
-    let apps = file.get_mut("apps").and_then(Value::as_array_mut).into_iter().flatten();
-    apps.zip(written.apps).for_each(|(app, written)| put(app, written));
+    let apps = file
+        .get_mut("apps")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    apps.zip(written.apps)
+        .for_each(|(app, written)| put(app, written));
 }
 
 impl<'de> Deserialize<'de> for WrittenTexts {

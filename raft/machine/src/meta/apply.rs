@@ -1,17 +1,19 @@
 //! Applying one entry of the meta log.
 //!
-//! Each command is checked completely before anything changes. An accepted one returns the keys of the rows that it
-//! changed, once each; a command that changes nothing (a repeat) returns none.
+//! Each command is checked completely before anything changes. An accepted one returns the keys of
+//! the rows that it changed, once each; a command that changes nothing (a repeat) returns none.
 //!
 //! # Invariants
 //!
-//! - A replica id is given out once: each accepted placement raises `next_replica` above its ids, and a new replica
-//!   must have an id from there on. Only the child of a split has the ids of its parent, in a group of its own.
+//! - A replica id is given out once: each accepted placement raises `next_replica` above its ids,
+//!   and a new replica must have an id from there on. Only the child of a split has the ids of its
+//!   parent, in a group of its own.
 //! - Every node that holds a replica is in the registry.
-//! - The record of a partition with actors exists from bootstrap or from its split on. Its version rises by one with each
-//!   placement and each split.
+//! - The record of a partition with actors exists from bootstrap or from its split on. Its version
+//!   rises by one with each placement and each split.
 //! - The `settled` version of a row never falls, and never exceeds its `version`.
-//! - The recovery generation never falls, and neither does a node's `node_start` or the version of the keys.
+//! - The recovery generation never falls, and neither does a node's `node_start` or the version of
+//!   the keys.
 //! - The protocol never falls, and every registered node has it.
 
 use std::collections::BTreeSet;
@@ -21,8 +23,8 @@ use callboard_types::{ClusterId, GroupId, MAX_PARTITIONS, NodeId, PartitionId};
 use super::command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
 use super::row::MetaKey;
 use super::state::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement,
-    StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, PartitionRecord,
+    ReplicaPlacement, StoredRole,
 };
 use crate::limits;
 
@@ -30,40 +32,75 @@ use crate::limits;
 pub(super) type AppliedRows = Result<Vec<MetaKey>, MetaRejection>;
 
 impl MetaState {
-    /// Applies one command and returns the keys of the rows that changed. Never panics; a rejected command changes
-    /// nothing.
+    /// Applies one command and returns the keys of the rows that changed. Never panics; a rejected
+    /// command changes nothing.
     pub fn apply(&mut self, command: &MetaCommand) -> (MetaResponse, Vec<MetaKey>) {
         let next_replica = self.next_replica;
         let recovery_generation = self.recovery_generation;
         let protocol = self.protocol;
         let keys_version = self.keys_version();
         let applied = match command {
-            MetaCommand::Bootstrap { cluster, settings, now: _ } => self.bootstrap(*cluster, settings),
+            MetaCommand::Bootstrap {
+                cluster,
+                settings,
+                now: _,
+            } => self.bootstrap(*cluster, settings),
             MetaCommand::PutNode { node, record } => self.put_node(*node, record.clone()),
             MetaCommand::StartNode { node, record } => {
                 let role = self.nodes.get(node).map_or(record.role, |known| known.role);
-                self.put_node(*node, NodeRecord { role, ..record.clone() })
+                self.put_node(
+                    *node,
+                    NodeRecord {
+                        role,
+                        ..record.clone()
+                    },
+                )
             }
             MetaCommand::RemoveNode { node } => self.remove_node(*node),
-            MetaCommand::Place { partition, version, replicas } => {
-                self.place(GroupId::Partition(*partition), *version, replicas)
-            }
-            MetaCommand::RegisterTypes { namespace, app_id, types } => self.register_types(namespace, app_id, types),
+            MetaCommand::Place {
+                partition,
+                version,
+                replicas,
+            } => self.place(GroupId::Partition(*partition), *version, replicas),
+            MetaCommand::RegisterTypes {
+                namespace,
+                app_id,
+                types,
+            } => self.register_types(namespace, app_id, types),
             MetaCommand::GroupInitialized { partition } => self.group_initialized(*partition),
-            MetaCommand::PlaceMeta { version, replicas } => self.place(GroupId::Meta, *version, replicas),
+            MetaCommand::PlaceMeta { version, replicas } => {
+                self.place(GroupId::Meta, *version, replicas)
+            }
             MetaCommand::Settled { group, version } => self.settled(*group, *version),
             MetaCommand::SetReplicas { replicas } => self.set_replicas(*replicas),
             MetaCommand::SetPartitions { partitions } => self.set_partitions(*partitions),
-            MetaCommand::BeginSplit { partition, version } => self.begin_split(*partition, *version),
+            MetaCommand::BeginSplit { partition, version } => {
+                self.begin_split(*partition, *version)
+            }
             MetaCommand::FinishSplit { child } => self.finish_split(*child),
-            MetaCommand::RaiseGeneration { generation } => self.raise_recovery_generation(*generation),
-            MetaCommand::SetKeys { version, current, token } => self.set_keys(*version, *current, *token),
+            MetaCommand::RaiseGeneration { generation } => {
+                self.raise_recovery_generation(*generation)
+            }
+            MetaCommand::SetKeys {
+                version,
+                current,
+                token,
+            } => self.set_keys(*version, *current, *token),
             MetaCommand::FinishUpgrade { protocol } => self.finish_upgrade(*protocol),
         };
-        debug_assert!(self.next_replica >= next_replica, "a replica id never becomes free again");
-        debug_assert!(self.recovery_generation >= recovery_generation, "the recovery generation never falls");
+        debug_assert!(
+            self.next_replica >= next_replica,
+            "a replica id never becomes free again"
+        );
+        debug_assert!(
+            self.recovery_generation >= recovery_generation,
+            "the recovery generation never falls"
+        );
         debug_assert!(self.protocol >= protocol, "the protocol never falls");
-        debug_assert!(self.keys_version() >= keys_version, "older keys never come back");
+        debug_assert!(
+            self.keys_version() >= keys_version,
+            "older keys never come back"
+        );
         match applied {
             Ok(dirty) => (MetaResponse::Done, dirty),
             Err(rejection) => (MetaResponse::Rejected(rejection), Vec::new()),
@@ -78,9 +115,13 @@ impl MetaState {
         self.cluster = Some(cluster);
         self.settings = Some(settings.clone());
         self.next_replica = 1;
-        self.partitions = (0..settings.partitions).map(|p| (PartitionId(p), PartitionRecord::default())).collect();
+        self.partitions = (0..settings.partitions)
+            .map(|p| (PartitionId(p), PartitionRecord::default()))
+            .collect();
         let partitions = self.partitions.keys().copied().map(MetaKey::Partition);
-        Ok(std::iter::once(MetaKey::Cluster).chain(partitions).collect())
+        Ok(std::iter::once(MetaKey::Cluster)
+            .chain(partitions)
+            .collect())
     }
 
     fn put_node(&mut self, node: NodeId, mut record: NodeRecord) -> AppliedRows {
@@ -88,8 +129,16 @@ impl MetaState {
         check_name("node name", &record.name)?;
         check_optional_name("zone", &record.zone)?;
         check_optional_name("address", &record.address)?;
-        if let Some(known) = self.nodes.get(&node).filter(|known| known.node_start > record.node_start) {
-            record = NodeRecord { role: record.role, leaving: record.leaving, ..known.clone() };
+        if let Some(known) = self
+            .nodes
+            .get(&node)
+            .filter(|known| known.node_start > record.node_start)
+        {
+            record = NodeRecord {
+                role: record.role,
+                leaving: record.leaving,
+                ..known.clone()
+            };
         }
         if record.protocol < self.protocol {
             return Err(MetaRejection::OlderNode(node));
@@ -98,18 +147,25 @@ impl MetaState {
             return Ok(Vec::new());
         }
         if !self.nodes.contains_key(&node) && self.nodes.len() >= limits::MAX_NODES {
-            return Err(MetaRejection::TooMany { what: "nodes".into(), limit: limits::MAX_NODES });
+            return Err(MetaRejection::TooMany {
+                what: "nodes".into(),
+                limit: limits::MAX_NODES,
+            });
         }
         if record.leaving && self.is_last_storage(node) {
             return Err(MetaRejection::LastStorage(node));
         }
         let mut changed = vec![MetaKey::Node(node)];
-        if record.operator_secret.map(|new| new.version) > self.operator_secret.map(|known| known.version) {
+        if record.operator_secret.map(|new| new.version)
+            > self.operator_secret.map(|known| known.version)
+        {
             self.operator_secret = record.operator_secret;
             changed.push(MetaKey::Cluster);
         }
         debug_assert!(
-            self.nodes.get(&node).is_none_or(|known| known.node_start <= record.node_start),
+            self.nodes
+                .get(&node)
+                .is_none_or(|known| known.node_start <= record.node_start),
             "an earlier start of a node never replaces a later one"
         );
         self.nodes.insert(node, record);
@@ -121,43 +177,71 @@ impl MetaState {
         let takes = |(other, record): (&NodeId, &NodeRecord)| {
             *other != node && record.role == StoredRole::Storage && !record.leaving
         };
-        self.placement_rows().any(|(_, row)| row.on(node).is_some()) && !self.nodes.iter().any(takes)
+        self.placement_rows().any(|(_, row)| row.on(node).is_some())
+            && !self.nodes.iter().any(takes)
     }
 
     fn remove_node(&mut self, node: NodeId) -> AppliedRows {
         self.check_bootstrapped()?;
-        if let Some((group, _)) = self.placement_rows().find(|(_, record)| record.on(node).is_some()) {
+        if let Some((group, _)) = self
+            .placement_rows()
+            .find(|(_, record)| record.on(node).is_some())
+        {
             return Err(MetaRejection::NodeInUse { node, group });
         }
-        Ok(self.nodes.remove(&node).map(|_| MetaKey::Node(node)).into_iter().collect())
+        Ok(self
+            .nodes
+            .remove(&node)
+            .map(|_| MetaKey::Node(node))
+            .into_iter()
+            .collect())
     }
 
-    fn place(&mut self, group: GroupId, version: u64, replicas: &[ReplicaPlacement]) -> AppliedRows {
+    fn place(
+        &mut self,
+        group: GroupId,
+        version: u64,
+        replicas: &[ReplicaPlacement],
+    ) -> AppliedRows {
         self.check_bootstrapped()?;
         let unplaced = PartitionRecord::default();
         let stored = match group {
-            // The registry's group gets its row with its first placement, when all nodes know the registry.
-            GroupId::Partition(PartitionId::REGISTRY) => {
-                self.partitions.get(&PartitionId::REGISTRY).unwrap_or(&unplaced)
-            }
+            // The registry's group gets its row with its first placement, when all nodes know the
+            // registry.
+            GroupId::Partition(PartitionId::REGISTRY) => self
+                .partitions
+                .get(&PartitionId::REGISTRY)
+                .unwrap_or(&unplaced),
             GroupId::Meta | GroupId::Partition(_) => self.row_mut(group)?,
         };
         if stored.version.checked_add(1) != Some(version) {
-            return Err(MetaRejection::StaleTable { given: version, stored: stored.version });
+            return Err(MetaRejection::StaleTable {
+                given: version,
+                stored: stored.version,
+            });
         }
         let mut held = stored.replicas.clone();
         if !stored.is_settled() {
             held.extend(&stored.former);
         }
         self.check_nodes_of(replicas)?;
-        let is_held = |placed: &ReplicaPlacement| held.iter().any(|held| held.is_same_replica(placed));
-        // The replica that formed the meta group has a fixed id, which `next_replica` does not count.
-        let formed =
-            |placed: &ReplicaPlacement| group == GroupId::Meta && version == 1 && placed.replica == FIRST_META_REPLICA;
-        let fresh: Vec<_> = replicas.iter().copied().filter(|placed| !is_held(placed) && !formed(placed)).collect();
+        let is_held =
+            |placed: &ReplicaPlacement| held.iter().any(|held| held.is_same_replica(placed));
+        // The replica that formed the meta group has a fixed id, which `next_replica` does not
+        // count.
+        let formed = |placed: &ReplicaPlacement| {
+            group == GroupId::Meta && version == 1 && placed.replica == FIRST_META_REPLICA
+        };
+        let fresh: Vec<_> = replicas
+            .iter()
+            .copied()
+            .filter(|placed| !is_held(placed) && !formed(placed))
+            .collect();
         let next_replica = self.hand_out(&fresh)?;
         debug_assert!(
-            fresh.iter().all(|placed| (self.next_replica..next_replica).contains(&placed.replica.0)),
+            fresh
+                .iter()
+                .all(|placed| (self.next_replica..next_replica).contains(&placed.replica.0)),
             "a new replica takes an id that was free, and that is then used up"
         );
         if group == GroupId::Partition(PartitionId::REGISTRY) {
@@ -180,7 +264,11 @@ impl MetaState {
         self.check_bootstrapped()?;
         let row = self.row_mut(group)?;
         if version > row.version {
-            return Err(MetaRejection::NotPlaced { group, given: version, stored: row.version });
+            return Err(MetaRejection::NotPlaced {
+                group,
+                given: version,
+                stored: row.version,
+            });
         }
         if version <= row.settled {
             return Ok(Vec::new());
@@ -193,11 +281,17 @@ impl MetaState {
     }
 
     fn set_replicas(&mut self, replicas: u32) -> AppliedRows {
-        let stored = self.settings.as_mut().ok_or(MetaRejection::NotBootstrapped)?;
+        let stored = self
+            .settings
+            .as_mut()
+            .ok_or(MetaRejection::NotBootstrapped)?;
         if stored.replicas == replicas {
             return Ok(Vec::new());
         }
-        let changed = ClusterSettings { replicas, ..stored.clone() };
+        let changed = ClusterSettings {
+            replicas,
+            ..stored.clone()
+        };
         check_settings(&changed)?;
         *stored = changed;
         Ok(vec![MetaKey::Cluster])
@@ -207,13 +301,17 @@ impl MetaState {
         self.check_bootstrapped()?;
         let stored = self.recovery_generation;
         if generation < stored {
-            return Err(MetaRejection::GenerationFalls { given: generation, stored });
+            return Err(MetaRejection::GenerationFalls {
+                given: generation,
+                stored,
+            });
         }
         if generation == stored {
             return Ok(Vec::new());
         }
         self.recovery_generation = generation;
-        // The lost majority may have committed entries that this log lacks, and may have given out replica ids in them.
+        // The lost majority may have committed entries that this log lacks, and may have given out
+        // replica ids in them.
         self.next_replica = self.next_replica.saturating_add(limits::REPLICAS_FORGOTTEN);
         Ok(vec![MetaKey::Cluster])
     }
@@ -223,16 +321,35 @@ impl MetaState {
         self.keys.as_ref().map_or(0, |keys| keys.version)
     }
 
-    fn set_keys(&mut self, version: u64, current: ClusterSecret, token: Option<ClusterSecret>) -> AppliedRows {
+    fn set_keys(
+        &mut self,
+        version: u64,
+        current: ClusterSecret,
+        token: Option<ClusterSecret>,
+    ) -> AppliedRows {
         self.check_bootstrapped()?;
         let stored = self.keys_version();
         if stored.checked_add(1) != Some(version) {
-            let same = |keys: &ClusterSecrets| (keys.version, keys.current, keys.token) == (version, current, token);
+            let same = |keys: &ClusterSecrets| {
+                (keys.version, keys.current, keys.token) == (version, current, token)
+            };
             let is_repeat = self.keys.as_ref().is_some_and(same);
-            return if is_repeat { Ok(Vec::new()) } else { Err(MetaRejection::StaleKeys { given: version, stored }) };
+            return if is_repeat {
+                Ok(Vec::new())
+            } else {
+                Err(MetaRejection::StaleKeys {
+                    given: version,
+                    stored,
+                })
+            };
         }
         let previous = self.keys.take().map(|keys| keys.current);
-        self.keys = Some(ClusterSecrets { version, current, previous, token });
+        self.keys = Some(ClusterSecrets {
+            version,
+            current,
+            previous,
+            token,
+        });
         Ok(vec![MetaKey::Keys])
     }
 
@@ -248,12 +365,16 @@ impl MetaState {
         Ok(vec![MetaKey::Protocol])
     }
 
-    pub(super) fn row_mut(&mut self, group: GroupId) -> Result<&mut PartitionRecord, MetaRejection> {
+    pub(super) fn row_mut(
+        &mut self,
+        group: GroupId,
+    ) -> Result<&mut PartitionRecord, MetaRejection> {
         match group {
             GroupId::Meta => Ok(&mut self.meta),
-            GroupId::Partition(partition) => {
-                self.partitions.get_mut(&partition).ok_or(MetaRejection::UnknownPartition(partition))
-            }
+            GroupId::Partition(partition) => self
+                .partitions
+                .get_mut(&partition)
+                .ok_or(MetaRejection::UnknownPartition(partition)),
         }
     }
 
@@ -264,13 +385,29 @@ impl MetaState {
         for actor_type in types {
             check_name_within("actor type", actor_type, 1..=limits::MAX_ACTOR_TYPE_BYTES)?;
         }
-        let keys: BTreeSet<_> = types.iter().map(|actor_type| (namespace.to_owned(), actor_type.clone())).collect();
-        let unknown: Vec<_> = keys.into_iter().filter(|key| !self.types.contains_key(key)).collect();
+        let keys: BTreeSet<_> = types
+            .iter()
+            .map(|actor_type| (namespace.to_owned(), actor_type.clone()))
+            .collect();
+        let unknown: Vec<_> = keys
+            .into_iter()
+            .filter(|key| !self.types.contains_key(key))
+            .collect();
         if self.types.len().saturating_add(unknown.len()) > limits::MAX_TYPES {
-            return Err(MetaRejection::TooMany { what: "actor types".into(), limit: limits::MAX_TYPES });
+            return Err(MetaRejection::TooMany {
+                what: "actor types".into(),
+                limit: limits::MAX_TYPES,
+            });
         }
-        self.types.extend(unknown.iter().map(|key| (key.clone(), app_id.to_owned())));
-        Ok(unknown.into_iter().map(|(namespace, actor_type)| MetaKey::Type { namespace, actor_type }).collect())
+        self.types
+            .extend(unknown.iter().map(|key| (key.clone(), app_id.to_owned())));
+        Ok(unknown
+            .into_iter()
+            .map(|(namespace, actor_type)| MetaKey::Type {
+                namespace,
+                actor_type,
+            })
+            .collect())
     }
 
     /// A group is initialised by the only replica of its row, so its membership is that of the row.
@@ -286,12 +423,17 @@ impl MetaState {
     }
 
     fn check_bootstrapped(&self) -> Result<(), MetaRejection> {
-        self.cluster.map(|_| ()).ok_or(MetaRejection::NotBootstrapped)
+        self.cluster
+            .map(|_| ())
+            .ok_or(MetaRejection::NotBootstrapped)
     }
 
     fn check_nodes_of(&self, replicas: &[ReplicaPlacement]) -> Result<(), MetaRejection> {
         if replicas.is_empty() || replicas.len() > limits::MAX_PLACEMENTS {
-            return Err(MetaRejection::ReplicaCount { given: replicas.len(), max: limits::MAX_PLACEMENTS });
+            return Err(MetaRejection::ReplicaCount {
+                given: replicas.len(),
+                max: limits::MAX_PLACEMENTS,
+            });
         }
         if replicas.iter().all(|placed| placed.learner) {
             return Err(MetaRejection::NoVoter);
@@ -308,17 +450,24 @@ impl MetaState {
         Ok(())
     }
 
-    /// The new value of `next_replica`. The rule "a replica id is never used again": each new replica has its own id at
-    /// or above `next_replica`, which then rises above all of them. A node that has become a gateway keeps its replicas
-    /// but gets no others.
+    /// The new value of `next_replica`. The rule "a replica id is never used again": each new
+    /// replica has its own id at or above `next_replica`, which then rises above all of them. A
+    /// node that has become a gateway keeps its replicas but gets no others.
     fn hand_out(&self, fresh: &[ReplicaPlacement]) -> Result<u64, MetaRejection> {
         let mut next = self.next_replica;
         let mut seen = BTreeSet::new();
         for placed in fresh {
-            if self.nodes.get(&placed.node).is_none_or(|record| record.role != StoredRole::Storage) {
+            if self
+                .nodes
+                .get(&placed.node)
+                .is_none_or(|record| record.role != StoredRole::Storage)
+            {
                 return Err(MetaRejection::NotStorage(placed.node));
             }
-            let not_fresh = MetaRejection::ReplicaNotFresh { given: placed.replica, next: self.next_replica };
+            let not_fresh = MetaRejection::ReplicaNotFresh {
+                given: placed.replica,
+                next: self.next_replica,
+            };
             if placed.replica.0 < self.next_replica || !seen.insert(placed.replica) {
                 return Err(not_fresh);
             }
@@ -332,17 +481,31 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
     let invalid = |why: String| Err(MetaRejection::InvalidSetting(why));
     check_name("cluster name", &settings.name)?;
     if !(1..=MAX_PARTITIONS).contains(&settings.partitions) {
-        return invalid(format!("partitions is {}, not 1 to {}", settings.partitions, MAX_PARTITIONS));
+        return invalid(format!(
+            "partitions is {}, not 1 to {}",
+            settings.partitions, MAX_PARTITIONS
+        ));
     }
     if settings.replicas.is_multiple_of(2) || settings.replicas > limits::MAX_REPLICAS {
-        return invalid(format!("replicas is {}, not odd and 1 to {}", settings.replicas, limits::MAX_REPLICAS));
+        return invalid(format!(
+            "replicas is {}, not odd and 1 to {}",
+            settings.replicas,
+            limits::MAX_REPLICAS
+        ));
     }
     if !(1..=limits::MAX_SETTING_MS).contains(&settings.host_lease_ms) {
-        return invalid(format!("host lease is {} ms, not 1 to {}", settings.host_lease_ms, limits::MAX_SETTING_MS));
+        return invalid(format!(
+            "host lease is {} ms, not 1 to {}",
+            settings.host_lease_ms,
+            limits::MAX_SETTING_MS
+        ));
     }
     if !(1..=limits::MAX_SETTING_MS).contains(&settings.max_clock_offset_ms) {
         let given = settings.max_clock_offset_ms;
-        return invalid(format!("clock offset is {given} ms, not 1 to {}", limits::MAX_SETTING_MS));
+        return invalid(format!(
+            "clock offset is {given} ms, not 1 to {}",
+            limits::MAX_SETTING_MS
+        ));
     }
     Ok(())
 }
@@ -361,7 +524,10 @@ fn check_name_within(
     bytes: std::ops::RangeInclusive<usize>,
 ) -> Result<(), MetaRejection> {
     if !bytes.contains(&name.len()) {
-        return Err(MetaRejection::InvalidName { what: what.into(), limit: *bytes.end() });
+        return Err(MetaRejection::InvalidName {
+            what: what.into(),
+            limit: *bytes.end(),
+        });
     }
     Ok(())
 }

@@ -18,16 +18,16 @@ pub enum MetaCommand {
         /// Wall clock of the proposer.
         now: Timestamp,
     },
-    /// Adds or updates a node. If the record is from before the node's last start, only the role and `leaving` are
-    /// taken from it.
+    /// Adds or updates a node. If the record is from before the node's last start, only the role
+    /// and `leaving` are taken from it.
     PutNode {
         /// The node that the record is about.
         node: NodeId,
         /// Replaces the stored record.
         record: NodeRecord,
     },
-    /// As `PutNode`, from a node that has just started without an explicit role: the stored role stays, because the
-    /// node's own copy of it may be older.
+    /// As `PutNode`, from a node that has just started without an explicit role: the stored role
+    /// stays, because the node's own copy of it may be older.
     StartNode {
         /// The node that the record is about.
         node: NodeId,
@@ -39,10 +39,12 @@ pub enum MetaCommand {
         /// The node to forget.
         node: NodeId,
     },
-    /// Commits which nodes hold a partition; `version` must be the stored one plus one (0 = none stored).
+    /// Commits which nodes hold a partition; `version` must be the stored one plus one (0 = none
+    /// stored).
     ///
     /// A placement that the stored record does not have is a new replica: its id must be
-    /// [`MetaState::next_replica`](super::MetaState::next_replica) or above, and its node a storage node.
+    /// [`MetaState::next_replica`](super::MetaState::next_replica) or above, and its node a storage
+    /// node.
     Place {
         /// A partition of actors, or the registry's.
         partition: PartitionId,
@@ -60,46 +62,52 @@ pub enum MetaCommand {
         /// Their names. If one is not valid, none is registered.
         types: Vec<String>,
     },
-    /// The partition's group has been initialised. No node initialises it again after that, since a second
-    /// initialisation could elect a leader that lacks the log of the first. Repeats are no error.
+    /// The partition's group has been initialised. No node initialises it again after that, since a
+    /// second initialisation could elect a leader that lacks the log of the first. Repeats are no
+    /// error.
     GroupInitialized {
         /// The partition whose group has its first membership.
         partition: PartitionId,
     },
-    /// [`MetaCommand::Place`] for the meta group itself. Its first row may name [`FIRST_META_REPLICA`], which formed
-    /// the group before any id could be given out.
+    /// [`MetaCommand::Place`] for the meta group itself. Its first row may name
+    /// [`FIRST_META_REPLICA`], which formed the group before any id could be given out.
     PlaceMeta {
         /// The stored version plus one.
         version: u64,
         /// The whole row. The first voter is the preferred leader.
         replicas: Vec<ReplicaPlacement>,
     },
-    /// The group has the members that `version` of its row names. Repeats and older versions are no error.
+    /// The group has the members that `version` of its row names. Repeats and older versions are no
+    /// error.
     Settled {
         /// The group whose leader reports this.
         group: GroupId,
         /// At most the present version of the row.
         version: u64,
     },
-    /// Changes how many replicas each partition should have. The planner then changes the rows. A repeat is no error.
+    /// Changes how many replicas each partition should have. The planner then changes the rows. A
+    /// repeat is no error.
     SetReplicas {
         /// Odd, and at most [`MAX_REPLICAS`](crate::limits::MAX_REPLICAS).
         replicas: u32,
     },
-    /// Raises the number of partitions that the cluster should have. The planner then splits them. A repeat or a lower
-    /// number changes nothing.
+    /// Raises the number of partitions that the cluster should have. The planner then splits them.
+    /// A repeat or a lower number changes nothing.
     SetPartitions {
         /// The first number of partitions, doubled any number of times.
         partitions: u32,
     },
-    /// Asks the owner of a partition to split it. Rejected unless the partition is the next to split, and is settled.
+    /// Asks the owner of a partition to split it. Rejected unless the partition is the next to
+    /// split, and is settled.
     BeginSplit {
         /// The parent.
         partition: PartitionId,
-        /// The version of its row plus one. So no move can begin that was planned from the row before.
+        /// The version of its row plus one. So no move can begin that was planned from the row
+        /// before.
         version: u64,
     },
-    /// The child of the running split has an owner, and gets a row like its parent's. Repeats are no error.
+    /// The child of the running split has an owner, and gets a row like its parent's. Repeats are
+    /// no error.
     FinishSplit {
         /// The new partition.
         child: PartitionId,
@@ -109,8 +117,8 @@ pub enum MetaCommand {
         /// The generation that the cluster continues with.
         generation: u64,
     },
-    /// Replaces the current keys, which become the previous ones; `version` must be the stored one plus one (0 = none
-    /// stored). A repeat is no error.
+    /// Replaces the current keys, which become the previous ones; `version` must be the stored one
+    /// plus one (0 = none stored). A repeat is no error.
     SetKeys {
         /// The version that the keys get.
         version: u64,
@@ -119,8 +127,8 @@ pub enum MetaCommand {
         /// The join token: see [`ClusterSecrets::token`](super::ClusterSecrets::token).
         token: Option<ClusterSecret>,
     },
-    /// The cluster uses this protocol from here on. Rejected while a registered node lacks it. Repeats and older
-    /// protocols are no error.
+    /// The cluster uses this protocol from here on. Rejected while a registered node lacks it.
+    /// Repeats and older protocols are no error.
     FinishUpgrade {
         /// For example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
         protocol: u32,

@@ -1,8 +1,8 @@
 //! The meta state as rows, so that the shell stores only what a command has changed.
 //!
-//! For each key that a command returns, the shell writes the row that [`MetaState::row`] gives, or deletes the row if
-//! there is none. [`MetaState::load`] builds the state from all rows, at start and after a snapshot;
-//! [`MetaState::rows`] gives the rows of a snapshot.
+//! For each key that a command returns, the shell writes the row that [`MetaState::row`] gives, or
+//! deletes the row if there is none. [`MetaState::load`] builds the state from all rows, at start
+//! and after a snapshot; [`MetaState::rows`] gives the rows of a snapshot.
 //!
 //! # Invariants
 //!
@@ -11,7 +11,9 @@
 
 use callboard_types::{ClusterId, NodeId, PartitionId};
 
-use super::state::{ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret, PartitionRecord};
+use super::state::{
+    ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret, PartitionRecord,
+};
 
 /// The key of a row.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -81,9 +83,14 @@ impl MetaRow {
             MetaRow::Cluster { .. } => MetaKey::Cluster,
             MetaRow::Node(node, _) => MetaKey::Node(*node),
             MetaRow::Partition(partition, _) => MetaKey::Partition(*partition),
-            MetaRow::Type { namespace, actor_type, app_id: _ } => {
-                MetaKey::Type { namespace: namespace.clone(), actor_type: actor_type.clone() }
-            }
+            MetaRow::Type {
+                namespace,
+                actor_type,
+                app_id: _,
+            } => MetaKey::Type {
+                namespace: namespace.clone(),
+                actor_type: actor_type.clone(),
+            },
             MetaRow::Meta(_) => MetaKey::Meta,
             MetaRow::Keys(_) => MetaKey::Keys,
             MetaRow::Protocol(_) => MetaKey::Protocol,
@@ -97,7 +104,13 @@ impl MetaState {
         let mut state = Self::default();
         for row in rows {
             match row {
-                MetaRow::Cluster { cluster, settings, next_replica, generation, operator_secret } => {
+                MetaRow::Cluster {
+                    cluster,
+                    settings,
+                    next_replica,
+                    generation,
+                    operator_secret,
+                } => {
                     state.operator_secret = operator_secret;
                     state.cluster = Some(cluster);
                     state.settings = Some(settings);
@@ -110,7 +123,11 @@ impl MetaState {
                 MetaRow::Partition(partition, record) => {
                     state.partitions.insert(partition, record);
                 }
-                MetaRow::Type { namespace, actor_type, app_id } => {
+                MetaRow::Type {
+                    namespace,
+                    actor_type,
+                    app_id,
+                } => {
                     state.types.insert((namespace, actor_type), app_id);
                 }
                 MetaRow::Meta(record) => state.meta = record,
@@ -135,11 +152,18 @@ impl MetaState {
                     operator_secret: self.operator_secret,
                 })
             }
-            MetaKey::Node(node) => self.nodes.get(node).map(|record| MetaRow::Node(*node, record.clone())),
-            MetaKey::Partition(partition) => {
-                self.partitions.get(partition).map(|record| MetaRow::Partition(*partition, record.clone()))
-            }
-            MetaKey::Type { namespace, actor_type } => {
+            MetaKey::Node(node) => self
+                .nodes
+                .get(node)
+                .map(|record| MetaRow::Node(*node, record.clone())),
+            MetaKey::Partition(partition) => self
+                .partitions
+                .get(partition)
+                .map(|record| MetaRow::Partition(*partition, record.clone())),
+            MetaKey::Type {
+                namespace,
+                actor_type,
+            } => {
                 let key = (namespace.clone(), actor_type.clone());
                 self.types.get(&key).map(|app_id| MetaRow::Type {
                     namespace: key.0.clone(),
@@ -158,7 +182,15 @@ impl MetaState {
         std::iter::once(MetaKey::Cluster)
             .chain(self.nodes.keys().copied().map(MetaKey::Node))
             .chain(self.partitions.keys().copied().map(MetaKey::Partition))
-            .chain(self.types.keys().cloned().map(|(namespace, actor_type)| MetaKey::Type { namespace, actor_type }))
+            .chain(
+                self.types
+                    .keys()
+                    .cloned()
+                    .map(|(namespace, actor_type)| MetaKey::Type {
+                        namespace,
+                        actor_type,
+                    }),
+            )
             .chain([MetaKey::Meta, MetaKey::Keys, MetaKey::Protocol])
             .filter_map(|key| self.row(&key))
     }

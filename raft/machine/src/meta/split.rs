@@ -1,4 +1,5 @@
-//! How the number of partitions grows: one partition splits at a time, until there are as many as wanted.
+//! How the number of partitions grows: one partition splits at a time, until there are as many as
+//! wanted.
 //!
 //! ```text
 //!   SetPartitions   the planner, a node with much data, or an operator raises the target
@@ -21,19 +22,30 @@ impl MetaState {
     /// The partitions that have a row. The child of a running split may serve before it has one.
     pub fn partition_map(&self) -> PartitionMap {
         let last = self.partitions.range(..PartitionId::REGISTRY).next_back();
-        let first = PartitionMap::new(self.settings.as_ref().map_or(1, |settings| settings.partitions));
+        let first = PartitionMap::new(
+            self.settings
+                .as_ref()
+                .map_or(1, |settings| settings.partitions),
+        );
         first.with_count(last.map_or(0, |(partition, _)| partition.0 + 1))
     }
 
     /// How many partitions the cluster has when all wanted splits are done.
     pub fn target_partitions(&self) -> u32 {
-        self.partition_map().count().max(self.settings.as_ref().map_or(0, |settings| settings.target_partitions))
+        self.partition_map().count().max(
+            self.settings
+                .as_ref()
+                .map_or(0, |settings| settings.target_partitions),
+        )
     }
 
     /// The range that the running split halves, and the row of its partition.
     pub fn running_split(&self) -> Option<(HashRange, &PartitionRecord)> {
         let parent = self.partition_map().next_to_split();
-        self.partitions.get(&parent.partition).filter(|row| row.is_splitting).map(|row| (parent, row))
+        self.partitions
+            .get(&parent.partition)
+            .filter(|row| row.is_splitting)
+            .map(|row| (parent, row))
     }
 
     /// The split that the leader of a partition with this range must commit before it claims.
@@ -41,19 +53,35 @@ impl MetaState {
         let planned = self.partition_map().range(own.partition).modulus;
         let recovery_generation = self.recovery_generation;
         if own.modulus < planned {
-            // The leader has not applied the split yet, and this changes nothing. Or a recovery has chosen an older copy.
-            return Some(SplitCommand { modulus: planned, forks: false, recovery_generation });
+            // The leader has not applied the split yet, and this changes nothing. Or a recovery has
+            // chosen an older copy.
+            return Some(SplitCommand {
+                modulus: planned,
+                forks: false,
+                recovery_generation,
+            });
         }
-        let is_due = self.running_split().is_some_and(|(parent, _)| parent == own);
-        is_due.then_some(SplitCommand { modulus: 2 * planned, forks: true, recovery_generation })
+        let is_due = self
+            .running_split()
+            .is_some_and(|(parent, _)| parent == own);
+        is_due.then_some(SplitCommand {
+            modulus: 2 * planned,
+            forks: true,
+            recovery_generation,
+        })
     }
 
     pub(super) fn set_partitions(&mut self, partitions: u32) -> AppliedRows {
         let (map, target) = (self.partition_map(), self.target_partitions());
-        let settings = self.settings.as_mut().ok_or(MetaRejection::NotBootstrapped)?;
+        let settings = self
+            .settings
+            .as_mut()
+            .ok_or(MetaRejection::NotBootstrapped)?;
         if map.doubled_to(partitions) != partitions {
             let (first, most) = (settings.partitions, map.most());
-            let why = format!("partitions only double, from {first} up to {most}, so there cannot be {partitions}");
+            let why = format!(
+                "partitions only double, from {first} up to {most}, so there cannot be {partitions}"
+            );
             return Err(MetaRejection::InvalidSetting(why));
         }
         if partitions <= target {
@@ -65,10 +93,14 @@ impl MetaState {
 
     pub(super) fn begin_split(&mut self, partition: PartitionId, version: u64) -> AppliedRows {
         let map = self.partition_map();
-        let is_next = map.next_to_split().partition == partition && map.count() < self.target_partitions();
+        let is_next =
+            map.next_to_split().partition == partition && map.count() < self.target_partitions();
         let row = self.row_mut(GroupId::Partition(partition))?;
         if !is_next || !row.is_at_rest() || row.version.checked_add(1) != Some(version) {
-            return Err(MetaRejection::StaleTable { given: version, stored: row.version });
+            return Err(MetaRejection::StaleTable {
+                given: version,
+                stored: row.version,
+            });
         }
         (row.version, row.settled, row.is_splitting) = (version, version, true);
         Ok(vec![MetaKey::Partition(partition)])
@@ -78,12 +110,22 @@ impl MetaState {
         if self.partitions.contains_key(&child) {
             return Ok(Vec::new());
         }
-        let parent = self.running_split().map(|(parent, _)| parent).filter(|parent| parent.child() == child);
-        let parent = parent.ok_or(MetaRejection::UnknownPartition(child))?.partition;
+        let parent = self
+            .running_split()
+            .map(|(parent, _)| parent)
+            .filter(|parent| parent.child() == child);
+        let parent = parent
+            .ok_or(MetaRejection::UnknownPartition(child))?
+            .partition;
         let row = self.row_mut(GroupId::Partition(parent))?;
         row.is_splitting = false;
-        // Not settled: a recovery may have changed the parent's row. No replica is dropped until the child has compared.
-        let of_child = PartitionRecord { version: 1, settled: 0, ..row.clone() };
+        // Not settled: a recovery may have changed the parent's row. No replica is dropped until
+        // the child has compared.
+        let of_child = PartitionRecord {
+            version: 1,
+            settled: 0,
+            ..row.clone()
+        };
         self.partitions.insert(child, of_child);
         Ok(vec![MetaKey::Partition(parent), MetaKey::Partition(child)])
     }
@@ -110,10 +152,26 @@ mod tests {
             max_clock_offset_ms: 1_000,
             ephemeral: false,
         };
-        let replicas = vec![ReplicaPlacement { node: NodeId(1), replica: ReplicaId(5), learner: false }];
-        let row = PartitionRecord { version: 1, settled: 1, initialized: true, replicas, ..PartitionRecord::default() };
-        let partitions = [PartitionId(0), PartitionId(1), PartitionId::REGISTRY].map(|id| (id, row.clone())).into();
-        MetaState { settings: Some(settings), partitions, ..MetaState::default() }
+        let replicas = vec![ReplicaPlacement {
+            node: NodeId(1),
+            replica: ReplicaId(5),
+            learner: false,
+        }];
+        let row = PartitionRecord {
+            version: 1,
+            settled: 1,
+            initialized: true,
+            replicas,
+            ..PartitionRecord::default()
+        };
+        let partitions = [PartitionId(0), PartitionId(1), PartitionId::REGISTRY]
+            .map(|id| (id, row.clone()))
+            .into();
+        MetaState {
+            settings: Some(settings),
+            partitions,
+            ..MetaState::default()
+        }
     }
 
     fn accepts(state: &mut MetaState, command: &MetaCommand) -> bool {
@@ -121,20 +179,34 @@ mod tests {
     }
 
     fn begin(partition: u32, version: u64) -> MetaCommand {
-        MetaCommand::BeginSplit { partition: PartitionId(partition), version }
+        MetaCommand::BeginSplit {
+            partition: PartitionId(partition),
+            version,
+        }
     }
 
     fn finish(child: u32) -> MetaCommand {
-        MetaCommand::FinishSplit { child: PartitionId(child) }
+        MetaCommand::FinishSplit {
+            child: PartitionId(child),
+        }
     }
 
     #[test]
     fn the_target_is_a_doubling_and_never_falls() {
         let state = &mut state();
-        for (partitions, is_valid, target) in
-            [(0, false, 2), (6, false, 2), (8, true, 8), (4, true, 8), (256, false, 8), (128, true, 128)]
-        {
-            assert_eq!(accepts(state, &MetaCommand::SetPartitions { partitions }), is_valid, "{partitions}");
+        for (partitions, is_valid, target) in [
+            (0, false, 2),
+            (6, false, 2),
+            (8, true, 8),
+            (4, true, 8),
+            (256, false, 8),
+            (128, true, 128),
+        ] {
+            assert_eq!(
+                accepts(state, &MetaCommand::SetPartitions { partitions }),
+                is_valid,
+                "{partitions}"
+            );
             assert_eq!(state.target_partitions(), target);
         }
     }
@@ -157,17 +229,30 @@ mod tests {
             (finish(3), true, 4),
             (begin(0, 3), false, 4),
         ] {
-            assert_eq!((accepts(state, &command), state.partition_map().count()), (is_accepted, count), "{command:?}");
+            assert_eq!(
+                (accepts(state, &command), state.partition_map().count()),
+                (is_accepted, count),
+                "{command:?}"
+            );
         }
         let [parent, child] = [1, 3].map(|number| &state.partitions[&PartitionId(number)]);
-        assert_eq!((&child.replicas, child.initialized, child.is_splitting), (&parent.replicas, true, false));
+        assert_eq!(
+            (&child.replicas, child.initialized, child.is_splitting),
+            (&parent.replicas, true, false)
+        );
     }
 
     #[test]
     fn a_partition_that_moves_does_not_split() {
         let state = &mut state();
-        assert!(accepts(state, &MetaCommand::SetPartitions { partitions: 4 }));
-        state.partitions.entry(PartitionId(0)).and_modify(|row| row.version = 2);
+        assert!(accepts(
+            state,
+            &MetaCommand::SetPartitions { partitions: 4 }
+        ));
+        state
+            .partitions
+            .entry(PartitionId(0))
+            .and_modify(|row| row.version = 2);
         assert!(!accepts(state, &begin(0, 3)));
     }
 
@@ -175,13 +260,25 @@ mod tests {
     fn a_leader_forks_only_the_child_that_the_table_waits_for() {
         let state = &mut state();
         let due = |state: &MetaState, partition, modulus| {
-            let split = state.due_split(HashRange { partition: PartitionId(partition), modulus });
+            let split = state.due_split(HashRange {
+                partition: PartitionId(partition),
+                modulus,
+            });
             split.map(|split| (split.modulus, split.forks))
         };
         assert_eq!(due(state, 0, 2), None);
-        assert!(accepts(state, &MetaCommand::SetPartitions { partitions: 4 }) && accepts(state, &begin(0, 2)));
-        assert_eq!([due(state, 0, 2), due(state, 0, 4), due(state, 1, 2)], [Some((4, true)), None, None]);
+        assert!(
+            accepts(state, &MetaCommand::SetPartitions { partitions: 4 })
+                && accepts(state, &begin(0, 2))
+        );
+        assert_eq!(
+            [due(state, 0, 2), due(state, 0, 4), due(state, 1, 2)],
+            [Some((4, true)), None, None]
+        );
         assert!(accepts(state, &finish(2)));
-        assert_eq!([due(state, 0, 2), due(state, 0, 4), due(state, 2, 4)], [Some((4, false)), None, None]);
+        assert_eq!(
+            [due(state, 0, 2), due(state, 0, 4), due(state, 2, 4)],
+            [Some((4, false)), None, None]
+        );
     }
 }

@@ -40,7 +40,8 @@ pub struct NodeRecord {
     pub zone: String,
     /// Rises with every start of the node.
     pub node_start: u64,
-    /// The address of its peer port that it reported last. Only a hint; empty if it has reported none.
+    /// The address of its peer port that it reported last. Only a hint; empty if it has reported
+    /// none.
     pub address: String,
     /// The node gives all its replicas to other nodes. A restart of the node ends this.
     pub leaving: bool,
@@ -48,7 +49,8 @@ pub struct NodeRecord {
     pub weight: u32,
     /// The latest protocol that the node spoke at its last start.
     pub protocol: u32,
-    /// Set if the node wants operators to show a token: the cluster's secret as the node knew it, or a newer one.
+    /// Set if the node wants operators to show a token: the cluster's secret as the node knew it,
+    /// or a newer one.
     pub operator_secret: Option<OperatorSecret>,
     /// The node has `--name-owners`.
     pub wants_name_owners: bool,
@@ -81,7 +83,8 @@ impl ReplicaPlacement {
     }
 }
 
-/// A group's row of the placement table: where its replicas should be, and which version its membership has reached.
+/// A group's row of the placement table: where its replicas should be, and which version its
+/// membership has reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionRecord {
     /// The version of this row; 0: never placed.
@@ -90,12 +93,15 @@ pub struct PartitionRecord {
     pub replicas: Vec<ReplicaPlacement>,
     /// The group has its first membership, and must never be initialised again.
     pub initialized: bool,
-    /// The last version that the group's own membership has reached. Below `version`: the group is still changing.
+    /// The last version that the group's own membership has reached. Below `version`: the group is
+    /// still changing.
     pub settled: u64,
-    /// Replicas that were removed from the row since the group last matched it. The group may still need them, so if
-    /// one of their nodes is placed again, it is placed with the replica that it has.
+    /// Replicas that were removed from the row since the group last matched it. The group may still
+    /// need them, so if one of their nodes is placed again, it is placed with the replica that it
+    /// has.
     pub former: Vec<ReplicaPlacement>,
-    /// The partition is to split, or has split and its child has no row yet. It does not move meanwhile.
+    /// The partition is to split, or has split and its child has no row yet. It does not move
+    /// meanwhile.
     pub is_splitting: bool,
 }
 
@@ -125,10 +131,13 @@ impl PartitionRecord {
         self.replicas.iter().find(|placed| placed.node == node)
     }
 
-    /// The replicas that the group may have, whether or not the row still names them. A settled group has only those of
-    /// the row, even if `former` names a node that was to form it and has not.
+    /// The replicas that the group may have, whether or not the row still names them. A settled
+    /// group has only those of the row, even if `former` names a node that was to form it and has
+    /// not.
     pub fn possible_replicas(&self) -> impl Iterator<Item = &ReplicaPlacement> {
-        self.replicas.iter().chain(self.former.iter().filter(|_| !self.is_settled()))
+        self.replicas
+            .iter()
+            .chain(self.former.iter().filter(|_| !self.is_settled()))
     }
 
     /// The replica that the group may have on `node`.
@@ -137,24 +146,29 @@ impl PartitionRecord {
     }
 }
 
-/// The secrets by which the nodes of a cluster recognise each other. A cluster without encryption has none.
+/// The secrets by which the nodes of a cluster recognise each other. A cluster without encryption
+/// has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSecrets {
     /// Rises by one with each change; the first is 1.
     pub version: u64,
     /// Nodes issue their certificates and encrypt their gossip with it.
     pub current: ClusterSecret,
-    /// The secret before the current one. Nodes still accept certificates and gossip that were made with it.
+    /// The secret before the current one. Nodes still accept certificates and gossip that were made
+    /// with it.
     pub previous: Option<ClusterSecret>,
-    /// Lets a node join that has neither secret. Absent if the certificates come from outside the cluster.
+    /// Lets a node join that has neither secret. Absent if the certificates come from outside the
+    /// cluster.
     pub token: Option<ClusterSecret>,
 }
 
-/// The secret from which nodes derive the tokens of operators. Only a secret of a higher version replaces it.
+/// The secret from which nodes derive the tokens of operators. Only a secret of a higher version
+/// replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OperatorSecret {
-    /// 0 for the secret that a node offers because it knows none: it may only not know the cluster's yet. After a
-    /// rotation: the time in microseconds since 1970, but more than the version before.
+    /// 0 for the secret that a node offers because it knows none: it may only not know the
+    /// cluster's yet. After a rotation: the time in microseconds since 1970, but more than the
+    /// version before.
     pub version: u64,
     /// It is never sent to a client.
     pub secret: ClusterSecret,
@@ -170,7 +184,8 @@ impl std::fmt::Debug for ClusterSecret {
     }
 }
 
-/// The whole meta state: small, held in memory on every node, and persisted row by row by the shell.
+/// The whole meta state: small, held in memory on every node, and persisted row by row by the
+/// shell.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct MetaState {
     /// Set at bootstrap, together with `settings` and a record of every partition.
@@ -185,24 +200,29 @@ pub struct MetaState {
     pub meta: PartitionRecord,
     /// (namespace, actor type) -> app id that registered it first.
     pub types: BTreeMap<(String, String), String>,
-    /// Higher than every replica id given out so far; the first one is 1. Ids from here on were never used.
+    /// Higher than every replica id given out so far; the first one is 1. Ids from here on were
+    /// never used.
     pub next_replica: u64,
-    /// The recovery generation. It is raised when a cluster continues without the quorum that it lost. A node that has
-    /// seen a higher one refuses messages with a lower one.
+    /// The recovery generation. It is raised when a cluster continues without the quorum that it
+    /// lost. A node that has seen a higher one refuses messages with a lower one.
     pub recovery_generation: u64,
-    /// The protocol that the cluster uses. No registered node has an older one. 0: the cluster is being made.
+    /// The protocol that the cluster uses. No registered node has an older one. 0: the cluster is
+    /// being made.
     pub protocol: u32,
     /// `None` in a cluster without encryption.
     pub keys: Option<ClusterSecrets>,
-    /// The first [`NodeRecord::operator_secret`] of the highest version. So an old secret does not come back when the
-    /// node that has replaced it leaves.
+    /// The first [`NodeRecord::operator_secret`] of the highest version. So an old secret does not
+    /// come back when the node that has replaced it leaves.
     pub operator_secret: Option<OperatorSecret>,
 }
 
 impl MetaState {
-    /// Whether operators need a token. They do on all nodes as long as one registered node wants that.
+    /// Whether operators need a token. They do on all nodes as long as one registered node wants
+    /// that.
     pub fn wants_operator_token(&self) -> bool {
-        self.nodes.values().any(|record| record.operator_secret.is_some())
+        self.nodes
+            .values()
+            .any(|record| record.operator_secret.is_some())
     }
 
     /// Whether names have owners. They do on all nodes as long as one registered node wants that.
@@ -212,7 +232,10 @@ impl MetaState {
 
     /// Every row of the placement table, beginning with that of the meta group.
     pub fn placement_rows(&self) -> impl Iterator<Item = (GroupId, &PartitionRecord)> {
-        let partitions = self.partitions.iter().map(|(partition, record)| (GroupId::Partition(*partition), record));
+        let partitions = self
+            .partitions
+            .iter()
+            .map(|(partition, record)| (GroupId::Partition(*partition), record));
         std::iter::once((GroupId::Meta, &self.meta)).chain(partitions)
     }
 }

@@ -1,38 +1,43 @@
 //! Applying one entry of a partition's log.
 //!
-//! Checks, in this order, whether the command's epoch is the current one, whether its write number was applied before,
-//! and only then what it changes; the `draft` module decides the last part. Because of this order a superseded owner
-//! changes nothing: its command is refused as soon as the epoch is read.
+//! Checks, in this order, whether the command's epoch is the current one, whether its write number
+//! was applied before, and only then what it changes; the `draft` module decides the last part.
+//! Because of this order a superseded owner changes nothing: its command is refused as soon as the
+//! epoch is read.
 //!
 //! # Invariants
 //!
 //! - The stored epoch rises by one with each claim, and only then.
-//! - A command that is answered neither `Claimed` nor `Done` changes no row but the record of the actor's last write.
-//!   That record keeps a rejection too, so that a repeat of the write gets the same rejection. In a batch, this holds
-//!   for each of its commands.
-//! - Revisions rise with each entry: a claim or a batch raises their offset from the log index, and nothing lowers it.
-//! - Only a claim lowers the stored clock. It then has the effect [`PartitionEffect::ClockLowered`].
+//! - A command that is answered neither `Claimed` nor `Done` changes no row but the record of the
+//!   actor's last write. That record keeps a rejection too, so that a repeat of the write gets the
+//!   same rejection. In a batch, this holds for each of its commands.
+//! - Revisions rise with each entry: a claim or a batch raises their offset from the log index, and
+//!   nothing lowers it.
+//! - Only a claim lowers the stored clock. It then has the effect
+//!   [`PartitionEffect::ClockLowered`].
 //!
-//! Deliberately absent: a limit for how far a command may move the clock forward. The machine has no clock to compare
-//! with. Nodes whose clock is wrong may not own partitions, and the next claim corrects the stored clock.
+//! Deliberately absent: a limit for how far a command may move the clock forward. The machine has
+//! no clock to compare with. Nodes whose clock is wrong may not own partitions, and the next claim
+//! corrects the stored clock.
 //!
 //! # Sources
 //!
-//! A repeated write is recognised as in Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3: an
-//! activation is the client's session, and the write number its serial number.
+//! A repeated write is recognised as in Ongaro, "Consensus: Bridging Theory and Practice", 2014,
+//! section 6.3: an activation is the client's session, and the write number its serial number.
 
 use callboard_types::{Epoch, Timestamp};
 
 use super::command::{
-    ActorCommand, ApplyOutcome, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand, PartitionEffect,
-    PartitionResponse,
+    ActorCommand, ApplyOutcome, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand,
+    PartitionEffect, PartitionResponse,
 };
 use super::draft::{CommandDraft, CommandWrites};
 use super::row::PartitionOwnership;
 use super::table::{LastWrite, PartitionRows};
 use crate::revision::revision_floor;
 
-/// Applies the entry at log `index`: writes go to `tables`, the response and the effects are returned.
+/// Applies the entry at log `index`: writes go to `tables`, the response and the effects are
+/// returned.
 ///
 /// # Errors
 ///
@@ -46,11 +51,22 @@ pub fn apply<T: PartitionRows>(
     let revision_offset = tables.revision_offset();
     let clock = tables.clock()?;
     let outcome = apply_command(tables, index, command)?;
-    debug_assert!(tables.revision_offset() >= revision_offset, "revisions never go back");
+    debug_assert!(
+        tables.revision_offset() >= revision_offset,
+        "revisions never go back"
+    );
     if matches!(command, PartitionCommand::Claim(_)) {
-        debug_assert_eq!(current_epoch(tables)?, epoch.next(), "a claim begins the next epoch");
+        debug_assert_eq!(
+            current_epoch(tables)?,
+            epoch.next(),
+            "a claim begins the next epoch"
+        );
     } else {
-        debug_assert_eq!(current_epoch(tables)?, epoch, "only a claim changes the epoch");
+        debug_assert_eq!(
+            current_epoch(tables)?,
+            epoch,
+            "only a claim changes the epoch"
+        );
         debug_assert!(tables.clock()? >= clock, "only a claim lowers the clock");
     }
     Ok(outcome)
@@ -63,7 +79,9 @@ fn apply_command<T: PartitionRows>(
 ) -> Result<ApplyOutcome, T::Error> {
     match command {
         PartitionCommand::Claim(claim) => apply_claim(tables, index, claim),
-        PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => Ok(restoring()),
+        PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => {
+            Ok(restoring())
+        }
         PartitionCommand::Actor(command) => apply_actor(tables, index, command),
         PartitionCommand::Batch(batch) => apply_batch(tables, index, batch),
         PartitionCommand::Split(split) => {
@@ -72,17 +90,25 @@ fn apply_command<T: PartitionRows>(
             }
             Ok(ApplyOutcome::quiet(PartitionResponse::Done))
         }
-        PartitionCommand::Noop { epoch } => {
-            Ok(ApplyOutcome::quiet(fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done)))
-        }
+        PartitionCommand::Noop { epoch } => Ok(ApplyOutcome::quiet(
+            fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done),
+        )),
     }
 }
 
-fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchCommand) -> Result<ApplyOutcome, T::Error> {
+fn apply_batch<T: PartitionRows>(
+    tables: &mut T,
+    index: u64,
+    batch: &BatchCommand,
+) -> Result<ApplyOutcome, T::Error> {
     if let Some(refusal) = fenced(tables, batch.epoch)? {
         return Ok(ApplyOutcome::quiet(refusal));
     }
-    if !batch.commands.iter().all(|command| tables.hold().admits(batch.run, &command.actor)) {
+    if !batch
+        .commands
+        .iter()
+        .all(|command| tables.hold().admits(batch.run, &command.actor))
+    {
         return Ok(restoring());
     }
     if let Some(hold) = &batch.hold {
@@ -115,7 +141,11 @@ fn restoring() -> ApplyOutcome {
 }
 
 /// Gives the entry at `index` at least the revision `floor`.
-fn raise_revisions<T: PartitionRows>(tables: &mut T, index: u64, floor: u64) -> Result<(), T::Error> {
+fn raise_revisions<T: PartitionRows>(
+    tables: &mut T,
+    index: u64,
+    floor: u64,
+) -> Result<(), T::Error> {
     let offset = floor.saturating_sub(index);
     if offset > tables.revision_offset() {
         tables.set_revision_offset(offset)?;
@@ -123,12 +153,28 @@ fn raise_revisions<T: PartitionRows>(tables: &mut T, index: u64, floor: u64) -> 
     Ok(())
 }
 
-fn apply_claim<T: PartitionRows>(tables: &mut T, index: u64, claim: &ClaimCommand) -> Result<ApplyOutcome, T::Error> {
-    let floor = revision_floor(index.saturating_add(tables.revision_offset()), tables.clock()?, claim.now);
+fn apply_claim<T: PartitionRows>(
+    tables: &mut T,
+    index: u64,
+    claim: &ClaimCommand,
+) -> Result<ApplyOutcome, T::Error> {
+    let floor = revision_floor(
+        index.saturating_add(tables.revision_offset()),
+        tables.clock()?,
+        claim.now,
+    );
     raise_revisions(tables, index, floor)?;
     let epoch = current_epoch(tables)?.next();
-    tables.set_ownership(PartitionOwnership { epoch, node: claim.node, replica: claim.replica, nonce: claim.nonce })?;
-    let mut effects = vec![PartitionEffect::Claimed { claim: claim.clone(), epoch }];
+    tables.set_ownership(PartitionOwnership {
+        epoch,
+        node: claim.node,
+        replica: claim.replica,
+        nonce: claim.nonce,
+    })?;
+    let mut effects = vec![PartitionEffect::Claimed {
+        claim: claim.clone(),
+        epoch,
+    }];
     match clock_excess(tables.clock()?, claim) {
         Some(by_micros) => {
             tables.set_clock(claim.now)?;
@@ -140,10 +186,17 @@ fn apply_claim<T: PartitionRows>(tables: &mut T, index: u64, claim: &ClaimComman
         index.saturating_add(tables.revision_offset()) >= floor,
         "a claim skips all revisions that may have been given out"
     );
-    Ok(ApplyOutcome { response: PartitionResponse::Claimed { epoch }, effects })
+    Ok(ApplyOutcome {
+        response: PartitionResponse::Claimed { epoch },
+        effects,
+    })
 }
 
-fn apply_actor<T: PartitionRows>(tables: &mut T, index: u64, command: &ActorCommand) -> Result<ApplyOutcome, T::Error> {
+fn apply_actor<T: PartitionRows>(
+    tables: &mut T,
+    index: u64,
+    command: &ActorCommand,
+) -> Result<ApplyOutcome, T::Error> {
     if let Some(fenced) = fenced(tables, command.epoch)? {
         return Ok(ApplyOutcome::quiet(fenced));
     }
@@ -156,7 +209,15 @@ fn apply_actor<T: PartitionRows>(tables: &mut T, index: u64, command: &ActorComm
     };
     if let Some((activation, number)) = command.write {
         let response = outcome.response.clone();
-        tables.set_last_write(&command.actor, LastWrite { epoch: command.epoch, activation, number, response })?;
+        tables.set_last_write(
+            &command.actor,
+            LastWrite {
+                epoch: command.epoch,
+                activation,
+                number,
+                response,
+            },
+        )?;
     }
     Ok(outcome)
 }
@@ -167,42 +228,66 @@ fn commit<T: PartitionRows>(
     command: &ActorCommand,
     changes: CommandWrites,
 ) -> Result<ApplyOutcome, T::Error> {
-    debug_assert_eq!(command.epoch, current_epoch(tables)?, "only the current owner writes");
+    debug_assert_eq!(
+        command.epoch,
+        current_epoch(tables)?,
+        "only the current owner writes"
+    );
     let effects = changes.write(tables, index, &command.actor)?;
     advance_clock(tables, command.now)?;
-    Ok(ApplyOutcome { response: PartitionResponse::Done, effects })
+    Ok(ApplyOutcome {
+        response: PartitionResponse::Done,
+        effects,
+    })
 }
 
-/// The rule "a stale epoch is `Fenced`": only the epoch of the last applied claim may write, and only if no split
-/// has ended it. Epoch 0 may not, so nothing is written to a partition before its first claim.
-fn fenced<T: PartitionRows>(tables: &T, given: Epoch) -> Result<Option<PartitionResponse>, T::Error> {
+/// The rule "a stale epoch is `Fenced`": only the epoch of the last applied claim may write, and
+/// only if no split has ended it. Epoch 0 may not, so nothing is written to a partition before its
+/// first claim.
+fn fenced<T: PartitionRows>(
+    tables: &T,
+    given: Epoch,
+) -> Result<Option<PartitionResponse>, T::Error> {
     let current = current_epoch(tables)?;
     let is_owner = given == current && current > tables.lineage().ended_epoch;
     Ok((!is_owner).then_some(PartitionResponse::Fenced { current }))
 }
 
-/// The rule "a repeated write gets its first answer": the number of the activation's last write gets the same answer
-/// again, a lower number is refused. A higher number, or a write of another activation or epoch, has no answer yet.
+/// The rule "a repeated write gets its first answer": the number of the activation's last write
+/// gets the same answer again, a lower number is refused. A higher number, or a write of another
+/// activation or epoch, has no answer yet.
 fn answer_to_known_write<T: PartitionRows>(
     tables: &T,
     command: &ActorCommand,
 ) -> Result<Option<PartitionResponse>, T::Error> {
-    let Some((activation, number)) = command.write else { return Ok(None) };
-    let Some(last) = tables.last_write(&command.actor)? else { return Ok(None) };
+    let Some((activation, number)) = command.write else {
+        return Ok(None);
+    };
+    let Some(last) = tables.last_write(&command.actor)? else {
+        return Ok(None);
+    };
     if (last.epoch, last.activation) != (command.epoch, activation) || number > last.number {
         return Ok(None);
     }
     if number == last.number {
         return Ok(Some(last.response));
     }
-    Ok(Some(PartitionResponse::Rejected(CommandRejection::StaleWrite { given: number.0, last: last.number.0 })))
+    Ok(Some(PartitionResponse::Rejected(
+        CommandRejection::StaleWrite {
+            given: number.0,
+            last: last.number.0,
+        },
+    )))
 }
 
 fn current_epoch<T: PartitionRows>(tables: &T) -> Result<Epoch, T::Error> {
-    Ok(tables.ownership()?.map_or(Epoch::NONE, |ownership| ownership.epoch))
+    Ok(tables
+        .ownership()?
+        .map_or(Epoch::NONE, |ownership| ownership.epoch))
 }
 
-/// How far the stored clock is ahead of the claim's, in microseconds, if that is more than the claim allows.
+/// How far the stored clock is ahead of the claim's, in microseconds, if that is more than the
+/// claim allows.
 fn clock_excess(stored: Timestamp, claim: &ClaimCommand) -> Option<u64> {
     if stored <= claim.now {
         return None;
@@ -211,7 +296,8 @@ fn clock_excess(stored: Timestamp, claim: &ClaimCommand) -> Option<u64> {
     (ahead > claim.max_clock_offset_micros).then_some(ahead)
 }
 
-/// The stored clock is the highest seen, so that expired values stay expired whichever node proposes next.
+/// The stored clock is the highest seen, so that expired values stay expired whichever node
+/// proposes next.
 fn advance_clock<T: PartitionRows>(tables: &mut T, now: Timestamp) -> Result<(), T::Error> {
     if now > tables.clock()? {
         tables.set_clock(now)?;
@@ -221,6 +307,9 @@ fn advance_clock<T: PartitionRows>(tables: &mut T, now: Timestamp) -> Result<(),
 
 impl ApplyOutcome {
     fn quiet(response: PartitionResponse) -> Self {
-        Self { response, effects: Vec::new() }
+        Self {
+            response,
+            effects: Vec::new(),
+        }
     }
 }

@@ -5,8 +5,8 @@ use callboard_types::{Activation, Epoch, NodeId, ReplicaId, Timestamp, WriteNumb
 
 use super::samples::*;
 use super::{
-    ActorOp, CommandRejection, LastWrite, PartitionCommand, PartitionEffect, PartitionOwnership, PartitionResponse,
-    PartitionRows, StateValue,
+    ActorOp, CommandRejection, LastWrite, PartitionCommand, PartitionEffect, PartitionOwnership,
+    PartitionResponse, PartitionRows, StateValue,
 };
 
 #[test]
@@ -17,9 +17,16 @@ fn each_claim_begins_the_next_epoch_and_records_the_owner() {
         let outcome = partition.apply(&command);
         let epoch = Epoch(epoch);
         assert_eq!(outcome.response, PartitionResponse::Claimed { epoch });
-        let PartitionCommand::Claim(claim) = command else { unreachable!() };
+        let PartitionCommand::Claim(claim) = command else {
+            unreachable!()
+        };
         assert_eq!(outcome.effects, [PartitionEffect::Claimed { claim, epoch }]);
-        let owner = PartitionOwnership { epoch, node: NodeId(7), replica: ReplicaId(3), nonce: epoch.0 * 100 };
+        let owner = PartitionOwnership {
+            epoch,
+            node: NodeId(7),
+            replica: ReplicaId(3),
+            nonce: epoch.0 * 100,
+        };
         assert_eq!(partition.tables.ownership(), Ok(Some(owner)));
     }
 }
@@ -30,25 +37,59 @@ fn only_the_current_epoch_may_write() {
     let current = Epoch(2);
     for epoch in [0, 1, 3, u64::MAX] {
         for command in [
-            owners(epoch, vec![upsert("food", "tuna"), put_reminder("nap", 9, true), ActorOp::DeleteActor]),
+            owners(
+                epoch,
+                vec![
+                    upsert("food", "tuna"),
+                    put_reminder("nap", 9, true),
+                    ActorOp::DeleteActor,
+                ],
+            ),
             write(epoch, 1, 1, vec![upsert("food", "tuna")]),
             at(9 * SECOND, owners(epoch, vec![])),
-            PartitionCommand::Noop { epoch: Epoch(epoch) },
+            PartitionCommand::Noop {
+                epoch: Epoch(epoch),
+            },
         ] {
-            assert_eq!(partition.apply_in_vain(&command).response, PartitionResponse::Fenced { current });
+            assert_eq!(
+                partition.apply_in_vain(&command).response,
+                PartitionResponse::Fenced { current }
+            );
         }
     }
-    assert_eq!(partition.apply_in_vain(&PartitionCommand::Noop { epoch: current }).response, PartitionResponse::Done);
-    assert_eq!(partition.apply(&owners(2, vec![upsert("food", "tuna")])).response, PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .apply_in_vain(&PartitionCommand::Noop { epoch: current })
+            .response,
+        PartitionResponse::Done
+    );
+    assert_eq!(
+        partition
+            .apply(&owners(2, vec![upsert("food", "tuna")]))
+            .response,
+        PartitionResponse::Done
+    );
     assert_eq!(partition.value("food"), Some(Bytes::from("tuna")));
 }
 
 #[test]
 fn nothing_is_written_before_the_first_claim() {
     let mut partition = SamplePartition::claimed(0);
-    let fenced = PartitionResponse::Fenced { current: Epoch::NONE };
-    assert_eq!(partition.apply_in_vain(&owners(0, vec![upsert("food", "tuna")])).response, fenced);
-    assert_eq!(partition.apply_in_vain(&PartitionCommand::Noop { epoch: Epoch::NONE }).response, fenced);
+    let fenced = PartitionResponse::Fenced {
+        current: Epoch::NONE,
+    };
+    assert_eq!(
+        partition
+            .apply_in_vain(&owners(0, vec![upsert("food", "tuna")]))
+            .response,
+        fenced
+    );
+    assert_eq!(
+        partition
+            .apply_in_vain(&PartitionCommand::Noop { epoch: Epoch::NONE })
+            .response,
+        fenced
+    );
 }
 
 #[test]
@@ -64,7 +105,10 @@ fn a_command_before_a_claim_takes_effect_and_the_same_after_it_is_fenced() {
 fn the_clock_is_the_highest_seen_in_commands_that_took_effect() {
     let mut partition = SamplePartition::claimed(1);
     for (now, clock) in [(5, 5), (3, 5), (-1, 5), (8, 8), (i64::MIN, 8)] {
-        assert_eq!(partition.apply(&at(now, owners(1, vec![]))).response, PartitionResponse::Done);
+        assert_eq!(
+            partition.apply(&at(now, owners(1, vec![]))).response,
+            PartitionResponse::Done
+        );
         assert_eq!(partition.clock(), Timestamp(clock));
     }
     partition.run(vec![put_reminder("nap", 1, true)]);
@@ -89,8 +133,14 @@ fn a_claim_lowers_a_clock_that_is_ahead_of_it_by_more_than_the_offset() {
         partition.apply(&at(stored, owners(1, vec![])));
         let effects = partition.apply(&claim(2, now)).effects;
         let lowerings: Vec<_> = effects[1..].to_vec();
-        assert_eq!(lowerings, Vec::from_iter(lowered.map(|by_micros| PartitionEffect::ClockLowered { by_micros })));
-        assert_eq!(partition.clock(), Timestamp(if lowered.is_some() { now } else { stored }));
+        assert_eq!(
+            lowerings,
+            Vec::from_iter(lowered.map(|by_micros| PartitionEffect::ClockLowered { by_micros }))
+        );
+        assert_eq!(
+            partition.clock(),
+            Timestamp(if lowered.is_some() { now } else { stored })
+        );
     }
 }
 
@@ -99,7 +149,12 @@ fn the_highest_possible_clock_is_lowered_by_the_whole_difference() {
     let mut partition = SamplePartition::claimed(1);
     partition.apply(&at(i64::MAX, owners(1, vec![])));
     let effects = partition.apply(&claim(2, i64::MIN)).effects;
-    assert_eq!(effects[1..], [PartitionEffect::ClockLowered { by_micros: u64::MAX }]);
+    assert_eq!(
+        effects[1..],
+        [PartitionEffect::ClockLowered {
+            by_micros: u64::MAX
+        }]
+    );
 }
 
 #[test]
@@ -107,13 +162,21 @@ fn a_repeated_write_answers_the_first_outcome_and_changes_nothing() {
     let mut partition = SamplePartition::claimed(1);
     let ops = || vec![upsert("food", "tuna"), put_reminder("nap", 5, false)];
     let first = partition.apply(&write(1, 4, 1, ops()));
-    assert_eq!((first.response, first.effects.len()), (PartitionResponse::Done, 1));
+    assert_eq!(
+        (first.response, first.effects.len()),
+        (PartitionResponse::Done, 1)
+    );
     // A second execution would be rejected, because the reminder exists.
-    assert_eq!(partition.apply_in_vain(&write(1, 4, 1, ops())).response, PartitionResponse::Done);
+    assert_eq!(
+        partition.apply_in_vain(&write(1, 4, 1, ops())).response,
+        PartitionResponse::Done
+    );
     // The answer is the same after commands of the owner, and for a repeat with other content.
     partition.run(vec![delete("food")]);
     assert_eq!(
-        partition.apply_in_vain(&at(77, write(1, 4, 1, vec![upsert("food", "rat")]))).response,
+        partition
+            .apply_in_vain(&at(77, write(1, 4, 1, vec![upsert("food", "rat")])))
+            .response,
         PartitionResponse::Done
     );
 }
@@ -122,8 +185,15 @@ fn a_repeated_write_answers_the_first_outcome_and_changes_nothing() {
 fn a_repeated_rejected_write_gets_the_same_rejection() {
     let mut partition = SamplePartition::claimed(1);
     partition.run(vec![put_reminder("nap", 5, false)]);
-    let command = write(1, 4, 1, vec![upsert("food", "tuna"), put_reminder("nap", 5, false)]);
-    let rejected = PartitionResponse::Rejected(CommandRejection::ReminderExists { name: "nap".to_owned() });
+    let command = write(
+        1,
+        4,
+        1,
+        vec![upsert("food", "tuna"), put_reminder("nap", 5, false)],
+    );
+    let rejected = PartitionResponse::Rejected(CommandRejection::ReminderExists {
+        name: "nap".to_owned(),
+    });
     assert_eq!(partition.apply(&command).response, rejected);
     partition.run(vec![delete_reminder("nap")]);
     // The command has become valid, but a repeat gets the first answer.
@@ -135,23 +205,46 @@ fn a_repeated_rejected_write_gets_the_same_rejection() {
 fn a_lower_write_number_of_the_same_activation_is_refused() {
     let mut partition = SamplePartition::claimed(1);
     partition.apply(&write(1, 4, 3, vec![upsert("food", "tuna")]));
-    let stale = |given| PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last: 3 });
-    assert_eq!(partition.apply_in_vain(&write(1, 4, 2, vec![delete("food")])).response, stale(2));
-    assert_eq!(partition.apply_in_vain(&write(1, 4, 0, vec![delete("food")])).response, stale(0));
+    let stale =
+        |given| PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last: 3 });
+    assert_eq!(
+        partition
+            .apply_in_vain(&write(1, 4, 2, vec![delete("food")]))
+            .response,
+        stale(2)
+    );
+    assert_eq!(
+        partition
+            .apply_in_vain(&write(1, 4, 0, vec![delete("food")]))
+            .response,
+        stale(0)
+    );
     // The refusal does not replace the record of the last write.
-    assert_eq!(partition.apply_in_vain(&write(1, 4, 3, vec![delete("food")])).response, PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .apply_in_vain(&write(1, 4, 3, vec![delete("food")]))
+            .response,
+        PartitionResponse::Done
+    );
 }
 
 #[test]
 fn a_write_of_a_higher_number_another_activation_or_another_epoch_takes_effect() {
     let mut partition = SamplePartition::claimed(1);
     partition.apply(&write(1, 4, 3, vec![upsert("n", "0")]));
-    for (epoch, activation, number, value) in [(1, 4, 4, "1"), (1, 4, 9, "2"), (1, 5, 1, "3"), (2, 5, 1, "4")] {
+    for (epoch, activation, number, value) in [
+        (1, 4, 4, "1"),
+        (1, 4, 9, "2"),
+        (1, 5, 1, "3"),
+        (2, 5, 1, "4"),
+    ] {
         if epoch == 2 {
             partition.apply(&claim(2, 0));
         }
         assert_eq!(
-            partition.apply(&write(epoch, activation, number, vec![upsert("n", value)])).response,
+            partition
+                .apply(&write(epoch, activation, number, vec![upsert("n", value)]))
+                .response,
             PartitionResponse::Done
         );
         assert_eq!(partition.value("n"), Some(Bytes::from(value)));
@@ -162,10 +255,19 @@ fn a_write_of_a_higher_number_another_activation_or_another_epoch_takes_effect()
 fn write_numbers_are_counted_per_actor() {
     let mut partition = SamplePartition::claimed(1);
     partition.apply(&write(1, 1, 1, vec![upsert("n", "0")]));
-    let PartitionCommand::Actor(mut other) = write(1, 1, 1, vec![upsert("n", "1")]) else { unreachable!() };
+    let PartitionCommand::Actor(mut other) = write(1, 1, 1, vec![upsert("n", "1")]) else {
+        unreachable!()
+    };
     other.actor.actor_id = "gollum".into();
-    assert_eq!(partition.apply(&PartitionCommand::Actor(other.clone())).response, PartitionResponse::Done);
-    let Ok(Some(value)) = partition.tables.state(&other.actor, "n") else { panic!("not written") };
+    assert_eq!(
+        partition
+            .apply(&PartitionCommand::Actor(other.clone()))
+            .response,
+        PartitionResponse::Done
+    );
+    let Ok(Some(value)) = partition.tables.state(&other.actor, "n") else {
+        panic!("not written")
+    };
     assert_eq!(value.value, Bytes::from("1"));
 }
 
@@ -180,7 +282,11 @@ fn operations_on_one_key_take_effect_in_order() {
         delete("c"),
         upsert("c", "1"),
     ]);
-    let rows: Vec<_> = partition.tables.state_rows().map(|(_, key, value)| (key, value.value.clone())).collect();
+    let rows: Vec<_> = partition
+        .tables
+        .state_rows()
+        .map(|(_, key, value)| (key, value.value.clone()))
+        .collect();
     assert_eq!(rows, [("a", Bytes::from("2")), ("c", Bytes::from("1"))]);
 }
 
@@ -188,8 +294,16 @@ fn operations_on_one_key_take_effect_in_order() {
 fn an_upsert_without_expiry_clears_an_earlier_one() {
     let mut partition = SamplePartition::claimed(1);
     for expires_at in [Some(Timestamp(9)), None] {
-        partition.run(vec![ActorOp::Upsert { key: "a".into(), value: Bytes::from("1"), expires_at }]);
-        let stored = StateValue { value: Bytes::from("1"), expires_at, revision: partition.index };
+        partition.run(vec![ActorOp::Upsert {
+            key: "a".into(),
+            value: Bytes::from("1"),
+            expires_at,
+        }]);
+        let stored = StateValue {
+            value: Bytes::from("1"),
+            expires_at,
+            revision: partition.index,
+        };
         assert_eq!(partition.tables.state(&cat(), "a"), Ok(Some(stored)));
     }
 }
@@ -197,10 +311,18 @@ fn an_upsert_without_expiry_clears_an_earlier_one() {
 #[test]
 fn an_expired_value_is_overwritten_and_deleted_like_any_other() {
     let mut partition = SamplePartition::claimed(1);
-    let expired = |key: &str| ActorOp::Upsert { key: key.into(), value: Bytes::new(), expires_at: Some(Timestamp(1)) };
+    let expired = |key: &str| ActorOp::Upsert {
+        key: key.into(),
+        value: Bytes::new(),
+        expires_at: Some(Timestamp(1)),
+    };
     partition.run(vec![expired("a"), expired("b")]);
     partition.apply(&at(50, owners(1, vec![upsert("a", "2"), delete("b")])));
-    let rows: Vec<_> = partition.tables.state_rows().map(|(_, key, value)| (key, value.expires_at)).collect();
+    let rows: Vec<_> = partition
+        .tables
+        .state_rows()
+        .map(|(_, key, value)| (key, value.expires_at))
+        .collect();
     assert_eq!(rows, [("a", None)]);
 }
 
@@ -209,18 +331,48 @@ fn a_command_takes_effect_only_if_every_key_is_as_it_expects() {
     let mut partition = SamplePartition::claimed(1);
     partition.run(vec![upsert("a", "1")]);
     let first = partition.index;
-    for (expected, found) in [(None, Some(first)), (Some(first + 1), Some(first)), (Some(0), Some(first))] {
-        let outcome = partition.apply_in_vain(&owners(1, vec![upsert("b", "1"), expect("a", expected), delete("a")]));
-        let unexpected = CommandRejection::Unexpected { key: "a".to_owned(), revision: found };
-        assert_eq!(outcome.response, PartitionResponse::Rejected(unexpected), "{expected:?}");
+    for (expected, found) in [
+        (None, Some(first)),
+        (Some(first + 1), Some(first)),
+        (Some(0), Some(first)),
+    ] {
+        let outcome = partition.apply_in_vain(&owners(
+            1,
+            vec![upsert("b", "1"), expect("a", expected), delete("a")],
+        ));
+        let unexpected = CommandRejection::Unexpected {
+            key: "a".to_owned(),
+            revision: found,
+        };
+        assert_eq!(
+            outcome.response,
+            PartitionResponse::Rejected(unexpected),
+            "{expected:?}"
+        );
     }
-    let none = CommandRejection::Unexpected { key: "b".to_owned(), revision: None };
-    let outcome = partition.apply_in_vain(&owners(1, vec![expect("a", Some(first)), expect("b", Some(first))]));
+    let none = CommandRejection::Unexpected {
+        key: "b".to_owned(),
+        revision: None,
+    };
+    let outcome = partition.apply_in_vain(&owners(
+        1,
+        vec![expect("a", Some(first)), expect("b", Some(first))],
+    ));
     assert_eq!(outcome.response, PartitionResponse::Rejected(none));
-    let outcome = partition.run(vec![expect("a", Some(first)), expect("b", None), upsert("a", "2"), upsert("b", "1")]);
+    let outcome = partition.run(vec![
+        expect("a", Some(first)),
+        expect("b", None),
+        upsert("a", "2"),
+        upsert("b", "1"),
+    ]);
     assert_eq!(outcome.response, PartitionResponse::Done);
     let both = Some(partition.index);
-    assert_eq!(partition.run(vec![expect("a", both), expect("b", both)]).response, PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .run(vec![expect("a", both), expect("b", both)])
+            .response,
+        PartitionResponse::Done
+    );
 }
 
 #[test]
@@ -238,26 +390,47 @@ fn a_condition_sees_what_the_operations_before_it_did() {
         upsert("b", "1"),
     ];
     assert_eq!(partition.run(ops).response, PartitionResponse::Done);
-    assert_eq!((partition.value("a"), partition.value("b")), (None, Some(Bytes::from("1"))));
+    assert_eq!(
+        (partition.value("a"), partition.value("b")),
+        (None, Some(Bytes::from("1")))
+    );
 }
 
 #[test]
 fn a_value_that_has_expired_by_the_highest_clock_does_not_count() {
     let mut partition = SamplePartition::claimed(1);
-    partition.run(vec![ActorOp::Upsert { key: "a".into(), value: Bytes::new(), expires_at: Some(Timestamp(10)) }]);
+    partition.run(vec![ActorOp::Upsert {
+        key: "a".into(),
+        value: Bytes::new(),
+        expires_at: Some(Timestamp(10)),
+    }]);
     let written = partition.index;
     let is_there = |now| at(now, owners(1, vec![expect("a", Some(written))]));
-    assert_eq!(partition.apply(&is_there(9)).response, PartitionResponse::Done);
-    let gone = PartitionResponse::Rejected(CommandRejection::Unexpected { key: "a".to_owned(), revision: None });
+    assert_eq!(
+        partition.apply(&is_there(9)).response,
+        PartitionResponse::Done
+    );
+    let gone = PartitionResponse::Rejected(CommandRejection::Unexpected {
+        key: "a".to_owned(),
+        revision: None,
+    });
     assert_eq!(partition.apply_in_vain(&is_there(10)).response, gone);
     partition.apply(&at(10, owners(1, vec![expect("a", None)])));
-    assert_eq!(partition.apply_in_vain(&is_there(9)).response, gone, "a lower clock does not bring it back");
+    assert_eq!(
+        partition.apply_in_vain(&is_there(9)).response,
+        gone,
+        "a lower clock does not bring it back"
+    );
 }
 
 #[test]
 fn a_rejected_operation_undoes_those_before_it() {
     let mut partition = SamplePartition::claimed(1);
-    partition.run(vec![upsert("food", "tuna"), put_reminder("nap", 5, false), put_reminder("eat", 5, false)]);
+    partition.run(vec![
+        upsert("food", "tuna"),
+        put_reminder("nap", 5, false),
+        put_reminder("eat", 5, false),
+    ]);
     let outcome = partition.apply_in_vain(&owners(
         1,
         vec![
@@ -271,23 +444,37 @@ fn a_rejected_operation_undoes_those_before_it() {
     ));
     assert_eq!(
         outcome.response,
-        PartitionResponse::Rejected(CommandRejection::ReminderExists { name: "play".to_owned() })
+        PartitionResponse::Rejected(CommandRejection::ReminderExists {
+            name: "play".to_owned()
+        })
     );
 }
 
 #[test]
 fn deleting_an_actor_removes_its_rows_and_no_others() {
     let mut partition = SamplePartition::claimed(1);
-    let PartitionCommand::Actor(mut other) =
-        write(1, 1, 1, vec![upsert("food", "fish"), put_reminder("nap", 5, false)])
-    else {
+    let PartitionCommand::Actor(mut other) = write(
+        1,
+        1,
+        1,
+        vec![upsert("food", "fish"), put_reminder("nap", 5, false)],
+    ) else {
         unreachable!()
     };
     other.actor.actor_id = "hobbi".into();
     partition.apply(&PartitionCommand::Actor(other));
     let without_cat = partition.tables.clone();
 
-    partition.apply(&write(1, 1, 1, vec![upsert("a", "1"), upsert("b", "1"), put_reminder("nap", 5, false)]));
+    partition.apply(&write(
+        1,
+        1,
+        1,
+        vec![
+            upsert("a", "1"),
+            upsert("b", "1"),
+            put_reminder("nap", 5, false),
+        ],
+    ));
     let reminder_version = partition.index;
     partition.run(vec![put_reminder("eat", 5, false)]);
     let outcome = partition.run(vec![ActorOp::DeleteActor]);
@@ -296,9 +483,20 @@ fn deleting_an_actor_removes_its_rows_and_no_others() {
         name: name.to_owned(),
         reminder_version,
     };
-    assert_eq!(outcome.effects, [gone("eat", reminder_version + 1), gone("nap", reminder_version)]);
+    assert_eq!(
+        outcome.effects,
+        [
+            gone("eat", reminder_version + 1),
+            gone("nap", reminder_version)
+        ]
+    );
     assert_eq!(partition.tables, without_cat);
-    assert_eq!(partition.apply_in_vain(&owners(1, vec![ActorOp::DeleteActor])).response, PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .apply_in_vain(&owners(1, vec![ActorOp::DeleteActor]))
+            .response,
+        PartitionResponse::Done
+    );
 }
 
 #[test]
@@ -315,7 +513,10 @@ fn a_numbered_delete_of_the_actor_leaves_only_its_own_record() {
     };
     assert_eq!(partition.tables.last_write(&cat()), Ok(Some(last)));
     assert_eq!(partition.tables.state_rows().count(), 0);
-    assert_eq!(partition.apply_in_vain(&command).response, PartitionResponse::Done);
+    assert_eq!(
+        partition.apply_in_vain(&command).response,
+        PartitionResponse::Done
+    );
 }
 
 #[test]
@@ -335,15 +536,29 @@ fn writes_after_the_deletion_of_an_actor_in_one_command_are_kept() {
         upsert("b", "2"),
         put_reminder("nap", 6, false),
     ]);
-    let rows: Vec<_> = partition.tables.state_rows().map(|(_, key, value)| (key, value.value.clone())).collect();
+    let rows: Vec<_> = partition
+        .tables
+        .state_rows()
+        .map(|(_, key, value)| (key, value.value.clone()))
+        .collect();
     assert_eq!(rows, [("b", Bytes::from("2"))]);
-    let Some(nap) = partition.reminder("nap") else { panic!("lost") };
+    let Some(nap) = partition.reminder("nap") else {
+        panic!("lost")
+    };
     assert_eq!((nap.reminder_version, nap.due), (first + 1, Timestamp(6)));
     assert_eq!(
         outcome.effects,
         [
-            PartitionEffect::ReminderGone { actor: cat(), name: "eat".to_owned(), reminder_version: first },
-            PartitionEffect::ReminderSet { actor: cat(), name: "nap".to_owned(), reminder: nap },
+            PartitionEffect::ReminderGone {
+                actor: cat(),
+                name: "eat".to_owned(),
+                reminder_version: first
+            },
+            PartitionEffect::ReminderSet {
+                actor: cat(),
+                name: "nap".to_owned(),
+                reminder: nap
+            },
         ]
     );
     assert_eq!(partition.tables.reminder_rows().count(), 1);

@@ -5,15 +5,21 @@ use proptest::prelude::*;
 
 use super::samples::{SamplePartition, cat, owners, upsert};
 use super::{
-    ActorCommand, ActorOp, BatchCommand, CommandRejection, HoldScope, PartitionCommand, PartitionResponse,
-    PartitionRows, RestoreHold,
+    ActorCommand, ActorOp, BatchCommand, CommandRejection, HoldScope, PartitionCommand,
+    PartitionResponse, PartitionRows, RestoreHold,
 };
 
 fn batch(epoch: u64, revision_floor: u64, actors: Vec<(&str, Vec<ActorOp>)>) -> PartitionCommand {
     let epoch = Epoch(epoch);
     let command = |(id, ops): (&str, Vec<ActorOp>)| {
         let actor = ActorKey::new("default", "cat", id);
-        ActorCommand { epoch, actor, write: None, now: Timestamp(0), ops }
+        ActorCommand {
+            epoch,
+            actor,
+            write: None,
+            now: Timestamp(0),
+            ops,
+        }
     };
     PartitionCommand::Batch(BatchCommand {
         epoch,
@@ -27,28 +33,57 @@ fn batch(epoch: u64, revision_floor: u64, actors: Vec<(&str, Vec<ActorOp>)>) -> 
 #[test]
 fn each_command_of_a_batch_takes_effect_or_is_rejected_by_itself() {
     let mut partition = SamplePartition::claimed(1);
-    let unmet = ActorOp::Expect { key: "k".into(), revision: Some(9) };
+    let unmet = ActorOp::Expect {
+        key: "k".into(),
+        revision: Some(9),
+    };
     let write = || upsert("k", "v");
-    let actors = vec![("a", vec![write()]), ("b", vec![write(), unmet]), ("c", vec![write()])];
-    let rejection = CommandRejection::Unexpected { key: "k".into(), revision: Some(2) };
-    assert_eq!(partition.apply(&batch(1, 0, actors)).response, PartitionResponse::Rejected(rejection));
-    let written: Vec<_> = partition.tables.state_rows().map(|(actor, ..)| &*actor.actor_id).collect();
+    let actors = vec![
+        ("a", vec![write()]),
+        ("b", vec![write(), unmet]),
+        ("c", vec![write()]),
+    ];
+    let rejection = CommandRejection::Unexpected {
+        key: "k".into(),
+        revision: Some(2),
+    };
+    assert_eq!(
+        partition.apply(&batch(1, 0, actors)).response,
+        PartitionResponse::Rejected(rejection)
+    );
+    let written: Vec<_> = partition
+        .tables
+        .state_rows()
+        .map(|(actor, ..)| &*actor.actor_id)
+        .collect();
     assert_eq!(written, ["a", "c"]);
 }
 
 #[test]
 fn a_companion_is_written_only_if_its_primary_is_not_rejected() {
     let mut partition = SamplePartition::claimed(1);
-    let unmet = ActorOp::Expect { key: "k".into(), revision: Some(9) };
-    let PartitionCommand::Batch(mut batch) = batch(1, 0, vec![("a", vec![unmet]), ("b", vec![])]) else {
+    let unmet = ActorOp::Expect {
+        key: "k".into(),
+        revision: Some(9),
+    };
+    let PartitionCommand::Batch(mut batch) = batch(1, 0, vec![("a", vec![unmet]), ("b", vec![])])
+    else {
         unreachable!()
     };
     for primary in batch.commands.clone() {
         let actor = companion_place(&primary.actor, "group", "");
-        batch.commands.push(ActorCommand { actor, ops: vec![upsert("k", "v")], ..primary });
+        batch.commands.push(ActorCommand {
+            actor,
+            ops: vec![upsert("k", "v")],
+            ..primary
+        });
     }
     partition.apply(&PartitionCommand::Batch(batch));
-    let written: Vec<_> = partition.tables.state_rows().map(|(actor, ..)| actor.primary()).collect();
+    let written: Vec<_> = partition
+        .tables
+        .state_rows()
+        .map(|(actor, ..)| actor.primary())
+        .collect();
     assert_eq!(written, [["default", "cat", "b"]]);
 }
 
@@ -56,13 +91,18 @@ fn a_companion_is_written_only_if_its_primary_is_not_rejected() {
 fn a_batch_of_an_old_epoch_changes_nothing() {
     let mut partition = SamplePartition::claimed(2);
     let outcome = partition.apply_in_vain(&batch(1, 1_000, vec![("a", vec![upsert("k", "v")])]));
-    assert_eq!(outcome.response, PartitionResponse::Fenced { current: Epoch(2) });
+    assert_eq!(
+        outcome.response,
+        PartitionResponse::Fenced { current: Epoch(2) }
+    );
 }
 
 #[test]
 fn only_the_current_run_of_a_restore_writes_what_it_holds() {
     let of_restore = |hold, run, actors| {
-        let PartitionCommand::Batch(batch) = batch(1, 0, actors) else { unreachable!() };
+        let PartitionCommand::Batch(batch) = batch(1, 0, actors) else {
+            unreachable!()
+        };
         PartitionCommand::Batch(BatchCommand { hold, run, ..batch })
     };
     let hold = |run, scope| of_restore(Some(RestoreHold { run, scope }), None, Vec::new());
@@ -94,10 +134,18 @@ fn only_the_current_run_of_a_restore_writes_what_it_holds() {
         (write(), false),
     ] {
         if is_taken {
-            assert_eq!(partition.apply(&command).response, PartitionResponse::Done, "{command:?}");
+            assert_eq!(
+                partition.apply(&command).response,
+                PartitionResponse::Done,
+                "{command:?}"
+            );
         } else {
             let refusal = PartitionResponse::Rejected(CommandRejection::Restoring);
-            assert_eq!(partition.apply_in_vain(&command).response, refusal, "{command:?}");
+            assert_eq!(
+                partition.apply_in_vain(&command).response,
+                refusal,
+                "{command:?}"
+            );
         }
     }
 }

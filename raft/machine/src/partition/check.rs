@@ -6,9 +6,10 @@ use super::idempotency::KeyOp;
 use super::topic::TopicOp;
 use super::{ActorCommand, ActorOp, ReminderSpec};
 use crate::limits::{
-    LimitExceeded, MAX_ACTOR_ID_BYTES, MAX_ACTOR_TYPE_BYTES, MAX_COMMAND_BYTES, MAX_DROP_DATA_BYTES, MAX_EVENT_BYTES,
-    MAX_GROUP_BYTES, MAX_NAMESPACE_BYTES, MAX_OPS, MAX_PUBSUB_BYTES, MAX_REMINDER_DATA_BYTES, MAX_REMINDER_NAME_BYTES,
-    MAX_STATE_KEY_BYTES, MAX_STATE_VALUE_BYTES, MAX_TIME_TEXT_BYTES, MAX_TOPIC_BYTES, within,
+    LimitExceeded, MAX_ACTOR_ID_BYTES, MAX_ACTOR_TYPE_BYTES, MAX_COMMAND_BYTES,
+    MAX_DROP_DATA_BYTES, MAX_EVENT_BYTES, MAX_GROUP_BYTES, MAX_NAMESPACE_BYTES, MAX_OPS,
+    MAX_PUBSUB_BYTES, MAX_REMINDER_DATA_BYTES, MAX_REMINDER_NAME_BYTES, MAX_STATE_KEY_BYTES,
+    MAX_STATE_VALUE_BYTES, MAX_TIME_TEXT_BYTES, MAX_TOPIC_BYTES, within,
 };
 
 /// Checks a command before it is proposed.
@@ -27,10 +28,17 @@ pub fn check(command: &ActorCommand) -> Result<(), LimitExceeded> {
 ///
 /// The first bound that the operations exceed.
 pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
-    let conditions = ops.iter().filter(|op| matches!(op, ActorOp::Expect { .. })).count();
+    let conditions = ops
+        .iter()
+        .filter(|op| matches!(op, ActorOp::Expect { .. }))
+        .count();
     // The owner adds this operation to a command of a restore, which may be full.
     let uncounted = usize::from(ops.contains(&ActorOp::Key(KeyOp::ForgetAll)));
-    within("number of operations", ops.len() - conditions - uncounted, MAX_OPS)?;
+    within(
+        "number of operations",
+        ops.len() - conditions - uncounted,
+        MAX_OPS,
+    )?;
     within("number of conditions", conditions, MAX_OPS)?;
     let mut total: usize = 0;
     for op in ops {
@@ -46,7 +54,8 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
 ///
 /// The first part that is too long.
 pub fn check_actor(actor: &ActorKey) -> Result<(), LimitExceeded> {
-    let namespace = marked_namespace(&actor.namespace).unwrap_or(target_namespace(&actor.namespace));
+    let namespace =
+        marked_namespace(&actor.namespace).unwrap_or(target_namespace(&actor.namespace));
     within("namespace", namespace.len(), MAX_NAMESPACE_BYTES)?;
     within("actor type", actor.actor_type.len(), MAX_ACTOR_TYPE_BYTES)?;
     within("actor id", actor.actor_id.len(), MAX_ACTOR_ID_BYTES)
@@ -59,7 +68,11 @@ pub fn check_actor(actor: &ActorKey) -> Result<(), LimitExceeded> {
 /// The first bound that the operation exceeds.
 pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
     match op {
-        ActorOp::Upsert { key, value, expires_at: _ } => {
+        ActorOp::Upsert {
+            key,
+            value,
+            expires_at: _,
+        } => {
             within("state key", key.len(), MAX_STATE_KEY_BYTES)?;
             within("state value", value.len(), MAX_STATE_VALUE_BYTES)?;
             Ok(key.len() + value.len())
@@ -68,16 +81,34 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             within("state key", key.len(), MAX_STATE_KEY_BYTES)?;
             Ok(key.len())
         }
-        ActorOp::PutReminder { name, spec, due: _, overwrite: _ } => {
+        ActorOp::PutReminder {
+            name,
+            spec,
+            due: _,
+            overwrite: _,
+        } => {
             within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + check_spec(spec)?)
         }
         ActorOp::DeleteReminder { name }
-        | ActorOp::ReminderFired { name, reminder_version: _, occurrence: _, next: _, skipped: _ } => {
+        | ActorOp::ReminderFired {
+            name,
+            reminder_version: _,
+            occurrence: _,
+            next: _,
+            skipped: _,
+        } => {
             within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len())
         }
-        ActorOp::ReminderDropped { name, reminder_version: _, occurrence: _, next: _, skipped: _, reason } => {
+        ActorOp::ReminderDropped {
+            name,
+            reminder_version: _,
+            occurrence: _,
+            next: _,
+            skipped: _,
+            reason,
+        } => {
             within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + reason.len())
         }
@@ -89,9 +120,15 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
         }
         ActorOp::Intent { id: _, record } => Ok(record.as_ref().map_or(0, |record| record.len())),
         ActorOp::DeleteActor | ActorOp::Key(KeyOp::ForgetAll) => Ok(0),
-        ActorOp::Key(KeyOp::Use { key, answer, max_keys: _ }) => {
+        ActorOp::Key(KeyOp::Use {
+            key,
+            answer,
+            max_keys: _,
+        }) => {
             within("idempotency key", key.id.len(), MAX_STATE_KEY_BYTES)?;
-            Ok(key.id.len() + key.fingerprint.len() + answer.as_ref().map_or(0, |answer| answer.len()))
+            Ok(key.id.len()
+                + key.fingerprint.len()
+                + answer.as_ref().map_or(0, |answer| answer.len()))
         }
         ActorOp::Topic { shard, op } => Ok(check_shard(shard)? + check_topic_op(op)?),
     }
@@ -100,7 +137,11 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
 fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
     let topic = &shard.topic;
     within("namespace", topic.namespace.len(), MAX_NAMESPACE_BYTES)?;
-    within("name of the pub/sub component", topic.pubsub.len(), MAX_PUBSUB_BYTES)?;
+    within(
+        "name of the pub/sub component",
+        topic.pubsub.len(),
+        MAX_PUBSUB_BYTES,
+    )?;
     within("topic name", topic.name.len(), MAX_TOPIC_BYTES)?;
     Ok(topic.namespace.len() + topic.pubsub.len() + topic.name.len())
 }
@@ -109,7 +150,9 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
     let (group, bytes) = match op {
         TopicOp::Release { .. } | TopicOp::PurgeDelayed => ("", 0),
         TopicOp::Publish { events, limit: _ } => {
-            events.iter().try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
+            events
+                .iter()
+                .try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
             ("", events.iter().map(|event| event.size()).sum::<usize>())
         }
         TopicOp::Retain { .. } | TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
@@ -117,7 +160,10 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             (group.as_str(), size_of_val(positions.as_slice()))
         }
         TopicOp::SendBack { .. } => ("", 0),
-        TopicOp::Label(letter) => (letter.group.as_str(), letter.topic.len() + letter.reason.len()),
+        TopicOp::Label(letter) => (
+            letter.group.as_str(),
+            letter.topic.len() + letter.reason.len(),
+        ),
         TopicOp::ShareStart { topic, group, .. } => (group.as_str(), topic.len()),
         TopicOp::Park { group, reason, .. } => (group.as_str(), reason.len()),
         TopicOp::Register { topic, group, .. } | TopicOp::Unregister { topic, group } => {
@@ -141,7 +187,11 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
 fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
     let data = spec.data.as_ref().map_or(0, |data| data.len());
     within("reminder data", data, MAX_REMINDER_DATA_BYTES)?;
-    within("reminder due time", spec.due_time.len(), MAX_TIME_TEXT_BYTES)?;
+    within(
+        "reminder due time",
+        spec.due_time.len(),
+        MAX_TIME_TEXT_BYTES,
+    )?;
     within("reminder period", spec.period.len(), MAX_TIME_TEXT_BYTES)?;
     within("reminder ttl", spec.ttl.len(), MAX_TIME_TEXT_BYTES)?;
     Ok(data + spec.due_time.len() + spec.period.len() + spec.ttl.len())
@@ -156,11 +206,21 @@ mod tests {
 
     fn command(actor_id: &str, ops: Vec<ActorOp>) -> ActorCommand {
         let actor = ActorKey::new("default", "cat", actor_id);
-        ActorCommand { epoch: Epoch(1), actor, write: None, now: Timestamp(0), ops }
+        ActorCommand {
+            epoch: Epoch(1),
+            actor,
+            write: None,
+            now: Timestamp(0),
+            ops,
+        }
     }
 
     fn upsert(key: usize, value: usize) -> ActorOp {
-        ActorOp::Upsert { key: "k".repeat(key), value: Bytes::from(vec![0; value]), expires_at: None }
+        ActorOp::Upsert {
+            key: "k".repeat(key),
+            value: Bytes::from(vec![0; value]),
+            expires_at: None,
+        }
     }
 
     fn exceeded(command: &ActorCommand) -> Option<&'static str> {
@@ -170,25 +230,58 @@ mod tests {
     #[test]
     fn every_bound_holds_up_to_its_value_and_no_further() {
         let id = "i".repeat(MAX_ACTOR_ID_BYTES);
-        assert_eq!(exceeded(&command(&id, vec![upsert(MAX_STATE_KEY_BYTES, 1)])), None);
-        assert_eq!(exceeded(&command(&format!("{id}i"), vec![])), Some("actor id"));
-        assert_eq!(exceeded(&command("a", vec![upsert(MAX_STATE_KEY_BYTES + 1, 1)])), Some("state key"));
-        assert_eq!(exceeded(&command("a", vec![upsert(1, MAX_STATE_VALUE_BYTES + 1)])), Some("state value"));
-        assert_eq!(exceeded(&command("a", vec![ActorOp::DeleteActor; MAX_OPS])), None);
-        assert_eq!(exceeded(&command("a", vec![ActorOp::DeleteActor; MAX_OPS + 1])), Some("number of operations"));
-        let condition = ActorOp::Expect { key: "k".into(), revision: None };
+        assert_eq!(
+            exceeded(&command(&id, vec![upsert(MAX_STATE_KEY_BYTES, 1)])),
+            None
+        );
+        assert_eq!(
+            exceeded(&command(&format!("{id}i"), vec![])),
+            Some("actor id")
+        );
+        assert_eq!(
+            exceeded(&command("a", vec![upsert(MAX_STATE_KEY_BYTES + 1, 1)])),
+            Some("state key")
+        );
+        assert_eq!(
+            exceeded(&command("a", vec![upsert(1, MAX_STATE_VALUE_BYTES + 1)])),
+            Some("state value")
+        );
+        assert_eq!(
+            exceeded(&command("a", vec![ActorOp::DeleteActor; MAX_OPS])),
+            None
+        );
+        assert_eq!(
+            exceeded(&command("a", vec![ActorOp::DeleteActor; MAX_OPS + 1])),
+            Some("number of operations")
+        );
+        let condition = ActorOp::Expect {
+            key: "k".into(),
+            revision: None,
+        };
         let mut both = vec![ActorOp::DeleteActor; MAX_OPS];
         both.extend(vec![condition.clone(); MAX_OPS]);
         assert_eq!(exceeded(&command("a", both)), None);
-        assert_eq!(exceeded(&command("a", vec![condition; MAX_OPS + 1])), Some("number of conditions"));
+        assert_eq!(
+            exceeded(&command("a", vec![condition; MAX_OPS + 1])),
+            Some("number of conditions")
+        );
         let name = "n".repeat(MAX_REMINDER_NAME_BYTES + 1);
-        assert_eq!(exceeded(&command("a", vec![ActorOp::DeleteReminder { name }])), Some("reminder name"));
+        assert_eq!(
+            exceeded(&command("a", vec![ActorOp::DeleteReminder { name }])),
+            Some("reminder name")
+        );
     }
 
     #[test]
     fn operations_are_bounded_together_as_well() {
         let half = upsert(1, MAX_COMMAND_BYTES / 2 - 1);
-        assert_eq!(exceeded(&command("a", vec![half.clone(), half.clone()])), None);
-        assert_eq!(exceeded(&command("a", vec![half.clone(), half, upsert(1, 0)])), Some("transaction"));
+        assert_eq!(
+            exceeded(&command("a", vec![half.clone(), half.clone()])),
+            None
+        );
+        assert_eq!(
+            exceeded(&command("a", vec![half.clone(), half, upsert(1, 0)])),
+            Some("transaction")
+        );
     }
 }

@@ -1,10 +1,13 @@
 //! The commands in a partition's log, and the answers to them.
 //!
-//! A command has everything that it needs: the time at which it was made, the epoch that it belongs to, and absolute
-//! times instead of lengths. The rules are in [`apply`](super::apply()) and in the draft that it commits.
+//! A command has everything that it needs: the time at which it was made, the epoch that it belongs
+//! to, and absolute times instead of lengths. The rules are in [`apply`](super::apply()) and in the
+//! draft that it commits.
 
 use bytes::Bytes;
-use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, Timestamp, WriteNumber};
+use callboard_types::{
+    Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, Timestamp, WriteNumber,
+};
 
 use super::hold::RestoreHold;
 use super::idempotency::{KeyOp, KeyRefusal};
@@ -30,15 +33,17 @@ pub enum PartitionCommand {
     Split(SplitCommand),
 }
 
-/// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The answer is `Done` if all have
-/// taken effect, else that of the first one that has not.
+/// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The answer is
+/// `Done` if all have taken effect, else that of the first one that has not.
 ///
-/// The command of a [companion](callboard_types::companion_place) is skipped after that of its primary was rejected.
+/// The command of a [companion](callboard_types::companion_place) is skipped after that of its
+/// primary was rejected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BatchCommand {
     /// Any other epoch than the current one gets the answer `Fenced`.
     pub epoch: Epoch,
-    /// Values that this entry and all later ones write have at least this revision. 0 changes nothing.
+    /// Values that this entry and all later ones write have at least this revision. 0 changes
+    /// nothing.
     pub revision_floor: u64,
     /// Replaces the partition's hold. The batch is rejected if that one is of a later run.
     pub hold: Option<RestoreHold>,
@@ -59,7 +64,8 @@ pub struct ClaimCommand {
     pub nonce: u64,
     /// Wall clock of the proposer.
     pub now: Timestamp,
-    /// If the stored clock is ahead of `now` by more than this, the claim lowers it (`max_clock_offset`).
+    /// If the stored clock is ahead of `now` by more than this, the claim lowers it
+    /// (`max_clock_offset`).
     pub max_clock_offset_micros: u64,
 }
 
@@ -70,12 +76,14 @@ pub struct ActorCommand {
     pub epoch: Epoch,
     /// All operations are on the rows of this actor, except those that name a shard.
     pub actor: ActorKey,
-    /// The activation and write number that this command belongs to. A repeat of the last write gets its first answer
-    /// again. `None`: the owner's own commands (results of reminders, admin), which are not repeated without a check.
+    /// The activation and write number that this command belongs to. A repeat of the last write
+    /// gets its first answer again. `None`: the owner's own commands (results of reminders, admin),
+    /// which are not repeated without a check.
     pub write: Option<(Activation, WriteNumber)>,
     /// Wall clock of the proposer, by which relative times were made absolute.
     pub now: Timestamp,
-    /// Applied in this order. The first rejected one rejects the whole command, and nothing is written.
+    /// Applied in this order. The first rejected one rejects the whole command, and nothing is
+    /// written.
     pub ops: Vec<ActorOp>,
 }
 
@@ -96,8 +104,8 @@ pub enum ActorOp {
         /// The state key.
         key: String,
     },
-    /// Rejects the command unless the visible value of the key has this revision; with `None`, unless the key has no
-    /// visible value.
+    /// Rejects the command unless the visible value of the key has this revision; with `None`,
+    /// unless the key has no visible value.
     Expect {
         /// The state key.
         key: String,
@@ -120,8 +128,9 @@ pub enum ActorOp {
         /// The name of the reminder within the actor.
         name: String,
     },
-    /// The app answered one occurrence. `next`: when the following one is due; `None` ends the reminder. The operation
-    /// has no effect if the reminder has another version or another occurrence is due.
+    /// The app answered one occurrence. `next`: when the following one is due; `None` ends the
+    /// reminder. The operation has no effect if the reminder has another version or another
+    /// occurrence is due.
     ReminderFired {
         /// The name of the reminder within the actor.
         name: String,
@@ -134,8 +143,8 @@ pub enum ActorOp {
         /// See [`StoredReminder::skipped`]. The value after this operation.
         skipped: u64,
     },
-    /// One occurrence was given up, because it has failed or was missed. It is counted and recorded. Otherwise as
-    /// `ReminderFired`.
+    /// One occurrence was given up, because it has failed or was missed. It is counted and
+    /// recorded. Otherwise as `ReminderFired`.
     ReminderDropped {
         /// The name of the reminder within the actor.
         name: String,
@@ -150,7 +159,8 @@ pub enum ActorOp {
         /// For operators. A long text is cut.
         reason: String,
     },
-    /// Records a registration that was discarded with a failed turn, as a dropped first firing. It changes no reminder.
+    /// Records a registration that was discarded with a failed turn, as a dropped first firing. It
+    /// changes no reminder.
     ReminderDiscarded {
         /// The name of the reminder within the actor.
         name: String,
@@ -159,8 +169,8 @@ pub enum ActorOp {
         /// Empty: it had none. `None`: it was too large to be kept.
         data: Option<Bytes>,
     },
-    /// Stores or deletes an intent: the record of a write that the owner holds in memory. A later owner finds the record
-    /// if the write was lost.
+    /// Stores or deletes an intent: the record of a write that the owner holds in memory. A later
+    /// owner finds the record if the write was lost.
     Intent {
         /// It belongs to the partition, not to the actor.
         id: IntentId,
@@ -171,7 +181,8 @@ pub enum ActorOp {
     DeleteActor,
     /// Changes a shard of a topic.
     Topic {
-        /// The proposer must make sure that it is in this partition. Only [`TopicOp::Seen`] may name any shard.
+        /// The proposer must make sure that it is in this partition. Only [`TopicOp::Seen`] may
+        /// name any shard.
         shard: ShardKey,
         /// What happens to it.
         op: TopicOp,
@@ -183,7 +194,11 @@ pub enum ActorOp {
 impl ActorOp {
     /// The name of the reminder that the operation registers or deletes.
     pub fn changed_reminder(&self) -> Option<&str> {
-        if let Self::PutReminder { name, .. } | Self::DeleteReminder { name } = self { Some(name) } else { None }
+        if let Self::PutReminder { name, .. } | Self::DeleteReminder { name } = self {
+            Some(name)
+        } else {
+            None
+        }
     }
 
     /// About how many bytes of an app's data the operation brings. 0: a full disk takes it.
@@ -193,7 +208,11 @@ impl ActorOp {
             ROW + key.len() + value.len()
         } else if let Self::PutReminder { name, spec, .. } = self {
             ROW + name.len() + spec.data.as_ref().map_or(0, Bytes::len)
-        } else if let Self::Topic { op: TopicOp::Publish { events, .. }, .. } = self {
+        } else if let Self::Topic {
+            op: TopicOp::Publish { events, .. },
+            ..
+        } = self
+        {
             events.iter().map(|event| event.size()).sum()
         } else if let Self::Key(KeyOp::Use { key, answer, .. }) = self {
             ROW + key.id.len() + answer.as_ref().map_or(0, |answer| answer.len())
@@ -250,8 +269,8 @@ pub enum CommandRejection {
     },
     /// A [`RestoreHold`] covers the rows, or the command is of a run that has ended.
     #[error(
-        "a restore of this data has not ended. If it was interrupted, repeat its command, or give it up with \
-         `callboard restore --abandon`"
+        "a restore of this data has not ended. If it was interrupted, repeat its command, or \
+         give it up with `callboard restore --abandon`"
     )]
     Restoring,
     /// An operation on a shard is refused.
@@ -269,7 +288,8 @@ fn found(key: &str, revision: Option<u64>) -> String {
     }
 }
 
-/// What the shell learns from an applied entry in addition to the response. The same on every replica.
+/// What the shell learns from an applied entry in addition to the response. The same on every
+/// replica.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionEffect {
     /// A claim was applied.
@@ -297,13 +317,14 @@ pub enum PartitionEffect {
         /// The version that is gone. A later one is not affected.
         reminder_version: u64,
     },
-    /// A claim lowered the stored clock, which was ahead by this many microseconds. The shell logs and counts it.
+    /// A claim lowered the stored clock, which was ahead by this many microseconds. The shell logs
+    /// and counts it.
     ClockLowered {
         /// The stored clock before the claim, minus the clock of the claim.
         by_micros: u64,
     },
-    /// A shard has another head or other groups, or a restore has written it. Acknowledgements and attempts have no
-    /// effect. For `ShardKey::of_groups`: a group was registered or forgotten.
+    /// A shard has another head or other groups, or a restore has written it. Acknowledgements and
+    /// attempts have no effect. For `ShardKey::of_groups`: a group was registered or forgotten.
     ShardChanged {
         /// The shard.
         shard: ShardKey,
@@ -312,7 +333,8 @@ pub enum PartitionEffect {
     },
 }
 
-/// The result of applying one entry; its writes went to the [`PartitionRows`](super::PartitionRows).
+/// The result of applying one entry; its writes went to the
+/// [`PartitionRows`](super::PartitionRows).
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApplyOutcome {
     /// For the proposer.

@@ -1,20 +1,22 @@
-//! What the operations of one command do to the actor's rows, calculated before anything is written.
+//! What the operations of one command do to the actor's rows, calculated before anything is
+//! written.
 //!
-//! A [`CommandDraft`] takes the operations in order. Each one sees the table with the changes of the earlier ones, so
-//! "delete the reminder, then create it without overwrite" is accepted. The first rejected operation or unmet condition
-//! rejects the command; nothing has been written by then, so nothing has to be undone. The result is [`CommandWrites`]:
-//! one write per changed row, that of the last operation on it.
+//! A [`CommandDraft`] takes the operations in order. Each one sees the table with the changes of
+//! the earlier ones, so "delete the reminder, then create it without overwrite" is accepted. The
+//! first rejected operation or unmet condition rejects the command; nothing has been written by
+//! then, so nothing has to be undone. The result is [`CommandWrites`]: one write per changed row,
+//! that of the last operation on it.
 //!
 //! # Invariants
 //!
-//! - Effects report the net change. A reminder that several operations change has one effect, at the position of the
-//!   last operation. If the reminder is then as before, it has none. Applying the effects of the log in order to an
-//!   empty map gives the reminder table.
-//! - Two creations of one name in one command would have the same version (the log index). Only the last one remains,
-//!   so two reminders of one name never have the same version.
+//! - Effects report the net change. A reminder that several operations change has one effect, at
+//!   the position of the last operation. If the reminder is then as before, it has none. Applying
+//!   the effects of the log in order to an empty map gives the reminder table.
+//! - Two creations of one name in one command would have the same version (the log index). Only the
+//!   last one remains, so two reminders of one name never have the same version.
 //!
-//! Deliberately absent: checks of sizes (the API makes them by [`crate::limits`]; here a large command is only slow),
-//! and schedules (the owner's command says when the next occurrence is due).
+//! Deliberately absent: checks of sizes (the API makes them by [`crate::limits`]; here a large
+//! command is only slow), and schedules (the owner's command says when the next occurrence is due).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -77,8 +79,16 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         command: &'a ActorCommand,
     ) -> Result<Result<CommandWrites, CommandRejection>, T::Error> {
         let topics = TopicDraft::new(index.saturating_add(tables.revision_offset()));
-        let changes = CommandWrites { topics, ..CommandWrites::default() };
-        let mut draft = CommandDraft { tables, index, command, changes };
+        let changes = CommandWrites {
+            topics,
+            ..CommandWrites::default()
+        };
+        let mut draft = CommandDraft {
+            tables,
+            index,
+            command,
+            changes,
+        };
         for (position, op) in command.ops.iter().enumerate() {
             let position = u32::try_from(position).unwrap_or(u32::MAX);
             if let Err(rejection) = draft.take(position, op)? {
@@ -88,34 +98,82 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(Ok(draft.changes))
     }
 
-    fn take(&mut self, position: u32, op: &ActorOp) -> Result<Result<(), CommandRejection>, T::Error> {
+    fn take(
+        &mut self,
+        position: u32,
+        op: &ActorOp,
+    ) -> Result<Result<(), CommandRejection>, T::Error> {
         match op {
-            ActorOp::Upsert { key, value, expires_at } => {
+            ActorOp::Upsert {
+                key,
+                value,
+                expires_at,
+            } => {
                 let revision = self.index.saturating_add(self.tables.revision_offset());
-                let value = StateValue { value: value.clone(), expires_at: *expires_at, revision };
+                let value = StateValue {
+                    value: value.clone(),
+                    expires_at: *expires_at,
+                    revision,
+                };
                 self.changes.state.insert(key.clone(), Some(value));
             }
             ActorOp::Delete { key } => {
                 self.changes.state.insert(key.clone(), None);
             }
-            ActorOp::Expect { key, revision: expected } => {
+            ActorOp::Expect {
+                key,
+                revision: expected,
+            } => {
                 let revision = self.revision(key)?;
                 if revision != *expected {
-                    return Ok(Err(CommandRejection::Unexpected { key: key.clone(), revision }));
+                    return Ok(Err(CommandRejection::Unexpected {
+                        key: key.clone(),
+                        revision,
+                    }));
                 }
             }
-            ActorOp::PutReminder { name, spec, due, overwrite } => {
+            ActorOp::PutReminder {
+                name,
+                spec,
+                due,
+                overwrite,
+            } => {
                 return self.put_reminder(position, name, spec, *due, *overwrite);
             }
             ActorOp::DeleteReminder { name } => self.touch(position, name)?.after = None,
-            ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped } => {
+            ActorOp::ReminderFired {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped,
+            } => {
                 let (reminder_version, number) = (*reminder_version, *occurrence);
-                let of = ReportedOccurrence { name, reminder_version, number, next: *next, skipped: *skipped };
+                let of = ReportedOccurrence {
+                    name,
+                    reminder_version,
+                    number,
+                    next: *next,
+                    skipped: *skipped,
+                };
                 self.occurrence_fired(position, &of)?;
             }
-            ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason } => {
+            ActorOp::ReminderDropped {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped,
+                reason,
+            } => {
                 let (reminder_version, number) = (*reminder_version, *occurrence);
-                let of = ReportedOccurrence { name, reminder_version, number, next: *next, skipped: *skipped };
+                let of = ReportedOccurrence {
+                    name,
+                    reminder_version,
+                    number,
+                    next: *next,
+                    skipped: *skipped,
+                };
                 self.occurrence_dropped(position, &of, reason)?;
             }
             ActorOp::ReminderDiscarded { name, due, data } => {
@@ -126,27 +184,37 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                     occurrence: 1,
                     due: *due,
                     dropped_at: self.command.now,
-                    reason: "it was registered during a turn that has failed, or whose outcome is not known".to_owned(),
+                    reason: "it was registered during a turn that has failed, or whose outcome \
+                             is not known"
+                        .to_owned(),
                     data: data.clone(),
                 };
                 self.changes.dropped.push((position, firing));
             }
             ActorOp::Intent { id, record } => self.changes.intents.push((*id, record.clone())),
             ActorOp::Key(op) => {
-                let verdict = self.changes.keys.take(self.tables, &self.command.actor, self.command.now, op)?;
+                let verdict = self.changes.keys.take(
+                    self.tables,
+                    &self.command.actor,
+                    self.command.now,
+                    op,
+                )?;
                 return Ok(verdict.map_err(CommandRejection::Key));
             }
             ActorOp::DeleteActor => self.delete_actor(position)?,
             ActorOp::Topic { shard, op } => {
-                let verdict = self.changes.topics.take(self.tables, self.command, shard, op)?;
+                let verdict = self
+                    .changes
+                    .topics
+                    .take(self.tables, self.command, shard, op)?;
                 return Ok(verdict.map_err(CommandRejection::Topic));
             }
         }
         Ok(Ok(()))
     }
 
-    /// The revision of the key's visible value. The clock is never below the stored one, so that an expired value stays
-    /// expired.
+    /// The revision of the key's visible value. The clock is never below the stored one, so that an
+    /// expired value stays expired.
     fn revision(&self, key: &str) -> Result<Option<u64>, T::Error> {
         let value = match self.changes.state.get(key) {
             Some(changed) => changed.clone(),
@@ -154,7 +222,9 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             None => self.tables.state(&self.command.actor, key)?,
         };
         let clock = self.command.now.max(self.tables.clock()?);
-        Ok(value.filter(|value| visible(value, clock)).map(|value| value.revision))
+        Ok(value
+            .filter(|value| visible(value, clock))
+            .map(|value| value.revision))
     }
 
     fn put_reminder(
@@ -168,15 +238,28 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         let (reminder_version, registered) = (self.index, self.command.now);
         let change = self.touch(position, name)?;
         if change.after.is_some() && !overwrite {
-            return Ok(Err(CommandRejection::ReminderExists { name: name.to_owned() }));
+            return Ok(Err(CommandRejection::ReminderExists {
+                name: name.to_owned(),
+            }));
         }
         let spec = spec.clone();
-        change.after =
-            Some(StoredReminder { spec, reminder_version, occurrence: 1, due, registered, dropped: 0, skipped: 0 });
+        change.after = Some(StoredReminder {
+            spec,
+            reminder_version,
+            occurrence: 1,
+            due,
+            registered,
+            dropped: 0,
+            skipped: 0,
+        });
         Ok(Ok(()))
     }
 
-    fn occurrence_fired(&mut self, position: u32, of: &ReportedOccurrence<'_>) -> Result<(), T::Error> {
+    fn occurrence_fired(
+        &mut self,
+        position: u32,
+        of: &ReportedOccurrence<'_>,
+    ) -> Result<(), T::Error> {
         let change = self.touch(position, of.name)?;
         if let Some(reminder) = change.after.take_if(|reminder| of.is_pending_in(reminder)) {
             change.after = of.advance(reminder);
@@ -184,10 +267,21 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(())
     }
 
-    fn occurrence_dropped(&mut self, position: u32, of: &ReportedOccurrence<'_>, reason: &str) -> Result<(), T::Error> {
+    fn occurrence_dropped(
+        &mut self,
+        position: u32,
+        of: &ReportedOccurrence<'_>,
+        reason: &str,
+    ) -> Result<(), T::Error> {
         let change = self.touch(position, of.name)?;
-        let Some(mut reminder) = change.after.take_if(|reminder| of.is_pending_in(reminder)) else { return Ok(()) };
-        let (due, occurrence, data) = (reminder.due, reminder.number(), reminder.spec.data.clone().unwrap_or_default());
+        let Some(mut reminder) = change.after.take_if(|reminder| of.is_pending_in(reminder)) else {
+            return Ok(());
+        };
+        let (due, occurrence, data) = (
+            reminder.due,
+            reminder.number(),
+            reminder.spec.data.clone().unwrap_or_default(),
+        );
         reminder.dropped = reminder.dropped.saturating_add(1);
         change.after = of.advance(reminder);
         let firing = DroppedFiring {
@@ -209,7 +303,11 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         self.changes.wipe = true;
         self.changes.state.clear();
         for (name, reminder) in self.tables.reminders(&self.command.actor)? {
-            let untouched = || ReminderChange { before: Some(reminder.clone()), after: Some(reminder), position };
+            let untouched = || ReminderChange {
+                before: Some(reminder.clone()),
+                after: Some(reminder),
+                position,
+            };
             self.changes.reminders.entry(name).or_insert_with(untouched);
         }
         for change in self.changes.reminders.values_mut() {
@@ -220,13 +318,18 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(())
     }
 
-    /// The reminder as the earlier operations have left it, for the operation at `position` to change.
+    /// The reminder as the earlier operations have left it, for the operation at `position` to
+    /// change.
     fn touch(&mut self, position: u32, name: &str) -> Result<&mut ReminderChange, T::Error> {
         let change = match self.changes.reminders.entry(name.to_owned()) {
             Entry::Occupied(change) => change.into_mut(),
             Entry::Vacant(slot) => {
                 let before = self.tables.reminder(&self.command.actor, name)?;
-                slot.insert(ReminderChange { after: before.clone(), before, position })
+                slot.insert(ReminderChange {
+                    after: before.clone(),
+                    before,
+                    position,
+                })
             }
         };
         change.position = position;
@@ -235,8 +338,8 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
 }
 
 impl ReportedOccurrence<'_> {
-    /// The rule "a result counts only for its own occurrence": it does not change a reminder that was registered again
-    /// or has moved to another occurrence.
+    /// The rule "a result counts only for its own occurrence": it does not change a reminder that
+    /// was registered again or has moved to another occurrence.
     fn is_pending_in(&self, reminder: &StoredReminder) -> bool {
         (reminder.reminder_version, reminder.occurrence) == (self.reminder_version, self.number)
     }
@@ -252,7 +355,8 @@ impl ReportedOccurrence<'_> {
 }
 
 impl CommandWrites {
-    /// Writes everything, and returns the effects on the actor's reminders, and then those on shards.
+    /// Writes everything, and returns the effects on the actor's reminders, and then those on
+    /// shards.
     pub(super) fn write<T: PartitionRows>(
         self,
         tables: &mut T,
@@ -290,7 +394,10 @@ fn write_reminders<T: PartitionRows>(
     actor: &ActorKey,
     changes: BTreeMap<String, ReminderChange>,
 ) -> Result<Vec<PartitionEffect>, T::Error> {
-    let mut changed: Vec<_> = changes.into_iter().filter(|(_, change)| change.before != change.after).collect();
+    let mut changed: Vec<_> = changes
+        .into_iter()
+        .filter(|(_, change)| change.before != change.after)
+        .collect();
     // The sort is stable, so the reminders that one `DeleteActor` removed stay in name order.
     changed.sort_by_key(|(_, change)| change.position);
     let mut effects = Vec::with_capacity(changed.len());
@@ -298,7 +405,11 @@ fn write_reminders<T: PartitionRows>(
         match (change.before, change.after) {
             (_, Some(reminder)) => {
                 tables.put_reminder(actor, &name, reminder.clone())?;
-                effects.push(PartitionEffect::ReminderSet { actor: actor.clone(), name, reminder });
+                effects.push(PartitionEffect::ReminderSet {
+                    actor: actor.clone(),
+                    name,
+                    reminder,
+                });
             }
             (Some(gone), None) => {
                 tables.delete_reminder(actor, &name)?;

@@ -1,8 +1,8 @@
-//! The rule "only a restore uses what it covers". Each partition has the hold in its own log, so the hold survives
-//! crashes and moves, and every write is either before it or refused.
+//! The rule "only a restore uses what it covers". Each partition has the hold in its own log, so
+//! the hold survives crashes and moves, and every write is either before it or refused.
 //!
-//! Each run of a restore has a higher number, which is its fencing token: late requests of a run that was replaced or
-//! abandoned change nothing.
+//! Each run of a restore has a higher number, which is its fencing token: late requests of a run
+//! that was replaced or abandoned change nothing.
 
 use std::collections::BTreeSet;
 
@@ -40,12 +40,17 @@ pub enum HoldScope {
 }
 
 impl RestoreHold {
-    /// Whether clients may neither read nor call this actor or bucket. Idempotency keys and companions belong to their actor.
+    /// Whether clients may neither read nor call this actor or bucket. Idempotency keys and
+    /// companions belong to their actor.
     pub fn covers(&self, actor: &ActorKey) -> bool {
         match &self.scope {
             HoldScope::Released => false,
             HoldScope::Whole => true,
-            HoldScope::Actors { namespace, types, ids } => {
+            HoldScope::Actors {
+                namespace,
+                types,
+                ids,
+            } => {
                 let [of_actor, actor_type, actor_id] = actor.primary();
                 namespace.as_str() == target_namespace(of_actor)
                     && types.contains(actor_type)
@@ -54,14 +59,32 @@ impl RestoreHold {
         }
     }
 
-    /// Whether a command of a client is refused. The outcomes of firings and deliveries that were under way pass, and
-    /// so do the consumer groups of apps that start.
+    /// Whether a command of a client is refused. The outcomes of firings and deliveries that were
+    /// under way pass, and so do the consumer groups of apps that start.
     pub fn refuses(&self, actor: &ActorKey, ops: &[ActorOp]) -> bool {
         let uses_rows = |op: &ActorOp| {
-            matches!(op, ActorOp::Upsert { .. } | ActorOp::Delete { .. } | ActorOp::Expect { .. } | ActorOp::Key(_))
-                || matches!(op, ActorOp::PutReminder { .. } | ActorOp::DeleteReminder { .. } | ActorOp::DeleteActor)
-                || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. } | TopicOp::Seen { .. }, .. })
-                || matches!(op, ActorOp::Topic { op: TopicOp::Release { .. }, .. })
+            matches!(
+                op,
+                ActorOp::Upsert { .. }
+                    | ActorOp::Delete { .. }
+                    | ActorOp::Expect { .. }
+                    | ActorOp::Key(_)
+            ) || matches!(
+                op,
+                ActorOp::PutReminder { .. } | ActorOp::DeleteReminder { .. } | ActorOp::DeleteActor
+            ) || matches!(
+                op,
+                ActorOp::Topic {
+                    op: TopicOp::Publish { .. } | TopicOp::Seen { .. },
+                    ..
+                }
+            ) || matches!(
+                op,
+                ActorOp::Topic {
+                    op: TopicOp::Release { .. },
+                    ..
+                }
+            )
         };
         self.covers(actor) && ops.iter().any(uses_rows)
     }
@@ -71,7 +94,8 @@ impl RestoreHold {
         run == self.covers(actor).then_some(self.run)
     }
 
-    /// Whether this hold may take the place of the stored one. A run that has ended never holds again.
+    /// Whether this hold may take the place of the stored one. A run that has ended never holds
+    /// again.
     pub(super) fn may_replace(&self, stored: &Self) -> bool {
         let order = |hold: &Self| (hold.run, hold.scope == HoldScope::Released);
         order(self) >= order(stored)
@@ -89,11 +113,32 @@ mod tests {
     #[test]
     fn only_the_undo_of_an_actor_writes_its_idempotency_keys_and_companions() {
         let types = BTreeSet::from(["cat".to_owned()]);
-        let scope = HoldScope::Actors { namespace: "default".to_owned(), types, ids: BTreeSet::new() };
+        let scope = HoldScope::Actors {
+            namespace: "default".to_owned(),
+            types,
+            ids: BTreeSet::new(),
+        };
         let hold = RestoreHold { run: 5, scope };
-        assert_eq!([Some(5), None].map(|run| hold.admits(run, &keys_place(&cat()))), [true, false]);
-        assert_eq!([Some(5), None].map(|run| hold.admits(run, &companion_place(&cat(), "g", ""))), [true, false]);
-        let key = Box::new(IdempotencyKey { id: "a".to_owned(), fingerprint: String::new(), window_micros: 1 });
-        assert!(hold.refuses(&cat(), &[ActorOp::Key(KeyOp::Use { key, answer: None, max_keys: 1 })]));
+        assert_eq!(
+            [Some(5), None].map(|run| hold.admits(run, &keys_place(&cat()))),
+            [true, false]
+        );
+        assert_eq!(
+            [Some(5), None].map(|run| hold.admits(run, &companion_place(&cat(), "g", ""))),
+            [true, false]
+        );
+        let key = Box::new(IdempotencyKey {
+            id: "a".to_owned(),
+            fingerprint: String::new(),
+            window_micros: 1,
+        });
+        assert!(hold.refuses(
+            &cat(),
+            &[ActorOp::Key(KeyOp::Use {
+                key,
+                answer: None,
+                max_keys: 1
+            })]
+        ));
     }
 }

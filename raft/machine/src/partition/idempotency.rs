@@ -1,7 +1,7 @@
 //! Idempotency keys: a command that uses a key takes effect at most once while the key lasts.
 //!
-//! Each used key is a row under the `keys_place` of the command's actor or shard, and expires at the end of its window.
-//! One more row counts the keys.
+//! Each used key is a row under the `keys_place` of the command's actor or shard, and expires at
+//! the end of its window. One more row counts the keys.
 //!
 //! # Invariants
 //!
@@ -9,8 +9,9 @@
 //! - No limit removes a key before its window ends. A limit refuses further keys.
 //! - `DeleteActor` leaves the keys, because the events and calls of their turns stay, too.
 //!
-//! Sources: Lee, Park, Kejriwal, Matsushita and Ousterhout, "Implementing Linearizability at Large Scale and Low
-//! Latency", 2015 (completion records); the IETF draft "The Idempotency-Key HTTP Header Field" (fingerprints).
+//! Sources: Lee, Park, Kejriwal, Matsushita and Ousterhout, "Implementing Linearizability at Large
+//! Scale and Low Latency", 2015 (completion records); the IETF draft "The Idempotency-Key HTTP
+//! Header Field" (fingerprints).
 
 use std::collections::BTreeMap;
 
@@ -56,15 +57,18 @@ pub enum KeyOp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRefusal {
     /// The same request has taken effect before.
-    #[error("the request with this idempotency key has already taken effect, and its answer was too large to keep")]
+    #[error(
+        "the request with this idempotency key has already taken effect, and its answer was too \
+         large to keep"
+    )]
     Repeated = 1,
     /// Another request has used the key.
     #[error("this idempotency key was used for another request, or with other credentials")]
     Reused = 2,
     /// The actor or shard is at its limit.
     #[error(
-        "the actor or topic keeps as many idempotency keys and answers as it may, until older ones expire; \
-         a shorter --idempotency-window allows more requests"
+        "the actor or topic keeps as many idempotency keys and answers as it may, until older \
+         ones expire; a shorter --idempotency-window allows more requests"
     )]
     Full = 3,
     /// Only the owner finds this reason: it cannot hold the writes of turns that overlap.
@@ -75,7 +79,9 @@ pub enum KeyRefusal {
 impl KeyRefusal {
     /// The inverse of `refusal as u64`.
     pub fn from_number(number: u64) -> Option<Self> {
-        [Self::Repeated, Self::Reused, Self::Full, Self::Reentrant].into_iter().find(|one| *one as u64 == number)
+        [Self::Repeated, Self::Reused, Self::Full, Self::Reentrant]
+            .into_iter()
+            .find(|one| *one as u64 == number)
     }
 }
 
@@ -84,14 +90,20 @@ impl KeyRefusal {
 pub struct UsedKey {
     /// That of the request that has used it.
     pub fingerprint: String,
-    /// What a repetition gets. The machine does not interpret it. `None`: there was none, or it was too large.
+    /// What a repetition gets. The machine does not interpret it. `None`: there was none, or it was
+    /// too large.
     pub answer: Option<Bytes>,
 }
 
 impl UsedKey {
     /// Decodes the row. A damaged one matches no request, so its key stays in use.
     pub fn of(row: &StateValue) -> Self {
-        TopicRow::from_row(&row.value).map(|(fingerprint, answer)| Self { fingerprint, answer }).unwrap_or_default()
+        TopicRow::from_row(&row.value)
+            .map(|(fingerprint, answer)| Self {
+                fingerprint,
+                answer,
+            })
+            .unwrap_or_default()
     }
 
     /// Whether the request of `key` repeats the one that has used this row.
@@ -100,8 +112,9 @@ impl UsedKey {
     }
 }
 
-/// How many keys and bytes of answers are kept, by the end of the period in which they expire. So a key counts for up
-/// to an eighth of its window longer than it lasts, and no command has to scan for expired keys.
+/// How many keys and bytes of answers are kept, by the end of the period in which they expire. So a
+/// key counts for up to an eighth of its window longer than it lasts, and no command has to scan
+/// for expired keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyUsage(BTreeMap<Timestamp, (u64, u64)>);
 
@@ -109,17 +122,27 @@ impl KeyUsage {
     /// Decodes the row [`USAGE_KEY`], without the periods that have ended by `now`.
     pub fn of(row: Option<&StateValue>, now: Timestamp) -> Self {
         let periods = row.and_then(|row| Vec::<(Timestamp, (u64, u64))>::from_row(&row.value));
-        Self(periods.into_iter().flatten().filter(|(end, _)| *end > now).collect())
+        Self(
+            periods
+                .into_iter()
+                .flatten()
+                .filter(|(end, _)| *end > now)
+                .collect(),
+        )
     }
 
     /// The number of keys.
     pub fn keys(&self) -> u64 {
-        self.0.values().fold(0, |sum, (keys, _)| sum.saturating_add(*keys))
+        self.0
+            .values()
+            .fold(0, |sum, (keys, _)| sum.saturating_add(*keys))
     }
 
     /// The bytes of their answers.
     pub fn bytes(&self) -> u64 {
-        self.0.values().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+        self.0
+            .values()
+            .fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
     pub(super) fn add(&mut self, expires_at: Timestamp, window_micros: u64, answer_bytes: u64) {
@@ -134,6 +157,10 @@ impl KeyUsage {
     /// The row expires with its last period.
     pub(super) fn into_row(self) -> StateValue {
         let expires_at = self.0.keys().next_back().copied();
-        StateValue { value: Vec::from_iter(self.0).to_row(), expires_at, revision: 0 }
+        StateValue {
+            value: Vec::from_iter(self.0).to_row(),
+            expires_at,
+            revision: 0,
+        }
     }
 }

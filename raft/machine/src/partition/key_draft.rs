@@ -1,4 +1,5 @@
-//! What the operations on idempotency keys of one command do, calculated before anything is written.
+//! What the operations on idempotency keys of one command do, calculated before anything is
+//! written.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,29 +29,60 @@ impl KeyDraft {
         now: Timestamp,
         op: &KeyOp,
     ) -> Result<Result<(), KeyRefusal>, T::Error> {
-        let KeyOp::Use { key, answer, max_keys } = op else {
-            *self = Self { forgets_all: true, rows: BTreeMap::new() };
+        let KeyOp::Use {
+            key,
+            answer,
+            max_keys,
+        } = op
+        else {
+            *self = Self {
+                forgets_all: true,
+                rows: BTreeMap::new(),
+            };
             return Ok(Ok(()));
         };
         let place = keys_place(target);
         let clock = now.max(tables.clock()?);
-        if let Some(row) = self.row(tables, &place, &key.id)?.filter(|row| visible(row, clock)) {
+        if let Some(row) = self
+            .row(tables, &place, &key.id)?
+            .filter(|row| visible(row, clock))
+        {
             let is_repeated = UsedKey::of(&row).is_repeated_by(key);
-            return Ok(Err(if is_repeated { KeyRefusal::Repeated } else { KeyRefusal::Reused }));
+            return Ok(Err(if is_repeated {
+                KeyRefusal::Repeated
+            } else {
+                KeyRefusal::Reused
+            }));
         }
         let mut usage = KeyUsage::of(self.row(tables, &place, USAGE_KEY)?.as_ref(), clock);
         if usage.keys() >= *max_keys {
             return Ok(Err(KeyRefusal::Full));
         }
         let expires_at = clock.saturating_add(Duration::from_micros(key.window_micros));
-        usage.add(expires_at, key.window_micros, answer.as_ref().map_or(0, Bytes::len) as u64);
+        usage.add(
+            expires_at,
+            key.window_micros,
+            answer.as_ref().map_or(0, Bytes::len) as u64,
+        );
         let value = (key.fingerprint.clone(), answer.clone()).to_row();
-        self.rows.insert(key.id.clone(), StateValue { value, expires_at: Some(expires_at), revision: 0 });
+        self.rows.insert(
+            key.id.clone(),
+            StateValue {
+                value,
+                expires_at: Some(expires_at),
+                revision: 0,
+            },
+        );
         self.rows.insert(USAGE_KEY.to_owned(), usage.into_row());
         Ok(Ok(()))
     }
 
-    fn row<T: PartitionRows>(&self, tables: &T, place: &ActorKey, key: &str) -> Result<Option<StateValue>, T::Error> {
+    fn row<T: PartitionRows>(
+        &self,
+        tables: &T,
+        place: &ActorKey,
+        key: &str,
+    ) -> Result<Option<StateValue>, T::Error> {
         match self.rows.get(key) {
             Some(changed) => Ok(Some(changed.clone())),
             None if self.forgets_all => Ok(None),
@@ -58,7 +90,12 @@ impl KeyDraft {
         }
     }
 
-    pub(super) fn write<T: PartitionRows>(self, tables: &mut T, index: u64, target: &ActorKey) -> Result<(), T::Error> {
+    pub(super) fn write<T: PartitionRows>(
+        self,
+        tables: &mut T,
+        index: u64,
+        target: &ActorKey,
+    ) -> Result<(), T::Error> {
         if self.forgets_all {
             tables.delete_all_state(&keys_place(target))?;
         }

@@ -1,20 +1,23 @@
 //! The splits that a partition comes from.
 //!
-//! One entry of the parent's log splits it. Each replica then has a replica of the child beside it, whose log continues at
-//! the index of that entry. Both halves continue the epochs, the clock and the revisions of the parent. So fencing tokens,
-//! ETags and the versions of reminders keep rising for each actor.
+//! One entry of the parent's log splits it. Each replica then has a replica of the child beside it,
+//! whose log continues at the index of that entry. Both halves continue the epochs, the clock and
+//! the revisions of the parent. So fencing tokens, ETags and the versions of reminders keep rising
+//! for each actor.
 //!
-//! Source: Taft et al., "CockroachDB: The Resilient Geo-Distributed SQL Database", 2020, splits a range by one entry, too.
+//! Source: Taft et al., "CockroachDB: The Resilient Geo-Distributed SQL Database", 2020, splits a
+//! range by one entry, too.
 
 use callboard_types::{AncestorEpoch, Epoch, HashRange, PartitionId};
 
-/// The leader ends the current epoch, and keeps only half of the partition's keys. It proposes this between two of its
-/// epochs. A repeat changes nothing.
+/// The leader ends the current epoch, and keeps only half of the partition's keys. It proposes this
+/// between two of its epochs. A repeat changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitCommand {
     /// The modulus of both halves.
     pub modulus: u32,
-    /// Whether the other half becomes the child. False only after a recovery, if the child exists already.
+    /// Whether the other half becomes the child. False only after a recovery, if the child exists
+    /// already.
     pub forks: bool,
     /// The recovery generation of the proposer.
     pub recovery_generation: u64,
@@ -25,7 +28,8 @@ pub struct SplitCommand {
 pub struct PartitionLineage {
     /// See [`HashRange::modulus`]. `None`: the partition has the range with which it began.
     pub modulus: Option<u32>,
-    /// The last epoch before its latest split. Commands of that epoch may be for actors of the other half.
+    /// The last epoch before its latest split. Commands of that epoch may be for actors of the
+    /// other half.
     pub ended_epoch: Epoch,
     /// The entry of its parent's log after which its own log begins. `None`: it has no parent.
     pub forked_at: Option<u64>,
@@ -42,15 +46,36 @@ impl PartitionLineage {
     /// The lineage after a split that ends `epoch`. `None`: that split has happened already.
     pub(super) fn split(&self, command: &SplitCommand, epoch: Epoch) -> Option<Self> {
         let modulus = Some(command.modulus);
-        (self.modulus < modulus).then(|| Self { modulus, ended_epoch: epoch, ..self.clone() })
+        (self.modulus < modulus).then(|| Self {
+            modulus,
+            ended_epoch: epoch,
+            ..self.clone()
+        })
     }
 
-    /// The child that the entry at `index` makes. `self` is the lineage of `parent` after that entry.
-    pub fn child(&self, parent: PartitionId, command: &SplitCommand, index: u64) -> (PartitionId, Self) {
-        let [_, child] = HashRange { partition: parent, modulus: command.modulus / 2 }.halves();
+    /// The child that the entry at `index` makes. `self` is the lineage of `parent` after that
+    /// entry.
+    pub fn child(
+        &self,
+        parent: PartitionId,
+        command: &SplitCommand,
+        index: u64,
+    ) -> (PartitionId, Self) {
+        let [_, child] = HashRange {
+            partition: parent,
+            modulus: command.modulus / 2,
+        }
+        .halves();
         let recovery_generation = command.recovery_generation;
-        let mut lineage = Self { forked_at: Some(index), ..self.clone() };
-        lineage.ancestors.push(AncestorEpoch { partition: parent, recovery_generation, epoch: self.ended_epoch });
+        let mut lineage = Self {
+            forked_at: Some(index),
+            ..self.clone()
+        };
+        lineage.ancestors.push(AncestorEpoch {
+            partition: parent,
+            recovery_generation,
+            epoch: self.ended_epoch,
+        });
         (child.partition, lineage)
     }
 }

@@ -1,7 +1,8 @@
 //! [`PartitionRows`] in memory, for tests and the simulation.
 //!
-//! All maps are ordered, so that the order of iteration is the same in every run. No empty inner map is kept, so that
-//! two tables with the same rows are equal. No call fails, and nothing is written to disk.
+//! All maps are ordered, so that the order of iteration is the same in every run. No empty inner
+//! map is kept, so that two tables with the same rows are equal. No call fails, and nothing is
+//! written to disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -12,7 +13,9 @@ use callboard_types::{ActorKey, Timestamp};
 
 use super::hold::RestoreHold;
 use super::lineage::PartitionLineage;
-use super::row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder};
+use super::row::{
+    DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder,
+};
 use super::table::{LastWrite, PartitionRows};
 
 /// The rows of one partition.
@@ -35,17 +38,25 @@ pub struct MemoryTables {
 impl MemoryTables {
     /// Every state row by actor and key, including expired ones.
     pub fn state_rows(&self) -> impl Iterator<Item = (&ActorKey, &str, &StateValue)> {
-        self.state.iter().flat_map(|(actor, keys)| keys.iter().map(move |(key, value)| (actor, key.as_str(), value)))
+        self.state.iter().flat_map(|(actor, keys)| {
+            keys.iter()
+                .map(move |(key, value)| (actor, key.as_str(), value))
+        })
     }
 
     /// Every reminder, by actor and name.
     pub fn reminder_rows(&self) -> impl Iterator<Item = (&ActorKey, &str, &StoredReminder)> {
-        self.reminders.iter().flat_map(|(actor, of)| of.iter().map(move |(name, row)| (actor, name.as_str(), row)))
+        self.reminders.iter().flat_map(|(actor, of)| {
+            of.iter()
+                .map(move |(name, row)| (actor, name.as_str(), row))
+        })
     }
 
     /// Every reminder, by due time.
     pub fn due_rows(&self) -> impl Iterator<Item = (Timestamp, &ActorKey, &str)> {
-        self.due.iter().map(|(due, actor, name)| (*due, actor, name.as_str()))
+        self.due
+            .iter()
+            .map(|(due, actor, name)| (*due, actor, name.as_str()))
     }
 
     /// The last write of every actor that has one.
@@ -108,15 +119,35 @@ impl PartitionRows for MemoryTables {
     }
 
     fn state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Infallible> {
-        Ok(self.state.get(actor).and_then(|keys| keys.get(key)).cloned())
+        Ok(self
+            .state
+            .get(actor)
+            .and_then(|keys| keys.get(key))
+            .cloned())
     }
 
-    fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Infallible> {
-        Ok(self.state.get(actor).and_then(|rows| rows.range(keys).next()).map(|(key, _)| key.clone()))
+    fn first_state_key(
+        &self,
+        actor: &ActorKey,
+        keys: Range<String>,
+    ) -> Result<Option<String>, Infallible> {
+        Ok(self
+            .state
+            .get(actor)
+            .and_then(|rows| rows.range(keys).next())
+            .map(|(key, _)| key.clone()))
     }
 
-    fn put_state(&mut self, actor: &ActorKey, key: &str, value: StateValue) -> Result<(), Infallible> {
-        self.state.entry(actor.clone()).or_default().insert(key.to_owned(), value);
+    fn put_state(
+        &mut self,
+        actor: &ActorKey,
+        key: &str,
+        value: StateValue,
+    ) -> Result<(), Infallible> {
+        self.state
+            .entry(actor.clone())
+            .or_default()
+            .insert(key.to_owned(), value);
         Ok(())
     }
 
@@ -130,7 +161,11 @@ impl PartitionRows for MemoryTables {
         Ok(())
     }
 
-    fn delete_state_range(&mut self, actor: &ActorKey, keys: Range<String>) -> Result<(), Infallible> {
+    fn delete_state_range(
+        &mut self,
+        actor: &ActorKey,
+        keys: Range<String>,
+    ) -> Result<(), Infallible> {
         if let Some(rows) = self.state.get_mut(actor) {
             rows.retain(|key, _| !keys.contains(key));
             if rows.is_empty() {
@@ -141,22 +176,40 @@ impl PartitionRows for MemoryTables {
     }
 
     fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Infallible> {
-        Ok(self.reminders.get(actor).and_then(|of| of.get(name)).cloned())
+        Ok(self
+            .reminders
+            .get(actor)
+            .and_then(|of| of.get(name))
+            .cloned())
     }
 
     fn reminders(&self, actor: &ActorKey) -> Result<Vec<(String, StoredReminder)>, Infallible> {
         let rows = self.reminders.get(actor).into_iter().flatten();
         let bare = |reminder: &StoredReminder| StoredReminder {
-            spec: ReminderSpec { data: None, ..reminder.spec.clone() },
+            spec: ReminderSpec {
+                data: None,
+                ..reminder.spec.clone()
+            },
             ..*reminder
         };
-        Ok(rows.map(|(name, reminder)| (name.clone(), bare(reminder))).collect())
+        Ok(rows
+            .map(|(name, reminder)| (name.clone(), bare(reminder)))
+            .collect())
     }
 
-    fn put_reminder(&mut self, actor: &ActorKey, name: &str, reminder: StoredReminder) -> Result<(), Infallible> {
+    fn put_reminder(
+        &mut self,
+        actor: &ActorKey,
+        name: &str,
+        reminder: StoredReminder,
+    ) -> Result<(), Infallible> {
         self.delete_reminder(actor, name)?;
-        self.due.insert((reminder.due, actor.clone(), name.to_owned()));
-        self.reminders.entry(actor.clone()).or_default().insert(name.to_owned(), reminder);
+        self.due
+            .insert((reminder.due, actor.clone(), name.to_owned()));
+        self.reminders
+            .entry(actor.clone())
+            .or_default()
+            .insert(name.to_owned(), reminder);
         Ok(())
     }
 
@@ -185,7 +238,12 @@ impl PartitionRows for MemoryTables {
         Ok(self.dropped.len() as u64)
     }
 
-    fn push_dropped(&mut self, index: u64, position: u32, firing: DroppedFiring) -> Result<(), Infallible> {
+    fn push_dropped(
+        &mut self,
+        index: u64,
+        position: u32,
+        firing: DroppedFiring,
+    ) -> Result<(), Infallible> {
         self.dropped.insert((index, position), firing);
         Ok(())
     }
@@ -204,7 +262,11 @@ impl PartitionRows for MemoryTables {
     }
 }
 
-fn remove_inner<V>(rows: &mut BTreeMap<ActorKey, BTreeMap<String, V>>, actor: &ActorKey, name: &str) -> Option<V> {
+fn remove_inner<V>(
+    rows: &mut BTreeMap<ActorKey, BTreeMap<String, V>>,
+    actor: &ActorKey,
+    name: &str,
+) -> Option<V> {
     let of = rows.get_mut(actor)?;
     let removed = of.remove(name);
     if of.is_empty() {

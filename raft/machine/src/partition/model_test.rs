@@ -1,7 +1,8 @@
 //! The machine against a simple model, over random logs.
 //!
-//! The model is written from the rules, not from the code: it executes one operation after the other on plain maps, and
-//! restores a copy when one is rejected. The machine calculates the net change first.
+//! The model is written from the rules, not from the code: it executes one operation after the
+//! other on plain maps, and restores a copy when one is rejected. The machine calculates the net
+//! change first.
 
 use std::collections::HashMap;
 
@@ -11,19 +12,30 @@ use proptest::prelude::*;
 
 use super::samples::spec;
 use super::{
-    ActorCommand, ActorOp, ApplyOutcome, ClaimCommand, CommandRejection, MemoryTables, PartitionCommand,
-    PartitionEffect, PartitionResponse, PartitionRows, StoredReminder, apply,
+    ActorCommand, ActorOp, ApplyOutcome, ClaimCommand, CommandRejection, MemoryTables,
+    PartitionCommand, PartitionEffect, PartitionResponse, PartitionRows, StoredReminder, apply,
 };
 
 const ACTORS: [&str; 2] = ["hobbit", "gollum"];
 const MAX_OFFSET: u64 = 10;
 
-/// A command whose epoch, reminder versions and occurrences are relative to the state that it will meet.
+/// A command whose epoch, reminder versions and occurrences are relative to the state that it will
+/// meet.
 #[derive(Debug, Clone)]
 enum ModelStep {
-    Claim { now: i64 },
-    Noop { epoch: i64 },
-    Actor { epoch: i64, actor: usize, write: Option<(u64, u64)>, now: i64, ops: Vec<StepOp> },
+    Claim {
+        now: i64,
+    },
+    Noop {
+        epoch: i64,
+    },
+    Actor {
+        epoch: i64,
+        actor: usize,
+        write: Option<(u64, u64)>,
+        now: i64,
+        ops: Vec<StepOp>,
+    },
 }
 
 #[derive(Debug, Clone)]
@@ -112,17 +124,32 @@ impl Model {
             PartitionCommand::Claim(claim) => {
                 self.epoch += 1;
                 let skipping = self.revision_offset + claim.now.0.abs_diff(self.clock);
-                self.revision_offset = skipping.max(claim.now.0.unsigned_abs().saturating_sub(index));
+                self.revision_offset =
+                    skipping.max(claim.now.0.unsigned_abs().saturating_sub(index));
                 let too_far = self.clock > claim.now.0 + claim.max_clock_offset_micros as i64;
-                self.clock = if too_far { claim.now.0 } else { self.clock.max(claim.now.0) };
-                PartitionResponse::Claimed { epoch: Epoch(self.epoch) }
+                self.clock = if too_far {
+                    claim.now.0
+                } else {
+                    self.clock.max(claim.now.0)
+                };
+                PartitionResponse::Claimed {
+                    epoch: Epoch(self.epoch),
+                }
             }
-            PartitionCommand::Batch(_) => unreachable!("no step is a batch: batch_test.rs compares it with commands"),
-            PartitionCommand::Split(_) => unreachable!("no step is a split: its child needs a store"),
+            PartitionCommand::Batch(_) => {
+                unreachable!("no step is a batch: batch_test.rs compares it with commands")
+            }
+            PartitionCommand::Split(_) => {
+                unreachable!("no step is a split: its child needs a store")
+            }
             PartitionCommand::Noop { epoch } if self.owns(*epoch) => PartitionResponse::Done,
-            PartitionCommand::Actor(command) if self.owns(command.epoch) => self.apply_actor(index, command),
+            PartitionCommand::Actor(command) if self.owns(command.epoch) => {
+                self.apply_actor(index, command)
+            }
             PartitionCommand::Noop { .. } | PartitionCommand::Actor(_) => {
-                PartitionResponse::Fenced { current: Epoch(self.epoch) }
+                PartitionResponse::Fenced {
+                    current: Epoch(self.epoch),
+                }
             }
         }
     }
@@ -132,13 +159,18 @@ impl Model {
     }
 
     fn apply_actor(&mut self, index: u64, command: &ActorCommand) -> PartitionResponse {
-        if let (Some((activation, number)), Some(last)) = (command.write, self.answered.get(&command.actor)) {
+        if let (Some((activation, number)), Some(last)) =
+            (command.write, self.answered.get(&command.actor))
+        {
             let same_activation = last.0 == command.epoch.0 && last.1 == activation.0;
             if same_activation && number.0 == last.2 {
                 return last.3.clone();
             }
             if same_activation && number.0 < last.2 {
-                return PartitionResponse::Rejected(CommandRejection::StaleWrite { given: number.0, last: last.2 });
+                return PartitionResponse::Rejected(CommandRejection::StaleWrite {
+                    given: number.0,
+                    last: last.2,
+                });
             }
         }
         let before = self.clone();
@@ -160,24 +192,45 @@ impl Model {
         response
     }
 
-    fn execute(&mut self, index: u64, command: &ActorCommand, op: &ActorOp) -> Result<(), CommandRejection> {
+    fn execute(
+        &mut self,
+        index: u64,
+        command: &ActorCommand,
+        op: &ActorOp,
+    ) -> Result<(), CommandRejection> {
         let of = |name: &String| (command.actor.clone(), name.clone());
         match op {
-            ActorOp::Upsert { key, value, expires_at } => {
-                self.state.insert(of(key), (value.clone(), *expires_at, index + self.revision_offset));
+            ActorOp::Upsert {
+                key,
+                value,
+                expires_at,
+            } => {
+                self.state.insert(
+                    of(key),
+                    (value.clone(), *expires_at, index + self.revision_offset),
+                );
             }
             ActorOp::Delete { key } => {
                 self.state.remove(&of(key));
             }
             ActorOp::Expect { key, revision } => {
                 let clock = self.clock.max(command.now.0);
-                let lives = |row: &&(Bytes, Option<Timestamp>, u64)| row.1.is_none_or(|end| clock < end.0);
+                let lives =
+                    |row: &&(Bytes, Option<Timestamp>, u64)| row.1.is_none_or(|end| clock < end.0);
                 let found = self.state.get(&of(key)).filter(lives).map(|row| row.2);
                 if found != *revision {
-                    return Err(CommandRejection::Unexpected { key: key.clone(), revision: found });
+                    return Err(CommandRejection::Unexpected {
+                        key: key.clone(),
+                        revision: found,
+                    });
                 }
             }
-            ActorOp::PutReminder { name, spec, due, overwrite } => {
+            ActorOp::PutReminder {
+                name,
+                spec,
+                due,
+                overwrite,
+            } => {
                 if !overwrite && self.reminders.contains_key(&of(name)) {
                     return Err(CommandRejection::ReminderExists { name: name.clone() });
                 }
@@ -195,22 +248,47 @@ impl Model {
             ActorOp::DeleteReminder { name } => {
                 self.reminders.remove(&of(name));
             }
-            ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped: _ } => {
+            ActorOp::ReminderFired {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped: _,
+            } => {
                 self.outcome(&of(name), (*reminder_version, *occurrence), *next);
             }
-            ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped: _, reason: _ } => {
-                let Some(due) = self.outcome(&of(name), (*reminder_version, *occurrence), *next) else { return Ok(()) };
+            ActorOp::ReminderDropped {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                skipped: _,
+                reason: _,
+            } => {
+                let Some(due) = self.outcome(&of(name), (*reminder_version, *occurrence), *next)
+                else {
+                    return Ok(());
+                };
                 if let Some(reminder) = self.reminders.get_mut(&of(name)) {
                     reminder.dropped += 1;
                 }
-                self.dropped.push((name.clone(), *reminder_version, *occurrence, due, command.now.0));
+                self.dropped.push((
+                    name.clone(),
+                    *reminder_version,
+                    *occurrence,
+                    due,
+                    command.now.0,
+                ));
             }
             ActorOp::Key(_) => unreachable!("keys have tests of their own"),
-            ActorOp::ReminderDiscarded { .. } | ActorOp::Intent { .. } => unreachable!("it changes no reminder"),
+            ActorOp::ReminderDiscarded { .. } | ActorOp::Intent { .. } => {
+                unreachable!("it changes no reminder")
+            }
             ActorOp::Topic { .. } => unreachable!("topics have a model of their own"),
             ActorOp::DeleteActor => {
                 self.state.retain(|(actor, _), _| *actor != command.actor);
-                self.reminders.retain(|(actor, _), _| *actor != command.actor);
+                self.reminders
+                    .retain(|(actor, _), _| *actor != command.actor);
                 self.answered.remove(&command.actor);
             }
         }
@@ -218,7 +296,12 @@ impl Model {
     }
 
     /// When the occurrence was due, if it was the pending one.
-    fn outcome(&mut self, key: &(ActorKey, String), of: (u64, u64), next: Option<Timestamp>) -> Option<i64> {
+    fn outcome(
+        &mut self,
+        key: &(ActorKey, String),
+        of: (u64, u64),
+        next: Option<Timestamp>,
+    ) -> Option<i64> {
         let reminder = self.reminders.get_mut(key)?;
         if (reminder.reminder_version, reminder.occurrence) != of {
             return None;
@@ -247,16 +330,42 @@ impl Model {
             revision_offset: tables.revision_offset(),
             state: tables
                 .state_rows()
-                .map(|(a, key, row)| (own(a, key), (row.value.clone(), row.expires_at, row.revision)))
+                .map(|(a, key, row)| {
+                    (
+                        own(a, key),
+                        (row.value.clone(), row.expires_at, row.revision),
+                    )
+                })
                 .collect(),
-            reminders: tables.reminder_rows().map(|(a, name, row)| (own(a, name), row.clone())).collect(),
+            reminders: tables
+                .reminder_rows()
+                .map(|(a, name, row)| (own(a, name), row.clone()))
+                .collect(),
             answered: tables
                 .last_write_rows()
-                .map(|(a, row)| (a.clone(), (row.epoch.0, row.activation.0, row.number.0, row.response.clone())))
+                .map(|(a, row)| {
+                    (
+                        a.clone(),
+                        (
+                            row.epoch.0,
+                            row.activation.0,
+                            row.number.0,
+                            row.response.clone(),
+                        ),
+                    )
+                })
                 .collect(),
             dropped: tables
                 .dropped_rows()
-                .map(|row| (row.name.clone(), row.reminder_version, row.occurrence, row.due.0, row.dropped_at.0))
+                .map(|row| {
+                    (
+                        row.name.clone(),
+                        row.reminder_version,
+                        row.occurrence,
+                        row.due.0,
+                        row.dropped_at.0,
+                    )
+                })
                 .collect(),
         }
     }
@@ -272,35 +381,77 @@ impl Model {
                 now: Timestamp(*now),
                 max_clock_offset_micros: MAX_OFFSET,
             }),
-            ModelStep::Noop { epoch } => PartitionCommand::Noop { epoch: Epoch(near(self.epoch, *epoch)) },
-            ModelStep::Actor { epoch, actor, write, now, ops } => {
+            ModelStep::Noop { epoch } => PartitionCommand::Noop {
+                epoch: Epoch(near(self.epoch, *epoch)),
+            },
+            ModelStep::Actor {
+                epoch,
+                actor,
+                write,
+                now,
+                ops,
+            } => {
                 let actor = ActorKey::new("default", "cat", ACTORS[*actor]);
                 let ops = ops.iter().map(|op| self.resolve_op(&actor, op)).collect();
-                let write = write.map(|(activation, number)| (Activation(activation), WriteNumber(number)));
+                let write =
+                    write.map(|(activation, number)| (Activation(activation), WriteNumber(number)));
                 let epoch = Epoch(near(self.epoch, *epoch));
-                PartitionCommand::Actor(ActorCommand { epoch, actor, write, now: Timestamp(*now), ops })
+                PartitionCommand::Actor(ActorCommand {
+                    epoch,
+                    actor,
+                    write,
+                    now: Timestamp(*now),
+                    ops,
+                })
             }
         }
     }
 
     fn resolve_op(&self, actor: &ActorKey, op: &StepOp) -> ActorOp {
         match *op {
-            StepOp::Upsert { key, value, expires_at } => ActorOp::Upsert {
+            StepOp::Upsert {
+                key,
+                value,
+                expires_at,
+            } => ActorOp::Upsert {
                 key: format!("k{key}"),
                 value: Bytes::from(vec![value]),
                 expires_at: expires_at.map(Timestamp),
             },
-            StepOp::Delete { key } => ActorOp::Delete { key: format!("k{key}") },
+            StepOp::Delete { key } => ActorOp::Delete {
+                key: format!("k{key}"),
+            },
             StepOp::Expect { key, revision } => {
                 let key = format!("k{key}");
-                let stored = self.state.get(&(actor.clone(), key.clone())).map_or(1, |row| row.2);
-                ActorOp::Expect { key, revision: revision.map(|offset| stored.saturating_add_signed(offset)) }
+                let stored = self
+                    .state
+                    .get(&(actor.clone(), key.clone()))
+                    .map_or(1, |row| row.2);
+                ActorOp::Expect {
+                    key,
+                    revision: revision.map(|offset| stored.saturating_add_signed(offset)),
+                }
             }
-            StepOp::PutReminder { name, due, overwrite } => {
-                ActorOp::PutReminder { name: format!("r{name}"), spec: spec("1s"), due: Timestamp(due), overwrite }
-            }
-            StepOp::DeleteReminder { name } => ActorOp::DeleteReminder { name: format!("r{name}") },
-            StepOp::Outcome { name, reminder_version, occurrence, next, dropped } => {
+            StepOp::PutReminder {
+                name,
+                due,
+                overwrite,
+            } => ActorOp::PutReminder {
+                name: format!("r{name}"),
+                spec: spec("1s"),
+                due: Timestamp(due),
+                overwrite,
+            },
+            StepOp::DeleteReminder { name } => ActorOp::DeleteReminder {
+                name: format!("r{name}"),
+            },
+            StepOp::Outcome {
+                name,
+                reminder_version,
+                occurrence,
+                next,
+                dropped,
+            } => {
                 let name = format!("r{name}");
                 let pending = self.reminders.get(&(actor.clone(), name.clone()));
                 let (of_generation, of_occurrence) =
@@ -310,9 +461,22 @@ impl Model {
                 let next = next.map(Timestamp);
                 if dropped {
                     let reason = "why".to_owned();
-                    ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped: 0, reason }
+                    ActorOp::ReminderDropped {
+                        name,
+                        reminder_version,
+                        occurrence,
+                        next,
+                        skipped: 0,
+                        reason,
+                    }
                 } else {
-                    ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped: 0 }
+                    ActorOp::ReminderFired {
+                        name,
+                        reminder_version,
+                        occurrence,
+                        next,
+                        skipped: 0,
+                    }
                 }
             }
             StepOp::DeleteActor => ActorOp::DeleteActor,
@@ -461,7 +625,8 @@ proptest! {
         let command = ActorCommand { epoch, write, ..command };
         run.apply(PartitionCommand::Actor(command.clone()));
         let first = run.last().response.clone();
-        // Everything may happen meanwhile except a claim, another write of the actor, or its deletion.
+        // Everything may happen meanwhile except a claim, another write of the actor, or its
+        // deletion.
         for step in between {
             let meanwhile = Model::read(&run.tables).resolve(&step);
             let harmless = match &meanwhile {

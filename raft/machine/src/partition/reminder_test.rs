@@ -3,15 +3,25 @@
 use callboard_types::Timestamp;
 
 use super::samples::*;
-use super::{ActorOp, CommandRejection, DroppedFiring, PartitionEffect, PartitionResponse, StoredReminder};
+use super::{
+    ActorOp, CommandRejection, DroppedFiring, PartitionEffect, PartitionResponse, StoredReminder,
+};
 use crate::limits::{MAX_DROP_DATA_BYTES, MAX_DROP_REASON_BYTES, MAX_DROPPED};
 
 fn set(name: &str, reminder: StoredReminder) -> PartitionEffect {
-    PartitionEffect::ReminderSet { actor: cat(), name: name.to_owned(), reminder }
+    PartitionEffect::ReminderSet {
+        actor: cat(),
+        name: name.to_owned(),
+        reminder,
+    }
 }
 
 fn gone(name: &str, reminder_version: u64) -> PartitionEffect {
-    PartitionEffect::ReminderGone { actor: cat(), name: name.to_owned(), reminder_version }
+    PartitionEffect::ReminderGone {
+        actor: cat(),
+        name: name.to_owned(),
+        reminder_version,
+    }
 }
 
 /// A partition with reminder `nap`, due at 5, and the reminder's version.
@@ -46,11 +56,22 @@ fn a_reminder_is_replaced_only_with_overwrite() {
     let outcome = partition.apply_in_vain(&owners(1, vec![put_reminder("nap", 9, false)]));
     assert_eq!(
         outcome.response,
-        PartitionResponse::Rejected(CommandRejection::ReminderExists { name: "nap".to_owned() })
+        PartitionResponse::Rejected(CommandRejection::ReminderExists {
+            name: "nap".to_owned()
+        })
     );
     let outcome = partition.run(vec![put_reminder("nap", 9, true)]);
-    let Some(replaced) = partition.reminder("nap") else { panic!("lost") };
-    assert_eq!((replaced.reminder_version, replaced.occurrence, replaced.dropped), (partition.index, 1, 0));
+    let Some(replaced) = partition.reminder("nap") else {
+        panic!("lost")
+    };
+    assert_eq!(
+        (
+            replaced.reminder_version,
+            replaced.occurrence,
+            replaced.dropped
+        ),
+        (partition.index, 1, 0)
+    );
     assert_eq!(outcome.effects, [set("nap", replaced)]);
 }
 
@@ -59,16 +80,26 @@ fn a_reminder_is_created_without_overwrite_after_its_deletion_in_the_same_comman
     let (mut partition, _) = with_nap();
     let outcome = partition.run(vec![delete_reminder("nap"), put_reminder("nap", 9, false)]);
     assert_eq!(outcome.response, PartitionResponse::Done);
-    let Some(replaced) = partition.reminder("nap") else { panic!("lost") };
-    assert_eq!((replaced.reminder_version, replaced.due), (partition.index, Timestamp(9)));
+    let Some(replaced) = partition.reminder("nap") else {
+        panic!("lost")
+    };
+    assert_eq!(
+        (replaced.reminder_version, replaced.due),
+        (partition.index, Timestamp(9))
+    );
     assert_eq!(outcome.effects, [set("nap", replaced)]);
 }
 
 #[test]
 fn of_two_creations_in_one_command_only_the_last_has_an_effect() {
     let mut partition = SamplePartition::claimed(1);
-    let outcome = partition.run(vec![put_reminder("nap", 1, true), put_reminder("nap", 2, true)]);
-    let Some(last) = partition.reminder("nap") else { panic!("lost") };
+    let outcome = partition.run(vec![
+        put_reminder("nap", 1, true),
+        put_reminder("nap", 2, true),
+    ]);
+    let Some(last) = partition.reminder("nap") else {
+        panic!("lost")
+    };
     assert_eq!(last.due, Timestamp(2));
     assert_eq!(outcome.effects, [set("nap", last)]);
 }
@@ -76,9 +107,20 @@ fn of_two_creations_in_one_command_only_the_last_has_an_effect() {
 #[test]
 fn deleting_an_absent_reminder_is_no_error_and_has_no_effect() {
     let mut partition = SamplePartition::claimed(1);
-    assert_eq!(partition.apply_in_vain(&owners(1, vec![delete_reminder("nap")])).response, PartitionResponse::Done);
-    let both = owners(1, vec![put_reminder("nap", 1, false), delete_reminder("nap")]);
-    assert_eq!(partition.apply_in_vain(&both).response, PartitionResponse::Done);
+    assert_eq!(
+        partition
+            .apply_in_vain(&owners(1, vec![delete_reminder("nap")]))
+            .response,
+        PartitionResponse::Done
+    );
+    let both = owners(
+        1,
+        vec![put_reminder("nap", 1, false), delete_reminder("nap")],
+    );
+    assert_eq!(
+        partition.apply_in_vain(&both).response,
+        PartitionResponse::Done
+    );
 }
 
 #[test]
@@ -87,8 +129,13 @@ fn an_occurrence_that_fired_moves_the_reminder_to_the_next() {
     for occurrence in 1..=3 {
         let due = 5 + i64::try_from(occurrence).unwrap();
         let outcome = partition.run(vec![fired("nap", reminder_version, occurrence, Some(due))]);
-        let Some(moved) = partition.reminder("nap") else { panic!("lost") };
-        assert_eq!((moved.occurrence, moved.due, moved.registered), (occurrence + 1, Timestamp(due), Timestamp(3)));
+        let Some(moved) = partition.reminder("nap") else {
+            panic!("lost")
+        };
+        assert_eq!(
+            (moved.occurrence, moved.due, moved.registered),
+            (occurrence + 1, Timestamp(due), Timestamp(3))
+        );
         assert_eq!(outcome.effects, [set("nap", moved)]);
     }
     assert_eq!(partition.tables.due_rows().count(), 1);
@@ -117,7 +164,10 @@ fn an_outcome_of_another_version_or_occurrence_has_no_effect() {
             dropped(name, reminder_version, occurrence, None),
             dropped(name, reminder_version, occurrence, Some(8)),
         ] {
-            assert_eq!(partition.apply_in_vain(&owners(1, vec![op])).response, PartitionResponse::Done);
+            assert_eq!(
+                partition.apply_in_vain(&owners(1, vec![op])).response,
+                PartitionResponse::Done
+            );
         }
     }
 }
@@ -138,18 +188,32 @@ fn a_reminder_registered_again_by_its_own_callback_is_not_ended_by_the_old_versi
 fn a_reminder_deleted_by_its_own_callback_stays_deleted() {
     let (mut partition, reminder_version) = with_nap();
     partition.apply(&write(1, 1, 1, vec![delete_reminder("nap")]));
-    partition.apply_in_vain(&owners(1, vec![fired("nap", reminder_version, 1, Some(50))]));
+    partition.apply_in_vain(&owners(
+        1,
+        vec![fired("nap", reminder_version, 1, Some(50))],
+    ));
     assert_eq!(partition.reminder("nap"), None);
 }
 
 #[test]
 fn a_dropped_occurrence_is_counted_and_kept() {
     let (mut partition, reminder_version) = with_nap();
-    let outcome = partition.apply(&at(8, owners(1, vec![dropped("nap", reminder_version, 1, Some(6))])));
-    let Some(moved) = partition.reminder("nap") else { panic!("lost") };
-    assert_eq!((moved.occurrence, moved.due, moved.dropped), (2, Timestamp(6), 1));
+    let outcome = partition.apply(&at(
+        8,
+        owners(1, vec![dropped("nap", reminder_version, 1, Some(6))]),
+    ));
+    let Some(moved) = partition.reminder("nap") else {
+        panic!("lost")
+    };
+    assert_eq!(
+        (moved.occurrence, moved.due, moved.dropped),
+        (2, Timestamp(6), 1)
+    );
     assert_eq!(outcome.effects, [set("nap", moved)]);
-    let outcome = partition.apply(&at(9, owners(1, vec![dropped("nap", reminder_version, 2, None)])));
+    let outcome = partition.apply(&at(
+        9,
+        owners(1, vec![dropped("nap", reminder_version, 2, None)]),
+    ));
     assert_eq!(outcome.effects, [gone("nap", reminder_version)]);
     let firing = |occurrence, due, dropped_at| DroppedFiring {
         actor: cat(),
@@ -169,25 +233,53 @@ fn a_dropped_occurrence_is_counted_and_kept() {
 fn firings_that_were_left_out_count_in_the_number_and_not_in_the_occurrence() {
     let (mut partition, reminder_version) = with_nap();
     let (name, next) = ("nap".to_owned(), Some(Timestamp(35)));
-    partition.run(vec![ActorOp::ReminderFired { name, reminder_version, occurrence: 1, next, skipped: 29 }]);
+    partition.run(vec![ActorOp::ReminderFired {
+        name,
+        reminder_version,
+        occurrence: 1,
+        next,
+        skipped: 29,
+    }]);
     let numbers = |reminder: StoredReminder| (reminder.occurrence, reminder.number());
     assert_eq!(partition.reminder("nap").map(numbers), Some((2, 31)));
     // A lower count changes nothing.
     partition.run(vec![dropped("nap", reminder_version, 2, Some(36))]);
     assert_eq!(partition.reminder("nap").map(numbers), Some((3, 32)));
-    assert_eq!(partition.tables.dropped_rows().map(|row| row.occurrence).collect::<Vec<_>>(), [31]);
+    assert_eq!(
+        partition
+            .tables
+            .dropped_rows()
+            .map(|row| row.occurrence)
+            .collect::<Vec<_>>(),
+        [31]
+    );
 }
 
 #[test]
 fn a_dropped_firing_keeps_data_that_is_small() {
-    for (size, is_kept) in [(MAX_DROP_DATA_BYTES, true), (MAX_DROP_DATA_BYTES + 1, false)] {
+    for (size, is_kept) in [
+        (MAX_DROP_DATA_BYTES, true),
+        (MAX_DROP_DATA_BYTES + 1, false),
+    ] {
         let mut partition = SamplePartition::claimed(1);
         let data = Some(bytes::Bytes::from(vec![b'1'; size]));
-        let spec = super::ReminderSpec { data: data.clone(), ..spec("") };
-        partition.run(vec![ActorOp::PutReminder { name: "nap".into(), spec, due: Timestamp(5), overwrite: true }]);
+        let spec = super::ReminderSpec {
+            data: data.clone(),
+            ..spec("")
+        };
+        partition.run(vec![ActorOp::PutReminder {
+            name: "nap".into(),
+            spec,
+            due: Timestamp(5),
+            overwrite: true,
+        }]);
         let reminder_version = partition.index;
         partition.run(vec![dropped("nap", reminder_version, 1, None)]);
-        let kept: Vec<_> = partition.tables.dropped_rows().map(|row| row.data.clone()).collect();
+        let kept: Vec<_> = partition
+            .tables
+            .dropped_rows()
+            .map(|row| row.data.clone())
+            .collect();
         assert_eq!(kept, [data.filter(|_| is_kept)]);
     }
 }
@@ -203,15 +295,30 @@ fn dropped_firings_outlive_their_actor() {
 #[test]
 fn the_newest_dropped_firings_are_kept() {
     let (mut partition, reminder_version) = with_nap();
-    let drops = |from: u64, to: u64| (from..to).map(|n| dropped("nap", reminder_version, n, Some(6))).collect();
+    let drops = |from: u64, to: u64| {
+        (from..to)
+            .map(|n| dropped("nap", reminder_version, n, Some(6)))
+            .collect()
+    };
     partition.run(drops(1, MAX_DROPPED));
     partition.run(drops(MAX_DROPPED, MAX_DROPPED + 3));
-    let kept: Vec<_> = partition.tables.dropped_rows().map(|row| row.occurrence).collect();
+    let kept: Vec<_> = partition
+        .tables
+        .dropped_rows()
+        .map(|row| row.occurrence)
+        .collect();
     assert_eq!(kept, Vec::from_iter(3..MAX_DROPPED + 3));
     // One command drops more firings than the partition keeps.
     partition.run(drops(MAX_DROPPED + 3, 3 * MAX_DROPPED + 1));
-    let kept: Vec<_> = partition.tables.dropped_rows().map(|row| row.occurrence).collect();
-    assert_eq!(kept, Vec::from_iter(2 * MAX_DROPPED + 1..3 * MAX_DROPPED + 1));
+    let kept: Vec<_> = partition
+        .tables
+        .dropped_rows()
+        .map(|row| row.occurrence)
+        .collect();
+    assert_eq!(
+        kept,
+        Vec::from_iter(2 * MAX_DROPPED + 1..3 * MAX_DROPPED + 1)
+    );
 }
 
 #[test]
@@ -226,7 +333,11 @@ fn a_long_reason_is_cut_between_characters() {
         skipped: 0,
         reason,
     }]);
-    let kept: Vec<_> = partition.tables.dropped_rows().map(|row| row.reason.len()).collect();
+    let kept: Vec<_> = partition
+        .tables
+        .dropped_rows()
+        .map(|row| row.reason.len())
+        .collect();
     assert_eq!(kept, [MAX_DROP_REASON_BYTES - 1]);
 }
 
@@ -242,15 +353,35 @@ fn effects_are_in_the_order_of_their_operations() {
     let stored = |name| partition.reminder(name).expect("stored");
     assert_eq!(
         outcome.effects,
-        [gone("nap", reminder_version), set("eat", stored("eat")), set("zoom", stored("zoom"))]
+        [
+            gone("nap", reminder_version),
+            set("eat", stored("eat")),
+            set("zoom", stored("zoom"))
+        ]
     );
 }
 
 #[test]
 fn the_effects_of_deleting_an_actor_are_at_the_position_of_that_operation() {
     let (mut partition, nap) = with_nap();
-    partition.run(vec![put_reminder("eat", 2, false), put_reminder("play", 2, false), put_reminder("zoom", 2, false)]);
+    partition.run(vec![
+        put_reminder("eat", 2, false),
+        put_reminder("play", 2, false),
+        put_reminder("zoom", 2, false),
+    ]);
     let others = partition.index;
-    let outcome = partition.run(vec![fired("nap", nap, 1, Some(9)), delete_reminder("zoom"), ActorOp::DeleteActor]);
-    assert_eq!(outcome.effects, [gone("zoom", others), gone("eat", others), gone("nap", nap), gone("play", others)]);
+    let outcome = partition.run(vec![
+        fired("nap", nap, 1, Some(9)),
+        delete_reminder("zoom"),
+        ActorOp::DeleteActor,
+    ]);
+    assert_eq!(
+        outcome.effects,
+        [
+            gone("zoom", others),
+            gone("eat", others),
+            gone("nap", nap),
+            gone("play", others)
+        ]
+    );
 }

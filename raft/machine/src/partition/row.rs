@@ -10,13 +10,13 @@ pub struct StateValue {
     pub value: Bytes,
     /// The value is invisible from this instant on.
     pub expires_at: Option<Timestamp>,
-    /// Log index of the entry that wrote it, plus the partition's [offset](PartitionRows::revision_offset) at that
-    /// time.
+    /// Log index of the entry that wrote it, plus the partition's
+    /// [offset](PartitionRows::revision_offset) at that time.
     pub revision: u64,
 }
 
-/// Whether a read may return `value`. `clock` is the reader's, but never below the partition's stored one, so that an
-/// expired value stays expired.
+/// Whether a read may return `value`. `clock` is the reader's, but never below the partition's
+/// stored one, so that an expired value stays expired.
 pub fn visible(value: &StateValue, clock: Timestamp) -> bool {
     value.expires_at.is_none_or(|end| clock < end)
 }
@@ -55,7 +55,8 @@ pub struct StoredReminder {
     pub registered: Timestamp,
     /// How many occurrences were given up by the failure policy.
     pub dropped: u64,
-    /// How many missed firings were left out without an occurrence of their own. They are not part of `occurrence`.
+    /// How many missed firings were left out without an occurrence of their own. They are not part
+    /// of `occurrence`.
     pub skipped: u64,
 }
 
@@ -83,8 +84,8 @@ pub struct DroppedFiring {
     pub dropped_at: Timestamp,
     /// Why the last attempt failed, for operators; at most 1 KiB.
     pub reason: String,
-    /// The reminder's data, so that an operator can fire it again. Empty: it had none. `None`: it was too large to be
-    /// kept.
+    /// The reminder's data, so that an operator can fire it again. Empty: it had none. `None`: it
+    /// was too large to be kept.
     pub data: Option<Bytes>,
 }
 
@@ -116,7 +117,11 @@ mod tests {
 
     #[test]
     fn a_value_is_invisible_from_its_expiry_on() {
-        let value = |expires_at| StateValue { value: Bytes::new(), expires_at, revision: 1 };
+        let value = |expires_at| StateValue {
+            value: Bytes::new(),
+            expires_at,
+            revision: 1,
+        };
         assert!(visible(&value(None), Timestamp::MAX));
         assert!(visible(&value(Some(Timestamp(10))), Timestamp(9)));
         assert!(!visible(&value(Some(Timestamp(10))), Timestamp(10)));

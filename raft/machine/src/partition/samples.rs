@@ -1,11 +1,13 @@
 //! Commands and partitions for the tests of this module.
 
 use bytes::Bytes;
-use callboard_types::{Activation, ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp, WriteNumber};
+use callboard_types::{
+    Activation, ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp, WriteNumber,
+};
 
 use super::{
-    ActorCommand, ActorOp, ApplyOutcome, ClaimCommand, MemoryTables, PartitionCommand, PartitionResponse,
-    PartitionRows, ReminderSpec, StoredReminder, apply,
+    ActorCommand, ActorOp, ApplyOutcome, ClaimCommand, MemoryTables, PartitionCommand,
+    PartitionResponse, PartitionRows, ReminderSpec, StoredReminder, apply,
 };
 
 pub(super) const SECOND: i64 = 1_000_000;
@@ -19,9 +21,17 @@ pub(super) struct SamplePartition {
 impl SamplePartition {
     /// A partition that was claimed `epochs` times, with its clock at zero.
     pub(super) fn claimed(epochs: u64) -> Self {
-        let mut partition = Self { tables: MemoryTables::default(), index: 0 };
+        let mut partition = Self {
+            tables: MemoryTables::default(),
+            index: 0,
+        };
         for nonce in 1..=epochs {
-            assert_eq!(partition.apply(&claim(nonce, 0)).response, PartitionResponse::Claimed { epoch: Epoch(nonce) });
+            assert_eq!(
+                partition.apply(&claim(nonce, 0)).response,
+                PartitionResponse::Claimed {
+                    epoch: Epoch(nonce)
+                }
+            );
         }
         partition
     }
@@ -78,35 +88,67 @@ pub(super) fn claim(nonce: u64, now: i64) -> PartitionCommand {
 
 /// The owner's own command, without a write number.
 pub(super) fn owners(epoch: u64, ops: Vec<ActorOp>) -> PartitionCommand {
-    PartitionCommand::Actor(ActorCommand { epoch: Epoch(epoch), actor: cat(), write: None, now: Timestamp(0), ops })
+    PartitionCommand::Actor(ActorCommand {
+        epoch: Epoch(epoch),
+        actor: cat(),
+        write: None,
+        now: Timestamp(0),
+        ops,
+    })
 }
 
 /// A command of an activation.
-pub(super) fn write(epoch: u64, activation: u64, number: u64, ops: Vec<ActorOp>) -> PartitionCommand {
+pub(super) fn write(
+    epoch: u64,
+    activation: u64,
+    number: u64,
+    ops: Vec<ActorOp>,
+) -> PartitionCommand {
     let write = Some((Activation(activation), WriteNumber(number)));
-    PartitionCommand::Actor(ActorCommand { epoch: Epoch(epoch), actor: cat(), write, now: Timestamp(0), ops })
+    PartitionCommand::Actor(ActorCommand {
+        epoch: Epoch(epoch),
+        actor: cat(),
+        write,
+        now: Timestamp(0),
+        ops,
+    })
 }
 
 pub(super) fn at(now: i64, command: PartitionCommand) -> PartitionCommand {
     match command {
-        PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand { now: Timestamp(now), ..command }),
-        PartitionCommand::Claim(claim) => PartitionCommand::Claim(ClaimCommand { now: Timestamp(now), ..claim }),
-        timeless @ (PartitionCommand::Noop { .. } | PartitionCommand::Batch(_) | PartitionCommand::Split(_)) => {
-            timeless
-        }
+        PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand {
+            now: Timestamp(now),
+            ..command
+        }),
+        PartitionCommand::Claim(claim) => PartitionCommand::Claim(ClaimCommand {
+            now: Timestamp(now),
+            ..claim
+        }),
+        timeless @ (PartitionCommand::Noop { .. }
+        | PartitionCommand::Batch(_)
+        | PartitionCommand::Split(_)) => timeless,
     }
 }
 
 pub(super) fn upsert(key: &str, value: &'static str) -> ActorOp {
-    ActorOp::Upsert { key: key.to_owned(), value: Bytes::from_static(value.as_bytes()), expires_at: None }
+    ActorOp::Upsert {
+        key: key.to_owned(),
+        value: Bytes::from_static(value.as_bytes()),
+        expires_at: None,
+    }
 }
 
 pub(super) fn expect(key: &str, revision: Option<u64>) -> ActorOp {
-    ActorOp::Expect { key: key.to_owned(), revision }
+    ActorOp::Expect {
+        key: key.to_owned(),
+        revision,
+    }
 }
 
 pub(super) fn delete(key: &str) -> ActorOp {
-    ActorOp::Delete { key: key.to_owned() }
+    ActorOp::Delete {
+        key: key.to_owned(),
+    }
 }
 
 pub(super) fn spec(period: &str) -> ReminderSpec {
@@ -122,19 +164,49 @@ pub(super) fn spec(period: &str) -> ReminderSpec {
 }
 
 pub(super) fn put_reminder(name: &str, due: i64, overwrite: bool) -> ActorOp {
-    ActorOp::PutReminder { name: name.to_owned(), spec: spec("1s"), due: Timestamp(due), overwrite }
+    ActorOp::PutReminder {
+        name: name.to_owned(),
+        spec: spec("1s"),
+        due: Timestamp(due),
+        overwrite,
+    }
 }
 
 pub(super) fn delete_reminder(name: &str) -> ActorOp {
-    ActorOp::DeleteReminder { name: name.to_owned() }
+    ActorOp::DeleteReminder {
+        name: name.to_owned(),
+    }
 }
 
-pub(super) fn fired(name: &str, reminder_version: u64, occurrence: u64, next: Option<i64>) -> ActorOp {
+pub(super) fn fired(
+    name: &str,
+    reminder_version: u64,
+    occurrence: u64,
+    next: Option<i64>,
+) -> ActorOp {
     let next = next.map(Timestamp);
-    ActorOp::ReminderFired { name: name.to_owned(), reminder_version, occurrence, next, skipped: 0 }
+    ActorOp::ReminderFired {
+        name: name.to_owned(),
+        reminder_version,
+        occurrence,
+        next,
+        skipped: 0,
+    }
 }
 
-pub(super) fn dropped(name: &str, reminder_version: u64, occurrence: u64, next: Option<i64>) -> ActorOp {
+pub(super) fn dropped(
+    name: &str,
+    reminder_version: u64,
+    occurrence: u64,
+    next: Option<i64>,
+) -> ActorOp {
     let (reason, next) = ("the app answered 500".to_owned(), next.map(Timestamp));
-    ActorOp::ReminderDropped { name: name.to_owned(), reminder_version, occurrence, next, skipped: 0, reason }
+    ActorOp::ReminderDropped {
+        name: name.to_owned(),
+        reminder_version,
+        occurrence,
+        next,
+        skipped: 0,
+        reason,
+    }
 }

@@ -1,8 +1,9 @@
-//! The tables of a partition as the machine uses them: typed rows behind a trait that the shell implements.
+//! The tables of a partition as the machine uses them: typed rows behind a trait that the shell
+//! implements.
 //!
-//! The trait defines the rows and the meaning of a write; the shell decides how rows are encoded, indexed and stored.
-//! Expired values are ordinary rows until the shell removes them: they may be overwritten and deleted, and only reads
-//! hide them, by [`super::visible`].
+//! The trait defines the rows and the meaning of a write; the shell decides how rows are encoded,
+//! indexed and stored. Expired values are ordinary rows until the shell removes them: they may be
+//! overwritten and deleted, and only reads hide them, by [`super::visible`].
 
 use std::ops::Range;
 
@@ -14,7 +15,8 @@ use super::hold::RestoreHold;
 use super::lineage::PartitionLineage;
 use super::row::{DroppedFiring, IntentId, PartitionOwnership, StateValue, StoredReminder};
 
-/// The last write of an actor, so that a repeat gets the same answer. Its response is always `Done` or `Rejected`.
+/// The last write of an actor, so that a repeat gets the same answer. Its response is always `Done`
+/// or `Rejected`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LastWrite {
     /// The epoch in which it was written.
@@ -29,7 +31,8 @@ pub struct LastWrite {
 
 /// Reads and writes of one partition within one apply batch. Reads see the batch's earlier writes.
 ///
-/// The implementation keeps the due-time index of reminders: it changes with `put_reminder` and `delete_reminder`.
+/// The implementation keeps the due-time index of reminders: it changes with `put_reminder` and
+/// `delete_reminder`.
 pub trait PartitionRows {
     /// The disk has failed: the batch is dropped and the node ends.
     type Error;
@@ -47,7 +50,8 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_ownership(&mut self, ownership: PartitionOwnership) -> Result<(), Self::Error>;
 
-    /// The highest proposer clock seen, which decides about expiry; the Unix epoch if there was none.
+    /// The highest proposer clock seen, which decides about expiry; the Unix epoch if there was
+    /// none.
     ///
     /// # Errors
     ///
@@ -98,20 +102,30 @@ pub trait PartitionRows {
     /// # Errors
     ///
     /// The store cannot be read.
-    fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Self::Error>;
+    fn first_state_key(
+        &self,
+        actor: &ActorKey,
+        keys: Range<String>,
+    ) -> Result<Option<String>, Self::Error>;
     /// Creates or replaces the value of a state key.
     ///
     /// # Errors
     ///
     /// The store cannot be written.
-    fn put_state(&mut self, actor: &ActorKey, key: &str, value: StateValue) -> Result<(), Self::Error>;
+    fn put_state(
+        &mut self,
+        actor: &ActorKey,
+        key: &str,
+        value: StateValue,
+    ) -> Result<(), Self::Error>;
     /// Deletes a state key, if it exists.
     ///
     /// # Errors
     ///
     /// The store cannot be written.
     fn delete_state(&mut self, actor: &ActorKey, key: &str) -> Result<(), Self::Error>;
-    /// Deletes every state key of the actor. The machine does not list them, because there may be many.
+    /// Deletes every state key of the actor. The machine does not list them, because there may be
+    /// many.
     ///
     /// # Errors
     ///
@@ -122,15 +136,21 @@ pub trait PartitionRows {
     /// # Errors
     ///
     /// The store cannot be read or written.
-    fn delete_state_range(&mut self, actor: &ActorKey, keys: Range<String>) -> Result<(), Self::Error>;
+    fn delete_state_range(
+        &mut self,
+        actor: &ActorKey,
+        keys: Range<String>,
+    ) -> Result<(), Self::Error>;
 
     /// One reminder, with its data.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
-    fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Self::Error>;
-    /// All reminders of the actor, by name, without their data, which may not fit into memory together.
+    fn reminder(&self, actor: &ActorKey, name: &str)
+    -> Result<Option<StoredReminder>, Self::Error>;
+    /// All reminders of the actor, by name, without their data, which may not fit into memory
+    /// together.
     ///
     /// # Errors
     ///
@@ -141,7 +161,12 @@ pub trait PartitionRows {
     /// # Errors
     ///
     /// The store cannot be read or written.
-    fn put_reminder(&mut self, actor: &ActorKey, name: &str, reminder: StoredReminder) -> Result<(), Self::Error>;
+    fn put_reminder(
+        &mut self,
+        actor: &ActorKey,
+        name: &str,
+        reminder: StoredReminder,
+    ) -> Result<(), Self::Error>;
     /// Deletes a reminder and its entry in the due-time index, if it exists.
     ///
     /// # Errors
@@ -149,7 +174,8 @@ pub trait PartitionRows {
     /// The store cannot be read or written.
     fn delete_reminder(&mut self, actor: &ActorKey, name: &str) -> Result<(), Self::Error>;
 
-    /// `None`: the actor has made no numbered write, or the shell has forgotten it after many entries.
+    /// `None`: the actor has made no numbered write, or the shell has forgotten it after many
+    /// entries.
     ///
     /// # Errors
     ///
@@ -174,12 +200,18 @@ pub trait PartitionRows {
     ///
     /// The store cannot be read.
     fn dropped_len(&self) -> Result<u64, Self::Error>;
-    /// The key is the log index and the position within the command, so that the oldest one comes first.
+    /// The key is the log index and the position within the command, so that the oldest one comes
+    /// first.
     ///
     /// # Errors
     ///
     /// The store cannot be read or written.
-    fn push_dropped(&mut self, index: u64, position: u32, firing: DroppedFiring) -> Result<(), Self::Error>;
+    fn push_dropped(
+        &mut self,
+        index: u64,
+        position: u32,
+        firing: DroppedFiring,
+    ) -> Result<(), Self::Error>;
     /// Deletes the dropped firing with the lowest key, to make room for another one.
     ///
     /// # Errors

@@ -1,18 +1,20 @@
 //! The shards of topics: events, the cursors of consumer groups, attempts and parked events.
 //!
-//! A shard is a sequence of events with positions from its own counter, so it can be restored into any partition. Its
-//! rows are state rows under `ShardKey::place`. The owner of the partition decides what to deliver and when; this
-//! module only keeps what must survive a crash.
+//! A shard is a sequence of events with positions from its own counter, so it can be restored into
+//! any partition. Its rows are state rows under `ShardKey::place`. The owner of the partition
+//! decides what to deliver and when; this module only keeps what must survive a crash.
 //!
 //! # Invariants
 //!
 //! - A position is given out once. The kept events have no gap.
 //! - A delayed event gets one position, and not before it is due.
-//! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has counted as dropped.
-//! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
-//!   before it trims.
+//! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has
+//!   counted as dropped.
+//! - A trim removes no event that a group with a cursor still needs. The owner gives each
+//!   registered group a cursor before it trims.
 //! - No group needs a retained event. So a limit removes those first, and does not count them.
-//! - An actor commits at most one turn for an event of a group, and one more for each seek that asks for it.
+//! - An actor commits at most one turn for an event of a group, and one more for each seek that
+//!   asks for it.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 
@@ -29,12 +31,14 @@ mod delayed_test;
 mod model_test;
 
 pub use codec::TopicRow;
-pub use delayed::{DELAYED_SENTINEL_KEY, DelayedId, DelayedRecord, DelayedSummary, RELEASE_BYTES, RELEASE_EVENTS};
+pub use delayed::{
+    DELAYED_SENTINEL_KEY, DelayedId, DelayedRecord, DelayedSummary, RELEASE_BYTES, RELEASE_EVENTS,
+};
 pub use history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
-    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,
-    ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key,
-    parked_keys, progress_key,
+    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY,
+    JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end,
+    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
 };
 pub use terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};

@@ -1,7 +1,8 @@
 //! What the topic operations of one command do, calculated before anything is written.
 //!
-//! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the head, and writes its
-//! events; it reads nothing else. A row that cannot be decoded counts as absent, because `apply` must not fail.
+//! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the
+//! head, and writes its events; it reads nothing else. A row that cannot be decoded counts as
+//! absent, because `apply` must not fail.
 
 mod bindings;
 mod copies;
@@ -23,18 +24,19 @@ use super::command::{ActorCommand, PartitionEffect};
 use super::row::{StateValue, visible};
 use super::table::PartitionRows;
 use super::topic::{
-    BacklogLimit, BacklogOverflow, CursorTerms, EventBatch, EventRecord, EventStamp, FailedAttempts, GROUPS_KEY,
-    GroupProgress, GroupRecord, GroupTerms, HEAD_KEY, JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, StoredEvent,
-    TopicOp, TopicRejection, TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
-    progress_key,
+    BacklogLimit, BacklogOverflow, CursorTerms, EventBatch, EventRecord, EventStamp,
+    FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, GroupTerms, HEAD_KEY, JOINED_KEY,
+    MARK_LIFE, ParkedRecord, ShardHead, StoredEvent, TopicOp, TopicRejection, TopicRow, batch_end,
+    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
 };
 use crate::limits;
 use crate::limits::MAX_GROUPS;
 
-/// A full shard removes one in this many of its retained events beyond its need, so that few publishes must delete.
+/// A full shard removes one in this many of its retained events beyond its need, so that few
+/// publishes must delete.
 const SPARE_ROOM: u64 = 16;
-/// Retained events leave one in this many parts of the limit free. A new group or a seek makes them wait again, and
-/// publishers need room until that group has caught up.
+/// Retained events leave one in this many parts of the limit free. A new group or a seek makes them
+/// wait again, and publishers need room until that group has caught up.
 const CATCH_UP_ROOM: u64 = 8;
 
 /// Whether an operation is accepted, or the error of the disk.
@@ -62,7 +64,8 @@ struct ShardWrites {
     cleared: Vec<Range<String>>,
     /// By key; `None`: deleted.
     rows: BTreeMap<String, Option<Bytes>>,
-    /// The groups that an operation has changed. They stay decoded, because a command may have many operations.
+    /// The groups that an operation has changed. They stay decoded, because a command may have many
+    /// operations.
     groups: BTreeMap<String, GroupProgress>,
     /// A group was added, moved or removed.
     has_other_groups: bool,
@@ -78,7 +81,10 @@ struct ShardEdit<'a, T> {
 
 impl TopicDraft {
     pub(crate) fn new(revision: u64) -> Self {
-        Self { revision, ..Self::default() }
+        Self {
+            revision,
+            ..Self::default()
+        }
     }
 
     /// Takes one operation of the command. After a rejection the draft must be dropped.
@@ -89,46 +95,102 @@ impl TopicDraft {
         shard: &ShardKey,
         op: &TopicOp,
     ) -> Result<Result<(), TopicRejection>, T::Error> {
-        if let TopicOp::Seen { group, position, revision } = op {
-            let stamp = EventStamp { revision: *revision, position: *position };
+        if let TopicOp::Seen {
+            group,
+            position,
+            revision,
+        } = op
+        {
+            let stamp = EventStamp {
+                revision: *revision,
+                position: *position,
+            };
             return self.see(tables, command, mark_key(shard, group), stamp);
         }
         if self.is_outdated && !matches!(op, TopicOp::Guard { .. }) {
             return Ok(Ok(()));
         }
-        let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
+        let mut edit =
+            ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
-            TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
+            TopicOp::Publish { events, limit } => {
+                return edit.publish(&shard.topic.name, events, *limit);
+            }
             TopicOp::Release { until } => edit.release(*until)?,
             TopicOp::PurgeDelayed => edit.purge_delayed(),
-            TopicOp::Join { group, position, terms } => return edit.join(group, *position, *terms),
+            TopicOp::Join {
+                group,
+                position,
+                terms,
+            } => return edit.join(group, *position, *terms),
             TopicOp::Leave { group } => edit.leave(group)?,
             TopicOp::Acknowledge { group, positions } => edit.acknowledge(group, positions)?,
             TopicOp::Drop { group, positions } => edit.drop_events(group, positions)?,
-            TopicOp::Attempt { group, position, attempts, next_at } => {
-                edit.attempt(group, *position, FailedAttempts { attempts: *attempts, next_at: *next_at })?;
+            TopicOp::Attempt {
+                group,
+                position,
+                attempts,
+                next_at,
+            } => {
+                edit.attempt(
+                    group,
+                    *position,
+                    FailedAttempts {
+                        attempts: *attempts,
+                        next_at: *next_at,
+                    },
+                )?;
             }
-            TopicOp::Park { group, position, attempts, reason } => edit.park(group, *position, *attempts, reason)?,
+            TopicOp::Park {
+                group,
+                position,
+                attempts,
+                reason,
+            } => edit.park(group, *position, *attempts, reason)?,
             TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
             TopicOp::Label(letter) => edit.label(letter)?,
-            TopicOp::SendBack { position } => self.send_back(tables, shard, *position, command.now)?,
-            TopicOp::Seek { group, position, applies_again } => edit.seek(group, *position, *applies_again)?,
-            TopicOp::Guard { group, generation, position } => {
-                self.is_outdated = !edit.is_current(group, *generation, *position)?
+            TopicOp::SendBack { position } => {
+                self.send_back(tables, shard, *position, command.now)?
             }
+            TopicOp::Seek {
+                group,
+                position,
+                applies_again,
+            } => edit.seek(group, *position, *applies_again)?,
+            TopicOp::Guard {
+                group,
+                generation,
+                position,
+            } => self.is_outdated = !edit.is_current(group, *generation, *position)?,
             TopicOp::Bind { group, target } => edit.bind(group, *target)?,
-            TopicOp::ShareStart { topic, group, target } => edit.share_start(topic, group, *target)?,
-            TopicOp::Discard { group, position: Some(position) } => edit.discard(group, *position)?,
-            TopicOp::Discard { group, position: None } => edit.discard_all(group)?,
+            TopicOp::ShareStart {
+                topic,
+                group,
+                target,
+            } => edit.share_start(topic, group, *target)?,
+            TopicOp::Discard {
+                group,
+                position: Some(position),
+            } => edit.discard(group, *position)?,
+            TopicOp::Discard {
+                group,
+                position: None,
+            } => edit.discard_all(group)?,
             TopicOp::Retain { before, time } => edit.retain(*before, *time)?,
             TopicOp::Trim { before } => edit.trim(*before)?,
             TopicOp::Purge { before } => edit.purge(*before)?,
-            TopicOp::Register { topic, group, since, terms } => return edit.register(topic, group, *since, *terms),
+            TopicOp::Register {
+                topic,
+                group,
+                since,
+                terms,
+            } => return edit.register(topic, group, *since, *terms),
             TopicOp::Unregister { topic, group } => edit.unregister(topic, group)?,
             // It changes no shard.
             TopicOp::Seen { .. } => {}
         }
-        ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?.unretain_needed()?;
+        ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?
+            .unretain_needed()?;
         Ok(Ok(()))
     }
 
@@ -145,12 +207,21 @@ impl TopicDraft {
             Some(changed) => Some(changed.clone()),
             None => tables.state(&marks_place(&command.actor), &key)?,
         };
-        let mark = row.filter(|row| visible(row, clock)).and_then(|row| EventStamp::from_row(&row.value));
+        let mark = row
+            .filter(|row| visible(row, clock))
+            .and_then(|row| EventStamp::from_row(&row.value));
         if mark.is_some_and(|mark| at <= mark) {
             return Ok(Err(TopicRejection::AlreadySeen));
         }
         let expires_at = Some(clock.saturating_add(MARK_LIFE));
-        self.marks.insert(key, StateValue { value: at.to_row(), expires_at, revision: 0 });
+        self.marks.insert(
+            key,
+            StateValue {
+                value: at.to_row(),
+                expires_at,
+                revision: 0,
+            },
+        );
         Ok(Ok(()))
     }
 
@@ -166,13 +237,29 @@ impl TopicDraft {
             tables.put_state(&marks_place(actor), &key, StateValue { revision, ..mark })?;
         }
         for (shard, writes) in self.shards {
-            let ShardWrites { place, stored_head, head, cleared, mut rows, groups, has_other_groups } = writes;
+            let ShardWrites {
+                place,
+                stored_head,
+                head,
+                cleared,
+                mut rows,
+                groups,
+                has_other_groups,
+            } = writes;
             let before = stored_head.unwrap_or_default();
             debug_assert!(head.next >= before.next, "no position is given out twice");
-            debug_assert!(head.first >= before.first, "a deleted event does not come back");
-            debug_assert!(head.first == before.first || head.first <= head.next, "a deletion ends at the last event");
             debug_assert!(
-                groups.values().all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
+                head.first >= before.first,
+                "a deleted event does not come back"
+            );
+            debug_assert!(
+                head.first == before.first || head.first <= head.next,
+                "a deletion ends at the last event"
+            );
+            debug_assert!(
+                groups
+                    .values()
+                    .all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
                 "no group needs a retained event"
             );
             let has_other_head = head != before;
@@ -180,16 +267,29 @@ impl TopicDraft {
                 rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
             }
             if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
-                // An interrupted restore may have left cursors without their head. They must not count.
+                // An interrupted restore may have left cursors without their head. They must not
+                // count.
                 rows.entry(JOINED_KEY.to_owned()).or_insert(None);
             }
-            rows.extend(groups.iter().map(|(group, progress)| (progress_key(group), Some(progress.to_row()))));
+            rows.extend(
+                groups
+                    .iter()
+                    .map(|(group, progress)| (progress_key(group), Some(progress.to_row()))),
+            );
             for keys in cleared {
                 tables.delete_state_range(&place, keys)?;
             }
             for (key, row) in rows {
                 match row {
-                    Some(value) => tables.put_state(&place, &key, StateValue { value, expires_at: None, revision })?,
+                    Some(value) => tables.put_state(
+                        &place,
+                        &key,
+                        StateValue {
+                            value,
+                            expires_at: None,
+                            revision,
+                        },
+                    )?,
                     None => tables.delete_state(&place, &key)?,
                 }
             }
@@ -201,8 +301,13 @@ impl TopicDraft {
     }
 }
 
-/// The effect of a plain write of this state row, if it is the last row of a shard that a restore brings.
-pub(crate) fn restored_shard(place: &ActorKey, key: &str, value: &Bytes) -> Option<PartitionEffect> {
+/// The effect of a plain write of this state row, if it is the last row of a shard that a restore
+/// brings.
+pub(crate) fn restored_shard(
+    place: &ActorKey,
+    key: &str,
+    value: &Bytes,
+) -> Option<PartitionEffect> {
     let shard = ShardKey::at(place)?;
     let head = match key {
         HEAD_KEY => ShardHead::from_row(value)?,
@@ -224,7 +329,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             Entry::Occupied(writes) => writes.into_mut(),
             Entry::Vacant(slot) => {
                 let place = shard.place();
-                let stored_head = tables.state(&place, HEAD_KEY)?.and_then(|row| ShardHead::from_row(&row.value));
+                let stored_head = tables
+                    .state(&place, HEAD_KEY)?
+                    .and_then(|row| ShardHead::from_row(&row.value));
                 slot.insert(ShardWrites {
                     place,
                     stored_head,
@@ -236,18 +343,31 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 })
             }
         };
-        Ok(Self { tables, writes, now, revision })
+        Ok(Self {
+            tables,
+            writes,
+            now,
+            revision,
+        })
     }
 
     /// The rule "a shard keeps no more than its limit".
-    fn publish(&mut self, topic: &str, events: &[EventRecord], limit: BacklogLimit) -> OpVerdict<T> {
+    fn publish(
+        &mut self,
+        topic: &str,
+        events: &[EventRecord],
+        limit: BacklogLimit,
+    ) -> OpVerdict<T> {
         let head = self.writes.head;
         let count = head.pinned().saturating_add(events.len() as u64);
-        let size = head.pinned_bytes().saturating_add(events.iter().map(size_of_event).sum());
+        let size = head
+            .pinned_bytes()
+            .saturating_add(events.iter().map(size_of_event).sum());
         // What remains for the events that the shard has.
         let room = limit.events.saturating_sub(count);
         let room_bytes = limit.bytes.saturating_sub(size);
-        let has_backlog = |head: ShardHead| head.waiting() > room || head.waiting_bytes() > room_bytes;
+        let has_backlog =
+            |head: ShardHead| head.waiting() > room || head.waiting_bytes() > room_bytes;
         if has_backlog(head) {
             // The owner marks delivered events only once in a second.
             let delivered = self.slowest_cursor()?;
@@ -262,7 +382,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                     self.purge(before)?;
                 }
                 BacklogOverflow::Refuse | BacklogOverflow::DropOldest => {
-                    return Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
+                    return Ok(Err(TopicRejection::BacklogFull {
+                        topic: topic.to_owned(),
+                    }));
                 }
             }
         }
@@ -273,7 +395,12 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.append_or_delay(events);
         debug_assert!(
             limit.overflow == BacklogOverflow::Admit
-                || self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
+                || self
+                    .writes
+                    .head
+                    .events()
+                    .saturating_add(self.writes.head.pinned())
+                    <= limit.events,
             "a publish leaves the shard within its limit"
         );
         Ok(Ok(()))
@@ -285,7 +412,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         if head.retained.events == 0 || (head.events() <= room && head.bytes() <= room_bytes) {
             return Ok(());
         }
-        let before = self.first_within(room, room_bytes)?.min(head.first_waiting());
+        let before = self
+            .first_within(room, room_bytes)?
+            .min(head.first_waiting());
         self.trim(before + (head.first_waiting() - before) / SPARE_ROOM)
     }
 
@@ -301,7 +430,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let (first, mut batch) = (self.writes.head.next, Vec::new());
         let end = first.saturating_add(events.len() as u64);
         if events.len() > 1 && batch_end(first) < end {
-            // An interrupted restore may have left rows at these positions, which a batch would not replace.
+            // An interrupted restore may have left rows at these positions, which a batch would not
+            // replace.
             self.clear(event_key(first)..event_key(end));
         }
         for event in events {
@@ -327,7 +457,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn put_events(&mut self, events: Vec<StoredEvent>) {
-        let Some(last) = events.last().map(|last| last.position) else { return };
+        let Some(last) = events.last().map(|last| last.position) else {
+            return;
+        };
         let bytes: usize = events.iter().map(|stored| stored.event.size()).sum();
         if last == batch_end(last) && bytes <= EventBatch::MAX_BYTES {
             return self.put(event_key(last), &EventBatch(events));
@@ -342,15 +474,20 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         if !(self.writes.head.first..self.writes.head.next).contains(&position) {
             return Ok(None);
         }
-        keys_of_event(position).find_map(|key| self.get::<EventBatch>(&key).transpose()).transpose()
+        keys_of_event(position)
+            .find_map(|key| self.get::<EventBatch>(&key).transpose())
+            .transpose()
     }
 
     fn event(&self, position: u64) -> Result<Option<StoredEvent>, T::Error> {
-        Ok(self.batch_of(position)?.and_then(|mut batch| batch.take(position)))
+        Ok(self
+            .batch_of(position)?
+            .and_then(|mut batch| batch.take(position)))
     }
 
-    /// The first position from `low` on that has at least this offset. It is mostly near, so the steps double first
-    /// (Bentley and Yao, "An Almost Optimal Algorithm for Unbounded Searching", 1976).
+    /// The first position from `low` on that has at least this offset. It is mostly near, so the
+    /// steps double first (Bentley and Yao, "An Almost Optimal Algorithm for Unbounded Searching",
+    /// 1976).
     fn first_at_offset(&self, mut low: u64, offset: u64) -> Result<u64, T::Error> {
         let next = self.writes.head.next;
         let (mut high, mut step) = (low, 1_u64);
@@ -371,7 +508,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn offset_of(&self, position: u64) -> Result<u64, T::Error> {
-        Ok(self.event(position)?.map_or(self.writes.head.next_offset, |stored| stored.offset))
+        Ok(self
+            .event(position)?
+            .map_or(self.writes.head.next_offset, |stored| stored.offset))
     }
 
     fn retain(&mut self, before: u64, time: Duration) -> Result<(), T::Error> {
@@ -380,10 +519,15 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.set_first_waiting(before.max(self.writes.head.first_waiting()))
     }
 
-    /// The rule "no group needs a retained event": the events after a cursor that was put back wait again.
+    /// The rule "no group needs a retained event": the events after a cursor that was put back wait
+    /// again.
     fn unretain_needed(&mut self) -> Result<(), T::Error> {
         let head = self.writes.head;
-        let cursors = self.writes.groups.values().map(|progress| progress.cursor.max(head.first));
+        let cursors = self
+            .writes
+            .groups
+            .values()
+            .map(|progress| progress.cursor.max(head.first));
         let needed = cursors.fold(head.first_waiting(), u64::min);
         self.set_first_waiting(needed)
     }
@@ -402,12 +546,17 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     fn trim(&mut self, before: u64) -> Result<(), T::Error> {
         let slowest = self.slowest_cursor()?;
         self.delete_events(before.min(slowest))?;
-        debug_assert!(self.writes.head.first <= slowest, "a trim stays behind every group");
+        debug_assert!(
+            self.writes.head.first <= slowest,
+            "a trim stays behind every group"
+        );
         Ok(())
     }
 
     fn purge(&mut self, before: u64) -> Result<(), T::Error> {
-        let needed = before.min(self.writes.head.next).saturating_sub(self.slowest_cursor()?);
+        let needed = before
+            .min(self.writes.head.next)
+            .saturating_sub(self.slowest_cursor()?);
         self.count_dropped(needed);
         self.delete_events(before)
     }
@@ -418,11 +567,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             return Ok(());
         }
         let batch = self.batch_of(before)?.unwrap_or_default().0;
-        let (removed, kept): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.position < before);
+        let (removed, kept): (Vec<_>, Vec<_>) = batch
+            .into_iter()
+            .partition(|stored| stored.position < before);
         let head = &mut self.writes.head;
-        let offset = kept.first().map_or(head.next_offset, |stored| stored.offset);
+        let offset = kept
+            .first()
+            .map_or(head.next_offset, |stored| stored.offset);
         head.retained.events = head.retained.events.saturating_sub(before - first);
-        head.retained.bytes = head.retained.bytes.saturating_sub(offset.saturating_sub(head.first_offset));
+        head.retained.bytes = head
+            .retained
+            .bytes
+            .saturating_sub(offset.saturating_sub(head.first_offset));
         head.first = before;
         head.first_offset = offset;
         self.clear(event_key(first)..event_key(before));
@@ -438,19 +594,30 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         for group in self.joined()? {
             cursors.push(self.read_progress(&group)?.cursor);
         }
-        Ok(cursors.into_iter().min().unwrap_or(self.writes.head.first_waiting()))
+        Ok(cursors
+            .into_iter()
+            .min()
+            .unwrap_or(self.writes.head.first_waiting()))
     }
 
     fn join(&mut self, group: &str, position: u64, terms: CursorTerms) -> OpVerdict<T> {
         let mut joined = self.joined()?;
-        let Err(at) = joined.binary_search_by(|one| one.as_str().cmp(group)) else { return Ok(Ok(())) };
+        let Err(at) = joined.binary_search_by(|one| one.as_str().cmp(group)) else {
+            return Ok(Ok(()));
+        };
         if joined.len() >= MAX_GROUPS {
             return Ok(Err(TopicRejection::TooManyGroups));
         }
         joined.insert(at, group.to_owned());
         self.put(JOINED_KEY.to_owned(), &joined);
-        let cursor = position.min(self.writes.head.next).max(self.writes.head.first);
-        let progress = GroupProgress { cursor, terms, ..GroupProgress::default() };
+        let cursor = position
+            .min(self.writes.head.next)
+            .max(self.writes.head.first);
+        let progress = GroupProgress {
+            cursor,
+            terms,
+            ..GroupProgress::default()
+        };
         self.writes.groups.insert(group.to_owned(), progress);
         self.writes.has_other_groups = true;
         self.unretain_needed()?;
@@ -477,16 +644,23 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.prepare_outcomes(group, positions)?;
         let next = self.writes.head.next;
         if let Some(progress) = self.progress(group)? {
-            positions.iter().filter(|position| **position < next).for_each(|position| progress.acknowledge(*position));
+            positions
+                .iter()
+                .filter(|position| **position < next)
+                .for_each(|position| progress.acknowledge(*position));
         }
         Ok(())
     }
 
     fn drop_events(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
         let next = self.writes.head.next;
-        let before = self.progress(group)?.map_or(0, |progress| progress.lag(next));
+        let before = self
+            .progress(group)?
+            .map_or(0, |progress| progress.lag(next));
         self.acknowledge(group, positions)?;
-        let after = self.progress(group)?.map_or(0, |progress| progress.lag(next));
+        let after = self
+            .progress(group)?
+            .map_or(0, |progress| progress.lag(next));
         self.count_dropped(before.saturating_sub(after));
         Ok(())
     }
@@ -495,27 +669,47 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.writes.head.dropped = self.writes.head.dropped.saturating_add(events);
     }
 
-    fn attempt(&mut self, group: &str, position: u64, failed: FailedAttempts) -> Result<(), T::Error> {
+    fn attempt(
+        &mut self,
+        group: &str,
+        position: u64,
+        failed: FailedAttempts,
+    ) -> Result<(), T::Error> {
         let next = self.writes.head.next;
         if let Some(progress) = self.progress(group)?
             && position < next
             && !progress.is_acknowledged(position)
-            && progress.attempts.get(&position).is_none_or(|known| known.attempts <= failed.attempts)
+            && progress
+                .attempts
+                .get(&position)
+                .is_none_or(|known| known.attempts <= failed.attempts)
         {
             progress.attempts.insert(position, failed);
         }
         Ok(())
     }
 
-    fn park(&mut self, group: &str, position: u64, attempts: u32, reason: &str) -> Result<(), T::Error> {
-        let Some(stored) = self.event(position)? else { return Ok(()) };
+    fn park(
+        &mut self,
+        group: &str,
+        position: u64,
+        attempts: u32,
+        reason: &str,
+    ) -> Result<(), T::Error> {
+        let Some(stored) = self.event(position)? else {
+            return Ok(());
+        };
         if self.is_waiting(group, position)? {
             // A replay may park an event a second time.
             self.unpark(group, position)?;
             self.prepare_outcomes(group, &[position])?;
         }
-        let progress = self.progress(group)?.filter(|progress| !progress.is_acknowledged(position));
-        let Some(progress) = progress else { return Ok(()) };
+        let progress = self
+            .progress(group)?
+            .filter(|progress| !progress.is_acknowledged(position));
+        let Some(progress) = progress else {
+            return Ok(());
+        };
         let size = size_of_event(&stored.event);
         progress.acknowledge(position);
         progress.parked = progress.parked.saturating_add(1);
@@ -524,13 +718,26 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         head.parked = head.parked.saturating_add(1);
         head.parked_bytes = head.parked_bytes.saturating_add(size);
         let reason = limits::cut(reason, limits::MAX_DROP_REASON_BYTES).to_owned();
-        self.put(parked_key(group, position), &ParkedRecord { stored, attempts, parked_at: self.now, reason });
+        self.put(
+            parked_key(group, position),
+            &ParkedRecord {
+                stored,
+                attempts,
+                parked_at: self.now,
+                reason,
+            },
+        );
         Ok(())
     }
 
     fn redeliver(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
         if let Some(StoredEvent { event, origin, .. }) = self.unpark(group, position)? {
-            self.append_copy(group, position, event, origin.and_then(|origin| origin.letter))?;
+            self.append_copy(
+                group,
+                position,
+                event,
+                origin.and_then(|origin| origin.letter),
+            )?;
         }
         Ok(())
     }
@@ -538,7 +745,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     /// Deletes a parked event, and returns it.
     fn unpark(&mut self, group: &str, position: u64) -> Result<Option<StoredEvent>, T::Error> {
         let key = parked_key(group, position);
-        let Some(parked) = self.get::<ParkedRecord>(&key)? else { return Ok(None) };
+        let Some(parked) = self.get::<ParkedRecord>(&key)? else {
+            return Ok(None);
+        };
         self.count_unparked(group, 1, size_of_event(&parked.stored.event))?;
         self.writes.rows.insert(key, None);
         Ok(Some(parked.stored))
@@ -552,7 +761,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn discard_all(&mut self, group: &str) -> Result<(), T::Error> {
-        let parked = self.progress(group)?.map(|progress| (progress.parked, progress.parked_bytes));
+        let parked = self
+            .progress(group)?
+            .map(|progress| (progress.parked, progress.parked_bytes));
         if let Some((events, bytes)) = parked.filter(|(events, _)| *events > 0) {
             self.count_unparked(group, events, bytes)?;
             self.count_dropped(events);
@@ -572,19 +783,47 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    fn register(&mut self, topic: &str, group: &str, since: Option<Timestamp>, terms: GroupTerms) -> OpVerdict<T> {
-        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
-        match records.binary_search_by(|one| (one.topic.as_str(), one.group.as_str()).cmp(&(topic, group))) {
+    fn register(
+        &mut self,
+        topic: &str,
+        group: &str,
+        since: Option<Timestamp>,
+        terms: GroupTerms,
+    ) -> OpVerdict<T> {
+        let mut records = self
+            .get::<Vec<GroupRecord>>(GROUPS_KEY)?
+            .unwrap_or_default();
+        match records
+            .binary_search_by(|one| (one.topic.as_str(), one.group.as_str()).cmp(&(topic, group)))
+        {
             Ok(at) => {
                 let known = &mut records[at];
                 known.seen_at = known.seen_at.max(self.now);
-                known.terms = GroupTerms { gets_all_if_first: known.terms.gets_all_if_first, ..terms };
+                known.terms = GroupTerms {
+                    gets_all_if_first: known.terms.gets_all_if_first,
+                    ..terms
+                };
             }
             Err(_) if records.len() >= MAX_GROUPS => return Ok(Err(TopicRejection::TooManyGroups)),
             Err(at) => {
                 let (topic, group) = (topic.to_owned(), group.to_owned());
-                let order = records.iter().map(|one| one.order).max().unwrap_or(0).saturating_add(1);
-                records.insert(at, GroupRecord { topic, group, since, seen_at: self.now, order, terms });
+                let order = records
+                    .iter()
+                    .map(|one| one.order)
+                    .max()
+                    .unwrap_or(0)
+                    .saturating_add(1);
+                records.insert(
+                    at,
+                    GroupRecord {
+                        topic,
+                        group,
+                        since,
+                        seen_at: self.now,
+                        order,
+                        terms,
+                    },
+                );
                 self.writes.has_other_groups = true;
             }
         }
@@ -593,10 +832,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn unregister(&mut self, topic: &str, group: &str) -> Result<(), T::Error> {
-        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
-        if let Some(at) = records.iter().position(|one| one.topic == topic && one.group == group) {
+        let mut records = self
+            .get::<Vec<GroupRecord>>(GROUPS_KEY)?
+            .unwrap_or_default();
+        if let Some(at) = records
+            .iter()
+            .position(|one| one.topic == topic && one.group == group)
+        {
             records.remove(at);
-            self.writes.rows.insert(GROUPS_KEY.to_owned(), (!records.is_empty()).then(|| records.to_row()));
+            self.writes.rows.insert(
+                GROUPS_KEY.to_owned(),
+                (!records.is_empty()).then(|| records.to_row()),
+            );
             self.writes.has_other_groups = true;
         }
         Ok(())
@@ -614,7 +861,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     fn read_progress(&self, group: &str) -> Result<GroupProgress, T::Error> {
         let mut progress = match self.writes.groups.get(group) {
             Some(changed) => changed.clone(),
-            None => self.get::<GroupProgress>(&progress_key(group))?.unwrap_or_default(),
+            None => self
+                .get::<GroupProgress>(&progress_key(group))?
+                .unwrap_or_default(),
         };
         progress.skip_to(self.writes.head.first);
         Ok(progress)
@@ -622,12 +871,15 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     /// The progress of a group, for an operation to change. `None`: it has not joined.
     fn progress(&mut self, group: &str) -> Result<Option<&mut GroupProgress>, T::Error> {
-        if !self.writes.groups.contains_key(group) && self.joined()?.iter().any(|one| one == group) {
+        if !self.writes.groups.contains_key(group) && self.joined()?.iter().any(|one| one == group)
+        {
             let progress = self.read_progress(group)?;
             self.writes.groups.insert(group.to_owned(), progress);
         }
         let first = self.writes.head.first;
-        let Some(progress) = self.writes.groups.get_mut(group) else { return Ok(None) };
+        let Some(progress) = self.writes.groups.get_mut(group) else {
+            return Ok(None);
+        };
         progress.skip_to(first);
         Ok(Some(progress))
     }
@@ -637,7 +889,10 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let row = match self.writes.rows.get(key) {
             Some(changed) => changed.clone(),
             None if self.writes.cleared.iter().any(is_in) => None,
-            None => self.tables.state(&self.writes.place, key)?.map(|row| row.value),
+            None => self
+                .tables
+                .state(&self.writes.place, key)?
+                .map(|row| row.value),
         };
         Ok(row.and_then(|row| R::from_row(&row)))
     }
@@ -648,7 +903,12 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn clear(&mut self, keys: Range<String>) {
         self.writes.rows.retain(|key, _| !keys.contains(key));
-        match self.writes.cleared.last_mut().filter(|last| last.end == keys.start) {
+        match self
+            .writes
+            .cleared
+            .last_mut()
+            .filter(|last| last.end == keys.start)
+        {
             Some(last) => last.end = keys.end,
             None => self.writes.cleared.push(keys),
         }

@@ -47,13 +47,15 @@ pub trait RegistryRows {
     ///
     /// The store cannot be read.
     fn outcome(&self, id: u128) -> Result<Option<(u64, Bytes)>, Self::Error>;
-    /// Records that command `id` took effect at log index `revision`, so that a repeat gets `answer`.
+    /// Records that command `id` took effect at log index `revision`, so that a repeat gets
+    /// `answer`.
     ///
     /// # Errors
     ///
     /// The store cannot be written.
     fn keep_outcome(&mut self, id: u128, revision: u64, answer: &Bytes) -> Result<(), Self::Error>;
-    /// Forgets outcomes of entries before log index `before`: at least one if there is any; two are enough.
+    /// Forgets outcomes of entries before log index `before`: at least one if there is any; two are
+    /// enough.
     ///
     /// # Errors
     ///
@@ -88,7 +90,13 @@ pub fn apply<R: RegistryRows>(
     }
     rows.keep_outcome(command.id, index, &command.answer)?;
     rows.forget_outcomes(index.saturating_sub(MAX_OUTCOMES))?;
-    Ok((RegistryResponse::Done { revision: index, answer: command.answer.clone() }, true))
+    Ok((
+        RegistryResponse::Done {
+            revision: index,
+            answer: command.answer.clone(),
+        },
+        true,
+    ))
 }
 
 fn holds<R: RegistryRows>(rows: &R, check: &RowCheck) -> Result<bool, R::Error> {

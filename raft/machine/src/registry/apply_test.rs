@@ -11,11 +11,19 @@ fn bytes(text: &'static str) -> Bytes {
 }
 
 fn command(id: u128, checks: Vec<RowCheck>, writes: Vec<RowWrite>) -> RegistryCommand {
-    RegistryCommand { id, checks, writes, answer: Bytes::from(id.to_string()) }
+    RegistryCommand {
+        id,
+        checks,
+        writes,
+        answer: Bytes::from(id.to_string()),
+    }
 }
 
 fn put(key: &'static str, value: &'static str) -> RowWrite {
-    RowWrite::Put { key: bytes(key), value: bytes(value) }
+    RowWrite::Put {
+        key: bytes(key),
+        value: bytes(value),
+    }
 }
 
 fn run(rows: &mut MemoryRows, index: u64, command: &RegistryCommand) -> RegistryResponse {
@@ -24,39 +32,76 @@ fn run(rows: &mut MemoryRows, index: u64, command: &RegistryCommand) -> Registry
 }
 
 fn done(revision: u64, id: u128) -> RegistryResponse {
-    RegistryResponse::Done { revision, answer: Bytes::from(id.to_string()) }
+    RegistryResponse::Done {
+        revision,
+        answer: Bytes::from(id.to_string()),
+    }
 }
 
 #[test]
 fn a_command_changes_nothing_unless_every_check_holds() {
     let mut rows = MemoryRows::default();
-    assert_eq!(run(&mut rows, 5, &command(1, vec![], vec![put("a/1", "one")])), done(5, 1));
+    assert_eq!(
+        run(&mut rows, 5, &command(1, vec![], vec![put("a/1", "one")])),
+        done(5, 1)
+    );
     let of = |check| command(2, vec![check], vec![put("b", "two")]);
     let before = rows.clone();
     for failing in [
-        RowCheck::Revision { key: bytes("a/1"), revision: None },
-        RowCheck::Revision { key: bytes("a/1"), revision: Some(4) },
-        RowCheck::Revision { key: bytes("a"), revision: Some(5) },
+        RowCheck::Revision {
+            key: bytes("a/1"),
+            revision: None,
+        },
+        RowCheck::Revision {
+            key: bytes("a/1"),
+            revision: Some(4),
+        },
+        RowCheck::Revision {
+            key: bytes("a"),
+            revision: Some(5),
+        },
         RowCheck::Present { key: bytes("a/") },
-        RowCheck::NoneBelow { prefix: bytes("a/") },
+        RowCheck::NoneBelow {
+            prefix: bytes("a/"),
+        },
     ] {
-        assert_eq!(run(&mut rows, 6, &of(failing.clone())), RegistryResponse::Conflict, "{failing:?}");
+        assert_eq!(
+            run(&mut rows, 6, &of(failing.clone())),
+            RegistryResponse::Conflict,
+            "{failing:?}"
+        );
         assert_eq!(rows, before);
     }
     for holding in [
-        RowCheck::Revision { key: bytes("a/1"), revision: Some(5) },
-        RowCheck::Revision { key: bytes("a/2"), revision: None },
+        RowCheck::Revision {
+            key: bytes("a/1"),
+            revision: Some(5),
+        },
+        RowCheck::Revision {
+            key: bytes("a/2"),
+            revision: None,
+        },
         RowCheck::Present { key: bytes("a/1") },
-        RowCheck::NoneBelow { prefix: bytes("a/1/") },
+        RowCheck::NoneBelow {
+            prefix: bytes("a/1/"),
+        },
     ] {
-        assert_eq!(run(&mut before.clone(), 6, &of(holding.clone())), done(6, 2), "{holding:?}");
+        assert_eq!(
+            run(&mut before.clone(), 6, &of(holding.clone())),
+            done(6, 2),
+            "{holding:?}"
+        );
     }
 }
 
 #[test]
 fn a_repeated_command_gets_its_first_answer_and_changes_nothing() {
     let mut rows = MemoryRows::default();
-    let remove = command(2, vec![RowCheck::Present { key: bytes("a") }], vec![RowWrite::Delete { key: bytes("a") }]);
+    let remove = command(
+        2,
+        vec![RowCheck::Present { key: bytes("a") }],
+        vec![RowWrite::Delete { key: bytes("a") }],
+    );
     run(&mut rows, 1, &command(1, vec![], vec![put("a", "one")]));
     assert_eq!(run(&mut rows, 2, &remove), done(2, 2));
     run(&mut rows, 3, &command(3, vec![], vec![put("a", "new")]));
@@ -77,9 +122,33 @@ fn old_outcomes_are_forgotten() {
 #[test]
 fn deleting_below_a_prefix_leaves_its_neighbours() {
     let mut rows = MemoryRows::default();
-    run(&mut rows, 1, &command(1, vec![], vec![put("a", ""), put("a/1", ""), put("a/2", ""), put("b", "")]));
-    run(&mut rows, 2, &command(2, vec![], vec![RowWrite::DeleteBelow { prefix: bytes("a/") }, put("a/3", "")]));
-    assert_eq!(rows.rows.keys().collect::<Vec<_>>(), [&bytes("a"), &bytes("a/3"), &bytes("b")]);
+    run(
+        &mut rows,
+        1,
+        &command(
+            1,
+            vec![],
+            vec![put("a", ""), put("a/1", ""), put("a/2", ""), put("b", "")],
+        ),
+    );
+    run(
+        &mut rows,
+        2,
+        &command(
+            2,
+            vec![],
+            vec![
+                RowWrite::DeleteBelow {
+                    prefix: bytes("a/"),
+                },
+                put("a/3", ""),
+            ],
+        ),
+    );
+    assert_eq!(
+        rows.rows.keys().collect::<Vec<_>>(),
+        [&bytes("a"), &bytes("a/3"), &bytes("b")]
+    );
 }
 
 proptest! {

@@ -24,7 +24,11 @@ impl RegistryRows for MemoryRows {
     }
 
     fn has_below(&self, prefix: &Bytes) -> Result<bool, Infallible> {
-        Ok(self.rows.range(prefix.clone()..).next().is_some_and(|(key, _)| key.starts_with(prefix)))
+        Ok(self
+            .rows
+            .range(prefix.clone()..)
+            .next()
+            .is_some_and(|(key, _)| key.starts_with(prefix)))
     }
 
     fn put(&mut self, key: &Bytes, revision: u64, value: &Bytes) -> Result<(), Infallible> {

@@ -1,4 +1,5 @@
-//! When an owner may act: only while its lease is not over and a quorum has answered within the lease time.
+//! When an owner may act: only while its lease is not over and a quorum has answered within the
+//! lease time.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +13,18 @@ use super::*;
 use crate::tests::{claim, first, start_in};
 use crate::type_config::StoredMembership;
 
-/// The lease as it would be if a second voter counted, and the quorum had last answered `ago` before now.
+/// The lease as it would be if a second voter counted, and the quorum had last answered `ago`
+/// before now.
 fn acked(lease: &OwnerLease, ago: Duration) -> OwnerLease {
     let mut metrics = lease.metrics.borrow_watched().clone();
     let voters = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], []);
     metrics.membership_config = Arc::new(StoredMembership::new(None, voters));
     metrics.last_quorum_acked = Some(SerdeInstant::new(TokioInstant::now() - ago));
     let (_sender, metrics) = TokioWatch::channel(metrics);
-    OwnerLease { metrics, ..lease.clone() }
+    OwnerLease {
+        metrics,
+        ..lease.clone()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,7 +32,9 @@ async fn after_an_answer_of_a_quorum_an_owner_may_act_for_the_lease_time() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
     let lease = claim(&first(&groups)).await;
     let lease_time = lease.source.replica.timing.election_max;
-    acked(&lease, Duration::ZERO).check().expect("just answered");
+    acked(&lease, Duration::ZERO)
+        .check()
+        .expect("just answered");
     assert!(
         acked(&lease, lease::usable(lease_time)).check().is_err(),
         "the quorum may have another leader by its own clocks"

@@ -1,4 +1,5 @@
-//! Appends overlap, openraft gets their answers in order, and no answer stands for an append that may not have arrived.
+//! Appends overlap, openraft gets their answers in order, and no answer stands for an append that
+//! may not have arrived.
 
 use futures_util::FutureExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -31,8 +32,17 @@ impl PipelineRig {
     fn new() -> Self {
         let (transport, messages) = ScriptedReplica::new();
         let (network, log_end) = network(transport);
-        let link = ReplicaLink { network, target: 2, member: ReplicaMember::default() };
-        Self { link, progress: AppendProgress::new(), log_end, messages }
+        let link = ReplicaLink {
+            network,
+            target: 2,
+            member: ReplicaMember::default(),
+        };
+        Self {
+            link,
+            progress: AppendProgress::new(),
+            log_end,
+            messages,
+        }
     }
 
     fn run(&mut self) -> RunningPipeline<'_> {
@@ -72,23 +82,37 @@ impl RunningPipeline<'_> {
     }
 
     async fn sends_nothing(&mut self) -> bool {
-        tokio::time::timeout(Duration::from_secs(1), self.message()).await.is_err()
+        tokio::time::timeout(Duration::from_secs(1), self.message())
+            .await
+            .is_err()
     }
 
     /// The indexes that openraft gets as acknowledged, without a wait.
     fn acknowledged(&mut self) -> Vec<u64> {
         let ready = std::iter::from_fn(|| self.outcomes.next().now_or_never().flatten());
-        ready.map(|outcome| outcome.unwrap().unwrap().unwrap().index).collect()
+        ready
+            .map(|outcome| outcome.unwrap().unwrap().unwrap().index)
+            .collect()
     }
 }
 
 fn sent(message: &ScriptedMessage) -> (&AppendRequest, u64, bool) {
-    let ReplicaRequest::Append { request, acknowledged, is_pipelined } = &message.request else { panic!("an append") };
+    let ReplicaRequest::Append {
+        request,
+        acknowledged,
+        is_pipelined,
+    } = &message.request
+    else {
+        panic!("an append")
+    };
     (request, *acknowledged, *is_pipelined)
 }
 
 fn committed(index: u64, append: AppendRequest) -> AppendRequest {
-    AppendRequest { leader_commit: Some(log_id(TERM, index)), ..append }
+    AppendRequest {
+        leader_commit: Some(log_id(TERM, index)),
+        ..append
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,7 +169,11 @@ async fn small_appends_are_spaced_by_the_round_trip_and_batches_are_not() {
         assert_eq!(pipeline.acknowledged(), [1]);
         let _second = pipeline.send(append(1, &[size])).await;
         pipeline.make(append(2, &[SMALL]));
-        assert_eq!(pipeline.message().await.1, Duration::from_millis(spacing), "{round_trip} ms, {size} bytes");
+        assert_eq!(
+            pipeline.message().await.1,
+            Duration::from_millis(spacing),
+            "{round_trip} ms, {size} bytes"
+        );
     }
 }
 
@@ -184,9 +212,17 @@ async fn a_conflict_names_the_end_of_the_log_of_the_replica() {
     for (log_end, named) in [(0, 0), (4, 4), (99, 9)] {
         let mut rig = PipelineRig::new();
         let mut pipeline = rig.run();
-        pipeline.send(append(9, &[SMALL])).await.answer(&ReplicaResponse::Appended(AppendAnswer::Conflict { log_end }));
+        pipeline
+            .send(append(9, &[SMALL]))
+            .await
+            .answer(&ReplicaResponse::Appended(AppendAnswer::Conflict {
+                log_end,
+            }));
         let outcome = pipeline.outcomes.next().await.unwrap().unwrap();
-        assert!(matches!(outcome, Err(StreamAppendError::Conflict(id)) if id.index == named), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(StreamAppendError::Conflict(id)) if id.index == named),
+            "{outcome:?}"
+        );
         assert!(pipeline.outcomes.next().await.is_none());
     }
 }
@@ -197,7 +233,12 @@ async fn the_conflict_of_an_append_that_has_overtaken_another_only_ends_the_pipe
     let mut rig = PipelineRig::new();
     let mut pipeline = rig.run();
     let first = pipeline.send(append(0, &[SMALL])).await;
-    pipeline.send(append(1, &[SMALL])).await.answer(&ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 1 }));
+    pipeline
+        .send(append(1, &[SMALL]))
+        .await
+        .answer(&ReplicaResponse::Appended(AppendAnswer::Conflict {
+            log_end: 1,
+        }));
     first.answer(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     assert!(pipeline.outcomes.is_done());
@@ -209,7 +250,10 @@ async fn after_a_refusal_one_entry_goes_alone() {
     let mut pipeline = rig.run();
     let refused = pipeline.send(append(0, &[SMALL; 3])).await;
     let _dropped = pipeline.send(append(3, &[SMALL])).await;
-    refused.reply.send(Err(TransportError::Refused("full".to_owned()))).unwrap();
+    refused
+        .reply
+        .send(Err(TransportError::Refused("full".to_owned())))
+        .unwrap();
     assert!(pipeline.outcomes.next().await.unwrap().is_err());
     assert!(pipeline.outcomes.next().await.is_none());
     drop(pipeline);
@@ -224,7 +268,13 @@ async fn after_a_refusal_one_entry_goes_alone() {
     assert!(pipeline.outcomes.is_done());
     drop(pipeline);
 
-    assert_eq!(sent(&rig.run().send(append(1, &[SMALL; 4])).await).0.entries.len(), 4);
+    assert_eq!(
+        sent(&rig.run().send(append(1, &[SMALL; 4])).await)
+            .0
+            .entries
+            .len(),
+        4
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -246,7 +296,8 @@ async fn a_follower_learns_late_what_is_committed_and_gets_entries_at_once() {
     let mut rig = PipelineRig::new();
     let mut pipeline = rig.run();
     let began = Instant::now();
-    // The entries and the commit index of the appends that openraft makes. Then those of the one that leaves, and when.
+    // The entries and the commit index of the appends that openraft makes. Then those of the one
+    // that leaves, and when.
     let steps: [(&[(usize, u64)], _, _); 5] = [
         (&[(1, 1)], (1, 1), Duration::ZERO),
         (&[(1, 2)], (1, 1), Duration::ZERO),

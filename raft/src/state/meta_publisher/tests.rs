@@ -19,7 +19,11 @@ fn bootstrap() -> Arc<MetaCommand> {
         max_clock_offset_ms: 1_000,
         ephemeral: false,
     };
-    Arc::new(MetaCommand::Bootstrap { cluster: ClusterId(9), settings, now: Timestamp(0) })
+    Arc::new(MetaCommand::Bootstrap {
+        cluster: ClusterId(9),
+        settings,
+        now: Timestamp(0),
+    })
 }
 
 fn put(node: u64, name: &str) -> Arc<MetaCommand> {
@@ -36,7 +40,10 @@ fn put(node: u64, name: &str) -> Arc<MetaCommand> {
         operator_secret: None,
         wants_name_owners: false,
     };
-    Arc::new(MetaCommand::PutNode { node: NodeId(node), record })
+    Arc::new(MetaCommand::PutNode {
+        node: NodeId(node),
+        record,
+    })
 }
 
 fn raise(generation: u64) -> Arc<MetaCommand> {
@@ -55,7 +62,8 @@ impl Source {
         for (_, command) in commands {
             self.state.apply(command);
         }
-        self.publisher.applied(upto, commands.to_vec(), || Arc::new(self.state.clone()));
+        self.publisher
+            .applied(upto, commands.to_vec(), || Arc::new(self.state.clone()));
     }
 
     fn update(&self, after: MetaAt) -> Option<MetaUpdate> {
@@ -70,7 +78,10 @@ fn source() -> Source {
 }
 
 fn at(generation: u64, index: u64) -> MetaAt {
-    MetaAt { recovery_generation: generation, index }
+    MetaAt {
+        recovery_generation: generation,
+        index,
+    }
 }
 
 #[test]
@@ -78,7 +89,10 @@ fn a_follower_catches_up_with_its_source_by_entries() {
     let mut source = source();
     let follower = MetaPublisher::default();
     let update = source.update(follower.at()).unwrap();
-    assert!(matches!(&update, MetaUpdate::Entries { entries, upto: 2, .. } if entries.len() == 2), "{update:?}");
+    assert!(
+        matches!(&update, MetaUpdate::Entries { entries, upto: 2, .. } if entries.len() == 2),
+        "{update:?}"
+    );
     let fed = follower.feed(update.clone()).unwrap().unwrap();
     assert_eq!((fed.before, fed.at), (at(0, 0), at(0, 2)));
     assert_eq!(*follower.state(), source.state);
@@ -88,14 +102,28 @@ fn a_follower_catches_up_with_its_source_by_entries() {
     // An entry without a command only changes the position.
     let watch = follower.watch();
     source.apply(5, &[]);
-    follower.feed(source.update(follower.at()).unwrap()).unwrap();
-    assert_eq!((follower.at(), watch.has_changed().unwrap()), (at(0, 5), false));
+    follower
+        .feed(source.update(follower.at()).unwrap())
+        .unwrap();
+    assert_eq!(
+        (follower.at(), watch.has_changed().unwrap()),
+        (at(0, 5), false)
+    );
     source.apply(6, &[(6, put(2, "b"))]);
-    follower.feed(source.update(follower.at()).unwrap()).unwrap();
-    assert_eq!((*follower.state() == source.state, watch.has_changed().unwrap()), (true, true));
+    follower
+        .feed(source.update(follower.at()).unwrap())
+        .unwrap();
+    assert_eq!(
+        (
+            *follower.state() == source.state,
+            watch.has_changed().unwrap()
+        ),
+        (true, true)
+    );
     // The follower passes on the entries that it has received.
     let next = MetaPublisher::default();
-    next.feed(follower.known.lock().update(next.at()).unwrap()).unwrap();
+    next.feed(follower.known.lock().update(next.at()).unwrap())
+        .unwrap();
     assert_eq!((next.at(), &*next.state()), (at(0, 6), &source.state));
 }
 
@@ -110,24 +138,55 @@ fn a_follower_that_is_far_behind_is_sent_the_whole_state() {
     assert!(matches!(update, MetaUpdate::Snapshot { .. }));
     let fed = follower.feed(update).unwrap().unwrap();
     assert!(fed.dirty.is_none());
-    assert_eq!((follower.at(), &*follower.state()), (source.publisher.at(), &source.state));
+    assert_eq!(
+        (follower.at(), &*follower.state()),
+        (source.publisher.at(), &source.state)
+    );
     // While the source still keeps the entries, it sends entries.
     let reach = source.publisher.known.lock().from;
-    assert!(matches!(source.update(at(0, reach)), Some(MetaUpdate::Entries { .. })));
-    assert!(matches!(source.update(at(0, reach - 1)), Some(MetaUpdate::Snapshot { .. })));
+    assert!(matches!(
+        source.update(at(0, reach)),
+        Some(MetaUpdate::Entries { .. })
+    ));
+    assert!(matches!(
+        source.update(at(0, reach - 1)),
+        Some(MetaUpdate::Snapshot { .. })
+    ));
 }
 
 #[test]
 fn an_update_that_leaves_a_gap_is_refused() {
     let follower = MetaPublisher::default();
-    let gap = MetaUpdate::Entries { after: 4, entries: vec![(5, bootstrap())], upto: 5 };
-    assert!(matches!(follower.feed(gap), Err(FeedError::Gap { has: 0, needs: 4 })));
-    assert_eq!((follower.at(), &*follower.state()), (at(0, 0), &MetaState::default()));
+    let gap = MetaUpdate::Entries {
+        after: 4,
+        entries: vec![(5, bootstrap())],
+        upto: 5,
+    };
+    assert!(matches!(
+        follower.feed(gap),
+        Err(FeedError::Gap { has: 0, needs: 4 })
+    ));
+    assert_eq!(
+        (follower.at(), &*follower.state()),
+        (at(0, 0), &MetaState::default())
+    );
     // From an update that overlaps, only the later entries are taken.
     follower.feed(source().update(at(0, 0)).unwrap()).unwrap();
-    let overlap = MetaUpdate::Entries { after: 1, entries: vec![(2, put(7, "x")), (3, put(3, "c"))], upto: 3 };
+    let overlap = MetaUpdate::Entries {
+        after: 1,
+        entries: vec![(2, put(7, "x")), (3, put(3, "c"))],
+        upto: 3,
+    };
     follower.feed(overlap).unwrap();
-    assert_eq!(follower.state().nodes.keys().map(|node| node.0).collect::<Vec<_>>(), [1, 3]);
+    assert_eq!(
+        follower
+            .state()
+            .nodes
+            .keys()
+            .map(|node| node.0)
+            .collect::<Vec<_>>(),
+        [1, 3]
+    );
 }
 
 #[test]
@@ -136,19 +195,29 @@ fn after_a_recovery_a_follower_takes_the_state_of_the_recovered_cluster_and_refu
     let follower = MetaPublisher::default();
     follower.feed(source.update(at(0, 0)).unwrap()).unwrap();
     // The follower has seen entries that the recovery has lost.
-    let lost = MetaUpdate::Entries { after: 2, entries: vec![(3, put(9, "lost")), (8, put(8, "lost"))], upto: 8 };
+    let lost = MetaUpdate::Entries {
+        after: 2,
+        entries: vec![(3, put(9, "lost")), (8, put(8, "lost"))],
+        upto: 8,
+    };
     follower.feed(lost).unwrap();
     source.apply(4, &[(4, raise(1))]);
     let update = source.update(follower.at()).unwrap();
     assert!(matches!(update, MetaUpdate::Snapshot { index: 4, .. }));
     follower.feed(update).unwrap();
-    assert_eq!((follower.at(), &*follower.state()), (at(1, 4), &source.state));
+    assert_eq!(
+        (follower.at(), &*follower.state()),
+        (at(1, 4), &source.state)
+    );
     // A node that missed the recovery has nothing to send, and its state is refused.
     let stale = MetaPublisher::default();
     stale.load(99, Arc::new(self::source().state));
     assert_eq!(stale.known.lock().update(follower.at()), None);
     let snapshot = stale.known.lock().update(at(0, 0)).unwrap();
-    assert!(matches!(follower.feed(snapshot), Err(FeedError::Generation { given: 0, seen: 1 })));
+    assert!(matches!(
+        follower.feed(snapshot),
+        Err(FeedError::Generation { given: 0, seen: 1 })
+    ));
     assert_eq!(*follower.state(), source.state);
 }
 
@@ -159,29 +228,51 @@ fn a_replica_behind_the_publisher_changes_nothing_until_it_has_caught_up() {
     let publisher = MetaPublisher::default();
     publisher.feed(ahead.update(at(0, 0)).unwrap()).unwrap();
     // A replica that was created here replays the log from its beginning.
-    let mut replica = Source { publisher, state: MetaState::default() };
+    let mut replica = Source {
+        publisher,
+        state: MetaState::default(),
+    };
     replica.apply(2, &[(1, bootstrap()), (2, put(1, "a"))]);
-    assert_eq!((replica.publisher.at(), &*replica.publisher.state()), (at(0, 6), &ahead.state));
+    assert_eq!(
+        (replica.publisher.at(), &*replica.publisher.state()),
+        (at(0, 6), &ahead.state)
+    );
     replica.apply(7, &[(5, put(2, "b")), (6, put(3, "c")), (7, put(4, "d"))]);
     assert_eq!(replica.publisher.at(), at(0, 7));
     assert_eq!(*replica.publisher.state(), replica.state);
     // The publisher keeps each command once.
-    let Some(MetaUpdate::Entries { entries, .. }) = replica.update(at(0, 0)) else { panic!("entries") };
-    assert_eq!(entries.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [1, 2, 5, 6, 7]);
+    let Some(MetaUpdate::Entries { entries, .. }) = replica.update(at(0, 0)) else {
+        panic!("entries")
+    };
+    assert_eq!(
+        entries.iter().map(|(index, _)| *index).collect::<Vec<_>>(),
+        [1, 2, 5, 6, 7]
+    );
 }
 
 #[test]
 fn the_commands_kept_for_followers_are_limited_in_bytes_too() {
     let mut source = source();
-    let types = |n: u64| (0..40).map(|of| format!("{n}-{of}-{}", "t".repeat(900))).collect();
+    let types = |n: u64| {
+        (0..40)
+            .map(|of| format!("{n}-{of}-{}", "t".repeat(900)))
+            .collect()
+    };
     for index in 3..100 {
         let (namespace, app_id) = ("n".to_owned(), "a".to_owned());
-        let register = MetaCommand::RegisterTypes { namespace, app_id, types: types(index) };
+        let register = MetaCommand::RegisterTypes {
+            namespace,
+            app_id,
+            types: types(index),
+        };
         source.apply(index, &[(index, Arc::new(register))]);
     }
     let known = source.publisher.known.lock();
     assert!(known.bytes <= TAIL_BYTES && known.tail.len() < 40 && !known.tail.is_empty());
-    assert_eq!(known.bytes, known.tail.iter().map(|(_, _, bytes)| bytes).sum::<usize>());
+    assert_eq!(
+        known.bytes,
+        known.tail.iter().map(|(_, _, bytes)| bytes).sum::<usize>()
+    );
 }
 
 #[tokio::test]
@@ -189,13 +280,27 @@ async fn a_follower_gets_an_update_when_there_is_one_and_an_empty_one_after_its_
     let here = at(0, 2);
     let publisher = Arc::new(MetaPublisher::default());
     publisher.load(here.index, Arc::new(source().state));
-    assert!(publisher.update(here, Duration::from_millis(20)).await.is_empty());
+    assert!(
+        publisher
+            .update(here, Duration::from_millis(20))
+            .await
+            .is_empty()
+    );
     let waiting = {
         let publisher = publisher.clone();
         tokio::spawn(async move { publisher.update(here, Duration::from_secs(60)).await })
     };
     tokio::task::yield_now().await;
-    publisher.feed(MetaUpdate::Entries { after: here.index, entries: vec![(3, put(2, "b"))], upto: 3 }).unwrap();
+    publisher
+        .feed(MetaUpdate::Entries {
+            after: here.index,
+            entries: vec![(3, put(2, "b"))],
+            upto: 3,
+        })
+        .unwrap();
     let update = waiting.await.unwrap();
-    assert!(matches!(&update, MetaUpdate::Entries { after: 2, upto: 3, entries } if entries.len() == 1), "{update:?}");
+    assert!(
+        matches!(&update, MetaUpdate::Entries { after: 2, upto: 3, entries } if entries.len() == 1),
+        "{update:?}"
+    );
 }

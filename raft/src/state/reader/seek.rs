@@ -1,7 +1,8 @@
 //! Seeks from actor to actor, through the two tables in which an actor may have a row.
 //!
-//! Every step is a seek: it skips the other keys of an actor, and ids that do not match. For a query by the beginning
-//! of the id over all types, that makes a few seeks per type and table, however many ids there are.
+//! Every step is a seek: it skips the other keys of an actor, and ids that do not match. For a
+//! query by the beginning of the id over all types, that makes a few seeks per type and table,
+//! however many ids there are.
 
 use std::ops::Range;
 
@@ -14,12 +15,17 @@ use callboard_types::{ActorKey, Timestamp};
 use super::{ActorQuery, ActorRow, MAX_SCAN, PartitionReader};
 
 impl PartitionReader {
-    /// The actor of each of the first `limit` state rows in a range of actors, also of rows that have expired.
+    /// The actor of each of the first `limit` state rows in a range of actors, also of rows that
+    /// have expired.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a key is damaged.
-    pub fn actors_of_state(&self, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+    pub fn actors_of_state(
+        &self,
+        actors: &Range<ActorKey>,
+        limit: usize,
+    ) -> Result<Vec<ActorKey>, Error> {
         self.actors_of(&STATE, actors, limit)
     }
 
@@ -28,16 +34,29 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a key is damaged.
-    pub fn actors_of_reminders(&self, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+    pub fn actors_of_reminders(
+        &self,
+        actors: &Range<ActorKey>,
+        limit: usize,
+    ) -> Result<Vec<ActorKey>, Error> {
         self.actors_of(&REMINDERS, actors, limit)
     }
 
-    fn actors_of(&self, rows: &RowLocation, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+    fn actors_of(
+        &self,
+        rows: &RowLocation,
+        actors: &Range<ActorKey>,
+        limit: usize,
+    ) -> Result<Vec<ActorKey>, Error> {
         if actors.is_empty() {
             return Ok(Vec::new());
         }
         let before = |actor| (rows.of_actor)(self.state.row_prefix(), actor).start;
-        let keys = self.view()?.keys(rows.table, before(&actors.start)..before(&actors.end), limit.min(MAX_SCAN))?;
+        let keys = self.view()?.keys(
+            rows.table,
+            before(&actors.start)..before(&actors.end),
+            limit.min(MAX_SCAN),
+        )?;
         keys.iter().map(|key| (rows.actor_of)(key)).collect()
     }
 }
@@ -53,9 +72,17 @@ pub struct ActorSeek<'a> {
 
 impl<'a> ActorSeek<'a> {
     pub fn new(view: Box<dyn StateView>, row_prefix: u64, query: &ActorQuery<'a>) -> Self {
-        let (state, reminders) =
-            (TableWalk::new(&STATE, row_prefix, query), TableWalk::new(&REMINDERS, row_prefix, query));
-        let mut seek = Self { view, row_prefix, id_prefix: query.id_prefix, state, reminders };
+        let (state, reminders) = (
+            TableWalk::new(&STATE, row_prefix, query),
+            TableWalk::new(&REMINDERS, row_prefix, query),
+        );
+        let mut seek = Self {
+            view,
+            row_prefix,
+            id_prefix: query.id_prefix,
+            state,
+            reminders,
+        };
         if let Some(actor) = query.after {
             seek.pass(actor);
         }
@@ -69,8 +96,12 @@ impl<'a> ActorSeek<'a> {
     }
 
     pub fn next(&mut self) -> Result<Option<ActorKey>, Error> {
-        let with_state = self.state.first(&*self.view, self.row_prefix, self.id_prefix)?;
-        let with_reminder = self.reminders.first(&*self.view, self.row_prefix, self.id_prefix)?;
+        let with_state = self
+            .state
+            .first(&*self.view, self.row_prefix, self.id_prefix)?;
+        let with_reminder = self
+            .reminders
+            .first(&*self.view, self.row_prefix, self.id_prefix)?;
         let actor = match (with_state, with_reminder) {
             (Some(state), Some(reminder)) => Some(state.min(reminder)),
             (state, reminder) => state.or(reminder),
@@ -81,21 +112,44 @@ impl<'a> ActorSeek<'a> {
         Ok(actor)
     }
 
-    pub fn describe(&self, actor: ActorKey, max_keys: usize, clock: Timestamp) -> Result<ActorRow, Error> {
-        let mut listed = VisibleKeys { clock, max: max_keys, seen: 0, keys: Vec::new(), more: false };
+    pub fn describe(
+        &self,
+        actor: ActorKey,
+        max_keys: usize,
+        clock: Timestamp,
+    ) -> Result<ActorRow, Error> {
+        let mut listed = VisibleKeys {
+            clock,
+            max: max_keys,
+            seen: 0,
+            keys: Vec::new(),
+            more: false,
+        };
         let mut failed = None;
-        self.view.visit(StateTable::State, keyspace::actor_range(self.row_prefix, &actor), &mut |key, row| {
-            listed.take(key, row).unwrap_or_else(|error| {
-                failed = Some(error);
-                false
-            })
-        })?;
+        self.view.visit(
+            StateTable::State,
+            keyspace::actor_range(self.row_prefix, &actor),
+            &mut |key, row| {
+                listed.take(key, row).unwrap_or_else(|error| {
+                    failed = Some(error);
+                    false
+                })
+            },
+        )?;
         if let Some(error) = failed {
             return Err(error);
         }
         let reminders = keyspace::actor_reminders_range(self.row_prefix, &actor);
-        let reminders = self.view.keys(StateTable::Reminder, reminders, MAX_SCAN)?.len();
-        Ok(ActorRow { actor, keys: listed.keys, more_keys: listed.more, reminders })
+        let reminders = self
+            .view
+            .keys(StateTable::Reminder, reminders, MAX_SCAN)?
+            .len();
+        Ok(ActorRow {
+            actor,
+            keys: listed.keys,
+            more_keys: listed.more,
+            reminders,
+        })
     }
 }
 
@@ -119,7 +173,11 @@ impl VisibleKeys {
             return Ok(false);
         }
         // The value is not needed, and may be large.
-        let head = StateValue { value: Bytes::new(), expires_at: state_value_expiry(row)?, revision: 0 };
+        let head = StateValue {
+            value: Bytes::new(),
+            expires_at: state_value_expiry(row)?,
+            revision: 0,
+        };
         if visible(&head, self.clock) {
             self.more = self.keys.len() == self.max;
             if !self.more {
@@ -165,7 +223,9 @@ struct TableWalk {
 impl TableWalk {
     fn new(rows: &'static RowLocation, row_prefix: u64, query: &ActorQuery<'_>) -> Self {
         let left = match query.actor_type {
-            Some(actor_type) => (rows.of_type)(row_prefix, query.namespace, actor_type, query.id_prefix),
+            Some(actor_type) => {
+                (rows.of_type)(row_prefix, query.namespace, actor_type, query.id_prefix)
+            }
             None => (rows.of_namespace)(row_prefix, query.namespace),
         };
         Self { rows, left }
@@ -179,17 +239,34 @@ impl TableWalk {
     }
 
     /// The first remaining actor whose id begins with `id_prefix`; the rows before it are skipped.
-    fn first(&mut self, view: &dyn StateView, row_prefix: u64, id_prefix: &str) -> Result<Option<ActorKey>, Error> {
+    fn first(
+        &mut self,
+        view: &dyn StateView,
+        row_prefix: u64,
+        id_prefix: &str,
+    ) -> Result<Option<ActorKey>, Error> {
         while !self.left.is_empty() {
-            let Some((key, _)) = view.scan(self.rows.table, self.left.clone(), 1)?.into_iter().next() else { break };
+            let Some((key, _)) = view
+                .scan(self.rows.table, self.left.clone(), 1)?
+                .into_iter()
+                .next()
+            else {
+                break;
+            };
             let actor = (self.rows.actor_of)(&key)?;
             let is_listed = !actor.is_of_service();
             if is_listed && actor.actor_id.starts_with(id_prefix) {
                 return Ok(Some(actor));
             }
-            let ids = |prefix: &str| (self.rows.of_type)(row_prefix, &actor.namespace, &actor.actor_type, prefix);
+            let ids = |prefix: &str| {
+                (self.rows.of_type)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
+            };
             let wanted = ids(id_prefix).start;
-            self.left.start = if is_listed && key < wanted { wanted } else { ids("").end };
+            self.left.start = if is_listed && key < wanted {
+                wanted
+            } else {
+                ids("").end
+            };
         }
         Ok(None)
     }

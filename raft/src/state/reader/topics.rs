@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use callboard_machine::partition::topic::{
-    DelayedId, DelayedRecord, EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY,
-    ParkedRecord, ShardHead, ShardProgress, StoredEvent, TopicRow, batch_end, event_key, keys_of_event, mark_key,
-    parked_key, parked_keys, progress_key,
+    DelayedId, DelayedRecord, EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord,
+    HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead, ShardProgress, StoredEvent, TopicRow, batch_end,
+    event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
 };
 use callboard_storage::{CacheLookup, Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_place};
@@ -14,16 +14,22 @@ use crate::convert::corrupt;
 use crate::state::partition_tables::state_value;
 
 impl PartitionReader {
-    /// The shards of all namespaces that follow `after` in the store. The list is empty only at its end.
+    /// The shards of all namespaces that follow `after` in the store. The list is empty only at its
+    /// end.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn shards(&self, after: Option<&ShardKey>, limit: usize) -> Result<Vec<(ShardKey, ShardHead)>, Error> {
+    pub fn shards(
+        &self,
+        after: Option<&ShardKey>,
+        limit: usize,
+    ) -> Result<Vec<(ShardKey, ShardHead)>, Error> {
         self.row_of_each_shard(after, HEAD_KEY, limit.min(MAX_SCAN))
     }
 
-    /// The size of the backlogs of all shards, and that of their retained events, in bytes. It reads each head.
+    /// The size of the backlogs of all shards, and that of their retained events, in bytes. It
+    /// reads each head.
     ///
     /// # Errors
     ///
@@ -38,7 +44,9 @@ impl PartitionReader {
                 backlog = backlog.saturating_add(head.backlog_bytes());
                 retained = retained.saturating_add(head.retained.bytes);
             }
-            let Some((last, _)) = shards.pop() else { return Ok((backlog, retained)) };
+            let Some((last, _)) = shards.pop() else {
+                return Ok((backlog, retained));
+            };
             after = Some(last);
         }
     }
@@ -50,42 +58,67 @@ impl PartitionReader {
     /// The store cannot be read, or the row is damaged.
     pub fn head(&self, shard: &ShardKey) -> Result<ShardHead, Error> {
         let key = keyspace::actor_state(self.state.row_prefix(), &shard.place(), HEAD_KEY);
-        Ok(self.current()?.get(StateTable::State, &key)?.map(|row| decode(&row)).transpose()?.unwrap_or_default())
+        Ok(self
+            .current()?
+            .get(StateTable::State, &key)?
+            .map(|row| decode(&row))
+            .transpose()?
+            .unwrap_or_default())
     }
 
-    /// The head of a shard and the progress of its groups, of one moment. A shard that does not exist is empty.
+    /// The head of a shard and the progress of its groups, of one moment. A shard that does not
+    /// exist is empty.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn shard(&self, shard: &ShardKey) -> Result<ShardProgress, Error> {
-        let (row_prefix, view, place) = (self.state.row_prefix(), self.current()?.view()?, shard.place());
+        let (row_prefix, view, place) = (
+            self.state.row_prefix(),
+            self.current()?.view()?,
+            shard.place(),
+        );
         let key = |key: &str| keyspace::actor_state(row_prefix, &place, key);
-        let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else { return Ok(ShardProgress::default()) };
-        let mut found = ShardProgress { head, ..ShardProgress::default() };
+        let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else {
+            return Ok(ShardProgress::default());
+        };
+        let mut found = ShardProgress {
+            head,
+            ..ShardProgress::default()
+        };
         for group in read::<Vec<String>>(&*view, &key(JOINED_KEY))?.unwrap_or_default() {
-            let mut progress = read::<GroupProgress>(&*view, &key(&progress_key(&group)))?.unwrap_or_default();
+            let mut progress =
+                read::<GroupProgress>(&*view, &key(&progress_key(&group)))?.unwrap_or_default();
             progress.skip_to(head.first);
             found.groups.insert(group, progress);
         }
         Ok(found)
     }
 
-    /// The kept events of a shard from a position on, in order. The list may end early because they are large.
+    /// The kept events of a shard from a position on, in order. The list may end early because they
+    /// are large.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn events(&self, shard: &ShardKey, from: u64, limit: usize) -> Result<Vec<StoredEvent>, Error> {
+    pub fn events(
+        &self,
+        shard: &ShardKey,
+        from: u64,
+        limit: usize,
+    ) -> Result<Vec<StoredEvent>, Error> {
         let place = shard.place();
         let head = self.head(shard)?;
         // With exact bounds, the scan passes no deleted rows.
         let from = from.max(head.first);
-        let end = from.saturating_add(limit.min(MAX_SCAN) as u64).min(head.next);
+        let end = from
+            .saturating_add(limit.min(MAX_SCAN) as u64)
+            .min(head.next);
         if from >= end {
             return Ok(Vec::new());
         }
-        let key = |position| keyspace::actor_state(self.state.row_prefix(), &place, &event_key(position));
+        let key =
+            |position| keyspace::actor_state(self.state.row_prefix(), &place, &event_key(position));
         let (last, mut rows, mut bytes) = (key(end - 1), Vec::new(), 0);
         self.current()?.visit(
             StateTable::State,
@@ -99,26 +132,38 @@ impl PartitionReader {
         let batches: Vec<EventBatch> = rows.iter().map(decode).collect::<Result<_, _>>()?;
         let mut events: Vec<StoredEvent> = Vec::new();
         for stored in batches.into_iter().flat_map(|batch| batch.0) {
-            // After a publish during a restore, two rows may have the same position. The first one counts.
-            if (events.last().map_or(from, |last| last.position + 1)..end).contains(&stored.position) {
+            // After a publish during a restore, two rows may have the same position. The first one
+            // counts.
+            if (events.last().map_or(from, |last| last.position + 1)..end)
+                .contains(&stored.position)
+            {
                 events.push(stored);
             }
         }
         Ok(events)
     }
 
-    /// The first kept position whose event was published at or after `time`, or else `head.next`. This is a binary
-    /// search: where a clock has gone back over `time`, it finds one of the places at which the times pass it.
+    /// The first kept position whose event was published at or after `time`, or else `head.next`.
+    /// This is a binary search: where a clock has gone back over `time`, it finds one of the places
+    /// at which the times pass it.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn position_at(&self, shard: &ShardKey, head: ShardHead, time: Timestamp) -> Result<u64, Error> {
+    pub fn position_at(
+        &self,
+        shard: &ShardKey,
+        head: ShardHead,
+        time: Timestamp,
+    ) -> Result<u64, Error> {
         let mut range = head.first..head.next;
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
             // An event that is deleted meanwhile counts as earlier.
-            let found = self.events(shard, middle, 1)?.pop().filter(|stored| stored.position == middle);
+            let found = self
+                .events(shard, middle, 1)?
+                .pop()
+                .filter(|stored| stored.position == middle);
             if found.is_some_and(|stored| stored.published_at >= time) {
                 range.end = middle;
             } else {
@@ -128,12 +173,17 @@ impl PartitionReader {
         Ok(range.start)
     }
 
-    /// The row that has this event if it is kept, and if the store has the answer in memory. The batch may be empty.
+    /// The row that has this event if it is kept, and if the store has the answer in memory. The
+    /// batch may be empty.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
-    pub fn cached_batch(&self, shard: &ShardKey, position: u64) -> Result<CacheLookup<EventBatch>, Error> {
+    pub fn cached_batch(
+        &self,
+        shard: &ShardKey,
+        position: u64,
+    ) -> Result<CacheLookup<EventBatch>, Error> {
         let place = shard.place();
         for key in keys_of_event(position) {
             let key = keyspace::actor_state(self.state.row_prefix(), &place, &key);
@@ -146,14 +196,26 @@ impl PartitionReader {
         Ok(CacheLookup::Hit(EventBatch::default()))
     }
 
-    /// The delayed events of a shard from an id on, in order. The list may end early because they are large.
+    /// The delayed events of a shard from an id on, in order. The list may end early because they
+    /// are large.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn delayed(&self, shard: &ShardKey, from: DelayedId, limit: usize) -> Result<Vec<DelayedRecord>, Error> {
-        let Some(first) = self.head(shard)?.delayed.first else { return Ok(Vec::new()) };
-        let range = keyspace::actor_keys_range(self.state.row_prefix(), &shard.place(), &from.max(first).keys_from());
+    pub fn delayed(
+        &self,
+        shard: &ShardKey,
+        from: DelayedId,
+        limit: usize,
+    ) -> Result<Vec<DelayedRecord>, Error> {
+        let Some(first) = self.head(shard)?.delayed.first else {
+            return Ok(Vec::new());
+        };
+        let range = keyspace::actor_keys_range(
+            self.state.row_prefix(),
+            &shard.place(),
+            &from.max(first).keys_from(),
+        );
         let mut rows = Vec::new();
         self.scan(StateTable::State, range, limit, |(_, row)| {
             rows.push(decode::<DelayedRecord>(row)?);
@@ -162,12 +224,19 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// The parked events of a group from a position on, in order. The list may end early because they are large.
+    /// The parked events of a group from a position on, in order. The list may end early because
+    /// they are large.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn parked(&self, shard: &ShardKey, group: &str, from: u64, limit: usize) -> Result<Vec<ParkedRecord>, Error> {
+    pub fn parked(
+        &self,
+        shard: &ShardKey,
+        group: &str,
+        from: u64,
+        limit: usize,
+    ) -> Result<Vec<ParkedRecord>, Error> {
         let keys = parked_key(group, from)..parked_keys(group).end;
         let range = keyspace::actor_keys_range(self.state.row_prefix(), &shard.place(), &keys);
         let mut rows = Vec::new();
@@ -185,21 +254,28 @@ impl PartitionReader {
     /// The store cannot be read, or the row is damaged.
     pub fn groups(&self, namespace: &str, pubsub: &str) -> Result<Vec<GroupRecord>, Error> {
         let place = ShardKey::of_groups(namespace, pubsub).place();
-        let row = self
-            .current()?
-            .get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), &place, GROUPS_KEY))?;
+        let row = self.current()?.get(
+            StateTable::State,
+            &keyspace::actor_state(self.state.row_prefix(), &place, GROUPS_KEY),
+        )?;
         row.map_or(Ok(Vec::new()), |row| decode(&row))
     }
 
-    /// The consumer groups of the first [`MAX_SCAN`] components of all namespaces. Only partition 0 has them.
+    /// The consumer groups of the first [`MAX_SCAN`] components of all namespaces. Only partition 0
+    /// has them.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn all_groups(&self) -> Result<Vec<(TopicKey, GroupRecord)>, Error> {
         let mut all = Vec::new();
-        for (shard, records) in self.row_of_each_shard::<Vec<GroupRecord>>(None, GROUPS_KEY, MAX_SCAN)? {
-            let topic = |record: &GroupRecord| TopicKey { name: record.topic.as_str().into(), ..shard.topic.clone() };
+        for (shard, records) in
+            self.row_of_each_shard::<Vec<GroupRecord>>(None, GROUPS_KEY, MAX_SCAN)?
+        {
+            let topic = |record: &GroupRecord| TopicKey {
+                name: record.topic.as_str().into(),
+                ..shard.topic.clone()
+            };
             all.extend(records.into_iter().map(|record| (topic(&record), record)));
         }
         Ok(all)
@@ -210,29 +286,43 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
-    pub fn seen(&self, actor: &ActorKey, shard: &ShardKey, group: &str) -> Result<Option<EventStamp>, Error> {
+    pub fn seen(
+        &self,
+        actor: &ActorKey,
+        shard: &ShardKey,
+        group: &str,
+    ) -> Result<Option<EventStamp>, Error> {
         let mark = self.state(&marks_place(actor), &mark_key(shard, group), Timestamp::MIN)?;
         mark.map(|mark| decode_value(&mark.value)).transpose()
     }
 
-    /// The first 16 marks that the actor has for a shard, each with its group. Expired ones may be among them.
+    /// The first 16 marks that the actor has for a shard, each with its group. Expired ones may be
+    /// among them.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn marks(&self, actor: &ActorKey, shard: &ShardKey) -> Result<Vec<(String, EventStamp)>, Error> {
+    pub fn marks(
+        &self,
+        actor: &ActorKey,
+        shard: &ShardKey,
+    ) -> Result<Vec<(String, EventStamp)>, Error> {
         const MOST: usize = 16;
         let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
         let range = keyspace::actor_keys_range(self.state.row_prefix(), &marks_place(actor), &keys);
         let mut marks = Vec::new();
         for (key, row) in self.current()?.scan(StateTable::State, range, MOST)? {
             let (_, _, key) = keyspace::parse_actor_state(&key)?;
-            marks.push((key.strip_prefix(&keys.start).unwrap_or(&key).to_owned(), decode(&row)?));
+            marks.push((
+                key.strip_prefix(&keys.start).unwrap_or(&key).to_owned(),
+                decode(&row)?,
+            ));
         }
         Ok(marks)
     }
 
-    /// The shards that have a row with this key. It seeks from shard to shard, so their events cost nothing.
+    /// The shards that have a row with this key. It seeks from shard to shard, so their events cost
+    /// nothing.
     fn row_of_each_shard<R: TopicRow>(
         &self,
         after: Option<&ShardKey>,
@@ -246,7 +336,9 @@ impl PartitionReader {
         }
         let mut found = Vec::new();
         while found.len() < limit {
-            let Some(first) = view.keys(StateTable::State, range.clone(), 1)?.pop() else { break };
+            let Some(first) = view.keys(StateTable::State, range.clone(), 1)?.pop() else {
+                break;
+            };
             let (_, place, _) = keyspace::parse_actor_state(&first)?;
             range.start = keyspace::actor_range(row_prefix, &place).end;
             let row = read::<R>(&view, &keyspace::actor_state(row_prefix, &place, key))?;
@@ -257,7 +349,9 @@ impl PartitionReader {
 }
 
 fn read<R: TopicRow>(view: &dyn StateView, key: &[u8]) -> Result<Option<R>, Error> {
-    view.get(StateTable::State, key)?.map(|row| decode(&row)).transpose()
+    view.get(StateTable::State, key)?
+        .map(|row| decode(&row))
+        .transpose()
 }
 
 fn decode<R: TopicRow>(row: &Bytes) -> Result<R, Error> {

@@ -80,26 +80,40 @@ proptest! {
 fn a_deleted_range_hides_stored_rows_and_shows_later_writes() {
     let db = MemoryDisk::new().open().state;
     let mut stored = StateBatch::default();
-    (0..=u8::MAX).for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
+    (0..=u8::MAX)
+        .for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
     db.write(stored).unwrap();
     let mut batch = WriteBatch::new(db.clone());
-    batch.delete_range(StateTable::State, group_range(1)).unwrap();
+    batch
+        .delete_range(StateTable::State, group_range(1))
+        .unwrap();
     batch.put(StateTable::State, key(1, 7), Bytes::from_static(b"after"));
     assert_eq!(batch.get(StateTable::State, key(1, 6)).unwrap(), None);
     let expected = vec![(key(1, 7), Bytes::from_static(b"after"))];
-    assert_eq!(batch.scan(StateTable::State, group_range(1), 9).unwrap(), expected);
+    assert_eq!(
+        batch.scan(StateTable::State, group_range(1), 9).unwrap(),
+        expected
+    );
     db.write(batch.take()).unwrap();
-    assert_eq!(db.scan(StateTable::State, group_range(1), 9).unwrap(), expected);
+    assert_eq!(
+        db.scan(StateTable::State, group_range(1), 9).unwrap(),
+        expected
+    );
 }
 
 #[test]
 fn a_deleted_range_inside_another_one_shows_no_row_again() {
     let db = MemoryDisk::new().open().state;
     let mut stored = StateBatch::default();
-    (0..=u8::MAX).for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
+    (0..=u8::MAX)
+        .for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
     db.write(stored).unwrap();
     let mut batch = WriteBatch::new(db.clone());
-    for range in [group_range(1), group_range(1).start..key(1, 100), key(1, 10)..key(1, 150)] {
+    for range in [
+        group_range(1),
+        group_range(1).start..key(1, 100),
+        key(1, 10)..key(1, 150),
+    ] {
         batch.delete_values(range).unwrap();
     }
     assert_eq!(batch.get(StateTable::State, key(1, 200)).unwrap(), None);
@@ -111,11 +125,19 @@ fn a_deleted_range_inside_another_one_shows_no_row_again() {
 fn rows_of_a_deleted_range_do_not_count_for_the_limit_of_a_scan() {
     let db = MemoryDisk::new().open().state;
     let mut stored = StateBatch::default();
-    (0..=u8::MAX).for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
+    (0..=u8::MAX)
+        .for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
     stored.put(StateTable::State, key(2, 0), Bytes::from_static(b"next"));
     db.write(stored).unwrap();
     let mut batch = WriteBatch::new(db);
-    batch.delete_range(StateTable::State, group_range(1)).unwrap();
+    batch
+        .delete_range(StateTable::State, group_range(1))
+        .unwrap();
     let expected = vec![(key(2, 0), Bytes::from_static(b"next"))];
-    assert_eq!(batch.scan(StateTable::State, key(1, 0)..key(3, 0), 1).unwrap(), expected);
+    assert_eq!(
+        batch
+            .scan(StateTable::State, key(1, 0)..key(3, 0), 1)
+            .unwrap(),
+        expected
+    );
 }

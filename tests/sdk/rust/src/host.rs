@@ -1,5 +1,5 @@
-//! The methods are those of the other hosts, as far as the package has what they need. A call's body is the list of its
-//! arguments.
+//! The methods are those of the other hosts, as far as the package has what they need. A call's
+//! body is the list of its arguments.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
@@ -38,7 +38,9 @@ fn failed(error: impl Display) -> (StatusCode, String) {
 
 /// The registered data. The package does not decode its Base64.
 fn text(data: &[u8]) -> Result<String, ActorError> {
-    let data = BASE64_STANDARD.decode(data).map_err(|_| ActorError::SerializationError())?;
+    let data = BASE64_STANDARD
+        .decode(data)
+        .map_err(|_| ActorError::SerializationError())?;
     Ok(String::from_utf8_lossy(&data).into_owned())
 }
 
@@ -73,8 +75,17 @@ impl Actor for Hobbit {
 
 impl Hobbit {
     async fn eaten(&self) -> Answer {
-        let stored = self.client.clone().get_actor_state("meals").await.map_err(failed)?;
-        let meals = if stored.data.is_empty() { Value::Null } else { serde_json::from_slice(&stored.data).map_err(failed)? };
+        let stored = self
+            .client
+            .clone()
+            .get_actor_state("meals")
+            .await
+            .map_err(failed)?;
+        let meals = if stored.data.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(&stored.data).map_err(failed)?
+        };
         Ok(Json(json!({ "meals": meals })))
     }
 
@@ -83,32 +94,56 @@ impl Hobbit {
         let mut meals = known["meals"].as_array().cloned().unwrap_or_default();
         meals.append(&mut arguments);
         let value = serde_json::to_vec(&meals).map_err(failed)?;
-        let write = ActorStateOperation::Upsert { key: "meals".to_owned(), value: Some(value) };
-        self.client.clone().execute_actor_state_transaction(vec![write]).await.map_err(failed)?;
+        let write = ActorStateOperation::Upsert {
+            key: "meals".to_owned(),
+            value: Some(value),
+        };
+        self.client
+            .clone()
+            .execute_actor_state_transaction(vec![write])
+            .await
+            .map_err(failed)?;
         Ok(Json(json!({ "meals": meals })))
     }
 
     async fn start_reminder(&self) -> Answer {
         let mut client = self.client.clone();
-        let registered = client.register_actor_reminder("breakfast", SECOND, SECOND, b"second".to_vec(), None, None, None);
+        let registered = client.register_actor_reminder(
+            "breakfast",
+            SECOND,
+            SECOND,
+            b"second".to_vec(),
+            None,
+            None,
+            None,
+        );
         registered.await.map_err(failed)?;
         Ok(Json(Value::Null))
     }
 
     async fn stop_reminder(&self) -> Answer {
-        self.client.clone().unregister_actor_reminder("breakfast").await.map_err(failed)?;
+        self.client
+            .clone()
+            .unregister_actor_reminder("breakfast")
+            .await
+            .map_err(failed)?;
         Ok(Json(Value::Null))
     }
 
     async fn start_timer(&self) -> Answer {
         let mut client = self.client.clone();
-        let registered = client.register_actor_timer("clock", SECOND, SECOND, b"tock".to_vec(), None, None);
+        let registered =
+            client.register_actor_timer("clock", SECOND, SECOND, b"tock".to_vec(), None, None);
         registered.await.map_err(failed)?;
         Ok(Json(Value::Null))
     }
 
     async fn stop_timer(&self) -> Answer {
-        self.client.clone().unregister_actor_timer("clock").await.map_err(failed)?;
+        self.client
+            .clone()
+            .unregister_actor_timer("clock")
+            .await
+            .map_err(failed)?;
         Ok(Json(Value::Null))
     }
 
@@ -117,10 +152,18 @@ impl Hobbit {
     }
 }
 
-async fn greet(headers: HeaderMap, RawQuery(query): RawQuery, DaprJson(body): DaprJson<Value>) -> Json<Value> {
-    let caller = headers.get("dapr-caller-app-id").and_then(|caller| caller.to_str().ok());
+async fn greet(
+    headers: HeaderMap,
+    RawQuery(query): RawQuery,
+    DaprJson(body): DaprJson<Value>,
+) -> Json<Value> {
+    let caller = headers
+        .get("dapr-caller-app-id")
+        .and_then(|caller| caller.to_str().ok());
     let name = body["name"].as_str().unwrap_or_default();
-    Json(json!({ "greeting": format!("hello {name}"), "caller": caller, "query": query.unwrap_or_default() }))
+    Json(
+        json!({ "greeting": format!("hello {name}"), "caller": caller, "query": query.unwrap_or_default() }),
+    )
 }
 
 async fn events() -> Json<Vec<String>> {
@@ -129,7 +172,12 @@ async fn events() -> Json<Vec<String>> {
 
 pub async fn serve(port: u16) -> Result<(), Failure> {
     let mut server = DaprHttpServer::new().await;
-    let hobbit = |_type: &str, id: &str, client| Arc::new(Hobbit { id: id.to_owned(), client }) as Arc<dyn Actor>;
+    let hobbit = |_type: &str, id: &str, client| {
+        Arc::new(Hobbit {
+            id: id.to_owned(),
+            client,
+        }) as Arc<dyn Actor>
+    };
     let registration = ActorTypeRegistration::new::<Hobbit>("Hobbit", Box::new(hobbit))
         .register_method("eat", Hobbit::eat)
         .register_method("eaten", Hobbit::eaten)
@@ -139,8 +187,13 @@ pub async fn serve(port: u16) -> Result<(), Failure> {
         .register_method("stopTimer", Hobbit::stop_timer)
         .register_method("fail", Hobbit::fail);
     server.register_actor(registration).await;
-    // The package's own routes, and two routes of a plain service, for which the package has no API.
-    let routes = server.build_test_router().await.route("/greet", any(greet)).route("/events", any(events));
+    // The package's own routes, and two routes of a plain service, for which the package has no
+    // API.
+    let routes = server
+        .build_test_router()
+        .await
+        .route("/greet", any(greet))
+        .route("/events", any(events));
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;
     Ok(axum::serve(listener, routes).await?)
 }

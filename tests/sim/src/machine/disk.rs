@@ -1,6 +1,7 @@
 //! The disk of each machine: the product's engine in memory, and the time that a sync takes.
 //!
-//! The engine gives up reads and flushes by itself, as RocksDB does. The plan of a run says how often.
+//! The engine gives up reads and flushes by itself, as RocksDB does. The plan of a run says how
+//! often.
 //!
 //! The small files of a data directory are real ones. They are never lost.
 
@@ -39,7 +40,11 @@ pub fn with<T>(host: Host, work: impl FnOnce(&mut Disk) -> T) -> T {
 impl Disk {
     /// Ends the running sync if its time has come.
     pub fn end_sync(&mut self) {
-        if self.syncing.as_ref().is_some_and(|(_, since)| now() - *since > self.slowness) {
+        if self
+            .syncing
+            .as_ref()
+            .is_some_and(|(_, since)| now() - *since > self.slowness)
+        {
             self.commit();
         }
     }
@@ -47,14 +52,23 @@ impl Disk {
     /// Begins the next sync, if none runs and writes wait.
     pub fn begin_sync(&mut self) {
         if self.syncing.is_none() {
-            self.syncing = self.committer.as_ref().and_then(LogCommitter::begin_waiting).map(|batch| (batch, now()));
+            self.syncing = self
+                .committer
+                .as_ref()
+                .and_then(LogCommitter::begin_waiting)
+                .map(|batch| (batch, now()));
         }
     }
 
     /// Commits the batch whose sync runs. Returns whether there was one.
     pub fn commit(&mut self) -> bool {
-        let Some((committer, (batch, _))) = self.committer.as_ref().zip(self.syncing.take()) else { return false };
-        assert!(committer.commit(batch).is_ok(), "no commit is planned to fail");
+        let Some((committer, (batch, _))) = self.committer.as_ref().zip(self.syncing.take()) else {
+            return false;
+        };
+        assert!(
+            committer.commit(batch).is_ok(),
+            "no commit is planned to fail"
+        );
         true
     }
 
@@ -68,13 +82,17 @@ pub struct CurrentDisk;
 
 impl SimulatedEngine for CurrentDisk {
     fn open(&self, dir: &Path) -> Result<StorePair, Error> {
-        // The product and operators remove or rename the folders of a store. Then the next store is empty.
+        // The product and operators remove or rename the folders of a store. Then the next store is
+        // empty.
         let is_new = std::fs::create_dir(dir.join("state")).is_ok();
         Ok(with(current(), |disk| {
             if is_new {
                 let chances = *STORE_CHANCES.get().expect("the cluster sets them");
                 disk.stores = MemoryDisk::new();
-                disk.stores.randomize(StoreChances { seed: chances.seed + current() as u64, ..chances });
+                disk.stores.randomize(StoreChances {
+                    seed: chances.seed + current() as u64,
+                    ..chances
+                });
             }
             disk.stores.open()
         }))

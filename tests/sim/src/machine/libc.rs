@@ -1,6 +1,7 @@
 //! Replaces `clock_gettime(3)` and `getrandom(3)` of the C library in this program.
 //!
-//! tokio, openraft, hyper, chitchat and every hash map read clocks and draw random numbers. All of them end here.
+//! tokio, openraft, hyper, chitchat and every hash map read clocks and draw random numbers. All of
+//! them end here.
 
 #![allow(unsafe_code)]
 
@@ -36,11 +37,17 @@ pub fn monotonic() -> Duration {
 
 #[unsafe(no_mangle)]
 extern "C" fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int {
-    let (real, simulated) =
-        if clock == CLOCK_REALTIME { (ClockId::Realtime, &WALL) } else { (ClockId::Monotonic, &MONOTONIC) };
+    let (real, simulated) = if clock == CLOCK_REALTIME {
+        (ClockId::Realtime, &WALL)
+    } else {
+        (ClockId::Monotonic, &MONOTONIC)
+    };
     *time = if IS_VIRTUAL.load(Ordering::Relaxed) {
         let micros = simulated.load(Ordering::Relaxed) as i64;
-        Timespec { tv_sec: micros / 1_000_000, tv_nsec: micros % 1_000_000 * 1_000 }
+        Timespec {
+            tv_sec: micros / 1_000_000,
+            tv_nsec: micros % 1_000_000 * 1_000,
+        }
     } else {
         // rustix asks the kernel without the C library.
         rustix::time::clock_gettime(real)

@@ -1,6 +1,7 @@
 //! TCP and UDP between machines and on their loopbacks, with delays and firewalls.
 //!
-//! TCP loses nothing: what a firewall holds back arrives when the rule is gone, as after a retransmission.
+//! TCP loses nothing: what a firewall holds back arrives when the rule is gone, as after a
+//! retransmission.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
@@ -129,10 +130,20 @@ impl Network {
 
     /// Delivers what is due.
     pub fn deliver(&mut self) {
-        let Self { firewall, dark, connections, busy, datagrams, datagram_ports, .. } = self;
+        let Self {
+            firewall,
+            dark,
+            connections,
+            busy,
+            datagrams,
+            datagram_ports,
+            ..
+        } = self;
         let is_lit = |(from, to): (Host, Host)| !dark.contains(&from) && !dark.contains(&to);
         busy.retain(|id| {
-            let Some(Connection { hosts, pipes, .. }) = connections.get_mut(id) else { return false };
+            let Some(Connection { hosts, pipes, .. }) = connections.get_mut(id) else {
+                return false;
+            };
             let way = (hosts[0], hosts[1]);
             if is_lit(way) && (firewall.keeps_open || !firewall.tcp.contains(&way)) {
                 pipes.iter_mut().for_each(Pipe::deliver);
@@ -142,7 +153,10 @@ impl Network {
         while let Some(next) = datagrams.first_entry().filter(|next| next.key().0 <= now()) {
             let Datagram { from, to, bytes } = next.remove();
             let passes = is_lit((from.0, to.0)) && !firewall.udp.contains(&(from.0, to.0));
-            if let Some(port) = datagram_ports.get_mut(&to).filter(|port| passes && port.queue.len() < DATAGRAMS) {
+            if let Some(port) = datagram_ports
+                .get_mut(&to)
+                .filter(|port| passes && port.queue.len() < DATAGRAMS)
+            {
                 port.push((bytes, (ip(from.0), from.1).into()));
             }
         }
@@ -152,9 +166,14 @@ impl Network {
     pub fn close_all(&mut self, owner: Host) {
         self.ports.retain(|_, port| port.owner != owner);
         self.datagram_ports.retain(|_, port| port.owner != owner);
-        let ends = self.connections.iter().flat_map(|(id, connection)| [0, 1].map(|side| (*id, side, connection)));
-        let own: Vec<_> =
-            ends.filter(|(_, side, of)| of.owners[*side] == owner).map(|(id, side, _)| (id, side)).collect();
+        let ends = self
+            .connections
+            .iter()
+            .flat_map(|(id, connection)| [0, 1].map(|side| (*id, side, connection)));
+        let own: Vec<_> = ends
+            .filter(|(_, side, of)| of.owners[*side] == owner)
+            .map(|(id, side, _)| (id, side))
+            .collect();
         own.into_iter().for_each(|(id, side)| self.close(id, side));
     }
 
@@ -167,8 +186,16 @@ impl Network {
         if from == to {
             return Duration::ZERO;
         }
-        let jitter = if self.dice.one_in(8) { self.jitter.as_millis() as u64 } else { 0 };
-        let steady = if from == OUTSIDE || to == OUTSIDE { Duration::ZERO } else { self.steady_delay };
+        let jitter = if self.dice.one_in(8) {
+            self.jitter.as_millis() as u64
+        } else {
+            0
+        };
+        let steady = if from == OUTSIDE || to == OUTSIDE {
+            Duration::ZERO
+        } else {
+            self.steady_delay
+        };
         steady + self.dice.millis(0, 2 + jitter)
     }
 
@@ -177,10 +204,16 @@ impl Network {
     }
 
     fn send(&mut self, id: u64, side: usize, bytes: Bytes) {
-        let Some([from, to]) = self.connections.get(&id).map(|connection| connection.hosts) else { return };
+        let Some([from, to]) = self.connections.get(&id).map(|connection| connection.hosts) else {
+            return;
+        };
         self.note(&bytes);
         let due = now() + self.delay(from, to);
-        let pipe = &mut self.connections.get_mut(&id).expect("it was just there").pipes[side];
+        let pipe = &mut self
+            .connections
+            .get_mut(&id)
+            .expect("it was just there")
+            .pipes[side];
         if pipe.is_shut {
             return;
         }
@@ -195,7 +228,9 @@ impl Network {
 
     fn close(&mut self, id: u64, side: usize) {
         self.send(id, side, Bytes::new());
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
         connection.is_closed[side] = true;
         wake(&mut connection.pipes[1 - side].writer);
         if connection.is_closed == [true; 2] {
@@ -206,7 +241,9 @@ impl Network {
     /// `None`: the SYN gets no answer.
     fn open(&mut self, from: Host, address: SocketAddr) -> Option<io::Result<SimStream>> {
         let refused = Some(Err(ErrorKind::ConnectionRefused.into()));
-        let Some(to) = host_at(from, address) else { return refused };
+        let Some(to) = host_at(from, address) else {
+            return refused;
+        };
         if self.dark.contains(&to) {
             return None;
         }
@@ -214,11 +251,24 @@ impl Network {
             return refused.filter(|_| self.firewall.rejects);
         }
         let id = self.next_id();
-        let Some(port) = self.ports.get_mut(&(to, address.port())) else { return refused };
-        let local = SocketAddr::new(if from == to { address.ip() } else { ip(from) }, 32_768 + (id % 28_000) as u16);
+        let Some(port) = self.ports.get_mut(&(to, address.port())) else {
+            return refused;
+        };
+        let local = SocketAddr::new(
+            if from == to { address.ip() } else { ip(from) },
+            32_768 + (id % 28_000) as u16,
+        );
         port.push((id, local));
         let (hosts, owners) = ([from, to], [current(), port.owner]);
-        self.connections.insert(id, Connection { hosts, owners, pipes: Default::default(), is_closed: [false; 2] });
+        self.connections.insert(
+            id,
+            Connection {
+                hosts,
+                owners,
+                pipes: Default::default(),
+                is_closed: [false; 2],
+            },
+        );
         Some(Ok(SimStream { id, side: 0, local }))
     }
 
@@ -228,7 +278,17 @@ impl Network {
             return Err(ErrorKind::AddrNotAvailable.into());
         }
         let id = self.next_id();
-        Ok(((host, if address.port() == 0 { 61_000 + (id % 4_000) as u16 } else { address.port() }), id))
+        Ok((
+            (
+                host,
+                if address.port() == 0 {
+                    61_000 + (id % 4_000) as u16
+                } else {
+                    address.port()
+                },
+            ),
+            id,
+        ))
     }
 }
 
@@ -237,7 +297,15 @@ impl<T> Port<T> {
         if ports.contains_key(&key) {
             return Err(ErrorKind::AddrInUse.into());
         }
-        ports.insert(key, Self { id, owner: current(), queue: VecDeque::new(), reader: None });
+        ports.insert(
+            key,
+            Self {
+                id,
+                owner: current(),
+                queue: VecDeque::new(),
+                reader: None,
+            },
+        );
         Ok(())
     }
 
@@ -247,7 +315,9 @@ impl<T> Port<T> {
     }
 
     fn poll(port: Option<&mut Self>, cx: &Context<'_>) -> Poll<T> {
-        let Some(port) = port else { return Poll::Pending };
+        let Some(port) = port else {
+            return Poll::Pending;
+        };
         port.reader = Some(cx.waker().clone());
         port.queue.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
@@ -269,7 +339,8 @@ impl Pipe {
 pub async fn connect(from: Host, address: SocketAddr) -> io::Result<SimStream> {
     let delay = {
         let mut network = state();
-        let is_slow = network.has_slow_apps && address.ip().is_loopback() && network.dice.one_in(30);
+        let is_slow =
+            network.has_slow_apps && address.ip().is_loopback() && network.dice.one_in(30);
         if is_slow {
             network.dice.millis(0, 2_500)
         } else {
@@ -296,14 +367,22 @@ pub fn listen(host: Host, address: SocketAddr) -> io::Result<SimListener> {
     let mut network = state();
     let (key, id) = network.choose(host, address)?;
     Port::add(&mut network.ports, key, id)?;
-    Ok(SimListener { key, id, ip: address.ip() })
+    Ok(SimListener {
+        key,
+        id,
+        ip: address.ip(),
+    })
 }
 
 pub fn bind(host: Host, address: SocketAddr) -> io::Result<SimDatagrams> {
     let mut network = state();
     let (key, id) = network.choose(host, address)?;
     Port::add(&mut network.datagram_ports, key, id)?;
-    Ok(SimDatagrams { key, id, ip: address.ip() })
+    Ok(SimDatagrams {
+        key,
+        id,
+        ip: address.ip(),
+    })
 }
 
 #[derive(Debug)]
@@ -320,15 +399,32 @@ impl SimulatedListener for SimListener {
 
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn SimulatedStream>, SocketAddr)> {
         let next = Port::poll(state().ports.get_mut(&self.key), cx);
-        next.map(|(id, client)| (Box::new(SimStream { id, side: 1, local: self.local_addr() }) as Box<_>, client))
+        next.map(|(id, client)| {
+            (
+                Box::new(SimStream {
+                    id,
+                    side: 1,
+                    local: self.local_addr(),
+                }) as Box<_>,
+                client,
+            )
+        })
     }
 }
 
 impl Drop for SimListener {
     fn drop(&mut self) {
         let mut network = state();
-        if network.ports.get(&self.key).is_some_and(|port| port.id == self.id) {
-            let waiting = network.ports.remove(&self.key).into_iter().flat_map(|port| port.queue);
+        if network
+            .ports
+            .get(&self.key)
+            .is_some_and(|port| port.id == self.id)
+        {
+            let waiting = network
+                .ports
+                .remove(&self.key)
+                .into_iter()
+                .flat_map(|port| port.queue);
             waiting.for_each(|(id, _)| network.close(id, 1));
         }
     }
@@ -348,12 +444,25 @@ impl SimulatedDatagrams for SimDatagrams {
 
     fn send_to(&self, datagram: &[u8], to: SocketAddr) {
         let (mut network, from) = (state(), self.key);
-        let Some(host) = host_at(from.0, to) else { return };
+        let Some(host) = host_at(from.0, to) else {
+            return;
+        };
         network.note(datagram);
-        let copies = if network.jitter.is_zero() || !network.dice.one_in(4) { 1 } else { network.dice.below(3) };
+        let copies = if network.jitter.is_zero() || !network.dice.one_in(4) {
+            1
+        } else {
+            network.dice.below(3)
+        };
         for _ in 0..copies {
             let key = (now() + network.delay(from.0, host), network.next_id());
-            network.datagrams.insert(key, Datagram { from, to: (host, to.port()), bytes: datagram.to_vec().into() });
+            network.datagrams.insert(
+                key,
+                Datagram {
+                    from,
+                    to: (host, to.port()),
+                    bytes: datagram.to_vec().into(),
+                },
+            );
         }
     }
 
@@ -380,9 +489,15 @@ pub struct SimStream {
 
 impl SimStream {
     /// Calls `read` when bytes have arrived or the stream has ended.
-    fn poll_arrived<T: Default>(&self, cx: &Context<'_>, read: impl FnOnce(&mut Pipe) -> T) -> Poll<T> {
+    fn poll_arrived<T: Default>(
+        &self,
+        cx: &Context<'_>,
+        read: impl FnOnce(&mut Pipe) -> T,
+    ) -> Poll<T> {
         let mut network = state();
-        let Some(connection) = network.connections.get_mut(&self.id) else { return Poll::Ready(T::default()) };
+        let Some(connection) = network.connections.get_mut(&self.id) else {
+            return Poll::Ready(T::default());
+        };
         let pipe = &mut connection.pipes[1 - self.side];
         if pipe.arrived.is_empty() && !pipe.has_ended {
             pipe.reader = Some(cx.waker().clone());
@@ -403,7 +518,11 @@ impl SimulatedStream for SimStream {
 }
 
 impl AsyncRead for SimStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let read = self.poll_arrived(cx, |pipe| {
             while let Some(bytes) = pipe.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
                 let length = bytes.len().min(buffer.remaining());
@@ -419,11 +538,20 @@ impl AsyncRead for SimStream {
 }
 
 impl AsyncWrite for SimStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let (mut network, side) = (state(), self.side);
         let is_reset = |of: &Connection| of.is_closed[1 - side] && of.pipes[1 - side].has_ended;
-        let connection = network.connections.get_mut(&self.id).filter(|of| !is_reset(of) && !of.pipes[side].is_shut);
-        let Some(connection) = connection else { return Poll::Ready(Err(ErrorKind::BrokenPipe.into())) };
+        let connection = network
+            .connections
+            .get_mut(&self.id)
+            .filter(|of| !is_reset(of) && !of.pipes[side].is_shut);
+        let Some(connection) = connection else {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        };
         let pipe = &mut connection.pipes[side];
         if pipe.unread >= WINDOW {
             pipe.writer = Some(cx.waker().clone());

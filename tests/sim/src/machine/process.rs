@@ -24,7 +24,12 @@ pub struct Process<T> {
 impl<T> Process<T> {
     pub fn start(main: impl Future<Output = T> + 'static) -> Self {
         let (idle, blocking) = (Arc::new(Notify::new()), Arc::new(BlockingGate::default()));
-        let (parks, spawns, starts, stops) = (idle.clone(), blocking.clone(), blocking.clone(), blocking.clone());
+        let (parks, spawns, starts, stops) = (
+            idle.clone(),
+            blocking.clone(),
+            blocking.clone(),
+            blocking.clone(),
+        );
         let runtime = Builder::new_current_thread()
             .enable_time()
             .on_thread_park(move || parks.notify_waiters())
@@ -35,16 +40,27 @@ impl<T> Process<T> {
             .on_thread_stop(move || stops.note_end())
             .build();
         let main = FuturesUnordered::from_iter([Box::pin(main) as LocalBoxFuture<'static, T>]);
-        Self { runtime: Some(runtime.expect("make a runtime")), main, idle, blocking }
+        Self {
+            runtime: Some(runtime.expect("make a runtime")),
+            main,
+            idle,
+            blocking,
+        }
     }
 
     pub fn handle(&self) -> &Handle {
         self.runtime.as_ref().expect("it is not dropped").handle()
     }
 
-    /// Runs until every task waits. No time passes. Returns the result of the main future when that ends.
+    /// Runs until every task waits. No time passes. Returns the result of the main future when that
+    /// ends.
     pub fn run(&mut self) -> Option<T> {
-        let Self { runtime, main, idle, blocking } = self;
+        let Self {
+            runtime,
+            main,
+            idle,
+            blocking,
+        } = self;
         let runtime = runtime.as_ref().expect("it is not dropped");
         loop {
             let ended = runtime.block_on(async {
@@ -65,7 +81,9 @@ impl<T> Process<T> {
 
 impl<T> Drop for Process<T> {
     fn drop(&mut self) {
-        let Some(runtime) = self.runtime.take() else { return };
+        let Some(runtime) = self.runtime.take() else {
+            return;
+        };
         let handle = runtime.handle().clone();
         runtime.shutdown_background();
         let _entered = handle.enter();
@@ -73,10 +91,11 @@ impl<T> Drop for Process<T> {
     }
 }
 
-/// Lets the thread of `spawn_blocking` run only while its runtime does not, so that the two never race.
+/// Lets the thread of `spawn_blocking` run only while its runtime does not, so that the two never
+/// race.
 ///
-/// The thread ends as soon as it has no work. So the runtime spawns one whenever there is new work, and asks for its
-/// name first.
+/// The thread ends as soon as it has no work. So the runtime spawns one whenever there is new work,
+/// and asks for its name first.
 #[derive(Default)]
 struct BlockingGate {
     state: Mutex<GateState>,
@@ -96,7 +115,8 @@ impl BlockingGate {
     }
 
     fn wait_until_open(&self) {
-        self.changed.wait_while(&mut self.state.lock(), |state| !state.is_open);
+        self.changed
+            .wait_while(&mut self.state.lock(), |state| !state.is_open);
     }
 
     fn note_end(&self) {
@@ -112,7 +132,8 @@ impl BlockingGate {
         }
         state.is_open = true;
         self.changed.notify_all();
-        self.changed.wait_while(&mut state, |state| state.has_thread);
+        self.changed
+            .wait_while(&mut state, |state| state.has_thread);
         true
     }
 }

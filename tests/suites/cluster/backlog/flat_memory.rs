@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use super::{BATCH, BacklogReadings, GROWTH, with_large_limits};
 
 const MILLION: usize = 1_000_000;
-/// These fill the buffers and caches of the store. The payloads of the others have more than twice [`GROWTH`].
+/// These fill the buffers and caches of the store. The payloads of the others have more than twice
+/// [`GROWTH`].
 const WARM_UP: usize = 400_000;
 const EVENT_BYTES: usize = 512;
 /// Shorter than the time for which [`until_counted`] waits without progress.
@@ -31,16 +32,28 @@ struct ReadingNode {
 impl ReadingNode {
     async fn start(events: usize) -> Self {
         let app = App::plain().await;
-        let readings = Arc::new(Mutex::new(BacklogReadings { has: vec![false; events], count: 0 }));
+        let readings = Arc::new(Mutex::new(BacklogReadings {
+            has: vec![false; events],
+            count: 0,
+        }));
         let of_app = readings.clone();
-        app.on("/readings", move |call| std::future::ready(of_app.lock().take(&call)));
+        app.on("/readings", move |call| {
+            std::future::ready(of_app.lock().take(&call))
+        });
         let spec = json!({
             "pubsubname": "pubsub", "topic": "readings", "route": "/readings", "metadata": {"rawPayload": "true"},
             "bulkSubscribe": {"enabled": true, "maxMessagesCount": BATCH, "maxAwaitDurationMs": 50},
         });
         let setup = with_large_limits(Setup::new("reader").app(&app), "24h");
-        let node = setup.resource("readings.yaml", &document("Subscription", "readings", spec)).ready().await;
-        Self { node, app, readings }
+        let node = setup
+            .resource("readings.yaml", &document("Subscription", "readings", spec))
+            .ready()
+            .await;
+        Self {
+            node,
+            app,
+            readings,
+        }
     }
 
     async fn publish(&self, numbers: Range<usize>, delay: Option<TimeDelta>) {
@@ -55,7 +68,12 @@ impl ReadingNode {
         };
         for first in numbers.step_by(BATCH) {
             let entries: Value = (first..first + BATCH).map(entry).collect();
-            self.node.post(&path).json(&entries).send().await.expect_empty();
+            self.node
+                .post(&path)
+                .json(&entries)
+                .send()
+                .await
+                .expect_empty();
             self.app.forget_calls();
         }
     }
@@ -78,12 +96,22 @@ impl ReadingNode {
     }
 
     async fn topic(&self) -> Value {
-        self.node.get("/cluster/v1/topics?topic=readings").send().await.expect(200).json()["topics"][0].take()
+        self.node
+            .get("/cluster/v1/topics?topic=readings")
+            .send()
+            .await
+            .expect(200)
+            .json()["topics"][0]
+            .take()
     }
 
     fn expect_flat(&self, phase: &str, warm: u64) {
         let most = peak(self.node.id());
-        println!("{phase}: {} MiB, and {} MiB in the warm-up", most >> 20, warm >> 20);
+        println!(
+            "{phase}: {} MiB, and {} MiB in the warm-up",
+            most >> 20,
+            warm >> 20
+        );
         assert!(most <= warm + GROWTH, "{phase}");
     }
 }
@@ -95,7 +123,9 @@ async fn a_million_delayed_events_take_no_memory_while_they_wait_or_are_released
     let mut reader = ReadingNode::start(due + MILLION).await;
     let warm = reader.warm_up().await;
     // These wait to the end, however slow the machine is.
-    reader.publish(due..due + MILLION, Some(TimeDelta::days(1))).await;
+    reader
+        .publish(due..due + MILLION, Some(TimeDelta::days(1)))
+        .await;
     reader.publish(WARM_UP..due, Some(DELAY)).await;
     reader.expect_flat("delayed events wait", warm);
     reader.node.kill();
@@ -112,7 +142,11 @@ async fn a_million_delivered_events_are_kept_and_take_no_memory() {
     let warm = reader.warm_up().await;
     reader.publish(WARM_UP..MILLION, None).await;
     reader.until_read(MILLION).await;
-    let is_done = async || Some(reader.topic().await).filter(|topic| topic["groups"][0]["lag"] == 0);
-    assert_eq!(eventually(TIMEOUT, "all events are acknowledged", is_done).await["events"], MILLION);
+    let is_done =
+        async || Some(reader.topic().await).filter(|topic| topic["groups"][0]["lag"] == 0);
+    assert_eq!(
+        eventually(TIMEOUT, "all events are acknowledged", is_done).await["events"],
+        MILLION
+    );
     reader.expect_flat("a million are kept", warm);
 }

@@ -18,8 +18,8 @@ use serde_json::json;
 
 use super::transfers::{TransferLoad, restored_transfers};
 use super::{
-    COMMAND, VARIABLES, add_reminder_and_service, backing_up, change_marker, expect_reminder_and_service, exported,
-    finish, marker, restored, start, until_saved,
+    COMMAND, VARIABLES, add_reminder_and_service, backing_up, change_marker,
+    expect_reminder_and_service, exported, finish, marker, restored, start, until_saved,
 };
 use crate::CAT;
 
@@ -39,25 +39,58 @@ const LOST: Duration = Duration::from_secs(10);
 async fn start_s3(folder: &Path) -> (Process, u16) {
     let account = json!({"accessKey": VARIABLES[1].1, "secretKey": VARIABLES[2].1});
     let identity = json!({"name": "tests", "credentials": [account], "actions": ["Admin", "Read", "Write", "List"]});
-    std::fs::write(folder.join("s3.json"), json!({"identities": [identity]}).to_string()).expect("write a file");
+    std::fs::write(
+        folder.join("s3.json"),
+        json!({"identities": [identity]}).to_string(),
+    )
+    .expect("write a file");
     let mut command = Command::new(std::env::var(WEED).unwrap_or_else(|_| "weed".to_owned()));
-    command.current_dir(folder).args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3"]);
-    command.args(["-s3.config=s3.json", "-s3.port.iceberg=0", "-master.telemetry=false"]);
-    command.args(["-master.volumeSizeLimitMB=256", "-volume.max=64", "-volume.minFreeSpace=0"]);
+    command.current_dir(folder).args([
+        "server",
+        "-dir=.",
+        "-ip=127.0.0.1",
+        "-ip.bind=127.0.0.1",
+        "-s3",
+    ]);
+    command.args([
+        "-s3.config=s3.json",
+        "-s3.port.iceberg=0",
+        "-master.telemetry=false",
+    ]);
+    command.args([
+        "-master.volumeSizeLimitMB=256",
+        "-volume.max=64",
+        "-volume.minFreeSpace=0",
+    ]);
     let [_, _, filer, s3] = ["master", "volume", "filer", "s3"].map(|part| {
         let port = ports::free();
-        command.arg(format!("-{part}.port={port}")).arg(format!("-{part}.port.grpc={}", ports::free()));
+        command
+            .arg(format!("-{part}.port={port}"))
+            .arg(format!("-{part}.port.grpc={}", ports::free()));
         SocketAddr::from(([127, 0, 0, 1], port))
     });
     let server = Process::start(&mut command, &folder.join("log"));
-    eventually(TIMEOUT * 2, "the S3 server answers", async || request(s3, "GET", "/").try_send().await.ok()).await;
-    request(filer, "POST", "/buckets/shop/").send().await.expect(201);
+    eventually(TIMEOUT * 2, "the S3 server answers", async || {
+        request(s3, "GET", "/").try_send().await.ok()
+    })
+    .await;
+    request(filer, "POST", "/buckets/shop/")
+        .send()
+        .await
+        .expect(201);
     (server, s3.port())
 }
 
 /// About 100 bytes that differ for each actor.
 fn wool(number: u64) -> String {
-    (1..=6_u64).map(|part| format!("{:016x}", (number * 8 + part).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect()
+    (1..=6_u64)
+        .map(|part| {
+            format!(
+                "{:016x}",
+                (number * 8 + part).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            )
+        })
+        .collect()
 }
 
 async fn import_herd(node: &Node, actors: u64) {
@@ -65,7 +98,11 @@ async fn import_herd(node: &Node, actors: u64) {
     let mut file = BufWriter::new(File::create(&path).expect("make a file"));
     for number in 0..actors {
         let value = wool(number);
-        writeln!(file, r#"{{"type":"{HERD}","id":"{number}","stateKey":"wool","value":"{value}"}}"#).expect("write");
+        writeln!(
+            file,
+            r#"{{"type":"{HERD}","id":"{number}","stateKey":"wool","value":"{value}"}}"#
+        )
+        .expect("write");
     }
     file.flush().expect("write");
     finish(start(node, &["import", path.to_str().expect("a path")])).await;
@@ -75,7 +112,10 @@ async fn import_herd(node: &Node, actors: u64) {
 async fn count_herd(node: &Node) -> u64 {
     let mut count = 0;
     for row in exported(node, HERD).await {
-        let number = row["id"].as_str().and_then(|id| id.parse().ok()).expect("a number");
+        let number = row["id"]
+            .as_str()
+            .and_then(|id| id.parse().ok())
+            .expect("a number");
         assert_eq!(row["value"], wool(number), "{row}");
         count += 1;
     }
@@ -85,14 +125,23 @@ async fn count_herd(node: &Node) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make soak"]
 async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
-    let actors: u64 = std::env::var(ACTORS).map_or(1_000_000, |given| given.parse().expect("a number"));
+    let actors: u64 =
+        std::env::var(ACTORS).map_or(1_000_000, |given| given.parse().expect("a number"));
     let folder = tempfile::tempdir().expect("a folder");
     let (_server, port) = start_s3(folder.path()).await;
-    let url = |name: &str| format!("s3://shop/{name}?endpoint=http://127.0.0.1:{port}&region=us-east-1");
+    let url =
+        |name: &str| format!("s3://shop/{name}?endpoint=http://127.0.0.1:{port}&region=us-east-1");
     let (continuous, single) = (url("continuous"), url("single"));
-    // Only the fourth node has --backup-to, and it joins later. So the first figures are those without backups.
+    // Only the fourth node has --backup-to, and it joins later. So the first figures are those
+    // without backups.
     let to = continuous.clone();
-    let prepare = move |at: usize, setup: Setup| if at == 3 { backing_up(setup, &to) } else { setup };
+    let prepare = move |at: usize, setup: Setup| {
+        if at == 3 {
+            backing_up(setup, &to)
+        } else {
+            setup
+        }
+    };
     let configs = vec![json!({"entities": [CAT]}); 3];
     let mut cluster = Cluster::prepared(&configs, [127, 0, 0, 1].into(), prepare).await;
     let service = add_reminder_and_service(cluster.node(1)).await;
@@ -108,11 +157,16 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
     };
     busy(PHASE).await;
     expect_no_failure("without backups");
-    let mut before: Vec<u64> = (0..3).map(|at| forget_peak(cluster.node(at).id())).collect();
+    let mut before: Vec<u64> = (0..3)
+        .map(|at| forget_peak(cluster.node(at).id()))
+        .collect();
     let begun = Instant::now();
     let driver = cluster.join_as(&["--role=gateway"], json!({})).await;
     before.push(forget_peak(cluster.node(driver).id()));
-    cluster.node(driver).wait_log("a full backup is made", COMMAND).await;
+    cluster
+        .node(driver)
+        .wait_log("a full backup is made", COMMAND)
+        .await;
     println!("the full backup took {:.1?}", begun.elapsed());
     expect_no_failure("during the full backup");
     busy(PHASE).await;
@@ -126,11 +180,16 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
 
     let (before_command, begun) = (load.advanced().await, Instant::now());
     let mut command = start(cluster.node(1), &["backup", &single]);
-    let is_under_way = async || (command.log().contains("Backing up") || !command.is_running()).then_some(());
+    let is_under_way =
+        async || (command.log().contains("Backing up") || !command.is_running()).then_some(());
     eventually(COMMAND, "the backup is under way", is_under_way).await;
     cluster.kill(0);
     let (said, memory) = finish(command).await;
-    println!("`callboard backup` lost a node, and took {:.1?} and {} MiB:\n{said}", begun.elapsed(), memory >> 20);
+    println!(
+        "`callboard backup` lost a node, and took {:.1?} and {} MiB:\n{said}",
+        begun.elapsed(),
+        memory >> 20
+    );
     assert!(memory <= MEMORY);
     load.advanced().await;
     until_saved(cluster.node(1), TIMEOUT).await;
@@ -143,20 +202,48 @@ async fn a_million_actors_are_backed_up_to_s3_under_load_and_restored() {
     let (app, begun) = (App::hosting(&[CAT]).await, Instant::now());
     let (node, memory) = restored(&app, &[&continuous]).await;
     let (took, of_node) = (begun.elapsed(), peak(node.id()));
-    println!("the restore took {took:.1?} and {} MiB; the node had {} MiB at most", memory >> 20, of_node >> 20);
+    println!(
+        "the restore took {took:.1?} and {} MiB; the node had {} MiB at most",
+        memory >> 20,
+        of_node >> 20
+    );
     assert!(memory <= MEMORY);
     let first_lost = load.first_lost(&restored_transfers(&node).await);
     drop(load);
-    let lost = first_lost.map_or(Duration::ZERO, |first| destroyed.saturating_duration_since(first));
+    let lost = first_lost.map_or(Duration::ZERO, |first| {
+        destroyed.saturating_duration_since(first)
+    });
     println!("the writes of the last {lost:.1?} were lost with all disks");
     assert!(lost <= LOST);
     expect_reminder_and_service(&node, &app, &service).await;
-    assert_eq!((count_herd(&node).await, marker(&node).await), (actors, Some(json!(2))));
+    assert_eq!(
+        (count_herd(&node).await, marker(&node).await),
+        (actors, Some(json!(2)))
+    );
     drop(node);
 
     let (node, _) = restored(&app, &[&single, "--type", CAT]).await;
     let counts = restored_transfers(&node).await;
-    assert!(counts.iter().zip(&before_command).all(|(has, must)| has >= must), "{counts:?}, not {before_command:?}");
-    finish(start(&node, &["restore", &continuous, "--type", CAT, "--id", "marker", "--at", &between])).await;
+    assert!(
+        counts
+            .iter()
+            .zip(&before_command)
+            .all(|(has, must)| has >= must),
+        "{counts:?}, not {before_command:?}"
+    );
+    finish(start(
+        &node,
+        &[
+            "restore",
+            &continuous,
+            "--type",
+            CAT,
+            "--id",
+            "marker",
+            "--at",
+            &between,
+        ],
+    ))
+    .await;
     assert_eq!(marker(&node).await, Some(json!(1)));
 }

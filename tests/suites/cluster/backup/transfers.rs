@@ -1,7 +1,8 @@
 //! A load whose writes depend on each other, so that a backup that is not consistent shows.
 //!
-//! Round `n` of a worker has three writes to three actors. Each is sent when the last one is acknowledged: the payer
-//! gives the `n`th coin, the payee gets it, and one of the links of a chain notes it.
+//! Round `n` of a worker has three writes to three actors. Each is sent when the last one is
+//! acknowledged: the payer gives the `n`th coin, the payee gets it, and one of the links of a chain
+//! notes it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,17 +43,35 @@ impl TransferLoad {
     pub fn start(entrances: &[SocketAddr]) -> Self {
         let (seen, mut workers) = (Arc::<Mutex<TransferRecords>>::default(), JoinSet::new());
         for worker in 0..WORKERS {
-            workers.spawn(transfer(entrances[worker % entrances.len()], worker, seen.clone()));
+            workers.spawn(transfer(
+                entrances[worker % entrances.len()],
+                worker,
+                seen.clone(),
+            ));
         }
-        Self { seen, _workers: workers }
+        Self {
+            seen,
+            _workers: workers,
+        }
     }
 
     /// Waits until each worker has done a whole further round. Returns the rounds of each.
     pub async fn advanced(&self) -> Vec<usize> {
-        let rounds = || self.seen.lock().rounds.iter().map(Vec::len).collect::<Vec<_>>();
+        let rounds = || {
+            self.seen
+                .lock()
+                .rounds
+                .iter()
+                .map(Vec::len)
+                .collect::<Vec<_>>()
+        };
         let before = rounds();
         eventually(TIMEOUT, "all workers go on", async || {
-            Some(rounds()).filter(|now| now.iter().zip(&before).all(|(now, before)| *now > before + 1))
+            Some(rounds()).filter(|now| {
+                now.iter()
+                    .zip(&before)
+                    .all(|(now, before)| *now > before + 1)
+            })
         })
         .await
     }
@@ -62,13 +81,23 @@ impl TransferLoad {
         let mut seen = self.seen.lock();
         let mut latencies = std::mem::take(&mut seen.latencies);
         latencies.sort();
-        (latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default(), std::mem::take(&mut seen.failed))
+        (
+            latencies
+                .get(latencies.len() * 99 / 100)
+                .copied()
+                .unwrap_or_default(),
+            std::mem::take(&mut seen.failed),
+        )
     }
 
     /// When the oldest round was acknowledged that a cluster with these rounds lacks.
     pub fn first_lost(&self, restored: &[usize]) -> Option<Instant> {
         let seen = self.seen.lock();
-        seen.rounds.iter().zip(restored).filter_map(|(rounds, has)| rounds.get(*has).copied()).min()
+        seen.rounds
+            .iter()
+            .zip(restored)
+            .filter_map(|(rounds, has)| rounds.get(*has).copied())
+            .min()
     }
 }
 
@@ -76,9 +105,15 @@ async fn transfer(to: SocketAddr, worker: usize, seen: Arc<Mutex<TransferRecords
     let session = Session::default();
     for n in 1..i64::MAX {
         let writes = [
-            (format!("payer-{worker}"), json!({"coins": n, "balance": -n})),
+            (
+                format!("payer-{worker}"),
+                json!({"coins": n, "balance": -n}),
+            ),
             (format!("payee-{worker}"), json!({"coins": n, "balance": n})),
-            (format!("link-{worker}-{}", n as usize % LINKS), json!({"last": n, (n.to_string()): n})),
+            (
+                format!("link-{worker}-{}", n as usize % LINKS),
+                json!({"last": n, (n.to_string()): n}),
+            ),
         ];
         for (id, values) in writes {
             let begun = Instant::now();
@@ -92,46 +127,78 @@ async fn transfer(to: SocketAddr, worker: usize, seen: Arc<Mutex<TransferRecords
     }
 }
 
-/// Saves the fields of `values` in one transaction, inside a turn. Returns whether that is acknowledged.
+/// Saves the fields of `values` in one transaction, inside a turn. Returns whether that is
+/// acknowledged.
 async fn try_save(session: &Session, to: SocketAddr, id: &str, values: &Value) -> bool {
     let fields = values.as_object().expect("an object").iter();
-    let operations: Value =
-        fields.map(|(key, value)| json!({"operation": "upsert", "request": {"key": key, "value": value}})).collect();
+    let operations: Value = fields
+        .map(|(key, value)| json!({"operation": "upsert", "request": {"key": key, "value": value}}))
+        .collect();
     let asked = relaying("PUT", &format!("/v1.0/actors/{CAT}/{id}/state"), operations);
     let call = request(to, "POST", &format!("/v1.0/actors/{CAT}/{id}/method/relay")).json(&asked);
-    session.send(call).await.is_ok_and(|answer| answer.status == 200 && answer.json()["status"] == 204)
+    session
+        .send(call)
+        .await
+        .is_ok_and(|answer| answer.status == 200 && answer.json()["status"] == 204)
 }
 
 pub async fn save(to: SocketAddr, id: &str, values: Value) {
     let session = Session::default();
-    eventually(TIMEOUT, "the value is saved", async || try_save(&session, to, id, &values).await.then_some(())).await;
+    eventually(TIMEOUT, "the value is saved", async || {
+        try_save(&session, to, id, &values).await.then_some(())
+    })
+    .await;
 }
 
-/// Expects that each actor is whole, and that no write is there without those before it. Returns the whole rounds of
-/// each worker.
+/// Expects that each actor is whole, and that no write is there without those before it. Returns
+/// the whole rounds of each worker.
 pub async fn restored_transfers(node: &Node) -> Vec<usize> {
     let mut values: BTreeMap<(String, String), i64> = BTreeMap::new();
     for row in exported(node, CAT).await {
         let text = |name: &str| row[name].as_str().expect("a text").to_owned();
-        values.insert((text("id"), text("stateKey")), row["value"].as_i64().expect("a number"));
+        values.insert(
+            (text("id"), text("stateKey")),
+            row["value"].as_i64().expect("a number"),
+        );
     }
-    let value = |id: &str, key: &str| values.get(&(id.to_owned(), key.to_owned())).copied().unwrap_or(0);
+    let value = |id: &str, key: &str| {
+        values
+            .get(&(id.to_owned(), key.to_owned()))
+            .copied()
+            .unwrap_or(0)
+    };
     let rounds = (0..WORKERS).map(|worker| {
         let (payer, payee) = (format!("payer-{worker}"), format!("payee-{worker}"));
         let (paid, received) = (value(&payer, "coins"), value(&payee, "coins"));
-        assert_eq!((value(&payer, "balance"), value(&payee, "balance")), (-paid, received), "worker {worker}");
+        assert_eq!(
+            (value(&payer, "balance"), value(&payee, "balance")),
+            (-paid, received),
+            "worker {worker}"
+        );
         let mut chain: Vec<i64> = Vec::new();
         for link in (0..LINKS).map(|link| format!("link-{worker}-{link}")) {
-            let noted = values.iter().filter(|((id, key), _)| *id == link && key != "last");
+            let noted = values
+                .iter()
+                .filter(|((id, key), _)| *id == link && key != "last");
             let noted: Vec<i64> = noted.map(|(_, n)| *n).collect();
-            assert_eq!(noted.iter().copied().max().unwrap_or(0), value(&link, "last"), "{link} is not whole");
+            assert_eq!(
+                noted.iter().copied().max().unwrap_or(0),
+                value(&link, "last"),
+                "{link} is not whole"
+            );
             chain.extend(noted);
         }
         chain.sort_unstable();
         let rounds = chain.len() as i64;
-        assert!(chain.iter().copied().eq(1..=rounds), "the chain of worker {worker} has a gap: {chain:?}");
+        assert!(
+            chain.iter().copied().eq(1..=rounds),
+            "the chain of worker {worker} has a gap: {chain:?}"
+        );
         let is_in_order = rounds <= received && received <= paid && paid <= rounds + 1;
-        assert!(is_in_order, "worker {worker}: {paid} paid, {received} received, {rounds} noted");
+        assert!(
+            is_in_order,
+            "worker {worker}: {paid} paid, {received} received, {rounds} noted"
+        );
         chain.len()
     });
     rounds.collect()

@@ -35,7 +35,14 @@ async fn every_listed_verb_arrives_at_the_app_as_put() {
     for verb in ["GET", "POST", "PUT", "DELETE"] {
         let id = unique("verb");
         let path = format!("/v1.0/actors/{CAT}/{id}/method/foo?a=1&b=x%20y");
-        stage.node.request(verb, &path).body("in").header("x-own", "1").send().await.expect(200);
+        stage
+            .node
+            .request(verb, &path)
+            .body("in")
+            .header("x-own", "1")
+            .send()
+            .await
+            .expect(200);
         let calls = stage.app.calls_to(&at(CAT, &id));
         assert_eq!(calls.len(), 1);
         assert_eq!(calls[0].method, "PUT");
@@ -52,7 +59,11 @@ async fn every_listed_verb_arrives_at_the_app_as_put() {
 async fn a_verb_that_is_not_listed_is_an_invoke_attempt_without_app_id() {
     let stage = stage().await;
     let id = unique("patch");
-    let answer = stage.node.request("PATCH", &format!("/v1.0/actors/{CAT}/{id}/method/foo")).send().await;
+    let answer = stage
+        .node
+        .request("PATCH", &format!("/v1.0/actors/{CAT}/{id}/method/foo"))
+        .send()
+        .await;
     answer.expect_error(
         404,
         "ERR_DIRECT_INVOKE",
@@ -81,7 +92,10 @@ async fn every_success_of_the_app_is_an_answer_with_its_status() {
     for (status, body) in [(201, "made"), (204, "")] {
         let id = unique("success");
         stage.app.answers(&at(CAT, &id), status, body);
-        assert_eq!(stage.node.call(CAT, &id, "foo").await.expect(status).text(), body);
+        assert_eq!(
+            stage.node.call(CAT, &id, "foo").await.expect(status).text(),
+            body
+        );
     }
 }
 
@@ -98,7 +112,11 @@ async fn any_other_status_of_the_app_is_500_with_status_and_body_in_the_text() {
             "ERR_ACTOR_INVOKE_METHOD",
             &format!("error invoke actor method: error from actor service: ({status}) {body}"),
         );
-        assert_eq!(stage.app.count(&at(CAT, &id)), 1, "an error of the app is not retried");
+        assert_eq!(
+            stage.app.count(&at(CAT, &id)),
+            1,
+            "an error of the app is not retried"
+        );
     }
 }
 
@@ -107,7 +125,11 @@ async fn any_other_status_of_the_app_is_500_with_status_and_body_in_the_text() {
 async fn an_error_response_header_passes_with_status_200() {
     let stage = stage().await;
     let id = unique("errorheader");
-    stage.app.on(&at(CAT, &id), async |_| Reply::ok().header("X-DaprErrorResponseHeader", "true").body("<fault/>"));
+    stage.app.on(&at(CAT, &id), async |_| {
+        Reply::ok()
+            .header("X-DaprErrorResponseHeader", "true")
+            .body("<fault/>")
+    });
     let answer = stage.node.call(CAT, &id, "foo").await.expect(200);
     assert_eq!(answer.header("x-daprerrorresponseheader"), Some("true"));
     assert_eq!(answer.text(), "<fault/>");
@@ -118,9 +140,15 @@ async fn an_error_response_header_passes_with_status_200() {
 async fn a_reminder_cancel_header_on_a_plain_method_is_500() {
     let stage = stage().await;
     let id = unique("cancelheader");
-    stage.app.on(&at(CAT, &id), async |_| Reply::ok().header("X-DaprReminderCancel", "true"));
+    stage.app.on(&at(CAT, &id), async |_| {
+        Reply::ok().header("X-DaprReminderCancel", "true")
+    });
     let answer = stage.node.call(CAT, &id, "foo").await;
-    answer.expect_error(500, "ERR_ACTOR_INVOKE_METHOD", "error invoke actor method: reminder has been canceled");
+    answer.expect_error(
+        500,
+        "ERR_ACTOR_INVOKE_METHOD",
+        "error invoke actor method: reminder has been canceled",
+    );
 }
 
 /// actors/call/responsebody.go, local part
@@ -136,7 +164,11 @@ async fn a_response_body_comes_back_byte_for_byte() {
         });
         let answer = stage.node.call(CAT, &id, "foo").await.expect(200);
         assert_eq!(answer.body, body);
-        assert_eq!(answer.header("content-type"), Some(kind), "also when it is no valid media type");
+        assert_eq!(
+            answer.header("content-type"),
+            Some(kind),
+            "also when it is no valid media type"
+        );
         if let Some(length) = answer.header("content-length") {
             assert_eq!(length, body.len().to_string());
         }
@@ -153,11 +185,15 @@ fn bodies() -> Vec<(Bytes, &'static str)> {
         (Bytes::from("false"), "application/json"),
         (Bytes::from("0"), "application/json"),
         (Bytes::from(r#""""#), "application/json"),
-        (Bytes::from(vec![0, 255, 128, 10]), "application/octet-stream"),
+        (
+            Bytes::from(vec![0, 255, 128, 10]),
+            "application/octet-stream",
+        ),
     ]
 }
 
-/// actors/call/responsebody.go: an answer that is shorter than its Content-Length. Dapr forwards the incomplete body.
+/// actors/call/responsebody.go: an answer that is shorter than its Content-Length. Dapr forwards
+/// the incomplete body.
 #[tokio::test]
 async fn a_truncated_answer_is_an_error() {
     let app = App::raw(json!({"entities": [CAT]}), |_| TOO_SHORT.into()).await;
@@ -166,11 +202,16 @@ async fn a_truncated_answer_is_an_error() {
     assert_eq!(answer.status, 500, "{}", answer.text());
 }
 
-/// actors/call/h2c/responsebody.go, actors/call/h2c/resiliency.go, local parts without the timeout policy
+/// actors/call/h2c/responsebody.go, actors/call/h2c/resiliency.go, local parts without the timeout
+/// policy
 #[tokio::test]
 async fn bodies_of_an_h2c_app_are_intact_also_when_the_head_is_flushed_first() {
     let app = App::hosting(&[CAT]).await;
-    let node = Setup::default().app(&app).arg("--app-protocol=h2c").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg("--app-protocol=h2c")
+        .ready()
+        .await;
     for (body, _) in bodies() {
         let sent = body.clone();
         app.on("/actors/", move |_| {
@@ -187,16 +228,26 @@ async fn bodies_of_an_h2c_app_are_intact_also_when_the_head_is_flushed_first() {
             // The head is sent before the first byte of the body exists.
             busy(Duration::from_millis(50)).await;
             for _ in 0..8 {
-                sender.send(Bytes::from(vec![b'y'; 1024])).await.expect("the node reads on");
+                sender
+                    .send(Bytes::from(vec![b'y'; 1024]))
+                    .await
+                    .expect("the node reads on");
             }
         });
         reply
     });
     for _ in 0..3 {
-        assert_eq!(node.call(CAT, "a", "foo").await.expect(200).body, vec![b'y'; 8192]);
+        assert_eq!(
+            node.call(CAT, "a", "foo").await.expect(200).body,
+            vec![b'y'; 8192]
+        );
     }
     let calls = app.calls_to("/actors/");
-    assert!(calls.iter().all(|call| call.version == http::Version::HTTP_2));
+    assert!(
+        calls
+            .iter()
+            .all(|call| call.version == http::Version::HTTP_2)
+    );
 }
 
 /// actors/call/acl.go
@@ -204,13 +255,26 @@ async fn bodies_of_an_h2c_app_are_intact_also_when_the_head_is_flushed_first() {
 async fn traversal_in_a_method_never_leaves_the_actors_prefix() {
     let stage = stage().await;
     let id = unique("secret");
-    for method in ["..%2F..%2F..%2F..%2Fsecret", "..%2F..%2F..%2Fsecret", "foo%2F..%2F..%2F..%2Fsecret"] {
+    for method in [
+        "..%2F..%2F..%2F..%2Fsecret",
+        "..%2F..%2F..%2Fsecret",
+        "foo%2F..%2F..%2F..%2Fsecret",
+    ] {
         stage.node.call(CAT, &id, method).await.expect(200);
     }
-    let paths: Vec<_> = stage.app.calls_to(&at(CAT, &id)).into_iter().map(|call| call.path).collect();
+    let paths: Vec<_> = stage
+        .app
+        .calls_to(&at(CAT, &id))
+        .into_iter()
+        .map(|call| call.path)
+        .collect();
     assert_eq!(paths, vec![format!("/actors/{CAT}/{id}/method/secret"); 3]);
     for path in ["../../../../secret", "foo/../../../../../secret"] {
-        let answer = stage.node.post(&format!("/v1.0/actors/{CAT}/{id}/method/{path}")).send().await;
+        let answer = stage
+            .node
+            .post(&format!("/v1.0/actors/{CAT}/{id}/method/{path}"))
+            .send()
+            .await;
         answer.expect_error(404, "ERR_DIRECT_INVOKE", "failed getting app id");
     }
     assert_eq!(stage.app.count("/secret"), 0);
@@ -223,13 +287,23 @@ async fn forbidden_characters_in_type_id_or_method_are_400_before_the_app() {
     let id = unique("chars");
     for method in ["a%23b", "a%3Fb", "a%00b"] {
         let answer = stage.node.call(CAT, &id, method).await;
-        answer.expect_error(400, "ERR_BAD_REQUEST", "method contains forbidden character");
+        answer.expect_error(
+            400,
+            "ERR_BAD_REQUEST",
+            "method contains forbidden character",
+        );
     }
     for method in ["a%0Db", "a%7Fb", "a%1Fb"] {
         let answer = stage.node.call(CAT, &id, method).await;
-        answer.expect_error(400, "ERR_BAD_REQUEST", "method contains control character at position 1");
+        answer.expect_error(
+            400,
+            "ERR_BAD_REQUEST",
+            "method contains control character at position 1",
+        );
     }
-    for bad in ["a%23b", "a%3Fb", "a%00b", "a%2Fb", "a%5Cb", "a%0Ab", "%2E", "%2E%2E"] {
+    for bad in [
+        "a%23b", "a%3Fb", "a%00b", "a%2Fb", "a%5Cb", "a%0Ab", "%2E", "%2E%2E",
+    ] {
         let answer = stage.node.call(CAT, bad, "foo").await;
         // The cleaning of the path removes `.` and `..` only where they are not encoded.
         answer.expect_error(400, "ERR_BAD_REQUEST", "invalid request: invalid actorId");
@@ -239,7 +313,8 @@ async fn forbidden_characters_in_type_id_or_method_are_400_before_the_app() {
     assert_eq!(stage.app.count(&at(CAT, &id)), 0);
 }
 
-/// dapr.md 1.2: one decoding per segment. In Dapr `+` is a space; here it is a plus, as in every path.
+/// dapr.md 1.2: one decoding per segment. In Dapr `+` is a space; here it is a plus, as in every
+/// path.
 #[tokio::test]
 async fn an_unusual_id_reaches_the_app_as_the_same_id() {
     let stage = stage().await;
@@ -249,7 +324,10 @@ async fn an_unusual_id_reaches_the_app_as_the_same_id() {
         (format!("a+b-{tail}"), format!("a+b-{tail}")),
         (format!("%C3%BC-{tail}"), format!("%C3%BC-{tail}")),
         (format!("pct%2541-{tail}"), format!("pct%2541-{tail}")),
-        (format!("a%7C%7Cb@c:d-{tail}"), format!("a%7C%7Cb@c:d-{tail}")),
+        (
+            format!("a%7C%7Cb@c:d-{tail}"),
+            format!("a%7C%7Cb@c:d-{tail}"),
+        ),
     ] {
         let before = stage.app.calls().len();
         stage.node.call(CAT, &sent, "foo").await.expect(200);
@@ -287,11 +365,23 @@ fn percent(text: &str) -> String {
 #[tokio::test]
 async fn a_body_over_the_limit_is_400_and_never_reaches_the_app() {
     let app = App::hosting(&[CAT]).await;
-    let node = Setup::default().app(&app).arg("--max-body-size=1k").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg("--max-body-size=1k")
+        .ready()
+        .await;
     let path = "/v1.0/actors/cat/a/method/foo";
-    node.post(path).body(vec![b'x'; 1000]).send().await.expect(200);
+    node.post(path)
+        .body(vec![b'x'; 1000])
+        .send()
+        .await
+        .expect(200);
     let answer = node.post(path).body(vec![b'x'; 1001]).send().await;
-    answer.expect_error(400, "ERR_BAD_REQUEST", "invalid request: failed to read body: stream too large");
+    answer.expect_error(
+        400,
+        "ERR_BAD_REQUEST",
+        "invalid request: failed to read body: stream too large",
+    );
     assert_eq!(app.count("/actors/"), 1);
 }
 
@@ -300,8 +390,16 @@ async fn the_bodies_of_waiting_calls_have_one_limit_together() {
     let app = App::hosting(&[CAT]).await;
     let gate = Arc::new(Gate::closed());
     app.hold_at("/actors/cat/a/method/foo", &gate);
-    let node = Setup::default().app(&app).arg("--max-body-memory=10Mi").ready().await;
-    let call = || node.post("/v1.0/actors/cat/a/method/foo").body(vec![b'x'; 3 << 20]).send();
+    let node = Setup::default()
+        .app(&app)
+        .arg("--max-body-memory=10Mi")
+        .ready()
+        .await;
+    let call = || {
+        node.post("/v1.0/actors/cat/a/method/foo")
+            .body(vec![b'x'; 3 << 20])
+            .send()
+    };
     let calls: Vec<_> = (0..10).map(|_| tokio::spawn(call())).collect();
     let refused = eventually(TIMEOUT, "seven calls or more are refused", async || {
         let refused = calls.iter().filter(|call| call.is_finished()).count();
@@ -327,21 +425,40 @@ async fn the_bodies_of_waiting_calls_have_one_limit_together() {
 async fn the_body_of_a_call_whose_caller_has_left_counts_until_the_turn_ends() {
     let app = App::hosting(&[CAT]).await;
     let gate = Arc::new(Gate::closed());
-    let node = Setup::default().app(&app).arg("--max-body-memory=10Mi").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg("--max-body-memory=10Mi")
+        .ready()
+        .await;
     let mut calls = Vec::new();
     for actor in ["a", "b", "c"] {
         let path = format!("/actors/{CAT}/{actor}/method/foo");
         app.hold_at(&path, &gate);
-        calls.push(tokio::spawn(node.post(&format!("/v1.0{path}")).body(vec![b'x'; 3 << 20]).try_send()));
+        calls.push(tokio::spawn(
+            node.post(&format!("/v1.0{path}"))
+                .body(vec![b'x'; 3 << 20])
+                .try_send(),
+        ));
         app.wait_for(1, &path, TIMEOUT).await;
     }
-    // Only now: while a caller leaves, its body counts twice for a moment, and the next call could be refused.
+    // Only now: while a caller leaves, its body counts twice for a moment, and the next call could
+    // be refused.
     calls.iter().for_each(tokio::task::JoinHandle::abort);
-    let post = || node.post(&format!("/v1.0/actors/{CAT}/d/method/foo")).body(vec![b'x'; 3 << 20]).send();
+    let post = || {
+        node.post(&format!("/v1.0/actors/{CAT}/d/method/foo"))
+            .body(vec![b'x'; 3 << 20])
+            .send()
+    };
     // The node notices within this time that the callers have left.
-    stays(Duration::from_secs(1), "a further call", 503, async || post().await.status).await;
+    stays(Duration::from_secs(1), "a further call", 503, async || {
+        post().await.status
+    })
+    .await;
     gate.open();
-    eventually(TIMEOUT, "there is memory again", async || (post().await.status == 200).then_some(())).await;
+    eventually(TIMEOUT, "there is memory again", async || {
+        (post().await.status == 200).then_some(())
+    })
+    .await;
 }
 
 /// Chunked bodies and bodies of gRPC calls have no length in advance.
@@ -349,29 +466,52 @@ async fn the_body_of_a_call_whose_caller_has_left_counts_until_the_turn_ends() {
 async fn bodies_of_unknown_length_count_as_they_arrive() {
     let app = App::hosting(&[CAT]).await;
     let gate = Arc::new(Gate::closed());
-    let node = Setup::default().app(&app).arg("--max-body-memory=10Mi").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg("--max-body-memory=10Mi")
+        .ready()
+        .await;
     let mut held = Vec::new();
     for actor in ["a", "b", "c"] {
         let path = format!("/actors/{CAT}/{actor}/method/foo");
         app.hold_at(&path, &gate);
         let (call, sender) = node.post(&format!("/v1.0{path}")).chunked();
         held.push(tokio::spawn(async move {
-            tokio::join!(call.send(), send_chunks(sender, vec![b'x'; 1 << 20].into(), 3)).0
+            tokio::join!(
+                call.send(),
+                send_chunks(sender, vec![b'x'; 1 << 20].into(), 3)
+            )
+            .0
         }));
         app.wait_for(1, &path, TIMEOUT).await;
     }
     let (chunked, sender) = node.post("/v1.0/state/statestore").chunked();
-    let (refused, ()) = tokio::join!(chunked.send(), send_chunks(sender, vec![b'x'; 1 << 20].into(), 3));
+    let (refused, ()) = tokio::join!(
+        chunked.send(),
+        send_chunks(sender, vec![b'x'; 1 << 20].into(), 3)
+    );
     refused.expect_error(503, "ERR_OVERLOADED", "--max-body-memory");
     let mut client = client(&node).await;
-    let large = InvokeActorRequest { data: vec![b'x'; 3 << 20].into(), ..callboard_tests::grpc::call(CAT, "d", "foo") };
-    let refused = client.invoke_actor(large.clone()).await.expect_err("no memory");
-    assert!(refused.code() == Code::Unavailable && refused.message().contains("--max-body-memory"), "{refused}");
+    let large = InvokeActorRequest {
+        data: vec![b'x'; 3 << 20].into(),
+        ..callboard_tests::grpc::call(CAT, "d", "foo")
+    };
+    let refused = client
+        .invoke_actor(large.clone())
+        .await
+        .expect_err("no memory");
+    assert!(
+        refused.code() == Code::Unavailable && refused.message().contains("--max-body-memory"),
+        "{refused}"
+    );
     gate.open();
     for call in held {
         call.await.expect("the call is made").expect(200);
     }
-    client.invoke_actor(large).await.expect("there is memory again");
+    client
+        .invoke_actor(large)
+        .await
+        .expect("there is memory again");
     assert_eq!(app.count(&format!("/actors/{CAT}/d/")), 1);
 }
 
@@ -383,35 +523,56 @@ async fn a_call_to_a_type_without_a_host_fails_after_the_host_wait() {
     stage.node.call("nobody", "a", "foo").await.expect_error(
         500,
         "ERR_ACTOR_INVOKE_METHOD",
-        "error invoke actor method: failed to lookup actor: api error: code = FailedPrecondition desc = did not find address for actor 'nobody/a'",
+        "error invoke actor method: failed to lookup actor: api error: code = FailedPrecondition \
+         desc = did not find address for actor 'nobody/a'",
     );
     let waited = begun.elapsed().as_secs_f64();
-    assert!((4.0..8.0).contains(&waited), "waited {waited:.1} s instead of about 5");
+    assert!(
+        (4.0..8.0).contains(&waited),
+        "waited {waited:.1} s instead of about 5"
+    );
 }
 
 /// dapr.md 2.1, 15.10: before the actor runtime is ready, calls wait.
 #[tokio::test]
 async fn a_call_made_before_the_app_is_there_waits_for_it() {
     let port = callboard_tests::ports::free();
-    let node = Setup::default().app_at(([127, 0, 0, 1], port).into()).start().await;
+    let node = Setup::default()
+        .app_at(([127, 0, 0, 1], port).into())
+        .start()
+        .await;
     let call = tokio::spawn(node.post("/v1.0/actors/cat/a/method/foo").send());
     let while_away = Duration::from_millis(500);
-    stays(while_away, "that the call is answered", false, async || call.is_finished()).await;
+    stays(while_away, "that the call is answered", false, async || {
+        call.is_finished()
+    })
+    .await;
     let app = App::listening(json!({"entities": [CAT]}), port).await;
     call.await.expect("the call is made").expect(200);
     assert_eq!(app.wait_for(1, "/actors/cat/a", TIMEOUT).await.len(), 1);
 }
 
-/// A call waits for an app that has never started as long as for an app that does not host the type.
+/// A call waits for an app that has never started as long as for an app that does not host the
+/// type.
 #[tokio::test]
 async fn a_call_that_waits_for_an_absent_app_fails_and_names_the_app() {
     let port = callboard_tests::ports::free();
-    let node = Setup::default().app_at(([127, 0, 0, 1], port).into()).start().await;
+    let node = Setup::default()
+        .app_at(([127, 0, 0, 1], port).into())
+        .start()
+        .await;
     let begun = std::time::Instant::now();
     let answer = node.call(CAT, "a", "foo").await;
-    answer.expect_error(500, "ERR_ACTOR_INVOKE_METHOD", &format!("the app at port {port} has not answered"));
+    answer.expect_error(
+        500,
+        "ERR_ACTOR_INVOKE_METHOD",
+        &format!("the app at port {port} has not answered"),
+    );
     let waited = begun.elapsed().as_secs_f64();
-    assert!((4.0..8.0).contains(&waited), "waited {waited:.1} s instead of about 5");
+    assert!(
+        (4.0..8.0).contains(&waited),
+        "waited {waited:.1} s instead of about 5"
+    );
 }
 
 /// actors/grpc/content_roundtrip.go, its HTTP twin
@@ -419,12 +580,24 @@ async fn a_call_that_waits_for_an_absent_app_fails_and_names_the_app() {
 async fn request_data_and_content_type_reach_the_app() {
     let stage = stage().await;
     let id = unique("roundtrip");
-    stage.app.on(&at(CAT, &id), async |call| Reply::ok().header("content-type", "x/echo").body(call.body));
+    stage.app.on(&at(CAT, &id), async |call| {
+        Reply::ok().header("content-type", "x/echo").body(call.body)
+    });
     let path = format!("/v1.0/actors/{CAT}/{id}/method/foo");
-    let answer = stage.node.post(&path).header("content-type", "x/own; utf-8").body("data").send().await.expect(200);
+    let answer = stage
+        .node
+        .post(&path)
+        .header("content-type", "x/own; utf-8")
+        .body("data")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "data");
     assert_eq!(answer.header("content-type"), Some("x/echo"));
-    assert_eq!(stage.app.calls_to(&at(CAT, &id))[0].header("content-type"), Some("x/own; utf-8"));
+    assert_eq!(
+        stage.app.calls_to(&at(CAT, &id))[0].header("content-type"),
+        Some("x/own; utf-8")
+    );
 }
 
 /// dapr.md 2.2
@@ -433,7 +606,11 @@ async fn caller_headers_of_a_client_are_replaced_by_the_nodes_own() {
     let stage = stage().await;
     let id = unique("caller");
     let path = format!("/v1.0/actors/{CAT}/{id}/method/foo");
-    let request = stage.node.post(&path).header("dapr-caller-app-id", "liar").header("dapr-caller-namespace", "lies");
+    let request = stage
+        .node
+        .post(&path)
+        .header("dapr-caller-app-id", "liar")
+        .header("dapr-caller-namespace", "lies");
     request.send().await.expect(200);
     let call = &stage.app.calls_to(&at(CAT, &id))[0];
     let said = ["dapr-caller-app-id", "dapr-caller-namespace"].map(|name| call.header(name));

@@ -18,12 +18,22 @@ async fn an_actor_idle_for_its_types_timeout_gets_one_delete() {
     stage.node.call(BRIEF, &id, "foo").await.expect(200);
     let begun = Instant::now();
     let path = format!("/actors/{BRIEF}/{id}");
-    let ended = eventually(Duration::from_secs(5), "the actor gets its DELETE", async || {
-        (stage.app.count_of("DELETE", &path) > 0).then(|| begun.elapsed())
-    })
+    let ended = eventually(
+        Duration::from_secs(5),
+        "the actor gets its DELETE",
+        async || (stage.app.count_of("DELETE", &path) > 0).then(|| begun.elapsed()),
+    )
     .await;
-    assert!(ended > Duration::from_millis(900), "after {ended:?}, before the timeout");
-    let deletes: Vec<_> = stage.app.calls_to(&path).into_iter().filter(|call| call.method == "DELETE").collect();
+    assert!(
+        ended > Duration::from_millis(900),
+        "after {ended:?}, before the timeout"
+    );
+    let deletes: Vec<_> = stage
+        .app
+        .calls_to(&path)
+        .into_iter()
+        .filter(|call| call.method == "DELETE")
+        .collect();
     assert_eq!(deletes.len(), 1);
     assert_eq!(deletes[0].path, path);
     assert!(deletes[0].body.is_empty());
@@ -37,11 +47,18 @@ async fn calls_keep_an_actor_active() {
     let stage = stage().await;
     let id = unique("busy");
     // Over twice its idle timeout.
-    stays(Duration::from_millis(2500), "the number of DELETEs", 0, async || {
-        stage.node.call(BRIEF, &id, "foo").await.expect(200);
-        busy(Duration::from_millis(200)).await;
-        stage.app.count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
-    })
+    stays(
+        Duration::from_millis(2500),
+        "the number of DELETEs",
+        0,
+        async || {
+            stage.node.call(BRIEF, &id, "foo").await.expect(200);
+            busy(Duration::from_millis(200)).await;
+            stage
+                .app
+                .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+        },
+    )
     .await;
 }
 
@@ -52,10 +69,17 @@ async fn an_idle_timeout_of_a_nanosecond_loses_no_firing() {
     let app = App::configured(json!({"entities": [CAT], "actorIdleTimeout": "1ns"})).await;
     let mut node = Setup::default().app(&app).ready().await;
     for n in 0..REMINDERS {
-        node.remind(CAT, &format!("a{n}"), "r", json!({"dueTime": "0s", "period": "1s"})).await;
+        node.remind(
+            CAT,
+            &format!("a{n}"),
+            "r",
+            json!({"dueTime": "0s", "period": "1s"}),
+        )
+        .await;
     }
     for n in 0..REMINDERS {
-        app.wait_for(2, &format!("/actors/{CAT}/a{n}/method/remind/r"), TIMEOUT).await;
+        app.wait_for(2, &format!("/actors/{CAT}/a{n}/method/remind/r"), TIMEOUT)
+            .await;
     }
     assert!(node.is_running());
     assert!(!node.log().contains("panicked"));
@@ -88,9 +112,14 @@ async fn a_delete_the_app_refuses_still_ends_the_activation() {
         callboard_tests::app::Reply::status(if call.method == "DELETE" { 500 } else { 200 })
     });
     node.call(CAT, "a", "foo").await.expect(200);
-    eventually(TIMEOUT, "the DELETE is sent", async || (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(()))
-        .await;
-    eventually(TIMEOUT, "nothing is active", async || (node.active(CAT).await == 0).then_some(())).await;
+    eventually(TIMEOUT, "the DELETE is sent", async || {
+        (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(())
+    })
+    .await;
+    eventually(TIMEOUT, "nothing is active", async || {
+        (node.active(CAT).await == 0).then_some(())
+    })
+    .await;
     node.call(CAT, "a", "foo").await.expect(200);
 }
 
@@ -108,16 +137,40 @@ async fn a_turn_longer_than_the_idle_timeout_runs_to_its_end() {
             callboard_tests::app::Reply::ok().body("done")
         }
     });
-    let call = tokio::spawn(stage.node.post(&format!("/v1.0/actors/{BRIEF}/{id}/method/foo")).send());
-    stage.app.wait_for(1, &format!("/actors/{BRIEF}/{id}/"), TIMEOUT).await;
+    let call = tokio::spawn(
+        stage
+            .node
+            .post(&format!("/v1.0/actors/{BRIEF}/{id}/method/foo"))
+            .send(),
+    );
+    stage
+        .app
+        .wait_for(1, &format!("/actors/{BRIEF}/{id}/"), TIMEOUT)
+        .await;
     // Over twice its idle timeout.
-    stays(Duration::from_millis(2500), "the number of DELETEs", 0, async || {
-        stage.app.count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
-    })
+    stays(
+        Duration::from_millis(2500),
+        "the number of DELETEs",
+        0,
+        async || {
+            stage
+                .app
+                .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+        },
+    )
     .await;
     gate.open();
     assert_eq!(call.await.expect("sent").expect(200).text(), "done");
-    let calls = stage.app.wait_for(2, &format!("/actors/{BRIEF}/{id}"), TIMEOUT).await;
-    assert_eq!((calls[0].method.as_str(), calls[1].method.as_str()), ("PUT", "DELETE"));
-    assert!(calls[0].ended.is_some_and(|ended| ended <= calls[1].begun), "the DELETE came while the turn ran");
+    let calls = stage
+        .app
+        .wait_for(2, &format!("/actors/{BRIEF}/{id}"), TIMEOUT)
+        .await;
+    assert_eq!(
+        (calls[0].method.as_str(), calls[1].method.as_str()),
+        ("PUT", "DELETE")
+    );
+    assert!(
+        calls[0].ended.is_some_and(|ended| ended <= calls[1].begun),
+        "the DELETE came while the turn ran"
+    );
 }

@@ -9,7 +9,11 @@ use serde_json::json;
 
 use crate::stage::CAT;
 
-const CHECKED: [&str; 3] = ["--enable-app-health-check", "--app-health-probe-interval=1", "--app-health-threshold=1"];
+const CHECKED: [&str; 3] = [
+    "--enable-app-health-check",
+    "--app-health-probe-interval=1",
+    "--app-health-threshold=1",
+];
 
 /// actors/healthz/endpoint/allenabled.go
 #[tokio::test]
@@ -29,9 +33,16 @@ async fn without_the_check_the_health_path_is_never_asked() {
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).ready().await;
     node.call(CAT, "a", "foo").await.expect(200);
-    stays(Duration::from_secs(2), "health probes", 0, async || app.count("/healthz")).await;
-    let paths: Vec<_> =
-        app.calls().into_iter().map(|call| call.path).filter(|path| !path.starts_with("/actors/")).collect();
+    stays(Duration::from_secs(2), "health probes", 0, async || {
+        app.count("/healthz")
+    })
+    .await;
+    let paths: Vec<_> = app
+        .calls()
+        .into_iter()
+        .map(|call| call.path)
+        .filter(|path| !path.starts_with("/actors/"))
+        .collect();
     assert_eq!(paths, ["/dapr/config", "/dapr/subscribe"]);
 }
 
@@ -40,7 +51,10 @@ async fn without_the_check_the_health_path_is_never_asked() {
 async fn without_types_and_check_the_health_path_is_never_asked() {
     let app = App::plain().await;
     let _node = Setup::default().app(&app).ready().await;
-    stays(Duration::from_secs(2), "health probes", 0, async || app.count("/healthz")).await;
+    stays(Duration::from_secs(2), "health probes", 0, async || {
+        app.count("/healthz")
+    })
+    .await;
 }
 
 /// actors/healthz/endpoint/noentities.go, the part of the sidecar itself
@@ -49,7 +63,10 @@ async fn with_the_check_on_an_app_without_types_is_polled() {
     let app = App::plain().await;
     let node = Setup::default().app(&app).args(&CHECKED).ready().await;
     app.wait_for(2, "/healthz", TIMEOUT).await;
-    assert_eq!(node.metadata().await["actorRuntime"]["runtimeStatus"], "RUNNING");
+    assert_eq!(
+        node.metadata().await["actorRuntime"]["runtimeStatus"],
+        "RUNNING"
+    );
 }
 
 /// actors/healthz/endpoint/path.go
@@ -58,10 +75,18 @@ async fn a_custom_health_path_is_used() {
     let app = App::hosting(&[CAT]).await;
     app.answers("/customhealthz", 200, "");
     app.answers("/healthz", 500, "");
-    let node = Setup::default().app(&app).args(&CHECKED).arg("--app-health-check-path=/customhealthz").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .args(&CHECKED)
+        .arg("--app-health-check-path=/customhealthz")
+        .ready()
+        .await;
     app.wait_for(2, "/customhealthz", TIMEOUT).await;
     assert_eq!(app.count("/healthz"), 0);
-    assert_eq!(node.metadata().await["actorRuntime"]["runtimeStatus"], "RUNNING");
+    assert_eq!(
+        node.metadata().await["actorRuntime"]["runtimeStatus"],
+        "RUNNING"
+    );
     node.call(CAT, "a", "foo").await.expect(200);
 }
 
@@ -91,8 +116,8 @@ async fn the_configuration_is_asked_for_once_and_after_the_first_healthy_probe()
     assert_eq!(asked[0].header("content-type"), Some("application/json"));
 }
 
-/// Beyond Dapr, which reads the configuration only once: `uvicorn --reload` and similar tools replace the process
-/// behind a port that stays open.
+/// Beyond Dapr, which reads the configuration only once: `uvicorn --reload` and similar tools
+/// replace the process behind a port that stays open.
 #[tokio::test]
 async fn a_type_that_the_app_begins_to_host_is_found_when_it_is_called() {
     let app = App::hosting(&[CAT]).await;
@@ -101,7 +126,11 @@ async fn a_type_that_the_app_begins_to_host_is_found_when_it_is_called() {
     app.set_config(json!({ "entities": [CAT, "dog"] }));
     node.call("dog", "a", "foo").await.expect(200);
     node.call(CAT, "a", "foo").await.expect(200);
-    assert_eq!(app.count_of("DELETE", "/actors/cat/a"), 0, "the others go on");
+    assert_eq!(
+        app.count_of("DELETE", "/actors/cat/a"),
+        0,
+        "the others go on"
+    );
 }
 
 /// dapr.md 3.2, 1.6, 4.2
@@ -114,23 +143,33 @@ async fn an_unhealthy_app_gets_no_calls_until_it_recovers() {
     app.answers("/healthz", 500, "");
     eventually(TIMEOUT, "the app counts as unhealthy", async || {
         let answer = node.get("/v1.0/invoke/myapp/method/hello").send().await;
-        (answer.status == 500).then(|| answer.expect_error(500, "ERR_DIRECT_INVOKE", "app is not in a healthy state"))
+        (answer.status == 500)
+            .then(|| answer.expect_error(500, "ERR_DIRECT_INVOKE", "app is not in a healthy state"))
     })
     .await;
     let invoked = app.count("/hello");
-    node.get("/v1.0/invoke/myapp/method/hello").send().await.expect(500);
+    node.get("/v1.0/invoke/myapp/method/hello")
+        .send()
+        .await
+        .expect(500);
     assert_eq!(app.count("/hello"), invoked, "the app is not touched");
     eventually(TIMEOUT, "its actors are deactivated", async || {
         (app.count_of("DELETE", "/actors/cat/a") == 1).then_some(())
     })
     .await;
     eventually(TIMEOUT, "its types are withdrawn", async || {
-        node.metadata().await["actorRuntime"]["activeActors"].as_array().is_none_or(Vec::is_empty).then_some(())
+        node.metadata().await["actorRuntime"]["activeActors"]
+            .as_array()
+            .is_none_or(Vec::is_empty)
+            .then_some(())
     })
     .await;
     app.answers("/healthz", 200, "");
     node.call(CAT, "a", "foo").await.expect(200);
-    node.get("/v1.0/invoke/myapp/method/hello").send().await.expect(200);
+    node.get("/v1.0/invoke/myapp/method/hello")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(app.count("/dapr/config"), 1, "what it said is remembered");
 }
 
@@ -138,14 +177,25 @@ async fn an_unhealthy_app_gets_no_calls_until_it_recovers() {
 #[tokio::test]
 async fn a_probe_over_its_timeout_is_a_failure() {
     let app = App::hosting(&[CAT]).await;
-    let node = Setup::default().app(&app).args(&CHECKED).arg("--app-health-probe-timeout=100").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .args(&CHECKED)
+        .arg("--app-health-probe-timeout=100")
+        .ready()
+        .await;
     app.on("/healthz", async |_| {
         std::future::pending::<()>().await;
         Reply::ok()
     });
     app.answers("/hello", 200, "hi");
     eventually(TIMEOUT, "the app counts as unhealthy", async || {
-        (node.get("/v1.0/invoke/myapp/method/hello").send().await.status == 500).then_some(())
+        (node
+            .get("/v1.0/invoke/myapp/method/hello")
+            .send()
+            .await
+            .status
+            == 500)
+            .then_some(())
     })
     .await;
 }
@@ -166,7 +216,10 @@ async fn odd_configurations_of_sdk_hosts_are_understood() {
             "text/plain; charset=utf-8",
         ),
         // Java: a misspelt key.
-        (json!({"entities": ["cat"], "drainBalancedActors": true, "unknown": {"a": [1]}}), "application/json"),
+        (
+            json!({"entities": ["cat"], "drainBalancedActors": true, "unknown": {"a": [1]}}),
+            "application/json",
+        ),
         // .NET
         (
             json!({"entities": ["cat"], "actorIdleTimeout": "0h10m0s0ms", "reentrancy": {"enabled": false}, "remindersStoragePartitions": 7}),
@@ -187,29 +240,52 @@ async fn odd_configurations_of_sdk_hosts_are_understood() {
 /// dapr.md 3.1: not 200, or not JSON, or null: an app without actors.
 #[tokio::test]
 async fn a_configuration_that_cannot_be_read_is_an_empty_one() {
-    for (status, body) in [(404, "{\"entities\":[\"cat\"]}"), (200, "{"), (200, "{\"entities\":null}"), (200, "")] {
+    for (status, body) in [
+        (404, "{\"entities\":[\"cat\"]}"),
+        (200, "{"),
+        (200, "{\"entities\":null}"),
+        (200, ""),
+    ] {
         let app = App::plain().await;
         app.answers("/dapr/config", status, body);
         let node = Setup::default().app(&app).ready().await;
         let metadata = node.metadata().await;
         assert_eq!(metadata["actorRuntime"]["runtimeStatus"], "RUNNING");
-        assert!(metadata["actorRuntime"]["activeActors"].as_array().is_none_or(Vec::is_empty), "{status} {body}");
+        assert!(
+            metadata["actorRuntime"]["activeActors"]
+                .as_array()
+                .is_none_or(Vec::is_empty),
+            "{status} {body}"
+        );
     }
 }
 
-/// dapr.md 3.1: with an invalid duration at the top, the app hosts nothing. In a block, the default is used instead.
+/// dapr.md 3.1: with an invalid duration at the top, the app hosts nothing. In a block, the default
+/// is used instead.
 #[tokio::test]
 async fn an_invalid_duration_disables_all_types_at_the_top_level_but_none_in_a_block() {
     let app = App::configured(json!({"entities": [CAT], "actorIdleTimeout": "sometimes"})).await;
     let node = Setup::default().app(&app).ready().await;
-    assert!(node.metadata().await["actorRuntime"]["activeActors"].as_array().is_none_or(Vec::is_empty));
-    let problem = node.listed_problem("actor-config-refused").await.expect("the problem is listed");
-    assert!(problem.to_string().contains("invalid actorIdleTimeout"), "{problem}");
+    assert!(
+        node.metadata().await["actorRuntime"]["activeActors"]
+            .as_array()
+            .is_none_or(Vec::is_empty)
+    );
+    let problem = node
+        .listed_problem("actor-config-refused")
+        .await
+        .expect("the problem is listed");
+    assert!(
+        problem.to_string().contains("invalid actorIdleTimeout"),
+        "{problem}"
+    );
 
     let corrected = r#"{"entities": ["cat"], "actorIdleTimeout": "1d12h", "drainOngoingCallTimeout": "-30m",
         "entitiesConfig": [{"entities": ["cat"], "actorIdleTimeout": "sometimes"}]}"#;
     app.answers("/dapr/config", 200, corrected);
-    eventually(TIMEOUT, "the type is hosted", async || (node.call(CAT, "a", "foo").await.status == 200).then_some(()))
-        .await;
+    eventually(TIMEOUT, "the type is hosted", async || {
+        (node.call(CAT, "a", "foo").await.status == 200).then_some(())
+    })
+    .await;
     assert_eq!(node.listed_problem("actor-config-refused").await, None);
 }

@@ -20,7 +20,10 @@ async fn a_hosted_type_is_listed_without_a_count_until_an_actor_is_active() {
     node.call(CAT, "a", "foo").await.expect(200);
     node.call(CAT, "b", "foo").await.expect(200);
     let metadata = node.metadata().await;
-    assert_eq!(metadata["actorRuntime"]["activeActors"], json!([{"type": CAT, "count": 2}]));
+    assert_eq!(
+        metadata["actorRuntime"]["activeActors"],
+        json!([{"type": CAT, "count": 2}])
+    );
     assert_eq!(metadata["actors"], json!([{"type": CAT, "count": 2}]));
 }
 
@@ -43,7 +46,10 @@ async fn a_node_without_types_is_running_and_ready() {
 #[tokio::test]
 async fn before_the_app_answers_the_runtime_is_initializing() {
     let port = callboard_tests::ports::free();
-    let mut node = Setup::default().app_at(([127, 0, 0, 1], port).into()).start().await;
+    let mut node = Setup::default()
+        .app_at(([127, 0, 0, 1], port).into())
+        .start()
+        .await;
     let runtime = node.metadata().await["actorRuntime"].clone();
     assert_eq!(runtime["runtimeStatus"], "INITIALIZING");
     assert_eq!(runtime["hostReady"], false);

@@ -8,8 +8,15 @@ use serde_json::{Value, json};
 
 use crate::stage::{CAT, stage, unique};
 
-/// The app fails `failures` times with `status`, and then succeeds. Expects `attempts` calls in total.
-async fn attempts_are(failures: usize, status: u16, policy: Value, attempts: usize, quiet: Duration) {
+/// The app fails `failures` times with `status`, and then succeeds. Expects `attempts` calls in
+/// total.
+async fn attempts_are(
+    failures: usize,
+    status: u16,
+    policy: Value,
+    attempts: usize,
+    quiet: Duration,
+) {
     let stage = stage().await;
     let id = unique("policy");
     let callback = format!("/actors/{CAT}/{id}/method/remind/test");
@@ -19,10 +26,15 @@ async fn attempts_are(failures: usize, status: u16, policy: Value, attempts: usi
         async move { Reply::status(if fails { status } else { 200 }) }
     });
     let mut body = json!({"dueTime": "0s"});
-    body.as_object_mut().expect("an object").extend(policy.as_object().expect("an object").clone());
+    body.as_object_mut()
+        .expect("an object")
+        .extend(policy.as_object().expect("an object").clone());
     stage.node.remind(CAT, &id, "test", body).await;
     stage.app.wait_answered(attempts, &callback, TIMEOUT).await;
-    stays(quiet, "the number of attempts", attempts, async || stage.app.count(&callback)).await;
+    stays(quiet, "the number of attempts", attempts, async || {
+        stage.app.count(&callback)
+    })
+    .await;
     let url = format!("/v1.0/actors/{CAT}/{id}/reminders/test");
     stage.node.get(&url).send().await.expect(404);
 }
@@ -32,7 +44,10 @@ async fn attempts_are(failures: usize, status: u16, policy: Value, attempts: usi
 async fn without_a_policy_a_firing_is_tried_four_times_a_second_apart() {
     let begun = std::time::Instant::now();
     attempts_are(usize::MAX, 500, json!({}), 4, Duration::from_secs(3)).await;
-    assert!(begun.elapsed() >= Duration::from_secs(6), "three waits of a second and three quiet ones");
+    assert!(
+        begun.elapsed() >= Duration::from_secs(6),
+        "three waits of a second and three quiet ones"
+    );
 }
 
 /// actors/reminders/failurepolicy/noset/failsecond.go
@@ -83,16 +98,31 @@ async fn a_constant_policy_without_limit_retries_until_it_succeeds() {
 /// actors/reminders/failurepolicy/drop/failed.go
 #[tokio::test]
 async fn a_drop_policy_makes_one_attempt() {
-    attempts_are(usize::MAX, 500, json!({"failure_policy": {"drop": {}}}), 1, Duration::from_secs(5)).await;
+    attempts_are(
+        usize::MAX,
+        500,
+        json!({"failure_policy": {"drop": {}}}),
+        1,
+        Duration::from_secs(5),
+    )
+    .await;
 }
 
 /// actors/reminders/failurepolicy/drop/success.go
 #[tokio::test]
 async fn a_drop_policy_with_success_makes_one_attempt() {
-    attempts_are(0, 200, json!({"failurePolicy": {"drop": {}}}), 1, Duration::from_secs(2)).await;
+    attempts_are(
+        0,
+        200,
+        json!({"failurePolicy": {"drop": {}}}),
+        1,
+        Duration::from_secs(2),
+    )
+    .await;
 }
 
-/// dapr.md 5.2: the node drops the firing, the schedule continues, and `/cluster/v1/reminders` shows the drop.
+/// dapr.md 5.2: the node drops the firing, the schedule continues, and `/cluster/v1/reminders`
+/// shows the drop.
 #[tokio::test]
 async fn a_firing_that_is_given_up_is_shown_and_the_schedule_continues() {
     let stage = stage().await;
@@ -103,12 +133,23 @@ async fn a_firing_that_is_given_up_is_shown_and_the_schedule_continues() {
     stage.node.remind(CAT, &id, "r", body).await;
     stage.app.wait_answered(3, &callback, TIMEOUT).await;
     callboard_tests::wait::eventually(TIMEOUT, "the given-up firings are shown", async || {
-        let answer = stage.node.get("/cluster/v1/reminders?limit=1000").send().await.expect(200).json();
+        let answer = stage
+            .node
+            .get("/cluster/v1/reminders?limit=1000")
+            .send()
+            .await
+            .expect(200)
+            .json();
         let given_up = answer["givenUp"].as_array().expect("a list");
         (given_up.iter().filter(|firing| firing["id"] == id).count() >= 3).then_some(())
     })
     .await;
-    stage.node.delete(&format!("/v1.0/actors/{CAT}/{id}/reminders/r")).send().await.expect_empty();
+    stage
+        .node
+        .delete(&format!("/v1.0/actors/{CAT}/{id}/reminders/r"))
+        .send()
+        .await
+        .expect_empty();
 }
 
 /// dapr.md 3.3: the cancel header counts as success and cancels nothing.
@@ -117,8 +158,24 @@ async fn a_cancel_header_in_a_callback_is_a_success_and_stops_no_schedule() {
     let stage = stage().await;
     let id = unique("cancel");
     let callback = format!("/actors/{CAT}/{id}/method/remind/r");
-    stage.app.on(&callback, async |_| Reply::ok().header("X-DaprReminderCancel", "true"));
-    stage.node.remind(CAT, &id, "r", json!({"dueTime": "0s", "period": "R3/PT0.2S"})).await;
+    stage.app.on(&callback, async |_| {
+        Reply::ok().header("X-DaprReminderCancel", "true")
+    });
+    stage
+        .node
+        .remind(
+            CAT,
+            &id,
+            "r",
+            json!({"dueTime": "0s", "period": "R3/PT0.2S"}),
+        )
+        .await;
     stage.app.wait_for(3, &callback, TIMEOUT).await;
-    stays(Duration::from_secs(1), "the number of firings", 3, async || stage.app.count(&callback)).await;
+    stays(
+        Duration::from_secs(1),
+        "the number of firings",
+        3,
+        async || stage.app.count(&callback),
+    )
+    .await;
 }

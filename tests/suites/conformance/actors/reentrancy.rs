@@ -19,7 +19,9 @@ fn hold(stage: &Stage, kind: &str, id: &str) -> Arc<Gate> {
 }
 
 fn enter(stage: &Stage, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle<Answer> {
-    let mut request = stage.node.post(&format!("/v1.0/actors/{kind}/{id}/method/foo"));
+    let mut request = stage
+        .node
+        .post(&format!("/v1.0/actors/{kind}/{id}/method/foo"));
     if let Some(chain) = chain {
         request = request.header(HEADER, chain);
     }
@@ -30,7 +32,10 @@ fn enter(stage: &Stage, kind: &str, id: &str, chain: Option<&str>) -> JoinHandle
 async fn begin(stage: &Stage, kind: &str, id: &str) -> (JoinHandle<Answer>, String) {
     let first = enter(stage, kind, id, None);
     let calls = stage.app.wait_for(1, &at(kind, id), TIMEOUT).await;
-    let chain = calls[0].header(HEADER).expect("a reentrant actor's call carries the id").to_owned();
+    let chain = calls[0]
+        .header(HEADER)
+        .expect("a reentrant actor's call carries the id")
+        .to_owned();
     assert!(!chain.is_empty());
     (first, chain)
 }
@@ -43,8 +48,12 @@ async fn each_top_level_call_gets_an_id_of_its_own() {
     for _ in 0..3 {
         stage.node.call(LOOP, &id, "foo").await.expect(200);
     }
-    let mut ids: Vec<_> =
-        stage.app.calls_to(&at(LOOP, &id)).iter().map(|call| call.header(HEADER).expect("an id").to_owned()).collect();
+    let mut ids: Vec<_> = stage
+        .app
+        .calls_to(&at(LOOP, &id))
+        .iter()
+        .map(|call| call.header(HEADER).expect("an id").to_owned())
+        .collect();
     assert!(ids.iter().all(|id| !id.is_empty()));
     ids.sort();
     ids.dedup();
@@ -72,7 +81,13 @@ async fn an_id_given_to_a_type_without_reentrancy_does_not_enter_a_running_turn(
     let first = enter(stage, CAT, &id, Some("chain"));
     stage.app.wait_for(1, &at(CAT, &id), TIMEOUT).await;
     let second = enter(stage, CAT, &id, Some("chain"));
-    stays(Duration::from_secs(1), "the number of turns", 1, async || stage.app.count(&at(CAT, &id))).await;
+    stays(
+        Duration::from_secs(1),
+        "the number of turns",
+        1,
+        async || stage.app.count(&at(CAT, &id)),
+    )
+    .await;
     gate.open();
     first.await.expect("sent").expect(200);
     second.await.expect("sent").expect(200);
@@ -91,14 +106,24 @@ async fn a_call_with_the_id_of_the_running_turn_enters_at_once() {
         stage.app.wait_for(depth, &at(LOOP, &id), TIMEOUT).await;
     }
     let stranger = enter(stage, LOOP, &id, Some("another-chain"));
-    stays(Duration::from_millis(500), "the number of turns", 20, async || stage.app.count(&at(LOOP, &id))).await;
+    stays(
+        Duration::from_millis(500),
+        "the number of turns",
+        20,
+        async || stage.app.count(&at(LOOP, &id)),
+    )
+    .await;
     gate.open();
     for sent in sent {
         sent.await.expect("sent").expect(200);
     }
     stranger.await.expect("sent").expect(200);
     let calls = stage.app.calls_to(&at(LOOP, &id));
-    assert!(calls[..20].iter().all(|call| call.header(HEADER) == Some(chain.as_str())));
+    assert!(
+        calls[..20]
+            .iter()
+            .all(|call| call.header(HEADER) == Some(chain.as_str()))
+    );
     assert_eq!(calls[20].header(HEADER), Some("another-chain"));
 }
 
@@ -109,8 +134,17 @@ async fn a_call_with_the_id_of_a_waiting_call_joins_it() {
     let id = unique("join");
     let gate = hold(stage, LOOP, &id);
     let (first, _) = begin(stage, LOOP, &id).await;
-    let waiting = [enter(stage, LOOP, &id, Some("joint")), enter(stage, LOOP, &id, Some("joint"))];
-    stays(Duration::from_millis(500), "the number of turns", 1, async || stage.app.count(&at(LOOP, &id))).await;
+    let waiting = [
+        enter(stage, LOOP, &id, Some("joint")),
+        enter(stage, LOOP, &id, Some("joint")),
+    ];
+    stays(
+        Duration::from_millis(500),
+        "the number of turns",
+        1,
+        async || stage.app.count(&at(LOOP, &id)),
+    )
+    .await;
     gate.let_through(1);
     first.await.expect("sent").expect(200);
     // Both calls are inside at the same time: the gate has let neither of them through.
@@ -121,7 +155,8 @@ async fn a_call_with_the_id_of_a_waiting_call_joins_it() {
     }
 }
 
-/// Enters the actor `limit` times. The next entry is refused, the turn ends, and the actor still serves.
+/// Enters the actor `limit` times. The next entry is refused, the turn ends, and the actor still
+/// serves.
 async fn depth_is(kind: &str, limit: usize) {
     let stage = stage().await;
     let id = unique("depth");
@@ -178,8 +213,14 @@ async fn hops(kind: &str, limit: usize, entries: usize) {
         let other = format!("{id}x{round}");
         let between = hold(stage, kind, &other);
         between.open();
-        enter(stage, kind, &other, Some(&chain)).await.expect("sent").expect(200);
-        assert_eq!(stage.app.calls_to(&at(kind, &other))[0].header(HEADER), Some(chain.as_str()));
+        enter(stage, kind, &other, Some(&chain))
+            .await
+            .expect("sent")
+            .expect(200);
+        assert_eq!(
+            stage.app.calls_to(&at(kind, &other))[0].header(HEADER),
+            Some(chain.as_str())
+        );
         count += 2;
     }
     assert_eq!(count, entries);
@@ -210,22 +251,37 @@ async fn a_chain_through_another_actor_comes_back() {
     let (a, b) = (unique("there"), unique("back"));
     let node = stage.node.http();
     let (own, other) = (a.clone(), b.clone());
-    stage.app.on(&format!("/actors/{LOOP}/{a}/method/start"), move |call| {
-        let url = format!("/v1.0/actors/{LOOP}/{other}/method/middle");
-        let chain = call.header(HEADER).unwrap_or_default().to_owned();
-        async move {
-            let answer = callboard_tests::http::request(node, "POST", &url).header(HEADER, &chain).send().await;
-            Reply::status(answer.status).body(answer.body)
-        }
-    });
-    stage.app.on(&format!("/actors/{LOOP}/{b}/method/middle"), move |call| {
-        let url = format!("/v1.0/actors/{LOOP}/{own}/method/end");
-        let chain = call.header(HEADER).unwrap_or_default().to_owned();
-        async move {
-            let answer = callboard_tests::http::request(node, "POST", &url).header(HEADER, &chain).send().await;
-            Reply::status(answer.status).body(answer.body)
-        }
-    });
-    stage.app.answers(&format!("/actors/{LOOP}/{a}/method/end"), 200, "came back");
-    assert_eq!(stage.node.call(LOOP, &a, "start").await.expect(200).text(), "came back");
+    stage
+        .app
+        .on(&format!("/actors/{LOOP}/{a}/method/start"), move |call| {
+            let url = format!("/v1.0/actors/{LOOP}/{other}/method/middle");
+            let chain = call.header(HEADER).unwrap_or_default().to_owned();
+            async move {
+                let answer = callboard_tests::http::request(node, "POST", &url)
+                    .header(HEADER, &chain)
+                    .send()
+                    .await;
+                Reply::status(answer.status).body(answer.body)
+            }
+        });
+    stage
+        .app
+        .on(&format!("/actors/{LOOP}/{b}/method/middle"), move |call| {
+            let url = format!("/v1.0/actors/{LOOP}/{own}/method/end");
+            let chain = call.header(HEADER).unwrap_or_default().to_owned();
+            async move {
+                let answer = callboard_tests::http::request(node, "POST", &url)
+                    .header(HEADER, &chain)
+                    .send()
+                    .await;
+                Reply::status(answer.status).body(answer.body)
+            }
+        });
+    stage
+        .app
+        .answers(&format!("/actors/{LOOP}/{a}/method/end"), 200, "came back");
+    assert_eq!(
+        stage.node.call(LOOP, &a, "start").await.expect(200).text(),
+        "came back"
+    );
 }

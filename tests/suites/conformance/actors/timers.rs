@@ -15,14 +15,28 @@ fn callback(id: &str, name: &str) -> String {
 
 async fn set(id: &str, name: &str, body: Value) {
     let path = format!("/v1.0/actors/{CAT}/{id}/timers/{name}");
-    stage().await.node.post(&path).json(&body).send().await.expect_empty();
+    stage()
+        .await
+        .node
+        .post(&path)
+        .json(&body)
+        .send()
+        .await
+        .expect_empty();
 }
 
 async fn unset(id: &str, name: &str) {
-    stage().await.node.delete(&format!("/v1.0/actors/{CAT}/{id}/timers/{name}")).send().await.expect_empty();
+    stage()
+        .await
+        .node
+        .delete(&format!("/v1.0/actors/{CAT}/{id}/timers/{name}"))
+        .send()
+        .await
+        .expect_empty();
 }
 
-/// actors/timers/http.go (twin of grpc.go), actors/timers/callback/http.go, actors/grpc/timer.go's HTTP twin
+/// actors/timers/http.go (twin of grpc.go), actors/timers/callback/http.go, actors/grpc/timer.go's
+/// HTTP twin
 #[tokio::test]
 async fn a_timer_calls_back_with_put_and_its_registered_strings() {
     let stage = stage().await;
@@ -31,9 +45,15 @@ async fn a_timer_calls_back_with_put_and_its_registered_strings() {
             r#"{"callback":"mycallback","dueTime":"0s","period":"10s","data":{ "a": [1] }}"#,
             r#"{"data":{"a":[1]},"callback":"mycallback","dueTime":"0s","period":"10s"}"#,
         ),
-        (r#"{"dueTime":"0s"}"#, r#"{"callback":"","dueTime":"0s","period":""}"#),
+        (
+            r#"{"dueTime":"0s"}"#,
+            r#"{"callback":"","dueTime":"0s","period":""}"#,
+        ),
         (r#"{}"#, r#"{"callback":"","dueTime":"","period":""}"#),
-        (r#"{"callback":"c","data":null}"#, r#"{"data":null,"callback":"c","dueTime":"","period":""}"#),
+        (
+            r#"{"callback":"c","data":null}"#,
+            r#"{"data":null,"callback":"c","dueTime":"","period":""}"#,
+        ),
         (
             r#"{"callback":"c","data":"timer_state"}"#,
             r#"{"data":"timer_state","callback":"c","dueTime":"","period":""}"#,
@@ -41,16 +61,30 @@ async fn a_timer_calls_back_with_put_and_its_registered_strings() {
     ] {
         let id = unique("timer");
         let path = format!("/v1.0/actors/{CAT}/{id}/timers/t");
-        stage.node.put(&path).body(registered).send().await.expect_empty();
-        let calls = stage.app.wait_for(1, &callback(&id, "t"), Duration::from_secs(5)).await;
+        stage
+            .node
+            .put(&path)
+            .body(registered)
+            .send()
+            .await
+            .expect_empty();
+        let calls = stage
+            .app
+            .wait_for(1, &callback(&id, "t"), Duration::from_secs(5))
+            .await;
         assert_eq!(calls[0].method, "PUT");
         assert_eq!(calls[0].header("content-type"), Some("application/json"));
-        assert_eq!(calls[0].json(), serde_json::from_str::<Value>(body).expect("JSON"), "registered as {registered}");
+        assert_eq!(
+            calls[0].json(),
+            serde_json::from_str::<Value>(body).expect("JSON"),
+            "registered as {registered}"
+        );
         unset(&id, "t").await;
     }
 }
 
-/// actors/timers/period/complete.go; dapr.md 5.1: a tick that the app fails counts as one of the repetitions.
+/// actors/timers/period/complete.go; dapr.md 5.1: a tick that the app fails counts as one of the
+/// repetitions.
 #[tokio::test]
 async fn three_repetitions_tick_exactly_three_times_also_when_they_fail() {
     let stage = stage().await;
@@ -62,9 +96,18 @@ async fn three_repetitions_tick_exactly_three_times_also_when_they_fail() {
         let calls = stage.app.wait_for(3, &callback(&id, "t"), TIMEOUT).await;
         for (n, call) in calls.iter().enumerate() {
             let seen = call.begun - begun;
-            assert!(seen >= Duration::from_secs(1 + n as u64), "tick {n} at {seen:?}");
+            assert!(
+                seen >= Duration::from_secs(1 + n as u64),
+                "tick {n} at {seen:?}"
+            );
         }
-        stays(Duration::from_secs(2), "the number of ticks", 3, async || stage.app.count(&callback(&id, "t"))).await;
+        stays(
+            Duration::from_secs(2),
+            "the number of ticks",
+            3,
+            async || stage.app.count(&callback(&id, "t")),
+        )
+        .await;
     }
 }
 
@@ -93,9 +136,20 @@ async fn a_slow_tick_does_not_move_the_next_ones() {
 async fn a_ttl_ends_a_timer_before_the_tick_at_its_end() {
     let stage = stage().await;
     let id = unique("ttl");
-    set(&id, "t", json!({"dueTime": "500ms", "period": "500ms", "ttl": "1s"})).await;
+    set(
+        &id,
+        "t",
+        json!({"dueTime": "500ms", "period": "500ms", "ttl": "1s"}),
+    )
+    .await;
     stage.app.wait_for(2, &callback(&id, "t"), TIMEOUT).await;
-    stays(Duration::from_secs(2), "the number of ticks", 2, async || stage.app.count(&callback(&id, "t"))).await;
+    stays(
+        Duration::from_secs(2),
+        "the number of ticks",
+        2,
+        async || stage.app.count(&callback(&id, "t")),
+    )
+    .await;
 }
 
 /// dapr.md 5.1
@@ -107,7 +161,13 @@ async fn a_timer_of_the_same_name_replaces_the_old_one() {
     set(&id, "t", json!({"dueTime": "600ms", "data": "new"})).await;
     let calls = stage.app.wait_for(1, &callback(&id, "t"), TIMEOUT).await;
     assert_eq!(calls[0].json()["data"], "new");
-    stays(Duration::from_secs(1), "the number of ticks", 1, async || stage.app.count(&callback(&id, "t"))).await;
+    stays(
+        Duration::from_secs(1),
+        "the number of ticks",
+        1,
+        async || stage.app.count(&callback(&id, "t")),
+    )
+    .await;
 }
 
 /// dapr.md 5.1, 2.8
@@ -119,9 +179,12 @@ async fn a_deleted_timer_ticks_no_more_and_deleting_none_is_204() {
     stage.app.wait_for(2, &callback(&id, "t"), TIMEOUT).await;
     unset(&id, "t").await;
     let at_most = stage.app.count(&callback(&id, "t")) + 1;
-    stays(Duration::from_secs(1), "within one more tick", true, async || {
-        stage.app.count(&callback(&id, "t")) <= at_most
-    })
+    stays(
+        Duration::from_secs(1),
+        "within one more tick",
+        true,
+        async || stage.app.count(&callback(&id, "t")) <= at_most,
+    )
     .await;
     unset(&id, "t").await;
     unset(&id, "never").await;
@@ -133,12 +196,30 @@ async fn a_ticking_timer_keeps_its_actor_active() {
     let stage = stage().await;
     let id = unique("awake");
     let path = format!("/v1.0/actors/{BRIEF}/{id}/timers/t");
-    stage.node.post(&path).json(&json!({"dueTime": "0s", "period": "400ms"})).send().await.expect_empty();
-    stage.app.wait_for(8, &format!("/actors/{BRIEF}/{id}/method/timer/t"), TIMEOUT).await;
-    assert_eq!(stage.app.count_of("DELETE", &format!("/actors/{BRIEF}/{id}")), 0);
+    stage
+        .node
+        .post(&path)
+        .json(&json!({"dueTime": "0s", "period": "400ms"}))
+        .send()
+        .await
+        .expect_empty();
+    stage
+        .app
+        .wait_for(8, &format!("/actors/{BRIEF}/{id}/method/timer/t"), TIMEOUT)
+        .await;
+    assert_eq!(
+        stage
+            .app
+            .count_of("DELETE", &format!("/actors/{BRIEF}/{id}")),
+        0
+    );
     stage.node.delete(&path).send().await.expect_empty();
     eventually(TIMEOUT, "it idles afterwards", async || {
-        (stage.app.count_of("DELETE", &format!("/actors/{BRIEF}/{id}")) == 1).then_some(())
+        (stage
+            .app
+            .count_of("DELETE", &format!("/actors/{BRIEF}/{id}"))
+            == 1)
+            .then_some(())
     })
     .await;
 }
@@ -149,24 +230,45 @@ async fn timers_do_not_survive_their_node() {
     let app = App::hosting(&[CAT]).await;
     let mut node = Setup::default().app(&app).ready().await;
     let body = json!({"dueTime": "0s", "period": "200ms"});
-    node.post("/v1.0/actors/cat/a/timers/t").json(&body).send().await.expect_empty();
-    app.wait_for(2, "/actors/cat/a/method/timer/t", TIMEOUT).await;
+    node.post("/v1.0/actors/cat/a/timers/t")
+        .json(&body)
+        .send()
+        .await
+        .expect_empty();
+    app.wait_for(2, "/actors/cat/a/method/timer/t", TIMEOUT)
+        .await;
     node.kill();
     let before = app.count("/actors/cat/a/method/timer/t");
     node.restart_ready().await;
-    stays(Duration::from_secs(2), "the number of ticks", before, async || app.count("/actors/cat/a/method/timer/t"))
-        .await;
+    stays(
+        Duration::from_secs(2),
+        "the number of ticks",
+        before,
+        async || app.count("/actors/cat/a/method/timer/t"),
+    )
+    .await;
 }
 
 /// dapr.md 2.8
 #[tokio::test]
 async fn a_timer_of_a_type_that_is_not_hosted_is_500_and_deleting_it_204() {
     let stage = stage().await;
-    let answer = stage.node.post("/v1.0/actors/nobody/a/timers/t").json(&json!({"dueTime": "1h"})).send().await;
+    let answer = stage
+        .node
+        .post("/v1.0/actors/nobody/a/timers/t")
+        .json(&json!({"dueTime": "1h"}))
+        .send()
+        .await;
     answer.expect_error(
         500,
         "ERR_ACTOR_TIMER_CREATE",
-        "error creating actor timer: can't create timer for actor nobody||a: actor type not registered",
+        "error creating actor timer: can't create timer for actor nobody||a: actor type not \
+         registered",
     );
-    stage.node.delete("/v1.0/actors/nobody/a/timers/t").send().await.expect_empty();
+    stage
+        .node
+        .delete("/v1.0/actors/nobody/a/timers/t")
+        .send()
+        .await
+        .expect_empty();
 }

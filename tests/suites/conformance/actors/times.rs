@@ -62,20 +62,51 @@ async fn reminders_accept_the_time_formats_of_all_sdks() {
 #[tokio::test]
 async fn reminders_refuse_invalid_schedules() {
     for (body, message) in [
-        (json!({"dueTime": "1h", "period": "sometimes"}), "unsupported period format: sometimes"),
-        (json!({"dueTime": "sometime"}), "due time format not recognized"),
-        (json!({"dueTime": "R3/PT1S"}), "repeats not supported for due time"),
-        (json!({"dueTime": "1h", "period": "1h", "ttl": "sometime"}), "ttl format not recognized"),
-        (json!({"dueTime": "1h", "period": "1h", "ttl": "2000-01-01T00:00:00Z"}), "ttl must be greater than due time"),
+        (
+            json!({"dueTime": "1h", "period": "sometimes"}),
+            "unsupported period format: sometimes",
+        ),
+        (
+            json!({"dueTime": "sometime"}),
+            "due time format not recognized",
+        ),
+        (
+            json!({"dueTime": "R3/PT1S"}),
+            "repeats not supported for due time",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "1h", "ttl": "sometime"}),
+            "ttl format not recognized",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "1h", "ttl": "2000-01-01T00:00:00Z"}),
+            "ttl must be greater than due time",
+        ),
         (json!({}), "job must have either a due time or a schedule"),
-        (json!({"data": "x", "dueTime": "", "period": ""}), "job must have either a due time or a schedule"),
-        (json!({"dueTime": "1h", "ttl": "2h"}), "job must have a schedule to have a ttl"),
-        (json!({"dueTime": "1h", "period": "R0/PT1S"}), "unsupported period format: R0/PT1S"),
-        (json!({"dueTime": "1h", "period": "R0"}), "unsupported period format: R0"),
+        (
+            json!({"data": "x", "dueTime": "", "period": ""}),
+            "job must have either a due time or a schedule",
+        ),
+        (
+            json!({"dueTime": "1h", "ttl": "2h"}),
+            "job must have a schedule to have a ttl",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "R0/PT1S"}),
+            "unsupported period format: R0/PT1S",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "R0"}),
+            "unsupported period format: R0",
+        ),
     ] {
         let answer = register("reminders", &body).await;
         assert_eq!(answer.status, 500, "{body}: {}", answer.text());
-        answer.expect_error(500, REMINDER, &format!("error creating actor reminder: {message}"));
+        answer.expect_error(
+            500,
+            REMINDER,
+            &format!("error creating actor reminder: {message}"),
+        );
     }
 }
 
@@ -86,14 +117,29 @@ async fn a_negative_or_zero_period_is_one_shot_or_refused() {
     for period in ["-1h59m59s0ms0μs", "-1s", "0s", "PT0S"] {
         let id = unique("spin");
         let path = format!("/v1.0/actors/{CAT}/{id}/reminders/t");
-        let answer = stage.node.post(&path).json(&json!({"dueTime": "0s", "period": period})).send().await;
-        assert!([204, 400, 500].contains(&answer.status), "{period}: {}", answer.status);
+        let answer = stage
+            .node
+            .post(&path)
+            .json(&json!({"dueTime": "0s", "period": period}))
+            .send()
+            .await;
+        assert!(
+            [204, 400, 500].contains(&answer.status),
+            "{period}: {}",
+            answer.status
+        );
         let callback = format!("/actors/{CAT}/{id}/method/remind/t");
         if answer.status == 204 {
-            stage.app.wait_for(1, &callback, callboard_tests::wait::TIMEOUT).await;
+            stage
+                .app
+                .wait_for(1, &callback, callboard_tests::wait::TIMEOUT)
+                .await;
         }
         let quiet = std::time::Duration::from_millis(500);
-        callboard_tests::wait::stays(quiet, "at most one firing", true, async || stage.app.count(&callback) <= 1).await;
+        callboard_tests::wait::stays(quiet, "at most one firing", true, async || {
+            stage.app.count(&callback) <= 1
+        })
+        .await;
     }
 }
 
@@ -126,17 +172,41 @@ async fn timers_accept_the_time_formats_of_all_sdks() {
 #[tokio::test]
 async fn timers_refuse_invalid_schedules() {
     for (body, message) in [
-        (json!({"dueTime": "sometime"}), "error parsing timer due time: "),
-        (json!({"dueTime": "R3/PT1S"}), "error parsing timer due time: "),
-        (json!({"dueTime": "1h", "period": "sometimes"}), "invalid timer period: "),
-        (json!({"dueTime": "1h", "period": "R0/PT1S"}), "invalid timer period: has zero repetitions"),
-        (json!({"dueTime": "1h", "period": "1h", "ttl": "sometime"}), "error parsing timer TTL: "),
-        (json!({"dueTime": "1h", "ttl": "2000-01-01T00:00:00Z"}), "has already expired"),
+        (
+            json!({"dueTime": "sometime"}),
+            "error parsing timer due time: ",
+        ),
+        (
+            json!({"dueTime": "R3/PT1S"}),
+            "error parsing timer due time: ",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "sometimes"}),
+            "invalid timer period: ",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "R0/PT1S"}),
+            "invalid timer period: has zero repetitions",
+        ),
+        (
+            json!({"dueTime": "1h", "period": "1h", "ttl": "sometime"}),
+            "error parsing timer TTL: ",
+        ),
+        (
+            json!({"dueTime": "1h", "ttl": "2000-01-01T00:00:00Z"}),
+            "has already expired",
+        ),
     ] {
         let answer = register("timers", &body).await;
         assert_eq!(answer.status, 500, "{body}: {}", answer.text());
-        let said = answer.json()["message"].as_str().unwrap_or_default().to_owned();
-        assert!(said.starts_with("error creating actor timer: ") && said.contains(message), "{body}: {said}");
+        let said = answer.json()["message"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        assert!(
+            said.starts_with("error creating actor timer: ") && said.contains(message),
+            "{body}: {said}"
+        );
         answer.expect_error(500, TIMER, message);
     }
 }

@@ -25,7 +25,11 @@ impl fmt::Display for ModuleCycle<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{}", self.folder)?;
         for ((user, used), names) in &self.edges {
-            writeln!(out, "  {user} -> {used}: {}", Vec::from_iter(names.iter().copied()).join(", "))?;
+            writeln!(
+                out,
+                "  {user} -> {used}: {}",
+                Vec::from_iter(names.iter().copied()).join(", ")
+            )?;
         }
         Ok(())
     }
@@ -33,7 +37,13 @@ impl fmt::Display for ModuleCycle<'_> {
 
 /// The folders that hold the root of a crate. `sources` has the path and the text of each file.
 pub fn crates(sources: &[(String, String)]) -> BTreeSet<&str> {
-    sources.iter().filter_map(|(path, _)| path.strip_suffix("/lib.rs").or(path.strip_suffix("/main.rs"))).collect()
+    sources
+        .iter()
+        .filter_map(|(path, _)| {
+            path.strip_suffix("/lib.rs")
+                .or(path.strip_suffix("/main.rs"))
+        })
+        .collect()
 }
 
 /// The cycles that break the rule, in all crates of `sources`.
@@ -43,11 +53,18 @@ pub fn cycles(sources: &[(String, String)]) -> Vec<ModuleCycle<'_>> {
         let tree = ModuleTree::read(root, sources);
         for (folder, graph) in tree.folders() {
             for members in graph.cycles() {
-                let files: usize = members.iter().map(|member| tree.count_files(&folder, member)).sum();
+                let files: usize = members
+                    .iter()
+                    .map(|member| tree.count_files(&folder, member))
+                    .sum();
                 if folder.is_empty() || files > SMALL_CYCLE {
                     let mut edges = graph.uses.clone();
-                    edges.retain(|(user, used), _| members.contains(user) && members.contains(used));
-                    found.push(ModuleCycle { folder: [&[root], &folder[..]].concat().join("/"), edges });
+                    edges
+                        .retain(|(user, used), _| members.contains(user) && members.contains(used));
+                    found.push(ModuleCycle {
+                        folder: [&[root], &folder[..]].concat().join("/"),
+                        edges,
+                    });
                 }
             }
         }
@@ -60,10 +77,15 @@ struct ModuleTree<'a>(BTreeMap<Segments<'a>, Mentions<'a>>);
 
 impl<'a> ModuleTree<'a> {
     fn read(root: &str, sources: &'a [(String, String)]) -> Self {
-        let has_library = sources.iter().any(|(path, _)| path.strip_prefix(root) == Some("/lib.rs"));
+        let has_library = sources
+            .iter()
+            .any(|(path, _)| path.strip_prefix(root) == Some("/lib.rs"));
         let root_file = if has_library { "lib" } else { "main" };
         let files = sources.iter().filter_map(|(path, text)| {
-            let within = path.strip_prefix(root)?.strip_prefix('/')?.strip_suffix(".rs")?;
+            let within = path
+                .strip_prefix(root)?
+                .strip_prefix('/')?
+                .strip_suffix(".rs")?;
             let mut module: Segments = within.split('/').collect();
             module.pop_if(|file| ["mod", root_file].contains(file));
             Some((module, Mentions::read(text)))
@@ -71,7 +93,8 @@ impl<'a> ModuleTree<'a> {
         Self(files.collect())
     }
 
-    /// The module that defines what `path` means in `from`, and its name there. An item of another crate has none.
+    /// The module that defines what `path` means in `from`, and its name there. An item of another
+    /// crate has none.
     fn resolve(&self, from: &[&'a str], path: &[&'a str]) -> Option<(Segments<'a>, &'a str)> {
         let mut module = from.to_vec();
         let mut rest = VecDeque::from(path.to_vec());
@@ -84,7 +107,8 @@ impl<'a> ModuleTree<'a> {
                 ("crate", _) => module.clear(),
                 ("super", _) => module.truncate(module.len().checked_sub(1)?),
                 ("self", _) => {}
-                // After `use run::run`, the name is the function at the end of a path, and the module elsewhere.
+                // After `use run::run`, the name is the function at the end of a path, and the
+                // module elsewhere.
                 (_, Some(import)) if (!is_module || rest.is_empty()) && followed.insert(child) => {
                     rest = import.iter().copied().chain(rest).collect();
                     is_first = true;
@@ -102,18 +126,42 @@ impl<'a> ModuleTree<'a> {
     fn folders(&self) -> BTreeMap<Segments<'a>, FolderGraph<'a>> {
         let mut folders: BTreeMap<_, FolderGraph> = BTreeMap::new();
         for (module, mentions) in &self.0 {
-            for (home, name) in mentions.used.iter().filter_map(|path| self.resolve(module, path)) {
+            for (home, name) in mentions
+                .used
+                .iter()
+                .filter_map(|path| self.resolve(module, path))
+            {
                 let (folder, edge) = common_folder(module, &home);
-                folders.entry(folder).or_default().uses.entry(edge).or_default().insert(name);
+                folders
+                    .entry(folder)
+                    .or_default()
+                    .uses
+                    .entry(edge)
+                    .or_default()
+                    .insert(name);
             }
-            for (home, _) in mentions.continued.iter().filter_map(|path| self.resolve(module, path)) {
+            for (home, _) in mentions
+                .continued
+                .iter()
+                .filter_map(|path| self.resolve(module, path))
+            {
                 let (folder, (part, whole)) = common_folder(module, &home);
                 if !folder.is_empty() {
-                    folders.entry(folder).or_default().same_type.extend([(part, whole), (whole, part)]);
+                    folders
+                        .entry(folder)
+                        .or_default()
+                        .same_type
+                        .extend([(part, whole), (whole, part)]);
                 }
             }
             if let [top] = module[..] {
-                folders.entry(Vec::new()).or_default().uses.entry((OWN_FILE, top)).or_default().insert("mod");
+                folders
+                    .entry(Vec::new())
+                    .or_default()
+                    .uses
+                    .entry((OWN_FILE, top))
+                    .or_default()
+                    .insert("mod");
             }
         }
         for FolderGraph { uses, same_type } in folders.values_mut() {
@@ -124,7 +172,14 @@ impl<'a> ModuleTree<'a> {
 
     fn count_files(&self, folder: &[&'a str], member: &'a str) -> usize {
         let module = [folder, &[member]].concat();
-        if member == OWN_FILE { 1 } else { self.0.keys().filter(|file| file.starts_with(&module)).count() }
+        if member == OWN_FILE {
+            1
+        } else {
+            self.0
+                .keys()
+                .filter(|file| file.starts_with(&module))
+                .count()
+        }
     }
 }
 
@@ -142,14 +197,20 @@ impl<'a> FolderGraph<'a> {
         let forward: Vec<_> = self.uses.keys().copied().collect();
         let backward: Vec<_> = forward.iter().map(|&(user, used)| (used, user)).collect();
         let users: BTreeSet<_> = forward.iter().map(|&(user, _)| user).collect();
-        let components = users.into_iter().map(|user| &reached(&forward, user) & &reached(&backward, user));
+        let components = users
+            .into_iter()
+            .map(|user| &reached(&forward, user) & &reached(&backward, user));
         components.filter(|members| members.len() > 1).collect()
     }
 }
 
 /// The deepest folder that holds both modules, and the two of its own modules in which they are.
 fn common_folder<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Edge<'a>) {
-    let depth = user.iter().zip(used).take_while(|(one, other)| one == other).count();
+    let depth = user
+        .iter()
+        .zip(used)
+        .take_while(|(one, other)| one == other)
+        .count();
     let member = |module: &[&'a str]| module.get(depth).copied().unwrap_or(OWN_FILE);
     (user[..depth].to_vec(), (member(user), member(used)))
 }
@@ -157,7 +218,10 @@ fn common_folder<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Edge<
 /// `start`, and all modules to which edges lead from it.
 fn reached<'a>(edges: &[Edge<'a>], start: &'a str) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::from([start]);
-    while let Some((_, next)) = edges.iter().find(|(from, to)| reached.contains(from) && !reached.contains(to)) {
+    while let Some((_, next)) = edges
+        .iter()
+        .find(|(from, to)| reached.contains(from) && !reached.contains(to))
+    {
         reached.insert(next);
     }
     reached

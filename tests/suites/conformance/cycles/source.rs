@@ -31,7 +31,9 @@ impl<'a> Mentions<'a> {
                 ["use", tree @ ..] => {
                     rest = tree;
                     let imports = take_use_tree(&mut rest, &[]);
-                    mentions.used.extend(imports.iter().map(|(_, path)| path.clone()));
+                    mentions
+                        .used
+                        .extend(imports.iter().map(|(_, path)| path.clone()));
                     mentions.imports.extend(imports);
                 }
                 ["}" | ";" | "]", "impl", header @ ..] => {
@@ -39,12 +41,19 @@ impl<'a> Mentions<'a> {
                     mentions.continued.push(self_type(header));
                 }
                 // Neither a field, a method nor a new name is a path.
-                ["." | "mod" | "fn", name, after @ ..] if is_word(name) && after.first() != Some(&"::") => rest = after,
+                ["." | "mod" | "fn", name, after @ ..]
+                    if is_word(name) && after.first() != Some(&"::") =>
+                {
+                    rest = after
+                }
                 [_label, ":", after @ ..] => rest = after,
                 [word, ..] if is_word(word) => {
                     let path = take_path(&mut rest);
                     // A single word in lower case is a variable, unless it is called.
-                    if path.len() > 1 || word.starts_with(char::is_uppercase) || rest.first() == Some(&"(") {
+                    if path.len() > 1
+                        || word.starts_with(char::is_uppercase)
+                        || rest.first() == Some(&"(")
+                    {
                         mentions.used.push(path);
                     }
                 }
@@ -75,7 +84,10 @@ fn take_use_tree<'a>(tokens: &mut &[&'a str], prefix: &[&'a str]) -> Vec<(&'a st
     match *tokens {
         ["{", ..] => {
             let mut names = Vec::new();
-            while tokens.split_off_first().is_some_and(|separator| *separator != "}") {
+            while tokens
+                .split_off_first()
+                .is_some_and(|separator| *separator != "}")
+            {
                 if tokens.first() != Some(&"}") {
                     names.extend(take_use_tree(tokens, &path));
                 }

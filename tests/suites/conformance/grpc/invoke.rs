@@ -31,9 +31,15 @@ fn asked(method: &str, verb: Verb, data: &str) -> InvokeServiceRequest {
         id: "myapp".to_owned(),
         message: Some(InvokeRequest {
             method: method.to_owned(),
-            data: Some(Any { type_url: String::new(), value: data.as_bytes().to_vec() }),
+            data: Some(Any {
+                type_url: String::new(),
+                value: data.as_bytes().to_vec(),
+            }),
             content_type: "text/plain".to_owned(),
-            http_extension: Some(HttpExtension { verb: verb.into(), querystring: "a=1&b=%20".to_owned() }),
+            http_extension: Some(HttpExtension {
+                verb: verb.into(),
+                querystring: "a=1&b=%20".to_owned(),
+            }),
         }),
     }
 }
@@ -47,7 +53,11 @@ async fn echo(setup: Setup) -> (App, Node) {
             return refusal(Code::NotFound, "not%20here");
         }
         let content_type = request.content_type;
-        answer(&InvokeResponse { data: request.data, content_type }).header("x-own", "1")
+        answer(&InvokeResponse {
+            data: request.data,
+            content_type,
+        })
+        .header("x-own", "1")
     });
     let node = setup.app(&app).arg("--app-protocol=grpc").ready().await;
     (app, node)
@@ -68,12 +78,26 @@ async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() 
     let mut dice = StdRng::seed_from_u64(0x0067_7270_6303);
     for _ in 0..200 {
         let length = dice.random_range(1..24);
-        let method: String = (0..length).filter_map(|_| LETTERS.chars().choose(&mut dice)).collect();
-        let value: Vec<u8> = (0..dice.random_range(0..512)).map(|_| dice.random()).collect();
+        let method: String = (0..length)
+            .filter_map(|_| LETTERS.chars().choose(&mut dice))
+            .collect();
+        let value: Vec<u8> = (0..dice.random_range(0..512))
+            .map(|_| dice.random())
+            .collect();
         let mut request = asked(&method, Verb::Put, "");
-        request.message.as_mut().expect("a message").data = Some(Any { type_url: String::new(), value: value.clone() });
-        let answer = client.invoke_service(request).await.unwrap_or_else(|status| panic!("{method:?}: {status}"));
-        assert_eq!(answer.into_inner().data.expect("data").value, value, "{method:?}");
+        request.message.as_mut().expect("a message").data = Some(Any {
+            type_url: String::new(),
+            value: value.clone(),
+        });
+        let answer = client
+            .invoke_service(request)
+            .await
+            .unwrap_or_else(|status| panic!("{method:?}: {status}"));
+        assert_eq!(
+            answer.into_inner().data.expect("data").value,
+            value,
+            "{method:?}"
+        );
         let seen = app.invocations().pop().expect("a call");
         let path = percent_decode(seen.path.as_bytes(), PlusMeaning::Itself).expect("a path");
         assert_eq!(
@@ -87,7 +111,11 @@ async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() 
 async fn a_percent_sign_in_a_grpc_method_is_literal() {
     let Stage { node, app } = plain_stage().await;
     app.answers("/100%25", 200, "");
-    client(node).await.invoke_service(asked("100%", Verb::Get, "")).await.expect("an answer");
+    client(node)
+        .await
+        .invoke_service(asked("100%", Verb::Get, ""))
+        .await
+        .expect("an answer");
     assert_eq!(app.calls_to("/100").pop().expect("a call").path, "/100%25");
 }
 
@@ -98,39 +126,66 @@ async fn a_grpc_caller_reaches_an_http_app() {
     app.on("/", |call| async move {
         let query = call.query.clone().unwrap_or_default();
         let status = if call.path == "/teapot" { 404 } else { 201 };
-        Reply::status(status).header("content-type", "c/d").header("x-own", "2").body(format!(
-            "{} {query} {}",
-            call.path,
-            call.text()
-        ))
+        Reply::status(status)
+            .header("content-type", "c/d")
+            .header("x-own", "2")
+            .body(format!("{} {query} {}", call.path, call.text()))
     });
     let node = Setup::default().app(&app).ready().await;
     let mut client = client(&node).await;
     let mut request = tonic::Request::new(asked("a/../b%2Fc", Verb::Put, "in"));
-    request.metadata_mut().insert("x-mine", "3".parse().expect("a value"));
+    request
+        .metadata_mut()
+        .insert("x-mine", "3".parse().expect("a value"));
     let answer = client.invoke_service(request).await.expect("an answer");
     let metadata = |name| said(answer.metadata(), name);
-    assert_eq!((metadata("dapr-http-status"), metadata("x-own")), (Some("201"), Some("2")));
+    assert_eq!(
+        (metadata("dapr-http-status"), metadata("x-own")),
+        (Some("201"), Some("2"))
+    );
     let answer = answer.into_inner();
     assert_eq!(
-        (answer.content_type.as_str(), &answer.data.expect("data").value[..]),
+        (
+            answer.content_type.as_str(),
+            &answer.data.expect("data").value[..]
+        ),
         ("c/d", &b"/b%2Fc a=1&b=%20 in"[..])
     );
     let call = app.invocations().pop().expect("a call");
     assert_eq!(
-        (call.method.as_str(), call.header("content-type"), call.header("x-mine")),
+        (
+            call.method.as_str(),
+            call.header("content-type"),
+            call.header("x-mine")
+        ),
         ("PUT", Some("text/plain"), Some("3"))
     );
-    assert_eq!((call.header("dapr-caller-app-id"), call.header("te")), (Some("myapp"), None));
+    assert_eq!(
+        (call.header("dapr-caller-app-id"), call.header("te")),
+        (Some("myapp"), None)
+    );
 
-    let refused = client.invoke_service(asked("teapot", Verb::Get, "in")).await.expect_err("404");
-    assert_eq!((refused.code(), refused.message()), (Code::NotFound, "Not Found"));
+    let refused = client
+        .invoke_service(asked("teapot", Verb::Get, "in"))
+        .await
+        .expect_err("404");
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (Code::NotFound, "Not Found")
+    );
     assert_eq!(said(refused.metadata(), "dapr-http-status"), Some("404"));
     assert_eq!(reason(&refused), "Not Found");
 
-    let nowhere = InvokeServiceRequest { id: "a.b.c".to_owned(), ..asked("m", Verb::Get, "") };
-    let refused = client.invoke_service(nowhere).await.expect_err("no such app");
-    let text = "failed to invoke, id: a.b.c, err: invalid app id a.b.c, and no service of this name is registered";
+    let nowhere = InvokeServiceRequest {
+        id: "a.b.c".to_owned(),
+        ..asked("m", Verb::Get, "")
+    };
+    let refused = client
+        .invoke_service(nowhere)
+        .await
+        .expect_err("no such app");
+    let text = "failed to invoke, id: a.b.c, err: invalid app id a.b.c, and no service of this \
+                name is registered";
     assert_eq!((refused.code(), refused.message()), (Code::Internal, text));
     assert_eq!(reason(&refused), "ERR_DIRECT_INVOKE");
 }
@@ -139,23 +194,58 @@ async fn a_grpc_caller_reaches_an_http_app() {
 #[tokio::test]
 async fn an_http_caller_reaches_a_grpc_app() {
     let (app, node) = echo(Setup::default()).await;
-    let request = node.put("/v1.0/invoke/myapp/method/a/b?x=1&y").header("content-type", "a/b").header("x-mine", "3");
-    let answered = request.header("accept", "c/d").body("in").send().await.expect(200);
-    assert_eq!((answered.text().as_str(), answered.header("content-type")), ("in", Some("a/b")));
+    let request = node
+        .put("/v1.0/invoke/myapp/method/a/b?x=1&y")
+        .header("content-type", "a/b")
+        .header("x-mine", "3");
+    let answered = request
+        .header("accept", "c/d")
+        .body("in")
+        .send()
+        .await
+        .expect(200);
+    assert_eq!(
+        (answered.text().as_str(), answered.header("content-type")),
+        ("in", Some("a/b"))
+    );
     assert_eq!(answered.header("x-own"), Some("1"));
     let call = app.calls_to(ON_INVOKE).pop().expect("a call");
     let request = seen(&call);
     let extension = request.http_extension.clone().expect("a verb");
     assert_eq!(
-        (request.method.as_str(), extension.verb(), extension.querystring.as_str()),
+        (
+            request.method.as_str(),
+            extension.verb(),
+            extension.querystring.as_str()
+        ),
         ("a/b", Verb::Put, "x=1&y")
     );
-    assert_eq!((call.header("x-mine"), call.header("dapr-accept")), (Some("3"), Some("c/d")));
-    assert!(call.header("grpc-trace-bin").is_some() && call.header("content-type") == Some("application/grpc"));
+    assert_eq!(
+        (call.header("x-mine"), call.header("dapr-accept")),
+        (Some("3"), Some("c/d"))
+    );
+    assert!(
+        call.header("grpc-trace-bin").is_some()
+            && call.header("content-type") == Some("application/grpc")
+    );
 
-    let refused = node.post("/v1.0/invoke/myapp/method/fail").send().await.expect(404);
-    assert_eq!(refused.json(), serde_json::json!({"code": 5, "message": "not here"}));
-    assert!(!refused.headers.keys().any(|name| name.as_str().starts_with("callboard-")), "{:?}", refused.headers);
+    let refused = node
+        .post("/v1.0/invoke/myapp/method/fail")
+        .send()
+        .await
+        .expect(404);
+    assert_eq!(
+        refused.json(),
+        serde_json::json!({"code": 5, "message": "not here"})
+    );
+    assert!(
+        !refused
+            .headers
+            .keys()
+            .any(|name| name.as_str().starts_with("callboard-")),
+        "{:?}",
+        refused.headers
+    );
 }
 
 /// dapr.md 1.2, 1.5, 1.10: when caller and app both speak gRPC, nothing is lost between them.
@@ -165,49 +255,89 @@ async fn a_grpc_caller_reaches_a_grpc_app_with_types_and_statuses() {
     let mut client = client(&node).await;
     let mut request = asked("a%2Fb", Verb::Post, "in");
     let sent = request.message.as_mut().expect("a message");
-    sent.data = Some(Any { type_url: "type.googleapis.com/x.Y".to_owned(), value: b"in".to_vec() });
+    sent.data = Some(Any {
+        type_url: "type.googleapis.com/x.Y".to_owned(),
+        value: b"in".to_vec(),
+    });
     sent.content_type = String::new();
-    let answered = client.invoke_service(request).await.expect("an answer").into_inner();
+    let answered = client
+        .invoke_service(request)
+        .await
+        .expect("an answer")
+        .into_inner();
     let data = answered.data.expect("data");
-    assert_eq!((data.type_url.as_str(), &data.value[..]), ("type.googleapis.com/x.Y", &b"in"[..]));
+    assert_eq!(
+        (data.type_url.as_str(), &data.value[..]),
+        ("type.googleapis.com/x.Y", &b"in"[..])
+    );
     assert_eq!(answered.content_type, "application/x-protobuf");
-    assert_eq!(seen(&app.calls_to(ON_INVOKE)[0]).method, "a%2Fb", "escapes are the app's business");
-    let refused = client.invoke_service(asked("fail", Verb::Post, "")).await.expect_err("it refuses");
-    assert_eq!((refused.code(), refused.message()), (Code::NotFound, "not here"));
+    assert_eq!(
+        seen(&app.calls_to(ON_INVOKE)[0]).method,
+        "a%2Fb",
+        "escapes are the app's business"
+    );
+    let refused = client
+        .invoke_service(asked("fail", Verb::Post, ""))
+        .await
+        .expect_err("it refuses");
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (Code::NotFound, "not here")
+    );
 }
 
-/// daprd/serviceinvocation/grpc/appapitoken/selfwithtoken.go, selfnotoken.go and daprapitoken/remotenotoken.go (its own
-/// half)
+/// daprd/serviceinvocation/grpc/appapitoken/selfwithtoken.go, selfnotoken.go and
+/// daprapitoken/remotenotoken.go (its own half)
 #[tokio::test]
 async fn an_app_sees_its_own_token_and_never_the_nodes() {
     for token in [Some("of the app"), None] {
         let setup = Setup::default().env("DAPR_API_TOKEN", "of the node");
-        let setup = token.into_iter().fold(setup, |setup, token| setup.env("APP_API_TOKEN", token));
+        let setup = token
+            .into_iter()
+            .fold(setup, |setup, token| setup.env("APP_API_TOKEN", token));
         let (app, node) = echo(setup).await;
         let mut request = tonic::Request::new(asked("m", Verb::Post, ""));
-        request.metadata_mut().insert("dapr-api-token", "of the node".parse().expect("a value"));
-        client(&node).await.invoke_service(request).await.expect("an answer");
+        request
+            .metadata_mut()
+            .insert("dapr-api-token", "of the node".parse().expect("a value"));
+        client(&node)
+            .await
+            .invoke_service(request)
+            .await
+            .expect("an answer");
         assert_eq!(app.calls_to(ON_INVOKE)[0].header("dapr-api-token"), token);
     }
 }
 
-/// daprd/serviceinvocation/grpc/connpool.go: calls share a connection, and calls beyond the app's limit wait.
+/// daprd/serviceinvocation/grpc/connpool.go: calls share a connection, and calls beyond the app's
+/// limit wait.
 #[tokio::test]
 async fn calls_over_the_concurrency_limit_of_an_app_wait() {
     static UNDER_WAY: AtomicUsize = AtomicUsize::new(0);
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let (app, node) = echo(Setup::default()).await;
     app.on(ON_INVOKE, |_| async {
-        MOST.fetch_max(UNDER_WAY.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        MOST.fetch_max(
+            UNDER_WAY.fetch_add(1, Ordering::SeqCst) + 1,
+            Ordering::SeqCst,
+        );
         busy(Duration::from_millis(100)).await;
         UNDER_WAY.fetch_sub(1, Ordering::SeqCst);
         answer(&InvokeResponse::default())
     });
     let client = client(&node).await;
-    let calls = (0..150).map(async |_| client.clone().invoke_service(asked("m", Verb::Post, "in")).await);
+    let calls = (0..150).map(async |_| {
+        client
+            .clone()
+            .invoke_service(asked("m", Verb::Post, "in"))
+            .await
+    });
     assert!(join_all(calls).await.iter().all(Result::is_ok));
     let most = MOST.load(Ordering::SeqCst);
-    assert!((20..=MAX_STREAMS as usize).contains(&most), "{most} at a time");
+    assert!(
+        (20..=MAX_STREAMS as usize).contains(&most),
+        "{most} at a time"
+    );
     assert!(app.connections() <= 3, "{}", app.connections());
 }
 
@@ -223,13 +353,25 @@ async fn calls_over_the_limit_of_a_shared_connection_open_another_one() {
         answer(&InvokeResponse::default())
     });
     // One connection of a client carries a thousand calls at a time.
-    let clients = [client(&node).await, client(&node).await, client(&node).await];
+    let clients = [
+        client(&node).await,
+        client(&node).await,
+        client(&node).await,
+    ];
     let calls = (0..SHARED + 2).map(|n| {
         let mut client = clients[n % clients.len()].clone();
-        tokio::spawn(async move { client.invoke_service(asked("m", Verb::Post, "")).await.is_ok() })
+        tokio::spawn(async move {
+            client
+                .invoke_service(asked("m", Verb::Post, ""))
+                .await
+                .is_ok()
+        })
     });
     let calls: Vec<_> = calls.collect();
-    eventually(TIMEOUT, "there is another connection", async || (app.connections() >= 2).then_some(())).await;
+    eventually(TIMEOUT, "there is another connection", async || {
+        (app.connections() >= 2).then_some(())
+    })
+    .await;
     GATE.open();
     for call in calls {
         assert!(call.await.expect("sent"));
@@ -242,7 +384,9 @@ const ONLY_INVOKED: [&str; 2] = ["--app-protocol=grpc", "--disable-init-endpoint
 /// daprd/serviceinvocation/grpc/appconnredial.go
 #[tokio::test]
 async fn an_app_whose_port_accepts_and_says_nothing_is_reached_when_it_speaks() {
-    let silent = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+    let silent = TcpListener::bind(("127.0.0.1", 0))
+        .await
+        .expect("a free port");
     let address = silent.local_addr().expect("its address");
     let accepted = Arc::new(Semaphore::new(0));
     let stalls = tokio::spawn({
@@ -255,7 +399,11 @@ async fn an_app_whose_port_accepts_and_says_nothing_is_reached_when_it_speaks() 
             }
         }
     });
-    let node = Setup::default().app_at(address).args(&ONLY_INVOKED).ready().await;
+    let node = Setup::default()
+        .app_at(address)
+        .args(&ONLY_INVOKED)
+        .ready()
+        .await;
     let mut client = client(&node).await;
     // The first connections come from the node itself, which looks for its app.
     accepted.forget_permits(usize::MAX >> 3);
@@ -265,16 +413,24 @@ async fn an_app_whose_port_accepts_and_says_nothing_is_reached_when_it_speaks() 
     });
     let _connected = accepted.acquire().await.expect("it is open");
     stalls.abort();
-    early.await.expect("sent").expect_err("the app has not answered");
+    early
+        .await
+        .expect("sent")
+        .expect_err("the app has not answered");
     let app = App::listening(serde_json::json!({}), address.port()).await;
     app.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
     eventually(TIMEOUT, "the app is found", async || {
-        client.invoke_service(asked("m", Verb::Post, "")).await.ok().map(drop)
+        client
+            .invoke_service(asked("m", Verb::Post, ""))
+            .await
+            .ok()
+            .map(drop)
     })
     .await;
 }
 
-/// Servers in Python and Go close a connection on which a client pings them more often than every five minutes.
+/// Servers in Python and Go close a connection on which a client pings them more often than every
+/// five minutes.
 #[tokio::test]
 async fn an_app_that_takes_long_to_answer_is_not_pinged() {
     /// Earlier versions pinged every 10 seconds.
@@ -289,7 +445,9 @@ async fn an_app_that_takes_long_to_answer_is_not_pinged() {
         let (called, pinged) = (called.clone(), pinged.clone());
         async move {
             let (mut preface, mut head) = ([0; 24], [0; 9]);
-            if stream.read_exact(&mut preface).await.is_err() || stream.write_all(&settings(0)).await.is_err() {
+            if stream.read_exact(&mut preface).await.is_err()
+                || stream.write_all(&settings(0)).await.is_err()
+            {
                 return;
             }
             while stream.read_exact(&mut head).await.is_ok() {
@@ -312,8 +470,14 @@ async fn an_app_that_takes_long_to_answer_is_not_pinged() {
     let before = calls.load(Ordering::SeqCst);
     let mut client = client(&node).await;
     let call = tokio::spawn(async move { client.invoke_service(asked("m", Verb::Post, "")).await });
-    eventually(TIMEOUT, "the app has the call", async || (calls.load(Ordering::SeqCst) > before).then_some(())).await;
-    stays(QUIET, "the number of pings", 0, async || pings.load(Ordering::SeqCst)).await;
+    eventually(TIMEOUT, "the app has the call", async || {
+        (calls.load(Ordering::SeqCst) > before).then_some(())
+    })
+    .await;
+    stays(QUIET, "the number of pings", 0, async || {
+        pings.load(Ordering::SeqCst)
+    })
+    .await;
     assert!(!call.is_finished());
 }
 
@@ -329,38 +493,64 @@ async fn an_app_that_was_down_is_reached_again() {
     let port = app.port();
     app.stop().await;
     let mut client = client(&node).await;
-    let refused = client.invoke_service(asked("m", Verb::Post, "")).await.expect_err("the app is down");
+    let refused = client
+        .invoke_service(asked("m", Verb::Post, ""))
+        .await
+        .expect_err("the app is down");
     assert_eq!(refused.code(), Code::Internal);
     let back = App::listening(serde_json::json!({}), port).await;
     back.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
     node.wait_ready().await;
-    client.invoke_service(asked("m", Verb::Post, "")).await.expect("it is back");
+    client
+        .invoke_service(asked("m", Verb::Post, ""))
+        .await
+        .expect("it is back");
     back.wait_for(1, ON_INVOKE, TIMEOUT).await;
 }
 
-/// dapr.md 3.2: the node checks health over gRPC; an app that does not implement the health service counts as healthy.
+/// dapr.md 3.2: the node checks health over gRPC; an app that does not implement the health service
+/// counts as healthy.
 #[tokio::test]
 async fn a_grpc_app_is_asked_for_its_health() {
     const HEALTH: &str = "/dapr.proto.runtime.v1.AppCallbackHealthCheck/HealthCheck";
     let app = App::plain().await;
     app.on(HEALTH, |_| async { refusal(Code::Unimplemented, "") });
     app.on(ON_INVOKE, |_| async { answer(&InvokeResponse::default()) });
-    let setup = Setup::default().app(&app).args(&["--app-protocol=grpc", "--enable-app-health-check"]);
+    let setup = Setup::default()
+        .app(&app)
+        .args(&["--app-protocol=grpc", "--enable-app-health-check"]);
     let node = setup
-        .args(&["--app-health-probe-interval=1", "--app-health-probe-timeout=1000", "--app-health-threshold=2"])
+        .args(&[
+            "--app-health-probe-interval=1",
+            "--app-health-probe-timeout=1000",
+            "--app-health-threshold=2",
+        ])
         .ready()
         .await;
     let mut client = client(&node).await;
-    client.invoke_service(asked("m", Verb::Post, "")).await.expect("it is well");
+    client
+        .invoke_service(asked("m", Verb::Post, ""))
+        .await
+        .expect("it is well");
     app.on(HEALTH, |_| async { refusal(Code::Unavailable, "") });
     node.wait_log("health checks fail", TIMEOUT).await;
     let failed = "dapr_grpc_io_healthprobes_completed_count{grpc_client_status=\"Unavailable\"}";
     assert!(node.metric(failed).await >= 2);
-    let among_calls = format!("dapr_grpc_io_client_completed_rpcs{{grpc_client_method=\"{HEALTH}\"}}");
+    let among_calls =
+        format!("dapr_grpc_io_client_completed_rpcs{{grpc_client_method=\"{HEALTH}\"}}");
     assert_eq!(node.metric(&among_calls).await, 0);
-    let refused = client.invoke_service(asked("m", Verb::Post, "")).await.expect_err("it is unwell");
-    assert!(refused.message().contains("app is not in a healthy state"), "{refused:?}");
+    let refused = client
+        .invoke_service(asked("m", Verb::Post, ""))
+        .await
+        .expect_err("it is unwell");
+    assert!(
+        refused.message().contains("app is not in a healthy state"),
+        "{refused:?}"
+    );
     app.hold_at(HEALTH, &Arc::new(Gate::closed()));
     let late = "dapr_grpc_io_healthprobes_completed_count{grpc_client_status=\"DeadlineExceeded\"}";
-    eventually(TIMEOUT, late, async || (node.metric(late).await > 0).then_some(())).await;
+    eventually(TIMEOUT, late, async || {
+        (node.metric(late).await > 0).then_some(())
+    })
+    .await;
 }

@@ -1,4 +1,5 @@
-//! Invocation of targets outside the cluster: a URL in place of the target, and HTTPEndpoint resources.
+//! Invocation of targets outside the cluster: a URL in place of the target, and HTTPEndpoint
+//! resources.
 
 use bytes::Bytes;
 use callboard_tests::app::{App, Reply};
@@ -8,12 +9,16 @@ use callboard_tests::tls::Authority;
 use crate::stage::node_without_app;
 
 fn endpoint(name: &str, spec: &str) -> String {
-    format!("apiVersion: dapr.io/v1alpha1\nkind: HTTPEndpoint\nmetadata:\n  name: {name}\nspec:\n{spec}")
+    format!(
+        "apiVersion: dapr.io/v1alpha1\nkind: HTTPEndpoint\nmetadata:\n  name: {name}\nspec:\n{spec}"
+    )
 }
 
 async fn outside() -> App {
     let outside = App::plain().await;
-    outside.on("/", async |call| Reply::ok().body(format!("{}|{}", call.path, call.query.unwrap_or_default())));
+    outside.on("/", async |call| {
+        Reply::ok().body(format!("{}|{}", call.path, call.query.unwrap_or_default()))
+    });
     outside
 }
 
@@ -29,11 +34,19 @@ async fn a_url_in_the_targets_place_is_called_directly() {
         format!("http:%2F%2F127.0.0.1:{port}"),
         format!("http%3A%2F%2F127.0.0.1%3A{port}"),
     ] {
-        let answer = node.get(&format!("/v1.0/invoke/{target}/method/hello/x?a=1")).send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/{target}/method/hello/x?a=1"))
+            .send()
+            .await;
         assert_eq!(answer.status, 200, "{target}: {}", answer.text());
         assert_eq!(answer.text(), "/hello/x|a=1", "{target}");
     }
-    let answer = node.get("/hello").header("dapr-app-id", &format!("http://127.0.0.1:{port}")).send().await.expect(200);
+    let answer = node
+        .get("/hello")
+        .header("dapr-app-id", &format!("http://127.0.0.1:{port}"))
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "/hello|");
     for call in outside.calls() {
         for name in [
@@ -49,8 +62,8 @@ async fn a_url_in_the_targets_place_is_called_directly() {
     }
 }
 
-/// dapr.md 1.5: the URL form does not follow redirects. daprd/serviceinvocation/http/redirect.go: a client that follows
-/// them reaches the target.
+/// dapr.md 1.5: the URL form does not follow redirects. daprd/serviceinvocation/http/redirect.go: a
+/// client that follows them reaches the target.
 #[tokio::test]
 async fn a_redirect_of_a_url_target_is_the_callers_to_follow() {
     let outside = App::plain().await;
@@ -62,11 +75,20 @@ async fn a_redirect_of_a_url_target_is_the_callers_to_follow() {
     });
     outside.answers("/goal", 200, "arrived");
     let node = node_without_app().await;
-    let answer =
-        node.get(&format!("/v1.0/invoke/http://127.0.0.1:{}/method/start", outside.port())).send().await.expect(301);
+    let answer = node
+        .get(&format!(
+            "/v1.0/invoke/http://127.0.0.1:{}/method/start",
+            outside.port()
+        ))
+        .send()
+        .await
+        .expect(301);
     assert_eq!(answer.header("location"), Some(goal.as_str()));
     assert_eq!(outside.count("/goal"), 0);
-    let followed = callboard_tests::http::request(outside.address, "GET", "/goal").send().await.expect(200);
+    let followed = callboard_tests::http::request(outside.address, "GET", "/goal")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(followed.text(), "arrived");
 }
 
@@ -74,14 +96,19 @@ async fn a_redirect_of_a_url_target_is_the_callers_to_follow() {
 #[tokio::test]
 async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
     let outside = outside().await;
-    outside.on("/base/moved", async |_| Reply::status(302).header("location", "/base/goal"));
+    outside.on("/base/moved", async |_| {
+        Reply::status(302).header("location", "/base/goal")
+    });
     let spec = format!(
         "  baseUrl: http://127.0.0.1:{}/base\n  headers:\n  - name: x-own\n    value: set\n  - name: X-Kept\n    value: over\n",
         outside.port()
     );
     let node = Setup::default()
         .resource("one.yaml", &endpoint("shop", &spec))
-        .resource("two.yaml", &endpoint("bank", "  baseUrl: http://127.0.0.1:1\n"))
+        .resource(
+            "two.yaml",
+            &endpoint("bank", "  baseUrl: http://127.0.0.1:1\n"),
+        )
         .ready()
         .await;
     let metadata = node.metadata().await;
@@ -93,22 +120,40 @@ async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
         .collect();
     names.sort_unstable();
     assert_eq!(names, ["bank", "shop"]);
-    let answer =
-        node.post("/v1.0/invoke/shop/method/hello?a=1").header("x-kept", "mine").body("b").send().await.expect(200);
+    let answer = node
+        .post("/v1.0/invoke/shop/method/hello?a=1")
+        .header("x-kept", "mine")
+        .body("b")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "/base/hello|a=1");
     let call = outside.calls_to("/base/hello").pop().expect("a call");
     assert_eq!(call.header("x-own"), Some("set"));
     assert_eq!(call.header("x-kept"), Some("over"));
     assert_eq!(call.header("dapr-caller-app-id"), None);
     // Its own client follows redirects.
-    assert_eq!(node.get("/v1.0/invoke/shop/method/moved").send().await.expect(200).text(), "/base/goal|");
-    let begun = std::time::Instant::now();
-    node.get("/v1.0/invoke/bank/method/hello").send().await.expect_error(
-        500,
-        "ERR_DIRECT_INVOKE",
-        "failed to invoke, id: bank, err: ",
+    assert_eq!(
+        node.get("/v1.0/invoke/shop/method/moved")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "/base/goal|"
     );
-    assert!(begun.elapsed().as_secs() < 3, "a refused connection is not retried");
+    let begun = std::time::Instant::now();
+    node.get("/v1.0/invoke/bank/method/hello")
+        .send()
+        .await
+        .expect_error(
+            500,
+            "ERR_DIRECT_INVOKE",
+            "failed to invoke, id: bank, err: ",
+        );
+    assert!(
+        begun.elapsed().as_secs() < 3,
+        "a refused connection is not retried"
+    );
 }
 
 /// pkg/runtime/channels/channels.go: the client of an endpoint reads the variables that Go's does.
@@ -117,27 +162,69 @@ async fn an_endpoint_is_called_through_the_proxy_of_the_environment() {
     let (proxy, here) = (App::plain().await, outside().await);
     proxy.answers("/", 200, "through");
     let node = Setup::default()
-        .env("HTTP_PROXY", format!("http://me:pw@127.0.0.1:{}", proxy.port()))
-        .resource("far.yaml", &endpoint("far", "  baseUrl: http://far.invalid/base\n"))
-        .resource("here.yaml", &endpoint("here", &format!("  baseUrl: http://localhost:{}\n", here.port())))
+        .env(
+            "HTTP_PROXY",
+            format!("http://me:pw@127.0.0.1:{}", proxy.port()),
+        )
+        .resource(
+            "far.yaml",
+            &endpoint("far", "  baseUrl: http://far.invalid/base\n"),
+        )
+        .resource(
+            "here.yaml",
+            &endpoint(
+                "here",
+                &format!("  baseUrl: http://localhost:{}\n", here.port()),
+            ),
+        )
         .ready()
         .await;
-    assert_eq!(node.get("/v1.0/invoke/far/method/hello?a=1").send().await.expect(200).text(), "through");
+    assert_eq!(
+        node.get("/v1.0/invoke/far/method/hello?a=1")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "through"
+    );
     let call = proxy.calls_to("/base/hello").pop().expect("a call");
-    assert_eq!((call.header("host"), call.query.as_deref()), (Some("far.invalid"), Some("a=1")));
+    assert_eq!(
+        (call.header("host"), call.query.as_deref()),
+        (Some("far.invalid"), Some("a=1"))
+    );
     assert_eq!(call.header("proxy-authorization"), Some("Basic bWU6cHc="));
-    assert_eq!(node.get("/v1.0/invoke/here/method/hello").send().await.expect(200).text(), "/hello|");
+    assert_eq!(
+        node.get("/v1.0/invoke/here/method/hello")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "/hello|"
+    );
 }
 
 /// dapr.md 12: scopes and namespaces select the apps that see a resource.
 #[tokio::test]
 async fn a_resource_that_is_scoped_to_other_apps_is_not_loaded() {
-    let scoped = format!("{}scopes:\n- other\n", endpoint("theirs", "  baseUrl: http://127.0.0.1:1\n"));
-    let own = format!("{}scopes:\n- myapp\n", endpoint("ours", "  baseUrl: http://127.0.0.1:1\n"));
+    let scoped = format!(
+        "{}scopes:\n- other\n",
+        endpoint("theirs", "  baseUrl: http://127.0.0.1:1\n")
+    );
+    let own = format!(
+        "{}scopes:\n- myapp\n",
+        endpoint("ours", "  baseUrl: http://127.0.0.1:1\n")
+    );
     let unknown = "apiVersion: dapr.io/v1alpha1\nkind: Component\nmetadata:\n  name: redis\nspec:\n  type: crypto.jwks\n  version: v1\n";
     let both = format!("{own}---\n{unknown}");
-    let node = Setup::default().resource("one.yaml", &scoped).resource("two.yaml", &both).ready().await;
-    assert_eq!(node.metadata().await["httpEndpoints"], serde_json::json!([{"name": "ours"}]));
+    let node = Setup::default()
+        .resource("one.yaml", &scoped)
+        .resource("two.yaml", &both)
+        .ready()
+        .await;
+    assert_eq!(
+        node.metadata().await["httpEndpoints"],
+        serde_json::json!([{"name": "ours"}])
+    );
 }
 
 /// daprd/serviceinvocation/http/sse.go: through an endpoint
@@ -145,18 +232,30 @@ async fn a_resource_that_is_scoped_to_other_apps_is_not_loaded() {
 async fn ten_events_of_an_endpoint_arrive() {
     let outside = App::plain().await;
     outside.on("/events", async |_| {
-        let (reply, sender) = Reply::ok().header("content-type", "text/event-stream").stream();
+        let (reply, sender) = Reply::ok()
+            .header("content-type", "text/event-stream")
+            .stream();
         tokio::spawn(async move {
             for n in 0..10 {
-                sender.send(Bytes::from(format!("data: {n}\n\n"))).await.expect("the node reads on");
+                sender
+                    .send(Bytes::from(format!("data: {n}\n\n")))
+                    .await
+                    .expect("the node reads on");
             }
         });
         reply
     });
     let spec = format!("  baseUrl: http://127.0.0.1:{}\n", outside.port());
-    let node = Setup::default().resource("one.yaml", &endpoint("feed", &spec)).ready().await;
-    let answer =
-        node.get("/v1.0/invoke/feed/method/events").header("accept", "text/event-stream").send().await.expect(200);
+    let node = Setup::default()
+        .resource("one.yaml", &endpoint("feed", &spec))
+        .ready()
+        .await;
+    let answer = node
+        .get("/v1.0/invoke/feed/method/events")
+        .header("accept", "text/event-stream")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text().matches("data: ").count(), 10);
 }
 
@@ -179,36 +278,65 @@ fn tls_spec(port: u16, root: Option<&str>, pair: Option<&(String, String)>) -> S
     spec
 }
 
-/// daprd/serviceinvocation/http/httpendpoints.go and daprd/httpendpoints/{rootca,pki}.go: TLS with client certificates,
-/// which are given inline and in a secret store
+/// daprd/serviceinvocation/http/httpendpoints.go and daprd/httpendpoints/{rootca,pki}.go: TLS with
+/// client certificates, which are given inline and in a secret store
 #[tokio::test]
 async fn an_endpoint_with_client_pki_is_reached_and_one_with_an_untrusted_certificate_is_500() {
-    let (authority, stranger) = (Authority::new("callboard test root"), Authority::new("somebody else"));
+    let (authority, stranger) = (
+        Authority::new("callboard test root"),
+        Authority::new("somebody else"),
+    );
     let app = App::secured(serde_json::json!({}), authority.server()).await;
     app.answers("/", 200, "ok-TLS");
-    let (port, root, right, wrong) = (app.port(), authority.pem(), authority.issue(), stranger.issue());
-    let secrets = serde_json::json!({"root": root, "pair": {"certificate": right.0, "key": right.1}});
+    let (port, root, right, wrong) = (
+        app.port(),
+        authority.pem(),
+        authority.issue(),
+        stranger.issue(),
+    );
+    let secrets =
+        serde_json::json!({"root": root, "pair": {"certificate": right.0, "key": right.1}});
     let setup = Setup::default();
     let file = setup.home().join("secrets.json");
     std::fs::write(&file, secrets.to_string()).expect("write the secrets");
-    let settings = format!("[{{name: secretsFile, value: {}}}, {{name: multiValued, value: true}}]", file.display());
+    let settings = format!(
+        "[{{name: secretsFile, value: {}}}, {{name: multiValued, value: true}}]",
+        file.display()
+    );
     let by_name = format!(
         "  baseUrl: https://localhost:{port}\n  clientTLS:\n    rootCA:\n      secretKeyRef: {{name: root}}\n    certificate:\n      secretKeyRef: {{name: pair, key: certificate}}\n    privateKey:\n      secretKeyRef: {{name: pair, key: key}}\nauth: {{secretStore: file}}\n"
     );
     let node = setup
         .resource("file.yaml", &secret_store("file", "local.file", &settings))
         .resource("secret.yaml", &endpoint("secret", &by_name))
-        .resource("good.yaml", &endpoint("good", &tls_spec(port, Some(&root), Some(&right))))
-        .resource("wrong.yaml", &endpoint("wrong", &tls_spec(port, Some(&root), Some(&wrong))))
-        .resource("distrust.yaml", &endpoint("distrust", &tls_spec(port, None, Some(&right))))
+        .resource(
+            "good.yaml",
+            &endpoint("good", &tls_spec(port, Some(&root), Some(&right))),
+        )
+        .resource(
+            "wrong.yaml",
+            &endpoint("wrong", &tls_spec(port, Some(&root), Some(&wrong))),
+        )
+        .resource(
+            "distrust.yaml",
+            &endpoint("distrust", &tls_spec(port, None, Some(&right))),
+        )
         .ready()
         .await;
     for name in ["good", "secret"] {
-        let answer = node.get(&format!("/v1.0/invoke/{name}/method/a")).send().await.expect(200);
+        let answer = node
+            .get(&format!("/v1.0/invoke/{name}/method/a"))
+            .send()
+            .await
+            .expect(200);
         assert_eq!(answer.text(), "ok-TLS", "{name}");
     }
     let answer = node.get("/v1.0/invoke/wrong/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: wrong, err: ");
+    answer.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        "failed to invoke, id: wrong, err: ",
+    );
     assert_eq!(node.error_count("ERR_DIRECT_INVOKE").await, 1);
     let answer = node.get("/v1.0/invoke/distrust/method/a").send().await;
     answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to verify certificate");
@@ -225,7 +353,10 @@ fn secret_store(name: &str, kind: &str, metadata: &str) -> String {
 async fn headers_of_an_endpoint_come_from_a_secret_store() {
     let outside = outside().await;
     let headers = |name: &str, store: &str, headers: &str| {
-        let spec = format!("  baseUrl: http://127.0.0.1:{}\n  headers:\n{headers}", outside.port());
+        let spec = format!(
+            "  baseUrl: http://127.0.0.1:{}\n  headers:\n{headers}",
+            outside.port()
+        );
         format!("{}auth:\n  secretStore: {store}\n", endpoint(name, &spec))
     };
     let by_env = "  - name: authorization\n    secretKeyRef:\n      name: SHOP_TOKEN\n      key: SHOP_TOKEN\n";
@@ -243,36 +374,72 @@ async fn headers_of_an_endpoint_come_from_a_secret_store() {
         .resource("4.yaml", &secret_store("file", "local.file", &settings))
         .ready()
         .await;
-    node.get("/v1.0/invoke/by-env/method/a").header("authorization", "mine").send().await.expect(200);
-    assert_eq!(outside.calls_to("/a")[0].header("authorization"), Some("Bearer of the environment"));
-    node.get("/v1.0/invoke/by-file/method/b").send().await.expect(200);
+    node.get("/v1.0/invoke/by-env/method/a")
+        .header("authorization", "mine")
+        .send()
+        .await
+        .expect(200);
+    assert_eq!(
+        outside.calls_to("/a")[0].header("authorization"),
+        Some("Bearer of the environment")
+    );
+    node.get("/v1.0/invoke/by-file/method/b")
+        .send()
+        .await
+        .expect(200);
     let call = &outside.calls_to("/b")[0];
-    assert_eq!((call.header("x-user"), call.header("x-own")), (Some("hobbit"), Some("set")));
+    assert_eq!(
+        (call.header("x-user"), call.header("x-own")),
+        (Some("hobbit"), Some("set"))
+    );
 }
 
-/// An endpoint that lacks its secret is still listed. It refuses every call at once, and the error names what is
-/// missing.
+/// An endpoint that lacks its secret is still listed. It refuses every call at once, and the error
+/// names what is missing.
 #[tokio::test]
 async fn an_endpoint_that_lacks_a_secret_is_listed_and_refuses_calls() {
     let outside = outside().await;
-    let reference = "  headers:\n  - name: authorization\n    secretKeyRef:\n      name: SHOP_TOKEN\n";
-    let spec = format!("  baseUrl: http://127.0.0.1:{}\n{reference}", outside.port());
+    let reference =
+        "  headers:\n  - name: authorization\n    secretKeyRef:\n      name: SHOP_TOKEN\n";
+    let spec = format!(
+        "  baseUrl: http://127.0.0.1:{}\n{reference}",
+        outside.port()
+    );
     let node = Setup::default()
         .resource("one.yaml", &endpoint("storeless", &spec))
-        .resource("two.yaml", &format!("{}auth:\n  secretStore: env\n", endpoint("unset", &spec)))
+        .resource(
+            "two.yaml",
+            &format!("{}auth:\n  secretStore: env\n", endpoint("unset", &spec)),
+        )
         .resource("env.yaml", &secret_store("env", "local.env", "[]"))
         .ready()
         .await;
     let names = serde_json::json!([{"name": "storeless"}, {"name": "unset"}]);
     assert_eq!(node.metadata().await["httpEndpoints"], names);
-    for (name, why) in [("storeless", "names no auth.secretStore"), ("unset", "store \"env\" has no text")] {
+    for (name, why) in [
+        ("storeless", "names no auth.secretStore"),
+        ("unset", "store \"env\" has no text"),
+    ] {
         let begun = std::time::Instant::now();
-        let answer = node.get(&format!("/v1.0/invoke/{name}/method/a")).header("authorization", "mine").send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/{name}/method/a"))
+            .header("authorization", "mine")
+            .send()
+            .await;
         let answer = answer.expect_error(500, "ERR_DIRECT_INVOKE", why);
-        let message = answer.json()["message"].as_str().expect("a message").to_owned();
-        let start = format!("failed to invoke, id: {name}, err: the endpoint lacks a secret: header \"authorization\"");
+        let message = answer.json()["message"]
+            .as_str()
+            .expect("a message")
+            .to_owned();
+        let start = format!(
+            "failed to invoke, id: {name}, err: the endpoint lacks a secret: header \
+             \"authorization\""
+        );
         assert!(message.starts_with(&start), "{message}");
-        assert!(begun.elapsed().as_secs() < 3, "what is missing is not looked for again");
+        assert!(
+            begun.elapsed().as_secs() < 3,
+            "what is missing is not looked for again"
+        );
     }
     assert_eq!(outside.calls().len(), 0);
 }

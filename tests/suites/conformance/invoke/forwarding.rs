@@ -4,8 +4,15 @@ use callboard_tests::app::Reply;
 
 use crate::stage::{Stage, plain_stage};
 
-const HOP_BY_HOP: [&str; 7] =
-    ["keep-alive", "proxy-connection", "te", "trailer", "proxy-authorization", "proxy-authenticate", "http2-settings"];
+const HOP_BY_HOP: [&str; 7] = [
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "proxy-authorization",
+    "proxy-authenticate",
+    "http2-settings",
+];
 
 /// dapr.md 1.4, 15.5
 #[tokio::test]
@@ -21,8 +28,10 @@ async fn hop_by_hop_headers_and_those_named_in_connection_are_not_forwarded() {
             .header("dapr-app-id", "echoed")
             .body("ok")
     });
-    let mut request =
-        node.get("/v1.0/invoke/myapp/method/hop").header("connection", "close, x-secret").header("x-secret", "1");
+    let mut request = node
+        .get("/v1.0/invoke/myapp/method/hop")
+        .header("connection", "close, x-secret")
+        .header("x-secret", "1");
     for name in HOP_BY_HOP {
         request = request.header(name, if name == "te" { "trailers" } else { "x" });
     }
@@ -37,16 +46,24 @@ async fn hop_by_hop_headers_and_those_named_in_connection_are_not_forwarded() {
         .await
         .expect(200);
     let seen = &app.calls_to("/hop")[0];
-    for name in
-        HOP_BY_HOP.iter().chain(&["x-secret", "data-bin", "destination-app-id", "dapr-api-token", "dapr-app-id"])
-    {
+    for name in HOP_BY_HOP.iter().chain(&[
+        "x-secret",
+        "data-bin",
+        "destination-app-id",
+        "dapr-api-token",
+        "dapr-app-id",
+    ]) {
         assert_eq!(seen.header(name), None, "{name} reached the app");
     }
     assert_eq!(seen.header("x-kept"), Some("kept"));
     assert_eq!(seen.header("x-upper"), Some("Value"));
     assert_eq!(seen.header("dapr-grpc-timeout"), Some("1S"));
     assert_eq!(seen.header("grpc-timeout"), None);
-    assert_eq!(seen.header("content-type"), None, "an absent content type stays absent");
+    assert_eq!(
+        seen.header("content-type"),
+        None,
+        "an absent content type stays absent"
+    );
     for name in ["x-private", "keep-alive", "dapr-app-id"] {
         assert_eq!(answer.header(name), None, "{name} came back");
     }
@@ -60,8 +77,14 @@ async fn caller_and_callee_are_the_nodes_own_and_cannot_be_forged() {
     let Stage { node, app } = plain_stage().await;
     app.answers("/who", 200, "");
     let request = node.get("/v1.0/invoke/myapp/method/who");
-    let request = request.header("dapr-caller-app-id", "liar").header("dapr-callee-app-id", "liar");
-    request.header("dapr-caller-namespace", "lies").send().await.expect(200);
+    let request = request
+        .header("dapr-caller-app-id", "liar")
+        .header("dapr-callee-app-id", "liar");
+    request
+        .header("dapr-caller-namespace", "lies")
+        .send()
+        .await
+        .expect(200);
     let seen = &app.calls_to("/who")[0];
     assert_eq!(seen.header("dapr-caller-app-id"), Some("myapp"));
     assert_eq!(seen.header("dapr-callee-app-id"), Some("myapp"));
@@ -75,13 +98,29 @@ async fn caller_and_callee_are_the_nodes_own_and_cannot_be_forged() {
 #[tokio::test]
 async fn repeated_headers_stay_repeated() {
     let Stage { node, app } = plain_stage().await;
-    app.on("/twice", async |_| Reply::ok().header("set-cookie", "a=1").header("set-cookie", "b=2"));
-    let request = node.get("/v1.0/invoke/myapp/method/twice").header("x-many", "1").header("x-many", "2");
+    app.on("/twice", async |_| {
+        Reply::ok()
+            .header("set-cookie", "a=1")
+            .header("set-cookie", "b=2")
+    });
+    let request = node
+        .get("/v1.0/invoke/myapp/method/twice")
+        .header("x-many", "1")
+        .header("x-many", "2");
     let answer = request.send().await.expect(200);
-    let cookies: Vec<_> =
-        answer.headers.get_all("set-cookie").iter().map(|value| value.to_str().expect("text")).collect();
+    let cookies: Vec<_> = answer
+        .headers
+        .get_all("set-cookie")
+        .iter()
+        .map(|value| value.to_str().expect("text"))
+        .collect();
     assert_eq!(cookies, ["a=1", "b=2"]);
     let seen = &app.calls_to("/twice")[0];
-    let many: Vec<_> = seen.headers.get_all("x-many").iter().map(|value| value.to_str().expect("text")).collect();
+    let many: Vec<_> = seen
+        .headers
+        .get_all("x-many")
+        .iter()
+        .map(|value| value.to_str().expect("text"))
+        .collect();
     assert_eq!(many, ["1", "2"]);
 }

@@ -11,25 +11,46 @@ use rand::prelude::*;
 use super::{echo_stage, echoing_body, echoing_path};
 
 async fn invoke(node: &Node, method: &str) -> (u16, String) {
-    let answer = node.get(&format!("/v1.0/invoke/myapp/method/{method}")).send().await;
+    let answer = node
+        .get(&format!("/v1.0/invoke/myapp/method/{method}"))
+        .send()
+        .await;
     (answer.status, answer.text())
 }
 
-/// daprd/serviceinvocation/http/reservedchars/pathcorrectness.go. Unlike Dapr, the node forwards what a URL can carry.
+/// daprd/serviceinvocation/http/reservedchars/pathcorrectness.go. Unlike Dapr, the node forwards
+/// what a URL can carry.
 #[tokio::test]
 async fn methods_that_apps_read_in_different_ways_are_400_and_never_reach_them() {
     let app = echoing_path().await;
     let node = Setup::default().app(&app).ready().await;
-    for method in ["test%00stream", "test%0Dstream", "test%7Fstream", "admin%2F..%2Fpublic", "%2E%2E%2Fsecret"] {
-        let answer = node.get(&format!("/v1.0/invoke/myapp/method/{method}")).send().await;
+    for method in [
+        "test%00stream",
+        "test%0Dstream",
+        "test%7Fstream",
+        "admin%2F..%2Fpublic",
+        "%2E%2E%2Fsecret",
+    ] {
+        let answer = node
+            .get(&format!("/v1.0/invoke/myapp/method/{method}"))
+            .send()
+            .await;
         answer.expect_error(
             400,
             "ERR_DIRECT_INVOKE",
-            "failed to invoke, id: myapp, err: rpc error: code = InvalidArgument desc = invalid method: method ",
+            "failed to invoke, id: myapp, err: rpc error: code = InvalidArgument desc = invalid \
+             method: method ",
         );
-        node.get(&format!("/{method}")).header("dapr-app-id", "myapp").send().await.expect(400);
+        node.get(&format!("/{method}"))
+            .header("dapr-app-id", "myapp")
+            .send()
+            .await
+            .expect(400);
     }
-    assert_eq!(app.count("/test") + app.count("/admin") + app.count("/public") + app.count("/secret"), 0);
+    assert_eq!(
+        app.count("/test") + app.count("/admin") + app.count("/public") + app.count("/secret"),
+        0
+    );
 }
 
 /// daprd/serviceinvocation/http/reservedchars/pathcorrectness.go
@@ -50,10 +71,23 @@ async fn a_path_arrives_unchanged_except_for_dot_segments() {
         ("", "/|"),
         ("test?stream", "/test|stream"),
     ] {
-        assert_eq!(invoke(node, method).await, (200, seen.to_owned()), "{method}");
+        assert_eq!(
+            invoke(node, method).await,
+            (200, seen.to_owned()),
+            "{method}"
+        );
     }
-    for (path, seen) in [("/mymethod/", "/mymethod/|"), ("/admin/../public", "/public|"), ("/x%2Fy", "/x%2Fy|")] {
-        let answer = node.get(path).header("dapr-app-id", "myapp").send().await.expect(200);
+    for (path, seen) in [
+        ("/mymethod/", "/mymethod/|"),
+        ("/admin/../public", "/public|"),
+        ("/x%2Fy", "/x%2Fy|"),
+    ] {
+        let answer = node
+            .get(path)
+            .header("dapr-app-id", "myapp")
+            .send()
+            .await
+            .expect(200);
         assert_eq!(answer.text(), seen, "{path}");
     }
 }
@@ -64,7 +98,12 @@ fn percent_decoded(text: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::new();
     while let Some(byte) = bytes.next() {
         if *byte == b'%' {
-            let mut digit = || bytes.next().and_then(|digit| char::from(*digit).to_digit(16)).expect("an escape");
+            let mut digit = || {
+                bytes
+                    .next()
+                    .and_then(|digit| char::from(*digit).to_digit(16))
+                    .expect("an escape")
+            };
             decoded.push((digit() * 16 + digit()) as u8);
         } else {
             decoded.push(*byte);
@@ -73,8 +112,8 @@ fn percent_decoded(text: &[u8]) -> Vec<u8> {
     decoded
 }
 
-/// The path without `.` and `..`. It is cleaned from its end: each `..` removes the name before it, and a `..` without
-/// such a name is dropped.
+/// The path without `.` and `..`. It is cleaned from its end: each `..` removes the name before it,
+/// and a `..` without such a name is dropped.
 fn cleaned(path: &str) -> String {
     let (mut names, mut climbs) = (Vec::new(), 0);
     for name in path.split('/').rev() {
@@ -92,11 +131,22 @@ fn cleaned(path: &str) -> String {
 /// The path that the app must see. `None` if the method must not reach an app.
 fn expected_path(method: &str) -> Option<String> {
     let has_dots = method.split('/').any(|name| name == "." || name == "..");
-    let path = if has_dots { cleaned(method) } else { method.to_owned() };
+    let path = if has_dots {
+        cleaned(method)
+    } else {
+        method.to_owned()
+    };
     let decoded = percent_decoded(path.as_bytes());
     // Some apps decode a path twice.
-    let twice = String::from_utf8_lossy(&decoded).to_lowercase().replace("%2e", ".").replace("%2f", "/");
-    let hides_dots = twice.replace("%5c", "/").as_bytes().split(|byte| b"/\\".contains(byte)).any(|name| name == b"..");
+    let twice = String::from_utf8_lossy(&decoded)
+        .to_lowercase()
+        .replace("%2e", ".")
+        .replace("%2f", "/");
+    let hides_dots = twice
+        .replace("%5c", "/")
+        .as_bytes()
+        .split(|byte| b"/\\".contains(byte))
+        .any(|name| name == b"..");
     (!hides_dots && !decoded.iter().any(u8::is_ascii_control)).then(|| format!("/{path}"))
 }
 
@@ -120,11 +170,13 @@ fn the_expected_path_is_what_was_sent() {
     }
 }
 
-/// daprd/serviceinvocation/http/fuzz.go, also with escapes and dots: path, query, header and body arrive unchanged.
+/// daprd/serviceinvocation/http/fuzz.go, also with escapes and dots: path, query, header and body
+/// arrive unchanged.
 #[tokio::test]
 async fn random_requests_come_back_as_they_were_in_both_forms() {
     const ROUNDS: usize = 300;
-    const PATH: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~:/[]@!$'()+,=";
+    const PATH: &[u8] =
+        b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~:/[]@!$'()+,=";
     const NAME: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789-._~";
     const VALUE: &[u8] = b"abcABC0189_ :;.,\\/\"'?!(){}[]@<>=-+*#$&`|~^%";
     const QUERY: &[u8] = b"abcABC0189-._~:/[]@!$'()*+,=&";
@@ -152,12 +204,15 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
     let mut random = StdRng::seed_from_u64(seed);
     let text = |random: &mut StdRng, from: &[u8], upto: usize| -> String {
         let length = random.random_range(1..upto);
-        (0..length).map(|_| char::from(*from.choose(random).expect("not empty"))).collect()
+        (0..length)
+            .map(|_| char::from(*from.choose(random).expect("not empty")))
+            .collect()
     };
     let mut refused = 0;
     for round in 0..ROUNDS {
-        // The first and the last character are not slashes, because this test is not about where the method begins. An
-        // unescaped `..` follows a name; otherwise it would remove the part of the URL that names the target.
+        // The first and the last character are not slashes, because this test is not about where
+        // the method begins. An unescaped `..` follows a name; otherwise it would remove the part
+        // of the URL that names the target.
         let mut method = String::from("a");
         for _ in 0..random.random_range(0..6) {
             match random.random_range(0..10) {
@@ -165,7 +220,9 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
                 1 => method.push_str("/./"),
                 2 => method.push_str("/b/../"),
                 3..=5 => method.push_str(HARMLESS.choose(&mut random).expect("not empty")),
-                6 if random.random_bool(0.4) => method.push_str(REFUSED.choose(&mut random).expect("not empty")),
+                6 if random.random_bool(0.4) => {
+                    method.push_str(REFUSED.choose(&mut random).expect("not empty"))
+                }
                 _ => method.push_str(&text(&mut random, PATH, 20)),
             }
         }
@@ -175,10 +232,14 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
         let query = text(&mut random, QUERY, 40);
         let mut body = vec![0; random.random_range(0..100)];
         random.fill_bytes(&mut body);
-        let (name, value) = (format!("x-{}", text(&mut random, NAME, 40)), text(&mut random, VALUE, 60));
-        for (url, by_header) in
-            [(format!("/v1.0/invoke/myapp/method/{method}?{query}"), false), (format!("/{method}?{query}"), true)]
-        {
+        let (name, value) = (
+            format!("x-{}", text(&mut random, NAME, 40)),
+            text(&mut random, VALUE, 60),
+        );
+        for (url, by_header) in [
+            (format!("/v1.0/invoke/myapp/method/{method}?{query}"), false),
+            (format!("/{method}?{query}"), true),
+        ] {
             let what = format!("seed {seed} round {round}: {url}");
             let mut request = node
                 .post(&url)
@@ -196,20 +257,30 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
                 assert_eq!(answer.json()["errorCode"], "ERR_DIRECT_INVOKE", "{what}");
                 continue;
             };
-            // Some servers read a name such as `%20..` as `..`. The path could then lead to a callback of the app.
+            // Some servers read a name such as `%20..` as `..`. The path could then lead to a
+            // callback of the app.
             if callboard_policy::path_readings::climbs(expected) {
                 assert_eq!((answer.status, calls.len()), (403, 0), "{what}");
                 continue;
             }
             assert_eq!(answer.status, 200, "{what}: {}", answer.text());
             assert_eq!(answer.body, body, "{what}");
-            let [seen] = calls.as_slice() else { panic!("{what}: {} calls", calls.len()) };
+            let [seen] = calls.as_slice() else {
+                panic!("{what}: {} calls", calls.len())
+            };
             assert_eq!(&seen.path, expected, "{what}");
             assert_eq!(seen.query.as_deref(), Some(query.as_str()), "{what}");
-            assert_eq!(seen.header(&name).map(str::trim), Some(value.trim()), "{what}");
+            assert_eq!(
+                seen.header(&name).map(str::trim),
+                Some(value.trim()),
+                "{what}"
+            );
         }
     }
-    assert!(refused > 0 && refused < ROUNDS / 2, "seed {seed}: {refused} of {ROUNDS} methods are refused");
+    assert!(
+        refused > 0 && refused < ROUNDS / 2,
+        "seed {seed}: {refused} of {ROUNDS} methods are refused"
+    );
 }
 
 /// An invocation would run at the same time as a turn of the actor.
@@ -225,12 +296,22 @@ async fn callbacks_of_actors_cannot_be_invoked() {
         "dapr/config",
     ] {
         let asked = app.count("/dapr/config");
-        node.put(&format!("/v1.0/invoke/myapp/method/{path}")).send().await.expect(403);
-        assert_eq!((app.count("/actors/Cart"), app.count("/dapr/config")), (0, asked), "{path}");
+        node.put(&format!("/v1.0/invoke/myapp/method/{path}"))
+            .send()
+            .await
+            .expect(403);
+        assert_eq!(
+            (app.count("/actors/Cart"), app.count("/dapr/config")),
+            (0, asked),
+            "{path}"
+        );
     }
     // A path of the app's own.
     app.answers("/actors/42", 200, "an actor of a film");
-    node.get("/v1.0/invoke/myapp/method/actors/42").send().await.expect(200);
+    node.get("/v1.0/invoke/myapp/method/actors/42")
+        .send()
+        .await
+        .expect(200);
 }
 
 /// Until an app has answered `/dapr/config`, its node does not know whether it hosts actors.
@@ -242,7 +323,13 @@ async fn a_path_like_a_callback_waits_until_the_app_has_named_its_types() {
     let node = Setup::default().app(&app).start().await;
     app.wait_for(1, "/dapr/config", TIMEOUT).await;
     let call = tokio::spawn(node.get("/v1.0/invoke/myapp/method/actors/42").send());
-    stays(Duration::from_millis(300), "that the call is answered", false, async || call.is_finished()).await;
+    stays(
+        Duration::from_millis(300),
+        "that the call is answered",
+        false,
+        async || call.is_finished(),
+    )
+    .await;
     gate.open();
     call.await.expect("sent").expect(200);
 }

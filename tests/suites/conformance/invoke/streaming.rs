@@ -23,13 +23,19 @@ const MEMORY: u64 = 80 << 20;
 #[tokio::test]
 async fn a_chunked_request_of_a_mebibyte_arrives_complete_in_one_call() {
     let Stage { node, app } = plain_stage().await;
-    app.on("/up", async |call| Reply::ok().body(call.body.len().to_string()));
+    app.on("/up", async |call| {
+        Reply::ok().body(call.body.len().to_string())
+    });
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/up").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from(vec![b'c'; 4096]), 256));
     assert_eq!(request.send().await.expect(200).text(), MIB.to_string());
     assert_eq!(app.count("/up"), 1);
     let seen = &app.calls_to("/up")[0];
-    assert_eq!(seen.header("content-length"), None, "an unknown length stays unknown");
+    assert_eq!(
+        seen.header("content-length"),
+        None,
+        "an unknown length stays unknown"
+    );
 }
 
 /// daprd/serviceinvocation/http/streaming/streamerror.go
@@ -75,8 +81,11 @@ async fn chunks_pass_before_the_body_ends() {
     sender.send(Bytes::from_static(b"one")).await.expect("sent");
     let mut answer = opening.await.expect("sent").expect("an answer").into_body();
     let next = async |body: &mut Incoming| {
-        let frame =
-            tokio::time::timeout(TIMEOUT, body.frame()).await.expect("in time").expect("a frame").expect("whole");
+        let frame = tokio::time::timeout(TIMEOUT, body.frame())
+            .await
+            .expect("in time")
+            .expect("a frame")
+            .expect("whole");
         frame.into_data().expect("data")
     };
     assert_eq!(next(&mut answer).await, "one");
@@ -95,25 +104,35 @@ async fn server_sent_events_arrive_one_by_one() {
     app.on("/events", move |_| {
         let gate = gate.clone();
         async move {
-            let (reply, sender) = Reply::ok().header("content-type", "text/event-stream").stream();
+            let (reply, sender) = Reply::ok()
+                .header("content-type", "text/event-stream")
+                .stream();
             tokio::spawn(async move {
                 for n in 0..10 {
                     gate.lock().await.recv().await.expect("released");
-                    sender.send(Bytes::from(format!("data: {n}\n\n"))).await.expect("the node reads on");
+                    sender
+                        .send(Bytes::from(format!("data: {n}\n\n")))
+                        .await
+                        .expect("the node reads on");
                 }
             });
             reply
         }
     });
-    let request = node.get("/v1.0/invoke/myapp/method/events").header("accept", "text/event-stream");
+    let request = node
+        .get("/v1.0/invoke/myapp/method/events")
+        .header("accept", "text/event-stream");
     let answer = request.open().await.expect("an answer");
     assert_eq!(answer.headers()["content-type"], "text/event-stream");
     assert_eq!(answer.headers()["cache-control"], "no-cache");
     let mut body = answer.into_body();
     for n in 0..10 {
         release.send(()).await.expect("the app listens");
-        let frame =
-            tokio::time::timeout(TIMEOUT, body.frame()).await.expect("in time").expect("a frame").expect("whole");
+        let frame = tokio::time::timeout(TIMEOUT, body.frame())
+            .await
+            .expect("in time")
+            .expect("a frame")
+            .expect("whole");
         assert_eq!(frame.into_data().expect("data"), format!("data: {n}\n\n"));
     }
 }
@@ -122,12 +141,22 @@ async fn server_sent_events_arrive_one_by_one() {
 #[tokio::test]
 async fn an_upload_of_256_mebibytes_grows_the_node_by_less_than_80() {
     let app = App::plain().await;
-    app.on_stream("/up", async |request| Reply::ok().body(length_of(request.into_body()).await.to_string()));
-    let node = Setup::default().app(&app).arg("--max-body-size=512Mi").ready().await;
+    app.on_stream("/up", async |request| {
+        Reply::ok().body(length_of(request.into_body()).await.to_string())
+    });
+    let node = Setup::default()
+        .app(&app)
+        .arg("--max-body-size=512Mi")
+        .ready()
+        .await;
     let before = forget_peak(node.id());
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/up").chunked();
     tokio::spawn(send_chunks(sender, Bytes::from(vec![b'u'; MIB]), 256));
-    let answer = request.within(Duration::from_secs(120)).send().await.expect(200);
+    let answer = request
+        .within(Duration::from_secs(120))
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), (256 * MIB).to_string());
     let grown = peak(node.id()) - before;
     assert!(grown < MEMORY, "the node has grown by {} MiB", grown >> 20);
@@ -144,7 +173,11 @@ async fn a_download_of_256_mebibytes_grows_the_node_by_less_than_80() {
     });
     let node = Setup::default().app(&app).ready().await;
     let before = forget_peak(node.id());
-    let answer = node.get("/v1.0/invoke/myapp/method/down").open().await.expect("an answer");
+    let answer = node
+        .get("/v1.0/invoke/myapp/method/down")
+        .open()
+        .await
+        .expect("an answer");
     assert_eq!(answer.status(), 200);
     assert_eq!(length_of(answer.into_body()).await, 256 * MIB);
     let grown = peak(node.id()) - before;
@@ -161,14 +194,24 @@ async fn a_slow_stream_is_not_cut_as_idle() {
         let (reply, sender) = Reply::ok().stream();
         tokio::spawn(async move {
             for _ in 0..2 {
-                sender.send(Bytes::from_static(b"tick")).await.expect("the node reads on");
+                sender
+                    .send(Bytes::from_static(b"tick"))
+                    .await
+                    .expect("the node reads on");
                 busy(BETWEEN).await;
             }
         });
         reply
     });
     let node = Setup::default().app(&app).ready().await;
-    assert_eq!(node.get("/v1.0/invoke/myapp/method/slow").send().await.expect(200).body, "tick".repeat(2));
+    assert_eq!(
+        node.get("/v1.0/invoke/myapp/method/slow")
+            .send()
+            .await
+            .expect(200)
+            .body,
+        "tick".repeat(2)
+    );
 }
 
 /// If the app stops in the middle of an answer, the caller does not get a complete one.
@@ -177,6 +220,9 @@ async fn a_truncated_chunked_answer_is_not_forwarded_as_complete() {
     let begun = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
     let app = App::raw(json!({}), |_| begun.into()).await;
     let node = Setup::default().app(&app).ready().await;
-    let answer = node.get("/v1.0/invoke/myapp/method/broken").try_send().await;
+    let answer = node
+        .get("/v1.0/invoke/myapp/method/broken")
+        .try_send()
+        .await;
     assert!(answer.is_err() || answer.is_ok_and(|answer| answer.status == 500));
 }

@@ -20,33 +20,82 @@ const NO_APP_ID: &str = "failed getting app id either from the URL path or the h
 async fn path_header_and_basic_forms_reach_the_same_method() {
     let app = echoing_path().await;
     let node = Setup::default().app(&app).ready().await;
-    for path in ["/v1.0/invoke/myapp/method/a/b?x=1&y=%20", "/v1.0//invoke//myapp/method//a/b?x=1&y=%20"] {
-        assert_eq!(node.get(path).send().await.expect(200).text(), "/a/b|x=1&y=%20", "{path}");
+    for path in [
+        "/v1.0/invoke/myapp/method/a/b?x=1&y=%20",
+        "/v1.0//invoke//myapp/method//a/b?x=1&y=%20",
+    ] {
+        assert_eq!(
+            node.get(path).send().await.expect(200).text(),
+            "/a/b|x=1&y=%20",
+            "{path}"
+        );
     }
-    let answer = node.get("/a/b?x=1&y=%20").header("dapr-app-id", "myapp").send().await.expect(200);
+    let answer = node
+        .get("/a/b?x=1&y=%20")
+        .header("dapr-app-id", "myapp")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "/a/b|x=1&y=%20");
     for user in ["dapr-app-id", "Dapr-App-ID"] {
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:myapp")));
-        let answer = node.get("/a/b?x=1&y=%20").header("authorization", &basic).send().await.expect(200);
+        let answer = node
+            .get("/a/b?x=1&y=%20")
+            .header("authorization", &basic)
+            .send()
+            .await
+            .expect(200);
         assert_eq!(answer.text(), "/a/b|x=1&y=%20");
         let seen = app.invocations().pop().expect("a call");
-        assert_eq!(seen.header("authorization"), Some(basic.as_str()), "the authorization is forwarded");
+        assert_eq!(
+            seen.header("authorization"),
+            Some(basic.as_str()),
+            "the authorization is forwarded"
+        );
     }
     // The header names the target, so the whole path is the method.
-    let answer = node.get("/v1.0/other/thing").header("dapr-app-id", "myapp").send().await.expect(200);
+    let answer = node
+        .get("/v1.0/other/thing")
+        .header("dapr-app-id", "myapp")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "/v1.0/other/thing|");
-    assert_eq!(node.get("/").header("dapr-app-id", "myapp").send().await.expect(200).text(), "/|");
-    assert!(app.invocations().iter().all(|call| call.header("dapr-app-id").is_none()));
+    assert_eq!(
+        node.get("/")
+            .header("dapr-app-id", "myapp")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "/|"
+    );
+    assert!(
+        app.invocations()
+            .iter()
+            .all(|call| call.header("dapr-app-id").is_none())
+    );
 }
 
 /// dapr.md 0.2: the node's own routes have priority.
 #[tokio::test]
 async fn an_app_id_header_on_a_real_route_is_ignored() {
     let node = &echo_stage().await.node;
-    let metadata = node.get("/v1.0/metadata").header("dapr-app-id", "myapp").send().await.expect(200).json();
+    let metadata = node
+        .get("/v1.0/metadata")
+        .header("dapr-app-id", "myapp")
+        .send()
+        .await
+        .expect(200)
+        .json();
     assert_eq!(metadata["id"], "myapp");
     // This route does not exist for another verb, so the call goes to the app.
-    let answer = node.delete("/v1.0/metadata").header("dapr-app-id", "myapp").send().await.expect(200);
+    let answer = node
+        .delete("/v1.0/metadata")
+        .header("dapr-app-id", "myapp")
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.text(), "/v1.0/metadata|");
 }
 
@@ -82,7 +131,11 @@ async fn a_path_that_names_no_app_is_404_in_the_error_form() {
 async fn an_invoke_url_with_an_app_alone_is_400() {
     let app = echoing_path().await;
     let node = Setup::default().app(&app).ready().await;
-    for path in ["/v1.0/invoke/myapp", "/v1.0/invoke/myapp/", "/v1.0/invoke/myapp/other"] {
+    for path in [
+        "/v1.0/invoke/myapp",
+        "/v1.0/invoke/myapp/",
+        "/v1.0/invoke/myapp/other",
+    ] {
         let answer = node.get(path).send().await;
         assert_eq!(answer.status, 400, "{path}: {}", answer.text());
         assert!(answer.json()["errorCode"].is_string());
@@ -94,47 +147,109 @@ async fn an_invoke_url_with_an_app_alone_is_400() {
 #[tokio::test]
 async fn a_target_names_an_app_its_namespace_or_nothing() {
     let node = &echo_stage().await.node;
-    assert_eq!(node.get("/v1.0/invoke/myapp.default/method/a").send().await.expect(200).text(), "/a|");
-    assert_eq!(node.get("/a").header("dapr-app-id", "myapp.default").send().await.expect(200).text(), "/a|");
+    assert_eq!(
+        node.get("/v1.0/invoke/myapp.default/method/a")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "/a|"
+    );
+    assert_eq!(
+        node.get("/a")
+            .header("dapr-app-id", "myapp.default")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "/a|"
+    );
     let answer = node.get("/v1.0/invoke/a.b.c/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: a.b.c, err: invalid app id a.b.c");
+    answer.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        "failed to invoke, id: a.b.c, err: invalid app id a.b.c",
+    );
     let answer = node.get("/v1.0/invoke/stranger/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: stranger, err: ");
-    let answer = node.get("/v1.0/invoke/myapp.elsewhere/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: myapp.elsewhere, err: ");
+    answer.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        "failed to invoke, id: stranger, err: ",
+    );
+    let answer = node
+        .get("/v1.0/invoke/myapp.elsewhere/method/a")
+        .send()
+        .await;
+    answer.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        "failed to invoke, id: myapp.elsewhere, err: ",
+    );
 }
 
 /// dapr.md 1.3: the namespace of a node is `NAMESPACE`.
 #[tokio::test]
 async fn the_own_namespace_comes_from_the_environment() {
     let app = echoing_path().await;
-    let node = Setup::default().app(&app).env("NAMESPACE", "theatre").ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .env("NAMESPACE", "theatre")
+        .ready()
+        .await;
     for target in ["myapp", "myapp.theatre"] {
-        node.get(&format!("/v1.0/invoke/{target}/method/a")).send().await.expect(200);
+        node.get(&format!("/v1.0/invoke/{target}/method/a"))
+            .send()
+            .await
+            .expect(200);
         let seen = app.invocations().pop().expect("a call");
         assert_eq!(seen.header("dapr-caller-namespace"), Some("theatre"));
     }
-    node.get("/v1.0/invoke/myapp.default/method/a").send().await.expect(500);
+    node.get("/v1.0/invoke/myapp.default/method/a")
+        .send()
+        .await
+        .expect(500);
 }
 
 /// dapr.md 1.1: every verb is forwarded as it is.
 #[tokio::test]
 async fn verbs_reach_the_app_unchanged() {
     let Stage { node, app } = echo_stage().await;
-    for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "PROPFIND"] {
-        let answer = node.request(verb, "/v1.0/invoke/myapp/method/verb").send().await.expect(200);
-        assert_eq!(app.calls_to("/verb").pop().expect("a call").method.as_str(), verb);
-        assert_eq!(answer.header("content-length"), Some("6"), "the length of \"/verb|\", also without it: {verb}");
+    for verb in [
+        "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "PROPFIND",
+    ] {
+        let answer = node
+            .request(verb, "/v1.0/invoke/myapp/method/verb")
+            .send()
+            .await
+            .expect(200);
+        assert_eq!(
+            app.calls_to("/verb").pop().expect("a call").method.as_str(),
+            verb
+        );
+        assert_eq!(
+            answer.header("content-length"),
+            Some("6"),
+            "the length of \"/verb|\", also without it: {verb}"
+        );
     }
 }
 
 #[tokio::test]
 async fn an_answer_keeps_its_type_also_for_a_caller_that_accepts_events() {
     let app = App::plain().await;
-    app.on("/", async |_| Reply::ok().header("content-type", "application/json").body("{}"));
+    app.on("/", async |_| {
+        Reply::ok()
+            .header("content-type", "application/json")
+            .body("{}")
+    });
     let node = Setup::default().app(&app).ready().await;
-    let asked = node.get("/v1.0/invoke/myapp/method/a").header("accept", "text/event-stream");
-    assert_eq!(asked.send().await.expect(200).header("content-type"), Some("application/json"));
+    let asked = node
+        .get("/v1.0/invoke/myapp/method/a")
+        .header("accept", "text/event-stream");
+    assert_eq!(
+        asked.send().await.expect(200).header("content-type"),
+        Some("application/json")
+    );
 }
 
 /// dapr.md 1.6
@@ -150,24 +265,55 @@ async fn invoking_a_node_without_an_app_says_so() {
 async fn invoking_an_app_that_is_gone_is_500() {
     let app = echoing_path().await;
     let node = Setup::default().app(&app).ready().await;
-    node.get("/v1.0/invoke/myapp/method/a").send().await.expect(200);
+    node.get("/v1.0/invoke/myapp/method/a")
+        .send()
+        .await
+        .expect(200);
     app.stop().await;
     let answer = node.get("/v1.0/invoke/myapp/method/a").send().await;
-    answer.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: myapp, err: ");
+    answer.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        "failed to invoke, id: myapp, err: ",
+    );
 }
 
 /// The node runs, but the app's port accepts no connections yet.
 #[tokio::test]
 async fn an_app_that_starts_is_waited_for_and_called_once() {
     let port = ports::free();
-    let node = Setup::default().app_at(([127, 0, 0, 1], port).into()).start().await;
+    let node = Setup::default()
+        .app_at(([127, 0, 0, 1], port).into())
+        .start()
+        .await;
     let begun = Instant::now();
-    let early = node.post("/v1.0/invoke/myapp/method/healthz").body("x").send().await;
-    early.expect_error(500, "ERR_DIRECT_INVOKE", &format!("the app at port {port} has not answered within 5.0 s"));
+    let early = node
+        .post("/v1.0/invoke/myapp/method/healthz")
+        .body("x")
+        .send()
+        .await;
+    early.expect_error(
+        500,
+        "ERR_DIRECT_INVOKE",
+        &format!("the app at port {port} has not answered within 5.0 s"),
+    );
     let waited = begun.elapsed().as_secs_f64();
-    assert!((4.0..8.0).contains(&waited), "waited {waited:.1} s instead of about 5");
-    let call = tokio::spawn(node.post("/v1.0/invoke/myapp/method/healthz").body("x").send());
-    stays(Duration::from_millis(500), "that the call is answered", false, async || call.is_finished()).await;
+    assert!(
+        (4.0..8.0).contains(&waited),
+        "waited {waited:.1} s instead of about 5"
+    );
+    let call = tokio::spawn(
+        node.post("/v1.0/invoke/myapp/method/healthz")
+            .body("x")
+            .send(),
+    );
+    stays(
+        Duration::from_millis(500),
+        "that the call is answered",
+        false,
+        async || call.is_finished(),
+    )
+    .await;
     let app = App::listening(json!({}), port).await;
     call.await.expect("sent").expect(200);
     assert_eq!(app.count("/healthz"), 1);
@@ -179,20 +325,36 @@ async fn an_app_that_hangs_up_is_500_and_called_once() {
     let app = callboard_tests::app::App::plain().await;
     app.on("/bye", async |_| callboard_tests::app::Reply::hang_up());
     let node = Setup::default().app(&app).ready().await;
-    let answer = node.post("/v1.0/invoke/myapp/method/bye").json(&json!({})).send().await;
+    let answer = node
+        .post("/v1.0/invoke/myapp/method/bye")
+        .json(&json!({}))
+        .send()
+        .await;
     answer.expect_error(500, "ERR_DIRECT_INVOKE", "error invoking app channel: ");
-    assert_eq!(app.count("/bye"), 1, "a request that was written is not repeated");
+    assert_eq!(
+        app.count("/bye"),
+        1,
+        "a request that was written is not repeated"
+    );
 }
 
-/// daprd/metrics/errorcodemetrics.go: a request without a route or a target gets an error code, which is counted.
+/// daprd/metrics/errorcodemetrics.go: a request without a route or a target gets an error code,
+/// which is counted.
 #[tokio::test]
 async fn errors_are_counted_by_their_code() {
     const CODE: &str = "ERR_DIRECT_INVOKE";
     let node = Setup::default().ready().await;
     assert_eq!(node.error_count(CODE).await, 0);
-    for (n, path) in ["/v1.0/nowhere", "/nowhere/at/all", "/v1.0/actors"].into_iter().enumerate() {
+    for (n, path) in ["/v1.0/nowhere", "/nowhere/at/all", "/v1.0/actors"]
+        .into_iter()
+        .enumerate()
+    {
         node.get(path).send().await.expect_error(404, CODE, "");
         assert_eq!(node.error_count(CODE).await, n as u64 + 1, "{path}");
     }
-    assert_eq!(node.error_count("ERR_BAD_REQUEST").await, 0, "another code is not counted");
+    assert_eq!(
+        node.error_count("ERR_BAD_REQUEST").await,
+        0,
+        "another code is not counted"
+    );
 }

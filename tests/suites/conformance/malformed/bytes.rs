@@ -30,20 +30,50 @@ fn is_refused(ending: &Ending, what: &str) {
 async fn what_is_not_http_is_refused() {
     let victim = Victim::start().await;
     let long_line = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(1 << 20));
-    let long_header = format!("GET / HTTP/1.1\r\nHost: a\r\nX-Long: {}\r\n\r\n", "x".repeat(1 << 20));
-    let many_headers = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "X-Many: 1\r\n".repeat(50_000));
+    let long_header = format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nX-Long: {}\r\n\r\n",
+        "x".repeat(1 << 20)
+    );
+    let many_headers = format!(
+        "GET / HTTP/1.1\r\nHost: a\r\n{}\r\n",
+        "X-Many: 1\r\n".repeat(50_000)
+    );
     for (what, bytes) in [
         ("noise", &b"\x00\x01\x02\x03\r\n\r\n"[..]),
-        ("a TLS hello", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"),
+        (
+            "a TLS hello",
+            b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n",
+        ),
         ("no version", b"GET /\r\n\r\n"),
         ("a strange version", b"GET / HTTP/9.9\r\n\r\n"),
-        ("a space in a header's name", b"GET / HTTP/1.1\r\nHost : a\r\n\r\n"),
-        ("a NUL in a header", b"GET / HTTP/1.1\r\nHost: a\r\nX: a\x00b\r\n\r\n"),
-        ("a header without a colon", b"GET / HTTP/1.1\r\nHost: a\r\nnothing\r\n\r\n"),
-        ("a negative length", b"POST /v1.0/metadata HTTP/1.1\r\nHost: a\r\nContent-Length: -5\r\n\r\n"),
-        ("two lengths", b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\nhello"),
-        ("a length that is no number", b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: five\r\n\r\nhello"),
-        ("a broken preface of HTTP/2", b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\nxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"),
+        (
+            "a space in a header's name",
+            b"GET / HTTP/1.1\r\nHost : a\r\n\r\n",
+        ),
+        (
+            "a NUL in a header",
+            b"GET / HTTP/1.1\r\nHost: a\r\nX: a\x00b\r\n\r\n",
+        ),
+        (
+            "a header without a colon",
+            b"GET / HTTP/1.1\r\nHost: a\r\nnothing\r\n\r\n",
+        ),
+        (
+            "a negative length",
+            b"POST /v1.0/metadata HTTP/1.1\r\nHost: a\r\nContent-Length: -5\r\n\r\n",
+        ),
+        (
+            "two lengths",
+            b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\nhello",
+        ),
+        (
+            "a length that is no number",
+            b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: five\r\n\r\nhello",
+        ),
+        (
+            "a broken preface of HTTP/2",
+            b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\nxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
+        ),
         ("a request line of a mebibyte", long_line.as_bytes()),
         ("a header of a mebibyte", long_header.as_bytes()),
         ("fifty thousand headers", many_headers.as_bytes()),
@@ -72,7 +102,9 @@ async fn bad_chunking_is_refused_and_runs_no_method() {
         match &ending {
             // A server may accept chunk extensions.
             Ending::Answered(200, _) if body.contains(';') => {}
-            other @ (Ending::Answered(..) | Ending::Closed | Ending::Hangs) => is_refused(other, body),
+            other @ (Ending::Answered(..) | Ending::Closed | Ending::Hangs) => {
+                is_refused(other, body)
+            }
         }
     }
     assert!(victim.app.count("/actors/cat/chunk/") <= 1);
@@ -85,14 +117,22 @@ async fn a_head_that_never_ends_is_cut() {
     let victim = Victim::start().await;
     let mut silent = Raw::connect(victim.node.http()).await;
     let mut half = Raw::connect(victim.node.http()).await;
-    half.write(b"GET /v1.0/healthz HTTP/1.1\r\nHost: a\r\nX-").await.expect("written");
+    half.write(b"GET /v1.0/healthz HTTP/1.1\r\nHost: a\r\nX-")
+        .await
+        .expect("written");
     let mut slow = Raw::connect(victim.node.http()).await;
     let address = victim.node.http();
     let dripping = tokio::spawn(async move {
         // The client sends one header per second, without an end.
-        slow.write(b"GET /v1.0/healthz HTTP/1.1\r\n").await.expect("written");
+        slow.write(b"GET /v1.0/healthz HTTP/1.1\r\n")
+            .await
+            .expect("written");
         for n in 0..60 {
-            if slow.write(format!("X-{n}: 1\r\n").as_bytes()).await.is_err() {
+            if slow
+                .write(format!("X-{n}: 1\r\n").as_bytes())
+                .await
+                .is_err()
+            {
                 return true;
             }
             if !matches!(slow.ending(Duration::from_secs(1)).await, Ending::Hangs) {
@@ -102,8 +142,12 @@ async fn a_head_that_never_ends_is_cut() {
         false
     });
     is_refused(&half.ending(HEADER_BOUND).await, "half a head");
-    assert!(dripping.await.expect("dripped"), "a head that drips is never cut at {address}");
-    // A connection that sends nothing may stay idle, as keep-alive does, but must not stop other connections.
+    assert!(
+        dripping.await.expect("dripped"),
+        "a head that drips is never cut at {address}"
+    );
+    // A connection that sends nothing may stay idle, as keep-alive does, but must not stop other
+    // connections.
     drop(silent.ending(Duration::from_millis(10)).await);
     victim.must_be_unharmed().await;
 }
@@ -111,29 +155,40 @@ async fn a_head_that_never_ends_is_cut() {
 /// The node gives up a body that pauses for 30 s.
 const BODY_BOUND: Duration = Duration::from_secs(45);
 
-/// A body that never comes blocks only its own connection, and ends with that connection or at the node's time limit.
+/// A body that never comes blocks only its own connection, and ends with that connection or at the
+/// node's time limit.
 #[tokio::test]
 async fn incomplete_bodies_do_not_disturb_the_node() {
     let victim = Victim::start().await;
     let mut open = Vec::new();
     for n in 0..50 {
         let mut raw = Raw::connect(victim.node.http()).await;
-        let request =
-            format!("POST /v1.0/actors/cat/half{n}/method/foo HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\nabc");
+        let request = format!(
+            "POST /v1.0/actors/cat/half{n}/method/foo HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\nabc"
+        );
         raw.write(request.as_bytes()).await.expect("written");
         open.push(raw);
     }
     let mut patient = Vec::new();
-    for path in ["actors/cat/half/state", "actors/cat/half/reminders/r", "actors/cat/half/method/foo", "metadata/half"]
-    {
+    for path in [
+        "actors/cat/half/state",
+        "actors/cat/half/reminders/r",
+        "actors/cat/half/method/foo",
+        "metadata/half",
+    ] {
         let mut raw = Raw::connect(victim.node.http()).await;
-        let request = format!("PUT /v1.0/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n[");
+        let request =
+            format!("PUT /v1.0/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n[");
         raw.write(request.as_bytes()).await.expect("written");
         patient.push((path, raw));
     }
     // The node serves other clients meanwhile.
     for n in 0..20 {
-        victim.node.call("cat", &format!("other{n}"), "foo").await.expect(200);
+        victim
+            .node
+            .call("cat", &format!("other{n}"), "foo")
+            .await
+            .expect(200);
     }
     for mut raw in open.drain(..25) {
         raw.finish_writing().await;
@@ -143,9 +198,16 @@ async fn incomplete_bodies_do_not_disturb_the_node() {
     for (path, mut raw) in patient {
         let text = String::from_utf8_lossy(&raw.read_to_end(BODY_BOUND).await).into_owned();
         assert!(text.starts_with("HTTP/1.1 408 "), "{path}: {text}");
-        assert!(text.contains("\"errorCode\":\"ERR_REQUEST_TIMEOUT\""), "{path}: {text}");
+        assert!(
+            text.contains("\"errorCode\":\"ERR_REQUEST_TIMEOUT\""),
+            "{path}: {text}"
+        );
     }
-    assert_eq!(victim.app.count("/actors/cat/half"), 0, "half a request is none");
+    assert_eq!(
+        victim.app.count("/actors/cat/half"),
+        0,
+        "half a request is none"
+    );
     victim.must_be_unharmed().await;
 }
 
@@ -154,7 +216,11 @@ async fn incomplete_bodies_do_not_disturb_the_node() {
 async fn silent_connections_block_no_calls_and_are_released() {
     const SILENT: usize = 500;
     let victim = Victim::start().await;
-    victim.node.call("cat", "meanwhile", "foo").await.expect(200);
+    victim
+        .node
+        .call("cat", "meanwhile", "foo")
+        .await
+        .expect(200);
     let before = settled(&victim.node, &victim.app).await;
     let mut open = Vec::new();
     for _ in 0..SILENT {
@@ -164,7 +230,11 @@ async fn silent_connections_block_no_calls_and_are_released() {
         (victim.node.held().await.sockets >= before.sockets + SILENT).then_some(())
     })
     .await;
-    victim.node.call("cat", "meanwhile", "foo").await.expect(200);
+    victim
+        .node
+        .call("cat", "meanwhile", "foo")
+        .await
+        .expect(200);
     drop(open);
     gives_back(&victim.node, &victim.app, &before).await;
     victim.must_be_unharmed().await;
@@ -179,30 +249,59 @@ async fn a_request_with_two_framings_is_refused_or_read_by_its_chunks() {
     let _ = raw.write(bytes).await;
     raw.finish_writing().await;
     raw.read_to_end(Duration::from_secs(2)).await;
-    let (first, second) = (victim.app.calls_to("/actors/cat/first/"), victim.app.count("/actors/cat/second/"));
-    assert!(first.len() <= 1 && second <= first.len(), "first {}, second {second}", first.len());
-    assert!(first.iter().all(|call| call.body.is_empty()), "bytes of the second request became a body of the first");
+    let (first, second) = (
+        victim.app.calls_to("/actors/cat/first/"),
+        victim.app.count("/actors/cat/second/"),
+    );
+    assert!(
+        first.len() <= 1 && second <= first.len(),
+        "first {}, second {second}",
+        first.len()
+    );
+    assert!(
+        first.iter().all(|call| call.body.is_empty()),
+        "bytes of the second request became a body of the first"
+    );
     victim.must_be_unharmed().await;
 }
 
-/// A request of the gossip library, which any program can send. The answer would be forty times as long.
+/// A request of the gossip library, which any program can send. The answer would be forty times as
+/// long.
 #[tokio::test]
 async fn gossip_does_not_answer_an_unauthenticated_datagram() {
     let victim = Victim::start().await;
     let (magic, nothing) = (45_139_u16.to_le_bytes(), [0_u8; 2]);
-    let question = [&magic[..], &[0, 0], &nothing, &7_u16.to_le_bytes(), b"default"].concat();
-    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
+    let question = [
+        &magic[..],
+        &[0, 0],
+        &nothing,
+        &7_u16.to_le_bytes(),
+        b"default",
+    ]
+    .concat();
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0")
+        .await
+        .expect("a socket");
     // With the seal that a node of another cluster would write, and without one.
     for (form, seal) in [(1, 0), (2, 40)] {
-        let datagram = [&[0xCB, form, 0, 0, 0, 0, 0, 1], &question[..], &vec![0; seal]].concat();
-        socket.send_to(&datagram, victim.node.peer()).await.expect("sent");
+        let datagram = [
+            &[0xCB, form, 0, 0, 0, 0, 0, 1],
+            &question[..],
+            &vec![0; seal],
+        ]
+        .concat();
+        socket
+            .send_to(&datagram, victim.node.peer())
+            .await
+            .expect("sent");
     }
     eventually(TIMEOUT, "both are counted", async || {
         let strange = victim.node.metric("callboard_gossip_forged_total").await;
         (strange + victim.node.metric("callboard_gossip_malformed_total").await >= 2).then_some(())
     })
     .await;
-    let answer = tokio::time::timeout(Duration::from_millis(500), socket.recv(&mut [0; 2_000])).await;
+    let answer =
+        tokio::time::timeout(Duration::from_millis(500), socket.recv(&mut [0; 2_000])).await;
     assert!(answer.is_err(), "{answer:?}");
     victim.must_be_unharmed().await;
 }

@@ -42,8 +42,8 @@ const REFUSED: [&str; 21] = [
 
 const MALFORMED: &str = "ERR_MALFORMED_REQUEST";
 
-/// Bodies that have the form of a request, each with the only correct answer: a success, or an error that names what is
-/// missing.
+/// Bodies that have the form of a request, each with the only correct answer: a success, or an
+/// error that names what is missing.
 const TOLERATED: [(&str, &str, u16, &str); 9] = [
     ("state", "[]", 204, ""),
     ("state", "[null]", 500, "ERR_ACTOR_STATE_TRANSACTION_SAVE"),
@@ -57,7 +57,12 @@ const TOLERATED: [(&str, &str, u16, &str); 9] = [
 ];
 
 fn is_refused(answer: &Answer, what: &str) {
-    assert!((400..=499).contains(&answer.status), "{what}: {} {}", answer.status, answer.text());
+    assert!(
+        (400..=499).contains(&answer.status),
+        "{what}: {} {}",
+        answer.status,
+        answer.text()
+    );
 }
 
 fn is_answered(answer: &Answer, status: u16, code: &str, what: &str) {
@@ -74,16 +79,28 @@ async fn bodies_that_are_never_valid_are_400_everywhere() {
     let texts = REFUSED.iter().map(|body| body.as_bytes().to_vec());
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)).into_bytes();
     let deep_object = "{\"a\":".repeat(50_000).into_bytes();
-    let no_text = b"[{\"operation\":\"upsert\",\"request\":{\"key\":\"\xff\xfe\",\"value\":\"\xc3\x28\"}}]".to_vec();
+    let no_text =
+        b"[{\"operation\":\"upsert\",\"request\":{\"key\":\"\xff\xfe\",\"value\":\"\xc3\x28\"}}]"
+            .to_vec();
     for body in texts.chain([deep, deep_object, no_text, vec![0; 64], vec![0xff; 64]]) {
         let shown = String::from_utf8_lossy(&body[..body.len().min(60)]).into_owned();
         for path in ["state", "reminders/r", "timers/t"] {
-            let answer = victim.node.post(&format!("/v1.0/actors/cat/a/{path}")).body(body.clone()).send().await;
+            let answer = victim
+                .node
+                .post(&format!("/v1.0/actors/cat/a/{path}"))
+                .body(body.clone())
+                .send()
+                .await;
             is_answered(&answer, 400, MALFORMED, &format!("{path} {shown}"));
         }
     }
     let ttl = "[{\"operation\":\"upsert\",\"request\":{\"key\":\"k\",\"metadata\":{\"ttlInSeconds\":{}}}}]";
-    let answer = victim.node.post("/v1.0/actors/cat/a/state").body(ttl).send().await;
+    let answer = victim
+        .node
+        .post("/v1.0/actors/cat/a/state")
+        .body(ttl)
+        .send()
+        .await;
     is_refused(&answer, "a TTL of the wrong type");
     victim.node.get_state("cat", "a", "k").await.expect_empty();
     victim.must_be_unharmed().await;
@@ -94,34 +111,78 @@ async fn bodies_with_missing_fields_get_their_specified_answer() {
     let victim = Victim::start().await;
     victim.node.call("cat", "a", "foo").await.expect(200);
     for (path, body, status, code) in TOLERATED {
-        let answer = victim.node.post(&format!("/v1.0/actors/cat/a/{path}")).body(body).send().await;
+        let answer = victim
+            .node
+            .post(&format!("/v1.0/actors/cat/a/{path}"))
+            .body(body)
+            .send()
+            .await;
         is_answered(&answer, status, code, &format!("{path} {body}"));
     }
     let long = format!("{{\"dueTime\":\"{}\"}}", "9".repeat(100_000));
-    for (path, code) in [("reminders/r", "ERR_ACTOR_REMINDER_CREATE"), ("timers/t", "ERR_ACTOR_TIMER_CREATE")] {
-        let answer = victim.node.post(&format!("/v1.0/actors/cat/a/{path}")).body(long.clone()).send().await;
-        is_answered(&answer, 500, code, &format!("{path} with a due time of 100,000 digits"));
+    for (path, code) in [
+        ("reminders/r", "ERR_ACTOR_REMINDER_CREATE"),
+        ("timers/t", "ERR_ACTOR_TIMER_CREATE"),
+    ] {
+        let answer = victim
+            .node
+            .post(&format!("/v1.0/actors/cat/a/{path}"))
+            .body(long.clone())
+            .send()
+            .await;
+        is_answered(
+            &answer,
+            500,
+            code,
+            &format!("{path} with a due time of 100,000 digits"),
+        );
     }
     // Only the reminder routes read the body of a DELETE.
     for (path, status) in [("state", 404), ("reminders/r", 400), ("timers/t", 204)] {
-        let answer = victim.node.delete(&format!("/v1.0/actors/cat/a/{path}")).body("{").send().await;
+        let answer = victim
+            .node
+            .delete(&format!("/v1.0/actors/cat/a/{path}"))
+            .body("{")
+            .send()
+            .await;
         is_answered(&answer, status, "", &format!("DELETE {path}"));
     }
     victim.must_be_unharmed().await;
 }
 
-/// A value that is nested deeper than a parser's stack allows is still valid, and so is one of several megabytes.
+/// A value that is nested deeper than a parser's stack allows is still valid, and so is one of
+/// several megabytes.
 #[tokio::test]
 async fn deep_and_large_values_are_stored_as_they_are() {
     let victim = Victim::start().await;
     victim.node.call("cat", "a", "foo").await.expect(200);
-    let deep = [10, 127, 128, 1_000, 100_000].map(|depth| format!("{}{}", "[".repeat(depth), "]".repeat(depth)));
-    for value in deep.into_iter().chain([format!("\"{}\"", "x".repeat(3_500_000))]) {
+    let deep = [10, 127, 128, 1_000, 100_000]
+        .map(|depth| format!("{}{}", "[".repeat(depth), "]".repeat(depth)));
+    for value in deep
+        .into_iter()
+        .chain([format!("\"{}\"", "x".repeat(3_500_000))])
+    {
         let what = format!("{} bytes", value.len());
-        let body = format!("[{{\"operation\":\"upsert\",\"request\":{{\"key\":\"k\",\"value\":{value}}}}}]");
-        let answer = victim.node.post("/v1.0/actors/cat/a/state").body(body).send().await;
+        let body = format!(
+            "[{{\"operation\":\"upsert\",\"request\":{{\"key\":\"k\",\"value\":{value}}}}}]"
+        );
+        let answer = victim
+            .node
+            .post("/v1.0/actors/cat/a/state")
+            .body(body)
+            .send()
+            .await;
         is_answered(&answer, 204, "", &what);
-        assert!(victim.node.get_state("cat", "a", "k").await.expect(200).text() == value, "{what}");
+        assert!(
+            victim
+                .node
+                .get_state("cat", "a", "k")
+                .await
+                .expect(200)
+                .text()
+                == value,
+            "{what}"
+        );
     }
     victim.must_be_unharmed().await;
 }
@@ -129,7 +190,11 @@ async fn deep_and_large_values_are_stored_as_they_are() {
 #[tokio::test]
 async fn giant_names_and_keys_are_refused() {
     let victim = Victim::start().await;
-    let roomy = Setup::default().app(&victim.app).arg("--read-buffer-size=256Ki").ready().await;
+    let roomy = Setup::default()
+        .app(&victim.app)
+        .arg("--read-buffer-size=256Ki")
+        .ready()
+        .await;
     victim.node.call("cat", "a", "foo").await.expect(200);
     for length in [9_000, 60_000] {
         let name = "x".repeat(length);
@@ -141,8 +206,17 @@ async fn giant_names_and_keys_are_refused() {
             ("GET", format!("/cluster/v1/state?key={name}")),
         ];
         for (method, url) in &named {
-            let answer = roomy.request(method, url).body("{\"dueTime\":\"1h\"}").send().await;
-            is_answered(&answer, 400, "ERR_BAD_REQUEST", &format!("{method} with {length}"));
+            let answer = roomy
+                .request(method, url)
+                .body("{\"dueTime\":\"1h\"}")
+                .send()
+                .await;
+            is_answered(
+                &answer,
+                400,
+                "ERR_BAD_REQUEST",
+                &format!("{method} with {length}"),
+            );
         }
         let unbounded = [
             ("GET", format!("/v1.0/actors/cat/a/state/{name}")),
@@ -151,7 +225,8 @@ async fn giant_names_and_keys_are_refused() {
             ("GET", format!("/v1.0/invoke/{name}/method/a")),
             ("PUT", format!("/v1.0/metadata/{name}")),
         ];
-        // A request head that exceeds the buffer is refused, or the connection is closed while it is being sent.
+        // A request head that exceeds the buffer is refused, or the connection is closed while it
+        // is being sent.
         for (method, url) in named.iter().chain(&unbounded) {
             if let Ok(answer) = victim.node.request(method, url).body("x").try_send().await {
                 is_refused(&answer, &format!("{method} with {length}"));
@@ -159,30 +234,68 @@ async fn giant_names_and_keys_are_refused() {
         }
     }
     for length in [5_000, 60_000, 3_000_000] {
-        let operations = json!([{"operation": "upsert", "request": {"key": "k".repeat(length), "value": 1}}]);
-        let answer = victim.node.post("/v1.0/actors/cat/a/state").json(&operations).send().await;
-        is_answered(&answer, 400, "ERR_BAD_REQUEST", &format!("a key of {length}"));
+        let operations =
+            json!([{"operation": "upsert", "request": {"key": "k".repeat(length), "value": 1}}]);
+        let answer = victim
+            .node
+            .post("/v1.0/actors/cat/a/state")
+            .json(&operations)
+            .send()
+            .await;
+        is_answered(
+            &answer,
+            400,
+            "ERR_BAD_REQUEST",
+            &format!("a key of {length}"),
+        );
     }
-    let operations: Vec<_> =
-        (0..20_000).map(|n| json!({"operation": "upsert", "request": {"key": format!("k{n}"), "value": n}})).collect();
-    let answer = victim.node.post("/v1.0/actors/cat/a/state").json(&operations).send().await;
-    is_answered(&answer, 400, "ERR_BAD_REQUEST", "twenty thousand operations");
+    let operations: Vec<_> = (0..20_000)
+        .map(|n| json!({"operation": "upsert", "request": {"key": format!("k{n}"), "value": n}}))
+        .collect();
+    let answer = victim
+        .node
+        .post("/v1.0/actors/cat/a/state")
+        .json(&operations)
+        .send()
+        .await;
+    is_answered(
+        &answer,
+        400,
+        "ERR_BAD_REQUEST",
+        "twenty thousand operations",
+    );
     drop(roomy);
     victim.must_be_unharmed().await;
 }
 
-/// The node checks the names of what it stores. A name that it only looks up (a timer, an app, a label) is not found,
-/// or is only text.
+/// The node checks the names of what it stores. A name that it only looks up (a timer, an app, a
+/// label) is not found, or is only text.
 #[tokio::test]
 async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
     let victim = Victim::start().await;
     let before = victim.app.invocations().len();
     let send = async |method: &str, url: &str| {
-        (victim.node.request(method, url).body("{\"dueTime\":\"1h\"}").send().await, format!("{method} {url}"))
+        (
+            victim
+                .node
+                .request(method, url)
+                .body("{\"dueTime\":\"1h\"}")
+                .send()
+                .await,
+            format!("{method} {url}"),
+        )
     };
-    for bad in
-        ["%00", "a%00b", "..%2F..%2Fetc%2Fpasswd", "%2e%2e%2f", "..", "%5c..%5c", "a%0d%0aX:%20y", "%ff%fe", "%c0%af"]
-    {
+    for bad in [
+        "%00",
+        "a%00b",
+        "..%2F..%2Fetc%2Fpasswd",
+        "%2e%2e%2f",
+        "..",
+        "%5c..%5c",
+        "a%0d%0aX:%20y",
+        "%ff%fe",
+        "%c0%af",
+    ] {
         for (method, url) in [
             ("GET", format!("/v1.0/actors/{bad}/a/state/k")),
             ("GET", format!("/v1.0/actors/cat/{bad}/state/k")),
@@ -192,7 +305,10 @@ async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
             ("GET", format!("/v1.0/actors/cat/{bad}/reminders")),
             ("GET", format!("/cluster/v1/state?key={bad}")),
             ("GET", format!("/cluster/v1/state?prefix={bad}&limit=-1")),
-            ("GET", format!("/cluster/v1/actors?type={bad}&limit=99999999999999999999&after={bad}")),
+            (
+                "GET",
+                format!("/cluster/v1/actors?type={bad}&limit=99999999999999999999&after={bad}"),
+            ),
         ] {
             let (answer, what) = send(method, &url).await;
             is_refused(&answer, &what);
@@ -208,7 +324,11 @@ async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
         };
         is_answered(&answer, label, "", &what);
         let (answer, what) = send("GET", &format!("/v1.0/invoke/{bad}/method/a")).await;
-        let (status, code) = if is_text { (500, "ERR_DIRECT_INVOKE") } else { (400, "") };
+        let (status, code) = if is_text {
+            (500, "ERR_DIRECT_INVOKE")
+        } else {
+            (400, "")
+        };
         is_answered(&answer, status, code, &what);
     }
     // `%25` is an escaped percent sign: the name is `a%00`, four plain characters.
@@ -266,8 +386,12 @@ fn random_request(random: &mut StdRng) -> String {
         "/v1.0/healthz",
         "/cluster/v1",
     ];
-    const BODIES: [&str; 4] =
-        ["", "{}", "{\"dueTime\":\"1h\"}", "[{\"operation\":\"upsert\",\"request\":{\"key\":\"k\",\"value\":1}}]"];
+    const BODIES: [&str; 4] = [
+        "",
+        "{}",
+        "{\"dueTime\":\"1h\"}",
+        "[{\"operation\":\"upsert\",\"request\":{\"key\":\"k\",\"value\":1}}]",
+    ];
     const PIECES: [&str; 17] = [
         "{",
         "}",
@@ -302,7 +426,9 @@ fn random_request(random: &mut StdRng) -> String {
     }
     let body: String = match random.random_bool(0.3) {
         true => some(random, &BODIES).to_owned(),
-        false => (0..random.random_range(0..12)).map(|_| some(random, &PIECES)).collect(),
+        false => (0..random.random_range(0..12))
+            .map(|_| some(random, &PIECES))
+            .collect(),
     };
     let target = match random.random_bool(0.2) {
         true => format!("dapr-app-id: {}\r\n", some(random, &TARGETS)),
@@ -314,7 +440,8 @@ fn random_request(random: &mut StdRng) -> String {
     )
 }
 
-/// An answer of the node itself must have a known status and form. An answer of the app may be anything.
+/// An answer of the node itself must have a known status and form. An answer of the app may be
+/// anything.
 fn is_an_answer(answer: &Whole, what: &str) {
     if answer.header("x-of") == Some("app") {
         return;
@@ -324,28 +451,40 @@ fn is_an_answer(answer: &Whole, what: &str) {
     match answer.status {
         200 | 204 => {}
         // Only the cluster API tells a wrong method from a wrong path.
-        405 if what.contains("/cluster/") => assert!(answer.header("allow").is_some(), "{what}: {text}"),
+        405 if what.contains("/cluster/") => {
+            assert!(answer.header("allow").is_some(), "{what}: {text}")
+        }
         // Its answers have no body to check.
         400 | 404 | 500 if what.starts_with("HEAD ") => {}
         // dapr.md 0.1: the node refuses an invalid escape with a plain text.
         400 if kind.starts_with("text/plain") => {
-            assert!(text.contains("invalid URL escape") || text.contains("invalid UTF-8"), "{what}: {text}");
+            assert!(
+                text.contains("invalid URL escape") || text.contains("invalid UTF-8"),
+                "{what}: {text}"
+            );
         }
         // 403: reminders of a type that no app hosts. 409: a DELETE of an actor whose turn runs.
         400 | 403 | 404 | 409 | 500 => {
-            assert!(kind.starts_with("application/json"), "{what}: {} of {kind:?}: {text}", answer.status);
-            let error: Value =
-                serde_json::from_slice(&answer.body).unwrap_or_else(|why| panic!("{what}: {why}: {text}"));
+            assert!(
+                kind.starts_with("application/json"),
+                "{what}: {} of {kind:?}: {text}",
+                answer.status
+            );
+            let error: Value = serde_json::from_slice(&answer.body)
+                .unwrap_or_else(|why| panic!("{what}: {why}: {text}"));
             for part in ["errorCode", "message"] {
-                assert!(error[part].as_str().is_some_and(|part| !part.is_empty()), "{what}: no {part}: {text}");
+                assert!(
+                    error[part].as_str().is_some_and(|part| !part.is_empty()),
+                    "{what}: no {part}: {text}"
+                );
             }
         }
         other => panic!("{what}: {other}: {text}"),
     }
 }
 
-/// Random methods, paths, headers and bodies, from a printed seed. Each request gets one well-formed answer, and an
-/// actor that no request names does not change.
+/// Random methods, paths, headers and bodies, from a printed seed. Each request gets one
+/// well-formed answer, and an actor that no request names does not change.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_are_answered() {
     let victim = Victim::start().await;
@@ -354,11 +493,23 @@ async fn random_requests_are_answered() {
         Reply::status(if known { 200 } else { 404 }).header("x-of", "app")
     });
     victim.node.call("cat", "keeper", "foo").await.expect(200);
-    victim.node.put_state("cat", "keeper", "k", json!({"kept": [1, 2, 3]})).await.expect_empty();
-    victim.node.remind("cat", "keeper", "r", json!({"dueTime": "10h", "data": "kept"})).await;
+    victim
+        .node
+        .put_state("cat", "keeper", "k", json!({"kept": [1, 2, 3]}))
+        .await
+        .expect_empty();
+    victim
+        .node
+        .remind(
+            "cat",
+            "keeper",
+            "r",
+            json!({"dueTime": "10h", "data": "kept"}),
+        )
+        .await;
 
-    let count =
-        std::env::var("CALLBOARD_RANDOM_REQUESTS").map_or(RANDOM_REQUESTS, |count| count.parse().expect("a number"));
+    let count = std::env::var("CALLBOARD_RANDOM_REQUESTS")
+        .map_or(RANDOM_REQUESTS, |count| count.parse().expect("a number"));
     let seed = rand::random::<u64>();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
@@ -370,7 +521,10 @@ async fn random_requests_are_answered() {
         let (to, places) = (victim.node.http(), places.clone());
         sent.spawn(async move {
             let _place = places.acquire().await.expect("never closed");
-            let answer = Raw::connect(to).await.exchange(request.as_bytes(), TIMEOUT).await;
+            let answer = Raw::connect(to)
+                .await
+                .exchange(request.as_bytes(), TIMEOUT)
+                .await;
             (answer, request)
         });
     }
@@ -382,13 +536,32 @@ async fn random_requests_are_answered() {
     }
     println!("{statuses:?}");
     // The requests must reach answers of many kinds.
-    assert!([200, 204, 400, 404, 500].iter().all(|status| statuses.contains_key(status)), "{statuses:?}");
+    assert!(
+        [200, 204, 400, 404, 500]
+            .iter()
+            .all(|status| statuses.contains_key(status)),
+        "{statuses:?}"
+    );
 
     assert_eq!(victim.app.count("/actors/cat/keeper/"), 1);
     victim.node.call("cat", "keeper", "bar").await.expect(200);
     assert_eq!(victim.app.count("/actors/cat/keeper/"), 2);
-    assert_eq!(victim.node.get_state("cat", "keeper", "k").await.expect(200).json(), json!({"kept": [1, 2, 3]}));
-    let reminder = victim.node.get("/v1.0/actors/cat/keeper/reminders/r").send().await.expect(200).json();
+    assert_eq!(
+        victim
+            .node
+            .get_state("cat", "keeper", "k")
+            .await
+            .expect(200)
+            .json(),
+        json!({"kept": [1, 2, 3]})
+    );
+    let reminder = victim
+        .node
+        .get("/v1.0/actors/cat/keeper/reminders/r")
+        .send()
+        .await
+        .expect(200)
+        .json();
     assert_eq!(reminder["data"], "kept");
     victim.must_be_unharmed().await;
 }

@@ -12,19 +12,41 @@ async fn a_ready_node_answers_204_on_the_api_and_the_public_port() {
     let app = App::plain().await;
     let public = ports::free();
     let setup = Setup::default().app(&app).env("DAPR_API_TOKEN", "secret");
-    let node = setup.arg(format!("--dapr-public-port={public}")).ready().await;
+    let node = setup
+        .arg(format!("--dapr-public-port={public}"))
+        .ready()
+        .await;
     let public = ([127, 0, 0, 1], public).into();
     for address in [node.http(), public] {
-        for path in ["/v1.0/healthz", "/v1.0/healthz/outbound", "/v1.0/healthz?appid=myapp"] {
+        for path in [
+            "/v1.0/healthz",
+            "/v1.0/healthz/outbound",
+            "/v1.0/healthz?appid=myapp",
+        ] {
             request(address, "GET", path).send().await.expect_empty();
         }
     }
     let answer = node.get("/v1.0/healthz?appid=other").send().await;
-    answer.expect_error(500, "ERR_HEALTH_APPID_NOT_MATCH", "dapr app-id does not match");
+    answer.expect_error(
+        500,
+        "ERR_HEALTH_APPID_NOT_MATCH",
+        "dapr app-id does not match",
+    );
     // The public port serves metadata without a token, and nothing else.
-    assert_eq!(request(public, "GET", "/v1.0/metadata").send().await.expect(200).json()["id"], "myapp");
+    assert_eq!(
+        request(public, "GET", "/v1.0/metadata")
+            .send()
+            .await
+            .expect(200)
+            .json()["id"],
+        "myapp"
+    );
     for path in ["/v1.0/invoke/myapp/method/a", "/v1.0/actors/cat/a/state/k"] {
-        let status = request(public, "GET", path).header("dapr-api-token", "secret").send().await.status;
+        let status = request(public, "GET", path)
+            .header("dapr-api-token", "secret")
+            .send()
+            .await
+            .status;
         assert_eq!(status, 404, "{path}");
     }
 }
@@ -33,9 +55,19 @@ async fn a_ready_node_answers_204_on_the_api_and_the_public_port() {
 #[tokio::test]
 async fn outbound_health_never_waits_for_the_app() {
     let port = ports::free();
-    let mut node = Setup::default().app_at(([127, 0, 0, 1], port).into()).start().await;
-    node.get("/v1.0/healthz/outbound").send().await.expect_empty();
-    node.get("/v1.0/healthz").send().await.expect_error(500, "ERR_HEALTH_NOT_READY", "dapr is not ready: ");
+    let mut node = Setup::default()
+        .app_at(([127, 0, 0, 1], port).into())
+        .start()
+        .await;
+    node.get("/v1.0/healthz/outbound")
+        .send()
+        .await
+        .expect_empty();
+    node.get("/v1.0/healthz").send().await.expect_error(
+        500,
+        "ERR_HEALTH_NOT_READY",
+        "dapr is not ready: ",
+    );
     let _app = App::listening(serde_json::json!({}), port).await;
     node.wait_ready().await;
 }
@@ -49,7 +81,10 @@ async fn an_app_that_speaks_no_http_is_up() {
         }
     })
     .await;
-    for flags in [&[][..], &["--enable-app-health-check", "--app-health-probe-interval=1"]] {
+    for flags in [
+        &[][..],
+        &["--enable-app-health-check", "--app-health-probe-interval=1"],
+    ] {
         Setup::default().app(&app).args(flags).ready().await;
     }
 }

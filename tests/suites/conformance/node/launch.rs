@@ -19,7 +19,10 @@ use serde_json::json;
 async fn the_child_gets_the_environment_sdks_read() {
     let setup = Setup::default();
     let file = setup.home().join("environment");
-    let script = format!("env > {0}.part; mv {0}.part {0}; echo the child speaks; exec sleep 600", file.display());
+    let script = format!(
+        "env > {0}.part; mv {0}.part {0}; echo the child speaks; exec sleep 600",
+        file.display()
+    );
     let (http, port) = (setup.http_port(), ports::free());
     let node = setup
         .arg(format!("--app-port={port}"))
@@ -30,7 +33,10 @@ async fn the_child_gets_the_environment_sdks_read() {
         .command(&["sh", "-c", &script])
         .start()
         .await;
-    let environment = eventually(TIMEOUT, "the child has started", async || std::fs::read_to_string(&file).ok()).await;
+    let environment = eventually(TIMEOUT, "the child has started", async || {
+        std::fs::read_to_string(&file).ok()
+    })
+    .await;
     for expected in [
         format!("DAPR_HTTP_PORT={http}"),
         format!("DAPR_GRPC_PORT={}", node.grpc().port()),
@@ -40,13 +46,20 @@ async fn the_child_gets_the_environment_sdks_read() {
         "APP_API_TOKEN=own".to_owned(),
         "PASSED_THROUGH=yes".to_owned(),
     ] {
-        assert!(environment.lines().any(|line| line == expected), "{expected} is missing:\n{environment}");
+        assert!(
+            environment.lines().any(|line| line == expected),
+            "{expected} is missing:\n{environment}"
+        );
     }
-    assert!(!environment.contains("of the node"), "a secret of the node:\n{environment}");
+    assert!(
+        !environment.contains("of the node"),
+        "a secret of the node:\n{environment}"
+    );
     node.wait_log("the child speaks", TIMEOUT).await;
 }
 
-/// sdk-clients 3.1: `run` under the name `dapr` prints both lines that other tools wait for, and ends with its child.
+/// sdk-clients 3.1: `run` under the name `dapr` prints both lines that other tools wait for, and
+/// ends with its child.
 #[tokio::test]
 async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -55,18 +68,41 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
     let app = App::hosting(&["cat"]).await;
     let (http, grpc) = (ports::free(), ports::free());
     let mut command = Command::new(&dapr);
-    command.args(["run", "--app-id", "myapp", "--app-port", &app.port().to_string()]);
-    command.args(["--dapr-http-port", &http.to_string(), &format!("--dapr-grpc-port={grpc}")]);
-    command
-        .args([&format!("--dapr-internal-grpc-port={}", ports::free()), &format!("--metrics-port={}", ports::free())]);
+    command.args([
+        "run",
+        "--app-id",
+        "myapp",
+        "--app-port",
+        &app.port().to_string(),
+    ]);
+    command.args([
+        "--dapr-http-port",
+        &http.to_string(),
+        &format!("--dapr-grpc-port={grpc}"),
+    ]);
+    command.args([
+        &format!("--dapr-internal-grpc-port={}", ports::free()),
+        &format!("--metrics-port={}", ports::free()),
+    ]);
     command.args(["--", "sh", "-c", "echo child $$; exec sleep 600"]);
-    command.env("XDG_DATA_HOME", folder.path()).env("XDG_RUNTIME_DIR", folder.path()).env("HOME", folder.path());
+    command
+        .env("XDG_DATA_HOME", folder.path())
+        .env("XDG_RUNTIME_DIR", folder.path())
+        .env("HOME", folder.path());
     let mut run = Process::start(&mut command, &folder.path().join("log"));
-    for line in ["You're up and running!", "dapr initialized. Status: Running."] {
-        eventually(TIMEOUT, line, async || run.log().contains(line).then_some(())).await;
+    for line in [
+        "You're up and running!",
+        "dapr initialized. Status: Running.",
+    ] {
+        eventually(TIMEOUT, line, async || {
+            run.log().contains(line).then_some(())
+        })
+        .await;
     }
     let child: i32 = eventually(TIMEOUT, "the child speaks", async || {
-        run.log().lines().find_map(|line| line.split("child ").nth(1)?.trim().parse().ok())
+        run.log()
+            .lines()
+            .find_map(|line| line.split("child ").nth(1)?.trim().parse().ok())
     })
     .await;
     let stop = tokio::process::Command::new(&dapr)
@@ -84,7 +120,11 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
         // A zombie has ended, even if its parent has not collected it yet.
         let state = std::fs::read_to_string(format!("/proc/{child}/stat")).ok();
         state
-            .is_none_or(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')))
+            .is_none_or(|stat| {
+                stat.rsplit(')')
+                    .next()
+                    .is_some_and(|rest| rest.trim_start().starts_with('Z'))
+            })
             .then_some(())
     })
     .await;
@@ -109,24 +149,38 @@ async fn the_apps_of_a_run_file_start_together_reach_each_other_and_end_together
     std::fs::write(&file, apps.to_string()).expect("write a run file");
     let mut command = Command::new(callboard());
     command.args(["run", "-f"]).arg(&file);
-    command.env("XDG_DATA_HOME", folder.path()).env("XDG_RUNTIME_DIR", folder.path()).env("HOME", folder.path());
+    command
+        .env("XDG_DATA_HOME", folder.path())
+        .env("XDG_RUNTIME_DIR", folder.path())
+        .env("HOME", folder.path());
     let mut run = Process::start(&mut command, &folder.path().join("log"));
     eventually(TIMEOUT, "one app calls the other", async || {
         let address = ([127, 0, 0, 1], http[1]).into();
-        let answer = request(address, "GET", "/v1.0/invoke/shop/method/buy").try_send().await.ok()?;
+        let answer = request(address, "GET", "/v1.0/invoke/shop/method/buy")
+            .try_send()
+            .await
+            .ok()?;
         (answer.status == 200 && answer.text() == "sold").then_some(())
     })
     .await;
     run.signal(Signal::TERM);
     assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(0), "{}", run.log());
-    assert_eq!(run.log().matches("Exited App successfully").count(), 2, "{}", run.log());
+    assert_eq!(
+        run.log().matches("Exited App successfully").count(),
+        2,
+        "{}",
+        run.log()
+    );
 }
 
 /// dapr.md 8: under the name `daprd`, it accepts daprd's flags in daprd's way.
 #[tokio::test]
 async fn as_daprd_it_serves_the_same_api() {
     let app = App::hosting(&["cat"]).await;
-    let setup = Setup::default().manner(Manner::Daprd).app(&app).args(&["-log-level", "info"]);
+    let setup = Setup::default()
+        .manner(Manner::Daprd)
+        .app(&app)
+        .args(&["-log-level", "info"]);
     let node = setup.ready().await;
     node.call("cat", "a", "foo").await.expect(200);
 }
@@ -139,15 +193,28 @@ const IN_TERMINAL: [&str; 3] = [
      os.execvp(sys.argv[1], sys.argv[1:])",
 ];
 
-/// A container may give its sidecar a terminal, too, but there is no window that a user could close.
+/// A container may give its sidecar a terminal, too, but there is no window that a user could
+/// close.
 #[tokio::test]
 async fn only_run_in_a_terminal_ends_when_the_window_is_closed() {
     for manner in [Manner::Run, Manner::Daprd] {
-        let mut node = Setup::default().manner(manner).through(&IN_TERMINAL).start().await;
+        let mut node = Setup::default()
+            .manner(manner)
+            .through(&IN_TERMINAL)
+            .start()
+            .await;
         node.hang_up();
         match manner {
-            Manner::Run => assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0), "{}", node.log()),
-            Manner::Daprd => node.wait_log("SIGHUP: the files with resources are read again", TIMEOUT).await,
+            Manner::Run => assert_eq!(
+                node.wait_end(TIMEOUT).await.code(),
+                Some(0),
+                "{}",
+                node.log()
+            ),
+            Manner::Daprd => {
+                node.wait_log("SIGHUP: the files with resources are read again", TIMEOUT)
+                    .await
+            }
         }
     }
 }
@@ -173,7 +240,9 @@ async fn a_hang_up_does_not_end_a_node_that_starts() {
 /// When the child ends, `run` ends with the same exit code.
 #[tokio::test]
 async fn run_ends_when_its_child_does() {
-    let mut node = Setup::default().command(&["sh", "-c", "sleep 1; exit 7"]).spawn();
+    let mut node = Setup::default()
+        .command(&["sh", "-c", "sleep 1; exit 7"])
+        .spawn();
     let status = node.wait_end(TIMEOUT).await;
     assert_eq!(status.code(), Some(7), "{status}");
 }
@@ -184,30 +253,50 @@ async fn an_app_command_without_the_separator_gets_a_usage_hint() {
     let home = tempfile::tempdir().expect("a folder");
     let mut command = Command::new(callboard());
     command.args(["run", "--app-id", "x", "python", "app.py", "--debug"]);
-    command.env("XDG_DATA_HOME", home.path()).env("XDG_RUNTIME_DIR", home.path());
+    command
+        .env("XDG_DATA_HOME", home.path())
+        .env("XDG_RUNTIME_DIR", home.path());
     let mut run = Process::start(&mut command, &home.path().join("log"));
     assert_eq!(run.wait_end(TIMEOUT).await.code(), Some(2), "{}", run.log());
-    assert!(run.log().contains("run --app-id x -- python app.py --debug\n"), "{}", run.log());
+    assert!(
+        run.log()
+            .contains("run --app-id x -- python app.py --debug\n"),
+        "{}",
+        run.log()
+    );
 }
 
-/// The reader of the log has ended, as with `callboard run | head`. The node keeps serving, and ends when it gets the
-/// signal.
+/// The reader of the log has ended, as with `callboard run | head`. The node keeps serving, and
+/// ends when it gets the signal.
 #[tokio::test]
 async fn a_node_whose_output_is_not_read_serves_and_stops_gracefully() {
     let setup = Setup::default();
     let mut command = tokio::process::Command::from(setup.command_line());
-    command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).kill_on_drop(true);
+    command
+        .stdout(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::piped())
+        .kill_on_drop(true);
     let mut node = command.spawn().expect("start the node");
     drop((node.stdout.take(), node.stderr.take()));
     let address = ([127, 0, 0, 1], setup.http_port()).into();
     eventually(TIMEOUT, "the node answers", async || {
-        let answer = request(address, "GET", "/v1.0/healthz").try_send().await.ok()?;
+        let answer = request(address, "GET", "/v1.0/healthz")
+            .try_send()
+            .await
+            .ok()?;
         (answer.status == 204).then_some(())
     })
     .await;
-    let id = node.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw).expect("it runs");
+    let id = node
+        .id()
+        .and_then(|id| i32::try_from(id).ok())
+        .and_then(Pid::from_raw)
+        .expect("it runs");
     kill_process(id, Signal::TERM).expect("signal an own child");
-    let status = tokio::time::timeout(TIMEOUT, node.wait()).await.expect("it ends").expect("wait for it");
+    let status = tokio::time::timeout(TIMEOUT, node.wait())
+        .await
+        .expect("it ends")
+        .expect("wait for it");
     assert_eq!(status.code(), Some(0), "{status}");
 }
 
@@ -216,11 +305,16 @@ async fn a_node_whose_output_is_not_read_serves_and_stops_gracefully() {
 async fn the_loss_of_the_app_is_a_warning() {
     let app = App::hosting(&["cat"]).await;
     let port = app.port();
-    let setup = Setup::default().app(&app).args(&["--enable-app-health-check", "--app-health-threshold=1"]);
+    let setup = Setup::default()
+        .app(&app)
+        .args(&["--enable-app-health-check", "--app-health-threshold=1"]);
     let node = setup.args(&["--app-health-probe-interval=1"]).ready().await;
     let said = async |level: &str, words: &str| {
         let what = format!("a line of {level} with {words:?}");
-        let found = |log: String| log.lines().any(|line| line.contains(level) && line.contains(words));
+        let found = |log: String| {
+            log.lines()
+                .any(|line| line.contains(level) && line.contains(words))
+        };
         eventually(TIMEOUT, &what, async || found(node.log()).then_some(())).await;
     };
     said("INFO", "the app is healthy").await;
@@ -233,11 +327,21 @@ async fn the_loss_of_the_app_is_a_warning() {
         (node.log().matches("application discovered").count() == 2).then_some(())
     })
     .await;
-    let calm = |log: String| !log.lines().any(|line| line.contains("WARN") && line.contains("discovered"));
+    let calm = |log: String| {
+        !log.lines()
+            .any(|line| line.contains("WARN") && line.contains("discovered"))
+    };
     assert!(calm(node.log()), "{}", node.log());
-    let mut ended = Setup::default().command(&["sh", "-c", "sleep 1; exit 3"]).spawn();
+    let mut ended = Setup::default()
+        .command(&["sh", "-c", "sleep 1; exit 3"])
+        .spawn();
     assert_eq!(ended.wait_end(TIMEOUT).await.code(), Some(3));
-    assert!(ended.log().lines().any(|line| line.contains("WARN") && line.contains("the app has ended")));
+    assert!(
+        ended
+            .log()
+            .lines()
+            .any(|line| line.contains("WARN") && line.contains("the app has ended"))
+    );
 }
 
 /// The node never reaches its app, so the measurement does not begin.
@@ -248,17 +352,45 @@ async fn a_bench_that_is_interrupted_during_its_start_leaves_nothing() {
     command.args(["--self", "--", "--app-channel-address=127.0.0.2"]);
     live_in(&mut command, home.path());
     let mut bench = Process::start(&mut command, &home.path().join("log"));
-    let (data, name) = (home.path().join("share/callboard"), format!("bench-{}-0-alone", bench.id()));
-    let folders = || std::fs::read_dir(&data).into_iter().flatten().flatten().map(|folder| folder.path());
+    let (data, name) = (
+        home.path().join("share/callboard"),
+        format!("bench-{}-0-alone", bench.id()),
+    );
+    let folders = || {
+        std::fs::read_dir(&data)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|folder| folder.path())
+    };
     let node: u32 = eventually(TIMEOUT, "the node has locked its data", async || {
-        let lock = folders().find_map(|folder| std::fs::read_to_string(folder.join(&name).join("lock")).ok())?;
-        lock.strip_prefix("process ")?.split(' ').next()?.parse().ok()
+        let lock = folders()
+            .find_map(|folder| std::fs::read_to_string(folder.join(&name).join("lock")).ok())?;
+        lock.strip_prefix("process ")?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
     })
     .await;
     bench.signal(Signal::INT);
-    assert_eq!(bench.wait_end(TIMEOUT).await.code(), Some(130), "{}", bench.log());
-    assert_eq!(folders().count(), 0, "its data is left in {}", data.display());
-    assert!(!std::fs::exists(format!("/proc/{node}")).expect("look for the node"), "{}", bench.log());
+    assert_eq!(
+        bench.wait_end(TIMEOUT).await.code(),
+        Some(130),
+        "{}",
+        bench.log()
+    );
+    assert_eq!(
+        folders().count(),
+        0,
+        "its data is left in {}",
+        data.display()
+    );
+    assert!(
+        !std::fs::exists(format!("/proc/{node}")).expect("look for the node"),
+        "{}",
+        bench.log()
+    );
 }
 
 /// dapr.md 8: `--wait` polls until the outbound API answers.
@@ -272,9 +404,18 @@ async fn wait_ends_when_the_outbound_api_answers() {
     let port = node.http().port().to_string();
     let run = async || {
         let mut command = tokio::process::Command::new(&link);
-        command.args(["--app-id", "myapp", "--wait", "--dapr-http-port", &port]).kill_on_drop(true);
-        tokio::time::timeout(TIMEOUT, command.output()).await.expect("it ends").expect("run")
+        command
+            .args(["--app-id", "myapp", "--wait", "--dapr-http-port", &port])
+            .kill_on_drop(true);
+        tokio::time::timeout(TIMEOUT, command.output())
+            .await
+            .expect("it ends")
+            .expect("run")
     };
     let output = run().await;
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -21,8 +21,17 @@ async fn metadata_names_the_app_and_its_connection_and_omits_what_is_empty() {
     assert_eq!(connection["protocol"], "http");
     assert_eq!(connection["channelAddress"], "127.0.0.1");
     assert!(connection.get("health").is_none());
-    for key in ["actors", "httpEndpoints", "subscriptions", "resiliencies", "mcpServers"] {
-        assert!(metadata.get(key).is_none(), "{key} is empty and shown: {metadata}");
+    for key in [
+        "actors",
+        "httpEndpoints",
+        "subscriptions",
+        "resiliencies",
+        "mcpServers",
+    ] {
+        assert!(
+            metadata.get(key).is_none(),
+            "{key} is empty and shown: {metadata}"
+        );
     }
 }
 
@@ -30,9 +39,15 @@ async fn metadata_names_the_app_and_its_connection_and_omits_what_is_empty() {
 #[tokio::test]
 async fn health_settings_are_shown_when_the_check_is_on() {
     let app = App::plain().await;
-    let setup = Setup::default().app(&app).args(&["--enable-app-health-check", "--app-health-probe-interval=5"]);
+    let setup = Setup::default()
+        .app(&app)
+        .args(&["--enable-app-health-check", "--app-health-probe-interval=5"]);
     let node = setup
-        .args(&["--app-health-probe-timeout=500", "--app-health-threshold=3", "--app-max-concurrency=7"])
+        .args(&[
+            "--app-health-probe-timeout=500",
+            "--app-health-threshold=3",
+            "--app-max-concurrency=7",
+        ])
         .ready()
         .await;
     let connection = node.metadata().await["appConnectionProperties"].clone();
@@ -47,7 +62,11 @@ async fn health_settings_are_shown_when_the_check_is_on() {
 #[tokio::test]
 async fn a_label_that_is_put_is_shown_in_extended() {
     let node = node_without_app().await;
-    for (key, value) in [("mood", "fine"), ("mood", "better"), ("other", "{\"a\": 1}")] {
+    for (key, value) in [
+        ("mood", "fine"),
+        ("mood", "better"),
+        ("other", "{\"a\": 1}"),
+    ] {
         node.put(&format!("/v1.0/metadata/{key}"))
             .header("content-type", "text/plain")
             .body(value)
@@ -76,8 +95,14 @@ async fn calls_into_the_app_never_exceed_its_concurrency() {
             callboard_tests::app::Reply::ok()
         }
     });
-    let node = Setup::default().app(&app).arg("--app-max-concurrency=3").ready().await;
-    let calls: Vec<_> = (0..15).map(|_| tokio::spawn(node.get("/v1.0/invoke/myapp/method/work").send())).collect();
+    let node = Setup::default()
+        .app(&app)
+        .arg("--app-max-concurrency=3")
+        .ready()
+        .await;
+    let calls: Vec<_> = (0..15)
+        .map(|_| tokio::spawn(node.get("/v1.0/invoke/myapp/method/work").send()))
+        .collect();
     for call in calls {
         call.await.expect("sent").expect(200);
     }

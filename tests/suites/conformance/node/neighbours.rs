@@ -1,4 +1,5 @@
-//! Nodes that start on one machine: they wait for their cluster, or find each other again after a restart.
+//! Nodes that start on one machine: they wait for their cluster, or find each other again after a
+//! restart.
 
 use std::time::Duration;
 
@@ -15,15 +16,19 @@ async fn reaches_shop(till: &Node) {
     .await;
 }
 
-/// A node takes any free port when the user gives none. So two nodes that start in another order may each get the port
-/// that the other one had.
+/// A node takes any free port when the user gives none. So two nodes that start in another order
+/// may each get the port that the other one had.
 #[tokio::test]
 async fn two_nodes_that_come_back_with_each_others_ports_find_each_other() {
     let runtime = tempfile::tempdir().expect("a folder");
     let runtime = runtime.path().display().to_string();
     let app = App::hosting(&["cat"]).await;
     app.answers("/buy", 200, "");
-    let local = |name: &str| Setup::new(name).arg("--standalone=false").env("XDG_RUNTIME_DIR", &runtime);
+    let local = |name: &str| {
+        Setup::new(name)
+            .arg("--standalone=false")
+            .env("XDG_RUNTIME_DIR", &runtime)
+    };
     let mut shop = local("shop").app(&app).ready().await;
     let mut till = local("till").ready().await;
     reaches_shop(&till).await;
@@ -39,9 +44,15 @@ async fn two_nodes_that_come_back_with_each_others_ports_find_each_other() {
 
 #[tokio::test]
 async fn a_node_that_waits_for_its_cluster_says_so_and_can_be_stopped() {
-    let mut node = Setup::default().arg(format!("--join=127.0.0.1:{}", ports::free())).spawn();
+    let mut node = Setup::default()
+        .arg(format!("--join=127.0.0.1:{}", ports::free()))
+        .spawn();
     let answer = eventually(TIMEOUT, "callers are told", async || {
-        node.get("/v1.0/healthz").within(Duration::from_secs(2)).try_send().await.ok()
+        node.get("/v1.0/healthz")
+            .within(Duration::from_secs(2))
+            .try_send()
+            .await
+            .ok()
     })
     .await;
     answer.expect_error(503, "ERR_HEALTH_NOT_READY", "waits for other nodes");

@@ -34,16 +34,32 @@ async fn http_1_and_h2c_by_prior_knowledge_and_upgrade_are_served() {
 /// dapr.md 0.1
 #[tokio::test]
 async fn h2c_can_be_switched_off() {
-    let node = Setup::default().env("DAPR_HTTP_DISABLE_H2C", "true").ready().await;
+    let node = Setup::default()
+        .env("DAPR_HTTP_DISABLE_H2C", "true")
+        .ready()
+        .await;
     node.get("/v1.0/healthz").send().await.expect_empty();
-    assert!(node.get("/v1.0/healthz").h2().within(Duration::from_secs(5)).try_send().await.is_err());
+    assert!(
+        node.get("/v1.0/healthz")
+            .h2()
+            .within(Duration::from_secs(5))
+            .try_send()
+            .await
+            .is_err()
+    );
 }
 
 /// dapr.md 0.1; sdk-clients 5: Python asks `//v1.0/...`.
 #[tokio::test]
 async fn paths_are_cleaned_before_they_are_routed() {
     let node = node_without_app().await;
-    for path in ["//v1.0/healthz", "/v1.0//healthz", "/x/../v1.0/healthz", "/./v1.0/./healthz", "/v1.0/healthz/"] {
+    for path in [
+        "//v1.0/healthz",
+        "/v1.0//healthz",
+        "/x/../v1.0/healthz",
+        "/./v1.0/./healthz",
+        "/v1.0/healthz/",
+    ] {
         let answer = node.get(path).send().await;
         assert_eq!(answer.status, 204, "{path}: {}", answer.text());
     }
@@ -53,11 +69,21 @@ async fn paths_are_cleaned_before_they_are_routed() {
 #[tokio::test]
 async fn a_malformed_escape_in_a_parameter_is_400_in_text() {
     let node = &stage().await.node;
-    for path in ["/v1.0/actors/cat/a%zz/state/k", "/v1.0/actors/cat/a%/state/k", "/v1.0/actors/cat/a/state/k%2"] {
+    for path in [
+        "/v1.0/actors/cat/a%zz/state/k",
+        "/v1.0/actors/cat/a%/state/k",
+        "/v1.0/actors/cat/a/state/k%2",
+    ] {
         let answer = node.get(path).send().await.expect(400);
         let kind = answer.header("content-type").unwrap_or_default().to_owned();
         assert!(kind.starts_with("text/plain"), "{path}: {kind}");
-        assert!(answer.text().starts_with("failed to unescape request parameter "), "{path}: {}", answer.text());
+        assert!(
+            answer
+                .text()
+                .starts_with("failed to unescape request parameter "),
+            "{path}: {}",
+            answer.text()
+        );
     }
 }
 
@@ -67,34 +93,68 @@ async fn headers_up_to_the_buffer_pass_and_larger_ones_are_refused() {
     let app = App::plain().await;
     app.answers("/a", 200, "");
     let small = Setup::default().app(&app).ready().await;
-    let large = Setup::default().app(&app).arg("--read-buffer-size=64Ki").ready().await;
+    let large = Setup::default()
+        .app(&app)
+        .arg("--read-buffer-size=64Ki")
+        .ready()
+        .await;
     let url = "/v1.0/invoke/myapp/method/a";
-    small.get(url).header("x-long", &"x".repeat(7_000)).send().await.expect(200);
-    large.get(url).header("x-long", &"x".repeat(60_000)).send().await.expect(200);
+    small
+        .get(url)
+        .header("x-long", &"x".repeat(7_000))
+        .send()
+        .await
+        .expect(200);
+    large
+        .get(url)
+        .header("x-long", &"x".repeat(60_000))
+        .send()
+        .await
+        .expect(200);
     for h2 in [false, true] {
         let request = small.get(url).header("x-long", &"x".repeat(9_000));
-        let refused = if h2 { request.h2() } else { request }.send().await.expect(431);
-        assert!(refused.text().contains("--read-buffer-size"), "{}", refused.text());
+        let refused = if h2 { request.h2() } else { request }
+            .send()
+            .await
+            .expect(431);
+        assert!(
+            refused.text().contains("--read-buffer-size"),
+            "{}",
+            refused.text()
+        );
     }
     for node in [&small, &large] {
-        let answer = node.get(url).header("x-long", &"x".repeat(200_000)).try_send().await;
+        let answer = node
+            .get(url)
+            .header("x-long", &"x".repeat(200_000))
+            .try_send()
+            .await;
         assert!(answer.is_err() || answer.is_ok_and(|answer| (400..500).contains(&answer.status)));
         node.get("/v1.0/healthz").send().await.expect_empty();
     }
 }
 
-/// ports/daprd.go and ports/internalgrpc.go, the port of peers among them; sdk-clients 5: `localhost` may be IPv6.
+/// ports/daprd.go and ports/internalgrpc.go, the port of peers among them; sdk-clients 5:
+/// `localhost` may be IPv6.
 #[tokio::test]
 async fn the_ports_are_open_on_ipv4_and_ipv6() {
     let app = App::plain().await;
     let public = callboard_tests::ports::free();
-    let node = Setup::default().app(&app).arg(format!("--dapr-public-port={public}")).ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg(format!("--dapr-public-port={public}"))
+        .ready()
+        .await;
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     let own = [node.http(), node.grpc(), node.peer(), node.metrics()].map(|address| address.port());
     for port in own.into_iter().chain([app.port(), public]) {
-        TcpStream::connect(("127.0.0.1", port)).await.unwrap_or_else(|error| panic!("port {port}: {error}"));
+        TcpStream::connect(("127.0.0.1", port))
+            .await
+            .unwrap_or_else(|error| panic!("port {port}: {error}"));
         if has_ipv6 && port != app.port() {
-            TcpStream::connect(("::1", port)).await.unwrap_or_else(|error| panic!("port {port} on ::1: {error}"));
+            TcpStream::connect(("::1", port))
+                .await
+                .unwrap_or_else(|error| panic!("port {port} on ::1: {error}"));
         }
     }
 }
@@ -104,19 +164,34 @@ async fn the_ports_are_open_on_ipv4_and_ipv6() {
 async fn unix_sockets_serve_the_api_and_its_commands_in_place_of_ports() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let folder = tempfile::tempdir().expect("a folder");
-    let node = Setup::default().arg(format!("--unix-domain-socket={}", folder.path().display())).spawn();
+    let node = Setup::default()
+        .arg(format!("--unix-domain-socket={}", folder.path().display()))
+        .spawn();
     let path = folder.path().join("dapr-myapp-http.socket");
     let mut stream = callboard_tests::wait::eventually(TIMEOUT, "the socket answers", async || {
         tokio::net::UnixStream::connect(&path).await.ok()
     })
     .await;
-    stream.write_all(b"GET /v1.0/metadata HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.expect("written");
+    stream
+        .write_all(b"GET /v1.0/metadata HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await
+        .expect("written");
     let mut text = String::new();
     stream.read_to_string(&mut text).await.expect("read");
     assert!(text.starts_with("HTTP/1.1 200"), "{text}");
     for address in [node.http(), node.grpc()] {
-        assert!(TcpStream::connect(address).await.is_err(), "{address} is open");
+        assert!(
+            TcpStream::connect(address).await.is_err(),
+            "{address} is open"
+        );
     }
-    let status = node.client_command(&["status", "--app-id=myapp"]).output().expect("run the command");
-    assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
+    let status = node
+        .client_command(&["status", "--app-id=myapp"])
+        .output()
+        .expect("run the command");
+    assert!(
+        status.status.success(),
+        "{}",
+        String::from_utf8_lossy(&status.stderr)
+    );
 }

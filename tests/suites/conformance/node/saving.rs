@@ -1,4 +1,5 @@
-//! An app may still send requests while it ends: its node answers until the app has ended, and not much longer.
+//! An app may still send requests while it ends: its node answers until the app has ended, and not
+//! much longer.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -23,14 +24,33 @@ const ASKED: [&str; 6] = [
 ];
 const SAVED: &str = "POST /v1.0/state/statestore: 204\nPOST /v1.0/actors/cat/a/state: 204\n";
 
-/// Checks that the node has ended in order, and that the data which its app saved is there after the next start.
+/// Checks that the node has ended in order, and that the data which its app saved is there after
+/// the next start.
 async fn has_saved(mut node: Node, report: PathBuf) {
-    assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(0), "{}", node.log());
-    assert_eq!(std::fs::read_to_string(&report).expect("a report of the app"), SAVED);
+    assert_eq!(
+        node.wait_end(TIMEOUT).await.code(),
+        Some(0),
+        "{}",
+        node.log()
+    );
+    assert_eq!(
+        std::fs::read_to_string(&report).expect("a report of the app"),
+        SAVED
+    );
     node.change(|setup| setup.command(&[]));
     node.restart().await;
-    assert_eq!(node.get("/v1.0/state/statestore/last").send().await.expect(200).json(), "words");
-    assert_eq!(node.stored_state("cat", "a", "last").await, Some("words".into()));
+    assert_eq!(
+        node.get("/v1.0/state/statestore/last")
+            .send()
+            .await
+            .expect(200)
+            .json(),
+        "words"
+    );
+    assert_eq!(
+        node.stored_state("cat", "a", "last").await,
+        Some("words".into())
+    );
 }
 
 /// When nodes share a store, another node than the one beside the app may own the app's actors.
@@ -52,8 +72,16 @@ async fn an_app_saves_at_its_end_into_the_store_that_nodes_share() {
 
 async fn started_by(setup: Setup) {
     let report = setup.home().join("report");
-    let command = [&[SAVER, report.to_str().expect("a plain path"), "cat"], &ASKED[..]].concat();
-    let node = setup.arg(format!("--app-port={}", ports::free())).command(&command).ready().await;
+    let command = [
+        &[SAVER, report.to_str().expect("a plain path"), "cat"],
+        &ASKED[..],
+    ]
+    .concat();
+    let node = setup
+        .arg(format!("--app-port={}", ports::free()))
+        .command(&command)
+        .ready()
+        .await;
     node.call("cat", "a", "foo").await.expect(200);
     node.terminate();
     has_saved(node, report).await;
@@ -75,7 +103,9 @@ async fn beside(setup: Setup) {
     let report = setup.home().join("report");
     let mut command = Command::new(SAVER);
     command.arg(&report).arg("cat").args(ASKED);
-    command.env("APP_PORT", port.to_string()).env("DAPR_HTTP_PORT", setup.http_port().to_string());
+    command
+        .env("APP_PORT", port.to_string())
+        .env("DAPR_HTTP_PORT", setup.http_port().to_string());
     let mut app = Process::start(&mut command, &setup.home().join("app"));
     let node = setup.app_at(([127, 0, 0, 1], port).into()).ready().await;
     node.call("cat", "a", "foo").await.expect(200);
@@ -89,7 +119,11 @@ async fn beside(setup: Setup) {
 #[tokio::test]
 async fn a_node_that_is_restarted_alone_does_not_wait_for_its_whole_grace_time() {
     let app = App::hosting(&["cat"]).await;
-    let mut node = Setup::default().app(&app).arg("--dapr-graceful-shutdown-seconds=60").ready().await;
+    let mut node = Setup::default()
+        .app(&app)
+        .arg("--dapr-graceful-shutdown-seconds=60")
+        .ready()
+        .await;
     node.terminate();
     assert_eq!(node.wait_end(Duration::from_secs(20)).await.code(), Some(0));
 }
@@ -99,19 +133,35 @@ async fn an_app_that_ignores_sigterm_is_killed_after_the_grace_time_with_its_chi
     let setup = Setup::default().arg("--dapr-graceful-shutdown-seconds=2");
     let file = setup.home().join("pids");
     let stays = "trap '' TERM; while :; do sleep 1; done";
-    let script = format!("({stays}) & echo $$ $! > {0}.part; mv {0}.part {0}; {stays}", file.display());
+    let script = format!(
+        "({stays}) & echo $$ $! > {0}.part; mv {0}.part {0}; {stays}",
+        file.display()
+    );
     let mut node = setup.command(&["sh", "-c", &script]).start().await;
-    let pids = eventually(TIMEOUT, "the app has started", async || std::fs::read_to_string(&file).ok()).await;
+    let pids = eventually(TIMEOUT, "the app has started", async || {
+        std::fs::read_to_string(&file).ok()
+    })
+    .await;
     let begun = Instant::now();
     node.terminate();
     assert_eq!(node.wait_end(TIMEOUT).await.code(), Some(1));
     let took = begun.elapsed().as_secs_f64();
-    assert!((1.9..10.0).contains(&took), "it took {took:.1} s instead of about 2");
+    assert!(
+        (1.9..10.0).contains(&took),
+        "it took {took:.1} s instead of about 2"
+    );
     for pid in pids.split_whitespace() {
         let ended = || {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-            stat.is_none_or(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')))
+            stat.is_none_or(|stat| {
+                stat.rsplit(')')
+                    .next()
+                    .is_some_and(|rest| rest.trim_start().starts_with('Z'))
+            })
         };
-        eventually(TIMEOUT, "a process of the app has ended", async || ended().then_some(())).await;
+        eventually(TIMEOUT, "a process of the app has ended", async || {
+            ended().then_some(())
+        })
+        .await;
     }
 }

@@ -1,4 +1,5 @@
-//! Data of the builds before the first release: a data directory is refused untouched, and a backup restores.
+//! Data of the builds before the first release: a data directory is refused untouched, and a backup
+//! restores.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,8 +14,8 @@ use serde_json::json;
 
 use crate::stage::CAT;
 
-/// A build of commit 4729c71b has written this backup. Its event has no revision, its ETags are log indexes, and its
-/// manifest has no timeline.
+/// A build of commit 4729c71b has written this backup. Its event has no revision, its ETags are log
+/// indexes, and its manifest has no timeline.
 const BACKUP: &str = "tests/suites/conformance/own/early_backup";
 
 /// All files and folders below `folder`, with the bytes of each file.
@@ -47,8 +48,14 @@ async fn an_early_data_directory_is_refused_untouched_with_the_way_by_backup() {
     let node = Setup::default().start().await;
     let import = node.run_command(&["import", &data.display().to_string()]);
     assert!(!import.status.success());
-    for said in [early.log(), String::from_utf8_lossy(&import.stderr).into_owned()] {
-        assert!(said.contains("callboard backup FOLDER") && said.contains("callboard restore FOLDER"), "{said}");
+    for said in [
+        early.log(),
+        String::from_utf8_lossy(&import.stderr).into_owned(),
+    ] {
+        assert!(
+            said.contains("callboard backup FOLDER") && said.contains("callboard restore FOLDER"),
+            "{said}"
+        );
     }
     assert!(contents(&data) == before, "the directory has changed");
 }
@@ -56,15 +63,37 @@ async fn an_early_data_directory_is_refused_untouched_with_the_way_by_backup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_early_backup_restores() {
     let app = App::hosting(&[CAT]).await;
-    let node = subscribed(Setup::new("shop").app(&app), "orders", json!({})).ready().await;
+    let node = subscribed(Setup::new("shop").app(&app), "orders", json!({}))
+        .ready()
+        .await;
     let output = node.run_command(&["restore", &root().join(BACKUP).display().to_string()]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("new events can overtake their restored ones"), "{said}");
+    assert!(
+        said.contains("new events can overtake their restored ones"),
+        "{said}"
+    );
 
-    assert_eq!(node.stored_state(CAT, "felix", "food").await, Some(json!("fish")));
-    assert_eq!(node.get("/v1.0/state/statestore/k").send().await.expect(200).json(), 7);
-    node.get("/v1.0/actors/cat/felix/reminders/far").send().await.expect(200);
+    assert_eq!(
+        node.stored_state(CAT, "felix", "food").await,
+        Some(json!("fish"))
+    );
+    assert_eq!(
+        node.get("/v1.0/state/statestore/k")
+            .send()
+            .await
+            .expect(200)
+            .json(),
+        7
+    );
+    node.get("/v1.0/actors/cat/felix/reminders/far")
+        .send()
+        .await
+        .expect(200);
     let delivered = app.wait_for(1, "/orders", TIMEOUT).await;
     assert_eq!(delivered[0].json()["data"], "waiting");
 }

@@ -1,4 +1,5 @@
-//! `callboard state export` and `callboard import` with JSON lines. Real databases are in `suites/sdk/moving.rs`.
+//! `callboard state export` and `callboard import` with JSON lines. Real databases are in
+//! `suites/sdk/moving.rs`.
 
 use std::process::Output;
 
@@ -7,7 +8,9 @@ use callboard_tests::wait::TIMEOUT;
 use serde_json::{Value, json};
 
 fn said(output: &Output) -> String {
-    [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned()).concat()
+    [&output.stdout, &output.stderr]
+        .map(|text| String::from_utf8_lossy(text).into_owned())
+        .concat()
 }
 
 fn import(node: &Node, lines: &str, flags: &[&str]) -> Output {
@@ -28,7 +31,9 @@ fn content(lines: &str) -> Vec<Value> {
     let row = |line: &str| {
         let mut row: Value = serde_json::from_str(line).expect("a JSON line");
         let own = ["etag", "cursor", "registered", "version", "dueTime"];
-        row.as_object_mut().expect("an object").retain(|name, _| !own.contains(&name.as_str()));
+        row.as_object_mut()
+            .expect("an object")
+            .retain(|name, _| !own.contains(&name.as_str()));
         row
     };
     lines.lines().map(row).collect()
@@ -36,7 +41,10 @@ fn content(lines: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_brings_all_values_reminders_and_jobs_into_another_cluster_once() {
-    let (old, new) = (Setup::new("shop").ready().await, Setup::new("shop").ready().await);
+    let (old, new) = (
+        Setup::new("shop").ready().await,
+        Setup::new("shop").ready().await,
+    );
     let far = "2099-01-01T00:00:00Z";
     let mut lines = vec![
         json!({"key": "shop||Cart||tom||items", "value": ["tea"], "expiresAt": far}),
@@ -53,36 +61,76 @@ async fn an_export_brings_all_values_reminders_and_jobs_into_another_cluster_onc
     let lines: Vec<String> = lines.iter().map(Value::to_string).collect();
     let filled = import(&old, &lines.join("\n"), &[]);
     assert!(filled.status.success(), "{}", said(&filled));
-    old.post("/v1.0-alpha1/jobs/nightly").json(&json!({"dueTime": far, "data": "x"})).send().await.expect_empty();
+    old.post("/v1.0-alpha1/jobs/nightly")
+        .json(&json!({"dueTime": far, "data": "x"}))
+        .send()
+        .await
+        .expect_empty();
     let all = export(&old, &[]);
-    assert_eq!((all.lines().count(), export(&old, &["--without-reminders"]).lines().count()), (1_105, 4));
+    assert_eq!(
+        (
+            all.lines().count(),
+            export(&old, &["--without-reminders"]).lines().count()
+        ),
+        (1_105, 4)
+    );
     assert_eq!(export(&old, &["shop||Cart||c7||"]).lines().count(), 1);
     assert_eq!(export(&old, &["--limit", "6"]).lines().count(), 6);
 
     assert!(said(&import(&new, &all, &["--dry-run"])).contains("1100"));
     let broken = import(&new, &format!("{all}{{\"key\":\"shop||cut"), &[]);
-    assert!(!broken.status.success() && said(&broken).contains("row 1106"), "{}", said(&broken));
+    assert!(
+        !broken.status.success() && said(&broken).contains("row 1106"),
+        "{}",
+        said(&broken)
+    );
     assert_eq!(export(&new, &[]), "");
 
-    assert!(import(&new, &all, &["--without-reminders"]).status.success());
+    assert!(
+        import(&new, &all, &["--without-reminders"])
+            .status
+            .success()
+    );
     let moved = import(&new, &all, &[]);
     assert!(moved.status.success(), "{}", said(&moved));
     assert_eq!(content(&export(&new, &[])), content(&all));
-    assert_eq!(new.get("/v1.0/state/statestore/binary").send().await.expect(200).body, [255_u8, 0, 1][..]);
-    assert_eq!(new.get("/v1.0/state/statestore/pretty").send().await.expect(200).text(), "[1,\n2]");
+    assert_eq!(
+        new.get("/v1.0/state/statestore/binary")
+            .send()
+            .await
+            .expect(200)
+            .body,
+        [255_u8, 0, 1][..]
+    );
+    assert_eq!(
+        new.get("/v1.0/state/statestore/pretty")
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "[1,\n2]"
+    );
 
-    new.delete("/v1.0/state/statestore/gone").send().await.expect_empty();
+    new.delete("/v1.0/state/statestore/gone")
+        .send()
+        .await
+        .expect_empty();
     assert!(said(&import(&new, &all, &[])).contains("imported this source already"));
-    new.get("/v1.0/state/statestore/gone").send().await.expect(204);
+    new.get("/v1.0/state/statestore/gone")
+        .send()
+        .await
+        .expect(204);
     assert!(import(&new, &all, &["--again"]).status.success());
-    new.get("/v1.0/state/statestore/gone").send().await.expect(200);
+    new.get("/v1.0/state/statestore/gone")
+        .send()
+        .await
+        .expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_with_other_flags_brings_back_nothing_that_was_deleted() {
     let node = Setup::new("shop").ready().await;
-    let reminder =
-        json!({"actorID": "tom", "actorType": "Cart", "name": "r", "registeredTime": "2099-01-01T00:00:00Z"});
+    let reminder = json!({"actorID": "tom", "actorType": "Cart", "name": "r", "registeredTime": "2099-01-01T00:00:00Z"});
     let mut lines = [
         json!({"key": "shop||Cart||tom||items", "value": 1}),
         json!({"key": "shop||note", "value": 2}),
@@ -94,7 +142,10 @@ async fn an_import_with_other_flags_brings_back_nothing_that_was_deleted() {
 
     // Each import finds the cart and the note deleted. A reminder is listed as 0.
     for (flags, expected) in [
-        (&["--skip-app=till", "--without-reminders"][..], &[1, 2, 4][..]),
+        (
+            &["--skip-app=till", "--without-reminders"][..],
+            &[1, 2, 4][..],
+        ),
         (&["--skip-app=till"], &[0]),
         (&[], &[3]),
         (&["--store=orders"], &[2, 3]),
@@ -105,12 +156,21 @@ async fn an_import_with_other_flags_brings_back_nothing_that_was_deleted() {
         assert!(imported.status.success(), "{}", said(&imported));
 
         let rows = content(&export(&node, &["--namespace=default"]));
-        let mut values: Vec<u64> = rows.iter().map(|row| row["value"].as_u64().unwrap_or(0)).collect();
+        let mut values: Vec<u64> = rows
+            .iter()
+            .map(|row| row["value"].as_u64().unwrap_or(0))
+            .collect();
         values.sort_unstable();
         assert_eq!(values, expected, "{flags:?}");
 
-        node.delete("/cluster/v1/actor?type=Cart&id=tom").send().await.expect_empty();
-        node.delete("/v1.0/state/statestore/note").send().await.expect_empty();
+        node.delete("/cluster/v1/actor?type=Cart&id=tom")
+            .send()
+            .await
+            .expect_empty();
+        node.delete("/v1.0/state/statestore/note")
+            .send()
+            .await
+            .expect_empty();
         // A second dump of a database may have another order.
         lines.rotate_left(1);
     }
@@ -119,10 +179,19 @@ async fn an_import_with_other_flags_brings_back_nothing_that_was_deleted() {
 
 #[tokio::test]
 async fn a_store_for_redis_without_an_import_gets_a_warning() {
-    let store = "kind: Component\nmetadata: {name: orders}\nspec: {type: state.redis, version: v1}\n";
+    let store =
+        "kind: Component\nmetadata: {name: orders}\nspec: {type: state.redis, version: v1}\n";
     let setup = Setup::new("shop").resource("orders.yaml", store);
-    let checked = setup.command_line().arg("--check").output().expect("run the check");
-    assert!(checked.status.success() && said(&checked).contains("--store orders"), "{}", said(&checked));
+    let checked = setup
+        .command_line()
+        .arg("--check")
+        .output()
+        .expect("run the check");
+    assert!(
+        checked.status.success() && said(&checked).contains("--store orders"),
+        "{}",
+        said(&checked)
+    );
     let node = setup.start().await;
     node.wait_log("its data was never imported", TIMEOUT).await;
     node.write_resource("carts.yaml", &store.replace("orders", "carts"));

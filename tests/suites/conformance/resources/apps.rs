@@ -17,23 +17,40 @@ async fn the_default_policy_retries_failures_and_returns_the_last_answer() {
     assert_eq!(invoke(&node).await.expect(200).text(), "ping");
     assert_eq!(app.count("/foo"), 1);
     app.forget_calls();
-    app.on("/foo", async |_| Reply::status(400).header("x-own", "1").header("content-type", "a/b").body("bad"));
+    app.on("/foo", async |_| {
+        Reply::status(400)
+            .header("x-own", "1")
+            .header("content-type", "a/b")
+            .body("bad")
+    });
     let answer = invoke(&node).await.expect(400);
-    let seen = (answer.header("x-own"), answer.header("content-type"), answer.text());
+    let seen = (
+        answer.header("x-own"),
+        answer.header("content-type"),
+        answer.text(),
+    );
     assert_eq!(seen, (Some("1"), Some("a/b"), "bad".to_owned()));
     let calls = app.calls_to("/foo");
     assert_eq!(calls.len(), 4);
-    assert!(calls.iter().all(|call| call.body == "ping"), "every attempt has the whole body");
+    assert!(
+        calls.iter().all(|call| call.body == "ping"),
+        "every attempt has the whole body"
+    );
 }
 
 /// dapr.md 12: an app that `targets` lists has the policies listed there, and no default ones.
 #[tokio::test]
 async fn a_named_app_has_its_own_policies_instead_of_the_default_ones() {
     let app = App::plain().await;
-    let constant = |most: i64| json!({"policy": "constant", "duration": "10ms", "maxRetries": most});
+    let constant =
+        |most: i64| json!({"policy": "constant", "duration": "10ms", "maxRetries": most});
     let retries = json!({"DefaultRetryPolicy": constant(1), "often": constant(5)});
     let targets = json!({"apps": {"myapp": {"retry": "often"}, "other": {}}});
-    let node = guarded(&app, json!({"policies": {"retries": retries}, "targets": targets})).await;
+    let node = guarded(
+        &app,
+        json!({"policies": {"retries": retries}, "targets": targets}),
+    )
+    .await;
     app.answers("/foo", 500, "");
     invoke(&node).await.expect(500);
     assert_eq!(app.count("/foo"), 6);
@@ -46,7 +63,10 @@ async fn a_body_of_unknown_length_goes_out_once_whatever_the_policy() {
     let node = guarded(&app, retries("DefaultAppRetryPolicy", 3)).await;
     app.answers("/foo", 500, "failed");
     let (request, sender) = node.post("/v1.0/invoke/myapp/method/foo").chunked();
-    sender.send(Bytes::from_static(b"one")).await.expect("there is room");
+    sender
+        .send(Bytes::from_static(b"one"))
+        .await
+        .expect("there is room");
     drop(sender);
     assert_eq!(request.send().await.expect(500).text(), "failed");
     assert_eq!(app.count("/foo"), 1);
@@ -71,7 +91,9 @@ async fn a_call_without_an_answer_is_repeated_where_the_policy_says_so_and_never
     let app = App::plain().await;
     app.on("/foo", async |_| Reply::hang_up());
     let node = guarded(&app, retries("DefaultAppRetryPolicy", 2)).await;
-    invoke(&node).await.expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: myapp");
+    invoke(&node)
+        .await
+        .expect_error(500, "ERR_DIRECT_INVOKE", "failed to invoke, id: myapp");
     assert_eq!(app.count("/foo"), 3);
     app.forget_calls();
     let node = Setup::default().app(&app).ready().await;
@@ -86,8 +108,13 @@ async fn a_policy_that_cannot_be_read_is_named_and_the_node_runs() {
     let policy = json!({"policy": "constant", "maxRetries": 3, "matching": {"httpStatusCodes": "11,500-400"}});
     let spec = json!({"policies": {"retries": {"DefaultAppRetryPolicy": policy}}});
     let yaml = document("Resiliency", "myresiliency", spec);
-    let node = Setup::default().app(&app).resource("resiliency.yaml", &yaml).ready().await;
-    node.wait_log("Could not read resiliency policy myresiliency", TIMEOUT).await;
+    let node = Setup::default()
+        .app(&app)
+        .resource("resiliency.yaml", &yaml)
+        .ready()
+        .await;
+    node.wait_log("Could not read resiliency policy myresiliency", TIMEOUT)
+        .await;
     app.answers("/foo", 500, "");
     invoke(&node).await.expect(500);
     assert_eq!(app.count("/foo"), 1, "nothing of it is in force");

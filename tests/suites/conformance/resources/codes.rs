@@ -8,7 +8,8 @@ use super::guarded;
 
 fn matching(codes: &str, most: i64) -> Value {
     let matching = json!({"httpStatusCodes": codes});
-    let policy = json!({"policy": "constant", "duration": "10ms", "maxRetries": most, "matching": matching});
+    let policy =
+        json!({"policy": "constant", "duration": "10ms", "maxRetries": most, "matching": matching});
     json!({"policies": {"retries": {"listed": policy}}, "targets": {"apps": {"myapp": {"retry": "listed"}}}})
 }
 
@@ -16,7 +17,11 @@ fn matching(codes: &str, most: i64) -> Value {
 async fn node(codes: &str, most: i64) -> (App, Node) {
     let app = App::plain().await;
     app.on("/status/", async |call| {
-        let code = call.path.rsplit('/').next().and_then(|code| code.parse().ok());
+        let code = call
+            .path
+            .rsplit('/')
+            .next()
+            .and_then(|code| code.parse().ok());
         Reply::status(code.expect("a code"))
     });
     let node = guarded(&app, matching(codes, most)).await;
@@ -26,7 +31,10 @@ async fn node(codes: &str, most: i64) -> (App, Node) {
 /// The returned status, and how often the app was called.
 async fn outcome(app: &App, node: &Node, code: u16) -> (u16, usize) {
     app.forget_calls();
-    let answer = node.get(&format!("/v1.0/invoke/myapp/method/status/{code}")).send().await;
+    let answer = node
+        .get(&format!("/v1.0/invoke/myapp/method/status/{code}"))
+        .send()
+        .await;
     (answer.status, app.count("/status/"))
 }
 
@@ -44,24 +52,33 @@ async fn failures_with_a_listed_code_are_repeated_and_no_success_is() {
     }
 }
 
-/// daprd/resiliency/apps/retrymatchinghttp.go: one server sends only the status 101, another one sends an interim
-/// status and then an answer.
+/// daprd/resiliency/apps/retrymatchinghttp.go: one server sends only the status 101, another one
+/// sends an interim status and then an answer.
 #[tokio::test]
 async fn an_answer_of_101_is_a_failure_and_interim_ones_are_none() {
     let app = App::raw(json!({}), |path| {
         let answer = match path {
             "/status/101" => "HTTP/1.1 101 Switching Protocols\r\n\r\n",
-            "/status/102" => "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
+            "/status/102" => {
+                "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+            }
             _ => "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
         };
         answer.into()
     })
     .await;
     let yaml = document("Resiliency", "codes", matching(LISTED, 3));
-    let node = Setup::default().app(&app).resource("codes.yaml", &yaml).ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .resource("codes.yaml", &yaml)
+        .ready()
+        .await;
     for (code, status, count) in [(100, 200, 1), (102, 200, 1), (101, 101, 4)] {
         let path = format!("/status/{code}");
-        let answer = node.get(&format!("/v1.0/invoke/myapp/method{path}")).send().await;
+        let answer = node
+            .get(&format!("/v1.0/invoke/myapp/method{path}"))
+            .send()
+            .await;
         assert_eq!((answer.status, app.count(&path)), (status, count), "{code}");
     }
 }

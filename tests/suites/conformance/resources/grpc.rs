@@ -12,10 +12,15 @@ use tonic::Code;
 
 const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
 
-/// An app that ends each call with the code that the method names, under a policy for `codes` with two retries.
+/// An app that ends each call with the code that the method names, under a policy for `codes` with
+/// two retries.
 async fn node(codes: &str) -> (App, Node) {
     let app = App::plain().await;
-    let ends = |code: &str| Reply::ok().header("content-type", "application/grpc").header("grpc-status", code);
+    let ends = |code: &str| {
+        Reply::ok()
+            .header("content-type", "application/grpc")
+            .header("grpc-status", code)
+    };
     app.on(ON_INVOKE, move |call| async move {
         let request: InvokeRequest = message(call.body);
         match request.method.as_str() {
@@ -24,32 +29,51 @@ async fn node(codes: &str) -> (App, Node) {
         }
     });
     let matching = json!({"gRPCStatusCodes": codes, "httpStatusCodes": "500-599"});
-    let policy = json!({"policy": "constant", "duration": "10ms", "maxRetries": 2, "matching": matching});
+    let policy =
+        json!({"policy": "constant", "duration": "10ms", "maxRetries": 2, "matching": matching});
     let spec = json!({"policies": {"retries": {"DefaultRetryPolicy": policy}}});
     let yaml = document("Resiliency", "codes", spec);
-    let node = Setup::default().app(&app).arg("--app-protocol=grpc").resource("codes.yaml", &yaml).ready().await;
+    let node = Setup::default()
+        .app(&app)
+        .arg("--app-protocol=grpc")
+        .resource("codes.yaml", &yaml)
+        .ready()
+        .await;
     (app, node)
 }
 
 /// A request of a client to the app's own service.
 fn passed(node: &Node, path: &str) -> Outgoing {
-    let call = request(node.grpc(), "POST", path).h2().header("content-type", "application/grpc");
+    let call = request(node.grpc(), "POST", path)
+        .h2()
+        .header("content-type", "application/grpc");
     call.header("te", "trailers").header("dapr-app-id", "myapp")
 }
 
 fn asks(method: &str) -> InvokeRequest {
-    InvokeRequest { method: method.to_owned(), ..InvokeRequest::default() }
+    InvokeRequest {
+        method: method.to_owned(),
+        ..InvokeRequest::default()
+    }
 }
 
 /// The final status of a proxied call of `OnInvoke`, and how often the app was called.
 async fn outcome(app: &App, node: &Node, code: &str) -> (String, usize) {
     app.forget_calls();
-    let answer = passed(node, ON_INVOKE).body(frame(&asks(code))).send().await.expect(200);
+    let answer = passed(node, ON_INVOKE)
+        .body(frame(&asks(code)))
+        .send()
+        .await
+        .expect(200);
     // A successful call has its status after its message.
-    (answer.header("grpc-status").unwrap_or("0").to_owned(), app.count(ON_INVOKE))
+    (
+        answer.header("grpc-status").unwrap_or("0").to_owned(),
+        app.count(ON_INVOKE),
+    )
 }
 
-/// daprd/resiliency/apps/retry/grpc.go, retrymatchinggrpc.go: codes that no list can contain are returned unchanged.
+/// daprd/resiliency/apps/retry/grpc.go, retrymatchinggrpc.go: codes that no list can contain are
+/// returned unchanged.
 #[tokio::test]
 async fn proxied_calls_are_retried_for_listed_codes() {
     let (app, node) = node("1-3,5,14").await;
@@ -68,10 +92,22 @@ async fn invocations_of_a_grpc_app_are_repeated_for_listed_codes() {
     let mut client = client(&node).await;
     for (code, count) in [("14", 3), ("5", 1)] {
         app.forget_calls();
-        let message = InvokeRequest { http_extension: Some(HttpExtension::default()), ..asks(code) };
-        let asked = InvokeServiceRequest { id: "myapp".to_owned(), message: Some(message) };
-        let status = client.invoke_service(asked).await.expect_err("the app fails");
-        assert_eq!((status.code(), app.count(ON_INVOKE)), (Code::from_i32(code.parse().expect("a code")), count));
+        let message = InvokeRequest {
+            http_extension: Some(HttpExtension::default()),
+            ..asks(code)
+        };
+        let asked = InvokeServiceRequest {
+            id: "myapp".to_owned(),
+            message: Some(message),
+        };
+        let status = client
+            .invoke_service(asked)
+            .await
+            .expect_err("the app fails");
+        assert_eq!(
+            (status.code(), app.count(ON_INVOKE)),
+            (Code::from_i32(code.parse().expect("a code")), count)
+        );
     }
 }
 
@@ -87,13 +123,25 @@ async fn calls_of_an_unknown_service_are_repeated_also_when_the_status_comes_las
     });
     let call = passed(&node, ECHO).body(frame(&asks("any")));
     let mut body = call.open().await.expect("an answer").into_body();
-    assert_eq!(next(&mut body).await.expect_err("trailers")["grpc-message"], "no");
+    assert_eq!(
+        next(&mut body).await.expect_err("trailers")["grpc-message"],
+        "no"
+    );
     assert_eq!(app.count(ECHO), 3);
     app.forget_calls();
-    app.on(ECHO, async |call| answer(&asks("well")).header("x-length", &call.body.len().to_string()));
+    app.on(ECHO, async |call| {
+        answer(&asks("well")).header("x-length", &call.body.len().to_string())
+    });
     let sent = frame(&asks("any"));
-    let answer = passed(&node, ECHO).body(sent.clone()).send().await.expect(200);
-    assert_eq!(answer.header("x-length"), Some(sent.len().to_string().as_str()));
+    let answer = passed(&node, ECHO)
+        .body(sent.clone())
+        .send()
+        .await
+        .expect(200);
+    assert_eq!(
+        answer.header("x-length"),
+        Some(sent.len().to_string().as_str())
+    );
     assert_eq!((answer.body, app.count(ECHO)), (frame(&asks("well")), 1));
 }
 
@@ -101,10 +149,24 @@ async fn calls_of_an_unknown_service_are_repeated_also_when_the_status_comes_las
 #[tokio::test]
 async fn a_call_that_is_marked_as_a_stream_passes_under_a_retry_policy() {
     let (app, node) = node("14").await;
-    app.on(ECHO, async |call| answer(&asks(&call.body.len().to_string())));
+    app.on(ECHO, async |call| {
+        answer(&asks(&call.body.len().to_string()))
+    });
     let messages = || Bytes::from([frame(&asks("one")), frame(&asks("two"))].concat());
-    let refused = passed(&node, ECHO).body(messages()).send().await.expect(200);
-    assert_eq!((refused.header("grpc-status"), app.count(ECHO)), (Some("9"), 0));
-    let answer = passed(&node, ECHO).header("dapr-stream", "true").body(messages()).send().await.expect(200);
+    let refused = passed(&node, ECHO)
+        .body(messages())
+        .send()
+        .await
+        .expect(200);
+    assert_eq!(
+        (refused.header("grpc-status"), app.count(ECHO)),
+        (Some("9"), 0)
+    );
+    let answer = passed(&node, ECHO)
+        .header("dapr-stream", "true")
+        .body(messages())
+        .send()
+        .await
+        .expect(200);
     assert_eq!(answer.body, frame(&asks(&messages().len().to_string())));
 }

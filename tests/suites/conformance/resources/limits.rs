@@ -12,7 +12,11 @@ use super::{guarded, invoke};
 #[tokio::test]
 async fn a_call_within_its_timeout_succeeds() {
     let app = App::plain().await;
-    let node = guarded(&app, json!({"policies": {"timeouts": {"DefaultTimeoutPolicy": "30s"}}})).await;
+    let node = guarded(
+        &app,
+        json!({"policies": {"timeouts": {"DefaultTimeoutPolicy": "30s"}}}),
+    )
+    .await;
     app.on("/foo", async |call| Reply::ok().body(call.body));
     assert_eq!(invoke(&node).await.expect(200).text(), "ping");
 }
@@ -29,7 +33,9 @@ async fn an_attempt_that_takes_too_long_is_given_up_and_the_next_may_succeed() {
         GATE.enter().await;
         Reply::ok()
     });
-    invoke(&node).await.expect_error(500, "ERR_DIRECT_INVOKE", "context deadline exceeded");
+    invoke(&node)
+        .await
+        .expect_error(500, "ERR_DIRECT_INVOKE", "context deadline exceeded");
     assert_eq!(app.count("/foo"), 2);
     let first = std::sync::Once::new();
     app.on("/foo", move |_| {
@@ -58,18 +64,30 @@ async fn a_breaker_opens_after_three_failures_and_closes_with_the_first_success_
     for _ in 0..3 {
         assert_eq!(invoke(&node).await.expect(500).text(), "failed");
     }
-    invoke(&node).await.expect_error(500, "ERR_DIRECT_INVOKE", "circuit breaker is open");
+    invoke(&node)
+        .await
+        .expect_error(500, "ERR_DIRECT_INVOKE", "circuit breaker is open");
     assert_eq!(app.count("/foo"), 3);
     // Another method of the app has a breaker of its own.
-    node.get("/v1.0/invoke/myapp/method/healthz").send().await.expect(200);
+    node.get("/v1.0/invoke/myapp/method/healthz")
+        .send()
+        .await
+        .expect(200);
     let open = "dapr_resiliency_cb_state{name=\"myresiliency\",target=\"app\",status=\"open\"}";
     assert_eq!(node.metric(open).await, 1);
     app.answers("/foo", 200, "well");
     let pause = TIMEOUT + Duration::from_secs(3);
-    eventually(pause, "the app is asked again", async || (invoke(&node).await.status == 200).then_some(())).await;
+    eventually(pause, "the app is asked again", async || {
+        (invoke(&node).await.status == 200).then_some(())
+    })
+    .await;
     invoke(&node).await.expect(200);
     assert_eq!(node.metric(open).await, 0);
-    assert_eq!(node.metric("dapr_resiliency_cb_state{target=\"app\",status=\"closed\"}").await, 1);
+    assert_eq!(
+        node.metric("dapr_resiliency_cb_state{target=\"app\",status=\"closed\"}")
+            .await,
+        1
+    );
     let turned = "dapr_resiliency_activations_total{target=\"app\",policy=\"circuitbreaker\"}";
     assert_eq!(node.metric(turned).await, 3, "open, half-open, closed");
 }

@@ -21,7 +21,11 @@ async fn listed(node: &Node, key: &str, expected: Value) {
 }
 
 fn policy(most: i64) -> String {
-    document("Resiliency", "second", retries("DefaultAppRetryPolicy", most))
+    document(
+        "Resiliency",
+        "second",
+        retries("DefaultAppRetryPolicy", most),
+    )
 }
 
 /// How often the app is called for one request if it always fails.
@@ -39,10 +43,18 @@ async fn policies_are_added_changed_and_removed_with_their_files() {
     let node = guarded(&app, json!({})).await;
     assert_eq!(attempts(&app, &node).await, 1);
     node.write_resource("second.yaml", &policy(2));
-    listed(&node, "resiliencies", json!([{"name": "myresiliency"}, {"name": "second"}])).await;
+    listed(
+        &node,
+        "resiliencies",
+        json!([{"name": "myresiliency"}, {"name": "second"}]),
+    )
+    .await;
     assert_eq!(attempts(&app, &node).await, 3);
     node.write_resource("second.yaml", &policy(4));
-    eventually(TIMEOUT, "five attempts", async || (attempts(&app, &node).await == 5).then_some(())).await;
+    eventually(TIMEOUT, "five attempts", async || {
+        (attempts(&app, &node).await == 5).then_some(())
+    })
+    .await;
     node.remove_resource("second.yaml");
     listed(&node, "resiliencies", json!([{"name": "myresiliency"}])).await;
     assert_eq!(attempts(&app, &node).await, 1);
@@ -54,7 +66,11 @@ async fn endpoints_are_added_changed_and_removed_with_their_files() {
     let outside = App::plain().await;
     outside.on("/", async |call| Reply::ok().body(call.path));
     let endpoint = |path: &str| {
-        document("HTTPEndpoint", "far", json!({"baseUrl": format!("http://127.0.0.1:{}{path}", outside.port())}))
+        document(
+            "HTTPEndpoint",
+            "far",
+            json!({"baseUrl": format!("http://127.0.0.1:{}{path}", outside.port())}),
+        )
     };
     let node = Setup::default().resource("none.yaml", "").ready().await;
     let far = async || node.get("/v1.0/invoke/far/method/foo").send().await;
@@ -68,10 +84,20 @@ async fn endpoints_are_added_changed_and_removed_with_their_files() {
         })
         .await;
     }
-    assert_eq!(node.metadata().await["httpEndpoints"], json!([{"name": "far"}]));
+    assert_eq!(
+        node.metadata().await["httpEndpoints"],
+        json!([{"name": "far"}])
+    );
     node.remove_resource("far.yaml");
-    eventually(TIMEOUT, "it is gone", async || (far().await.status == 500).then_some(())).await;
-    assert!(node.metadata().await["httpEndpoints"].as_array().is_none_or(Vec::is_empty));
+    eventually(TIMEOUT, "it is gone", async || {
+        (far().await.status == 500).then_some(())
+    })
+    .await;
+    assert!(
+        node.metadata().await["httpEndpoints"]
+            .as_array()
+            .is_none_or(Vec::is_empty)
+    );
 }
 
 #[tokio::test]
@@ -87,19 +113,39 @@ async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_eff
     for (told, broken) in (1..).zip(broken) {
         node.write_resource("resiliency.yaml", &broken);
         let says = "the file is broken; its old content stays in use";
-        eventually(TIMEOUT, &broken, async || (node.log().matches(says).count() == told).then_some(())).await;
-        assert!(node.log().lines().any(|line| line.contains(says) && line.contains("resiliency.yaml")));
+        eventually(TIMEOUT, &broken, async || {
+            (node.log().matches(says).count() == told).then_some(())
+        })
+        .await;
+        assert!(
+            node.log()
+                .lines()
+                .any(|line| line.contains(says) && line.contains("resiliency.yaml"))
+        );
         assert_eq!(attempts(&app, &node).await, 3, "{broken}");
     }
-    let problem = eventually(TIMEOUT, "a problem", async || node.listed_problem("resource-invalid").await).await;
-    assert!(problem["what"].to_string().contains("resiliency.yaml"), "{problem}");
+    let problem = eventually(TIMEOUT, "a problem", async || {
+        node.listed_problem("resource-invalid").await
+    })
+    .await;
+    assert!(
+        problem["what"].to_string().contains("resiliency.yaml"),
+        "{problem}"
+    );
     // Two resources of the same name contradict each other.
-    node.write_resource("again.yaml", &document("Resiliency", "myresiliency", json!({})));
-    node.wait_log("cannot read the changed resources", TIMEOUT).await;
+    node.write_resource(
+        "again.yaml",
+        &document("Resiliency", "myresiliency", json!({})),
+    );
+    node.wait_log("cannot read the changed resources", TIMEOUT)
+        .await;
     assert_eq!(attempts(&app, &node).await, 3);
     node.remove_resource("again.yaml");
     node.write_resource("resiliency.yaml", &policy(1));
-    eventually(TIMEOUT, "the file is whole again", async || (attempts(&app, &node).await == 2).then_some(())).await;
+    eventually(TIMEOUT, "the file is whole again", async || {
+        (attempts(&app, &node).await == 2).then_some(())
+    })
+    .await;
     assert_eq!(node.listed_problem("resource-invalid").await, None);
 }
 
@@ -109,22 +155,43 @@ async fn another_actor_store_is_refused_and_no_actor_notices_a_change_of_the_fir
     let app = App::hosting(&["cat"]).await;
     let store = |name: &str, kind: &str| {
         let metadata = json!([{"name": "actorStateStore", "value": "true"}]);
-        document("Component", name, json!({"type": kind, "version": "v1", "metadata": metadata}))
+        document(
+            "Component",
+            name,
+            json!({"type": kind, "version": "v1", "metadata": metadata}),
+        )
     };
-    let setup = Setup::default().app(&app).resource("store.yaml", &store("mystore", "state.in-memory"));
+    let setup = Setup::default()
+        .app(&app)
+        .resource("store.yaml", &store("mystore", "state.in-memory"));
     let node = setup.ready().await;
     node.call("cat", "a", "foo").await.expect(200);
-    node.put_state("cat", "a", "k", json!(1)).await.expect_empty();
+    node.put_state("cat", "a", "k", json!(1))
+        .await
+        .expect_empty();
     node.write_resource("store2.yaml", &store("second", "state.in-memory"));
-    node.wait_log("mystore is already the actor state store, second cannot be a second one", TIMEOUT).await;
+    node.wait_log(
+        "mystore is already the actor state store, second cannot be a second one",
+        TIMEOUT,
+    )
+    .await;
     node.write_resource("store.yaml", &store("mystore", "state.sqlite"));
     eventually(TIMEOUT, "the store's type changes", async || {
         (node.metadata().await["components"][0]["type"] == "state.sqlite").then_some(())
     })
     .await;
-    assert_eq!(node.metadata().await["components"].as_array().map(Vec::len), Some(1));
-    assert_eq!(node.get_state("cat", "a", "k").await.expect(200).json(), json!(1));
-    assert_eq!((node.active("cat").await, app.count_of("DELETE", "/actors/")), (1, 0));
+    assert_eq!(
+        node.metadata().await["components"].as_array().map(Vec::len),
+        Some(1)
+    );
+    assert_eq!(
+        node.get_state("cat", "a", "k").await.expect(200).json(),
+        json!(1)
+    );
+    assert_eq!(
+        (node.active("cat").await, app.count_of("DELETE", "/actors/")),
+        (1, 0)
+    );
 }
 
 /// The files that `--config` names are reloaded, too.
@@ -135,22 +202,31 @@ async fn a_changed_configuration_takes_effect_unless_reload_is_disabled() {
     app.answers("/foo", 200, "");
     for reloads in [true, false] {
         let features = json!([{"name": "HotReload", "enabled": reloads}]);
-        let setup = Setup::default().app(&app).configuration("config", json!({"features": features}));
+        let setup = Setup::default()
+            .app(&app)
+            .configuration("config", json!({"features": features}));
         let node = setup.clone().ready().await;
         invoke(&node).await.expect(200);
         drop(setup.configuration("config", json!({"features": features, "api": denied})));
         let status = async || invoke(&node).await.status;
         if reloads {
-            eventually(TIMEOUT, "invocations are denied", async || (status().await == 404).then_some(())).await;
+            eventually(TIMEOUT, "invocations are denied", async || {
+                (status().await == 404).then_some(())
+            })
+            .await;
         } else {
             stays(NOTICED, "the status", 200, status).await;
             node.hang_up();
-            eventually(TIMEOUT, "SIGHUP reads the file", async || (status().await == 404).then_some(())).await;
+            eventually(TIMEOUT, "SIGHUP reads the file", async || {
+                (status().await == 404).then_some(())
+            })
+            .await;
         }
     }
 }
 
-/// The log of API calls and the sampling rate follow the file. The log names the parts that need a restart.
+/// The log of API calls and the sampling rate follow the file. The log names the parts that need a
+/// restart.
 #[tokio::test]
 async fn log_and_trace_settings_reload_and_those_that_need_a_restart_are_logged() {
     const SPANS: &str = "/api/v2/spans";
@@ -164,17 +240,27 @@ async fn log_and_trace_settings_reload_and_those_that_need_a_restart_are_logged(
             "metrics": {"http": {"excludeVerbs": is_on}},
         })
     };
-    let setup = Setup::default().app(&app).configuration("config", spec("0", false));
+    let setup = Setup::default()
+        .app(&app)
+        .configuration("config", spec("0", false));
     let node = setup.clone().ready().await;
     node.call("cat", "felix", "stroke").await.expect(200);
     assert!(!node.log().contains("API Called"), "{}", node.log());
     drop(setup.configuration("config", spec("1", true)));
-    node.wait_log("spec.metrics has changed: the node uses the old one until it starts again", TIMEOUT).await;
+    node.wait_log(
+        "spec.metrics has changed: the node uses the old one until it starts again",
+        TIMEOUT,
+    )
+    .await;
     eventually(TIMEOUT, "calls are logged", async || {
         node.call("cat", "felix", "stroke").await.expect(200);
         node.log().contains("HTTP API Called").then_some(())
     })
     .await;
     collector.wait_for(1, SPANS, TIMEOUT).await;
-    assert!(!node.log().contains("spec.tracing has changed"), "{}", node.log());
+    assert!(
+        !node.log().contains("spec.tracing has changed"),
+        "{}",
+        node.log()
+    );
 }

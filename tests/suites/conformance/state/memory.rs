@@ -30,18 +30,30 @@ async fn hundreds_of_requests_of_a_mebibyte_leave_less_than_50_in_memory() {
     let saved = body(Value::from_iter(keys.iter().map(item)));
     let mut before = None;
     for (path, body, status) in [
-        // After the first of these, the memory that the node keeps is allocated: buffers of the store, threads and
-        // their stacks.
+        // After the first of these, the memory that the node keeps is allocated: buffers of the
+        // store, threads and their stacks.
         ("", saved.clone(), 204),
         ("", saved, 204),
         ("/bulk", body(json!({"keys": keys})), 200),
-        ("/transaction", body(json!({"operations": Value::from_iter(keys.iter().map(operation))})), 204),
+        (
+            "/transaction",
+            body(json!({"operations": Value::from_iter(keys.iter().map(operation))})),
+            204,
+        ),
     ] {
         let send = async |_| {
             let url = format!("/v1.0/state/{STORE}{path}");
-            node.post(&url).body(body.clone()).send().await.expect(status);
+            node.post(&url)
+                .body(body.clone())
+                .send()
+                .await
+                .expect(status);
         };
-        stream::iter(0..ROUNDS).map(send).buffer_unordered(AT_A_TIME).collect::<()>().await;
+        stream::iter(0..ROUNDS)
+            .map(send)
+            .buffer_unordered(AT_A_TIME)
+            .collect::<()>()
+            .await;
         let before = *before.get_or_insert_with(|| resident(node.id()));
         eventually(TIMEOUT, "memory is given back", async || {
             let grown = resident(node.id()).saturating_sub(before);

@@ -7,15 +7,28 @@ use serde_json::{Value, json};
 use super::path;
 
 fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
-    let settings = settings.iter().map(|(name, value)| json!({"name": name, "value": value}));
+    let settings = settings
+        .iter()
+        .map(|(name, value)| json!({"name": name, "value": value}));
     let spec = json!({"type": kind, "version": "v1", "metadata": Value::from_iter(settings)});
-    format!("{}\n", json!({"kind": "Component", "metadata": {"name": name}, "spec": spec}))
+    format!(
+        "{}\n",
+        json!({"kind": "Component", "metadata": {"name": name}, "spec": spec})
+    )
 }
 
 /// The rows of a prefix, from `/cluster/v1/state`.
 async fn rows(node: &Node, prefix: &str) -> Vec<Value> {
-    let answer = node.get(&format!("/cluster/v1/state?prefix={}", encode(prefix))).send().await.expect(200);
-    answer.text().lines().map(|line| serde_json::from_str(line).expect("a JSON line")).collect()
+    let answer = node
+        .get(&format!("/cluster/v1/state?prefix={}", encode(prefix)))
+        .send()
+        .await
+        .expect(200);
+    answer
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("a JSON line"))
+        .collect()
 }
 
 #[tokio::test]
@@ -30,32 +43,77 @@ async fn without_a_file_there_is_the_store_that_dapr_init_makes() {
 
 #[tokio::test]
 async fn a_component_of_any_database_uses_the_built_in_store_and_ignored_settings_are_logged() {
-    let redis = [("redisHost", "localhost:6379"), ("redisPassword", ""), ("actorStateStore", "true")];
+    let redis = [
+        ("redisHost", "localhost:6379"),
+        ("redisPassword", ""),
+        ("actorStateStore", "true"),
+    ];
     let node = Setup::default()
         .resource("orders.yaml", &component("orders", "state.redis", &redis))
         .resource("carts.yaml", &component("carts", "state.in-memory", &[]))
         .start()
         .await;
-    node.wait_log("redisHost, redisPassword", std::time::Duration::ZERO).await;
+    node.wait_log("redisHost, redisPassword", std::time::Duration::ZERO)
+        .await;
     let components = node.metadata().await["components"].clone();
-    let listed: Vec<_> =
-        components.as_array().expect("a list").iter().map(|one| (&one["name"], &one["type"])).collect();
-    assert_eq!(listed, [(&json!("carts"), &json!("state.in-memory")), (&json!("orders"), &json!("state.redis"))]);
+    let listed: Vec<_> = components
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|one| (&one["name"], &one["type"]))
+        .collect();
+    assert_eq!(
+        listed,
+        [
+            (&json!("carts"), &json!("state.in-memory")),
+            (&json!("orders"), &json!("state.redis"))
+        ]
+    );
     for (n, store) in ["orders", "carts"].into_iter().enumerate() {
-        node.post(&format!("/v1.0/state/{store}")).json(&json!([{"key": "k", "value": n}])).send().await.expect_empty();
+        node.post(&format!("/v1.0/state/{store}"))
+            .json(&json!([{"key": "k", "value": n}]))
+            .send()
+            .await
+            .expect_empty();
     }
-    assert_eq!(node.get(&path("orders", "k")).send().await.expect(200).text(), "0");
-    assert_eq!(node.get(&path("carts", "k")).send().await.expect(200).text(), "1");
+    assert_eq!(
+        node.get(&path("orders", "k"))
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "0"
+    );
+    assert_eq!(
+        node.get(&path("carts", "k"))
+            .send()
+            .await
+            .expect(200)
+            .text(),
+        "1"
+    );
     let other = node.get(&path("statestore", "k")).send().await;
-    other.expect_error(400, "ERR_STATE_STORE_NOT_FOUND", "state store statestore is not found");
+    other.expect_error(
+        400,
+        "ERR_STATE_STORE_NOT_FOUND",
+        "state store statestore is not found",
+    );
 }
 
 #[tokio::test]
 async fn a_store_that_is_scoped_to_other_apps_is_not_visible() {
-    let scoped = component("orders", "state.redis", &[]).replace("{\"kind\"", "{\"scopes\":[\"other\"],\"kind\"");
-    let node = Setup::default().resource("orders.yaml", &scoped).start().await;
+    let scoped = component("orders", "state.redis", &[])
+        .replace("{\"kind\"", "{\"scopes\":[\"other\"],\"kind\"");
+    let node = Setup::default()
+        .resource("orders.yaml", &scoped)
+        .start()
+        .await;
     let refused = node.get(&path("orders", "k")).send().await;
-    refused.expect_error(500, "ERR_STATE_STORE_NOT_CONFIGURED", "state store orders is not configured");
+    refused.expect_error(
+        500,
+        "ERR_STATE_STORE_NOT_CONFIGURED",
+        "state store orders is not configured",
+    );
 }
 
 #[tokio::test]
@@ -83,10 +141,21 @@ async fn keys_are_stored_with_the_key_prefix_of_their_store() {
     ] {
         for prefix in [key, &key[..key.len() - 1]] {
             let found = rows(&node, prefix).await;
-            let [row] = &found[..] else { panic!("{prefix}: {found:?}") };
-            assert_eq!((&row["key"], &row["value"]), (&json!(key), &json!({"by": strategy})));
-            assert_eq!((&row["store"], &row["stateKey"]), (&json!(format!("by-{strategy}")), &json!(strategy)));
-            assert_eq!(row.get("partitionKey"), (strategy == "shop").then_some(&json!("eu")));
+            let [row] = &found[..] else {
+                panic!("{prefix}: {found:?}")
+            };
+            assert_eq!(
+                (&row["key"], &row["value"]),
+                (&json!(key), &json!({"by": strategy}))
+            );
+            assert_eq!(
+                (&row["store"], &row["stateKey"]),
+                (&json!(format!("by-{strategy}")), &json!(strategy))
+            );
+            assert_eq!(
+                row.get("partitionKey"),
+                (strategy == "shop").then_some(&json!("eu"))
+            );
         }
     }
     assert_eq!(rows(&node, "").await.len(), strategies.len());
@@ -96,7 +165,11 @@ async fn keys_are_stored_with_the_key_prefix_of_their_store() {
 #[tokio::test]
 async fn a_store_with_an_encryption_key_encrypts_its_values() {
     let secrets = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(secrets.path(), json!({"state": {"key": "0f".repeat(32)}}).to_string()).expect("written");
+    std::fs::write(
+        secrets.path(),
+        json!({"state": {"key": "0f".repeat(32)}}).to_string(),
+    )
+    .expect("written");
     let file = secrets.path().display().to_string();
     let store = json!({
         "kind": "Component", "metadata": {"name": "vault"}, "auth": {"secretStore": "file"},
@@ -105,13 +178,27 @@ async fn a_store_with_an_encryption_key_encrypts_its_values() {
         ]},
     });
     let mut node = Setup::default()
-        .resource("file.yaml", &component("file", "secretstores.local.file", &[("secretsFile", &file)]))
+        .resource(
+            "file.yaml",
+            &component("file", "secretstores.local.file", &[("secretsFile", &file)]),
+        )
         .resource("vault.yaml", &store.to_string())
         .start()
         .await;
     let item = json!([{"key": "k", "value": "nobody may read it"}]);
-    node.post("/v1.0/state/vault").json(&item).send().await.expect_empty();
-    assert_eq!(node.get(&path("vault", "k")).send().await.expect(200).json(), "nobody may read it");
+    node.post("/v1.0/state/vault")
+        .json(&item)
+        .send()
+        .await
+        .expect_empty();
+    assert_eq!(
+        node.get(&path("vault", "k"))
+            .send()
+            .await
+            .expect(200)
+            .json(),
+        "nobody may read it"
+    );
     let shown = rows(&node, "").await;
     assert_eq!(shown[0]["key"], "myapp||k");
     assert!(!shown[0].to_string().contains("nobody"), "{shown:?}");
@@ -126,7 +213,11 @@ async fn a_store_with_an_encryption_key_encrypts_its_values() {
                 folders.push(path);
             } else {
                 let bytes = std::fs::read(&path).expect("a file");
-                assert!(!bytes.windows(6).any(|part| part == b"nobody"), "{}", path.display());
+                assert!(
+                    !bytes.windows(6).any(|part| part == b"nobody"),
+                    "{}",
+                    path.display()
+                );
                 files += 1;
             }
         }

@@ -13,7 +13,8 @@ const AS_PROVISIONER: &str = "--as=system:serviceaccount:board:callboard-provisi
 const WEBHOOK: &str = "mutatingwebhookconfiguration callboard.board";
 
 fn sync(plane: &ControlPlane, verb: &str) {
-    let rendered = plane.run("helm template callboard CHART -n board --set injector.namespaces={shop}");
+    let rendered =
+        plane.run("helm template callboard CHART -n board --set injector.namespaces={shop}");
     fs::write(plane.home.path().join("chart.yaml"), rendered).expect("write the objects");
     plane.run(&format!("kubectl {verb} -f chart.yaml"));
 }
@@ -40,13 +41,18 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
     assert_ne!(shop["api-token"], shop["app-token"]);
 
     let bundle = BASE64_STANDARD.encode(&certificate["ca.crt"]);
-    let has_bundle = || plane.get("board", WEBHOOK)["webhooks"][0]["clientConfig"]["caBundle"] == bundle;
-    for verb in ["apply --prune -l app.kubernetes.io/name=callboard", "apply --server-side --force-conflicts"] {
+    let has_bundle =
+        || plane.get("board", WEBHOOK)["webhooks"][0]["clientConfig"]["caBundle"] == bundle;
+    for verb in [
+        "apply --prune -l app.kubernetes.io/name=callboard",
+        "apply --server-side --force-conflicts",
+    ] {
         sync(&plane, verb);
         assert!(has_bundle() && plane.secrets() == generated, "{verb}");
     }
 
-    // A replaced webhook gets its bundle again. A deleted Secret neither adopts nor replaces the apps' join token.
+    // A replaced webhook gets its bundle again. A deleted Secret neither adopts nor replaces the
+    // apps' join token.
     sync(&plane, "replace");
     assert!(!has_bundle() && plane.secrets() == generated);
     plane.run("kubectl -n board delete secret callboard");
@@ -60,12 +66,17 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
     assert_ne!(restored[0]["join-token"], shop["join-token"]);
 
     let patch = json!({ "stringData": { "join-token": board["join-token"] } });
-    plane.run(&format!("kubectl -n board patch secret callboard -p {patch}"));
+    plane.run(&format!(
+        "kubectl -n board patch secret callboard -p {patch}"
+    ));
     wait_for_log(&provisioner, PROVISIONED).await;
 
-    plane.run(r#"kubectl -n board patch secret callboard -p {"stringData":{"join-token":"rotated"}}"#);
+    plane.run(
+        r#"kubectl -n board patch secret callboard -p {"stringData":{"join-token":"rotated"}}"#,
+    );
     expect_least_privileges(&plane).await;
-    let copied = async || Some(plane.secrets()).filter(|[_, copy, _]| copy["join-token"] == "rotated");
+    let copied =
+        async || Some(plane.secrets()).filter(|[_, copy, _]| copy["join-token"] == "rotated");
     let [_, copy, _] = eventually(STARTS_WITHIN, "the apps get the rotated token", copied).await;
     assert_eq!(copy["api-token"], shop["api-token"]);
 
@@ -83,30 +94,44 @@ fn expect_no_account_token(plane: &ControlPlane) {
     plane.run("kubectl -n shop delete secret callboard");
 
     let line = format!("kubectl -n shop {AS_PROVISIONER} apply --server-side -f secret.json");
-    let why = plane.attempt(&line).expect_err("the policy refuses the type");
+    let why = plane
+        .attempt(&line)
+        .expect_err("the policy refuses the type");
     assert!(why.contains("only Opaque and TLS"), "{why}");
 }
 
 async fn expect_least_privileges(plane: &ControlPlane) {
     let kubectl = format!("kubectl -n board {AS_PROVISIONER}");
-    for line in ["get secrets", "get secret backup-key", "create secret generic other", "delete secret callboard"] {
+    for line in [
+        "get secrets",
+        "get secret backup-key",
+        "create secret generic other",
+        "delete secret callboard",
+    ] {
         let why = plane.attempt(&format!("{kubectl} {line}")).expect_err(line);
         assert!(why.contains("forbidden"), "{why}");
     }
 
-    for (field, value) in
-        [("clientConfig", json!({ "url": "https://thief.example" })), ("namespaceSelector", json!({}))]
-    {
-        let patch = json!([{ "op": "replace", "path": format!("/webhooks/0/{field}"), "value": value }]);
+    for (field, value) in [
+        ("clientConfig", json!({ "url": "https://thief.example" })),
+        ("namespaceSelector", json!({})),
+    ] {
+        let patch =
+            json!([{ "op": "replace", "path": format!("/webhooks/0/{field}"), "value": value }]);
         let line = format!("{kubectl} patch {WEBHOOK} --dry-run=server --type=json -p {patch}");
-        let why = eventually(TIMEOUT, "the policy refuses the change", async || plane.attempt(&line).err()).await;
+        let why = eventually(TIMEOUT, "the policy refuses the change", async || {
+            plane.attempt(&line).err()
+        })
+        .await;
         assert!(why.contains("only the caBundle"), "{why}");
     }
 
     let owner = json!({ "apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "1" });
     let patch = json!({ "metadata": { "ownerReferences": [owner] } });
     for object in [WEBHOOK, "secret callboard", "secret callboard-injector"] {
-        let why = plane.attempt(&format!("{kubectl} patch {object} -p {patch}")).expect_err(object);
+        let why = plane
+            .attempt(&format!("{kubectl} patch {object} -p {patch}"))
+            .expect_err(object);
         assert!(why.contains("may not change ownerReferences"), "{why}");
     }
 }

@@ -7,12 +7,25 @@ use super::{EVERYTHING, list, render, text};
 #[test]
 #[ignore = "needs Helm: `make sdk-all`"]
 fn two_renderings_are_equal_and_have_no_secret() {
-    for values in ["storage.nodes=3", EVERYTHING, "existingSecret=own", "injector.enabled=false"] {
+    for values in [
+        "storage.nodes=3",
+        EVERYTHING,
+        "existingSecret=own",
+        "injector.enabled=false",
+    ] {
         let arguments = format!("--set {values}");
         let objects = render(&arguments);
         assert!(objects == render(&arguments), "{values}");
-        assert!(objects.iter().all(|object| object["kind"] != "Secret"), "{values}");
-        assert!(objects.iter().any(|object| object["kind"] == "ValidatingAdmissionPolicyBinding"), "{values}");
+        assert!(
+            objects.iter().all(|object| object["kind"] != "Secret"),
+            "{values}"
+        );
+        assert!(
+            objects
+                .iter()
+                .any(|object| object["kind"] == "ValidatingAdmissionPolicyBinding"),
+            "{values}"
+        );
     }
 
     let provided = render("--set existingSecret=own,injector.issuerRef.name=own");
@@ -30,16 +43,26 @@ fn the_usual_values_reach_all_pods_and_a_part_overrides_them() {
          storage.tolerations[0].key=disk,storage.securityContext.readOnlyRootFilesystem=false,\
          storage.securityContext.runAsGroup=null,sidecar.securityContext.runAsUser=9"
     ));
-    assert!(objects.iter().all(|object| text(&object["metadata"]["name"]).starts_with("hub")));
+    assert!(
+        objects
+            .iter()
+            .all(|object| text(&object["metadata"]["name"]).starts_with("hub"))
+    );
 
-    let workloads: Vec<_> = objects.iter().filter(|object| object["spec"]["template"].is_object()).collect();
+    let workloads: Vec<_> = objects
+        .iter()
+        .filter(|object| object["spec"]["template"].is_object())
+        .collect();
     assert_eq!(workloads.len(), 4);
     for workload in workloads {
         let is_storage = workload["kind"] == "StatefulSet";
         let pod = &workload["spec"]["template"]["spec"];
         assert!(text(&pod["containers"][0]["image"]).ends_with(&format!("@{digest}")));
         assert_eq!(pod["securityContext"]["fsGroup"], 7);
-        assert_eq!(pod["tolerations"], json!([{ "key": if is_storage { "disk" } else { "all" } }]));
+        assert_eq!(
+            pod["tolerations"],
+            json!([{ "key": if is_storage { "disk" } else { "all" } }])
+        );
 
         let security = &pod["containers"][0]["securityContext"];
         assert_eq!(security.get("runAsUser"), None);
@@ -48,11 +71,24 @@ fn the_usual_values_reach_all_pods_and_a_part_overrides_them() {
         assert_eq!(security["readOnlyRootFilesystem"], !is_storage);
 
         let terms = list(&pod["affinity"]["podAntiAffinity"][REQUIRED]);
-        let keys: Vec<_> = terms.iter().map(|term| text(&term["topologyKey"])).collect();
-        assert_eq!(keys.join(" "), if is_storage { "rack kubernetes.io/hostname" } else { "rack" });
+        let keys: Vec<_> = terms
+            .iter()
+            .map(|term| text(&term["topologyKey"]))
+            .collect();
+        assert_eq!(
+            keys.join(" "),
+            if is_storage {
+                "rack kubernetes.io/hostname"
+            } else {
+                "rack"
+            }
+        );
     }
 
-    let sidecar = objects.iter().find_map(|object| object["data"]["sidecar.json"].as_str()).expect("settings");
+    let sidecar = objects
+        .iter()
+        .find_map(|object| object["data"]["sidecar.json"].as_str())
+        .expect("settings");
     let sidecar: Value = serde_json::from_str(sidecar).expect("JSON");
     assert!(text(&sidecar["image"]).ends_with(&digest));
     assert_eq!(sidecar["securityContext"]["runAsUser"], 9);

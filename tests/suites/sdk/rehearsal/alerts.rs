@@ -1,4 +1,5 @@
-//! Records the metrics of all nodes as Prometheus would, and lets `promtool` evaluate the project's alerts on them.
+//! Records the metrics of all nodes as Prometheus would, and lets `promtool` evaluate the project's
+//! alerts on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,7 +19,8 @@ use tokio::task::JoinHandle;
 
 const RULES: &str = "deploy/grafana/alarms.yaml";
 const SCRAPE_EVERY: Duration = Duration::from_secs(2);
-/// The last scrape is repeated for this long. That is more than any alert waits, so what the day has left behind fires.
+/// The last scrape is repeated for this long. That is more than any alert waits, so what the day
+/// has left behind fires.
 const AFTERWARDS: Duration = Duration::from_secs(15 * 60);
 
 /// The value of each series at one moment.
@@ -35,7 +37,11 @@ impl MetricsRecorder {
         let targets = Arc::<Mutex<BTreeSet<SocketAddr>>>::default();
         let scrapes = Arc::<Mutex<Vec<Scrape>>>::default();
         let task = tokio::spawn(record(targets.clone(), scrapes.clone()));
-        Self { targets, scrapes, task }
+        Self {
+            targets,
+            scrapes,
+            task,
+        }
     }
 
     pub fn watch(&self, node: &Node) {
@@ -50,21 +56,36 @@ impl MetricsRecorder {
     pub async fn expect_no_alert(self) {
         // The next scrape may have begun already.
         let wanted = self.scrapes.lock().len() + 2;
-        eventually(TIMEOUT, "a last scrape", async || (self.scrapes.lock().len() >= wanted).then_some(())).await;
+        eventually(TIMEOUT, "a last scrape", async || {
+            (self.scrapes.lock().len() >= wanted).then_some(())
+        })
+        .await;
         self.task.abort();
         let scrapes = self.scrapes.lock().clone();
 
         let series: BTreeSet<&String> = scrapes.iter().flat_map(Scrape::keys).collect();
-        assert!(series.iter().any(|name| name.starts_with("callboard_nodes_may_fail")), "{series:?}");
+        assert!(
+            series
+                .iter()
+                .any(|name| name.starts_with("callboard_nodes_may_fail")),
+            "{series:?}"
+        );
         let repeats = (AFTERWARDS.as_secs() / SCRAPE_EVERY.as_secs()) as usize;
         let input = series.into_iter().map(|name| {
-            let padded = scrapes.iter().chain(std::iter::repeat_n(&scrapes[scrapes.len() - 1], repeats));
-            let values: Vec<_> = padded.map(|scrape| scrape.get(name).map_or("stale", String::as_str)).collect();
+            let padded = scrapes
+                .iter()
+                .chain(std::iter::repeat_n(&scrapes[scrapes.len() - 1], repeats));
+            let values: Vec<_> = padded
+                .map(|scrape| scrape.get(name).map_or("stale", String::as_str))
+                .collect();
             json!({ "series": name, "values": values.join(" ") })
         });
 
         let interval = format!("{}s", SCRAPE_EVERY.as_secs());
-        let end = format!("{}s", (SCRAPE_EVERY * scrapes.len() as u32 + AFTERWARDS).as_secs());
+        let end = format!(
+            "{}s",
+            (SCRAPE_EVERY * scrapes.len() as u32 + AFTERWARDS).as_secs()
+        );
         let fired = format!(r#"max_over_time(ALERTS{{alertstate="firing"}}[{end}])"#);
         let test = json!({
             "rule_files": [root().join(RULES)],
@@ -78,9 +99,17 @@ impl MetricsRecorder {
 
         let file = tempfile::NamedTempFile::new().expect("make a file");
         fs::write(&file, test.to_string()).expect("write the series");
-        let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().expect("run promtool");
+        let output = Command::new("promtool")
+            .args(["test", "rules"])
+            .arg(file.path())
+            .output()
+            .expect("run promtool");
         let said = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "alerts would fire: {}", String::from_utf8_lossy(&said));
+        assert!(
+            output.status.success(),
+            "alerts would fire: {}",
+            String::from_utf8_lossy(&said)
+        );
     }
 }
 
@@ -95,15 +124,33 @@ async fn record(targets: Arc<Mutex<BTreeSet<SocketAddr>>>, scrapes: Arc<Mutex<Ve
     }
 }
 
-/// The series of one node that the rules use. The free space of the disk is left out: it is the machine's.
+/// The series of one node that the rules use. The free space of the disk is left out: it is the
+/// machine's.
 async fn scrape(target: SocketAddr, rules: &str) -> Scrape {
     let labels = format!(r#"job="callboard",instance="{target}""#);
-    let page = request(target, "GET", "/metrics").within(SCRAPE_EVERY).try_send().await.ok().map(|page| page.text());
-    let mut scrape = Scrape::from([(format!("up{{{labels}}}"), u8::from(page.is_some()).to_string())]);
+    let page = request(target, "GET", "/metrics")
+        .within(SCRAPE_EVERY)
+        .try_send()
+        .await
+        .ok()
+        .map(|page| page.text());
+    let mut scrape = Scrape::from([(
+        format!("up{{{labels}}}"),
+        u8::from(page.is_some()).to_string(),
+    )]);
 
-    for line in page.iter().flat_map(|page| page.lines()).filter(|line| line.starts_with("callboard_")) {
-        let Some((series, value)) = line.rsplit_once(' ') else { continue };
-        let (name, own_labels) = series.trim_end_matches('}').split_once('{').unwrap_or((series, ""));
+    for line in page
+        .iter()
+        .flat_map(|page| page.lines())
+        .filter(|line| line.starts_with("callboard_"))
+    {
+        let Some((series, value)) = line.rsplit_once(' ') else {
+            continue;
+        };
+        let (name, own_labels) = series
+            .trim_end_matches('}')
+            .split_once('{')
+            .unwrap_or((series, ""));
         if rules.contains(name) && !name.starts_with("callboard_disk_") {
             scrape.insert(format!("{name}{{{labels},{own_labels}}}"), value.to_owned());
         }

@@ -43,7 +43,8 @@ pub struct ShopLoad {
 struct Customers {
     entrances: Vec<SocketAddr>,
     stops: AtomicBool,
-    /// The number of orders that have begun. Order n pays n + 1 into the account n modulo [`ACCOUNTS`].
+    /// The number of orders that have begun. Order n pays n + 1 into the account n modulo
+    /// [`ACCOUNTS`].
     orders: AtomicUsize,
     slow_orders_placed: AtomicUsize,
     /// The calls of each shelf.
@@ -55,19 +56,34 @@ struct Customers {
 
 impl ShopLoad {
     pub fn start(entrances: Vec<SocketAddr>, sizes: WorkflowSizes) -> Self {
-        let customers = Arc::new(Customers { entrances, ..Customers::default() });
+        let customers = Arc::new(Customers {
+            entrances,
+            ..Customers::default()
+        });
         let mut tasks = JoinSet::new();
         for number in 0..SLOW_CUSTOMERS {
-            tasks.spawn(customers.clone().place_orders(SLOW_ORDER * number / SLOW_CUSTOMERS, SLOW_ORDER));
+            tasks.spawn(
+                customers
+                    .clone()
+                    .place_orders(SLOW_ORDER * number / SLOW_CUSTOMERS, SLOW_ORDER),
+            );
         }
         for number in 0..QUICK_CUSTOMERS {
-            tasks.spawn(customers.clone().place_orders(PAUSE * number / QUICK_CUSTOMERS, Duration::ZERO));
+            tasks.spawn(
+                customers
+                    .clone()
+                    .place_orders(PAUSE * number / QUICK_CUSTOMERS, Duration::ZERO),
+            );
         }
         for shelf in 0..SHELVES {
             tasks.spawn(customers.clone().look_at(shelf));
         }
         tasks.spawn(customers.clone().run_workflows("restock", sizes.steps));
-        tasks.spawn(customers.clone().run_workflows("stocktaking", sizes.children));
+        tasks.spawn(
+            customers
+                .clone()
+                .run_workflows("stocktaking", sizes.children),
+        );
         Self { customers, tasks }
     }
 
@@ -75,7 +91,10 @@ impl ShopLoad {
     pub async fn advance(&self) {
         let placed = || self.customers.slow_orders_placed.load(Ordering::Relaxed);
         let wanted = placed() + 4;
-        eventually(CALL_LIMIT, "slow orders end", async || (placed() >= wanted).then_some(())).await;
+        eventually(CALL_LIMIT, "slow orders end", async || {
+            (placed() >= wanted).then_some(())
+        })
+        .await;
     }
 
     /// How long each short call since the last time has taken.
@@ -85,11 +104,15 @@ impl ShopLoad {
 
     pub fn expect_no_failure(&self, when: &str) {
         let failures = self.customers.failures.lock();
-        assert!(failures.is_empty(), "{when}: {} calls have failed: {failures:#?}", failures.len());
+        assert!(
+            failures.is_empty(),
+            "{when}: {} calls have failed: {failures:#?}",
+            failures.len()
+        );
     }
 
-    /// Waits for the running calls and workflows, and compares the books with what the customers have done.
-    /// `auditor` is a sidecar of the app, because no other may read its actors.
+    /// Waits for the running calls and workflows, and compares the books with what the customers
+    /// have done. `auditor` is a sidecar of the app, because no other may read its actors.
     pub async fn stop_and_audit(mut self, auditor: SocketAddr) -> String {
         self.customers.stops.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -104,7 +127,11 @@ impl ShopLoad {
         books.audit_accounts(orders).await;
         let looks = customers.looks.lock().clone();
         for (shelf, count) in &looks {
-            assert_eq!(books.stored("Shelf", *shelf, "total").await, *count, "calls of shelf {shelf}");
+            assert_eq!(
+                books.stored("Shelf", *shelf, "total").await,
+                *count,
+                "calls of shelf {shelf}"
+            );
         }
 
         let looks: u64 = looks.values().sum();
@@ -129,7 +156,11 @@ impl Customers {
     async fn send(&self, what: &str, request: Outgoing) {
         match request.try_send().await {
             Ok(answer) if (200..300).contains(&answer.status) => {}
-            Ok(answer) => self.failures.lock().push(format!("{what}: {} {}", answer.status, answer.text())),
+            Ok(answer) => {
+                self.failures
+                    .lock()
+                    .push(format!("{what}: {} {}", answer.status, answer.text()))
+            }
             Err(error) => self.failures.lock().push(format!("{what}: {error}")),
         }
     }
@@ -138,10 +169,10 @@ impl Customers {
         busy(first_after).await;
         while self.goes_on() {
             let number = self.orders.fetch_add(1, Ordering::Relaxed);
-            let order =
-                json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": takes.as_secs() });
+            let order = json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": takes.as_secs() });
             let path = format!("/v1.0/actors/Order/{number}/method/place");
-            self.send(&path, self.request(number, "POST", &path).json(&order)).await;
+            self.send(&path, self.request(number, "POST", &path).json(&order))
+                .await;
 
             if takes.is_zero() {
                 busy(PAUSE).await;
@@ -168,10 +199,15 @@ impl Customers {
         while self.goes_on() {
             let number = self.workflows.fetch_add(1, Ordering::Relaxed);
             let start = format!("/v1.0/workflows/dapr/{name}/start?instanceID={name}-{number}");
-            self.send(&start, self.request(number, "POST", &start).json(&size)).await;
+            self.send(&start, self.request(number, "POST", &start).json(&size))
+                .await;
 
             let output = tokio::time::timeout(WORKFLOW_LIMIT, self.output_of(name, number)).await;
-            assert_eq!(output, Ok(json!(size.to_string())), "the output of {name}-{number}");
+            assert_eq!(
+                output,
+                Ok(json!(size.to_string())),
+                "the output of {name}-{number}"
+            );
         }
     }
 
@@ -180,7 +216,12 @@ impl Customers {
         let path = format!("/v1.0/workflows/dapr/{name}-{number}");
         loop {
             busy(SLOW_ORDER / 4).await;
-            let state = self.request(number, "GET", &path).send().await.expect(200).json();
+            let state = self
+                .request(number, "GET", &path)
+                .send()
+                .await
+                .expect(200)
+                .json();
             assert!(state["runtimeStatus"] != "FAILED", "{state}");
             if state["runtimeStatus"] == "COMPLETED" {
                 return state["properties"]["dapr.workflow.output"].clone();
@@ -193,18 +234,28 @@ impl Customers {
 struct Books(SocketAddr);
 
 impl Books {
-    /// Each order has run once, and has had its reminder and its event. Returns how many of these two came again.
+    /// Each order has run once, and has had its reminder and its event. Returns how many of these
+    /// two came again.
     async fn audit_orders(&self, orders: usize) -> (u64, u64) {
         let mut repeated = (0, 0);
         for order in 0..orders {
-            let runs = [self.stored("Order", order, "begun").await, self.stored("Order", order, "placed").await];
+            let runs = [
+                self.stored("Order", order, "begun").await,
+                self.stored("Order", order, "placed").await,
+            ];
             assert_eq!(runs, [1, 1], "how often order {order} has begun and ended");
 
-            let (shipped, mailed) = eventually(TIMEOUT, &format!("order {order} is shipped and mailed"), async || {
-                let counts =
-                    (self.stored("Order", order, "shipped").await, self.stored("Order", order, "mailed").await);
-                (counts.0 > 0 && counts.1 > 0).then_some(counts)
-            })
+            let (shipped, mailed) = eventually(
+                TIMEOUT,
+                &format!("order {order} is shipped and mailed"),
+                async || {
+                    let counts = (
+                        self.stored("Order", order, "shipped").await,
+                        self.stored("Order", order, "mailed").await,
+                    );
+                    (counts.0 > 0 && counts.1 > 0).then_some(counts)
+                },
+            )
             .await;
             repeated = (repeated.0 + shipped - 1, repeated.1 + mailed - 1);
         }
@@ -214,17 +265,40 @@ impl Books {
     /// Each payment is in its account once, by a call, and in its ledger once, by an event.
     async fn audit_accounts(&self, orders: usize) {
         for account in 0..ACCOUNTS {
-            let paid: u64 = (account..orders).step_by(ACCOUNTS).map(|order| order as u64 + 1).sum();
-            assert_eq!(self.stored("Account", account, "total").await, paid, "account {account}");
+            let paid: u64 = (account..orders)
+                .step_by(ACCOUNTS)
+                .map(|order| order as u64 + 1)
+                .sum();
+            assert_eq!(
+                self.stored("Account", account, "total").await,
+                paid,
+                "account {account}"
+            );
 
-            let booked = async || Some(self.stored("Ledger", account, "total").await).filter(|booked| *booked >= paid);
-            assert_eq!(eventually(TIMEOUT, "the ledger has all payments", booked).await, paid, "ledger {account}");
+            let booked = async || {
+                Some(self.stored("Ledger", account, "total").await).filter(|booked| *booked >= paid)
+            };
+            assert_eq!(
+                eventually(TIMEOUT, "the ledger has all payments", booked).await,
+                paid,
+                "ledger {account}"
+            );
         }
     }
 
     /// A number in the state of an actor. 0 if it has none.
     async fn stored(&self, kind: &str, id: usize, key: &str) -> u64 {
-        let answer = request(self.0, "GET", &format!("/v1.0/actors/{kind}/{id}/state/{key}")).send().await;
-        if answer.status == 204 { 0 } else { answer.expect(200).json().as_u64().expect("a number") }
+        let answer = request(
+            self.0,
+            "GET",
+            &format!("/v1.0/actors/{kind}/{id}/state/{key}"),
+        )
+        .send()
+        .await;
+        if answer.status == 204 {
+            0
+        } else {
+            answer.expect(200).json().as_u64().expect("a number")
+        }
     }
 }

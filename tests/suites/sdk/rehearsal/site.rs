@@ -1,4 +1,5 @@
-//! The processes of the shop, and the changes that an operator makes to them. They start and stop as in Kubernetes.
+//! The processes of the shop, and the changes that an operator makes to them. They start and stop
+//! as in Kubernetes.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -61,7 +62,9 @@ impl ShopSite {
 
         // They have the app id of the worker, so that they can start its workflows.
         site.entrances = join_all([(); 2].map(|()| site.sidecar("stock").ready())).await;
-        site.entrances.iter().for_each(|node| site.metrics.watch(node));
+        site.entrances
+            .iter()
+            .for_each(|node| site.metrics.watch(node));
         for program in [Program::App, Program::App, Program::Worker] {
             site.add_pod(program).await;
         }
@@ -76,10 +79,14 @@ impl ShopSite {
         self.apps[0].sidecar.http()
     }
 
-    /// Starts a new pod, and then ends the oldest one: first its process, and after that its sidecar.
+    /// Starts a new pod, and then ends the oldest one: first its process, and after that its
+    /// sidecar.
     pub async fn replace_oldest_pod(&mut self, program: Program) {
         self.add_pod(program).await;
-        let Pod { mut sidecar, mut process } = self.pods(program).pop_front().expect("an older pod");
+        let Pod {
+            mut sidecar,
+            mut process,
+        } = self.pods(program).pop_front().expect("an older pod");
 
         process.signal(Signal::TERM);
         process.wait_end(GRACE).await;
@@ -100,7 +107,10 @@ impl ShopSite {
         for _ in 0..nodes {
             self.add_storage_node().await;
         }
-        eventually(SETTLES_WITHIN, "the partitions split", async || (self.settle().await > before).then_some(())).await;
+        eventually(SETTLES_WITHIN, "the partitions split", async || {
+            (self.settle().await > before).then_some(())
+        })
+        .await;
         (before, self.settle().await)
     }
 
@@ -109,7 +119,11 @@ impl ShopSite {
         for _ in 0..nodes {
             let mut node = self.storage.pop().expect("a storage node");
             let leave = format!("/cluster/v1/leave?wait={}", SETTLES_WITHIN.as_secs());
-            node.post(&leave).within(SETTLES_WITHIN).send().await.expect(200);
+            node.post(&leave)
+                .within(SETTLES_WITHIN)
+                .send()
+                .await
+                .expect(200);
             assert!(node.wait_end(GRACE * 2).await.success(), "{}", node.log());
             self.metrics.forget(&node);
             self.settle().await;
@@ -118,7 +132,9 @@ impl ShopSite {
 
     /// No call of a handler has failed, and no alert would fire.
     pub async fn expect_no_trouble(self) {
-        self.apps.iter().for_each(|pod| expect_no_exception(&pod.process));
+        self.apps
+            .iter()
+            .for_each(|pod| expect_no_exception(&pod.process));
         self.metrics.expect_no_alert().await;
     }
 
@@ -130,8 +146,17 @@ impl ShopSite {
     }
 
     fn joining(&self, setup: Setup) -> Setup {
-        let peers: Vec<_> = self.storage.iter().take(3).map(|node| node.peer().to_string()).collect();
-        if peers.is_empty() { setup } else { setup.arg(format!("--join={}", peers.join(","))) }
+        let peers: Vec<_> = self
+            .storage
+            .iter()
+            .take(3)
+            .map(|node| node.peer().to_string())
+            .collect();
+        if peers.is_empty() {
+            setup
+        } else {
+            setup.arg(format!("--join={}", peers.join(",")))
+        }
     }
 
     fn sidecar(&self, app_id: &str) -> Setup {
@@ -141,7 +166,9 @@ impl ShopSite {
     async fn add_storage_node(&mut self) {
         let name = format!("--node-name=storage-{}", self.storage.len());
         let grace = format!("--dapr-graceful-shutdown-seconds={}", GRACE.as_secs());
-        let setup = Setup::new("callboard").splitting().args(&["--role=storage", &name, &grace]);
+        let setup = Setup::new("callboard")
+            .splitting()
+            .args(&["--role=storage", &name, &grace]);
         let node = self.joining(setup).ready().await;
         self.metrics.watch(&node);
         self.storage.push(node);
@@ -150,16 +177,24 @@ impl ShopSite {
     async fn add_pod(&mut self, program: Program) {
         let port = ports::free();
         let (setup, argument) = match program {
-            Program::App => (self.sidecar("shop").app_at(([127, 0, 0, 1], port).into()), "app"),
+            Program::App => (
+                self.sidecar("shop").app_at(([127, 0, 0, 1], port).into()),
+                "app",
+            ),
             Program::Worker => (self.sidecar("stock"), "worker"),
         };
         let sidecar = setup.start().await;
         self.metrics.watch(&sidecar);
 
         let mut command = Command::new(python());
-        command.args([&Kit::source("python", "shop.py"), argument]).envs(Kit::Python.environment());
-        let ports =
-            [("APP_PORT", port), ("DAPR_HTTP_PORT", sidecar.http().port()), ("DAPR_GRPC_PORT", sidecar.grpc().port())];
+        command
+            .args([&Kit::source("python", "shop.py"), argument])
+            .envs(Kit::Python.environment());
+        let ports = [
+            ("APP_PORT", port),
+            ("DAPR_HTTP_PORT", sidecar.http().port()),
+            ("DAPR_GRPC_PORT", sidecar.grpc().port()),
+        ];
         command.envs(ports.map(|(name, port)| (name, port.to_string())));
         let mut process = Process::start(&mut command, &sidecar.setup().home().join(argument));
 
@@ -176,10 +211,18 @@ impl ShopSite {
         eventually(SETTLES_WITHIN, "the cluster settles", async || {
             // A survey asks every node, so it must not be a load of its own.
             tokio::time::sleep(Duration::from_millis(250)).await;
-            let status = self.storage[0].get("/cluster/v1/status").send().await.expect(200).json();
-            let is_whole = status["nodes"]["storage"] == self.storage.len() && status["mayFail"].as_u64()? > 0;
+            let status = self.storage[0]
+                .get("/cluster/v1/status")
+                .send()
+                .await
+                .expect(200)
+                .json();
+            let is_whole =
+                status["nodes"]["storage"] == self.storage.len() && status["mayFail"].as_u64()? > 0;
             let is_at_rest = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
-            status["partitions"]["total"].as_u64().filter(|_| is_whole && is_at_rest)
+            status["partitions"]["total"]
+                .as_u64()
+                .filter(|_| is_whole && is_at_rest)
         })
         .await
     }
@@ -187,12 +230,15 @@ impl ShopSite {
 
 fn is_ready(program: Program, metadata: &Value) -> bool {
     match program {
-        Program::App => metadata["actorRuntime"]["activeActors"].as_array().is_some_and(|types| !types.is_empty()),
+        Program::App => metadata["actorRuntime"]["activeActors"]
+            .as_array()
+            .is_some_and(|types| !types.is_empty()),
         Program::Worker => metadata["workflows"]["connectedWorkers"].as_u64() > Some(0),
     }
 }
 
-/// A reminder or an event whose handler fails comes again, so only the log shows that a call in it has failed.
+/// A reminder or an event whose handler fails comes again, so only the log shows that a call in it
+/// has failed.
 fn expect_no_exception(process: &Process) {
     let log = process.log();
     assert!(!log.contains("Exception in ASGI application"), "{log}");

@@ -1,4 +1,5 @@
-//! The rows for what apps and clients of the registry send: JSON, protobuf, CEL, contracts and patterns.
+//! The rows for what apps and clients of the registry send: JSON, protobuf, CEL, contracts and
+//! patterns.
 
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::SaveStateRequest;
@@ -17,13 +18,32 @@ const SERVICES: &str = "/v4/default/registry/microservices";
 
 /// The topic, the routing rule, and the data of an event that must be parked.
 fn rule_rows() -> [(&'static str, String, String); 5] {
-    let doubling = format!("size([event.data]{}) == 0", ".map(a, a + a + a + a)".repeat(12));
+    let doubling = format!(
+        "size([event.data]{}) == 0",
+        ".map(a, a + a + a + a)".repeat(12)
+    );
     [
-        ("pairs", "event.data.all(a, event.data.all(b, a == b))".to_owned(), list("0", 5_000)),
+        (
+            "pairs",
+            "event.data.all(a, event.data.all(b, a == b))".to_owned(),
+            list("0", 5_000),
+        ),
         ("doubling", doubling, r#""text""#.to_owned()),
-        ("pattern", "event.data.matches('a[ab]{999}c')".to_owned(), json!("ab".repeat(1 << 20)).to_string()),
-        ("wide", "size(event.data) == 0".to_owned(), list("[0]", 900_000)),
-        ("deep", "size(event.data) == 0".to_owned(), nested("[", "", "]", 100_000)),
+        (
+            "pattern",
+            "event.data.matches('a[ab]{999}c')".to_owned(),
+            json!("ab".repeat(1 << 20)).to_string(),
+        ),
+        (
+            "wide",
+            "size(event.data) == 0".to_owned(),
+            list("[0]", 900_000),
+        ),
+        (
+            "deep",
+            "size(event.data) == 0".to_owned(),
+            nested("[", "", "]", 100_000),
+        ),
     ]
 }
 
@@ -35,10 +55,17 @@ pub async fn subscribing_app() -> App {
         nested("[", "", "]", 2_000),
         r"event.id.matches(r'(\pL{999}){999}')".to_owned(),
     ];
-    let rules = rule_rows().map(|(topic, rule, _)| (topic, rule)).into_iter().chain(hard.map(|rule| ("refused", rule)));
+    let rules = rule_rows()
+        .map(|(topic, rule, _)| (topic, rule))
+        .into_iter()
+        .chain(hard.map(|rule| ("refused", rule)));
     let entry = |(topic, rule)| json!({"pubsubname": "pubsub", "topic": topic, "routes": {"rules": [{"match": rule, "path": "/"}]}});
     let app = App::hosting(&["Cart"]).await;
-    app.answers("/dapr/subscribe", 200, &rules.map(entry).collect::<Value>().to_string());
+    app.answers(
+        "/dapr/subscribe",
+        200,
+        &rules.map(entry).collect::<Value>().to_string(),
+    );
     app
 }
 
@@ -47,40 +74,86 @@ fn list(item: &str, count: usize) -> String {
 }
 
 fn object(members: usize) -> String {
-    format!("{{{}\"\":\"\"}}", (0..members).map(|at| format!(r#""{at}":"","#)).collect::<String>())
+    format!(
+        "{{{}\"\":\"\"}}",
+        (0..members)
+            .map(|at| format!(r#""{at}":"","#))
+            .collect::<String>()
+    )
 }
 
 /// The path, the body, and the status that it must get.
 fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
     let numbers = list("0", 1_500_000);
     let empty = json("empty items", list("{}", 1_000_000));
-    let saving = |name, member: &str, text: &str| json(name, format!(r#"[{{"key":"large","{member}":{text}}}]"#));
+    let saving = |name, member: &str, text: &str| {
+        json(name, format!(r#"[{{"key":"large","{member}":{text}}}]"#))
+    };
     let deletes = list(r#"{"operation":"delete","request":{"key":"a"}}"#, 10_000);
-    let copies = json("copied metadata", format!(r#"{{"operations":{deletes},"metadata":{}}}"#, object(2_000)));
+    let copies = json(
+        "copied metadata",
+        format!(r#"{{"operations":{deletes},"metadata":{}}}"#, object(2_000)),
+    );
     let due = |name, data: &str| json(name, format!(r#"{{"dueTime":"1h","data":{data}}}"#));
-    let members = json("many members", format!(r#"{{{}"":0}}"#, r#""":0,"#.repeat(700_000)));
+    let members = json(
+        "many members",
+        format!(r#"{{{}"":0}}"#, r#""":0,"#.repeat(700_000)),
+    );
     vec![
         (STATE, saving("wide value", "value", &numbers), 204),
-        (STATE, saving("deep value", "value", &nested("[", "", "]", 100_000)), 204),
-        (STATE, saving("tree in metadata", "metadata", &format!(r#"{{"data":{numbers}}}"#)), 400),
+        (
+            STATE,
+            saving("deep value", "value", &nested("[", "", "]", 100_000)),
+            204,
+        ),
+        (
+            STATE,
+            saving(
+                "tree in metadata",
+                "metadata",
+                &format!(r#"{{"data":{numbers}}}"#),
+            ),
+            400,
+        ),
         (STATE, empty.clone(), 413),
-        ("/v1.0/state/statestore/bulk", json("large answer", r#"{"keys":["large"]}"#.to_owned()), 200),
-        ("/v1.0/state/statestore/bulk", json("many keys", format!(r#"{{"keys":{}}}"#, list(r#""""#, 1_000_000))), 413),
+        (
+            "/v1.0/state/statestore/bulk",
+            json("large answer", r#"{"keys":["large"]}"#.to_owned()),
+            200,
+        ),
+        (
+            "/v1.0/state/statestore/bulk",
+            json(
+                "many keys",
+                format!(r#"{{"keys":{}}}"#, list(r#""""#, 1_000_000)),
+            ),
+            413,
+        ),
         ("/v1.0/state/statestore/transaction", copies, 413),
         ("/v1.0/actors/Cart/a/state", empty.clone(), 413),
         ("/v1.0/actors/Cart/a/reminders/r", members.clone(), 413),
         ("/v1.0/bindings/any", members, 413),
-        ("/v1.0-alpha1/jobs/honest", due("honest", &list("0", 30_000)), 204),
+        (
+            "/v1.0-alpha1/jobs/honest",
+            due("honest", &list("0", 30_000)),
+            204,
+        ),
         ("/v1.0-alpha1/jobs/wide", due("wide", &numbers), 413),
         ("/v1.0/publish/bulk/pubsub/any", empty.clone(), 413),
-        ("/v1.0/publish/pubsub/any", HostileBody::new("wide", "application/cloudevents+json", object(300_000)), 413),
+        (
+            "/v1.0/publish/pubsub/any",
+            HostileBody::new("wide", "application/cloudevents+json", object(300_000)),
+            413,
+        ),
         (SERVICES, json("wide", list("{}", 600_000)), 400),
     ]
 }
 
 /// Each contract is stored. The node reads what it can of it.
 fn contract_rows() -> [(&'static str, String); 4] {
-    let laughs: String = (1..10).map(|at| format!("a{at}: &a{at} {}\n", list(&format!("*a{}", at - 1), 10))).collect();
+    let laughs: String = (1..10)
+        .map(|at| format!("a{at}: &a{at} {}\n", list(&format!("*a{}", at - 1), 10)))
+        .collect();
     [
         ("aliases", format!("a0: &a0 1\n{laughs}")),
         ("anchors", nested("&a [", &list("0", 100_000), "]", 60)),
@@ -92,7 +165,9 @@ fn contract_rows() -> [(&'static str, String); 4] {
 /// Leads to more than 100,000 references.
 fn shared_references(title: &str) -> String {
     let shared = json!({"get": {"parameters": vec![json!({"$ref": "#/circle"}); 250]}});
-    let paths: Value = (0..60).map(|at| (format!("/{at}"), json!({"$ref": "#/shared"}))).collect();
+    let paths: Value = (0..60)
+        .map(|at| (format!("/{at}"), json!({"$ref": "#/shared"})))
+        .collect();
     json!({"swagger": "2.0", "title": title, "circle": {"$ref": "#/circle"}, "shared": shared, "paths": paths})
         .to_string()
 }
@@ -101,13 +176,29 @@ fn shared_references(title: &str) -> String {
 pub async fn attack(node: &Node) {
     for (path, body, status) in json_rows() {
         let answer = body.to(node.post(path)).send().await;
-        assert_eq!(answer.status, status, "{path}, {}: {:.200}", body.name, answer.text());
+        assert_eq!(
+            answer.status,
+            status,
+            "{path}, {}: {:.200}",
+            body.name,
+            answer.text()
+        );
     }
-    let empty = SaveStateRequest { store_name: "statestore".into(), states: vec![StateItem::default(); 500_000] };
-    let refused = grpc::client(node).await.save_state(empty).await.expect_err("too many fields");
+    let empty = SaveStateRequest {
+        store_name: "statestore".into(),
+        states: vec![StateItem::default(); 500_000],
+    };
+    let refused = grpc::client(node)
+        .await
+        .save_state(empty)
+        .await
+        .expect_err("too many fields");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     // Each of these fits into the memory, but not all together.
-    let large = json("large metadata", format!(r#"[{{"key":"a","metadata":{}}}]"#, object(250_000)));
+    let large = json(
+        "large metadata",
+        format!(r#"[{{"key":"a","metadata":{}}}]"#, object(250_000)),
+    );
     for answer in join_all((0..12).map(|_| large.to(node.post(STATE)).send())).await {
         assert!([204, 503].contains(&answer.status), "{}", answer.text());
     }
@@ -117,11 +208,27 @@ pub async fn attack(node: &Node) {
 
 async fn attack_rules(node: &Node) {
     for (topic, _, data) in rule_rows() {
-        json(topic, data).to(node.post(&format!("/v1.0/publish/pubsub/{topic}"))).send().await.expect(204);
-        let parked = format!("/cluster/v1/topics/parked?pubsub=pubsub&topic={topic}&group={}", node.app_id());
-        eventually(WORK_TIMEOUT, &format!("the event of {topic} is parked"), async || {
-            node.get(&parked).send().await.text().contains("is over its budget").then_some(())
-        })
+        json(topic, data)
+            .to(node.post(&format!("/v1.0/publish/pubsub/{topic}")))
+            .send()
+            .await
+            .expect(204);
+        let parked = format!(
+            "/cluster/v1/topics/parked?pubsub=pubsub&topic={topic}&group={}",
+            node.app_id()
+        );
+        eventually(
+            WORK_TIMEOUT,
+            &format!("the event of {topic} is parked"),
+            async || {
+                node.get(&parked)
+                    .send()
+                    .await
+                    .text()
+                    .contains("is over its budget")
+                    .then_some(())
+            },
+        )
         .await;
     }
 }
@@ -130,31 +237,56 @@ async fn attack_registry(node: &Node) {
     let service = json!({"service": {"serviceId": "stock", "serviceName": "stock"}});
     node.post(SERVICES).json(&service).send().await.expect(200);
     let upload = async |contracts: &[(String, String)]| {
-        let schemas = contracts.iter().map(|(id, text)| json!({"schemaId": id, "summary": id, "schema": text}));
+        let schemas = contracts
+            .iter()
+            .map(|(id, text)| json!({"schemaId": id, "summary": id, "schema": text}));
         let body = json!({"schemas": schemas.collect::<Value>()});
-        // The registry waits only some seconds for its leader, and other tests may take the processors.
-        eventually(WORK_TIMEOUT, "the registry reads the contracts", async || {
-            let answer = node.post(&format!("{SERVICES}/stock/schemas")).json(&body).send().await;
-            (answer.status < 500).then_some(answer)
-        })
+        // The registry waits only some seconds for its leader, and other tests may take the
+        // processors.
+        eventually(
+            WORK_TIMEOUT,
+            "the registry reads the contracts",
+            async || {
+                let answer = node
+                    .post(&format!("{SERVICES}/stock/schemas"))
+                    .json(&body)
+                    .send()
+                    .await;
+                (answer.status < 500).then_some(answer)
+            },
+        )
         .await
     };
     for (name, text) in contract_rows() {
         upload(&[(name.to_owned(), text)]).await.expect(200);
     }
-    let many: Vec<_> = (0..90).map(|at| (format!("s{at}"), shared_references(&at.to_string()))).collect();
+    let many: Vec<_> = (0..90)
+        .map(|at| (format!("s{at}"), shared_references(&at.to_string())))
+        .collect();
     upload(&many).await.expect(413);
 
     // Each policy grows to nearly 2 MB.
     let policy = format!("a: &x {}\nb: {}", "x".repeat(20_000), list("*x", 90));
     for at in 0..80 {
         let value = json!({"key": format!("servicecomb.retry.p{at}"), "value": policy});
-        node.post("/v1/default/kie/kv").json(&value).send().await.expect(200);
+        node.post("/v1/default/kie/kv")
+            .json(&value)
+            .send()
+            .await
+            .expect(200);
     }
-    eventually(WORK_TIMEOUT, "the list of policies is refused", async || {
-        let answer = node.get("/v1/default/gov/retry").within(WORK_TIMEOUT).send().await;
-        assert_ne!(answer.status, 200);
-        (answer.status == 413).then_some(())
-    })
+    eventually(
+        WORK_TIMEOUT,
+        "the list of policies is refused",
+        async || {
+            let answer = node
+                .get("/v1/default/gov/retry")
+                .within(WORK_TIMEOUT)
+                .send()
+                .await;
+            assert_ne!(answer.status, 200);
+            (answer.status == 413).then_some(())
+        },
+    )
     .await;
 }

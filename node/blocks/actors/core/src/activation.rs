@@ -1,15 +1,16 @@
 //! One activation: what the owner knows about an actor's instance in an app.
 //!
-//! An activation gets its number before any request reaches the app. The number is unique within the partition and
-//! epoch. The activation is *opened* once a request may have reached the app. From then on only a `DELETE`, or proof
-//! that the app is gone, ends it. An activation that was never opened has no instance in an app, so it needs no
-//! `DELETE`.
+//! An activation gets its number before any request reaches the app. The number is unique within
+//! the partition and epoch. The activation is *opened* once a request may have reached the app.
+//! From then on only a `DELETE`, or proof that the app is gone, ends it. An activation that was
+//! never opened has no instance in an app, so it needs no `DELETE`.
 //!
-//! The idle deadline is the start of the last turn plus the type's idle timeout. It applies only to an actor at rest:
-//! if a turn takes longer than the timeout, the activation is idle when the turn ends. Timers and reminders are turns,
-//! so they keep an activation alive.
+//! The idle deadline is the start of the last turn plus the type's idle timeout. It applies only to
+//! an actor at rest: if a turn takes longer than the timeout, the activation is idle when the turn
+//! ends. Timers and reminders are turns, so they keep an activation alive.
 //!
-//! This module does not know whether a turn runs. The mailbox knows, and asks here only about an actor at rest.
+//! This module does not know whether a turn runs. The mailbox knows, and asks here only about an
+//! actor at rest.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ pub enum EndReason {
     Moved,
     /// The host or its app was lost while a turn ran.
     HostLost,
-    /// The outcome of a write is unknown, or held writes are lost: the app's cached state may differ from the store.
+    /// The outcome of a write is unknown, or held writes are lost: the app's cached state may
+    /// differ from the store.
     WriteUnknown,
     /// A write was refused because the activation is superseded.
     WriteFenced,
@@ -46,7 +48,8 @@ pub enum EndReason {
 }
 
 impl EndReason {
-    /// Whether the actor moves to another host. Turns that still run at the old one have had their drain time.
+    /// Whether the actor moves to another host. Turns that still run at the old one have had their
+    /// drain time.
     pub const fn is_move(self) -> bool {
         match self {
             EndReason::Withdrawn | EndReason::Moved => true,
@@ -62,7 +65,8 @@ impl EndReason {
         }
     }
 
-    /// Whether the instance is already superseded: even nested calls of its running turn are refused.
+    /// Whether the instance is already superseded: even nested calls of its running turn are
+    /// refused.
     pub(crate) const fn is_fenced(self) -> bool {
         match self {
             EndReason::WriteFenced | EndReason::Superseded => true,
@@ -92,7 +96,8 @@ pub(crate) struct ActivationLife {
     pub closed: bool,
     /// When its last turn, or the last nested call, started.
     pub last_start: Instant,
-    /// Why it ends, after the running turn if there is one. The first reason stays, unless a later one fences.
+    /// Why it ends, after the running turn if there is one. The first reason stays, unless a later
+    /// one fences.
     pub ending: Option<EndReason>,
     /// Which of its turns get the state with their dispatch.
     pub carry: CarryPlan,
@@ -126,7 +131,8 @@ impl ActivationLife {
         }
     }
 
-    /// Its turn has outlived the drain time. The host must not wait for that turn, whatever other reason there was to end.
+    /// Its turn has outlived the drain time. The host must not wait for that turn, whatever other
+    /// reason there was to end.
     pub(crate) fn cut_off(&mut self) {
         self.opened = true;
         self.closed = true;

@@ -1,7 +1,8 @@
 //! The state of a small actor, as it travels with a turn to a host on another node.
 //!
-//! The host answers the app's reads from these rows, which saves a round trip to the owner. An answer must be the one
-//! that the owner would give at that moment. Three things can change that answer:
+//! The host answers the app's reads from these rows, which saves a round trip to the owner. An
+//! answer must be the one that the owner would give at that moment. Three things can change that
+//! answer:
 //!
 //! | what changes it | why the host does not answer then |
 //! |---|---|
@@ -9,11 +10,11 @@
 //! | any other write | It needs the end of the activation. The host sees that end, or the owner waits until the host's lease is over. The rows end no later than that lease. |
 //! | the expiry of a value | The owner sends no rows if a value may expire before they end. |
 //!
-//! In every case of doubt the host asks the owner. It never changes the rows, and never reads its wall clock for them.
-//! The host's part of the rule is in `fence/carried.rs`.
+//! In every case of doubt the host asks the owner. It never changes the rows, and never reads its
+//! wall clock for them. The host's part of the rule is in `fence/carried.rs`.
 //!
-//! The rows are a cache under a lease: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for
-//! Distributed File Cache Consistency", 1989.
+//! The rows are a cache under a lease: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant
+//! Mechanism for Distributed File Cache Consistency", 1989.
 
 use std::collections::BTreeMap;
 
@@ -52,19 +53,27 @@ pub struct CarriedState {
 }
 
 impl CarriedState {
-    /// Whether the rows may travel: they are small, and no value expires until `horizon`. No clock that decides about
-    /// expiry may reach `horizon` before the rows end.
+    /// Whether the rows may travel: they are small, and no value expires until `horizon`. No clock
+    /// that decides about expiry may reach `horizon` before the rows end.
     pub fn is_fit(&self, horizon: Timestamp) -> bool {
-        let bytes: usize = self.rows.iter().map(|(key, row)| key.len() + row.value.len()).sum();
+        let bytes: usize = self
+            .rows
+            .iter()
+            .map(|(key, row)| key.len() + row.value.len())
+            .sum();
         let is_small = self.rows.len() <= MAX_CARRIED_KEYS && bytes <= MAX_CARRIED_BYTES;
-        let expires = self.rows.values().any(|row| row.expires_at.is_some_and(|end| end <= horizon));
+        let expires = self
+            .rows
+            .values()
+            .any(|row| row.expires_at.is_some_and(|end| end <= horizon));
         is_small && !expires
     }
 }
 
 /// Says for which turns of one activation the owner reads the rows. Only speed depends on it.
 ///
-/// The first turn gets them, because SDKs load the state then. Later turns get them while the app goes on reading.
+/// The first turn gets them, because SDKs load the state then. Later turns get them while the app
+/// goes on reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CarryPlan {
     /// How many more turns get the rows, unless one reads.
@@ -75,7 +84,10 @@ pub struct CarryPlan {
 
 impl CarryPlan {
     /// The plan of an activation that has had no turn.
-    pub const FIRST: Self = Self { wanted: 1, paused: 0 };
+    pub const FIRST: Self = Self {
+        wanted: 1,
+        paused: 0,
+    };
 
     /// A turn begins. Returns whether the owner reads the rows for it.
     pub const fn begin_turn(&mut self) -> bool {
@@ -104,8 +116,17 @@ mod tests {
 
     /// Each key has two bytes.
     fn state(keys: usize, bytes: usize, expires_at: Option<Timestamp>) -> CarriedState {
-        let value = CarriedValue { value: vec![0; bytes].into(), expires_at, revision: 1 };
-        CarriedState { rows: (0..keys).map(|key| (format!("{key:02}"), value.clone())).collect(), until: Instant::MAX }
+        let value = CarriedValue {
+            value: vec![0; bytes].into(),
+            expires_at,
+            revision: 1,
+        };
+        CarriedState {
+            rows: (0..keys)
+                .map(|key| (format!("{key:02}"), value.clone()))
+                .collect(),
+            until: Instant::MAX,
+        }
     }
 
     #[test]
@@ -117,14 +138,22 @@ mod tests {
             (2, MAX_CARRIED_BYTES / 2 - 2, true),
             (2, MAX_CARRIED_BYTES / 2 - 1, false),
         ] {
-            assert_eq!(state(keys, bytes, None).is_fit(HORIZON), is_fit, "{keys} keys of {bytes} bytes");
+            assert_eq!(
+                state(keys, bytes, None).is_fit(HORIZON),
+                is_fit,
+                "{keys} keys of {bytes} bytes"
+            );
         }
     }
 
     #[test]
     fn rows_do_not_travel_if_a_value_may_expire_before_they_end() {
         for (seconds, is_fit) in [(99, false), (100, false), (101, true)] {
-            assert_eq!(state(1, 1, Some(Timestamp::from_secs(seconds))).is_fit(HORIZON), is_fit, "{seconds}");
+            assert_eq!(
+                state(1, 1, Some(Timestamp::from_secs(seconds))).is_fit(HORIZON),
+                is_fit,
+                "{seconds}"
+            );
         }
     }
 
@@ -149,9 +178,25 @@ mod tests {
     #[test]
     fn the_owner_reads_the_rows_only_while_they_help() {
         assert_eq!(turns_with_rows(|_| true, |_| true).len(), 100);
-        assert_eq!(turns_with_rows(|_| false, |_| true), [0], "the app never reads");
-        assert_eq!(turns_with_rows(|turn| turn == 0, |_| true), [0, 1, 2, 3, 4], "the SDK keeps the state in memory");
-        assert_eq!(turns_with_rows(|turn| turn == 97, |_| true), [0, 98, 99], "the app begins to read");
-        assert_eq!(turns_with_rows(|_| true, |_| false), [0, 65], "the actor is large");
+        assert_eq!(
+            turns_with_rows(|_| false, |_| true),
+            [0],
+            "the app never reads"
+        );
+        assert_eq!(
+            turns_with_rows(|turn| turn == 0, |_| true),
+            [0, 1, 2, 3, 4],
+            "the SDK keeps the state in memory"
+        );
+        assert_eq!(
+            turns_with_rows(|turn| turn == 97, |_| true),
+            [0, 98, 99],
+            "the app begins to read"
+        );
+        assert_eq!(
+            turns_with_rows(|_| true, |_| false),
+            [0, 65],
+            "the actor is large"
+        );
     }
 }

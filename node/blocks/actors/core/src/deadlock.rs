@@ -1,22 +1,26 @@
 //! Finds calls that wait for each other, and chooses the one that fails.
 //!
-//! The input is what all owners have reported: their running turns and their waiting calls. These form a wait-for graph
-//! (Knapp, "Deadlock Detection in Distributed Databases", 1987). A waiting call waits for the turn of its actor. A turn
-//! waits for the calls that it has caused, unless their callers have left.
+//! The input is what all owners have reported: their running turns and their waiting calls. These
+//! form a wait-for graph (Knapp, "Deadlock Detection in Distributed Databases", 1987). A waiting
+//! call waits for the turn of its actor. A turn waits for the calls that it has caused, unless
+//! their callers have left.
 //!
-//! **Certain causes.** Only a context that the node has made for one turn, and has given only to that turn's app, is a
-//! proof: the mark in the turn's span, or a reentrancy id that began with the turn. An id that came with a call is
-//! none, and neither is a common trace: a client may send them with many calls, and a turn may send two calls at once.
+//! **Certain causes.** Only a context that the node has made for one turn, and has given only to
+//! that turn's app, is a proof: the mark in the turn's span, or a reentrancy id that began with the
+//! turn. An id that came with a call is none, and neither is a common trace: a client may send them
+//! with many calls, and a turn may send two calls at once.
 //!
-//! **Suspected causes.** Most SDKs pass no context on. Then the node guesses that a call comes from the latest turn
-//! that ran in the calling app when the call arrived. A cycle with such a guess is only shown.
+//! **Suspected causes.** Most SDKs pass no context on. Then the node guesses that a call comes from
+//! the latest turn that ran in the calling app when the call arrived. A cycle with such a guess is
+//! only shown.
 //!
-//! **No phantom cycles.** The owners report at different moments. But a call never returns to an earlier state, and
-//! reports how long it has been in its present one. So all calls of a cycle were in their states together for the age
-//! of the youngest one, less the time that the survey took.
+//! **No phantom cycles.** The owners report at different moments. But a call never returns to an
+//! earlier state, and reports how long it has been in its present one. So all calls of a cycle were
+//! in their states together for the age of the youngest one, less the time that the survey took.
 //!
-//! **One victim.** Waiting calls enter the graph in the order of their ids. A call that would close a cycle is its
-//! victim and stays out. So each cycle has one victim, and all nodes that see the same calls choose the same one.
+//! **One victim.** Waiting calls enter the graph in the order of their ids. A call that would close
+//! a cycle is its victim and stays out. So each cycle has one victim, and all nodes that see the
+//! same calls choose the same one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,7 +35,8 @@ pub const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 const GUESSED: usize = 512;
 /// How far the wall clocks of two owners may differ without spoiling a guess, in microseconds.
 const CLOCK_SLACK: i64 = 50_000;
-/// How many edges one search for cycles follows. Cycles beyond that are found when the earlier ones are gone.
+/// How many edges one search for cycles follows. Cycles beyond that are found when the earlier ones
+/// are gone.
 const STEPS: usize = 2_000_000;
 /// How many calls the text of a cycle names.
 const NAMED_CALLS: usize = 12;
@@ -103,7 +108,13 @@ pub struct LiveCall {
 impl LiveCall {
     /// Equal for a waiting call and the turn that it waits for.
     pub fn mailbox(&self) -> (u64, u64, &str, &str, &str) {
-        (self.id.owner, self.id.epoch, &self.namespace, &self.actor_type, &self.actor_id)
+        (
+            self.id.owner,
+            self.id.epoch,
+            &self.namespace,
+            &self.actor_type,
+            &self.actor_id,
+        )
     }
 
     /// How long it has waited, or how long it has run.
@@ -115,8 +126,17 @@ impl LiveCall {
 impl fmt::Display for LiveCall {
     /// `Account/a.transfer`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { actor_type, actor_id, method, .. } = self;
-        write!(f, "{actor_type:.most$}/{actor_id:.most$}.{method:.most$}", most = NAME_LENGTH)
+        let Self {
+            actor_type,
+            actor_id,
+            method,
+            ..
+        } = self;
+        write!(
+            f,
+            "{actor_type:.most$}/{actor_id:.most$}.{method:.most$}",
+            most = NAME_LENGTH
+        )
     }
 }
 
@@ -134,14 +154,16 @@ pub struct WaitCycle {
 }
 
 impl WaitCycle {
-    /// How long until the victim may fail; zero if it may now. `None`: never. A cycle must have lasted for `after`,
-    /// because a turn may have sent its call without waiting for it. `survey` is how long the owners took to report.
+    /// How long until the victim may fail; zero if it may now. `None`: never. A cycle must have
+    /// lasted for `after`, because a turn may have sent its call without waiting for it. `survey`
+    /// is how long the owners took to report.
     pub fn breaks_in(&self, after: Duration, survey: Duration) -> Option<Duration> {
         let breaks = self.is_certain && !after.is_zero();
         breaks.then(|| after.saturating_add(survey).saturating_sub(self.age))
     }
 
-    /// `Account/a.transfer -> Account/b.deposit -> Account/a.balance`. `calls` is the list in which it was found.
+    /// `Account/a.transfer -> Account/b.deposit -> Account/a.balance`. `calls` is the list in which
+    /// it was found.
     pub fn text(&self, calls: &[LiveCall]) -> String {
         let name = |member: &usize| calls[*member].to_string();
         let mut names: Vec<String> = self.members.iter().take(NAMED_CALLS).map(name).collect();
@@ -157,10 +179,19 @@ impl WaitCycle {
 pub fn cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
     let mut graph = WaitGraph::new(calls);
     let mut found = graph.close_cycles(&BTreeSet::new());
-    let explained: BTreeSet<usize> = found.iter().flat_map(|cycle| cycle.members.iter().copied()).collect();
+    let explained: BTreeSet<usize> = found
+        .iter()
+        .flat_map(|cycle| cycle.members.iter().copied())
+        .collect();
     graph.guess_causes(&explained);
-    let suspected = graph.close_cycles(&explained).into_iter().filter(|cycle| cycle.age >= SUSPECT_AFTER);
-    found.extend(suspected.map(|cycle| WaitCycle { is_certain: false, ..cycle }));
+    let suspected = graph
+        .close_cycles(&explained)
+        .into_iter()
+        .filter(|cycle| cycle.age >= SUSPECT_AFTER);
+    found.extend(suspected.map(|cycle| WaitCycle {
+        is_certain: false,
+        ..cycle
+    }));
     found
 }
 
@@ -195,14 +226,21 @@ impl<'a> WaitGraph<'a> {
             }
         }
         let count = calls.len();
-        let mut graph =
-            Self { calls, awaited: vec![Vec::new(); count], is_awaited: vec![false; count], sender: vec![None; count] };
+        let mut graph = Self {
+            calls,
+            awaited: vec![Vec::new(); count],
+            is_awaited: vec![false; count],
+            sender: vec![None; count],
+        };
         for (at, call) in calls.iter().enumerate() {
             if call.waits {
                 graph.awaited[at] = holders.get(&call.mailbox()).cloned().unwrap_or_default();
             }
             graph.sender[at] = call.cause.and_then(|cause| only(marks.get(&cause)?));
-            let chain = call.chain.as_deref().filter(|chain| !call.begins_chain && !broken_chains.contains(chain));
+            let chain = call
+                .chain
+                .as_deref()
+                .filter(|chain| !call.begins_chain && !broken_chains.contains(chain));
             if let Some(turn) = graph.sender[at].or_else(|| only(roots.get(chain?)?)) {
                 graph.add_cause(turn, at);
             }
@@ -217,14 +255,16 @@ impl<'a> WaitGraph<'a> {
         }
     }
 
-    /// Gives old calls a sender: the first waiting call of each actor, then the turns from the latest one on. Each turn
-    /// is taken to have sent one call. The calls in `explained` take no part.
+    /// Gives old calls a sender: the first waiting call of each actor, then the turns from the
+    /// latest one on. Each turn is taken to have sent one call. The calls in `explained` take no
+    /// part.
     fn guess_causes(&mut self, explained: &BTreeSet<usize>) {
         let calls = self.calls;
         let is_old = |at: &usize| calls[*at].age() >= SUSPECT_AFTER && !explained.contains(at);
         let mut old: Vec<usize> = (0..calls.len()).filter(is_old).collect();
         old.sort_by_key(|at| calls[*at].id);
-        let (mut waiting, mut turns): (Vec<usize>, Vec<usize>) = old.into_iter().partition(|at| calls[*at].waits);
+        let (mut waiting, mut turns): (Vec<usize>, Vec<usize>) =
+            old.into_iter().partition(|at| calls[*at].waits);
         let mut mailboxes = BTreeSet::new();
         waiting.retain(|at| calls[*at].caller.is_some() && mailboxes.insert(calls[*at].mailbox()));
         waiting.truncate(GUESSED);
@@ -234,8 +274,12 @@ impl<'a> WaitGraph<'a> {
             if self.sender[at].is_some() {
                 continue;
             }
-            let free = turns.iter().filter(|turn| **turn != at && !senders.contains(*turn));
-            let likeliest = free.filter_map(|turn| Some((likelihood(&calls[*turn], &calls[at])?, *turn))).max();
+            let free = turns
+                .iter()
+                .filter(|turn| **turn != at && !senders.contains(*turn));
+            let likeliest = free
+                .filter_map(|turn| Some((likelihood(&calls[*turn], &calls[at])?, *turn)))
+                .max();
             if let Some((_, turn)) = likeliest {
                 senders.insert(turn);
                 self.sender[at] = Some(turn);
@@ -244,10 +288,12 @@ impl<'a> WaitGraph<'a> {
         }
     }
 
-    /// Adds the waiting calls one by one, and returns the cycles that they would close. It leaves `ignored` out.
+    /// Adds the waiting calls one by one, and returns the cycles that they would close. It leaves
+    /// `ignored` out.
     fn close_cycles(&self, ignored: &BTreeSet<usize>) -> Vec<WaitCycle> {
         let calls = self.calls;
-        let may_close = |at: &usize| calls[*at].waits && self.is_awaited[*at] && !ignored.contains(at);
+        let may_close =
+            |at: &usize| calls[*at].waits && self.is_awaited[*at] && !ignored.contains(at);
         let mut waiting: Vec<usize> = (0..calls.len()).filter(may_close).collect();
         waiting.sort_by_key(|at| calls[*at].id);
         let mut is_added: Vec<bool> = calls.iter().map(|call| !call.waits).collect();
@@ -255,8 +301,17 @@ impl<'a> WaitGraph<'a> {
         for victim in waiting {
             match self.way_back(victim, &is_added, &mut steps) {
                 Some(members) => {
-                    let age = members.iter().map(|at| calls[*at].age()).min().unwrap_or_default();
-                    found.push(WaitCycle { is_certain: true, members, victim, age });
+                    let age = members
+                        .iter()
+                        .map(|at| calls[*at].age())
+                        .min()
+                        .unwrap_or_default();
+                    found.push(WaitCycle {
+                        is_certain: true,
+                        members,
+                        victim,
+                        age,
+                    });
                 }
                 None => is_added[victim] = true,
             }
@@ -292,13 +347,17 @@ impl<'a> WaitGraph<'a> {
 
 /// A context that two turns have is no proof.
 fn only(turns: &[usize]) -> Option<usize> {
-    if let [turn] = turns { Some(*turn) } else { None }
+    if let [turn] = turns {
+        Some(*turn)
+    } else {
+        None
+    }
 }
 
 /// How likely it is that the turn has sent the call. `None`: it has not.
 ///
-/// Without a common chain or trace, a call to the turn's own actor looks like any other call to a busy actor. So it is
-/// not suspected.
+/// Without a common chain or trace, a call to the turn's own actor looks like any other call to a
+/// busy actor. So it is not suspected.
 fn likelihood(turn: &LiveCall, call: &LiveCall) -> Option<(bool, bool, i64)> {
     let caller = call.caller.as_ref()?;
     let chain = call.chain.as_ref().filter(|_| !call.begins_chain);

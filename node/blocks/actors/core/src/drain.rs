@@ -7,8 +7,9 @@
 //! | the owner has failed | may not write any more. Their actors wait for them for [`failover_drain_time`] |
 //! | the only owner or host stops | have its grace time ([`FinalDrain`](super::final_drain::FinalDrain)) |
 //!
-//! Dapr cuts turns off after 2 seconds unless the app sets `drainOngoingCallTimeout`, and runs their calls again. Callboard
-//! does neither: a second run would repeat what the first one has done.
+//! Dapr cuts turns off after 2 seconds unless the app sets `drainOngoingCallTimeout`, and runs
+//! their calls again. Callboard does neither: a second run would repeat what the first one has
+//! done.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ pub fn host_drain_time(config: &ActorTypeConfig) -> Duration {
     config.drain_timeout.unwrap_or(MAX_DRAIN).min(MAX_DRAIN)
 }
 
-/// How long an actor waits for a turn whose owner has failed. That turn cannot succeed, so the default is short.
+/// How long an actor waits for a turn whose owner has failed. That turn cannot succeed, so the
+/// default is short.
 pub fn failover_drain_time(config: &ActorTypeConfig) -> Duration {
     config.drain_timeout.unwrap_or(SHORT_DRAIN).min(MAX_DRAIN)
 }
@@ -45,9 +47,17 @@ mod tests {
             (None, false, 0, 2),
         ] {
             let drain_timeout = timeout.map(Duration::from_secs);
-            let config = ActorTypeConfig { drain_timeout, drain_rebalanced, ..ActorTypeConfig::default() };
+            let config = ActorTypeConfig {
+                drain_timeout,
+                drain_rebalanced,
+                ..ActorTypeConfig::default()
+            };
             assert_eq!(host_drain_time(&config).as_secs(), at_host, "{config:?}");
-            assert_eq!(failover_drain_time(&config).as_secs(), after_failure, "{config:?}");
+            assert_eq!(
+                failover_drain_time(&config).as_secs(),
+                after_failure,
+                "{config:?}"
+            );
         }
     }
 }

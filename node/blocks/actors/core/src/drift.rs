@@ -4,10 +4,13 @@ use std::time::Duration;
 
 const MILLION: u32 = 1_000_000;
 
-/// How long to wait, on a clock that may be fast by `drift_ppm` parts per million, to be sure that the span is over on
-/// the other machine.
+/// How long to wait, on a clock that may be fast by `drift_ppm` parts per million, to be sure that
+/// the span is over on the other machine.
 pub fn longer_by_drift(span: Duration, drift_ppm: u32) -> Duration {
-    let nanos = span.as_nanos().saturating_mul(u128::from(drift_ppm)).div_ceil(u128::from(MILLION));
+    let nanos = span
+        .as_nanos()
+        .saturating_mul(u128::from(drift_ppm))
+        .div_ceil(u128::from(MILLION));
     span.saturating_add(u64::try_from(nanos).map_or(Duration::MAX, Duration::from_nanos))
 }
 
@@ -17,9 +20,18 @@ mod tests {
 
     #[test]
     fn a_span_grows_by_the_drift_rounded_up_and_saturates() {
-        assert_eq!(longer_by_drift(Duration::from_secs(1), 1_000), Duration::from_millis(1_001));
-        assert_eq!(longer_by_drift(Duration::from_nanos(1), 1), Duration::from_nanos(2));
-        assert_eq!(longer_by_drift(Duration::from_secs(1), 0), Duration::from_secs(1));
+        assert_eq!(
+            longer_by_drift(Duration::from_secs(1), 1_000),
+            Duration::from_millis(1_001)
+        );
+        assert_eq!(
+            longer_by_drift(Duration::from_nanos(1), 1),
+            Duration::from_nanos(2)
+        );
+        assert_eq!(
+            longer_by_drift(Duration::from_secs(1), 0),
+            Duration::from_secs(1)
+        );
         assert_eq!(longer_by_drift(Duration::MAX, u32::MAX), Duration::MAX);
     }
 }

@@ -1,44 +1,50 @@
-//! Which reminders of a partition are due. The owner of the partition keeps the earliest ones in this table.
+//! Which reminders of a partition are due. The owner of the partition keeps the earliest ones in
+//! this table.
 //!
-//! A partition may have more reminders than fit in memory. All of them are in a durable index, ordered by [`DueKey`].
-//! The *cursor* is a position in this index: every reminder up to the cursor is in the table, except those that are
-//! left out for a reason given below. Later reminders are only in the index, until a scan from the cursor reads them.
-//! The effects of applied commands report changes ([`DueTable::put`], [`DueTable::remove`]). The table takes in a
-//! changed reminder only if it is not beyond the cursor.
+//! A partition may have more reminders than fit in memory. All of them are in a durable index,
+//! ordered by [`DueKey`]. The *cursor* is a position in this index: every reminder up to the cursor
+//! is in the table, except those that are left out for a reason given below. Later reminders are
+//! only in the index, until a scan from the cursor reads them. The effects of applied commands
+//! report changes ([`DueTable::put`], [`DueTable::remove`]). The table takes in a changed reminder
+//! only if it is not beyond the cursor.
 //!
-//! *Changes during a scan.* The rows of a scan show the index as it was when it was read, and effects may arrive before
-//! the rows. So the table notes every reminder that changes while a scan runs, and ignores its row unless the row is
-//! newer. The *version* (reminder version, occurrence) says which of two forms of a reminder is newer. If there are too
-//! many notes, or the table has to remove its latest reminders, it ignores all rows and asks for another scan.
+//! *Changes during a scan.* The rows of a scan show the index as it was when it was read, and
+//! effects may arrive before the rows. So the table notes every reminder that changes while a scan
+//! runs, and ignores its row unless the row is newer. The *version* (reminder version, occurrence)
+//! says which of two forms of a reminder is newer. If there are too many notes, or the table has to
+//! remove its latest reminders, it ignores all rows and asks for another scan.
 //!
-//! *One occurrence at a time.* A firing that was taken is *pending* until its outcome is known, also while it waits for
-//! another attempt. Until [`DueTable::resolved`] the next occurrence of the reminder is held back.
+//! *One occurrence at a time.* A firing that was taken is *pending* until its outcome is known,
+//! also while it waits for another attempt. Until [`DueTable::resolved`] the next occurrence of the
+//! reminder is held back.
 //!
-//! *A few firings per actor.* An actor runs one turn at a time, so it gets only a few firings at a time. The number of
-//! its firings that wait for another attempt is limited, too. Its other reminders are set aside and delay no other
-//! actor (`queue`).
+//! *A few firings per actor.* An actor runs one turn at a time, so it gets only a few firings at a
+//! time. The number of its firings that wait for another attempt is limited, too. Its other
+//! reminders are set aside and delay no other actor (`queue`).
 //!
-//! *Slow types.* If the firings of an actor type fill the table and do not end, other types still fire (`slow`).
+//! *Slow types.* If the firings of an actor type fill the table and do not end, other types still
+//! fire (`slow`).
 //!
-//! *Types without a host.* Their reminders stay due in the index, but cannot fire. So the shell *parks* the type
-//! ([`DueTable::park`]): none of its reminders is in memory until [`DueTable::unpark`] finds a host. A firing that was
-//! taken before the last change of hosts cannot park its type, because the type may have a host since.
+//! *Types without a host.* Their reminders stay due in the index, but cannot fire. So the shell
+//! *parks* the type ([`DueTable::park`]): none of its reminders is in memory until
+//! [`DueTable::unpark`] finds a host. A firing that was taken before the last change of hosts
+//! cannot park its type, because the type may have a host since.
 //!
-//! *Starting over.* Reminders up to the cursor may have been left out: those of parked or slow types, or too many of
-//! one actor. To read them again, the table empties its queue, sets the cursor to the start and ignores the running
-//! scan. Pending firings stay, so that no reminder has two firings at a time. [`DueTable::refire`] starts over at a
-//! limited rate (`rescan`).
+//! *Starting over.* Reminders up to the cursor may have been left out: those of parked or slow
+//! types, or too many of one actor. To read them again, the table empties its queue, sets the
+//! cursor to the start and ignores the running scan. Pending firings stay, so that no reminder has
+//! two firings at a time. [`DueTable::refire`] starts over at a limited rate (`rescan`).
 //!
-//! Effects arrive late, so the table may hand out a firing whose reminder was deleted or changed a moment ago. The
-//! shell reads the row right before it dispatches. If the row is absent or has another version, the shell calls
-//! [`DueTable::resolved`] and forgets the firing.
+//! Effects arrive late, so the table may hand out a firing whose reminder was deleted or changed a
+//! moment ago. The shell reads the row right before it dispatches. If the row is absent or has
+//! another version, the shell calls [`DueTable::resolved`] and forgets the firing.
 //!
-//! *Invariants.* No firing is handed out before it is due. No reminder of the index is forgotten. At most one firing
-//! per reminder is pending. Memory: at most 2 x `window` reminders queued or set aside, 11 x `pending` firings pending
-//! or held back, 2 x `window` notes, `parked_types` types.
+//! *Invariants.* No firing is handed out before it is due. No reminder of the index is forgotten.
+//! At most one firing per reminder is pending. Memory: at most 2 x `window` reminders queued or set
+//! aside, 11 x `pending` firings pending or held back, 2 x `window` notes, `parked_types` types.
 //!
-//! *Deliberately absent:* I/O, a clock, failure policies (`reminder`), anything that outlives the epoch: a node that
-//! regains a partition makes another table and scans.
+//! *Deliberately absent:* I/O, a clock, failure policies (`reminder`), anything that outlives the
+//! epoch: a node that regains a partition makes another table and scans.
 
 mod queue;
 mod rescan;
@@ -110,7 +116,8 @@ struct RunningScan {
 pub struct DueTable {
     limits: DueLimits,
     cursor: ScanCursor,
-    /// Reminders at or below the cursor, except those that are pending or held back, and those of parked types.
+    /// Reminders at or below the cursor, except those that are pending or held back, and those of
+    /// parked types.
     queue: FiringQueue,
     pending: HashMap<ReminderId, PendingFiring>,
     /// The pending firings that wait for their next attempt, by its time.
@@ -127,7 +134,11 @@ pub struct DueTable {
 impl DueTable {
     /// An empty table that has scanned nothing. Panics if a limit that must be at least 1 is 0.
     pub fn new(limits: DueLimits) -> Self {
-        let room = limits.window.min(limits.pending).min(limits.running_per_actor).min(limits.pending_per_actor);
+        let room = limits
+            .window
+            .min(limits.pending)
+            .min(limits.running_per_actor)
+            .min(limits.pending_per_actor);
         assert!(room > 0, "a table without room never fires");
         Self {
             limits,
@@ -143,7 +154,8 @@ impl DueTable {
         }
     }
 
-    /// An effect: the reminder exists in this form. A form older than the known one changes nothing.
+    /// An effect: the reminder exists in this form. A form older than the known one changes
+    /// nothing.
     pub fn put(&mut self, entry: DueEntry) {
         self.note(&entry.key.id, entry.version(), Some(&entry));
         self.take_in(entry);
@@ -157,8 +169,14 @@ impl DueTable {
         if self.queue.version(id).is_some_and(|known| known <= up_to) {
             self.queue.remove(id);
         }
-        let Some(pending) = self.pending.get_mut(id) else { return };
-        if pending.successor.as_ref().is_some_and(|next| next.version() <= up_to) {
+        let Some(pending) = self.pending.get_mut(id) else {
+            return;
+        };
+        if pending
+            .successor
+            .as_ref()
+            .is_some_and(|next| next.version() <= up_to)
+        {
             pending.successor = None;
         }
         if pending.firing.version() <= up_to {
@@ -169,7 +187,8 @@ impl DueTable {
         }
     }
 
-    /// Takes up to `max` firings that are due, earliest first. Each is pending until [`resolved`](Self::resolved).
+    /// Takes up to `max` firings that are due, earliest first. Each is pending until
+    /// [`resolved`](Self::resolved).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<ReminderFiring> {
         self.return_slow(now);
         let mut firings = Vec::new();
@@ -192,41 +211,54 @@ impl DueTable {
         firings
     }
 
-    /// Whether a firing still belongs to an existing reminder, as far as effects have been reported.
+    /// Whether a firing still belongs to an existing reminder, as far as effects have been
+    /// reported.
     pub fn is_current(&self, firing: &ReminderFiring) -> bool {
-        self.pending.get(&firing.id).is_some_and(|pending| pending.is_under_way(firing) && pending.current)
+        self.pending
+            .get(&firing.id)
+            .is_some_and(|pending| pending.is_under_way(firing) && pending.current)
     }
 
-    /// The log has the outcome of a firing, or its reminder was found changed or gone: the firing is not repeated, and
-    /// the next one may be taken.
+    /// The log has the outcome of a firing, or its reminder was found changed or gone: the firing
+    /// is not repeated, and the next one may be taken.
     pub fn resolved(&mut self, firing: &ReminderFiring) {
         self.note(&firing.id, firing.version(), None);
-        if self.pending.get(&firing.id).is_some_and(|pending| pending.firing.version() == firing.version()) {
+        if self
+            .pending
+            .get(&firing.id)
+            .is_some_and(|pending| pending.firing.version() == firing.version())
+        {
             self.release(&firing.id);
         }
     }
 
-    /// The app failed an attempt: the next one is taken at `at`. If the reminder was replaced or removed meanwhile,
-    /// only its next firing may be taken.
+    /// The app failed an attempt: the next one is taken at `at`. If the reminder was replaced or
+    /// removed meanwhile, only its next firing may be taken.
     pub fn retry_at(&mut self, firing: &ReminderFiring, at: Timestamp) {
         self.wait(firing, at, 1);
     }
 
-    /// The attempt never reached the app (no host, fenced, busy): the same attempt is taken again at `at`.
+    /// The attempt never reached the app (no host, fenced, busy): the same attempt is taken again
+    /// at `at`.
     pub fn again_at(&mut self, firing: &ReminderFiring, at: Timestamp) {
         self.wait(firing, at, 0);
     }
 
-    /// No host has the type of this firing. The firing leaves the memory but stays due in the index, and until
-    /// [`unpark`](Self::unpark) no reminder of the type is queued, counted or taken. Firings of the type that are under
-    /// way stay pending until they have an outcome. Those that wait for another attempt leave the memory, and begin
-    /// with attempt 1 when they come back.
+    /// No host has the type of this firing. The firing leaves the memory but stays due in the
+    /// index, and until [`unpark`](Self::unpark) no reminder of the type is queued, counted or
+    /// taken. Firings of the type that are under way stay pending until they have an outcome. Those
+    /// that wait for another attempt leave the memory, and begin with attempt 1 when they come
+    /// back.
     ///
-    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). Too many types are parked,
-    /// or the hosts have changed since the firing was taken.
+    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). Too many
+    /// types are parked, or the hosts have changed since the firing was taken.
     #[must_use]
     pub fn park(&mut self, firing: &ReminderFiring) -> bool {
-        let Some(pending) = self.pending.get(&firing.id).filter(|pending| pending.is_under_way(firing)) else {
+        let Some(pending) = self
+            .pending
+            .get(&firing.id)
+            .filter(|pending| pending.is_under_way(firing))
+        else {
             return true;
         };
         if pending.hosts != self.hosts {
@@ -237,11 +269,17 @@ impl DueTable {
             if self.parked.len() >= self.limits.parked_types {
                 return false;
             }
-            self.parked.insert((actor.namespace.clone(), actor.actor_type.clone()));
-            let is_of_type =
-                |other: &ActorKey| (&other.namespace, &other.actor_type) == (&actor.namespace, &actor.actor_type);
+            self.parked
+                .insert((actor.namespace.clone(), actor.actor_type.clone()));
+            let is_of_type = |other: &ActorKey| {
+                (&other.namespace, &other.actor_type) == (&actor.namespace, &actor.actor_type)
+            };
             self.queue.retain(|other| !is_of_type(other));
-            let waiting = self.waiting.iter().map(|(_, id)| id).filter(|id| is_of_type(&id.actor));
+            let waiting = self
+                .waiting
+                .iter()
+                .map(|(_, id)| id)
+                .filter(|id| is_of_type(&id.actor));
             for id in waiting.cloned().collect::<Vec<_>>() {
                 self.release(&id);
             }
@@ -250,36 +288,42 @@ impl DueTable {
         true
     }
 
-    /// The hosts may have changed: `hosts` returns whether a (namespace, type) has a host. Types that have one again
-    /// fire again. To be called after each change.
+    /// The hosts may have changed: `hosts` returns whether a (namespace, type) has a host. Types
+    /// that have one again fire again. To be called after each change.
     pub fn unpark(&mut self, hosts: impl Fn(&str, &str) -> bool) {
         self.hosts += 1;
         let before = self.parked.len();
-        self.parked.retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
+        self.parked
+            .retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
         if self.parked.len() < before {
             self.start_over();
         }
     }
 
-    /// The shell holds the work of this firing in its own memory. The table forgets the firing, which stays due in the
-    /// index, so it comes again whenever the table starts over.
+    /// The shell holds the work of this firing in its own memory. The table forgets the firing,
+    /// which stays due in the index, so it comes again whenever the table starts over.
     ///
-    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). The shell may have dropped the
-    /// work since the firing was taken.
+    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). The
+    /// shell may have dropped the work since the firing was taken.
     #[must_use]
     pub fn hold(&mut self, firing: &ReminderFiring) -> bool {
-        let is_held = self.pending.get(&firing.id).is_none_or(|pending| pending.hosts == self.hosts);
+        let is_held = self
+            .pending
+            .get(&firing.id)
+            .is_none_or(|pending| pending.hosts == self.hosts);
         if is_held {
             self.resolved(firing);
         }
         is_held
     }
 
-    /// The firings that the shell has [held](Self::hold) come again, and so do those of the parked types that `hosts`
-    /// accepts. The shell may call this often: [`take_due`](Self::take_due) starts over only after a pass and a rest.
+    /// The firings that the shell has [held](Self::hold) come again, and so do those of the parked
+    /// types that `hosts` accepts. The shell may call this often: [`take_due`](Self::take_due)
+    /// starts over only after a pass and a rest.
     pub fn refire(&mut self, hosts: impl Fn(&str, &str) -> bool) {
         self.hosts += 1;
-        self.parked.retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
+        self.parked
+            .retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
         self.rescan.is_wanted = true;
     }
 
@@ -289,7 +333,8 @@ impl DueTable {
         if self.scan.is_some() {
             return None;
         }
-        // Only when no scan from the cursor is needed: then starting over once serves all actors that wait for it.
+        // Only when no scan from the cursor is needed: then starting over once serves all actors
+        // that wait for it.
         if self.queue.is_starved() && !self.has_room_beyond_the_cursor() {
             self.start_over();
         }
@@ -300,8 +345,15 @@ impl DueTable {
             ScanCursor::End | ScanCursor::Start => None,
             ScanCursor::At(key) => Some(key.clone()),
         };
-        self.scan = Some(RunningScan { after: after.clone(), void: false, notes: BTreeMap::new() });
-        Some(IndexScan { after, limit: self.limits.window - self.queue.ready() })
+        self.scan = Some(RunningScan {
+            after: after.clone(),
+            void: false,
+            notes: BTreeMap::new(),
+        });
+        Some(IndexScan {
+            after,
+            limit: self.limits.window - self.queue.ready(),
+        })
     }
 
     /// The rows of the running scan; `exhausted`: the index has none after them.
@@ -313,7 +365,9 @@ impl DueTable {
         self.rescan.count_rows(rows.len());
         let first = scan.after.iter();
         assert!(
-            first.chain(rows.iter().map(|row| &row.key)).is_sorted_by(|a, b| a < b),
+            first
+                .chain(rows.iter().map(|row| &row.key))
+                .is_sorted_by(|a, b| a < b),
             "the index scans in key order"
         );
         self.cursor = match rows.last() {
@@ -321,7 +375,11 @@ impl DueTable {
             Some(_) | None => ScanCursor::End,
         };
         for row in rows {
-            if scan.notes.get(&row.key.id).is_none_or(|note| row.version() > note.floor) {
+            if scan
+                .notes
+                .get(&row.key.id)
+                .is_none_or(|note| row.version() > note.floor)
+            {
                 self.take_in(row);
             }
         }
@@ -336,10 +394,15 @@ impl DueTable {
         self.scan = None;
     }
 
-    /// When the next firing may be taken, as far as the reminders are in memory, or when the table starts over.
+    /// When the next firing may be taken, as far as the reminders are in memory, or when the table
+    /// starts over.
     pub fn next_due(&self) -> Option<Timestamp> {
         let waiting = self.waiting.first().map(|(at, _)| *at);
-        self.next_queued().into_iter().chain(waiting).chain(self.rescan.next_pass()).min()
+        self.next_queued()
+            .into_iter()
+            .chain(waiting)
+            .chain(self.rescan.next_pass())
+            .min()
     }
 
     /// Firings taken and not resolved.
@@ -362,7 +425,13 @@ impl DueTable {
 
     fn take_queued(&mut self, now: Timestamp) -> Option<ReminderFiring> {
         let (DueKey { due, id }, (reminder_version, occurrence)) = self.queue.begin(now)?;
-        let firing = ReminderFiring { id: id.clone(), reminder_version, occurrence, due, attempt: 1 };
+        let firing = ReminderFiring {
+            id: id.clone(),
+            reminder_version,
+            occurrence,
+            due,
+            attempt: 1,
+        };
         let pending = PendingFiring {
             firing: firing.clone(),
             waits_until: None,
@@ -381,7 +450,10 @@ impl DueTable {
         }
         let (_, id) = self.waiting.pop_first()?;
         self.queue.resume(&id.actor);
-        let pending = self.pending.get_mut(&id).expect("a waiting firing is pending");
+        let pending = self
+            .pending
+            .get_mut(&id)
+            .expect("a waiting firing is pending");
         pending.waits_until = None;
         pending.hosts = self.hosts;
         Some(pending.firing.clone())
@@ -389,7 +461,11 @@ impl DueTable {
 
     fn wait(&mut self, firing: &ReminderFiring, at: Timestamp, consumed: u32) {
         let parked = self.is_parked(&firing.id.actor);
-        let Some(pending) = self.pending.get_mut(&firing.id).filter(|pending| pending.is_under_way(firing)) else {
+        let Some(pending) = self
+            .pending
+            .get_mut(&firing.id)
+            .filter(|pending| pending.is_under_way(firing))
+        else {
             return;
         };
         if parked || !pending.current {
@@ -404,7 +480,9 @@ impl DueTable {
 
     /// Ends the pending firing of a reminder; the next one enters the queue.
     fn release(&mut self, id: &ReminderId) {
-        let Some(pending) = self.pending.remove(id) else { return };
+        let Some(pending) = self.pending.remove(id) else {
+            return;
+        };
         match pending.waits_until {
             Some(at) => {
                 self.waiting.remove(&(at, id.clone()));
@@ -419,8 +497,8 @@ impl DueTable {
         self.count_end(&id.actor);
     }
 
-    /// Updates a reminder to this form, unless a later one is known. A reminder that does not belong in memory is left
-    /// to the index.
+    /// Updates a reminder to this form, unless a later one is known. A reminder that does not
+    /// belong in memory is left to the index.
     fn take_in(&mut self, entry: DueEntry) {
         let version = entry.version();
         let covered = self.covers(&entry.key);
@@ -452,14 +530,21 @@ impl DueTable {
     /// Whether a reminder with this key belongs in memory.
     fn covers(&self, key: &DueKey) -> bool {
         let actor = &key.id.actor;
-        self.cursor.covers(key) && !self.is_parked(actor) && !self.slow.has(actor) && !self.queue.leaves_out(key)
+        self.cursor.covers(key)
+            && !self.is_parked(actor)
+            && !self.slow.has(actor)
+            && !self.queue.leaves_out(key)
     }
 
     fn is_parked(&self, actor: &ActorKey) -> bool {
-        !self.parked.is_empty() && self.parked.contains(&(actor.namespace.clone(), actor.actor_type.clone()))
+        !self.parked.is_empty()
+            && self
+                .parked
+                .contains(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 
-    /// Removes the latest reminders of the queue when there are too many, and lowers the cursor accordingly.
+    /// Removes the latest reminders of the queue when there are too many, and lowers the cursor
+    /// accordingly.
     fn evict(&mut self) {
         if self.queue.len() <= 2 * self.limits.window {
             return;
@@ -483,15 +568,24 @@ impl DueTable {
         }
     }
 
-    /// Notes for the rows of a running scan that versions up to `floor` of the reminder are out of date.
+    /// Notes for the rows of a running scan that versions up to `floor` of the reminder are out of
+    /// date.
     fn note(&mut self, id: &ReminderId, floor: ReminderVersion, latest: Option<&DueEntry>) {
         let room = 2 * self.limits.window;
-        let Some(scan) = self.scan.as_mut().filter(|scan| !scan.void) else { return };
+        let Some(scan) = self.scan.as_mut().filter(|scan| !scan.void) else {
+            return;
+        };
         match scan.notes.get(id) {
             Some(note) if note.floor > floor || (note.floor == floor && latest.is_some()) => {}
             None if scan.notes.len() >= room => scan.make_void(),
             Some(_) | None => {
-                scan.notes.insert(id.clone(), ScanNote { floor, latest: latest.cloned() });
+                scan.notes.insert(
+                    id.clone(),
+                    ScanNote {
+                        floor,
+                        latest: latest.cloned(),
+                    },
+                );
             }
         }
     }

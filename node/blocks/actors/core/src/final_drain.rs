@@ -1,21 +1,26 @@
-//! Which calls a node still serves while it stops without a successor: as the only owner, or as the only host of a type.
+//! Which calls a node still serves while it stops without a successor: as the only owner, or as the
+//! only host of a type.
 //!
-//! Such a node needs a moment without a running turn. Under load it gets none unless it holds new calls back. But it must
-//! serve the *nested* calls that running turns make, and most SDKs pass no context that would identify them.
+//! Such a node needs a moment without a running turn. Under load it gets none unless it holds new
+//! calls back. But it must serve the *nested* calls that running turns make, and most SDKs pass no
+//! context that would identify them.
 //!
-//! A turn is older than the turns that it calls, so the oldest running turn is not nested: its method is an *entry point*.
-//! The node holds back the calls of entry points, and serves the others. When the turns of one entry point have ended,
-//! the next oldest turn shows the next one. So the call graph drains from the top.
+//! A turn is older than the turns that it calls, so the oldest running turn is not nested: its
+//! method is an *entry point*. The node holds back the calls of entry points, and serves the
+//! others. When the turns of one entry point have ended, the next oldest turn shows the next one.
+//! So the call graph drains from the top.
 //!
-//! A method may be an entry point and also be called by turns. Then the oldest turn *stalls*, and the node serves more
-//! until that turn has ended: first the other entry points, then all calls. A turn that only takes long looks the same, so
-//! the stall timeout grows whenever the node finds that it has let a new turn of an entry point begin.
+//! A method may be an entry point and also be called by turns. Then the oldest turn *stalls*, and
+//! the node serves more until that turn has ended: first the other entry points, then all calls. A
+//! turn that only takes long looks the same, so the stall timeout grows whenever the node finds
+//! that it has let a new turn of an entry point begin.
 //!
-//! A turn that hangs keeps the stall up until the deadline. So a stall admits no call that would still run then, to judge by
-//! the turns of its method that have ended.
+//! A turn that hangs keeps the stall up until the deadline. So a stall admits no call that would
+//! still run then, to judge by the turns of its method that have ended.
 //!
-//! A wrong guess costs time, and at worst a turn that is cut off at the deadline. It never lets turns overlap. Methods that
-//! call each other in a cycle, under steady load and without a context, never drain.
+//! A wrong guess costs time, and at worst a turn that is cut off at the deadline. It never lets
+//! turns overlap. Methods that call each other in a cycle, under steady load and without a context,
+//! never drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -54,7 +59,8 @@ pub struct NeededCalls {
     /// The contexts of the running turns. A call that has one of them is certainly nested.
     marks: BTreeSet<TurnMark>,
     chains: BTreeSet<String>,
-    /// Other calls are selected unless they are for one of these methods. `None` holds all methods back.
+    /// Other calls are selected unless they are for one of these methods. `None` holds all methods
+    /// back.
     held_methods: Option<Vec<ActorMethod>>,
 }
 
@@ -63,9 +69,15 @@ impl NeededCalls {
     pub fn contains(&self, call: PendingCall<'_>) -> bool {
         let names_running_turn = call.cause.is_some_and(|cause| self.marks.contains(&cause))
             || call.chain.is_some_and(|chain| self.chains.contains(chain));
-        let is_called = |(actor_type, method): &ActorMethod| actor_type == call.actor_type && method == call.method;
+        let is_called = |(actor_type, method): &ActorMethod| {
+            actor_type == call.actor_type && method == call.method
+        };
 
-        names_running_turn || self.held_methods.as_ref().is_some_and(|held| !held.iter().any(is_called))
+        names_running_turn
+            || self
+                .held_methods
+                .as_ref()
+                .is_some_and(|held| !held.iter().any(is_called))
     }
 }
 
@@ -96,7 +108,8 @@ impl FinalDrain {
             entry_points: Vec::new(),
             oldest: None,
             progressed_at: now,
-            stall_timeout: (deadline.saturating_since(now) / 3).clamp(MIN_STALL_TIMEOUT, MAX_FIRST_STALL_TIMEOUT),
+            stall_timeout: (deadline.saturating_since(now) / 3)
+                .clamp(MIN_STALL_TIMEOUT, MAX_FIRST_STALL_TIMEOUT),
             stalled_at: None,
             serves_all_until: now,
             observed: BTreeMap::new(),
@@ -105,9 +118,11 @@ impl FinalDrain {
         }
     }
 
-    /// Takes the turns that run at `now`, and returns the calls to serve until the next observation.
+    /// Takes the turns that run at `now`, and returns the calls to serve until the next
+    /// observation.
     ///
-    /// If the drain goes on without a running turn, it waits for other work, such as a job. That can stall, too.
+    /// If the drain goes on without a running turn, it waits for other work, such as a job. That
+    /// can stall, too.
     pub fn observe(&mut self, now: Instant, running: &[LiveCall]) -> NeededCalls {
         let oldest = running.iter().min_by_key(|turn| (turn.since, turn.id));
         self.follow_oldest(now, oldest);
@@ -115,27 +130,37 @@ impl FinalDrain {
 
         NeededCalls {
             marks: running.iter().filter_map(|turn| turn.mark).collect(),
-            chains: running.iter().filter_map(|turn| turn.chain.clone()).collect(),
+            chains: running
+                .iter()
+                .filter_map(|turn| turn.chain.clone())
+                .collect(),
             held_methods: self.held_methods(now, oldest),
         }
     }
 
     /// Returns `None` to hold all methods back.
-    fn held_methods(&mut self, now: Instant, oldest: Option<&LiveCall>) -> Option<Vec<ActorMethod>> {
+    fn held_methods(
+        &mut self,
+        now: Instant,
+        oldest: Option<&LiveCall>,
+    ) -> Option<Vec<ActorMethod>> {
         let waited = now.saturating_since(self.progressed_at);
         if waited >= self.stall_timeout / 2 {
             self.stalled_at.get_or_insert(now);
             self.entry_points = self.too_long_methods(now);
         }
         if waited >= self.stall_timeout {
-            // This outlasts the oldest turn, so that the released backlog does not get stuck as a whole.
+            // This outlasts the oldest turn, so that the released backlog does not get stuck as a
+            // whole.
             self.serves_all_until = now.saturating_add(MIN_STALL_TIMEOUT);
         }
         if now < self.serves_all_until {
             return Some(self.too_long_methods(now));
         }
 
-        let entry_point = oldest.filter(|turn| turn.age() >= SHORT_TURN).map(actor_method)?;
+        let entry_point = oldest
+            .filter(|turn| turn.age() >= SHORT_TURN)
+            .map(actor_method)?;
         if !self.entry_points.contains(&entry_point) {
             self.entry_points.push(entry_point);
         }
@@ -145,12 +170,18 @@ impl FinalDrain {
     /// The methods whose next turn may not end before the deadline.
     fn too_long_methods(&self, now: Instant) -> Vec<ActorMethod> {
         let left = self.deadline.saturating_since(now);
-        let too_long = self.durations.iter().filter(|(_, duration)| **duration + **duration / 4 >= left);
+        let too_long = self
+            .durations
+            .iter()
+            .filter(|(_, duration)| **duration + **duration / 4 >= left);
         too_long.map(|(method, _)| method.clone()).collect()
     }
 
     fn record_durations(&mut self, running: &[LiveCall]) {
-        let observed = running.iter().map(|turn| (turn.id, (actor_method(turn), turn.age()))).collect();
+        let observed = running
+            .iter()
+            .map(|turn| (turn.id, (actor_method(turn), turn.age())))
+            .collect();
         let mut ended = std::mem::replace(&mut self.observed, observed);
         ended.retain(|id, _| !self.observed.contains_key(id));
 
@@ -170,7 +201,9 @@ impl FinalDrain {
 
         let began_in_stall = oldest
             .zip(self.stalled_at)
-            .is_some_and(|(turn, stalled_at)| (SHORT_TURN..now.saturating_since(stalled_at)).contains(&turn.age()));
+            .is_some_and(|(turn, stalled_at)| {
+                (SHORT_TURN..now.saturating_since(stalled_at)).contains(&turn.age())
+            });
         if began_in_stall {
             self.stall_timeout = self.stall_timeout.saturating_mul(3);
             self.stalled_at = None;
@@ -200,37 +233,71 @@ mod tests {
         works_until: u64,
     }
 
-    /// Sends each path at its interval, and returns after how many milliseconds of the stop no turn runs.
+    /// Sends each path at its interval, and returns after how many milliseconds of the stop no turn
+    /// runs.
     fn drained_after(load: &[(CallPath, u64)], grace_ms: u64, passes_context: bool) -> Option<u64> {
-        let mut drain = FinalDrain::new(Instant(STOP_MS * 1_000), Instant((STOP_MS + grace_ms) * 1_000));
+        let mut drain = FinalDrain::new(
+            Instant(STOP_MS * 1_000),
+            Instant((STOP_MS + grace_ms) * 1_000),
+        );
         let mut requests: Vec<Request> = Vec::new();
         let mut serial = 0;
 
         for now in (0..STOP_MS + grace_ms).step_by(TICK_MS as usize) {
-            let due = load.iter().filter(|(_, interval)| (now + TICK_MS).is_multiple_of(*interval));
-            requests.extend(due.map(|(path, _)| Request { path, turns: Vec::new(), works_until: now }));
-            requests.retain(|request| request.turns.len() < request.path.len() || now < request.works_until);
+            let due = load
+                .iter()
+                .filter(|(_, interval)| (now + TICK_MS).is_multiple_of(*interval));
+            requests.extend(due.map(|(path, _)| Request {
+                path,
+                turns: Vec::new(),
+                works_until: now,
+            }));
+            requests.retain(|request| {
+                request.turns.len() < request.path.len() || now < request.works_until
+            });
 
             let turns = requests.iter().flat_map(|request| &request.turns);
-            let running: Vec<_> =
-                turns.map(|turn| LiveCall { age_ms: now - turn.since as u64, ..turn.clone() }).collect();
+            let running: Vec<_> = turns
+                .map(|turn| LiveCall {
+                    age_ms: now - turn.since as u64,
+                    ..turn.clone()
+                })
+                .collect();
             if now >= STOP_MS && running.is_empty() {
                 return Some(now - STOP_MS);
             }
             let needed = (now >= STOP_MS).then(|| drain.observe(Instant(now * 1_000), &running));
 
-            for request in requests.iter_mut().filter(|request| request.works_until <= now) {
+            for request in requests
+                .iter_mut()
+                .filter(|request| request.works_until <= now)
+            {
                 let (method, work_ms) = request.path[request.turns.len()];
-                let cause = request.turns.last().and_then(|turn| turn.mark).filter(|_| passes_context);
-                let call = PendingCall { actor_type: "", method, cause, chain: None };
+                let cause = request
+                    .turns
+                    .last()
+                    .and_then(|turn| turn.mark)
+                    .filter(|_| passes_context);
+                let call = PendingCall {
+                    actor_type: "",
+                    method,
+                    cause,
+                    chain: None,
+                };
                 if needed.as_ref().is_none_or(|needed| needed.contains(call)) {
                     serial += 1;
                     request.works_until = now + work_ms;
                     request.turns.push(LiveCall {
-                        id: LiveCallId { serial, ..LiveCallId::default() },
+                        id: LiveCallId {
+                            serial,
+                            ..LiveCallId::default()
+                        },
                         method: method.to_owned(),
                         since: now as i64,
-                        mark: Some(TurnMark { trace: serial.into(), mark: 1 }),
+                        mark: Some(TurnMark {
+                            trace: serial.into(),
+                            mark: 1,
+                        }),
                         ..LiveCall::default()
                     });
                 }
@@ -265,7 +332,10 @@ mod tests {
     #[test]
     fn long_turns_that_overlap_without_a_pause_drain_although_they_look_stalled() {
         for interval in [1_000, 2_500, 4_000, 5_000] {
-            let load: [(CallPath, u64); 2] = [(&[("order", 8_000), ("pay", 20)], interval), (&[("pay", 20)], 100)];
+            let load: [(CallPath, u64); 2] = [
+                (&[("order", 8_000), ("pay", 20)], interval),
+                (&[("pay", 20)], 100),
+            ];
             assert!(drained_after(&load, 27_000, false).is_some(), "{interval}");
         }
     }
@@ -273,7 +343,10 @@ mod tests {
     #[test]
     fn a_method_that_calls_itself_is_served_after_a_stall_or_at_once_with_a_context() {
         const RECURSION: CallPath = &[("walk", 200), ("walk", 200), ("walk", 200)];
-        assert_eq!(drained_after(&[(RECURSION, STOP_MS)], 4_500, false), Some(1_900));
+        assert_eq!(
+            drained_after(&[(RECURSION, STOP_MS)], 4_500, false),
+            Some(1_900)
+        );
         assert_eq!(drained_after(&[(RECURSION, 50)], 4_500, true), Some(590));
     }
 }

@@ -1,8 +1,10 @@
-//! The handlers that run in one app, or may still run there: which turn a write of the app belongs to.
+//! The handlers that run in one app, or may still run there: which turn a write of the app belongs
+//! to.
 //!
-//! A write names its actor, and the [`fence`](super::fence) gives it the token of the actor's present instance. That is
-//! right as long as the host sees the end of each handler. It does not see the end of an *orphan*: a handler whose
-//! request the node has given up, mostly because the node's process has ended. Its write would count for a later turn.
+//! A write names its actor, and the [`fence`](super::fence) gives it the token of the actor's
+//! present instance. That is right as long as the host sees the end of each handler. It does not
+//! see the end of an *orphan*: a handler whose request the node has given up, mostly because the
+//! node's process has ended. Its write would count for a later turn.
 //!
 //! ```text
 //!   Running --the app answers--> (forgotten)
@@ -14,13 +16,17 @@
 //!
 //! Three rules keep such writes out:
 //!
-//! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
-//! - A write is refused at any time if its context names a turn of the same actor that was cut off. So is a publish.
-//! - A server gives up by closing the connection, or by an answer such as 504. It does so when a handler is slow, but
-//!   also when it has crashed, and a quarantine would turn each crash into an outage. So an actor with a *disconnected*
-//!   handler gets its turns, but may write its state only in them.
+//! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to
+//!   it.
+//! - A write is refused at any time if its context names a turn of the same actor that was cut off.
+//!   So is a publish.
+//! - A server gives up by closing the connection, or by an answer such as 504. It does so when a
+//!   handler is slow, but also when it has crashed, and a quarantine would turn each crash into an
+//!   outage. So an actor with a *disconnected* handler gets its turns, but may write its state only
+//!   in them.
 //!
-//! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
+//! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure
+//! Call", 1981.
 
 #[cfg(test)]
 mod tests;
@@ -34,13 +40,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::deadlock::TurnMark;
 
-/// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not count.
-/// Failed turns have the same limits of their own: they are frequent, and must not push the others out.
+/// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not
+/// count. Failed turns have the same limits of their own: they are frequent, and must not push the
+/// others out.
 const MAX_CUT_OFF: usize = 16_384;
 /// The same for one actor. Each turn and each write of the actor looks at all of them.
 const MAX_CUT_OFF_PER_ACTOR: usize = 64;
 
-/// A hash of an actor's key, the same in all builds. Two actors with one digest only share their quarantines.
+/// A hash of an actor's key, the same in all builds. Two actors with one digest only share their
+/// quarantines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ActorDigest(pub u64);
 
@@ -66,7 +74,10 @@ pub struct TurnContext {
 impl TurnContext {
     /// `chain` is the reentrancy id.
     pub fn new(turn: Option<TurnMark>, chain: Option<&[u8]>) -> Self {
-        Self { turn, chain: chain.map(|id| xxh3_64(id).max(1)) }
+        Self {
+            turn,
+            chain: chain.map(|id| xxh3_64(id).max(1)),
+        }
     }
 
     fn is_same_turn(self, other: Self) -> bool {
@@ -75,12 +86,16 @@ impl TurnContext {
 
     /// Whether both are in one trace or in one call chain.
     fn is_related(self, other: Self) -> bool {
-        let same_trace = self.turn.zip(other.turn).is_some_and(|(one, other)| one.trace == other.trace);
+        let same_trace = self
+            .turn
+            .zip(other.turn)
+            .is_some_and(|(one, other)| one.trace == other.trace);
         same_trace || (self.chain.is_some() && self.chain == other.chain)
     }
 }
 
-/// A time, and the process of the app at that time. Each process has a higher number than the one before.
+/// A time, and the process of the app at that time. Each process has a higher number than the one
+/// before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppMoment {
     /// On the monotonic clock.
@@ -102,7 +117,8 @@ pub enum HandlerState {
     Running,
     /// It may run until this time, in this process.
     Orphan(AppMoment),
-    /// The app's server has given it up. It has crashed, or may run until this time, in this process.
+    /// The app's server has given it up. It has crashed, or may run until this time, in this
+    /// process.
     Disconnected(AppMoment),
     /// It has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
@@ -119,7 +135,8 @@ pub struct AppHandler {
     pub context: TurnContext,
     /// The owner holds the writes and the events of the turn until its end.
     pub is_gated: bool,
-    /// A later handler of the actor has the same trace or chain, as after a retry. So only the mark names this one.
+    /// A later handler of the actor has the same trace or chain, as after a retry. So only the mark
+    /// names this one.
     pub is_repeated: bool,
     /// Whether it runs.
     pub state: HandlerState,
@@ -155,7 +172,8 @@ pub enum WriteOrigin {
     Turn,
     /// From that turn or from another client.
     Unknown,
-    /// From a trace that no running turn of the actor has: another client, or a tracing library in the turn.
+    /// From a trace that no running turn of the actor has: another client, or a tracing library in
+    /// the turn.
     OtherTrace,
 }
 
@@ -169,7 +187,10 @@ pub enum OrphanWrite {
     #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
     Quarantined,
     /// The actor has a disconnected handler, and no turn.
-    #[error("the app has given up a handler of the actor, and this write is outside of any turn; see --orphan-timeout")]
+    #[error(
+        "the app has given up a handler of the actor, and this write is outside of any turn; see \
+         --orphan-timeout"
+    )]
     Disconnected,
 }
 
@@ -178,8 +199,8 @@ pub enum OrphanWrite {
 pub struct HandlerTable {
     handlers: Slab<AppHandler>,
     by_actor: BTreeSet<(ActorDigest, usize)>,
-    /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as `None` those that may
-    /// not publish at all.
+    /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as
+    /// `None` those that may not publish at all.
     by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
     /// Those that are orphans or disconnected.
     orphans: BTreeSet<usize>,
@@ -226,20 +247,26 @@ impl HandlerTable {
         }
     }
 
-    /// The running turns of the actor are cut off. Their handlers go on, but may not publish any more.
+    /// The running turns of the actor are cut off. Their handlers go on, but may not publish any
+    /// more.
     pub fn cut_off(&mut self, actor: &ActorKey) {
-        let running = self.of(ActorDigest::of(actor)).filter(|handler| handler.is_running());
+        let running = self
+            .of(ActorDigest::of(actor))
+            .filter(|handler| handler.is_running());
         let marks: Vec<_> = running.filter_map(|handler| handler.context.turn).collect();
-        self.by_mark.extend(marks.into_iter().map(|mark| (mark, None)));
+        self.by_mark
+            .extend(marks.into_iter().map(|mark| (mark, None)));
     }
 
     /// The host does not wait for the handler any more, and keeps it in this state.
     pub fn set_state(&mut self, slot: usize, state: HandlerState) {
         debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
         if let HandlerState::Disconnected(_) = state {
-            // The latest one is enough, so an actor that crashes again and again does not fill the table.
+            // The latest one is enough, so an actor that crashes again and again does not fill the
+            // table.
             let mut of_actor = slots_of(&self.by_actor, self.handlers[slot].actor);
-            let earlier = of_actor.find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
+            let earlier = of_actor
+                .find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
             drop(of_actor);
             if let Some(earlier) = earlier {
                 self.set_state(earlier, HandlerState::Failed);
@@ -247,9 +274,17 @@ impl HandlerTable {
         }
         let handler = &mut self.handlers[slot];
         handler.state = state;
-        // A turn without a gate that the app itself has ended keeps what it has written, and may still publish.
-        let is_void = handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
-        self.by_mark.extend(handler.context.turn.filter(|_| is_void).map(|mark| (mark, None)));
+        // A turn without a gate that the app itself has ended keeps what it has written, and may
+        // still publish.
+        let is_void =
+            handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
+        self.by_mark.extend(
+            handler
+                .context
+                .turn
+                .filter(|_| is_void)
+                .map(|mark| (mark, None)),
+        );
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
             self.orphans.remove(&slot);
@@ -259,22 +294,41 @@ impl HandlerTable {
         }
     }
 
-    /// Ends the handlers whose time or process is over. Returns the actors that are still quarantined.
+    /// Ends the handlers whose time or process is over. Returns the actors that are still
+    /// quarantined.
     pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
         let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
-        let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !may_run(&self.handlers[*at])).collect();
+        let expired: Vec<_> = self
+            .orphans
+            .iter()
+            .copied()
+            .filter(|at| !may_run(&self.handlers[*at]))
+            .collect();
         for slot in expired {
             let is_of_app = matches!(self.handlers[slot].state, HandlerState::Disconnected(_));
-            self.set_state(slot, if is_of_app { HandlerState::Failed } else { HandlerState::CutOff });
+            self.set_state(
+                slot,
+                if is_of_app {
+                    HandlerState::Failed
+                } else {
+                    HandlerState::CutOff
+                },
+            );
         }
         let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);
-        handlers.filter(|handler| handler.is_orphan(now)).map(|handler| handler.actor).collect()
+        handlers
+            .filter(|handler| handler.is_orphan(now))
+            .map(|handler| handler.actor)
+            .collect()
     }
 
-    /// Whether the app may still run an orphan of the actor. `now` is called only if there is any orphan.
+    /// Whether the app may still run an orphan of the actor. `now` is called only if there is any
+    /// orphan.
     pub fn is_quarantined(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
         !self.orphans.is_empty()
-            && [ActorDigest::ALL, ActorDigest::of(actor)].into_iter().any(|actor| self.has_orphan(actor, now()))
+            && [ActorDigest::ALL, ActorDigest::of(actor)]
+                .into_iter()
+                .any(|actor| self.has_orphan(actor, now()))
     }
 
     /// Where a write of the app to this actor comes from.
@@ -294,7 +348,9 @@ impl HandlerTable {
         let is_of_client = || {
             (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
                 && !self.has_orphan(ActorDigest::ALL, now())
-                && !self.of(ActorDigest::of(actor)).any(|handler| handler.context.is_related(context))
+                && !self
+                    .of(ActorDigest::of(actor))
+                    .any(|handler| handler.context.is_related(context))
         };
         if self.is_quarantined(actor, &now) && !is_of_client() {
             return Err(OrphanWrite::Quarantined);
@@ -306,12 +362,19 @@ impl HandlerTable {
         Ok(origin)
     }
 
-    /// Whether a write may come from a disconnected handler: the actor has one, and the context is of no running turn.
-    pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext, now: impl Fn() -> AppMoment) -> bool {
+    /// Whether a write may come from a disconnected handler: the actor has one, and the context is
+    /// of no running turn.
+    pub fn is_in_doubt(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        now: impl Fn() -> AppMoment,
+    ) -> bool {
         let handlers = || self.of(ActorDigest::of(actor));
         !self.orphans.is_empty()
             && handlers().any(|handler| handler.is_disconnected(now()))
-            && !handlers().any(|handler| handler.is_running() && handler.context.is_related(context))
+            && !handlers()
+                .any(|handler| handler.is_running() && handler.context.is_related(context))
     }
 
     /// The actor whose running, gated turn has this mark. A request to publish names no actor.
@@ -320,7 +383,10 @@ impl HandlerTable {
     ///
     /// The turn with this mark was cut off, with or without a gate.
     pub fn gated_turn(&self, mark: TurnMark) -> Result<Option<ActorKey>, OrphanWrite> {
-        self.by_mark.get(&mark).map(|actor| actor.clone().ok_or(OrphanWrite::CutOff)).transpose()
+        self.by_mark
+            .get(&mark)
+            .map(|actor| actor.clone().ok_or(OrphanWrite::CutOff))
+            .transpose()
     }
 
     /// The slots of orphans and of cut-off handlers that have changed since the last call.
@@ -343,12 +409,19 @@ impl HandlerTable {
             return Ok(WriteOrigin::Unknown);
         }
         let actor = ActorDigest::of(actor);
-        let related = || self.of(actor).filter(|handler| handler.context.is_related(context));
+        let related = || {
+            self.of(actor)
+                .filter(|handler| handler.context.is_related(context))
+        };
         let is_running = AppHandler::is_running;
         // A retry may have the mark of its failed attempt.
         let named = related().filter(|handler| handler.context.is_same_turn(context));
         if let Some(named) = named.max_by_key(|handler| handler.is_running()) {
-            return if is_running(named) { Ok(WriteOrigin::Turn) } else { Err(OrphanWrite::CutOff) };
+            return if is_running(named) {
+                Ok(WriteOrigin::Turn)
+            } else {
+                Err(OrphanWrite::CutOff)
+            };
         }
         if related().any(is_running) {
             return Ok(WriteOrigin::Unknown);
@@ -357,7 +430,11 @@ impl HandlerTable {
         if target == WriteTarget::State && related().any(|handler| !handler.is_repeated) {
             return Err(OrphanWrite::CutOff);
         }
-        Ok(if context.turn.is_some() { WriteOrigin::OtherTrace } else { WriteOrigin::Unknown })
+        Ok(if context.turn.is_some() {
+            WriteOrigin::OtherTrace
+        } else {
+            WriteOrigin::Unknown
+        })
     }
 
     fn insert(&mut self, handler: AppHandler) -> usize {
@@ -366,14 +443,24 @@ impl HandlerTable {
         slot
     }
 
-    /// Keeps a handler that was cut off or has failed, and forgets the oldest one of its state at a limit.
+    /// Keeps a handler that was cut off or has failed, and forgets the oldest one of its state at a
+    /// limit.
     fn remember(&mut self, slot: usize) {
         let AppHandler { actor, state, .. } = self.handlers[slot];
-        let of_actor = self.of(actor).filter(|handler| handler.state == state).count();
-        let queue = if state == HandlerState::Failed { &mut self.failed } else { &mut self.cut_off };
+        let of_actor = self
+            .of(actor)
+            .filter(|handler| handler.state == state)
+            .count();
+        let queue = if state == HandlerState::Failed {
+            &mut self.failed
+        } else {
+            &mut self.cut_off
+        };
         queue.push_back(slot);
         let oldest = if of_actor > MAX_CUT_OFF_PER_ACTOR {
-            queue.iter().position(|slot| self.handlers[*slot].actor == actor)
+            queue
+                .iter()
+                .position(|slot| self.handlers[*slot].actor == actor)
         } else {
             (queue.len() > MAX_CUT_OFF).then_some(0)
         };
@@ -392,6 +479,11 @@ impl HandlerTable {
     }
 }
 
-fn slots_of(by_actor: &BTreeSet<(ActorDigest, usize)>, actor: ActorDigest) -> impl Iterator<Item = usize> {
-    by_actor.range((actor, 0)..=(actor, usize::MAX)).map(|(_, slot)| *slot)
+fn slots_of(
+    by_actor: &BTreeSet<(ActorDigest, usize)>,
+    actor: ActorDigest,
+) -> impl Iterator<Item = usize> {
+    by_actor
+        .range((actor, 0)..=(actor, usize::MAX))
+        .map(|(_, slot)| *slot)
 }

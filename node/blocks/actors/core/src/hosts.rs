@@ -1,8 +1,9 @@
 //! Which node's app runs a new activation.
 //!
-//! The owner has the state, so the owner's own app is the closest host. But there may be more app instances than
-//! partitions: with 16 partitions and 30 instances, 14 would have no actor. So every owner keeps its actors as long as
-//! its app has at most 1.25 of a fair share, and gives the rest to hosts that have less.
+//! The owner has the state, so the owner's own app is the closest host. But there may be more app
+//! instances than partitions: with 16 partitions and 30 instances, 14 would have no actor. So every
+//! owner keeps its actors as long as its app has at most 1.25 of a fair share, and gives the rest
+//! to hosts that have less.
 //!
 //! With n hosts of the type and P partitions, of which the table gives l(h) to h as their leader:
 //!
@@ -14,22 +15,26 @@
 //!                    = by rendezvous,  over the other hosts and their weights
 //! ```
 //!
-//! The weights add up to what the owners give away plus a quarter of P, so no host gets more than 1.25 shares. On a
-//! small cluster, where every node leads about a fair share, keep is 1 and every turn runs where its state is.
-//! Rendezvous hashing moves an actor only to a host whose weight grew or away from one whose weight shrank.
+//! The weights add up to what the owners give away plus a quarter of P, so no host gets more than
+//! 1.25 shares. On a small cluster, where every node leads about a fair share, keep is 1 and every
+//! turn runs where its state is. Rendezvous hashing moves an actor only to a host whose weight grew
+//! or away from one whose weight shrank.
 //!
-//! Only the owner chooses, and the activation remembers the choice. If two owners or two versions of this file choose
-//! differently, an actor moves, and nothing worse happens. So floating point is good enough here.
+//! Only the owner chooses, and the activation remembers the choice. If two owners or two versions
+//! of this file choose differently, an actor moves, and nothing worse happens. So floating point is
+//! good enough here.
 //!
-//! *Which nodes count as hosts* ([`HostArrivals`]): a host that withdraws stops counting at once. One that arrives
-//! counts after [`STABLE`], or at once if no other host counts. Without this delay, a rolling restart would move the
-//! actors away and back again. When nothing has changed for [`REBALANCE`], the owner also moves idle activations to the
-//! hosts that it would choose at that time.
+//! *Which nodes count as hosts* ([`HostArrivals`]): a host that withdraws stops counting at once.
+//! One that arrives counts after [`STABLE`], or at once if no other host counts. Without this
+//! delay, a rolling restart would move the actors away and back again. When nothing has changed for
+//! [`REBALANCE`], the owner also moves idle activations to the hosts that it would choose at that
+//! time.
 //!
-//! Sources: rendezvous hashing is from Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", 1998;
-//! the weights are the logarithmic method of Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005. The
-//! limit of 1.25 shares follows the idea of Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded
-//! Loads", 2018, but holds here only for the expected load: no owner counts the actors of a host.
+//! Sources: rendezvous hashing is from Thaler and Ravishankar, "Using Name-Based Mappings to
+//! Increase Hit Rates", 1998; the weights are the logarithmic method of Schindelhauer and
+//! Schomaker, "Weighted Distributed Hash Tables", 2005. The limit of 1.25 shares follows the idea
+//! of Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018, but holds
+//! here only for the expected load: no owner counts the actors of a host.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,13 +69,26 @@ impl HostArrivals {
         let before = std::mem::take(&mut self.counts_from);
         let offered: Vec<_> = hosts.into_iter().collect();
         let stays = |node: &NodeId| offered.contains(node);
-        let one_counts = before.iter().any(|(node, from)| stays(node) && *from <= now);
-        if before.iter().any(|(node, from)| !stays(node) && *from <= now) {
+        let one_counts = before
+            .iter()
+            .any(|(node, from)| stays(node) && *from <= now);
+        if before
+            .iter()
+            .any(|(node, from)| !stays(node) && *from <= now)
+        {
             self.changed = now;
         }
-        let arrival = if one_counts { now.saturating_add(STABLE) } else { now };
+        let arrival = if one_counts {
+            now.saturating_add(STABLE)
+        } else {
+            now
+        };
         for node in offered {
-            let from = before.get(&node).copied().filter(|from| one_counts || *from <= now).unwrap_or(arrival);
+            let from = before
+                .get(&node)
+                .copied()
+                .filter(|from| one_counts || *from <= now)
+                .unwrap_or(arrival);
             self.changed = self.changed.max(from);
             self.counts_from.insert(node, from);
         }
@@ -78,12 +96,19 @@ impl HostArrivals {
 
     /// The hosts that count.
     pub fn hosts(&self, now: Instant) -> impl Iterator<Item = NodeId> + '_ {
-        self.counts_from.iter().filter(move |(_, from)| **from <= now).map(|(node, _)| *node)
+        self.counts_from
+            .iter()
+            .filter(move |(_, from)| **from <= now)
+            .map(|(node, _)| *node)
     }
 
     /// When the next host begins to count.
     pub fn next_change(&self, now: Instant) -> Option<Instant> {
-        self.counts_from.values().copied().filter(|from| *from > now).min()
+        self.counts_from
+            .values()
+            .copied()
+            .filter(|from| *from > now)
+            .min()
     }
 
     /// When idle activations may be moved to the hosts, if nothing else changes.
@@ -114,8 +139,8 @@ impl LeadershipTimes {
     }
 }
 
-/// The hosts of one type, and how many actors each keeps and takes. It never changes; other hosts or another table need
-/// a new one.
+/// The hosts of one type, and how many actors each keeps and takes. It never changes; other hosts
+/// or another table need a new one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HostSelector {
     hosts: Vec<HostCandidate>,
@@ -136,9 +161,15 @@ impl HostSelector {
         let host = |(node, leads): (NodeId, u32)| {
             let leads = f64::from(leads);
             let keep = if leads > full { full / leads } else { 1.0 };
-            HostCandidate { node, keep, weight: (full - keep * leads).max(0.0) }
+            HostCandidate {
+                node,
+                keep,
+                weight: (full - keep * leads).max(0.0),
+            }
         };
-        Self { hosts: leads.into_iter().map(host).collect() }
+        Self {
+            hosts: leads.into_iter().map(host).collect(),
+        }
     }
 
     /// Whether no host has the type, so that [`choose`](Self::choose) returns `None`.
@@ -150,14 +181,16 @@ impl HostSelector {
     pub fn choose(&self, owner: NodeId, actor: &ActorKey) -> Option<NodeId> {
         let actor = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let own = self.hosts.iter().find(|host| host.node == owner);
-        if own.is_some_and(|host| unit(xxh3_64_with_seed(&actor.to_le_bytes(), KEEP_SEED)) < host.keep) {
+        if own.is_some_and(|host| {
+            unit(xxh3_64_with_seed(&actor.to_le_bytes(), KEEP_SEED)) < host.keep
+        }) {
             return Some(owner);
         }
         self.rendezvous(owner, actor).or(own.map(|host| host.node))
     }
 
-    /// The host with the smallest random number, which is exponential with rate `weight`, so that each host is chosen
-    /// in proportion to its weight.
+    /// The host with the smallest random number, which is exponential with rate `weight`, so that
+    /// each host is chosen in proportion to its weight.
     fn rendezvous(&self, owner: NodeId, actor: u64) -> Option<NodeId> {
         let others = || self.hosts.iter().filter(|host| host.node != owner);
         let all_full = others().all(|host| host.weight == 0.0);
@@ -168,7 +201,10 @@ impl HostSelector {
             let weight = if all_full { 1.0 } else { host.weight };
             -unit(xxh3_64_with_seed(&bytes, PICK_SEED)).ln() / weight
         };
-        others().map(|host| (draw(host), host.node)).min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, node)| node)
+        others()
+            .map(|host| (draw(host), host.node))
+            .min_by(|a, b| a.0.total_cmp(&b.0))
+            .map(|(_, node)| node)
     }
 }
 
@@ -200,57 +236,99 @@ mod tests {
         leads.observe(Instant(3 * SECOND), [first, second]);
         assert_eq!(leads.rebalance_from(), from);
         leads.observe(Instant(4 * SECOND), [first]);
-        assert_eq!(leads.rebalance_from(), Instant(4 * SECOND).saturating_add(REBALANCE));
+        assert_eq!(
+            leads.rebalance_from(),
+            Instant(4 * SECOND).saturating_add(REBALANCE)
+        );
     }
 
     /// Partitions over nodes 0.., one after the other.
     fn leads(hosts: u64, storage: u64, partitions: u32) -> Vec<(NodeId, u32)> {
-        let of = |node: u64| (0..u64::from(partitions)).filter(|partition| partition % storage == node).count() as u32;
-        (0..hosts).map(|node| (NodeId(node), if node < storage { of(node) } else { 0 })).collect()
+        let of = |node: u64| {
+            (0..u64::from(partitions))
+                .filter(|partition| partition % storage == node)
+                .count() as u32
+        };
+        (0..hosts)
+            .map(|node| (NodeId(node), if node < storage { of(node) } else { 0 }))
+            .collect()
     }
 
     /// Owner and host of every actor.
-    fn places(hosts: &HostSelector, storage: u64, partitions: u32, count: u32) -> Vec<(NodeId, NodeId)> {
+    fn places(
+        hosts: &HostSelector,
+        storage: u64,
+        partitions: u32,
+        count: u32,
+    ) -> Vec<(NodeId, NodeId)> {
         let place = |actor: ActorKey| {
-            let owner = NodeId(u64::from(PartitionMap::new(partitions).partition_of(&actor).0) % storage);
+            let owner =
+                NodeId(u64::from(PartitionMap::new(partitions).partition_of(&actor).0) % storage);
             (owner, hosts.choose(owner, &actor).expect("there are hosts"))
         };
         actors(count).map(place).collect()
     }
 
     fn loads(places: &[(NodeId, NodeId)], hosts: u64) -> Vec<u32> {
-        (0..hosts).map(|node| places.iter().filter(|(_, host)| host.0 == node).count() as u32).collect()
+        (0..hosts)
+            .map(|node| places.iter().filter(|(_, host)| host.0 == node).count() as u32)
+            .collect()
     }
 
     #[test]
     fn with_thirty_instances_and_sixteen_partitions_each_instance_hosts_about_its_share() {
         const ACTORS: u32 = 30_000;
-        // Of the 30 hosts, 16, 8 or all are storage nodes. Further below, the owners do not host the type.
+        // Of the 30 hosts, 16, 8 or all are storage nodes. Further below, the owners do not host
+        // the type.
         for (hosts, storage) in [(30, 16), (30, 8), (30, 30)] {
             let chosen = HostSelector::new(leads(hosts, storage, 16), 16);
             let loads = loads(&places(&chosen, storage, 16, ACTORS), hosts);
             let mean = f64::from(ACTORS) / hosts as f64;
             let share = |load: &u32| f64::from(*load) / mean;
-            let (most, least) =
-                (loads.iter().map(share).fold(0.0, f64::max), loads.iter().map(share).fold(9.0, f64::min));
+            let (most, least) = (
+                loads.iter().map(share).fold(0.0, f64::max),
+                loads.iter().map(share).fold(9.0, f64::min),
+            );
             println!("{hosts} hosts, {storage} owners: {least:.2} to {most:.2} of the mean");
             assert!(most < 1.5 && least > 0.5, "{loads:?}");
         }
         let gateways = HostSelector::new((100..130).map(|node| (NodeId(node), 0)), 16);
         let places = places(&gateways, 3, 16, ACTORS);
-        let loads: Vec<_> = (100..130).map(|node| places.iter().filter(|(_, host)| host.0 == node).count()).collect();
-        assert!(loads.iter().all(|load| (850..1_150).contains(load)), "{loads:?}");
+        let loads: Vec<_> = (100..130)
+            .map(|node| places.iter().filter(|(_, host)| host.0 == node).count())
+            .collect();
+        assert!(
+            loads.iter().all(|load| (850..1_150).contains(load)),
+            "{loads:?}"
+        );
     }
 
     #[test]
     fn a_host_more_or_less_moves_about_its_share() {
         const ACTORS: u32 = 15_000;
         for (hosts, storage) in [(30, 16), (12, 12), (4, 3), (100, 16)] {
-            let before = places(&HostSelector::new(leads(hosts, storage, 16), 16), storage, 16, ACTORS);
-            let after = places(&HostSelector::new(leads(hosts + 1, storage, 16), 16), storage, 16, ACTORS);
-            let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
+            let before = places(
+                &HostSelector::new(leads(hosts, storage, 16), 16),
+                storage,
+                16,
+                ACTORS,
+            );
+            let after = places(
+                &HostSelector::new(leads(hosts + 1, storage, 16), 16),
+                storage,
+                16,
+                ACTORS,
+            );
+            let moved = before
+                .iter()
+                .zip(&after)
+                .filter(|(before, after)| before != after)
+                .count();
             let share = f64::from(ACTORS) / (hosts + 1) as f64;
-            println!("{hosts} hosts and one more: {moved} of {ACTORS} actors move, its share is {share:.0}");
+            println!(
+                "{hosts} hosts and one more: {moved} of {ACTORS} actors move, its share is \
+                 {share:.0}"
+            );
             assert!(moved as f64 <= 1.5 * share);
             assert!(loads(&after, hosts + 1)[hosts as usize] > 0);
         }
@@ -260,16 +338,26 @@ mod tests {
     fn small_clusters_run_turns_where_the_state_is() {
         for nodes in 1..=4 {
             let hosts = HostSelector::new(leads(nodes, nodes, 16), 16);
-            assert!(places(&hosts, nodes, 16, 5_000).iter().all(|(owner, host)| owner == host), "{nodes} nodes");
+            assert!(
+                places(&hosts, nodes, 16, 5_000)
+                    .iter()
+                    .all(|(owner, host)| owner == host),
+                "{nodes} nodes"
+            );
         }
     }
 
     #[test]
     fn an_owner_that_does_not_host_the_type_gives_all_actors_away() {
         let hosts = HostSelector::new([(NodeId(1), 0), (NodeId(2), 0)], 16);
-        let places: Vec<_> = actors(100).map(|actor| hosts.choose(NodeId(9), &actor)).collect();
+        let places: Vec<_> = actors(100)
+            .map(|actor| hosts.choose(NodeId(9), &actor))
+            .collect();
         assert!(places.contains(&Some(NodeId(1))) && places.contains(&Some(NodeId(2))));
-        assert_eq!(HostSelector::new([], 16).choose(NodeId(9), &ActorKey::new("n", "t", "i")), None);
+        assert_eq!(
+            HostSelector::new([], 16).choose(NodeId(9), &ActorKey::new("n", "t", "i")),
+            None
+        );
     }
 
     #[test]
@@ -283,7 +371,9 @@ mod tests {
     fn hosts_that_have_their_share_get_the_rest_in_equal_parts() {
         // The owner is not a host, and all hosts lead more than their share.
         let hosts = HostSelector::new([(NodeId(1), 16), (NodeId(2), 16)], 16);
-        let first = actors(1_000).filter(|actor| hosts.choose(NodeId(9), actor) == Some(NodeId(1))).count();
+        let first = actors(1_000)
+            .filter(|actor| hosts.choose(NodeId(9), actor) == Some(NodeId(1)))
+            .count();
         assert!((400..600).contains(&first), "{first} of 1000");
     }
 
@@ -291,23 +381,44 @@ mod tests {
     fn a_new_host_counts_when_it_has_stayed_and_a_withdrawn_one_stops_counting_at_once() {
         let (a, b, c) = (NodeId(1), NodeId(2), NodeId(3));
         let at = |millis: u64| Instant(millis * SECOND / 1_000);
-        let hosts = |arrivals: &HostArrivals, millis| arrivals.hosts(at(millis)).collect::<Vec<_>>();
+        let hosts =
+            |arrivals: &HostArrivals, millis| arrivals.hosts(at(millis)).collect::<Vec<_>>();
         let mut arrivals = HostArrivals::default();
         arrivals.observe(at(1_000), [a, b]);
-        assert_eq!(hosts(&arrivals, 1_000), [a, b], "the hosts of the first observation");
+        assert_eq!(
+            hosts(&arrivals, 1_000),
+            [a, b],
+            "the hosts of the first observation"
+        );
         arrivals.observe(at(5_000), [a, b, c]);
-        assert_eq!((hosts(&arrivals, 6_999), hosts(&arrivals, 7_000)), (vec![a, b], vec![a, b, c]));
-        assert_eq!((arrivals.next_change(at(5_000)), arrivals.next_change(at(7_000))), (Some(at(7_000)), None));
+        assert_eq!(
+            (hosts(&arrivals, 6_999), hosts(&arrivals, 7_000)),
+            (vec![a, b], vec![a, b, c])
+        );
+        assert_eq!(
+            (
+                arrivals.next_change(at(5_000)),
+                arrivals.next_change(at(7_000))
+            ),
+            (Some(at(7_000)), None)
+        );
         assert_eq!(arrivals.rebalance_from(), at(17_000));
         arrivals.observe(at(8_000), [b, c]);
-        assert_eq!((hosts(&arrivals, 8_000), arrivals.rebalance_from()), (vec![b, c], at(18_000)));
+        assert_eq!(
+            (hosts(&arrivals, 8_000), arrivals.rebalance_from()),
+            (vec![b, c], at(18_000))
+        );
         arrivals.observe(at(9_000), [b, c]);
         assert_eq!(arrivals.rebalance_from(), at(18_000), "nothing changed");
-        // It comes and goes: its wait begins again each time, and the hosts that count do not change.
+        // It comes and goes: its wait begins again each time, and the hosts that count do not
+        // change.
         arrivals.observe(at(10_000), [a, b, c]);
         arrivals.observe(at(11_000), [b, c]);
         arrivals.observe(at(11_500), [a, b, c]);
-        assert_eq!((hosts(&arrivals, 13_499), hosts(&arrivals, 13_500)), (vec![b, c], vec![a, b, c]));
+        assert_eq!(
+            (hosts(&arrivals, 13_499), hosts(&arrivals, 13_500)),
+            (vec![b, c], vec![a, b, c])
+        );
     }
 
     #[test]
@@ -319,7 +430,11 @@ mod tests {
         arrivals.observe(Instant(2 * SECOND), [a, b]);
         assert_eq!(arrivals.hosts(Instant(3 * SECOND)).collect::<Vec<_>>(), [a]);
         arrivals.observe(Instant(3 * SECOND), [b]);
-        assert_eq!(arrivals.hosts(Instant(3 * SECOND)).collect::<Vec<_>>(), [b], "before its two seconds are over");
+        assert_eq!(
+            arrivals.hosts(Instant(3 * SECOND)).collect::<Vec<_>>(),
+            [b],
+            "before its two seconds are over"
+        );
     }
 
     proptest! {

@@ -1,12 +1,13 @@
 //! Which activation becomes idle next.
 //!
-//! Each turn moves the deadline of its activation, and there may be a million activations. Moving an entry of an
-//! ordered set each time would be most of a turn's cost, so a turn leaves the entry where it is. The entry is a lower
-//! bound of the true deadline: when it is due, the caller checks the true deadline, and adds the entry again if that is
-//! later. An activation in constant use costs one check per idle timeout, however many turns it has.
+//! Each turn moves the deadline of its activation, and there may be a million activations. Moving
+//! an entry of an ordered set each time would be most of a turn's cost, so a turn leaves the entry
+//! where it is. The entry is a lower bound of the true deadline: when it is due, the caller checks
+//! the true deadline, and adds the entry again if that is later. An activation in constant use
+//! costs one check per idle timeout, however many turns it has.
 //!
-//! Invariants: at most one entry per slot; an entry is never later than the last deadline given for its slot, so each
-//! idle activation is found in time. "Never" ([`Instant::MAX`]) has no entry.
+//! Invariants: at most one entry per slot; an entry is never later than the last deadline given for
+//! its slot, so each idle activation is found in time. "Never" ([`Instant::MAX`]) has no entry.
 
 use std::collections::BTreeSet;
 use std::mem::replace;
@@ -17,7 +18,8 @@ use callboard_util::Instant;
 #[derive(Debug, Default)]
 pub struct IdleQueue {
     order: BTreeSet<(Instant, usize)>,
-    /// The entry of each slot, by slot number; [`Instant::MAX`]: none. Slot numbers are small and dense.
+    /// The entry of each slot, by slot number; [`Instant::MAX`]: none. Slot numbers are small and
+    /// dense.
     of_slot: Vec<Instant>,
 }
 
@@ -36,13 +38,20 @@ impl IdleQueue {
 
     /// The activation of `slot` is over.
     pub fn remove(&mut self, slot: usize) {
-        let entry = self.of_slot.get_mut(slot).map_or(Instant::MAX, |entry| replace(entry, Instant::MAX));
+        let entry = self
+            .of_slot
+            .get_mut(slot)
+            .map_or(Instant::MAX, |entry| replace(entry, Instant::MAX));
         if entry < Instant::MAX {
-            assert!(self.order.remove(&(entry, slot)), "both parts of the idle queue have the same entries");
+            assert!(
+                self.order.remove(&(entry, slot)),
+                "both parts of the idle queue have the same entries"
+            );
         }
     }
 
-    /// Takes a slot whose entry is due. The caller checks the true deadline, and calls `rest` if that is later.
+    /// Takes a slot whose entry is due. The caller checks the true deadline, and calls `rest` if
+    /// that is later.
     pub fn pop(&mut self, now: Instant) -> Option<usize> {
         let &(entry, slot) = self.order.first()?;
         if entry > now {

@@ -1,12 +1,15 @@
-//! The rules of virtual actors: turns, fencing, reminders and timers, without a clock, a task or I/O.
+//! The rules of virtual actors: turns, fencing, reminders and timers, without a clock, a task or
+//! I/O.
 //!
-//! Actors are *virtual*: they always exist, a call activates them, and they are deactivated when idle. The model and
-//! the words *activation* and *turn* are from Bernstein, Bykov, Geller, Kliot and Thelin, "Orleans: Distributed Virtual
-//! Actors for Programmability and Scalability", 2014. Orleans allows two activations of an actor for a while after a
-//! failure; here the [`fence`] refuses the older one.
+//! Actors are *virtual*: they always exist, a call activates them, and they are deactivated when
+//! idle. The model and the words *activation* and *turn* are from Bernstein, Bykov, Geller, Kliot
+//! and Thelin, "Orleans: Distributed Virtual Actors for Programmability and Scalability", 2014.
+//! Orleans allows two activations of an actor for a while after a failure; here the [`fence`]
+//! refuses the older one.
 //!
-//! Each state machine takes an event and the time, and returns what the *shell* has to do: `callboard-actors`, which has
-//! the clocks, tasks and sockets. So a test can try a rule under any order of events, in microseconds.
+//! Each state machine takes an event and the time, and returns what the *shell* has to do:
+//! `callboard-actors`, which has the clocks, tasks and sockets. So a test can try a rule under any
+//! order of events, in microseconds.
 //!
 //! | where | module | decides |
 //! |---|---|---|
@@ -24,8 +27,8 @@
 //! | | [`handlers`] | which handlers of the app may still run |
 //! | | [`timer`] | which tick of a timer is due |
 //!
-//! No code iterates a hash map. Every collection has a named limit, or an owner that has one. Assertions check the
-//! crate's own invariants, never the content of a request.
+//! No code iterates a hash map. Every collection has a named limit, or an owner that has one.
+//! Assertions check the crate's own invariants, never the content of a request.
 //!
 //! # Guarantees
 //!

@@ -1,31 +1,34 @@
-//! The mailboxes of one partition under one epoch: which calls run, which wait, and which are refused.
+//! The mailboxes of one partition under one epoch: which calls run, which wait, and which are
+//! refused.
 //!
-//! An actor runs one turn at a time. If it is free, a call starts at once. Otherwise the call waits in the actor's
-//! queue, or is refused if the queue is full. When the turn ends, the next call starts. A nested call, made by the
-//! running turn itself, joins that turn without waiting: the turn cannot end without its answer.
+//! An actor runs one turn at a time. If it is free, a call starts at once. Otherwise the call waits
+//! in the actor's queue, or is refused if the queue is full. When the turn ends, the next call
+//! starts. A nested call, made by the running turn itself, joins that turn without waiting: the
+//! turn cannot end without its answer.
 //!
-//! The table is plain data behind a mutex that the shell holds only briefly. The caller's own task runs its turn:
-//! [`Mailboxes::admit`] says whether it may, [`Mailboxes::finish`] says which calls start next. There is no task per
-//! actor, no channel and no clock. An actor at rest costs only its slot; a turn without waiting costs one hash look-up
-//! and one allocation.
+//! The table is plain data behind a mutex that the shell holds only briefly. The caller's own task
+//! runs its turn: [`Mailboxes::admit`] says whether it may, [`Mailboxes::finish`] says which calls
+//! start next. There is no task per actor, no channel and no clock. An actor at rest costs only its
+//! slot; a turn without waiting costs one hash look-up and one allocation.
 //!
 //! Invariants:
 //!
 //! - Turns of one actor never overlap, except the entries of one call chain, which are one turn.
-//! - Calls, reminders and timers of an actor start in the order in which they came. The exceptions: a nested entry
-//!   joins the running turn; a call of a chain that already waits joins that place; [`Mailboxes::reopen`] puts a call
-//!   that had started back to the front; a deactivation goes before all waiting calls, which then open the next
-//!   activation.
-//! - Every queued call is started, cancelled, or handed back by `take_parked` or `end_all`, exactly once.
-//! - An activation that may have reached an app ends only through a turn of kind `Deactivate` or `Exclusive`, and the
-//!   next one has a higher number.
+//! - Calls, reminders and timers of an actor start in the order in which they came. The exceptions:
+//!   a nested entry joins the running turn; a call of a chain that already waits joins that place;
+//!   [`Mailboxes::reopen`] puts a call that had started back to the front; a deactivation goes
+//!   before all waiting calls, which then open the next activation.
+//! - Every queued call is started, cancelled, or handed back by `take_parked` or `end_all`, exactly
+//!   once.
+//! - An activation that may have reached an app ends only through a turn of kind `Deactivate` or
+//!   `Exclusive`, and the next one has a higher number.
 //! - No turn and no activation starts while a write of the actor is unresolved.
-//! - After [`Mailboxes::end_all`] nothing starts: a node that owns the partition again has another epoch and another
-//!   table.
+//! - After [`Mailboxes::end_all`] nothing starts: a node that owns the partition again has another
+//!   epoch and another table.
 //!
-//! Absent on purpose: the choice of the host (the shell assigns it), deadlines of callers (the shell cancels), fairness
-//! between actors (they are independent), and storage: queues end with the epoch. Only running turns
-//! outlive it, if the next owner inherits them ([`Mailboxes::inherit`]).
+//! Absent on purpose: the choice of the host (the shell assigns it), deadlines of callers (the
+//! shell cancels), fairness between actors (they are independent), and storage: queues end with the
+//! epoch. Only running turns outlive it, if the next owner inherits them ([`Mailboxes::inherit`]).
 
 mod control;
 mod inherit;
@@ -51,14 +54,17 @@ use callboard_util::Instant;
 
 pub use self::control::{DrainProgress, EpochEnd};
 pub use self::inherit::InheritedEntry;
-pub use self::inspect::{ActivationStatus, ActivationSummary, ActiveState, MailboxCounts, RunningEntry, WaitingCall};
+pub use self::inspect::{
+    ActivationStatus, ActivationSummary, ActiveState, MailboxCounts, RunningEntry, WaitingCall,
+};
 use self::queue::{QueuePlace, QueuedCall};
 pub use self::reentrancy::ReentrancyPolicy;
 use self::reentrancy::{LockHolder, TurnEntry};
 use self::slot::{MailboxSlot, SlotWorkBox};
 pub use self::turn::{
-    CallId, DeactivationTurn, EpochToken, MailboxEffect, MailboxEffects, MailboxLimits, MailboxTypeConfig, RequestKind,
-    TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnRequest, TurnStart, WriteOutcome,
+    CallId, DeactivationTurn, EpochToken, MailboxEffect, MailboxEffects, MailboxLimits,
+    MailboxTypeConfig, RequestKind, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal,
+    TurnRequest, TurnStart, WriteOutcome,
 };
 use crate::activation::{ActivationLife, EndReason};
 use crate::carried_state::CarryPlan;
@@ -72,7 +78,8 @@ pub struct Mailboxes {
     limits: MailboxLimits,
     slots: ActorTable<MailboxSlot>,
     idle: IdleQueue,
-    /// Slots that were idle when their type had no permit for a deactivation. They may have changed since.
+    /// Slots that were idle when their type had no permit for a deactivation. They may have changed
+    /// since.
     passed_over: BTreeMap<Arc<str>, BTreeSet<usize>>,
     counts: MailboxCounts,
     /// The number of the last activation.
@@ -88,7 +95,8 @@ pub struct Mailboxes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EpochPhase {
     Open,
-    /// Only entries of running turns and deactivations start. `reported`: whether `Drained` was sent.
+    /// Only entries of running turns and deactivations start. `reported`: whether `Drained` was
+    /// sent.
     Quiesced {
         reported: bool,
     },
@@ -109,7 +117,8 @@ enum AdmissionPath {
 }
 
 impl Mailboxes {
-    /// An empty table that starts turns. Its activations are numbered from 1, under the epoch of `base`.
+    /// An empty table that starts turns. Its activations are numbered from 1, under the epoch of
+    /// `base`.
     pub fn new(base: EpochToken, limits: MailboxLimits) -> Self {
         Self {
             base,
@@ -130,8 +139,8 @@ impl Mailboxes {
         self.base.token(activation)
     }
 
-    /// Asks for a turn. `fresh` makes the id of another chain. It is called only if the call has no id, its type has
-    /// reentrancy on, and the call is not refused.
+    /// Asks for a turn. `fresh` makes the id of another chain. It is called only if the call has no
+    /// id, its type has reentrancy on, and the call is not refused.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -152,7 +161,11 @@ impl Mailboxes {
         };
         let slot = found.unwrap_or_else(|| self.insert(request.actor, request.config));
         self.slots[slot].config = request.config;
-        let chain = || given.cloned().or_else(|| reentrancy.applies_to(kind).then(fresh));
+        let chain = || {
+            given
+                .cloned()
+                .or_else(|| reentrancy.applies_to(kind).then(fresh))
+        };
         match way {
             AdmissionPath::Start => {
                 self.begin(now, slot, kind, chain());
@@ -161,22 +174,29 @@ impl Mailboxes {
             AdmissionPath::Enter => TurnAdmission::Start(self.enter(now, slot, Some(request.call))),
             AdmissionPath::Join(at) => {
                 let member = self.arrival(request.call);
-                TurnAdmission::Queued { position: self.slots[slot].work.queue.join(at, member) }
+                TurnAdmission::Queued {
+                    position: self.slots[slot].work.queue.join(at, member),
+                }
             }
             AdmissionPath::Wait => {
                 let member = self.arrival(request.call);
                 let place = QueuePlace::new(kind, chain(), member);
-                TurnAdmission::Queued { position: self.slots[slot].work.queue.push_back(place) }
+                TurnAdmission::Queued {
+                    position: self.slots[slot].work.queue.push_back(place),
+                }
             }
         }
     }
 
-    /// An entry of a turn has ended. If it was the last one, the turn has ended, and the next call in the queue starts.
+    /// An entry of a turn has ended. If it was the last one, the turn has ended, and the next call
+    /// in the queue starts.
     ///
     /// Does nothing if the entry is not running: it has ended already, or its epoch has.
     pub fn finish(&mut self, now: Instant, turn: TurnId, end: TurnEnd) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
-        let Some(entry) = self.entry_of(turn) else { return effects };
+        let Some(entry) = self.entry_of(turn) else {
+            return effects;
+        };
         self.leave(turn.slot, entry);
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
@@ -196,42 +216,65 @@ impl Mailboxes {
         effects
     }
 
-    /// Removes a waiting call; the others keep their order. A call that has its turn but has not been dispatched gives
-    /// the turn back. After the dispatch, callers do not cancel a call but finish it when the app's answer is complete.
+    /// Removes a waiting call; the others keep their order. A call that has its turn but has not
+    /// been dispatched gives the turn back. After the dispatch, callers do not cancel a call but
+    /// finish it when the app's answer is complete.
     pub fn cancel(&mut self, now: Instant, actor: &ActorKey, call: CallId) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
-        let Some(slot) = self.slots.find(actor) else { return effects };
-        if self.slots[slot].work.allocated().is_some_and(|work| work.queue.remove(call)) {
+        let Some(slot) = self.slots.find(actor) else {
+            return effects;
+        };
+        if self.slots[slot]
+            .work
+            .allocated()
+            .is_some_and(|work| work.queue.remove(call))
+        {
             self.counts.waiting -= 1;
             self.settle(now, slot, &mut effects);
             return effects;
         }
         let holder = self.slots[slot].work.holder.as_ref();
-        match holder.and_then(|holder| holder.entries.iter().find(|entry| entry.call == Some(call))) {
-            Some(entry) => self.finish(now, TurnId { slot, serial: entry.serial }, TurnEnd::NotDispatched),
+        match holder.and_then(|holder| holder.entries.iter().find(|entry| entry.call == Some(call)))
+        {
+            Some(entry) => self.finish(
+                now,
+                TurnId {
+                    slot,
+                    serial: entry.serial,
+                },
+                TurnEnd::NotDispatched,
+            ),
             None => effects,
         }
     }
 
-    /// The request of an entry goes to its host. Returns the fencing token for it, or `None` if the epoch is over.
+    /// The request of an entry goes to its host. Returns the fencing token for it, or `None` if the
+    /// epoch is over.
     pub fn dispatch(&mut self, turn: TurnId) -> Option<FencingToken> {
         self.entry_of(turn)?;
         let slot = &mut self.slots[turn.slot];
         let entries = &mut slot.work.holder.as_mut()?.entries;
-        entries.iter_mut().find(|entry| entry.serial == turn.serial)?.is_dispatched = true;
+        entries
+            .iter_mut()
+            .find(|entry| entry.serial == turn.serial)?
+            .is_dispatched = true;
         slot.life.map(|life| self.base.token(life.number))
     }
 
-    /// Starts a call again whose activation the host has refused: before all others, under another activation. Nothing
-    /// has reached the app.
+    /// Starts a call again whose activation the host has refused: before all others, under another
+    /// activation. Nothing has reached the app.
     ///
-    /// It may start at once, or wait for an unresolved write. It had its turn before, so it gets its place even in a full
-    /// mailbox. If other entries of its turn still run, it is refused instead: that turn is not valid any more.
+    /// It may start at once, or wait for an unresolved write. It had its turn before, so it gets
+    /// its place even in a full mailbox. If other entries of its turn still run, it is refused
+    /// instead: that turn is not valid any more.
     pub fn reopen(&mut self, now: Instant, turn: TurnId) -> (TurnAdmission, MailboxEffects) {
         let mut effects = MailboxEffects::new();
         let Some(entry) = self.entry_of(turn) else {
-            let refusal =
-                if self.phase == EpochPhase::Ended { TurnRefusal::EpochOver } else { TurnRefusal::Superseded };
+            let refusal = if self.phase == EpochPhase::Ended {
+                TurnRefusal::EpochOver
+            } else {
+                TurnRefusal::Superseded
+            };
             return (TurnAdmission::Refused(refusal), effects);
         };
         let slot = &mut self.slots[turn.slot];
@@ -239,15 +282,22 @@ impl Mailboxes {
         let (kind, chain, alone) = (holder.kind, holder.chain.clone(), holder.entries.len() == 1);
         let Some(call) = entry.call else {
             // The host does not have the activation, so its deactivation is done.
-            return (TurnAdmission::Refused(TurnRefusal::Superseded), self.finish(now, turn, TurnEnd::Done));
+            return (
+                TurnAdmission::Refused(TurnRefusal::Superseded),
+                self.finish(now, turn, TurnEnd::Done),
+            );
         };
         let life = slot.life.as_mut().expect("a turn has an activation");
         life.opened &= !alone;
         life.end_for(EndReason::Superseded);
         if alone {
-            // Before the entry leaves its turn, so that `settle` finds the call at the front of the queue.
+            // Before the entry leaves its turn, so that `settle` finds the call at the front of the
+            // queue.
             let member = self.arrival(call);
-            self.slots[turn.slot].work.queue.push_front(QueuePlace::new(kind, chain, member));
+            self.slots[turn.slot]
+                .work
+                .queue
+                .push_front(QueuePlace::new(kind, chain, member));
         }
         self.leave(turn.slot, entry);
         if alone {
@@ -264,7 +314,8 @@ impl Mailboxes {
         }
     }
 
-    /// Sets the host of a running turn's activation. Later turns of the activation go to the same host.
+    /// Sets the host of a running turn's activation. Later turns of the activation go to the same
+    /// host.
     pub fn assign_host(&mut self, turn: TurnId, host: NodeId) {
         if self.entry_of(turn).is_some()
             && let Some(life) = &mut self.slots[turn.slot].life
@@ -276,7 +327,10 @@ impl Mailboxes {
     /// The plan of a running turn's activation. `None` if the turn has ended.
     pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
         self.entry_of(turn)?;
-        self.slots[turn.slot].life.as_mut().map(|life| &mut life.carry)
+        self.slots[turn.slot]
+            .life
+            .as_mut()
+            .map(|life| &mut life.carry)
     }
 
     /// What happens to a request to a known actor.
@@ -289,13 +343,25 @@ impl Mailboxes {
         let slot = &self.slots[slot];
         let reentrancy = request.config.reentrancy;
         if let Some(chain) = chain {
-            if slot.work.hold.as_ref().is_some_and(|hold| hold.chain.as_ref() == Some(chain)) {
+            if slot
+                .work
+                .hold
+                .as_ref()
+                .is_some_and(|hold| hold.chain.as_ref() == Some(chain))
+            {
                 return Err(TurnRefusal::Superseded);
             }
-            if let Some(holder) = slot.work.holder.as_ref().filter(|holder| holder.is_of(chain)) {
+            if let Some(holder) = slot
+                .work
+                .holder
+                .as_ref()
+                .filter(|holder| holder.is_of(chain))
+            {
                 return match slot.life {
                     Some(life) if life.is_fenced() => Err(TurnRefusal::Superseded),
-                    Some(_) | None if !reentrancy.allows_another(holder.entries.len()) => Err(TurnRefusal::StackDepth),
+                    Some(_) | None if !reentrancy.allows_another(holder.entries.len()) => {
+                        Err(TurnRefusal::StackDepth)
+                    }
                     Some(_) | None => Ok(AdmissionPath::Enter),
                 };
             }
@@ -323,14 +389,18 @@ impl Mailboxes {
     fn admission_of_newcomer(&self) -> Result<AdmissionPath, TurnRefusal> {
         match self.phase {
             EpochPhase::Ended => Err(TurnRefusal::EpochOver),
-            EpochPhase::Open | EpochPhase::Quiesced { .. } if self.slots.len() >= self.limits.activations => {
+            EpochPhase::Open | EpochPhase::Quiesced { .. }
+                if self.slots.len() >= self.limits.activations =>
+            {
                 Err(TurnRefusal::TooManyActivations)
             }
             EpochPhase::Open => Ok(AdmissionPath::Start),
             EpochPhase::Quiesced { .. } if self.counts.waiting >= self.limits.waiting => {
                 Err(TurnRefusal::TooManyWaiting)
             }
-            EpochPhase::Quiesced { .. } if self.limits.mailbox == 0 => Err(TurnRefusal::MailboxFull),
+            EpochPhase::Quiesced { .. } if self.limits.mailbox == 0 => {
+                Err(TurnRefusal::MailboxFull)
+            }
             EpochPhase::Quiesced { .. } => Ok(AdmissionPath::Wait),
         }
     }
@@ -357,13 +427,19 @@ impl Mailboxes {
     /// A call that is about to wait.
     fn arrival(&mut self, call: CallId) -> QueuedCall {
         self.counts.waiting += 1;
-        QueuedCall { call, serial: self.next_serial() }
+        QueuedCall {
+            call,
+            serial: self.next_serial(),
+        }
     }
 
     /// A turn takes the lock, and opens an activation if there is none.
     fn begin(&mut self, now: Instant, slot: usize, kind: TurnKind, chain: Option<ReentrancyId>) {
         let state = &mut self.slots[slot];
-        assert!(state.is_open(), "a turn begins only when none runs and no write is unresolved");
+        assert!(
+            state.is_open(),
+            "a turn begins only when none runs and no write is unresolved"
+        );
         state.work.holder = Some(LockHolder::new(kind, chain));
         if state.life.is_none() {
             self.minted += 1;
@@ -379,7 +455,11 @@ impl Mailboxes {
         let state = &mut self.slots[slot];
         let holder = state.work.holder.as_mut().expect("an entry needs a turn");
         let life = state.life.as_mut().expect("a turn has an activation");
-        holder.entries.push(TurnEntry { serial, call, is_dispatched: false });
+        holder.entries.push(TurnEntry {
+            serial,
+            call,
+            is_dispatched: false,
+        });
         life.last_start = now;
         TurnStart {
             turn: TurnId { slot, serial },
@@ -395,18 +475,27 @@ impl Mailboxes {
     /// The running entry that a turn id names.
     fn entry_of(&self, turn: TurnId) -> Option<TurnEntry> {
         let holder = self.slots.get(turn.slot)?.work.holder.as_ref()?;
-        holder.entries.iter().find(|entry| entry.serial == turn.serial).copied()
+        holder
+            .entries
+            .iter()
+            .find(|entry| entry.serial == turn.serial)
+            .copied()
     }
 
     /// An entry leaves its turn; the turn stays, even if empty.
     fn leave(&mut self, slot: usize, entry: TurnEntry) {
-        let holder = self.slots[slot].work.holder.as_mut().expect("an entry has a turn");
+        let holder = self.slots[slot]
+            .work
+            .holder
+            .as_mut()
+            .expect("an entry has a turn");
         holder.entries.retain(|other| other.serial != entry.serial);
         self.counts.running -= 1;
     }
 
-    /// Decides what follows after a turn, a write or a hold has ended: the activation's deactivation, or the next
-    /// waiting call. If there is neither, the actor is at rest, or its slot is freed.
+    /// Decides what follows after a turn, a write or a hold has ended: the activation's
+    /// deactivation, or the next waiting call. If there is neither, the actor is at rest, or its
+    /// slot is freed.
     fn settle(&mut self, now: Instant, slot: usize, effects: &mut MailboxEffects) {
         if !self.slots[slot].is_open() {
             return;
@@ -415,14 +504,19 @@ impl Mailboxes {
             && let Some(reason) = life.ending
         {
             if life.opened {
-                effects.push(MailboxEffect::Deactivate(self.begin_deactivation(now, slot, reason)));
+                effects.push(MailboxEffect::Deactivate(
+                    self.begin_deactivation(now, slot, reason),
+                ));
                 return;
             }
             self.end_life(slot);
         }
         let state = &mut self.slots[slot];
         if self.phase == EpochPhase::Open
-            && let Some(place) = state.work.allocated().and_then(|work| work.queue.pop_front())
+            && let Some(place) = state
+                .work
+                .allocated()
+                .and_then(|work| work.queue.pop_front())
         {
             self.start_place(now, slot, place, effects);
         } else if state.life.is_some() {
@@ -436,20 +530,40 @@ impl Mailboxes {
     }
 
     /// The calls of a place that has left the queue get their turn.
-    fn start_place(&mut self, now: Instant, slot: usize, place: QueuePlace, effects: &mut MailboxEffects) {
+    fn start_place(
+        &mut self,
+        now: Instant,
+        slot: usize,
+        place: QueuePlace,
+        effects: &mut MailboxEffects,
+    ) {
         self.counts.waiting -= place.members.len();
         self.begin(now, slot, place.kind, place.chain);
         for member in place.members {
             let start = self.enter(now, slot, Some(member.call));
-            effects.push(MailboxEffect::Start { call: member.call, start });
+            effects.push(MailboxEffect::Start {
+                call: member.call,
+                start,
+            });
         }
     }
 
-    fn begin_deactivation(&mut self, now: Instant, slot: usize, reason: EndReason) -> DeactivationTurn {
+    fn begin_deactivation(
+        &mut self,
+        now: Instant,
+        slot: usize,
+        reason: EndReason,
+    ) -> DeactivationTurn {
         self.begin(now, slot, TurnKind::Deactivate, None);
         let start = self.enter(now, slot, None);
         let actor = self.slots[slot].actor.clone();
-        DeactivationTurn { actor, turn: start.turn, activation: start.activation, host: start.host, reason }
+        DeactivationTurn {
+            actor,
+            turn: start.turn,
+            activation: start.activation,
+            host: start.host,
+            reason,
+        }
     }
 
     /// The activation is over: no app has its instance.
@@ -472,10 +586,19 @@ impl Mailboxes {
 /// What the end of an entry means for the activation.
 fn after_entry(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
     match (kind, end) {
-        // A deactivation ends the activation whatever the answer. An entry that was not dispatched changes nothing.
-        (TurnKind::Deactivate, TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut)
-        | (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive, TurnEnd::NotDispatched) => {}
-        (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Done) => life.opened = true,
+        // A deactivation ends the activation whatever the answer. An entry that was not dispatched
+        // changes nothing.
+        (
+            TurnKind::Deactivate,
+            TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut,
+        )
+        | (
+            TurnKind::Call | TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive,
+            TurnEnd::NotDispatched,
+        ) => {}
+        (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Done) => {
+            life.opened = true
+        }
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Lost) => {
             life.opened = true;
             life.end_for(EndReason::HostLost);

@@ -1,4 +1,5 @@
-//! What becomes of firings that were missed, because no node or no app was running, or because the app is too slow.
+//! What becomes of firings that were missed, because no node or no app was running, or because the
+//! app is too slow.
 //!
 //! | choice | what the app gets |
 //! |---|---|
@@ -6,12 +7,14 @@
 //! | `latest` | the last firing that is due, with the number of those before it |
 //! | `none` | only firings that are on time |
 //!
-//! A firing that is left out still has its number, so it counts against the repetitions. The schedule itself does not
-//! change: it ends at the same time with each choice, and no firing is due after its ttl.
+//! A firing that is left out still has its number, so it counts against the repetitions. The
+//! schedule itself does not change: it ends at the same time with each choice, and no firing is due
+//! after its ttl.
 //!
-//! Published SDKs cannot send a member that Dapr does not know. So a reminder or job chooses by the end of its name.
-//! An app chooses by rules that its node announces. The decision needs only the stored reminder and the time. So the
-//! next owner decides in the same way, and nothing is lost if an owner fails before it has committed.
+//! Published SDKs cannot send a member that Dapr does not know. So a reminder or job chooses by the
+//! end of its name. An app chooses by rules that its node announces. The decision needs only the
+//! stored reminder and the time. So the next owner decides in the same way, and nothing is lost if
+//! an owner fails before it has committed.
 //!
 //! The three choices are those of Quartz's misfire instructions.
 
@@ -26,8 +29,9 @@ pub const MAX_RULES: usize = 512;
 const IN_NAME: &str = ".missed-";
 /// In a rule, this stands for the type of the app's jobs.
 const JOBS: &str = "@jobs";
-/// A firing is on time for one period, but at least for the first of these times and at most for the second. The
-/// second is longer than a fail-over or a restart, so that these drop no daily reminder.
+/// A firing is on time for one period, but at least for the first of these times and at most for
+/// the second. The second is longer than a fail-over or a restart, so that these drop no daily
+/// reminder.
 const LEAST_TOLERANCE: Duration = Duration::from_secs(1);
 const MOST_TOLERANCE: Duration = Duration::from_secs(20);
 
@@ -79,44 +83,76 @@ impl MissedFirings {
         }
     }
 
-    /// The choice for one reminder or job: that in its name, else that of the most exact one of the `rules`. Of two
-    /// rules that are equally exact, the later one counts.
+    /// The choice for one reminder or job: that in its name, else that of the most exact one of the
+    /// `rules`. Of two rules that are equally exact, the later one counts.
     pub fn chosen(rules: &str, actor_type: &str, name: &str) -> Self {
-        if let Some(choice) = name.rsplit_once(IN_NAME).and_then(|(_, word)| Self::named(word)) {
+        if let Some(choice) = name
+            .rsplit_once(IN_NAME)
+            .and_then(|(_, word)| Self::named(word))
+        {
             return choice;
         }
-        let kind = if job::app_of(actor_type).is_some() { JOBS } else { actor_type };
-        let matching = rules.split(',').filter_map(read_rule).filter_map(|(target, choice)| {
-            let exactness = match target.strip_prefix(kind) {
-                _ if target.is_empty() => 0,
-                Some("") => 1,
-                Some(rest) if rest.strip_prefix('/') == Some(name) => 2,
-                Some(_) | None => return None,
-            };
-            Some((exactness, choice))
-        });
-        matching.max_by_key(|(exactness, _)| *exactness).map_or(Self::All, |(_, choice)| choice)
+        let kind = if job::app_of(actor_type).is_some() {
+            JOBS
+        } else {
+            actor_type
+        };
+        let matching = rules
+            .split(',')
+            .filter_map(read_rule)
+            .filter_map(|(target, choice)| {
+                let exactness = match target.strip_prefix(kind) {
+                    _ if target.is_empty() => 0,
+                    Some("") => 1,
+                    Some(rest) if rest.strip_prefix('/') == Some(name) => 2,
+                    Some(_) | None => return None,
+                };
+                Some((exactness, choice))
+            });
+        matching
+            .max_by_key(|(exactness, _)| *exactness)
+            .map_or(Self::All, |(_, choice)| choice)
     }
 
     /// The next step of a reminder whose firing is due at `now`.
-    pub fn step(self, schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -> FiringStep {
+    pub fn step(
+        self,
+        schedule: &StoredSchedule,
+        firing: OverdueFiring,
+        now: Timestamp,
+    ) -> FiringStep {
         let OverdueFiring { due, number, .. } = firing;
         let is_delivered = match self {
             Self::Latest => true,
             Self::None if is_missed(schedule, firing, now) => false,
-            Self::All | Self::None => return FiringStep { due, number, missed: 0, is_delivered: true },
+            Self::All | Self::None => {
+                return FiringStep {
+                    due,
+                    number,
+                    missed: 0,
+                    is_delivered: true,
+                };
+            }
         };
         let (last, later) = schedule.last_due(due, number, now);
         let missed = later.saturating_add(u64::from(!is_delivered));
-        FiringStep { due: last, number: number.saturating_add(later), missed, is_delivered }
+        FiringStep {
+            due: last,
+            number: number.saturating_add(later),
+            missed,
+            is_delivered,
+        }
     }
 
     fn named(word: &str) -> Option<Self> {
-        [Self::All, Self::Latest, Self::None].into_iter().find(|choice| choice.name() == word)
+        [Self::All, Self::Latest, Self::None]
+            .into_iter()
+            .find(|choice| choice.name() == word)
     }
 }
 
-/// Whether the text is a list of rules, such as `latest,Cart=none,Cart/bill=all,@jobs/backup=latest`.
+/// Whether the text is a list of rules, such as
+/// `latest,Cart=none,Cart/bill=all,@jobs/backup=latest`.
 pub fn are_rules(text: &str) -> bool {
     let is_plain = text.len() <= MAX_RULES && !text.contains(char::is_control);
     text.is_empty() || (is_plain && text.split(',').all(|rule| read_rule(rule).is_some()))
@@ -128,13 +164,20 @@ fn read_rule(rule: &str) -> Option<(&str, MissedFirings)> {
     Some((target.trim(), MissedFirings::named(word.trim())?))
 }
 
-/// Whether a firing is too late. One that the app has already got belongs to its failure policy. Firings that follow
-/// each other without a period have no times of their own to miss.
+/// Whether a firing is too late. One that the app has already got belongs to its failure policy.
+/// Firings that follow each other without a period have no times of their own to miss.
 fn is_missed(schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -> bool {
-    let is_back_to_back = matches!(schedule, StoredSchedule::Reminder(schedule) if schedule.is_back_to_back());
-    let period = schedule.next(firing.due, firing.number).map(|next| next.saturating_since(firing.due));
-    let tolerance = period.unwrap_or(MOST_TOLERANCE).clamp(LEAST_TOLERANCE, MOST_TOLERANCE);
-    firing.attempt <= 1 && !is_back_to_back && now.saturating_since(firing.due.max(firing.registered)) > tolerance
+    let is_back_to_back =
+        matches!(schedule, StoredSchedule::Reminder(schedule) if schedule.is_back_to_back());
+    let period = schedule
+        .next(firing.due, firing.number)
+        .map(|next| next.saturating_since(firing.due));
+    let tolerance = period
+        .unwrap_or(MOST_TOLERANCE)
+        .clamp(LEAST_TOLERANCE, MOST_TOLERANCE);
+    firing.attempt <= 1
+        && !is_back_to_back
+        && now.saturating_since(firing.due.max(firing.registered)) > tolerance
 }
 
 #[cfg(test)]

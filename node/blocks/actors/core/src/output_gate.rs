@@ -1,34 +1,37 @@
-//! The writes that one activation has made and that are not durable yet, for a type that commits at the end of a turn.
+//! The writes that one activation has made and that are not durable yet, for a type that commits at
+//! the end of a turn.
 //!
 //! ```text
 //!   running turn --succeeds--> waiting batches --one at a time--> commit in flight --> durable
 //! ```
 //!
-//! The next turn starts at once, and reads through all three. An answer names the last commit that its turn built on,
-//! and may leave only when that commit is durable. Turns that end during a commit share the next one, so a busy actor
-//! needs far fewer commits than turns.
+//! The next turn starts at once, and reads through all three. An answer names the last commit that
+//! its turn built on, and may leave only when that commit is durable. Turns that end during a
+//! commit share the next one, so a busy actor needs far fewer commits than turns.
 //!
 //! Invariants:
 //!
-//! - The writes of one turn are in one commit. Commits keep the order of their turns, and at most one is in flight.
+//! - The writes of one turn are in one commit. Commits keep the order of their turns, and at most
+//!   one is in flight.
 //! - No commit is larger than [`GateLimits`], and the gate holds at most [`MAX_BATCHES`] commits.
-//! - After a turn's writes were discarded or a commit has failed, the gate takes nothing more: the app's instance may
-//!   still have those writes in its memory.
+//! - After a turn's writes were discarded or a commit has failed, the gate takes nothing more: the
+//!   app's instance may still have those writes in its memory.
 //! - A write with a number is held once.
 //!
-//! The gate does not know what keys and values mean. A later value replaces an earlier one of the same key, and a
-//! commit lists its values in the order of their keys. So an output that must not be replaced, like an event, takes a
-//! serial number as its key.
+//! The gate does not know what keys and values mean. A later value replaces an earlier one of the
+//! same key, and a commit lists its values in the order of their keys. So an output that must not
+//! be replaced, like an event, takes a serial number as its key.
 //!
-//! The idea is that of the output gate in Varda, "Durable Objects: Easy, Fast, Correct: Choose three", 2021, and of
-//! Nightingale, Veeraraghavan, Chen and Flinn, "Rethink the Sync", 2006.
+//! The idea is that of the output gate in Varda, "Durable Objects: Easy, Fast, Correct: Choose
+//! three", 2021, and of Nightingale, Veeraraghavan, Chen and Flinn, "Rethink the Sync", 2006.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
 use callboard_types::WriteNumber;
 
-/// How many commits a gate holds, including the one in flight and the one that the running turn may add.
+/// How many commits a gate holds, including the one in flight and the one that the running turn may
+/// add.
 pub const MAX_BATCHES: usize = 3;
 
 /// The largest commit. It is also the most that one turn may write.
@@ -86,14 +89,20 @@ pub struct GateBatch<K, V> {
 
 impl<K, V> Default for GateBatch<K, V> {
     fn default() -> Self {
-        Self { values: BTreeMap::new(), bytes: 0 }
+        Self {
+            values: BTreeMap::new(),
+            bytes: 0,
+        }
     }
 }
 
 impl<K: Ord, V> GateBatch<K, V> {
     /// Adds the value, in place of an earlier one of the key.
     pub fn put(&mut self, key: K, value: V, bytes: usize) {
-        let replaced = self.values.insert(key, (value, bytes)).map_or(0, |(_, bytes)| bytes);
+        let replaced = self
+            .values
+            .insert(key, (value, bytes))
+            .map_or(0, |(_, bytes)| bytes);
         self.bytes = self.bytes + bytes - replaced;
     }
 
@@ -104,8 +113,10 @@ impl<K: Ord, V> GateBatch<K, V> {
 
     fn has_room_for(&self, later: &Self, limits: GateLimits) -> bool {
         let replaced = later.values.keys().filter_map(|key| self.values.get(key));
-        let (keys, bytes) = replaced.fold((0, 0), |(keys, bytes), (_, size)| (keys + 1, bytes + size));
-        self.values.len() + later.values.len() - keys <= limits.keys && self.bytes + later.bytes - bytes <= limits.bytes
+        let (keys, bytes) =
+            replaced.fold((0, 0), |(keys, bytes), (_, size)| (keys + 1, bytes + size));
+        self.values.len() + later.values.len() - keys <= limits.keys
+            && self.bytes + later.bytes - bytes <= limits.bytes
     }
 
     fn merge(&mut self, later: Self) {
@@ -153,8 +164,9 @@ impl<K: Ord, V> OutputGate<K, V> {
     ///
     /// # Errors
     ///
-    /// [`GateRefusal::Full`]: ask again after the next commit. After any other refusal the activation must end. That
-    /// includes a second turn beside the running one: the gate could not tell their writes apart.
+    /// [`GateRefusal::Full`]: ask again after the next commit. After any other refusal the
+    /// activation must end. That includes a second turn beside the running one: the gate could not
+    /// tell their writes apart.
     pub fn begin_turn(&mut self) -> Result<(), GateRefusal> {
         self.refusal.map_or(Ok(()), Err)?;
         if self.turn.is_some() {
@@ -167,8 +179,12 @@ impl<K: Ord, V> OutputGate<K, V> {
         Ok(())
     }
 
-    /// The answer to a write that needs no look at its content: a repeated one, or one that comes too late.
-    pub fn known_answer(&self, number: Option<WriteNumber>) -> Option<Result<HeldWrite, GateRefusal>> {
+    /// The answer to a write that needs no look at its content: a repeated one, or one that comes
+    /// too late.
+    pub fn known_answer(
+        &self,
+        number: Option<WriteNumber>,
+    ) -> Option<Result<HeldWrite, GateRefusal>> {
         if let Some(refusal) = self.refusal {
             return Some(Err(refusal));
         }
@@ -180,16 +196,26 @@ impl<K: Ord, V> OutputGate<K, V> {
         }
     }
 
-    /// Takes all values of a write, or none. A write outside a turn waits behind the writes of ended turns.
+    /// Takes all values of a write, or none. A write outside a turn waits behind the writes of
+    /// ended turns.
     ///
     /// # Errors
     ///
     /// See [`GateRefusal`].
-    pub fn hold(&mut self, number: Option<WriteNumber>, write: GateBatch<K, V>) -> Result<HeldWrite, GateRefusal> {
+    pub fn hold(
+        &mut self,
+        number: Option<WriteNumber>,
+        write: GateBatch<K, V>,
+    ) -> Result<HeldWrite, GateRefusal> {
         if let Some(answer) = self.known_answer(number) {
             return answer;
         }
-        if !self.turn.as_ref().unwrap_or(&GateBatch::default()).has_room_for(&write, self.limits) {
+        if !self
+            .turn
+            .as_ref()
+            .unwrap_or(&GateBatch::default())
+            .has_room_for(&write, self.limits)
+        {
             return Err(GateRefusal::TooLarge);
         }
         let held = if let Some(turn) = &mut self.turn {
@@ -204,15 +230,16 @@ impl<K: Ord, V> OutputGate<K, V> {
         Ok(held)
     }
 
-    /// Takes the value of the key out of the running turn, because a later write has replaced it outside the gate.
+    /// Takes the value of the key out of the running turn, because a later write has replaced it
+    /// outside the gate.
     pub fn withdraw(&mut self, key: &K) {
         if let Some(turn) = &mut self.turn {
             turn.bytes -= turn.values.remove(key).map_or(0, |(_, bytes)| bytes);
         }
     }
 
-    /// Ends the running turn and keeps its writes. Returns the commit that its answer waits for, also if it has written
-    /// nothing: it may have read what earlier turns wrote.
+    /// Ends the running turn and keeps its writes. Returns the commit that its answer waits for,
+    /// also if it has written nothing: it may have read what earlier turns wrote.
     pub fn keep_turn(&mut self) -> CommitNumber {
         let turn = self.turn.take().unwrap_or_default();
         self.enqueue(turn)
@@ -220,7 +247,9 @@ impl<K: Ord, V> OutputGate<K, V> {
 
     /// Whether the running turn has written something.
     pub fn turn_has_writes(&self) -> bool {
-        self.turn.as_ref().is_some_and(|turn| !turn.values.is_empty())
+        self.turn
+            .as_ref()
+            .is_some_and(|turn| !turn.values.is_empty())
     }
 
     /// The values that the running turn has written.
@@ -228,8 +257,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         self.turn.iter().flat_map(GateBatch::values)
     }
 
-    /// Ends the running turn without its writes, and closes the gate. The writes of earlier turns are still committed.
-    /// Returns the last commit of those.
+    /// Ends the running turn without its writes, and closes the gate. The writes of earlier turns
+    /// are still committed. Returns the last commit of those.
     pub fn discard_turn(&mut self) -> CommitNumber {
         self.turn = None;
         self.refusal = Some(GateRefusal::Closed);
@@ -238,8 +267,13 @@ impl<K: Ord, V> OutputGate<K, V> {
 
     fn enqueue(&mut self, batch: GateBatch<K, V>) -> CommitNumber {
         if !batch.values.is_empty() {
-            let (is_waiting, limits) = (self.ended.len() > usize::from(self.in_flight), self.limits);
-            match self.ended.back_mut().filter(|last| is_waiting && last.has_room_for(&batch, limits)) {
+            let (is_waiting, limits) =
+                (self.ended.len() > usize::from(self.in_flight), self.limits);
+            match self
+                .ended
+                .back_mut()
+                .filter(|last| is_waiting && last.has_room_for(&batch, limits))
+            {
                 Some(last) => last.merge(batch),
                 None => self.ended.push_back(batch),
             }
@@ -252,7 +286,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         CommitNumber(self.durable + self.ended.len() as u64 + u64::from(self.has_failed))
     }
 
-    /// The batch to commit, unless a commit is in flight. [`Self::committed`] or [`Self::fail`] must follow.
+    /// The batch to commit, unless a commit is in flight. [`Self::committed`] or [`Self::fail`]
+    /// must follow.
     pub fn begin_commit(&mut self) -> Option<&GateBatch<K, V>> {
         if self.in_flight {
             return None;
@@ -269,8 +304,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         }
     }
 
-    /// The commit in flight has failed or has no known outcome, or the epoch is over. All that is held is dropped, and
-    /// all turns that built on it fail, also the running one.
+    /// The commit in flight has failed or has no known outcome, or the epoch is over. All that is
+    /// held is dropped, and all turns that built on it fail, also the running one.
     pub fn fail(&mut self) {
         self.discard_turn();
         self.ended.clear();
@@ -279,7 +314,11 @@ impl<K: Ord, V> OutputGate<K, V> {
 
     /// `None` while the commit waits or is in flight.
     pub fn fate(&self, commit: CommitNumber) -> Option<CommitFate> {
-        if commit.0 <= self.durable { Some(CommitFate::Durable) } else { self.has_failed.then_some(CommitFate::Failed) }
+        if commit.0 <= self.durable {
+            Some(CommitFate::Durable)
+        } else {
+            self.has_failed.then_some(CommitFate::Failed)
+        }
     }
 
     /// Whether no commit waits or is in flight.
@@ -287,7 +326,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         self.ended.is_empty()
     }
 
-    /// Ends the gate before its activation ends. Returns false, and changes nothing, while it is not settled.
+    /// Ends the gate before its activation ends. Returns false, and changes nothing, while it is
+    /// not settled.
     pub fn retire(&mut self) -> bool {
         if self.is_settled() {
             self.refusal.get_or_insert(GateRefusal::Retired);
@@ -302,7 +342,10 @@ impl<K: Ord, V> OutputGate<K, V> {
 
     /// The latest value that is held for the key.
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.batches().rev().find_map(|batch| batch.values.get(key)).map(|(value, _)| value)
+        self.batches()
+            .rev()
+            .find_map(|batch| batch.values.get(key))
+            .map(|(value, _)| value)
     }
 
     /// All held values, the oldest batch first. A key may have a value in each batch.

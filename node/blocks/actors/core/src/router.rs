@@ -1,12 +1,14 @@
 //! Whether a failed call to an actor is tried again, and for how long.
 //!
-//! One [`RoutedCall`] belongs to one call on the node where the call came in. The shell sends the call to the owner
-//! that it knows, on this node or on another one, and asks here when that has failed. Between two attempts the shell
-//! waits, or continues early because the ownership has changed.
+//! One [`RoutedCall`] belongs to one call on the node where the call came in. The shell sends the
+//! call to the owner that it knows, on this node or on another one, and asks here when that has
+//! failed. Between two attempts the shell waits, or continues early because the ownership has
+//! changed.
 //!
-//! *A call that may have had an effect is not repeated.* If it certainly had none, it is tried again until its time is
-//! over; otherwise the caller decides. With an idempotency key he has decided in advance: if a planned change cuts the
-//! turn off, the call runs again, and the key keeps it from taking effect twice.
+//! *A call that may have had an effect is not repeated.* If it certainly had none, it is tried
+//! again until its time is over; otherwise the caller decides. With an idempotency key he has
+//! decided in advance: if a planned change cuts the turn off, the call runs again, and the key
+//! keeps it from taking effect twice.
 //!
 //! | failure | had an effect? | tried again |
 //! |---|---|---|
@@ -18,13 +20,14 @@
 //! | refused: mailbox full, invalid, fenced | no | never: the answer is clear |
 //! | cut off without a key; sent and no answer | perhaps | never |
 //!
-//! Time counts from the first of several failures in a row, not from the arrival of the call: waiting in a mailbox is
-//! not a failure, and a call whose owner moves after a long wait has the full time to find the next one. An app that is
-//! away may take seconds to fail an attempt, as if the call had waited for its turn. Such a call is tried for
-//! [`RouteLimits::retry_for`] after the first attempt. [`RouteLimits::longest`] limits all of it.
+//! Time counts from the first of several failures in a row, not from the arrival of the call:
+//! waiting in a mailbox is not a failure, and a call whose owner moves after a long wait has the
+//! full time to find the next one. An app that is away may take seconds to fail an attempt, as if
+//! the call had waited for its turn. Such a call is tried for [`RouteLimits::retry_for`] after the
+//! first attempt. [`RouteLimits::longest`] limits all of it.
 //!
-//! The wait for a host may become longer or shorter meanwhile ([`RoutedCall::set_host_wait`]): a host that restarts
-//! needs more time.
+//! The wait for a host may become longer or shorter meanwhile ([`RoutedCall::set_host_wait`]): a
+//! host that restarts needs more time.
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +47,8 @@ pub struct RouteLimits {
     pub longest: Duration,
 }
 
-/// If an answer took at least this long, an owner had accepted the call. The failure then begins a new streak.
+/// If an answer took at least this long, an owner had accepted the call. The failure then begins a
+/// new streak.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 
 /// Why an attempt has no answer from the actor.
@@ -96,7 +100,12 @@ struct FailureStreak {
 impl RoutedCall {
     /// `deadline` is the caller's own, not a limit of this node.
     pub const fn new(limits: RouteLimits, deadline: Option<Instant>, now: Instant) -> Self {
-        Self { limits, arrived: now, deadline, trouble: None }
+        Self {
+            limits,
+            arrived: now,
+            deadline,
+            trouble: None,
+        }
     }
 
     /// How long to wait for a host of the type from its first failure on, by what is known now.
@@ -111,23 +120,32 @@ impl RoutedCall {
         }
         let trouble = self.trouble_after(failure, began, now);
         self.trouble = Some(trouble);
-        if now < self.until(&trouble) { RetryDecision::Retry } else { RetryDecision::TimeUp }
+        if now < self.until(&trouble) {
+            RetryDecision::Retry
+        } else {
+            RetryDecision::TimeUp
+        }
     }
 
     fn trouble_after(&self, failure: RouteFailure, began: Instant, now: Instant) -> FailureStreak {
         let took_long = now.saturating_since(began) >= ACCEPTED_AFTER;
-        let is_away_again = self.trouble.is_some_and(|trouble| trouble.no_host_since.is_some());
+        let is_away_again = self
+            .trouble
+            .is_some_and(|trouble| trouble.no_host_since.is_some());
         let taken_in = match failure {
             RouteFailure::Cut | RouteFailure::Quarantined => true,
             RouteFailure::NotOwner => took_long,
-            // Only the first of several: otherwise an app that takes long to fail each attempt would have no limit but
-            // `longest`.
+            // Only the first of several: otherwise an app that takes long to fail each attempt
+            // would have no limit but `longest`.
             RouteFailure::NoHost | RouteFailure::AppAway => took_long && !is_away_again,
             // A node that does not answer takes time, too, but has not accepted the call.
             RouteFailure::Unreachable | RouteFailure::Final => false,
         };
         let before = self.trouble.filter(|_| !taken_in);
-        let mut trouble = before.unwrap_or(FailureStreak { since: now, no_host_since: None });
+        let mut trouble = before.unwrap_or(FailureStreak {
+            since: now,
+            no_host_since: None,
+        });
         trouble.no_host_since = match failure {
             RouteFailure::NoHost | RouteFailure::AppAway if took_long => Some(now),
             RouteFailure::NoHost | RouteFailure::AppAway => trouble.no_host_since.or(Some(now)),
@@ -142,8 +160,14 @@ impl RoutedCall {
 
     fn until(&self, trouble: &FailureStreak) -> Instant {
         let limits = &self.limits;
-        let owned = self.deadline.unwrap_or_else(|| trouble.since.saturating_add(limits.retry_for));
-        let hosted = trouble.no_host_since.map_or(Instant::MAX, |since| since.saturating_add(limits.host_wait));
-        owned.min(hosted).min(self.arrived.saturating_add(limits.longest))
+        let owned = self
+            .deadline
+            .unwrap_or_else(|| trouble.since.saturating_add(limits.retry_for));
+        let hosted = trouble
+            .no_host_since
+            .map_or(Instant::MAX, |since| since.saturating_add(limits.host_wait));
+        owned
+            .min(hosted)
+            .min(self.arrived.saturating_add(limits.longest))
     }
 }

@@ -1,7 +1,8 @@
 //! A table of actors, by slot number and by name.
 //!
-//! There may be a million actors at rest, so each name is stored once, in its slot: a map with names as keys would need
-//! more memory than all the rest. Iteration follows the slots and not the hashes, so that its order is reproducible.
+//! There may be a million actors at rest, so each name is stored once, in its slot: a map with
+//! names as keys would need more memory than all the rest. Iteration follows the slots and not the
+//! hashes, so that its order is reproducible.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
@@ -10,7 +11,8 @@ use callboard_types::ActorKey;
 use hashbrown::HashTable;
 use slab::Slab;
 
-/// A table counts as crowded when one place in so many is free, so that some actors end before it is full.
+/// A table counts as crowded when one place in so many is free, so that some actors end before it
+/// is full.
 const SPARE_PART: usize = 16;
 
 /// The value of a slot. It contains the name of its actor.
@@ -28,12 +30,20 @@ pub struct ActorTable<T> {
 
 impl<T: OfActor> ActorTable<T> {
     pub fn find(&self, actor: &ActorKey) -> Option<usize> {
-        self.index.find(self.hasher.hash_one(actor), |&slot| self.slots[slot].actor() == actor).copied()
+        self.index
+            .find(self.hasher.hash_one(actor), |&slot| {
+                self.slots[slot].actor() == actor
+            })
+            .copied()
     }
 
     /// Adds an actor that is not in the table yet.
     pub fn insert(&mut self, value: T) -> usize {
-        let Self { slots, index, hasher } = self;
+        let Self {
+            slots,
+            index,
+            hasher,
+        } = self;
         let hash = hasher.hash_one(value.actor());
         let slot = slots.insert(value);
         index.insert_unique(hash, slot, |&slot| hasher.hash_one(slots[slot].actor()));
@@ -42,7 +52,12 @@ impl<T: OfActor> ActorTable<T> {
 
     pub fn remove(&mut self, slot: usize) -> T {
         let removed = self.slots.remove(slot);
-        if let Ok(entry) = self.index.find_entry(self.hasher.hash_one(removed.actor()), |&other| other == slot) {
+        if let Ok(entry) = self
+            .index
+            .find_entry(self.hasher.hash_one(removed.actor()), |&other| {
+                other == slot
+            })
+        {
             entry.remove();
         }
         removed
@@ -82,7 +97,11 @@ impl<T: OfActor> ActorTable<T> {
 
 impl<T> Default for ActorTable<T> {
     fn default() -> Self {
-        Self { slots: Slab::new(), index: HashTable::new(), hasher: RandomState::new() }
+        Self {
+            slots: Slab::new(),
+            index: HashTable::new(),
+            hasher: RandomState::new(),
+        }
     }
 }
 

@@ -1,16 +1,18 @@
 //! The timers of one node: which tick is due, and when the next one is queued.
 //!
-//! Timers exist in the memory of the node where they were created and end with it. For each tick the node asks the
-//! actor's owner for a turn, as any caller does, and then calls [`TimerTable::finished`]. Only then is the next tick
-//! queued, at the previous *scheduled* instant plus the period. So ticks of one timer never overlap, lateness does not
-//! accumulate, and ticks that became due while a callback ran follow at once.
+//! Timers exist in the memory of the node where they were created and end with it. For each tick
+//! the node asks the actor's owner for a turn, as any caller does, and then calls
+//! [`TimerTable::finished`]. Only then is the next tick queued, at the previous *scheduled* instant
+//! plus the period. So ticks of one timer never overlap, lateness does not accumulate, and ticks
+//! that became due while a callback ran follow at once.
 //!
-//! A timer is replaced by creating one of the same name. Every creation has its own `instance` number. After a
-//! replacement or deletion, a tick that was taken before is not current any more. The node checks this right before it
-//! dispatches the tick ([`TimerTable::is_current`]), so a deletion takes effect at once.
+//! A timer is replaced by creating one of the same name. Every creation has its own `instance`
+//! number. After a replacement or deletion, a tick that was taken before is not current any more.
+//! The node checks this right before it dispatches the tick ([`TimerTable::is_current`]), so a
+//! deletion takes effect at once.
 //!
-//! *Invariants.* At most one tick of an instance is under way; no tick is taken before it is due; `Rn` counts ticks
-//! whether or not the callback succeeded; there are at most `limit` timers.
+//! *Invariants.* At most one tick of an instance is under way; no tick is taken before it is due;
+//! `Rn` counts ticks whether or not the callback succeeded; there are at most `limit` timers.
 //!
 //! *Deliberately absent:* retries (a failed tick is only logged), persistence, a clock.
 
@@ -131,8 +133,8 @@ struct TimerEntry {
 pub struct TimerTable {
     limit: usize,
     len: usize,
-    /// Rises with every creation; never reused. At least the wall-clock time in microseconds, so that nodes can tell which
-    /// timer of an actor that has moved is the later one.
+    /// Rises with every creation; never reused. At least the wall-clock time in microseconds, so
+    /// that nodes can tell which timer of an actor that has moved is the later one.
     last_instance: u64,
     timers: BTreeMap<ActorKey, BTreeMap<Arc<str>, TimerEntry>>,
     /// Exactly the entries whose tick is not under way.
@@ -142,11 +144,17 @@ pub struct TimerTable {
 impl TimerTable {
     /// `limit`: how many timers the table holds at most.
     pub fn new(limit: usize) -> Self {
-        Self { limit, len: 0, last_instance: 0, timers: BTreeMap::new(), queue: BTreeSet::new() }
+        Self {
+            limit,
+            len: 0,
+            last_instance: 0,
+            timers: BTreeMap::new(),
+            queue: BTreeSet::new(),
+        }
     }
 
-    /// Creates a timer, or replaces the one of its name. `now` is of the clock by which ticks are taken. `wall` is the
-    /// wall-clock time, which counts if the request names an instant.
+    /// Creates a timer, or replaces the one of its name. `now` is of the clock by which ticks are
+    /// taken. `wall` is the wall-clock time, which counts if the request names an instant.
     ///
     /// # Errors
     ///
@@ -160,77 +168,116 @@ impl TimerTable {
         wall: Timestamp,
     ) -> Result<(), Error> {
         let key = format!("{}||{}||{}", actor.actor_type, actor.actor_id, name);
-        let schedule = Schedule::timer(&key, &request.due_time, &request.period, &request.ttl, wall)?.moved(wall, now);
+        let schedule =
+            Schedule::timer(&key, &request.due_time, &request.period, &request.ttl, wall)?
+                .moved(wall, now);
         if self.entry(actor, name).is_none() && self.len >= self.limit {
             return Err(Error::Full { limit: self.limit });
         }
         self.remove(actor, name);
-        self.last_instance = (self.last_instance + 1).max(u64::try_from(wall.as_micros()).unwrap_or_default());
+        self.last_instance =
+            (self.last_instance + 1).max(u64::try_from(wall.as_micros()).unwrap_or_default());
         let (instance, due) = (self.last_instance, schedule.first_due());
         let name: Arc<str> = name.into();
-        self.queue.insert((due, instance, actor.clone(), Arc::clone(&name)));
-        let entry = TimerEntry { instance, schedule, request: Arc::new(request), occurrence: 1, due, out: false };
-        self.timers.entry(actor.clone()).or_default().insert(name, entry);
+        self.queue
+            .insert((due, instance, actor.clone(), Arc::clone(&name)));
+        let entry = TimerEntry {
+            instance,
+            schedule,
+            request: Arc::new(request),
+            occurrence: 1,
+            due,
+            out: false,
+        };
+        self.timers
+            .entry(actor.clone())
+            .or_default()
+            .insert(name, entry);
         self.len += 1;
         Ok(())
     }
 
     /// Deletes a timer; returns whether it existed.
     pub fn remove(&mut self, actor: &ActorKey, name: &str) -> bool {
-        let Some(of_actor) = self.timers.get_mut(actor) else { return false };
-        let Some((name, entry)) = of_actor.remove_entry(name) else { return false };
+        let Some(of_actor) = self.timers.get_mut(actor) else {
+            return false;
+        };
+        let Some((name, entry)) = of_actor.remove_entry(name) else {
+            return false;
+        };
         if of_actor.is_empty() {
             self.timers.remove(actor);
         }
-        self.queue.remove(&(entry.due, entry.instance, actor.clone(), name));
+        self.queue
+            .remove(&(entry.due, entry.instance, actor.clone(), name));
         self.len -= 1;
         true
     }
 
     /// Deletes all timers of an actor, because its activation ended; returns how many there were.
     pub fn remove_actor(&mut self, actor: &ActorKey) -> usize {
-        let Some(of_actor) = self.timers.remove(actor) else { return 0 };
+        let Some(of_actor) = self.timers.remove(actor) else {
+            return 0;
+        };
         let count = of_actor.len();
         for (name, entry) in of_actor {
-            self.queue.remove(&(entry.due, entry.instance, actor.clone(), name));
+            self.queue
+                .remove(&(entry.due, entry.instance, actor.clone(), name));
         }
         self.len -= count;
         count
     }
 
-    /// Takes up to `max` ticks that are due, earliest first. Each is under way until [`finished`](Self::finished).
+    /// Takes up to `max` ticks that are due, earliest first. Each is under way until
+    /// [`finished`](Self::finished).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<TimerTick> {
         let mut ticks = Vec::new();
         while ticks.len() < max && self.queue.first().is_some_and(|(due, ..)| *due <= now) {
-            let Some((due, instance, actor, name)) = self.queue.pop_first() else { break };
+            let Some((due, instance, actor, name)) = self.queue.pop_first() else {
+                break;
+            };
             let entry = self.entry_mut(&actor, &name);
             let entry = entry.filter(|entry| entry.instance == instance && !entry.out);
             let entry = entry.expect("the queue holds exactly the entries that are not out");
             entry.out = true;
             let (occurrence, request) = (entry.occurrence, Arc::clone(&entry.request));
-            ticks.push(TimerTick { actor, name, instance, occurrence, due, request });
+            ticks.push(TimerTick {
+                actor,
+                name,
+                instance,
+                occurrence,
+                due,
+                request,
+            });
         }
         ticks
     }
 
-    /// Another node has a timer of the same actor and name. Only the one that was created last stays. Returns whether that
-    /// is the other node's.
+    /// Another node has a timer of the same actor and name. Only the one that was created last
+    /// stays. Returns whether that is the other node's.
     pub fn gives_way(&mut self, actor: &ActorKey, name: &str, other: u64) -> bool {
-        let is_later = self.entry(actor, name).is_some_and(|own| own.instance > other);
+        let is_later = self
+            .entry(actor, name)
+            .is_some_and(|own| own.instance > other);
         if !is_later {
             self.remove(actor, name);
         }
         !is_later
     }
 
-    /// Whether a tick that was taken is still to be delivered: `false` once its timer was replaced or deleted.
+    /// Whether a tick that was taken is still to be delivered: `false` once its timer was replaced
+    /// or deleted.
     pub fn is_current(&self, actor: &ActorKey, name: &str, instance: u64, occurrence: u64) -> bool {
-        self.entry(actor, name).is_some_and(|entry| entry.is_out_with(instance, occurrence))
+        self.entry(actor, name)
+            .is_some_and(|entry| entry.is_out_with(instance, occurrence))
     }
 
-    /// The callback of a tick has returned, with or without success: queues the next tick or ends the timer.
+    /// The callback of a tick has returned, with or without success: queues the next tick or ends
+    /// the timer.
     pub fn finished(&mut self, tick: &TimerTick) {
-        let Some(entry) = self.entry_mut(&tick.actor, &tick.name) else { return };
+        let Some(entry) = self.entry_mut(&tick.actor, &tick.name) else {
+            return;
+        };
         if !entry.is_out_with(tick.instance, tick.occurrence) {
             return;
         }
@@ -241,7 +288,12 @@ impl TimerTable {
         entry.due = next;
         entry.occurrence += 1;
         entry.out = false;
-        self.queue.insert((next, tick.instance, tick.actor.clone(), Arc::clone(&tick.name)));
+        self.queue.insert((
+            next,
+            tick.instance,
+            tick.actor.clone(),
+            Arc::clone(&tick.name),
+        ));
     }
 
     /// When the next queued tick is due.
@@ -249,8 +301,12 @@ impl TimerTable {
         self.queue.first().map(|(due, ..)| *due)
     }
 
-    /// The timers of an actor: name, registration, and when the next tick is due unless one is under way.
-    pub fn of(&self, actor: &ActorKey) -> impl Iterator<Item = (&str, &TimerRequest, Option<Timestamp>)> {
+    /// The timers of an actor: name, registration, and when the next tick is due unless one is
+    /// under way.
+    pub fn of(
+        &self,
+        actor: &ActorKey,
+    ) -> impl Iterator<Item = (&str, &TimerRequest, Option<Timestamp>)> {
         let timers = self.timers.get(actor).into_iter().flatten();
         timers.map(|(name, entry)| (&**name, &*entry.request, (!entry.out).then_some(entry.due)))
     }

@@ -1,8 +1,8 @@
 //! What the actor runtime publishes by gossip, and where it uses what the other nodes publish.
 //!
-//! The node publishes the health and the actor types of its app, and the partitions that it owns. From the others it learns
-//! owners for the router, hosts for its own partitions, and the owners to which its host sends pings. Gossip is a hint: each
-//! of these uses allows that it is old or wrong.
+//! The node publishes the health and the actor types of its app, and the partitions that it owns.
+//! From the others it learns owners for the router, hosts for its own partitions, and the owners to
+//! which its host sends pings. Gossip is a hint: each of these uses allows that it is old or wrong.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -35,7 +35,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 const HOSTED_LIMIT: Duration = Duration::from_secs(2);
 /// Within this time after its start, a node has received gossip from all others.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
-/// A host that this node has not reached for this long gets no actors from it. A link may be lost for a moment.
+/// A host that this node has not reached for this long gets no actors from it. A link may be lost
+/// for a moment.
 const UNREACHED_FOR: Duration = Duration::from_secs(3);
 
 /// What the loops of both directions need.
@@ -59,7 +60,11 @@ impl ActorGossip {
     /// Starts both loops.
     pub fn start(self, gossip: GossipHandle, updates: ClusterUpdates) {
         let tasks = self.tasks.clone();
-        tasks.spawn(TaskKind::Service, "tell", self.clone().publish_hosted_types(gossip));
+        tasks.spawn(
+            TaskKind::Service,
+            "tell",
+            self.clone().publish_hosted_types(gossip),
+        );
         tasks.spawn(TaskKind::Service, "see-hosts", self.follow(updates));
     }
 
@@ -68,8 +73,13 @@ impl ActorGossip {
         let mut app = self.hosts.local().app();
         loop {
             let view = app.borrow_and_update().clone();
-            let owned: BTreeMap<PartitionId, Epoch> =
-                self.actors.owners().serving().iter().map(|state| (state.id(), state.epoch())).collect();
+            let owned: BTreeMap<PartitionId, Epoch> = self
+                .actors
+                .owners()
+                .serving()
+                .iter()
+                .map(|state| (state.id(), state.epoch()))
+                .collect();
             gossip.publish(|me| {
                 if me.owned != owned {
                     me.owned = owned;
@@ -104,11 +114,15 @@ impl ActorGossip {
 
     fn learn(&self, cluster: &KnownCluster, known: &mut KnownHosts, began: Instant) {
         let view = &cluster.view;
-        self.actors.partitions().learn(PartitionId(cluster.state.partition_map().count() - 1));
+        self.actors
+            .partitions()
+            .learn(PartitionId(cluster.state.partition_map().count() - 1));
         for report in view.running_except(self.node) {
             for (partition, epoch) in &report.owns {
                 self.actors.partitions().learn(*partition);
-                self.actors.owner_cache().update(*partition, *epoch, report.node);
+                self.actors
+                    .owner_cache()
+                    .update(*partition, *epoch, report.node);
             }
         }
         self.sessions(view, &cluster.state);
@@ -120,7 +134,11 @@ impl ActorGossip {
         };
         let restarting = known.restarting(self, view);
         self.hosts.set_view(view.clone());
-        self.hosts.set_directory(HostDirectory { types: known.type_hosts(self, cluster), heard, restarting });
+        self.hosts.set_directory(HostDirectory {
+            types: known.type_hosts(self, cluster),
+            heard,
+            restarting,
+        });
     }
 
     /// Finds the nodes that may own partitions whose actors are in this node's app.
@@ -128,9 +146,13 @@ impl ActorGossip {
         let with_app = self.hosts.local().has_app();
         let holds = |node: NodeId| state.partitions.values().any(|row| row.on(node).is_some());
         // A node that no row names still owns what it has not handed over yet.
-        let may_own = |report: &&Arc<NodeReport>| with_app && (holds(report.node) || !report.owns.is_empty());
-        let owners: BTreeSet<NodeId> =
-            view.running_except(self.node).filter(may_own).map(|report| report.node).collect();
+        let may_own =
+            |report: &&Arc<NodeReport>| with_app && (holds(report.node) || !report.owns.is_empty());
+        let owners: BTreeSet<NodeId> = view
+            .running_except(self.node)
+            .filter(may_own)
+            .map(|report| report.node)
+            .collect();
         self.owner_nodes.send_if_modified(|known| {
             let changed = **known != owners;
             if changed {
@@ -147,7 +169,11 @@ fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
         app.healthy = view.healthy;
     }
     let types: BTreeMap<Arc<str>, u64> = match &view.hosted {
-        Some(hosted) => hosted.types.keys().map(|name| (name.clone(), hosted.digest)).collect(),
+        Some(hosted) => hosted
+            .types
+            .keys()
+            .map(|name| (name.clone(), hosted.digest))
+            .collect(),
         None => BTreeMap::new(),
     };
     if me.types != types {
@@ -159,7 +185,8 @@ fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
 #[derive(Default)]
 struct KnownHosts {
     hosted: DigestCache<HostedTypes>,
-    /// Nodes that have answered what their app hosts, or have published that they leave, since this node started.
+    /// Nodes that have answered what their app hosts, or have published that they leave, since this
+    /// node started.
     heard: BTreeSet<NodeId>,
     restarting: RestartingSet<TypeKey>,
     unreached: UnreachedNodes,
@@ -171,58 +198,98 @@ impl KnownHosts {
     /// Asks for the types of each digest that is new.
     fn ask_hosted_types(&mut self, sync: &ActorGossip, view: &ClusterView) {
         self.hosted.retain(|node| view.is_up(node));
-        let digests =
-            view.running_except(sync.node).filter_map(|report| Some((report.node, *report.types.values().next()?)));
+        let digests = view
+            .running_except(sync.node)
+            .filter_map(|report| Some((report.node, *report.types.values().next()?)));
         self.hosted.update(digests, |node| {
             let links = sync.links.clone();
             Box::pin(async move {
-                let hosted = convert::decode_hosted(links.ask(node, &wire::HostedQuery {}, HOSTED_LIMIT).await.ok()?);
+                let hosted = convert::decode_hosted(
+                    links
+                        .ask(node, &wire::HostedQuery {}, HOSTED_LIMIT)
+                        .await
+                        .ok()?,
+                );
                 Some((hosted.digest, hosted))
             })
         });
     }
 
-    /// The nodes that have told this one which actor types their apps host, and those that leave. A node stays in this
-    /// set, because at first gossip may report it as down although it is up.
+    /// The nodes that have told this one which actor types their apps host, and those that leave. A
+    /// node stays in this set, because at first gossip may report it as down although it is up.
     fn answering_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
-        let leaving = view.nodes().filter(|report| report.presence == NodePresence::Leaving).map(|report| report.node);
-        self.heard.extend(leaving.chain(self.hosted.iter().map(|(node, _)| node)));
+        let leaving = view
+            .nodes()
+            .filter(|report| report.presence == NodePresence::Leaving)
+            .map(|report| report.node);
+        self.heard
+            .extend(leaving.chain(self.hosted.iter().map(|(node, _)| node)));
         self.heard.clone()
     }
 
     /// The types of nodes that stop in order, or have done so a moment ago.
     fn restarting(&mut self, sync: &ActorGossip, view: &ClusterView) -> HashSet<TypeKey> {
-        let leaving = view.running_except(sync.node).filter(|report| report.presence == NodePresence::Leaving);
-        // The app may have ended before its node, so the node may not announce these types any more.
+        let leaving = view
+            .running_except(sync.node)
+            .filter(|report| report.presence == NodePresence::Leaving);
+        // The app may have ended before its node, so the node may not announce these types any
+        // more.
         let types = leaving.flat_map(|report| {
-            let hosted = self.hosted.get(report.node).into_iter().flat_map(|hosted| hosted.types.keys());
+            let hosted = self
+                .hosted
+                .get(report.node)
+                .into_iter()
+                .flat_map(|hosted| hosted.types.keys());
             hosted.map(move |name| (report.namespace.clone(), name.clone()))
         });
         self.restarting.observe(clock::monotonic(), types);
         self.restarting.iter().cloned().collect()
     }
 
-    fn type_hosts(&mut self, sync: &ActorGossip, cluster: &KnownCluster) -> HashMap<TypeKey, TypeHosts> {
-        let KnownCluster { view, state, table, cut_off } = cluster;
+    fn type_hosts(
+        &mut self,
+        sync: &ActorGossip,
+        cluster: &KnownCluster,
+    ) -> HashMap<TypeKey, TypeHosts> {
+        let KnownCluster {
+            view,
+            state,
+            table,
+            cut_off,
+        } = cluster;
         let now = clock::monotonic();
         let mut offers: HashMap<TypeKey, Vec<NodeId>> = HashMap::new();
         // A node that leaves is up, but hosts no new actors.
-        for report in view.running_except(sync.node).filter(|report| report.presence == NodePresence::Up) {
+        for report in view
+            .running_except(sync.node)
+            .filter(|report| report.presence == NodePresence::Up)
+        {
             for name in report.types.keys() {
-                offers.entry((report.namespace.clone(), name.clone())).or_default().push(report.node);
+                offers
+                    .entry((report.namespace.clone(), name.clone()))
+                    .or_default()
+                    .push(report.node);
             }
         }
         let local = sync.hosts.local().hosted();
         let hosted_here = |key: &TypeKey| {
-            *key.0 == *sync.actors.namespace() && local.as_ref().is_some_and(|hosted| hosted.types.contains_key(&key.1))
+            *key.0 == *sync.actors.namespace()
+                && local
+                    .as_ref()
+                    .is_some_and(|hosted| hosted.types.contains_key(&key.1))
         };
         self.unreached.observe(now, cut_off.iter().copied());
         let unreached = &self.unreached;
         self.arrivals.retain(|key, _| offers.contains_key(key));
-        self.leads.observe(now, state.nodes.keys().map(|&node| (node, table.leads(node))));
+        self.leads.observe(
+            now,
+            state.nodes.keys().map(|&node| (node, table.leads(node))),
+        );
         let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
         let types = offers.into_iter().filter_map(|(key, mut hosts)| {
-            let config = hosts.iter().find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
+            let config = hosts
+                .iter()
+                .find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
             let arrivals = self.arrivals.entry(key.clone()).or_default();
             let own = hosted_here(&key).then_some(sync.node);
             unreached.leave_out(now, &mut hosts, own.is_some());
@@ -231,18 +298,30 @@ impl KnownHosts {
             let selector = HostSelector::new(leads, partitions);
             let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
             let commits = |host: &NodeId| {
-                let config = self.hosted.get(*host).and_then(|hosted| hosted.types.get(&key.1));
+                let config = self
+                    .hosted
+                    .get(*host)
+                    .and_then(|hosted| hosted.types.get(&key.1));
                 config.is_some_and(|config| config.commit_at_turn_end)
             };
             let committing = hosts.iter().copied().filter(commits).collect();
-            Some((key, TypeHosts { config, hosts, committing, selector, steady_from }))
+            Some((
+                key,
+                TypeHosts {
+                    config,
+                    hosts,
+                    committing,
+                    selector,
+                    steady_from,
+                },
+            ))
         });
         types.collect()
     }
 }
 
-/// Nodes that this one needs and has no link to, and since when. Gossip may still say that they are up, because it also
-/// comes over other nodes.
+/// Nodes that this one needs and has no link to, and since when. Gossip may still say that they are
+/// up, because it also comes over other nodes.
 #[derive(Debug, Default)]
 struct UnreachedNodes {
     since: BTreeMap<NodeId, Instant>,
@@ -251,14 +330,19 @@ struct UnreachedNodes {
 impl UnreachedNodes {
     fn observe(&mut self, now: Instant, cut_off: impl Iterator<Item = NodeId>) {
         let before = std::mem::take(&mut self.since);
-        self.since = cut_off.map(|node| (node, before.get(&node).copied().unwrap_or(now))).collect();
+        self.since = cut_off
+            .map(|node| (node, before.get(&node).copied().unwrap_or(now)))
+            .collect();
     }
 
-    /// Removes hosts that are not reached, if another one is left. Otherwise callers learn from the failed request why
-    /// there is no answer.
+    /// Removes hosts that are not reached, if another one is left. Otherwise callers learn from the
+    /// failed request why there is no answer.
     fn leave_out(&self, now: Instant, hosts: &mut Vec<NodeId>, hosted_here: bool) {
-        let is_reached =
-            |host: &NodeId| self.since.get(host).is_none_or(|since| now.saturating_since(*since) < UNREACHED_FOR);
+        let is_reached = |host: &NodeId| {
+            self.since
+                .get(host)
+                .is_none_or(|since| now.saturating_since(*since) < UNREACHED_FOR)
+        };
         if hosted_here || hosts.iter().any(is_reached) {
             hosts.retain(is_reached);
         }
@@ -283,7 +367,11 @@ mod tests {
         unreached.observe(Instant(2_000_000), [first, second].into_iter());
         assert_eq!(left(&unreached, 2, false), [first, second]);
         assert_eq!(left(&unreached, 3, false), [second]);
-        assert_eq!(left(&unreached, 5, false), [first, second], "no other app hosts the type");
+        assert_eq!(
+            left(&unreached, 5, false),
+            [first, second],
+            "no other app hosts the type"
+        );
         assert_eq!(left(&unreached, 5, true), []);
         unreached.observe(Instant(6_000_000), [second].into_iter());
         assert_eq!(left(&unreached, 6, true), [first]);

@@ -1,4 +1,5 @@
-//! Ends activations in this node's app when the app's process ends, or when it stops hosting their type.
+//! Ends activations in this node's app when the app's process ends, or when it stops hosting their
+//! type.
 
 use callboard_actors_core::activation::EndReason;
 use callboard_base::tasks::Tasks;
@@ -19,7 +20,8 @@ impl AppWatcher {
     /// Ends activations when the app's process has ended, or when the app stops hosting their type.
     pub async fn run(self) {
         let mut app = self.host.app();
-        // The app channel counts processes from 0. Starting at 0 here catches an app that ended before this task began.
+        // The app channel counts processes from 0. Starting at 0 here catches an app that ended
+        // before this task began.
         let mut app_process = 0;
         loop {
             let process = app.borrow_and_update().app_process;
@@ -28,9 +30,12 @@ impl AppWatcher {
                 app_process = process;
                 self.end_activations(EndReason::AppGone, |_| true).await;
             }
-            // Read the types again for each actor: the app may have reported other types since the view changed.
-            let is_withdrawn = |actor: &ActorKey| self.host.type_config(&actor.actor_type).is_none();
-            self.end_activations(EndReason::Withdrawn, is_withdrawn).await;
+            // Read the types again for each actor: the app may have reported other types since the
+            // view changed.
+            let is_withdrawn =
+                |actor: &ActorKey| self.host.type_config(&actor.actor_type).is_none();
+            self.end_activations(EndReason::Withdrawn, is_withdrawn)
+                .await;
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -43,7 +48,10 @@ impl AppWatcher {
     async fn end_activations(&self, reason: EndReason, selects: impl Fn(&ActorKey) -> bool) {
         let is_local = |host: Option<NodeId>| host.is_none_or(|host| host == self.node);
         for state in self.owners.serving() {
-            state.scheduler.end_activations(reason, |actor, host| is_local(host) && selects(actor)).await;
+            state
+                .scheduler
+                .end_activations(reason, |actor, host| is_local(host) && selects(actor))
+                .await;
         }
     }
 }

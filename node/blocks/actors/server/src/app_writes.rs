@@ -1,8 +1,9 @@
 //! Writes of this node's app: state and reminders of actors that are active in it.
 //!
-//! Each such write carries the fencing token of the actor's activation. The owner refuses the token of an activation
-//! that has been replaced. A write whose answer may get lost also has a number: the log answers a repeated number as it
-//! did the first time. A write that a hand-over has overtaken is sent again under the activation's new token.
+//! Each such write carries the fencing token of the actor's activation. The owner refuses the token
+//! of an activation that has been replaced. A write whose answer may get lost also has a number:
+//! the log answers a repeated number as it did the first time. A write that a hand-over has
+//! overtaken is sent again under the activation's new token.
 //!
 //! A write gets that token only if it cannot come from a handler whose turn was cut off
 //! ([`callboard_actors_core::handlers`]).
@@ -52,7 +53,8 @@ pub(crate) struct AppWrites {
     tasks: Tasks,
 }
 
-/// The activation that writes, the number of the write, and the lock that keeps the activation's writes in order.
+/// The activation that writes, the number of the write, and the lock that keeps the activation's
+/// writes in order.
 struct WriteTicket {
     author: WriteAuthor,
     /// Which instance in the app writes; see [`ActorHost::instance`].
@@ -62,11 +64,23 @@ struct WriteTicket {
 }
 
 impl AppWrites {
-    pub fn new(router: Arc<ActorRouter>, host: ActorHost, stop: Arc<StopFlags>, tasks: Tasks) -> Self {
-        Self { router, host, write_lock: WriteLock::default(), stop, tasks }
+    pub fn new(
+        router: Arc<ActorRouter>,
+        host: ActorHost,
+        stop: Arc<StopFlags>,
+        tasks: Tasks,
+    ) -> Self {
+        Self {
+            router,
+            host,
+            write_lock: WriteLock::default(),
+            stop,
+            tasks,
+        }
     }
 
-    /// Commits a transaction of the app for an actor that is active in it. The data is on disk when this returns.
+    /// Commits a transaction of the app for an actor that is active in it. The data is on disk when
+    /// this returns.
     pub async fn transact(
         &self,
         actor: &ActorKey,
@@ -82,8 +96,14 @@ impl AppWrites {
         saved
     }
 
-    /// Where the write comes from. The error means that it may come from a handler whose turn was cut off.
-    pub fn origin(&self, actor: &ActorKey, source: WriteSource, target: WriteTarget) -> Result<WriteOrigin, Error> {
+    /// Where the write comes from. The error means that it may come from a handler whose turn was
+    /// cut off.
+    pub fn origin(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        target: WriteTarget,
+    ) -> Result<WriteOrigin, Error> {
         match source {
             WriteSource::App(context) => Ok(self.host.handlers().origin(actor, context, target)?),
             WriteSource::Node => Ok(WriteOrigin::OtherTrace),
@@ -97,8 +117,8 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> Result<(), Error> {
-        // Use the instance that sent the request. The app may have restarted while the write was queued, and may have a
-        // new instance of the actor.
+        // Use the instance that sent the request. The app may have restarted while the write was
+        // queued, and may have a new instance of the actor.
         let instance = self.host.instance(actor);
         let origin = self.origin(actor, source, WriteTarget::State)?;
         if let WriteSource::App(context) = source
@@ -109,18 +129,26 @@ impl AppWrites {
         if self.stop.is_closed() {
             return Box::pin(self.save_at_end(actor, origin, ops, now)).await;
         }
-        let ticket = self.ticket(actor, origin).await?.filter(|ticket| ticket.instance == instance);
+        let ticket = self
+            .ticket(actor, origin)
+            .await?
+            .filter(|ticket| ticket.instance == instance);
         let mut ticket = ticket.ok_or(Error::NotActive)?;
         // An epoch has one owner. So if it is here, this write can succeed only without a message.
         let token = ticket.author.token;
-        if self.router.serving_state_of(token.partition).is_ok_and(|owner| owner.epoch() == token.epoch) {
+        if self
+            .router
+            .serving_state_of(token.partition)
+            .is_ok_and(|owner| owner.epoch() == token.epoch)
+        {
             ticket.author.number = None;
         }
         self.write_as(ticket, actor, ops, now).await
     }
 
-    /// Writes while the node stops. If the actor's activation has already ended, the app may still save its state, as
-    /// long as no other app can have had the actor. A turn that was cut off may not.
+    /// Writes while the node stops. If the actor's activation has already ended, the app may still
+    /// save its state, as long as no other app can have had the actor. A turn that was cut off may
+    /// not.
     async fn save_at_end(
         &self,
         actor: &ActorKey,
@@ -128,13 +156,16 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> Result<(), Error> {
-        // The owner sees only the hosts that still run. One that has ended may have written newer state.
-        let may_be_stale = self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
+        // The owner sees only the hosts that still run. One that has ended may have written newer
+        // state.
+        let may_be_stale =
+            self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
         let mut unknown = None;
         if let Ok(Some(ticket)) = self.ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
                 Err(Error::Owner(OwnerError::Fenced)) => {}
-                // The owner may have crashed, and the next one refuses the activation. Saving twice changes nothing.
+                // The owner may have crashed, and the next one refuses the activation. Saving twice
+                // changes nothing.
                 Err(error @ Error::Owner(OwnerError::Unknown(_))) => unknown = Some(error),
                 written => return written,
             }
@@ -142,7 +173,12 @@ impl AppWrites {
         if may_be_stale || self.host.is_in_turn(actor) {
             return Err(unknown.unwrap_or(Error::NotActive));
         }
-        match (self.router.call_owner(actor, ActorRequest::LastSave { ops, now }).await, unknown) {
+        match (
+            self.router
+                .call_owner(actor, ActorRequest::LastSave { ops, now })
+                .await,
+            unknown,
+        ) {
             (Ok(()), _) => Ok(()),
             (Err(_), Some(unknown)) => Err(unknown),
             (Err(Error::Owner(OwnerError::Fenced)), None) => Err(Error::NotActive),
@@ -150,9 +186,9 @@ impl AppWrites {
         }
     }
 
-    /// Commits the operation with the fencing token of the actor's activation, if the actor is active in this node's
-    /// app. An activation that was replaced then cannot change reminders. A request of another trace commits by itself,
-    /// so that it does not fail with a running turn.
+    /// Commits the operation with the fencing token of the actor's activation, if the actor is
+    /// active in this node's app. An activation that was replaced then cannot change reminders. A
+    /// request of another trace commits by itself, so that it does not fail with a running turn.
     pub async fn change_reminder(
         &self,
         actor: &ActorKey,
@@ -161,15 +197,24 @@ impl AppWrites {
         now: Timestamp,
     ) -> Result<(), Error> {
         // If it is not known whether such an operation was committed, it may be repeated.
-        let may_repeat = !matches!(op, ActorOp::PutReminder { overwrite: false, .. });
+        let may_repeat = !matches!(
+            op,
+            ActorOp::PutReminder {
+                overwrite: false,
+                ..
+            }
+        );
         let (mut ended, mut unknown) = (None, None);
-        while let Some(ticket) =
-            self.ticket_of_reminder(actor, source).await.map_err(|error| unknown.take().unwrap_or(error))?
+        while let Some(ticket) = self
+            .ticket_of_reminder(actor, source)
+            .await
+            .map_err(|error| unknown.take().unwrap_or(error))?
         {
             let token = ticket.author.token;
             let written = self.write_as(ticket, actor, vec![op.clone()], now).await;
-            // The activation may simply have ended in the meantime, maybe because its owner has crashed. That must not
-            // fail a request that comes from outside the actor, so try again with the next activation, or without one.
+            // The activation may simply have ended in the meantime, maybe because its owner has
+            // crashed. That must not fail a request that comes from outside the actor, so try again
+            // with the next activation, or without one.
             let has_ended = matches!(written, Err(Error::Owner(OwnerError::Fenced)))
                 || may_repeat && matches!(written, Err(Error::Owner(OwnerError::Unknown(_))));
             if !has_ended || ended.replace(token) == Some(token) {
@@ -180,17 +225,33 @@ impl AppWrites {
                 unknown = Some(error);
             }
         }
-        self.write(actor, vec![op], now).await.map_err(|error| unknown.unwrap_or(error))
+        self.write(actor, vec![op], now)
+            .await
+            .map_err(|error| unknown.unwrap_or(error))
     }
 
-    /// Commits a write that belongs to no activation. The data is on disk when this returns. The router does not retry
-    /// the write if it may have had an effect.
-    pub async fn write(&self, key: &ActorKey, ops: Vec<ActorOp>, now: Timestamp) -> Result<(), Error> {
-        self.router.call_owner(key, ActorRequest::Commit { author: None, ops, now }).await
+    /// Commits a write that belongs to no activation. The data is on disk when this returns. The
+    /// router does not retry the write if it may have had an effect.
+    pub async fn write(
+        &self,
+        key: &ActorKey,
+        ops: Vec<ActorOp>,
+        now: Timestamp,
+    ) -> Result<(), Error> {
+        self.router
+            .call_owner(
+                key,
+                ActorRequest::Commit {
+                    author: None,
+                    ops,
+                    now,
+                },
+            )
+            .await
     }
 
-    /// Commits a write of an activation. The write goes on if the caller leaves, so that the activation's next write
-    /// gets its number only after this one has an answer.
+    /// Commits a write of an activation. The write goes on if the caller leaves, so that the
+    /// activation's next write gets its number only after this one has an answer.
     fn write_as(
         &self,
         ticket: WriteTicket,
@@ -198,49 +259,84 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> impl Future<Output = Result<(), Error>> + use<> {
-        let WriteTicket { mut author, instance, write_guard } = ticket;
+        let WriteTicket {
+            mut author,
+            instance,
+            write_guard,
+        } = ticket;
         let router = self.router.clone();
         let host = self.host.clone();
         let actor = actor.clone();
         self.tasks.carry("write", async move {
             let _write_guard = write_guard;
-            let mut request = ActorRequest::Commit { author: Some(author), ops, now };
+            let mut request = ActorRequest::Commit {
+                author: Some(author),
+                ops,
+                now,
+            };
             loop {
                 let result = router.route(&actor, &mut request).await;
-                // A write without a number has its owner on this node, so no state comes with the turns of its token.
+                // A write without a number has its owner on this node, so no state comes with the
+                // turns of its token.
                 if author.number.is_some() {
                     host.write_answered(&actor, author.token, answer_of(&result));
                 }
 
-                // The partition may have been handed over. The write has had no effect then, and the instance has a token of
-                // the next owner. Each further attempt needs another hand-over.
+                // The partition may have been handed over. The write has had no effect then, and
+                // the instance has a token of the next owner. Each further attempt needs another
+                // hand-over.
                 let is_fenced = matches!(result, Err(Error::Owner(OwnerError::Fenced)));
-                let renewed = is_fenced.then(|| host.renewed_token(&actor, instance, author.token)).flatten();
-                let (Some((token, number)), ActorRequest::Commit { author: sent, .. }) = (renewed, &mut request) else {
+                let renewed = is_fenced
+                    .then(|| host.renewed_token(&actor, instance, author.token))
+                    .flatten();
+                let (Some((token, number)), ActorRequest::Commit { author: sent, .. }) =
+                    (renewed, &mut request)
+                else {
                     return result;
                 };
-                author = WriteAuthor { token, number: Some(number), ..author };
+                author = WriteAuthor {
+                    token,
+                    number: Some(number),
+                    ..author
+                };
                 *sent = Some(author);
             }
         })
     }
 
-    /// Waits for the actor's earlier writes, then returns its activation in this node's app, if it has one.
-    async fn ticket(&self, actor: &ActorKey, origin: WriteOrigin) -> Result<Option<WriteTicket>, Error> {
+    /// Waits for the actor's earlier writes, then returns its activation in this node's app, if it
+    /// has one.
+    async fn ticket(
+        &self,
+        actor: &ActorKey,
+        origin: WriteOrigin,
+    ) -> Result<Option<WriteTicket>, Error> {
         let write_guard = self.write_lock.acquire(actor).await;
         match self.host.write_token(actor) {
             (WriteToken::Token(token, number), instance) => {
-                let author = WriteAuthor { token, number: Some(number), origin };
-                Ok(Some(WriteTicket { author, instance, write_guard }))
+                let author = WriteAuthor {
+                    token,
+                    number: Some(number),
+                    origin,
+                };
+                Ok(Some(WriteTicket {
+                    author,
+                    instance,
+                    write_guard,
+                }))
             }
             (WriteToken::Missing, _) => Ok(None),
             (WriteToken::Sealed, _) => Err(Error::NotActive),
         }
     }
 
-    /// Like [`Self::ticket`]. `None` also if the request comes from outside the instance: it has another trace, or the
-    /// instance is in doubt and has no turn.
-    async fn ticket_of_reminder(&self, actor: &ActorKey, source: WriteSource) -> Result<Option<WriteTicket>, Error> {
+    /// Like [`Self::ticket`]. `None` also if the request comes from outside the instance: it has
+    /// another trace, or the instance is in doubt and has no turn.
+    async fn ticket_of_reminder(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+    ) -> Result<Option<WriteTicket>, Error> {
         let origin = self.origin(actor, source, WriteTarget::Reminder)?;
         if origin == WriteOrigin::OtherTrace {
             return Ok(None);
@@ -263,8 +359,10 @@ fn answer_of(result: &Result<(), Error>) -> WriteAnswer {
 
 fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
     let what = format!(
-        "the app has given up a handler of {actor_type}; if that ran on, it may have written during a later turn"
+        "the app has given up a handler of {actor_type}; if that ran on, it may have written \
+         during a later turn"
     );
-    let advice = "look for a crash or a server timeout in the app's log, and let turns pass their traceparent on";
+    let advice = "look for a crash or a server timeout in the app's log, and let turns pass \
+                  their traceparent on";
     Problem::new(ProblemKind::WritesInDoubt, what, advice).about(&**actor_type)
 }

@@ -1,8 +1,9 @@
 //! Logs slow turns and long waits, and breaks deadlocks.
 //!
-//! Each owner looks at its own calls once a second. It asks the other nodes only while one of its calls is stuck behind
-//! a turn. All nodes choose the same victim of a cycle, and only the owner of the victim logs the cycle and fails the
-//! call. The rules are pure code in `node/blocks/actors/core/src/deadlock.rs`.
+//! Each owner looks at its own calls once a second. It asks the other nodes only while one of its
+//! calls is stuck behind a turn. All nodes choose the same victim of a cycle, and only the owner of
+//! the victim logs the cycle and fails the call. The rules are pure code in
+//! `node/blocks/actors/core/src/deadlock.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// Younger calls are not searched for cycles.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
-/// After a survey, the watch rests for this time for each call in it, up to the second time. Under overload many calls
-/// are stuck, and the surveys of all owners would add to the load.
+/// After a survey, the watch rests for this time for each call in it, up to the second time. Under
+/// overload many calls are stuck, and the surveys of all owners would add to the load.
 const REST_PER_CALL: Duration = Duration::from_millis(1);
 const LONGEST_REST: Duration = Duration::from_secs(5);
 /// How many slow calls, and how many cycles, one look names in the log.
@@ -48,8 +49,13 @@ impl DeadlockWatch {
                 self.list_stuck_turns();
                 let (cycle_in, slow_in) = (self.break_cycles().await, self.log_slow_calls());
                 // A call that begins now must be seen before its time is up.
-                let limits = [self.limits.slow_call, self.limits.deadlock].into_iter().filter(|time| !time.is_zero());
-                let pause = limits.chain(cycle_in).chain(slow_in).fold(LONGEST_PAUSE, Duration::min);
+                let limits = [self.limits.slow_call, self.limits.deadlock]
+                    .into_iter()
+                    .filter(|time| !time.is_zero());
+                let pause = limits
+                    .chain(cycle_in)
+                    .chain(slow_in)
+                    .fold(LONGEST_PAUSE, Duration::min);
                 tokio::time::sleep(pause.max(SHORTEST_PAUSE)).await;
             };
             tokio::select! {
@@ -63,13 +69,20 @@ impl DeadlockWatch {
     /// Lists the types with a turn that has run for longer than a call waits.
     fn list_stuck_turns(&self) {
         let owned = self.owners.serving();
-        let turns = owned.iter().flat_map(|state| state.scheduler.calls.stuck_turns(TURN_WAIT));
-        let by_type: BTreeMap<_, _> =
-            turns.map(|turn| (format!("{}/{}", turn.namespace, turn.actor_type), turn)).collect();
+        let turns = owned
+            .iter()
+            .flat_map(|state| state.scheduler.calls.stuck_turns(TURN_WAIT));
+        let by_type: BTreeMap<_, _> = turns
+            .map(|turn| (format!("{}/{}", turn.namespace, turn.actor_type), turn))
+            .collect();
 
         let problems = by_type.into_iter().map(|(subject, turn)| {
-            let what = format!("the turn {turn} has run for more than {TURN_WAIT:?}, so calls of its actor time out");
-            let advice = "`callboard calls` shows such turns and their apps. If a handler hangs, restart its app";
+            let what = format!(
+                "the turn {turn} has run for more than {TURN_WAIT:?}, so calls of \
+                 its actor time out"
+            );
+            let advice = "`callboard calls` shows such turns and their apps. If a handler hangs, \
+                          restart its app";
             Problem::new(ProblemKind::TurnStuck, what, advice).about(subject)
         });
         self.tasks.problems().set(ProblemKind::TurnStuck, problems);
@@ -87,7 +100,9 @@ impl DeadlockWatch {
         }
         if slow.unnamed > 0 {
             let more = slow.unnamed;
-            tracing::warn!("{more} more calls have run or waited for {after:?}: `callboard calls` lists them");
+            tracing::warn!(
+                "{more} more calls have run or waited for {after:?}: `callboard calls` lists them"
+            );
         }
         slow.next_in
     }
@@ -95,18 +110,33 @@ impl DeadlockWatch {
     /// Returns when the next victim on this node may fail.
     async fn break_cycles(&self) -> Option<Duration> {
         let after = self.limits.deadlock;
-        let least = if after.is_zero() { STUCK_AFTER } else { STUCK_AFTER.min(after) };
-        if !self.owners.serving().iter().any(|state| state.scheduler.calls.has_stuck_call(least)) {
+        let least = if after.is_zero() {
+            STUCK_AFTER
+        } else {
+            STUCK_AFTER.min(after)
+        };
+        if !self
+            .owners
+            .serving()
+            .iter()
+            .any(|state| state.scheduler.calls.has_stuck_call(least))
+        {
             self.list(&[]);
             return None;
         }
         let survey = CallSurvey::take(&self.questions, least).await;
         let (mut next_in, mut lines) = (None::<Duration>, 0);
         let mut lasting = Vec::new();
-        for cycle in survey.cycles.iter().filter(|cycle| survey.calls[cycle.victim].id.owner == self.node.0) {
+        for cycle in survey
+            .cycles
+            .iter()
+            .filter(|cycle| survey.calls[cycle.victim].id.owner == self.node.0)
+        {
             let (victim, text) = (&survey.calls[cycle.victim], cycle.text(&survey.calls));
             let owner = self.owners.get(PartitionId(victim.id.partition));
-            let Some(state) = owner.and_then(|owner| owner.serving_state().ok()) else { continue };
+            let Some(state) = owner.and_then(|owner| owner.serving_state().ok()) else {
+                continue;
+            };
             let line = match cycle.breaks_in(after, survey.took) {
                 Some(left) if left.is_zero() => {
                     state.scheduler.calls.refuse(victim, &text);
@@ -114,12 +144,22 @@ impl DeadlockWatch {
                 }
                 Some(left) => {
                     next_in = Some(next_in.map_or(left, |next| next.min(left)));
-                    format!("These calls wait for each other: {text}. If that lasts for {after:?}, the last one fails")
+                    format!(
+                        "These calls wait for each other: {text}. If that lasts for {after:?}, \
+                         the last one fails"
+                    )
                 }
                 None if cycle.is_certain => format!("These calls wait for each other: {text}"),
-                None => format!("This is a suspected deadlock: {text}. The calls do not prove it, so none is failed"),
+                None => format!(
+                    "This is a suspected deadlock: {text}. The calls do not prove it, so none is \
+                     failed"
+                ),
             };
-            let kind = if cycle.is_certain { ProblemKind::Deadlock } else { ProblemKind::DeadlockSuspected };
+            let kind = if cycle.is_certain {
+                ProblemKind::Deadlock
+            } else {
+                ProblemKind::DeadlockSuspected
+            };
             lasting.push(cycle_problem(kind, text));
             if lines < LINES && state.scheduler.calls.note_cycle(victim, &line) {
                 lines += 1;
@@ -135,13 +175,26 @@ impl DeadlockWatch {
 
     fn list(&self, cycles: &[Problem]) {
         for kind in [ProblemKind::Deadlock, ProblemKind::DeadlockSuspected] {
-            self.tasks.problems().set(kind, cycles.iter().filter(|cycle| cycle.kind == kind).cloned());
+            self.tasks.problems().set(
+                kind,
+                cycles.iter().filter(|cycle| cycle.kind == kind).cloned(),
+            );
         }
     }
 }
 
 fn cycle_problem(kind: ProblemKind, cycle: String) -> Problem {
-    let verb = if kind == ProblemKind::Deadlock { "wait" } else { "seem to wait" };
-    let advice = "change the order of the calls, or make the type reentrant. `callboard calls` shows the deadlock";
-    Problem::new(kind, format!("these calls {verb} for each other: {cycle}"), advice).about(cycle)
+    let verb = if kind == ProblemKind::Deadlock {
+        "wait"
+    } else {
+        "seem to wait"
+    };
+    let advice = "change the order of the calls, or make the type reentrant. `callboard calls` \
+                  shows the deadlock";
+    Problem::new(
+        kind,
+        format!("these calls {verb} for each other: {cycle}"),
+        advice,
+    )
+    .about(cycle)
 }

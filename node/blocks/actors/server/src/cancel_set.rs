@@ -1,7 +1,8 @@
 //! Cancels single tasks out of many, by key.
 //!
-//! Each task waits for its cancellation while it works. Nearly no task is ever cancelled, so waiting must be cheap: one
-//! shared [`Notify`] for all tasks, and a set that is almost always empty.
+//! Each task waits for its cancellation while it works. Nearly no task is ever cancelled, so
+//! waiting must be cheap: one shared [`Notify`] for all tasks, and a set that is almost always
+//! empty.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -17,7 +18,10 @@ pub struct CancelSet<K> {
 
 impl<K> Default for CancelSet<K> {
     fn default() -> Self {
-        Self { keys: Mutex::default(), changed: Notify::new() }
+        Self {
+            keys: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 }
 
@@ -38,7 +42,8 @@ impl<K: Copy + Eq + Hash> CancelSet<K> {
     /// Resolves when `key` is cancelled.
     pub async fn cancelled(&self, key: K) {
         loop {
-            // Created before the set is read, so that no cancellation is missed. It costs nothing until it is awaited.
+            // Created before the set is read, so that no cancellation is missed. It costs nothing
+            // until it is awaited.
             let changed = self.changed.notified();
             if self.keys.lock().contains(&key) {
                 return;
@@ -56,9 +61,14 @@ mod tests {
     async fn a_key_is_cancelled_alone_whether_the_wait_began_before_or_after() {
         let set = CancelSet::default();
         let (mut one, mut two) = (Box::pin(set.cancelled(1)), Box::pin(set.cancelled(2)));
-        assert!(futures_util::poll!(&mut one).is_pending() && futures_util::poll!(&mut two).is_pending());
+        assert!(
+            futures_util::poll!(&mut one).is_pending()
+                && futures_util::poll!(&mut two).is_pending()
+        );
         set.cancel([1]);
-        assert!(futures_util::poll!(&mut one).is_ready() && futures_util::poll!(&mut two).is_pending());
+        assert!(
+            futures_util::poll!(&mut one).is_ready() && futures_util::poll!(&mut two).is_pending()
+        );
         set.cancelled(1).await;
         set.forget(1);
         assert!(futures_util::poll!(Box::pin(set.cancelled(1))).is_pending());

@@ -18,10 +18,17 @@ pub struct ActorCounters {
 }
 
 /// Why mailboxes refuse, as the metrics name it.
-const REASONS: [&str; 6] =
-    ["stack_depth", "mailbox_full", "too_many_waiting", "too_many_activations", "turn_running", "superseded"];
+const REASONS: [&str; 6] = [
+    "stack_depth",
+    "mailbox_full",
+    "too_many_waiting",
+    "too_many_activations",
+    "turn_running",
+    "superseded",
+];
 
-/// The index of a refusal in [`REASONS`]. `EpochOver` does not count: the call goes to the next owner.
+/// The index of a refusal in [`REASONS`]. `EpochOver` does not count: the call goes to the next
+/// owner.
 const fn reason(refusal: TurnRefusal) -> Option<usize> {
     match refusal {
         TurnRefusal::StackDepth => Some(0),
@@ -36,11 +43,20 @@ const fn reason(refusal: TurnRefusal) -> Option<usize> {
 
 impl Default for ActorCounters {
     fn default() -> Self {
-        let refusals = Opts::new("callboard_mailbox_rejections_total", "Calls from this node that mailboxes refused.");
+        let refusals = Opts::new(
+            "callboard_mailbox_rejections_total",
+            "Calls from this node that mailboxes refused.",
+        );
         let counter = |opts| IntCounter::with_opts(opts).expect("the name is valid");
         Self {
-            forwarded: counter(Opts::new("callboard_calls_forwarded_total", "Requests to owners on other nodes.")),
-            taken: counter(Opts::new("callboard_calls_taken_total", "Requests of other nodes to owners on this node.")),
+            forwarded: counter(Opts::new(
+                "callboard_calls_forwarded_total",
+                "Requests to owners on other nodes.",
+            )),
+            taken: counter(Opts::new(
+                "callboard_calls_taken_total",
+                "Requests of other nodes to owners on this node.",
+            )),
             refusals: REASONS.map(|reason| counter(refusals.clone().const_label("reason", reason))),
         }
     }
@@ -49,7 +65,10 @@ impl Default for ActorCounters {
 impl ActorCounters {
     /// Adds the metrics to the page.
     pub fn register(&self, metrics: &Metrics) {
-        for counter in [&self.forwarded, &self.taken].into_iter().chain(&self.refusals) {
+        for counter in [&self.forwarded, &self.taken]
+            .into_iter()
+            .chain(&self.refusals)
+        {
             metrics.register(Ok(counter.clone()));
         }
     }
@@ -109,26 +128,53 @@ impl Default for HostCounters {
             IntCounterVec::new(opts, labels).expect("the names are valid")
         };
         let fired = ["actor_type", "success"];
-        let turns = seconds("callboard_hosted_turn_seconds", "Time that turns took in this node's app.");
+        let turns = seconds(
+            "callboard_hosted_turn_seconds",
+            "Time that turns took in this node's app.",
+        );
         Self {
             turns: HistogramVec::new(turns, &fired[..1]).expect("the names are valid"),
-            deactivated: counter("deactivated", "Actors that the app has removed.", &fired[..1]),
+            deactivated: counter(
+                "deactivated",
+                "Actors that the app has removed.",
+                &fired[..1],
+            ),
             not_deactivated: counter(
                 "deactivated_failed",
                 "Actors that the app did not remove when asked.",
                 &fired[..1],
             ),
-            moved: counter("rebalanced", "Actors that the app had to give up for another host.", &fired[..1]),
-            reminders: counter("reminders_fired", "Reminders that the app was asked to handle.", &fired),
-            timers: counter("timers_fired", "Ticks of timers that the app was asked to handle.", &fired),
-            dropped: counter("timers_dropped", "Ticks whose timer did not exist any more.", &fired[..1]),
+            moved: counter(
+                "rebalanced",
+                "Actors that the app had to give up for another host.",
+                &fired[..1],
+            ),
+            reminders: counter(
+                "reminders_fired",
+                "Reminders that the app was asked to handle.",
+                &fired,
+            ),
+            timers: counter(
+                "timers_fired",
+                "Ticks of timers that the app was asked to handle.",
+                &fired,
+            ),
+            dropped: counter(
+                "timers_dropped",
+                "Ticks whose timer did not exist any more.",
+                &fired[..1],
+            ),
             carried_reads: IntCounter::new(
                 "callboard_carried_reads_total",
-                "Reads of the app that the state of a turn has answered, without a request to the owner.",
+                "Reads of the app that the state of a turn has answered, without a request to \
+                 the owner.",
             )
             .expect("the name is valid"),
-            pings: IntCounter::new("callboard_host_pings_total", "Pings that renew the leases of the app's actors.")
-                .expect("the name is valid"),
+            pings: IntCounter::new(
+                "callboard_host_pings_total",
+                "Pings that renew the leases of the app's actors.",
+            )
+            .expect("the name is valid"),
         }
     }
 }
@@ -137,7 +183,10 @@ impl HostCounters {
     /// Adds the metrics to the page.
     pub fn register(&self, metrics: &Metrics) {
         let fired = [&self.reminders, &self.timers, &self.dropped];
-        for counter in [&self.deactivated, &self.not_deactivated, &self.moved].into_iter().chain(fired) {
+        for counter in [&self.deactivated, &self.not_deactivated, &self.moved]
+            .into_iter()
+            .chain(fired)
+        {
             metrics.register(Ok(counter.clone()));
         }
         metrics.register(Ok(self.turns.clone()));
@@ -146,7 +195,9 @@ impl HostCounters {
     }
 
     pub(super) fn turn_ended(&self, actor_type: &str, took: Duration) {
-        self.turns.with_label_values(&[actor_type]).observe(took.as_secs_f64());
+        self.turns
+            .with_label_values(&[actor_type])
+            .observe(took.as_secs_f64());
     }
 
     pub(super) fn pinged(&self) {
@@ -168,16 +219,32 @@ impl HostCounters {
     }
 
     pub(super) fn deactivated(&self, actor_type: &str, is_done: bool) {
-        let counter = if is_done { &self.deactivated } else { &self.not_deactivated };
+        let counter = if is_done {
+            &self.deactivated
+        } else {
+            &self.not_deactivated
+        };
         counter.with_label_values(&[actor_type]).inc();
     }
 
-    pub(super) fn fired<B, E>(&self, callback: Callback, actor_type: &str, answer: &Result<Response<B>, E>) {
+    pub(super) fn fired<B, E>(
+        &self,
+        callback: Callback,
+        actor_type: &str,
+        answer: &Result<Response<B>, E>,
+    ) {
         let counter = match callback {
             Callback::Reminder => &self.reminders,
             Callback::Timer => &self.timers,
         };
-        let success = if answer.as_ref().is_ok_and(|answer| answer.status().is_success()) { "true" } else { "false" };
+        let success = if answer
+            .as_ref()
+            .is_ok_and(|answer| answer.status().is_success())
+        {
+            "true"
+        } else {
+            "false"
+        };
         counter.with_label_values(&[actor_type, success]).inc();
     }
 }
@@ -190,20 +257,27 @@ mod tests {
 
     #[test]
     fn moves_and_dropped_ticks_have_daprs_names() {
-        let (counters, metrics) = (HostCounters::default(), Metrics::new("own", &MetricsSpec::default()));
+        let (counters, metrics) = (
+            HostCounters::default(),
+            Metrics::new("own", &MetricsSpec::default()),
+        );
         counters.register(&metrics);
         counters.moved("cat");
         counters.dropped("cat");
         let text = metrics.render();
         for name in ["rebalanced", "timers_dropped"] {
-            let counted = format!("dapr_runtime_actor_{name}_total{{actor_type=\"cat\",app_id=\"own\"}} 1");
+            let counted =
+                format!("dapr_runtime_actor_{name}_total{{actor_type=\"cat\",app_id=\"own\"}} 1");
             assert!(text.lines().any(|line| line == counted), "{text}");
         }
     }
 
     #[test]
     fn a_refusal_is_counted_under_its_own_reason() {
-        let (counters, metrics) = (ActorCounters::default(), Metrics::new("own", &MetricsSpec::default()));
+        let (counters, metrics) = (
+            ActorCounters::default(),
+            Metrics::new("own", &MetricsSpec::default()),
+        );
         counters.register(&metrics);
         for error in [
             OwnerError::Refused(TurnRefusal::MailboxFull),
@@ -213,12 +287,21 @@ mod tests {
             counters.failed(&error);
         }
         let text = metrics.render();
-        let counted: Vec<_> = text.lines().filter(|line| line.starts_with("callboard_mailbox")).collect();
+        let counted: Vec<_> = text
+            .lines()
+            .filter(|line| line.starts_with("callboard_mailbox"))
+            .collect();
         assert_eq!(counted.len(), REASONS.len());
         assert!(
-            counted.contains(&"callboard_mailbox_rejections_total{reason=\"mailbox_full\",app_id=\"own\"} 1"),
+            counted.contains(
+                &"callboard_mailbox_rejections_total{reason=\"mailbox_full\",app_id=\"own\"} 1"
+            ),
             "{text}"
         );
-        assert_eq!(counted.iter().filter(|line| line.ends_with(" 0")).count(), 5, "{text}");
+        assert_eq!(
+            counted.iter().filter(|line| line.ends_with(" 0")).count(),
+            5,
+            "{text}"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! What the actor runtime does before the node stops: running turns finish, other nodes take over, and the app gets a
-//! `DELETE` for each of its actors.
+//! What the actor runtime does before the node stops: running turns finish, other nodes take over,
+//! and the app gets a `DELETE` for each of its actors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,15 @@ use crate::stop_flags::StopFlags;
 
 /// How often a node that stops checks what still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a node that stops waits for the next owners of its partitions. After that they wait for its leases to
-/// expire.
+/// How long a node that stops waits for the next owners of its partitions. After that they wait for
+/// its leases to expire.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
 /// The pause between two requests for the turns that run in this node's app.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When the running turns of this node's partitions must have ended, if it is told to stop now. The rest of its grace
-/// time is for the moves of the partitions, and for the `DELETE` of the actors in its app.
+/// When the running turns of this node's partitions must have ended, if it is told to stop now. The
+/// rest of its grace time is for the moves of the partitions, and for the `DELETE` of the actors in
+/// its app.
 pub fn turns_by(grace: Duration) -> Instant {
     clock::monotonic().saturating_add(grace / 10 * 9)
 }
@@ -46,9 +47,10 @@ pub(crate) struct ActorDrain<'a> {
 }
 
 impl ActorDrain<'_> {
-    /// Waits for running turns until `turns_by`: those in this node's app, those that it has handed over, and those of
-    /// partitions that no other node has taken. Then starts no more turns, and ends every activation with a `DELETE` to the
-    /// app within the rest of `grace`. Returns false if the time was not enough.
+    /// Waits for running turns until `turns_by`: those in this node's app, those that it has handed
+    /// over, and those of partitions that no other node has taken. Then starts no more turns, and
+    /// ends every activation with a `DELETE` to the app within the rest of `grace`. Returns false
+    /// if the time was not enough.
     pub async fn run(&self, grace: Duration, turns_by: Instant) -> bool {
         let end = clock::monotonic().saturating_add(grace);
         for state in self.owners.serving() {
@@ -62,16 +64,21 @@ impl ActorDrain<'_> {
         }
         let has_cut_none = self.finish_handed_turns(turns_by).await;
         let now = clock::monotonic();
-        self.wait_for_successors(now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2))).await;
+        self.wait_for_successors(
+            now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2)),
+        )
+        .await;
         OwnerState::at_rest(&self.owners.serving(), NextOwner::AfterRestart, turns_by).await;
 
         // A turn that waits for a held call now gets an error, and may then end in time.
         let is_blocked = clock::monotonic() >= turns_by && self.has_blocked_turns();
         if is_blocked {
-            let what =
-                "a stop has refused calls that running turns may have needed, so those may have ended only in part";
-            let advice = "run two storage nodes and two instances of the app: see `callboard help clusters`";
-            self.problems.record(Problem::new(ProblemKind::TurnsCut, what, advice), 1);
+            let what = "a stop has refused calls that running turns may have needed, so those \
+                        may have ended only in part";
+            let advice =
+                "run two storage nodes and two instances of the app: see `callboard help clusters`";
+            self.problems
+                .record(Problem::new(ProblemKind::TurnsCut, what, advice), 1);
         }
 
         self.stop.close();
@@ -79,12 +86,20 @@ impl ActorDrain<'_> {
             state.drain.close();
         }
         // Owners on other nodes also run turns in this node's app, so the host must be quiet, too.
-        let quiet =
-            |host: &ActorHost, counts: MailboxCounts| host.is_quiet() && counts.activations == 0 && counts.running == 0;
+        let quiet = |host: &ActorHost, counts: MailboxCounts| {
+            host.is_quiet() && counts.activations == 0 && counts.running == 0
+        };
         let finished = self.wait_until(end, quiet).await;
-        let actors = self.host.remover().clear(end.saturating_since(clock::monotonic())).await;
+        let actors = self
+            .host
+            .remover()
+            .clear(end.saturating_since(clock::monotonic()))
+            .await;
         if actors > 0 {
-            tracing::info!(actors, "the app has not been told in time that these actors end");
+            tracing::info!(
+                actors,
+                "the app has not been told in time that these actors end"
+            );
         }
         // Actors whose `DELETE` takes long are no reason to report a failure.
         has_cut_none && !is_blocked && (finished || (self.host.is_quiet() && !self.runs_calls()))
@@ -92,12 +107,20 @@ impl ActorDrain<'_> {
 
     /// Whether turns still run while calls are held back.
     fn has_blocked_turns(&self) -> bool {
-        let has_waiting = self.owners.all().iter().filter_map(|owner| owner.counts()).any(|counts| counts.waiting > 0);
+        let has_waiting = self
+            .owners
+            .all()
+            .iter()
+            .filter_map(|owner| owner.counts())
+            .any(|counts| counts.waiting > 0);
         (has_waiting && self.runs_calls()) || (self.stop.has_held_call() && !self.host.is_quiet())
     }
 
     fn runs_calls(&self) -> bool {
-        self.owners.serving().iter().any(|state| state.scheduler.runs_calls())
+        self.owners
+            .serving()
+            .iter()
+            .any(|state| state.scheduler.runs_calls())
     }
 
     /// Waits until this node's app has no turn, until `by` at most.
@@ -111,7 +134,8 @@ impl ActorDrain<'_> {
         self.stop.serve_only(NeededCalls::default());
     }
 
-    /// Lets the turns in this node's app call actors that no other app hosts. Runs until it is dropped.
+    /// Lets the turns in this node's app call actors that no other app hosts. Runs until it is
+    /// dropped.
     async fn serve_nested_calls(&self, by: Instant) {
         let mut final_drain = FinalDrain::new(clock::monotonic(), by);
         // In a rollout, other apps take all calls, and the owners need not be asked.
@@ -120,16 +144,20 @@ impl ActorDrain<'_> {
         }
 
         loop {
-            let owners = self.partitions.ranges().filter_map(|range| self.owner_cache.owner(range.partition));
+            let owners = self
+                .partitions
+                .ranges()
+                .filter_map(|range| self.owner_cache.owner(range.partition));
             let owners = owners.chain([self.node]).collect();
             let turns = turns_at(self.questions, owners, self.node).await;
-            self.stop.serve_only(final_drain.observe(clock::monotonic(), &turns));
+            self.stop
+                .serve_only(final_drain.observe(clock::monotonic(), &turns));
             tokio::time::sleep(SURVEY_INTERVAL).await;
         }
     }
 
-    /// Waits for the turns that other owners have inherited, because their responses pass through this node. Cuts off those
-    /// that still run at `by`, and returns false then.
+    /// Waits for the turns that other owners have inherited, because their responses pass through
+    /// this node. Cuts off those that still run at `by`, and returns false then.
     async fn finish_handed_turns(&self, by: Instant) -> bool {
         let handed = self.owners.handed_turns();
         while !handed.is_empty() && clock::monotonic() < by {
@@ -141,16 +169,22 @@ impl ActorDrain<'_> {
         have_ended
     }
 
-    /// Waits until this node knows the next owner of each partition that it has handed over, and until the owners have
-    /// moved their activations away from its app. If the node closed earlier, they would have to wait for its leases to
-    /// expire.
+    /// Waits until this node knows the next owner of each partition that it has handed over, and
+    /// until the owners have moved their activations away from its app. If the node closed earlier,
+    /// they would have to wait for its leases to expire.
     async fn wait_for_successors(&self, deadline: Instant) {
         let owners = self.owners.all();
         let is_taken = |owner: &Arc<PartitionOwner>| {
-            owner.handed_over().is_none_or(|epoch| self.owner_cache.knows_later(owner.id(), epoch))
+            owner
+                .handed_over()
+                .is_none_or(|epoch| self.owner_cache.knows_later(owner.id(), epoch))
         };
         loop {
-            let own: usize = owners.iter().filter_map(|owner| owner.counts()).map(|counts| counts.activations).sum();
+            let own: usize = owners
+                .iter()
+                .filter_map(|owner| owner.counts())
+                .map(|counts| counts.activations)
+                .sum();
             let activations: usize = self.host.active().values().sum();
             let untaken = owners.iter().filter(|owner| !is_taken(owner)).count();
             if activations <= own && untaken == 0 {
@@ -160,7 +194,8 @@ impl ActorDrain<'_> {
                 tracing::info!(
                     partitions = untaken,
                     activations,
-                    "the node stops before other nodes have taken over all its partitions and activations"
+                    "the node stops before other nodes have taken over all its partitions and \
+                     activations"
                 );
                 return;
             }
@@ -168,13 +203,27 @@ impl ActorDrain<'_> {
         }
     }
 
-    /// Waits until `done` holds for each owner of this node. Returns false if the deadline came first.
-    async fn wait_until(&self, deadline: Instant, done: fn(&ActorHost, MailboxCounts) -> bool) -> bool {
+    /// Waits until `done` holds for each owner of this node. Returns false if the deadline came
+    /// first.
+    async fn wait_until(
+        &self,
+        deadline: Instant,
+        done: fn(&ActorHost, MailboxCounts) -> bool,
+    ) -> bool {
         loop {
             // Even if this node has no owners, `done` must check the host.
             let nothing = std::iter::once(MailboxCounts::default());
-            let counts: Vec<_> = self.owners.all().iter().filter_map(|owner| owner.counts()).collect();
-            if counts.into_iter().chain(nothing).all(|counts| done(self.host, counts)) {
+            let counts: Vec<_> = self
+                .owners
+                .all()
+                .iter()
+                .filter_map(|owner| owner.counts())
+                .collect();
+            if counts
+                .into_iter()
+                .chain(nothing)
+                .all(|counts| done(self.host, counts))
+            {
                 return true;
             }
             if clock::monotonic() >= deadline {

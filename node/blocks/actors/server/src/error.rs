@@ -10,10 +10,12 @@ use crate::protocol::owner_error::Error as OwnerError;
 /// Why a request about an actor failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This node stops, and the turn would run in its app or at one of its owners. Nothing happened.
+    /// This node stops, and the turn would run in its app or at one of its owners. Nothing
+    /// happened.
     #[error("actor runtime is closed")]
     Closed,
-    /// No app hosts the type. The second field is empty, or ": " and why this node's own app cannot say what it hosts.
+    /// No app hosts the type. The second field is empty, or ": " and why this node's own app cannot
+    /// say what it hosts.
     #[error("did not find address for actor '{0}'{1}")]
     NoHost(ActorKey, String),
     /// The app wrote state for an actor that is not active in it.
@@ -38,9 +40,10 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::Closed | Error::NoHost(..) => ErrorClass::Busy,
-            Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Invalid(_) => {
-                ErrorClass::Rejected
-            }
+            Error::NotActive
+            | Error::Orphan(_)
+            | Error::ReminderNotFound(_)
+            | Error::Invalid(_) => ErrorClass::Rejected,
             Error::Owner(error) => error.class(),
         }
     }

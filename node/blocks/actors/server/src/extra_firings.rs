@@ -1,7 +1,9 @@
-//! Firings that an operator asks for: of a reminder or job outside its schedule, or of a dropped firing again.
+//! Firings that an operator asks for: of a reminder or job outside its schedule, or of a dropped
+//! firing again.
 //!
-//! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its answer. A reminder runs in
-//! an ordinary turn of its actor. A job has no turn, so it may run at the same time as a scheduled run.
+//! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its
+//! answer. A reminder runs in an ordinary turn of its actor. A job has no turn, so it may run at
+//! the same time as a scheduled run.
 
 use std::sync::Arc;
 
@@ -34,14 +36,34 @@ pub struct ExtraFiring {
 
 impl ExtraFiring {
     /// Returns the app's answer, with any status.
-    pub(crate) async fn run(self, router: &ActorRouter, hosts: &HostClient) -> Result<Response<Bytes>, Error> {
-        let Self { actor, name, data, step } = self;
+    pub(crate) async fn run(
+        self,
+        router: &ActorRouter,
+        hosts: &HostClient,
+    ) -> Result<Response<Bytes>, Error> {
+        let Self {
+            actor,
+            name,
+            data,
+            step,
+        } = self;
         let Some(app_id) = job::app_of(&actor.actor_type) else {
             let call = callback(&actor, &name, data.as_deref(), step);
-            return router.turn(&Arc::new(ActorTurn::call(actor, call, None))).await;
+            return router
+                .turn(&Arc::new(ActorTurn::call(actor, call, None)))
+                .await;
         };
-        let host = hosts.catalog().instance_of(&actor.namespace, app_id).ok_or(OwnerError::NoHost)?;
-        let (data, headers) = (jobs::stored(data.as_deref()), step.map(job_headers).unwrap_or_default());
-        Ok(hosts.run_job(host, app_id, &name, data, headers).await.map_err(job_error)?)
+        let host = hosts
+            .catalog()
+            .instance_of(&actor.namespace, app_id)
+            .ok_or(OwnerError::NoHost)?;
+        let (data, headers) = (
+            jobs::stored(data.as_deref()),
+            step.map(job_headers).unwrap_or_default(),
+        );
+        Ok(hosts
+            .run_job(host, app_id, &name, data, headers)
+            .await
+            .map_err(job_error)?)
     }
 }

@@ -1,9 +1,9 @@
-//! Lists that cover all partitions: asks the owner of each partition for its rows, and merges them into one ordered
-//! list. It is limited in rows and in bytes, because values may be large.
+//! Lists that cover all partitions: asks the owner of each partition for its rows, and merges them
+//! into one ordered list. It is limited in rows and in bytes, because values may be large.
 //!
-//! Owners are found as the router finds them. Reads are idempotent, so a partition is asked again until its owner
-//! answers or the time is up. If one owner does not answer in time, the whole list fails with that partition's number,
-//! because an incomplete list would look complete.
+//! Owners are found as the router finds them. Reads are idempotent, so a partition is asked again
+//! until its owner answers or the time is up. If one owner does not answer in time, the whole list
+//! fails with that partition's number, because an incomplete list would look complete.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -44,8 +44,8 @@ pub(crate) struct RowGatherer {
 }
 
 impl RowGatherer {
-    /// The first rows by `order` among the `wanted` rows of all partitions: `limit` rows, or as many as reach
-    /// [`PAGE_BYTES`].
+    /// The first rows by `order` among the `wanted` rows of all partitions: `limit` rows, or as
+    /// many as reach [`PAGE_BYTES`].
     pub async fn gather<R: ListedRow>(
         &self,
         scan: PartitionScan,
@@ -54,7 +54,10 @@ impl RowGatherer {
         wanted: impl Fn(&R) -> bool,
     ) -> Result<GatheredRows<R>, Error> {
         let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
-        let mut gathered = GatheredRows { rows: Vec::new(), more: false };
+        let mut gathered = GatheredRows {
+            rows: Vec::new(),
+            more: false,
+        };
         // One after the other, so that few rows are in memory.
         let mut open = VecDeque::from_iter(self.router.partitions.map().ranges());
         while let Some(range) = open.pop_front() {
@@ -72,25 +75,45 @@ impl RowGatherer {
         Ok(gathered)
     }
 
-    /// One page of a bucket: the rows behind the key `after`, in order. The second value says whether there may be
-    /// more.
-    pub async fn state_page(&self, bucket: &ActorKey, after: Option<&str>) -> Result<(Vec<StateRow>, bool), Error> {
+    /// One page of a bucket: the rows behind the key `after`, in order. The second value says
+    /// whether there may be more.
+    pub async fn state_page(
+        &self,
+        bucket: &ActorKey,
+        after: Option<&str>,
+    ) -> Result<(Vec<StateRow>, bool), Error> {
         let after = after.map(|key| (bucket.clone(), key.to_owned()));
-        let scan = PartitionScan { list: RowList::State { of: Some(bucket.clone()), after }, limit: STATE_PAGE };
-        let (scan, until) = (&scan, clock::monotonic().saturating_add(self.router.limits.retry_for));
+        let scan = PartitionScan {
+            list: RowList::State {
+                of: Some(bucket.clone()),
+                after,
+            },
+            limit: STATE_PAGE,
+        };
+        let (scan, until) = (
+            &scan,
+            clock::monotonic().saturating_add(self.router.limits.retry_for),
+        );
         let ask = |range| async move {
             // Boxed, because the compiler cannot handle a future that is nested so deeply.
-            Ok(Box::pin(self.router.at_owner(range, until, |target| self.page(target, range, scan))).await?)
+            Ok(Box::pin(
+                self.router
+                    .at_owner(range, until, |target| self.page(target, range, scan)),
+            )
+            .await?)
         };
-        let mut pages = self.router.across_ranges(|range| range.contains(bucket), ask).await?;
+        let mut pages = self
+            .router
+            .across_ranges(|range| range.contains(bucket), ask)
+            .await?;
         let ScanPage { rows, more } = pages.pop().ok_or_else(other_rows)?;
         let rows = StateRow::take(rows).ok_or_else(other_rows)?;
         let more = more || rows.len() >= STATE_PAGE;
         Ok((rows, more))
     }
 
-    /// The rows of one partition, read page by page until there are no more, or `scan.limit` rows, or [`PAGE_BYTES`].
-    /// The second value says whether there may be more.
+    /// The rows of one partition, read page by page until there are no more, or `scan.limit` rows,
+    /// or [`PAGE_BYTES`]. The second value says whether there may be more.
     async fn list<R: ListedRow>(
         &self,
         range: HashRange,
@@ -101,7 +124,10 @@ impl RowGatherer {
         let mut rows: Vec<R> = Vec::new();
         let limit = scan.limit;
         loop {
-            let page = self.router.at_owner(range, until, |target| self.page(target, range, &scan)).await?;
+            let page = self
+                .router
+                .at_owner(range, until, |target| self.page(target, range, &scan))
+                .await?;
             let more = page.more;
             let found = R::take(page.rows);
             rows.extend(found.ok_or_else(other_rows)?);
@@ -109,19 +135,31 @@ impl RowGatherer {
             let has_room = !at_limit && rows.iter().map(R::size).sum::<usize>() < PAGE_BYTES;
             match rows.last() {
                 Some(last) if more && has_room => {
-                    scan = PartitionScan { list: last.list_behind(&scan.list), limit: limit - rows.len() };
+                    scan = PartitionScan {
+                        list: last.list_behind(&scan.list),
+                        limit: limit - rows.len(),
+                    };
                 }
                 Some(_) | None => return Ok((rows, more || at_limit)),
             }
         }
     }
 
-    async fn page(&self, target: RouteTarget, range: HashRange, scan: &PartitionScan) -> Result<ScanPage, OwnerError> {
+    async fn page(
+        &self,
+        target: RouteTarget,
+        range: HashRange,
+        scan: &PartitionScan,
+    ) -> Result<ScanPage, OwnerError> {
         match target {
             RouteTarget::Local(owner) => owner.serving_all_of(range)?.reads.list(scan).await,
             RouteTarget::Remote(node) => {
-                let page = self.router.ask_owner(node, range.partition, &scan::encode_scan(range, scan)).await?;
-                scan::decode_page(&scan.list, page).map_err(|error| OwnerError::Unknown(error.to_string().into()))
+                let page = self
+                    .router
+                    .ask_owner(node, range.partition, &scan::encode_scan(range, scan))
+                    .await?;
+                scan::decode_page(&scan.list, page)
+                    .map_err(|error| OwnerError::Unknown(error.to_string().into()))
             }
             RouteTarget::Unknown => Err(OwnerError::NotServing(range.partition)),
         }
@@ -134,7 +172,8 @@ impl RowGatherer {
             Ok(state) => state.reads.list(&scan).await,
             Err(error) => Err(error),
         };
-        page.map(scan::encode_page).map_err(|error| self.router.refused(range.partition, &error))
+        page.map(scan::encode_page)
+            .map_err(|error| self.router.refused(range.partition, &error))
     }
 }
 
@@ -147,11 +186,17 @@ pub(crate) fn latest_first(a: &DroppedFiring, b: &DroppedFiring) -> Ordering {
 }
 
 impl<R: ListedRow> GatheredRows<R> {
-    /// Adds the rows of a partition, and keeps the first ones: `limit` rows, or as many as reach [`PAGE_BYTES`]. So at
-    /// most the rows of two partitions are in memory.
+    /// Adds the rows of a partition, and keeps the first ones: `limit` rows, or as many as reach
+    /// [`PAGE_BYTES`]. So at most the rows of two partitions are in memory.
     ///
-    /// The list of each partition must be complete, or reach the same limit. Then no row is missing between two others.
-    fn merge(&mut self, rows: impl Iterator<Item = R>, limit: usize, order: fn(&R, &R) -> Ordering) {
+    /// The list of each partition must be complete, or reach the same limit. Then no row is missing
+    /// between two others.
+    fn merge(
+        &mut self,
+        rows: impl Iterator<Item = R>,
+        limit: usize,
+        order: fn(&R, &R) -> Ordering,
+    ) {
         self.rows.extend(rows);
         self.rows.sort_by(order);
         let mut bytes = 0;
@@ -177,29 +222,48 @@ mod tests {
         StateRow {
             actor: ActorKey::new("ns", "Cat", id),
             key: key.to_owned(),
-            value: StateValue { value: vec![0; size].into(), expires_at: None, revision: 1 },
+            value: StateValue {
+                value: vec![0; size].into(),
+                expires_at: None,
+                revision: 1,
+            },
         }
     }
 
-    /// Merges partitions whose rows have these keys, and values of `size` bytes. Returns the keys, and whether there
-    /// are more.
+    /// Merges partitions whose rows have these keys, and values of `size` bytes. Returns the keys,
+    /// and whether there are more.
     fn merged(partitions: &[&[&str]], size: usize) -> (String, bool) {
-        let mut gathered = GatheredRows::<StateRow> { rows: Vec::new(), more: false };
+        let mut gathered = GatheredRows::<StateRow> {
+            rows: Vec::new(),
+            more: false,
+        };
         for keys in partitions {
-            gathered.merge(keys.iter().map(|key| row("felix", key, size)), 4, |a, b| a.key.cmp(&b.key));
+            gathered.merge(keys.iter().map(|key| row("felix", key, size)), 4, |a, b| {
+                a.key.cmp(&b.key)
+            });
         }
-        (gathered.rows.into_iter().map(|row| row.key).collect(), gathered.more)
+        (
+            gathered.rows.into_iter().map(|row| row.key).collect(),
+            gathered.more,
+        )
     }
 
     #[test]
     fn the_first_rows_of_all_partitions_are_kept_in_order() {
-        assert_eq!(merged(&[&["b", "e", "i"], &[], &["a", "f", "g"], &["c"]], 1), ("abce".to_owned(), true));
-        assert_eq!(merged(&[&["b"], &[], &["a", "d"], &["c"]], 1), ("abcd".to_owned(), false));
+        assert_eq!(
+            merged(&[&["b", "e", "i"], &[], &["a", "f", "g"], &["c"]], 1),
+            ("abce".to_owned(), true)
+        );
+        assert_eq!(
+            merged(&[&["b"], &[], &["a", "d"], &["c"]], 1),
+            ("abcd".to_owned(), false)
+        );
     }
 
     #[test]
     fn a_list_of_large_rows_ends_before_its_limit() {
-        // Two rows reach the limit. Each partition has listed so many, and there may be more behind them.
+        // Two rows reach the limit. Each partition has listed so many, and there may be more behind
+        // them.
         let partitions: [&[&str]; 3] = [&["b", "e"], &["c", "d"], &["a", "f"]];
         assert_eq!(merged(&partitions, PAGE_BYTES / 2), ("ab".to_owned(), true));
     }
@@ -219,14 +283,29 @@ mod tests {
 
     #[test]
     fn unwanted_firings_do_not_use_up_the_limit() {
-        let mut gathered = GatheredRows { rows: Vec::new(), more: false };
+        let mut gathered = GatheredRows {
+            rows: Vec::new(),
+            more: false,
+        };
         for start in [0, 1] {
-            let mut kept: Vec<_> = (1..=DROPPED_KEPT as i64).map(|n| firing("noisy", 1_000 * n)).collect();
+            let mut kept: Vec<_> = (1..=DROPPED_KEPT as i64)
+                .map(|n| firing("noisy", 1_000 * n))
+                .collect();
             kept.extend([firing("quiet", 10 + start), firing("quiet", 20 + start)]);
-            let wanted = kept.into_iter().filter(|firing| &*firing.actor.actor_id == "quiet");
+            let wanted = kept
+                .into_iter()
+                .filter(|firing| &*firing.actor.actor_id == "quiet");
             gathered.merge(wanted, 3, latest_first);
         }
-        let at: Vec<_> = gathered.rows.iter().map(|firing| firing.dropped_at).collect();
-        assert_eq!(at, [21, 20, 11].map(Timestamp::from_secs), "the latest three, the latest first");
+        let at: Vec<_> = gathered
+            .rows
+            .iter()
+            .map(|firing| firing.dropped_at)
+            .collect();
+        assert_eq!(
+            at,
+            [21, 20, 11].map(Timestamp::from_secs),
+            "the latest three, the latest first"
+        );
     }
 }

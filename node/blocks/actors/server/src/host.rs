@@ -1,9 +1,10 @@
-//! The host: the node whose app executes turns. Every request of a turn passes through here before it reaches the app.
+//! The host: the node whose app executes turns. Every request of a turn passes through here before
+//! it reaches the app.
 //!
-//! The [`ActivationFence`](callboard_actors_core::fence::ActivationFence) decides, by fencing token, whether a
-//! request may reach the app and which instances must go. The host carries that out: it sends the request, or removes
-//! the instance with a `DELETE` to the app. Dapr's "Actors API reference" describes these requests, under "Dapr calling
-//! to user service code".
+//! The [`ActivationFence`](callboard_actors_core::fence::ActivationFence) decides, by fencing
+//! token, whether a request may reach the app and which instances must go. The host carries that
+//! out: it sends the request, or removes the instance with a `DELETE` to the app. Dapr's "Actors
+//! API reference" describes these requests, under "Dapr calling to user service code".
 //!
 //! A file uses only files below it:
 //!

@@ -1,4 +1,5 @@
-//! Problems with hosts: quarantined actors, types that do not commit as the user expects, and types without a host.
+//! Problems with hosts: quarantined actors, types that do not commit as the user expects, and types
+//! without a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,12 @@ impl HostProblems {
             let commit_modes = self.commit_modes();
             let unhosted = self.unhosted_types();
 
-            let lines: Vec<_> =
-                quarantine.iter().chain(&commit_modes).chain(&unhosted).map(ToString::to_string).collect();
+            let lines: Vec<_> = quarantine
+                .iter()
+                .chain(&commit_modes)
+                .chain(&unhosted)
+                .map(ToString::to_string)
+                .collect();
             for line in lines.iter().filter(|line| !logged.contains(*line)) {
                 tracing::warn!("{line}");
             }
@@ -61,10 +66,17 @@ impl HostProblems {
     fn unhosted_types(&self) -> Vec<Problem> {
         let now = clock::monotonic();
         let mut unhosted = self.unhosted.lock();
-        for actor_type in self.owners.serving().iter().flat_map(|state| state.parked_types()) {
+        for actor_type in self
+            .owners
+            .serving()
+            .iter()
+            .flat_map(|state| state.parked_types())
+        {
             unhosted.report(now, actor_type, WaitingWork::Reminders);
         }
-        unhosted.problems(now, |namespace, actor_type| self.catalog.hosts_type(namespace, actor_type))
+        unhosted.problems(now, |namespace, actor_type| {
+            self.catalog.hosts_type(namespace, actor_type)
+        })
     }
 
     fn quarantine(&self) -> Option<Problem> {
@@ -79,24 +91,51 @@ impl HostProblems {
         let timeout = host.handlers().orphan_timeout;
         Some(Problem::new(
             ProblemKind::ActorsQuarantined,
-            format!("the app may still run handlers of {which} that were cut off; such actors run elsewhere, or wait"),
+            format!(
+                "the app may still run handlers of {which} that were cut off; such actors run \
+                 elsewhere, or wait"
+            ),
             format!("wait for {timeout:?} (--orphan-timeout), or restart the app"),
         ))
     }
 
     fn commit_modes(&self) -> Vec<Problem> {
-        let Some(hosted) = self.catalog.local().hosted() else { return Vec::new() };
-        let not_hosted = self.committing.iter().filter(|name| !hosted.types.contains_key(name.as_str())).map(|name| {
-            let what = format!("--commit-at-turn-end names {name}, but the app has no such type, or it is reentrant");
-            Problem::new(ProblemKind::CommitModesDiffer, what, "correct the flag, or switch reentrancy off").about(name)
-        });
-        let single = hosted.types.iter().filter(|(_, config)| !config.commit_at_turn_end).map(|(name, _)| name);
+        let Some(hosted) = self.catalog.local().hosted() else {
+            return Vec::new();
+        };
+        let not_hosted = self
+            .committing
+            .iter()
+            .filter(|name| !hosted.types.contains_key(name.as_str()))
+            .map(|name| {
+                let what = format!(
+                    "--commit-at-turn-end names {name}, but the app has no such type, \
+                     or it is reentrant"
+                );
+                Problem::new(
+                    ProblemKind::CommitModesDiffer,
+                    what,
+                    "correct the flag, or switch reentrancy off",
+                )
+                .about(name)
+            });
+        let single = hosted
+            .types
+            .iter()
+            .filter(|(_, config)| !config.commit_at_turn_end)
+            .map(|(name, _)| name);
         let any_of = |name: &Arc<str>| ActorKey::new(self.namespace.clone(), name.clone(), "");
-        let differing = single.filter(|name| self.catalog.has_flag_elsewhere(&any_of(name))).map(|name| {
-            let what = format!("each write of {name} commits by itself, although other hosts commit whole turns");
-            let advice = format!("give --commit-at-turn-end {name} to all instances of the app");
-            Problem::new(ProblemKind::CommitModesDiffer, what, advice).about(&**name)
-        });
+        let differing = single
+            .filter(|name| self.catalog.has_flag_elsewhere(&any_of(name)))
+            .map(|name| {
+                let what = format!(
+                    "each write of {name} commits by itself, although other hosts \
+                     commit whole turns"
+                );
+                let advice =
+                    format!("give --commit-at-turn-end {name} to all instances of the app");
+                Problem::new(ProblemKind::CommitModesDiffer, what, advice).about(&**name)
+            });
         not_hosted.chain(differing).collect()
     }
 }

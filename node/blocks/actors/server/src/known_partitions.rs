@@ -1,7 +1,8 @@
 //! How many partitions this node knows of, and so to which one it sends a key.
 //!
-//! The number is only a lower bound. An owner refuses the keys that have left it by a split, and the router tries again. By
-//! then this node has heard of the child: from the seal of its first owner, from gossip, or from the placement table.
+//! The number is only a lower bound. An owner refuses the keys that have left it by a split, and
+//! the router tries again. By then this node has heard of the child: from the seal of its first
+//! owner, from gossip, or from the placement table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +19,10 @@ pub struct KnownPartitions {
 impl KnownPartitions {
     /// Begins with the map of the placement table.
     pub fn new(map: PartitionMap) -> Self {
-        Self { at_start: map, count: Arc::new(AtomicU32::new(map.count())) }
+        Self {
+            at_start: map,
+            count: Arc::new(AtomicU32::new(map.count())),
+        }
     }
 
     /// The map as far as it is known now.
@@ -26,7 +30,8 @@ impl KnownPartitions {
         self.at_start.with_count(self.count.load(Ordering::Acquire))
     }
 
-    /// The partition exists. So do all with a lower number, because partitions split in their order.
+    /// The partition exists. So do all with a lower number, because partitions split in their
+    /// order.
     pub(crate) fn learn(&self, partition: PartitionId) {
         if partition.0 < self.at_start.most() {
             self.count.fetch_max(partition.0 + 1, Ordering::AcqRel);

@@ -1,14 +1,15 @@
-//! The actor runtime. [`Actors`] is the handle that the HTTP and gRPC APIs use: it sends each request to the owner of
-//! the actor, on this node or on another.
+//! The actor runtime. [`Actors`] is the handle that the HTTP and gRPC APIs use: it sends each
+//! request to the owner of the actor, on this node or on another.
 //!
-//! Actors are virtual: an actor always exists, a call activates it, and the runtime deactivates it when it is idle
-//! (Bernstein, Bykov, Geller, Kliot and Thelin, "Orleans: Distributed Virtual Actors for Programmability and
-//! Scalability", 2014, section 2.1). Orleans accepts two activations of one actor while its cluster changes. Here each
-//! partition has one owner, and the app of an older activation cannot write; [`owner`] says why. What an app sees is in
-//! Dapr's "Actors API reference".
+//! Actors are virtual: an actor always exists, a call activates it, and the runtime deactivates it
+//! when it is idle (Bernstein, Bykov, Geller, Kliot and Thelin, "Orleans: Distributed Virtual
+//! Actors for Programmability and Scalability", 2014, section 2.1). Orleans accepts two activations
+//! of one actor while its cluster changes. Here each partition has one owner, and the app of an
+//! older activation cannot write; [`owner`] says why. What an app sees is in Dapr's "Actors API
+//! reference".
 //!
-//! The rules are pure code in `callboard-actors-core`. This crate gives them their locks, tasks and messages. A module uses
-//! only modules below it:
+//! The rules are pure code in `callboard-actors-core`. This crate gives them their locks, tasks and
+//! messages. A module uses only modules below it:
 //!
 //! ```text
 //!   actor_gossip       publishes the app's types and this node's partitions, and learns those of other nodes
@@ -36,24 +37,26 @@
 //!
 //! # Design decisions
 //!
-//! The caller's task runs its turn, under one short mutex per partition. A task per owner would cost two context
-//! switches for each call.
+//! The caller's task runs its turn, under one short mutex per partition. A task per owner would
+//! cost two context switches for each call.
 //!
-//! A reminder whose first due time has passed fires once at once, and then at its regular times. Timers outlive an idle
-//! activation, as in Dapr: the next tick activates the actor again.
+//! A reminder whose first due time has passed fires once at once, and then at its regular times.
+//! Timers outlive an idle activation, as in Dapr: the next tick activates the actor again.
 //!
-//! A turn that outlives its drain time is not cancelled in the app: the node could not tell its writes from those of
-//! the next turn.
+//! A turn that outlives its drain time is not cancelled in the app: the node could not tell its
+//! writes from those of the next turn.
 //!
-//! A node reads the list of the actors that its app may hold before it serves. So its start takes longer with many
-//! actors.
+//! A node reads the list of the actors that its app may hold before it serves. So its start takes
+//! longer with many actors.
 //!
-//! A partition moves with its running turns. A busy one may never have a moment without a turn, and holding its calls back
-//! would block the turns that wait for them. The node that has dispatched a turn still relays its response, so if that node
-//! stops, the turn has nine tenths of its grace time.
+//! A partition moves with its running turns. A busy one may never have a moment without a turn, and
+//! holding its calls back would block the turns that wait for them. The node that has dispatched a
+//! turn still relays its response, so if that node stops, the turn has nine tenths of its grace
+//! time.
 //!
-//! The next holder of a shared store starts only when the last one has ended, so it cannot inherit turns. There, calls
-//! wait until no turn runs, unless a turn may need them (`node/blocks/actors/core/src/final_drain.rs`).
+//! The next holder of a shared store starts only when the last one has ended, so it cannot inherit
+//! turns. There, calls wait until no turn runs, unless a turn may need them
+//! (`node/blocks/actors/core/src/final_drain.rs`).
 //!
 //! # Terms
 //!
@@ -63,8 +66,8 @@
 //!
 //! # Variants of a call
 //!
-//! The rows of a small actor travel with a turn at another node (`owner/state_carrier.rs`), and the host answers
-//! the app's reads from them until the turn's first write.
+//! The rows of a small actor travel with a turn at another node (`owner/state_carrier.rs`), and the
+//! host answers the app's reads from them until the turn's first write.
 //!
 //! With `--commit-at-turn-end`, the owner holds a turn's writes in an **output gate**
 //! (`node/blocks/actors/core/src/output_gate.rs`). The next turn starts at once; turns that end
@@ -73,9 +76,9 @@
 //! A call with an **idempotency key** has a gate, too. The key and the answer join the turn's
 //! commit, as hidden state rows that expire (`owner/turn_keys.rs`).
 //!
-//! **General state** (`/v1.0/state`) takes the way of a write: keys with the same store and prefix form a
-//! bucket, which is stored like an actor but has no turns. With `partitionBy: key`, each key is a
-//! bucket.
+//! **General state** (`/v1.0/state`) takes the way of a write: keys with the same store and prefix
+//! form a bucket, which is stored like an actor but has no turns. With `partitionBy: key`, each key
+//! is a bucket.
 //!
 //! **Jobs** of an app are reminders of a reserved type (`node/platform/dapr/src/reminder/job.rs`).
 //! The owner fires them without a turn, at any healthy instance of the app.

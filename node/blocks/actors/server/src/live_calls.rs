@@ -1,4 +1,5 @@
-//! What the actors of the cluster do at this moment. Each node answers for the partitions that it owns.
+//! What the actors of the cluster do at this moment. Each node answers for the partitions that it
+//! owns.
 //!
 //! The cluster API and the watch for deadlocks ask the same questions.
 
@@ -53,24 +54,44 @@ impl CallSurvey {
         let began = clock::monotonic();
         let gathered = questions.ask_all(&CallsQuestion { least }).await;
         let took = clock::monotonic().saturating_since(began);
-        let mut survey = Self { silent: gathered.silent, took, ..Self::default() };
+        let mut survey = Self {
+            silent: gathered.silent,
+            took,
+            ..Self::default()
+        };
         for answer in gathered.answers.into_values() {
             survey.calls.extend(answer.calls);
             survey.running += answer.running;
             survey.waiting += answer.waiting;
         }
-        survey.calls.sort_by_key(|call| (std::cmp::Reverse(call.age_ms), call.id));
+        survey
+            .calls
+            .sort_by_key(|call| (std::cmp::Reverse(call.age_ms), call.id));
         survey.cycles = deadlock::cycles(&survey.calls);
         survey
     }
 }
 
 /// Asks these owners for the turns that run in the app of `host`.
-pub(crate) async fn turns_at(questions: &NodeQuestions, owners: BTreeSet<NodeId>, host: NodeId) -> Vec<LiveCall> {
-    let question = CallsQuestion { least: Duration::ZERO };
-    let responses = join_all(owners.into_iter().map(|owner| questions.ask(owner, &question))).await;
+pub(crate) async fn turns_at(
+    questions: &NodeQuestions,
+    owners: BTreeSet<NodeId>,
+    host: NodeId,
+) -> Vec<LiveCall> {
+    let question = CallsQuestion {
+        least: Duration::ZERO,
+    };
+    let responses = join_all(
+        owners
+            .into_iter()
+            .map(|owner| questions.ask(owner, &question)),
+    )
+    .await;
 
-    let calls = responses.into_iter().flatten().flat_map(|response| response.calls);
+    let calls = responses
+        .into_iter()
+        .flatten()
+        .flat_map(|response| response.calls);
     calls.filter(|call| call.host == Some(host.0)).collect()
 }
 
@@ -141,7 +162,8 @@ pub struct LiveActivation {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveActorQuestion(pub [String; 3]);
 
-/// What one node knows of an actor. Only the owner has an activation and calls, but any node may keep timers.
+/// What one node knows of an actor. Only the owner has an activation and calls, but any node may
+/// keep timers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct LiveActorAnswer {
     /// The partition of the actor.
@@ -152,7 +174,8 @@ pub struct LiveActorAnswer {
     pub activation: Option<LiveActivation>,
     /// Its turns and waiting calls, in the order of their arrival.
     pub calls: Vec<LiveCall>,
-    /// The name and the period of each timer, and the time until its next tick unless one is under way.
+    /// The name and the period of each timer, and the time until its next tick unless one is under
+    /// way.
     pub timers: Vec<(String, String, Option<Duration>)>,
 }
 
@@ -181,51 +204,90 @@ impl LiveCallReporter {
 
     /// The partitions whose lease this node holds. The calls of any other one may have moved on.
     fn owned(&self) -> Vec<Arc<OwnerState>> {
-        self.owners.serving().into_iter().filter(|state| state.holds_lease()).collect()
+        self.owners
+            .serving()
+            .into_iter()
+            .filter(|state| state.holds_lease())
+            .collect()
     }
 
     fn calls(&self, least: Duration) -> CallsAnswer {
         let (owned, before) = (self.owned(), clock::monotonic().saturating_sub(least));
-        let ages: Vec<(bool, Instant)> = owned.iter().flat_map(|state| state.scheduler.calls.ages()).collect();
+        let ages: Vec<(bool, Instant)> = owned
+            .iter()
+            .flat_map(|state| state.scheduler.calls.ages())
+            .collect();
         // How many calls wait or run, and the latest start that is reported.
         let [(running, turns_until), (waiting, waits_until)] = [false, true].map(|waits| {
-            let mut starts: Vec<Instant> = ages.iter().filter(|age| age.0 == waits).map(|age| age.1).collect();
+            let mut starts: Vec<Instant> = ages
+                .iter()
+                .filter(|age| age.0 == waits)
+                .map(|age| age.1)
+                .collect();
             let count = starts.len();
-            (count, if count > REPORTED { before.min(*starts.select_nth_unstable(REPORTED).1) } else { before })
+            (
+                count,
+                if count > REPORTED {
+                    before.min(*starts.select_nth_unstable(REPORTED).1)
+                } else {
+                    before
+                },
+            )
         });
         let mut calls = Vec::new();
         for state in &owned {
-            let wanted = |waits: bool, since: Instant| since <= if waits { waits_until } else { turns_until };
+            let wanted = |waits: bool, since: Instant| {
+                since <= if waits { waits_until } else { turns_until }
+            };
             state.scheduler.calls.report(wanted, &mut calls);
         }
         calls.sort_by_key(|call| (call.waits, call.since));
-        CallsAnswer { calls: within_budget(calls), running, waiting }
+        CallsAnswer {
+            calls: within_budget(calls),
+            running,
+            waiting,
+        }
     }
 
     fn activations(&self, question: &ActivationsQuestion) -> ActivationsAnswer {
         let owned = self.owned();
-        let is = |wanted: &Option<String>, name: &str| wanted.as_deref().is_none_or(|wanted| wanted == name);
+        let is = |wanted: &Option<String>, name: &str| {
+            wanted.as_deref().is_none_or(|wanted| wanted == name)
+        };
         let wanted = |key: &ActorKey| {
             is(&question.namespace, &key.namespace)
                 && is(&question.actor_type, &key.actor_type)
                 && key.actor_id.starts_with(&question.prefix)
         };
         let active = owned.iter().map(|state| state.active_count()).sum();
-        let mut answer = ActivationsAnswer { active, ..ActivationsAnswer::default() };
+        let mut answer = ActivationsAnswer {
+            active,
+            ..ActivationsAnswer::default()
+        };
         let (mut visited, mut bytes) = (0, 0);
         for state in owned.iter().filter(|state| state.id().0 >= question.from.0) {
             let partition = state.id().0;
-            let mut rest = Some(if partition == question.from.0 { question.from.1 } else { 0 });
+            let mut rest = Some(if partition == question.from.0 {
+                question.from.1
+            } else {
+                0
+            });
             while let Some(from) = rest {
                 if visited >= SLOTS_VISITED {
-                    return ActivationsAnswer { stopped_at: Some((partition, from)), ..answer };
+                    return ActivationsAnswer {
+                        stopped_at: Some((partition, from)),
+                        ..answer
+                    };
                 }
                 visited += SLOTS_AT_ONCE;
                 let found;
                 (found, rest) = state.activations_from((from, SLOTS_AT_ONCE), wanted);
                 for (slot, summary) in found {
                     if answer.actors.len() >= question.limit.min(LISTED) || bytes >= NAME_BYTES {
-                        return ActivationsAnswer { stopped_at: Some((partition, slot)), ..answer };
+                        return ActivationsAnswer {
+                            stopped_at: Some((partition, slot)),
+                            ..answer
+                        };
                     }
                     let activation = live_activation(state, &summary);
                     bytes += activation.actor.iter().map(String::len).sum::<usize>();
@@ -239,12 +301,32 @@ impl LiveCallReporter {
     fn actor(&self, question: &LiveActorQuestion) -> LiveActorAnswer {
         let [namespace, actor_type, id] = question.0.each_ref().map(String::as_str);
         let actor = ActorKey::new(namespace, actor_type, id);
-        let (partition, timers) = (self.partitions.map().partition_of(&actor), self.host.timers().of(&actor, LISTED));
-        let answer = LiveActorAnswer { partition: partition.0, timers, ..LiveActorAnswer::default() };
-        let Some(state) = self.owned().into_iter().find(|state| state.id() == partition) else { return answer };
-        let activation = state.activation(&actor).map(|summary| live_activation(&state, &summary));
+        let (partition, timers) = (
+            self.partitions.map().partition_of(&actor),
+            self.host.timers().of(&actor, LISTED),
+        );
+        let answer = LiveActorAnswer {
+            partition: partition.0,
+            timers,
+            ..LiveActorAnswer::default()
+        };
+        let Some(state) = self
+            .owned()
+            .into_iter()
+            .find(|state| state.id() == partition)
+        else {
+            return answer;
+        };
+        let activation = state
+            .activation(&actor)
+            .map(|summary| live_activation(&state, &summary));
         let calls = within_budget(state.scheduler.calls.calls_of(&actor));
-        LiveActorAnswer { owns: true, activation, calls, ..answer }
+        LiveActorAnswer {
+            owns: true,
+            activation,
+            calls,
+            ..answer
+        }
     }
 }
 
@@ -252,14 +334,19 @@ impl LiveCallReporter {
 fn within_budget(calls: Vec<LiveCall>) -> Vec<LiveCall> {
     let mut bytes = 0;
     let fits = |call: &LiveCall| {
-        bytes += call.namespace.len() + call.actor_type.len() + call.actor_id.len() + call.method.len();
+        bytes +=
+            call.namespace.len() + call.actor_type.len() + call.actor_id.len() + call.method.len();
         bytes <= NAME_BYTES
     };
     calls.into_iter().take_while(fits).collect()
 }
 
 fn live_activation(state: &OwnerState, summary: &ActivationSummary) -> LiveActivation {
-    let ActorKey { namespace, actor_type, actor_id } = &summary.actor;
+    let ActorKey {
+        namespace,
+        actor_type,
+        actor_id,
+    } = &summary.actor;
     LiveActivation {
         actor: [namespace, actor_type, actor_id].map(|name| name.to_string()),
         host: summary.host.map(|host| host.0),

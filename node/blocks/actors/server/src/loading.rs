@@ -1,8 +1,9 @@
-//! Brings the rows of many actors to their owners, for a restore or an import: one entry of the log for some hundred
-//! actors, and all partitions at the same time.
+//! Brings the rows of many actors to their owners, for a restore or an import: one entry of the log
+//! for some hundred actors, and all partitions at the same time.
 //!
-//! This is only the fast way. An actor that it does not write, for any reason, is named in the outcome. The caller
-//! sends it alone ([`Actors::import`](crate::Actors::import)), and then gets the error.
+//! This is only the fast way. An actor that it does not write, for any reason, is named in the
+//! outcome. The caller sends it alone ([`Actors::import`](crate::Actors::import)), and then gets
+//! the error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::router::{ActorRouter, RouteTarget};
 
 /// The most actors in one entry. Each holds one of the partition's turns meanwhile.
 const BATCH_ACTORS: usize = 512;
-/// The most bytes of rows in one entry, unless one actor has more. A large entry delays the writes behind it.
+/// The most bytes of rows in one entry, unless one actor has more. A large entry delays the writes
+/// behind it.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Sends batches to the owners of partitions, and answers other nodes that do so.
@@ -45,7 +47,11 @@ impl BatchLoader {
         let map = self.router.partitions.map();
         let mut partitions: BTreeMap<PartitionId, Vec<PlannedBatch>> = BTreeMap::new();
         for (at, one) in actors.into_iter().enumerate() {
-            add_to_batches(partitions.entry(map.partition_of(&one.actor)).or_default(), at, one);
+            add_to_batches(
+                partitions.entry(map.partition_of(&one.actor)).or_default(),
+                at,
+                one,
+            );
         }
         let mut loads = Vec::new();
         for (partition, batches) in partitions {
@@ -60,23 +66,47 @@ impl BatchLoader {
         all
     }
 
-    /// Sends a load without actors to every partition. One that fails does not keep it from the others.
+    /// Sends a load without actors to every partition. One that fails does not keep it from the
+    /// others.
     pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), Error> {
         let load = &load;
-        self.router.across_ranges(|_| true, |range| async move { Ok(self.send(range, load).await?) }).await.map(drop)
+        self.router
+            .across_ranges(
+                |_| true,
+                |range| async move { Ok(self.send(range, load).await?) },
+            )
+            .await
+            .map(drop)
     }
 
     /// After an error, the later batches are left, too.
-    async fn load_partition(&self, range: HashRange, batches: Vec<PlannedBatch>, terms: LoadTerms) -> BatchOutcome {
+    async fn load_partition(
+        &self,
+        range: HashRange,
+        batches: Vec<PlannedBatch>,
+        terms: LoadTerms,
+    ) -> BatchOutcome {
         let (mut all, mut has_failed) = (BatchOutcome::default(), false);
-        for PlannedBatch { actors, positions, .. } in batches {
+        for PlannedBatch {
+            actors, positions, ..
+        } in batches
+        {
             if !has_failed {
-                let load = PartitionLoad { terms, actors, ..PartitionLoad::default() };
+                let load = PartitionLoad {
+                    terms,
+                    actors,
+                    ..PartitionLoad::default()
+                };
                 match self.send(range, &load).await {
                     Ok(outcome) => {
                         all.of_actors += outcome.of_actors;
                         all.of_stores += outcome.of_stores;
-                        all.left.extend(outcome.left.into_iter().filter_map(|at| positions.get(at).copied()));
+                        all.left.extend(
+                            outcome
+                                .left
+                                .into_iter()
+                                .filter_map(|at| positions.get(at).copied()),
+                        );
                         continue;
                     }
                     Err(error) => {
@@ -91,10 +121,18 @@ impl BatchLoader {
     }
 
     /// A batch may be repeated: it writes the same rows.
-    async fn send(&self, range: HashRange, load: &PartitionLoad) -> Result<BatchOutcome, OwnerError> {
+    async fn send(
+        &self,
+        range: HashRange,
+        load: &PartitionLoad,
+    ) -> Result<BatchOutcome, OwnerError> {
         let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        Box::pin(self.router.at_owner(range, until, |target| self.send_once(target, range, load))).await
+        Box::pin(
+            self.router
+                .at_owner(range, until, |target| self.send_once(target, range, load)),
+        )
+        .await
     }
 
     async fn send_once(
@@ -106,8 +144,12 @@ impl BatchLoader {
         match target {
             RouteTarget::Local(owner) => owner.serving_all_of(range)?.requests.load(load).await,
             RouteTarget::Remote(node) => {
-                let answer = self.router.ask_owner(node, range.partition, &load::encode_load(range, load)).await?;
-                load::decode_outcome(answer).map_err(|error| OwnerError::Unknown(error.to_string().into()))
+                let answer = self
+                    .router
+                    .ask_owner(node, range.partition, &load::encode_load(range, load))
+                    .await?;
+                load::decode_outcome(answer)
+                    .map_err(|error| OwnerError::Unknown(error.to_string().into()))
             }
             RouteTarget::Unknown => Err(OwnerError::NotServing(range.partition)),
         }
@@ -117,20 +159,30 @@ impl BatchLoader {
     pub async fn handle_load(self, message: wire::Load) -> Result<wire::Loaded, wire::ActorError> {
         let (range, load) = load::decode_load(message).map_err(wire::ActorError::malformed)?;
         if load.actors.iter().any(|one| !range.contains(&one.actor)) {
-            return Err(wire::ActorError::malformed("an actor belongs to another partition"));
+            return Err(wire::ActorError::malformed(
+                "an actor belongs to another partition",
+            ));
         }
         let outcome = match self.router.serving_all_of(range) {
             Ok(state) => state.requests.load(&load).await,
             Err(error) => Err(error),
         };
-        outcome.map(load::encode_outcome).map_err(|error| self.router.refused(range.partition, &error))
+        outcome
+            .map(load::encode_outcome)
+            .map_err(|error| self.router.refused(range.partition, &error))
     }
 }
 
 /// Adds the actor to the last batch if that has room, else to another one.
 fn add_to_batches(batches: &mut Vec<PlannedBatch>, at: usize, one: LoadedActor) {
-    let bytes: usize = one.ops.iter().map(|op| check_op(op).unwrap_or(BATCH_BYTES)).sum();
-    let has_room = |last: &mut PlannedBatch| last.actors.len() < BATCH_ACTORS && last.bytes + bytes <= BATCH_BYTES;
+    let bytes: usize = one
+        .ops
+        .iter()
+        .map(|op| check_op(op).unwrap_or(BATCH_BYTES))
+        .sum();
+    let has_room = |last: &mut PlannedBatch| {
+        last.actors.len() < BATCH_ACTORS && last.bytes + bytes <= BATCH_BYTES
+    };
     let mut batch = batches.pop_if(has_room).unwrap_or_default();
     batch.actors.push(one);
     batch.positions.push(at);
@@ -150,12 +202,29 @@ mod tests {
         let lengths = |sizes: &[usize]| {
             let mut batches = Vec::new();
             for (at, size) in sizes.iter().enumerate() {
-                let ops = vec![ActorOp::Upsert { key: String::new(), value: vec![0; *size].into(), expires_at: None }];
-                add_to_batches(&mut batches, at, LoadedActor { actor: ActorKey::new("default", "Cat", "a"), ops });
+                let ops = vec![ActorOp::Upsert {
+                    key: String::new(),
+                    value: vec![0; *size].into(),
+                    expires_at: None,
+                }];
+                add_to_batches(
+                    &mut batches,
+                    at,
+                    LoadedActor {
+                        actor: ActorKey::new("default", "Cat", "a"),
+                        ops,
+                    },
+                );
             }
-            batches.iter().map(|batch| batch.positions.len()).collect::<Vec<_>>()
+            batches
+                .iter()
+                .map(|batch| batch.positions.len())
+                .collect::<Vec<_>>()
         };
         assert_eq!(lengths(&[1; BATCH_ACTORS + 2]), [BATCH_ACTORS, 2]);
-        assert_eq!(lengths(&[1, BATCH_BYTES - 1, 1, 2 * BATCH_BYTES, 1]), [2, 1, 1, 1]);
+        assert_eq!(
+            lengths(&[1, BATCH_BYTES - 1, 1, 2 * BATCH_BYTES, 1]),
+            [2, 1, 1, 1]
+        );
     }
 }

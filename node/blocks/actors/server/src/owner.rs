@@ -1,7 +1,8 @@
-//! The owner of one partition: it runs the mailboxes of its actors, fires their reminders, and reads and writes their
-//! state.
+//! The owner of one partition: it runs the mailboxes of its actors, fires their reminders, and
+//! reads and writes their state.
 //!
-//! Each job is one type in one file. A type uses only types below it, and holds only what its job needs:
+//! Each job is one type in one file. A type uses only types below it, and holds only what its job
+//! needs:
 //!
 //! ```text
 //!   partition_owner   PartitionOwner     claims an epoch, serves it, hands the partition over
@@ -35,21 +36,23 @@
 //!   host_catalog      HostCatalog        knows which app hosts which type, and chooses hosts
 //! ```
 //!
-//! Each epoch has its own instance of the types from `state` to `scheduler`. All that changes in an epoch is in one
-//! table behind one mutex, which is never held across an `await`. A task that was started in an epoch keeps that
-//! epoch's table: if it is late, it finds the table ended and changes nothing, and it never touches the next epoch.
+//! Each epoch has its own instance of the types from `state` to `scheduler`. All that changes in an
+//! epoch is in one table behind one mutex, which is never held across an `await`. A task that was
+//! started in an epoch keeps that epoch's table: if it is late, it finds the table ended and
+//! changes nothing, and it never touches the next epoch.
 //!
 //! # Why an owner is safe
 //!
-//! **The lease** limits in time what an owner may do without asking the other replicas (Gray and Cheriton, "Leases: An
-//! Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency", 1989). The owner calls
-//! [`OwnerLease::check`](callboard_raft::OwnerLease::check) right before each dispatch, before each proposal, before
-//! and after each read, and before it releases an answer.
+//! **The lease** limits in time what an owner may do without asking the other replicas (Gray and
+//! Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache
+//! Consistency", 1989). The owner calls [`OwnerLease::check`](callboard_raft::OwnerLease::check)
+//! right before each dispatch, before each proposal, before and after each read, and before it
+//! releases an answer.
 //!
-//! **The fencing token** covers a process that pauses after such a check. Each dispatch and each write carries the
-//! epoch, and the host and the log refuse an old one (the sequencers of Burrows, "The Chubby lock service for
-//! loosely-coupled distributed systems", 2006, section 2.4; Kleppmann, "Designing Data-Intensive Applications", 2017,
-//! chapter 8, "Fencing tokens").
+//! **The fencing token** covers a process that pauses after such a check. Each dispatch and each
+//! write carries the epoch, and the host and the log refuse an old one (the sequencers of Burrows,
+//! "The Chubby lock service for loosely-coupled distributed systems", 2006, section 2.4; Kleppmann,
+//! "Designing Data-Intensive Applications", 2017, chapter 8, "Fencing tokens").
 
 mod call_tracker;
 mod context;
@@ -91,7 +94,9 @@ pub use drain::{NextOwner, RunningJob};
 pub use handed_turns::HandedTurns;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;
-pub use services::{EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
+pub use services::{
+    EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
+};
 pub use state::OwnerState;
 pub use turn_commits::is_success;
 

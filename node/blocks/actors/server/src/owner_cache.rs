@@ -1,4 +1,5 @@
-//! Where the router looks up owners. Gossip, seals and refusals fill it, so an entry is only a hint.
+//! Where the router looks up owners. Gossip, seals and refusals fill it, so an entry is only a
+//! hint.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ pub struct OwnerCache {
 }
 
 impl OwnerCache {
-    /// Records an owner if its epoch is not lower than the known one. A hint without an epoch ([`Epoch::NONE`])
-    /// therefore never replaces an owner whose epoch is known.
+    /// Records an owner if its epoch is not lower than the known one. A hint without an epoch
+    /// ([`Epoch::NONE`]) therefore never replaces an owner whose epoch is known.
     pub fn update(&self, partition: PartitionId, epoch: Epoch, owner: NodeId) {
         let mut known = self.known.lock();
         let entry = known.entry(partition).or_insert((epoch, owner));
@@ -29,13 +30,19 @@ impl OwnerCache {
 
     /// Whether a later epoch than this one is known.
     pub(crate) fn knows_later(&self, partition: PartitionId, epoch: Epoch) -> bool {
-        self.known.lock().get(&partition).is_some_and(|(known, _)| *known > epoch)
+        self.known
+            .lock()
+            .get(&partition)
+            .is_some_and(|(known, _)| *known > epoch)
     }
 
     /// Removes an owner that has turned out to be wrong.
     pub(crate) fn invalidate(&self, partition: PartitionId, owner: NodeId) {
         let mut known = self.known.lock();
-        if known.get(&partition).is_some_and(|(_, known)| *known == owner) {
+        if known
+            .get(&partition)
+            .is_some_and(|(_, known)| *known == owner)
+        {
             known.remove(&partition);
         }
     }

@@ -1,8 +1,8 @@
-//! Proves for the readiness check that this node can serve actors: an owner, on this node or on one that it reaches,
-//! holds its lease and gets a command through its log.
+//! Proves for the readiness check that this node can serve actors: an owner, on this node or on one
+//! that it reaches, holds its lease and gets a command through its log.
 //!
-//! The state of the app does not matter here. Each try checks one partition, chosen at random. A partition without
-//! an owner is left out while others have one: the node serves the rest.
+//! The state of the app does not matter here. Each try checks one partition, chosen at random. A
+//! partition without an owner is left out while others have one: the node serves the rest.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -37,11 +37,15 @@ pub(crate) struct OwnershipProver {
 }
 
 impl OwnershipProver {
-    /// Tries partitions until the owner of one has proved that it serves. After `timeout`, returns the last error.
+    /// Tries partitions until the owner of one has proved that it serves. After `timeout`, returns
+    /// the last error.
     pub async fn prove(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
         let until = clock::monotonic().saturating_add(timeout);
         loop {
-            let error = match self.prove_once(until.min(clock::monotonic().saturating_add(TRY_TIME))).await {
+            let error = match self
+                .prove_once(until.min(clock::monotonic().saturating_add(TRY_TIME)))
+                .await
+            {
                 Ok(proof) => return Ok(proof),
                 Err(error) => error,
             };
@@ -58,40 +62,72 @@ impl OwnershipProver {
         let Some(state) = states.get(chance as usize % states.len().max(1)) else {
             let map = self.router.partitions.map();
             let all = map.ranges().map(|range| range.partition);
-            let owned: Vec<_> = all.filter(|partition| self.router.knows_owner(*partition)).collect();
+            let owned: Vec<_> = all
+                .filter(|partition| self.router.knows_owner(*partition))
+                .collect();
             let any = PartitionId(chance % map.count());
-            let partition = owned.get(chance as usize % owned.len().max(1)).copied().unwrap_or(any);
-            return self.prove_at_owner(partition, until).await.map(|()| OwnershipProof::Reached(partition));
+            let partition = owned
+                .get(chance as usize % owned.len().max(1))
+                .copied()
+                .unwrap_or(any);
+            return self
+                .prove_at_owner(partition, until)
+                .await
+                .map(|()| OwnershipProof::Reached(partition));
         };
         let left = until.saturating_since(clock::monotonic());
         match tokio::time::timeout(left, state.reads.prove()).await {
             Ok(proof) => proof.map(|()| OwnershipProof::Owned(state.id())),
-            Err(_) => Err(OwnerError::Unknown(format!("the log of partition {} does not commit", state.id()).into())),
+            Err(_) => Err(OwnerError::Unknown(
+                format!("the log of partition {} does not commit", state.id()).into(),
+            )),
         }
     }
 
-    /// Asks the partition's owner, on this node or another, to prove that it owns the partition and that its log works.
-    async fn prove_at_owner(&self, partition: PartitionId, until: Instant) -> Result<(), OwnerError> {
+    /// Asks the partition's owner, on this node or another, to prove that it owns the partition and
+    /// that its log works.
+    async fn prove_at_owner(
+        &self,
+        partition: PartitionId,
+        until: Instant,
+    ) -> Result<(), OwnerError> {
         self.router
-            .at_owner(self.router.partitions.map().range(partition), until, |target| async move {
-                match target {
-                    RouteTarget::Local(owner) => owner.serving_state()?.reads.prove().await,
-                    RouteTarget::Remote(node) => {
-                        self.router.ask_owner(node, partition, &wire::Prove { partition: partition.0 }).await.map(drop)
+            .at_owner(
+                self.router.partitions.map().range(partition),
+                until,
+                |target| async move {
+                    match target {
+                        RouteTarget::Local(owner) => owner.serving_state()?.reads.prove().await,
+                        RouteTarget::Remote(node) => self
+                            .router
+                            .ask_owner(
+                                node,
+                                partition,
+                                &wire::Prove {
+                                    partition: partition.0,
+                                },
+                            )
+                            .await
+                            .map(drop),
+                        RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
                     }
-                    RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
-                }
-            })
+                },
+            )
             .await
     }
 
     /// Answers another node that asks for a proof of ownership.
-    pub async fn handle_prove(self, message: wire::Prove) -> Result<wire::Nothing, wire::ActorError> {
+    pub async fn handle_prove(
+        self,
+        message: wire::Prove,
+    ) -> Result<wire::Nothing, wire::ActorError> {
         let partition = PartitionId(message.partition);
         let proof = match self.router.serving_state_of(partition) {
             Ok(state) => state.reads.prove().await,
             Err(error) => Err(error),
         };
-        proof.map(|()| wire::Nothing {}).map_err(|error| self.router.refused(partition, &error))
+        proof
+            .map(|()| wire::Nothing {})
+            .map_err(|error| self.router.refused(partition, &error))
     }
 }

@@ -22,8 +22,8 @@ const OFFER_LIMIT: Duration = Duration::from_secs(1);
 /// How long calls wait for the next owner to confirm the notice of a hand-over.
 const NOTICE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied effects to the
-/// owners.
+/// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied
+/// effects to the owners.
 #[derive(Clone, Default)]
 pub struct PartitionOwners {
     by_partition: Arc<RwLock<BTreeMap<PartitionId, Arc<PartitionOwner>>>>,
@@ -45,19 +45,26 @@ impl PartitionOwners {
 
     /// The state of each partition that this node owns at the moment.
     pub fn serving(&self) -> Vec<Arc<OwnerState>> {
-        self.by_partition.read().values().filter_map(|owner| owner.serving_state().ok()).collect()
+        self.by_partition
+            .read()
+            .values()
+            .filter_map(|owner| owner.serving_state().ok())
+            .collect()
     }
 
-    /// The number of due reminders that wait for a permit, by type. All owners of the node share the permits.
+    /// The number of due reminders that wait for a permit, by type. All owners of the node share
+    /// the permits.
     pub fn waiting_reminders(&self) -> BTreeMap<String, u64> {
         let any = self.by_partition.read().values().next().cloned();
-        any.map(|owner| owner.waiting_reminders()).unwrap_or_default()
+        any.map(|owner| owner.waiting_reminders())
+            .unwrap_or_default()
     }
 
-    /// Ends this node's epoch of the partition, sends the notice to the node `to`, and runs `transfer`, which makes that node
-    /// the leader. Without an epoch, only `transfer` runs.
+    /// Ends this node's epoch of the partition, sends the notice to the node `to`, and runs
+    /// `transfer`, which makes that node the leader. Without an epoch, only `transfer` runs.
     ///
-    /// `None`: that node has not accepted the offer, or has not confirmed the notice. This node goes on instead.
+    /// `None`: that node has not accepted the offer, or has not confirmed the notice. This node
+    /// goes on instead.
     pub async fn hand_over<R>(
         &self,
         partition: PartitionId,
@@ -66,9 +73,20 @@ impl PartitionOwners {
         links: &Arc<dyn NodeClient>,
         transfer: impl Future<Output = R>,
     ) -> Option<R> {
-        let Some(owner) = self.get(partition) else { return Some(transfer.await) };
+        let Some(owner) = self.get(partition) else {
+            return Some(transfer.await);
+        };
         let _no_jobs = owner.finish_jobs(cause).await;
-        if let Err(error) = links.ask(to, &wire::HandoverOffer { partition: partition.0 }, OFFER_LIMIT).await {
+        if let Err(error) = links
+            .ask(
+                to,
+                &wire::HandoverOffer {
+                    partition: partition.0,
+                },
+                OFFER_LIMIT,
+            )
+            .await
+        {
             tracing::debug!(%partition, %to, %error, "the next owner has not accepted the hand-over");
             return None;
         }
@@ -119,11 +137,17 @@ impl PartitionOwners {
         context: &OwnerContext,
         tasks: &Tasks,
     ) {
-        let mut fresh: BTreeMap<_, _> = held.into_iter().map(|partition| (partition.id(), partition)).collect();
+        let mut fresh: BTreeMap<_, _> = held
+            .into_iter()
+            .map(|partition| (partition.id(), partition))
+            .collect();
         let mut map = self.by_partition.write();
         map.retain(|id, owner| {
-            // The node may have dropped its replica and received a new one, which needs an owner of its own.
-            let stays = fresh.get(id).is_some_and(|partition| partition.replica_id() == owner.replica_id());
+            // The node may have dropped its replica and received a new one, which needs an owner of
+            // its own.
+            let stays = fresh
+                .get(id)
+                .is_some_and(|partition| partition.replica_id() == owner.replica_id());
             if stays {
                 fresh.remove(id);
             } else {

@@ -1,4 +1,5 @@
-//! The requests of other nodes to the owners and to the host of this node, each kind with its handler.
+//! The requests of other nodes to the owners and to the host of this node, each kind with its
+//! handler.
 
 use std::sync::Arc;
 
@@ -14,7 +15,12 @@ use crate::protocol::{HostLeaseEnd, convert_handover, failure};
 use crate::runtime::Actors;
 
 /// Adds what actor calls need: the requests to owners, and the requests of owners to their hosts.
-pub fn serve(handlers: PeerHandlers, host: HostService, hosts: HostClient, actors: Actors) -> PeerHandlers {
+pub fn serve(
+    handlers: PeerHandlers,
+    host: HostService,
+    hosts: HostClient,
+    actors: Actors,
+) -> PeerHandlers {
     let host = Arc::new(host);
     actors
         .answer_peers(handlers)
@@ -32,7 +38,10 @@ pub fn serve(handlers: PeerHandlers, host: HostService, hosts: HostClient, actor
         .serve_from(&(actors.clone(), hosts), answer_ping)
 }
 
-async fn answer_hosted(host: Arc<HostService>, _: wire::HostedQuery) -> Result<wire::Hosted, PeerFailure> {
+async fn answer_hosted(
+    host: Arc<HostService>,
+    _: wire::HostedQuery,
+) -> Result<wire::Hosted, PeerFailure> {
     Ok(host.hosted())
 }
 
@@ -61,17 +70,29 @@ async fn answer_handover(
 }
 
 fn owner_of(actors: &Actors, partition: PartitionId) -> Result<Arc<PartitionOwner>, PeerFailure> {
-    actors.owners().get(partition).ok_or_else(|| PeerFailure::rejected("the partition is not held here"))
+    actors
+        .owners()
+        .get(partition)
+        .ok_or_else(|| PeerFailure::rejected("the partition is not held here"))
 }
 
-async fn answer_outcome(handed: HandedTurns, turn: wire::AwaitTurn) -> Result<wire::TurnOutcome, PeerFailure> {
+async fn answer_outcome(
+    handed: HandedTurns,
+    turn: wire::AwaitTurn,
+) -> Result<wire::TurnOutcome, PeerFailure> {
     Ok(match handed.outcome(turn.number).await {
         Some((actor, outcome)) => convert_handover::encode_outcome(&actor, &outcome),
-        None => wire::TurnOutcome { end: wire::turn_outcome::End::Cut.into(), ..wire::TurnOutcome::default() },
+        None => wire::TurnOutcome {
+            end: wire::turn_outcome::End::Cut.into(),
+            ..wire::TurnOutcome::default()
+        },
     })
 }
 
-async fn answer_verdict(handed: HandedTurns, verdict: wire::TurnVerdict) -> Result<wire::Nothing, PeerFailure> {
+async fn answer_verdict(
+    handed: HandedTurns,
+    verdict: wire::TurnVerdict,
+) -> Result<wire::Nothing, PeerFailure> {
     let error = verdict.error.map(|error| failure::decode(error).0);
     handed.conclude(verdict.number, error.map_or(Ok(()), Err));
     Ok(wire::Nothing {})
@@ -84,7 +105,9 @@ async fn answer_seal(
 ) -> Result<wire::SealReport, PeerFailure> {
     // Only a node that has claimed the partition sends this, so it is the owner.
     actors.partitions().learn(PartitionId(seal.partition));
-    actors.owner_cache().update(PartitionId(seal.partition), Epoch(seal.epoch), from.node);
+    actors
+        .owner_cache()
+        .update(PartitionId(seal.partition), Epoch(seal.epoch), from.node);
     Ok(host.seal(from.node, seal))
 }
 
@@ -100,9 +123,15 @@ async fn answer_ping(
     if !hosts.is_registered(host) {
         return Ok(wire::Pong::default());
     }
-    let lease_end = HostLeaseEnd { session: ping.session, at: Instant(ping.lease_end) };
-    let (owned, others): (Vec<_>, Vec<_>) =
-        actors.owners().all().into_iter().partition(|owner| owner.confirm(host, lease_end));
+    let lease_end = HostLeaseEnd {
+        session: ping.session,
+        at: Instant(ping.lease_end),
+    };
+    let (owned, others): (Vec<_>, Vec<_>) = actors
+        .owners()
+        .all()
+        .into_iter()
+        .partition(|owner| owner.confirm(host, lease_end));
     let handing = others.iter().filter(|owner| owner.hands_over());
     Ok(wire::Pong {
         partitions: owned.iter().map(|owner| owner.id().0).collect(),

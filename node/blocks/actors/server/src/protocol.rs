@@ -1,11 +1,11 @@
 //! Requests about actors, and their responses, as nodes exchange them.
 //!
-//! An [`ActorRequest`] goes to the owner of one actor. The owner on this node takes it as it is; for an owner on
-//! another node it is sent as a message. The caller gets the same [`ActorResponse`] or error in both cases, so it need
-//! not know where the owner is.
+//! An [`ActorRequest`] goes to the owner of one actor. The owner on this node takes it as it is;
+//! for an owner on another node it is sent as a message. The caller gets the same [`ActorResponse`]
+//! or error in both cases, so it need not know where the owner is.
 //!
-//! `convert`, `convert_handover` and `failure` encode these values as messages of `calls.proto`, and decode them. A message that is
-//! incomplete is refused there and changes nothing.
+//! `convert`, `convert_handover` and `failure` encode these values as messages of `calls.proto`,
+//! and decode them. A message that is incomplete is refused there and changes nothing.
 
 mod actor_turn;
 pub mod convert;
@@ -39,7 +39,8 @@ pub(crate) use self::actor_turn::{LONGEST_WAIT, TURN_WAIT, turn_mark};
 pub enum ActorRequest {
     /// Run a turn, and return the app's response.
     Turn(Arc<ActorTurn>),
-    /// Commit one command. It is on disk when the owner answers, unless the owner holds it until the end of its turn.
+    /// Commit one command. It is on disk when the owner answers, unless the owner holds it until
+    /// the end of its turn.
     Commit {
         /// `None`: the write belongs to no activation.
         author: Option<WriteAuthor>,
@@ -48,8 +49,8 @@ pub enum ActorRequest {
         /// The wall-clock time against which relative times in `ops` were resolved.
         now: Timestamp,
     },
-    /// Save state for an actor whose activation has already ended, because its app is shutting down. Refused if another
-    /// app may host the actor.
+    /// Save state for an actor whose activation has already ended, because its app is shutting
+    /// down. Refused if another app may host the actor.
     LastSave {
         /// Applied in order: all, or none.
         ops: Vec<ActorOp>,
@@ -60,21 +61,24 @@ pub enum ActorRequest {
     State {
         /// The key as the app names it, without the actor's prefix.
         key: String,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held writes.
+        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// writes.
         app: Option<NodeId>,
     },
     /// Read one reminder.
     Reminder {
         /// Unique among the reminders of the actor.
         name: String,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held writes.
+        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// writes.
         app: Option<NodeId>,
     },
     /// Read the actor's first `limit` reminders, ordered by name.
     Reminders {
         /// A number of reminders.
         limit: usize,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held writes.
+        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// writes.
         app: Option<NodeId>,
     },
     /// End the actor's activation, then delete its state and reminders in one commit.
@@ -82,8 +86,8 @@ pub enum ActorRequest {
         /// Until when the request may wait for its turn.
         begins_by: Instant,
     },
-    /// End the actor's activation, then commit an operator's change. SDKs keep state in memory, so an instance that
-    /// stayed would not see the change, and would write over it.
+    /// End the actor's activation, then commit an operator's change. SDKs keep state in memory, so
+    /// an instance that stayed would not see the change, and would write over it.
     Edit {
         /// Applied in order: all, or none.
         ops: Vec<ActorOp>,
@@ -92,8 +96,8 @@ pub enum ActorRequest {
     },
     /// End the actor's activation, then write state and reminders of another store in one commit.
     Import {
-        /// The rows, as `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that
-        /// the actor has. Other operations are ignored.
+        /// The rows, as `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they
+        /// replace all that the actor has. Other operations are ignored.
         ops: Vec<ActorOp>,
         /// Who sends the rows, and what they replace.
         terms: LoadTerms,
@@ -118,8 +122,8 @@ pub struct ServiceRequest {
 }
 
 impl ActorRequest {
-    /// Whether the request may be sent again although it may already have had an effect: reads, writes with a number,
-    /// and requests whose repetition changes nothing.
+    /// Whether the request may be sent again although it may already have had an effect: reads,
+    /// writes with a number, and requests whose repetition changes nothing.
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             ActorRequest::State { .. }
@@ -128,12 +132,17 @@ impl ActorRequest {
             | ActorRequest::Delete { .. }
             | ActorRequest::Import { .. } => true,
             ActorRequest::Service(request) => request.is_idempotent,
-            ActorRequest::Commit { author, .. } => author.is_some_and(|author| author.number.is_some()),
-            ActorRequest::Turn(_) | ActorRequest::LastSave { .. } | ActorRequest::Edit { .. } => false,
+            ActorRequest::Commit { author, .. } => {
+                author.is_some_and(|author| author.number.is_some())
+            }
+            ActorRequest::Turn(_) | ActorRequest::LastSave { .. } | ActorRequest::Edit { .. } => {
+                false
+            }
         }
     }
 
-    /// Whether the request changes stored rows by itself. A turn does so only by the writes of its app.
+    /// Whether the request changes stored rows by itself. A turn does so only by the writes of its
+    /// app.
     pub(crate) fn is_write(&self) -> bool {
         match self {
             ActorRequest::Commit { .. }
@@ -151,7 +160,11 @@ impl ActorRequest {
 
     /// The turn, if this is a request for one.
     pub(crate) fn turn(&self) -> Option<&ActorTurn> {
-        if let ActorRequest::Turn(turn) = self { Some(turn) } else { None }
+        if let ActorRequest::Turn(turn) = self {
+            Some(turn)
+        } else {
+            None
+        }
     }
 
     /// How long the request may still wait for its turn, if it needs one.
@@ -160,7 +173,9 @@ impl ActorRequest {
             ActorRequest::Turn(turn) => Some(turn.begins_by.saturating_since(clock::monotonic())),
             ActorRequest::Delete { begins_by }
             | ActorRequest::Edit { begins_by, .. }
-            | ActorRequest::Import { begins_by, .. } => Some(begins_by.saturating_since(clock::monotonic())),
+            | ActorRequest::Import { begins_by, .. } => {
+                Some(begins_by.saturating_since(clock::monotonic()))
+            }
             ActorRequest::Commit { .. }
             | ActorRequest::LastSave { .. }
             | ActorRequest::State { .. }
@@ -176,14 +191,17 @@ impl ActorRequest {
 pub struct WriteAuthor {
     /// The owner refuses the write if this is not the actor's current token.
     pub token: FencingToken,
-    /// By this number the log recognises a write that is sent again. `None`: the owner is on the node of the app. No
-    /// answer can get lost then, so the write is never sent again, and the log need not remember it.
+    /// By this number the log recognises a write that is sent again. `None`: the owner is on the
+    /// node of the app. No answer can get lost then, so the write is never sent again, and the log
+    /// need not remember it.
     pub number: Option<WriteNumber>,
-    /// If the write is discarded with a turn, the owner reports that, unless the write is that turn's own.
+    /// If the write is discarded with a turn, the owner reports that, unless the write is that
+    /// turn's own.
     pub origin: WriteOrigin,
 }
 
-/// Marks the first answer of an activation: its host is crowded, so the owner ends idle activations there.
+/// Marks the first answer of an activation: its host is crowded, so the owner ends idle activations
+/// there.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CrowdedHost;
 
@@ -219,7 +237,8 @@ pub enum ActorResponse {
     Service(Bytes),
 }
 
-/// Gives each answer its type. The error is an answer of another kind: only a node with a bug sends one.
+/// Gives each answer its type. The error is an answer of another kind: only a node with a bug sends
+/// one.
 macro_rules! typed_responses {
     ($($answer:ty: $pattern:pat => $value:expr,)*) => {$(
         impl TryFrom<ActorResponse> for $answer {
@@ -276,7 +295,10 @@ pub struct ImportCounts {
 
 impl AddAssign for ImportedRows {
     fn add_assign(&mut self, other: Self) {
-        for (sum, more) in [(&mut self.state, other.state), (&mut self.reminders, other.reminders)] {
+        for (sum, more) in [
+            (&mut self.state, other.state),
+            (&mut self.reminders, other.reminders),
+        ] {
             sum.written += more.written;
             sum.kept += more.kept;
             sum.same += more.same;

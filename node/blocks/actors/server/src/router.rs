@@ -1,11 +1,12 @@
-//! The router: sends a request about an actor to the actor's owner, on this node or with one forward to another node.
+//! The router: sends a request about an actor to the actor's owner, on this node or with one
+//! forward to another node.
 //!
-//! [`ActorRouter::call_owner`] retries a request that certainly had no effect until its time is up. It never retries a
-//! request that may have had an effect, unless the request is idempotent or has an idempotency key. The rule itself is pure code in
-//! `node/blocks/actors/core/src/router.rs`.
+//! [`ActorRouter::call_owner`] retries a request that certainly had no effect until its time is up.
+//! It never retries a request that may have had an effect, unless the request is idempotent or has
+//! an idempotency key. The rule itself is pure code in `node/blocks/actors/core/src/router.rs`.
 //!
-//! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does no harm: the node
-//! that was asked refuses, and names the owner that it knows of.
+//! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does
+//! no harm: the node that was asked refuses, and names the owner that it knows of.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +39,9 @@ use crate::owner::{OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
 use crate::protocol::owner_error::Error as OwnerError;
-use crate::protocol::{ActorRequest, ActorResponse, ActorTurn, LONGEST_WAIT, TURN_WAIT, convert, failure};
+use crate::protocol::{
+    ActorRequest, ActorResponse, ActorTurn, LONGEST_WAIT, TURN_WAIT, convert, failure,
+};
 use crate::stop_flags::StopFlags;
 
 /// The pause before a retry, unless the ownership changes earlier.
@@ -47,8 +50,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const QUARANTINE_PAUSE: Duration = Duration::from_millis(200);
 /// How many hosted types the error names if no app hosts the requested one.
 const NAMED_TYPES: usize = 8;
-/// How long the router waits for the answer of another node, in addition to the time that the request may wait for its
-/// turn.
+/// How long the router waits for the answer of another node, in addition to the time that the
+/// request may wait for its turn.
 const ANSWER_MARGIN: Duration = Duration::from_secs(30 * 60);
 /// How long to wait for one answer of another node before the owner is looked up again.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -81,12 +84,13 @@ pub(crate) enum RouteTarget {
 }
 
 impl ActorRouter {
-    /// Runs a turn at the actor's owner, and returns the app's response. A response with an error status is `Ok`, too.
+    /// Runs a turn at the actor's owner, and returns the app's response. A response with an error
+    /// status is `Ok`, too.
     ///
     /// # Errors
     ///
-    /// [`Error::NoHost`] if no app hosts the type in time, [`Error::Closed`] if this node stops. [`Error::Owner`] if
-    /// the call gets no turn, or the app does not answer.
+    /// [`Error::NoHost`] if no app hosts the type in time, [`Error::Closed`] if this node stops.
+    /// [`Error::Owner`] if the call gets no turn, or the app does not answer.
     pub async fn turn(&self, turn: &Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
         let request = ActorRequest::Turn(turn.clone());
         if self.catalog.type_config(&turn.actor).is_none() {
@@ -96,12 +100,15 @@ impl ActorRouter {
         self.call_owner(&turn.actor, request).await
     }
 
-    /// Refuses a request for a turn if the node stops and the turn would run in its app or at one of its owners. Turns
-    /// on other nodes, reads and writes are still allowed, because the app may need them to finish.
+    /// Refuses a request for a turn if the node stops and the turn would run in its app or at one
+    /// of its owners. Turns on other nodes, reads and writes are still allowed, because the app may
+    /// need them to finish.
     fn check_not_closed(&self, actor: &ActorKey, request: &ActorRequest) -> Result<(), Error> {
         let needs_host = match request {
             ActorRequest::Turn(_) => true,
-            ActorRequest::Delete { .. } | ActorRequest::Edit { .. } | ActorRequest::Import { .. } => false,
+            ActorRequest::Delete { .. }
+            | ActorRequest::Edit { .. }
+            | ActorRequest::Import { .. } => false,
             ActorRequest::Commit { .. }
             | ActorRequest::LastSave { .. }
             | ActorRequest::State { .. }
@@ -112,25 +119,37 @@ impl ActorRouter {
         if !self.stop.is_closed() {
             return Ok(());
         }
-        let owns = self.owners.get(self.partition_of(actor)).is_some_and(|owner| owner.is_serving());
+        let owns = self
+            .owners
+            .get(self.partition_of(actor))
+            .is_some_and(|owner| owner.is_serving());
         let is_hosted = !needs_host || self.catalog.hosted_elsewhere(actor);
-        if !owns && is_hosted { Ok(()) } else { Err(Error::Closed) }
+        if !owns && is_hosted {
+            Ok(())
+        } else {
+            Err(Error::Closed)
+        }
     }
 
     /// How long a call waits for a host of the actor's type, by what is known now.
     ///
-    /// A host that stops may first finish its turns, so calls wait until it is known whether it restarts. If this node
-    /// stops as well, they wait for a shorter time: the other host may wait for a turn that needs this call.
+    /// A host that stops may first finish its turns, so calls wait until it is known whether it
+    /// restarts. If this node stops as well, they wait for a shorter time: the other host may wait
+    /// for a turn that needs this call.
     fn host_wait(&self, actor: &ActorKey) -> Duration {
         let wait = self.limits.host_wait;
-        match (self.catalog.may_restart(actor), self.catalog.local().is_draining()) {
+        match (
+            self.catalog.may_restart(actor),
+            self.catalog.local().is_draining(),
+        ) {
             (true, false) => LONGEST_WAIT,
             (true, true) => wait * 2,
             (false, _) => wait,
         }
     }
 
-    /// Whether this node stops, no app but its own hosts the actor's type, and that app still gets the call.
+    /// Whether this node stops, no app but its own hosts the actor's type, and that app still gets
+    /// the call.
     fn is_last_host(&self, turn: &ActorTurn) -> bool {
         let hosts = &self.catalog;
         hosts.local().is_draining()
@@ -142,7 +161,11 @@ impl ActorRouter {
     /// Waits until an app hosts the actor's type: it may still start, or restart.
     async fn wait_for_host(&self, actor: &ActorKey, deadline: Instant) -> Result<(), Error> {
         let hosts = &self.catalog;
-        let (mut app, mut directory, began) = (self.catalog.local().app(), hosts.directory(), clock::monotonic());
+        let (mut app, mut directory, began) = (
+            self.catalog.local().app(),
+            hosts.directory(),
+            clock::monotonic(),
+        );
         while hosts.type_config(actor).is_none() {
             self.catalog.local().missing_type();
             let until = began.saturating_add(self.host_wait(actor)).min(deadline);
@@ -163,26 +186,49 @@ impl ActorRouter {
         Ok(())
     }
 
-    /// The error when no app hosts the type. If this node's own app might host it but cannot be reached, the error says
-    /// why. Otherwise it names types that apps host: the name may be misspelt.
+    /// The error when no app hosts the type. If this node's own app might host it but cannot be
+    /// reached, the error says why. Otherwise it names types that apps host: the name may be
+    /// misspelt.
     fn no_host(&self, actor: &ActorKey) -> Error {
-        let why = self.catalog.local().absence().map(|why| format!(": {why}")).unwrap_or_else(|| {
-            let directory = self.catalog.directory().borrow().clone();
-            let own = self.catalog.local().hosted().filter(|_| actor.namespace == self.namespace);
-            let others = directory.types.keys().filter(|(namespace, _)| *namespace == actor.namespace);
-            let types = own.iter().flat_map(|hosted| hosted.types.keys()).chain(others.map(|(_, name)| name));
-            let types: BTreeSet<_> = types.map(|name| &**name).take(NAMED_TYPES).collect();
-            if types.is_empty() {
-                "; no running app hosts actors".into()
-            } else {
-                format!("; apps host {}", types.into_iter().collect::<Vec<_>>().join(", "))
-            }
-        });
+        let why = self
+            .catalog
+            .local()
+            .absence()
+            .map(|why| format!(": {why}"))
+            .unwrap_or_else(|| {
+                let directory = self.catalog.directory().borrow().clone();
+                let own = self
+                    .catalog
+                    .local()
+                    .hosted()
+                    .filter(|_| actor.namespace == self.namespace);
+                let others = directory
+                    .types
+                    .keys()
+                    .filter(|(namespace, _)| *namespace == actor.namespace);
+                let types = own
+                    .iter()
+                    .flat_map(|hosted| hosted.types.keys())
+                    .chain(others.map(|(_, name)| name));
+                let types: BTreeSet<_> = types.map(|name| &**name).take(NAMED_TYPES).collect();
+                if types.is_empty() {
+                    "; no running app hosts actors".into()
+                } else {
+                    format!(
+                        "; apps host {}",
+                        types.into_iter().collect::<Vec<_>>().join(", ")
+                    )
+                }
+            });
         Error::NoHost(actor.clone(), why)
     }
 
     /// Sends the request to the actor's owner, and retries it as the module's documentation says.
-    pub(crate) async fn call_owner<R>(&self, actor: &ActorKey, mut request: ActorRequest) -> Result<R, Error>
+    pub(crate) async fn call_owner<R>(
+        &self,
+        actor: &ActorKey,
+        mut request: ActorRequest,
+    ) -> Result<R, Error>
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
@@ -190,20 +236,41 @@ impl ActorRouter {
     }
 
     /// Like [`call_owner`](Self::call_owner), for a caller that needs the request again.
-    pub(crate) async fn route<R>(&self, actor: &ActorKey, request: &mut ActorRequest) -> Result<R, Error>
+    pub(crate) async fn route<R>(
+        &self,
+        actor: &ActorKey,
+        request: &mut ActorRequest,
+    ) -> Result<R, Error>
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
-        if actor.is_of_service() && !matches!(request, ActorRequest::Service(_) | ActorRequest::Import { .. }) {
-            return Err(Error::Invalid(format!("the actor type {:?} is reserved for workflows", actor.actor_type)));
+        if actor.is_of_service()
+            && !matches!(
+                request,
+                ActorRequest::Service(_) | ActorRequest::Import { .. }
+            )
+        {
+            return Err(Error::Invalid(format!(
+                "the actor type {:?} is reserved for workflows",
+                actor.actor_type
+            )));
         }
         if has_foreign_shard(actor, request, self.partitions.map()) {
-            return Err(Error::Invalid("a write names a shard of another partition".to_owned()));
+            return Err(Error::Invalid(
+                "a write names a shard of another partition".to_owned(),
+            ));
         }
-        let limits =
-            RouteLimits { retry_for: self.limits.retry_for, host_wait: self.limits.host_wait, longest: LONGEST_WAIT };
+        let limits = RouteLimits {
+            retry_for: self.limits.retry_for,
+            host_wait: self.limits.host_wait,
+            longest: LONGEST_WAIT,
+        };
         let mut began = clock::monotonic();
-        let mut route = RoutedCall::new(limits, request.turn().and_then(|turn| turn.caller_deadline), began);
+        let mut route = RoutedCall::new(
+            limits,
+            request.turn().and_then(|turn| turn.caller_deadline),
+            began,
+        );
         let (mut tries, mut may_be_written, mut was_cut) = (0, false, false);
         loop {
             self.check_not_closed(actor, request)?;
@@ -214,7 +281,8 @@ impl ActorRouter {
                 }
             }
             let partition = self.partition_for(actor, request);
-            if matches!(request, ActorRequest::Service(request) if self.partitions.has_split(request.range)) {
+            if matches!(request, ActorRequest::Service(request) if self.partitions.has_split(request.range))
+            {
                 return Err(OwnerError::NotServing(partition).into());
             }
             let target = self.next_target(partition, tries);
@@ -232,7 +300,8 @@ impl ActorRouter {
                 Err(error) => error,
             };
             self.counters.failed(&error);
-            // The turn had begun, so a call that may run again has its whole time to wait for the next one.
+            // The turn had begun, so a call that may run again has its whole time to wait for the
+            // next one.
             if let (OwnerError::Cut, ActorRequest::Turn(turn)) = (&error, &mut *request) {
                 *turn = Arc::new(turn.again());
                 was_cut = true;
@@ -241,12 +310,18 @@ impl ActorRouter {
             let decision = route.failed(failure_of(&error, request), began, clock::monotonic());
             may_be_written |= request.is_write() && matches!(error, OwnerError::Unknown(_));
             let is_quarantined = matches!(error, OwnerError::Quarantined);
-            let error = if may_be_written { after_lost_answer(error) } else { error };
+            let error = if may_be_written {
+                after_lost_answer(error)
+            } else {
+                error
+            };
             let error = if was_cut { after_cut(error) } else { error };
             match decision {
                 RetryDecision::Final => return Err(error.into()),
                 RetryDecision::TimeUp => return Err(self.final_error(actor, error)),
-                RetryDecision::Retry if self.tasks.is_stopping() => return Err(self.final_error(actor, error)),
+                RetryDecision::Retry if self.tasks.is_stopping() => {
+                    return Err(self.final_error(actor, error));
+                }
                 RetryDecision::Retry => {}
             }
             if is_quarantined {
@@ -258,7 +333,11 @@ impl ActorRouter {
     }
 
     fn final_error(&self, actor: &ActorKey, error: OwnerError) -> Error {
-        if matches!(error, OwnerError::NoHost) { self.no_host(actor) } else { error.into() }
+        if matches!(error, OwnerError::NoHost) {
+            self.no_host(actor)
+        } else {
+            error.into()
+        }
     }
 
     pub(crate) fn partition_of(&self, actor: &ActorKey) -> PartitionId {
@@ -267,10 +346,15 @@ impl ActorRouter {
 
     /// The partition whose owner answers the request. A request for a service names it.
     fn partition_for(&self, actor: &ActorKey, request: &ActorRequest) -> PartitionId {
-        if let ActorRequest::Service(request) = request { request.range.partition } else { self.partition_of(actor) }
+        if let ActorRequest::Service(request) = request {
+            request.range.partition
+        } else {
+            self.partition_of(actor)
+        }
     }
 
-    /// Chooses the local owner if it serves, else the last known owner, else the partition's replicas in turn.
+    /// Chooses the local owner if it serves, else the last known owner, else the partition's
+    /// replicas in turn.
     fn next_target(&self, partition: PartitionId, tries: usize) -> RouteTarget {
         let here = self.owners.get(partition);
         if let Some(owner) = &here
@@ -279,7 +363,11 @@ impl ActorRouter {
             return RouteTarget::Local(owner.clone());
         }
         let me = self.node;
-        if let Some(owner) = self.owner_cache.owner(partition).filter(|owner| *owner != me) {
+        if let Some(owner) = self
+            .owner_cache
+            .owner(partition)
+            .filter(|owner| *owner != me)
+        {
             return RouteTarget::Remote(owner);
         }
         let meta = self.meta.watch().borrow().clone();
@@ -292,7 +380,8 @@ impl ActorRouter {
             .filter(|node| *node != me)
             .collect();
         match (replicas.get(tries % replicas.len().max(1)), here) {
-            // Every second try goes to the replica on this node, which may be about to own the partition.
+            // Every second try goes to the replica on this node, which may be about to own the
+            // partition.
             (Some(node), None) => RouteTarget::Remote(*node),
             (Some(node), Some(_)) if tries % 2 == 1 => RouteTarget::Remote(*node),
             (_, Some(owner)) => RouteTarget::Local(owner),
@@ -300,18 +389,27 @@ impl ActorRouter {
         }
     }
 
-    /// Waits until this node knows an owner for every partition. After `for_all`, one partition with an owner is enough.
+    /// Waits until this node knows an owner for every partition. After `for_all`, one partition
+    /// with an owner is enough.
     pub(crate) async fn served(&self, for_all: Duration) {
         let all = async {
             for HashRange { partition, .. } in self.partitions.map().ranges() {
                 while !self.knows_owner(partition) {
-                    let target = self.owners.get(partition).map_or(RouteTarget::Unknown, RouteTarget::Local);
+                    let target = self
+                        .owners
+                        .get(partition)
+                        .map_or(RouteTarget::Unknown, RouteTarget::Local);
                     self.pause(&target).await;
                 }
             }
         };
         if tokio::time::timeout(for_all, all).await.is_err() {
-            while !self.partitions.map().ranges().any(|range| self.knows_owner(range.partition)) {
+            while !self
+                .partitions
+                .map()
+                .ranges()
+                .any(|range| self.knows_owner(range.partition))
+            {
                 self.pause(&RouteTarget::Unknown).await;
             }
         }
@@ -319,11 +417,15 @@ impl ActorRouter {
 
     /// Whether this node owns the partition, or has heard of its owner.
     pub(crate) fn knows_owner(&self, partition: PartitionId) -> bool {
-        let here = self.owners.get(partition).is_some_and(|owner| owner.is_serving());
+        let here = self
+            .owners
+            .get(partition)
+            .is_some_and(|owner| owner.is_serving());
         here || self.owner_cache.owner(partition).is_some()
     }
 
-    /// Waits before the next try. Ends early if the local owner begins to serve, or the owner cache changes.
+    /// Waits before the next try. Ends early if the local owner begins to serve, or the owner cache
+    /// changes.
     async fn pause(&self, target: &RouteTarget) {
         match target {
             RouteTarget::Local(owner) if !owner.is_serving() => {
@@ -336,7 +438,8 @@ impl ActorRouter {
         }
     }
 
-    /// Sends the request to the owner on another node. If the answer is lost, the request may have had an effect.
+    /// Sends the request to the owner on another node. If the answer is lost, the request may have
+    /// had an effect.
     async fn forward(
         &self,
         to: NodeId,
@@ -344,26 +447,32 @@ impl ActorRouter {
         actor: &ActorKey,
         request: &ActorRequest,
     ) -> Result<ActorResponse, OwnerError> {
-        let limit = request.timeout().unwrap_or(TURN_WAIT).saturating_add(ANSWER_MARGIN);
+        let limit = request
+            .timeout()
+            .unwrap_or(TURN_WAIT)
+            .saturating_add(ANSWER_MARGIN);
         // In a block, so that the message is no part of the future of each call.
         let asked = {
             let message = convert::encode_actor_request(actor, request);
             if message.encoded_len() > MAX_BODY {
-                let text = format!("the actor belongs to another node, which takes calls of at most {MAX_BODY} bytes");
+                let text = format!(
+                    "the actor belongs to another node, which takes calls of at most {MAX_BODY} \
+                     bytes"
+                );
                 return Err(OwnerError::TooLarge(text));
             }
             self.node_client.ask(to, &message, limit)
         };
         self.counters.forwarded();
         match asked.await {
-            Ok(answer) => {
-                convert::decode_actor_response(answer).map_err(|error| OwnerError::Unknown(error.to_string().into()))
-            }
+            Ok(answer) => convert::decode_actor_response(answer)
+                .map_err(|error| OwnerError::Unknown(error.to_string().into())),
             Err(error) => Err(self.forward_failed(to, partition, error)),
         }
     }
 
-    /// Turns the failure of a forwarded request into an owner's error, and corrects the owner cache.
+    /// Turns the failure of a forwarded request into an owner's error, and corrects the owner
+    /// cache.
     fn forward_failed(&self, to: NodeId, partition: PartitionId, error: LinkError) -> OwnerError {
         match error {
             LinkError::NotSent(_) => {
@@ -374,7 +483,9 @@ impl ActorRouter {
                 self.owner_cache.invalidate(partition, to);
                 OwnerError::Unknown(text.into())
             }
-            LinkError::Refused { error: Some(error), .. } => {
+            LinkError::Refused {
+                error: Some(error), ..
+            } => {
                 let (error, owner) = failure::decode(error);
                 if matches!(error, OwnerError::NotServing(_)) {
                     self.owner_cache.invalidate(partition, to);
@@ -384,7 +495,8 @@ impl ActorRouter {
                 }
                 error
             }
-            // The other node has no room for the request, or does not know this kind of request. It did nothing.
+            // The other node has no room for the request, or does not know this kind of request. It
+            // did nothing.
             LinkError::Refused { text, error: None } => {
                 tracing::debug!(%to, text, "another node refused a forwarded request");
                 OwnerError::NotServing(partition)
@@ -392,7 +504,8 @@ impl ActorRouter {
         }
     }
 
-    /// Runs `ask` for all wanted ranges at once. A range that has split meanwhile is asked again, as its two halves.
+    /// Runs `ask` for all wanted ranges at once. A range that has split meanwhile is asked again,
+    /// as its two halves.
     pub(crate) async fn across_ranges<R, F>(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
@@ -407,7 +520,9 @@ impl ActorRouter {
             let asked = join_all(Vec::from_iter(open.iter().copied().map(&ask))).await;
             for (range, answer) in std::mem::take(&mut open).into_iter().zip(asked) {
                 match answer {
-                    Err(Error::Owner(OwnerError::NotServing(_))) if self.partitions.has_split(range) => {
+                    Err(Error::Owner(OwnerError::NotServing(_)))
+                        if self.partitions.has_split(range) =>
+                    {
                         open.extend(range.halves());
                     }
                     answer => answers.push(answer),
@@ -417,8 +532,8 @@ impl ActorRouter {
         answers.into_iter().collect()
     }
 
-    /// Runs a request about a whole partition that changes nothing: tries one target after the other until the
-    /// owner has answered, the partition has split, or `until` has passed.
+    /// Runs a request about a whole partition that changes nothing: tries one target after the
+    /// other until the owner has answered, the partition has split, or `until` has passed.
     pub(crate) async fn at_owner<R, F>(
         &self,
         range: HashRange,
@@ -440,7 +555,10 @@ impl ActorRouter {
                 Err(OwnerError::NotServing(_) | OwnerError::Unknown(_)) => {}
                 Err(error) => return Err(error),
             }
-            if clock::monotonic() >= until || self.tasks.is_stopping() || self.partitions.has_split(range) {
+            if clock::monotonic() >= until
+                || self.tasks.is_stopping()
+                || self.partitions.has_split(range)
+            {
                 return Err(OwnerError::NotServing(partition));
             }
             self.pause(&target).await;
@@ -458,30 +576,34 @@ impl ActorRouter {
         answer.map_err(|error| self.forward_failed(node, partition, error))
     }
 
-    /// Whether the node stops and therefore refuses to begin this turn. A call from inside a running turn is still
-    /// allowed, because the running turn needs it to end.
+    /// Whether the node stops and therefore refuses to begin this turn. A call from inside a
+    /// running turn is still allowed, because the running turn needs it to end.
     fn refuses_to_begin(&self, request: &ActorRequest) -> bool {
-        let begins = request.timeout().is_some() && request.turn().is_none_or(|turn| turn.chain.is_none());
+        let begins =
+            request.timeout().is_some() && request.turn().is_none_or(|turn| turn.chain.is_none());
         begins && self.stop.is_closed()
     }
 
-    /// Answers a request that another node has forwarded, or refuses it and names the owner, if known. The request is
-    /// never forwarded a second time: two nodes with outdated caches could forward it to each other without end.
+    /// Answers a request that another node has forwarded, or refuses it and names the owner, if
+    /// known. The request is never forwarded a second time: two nodes with outdated caches could
+    /// forward it to each other without end.
     pub(crate) async fn handle_forwarded(
         self: Arc<Self>,
         message: wire::ActorRequest,
     ) -> Result<wire::ActorResponse, wire::ActorError> {
         self.counters.taken();
         let length = message.encoded_len() as u64;
-        let (actor, request) =
-            convert::decode_actor_request(self.cluster, message).map_err(wire::ActorError::malformed)?;
+        let (actor, request) = convert::decode_actor_request(self.cluster, message)
+            .map_err(wire::ActorError::malformed)?;
         let waits = matches!(request, ActorRequest::Turn(_));
         let memory = waits.then(|| HeldMemory::of_body(length)).transpose();
-        let _memory = memory.map_err(|_| failure::encode(&OwnerError::Refused(TurnRefusal::TooManyWaiting), None))?;
+        let _memory = memory.map_err(|_| {
+            failure::encode(&OwnerError::Refused(TurnRefusal::TooManyWaiting), None)
+        })?;
         let partition = self.partition_for(&actor, &request);
         let state = match self.owners.get(partition) {
-            // The turn would never begin here. The node that forwarded it retries until another owner takes the
-            // partition.
+            // The turn would never begin here. The node that forwarded it retries until another
+            // owner takes the partition.
             Some(_) if self.refuses_to_begin(&request) => Err(OwnerError::NotServing(partition)),
             Some(owner) => owner.wait_until_serving().await,
             None => Err(OwnerError::NotServing(partition)),
@@ -490,33 +612,52 @@ impl ActorRouter {
             Ok(state) => state.requests.answer(&actor, &request).await,
             Err(error) => Err(error),
         };
-        answer.map(convert::encode_actor_response).map_err(|error| self.refused(partition, &error))
+        answer
+            .map(convert::encode_actor_response)
+            .map_err(|error| self.refused(partition, &error))
     }
 
     /// The state of the partition's epoch, if this node owns it.
-    pub(crate) fn serving_state_of(&self, partition: PartitionId) -> Result<Arc<OwnerState>, OwnerError> {
-        self.owners.get(partition).ok_or(OwnerError::NotServing(partition))?.serving_state()
+    pub(crate) fn serving_state_of(
+        &self,
+        partition: PartitionId,
+    ) -> Result<Arc<OwnerState>, OwnerError> {
+        self.owners
+            .get(partition)
+            .ok_or(OwnerError::NotServing(partition))?
+            .serving_state()
     }
 
     /// The same, if the partition has exactly these keys.
     pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, OwnerError> {
-        self.owners.get(range.partition).ok_or(OwnerError::NotServing(range.partition))?.serving_all_of(range)
+        self.owners
+            .get(range.partition)
+            .ok_or(OwnerError::NotServing(range.partition))?
+            .serving_all_of(range)
     }
 
     /// The refusal for another node. It names the partition's owner, if known.
     pub(crate) fn refused(&self, partition: PartitionId, error: &OwnerError) -> wire::ActorError {
-        let hint = self.owner_cache.owner(partition).filter(|owner| *owner != self.node);
+        let hint = self
+            .owner_cache
+            .owner(partition)
+            .filter(|owner| *owner != self.node);
         failure::encode(error, hint)
     }
 }
 
-/// Sorts an error for the retry rule. If the request is idempotent, a lost answer counts as "not reached".
+/// Sorts an error for the retry rule. If the request is idempotent, a lost answer counts as "not
+/// reached".
 fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     match error {
         OwnerError::NotServing(_) => RouteFailure::NotOwner,
-        OwnerError::Cut if request.turn().is_some_and(|turn| turn.key.is_some()) => RouteFailure::Cut,
+        OwnerError::Cut if request.turn().is_some_and(|turn| turn.key.is_some()) => {
+            RouteFailure::Cut
+        }
         OwnerError::NoHost => RouteFailure::NoHost,
-        OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => RouteFailure::Quarantined,
+        OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => {
+            RouteFailure::Quarantined
+        }
         OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy)
         | OwnerError::Callback(CallbackRefusal::Unlisted) => RouteFailure::AppAway,
         OwnerError::Unknown(_) if request.is_idempotent() => RouteFailure::Unreachable,
@@ -539,30 +680,39 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     }
 }
 
-/// The error of a write of which an earlier attempt got no answer. That attempt may have taken effect, even if the next
-/// owner refuses the write. Only the log's own answer is certain.
+/// The error of a write of which an earlier attempt got no answer. That attempt may have taken
+/// effect, even if the next owner refuses the write. Only the log's own answer is certain.
 fn after_lost_answer(error: OwnerError) -> OwnerError {
     // A restore refuses a write before the log looks for its first answer.
-    let is_held = matches!(error, OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring));
+    let is_held = matches!(
+        error,
+        OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring)
+    );
     if matches!(error, OwnerError::Unknown(_) | OwnerError::Rejected(_)) && !is_held {
         return error;
     }
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())
 }
 
-/// The error of a call that has run again after a cut. Most errors promise that the call had no effect, but the first turn
-/// may have had one.
+/// The error of a call that has run again after a cut. Most errors promise that the call had no
+/// effect, but the first turn may have had one.
 fn after_cut(error: OwnerError) -> OwnerError {
-    if matches!(error, OwnerError::Cut | OwnerError::Unknown(_) | OwnerError::Rejected(_)) {
+    if matches!(
+        error,
+        OwnerError::Cut | OwnerError::Unknown(_) | OwnerError::Rejected(_)
+    ) {
         return error;
     }
     OwnerError::Unknown(format!("the first attempt was cut off; the last one: {error}").into())
 }
 
-/// The log would store such events, and a second owner would deliver other events with the same positions.
-/// The shard must stay with the actor through all splits, because this node may not know of the latest one.
+/// The log would store such events, and a second owner would deliver other events with the same
+/// positions. The shard must stay with the actor through all splits, because this node may not know
+/// of the latest one.
 fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap) -> bool {
-    let (ActorRequest::Commit { ops, .. } | ActorRequest::LastSave { ops, .. }) = request else { return false };
+    let (ActorRequest::Commit { ops, .. } | ActorRequest::LastSave { ops, .. }) = request else {
+        return false;
+    };
     ops.iter()
         .any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.number % map.most() != map.shard_beside(actor)))
 }
@@ -583,42 +733,91 @@ mod tests {
         let topic = callboard_types::TopicKey::new("prod", "p", "t");
         let shard = topic.shard(7);
         let op = callboard_machine::partition::topic::TopicOp::Trim { before: 0 };
-        let write = ActorRequest::Commit { author: None, ops: vec![ActorOp::Topic { shard, op }], now: clock::wall() };
-        let is_foreign = |number| has_foreign_shard(&topic.shard(number).place(), &write, PartitionMap::new(4));
-        assert_eq!([7, 3, 2].map(is_foreign), [false, true, true], "3 is with 7 only until the next split");
+        let write = ActorRequest::Commit {
+            author: None,
+            ops: vec![ActorOp::Topic { shard, op }],
+            now: clock::wall(),
+        };
+        let is_foreign =
+            |number| has_foreign_shard(&topic.shard(number).place(), &write, PartitionMap::new(4));
+        assert_eq!(
+            [7, 3, 2].map(is_foreign),
+            [false, true, true],
+            "3 is with 7 only until the next split"
+        );
     }
 
     #[test]
     fn a_call_that_was_cut_off_may_have_had_an_effect_whatever_becomes_of_its_repetition() {
-        for error in [OwnerError::Deadlock("a -> a".to_owned()), OwnerError::NoHost] {
+        for error in [
+            OwnerError::Deadlock("a -> a".to_owned()),
+            OwnerError::NoHost,
+        ] {
             assert!(matches!(after_cut(error), OwnerError::Unknown(_)));
         }
     }
 
     #[test]
     fn only_a_call_with_an_idempotency_key_runs_again_after_a_cut() {
-        let key = IdempotencyKey { id: "7".into(), fingerprint: String::new(), window_micros: 1 };
-        for (key, failure) in [(Some(Box::new(key)), RouteFailure::Cut), (None, RouteFailure::Final)] {
+        let key = IdempotencyKey {
+            id: "7".into(),
+            fingerprint: String::new(),
+            window_micros: 1,
+        };
+        for (key, failure) in [
+            (Some(Box::new(key)), RouteFailure::Cut),
+            (None, RouteFailure::Final),
+        ] {
             let call = AppCall::callback(Default::default(), Vec::new());
-            let turn = ActorTurn { key, ..ActorTurn::call(ActorKey::new("default", "Cat", "felix"), call, None) };
-            assert_eq!(failure_of(&OwnerError::Cut, &ActorRequest::Turn(Arc::new(turn))), failure);
+            let turn = ActorTurn {
+                key,
+                ..ActorTurn::call(ActorKey::new("default", "Cat", "felix"), call, None)
+            };
+            assert_eq!(
+                failure_of(&OwnerError::Cut, &ActorRequest::Turn(Arc::new(turn))),
+                failure
+            );
         }
     }
 
     #[test]
     fn only_a_write_with_a_number_is_sent_again_after_a_lost_answer() {
         let (partition, epoch, activation) = (PartitionId(0), Epoch(1), Activation(1));
-        let token = FencingToken { cluster: ClusterId(1), recovery_generation: 0, partition, epoch, activation };
-        for (number, failure) in [(Some(WriteNumber(1)), RouteFailure::Unreachable), (None, RouteFailure::Final)] {
-            let author = Some(WriteAuthor { token, number, origin: WriteOrigin::Unknown });
-            let write = ActorRequest::Commit { author, ops: Vec::new(), now: clock::wall() };
-            assert_eq!(failure_of(&OwnerError::Unknown("lost".into()), &write), failure);
+        let token = FencingToken {
+            cluster: ClusterId(1),
+            recovery_generation: 0,
+            partition,
+            epoch,
+            activation,
+        };
+        for (number, failure) in [
+            (Some(WriteNumber(1)), RouteFailure::Unreachable),
+            (None, RouteFailure::Final),
+        ] {
+            let author = Some(WriteAuthor {
+                token,
+                number,
+                origin: WriteOrigin::Unknown,
+            });
+            let write = ActorRequest::Commit {
+                author,
+                ops: Vec::new(),
+                now: clock::wall(),
+            };
+            assert_eq!(
+                failure_of(&OwnerError::Unknown("lost".into()), &write),
+                failure
+            );
         }
     }
 
     #[test]
     fn a_write_without_an_answer_may_have_taken_effect_whatever_the_next_owner_says() {
-        for refusal in [OwnerError::Fenced, OwnerError::NotServing(PartitionId(3)), OwnerError::DiskFull] {
+        for refusal in [
+            OwnerError::Fenced,
+            OwnerError::NotServing(PartitionId(3)),
+            OwnerError::DiskFull,
+        ] {
             let told = after_lost_answer(refusal);
             assert!(matches!(told, OwnerError::Unknown(_)), "{told}");
         }

@@ -1,4 +1,5 @@
-//! The handle of the actor runtime: it starts the parts, and has one method for each operation of the APIs.
+//! The handle of the actor runtime: it starts the parts, and has one method for each operation of
+//! the APIs.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +18,9 @@ use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_dapr::reminder::{ReminderPlan, ReminderRequest};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::meta::MetaState;
-use callboard_machine::partition::{ActorOp, DroppedFiring, ReminderSpec, RestoreHold, StateValue, StoredReminder};
+use callboard_machine::partition::{
+    ActorOp, DroppedFiring, ReminderSpec, RestoreHold, StateValue, StoredReminder,
+};
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
@@ -82,7 +85,8 @@ struct ActorsInner {
 
 /// Start and stop, and the parts that other crates use.
 impl Actors {
-    /// Creates the owners of this node's partitions, and starts the tasks that follow the app and fire timers.
+    /// Creates the owners of this node's partitions, and starts the tasks that follow the app and
+    /// fire timers.
     pub fn start(
         config: &Config,
         context: OwnerContext,
@@ -94,10 +98,16 @@ impl Actors {
     ) -> Self {
         let (node, cluster, tasks) = (context.node, context.cluster, context.tasks.clone());
         owners.follow(groups.partitions(), &context, &tasks);
-        let held = owners.clone().follow_held_partitions(groups.held(), context.clone(), tasks.clone());
+        let held =
+            owners
+                .clone()
+                .follow_held_partitions(groups.held(), context.clone(), tasks.clone());
         tasks.spawn(TaskKind::Service, "partitions", held);
 
-        let (host, stop) = (context.hosts.local().clone(), Arc::new(StopFlags::default()));
+        let (host, stop) = (
+            context.hosts.local().clone(),
+            Arc::new(StopFlags::default()),
+        );
         let (hosts, missed_firings) = (context.hosts.clone(), context.missed_firings.clone());
         let services = owners.services.clone();
         let router = Arc::new(ActorRouter {
@@ -115,7 +125,12 @@ impl Actors {
             stop: stop.clone(),
             tasks: tasks.clone(),
         });
-        let watcher = AppWatcher { node, host: host.clone(), owners: owners.clone(), tasks: tasks.clone() };
+        let watcher = AppWatcher {
+            node,
+            host: host.clone(),
+            owners: owners.clone(),
+            tasks: tasks.clone(),
+        };
         tasks.spawn(TaskKind::Service, "app-watch", watcher.run());
 
         let shared_types = SharedTypeWatcher {
@@ -139,8 +154,13 @@ impl Actors {
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "register-types", registrar.run());
-        let timers =
-            TimerRunner { node, router: router.clone(), host: host.clone(), stop: stop.clone(), tasks: tasks.clone() };
+        let timers = TimerRunner {
+            node,
+            router: router.clone(),
+            host: host.clone(),
+            stop: stop.clone(),
+            tasks: tasks.clone(),
+        };
         tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
         let unhosted = Arc::<Mutex<UnhostedTypes>>::default();
         let problems = HostProblems {
@@ -154,12 +174,32 @@ impl Actors {
         tasks.spawn(TaskKind::Service, "host-problems", problems.run());
 
         let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
-        let (gatherer, prover) = (RowGatherer { router: router.clone() }, OwnershipProver { router: router.clone() });
-        let inner = ActorsInner { router, host, writes, gatherer, prover, hosts, services, missed_firings, unhosted };
-        Self { inner: Arc::new(inner) }
+        let (gatherer, prover) = (
+            RowGatherer {
+                router: router.clone(),
+            },
+            OwnershipProver {
+                router: router.clone(),
+            },
+        );
+        let inner = ActorsInner {
+            router,
+            host,
+            writes,
+            gatherer,
+            prover,
+            hosts,
+            services,
+            missed_firings,
+            unhosted,
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
-    /// Waits until this node knows an owner for every partition. After `for_all`, one partition with an owner is enough.
+    /// Waits until this node knows an owner for every partition. After `for_all`, one partition
+    /// with an owner is enough.
     pub async fn served(&self, for_all: Duration) {
         self.inner.router.served(for_all).await;
     }
@@ -167,18 +207,36 @@ impl Actors {
     /// Adds the questions of [`live_calls`](crate::live_calls) to those that this node answers.
     pub fn answer_live_calls(&self, handlers: QuestionHandlers) -> QuestionHandlers {
         let (router, host) = (&self.inner.router, self.inner.host.clone());
-        LiveCallReporter { owners: router.owners.clone(), host, partitions: router.partitions.clone() }.serve(handlers)
+        LiveCallReporter {
+            owners: router.owners.clone(),
+            host,
+            partitions: router.partitions.clone(),
+        }
+        .serve(handlers)
     }
 
     /// Starts the task that logs slow calls and breaks deadlocks.
     pub fn watch_calls(&self, questions: NodeQuestions) {
-        let ActorRouter { node, owners, limits, tasks, .. } = &*self.inner.router;
+        let ActorRouter {
+            node,
+            owners,
+            limits,
+            tasks,
+            ..
+        } = &*self.inner.router;
         let (owners, limits) = (owners.clone(), limits.clone());
-        let watch = DeadlockWatch { node: *node, owners, questions, limits, tasks: tasks.clone() };
+        let watch = DeadlockWatch {
+            node: *node,
+            owners,
+            questions,
+            limits,
+            tasks: tasks.clone(),
+        };
         tasks.spawn(TaskKind::Service, "call-watch", watch.run());
     }
 
-    /// Checks that this node can serve: the owner of a random partition holds its lease, and its log commits.
+    /// Checks that this node can serve: the owner of a random partition holds its lease, and its
+    /// log commits.
     ///
     /// # Errors
     ///
@@ -189,8 +247,21 @@ impl Actors {
 
     /// Lets running turns end, and removes all actors from the app, within `grace`. Turns have
     /// until `turns_by`. Returns false if the time was not enough.
-    pub async fn drain(&self, questions: &NodeQuestions, grace: Duration, turns_by: Instant) -> bool {
-        let ActorRouter { node, owners, owner_cache, partitions, stop, tasks, .. } = &*self.inner.router;
+    pub async fn drain(
+        &self,
+        questions: &NodeQuestions,
+        grace: Duration,
+        turns_by: Instant,
+    ) -> bool {
+        let ActorRouter {
+            node,
+            owners,
+            owner_cache,
+            partitions,
+            stop,
+            tasks,
+            ..
+        } = &*self.inner.router;
         let partitions = partitions.map();
         ActorDrain {
             owners,
@@ -206,15 +277,23 @@ impl Actors {
         .await
     }
 
-    /// Reports that an event waits because no app hosts the type of its actor. If that lasts, it becomes a listed problem.
+    /// Reports that an event waits because no app hosts the type of its actor. If that lasts, it
+    /// becomes a listed problem.
     pub fn report_unhosted_event(&self, actor: &ActorKey) {
         let actor_type = (actor.namespace.clone(), actor.actor_type.clone());
-        self.inner.unhosted.lock().report(clock::monotonic(), actor_type, WaitingWork::Events);
+        self.inner
+            .unhosted
+            .lock()
+            .report(clock::monotonic(), actor_type, WaitingWork::Events);
     }
 
     /// The key of an actor in this node's namespace.
     pub fn key(&self, actor_type: Arc<str>, actor_id: Arc<str>) -> ActorKey {
-        ActorKey { namespace: self.inner.router.namespace.clone(), actor_type, actor_id }
+        ActorKey {
+            namespace: self.inner.router.namespace.clone(),
+            actor_type,
+            actor_id,
+        }
     }
 
     /// The namespace of this node's app.
@@ -248,45 +327,58 @@ impl Actors {
         self.inner.router.catalog.configured()
     }
 
-    /// How many actors are active in the app, by type. Types that the app hosts are listed even with 0.
+    /// How many actors are active in the app, by type. Types that the app hosts are listed even
+    /// with 0.
     pub fn active_counts(&self) -> Vec<(String, usize)> {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         if let Some(hosted) = self.inner.host.hosted() {
             counts.extend(hosted.types.keys().map(|name| (name.to_string(), 0)));
         }
-        counts.extend(self.inner.host.active().into_iter().map(|(name, count)| (name.to_string(), count)));
+        counts.extend(
+            self.inner
+                .host
+                .active()
+                .into_iter()
+                .map(|(name, count)| (name.to_string(), count)),
+        );
         counts.into_iter().collect()
     }
 }
 
 /// Work of other crates at the owners of partitions.
 impl Actors {
-    /// Runs the service in all epochs of this node, also in those that have begun. The caller must keep the service:
-    /// after it is dropped, it begins in no further epoch.
+    /// Runs the service in all epochs of this node, also in those that have begun. The caller must
+    /// keep the service: after it is dropped, it begins in no further epoch.
     pub fn add_service<S: OwnerService + 'static>(&self, name: &'static str, service: &Arc<S>) {
         let service = Arc::<S>::downgrade(service);
         self.inner.services.add(name, service);
     }
 
-    /// Sends a request to the service at the owner of each wanted range, and returns their answers in no order.
+    /// Sends a request to the service at the owner of each wanted range, and returns their answers
+    /// in no order.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] with the error of a service, or if no owner with that service answers in time. The other owners
-    /// may have answered.
+    /// [`Error::Owner`] with the error of a service, or if no owner with that service answers in
+    /// time. The other owners may have answered.
     pub async fn ask_services(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
         request: impl Fn(HashRange) -> ServiceRequest,
     ) -> Result<Vec<Bytes>, Error> {
-        self.inner.router.across_ranges(is_wanted, |range| self.ask_service(request(range))).await
+        self.inner
+            .router
+            .across_ranges(is_wanted, |range| self.ask_service(request(range)))
+            .await
     }
 
-    /// Sends a request to the service at the owner of `key`, also if its partition splits meanwhile.
+    /// Sends a request to the service at the owner of `key`, also if its partition splits
+    /// meanwhile.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in time.
+    /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in
+    /// time.
     pub async fn ask_service_at(
         &self,
         key: &ActorKey,
@@ -296,18 +388,32 @@ impl Actors {
     ) -> Result<Bytes, Error> {
         loop {
             let range = self.partitions().map().range_of(key);
-            let request = ServiceRequest { service: service.into(), range, body: body.clone(), is_idempotent };
+            let request = ServiceRequest {
+                service: service.into(),
+                range,
+                body: body.clone(),
+                is_idempotent,
+            };
             match self.ask_service(request).await {
-                Err(Error::Owner(OwnerError::NotServing(_))) if self.partitions().has_split(range) => {}
+                Err(Error::Owner(OwnerError::NotServing(_)))
+                    if self.partitions().has_split(range) => {}
                 answer => return answer,
             }
         }
     }
 
     async fn ask_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
-        let about = self.key(Arc::from(&*request.service), request.range.partition.0.to_string().into());
+        let about = self.key(
+            Arc::from(&*request.service),
+            request.range.partition.0.to_string().into(),
+        );
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        Box::pin(self.inner.router.call_owner(&about, ActorRequest::Service(Box::new(request)))).await
+        Box::pin(
+            self.inner
+                .router
+                .call_owner(&about, ActorRequest::Service(Box::new(request))),
+        )
+        .await
     }
 
     /// Waits until the owners of this node have no [`RunningJob`](crate::owner::RunningJob). After
@@ -336,14 +442,14 @@ impl Actors {
         self.inner.host.is_active(actor)
     }
 
-    /// Commits a transaction of the app for an actor that is active in it. The data is on disk when this returns,
-    /// unless a turn runs whose type commits at its end.
+    /// Commits a transaction of the app for an actor that is active in it. The data is on disk when
+    /// this returns, unless a turn runs whose type commits at its end.
     ///
     /// # Errors
     ///
-    /// [`Error::NotActive`] if the actor is not active in this node's app. [`Error::Owner`] if another activation has
-    /// replaced it, the owner refuses the write, or its outcome is not known. [`Error::Orphan`] if the write may come
-    /// from a turn that was cut off.
+    /// [`Error::NotActive`] if the actor is not active in this node's app. [`Error::Owner`] if
+    /// another activation has replaced it, the owner refuses the write, or its outcome is not
+    /// known. [`Error::Orphan`] if the write may come from a turn that was cut off.
     pub fn transact(
         &self,
         actor: &ActorKey,
@@ -354,32 +460,44 @@ impl Actors {
         self.inner.writes.transact(actor, source, ops, now)
     }
 
-    /// The actor whose turn has caused a request with this span, if that turn runs in this node's app and commits at
-    /// its end. Events that [`transact`](Self::transact) then gets for the actor join that commit.
+    /// The actor whose turn has caused a request with this span, if that turn runs in this node's
+    /// app and commits at its end. Events that [`transact`](Self::transact) then gets for the actor
+    /// join that commit.
     ///
     /// # Errors
     ///
-    /// [`Error::Orphan`] if that turn was cut off, whenever it commits. Its events must not be stored.
+    /// [`Error::Orphan`] if that turn was cut off, whenever it commits. Its events must not be
+    /// stored.
     pub fn gated_turn_of(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
         Ok(self.inner.host.handlers().gated_turn(span)?)
     }
 
-    /// Checks a request that changes the actor and that any client may send, such as its deletion or a timer.
+    /// Checks a request that changes the actor and that any client may send, such as its deletion
+    /// or a timer.
     ///
     /// # Errors
     ///
     /// [`Error::Orphan`] if it may come from a turn that was cut off.
     pub fn check_source(&self, actor: &ActorKey, source: WriteSource) -> Result<(), Error> {
-        self.inner.writes.origin(actor, source, WriteTarget::Reminder).map(drop)
+        self.inner
+            .writes
+            .origin(actor, source, WriteTarget::Reminder)
+            .map(drop)
     }
 
     /// Commits a write that belongs to no activation. The data is on disk when this returns.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner refuses the write, for example because a key is not as expected. A write whose
-    /// outcome is not known is not retried, and fails with [`OwnerError::Unknown`].
-    pub fn write(&self, key: &ActorKey, ops: Vec<ActorOp>, now: Timestamp) -> impl Future<Output = Result<(), Error>> {
+    /// [`Error::Owner`] if the owner refuses the write, for example because a key is not as
+    /// expected. A write whose outcome is not known is not retried, and fails with
+    /// [`OwnerError::Unknown`].
+    pub fn write(
+        &self,
+        key: &ActorKey,
+        ops: Vec<ActorOp>,
+        now: Timestamp,
+    ) -> impl Future<Output = Result<(), Error>> {
         self.inner.writes.write(key, ops, now)
     }
 
@@ -388,37 +506,68 @@ impl Actors {
     /// # Errors
     ///
     /// [`Error::Owner`] if the owner does not answer in time, or cannot read its store.
-    pub fn state(&self, actor: &ActorKey, key: &str) -> impl Future<Output = Result<Option<StateValue>, Error>> {
-        self.inner.router.call_owner(actor, ActorRequest::State { key: key.to_owned(), app: None })
+    pub fn state(
+        &self,
+        actor: &ActorKey,
+        key: &str,
+    ) -> impl Future<Output = Result<Option<StateValue>, Error>> {
+        self.inner.router.call_owner(
+            actor,
+            ActorRequest::State {
+                key: key.to_owned(),
+                app: None,
+            },
+        )
     }
 
-    /// Like [`state`](Self::state), for this node's app: a turn in it also sees the writes that are held for it. The
-    /// owner is not asked if the state has come with the turn.
+    /// Like [`state`](Self::state), for this node's app: a turn in it also sees the writes that are
+    /// held for it. The owner is not asked if the state has come with the turn.
     ///
     /// # Errors
     ///
     /// As for [`state`](Self::state).
-    pub async fn app_state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Error> {
+    pub async fn app_state(
+        &self,
+        actor: &ActorKey,
+        key: &str,
+    ) -> Result<Option<StateValue>, Error> {
         if let CarriedRead::Known(row) = self.inner.host.read_carried(actor, key) {
-            return Ok(row.map(|CarriedValue { value, expires_at, revision }| StateValue {
-                value,
-                expires_at,
-                revision,
-            }));
+            return Ok(row.map(
+                |CarriedValue {
+                     value,
+                     expires_at,
+                     revision,
+                 }| StateValue {
+                    value,
+                    expires_at,
+                    revision,
+                },
+            ));
         }
         let router = &self.inner.router;
-        router.call_owner(actor, ActorRequest::State { key: key.to_owned(), app: Some(router.node) }).await
+        router
+            .call_owner(
+                actor,
+                ActorRequest::State {
+                    key: key.to_owned(),
+                    app: Some(router.node),
+                },
+            )
+            .await
     }
 
     /// Ends the actor's activation, then deletes its state and reminders in one commit.
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`] if this node owns the actor and stops. [`Error::Owner`] if the actor stays busy, or the commit
-    /// fails or has no known outcome.
+    /// [`Error::Closed`] if this node owns the actor and stops. [`Error::Owner`] if the actor stays
+    /// busy, or the commit fails or has no known outcome.
     pub async fn delete(&self, actor: &ActorKey) -> Result<(), Error> {
         let begins_by = clock::monotonic().saturating_add(TURN_WAIT);
-        self.inner.router.call_owner::<()>(actor, ActorRequest::Delete { begins_by }).await?;
+        self.inner
+            .router
+            .call_owner::<()>(actor, ActorRequest::Delete { begins_by })
+            .await?;
         self.inner.host.timers().remove_actor(actor);
         Ok(())
     }
@@ -427,22 +576,41 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// As for [`delete`](Self::delete). Also [`Error::Owner`] if a key is not as expected, or the disk is nearly full.
+    /// As for [`delete`](Self::delete). Also [`Error::Owner`] if a key is not as expected, or the
+    /// disk is nearly full.
     pub async fn edit(&self, actor: &ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
         let begins_by = clock::monotonic().saturating_add(TURN_WAIT);
-        self.inner.router.call_owner(actor, ActorRequest::Edit { ops, begins_by }).await
+        self.inner
+            .router
+            .call_owner(actor, ActorRequest::Edit { ops, begins_by })
+            .await
     }
 
-    /// Ends the actor's activation, then imports state and reminders of another store in one commit. `actor` may also
-    /// be the key of a state bucket.
+    /// Ends the actor's activation, then imports state and reminders of another store in one
+    /// commit. `actor` may also be the key of a state bucket.
     ///
     /// # Errors
     ///
-    /// As for [`delete`](Self::delete). Also [`Error::Owner`] if the disk is nearly full, or the actor would have too
-    /// many reminders.
-    pub async fn import(&self, actor: &ActorKey, ops: Vec<ActorOp>, terms: LoadTerms) -> Result<ImportedRows, Error> {
+    /// As for [`delete`](Self::delete). Also [`Error::Owner`] if the disk is nearly full, or the
+    /// actor would have too many reminders.
+    pub async fn import(
+        &self,
+        actor: &ActorKey,
+        ops: Vec<ActorOp>,
+        terms: LoadTerms,
+    ) -> Result<ImportedRows, Error> {
         let begins_by = clock::monotonic().saturating_add(TURN_WAIT);
-        self.inner.router.call_owner(actor, ActorRequest::Import { ops, terms, begins_by }).await
+        self.inner
+            .router
+            .call_owner(
+                actor,
+                ActorRequest::Import {
+                    ops,
+                    terms,
+                    begins_by,
+                },
+            )
+            .await
     }
 
     /// Imports the rows of many actors at once. Those that are active, or that fail, are left for
@@ -457,32 +625,48 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not commit that in time.
     pub async fn raise_revisions(&self, floor: u64) -> Result<(), Error> {
-        self.loader().broadcast(PartitionLoad { revision_floor: floor, ..PartitionLoad::default() }).await
+        self.loader()
+            .broadcast(PartitionLoad {
+                revision_floor: floor,
+                ..PartitionLoad::default()
+            })
+            .await
     }
 
     /// Begins or ends the hold of a restore in all partitions.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if a partition has no owner, or has the hold of a later run. Others may have taken this one.
+    /// [`Error::Owner`] if a partition has no owner, or has the hold of a later run. Others may
+    /// have taken this one.
     pub async fn set_hold(&self, hold: RestoreHold) -> Result<(), Error> {
-        self.loader().broadcast(PartitionLoad { hold: Some(hold), ..PartitionLoad::default() }).await
+        self.loader()
+            .broadcast(PartitionLoad {
+                hold: Some(hold),
+                ..PartitionLoad::default()
+            })
+            .await
     }
 
     fn loader(&self) -> BatchLoader {
-        BatchLoader { router: self.inner.router.clone() }
+        BatchLoader {
+            router: self.inner.router.clone(),
+        }
     }
 }
 
 /// Reminders and timers.
 impl Actors {
-    /// Whether this node's app hosts the type; only then may it register reminders and timers. If the app has not been
-    /// reached yet, this waits for it, `host_wait` at most.
+    /// Whether this node's app hosts the type; only then may it register reminders and timers. If
+    /// the app has not been reached yet, this waits for it, `host_wait` at most.
     pub async fn hosts(&self, actor_type: &str) -> bool {
         let mut app = self.inner.host.app();
         if self.inner.host.has_app() {
-            let _ =
-                tokio::time::timeout(self.inner.router.limits.host_wait, app.wait_for(|view| view.config_read)).await;
+            let _ = tokio::time::timeout(
+                self.inner.router.limits.host_wait,
+                app.wait_for(|view| view.config_read),
+            )
+            .await;
         }
         self.inner.host.type_config(actor_type).is_some()
     }
@@ -491,12 +675,17 @@ impl Actors {
     pub fn knows_type(&self, actor: &ActorKey) -> bool {
         let (namespace, actor_type) = (&*actor.namespace, &*actor.actor_type);
         let meta = self.meta();
-        let is_listed = meta.borrow().types.contains_key(&(namespace.into(), actor_type.into()));
-        is_listed || (namespace == self.namespace() && self.inner.host.type_config(actor_type).is_some())
+        let is_listed = meta
+            .borrow()
+            .types
+            .contains_key(&(namespace.into(), actor_type.into()));
+        is_listed
+            || (namespace == self.namespace() && self.inner.host.type_config(actor_type).is_some())
     }
 
-    /// Like [`hosts`](Self::hosts). An actor that is active in the app counts as hosted, even if the app shuts down and
-    /// takes no more calls. Its instance is then in doubt, but its last turn may still set reminders and timers.
+    /// Like [`hosts`](Self::hosts). An actor that is active in the app counts as hosted, even if
+    /// the app shuts down and takes no more calls. Its instance is then in doubt, but its last turn
+    /// may still set reminders and timers.
     pub async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
         host.is_active(actor) || host.has_turn(actor) || self.hosts(&actor.actor_type).await
@@ -506,9 +695,9 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off. [`Error::Owner`] if the
-    /// owner refuses the reminder (it exists and may not be replaced, the actor has too many, the disk is nearly full),
-    /// or the outcome is not known.
+    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off.
+    /// [`Error::Owner`] if the owner refuses the reminder (it exists and may not be replaced, the
+    /// actor has too many, the disk is nearly full), or the outcome is not known.
     pub async fn put_reminder(
         &self,
         actor: &ActorKey,
@@ -528,27 +717,45 @@ impl Actors {
             policy: request.policy,
         };
         let name = name.to_owned();
-        let op = ActorOp::PutReminder { name, spec, due: plan.due, overwrite: request.overwrite };
-        self.inner.writes.change_reminder(actor, source, op, now).await
+        let op = ActorOp::PutReminder {
+            name,
+            spec,
+            due: plan.due,
+            overwrite: request.overwrite,
+        };
+        self.inner
+            .writes
+            .change_reminder(actor, source, op, now)
+            .await
     }
 
     /// Deletes a reminder, if the actor has it. The deletion is on disk when this returns.
     ///
     /// # Errors
     ///
-    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off. [`Error::Owner`] if the
-    /// owner refuses the write, or the outcome is not known.
-    pub async fn delete_reminder(&self, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), Error> {
-        let op = ActorOp::DeleteReminder { name: name.to_owned() };
-        self.inner.writes.change_reminder(actor, source, op, clock::wall()).await
+    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off.
+    /// [`Error::Owner`] if the owner refuses the write, or the outcome is not known.
+    pub async fn delete_reminder(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        name: &str,
+    ) -> Result<(), Error> {
+        let op = ActorOp::DeleteReminder {
+            name: name.to_owned(),
+        };
+        self.inner
+            .writes
+            .change_reminder(actor, source, op, clock::wall())
+            .await
     }
 
     /// One reminder of the actor, with the time of its next firing.
     ///
     /// # Errors
     ///
-    /// [`Error::ReminderNotFound`] if the actor has none of this name. [`Error::Owner`] if the owner does not answer in
-    /// time, or cannot read its store.
+    /// [`Error::ReminderNotFound`] if the actor has none of this name. [`Error::Owner`] if the
+    /// owner does not answer in time, or cannot read its store.
     pub async fn reminder(&self, actor: &ActorKey, name: &str) -> Result<StoredReminder, Error> {
         self.reminder_for(actor, name, None).await
     }
@@ -558,13 +765,32 @@ impl Actors {
     /// # Errors
     ///
     /// As for [`reminder`](Self::reminder).
-    pub async fn app_reminder(&self, actor: &ActorKey, name: &str) -> Result<StoredReminder, Error> {
-        self.reminder_for(actor, name, Some(self.inner.router.node)).await
+    pub async fn app_reminder(
+        &self,
+        actor: &ActorKey,
+        name: &str,
+    ) -> Result<StoredReminder, Error> {
+        self.reminder_for(actor, name, Some(self.inner.router.node))
+            .await
     }
 
-    async fn reminder_for(&self, actor: &ActorKey, name: &str, app: Option<NodeId>) -> Result<StoredReminder, Error> {
-        let found: Option<_> =
-            self.inner.router.call_owner(actor, ActorRequest::Reminder { name: name.into(), app }).await?;
+    async fn reminder_for(
+        &self,
+        actor: &ActorKey,
+        name: &str,
+        app: Option<NodeId>,
+    ) -> Result<StoredReminder, Error> {
+        let found: Option<_> = self
+            .inner
+            .router
+            .call_owner(
+                actor,
+                ActorRequest::Reminder {
+                    name: name.into(),
+                    app,
+                },
+            )
+            .await?;
         found.ok_or_else(|| Error::ReminderNotFound(name.to_owned()))
     }
 
@@ -573,21 +799,48 @@ impl Actors {
     /// # Errors
     ///
     /// [`Error::Owner`] if they are too large for one answer, or the owner does not answer in time.
-    pub async fn reminders(&self, actor: &ActorKey, most: usize) -> Result<Vec<(String, StoredReminder)>, Error> {
-        self.inner.router.call_owner(actor, ActorRequest::Reminders { limit: most, app: None }).await
+    pub async fn reminders(
+        &self,
+        actor: &ActorKey,
+        most: usize,
+    ) -> Result<Vec<(String, StoredReminder)>, Error> {
+        self.inner
+            .router
+            .call_owner(
+                actor,
+                ActorRequest::Reminders {
+                    limit: most,
+                    app: None,
+                },
+            )
+            .await
     }
 
-    /// Like [`reminders`](Self::reminders), for this node's app: see [`app_state`](Self::app_state).
+    /// Like [`reminders`](Self::reminders), for this node's app: see
+    /// [`app_state`](Self::app_state).
     ///
     /// # Errors
     ///
     /// As for [`reminders`](Self::reminders).
-    pub async fn app_reminders(&self, actor: &ActorKey, most: usize) -> Result<Vec<(String, StoredReminder)>, Error> {
+    pub async fn app_reminders(
+        &self,
+        actor: &ActorKey,
+        most: usize,
+    ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
-        router.call_owner(actor, ActorRequest::Reminders { limit: most, app: Some(router.node) }).await
+        router
+            .call_owner(
+                actor,
+                ActorRequest::Reminders {
+                    limit: most,
+                    app: Some(router.node),
+                },
+            )
+            .await
     }
 
-    /// The first `most` reminders that `source` can delete. Another trace cannot delete what a turn holds.
+    /// The first `most` reminders that `source` can delete. Another trace cannot delete what a turn
+    /// holds.
     ///
     /// # Errors
     ///
@@ -599,12 +852,18 @@ impl Actors {
         most: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
-        let origin = self.inner.writes.origin(actor, source, WriteTarget::Reminder)?;
+        let origin = self
+            .inner
+            .writes
+            .origin(actor, source, WriteTarget::Reminder)?;
         let app = (origin != WriteOrigin::OtherTrace).then_some(router.node);
-        router.call_owner(actor, ActorRequest::Reminders { limit: most, app }).await
+        router
+            .call_owner(actor, ActorRequest::Reminders { limit: most, app })
+            .await
     }
 
-    /// Fires a reminder or job once, without a change of its schedule. Returns the app's answer, with any status.
+    /// Fires a reminder or job once, without a change of its schedule. Returns the app's answer,
+    /// with any status.
     ///
     /// # Errors
     ///
@@ -618,17 +877,27 @@ impl Actors {
         self.inner.router.catalog.namespaces_of_app(app_id)
     }
 
-    /// What a reminder or job does with missed firings. The rules of an app count only while it runs.
+    /// What a reminder or job does with missed firings. The rules of an app count only while it
+    /// runs.
     pub fn missed_firings(&self, actor: &ActorKey, name: &str) -> MissedFirings {
-        self.inner.router.catalog.missed_firings(&self.inner.missed_firings, actor, name)
+        self.inner
+            .router
+            .catalog
+            .missed_firings(&self.inner.missed_firings, actor, name)
     }
 
     /// Creates a timer on this node, or replaces the one of that name. It ends with the node.
     ///
     /// # Errors
     ///
-    /// The timer table refuses the request: its times are not valid, or the node has as many timers as it may.
-    pub fn put_timer(&self, actor: &ActorKey, name: &str, request: TimerRequest) -> Result<(), TimerError> {
+    /// The timer table refuses the request: its times are not valid, or the node has as many timers
+    /// as it may.
+    pub fn put_timer(
+        &self,
+        actor: &ActorKey,
+        name: &str,
+        request: TimerRequest,
+    ) -> Result<(), TimerError> {
         self.inner.host.timers().put(actor, name, request)
     }
 
@@ -645,8 +914,8 @@ impl Actors {
 
 /// Lists. None of them activates an actor.
 impl Actors {
-    /// One page of a bucket: the rows behind the key `after`, in order. The second value says whether there may be
-    /// more.
+    /// One page of a bucket: the rows behind the key `after`, in order. The second value says
+    /// whether there may be more.
     ///
     /// # Errors
     ///
@@ -659,24 +928,40 @@ impl Actors {
         self.inner.gatherer.state_page(bucket, after)
     }
 
-    /// State rows of all partitions, ordered by actor and key: at most `limit` rows that follow `after`.
+    /// State rows of all partitions, ordered by actor and key: at most `limit` rows that follow
+    /// `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its store.
-    pub async fn scan_state(&self, after: Option<ScanPosition>, limit: usize) -> Result<GatheredRows<StateRow>, Error> {
+    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// store.
+    pub async fn scan_state(
+        &self,
+        after: Option<ScanPosition>,
+        limit: usize,
+    ) -> Result<GatheredRows<StateRow>, Error> {
         let by_key = |a: &StateRow, b: &StateRow| (&a.actor, &a.key).cmp(&(&b.actor, &b.key));
         self.inner
             .gatherer
-            .gather(PartitionScan { list: RowList::State { of: None, after }, limit }, limit, by_key, |_| true)
+            .gather(
+                PartitionScan {
+                    list: RowList::State { of: None, after },
+                    limit,
+                },
+                limit,
+                by_key,
+                |_| true,
+            )
             .await
     }
 
-    /// Actors of all partitions that have state or reminders, in order: at most `limit` actors that follow `after`.
+    /// Actors of all partitions that have state or reminders, in order: at most `limit` actors that
+    /// follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its store.
+    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// store.
     pub async fn scan_actors(
         &self,
         wanted: ActorFilter,
@@ -686,15 +971,25 @@ impl Actors {
         let by_actor = |a: &ActorRow, b: &ActorRow| a.actor.cmp(&b.actor);
         self.inner
             .gatherer
-            .gather(PartitionScan { list: RowList::Actors { wanted, after }, limit }, limit, by_actor, |_| true)
+            .gather(
+                PartitionScan {
+                    list: RowList::Actors { wanted, after },
+                    limit,
+                },
+                limit,
+                by_actor,
+                |_| true,
+            )
             .await
     }
 
-    /// Reminders of all partitions, ordered by actor and name: at most `limit` reminders that follow `after`.
+    /// Reminders of all partitions, ordered by actor and name: at most `limit` reminders that
+    /// follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its store.
+    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// store.
     pub async fn scan_reminders(
         &self,
         after: Option<ScanPosition>,
@@ -703,39 +998,75 @@ impl Actors {
         let by_name = |a: &ReminderRow, b: &ReminderRow| (&a.0, &a.1).cmp(&(&b.0, &b.1));
         self.inner
             .gatherer
-            .gather(PartitionScan { list: RowList::Reminders { after }, limit }, limit, by_name, |_| true)
+            .gather(
+                PartitionScan {
+                    list: RowList::Reminders { after },
+                    limit,
+                },
+                limit,
+                by_name,
+                |_| true,
+            )
             .await
     }
 
-    /// Reminders of all partitions without their data, the next firing first: at most `limit` that follow `after`.
+    /// Reminders of all partitions without their data, the next firing first: at most `limit` that
+    /// follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its store.
-    pub async fn scan_due(&self, after: Option<DueCursor>, limit: usize) -> Result<GatheredRows<ReminderRow>, Error> {
-        let by_due = |a: &ReminderRow, b: &ReminderRow| (a.2.due, &a.0, &a.1).cmp(&(b.2.due, &b.0, &b.1));
-        self.inner.gatherer.gather(PartitionScan { list: RowList::Due { after }, limit }, limit, by_due, |_| true).await
+    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// store.
+    pub async fn scan_due(
+        &self,
+        after: Option<DueCursor>,
+        limit: usize,
+    ) -> Result<GatheredRows<ReminderRow>, Error> {
+        let by_due =
+            |a: &ReminderRow, b: &ReminderRow| (a.2.due, &a.0, &a.1).cmp(&(b.2.due, &b.0, &b.1));
+        self.inner
+            .gatherer
+            .gather(
+                PartitionScan {
+                    list: RowList::Due { after },
+                    limit,
+                },
+                limit,
+                by_due,
+                |_| true,
+            )
+            .await
     }
 
     /// The latest `limit` dropped firings of all partitions that are `wanted`, the latest first.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its store.
+    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// store.
     pub async fn dropped(
         &self,
         wanted: impl Fn(&DroppedFiring) -> bool,
         limit: usize,
     ) -> Result<Vec<DroppedFiring>, Error> {
         // Read all that each partition keeps: a wanted firing may be older than many unwanted ones.
-        let all = PartitionScan { list: RowList::Dropped, limit: DROPPED_KEPT };
-        Ok(self.inner.gatherer.gather(all, limit, latest_first, wanted).await?.rows)
+        let all = PartitionScan {
+            list: RowList::Dropped,
+            limit: DROPPED_KEPT,
+        };
+        Ok(self
+            .inner
+            .gatherer
+            .gather(all, limit, latest_first, wanted)
+            .await?
+            .rows)
     }
 }
 
 /// Requests of other nodes.
 impl Actors {
-    /// Adds what other nodes ask of this node's owners: forwarded requests, rows, and proofs of ownership.
+    /// Adds what other nodes ask of this node's owners: forwarded requests, rows, and proofs of
+    /// ownership.
     pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.inner.router, ActorRouter::handle_forwarded)

@@ -1,8 +1,9 @@
 //! Warns if an app with another id has an actor type of this node's app.
 //!
-//! A type is one type within a namespace. Two projects on a laptop that both have a `Cart` share its state, and each
-//! runs calls of the other. Apps may want that, so it is a warning and no listed problem. If names have owners, only an
-//! operator can share a type, and there is no warning.
+//! A type is one type within a namespace. Two projects on a laptop that both have a `Cart` share
+//! its state, and each runs calls of the other. Apps may want that, so it is a warning and no
+//! listed problem. If names have owners, only an operator can share a type, and there is no
+//! warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,10 @@ impl SharedTypeWatcher {
             let hosted = app.borrow_and_update().hosted.clone();
             if let Some(hosted) = hosted {
                 reported.retain(|name| hosted.types.contains_key(name.as_str()));
-                self.report(hosted.types.keys().map(|name| name.to_string()), &mut reported);
+                self.report(
+                    hosted.types.keys().map(|name| name.to_string()),
+                    &mut reported,
+                );
             }
 
             let changed = tokio::select! {
@@ -64,18 +68,27 @@ impl SharedTypeWatcher {
 
         for (other, names) in by_app {
             tracing::warn!(
-                "the app {other} has the same actor types as this app: {}. Both share the state and the reminders of \
-                 these actors, and while both run, the code of either may run a call. If they are separate projects, \
-                 start one of them with --cluster NAME",
+                "the app {other} has the same actor types as this app: {}. Both share the state \
+                 and the reminders of these actors, and while both run, the code of either may \
+                 run a call. If they are separate projects, start one of them with --cluster \
+                 NAME",
                 names.join(", ")
             );
             reported.extend(names);
         }
     }
 
-    /// Returns another app that hosts the type, or else the one that has registered it first and may have left state.
+    /// Returns another app that hosts the type, or else the one that has registered it first and
+    /// may have left state.
     fn find_other_app(&self, meta: &MetaState, name: &str) -> Option<String> {
-        let first = meta.types.get(&(self.namespace.clone(), name.to_owned())).cloned();
-        self.catalog.hosting_apps(name).into_iter().chain(first).find(|app| *app != self.app_id)
+        let first = meta
+            .types
+            .get(&(self.namespace.clone(), name.to_owned()))
+            .cloned();
+        self.catalog
+            .hosting_apps(name)
+            .into_iter()
+            .chain(first)
+            .find(|app| *app != self.app_id)
     }
 }

@@ -1,4 +1,5 @@
-//! How far the stop of the node has come. The drain sets these flags; the router, writes and timers read them.
+//! How far the stop of the node has come. The drain sets these flags; the router, writes and timers
+//! read them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,9 +27,14 @@ impl StopFlags {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Whether this node's app still gets a call that has come in here, and that no other app could take.
+    /// Whether this node's app still gets a call that has come in here, and that no other app could
+    /// take.
     pub fn serves_as_last_host(&self, turn: &ActorTurn) -> bool {
-        let is_served = self.needed_calls.lock().as_ref().is_none_or(|needed| turn.is_among(needed));
+        let is_served = self
+            .needed_calls
+            .lock()
+            .as_ref()
+            .is_none_or(|needed| turn.is_among(needed));
         if !is_served {
             self.has_held_call.store(true, Ordering::Release);
         }

@@ -1,4 +1,5 @@
-//! Keeps actors active when the shared store moves to another process, with all of its partitions at once.
+//! Keeps actors active when the shared store moves to another process, with all of its partitions
+//! at once.
 //!
 //! The next owners do not run yet, so their notices go into a file beside the store.
 
@@ -25,11 +26,11 @@ const HANDED: &str = "handed";
 /// How late the ping of a host may arrive. Calls wait meanwhile, so this is short.
 const PING_DELAY: Duration = Duration::from_millis(100);
 
-/// Quiesces and retires all owners within `limit`, and writes their state into the data directory `dir`. Turns that run
-/// after `by` are cut off.
+/// Quiesces and retires all owners within `limit`, and writes their state into the data directory
+/// `dir`. Turns that run after `by` are cut off.
 ///
-/// Then it waits for the next ping of the hosts, whose answer tells them of the hand-over. A host that misses this answer
-/// ends its actors when its lease ends.
+/// Then it waits for the next ping of the hosts, whose answer tells them of the hand-over. A host
+/// that misses this answer ends its actors when its lease ends.
 pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration) {
     let handed = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
@@ -40,16 +41,23 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration
             owner.retire();
             // No turn can go on: this node closes its links before the next one starts.
             let at_rest = ended.notice.filter(|notice| notice.turns.is_empty());
-            handed.lock().extend(at_rest.map(|notice| (owner.id(), notice)));
+            handed
+                .lock()
+                .extend(at_rest.map(|notice| (owner.id(), notice)));
         });
         join_all(retired).await;
     };
     if tokio::time::timeout(limit, quiesced).await.is_err() {
-        tracing::info!("some partitions of the shared store are not handed over: their active actors end");
+        tracing::info!(
+            "some partitions of the shared store are not handed over: their active actors end"
+        );
     }
     actors.owners().handed_turns().cut_all();
 
-    let handover = StoreHandover { partitions: handed.into_inner(), types: actors.configured_types() };
+    let handover = StoreHandover {
+        partitions: handed.into_inner(),
+        types: actors.configured_types(),
+    };
     if let Err(error) = write_handover(dir, &handover) {
         tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
     }
@@ -65,17 +73,25 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
     let file = path.join(HANDED);
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreHandover::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Ok(StoreHandover::default());
+        }
         Err(error) => return Err(error),
     };
     fs::remove_file(&file)?;
     // If this cannot be read, the active actors end, which is always safe.
-    let handover = checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
-    Ok(handover.map(convert_handover::decode_store_handover).unwrap_or_default())
+    let handover =
+        checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
+    Ok(handover
+        .map(convert_handover::decode_store_handover)
+        .unwrap_or_default())
 }
 
 fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
-    fs::write(path.join(HANDED), checked::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()))
+    fs::write(
+        path.join(HANDED),
+        checked::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()),
+    )
 }
 
 #[cfg(test)]
@@ -90,9 +106,15 @@ mod tests {
     #[test]
     fn the_handover_of_a_holder_is_read_once() {
         let dir = tempfile::tempdir().unwrap();
-        let notice =
-            |epoch| HandoverNotice { epoch: Epoch(epoch), expired: ExpiredHosts::default(), turns: Vec::new() };
-        let partitions = BTreeMap::from([(PartitionId(0), notice(3)), (PartitionId(9), notice(70_000))]);
+        let notice = |epoch| HandoverNotice {
+            epoch: Epoch(epoch),
+            expired: ExpiredHosts::default(),
+            turns: Vec::new(),
+        };
+        let partitions = BTreeMap::from([
+            (PartitionId(0), notice(3)),
+            (PartitionId(9), notice(70_000)),
+        ]);
         let types = [(("default".into(), "Cat".into()), ActorTypeConfig::default())].into();
         let handover = StoreHandover { partitions, types };
         write_handover(dir.path(), &handover).unwrap();

@@ -1,4 +1,5 @@
-//! Timers: this node keeps the timers that were created on it, and runs each tick as an ordinary turn of the actor.
+//! Timers: this node keeps the timers that were created on it, and runs each tick as an ordinary
+//! turn of the actor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +42,11 @@ impl TimerRunner {
         loop {
             let now = clock::steady();
             let draining = self.stop.is_draining();
-            let due = if draining { Vec::new() } else { self.host.timers().take_due(now, BATCH) };
+            let due = if draining {
+                Vec::new()
+            } else {
+                self.host.timers().take_due(now, BATCH)
+            };
             let more = due.len() == BATCH;
             for tick in due {
                 tasks.spawn(TaskKind::Work, "timer", self.clone().tick(tick));
@@ -51,7 +56,9 @@ impl TimerRunner {
                 .timers()
                 .next_due()
                 .filter(|_| !draining)
-                .map_or(POLL_INTERVAL, |due| due.saturating_since(now).min(POLL_INTERVAL));
+                .map_or(POLL_INTERVAL, |due| {
+                    due.saturating_since(now).min(POLL_INTERVAL)
+                });
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -63,20 +70,46 @@ impl TimerRunner {
 
     /// Runs one tick. A failure is only logged; the timer's schedule continues.
     async fn tick(self: Arc<Self>, tick: TimerTick) {
-        if self.host.timers().is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence) {
-            let mut call = AppCall::callback(path::timer(&tick.actor, &tick.name), tick.request.callback_body());
-            let mut span = Span::root(&mut call.headers, || format!("Timer/{}", tick.actor.actor_type));
-            let watch = self.host.stats().actor_call("", &tick.actor, "timer", None, &mut call.headers);
+        if self
+            .host
+            .timers()
+            .is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence)
+        {
+            let mut call = AppCall::callback(
+                path::timer(&tick.actor, &tick.name),
+                tick.request.callback_body(),
+            );
+            let mut span = Span::root(&mut call.headers, || {
+                format!("Timer/{}", tick.actor.actor_type)
+            });
+            let watch =
+                self.host
+                    .stats()
+                    .actor_call("", &tick.actor, "timer", None, &mut call.headers);
             let (instance, occurrence) = (tick.instance, tick.occurrence);
-            let kept = TickRef { node: self.node, name: tick.name.to_string(), instance, occurrence };
+            let kept = TickRef {
+                node: self.node,
+                name: tick.name.to_string(),
+                instance,
+                occurrence,
+            };
             let call = ActorTurn::call(tick.actor.clone(), call, None);
-            let mut turn = Arc::new(ActorTurn { kind: RequestKind::Timer, tick: Some(kept), ..call });
+            let mut turn = Arc::new(ActorTurn {
+                kind: RequestKind::Timer,
+                tick: Some(kept),
+                ..call
+            });
             let timers = self.host.timers();
             let exists = || timers.is_current(&tick.actor, &tick.name, instance, occurrence);
             let answer = loop {
                 let answer = self.router.turn(&turn).await;
                 // While the actor is busy, its timer waits.
-                let is_busy = matches!(answer, Err(Error::Owner(OwnerError::NoTurn(..) | OwnerError::Quarantined)));
+                let is_busy = matches!(
+                    answer,
+                    Err(Error::Owner(
+                        OwnerError::NoTurn(..) | OwnerError::Quarantined
+                    ))
+                );
                 if !is_busy || !exists() || self.tasks.is_stopping() {
                     break answer;
                 }
@@ -91,7 +124,9 @@ impl TimerRunner {
             match answer {
                 Ok(response) if response.status().is_success() => {}
                 // It was deleted, or the actor has created it again on another node.
-                Err(Error::Owner(OwnerError::Unwanted)) if exists() => timers.remove(&tick.actor, &tick.name),
+                Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
+                    timers.remove(&tick.actor, &tick.name)
+                }
                 Err(Error::Owner(OwnerError::Unwanted)) => {}
                 Ok(response) => {
                     tracing::error!(

@@ -1,4 +1,5 @@
-//! Tells the cluster which actor types this node's app hosts, and makes a gateway with such an app a storage node.
+//! Tells the cluster which actor types this node's app hosts, and makes a gateway with such an app
+//! a storage node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(crate) struct TypeRegistrar {
     pub meta: MetaClient,
     /// Whether the node may change its role from gateway to storage: the user has not set a role.
     pub may_store: bool,
-    /// The other nodes of this machine. `None` if the user gave the address of the cluster, or turned this discovery
-    /// off.
+    /// The other nodes of this machine. `None` if the user gave the address of the cluster, or
+    /// turned this discovery off.
     pub neighbours: Option<LocalNodes>,
     pub tasks: Tasks,
 }
@@ -37,15 +38,22 @@ impl TypeRegistrar {
         let mut meta = self.meta.watch();
         let mut registered: Option<u64> = None;
         loop {
-            let hosted = app.borrow_and_update().hosted.clone().filter(|hosted| !hosted.types.is_empty());
+            let hosted = app
+                .borrow_and_update()
+                .hosted
+                .clone()
+                .filter(|hosted| !hosted.types.is_empty());
             meta.mark_unchanged();
             let done = match hosted {
                 Some(hosted) if registered != Some(hosted.digest) => {
-                    let done = self.register(hosted.types.keys().map(|name| name.to_string()).collect()).await;
+                    let done = self
+                        .register(hosted.types.keys().map(|name| name.to_string()).collect())
+                        .await;
                     registered = done.then_some(hosted.digest);
                     done
                 }
-                // The node's first record, with its old role, may be committed after the one from `become_storage`.
+                // The node's first record, with its old role, may be committed after the one from
+                // `become_storage`.
                 Some(_) => self.become_storage().await,
                 None => true,
             };
@@ -60,16 +68,25 @@ impl TypeRegistrar {
         }
     }
 
-    /// Registers the types under this node's app id. The app id that registers a type first becomes part of its state
-    /// keys.
+    /// Registers the types under this node's app id. The app id that registers a type first becomes
+    /// part of its state keys.
     async fn register(&self, types: Vec<String>) -> bool {
         let (namespace, app_id) = (self.namespace.to_string(), self.app_id.clone());
-        match self.meta.propose(MetaCommand::RegisterTypes { namespace, app_id, types }).await {
+        match self
+            .meta
+            .propose(MetaCommand::RegisterTypes {
+                namespace,
+                app_id,
+                types,
+            })
+            .await
+        {
             Ok(MetaResponse::Done) => self.become_storage().await,
             Ok(MetaResponse::Rejected(why)) => {
                 tracing::error!(
                     %why,
-                    "the cluster refused to register the app's actor types; state keys show this node's app id"
+                    "the cluster refused to register the app's actor types; state keys show this \
+                     node's app id"
                 );
                 true
             }
@@ -80,20 +97,39 @@ impl TypeRegistrar {
         }
     }
 
-    /// A gateway whose app hosts actors becomes a storage node. It stays a gateway if the user has set its role, or if
-    /// another node of the cluster shares its store on this machine: a second copy on the same disk would protect
-    /// nothing, and the cluster would then need both nodes.
+    /// A gateway whose app hosts actors becomes a storage node. It stays a gateway if the user has
+    /// set its role, or if another node of the cluster shares its store on this machine: a second
+    /// copy on the same disk would protect nothing, and the cluster would then need both nodes.
     async fn become_storage(&self) -> bool {
         let state = self.meta.state();
         let node = self.node;
-        let gateway = state.nodes.get(&node).filter(|record| record.role == StoredRole::Gateway);
-        let (true, Some(record)) = (self.may_store, gateway) else { return true };
-        let beside = self.neighbours.as_ref().map(LocalNodes::peers).unwrap_or_default();
-        if beside.iter().any(|entry| entry.shares && entry.cluster == Some(self.cluster)) {
+        let gateway = state
+            .nodes
+            .get(&node)
+            .filter(|record| record.role == StoredRole::Gateway);
+        let (true, Some(record)) = (self.may_store, gateway) else {
+            return true;
+        };
+        let beside = self
+            .neighbours
+            .as_ref()
+            .map(LocalNodes::peers)
+            .unwrap_or_default();
+        if beside
+            .iter()
+            .any(|entry| entry.shares && entry.cluster == Some(self.cluster))
+        {
             return true;
         }
-        let record = NodeRecord { role: StoredRole::Storage, ..record.clone() };
-        let done = self.meta.propose(MetaCommand::PutNode { node, record }).await.is_ok();
+        let record = NodeRecord {
+            role: StoredRole::Storage,
+            ..record.clone()
+        };
+        let done = self
+            .meta
+            .propose(MetaCommand::PutNode { node, record })
+            .await
+            .is_ok();
         if done {
             log_second_copy(&self.meta.state(), node);
         }

@@ -1,5 +1,5 @@
-//! Lists work that waits because no app hosts its actor type. A caller gets an error then, but reminders, jobs and events
-//! have no caller.
+//! Lists work that waits because no app hosts its actor type. A caller gets an error then, but
+//! reminders, jobs and events have no caller.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,48 +49,85 @@ impl UnhostedTypes {
     pub fn report(&mut self, now: Instant, actor_type: TypeKey, work: WaitingWork) {
         let key = (actor_type, work);
         if self.0.len() < MAX_ENTRIES || self.0.contains_key(&key) {
-            self.0.entry(key).or_insert(ReportTimes { first: now, last: now }).last = now;
+            self.0
+                .entry(key)
+                .or_insert(ReportTimes {
+                    first: now,
+                    last: now,
+                })
+                .last = now;
         }
     }
 
-    /// Forgets the types that have a host or no more work, and returns a problem for each that has waited for long.
-    pub fn problems(&mut self, now: Instant, has_host: impl Fn(&str, &str) -> bool) -> Vec<Problem> {
+    /// Forgets the types that have a host or no more work, and returns a problem for each that has
+    /// waited for long.
+    pub fn problems(
+        &mut self,
+        now: Instant,
+        has_host: impl Fn(&str, &str) -> bool,
+    ) -> Vec<Problem> {
         self.0.retain(|((namespace, actor_type), work), times| {
-            now.saturating_since(times.last) < work.expires_after() && !has_host(namespace, actor_type)
+            now.saturating_since(times.last) < work.expires_after()
+                && !has_host(namespace, actor_type)
         });
-        let lasting = self.0.iter().filter(|(_, times)| now.saturating_since(times.first) >= LISTED_AFTER);
-        lasting.map(|((actor_type, work), _)| problem(actor_type, *work)).collect()
+        let lasting = self
+            .0
+            .iter()
+            .filter(|(_, times)| now.saturating_since(times.first) >= LISTED_AFTER);
+        lasting
+            .map(|((actor_type, work), _)| problem(actor_type, *work))
+            .collect()
     }
 }
 
 fn problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Problem {
     if let Some(app_id) = job::app_of(actor_type) {
-        let what = format!("due jobs wait for the app {app_id} in the namespace {namespace}, which does not run");
+        let what = format!(
+            "due jobs wait for the app {app_id} in the namespace {namespace}, which does not run"
+        );
         let advice = "start the app, or delete its jobs";
-        return Problem::new(ProblemKind::NoHost, what, advice).about(format!("{namespace}/{app_id}/jobs"));
+        return Problem::new(ProblemKind::NoHost, what, advice)
+            .about(format!("{namespace}/{app_id}/jobs"));
     }
 
     let (name, advice) = match work {
-        WaitingWork::Reminders => ("reminders", "start an app with that type, or delete its reminders"),
-        WaitingWork::Events => ("events", "start an app with that type, or correct `actorType` of the subscription"),
+        WaitingWork::Reminders => (
+            "reminders",
+            "start an app with that type, or delete its reminders",
+        ),
+        WaitingWork::Events => (
+            "events",
+            "start an app with that type, or correct `actorType` of the subscription",
+        ),
     };
-    let what = format!("{name} wait for the actor type {actor_type}, which no app in the namespace {namespace} hosts");
-    Problem::new(ProblemKind::NoHost, what, advice).about(format!("{namespace}/{actor_type}/{name}"))
+    let what = format!(
+        "{name} wait for the actor type {actor_type}, which no app in the namespace {namespace} \
+         hosts"
+    );
+    Problem::new(ProblemKind::NoHost, what, advice)
+        .about(format!("{namespace}/{actor_type}/{name}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The seconds in which the type is listed, if its reminders wait and its host is away for so many seconds.
+    /// The seconds in which the type is listed, if its reminders wait and its host is away for so
+    /// many seconds.
     fn listed(work_for: u64, away_for: u64) -> Vec<u64> {
         let mut unhosted = UnhostedTypes::default();
         let is_listed = |second: &u64| {
             let now = Instant(second * 1_000_000);
             if *second < work_for {
-                unhosted.report(now, ("default".into(), "Cat".into()), WaitingWork::Reminders);
+                unhosted.report(
+                    now,
+                    ("default".into(), "Cat".into()),
+                    WaitingWork::Reminders,
+                );
             }
-            !unhosted.problems(now, |_, _| *second >= away_for).is_empty()
+            !unhosted
+                .problems(now, |_, _| *second >= away_for)
+                .is_empty()
         };
         (0..30).filter(is_listed).collect()
     }

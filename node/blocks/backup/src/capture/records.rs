@@ -1,8 +1,9 @@
 //! Turns the rows of replicas into the records of a backup, and decides which of them are secrets.
 //!
-//! Secrets are what lets a caller in: the accounts of the registry and the key of its tokens, the environment file and
-//! the organization of the ingress, and OAuth tokens. All values that flows write into maps and caches count too,
-//! because flows keep tokens there. The values of apps, of kie and of bundles do not count, whatever they contain.
+//! Secrets are what lets a caller in: the accounts of the registry and the key of its tokens, the
+//! environment file and the organization of the ingress, and OAuth tokens. All values that flows
+//! write into maps and caches count too, because flows keep tokens there. The values of apps, of
+//! kie and of bundles do not count, whatever they contain.
 
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
@@ -15,9 +16,22 @@ use callboard_types::{PartitionId, Timestamp};
 use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
 
 /// The records of a page of a scan.
-pub fn of_rows(log: PartitionId, rows: &[CapturedWrite], has_secrets: bool) -> Result<Vec<BackupRecord>, Error> {
-    let record = |change: RecordChange| if let RecordChange::Put(record) = change { Some(record) } else { None };
-    Ok(of_writes(log, rows, has_secrets)?.into_iter().filter_map(record).collect())
+pub fn of_rows(
+    log: PartitionId,
+    rows: &[CapturedWrite],
+    has_secrets: bool,
+) -> Result<Vec<BackupRecord>, Error> {
+    let record = |change: RecordChange| {
+        if let RecordChange::Put(record) = change {
+            Some(record)
+        } else {
+            None
+        }
+    };
+    Ok(of_writes(log, rows, has_secrets)?
+        .into_iter()
+        .filter_map(record)
+        .collect())
 }
 
 /// The changes of commands. A command that has changed only secrets may be left out.
@@ -30,23 +44,33 @@ pub fn of_commands(
     for command in commands {
         let changes = of_writes(log, &command.writes, has_secrets)?;
         if !changes.is_empty() {
-            found.push(CommandChanges { log: log.0, clock: Timestamp::from_micros(command.clock), changes });
+            found.push(CommandChanges {
+                log: log.0,
+                clock: Timestamp::from_micros(command.clock),
+                changes,
+            });
         }
     }
     Ok(found)
 }
 
-/// The actor types. All other rows of the meta group describe the nodes of one cluster, and are of no use to another.
+/// The actor types. All other rows of the meta group describe the nodes of one cluster, and are of
+/// no use to another.
 pub fn of_types(state: &MetaState) -> Vec<BackupRecord> {
-    let record = |((namespace, actor_type), app): (&(String, String), &String)| BackupRecord::ActorType {
-        namespace: namespace.clone(),
-        actor_type: actor_type.clone(),
-        app: app.clone(),
-    };
+    let record =
+        |((namespace, actor_type), app): (&(String, String), &String)| BackupRecord::ActorType {
+            namespace: namespace.clone(),
+            actor_type: actor_type.clone(),
+            app: app.clone(),
+        };
     state.types.iter().map(record).collect()
 }
 
-fn of_writes(log: PartitionId, writes: &[CapturedWrite], has_secrets: bool) -> Result<Vec<RecordChange>, Error> {
+fn of_writes(
+    log: PartitionId,
+    writes: &[CapturedWrite],
+    has_secrets: bool,
+) -> Result<Vec<RecordChange>, Error> {
     let mut changes = Vec::with_capacity(writes.len());
     for write in writes {
         let row = CapturedRow::decode(log, write)?;
@@ -61,23 +85,41 @@ fn is_secret(row: &CapturedRow) -> bool {
     match row {
         CapturedRow::Value(actor, ..) | CapturedRow::NoValues(actor) => has_secret_values(actor),
         CapturedRow::Reminder(..) | CapturedRow::NoValuesIn(..) => false,
-        CapturedRow::Registry(RegistryRow { key, .. }) | CapturedRow::NoRegistryRow(key) => keys::is_secret(key),
+        CapturedRow::Registry(RegistryRow { key, .. }) | CapturedRow::NoRegistryRow(key) => {
+            keys::is_secret(key)
+        }
     }
 }
 
 fn change_of(row: CapturedRow) -> RecordChange {
     match row {
-        CapturedRow::Value(actor, key, Some(value)) => RecordChange::Put(BackupRecord::State { actor, key, value }),
-        CapturedRow::Value(actor, key, None) => RecordChange::Delete(RecordName::State { actor, key }),
+        CapturedRow::Value(actor, key, Some(value)) => {
+            RecordChange::Put(BackupRecord::State { actor, key, value })
+        }
+        CapturedRow::Value(actor, key, None) => {
+            RecordChange::Delete(RecordName::State { actor, key })
+        }
         CapturedRow::NoValues(actor) => RecordChange::DeleteAllState(actor),
         CapturedRow::NoValuesIn(actor, keys) => RecordChange::DeleteStateRange(actor, keys),
         CapturedRow::Reminder(actor, name, Some(reminder)) => {
-            RecordChange::Put(BackupRecord::Reminder { actor, name, reminder })
+            RecordChange::Put(BackupRecord::Reminder {
+                actor,
+                name,
+                reminder,
+            })
         }
-        CapturedRow::Reminder(actor, name, None) => RecordChange::Delete(RecordName::Reminder { actor, name }),
-        CapturedRow::Registry(RegistryRow { key, revision, value }) => {
-            RecordChange::Put(BackupRecord::Registry { key, value, revision })
+        CapturedRow::Reminder(actor, name, None) => {
+            RecordChange::Delete(RecordName::Reminder { actor, name })
         }
+        CapturedRow::Registry(RegistryRow {
+            key,
+            revision,
+            value,
+        }) => RecordChange::Put(BackupRecord::Registry {
+            key,
+            value,
+            revision,
+        }),
         CapturedRow::NoRegistryRow(key) => RecordChange::Delete(RecordName::Registry { key }),
     }
 }
@@ -96,7 +138,12 @@ mod tests {
 
     #[test]
     fn secrets_are_in_rows_and_changes_only_if_the_backup_wants_them() {
-        let of_registry = |table: RegistryTable| (PartitionId::REGISTRY, keyspace::registry_row(1, &[table as u8, 0]));
+        let of_registry = |table: RegistryTable| {
+            (
+                PartitionId::REGISTRY,
+                keyspace::registry_row(1, &[table as u8, 0]),
+            )
+        };
         let of_store = |store: &str| {
             let bucket = ActorKey::new(namespace_of("default"), store, "\0");
             (PartitionId(0), keyspace::actor_state(1, &bucket, "key"))
@@ -113,13 +160,35 @@ mod tests {
             (of_registry(RegistryTable::IngressEnvironmentDigest), true),
             (of_registry(RegistryTable::IngressEnvironmentContent), true),
         ] {
-            let value = Some(StoredValue { expires_at: None, revision: 7, value: Bytes::from_static(b"1") }.encode());
-            let writes = vec![CapturedWrite { kind: CapturedKind::Value.into(), key: key.clone(), value }];
-            let commands = [CapturedCommand { index: 7, clock: 1, writes: writes.clone() }];
+            let value = Some(
+                StoredValue {
+                    expires_at: None,
+                    revision: 7,
+                    value: Bytes::from_static(b"1"),
+                }
+                .encode(),
+            );
+            let writes = vec![CapturedWrite {
+                kind: CapturedKind::Value.into(),
+                key: key.clone(),
+                value,
+            }];
+            let commands = [CapturedCommand {
+                index: 7,
+                clock: 1,
+                writes: writes.clone(),
+            }];
             for has_secrets in [false, true] {
-                let (rows, changes) = (of_rows(log, &writes, has_secrets), of_commands(log, &commands, has_secrets));
+                let (rows, changes) = (
+                    of_rows(log, &writes, has_secrets),
+                    of_commands(log, &commands, has_secrets),
+                );
                 let wanted = usize::from(has_secrets || !is_secret);
-                assert_eq!((rows.unwrap().len(), changes.unwrap().len()), (wanted, wanted), "{key:?}");
+                assert_eq!(
+                    (rows.unwrap().len(), changes.unwrap().len()),
+                    (wanted, wanted),
+                    "{key:?}"
+                );
             }
         }
     }

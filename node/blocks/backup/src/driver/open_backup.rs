@@ -1,7 +1,8 @@
-//! One backup that is being written: which rows it still lacks, and up to where it has the changes of each log.
+//! One backup that is being written: which rows it still lacks, and up to where it has the changes
+//! of each log.
 //!
-//! A position moves only after the writer has taken what lies before it. So every call can be repeated after an error,
-//! and no change is left out.
+//! A position moves only after the writer has taken what lies before it. So every call can be
+//! repeated after an error, and no change is left out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,11 +17,13 @@ use crate::history::{HistoryPlace, LogPositions};
 use crate::source::{BackupSource, BaseScan, ClusterCut, SourceError};
 use crate::{BackupCut, BackupOrigin, BackupStore, BackupSummary, BackupWriter};
 
-/// How many pages of rows are read at a time. With more, a backup would take the processors from the calls.
+/// How many pages of rows are read at a time. With more, a backup would take the processors from
+/// the calls.
 const SCANS_AT_ONCE: usize = 2;
 /// How many pages of changes are read at a time.
 const RANGES_AT_ONCE: usize = 8;
-/// A cluster without writes gets a manifest this often. It shows that the backup has reached that time.
+/// A cluster without writes gets a manifest this often. It shows that the backup has reached that
+/// time.
 const IDLE_MANIFEST: Duration = Duration::from_secs(60);
 /// The pause between two checks that the earlier objects are still in the store.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -42,7 +45,8 @@ pub(super) struct OpenBackup {
 }
 
 impl OpenBackup {
-    /// The backup gets all rows, and all changes after `cut`. `latest` was read from the store before that cut.
+    /// The backup gets all rows, and all changes after `cut`. `latest` was read from the store
+    /// before that cut.
     pub(super) fn begin(
         store: &BackupStore,
         latest: HistoryPlace,
@@ -51,10 +55,20 @@ impl OpenBackup {
     ) -> Result<Self, Error> {
         let (has_secrets, at) = (store.is_encrypted(), Timestamp::from_micros(cut.at_micros));
         Ok(Self {
-            writer: store.begin(BackupOrigin { is_continuous, ..origin(store, cut) }, at)?,
+            writer: store.begin(
+                BackupOrigin {
+                    is_continuous,
+                    ..origin(store, cut)
+                },
+                at,
+            )?,
             has_secrets,
             taken: LogPositions::after(latest, cut),
-            unread: cut.ends.keys().map(|log| (first_page(cut, *log, has_secrets), 0)).collect(),
+            unread: cut
+                .ends
+                .keys()
+                .map(|log| (first_page(cut, *log, has_secrets), 0))
+                .collect(),
             rows: 0,
             committed: None,
             check_due: clock::runtime(),
@@ -63,9 +77,16 @@ impl OpenBackup {
     }
 
     /// Opens the newest continuous backup of the cluster at its last manifest.
-    pub(super) async fn resume(store: &BackupStore, cut: &ClusterCut) -> Result<Option<Self>, Error> {
-        let Some((writer, summary)) = store.resume(&origin(store, cut)).await? else { return Ok(None) };
-        let Some(taken) = LogPositions::of(&summary) else { return Ok(None) };
+    pub(super) async fn resume(
+        store: &BackupStore,
+        cut: &ClusterCut,
+    ) -> Result<Option<Self>, Error> {
+        let Some((writer, summary)) = store.resume(&origin(store, cut)).await? else {
+            return Ok(None);
+        };
+        let Some(taken) = LogPositions::of(&summary) else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             writer,
             has_secrets: store.is_encrypted(),
@@ -93,14 +114,29 @@ impl OpenBackup {
         let finished = logs - self.unread.len() as f64;
         let of_open: u64 = self.unread.iter().map(|(_, rows)| rows).sum();
         let usual = (self.rows - of_open) as f64 / finished.max(1.0);
-        let begun = self.unread.iter().map(|(_, rows)| *rows as f64 / usual.max(*rows as f64 * 1.25).max(1.0));
-        let begun = if finished > 0.0 { begun.sum::<f64>() } else { 0.0 };
-        BaseProgress { rows: self.rows, fraction: (finished + begun) / logs.max(1.0) }
+        let begun = self
+            .unread
+            .iter()
+            .map(|(_, rows)| *rows as f64 / usual.max(*rows as f64 * 1.25).max(1.0));
+        let begun = if finished > 0.0 {
+            begun.sum::<f64>()
+        } else {
+            0.0
+        };
+        BaseProgress {
+            rows: self.rows,
+            fraction: (finished + begun) / logs.max(1.0),
+        }
     }
 
     /// Reads the next page of a few logs.
     pub(super) async fn read_rows(&mut self, source: &dyn BackupSource) -> Result<(), Error> {
-        let scans: Vec<BaseScan> = self.unread.iter().take(SCANS_AT_ONCE).map(|(scan, _)| scan.clone()).collect();
+        let scans: Vec<BaseScan> = self
+            .unread
+            .iter()
+            .take(SCANS_AT_ONCE)
+            .map(|(scan, _)| scan.clone())
+            .collect();
         let asked: Vec<_> = scans.iter().map(|scan| source.scan(scan)).collect();
         let pages = join_all(asked).await;
         let mut at = 0;
@@ -119,18 +155,22 @@ impl OpenBackup {
         Ok(())
     }
 
-    /// Takes the changes up to `cut`, which must follow all pages that were read. If the backup has all rows, it can
-    /// then be restored at that cut.
-    pub(super) async fn extend(&mut self, source: &dyn BackupSource, cut: &ClusterCut) -> Result<(), Error> {
+    /// Takes the changes up to `cut`, which must follow all pages that were read. If the backup has
+    /// all rows, it can then be restored at that cut.
+    pub(super) async fn extend(
+        &mut self,
+        source: &dyn BackupSource,
+        cut: &ClusterCut,
+    ) -> Result<(), Error> {
         if !self.taken.lead_to(cut) {
             return Err(SourceError::ChangesLost.into());
         }
         while self.taken.ends != cut.ends {
             match self.taken.add_fork(cut) {
                 // The scan of the parent leaves the child's rows out since the split.
-                Some(log) if self.committed.is_none() => {
-                    self.unread.push_back((first_page(cut, log, self.has_secrets), 0))
-                }
+                Some(log) if self.committed.is_none() => self
+                    .unread
+                    .push_back((first_page(cut, log, self.has_secrets), 0)),
                 Some(_) => {}
                 None => self.read_changes(source, cut).await?,
             }
@@ -141,17 +181,26 @@ impl OpenBackup {
         self.check().await?;
         let at = Timestamp::from_micros(cut.at_micros);
         let is_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
-            *positions == self.taken && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST)).contains(&at)
+            *positions == self.taken
+                && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST)).contains(&at)
         });
         if !is_current {
             let resume = serde_json::to_value(&self.taken).unwrap_or_default();
-            let summary = self.writer.commit(BackupCut { at, highest: cut.highest, resume }).await?;
+            let summary = self
+                .writer
+                .commit(BackupCut {
+                    at,
+                    highest: cut.highest,
+                    resume,
+                })
+                .await?;
             self.committed = Some((summary, self.taken.clone()));
         }
         Ok(())
     }
 
-    /// Without this, a backup that has lost an object would get further changes, and would count as a good one.
+    /// Without this, a backup that has lost an object would get further changes, and would count as
+    /// a good one.
     async fn check(&mut self) -> Result<(), Error> {
         if clock::runtime() >= self.check_due {
             self.writer.check().await?;
@@ -161,7 +210,11 @@ impl OpenBackup {
     }
 
     /// Reads the next page of a few logs that are behind `cut`.
-    async fn read_changes(&mut self, source: &dyn BackupSource, cut: &ClusterCut) -> Result<(), Error> {
+    async fn read_changes(
+        &mut self,
+        source: &dyn BackupSource,
+        cut: &ClusterCut,
+    ) -> Result<(), Error> {
         let ranges = self.taken.ranges_to(cut, self.has_secrets, RANGES_AT_ONCE);
         let asked: Vec<_> = ranges.iter().map(|range| source.changes(range)).collect();
         if asked.is_empty() {
@@ -171,7 +224,10 @@ impl OpenBackup {
         for (range, page) in ranges.into_iter().zip(pages) {
             let page = page?;
             if page.reached <= range.after || page.reached > range.until {
-                let why = format!("log {} has answered with other entries than were asked for", range.log);
+                let why = format!(
+                    "log {} has answered with other entries than were asked for",
+                    range.log
+                );
                 return Err(SourceError::Unavailable(why).into());
             }
             self.writer.add_changes(&page.commands).await?;
@@ -183,7 +239,13 @@ impl OpenBackup {
 
 fn first_page(cut: &ClusterCut, log: u32, has_secrets: bool) -> BaseScan {
     let not_before = cut.ends.get(&log).copied().unwrap_or_default();
-    BaseScan { history: cut.history.clone(), log, not_before, cursor: None, has_secrets }
+    BaseScan {
+        history: cut.history.clone(),
+        log,
+        not_before,
+        cursor: None,
+        has_secrets,
+    }
 }
 
 /// The origin of a continuous backup. Secrets go only into a backup that is encrypted.

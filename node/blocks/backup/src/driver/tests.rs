@@ -10,7 +10,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::source::{BasePage, BaseScan, ChangePage, ChangeRange};
 use crate::{
-    BackupChoice, BackupKey, BackupRecord, BackupUrl, ClusterChoice, CommandChanges, RecordChange, RecordName,
+    BackupChoice, BackupKey, BackupRecord, BackupUrl, ClusterChoice, CommandChanges, RecordChange,
+    RecordName,
 };
 
 const LOGS: u8 = 3;
@@ -38,7 +39,11 @@ struct CountingRows {
 }
 
 fn row(key: u8, value: u64) -> BackupRecord {
-    BackupRecord::Registry { key: Bytes::from(vec![key]), value: value.to_string().into(), revision: value }
+    BackupRecord::Registry {
+        key: Bytes::from(vec![key]),
+        value: value.to_string().into(),
+        revision: value,
+    }
 }
 
 impl CountingRows {
@@ -48,13 +53,21 @@ impl CountingRows {
     }
 
     fn log_of(&self, key: u8) -> u8 {
-        if self.forked_at.is_some() && key % (2 * LOGS) == LOGS { LOGS } else { key % LOGS }
+        if self.forked_at.is_some() && key % (2 * LOGS) == LOGS {
+            LOGS
+        } else {
+            key % LOGS
+        }
     }
 
     fn answers(&mut self) -> Result<(), SourceError> {
         let fails = self.fails_in == Some(0);
         self.fails_in = self.fails_in.and_then(|count| count.checked_sub(1));
-        if fails { Err(SourceError::Unavailable("no leader".to_owned())) } else { Ok(()) }
+        if fails {
+            Err(SourceError::Unavailable("no leader".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -74,11 +87,17 @@ impl CountingCluster {
             }
             None => {
                 state.rows.remove(&key);
-                RecordChange::Delete(RecordName::Registry { key: Bytes::from(vec![key]) })
+                RecordChange::Delete(RecordName::Registry {
+                    key: Bytes::from(vec![key]),
+                })
             }
         };
         let (log, clock) = (state.log_of(key), state.tick());
-        state.logs[usize::from(log)].push(CommandChanges { log: u32::from(log), clock, changes: vec![change] });
+        state.logs[usize::from(log)].push(CommandChanges {
+            log: u32::from(log),
+            clock,
+            changes: vec![change],
+        });
     }
 
     /// The child continues at the index of its parent, and has no changes from before that.
@@ -97,7 +116,12 @@ impl CountingCluster {
     }
 
     fn rows(&self) -> Vec<BackupRecord> {
-        self.0.lock().rows.iter().map(|(key, value)| row(*key, *value)).collect()
+        self.0
+            .lock()
+            .rows
+            .iter()
+            .map(|(key, value)| row(*key, *value))
+            .collect()
     }
 }
 
@@ -113,8 +137,14 @@ impl BackupSource for CountingCluster {
             cluster_name: "default".to_owned(),
             history: format!("c1-{}", state.generation),
             at_micros,
-            ends: (0..logs).zip(state.logs.iter().map(|log| log.len() as u64)).collect(),
-            forks: state.forked_at.map(|index| (u32::from(LOGS), index)).into_iter().collect(),
+            ends: (0..logs)
+                .zip(state.logs.iter().map(|log| log.len() as u64))
+                .collect(),
+            forks: state
+                .forked_at
+                .map(|index| (u32::from(LOGS), index))
+                .into_iter()
+                .collect(),
             max_partitions: 128,
             highest: 0,
         })
@@ -125,11 +155,22 @@ impl BackupSource for CountingCluster {
         state.answers()?;
         state.scans += 1;
         state.has_given_secrets |= request.has_secrets;
-        let after = request.cursor.as_ref().map(|cursor| cursor.parse::<u8>().unwrap());
-        let found =
-            state.rows.iter().find(|(key, _)| u32::from(state.log_of(**key)) == request.log && Some(**key) > after);
-        let records = found.map(|(key, value)| row(*key, *value)).into_iter().collect();
-        Ok(BasePage { records, next: found.map(|(key, _)| key.to_string()) })
+        let after = request
+            .cursor
+            .as_ref()
+            .map(|cursor| cursor.parse::<u8>().unwrap());
+        let found = state
+            .rows
+            .iter()
+            .find(|(key, _)| u32::from(state.log_of(**key)) == request.log && Some(**key) > after);
+        let records = found
+            .map(|(key, value)| row(*key, *value))
+            .into_iter()
+            .collect();
+        Ok(BasePage {
+            records,
+            next: found.map(|(key, _)| key.to_string()),
+        })
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
@@ -140,15 +181,27 @@ impl BackupSource for CountingCluster {
             return Err(SourceError::ChangesLost);
         }
         let command = state.logs[request.log as usize][request.after as usize].clone();
-        Ok(ChangePage { commands: vec![command], reached: request.after + 1 })
+        Ok(ChangePage {
+            commands: vec![command],
+            reached: request.after + 1,
+        })
     }
 }
 
 /// The rows of the newest backup. `None`: the store has no whole one.
 async fn restored(store: &BackupStore) -> Option<Vec<BackupRecord>> {
-    let point = store.choose(BackupChoice { at: None, cluster: ClusterChoice::Any }).await.ok()?;
+    let point = store
+        .choose(BackupChoice {
+            at: None,
+            cluster: ClusterChoice::Any,
+        })
+        .await
+        .ok()?;
     let folder = tempfile::tempdir().unwrap();
-    let rows = store.fold(&point, folder.path(), |_: &RecordName| true, |_| ()).await.unwrap();
+    let rows = store
+        .fold(&point, folder.path(), |_: &RecordName| true, |_| ())
+        .await
+        .unwrap();
     Some(rows.map(Result::unwrap).collect())
 }
 
@@ -181,11 +234,22 @@ async fn a_single_backup_has_secrets_only_if_it_is_encrypted() {
         let (cluster, has_key) = (CountingCluster::with(9), key.is_some());
         let store = BackupStore::in_memory(key);
         let mut fractions = Vec::new();
-        let show = |progress: &DriverProgress| fractions.extend(progress.base.map(|base| base.fraction));
+        let show =
+            |progress: &DriverProgress| fractions.extend(progress.base.map(|base| base.fraction));
         let summary = back_up_once(&cluster, &store, show).await.unwrap();
-        assert_eq!((summary.rows, summary.origin.has_secrets, summary.origin.is_continuous), (9, has_key, false));
+        assert_eq!(
+            (
+                summary.rows,
+                summary.origin.has_secrets,
+                summary.origin.is_continuous
+            ),
+            (9, has_key, false)
+        );
         assert_eq!(cluster.0.lock().has_given_secrets, has_key);
-        assert!(fractions.is_sorted() && fractions.last() == Some(&1.0), "{fractions:?}");
+        assert!(
+            fractions.is_sorted() && fractions.last() == Some(&1.0),
+            "{fractions:?}"
+        );
         assert_eq!(restored(&store).await, Some(cluster.rows()));
     }
 }
@@ -212,7 +276,10 @@ async fn a_backup_goes_on_through_a_split_without_a_new_base() {
     cluster.write(LOGS, Some(3));
     settle(&mut driver).await;
     assert_eq!(restored(&store).await, Some(cluster.rows()));
-    assert_eq!((cluster.0.lock().scans, driver.progress().gap_since), (scans, None));
+    assert_eq!(
+        (cluster.0.lock().scans, driver.progress().gap_since),
+        (scans, None)
+    );
 }
 
 #[tokio::test]
@@ -225,7 +292,10 @@ async fn lost_changes_are_a_gap_until_the_next_base_is_whole() {
     driver.take_cut().await.unwrap();
     assert!(driver.progress().gap_since.is_some());
     settle(&mut driver).await;
-    assert_eq!((restored(&store).await, driver.progress().gap_since), (Some(cluster.rows()), None));
+    assert_eq!(
+        (restored(&store).await, driver.progress().gap_since),
+        (Some(cluster.rows()), None)
+    );
 }
 
 #[tokio::test]
@@ -246,12 +316,16 @@ async fn changes_reach_the_last_backup_while_a_new_base_is_made() {
 async fn a_cut_without_changes_writes_nothing() {
     let (cluster, store) = (CountingCluster::with(2), BackupStore::in_memory(None));
     let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
-    let last_cut = |driver: &BackupDriver<'_>| driver.whole.as_ref().unwrap().summary().unwrap().last_cut;
+    let last_cut =
+        |driver: &BackupDriver<'_>| driver.whole.as_ref().unwrap().summary().unwrap().last_cut;
     settle(&mut driver).await;
     let before = last_cut(&driver);
     driver.saved_until = None;
     driver.take_cut().await.unwrap();
-    assert_eq!((last_cut(&driver), driver.saved_until.is_some()), (before, true));
+    assert_eq!(
+        (last_cut(&driver), driver.saved_until.is_some()),
+        (before, true)
+    );
 }
 
 #[tokio::test]
@@ -268,10 +342,19 @@ async fn a_backup_does_not_go_on_in_another_history() {
 
 #[tokio::test]
 async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
-    for lost in ["rows/0000000001", "changes/0000000002", "manifests/0000000002", "manifests/0000000003"] {
+    for lost in [
+        "rows/0000000001",
+        "changes/0000000002",
+        "manifests/0000000002",
+        "manifests/0000000003",
+    ] {
         let cluster = CountingCluster::with(9);
         let folder = tempfile::tempdir().unwrap();
-        let store = BackupStore::open(&BackupUrl::parse(folder.path().to_str().unwrap()).unwrap(), None).unwrap();
+        let store = BackupStore::open(
+            &BackupUrl::parse(folder.path().to_str().unwrap()).unwrap(),
+            None,
+        )
+        .unwrap();
         let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
         for value in 2..5 {
             cluster.write(0, Some(value));
@@ -279,13 +362,29 @@ async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
         }
         let whole = driver.whole.as_mut().unwrap();
         whole.check_due = clock::runtime();
-        let beside = folder.path().join(whole.summary().unwrap().id.as_str()).join(lost);
-        let mut files = std::fs::read_dir(beside.parent().unwrap()).unwrap().map(|file| file.unwrap().path());
-        std::fs::remove_file(files.find(|path| path.to_str().unwrap().contains(lost)).unwrap()).unwrap();
+        let beside = folder
+            .path()
+            .join(whole.summary().unwrap().id.as_str())
+            .join(lost);
+        let mut files = std::fs::read_dir(beside.parent().unwrap())
+            .unwrap()
+            .map(|file| file.unwrap().path());
+        std::fs::remove_file(
+            files
+                .find(|path| path.to_str().unwrap().contains(lost))
+                .unwrap(),
+        )
+        .unwrap();
         driver.take_cut().await.unwrap();
-        assert!(driver.saved_until.is_none() && driver.progress().broken.is_some(), "{lost}");
+        assert!(
+            driver.saved_until.is_none() && driver.progress().broken.is_some(),
+            "{lost}"
+        );
         settle(&mut driver).await;
-        assert_eq!((restored(&store).await, driver.progress().broken), (Some(cluster.rows()), None));
+        assert_eq!(
+            (restored(&store).await, driver.progress().broken),
+            (Some(cluster.rows()), None)
+        );
     }
 }
 
@@ -303,7 +402,8 @@ async fn the_backup_of_an_older_copy_of_the_data_is_the_latest_one() {
 async fn a_failure_of_the_store_is_told_at_once_and_one_of_the_cluster_is_not() {
     let (cluster, folder) = (CountingCluster::with(2), tempfile::tempdir().unwrap());
     let path = folder.path().join("backups");
-    let store = BackupStore::open(&BackupUrl::parse(path.to_str().unwrap()).unwrap(), None).unwrap();
+    let store =
+        BackupStore::open(&BackupUrl::parse(path.to_str().unwrap()).unwrap(), None).unwrap();
     store.try_write().await.unwrap();
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
     let mut driver = BackupDriver::new(&cluster, &store, None);
@@ -319,7 +419,10 @@ async fn a_failure_of_the_store_is_told_at_once_and_one_of_the_cluster_is_not() 
         driver.pause().await;
     }
     let progress = driver.progress();
-    assert!(progress.lacks_store && progress.trouble.is_some(), "{progress:?}");
+    assert!(
+        progress.lacks_store && progress.trouble.is_some(),
+        "{progress:?}"
+    );
 }
 
 #[derive(Debug, Clone)]
@@ -363,8 +466,14 @@ async fn play(events: Vec<BackupEvent>) {
                 let is_saved = driver.take_cut().await.is_ok() && driver.whole.is_some();
                 at_cuts.push(cluster.rows());
                 let rows = restored(&store).await;
-                assert!(rows.as_ref().is_none_or(|rows| at_cuts.contains(rows)), "{rows:?} is of no cut");
-                assert!(!is_saved || rows == Some(cluster.rows()), "{rows:?} is not of the last cut");
+                assert!(
+                    rows.as_ref().is_none_or(|rows| at_cuts.contains(rows)),
+                    "{rows:?} is of no cut"
+                );
+                assert!(
+                    !is_saved || rows == Some(cluster.rows()),
+                    "{rows:?} is not of the last cut"
+                );
             }
             BackupEvent::Fail(later) => cluster.0.lock().fails_in = Some(later),
             BackupEvent::DropChanges => cluster.drop_changes(),

@@ -10,16 +10,29 @@ use super::*;
 use crate::record::CommandChanges;
 
 fn actor() -> impl Strategy<Value = ActorKey> {
-    ("[a\\x00]?", "[a\\x00\\x01]?").prop_map(|(actor_type, id)| ActorKey::new("default", actor_type, id))
+    ("[a\\x00]?", "[a\\x00\\x01]?")
+        .prop_map(|(actor_type, id)| ActorKey::new("default", actor_type, id))
 }
 
 fn row() -> impl Strategy<Value = BackupRecord> {
     prop_oneof![
         (actor(), "[ab]{0,2}", any::<u64>()).prop_map(|(actor, key, revision)| {
-            BackupRecord::State { actor, key, value: StateValue { value: Bytes::new(), expires_at: None, revision } }
+            BackupRecord::State {
+                actor,
+                key,
+                value: StateValue {
+                    value: Bytes::new(),
+                    expires_at: None,
+                    revision,
+                },
+            }
         }),
         ("[ab]{0,3}", any::<u64>()).prop_map(|(key, revision)| {
-            BackupRecord::Registry { key: Bytes::from(key), value: Bytes::new(), revision }
+            BackupRecord::Registry {
+                key: Bytes::from(key),
+                value: Bytes::new(),
+                revision,
+            }
         }),
     ]
 }
@@ -52,13 +65,23 @@ fn apply(rows: &mut BTreeMap<RecordName, BackupRecord>, change: &RecordChange) {
             );
         }
         RecordChange::DeleteRegistryBelow(prefix) => {
-            rows.retain(|name, _| !matches!(name, RecordName::Registry { key } if key.starts_with(prefix)));
+            rows.retain(
+                |name, _| !matches!(name, RecordName::Registry { key } if key.starts_with(prefix)),
+            );
         }
     }
 }
 
-fn folded(base: &[BackupRecord], commands: &[CommandChanges], until: Timestamp, memory: usize) -> Vec<BackupRecord> {
-    let mut folder = RowFolder::new(EntrySorter::new(std::env::temp_dir(), memory), |_: &RecordName| true);
+fn folded(
+    base: &[BackupRecord],
+    commands: &[CommandChanges],
+    until: Timestamp,
+    memory: usize,
+) -> Vec<BackupRecord> {
+    let mut folder = RowFolder::new(
+        EntrySorter::new(std::env::temp_dir(), memory),
+        |_: &RecordName| true,
+    );
     for row in base {
         let mut line = Vec::new();
         row.write_line(&mut line);
@@ -73,7 +96,8 @@ fn folded(base: &[BackupRecord], commands: &[CommandChanges], until: Timestamp, 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The scan sees each row at a moment of its own. With little memory, the sort needs several levels of files.
+    /// The scan sees each row at a moment of its own. With little memory, the sort needs several
+    /// levels of files.
     #[test]
     fn a_base_without_a_snapshot_and_its_changes_give_the_rows_of_the_cut(
         before in prop::collection::vec(row(), 0..20),
@@ -97,22 +121,51 @@ proptest! {
 
 #[test]
 fn a_trim_deletes_the_events_of_its_range_and_no_others() {
-    let place = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(3).place();
-    let value = StateValue { value: Bytes::from_static(&[1, 0]), expires_at: None, revision: 1 };
-    let row = |key: &str| BackupRecord::State { actor: place.clone(), key: key.to_owned(), value: value.clone() };
-    let changes = vec![RecordChange::DeleteStateRange(place.clone(), "e1".to_owned().."e3".to_owned())];
+    let place = callboard_types::TopicKey::new("default", "pubsub", "orders")
+        .shard(3)
+        .place();
+    let value = StateValue {
+        value: Bytes::from_static(&[1, 0]),
+        expires_at: None,
+        revision: 1,
+    };
+    let row = |key: &str| BackupRecord::State {
+        actor: place.clone(),
+        key: key.to_owned(),
+        value: value.clone(),
+    };
+    let changes = vec![RecordChange::DeleteStateRange(
+        place.clone(),
+        "e1".to_owned().."e3".to_owned(),
+    )];
     let base = ["c", "e1", "e2", "e3"].map(row);
-    let commands = [CommandChanges { log: 0, clock: Timestamp(0), changes }];
-    assert_eq!(folded(&base, &commands, Timestamp::MAX, SORT_BYTES), ["c", "e3"].map(row));
+    let commands = [CommandChanges {
+        log: 0,
+        clock: Timestamp(0),
+        changes,
+    }];
+    assert_eq!(
+        folded(&base, &commands, Timestamp::MAX, SORT_BYTES),
+        ["c", "e3"].map(row)
+    );
 }
 
 #[test]
 fn a_log_has_no_gap_even_if_its_clock_went_back() {
-    let row = |key: &'static str| BackupRecord::Registry { key: Bytes::from(key), value: Bytes::new(), revision: 1 };
-    let commands = [(0, 5, "a"), (0, 7, "b"), (0, 4, "c"), (1, 5, "d")].map(|(log, clock, key)| CommandChanges {
-        log,
-        clock: Timestamp(clock),
-        changes: vec![RecordChange::Put(row(key))],
+    let row = |key: &'static str| BackupRecord::Registry {
+        key: Bytes::from(key),
+        value: Bytes::new(),
+        revision: 1,
+    };
+    let commands = [(0, 5, "a"), (0, 7, "b"), (0, 4, "c"), (1, 5, "d")].map(|(log, clock, key)| {
+        CommandChanges {
+            log,
+            clock: Timestamp(clock),
+            changes: vec![RecordChange::Put(row(key))],
+        }
     });
-    assert_eq!(folded(&[], &commands, Timestamp(5), SORT_BYTES), [row("a"), row("d")]);
+    assert_eq!(
+        folded(&[], &commands, Timestamp(5), SORT_BYTES),
+        [row("a"), row("d")]
+    );
 }

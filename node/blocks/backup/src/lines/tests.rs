@@ -12,17 +12,51 @@ fn line_of(record: &BackupRecord) -> String {
 }
 
 fn state(actor: ActorKey, key: &str, value: &[u8], expires_at: Option<i64>) -> BackupRecord {
-    let value = StateValue { value: Bytes::copy_from_slice(value), expires_at: expires_at.map(Timestamp), revision: 7 };
-    BackupRecord::State { actor, key: key.to_owned(), value }
+    let value = StateValue {
+        value: Bytes::copy_from_slice(value),
+        expires_at: expires_at.map(Timestamp),
+        revision: 7,
+    };
+    BackupRecord::State {
+        actor,
+        key: key.to_owned(),
+        value,
+    }
 }
 
-fn reminder(actor: ActorKey, data: Option<Bytes>, time: i64, count: u64, policy: FailurePolicy) -> BackupRecord {
+fn reminder(
+    actor: ActorKey,
+    data: Option<Bytes>,
+    time: i64,
+    count: u64,
+    policy: FailurePolicy,
+) -> BackupRecord {
     let (due, period) = (Timestamp(time), "1h".to_owned());
     let (due_time, ttl) = ("5s".to_owned(), "9h".to_owned());
-    let spec = ReminderSpec { data, due_time, period, ttl, repeats: Some(count), expires_at: Some(due), policy };
+    let spec = ReminderSpec {
+        data,
+        due_time,
+        period,
+        ttl,
+        repeats: Some(count),
+        expires_at: Some(due),
+        policy,
+    };
     let (dropped, skipped, registered) = (count / 2, count / 3, Timestamp(time / 2));
-    let reminder = StoredReminder { spec, reminder_version: 9, occurrence: count, due, registered, dropped, skipped };
-    BackupRecord::Reminder { actor, name: "nap".to_owned(), reminder }
+    let reminder = StoredReminder {
+        spec,
+        reminder_version: 9,
+        occurrence: count,
+        due,
+        registered,
+        dropped,
+        skipped,
+    };
+    BackupRecord::Reminder {
+        actor,
+        name: "nap".to_owned(),
+        reminder,
+    }
 }
 
 #[test]
@@ -42,7 +76,13 @@ fn rows_keep_their_lines() {
             ),
         ),
         (
-            reminder(cat(), Some(Bytes::from_static(b"{}")), 0, 1, FailurePolicy::default()),
+            reminder(
+                cat(),
+                Some(Bytes::from_static(b"{}")),
+                0,
+                1,
+                FailurePolicy::default(),
+            ),
             concat!(
                 r#"{"kind":"reminder","namespace":"default","type":"Cat","id":"tom","name":"nap","#,
                 r#""due":"1970-01-01T00:00:00.000000Z","dueTime":"5s","period":"1h","ttl":"9h","repeats":1,"#,
@@ -52,11 +92,19 @@ fn rows_keep_their_lines() {
             ),
         ),
         (
-            BackupRecord::Registry { key: Bytes::from_static(b"\x01a"), value: Bytes::new(), revision: 3 },
+            BackupRecord::Registry {
+                key: Bytes::from_static(b"\x01a"),
+                value: Bytes::new(),
+                revision: 3,
+            },
             r#"{"kind":"registry","keyBase64":"AWE=","revision":3,"valueBase64":""}"#,
         ),
         (
-            BackupRecord::ActorType { namespace: "default".into(), actor_type: "Cat".into(), app: "zoo".into() },
+            BackupRecord::ActorType {
+                namespace: "default".into(),
+                actor_type: "Cat".into(),
+                app: "zoo".into(),
+            },
             r#"{"kind":"actorType","namespace":"default","type":"Cat","app":"zoo"}"#,
         ),
     ] {
@@ -71,7 +119,12 @@ fn a_line_of_an_old_export_is_a_row() {
         r#"{"key":"zoo||Cat||tom||age","type":"Cat","id":"tom","namespace":"default","etag":"7","stateKey":"age","#,
         r#""value":{"a": 1},"expiresAt":"1970-01-01T00:00:01.000Z","cursor":"x"}"#
     );
-    let expected = state(ActorKey::new("default", "Cat", "tom"), "age", br#"{"a": 1}"#, Some(1_000_000));
+    let expected = state(
+        ActorKey::new("default", "Cat", "tom"),
+        "age",
+        br#"{"a": 1}"#,
+        Some(1_000_000),
+    );
     assert_eq!(BackupRecord::from_line(line.as_bytes()).unwrap(), expected);
 }
 

@@ -1,4 +1,5 @@
-//! What every part of a bundle needs while it is read: names of variables, the environment, a list for problems.
+//! What every part of a bundle needs while it is read: names of variables, the environment, a list
+//! for problems.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ pub struct BundleCompiler<'a> {
     pub files: Arc<BundleFiles>,
     /// The name of the policy that is being compiled.
     pub step: String,
-    /// The name of the proxy and a slash: the prefix of its policies in the environment's `callouts`.
+    /// The name of the proxy and a slash: the prefix of its policies in the environment's
+    /// `callouts`.
     pub owner: String,
 }
 
@@ -71,19 +73,28 @@ impl BundleCompiler<'_> {
         self.expect_any_variable();
     }
 
-    /// A name that a request computes may be that of any property or body, so all of them are registered.
+    /// A name that a request computes may be that of any property or body, so all of them are
+    /// registered.
     pub fn expect_any_variable(&mut self) {
         for message in [VariableId::REQUEST, VariableId::MESSAGE] {
             self.names.read_body(message);
         }
         let of_environment = self.environment.property_sets.iter();
         let mut known: Vec<String> = of_environment
-            .flat_map(|(set, pairs)| pairs.keys().map(move |key| format!("propertyset.{set}.{key}")))
+            .flat_map(|(set, pairs)| {
+                pairs
+                    .keys()
+                    .map(move |key| format!("propertyset.{set}.{key}"))
+            })
             .collect();
         for (path, text) in &self.files.files {
-            let set = path.strip_prefix("resources/properties/").and_then(|name| name.strip_suffix(".properties"));
+            let set = path
+                .strip_prefix("resources/properties/")
+                .and_then(|name| name.strip_suffix(".properties"));
             let text = String::from_utf8_lossy(text);
-            let named = set.into_iter().flat_map(|set| properties(&text).map(move |(key, _)| (set, key)));
+            let named = set
+                .into_iter()
+                .flat_map(|set| properties(&text).map(move |(key, _)| (set, key)));
             known.extend(named.map(|(set, key)| format!("propertyset.{set}.{key}")));
         }
         for name in known {
@@ -91,14 +102,21 @@ impl BundleCompiler<'_> {
         }
     }
 
-    /// The condition of an element. `None`: it has no condition, or an invalid one, which is reported.
+    /// The condition of an element. `None`: it has no condition, or an invalid one, which is
+    /// reported.
     pub fn condition(&mut self, element: &XmlElement) -> Option<FlowCondition> {
         let text = element.text_of("Condition")?;
-        match condition::parse(text, self.environment.condition_precedence.into(), &mut self.names) {
+        match condition::parse(
+            text,
+            self.environment.condition_precedence.into(),
+            &mut self.names,
+        ) {
             Ok(parsed) => {
                 if parsed.is_mixed {
-                    self.problems
-                        .warn(format!("line {}: put parentheses around `and` or `or` in: {text}", element.line));
+                    self.problems.warn(format!(
+                        "line {}: put parentheses around `and` or `or` in: {text}",
+                        element.line
+                    ));
                 }
                 self.names.sources.locate(self.problems.file());
                 for name in &parsed.variables {
@@ -107,7 +125,10 @@ impl BundleCompiler<'_> {
                 Some(parsed.condition)
             }
             Err(error) => {
-                self.problems.error(format!("line {}: the condition {text:?} cannot be read: {error}", element.line));
+                self.problems.error(format!(
+                    "line {}: the condition {text:?} cannot be read: {error}",
+                    element.line
+                ));
                 None
             }
         }
@@ -116,7 +137,9 @@ impl BundleCompiler<'_> {
     /// A condition about the client's certificate would protect nothing.
     fn refuse_certificate(&mut self, name: &str, line: usize) {
         if name == "client.cn" || name.starts_with("tls.client.") {
-            self.problems.error(format!("line {line}: <Condition> reads {name}, but clients show no certificate here"));
+            self.problems.error(format!(
+                "line {line}: <Condition> reads {name}, but clients show no certificate here"
+            ));
         }
     }
 
@@ -128,28 +151,47 @@ impl BundleCompiler<'_> {
         }
         for (name, file) in self.names.never_set() {
             self.problems.enter(file);
-            self.problems.warn(format!("it reads {name}, which neither the node nor a step sets"));
+            self.problems.warn(format!(
+                "it reads {name}, which neither the node nor a step sets"
+            ));
         }
     }
 
-    /// A property of the environment, or of a file `resources/properties/<set>.properties` of the bundle.
+    /// A property of the environment, or of a file `resources/properties/<set>.properties` of the
+    /// bundle.
     pub fn property(&self, set: &str, key: &str) -> Option<String> {
-        if let Some(value) = self.environment.property_sets.get(set).and_then(|set| set.get(key)) {
+        if let Some(value) = self
+            .environment
+            .property_sets
+            .get(set)
+            .and_then(|set| set.get(key))
+        {
             return value.text().map(str::to_owned);
         }
-        let file = self.files.files.get(&format!("resources/properties/{set}.properties"))?;
+        let file = self
+            .files
+            .files
+            .get(&format!("resources/properties/{set}.properties"))?;
         let text = String::from_utf8_lossy(file);
-        properties(&text).find(|(name, _)| *name == key).map(|(_, value)| value.to_owned())
+        properties(&text)
+            .find(|(name, _)| *name == key)
+            .map(|(_, value)| value.to_owned())
     }
 
-    /// Gives all variables `propertyset.*` that the bundle uses their values, and notes the named secrets.
-    /// `private.propertyset.*` has the same values: policies that take a key demand such a name.
+    /// Gives all variables `propertyset.*` that the bundle uses their values, and notes the named
+    /// secrets. `private.propertyset.*` has the same values: policies that take a key demand such a
+    /// name.
     pub fn set_properties(&mut self) {
         self.names.secrets = spellings(self.environment.secrets_of_flows());
-        let mentioned = self.names.below("propertyset.").chain(self.names.below("private.propertyset."));
+        let mentioned = self
+            .names
+            .below("propertyset.")
+            .chain(self.names.below("private.propertyset."));
         let mentioned: Vec<String> = mentioned.map(str::to_owned).collect();
         for name in mentioned {
-            let property = name.split_once("propertyset.").and_then(|(_, rest)| rest.split_once('.'));
+            let property = name
+                .split_once("propertyset.")
+                .and_then(|(_, rest)| rest.split_once('.'));
             if let Some(value) = property.and_then(|(set, key)| self.property(set, key)) {
                 self.names.set_constant(&name, &value);
             } else if let Some((set, key)) = property {
@@ -162,6 +204,11 @@ impl BundleCompiler<'_> {
 
 /// The keys and values of a file of properties.
 fn properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', '!']));
-    lines.filter_map(|line| line.split_once(['=', ':'])).map(|(name, value)| (name.trim(), value.trim()))
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.starts_with(['#', '!']));
+    lines
+        .filter_map(|line| line.split_once(['=', ':']))
+        .map(|(name, value)| (name.trim(), value.trim()))
 }

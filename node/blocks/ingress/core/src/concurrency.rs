@@ -1,4 +1,5 @@
-//! A cap on the calls that run at the same time on one node. A call over the cap fails at once, and does not wait.
+//! A cap on the calls that run at the same time on one node. A call over the cap fails at once, and
+//! does not wait.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,14 +20,18 @@ pub struct CallPlace {
 
 impl ConcurrencyCap {
     pub fn new(most: NonZeroU32) -> Self {
-        Self { free: Arc::new(Mutex::new(most.get())) }
+        Self {
+            free: Arc::new(Mutex::new(most.get())),
+        }
     }
 
     /// `None`: all places are taken.
     pub fn take(&self) -> Option<CallPlace> {
         let mut free = self.free.lock();
         *free = free.checked_sub(1)?;
-        Some(CallPlace { free: self.free.clone() })
+        Some(CallPlace {
+            free: self.free.clone(),
+        })
     }
 }
 

@@ -1,7 +1,8 @@
-//! Conditions of steps, flows, routes and fault rules, as in `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
+//! Conditions of steps, flows, routes and fault rules, as in
+//! `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
 //!
-//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition decides on all `readings` of a
-//! request.
+//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition decides on
+//! all `readings` of a request.
 
 mod comparison;
 mod lexer;
@@ -19,7 +20,8 @@ pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{RequestName, RequestReadings};
 
-/// Why a condition is neither true nor false. The request fails, because either guess could skip a check.
+/// Why a condition is neither true nor false. The request fails, because either guess could skip a
+/// check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UndecidedCondition {
     #[error(transparent)]
@@ -34,7 +36,9 @@ impl From<UndecidedCondition> for FlowFault {
     fn from(undecided: UndecidedCondition) -> Self {
         match undecided {
             UndecidedCondition::Path(ambiguous) => ambiguous.into(),
-            UndecidedCondition::Readings => Self::ambiguous("protocol.http.AmbiguousRequest", undecided.to_string()),
+            UndecidedCondition::Readings => {
+                Self::ambiguous("protocol.http.AmbiguousRequest", undecided.to_string())
+            }
             UndecidedCondition::Budget(error) => error.into(),
         }
     }
@@ -59,7 +63,8 @@ pub(crate) enum CompareOperator {
 #[derive(Debug, Clone)]
 pub(crate) enum ConditionOperand {
     Variable(VariableId),
-    /// A word in capital letters on the right, as in `request.verb = PUT`: a variable, or this text if it is unset.
+    /// A word in capital letters on the right, as in `request.verb = PUT`: a variable, or this text
+    /// if it is unset.
     Word(VariableId, String),
     /// `None`: null.
     Literal(Option<FlowValue>),
@@ -76,9 +81,12 @@ pub(crate) enum FlowCondition {
 }
 
 impl ConditionOperand {
-    /// The variable of this operand and its `value`, if that is a text that the client may have chosen.
+    /// The variable of this operand and its `value`, if that is a text that the client may have
+    /// chosen.
     fn variable_text<'a>(&self, value: Option<&'a FlowValue>) -> Option<(VariableId, &'a str)> {
-        if let (Self::Variable(variable) | Self::Word(variable, _), Some(FlowValue::Text(text))) = (self, value) {
+        if let (Self::Variable(variable) | Self::Word(variable, _), Some(FlowValue::Text(text))) =
+            (self, value)
+        {
             Some((*variable, text))
         } else {
             None
@@ -88,10 +96,14 @@ impl ConditionOperand {
     fn read(&self, state: &FlowState) -> Option<FlowValue> {
         match self {
             // A message without a body is not null.
-            Self::Variable(variable) => {
-                state.read(*variable).or_else(|| state.message(*variable).map(|_| FlowValue::Text(String::new())))
+            Self::Variable(variable) => state.read(*variable).or_else(|| {
+                state
+                    .message(*variable)
+                    .map(|_| FlowValue::Text(String::new()))
+            }),
+            Self::Word(variable, word) => {
+                state.read(*variable).or_else(|| Some(word.as_str().into()))
             }
-            Self::Word(variable, word) => state.read(*variable).or_else(|| Some(word.as_str().into())),
             Self::Literal(value) => value.clone(),
         }
     }
@@ -102,7 +114,8 @@ impl FlowCondition {
     ///
     /// # Errors
     ///
-    /// The result depends on how a server reads the request, or a regular expression reaches its limit.
+    /// The result depends on how a server reads the request, or a regular expression reaches its
+    /// limit.
     pub(crate) fn holds(&self, state: &FlowState) -> Result<bool, UndecidedCondition> {
         match self.readings(state)? {
             RequestReadings::ALL => Ok(true),
@@ -123,20 +136,27 @@ impl FlowCondition {
             Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
             Self::Not(part) => Ok(!part.readings(state)?),
             Self::Holds(operand) => {
-                Ok(RequestReadings::ALL.when(operand.read(state).is_some_and(|value| value.is_true())))
+                Ok(RequestReadings::ALL
+                    .when(operand.read(state).is_some_and(|value| value.is_true())))
             }
             Self::Compare(comparison) => comparison.readings(state),
         }
     }
 }
 
-/// Whether a step with this condition runs: it does if the condition holds in a usual reading of the request.
+/// Whether a step with this condition runs: it does if the condition holds in a usual reading of
+/// the request.
 ///
 /// # Errors
 ///
 /// It holds only in other readings, or it cannot decide.
-pub(crate) fn applies(condition: Option<&FlowCondition>, state: &FlowState) -> Result<bool, UndecidedCondition> {
-    let Some(condition) = condition else { return Ok(true) };
+pub(crate) fn applies(
+    condition: Option<&FlowCondition>,
+    state: &FlowState,
+) -> Result<bool, UndecidedCondition> {
+    let Some(condition) = condition else {
+        return Ok(true);
+    };
     match condition.readings(state)? {
         RequestReadings::NONE => Ok(false),
         readings if readings.has_usual() => Ok(true),
@@ -144,8 +164,8 @@ pub(crate) fn applies(condition: Option<&FlowCondition>, state: &FlowState) -> R
     }
 }
 
-/// For each reading of the request, the first of the flows or routes that applies. Usually all have the same one. That
-/// of the request as it was sent comes first.
+/// For each reading of the request, the first of the flows or routes that applies. Usually all have
+/// the same one. That of the request as it was sent comes first.
 ///
 /// # Errors
 ///
@@ -158,7 +178,8 @@ pub(crate) fn first_applying<'a, T>(
     let mut found = Vec::new();
     let mut left = RequestReadings::ALL;
     for choice in choices {
-        let taken = left & condition(choice).map_or(Ok(left), |condition| condition.readings(state))?;
+        let taken =
+            left & condition(choice).map_or(Ok(left), |condition| condition.readings(state))?;
         if taken != RequestReadings::NONE {
             found.push((choice, taken));
         }
@@ -171,7 +192,8 @@ pub(crate) fn first_applying<'a, T>(
     Ok(found)
 }
 
-/// The readings that any part has. If these are all, it does not matter that another part cannot decide.
+/// The readings that any part has. If these are all, it does not matter that another part cannot
+/// decide.
 fn union(
     parts: impl Iterator<Item = Result<RequestReadings, UndecidedCondition>>,
 ) -> Result<RequestReadings, UndecidedCondition> {

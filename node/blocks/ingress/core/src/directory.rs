@@ -1,8 +1,11 @@
-//! Finds the app, the developer and the products of a key, and decides whether a product allows a request.
+//! Finds the app, the developer and the products of a key, and decides whether a product allows a
+//! request.
 //!
-//! A flow asks the directory when it runs. So a new key needs no new compilation, and proxies keep their counters.
+//! A flow asks the directory when it runs. So a new key needs no new compilation, and proxies keep
+//! their counters.
 //!
-//! Source: Apigee, "VerifyAPIKey policy" and "Configuring resource paths" in "Managing API products".
+//! Source: Apigee, "VerifyAPIKey policy" and "Configuring resource paths" in "Managing API
+//! products".
 
 mod variables;
 
@@ -13,14 +16,15 @@ use callboard_policy::verb_readings::MAX_OTHER_VERBS;
 use sha2::{Digest, Sha256};
 
 use crate::entity::{
-    ApiProduct, AppCredential, AppDeveloper, ApprovalStatus, DeveloperApp, DeveloperStatus, ProductOperation,
-    ProductOperations,
+    ApiProduct, AppCredential, AppDeveloper, ApprovalStatus, DeveloperApp, DeveloperStatus,
+    ProductOperation, ProductOperations,
 };
 use crate::extract::pattern::TextPattern;
 use crate::secret::EnvironmentValue;
 use crate::variable::{FlowState, VariableId};
 
-/// All products, developers and apps that a node knows. Of two with the same name or key, the first one counts.
+/// All products, developers and apps that a node knows. Of two with the same name or key, the first
+/// one counts.
 #[derive(Debug, Default)]
 pub struct ClientDirectory {
     products: BTreeMap<String, ApiProduct>,
@@ -71,13 +75,20 @@ pub struct ProductGrant<'a> {
 
 impl ClientDirectory {
     pub(crate) fn add_product(&mut self, product: &ApiProduct) {
-        self.products.entry(product.name.clone()).or_insert_with(|| product.clone());
+        self.products
+            .entry(product.name.clone())
+            .or_insert_with(|| product.clone());
     }
 
     pub(crate) fn add_developer(&mut self, developer: &AppDeveloper) {
         let email = developer.email.to_ascii_lowercase();
         let developer_id = id_or_derived(&developer.developer_id, &email);
-        self.developers.entry(email).or_insert_with(|| AppDeveloper { developer_id, ..developer.clone() });
+        self.developers
+            .entry(email)
+            .or_insert_with(|| AppDeveloper {
+                developer_id,
+                ..developer.clone()
+            });
     }
 
     /// An app without a known developer is left out.
@@ -93,8 +104,15 @@ impl ClientDirectory {
             }
         }
         let app_id = id_or_derived(&app.app_id, &format!("{developer}/{}", app.name));
-        self.apps_by_developer.entry(developer.clone()).or_default().push(place);
-        self.apps.push(DeveloperApp { app_id, developer, ..app.clone() });
+        self.apps_by_developer
+            .entry(developer.clone())
+            .or_default()
+            .push(place);
+        self.apps.push(DeveloperApp {
+            app_id,
+            developer,
+            ..app.clone()
+        });
     }
 
     /// The owners of a valid key. `now`: milliseconds since 1970.
@@ -120,8 +138,17 @@ impl ClientDirectory {
     pub fn find(&self, key: &str) -> Option<KnownClient<'_>> {
         let (id, (app, credential)) = self.keys.get_key_value(key)?;
         let app = self.apps.get(*app)?;
-        let (developer, credential) = (self.developers.get(&app.developer)?, app.credentials.get(*credential)?);
-        Some(KnownClient { id, app, developer, credential, directory: self })
+        let (developer, credential) = (
+            self.developers.get(&app.developer)?,
+            app.credentials.get(*credential)?,
+        );
+        Some(KnownClient {
+            id,
+            app,
+            developer,
+            credential,
+            directory: self,
+        })
     }
 
     /// The product with this name.
@@ -131,8 +158,14 @@ impl ClientDirectory {
 
     /// The developer with this email or id.
     pub fn developer(&self, name: &str) -> Option<&AppDeveloper> {
-        let by_id = || self.developers.values().find(|developer| developer.developer_id == name);
-        self.developers.get(&name.to_ascii_lowercase()).or_else(by_id)
+        let by_id = || {
+            self.developers
+                .values()
+                .find(|developer| developer.developer_id == name)
+        };
+        self.developers
+            .get(&name.to_ascii_lowercase())
+            .or_else(by_id)
     }
 
     /// The apps of all developers.
@@ -141,8 +174,14 @@ impl ClientDirectory {
     }
 
     pub(crate) fn apps_of(&self, developer: &AppDeveloper) -> Vec<&DeveloperApp> {
-        let places = self.apps_by_developer.get(&developer.email.to_ascii_lowercase());
-        places.into_iter().flatten().filter_map(|place| self.apps.get(*place)).collect()
+        let places = self
+            .apps_by_developer
+            .get(&developer.email.to_ascii_lowercase());
+        places
+            .into_iter()
+            .flatten()
+            .filter_map(|place| self.apps.get(*place))
+            .collect()
     }
 }
 
@@ -152,29 +191,45 @@ fn id_or_derived(id: &str, name: &str) -> String {
         return id.to_owned();
     }
     let hex = format!("{:x}", Sha256::digest(name));
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..32]].join("-")
+    [
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..32],
+    ]
+    .join("-")
 }
 
 impl<'a> KnownClient<'a> {
-    /// Whether this is the secret of the key. It compares hashes, so its time tells nothing about the secret.
+    /// Whether this is the secret of the key. It compares hashes, so its time tells nothing about
+    /// the secret.
     pub fn has_secret(&self, given: &str) -> bool {
-        self.secret().is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(given))
+        self.secret()
+            .is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(given))
     }
 
-    /// Whether it is an app that cannot keep a secret (RFC 6749, section 2.1): it has none, but it has a callback URL.
-    /// A secret that this node lacks does not make a client public.
+    /// Whether it is an app that cannot keep a secret (RFC 6749, section 2.1): it has none, but it
+    /// has a callback URL. A secret that this node lacks does not make a client public.
     pub fn is_public(&self) -> bool {
         self.credential.consumer_secret.is_none() && !self.app.callback_url.is_empty()
     }
 
     fn secret(&self) -> Option<&'a str> {
-        self.credential.consumer_secret.as_ref().and_then(EnvironmentValue::text).filter(|secret| !secret.is_empty())
+        self.credential
+            .consumer_secret
+            .as_ref()
+            .and_then(EnvironmentValue::text)
+            .filter(|secret| !secret.is_empty())
     }
 
     /// The products that are approved for the key, in its order.
     pub fn products(&self) -> impl Iterator<Item = &'a ApiProduct> + use<'a> {
         let (directory, credential) = (self.directory, self.credential);
-        let approved = credential.api_products.iter().filter(|one| one.status == ApprovalStatus::Approved);
+        let approved = credential
+            .api_products
+            .iter()
+            .filter(|one| one.status == ApprovalStatus::Approved);
         approved.filter_map(move |one| directory.product(&one.apiproduct))
     }
 
@@ -182,14 +237,16 @@ impl<'a> KnownClient<'a> {
     pub fn scopes(&self) -> Vec<String> {
         let (own, mut all) = (&self.credential.scopes, Vec::new());
         for scope in self.products().flat_map(|product| &product.scopes) {
-            if !scope.is_empty() && (own.is_empty() || own.contains(scope)) && !all.contains(scope) {
+            if !scope.is_empty() && (own.is_empty() || own.contains(scope)) && !all.contains(scope)
+            {
                 all.push(scope.clone());
             }
         }
         all
     }
 
-    /// The first usable product that allows the environment, the proxy, the path and all verbs of the request.
+    /// The first usable product that allows the environment, the proxy, the path and all verbs of
+    /// the request.
     ///
     /// # Errors
     ///
@@ -200,10 +257,13 @@ impl<'a> KnownClient<'a> {
         usable: impl Fn(&ApiProduct) -> bool,
     ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
         let (proxy, path) = (&state.facts.proxy, state.facts.path_suffix.as_str());
-        let verb = state.message(VariableId::REQUEST).map_or("", |request| request.verb.as_str());
+        let verb = state
+            .message(VariableId::REQUEST)
+            .map_or("", |request| request.verb.as_str());
         let other_verbs = state.other_verbs();
         let has_other_verbs = |product| {
-            let has_verb = |verb: &String| matches!(grant_of(product, &proxy.proxy, verb, path), Ok(Some(_)));
+            let has_verb =
+                |verb: &String| matches!(grant_of(product, &proxy.proxy, verb, path), Ok(Some(_)));
             other_verbs.len() <= MAX_OTHER_VERBS && other_verbs.iter().all(has_verb)
         };
         let mut ambiguous = None;
@@ -235,16 +295,38 @@ fn grant_of<'a>(
 ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
     if product.operations().is_empty() {
         let resources = &product.api_resources;
-        let has_path = |path: &str| resources.is_empty() || resources.iter().any(|resource| covers(resource, path));
-        let is_allowed = is_listed(&product.proxies, proxy) && path_readings::agreed(path, has_path)?;
-        return Ok(is_allowed.then_some(ProductGrant { product, group: None, operation: None }));
+        let has_path = |path: &str| {
+            resources.is_empty() || resources.iter().any(|resource| covers(resource, path))
+        };
+        let is_allowed =
+            is_listed(&product.proxies, proxy) && path_readings::agreed(path, has_path)?;
+        return Ok(is_allowed.then_some(ProductGrant {
+            product,
+            group: None,
+            operation: None,
+        }));
     }
     let mut candidates: Vec<ProductGrant<'a>> = Vec::new();
-    for (at, group) in product.operations().iter().enumerate().filter(|(_, group)| group.api_source == proxy) {
-        let whole = ProductGrant { product, group: Some((at, group)), operation: None };
+    for (at, group) in product
+        .operations()
+        .iter()
+        .enumerate()
+        .filter(|(_, group)| group.api_source == proxy)
+    {
+        let whole = ProductGrant {
+            product,
+            group: Some((at, group)),
+            operation: None,
+        };
         candidates.extend(group.operations.is_empty().then_some(whole));
-        let of_verb = group.operations.iter().filter(|operation| is_listed(&operation.methods, verb));
-        candidates.extend(of_verb.map(|operation| ProductGrant { operation: Some(operation), ..whole }));
+        let of_verb = group
+            .operations
+            .iter()
+            .filter(|operation| is_listed(&operation.methods, verb));
+        candidates.extend(of_verb.map(|operation| ProductGrant {
+            operation: Some(operation),
+            ..whole
+        }));
     }
     candidates.sort_by_key(|grant| std::cmp::Reverse(grant.resource().trim_end_matches('*').len()));
     for grant in candidates {
@@ -257,14 +339,18 @@ fn grant_of<'a>(
 
 impl ProductGrant<'_> {
     fn resource(&self) -> &str {
-        self.operation.map_or("/", |operation| operation.resource.as_str())
+        self.operation
+            .map_or("/", |operation| operation.resource.as_str())
     }
 }
 
 /// `/` covers the base path and all below it. `/*` covers one name below it, and `/**` one or more.
 /// Real products also have `/a**`. It covers `/a` and all below it, but not `/ab`.
 fn covers(resource: &str, path: &str) -> bool {
-    let (resource, path) = (resource.trim().trim_end_matches('/'), path.strip_suffix('/').unwrap_or(path));
+    let (resource, path) = (
+        resource.trim().trim_end_matches('/'),
+        path.strip_suffix('/').unwrap_or(path),
+    );
     if resource.is_empty() || path.is_empty() {
         return resource.is_empty();
     }
@@ -272,7 +358,10 @@ fn covers(resource: &str, path: &str) -> bool {
         let pattern = TextPattern::parse(pattern, true, false, |_| VariableId::MESSAGE);
         pattern.is_ok_and(|pattern| pattern.captures(path).is_some())
     };
-    match resource.strip_suffix("**").filter(|start| !start.ends_with('/')) {
+    match resource
+        .strip_suffix("**")
+        .filter(|start| !start.ends_with('/'))
+    {
         Some(start) => matches(start) || matches(&format!("{start}/**")),
         None => matches(resource),
     }
@@ -295,7 +384,11 @@ mod tests {
             ("/{id}/b", [0, 0, 0, 0, 1, 0, 0]),
             ("/a**", [0, 0, 1, 1, 1, 1, 0]),
         ] {
-            assert_eq!(paths.map(|path| i32::from(covers(resource, path))), expected, "{resource}");
+            assert_eq!(
+                paths.map(|path| i32::from(covers(resource, path))),
+                expected,
+                "{resource}"
+            );
         }
     }
 }

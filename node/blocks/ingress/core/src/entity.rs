@@ -1,7 +1,8 @@
 //! API products, developers and their apps: who may call which proxy.
 //!
-//! The fields are those of Apigee's management API (`organizations.apiproducts`, `organizations.developers` and
-//! `organizations.developers.apps`). The environment file uses the same ones. Times are milliseconds since 1970.
+//! The fields are those of Apigee's management API (`organizations.apiproducts`,
+//! `organizations.developers` and `organizations.developers.apps`). The environment file uses the
+//! same ones. Times are milliseconds since 1970.
 
 use std::fmt;
 
@@ -33,7 +34,8 @@ pub struct ApiProduct {
     pub operation_group: Option<OperationGroup>,
     /// The OAuth scopes that its tokens can have.
     pub scopes: Vec<String>,
-    /// The number of requests in a window. Only a `Quota` policy counts them. Empty: there is no quota.
+    /// The number of requests in a window. Only a `Quota` policy counts them. Empty: there is no
+    /// quota.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub quota: String,
     /// The length of the window, in `quota_time_unit`.
@@ -190,7 +192,8 @@ pub enum ApprovalStatus {
 pub struct AppCredential {
     /// The API key, which is also the client id of OAuth.
     pub consumer_key: EnvironmentValue,
-    /// The client secret of OAuth. `None`: no secret is right, and only a code with PKCE gives tokens.
+    /// The client secret of OAuth. `None`: no secret is right, and only a code with PKCE gives
+    /// tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer_secret: Option<EnvironmentValue>,
     /// The first one that allows a request counts.
@@ -231,19 +234,26 @@ pub struct KeyProduct {
 #[serde(untagged)]
 enum WrittenKeyProduct {
     Name(String),
-    WithStatus { apiproduct: String, status: ApprovalStatus },
+    WithStatus {
+        apiproduct: String,
+        status: ApprovalStatus,
+    },
 }
 
 impl From<WrittenKeyProduct> for KeyProduct {
     fn from(written: WrittenKeyProduct) -> Self {
         match written {
-            WrittenKeyProduct::Name(apiproduct) => Self { apiproduct, status: ApprovalStatus::Approved },
+            WrittenKeyProduct::Name(apiproduct) => Self {
+                apiproduct,
+                status: ApprovalStatus::Approved,
+            },
             WrittenKeyProduct::WithStatus { apiproduct, status } => Self { apiproduct, status },
         }
     }
 }
 
-/// Names with values. They are written as a list of `{name, value}`, and can also be read from a mapping.
+/// Names with values. They are written as a list of `{name, value}`, and can also be read from a
+/// mapping.
 #[derive(Debug, Clone, Default, Serialize, PartialEq, Eq)]
 pub struct EntityAttributes(pub Vec<EntityAttribute>);
 
@@ -260,7 +270,10 @@ pub struct EntityAttribute {
 impl EntityAttributes {
     /// `None`: there is no attribute with this name.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|one| one.name == name).map(|one| one.value.as_str())
+        self.0
+            .iter()
+            .find(|one| one.name == name)
+            .map(|one| one.value.as_str())
     }
 }
 
@@ -299,7 +312,10 @@ impl<'de> Visitor<'de> for AttributesVisitor {
 impl ApiProduct {
     /// Its groups of operations. Empty: `proxies` and `api_resources` say what it allows.
     pub(crate) fn operations(&self) -> &[ProductOperations] {
-        self.operation_group.as_ref().map(|group| group.operation_configs.as_slice()).unwrap_or_default()
+        self.operation_group
+            .as_ref()
+            .map(|group| group.operation_configs.as_slice())
+            .unwrap_or_default()
     }
 
     /// Refuses a product that would allow more than its author expects.
@@ -308,17 +324,26 @@ impl ApiProduct {
         if self.name.is_empty() {
             return wrong("needs a name");
         }
-        if !self.operations().is_empty() && (!self.proxies.is_empty() || !self.api_resources.is_empty()) {
+        if !self.operations().is_empty()
+            && (!self.proxies.is_empty() || !self.api_resources.is_empty())
+        {
             return wrong("has an operationGroup, so it cannot have proxies or apiResources");
         }
         let quotas = self.operations().iter().map(|group| &group.quota);
         let quotas = quotas.map(|quota| (&quota.limit, &quota.interval, &quota.time_unit));
-        for (limit, interval, unit) in quotas.chain([(&self.quota, &self.quota_interval, &self.quota_time_unit)]) {
-            if [limit, interval].iter().any(|number| !number.is_empty() && number.parse::<u64>().is_err()) {
+        for (limit, interval, unit) in
+            quotas.chain([(&self.quota, &self.quota_interval, &self.quota_time_unit)])
+        {
+            if [limit, interval]
+                .iter()
+                .any(|number| !number.is_empty() && number.parse::<u64>().is_err())
+            {
                 return wrong("needs whole numbers for its quota and its interval");
             }
             if !unit.is_empty() && seconds_of(unit).is_none() {
-                return wrong("needs second, minute, hour, day, week or month as the time unit of its quota");
+                return wrong(
+                    "needs second, minute, hour, day, week or month as the time unit of its quota",
+                );
             }
         }
         Ok(())
@@ -341,7 +366,9 @@ pub(crate) fn seconds_of(unit: &str) -> Option<u64> {
 impl DeveloperApp {
     /// Its keys and their secrets.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = &EnvironmentValue> {
-        self.credentials.iter().flat_map(|key| std::iter::once(&key.consumer_key).chain(&key.consumer_secret))
+        self.credentials
+            .iter()
+            .flat_map(|key| std::iter::once(&key.consumer_key).chain(&key.consumer_secret))
     }
 
     pub(crate) fn secrets_mut(&mut self) -> impl Iterator<Item = &mut EnvironmentValue> {

@@ -1,4 +1,5 @@
-//! The environment file. It holds what differs between environments, so that bundles need no change.
+//! The environment file. It holds what differs between environments, so that bundles need no
+//! change.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -19,7 +20,8 @@ use crate::secret::{EnvironmentValue, SecretSource};
 pub struct IngressEnvironment {
     /// The variable `organization.name`, and the name that the management API shows.
     pub organization: String,
-    /// The node serves the bundles that are deployed in this environment. Empty: in every environment.
+    /// The node serves the bundles that are deployed in this environment. Empty: in every
+    /// environment.
     pub name: String,
     /// Servers that the load balancers of bundles refer to by name.
     pub target_servers: Vec<TargetServer>,
@@ -44,8 +46,8 @@ pub struct IngressEnvironment {
     /// Clients whose keys are good for their API products.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub apps: Vec<DeveloperApp>,
-    /// The bearer tokens of connections with `<Authentication>`, by the host that is called: `api.example.com`,
-    /// `*.example.com`, or `*` for every host that a bundle names.
+    /// The bearer tokens of connections with `<Authentication>`, by the host that is called:
+    /// `api.example.com`, `*.example.com`, or `*` for every host that a bundle names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, EnvironmentValue>,
     /// Keys for client certificates, by store and alias.
@@ -60,11 +62,11 @@ pub struct IngressEnvironment {
     pub hosts: BTreeMap<String, String>,
     /// What the ingress publishes without a bundle: `/shop: app:shop`, or a target with settings.
     pub routes: BTreeMap<String, ShortOrFull<String, RouteSettings>>,
-    /// How long the target of a route may send nothing: before its answer, and in it. Also for routes of the command
-    /// line.
+    /// How long the target of a route may send nothing: before its answer, and in it. Also for
+    /// routes of the command line.
     pub route_seconds: Option<NonZeroU32>,
-    /// Private addresses that calls may reach if their host came from a request: `10.1.0.0/16`, `*.internal:8080`,
-    /// `callboard://app/shop`.
+    /// Private addresses that calls may reach if their host came from a request: `10.1.0.0/16`,
+    /// `*.internal:8080`, `callboard://app/shop`.
     pub allowed_private_hosts: Vec<String>,
     /// Unsupported types of policies that do nothing. Without this, such a policy is an error.
     pub skipped_policies: Vec<String>,
@@ -87,11 +89,13 @@ pub struct IngressEnvironment {
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FormatChoices {
-    /// The answer of a route without a target begins with the headers of the request, except for its credentials.
+    /// The answer of a route without a target begins with the headers of the request, except for
+    /// its credentials.
     pub null_route_echoes: bool,
     /// A callout with a payload and without a verb is a POST.
     pub payload_means_post: bool,
-    /// A path that a policy has set is appended to the URL even if `target.copy.pathsuffix` is false.
+    /// A path that a policy has set is appended to the URL even if `target.copy.pathsuffix` is
+    /// false.
     pub set_path_always_counts: bool,
     /// A callout without a `Response` fails if its server cannot be reached.
     pub unreachable_is_fault: bool,
@@ -235,11 +239,24 @@ impl ServerTls {
     }
 
     pub(crate) fn choice(&self) -> Option<TlsChoice> {
-        let Self::Stores(ServerStores { trust_store, key_store, key_alias, protocols, ciphers }) = self.clone() else {
+        let Self::Stores(ServerStores {
+            trust_store,
+            key_store,
+            key_alias,
+            protocols,
+            ciphers,
+        }) = self.clone()
+        else {
             return None;
         };
         let excluded = ExcludedSuites::by_list(&protocols).union(ExcludedSuites::by_list(&ciphers));
-        Some(TlsChoice { trust_store, key_store, key_alias, excluded, ..TlsChoice::default() })
+        Some(TlsChoice {
+            trust_store,
+            key_store,
+            key_alias,
+            excluded,
+            ..TlsChoice::default()
+        })
     }
 }
 
@@ -258,7 +275,8 @@ pub struct KeyPair {
 }
 
 impl KeyPair {
-    /// The certificate and the key. `None`: one of them is a named secret that this node does not have.
+    /// The certificate and the key. `None`: one of them is a named secret that this node does not
+    /// have.
     pub fn texts(&self) -> Option<(&str, &str)> {
         self.certificate.text().zip(self.key.text())
     }
@@ -285,12 +303,13 @@ pub struct ApiKey {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct CalloutOptions {
-    /// How often a failed call is repeated. If it may have reached the server, only an idempotent call is. A policy
-    /// repeats only a tenth of its calls, and one more each second.
+    /// How often a failed call is repeated. If it may have reached the server, only an idempotent
+    /// call is. A policy repeats only a tenth of its calls, and one more each second.
     pub retries: u32,
     /// How long the answer to a GET is kept.
     pub cache_seconds: u64,
-    /// Standard headers that are part of the cache's key, such as `Accept`. Credentials and unknown headers always are.
+    /// Standard headers that are part of the cache's key, such as `Accept`. Credentials and unknown
+    /// headers always are.
     pub cache_headers: Vec<String>,
     /// A failure does not end the flow.
     pub fail_open: bool,
@@ -328,20 +347,34 @@ impl IngressEnvironment {
         let options = serde_saphyr::options! { with_snippet: false };
         let read: Self = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| InvalidEnvironment::Syntax(without_secrets(&error)))?;
-        read.api_products.iter().try_for_each(ApiProduct::check).map_err(InvalidEnvironment::Product)?;
+        read.api_products
+            .iter()
+            .try_for_each(ApiProduct::check)
+            .map_err(InvalidEnvironment::Product)?;
         Ok(read)
     }
 
     /// The secrets that the file names, each with the place for its text.
     pub fn named_secrets(&mut self) -> impl Iterator<Item = (&SecretSource, &mut Option<String>)> {
-        let pairs = self.key_stores.values_mut().flat_map(BTreeMap::values_mut).chain(self.certificates.values_mut());
-        let maps = self.key_value_maps.values_mut().chain(self.property_sets.values_mut());
+        let pairs = self
+            .key_stores
+            .values_mut()
+            .flat_map(BTreeMap::values_mut)
+            .chain(self.certificates.values_mut());
+        let maps = self
+            .key_value_maps
+            .values_mut()
+            .chain(self.property_sets.values_mut());
         let values = pairs
             .flat_map(|pair| [&mut pair.certificate, &mut pair.key])
             .chain(self.trust_stores.values_mut())
             .chain(self.tokens.values_mut())
             .chain(maps.flat_map(BTreeMap::values_mut))
-            .chain(self.routes.values_mut().filter_map(|route| route.full_mut()?.jwt.as_mut()?.key_mut()))
+            .chain(
+                self.routes
+                    .values_mut()
+                    .filter_map(|route| route.full_mut()?.jwt.as_mut()?.key_mut()),
+            )
             .chain(self.apps.iter_mut().flat_map(DeveloperApp::secrets_mut))
             .chain(self.api_keys.iter_mut().map(|known| &mut known.key));
         values.filter_map(|value| match value {
@@ -352,40 +385,71 @@ impl IngressEnvironment {
 
     /// The texts of the named secrets that can get into the variables of a flow.
     pub(crate) fn secrets_of_flows(&self) -> impl Iterator<Item = &str> {
-        let values = self.key_value_maps.values().chain(self.property_sets.values()).flat_map(BTreeMap::values);
+        let values = self
+            .key_value_maps
+            .values()
+            .chain(self.property_sets.values())
+            .flat_map(BTreeMap::values);
         let values = values.chain(self.apps.iter().flat_map(DeveloperApp::secrets));
         // A server may repeat a token in its answer.
         let values = values.chain(self.tokens.values());
-        values.chain(self.api_keys.iter().map(|known| &known.key)).filter_map(EnvironmentValue::secret)
+        values
+            .chain(self.api_keys.iter().map(|known| &known.key))
+            .filter_map(EnvironmentValue::secret)
     }
 
-    /// The hooks of the proxies that are deployed in `place`. If the file and the API have one at a point, both run.
-    pub fn hooks_in<'a>(&'a self, place: &'a str) -> impl Iterator<Item = (HookPoint, &'a FlowHook)> {
-        let attached = self.attached_hooks.iter().filter(move |one| one.environment == place);
-        let of_file = self.flow_hooks.iter().filter(move |_| self.name.is_empty() || self.name == place);
-        of_file.map(|(point, hook)| (*point, hook)).chain(attached.map(|one| (one.point, &one.hook)))
+    /// The hooks of the proxies that are deployed in `place`. If the file and the API have one at a
+    /// point, both run.
+    pub fn hooks_in<'a>(
+        &'a self,
+        place: &'a str,
+    ) -> impl Iterator<Item = (HookPoint, &'a FlowHook)> {
+        let attached = self
+            .attached_hooks
+            .iter()
+            .filter(move |one| one.environment == place);
+        let of_file = self
+            .flow_hooks
+            .iter()
+            .filter(move |_| self.name.is_empty() || self.name == place);
+        of_file
+            .map(|(point, hook)| (*point, hook))
+            .chain(attached.map(|one| (one.point, &one.hook)))
     }
 
     pub(crate) fn target_server(&self, name: &str) -> Option<&TargetServer> {
-        self.target_servers.iter().find(|server| server.name == name)
+        self.target_servers
+            .iter()
+            .find(|server| server.name == name)
     }
 
     /// The name of a store, which a bundle may give as `ref://name`.
     pub fn store_name<'a>(&'a self, given: &'a str) -> &'a str {
         match given.strip_prefix("ref://") {
-            Some(reference) => self.references.get(reference).map_or(reference, String::as_str),
+            Some(reference) => self
+                .references
+                .get(reference)
+                .map_or(reference, String::as_str),
             None => given,
         }
     }
 }
 
-/// The text of an error. `{key:s3cret}` lacks a space, so the unknown field that the error would show has the secret.
+/// The text of an error. `{key:s3cret}` lacks a space, so the unknown field that the error would
+/// show has the secret.
 fn without_secrets(error: &serde_saphyr::Error) -> String {
-    if let serde_saphyr::Error::SerdeUnknownField { expected, location, .. } = error.original_error()
-        && ["key", "consumerKey", "secret"].iter().any(|name| expected.contains(name))
+    if let serde_saphyr::Error::SerdeUnknownField {
+        expected, location, ..
+    } = error.original_error()
+        && ["key", "consumerKey", "secret"]
+            .iter()
+            .any(|name| expected.contains(name))
     {
         let (line, column) = (location.line(), location.column());
-        return format!("unknown field at line {line}, column {column}, expected one of {}", expected.join(", "));
+        return format!(
+            "unknown field at line {line}, column {column}, expected one of {}",
+            expected.join(", ")
+        );
     }
     error.to_string()
 }
@@ -398,25 +462,47 @@ mod tests {
     fn an_upload_keeps_a_choice() {
         let chosen = IngressEnvironment::parse("choices: {nullRouteEchoes: false}").unwrap();
         let uploaded = serde_json::to_string_pretty(&chosen).unwrap();
-        assert!(!IngressEnvironment::parse(&uploaded).unwrap().choices.null_route_echoes);
+        assert!(
+            !IngressEnvironment::parse(&uploaded)
+                .unwrap()
+                .choices
+                .null_route_echoes
+        );
     }
 
     #[test]
     fn an_environment_has_defaults_for_what_it_leaves_out() {
-        assert_eq!(IngressEnvironment::parse("").unwrap(), IngressEnvironment::default());
+        assert_eq!(
+            IngressEnvironment::parse("").unwrap(),
+            IngressEnvironment::default()
+        );
         let text = "name: prod\ntargetServers:\n- {name: east, host: 10.0.0.1, port: 80}\nreferences: {a: b}\n\
             conditionPrecedence: java\ncallouts: {shop/SC: {retries: 1}}";
         let environment = IngressEnvironment::parse(text).unwrap();
         assert!(environment.target_server("east").unwrap().is_enabled);
-        assert_eq!((environment.store_name("ref://a"), environment.store_name("a")), ("b", "a"));
+        assert_eq!(
+            (
+                environment.store_name("ref://a"),
+                environment.store_name("a")
+            ),
+            ("b", "a")
+        );
         assert_eq!(environment.callouts["shop/SC"].retries, 1);
         for wrong in ["targets: []", "name: [", "targetServers: [{name: a}]"] {
             assert!(IngressEnvironment::parse(wrong).is_err(), "{wrong}");
         }
-        let error =
-            IngressEnvironment::parse("name: prod\napiKeys:\n- {key: s3cret, ap: web}\n").unwrap_err().to_string();
-        assert!(error.contains("line 3") && !error.contains("s3cret"), "{error}");
-        for wrong in ["apiKeys: [{key:s3cret}]", "apiKeys: [{s3cret: web}]", "apiKeys: [s3cret]"] {
+        let error = IngressEnvironment::parse("name: prod\napiKeys:\n- {key: s3cret, ap: web}\n")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("line 3") && !error.contains("s3cret"),
+            "{error}"
+        );
+        for wrong in [
+            "apiKeys: [{key:s3cret}]",
+            "apiKeys: [{s3cret: web}]",
+            "apiKeys: [s3cret]",
+        ] {
             let error = IngressEnvironment::parse(wrong).unwrap_err().to_string();
             assert!(!error.contains("s3cret"), "{error}");
         }

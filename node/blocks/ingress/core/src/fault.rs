@@ -1,4 +1,5 @@
-//! Faults: what ends a flow, and the answer that the client gets if no fault rule makes another one.
+//! Faults: what ends a flow, and the answer that the client gets if no fault rule makes another
+//! one.
 
 use callboard_policy::path_readings::AmbiguousPath;
 use callboard_util::work::OverBudget;
@@ -21,8 +22,9 @@ pub struct FlowFault {
     pub reason: Option<&'static str>,
     /// The answer that RaiseFault has made, or that a target has sent. `None`: the usual one.
     pub answer: Option<Box<HttpMessage>>,
-    /// Servers may read the request in different ways, or the cache may or may not have an entry. `continueOnError`
-    /// does not skip such a fault, because a later check may depend on the step that has failed.
+    /// Servers may read the request in different ways, or the cache may or may not have an entry.
+    /// `continueOnError` does not skip such a fault, because a later check may depend on the step
+    /// that has failed.
     pub is_ambiguous: bool,
 }
 
@@ -33,7 +35,10 @@ pub(crate) fn plain_error(status: StatusCode, text: &str) -> String {
 
 impl From<AmbiguousPath> for FlowFault {
     fn from(_: AmbiguousPath) -> Self {
-        Self::ambiguous("protocol.http.InvalidPath", "Servers may read this path in different ways")
+        Self::ambiguous(
+            "protocol.http.InvalidPath",
+            "Servers may read this path in different ways",
+        )
     }
 }
 
@@ -42,42 +47,82 @@ impl From<OverBudget> for FlowFault {
         if error.is_transient() {
             return Self::overloaded(&error.to_string());
         }
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "ingress.OverBudget", format!("The message is refused: {error}"))
+        Self::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "ingress.OverBudget",
+            format!("The message is refused: {error}"),
+        )
     }
 }
 
 impl FlowFault {
     /// A fault with the usual answer, and without a `reason`.
     pub fn new(status: StatusCode, code: impl Into<String>, text: impl Into<String>) -> Self {
-        Self { code: code.into(), text: text.into(), status, reason: None, answer: None, is_ambiguous: false }
+        Self {
+            code: code.into(),
+            text: text.into(),
+            status,
+            reason: None,
+            answer: None,
+            is_ambiguous: false,
+        }
     }
 
     /// The readings of a request lead to different decisions: 400.
     pub(crate) fn ambiguous(code: &str, text: impl Into<String>) -> Self {
-        Self { is_ambiguous: true, ..Self::new(StatusCode::BAD_REQUEST, code, text) }
+        Self {
+            is_ambiguous: true,
+            ..Self::new(StatusCode::BAD_REQUEST, code, text)
+        }
     }
 
     /// A fault of a policy of this type.
     pub(crate) fn of_step(kind: &str, code: &str, text: impl Into<String>) -> Self {
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, format!("steps.{kind}.{code}"), text)
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("steps.{kind}.{code}"),
+            text,
+        )
     }
 
     /// A target was not reached, or has not answered in time.
-    pub fn unavailable(code: &str, status: StatusCode, text: &str, reason: Option<&'static str>) -> Self {
-        Self { reason, ..Self::new(status, format!("messaging.adaptors.http.flow.{code}"), text) }
+    pub fn unavailable(
+        code: &str,
+        status: StatusCode,
+        text: &str,
+        reason: Option<&'static str>,
+    ) -> Self {
+        Self {
+            reason,
+            ..Self::new(status, format!("messaging.adaptors.http.flow.{code}"), text)
+        }
     }
 
     /// The node lacks memory or threads at the moment: 503 with `Retry-After`.
     pub fn overloaded(why: &str) -> Self {
-        let fault = Self::unavailable("ServiceUnavailable", StatusCode::SERVICE_UNAVAILABLE, why, None);
+        let fault = Self::unavailable(
+            "ServiceUnavailable",
+            StatusCode::SERVICE_UNAVAILABLE,
+            why,
+            None,
+        );
         let mut answer = fault.message();
-        answer.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
-        Self { answer: Some(Box::new(answer)), ..fault }
+        answer
+            .headers
+            .insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        Self {
+            answer: Some(Box::new(answer)),
+            ..fault
+        }
     }
 
     /// The time limit of the whole request has passed.
     pub(crate) fn timed_out() -> Self {
-        Self::new(StatusCode::GATEWAY_TIMEOUT, "flow.APITimedOut", "API timed out")
+        Self::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "flow.APITimedOut",
+            "API timed out",
+        )
     }
 
     /// `fault.name`: the last part of the code.
@@ -93,7 +138,8 @@ impl FlowFault {
         }
     }
 
-    /// The same fault for a client that knows nothing of bundles. An answer that it already has stays.
+    /// The same fault for a client that knows nothing of bundles. An answer that it already has
+    /// stays.
     #[must_use]
     pub fn in_plain_words(self) -> Self {
         if self.answer.is_some() {
@@ -102,16 +148,27 @@ impl FlowFault {
         let mut answer = HttpMessage::response(self.status);
         let text = match self.status {
             StatusCode::UNAUTHORIZED if self.code.starts_with("steps.jwt.") => {
-                answer.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-                if self.name() == "TokenExpired" { "The token has expired" } else { "The token is missing or invalid" }
+                answer
+                    .headers
+                    .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+                if self.name() == "TokenExpired" {
+                    "The token has expired"
+                } else {
+                    "The token is missing or invalid"
+                }
             }
             StatusCode::UNAUTHORIZED => "The API key is missing or invalid",
             StatusCode::TOO_MANY_REQUESTS => "The rate limit is reached",
             _ => self.text.as_str(),
         };
         answer.set_content(plain_error(self.status, text));
-        answer.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Self { answer: Some(Box::new(answer)), ..self }
+        answer
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        Self {
+            answer: Some(Box::new(answer)),
+            ..self
+        }
     }
 
     fn usual_message(&self) -> HttpMessage {
@@ -122,7 +179,9 @@ impl FlowFault {
         }
         let body = json!({ "fault": { "faultstring": self.text, "detail": detail } });
         message.set_content(body.to_string());
-        message.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        message
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         message
     }
 }

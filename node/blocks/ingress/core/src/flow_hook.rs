@@ -1,4 +1,5 @@
-//! Flow hooks: shared flows that the operator attaches to all proxies of an environment. `flow/hooks.rs` runs them.
+//! Flow hooks: shared flows that the operator attaches to all proxies of an environment.
+//! `flow/hooks.rs` runs them.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +21,12 @@ pub enum HookPoint {
 }
 
 impl HookPoint {
-    pub(crate) const ALL: [Self; 4] = [Self::PreProxy, Self::PreTarget, Self::PostTarget, Self::PostProxy];
+    pub(crate) const ALL: [Self; 4] = [
+        Self::PreProxy,
+        Self::PreTarget,
+        Self::PostTarget,
+        Self::PostProxy,
+    ];
 
     /// Its name in the environment file, the management API and traces.
     pub const fn name(self) -> &'static str {
@@ -39,7 +45,8 @@ impl HookPoint {
 pub struct FlowHook {
     /// The name under which the shared flow is deployed.
     pub shared_flow: String,
-    /// The request goes on after a fault of the shared flow. The default is `false`, because hooks often check clients.
+    /// The request goes on after a fault of the shared flow. The default is `false`, because hooks
+    /// often check clients.
     #[serde(default)]
     pub continue_on_error: bool,
     /// Only for readers.

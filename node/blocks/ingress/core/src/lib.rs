@@ -1,8 +1,9 @@
 //! What the HTTP ingress does with a request. Pure: no network, no clock, no task.
 //!
-//! Teams describe API proxies in the Apigee format: bundles of XML files with flows, policies and targets. A bundle is
-//! compiled once, when it is deployed. Then [`flow::run`] takes each request through the steps of its proxy. It asks an
-//! [`outside::Outside`] to send calls, and goes on with the answers.
+//! Teams describe API proxies in the Apigee format: bundles of XML files with flows, policies and
+//! targets. A bundle is compiled once, when it is deployed. Then [`flow::run`] takes each request
+//! through the steps of its proxy. It asks an [`outside::Outside`] to send calls, and goes on with
+//! the answers.
 //!
 //! | module | what |
 //! |---|---|
@@ -31,8 +32,8 @@
 //! | [`routing`] | which endpoint gets a request |
 //! | [`testing`] | a node without a network, for unit tests and fuzzing |
 //!
-//! Elements, variables and error codes follow Apigee's "API proxy configuration reference", "Flow variables reference"
-//! and the reference page of each policy.
+//! Elements, variables and error codes follow Apigee's "API proxy configuration reference", "Flow
+//! variables reference" and the reference page of each policy.
 //!
 //! # Guarantees
 //!

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use callboard_policy::verb_readings;
 use http::StatusCode;
 use http::header::{
-    CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE, TRAILER,
-    TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue,
+    TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,8 @@ pub enum PathSuffix {
     Own(String),
 }
 
-/// A request or a response, as policies read and change it. Each kind ignores the fields of the other.
+/// A request or a response, as policies read and change it. Each kind ignores the fields of the
+/// other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpMessage {
     /// A callout sends only requests.
@@ -68,7 +69,8 @@ pub struct HttpMessage {
     pub version: String,
     /// As it is sent: escaped, without `?`.
     pub query: String,
-    /// The pairs that policies have set. `target.copy.queryparams` can leave out the others, which are the client's.
+    /// The pairs that policies have set. `target.copy.queryparams` can leave out the others, which
+    /// are the client's.
     pub own_query: String,
     /// A name may have several values.
     pub headers: HeaderMap,
@@ -80,7 +82,8 @@ pub struct HttpMessage {
     pub content: MessageContent,
 }
 
-/// The text cannot be the value of a header, since it has a line break or another control character.
+/// The text cannot be the value of a header, since it has a line break or another control
+/// character.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a header cannot have this value: it has a line break or another control character")]
 pub(crate) struct InvalidHeader;
@@ -109,7 +112,10 @@ impl HttpMessage {
 
     /// A response without headers and body.
     pub fn response(status: StatusCode) -> Self {
-        Self { status, ..Self::new(MessageKind::Response) }
+        Self {
+            status,
+            ..Self::new(MessageKind::Response)
+        }
     }
 
     pub(crate) fn set_path(&mut self, path: String) {
@@ -125,13 +131,20 @@ impl HttpMessage {
 
     /// The reason phrase, as variables show it.
     pub(crate) fn reason_phrase(&self) -> &str {
-        if self.reason.is_empty() { self.status.canonical_reason().unwrap_or_default() } else { &self.reason }
+        if self.reason.is_empty() {
+            self.status.canonical_reason().unwrap_or_default()
+        } else {
+            &self.reason
+        }
     }
 
     /// The body as text. `None`: there is none.
     pub fn text(&self) -> Option<String> {
         let bytes = self.bytes()?;
-        let is_latin1 = self.content_type().to_ascii_lowercase().contains("charset=iso-8859-1");
+        let is_latin1 = self
+            .content_type()
+            .to_ascii_lowercase()
+            .contains("charset=iso-8859-1");
         Some(match is_latin1 {
             true => bytes.iter().map(|byte| char::from(*byte)).collect(),
             false => String::from_utf8_lossy(bytes).into_owned(),
@@ -161,8 +174,8 @@ impl HttpMessage {
         content_type(&self.headers)
     }
 
-    /// Whether the content type is not `wanted`, or the message has neither a type nor a body. Then the body need not
-    /// have this format.
+    /// Whether the content type is not `wanted`, or the message has neither a type nor a body. Then
+    /// the body need not have this format.
     pub(crate) fn has_other_type(&self, wanted: &str) -> bool {
         match self.content_type() {
             "" => self.bytes().is_none_or(|body| body.is_empty()),
@@ -177,7 +190,9 @@ impl HttpMessage {
 
     /// The pairs of the body, if it is a form.
     pub(crate) fn form(&self) -> Option<&str> {
-        self.bytes().filter(|_| is_form(&self.headers)).and_then(|bytes| std::str::from_utf8(bytes).ok())
+        self.bytes()
+            .filter(|_| is_form(&self.headers))
+            .and_then(|bytes| std::str::from_utf8(bytes).ok())
     }
 
     /// Changes the pairs of the body, which becomes a form.
@@ -185,7 +200,8 @@ impl HttpMessage {
         let mut form = self.form().unwrap_or_default().to_owned();
         change(&mut form);
         self.set_content(form);
-        self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(FORM));
+        self.headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(FORM));
     }
 
     /// The verbs that a server may read in this request, besides its own.
@@ -196,35 +212,56 @@ impl HttpMessage {
     /// The verbs besides its own that its body names, if that is a form in memory.
     pub(crate) fn verbs_in_form(&self) -> BTreeSet<String> {
         let form = self.bytes().filter(|_| is_form(&self.headers));
-        form.map(|form| verb_readings::verbs_in_form(&self.verb, form)).unwrap_or_default()
+        form.map(|form| verb_readings::verbs_in_form(&self.verb, form))
+            .unwrap_or_default()
     }
 
     /// The values of a header. A list with commas has several.
-    pub(crate) fn header_values<'a>(&'a self, name: &'a HeaderName) -> impl Iterator<Item = String> + 'a {
-        let texts = self.headers.get_all(name).into_iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-        texts.flat_map(|text| text.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>())
+    pub(crate) fn header_values<'a>(
+        &'a self,
+        name: &'a HeaderName,
+    ) -> impl Iterator<Item = String> + 'a {
+        let texts = self
+            .headers
+            .get_all(name)
+            .into_iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
+        texts.flat_map(|text| {
+            text.split(',')
+                .map(|part| part.trim().to_owned())
+                .collect::<Vec<_>>()
+        })
     }
 }
 
-/// The header up to its first byte that is not UTF-8. Servers read the type in spite of such a byte in a parameter.
+/// The header up to its first byte that is not UTF-8. Servers read the type in spite of such a byte
+/// in a parameter.
 fn content_type(headers: &HeaderMap) -> &str {
-    headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().utf8_chunks().next()).map_or("", |start| start.valid())
+    headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().utf8_chunks().next())
+        .map_or("", |start| start.valid())
 }
 
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {
-    content_type(headers).trim().to_ascii_lowercase().starts_with(FORM)
+    content_type(headers)
+        .trim()
+        .to_ascii_lowercase()
+        .starts_with(FORM)
 }
 
-/// The path in a normal form: without escaped letters, digits and `-._~`, without `.` and `..`, and with one slash
-/// between its parts. Routes and conditions check its other readings, too.
+/// The path in a normal form: without escaped letters, digits and `-._~`, without `.` and `..`, and
+/// with one slash between its parts. Routes and conditions check its other readings, too.
 pub fn normalized_path(path: &str) -> Cow<'_, str> {
-    if path.starts_with('/') && !path.contains('%') && !path.contains("//") && !path.contains("/.") {
+    if path.starts_with('/') && !path.contains('%') && !path.contains("//") && !path.contains("/.")
+    {
         return Cow::Borrowed(path);
     }
     let mut decoded = String::with_capacity(path.len());
     for letter in path.chars() {
         decoded.push(letter);
-        // A decoded letter may complete another escape: `%2%65` becomes `%2e`, which is a dot for the target.
+        // A decoded letter may complete another escape: `%2%65` becomes `%2e`, which is a dot for
+        // the target.
         while let Some(plain) = needless_escape(&decoded) {
             decoded.truncate(decoded.len() - 3);
             decoded.push(plain);
@@ -239,11 +276,16 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
         }
     }
     let ends_open = ["/", "/.", "/.."].iter().any(|end| decoded.ends_with(end));
-    let end = if ends_open && !parts.is_empty() { "/" } else { "" };
+    let end = if ends_open && !parts.is_empty() {
+        "/"
+    } else {
+        ""
+    };
     Cow::Owned(format!("/{}{end}", parts.join("/")))
 }
 
-/// The character that the last three of the text stand for, if they are an escape that a path does not need.
+/// The character that the last three of the text stand for, if they are an escape that a path does
+/// not need.
 fn needless_escape(text: &str) -> Option<char> {
     let digits = text.get(text.len().checked_sub(3)?..)?.strip_prefix('%')?;
     let letter = char::from(u8::from_str_radix(digits, 16).ok()?);
@@ -253,11 +295,15 @@ fn needless_escape(text: &str) -> Option<char> {
 /// `alice/add` is the actor `alice` and the path `/add`.
 pub(crate) fn id_and_method(path: &str) -> Option<(String, String)> {
     let (id, method) = path.split_once('/').unwrap_or((path, ""));
-    let id = percent_encoding::percent_decode_str(id).decode_utf8().ok().filter(|id| !id.is_empty())?;
+    let id = percent_encoding::percent_decode_str(id)
+        .decode_utf8()
+        .ok()
+        .filter(|id| !id.is_empty())?;
     Some((id.into_owned(), format!("/{method}")))
 }
 
-/// Removes `Connection` and the headers that it names. `Upgrade` stays, because flows recognise websockets by it.
+/// Removes `Connection` and the headers that it names. `Upgrade` stays, because flows recognise
+/// websockets by it.
 pub fn strip_named(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
@@ -277,7 +323,12 @@ pub fn strip_connection(headers: &mut HeaderMap) {
     for name in [CONTENT_LENGTH, TE, TRAILER, TRANSFER_ENCODING, UPGRADE] {
         headers.remove(name);
     }
-    for name in ["keep-alive", "proxy-connection", "proxy-authorization", "proxy-authenticate"] {
+    for name in [
+        "keep-alive",
+        "proxy-connection",
+        "proxy-authorization",
+        "proxy-authenticate",
+    ] {
         headers.remove(name);
     }
 }

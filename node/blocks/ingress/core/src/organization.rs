@@ -1,9 +1,12 @@
-//! What operators make through the management API besides bundles: products, developers, apps, target servers, hooks
-//! and maps. The cluster stores all of it as one document, and this module answers requests by changing a copy.
+//! What operators make through the management API besides bundles: products, developers, apps,
+//! target servers, hooks and maps. The cluster stores all of it as one document, and this module
+//! answers requests by changing a copy.
 //!
-//! The environment file can have the same things. Its products, developers, keys and servers cannot be changed here.
+//! The environment file can have the same things. Its products, developers, keys and servers cannot
+//! be changed here.
 //!
-//! Source: the reference of Apigee's management API. Where Edge and X differ in the shape of a list, it is Edge's.
+//! Source: the reference of Apigee's management API. Where Edge and X differ in the shape of a
+//! list, it is Edge's.
 
 mod apps;
 mod call;
@@ -41,9 +44,19 @@ enum OrganizationPart<'a> {
     Products(&'a [&'a str]),
     Developers(&'a [&'a str]),
     Apps(&'a [&'a str]),
-    Servers { environment: &'a str, rest: &'a [&'a str] },
-    Hooks { environment: &'a str, rest: &'a [&'a str] },
-    Maps { environment: &'a str, proxy: Option<&'a str>, rest: &'a [&'a str] },
+    Servers {
+        environment: &'a str,
+        rest: &'a [&'a str],
+    },
+    Hooks {
+        environment: &'a str,
+        rest: &'a [&'a str],
+    },
+    Maps {
+        environment: &'a str,
+        proxy: Option<&'a str>,
+        rest: &'a [&'a str],
+    },
 }
 
 fn part_of<'a>(path: &'a [&'a str]) -> Option<OrganizationPart<'a>> {
@@ -51,17 +64,30 @@ fn part_of<'a>(path: &'a [&'a str]) -> Option<OrganizationPart<'a>> {
         ["apiproducts", rest @ ..] => OrganizationPart::Products(rest),
         ["developers", rest @ ..] => OrganizationPart::Developers(rest),
         ["apps", rest @ ..] => OrganizationPart::Apps(rest),
-        ["environments" | "e", environment, "targetservers", rest @ ..] => {
-            OrganizationPart::Servers { environment, rest }
+        [
+            "environments" | "e",
+            environment,
+            "targetservers",
+            rest @ ..,
+        ] => OrganizationPart::Servers { environment, rest },
+        ["environments" | "e", environment, "keyvaluemaps", rest @ ..] => OrganizationPart::Maps {
+            environment,
+            proxy: None,
+            rest,
+        },
+        ["environments" | "e", environment, "flowhooks", rest @ ..] => {
+            OrganizationPart::Hooks { environment, rest }
         }
-        ["environments" | "e", environment, "keyvaluemaps", rest @ ..] => {
-            OrganizationPart::Maps { environment, proxy: None, rest }
-        }
-        ["environments" | "e", environment, "flowhooks", rest @ ..] => OrganizationPart::Hooks { environment, rest },
-        ["apis", proxy, "keyvaluemaps", rest @ ..] => {
-            OrganizationPart::Maps { environment: "", proxy: Some(*proxy), rest }
-        }
-        ["keyvaluemaps", rest @ ..] => OrganizationPart::Maps { environment: "", proxy: None, rest },
+        ["apis", proxy, "keyvaluemaps", rest @ ..] => OrganizationPart::Maps {
+            environment: "",
+            proxy: Some(*proxy),
+            rest,
+        },
+        ["keyvaluemaps", rest @ ..] => OrganizationPart::Maps {
+            environment: "",
+            proxy: None,
+            rest,
+        },
         _ => return None,
     })
 }
@@ -76,34 +102,56 @@ impl Organization {
     ///
     /// # Errors
     ///
-    /// 400 for a wrong body, 404 for an unknown name or path, 409 for a name that is taken. The organization may then
-    /// have a part of the change, and must not be stored.
-    pub fn answer(&mut self, call: &OrganizationCall<'_>) -> Result<OrganizationAnswer, OrganizationError> {
+    /// 400 for a wrong body, 404 for an unknown name or path, 409 for a name that is taken. The
+    /// organization may then have a part of the change, and must not be stored.
+    pub fn answer(
+        &mut self,
+        call: &OrganizationCall<'_>,
+    ) -> Result<OrganizationAnswer, OrganizationError> {
         self.revision += u64::from(call.verb != "GET");
         match part_of(call.path).ok_or_else(|| call.unknown())? {
             OrganizationPart::Products(rest) => products::answer(self, call, rest),
             OrganizationPart::Developers(rest) => apps::of_developers(self, call, rest),
             OrganizationPart::Apps(rest) => apps::of_all(self, call, rest),
-            OrganizationPart::Servers { environment, rest } => {
-                servers::answer(&mut self.target_servers, call, call.place(environment), rest)
-            }
+            OrganizationPart::Servers { environment, rest } => servers::answer(
+                &mut self.target_servers,
+                call,
+                call.place(environment),
+                rest,
+            ),
             OrganizationPart::Hooks { environment, rest } => {
                 hooks::answer(&mut self.flow_hooks, call, environment, rest)
             }
-            OrganizationPart::Maps { environment, proxy, rest } => {
-                maps::answer(&mut self.maps, call, (call.place(environment), &maps::scope_of(proxy)), rest)
-            }
+            OrganizationPart::Maps {
+                environment,
+                proxy,
+                rest,
+            } => maps::answer(
+                &mut self.maps,
+                call,
+                (call.place(environment), &maps::scope_of(proxy)),
+                rest,
+            ),
         }
     }
 
     /// Its clients, and those of the environment file.
     pub fn directory(&self, file: &IngressEnvironment) -> ClientDirectory {
         let mut directory = ClientDirectory::default();
-        file.api_products.iter().chain(&self.api_products).for_each(|product| directory.add_product(product));
-        file.developers.iter().chain(&self.developers).for_each(|developer| directory.add_developer(developer));
+        file.api_products
+            .iter()
+            .chain(&self.api_products)
+            .for_each(|product| directory.add_product(product));
+        file.developers
+            .iter()
+            .chain(&self.developers)
+            .for_each(|developer| directory.add_developer(developer));
         for app in &file.apps {
             // The file need not list the developers of its apps.
-            directory.add_developer(&AppDeveloper { email: app.developer.clone(), ..AppDeveloper::default() });
+            directory.add_developer(&AppDeveloper {
+                email: app.developer.clone(),
+                ..AppDeveloper::default()
+            });
             directory.add_app(app);
         }
         self.apps.iter().for_each(|app| directory.add_app(app));

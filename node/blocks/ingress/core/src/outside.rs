@@ -36,7 +36,8 @@ pub enum CallDestination {
     Actor {
         /// The actor type.
         kind: String,
-        /// The id within that type. Empty until a call is sent: it is the first name in the path of the message.
+        /// The id within that type. Empty until a call is sent: it is the first name in the path of
+        /// the message.
         id: String,
     },
     /// An endpoint of another proxy, on this node.
@@ -47,9 +48,14 @@ impl CallDestination {
     /// Whether both are the same, whatever their TLS settings are.
     pub(crate) fn is_same_place(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Http { host, port, .. }, Self::Http { host: other_host, port: other_port, .. }) => {
-                (host, port) == (other_host, other_port)
-            }
+            (
+                Self::Http { host, port, .. },
+                Self::Http {
+                    host: other_host,
+                    port: other_port,
+                    ..
+                },
+            ) => (host, port) == (other_host, other_port),
             (_, _) => self == other,
         }
     }
@@ -94,14 +100,20 @@ pub struct TlsChoice {
 }
 
 impl TlsChoice {
-    /// The settings of a bundle, completed by those of its server. A key's store and alias belong together.
+    /// The settings of a bundle, completed by those of its server. A key's store and alias belong
+    /// together.
     pub(crate) fn merged(of_bundle: Option<&Self>, of_server: Option<Self>) -> Option<Self> {
-        let (Some(own), Some(other)) = (of_bundle, &of_server) else { return of_bundle.cloned().or(of_server) };
+        let (Some(own), Some(other)) = (of_bundle, &of_server) else {
+            return of_bundle.cloned().or(of_server);
+        };
         let key = if own.key_store.is_some() { own } else { other };
         Some(Self {
             key_store: key.key_store.clone(),
             key_alias: key.key_alias.clone(),
-            trust_store: own.trust_store.clone().or_else(|| other.trust_store.clone()),
+            trust_store: own
+                .trust_store
+                .clone()
+                .or_else(|| other.trust_store.clone()),
             excluded: own.excluded.union(other.excluded),
             ..own.clone()
         })
@@ -124,17 +136,18 @@ pub enum AnswerUse {
 pub struct OutboundCall {
     /// Where it goes.
     pub destination: CallDestination,
-    /// The bundle or the environment names the destination. Otherwise a client may have chosen it, and private
-    /// addresses are refused.
+    /// The bundle or the environment names the destination. Otherwise a client may have chosen it,
+    /// and private addresses are refused.
     pub is_trusted: bool,
-    /// The route or the connection names this path as open, although it may be a callback of the app.
+    /// The route or the connection names this path as open, although it may be a callback of the
+    /// app.
     pub opens_callback: bool,
     /// Its path and query are those of the request line.
     pub message: HttpMessage,
     /// The longest wait for a new connection.
     pub connect_timeout: Duration,
-    /// The time limit of the call: until the last byte if the flow reads the answer, or until the head if the answer
-    /// goes to the client.
+    /// The time limit of the call: until the last byte if the flow reads the answer, or until the
+    /// head if the answer goes to the client.
     pub timeout: Duration,
     /// The longest wait for the head of the answer, and between two parts of its body.
     pub idle_timeout: Duration,
@@ -165,7 +178,8 @@ pub enum CallError {
     /// The call failed after the server had received at least a part of the request.
     #[error("{0}")]
     Broken(String),
-    /// The node did not make the call, for example to a private address. Or the client did not send its whole body.
+    /// The node did not make the call, for example to a private address. Or the client did not send
+    /// its whole body.
     #[error("{0}")]
     Refused(String),
     /// The node did not make the call, because the circuit breaker of its policy is open.
@@ -174,16 +188,20 @@ pub enum CallError {
     /// The node did not make the call, because all servers of the target are ejected.
     #[error("no target server is available")]
     NoServer,
-    /// The node did not make the call, because a value in its path could lead out of the path of the URL.
+    /// The node did not make the call, because a value in its path could lead out of the path of
+    /// the URL.
     #[error(transparent)]
     Path(AmbiguousPath),
 }
 
 impl CallError {
-    /// Whether the server has failed. `None`: unknown, because the server may not have received the call.
+    /// Whether the server has failed. `None`: unknown, because the server may not have received the
+    /// call.
     pub fn is_of_server(&self) -> Option<bool> {
         match self {
-            Self::Unreachable(_) | Self::Handshake { .. } | Self::Timeout | Self::Broken(_) => Some(true),
+            Self::Unreachable(_) | Self::Handshake { .. } | Self::Timeout | Self::Broken(_) => {
+                Some(true)
+            }
             Self::TooLarge => Some(false),
             Self::Refused(_) | Self::OpenBreaker | Self::NoServer | Self::Path(_) => None,
         }
@@ -264,7 +282,10 @@ pub trait Outside:
     CacheStore + message_log::MessageLog + scripts::ScriptOutside + tokens::TokenStore + Send + Sync
 {
     /// Sends the call once. An answer with any status is `Ok`.
-    fn send(&self, call: OutboundCall) -> impl Future<Output = Result<HttpMessage, CallError>> + Send;
+    fn send(
+        &self,
+        call: OutboundCall,
+    ) -> impl Future<Output = Result<HttpMessage, CallError>> + Send;
 
     /// Reads the body of an answer that was to be streamed, within this time. `limit`: in bytes.
     fn read_answer(
@@ -280,7 +301,8 @@ pub trait Outside:
     /// Waits before a call is repeated.
     fn pause(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Counts a request against a quota. It does not fail: without the cluster, this node counts alone.
+    /// Counts a request against a quota. It does not fail: without the cluster, this node counts
+    /// alone.
     fn count(&self, request: QuotaRequest) -> impl Future<Output = QuotaAnswer> + Send;
 
     /// A value from this node's cache. `None`: there is none, or it has expired.
@@ -294,12 +316,19 @@ pub trait Outside:
     /// # Errors
     ///
     /// The cluster does not answer.
-    fn map_value(&self, entry: &MapEntry) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    fn map_value(
+        &self,
+        entry: &MapEntry,
+    ) -> impl Future<Output = Result<Option<String>, String>> + Send;
 
     /// `None` removes the value.
     ///
     /// # Errors
     ///
     /// The value is too large, or the cluster does not answer.
-    fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> impl Future<Output = Result<(), String>> + Send;
+    fn set_map_value(
+        &self,
+        entry: MapEntry,
+        value: Option<String>,
+    ) -> impl Future<Output = Result<(), String>> + Send;
 }

@@ -51,7 +51,8 @@ use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::variable::{FlowState, VariableId, VariableNames, VariableUse};
 
-/// Only these types of policies run. `tests/suites/security/work.rs` gives each one its worst inputs.
+/// Only these types of policies run. `tests/suites/security/work.rs` gives each one its worst
+/// inputs.
 pub const POLICY_TYPES: [&str; 36] = [
     "AccessControl",
     "AccessEntity",
@@ -114,7 +115,12 @@ pub enum PolicyAction {
     Xsl(XslPolicy),
     Javascript(JavascriptPolicy),
     Check(Box<CheckPolicy>),
-    Assert { condition: FlowCondition, truth: VariableId, expression: VariableId, text: String },
+    Assert {
+        condition: FlowCondition,
+        truth: VariableId,
+        expression: VariableId,
+        text: String,
+    },
     Nothing,
 }
 
@@ -133,7 +139,9 @@ pub struct CompiledPolicy {
 /// What a policy does with the variables that it names.
 fn use_of_variables(policy: &XmlElement) -> VariableUse {
     match &*policy.name {
-        "AssignMessage" | "ExtractVariables" | "MessageLogging" | "RaiseFault" => VariableUse::Copied,
+        "AssignMessage" | "ExtractVariables" | "MessageLogging" | "RaiseFault" => {
+            VariableUse::Copied
+        }
         _ => VariableUse::Checked,
     }
 }
@@ -144,7 +152,8 @@ impl CompiledPolicy {
         let is_enabled = element.flag("enabled", true);
         warn_of_unknown(element, compiler);
         let action = if is_enabled {
-            let outer = std::mem::replace(&mut compiler.names.current_use, use_of_variables(element));
+            let outer =
+                std::mem::replace(&mut compiler.names.current_use, use_of_variables(element));
             let parsed = action(element, compiler);
             compiler.names.current_use = outer;
             parsed?
@@ -152,9 +161,12 @@ impl CompiledPolicy {
             Self::check(element, compiler);
             PolicyAction::Nothing
         };
-        compiler.names.checks_copies |=
-            matches!(action, PolicyAction::Javascript(_) | PolicyAction::Check(_) | PolicyAction::ServiceCallout(_));
-        let fails_open = matches!(&action, PolicyAction::ServiceCallout(callout) if callout.fails_open());
+        compiler.names.checks_copies |= matches!(
+            action,
+            PolicyAction::Javascript(_) | PolicyAction::Check(_) | PolicyAction::ServiceCallout(_)
+        );
+        let fails_open =
+            matches!(&action, PolicyAction::ServiceCallout(callout) if callout.fails_open());
         Some(Self {
             name: compiler.step.clone(),
             is_enabled,
@@ -165,7 +177,8 @@ impl CompiledPolicy {
         })
     }
 
-    /// Reports the errors of a policy that does not run. They are warnings, because the proxy works without it.
+    /// Reports the errors of a policy that does not run. They are warnings, because the proxy works
+    /// without it.
     pub fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
         let mut problems = ProblemList::default();
         let mut apart = BundleCompiler {
@@ -178,20 +191,31 @@ impl CompiledPolicy {
         };
         action(element, &mut apart);
         for error in problems.errors {
-            compiler.problems.warn(format!("it cannot be used as it is: {}", error.message));
+            compiler
+                .problems
+                .warn(format!("it cannot be used as it is: {}", error.message));
         }
     }
 
     /// Runs the policy. A callout is sent here, unless it belongs to a group.
-    pub async fn run(&self, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let ended = self.act(state, outside).await;
         self.end(ended, state)
     }
 
     /// Sets the variables of a failure. The fault ends the flow, unless `continueOnError` is set.
-    pub fn end(&self, ended: Result<(), FlowFault>, state: &mut FlowState) -> Result<(), FlowFault> {
+    pub fn end(
+        &self,
+        ended: Result<(), FlowFault>,
+        state: &mut FlowState,
+    ) -> Result<(), FlowFault> {
         self.failure.set(ended.as_ref().err(), state);
-        let continues = self.continues_on_error && !matches!(self.action, PolicyAction::RaiseFault(_));
+        let continues =
+            self.continues_on_error && !matches!(self.action, PolicyAction::RaiseFault(_));
         match ended {
             Err(fault) if continues && !fault.is_ambiguous => {
                 state.set_named("fault.name", fault.name());
@@ -234,7 +258,12 @@ impl CompiledPolicy {
             PolicyAction::Xsl(xsl) => xsl.run(step, state),
             PolicyAction::Javascript(script) => Box::pin(script.run(step, state, outside)).await,
             PolicyAction::Check(check) => Box::pin(check.run(step, state, outside)).await,
-            PolicyAction::Assert { condition, truth, expression, text } => {
+            PolicyAction::Assert {
+                condition,
+                truth,
+                expression,
+                text,
+            } => {
                 let holds = condition.holds(state)?;
                 state.set(*truth, holds);
                 state.set(*expression, text.as_str());
@@ -245,7 +274,8 @@ impl CompiledPolicy {
     }
 }
 
-/// The valid elements of the most used policies. Others cause a warning, because they have no effect.
+/// The valid elements of the most used policies. Others cause a warning, because they have no
+/// effect.
 const ELEMENTS: [(&str, &[&str]); 2] = [
     (
         "AssignMessage",
@@ -281,62 +311,109 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     if element.name != "Javascript" && POLICY_TYPES.contains(&&*element.name) {
         warn_of_properties(element, compiler.problems);
     }
-    let Some((_, known)) = ELEMENTS.iter().find(|(kind, _)| *kind == element.name) else { return };
-    for child in element.children.iter().filter(|child| !known.contains(&&*child.name)) {
-        compiler.problems.warn(format!("line {}: {} has no element <{}>", child.line, element.name, child.name));
+    let Some((_, known)) = ELEMENTS.iter().find(|(kind, _)| *kind == element.name) else {
+        return;
+    };
+    for child in element
+        .children
+        .iter()
+        .filter(|child| !known.contains(&&*child.name))
+    {
+        compiler.problems.warn(format!(
+            "line {}: {} has no element <{}>",
+            child.line, element.name, child.name
+        ));
     }
 }
 
 fn action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
     let name = &*element.name;
-    Some(match POLICY_TYPES.into_iter().find(|kind| *kind == name).unwrap_or_default() {
-        "AssignMessage" | "HTTPModifier" => PolicyAction::AssignMessage(AssignMessage::parse(element, compiler)),
-        "RaiseFault" => PolicyAction::RaiseFault(RaiseFault::parse(element, compiler)),
-        "ServiceCallout" => PolicyAction::ServiceCallout(Box::new(ServiceCallout::parse(element, compiler)?)),
-        "ExtractVariables" => PolicyAction::ExtractVariables(ExtractVariables::parse(element, compiler)),
-        "LookupCache" | "PopulateCache" | "InvalidateCache" => {
-            PolicyAction::Cache(CachePolicy::parse(element, compiler)?)
-        }
-        "ResponseCache" => PolicyAction::ResponseCache(Box::new(ResponseCache::parse(element, compiler))),
-        "CORS" => PolicyAction::Cors(Box::new(CorsStep::parse(element, compiler))),
-        "MessageLogging" => PolicyAction::Log(MessageLogging::parse(element, compiler)),
-        "KeyValueMapOperations" => PolicyAction::KeyValueMap(KeyValueMapPolicy::parse(element, compiler)),
-        "VerifyAPIKey" => PolicyAction::VerifyApiKey(VerifyApiKey::parse(element, compiler)),
-        "AccessEntity" => PolicyAction::AccessEntity(AccessEntity::parse(element, compiler)?),
-        "BasicAuthentication" => PolicyAction::BasicAuthentication(BasicAuthentication::parse(element, compiler)),
-        "Quota" => PolicyAction::Quota(QuotaPolicy::parse(element, compiler)),
-        "SpikeArrest" => PolicyAction::SpikeArrest(SpikeArrest::parse(element, compiler)),
-        "JSONToXML" | "XMLToJSON" => PolicyAction::Convert(ConvertPolicy::parse(element, compiler)),
-        "XSL" => PolicyAction::Xsl(XslPolicy::parse(element, compiler)?),
-        "Javascript" => PolicyAction::Javascript(JavascriptPolicy::parse(element, compiler)?),
-        "AssertCondition" => {
-            let Some(condition) = compiler.condition(element) else {
-                compiler.problems.error(format!("line {}: it needs a Condition", element.line));
-                return None;
-            };
-            PolicyAction::Assert {
-                condition,
-                truth: compiler.own_variable("assertcondition", "truthValue"),
-                expression: compiler.own_variable("assertcondition", "expression"),
-                text: element.text_of("Condition").unwrap_or_default().to_owned(),
+    Some(
+        match POLICY_TYPES
+            .into_iter()
+            .find(|kind| *kind == name)
+            .unwrap_or_default()
+        {
+            "AssignMessage" | "HTTPModifier" => {
+                PolicyAction::AssignMessage(AssignMessage::parse(element, compiler))
             }
-        }
-        _ if REPORTS.contains(&name) => {
-            compiler.problems.warn(format!("line {}: <{name}> records nothing here", element.line));
-            PolicyAction::Nothing
-        }
-        _ if compiler.environment.skipped_policies.iter().any(|kind| kind == name) => {
-            compiler.problems.warn(format!("{name} does nothing: the environment skips it"));
-            PolicyAction::Nothing
-        }
-        kind if checks::KINDS.contains(&kind) => PolicyAction::Check(Box::new(CheckPolicy::parse(element, compiler)?)),
-        "OAuthV2" | "GetOAuthV2Info" | "SetOAuthV2Info" | "DeleteOAuthV2Info" | "RevokeOAuthV2" => {
-            PolicyAction::OAuth(Box::new(OAuthPolicy::parse(element, compiler)?))
-        }
-        _ => {
-            let text = format!("policies of the type {name} do not run here; skippedPolicies can leave them out");
-            compiler.problems.error(text);
-            return None;
-        }
-    })
+            "RaiseFault" => PolicyAction::RaiseFault(RaiseFault::parse(element, compiler)),
+            "ServiceCallout" => {
+                PolicyAction::ServiceCallout(Box::new(ServiceCallout::parse(element, compiler)?))
+            }
+            "ExtractVariables" => {
+                PolicyAction::ExtractVariables(ExtractVariables::parse(element, compiler))
+            }
+            "LookupCache" | "PopulateCache" | "InvalidateCache" => {
+                PolicyAction::Cache(CachePolicy::parse(element, compiler)?)
+            }
+            "ResponseCache" => {
+                PolicyAction::ResponseCache(Box::new(ResponseCache::parse(element, compiler)))
+            }
+            "CORS" => PolicyAction::Cors(Box::new(CorsStep::parse(element, compiler))),
+            "MessageLogging" => PolicyAction::Log(MessageLogging::parse(element, compiler)),
+            "KeyValueMapOperations" => {
+                PolicyAction::KeyValueMap(KeyValueMapPolicy::parse(element, compiler))
+            }
+            "VerifyAPIKey" => PolicyAction::VerifyApiKey(VerifyApiKey::parse(element, compiler)),
+            "AccessEntity" => PolicyAction::AccessEntity(AccessEntity::parse(element, compiler)?),
+            "BasicAuthentication" => {
+                PolicyAction::BasicAuthentication(BasicAuthentication::parse(element, compiler))
+            }
+            "Quota" => PolicyAction::Quota(QuotaPolicy::parse(element, compiler)),
+            "SpikeArrest" => PolicyAction::SpikeArrest(SpikeArrest::parse(element, compiler)),
+            "JSONToXML" | "XMLToJSON" => {
+                PolicyAction::Convert(ConvertPolicy::parse(element, compiler))
+            }
+            "XSL" => PolicyAction::Xsl(XslPolicy::parse(element, compiler)?),
+            "Javascript" => PolicyAction::Javascript(JavascriptPolicy::parse(element, compiler)?),
+            "AssertCondition" => {
+                let Some(condition) = compiler.condition(element) else {
+                    compiler
+                        .problems
+                        .error(format!("line {}: it needs a Condition", element.line));
+                    return None;
+                };
+                PolicyAction::Assert {
+                    condition,
+                    truth: compiler.own_variable("assertcondition", "truthValue"),
+                    expression: compiler.own_variable("assertcondition", "expression"),
+                    text: element.text_of("Condition").unwrap_or_default().to_owned(),
+                }
+            }
+            _ if REPORTS.contains(&name) => {
+                compiler.problems.warn(format!(
+                    "line {}: <{name}> records nothing here",
+                    element.line
+                ));
+                PolicyAction::Nothing
+            }
+            _ if compiler
+                .environment
+                .skipped_policies
+                .iter()
+                .any(|kind| kind == name) =>
+            {
+                compiler
+                    .problems
+                    .warn(format!("{name} does nothing: the environment skips it"));
+                PolicyAction::Nothing
+            }
+            kind if checks::KINDS.contains(&kind) => {
+                PolicyAction::Check(Box::new(CheckPolicy::parse(element, compiler)?))
+            }
+            "OAuthV2" | "GetOAuthV2Info" | "SetOAuthV2Info" | "DeleteOAuthV2Info"
+            | "RevokeOAuthV2" => {
+                PolicyAction::OAuth(Box::new(OAuthPolicy::parse(element, compiler)?))
+            }
+            _ => {
+                let text = format!(
+                    "policies of the type {name} do not run here; skippedPolicies can leave them \
+                     out"
+                );
+                compiler.problems.error(text);
+                return None;
+            }
+        },
+    )
 }

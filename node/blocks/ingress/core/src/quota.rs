@@ -16,7 +16,8 @@ const SET_BACK: i64 = 1_000;
 /// The current windows of all quotas that one node counts.
 #[derive(Debug, Default)]
 pub struct QuotaBook {
-    /// By store and scope. Each policy has its own limit of keys, so clients of one proxy do not affect others.
+    /// By store and scope. Each policy has its own limit of keys, so clients of one proxy do not
+    /// affect others.
     policies: HashMap<(String, String), PolicyWindows>,
 }
 
@@ -32,7 +33,8 @@ impl PolicyWindows {
         if self.windows.len() >= MAX_KEYS && !self.windows.contains_key(key) {
             if now.abs_diff(self.cleaned_at) >= CLEAN_EVERY {
                 self.cleaned_at = now;
-                self.windows.retain(|_, window| window.ends_at > now && !window.is_later_than(now));
+                self.windows
+                    .retain(|_, window| window.ends_at > now && !window.is_later_than(now));
             }
             if self.windows.len() >= MAX_KEYS {
                 return None;
@@ -52,25 +54,32 @@ struct QuotaWindow {
 
 impl QuotaWindow {
     fn used(&self) -> u64 {
-        self.steps.iter().map(|(_, count)| *count).fold(0, u64::saturating_add)
+        self.steps
+            .iter()
+            .map(|(_, count)| *count)
+            .fold(0, u64::saturating_add)
     }
 
     /// Whether the clock was set back after the last count.
     fn is_later_than(&self, now: i64) -> bool {
-        self.steps.last().is_some_and(|(begun, _)| *begun > now.saturating_add(SET_BACK))
+        self.steps
+            .last()
+            .is_some_and(|(begun, _)| *begun > now.saturating_add(SET_BACK))
     }
 
     /// Drops the counts that are outside of the window at `now`.
     fn advance(&mut self, request: &QuotaRequest, now: i64) {
         let window = i64::try_from(request.window).unwrap_or(i64::MAX).max(1);
-        // Such counts would stay until the clock shows their time again. A calendar window ends by the new time anyway.
+        // Such counts would stay until the clock shows their time again. A calendar window ends by
+        // the new time anyway.
         if !matches!(request.kind, QuotaKind::Calendar { .. }) && self.is_later_than(now) {
             self.steps.clear();
             self.ends_at = now;
         }
         match request.kind {
             QuotaKind::Rolling => {
-                self.steps.retain(|(begun, _)| begun.saturating_add(window) > now);
+                self.steps
+                    .retain(|(begun, _)| begun.saturating_add(window) > now);
                 self.ends_at = now.saturating_add(window);
             }
             QuotaKind::Flexible if now < self.ends_at => {}
@@ -78,8 +87,11 @@ impl QuotaWindow {
                 if now >= self.ends_at {
                     self.steps.clear();
                 }
-                // Set each time: a late request from another node may have used the length of the last month.
-                self.ends_at = now.saturating_sub((now - start).rem_euclid(window)).saturating_add(window);
+                // Set each time: a late request from another node may have used the length of the
+                // last month.
+                self.ends_at = now
+                    .saturating_sub((now - start).rem_euclid(window))
+                    .saturating_add(window);
             }
             QuotaKind::Flexible => {
                 self.steps.clear();
@@ -90,11 +102,15 @@ impl QuotaWindow {
 
     fn add(&mut self, request: &QuotaRequest, now: i64) {
         let step = match request.kind {
-            QuotaKind::Rolling => (i64::try_from(request.window).unwrap_or(i64::MAX) / STEPS).max(1),
+            QuotaKind::Rolling => {
+                (i64::try_from(request.window).unwrap_or(i64::MAX) / STEPS).max(1)
+            }
             QuotaKind::Calendar { .. } | QuotaKind::Flexible => i64::MAX,
         };
         match self.steps.last_mut() {
-            Some((begun, count)) if now.saturating_sub(*begun) < step => *count = count.saturating_add(request.weight),
+            Some((begun, count)) if now.saturating_sub(*begun) < step => {
+                *count = count.saturating_add(request.weight)
+            }
             Some(_) | None => self.steps.push((now, request.weight)),
         }
     }
@@ -102,7 +118,9 @@ impl QuotaWindow {
 
 impl QuotaBook {
     fn policy(&mut self, key: &ScopedKey) -> &mut PolicyWindows {
-        self.policies.entry((key.store.clone(), key.scope.clone())).or_default()
+        self.policies
+            .entry((key.store.clone(), key.scope.clone()))
+            .or_default()
     }
 
     /// Whether the book has a window for this key.
@@ -134,14 +152,22 @@ impl QuotaBook {
     pub fn count(&mut self, request: &QuotaRequest, now: i64) -> QuotaAnswer {
         let Some(window) = self.policy(&request.key).window(&request.key.key, now) else {
             // There are too many keys, so requests of new clients are refused.
-            return QuotaAnswer { is_allowed: false, used: request.allowed, expires_at: now };
+            return QuotaAnswer {
+                is_allowed: false,
+                used: request.allowed,
+                expires_at: now,
+            };
         };
         window.advance(request, now);
         let is_allowed = window.used().saturating_add(request.weight) <= request.allowed;
         if is_allowed && request.weight > 0 {
             window.add(request, now);
         }
-        QuotaAnswer { is_allowed, used: window.used(), expires_at: window.ends_at }
+        QuotaAnswer {
+            is_allowed,
+            used: window.used(),
+            expires_at: window.ends_at,
+        }
     }
 }
 
@@ -150,19 +176,44 @@ mod tests {
     use super::*;
 
     fn allowed(book: &mut QuotaBook, kind: QuotaKind, now: i64) -> bool {
-        let key = ScopedKey { store: "Q".to_owned(), scope: String::new(), key: format!("{kind:?}") };
-        let request = QuotaRequest { key, allowed: 2, window: 1_000, kind, weight: 1, is_distributed: false };
+        let key = ScopedKey {
+            store: "Q".to_owned(),
+            scope: String::new(),
+            key: format!("{kind:?}"),
+        };
+        let request = QuotaRequest {
+            key,
+            allowed: 2,
+            window: 1_000,
+            kind,
+            weight: 1,
+            is_distributed: false,
+        };
         book.count(&request, now).is_allowed
     }
 
     #[test]
     fn each_kind_has_its_window() {
         let mut book = QuotaBook::default();
-        let mut at = |kind, times: &[i64]| times.iter().map(|now| allowed(&mut book, kind, *now)).collect::<Vec<_>>();
+        let mut at = |kind, times: &[i64]| {
+            times
+                .iter()
+                .map(|now| allowed(&mut book, kind, *now))
+                .collect::<Vec<_>>()
+        };
         let calendar = QuotaKind::Calendar { start: 100 };
-        assert_eq!(at(calendar, &[900, 950, 1_050, 1_100, 1_101, 1_102]), [true, true, false, true, true, false]);
-        assert_eq!(at(QuotaKind::Flexible, &[900, 950, 1_850, 1_900]), [true, true, false, true]);
-        assert_eq!(at(QuotaKind::Rolling, &[900, 1_500, 1_850, 1_900, 1_950]), [true, true, false, true, false]);
+        assert_eq!(
+            at(calendar, &[900, 950, 1_050, 1_100, 1_101, 1_102]),
+            [true, true, false, true, true, false]
+        );
+        assert_eq!(
+            at(QuotaKind::Flexible, &[900, 950, 1_850, 1_900]),
+            [true, true, false, true]
+        );
+        assert_eq!(
+            at(QuotaKind::Rolling, &[900, 1_500, 1_850, 1_900, 1_950]),
+            [true, true, false, true, false]
+        );
     }
 
     #[test]
@@ -170,14 +221,22 @@ mod tests {
         let mut book = QuotaBook::default();
         for kind in [QuotaKind::Flexible, QuotaKind::Rolling] {
             let at = [90_000, 90_001, 90_002, 10_000, 10_001, 10_002];
-            assert_eq!(at.map(|now| allowed(&mut book, kind, now)), [true, true, false, true, true, false], "{kind:?}");
+            assert_eq!(
+                at.map(|now| allowed(&mut book, kind, now)),
+                [true, true, false, true, true, false],
+                "{kind:?}"
+            );
         }
     }
 
     #[test]
     fn a_late_request_does_not_lengthen_the_next_month() {
         let month = |start, window| QuotaRequest {
-            key: ScopedKey { store: "Q".to_owned(), scope: String::new(), key: "a".to_owned() },
+            key: ScopedKey {
+                store: "Q".to_owned(),
+                scope: String::new(),
+                key: "a".to_owned(),
+            },
             allowed: 2,
             window,
             kind: QuotaKind::Calendar { start },
@@ -186,21 +245,46 @@ mod tests {
         };
         let (january, february) = (month(0, 31), month(31, 28));
         let mut book = QuotaBook::default();
-        let used = [(&january, 30), (&january, 31), (&february, 32), (&february, 59)];
-        assert_eq!(used.map(|(request, now)| book.count(request, now).used), [1, 1, 2, 1]);
+        let used = [
+            (&january, 30),
+            (&january, 31),
+            (&february, 32),
+            (&february, 59),
+        ];
+        assert_eq!(
+            used.map(|(request, now)| book.count(request, now).used),
+            [1, 1, 2, 1]
+        );
     }
 
     #[test]
     fn another_node_goes_on_with_the_count() {
-        let key = ScopedKey { store: "Q".to_owned(), scope: String::new(), key: "a".to_owned() };
+        let key = ScopedKey {
+            store: "Q".to_owned(),
+            scope: String::new(),
+            key: "a".to_owned(),
+        };
         let kind = QuotaKind::Calendar { start: 0 };
-        let request = QuotaRequest { key, allowed: 3, window: 1_000, kind, weight: 1, is_distributed: true };
+        let request = QuotaRequest {
+            key,
+            allowed: 3,
+            window: 1_000,
+            kind,
+            weight: 1,
+            is_distributed: true,
+        };
         let (mut before, mut after) = (QuotaBook::default(), QuotaBook::default());
-        assert_eq!([100, 101].map(|now| before.count(&request, now).used), [1, 2]);
+        assert_eq!(
+            [100, 101].map(|now| before.count(&request, now).used),
+            [1, 2]
+        );
         let used = before.used(&request, 200);
         // Two requests may ask at the same time.
         (0..2).for_each(|_| after.take_over(&request, used, 200));
-        assert_eq!([300, 400].map(|now| after.count(&request, now).is_allowed), [true, false]);
+        assert_eq!(
+            [300, 400].map(|now| after.count(&request, now).is_allowed),
+            [true, false]
+        );
         assert!(after.count(&request, 1_000).is_allowed);
         assert_eq!(before.used(&request, 1_000), 0);
     }

@@ -1,7 +1,8 @@
 //! Writes the bundle that a route with settings stands for. So a route has no checks of its own.
 //!
-//! Cheap checks come first. A preflight request ends at CORS, before credentials are asked for. A limit by address
-//! also counts requests with wrong credentials; any other limit counts only those that have passed all checks.
+//! Cheap checks come first. A preflight request ends at CORS, before credentials are asked for. A
+//! limit by address also counts requests with wrong credentials; any other limit counts only those
+//! that have passed all checks.
 
 use std::net::IpAddr;
 
@@ -35,16 +36,28 @@ struct RouteBundle<'a> {
 ///
 /// A setting is invalid, or has no meaning for this route.
 pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, String> {
-    let mut bundle = RouteBundle { route, files: BundleFiles::new(BundleKind::Proxy), steps: String::new() };
+    let mut bundle = RouteBundle {
+        route,
+        files: BundleFiles::new(BundleKind::Proxy),
+        steps: String::new(),
+    };
     if route.methods.as_ref().is_some_and(Vec::is_empty) {
         return Err("methods is empty".to_owned());
     }
-    let (mut verbs, methods): (Vec<&str>, Vec<&str>) =
-        route.methods.iter().flatten().map(String::as_str).partition(|name| VERBS.contains(name));
+    let (mut verbs, methods): (Vec<&str>, Vec<&str>) = route
+        .methods
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .partition(|name| VERBS.contains(name));
     if verbs.contains(&"GET") && !verbs.contains(&"HEAD") {
         verbs.push("HEAD");
     }
-    let limit = route.rate_limit.as_ref().map(|given| bundle.rate_limit(given)).transpose()?;
+    let limit = route
+        .rate_limit
+        .as_ref()
+        .map(|given| bundle.rate_limit(given))
+        .transpose()?;
     bundle.allow_from()?;
     bundle.cors(&verbs)?;
     bundle.verbs(&verbs);
@@ -56,28 +69,43 @@ pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, 
         bundle.jwt(jwt)?;
     }
     bundle.actor_methods(&methods)?;
-    if let Some((_, quota)) = limit.as_ref().filter(|(scope, _)| *scope != RateLimitScope::Client) {
+    if let Some((_, quota)) = limit
+        .as_ref()
+        .filter(|(scope, _)| *scope != RateLimitScope::Client)
+    {
         bundle.add("Quota", "rateLimit", quota, "");
     }
     bundle.idempotency_key()?;
-    let RouteBundle { mut files, steps, .. } = bundle;
+    let RouteBundle {
+        mut files, steps, ..
+    } = bundle;
     let connection = element("HTTPProxyConnection", &text_element("BasePath", base_path));
     let flow = element("PreFlow", &element("Request", &steps));
     let endpoint = format!("<ProxyEndpoint name='default'>{connection}{flow}</ProxyEndpoint>");
-    files.files.insert("proxies/default.xml".to_owned(), endpoint.into());
+    files
+        .files
+        .insert("proxies/default.xml".to_owned(), endpoint.into());
     Ok(files)
 }
 
 impl RouteBundle<'_> {
     fn allow_from(&mut self) -> Result<(), String> {
         let route = self.route;
-        let Some(allowed) = &route.allow_from else { return Ok(()) };
+        let Some(allowed) = &route.allow_from else {
+            return Ok(());
+        };
         let mut sources = String::new();
         for given in allowed {
-            let network = given.parse::<IpNet>().ok().or_else(|| given.parse::<IpAddr>().ok().map(IpNet::from));
-            let network = network.ok_or_else(|| format!("allowFrom: {given:?} is no address and no network"))?;
+            let network = given
+                .parse::<IpNet>()
+                .ok()
+                .or_else(|| given.parse::<IpAddr>().ok().map(IpNet::from));
+            let network = network
+                .ok_or_else(|| format!("allowFrom: {given:?} is no address and no network"))?;
             let (address, mask) = (network.addr(), network.prefix_len());
-            sources.push_str(&format!("<SourceAddress mask='{mask}'>{address}</SourceAddress>"));
+            sources.push_str(&format!(
+                "<SourceAddress mask='{mask}'>{address}</SourceAddress>"
+            ));
         }
         let rules = format!(
             "<IPRules noRuleMatchAction='DENY'><MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
@@ -90,36 +118,82 @@ impl RouteBundle<'_> {
     fn cors(&mut self, verbs: &[&str]) -> Result<(), String> {
         let cors = match &self.route.cors {
             None => return Ok(()),
-            Some(ShortOrFull::Short(origins)) => RouteCors { origins: origins.clone(), ..RouteCors::default() },
+            Some(ShortOrFull::Short(origins)) => RouteCors {
+                origins: origins.clone(),
+                ..RouteCors::default()
+            },
             Some(ShortOrFull::Full(cors)) => cors.clone(),
         };
-        let is_origin = |origin: &String| origin == "*" || (origin.contains("://") && !origin.contains(['*', '{']));
+        let is_origin = |origin: &String| {
+            origin == "*" || (origin.contains("://") && !origin.contains(['*', '{']))
+        };
         if let Some(wrong) = cors.origins.iter().find(|origin| !is_origin(origin)) {
-            return Err(format!("cors: {wrong:?} is no origin; write https://HOST, or *"));
+            return Err(format!(
+                "cors: {wrong:?} is no origin; write https://HOST, or *"
+            ));
         }
         if cors.credentials && cors.origins.iter().any(|origin| origin == "*") {
             return Err("cors: with credentials, name each origin".to_owned());
         }
         // A star would not allow `Authorization`.
         let asked = || "{request.header.access-control-request-headers.values.string}".to_owned();
-        let exposed: Vec<&str> = cors.expose.iter().map(String::as_str).chain(["Retry-After"]).collect();
+        let exposed: Vec<&str> = cors
+            .expose
+            .iter()
+            .map(String::as_str)
+            .chain(["Retry-After"])
+            .collect();
         let settings = [
             ("AllowOrigins", cors.origins.join(", ")),
-            ("AllowMethods", if verbs.is_empty() { VERBS.join(", ") } else { verbs.join(", ") }),
-            ("AllowHeaders", cors.headers.as_ref().map_or_else(asked, |names| names.join(", "))),
+            (
+                "AllowMethods",
+                if verbs.is_empty() {
+                    VERBS.join(", ")
+                } else {
+                    verbs.join(", ")
+                },
+            ),
+            (
+                "AllowHeaders",
+                cors.headers
+                    .as_ref()
+                    .map_or_else(asked, |names| names.join(", ")),
+            ),
             ("ExposeHeaders", exposed.join(", ")),
             ("AllowCredentials", cors.credentials.to_string()),
-            ("MaxAge", cors.max_age.map(|seconds| seconds.to_string()).unwrap_or_default()),
+            (
+                "MaxAge",
+                cors.max_age
+                    .map(|seconds| seconds.to_string())
+                    .unwrap_or_default(),
+            ),
         ];
-        self.add("CORS", "cors", &settings.map(|(name, text)| text_element(name, &text)).concat(), "");
+        self.add(
+            "CORS",
+            "cors",
+            &settings
+                .map(|(name, text)| text_element(name, &text))
+                .concat(),
+            "",
+        );
         Ok(())
     }
 
     fn verbs(&mut self, verbs: &[&str]) {
         if !verbs.is_empty() {
-            let others: Vec<String> = verbs.iter().map(|verb| format!("request.verb != \"{verb}\"")).collect();
-            let allow = format!("<Headers><Header name='Allow'>{}</Header></Headers>", verbs.join(", "));
-            let answer = refusal(StatusCode::METHOD_NOT_ALLOWED, "The route does not take this HTTP method", &allow);
+            let others: Vec<String> = verbs
+                .iter()
+                .map(|verb| format!("request.verb != \"{verb}\""))
+                .collect();
+            let allow = format!(
+                "<Headers><Header name='Allow'>{}</Header></Headers>",
+                verbs.join(", ")
+            );
+            let answer = refusal(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "The route does not take this HTTP method",
+                &allow,
+            );
             self.add("RaiseFault", "methods", &answer, &others.join(" and "));
         }
     }
@@ -127,17 +201,38 @@ impl RouteBundle<'_> {
     fn actor_methods(&mut self, methods: &[&str]) -> Result<(), String> {
         let Some(first) = methods.first() else {
             if self.needs_actors("methods").is_ok() {
-                let answer = refusal(StatusCode::NOT_FOUND, "The path needs the id of an actor and a method", "");
-                self.add("RaiseFault", "actorMethods", &answer, "ingress.actor.method = \"/\"");
+                let answer = refusal(
+                    StatusCode::NOT_FOUND,
+                    "The path needs the id of an actor and a method",
+                    "",
+                );
+                self.add(
+                    "RaiseFault",
+                    "actorMethods",
+                    &answer,
+                    "ingress.actor.method = \"/\"",
+                );
             }
             return Ok(());
         };
-        self.needs_actors(&format!("methods: {first:?} is no HTTP method in capital letters, so it"))?;
-        if let Some(wrong) = methods.iter().find(|name| name.is_empty() || name.contains('"')) {
+        self.needs_actors(&format!(
+            "methods: {first:?} is no HTTP method in capital letters, so it"
+        ))?;
+        if let Some(wrong) = methods
+            .iter()
+            .find(|name| name.is_empty() || name.contains('"'))
+        {
             return Err(format!("methods: {wrong:?} is no name of a method"));
         }
-        let others: Vec<String> = methods.iter().map(|name| format!("ingress.actor.method != \"/{name}\"")).collect();
-        let answer = refusal(StatusCode::NOT_FOUND, "The route does not publish this method", "");
+        let others: Vec<String> = methods
+            .iter()
+            .map(|name| format!("ingress.actor.method != \"/{name}\""))
+            .collect();
+        let answer = refusal(
+            StatusCode::NOT_FOUND,
+            "The route does not publish this method",
+            "",
+        );
         self.add("RaiseFault", "actorMethods", &answer, &others.join(" and "));
         Ok(())
     }
@@ -147,17 +242,30 @@ impl RouteBundle<'_> {
         let (variable, kind, name) = match &route.api_key {
             None | Some(ShortOrFull::Short(false)) => return Ok(()),
             Some(ShortOrFull::Short(true)) => ("header", "Header", "x-api-key"),
-            Some(ShortOrFull::Full(RouteKey { header: Some(name), query: None })) => ("header", "Header", &**name),
-            Some(ShortOrFull::Full(RouteKey { header: None, query: Some(name) })) => {
-                ("queryparam", "QueryParam", &**name)
+            Some(ShortOrFull::Full(RouteKey {
+                header: Some(name),
+                query: None,
+            })) => ("header", "Header", &**name),
+            Some(ShortOrFull::Full(RouteKey {
+                header: None,
+                query: Some(name),
+            })) => ("queryparam", "QueryParam", &**name),
+            Some(ShortOrFull::Full(_)) => {
+                return Err("apiKey needs either a header or a query".to_owned());
             }
-            Some(ShortOrFull::Full(_)) => return Err("apiKey needs either a header or a query".to_owned()),
         };
         if HeaderName::from_bytes(name.as_bytes()).is_err() {
-            return Err(format!("apiKey: {name:?} is no name of a header or a parameter"));
+            return Err(format!(
+                "apiKey: {name:?} is no name of a header or a parameter"
+            ));
         }
         let name = escape_xml(name);
-        self.add("VerifyAPIKey", "apiKey", &format!("<APIKey ref='request.{variable}.{name}'/>"), "");
+        self.add(
+            "VerifyAPIKey",
+            "apiKey",
+            &format!("<APIKey ref='request.{variable}.{name}'/>"),
+            "",
+        );
         // The target could use the key for other routes.
         let removal = format!("<Remove><{kind}s><{kind} name='{name}'/></{kind}s></Remove>");
         self.add("AssignMessage", "withoutApiKey", &removal, "");
@@ -165,16 +273,26 @@ impl RouteBundle<'_> {
     }
 
     fn jwt(&mut self, jwt: &RouteJwt) -> Result<(), String> {
-        let value = format!("<Value ref='propertyset.{}.{}'/>", KEY_PROPERTY.0, KEY_PROPERTY.1);
+        let value = format!(
+            "<Value ref='propertyset.{}.{}'/>",
+            KEY_PROPERTY.0, KEY_PROPERTY.1
+        );
         let (key, usual) = match (&jwt.jwks, &jwt.public_key, &jwt.secret) {
-            (Some(url), None, None) if url.contains("://") => {
-                (element("PublicKey", &format!("<JWKS uri='{}'/>", escape_xml(url))), "RS256,ES256")
-            }
+            (Some(url), None, None) if url.contains("://") => (
+                element("PublicKey", &format!("<JWKS uri='{}'/>", escape_xml(url))),
+                "RS256,ES256",
+            ),
             (None, Some(_), None) => (element("PublicKey", &value), "RS256,ES256"),
             (None, None, Some(_)) => (element("SecretKey", &value), "HS256"),
-            (_, _, _) => return Err("jwt needs one of: jwks with a URL, publicKey, secret".to_owned()),
+            (_, _, _) => {
+                return Err("jwt needs one of: jwks with a URL, publicKey, secret".to_owned());
+            }
         };
-        let algorithms = if jwt.algorithms.is_empty() { usual.to_owned() } else { jwt.algorithms.join(",") };
+        let algorithms = if jwt.algorithms.is_empty() {
+            usual.to_owned()
+        } else {
+            jwt.algorithms.join(",")
+        };
         let mut settings = text_element("Algorithm", &algorithms) + &key;
         for (name, expected) in [("Issuer", &jwt.issuer), ("Audience", &jwt.audience)] {
             match expected.as_deref().map(str::trim) {
@@ -183,14 +301,20 @@ impl RouteBundle<'_> {
                 None => {}
             }
         }
-        settings.push_str(&text_element("TimeAllowance", &format!("{}s", jwt.leeway.unwrap_or(LEEWAY))));
+        settings.push_str(&text_element(
+            "TimeAllowance",
+            &format!("{}s", jwt.leeway.unwrap_or(LEEWAY)),
+        ));
         self.add("VerifyJWT", "jwt", &settings, "");
-        let Some(claim) = &jwt.actor_id else { return Ok(()) };
+        let Some(claim) = &jwt.actor_id else {
+            return Ok(());
+        };
         self.needs_actors("jwt.actorId")?;
         if claim.is_empty() || claim.contains('\'') {
             return Err(format!("jwt.actorId: {claim:?} is no name of a claim"));
         }
-        // Each begins with the other. `=` would take the id 007 for the number 7, and two missing values for equal.
+        // Each begins with the other. `=` would take the id 007 for the number 7, and two missing
+        // values for equal.
         let claim = format!("'jwt.jwt.decoded.claim.{claim}'");
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
         let answer = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
@@ -198,8 +322,8 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    /// Passes the client's key on, and says whose it is: each route, API key and user has keys of its own. The values
-    /// are digests, because a claim may have any character.
+    /// Passes the client's key on, and says whose it is: each route, API key and user has keys of
+    /// its own. The values are digests, because a claim may have any character.
     fn idempotency_key(&mut self) -> Result<(), String> {
         if !self.route.idempotency_key {
             return Ok(());
@@ -207,14 +331,27 @@ impl RouteBundle<'_> {
         if !self.route.to.starts_with("actor:") {
             return Err("idempotencyKey needs a route to an actor".to_owned());
         }
-        let header = |name: &str, value: &str| format!("<Header name='Callboard-Idempotency-{name}'>{value}</Header>");
+        let header = |name: &str, value: &str| {
+            format!("<Header name='Callboard-Idempotency-{name}'>{value}</Header>")
+        };
         let set = |headers: &str| element("Set", &element("Headers", headers));
         let key = header("Key", "{request.header.idempotency-key.values.string}");
-        let client = header("Client", "{sha256Hex(apiproxy.name)}/{sha256Hex(client_id)}");
+        let client = header(
+            "Client",
+            "{sha256Hex(apiproxy.name)}/{sha256Hex(client_id)}",
+        );
         let has_key = "request.header.idempotency-key != null";
-        self.add("AssignMessage", "idempotencyKey", &set(&(key + &client)), has_key);
+        self.add(
+            "AssignMessage",
+            "idempotencyKey",
+            &set(&(key + &client)),
+            has_key,
+        );
         if self.route.jwt.is_some() {
-            let user = header("User", "{sha256Hex(jwt.jwt.decoded.claim.iss)}/{sha256Hex(jwt.jwt.decoded.claim.sub)}");
+            let user = header(
+                "User",
+                "{sha256Hex(jwt.jwt.decoded.claim.iss)}/{sha256Hex(jwt.jwt.decoded.claim.sub)}",
+            );
             let has_user = format!("{has_key} and jwt.jwt.decoded.claim.sub != null");
             self.add("AssignMessage", "idempotencyUser", &set(&user), &has_user);
         }
@@ -222,16 +359,25 @@ impl RouteBundle<'_> {
     }
 
     /// Who is counted, and the settings of the `Quota`.
-    fn rate_limit(&self, given: &ShortOrFull<String, RouteRateLimit>) -> Result<(RateLimitScope, String), String> {
+    fn rate_limit(
+        &self,
+        given: &ShortOrFull<String, RouteRateLimit>,
+    ) -> Result<(RateLimitScope, String), String> {
         let limit = match given {
             ShortOrFull::Full(limit) => Some(limit.clone()),
             ShortOrFull::Short(text) => text.split_once('/').and_then(|(requests, per)| {
-                Some(RouteRateLimit { requests: requests.trim().parse().ok()?, per: per.trim().to_owned(), by: None })
+                Some(RouteRateLimit {
+                    requests: requests.trim().parse().ok()?,
+                    per: per.trim().to_owned(),
+                    by: None,
+                })
             }),
         };
-        let limit = limit.filter(|limit| ["second", "minute", "hour", "day"].contains(&limit.per.as_str()));
-        let RouteRateLimit { requests, per, by } =
-            limit.ok_or("rateLimit: write a number per second, minute, hour or day, such as 100/minute")?;
+        let limit =
+            limit.filter(|limit| ["second", "minute", "hour", "day"].contains(&limit.per.as_str()));
+        let RouteRateLimit { requests, per, by } = limit.ok_or(
+            "rateLimit: write a number per second, minute, hour or day, such as 100/minute",
+        )?;
         let has_key = !matches!(self.route.api_key, None | Some(ShortOrFull::Short(false)));
         let scope = by.unwrap_or(match (has_key, &self.route.jwt) {
             (true, _) => RateLimitScope::Key,
@@ -239,12 +385,18 @@ impl RouteBundle<'_> {
             (false, None) => RateLimitScope::Client,
         });
         let counted = match scope {
-            RateLimitScope::Key if !has_key => return Err("rateLimit by key needs apiKey".to_owned()),
-            RateLimitScope::User if self.route.jwt.is_none() => return Err("rateLimit by user needs jwt".to_owned()),
+            RateLimitScope::Key if !has_key => {
+                return Err("rateLimit by key needs apiKey".to_owned());
+            }
+            RateLimitScope::User if self.route.jwt.is_none() => {
+                return Err("rateLimit by user needs jwt".to_owned());
+            }
             RateLimitScope::Client => "ingress.client",
             RateLimitScope::Key => "client_id",
             RateLimitScope::User => "jwt.jwt.decoded.claim.sub",
-            RateLimitScope::Actor => self.needs_actors("rateLimit by actor").map(|()| "ingress.actor.id")?,
+            RateLimitScope::Actor => self
+                .needs_actors("rateLimit by actor")
+                .map(|()| "ingress.actor.id")?,
             RateLimitScope::Route => "",
         };
         let quota = format!(
@@ -256,8 +408,16 @@ impl RouteBundle<'_> {
 
     /// Checks that the path of a request is `/ID/METHOD`.
     fn needs_actors(&self, setting: &str) -> Result<(), String> {
-        let is_type = self.route.to.strip_prefix("actor:").is_some_and(|kind| !kind.contains('/'));
-        if is_type { Ok(()) } else { Err(format!("{setting} needs a route to actor:TYPE")) }
+        let is_type = self
+            .route
+            .to
+            .strip_prefix("actor:")
+            .is_some_and(|kind| !kind.contains('/'));
+        if is_type {
+            Ok(())
+        } else {
+            Err(format!("{setting} needs a route to actor:TYPE"))
+        }
     }
 
     /// Adds a policy as the next step. An empty `condition` always holds.
@@ -265,8 +425,13 @@ impl RouteBundle<'_> {
         // The first request of a client begins its window.
         let window = if kind == "Quota" { " type='flexi'" } else { "" };
         let policy = format!("<{kind} name='{name}'{window}>{settings}</{kind}>");
-        self.files.files.insert(format!("policies/{name}.xml"), policy.into());
-        self.steps.push_str(&element("Step", &(text_element("Name", name) + &text_element("Condition", condition))));
+        self.files
+            .files
+            .insert(format!("policies/{name}.xml"), policy.into());
+        self.steps.push_str(&element(
+            "Step",
+            &(text_element("Name", name) + &text_element("Condition", condition)),
+        ));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Keeps the redirects of a target within its route.
 //!
-//! A target knows neither the host nor the base path that the client has used. So a `Location` with the target's own
-//! address, or with none, becomes a path of the route. It gets no host: the client knows best which one it has called.
+//! A target knows neither the host nor the base path that the client has used. So a `Location` with
+//! the target's own address, or with none, becomes a path of the route. It gets no host: the client
+//! knows best which one it has called.
 
 use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
 use http::HeaderMap;
@@ -31,13 +32,26 @@ impl RouteRedirects {
             CallDestination::App(_) | CallDestination::Service(_) => None,
             CallDestination::Actor { .. } | CallDestination::Proxy(_) => return None,
         };
-        Some(Self { server, path: target.path.trim_end_matches('/').to_owned() })
+        Some(Self {
+            server,
+            path: target.path.trim_end_matches('/').to_owned(),
+        })
     }
 
-    /// Changes the `Location` in the answer to `request`, whose path has `suffix` behind the route's `base_path`.
-    pub fn rewrite(&self, answer: &mut HeaderMap, request: &HttpMessage, base_path: &str, suffix: &str) {
-        let Some(location) = answer.get(LOCATION).and_then(text_of) else { return };
-        let published = self.published(location, &client_prefix(request, base_path, suffix), suffix);
+    /// Changes the `Location` in the answer to `request`, whose path has `suffix` behind the
+    /// route's `base_path`.
+    pub fn rewrite(
+        &self,
+        answer: &mut HeaderMap,
+        request: &HttpMessage,
+        base_path: &str,
+        suffix: &str,
+    ) {
+        let Some(location) = answer.get(LOCATION).and_then(text_of) else {
+            return;
+        };
+        let published =
+            self.published(location, &client_prefix(request, base_path, suffix), suffix);
         if let Some(location) = published.and_then(|text| HeaderValue::try_from(text).ok()) {
             answer.insert(LOCATION, location);
         }
@@ -45,9 +59,13 @@ impl RouteRedirects {
 
     /// `None`: the route does not publish this location.
     fn published(&self, location: &str, prefix: &str, suffix: &str) -> Option<String> {
-        let path =
-            if is_absolute_path(location) { location.to_owned() } else { path_at(location, self.server.as_ref()?)? };
-        // The target may have added the prefix itself. But its own paths may also begin like the prefix.
+        let path = if is_absolute_path(location) {
+            location.to_owned()
+        } else {
+            path_at(location, self.server.as_ref()?)?
+        };
+        // The target may have added the prefix itself. But its own paths may also begin like the
+        // prefix.
         if self.path.is_empty() && repeats(&path, prefix) > repeats(suffix, prefix) {
             return Some(path);
         }
@@ -55,11 +73,20 @@ impl RouteRedirects {
     }
 }
 
-/// What the client has written before `suffix`. A trusted proxy may have cut off a part, and a base path may have stars.
+/// What the client has written before `suffix`. A trusted proxy may have cut off a part, and a base
+/// path may have stars.
 fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String {
-    let forwarded = request.headers.get("x-forwarded-prefix").and_then(text_of).unwrap_or_default();
-    let outer = forwarded.trim_end_matches('/').strip_suffix(base_path.trim_end_matches('/'));
-    [outer, request.path.strip_suffix(suffix)].map(Option::unwrap_or_default).concat()
+    let forwarded = request
+        .headers
+        .get("x-forwarded-prefix")
+        .and_then(text_of)
+        .unwrap_or_default();
+    let outer = forwarded
+        .trim_end_matches('/')
+        .strip_suffix(base_path.trim_end_matches('/'));
+    [outer, request.path.strip_suffix(suffix)]
+        .map(Option::unwrap_or_default)
+        .concat()
 }
 
 /// How often a location has these segments at its beginning.

@@ -6,7 +6,9 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::num::NonZeroU32;
 
-use serde::de::value::{BoolDeserializer, MapAccessDeserializer, SeqAccessDeserializer, StrDeserializer};
+use serde::de::value::{
+    BoolDeserializer, MapAccessDeserializer, SeqAccessDeserializer, StrDeserializer,
+};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -18,7 +20,8 @@ use crate::secret::EnvironmentValue;
 pub struct RouteSettings {
     /// `app:ID`, `actor:TYPE`, `service:NAME` or a URL.
     pub to: String,
-    /// HTTP methods such as `GET`, and methods of the actor. If the list has none of one kind, all of that kind pass.
+    /// HTTP methods such as `GET`, and methods of the actor. If the list has none of one kind, all
+    /// of that kind pass.
     pub methods: Option<Vec<String>>,
     /// `true`: a request needs a key in the header `x-api-key`.
     pub api_key: Option<ShortOrFull<bool, RouteKey>>,
@@ -37,7 +40,8 @@ pub struct RouteSettings {
     pub trust_store: Option<String>,
     /// The header `Idempotency-Key` of a request is the idempotency key of the actor's call.
     pub idempotency_key: bool,
-    /// Callbacks of the app that clients may call, such as `/paid` or `GET /orders`. The paths are those of the app.
+    /// Callbacks of the app that clients may call, such as `/paid` or `GET /orders`. The paths are
+    /// those of the app.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_callbacks: Vec<String>,
     /// The path in a `Location` of the target does not get the path of the route in front.
@@ -99,7 +103,8 @@ pub struct RouteCors {
     pub origins: Vec<String>,
     /// The headers that they may send. `None`: any.
     pub headers: Option<Vec<String>>,
-    /// The headers of an answer that they may read, besides `Retry-After` and those that browsers always show.
+    /// The headers of an answer that they may read, besides `Retry-After` and those that browsers
+    /// always show.
     pub expose: Vec<String>,
     /// They may send cookies.
     pub credentials: bool,
@@ -135,7 +140,8 @@ pub enum RateLimitScope {
     Route,
 }
 
-/// A setting that has a short form. Unlike an untagged enum, it reports what is wrong within a mapping.
+/// A setting that has a short form. Unlike an untagged enum, it reports what is wrong within a
+/// mapping.
 #[derive(Debug, Clone, Serialize, PartialEq, Eq)]
 #[serde(untagged)]
 pub enum ShortOrFull<S, F> {

@@ -1,10 +1,13 @@
-//! Takes the JWT of a route from the query or a cookie, because a browser's WebSocket can send no header.
+//! Takes the JWT of a route from the query or a cookie, because a browser's WebSocket can send no
+//! header.
 //!
-//! The token moves to `Authorization` before the flow begins. So one policy checks all tokens, the target finds the
-//! checked one in one place, and neither a trace nor the target's log gets a URL with a token.
+//! The token moves to `Authorization` before the flow begins. So one policy checks all tokens, the
+//! target finds the checked one in one place, and neither a trace nor the target's log gets a URL
+//! with a token.
 //!
-//! A browser adds cookies to the requests of any page, and CORS does not apply to WebSockets. So a cookie counts only if
-//! the page is the route's own, or one that the route names (cross-site request forgery, CWE-352 and CWE-1385).
+//! A browser adds cookies to the requests of any page, and CORS does not apply to WebSockets. So a
+//! cookie counts only if the page is the route's own, or one that the route names (cross-site
+//! request forgery, CWE-352 and CWE-1385).
 
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, COOKIE, HeaderName, HeaderValue};
@@ -26,19 +29,28 @@ impl TokenSources {
     ///
     /// A name is invalid.
     pub fn of(route: &RouteSettings) -> Result<Self, String> {
-        let Some(jwt) = &route.jwt else { return Ok(Self::default()) };
+        let Some(jwt) = &route.jwt else {
+            return Ok(Self::default());
+        };
         let mut names = jwt.query.iter().chain(&jwt.cookie);
         if let Some(wrong) = names.find(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
-            return Err(format!("jwt: {wrong:?} is no name of a cookie or a parameter"));
+            return Err(format!(
+                "jwt: {wrong:?} is no name of a cookie or a parameter"
+            ));
         }
         let origins = match &route.cors {
             Some(ShortOrFull::Full(cors)) if cors.credentials => cors.origins.clone(),
             Some(ShortOrFull::Full(_) | ShortOrFull::Short(_)) | None => Vec::new(),
         };
-        Ok(Self { query: jwt.query.clone(), cookie: jwt.cookie.clone(), origins })
+        Ok(Self {
+            query: jwt.query.clone(),
+            cookie: jwt.cookie.clone(),
+            origins,
+        })
     }
 
-    /// Leaves one token in the request: that of the header, or else of the query, or else of the cookie.
+    /// Leaves one token in the request: that of the header, or else of the query, or else of the
+    /// cookie.
     pub fn move_to_header(&self, request: &mut HttpMessage) {
         if let Some(name) = &self.query {
             let token = pairs::values(&request.query, name).next();
@@ -52,38 +64,60 @@ impl TokenSources {
         }
     }
 
-    /// The target may read the cookie, too. So it stays, but only with the token that the route checks.
+    /// The target may read the cookie, too. So it stays, but only with the token that the route
+    /// checks.
     fn take_cookie(&self, name: &str, headers: &mut HeaderMap) {
         let lines: Vec<HeaderValue> = headers.get_all(COOKIE).iter().cloned().collect();
-        let cookies = lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii);
-        let Some(token) = cookies.clone().find_map(|cookie| value_of(cookie, name)) else { return };
+        let cookies = lines
+            .iter()
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+            .map(<[u8]>::trim_ascii);
+        let Some(token) = cookies.clone().find_map(|cookie| value_of(cookie, name)) else {
+            return;
+        };
         if self.trusts_page(headers) {
             offer(headers, token);
         }
-        let checked = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        let kept: Vec<&[u8]> =
-            cookies.filter(|cookie| value_of(cookie, name).is_none_or(|token| Some(token) == checked)).collect();
+        let checked = headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+        let kept: Vec<&[u8]> = cookies
+            .filter(|cookie| value_of(cookie, name).is_none_or(|token| Some(token) == checked))
+            .collect();
         match HeaderValue::from_bytes(&kept.join(&b"; "[..])) {
             Ok(line) if !line.is_empty() => headers.insert(COOKIE, line),
             Ok(_) | Err(_) => headers.remove(COOKIE),
         };
     }
 
-    /// Whether the page that has caused the request may use the cookie. Other programs than browsers name no page.
+    /// Whether the page that has caused the request may use the cookie. Other programs than
+    /// browsers name no page.
     fn trusts_page(&self, headers: &HeaderMap) -> bool {
-        let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let text = |name: &str| {
+            headers
+                .get(name)
+                .map(|value| value.to_str().unwrap_or_default())
+        };
         let page = text("origin").or_else(|| text("referer")).map(origin_of);
-        if page.is_some_and(|page| self.origins.iter().any(|origin| origin.eq_ignore_ascii_case(page))) {
+        if page.is_some_and(|page| {
+            self.origins
+                .iter()
+                .any(|origin| origin.eq_ignore_ascii_case(page))
+        }) {
             return true;
         }
         if let Some(site) = text("sec-fetch-site") {
             return matches!(site, "same-origin" | "none");
         }
         let Some(page) = page else { return true };
-        // A proxy may have ended TLS without saying so. But a page without TLS never counts for a request with TLS.
+        // A proxy may have ended TLS without saying so. But a page without TLS never counts for a
+        // request with TLS.
         let is_plain = text("x-forwarded-proto") != Some("https");
-        let host = page.strip_prefix("https://").or_else(|| page.strip_prefix("http://").filter(|_| is_plain));
-        host.zip(text("x-forwarded-host")).is_some_and(|(host, own)| host.eq_ignore_ascii_case(own))
+        let host = page
+            .strip_prefix("https://")
+            .or_else(|| page.strip_prefix("http://").filter(|_| is_plain));
+        host.zip(text("x-forwarded-host"))
+            .is_some_and(|(host, own)| host.eq_ignore_ascii_case(own))
     }
 }
 
@@ -96,11 +130,21 @@ fn offer(headers: &mut HeaderMap, token: &[u8]) {
 
 /// The value of a cookie with this name, without its quotes.
 fn value_of<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let value = cookie.strip_prefix(name.as_bytes())?.trim_ascii_start().strip_prefix(b"=")?;
-    Some(value.strip_prefix(b"\"").and_then(|inner| inner.strip_suffix(b"\"")).unwrap_or(value))
+    let value = cookie
+        .strip_prefix(name.as_bytes())?
+        .trim_ascii_start()
+        .strip_prefix(b"=")?;
+    Some(
+        value
+            .strip_prefix(b"\"")
+            .and_then(|inner| inner.strip_suffix(b"\""))
+            .unwrap_or(value),
+    )
 }
 
 /// A URL without its path.
 fn origin_of(url: &str) -> &str {
-    url.match_indices('/').nth(2).map_or(url, |(path, _)| &url[..path])
+    url.match_indices('/')
+        .nth(2)
+        .map_or(url, |(path, _)| &url[..path])
 }

@@ -10,7 +10,9 @@ use callboard_policy::path_readings::{self, AmbiguousPath};
 use crate::bundle::{BundleFiles, ProblemList, XmlElement};
 use crate::concurrency::ConcurrencyCap;
 use crate::environment::IngressEnvironment;
-use crate::flow::endpoint::{BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
+use crate::flow::endpoint::{
+    BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint,
+};
 use crate::flow::{CompiledProxy, ProxySource, compile};
 use crate::message::host::{host_name, normalized_host};
 use crate::route_policies::{KEY_PROPERTY, VERBS, bundle_of};
@@ -30,7 +32,8 @@ pub struct RoutedEndpoint {
     pub endpoint: usize,
 }
 
-/// All endpoints, by the first part of their base paths. The table never changes: a deployment makes a new one.
+/// All endpoints, by the first part of their base paths. The table never changes: a deployment
+/// makes a new one.
 #[derive(Debug, Default)]
 pub struct ProxyTable {
     proxies: HashMap<String, Arc<CompiledProxy>>,
@@ -65,24 +68,37 @@ impl RoutedEndpoint {
 
     /// Of the endpoints that match a request, the one with the highest rank gets it.
     fn rank(&self) -> ((usize, usize), bool) {
-        (self.entry().base_path.exactness(), self.entry().host.is_some())
+        (
+            self.entry().base_path.exactness(),
+            self.entry().host.is_some(),
+        )
     }
 }
 
 /// The first segment of the path, in small letters: the key of `by_part`.
 fn first_part(path: &str) -> Cow<'_, str> {
-    path_readings::folded(path.trim_start_matches('/').split('/').next().unwrap_or_default())
+    path_readings::folded(
+        path.trim_start_matches('/')
+            .split('/')
+            .next()
+            .unwrap_or_default(),
+    )
 }
 
 impl ProxyTable {
     /// # Errors
     ///
     /// Two endpoints have the same base path.
-    pub fn new(proxies: impl IntoIterator<Item = Arc<CompiledProxy>>) -> Result<Self, PathConflict> {
+    pub fn new(
+        proxies: impl IntoIterator<Item = Arc<CompiledProxy>>,
+    ) -> Result<Self, PathConflict> {
         let mut table = Self::default();
         for proxy in proxies {
             for endpoint in 0..proxy.endpoints.len() {
-                table.add(RoutedEndpoint { proxy: proxy.clone(), endpoint })?;
+                table.add(RoutedEndpoint {
+                    proxy: proxy.clone(),
+                    endpoint,
+                })?;
             }
             table.proxies.insert(proxy.name.clone(), proxy);
         }
@@ -92,22 +108,30 @@ impl ProxyTable {
         Ok(table)
     }
 
-    /// Keeps requests for a proxy with mistakes away from endpoints with shorter base paths. The proxy may have guarded
-    /// a part of what those publish.
+    /// Keeps requests for a proxy with mistakes away from endpoints with shorter base paths. The
+    /// proxy may have guarded a part of what those publish.
     pub fn close_paths_of(&mut self, files: &BundleFiles) {
         let endpoints = files
             .documents("proxies")
             .filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
-        let base_path =
-            |endpoint: XmlElement| BasePath::parse(endpoint.child("HTTPProxyConnection")?.text_of("BasePath")?).ok();
+        let base_path = |endpoint: XmlElement| {
+            BasePath::parse(endpoint.child("HTTPProxyConnection")?.text_of("BasePath")?).ok()
+        };
         self.closed.extend(endpoints.filter_map(base_path));
     }
 
     fn add(&mut self, added: RoutedEndpoint) -> Result<(), PathConflict> {
-        let ProxyEndpoint { identity, host, base_path, .. } = added.entry();
+        let ProxyEndpoint {
+            identity,
+            host,
+            base_path,
+            ..
+        } = added.entry();
         let part = first_part(&identity.base_path).into_owned();
         let known = self.by_part.entry(part).or_default();
-        let same = known.iter().find(|one| one.entry().base_path == *base_path && one.entry().host == *host);
+        let same = known
+            .iter()
+            .find(|one| one.entry().base_path == *base_path && one.entry().host == *host);
         if let Some(same) = same {
             return Err(PathConflict {
                 path: identity.base_path.clone(),
@@ -119,41 +143,70 @@ impl ProxyTable {
         Ok(())
     }
 
-    /// The endpoint for a request, and the rest of the path behind the base path. `host` is [normalized](normalized_host).
+    /// The endpoint for a request, and the rest of the path behind the base path. `host` is
+    /// [normalized](normalized_host).
     ///
     /// # Errors
     ///
     /// A server could read the path as one of another endpoint, or as one outside of the base path.
-    pub fn find<'a>(&self, host: &str, path: &'a str) -> Result<Option<(&RoutedEndpoint, &'a str)>, AmbiguousPath> {
+    pub fn find<'a>(
+        &self,
+        host: &str,
+        path: &'a str,
+    ) -> Result<Option<(&RoutedEndpoint, &'a str)>, AmbiguousPath> {
         if path_readings::climbs(path) {
             return Err(AmbiguousPath);
         }
-        let Some((chosen, suffix)) = self.most_exact(host, path) else { return Ok(None) };
-        let closed = self.closed.iter().filter(|closed| closed.exactness() > chosen.entry().base_path.exactness());
+        let Some((chosen, suffix)) = self.most_exact(host, path) else {
+            return Ok(None);
+        };
+        let closed = self
+            .closed
+            .iter()
+            .filter(|closed| closed.exactness() > chosen.entry().base_path.exactness());
         for closed in closed.clone() {
             if path_readings::agreed(path, |reading| closed.suffix_of(reading).is_some())? {
                 return Ok(None);
             }
         }
-        path_readings::agreed(path, |reading| chosen.entry().base_path.suffix_of(reading).is_some())?;
+        path_readings::agreed(path, |reading| {
+            chosen.entry().base_path.suffix_of(reading).is_some()
+        })?;
         let has_better = |reading: &str| {
-            let better = self.candidates(host, reading).filter(|other| other.rank() > chosen.rank());
-            let mut base_paths = better.map(|other| &other.entry().base_path).chain(closed.clone());
+            let better = self
+                .candidates(host, reading)
+                .filter(|other| other.rank() > chosen.rank());
+            let mut base_paths = better
+                .map(|other| &other.entry().base_path)
+                .chain(closed.clone());
             base_paths.any(|base_path| base_path.covers_in_any_case(reading))
         };
-        if path_readings::agreed(path, has_better)? { Err(AmbiguousPath) } else { Ok(Some((chosen, suffix))) }
+        if path_readings::agreed(path, has_better)? {
+            Err(AmbiguousPath)
+        } else {
+            Ok(Some((chosen, suffix)))
+        }
     }
 
     fn most_exact<'a>(&self, host: &str, path: &'a str) -> Option<(&RoutedEndpoint, &'a str)> {
-        self.candidates(host, path).find_map(|one| Some((one, one.entry().base_path.suffix_of(path)?)))
+        self.candidates(host, path)
+            .find_map(|one| Some((one, one.entry().base_path.suffix_of(path)?)))
     }
 
     /// The endpoints of the host that may have the path, the most exact ones first.
     fn candidates(&self, host: &str, path: &str) -> impl Iterator<Item = &RoutedEndpoint> {
         let name = host_name(host);
         // An endpoint at `/` gets the requests that match no other one.
-        let endpoints = [self.by_part.get(&*first_part(path)), self.by_part.get("")].into_iter().flatten().flatten();
-        endpoints.filter(move |one| one.entry().host.as_ref().is_none_or(|wanted| wanted == name))
+        let endpoints = [self.by_part.get(&*first_part(path)), self.by_part.get("")]
+            .into_iter()
+            .flatten()
+            .flatten();
+        endpoints.filter(move |one| {
+            one.entry()
+                .host
+                .as_ref()
+                .is_none_or(|wanted| wanted == name)
+        })
     }
 
     /// By the name under which it is deployed.
@@ -165,9 +218,15 @@ impl ProxyTable {
     pub fn endpoint(&self, proxy: &str, name: &str) -> Option<RoutedEndpoint> {
         let proxy = self.proxy(proxy)?;
         let wanted = if name.is_empty() { "default" } else { name };
-        let found = proxy.endpoints.iter().position(|one| one.identity.endpoint == wanted);
+        let found = proxy
+            .endpoints
+            .iter()
+            .position(|one| one.identity.endpoint == wanted);
         let only = (name.is_empty() && proxy.endpoints.len() == 1).then_some(0);
-        Some(RoutedEndpoint { proxy: proxy.clone(), endpoint: found.or(only)? })
+        Some(RoutedEndpoint {
+            proxy: proxy.clone(),
+            endpoint: found.or(only)?,
+        })
     }
 
     /// In no order.
@@ -176,14 +235,18 @@ impl ProxyTable {
     }
 }
 
-/// A proxy without a bundle and without checks: `/shop` to `app:shop`, `shop.example/x` to `service:stock/y`, `/carts`
-/// to `actor:Cart`, `/maps` to `https://maps.example/v1`.
+/// A proxy without a bundle and without checks: `/shop` to `app:shop`, `shop.example/x` to
+/// `service:stock/y`, `/carts` to `actor:Cart`, `/maps` to `https://maps.example/v1`.
 ///
 /// # Errors
 ///
 /// The path or the target is invalid.
 pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, String> {
-    compile_route(path, &ShortOrFull::Short(target.to_owned()), &IngressEnvironment::default())
+    compile_route(
+        path,
+        &ShortOrFull::Short(target.to_owned()),
+        &IngressEnvironment::default(),
+    )
 }
 
 /// The proxy for a route. Keys and API products name it by its `path`.
@@ -197,12 +260,19 @@ pub fn compile_route(
     environment: &IngressEnvironment,
 ) -> Result<CompiledProxy, String> {
     let route = match given {
-        ShortOrFull::Short(target) => RouteSettings { to: target.clone(), ..RouteSettings::default() },
+        ShortOrFull::Short(target) => RouteSettings {
+            to: target.clone(),
+            ..RouteSettings::default()
+        },
         ShortOrFull::Full(route) => route.clone(),
     };
-    let (host, base) = path.find('/').map_or((path, "/"), |slash| path.split_at(slash));
+    let (host, base) = path
+        .find('/')
+        .map_or((path, "/"), |slash| path.split_at(slash));
     let host = normalized_host(host.as_bytes()).filter(|host| host_name(host) == host);
-    let host = host.ok_or_else(|| format!("{path}: it must begin with a slash, or with a host name without a port"))?;
+    let host = host.ok_or_else(|| {
+        format!("{path}: it must begin with a slash, or with a host name without a port")
+    })?;
     BasePath::parse(base).map_err(|why| format!("{path}: {why}"))?;
     let token_sources = TokenSources::of(&route).map_err(|why| format!("{path}: {why}"))?;
     let url = target_url(&route).map_err(|why| format!("{path}: {why}"))?;
@@ -216,7 +286,10 @@ pub fn compile_route(
     }
     if let Some(key) = route.jwt.and_then(|jwt| jwt.secret.or(jwt.public_key)) {
         let set = BTreeMap::from([(KEY_PROPERTY.1.to_owned(), key)]);
-        environment.to_mut().property_sets.insert(KEY_PROPERTY.0.to_owned(), set);
+        environment
+            .to_mut()
+            .property_sets
+            .insert(KEY_PROPERTY.0.to_owned(), set);
     }
     let (shared_flows, mut problems) = (BTreeMap::new(), ProblemList::default());
     let source = ProxySource {
@@ -225,17 +298,29 @@ pub fn compile_route(
         files: &files,
         shared_flows: &shared_flows,
         environment: &environment,
-        place: if environment.name.is_empty() { "default" } else { environment.name.as_str() },
+        place: if environment.name.is_empty() {
+            "default"
+        } else {
+            environment.name.as_str()
+        },
     };
     let Some(mut proxy) = compile(source, &mut problems) else {
-        let errors: Vec<&str> = problems.errors.iter().map(|error| error.message.as_str()).collect();
+        let errors: Vec<&str> = problems
+            .errors
+            .iter()
+            .map(|error| error.message.as_str())
+            .collect();
         return Err(format!("{path}: {}", errors.join("; ")));
     };
     proxy.name = format!("route {path}");
     let target = RouteDestination::Endpoint(Arc::new(target));
     for endpoint in &mut proxy.endpoints {
         endpoint.host = (!host.is_empty()).then(|| host.clone());
-        endpoint.routes = vec![RouteRule { name: String::new(), condition: None, target: target.clone() }];
+        endpoint.routes = vec![RouteRule {
+            name: String::new(),
+            condition: None,
+            target: target.clone(),
+        }];
         endpoint.flows.faults.is_plain = true;
         endpoint.token_sources = token_sources.clone();
         endpoint.redirects = RouteRedirects::of(&url).filter(|_| !route.keep_redirects);
@@ -246,12 +331,17 @@ pub fn compile_route(
 
 fn target_url(route: &RouteSettings) -> Result<TargetUrl, String> {
     let url = match route.to.split_once(':') {
-        Some((kind @ ("app" | "service" | "actor"), name)) if !name.is_empty() => format!("callboard://{kind}/{name}"),
+        Some((kind @ ("app" | "service" | "actor"), name)) if !name.is_empty() => {
+            format!("callboard://{kind}/{name}")
+        }
         Some(("http" | "https", _)) => route.to.clone(),
-        Some(_) | None => return Err("its target must be app:ID, actor:TYPE, service:NAME or a URL".to_owned()),
+        Some(_) | None => {
+            return Err("its target must be app:ID, actor:TYPE, service:NAME or a URL".to_owned());
+        }
     };
     // The error does not show the URL, because that may have a key.
-    TargetUrl::parse(&url, true, None).map_err(|error| format!("its target is not valid: {}", error.1))
+    TargetUrl::parse(&url, true, None)
+        .map_err(|error| format!("its target is not valid: {}", error.1))
 }
 
 fn route_target(
@@ -261,18 +351,36 @@ fn route_target(
 ) -> Result<TargetEndpoint, String> {
     let mut connection = HttpConnection::to(&url.text);
     if let Some(store) = &route.trust_store {
-        if !url.text.starts_with("https:") || !environment.trust_stores.contains_key(environment.store_name(store)) {
-            return Err("trustStore needs a target with https, and the name of one of the trustStores".to_owned());
+        if !url.text.starts_with("https:")
+            || !environment
+                .trust_stores
+                .contains_key(environment.store_name(store))
+        {
+            return Err(
+                "trustStore needs a target with https, and the name of one of the trustStores"
+                    .to_owned(),
+            );
         }
         connection.tls = Some(TlsSettings::trusting(store));
     }
-    if !route.open_callbacks.is_empty() && !matches!(route.to.split_once(':'), Some(("app" | "service", _))) {
+    if !route.open_callbacks.is_empty()
+        && !matches!(route.to.split_once(':'), Some(("app" | "service", _)))
+    {
         return Err("openCallbacks needs a route to an app or a service".to_owned());
     }
     let open = OpenCallbacks::parse(route.open_callbacks.iter().map(String::as_str));
-    connection.properties.open_callbacks = open.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
-    for method in route.methods.iter().flatten().filter(|name| !VERBS.contains(&name.as_str())) {
-        connection.properties.open_callbacks.add_actor_method(method);
+    connection.properties.open_callbacks =
+        open.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
+    for method in route
+        .methods
+        .iter()
+        .flatten()
+        .filter(|name| !VERBS.contains(&name.as_str()))
+    {
+        connection
+            .properties
+            .open_callbacks
+            .add_actor_method(method);
     }
     if let Some(seconds) = environment.route_seconds {
         connection.properties.idle_timeout = Duration::from_secs(seconds.get().into());
@@ -281,7 +389,12 @@ fn route_target(
     flows.faults.is_plain = true;
     let connection = TargetConnection::Http(Box::new(connection));
     let cap = route.max_concurrent.map(ConcurrencyCap::new);
-    Ok(TargetEndpoint { name: "default".to_owned(), flows, connection, cap })
+    Ok(TargetEndpoint {
+        name: "default".to_owned(),
+        flows,
+        connection,
+        cap,
+    })
 }
 
 #[cfg(test)]
@@ -291,13 +404,22 @@ mod tests {
     use crate::testing::TestIngress;
 
     fn table(routes: &[(&str, &str)]) -> Result<ProxyTable, PathConflict> {
-        ProxyTable::new(routes.iter().map(|(path, target)| Arc::new(plain_route(path, target).unwrap())))
+        ProxyTable::new(
+            routes
+                .iter()
+                .map(|(path, target)| Arc::new(plain_route(path, target).unwrap())),
+        )
     }
 
     #[test]
     fn the_most_exact_endpoint_gets_a_request() {
-        let routes =
-            [("/", "app:all"), ("/a", "app:a"), ("/a/*/c", "app:any"), ("/a/b/c", "app:b"), ("h.example/a", "app:h")];
+        let routes = [
+            ("/", "app:all"),
+            ("/a", "app:a"),
+            ("/a/*/c", "app:any"),
+            ("/a/b/c", "app:b"),
+            ("h.example/a", "app:h"),
+        ];
         let table = table(&routes).unwrap();
         for (host, path, found) in [
             ("x", "/z/1", ("route /", "/z/1")),
@@ -314,29 +436,68 @@ mod tests {
 
     #[test]
     fn a_path_that_a_server_may_read_as_that_of_another_endpoint_is_refused() {
-        let table =
-            table(&[("/", "app:all"), ("/a", "app:a"), ("/a/admin", "app:admin"), ("/b/*/c", "app:b")]).unwrap();
-        for path in ["/a/admin%2Fx", "/a/admin;v=1/x", "/a%2Fx", "/a/%5Cadmin", "/b/x%2Fy/c", "/a/..;/z", "/a/..%2fz"] {
+        let table = table(&[
+            ("/", "app:all"),
+            ("/a", "app:a"),
+            ("/a/admin", "app:admin"),
+            ("/b/*/c", "app:b"),
+        ])
+        .unwrap();
+        for path in [
+            "/a/admin%2Fx",
+            "/a/admin;v=1/x",
+            "/a%2Fx",
+            "/a/%5Cadmin",
+            "/b/x%2Fy/c",
+            "/a/..;/z",
+            "/a/..%2fz",
+        ] {
             assert_eq!(table.find("", path).err(), Some(AmbiguousPath), "{path}");
         }
-        for (path, name) in
-            [("/a/x%2Fy", "route /a"), ("/a/admin/x;v=1", "route /a/admin"), ("/b/x%20y/c", "route /b/*/c")]
-        {
-            assert_eq!(table.find("", path).unwrap().unwrap().0.proxy.name, name, "{path}");
+        for (path, name) in [
+            ("/a/x%2Fy", "route /a"),
+            ("/a/admin/x;v=1", "route /a/admin"),
+            ("/b/x%20y/c", "route /b/*/c"),
+        ] {
+            assert_eq!(
+                table.find("", path).unwrap().unwrap().0.proxy.name,
+                name,
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn another_case_does_not_lead_around_a_route() {
-        let table =
-            table(&[("/", "app:a"), ("/a", "app:a"), ("/a/myAdmin", "app:a"), ("H.Example./b", "app:a")]).unwrap();
+        let table = table(&[
+            ("/", "app:a"),
+            ("/a", "app:a"),
+            ("/a/myAdmin", "app:a"),
+            ("H.Example./b", "app:a"),
+        ])
+        .unwrap();
         for path in ["/A", "/a/myadmin", "/a/MYADMIN/x", "/a/MYADMIN%2Fx", "/B"] {
-            assert_eq!(table.find("h.example:1", path).err(), Some(AmbiguousPath), "{path}");
+            assert_eq!(
+                table.find("h.example:1", path).err(),
+                Some(AmbiguousPath),
+                "{path}"
+            );
         }
-        for (path, name) in [("/a/X", "route /a"), ("/a/myAdmin/", "route /a/myAdmin"), ("/B", "route /")] {
-            assert_eq!(table.find("other", path).unwrap().unwrap().0.proxy.name, name, "{path}");
+        for (path, name) in [
+            ("/a/X", "route /a"),
+            ("/a/myAdmin/", "route /a/myAdmin"),
+            ("/B", "route /"),
+        ] {
+            assert_eq!(
+                table.find("other", path).unwrap().unwrap().0.proxy.name,
+                name,
+                "{path}"
+            );
         }
-        assert!(plain_route("h.example:8000/a", "app:a").is_err(), "no request would take this route");
+        assert!(
+            plain_route("h.example:8000/a", "app:a").is_err(),
+            "no request would take this route"
+        );
     }
 
     #[test]
@@ -344,11 +505,18 @@ mod tests {
         let proxy = Arc::new(plain_route("/carts", "actor:Cart").unwrap());
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/carts/a%20b/add?n=1", &[]);
-        assert_eq!(["/carts/tom", "/carts/tom/"].map(|path| ingress.get(&proxy, path, &[]).status.as_u16()), [404; 2]);
+        assert_eq!(
+            ["/carts/tom", "/carts/tom/"]
+                .map(|path| ingress.get(&proxy, path, &[]).status.as_u16()),
+            [404; 2]
+        );
         assert_eq!(ingress.lines(), ["GET /add?n=1"]);
         assert_eq!(
             ingress.last().destination,
-            CallDestination::Actor { kind: "Cart".to_owned(), id: "a b".to_owned() }
+            CallDestination::Actor {
+                kind: "Cart".to_owned(),
+                id: "a b".to_owned()
+            }
         );
     }
 
@@ -356,7 +524,13 @@ mod tests {
     fn a_base_path_belongs_to_one_endpoint() {
         let conflict = table(&[("/a", "app:a"), ("/a", "app:b")]).unwrap_err();
         assert_eq!(conflict.path, "/a");
-        let wrong = [("/a", "shop"), ("/a", "app:"), ("/*/a", "app:a"), ("/a", "ftp://x"), ("/a", "http://")];
+        let wrong = [
+            ("/a", "shop"),
+            ("/a", "app:"),
+            ("/*/a", "app:a"),
+            ("/a", "ftp://x"),
+            ("/a", "http://"),
+        ];
         for (path, target) in wrong {
             assert!(plain_route(path, target).is_err(), "{path} {target}");
         }
@@ -368,6 +542,9 @@ mod tests {
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/shop/cart?a=1", &[]);
         assert_eq!(ingress.lines(), ["GET /x/cart?a=1"]);
-        assert_eq!(ingress.last().destination, CallDestination::App("shop".to_owned()));
+        assert_eq!(
+            ingress.last().destination,
+            CallDestination::App("shop".to_owned())
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! Values of the environment file that may be secrets: written in the file, or named as `{file: PATH}` or
-//! `{env: NAME}`.
+//! Values of the environment file that may be secrets: written in the file, or named as
+//! `{file: PATH}` or `{env: NAME}`.
 //!
-//! Each node with an ingress reads the named secrets itself. Invariant: a named secret is serialized as its name, also
-//! after it was read. So it never reaches the cluster.
+//! Each node with an ingress reads the named secrets itself. Invariant: a named secret is
+//! serialized as its name, also after it was read. So it never reaches the cluster.
 
 use std::fmt;
 
@@ -71,8 +71,9 @@ impl Serialize for EnvironmentValue {
     }
 }
 
-/// An untagged enum would read `007` and `1.10` as numbers, and lose their spelling. So the value is read as a variant
-/// of an enum: the YAML reader gives a scalar as it is written, and a mapping as its key with a payload.
+/// An untagged enum would read `007` and `1.10` as numbers, and lose their spelling. So the value
+/// is read as a variant of an enum: the YAML reader gives a scalar as it is written, and a mapping
+/// as its key with a payload.
 impl<'de> Deserialize<'de> for EnvironmentValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         // Without this step, `~` and `null` would be texts.
@@ -96,7 +97,9 @@ impl<'de> Visitor<'de> for EnvironmentValueVisitor {
     fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Self::Value, A::Error> {
         let (word, rest) = data.variant::<String>()?;
         let mut is_mapping = false;
-        let name = rest.newtype_variant_seed(SecretNameSeed { is_mapping: &mut is_mapping });
+        let name = rest.newtype_variant_seed(SecretNameSeed {
+            is_mapping: &mut is_mapping,
+        });
         if !is_mapping {
             return Ok(EnvironmentValue::Text(word));
         }
@@ -110,7 +113,8 @@ impl<'de> Visitor<'de> for EnvironmentValueVisitor {
     }
 }
 
-/// Reads the name of a secret. The reader calls it only for a mapping, because a scalar has no payload.
+/// Reads the name of a secret. The reader calls it only for a mapping, because a scalar has no
+/// payload.
 struct SecretNameSeed<'a> {
     is_mapping: &'a mut bool,
 }

@@ -1,7 +1,7 @@
 //! Texts with variables and functions in braces, as in `{"user":"{request.queryparam.u}"}`.
 //!
-//! A template is parsed when a proxy is deployed. Values that are inserted are not parsed again. The syntax and the
-//! functions are those of Apigee's reference, "Message templates".
+//! A template is parsed when a proxy is deployed. Values that are inserted are not parsed again.
+//! The syntax and the functions are those of Apigee's reference, "Message templates".
 
 mod expression;
 mod functions;
@@ -23,9 +23,11 @@ use crate::variable::{FlowState, VariableId, VariableNames};
 
 /// The longest template that a variable may hold, in bytes.
 const LONGEST_LATE: u64 = 1 << 20;
-/// Characters that are escaped in the id of an actor and in a claim, so that it stays one name of a path.
+/// Characters that are escaped in the id of an actor and in a claim, so that it stays one name of a
+/// path.
 const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%').add(b';').add(b'\\');
-/// Characters that are escaped in the value of one query parameter, so that it cannot add another parameter.
+/// Characters that are escaped in the value of one query parameter, so that it cannot add another
+/// parameter.
 const PARAMETER_VALUE: &AsciiSet = &QUERY_VALUE.add(b'&').add(b';');
 
 #[derive(Debug, Clone)]
@@ -69,9 +71,14 @@ pub(crate) struct UnresolvedVariable(pub String);
 
 impl MessageTemplate {
     /// Also returns the problems. Invalid expressions stay in the text as they are.
-    pub fn parse(text: &str, syntax: &TemplateSyntax, names: &mut VariableNames) -> (Self, Vec<String>) {
-        let (template, problems) =
-            parse::parse(text, syntax, ExpressionTime::Now, &mut |name| TemplateVariable::Known(names.input(name)));
+    pub fn parse(
+        text: &str,
+        syntax: &TemplateSyntax,
+        names: &mut VariableNames,
+    ) -> (Self, Vec<String>) {
+        let (template, problems) = parse::parse(text, syntax, ExpressionTime::Now, &mut |name| {
+            TemplateVariable::Known(names.input(name))
+        });
         names.is_costly |= template.parts.iter().any(TemplatePart::is_costly);
         (template, problems)
     }
@@ -79,22 +86,37 @@ impl MessageTemplate {
     /// Parses a template that a variable holds, while a request runs.
     pub(crate) fn parse_late(text: &str, state: &FlowState) -> Self {
         // The parser may read the rest of the text for each brace before a name.
-        let begins = |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
+        let begins =
+            |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
         let braces = text.as_bytes().windows(2).filter(begins).count() as u64;
         let bytes = text.len() as u64;
-        let is_short = state.budget.at_most(bytes, LONGEST_LATE, "bytes in a template");
-        if is_short.and_then(|()| state.budget.spend(braces * bytes)).is_err() {
+        let is_short = state
+            .budget
+            .at_most(bytes, LONGEST_LATE, "bytes in a template");
+        if is_short
+            .and_then(|()| state.budget.spend(braces * bytes))
+            .is_err()
+        {
             return Self::default();
         }
         let names = state.names();
         let known = |name: &str| names.find(name).map(TemplateVariable::Known);
-        let mut find = |name: &str| known(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
-        parse::parse(text, &TemplateSyntax::default(), ExpressionTime::WhenUsed, &mut find).0
+        let mut find =
+            |name: &str| known(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
+        parse::parse(
+            text,
+            &TemplateSyntax::default(),
+            ExpressionTime::WhenUsed,
+            &mut find,
+        )
+        .0
     }
 
     /// A text without variables.
     pub fn plain(text: &str) -> Self {
-        Self { parts: vec![TemplatePart::Text(text.to_owned())] }
+        Self {
+            parts: vec![TemplatePart::Text(text.to_owned())],
+        }
     }
 
     /// The text, if it has no variables.
@@ -114,18 +136,30 @@ impl MessageTemplate {
         }
     }
 
-    /// As [`MessageTemplate::render`], for a URL or a path: values are escaped. So a value in a path cannot begin a
-    /// query or a fragment, and that of a parameter cannot add another one.
-    pub(crate) fn render_url(&self, state: &FlowState, ignores_unresolved: bool) -> Result<String, UnresolvedVariable> {
+    /// As [`MessageTemplate::render`], for a URL or a path: values are escaped. So a value in a
+    /// path cannot begin a query or a fragment, and that of a parameter cannot add another one.
+    pub(crate) fn render_url(
+        &self,
+        state: &FlowState,
+        ignores_unresolved: bool,
+    ) -> Result<String, UnresolvedVariable> {
         self.render_with(state, ignores_unresolved, |before, value, in_path| {
-            let is_path =
-                before.split_once("://").map_or(before, |(_, rest)| rest).contains('/') && !before.contains('?');
-            // A variable that stands for whole parameters, as in `?{request.querystring}`, has no `=` before it.
-            let parameter = before.split_once('?').and_then(|(_, query)| query.rsplit('&').next());
+            let is_path = before
+                .split_once("://")
+                .map_or(before, |(_, rest)| rest)
+                .contains('/')
+                && !before.contains('?');
+            // A variable that stands for whole parameters, as in `?{request.querystring}`, has no
+            // `=` before it.
+            let parameter = before
+                .split_once('?')
+                .and_then(|(_, query)| query.rsplit('&').next());
             let escaped = match is_path {
                 true if before.starts_with("callboard://actor/") => ID_VALUE,
                 true => in_path,
-                false if parameter.is_some_and(|parameter| parameter.contains('=')) => PARAMETER_VALUE,
+                false if parameter.is_some_and(|parameter| parameter.contains('=')) => {
+                    PARAMETER_VALUE
+                }
                 false => QUERY_VALUE,
             };
             utf8_percent_encode(value, escaped).to_string()
@@ -138,13 +172,19 @@ impl MessageTemplate {
         state: &FlowState,
         ignores_unresolved: bool,
     ) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |_, value, in_path| utf8_percent_encode(value, in_path).to_string())
+        self.render_with(state, ignores_unresolved, |_, value, in_path| {
+            utf8_percent_encode(value, in_path).to_string()
+        })
     }
 
     /// # Errors
     ///
     /// A variable has no value, and no default. With `ignores_unresolved` it becomes an empty text.
-    pub(crate) fn render(&self, state: &FlowState, ignores_unresolved: bool) -> Result<String, UnresolvedVariable> {
+    pub(crate) fn render(
+        &self,
+        state: &FlowState,
+        ignores_unresolved: bool,
+    ) -> Result<String, UnresolvedVariable> {
         self.render_with(state, ignores_unresolved, |_, value, _| value.to_owned())
     }
 
@@ -163,16 +203,28 @@ impl MessageTemplate {
         for part in &self.parts {
             let text: Cow<'_, str> = match part {
                 TemplatePart::Text(text) => text.into(),
-                TemplatePart::Variable { variable, default } => match (variable.text(state), default) {
-                    (Some(text), _) => escape(&rendered, &text, variable.escaped_in_path(state)).into(),
-                    (None, Some(default)) => default.into(),
-                    (None, None) if ignores_unresolved => continue,
-                    (None, None) => return Err(UnresolvedVariable(variable.name(state).to_owned())),
-                },
-                TemplatePart::Function { function, arguments, expression } => {
-                    let text = FunctionArgument::values(arguments, state).and_then(|arguments| match expression {
-                        Some(expression) => expression.apply(&arguments, state),
-                        None => function.call(&arguments, state),
+                TemplatePart::Variable { variable, default } => {
+                    match (variable.text(state), default) {
+                        (Some(text), _) => {
+                            escape(&rendered, &text, variable.escaped_in_path(state)).into()
+                        }
+                        (None, Some(default)) => default.into(),
+                        (None, None) if ignores_unresolved => continue,
+                        (None, None) => {
+                            return Err(UnresolvedVariable(variable.name(state).to_owned()));
+                        }
+                    }
+                }
+                TemplatePart::Function {
+                    function,
+                    arguments,
+                    expression,
+                } => {
+                    let text = FunctionArgument::values(arguments, state).and_then(|arguments| {
+                        match expression {
+                            Some(expression) => expression.apply(&arguments, state),
+                            None => function.call(&arguments, state),
+                        }
                     });
                     escape(&rendered, &text.unwrap_or_default(), PATH_VALUE).into()
                 }
@@ -189,8 +241,17 @@ impl MessageTemplate {
 impl TemplatePart {
     /// Whether it can take long even for short values.
     fn is_costly(&self) -> bool {
-        let Self::Function { function: TemplateFunction::Expression(_), expression, .. } = self else { return false };
-        expression.as_ref().is_none_or(FunctionExpression::is_costly)
+        let Self::Function {
+            function: TemplateFunction::Expression(_),
+            expression,
+            ..
+        } = self
+        else {
+            return false;
+        };
+        expression
+            .as_ref()
+            .is_none_or(FunctionExpression::is_costly)
     }
 }
 
@@ -207,7 +268,14 @@ impl FunctionArgument {
     fn values(arguments: &[Self], state: &FlowState) -> Option<Vec<Option<String>>> {
         let mut meter = ResultMeter::new(&state.budget);
         let values = arguments.iter().map(|argument| argument.value(state));
-        values.map(|value| meter.add(value.as_ref().map_or(0, String::len)).ok().map(|()| value)).collect()
+        values
+            .map(|value| {
+                meter
+                    .add(value.as_ref().map_or(0, String::len))
+                    .ok()
+                    .map(|()| value)
+            })
+            .collect()
     }
 
     fn value(&self, state: &FlowState) -> Option<String> {
@@ -219,9 +287,14 @@ impl FunctionArgument {
 }
 
 impl TemplateVariable {
-    /// A claim of a token is an id: the user `%61nn` must not get the path of `ann`. Other variables may hold a path.
+    /// A claim of a token is an id: the user `%61nn` must not get the path of `ann`. Other
+    /// variables may hold a path.
     fn escaped_in_path(&self, state: &FlowState) -> &'static AsciiSet {
-        if self.name(state).starts_with("jwt.") { ID_VALUE } else { PATH_VALUE }
+        if self.name(state).starts_with("jwt.") {
+            ID_VALUE
+        } else {
+            PATH_VALUE
+        }
     }
 
     fn text(&self, state: &FlowState) -> Option<String> {

@@ -1,4 +1,5 @@
-//! An ingress without a network, for tests: proxies from a few lines of XML, and servers that are functions.
+//! An ingress without a network, for tests: proxies from a few lines of XML, and servers that are
+//! functions.
 
 pub mod cache;
 mod scripts;
@@ -23,7 +24,8 @@ use crate::message::{HttpMessage, MessageContent, PathSuffix, header_value};
 use crate::organization::Organization;
 use crate::outside::message_log::{LoggedSeverity, MessageLog, SyslogServer};
 use crate::outside::{
-    CallDestination, CallError, MapEntry, OutboundCall, Outside, QuotaAnswer, QuotaRequest, ScopedKey,
+    CallDestination, CallError, MapEntry, OutboundCall, Outside, QuotaAnswer, QuotaRequest,
+    ScopedKey,
 };
 use crate::quota::QuotaBook;
 use crate::variable::FlowValue;
@@ -95,8 +97,13 @@ pub struct TestIngress {
 /// What the stub of the conformance cases answers.
 pub fn usual_answer() -> HttpMessage {
     let mut answer = HttpMessage::response(StatusCode::OK);
-    answer.headers.insert("x-s", header_value("one").expect("a header"));
-    answer.headers.insert("content-type", header_value("application/json").expect("a header"));
+    answer
+        .headers
+        .insert("x-s", header_value("one").expect("a header"));
+    answer.headers.insert(
+        "content-type",
+        header_value("application/json").expect("a header"),
+    );
     answer.set_content(r#"{"a":"x","n":[1,2]}"#);
     answer
 }
@@ -109,7 +116,9 @@ impl Default for TestIngress {
 
 impl TestIngress {
     /// `server` answers every call, whatever its destination is.
-    pub fn new(server: impl Fn(&OutboundCall) -> Result<HttpMessage, CallError> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        server: impl Fn(&OutboundCall) -> Result<HttpMessage, CallError> + Send + Sync + 'static,
+    ) -> Self {
         Self {
             clock: Arc::default(),
             server: Arc::new(server),
@@ -127,12 +136,18 @@ impl TestIngress {
 
     /// Takes the API products, developers and apps of an environment file. Panics if it is invalid.
     pub fn with_clients(mut self, yaml: &str) -> Self {
-        self.directory = Organization::default().directory(&IngressEnvironment::parse(yaml).expect("an environment"));
+        self.directory = Organization::default()
+            .directory(&IngressEnvironment::parse(yaml).expect("an environment"));
         self
     }
 
     /// Sends `GET /path?query` with headers to the first endpoint.
-    pub fn get(&self, proxy: &Arc<CompiledProxy>, target: &str, headers: &[(&str, &str)]) -> HttpMessage {
+    pub fn get(
+        &self,
+        proxy: &Arc<CompiledProxy>,
+        target: &str,
+        headers: &[(&str, &str)],
+    ) -> HttpMessage {
         self.send(proxy, "GET", target, headers, None)
     }
 
@@ -149,7 +164,12 @@ impl TestIngress {
     }
 
     /// The trace of `GET /path?query` with headers.
-    pub fn trace(&self, proxy: &Arc<CompiledProxy>, target: &str, headers: &[(&str, &str)]) -> FlowTrace {
+    pub fn trace(
+        &self,
+        proxy: &Arc<CompiledProxy>,
+        target: &str,
+        headers: &[(&str, &str)],
+    ) -> FlowTrace {
         self.run(proxy, "GET", target, headers, None, true).trace
     }
 
@@ -163,35 +183,66 @@ impl TestIngress {
         is_traced: bool,
     ) -> FinishedFlow {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let suffix = proxy.endpoints[0].base_path.suffix_of(path).expect("the base path").to_owned();
-        let mut message = HttpMessage { verb: verb.to_owned(), ..HttpMessage::request() };
+        let suffix = proxy.endpoints[0]
+            .base_path
+            .suffix_of(path)
+            .expect("the base path")
+            .to_owned();
+        let mut message = HttpMessage {
+            verb: verb.to_owned(),
+            ..HttpMessage::request()
+        };
         path.clone_into(&mut message.path);
         query.clone_into(&mut message.query);
         message.suffix = PathSuffix::OfClient(suffix.clone());
         for (name, value) in headers {
             let name = http::HeaderName::from_bytes(name.as_bytes()).expect("a header");
-            message.headers.append(name, header_value(value).expect("a header"));
+            message
+                .headers
+                .append(name, header_value(value).expect("a header"));
         }
         if let Some(body) = body {
             message.set_content(body.to_owned());
         }
         let host = message.header_values(&http::header::HOST).collect();
-        let client = ClientFacts { ip: "127.0.0.1".to_owned(), host, ..ClientFacts::default() };
-        let request = ClientRequest { message, client, path_suffix: suffix, is_traced };
-        let flow = run(proxy, 0, request, self.clock.clone(), self.pool.budget(), self);
+        let client = ClientFacts {
+            ip: "127.0.0.1".to_owned(),
+            host,
+            ..ClientFacts::default()
+        };
+        let request = ClientRequest {
+            message,
+            client,
+            path_suffix: suffix,
+            is_traced,
+        };
+        let flow = run(
+            proxy,
+            0,
+            request,
+            self.clock.clone(),
+            self.pool.budget(),
+            self,
+        );
         flow.now_or_never().expect("nothing waits in tests")
     }
 
     /// Puts a value into a key value map.
     pub fn set_map(&self, store: &str, key: &str, value: &str) {
-        let key = ScopedKey { store: store.to_owned(), scope: String::new(), key: key.to_owned() };
+        let key = ScopedKey {
+            store: store.to_owned(),
+            scope: String::new(),
+            key: key.to_owned(),
+        };
         self.maps.lock().insert(key, value.to_owned());
     }
 
     /// The request lines of the calls that came.
     pub fn lines(&self) -> Vec<String> {
         let line = |call: &OutboundCall| {
-            let HttpMessage { verb, path, query, .. } = &call.message;
+            let HttpMessage {
+                verb, path, query, ..
+            } = &call.message;
             let mark = if query.is_empty() { "" } else { "?" };
             format!("{verb} {path}{mark}{query}")
         };
@@ -210,7 +261,9 @@ impl MessageLog for TestIngress {
     }
 
     fn send_syslog(&self, server: &SyslogServer, line: String) {
-        self.logged.lock().push(format!("{}:{} {line}", server.host, server.port));
+        self.logged
+            .lock()
+            .push(format!("{}:{} {line}", server.host, server.port));
     }
 }
 
@@ -220,7 +273,12 @@ impl Outside for TestIngress {
         (self.server)(&call)
     }
 
-    async fn read_answer(&self, mut answer: HttpMessage, _: u64, _: Duration) -> Result<HttpMessage, CallError> {
+    async fn read_answer(
+        &self,
+        mut answer: HttpMessage,
+        _: u64,
+        _: Duration,
+    ) -> Result<HttpMessage, CallError> {
         if answer.content == MessageContent::Streamed {
             answer.set_content(STREAMED);
         }
@@ -232,7 +290,8 @@ impl Outside for TestIngress {
     }
 
     async fn pause(&self, time: Duration) {
-        self.clock.advance(i64::try_from(time.as_millis()).expect("a short time"));
+        self.clock
+            .advance(i64::try_from(time.as_millis()).expect("a short time"));
     }
 
     async fn count(&self, request: QuotaRequest) -> QuotaAnswer {
@@ -251,7 +310,12 @@ impl Outside for TestIngress {
         if entry.key.store == SILENT_MAP {
             std::future::pending::<()>().await;
         }
-        Ok(self.maps.lock().get(&entry.key).or(entry.initial.as_ref()).cloned())
+        Ok(self
+            .maps
+            .lock()
+            .get(&entry.key)
+            .or(entry.initial.as_ref())
+            .cloned())
     }
 
     async fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> Result<(), String> {
@@ -263,7 +327,8 @@ impl Outside for TestIngress {
     }
 }
 
-/// Writes a bundle in a few lines. Every policy is a step of the request's PreFlow, in the order given.
+/// Writes a bundle in a few lines. Every policy is a step of the request's PreFlow, in the order
+/// given.
 #[derive(Default)]
 pub struct TestBundle {
     policies: Vec<String>,
@@ -286,7 +351,10 @@ pub struct TestBundle {
 impl TestBundle {
     /// A proxy whose request PreFlow runs these policies, given as XML.
     pub fn of(policies: &[&str]) -> Self {
-        Self { policies: policies.iter().map(|text| (*text).to_owned()).collect(), ..Self::default() }
+        Self {
+            policies: policies.iter().map(|text| (*text).to_owned()).collect(),
+            ..Self::default()
+        }
     }
 
     /// Shows variables as headers of the answer, each as `d-<number>`.
@@ -300,7 +368,8 @@ impl TestBundle {
             "<AssignMessage name='DUMP'><IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables>\
              <Set><Headers>{headers}</Headers></Set></AssignMessage>"
         ));
-        self.endpoint.push_str("<PostFlow><Response><Step><Name>DUMP</Name></Step></Response></PostFlow>");
+        self.endpoint
+            .push_str("<PostFlow><Response><Step><Name>DUMP</Name></Step></Response></PostFlow>");
         self
     }
 
@@ -318,7 +387,8 @@ impl TestBundle {
 
     /// Adds policies that only run if other XML names them.
     pub fn with_policies(mut self, policies: &[&str]) -> Self {
-        self.loose.extend(policies.iter().map(|text| (*text).to_owned()));
+        self.loose
+            .extend(policies.iter().map(|text| (*text).to_owned()));
         self
     }
 
@@ -333,27 +403,46 @@ impl TestBundle {
         let mut bundle = BundleFiles::new(BundleKind::Proxy);
         let mut steps = String::new();
         for (at, policy) in self.policies.iter().chain(&self.loose).enumerate() {
-            let name = policy.split("name=").nth(1).and_then(|rest| rest.split(['\'', '"']).nth(1)).unwrap_or_default();
+            let name = policy
+                .split("name=")
+                .nth(1)
+                .and_then(|rest| rest.split(['\'', '"']).nth(1))
+                .unwrap_or_default();
             if at < self.policies.len() {
                 steps.push_str(&format!("<Step><Name>{name}</Name></Step>"));
             }
-            bundle.files.insert(format!("policies/{at:03}.xml"), policy.clone().into());
+            bundle
+                .files
+                .insert(format!("policies/{at:03}.xml"), policy.clone().into());
         }
         let target_name = self.target_name.unwrap_or("default");
         let route = match self.target.is_empty() {
             true => "<RouteRule name='none'/>".to_owned(),
-            false => format!("<RouteRule name='to'><TargetEndpoint>{target_name}</TargetEndpoint></RouteRule>"),
+            false => format!(
+                "<RouteRule name='to'><TargetEndpoint>{target_name}</TargetEndpoint></RouteRule>"
+            ),
         };
-        let route = if self.endpoint.contains("<RouteRule") { "" } else { &route };
+        let route = if self.endpoint.contains("<RouteRule") {
+            ""
+        } else {
+            &route
+        };
         let endpoint = format!(
             "<ProxyEndpoint name='default'><PreFlow><Request>{steps}</Request></PreFlow>{}{route}\
              <HTTPProxyConnection><BasePath>/p</BasePath>{}</HTTPProxyConnection></ProxyEndpoint>",
             self.endpoint, self.properties
         );
-        bundle.files.insert("proxies/default.xml".to_owned(), endpoint.into());
+        bundle
+            .files
+            .insert("proxies/default.xml".to_owned(), endpoint.into());
         if !self.target.is_empty() {
-            let target = format!("<TargetEndpoint name='{target_name}'>{}</TargetEndpoint>", self.target);
-            bundle.files.insert("targets/default.xml".to_owned(), target.into());
+            let target = format!(
+                "<TargetEndpoint name='{target_name}'>{}</TargetEndpoint>",
+                self.target
+            );
+            bundle
+                .files
+                .insert("targets/default.xml".to_owned(), target.into());
         }
         bundle
     }
@@ -362,7 +451,14 @@ impl TestBundle {
     pub fn try_compile(&self) -> (Option<Arc<CompiledProxy>>, ProblemList) {
         let (files, mut problems) = (Arc::new(self.files()), ProblemList::default());
         let (environment, shared_flows) = (&self.environment, &self.shared_flows);
-        let source = ProxySource { name: "P", revision: 1, files: &files, shared_flows, environment, place: "test" };
+        let source = ProxySource {
+            name: "P",
+            revision: 1,
+            files: &files,
+            shared_flows,
+            environment,
+            place: "test",
+        };
         (compile(source, &mut problems).map(Arc::new), problems)
     }
 

@@ -1,4 +1,5 @@
-//! Flow variables: their names, which are resolved when a proxy is deployed, and their values in one request.
+//! Flow variables: their names, which are resolved when a proxy is deployed, and their values in
+//! one request.
 
 mod accesses;
 pub mod context;
@@ -47,8 +48,11 @@ impl FlowValue {
             Self::Text(text) => text.len(),
             Self::Integer(_) | Self::Float(_) | Self::Boolean(_) => 0,
             Self::Message(message) => {
-                let headers: usize =
-                    message.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+                let headers: usize = message
+                    .headers
+                    .iter()
+                    .map(|(name, value)| name.as_str().len() + value.len())
+                    .sum();
                 message.verb.len()
                     + message.path.len()
                     + message.query.len()
@@ -63,7 +67,11 @@ impl FlowValue {
         match self {
             Self::Integer(number) => Some(*number as f64),
             Self::Float(number) => Some(*number),
-            Self::Text(text) => text.trim().parse().ok().filter(|number: &f64| number.is_finite()),
+            Self::Text(text) => text
+                .trim()
+                .parse()
+                .ok()
+                .filter(|number: &f64| number.is_finite()),
             Self::Boolean(_) | Self::Message(_) => None,
         }
     }

@@ -1,8 +1,9 @@
 //! Measures an XML text before the parser gets it.
 //!
-//! The parser limits only the depth. It compares each attribute with all others of its element, searches all
-//! namespaces for each prefix, and may copy the name of a namespace into each element. So a few hundred packed bytes
-//! could take minutes, or gigabytes. This pass is linear, and builds no tree.
+//! The parser limits only the depth. It compares each attribute with all others of its element,
+//! searches all namespaces for each prefix, and may copy the name of a namespace into each element.
+//! So a few hundred packed bytes could take minutes, or gigabytes. This pass is linear, and builds
+//! no tree.
 
 use callboard_util::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
 
@@ -21,7 +22,8 @@ const BYTES_PER_STEP: u64 = 16;
 /// The size of an XML document.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct XmlShape<'a> {
-    /// What the parser may get. It ends early if the document has a mistake, which the parser then names.
+    /// What the parser may get. It ends early if the document has a mistake, which the parser then
+    /// names.
     pub text: &'a str,
     /// As for [`MAX_NODES`].
     pub nodes: u64,
@@ -48,7 +50,8 @@ impl<'a> XmlShape<'a> {
         let shape = Self::of(text).map_err(|error| budget.fail(error))?;
         let nodes = shape.nodes + shape.texts;
         budget.spend(shape.reading_steps())?;
-        let memory = budget.hold(2 * bytes + nodes * NODE_BYTES + 2 * shape.nodes * shape.copied_name)?;
+        let memory =
+            budget.hold(2 * bytes + nodes * NODE_BYTES + 2 * shape.nodes * shape.copied_name)?;
         Ok((shape, memory))
     }
 
@@ -68,12 +71,23 @@ impl<'a> XmlShape<'a> {
             (token, rest) = rest.split_at(token_length(rest).unwrap_or(rest.len()));
             shape.text_steps += open.len() as u64 * (2 + token.len() as u64 / BYTES_PER_STEP);
             match token.as_bytes() {
-                [b'<', b'/', ..] => is_well_formed = open.pop().is_some_and(|tag| tag.name == name_of(&token[2..])),
+                [b'<', b'/', ..] => {
+                    is_well_formed = open
+                        .pop()
+                        .is_some_and(|tag| tag.name == name_of(&token[2..]))
+                }
                 [b'<', b'!', b'-' | b'[', ..] | [b'<', b'?', ..] => shape.nodes += 1,
                 [b'<', b'!', ..] => is_well_formed = false,
                 [b'<', ..] => {
-                    OverBudget::at_most(open.len() as u64 + 1, MAX_DEPTH.into(), "levels of nesting")?;
-                    let tag = shape.add_element(&token[1..], open.last().map_or(0, |parent| parent.namespaces))?;
+                    OverBudget::at_most(
+                        open.len() as u64 + 1,
+                        MAX_DEPTH.into(),
+                        "levels of nesting",
+                    )?;
+                    let tag = shape.add_element(
+                        &token[1..],
+                        open.last().map_or(0, |parent| parent.namespaces),
+                    )?;
                     open.extend((!token.ends_with("/>")).then_some(tag));
                 }
                 _ if open.is_empty() => is_well_formed = token.trim_ascii().is_empty(),
@@ -81,13 +95,21 @@ impl<'a> XmlShape<'a> {
             }
             OverBudget::at_most(shape.nodes, MAX_NODES, "XML nodes")?;
         }
-        Ok(Self { text: &text[..text.len() - rest.len()], ..shape })
+        Ok(Self {
+            text: &text[..text.len() - rest.len()],
+            ..shape
+        })
     }
 
     /// `tag`: a start tag without its `<`.
-    fn add_element(&mut self, tag: &'a str, mut namespaces: u64) -> Result<OpenTag<'a>, OverBudget> {
+    fn add_element(
+        &mut self,
+        tag: &'a str,
+        mut namespaces: u64,
+    ) -> Result<OpenTag<'a>, OverBudget> {
         let length = |name: &str| {
-            OverBudget::at_most(name.len() as u64, MAX_NAME, "bytes in an XML name").map(|()| name.len() as u64)
+            OverBudget::at_most(name.len() as u64, MAX_NAME, "bytes in an XML name")
+                .map(|()| name.len() as u64)
         };
         let name = name_of(tag);
         let mut name_bytes = length(name)?;
@@ -108,7 +130,8 @@ impl<'a> XmlShape<'a> {
             rest = behind;
         }
         self.nodes += 1 + attributes;
-        self.parser_steps += (4 * attributes + namespaces) * (1 + attributes + name_bytes / BYTES_PER_STEP);
+        self.parser_steps +=
+            (4 * attributes + namespaces) * (1 + attributes + name_bytes / BYTES_PER_STEP);
         Ok(OpenTag { name, namespaces })
     }
 }
@@ -132,7 +155,10 @@ fn token_length(text: &str) -> Option<usize> {
 
 /// The next quoted value of a tag, between what stands before and behind its quotes.
 fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
-    let (at, quote) = tag.bytes().enumerate().find(|(_, byte)| matches!(byte, b'"' | b'\'' | b'>'))?;
+    let (at, quote) = tag
+        .bytes()
+        .enumerate()
+        .find(|(_, byte)| matches!(byte, b'"' | b'\'' | b'>'))?;
     if quote == b'>' {
         return None;
     }
@@ -142,7 +168,9 @@ fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
 }
 
 fn name_of(text: &str) -> &str {
-    let end = text.bytes().position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
+    let end = text
+        .bytes()
+        .position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
     &text[..end.unwrap_or(text.len())]
 }
 
@@ -154,7 +182,11 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_name() {
-        let attributes = |count: usize| (0..count).map(|at| format!(" a{at}='>'")).collect::<String>();
+        let attributes = |count: usize| {
+            (0..count)
+                .map(|at| format!(" a{at}='>'"))
+                .collect::<String>()
+        };
         for (text, exceeded) in [
             (format!("<a>{}</a>", "<b/>".repeat(499_999)), ""),
             (format!("<a>{}</a>", "<b/>".repeat(500_000)), "XML nodes"),
@@ -162,15 +194,25 @@ mod tests {
             ("<a>".repeat(100), ""),
             ("<a>".repeat(101), "levels of nesting"),
             (format!("<a{}/>", attributes(256)), ""),
-            (format!("<a{}", attributes(257)), "attributes in one element"),
+            (
+                format!("<a{}", attributes(257)),
+                "attributes in one element",
+            ),
             (format!("<{}/>", "a".repeat(1_025)), "bytes in an XML name"),
-            (format!("<a xmlns = '&amp;{}'/>", "a".repeat(1_025)), "bytes in an XML name"),
+            (
+                format!("<a xmlns = '&amp;{}'/>", "a".repeat(1_025)),
+                "bytes in an XML name",
+            ),
             // The parser refuses these at once.
             (format!("no XML {}", "<a>".repeat(200)), ""),
             ("<p><br></p>".repeat(200), ""),
         ] {
             let error = XmlShape::of(&text).err();
-            let what = if let Some(OverBudget::Shape { what, .. }) = error { what } else { "" };
+            let what = if let Some(OverBudget::Shape { what, .. }) = error {
+                what
+            } else {
+                ""
+            };
             assert_eq!(what, exceeded, "{text:.40}");
         }
     }

@@ -1,7 +1,7 @@
 //! Takes the calls of the objects in `model/*.js` to the host.
 //!
-//! They all use one function, `host(operation, ...arguments)`. Lists and records cross as JSON, so the host never runs
-//! code of a script.
+//! They all use one function, `host(operation, ...arguments)`. Lists and records cross as JSON, so
+//! the host never runs code of a script.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -68,11 +68,18 @@ impl HostSlot {
 
 /// The function `host` of the model.
 pub(crate) fn function<'js>(ctx: &Ctx<'js>, slot: HostSlot) -> rquickjs::Result<Function<'js>> {
-    let call = move |ctx: Ctx<'js>, operation: String, given: Rest<Value<'js>>| -> rquickjs::Result<Value<'js>> {
+    let call = move |ctx: Ctx<'js>,
+                     operation: String,
+                     given: Rest<Value<'js>>|
+          -> rquickjs::Result<Value<'js>> {
         if let Some((_, text)) = PARTS.iter().find(|(name, _)| *name == operation) {
             return ctx.eval::<Value<'js>, _>(*text);
         }
-        let arguments = given.0.iter().map(from_script).collect::<rquickjs::Result<Vec<_>>>()?;
+        let arguments = given
+            .0
+            .iter()
+            .map(from_script)
+            .collect::<rquickjs::Result<Vec<_>>>()?;
         let answer = match slot.get().filter(|host| !host.interrupts()) {
             Some(_) if operation == "digest" => digest_text(&arguments),
             Some(host) => host.call(operation, arguments),
@@ -86,30 +93,44 @@ pub(crate) fn function<'js>(ctx: &Ctx<'js>, slot: HostSlot) -> rquickjs::Result<
     Function::new(ctx.clone(), call)
 }
 
-fn dispatch(host: &dyn ScriptHost, operation: &str, arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
+fn dispatch(
+    host: &dyn ScriptHost,
+    operation: &str,
+    arguments: &[ScriptValue],
+) -> Result<ScriptValue, String> {
     use ScriptValue::{Null, Number, Text};
     let invalid = |error: serde_json::Error| error.to_string();
     Ok(match (operation, arguments) {
         ("flow", []) => Text(host.flow().to_owned()),
         ("get", [Text(name)]) => host.variable(name),
         ("set", [Text(name), value]) => host.set_variable(name, value.clone()).map(|()| Null)?,
-        ("fields", [Text(message), Text(kind)]) => Text(json!(host.fields(message, family(kind))?).to_string()),
+        ("fields", [Text(message), Text(kind)]) => {
+            Text(json!(host.fields(message, family(kind))?).to_string())
+        }
         ("setField", [Text(message), Text(kind), Text(name), Text(values)]) => {
             let values: Vec<String> = serde_json::from_str(values).map_err(invalid)?;
-            host.set_field(message, family(kind), name, &values).map(|()| Null)?
+            host.set_field(message, family(kind), name, &values)
+                .map(|()| Null)?
         }
         ("print", [Text(text)]) => {
             host.print(text.clone());
             Null
         }
-        ("send", [Text(request)]) => Number(f64::from(host.send(serde_json::from_str(request).map_err(invalid)?)?)),
-        ("wait", [Number(milliseconds)]) => match host.next_answer(Duration::from_millis(*milliseconds as u64)) {
-            Some(answer) => Text(json!(answer).to_string()),
-            None => Null,
-        },
+        ("send", [Text(request)]) => Number(f64::from(
+            host.send(serde_json::from_str(request).map_err(invalid)?)?,
+        )),
+        ("wait", [Number(milliseconds)]) => {
+            match host.next_answer(Duration::from_millis(*milliseconds as u64)) {
+                Some(answer) => Text(json!(answer).to_string()),
+                None => Null,
+            }
+        }
         ("formatTime", [Text(pattern), Text(zone), Number(time)]) => {
             let time = local_time(pattern, zone, *time as i64)?;
-            Text(host.format_time(pattern, time).ok_or_else(|| format!("{pattern:?} is no pattern of a time"))?)
+            Text(
+                host.format_time(pattern, time)
+                    .ok_or_else(|| format!("{pattern:?} is no pattern of a time"))?,
+            )
         }
         _ => return Err(format!("{operation} has got a value of the wrong type")),
     })
@@ -129,27 +150,46 @@ fn digest_text(arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
         return Err("digest has got a value of the wrong type".to_owned());
     };
     let hash = digest(algorithm, text.as_bytes())?;
-    Ok(Text(if form == "hex" { hex::encode(&hash) } else { BASE64_STANDARD.encode(&hash) }))
+    Ok(Text(if form == "hex" {
+        hex::encode(&hash)
+    } else {
+        BASE64_STANDARD.encode(&hash)
+    }))
 }
 
 fn digest(algorithm: &str, bytes: &[u8]) -> Result<Vec<u8>, String> {
-    Ok(match algorithm.to_ascii_uppercase().replace('-', "").as_str() {
-        "MD5" => md5::Md5::digest(bytes).to_vec(),
-        "SHA1" => sha1::Sha1::digest(bytes).to_vec(),
-        "SHA256" => sha2::Sha256::digest(bytes).to_vec(),
-        "SHA384" => sha2::Sha384::digest(bytes).to_vec(),
-        "SHA512" => sha2::Sha512::digest(bytes).to_vec(),
-        _ => return Err(format!("there is no hash function {algorithm}")),
-    })
+    Ok(
+        match algorithm.to_ascii_uppercase().replace('-', "").as_str() {
+            "MD5" => md5::Md5::digest(bytes).to_vec(),
+            "SHA1" => sha1::Sha1::digest(bytes).to_vec(),
+            "SHA256" => sha2::Sha256::digest(bytes).to_vec(),
+            "SHA384" => sha2::Sha384::digest(bytes).to_vec(),
+            "SHA512" => sha2::Sha512::digest(bytes).to_vec(),
+            _ => return Err(format!("there is no hash function {algorithm}")),
+        },
+    )
 }
 
-/// The time at which clocks in UTC show what those of the zone show at `time`. Both are milliseconds since 1970.
+/// The time at which clocks in UTC show what those of the zone show at `time`. Both are
+/// milliseconds since 1970.
 fn local_time(pattern: &str, zone: &str, time: i64) -> Result<i64, String> {
-    let name = SHORT_ZONES.iter().find(|(short, _)| *short == zone).map_or(zone, |(_, name)| *name);
-    let known = name.parse::<Tz>().map_err(|_| format!("there is no time zone {zone}"))?;
+    let name = SHORT_ZONES
+        .iter()
+        .find(|(short, _)| *short == zone)
+        .map_or(zone, |(_, name)| *name);
+    let known = name
+        .parse::<Tz>()
+        .map_err(|_| format!("there is no time zone {zone}"))?;
     let moment = DateTime::from_timestamp_millis(time).ok_or("the time is out of range")?;
-    let seconds = moment.with_timezone(&known).offset().fix().local_minus_utc();
-    let shows_zone = pattern.split('\'').step_by(2).any(|unquoted| unquoted.contains(['z', 'Z', 'X']));
+    let seconds = moment
+        .with_timezone(&known)
+        .offset()
+        .fix()
+        .local_minus_utc();
+    let shows_zone = pattern
+        .split('\'')
+        .step_by(2)
+        .any(|unquoted| unquoted.contains(['z', 'Z', 'X']));
     if seconds != 0 && shows_zone {
         return Err("a pattern can show the time zone only for UTC".to_owned());
     }
@@ -160,7 +200,10 @@ fn from_script(value: &Value<'_>) -> rquickjs::Result<ScriptValue> {
     if let Some(text) = value.as_string() {
         return text.to_string_lossy().map(ScriptValue::Text);
     }
-    let simple = value.as_bool().map(ScriptValue::Boolean).or_else(|| value.as_number().map(ScriptValue::Number));
+    let simple = value
+        .as_bool()
+        .map(ScriptValue::Boolean)
+        .or_else(|| value.as_number().map(ScriptValue::Number));
     Ok(simple.unwrap_or(ScriptValue::Null))
 }
 

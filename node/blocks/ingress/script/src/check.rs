@@ -8,7 +8,8 @@ use crate::survey::{self, ScriptSurvey};
 const MAX_FILE: usize = 4 << 20;
 
 impl ScriptFile {
-    /// Compiles the text without running it, and adds what it may use to `survey`. Faults show `name`.
+    /// Compiles the text without running it, and adds what it may use to `survey`. Faults show
+    /// `name`.
     ///
     /// # Errors
     ///
@@ -17,10 +18,15 @@ impl ScriptFile {
         if text.len() > MAX_FILE {
             return Err(format!("{name} has more than {} MiB", MAX_FILE >> 20));
         }
-        let file = Self { name: name.to_owned(), text: without_strict_mode(text.trim_start_matches('\u{feff}')) };
+        let file = Self {
+            name: name.to_owned(),
+            text: without_strict_mode(text.trim_start_matches('\u{feff}')),
+        };
         let tokens = survey::tokens(&file.text);
         if let Some((line, what)) = survey::first_foreign(&tokens) {
-            return Err(format!("{name}, line {line}: {what}, which scripts cannot use here"));
+            return Err(format!(
+                "{name}, line {line}: {what}, which scripts cannot use here"
+            ));
         }
         realm::check_syntax(&file.name, &file.text)?;
         survey.add(&tokens);
@@ -28,10 +34,12 @@ impl ScriptFile {
     }
 }
 
-/// The vendor's engine ignores `"use strict"`: `this` is the global object, and an assignment declares a variable.
-/// With an escape, the literal has the same value, but is no directive (ECMA-262, section 11.2.1).
+/// The vendor's engine ignores `"use strict"`: `this` is the global object, and an assignment
+/// declares a variable. With an escape, the literal has the same value, but is no directive
+/// (ECMA-262, section 11.2.1).
 fn without_strict_mode(text: &str) -> String {
-    text.replace(r#""use strict""#, r#""use\x20strict""#).replace("'use strict'", r"'use\x20strict'")
+    text.replace(r#""use strict""#, r#""use\x20strict""#)
+        .replace("'use strict'", r"'use\x20strict'")
 }
 
 #[cfg(test)]
@@ -39,7 +47,9 @@ mod tests {
     use super::*;
 
     fn error_of(text: &str) -> String {
-        ScriptFile::new("a.js", text, &mut ScriptSurvey::default()).err().unwrap_or_default()
+        ScriptFile::new("a.js", text, &mut ScriptSurvey::default())
+            .err()
+            .unwrap_or_default()
     }
 
     #[test]
@@ -47,7 +57,8 @@ mod tests {
         for text in [
             "for (;;) {}",
             "\u{feff}with (Math) { x = 010 } // no line break at the end",
-            "throw new Error('java.util.Date'); /* new XML(a) */ var java = { version: /\"/, xml: a.java.util };",
+            "throw new Error('java.util.Date'); /* new XML(a) */ var java = { version: /\"/, \
+             xml: a.java.util };",
             "var a = b ? c : d, e = new XMLNode(), f = x < y, each = [1].map(each => each);",
         ] {
             assert_eq!(error_of(text), "", "{text}");
@@ -59,7 +70,10 @@ mod tests {
         for (text, wanted) in [
             ("var a = 1;\nvar b = ;", "SyntaxError"),
             ("var a = 1;\nvar b = ;", "(a.js:2)"),
-            ("\n\nvar a = response.content.asXML;", "a.js, line 3: asXML is E4X"),
+            (
+                "\n\nvar a = response.content.asXML;",
+                "a.js, line 3: asXML is E4X",
+            ),
             ("var a = new XML(text);", "XML is E4X"),
             ("var a = <b>c</b>;", "an XML literal is E4X"),
             ("a.b.@c", "@ is E4X"),
@@ -67,7 +81,11 @@ mod tests {
             ("var a = new java.util.Date();", "java.util is Java"),
             ("importPackage(Packages.a);", "importPackage is Java"),
         ] {
-            assert!(error_of(text).contains(wanted), "{text}: {}", error_of(text));
+            assert!(
+                error_of(text).contains(wanted),
+                "{text}: {}",
+                error_of(text)
+            );
         }
         assert!(!error_of(&"(".repeat(100_000)).is_empty());
     }

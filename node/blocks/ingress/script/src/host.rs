@@ -83,7 +83,8 @@ pub trait ScriptHost {
     /// The value is not valid there, or the script has written too much.
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String>;
 
-    /// Decoded names and values of the message in the variable `message`. Empty if there is no such message.
+    /// Decoded names and values of the message in the variable `message`. Empty if there is no such
+    /// message.
     ///
     /// # Errors
     ///
@@ -95,12 +96,19 @@ pub trait ScriptHost {
     /// # Errors
     ///
     /// The name or a value is not valid there, or the script has written too much.
-    fn set_field(&self, message: &str, family: FieldFamily, name: &str, values: &[String]) -> Result<(), String>;
+    fn set_field(
+        &self,
+        message: &str,
+        family: FieldFamily,
+        name: &str,
+        values: &[String],
+    ) -> Result<(), String>;
 
     /// `print`
     fn print(&self, text: String);
 
-    /// Formats milliseconds since 1970 in UTC, by a pattern of Java's `SimpleDateFormat`. `None`: it is invalid.
+    /// Formats milliseconds since 1970 in UTC, by a pattern of Java's `SimpleDateFormat`. `None`:
+    /// it is invalid.
     fn format_time(&self, pattern: &str, milliseconds: i64) -> Option<String>;
 
     /// Begins a call, and returns its number.
@@ -110,6 +118,7 @@ pub trait ScriptHost {
     /// The request is not valid, or the script has made too many calls.
     fn send(&self, request: ScriptRequest) -> Result<u32, String>;
 
-    /// Waits until one of the calls ends, and returns its number. `None`: the time has passed, or the script must end.
+    /// Waits until one of the calls ends, and returns its number. `None`: the time has passed, or
+    /// the script must end.
     fn next_answer(&self, longest: Duration) -> Option<(u32, ScriptAnswer)>;
 }

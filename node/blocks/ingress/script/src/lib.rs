@@ -1,7 +1,9 @@
-//! Runs the JavaScript of API proxies on QuickJS. The objects follow Apigee's "JavaScript object model".
+//! Runs the JavaScript of API proxies on QuickJS. The objects follow Apigee's "JavaScript object
+//! model".
 //!
-//! A script has the language and a [`ScriptHost`], and nothing else: no files, no sockets, no timers. This crate starts
-//! no thread and no process. The caller chooses where a script runs, and ends it.
+//! A script has the language and a [`ScriptHost`], and nothing else: no files, no sockets, no
+//! timers. This crate starts no thread and no process. The caller chooses where a script runs, and
+//! ends it.
 //!
 //! | module | what |
 //! |---|---|

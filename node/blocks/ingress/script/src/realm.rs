@@ -1,8 +1,8 @@
 //! The engine of one request, and its limits.
 //!
-//! Invariant: a realm serves one request. Scripts may change anything in it, also the built-in objects, so it is never
-//! used again. Each step has global variables of its own. Steps share only the objects that they store in variables or
-//! in `context.session`.
+//! Invariant: a realm serves one request. Scripts may change anything in it, also the built-in
+//! objects, so it is never used again. Each step has global variables of its own. Steps share only
+//! the objects that they store in variables or in `context.session`.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,7 +21,14 @@ const MAX_CHECK_STACK: usize = 512 << 10;
 /// Characters of an exception that a fault shows.
 const MAX_SHOWN: usize = 2_000;
 /// The errors that the engine itself throws.
-const OF_ENGINE: [&str; 6] = ["TypeError", "ReferenceError", "SyntaxError", "RangeError", "URIError", "InternalError"];
+const OF_ENGINE: [&str; 6] = [
+    "TypeError",
+    "ReferenceError",
+    "SyntaxError",
+    "RangeError",
+    "URIError",
+    "InternalError",
+];
 
 /// Why a script has not reached its end. The texts are those of the vendor's faults.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +36,8 @@ pub enum ScriptFailure {
     /// The script has thrown a value: its text, with the place.
     #[error("Exception thrown from JavaScript : {0}")]
     Thrown(String),
-    /// The engine has thrown an error, also for the limits of memory and stack: its text, with the place.
+    /// The engine has thrown an error, also for the limits of memory and stack: its text, with the
+    /// place.
     #[error("Javascript runtime error: \"{0}\"")]
     Engine(String),
     /// The host has ended the script, or its process has ended.
@@ -42,7 +50,9 @@ pub enum ScriptFailure {
     #[error("too many scripts are running")]
     Busy,
     /// The node has no body memory left for the realm, or for what the script writes.
-    #[error("the scripts and bodies in progress need too much memory: --max-body-memory sets the limit")]
+    #[error(
+        "the scripts and bodies in progress need too much memory: --max-body-memory sets the limit"
+    )]
     NoMemory,
 }
 
@@ -53,15 +63,22 @@ pub trait ScriptEngine {
     /// # Errors
     ///
     /// The script throws, passes a limit, or is ended.
-    fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure>;
+    fn run(
+        &mut self,
+        program: &ScriptProgram,
+        host: Rc<dyn ScriptHost>,
+    ) -> Result<(), ScriptFailure>;
 
-    /// Whether a step has stored an object for later steps. Otherwise these can run in another realm.
+    /// Whether a step has stored an object for later steps. Otherwise these can run in another
+    /// realm.
     fn keeps_objects(&self) -> bool;
 }
 
-/// Runs the scripts of one request. It stays on the thread that has made it, which needs 2 MiB of stack.
+/// Runs the scripts of one request. It stays on the thread that has made it, which needs 2 MiB of
+/// stack.
 ///
-/// Its host can interrupt only simple loops. A node uses it through a [`RemoteRealm`](crate::RemoteRealm).
+/// Its host can interrupt only simple loops. A node uses it through a
+/// [`RemoteRealm`](crate::RemoteRealm).
 pub struct ScriptRealm {
     // Values are dropped before their contexts, and these before the runtime.
     /// What `model/context.js` has returned for the next step.
@@ -76,7 +93,8 @@ pub struct ScriptRealm {
 }
 
 impl ScriptRealm {
-    /// Makes a realm that is ready for its first step. This takes longer than most scripts, so do it in advance.
+    /// Makes a realm that is ready for its first step. This takes longer than most scripts, so do
+    /// it in advance.
     ///
     /// # Errors
     ///
@@ -87,13 +105,26 @@ impl ScriptRealm {
         runtime.set_max_stack_size(MAX_STACK);
         let host = HostSlot::default();
         let asked = host.clone();
-        runtime.set_interrupt_handler(Some(Box::new(move || asked.get().is_some_and(|host| host.interrupts()))));
-        let mut realm = Self { next: None, shared: None, contexts: Vec::new(), runtime, host, keeps_objects: false };
+        runtime.set_interrupt_handler(Some(Box::new(move || {
+            asked.get().is_some_and(|host| host.interrupts())
+        })));
+        let mut realm = Self {
+            next: None,
+            shared: None,
+            contexts: Vec::new(),
+            runtime,
+            host,
+            keeps_objects: false,
+        };
         realm.next = Some(realm.prepare()?);
         Ok(realm)
     }
 
-    pub(crate) fn run_for(&mut self, program: &ScriptProgram, host: Rc<dyn ModelHost>) -> Result<(), ScriptFailure> {
+    pub(crate) fn run_for(
+        &mut self,
+        program: &ScriptProgram,
+        host: Rc<dyn ModelHost>,
+    ) -> Result<(), ScriptFailure> {
         let model = match self.next.take() {
             Some(model) => model,
             None => self.prepare()?,
@@ -102,13 +133,21 @@ impl ScriptRealm {
         self.host.set(Some(host.clone()));
         let (ended, keeps_objects) = context.with(|ctx| {
             let ended = run_step(&ctx, model, program).map_err(|_| failure(&ctx));
-            let shared = self.shared.clone().and_then(|shared| shared.restore(&ctx).ok());
-            let keeps_objects = shared.is_some_and(|shared| shared.get::<_, bool>("isUsed").unwrap_or(false));
+            let shared = self
+                .shared
+                .clone()
+                .and_then(|shared| shared.restore(&ctx).ok());
+            let keeps_objects =
+                shared.is_some_and(|shared| shared.get::<_, bool>("isUsed").unwrap_or(false));
             (ended, keeps_objects)
         });
         self.keeps_objects = keeps_objects;
         self.host.set(None);
-        if host.interrupts() { Err(ScriptFailure::Interrupted) } else { ended }
+        if host.interrupts() {
+            Err(ScriptFailure::Interrupted)
+        } else {
+            ended
+        }
     }
 
     /// Makes the global variables for a step.
@@ -116,14 +155,19 @@ impl ScriptRealm {
         let context = Context::full(&self.runtime).map_err(|_| out_of_memory())?;
         self.contexts.push(context.clone());
         let (host, known) = (self.host.clone(), self.shared.clone());
-        let (model, shared) = context.with(|ctx| install(&ctx, host, known).map_err(|_| failure(&ctx)))?;
+        let (model, shared) =
+            context.with(|ctx| install(&ctx, host, known).map_err(|_| failure(&ctx)))?;
         self.shared = Some(shared);
         Ok(model)
     }
 }
 
 impl ScriptEngine for ScriptRealm {
-    fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure> {
+    fn run(
+        &mut self,
+        program: &ScriptProgram,
+        host: Rc<dyn ScriptHost>,
+    ) -> Result<(), ScriptFailure> {
         self.run_for(program, Rc::new(host))
     }
 
@@ -147,22 +191,36 @@ fn install<'js>(
     Ok((Persistent::save(ctx, model), Persistent::save(ctx, shared)))
 }
 
-fn run_step<'js>(ctx: &Ctx<'js>, model: Persistent<Object<'static>>, program: &ScriptProgram) -> rquickjs::Result<()> {
+fn run_step<'js>(
+    ctx: &Ctx<'js>,
+    model: Persistent<Object<'static>>,
+    program: &ScriptProgram,
+) -> rquickjs::Result<()> {
     let model: Object<'js> = model.restore(ctx)?;
     let properties: Object<'js> = model.get("properties")?;
     for (name, value) in &program.properties {
         properties.set(name.as_str(), value.as_str())?;
     }
-    if program.files.iter().any(|file| file.text.contains("RegExp.$")) {
-        model.get::<_, Function<'js>>("rememberMatches")?.call::<_, Value<'js>>(())?;
+    if program
+        .files
+        .iter()
+        .any(|file| file.text.contains("RegExp.$"))
+    {
+        model
+            .get::<_, Function<'js>>("rememberMatches")?
+            .call::<_, Value<'js>>(())?;
     }
     for file in &program.files {
         evaluate(ctx, &file.name, &file.text)?;
     }
-    model.get::<_, Function<'js>>("runCallbacks")?.call::<_, Value<'js>>(())?;
+    model
+        .get::<_, Function<'js>>("runCallbacks")?
+        .call::<_, Value<'js>>(())?;
     // A job fails only at a limit. Other errors reject its promise.
     let _ = ctx.drain_jobs();
-    model.get::<_, Function<'js>>("writeJson")?.call::<_, Value<'js>>(())?;
+    model
+        .get::<_, Function<'js>>("writeJson")?
+        .call::<_, Value<'js>>(())?;
     Ok(())
 }
 
@@ -175,7 +233,14 @@ pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), String> {
     context.with(|ctx| {
         let _ = evaluate(&ctx, name, &format!("throw 0;{text}"));
         let thrown = ctx.catch();
-        if thrown.is_number() { Ok(()) } else { Err(format!("{name} cannot be compiled: {}", describe(&thrown).0)) }
+        if thrown.is_number() {
+            Ok(())
+        } else {
+            Err(format!(
+                "{name} cannot be compiled: {}",
+                describe(&thrown).0
+            ))
+        }
     })
 }
 
@@ -183,7 +248,8 @@ fn evaluate<'js>(ctx: &Ctx<'js>, name: &str, text: &str) -> rquickjs::Result<()>
     let mut options = EvalOptions::default();
     options.strict = false;
     options.filename = Some(name.replace('\0', ""));
-    ctx.eval_with_options::<Value<'js>, _>(text, options).map(drop)
+    ctx.eval_with_options::<Value<'js>, _>(text, options)
+        .map(drop)
 }
 
 fn out_of_memory() -> ScriptFailure {
@@ -195,17 +261,24 @@ fn failure(ctx: &Ctx<'_>) -> ScriptFailure {
     let thrown = ctx.catch();
     match describe(&thrown) {
         // The engine throws `null` if it has no memory for an error.
-        (text, _) if thrown.is_null() || (text.is_empty() && !thrown.is_string()) => out_of_memory(),
+        (text, _) if thrown.is_null() || (text.is_empty() && !thrown.is_string()) => {
+            out_of_memory()
+        }
         (text, true) => ScriptFailure::Engine(text),
         (text, false) => ScriptFailure::Thrown(text),
     }
 }
 
-/// The text of a thrown value with its place, and whether the engine has thrown it. Empty: it has no text.
+/// The text of a thrown value with its place, and whether the engine has thrown it. Empty: it has
+/// no text.
 fn describe(thrown: &Value<'_>) -> (String, bool) {
-    let Ok(Coerced(text)) = thrown.get::<Coerced<String>>() else { return (String::new(), false) };
+    let Ok(Coerced(text)) = thrown.get::<Coerced<String>>() else {
+        return (String::new(), false);
+    };
     let text: String = text.chars().take(MAX_SHOWN).collect();
-    let Some(error) = thrown.as_object().filter(|_| thrown.is_error()) else { return (text, false) };
+    let Some(error) = thrown.as_object().filter(|_| thrown.is_error()) else {
+        return (text, false);
+    };
     let property = |name: &str| error.get::<_, String>(name).unwrap_or_default();
     let is_of_engine = OF_ENGINE.contains(&property("name").as_str());
     let text = match (place(&property("stack")), is_of_engine) {
@@ -216,15 +289,21 @@ fn describe(thrown: &Value<'_>) -> (String, bool) {
     (text, is_of_engine)
 }
 
-/// The first file and line of the bundle in a stack. Its lines are `at name (file:line:column)`, or lack the name.
+/// The first file and line of the bundle in a stack. Its lines are `at name (file:line:column)`, or
+/// lack the name.
 fn place(stack: &str) -> Option<(String, u32)> {
     stack.lines().find_map(|frame| {
         let frame = frame.trim().strip_prefix("at ")?;
         let place = frame.split_once(" (").map_or(frame, |(_, place)| place);
         let mut parts = place.trim_end_matches(')').split(':');
         // The library gives this name to the files of the model.
-        let file = parts.next().filter(|file| *file != "eval_script" && *file != "<input>")?;
-        Some((file.chars().take(MAX_SHOWN).collect::<String>(), parts.next()?.parse::<u32>().ok()?))
+        let file = parts
+            .next()
+            .filter(|file| *file != "eval_script" && *file != "<input>")?;
+        Some((
+            file.chars().take(MAX_SHOWN).collect::<String>(),
+            parts.next()?.parse::<u32>().ok()?,
+        ))
     })
 }
 

@@ -1,11 +1,13 @@
-//! A realm at the other end of a byte stream, so that it can live in a process that the node can kill.
+//! A realm at the other end of a byte stream, so that it can live in a process that the node can
+//! kill.
 //!
-//! Nothing else ends every script. QuickJS asks its interrupt handler only after 10,000 jumps or calls, and each of
-//! them can compare megabytes or multiply huge numbers. Many of its native loops never ask: `slice`, `concat`, `join`,
-//! `reverse`, `shift`, `copyWithin`, `flat` and `sort` of a sparse array, and all searches in strings.
+//! Nothing else ends every script. QuickJS asks its interrupt handler only after 10,000 jumps or
+//! calls, and each of them can compare megabytes or multiply huge numbers. Many of its native loops
+//! never ask: `slice`, `concat`, `join`, `reverse`, `shift`, `copyWithin`, `flat` and `sort` of a
+//! sparse array, and all searches in strings.
 //!
-//! A question to the node costs two context switches. So the process remembers answers until the script writes, and it
-//! does not wait for a write that has no invalid values.
+//! A question to the node costs two context switches. So the process remembers answers until the
+//! script writes, and it does not wait for a write that has no invalid values.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -23,16 +25,21 @@ use crate::wire::{RealmOrder, RealmReport, RealmWire, unexpected};
 const MAX_REMEMBERED: usize = 64;
 const MAX_REMEMBERED_TEXT: usize = 16 << 10;
 
-/// The node's side. To end a script, let the stream fail: the result is [`ScriptFailure::Interrupted`].
+/// The node's side. To end a script, let the stream fail: the result is
+/// [`ScriptFailure::Interrupted`].
 pub struct RemoteRealm<S> {
     stream: BufReader<S>,
     keeps_objects: bool,
 }
 
 impl<S: Read + Write> RemoteRealm<S> {
-    /// `stream` leads to [`serve_realms`]. There is no realm before the first [`renew`](Self::renew) on that stream.
+    /// `stream` leads to [`serve_realms`]. There is no realm before the first
+    /// [`renew`](Self::renew) on that stream.
     pub fn new(stream: S) -> Self {
-        Self { stream: BufReader::new(stream), keeps_objects: false }
+        Self {
+            stream: BufReader::new(stream),
+            keeps_objects: false,
+        }
     }
 
     /// Replaces the realm with an unused one.
@@ -44,7 +51,9 @@ impl<S: Read + Write> RemoteRealm<S> {
         self.keeps_objects = false;
         match self.ask(&RealmOrder::Renew)? {
             RealmReport::Ready => Ok(()),
-            RealmReport::Written { .. } | RealmReport::Call { .. } | RealmReport::Ended { .. } => Err(unexpected()),
+            RealmReport::Written { .. } | RealmReport::Call { .. } | RealmReport::Ended { .. } => {
+                Err(unexpected())
+            }
         }
     }
 
@@ -55,9 +64,14 @@ impl<S: Read + Write> RemoteRealm<S> {
 }
 
 impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
-    fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure> {
+    fn run(
+        &mut self,
+        program: &ScriptProgram,
+        host: Rc<dyn ScriptHost>,
+    ) -> Result<(), ScriptFailure> {
         let mut report = self.ask(&RealmOrder::Run(Cow::Borrowed(program)));
-        // Such a write fails only if the script has written too much. Then all that follows fails, too.
+        // Such a write fails only if the script has written too much. Then all that follows fails,
+        // too.
         let mut written = Ok(());
         loop {
             match report {
@@ -65,11 +79,19 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
                     written = written.and_then(|()| host.set_variable(&name, value));
                     report = RealmReport::receive(&mut self.stream);
                 }
-                Ok(RealmReport::Call { operation, arguments }) => {
-                    let result = written.clone().and_then(|()| host.call(operation, arguments));
+                Ok(RealmReport::Call {
+                    operation,
+                    arguments,
+                }) => {
+                    let result = written
+                        .clone()
+                        .and_then(|()| host.call(operation, arguments));
                     report = self.ask(&RealmOrder::Return(result));
                 }
-                Ok(RealmReport::Ended { result, keeps_objects }) => {
+                Ok(RealmReport::Ended {
+                    result,
+                    keeps_objects,
+                }) => {
                     self.keeps_objects = keeps_objects;
                     return written.map_err(ScriptFailure::Engine).and(result);
                 }
@@ -89,7 +111,10 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
 ///
 /// It returns only when the stream ends or fails, or when there is no memory for a realm.
 pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
-    let node = Rc::new(RemoteFlow { stream: RefCell::new(BufReader::new(stream)), answers: RefCell::default() });
+    let node = Rc::new(RemoteFlow {
+        stream: RefCell::new(BufReader::new(stream)),
+        answers: RefCell::default(),
+    });
     let mut realm: Option<ScriptRealm> = None;
     let mut order = RealmOrder::receive(&mut *node.stream.borrow_mut())?;
     loop {
@@ -103,7 +128,10 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
                 let realm = realm.as_mut().ok_or_else(unexpected)?;
                 let result = realm.run_for(&program, node.clone());
                 node.answers.borrow_mut().clear();
-                RealmReport::Ended { result, keeps_objects: realm.keeps_objects() }
+                RealmReport::Ended {
+                    result,
+                    keeps_objects: realm.keeps_objects(),
+                }
             }
             RealmOrder::Return(_) => return Err(unexpected()),
         };
@@ -119,17 +147,30 @@ struct RemoteFlow<S> {
 }
 
 impl<S: Read + Write> RemoteFlow<S> {
-    fn forward(&self, operation: String, mut arguments: Vec<ScriptValue>) -> Result<ScriptValue, String> {
+    fn forward(
+        &self,
+        operation: String,
+        mut arguments: Vec<ScriptValue>,
+    ) -> Result<ScriptValue, String> {
         let lost = || "the node does not answer".to_owned();
         // Only a header can refuse a value, and the script may catch that error.
-        if let ("set", [ScriptValue::Text(name), value]) = (operation.as_str(), arguments.as_mut_slice())
+        if let ("set", [ScriptValue::Text(name), value]) =
+            (operation.as_str(), arguments.as_mut_slice())
             && !name.contains(".header.")
         {
-            let report =
-                RealmReport::Written { name: name.clone(), value: std::mem::replace(value, ScriptValue::Null) };
-            return report.send(self.stream.borrow_mut().get_mut()).map(|()| ScriptValue::Null).map_err(|_| lost());
+            let report = RealmReport::Written {
+                name: name.clone(),
+                value: std::mem::replace(value, ScriptValue::Null),
+            };
+            return report
+                .send(self.stream.borrow_mut().get_mut())
+                .map(|()| ScriptValue::Null)
+                .map_err(|_| lost());
         }
-        match self.tell(&RealmReport::Call { operation, arguments }) {
+        match self.tell(&RealmReport::Call {
+            operation,
+            arguments,
+        }) {
             Ok(RealmOrder::Return(result)) => result,
             Ok(RealmOrder::Renew | RealmOrder::Run(_)) | Err(_) => Err(lost()),
         }
@@ -158,7 +199,8 @@ impl<S: Read + Write> ModelHost for RemoteFlow<S> {
             return Ok(answer.clone());
         }
         let answer = self.forward(operation, arguments)?;
-        let is_long = matches!(&answer, ScriptValue::Text(text) if text.len() > MAX_REMEMBERED_TEXT);
+        let is_long =
+            matches!(&answer, ScriptValue::Text(text) if text.len() > MAX_REMEMBERED_TEXT);
         if !is_long && answers.len() < MAX_REMEMBERED {
             answers.insert(question, answer.clone());
         }
@@ -166,7 +208,8 @@ impl<S: Read + Write> ModelHost for RemoteFlow<S> {
     }
 }
 
-/// The words of a call whose answer only the script can change. The variables `system.*` have the time and random ids.
+/// The words of a call whose answer only the script can change. The variables `system.*` have the
+/// time and random ids.
 fn stable_question(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> {
     use ScriptValue::Text;
     let words: &[&str] = match (operation, arguments) {
@@ -175,5 +218,8 @@ fn stable_question(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<Str
         ("fields", [Text(message), Text(kind)]) => &[operation, message, kind],
         _ => return None,
     };
-    words.iter().map(|word| (word.len() <= MAX_REMEMBERED_TEXT).then(|| (*word).to_owned())).collect()
+    words
+        .iter()
+        .map(|word| (word.len() <= MAX_REMEMBERED_TEXT).then(|| (*word).to_owned()))
+        .collect()
 }

@@ -1,7 +1,8 @@
 //! What a script may use, by its text.
 //!
-//! The node decides before a request whether it reads a body or streams it, and which hosts the bundle itself names.
-//! So it reads the words and literals of a script. In doubt, it expects more than the script uses.
+//! The node decides before a request whether it reads a body or streams it, and which hosts the
+//! bundle itself names. So it reads the words and literals of a script. In doubt, it expects more
+//! than the script uses.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -10,15 +11,20 @@ use std::str::CharIndices;
 /// The methods of `context` whose first argument is the name of a variable.
 const NAMING: [&str; 3] = ["getVariable", "setVariable", "removeVariable"];
 /// After these words, a slash begins a regular expression.
-const BEFORE_VALUE: [&str; 8] = ["return", "typeof", "case", "in", "of", "else", "void", "throw"];
-const JAVA_PACKAGES: [&str; 9] = ["lang", "util", "io", "nio", "net", "math", "text", "time", "security"];
+const BEFORE_VALUE: [&str; 8] = [
+    "return", "typeof", "case", "in", "of", "else", "void", "throw",
+];
+const JAVA_PACKAGES: [&str; 9] = [
+    "lang", "util", "io", "nio", "net", "math", "text", "time", "security",
+];
 
 /// What the scripts of a policy mention.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScriptSurvey {
     /// All string literals.
     pub literals: BTreeSet<String>,
-    /// The literals that may begin the URL of a call. One that is compared, or is in a list, may name a forbidden host.
+    /// The literals that may begin the URL of a call. One that is compared, or is in a list, may
+    /// name a forbidden host.
     pub addresses: BTreeSet<String>,
     /// The names of variables that are given as literals.
     pub variables: BTreeSet<String>,
@@ -69,9 +75,11 @@ impl ScriptSurvey {
                 [(_, Mark('(')), (_, Text(name)), (_, Mark(',' | ')')), ..] => {
                     (name.as_str(), &mut self.variables, &mut self.written)
                 }
-                [(_, Mark('(')), (_, Text(start)), (_, Mark('+')), ..] => {
-                    (start.as_str(), &mut self.prefixes, &mut self.written_prefixes)
-                }
+                [(_, Mark('(')), (_, Text(start)), (_, Mark('+')), ..] => (
+                    start.as_str(),
+                    &mut self.prefixes,
+                    &mut self.written_prefixes,
+                ),
                 _ => ("", &mut self.prefixes, &mut self.written_prefixes),
             };
             named.insert(text.to_owned());
@@ -82,7 +90,8 @@ impl ScriptSurvey {
     }
 }
 
-/// Whether the literal between these tokens is assigned, returned, or given to a function that may call it.
+/// Whether the literal between these tokens is assigned, returned, or given to a function that may
+/// call it.
 fn is_passed_on(before: &[(usize, ScriptToken<'_>)], behind: &[(usize, ScriptToken<'_>)]) -> bool {
     use ScriptToken::{Mark, Text, Word};
     let is_examined = matches!(behind, [(_, Mark('=' | '!' | '.')), ..]);
@@ -90,7 +99,13 @@ fn is_passed_on(before: &[(usize, ScriptToken<'_>)], behind: &[(usize, ScriptTok
         [.., (_, Mark('=' | '!' | '<' | '>')), (_, Mark('='))] => false,
         [.., (_, Mark('.')), (_, Word(method)), (_, Mark('('))] => ["get", "send"].contains(method),
         [.., (_, Word("RegExp")), (_, Mark('('))] => false,
-        [.., (_, Word("setVariable")), (_, Mark('(')), (_, Text(_)), (_, Mark(','))] => true,
+        [
+            ..,
+            (_, Word("setVariable")),
+            (_, Mark('(')),
+            (_, Text(_)),
+            (_, Mark(',')),
+        ] => true,
         [.., (_, Mark('=' | '(' | ':' | '?' | '|') | Word("return"))] => true,
         _ => false,
     };
@@ -105,17 +120,35 @@ pub(crate) fn first_foreign(tokens: &[(usize, ScriptToken<'_>)]) -> Option<(usiz
         let what = match &tokens[at..] {
             [(_, Mark('.')), (_, Word("asXML")), ..] => "asXML is E4X".to_owned(),
             [(_, Mark('.')), (_, Mark('@')), ..] => "@ is E4X".to_owned(),
-            [(_, Mark('=')), (_, Mark('<')), (_, Word(_)), ..] => "an XML literal is E4X".to_owned(),
+            [(_, Mark('=')), (_, Mark('<')), (_, Word(_)), ..] => {
+                "an XML literal is E4X".to_owned()
+            }
             [(_, Word("for")), (_, Word("each")), ..] => "for each is E4X".to_owned(),
-            [(_, Word("new")), (_, Word(class @ ("XML" | "XMLList"))), (_, Mark('(')), ..] => format!("{class} is E4X"),
+            [
+                (_, Word("new")),
+                (_, Word(class @ ("XML" | "XMLList"))),
+                (_, Mark('(')),
+                ..,
+            ] => format!("{class} is E4X"),
             _ if is_member => return None,
-            [(_, Word("java")), (_, Mark('.')), (_, Word(name)), ..] if JAVA_PACKAGES.contains(name) => {
+            [(_, Word("java")), (_, Mark('.')), (_, Word(name)), ..]
+                if JAVA_PACKAGES.contains(name) =>
+            {
                 format!("java.{name} is Java")
             }
-            [(_, Word(root @ ("Packages" | "javax"))), (_, Mark('.')), (_, Word(name)), ..] => {
+            [
+                (_, Word(root @ ("Packages" | "javax"))),
+                (_, Mark('.')),
+                (_, Word(name)),
+                ..,
+            ] => {
                 format!("{root}.{name} is Java")
             }
-            [(_, Word(name @ ("importPackage" | "importClass" | "JavaImporter"))), (_, Mark('(')), ..] => {
+            [
+                (_, Word(name @ ("importPackage" | "importClass" | "JavaImporter"))),
+                (_, Mark('(')),
+                ..,
+            ] => {
                 format!("{name} is Java")
             }
             _ => return None,
@@ -124,7 +157,8 @@ pub(crate) fn first_foreign(tokens: &[(usize, ScriptToken<'_>)]) -> Option<(usiz
     })
 }
 
-/// The tokens of a text, each with its line. Any text has tokens: the engine finds the syntax errors.
+/// The tokens of a text, each with its line. Any text has tokens: the engine finds the syntax
+/// errors.
 pub(crate) fn tokens(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '$';
     let mut found = Vec::new();
@@ -143,8 +177,14 @@ pub(crate) fn tokens(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
                 ScriptToken::Word(&text[at..letters.peek().map_or(text.len(), |(end, _)| *end)])
             }
             '/' if text[at..].starts_with("//") || text[at..].starts_with("/*") => {
-                let close = if text[at..].starts_with("//") { "\n" } else { "*/" };
-                let end = text[at + 2..].find(close).map_or(text.len(), |length| at + 2 + length + close.len());
+                let close = if text[at..].starts_with("//") {
+                    "\n"
+                } else {
+                    "*/"
+                };
+                let end = text[at + 2..]
+                    .find(close)
+                    .map_or(text.len(), |length| at + 2 + length + close.len());
                 while letters.next_if(|(next, _)| *next < end).is_some() {}
                 continue;
             }
@@ -188,7 +228,9 @@ fn literal(letters: &mut Peekable<CharIndices<'_>>, quote: char) -> (String, boo
     while let Some((_, letter)) = letters.next() {
         match letter {
             '\\' => text.extend(letters.next().map(|(_, escaped)| escaped)),
-            '$' if quote == '`' && letters.next_if(|(_, next)| *next == '{').is_some() => return (text, true),
+            '$' if quote == '`' && letters.next_if(|(_, next)| *next == '{').is_some() => {
+                return (text, true);
+            }
             '\n' if quote != '`' => break,
             _ if letter == quote => break,
             _ => text.push(letter),
@@ -225,27 +267,78 @@ mod tests {
     #[test]
     fn names_of_variables_are_literal_or_computed() {
         let cases: [(&str, &[&str], &[&str]); 6] = [
-            ("context.getVariable('a.b'); context.setVariable(\"c\", 1)", &["a.b", "c"], &[]),
-            ("context.getVariable('jwt.' + name); context.getVariable(name)", &[], &["", "jwt."]),
-            ("context.getVariable(`a.${ {b: 1}.b }.c`); context.getVariable(`d`)", &["d"], &["a."]),
-            ("// context.getVariable(a)\n/* context.getVariable('b') */", &[], &[]),
-            ("a.replace(/['/]/, b / 2); context.getVariable('ü')", &["ü"], &[]),
+            (
+                "context.getVariable('a.b'); context.setVariable(\"c\", 1)",
+                &["a.b", "c"],
+                &[],
+            ),
+            (
+                "context.getVariable('jwt.' + name); context.getVariable(name)",
+                &[],
+                &["", "jwt."],
+            ),
+            (
+                "context.getVariable(`a.${ {b: 1}.b }.c`); context.getVariable(`d`)",
+                &["d"],
+                &["a."],
+            ),
+            (
+                "// context.getVariable(a)\n/* context.getVariable('b') */",
+                &[],
+                &[],
+            ),
+            (
+                "a.replace(/['/]/, b / 2); context.getVariable('ü')",
+                &["ü"],
+                &[],
+            ),
             ("var get = context.getVariable.bind(context)", &[], &[""]),
         ];
         for (text, variables, prefixes) in cases {
             let found = survey(text);
-            assert_eq!(found.variables.iter().map(String::as_str).collect::<Vec<_>>(), variables, "{text}");
-            assert_eq!(found.prefixes.iter().map(String::as_str).collect::<Vec<_>>(), prefixes, "{text}");
+            assert_eq!(
+                found
+                    .variables
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>(),
+                variables,
+                "{text}"
+            );
+            assert_eq!(
+                found
+                    .prefixes
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>(),
+                prefixes,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_url_that_is_only_compared_is_no_address() {
         for (text, count) in [
-            ("var base = 'http://a'; httpClient.get(`http://b/${path}`); new Request('http://c' + path)", 3),
-            ("context.setVariable('target.url', 'http://a'); url = { one: 'http://b' }[key] || 'http://c'", 3),
-            ("var forbidden = ['http://a', 'http://b']; url.startsWith('http://c'); new RegExp('http://d')", 0),
-            ("if (url === 'http://a' || 'http://b' != url) throw 'not http://c'", 0),
+            (
+                "var base = 'http://a'; httpClient.get(`http://b/${path}`); new \
+                 Request('http://c' + path)",
+                3,
+            ),
+            (
+                "context.setVariable('target.url', 'http://a'); url = { one: 'http://b' }[key] \
+                 || 'http://c'",
+                3,
+            ),
+            (
+                "var forbidden = ['http://a', 'http://b']; url.startsWith('http://c'); new \
+                 RegExp('http://d')",
+                0,
+            ),
+            (
+                "if (url === 'http://a' || 'http://b' != url) throw 'not http://c'",
+                0,
+            ),
         ] {
             assert_eq!(survey(text).addresses.len(), count, "{text}");
         }
@@ -256,10 +349,18 @@ mod tests {
         for (text, content, request) in [
             ("JSON.parse(response.content)", true, false),
             ("context.proxyRequest['body']", true, true),
-            ("request.headers['Content-Type'] // the content", false, true),
+            (
+                "request.headers['Content-Type'] // the content",
+                false,
+                true,
+            ),
         ] {
             let found = survey(text);
-            assert_eq!((found.uses_content, found.uses_request), (content, request), "{text}");
+            assert_eq!(
+                (found.uses_content, found.uses_request),
+                (content, request),
+                "{text}"
+            );
         }
     }
 }

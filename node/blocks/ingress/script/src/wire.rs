@@ -1,6 +1,8 @@
-//! The messages between a node and the process of a realm. Both run the same binary, so there are no versions.
+//! The messages between a node and the process of a realm. Both run the same binary, so there are
+//! no versions.
 //!
-//! A variant is one byte and its fields. A text or a list is its length in four bytes, and its items.
+//! A variant is one byte and its fields. A text or a list is its length in four bytes, and its
+//! items.
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, Read, Write};
@@ -73,14 +75,19 @@ fn put_variant(out: &mut dyn Write, tag: u8, field: &impl RealmWire) -> io::Resu
 }
 
 fn put_length(out: &mut dyn Write, length: usize) -> io::Result<()> {
-    u32::try_from(length).map_err(|_| unexpected())?.to_le_bytes().put(out)
+    u32::try_from(length)
+        .map_err(|_| unexpected())?
+        .to_le_bytes()
+        .put(out)
 }
 
 impl RealmWire for RealmOrder<'_> {
     fn put(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Renew => [0].put(out),
-            Self::Run(program) => put_variant(out, 1, &program.files).and_then(|()| program.properties.put(out)),
+            Self::Run(program) => {
+                put_variant(out, 1, &program.files).and_then(|()| program.properties.put(out))
+            }
             Self::Return(Ok(value)) => put_variant(out, 2, value),
             Self::Return(Err(why)) => put_variant(out, 3, why),
         }
@@ -89,7 +96,10 @@ impl RealmWire for RealmOrder<'_> {
     fn get(input: &mut dyn Read) -> io::Result<Self> {
         Ok(match get::<[u8; 1]>(input)? {
             [0] => Self::Renew,
-            [1] => Self::Run(Cow::Owned(ScriptProgram { files: get(input)?, properties: get(input)? })),
+            [1] => Self::Run(Cow::Owned(ScriptProgram {
+                files: get(input)?,
+                properties: get(input)?,
+            })),
             [2] => Self::Return(Ok(get(input)?)),
             [3] => Self::Return(Err(get(input)?)),
             _ => return Err(unexpected()),
@@ -101,18 +111,35 @@ impl RealmWire for RealmReport {
     fn put(&self, out: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Ready => [0].put(out),
-            Self::Call { operation, arguments } => put_variant(out, 1, operation).and_then(|()| arguments.put(out)),
-            Self::Written { name, value } => put_variant(out, 3, name).and_then(|()| value.put(out)),
-            Self::Ended { result, keeps_objects } => put_variant(out, 2, result).and_then(|()| keeps_objects.put(out)),
+            Self::Call {
+                operation,
+                arguments,
+            } => put_variant(out, 1, operation).and_then(|()| arguments.put(out)),
+            Self::Written { name, value } => {
+                put_variant(out, 3, name).and_then(|()| value.put(out))
+            }
+            Self::Ended {
+                result,
+                keeps_objects,
+            } => put_variant(out, 2, result).and_then(|()| keeps_objects.put(out)),
         }
     }
 
     fn get(input: &mut dyn Read) -> io::Result<Self> {
         Ok(match get::<[u8; 1]>(input)? {
             [0] => Self::Ready,
-            [1] => Self::Call { operation: get(input)?, arguments: get(input)? },
-            [2] => Self::Ended { result: get(input)?, keeps_objects: get(input)? },
-            [3] => Self::Written { name: get(input)?, value: get(input)? },
+            [1] => Self::Call {
+                operation: get(input)?,
+                arguments: get(input)?,
+            },
+            [2] => Self::Ended {
+                result: get(input)?,
+                keeps_objects: get(input)?,
+            },
+            [3] => Self::Written {
+                name: get(input)?,
+                value: get(input)?,
+            },
             _ => return Err(unexpected()),
         })
     }
@@ -174,7 +201,10 @@ impl RealmWire for ScriptFile {
     }
 
     fn get(input: &mut dyn Read) -> io::Result<Self> {
-        Ok(Self { name: get(input)?, text: get(input)? })
+        Ok(Self {
+            name: get(input)?,
+            text: get(input)?,
+        })
     }
 }
 
@@ -197,7 +227,11 @@ impl<T: RealmWire> RealmWire for Vec<T> {
 
     fn get(input: &mut dyn Read) -> io::Result<Self> {
         let length = u32::from_le_bytes(get(input)?);
-        if length > MAX_ITEMS { Err(unexpected()) } else { (0..length).map(|_| get(input)).collect() }
+        if length > MAX_ITEMS {
+            Err(unexpected())
+        } else {
+            (0..length).map(|_| get(input)).collect()
+        }
     }
 }
 

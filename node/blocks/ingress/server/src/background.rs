@@ -18,8 +18,12 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Counts work that was skipped, and work that has failed after the answer.
 pub fn failures() -> prometheus::Result<IntCounterVec> {
-    let help = "Callouts without a response, and flows after the answer, that were left out or have failed.";
-    IntCounterVec::new(Opts::new("callboard_ingress_background_failures_total", help), &["work", "reason"])
+    let help = "Callouts without a response, and flows after the answer, that were left out or \
+                have failed.";
+    IntCounterVec::new(
+        Opts::new("callboard_ingress_background_failures_total", help),
+        &["work", "reason"],
+    )
 }
 
 /// The work in progress, by server.
@@ -48,8 +52,15 @@ pub struct BackgroundSlot {
 
 impl BackgroundWork {
     pub fn new(name: &'static str, failures: &IntCounterVec) -> Self {
-        let [left_out, failed] = ["left-out", "failed"].map(|reason| failures.with_label_values(&[name, reason]));
-        Self { name, running: Arc::default(), left_out, failed, unlogged: Mutex::default() }
+        let [left_out, failed] =
+            ["left-out", "failed"].map(|reason| failures.with_label_values(&[name, reason]));
+        Self {
+            name,
+            running: Arc::default(),
+            left_out,
+            failed,
+            unlogged: Mutex::default(),
+        }
     }
 
     /// `None`: too much work is in progress. The new work is then counted as skipped.
@@ -71,14 +82,20 @@ impl BackgroundWork {
             return None;
         }
         *of_server += 1;
-        Some(BackgroundSlot { running: self.running.clone(), server: server.to_owned() })
+        Some(BackgroundSlot {
+            running: self.running.clone(),
+            server: server.to_owned(),
+        })
     }
 
     fn leave_out(&self, server: &str) {
         self.left_out.inc();
         let (mut unlogged, now) = (self.unlogged.lock(), clock::monotonic());
         unlogged.count += 1;
-        if unlogged.logged_at.is_none_or(|logged| now.saturating_since(logged) >= LOG_EVERY) {
+        if unlogged
+            .logged_at
+            .is_none_or(|logged| now.saturating_since(logged) >= LOG_EVERY)
+        {
             let (work, count) = (self.name, unlogged.count);
             tracing::warn!(
                 work,
@@ -86,7 +103,10 @@ impl BackgroundWork {
                 count,
                 "too much work goes on after the answers of this server: some of it is skipped"
             );
-            *unlogged = UnloggedWork { count: 0, logged_at: Some(now) };
+            *unlogged = UnloggedWork {
+                count: 0,
+                logged_at: Some(now),
+            };
         }
     }
 
@@ -115,8 +135,13 @@ mod tests {
     #[test]
     fn one_server_leaves_places_for_others() {
         let work = BackgroundWork::new("test", &failures().unwrap());
-        let slow: Vec<_> = (0..MAX_RUNNING).filter_map(|_| work.begin("slow")).collect();
-        assert_eq!((slow.len(), work.left_out.get()), (MAX_OF_SERVER, (MAX_RUNNING - MAX_OF_SERVER) as u64));
+        let slow: Vec<_> = (0..MAX_RUNNING)
+            .filter_map(|_| work.begin("slow"))
+            .collect();
+        assert_eq!(
+            (slow.len(), work.left_out.get()),
+            (MAX_OF_SERVER, (MAX_RUNNING - MAX_OF_SERVER) as u64)
+        );
         assert!(work.begin("other").is_some());
         drop(slow);
         assert!(work.begin("slow").is_some());

@@ -48,23 +48,45 @@ impl BundleSource {
         environment: &'a IngressEnvironment,
     ) -> ProxySource<'a> {
         let place = self.place(environment);
-        let Self { name, revision, files, .. } = self;
-        ProxySource { name, revision: *revision, files, shared_flows, environment, place }
+        let Self {
+            name,
+            revision,
+            files,
+            ..
+        } = self;
+        ProxySource {
+            name,
+            revision: *revision,
+            files,
+            shared_flows,
+            environment,
+            place,
+        }
     }
 
     /// The environment in which it runs. A bundle of a folder runs in that of the node.
     pub(crate) fn place<'a>(&'a self, environment: &'a IngressEnvironment) -> &'a str {
-        [&*self.environment, &*environment.name].into_iter().find(|name| !name.is_empty()).unwrap_or(USUAL_ENVIRONMENT)
+        [&*self.environment, &*environment.name]
+            .into_iter()
+            .find(|name| !name.is_empty())
+            .unwrap_or(USUAL_ENVIRONMENT)
     }
 
     /// Equal digests mean equal proxies.
-    pub fn digest(&self, shared: &BTreeMap<String, Arc<BundleFiles>>, environment: &LoadedEnvironment) -> u64 {
+    pub fn digest(
+        &self,
+        shared: &BTreeMap<String, Arc<BundleFiles>>,
+        environment: &LoadedEnvironment,
+    ) -> u64 {
         let mut hasher = Xxh3::new();
         hasher.write(self.name.as_bytes());
         hasher.write(self.environment.as_bytes());
         hasher.write_u32(self.revision);
         shared.keys().for_each(|name| hasher.write(name.as_bytes()));
-        for (path, content) in std::iter::once(&self.files).chain(shared.values()).flat_map(|files| &files.files) {
+        for (path, content) in std::iter::once(&self.files)
+            .chain(shared.values())
+            .flat_map(|files| &files.files)
+        {
             hasher.write(path.as_bytes());
             hasher.write(content);
         }
@@ -79,7 +101,8 @@ pub(crate) fn missing_hook_flows<'a>(
     settings: &'a IngressEnvironment,
 ) -> BTreeSet<&'a str> {
     let of_kind = |kind| bundles.iter().filter(move |bundle| bundle.kind == kind);
-    let hooks = of_kind(BundleKind::Proxy).flat_map(|proxy| settings.hooks_in(proxy.place(settings)));
+    let hooks =
+        of_kind(BundleKind::Proxy).flat_map(|proxy| settings.hooks_in(proxy.place(settings)));
     let mut needed: BTreeSet<&str> = hooks.map(|(_, hook)| hook.shared_flow.as_str()).collect();
     needed.retain(|name| of_kind(BundleKind::SharedFlow).all(|flow| flow.name != *name));
     needed

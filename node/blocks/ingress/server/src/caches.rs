@@ -1,8 +1,10 @@
-//! The cache of `PopulateCache` in the built-in store. All nodes of the cluster share it, and it survives crashes.
+//! The cache of `PopulateCache` in the built-in store. All nodes of the cluster share it, and it
+//! survives crashes.
 //!
-//! An environment has one bucket, because proxies may share entries. Each look-up reads from the owner of its
-//! partition. Changes go through the `writer` at that owner, which keeps the budgets. Responses stay in the `memory`
-//! of each node; while a node has some, it asks the owner for the latest `removals`.
+//! An environment has one bucket, because proxies may share entries. Each look-up reads from the
+//! owner of its partition. Changes go through the `writer` at that owner, which keeps the budgets.
+//! Responses stay in the `memory` of each node; while a node has some, it asks the owner for the
+//! latest `removals`.
 
 mod owner;
 mod removals;
@@ -16,7 +18,9 @@ use callboard_actors::Actors;
 use callboard_actors::protocol::ServiceRequest;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_ingress_core::cache::{CacheEntryId, CacheError, CacheRemoval, CacheRow, CacheWrite, EncodedCacheValue};
+use callboard_ingress_core::cache::{
+    CacheEntryId, CacheError, CacheRemoval, CacheRow, CacheWrite, EncodedCacheValue,
+};
 use serde::de::DeserializeOwned;
 
 use self::owner::{CacheBucket, CacheRequest, CacheService};
@@ -43,9 +47,16 @@ pub struct FlowCaches {
 
 impl FlowCaches {
     pub fn new(actors: Actors, problems: NodeProblems) -> Self {
-        let service = Arc::new(CacheService { actors: actors.clone() });
+        let service = Arc::new(CacheService {
+            actors: actors.clone(),
+        });
         actors.add_service(SERVICE, &service);
-        Self { memory: FlowMemory::default(), actors, problems, _service: service }
+        Self {
+            memory: FlowMemory::default(),
+            actors,
+            problems,
+            _service: service,
+        }
     }
 
     pub async fn look_up(
@@ -56,23 +67,44 @@ impl FlowCaches {
     ) -> Result<Option<EncodedCacheValue>, CacheError> {
         let place = self.bucket(environment).place();
         let read = tokio::time::timeout(within, Box::pin(self.actors.state(&place, &id.0))).await;
-        let Some(stored) = read.map_err(unavailable)?.map_err(unavailable)? else { return Ok(None) };
-        Ok(Some(CacheRow::decode(&stored.value).ok_or(CacheError::Unavailable)?.value))
+        let Some(stored) = read.map_err(unavailable)?.map_err(unavailable)? else {
+            return Ok(None);
+        };
+        Ok(Some(
+            CacheRow::decode(&stored.value)
+                .ok_or(CacheError::Unavailable)?
+                .value,
+        ))
     }
 
     pub async fn populate(&self, environment: &str, write: CacheWrite) -> Result<(), CacheError> {
         let proxy = write.row.proxy.clone();
-        let outcome: Result<(), CacheError> =
-            self.ask(environment, CacheRequest::Change(CacheChange::Write(write)), CHANGED_WITHIN).await?;
+        let outcome: Result<(), CacheError> = self
+            .ask(
+                environment,
+                CacheRequest::Change(CacheChange::Write(write)),
+                CHANGED_WITHIN,
+            )
+            .await?;
         if outcome == Err(CacheError::Full) {
             self.problems.record(cache_full(&proxy), 1);
         }
         outcome
     }
 
-    pub async fn invalidate(&self, environment: &str, removal: CacheRemoval) -> Result<(), CacheError> {
-        self.memory.remove_older(vec![(removal.clone(), Duration::ZERO)]);
-        self.ask(environment, CacheRequest::Change(CacheChange::Remove(removal)), CHANGED_WITHIN).await?
+    pub async fn invalidate(
+        &self,
+        environment: &str,
+        removal: CacheRemoval,
+    ) -> Result<(), CacheError> {
+        self.memory
+            .remove_older(vec![(removal.clone(), Duration::ZERO)]);
+        self.ask(
+            environment,
+            CacheRequest::Change(CacheChange::Remove(removal)),
+            CHANGED_WITHIN,
+        )
+        .await?
     }
 
     /// Drops the responses that flows of other nodes have invalidated. It never returns.
@@ -83,8 +115,13 @@ impl FlowCaches {
             clock::next_beat(POLL_INTERVAL).await;
             let begun = clock::monotonic();
             if !self.memory.is_empty() {
-                let request = CacheRequest::Removals { max_age: begun.saturating_since(known_until) + POLLED_WITHIN };
-                let Ok(removals) = self.ask::<AgedRemovals>(&environment(), request, POLLED_WITHIN).await else {
+                let request = CacheRequest::Removals {
+                    max_age: begun.saturating_since(known_until) + POLLED_WITHIN,
+                };
+                let Ok(removals) = self
+                    .ask::<AgedRemovals>(&environment(), request, POLLED_WITHIN)
+                    .await
+                else {
                     continue;
                 };
                 self.memory.remove_older(removals);
@@ -102,21 +139,35 @@ impl FlowCaches {
         let bucket = self.bucket(environment);
         let place = bucket.place();
         let body = Bytes::from(serde_json::to_vec(&(bucket, request)).map_err(unavailable)?);
-        let request =
-            |range| ServiceRequest { service: SERVICE.into(), range, body: body.clone(), is_idempotent: true };
-        let asked = Box::pin(self.actors.ask_services(|range| range.contains(&place), request));
-        let answers = tokio::time::timeout(within, asked).await.map_err(unavailable)?.map_err(unavailable)?;
+        let request = |range| ServiceRequest {
+            service: SERVICE.into(),
+            range,
+            body: body.clone(),
+            is_idempotent: true,
+        };
+        let asked = Box::pin(
+            self.actors
+                .ask_services(|range| range.contains(&place), request),
+        );
+        let answers = tokio::time::timeout(within, asked)
+            .await
+            .map_err(unavailable)?
+            .map_err(unavailable)?;
         serde_json::from_slice(answers.first().ok_or(CacheError::Unavailable)?).map_err(unavailable)
     }
 
     fn bucket(&self, environment: &str) -> CacheBucket {
-        CacheBucket { namespace: self.actors.namespace().to_owned(), environment: environment.to_owned() }
+        CacheBucket {
+            namespace: self.actors.namespace().to_owned(),
+            environment: environment.to_owned(),
+        }
     }
 }
 
 fn cache_full(proxy: &str) -> Problem {
     let what = format!("the cache of the proxy {proxy} was full, and has refused entries");
-    let advice = "let its entries expire sooner, or raise `cacheMegabytes` in the environment of the ingress";
+    let advice = "let its entries expire sooner, or raise `cacheMegabytes` in the environment of \
+                  the ingress";
     Problem::new(ProblemKind::AppLimitReached, what, advice).about(format!("cache/{proxy}"))
 }
 

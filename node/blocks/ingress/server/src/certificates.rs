@@ -21,8 +21,11 @@ impl HostCertificates {
         let mut hosts = BTreeMap::new();
         for (host, pair) in pairs {
             // A host has no certificate if this node lacks its named secret.
-            let Some((chain, key)) = pair.texts() else { continue };
-            let key = certified(chain, key).map_err(|error| format!("the certificate of {host}: {error}"))?;
+            let Some((chain, key)) = pair.texts() else {
+                continue;
+            };
+            let key = certified(chain, key)
+                .map_err(|error| format!("the certificate of {host}: {error}"))?;
             hosts.insert(host.to_ascii_lowercase(), Arc::new(key));
         }
         Ok(Self(hosts))
@@ -35,8 +38,13 @@ impl HostCertificates {
     /// The certificate for the host, for `*.` and its domain, or for `*`.
     pub(crate) fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let host = host.to_ascii_lowercase();
-        let wild = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        [&*host, &*wild, "*"].into_iter().find_map(|name| self.0.get(name).cloned())
+        let wild = host
+            .split_once('.')
+            .map(|(_, domain)| format!("*.{domain}"))
+            .unwrap_or_default();
+        [&*host, &*wild, "*"]
+            .into_iter()
+            .find_map(|name| self.0.get(name).cloned())
     }
 }
 
@@ -44,7 +52,8 @@ fn certified(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn std::error:
     // The errors of the PEM reader may quote a line of the key.
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| "it is no valid PEM text")?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "its key is no private key in PEM form")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        .map_err(|_| "its key is no private key in PEM form")?;
     let certified = CertifiedKey::new(chain, sign::any_supported_type(&key)?);
     certified.keys_match()?;
     Ok(certified)

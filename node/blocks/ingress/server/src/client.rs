@@ -1,4 +1,5 @@
-//! Connections to servers outside the cluster. Each server has its own, so a slow server does not delay others.
+//! Connections to servers outside the cluster. Each server has its own, so a slow server does not
+//! delay others.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -19,10 +20,17 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::egress;
 use super::environment::LoadedEnvironment;
 
-/// Many servers close a connection that was idle for 5 seconds. A request that is just being sent would be lost.
+/// Many servers close a connection that was idle for 5 seconds. A request that is just being sent
+/// would be lost.
 const IDLE_FOR: Duration = Duration::from_secs(4);
-const LIMITS: PoolLimits = PoolLimits { connections: 2_048, idle: 128, idle_for: IDLE_FOR, head: 64 << 10 };
-/// How many calls of a server may wait until another one ends. Each waits no longer than a connection may take.
+const LIMITS: PoolLimits = PoolLimits {
+    connections: 2_048,
+    idle: 128,
+    idle_for: IDLE_FOR,
+    head: 64 << 10,
+};
+/// How many calls of a server may wait until another one ends. Each waits no longer than a
+/// connection may take.
 const MAX_WAITING: usize = 512;
 /// How many servers have connections. Unused connections are dropped first.
 const MAX_POOLS: usize = 4_096;
@@ -38,7 +46,8 @@ struct ServerKey {
     pinned: Option<IpAddr>,
     tls: Option<Box<TlsChoice>>,
     connect_timeout: Duration,
-    /// Identifies the environment with the keys: its address in memory. The pool keeps the environment alive.
+    /// Identifies the environment with the keys: its address in memory. The pool keeps the
+    /// environment alive.
     environment: usize,
 }
 
@@ -91,13 +100,27 @@ impl OutboundClient {
         call: &OutboundCall,
         environment: &Arc<LoadedEnvironment>,
     ) -> Result<OutboundServer, CallError> {
-        let CallDestination::Http { is_tls, host, port, tls } = &call.destination else {
+        let CallDestination::Http {
+            is_tls,
+            host,
+            port,
+            tls,
+        } = &call.destination
+        else {
             return Err(CallError::Refused("this is no server".to_owned()));
         };
         let timeout = call.connect_timeout;
         let usual = if *is_tls { 443 } else { 80 };
-        let bare = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        let authority = if *port == usual { bare } else { format!("{bare}:{port}") };
+        let bare = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host.clone()
+        };
+        let authority = if *port == usual {
+            bare
+        } else {
+            format!("{bare}:{port}")
+        };
         let (is_tls, host, port, is_trusted) = match environment.replacement(host, *port) {
             Some(url) => {
                 let (is_tls, host, port) = replaced(url)?;
@@ -112,31 +135,62 @@ impl OutboundClient {
         };
         let tls = tls.clone().filter(|_| is_tls);
         let environment_at = Arc::as_ptr(environment) as usize;
-        let key = ServerKey { is_tls, host, port, pinned, tls, connect_timeout: timeout, environment: environment_at };
+        let key = ServerKey {
+            is_tls,
+            host,
+            port,
+            pinned,
+            tls,
+            connect_timeout: timeout,
+            environment: environment_at,
+        };
         let pool = self.pool(key, environment)?;
         Ok(OutboundServer { pool, authority })
     }
 
-    fn pool(&self, key: ServerKey, environment: &Arc<LoadedEnvironment>) -> Result<Arc<Http1Pool>, CallError> {
+    fn pool(
+        &self,
+        key: ServerKey,
+        environment: &Arc<LoadedEnvironment>,
+    ) -> Result<Arc<Http1Pool>, CallError> {
         let mut pools = self.pools.lock();
         if let Some(known) = pools.get(&key) {
             return Ok(known.pool.clone());
         }
         let choice = key.tls.as_deref().cloned().unwrap_or_default();
-        let tls =
-            key.is_tls.then(|| tls_target(&choice, &key.host, environment)).transpose().map_err(CallError::Refused)?;
-        let host = key.pinned.map_or_else(|| key.host.clone(), |address| address.to_string());
+        let tls = key
+            .is_tls
+            .then(|| tls_target(&choice, &key.host, environment))
+            .transpose()
+            .map_err(CallError::Refused)?;
+        let host = key
+            .pinned
+            .map_or_else(|| key.host.clone(), |address| address.to_string());
         if pools.len() >= MAX_POOLS {
             // Calls in progress keep their connections.
             pools.retain(|_, known| !known.pool.is_unused());
             if pools.len() >= MAX_POOLS {
-                return Err(CallError::Refused("too many servers are called at a time".to_owned()));
+                return Err(CallError::Refused(
+                    "too many servers are called at a time".to_owned(),
+                ));
             }
         }
         let (port, timeout) = (key.port, key.connect_timeout);
-        let address = ServerAddress { host, port, tls, timeout, is_external: true };
+        let address = ServerAddress {
+            host,
+            port,
+            tls,
+            timeout,
+            is_external: true,
+        };
         let pool = Http1Pool::with_queue(address, LIMITS, MAX_WAITING, timeout).within(&TO_TARGETS);
-        pools.insert(key, ServerPool { pool: pool.clone(), _environment: environment.clone() });
+        pools.insert(
+            key,
+            ServerPool {
+                pool: pool.clone(),
+                _environment: environment.clone(),
+            },
+        );
         Ok(pool)
     }
 }
@@ -148,8 +202,12 @@ fn refused(host: &str) -> CallError {
 /// The server that the environment names in place of another one.
 pub fn replaced(url: &str) -> Result<(bool, String, u16), CallError> {
     match TargetUrl::parse(url, true, None).map(|url| url.destination) {
-        Ok(CallDestination::Http { is_tls, host, port, .. }) => Ok((is_tls, host, port)),
-        Ok(_) | Err(_) => Err(CallError::Refused(format!("{url} in the environment is no server"))),
+        Ok(CallDestination::Http {
+            is_tls, host, port, ..
+        }) => Ok((is_tls, host, port)),
+        Ok(_) | Err(_) => Err(CallError::Refused(format!(
+            "{url} in the environment is no server"
+        ))),
     }
 }
 
@@ -161,18 +219,29 @@ async fn checked(
     timeout: Duration,
 ) -> Result<IpAddr, CallError> {
     let found = tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await;
-    let found = found.map_err(|_| CallError::Unreachable(format!("{host} was not resolved in time")))?;
-    let addresses: Vec<IpAddr> =
-        found.map_err(|error| CallError::Unreachable(error.to_string()))?.map(|address| address.ip()).collect();
-    let (rules, choices) = (&environment.settings.allowed_private_hosts, &environment.settings.choices);
+    let found =
+        found.map_err(|_| CallError::Unreachable(format!("{host} was not resolved in time")))?;
+    let addresses: Vec<IpAddr> = found
+        .map_err(|error| CallError::Unreachable(error.to_string()))?
+        .map(|address| address.ip())
+        .collect();
+    let (rules, choices) = (
+        &environment.settings.allowed_private_hosts,
+        &environment.settings.choices,
+    );
     let is_good = |address: &IpAddr| {
         let is_public = choices.allows_private_hosts
             || !egress::is_private(*address)
             || egress::is_allowed(rules, host, port, *address);
         is_public && !is_metadata(*address)
     };
-    // One forbidden address is enough to refuse the host: the next look-up may return only this one.
-    match addresses.first().copied().filter(|_| addresses.iter().all(is_good)) {
+    // One forbidden address is enough to refuse the host: the next look-up may return only this
+    // one.
+    match addresses
+        .first()
+        .copied()
+        .filter(|_| addresses.iter().all(is_good))
+    {
         Some(address) => Ok(address),
         None => Err(refused(host)),
     }
@@ -181,13 +250,29 @@ async fn checked(
 /// # Errors
 ///
 /// The environment has no such keys, or they are not valid.
-pub(crate) fn tls_target(choice: &TlsChoice, host: &str, environment: &LoadedEnvironment) -> Result<TlsTarget, String> {
-    let trust_store = choice.trust_store.clone().filter(|_| !choice.ignores_errors);
-    let keys = environment.tls(&TlsChoice { trust_store, ..choice.clone() })?;
-    let config = tls::endpoint_without(&keys, &choice.excluded.numbers()).map_err(|error| error.to_string())?;
-    let config = if choice.ignores_errors { tls::without_verification(&config) } else { config };
+pub(crate) fn tls_target(
+    choice: &TlsChoice,
+    host: &str,
+    environment: &LoadedEnvironment,
+) -> Result<TlsTarget, String> {
+    let trust_store = choice
+        .trust_store
+        .clone()
+        .filter(|_| !choice.ignores_errors);
+    let keys = environment.tls(&TlsChoice {
+        trust_store,
+        ..choice.clone()
+    })?;
+    let config = tls::endpoint_without(&keys, &choice.excluded.numbers())
+        .map_err(|error| error.to_string())?;
+    let config = if choice.ignores_errors {
+        tls::without_verification(&config)
+    } else {
+        config
+    };
     let name = choice.expected_name.as_deref().unwrap_or(host).to_owned();
-    let name = ServerName::try_from(name.clone()).map_err(|_| format!("{name} is no name of a server"))?;
+    let name =
+        ServerName::try_from(name.clone()).map_err(|_| format!("{name} is no name of a server"))?;
     Ok(TlsTarget { config, name })
 }
 
@@ -207,16 +292,37 @@ mod tests {
     #[tokio::test]
     async fn few_calls_wait_for_a_server_that_hangs_and_not_for_long() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
-        let address = ServerAddress { host, port, tls: None, timeout: TIMEOUT, is_external: false };
-        let one = PoolLimits { connections: 1, ..LIMITS };
+        let (host, port) = (
+            "127.0.0.1".to_owned(),
+            listener.local_addr().unwrap().port(),
+        );
+        let address = ServerAddress {
+            host,
+            port,
+            tls: None,
+            timeout: TIMEOUT,
+            is_external: false,
+        };
+        let one = PoolLimits {
+            connections: 1,
+            ..LIMITS
+        };
         let pool = Http1Pool::with_queue(address, one, 1, Duration::from_millis(50));
         let send = || Box::pin(pool.send(Request::new(Body::empty()), OPEN));
         let (mut running, mut waiting) = (send(), send());
-        assert!(futures_util::poll!(&mut running).is_pending() && futures_util::poll!(&mut waiting).is_pending());
+        assert!(
+            futures_util::poll!(&mut running).is_pending()
+                && futures_util::poll!(&mut waiting).is_pending()
+        );
         let refused = futures_util::poll!(send());
-        assert!(matches!(refused, Poll::Ready(Err(SendError::Busy(_)))), "it does not wait");
-        assert!(matches!(waiting.await, Err(SendError::Busy(_))), "the first call goes on");
+        assert!(
+            matches!(refused, Poll::Ready(Err(SendError::Busy(_)))),
+            "it does not wait"
+        );
+        assert!(
+            matches!(waiting.await, Err(SendError::Busy(_))),
+            "the first call goes on"
+        );
         drop(running);
         assert!(pool.is_unused());
     }

@@ -20,7 +20,8 @@ use http::{Request, Response};
 use super::quotas::SharedQuotas;
 
 /// Calls a method of an actor: its type, its id, and the request.
-pub type ActorCaller = Arc<dyn Fn(String, String, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub type ActorCaller =
+    Arc<dyn Fn(String, String, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// The parts of the node that the ingress uses.
 pub struct IngressContext {

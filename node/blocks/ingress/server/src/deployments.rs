@@ -1,6 +1,7 @@
 //! What is deployed on this node: routes, bundles of a folder, and bundles of the cluster.
 //!
-//! Everything that is served is replaced in one step. If a bundle cannot be compiled, its former revision stays.
+//! Everything that is served is replaced in one step. If a bundle cannot be compiled, its former
+//! revision stays.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ pub use super::environment::USUAL_ENVIRONMENT;
 use super::sources::WantedDeployments;
 use super::store::ClusterOrganization;
 
-/// What is served at the moment. A deployment replaces it as a whole; requests that have begun keep theirs.
+/// What is served at the moment. A deployment replaces it as a whole; requests that have begun keep
+/// theirs.
 #[derive(Default)]
 pub struct ServedProxies {
     /// Finds the endpoint for a host and a path.
@@ -44,17 +46,26 @@ pub struct ServedProxies {
 impl ServedProxies {
     /// The shared flows of this node's folder.
     pub(crate) fn own_shared_flows(&self) -> impl Iterator<Item = BundleSource> {
-        let own = self.deployed.iter().filter(|one| one.kind == BundleKind::SharedFlow && one.environment.is_empty());
+        let own = self
+            .deployed
+            .iter()
+            .filter(|one| one.kind == BundleKind::SharedFlow && one.environment.is_empty());
         own.filter_map(|flow| Some(flow.last_good.as_ref()?.0.clone()))
     }
 
-    /// The bundles, without the proxies that were compiled with other hooks. Those may not go on: they would skip a hook.
+    /// The bundles, without the proxies that were compiled with other hooks. Those may not go on:
+    /// they would skip a hook.
     fn usable_with(&self, settings: &IngressEnvironment) -> Vec<DeployedBundle> {
         let own = &self.environment.settings;
         let mut bundles = self.deployed.clone();
         for bundle in &mut bundles {
-            let Some((source, _)) = bundle.last_good.as_deref() else { continue };
-            if own.hooks_in(source.place(own)).ne(settings.hooks_in(source.place(settings))) {
+            let Some((source, _)) = bundle.last_good.as_deref() else {
+                continue;
+            };
+            if own
+                .hooks_in(source.place(own))
+                .ne(settings.hooks_in(source.place(settings)))
+            {
                 bundle.proxy = None;
             }
         }
@@ -87,10 +98,17 @@ pub struct DeployedBundle {
 type SharedFlows = BTreeMap<String, Arc<BundleFiles>>;
 
 /// Compiles the wanted deployments. Unchanged proxies are reused, with their counters.
-pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, config: &IngressConfig) -> ServedProxies {
+pub(crate) fn compile_all(
+    wanted: &WantedDeployments,
+    before: &ServedProxies,
+    config: &IngressConfig,
+) -> ServedProxies {
     // Without it, proxies would run without their keys and limits.
     if wanted.lacks_environment {
-        return ServedProxies { lacks_environment: true, ..ServedProxies::default() };
+        return ServedProxies {
+            lacks_environment: true,
+            ..ServedProxies::default()
+        };
     }
     let environment = wanted.environment.clone();
     let settings = &environment.settings;
@@ -101,22 +119,31 @@ pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, co
         before.certificates.clone()
     });
     let (mut proxies, mut deployed) = (all_routes(config, &environment), Vec::new());
-    let lacks_route =
-        proxies.len() < config.routes.len() + settings.routes.len() || ProxyTable::new(proxies.clone()).is_err();
+    let lacks_route = proxies.len() < config.routes.len() + settings.routes.len()
+        || ProxyTable::new(proxies.clone()).is_err();
     let earlier = before.usable_with(settings);
     for bundle in &wanted.bundles {
-        let BundleSource { kind, name, revision, environment: place, .. } = bundle;
+        let BundleSource {
+            kind,
+            name,
+            revision,
+            environment: place,
+            ..
+        } = bundle;
         let shared = shared_flows_for(bundle, &wanted.bundles, settings);
         let digest = bundle.digest(&shared, &environment);
-        let is_same =
-            |known: &&DeployedBundle| known.kind == *kind && known.name == *name && known.environment == *place;
+        let is_same = |known: &&DeployedBundle| {
+            known.kind == *kind && known.name == *name && known.environment == *place
+        };
         let known = earlier.iter().find(is_same);
         let made = match (kind, known) {
             (BundleKind::SharedFlow, _) => Ok(None),
             (BundleKind::Proxy, Some(known)) if known.digest == digest && known.error.is_none() => {
                 Ok(known.proxy.clone())
             }
-            (BundleKind::Proxy, _) if place.is_empty() => compiled_aloud(bundle.source(&shared, settings)).map(Some),
+            (BundleKind::Proxy, _) if place.is_empty() => {
+                compiled_aloud(bundle.source(&shared, settings)).map(Some)
+            }
             (BundleKind::Proxy, _) => compiled(bundle.source(&shared, settings)).map(Some),
         };
         let (proxy, last_good, error) = match made {
@@ -124,20 +151,44 @@ pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, co
             Err(error) => {
                 let last_good = known.and_then(|known| known.last_good.clone());
                 // The former revision goes on, but not with a key that the environment has lost.
-                let stale = last_good.as_deref().filter(|_| environment != before.environment);
-                let renewed = stale.and_then(|(bundle, shared)| compiled(bundle.source(shared, settings)).ok());
-                (renewed.or_else(|| known?.proxy.clone()), last_good, Some(error))
+                let stale = last_good
+                    .as_deref()
+                    .filter(|_| environment != before.environment);
+                let renewed = stale
+                    .and_then(|(bundle, shared)| compiled(bundle.source(shared, settings)).ok());
+                (
+                    renewed.or_else(|| known?.proxy.clone()),
+                    last_good,
+                    Some(error),
+                )
             }
         };
         proxies.extend(proxy.clone());
         let (kind, name, environment) = (*kind, name.clone(), place.clone());
-        deployed.push(DeployedBundle { kind, name, revision: *revision, environment, digest, proxy, last_good, error });
+        deployed.push(DeployedBundle {
+            kind,
+            name,
+            revision: *revision,
+            environment,
+            digest,
+            proxy,
+            last_good,
+            error,
+        });
     }
     let mut table = table(proxies, &mut deployed, &earlier);
-    for (bundle, _) in wanted.bundles.iter().zip(&deployed).filter(|(_, deployed)| deployed.proxy.is_none()) {
+    for (bundle, _) in wanted
+        .bundles
+        .iter()
+        .zip(&deployed)
+        .filter(|(_, deployed)| deployed.proxy.is_none())
+    {
         table.close_paths_of(&bundle.files);
     }
-    let (organization, directory) = (wanted.organization.clone(), wanted.organization.content.directory(settings));
+    let (organization, directory) = (
+        wanted.organization.clone(),
+        wanted.organization.content.directory(settings),
+    );
     ServedProxies {
         table,
         environment,
@@ -151,14 +202,21 @@ pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, co
     }
 }
 
-/// What this node serves besides the deployments of the cluster: routes, and the bundles of its folder.
+/// What this node serves besides the deployments of the cluster: routes, and the bundles of its
+/// folder.
 pub(crate) fn own_proxies(
     served: &ServedProxies,
     config: &IngressConfig,
     environment: &LoadedEnvironment,
 ) -> Vec<Arc<CompiledProxy>> {
-    let of_folder = served.deployed.iter().filter(|bundle| bundle.environment.is_empty());
-    all_routes(config, environment).into_iter().chain(of_folder.filter_map(|bundle| bundle.proxy.clone())).collect()
+    let of_folder = served
+        .deployed
+        .iter()
+        .filter(|bundle| bundle.environment.is_empty());
+    all_routes(config, environment)
+        .into_iter()
+        .chain(of_folder.filter_map(|bundle| bundle.proxy.clone()))
+        .collect()
 }
 
 /// Routes without a bundle, of the command line and of the environment.
@@ -168,30 +226,54 @@ fn all_routes(config: &IngressConfig, environment: &LoadedEnvironment) -> Vec<Ar
 
 /// If two routes have the same path, the first one is served. So those with checks come first.
 fn routes(of_flags: &[(String, String)], settings: &IngressEnvironment) -> Vec<Arc<CompiledProxy>> {
-    let of_flags = of_flags.iter().map(|(path, target)| (path, ShortOrFull::Short(target.clone())));
-    let mut given: Vec<_> = of_flags.chain(settings.routes.iter().map(|(path, route)| (path, route.clone()))).collect();
+    let of_flags = of_flags
+        .iter()
+        .map(|(path, target)| (path, ShortOrFull::Short(target.clone())));
+    let mut given: Vec<_> = of_flags
+        .chain(
+            settings
+                .routes
+                .iter()
+                .map(|(path, route)| (path, route.clone())),
+        )
+        .collect();
     given.sort_by_key(|(_, route)| matches!(route, ShortOrFull::Short(_)));
     let routes = given.iter().filter_map(|(path, route)| {
         let route = compile_route(path, route, settings);
-        route.inspect_err(|error| tracing::error!(error, "a route is not served")).ok()
+        route
+            .inspect_err(|error| tracing::error!(error, "a route is not served"))
+            .ok()
     });
     routes.map(Arc::new).collect()
 }
 
 /// The files of the shared flows among these bundles, by name. A later one replaces an earlier one.
-pub fn shared_flows<'a>(bundles: impl IntoIterator<Item = &'a BundleSource>) -> BTreeMap<String, Arc<BundleFiles>> {
-    let shared = bundles.into_iter().filter(|bundle| bundle.kind == BundleKind::SharedFlow);
-    shared.map(|bundle| (bundle.name.clone(), bundle.files.clone())).collect()
+pub fn shared_flows<'a>(
+    bundles: impl IntoIterator<Item = &'a BundleSource>,
+) -> BTreeMap<String, Arc<BundleFiles>> {
+    let shared = bundles
+        .into_iter()
+        .filter(|bundle| bundle.kind == BundleKind::SharedFlow);
+    shared
+        .map(|bundle| (bundle.name.clone(), bundle.files.clone()))
+        .collect()
 }
 
-/// The shared flows that `caller` runs. Of several with one name, that of its own environment counts.
-fn shared_flows_for(caller: &BundleSource, bundles: &[BundleSource], settings: &IngressEnvironment) -> SharedFlows {
-    let own = bundles.iter().filter(|bundle| bundle.place(settings) == caller.place(settings));
+/// The shared flows that `caller` runs. Of several with one name, that of its own environment
+/// counts.
+fn shared_flows_for(
+    caller: &BundleSource,
+    bundles: &[BundleSource],
+    settings: &IngressEnvironment,
+) -> SharedFlows {
+    let own = bundles
+        .iter()
+        .filter(|bundle| bundle.place(settings) == caller.place(settings));
     shared_flows(bundles.iter().chain(own))
 }
 
-/// Checks whether a bundle can be deployed beside the others, and beside what only this node serves (`own`). A shared
-/// flow is compiled as a part of a proxy that calls it. Returns the warnings.
+/// Checks whether a bundle can be deployed beside the others, and beside what only this node serves
+/// (`own`). A shared flow is compiled as a part of a proxy that calls it. Returns the warnings.
 ///
 /// # Errors
 ///
@@ -212,20 +294,27 @@ pub(crate) fn check(
         return Ok(warnings);
     }
     let proxy = compiled_noting(bundle.source(&shared, settings), &mut warnings)?;
-    let is_replaced = |other: &&BundleSource| other.name == bundle.name && other.environment == bundle.environment;
-    let served = others.iter().filter(|other| other.kind == BundleKind::Proxy && !is_replaced(other));
+    let is_replaced = |other: &&BundleSource| {
+        other.name == bundle.name && other.environment == bundle.environment
+    };
+    let served = others
+        .iter()
+        .filter(|other| other.kind == BundleKind::Proxy && !is_replaced(other));
     let served = served.filter_map(|other| compiled(other.source(&shared, settings)).ok());
     match conflict(&proxy, own.into_iter().chain(served)) {
-        Some(conflict) if conflict.first == conflict.second => {
-            Err(format!("{conflict}: this node serves it already, from a folder or another environment"))
-        }
+        Some(conflict) if conflict.first == conflict.second => Err(format!(
+            "{conflict}: this node serves it already, from a folder or another environment"
+        )),
         Some(conflict) => Err(conflict.to_string()),
         None => Ok(warnings),
     }
 }
 
 /// A path of this proxy that belongs to another one.
-fn conflict(proxy: &Arc<CompiledProxy>, mut others: impl Iterator<Item = Arc<CompiledProxy>>) -> Option<PathConflict> {
+fn conflict(
+    proxy: &Arc<CompiledProxy>,
+    mut others: impl Iterator<Item = Arc<CompiledProxy>>,
+) -> Option<PathConflict> {
     others.find_map(|other| ProxyTable::new([other, proxy.clone()]).err())
 }
 
@@ -240,31 +329,49 @@ pub(crate) fn check_environment(
     after: &LoadedEnvironment,
 ) -> Result<(), String> {
     let check = |bundle: &BundleSource, settings: &IngressEnvironment| -> Result<(), String> {
-        let proxy = compiled(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
+        let proxy =
+            compiled(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
         let conflict = conflict(&proxy, routes(&[], settings).into_iter());
         conflict.map_or(Ok(()), |conflict| Err(conflict.to_string()))
     };
-    let problems = bundles.iter().filter(|bundle| bundle.kind == BundleKind::Proxy).filter_map(|bundle| {
-        let error = check(bundle, &after.settings).err()?;
-        check(bundle, &before.settings).ok()?;
-        Some(format!("{} cannot run with it: {error}", bundle.name))
-    });
-    let missing = &missing_hook_flows(bundles, &after.settings) - &missing_hook_flows(bundles, &before.settings);
-    let of_hooks = missing.iter().map(|name| format!("a flow hook needs the shared flow {name}; deploy it first"));
+    let problems = bundles
+        .iter()
+        .filter(|bundle| bundle.kind == BundleKind::Proxy)
+        .filter_map(|bundle| {
+            let error = check(bundle, &after.settings).err()?;
+            check(bundle, &before.settings).ok()?;
+            Some(format!("{} cannot run with it: {error}", bundle.name))
+        });
+    let missing = &missing_hook_flows(bundles, &after.settings)
+        - &missing_hook_flows(bundles, &before.settings);
+    let of_hooks = missing
+        .iter()
+        .map(|name| format!("a flow hook needs the shared flow {name}; deploy it first"));
     let problems: Vec<String> = problems.chain(of_hooks).collect();
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems.join("\n"))
+    }
 }
 
-/// A proxy that only calls this shared flow. It keeps the kind of the flow, because it stands for any caller.
+/// A proxy that only calls this shared flow. It keeps the kind of the flow, because it stands for
+/// any caller.
 pub fn caller_of(shared_flow: &BundleSource) -> BundleSource {
     let mut files = BundleFiles::new(BundleKind::SharedFlow);
     let name = &shared_flow.name;
-    let call = format!("<FlowCallout name='F'><SharedFlowBundle>{name}</SharedFlowBundle></FlowCallout>");
+    let call =
+        format!("<FlowCallout name='F'><SharedFlowBundle>{name}</SharedFlowBundle></FlowCallout>");
     let endpoint = "<ProxyEndpoint name='default'><PreFlow><Request><Step><Name>F</Name></Step></Request></PreFlow>\
         <HTTPProxyConnection><BasePath>/</BasePath></HTTPProxyConnection><RouteRule name='none'/></ProxyEndpoint>";
     files.files.insert("policies/F.xml".to_owned(), call.into());
-    files.files.insert("proxies/default.xml".to_owned(), endpoint.into());
-    BundleSource { files: Arc::new(files), ..shared_flow.clone() }
+    files
+        .files
+        .insert("proxies/default.xml".to_owned(), endpoint.into());
+    BundleSource {
+        files: Arc::new(files),
+        ..shared_flow.clone()
+    }
 }
 
 /// # Errors
@@ -274,7 +381,8 @@ pub(crate) fn compiled(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, St
     compiled_noting(source, &mut Vec::new())
 }
 
-/// As [`compiled`], and logs the warnings. This is for the bundles of a folder, because no command has shown theirs.
+/// As [`compiled`], and logs the warnings. This is for the bundles of a folder, because no command
+/// has shown theirs.
 pub(crate) fn compiled_aloud(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, String> {
     let mut warnings = Vec::new();
     let proxy = compiled_noting(source, &mut warnings);
@@ -284,7 +392,10 @@ pub(crate) fn compiled_aloud(source: ProxySource<'_>) -> Result<Arc<CompiledProx
     proxy
 }
 
-fn compiled_noting(source: ProxySource<'_>, warnings: &mut Vec<String>) -> Result<Arc<CompiledProxy>, String> {
+fn compiled_noting(
+    source: ProxySource<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Arc<CompiledProxy>, String> {
     let mut problems = ProblemList::default();
     let proxy = compile(source, &mut problems);
     for warning in &problems.warnings {
@@ -298,8 +409,9 @@ fn compiled_noting(source: ProxySource<'_>, warnings: &mut Vec<String>) -> Resul
     }
 }
 
-/// If two proxies have the same base path, only the first one is served, or the one that [`newcomer`] leaves. The other
-/// one goes on with its former revision, if that has another path. `before`: what was served so far.
+/// If two proxies have the same base path, only the first one is served, or the one that
+/// [`newcomer`] leaves. The other one goes on with its former revision, if that has another path.
+/// `before`: what was served so far.
 fn table(
     mut proxies: Vec<Arc<CompiledProxy>>,
     deployed: &mut [DeployedBundle],
@@ -312,9 +424,13 @@ fn table(
                 // Names do not tell which proxy it is: one may be deployed in several environments.
                 let fits = |count| ProxyTable::new(proxies[..count].iter().cloned()).is_ok();
                 let second = (1..proxies.len()).take_while(|count| fits(*count)).count();
-                let refused = proxies.remove(newcomer(&proxies, second, deployed, before).unwrap_or(second));
+                let refused =
+                    proxies.remove(newcomer(&proxies, second, deployed, before).unwrap_or(second));
                 let is_refused = |proxy: &Arc<CompiledProxy>| Arc::ptr_eq(proxy, &refused);
-                match deployed.iter_mut().find(|bundle| bundle.proxy.as_ref().is_some_and(is_refused)) {
+                match deployed
+                    .iter_mut()
+                    .find(|bundle| bundle.proxy.as_ref().is_some_and(is_refused))
+                {
                     Some(bundle) => {
                         bundle.error = Some(conflict.to_string());
                         bundle.proxy = former(bundle, before).filter(|former| !is_refused(former));
@@ -329,25 +445,35 @@ fn table(
 
 /// What was served of this bundle so far.
 fn former(bundle: &DeployedBundle, before: &[DeployedBundle]) -> Option<Arc<CompiledProxy>> {
-    let DeployedBundle { kind, name, environment, .. } = bundle;
-    let is_same =
-        |known: &&DeployedBundle| known.kind == *kind && known.name == *name && known.environment == *environment;
+    let DeployedBundle {
+        kind,
+        name,
+        environment,
+        ..
+    } = bundle;
+    let is_same = |known: &&DeployedBundle| {
+        known.kind == *kind && known.name == *name && known.environment == *environment
+    };
     before.iter().find(is_same)?.proxy.clone()
 }
 
-/// The place of an earlier proxy that wants a path of `second`, if `second` has this path already and the earlier one
-/// has not. Only for bundles of this node's folder: they are in the order of their names, so a new one may come first.
+/// The place of an earlier proxy that wants a path of `second`, if `second` has this path already
+/// and the earlier one has not. Only for bundles of this node's folder: they are in the order of
+/// their names, so a new one may come first.
 fn newcomer(
     proxies: &[Arc<CompiledProxy>],
     second: usize,
     deployed: &[DeployedBundle],
     before: &[DeployedBundle],
 ) -> Option<usize> {
-    let collide =
-        |one: &Arc<CompiledProxy>, other: &Arc<CompiledProxy>| conflict(one, std::iter::once(other.clone())).is_some();
+    let collide = |one: &Arc<CompiledProxy>, other: &Arc<CompiledProxy>| {
+        conflict(one, std::iter::once(other.clone())).is_some()
+    };
     let of_folder = |proxy: &Arc<CompiledProxy>| {
         let is_its = |own: &Arc<CompiledProxy>| Arc::ptr_eq(own, proxy);
-        deployed.iter().find(|bundle| bundle.environment.is_empty() && bundle.proxy.as_ref().is_some_and(is_its))
+        deployed.iter().find(|bundle| {
+            bundle.environment.is_empty() && bundle.proxy.as_ref().is_some_and(is_its)
+        })
     };
     let has_had = |bundle: &DeployedBundle, wanted: &Arc<CompiledProxy>| {
         former(bundle, before).is_some_and(|former| collide(&former, wanted))
@@ -378,7 +504,15 @@ mod tests {
         files.files.insert(file.to_owned(), text.into());
         let (name, environment) = ("shop".to_owned(), USUAL_ENVIRONMENT.to_owned());
         let (files, origin) = (Arc::new(files), PathBuf::new());
-        BundleSource { kind, name, revision: 1, environment, files, origin, listing: Vec::new() }
+        BundleSource {
+            kind,
+            name,
+            revision: 1,
+            environment,
+            files,
+            origin,
+            listing: Vec::new(),
+        }
     }
 
     #[test]
@@ -391,18 +525,44 @@ mod tests {
         let routes = |with: &LoadedEnvironment| routes(&[], &with.settings);
         let check = |with: &LoadedEnvironment| check(shop.clone(), &[], &free, routes(with));
         assert_eq!(check(&free), Ok(Vec::new()));
-        assert_eq!(check(&taken).unwrap_err(), "/shop belongs to route /shop and to shop");
+        assert_eq!(
+            check(&taken).unwrap_err(),
+            "/shop belongs to route /shop and to shop"
+        );
         let bundles = [shop.clone()];
-        assert!(check_environment(&bundles, &free, &taken).unwrap_err().contains("shop cannot run with it"));
-        assert_eq!(check_environment(&bundles, &taken, &taken), Ok(()), "this is no worse than before");
+        assert!(
+            check_environment(&bundles, &free, &taken)
+                .unwrap_err()
+                .contains("shop cannot run with it")
+        );
+        assert_eq!(
+            check_environment(&bundles, &taken, &taken),
+            Ok(()),
+            "this is no worse than before"
+        );
     }
 
     #[test]
     fn a_route_with_checks_does_not_fall_to_one_without() {
         let parse = |text: &str| LoadedEnvironment::parse(text, "", None);
         let checked = parse("routes: {/shop: {to: 'app:a', httpsOnly: true}}").unwrap();
-        let served = table(routes(&[("/shop".to_owned(), "app:a".to_owned())], &checked.settings), &mut [], &[]);
-        assert!(served.find("", "/shop").unwrap().unwrap().0.entry().needs_tls);
+        let served = table(
+            routes(
+                &[("/shop".to_owned(), "app:a".to_owned())],
+                &checked.settings,
+            ),
+            &mut [],
+            &[],
+        );
+        assert!(
+            served
+                .find("", "/shop")
+                .unwrap()
+                .unwrap()
+                .0
+                .entry()
+                .needs_tls
+        );
         assert!(parse("routes: {/: 'app:a', /admin: {to: 'app:a', allowFrom: [office]}}").is_err());
     }
 
@@ -428,7 +588,11 @@ mod tests {
     fn a_revision_whose_path_is_taken_leaves_the_former_one() {
         let (former, next) = (proxy("/former"), proxy("/taken"));
         let mut bundles = [deployed("shop", &next)];
-        let served = table(vec![proxy("/taken"), next], &mut bundles, &[deployed("shop", &former)]);
+        let served = table(
+            vec![proxy("/taken"), next],
+            &mut bundles,
+            &[deployed("shop", &former)],
+        );
         assert!(served.find("", "/former").unwrap().is_some() && bundles[0].error.is_some());
     }
 
@@ -451,7 +615,11 @@ mod tests {
         let environment = Arc::new(LoadedEnvironment::parse(environment, "", None).unwrap());
         let bundles = vec![bundle(BundleKind::Proxy, "proxies/default.xml", endpoint)];
         compile_all(
-            &WantedDeployments { environment, bundles, ..Default::default() },
+            &WantedDeployments {
+                environment,
+                bundles,
+                ..Default::default()
+            },
             before,
             &IngressConfig::default(),
         )
@@ -462,9 +630,19 @@ mod tests {
 
     #[test]
     fn the_paths_of_a_proxy_with_mistakes_do_not_fall_to_a_route() {
-        let served = serve(BROKEN, "routes: {/shop: 'app:a'}", &ServedProxies::default());
+        let served = serve(
+            BROKEN,
+            "routes: {/shop: 'app:a'}",
+            &ServedProxies::default(),
+        );
         assert!(served.table.find("", "/shop/cart").unwrap().is_some());
-        assert!(served.table.find("", "/shop/admin/users").unwrap().is_none());
+        assert!(
+            served
+                .table
+                .find("", "/shop/admin/users")
+                .unwrap()
+                .is_none()
+        );
         assert!(served.table.find("", "/shop/admin%2Fusers").is_err());
     }
 
@@ -472,7 +650,11 @@ mod tests {
     fn a_former_revision_that_goes_on_follows_the_environment() {
         let good = "<ProxyEndpoint name='default'><HTTPProxyConnection><BasePath>/shop/admin</BasePath>\
             </HTTPProxyConnection><RouteRule name='none'/></ProxyEndpoint>";
-        let served = serve(BROKEN, "organization: later", &serve(good, "", &ServedProxies::default()));
+        let served = serve(
+            BROKEN,
+            "organization: later",
+            &serve(good, "", &ServedProxies::default()),
+        );
         let (found, _) = served.table.find("", "/shop/admin").unwrap().unwrap();
         assert_eq!(found.entry().identity.organization, "later");
     }
@@ -484,13 +666,31 @@ mod tests {
         let hooked = "flowHooks: {PreProxyFlowHook: {sharedFlow: shop}}";
         let environment = Arc::new(LoadedEnvironment::parse(hooked, "", None).unwrap());
         let bundles = vec![bundle(BundleKind::Proxy, "proxies/default.xml", good)];
-        assert!(check_environment(&bundles, &before.environment, &environment).unwrap_err().contains("deploy it"));
+        assert!(
+            check_environment(&bundles, &before.environment, &environment)
+                .unwrap_err()
+                .contains("deploy it")
+        );
 
-        let mut wanted = WantedDeployments { bundles, ..Default::default() };
-        wanted.bundles.push(bundle(BundleKind::SharedFlow, "sharedflows/default.xml", "<SharedFlow>"));
+        let mut wanted = WantedDeployments {
+            bundles,
+            ..Default::default()
+        };
+        wanted.bundles.push(bundle(
+            BundleKind::SharedFlow,
+            "sharedflows/default.xml",
+            "<SharedFlow>",
+        ));
         let before = compile_all(&wanted, &before, &IngressConfig::default());
         assert!(before.table.proxy("shop").is_some());
-        let after = compile_all(&WantedDeployments { environment, ..wanted }, &before, &IngressConfig::default());
+        let after = compile_all(
+            &WantedDeployments {
+                environment,
+                ..wanted
+            },
+            &before,
+            &IngressConfig::default(),
+        );
         assert!(after.table.proxy("shop").is_none());
     }
 
@@ -498,25 +698,53 @@ mod tests {
     fn a_shared_flow_of_another_environment_does_not_replace_that_of_a_hook() {
         let hooked = "flowHooks: {PreProxyFlowHook: {sharedFlow: shop}}";
         let environment = Arc::new(LoadedEnvironment::parse(hooked, "", None).unwrap());
-        let placed = |place: &str, bundle| BundleSource { environment: place.to_owned(), ..bundle };
+        let placed = |place: &str, bundle| BundleSource {
+            environment: place.to_owned(),
+            ..bundle
+        };
         for (place, is_served) in [("prod", true), ("test", false)] {
             let bundles = vec![
                 placed(
                     place,
-                    bundle(BundleKind::Proxy, "proxies/a.xml", "<ProxyEndpoint><RouteRule/></ProxyEndpoint>"),
+                    bundle(
+                        BundleKind::Proxy,
+                        "proxies/a.xml",
+                        "<ProxyEndpoint><RouteRule/></ProxyEndpoint>",
+                    ),
                 ),
-                placed("prod", bundle(BundleKind::SharedFlow, "sharedflows/a.xml", "<SharedFlow/>")),
-                placed("test", bundle(BundleKind::SharedFlow, "sharedflows/a.xml", "<Broken")),
+                placed(
+                    "prod",
+                    bundle(BundleKind::SharedFlow, "sharedflows/a.xml", "<SharedFlow/>"),
+                ),
+                placed(
+                    "test",
+                    bundle(BundleKind::SharedFlow, "sharedflows/a.xml", "<Broken"),
+                ),
             ];
-            let wanted = WantedDeployments { environment: environment.clone(), bundles, ..Default::default() };
-            let served = compile_all(&wanted, &ServedProxies::default(), &IngressConfig::default());
+            let wanted = WantedDeployments {
+                environment: environment.clone(),
+                bundles,
+                ..Default::default()
+            };
+            let served = compile_all(
+                &wanted,
+                &ServedProxies::default(),
+                &IngressConfig::default(),
+            );
             assert_eq!(served.table.proxy("shop").is_some(), is_served, "{place}");
         }
     }
 
     #[test]
     fn a_good_shared_flow_has_no_warnings() {
-        let flow = bundle(BundleKind::SharedFlow, "sharedflows/default.xml", "<SharedFlow name='default'/>");
-        assert_eq!(check(flow, &[], &LoadedEnvironment::default(), Vec::new()), Ok(Vec::new()));
+        let flow = bundle(
+            BundleKind::SharedFlow,
+            "sharedflows/default.xml",
+            "<SharedFlow name='default'/>",
+        );
+        assert_eq!(
+            check(flow, &[], &LoadedEnvironment::default(), Vec::new()),
+            Ok(Vec::new())
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Which addresses a flow may call.
 //!
-//! A host that a bundle or the environment names is trusted. A client may have chosen a host that comes from a
-//! variable: this must not be in a private network, unless the environment allows it. The node checks the resolved
-//! address and connects to exactly this one, so that the name cannot change in between.
+//! A host that a bundle or the environment names is trusted. A client may have chosen a host that
+//! comes from a variable: this must not be in a private network, unless the environment allows it.
+//! The node checks the resolved address and connects to exactly this one, so that the name cannot
+//! change in between.
 //!
 //! What no call of a node may reach is in [`callboard_http::client::egress`].
 
@@ -44,27 +45,33 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Whether the environment allows a private address: by its network, or by a pattern of the host such as
-/// `*.internal:8080`.
+/// Whether the environment allows a private address: by its network, or by a pattern of the host
+/// such as `*.internal:8080`.
 pub fn is_allowed(rules: &[String], host: &str, port: u16, address: IpAddr) -> bool {
-    rules.iter().filter(|rule| !rule.starts_with(IN_CLUSTER)).any(|rule| {
-        if let Ok(network) = rule.parse::<IpNet>() {
-            return network.contains(&plain(address));
-        }
-        let (name, wanted) = match rule.rsplit_once(':') {
-            Some((name, wanted)) if !name.contains(':') => (name, wanted.parse::<u16>().ok()),
-            Some(_) | None => (&**rule, None),
-        };
-        let is_same = match name.strip_prefix("*.") {
-            Some(domain) => host.strip_suffix(domain).is_some_and(|before| before.ends_with('.')),
-            None => name.eq_ignore_ascii_case(host),
-        };
-        is_same && wanted.is_none_or(|wanted| wanted == port)
-    })
+    rules
+        .iter()
+        .filter(|rule| !rule.starts_with(IN_CLUSTER))
+        .any(|rule| {
+            if let Ok(network) = rule.parse::<IpNet>() {
+                return network.contains(&plain(address));
+            }
+            let (name, wanted) = match rule.rsplit_once(':') {
+                Some((name, wanted)) if !name.contains(':') => (name, wanted.parse::<u16>().ok()),
+                Some(_) | None => (&**rule, None),
+            };
+            let is_same = match name.strip_prefix("*.") {
+                Some(domain) => host
+                    .strip_suffix(domain)
+                    .is_some_and(|before| before.ends_with('.')),
+                None => name.eq_ignore_ascii_case(host),
+            };
+            is_same && wanted.is_none_or(|wanted| wanted == port)
+        })
 }
 
-/// Whether the environment lets a variable choose this app, service or type of actors: `callboard://app/shop`, or
-/// `callboard://app/*` for all apps. Servers outside the cluster have their own rules.
+/// Whether the environment lets a variable choose this app, service or type of actors:
+/// `callboard://app/shop`, or `callboard://app/*` for all apps. Servers outside the cluster have
+/// their own rules.
 pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) -> bool {
     let (kind, name) = match destination {
         CallDestination::App(name) => ("app", name),
@@ -72,8 +79,12 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
         CallDestination::Actor { kind, .. } => ("actor", kind),
         CallDestination::Http { .. } | CallDestination::Proxy(_) => return true,
     };
-    let named = rules.iter().filter_map(|rule| rule.strip_prefix(IN_CLUSTER)?.split_once('/'));
-    named.into_iter().any(|(allowed, wanted)| allowed == kind && (wanted == "*" || wanted == name))
+    let named = rules
+        .iter()
+        .filter_map(|rule| rule.strip_prefix(IN_CLUSTER)?.split_once('/'));
+    named
+        .into_iter()
+        .any(|(allowed, wanted)| allowed == kind && (wanted == "*" || wanted == name))
 }
 
 #[cfg(test)]
@@ -104,21 +115,43 @@ mod tests {
         ] {
             assert!(is_private(address.parse().unwrap()), "{address}");
         }
-        for address in ["1.1.1.1", "2606:4700::1111", "172.32.0.1", "100.128.0.1", "::ffff:1.1.1.1"] {
+        for address in [
+            "1.1.1.1",
+            "2606:4700::1111",
+            "172.32.0.1",
+            "100.128.0.1",
+            "::ffff:1.1.1.1",
+        ] {
             assert!(!is_private(address.parse().unwrap()), "{address}");
         }
-        for address in ["169.254.170.2", "169.254.170.23", "fd00:ec2::23", "::ffff:169.254.169.254"] {
+        for address in [
+            "169.254.170.2",
+            "169.254.170.23",
+            "fd00:ec2::23",
+            "::ffff:169.254.169.254",
+        ] {
             assert!(is_metadata(address.parse().unwrap()), "{address}");
         }
     }
 
     #[test]
     fn the_environment_allows_networks_and_hosts() {
-        let rules = ["10.1.0.0/16", "*.internal:8080", "box", "callboard://app/shop"].map(str::to_owned);
-        let allows = |host: &str, port, address: &str| is_allowed(&rules, host, port, address.parse().unwrap());
+        let rules = [
+            "10.1.0.0/16",
+            "*.internal:8080",
+            "box",
+            "callboard://app/shop",
+        ]
+        .map(str::to_owned);
+        let allows = |host: &str, port, address: &str| {
+            is_allowed(&rules, host, port, address.parse().unwrap())
+        };
         assert!(allows("x", 1, "10.1.2.3") && !allows("x", 1, "10.2.0.1"));
         assert!(allows("a.internal", 8_080, "10.9.9.9") && !allows("a.internal", 80, "10.9.9.9"));
-        assert!(!allows("callboard", 80, "10.9.9.9"), "a rule for an app is none for a host");
+        assert!(
+            !allows("callboard", 80, "10.9.9.9"),
+            "a rule for an app is none for a host"
+        );
         assert!(allows("BOX", 5, "127.0.0.1") && !allows("xinternal", 8_080, "127.0.0.1"));
     }
 }

@@ -30,8 +30,8 @@ pub struct LoadedEnvironment {
 }
 
 impl LoadedEnvironment {
-    /// `folder`: the folder for relative paths of PEM files. `None`: the text is the cluster's, and may have no paths.
-    /// Named secrets are not read.
+    /// `folder`: the folder for relative paths of PEM files. `None`: the text is the cluster's, and
+    /// may have no paths. Named secrets are not read.
     ///
     /// # Errors
     ///
@@ -41,23 +41,42 @@ impl LoadedEnvironment {
         for (named, _) in settings.named_secrets() {
             check_source(named).map_err(|why| format!("{named} cannot be a secret: {why}"))?;
         }
-        let pairs = settings.key_stores.values_mut().flat_map(BTreeMap::iter_mut).chain(&mut settings.certificates);
+        let pairs = settings
+            .key_stores
+            .values_mut()
+            .flat_map(BTreeMap::iter_mut)
+            .chain(&mut settings.certificates);
         for (name, KeyPair { certificate, key }) in pairs {
-            read_pem(certificate, folder).map_err(|why| format!("the certificate of {name}: {why}"))?;
+            read_pem(certificate, folder)
+                .map_err(|why| format!("the certificate of {name}: {why}"))?;
             read_pem(key, folder).map_err(|why| format!("the key of {name}: {why}"))?;
         }
         for (name, store) in &mut settings.trust_stores {
             read_pem(store, folder).map_err(|why| format!("the trust store {name}: {why}"))?;
         }
         // If a route with checks were left out, one with a shorter path could get its requests.
-        for (path, route) in settings.routes.iter().filter(|(_, route)| matches!(route, ShortOrFull::Full(_))) {
+        for (path, route) in settings
+            .routes
+            .iter()
+            .filter(|(_, route)| matches!(route, ShortOrFull::Full(_)))
+        {
             compile_route(path, route, &settings).map_err(|why| format!("the route {why}"))?;
         }
         // Hosts in URLs are compared in small letters.
-        settings.target_servers.iter_mut().for_each(|server| server.host.make_ascii_lowercase());
+        settings
+            .target_servers
+            .iter_mut()
+            .for_each(|server| server.host.make_ascii_lowercase());
         let hosts = std::mem::take(&mut settings.hosts).into_iter();
-        settings.hosts = hosts.map(|(host, url)| (host.to_ascii_lowercase(), url)).collect();
-        Ok(Self { settings, source: source.to_owned(), missing: Vec::new(), managed_servers: 0 })
+        settings.hosts = hosts
+            .map(|(host, url)| (host.to_ascii_lowercase(), url))
+            .collect();
+        Ok(Self {
+            settings,
+            source: source.to_owned(),
+            missing: Vec::new(),
+            managed_servers: 0,
+        })
     }
 
     /// Replaces the target servers and flow hooks that come from the management API.
@@ -67,7 +86,9 @@ impl LoadedEnvironment {
         servers.truncate(servers.len().saturating_sub(self.managed_servers));
         self.managed_servers = managed.len();
         servers.extend(managed);
-        self.settings.attached_hooks.clone_from(&organization.flow_hooks);
+        self.settings
+            .attached_hooks
+            .clone_from(&organization.flow_hooks);
     }
 
     /// A copy after [`set_managed`](Self::set_managed).
@@ -87,21 +108,31 @@ impl LoadedEnvironment {
         let mut tls = ClientTls::default();
         if let Some(name) = &choice.trust_store {
             let store = settings.store_name(name);
-            let pem = settings.trust_stores.get(store).ok_or_else(|| format!("there is no trust store {store}"))?;
-            let pem = pem.text().ok_or_else(|| format!("this node lacks the secret of the trust store {store}"))?;
+            let pem = settings
+                .trust_stores
+                .get(store)
+                .ok_or_else(|| format!("there is no trust store {store}"))?;
+            let pem = pem
+                .text()
+                .ok_or_else(|| format!("this node lacks the secret of the trust store {store}"))?;
             tls.root_ca = Some(pem.to_owned());
         }
         if let Some(name) = &choice.key_store {
             let store = settings.store_name(name);
-            let keys = settings.key_stores.get(store).ok_or_else(|| format!("there is no key store {store}"))?;
+            let keys = settings
+                .key_stores
+                .get(store)
+                .ok_or_else(|| format!("there is no key store {store}"))?;
             let found = match &choice.key_alias {
                 Some(alias) => keys.get(alias),
                 None => keys.values().next(),
             };
             let pair = found.ok_or_else(|| format!("the key store {store} has no such key"))?;
-            let (certificate, key) =
-                pair.texts().ok_or_else(|| format!("this node lacks a secret of the key store {store}"))?;
-            (tls.certificate, tls.private_key) = (Some(certificate.to_owned()), Some(key.to_owned()));
+            let (certificate, key) = pair
+                .texts()
+                .ok_or_else(|| format!("this node lacks a secret of the key store {store}"))?;
+            (tls.certificate, tls.private_key) =
+                (Some(certificate.to_owned()), Some(key.to_owned()));
         }
         Ok(tls)
     }
@@ -112,19 +143,25 @@ impl LoadedEnvironment {
         if hosts.is_empty() {
             return None;
         }
-        let of_host = hosts.get(&format!("{host}:{port}")).or_else(|| hosts.get(host));
+        let of_host = hosts
+            .get(&format!("{host}:{port}"))
+            .or_else(|| hosts.get(host));
         of_host.or_else(|| hosts.get("*")).map(String::as_str)
     }
 }
 
-/// Replaces a path by the text of its file. The error does not show the path: it may be a key in another form.
+/// Replaces a path by the text of its file. The error does not show the path: it may be a key in
+/// another form.
 fn read_pem(value: &mut EnvironmentValue, folder: Option<&Path>) -> Result<(), String> {
     if let EnvironmentValue::Text(text) = value
         && !text.contains("-----BEGIN")
     {
-        let folder = folder.ok_or("the environment of the cluster needs a PEM text, {file: PATH} or {env: NAME}")?;
+        let folder = folder.ok_or(
+            "the environment of the cluster needs a PEM text, {file: PATH} or {env: NAME}",
+        )?;
         let read = std::fs::read_to_string(folder.join(text.as_str()));
-        *text = read.map_err(|error| format!("it is no PEM text, and no file that can be read: {error}"))?;
+        *text = read
+            .map_err(|error| format!("it is no PEM text, and no file that can be read: {error}"))?;
     }
     Ok(())
 }
@@ -134,7 +171,9 @@ pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
     match source {
         SecretSource::Env(name) if !may_be_read(name) => Err(IS_OWN),
         SecretSource::File(path) if Path::new(path).starts_with(PROCESSES) => Err(IS_OWN),
-        SecretSource::File(path) if !Path::new(path).is_absolute() => Err("its path must begin with /"),
+        SecretSource::File(path) if !Path::new(path).is_absolute() => {
+            Err("its path must begin with /")
+        }
         SecretSource::Env(_) | SecretSource::File(_) => Ok(()),
     }
 }
@@ -149,41 +188,74 @@ mod tests {
     fn the_environment_of_the_documentation_is_valid() {
         let example = |heading: &str| {
             let section = PAGE.split_once(heading).unwrap().1;
-            section.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap()
+            section
+                .split("```yaml\n")
+                .nth(1)
+                .and_then(|rest| rest.split("```").next())
+                .unwrap()
         };
-        for heading in ["## How do I publish an app or actors?", "## How do I protect a route?"] {
-            assert!(!LoadedEnvironment::parse(example(heading), "", None).unwrap().settings.routes.is_empty());
+        for heading in [
+            "## How do I publish an app or actors?",
+            "## How do I protect a route?",
+        ] {
+            assert!(
+                !LoadedEnvironment::parse(example(heading), "", None)
+                    .unwrap()
+                    .settings
+                    .routes
+                    .is_empty()
+            );
         }
-        let settings = IngressEnvironment::parse(example("## What does the environment file say?")).unwrap();
-        assert_eq!((settings.store_name("ref://theirs"), settings.callouts.len()), ("partners", 2));
+        let settings =
+            IngressEnvironment::parse(example("## What does the environment file say?")).unwrap();
+        assert_eq!(
+            (settings.store_name("ref://theirs"), settings.callouts.len()),
+            ("partners", 2)
+        );
     }
 
     #[test]
     fn a_key_that_is_no_pem_is_not_shown() {
         let text = "certificates: {shop: {certificate: '-----BEGIN', key: s3cret}}";
         let error = LoadedEnvironment::parse(text, "", Some(Path::new("/"))).unwrap_err();
-        assert!(error.contains("the key of shop") && !error.contains("s3cret"), "{error}");
+        assert!(
+            error.contains("the key of shop") && !error.contains("s3cret"),
+            "{error}"
+        );
     }
 
     #[test]
     fn a_call_fails_if_the_node_lacks_its_trust_store() {
-        let environment = LoadedEnvironment::parse("trustStores: {partners: {env: PEM}}", "", None).unwrap();
-        let choice = TlsChoice { trust_store: Some("partners".to_owned()), ..TlsChoice::default() };
+        let environment =
+            LoadedEnvironment::parse("trustStores: {partners: {env: PEM}}", "", None).unwrap();
+        let choice = TlsChoice {
+            trust_store: Some("partners".to_owned()),
+            ..TlsChoice::default()
+        };
         assert!(environment.tls(&choice).is_err());
     }
 
     #[test]
     fn calls_are_redirected_however_their_host_is_written() {
-        let environment = LoadedEnvironment::parse("hosts: {API.example: 'http://stub'}", "", None).unwrap();
-        assert_eq!(environment.replacement("api.example", 443), Some("http://stub"));
+        let environment =
+            LoadedEnvironment::parse("hosts: {API.example: 'http://stub'}", "", None).unwrap();
+        assert_eq!(
+            environment.replacement("api.example", 443),
+            Some("http://stub")
+        );
     }
 
     #[test]
     fn the_documentation_has_every_choice_with_its_default() {
         let usual = serde_json::to_value(IngressEnvironment::default().choices).unwrap();
         for (name, value) in usual.as_object().unwrap() {
-            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            let row = PAGE.lines().find(|line| line.starts_with(&format!("| `{name}` "))).unwrap_or_default();
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            let row = PAGE
+                .lines()
+                .find(|line| line.starts_with(&format!("| `{name}` ")))
+                .unwrap_or_default();
             assert!(row.contains(&format!("| `{value}` ")), "{name}: {row:?}");
         }
     }

@@ -24,17 +24,36 @@ use super::traces::RequestTrace;
 
 impl RequestOutside {
     /// The answer of an endpoint, for a client or for another proxy.
-    pub async fn run_flow(self: Arc<Self>, routed: &RoutedEndpoint, mut request: ClientRequest) -> Response<Body> {
+    pub async fn run_flow(
+        self: Arc<Self>,
+        routed: &RoutedEndpoint,
+        mut request: ClientRequest,
+    ) -> Response<Body> {
         let proxy = &routed.proxy;
         request.is_traced = self.ingress.traces.wants(&proxy.name);
-        let line = request.is_traced.then(|| format!("{} {}", request.message.verb, request.message.path));
+        let line = request
+            .is_traced
+            .then(|| format!("{} {}", request.message.verb, request.message.path));
         let is_head = request.message.verb == "HEAD";
-        let wants_gzip = routed.entry().compresses.then(|| accepts_gzip(&request.message.headers) && !is_head);
+        let wants_gzip = routed
+            .entry()
+            .compresses
+            .then(|| accepts_gzip(&request.message.headers) && !is_head);
         let started = clock::monotonic();
         let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
             let RoutedEndpoint { proxy, endpoint } = routed.clone();
             let outside = self.clone();
-            Box::pin(async move { run(&proxy, endpoint, request, Arc::new(NodeClock), budget, &*outside).await })
+            Box::pin(async move {
+                run(
+                    &proxy,
+                    endpoint,
+                    request,
+                    Arc::new(NodeClock),
+                    budget,
+                    &*outside,
+                )
+                .await
+            })
         });
         let finished = flow.await;
         let trace = line.map(|request| RequestTrace {
@@ -54,7 +73,11 @@ impl RequestOutside {
                 && gzip::offer(&mut response)
                 && is_wanted
             {
-                response = gzip::compressed(response, self.ingress.context.tasks.clone(), self.user.clone());
+                response = gzip::compressed(
+                    response,
+                    self.ingress.context.tasks.clone(),
+                    self.user.clone(),
+                );
             }
             return match place {
                 Some(place) => response.map(|body| WatchedBody::holding(body, place)),
@@ -68,13 +91,19 @@ impl RequestOutside {
     }
 
     /// Runs the steps that follow an answer when it has been sent. A trace has them, too.
-    fn run_after(self: Arc<Self>, finished: FinishedFlow, trace: Option<RequestTrace>, is_sent: oneshot::Receiver<()>) {
+    fn run_after(
+        self: Arc<Self>,
+        finished: FinishedFlow,
+        trace: Option<RequestTrace>,
+        is_sent: oneshot::Receiver<()>,
+    ) {
         let tasks = self.ingress.context.tasks.clone();
         tasks.spawn(TaskKind::Work, "post-client-flow", async move {
             // The sender is dropped with the body.
             let _ = is_sent.await;
             let ingress = &self.ingress;
-            // A place is taken only after the answer was sent. Otherwise slow clients could use up all places.
+            // A place is taken only after the answer was sent. Otherwise slow clients could use up
+            // all places.
             let trace = match ingress.after_answers.begin(finished.proxy_name()) {
                 Some(_running) => {
                     let outside = self.clone();
@@ -107,7 +136,10 @@ impl<T: Unpin> HttpBody for WatchedBody<T> {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         Pin::new(&mut self.body).poll_frame(cx)
     }
 

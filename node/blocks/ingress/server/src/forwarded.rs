@@ -1,7 +1,8 @@
 //! What the ingress believes of a client, and what it tells a target about that client.
 //!
-//! Apps build links, and decide who may enter, by headers that a proxy writes. A client can write them, too. So the
-//! ingress removes them, unless its peer is a trusted proxy, and writes what it has seen itself.
+//! Apps build links, and decide who may enter, by headers that a proxy writes. A client can write
+//! them, too. So the ingress removes them, unless its peer is a trusted proxy, and writes what it
+//! has seen itself.
 //!
 //! Source: RFC 7239, section 8.1.
 
@@ -19,9 +20,16 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// The beginnings of the headers that only a proxy may write.
 const OF_PROXIES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
-/// The same for headers that no peer may write: those of nodes, and those by which frameworks replace the path.
-const CLOSED: [&str; 6] =
-    ["dapr-caller-", "dapr-callee-", "dapr-api-call", "callboard-idempotency-", "x-original-url", "x-rewrite-url"];
+/// The same for headers that no peer may write: those of nodes, and those by which frameworks
+/// replace the path.
+const CLOSED: [&str; 6] = [
+    "dapr-caller-",
+    "dapr-callee-",
+    "dapr-api-call",
+    "callboard-idempotency-",
+    "x-original-url",
+    "x-rewrite-url",
+];
 
 /// The other end of a connection to the ingress.
 #[derive(Debug)]
@@ -35,37 +43,80 @@ pub struct IngressPeer {
 }
 
 impl IngressPeer {
-    pub fn of(address: IpAddr, scheme: &'static str, headers: &HeaderMap, config: &IngressConfig) -> Self {
+    pub fn of(
+        address: IpAddr,
+        scheme: &'static str,
+        headers: &HeaderMap,
+        config: &IngressConfig,
+    ) -> Self {
         // A node sends the headers that its own caller has chosen, whatever its address is.
-        let is_trusted =
-            config.trusted_proxies.iter().any(|network| network.contains(&address)) && !egress::is_marked(headers);
-        let says_plain =
-            || headers.get(FORWARDED_PROTO).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"http"));
-        let is_confidential = scheme == "https" || ((is_trusted || address.is_loopback()) && !says_plain());
-        Self { address, scheme, is_trusted, is_confidential }
+        let is_trusted = config
+            .trusted_proxies
+            .iter()
+            .any(|network| network.contains(&address))
+            && !egress::is_marked(headers);
+        let says_plain = || {
+            headers
+                .get(FORWARDED_PROTO)
+                .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"http"))
+        };
+        let is_confidential =
+            scheme == "https" || ((is_trusted || address.is_loopback()) && !says_plain());
+        Self {
+            address,
+            scheme,
+            is_trusted,
+            is_confidential,
+        }
     }
 
-    /// The address of the client: the last one that a trusted proxy names, or else that of the peer.
+    /// The address of the client: the last one that a trusted proxy names, or else that of the
+    /// peer.
     pub fn client(&self, headers: &HeaderMap) -> IpAddr {
         let named = || {
-            headers.get_all(FORWARDED_FOR).iter().next_back()?.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
+            headers
+                .get_all(FORWARDED_FOR)
+                .iter()
+                .next_back()?
+                .to_str()
+                .ok()?
+                .rsplit(',')
+                .next()?
+                .trim()
+                .parse()
+                .ok()
         };
-        self.is_trusted.then(named).flatten().unwrap_or(self.address)
+        self.is_trusted
+            .then(named)
+            .flatten()
+            .unwrap_or(self.address)
     }
 
-    /// Replaces what the peer says about the client. `prefix`: the part of the path that the target does not see.
+    /// Replaces what the peer says about the client. `prefix`: the part of the path that the target
+    /// does not see.
     pub fn describe(&self, headers: &mut HeaderMap, host: &str, prefix: &str) {
         let is_forged = |name: &&HeaderName| {
-            begins_with_any(name, &CLOSED) || (!self.is_trusted && begins_with_any(name, &OF_PROXIES))
+            begins_with_any(name, &CLOSED)
+                || (!self.is_trusted && begins_with_any(name, &OF_PROXIES))
         };
-        for name in headers.keys().filter(is_forged).cloned().collect::<Vec<_>>() {
+        for name in headers
+            .keys()
+            .filter(is_forged)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             headers.remove(name);
         }
         if let Ok(client) = HeaderValue::from_str(&self.address.to_string()) {
             headers.append(FORWARDED_FOR, client);
         }
-        headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(self.scheme));
-        if let Some(host) = HeaderValue::from_str(host).ok().filter(|host| !host.is_empty()) {
+        headers
+            .entry(FORWARDED_PROTO)
+            .or_insert(HeaderValue::from_static(self.scheme));
+        if let Some(host) = HeaderValue::from_str(host)
+            .ok()
+            .filter(|host| !host.is_empty())
+        {
             // HTTP/2 has no `Host` header. Flows must see the host by which the proxy was chosen.
             headers.insert(HOST, host.clone());
             headers.entry(FORWARDED_HOST).or_insert(host);
@@ -73,9 +124,13 @@ impl IngressPeer {
             // A second `Host` may follow an empty one.
             headers.remove(HOST);
         }
-        let outer = headers.get(FORWARDED_PREFIX).and_then(|outer| outer.to_str().ok()).unwrap_or_default();
+        let outer = headers
+            .get(FORWARDED_PREFIX)
+            .and_then(|outer| outer.to_str().ok())
+            .unwrap_or_default();
         if prefix != "/"
-            && let Ok(prefix) = HeaderValue::try_from(format!("{}{prefix}", outer.trim_end_matches('/')))
+            && let Ok(prefix) =
+                HeaderValue::try_from(format!("{}{prefix}", outer.trim_end_matches('/')))
         {
             headers.insert(FORWARDED_PREFIX, prefix);
         }
@@ -84,8 +139,14 @@ impl IngressPeer {
 
 /// CGI and WSGI servers take `_` in the name of a header for `-`.
 fn begins_with_any(name: &HeaderName, beginnings: &[&str]) -> bool {
-    let letters = || name.as_str().bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
-    beginnings.iter().any(|beginning| letters().take(beginning.len()).eq(beginning.bytes()))
+    let letters = || {
+        name.as_str()
+            .bytes()
+            .map(|letter| if letter == b'_' { b'-' } else { letter })
+    };
+    beginnings
+        .iter()
+        .any(|beginning| letters().take(beginning.len()).eq(beginning.bytes()))
 }
 
 #[cfg(test)]
@@ -93,7 +154,10 @@ mod tests {
     use super::*;
 
     fn peer(address: &str, scheme: &'static str, headers: &HeaderMap) -> IngressPeer {
-        let config = IngressConfig { trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()], ..IngressConfig::default() };
+        let config = IngressConfig {
+            trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
+            ..IngressConfig::default()
+        };
         IngressPeer::of(address.parse().unwrap(), scheme, headers, &config)
     }
 
@@ -109,8 +173,15 @@ mod tests {
             ("127.0.0.1", "http", None, true),
             ("127.0.0.1", "http", Some("http"), false),
         ] {
-            let headers = said.into_iter().map(|said| (FORWARDED_PROTO, HeaderValue::from_static(said))).collect();
-            assert_eq!(peer(address, scheme, &headers).is_confidential, expected, "{address} {scheme} {said:?}");
+            let headers = said
+                .into_iter()
+                .map(|said| (FORWARDED_PROTO, HeaderValue::from_static(said)))
+                .collect();
+            assert_eq!(
+                peer(address, scheme, &headers).is_confidential,
+                expected,
+                "{address} {scheme} {said:?}"
+            );
         }
     }
 

@@ -1,5 +1,5 @@
-//! Compresses the answers of routes with `compress`. Each part leaves when it arrives, so no body is held in memory.
-//! Large parts are compressed in the compute pool.
+//! Compresses the answers of routes with `compress`. Each part leaves when it arrives, so no body
+//! is held in memory. Large parts are compressed in the compute pool.
 
 use std::io::Write;
 use std::pin::Pin;
@@ -13,29 +13,45 @@ use callboard_util::work::INLINE_BYTES;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
-use http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, VARY};
+use http::header::{
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName, HeaderValue,
+    VARY,
+};
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame};
 
 /// A shorter body fits into one packet anyway. In bytes.
 const SHORTEST: u64 = 1_024;
 
-/// Whether the answer is worth compressing. If so, caches are told that it depends on what a client accepts.
+/// Whether the answer is worth compressing. If so, caches are told that it depends on what a client
+/// accepts.
 pub fn offer(response: &mut Response<Body>) -> bool {
     let text = |name: HeaderName| {
-        response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase()
+        response
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_ascii_lowercase()
     };
     let kind = text(CONTENT_TYPE);
     // A stream of events would keep the memory of its encoder for hours.
-    let is_text = ["text/", "json", "xml", "javascript"].iter().any(|part| kind.contains(*part))
+    let is_text = ["text/", "json", "xml", "javascript"]
+        .iter()
+        .any(|part| kind.contains(*part))
         && !kind.starts_with("text/event-stream");
     let is_worth = is_text
         && response.status() != StatusCode::PARTIAL_CONTENT
-        && response.body().known_length().is_none_or(|length| length >= SHORTEST)
+        && response
+            .body()
+            .known_length()
+            .is_none_or(|length| length >= SHORTEST)
         && text(CONTENT_ENCODING).is_empty()
         && !text(CACHE_CONTROL).contains("no-transform");
     if is_worth {
-        response.headers_mut().append(VARY, HeaderValue::from_static("Accept-Encoding"));
+        response
+            .headers_mut()
+            .append(VARY, HeaderValue::from_static("Accept-Encoding"));
     }
     is_worth
 }
@@ -46,13 +62,25 @@ pub fn compressed(mut response: Response<Body>, tasks: Tasks, user: String) -> R
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(ACCEPT_RANGES);
     // A strong tag stands for exact bytes (RFC 9110, section 8.8.3).
-    let strong = headers.get(ETAG).filter(|tag| !tag.as_bytes().starts_with(b"W/"));
-    if let Some(weak) = strong.and_then(|tag| HeaderValue::from_bytes(&[&b"W/"[..], tag.as_bytes()].concat()).ok()) {
+    let strong = headers
+        .get(ETAG)
+        .filter(|tag| !tag.as_bytes().starts_with(b"W/"));
+    if let Some(weak) =
+        strong.and_then(|tag| HeaderValue::from_bytes(&[&b"W/"[..], tag.as_bytes()].concat()).ok())
+    {
         headers.insert(ETAG, weak);
     }
     let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
     response.map(|body| {
-        let parts = try_unfold(GzipPacker { body, encoder, tasks, user }, GzipPacker::next_part);
+        let parts = try_unfold(
+            GzipPacker {
+                body,
+                encoder,
+                tasks,
+                user,
+            },
+            GzipPacker::next_part,
+        );
         Body::stream(GzipBody(Box::pin(parts)))
     })
 }
@@ -68,17 +96,28 @@ struct GzipPacker {
 impl GzipPacker {
     /// Trailers are dropped, because they may describe the plain bytes.
     async fn next_part(mut self) -> Result<Option<(Bytes, Self)>, body::Error> {
-        let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
+        let Some(mut encoder) = self.encoder.take() else {
+            return Ok(None);
+        };
         let Some(plain) = self.body.next_chunk().await? else {
-            return Ok(Some((Bytes::from(encoder.finish().unwrap_or_default()), self)));
+            return Ok(Some((
+                Bytes::from(encoder.finish().unwrap_or_default()),
+                self,
+            )));
         };
         let is_small = plain.len() <= INLINE_BYTES;
         let pack = move || {
             let _ = encoder.write_all(&plain).and_then(|()| encoder.flush());
             encoder
         };
-        let encoder =
-            if is_small { Ok(pack()) } else { self.tasks.compute().run(&self.user, 0, move |_| pack()).await };
+        let encoder = if is_small {
+            Ok(pack())
+        } else {
+            self.tasks
+                .compute()
+                .run(&self.user, 0, move |_| pack())
+                .await
+        };
         let encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
         let packed = std::mem::take(self.encoder.insert(encoder).get_mut());
         Ok(Some((Bytes::from(packed), self)))
@@ -91,7 +130,10 @@ impl HttpBody for GzipBody {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         self.get_mut().0.poll_next_unpin(cx).map_ok(Frame::data)
     }
 }
@@ -113,11 +155,16 @@ mod tests {
         ] {
             let plain = Bytes::from(vec![b'a'; length]);
             let mut response = Response::new(Body::full(plain.clone()));
-            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
             assert_eq!(offer(&mut response), is_worth, "{kind} {length}");
             let (mut head, body) = compressed(response, Tasks::new(), String::new()).into_parts();
             let packed = body.collect(1_000).await.unwrap();
-            assert_eq!(compression::decode(&mut head.headers, packed, 20_000, |_| Ok(())), Ok(plain));
+            assert_eq!(
+                compression::decode(&mut head.headers, packed, 20_000, |_| Ok(())),
+                Ok(plain)
+            );
         }
     }
 

@@ -1,6 +1,7 @@
 //! Lists what the ingress of this node does not serve as problems.
 //!
-//! The texts give no reasons, because an error of a parser may quote a secret. The log has the reasons.
+//! The texts give no reasons, because an error of a parser may quote a secret. The log has the
+//! reasons.
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_config::IngressConfig;
@@ -20,18 +21,40 @@ pub(crate) fn report(
     config: &IngressConfig,
 ) {
     let what = "the ingress refuses all requests, because it cannot read its environment";
-    let down = served.lacks_environment.then(|| Problem::new(ProblemKind::IngressDown, what, SEE_LOG));
+    let down = served
+        .lacks_environment
+        .then(|| Problem::new(ProblemKind::IngressDown, what, SEE_LOG));
     problems.set(ProblemKind::IngressDown, down);
-    let flaws = if served.lacks_environment { Vec::new() } else { flaws(wanted, served, config) };
+    let flaws = if served.lacks_environment {
+        Vec::new()
+    } else {
+        flaws(wanted, served, config)
+    };
     problems.set(ProblemKind::IngressDegraded, flaws);
 }
 
-fn flaws(wanted: &WantedDeployments, served: &ServedProxies, config: &IngressConfig) -> Vec<Problem> {
+fn flaws(
+    wanted: &WantedDeployments,
+    served: &ServedProxies,
+    config: &IngressConfig,
+) -> Vec<Problem> {
     let lacks_certificates = served.has_stale_certificates || served.certificates.is_empty();
     let checks = [
-        ("files", !wanted.problems.is_empty(), "the ingress cannot read a bundle or the latest environment"),
-        ("routes", served.lacks_route, "the ingress does not serve one of its routes"),
-        ("secrets", !served.environment.missing.is_empty(), "the ingress lacks a secret, and refuses what needs it"),
+        (
+            "files",
+            !wanted.problems.is_empty(),
+            "the ingress cannot read a bundle or the latest environment",
+        ),
+        (
+            "routes",
+            served.lacks_route,
+            "the ingress does not serve one of its routes",
+        ),
+        (
+            "secrets",
+            !served.environment.missing.is_empty(),
+            "the ingress lacks a secret, and refuses what needs it",
+        ),
         (
             "certificates",
             config.tls_port.is_some() && lacks_certificates,
@@ -40,30 +63,53 @@ fn flaws(wanted: &WantedDeployments, served: &ServedProxies, config: &IngressCon
     ];
     let flaw = |what: String| Problem::new(ProblemKind::IngressDegraded, what, SEE_LOG);
     let failed = checks.into_iter().filter(|(_, has_failed, _)| *has_failed);
-    let mut found: Vec<_> = failed.map(|(subject, _, what)| flaw(what.to_owned()).about(subject)).collect();
-    for bundle in served.deployed.iter().filter(|bundle| bundle.error.is_some()) {
+    let mut found: Vec<_> = failed
+        .map(|(subject, _, what)| flaw(what.to_owned()).about(subject))
+        .collect();
+    for bundle in served
+        .deployed
+        .iter()
+        .filter(|bundle| bundle.error.is_some())
+    {
         let kind = kind_name(bundle.kind);
-        let what = format!("the ingress cannot serve revision {} of the {kind} {}", bundle.revision, bundle.name);
+        let what = format!(
+            "the ingress cannot serve revision {} of the {kind} {}",
+            bundle.revision, bundle.name
+        );
         found.push(flaw(what).about(format!("{kind}/{}/{}", bundle.environment, bundle.name)));
     }
     for name in missing_hook_flows(&wanted.bundles, &served.environment.settings) {
         let what = format!("a flow hook fails, because its shared flow {name} is not deployed");
-        let problem = Problem::new(ProblemKind::IngressDegraded, what, "deploy the shared flow, or remove the hook");
+        let problem = Problem::new(
+            ProblemKind::IngressDegraded,
+            what,
+            "deploy the shared flow, or remove the hook",
+        );
         found.push(problem.about(format!("hook/{name}")));
     }
     found.extend(folder_without_hook(wanted));
     found
 }
 
-/// The proxies of a folder run in the environment that the file names. So another name takes their hooks away.
+/// The proxies of a folder run in the environment that the file names. So another name takes their
+/// hooks away.
 fn folder_without_hook(wanted: &WantedDeployments) -> Option<Problem> {
     let settings = &wanted.environment.settings;
-    let proxy = wanted.bundles.iter().find(|one| one.kind == BundleKind::Proxy && one.environment.is_empty())?;
+    let proxy = wanted
+        .bundles
+        .iter()
+        .find(|one| one.kind == BundleKind::Proxy && one.environment.is_empty())?;
     let place = proxy.place(settings);
     let lacks = |point| settings.hooks_in(place).all(|(own, _)| own != point);
-    let other = settings.attached_hooks.iter().find(|hook| lacks(hook.point))?;
+    let other = settings
+        .attached_hooks
+        .iter()
+        .find(|hook| lacks(hook.point))?;
     let point = other.point.name();
-    let what = format!("the proxies of the folder run in {place}, without the {point} of {}", other.environment);
+    let what = format!(
+        "the proxies of the folder run in {place}, without the {point} of {}",
+        other.environment
+    );
     let advice = "correct `name` in the environment file, or give that environment such a hook too";
     Some(Problem::new(ProblemKind::IngressDegraded, what, advice).about("folder"))
 }
@@ -81,22 +127,43 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("apiproxy")).unwrap();
         std::fs::write(folder.path().join("apiproxy/a.xml"), "<a/>").unwrap();
-        let config = IngressConfig { proxies: Some(folder.path().to_owned()), ..IngressConfig::default() };
+        let config = IngressConfig {
+            proxies: Some(folder.path().to_owned()),
+            ..IngressConfig::default()
+        };
         let hook = r#"{"environment": "default", "point": "PreProxyFlowHook", "hook": {"sharedFlow": "guard"}}"#;
         let mut last = WantedDeployments::default();
-        std::sync::Arc::make_mut(&mut last.organization).content.flow_hooks.push(serde_json::from_str(hook).unwrap());
+        std::sync::Arc::make_mut(&mut last.organization)
+            .content
+            .flow_hooks
+            .push(serde_json::from_str(hook).unwrap());
         let guarded = "{name: prod, flowHooks: {PreProxyFlowHook: {sharedFlow: other}}}";
         for (text, is_listed) in [("", false), ("name: prod", true), (guarded, false)] {
-            let file = ClusterEnvironment { summary: Default::default(), text: text.to_owned() };
-            let wanted = sources::local(&config, Some(file), &NodeSecrets::of_process(Default::default()), &last);
+            let file = ClusterEnvironment {
+                summary: Default::default(),
+                text: text.to_owned(),
+            };
+            let wanted = sources::local(
+                &config,
+                Some(file),
+                &NodeSecrets::of_process(Default::default()),
+                &last,
+            );
             let found = flaws(&wanted, &ServedProxies::default(), &config);
-            assert_eq!(found.iter().any(|problem| problem.subject == "folder"), is_listed, "{text}");
+            assert_eq!(
+                found.iter().any(|problem| problem.subject == "folder"),
+                is_listed,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn what_is_not_served_is_listed_until_it_is_served() {
-        let config = IngressConfig { routes: vec![("/a".to_owned(), "app:a".to_owned())], ..IngressConfig::default() };
+        let config = IngressConfig {
+            routes: vec![("/a".to_owned(), "app:a".to_owned())],
+            ..IngressConfig::default()
+        };
         let secrets = NodeSecrets::of_process(Default::default());
         let problems = NodeProblems::default();
         let mut wanted = WantedDeployments::default();
@@ -104,15 +171,32 @@ mod tests {
             ("name: [", Some((ProblemKind::IngressDown, ""))),
             ("name: prod", None),
             ("name: [", Some((ProblemKind::IngressDegraded, "files"))),
-            ("routes: {/a: 'app:b'}", Some((ProblemKind::IngressDegraded, "routes"))),
-            ("apiKeys: [{key: {file: /not/on/this/node}}]", Some((ProblemKind::IngressDegraded, "secrets"))),
+            (
+                "routes: {/a: 'app:b'}",
+                Some((ProblemKind::IngressDegraded, "routes")),
+            ),
+            (
+                "apiKeys: [{key: {file: /not/on/this/node}}]",
+                Some((ProblemKind::IngressDegraded, "secrets")),
+            ),
             ("name: prod", None),
         ] {
-            let file = ClusterEnvironment { summary: Default::default(), text: environment.to_owned() };
+            let file = ClusterEnvironment {
+                summary: Default::default(),
+                text: environment.to_owned(),
+            };
             wanted = sources::local(&config, Some(file), &secrets, &wanted);
-            report(&problems, &wanted, &compile_all(&wanted, &ServedProxies::default(), &config), &config);
+            report(
+                &problems,
+                &wanted,
+                &compile_all(&wanted, &ServedProxies::default(), &config),
+                &config,
+            );
             let listed = problems.list();
-            let listed: Vec<_> = listed.iter().map(|problem| (problem.kind, problem.subject.as_str())).collect();
+            let listed: Vec<_> = listed
+                .iter()
+                .map(|problem| (problem.kind, problem.subject.as_str()))
+                .collect();
             assert_eq!(listed, Vec::from_iter(expected), "{environment}");
         }
     }

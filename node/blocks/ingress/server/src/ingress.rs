@@ -26,7 +26,8 @@ use super::traces::TraceRequests;
 /// The largest body that policies read, unless the user allows more.
 const LARGEST_BODY: u64 = 10 << 20;
 
-/// The ingress of a node: the deployed proxies, and the connections, caches and limits that their requests share.
+/// The ingress of a node: the deployed proxies, and the connections, caches and limits that their
+/// requests share.
 pub struct Ingress {
     pub(crate) context: IngressContext,
     pub(crate) deployments: Arc<LiveDeployments>,
@@ -46,11 +47,13 @@ pub struct Ingress {
 }
 
 impl Ingress {
-    /// Without `--ingress-port` it serves nothing, but bundles can be imported and deployed through it.
+    /// Without `--ingress-port` it serves nothing, but bundles can be imported and deployed through
+    /// it.
     ///
     /// # Errors
     ///
-    /// The environment file cannot be read, or is invalid. A broken bundle is no error: the others are served.
+    /// The environment file cannot be read, or is invalid. A broken bundle is no error: the others
+    /// are served.
     pub fn start(context: IngressContext) -> anyhow::Result<Arc<Self>> {
         let failures = context.metrics.register(background::failures());
         let ingress = Arc::new(Self {
@@ -92,16 +95,27 @@ impl Ingress {
 
     /// Answers a request of the management API; see [`subject_of`](crate::management::subject_of).
     pub async fn manage(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
-        ManagementApi { deployments: &self.deployments, maps: &self.maps }.answer(subject, request).await
+        ManagementApi {
+            deployments: &self.deployments,
+            maps: &self.maps,
+        }
+        .answer(subject, request)
+        .await
     }
 
     /// Replaces the cluster's environment file, if everything that is deployed can run with it.
     ///
     /// # Errors
     ///
-    /// 400 if the file is invalid or would break a proxy; otherwise the status with which the registry has failed.
+    /// 400 if the file is invalid or would break a proxy; otherwise the status with which the
+    /// registry has failed.
     pub async fn set_environment(&self, text: Bytes) -> Result<(), ManagementError> {
-        ManagementApi { deployments: &self.deployments, maps: &self.maps }.set_environment(text).await
+        ManagementApi {
+            deployments: &self.deployments,
+            maps: &self.maps,
+        }
+        .set_environment(text)
+        .await
     }
 
     /// The largest body of a request that policies read.
@@ -109,14 +123,22 @@ impl Ingress {
         self.context.max_body.max(LARGEST_BODY)
     }
 
-    /// Tells the next ingress how many ingresses a request has passed. Only a node of this cluster can write it.
+    /// Tells the next ingress how many ingresses a request has passed. Only a node of this cluster
+    /// can write it.
     pub(crate) fn write_hops(&self, hops: u32) -> HeaderValue {
-        let text = format!("{hops}-{:016x}", xxh3_64_with_seed(&self.context.cluster.0.to_be_bytes(), hops.into()));
+        let text = format!(
+            "{hops}-{:016x}",
+            xxh3_64_with_seed(&self.context.cluster.0.to_be_bytes(), hops.into())
+        );
         HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
     }
 
     pub(crate) fn read_hops(&self, value: &HeaderValue) -> u32 {
-        let hops = value.to_str().ok().and_then(|text| text.split_once('-')?.0.parse().ok());
-        hops.filter(|hops| self.write_hops(*hops) == *value).unwrap_or(0)
+        let hops = value
+            .to_str()
+            .ok()
+            .and_then(|text| text.split_once('-')?.0.parse().ok());
+        hops.filter(|hops| self.write_hops(*hops) == *value)
+            .unwrap_or(0)
     }
 }

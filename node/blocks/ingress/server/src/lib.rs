@@ -1,6 +1,7 @@
 //! The HTTP ingress of this node: API proxies in the Apigee format, and routes without a bundle.
 //!
-//! The pure crate `callboard-ingress-core` decides what happens with a request. This crate gives it a network and time:
+//! The pure crate `callboard-ingress-core` decides what happens with a request. This crate gives it
+//! a network and time:
 //!
 //! ```text
 //!   ingress      what all requests share; `context`: what it needs from the node
@@ -31,20 +32,23 @@
 //!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
 //! ```
 //!
-//! Bundles are rows of the registry group. Their files and the environment file are large rows of it. `deployments.rs`
-//! compiles what has changed, and `follow.rs` replaces all that is served in one step. Running requests keep the old
-//! table. Products, apps, target servers and maps of the management API are one more large row
-//! (`node/blocks/ingress/core/src/organization`), replaced only if it is unchanged. OAuth tokens are general state under their
-//! hash, with a TTL. A route is a generated bundle (`node/blocks/ingress/core/src/route_policies.rs`). A CORS preflight or a
-//! cache hit sets a shortcut, which skips steps and the target (`node/blocks/ingress/core/src/flow/steps.rs`).
+//! Bundles are rows of the registry group. Their files and the environment file are large rows of
+//! it. `deployments.rs` compiles what has changed, and `follow.rs` replaces all that is served in
+//! one step. Running requests keep the old table. Products, apps, target servers and maps of the
+//! management API are one more large row (`node/blocks/ingress/core/src/organization`), replaced
+//! only if it is unchanged. OAuth tokens are general state under their hash, with a TTL. A route is
+//! a generated bundle (`node/blocks/ingress/core/src/route_policies.rs`). A CORS preflight or a
+//! cache hit sets a shortcut, which skips steps and the target
+//! (`node/blocks/ingress/core/src/flow/steps.rs`).
 //!
-//! A script runs in a child process, because only a kill ends the native loops of QuickJS. A thread of `scripts.rs`
-//! lends it the variables of the flow, holds its permit of the compute pool, and counts its memory every 10 ms. An
-//! engine serves one request, and is then dropped.
+//! A script runs in a child process, because only a kill ends the native loops of QuickJS. A thread
+//! of `scripts.rs` lends it the variables of the flow, holds its permit of the compute pool, and
+//! counts its memory every 10 ms. An engine serves one request, and is then dropped.
 //!
-//! A flow moves to the compute pool before a step, unless its messages are small and all its steps together cheap; it
-//! returns when it waits. A document is measured before its tree is built. An evaluation that its library cannot
-//! interrupt runs in a child process, which the pool charges and kills (`node/blocks/ingress/core/src/extract/isolated.rs`).
+//! A flow moves to the compute pool before a step, unless its messages are small and all its steps
+//! together cheap; it returns when it waits. A document is measured before its tree is built. An
+//! evaluation that its library cannot interrupt runs in a child process, which the pool charges and
+//! kills (`node/blocks/ingress/core/src/extract/isolated.rs`).
 //!
 //! # Terms
 //!
@@ -77,7 +81,8 @@
 //! - A proxy with a mistake is not deployed, and what is served changes as a whole
 //!   (`deployments.rs`, `follow.rs`).
 
-// The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the default limit.
+// The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the
+// default limit.
 #![recursion_limit = "256"]
 
 mod background;

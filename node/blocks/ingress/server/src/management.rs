@@ -1,7 +1,8 @@
-//! Imports, deploys and lists bundles, in the shape of the vendor's management API, so that its tools work.
+//! Imports, deploys and lists bundles, in the shape of the vendor's management API, so that its
+//! tools work.
 //!
-//! An import accepts an incomplete bundle, because tools send its parts one by one. A deployment needs a bundle without
-//! errors. Otherwise its answer lists all errors.
+//! An import accepts an incomplete bundle, because tools send its parts one by one. A deployment
+//! needs a bundle without errors. Otherwise its answer lists all errors.
 
 mod organization;
 
@@ -51,7 +52,9 @@ impl ManagementError {
     /// The error as JSON, in the shape of the vendor's API.
     pub fn into_response(self) -> Response<Body> {
         let Self(status, message) = self;
-        let mut response = error::json(json!({ "code": "ingress", "message": message, "contexts": [] }).to_string());
+        let mut response = error::json(
+            json!({ "code": "ingress", "message": message, "contexts": [] }).to_string(),
+        );
         *response.status_mut() = status;
         response
     }
@@ -75,7 +78,10 @@ pub(crate) struct ManagementCall<'a> {
 
 impl ManagementCall<'_> {
     fn parameter(&self, name: &str) -> Option<&str> {
-        self.query.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
+        self.query
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| &**value)
     }
 }
 
@@ -84,7 +90,8 @@ impl ManagementCall<'_> {
 pub enum ManagedSubject {
     /// Bundles and their deployments.
     Bundles,
-    /// Products, developers, apps, target servers, flow hooks and key value maps. Their answers have secrets.
+    /// Products, developers, apps, target servers, flow hooks and key value maps. Their answers
+    /// have secrets.
     Organization,
 }
 
@@ -95,13 +102,23 @@ pub fn subject_of(path: &str) -> Option<ManagedSubject> {
     }
     let decoded = segments(path);
     let names: Vec<&str> = decoded.iter().map(String::as_str).collect();
-    Some(if is_of_organization(&names) { ManagedSubject::Organization } else { ManagedSubject::Bundles })
+    Some(if is_of_organization(&names) {
+        ManagedSubject::Organization
+    } else {
+        ManagedSubject::Bundles
+    })
 }
 
 /// The decoded segments behind `v1`, `organizations` and the organization's name.
 fn segments(path: &str) -> Vec<String> {
     let names = path.trim_matches('/').split('/').skip(3);
-    names.map(|name| percent_encoding::percent_decode_str(name).decode_utf8_lossy().into_owned()).collect()
+    names
+        .map(|name| {
+            percent_encoding::percent_decode_str(name)
+                .decode_utf8_lossy()
+                .into_owned()
+        })
+        .collect()
 }
 
 fn kind_of(segment: &str) -> Option<BundleKind> {
@@ -113,17 +130,20 @@ fn kind_of(segment: &str) -> Option<BundleKind> {
 }
 
 fn number(text: &str) -> Result<u32, ManagementError> {
-    text.parse().map_err(|_| refuse(StatusCode::BAD_REQUEST, format!("{text:?} is no revision")))
+    text.parse()
+        .map_err(|_| refuse(StatusCode::BAD_REQUEST, format!("{text:?} is no revision")))
 }
 
-/// Answers the requests of the API. It has no state of its own: bundles and deployments are rows of the registry.
+/// Answers the requests of the API. It has no state of its own: bundles and deployments are rows of
+/// the registry.
 pub(crate) struct ManagementApi<'a> {
     pub deployments: &'a LiveDeployments,
     pub maps: &'a KeyValueMaps,
 }
 
 impl ManagementApi<'_> {
-    /// `subject`: the part for which the caller has the right. The request gets no answer of another part.
+    /// `subject`: the part for which the caller has the right. The request gets no answer of
+    /// another part.
     pub async fn answer(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let body = match body.collect(MAX_BODY).await {
@@ -134,48 +154,76 @@ impl ManagementApi<'_> {
         let call = ManagementCall {
             verb: &head.method,
             path: decoded.iter().map(String::as_str).collect(),
-            query: callboard_ingress_core::message::pairs::pairs(head.uri.query().unwrap_or_default()).collect(),
+            query: callboard_ingress_core::message::pairs::pairs(
+                head.uri.query().unwrap_or_default(),
+            )
+            .collect(),
             headers: &head.headers,
             body,
         };
         // A load balancer may have sent the client's last request to another node.
         self.deployments.store.registry.catch_up().await;
         if subject == ManagedSubject::Organization {
-            return Box::pin(organization::answer(self, &call)).await.unwrap_or_else(ManagementError::into_response);
+            return Box::pin(organization::answer(self, &call))
+                .await
+                .unwrap_or_else(ManagementError::into_response);
         }
         let answered = match (call.verb.as_str(), &*call.path, call.parameter("format")) {
-            ("GET", [kind @ ("apis" | "sharedflows"), name, "revisions", revision], Some("bundle")) => {
-                self.export(kind, name, revision).await
-            }
-            _ => self.managed(&call).await.map(|value| error::json(value.to_string())),
+            (
+                "GET",
+                [kind @ ("apis" | "sharedflows"), name, "revisions", revision],
+                Some("bundle"),
+            ) => self.export(kind, name, revision).await,
+            _ => self
+                .managed(&call)
+                .await
+                .map(|value| error::json(value.to_string())),
         };
         answered.unwrap_or_else(ManagementError::into_response)
     }
 
     /// A revision as a zip that can be imported again.
-    async fn export(&self, kind: &str, name: &str, revision: &str) -> Result<Response<Body>, ManagementError> {
+    async fn export(
+        &self,
+        kind: &str,
+        name: &str,
+        revision: &str,
+    ) -> Result<Response<Body>, ManagementError> {
         let kind = kind_of(kind).unwrap_or(BundleKind::Proxy);
         let found = self.revision(kind, name, number(revision)?).await?;
         let zip = tokio::task::spawn_blocking(move || found.files.to_zip()).await;
-        let zip = zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        let zip = zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let zip =
+            zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let zip =
+            zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let mut response = Response::new(Body::full(zip));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/zip"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/zip"));
         Ok(response)
     }
 
     async fn managed(&self, call: &ManagementCall<'_>) -> Managed {
-        let not_found = || refuse(StatusCode::NOT_FOUND, format!("{} {:?} is not known", call.verb, call.path));
+        let not_found = || {
+            refuse(
+                StatusCode::NOT_FOUND,
+                format!("{} {:?} is not known", call.verb, call.path),
+            )
+        };
         let verb = call.verb.as_str();
         match (verb, &*call.path) {
-            ("GET", []) => Ok(json!({ "name": self.organization(), "environments": self.environments().await })),
+            ("GET", []) => Ok(
+                json!({ "name": self.organization(), "environments": self.environments().await }),
+            ),
             ("GET", ["environments" | "e"]) => Ok(json!(self.environments().await)),
             ("GET", ["environments" | "e", _, "virtualhosts"]) => Ok(json!(["default"])),
             ("GET", ["environments" | "e", _, "virtualhosts", name]) => Ok(json!({
                 "name": name, "port": self.deployments.config.port.map(|port| port.number).unwrap_or_default().to_string(),
                 "hostAliases": ["localhost"],
             })),
-            ("GET", ["environments" | "e", place, "deployments"]) => self.of_environment(place).await,
+            ("GET", ["environments" | "e", place, "deployments"]) => {
+                self.of_environment(place).await
+            }
             (_, ["environments" | "e", place, kind, name, rest @ ..]) => {
                 let kind = kind_of(kind).ok_or_else(not_found)?;
                 match (verb, rest) {
@@ -183,7 +231,8 @@ impl ManagementApi<'_> {
                         self.deploy(place, kind, name, number(revision)?).await
                     }
                     ("DELETE", ["revisions", revision, "deployments"]) => {
-                        self.undeploy(place, kind, name, Some(number(revision)?)).await
+                        self.undeploy(place, kind, name, Some(number(revision)?))
+                            .await
                     }
                     ("DELETE", ["deployments"]) => self.undeploy(place, kind, name, None).await,
                     ("GET", ["deployments"]) => self.deployed_revision(place, kind, name).await,
@@ -192,27 +241,46 @@ impl ManagementApi<'_> {
             }
             (_, [kind, rest @ ..]) => {
                 let kind = kind_of(kind).ok_or_else(not_found)?;
-                self.of_kind(call, kind, rest).await.unwrap_or_else(|| Err(not_found()))
+                self.of_kind(call, kind, rest)
+                    .await
+                    .unwrap_or_else(|| Err(not_found()))
             }
             _ => Err(not_found()),
         }
     }
 
     /// `None`: there is no such endpoint.
-    async fn of_kind(&self, call: &ManagementCall<'_>, kind: BundleKind, path: &[&str]) -> Option<Managed> {
+    async fn of_kind(
+        &self,
+        call: &ManagementCall<'_>,
+        kind: BundleKind,
+        path: &[&str],
+    ) -> Option<Managed> {
         let kind_text = kind_name(kind);
         Some(match (call.verb.as_str(), path) {
-            ("GET", []) => self.read(|rows| json!(bundles::names(rows, kind_text))).await,
+            ("GET", []) => {
+                self.read(|rows| json!(bundles::names(rows, kind_text)))
+                    .await
+            }
             ("POST", []) => self.import(call, kind).await,
             ("GET", [name]) => {
                 let revisions = self.revisions(kind, name).await;
-                revisions.map(|revisions| json!({ "name": name, "revision": revisions, "metaData": {} }))
+                revisions
+                    .map(|revisions| json!({ "name": name, "revision": revisions, "metaData": {} }))
             }
             ("DELETE", [name]) => self
-                .store(Verb::Delete, &["bundles", kind_text, name], &[], Bytes::new())
+                .store(
+                    Verb::Delete,
+                    &["bundles", kind_text, name],
+                    &[],
+                    Bytes::new(),
+                )
                 .await
                 .map(|_| json!({ "name": name })),
-            ("GET", [name, "revisions"]) => self.revisions(kind, name).await.map(|revisions| json!(revisions)),
+            ("GET", [name, "revisions"]) => self
+                .revisions(kind, name)
+                .await
+                .map(|revisions| json!(revisions)),
             ("GET", [name, "deployments"]) => self.of_bundle(kind, name).await,
             ("POST", [name, "deployments"]) => self.change_deployment(call, kind, name).await,
             ("DELETE", [name, "revisions", revision]) => {
@@ -225,37 +293,60 @@ impl ManagementApi<'_> {
                 Ok(number) => self.describe(kind, name, number, rest).await,
                 Err(refused) => Err(refused),
             },
-            ("POST", [name, "revisions", revision, part]) => self.add_part(call, kind, name, revision, part).await,
+            ("POST", [name, "revisions", revision, part]) => {
+                self.add_part(call, kind, name, revision, part).await
+            }
             _ => return None,
         })
     }
 
     fn organization(&self) -> String {
-        self.deployments.served().environment.settings.organization.clone()
+        self.deployments
+            .served()
+            .environment
+            .settings
+            .organization
+            .clone()
     }
 
     async fn read<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Result<T, ManagementError> {
         let found = self.deployments.store.registry.read_rows(read).await;
         found.ok_or_else(|| {
-            refuse(StatusCode::SERVICE_UNAVAILABLE, "this node has not received the registry's rows yet")
+            refuse(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node has not received the registry's rows yet",
+            )
         })
     }
 
     async fn environments(&self) -> Vec<String> {
         let mut names = self.read(bundles::environments).await.unwrap_or_default();
         let own = self.deployments.served().environment.settings.name.clone();
-        names.push(if own.is_empty() { USUAL_ENVIRONMENT.to_owned() } else { own });
+        names.push(if own.is_empty() {
+            USUAL_ENVIRONMENT.to_owned()
+        } else {
+            own
+        });
         names.sort();
         names.dedup();
         names
     }
 
-    async fn revisions(&self, kind: BundleKind, name: &str) -> Result<Vec<String>, ManagementError> {
-        let revisions = self.read(|rows| bundles::revisions(rows, (kind_name(kind), name))).await?;
+    async fn revisions(
+        &self,
+        kind: BundleKind,
+        name: &str,
+    ) -> Result<Vec<String>, ManagementError> {
+        let revisions = self
+            .read(|rows| bundles::revisions(rows, (kind_name(kind), name)))
+            .await?;
         if revisions.is_empty() {
             return Err(refuse(StatusCode::NOT_FOUND, format!("there is no {name}")));
         }
-        Ok(revisions.iter().map(|(number, _)| number.to_string()).collect())
+        Ok(revisions
+            .iter()
+            .map(|(number, _)| number.to_string())
+            .collect())
     }
 
     /// Changes the registry, and waits until this node has the change.
@@ -266,28 +357,46 @@ impl ManagementApi<'_> {
         query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<RegistryAnswer, ManagementError> {
-        self.commit(bundles::request(verb, path, query, body, clock::wall().as_secs())).await
+        self.commit(bundles::request(
+            verb,
+            path,
+            query,
+            body,
+            clock::wall().as_secs(),
+        ))
+        .await
     }
 
-    pub async fn commit(&self, request: RegistryRequest) -> Result<RegistryAnswer, ManagementError> {
+    pub async fn commit(
+        &self,
+        request: RegistryRequest,
+    ) -> Result<RegistryAnswer, ManagementError> {
         let answer = self.deployments.store.registry.answer(request).await;
         match answer.status.is_success() {
             true => Ok(answer),
-            false => Err(refuse(answer.status, String::from_utf8_lossy(&answer.body).into_owned())),
+            false => Err(refuse(
+                answer.status,
+                String::from_utf8_lossy(&answer.body).into_owned(),
+            )),
         }
     }
 
     async fn import(&self, call: &ManagementCall<'_>, kind: BundleKind) -> Managed {
         let zip = zip_of(call).await?;
         let files = tokio::task::spawn_blocking(move || BundleFiles::from_zip(&zip)).await;
-        let files = files.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let files =
+            files.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let files = files.map_err(|error| refuse(StatusCode::BAD_REQUEST, error.to_string()))?;
         if files.kind != kind {
             let why = format!("the zip has {}, not {}", files.kind.folder(), kind.folder());
             return Err(refuse(StatusCode::BAD_REQUEST, why));
         }
-        let name = call.parameter("name").map(str::to_owned).or_else(|| super::sources::name_of(&files));
-        let name = name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the bundle needs a name"))?;
+        let name = call
+            .parameter("name")
+            .map(str::to_owned)
+            .or_else(|| super::sources::name_of(&files));
+        let name =
+            name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the bundle needs a name"))?;
         let revision = self.add_revision(&files, &name).await?;
         Ok(json!({ "name": name, "revision": revision.to_string(), "type": "Application" }))
     }
@@ -295,15 +404,20 @@ impl ManagementApi<'_> {
     /// Stores the files as a new revision.
     async fn add_revision(&self, files: &BundleFiles, name: &str) -> Result<u32, ManagementError> {
         let kind = kind_name(files.kind);
-        let created = self.store(Verb::Post, &["bundles", kind, name], &[], Bytes::new()).await?;
+        let created = self
+            .store(Verb::Post, &["bundles", kind, name], &[], Bytes::new())
+            .await?;
         let revision: String = serde_json::from_slice(&created.body).unwrap_or_default();
         let path = ["bundles", kind, name, &revision];
-        let stored = files
-            .files
-            .iter()
-            .map(|(file, content)| async { self.store(Verb::Put, &path, &[("path", file)], content.clone()).await });
+        let stored = files.files.iter().map(|(file, content)| async {
+            self.store(Verb::Put, &path, &[("path", file)], content.clone())
+                .await
+        });
         let stored: Vec<_> = stored.collect();
-        stream::iter(stored).buffer_unordered(STORED_TOGETHER).try_collect::<Vec<_>>().await?;
+        stream::iter(stored)
+            .buffer_unordered(STORED_TOGETHER)
+            .try_collect::<Vec<_>>()
+            .await?;
         number(&revision)
     }
 
@@ -319,8 +433,10 @@ impl ManagementApi<'_> {
         let root = XmlElement::of_bundle(&String::from_utf8_lossy(&call.body)).ok();
         let own_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
         let given = call.parameter("name").map(str::to_owned).or(own_name);
-        let given = given.filter(|name| !name.is_empty() && !name.split('/').any(|part| part == ".."));
-        let given = given.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the part needs a name"))?;
+        let given =
+            given.filter(|name| !name.is_empty() && !name.split('/').any(|part| part == ".."));
+        let given =
+            given.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the part needs a name"))?;
         let path = match part {
             "policies" | "proxies" | "targets" | "sharedflows" => format!("{part}/{given}.xml"),
             "resources" | "resourcefiles" => {
@@ -330,15 +446,27 @@ impl ManagementApi<'_> {
                 }
                 format!("resources/{folder}/{given}")
             }
-            _ => return Err(refuse(StatusCode::NOT_FOUND, format!("bundles have no {part}"))),
+            _ => {
+                return Err(refuse(
+                    StatusCode::NOT_FOUND,
+                    format!("bundles have no {part}"),
+                ));
+            }
         };
         let bundle = ["bundles", kind_name(kind), name, revision];
-        self.store(Verb::Put, &bundle, &[("path", &path)], call.body.clone()).await?;
+        self.store(Verb::Put, &bundle, &[("path", &path)], call.body.clone())
+            .await?;
         Ok(json!({ "name": given }))
     }
 
     /// What a revision has, or one of its proxy endpoints.
-    async fn describe(&self, kind: BundleKind, name: &str, revision: u32, path: &[&str]) -> Managed {
+    async fn describe(
+        &self,
+        kind: BundleKind,
+        name: &str,
+        revision: u32,
+        path: &[&str],
+    ) -> Managed {
         let BundleSource { files, .. } = self.revision(kind, name, revision).await?;
         let names = |folder: &str| -> Vec<String> {
             let documents = files.documents(folder).filter_map(|(path, text)| {
@@ -356,28 +484,48 @@ impl ManagementApi<'_> {
             })),
             ["policies" | "proxies" | "targets"] => Ok(json!(names(path[0]))),
             ["proxies", endpoint] => {
-                let roots = files
-                    .documents("proxies")
-                    .filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
-                let found = roots.into_iter().find(|root| root.attribute("name") == Some(endpoint));
-                let found =
-                    found.ok_or_else(|| refuse(StatusCode::NOT_FOUND, format!("there is no endpoint {endpoint}")))?;
-                let path = found.child("HTTPProxyConnection").and_then(|connection| connection.text_of("BasePath"));
-                let connection = json!({ "basePath": path.unwrap_or("/"), "virtualHost": ["default"] });
+                let roots = files.documents("proxies").filter_map(|(_, text)| {
+                    XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok()
+                });
+                let found = roots
+                    .into_iter()
+                    .find(|root| root.attribute("name") == Some(endpoint));
+                let found = found.ok_or_else(|| {
+                    refuse(
+                        StatusCode::NOT_FOUND,
+                        format!("there is no endpoint {endpoint}"),
+                    )
+                })?;
+                let path = found
+                    .child("HTTPProxyConnection")
+                    .and_then(|connection| connection.text_of("BasePath"));
+                let connection =
+                    json!({ "basePath": path.unwrap_or("/"), "virtualHost": ["default"] });
                 Ok(json!({ "name": endpoint, "connection": connection }))
             }
-            _ => Err(refuse(StatusCode::NOT_FOUND, format!("a revision has no {}", path.join("/")))),
+            _ => Err(refuse(
+                StatusCode::NOT_FOUND,
+                format!("a revision has no {}", path.join("/")),
+            )),
         }
     }
 
-    /// Deploys a revision in place of another one, if it has no errors. Answers when this node serves it.
+    /// Deploys a revision in place of another one, if it has no errors. Answers when this node
+    /// serves it.
     async fn deploy(&self, place: &str, kind: BundleKind, name: &str, revision: u32) -> Managed {
         let warnings = self.check_revision(place, kind, name, revision).await?;
         let (text, kind_text) = (revision.to_string(), kind_name(kind));
-        self.store(Verb::Put, &["deployments", place, kind_text, name], &[("revision", &text)], Bytes::new()).await?;
+        self.store(
+            Verb::Put,
+            &["deployments", place, kind_text, name],
+            &[("revision", &text)],
+            Bytes::new(),
+        )
+        .await?;
         if self.serves_environment(place) {
             let is_it = |one: &DeployedBundle| {
-                (&*one.name, one.kind, one.revision, &*one.environment) == (name, kind, revision, place)
+                (&*one.name, one.kind, one.revision, &*one.environment)
+                    == (name, kind, revision, place)
             };
             let mut changes = self.deployments.changes();
             let is_served = changes.wait_for(|_| {
@@ -389,7 +537,10 @@ impl ManagementApi<'_> {
             let served = self.deployments.served();
             let refused = served.deployed.iter().find(|one| is_it(one));
             if let Some(error) = refused.and_then(|bundle| bundle.error.as_ref()) {
-                return Err(refuse(StatusCode::CONFLICT, format!("it is deployed, but not served here: {error}")));
+                return Err(refuse(
+                    StatusCode::CONFLICT,
+                    format!("it is deployed, but not served here: {error}"),
+                ));
             }
         }
         let mut answer = deployment(kind, place, name, revision, "deployed");
@@ -397,9 +548,23 @@ impl ManagementApi<'_> {
         Ok(answer)
     }
 
-    async fn revision(&self, kind: BundleKind, name: &str, revision: u32) -> Result<BundleSource, ManagementError> {
-        let found = self.deployments.store.read_revision(kind, name, revision).await;
-        found.ok_or_else(|| refuse(StatusCode::NOT_FOUND, format!("there is no revision {revision} of {name}")))
+    async fn revision(
+        &self,
+        kind: BundleKind,
+        name: &str,
+        revision: u32,
+    ) -> Result<BundleSource, ManagementError> {
+        let found = self
+            .deployments
+            .store
+            .read_revision(kind, name, revision)
+            .await;
+        found.ok_or_else(|| {
+            refuse(
+                StatusCode::NOT_FOUND,
+                format!("there is no revision {revision} of {name}"),
+            )
+        })
     }
 
     /// Compiles the revision as this node would serve it. Returns the warnings.
@@ -411,41 +576,85 @@ impl ManagementApi<'_> {
         revision: u32,
     ) -> Result<Vec<String>, ManagementError> {
         let found = self.revision(kind, name, revision).await?;
-        let bundle = BundleSource { environment: place.to_owned(), ..found };
+        let bundle = BundleSource {
+            environment: place.to_owned(),
+            ..found
+        };
         let deployments = self.known_deployments().await?;
         // A node without an environment of its own serves the deployments of all environments.
         let own = self.deployments.served().environment.settings.name.clone();
-        let beside = if self.serves_environment(place) { &*own } else { place };
-        let others = self.deployments.store.bundles_of(&deployments, beside, &[]).await.bundles;
+        let beside = if self.serves_environment(place) {
+            &*own
+        } else {
+            place
+        };
+        let others = self
+            .deployments
+            .store
+            .bundles_of(&deployments, beside, &[])
+            .await
+            .bundles;
         let environment = self.known_environment(&deployments).await?;
-        let of_node = own_proxies(&self.deployments.served(), &self.deployments.config, &environment);
-        let checked = tokio::task::spawn_blocking(move || check(bundle, &others, &environment, of_node));
-        let checked = checked.await.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let of_node = own_proxies(
+            &self.deployments.served(),
+            &self.deployments.config,
+            &environment,
+        );
+        let checked =
+            tokio::task::spawn_blocking(move || check(bundle, &others, &environment, of_node));
+        let checked = checked
+            .await
+            .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         checked.map_err(|problems| refuse(StatusCode::BAD_REQUEST, problems))
     }
 
     /// What the cluster has deployed in an environment, and the shared flows of this node's folder.
     async fn bundles_in(&self, rows: &ClusterDeployments, place: &str) -> Vec<BundleSource> {
-        let of_cluster = self.deployments.store.bundles_of(rows, place, &[]).await.bundles;
-        self.deployments.served().own_shared_flows().chain(of_cluster).collect()
+        let of_cluster = self
+            .deployments
+            .store
+            .bundles_of(rows, place, &[])
+            .await
+            .bundles;
+        self.deployments
+            .served()
+            .own_shared_flows()
+            .chain(of_cluster)
+            .collect()
     }
 
     /// The environment file, with what the management API has added.
-    async fn known_environment(&self, rows: &ClusterDeployments) -> Result<Arc<LoadedEnvironment>, ManagementError> {
-        let file = self.deployments.environment_for(rows.environment.as_ref()).await;
+    async fn known_environment(
+        &self,
+        rows: &ClusterDeployments,
+    ) -> Result<Arc<LoadedEnvironment>, ManagementError> {
+        let file = self
+            .deployments
+            .environment_for(rows.environment.as_ref())
+            .await;
         let why = "this node cannot read the environment file";
         let file = file.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))?;
         Ok(file.with_managed(&self.known_organization(rows).await?.content))
     }
 
-    async fn known_organization(&self, rows: &ClusterDeployments) -> Result<Arc<ClusterOrganization>, ManagementError> {
+    async fn known_organization(
+        &self,
+        rows: &ClusterDeployments,
+    ) -> Result<Arc<ClusterOrganization>, ManagementError> {
         let why = "this node cannot read the target servers of the cluster";
-        self.deployments.organization_for(rows).await.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
+        self.deployments
+            .organization_for(rows)
+            .await
+            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
     pub async fn known_deployments(&self) -> Result<ClusterDeployments, ManagementError> {
         let why = "this node does not know yet what is deployed";
-        self.deployments.store.deployments().await.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
+        self.deployments
+            .store
+            .deployments()
+            .await
+            .ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
     fn serves_environment(&self, place: &str) -> bool {
@@ -454,10 +663,22 @@ impl ManagementApi<'_> {
     }
 
     /// `revision`: only if this one is deployed.
-    async fn undeploy(&self, place: &str, kind: BundleKind, name: &str, revision: Option<u32>) -> Managed {
+    async fn undeploy(
+        &self,
+        place: &str,
+        kind: BundleKind,
+        name: &str,
+        revision: Option<u32>,
+    ) -> Managed {
         if kind == BundleKind::SharedFlow {
-            let environment = self.known_environment(&self.known_deployments().await?).await?;
-            if let Some((point, _)) = environment.settings.hooks_in(place).find(|(_, hook)| hook.shared_flow == name) {
+            let environment = self
+                .known_environment(&self.known_deployments().await?)
+                .await?;
+            if let Some((point, _)) = environment
+                .settings
+                .hooks_in(place)
+                .find(|(_, hook)| hook.shared_flow == name)
+            {
                 return Err(refuse(
                     StatusCode::CONFLICT,
                     format!("{} runs {name}; remove the hook first", point.name()),
@@ -466,39 +687,84 @@ impl ManagementApi<'_> {
         }
         let path = ["deployments", place, kind_name(kind), name];
         let revision = revision.map(|revision| revision.to_string());
-        let query: Vec<_> = revision.iter().map(|revision| ("revision", &**revision)).collect();
-        let answer = self.store(Verb::Delete, &path, &query, Bytes::new()).await?;
+        let query: Vec<_> = revision
+            .iter()
+            .map(|revision| ("revision", &**revision))
+            .collect();
+        let answer = self
+            .store(Verb::Delete, &path, &query, Bytes::new())
+            .await?;
         let before: Option<BundleDeployment> = serde_json::from_slice(&answer.body).ok();
         let revision = before.map_or(0, |deployment| deployment.revision);
         Ok(deployment(kind, place, name, revision, "undeployed"))
     }
 
     /// Deploys or undeploys, as a form says: `action=undeploy&env=test&revision=1`.
-    async fn change_deployment(&self, call: &ManagementCall<'_>, kind: BundleKind, name: &str) -> Managed {
+    async fn change_deployment(
+        &self,
+        call: &ManagementCall<'_>,
+        kind: BundleKind,
+        name: &str,
+    ) -> Managed {
         let form = String::from_utf8_lossy(&call.body).into_owned();
-        let fields: Vec<_> =
-            callboard_ingress_core::message::pairs::pairs(&form).chain(call.query.iter().cloned()).collect();
-        let field = |name: &str| fields.iter().find(|(key, _)| key == name).map(|(_, value)| &**value);
+        let fields: Vec<_> = callboard_ingress_core::message::pairs::pairs(&form)
+            .chain(call.query.iter().cloned())
+            .collect();
+        let field = |name: &str| {
+            fields
+                .iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| &**value)
+        };
         let place = field("env").unwrap_or(USUAL_ENVIRONMENT);
         match field("action") {
-            Some("undeploy") => self.undeploy(place, kind, name, field("revision").map(number).transpose()?).await,
-            Some("deploy") => self.deploy(place, kind, name, number(field("revision").unwrap_or_default())?).await,
-            Some(_) | None => Err(refuse(StatusCode::BAD_REQUEST, "the action must be deploy or undeploy")),
+            Some("undeploy") => {
+                self.undeploy(
+                    place,
+                    kind,
+                    name,
+                    field("revision").map(number).transpose()?,
+                )
+                .await
+            }
+            Some("deploy") => {
+                self.deploy(
+                    place,
+                    kind,
+                    name,
+                    number(field("revision").unwrap_or_default())?,
+                )
+                .await
+            }
+            Some(_) | None => Err(refuse(
+                StatusCode::BAD_REQUEST,
+                "the action must be deploy or undeploy",
+            )),
         }
     }
 
     async fn deployed_revision(&self, place: &str, kind: BundleKind, name: &str) -> Managed {
         let deployed = self.read(|rows| bundles::deployed(rows, place)).await?;
-        let found = deployed.into_iter().find(|(known, bundle, _)| known == kind_name(kind) && bundle == name);
-        let (_, _, found) =
-            found.ok_or_else(|| refuse(StatusCode::NOT_FOUND, format!("{name} is not deployed in {place}")))?;
-        Ok(json!({ "environment": place, "name": name, "revision": [revision_entry(found.revision)] }))
+        let found = deployed
+            .into_iter()
+            .find(|(known, bundle, _)| known == kind_name(kind) && bundle == name);
+        let (_, _, found) = found.ok_or_else(|| {
+            refuse(
+                StatusCode::NOT_FOUND,
+                format!("{name} is not deployed in {place}"),
+            )
+        })?;
+        Ok(
+            json!({ "environment": place, "name": name, "revision": [revision_entry(found.revision)] }),
+        )
     }
 
     async fn of_environment(&self, place: &str) -> Managed {
         let deployed = self.read(|rows| bundles::deployed(rows, place)).await?;
         let of_kind = |kind: BundleKind| -> Vec<Value> {
-            let chosen = deployed.iter().filter(|(known, ..)| known == kind_name(kind));
+            let chosen = deployed
+                .iter()
+                .filter(|(known, ..)| known == kind_name(kind));
             chosen
                 .map(|(_, name, found)| json!({ "name": name, "revision": [revision_entry(found.revision)] }))
                 .collect()
@@ -511,11 +777,15 @@ impl ManagementApi<'_> {
     async fn of_bundle(&self, kind: BundleKind, name: &str) -> Managed {
         let places = self.read(|rows| {
             let names = bundles::environments(rows);
-            names.into_iter().map(|place| (bundles::deployed(rows, &place), place)).collect::<Vec<_>>()
+            names
+                .into_iter()
+                .map(|place| (bundles::deployed(rows, &place), place))
+                .collect::<Vec<_>>()
         });
         let entry = |(deployed, place): (Vec<(String, String, BundleDeployment)>, String)| {
-            let (_, _, found) =
-                deployed.into_iter().find(|(known, bundle, _)| known == kind_name(kind) && bundle == name)?;
+            let (_, _, found) = deployed
+                .into_iter()
+                .find(|(known, bundle, _)| known == kind_name(kind) && bundle == name)?;
             Some(json!({ "name": place, "revision": [revision_entry(found.revision)] }))
         };
         let environments: Vec<Value> = places.await?.into_iter().filter_map(entry).collect();
@@ -533,13 +803,25 @@ impl ManagementApi<'_> {
         }
         let document = ClusterEnvironment::document(text, &environment.settings);
         let deployments = self.known_deployments().await?;
-        let bundles = self.bundles_in(&deployments, &environment.settings.name).await;
+        let bundles = self
+            .bundles_in(&deployments, &environment.settings.name)
+            .await;
         // An operator must be able to replace a file that cannot be read.
-        let before = self.deployments.environment_for(deployments.environment.as_ref()).await.unwrap_or_default();
+        let before = self
+            .deployments
+            .environment_for(deployments.environment.as_ref())
+            .await
+            .unwrap_or_default();
         let managed = self.known_organization(&deployments).await?;
-        let (before, environment) = (before.with_managed(&managed.content), environment.with_managed(&managed.content));
-        let checked = tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
-        let checked = checked.await.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let (before, environment) = (
+            before.with_managed(&managed.content),
+            environment.with_managed(&managed.content),
+        );
+        let checked =
+            tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
+        let checked = checked
+            .await
+            .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         checked.map_err(wrong)?;
         let request = put_request(USUAL_ENVIRONMENT, document, clock::wall().as_secs());
         self.commit(request).await.map(|_| ())
@@ -563,11 +845,19 @@ fn deployment(kind: BundleKind, place: &str, name: &str, revision: u32, state: &
 
 /// The zip of an import: the body itself, or the first file of a form.
 async fn zip_of(call: &ManagementCall<'_>) -> Result<Bytes, ManagementError> {
-    let content_type = call.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    let Ok(boundary) = multer::parse_boundary(content_type) else { return Ok(call.body.clone()) };
+    let content_type = call
+        .headers
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok())
+        .unwrap_or_default();
+    let Ok(boundary) = multer::parse_boundary(content_type) else {
+        return Ok(call.body.clone());
+    };
     let body = call.body.clone();
-    let mut form =
-        multer::Multipart::new(stream::once(async move { Ok::<_, std::convert::Infallible>(body) }), boundary);
+    let mut form = multer::Multipart::new(
+        stream::once(async move { Ok::<_, std::convert::Infallible>(body) }),
+        boundary,
+    );
     let unreadable = |error: multer::Error| refuse(StatusCode::BAD_REQUEST, error.to_string());
     match form.next_field().await.map_err(unreadable)? {
         Some(field) => field.bytes().await.map_err(unreadable),

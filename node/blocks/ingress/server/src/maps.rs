@@ -1,7 +1,9 @@
-//! Key value maps: the values that flows have written. All nodes of the cluster share them, and they survive restarts.
+//! Key value maps: the values that flows have written. All nodes of the cluster share them, and
+//! they survive restarts.
 //!
-//! The built-in store has one bucket for each map. A node reads a value at most once in [`KNOWN_FOR`], so that flows
-//! can read their settings from a map. If the map's owner does not answer, the last known value counts.
+//! The built-in store has one bucket for each map. A node reads a value at most once in
+//! [`KNOWN_FOR`], so that flows can read their settings from a map. If the map's owner does not
+//! answer, the last known value counts.
 
 use std::time::Duration;
 
@@ -27,7 +29,8 @@ const KNOWN_BYTES: u64 = 16 << 20;
 
 const SILENT: &str = "the owner of the map does not answer";
 
-/// What a flow has written under a key. `None`: it has deleted the value of the environment or of the bundle.
+/// What a flow has written under a key. `None`: it has deleted the value of the environment or of
+/// the bundle.
 type WrittenValue = Option<String>;
 
 pub struct KeyValueMaps {
@@ -37,24 +40,42 @@ pub struct KeyValueMaps {
 
 #[derive(Clone)]
 struct KnownValue {
-    /// The last value that was read or written; `None`: no flow has changed the key. Or why it was never read.
+    /// The last value that was read or written; `None`: no flow has changed the key. Or why it was
+    /// never read.
     last: Result<Option<WrittenValue>, String>,
     since: Instant,
 }
 
 impl KnownValue {
     fn now(last: Result<Option<WrittenValue>, String>) -> Self {
-        Self { last, since: clock::monotonic() }
+        Self {
+            last,
+            since: clock::monotonic(),
+        }
     }
 }
 
 impl KeyValueMaps {
     pub fn new(actors: Actors) -> Self {
         let weight = |(_, key): &(String, ScopedKey), value: &KnownValue| {
-            let size = key.key.len() + value.last.iter().flatten().flatten().map(String::len).sum::<usize>() + 100;
+            let size = key.key.len()
+                + value
+                    .last
+                    .iter()
+                    .flatten()
+                    .flatten()
+                    .map(String::len)
+                    .sum::<usize>()
+                + 100;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
-        Self { actors, known: Cache::builder().max_capacity(KNOWN_BYTES).weigher(weight).build() }
+        Self {
+            actors,
+            known: Cache::builder()
+                .max_capacity(KNOWN_BYTES)
+                .weigher(weight)
+                .build(),
+        }
     }
 
     /// `None`: no flow has changed this key.
@@ -62,26 +83,53 @@ impl KeyValueMaps {
     /// # Errors
     ///
     /// The owner of the map does not answer, and this node has never read the value.
-    pub async fn read(&self, environment: &str, key: &ScopedKey) -> Result<Option<WrittenValue>, String> {
+    pub async fn read(
+        &self,
+        environment: &str,
+        key: &ScopedKey,
+    ) -> Result<Option<WrittenValue>, String> {
         let (place, begun) = ((environment.to_owned(), key.clone()), clock::monotonic());
         let known = self.known.get(&place);
-        if let Some(known) = known.as_ref().filter(|known| begun.saturating_since(known.since) < KNOWN_FOR) {
+        if let Some(known) = known
+            .as_ref()
+            .filter(|known| begun.saturating_since(known.since) < KNOWN_FOR)
+        {
             return known.last.clone();
         }
         let stored = tokio::time::timeout(READ_WITHIN, self.stored(environment, key)).await;
-        let read = stored.unwrap_or_else(|_| Err(SILENT.to_owned())).or_else(|why| {
-            tracing::debug!(map = key.store, key = key.key, why, "the value of a map cannot be read");
-            known.and_then(|known| known.last.ok()).ok_or(why)
-        });
+        let read = stored
+            .unwrap_or_else(|_| Err(SILENT.to_owned()))
+            .or_else(|why| {
+                tracing::debug!(
+                    map = key.store,
+                    key = key.key,
+                    why,
+                    "the value of a map cannot be read"
+                );
+                known.and_then(|known| known.last.ok()).ok_or(why)
+            });
         // A flow of this node may have written the key meanwhile.
-        let entry = self.known.entry(place).or_insert_with_if(|| KnownValue::now(read), |known| known.since <= begun);
+        let entry = self
+            .known
+            .entry(place)
+            .or_insert_with_if(|| KnownValue::now(read), |known| known.since <= begun);
         entry.into_value().last
     }
 
-    async fn stored(&self, environment: &str, key: &ScopedKey) -> Result<Option<WrittenValue>, String> {
+    async fn stored(
+        &self,
+        environment: &str,
+        key: &ScopedKey,
+    ) -> Result<Option<WrittenValue>, String> {
         let bucket = self.bucket(environment, key)?;
-        let stored = self.actors.state(&bucket, &key.key).await.map_err(|error| error.to_string())?;
-        let read = stored.map(|stored| serde_json::from_slice(&stored.value)).transpose();
+        let stored = self
+            .actors
+            .state(&bucket, &key.key)
+            .await
+            .map_err(|error| error.to_string())?;
+        let read = stored
+            .map(|stored| serde_json::from_slice(&stored.value))
+            .transpose();
         read.map_err(|error| error.to_string())
     }
 
@@ -90,8 +138,13 @@ impl KeyValueMaps {
     /// # Errors
     ///
     /// The owner of the map does not answer, or the map is too large to be listed.
-    pub async fn written(&self, environment: &str, map: &ScopedKey) -> Result<WrittenEntries, String> {
-        let (bucket, mut all, mut bytes) = (self.bucket(environment, map)?, WrittenEntries::new(), 0);
+    pub async fn written(
+        &self,
+        environment: &str,
+        map: &ScopedKey,
+    ) -> Result<WrittenEntries, String> {
+        let (bucket, mut all, mut bytes) =
+            (self.bucket(environment, map)?, WrittenEntries::new(), 0);
         loop {
             let after = all.keys().next_back().cloned();
             let page = Box::pin(self.actors.state_page(&bucket, after.as_deref())).await;
@@ -99,10 +152,16 @@ impl KeyValueMaps {
             let is_last = !more || rows.is_empty();
             for row in rows {
                 bytes += (row.key.len() + row.value.value.len() + 100) as u64;
-                all.insert(row.key, serde_json::from_slice(&row.value.value).map_err(|error| error.to_string())?);
+                all.insert(
+                    row.key,
+                    serde_json::from_slice(&row.value.value).map_err(|error| error.to_string())?,
+                );
             }
             if bytes > KNOWN_BYTES {
-                return Err(format!("flows have written more than {} MiB into this map", KNOWN_BYTES >> 20));
+                return Err(format!(
+                    "flows have written more than {} MiB into this map",
+                    KNOWN_BYTES >> 20
+                ));
             }
             if is_last {
                 return Ok(all);
@@ -115,21 +174,38 @@ impl KeyValueMaps {
     /// # Errors
     ///
     /// The value is too large, or the owner of the map does not answer.
-    pub async fn write(&self, environment: &str, key: ScopedKey, value: Option<WrittenValue>) -> Result<(), String> {
+    pub async fn write(
+        &self,
+        environment: &str,
+        key: ScopedKey,
+        value: Option<WrittenValue>,
+    ) -> Result<(), String> {
         let bucket = self.bucket(environment, &key)?;
         let name = key.key.clone();
         let op = match &value {
             Some(value) => {
-                let value = Bytes::from(serde_json::to_vec(value).map_err(|error| error.to_string())?);
-                ActorOp::Upsert { key: name, value, expires_at: None }
+                let value =
+                    Bytes::from(serde_json::to_vec(value).map_err(|error| error.to_string())?);
+                ActorOp::Upsert {
+                    key: name,
+                    value,
+                    expires_at: None,
+                }
             }
             None => ActorOp::Delete { key: name },
         };
         let ops = vec![op];
         check_ops(&ops).map_err(|exceeded| exceeded.to_string())?;
-        let written = tokio::time::timeout(WRITTEN_WITHIN, self.actors.write(&bucket, ops, clock::wall())).await;
-        written.map_err(|_| SILENT.to_owned())?.map_err(|error| error.to_string())?;
-        self.known.insert((environment.to_owned(), key), KnownValue::now(Ok(value)));
+        let written = tokio::time::timeout(
+            WRITTEN_WITHIN,
+            self.actors.write(&bucket, ops, clock::wall()),
+        )
+        .await;
+        written
+            .map_err(|_| SILENT.to_owned())?
+            .map_err(|error| error.to_string())?;
+        self.known
+            .insert((environment.to_owned(), key), KnownValue::now(Ok(value)));
         Ok(())
     }
 

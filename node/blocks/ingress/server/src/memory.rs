@@ -22,7 +22,12 @@ struct CachedValue {
 struct OwnExpiry;
 
 impl Expiry<CacheEntryId, CachedValue> for OwnExpiry {
-    fn expire_after_create(&self, _: &CacheEntryId, value: &CachedValue, _: Instant) -> Option<Duration> {
+    fn expire_after_create(
+        &self,
+        _: &CacheEntryId,
+        value: &CachedValue,
+        _: Instant,
+    ) -> Option<Duration> {
         Some(value.time_to_live)
     }
 
@@ -47,8 +52,13 @@ impl Default for FlowMemory {
             let size = key.0.len() + value.value.size() + 100;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
-        let cache = Cache::builder().max_capacity(CACHE_BYTES).weigher(weight).expire_after(OwnExpiry);
-        Self { cache: cache.support_invalidation_closures().build() }
+        let cache = Cache::builder()
+            .max_capacity(CACHE_BYTES)
+            .weigher(weight)
+            .expire_after(OwnExpiry);
+        Self {
+            cache: cache.support_invalidation_closures().build(),
+        }
     }
 }
 
@@ -58,7 +68,14 @@ impl FlowMemory {
     }
 
     pub fn cache(&self, id: CacheEntryId, value: FlowValue, time_to_live: Duration) {
-        self.cache.insert(id, CachedValue { value, stored_at: clock::monotonic(), time_to_live });
+        self.cache.insert(
+            id,
+            CachedValue {
+                value,
+                stored_at: clock::monotonic(),
+                time_to_live,
+            },
+        );
     }
 
     pub fn is_empty(&self) -> bool {
@@ -67,7 +84,8 @@ impl FlowMemory {
         self.cache.iter().next().is_none()
     }
 
-    /// Applies each removal to the entries that have at least its age. The oldest removal comes first.
+    /// Applies each removal to the entries that have at least its age. The oldest removal comes
+    /// first.
     pub fn remove_older(&self, removals: Vec<(CacheRemoval, Duration)>) {
         let now = clock::monotonic();
         let has_age = move |entry: &CachedValue, age| now.saturating_since(entry.stored_at) >= age;
@@ -76,7 +94,11 @@ impl FlowMemory {
         for (removal, age) in removals {
             match removal {
                 CacheRemoval::Entry(id) => {
-                    if self.cache.get(&id).is_some_and(|entry| has_age(&entry, age)) {
+                    if self
+                        .cache
+                        .get(&id)
+                        .is_some_and(|entry| has_age(&entry, age))
+                    {
                         self.cache.invalidate(&id);
                     }
                 }
@@ -89,7 +111,9 @@ impl FlowMemory {
             return;
         }
         let is_removed = move |id: &CacheEntryId, entry: &CachedValue| {
-            id.prefixes().filter_map(|prefix| purges.get(prefix)).any(|age| has_age(entry, *age))
+            id.prefixes()
+                .filter_map(|prefix| purges.get(prefix))
+                .any(|age| has_age(entry, *age))
         };
         // This fails only if the builder has not enabled it.
         let _ = self.cache.invalidate_entries_if(is_removed);
@@ -104,10 +128,20 @@ mod tests {
     fn a_removal_spares_what_was_stored_after_it() {
         let memory = FlowMemory::default();
         let hour = Duration::from_secs(3_600);
-        memory.cache(CacheEntryId::new("", "", "a__b"), FlowValue::Boolean(true), hour);
-        for (parent, age, is_removed) in [("a", hour, false), ("b", Duration::ZERO, false), ("a", Duration::ZERO, true)]
-        {
-            memory.remove_older(vec![(CacheRemoval::WithChildren(CacheEntryId::new("", "", parent)), age)]);
+        memory.cache(
+            CacheEntryId::new("", "", "a__b"),
+            FlowValue::Boolean(true),
+            hour,
+        );
+        for (parent, age, is_removed) in [
+            ("a", hour, false),
+            ("b", Duration::ZERO, false),
+            ("a", Duration::ZERO, true),
+        ] {
+            memory.remove_older(vec![(
+                CacheRemoval::WithChildren(CacheEntryId::new("", "", parent)),
+                age,
+            )]);
             assert_eq!(memory.is_empty(), is_removed, "{parent} {age:?}");
         }
         let id = CacheEntryId::new("", "", "c");

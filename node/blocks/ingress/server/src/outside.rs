@@ -33,8 +33,8 @@ use callboard_ingress_core::outside::tokens::{
     StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite,
 };
 use callboard_ingress_core::outside::{
-    AnswerUse, CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice, QuotaAnswer, QuotaRequest,
-    ScopedKey,
+    AnswerUse, CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice,
+    QuotaAnswer, QuotaRequest, ScopedKey,
 };
 use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
@@ -68,7 +68,8 @@ pub struct RequestOutside {
     pub ingress: Arc<Ingress>,
     pub served: Arc<ServedProxies>,
     pub client: ClientFacts,
-    /// Whose share of the compute pool this request takes: `proxy/` and the proxy that the client has called.
+    /// Whose share of the compute pool this request takes: `proxy/` and the proxy that the client
+    /// has called.
     pub user: String,
     /// How many proxies have called each other for this request.
     pub depth: u8,
@@ -97,26 +98,36 @@ impl Outside for RequestOutside {
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
                 let progress = self.watch_upload(&call);
                 let whole = async {
-                    let (head, body) = progress.wait(idle_timeout, self.exchange(&mut call)).await?.into_parts();
+                    let (head, body) = progress
+                        .wait(idle_timeout, self.exchange(&mut call))
+                        .await?
+                        .into_parts();
                     let body = match body.as_full() {
                         Some(_) => body,
                         None => IdleLimit::on(body, idle_timeout),
                     };
                     let mut message = message_of(head, call.message.verb == "HEAD");
-                    let body = self.read(body, &mut message.headers, limit).await.map_err(bodies::of_answer)?;
+                    let body = self
+                        .read(body, &mut message.headers, limit)
+                        .await
+                        .map_err(bodies::of_answer)?;
                     if !body.is_empty() {
                         message.content = MessageContent::Whole(body);
                     }
                     Ok(message)
                 };
-                tokio::time::timeout(timeout, whole).await.unwrap_or_else(|_| Err(progress.late()))
+                tokio::time::timeout(timeout, whole)
+                    .await
+                    .unwrap_or_else(|_| Err(progress.late()))
             }
             AnswerUse::Streamed => {
                 let progress = self.watch_upload(&call);
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
                 let waiting = progress.wait(idle_timeout, self.exchange(&mut call));
                 let answer = tokio::time::timeout(timeout, waiting).await;
-                let (head, body) = answer.unwrap_or_else(|_| Err(progress.late()))?.into_parts();
+                let (head, body) = answer
+                    .unwrap_or_else(|_| Err(progress.late()))?
+                    .into_parts();
                 let mut message = message_of(head, call.message.verb == "HEAD");
                 match body.as_full() {
                     Some(whole) if whole.is_empty() => {}
@@ -131,9 +142,16 @@ impl Outside for RequestOutside {
         }
     }
 
-    async fn read_answer(&self, answer: HttpMessage, limit: u64, timeout: Duration) -> Result<HttpMessage, CallError> {
+    async fn read_answer(
+        &self,
+        answer: HttpMessage,
+        limit: u64,
+        timeout: Duration,
+    ) -> Result<HttpMessage, CallError> {
         let whole = self.whole_answer(answer, limit);
-        tokio::time::timeout(timeout, whole).await.unwrap_or(Err(CallError::Timeout))
+        tokio::time::timeout(timeout, whole)
+            .await
+            .unwrap_or(Err(CallError::Timeout))
     }
 
     fn directory(&self) -> &ClientDirectory {
@@ -153,11 +171,19 @@ impl Outside for RequestOutside {
     }
 
     fn cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration) {
-        self.ingress.caches.memory.cache(key.cache_id(), value, time_to_live);
+        self.ingress
+            .caches
+            .memory
+            .cache(key.cache_id(), value, time_to_live);
     }
 
     async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
-        match self.ingress.maps.read(&self.served.environment.settings.name, &entry.key).await {
+        match self
+            .ingress
+            .maps
+            .read(&self.served.environment.settings.name, &entry.key)
+            .await
+        {
             Ok(Some(written)) => Ok(written),
             Ok(None) => self.unwritten(entry),
             // The initial value from the environment or the bundle is better than an error.
@@ -167,17 +193,34 @@ impl Outside for RequestOutside {
 
     async fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> Result<(), String> {
         let is_changed = value.is_some() || self.unwritten(&entry) != Ok(None);
-        self.ingress.maps.write(&self.served.environment.settings.name, entry.key, is_changed.then_some(value)).await
+        self.ingress
+            .maps
+            .write(
+                &self.served.environment.settings.name,
+                entry.key,
+                is_changed.then_some(value),
+            )
+            .await
     }
 }
 
 impl TokenStore for RequestOutside {
-    async fn read_token(&self, key: &str, age: TokenFreshness) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
-        self.ingress.oauth_tokens.read(&self.served.environment.settings.name, key, age).await
+    async fn read_token(
+        &self,
+        key: &str,
+        age: TokenFreshness,
+    ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
+        self.ingress
+            .oauth_tokens
+            .read(&self.served.environment.settings.name, key, age)
+            .await
     }
 
     async fn write_token(&self, write: TokenWrite) -> Result<bool, TokenStoreUnavailable> {
-        self.ingress.oauth_tokens.write(&self.served.environment.settings.name, write).await
+        self.ingress
+            .oauth_tokens
+            .write(&self.served.environment.settings.name, write)
+            .await
     }
 }
 
@@ -189,7 +232,8 @@ impl RequestOutside {
         user: String,
         hops: u32,
     ) -> Self {
-        let (request_body, answer_body, websocket) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let (request_body, answer_body, websocket) =
+            (Mutex::default(), Mutex::default(), Mutex::default());
         let (memory, script, trace) = (Mutex::default(), Mutex::default(), TraceHeaders::default());
         Self {
             ingress,
@@ -212,16 +256,28 @@ impl RequestOutside {
         self.ingress.context.tasks.compute()
     }
 
-    /// What a map has under a key that no flow has written. It fails if this node lacks the named secret.
+    /// What a map has under a key that no flow has written. It fails if this node lacks the named
+    /// secret.
     fn unwritten(&self, entry: &MapEntry) -> Result<Option<String>, String> {
         let settings = &self.served.environment.settings;
-        if let Some(value) = self.served.organization.content.map_value(&settings.name, &entry.key) {
+        if let Some(value) = self
+            .served
+            .organization
+            .content
+            .map_value(&settings.name, &entry.key)
+        {
             return Ok(Some(value.to_owned()));
         }
         let maps = &settings.key_value_maps;
-        let given = maps.get(&entry.key.store).and_then(|map| map.get(&entry.key.key));
-        let Some(given) = given else { return Ok(entry.initial.clone()) };
-        let text = given.text().ok_or("the node lacks the secret of this key")?;
+        let given = maps
+            .get(&entry.key.store)
+            .and_then(|map| map.get(&entry.key.key));
+        let Some(given) = given else {
+            return Ok(entry.initial.clone());
+        };
+        let text = given
+            .text()
+            .ok_or("the node lacks the secret of this key")?;
         Ok(Some(text.to_owned()))
     }
 
@@ -231,17 +287,23 @@ impl RequestOutside {
         if call.message.content == MessageContent::Streamed
             && let Some(body) = self.request_body.lock().as_mut()
         {
-            *body = Body::stream(WatchedUpload { body: std::mem::take(body), progress: progress.clone() });
+            *body = Body::stream(WatchedUpload {
+                body: std::mem::take(body),
+                progress: progress.clone(),
+            });
         }
         progress
     }
 
-    /// Refuses a callee in the cluster that a client may have chosen, unless the environment allows it.
+    /// Refuses a callee in the cluster that a client may have chosen, unless the environment allows
+    /// it.
     fn check_choice(&self, call: &OutboundCall) -> Result<(), CallError> {
         let rules = &self.served.environment.settings.allowed_private_hosts;
         match call.is_trusted || egress::is_allowed_in_cluster(rules, &call.destination) {
             true => Ok(()),
-            false => Err(CallError::Refused("a client may not choose what is called in the cluster".to_owned())),
+            false => Err(CallError::Refused(
+                "a client may not choose what is called in the cluster".to_owned(),
+            )),
         }
     }
 
@@ -250,14 +312,20 @@ impl RequestOutside {
         self.check_choice(call)?;
         match &call.destination {
             CallDestination::Http { .. } => {
-                let server = self.ingress.client.server(call, &self.served.environment).await?;
+                let server = self
+                    .ingress
+                    .client
+                    .server(call, &self.served.environment)
+                    .await?;
                 server.pool.reach().await.map_err(of_send)
             }
             CallDestination::App(name) | CallDestination::Service(name) => {
                 match self.ingress.context.invoker.reach(name).await {
                     // The service refuses this caller. This is an answer, as in `to_cluster`.
                     Err(error) if error.status == StatusCode::FORBIDDEN => Ok(()),
-                    reached => reached.map_err(|error| CallError::Unreachable(error.message.into_owned())),
+                    reached => {
+                        reached.map_err(|error| CallError::Unreachable(error.message.into_owned()))
+                    }
                 }
             }
             CallDestination::Actor { .. } | CallDestination::Proxy(_) => Ok(()),
@@ -270,14 +338,18 @@ impl RequestOutside {
         match &call.destination {
             CallDestination::Http { .. } => self.to_server(call).await,
             CallDestination::App(_) | CallDestination::Service(_) => self.to_cluster(call).await,
-            CallDestination::Actor { .. } if callbacks::fires(&call.message.path) => Ok(closed_path()),
+            CallDestination::Actor { .. } if callbacks::fires(&call.message.path) => {
+                Ok(closed_path())
+            }
             CallDestination::Actor { kind, id } => {
                 let (kind, id, actors) = (kind.clone(), id.clone(), &self.ingress.context.actors);
                 let mut request = self.request(&mut call.message)?;
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
                 if !call.opens_callback {
-                    request.headers_mut().insert(internal_headers::CLOSED, HeaderValue::from_static("1"));
+                    request
+                        .headers_mut()
+                        .insert(internal_headers::CLOSED, HeaderValue::from_static("1"));
                 }
                 Ok(actors(kind, id, request).await)
             }
@@ -292,26 +364,34 @@ impl RequestOutside {
         let client = &self.ingress.client;
         let server = client.server(call, &self.served.environment).await?;
         if call.message.content == MessageContent::Streamed {
-            // The body can be sent only once, so the node first makes sure that there is a connection.
+            // The body can be sent only once, so the node first makes sure that there is a
+            // connection.
             server.pool.reach().await.map_err(of_send)?;
         }
         let mut request = self.request(&mut call.message)?;
         let headers = request.headers_mut();
         if !headers.contains_key(HOST) {
             let host = HeaderValue::from_str(&server.authority);
-            headers.insert(HOST, host.map_err(|error| CallError::Refused(error.to_string()))?);
+            headers.insert(
+                HOST,
+                host.map_err(|error| CallError::Refused(error.to_string()))?,
+            );
         }
         headers.insert(HOPS, self.ingress.write_hops(self.hops + 1));
         let mut span = spans::of_call(&mut request, &server.authority);
         if let Some(websocket) = self.begin_websocket(call, &mut request)? {
-            let opened = tunnel::open(server.pool.address(), request, &self.ingress.context.tasks).await;
+            let opened =
+                tunnel::open(server.pool.address(), request, &self.ingress.context.tasks).await;
             span.set_outcome(&opened);
             return Ok(self.join_websocket(websocket, opened.map_err(of_send)?));
         }
         let sent = server.pool.send(request, OPEN).await;
         span.set_outcome(&sent);
         let (head, exchange) = sent.map_err(of_send)?.into_parts();
-        Ok(Response::from_parts(head, answer::streamed(AppAnswer::Http1(exchange)).await))
+        Ok(Response::from_parts(
+            head,
+            answer::streamed(AppAnswer::Http1(exchange)).await,
+        ))
     }
 
     /// Begins a websocket to the target, if the client wants one and this call is for its answer.
@@ -323,14 +403,21 @@ impl RequestOutside {
         if call.answer != AnswerUse::Streamed || self.websocket.lock().is_none() {
             return Ok(None);
         }
-        // This is no failure of the server: otherwise a load balancer would leave out all its servers.
+        // This is no failure of the server: otherwise a load balancer would leave out all its
+        // servers.
         let begun = ClientTunnel::begin(request, tunnel::TunnelEntry::Ingress, &self.client.ip);
-        begun.map(Some).map_err(|error| CallError::Refused(error.to_string()))
+        begun
+            .map(Some)
+            .map_err(|error| CallError::Refused(error.to_string()))
     }
 
-    /// The client's connection is taken only when a server accepts: a load balancer may have to try several.
+    /// The client's connection is taken only when a server accepts: a load balancer may have to try
+    /// several.
     fn join_websocket(&self, websocket: ClientTunnel, answer: Response<Body>) -> Response<Body> {
-        let client = self.websocket.lock().take_if(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS);
+        let client = self
+            .websocket
+            .lock()
+            .take_if(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS);
         match client {
             Some(client) => websocket.join(client, answer, &self.ingress.context.tasks),
             None => answer,
@@ -340,24 +427,41 @@ impl RequestOutside {
     /// Calls an app or a service of the registry.
     async fn to_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         // The invoker would refuse this path, too. But that would look like a failure of the app.
-        InvokedMethod::read(WantedMethod::Path(&call.message.path)).map_err(|_| CallError::Path(AmbiguousPath))?;
+        InvokedMethod::read(WantedMethod::Path(&call.message.path))
+            .map_err(|_| CallError::Path(AmbiguousPath))?;
         let mut request = self.request(&mut call.message)?;
-        // An app that no node serves may have these paths, too. The node of an app knows its other callbacks.
-        let is_notice =
-            callbacks::is_notice(request.method(), request.uri(), request.headers(), request.body().known_length());
-        if callbacks::is_reserved(&call.message.path, |_| true) || (is_notice && !call.opens_callback) {
+        // An app that no node serves may have these paths, too. The node of an app knows its other
+        // callbacks.
+        let is_notice = callbacks::is_notice(
+            request.method(),
+            request.uri(),
+            request.headers(),
+            request.body().known_length(),
+        );
+        if callbacks::is_reserved(&call.message.path, |_| true)
+            || (is_notice && !call.opens_callback)
+        {
             return Ok(closed_path());
         }
         if call.opens_callback {
             request.extensions_mut().insert(callbacks::OpenedCallback);
         }
         internal_headers::strip(request.headers_mut());
-        request.headers_mut().insert(HOPS, self.ingress.write_hops(self.hops + 1));
-        let (CallDestination::App(name) | CallDestination::Service(name)) = &call.destination else {
-            return Err(CallError::Refused("this is neither an app nor a service".to_owned()));
+        request
+            .headers_mut()
+            .insert(HOPS, self.ingress.write_hops(self.hops + 1));
+        let (CallDestination::App(name) | CallDestination::Service(name)) = &call.destination
+        else {
+            return Err(CallError::Refused(
+                "this is neither an app nor a service".to_owned(),
+            ));
         };
         let websocket = self.begin_websocket(call, &mut request)?;
-        let invoked = self.ingress.context.invoker.invoke(name, WantedMethod::Path(&call.message.path), request);
+        let invoked = self.ingress.context.invoker.invoke(
+            name,
+            WantedMethod::Path(&call.message.path),
+            request,
+        );
         match Box::pin(invoked).await {
             Ok(mut response) => {
                 internal_headers::show_type(response.headers_mut());
@@ -366,9 +470,14 @@ impl RequestOutside {
                     None => response,
                 })
             }
-            // An access list denies the call, or it is a callback. This is an answer, and no failed call.
+            // An access list denies the call, or it is a callback. This is an answer, and no failed
+            // call.
             Err(error) if error.status == StatusCode::FORBIDDEN => Ok(error.into_response()),
-            Err(ApiError { message, is_unsent: true, .. }) => Err(CallError::Unreachable(message.into_owned())),
+            Err(ApiError {
+                message,
+                is_unsent: true,
+                ..
+            }) => Err(CallError::Unreachable(message.into_owned())),
             Err(ApiError { message, .. }) => Err(CallError::Broken(message.into_owned())),
         }
     }
@@ -385,13 +494,15 @@ impl RequestOutside {
             }
             let (table, path) = (&self.served.table, call.message.path.clone());
             let found = match choice {
-                ProxyChoice::Named { proxy, endpoint } => {
-                    table.endpoint(proxy, endpoint).map(|found| (found, path.clone()))
+                ProxyChoice::Named { proxy, endpoint } => table
+                    .endpoint(proxy, endpoint)
+                    .map(|found| (found, path.clone())),
+                ProxyChoice::Within { proxy, endpoint } => {
+                    table.endpoint(proxy, endpoint).map(|found| {
+                        let suffix = found.suffix_in(&path).to_owned();
+                        (found, suffix)
+                    })
                 }
-                ProxyChoice::Within { proxy, endpoint } => table.endpoint(proxy, endpoint).map(|found| {
-                    let suffix = found.suffix_in(&path).to_owned();
-                    (found, suffix)
-                }),
                 ProxyChoice::ByPath => {
                     let found = table.find("", &path).map_err(CallError::Path)?;
                     found.map(|(found, suffix)| (found.clone(), suffix.to_owned()))
@@ -402,16 +513,25 @@ impl RequestOutside {
                     ProxyChoice::Named { proxy, .. } | ProxyChoice::Within { proxy, .. } => proxy,
                     ProxyChoice::ByPath => &path,
                 };
-                return Err(CallError::Refused(format!("this ingress has no proxy {wanted}")));
+                return Err(CallError::Refused(format!(
+                    "this ingress has no proxy {wanted}"
+                )));
             };
             let mut message = call.message.clone();
-            let inner = Self { depth: self.depth + 1, ..self.without_bodies() };
+            let inner = Self {
+                depth: self.depth + 1,
+                ..self.without_bodies()
+            };
             if call.answer == AnswerUse::Streamed {
                 // The client gets the answer of this proxy, so a websocket is for it, too.
                 *inner.websocket.lock() = self.websocket.lock().take();
             }
             let is_streamed = message.content == MessageContent::Streamed;
-            let body = if is_streamed { self.request_body.lock().take() } else { None };
+            let body = if is_streamed {
+                self.request_body.lock().take()
+            } else {
+                None
+            };
             if let Some(body) = body {
                 message.content = match inner.take_in(body, &mut message.headers, &routed).await {
                     Ok(content) => content,
@@ -424,54 +544,97 @@ impl RequestOutside {
             }
             message.suffix = PathSuffix::OfClient(suffix.clone());
             message.own_query.clear();
-            let client = ClientFacts { ip: "127.0.0.1".to_owned(), ..self.client.clone() };
-            let request = ClientRequest { message, client, path_suffix: suffix, is_traced: false };
+            let client = ClientFacts {
+                ip: "127.0.0.1".to_owned(),
+                ..self.client.clone()
+            };
+            let request = ClientRequest {
+                message,
+                client,
+                path_suffix: suffix,
+                is_traced: false,
+            };
             Ok(Arc::new(inner).run_flow(&routed, request).await)
         })
     }
 
-    /// Waits only until the server is reached. Boxed, because the task that it starts sends a call, too.
-    fn send_detached(&self, mut call: OutboundCall) -> BoxFuture<'_, Result<HttpMessage, CallError>> {
+    /// Waits only until the server is reached. Boxed, because the task that it starts sends a call,
+    /// too.
+    fn send_detached(
+        &self,
+        mut call: OutboundCall,
+    ) -> BoxFuture<'_, Result<HttpMessage, CallError>> {
         Box::pin(async move {
-            let (server, until) = (format!("{:?}", call.destination), clock::runtime() + call.timeout);
+            let (server, until) = (
+                format!("{:?}", call.destination),
+                clock::runtime() + call.timeout,
+            );
             let Some(slot) = self.ingress.detached.begin(&server) else {
-                // The flow does not need the answer. So it goes on, although too many callouts are in progress.
+                // The flow does not need the answer. So it goes on, although too many callouts are
+                // in progress.
                 return Ok(HttpMessage::response(StatusCode::OK));
             };
-            let reached = tokio::time::timeout(call.connect_timeout.min(call.timeout), self.reach(&call)).await;
+            let reached =
+                tokio::time::timeout(call.connect_timeout.min(call.timeout), self.reach(&call))
+                    .await;
             reached.unwrap_or_else(|_| Err(CallError::Unreachable("timeout".to_owned())))?;
             let outside = self.without_bodies();
             // The request may end before this call, which still has its body.
-            let memory = HeldMemory::without_limit(call.message.bytes().map_or(0, Bytes::len) as u64);
-            self.ingress.context.tasks.spawn(TaskKind::Work, "callout", async move {
-                let _held = (slot, memory);
-                let sent: BoxFuture<'_, _> = Box::pin(async {
-                    // The answer is read only to use its connection again.
-                    let mut body = outside.exchange(&mut call).await?.into_body();
-                    let mut left = MAX_UNREAD;
-                    while let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                        left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-                        if left == 0 {
-                            break;
+            let memory =
+                HeldMemory::without_limit(call.message.bytes().map_or(0, Bytes::len) as u64);
+            self.ingress
+                .context
+                .tasks
+                .spawn(TaskKind::Work, "callout", async move {
+                    let _held = (slot, memory);
+                    let sent: BoxFuture<'_, _> = Box::pin(async {
+                        // The answer is read only to use its connection again.
+                        let mut body = outside.exchange(&mut call).await?.into_body();
+                        let mut left = MAX_UNREAD;
+                        while let Some(Ok(frame)) =
+                            poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+                        {
+                            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+                            if left == 0 {
+                                break;
+                            }
                         }
+                        Ok::<_, CallError>(())
+                    });
+                    let sent = tokio::time::timeout_at(until, sent).await;
+                    if let Err(error) = sent.unwrap_or(Err(CallError::Timeout)) {
+                        tracing::debug!(%error, "a callout without a response has failed");
+                        outside.ingress.detached.has_failed();
                     }
-                    Ok::<_, CallError>(())
                 });
-                let sent = tokio::time::timeout_at(until, sent).await;
-                if let Err(error) = sent.unwrap_or(Err(CallError::Timeout)) {
-                    tracing::debug!(%error, "a callout without a response has failed");
-                    outside.ingress.detached.has_failed();
-                }
-            });
             Ok(HttpMessage::response(StatusCode::OK))
         })
     }
 
     /// The same without the bodies, for another call of this request.
     pub fn without_bodies(&self) -> Self {
-        let Self { ingress, served, client, user, depth, hops, trace, .. } = self;
-        let other = Self::new(ingress.clone(), served.clone(), client.clone(), user.clone(), *hops);
-        Self { depth: *depth, trace: trace.clone(), ..other }
+        let Self {
+            ingress,
+            served,
+            client,
+            user,
+            depth,
+            hops,
+            trace,
+            ..
+        } = self;
+        let other = Self::new(
+            ingress.clone(),
+            served.clone(),
+            client.clone(),
+            user.clone(),
+            *hops,
+        );
+        Self {
+            depth: *depth,
+            trace: trace.clone(),
+            ..other
+        }
     }
 
     /// The request with its body. The headers are moved out of the message.
@@ -486,7 +649,11 @@ impl RequestOutside {
             MessageContent::Streamed => {
                 let memory = Arc::new(HeldMemory::with_headroom());
                 self.memory.lock().push(memory.clone());
-                self.request_body.lock().take().unwrap_or_default().counted(memory)
+                self.request_body
+                    .lock()
+                    .take()
+                    .unwrap_or_default()
+                    .counted(memory)
             }
         });
         *request.method_mut() = Method::from_bytes(message.verb.as_bytes())
@@ -499,7 +666,9 @@ impl RequestOutside {
             && [Method::POST, Method::PUT, Method::PATCH].contains(request.method())
         {
             // Some servers need an explicit length, even if it is 0.
-            request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+            request
+                .headers_mut()
+                .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         Ok(request)
     }
@@ -507,7 +676,10 @@ impl RequestOutside {
     /// The answer with its body. `is_head`: the request was a HEAD.
     pub fn response(&self, mut message: HttpMessage, is_head: bool) -> Response<Body> {
         // A copied header must not give the length of another message.
-        strip(&mut message.headers, is_head && message.content == MessageContent::Absent);
+        strip(
+            &mut message.headers,
+            is_head && message.content == MessageContent::Absent,
+        );
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
             // A slow client keeps it after the flow has ended.
@@ -543,7 +715,12 @@ pub fn too_deep() -> FlowFault {
 
 /// A fault as an answer.
 pub fn answer_of(fault: &FlowFault) -> Response<Body> {
-    let HttpMessage { status, headers, content, .. } = fault.message();
+    let HttpMessage {
+        status,
+        headers,
+        content,
+        ..
+    } = fault.message();
     let mut response = Response::new(match content {
         MessageContent::Whole(bytes) => Body::full(bytes),
         MessageContent::Absent | MessageContent::Streamed => Body::empty(),
@@ -552,9 +729,13 @@ pub fn answer_of(fault: &FlowFault) -> Response<Body> {
     response
 }
 
-/// Removes the headers of a connection. `keeps_length`: a HEAD gets the length of the answer to a GET.
+/// Removes the headers of a connection. `keeps_length`: a HEAD gets the length of the answer to a
+/// GET.
 fn strip(headers: &mut HeaderMap, keeps_length: bool) {
-    let length = headers.get(CONTENT_LENGTH).cloned().filter(|_| keeps_length);
+    let length = headers
+        .get(CONTENT_LENGTH)
+        .cloned()
+        .filter(|_| keeps_length);
     strip_connection(headers);
     headers.extend(length.map(|length| (CONTENT_LENGTH, length)));
 }
@@ -563,17 +744,24 @@ fn message_of(mut head: http::response::Parts, is_head: bool) -> HttpMessage {
     strip(&mut head.headers, is_head);
     let reason = head.extensions.get::<hyper::ext::ReasonPhrase>();
     let reason = reason.map(|reason| String::from_utf8_lossy(reason.as_bytes()).into_owned());
-    HttpMessage { headers: head.headers, reason: reason.unwrap_or_default(), ..HttpMessage::response(head.status) }
+    HttpMessage {
+        headers: head.headers,
+        reason: reason.unwrap_or_default(),
+        ..HttpMessage::response(head.status)
+    }
 }
 
 fn of_send(error: SendError) -> CallError {
     match error {
-        SendError::Dial(DialError::Tls(cause)) => {
-            CallError::Handshake { reason: tls::failure_reason(&cause), detail: cause.to_string() }
-        }
+        SendError::Dial(DialError::Tls(cause)) => CallError::Handshake {
+            reason: tls::failure_reason(&cause),
+            detail: cause.to_string(),
+        },
         SendError::Dial(_) | SendError::NotSent(_) => CallError::Unreachable(error.to_string()),
         // The client has not sent its whole body, or this node sends too much to the server.
         SendError::Body(_) | SendError::Busy(_) => CallError::Refused(error.to_string()),
-        SendError::Lost(_) | SendError::Malformed(_) | SendError::Forbidden => CallError::Broken(error.to_string()),
+        SendError::Lost(_) | SendError::Malformed(_) | SendError::Forbidden => {
+            CallError::Broken(error.to_string())
+        }
     }
 }

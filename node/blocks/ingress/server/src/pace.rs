@@ -64,7 +64,10 @@ impl HttpBody for WatchedUpload {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         let mut state = self.progress.0.lock();
         state.waits_for_client = frame.is_pending();
@@ -93,7 +96,11 @@ pub struct IdleLimit {
 
 impl IdleLimit {
     pub fn on(body: Body, limit: Duration) -> Body {
-        Body::stream(Self { body, limit, end: Box::pin(tokio::time::sleep(limit)) })
+        Body::stream(Self {
+            body,
+            limit,
+            end: Box::pin(tokio::time::sleep(limit)),
+        })
     }
 }
 
@@ -101,7 +108,10 @@ impl HttpBody for IdleLimit {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             let next = callboard_base::clock::runtime() + self.limit;
             self.end.as_mut().reset(next);
@@ -130,14 +140,20 @@ mod tests {
         for (reads, is_of_server) in [(true, None), (false, Some(true))] {
             let progress = UploadProgress::default();
             let (_sender, body) = Body::channel(1);
-            let mut upload = Body::stream(WatchedUpload { body, progress: progress.clone() });
+            let mut upload = Body::stream(WatchedUpload {
+                body,
+                progress: progress.clone(),
+            });
             let server = async {
                 if reads {
                     let _ = upload.next_chunk().await;
                 }
                 std::future::pending::<Result<(), CallError>>().await
             };
-            let late = progress.wait(Duration::from_secs(1), server).await.expect_err("nothing moves");
+            let late = progress
+                .wait(Duration::from_secs(1), server)
+                .await
+                .expect_err("nothing moves");
             assert_eq!(late.is_of_server(), is_of_server);
         }
     }

@@ -16,7 +16,12 @@ use super::environment::LoadedEnvironment;
 use super::{ServedProxies, client};
 
 /// A probe has a connection of its own.
-const LIMITS: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: 64 << 10 };
+const LIMITS: PoolLimits = PoolLimits {
+    connections: 1,
+    idle: 0,
+    idle_for: Duration::ZERO,
+    head: 64 << 10,
+};
 
 /// Probes the servers of these proxies until the next deployment replaces them.
 pub fn start(served: &Arc<ServedProxies>, tasks: &Tasks) {
@@ -35,11 +40,20 @@ pub fn start(served: &Arc<ServedProxies>, tasks: &Tasks) {
     }
 }
 
-async fn probe_often(served: &Weak<ServedProxies>, balancer: &LoadBalancer, monitor: &HealthMonitor, server: usize) {
+async fn probe_often(
+    served: &Weak<ServedProxies>,
+    balancer: &LoadBalancer,
+    monitor: &HealthMonitor,
+    server: usize,
+) {
     while let Some(now) = served.upgrade() {
         let environment = now.environment.clone();
         drop(now);
-        let asked = tokio::time::timeout(monitor.timeout, probe(&environment, balancer, monitor, server)).await;
+        let asked = tokio::time::timeout(
+            monitor.timeout,
+            probe(&environment, balancer, monitor, server),
+        )
+        .await;
         balancer.probed(server, asked.unwrap_or(false));
         tokio::time::sleep(monitor.every).await;
     }
@@ -53,7 +67,10 @@ async fn probe(
 ) -> bool {
     let chosen = &balancer.servers[server];
     let port = monitor.port.unwrap_or(chosen.port);
-    let (is_tls, host, port) = match environment.replacement(&chosen.host, port).map(client::replaced) {
+    let (is_tls, host, port) = match environment
+        .replacement(&chosen.host, port)
+        .map(client::replaced)
+    {
         Some(Ok((is_tls, host, port))) => (is_tls, host, port),
         Some(Err(_)) => return false,
         None => {
@@ -69,18 +86,39 @@ async fn probe(
             Err(_) => return false,
         },
         (true, None) => {
-            let Ok(name) = host.clone().try_into() else { return false };
-            Some(TlsTarget { config: tls::unverified(), name })
+            let Ok(name) = host.clone().try_into() else {
+                return false;
+            };
+            Some(TlsTarget {
+                config: tls::unverified(),
+                name,
+            })
         }
     };
-    let address = ServerAddress { host, port, tls, timeout: monitor.timeout, is_external: true };
-    let Some(request) = &monitor.request else { return address.connect().await.is_ok() };
+    let address = ServerAddress {
+        host,
+        port,
+        tls,
+        timeout: monitor.timeout,
+        is_external: true,
+    };
+    let Some(request) = &monitor.request else {
+        return address.connect().await.is_ok();
+    };
     let host = address.authority();
-    let Some(sent) = request_of(request, &host) else { return false };
+    let Some(sent) = request_of(request, &host) else {
+        return false;
+    };
     match Http1Pool::new(address, LIMITS).send(sent, OPEN).await {
         Ok(answer) => {
-            let has = |(name, value): &(String, String)| answer.headers().get(name).is_some_and(|found| found == value);
-            request.success.contains(&answer.status().as_u16()) && request.success_headers.iter().all(has)
+            let has = |(name, value): &(String, String)| {
+                answer
+                    .headers()
+                    .get(name)
+                    .is_some_and(|found| found == value)
+            };
+            request.success.contains(&answer.status().as_u16())
+                && request.success_headers.iter().all(has)
         }
         Err(_) => false,
     }
@@ -90,10 +128,14 @@ fn request_of(probe: &ProbeRequest, host: &str) -> Option<Request<Body>> {
     let mut request = Request::new(Body::full(probe.payload.clone()));
     *request.method_mut() = Method::from_bytes(probe.verb.as_bytes()).ok()?;
     *request.uri_mut() = probe.path.parse().ok()?;
-    request.headers_mut().insert(HOST, HeaderValue::from_str(host).ok()?);
+    request
+        .headers_mut()
+        .insert(HOST, HeaderValue::from_str(host).ok()?);
     for (name, value) in &probe.headers {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        request.headers_mut().insert(name, HeaderValue::from_str(value).ok()?);
+        request
+            .headers_mut()
+            .insert(name, HeaderValue::from_str(value).ok()?);
     }
     Some(request)
 }

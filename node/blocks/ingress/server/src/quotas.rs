@@ -1,7 +1,8 @@
 //! Quotas of the HTTP ingress that all nodes share: one node counts for each key, in memory.
 //!
-//! The node is chosen by the key among those that are up. If it dies, the next one counts from zero, so clients get at
-//! most one more allowance. If it comes back, or another node joins, it first asks what the next one has counted.
+//! The node is chosen by the key among those that are up. If it dies, the next one counts from
+//! zero, so clients get at most one more allowance. If it comes back, or another node joins, it
+//! first asks what the next one has counted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,8 @@ pub struct SharedQuotas {
     pub members: MetaClient,
     /// Says which of them are up.
     pub view: watch::Receiver<Arc<ClusterView>>,
-    /// When this node started. Shortly after it, a node that gossip has not reported yet counts as up.
+    /// When this node started. Shortly after it, a node that gossip has not reported yet counts as
+    /// up.
     pub started: Instant,
 }
 
@@ -60,7 +62,10 @@ impl SharedQuotas {
                 if *owner == self.node {
                     return self.counts.count_for_all(&request, next).await;
                 }
-                let call = wire::QuotaCall { next: next.map(|next| next.0), ..encode(&request) };
+                let call = wire::QuotaCall {
+                    next: next.map(|next| next.0),
+                    ..encode(&request)
+                };
                 if let Some(answer) = self.counts.ask(*owner, &call).await {
                     return answer;
                 }
@@ -69,8 +74,8 @@ impl SharedQuotas {
         self.counts.book.lock().count(&request, now())
     }
 
-    /// The nodes that may count for a key, the first one before the others. All nodes find the same order: the members
-    /// are agreed, and gossip only says which of them are down.
+    /// The nodes that may count for a key, the first one before the others. All nodes find the same
+    /// order: the members are agreed, and gossip only says which of them are down.
     fn owners(&self, key: &ScopedKey) -> Vec<NodeId> {
         let text = format!("{}\0{}\0{}", key.store, key.scope, key.key);
         let (view, members) = (self.view.borrow().clone(), self.members.state());
@@ -80,7 +85,10 @@ impl SharedQuotas {
             Some(report) => report.presence == NodePresence::Up,
             None => is_new || *node == self.node,
         };
-        let storing = members.nodes.iter().filter(|(_, record)| record.role == StoredRole::Storage && !record.leaving);
+        let storing = members
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.role == StoredRole::Storage && !record.leaving);
         let mut nodes: Vec<NodeId> = storing.map(|(node, _)| *node).filter(is_here).collect();
         nodes.sort_by_key(|node| std::cmp::Reverse(xxh3_64_with_seed(text.as_bytes(), node.0)));
         nodes
@@ -90,7 +98,10 @@ impl SharedQuotas {
 impl QuotaCounts {
     /// Without any counts. `links` reach the nodes that count other keys.
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
-        Self { book: Arc::default(), links }
+        Self {
+            book: Arc::default(),
+            links,
+        }
     }
 
     /// Answers the nodes that let this one count.
@@ -98,11 +109,15 @@ impl QuotaCounts {
         PeerHandlers::new().serve(self, Self::handle)
     }
 
-    /// Counts as the node that all others ask. `next`: the node that has counted while this one was away.
+    /// Counts as the node that all others ask. `next`: the node that has counted while this one was
+    /// away.
     async fn count_for_all(&self, request: &QuotaRequest, next: Option<NodeId>) -> QuotaAnswer {
         let is_known = self.book.lock().knows(&request.key);
         if let Some(next) = next.filter(|_| !is_known) {
-            let call = wire::QuotaCall { takes_over: true, ..encode(request) };
+            let call = wire::QuotaCall {
+                takes_over: true,
+                ..encode(request)
+            };
             if let Some(before) = self.ask(next, &call).await {
                 self.book.lock().take_over(request, before.used, now());
             }
@@ -113,9 +128,15 @@ impl QuotaCounts {
     /// `None`: the node does not answer.
     async fn ask(&self, node: NodeId, call: &wire::QuotaCall) -> Option<QuotaAnswer> {
         match self.links.ask(node, call, ANSWER_TIME).await {
-            Ok(wire::QuotaResult { allowed, used, expires_at }) => {
-                Some(QuotaAnswer { is_allowed: allowed, used, expires_at })
-            }
+            Ok(wire::QuotaResult {
+                allowed,
+                used,
+                expires_at,
+            }) => Some(QuotaAnswer {
+                is_allowed: allowed,
+                used,
+                expires_at,
+            }),
             Err(error) => {
                 tracing::debug!(%node, %error, "a node does not count for a quota");
                 None
@@ -130,14 +151,42 @@ impl QuotaCounts {
             wire::QuotaWindowKind::Flexible => QuotaKind::Flexible,
             wire::QuotaWindowKind::Rolling => QuotaKind::Rolling,
         };
-        let wire::QuotaCall { store, scope, key, allowed, window_ms: window, weight, takes_over, next, .. } = call;
+        let wire::QuotaCall {
+            store,
+            scope,
+            key,
+            allowed,
+            window_ms: window,
+            weight,
+            takes_over,
+            next,
+            ..
+        } = call;
         let key = ScopedKey { store, scope, key };
-        let request = QuotaRequest { key, allowed, window, kind, weight, is_distributed: true };
-        let QuotaAnswer { is_allowed, used, expires_at } = match takes_over {
-            true => QuotaAnswer { used: self.book.lock().used(&request, now()), ..QuotaAnswer::default() },
+        let request = QuotaRequest {
+            key,
+            allowed,
+            window,
+            kind,
+            weight,
+            is_distributed: true,
+        };
+        let QuotaAnswer {
+            is_allowed,
+            used,
+            expires_at,
+        } = match takes_over {
+            true => QuotaAnswer {
+                used: self.book.lock().used(&request, now()),
+                ..QuotaAnswer::default()
+            },
             false => self.count_for_all(&request, next.map(NodeId)).await,
         };
-        Ok(wire::QuotaResult { allowed: is_allowed, used, expires_at })
+        Ok(wire::QuotaResult {
+            allowed: is_allowed,
+            used,
+            expires_at,
+        })
     }
 }
 
@@ -147,7 +196,14 @@ fn now() -> i64 {
 }
 
 fn encode(request: &QuotaRequest) -> wire::QuotaCall {
-    let QuotaRequest { key, allowed, window, kind, weight, .. } = request;
+    let QuotaRequest {
+        key,
+        allowed,
+        window,
+        kind,
+        weight,
+        ..
+    } = request;
     let (kind, start) = match kind {
         QuotaKind::Calendar { start } => (wire::QuotaWindowKind::Calendar, *start),
         QuotaKind::Flexible => (wire::QuotaWindowKind::Flexible, 0),

@@ -1,11 +1,13 @@
 //! Runs scripts in child processes, because only a kill ends every script.
 //!
-//! Each process belongs to a thread of the node, which answers its questions and watches its limits (`step`). A
-//! request borrows both, with a realm that the process has made in advance. It keeps them only while its scripts store
-//! objects for later steps. Then the process makes the next realm, and waits. A node without scripts has no such process.
+//! Each process belongs to a thread of the node, which answers its questions and watches its limits
+//! (`step`). A request borrows both, with a realm that the process has made in advance. It keeps
+//! them only while its scripts store objects for later steps. Then the process makes the next
+//! realm, and waits. A node without scripts has no such process.
 //!
-//! A script computes with a permit of the compute pool, in the share of its proxy. One that waits for a call holds its
-//! process, but no permit. The memory of a borrowed process counts as body memory.
+//! A script computes with a permit of the compute pool, in the share of its proxy. One that waits
+//! for a call holds its process, but no permit. The memory of a borrowed process counts as body
+//! memory.
 
 pub mod process;
 pub mod step;
@@ -67,30 +69,54 @@ pub struct QueuedScript {
 impl Default for ScriptPool {
     fn default() -> Self {
         // Small scripts that wait for a slow server must leave half of the body memory to bodies.
-        let by_memory = usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
-        let most = descriptors::budget().scripts.min(by_memory).max(FEWEST_PROCESSES);
+        let by_memory =
+            usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
+        let most = descriptors::budget()
+            .scripts
+            .min(by_memory)
+            .max(FEWEST_PROCESSES);
         let shares = PermitShares::reserving(most / 4 * 3, most / 8);
-        Self { idle: Arc::default(), processes: Arc::new(Semaphore::new(most)), shares }
+        Self {
+            idle: Arc::default(),
+            processes: Arc::new(Semaphore::new(most)),
+            shares,
+        }
     }
 }
 
 impl ScriptPool {
     pub async fn places(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
-        Some([self.shares.permit(user).await?, self.processes.clone().acquire_owned().await.ok()?])
+        Some([
+            self.shares.permit(user).await?,
+            self.processes.clone().acquire_owned().await.ok()?,
+        ])
     }
 
     /// Gives the request to an idle thread, or starts one. `None`: that has failed.
-    pub fn lease(&self, outside: Arc<dyn ScriptedRequest>, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
+    pub fn lease(
+        &self,
+        outside: Arc<dyn ScriptedRequest>,
+        places: [OwnedSemaphorePermit; 2],
+    ) -> Option<ScriptLease> {
         let (lease, steps) = sync_channel(1);
-        let session = ScriptSession { steps, outside, runtime: Handle::current(), _places: places };
+        let session = ScriptSession {
+            steps,
+            outside,
+            runtime: Handle::current(),
+            _places: places,
+        };
         let waiting = self.idle.lock().pop();
         if let Some((_, thread)) = waiting {
             thread.try_send(session).ok()?;
         } else {
             let idle = Arc::downgrade(&self.idle);
-            let warn = |error: io::Error| tracing::warn!(%error, "cannot start a process for scripts");
+            let warn =
+                |error: io::Error| tracing::warn!(%error, "cannot start a process for scripts");
             let thread = std::thread::Builder::new().name("script".to_owned());
-            thread.spawn(move || serve_requests(session, &idle).unwrap_or_else(warn)).map_err(warn).ok()?;
+            thread
+                .spawn(move || serve_requests(session, &idle).unwrap_or_else(warn))
+                .map_err(warn)
+                .ok()?;
         }
         Some(ScriptLease(lease))
     }
@@ -101,22 +127,34 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
     lower_priority();
     let mut process = Rc::new(ScriptProcess::start()?);
     loop {
-        let realm = RequestRealm::new(process.clone(), session.outside.clone(), session.runtime.clone());
+        let realm = RequestRealm::new(
+            process.clone(),
+            session.outside.clone(),
+            session.runtime.clone(),
+        );
         for QueuedScript { step, done } in &session.steps {
             let (result, is_kept) = realm.run(step);
             if done.send((result, is_kept)).is_err() || !is_kept {
                 break;
             }
         }
-        let is_fit = process.renew().and_then(|()| process.memory()).is_ok_and(|bytes| bytes <= MAX_IDLE_BYTES);
+        let is_fit = process
+            .renew()
+            .and_then(|()| process.memory())
+            .is_ok_and(|bytes| bytes <= MAX_IDLE_BYTES);
         let (sender, next) = sync_channel(1);
         match idle.upgrade().filter(|_| is_fit) {
-            Some(idle) if idle.lock().len() < MAX_IDLE => idle.lock().push((std::thread::current().id(), sender)),
+            Some(idle) if idle.lock().len() < MAX_IDLE => {
+                idle.lock().push((std::thread::current().id(), sender))
+            }
             Some(_) | None => return Ok(()),
         }
-        // The permits have also covered the next realm. Otherwise a busy proxy would start more and more processes.
+        // The permits have also covered the next realm. Otherwise a busy proxy would start more and
+        // more processes.
         drop((realm, session));
-        let Some(next) = next_session(&next, idle) else { return Ok(()) };
+        let Some(next) = next_session(&next, idle) else {
+            return Ok(());
+        };
         session = next;
         if !process.child.is_running() {
             process = Rc::new(ScriptProcess::start()?);
@@ -124,7 +162,10 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
     }
 }
 
-fn next_session(next: &Receiver<ScriptSession>, idle: &Weak<IdleScriptThreads>) -> Option<ScriptSession> {
+fn next_session(
+    next: &Receiver<ScriptSession>,
+    idle: &Weak<IdleScriptThreads>,
+) -> Option<ScriptSession> {
     next.recv_timeout(LONGEST_IDLE).ok().or_else(|| {
         let own = std::thread::current().id();
         idle.upgrade()?.lock().retain(|(thread, _)| *thread != own);

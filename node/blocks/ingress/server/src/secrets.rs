@@ -1,6 +1,7 @@
 //! Reads the secrets that an environment names: files and variables of this node.
 //!
-//! A proxy can send such a value to any client. So an environment must not name the node's own tokens and keys.
+//! A proxy can send such a value to any client. So an environment must not name the node's own
+//! tokens and keys.
 
 use std::io::Read;
 use std::path::Path;
@@ -23,10 +24,14 @@ pub(crate) struct NodeSecrets {
 
 impl NodeSecrets {
     pub fn of_process(own_files: OwnFiles) -> Self {
-        Self { variables: ProcessEnv::of_process(), own_files }
+        Self {
+            variables: ProcessEnv::of_process(),
+            own_files,
+        }
     }
 
-    /// Reads all named secrets again. One that cannot be read has no value afterwards: removing a file revokes a key.
+    /// Reads all named secrets again. One that cannot be read has no value afterwards: removing a
+    /// file revokes a key.
     pub fn fill(&self, environment: &mut LoadedEnvironment) {
         environment.missing.clear();
         for (source, text) in environment.settings.named_secrets() {
@@ -41,10 +46,20 @@ impl NodeSecrets {
     fn read(&self, source: &SecretSource) -> Result<String, String> {
         check_source(source)?;
         let text = match source {
-            SecretSource::Env(name) => self.variables.get(name).ok_or("it is not set, or empty")?.to_owned(),
-            SecretSource::File(path) => self.read_file(Path::new(path)).map_err(|error| error.to_string())?,
+            SecretSource::Env(name) => self
+                .variables
+                .get(name)
+                .ok_or("it is not set, or empty")?
+                .to_owned(),
+            SecretSource::File(path) => self
+                .read_file(Path::new(path))
+                .map_err(|error| error.to_string())?,
         };
-        if text.is_empty() { Err("it is empty".to_owned()) } else { Ok(text) }
+        if text.is_empty() {
+            Err("it is empty".to_owned())
+        } else {
+            Ok(text)
+        }
     }
 
     /// The content without the line breaks at its end, which editors and `echo` add.
@@ -52,10 +67,16 @@ impl NodeSecrets {
         // Opening a pipe would wait without an end.
         let facts = path.metadata()?;
         if !facts.is_file() || facts.len() > MAX_SECRET {
-            return Err(std::io::Error::other(format!("it is no regular file of at most {} MiB", MAX_SECRET >> 20)));
+            return Err(std::io::Error::other(format!(
+                "it is no regular file of at most {} MiB",
+                MAX_SECRET >> 20
+            )));
         }
         let mut text = String::new();
-        self.own_files.open(path)?.take(MAX_SECRET).read_to_string(&mut text)?;
+        self.own_files
+            .open(path)?
+            .take(MAX_SECRET)
+            .read_to_string(&mut text)?;
         Ok(text.trim_end_matches(['\n', '\r']).to_owned())
     }
 }
@@ -71,14 +92,24 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         std::fs::create_dir(at("data")).unwrap();
-        for (name, text) in [("data/token", "s3cret"), ("database", "from a file\r\n"), ("empty", "\n")] {
+        for (name, text) in [
+            ("data/token", "s3cret"),
+            ("database", "from a file\r\n"),
+            ("empty", "\n"),
+        ] {
             std::fs::write(at(name), text).unwrap();
         }
         std::os::unix::fs::symlink(at("data/token"), at("link")).unwrap();
         std::os::unix::fs::symlink("/proc/self/environ", at("variables")).unwrap();
-        let variables = ProcessEnv::from([("KEY", "from a variable"), ("DAPR_API_TOKEN", "s3cret")]);
-        let secrets =
-            NodeSecrets { variables, own_files: OwnFiles { secrets: vec![at("data")], ..OwnFiles::default() } };
+        let variables =
+            ProcessEnv::from([("KEY", "from a variable"), ("DAPR_API_TOKEN", "s3cret")]);
+        let secrets = NodeSecrets {
+            variables,
+            own_files: OwnFiles {
+                secrets: vec![at("data")],
+                ..OwnFiles::default()
+            },
+        };
         let file = |name: &str| secrets.read(&SecretSource::File(at(name).display().to_string()));
         let variable = |name: &str| secrets.read(&SecretSource::Env(name.to_owned()));
         assert_eq!(file("database").unwrap(), "from a file");
@@ -95,10 +126,21 @@ mod tests {
 
     #[test]
     fn an_environment_that_names_a_token_of_the_node_is_invalid() {
-        for source in ["env: APP_API_TOKEN", "env: CALLBOARD_JOIN_TOKEN", "file: /proc/1/environ", "file: data/token"] {
+        for source in [
+            "env: APP_API_TOKEN",
+            "env: CALLBOARD_JOIN_TOKEN",
+            "file: /proc/1/environ",
+            "file: data/token",
+        ] {
             let text = format!("apiKeys: [{{key: {{{source}}}}}]");
-            assert!(LoadedEnvironment::parse(&text, "", None).is_err(), "{source}");
+            assert!(
+                LoadedEnvironment::parse(&text, "", None).is_err(),
+                "{source}"
+            );
         }
-        assert!(LoadedEnvironment::parse("apiKeys: [{key: {file: /not/on/this/node}}]", "", None).is_ok());
+        assert!(
+            LoadedEnvironment::parse("apiKeys: [{key: {file: /not/on/this/node}}]", "", None)
+                .is_ok()
+        );
     }
 }

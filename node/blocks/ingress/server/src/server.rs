@@ -29,7 +29,8 @@ use super::spans::{self, TraceHeaders};
 pub struct IngressServer {
     ingress: Arc<Ingress>,
     slots: Arc<OpenCounter>,
-    /// The requests in progress, by proxy and client. If the servers of a proxy hang, other proxies still get places.
+    /// The requests in progress, by proxy and client. If the servers of a proxy hang, other proxies
+    /// still get places.
     shares: RequestShares,
     /// The same by client alone, who could otherwise take a share of each proxy.
     clients: RequestShares,
@@ -38,17 +39,31 @@ pub struct IngressServer {
 }
 
 impl IngressServer {
-    /// For ports without TLS. `requests` and `connections`: how many all ports of the ingress may have together.
+    /// For ports without TLS. `requests` and `connections`: how many all ports of the ingress may
+    /// have together.
     pub fn new(ingress: Arc<Ingress>, requests: usize, connections: usize) -> Self {
-        let (slots, shares) = (OpenCounter::new(requests), RequestShares::new(requests, connections));
+        let (slots, shares) = (
+            OpenCounter::new(requests),
+            RequestShares::new(requests, connections),
+        );
         let clients = RequestShares::new(requests, connections);
-        Self { ingress, slots, shares, clients, client: (Ipv4Addr::LOCALHOST, 0).into(), scheme: "http" }
+        Self {
+            ingress,
+            slots,
+            shares,
+            clients,
+            client: (Ipv4Addr::LOCALHOST, 0).into(),
+            scheme: "http",
+        }
     }
 
     /// The same server for ports with TLS.
     #[must_use]
     pub fn secured(&self) -> Self {
-        Self { scheme: "https", ..self.clone() }
+        Self {
+            scheme: "https",
+            ..self.clone()
+        }
     }
 }
 
@@ -73,7 +88,10 @@ impl RequestHandler for IngressServer {
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: (client.ip().to_canonical(), client.port()).into(), ..self.clone() }
+        Self {
+            client: (client.ip().to_canonical(), client.port()).into(),
+            ..self.clone()
+        }
     }
 }
 
@@ -85,7 +103,11 @@ impl IngressServer {
         }
         let Some(host) = normalized_host(host_of(&request)) else {
             let text = "Servers may read this host in different ways";
-            return answer_of(&FlowFault::new(StatusCode::BAD_REQUEST, "protocol.http.InvalidHost", text));
+            return answer_of(&FlowFault::new(
+                StatusCode::BAD_REQUEST,
+                "protocol.http.InvalidHost",
+                text,
+            ));
         };
         let path = normalized_path(request.uri().path()).into_owned();
         let served = self.ingress.served();
@@ -95,22 +117,39 @@ impl IngressServer {
         };
         let Some((routed, suffix)) = found else {
             let text = format!("Unable to identify proxy for host: {host} and url: {path}");
-            let fault = FlowFault::new(StatusCode::NOT_FOUND, "messaging.adaptors.http.flow.ApplicationNotFound", text);
+            let fault = FlowFault::new(
+                StatusCode::NOT_FOUND,
+                "messaging.adaptors.http.flow.ApplicationNotFound",
+                text,
+            );
             return answer_of(&fault);
         };
-        let peer = IngressPeer::of(self.client.ip(), self.scheme, request.headers(), &self.ingress.context.config);
+        let peer = IngressPeer::of(
+            self.client.ip(),
+            self.scheme,
+            request.headers(),
+            &self.ingress.context.config,
+        );
         if routed.entry().needs_tls && !peer.is_confidential {
             let text = "This path is served only over TLS";
             let fault = FlowFault::new(StatusCode::FORBIDDEN, "ingress.TlsRequired", text);
             return answer_of(&routed.entry().refusal(fault));
         }
-        let hops = request.headers_mut().remove(HOPS).map_or(0, |hops| self.ingress.read_hops(&hops));
+        let hops = request
+            .headers_mut()
+            .remove(HOPS)
+            .map_or(0, |hops| self.ingress.read_hops(&hops));
         if hops >= MAX_HOPS {
             return answer_of(&too_deep());
         }
         let (routed, suffix) = (routed.clone(), suffix.to_owned());
-        let (version, network) = (request.version(), client_network(peer.client(request.headers())));
-        let of_proxy = self.shares.take_within(version, &routed.proxy.name, network);
+        let (version, network) = (
+            request.version(),
+            client_network(peer.client(request.headers())),
+        );
+        let of_proxy = self
+            .shares
+            .take_within(version, &routed.proxy.name, network);
         let Some(counted) = of_proxy.zip(self.clients.take(version, network)) else {
             return overloaded("too many requests to this proxy are in progress");
         };
@@ -122,11 +161,18 @@ impl IngressServer {
             network: Some(network),
         };
         let user = ["proxy/", &routed.proxy.name].concat();
-        let mut outside = RequestOutside::new(self.ingress.clone(), served.clone(), client.clone(), user, hops);
+        let mut outside = RequestOutside::new(
+            self.ingress.clone(),
+            served.clone(),
+            client.clone(),
+            user,
+            hops,
+        );
         if tunnel::is_wanted(&request) {
             *outside.websocket.lock() = Some(hyper::upgrade::on(&mut request));
         }
-        // First, because the client could name headers that the node or a policy adds: the target would not get them.
+        // First, because the client could name headers that the node or a policy adds: the target
+        // would not get them.
         strip_named(request.headers_mut());
         let base_path = &routed.entry().identity.base_path;
         let mut span = spans::of_request(&mut request, base_path);
@@ -148,13 +194,23 @@ impl IngressServer {
             verb: head.method.as_str().to_owned(),
             path,
             suffix: PathSuffix::OfClient(suffix.clone()),
-            version: if head.version == http::Version::HTTP_2 { "2" } else { "1.1" }.to_owned(),
+            version: if head.version == http::Version::HTTP_2 {
+                "2"
+            } else {
+                "1.1"
+            }
+            .to_owned(),
             query: head.uri.query().unwrap_or_default().to_owned(),
             headers: head.headers,
             content,
             ..HttpMessage::request()
         };
-        let flow = ClientRequest { message, client, path_suffix: suffix, is_traced: false };
+        let flow = ClientRequest {
+            message,
+            client,
+            path_suffix: suffix,
+            is_traced: false,
+        };
         let response = Arc::new(outside).run_flow(&routed, flow).await;
         span.set_status(response.status());
         response.map(|body| match body.as_full() {
@@ -166,12 +222,18 @@ impl IngressServer {
 }
 
 fn overloaded(why: &'static str) -> Response<Body> {
-    ApiError::new(ApiCode::Overloaded, why).retry_after(SOON).into_response()
+    ApiError::new(ApiCode::Overloaded, why)
+        .retry_after(SOON)
+        .into_response()
 }
 
 /// HTTP/2 may send each cookie in a header of its own, which HTTP/1 does not allow.
 fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let cookies: Vec<&[u8]> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
@@ -180,7 +242,10 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 fn host_of(request: &Request<Incoming>) -> &[u8] {
-    let authority = request.uri().authority().map(|authority| authority.as_str().as_bytes());
+    let authority = request
+        .uri()
+        .authority()
+        .map(|authority| authority.as_str().as_bytes());
     let named = || request.headers().get(HOST).map(HeaderValue::as_bytes);
     authority.or_else(named).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Where bundles and the environment come from: the command line, and a folder. `store` reads those of the cluster.
+//! Where bundles and the environment come from: the command line, and a folder. `store` reads those
+//! of the cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,8 +27,9 @@ pub enum IngressFileError {
     Environment(PathBuf, String),
 }
 
-/// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if the command line
-/// names none. `last`: replaces what cannot be read now, and gives the organization.
+/// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if
+/// the command line names none. `last`: replaces what cannot be read now, and gives the
+/// organization.
 pub(crate) fn local(
     config: &IngressConfig,
     cluster: Option<ClusterEnvironment>,
@@ -37,12 +39,17 @@ pub(crate) fn local(
     let read = match (&config.environment, &cluster) {
         (None, Some(file)) => {
             let source = "the cluster's environment";
-            file.load(source).map_err(|error| format!("{source}: {error}"))
+            file.load(source)
+                .map_err(|error| format!("{source}: {error}"))
         }
         (path, _) => read_environment(path.as_deref()).map_err(|error| error.to_string()),
     };
     let organization = last.organization.clone();
-    let mut wanted = WantedDeployments { of_cluster: cluster, organization, ..WantedDeployments::default() };
+    let mut wanted = WantedDeployments {
+        of_cluster: cluster,
+        organization,
+        ..WantedDeployments::default()
+    };
     let mut environment = read.unwrap_or_else(|problem| {
         wanted.problems.push(problem);
         wanted.lacks_environment = last.environment.source.is_empty();
@@ -52,13 +59,22 @@ pub(crate) fn local(
     environment.set_managed(&wanted.organization.content);
     // An unchanged environment keeps its connections.
     let is_same = environment == *last.environment;
-    wanted.environment = if is_same { last.environment.clone() } else { Arc::new(environment) };
+    wanted.environment = if is_same {
+        last.environment.clone()
+    } else {
+        Arc::new(environment)
+    };
     for (path, read) in config.proxies.as_deref().map(of_folder).unwrap_or_default() {
         match read {
             Ok(bundle) => wanted.bundles.push(bundle),
             Err(problem) => {
                 wanted.problems.push(problem.to_string());
-                wanted.bundles.extend(last.bundles.iter().filter(|known| known.origin == path).cloned());
+                wanted.bundles.extend(
+                    last.bundles
+                        .iter()
+                        .filter(|known| known.origin == path)
+                        .cloned(),
+                );
             }
         }
     }
@@ -69,15 +85,19 @@ pub(crate) fn local(
 ///
 /// The file cannot be read, or is no environment.
 pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, IngressFileError> {
-    let Some(path) = path else { return Ok(LoadedEnvironment::default()) };
+    let Some(path) = path else {
+        return Ok(LoadedEnvironment::default());
+    };
     let shown = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
     let folder = path.parent().unwrap_or(Path::new("."));
     LoadedEnvironment::parse(&text, &shown, Some(folder))
         .map_err(|why| IngressFileError::Environment(path.to_owned(), why))
 }
 
-/// The bundles of a folder, by path. The folder is a bundle itself, or has bundles as folders and zips.
+/// The bundles of a folder, by path. The folder is a bundle itself, or has bundles as folders and
+/// zips.
 fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileError>)> {
     let read = |path: PathBuf| {
         let bundle = read_with(&path, FollowedLinks::All);
@@ -88,23 +108,36 @@ fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileErr
     }
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
-        Err(error) => return vec![(folder.to_owned(), Err(IngressFileError::Read(folder.to_owned(), error)))],
+        Err(error) => {
+            return vec![(
+                folder.to_owned(),
+                Err(IngressFileError::Read(folder.to_owned(), error)),
+            )];
+        }
     };
-    let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    let mut paths: Vec<PathBuf> = entries
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .collect();
     paths.sort();
-    paths.into_iter().filter(|path| is_zip(path) || is_bundle(path)).map(read).collect()
+    paths
+        .into_iter()
+        .filter(|path| is_zip(path) || is_bundle(path))
+        .map(read)
+        .collect()
 }
 
 fn is_bundle(path: &Path) -> bool {
-    [BundleKind::Proxy, BundleKind::SharedFlow].iter().any(|kind| path.join(kind.folder()).is_dir())
+    [BundleKind::Proxy, BundleKind::SharedFlow]
+        .iter()
+        .any(|kind| path.join(kind.folder()).is_dir())
 }
 
 fn is_zip(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "zip")
 }
 
-/// The zips in a folder, and the bundles at any depth below it. Links and hidden folders are not entered. Empty: the
-/// path is a bundle itself, or has none.
+/// The zips in a folder, and the bundles at any depth below it. Links and hidden folders are not
+/// entered. Empty: the path is a bundle itself, or has none.
 pub fn bundles_below(top: &Path) -> Vec<PathBuf> {
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     if !is_bundle(top) && inner_kind(top).is_none() {
@@ -133,7 +166,9 @@ pub fn bundles_below(top: &Path) -> Vec<PathBuf> {
 /// The kind of a bundle whose inner folder this is: `apiproxy` or `sharedflowbundle`.
 fn inner_kind(path: &Path) -> Option<BundleKind> {
     let name = std::path::absolute(path).ok()?.file_name()?.to_owned();
-    [BundleKind::Proxy, BundleKind::SharedFlow].into_iter().find(|kind| name == kind.folder() && path.is_dir())
+    [BundleKind::Proxy, BundleKind::SharedFlow]
+        .into_iter()
+        .find(|kind| name == kind.folder() && path.is_dir())
 }
 
 /// Which symbolic links in the folder of a bundle are followed. Any other one is an error.
@@ -141,12 +176,13 @@ fn inner_kind(path: &Path) -> Option<BundleKind> {
 enum FollowedLinks {
     /// For the node's own folder. Its operator has made the links, or Kubernetes has.
     All,
-    /// For a bundle that is sent to the cluster. Its author must not get other files of the user who deploys it.
+    /// For a bundle that is sent to the cluster. Its author must not get other files of the user
+    /// who deploys it.
     Inner,
 }
 
-/// Reads a bundle that is to be deployed. `path`: a zip, the folder of a bundle, or its inner folder such as
-/// `apiproxy`.
+/// Reads a bundle that is to be deployed. `path`: a zip, the folder of a bundle, or its inner
+/// folder such as `apiproxy`.
 ///
 /// # Errors
 ///
@@ -157,7 +193,8 @@ pub fn read_bundle(path: &Path) -> Result<BundleSource, IngressFileError> {
 
 fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressFileError> {
     let given = path;
-    let outer = inner_kind(path).and_then(|_kind| Some(std::path::absolute(path).ok()?.parent()?.to_owned()));
+    let outer = inner_kind(path)
+        .and_then(|_kind| Some(std::path::absolute(path).ok()?.parent()?.to_owned()));
     let path = outer.as_deref().unwrap_or(path);
     let unreadable = |error| IngressFileError::Read(path.to_owned(), error);
     let files = if path.is_dir() {
@@ -173,35 +210,65 @@ fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressF
         BundleFiles::from_zip(&std::fs::read(path).map_err(unreadable)?)
     };
     let files = files.map_err(|error| IngressFileError::Bundle(path.to_owned(), error))?;
-    let (name, kind) = (name_of(&files).unwrap_or_else(|| name_of_path(path)), files.kind);
+    let (name, kind) = (
+        name_of(&files).unwrap_or_else(|| name_of_path(path)),
+        files.kind,
+    );
     let (environment, files, origin) = (String::new(), Arc::new(files), given.to_owned());
-    Ok(BundleSource { kind, name, revision: 1, environment, files, origin, listing: Vec::new() })
+    Ok(BundleSource {
+        kind,
+        name,
+        revision: 1,
+        environment,
+        files,
+        origin,
+        listing: Vec::new(),
+    })
 }
 
 /// The name of a folder or a zip. That of `.` is the name of the current folder.
 fn name_of_path(path: &Path) -> String {
     let whole = std::path::absolute(path).unwrap_or_default();
-    whole.file_stem().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    whole
+        .file_stem()
+        .map(|name| name.to_string_lossy().into_owned())
+        .unwrap_or_default()
 }
 
 /// The name that the root document gives.
 pub(crate) fn name_of(files: &BundleFiles) -> Option<String> {
-    let roots = files.documents("").filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
+    let roots = files
+        .documents("")
+        .filter_map(|(_, text)| XmlElement::of_bundle(&String::from_utf8_lossy(text)).ok());
     let mut named = roots.filter_map(|root| root.attribute("name").map(str::to_owned));
     named.next().filter(|name| !name.is_empty())
 }
 
-fn collect(top: &Path, folder: &Path, links: FollowedLinks, found: &mut Vec<(String, Bytes)>) -> std::io::Result<()> {
+fn collect(
+    top: &Path,
+    folder: &Path,
+    links: FollowedLinks,
+    found: &mut Vec<(String, Bytes)>,
+) -> std::io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
-        let name = path.strip_prefix(top).unwrap_or(&path).to_string_lossy().into_owned();
+        let name = path
+            .strip_prefix(top)
+            .unwrap_or(&path)
+            .to_string_lossy()
+            .into_owned();
         let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
-        if !kinds.iter().any(|kind| Path::new(&name).starts_with(kind.folder())) {
+        if !kinds
+            .iter()
+            .any(|kind| Path::new(&name).starts_with(kind.folder()))
+        {
             continue;
         }
         let is_checked = links == FollowedLinks::Inner && path.is_symlink();
         if is_checked && !path.canonicalize()?.starts_with(top.canonicalize()?) {
-            return Err(std::io::Error::other(format!("{name} is a symbolic link that leaves the folder")));
+            return Err(std::io::Error::other(format!(
+                "{name} is a symbolic link that leaves the folder"
+            )));
         }
         if path.is_dir() {
             collect(top, &path, links, found)?;
@@ -232,9 +299,15 @@ mod tests {
 
     #[test]
     fn an_environment_that_cannot_be_used_leaves_the_last_one_and_never_an_empty_one() {
-        let (config, secrets) = (IngressConfig::default(), NodeSecrets::of_process(Default::default()));
+        let (config, secrets) = (
+            IngressConfig::default(),
+            NodeSecrets::of_process(Default::default()),
+        );
         let next = |text: &str, last: &WantedDeployments| {
-            let file = ClusterEnvironment { summary: Default::default(), text: text.to_owned() };
+            let file = ClusterEnvironment {
+                summary: Default::default(),
+                text: text.to_owned(),
+            };
             local(&config, Some(file), &secrets, last)
         };
         let first = next("name: [", &WantedDeployments::default());
@@ -246,10 +319,18 @@ mod tests {
     #[test]
     fn bundles_are_found_at_any_depth() {
         let top = tempfile::tempdir().unwrap();
-        for folder in ["a b/apiproxy", "a b/test/c/sharedflowbundle", ".git/d/apiproxy", "e/docs"] {
+        for folder in [
+            "a b/apiproxy",
+            "a b/test/c/sharedflowbundle",
+            ".git/d/apiproxy",
+            "e/docs",
+        ] {
             std::fs::create_dir_all(top.path().join(folder)).unwrap();
         }
-        assert_eq!(bundles_below(top.path()), ["a b", "a b/test/c"].map(|folder| top.path().join(folder)));
+        assert_eq!(
+            bundles_below(top.path()),
+            ["a b", "a b/test/c"].map(|folder| top.path().join(folder))
+        );
         assert!(bundles_below(&top.path().join("a b")).is_empty());
     }
 
@@ -260,14 +341,20 @@ mod tests {
             std::fs::create_dir_all(top.path().join(folder)).unwrap();
             std::fs::write(top.path().join(folder).join("a.xml"), "<a/>").unwrap();
         }
-        let kinds: Vec<_> = bundles_below(top.path()).iter().map(|path| read_bundle(path).unwrap().kind).collect();
+        let kinds: Vec<_> = bundles_below(top.path())
+            .iter()
+            .map(|path| read_bundle(path).unwrap().kind)
+            .collect();
         assert_eq!(kinds, [BundleKind::Proxy, BundleKind::SharedFlow]);
     }
 
     #[test]
     fn the_current_folder_has_a_name() {
         let here = std::env::current_dir().unwrap();
-        assert_eq!(name_of_path(Path::new(".")), here.file_stem().unwrap().to_str().unwrap());
+        assert_eq!(
+            name_of_path(Path::new(".")),
+            here.file_stem().unwrap().to_str().unwrap()
+        );
         assert_eq!(name_of_path(Path::new("some/shop.zip")), "shop");
     }
 }

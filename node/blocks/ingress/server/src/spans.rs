@@ -1,12 +1,13 @@
-//! The traces of requests at a collector: a span for each request of a client, and one for each call of a server.
+//! The traces of requests at a collector: a span for each request of a client, and one for each
+//! call of a server.
 
 use callboard_http::trace_context::{TRACEPARENT, TRACESTATE};
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request};
 
-/// Begins the span of a request to the proxy at this base path. The rest of the path is no part of the span's name,
-/// because there would be too many names.
+/// Begins the span of a request to the proxy at this base path. The rest of the path is no part of
+/// the span's name, because there would be too many names.
 pub fn of_request<B>(request: &mut Request<B>, base_path: &str) -> Span {
     let mut span = Span::received(request.headers_mut(), || format!("CallProxy{base_path}"));
     span.set_attribute("http.request.method", request.method());
@@ -14,15 +15,19 @@ pub fn of_request<B>(request: &mut Request<B>, base_path: &str) -> Span {
     span
 }
 
-/// Begins the span of a call. It does not show the path, into which a bundle may have written a key.
+/// Begins the span of a call. It does not show the path, into which a bundle may have written a
+/// key.
 pub fn of_call<B>(request: &mut Request<B>, server: &str) -> Span {
-    let mut span = Span::child(request.headers_mut(), SpanKind::Client, || "CallServer".to_owned());
+    let mut span = Span::child(request.headers_mut(), SpanKind::Client, || {
+        "CallServer".to_owned()
+    });
     span.set_attribute("http.request.method", request.method());
     span.set_attribute("server.address", server);
     span
 }
 
-/// The headers that name the trace of a request. A message that a flow creates has no headers of the client.
+/// The headers that name the trace of a request. A message that a flow creates has no headers of
+/// the client.
 #[derive(Debug, Clone, Default)]
 pub struct TraceHeaders {
     parent: Option<HeaderValue>,
@@ -31,12 +36,21 @@ pub struct TraceHeaders {
 
 impl TraceHeaders {
     pub fn of(headers: &HeaderMap) -> Self {
-        Self { parent: headers.get(&TRACEPARENT).cloned(), state: headers.get(&TRACESTATE).cloned() }
+        Self {
+            parent: headers.get(&TRACEPARENT).cloned(),
+            state: headers.get(&TRACESTATE).cloned(),
+        }
     }
 
     /// Makes a call part of the trace, unless it names one itself.
     pub fn add_to(&self, headers: &mut HeaderMap) {
-        let Some(parent) = self.parent.as_ref().filter(|_| !headers.contains_key(&TRACEPARENT)) else { return };
+        let Some(parent) = self
+            .parent
+            .as_ref()
+            .filter(|_| !headers.contains_key(&TRACEPARENT))
+        else {
+            return;
+        };
         headers.insert(TRACEPARENT, parent.clone());
         if let Some(state) = &self.state {
             headers.insert(TRACESTATE, state.clone());

@@ -1,4 +1,5 @@
-//! The bundles and the environment file that the cluster has: rows of the registry, and copies of their files on disk.
+//! The bundles and the environment file that the cluster has: rows of the registry, and copies of
+//! their files on disk.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -41,10 +42,16 @@ pub struct ClusterEnvironment {
 }
 
 impl ClusterEnvironment {
-    /// The excerpt is an environment file too. It has the name, because that decides which hooks run.
+    /// The excerpt is an environment file too. It has the name, because that decides which hooks
+    /// run.
     pub fn document(text: Bytes, settings: &IngressEnvironment) -> IngressDocument {
-        let excerpt = json!({ "name": settings.name, "flowHooks": settings.flow_hooks }).to_string();
-        IngressDocument { text, excerpt, salt: rand::random() }
+        let excerpt =
+            json!({ "name": settings.name, "flowHooks": settings.flow_hooks }).to_string();
+        IngressDocument {
+            text,
+            excerpt,
+            salt: rand::random(),
+        }
     }
 
     /// The file, with the hooks that a restore has brought.
@@ -68,14 +75,20 @@ impl ClusterOrganization {
     /// The excerpt is the list of hooks.
     pub fn document(content: &Organization) -> serde_json::Result<IngressDocument> {
         let excerpt = serde_json::to_string(&content.flow_hooks)?;
-        Ok(IngressDocument { text: serde_json::to_vec(content)?.into(), excerpt, salt: rand::random() })
+        Ok(IngressDocument {
+            text: serde_json::to_vec(content)?.into(),
+            excerpt,
+            salt: rand::random(),
+        })
     }
 
     /// Adds the hooks that a restore has brought. `None`: they cannot be read.
     fn new(summary: DocumentSummary, mut content: Organization) -> Option<Self> {
         if !summary.excerpt.is_empty() {
             for hook in serde_json::from_str::<Vec<AttachedHook>>(&summary.excerpt).ok()? {
-                content.flow_hooks.retain(|own| own.environment != hook.environment || own.point != hook.point);
+                content
+                    .flow_hooks
+                    .retain(|own| own.environment != hook.environment || own.point != hook.point);
                 content.flow_hooks.push(hook);
             }
         }
@@ -92,13 +105,15 @@ struct DeployedRevision {
     listing: Vec<(String, BundleFile)>,
 }
 
-/// The bundles that the cluster has deployed. If this node cannot read one, its last known revision is used.
+/// The bundles that the cluster has deployed. If this node cannot read one, its last known revision
+/// is used.
 pub struct ClusterBundles {
     pub bundles: Vec<BundleSource>,
     pub is_complete: bool,
 }
 
-/// Reads the cluster's bundles from the registry, and keeps copies of their files on this node's disk.
+/// Reads the cluster's bundles from the registry, and keeps copies of their files on this node's
+/// disk.
 pub struct BundleStore {
     pub registry: Arc<ServiceRegistry>,
     /// Has the copies, each named by its digest.
@@ -116,41 +131,64 @@ impl BundleStore {
             deployed: bundles::environments(rows)
                 .into_iter()
                 .flat_map(|place| {
-                    bundles::deployed(rows, &place).into_iter().map(move |(kind, name, deployment)| DeployedRevision {
-                        environment: place.clone(),
-                        listing: bundles::files(rows, (&kind, &name), deployment.revision),
-                        kind: kind_of_name(&kind),
-                        name,
-                        revision: deployment.revision,
-                        deployed_at: deployment.deployed_at,
-                    })
+                    bundles::deployed(rows, &place).into_iter().map(
+                        move |(kind, name, deployment)| DeployedRevision {
+                            environment: place.clone(),
+                            listing: bundles::files(rows, (&kind, &name), deployment.revision),
+                            kind: kind_of_name(&kind),
+                            name,
+                            revision: deployment.revision,
+                            deployed_at: deployment.deployed_at,
+                        },
+                    )
                 })
                 .collect(),
         });
         read.await
     }
 
-    /// The bundles of an environment; with an empty name, those of all. `last`: what was read before.
+    /// The bundles of an environment; with an empty name, those of all. `last`: what was read
+    /// before.
     pub async fn bundles_of(
         &self,
         deployments: &ClusterDeployments,
         environment: &str,
         last: &[BundleSource],
     ) -> ClusterBundles {
-        let mut found = ClusterBundles { bundles: Vec::new(), is_complete: true };
-        let wanted = deployments.deployed.iter().filter(|one| environment.is_empty() || one.environment == environment);
+        let mut found = ClusterBundles {
+            bundles: Vec::new(),
+            is_complete: true,
+        };
+        let wanted = deployments
+            .deployed
+            .iter()
+            .filter(|one| environment.is_empty() || one.environment == environment);
         let mut wanted: Vec<&DeployedRevision> = wanted.collect();
         // If two proxies have the same path, every node serves the one that was deployed first.
         wanted.sort_by_key(|one| (one.deployed_at, &one.name, &one.environment));
-        for DeployedRevision { environment, kind, name, revision, listing, .. } in wanted {
-            let is_same =
-                |known: &&BundleSource| known.name == *name && known.environment == *environment && known.kind == *kind;
+        for DeployedRevision {
+            environment,
+            kind,
+            name,
+            revision,
+            listing,
+            ..
+        } in wanted
+        {
+            let is_same = |known: &&BundleSource| {
+                known.name == *name && known.environment == *environment && known.kind == *kind
+            };
             let last = last.iter().find(is_same);
-            if let Some(last) = last.filter(|last| last.revision == *revision && last.listing == *listing) {
+            if let Some(last) =
+                last.filter(|last| last.revision == *revision && last.listing == *listing)
+            {
                 found.bundles.push(last.clone());
                 continue;
             }
-            match self.read_files((kind_name(*kind), name), *revision, listing).await {
+            match self
+                .read_files((kind_name(*kind), name), *revision, listing)
+                .await
+            {
                 Some(files) => found.bundles.push(BundleSource {
                     kind: *kind,
                     name: name.clone(),
@@ -170,17 +208,33 @@ impl BundleStore {
         found
     }
 
-    /// A revision, deployed or not. `None`: there is no such revision, or no replica of the registry answers.
-    pub async fn read_revision(&self, kind: BundleKind, name: &str, revision: u32) -> Option<BundleSource> {
+    /// A revision, deployed or not. `None`: there is no such revision, or no replica of the
+    /// registry answers.
+    pub async fn read_revision(
+        &self,
+        kind: BundleKind,
+        name: &str,
+        revision: u32,
+    ) -> Option<BundleSource> {
         let bundle = (kind_name(kind), name);
         let listed = self.registry.read_rows(|rows| {
-            let is_known = bundles::revisions(rows, bundle).iter().any(|(number, _)| *number == revision);
+            let is_known = bundles::revisions(rows, bundle)
+                .iter()
+                .any(|(number, _)| *number == revision);
             is_known.then(|| bundles::files(rows, bundle, revision))
         });
         let listing = listed.await??;
         let files = Arc::new(self.read_files(bundle, revision, &listing).await?);
         let (environment, origin) = (String::new(), PathBuf::new());
-        Some(BundleSource { kind, name: name.to_owned(), revision, environment, files, origin, listing })
+        Some(BundleSource {
+            kind,
+            name: name.to_owned(),
+            revision,
+            environment,
+            files,
+            origin,
+            listing,
+        })
     }
 
     async fn read_files(
@@ -191,7 +245,10 @@ impl BundleStore {
     ) -> Option<BundleFiles> {
         let mut files = BundleFiles::new(kind_of_name(bundle.0));
         let read = listing.iter().map(|(path, file)| async move {
-            Some((path.clone(), self.read_file(bundle, revision, path, file).await?))
+            Some((
+                path.clone(),
+                self.read_file(bundle, revision, path, file).await?,
+            ))
         });
         for file in join_all(read).await {
             let (path, content) = file?;
@@ -200,7 +257,8 @@ impl BundleStore {
         Some(files)
     }
 
-    /// The cluster's environment file. `None`: this node has no copy, and no replica of the registry answers.
+    /// The cluster's environment file. `None`: this node has no copy, and no replica of the
+    /// registry answers.
     pub async fn read_environment(
         &self,
         wanted: &DocumentSummary,
@@ -210,21 +268,31 @@ impl BundleStore {
             return last.cloned();
         }
         if wanted.digest.is_empty() {
-            return Some(ClusterEnvironment { summary: wanted.clone(), text: wanted.excerpt.clone() });
+            return Some(ClusterEnvironment {
+                summary: wanted.clone(),
+                text: wanted.excerpt.clone(),
+            });
         }
         let key = environment::content_key(USUAL_ENVIRONMENT).bytes().clone();
-        let content = self.read_row(key, &wanted.digest, environment::digest).await?;
-        Some(ClusterEnvironment { summary: wanted.clone(), text: environment::text_of(&content)?.to_owned() })
+        let content = self
+            .read_row(key, &wanted.digest, environment::digest)
+            .await?;
+        Some(ClusterEnvironment {
+            summary: wanted.clone(),
+            text: environment::text_of(&content)?.to_owned(),
+        })
     }
 
-    /// The cluster's organization. `None`: this node has no copy, and no replica of the registry sends one that it can
-    /// read.
+    /// The cluster's organization. `None`: this node has no copy, and no replica of the registry
+    /// sends one that it can read.
     pub async fn read_organization(
         &self,
         deployments: &ClusterDeployments,
         last: &Arc<ClusterOrganization>,
     ) -> Option<Arc<ClusterOrganization>> {
-        let Some(wanted) = &deployments.organization else { return Some(Arc::default()) };
+        let Some(wanted) = &deployments.organization else {
+            return Some(Arc::default());
+        };
         if last.summary == *wanted {
             return Some(last.clone());
         }
@@ -232,25 +300,45 @@ impl BundleStore {
             return ClusterOrganization::new(wanted.clone(), Organization::default()).map(Arc::new);
         }
         let key = environment::content_key(ORGANIZATION).bytes().clone();
-        let row = self.read_row(key, &wanted.digest, environment::digest).await?;
+        let row = self
+            .read_row(key, &wanted.digest, environment::digest)
+            .await?;
         let read = move || serde_json::from_str::<Organization>(environment::text_of(&row)?).ok();
         let content = tokio::task::spawn_blocking(read).await.ok()??;
         ClusterOrganization::new(wanted.clone(), content).map(Arc::new)
     }
 
-    async fn read_file(&self, bundle: BundleName<'_>, revision: u32, path: &str, file: &BundleFile) -> Option<Bytes> {
+    async fn read_file(
+        &self,
+        bundle: BundleName<'_>,
+        revision: u32,
+        path: &str,
+        file: &BundleFile,
+    ) -> Option<Bytes> {
         let key = bundles::content_key(bundle, revision, path).bytes().clone();
         self.read_row(key, &file.digest, digest).await
     }
 
-    /// A large row with the `wanted` digest: from this node's disk, or from a replica of the registry.
-    async fn read_row(&self, key: Bytes, wanted: &str, digest_of: fn(&[u8]) -> String) -> Option<Bytes> {
+    /// A large row with the `wanted` digest: from this node's disk, or from a replica of the
+    /// registry.
+    async fn read_row(
+        &self,
+        key: Bytes,
+        wanted: &str,
+        digest_of: fn(&[u8]) -> String,
+    ) -> Option<Bytes> {
         let kept = self.folder.join(wanted);
         let is_right = |content: &[u8]| digest_of(content) == wanted;
-        if let Some(content) = tokio::fs::read(&kept).await.ok().filter(|content| is_right(content)) {
+        if let Some(content) = tokio::fs::read(&kept)
+            .await
+            .ok()
+            .filter(|content| is_right(content))
+        {
             return Some(content.into());
         }
-        let LargeRow::Found { value, .. } = self.registry.read_large(key).await? else { return None };
+        let LargeRow::Found { value, .. } = self.registry.read_large(key).await? else {
+            return None;
+        };
         if !is_right(&value) {
             return None;
         }
@@ -267,18 +355,34 @@ impl BundleStore {
     async fn keep(&self, path: &Path, content: &[u8]) -> std::io::Result<()> {
         private_dir::create(&self.folder)?;
         let mut options = tokio::fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path).await?;
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)
+            .await?;
         file.write_all(content).await?;
         file.flush().await
     }
 
     /// Removes all copies but those of these bundles, and those with these digests.
     pub fn forget_files(&self, bundles: &[BundleSource], digests: &[&str]) {
-        let Ok(kept) = std::fs::read_dir(&self.folder) else { return };
-        let mut used: HashSet<String> =
-            bundles.iter().flat_map(|bundle| bundle.files.files.values()).map(|content| digest(content)).collect();
+        let Ok(kept) = std::fs::read_dir(&self.folder) else {
+            return;
+        };
+        let mut used: HashSet<String> = bundles
+            .iter()
+            .flat_map(|bundle| bundle.files.files.values())
+            .map(|content| digest(content))
+            .collect();
         used.extend(digests.iter().map(|digest| (*digest).to_owned()));
-        for file in kept.flatten().filter(|file| !file.file_name().to_str().is_some_and(|name| used.contains(name))) {
+        for file in kept.flatten().filter(|file| {
+            !file
+                .file_name()
+                .to_str()
+                .is_some_and(|name| used.contains(name))
+        }) {
             if let Err(error) = std::fs::remove_file(file.path()) {
                 tracing::warn!(%error, file = %file.path().display(), "a copy that is not needed stays");
             }
@@ -287,5 +391,9 @@ impl BundleStore {
 }
 
 fn kind_of_name(name: &str) -> BundleKind {
-    if name == kind_name(BundleKind::Proxy) { BundleKind::Proxy } else { BundleKind::SharedFlow }
+    if name == kind_name(BundleKind::Proxy) {
+        BundleKind::Proxy
+    } else {
+        BundleKind::SharedFlow
+    }
 }

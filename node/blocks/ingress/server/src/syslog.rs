@@ -1,7 +1,7 @@
 //! Delivers the lines of `MessageLogging`.
 //!
-//! Each syslog server has a queue, and a task that ends when no lines come. No request waits for a server: if the queue
-//! is full or the server fails, lines are dropped and counted.
+//! Each syslog server has a queue, and a task that ends when no lines come. No request waits for a
+//! server: if the queue is full or the server fails, lines are dropped and counted.
 
 use std::collections::HashMap;
 use std::io;
@@ -36,8 +36,13 @@ pub struct SyslogQueues {
 
 impl SyslogQueues {
     pub fn new(failures: &IntCounterVec) -> Self {
-        let [left_out, failed] = ["left-out", "failed"].map(|reason| failures.with_label_values(&["syslog", reason]));
-        Self { queues: Mutex::default(), left_out, failed }
+        let [left_out, failed] =
+            ["left-out", "failed"].map(|reason| failures.with_label_values(&["syslog", reason]));
+        Self {
+            queues: Mutex::default(),
+            left_out,
+            failed,
+        }
     }
 }
 
@@ -67,18 +72,32 @@ enum SyslogConnection {
 impl SyslogConnection {
     async fn open(server: &SyslogServer, environment: &LoadedEnvironment) -> io::Result<Self> {
         let (host, port) = match environment.replacement(&server.host, server.port) {
-            Some(url) => client::replaced(url).map(|(_, host, port)| (host, port)).map_err(io::Error::other)?,
+            Some(url) => client::replaced(url)
+                .map(|(_, host, port)| (host, port))
+                .map_err(io::Error::other)?,
             None => (server.host.clone(), server.port),
         };
         let tls = match &server.transport {
             SyslogTransport::Udp => return Self::of_datagrams(&host, port).await,
             SyslogTransport::Tcp => None,
-            SyslogTransport::Tls(keys) => Some(client::tls_target(keys, &host, environment).map_err(io::Error::other)?),
+            SyslogTransport::Tls(keys) => {
+                Some(client::tls_target(keys, &host, environment).map_err(io::Error::other)?)
+            }
         };
-        let address = ServerAddress { host, port, tls: None, timeout: TIME_LIMIT, is_external: true };
+        let address = ServerAddress {
+            host,
+            port,
+            tls: None,
+            timeout: TIME_LIMIT,
+            is_external: true,
+        };
         let stream = address.connect().await.map_err(io::Error::other)?;
-        let Some(tls) = tls else { return Ok(Self::Stream(Box::new(stream))) };
-        let secured = TlsConnector::from(tls.config).connect(tls.name, stream).await?;
+        let Some(tls) = tls else {
+            return Ok(Self::Stream(Box::new(stream)));
+        };
+        let secured = TlsConnector::from(tls.config)
+            .connect(tls.name, stream)
+            .await?;
         Ok(Self::Stream(Box::new(secured)))
     }
 
@@ -86,9 +105,20 @@ impl SyslogConnection {
         let found: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
         egress::check(&found)?;
         // UDP does not show where a server listens. IPv4 is the better guess.
-        let to = *found.iter().find(|address| address.is_ipv4()).or(found.first()).ok_or(io::ErrorKind::NotFound)?;
-        let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
-        Ok(Self::Datagrams(BoundUdp::bind(SocketAddr::new(any, 0))?.start()?, to))
+        let to = *found
+            .iter()
+            .find(|address| address.is_ipv4())
+            .or(found.first())
+            .ok_or(io::ErrorKind::NotFound)?;
+        let any = if to.is_ipv4() {
+            IpAddr::from(Ipv4Addr::UNSPECIFIED)
+        } else {
+            IpAddr::from(Ipv6Addr::UNSPECIFIED)
+        };
+        Ok(Self::Datagrams(
+            BoundUdp::bind(SocketAddr::new(any, 0))?.start()?,
+            to,
+        ))
     }
 
     async fn send(&mut self, mut line: String) -> io::Result<()> {

@@ -20,7 +20,10 @@ impl std::fmt::Debug for ServedCertificates {
 
 impl ResolvesServerCert for ServedCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.served().certificates.find(hello.server_name().unwrap_or_default())
+        self.0
+            .served()
+            .certificates
+            .find(hello.server_name().unwrap_or_default())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Traces of requests, for `callboard proxies trace`. Requests are traced only while a client waits for a trace.
+//! Traces of requests, for `callboard proxies trace`. Requests are traced only while a client waits
+//! for a trace.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,10 +38,13 @@ pub struct TraceRequests {
 }
 
 impl TraceRequests {
-    /// Waits for the trace of a proxy's next request on this node. `None`: too many clients wait already.
+    /// Waits for the trace of a proxy's next request on this node. `None`: too many clients wait
+    /// already.
     pub fn next(&self, proxy: &str) -> Option<oneshot::Receiver<RequestTrace>> {
         let mut waiting = self.waiting.lock();
-        waiting.values_mut().for_each(|senders| senders.retain(|sender| !sender.is_closed()));
+        waiting
+            .values_mut()
+            .for_each(|senders| senders.retain(|sender| !sender.is_closed()));
         if waiting.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
             return None;
         }

@@ -10,22 +10,49 @@ const MAX_VALUE: usize = 1_024;
 
 /// Whether the name is that of such metadata, in any case of letters.
 pub(crate) fn is_label(name: &str) -> bool {
-    name.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+    name.get(..PREFIX.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
 /// Removes what a publisher has written under these names, and adds the entries of a dead letter.
 pub fn label(metadata: &mut EventMetadata, letter: Option<&DeadLetterRecord>) {
     metadata.retain(|name, _| !is_label(name));
-    let Some(DeadLetterRecord { topic, group, attempts, reason, .. }) = letter else { return };
-    for (name, value) in [("topic", topic), ("group", group), ("attempts", &attempts.to_string()), ("reason", reason)] {
+    let Some(DeadLetterRecord {
+        topic,
+        group,
+        attempts,
+        reason,
+        ..
+    }) = letter
+    else {
+        return;
+    };
+    for (name, value) in [
+        ("topic", topic),
+        ("group", group),
+        ("attempts", &attempts.to_string()),
+        ("reason", reason),
+    ] {
         metadata.insert(format!("{PREFIX}{name}"), header_text(value));
     }
 }
 
 /// gRPC allows only printable ASCII in a header.
 fn header_text(text: &str) -> String {
-    let printable = |letter: char| if letter.is_ascii_graphic() || letter == ' ' { letter } else { '?' };
-    text.chars().take(MAX_VALUE).collect::<String>().trim().chars().map(printable).collect()
+    let printable = |letter: char| {
+        if letter.is_ascii_graphic() || letter == ' ' {
+            letter
+        } else {
+            '?'
+        }
+    };
+    text.chars()
+        .take(MAX_VALUE)
+        .collect::<String>()
+        .trim()
+        .chars()
+        .map(printable)
+        .collect()
 }
 
 #[cfg(test)]
@@ -34,10 +61,19 @@ mod tests {
 
     #[test]
     fn only_the_broker_labels_a_dead_letter_and_each_value_fits_a_header() {
-        let mut metadata = EventMetadata::from([("Callboard-Dead-Letter-Topic".to_owned(), "forged".to_owned())]);
+        let mut metadata = EventMetadata::from([(
+            "Callboard-Dead-Letter-Topic".to_owned(),
+            "forged".to_owned(),
+        )]);
         label(&mut metadata, None);
         assert!(metadata.is_empty());
-        label(&mut metadata, Some(&DeadLetterRecord { reason: "a\nb é\n".into(), ..DeadLetterRecord::default() }));
+        label(
+            &mut metadata,
+            Some(&DeadLetterRecord {
+                reason: "a\nb é\n".into(),
+                ..DeadLetterRecord::default()
+            }),
+        );
         assert_eq!(metadata["callboard-dead-letter-reason"], "a?b ?");
     }
 }

@@ -1,7 +1,7 @@
 //! What an app gets with an event, and what its answer means.
 //!
-//! Sources: Dapr's "Pub/sub API reference", the part "Expected HTTP Response", and its page "Publish and subscribe to
-//! bulk messages".
+//! Sources: Dapr's "Pub/sub API reference", the part "Expected HTTP Response", and its page
+//! "Publish and subscribe to bulk messages".
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,7 +30,8 @@ const MAX_HEADERS: usize = 64;
 pub enum AppVerdict {
     /// The app has handled the event.
     Success,
-    /// The attempt counts as failed. The retry policy decides by the kind whether another one follows.
+    /// The attempt counts as failed. The retry policy decides by the kind whether another one
+    /// follows.
     Failure(FailureKind, String),
     /// No attempt can succeed: the event is no CloudEvent, or an expression fails for it.
     Unusable(String),
@@ -38,7 +39,8 @@ pub enum AppVerdict {
     Drop(DropReason),
     /// The app could not take the event. No attempt is counted.
     Away,
-    /// The connection or the stream has ended without an answer, perhaps because of another event. No attempt is counted.
+    /// The connection or the stream has ended without an answer, perhaps because of another event.
+    /// No attempt is counted.
     Interrupted,
 }
 
@@ -63,8 +65,9 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// Whether the event is parked if it becomes no dead letter. A missing handler is mostly a mistake, and no decision
-    /// about the event. Rules may be meant as a filter: parking what they leave out would fill the topic.
+    /// Whether the event is parked if it becomes no dead letter. A missing handler is mostly a
+    /// mistake, and no decision about the event. Rules may be meant as a filter: parking what they
+    /// leave out would fill the topic.
     pub fn is_parked(self) -> bool {
         match self {
             Self::NotFound | Self::NoHandler => true,
@@ -95,12 +98,15 @@ impl AppVerdict {
         Self::Unusable(why.to_string())
     }
 
-    /// Why the attempt is an error in statistics and traces. `DROP` is a decision of the app, and no error.
+    /// Why the attempt is an error in statistics and traces. `DROP` is a decision of the app, and
+    /// no error.
     pub fn error(&self) -> Option<String> {
         match self {
             Self::Success | Self::Away | Self::Drop(DropReason::Answer) => None,
             Self::Failure(_, reason) | Self::Unusable(reason) => Some(reason.clone()),
-            Self::Interrupted => Some("the app has ended the connection without an answer".to_owned()),
+            Self::Interrupted => {
+                Some("the app has ended the connection without an answer".to_owned())
+            }
             Self::Drop(why) => Some(why.to_string()),
         }
     }
@@ -110,37 +116,53 @@ impl AppVerdict {
         match status {
             200..=299 => {
                 let answer = JsonFields::parse(body).unwrap_or_default();
-                text(&answer, "status").as_deref().filter(|name| !name.is_empty()).map_or(Self::Success, Self::named)
+                text(&answer, "status")
+                    .as_deref()
+                    .filter(|name| !name.is_empty())
+                    .map_or(Self::Success, Self::named)
             }
             404 => Self::Drop(DropReason::NotFound),
-            _ => Self::Failure(FailureKind::Http(status), format!("the app has answered {status}")),
+            _ => Self::Failure(
+                FailureKind::Http(status),
+                format!("the app has answered {status}"),
+            ),
         }
     }
 
-    /// Reads the answer of an HTTP app to a batch: one verdict for each of `ids`. An event without a status has failed.
+    /// Reads the answer of an HTTP app to a batch: one verdict for each of `ids`. An event without
+    /// a status has failed.
     pub fn of_http_batch(status: u16, body: &[u8], ids: &[&str]) -> Vec<Self> {
         match status {
             200..=299 => {
                 let answer = JsonFields::parse(body).unwrap_or_default();
-                let statuses =
-                    answer.given("statuses").and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list).ok());
+                let statuses = answer
+                    .given("statuses")
+                    .and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list).ok());
                 let given = statuses.into_iter().flatten().filter_map(|entry| {
                     let entry = JsonFields::parse(entry.get().as_bytes()).ok()?;
                     Some((text(&entry, "entryId")?, text(&entry, "status")?))
                 });
                 let given: Vec<_> = given.collect();
-                Self::of_entries(given.iter().map(|(id, status)| (&**id, Self::named(status))), ids)
+                Self::of_entries(
+                    given
+                        .iter()
+                        .map(|(id, status)| (&**id, Self::named(status))),
+                    ids,
+                )
             }
             404 => vec![Self::Drop(DropReason::NoHandler); ids.len()],
             _ => vec![Self::of_http(status, body); ids.len()],
         }
     }
 
-    /// Finds the verdict for each of `ids` among those that the app has given. Other ids are ignored.
+    /// Finds the verdict for each of `ids` among those that the app has given. Other ids are
+    /// ignored.
     pub fn of_entries<'a>(given: impl Iterator<Item = (&'a str, Self)>, ids: &[&str]) -> Vec<Self> {
         let mut given: BTreeMap<&str, Self> = given.collect();
         let missing = || Self::failure("the app's answer has no status for the event");
-        ids.iter().map(|id| given.remove(*id).unwrap_or_else(missing)).collect()
+        ids.iter()
+            .map(|id| given.remove(*id).unwrap_or_else(missing))
+            .collect()
     }
 
     /// The verdict for `SUCCESS`, `RETRY` or `DROP`. Every other name is a failure.
@@ -153,20 +175,23 @@ impl AppVerdict {
         }
     }
 
-    /// The labels `process_status` and `status` of Dapr's metrics. `None`: the attempt does not count.
+    /// The labels `process_status` and `status` of Dapr's metrics. `None`: the attempt does not
+    /// count.
     pub fn labels(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Success => Some(("success", "success")),
             Self::Failure(..) | Self::Unusable(_) | Self::Interrupted => Some(("retry", "retry")),
             Self::Drop(DropReason::Answer | DropReason::NoRoute) => Some(("drop", "success")),
-            Self::Drop(DropReason::NotFound | DropReason::NoHandler | DropReason::Expired) => Some(("drop", "drop")),
+            Self::Drop(DropReason::NotFound | DropReason::NoHandler | DropReason::Expired) => {
+                Some(("drop", "drop"))
+            }
             Self::Away => None,
         }
     }
 }
 
-/// The body of a batch for an HTTP app. `head` is a JSON object with the other fields of the batch. The envelopes keep
-/// their bytes.
+/// The body of a batch for an HTTP app. `head` is a JSON object with the other fields of the batch.
+/// The envelopes keep their bytes.
 pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) -> Bytes {
     let mut body = opened(head);
     body.extend_from_slice(b"\"entries\":[");
@@ -174,7 +199,9 @@ pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) 
         if at > 0 {
             body.push(b',');
         }
-        body.extend(opened(&json!({"entryId": entry.id, "metadata": entry.metadata, "contentType": content_type})));
+        body.extend(opened(
+            &json!({"entryId": entry.id, "metadata": entry.metadata, "contentType": content_type}),
+        ));
         body.extend_from_slice(b"\"event\":");
         if content_type == BINARY {
             body.extend_from_slice(format!("\"{}\"", STANDARD.encode(entry.payload)).as_bytes());
@@ -189,20 +216,39 @@ pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) 
 
 /// The content type of the entries of a batch.
 pub fn entry_type(subscription: &TopicSubscription) -> &'static str {
-    if subscription.is_raw { BINARY } else { CLOUD_EVENT }
+    if subscription.is_raw {
+        BINARY
+    } else {
+        CLOUD_EVENT
+    }
 }
 
-/// The entries of an event's metadata that the app gets as headers, with names in small letters. The publisher chooses
-/// the names, so those that change the meaning of a request, or that apps trust, are left out.
+/// The entries of an event's metadata that the app gets as headers, with names in small letters.
+/// The publisher chooses the names, so those that change the meaning of a request, or that apps
+/// trust, are left out.
 pub fn passed_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String, &str)> {
-    const NAMES: [&str; 8] =
-        ["connection", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
+    const NAMES: [&str; 8] = [
+        "connection",
+        "expect",
+        "host",
+        "keep-alive",
+        "te",
+        "trailer",
+        "transfer-encoding",
+        "upgrade",
+    ];
     const PREFIXES: [&str; 5] = ["callboard-", "content-", "dapr-", "grpc-", "proxy-"];
     let is_reserved = |name: &str| {
-        NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || name.ends_with("-bin")
+        NAMES.contains(&name)
+            || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || name.ends_with("-bin")
     };
-    let entries = metadata.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
-    entries.filter(move |(name, _)| !is_reserved(name) || dead_letter::is_label(name)).take(MAX_HEADERS)
+    let entries = metadata
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
+    entries
+        .filter(move |(name, _)| !is_reserved(name) || dead_letter::is_label(name))
+        .take(MAX_HEADERS)
 }
 
 /// The text of a JSON object that has at least one member, ready for one more.
@@ -241,9 +287,16 @@ mod tests {
             (303, "", retry),
             (500, r#"{"status":"SUCCESS"}"#, retry),
         ] {
-            assert_eq!(AppVerdict::of_http(status, body.as_bytes()).labels(), labels, "{status} {body}");
+            assert_eq!(
+                AppVerdict::of_http(status, body.as_bytes()).labels(),
+                labels,
+                "{status} {body}"
+            );
         }
-        assert!(matches!(AppVerdict::of_http(503, b""), AppVerdict::Failure(FailureKind::Http(503), _)));
+        assert!(matches!(
+            AppVerdict::of_http(503, b""),
+            AppVerdict::Failure(FailureKind::Http(503), _)
+        ));
     }
 
     #[test]
@@ -255,31 +308,59 @@ mod tests {
             {"entryId": "d", "status": ""},
         ]});
         let read = |status, body: &str| -> Vec<_> {
-            let verdicts = AppVerdict::of_http_batch(status, body.as_bytes(), &["a", "b", "c", "d"]);
-            verdicts.iter().filter_map(AppVerdict::labels).map(|(status, _)| status).collect()
+            let verdicts =
+                AppVerdict::of_http_batch(status, body.as_bytes(), &["a", "b", "c", "d"]);
+            verdicts
+                .iter()
+                .filter_map(AppVerdict::labels)
+                .map(|(status, _)| status)
+                .collect()
         };
-        assert_eq!(read(200, &answer.to_string()), ["success", "retry", "drop", "retry"]);
+        assert_eq!(
+            read(200, &answer.to_string()),
+            ["success", "retry", "drop", "retry"]
+        );
         assert_eq!(read(200, ""), ["retry"; 4]);
         assert_eq!(read(500, &answer.to_string()), ["retry"; 4]);
-        assert_eq!(AppVerdict::of_http_batch(404, b"", &["a"]), [AppVerdict::Drop(DropReason::NoHandler)]);
+        assert_eq!(
+            AppVerdict::of_http_batch(404, b"", &["a"]),
+            [AppVerdict::Drop(DropReason::NoHandler)]
+        );
     }
 
     #[test]
     fn a_batch_has_envelopes_as_json_and_raw_events_in_base64() {
         let metadata = EventMetadata::from([("k".to_owned(), "v".to_owned())]);
-        let entries = ["a", "b"].map(|id| BatchEntry { id, payload: b"{}", metadata: &metadata });
+        let entries = ["a", "b"].map(|id| BatchEntry {
+            id,
+            payload: b"{}",
+            metadata: &metadata,
+        });
         for (kind, event) in [(CLOUD_EVENT, json!({})), (BINARY, json!("e30="))] {
             let body = batch_body(&json!({"topic": "t"}), &entries, kind);
             let entry = |id: &str| json!({"entryId": id, "metadata": {"k": "v"}, "contentType": kind, "event": event});
             let expected = json!({"topic": "t", "entries": [entry("a"), entry("b")]});
-            assert_eq!(serde_json::from_slice::<Value>(&body).expect("JSON"), expected);
+            assert_eq!(
+                serde_json::from_slice::<Value>(&body).expect("JSON"),
+                expected
+            );
         }
     }
 
     #[test]
     fn a_publisher_cannot_set_headers_that_apps_trust() {
-        let names = ["Content-Length", "Dapr-Caller-App-Id", "Host", "Transfer-Encoding", "x-bin", "ttlInSeconds"];
+        let names = [
+            "Content-Length",
+            "Dapr-Caller-App-Id",
+            "Host",
+            "Transfer-Encoding",
+            "x-bin",
+            "ttlInSeconds",
+        ];
         let metadata = EventMetadata::from(names.map(|name| (name.to_owned(), "1".to_owned())));
-        assert_eq!(passed_metadata(&metadata).collect::<Vec<_>>(), [("ttlinseconds".to_owned(), "1")]);
+        assert_eq!(
+            passed_metadata(&metadata).collect::<Vec<_>>(),
+            [("ttlinseconds".to_owned(), "1")]
+        );
     }
 }

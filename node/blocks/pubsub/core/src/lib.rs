@@ -1,7 +1,7 @@
 //! The rules by which the built-in broker delivers events, without a clock, a task or I/O.
 //!
-//! `callboard-pubsub-server` gives them rows, apps and the time. The formats of Components, subscriptions and events are
-//! in [`callboard_dapr::pubsub`].
+//! `callboard-pubsub-server` gives them rows, apps and the time. The formats of Components,
+//! subscriptions and events are in [`callboard_dapr::pubsub`].
 //!
 //! | module | decides |
 //! |---|---|

@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use callboard_dapr::pubsub::group_start::GroupStart;
-use callboard_machine::partition::topic::{CursorTerms, GroupRecord, GroupTerms, NodeRun, ShardHead, TopicOp};
+use callboard_machine::partition::topic::{
+    CursorTerms, GroupRecord, GroupTerms, NodeRun, ShardHead, TopicOp,
+};
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +20,8 @@ pub struct GroupSettings {
     pub retention: Option<Duration>,
     /// The group ends with its node.
     pub is_ephemeral: bool,
-    /// The fingerprint of its subscription for actors. Groups with the same one are names of one subscription.
+    /// The fingerprint of its subscription for actors. Groups with the same one are names of one
+    /// subscription.
     pub actor_target: Option<u64>,
 }
 
@@ -35,32 +38,45 @@ impl GroupSettings {
             ends_with: self.is_ephemeral.then_some(run),
             gets_all_if_first: self.start == GroupStart::NowUnlessFirst,
         };
-        TopicOp::Register { topic: topic.to_owned(), group: group.to_owned(), since, terms }
+        TopicOp::Register {
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+            since,
+            terms,
+        }
     }
 }
 
 /// Where a registered group gets its cursor in one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CursorStart {
-    /// It wants no event that was published before this instant. `None`: it wants all that are kept.
+    /// It wants no event that was published before this instant. `None`: it wants all that are
+    /// kept.
     pub since: Option<Timestamp>,
     /// They stay with the cursor.
     pub terms: CursorTerms,
 }
 
 impl CursorStart {
-    /// `registry` has all groups of the component. `None`: the group is not registered for this topic.
+    /// `registry` has all groups of the component. `None`: the group is not registered for this
+    /// topic.
     pub fn of(registry: &[GroupRecord], topic: &str, group: &str, head: ShardHead) -> Option<Self> {
         let covering = || registry.iter().filter(|record| record.covers(topic));
-        let own = covering().filter(|record| record.group == group).min_by_key(|record| record.order)?;
-        let is_first = !covering().any(|other| other.terms.ends_with.is_none() && other.order < own.order);
+        let own = covering()
+            .filter(|record| record.group == group)
+            .min_by_key(|record| record.order)?;
+        let is_first =
+            !covering().any(|other| other.terms.ends_with.is_none() && other.order < own.order);
         let gets_all = is_first && own.terms.gets_all_if_first;
         let is_late = !is_first || head.retained.events > 0;
         let terms = CursorTerms {
             is_ephemeral: own.terms.ends_with.is_some(),
             skips_expired_by: is_late.then_some(own.seen_at),
         };
-        Some(Self { since: own.since.filter(|_| !gets_all), terms })
+        Some(Self {
+            since: own.since.filter(|_| !gets_all),
+            terms,
+        })
     }
 }
 
@@ -82,20 +98,55 @@ mod tests {
                 is_ephemeral,
                 ..GroupSettings::default()
             };
-            let op = settings.register_op(pattern, group, NodeRun { node: NodeId(1), node_start: 1 }, Timestamp(5));
-            let TopicOp::Register { topic, group, since, terms } = op else { panic!("no registration") };
-            registry.push(GroupRecord { topic, group, since, seen_at: Timestamp(5), order, terms });
+            let op = settings.register_op(
+                pattern,
+                group,
+                NodeRun {
+                    node: NodeId(1),
+                    node_start: 1,
+                },
+                Timestamp(5),
+            );
+            let TopicOp::Register {
+                topic,
+                group,
+                since,
+                terms,
+            } = op
+            else {
+                panic!("no registration")
+            };
+            registry.push(GroupRecord {
+                topic,
+                group,
+                since,
+                seen_at: Timestamp(5),
+                order,
+                terms,
+            });
         }
-        let starts =
-            groups.iter().filter_map(|(_, group)| CursorStart::of(&registry, topic, group, ShardHead::default()));
+        let starts = groups.iter().filter_map(|(_, group)| {
+            CursorStart::of(&registry, topic, group, ShardHead::default())
+        });
         starts.map(|start| start.since.is_none()).collect()
     }
 
     #[test]
     fn the_first_durable_group_of_each_topic_gets_everything_and_later_ones_follow_their_broker() {
-        let groups = [("orders", UUID_PLACEHOLDER), ("orders", "shop"), ("orders", "billing"), ("*", "audit")];
-        assert_eq!(get_history(BrokerKind::Redis, &groups, "orders"), [false, true, true, true]);
-        assert_eq!(get_history(BrokerKind::Kafka, &groups, "orders"), [false, true, false, false]);
+        let groups = [
+            ("orders", UUID_PLACEHOLDER),
+            ("orders", "shop"),
+            ("orders", "billing"),
+            ("*", "audit"),
+        ];
+        assert_eq!(
+            get_history(BrokerKind::Redis, &groups, "orders"),
+            [false, true, true, true]
+        );
+        assert_eq!(
+            get_history(BrokerKind::Kafka, &groups, "orders"),
+            [false, true, false, false]
+        );
         assert_eq!(get_history(BrokerKind::Kafka, &groups, "stock"), [true]);
     }
 }

@@ -1,8 +1,10 @@
-//! Topic to actor: an event becomes an ordinary call of an actor's method, with the envelope as its body.
+//! Topic to actor: an event becomes an ordinary call of an actor's method, with the envelope as its
+//! body.
 //!
-//! The call carries the event's mark. The actor's owner commits the mark together with the writes of the turn, and
-//! answers a later delivery of the same event without a turn. So the event changes the actor exactly once, although
-//! its acknowledgement is a commit of its own, maybe in another partition.
+//! The call carries the event's mark. The actor's owner commits the mark together with the writes
+//! of the turn, and answers a later delivery of the same event without a turn. So the event changes
+//! the actor exactly once, although its acknowledgement is a commit of its own, maybe in another
+//! partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +29,8 @@ const SHOWN_BYTES: usize = 256;
 pub enum ActorTurnOutcome {
     /// The actor has handled the event, in this turn or in an earlier one.
     Done,
-    /// The actor cannot take the event at the moment, or only its mark can tell whether it has. This does not count as
-    /// an attempt. The text says why.
+    /// The actor cannot take the event at the moment, or only its mark can tell whether it has.
+    /// This does not count as an attempt. The text says why.
     NotSent(String),
     /// The app of the actor has ended the connection during the turn. The text says how.
     Lost(String),
@@ -36,7 +38,8 @@ pub enum ActorTurnOutcome {
     Failed(String),
 }
 
-/// Runs the turn of one event. `mark` is `None` if the event is in no log. `timeout` counts from the start of the turn.
+/// Runs the turn of one event. `mark` is `None` if the event is in no log. `timeout` counts from
+/// the start of the turn.
 pub async fn deliver(
     actors: &Actors,
     target: &ActorTarget,
@@ -49,9 +52,14 @@ pub async fn deliver(
     let actor = actors.key(target.actor_type.as_str().into(), actor_id.into());
     let uri = match path::method(&actor, &target.method, None) {
         Ok(uri) => uri,
-        Err(error) => return ActorTurnOutcome::Failed(format!("the app cannot be asked for that method: {error}")),
+        Err(error) => {
+            return ActorTurnOutcome::Failed(format!(
+                "the app cannot be asked for that method: {error}"
+            ));
+        }
     };
-    // The SDKs read the argument of a method as JSON, and not all of them know the media type of CloudEvents.
+    // The SDKs read the argument of a method as JSON, and not all of them know the media type of
+    // CloudEvents.
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     leave_publisher(&mut headers);
     let mut turn = ActorTurn::call(actor, AppCall { uri, headers, body }, None);
@@ -66,8 +74,8 @@ pub async fn deliver(
     outcome(response, turn.event.is_some())
 }
 
-/// The turn that has published the event does not wait for this call, so the call must not have the mark of its trace.
-/// A recorded delivery has another one already.
+/// The turn that has published the event does not wait for this call, so the call must not have the
+/// mark of its trace. A recorded delivery has another one already.
 fn leave_publisher(headers: &mut HeaderMap) {
     if let Some(given) = SpanContext::of(headers).filter(|_| !span::is_recorded(headers)) {
         mark_turn(headers, Some(given), rand::random);
@@ -84,9 +92,11 @@ fn outcome(answer: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnO
         }
         // A deployment uses up no attempt of an event.
         Err(error @ Error::Owner(OwnerError::Cut)) => ActorTurnOutcome::NotSent(error.to_string()),
-        // The turn may have committed. If this were the last attempt, a handled event would be parked, and would have
-        // its effect again when an operator delivers it.
-        Err(error @ Error::Owner(OwnerError::Unknown(_))) if has_mark => ActorTurnOutcome::NotSent(error.to_string()),
+        // The turn may have committed. If this were the last attempt, a handled event would be
+        // parked, and would have its effect again when an operator delivers it.
+        Err(error @ Error::Owner(OwnerError::Unknown(_))) if has_mark => {
+            ActorTurnOutcome::NotSent(error.to_string())
+        }
         Err(error @ Error::Owner(OwnerError::App(callboard_app::Error::Lost(_)))) => {
             ActorTurnOutcome::Lost(error.to_string())
         }
@@ -109,15 +119,36 @@ mod tests {
     fn only_a_success_of_the_actor_acknowledges_and_only_a_turn_that_may_have_run_is_an_attempt() {
         let answer = |status: u16, header: &str| {
             let response = Response::builder().status(status).header(header, "1");
-            outcome(Ok(response.body(Bytes::from_static(b"no fish")).expect("a response")), true)
+            outcome(
+                Ok(response
+                    .body(Bytes::from_static(b"no fish"))
+                    .expect("a response")),
+                true,
+            )
         };
-        let failed =
-            |status: u16| ActorTurnOutcome::Failed(format!("the actor has failed with status {status}: no fish"));
-        assert_eq!([answer(200, "a"), answer(204, "a")], [ActorTurnOutcome::Done, ActorTurnOutcome::Done]);
-        assert_eq!([answer(404, "a"), answer(500, "a")], [failed(404), failed(500)]);
-        assert_eq!(answer(200, "x-daprerrorresponseheader"), failed(200), "an exception of .NET");
+        let failed = |status: u16| {
+            ActorTurnOutcome::Failed(format!(
+                "the actor has failed with status {status}: no fish"
+            ))
+        };
+        assert_eq!(
+            [answer(200, "a"), answer(204, "a")],
+            [ActorTurnOutcome::Done, ActorTurnOutcome::Done]
+        );
+        assert_eq!(
+            [answer(404, "a"), answer(500, "a")],
+            [failed(404), failed(500)]
+        );
+        assert_eq!(
+            answer(200, "x-daprerrorresponseheader"),
+            failed(200),
+            "an exception of .NET"
+        );
         for error in [Error::Closed, Error::Owner(OwnerError::NoHost)] {
-            assert!(matches!(outcome(Err(error), false), ActorTurnOutcome::NotSent(_)));
+            assert!(matches!(
+                outcome(Err(error), false),
+                ActorTurnOutcome::NotSent(_)
+            ));
         }
     }
 
@@ -127,13 +158,17 @@ mod tests {
         assert!(matches!(unknown(true), ActorTurnOutcome::NotSent(_)));
         assert!(matches!(unknown(false), ActorTurnOutcome::Failed(_)));
         let crashed = OwnerError::App(callboard_app::Error::Lost("reset".into()));
-        assert!(matches!(outcome(Err(crashed.into()), true), ActorTurnOutcome::Lost(_)));
+        assert!(matches!(
+            outcome(Err(crashed.into()), true),
+            ActorTurnOutcome::Lost(_)
+        ));
     }
 
     #[test]
     fn the_call_of_an_event_continues_the_trace_of_its_publisher_under_another_mark() {
         let mut headers = HeaderMap::new();
-        let given = HeaderValue::from_static("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
+        let given =
+            HeaderValue::from_static("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
         headers.insert("traceparent", given);
         let publisher = SpanContext::of(&headers).expect("a span");
         leave_publisher(&mut headers);

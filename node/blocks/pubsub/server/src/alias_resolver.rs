@@ -1,8 +1,10 @@
-//! Finds the stored name of each component of this node, and the topics that other names of its broker protect.
+//! Finds the stored name of each component of this node, and the topics that other names of its
+//! broker protect.
 //!
-//! A node records its components in the table of its namespace, and caches the result. Before it uses a name that has
-//! aliases, it invalidates the caches of all nodes. Those neither publish nor deliver until they have read the table
-//! again. A node that misses the notice reads the table after [`READ_EVERY`].
+//! A node records its components in the table of its namespace, and caches the result. Before it
+//! uses a name that has aliases, it invalidates the caches of all nodes. Those neither publish nor
+//! deliver until they have read the table again. A node that misses the notice reads the table
+//! after [`READ_EVERY`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +48,8 @@ impl NodeQuestion for AliasNotice {
     type Answer = ();
 }
 
-/// What a node knows of its table. It exists before the [`AliasResolver`], because other nodes invalidate it.
+/// What a node knows of its table. It exists before the [`AliasResolver`], because other nodes
+/// invalidate it.
 #[derive(Default)]
 pub struct AliasCache {
     state: watch::Sender<CachedAliases>,
@@ -68,7 +71,10 @@ pub(crate) struct CachedAliases {
 
 impl CachedAliases {
     fn find(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
-        self.components.iter().find(|(known, _)| known == file).map(|(_, resolved)| resolved.clone())
+        self.components
+            .iter()
+            .find(|(known, _)| known == file)
+            .map(|(_, resolved)| resolved.clone())
     }
 
     fn is_valid(&self) -> bool {
@@ -78,7 +84,11 @@ impl CachedAliases {
 
 impl AliasCache {
     /// Adds the handler for the notices of other nodes. `namespace` is that of this node.
-    pub fn answer(self: &Arc<Self>, handlers: QuestionHandlers, namespace: String) -> QuestionHandlers {
+    pub fn answer(
+        self: &Arc<Self>,
+        handlers: QuestionHandlers,
+        namespace: String,
+    ) -> QuestionHandlers {
         let cache = self.clone();
         handlers.on(move |notice: AliasNotice| {
             if matches!(&notice, AliasNotice::Changed(changed) if *changed != namespace) {
@@ -93,7 +103,8 @@ impl AliasCache {
     }
 }
 
-/// The components that this process has recorded. It does so once, because two instances may have different files.
+/// The components that this process has recorded. It does so once, because two instances may have
+/// different files.
 #[derive(Default)]
 struct DeclaredComponents {
     files: Vec<Arc<PubsubComponent>>,
@@ -140,19 +151,24 @@ impl AliasResolver {
         resolver
     }
 
-    /// The component of a file as the app may use it. Only the first use after a change asks the cluster.
+    /// The component of a file as the app may use it. Only the first use after a change asks the
+    /// cluster.
     ///
     /// # Errors
     ///
     /// The table cannot be read or changed, or the component has just been removed.
-    pub async fn resolve(&self, file: &Arc<PubsubComponent>) -> Result<Arc<PubsubComponent>, Error> {
+    pub async fn resolve(
+        &self,
+        file: &Arc<PubsubComponent>,
+    ) -> Result<Arc<PubsubComponent>, Error> {
         match self.valid(file) {
             Some(resolved) => Ok(resolved),
             None => self.resolve_in_cluster(&file.name).await,
         }
     }
 
-    /// Tells all nodes that a restore has written its rows. Call it before the partitions serve again.
+    /// Tells all nodes that a restore has written its rows. Call it before the partitions serve
+    /// again.
     pub async fn invalidate_all(&self) {
         self.questions.ask_all(&AliasNotice::Restored).boxed().await;
     }
@@ -168,9 +184,14 @@ impl AliasResolver {
         Ok(())
     }
 
-    /// The last result for a file, even if a notice has come since. `None`: [`Self::changes`] will announce it.
+    /// The last result for a file, even if a notice has come since. `None`: [`Self::changes`] will
+    /// announce it.
     pub(crate) fn last_known(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
-        let known = if file.is_local { Some(file.clone()) } else { self.cache.state.borrow().find(file) };
+        let known = if file.is_local {
+            Some(file.clone())
+        } else {
+            self.cache.state.borrow().find(file)
+        };
         if known.is_none() {
             self.cache.wanted.notify_one();
         }
@@ -181,7 +202,10 @@ impl AliasResolver {
     pub(crate) fn is_current(&self, resolved: &PubsubComponent) -> bool {
         let state = self.cache.state.borrow();
         state.is_valid()
-            && state.components.iter().any(|(_, now)| now.name == resolved.name && now.sharing == resolved.sharing)
+            && state
+                .components
+                .iter()
+                .any(|(_, now)| now.name == resolved.name && now.sharing == resolved.sharing)
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<CachedAliases> {
@@ -196,15 +220,20 @@ impl AliasResolver {
         state.find(file).filter(|_| state.is_valid())
     }
 
-    fn resolve_in_cluster<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<PubsubComponent>, Error>> {
+    fn resolve_in_cluster<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<PubsubComponent>, Error>> {
         Box::pin(async move {
             let unavailable = || Error::Owner(OwnerError::NotServing(PartitionId(0)));
-            let mut declared =
-                tokio::time::timeout(QUEUED_FOR, self.declared.lock()).await.map_err(|_| unavailable())?;
+            let mut declared = tokio::time::timeout(QUEUED_FOR, self.declared.lock())
+                .await
+                .map_err(|_| unavailable())?;
             let mut outcome: Result<(), Error> = Ok(());
             for _ in 0..READS {
                 let file = self.resources.now().pubsub(name).cloned();
-                let file = file.ok_or_else(|| Error::Invalid(format!("pubsub {name} is removed")))?;
+                let file =
+                    file.ok_or_else(|| Error::Invalid(format!("pubsub {name} is removed")))?;
                 if let Some(resolved) = self.valid(&file) {
                     return Ok(resolved);
                 }
@@ -222,7 +251,11 @@ impl AliasResolver {
         let mut is_used = false;
         let mut has_failed = false;
         loop {
-            is_used |= self.resources.now().defined_pubsubs().any(|file| !file.is_local);
+            is_used |= self
+                .resources
+                .now()
+                .defined_pubsubs()
+                .any(|file| !file.is_local);
             if is_used {
                 let mut declared = self.declared.lock().await;
                 let outcome = self.refresh(&mut declared).boxed().await;
@@ -241,13 +274,22 @@ impl AliasResolver {
         }
     }
 
-    /// Records new files, and fills the cache. If they cannot be recorded, it still resolves the others.
+    /// Records new files, and fills the cache. If they cannot be recorded, it still resolves the
+    /// others.
     async fn refresh(&self, declared: &mut DeclaredComponents) -> Result<(), Error> {
         let restores = self.cache.state.borrow().restores;
         let resources = self.resources.now();
-        let (mut files, new): (Vec<_>, Vec<_>) = (resources.pubsubs.iter().filter(|file| !file.is_local).cloned())
-            .partition(|file| declared.restores == restores && declared.files.contains(file));
-        let outcome = if new.is_empty() { Ok(()) } else { self.declare(&new).await };
+        let (mut files, new): (Vec<_>, Vec<_>) = (resources
+            .pubsubs
+            .iter()
+            .filter(|file| !file.is_local)
+            .cloned())
+        .partition(|file| declared.restores == restores && declared.files.contains(file));
+        let outcome = if new.is_empty() {
+            Ok(())
+        } else {
+            self.declare(&new).await
+        };
         if outcome.is_ok() {
             files.extend(new);
         }
@@ -257,8 +299,11 @@ impl AliasResolver {
         }
         let notices = self.cache.state.borrow().notices;
         let (table, _) = self.broker.alias_rows().read(&self.namespace).await?;
-        let components: Vec<_> =
-            declared.files.iter().map(|file| (file.clone(), Arc::new(table.resolve(&self.app_id, file)))).collect();
+        let components: Vec<_> = declared
+            .files
+            .iter()
+            .map(|file| (file.clone(), Arc::new(table.resolve(&self.app_id, file))))
+            .collect();
         self.cache.state.send_if_modified(|state| {
             // A restore may have removed what was just recorded.
             if state.restores != restores {
@@ -273,11 +318,21 @@ impl AliasResolver {
     }
 
     async fn declare(&self, files: &[Arc<PubsubComponent>]) -> Result<(), Error> {
-        let table = self.broker.alias_rows().declare(&self.namespace, &self.app_id, files).await?;
-        // Also if the table has not changed: the node that has changed it may have crashed before its notice.
-        let has_aliases = files.iter().any(|file| !table.aliases(&file.name).is_empty());
+        let table = self
+            .broker
+            .alias_rows()
+            .declare(&self.namespace, &self.app_id, files)
+            .await?;
+        // Also if the table has not changed: the node that has changed it may have crashed before
+        // its notice.
+        let has_aliases = files
+            .iter()
+            .any(|file| !table.aliases(&file.name).is_empty());
         if has_aliases {
-            self.questions.ask_all(&AliasNotice::Changed(self.namespace.clone())).boxed().await;
+            self.questions
+                .ask_all(&AliasNotice::Changed(self.namespace.clone()))
+                .boxed()
+                .await;
         }
         for file in files {
             log_aliases(&table, file);
@@ -290,12 +345,15 @@ fn log_aliases(table: &AliasTable, component: &PubsubComponent) {
     let name = &component.name;
     let aliases = table.aliases(name);
     if !aliases.is_empty() {
-        tracing::info!("pub/sub {name} shares its topics, and their protection, with {}", aliases.join(", "));
+        tracing::info!(
+            "pub/sub {name} shares its topics, and their protection, with {}",
+            aliases.join(", ")
+        );
     }
     for other in table.apart_from(component) {
         tracing::warn!(
-            "pub/sub {name} names the same broker as {other}, but they share no topics, because they were in use \
-             before. Give publishers and subscribers the same name"
+            "pub/sub {name} names the same broker as {other}, but they share no topics, because \
+             they were in use before. Give publishers and subscribers the same name"
         );
     }
 }

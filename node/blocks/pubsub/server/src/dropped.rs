@@ -1,4 +1,5 @@
-//! Lists events that are gone although neither the app, an operator nor their expiry has decided that.
+//! Lists events that are gone although neither the app, an operator nor their expiry has decided
+//! that.
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_types::TopicKey;
@@ -24,18 +25,28 @@ pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause
         ),
         DropCause::NoRoute(group) => (
             format!("{group}/no-route"),
-            format!("the group {group} has dropped events of the topic {topic}, because no rule matches them"),
-            "to keep such events, give the subscription a deadLetterTopic; if its rules are meant as a filter, add a \
-             default route that answers 200. This problem ends an hour after the last such event",
+            format!(
+                "the group {group} has dropped events of the topic {topic}, because no rule \
+                 matches them"
+            ),
+            "to keep such events, give the subscription a deadLetterTopic; if its rules are \
+             meant as a filter, add a default route that answers 200. This problem ends an hour \
+             after the last such event",
         ),
         DropCause::GroupRemoved(group) => (
             format!("{group}/removed"),
-            format!("the group {group} was away for seven days, and has lost its events of the topic {topic}"),
+            format!(
+                "the group {group} was away for seven days, and has lost its events of the topic \
+                 {topic}"
+            ),
             "if the group still needs them, publish them again",
         ),
     };
     let subject = format!("{}/{topic}/{subject}", topic.namespace);
     if count > 0 {
-        problems.record(Problem::new(ProblemKind::EventsDropped, what, advice).about(subject), count);
+        problems.record(
+            Problem::new(ProblemKind::EventsDropped, what, advice).about(subject),
+            count,
+        );
     }
 }

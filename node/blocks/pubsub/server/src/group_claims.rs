@@ -1,11 +1,12 @@
-//! Which subscriptions the app of this node may have, if names have owners: it must own their consumer groups, and stay
-//! within its share of each Component.
+//! Which subscriptions the app of this node may have, if names have owners: it must own their
+//! consumer groups, and stay within its share of each Component.
 //!
-//! A Component stores one record for each topic and group, for seven days after their last use. So the share counts the
-//! stored records, and not the subscriptions that run. Instances that register at the same moment can pass it a little.
+//! A Component stores one record for each topic and group, for seven days after their last use. So
+//! the share counts the stored records, and not the subscriptions that run. Instances that register
+//! at the same moment can pass it a little.
 //!
-//! A record counts for the apps that had its group at its last registration. So an app that loses a group does not fill
-//! the share of the next owner.
+//! A record counts for the apps that had its group at its last registration. So an app that loses a
+//! group does not fill the share of the next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,9 @@ use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
 use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::retention::GROUP_LIFE;
-use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
+use callboard_registry_core::names::{
+    ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
+};
 use callboard_resources::LiveResources;
 use callboard_types::{Timestamp, TopicKey};
 use futures_util::FutureExt;
@@ -71,23 +74,35 @@ pub struct GroupClaims {
 }
 
 impl GroupClaims {
-    /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call this again.
+    /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call
+    /// this again.
     pub(crate) async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
         let resources = self.resources.now();
         let claim = |(topic, group): &RegisteredGroup| {
-            let mut files = resources.pubsubs.iter().filter_map(|file| self.aliases.last_known(file));
-            let is_in_file = files.any(|file| *file.stored_name() == *topic.pubsub && file.group == *group);
+            let mut files = resources
+                .pubsubs
+                .iter()
+                .filter_map(|file| self.aliases.last_known(file));
+            let is_in_file =
+                files.any(|file| *file.stored_name() == *topic.pubsub && file.group == *group);
             // A Component without a `consumerID` has the app id as its group.
             let is_of_component = is_in_file && *group != self.app_id;
-            NameClaim { name: OwnedName::new(OwnedKind::ConsumerGroup, group), is_of_component }
+            NameClaim {
+                name: OwnedName::new(OwnedKind::ConsumerGroup, group),
+                is_of_component,
+            }
         };
         let claims = wanted.keys().map(claim).collect();
-        let Some(decided) = self.names.claim(&claims).await else { return true };
-        wanted.retain(|group, _| decided.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
+        let Some(decided) = self.names.claim(&claims).await else {
+            return true;
+        };
+        wanted
+            .retain(|group, _| decided.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
         decided.is_stored
     }
 
-    /// Takes the next `most` groups out of `due` that fit into the app's share. Those that do not fit go to `refused`.
+    /// Takes the next `most` groups out of `due` that fit into the app's share. Those that do not
+    /// fit go to `refused`.
     pub(crate) async fn next_within_share(
         &self,
         due: &mut WantedGroups,
@@ -101,9 +116,15 @@ impl GroupClaims {
         {
             if self.names.is_on() && !shares.contains_key(&topic.pubsub) {
                 let records = self.broker.registered(&topic).boxed().await?;
-                shares.insert(topic.pubsub.clone(), ComponentShare::new(records, self.names.owned()));
+                shares.insert(
+                    topic.pubsub.clone(),
+                    ComponentShare::new(records, self.names.owned()),
+                );
             }
-            if shares.get_mut(&topic.pubsub).is_none_or(|share| share.take(&topic.name, &group)) {
+            if shares
+                .get_mut(&topic.pubsub)
+                .is_none_or(|share| share.take(&topic.name, &group))
+            {
                 next.insert((topic, group), settings);
             } else {
                 refused.push((topic, group));
@@ -112,14 +133,17 @@ impl GroupClaims {
         Ok(next)
     }
 
-    /// Makes room for a refused subscription: removes the app's expired records in the Component of `topic`. The broker
-    /// does this only for topics that have events.
+    /// Makes room for a refused subscription: removes the app's expired records in the Component of
+    /// `topic`. The broker does this only for topics that have events.
     pub(crate) async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
         let records = self.broker.registered(topic).boxed().await?;
         let owned = self.names.owned();
         for record in expired(records, &owned, clock::wall()) {
             let topic = TopicKey::new(&*topic.namespace, &*topic.pubsub, record.topic.as_str());
-            self.broker.unregister(&topic, &record.group).boxed().await?;
+            self.broker
+                .unregister(&topic, &record.group)
+                .boxed()
+                .await?;
             tracing::warn!(topic = %record.topic, group = %record.group, "a consumer group is removed: it was unused for seven days");
         }
         Ok(())
@@ -128,10 +152,13 @@ impl GroupClaims {
     /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
     pub(crate) fn list_refused(&self, refused: &[RegisteredGroup]) {
         let problems = &self.problems;
-        let Some((topic, _)) = refused.first() else { return problems.clear(ProblemKind::AppLimitReached, SUBJECT) };
+        let Some((topic, _)) = refused.first() else {
+            return problems.clear(ProblemKind::AppLimitReached, SUBJECT);
+        };
         let app_id = &self.app_id;
         let what = format!(
-            "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no events of {:?}",
+            "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no \
+             events of {:?}",
             topic.pubsub, topic.name
         );
         let advice = "remove groups that it does not need, with `callboard topics remove-group`";
@@ -140,11 +167,19 @@ impl GroupClaims {
 }
 
 fn is_own(record: &GroupRecord, owned: &BTreeMap<String, OwnedPeriod>) -> bool {
-    owned.get(&record.group).is_some_and(|period| period.contains(&record.seen_at.as_secs()))
+    owned
+        .get(&record.group)
+        .is_some_and(|period| period.contains(&record.seen_at.as_secs()))
 }
 
-fn expired(mut records: Vec<GroupRecord>, owned: &BTreeMap<String, OwnedPeriod>, now: Timestamp) -> Vec<GroupRecord> {
-    records.retain(|record| is_own(record, owned) && now.saturating_since(record.seen_at) >= GROUP_LIFE);
+fn expired(
+    mut records: Vec<GroupRecord>,
+    owned: &BTreeMap<String, OwnedPeriod>,
+    now: Timestamp,
+) -> Vec<GroupRecord> {
+    records.retain(|record| {
+        is_own(record, owned) && now.saturating_since(record.seen_at) >= GROUP_LIFE
+    });
     records
 }
 
@@ -159,10 +194,21 @@ struct ComponentShare {
 
 impl ComponentShare {
     fn new(records: Vec<GroupRecord>, owned: BTreeMap<String, OwnedPeriod>) -> Self {
-        let own = records.iter().filter(|record| is_own(record, &owned)).count();
-        let own_groups =
-            owned.into_iter().filter(|(_, period)| period.end == i64::MAX).map(|(group, _)| group).collect();
-        let mut share = Self { topics: BTreeMap::new(), own_groups, own, all: records.len() };
+        let own = records
+            .iter()
+            .filter(|record| is_own(record, &owned))
+            .count();
+        let own_groups = owned
+            .into_iter()
+            .filter(|(_, period)| period.end == i64::MAX)
+            .map(|(group, _)| group)
+            .collect();
+        let mut share = Self {
+            topics: BTreeMap::new(),
+            own_groups,
+            own,
+            all: records.len(),
+        };
         for GroupRecord { topic, group, .. } in records {
             share.topics.entry(group).or_default().insert(topic);
         }
@@ -176,7 +222,11 @@ impl ComponentShare {
         if self.own_groups.insert(group.to_owned()) {
             self.own += topics.len();
         }
-        let limit = if self.all < MAX_GROUPS / 4 * 3 { APP_RECORDS } else { FEW_RECORDS };
+        let limit = if self.all < MAX_GROUPS / 4 * 3 {
+            APP_RECORDS
+        } else {
+            FEW_RECORDS
+        };
         if self.own < limit && topics.insert(topic.to_owned()) {
             self.own += 1;
             self.all += 1;
@@ -195,28 +245,56 @@ mod tests {
         let mut subscribe = |group: &str, owned: &[&str]| {
             let mut share = ComponentShare::new(
                 records.clone(),
-                owned.iter().map(|group| (group.to_string(), 0..i64::MAX)).collect(),
+                owned
+                    .iter()
+                    .map(|group| (group.to_string(), 0..i64::MAX))
+                    .collect(),
             );
-            let topics: Vec<_> = (0..4_100).map(|n| n.to_string()).filter(|topic| share.take(topic, group)).collect();
-            let record = |topic| GroupRecord { topic, group: group.to_owned(), ..GroupRecord::default() };
+            let topics: Vec<_> = (0..4_100)
+                .map(|n| n.to_string())
+                .filter(|topic| share.take(topic, group))
+                .collect();
+            let record = |topic| GroupRecord {
+                topic,
+                group: group.to_owned(),
+                ..GroupRecord::default()
+            };
             records.extend(topics.iter().cloned().map(record));
             topics.len()
         };
         assert_eq!(subscribe("a", &[]), APP_RECORDS);
-        assert_eq!(subscribe("second-of-a", &["a"]), 0, "the records of its earlier groups count");
-        assert_eq!(["b", "c", "d", "e"].map(|app| subscribe(app, &[])), [APP_RECORDS, APP_RECORDS, 72, FEW_RECORDS]);
-        assert_eq!(subscribe("a", &["a"]), APP_RECORDS, "an app keeps what it has");
+        assert_eq!(
+            subscribe("second-of-a", &["a"]),
+            0,
+            "the records of its earlier groups count"
+        );
+        assert_eq!(
+            ["b", "c", "d", "e"].map(|app| subscribe(app, &[])),
+            [APP_RECORDS, APP_RECORDS, 72, FEW_RECORDS]
+        );
+        assert_eq!(
+            subscribe("a", &["a"]),
+            APP_RECORDS,
+            "an app keeps what it has"
+        );
     }
 
     #[test]
     fn records_count_and_expire_for_the_app_that_had_their_group() {
-        let record =
-            |n: usize| GroupRecord { topic: n.to_string(), group: "shop".to_owned(), ..GroupRecord::default() };
+        let record = |n: usize| GroupRecord {
+            topic: n.to_string(),
+            group: "shop".to_owned(),
+            ..GroupRecord::default()
+        };
         let records: Vec<_> = (0..APP_RECORDS).map(record).collect();
         let of_thief = BTreeMap::from([("shop".to_owned(), i64::MIN..1)]);
         let of_shop = BTreeMap::from([("shop".to_owned(), 1..i64::MAX)]);
         let end = Timestamp(0).saturating_add(GROUP_LIFE);
-        for (owned, now, count) in [(&of_thief, Timestamp(1), 0), (&of_thief, end, APP_RECORDS), (&of_shop, end, 0)] {
+        for (owned, now, count) in [
+            (&of_thief, Timestamp(1), 0),
+            (&of_thief, end, APP_RECORDS),
+            (&of_shop, end, 0),
+        ] {
             assert_eq!(expired(records.clone(), owned, now).len(), count);
         }
         assert!(ComponentShare::new(records.clone(), of_shop).take("orders", "shop"));

@@ -11,7 +11,10 @@ use crate::lag_trends::LagTrends;
 pub fn list(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
     let topics = broker.owned_topics().topics;
     problems.set(ProblemKind::EventsParked, parked_events(&topics));
-    problems.set(ProblemKind::LagGrowing, trends.observe(&topics, clock::wall()));
+    problems.set(
+        ProblemKind::LagGrowing,
+        trends.observe(&topics, clock::wall()),
+    );
     problems.set(ProblemKind::GroupAbsent, broker.absent_groups());
 }
 
@@ -19,9 +22,15 @@ fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
     let mut parked = Vec::new();
     for line in topics {
         for group in line.groups.iter().filter(|group| group.parked > 0) {
-            let what = format!("the group {} has given up events of the topic {}", group.group, line.topic);
+            let what = format!(
+                "the group {} has given up events of the topic {}",
+                group.group, line.topic
+            );
             let advice = "deliver them again or discard them: see `callboard topics`";
-            let subject = format!("{}/{}/{}/{}", line.namespace, line.pubsub, line.topic, group.group);
+            let subject = format!(
+                "{}/{}/{}/{}",
+                line.namespace, line.pubsub, line.topic, group.group
+            );
             parked.push(Problem::new(ProblemKind::EventsParked, what, advice).about(subject));
         }
     }

@@ -1,6 +1,8 @@
-//! Finds the consumer groups that fall behind. As in Kafka's monitor Burrow, the trend of a lag decides, not its size.
+//! Finds the consumer groups that fall behind. As in Kafka's monitor Burrow, the trend of a lag
+//! decides, not its size.
 //!
-//! Each node judges the shards that it owns. After a restart it watches them for a whole window again.
+//! Each node judges the shards that it owns. After a restart it watches them for a whole window
+//! again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,22 +25,40 @@ const LEAST_WAIT_SECS: i64 = 15;
 pub struct LagTrends(Mutex<BTreeMap<String, LagSamples>>);
 
 impl LagTrends {
-    /// Takes one sample of each group, and returns a problem for each that falls behind. Call it about once a second.
+    /// Takes one sample of each group, and returns a problem for each that falls behind. Call it
+    /// about once a second.
     pub(crate) fn observe(&self, topics: &[TopicLine], now: Timestamp) -> Vec<Problem> {
         let late = rfc3339(Timestamp::from_secs(now.as_secs() - LEAST_WAIT_SECS));
         let mut trends = self.0.lock();
         let mut before = std::mem::take(&mut *trends);
         let mut problems = Vec::new();
-        for TopicLine { namespace, pubsub, topic, groups, .. } in topics {
+        for TopicLine {
+            namespace,
+            pubsub,
+            topic,
+            groups,
+            ..
+        } in topics
+        {
             for group in groups.iter().filter(|group| group.lag >= LEAST_LAG) {
                 let subject = format!("{namespace}/{pubsub}/{topic}/{}", group.group);
                 let mut samples = before.remove(&subject).unwrap_or_default();
                 samples.add(now, group.lag);
-                if group.oldest_at.as_ref().is_some_and(|oldest| *oldest <= late) && samples.falls_behind(group, now) {
-                    let what = format!("the group {} does not keep up with the topic {topic}", group.group);
-                    let advice = "start or add instances of its app, or look for handlers that hang or fail: see \
-                                  `callboard top`";
-                    problems.push(Problem::new(ProblemKind::LagGrowing, what, advice).about(subject.as_str()));
+                if group
+                    .oldest_at
+                    .as_ref()
+                    .is_some_and(|oldest| *oldest <= late)
+                    && samples.falls_behind(group, now)
+                {
+                    let what = format!(
+                        "the group {} does not keep up with the topic {topic}",
+                        group.group
+                    );
+                    let advice = "start or add instances of its app, or look for handlers that \
+                         hang or fail: see `callboard top`";
+                    problems.push(
+                        Problem::new(ProblemKind::LagGrowing, what, advice).about(subject.as_str()),
+                    );
                 }
                 trends.insert(subject, samples);
             }
@@ -56,13 +76,20 @@ impl LagSamples {
         // The clock may have been set back.
         self.0.retain(|(at, _)| *at < now);
         self.0.push((now, lag));
-        let old = self.0.partition_point(|(at, _)| now.saturating_since(*at) >= WINDOW);
+        let old = self
+            .0
+            .partition_point(|(at, _)| now.saturating_since(*at) >= WINDOW);
         self.0.drain(..old.saturating_sub(1));
     }
 
-    /// Compares the lowest lag of the last third with the mean of the first third, so that noise is no trend.
+    /// Compares the lowest lag of the last third with the mean of the first third, so that noise is
+    /// no trend.
     fn falls_behind(&self, group: &ConsumerGroupLine, now: Timestamp) -> bool {
-        if self.0.first().is_none_or(|(at, _)| now.saturating_since(*at) < WINDOW) {
+        if self
+            .0
+            .first()
+            .is_none_or(|(at, _)| now.saturating_since(*at) < WINDOW)
+        {
             return false;
         }
         let lags: Vec<u64> = self.0.iter().map(|(_, lag)| *lag).collect();
@@ -70,8 +97,13 @@ impl LagSamples {
         let before = lags[..third].iter().sum::<u64>() / third as u64;
         let recent = &lags[lags.len() - third..];
         let catches_up = recent.iter().rev().is_sorted() && recent.last() < recent.first();
-        // A lag may stand still while the app is stopped. If that lasts, the group is listed as absent.
-        let least = if group.subscribers == 0 { before + 1 } else { before };
+        // A lag may stand still while the app is stopped. If that lasts, the group is listed as
+        // absent.
+        let least = if group.subscribers == 0 {
+            before + 1
+        } else {
+            before
+        };
         !catches_up && recent.iter().all(|lag| *lag >= least)
     }
 }
@@ -80,14 +112,28 @@ impl LagSamples {
 mod tests {
     use super::*;
 
-    /// The first and the last second of 200 in which the group is listed. Its oldest event is `wait` seconds old.
+    /// The first and the last second of 200 in which the group is listed. Its oldest event is
+    /// `wait` seconds old.
     fn listed(subscribers: u64, wait: i64, lag: fn(u64) -> u64) -> Option<(u64, u64)> {
         let trends = LagTrends::default();
         let is_listed = |second: &u64| {
             let now = 1_000 + *second as i64;
             let oldest_at = Some(rfc3339(Timestamp::from_secs(now - wait)));
-            let groups = vec![ConsumerGroupLine { subscribers, lag: lag(*second), oldest_at, ..Default::default() }];
-            !trends.observe(&[TopicLine { groups, ..Default::default() }], Timestamp::from_secs(now)).is_empty()
+            let groups = vec![ConsumerGroupLine {
+                subscribers,
+                lag: lag(*second),
+                oldest_at,
+                ..Default::default()
+            }];
+            !trends
+                .observe(
+                    &[TopicLine {
+                        groups,
+                        ..Default::default()
+                    }],
+                    Timestamp::from_secs(now),
+                )
+                .is_empty()
         };
         let seconds: Vec<u64> = (0..200).filter(is_listed).collect();
         seconds.first().copied().zip(seconds.last().copied())
@@ -95,17 +141,39 @@ mod tests {
 
     #[test]
     fn a_lag_that_grows_or_is_stuck_is_listed_until_it_ends() {
-        assert_eq!(listed(1, 60, |second| 100 + second * 2 + second % 7), Some((60, 199)));
+        assert_eq!(
+            listed(1, 60, |second| 100 + second * 2 + second % 7),
+            Some((60, 199))
+        );
         assert_eq!(listed(0, 60, |second| 100 + second), Some((60, 199)));
-        assert_eq!(listed(1, 60, |second| if second <= 90 { 50 } else { 0 }), Some((60, 90)));
+        assert_eq!(
+            listed(1, 60, |second| if second <= 90 { 50 } else { 0 }),
+            Some((60, 90))
+        );
     }
 
     #[test]
     fn a_group_that_catches_up_or_keeps_up_is_no_problem() {
-        assert_eq!(listed(1, 60, |second| second % 50 * 100), None, "short bursts");
-        assert_eq!(listed(1, 60, |second| second.min(20) * 1_000 - second), None, "after a large burst");
-        assert_eq!(listed(1, 60, |second| 100 + second % 7), None, "noise behind one old event");
-        assert_eq!(listed(1, 1, |second| 100 + second), None, "more load without a delay");
+        assert_eq!(
+            listed(1, 60, |second| second % 50 * 100),
+            None,
+            "short bursts"
+        );
+        assert_eq!(
+            listed(1, 60, |second| second.min(20) * 1_000 - second),
+            None,
+            "after a large burst"
+        );
+        assert_eq!(
+            listed(1, 60, |second| 100 + second % 7),
+            None,
+            "noise behind one old event"
+        );
+        assert_eq!(
+            listed(1, 1, |second| 100 + second),
+            None,
+            "more load without a delay"
+        );
         assert_eq!(listed(0, 60, |_| 100), None, "a stopped app");
     }
 }

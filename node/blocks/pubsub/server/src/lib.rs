@@ -12,14 +12,15 @@
 //!   dropped        lists lost events among the problems of the node
 //! ```
 //!
-//! A shard is state rows under a reserved namespace, and its number is its hash, so snapshots and backups carry
-//! it (`proto/types/src/topic.rs`). Up to 16 small events of one publish share a row
-//! (`raft/machine/src/partition/topic/row.rs`). A node registers its groups in the log before it offers them. Gossip
-//! says only that the offers have changed (`subscriber_sync.rs`).
+//! A shard is state rows under a reserved namespace, and its number is its hash, so snapshots and
+//! backups carry it (`proto/types/src/topic.rs`). Up to 16 small events of one publish share a row
+//! (`raft/machine/src/partition/topic/row.rs`). A node registers its groups in the log before it
+//! offers them. Gossip says only that the offers have changed (`subscriber_sync.rs`).
 //!
-//! The owner finds the actor of an event apart from the shard's task (`node/blocks/pubsub/core/src/shard/classifier.rs`).
-//! That, routing and the registry's handlers are first tried on their worker with a small budget, and run again in the
-//! compute pool if they need more. Large requests of the API begin there (`node/interfaces/api/src/large_requests.rs`).
+//! The owner finds the actor of an event apart from the shard's task
+//! (`node/blocks/pubsub/core/src/shard/classifier.rs`). That, routing and the registry's handlers
+//! are first tried on their worker with a small budget, and run again in the compute pool if they
+//! need more. Large requests of the API begin there (`node/interfaces/api/src/large_requests.rs`).
 //!
 //! # Terms
 //!

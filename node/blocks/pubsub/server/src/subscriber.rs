@@ -12,7 +12,8 @@
 //!   metrics    counts the deliveries
 //! ```
 //!
-//! This side stores nothing. An event for which it has no subscription, or no healthy app, is given back.
+//! This side stores nothing. An event for which it has no subscription, or no healthy app, is given
+//! back.
 
 mod asking;
 mod calls;
@@ -37,7 +38,9 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_dapr::pubsub::subscription::{TopicSubscription, winners};
 use callboard_http::server::OpenCounter;
-use callboard_proto::dapr::runtime::{SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest};
+use callboard_proto::dapr::runtime::{
+    SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest,
+};
 use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
@@ -81,12 +84,14 @@ pub enum Error {
     Stopping,
 }
 
-/// What the cluster must know of this node's subscriptions. Those of `pubsub.in-memory` are not among them.
+/// What the cluster must know of this node's subscriptions. Those of `pubsub.in-memory` are not
+/// among them.
 #[derive(Debug, Default)]
 pub struct OwnOffers {
     /// Rises with each change.
     pub version: u64,
-    /// All subscriptions. Their groups must be registered, so that events are kept while the app is away.
+    /// All subscriptions. Their groups must be registered, so that events are kept while the app is
+    /// away.
     pub all: Vec<SubscriberOffer>,
     /// Those that take events at the moment: one for each topic and group.
     pub healthy: Vec<SubscriberOffer>,
@@ -155,7 +160,11 @@ impl Subscriber {
         aliases: Arc<AliasResolver>,
         tasks: &Tasks,
     ) -> Self {
-        let asks = app.is_initialized() && config.app.as_ref().is_some_and(|app| app.read_subscriptions);
+        let asks = app.is_initialized()
+            && config
+                .app
+                .as_ref()
+                .is_some_and(|app| app.read_subscriptions);
         let parts = SubscriberParts {
             tasks: tasks.clone(),
             app_id: config.app_id.clone(),
@@ -186,7 +195,11 @@ impl Subscriber {
             ended_streams: Arc::default(),
         }));
         subscriber.refresh();
-        tasks.spawn(TaskKind::Service, "subscriptions", subscriber.clone().follow());
+        tasks.spawn(
+            TaskKind::Service,
+            "subscriptions",
+            subscriber.clone().follow(),
+        );
         subscriber
     }
 
@@ -205,47 +218,69 @@ impl Subscriber {
         &self.0.parts.counts
     }
 
-    /// How many events of `pubsub.in-memory` are gone although their subscription has not handled them.
+    /// How many events of `pubsub.in-memory` are gone although their subscription has not handled
+    /// them.
     pub fn dropped_in_memory(&self) -> u64 {
         self.0.parts.dropped_in_memory.load(Ordering::Relaxed)
     }
 
-    /// What the node must tell the cluster. The reader calls [`announced`](Self::announced) for each version.
+    /// What the node must tell the cluster. The reader calls [`announced`](Self::announced) for
+    /// each version.
     pub fn offers(&self) -> watch::Receiver<Arc<OwnOffers>> {
         self.0.offers.subscribe()
     }
 
-    /// Reports that the groups of this version of the offers are registered, or that the attempt has failed.
+    /// Reports that the groups of this version of the offers are registered, or that the attempt
+    /// has failed.
     pub fn announced(&self, version: u64) {
         self.0.announced.send_replace(version);
     }
 
-    /// Waits up to half a second for the app's list. If there are subscriptions, it then waits up to three seconds
-    /// until the cluster knows their groups. A list that comes later still counts.
+    /// Waits up to half a second for the app's list. If there are subscriptions, it then waits up
+    /// to three seconds until the cluster knows their groups. A list that comes later still counts.
     pub async fn started(&self) {
         let _ = tokio::time::timeout(LISTED_WITHIN, self.asked()).await;
         let _ = tokio::time::timeout(STARTS_WITHIN, self.registered()).await;
     }
 
     async fn asked(&self) {
-        let _ = self.0.is_asked.subscribe().wait_for(|is_asked| *is_asked).await;
+        let _ = self
+            .0
+            .is_asked
+            .subscribe()
+            .wait_for(|is_asked| *is_asked)
+            .await;
     }
 
-    /// `pubsub.in-memory` has no history, so its first publishers wait for the list of an app that is slow to give it.
+    /// `pubsub.in-memory` has no history, so its first publishers wait for the list of an app that
+    /// is slow to give it.
     async fn wait_for_list(&self) {
         let is_asked = *self.0.is_asked.borrow();
         let is_awaited = !is_asked && self.0.parts.app.watch().borrow().healthy;
         if is_awaited {
             let now = clock::monotonic();
-            let end = *self.0.publishers_wait_until.get_or_init(|| now.saturating_add(STARTS_WITHIN));
+            let end = *self
+                .0
+                .publishers_wait_until
+                .get_or_init(|| now.saturating_add(STARTS_WITHIN));
             let _ = tokio::time::timeout(end.saturating_since(now), self.asked()).await;
         }
     }
 
     async fn registered(&self) {
-        let _ = self.0.is_resolved.subscribe().wait_for(|is_resolved| *is_resolved).await;
+        let _ = self
+            .0
+            .is_resolved
+            .subscribe()
+            .wait_for(|is_resolved| *is_resolved)
+            .await;
         let version = self.0.offers.borrow().version;
-        let _ = self.0.announced.subscribe().wait_for(|announced| *announced >= version).await;
+        let _ = self
+            .0
+            .announced
+            .subscribe()
+            .wait_for(|announced| *announced >= version)
+            .await;
     }
 
     /// Gives events of `pubsub.in-memory` to each subscription of this node that covers the topic.
@@ -265,7 +300,12 @@ impl Subscriber {
         self.enqueue(component, topic, events).await
     }
 
-    async fn enqueue(&self, component: &PubsubComponent, topic: &str, events: Vec<OutgoingEvent>) -> Result<(), Error> {
+    async fn enqueue(
+        &self,
+        component: &PubsubComponent,
+        topic: &str,
+        events: Vec<OutgoingEvent>,
+    ) -> Result<(), Error> {
         self.wait_for_list().await;
         let shard = self.0.parts.topic(component, topic).shard(0);
         for (served, queue) in self.queues_of(component, topic) {
@@ -292,13 +332,19 @@ impl Subscriber {
         Ok(())
     }
 
-    fn queues_of(&self, component: &PubsubComponent, topic: &str) -> Vec<(ServedSubscription, LocalQueue)> {
+    fn queues_of(
+        &self,
+        component: &PubsubComponent,
+        topic: &str,
+    ) -> Vec<(ServedSubscription, LocalQueue)> {
         // The publisher may have found a component that the table does not have yet.
-        let is_current = self.0.table.lock().resources.as_ptr() == Arc::as_ptr(&self.0.parts.resources.now());
+        let is_current =
+            self.0.table.lock().resources.as_ptr() == Arc::as_ptr(&self.0.parts.resources.now());
         if !is_current {
             self.refresh();
         }
-        // As in Dapr, an app whose health checks fail has no subscriptions. One that restarts still has them.
+        // As in Dapr, an app whose health checks fail has no subscriptions. One that restarts still
+        // has them.
         let checks_fail = {
             let views = self.0.parts.app.watch();
             let view = views.borrow();
@@ -311,11 +357,16 @@ impl Subscriber {
                 && (served.is_healthy || !checks_fail)
         };
         let table = self.0.table.lock();
-        table.served.iter().filter(wants).filter_map(|served| Some((served.clone(), served.queue.clone()?))).collect()
+        table
+            .served
+            .iter()
+            .filter(wants)
+            .filter_map(|served| Some((served.clone(), served.queue.clone()?)))
+            .collect()
     }
 
-    /// Begins a streaming subscription, and returns the events for it. It waits up to three seconds until the cluster
-    /// knows its group.
+    /// Begins a streaming subscription, and returns the events for it. It waits up to three seconds
+    /// until the cluster knows its group.
     ///
     /// # Errors
     ///
@@ -327,7 +378,10 @@ impl Subscriber {
         if self.0.parts.draining.is_cancelled() {
             return Err(Error::Stopping);
         }
-        let (stream, events) = TopicStream::new(self.0.streams_end.child_token(), self.0.ended_streams.clone());
+        let (stream, events) = TopicStream::new(
+            self.0.streams_end.child_token(),
+            self.0.ended_streams.clone(),
+        );
         {
             let mut table = self.0.table.lock();
             if table.streams.len() >= MAX_SUBSCRIPTIONS {
@@ -335,7 +389,10 @@ impl Subscriber {
             }
             table.streams.push((Arc::new(subscription), stream.clone()));
         }
-        let opened = StreamingSubscription { subscriber: self.clone(), stream };
+        let opened = StreamingSubscription {
+            subscriber: self.clone(),
+            stream,
+        };
         self.refresh();
         let _ = tokio::time::timeout(STARTS_WITHIN, self.registered()).await;
         Ok((opened, events))
@@ -353,7 +410,8 @@ impl Subscriber {
         }
     }
 
-    /// After [`drain`](Self::drain): waits up to `limit` for the answers to the events at work, and ends all streams.
+    /// After [`drain`](Self::drain): waits up to `limit` for the answers to the events at work, and
+    /// ends all streams.
     pub async fn finish(&self, limit: Duration) {
         let _ = tokio::time::timeout(limit, self.0.parts.at_work.ended()).await;
         self.0.streams_end.cancel();
@@ -376,7 +434,12 @@ impl Subscriber {
         };
         let lists = async {
             match &parts.list_requests {
-                Some(requests) => asking::follow(&parts.app, &parts.tasks, requests, |list| self.take_list(list)).await,
+                Some(requests) => {
+                    asking::follow(&parts.app, &parts.tasks, requests, |list| {
+                        self.take_list(list)
+                    })
+                    .await
+                }
                 None => std::future::pending().await,
             }
         };
@@ -400,8 +463,11 @@ impl Subscriber {
                     Err(refused) => {
                         tracing::error!("{refused}");
                         if table.invalid.len() < MAX_SUBSCRIPTIONS {
-                            let advice = "read its mistake in the log of that node, correct it, and restart the app";
-                            table.invalid.push(refusal(&refused.pubsub, &refused.topic, advice));
+                            let advice = "read its mistake in the log of that node, correct it, \
+                                 and restart the app";
+                            table
+                                .invalid
+                                .push(refusal(&refused.pubsub, &refused.topic, advice));
                         }
                     }
                 }
@@ -417,8 +483,9 @@ impl Subscriber {
         self.rebuild(&mut table, is_asked);
     }
 
-    /// Makes the table agree with the files, the app's list and the streams. A subscription that has not changed keeps
-    /// its handler. Until the app `is_asked`, files get no events: the app's list may replace them.
+    /// Makes the table agree with the files, the app's list and the streams. A subscription that
+    /// has not changed keeps its handler. Until the app `is_asked`, files get no events: the app's
+    /// list may replace them.
     fn rebuild(&self, table: &mut SubscriptionTable, is_asked: bool) {
         let parts = &self.0.parts;
         let resources = parts.resources.now();
@@ -428,26 +495,49 @@ impl Subscriber {
         let mut of_app = winners(&table.programmatic, &resources.subscriptions);
         let mut refused = table.invalid.clone();
         if let Some(first) = of_app.get(MAX_SUBSCRIPTIONS) {
-            tracing::error!("the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out");
-            let advice =
-                format!("give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are refused");
+            tracing::error!(
+                "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
+            );
+            let advice = format!(
+                "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
+                 refused"
+            );
             refused.push(refusal(&first.pubsub, &first.topic, &advice));
             of_app.truncate(MAX_SUBSCRIPTIONS);
         }
-        let of_streams = table.streams.iter().cloned().map(|(subscription, stream)| (subscription, Some(stream)));
-        let all: Vec<_> = of_app.into_iter().map(|subscription| (subscription, None)).chain(of_streams).collect();
-        table.listed = all.iter().map(|(subscription, _)| subscription.clone()).collect();
-        let (mut before, logged) = (std::mem::take(&mut table.served), std::mem::take(&mut table.forbidden));
+        let of_streams = table
+            .streams
+            .iter()
+            .cloned()
+            .map(|(subscription, stream)| (subscription, Some(stream)));
+        let all: Vec<_> = of_app
+            .into_iter()
+            .map(|subscription| (subscription, None))
+            .chain(of_streams)
+            .collect();
+        table.listed = all
+            .iter()
+            .map(|(subscription, _)| subscription.clone())
+            .collect();
+        let (mut before, logged) = (
+            std::mem::take(&mut table.served),
+            std::mem::take(&mut table.forbidden),
+        );
         let mut is_resolved = true;
         for (subscription, stream) in all {
-            let has_target =
-                stream.is_some() || parts.app.is_initialized() || subscription.actor.is_some() && parts.app.may_host();
+            let has_target = stream.is_some()
+                || parts.app.is_initialized()
+                || subscription.actor.is_some() && parts.app.may_host();
             if !has_target {
                 continue;
             }
-            let found = resources.pubsubs.iter().find(|component| component.name == subscription.pubsub);
+            let found = resources
+                .pubsubs
+                .iter()
+                .find(|component| component.name == subscription.pubsub);
             let Some(component) = found else {
-                let advice = "give the app a pub/sub Component of that name, or remove the subscription from the app";
+                let advice = "give the app a pub/sub Component of that name, or remove the \
+                              subscription from the app";
                 refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 continue;
             };
@@ -458,10 +548,13 @@ impl Subscriber {
             if !component.may_subscribe(&subscription.topic) {
                 if !logged.contains(&subscription) {
                     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
-                    tracing::error!("the scopes of pubsub {pubsub} do not let this app subscribe to topic {topic}");
+                    tracing::error!(
+                        "the scopes of pubsub {pubsub} do not let this app subscribe to topic \
+                         {topic}"
+                    );
                 }
-                let advice =
-                    "allow the topic in the scopes of that Component and its aliases, or remove the subscription";
+                let advice = "allow the topic in the scopes of that Component and its aliases, \
+                              or remove the subscription";
                 refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 table.forbidden.push(subscription);
                 continue;
@@ -469,22 +562,40 @@ impl Subscriber {
             let terms = match subscription.terms(component) {
                 Ok(terms) => terms,
                 Err(why) => {
-                    refused.push(refusal(&subscription.pubsub, &subscription.topic, &format!("correct it: {why}")));
+                    refused.push(refusal(
+                        &subscription.pubsub,
+                        &subscription.topic,
+                        &format!("correct it: {why}"),
+                    ));
                     continue;
                 }
             };
             let subscription = subscription.with_defaults_of(component);
             let is_healthy = takes_events && (stream.is_some() || is_app_healthy);
-            let served = match before.iter().position(|one| one.handler.is_for(&subscription, component, &stream)) {
+            let served = match before
+                .iter()
+                .position(|one| one.handler.is_for(&subscription, component, &stream))
+            {
                 Some(at) => before.remove(at),
-                None => self.serve(TopicHandler::new(parts.clone(), subscription, component.clone(), terms, stream)),
+                None => self.serve(TopicHandler::new(
+                    parts.clone(),
+                    subscription,
+                    component.clone(),
+                    terms,
+                    stream,
+                )),
             };
-            table.served.push(ServedSubscription { is_healthy, ..served });
+            table.served.push(ServedSubscription {
+                is_healthy,
+                ..served
+            });
         }
         for ended in before {
             ended.handler.closed.cancel();
         }
-        parts.problems.set(ProblemKind::SubscriptionRefused, refused);
+        parts
+            .problems
+            .set(ProblemKind::SubscriptionRefused, refused);
         self.offer(&table.served);
         self.0.is_resolved.send_replace(is_resolved);
     }
@@ -497,15 +608,24 @@ impl Subscriber {
             && (dead == topic || !handler.component.may_publish(dead))
         {
             tracing::error!(
-                "the deadLetterTopic {dead} of topic {topic} is not used: it is that topic, or the scopes forbid it"
+                "the deadLetterTopic {dead} of topic {topic} is not used: it is that topic, or \
+                 the scopes forbid it"
             );
         }
         let queue = handler.component.is_local.then(|| {
             let (queue, waiting) = LocalQueue::new();
-            self.0.tasks.spawn(TaskKind::Work, "in-memory", self.clone().run_local(handler.clone(), waiting));
+            self.0.tasks.spawn(
+                TaskKind::Work,
+                "in-memory",
+                self.clone().run_local(handler.clone(), waiting),
+            );
             queue
         });
-        ServedSubscription { handler, queue, is_healthy: false }
+        ServedSubscription {
+            handler,
+            queue,
+            is_healthy: false,
+        }
     }
 
     async fn run_local(self, handler: Arc<TopicHandler>, mut waiting: local::QueuedEvents) {
@@ -520,7 +640,9 @@ impl Subscriber {
                     handler.count_dropped(count);
                 }
             }
-            waiting.hand_over(&handler, self.queue_after(&handler)).await;
+            waiting
+                .hand_over(&handler, self.queue_after(&handler))
+                .await;
         };
         tokio::select! {
             biased;
@@ -532,7 +654,10 @@ impl Subscriber {
     /// The queue of the subscription that has replaced one.
     fn queue_after(&self, ended: &TopicHandler) -> Option<LocalQueue> {
         let table = self.0.table.lock();
-        let next = table.served.iter().find(|one| !one.handler.closed.is_cancelled() && one.handler.replaces(ended))?;
+        let next = table
+            .served
+            .iter()
+            .find(|one| !one.handler.closed.is_cancelled() && one.handler.replaces(ended))?;
         next.queue.clone()
     }
 
@@ -555,7 +680,11 @@ impl Subscriber {
         self.0.offers.send_if_modified(|offers| {
             let changed = offers.all != all || offers.healthy != healthy;
             if changed {
-                *offers = Arc::new(OwnOffers { version: offers.version + 1, all, healthy });
+                *offers = Arc::new(OwnOffers {
+                    version: offers.version + 1,
+                    all,
+                    healthy,
+                });
             }
             changed
         });
@@ -575,7 +704,11 @@ impl Subscriber {
         if offer.actor_id != request.actor_id {
             return None;
         }
-        let handlers = table.served.iter().filter(|one| one.is_healthy && one.queue.is_none()).map(|one| &one.handler);
+        let handlers = table
+            .served
+            .iter()
+            .filter(|one| one.is_healthy && one.queue.is_none())
+            .map(|one| &one.handler);
         let sharing = handlers.filter(|handler| takes_share(offer, &handler.offer));
         let sharing = sharing.filter(|handler| self.0.aliases.is_current(&handler.component));
         sharing.max_by_key(|handler| handler.free_slots()).cloned()
@@ -585,7 +718,10 @@ impl Subscriber {
         let handler = self.handler_of(&request);
         let (mut claims, mut events, mut awaited) = (Vec::new(), Vec::new(), Vec::new());
         for one in request.events {
-            let (claim, outcome) = self.0.running.claim(&request.shard, &request.group, one.position);
+            let (claim, outcome) =
+                self.0
+                    .running
+                    .claim(&request.shard, &request.group, one.position);
             awaited.push(outcome);
             if let Some(claim) = claim {
                 claims.push(claim);
@@ -609,17 +745,27 @@ impl Subscriber {
         outcomes
     }
 
-    /// An event that still waits for its slot ends with the owner's request. One that is at work outlives it.
+    /// An event that still waits for its slot ends with the owner's request. One that is at work
+    /// outlives it.
     async fn run_claimed(
         &self,
         handler: Option<Arc<TopicHandler>>,
         claims: Vec<DeliveryClaim>,
         events: Vec<PendingEvent>,
     ) {
-        let Some(handler) = handler.filter(|_| !events.is_empty()) else { return };
-        let Some(slot) = handler.slot().await else { return };
+        let Some(handler) = handler.filter(|_| !events.is_empty()) else {
+            return;
+        };
+        let Some(slot) = handler.slot().await else {
+            return;
+        };
         // The first poll runs on the task of the link, and other calls wait for it.
-        if events.iter().map(|one| one.event.payload.len()).sum::<usize>() > READ_AT_ONCE {
+        if events
+            .iter()
+            .map(|one| one.event.payload.len())
+            .sum::<usize>()
+            > READ_AT_ONCE
+        {
             tokio::task::yield_now().await;
         }
         let work = async move {
@@ -639,7 +785,10 @@ impl Subscriber {
 }
 
 impl EventReceiver for SubscriberInner {
-    fn receive(self: Arc<Self>, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>> {
+    fn receive(
+        self: Arc<Self>,
+        request: DeliveryRequest,
+    ) -> BoxFuture<'static, Vec<DeliveryOutcome>> {
         Box::pin(Subscriber(self).deliver(request))
     }
 }
@@ -647,7 +796,10 @@ impl EventReceiver for SubscriberInner {
 impl StreamingSubscription {
     /// Takes the app's answer to an event. An answer to no open event is ignored.
     pub fn processed(&self, answer: &SubscribeTopicEventsRequestProcessedAlpha1) {
-        self.stream.answered(&answer.id, calls::verdict_of(answer.status.as_ref().map_or(0, |given| given.status)));
+        self.stream.answered(
+            &answer.id,
+            calls::verdict_of(answer.status.as_ref().map_or(0, |given| given.status)),
+        );
     }
 
     /// Resolves when the node ends the stream.
@@ -658,7 +810,12 @@ impl StreamingSubscription {
 
 impl Drop for StreamingSubscription {
     fn drop(&mut self) {
-        self.subscriber.0.table.lock().streams.retain(|(_, stream)| !Arc::ptr_eq(stream, &self.stream));
+        self.subscriber
+            .0
+            .table
+            .lock()
+            .streams
+            .retain(|(_, stream)| !Arc::ptr_eq(stream, &self.stream));
         self.subscriber.refresh();
         self.stream.ended.cancel();
     }
@@ -666,7 +823,9 @@ impl Drop for StreamingSubscription {
 
 /// The problem of a subscription that gets no events.
 fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
-    let what = format!("the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events");
+    let what = format!(
+        "the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events"
+    );
     Problem::new(ProblemKind::SubscriptionRefused, what, advice).about(format!("{pubsub}/{topic}"))
 }
 
@@ -674,7 +833,8 @@ fn is_same_group(one: &SubscriberOffer, other: &SubscriberOffer) -> bool {
     (&one.pubsub, &one.topic, &one.group) == (&other.pubsub, &other.topic, &other.group)
 }
 
-/// Whether a subscription can take the requests that owners make for the `first` one of its topic and group.
+/// Whether a subscription can take the requests that owners make for the `first` one of its topic
+/// and group.
 fn takes_share(first: &SubscriberOffer, other: &SubscriberOffer) -> bool {
     is_same_group(first, other) && first.orders_like(other)
 }

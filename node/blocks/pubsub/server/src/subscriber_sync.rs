@@ -1,8 +1,10 @@
-//! Tells the cluster which subscriptions this node serves, and tells its broker which ones all nodes serve.
+//! Tells the cluster which subscriptions this node serves, and tells its broker which ones all
+//! nodes serve.
 //!
-//! A node first registers each consumer group in the log, so that events are kept for it. Then it offers the
-//! subscription. Gossip carries only a digest of the offers, because they may be large. All other
-//! nodes then ask for them, also gateways: a node may get partitions later. Without subscriptions, no timer runs here.
+//! A node first registers each consumer group in the log, so that events are kept for it. Then it
+//! offers the subscription. Gossip carries only a digest of the offers, because they may be large.
+//! All other nodes then ask for them, also gateways: a node may get partitions later. Without
+//! subscriptions, no timer runs here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -89,7 +91,10 @@ impl SubscriberSync {
     }
 
     async fn announce(&self) {
-        let (mut offers, mut registered) = (self.subscriber.offers(), BTreeMap::<RegisteredGroup, Instant>::new());
+        let (mut offers, mut registered) = (
+            self.subscriber.offers(),
+            BTreeMap::<RegisteredGroup, Instant>::new(),
+        );
         let mut failure = None::<String>;
         let began = clock::monotonic();
         let mut wanted_before = WantedGroups::new();
@@ -97,8 +102,11 @@ impl SubscriberSync {
         let mut files = self.claims.resources.changes();
         loop {
             let own = offers.borrow_and_update().clone();
-            let mut wanted: WantedGroups =
-                own.all.iter().map(|offer| (group_of(offer), offer.group_settings)).collect();
+            let mut wanted: WantedGroups = own
+                .all
+                .iter()
+                .map(|offer| (group_of(offer), offer.group_settings))
+                .collect();
             let is_claimed = self.claims.keep_owned(&mut wanted).await;
             // A group with other settings registers again.
             registered.retain(|group, _| wanted.get(group) == wanted_before.get(group));
@@ -106,12 +114,18 @@ impl SubscriberSync {
             self.publish(&own.healthy, &registered);
             let failed = self.register_due(wanted, &mut registered, began).await;
             if let Some(why) = failed.as_ref().filter(|_| failed != failure) {
-                tracing::warn!("a subscription waits, because its consumer group is not registered: {why}");
+                tracing::warn!(
+                    "a subscription waits, because its consumer group is not registered: {why}"
+                );
             }
             failure = failed;
             self.publish(&own.healthy, &registered);
             self.subscriber.announced(own.version);
-            let again = if failure.is_some() || !is_claimed { REGISTER_AGAIN } else { LOOK_EVERY };
+            let again = if failure.is_some() || !is_claimed {
+                REGISTER_AGAIN
+            } else {
+                LOOK_EVERY
+            };
             tokio::select! {
                 biased;
                 _ = offers.changed() => {}
@@ -130,15 +144,26 @@ impl SubscriberSync {
         began: Instant,
     ) -> Option<String> {
         let now = clock::monotonic();
-        wanted.retain(|group, _| registered.get(group).is_none_or(|at| now.saturating_since(*at) >= REGISTER_EVERY));
+        wanted.retain(|group, _| {
+            registered
+                .get(group)
+                .is_none_or(|at| now.saturating_since(*at) >= REGISTER_EVERY)
+        });
         let mut failure = None;
         let mut refused = Vec::new();
         while !wanted.is_empty() {
-            let next = match self.claims.next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused).await {
+            let next = match self
+                .claims
+                .next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused)
+                .await
+            {
                 Ok(next) => next,
                 Err(error) => return Some(error.to_string()),
             };
-            let writes: Vec<_> = next.into_iter().map(|(group, settings)| self.register(group, settings)).collect();
+            let writes: Vec<_> = next
+                .into_iter()
+                .map(|(group, settings)| self.register(group, settings))
+                .collect();
             for result in join_all(writes).await {
                 match result {
                     Ok(group) => {
@@ -149,14 +174,22 @@ impl SubscriberSync {
             }
         }
         self.claims.list_refused(&refused);
-        // After a failure or a long stop, an expired record may be one that a subscriber still wants.
+        // After a failure or a long stop, an expired record may be one that a subscriber still
+        // wants.
         if failure.is_none()
             && now.saturating_since(began) >= WATCHED_FOR
             && let Some((topic, _)) = refused.first()
         {
-            failure = self.claims.remove_expired(topic).await.err().map(|error| error.to_string());
+            failure = self
+                .claims
+                .remove_expired(topic)
+                .await
+                .err()
+                .map(|error| error.to_string());
         }
-        failure.or_else(|| (!refused.is_empty()).then(|| "the app has too many subscriptions".to_owned()))
+        failure.or_else(|| {
+            (!refused.is_empty()).then(|| "the app has too many subscriptions".to_owned())
+        })
     }
 
     fn register(
@@ -168,18 +201,29 @@ impl SubscriberSync {
         let node = self.node;
         let mut view = self.gossip.view();
         Box::pin(async move {
-            // Other nodes know this run by the number that gossip has. The view is empty until gossip has begun.
+            // Other nodes know this run by the number that gossip has. The view is empty until
+            // gossip has begun.
             let _ = view.wait_for(|view| view.node(node).is_some()).await;
-            let node_start = view.borrow().node(node).map_or(0, |report| report.node_start);
+            let node_start = view
+                .borrow()
+                .node(node)
+                .map_or(0, |report| report.node_start);
             let run = NodeRun { node, node_start };
             let written = broker.register(&group.0, &group.1, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())
         })
     }
 
-    fn publish(&self, healthy: &[SubscriberOffer], registered: &BTreeMap<RegisteredGroup, Instant>) {
-        let offers: Vec<_> =
-            healthy.iter().filter(|offer| registered.contains_key(&group_of(offer))).cloned().collect();
+    fn publish(
+        &self,
+        healthy: &[SubscriberOffer],
+        registered: &BTreeMap<RegisteredGroup, Instant>,
+    ) {
+        let offers: Vec<_> = healthy
+            .iter()
+            .filter(|offer| registered.contains_key(&group_of(offer)))
+            .cloned()
+            .collect();
         if *self.published.borrow() != offers {
             let announced = digest(&offers);
             self.published.send_replace(offers);
@@ -197,14 +241,22 @@ impl SubscriberSync {
             let digests: BTreeMap<NodeId, u64> = view
                 .borrow_and_update()
                 .nodes()
-                .filter(|report| report.node != me && report.presence == NodePresence::Up && report.subscriptions != 0)
+                .filter(|report| {
+                    report.node != me
+                        && report.presence == NodePresence::Up
+                        && report.subscriptions != 0
+                })
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
             self.broker.set_nodes(&view.borrow());
             has_changed |= known.retain(|node| digests.contains_key(&node));
             has_changed |= known.update(digests, |node| self.ask(node));
             if has_changed {
-                let mut all: Vec<_> = own.borrow_and_update().iter().map(|offer| (me, offer.clone())).collect();
+                let mut all: Vec<_> = own
+                    .borrow_and_update()
+                    .iter()
+                    .map(|offer| (me, offer.clone()))
+                    .collect();
                 for (node, offers) in known.iter() {
                     all.extend(offers.iter().map(|offer| (node, offer.clone())));
                 }
@@ -221,15 +273,31 @@ impl SubscriberSync {
 
     fn ask(&self, node: NodeId) -> BoxFuture<'static, DigestAnswer<Vec<SubscriberOffer>>> {
         let questions = self.questions.clone();
-        Box::pin(async move { questions.ask(node, &OffersQuestion).await.map(|offers| (digest(&offers), offers)) })
+        Box::pin(async move {
+            questions
+                .ask(node, &OffersQuestion)
+                .await
+                .map(|offers| (digest(&offers), offers))
+        })
     }
 }
 
 /// 0 only if there are no offers.
 fn digest(offers: &[SubscriberOffer]) -> u64 {
-    if offers.is_empty() { 0 } else { xxh3_64(&serde_json::to_vec(offers).unwrap_or_default()).max(1) }
+    if offers.is_empty() {
+        0
+    } else {
+        xxh3_64(&serde_json::to_vec(offers).unwrap_or_default()).max(1)
+    }
 }
 
 fn group_of(offer: &SubscriberOffer) -> RegisteredGroup {
-    (TopicKey::new(offer.namespace.as_str(), offer.pubsub.as_str(), offer.topic.as_str()), offer.group.clone())
+    (
+        TopicKey::new(
+            offer.namespace.as_str(),
+            offer.pubsub.as_str(),
+            offer.topic.as_str(),
+        ),
+        offer.group.clone(),
+    )
 }

@@ -1,8 +1,9 @@
-//! Serves the registry from memory, to try requests without a cluster and without websockets. Start it by
+//! Serves the registry from memory, to try requests without a cluster and without websockets. Start
+//! it by
 //! `cargo run -p callboard-registry-core --example memory --features testing -- 127.0.0.1:30100`
 //!
-//! `SC_INIT_ROOT_PASSWORD` turns accounts on; `QUOTA_SERVICE`, `QUOTA_INSTANCE`, `QUOTA_SCHEMA` and `QUOTA_TAG` are
-//! limits.
+//! `SC_INIT_ROOT_PASSWORD` turns accounts on; `QUOTA_SERVICE`, `QUOTA_INSTANCE`, `QUOTA_SCHEMA` and
+//! `QUOTA_TAG` are limits.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,7 +16,9 @@ use callboard_registry_core::v4::center::{RegistryNode, self_registration};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 fn main() -> std::io::Result<()> {
-    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:30100".to_owned());
+    let address = std::env::args()
+        .nth(1)
+        .unwrap_or_else(|| "127.0.0.1:30100".to_owned());
     let listener = TcpListener::bind(address)?;
     eprintln!("listening on {}", listener.local_addr()?);
     let mut registry = with_settings(MemoryRegistry::default());
@@ -48,7 +51,9 @@ fn with_settings(mut registry: MemoryRegistry) -> MemoryRegistry {
     ];
     for (name, quota) in variables {
         if let Ok(value) = std::env::var(name) {
-            *quota = value.parse().unwrap_or_else(|_| panic!("{name} is not a number"));
+            *quota = value
+                .parse()
+                .unwrap_or_else(|_| panic!("{name} is not a number"));
         }
     }
     match std::env::var("SC_INIT_ROOT_PASSWORD") {
@@ -60,7 +65,9 @@ fn with_settings(mut registry: MemoryRegistry) -> MemoryRegistry {
 /// In seconds since the Unix epoch.
 #[allow(clippy::disallowed_methods)] // this program has no clock of a node
 fn now() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs() as i64)
 }
 
 fn answer(mut stream: TcpStream, registry: &mut MemoryRegistry, seed: u64) -> std::io::Result<()> {
@@ -68,24 +75,43 @@ fn answer(mut stream: TcpStream, registry: &mut MemoryRegistry, seed: u64) -> st
     let mut line = String::new();
     reader.read_line(&mut line)?;
     let mut words = line.split_whitespace();
-    let (method, uri) = (words.next().unwrap_or("GET").to_owned(), words.next().unwrap_or("/").to_owned());
+    let (method, uri) = (
+        words.next().unwrap_or("GET").to_owned(),
+        words.next().unwrap_or("/").to_owned(),
+    );
     let mut headers = HeaderMap::new();
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
-        let Some((name, value)) = line.trim().split_once(':') else { break };
+        let Some((name, value)) = line.trim().split_once(':') else {
+            break;
+        };
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(std::io::Error::other)?;
-        headers.insert(name, HeaderValue::from_str(value.trim()).map_err(std::io::Error::other)?);
+        headers.insert(
+            name,
+            HeaderValue::from_str(value.trim()).map_err(std::io::Error::other)?,
+        );
     }
-    let length = headers.get("content-length").and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(0);
+    let length = headers
+        .get("content-length")
+        .and_then(|length| length.to_str().ok()?.parse().ok())
+        .unwrap_or(0);
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
     let method = method.parse().map_err(std::io::Error::other)?;
     let uri = uri.parse().map_err(std::io::Error::other)?;
     let client = client_address(stream.peer_addr()?.ip(), &headers, 0);
-    let request = RegistryRequest { client, ..RegistryRequest::new(&method, &uri, headers, body.into(), now(), seed) };
+    let request = RegistryRequest {
+        client,
+        ..RegistryRequest::new(&method, &uri, headers, body.into(), now(), seed)
+    };
     let (answer, _changes) = registry.run(&request);
-    write!(stream, "HTTP/1.1 {}\r\nconnection: close\r\ncontent-length: {}\r\n", answer.status, answer.body.len())?;
+    write!(
+        stream,
+        "HTTP/1.1 {}\r\nconnection: close\r\ncontent-length: {}\r\n",
+        answer.status,
+        answer.body.len()
+    )?;
     for (name, value) in &answer.headers {
         write!(stream, "{name}: {}\r\n", value.to_str().unwrap_or_default())?;
     }

@@ -1,4 +1,5 @@
-//! Accounts, roles and permissions, below `/v4`. They are off unless [`RegistrySettings::accounts`] is set.
+//! Accounts, roles and permissions, below `/v4`. They are off unless [`RegistrySettings::accounts`]
+//! is set.
 //!
 //! | module | what |
 //! |---|---|

@@ -21,7 +21,11 @@ pub struct RegistryAnswer {
 
 impl RegistryAnswer {
     pub(crate) fn new(status: StatusCode, content: HeaderValue, body: impl Into<Bytes>) -> Self {
-        Self { status, headers: HeaderMap::from_iter([(CONTENT_TYPE, content)]), body: body.into() }
+        Self {
+            status,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, content)]),
+            body: body.into(),
+        }
     }
 
     /// 200 without a body.
@@ -41,7 +45,11 @@ impl RegistryAnswer {
 
     pub(crate) fn json_with(status: StatusCode, body: &impl Serialize) -> Self {
         // Answers are structs and maps with text keys, which JSON can always hold.
-        Self::new(status, JSON, serde_json::to_vec(body).expect("an answer is JSON"))
+        Self::new(
+            status,
+            JSON,
+            serde_json::to_vec(body).expect("an answer is JSON"),
+        )
     }
 
     /// 200 with a text that is JSON already.
@@ -66,8 +74,8 @@ impl RegistryAnswer {
     }
 }
 
-/// Adds the field `"name":[...]` to a JSON object that is not closed yet. The items are JSON already. Without items it
-/// adds nothing.
+/// Adds the field `"name":[...]` to a JSON object that is not closed yet. The items are JSON
+/// already. Without items it adds nothing.
 pub(crate) fn write_list(body: &mut Vec<u8>, name: &str, items: &[&[u8]]) {
     if items.is_empty() {
         return;

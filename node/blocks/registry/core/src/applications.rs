@@ -1,8 +1,9 @@
 //! Finds applications by their AppId.
 //!
-//! An AppId is a UUID of version 5 (RFC 9562, section 5.5) of the tenant and the application's name. A row maps it back
-//! to them. Each new service of the application writes this row, and the deletion of the last service deletes it. So
-//! concurrent requests conflict, and none can delete the row of an application that has just got a service.
+//! An AppId is a UUID of version 5 (RFC 9562, section 5.5) of the tenant and the application's
+//! name. A row maps it back to them. Each new service of the application writes this row, and the
+//! deletion of the last service deletes it. So concurrent requests conflict, and none can delete
+//! the row of an application that has just got a service.
 
 use std::collections::BTreeSet;
 
@@ -29,31 +30,57 @@ pub struct Application {
 
 impl Application {
     pub fn of(tenant: &Tenant, name: &str) -> Self {
-        Self { domain: tenant.domain.clone(), project: tenant.project.clone(), name: name.to_owned() }
+        Self {
+            domain: tenant.domain.clone(),
+            project: tenant.project.clone(),
+            name: name.to_owned(),
+        }
     }
 
-    /// The application that a client names by its AppId or, in the project `default` of `domain`, by its name.
+    /// The application that a client names by its AppId or, in the project `default` of `domain`,
+    /// by its name.
     pub fn find(app_id: &str, domain: &str, draft: &Draft<'_>) -> Result<Option<Self>, Failure> {
         let stored = match Uuid::try_parse(app_id) {
             Ok(id) => draft.peek(&application_key(&id.to_string()))?,
             Err(_) => None,
         };
-        let named = || Self { domain: domain.to_owned(), project: "default".to_owned(), name: app_id.to_owned() };
-        Ok(Some(stored.unwrap_or_else(named)).filter(|application| application.has_services(draft)))
+        let named = || Self {
+            domain: domain.to_owned(),
+            project: "default".to_owned(),
+            name: app_id.to_owned(),
+        };
+        Ok(
+            Some(stored.unwrap_or_else(named))
+                .filter(|application| application.has_services(draft)),
+        )
     }
 
     pub fn tenant(&self) -> Tenant {
-        Tenant { domain: self.domain.clone(), project: self.project.clone() }
+        Tenant {
+            domain: self.domain.clone(),
+            project: self.project.clone(),
+        }
     }
 
     pub fn app_id(&self) -> String {
-        // Only the text in the middle can contain a line feed. So different applications never have the same name.
-        let Self { domain, project, name } = self;
-        Uuid::new_v5(&NAMESPACE, format!("{domain}\n{project}\n{name}").as_bytes()).to_string()
+        // Only the text in the middle can contain a line feed. So different applications never have
+        // the same name.
+        let Self {
+            domain,
+            project,
+            name,
+        } = self;
+        Uuid::new_v5(
+            &NAMESPACE,
+            format!("{domain}\n{project}\n{name}").as_bytes(),
+        )
+        .to_string()
     }
 
     fn has_services(&self, draft: &Draft<'_>) -> bool {
-        ENVIRONMENTS.iter().any(|environment| draft.has_below(&services_of_application(self, environment)))
+        ENVIRONMENTS
+            .iter()
+            .any(|environment| draft.has_below(&services_of_application(self, environment)))
     }
 }
 
@@ -64,11 +91,16 @@ pub fn keep_application(tenant: &Tenant, service: &MicroService, draft: &mut Dra
 }
 
 /// Call this whenever a service has been deleted.
-pub fn forget_application(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub fn forget_application(
+    tenant: &Tenant,
+    service: &MicroService,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let application = Application::of(tenant, &service.app_id);
     let row = application_key(&application.app_id());
     draft.get(&row)?;
-    let is_used = |environment| draft.keeps_below(&services_of_application(&application, environment));
+    let is_used =
+        |environment| draft.keeps_below(&services_of_application(&application, environment));
     if !ENVIRONMENTS.into_iter().any(is_used) {
         draft.delete(&row);
     }
@@ -80,10 +112,22 @@ pub fn forget_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Fa
     let services = draft.keyed_below(&services_of_domain(domain))?;
     let application = |texts: Vec<String>| {
         let [domain, project, _environment, name, _service, _version] = texts.try_into().ok()?;
-        Some(Application { domain, project, name }.app_id())
+        Some(
+            Application {
+                domain,
+                project,
+                name,
+            }
+            .app_id(),
+        )
     };
-    let app_ids: BTreeSet<String> = services.into_iter().filter_map(|(texts, _)| application(texts)).collect();
-    app_ids.iter().for_each(|app_id| draft.delete(&application_key(app_id)));
+    let app_ids: BTreeSet<String> = services
+        .into_iter()
+        .filter_map(|(texts, _)| application(texts))
+        .collect();
+    app_ids
+        .iter()
+        .for_each(|app_id| draft.delete(&application_key(app_id)));
     Ok(())
 }
 
@@ -99,6 +143,13 @@ fn services_of_domain(domain: &str) -> RowKey<IgnoredAny> {
 
 /// The ids of all services that an application has in an environment.
 pub fn services_of_application(application: &Application, environment: &str) -> RowKey<String> {
-    let Application { domain, project, name } = application;
-    RowKey::new(RegistryTable::ServiceName, &[domain, project, environment, name])
+    let Application {
+        domain,
+        project,
+        name,
+    } = application;
+    RowKey::new(
+        RegistryTable::ServiceName,
+        &[domain, project, environment, name],
+    )
 }

@@ -1,7 +1,8 @@
-//! Bundles of the HTTP ingress, and their deployed revisions. The registry stores the files, but does not read them.
+//! Bundles of the HTTP ingress, and their deployed revisions. The registry stores the files, but
+//! does not read them.
 //!
-//! Only nodes call these endpoints. Files are large rows, so only replicas of the registry have them. An ingress
-//! fetches the files of deployed revisions.
+//! Only nodes call these endpoints. Files are large rows, so only replicas of the registry have
+//! them. An ingress fetches the files of deployed revisions.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -61,11 +62,18 @@ pub type BundleName<'a> = (&'a str, &'a str);
 /// The methods below `/internal`, which only nodes call.
 pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
-        ["bundles", _, _] => &[(Verb::Post, RunsAt::Leader, create), (Verb::Delete, RunsAt::Leader, delete)],
-        ["bundles", _, _, _] => {
-            &[(Verb::Put, RunsAt::Leader, put_file), (Verb::Delete, RunsAt::Leader, delete_revision)]
-        }
-        ["deployments", _, _, _] => &[(Verb::Put, RunsAt::Leader, deploy), (Verb::Delete, RunsAt::Leader, undeploy)],
+        ["bundles", _, _] => &[
+            (Verb::Post, RunsAt::Leader, create),
+            (Verb::Delete, RunsAt::Leader, delete),
+        ],
+        ["bundles", _, _, _] => &[
+            (Verb::Put, RunsAt::Leader, put_file),
+            (Verb::Delete, RunsAt::Leader, delete_revision),
+        ],
+        ["deployments", _, _, _] => &[
+            (Verb::Put, RunsAt::Leader, deploy),
+            (Verb::Delete, RunsAt::Leader, undeploy),
+        ],
         _ => return None,
     })
 }
@@ -80,7 +88,10 @@ fn file_key((kind, name): BundleName<'_>, revision: &str, path: &str) -> RowKey<
 
 /// The key of a file's content.
 pub fn content_key((kind, name): BundleName<'_>, revision: u32, path: &str) -> RowKey<Bytes> {
-    RowKey::new(RegistryTable::BundleContent, &[kind, name, &revision.to_string(), path])
+    RowKey::new(
+        RegistryTable::BundleContent,
+        &[kind, name, &revision.to_string(), path],
+    )
 }
 
 fn deployment_key(environment: &str, (kind, name): BundleName<'_>) -> RowKey<BundleDeployment> {
@@ -96,21 +107,33 @@ fn named<'a>(call: &'a Call<'_>, at: usize) -> Result<BundleName<'a>, Failure> {
     let (kind, name) = (call.parameter(at), call.parameter(at + 1));
     let is_inner = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
     if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(is_inner) {
-        return Err(refuse(StatusCode::BAD_REQUEST, &format!("{name:?} is no name of a bundle")));
+        return Err(refuse(
+            StatusCode::BAD_REQUEST,
+            &format!("{name:?} is no name of a bundle"),
+        ));
     }
     Ok((kind, name))
 }
 
-/// Creates the next revision, without files. If there are too many, removes the oldest ones that are not deployed.
+/// Creates the next revision, without files. If there are too many, removes the oldest ones that
+/// are not deployed.
 fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let bundle = named(call, 1)?;
-    let known =
-        draft.keyed_below(&RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[bundle.0, bundle.1]))?;
+    let known = draft.keyed_below(&RowKey::<BundleRevision>::new(
+        RegistryTable::BundleRevision,
+        &[bundle.0, bundle.1],
+    ))?;
     let all = RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[]);
     if known.is_empty() && draft.keyed_below(&all)?.len() >= MAX_BUNDLES {
-        return Err(refuse(StatusCode::BAD_REQUEST, "there are too many bundles: delete some"));
+        return Err(refuse(
+            StatusCode::BAD_REQUEST,
+            "there are too many bundles: delete some",
+        ));
     }
-    let mut numbers: Vec<u32> = known.iter().filter_map(|(texts, _)| texts.last()?.parse().ok()).collect();
+    let mut numbers: Vec<u32> = known
+        .iter()
+        .filter_map(|(texts, _)| texts.last()?.parse().ok())
+        .collect();
     numbers.sort_unstable();
     let last = numbers.last().copied().unwrap_or(0);
     let surplus = (numbers.len() + 1).saturating_sub(KEPT_REVISIONS);
@@ -123,7 +146,12 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
     let revision = (last + 1).to_string();
     draft.get(&revision_key(bundle, &revision))?;
-    draft.put(&revision_key(bundle, &revision), &BundleRevision { created_at: call.request.now });
+    draft.put(
+        &revision_key(bundle, &revision),
+        &BundleRevision {
+            created_at: call.request.now,
+        },
+    );
     Ok(RegistryAnswer::json(&revision))
 }
 
@@ -137,24 +165,50 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
     draft.expect_present(&row);
     if is_deployed(draft, bundle, Some(revision))? {
-        return Err(refuse(StatusCode::CONFLICT, "the revision is deployed: import another one"));
+        return Err(refuse(
+            StatusCode::CONFLICT,
+            "the revision is deployed: import another one",
+        ));
     }
-    let files =
-        draft.keyed_below(&RowKey::<BundleFile>::new(RegistryTable::BundleFile, &[bundle.0, bundle.1, revision]))?;
-    let others = files.iter().filter(|(texts, _)| texts.last().is_none_or(|known| known != path));
+    let files = draft.keyed_below(&RowKey::<BundleFile>::new(
+        RegistryTable::BundleFile,
+        &[bundle.0, bundle.1, revision],
+    ))?;
+    let others = files
+        .iter()
+        .filter(|(texts, _)| texts.last().is_none_or(|known| known != path));
     let size = others.map(|(_, file)| file.size).sum::<u64>() + content.len() as u64;
     if size > MAX_REVISION || files.len() >= MAX_FILES {
-        let why = format!("a bundle has at most {MAX_FILES} files and {} MiB", MAX_REVISION >> 20);
+        let why = format!(
+            "a bundle has at most {MAX_FILES} files and {} MiB",
+            MAX_REVISION >> 20
+        );
         return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &why));
     }
-    let file = BundleFile { digest: digest(&content), size: content.len() as u64 };
+    let file = BundleFile {
+        digest: digest(&content),
+        size: content.len() as u64,
+    };
     draft.put(&file_key(bundle, revision, path), &file);
-    draft.put_bytes(&RowKey::new(RegistryTable::BundleContent, &[bundle.0, bundle.1, revision, path]), content);
+    draft.put_bytes(
+        &RowKey::new(
+            RegistryTable::BundleContent,
+            &[bundle.0, bundle.1, revision, path],
+        ),
+        content,
+    );
     Ok(RegistryAnswer::json(&file))
 }
 
-fn is_deployed(draft: &Draft<'_>, bundle: BundleName<'_>, revision: Option<&str>) -> Result<bool, Failure> {
-    let all = draft.keyed_below(&RowKey::<BundleDeployment>::new(RegistryTable::BundleDeployment, &[]))?;
+fn is_deployed(
+    draft: &Draft<'_>,
+    bundle: BundleName<'_>,
+    revision: Option<&str>,
+) -> Result<bool, Failure> {
+    let all = draft.keyed_below(&RowKey::<BundleDeployment>::new(
+        RegistryTable::BundleDeployment,
+        &[],
+    ))?;
     Ok(all.iter().any(|(texts, deployment)| {
         let is_same = matches!(&**texts, [_, kind, name] if (&**kind, &**name) == bundle);
         is_same && revision.is_none_or(|revision| revision == deployment.revision.to_string())
@@ -171,13 +225,18 @@ fn remove(bundle: BundleName<'_>, revision: &str, draft: &mut Draft<'_>) {
 /// Deletes all revisions of a bundle.
 fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let bundle = named(call, 1)?;
-    let known =
-        draft.keyed_below(&RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[bundle.0, bundle.1]))?;
+    let known = draft.keyed_below(&RowKey::<BundleRevision>::new(
+        RegistryTable::BundleRevision,
+        &[bundle.0, bundle.1],
+    ))?;
     if known.is_empty() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such bundle"));
     }
     if is_deployed(draft, bundle, None)? {
-        return Err(refuse(StatusCode::CONFLICT, "the bundle is deployed: undeploy it first"));
+        return Err(refuse(
+            StatusCode::CONFLICT,
+            "the bundle is deployed: undeploy it first",
+        ));
     }
     for (texts, _) in known {
         remove(bundle, texts.last().map_or("", String::as_str), draft);
@@ -191,7 +250,10 @@ fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     }
     if is_deployed(draft, bundle, Some(revision))? {
-        return Err(refuse(StatusCode::CONFLICT, "the revision is deployed: undeploy it first"));
+        return Err(refuse(
+            StatusCode::CONFLICT,
+            "the revision is deployed: undeploy it first",
+        ));
     }
     remove(bundle, revision, draft);
     Ok(RegistryAnswer::empty())
@@ -206,7 +268,10 @@ fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     };
     draft.expect_present(&known);
-    let deployment = BundleDeployment { revision: number, deployed_at: call.request.now };
+    let deployment = BundleDeployment {
+        revision: number,
+        deployed_at: call.request.now,
+    };
     draft.put(&deployment_key(environment, bundle), &deployment);
     Ok(RegistryAnswer::json(&deployment))
 }
@@ -214,20 +279,37 @@ fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 fn undeploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = deployment_key(call.parameter(1), named(call, 2)?);
     let wanted = call.request.query("revision");
-    match draft.get(&key)?.filter(|one| wanted.is_none_or(|wanted| wanted == one.revision.to_string())) {
+    match draft
+        .get(&key)?
+        .filter(|one| wanted.is_none_or(|wanted| wanted == one.revision.to_string()))
+    {
         Some(deployment) => {
             draft.delete(&key);
             Ok(RegistryAnswer::json(&deployment))
         }
-        None => Err(refuse(StatusCode::NOT_FOUND, "this revision is not deployed there")),
+        None => Err(refuse(
+            StatusCode::NOT_FOUND,
+            "this revision is not deployed there",
+        )),
     }
 }
 
 /// A request of a node for one of these endpoints.
-pub fn request(verb: Verb, path: &[&str], query: &[(&str, &str)], body: Bytes, now: i64) -> RegistryRequest {
-    let path: Vec<&str> = std::iter::once("internal").chain(path.iter().copied()).collect();
+pub fn request(
+    verb: Verb,
+    path: &[&str],
+    query: &[(&str, &str)],
+    body: Bytes,
+    now: i64,
+) -> RegistryRequest {
+    let path: Vec<&str> = std::iter::once("internal")
+        .chain(path.iter().copied())
+        .collect();
     let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    RegistryRequest { query: query.iter().map(pair).collect(), ..RegistryRequest::internal(verb, &path, "", body, now) }
+    RegistryRequest {
+        query: query.iter().map(pair).collect(),
+        ..RegistryRequest::internal(verb, &path, "", body, now)
+    }
 }
 
 /// Rows of a table, with the texts of their keys. Rows that cannot be read are left out.
@@ -238,7 +320,9 @@ fn rows<T: serde::de::DeserializeOwned>(
 ) -> Vec<(Vec<String>, T)> {
     let prefix = RowKey::<T>::new(table, texts);
     let found = rows.below(prefix.bytes());
-    found.filter_map(|row| Some((crate::keys::texts(row.key()), read(row.value()).ok()?))).collect()
+    found
+        .filter_map(|row| Some((crate::keys::texts(row.key()), read(row.value()).ok()?)))
+        .collect()
 }
 
 /// What is deployed in an environment: kind, name, deployment.
@@ -246,28 +330,46 @@ pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, Bun
     let found = rows(store, RegistryTable::BundleDeployment, &[environment]);
     found
         .into_iter()
-        .filter_map(|(texts, deployment)| Some((texts.get(1)?.clone(), texts.get(2)?.clone(), deployment)))
+        .filter_map(|(texts, deployment)| {
+            Some((texts.get(1)?.clone(), texts.get(2)?.clone(), deployment))
+        })
         .collect()
 }
 
 /// All environments in which something is deployed.
 pub fn environments(store: &RowStore) -> Vec<String> {
     let found = rows::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
-    let mut names: Vec<String> = found.into_iter().filter_map(|(texts, _)| texts.first().cloned()).collect();
+    let mut names: Vec<String> = found
+        .into_iter()
+        .filter_map(|(texts, _)| texts.first().cloned())
+        .collect();
     names.dedup();
     names
 }
 
 /// The files of a revision, by path.
-pub fn files(store: &RowStore, (kind, name): BundleName<'_>, revision: u32) -> Vec<(String, BundleFile)> {
-    let found = rows(store, RegistryTable::BundleFile, &[kind, name, &revision.to_string()]);
-    found.into_iter().filter_map(|(texts, file)| Some((texts.last()?.clone(), file))).collect()
+pub fn files(
+    store: &RowStore,
+    (kind, name): BundleName<'_>,
+    revision: u32,
+) -> Vec<(String, BundleFile)> {
+    let found = rows(
+        store,
+        RegistryTable::BundleFile,
+        &[kind, name, &revision.to_string()],
+    );
+    found
+        .into_iter()
+        .filter_map(|(texts, file)| Some((texts.last()?.clone(), file)))
+        .collect()
 }
 
 /// The revisions of a bundle, in their order.
 pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, BundleRevision)> {
     let found = rows(store, RegistryTable::BundleRevision, &[kind, name]);
-    let numbered = found.into_iter().filter_map(|(texts, revision)| Some((texts.last()?.parse().ok()?, revision)));
+    let numbered = found
+        .into_iter()
+        .filter_map(|(texts, revision)| Some((texts.last()?.parse().ok()?, revision)));
     let mut revisions: Vec<_> = numbered.collect();
     revisions.sort_by_key(|(number, _)| *number);
     revisions
@@ -276,7 +378,10 @@ pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, Bu
 /// The names of all bundles of a kind.
 pub fn names(store: &RowStore, kind: &str) -> Vec<String> {
     let found = rows::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
-    let mut names: Vec<String> = found.into_iter().filter_map(|(texts, _)| texts.get(1).cloned()).collect();
+    let mut names: Vec<String> = found
+        .into_iter()
+        .filter_map(|(texts, _)| texts.get(1).cloned())
+        .collect();
     names.dedup();
     names
 }
@@ -293,44 +398,119 @@ mod tests {
         query: &[(&str, &str)],
         body: &str,
     ) -> (u16, String) {
-        let (answer, _) = registry.run(&request(verb, path, query, Bytes::copy_from_slice(body.as_bytes()), 7));
-        (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned())
+        let (answer, _) = registry.run(&request(
+            verb,
+            path,
+            query,
+            Bytes::copy_from_slice(body.as_bytes()),
+            7,
+        ));
+        (
+            answer.status.as_u16(),
+            String::from_utf8_lossy(&answer.body).into_owned(),
+        )
     }
 
     #[test]
     fn revisions_have_files_and_can_be_deployed() {
         let mut registry = MemoryRegistry::default();
         let bundle = ["bundles", "proxy", "shop"];
-        assert_eq!(run(&mut registry, Verb::Post, &bundle, &[], ""), (200, "\"1\"".to_owned()));
+        assert_eq!(
+            run(&mut registry, Verb::Post, &bundle, &[], ""),
+            (200, "\"1\"".to_owned())
+        );
         assert_eq!(run(&mut registry, Verb::Post, &bundle, &[], "").1, "\"2\"");
         let second = ["bundles", "proxy", "shop", "2"];
-        assert_eq!(run(&mut registry, Verb::Put, &second, &[("path", "a.xml")], "<a/>").0, 200);
-        assert_eq!(run(&mut registry, Verb::Put, &["bundles", "proxy", "shop", "3"], &[("path", "a")], "").0, 404);
+        assert_eq!(
+            run(
+                &mut registry,
+                Verb::Put,
+                &second,
+                &[("path", "a.xml")],
+                "<a/>"
+            )
+            .0,
+            200
+        );
+        assert_eq!(
+            run(
+                &mut registry,
+                Verb::Put,
+                &["bundles", "proxy", "shop", "3"],
+                &[("path", "a")],
+                ""
+            )
+            .0,
+            404
+        );
         let place = ["deployments", "prod", "proxy", "shop"];
-        assert_eq!(run(&mut registry, Verb::Put, &place, &[("revision", "3")], "").0, 404);
-        assert_eq!(run(&mut registry, Verb::Put, &place, &[("revision", "2")], "").0, 200);
+        assert_eq!(
+            run(&mut registry, Verb::Put, &place, &[("revision", "3")], "").0,
+            404
+        );
+        assert_eq!(
+            run(&mut registry, Verb::Put, &place, &[("revision", "2")], "").0,
+            200
+        );
         let store = &registry.store;
-        assert_eq!(deployed(store, "prod")[0].2, BundleDeployment { revision: 2, deployed_at: 7 });
+        assert_eq!(
+            deployed(store, "prod")[0].2,
+            BundleDeployment {
+                revision: 2,
+                deployed_at: 7
+            }
+        );
         assert_eq!(files(store, ("proxy", "shop"), 2)[0].0, "a.xml");
-        assert_eq!((names(store, "proxy"), environments(store)), (vec!["shop".to_owned()], vec!["prod".to_owned()]));
+        assert_eq!(
+            (names(store, "proxy"), environments(store)),
+            (vec!["shop".to_owned()], vec!["prod".to_owned()])
+        );
         assert_eq!(revisions(store, ("proxy", "shop")).len(), 2);
         assert_eq!(run(&mut registry, Verb::Delete, &bundle, &[], "").0, 409);
         assert_eq!(run(&mut registry, Verb::Delete, &second, &[], "").0, 409);
         assert_eq!(run(&mut registry, Verb::Delete, &place, &[], "").0, 200);
         assert_eq!(run(&mut registry, Verb::Delete, &place, &[], "").0, 404);
         assert_eq!(run(&mut registry, Verb::Delete, &bundle, &[], "").0, 200);
-        assert!(names(&registry.store, "proxy").is_empty() && files(&registry.store, ("proxy", "shop"), 2).is_empty());
+        assert!(
+            names(&registry.store, "proxy").is_empty()
+                && files(&registry.store, ("proxy", "shop"), 2).is_empty()
+        );
     }
 
     #[test]
     fn a_revision_is_limited() {
         let mut registry = MemoryRegistry::default();
-        run(&mut registry, Verb::Post, &["bundles", "proxy", "a"], &[], "");
+        run(
+            &mut registry,
+            Verb::Post,
+            &["bundles", "proxy", "a"],
+            &[],
+            "",
+        );
         let half = "x".repeat(MAX_REVISION as usize / 2 + 1);
         let revision = ["bundles", "proxy", "a", "1"];
-        assert_eq!(run(&mut registry, Verb::Put, &revision, &[("path", "1")], &half).0, 200);
-        assert_eq!(run(&mut registry, Verb::Put, &revision, &[("path", "2")], &half).0, 413);
-        assert_eq!(run(&mut registry, Verb::Put, &revision, &[("path", "1")], "").0, 200);
-        assert_eq!(run(&mut registry, Verb::Post, &["bundles", "proxy", "a/b"], &[], "").0, 400);
+        assert_eq!(
+            run(&mut registry, Verb::Put, &revision, &[("path", "1")], &half).0,
+            200
+        );
+        assert_eq!(
+            run(&mut registry, Verb::Put, &revision, &[("path", "2")], &half).0,
+            413
+        );
+        assert_eq!(
+            run(&mut registry, Verb::Put, &revision, &[("path", "1")], "").0,
+            200
+        );
+        assert_eq!(
+            run(
+                &mut registry,
+                Verb::Post,
+                &["bundles", "proxy", "a/b"],
+                &[],
+                ""
+            )
+            .0,
+            400
+        );
     }
 }

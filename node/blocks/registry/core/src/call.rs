@@ -42,7 +42,8 @@ pub enum RunsAt {
     Leader,
 }
 
-/// Reads and writes only through the draft. It runs again if its commit is refused, so it has no other effect.
+/// Reads and writes only through the draft. It runs again if its commit is refused, so it has no
+/// other effect.
 pub type RouteHandler = fn(&Call<'_>, &mut Draft<'_>) -> Handled;
 
 /// A method of an endpoint.

@@ -1,4 +1,5 @@
-//! The account that calls, and the services that it sees. The check of permissions finds both before a handler runs.
+//! The account that calls, and the services that it sees. The check of permissions finds both
+//! before a handler runs.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use crate::wildcard::matches_wildcard;
 /// In the domains of an account, this stands for every domain.
 pub const ALL_DOMAINS: &str = "*";
 
-/// What a caller may do. The default is everything: accounts are off, or the endpoint is open to all.
+/// What a caller may do. The default is everything: accounts are off, or the endpoint is open to
+/// all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CallerAccess {
     /// The account that calls.
@@ -18,8 +20,8 @@ pub struct CallerAccess {
     pub(crate) grant: ServiceGrant,
     /// The services that its roles may create or update.
     pub(crate) changeable: ServiceGrant,
-    /// The namespace of an app that asks through its sidecar, or the engine at whose port a client asks. The caller has
-    /// no other domain, even with an account.
+    /// The namespace of an app that asks through its sidecar, or the engine at whose port a client
+    /// asks. The caller has no other domain, even with an account.
     pub(crate) namespace: Option<String>,
 }
 
@@ -47,19 +49,35 @@ impl CallerAccess {
         if self.namespace.as_ref().is_some_and(|own| own != domain) {
             return false;
         }
-        self.caller.as_ref().is_none_or(|caller| caller.domains.iter().any(|own| own == domain || own == ALL_DOMAINS))
+        self.caller.as_ref().is_none_or(|caller| {
+            caller
+                .domains
+                .iter()
+                .any(|own| own == domain || own == ALL_DOMAINS)
+        })
     }
 
     /// The domain that the caller means by this name: `default` is its namespace, if it has one.
     pub(crate) fn domain_named<'a>(&'a self, name: &'a str) -> &'a str {
-        self.namespace.as_deref().filter(|_| name == "default").unwrap_or(name)
+        self.namespace
+            .as_deref()
+            .filter(|_| name == "default")
+            .unwrap_or(name)
     }
 
     /// Refuses a domain that the caller may not use with error 403205.
     pub(crate) fn check_domain(&self, domain: &str) -> Result<(), RegistryError> {
-        let refusal =
-            || RegistryError::new(ErrorCode::NoPermission, format!("the account lacks the domain [{domain}]"));
-        if self.has_domain(domain) { Ok(()) } else { Err(refusal()) }
+        let refusal = || {
+            RegistryError::new(
+                ErrorCode::NoPermission,
+                format!("the account lacks the domain [{domain}]"),
+            )
+        };
+        if self.has_domain(domain) {
+            Ok(())
+        } else {
+            Err(refusal())
+        }
     }
 
     /// Whether lists must leave out what the caller does not see.
@@ -78,8 +96,17 @@ pub struct ServiceLabels {
 
 impl ServiceLabels {
     pub fn of(service: &MicroService) -> Self {
-        let MicroService { environment, app_id, service_name, .. } = service.clone();
-        Self { environment, app_id, service_name }
+        let MicroService {
+            environment,
+            app_id,
+            service_name,
+            ..
+        } = service.clone();
+        Self {
+            environment,
+            app_id,
+            service_name,
+        }
     }
 
     fn has(&self, label: &str, value: &str) -> bool {
@@ -107,9 +134,11 @@ impl ServiceGrant {
     pub(crate) fn covers(&self, service: &ServiceLabels) -> bool {
         match self {
             ServiceGrant::Everything => true,
-            ServiceGrant::Matching(allowed) => {
-                allowed.iter().any(|labels| labels.iter().all(|(label, value)| service.has(label, value)))
-            }
+            ServiceGrant::Matching(allowed) => allowed.iter().any(|labels| {
+                labels
+                    .iter()
+                    .all(|(label, value)| service.has(label, value))
+            }),
             ServiceGrant::Nothing => false,
         }
     }

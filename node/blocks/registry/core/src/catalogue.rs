@@ -1,9 +1,10 @@
-//! The service catalogue: what services the registry has, in the shape of the API of Alibaba Cloud's Serverless App
-//! Engine (SAE), version 2019-05-06, below `/pop/v1/sam`.
+//! The service catalogue: what services the registry has, in the shape of the API of Alibaba
+//! Cloud's Serverless App Engine (SAE), version 2019-05-06, below `/pop/v1/sam`.
 //!
 //! This API only reads. Its rows are written with services ([`crate::applications`]) and contracts
-//! ([`crate::contract`]). Further methods come from a running instance (`methods`), or from what Dubbo publishes in
-//! Nacos (`dubbo`). Signatures of requests are checked only if [`crate::accounts`] are on.
+//! ([`crate::contract`]). Further methods come from a running instance (`methods`), or from what
+//! Dubbo publishes in Nacos (`dubbo`). Signatures of requests are checked only if
+//! [`crate::accounts`] are on.
 
 pub mod answer;
 mod detail;

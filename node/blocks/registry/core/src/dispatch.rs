@@ -1,6 +1,7 @@
 //! Finds the handler of a request, checks the caller's permission, and runs the handler.
 //!
-//! Only this module knows all APIs. Each API has its own table of routes, and its handlers know only [`Call`].
+//! Only this module knows all APIs. Each API has its own table of routes, and its handlers know
+//! only [`Call`].
 
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_util::work::{OverBudget, WorkBudget};
@@ -29,8 +30,15 @@ fn find<'a>(
     let header = |name| request.header(name).map(str::to_owned);
     let or_default = |name: Option<String>| name.unwrap_or_else(|| "default".to_owned());
     let v4_tenant = |project: &str| {
-        let project = if project.is_empty() { "default" } else { project };
-        Tenant { domain: or_default(header("x-domain-name")), project: project.to_owned() }
+        let project = if project.is_empty() {
+            "default"
+        } else {
+            project
+        };
+        Tenant {
+            domain: or_default(header("x-domain-name")),
+            project: project.to_owned(),
+        }
     };
     if let ["v4", rest @ ..] = &*path
         && settings.accounts.is_some()
@@ -39,45 +47,81 @@ fn find<'a>(
         return Some((v4_tenant(""), rest.to_vec(), routes));
     }
     match &*path {
-        ["v4", project, "registry", rest @ ..] => Some((v4_tenant(project), rest.to_vec(), v4::routes(rest)?)),
-        ["v4", project, "govern", rest @ ..] => Some((v4_tenant(project), rest.to_vec(), v4::govern_routes(rest)?)),
-        ["v4", project, "admin", rest @ ..] => Some((v4_tenant(project), rest.to_vec(), v4::admin_routes(rest)?)),
+        ["v4", project, "registry", rest @ ..] => {
+            Some((v4_tenant(project), rest.to_vec(), v4::routes(rest)?))
+        }
+        ["v4", project, "govern", rest @ ..] => {
+            Some((v4_tenant(project), rest.to_vec(), v4::govern_routes(rest)?))
+        }
+        ["v4", project, "admin", rest @ ..] => {
+            Some((v4_tenant(project), rest.to_vec(), v4::admin_routes(rest)?))
+        }
         ["version" | "health"] => Some((v4_tenant(""), path.clone(), v4::routes(&path)?)),
         ["v1", "syncer", "health"] => Some((v4_tenant(""), path, v4::SYNCER)),
         ["registry", "v3", rest @ ..] => {
             let domain = header("x-tenant-name").or_else(|| header("x-domain-name"));
-            let tenant = Tenant { domain: or_default(domain), project: "default".to_owned() };
+            let tenant = Tenant {
+                domain: or_default(domain),
+                project: "default".to_owned(),
+            };
             Some((tenant, rest.to_vec(), v4::routes(rest)?))
         }
         ["v2", project, "enginemgr", rest @ ..] => {
-            let tenant = Tenant { domain: "default".to_owned(), project: (*project).to_owned() };
+            let tenant = Tenant {
+                domain: "default".to_owned(),
+                project: (*project).to_owned(),
+            };
             Some((tenant, rest.to_vec(), engines::routes(rest)?))
         }
         ["v3", "auth", "tokens"] => {
-            let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+            let tenant = Tenant {
+                domain: "default".to_owned(),
+                project: "default".to_owned(),
+            };
             Some((tenant, Vec::new(), engines::sign_in::ROUTES))
         }
-        ["internal", "dependencies"] if request.is_internal => Some((v4_tenant(""), path, v4::FOUND)),
-        ["internal", "accounts"] if request.is_internal => Some((v4_tenant(""), path, accounts::switch::ROUTES)),
+        ["internal", "dependencies"] if request.is_internal => {
+            Some((v4_tenant(""), path, v4::FOUND))
+        }
+        ["internal", "accounts"] if request.is_internal => {
+            Some((v4_tenant(""), path, accounts::switch::ROUTES))
+        }
         ["internal", "root-password"] if request.is_internal => {
             Some((v4_tenant(""), path, accounts::root_password::ROUTES))
         }
-        ["internal", "engine-ports"] if request.is_internal => Some((v4_tenant(""), path, engines::ports::ROUTES)),
+        ["internal", "engine-ports"] if request.is_internal => {
+            Some((v4_tenant(""), path, engines::ports::ROUTES))
+        }
         ["internal", "names"] if request.is_internal => Some((v4_tenant(""), path, names::ROUTES)),
         ["internal", "restore", rest @ ..] if request.is_internal => {
             Some((v4_tenant(""), Vec::new(), crate::restore::routes(rest)?))
         }
-        ["internal", "environments", rest @ ..] if request.is_internal => {
-            Some((v4_tenant(""), path[1..].to_vec(), crate::environment::routes(rest)?))
+        ["internal", "environments", rest @ ..] if request.is_internal => Some((
+            v4_tenant(""),
+            path[1..].to_vec(),
+            crate::environment::routes(rest)?,
+        )),
+        ["internal", rest @ ..] if request.is_internal => {
+            Some((v4_tenant(""), rest.to_vec(), bundles::routes(rest)?))
         }
-        ["internal", rest @ ..] if request.is_internal => Some((v4_tenant(""), rest.to_vec(), bundles::routes(rest)?)),
         [NACOS_CALL, rest @ ..] => Some((v4_tenant(""), rest.to_vec(), nacos::routes(rest)?)),
-        ["nacos", ..] => Some((v4_tenant(""), Vec::new(), nacos::http_routes(&path, settings))),
+        ["nacos", ..] => Some((
+            v4_tenant(""),
+            Vec::new(),
+            nacos::http_routes(&path, settings),
+        )),
         ["v1", "health"] => Some((kie::tenant_of(request, ""), Vec::new(), kie::HEALTH)),
-        ["v1", project, rest @ ..] => Some((kie::tenant_of(request, project), rest.to_vec(), kie::routes(rest)?)),
+        ["v1", project, rest @ ..] => Some((
+            kie::tenant_of(request, project),
+            rest.to_vec(),
+            kie::routes(rest)?,
+        )),
         // The AppId in the query names the tenant.
         ["pop", rest @ ..] => {
-            let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+            let tenant = Tenant {
+                domain: "default".to_owned(),
+                project: "default".to_owned(),
+            };
             Some((tenant, rest.to_vec(), catalogue::routes(rest)?))
         }
         _ => None,
@@ -87,7 +131,10 @@ fn find<'a>(
 /// Which node must run the request.
 pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt {
     let routes = find(request, settings).map_or(&[][..], |(_, _, routes)| routes);
-    routes.iter().find(|(verb, _, _)| Some(*verb) == request.verb).map_or(RunsAt::AnyNode, |(_, place, _)| *place)
+    routes
+        .iter()
+        .find(|(verb, _, _)| Some(*verb) == request.verb)
+        .map_or(RunsAt::AnyNode, |(_, place, _)| *place)
 }
 
 /// Runs the handler of a request. [`complete`] does the rest.
@@ -95,11 +142,18 @@ pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt
 /// # Errors
 ///
 /// As [`admit`], or the handler's [`Failure`]. An answer in it has the form of the request's API.
-pub fn handle(request: &RegistryRequest, settings: &RegistrySettings, draft: &mut Draft<'_>) -> Handled {
+pub fn handle(
+    request: &RegistryRequest,
+    settings: &RegistrySettings,
+    draft: &mut Draft<'_>,
+) -> Handled {
     let handled = hold_body(request, draft).and_then(|()| admit(request, settings, draft));
     let handled = handled.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
     // A handler may have gone on without a row or a document.
-    draft.budget().check().map_err(|over| over_budget(request, over))?;
+    draft
+        .budget()
+        .check()
+        .map_err(|over| over_budget(request, over))?;
     if engines::has_path(request) {
         handled.map_err(engines::error::reword)
     } else if catalogue::has_path(request) {
@@ -117,44 +171,60 @@ fn hold_body(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Fai
     Ok(())
 }
 
-/// 413 in the form of the request's API. If the request can succeed later, the registry is unavailable.
+/// 413 in the form of the request's API. If the request can succeed later, the registry is
+/// unavailable.
 pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
     let answer = if over.is_transient() {
         refusal(request, ErrorCode::Unavailable, &over.to_string())
     } else {
-        let answer = refusal(request, ErrorCode::InvalidParameters, &format!("{over}: send or ask for less at once"));
-        RegistryAnswer { status: StatusCode::PAYLOAD_TOO_LARGE, ..answer }
+        let answer = refusal(
+            request,
+            ErrorCode::InvalidParameters,
+            &format!("{over}: send or ask for less at once"),
+        );
+        RegistryAnswer {
+            status: StatusCode::PAYLOAD_TOO_LARGE,
+            ..answer
+        }
     };
     Failure::Answer(Box::new(answer))
 }
 
-/// Finishes a request after [`handle`]. This needs no rows and can take long, so no lock should be held.
+/// Finishes a request after [`handle`]. This needs no rows and can take long, so no lock should be
+/// held.
 ///
 /// # Errors
 ///
-/// The failure in `handled`. Or error 400001: the transaction is too large for one log entry, or the budget
-/// has ended.
+/// The failure in `handled`. Or error 400001: the transaction is too large for one log entry, or
+/// the budget has ended.
 pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBudget) -> Handled {
     let answer = handled?;
     for (digest, text) in std::mem::take(&mut transaction.contracts) {
-        transaction.writes.extend(derived_rows(&digest, &text, budget));
+        transaction
+            .writes
+            .extend(derived_rows(&digest, &text, budget));
         budget.check()?;
     }
     // A large log entry would delay the entries after it.
     let size = transaction.size();
     if size > MAX_COMMAND_BYTES {
-        let detail = format!("the request changes {size} bytes, the limit is {MAX_COMMAND_BYTES}: change less at once");
+        let detail = format!(
+            "the request changes {size} bytes, the limit is {MAX_COMMAND_BYTES}: change less at \
+             once"
+        );
         return Err(RegistryError::invalid(detail).into());
     }
     Ok(answer)
 }
 
-/// The call and its handler, if the caller may make the call. The node uses it also for websockets and long polls.
+/// The call and its handler, if the caller may make the call. The node uses it also for websockets
+/// and long polls.
 ///
 /// # Errors
 ///
-/// An answer: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or body, 401 or 403 if the
-/// caller may not make the call. Or [`Failure::Corrupt`]: a stored row cannot be read.
+/// An answer: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or body,
+/// 401 or 403 if the caller may not make the call. Or [`Failure::Corrupt`]: a stored row cannot be
+/// read.
 pub fn admit<'a>(
     request: &'a RegistryRequest,
     settings: &'a RegistrySettings,
@@ -164,26 +234,47 @@ pub fn admit<'a>(
         let answer = RegistryAnswer::text(StatusCode::NOT_FOUND, "404 page not found\n");
         return Err(Failure::Answer(Box::new(answer)));
     };
-    let Some((_, _, handler)) = routes.iter().find(|(verb, _, _)| Some(*verb) == request.verb) else {
+    let Some((_, _, handler)) = routes
+        .iter()
+        .find(|(verb, _, _)| Some(*verb) == request.verb)
+    else {
         let allowed: Vec<&str> = routes.iter().map(|(verb, _, _)| verb.name()).collect();
         let answer = RegistryAnswer::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-        return Err(Failure::Answer(Box::new(answer.header(ALLOW, &allowed.join(", ")))));
+        return Err(Failure::Answer(Box::new(
+            answer.header(ALLOW, &allowed.join(", ")),
+        )));
     };
     // Otherwise the header would be ignored, and the request would use the default domain.
-    if ["x-domain-name", "x-tenant-name"].iter().any(|name| request.has_garbled(name)) {
+    if ["x-domain-name", "x-tenant-name"]
+        .iter()
+        .any(|name| request.has_garbled(name))
+    {
         return Err(RegistryError::invalid("the name of a domain must be text in UTF-8").into());
     }
     if tenant.domain.len().max(tenant.project.len()) > MAX_TENANT_NAME {
         let detail = format!("a domain and a project have {MAX_TENANT_NAME} bytes at most");
         return Err(RegistryError::invalid(detail).into());
     }
-    let call = Call { request, settings, tenant, path, access: CallerAccess::default() };
+    let call = Call {
+        request,
+        settings,
+        tenant,
+        path,
+        access: CallerAccess::default(),
+    };
     let access = authorize(&call, draft)?;
     let access = engines::ports::within_engine(request, access, draft)?;
     let access = names::within_namespace(request, access)?;
     if crate::restore::is_held(&call, draft) {
-        let answer = refusal(request, ErrorCode::Unavailable, "a restore of the registry has not ended");
-        return Err(Failure::Answer(Box::new(RegistryAnswer { status: StatusCode::SERVICE_UNAVAILABLE, ..answer })));
+        let answer = refusal(
+            request,
+            ErrorCode::Unavailable,
+            "a restore of the registry has not ended",
+        );
+        return Err(Failure::Answer(Box::new(RegistryAnswer {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            ..answer
+        })));
     }
     Ok((Call { access, ..call }, *handler))
 }
@@ -199,7 +290,11 @@ pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> Regi
         true => KieError::new(KieErrorCode::Internal, detail).into(),
         false => RegistryError::new(code, detail).into(),
     };
-    match if engines::has_path(request) { engines::error::reword(failure) } else { failure } {
+    match if engines::has_path(request) {
+        engines::error::reword(failure)
+    } else {
+        failure
+    } {
         Failure::Answer(answer) => *answer,
         Failure::NeedsRows(_) | Failure::Corrupt(_) => {
             RegistryAnswer::text(StatusCode::INTERNAL_SERVER_ERROR, detail.to_owned())
@@ -229,8 +324,17 @@ mod tests {
         let mut registry = crate::memory::MemoryRegistry::default();
         let mut ask = |domain: &[u8]| {
             let path = ["v4", "default", "registry", "microservices"];
-            let mut request = RegistryRequest::internal(Verb::Post, &path, "", r#"{"service":{"serviceName":"s"}}"#, 0);
-            request.headers.insert("x-domain-name", http::HeaderValue::from_bytes(domain).unwrap());
+            let mut request = RegistryRequest::internal(
+                Verb::Post,
+                &path,
+                "",
+                r#"{"service":{"serviceName":"s"}}"#,
+                0,
+            );
+            request.headers.insert(
+                "x-domain-name",
+                http::HeaderValue::from_bytes(domain).unwrap(),
+            );
             registry.run(&request).0.status.as_u16()
         };
         assert_eq!((ask("Zürich".as_bytes()), ask(b"Z\xfcrich")), (200, 400));
@@ -244,10 +348,18 @@ mod tests {
         for (parts, fits) in [(&["a"][..], true), (&["a", "b"], false)] {
             let mut draft = Draft::new(&store, &|_| None, 0);
             for part in parts {
-                draft.put(&RowKey::new(RegistryTable::Contract, &[part]), &"x".repeat(MAX_COMMAND_BYTES / 2));
+                draft.put(
+                    &RowKey::new(RegistryTable::Contract, &[part]),
+                    &"x".repeat(MAX_COMMAND_BYTES / 2),
+                );
             }
             assert_eq!(
-                complete(Ok(RegistryAnswer::empty()), &mut draft.finish(), &WorkBudget::default()).is_ok(),
+                complete(
+                    Ok(RegistryAnswer::empty()),
+                    &mut draft.finish(),
+                    &WorkBudget::default()
+                )
+                .is_ok(),
                 fits
             );
         }
@@ -260,7 +372,12 @@ mod tests {
         draft.derive_later("digest", "swagger: '2.0'");
         let mut transaction = draft.finish();
         assert!(transaction.writes.is_empty());
-        complete(Ok(RegistryAnswer::empty()), &mut transaction, &WorkBudget::default()).unwrap();
+        complete(
+            Ok(RegistryAnswer::empty()),
+            &mut transaction,
+            &WorkBudget::default(),
+        )
+        .unwrap();
         assert_eq!(transaction.writes.len(), 1);
     }
 }

@@ -1,12 +1,15 @@
-//! Reads texts of users within limits: the bodies of requests, and contracts and governance policies in JSON or YAML.
+//! Reads texts of users within limits: the bodies of requests, and contracts and governance
+//! policies in JSON or YAML.
 //!
-//! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias counts as much as the
-//! text that it stands for.
+//! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias
+//! counts as much as the text that it stands for.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use callboard_util::work::{JsonShape, NODE_STEPS, OverBudget, RESERVED_MEMBER, WorkBudget, WorkMemory};
+use callboard_util::work::{
+    JsonShape, NODE_STEPS, OverBudget, RESERVED_MEMBER, WorkBudget, WorkMemory,
+};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
@@ -18,8 +21,8 @@ const MAX_VALUES: usize = 200_000;
 /// In bytes, of all texts in the document together.
 const MAX_TEXTS: usize = 2 * MAX_DOCUMENT;
 
-/// Of the body of a request. A list or an object takes several hundred bytes of memory, even if it is empty. A body of
-/// 2 MiB with real instances has fewer.
+/// Of the body of a request. A list or an object takes several hundred bytes of memory, even if it
+/// is empty. A body of 2 MiB with real instances has fewer.
 const MAX_BODY_VALUES: usize = 300_000;
 const MAX_BODY_COLLECTIONS: usize = 50_000;
 
@@ -50,21 +53,35 @@ pub struct DocumentTree {
 /// Why the text cannot be read. If the cause is the budget, that keeps its error.
 pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
     if text.len() > MAX_DOCUMENT {
-        return Err(format!("it has {} bytes, the limit is {MAX_DOCUMENT}", text.len()));
+        return Err(format!(
+            "it has {} bytes, the limit is {MAX_DOCUMENT}",
+            text.len()
+        ));
     }
     let text = text.trim_start_matches('\u{feff}');
-    budget.spend(text.len() as u64 * PARSING_STEPS).map_err(|over| over.to_string())?;
-    let left = Left { budget: Some(budget.clone()), ..Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS) };
-    let root = if text.trim_start().starts_with('{') {
-        json(text.as_bytes(), &left).map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)))?
-    } else {
-        yaml(text, &left).map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))?
+    budget
+        .spend(text.len() as u64 * PARSING_STEPS)
+        .map_err(|over| over.to_string())?;
+    let left = Left {
+        budget: Some(budget.clone()),
+        ..Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS)
     };
-    Ok(DocumentTree { root, memory: left.memory.into_inner() })
+    let root = if text.trim_start().starts_with('{') {
+        json(text.as_bytes(), &left)
+            .map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)))?
+    } else {
+        yaml(text, &left)
+            .map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))?
+    };
+    Ok(DocumentTree {
+        root,
+        memory: left.memory.into_inner(),
+    })
 }
 
 fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
-    // The parser copies anchors and expands aliases before it hands out a value. This keeps that work linear.
+    // The parser copies anchors and expands aliases before it hands out a value. This keeps that
+    // work linear.
     let copied_events = (text.len() + 1_000).min(MAX_VALUES);
     let options = serde_saphyr::options! {
         with_snippet: false,
@@ -78,8 +95,13 @@ fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
             max_total_scalar_bytes: 2 * MAX_TEXTS,
         },
     };
-    let seed = ValueSeed { left, depth: MAX_DEPTH };
-    serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| seed.deserialize(yaml))
+    let seed = ValueSeed {
+        left,
+        depth: MAX_DEPTH,
+    };
+    serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
+        seed.deserialize(yaml)
+    })
 }
 
 /// Pays for [`read_body`] of the JSON in this body, which may be a form with a file.
@@ -92,7 +114,11 @@ pub fn hold_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBud
     budget.spend(length * TREE_STEPS)?;
     let shape = JsonShape::of(body).ok().filter(|shape| shape.values > 1);
     budget.spend(shape.map_or(length / 2, |shape| shape.values) * NODE_STEPS)?;
-    budget.hold(shape.map_or(length * VALUE_BYTES as u64, |shape| shape.tree_bytes).min(MAX_BODY_TREE))
+    budget.hold(
+        shape
+            .map_or(length * VALUE_BYTES as u64, |shape| shape.tree_bytes)
+            .min(MAX_BODY_TREE),
+    )
 }
 
 /// Reads the JSON body of a request.
@@ -101,12 +127,19 @@ pub fn hold_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBud
 ///
 /// The text is no JSON, or exceeds a limit. The error says what and where.
 pub fn read_body(text: &[u8]) -> serde_json::Result<Value> {
-    json(text, &Left::new(MAX_BODY_VALUES, MAX_BODY_COLLECTIONS, text.len()))
+    json(
+        text,
+        &Left::new(MAX_BODY_VALUES, MAX_BODY_COLLECTIONS, text.len()),
+    )
 }
 
 fn json(text: &[u8], left: &Left) -> serde_json::Result<Value> {
     let mut json = serde_json::Deserializer::from_slice(text);
-    let value = ValueSeed { left, depth: MAX_DEPTH }.deserialize(&mut json)?;
+    let value = ValueSeed {
+        left,
+        depth: MAX_DEPTH,
+    }
+    .deserialize(&mut json)?;
     json.end().map(|()| value)
 }
 
@@ -130,7 +163,11 @@ struct Left {
 
 impl Left {
     fn new(values: usize, collections: usize, texts: usize) -> Self {
-        let of = |most, unit| ReadBudget { most, left: Cell::new(most), unit };
+        let of = |most, unit| ReadBudget {
+            most,
+            left: Cell::new(most),
+            unit,
+        };
         Self {
             values: of(values, "values"),
             collections: of(collections, "lists and objects"),
@@ -143,10 +180,16 @@ impl Left {
 
     fn grow<E: Error>(&self, bytes: usize) -> Result<(), E> {
         self.unpaid.set(self.unpaid.get() + bytes);
-        if let Some(budget) = self.budget.as_ref().filter(|_| self.unpaid.get() >= PIECE_BYTES) {
+        if let Some(budget) = self
+            .budget
+            .as_ref()
+            .filter(|_| self.unpaid.get() >= PIECE_BYTES)
+        {
             let bytes = self.unpaid.take() as u64;
             budget.spend(bytes * TREE_STEPS).map_err(E::custom)?;
-            self.memory.borrow_mut().push(budget.hold(bytes).map_err(E::custom)?);
+            self.memory
+                .borrow_mut()
+                .push(budget.hold(bytes).map_err(E::custom)?);
         }
         Ok(())
     }
@@ -178,7 +221,8 @@ impl ValueSeed<'_> {
         self.left.collections.take(1)?;
         self.left.grow(COLLECTION_BYTES)?;
         let depth = self.depth.checked_sub(1);
-        let depth = depth.ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
+        let depth = depth
+            .ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
         Ok(Self { depth, ..self })
     }
 }
@@ -258,7 +302,9 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                 Value::String(name) => name,
                 // In YAML the response codes `200:` are numbers.
                 Value::Null | Value::Bool(_) | Value::Number(_) => name.to_string(),
-                Value::Array(_) | Value::Object(_) => return Err(A::Error::custom("a name in it is no text")),
+                Value::Array(_) | Value::Object(_) => {
+                    return Err(A::Error::custom("a name in it is no text"));
+                }
             };
             values.insert(name, fields.next_value_seed(seed)?);
         }
@@ -279,9 +325,15 @@ mod tests {
     #[test]
     fn yaml_and_json_are_the_same() {
         let read_value = json!({"a": {"200": [1, true, null, "x", -1.5]}, "b": "x"});
-        assert_eq!(read("---\na: {200: [1, true, null, &x x, -1.5]}\nb: *x\n"), Ok(read_value.clone()));
+        assert_eq!(
+            read("---\na: {200: [1, true, null, &x x, -1.5]}\nb: *x\n"),
+            Ok(read_value.clone())
+        );
         assert_eq!(read(&format!("\u{feff} {read_value}\n")), Ok(read_value));
-        assert_eq!(read("\n  a: 1\n  y: no\n  a: 2\n"), Ok(json!({"a": 2, "y": "no"})));
+        assert_eq!(
+            read("\n  a: 1\n  y: no\n  a: 2\n"),
+            Ok(json!({"a": 2, "y": "no"}))
+        );
         assert_eq!(read(""), Ok(Value::Null));
     }
 
@@ -290,21 +342,34 @@ mod tests {
         let nested = |times| format!("{}{}", "[".repeat(times), "]".repeat(times));
         let long = "x".repeat(MAX_DOCUMENT / 3);
         // Each line has ten times the values of the one before.
-        let laughs: String =
-            (1..10).map(|at| format!("a{at}: &a{at} [{}]\n", format!("*a{},", at - 1).repeat(10))).collect();
+        let laughs: String = (1..10)
+            .map(|at| format!("a{at}: &a{at} [{}]\n", format!("*a{},", at - 1).repeat(10)))
+            .collect();
         let refused = [
             (" ".repeat(MAX_DOCUMENT + 1), "the limit is 1048576"),
             (nested(65), "as YAML"),
-            (format!("{{\"a\":{}}}", nested(64)), "nested more than 64 times"),
-            (format!("[{}1]", "1,".repeat(MAX_VALUES)), "more than 200000 values"),
+            (
+                format!("{{\"a\":{}}}", nested(64)),
+                "nested more than 64 times",
+            ),
+            (
+                format!("[{}1]", "1,".repeat(MAX_VALUES)),
+                "more than 200000 values",
+            ),
             (format!("a0: &a0 1\n{laughs}"), "as YAML"),
-            (format!("- &a {long}\n{}", "- *a\n".repeat(6)), "more than 2097152 bytes"),
+            (
+                format!("- &a {long}\n{}", "- *a\n".repeat(6)),
+                "more than 2097152 bytes",
+            ),
             ("[".repeat(MAX_DOCUMENT), "as YAML"),
             ("? [a]\n: 1".to_owned(), "a name in it is no text"),
             ("a: 1\n---\nb: 2".to_owned(), "as YAML"),
             ("{\"a\":1} 2".to_owned(), "as JSON"),
             ("{\"a\":".to_owned(), "as JSON"),
-            (format!(r#"{{"{RESERVED_MEMBER}":"[]"}}"#), "a name in it is reserved"),
+            (
+                format!(r#"{{"{RESERVED_MEMBER}":"[]"}}"#),
+                "a name in it is reserved",
+            ),
             ("a: *b".to_owned(), "as YAML"),
         ];
         for (text, reason) in refused {

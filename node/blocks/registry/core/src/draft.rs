@@ -1,8 +1,9 @@
 //! What one request reads and writes.
 //!
-//! A handler works on a draft as if no other request ran. `Draft::get` remembers the revision that it saw. If that
-//! has changed, the commit is refused, and the handler runs again on the newer rows. The commit does not depend on
-//! reads with `Draft::peek` or `Draft::below`: use them if a read only informs the answer.
+//! A handler works on a draft as if no other request ran. `Draft::get` remembers the revision that
+//! it saw. If that has changed, the commit is refused, and the handler runs again on the newer
+//! rows. The commit does not depend on reads with `Draft::peek` or `Draft::below`: use them if a
+//! read only informs the answer.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -22,7 +23,8 @@ use crate::store::{RowStore, StoredRow};
 
 /// The steps to read one byte of a row.
 const ROW_STEPS: u64 = 2;
-/// The steps for the access rules in work of the node itself, which runs on a worker. They take some milliseconds.
+/// The steps for the access rules in work of the node itself, which runs on a worker. They take
+/// some milliseconds.
 const OWN_STEPS: u64 = 1 << 23;
 
 /// Finds a large row, which not every node holds. `None`: it is not here; the handler fails with
@@ -73,10 +75,11 @@ pub struct Transaction {
     pub writes: Vec<RowWrite>,
     /// Keys of instances that are alive. The leader renews their leases.
     pub renewed: Vec<Bytes>,
-    /// What the leader stores afterwards, by `v4::dependencies::record`. The answer does not wait for
-    /// it.
+    /// What the leader stores afterwards, by `v4::dependencies::record`. The answer does not wait
+    /// for it.
     pub found: Vec<NewDependency>,
-    /// Contracts that are stored, by digest. [`complete`](crate::complete) adds what is derived from them.
+    /// Contracts that are stored, by digest. [`complete`](crate::complete) adds what is derived
+    /// from them.
     pub contracts: BTreeMap<String, String>,
 }
 
@@ -85,12 +88,14 @@ impl Transaction {
     pub(crate) fn size(&self) -> usize {
         let written = self.writes.iter().map(|write| match write {
             RowWrite::Put { key, value } => key.len() + value.len(),
-            RowWrite::Delete { key: bytes } | RowWrite::DeleteBelow { prefix: bytes } => bytes.len(),
+            RowWrite::Delete { key: bytes } | RowWrite::DeleteBelow { prefix: bytes } => {
+                bytes.len()
+            }
         });
         let checked = self.checks.iter().map(|check| match check {
-            RowCheck::Revision { key, .. } | RowCheck::Present { key } | RowCheck::NoneBelow { prefix: key } => {
-                key.len()
-            }
+            RowCheck::Revision { key, .. }
+            | RowCheck::Present { key }
+            | RowCheck::NoneBelow { prefix: key } => key.len(),
         });
         written.chain(checked).sum()
     }
@@ -118,15 +123,22 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The draft of a request, whose `budget` pays for its body, and for rows, patterns and documents.
+    /// The draft of a request, whose `budget` pays for its body, and for rows, patterns and
+    /// documents.
     #[must_use]
     pub fn within(self, budget: WorkBudget) -> Self {
-        Self { of_request: Some(budget), ..self }
+        Self {
+            of_request: Some(budget),
+            ..self
+        }
     }
 
     /// Pays for work whose amount clients choose.
     pub(crate) fn budget(&self) -> &WorkBudget {
-        self.of_request.as_ref().unwrap_or_else(|| self.of_node.get_or_init(|| WorkBudget::new(OWN_STEPS, None)))
+        self.of_request.as_ref().unwrap_or_else(|| {
+            self.of_node
+                .get_or_init(|| WorkBudget::new(OWN_STEPS, None))
+        })
     }
 
     /// This memory counts until the handler has ended.
@@ -141,10 +153,17 @@ impl<'a> Draft<'a> {
         read(value)
     }
 
-    /// The row, with what this draft has written. The commit is refused if the stored row has changed meanwhile.
-    pub(crate) fn get<T: DeserializeOwned>(&mut self, key: &RowKey<T>) -> Result<Option<T>, Failure> {
+    /// The row, with what this draft has written. The commit is refused if the stored row has
+    /// changed meanwhile.
+    pub(crate) fn get<T: DeserializeOwned>(
+        &mut self,
+        key: &RowKey<T>,
+    ) -> Result<Option<T>, Failure> {
         let revision = self.stored.get(key.bytes()).map(StoredRow::revision);
-        let check = RowCheck::Revision { key: key.bytes().clone(), revision };
+        let check = RowCheck::Revision {
+            key: key.bytes().clone(),
+            revision,
+        };
         self.checks.entry(key.bytes().clone()).or_insert(check);
         self.peek(key)
     }
@@ -153,7 +172,13 @@ impl<'a> Draft<'a> {
     pub(crate) fn peek<T: DeserializeOwned>(&self, key: &RowKey<T>) -> Result<Option<T>, Failure> {
         let value = match self.written.get(key.bytes()) {
             Some(written) => written.as_deref(),
-            None if self.cleared.iter().any(|prefix| key.bytes().starts_with(prefix)) => None,
+            None if self
+                .cleared
+                .iter()
+                .any(|prefix| key.bytes().starts_with(prefix)) =>
+            {
+                None
+            }
             None => self.stored.get(key.bytes()).map(StoredRow::value),
         };
         value.map(|value| self.read(value)).transpose()
@@ -165,20 +190,31 @@ impl<'a> Draft<'a> {
     }
 
     /// A large row. The commit is refused if it has changed meanwhile.
-    pub(crate) fn get_large<T: DeserializeOwned>(&mut self, key: &RowKey<T>) -> Result<Option<T>, Failure> {
-        let found = (self.large)(key.bytes()).ok_or_else(|| Failure::NeedsRows(vec![key.bytes().clone()]))?;
+    pub(crate) fn get_large<T: DeserializeOwned>(
+        &mut self,
+        key: &RowKey<T>,
+    ) -> Result<Option<T>, Failure> {
+        let found = (self.large)(key.bytes())
+            .ok_or_else(|| Failure::NeedsRows(vec![key.bytes().clone()]))?;
         let (revision, value) = match found {
             LargeRow::Found { revision, value } => (Some(revision), Some(value)),
             LargeRow::Absent => (None, None),
         };
-        let check = RowCheck::Revision { key: key.bytes().clone(), revision };
+        let check = RowCheck::Revision {
+            key: key.bytes().clone(),
+            revision,
+        };
         self.checks.entry(key.bytes().clone()).or_insert(check);
         value.map(|value| self.read(&value)).transpose()
     }
 
-    /// The stored rows whose key begins with `prefix`, in key order, without what this draft has written.
+    /// The stored rows whose key begins with `prefix`, in key order, without what this draft has
+    /// written.
     pub(crate) fn below<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
-        self.stored.below(prefix.bytes()).map(|row| self.read(row.value())).collect()
+        self.stored
+            .below(prefix.bytes())
+            .map(|row| self.read(row.value()))
+            .collect()
     }
 
     /// As [`Draft::below`], with the texts of each key.
@@ -187,11 +223,15 @@ impl<'a> Draft<'a> {
         prefix: &RowKey<T>,
     ) -> Result<Vec<(Vec<String>, T)>, Failure> {
         let rows = self.stored.below(prefix.bytes());
-        rows.map(|row| Ok((crate::keys::texts(row.key()), self.read(row.value())?))).collect()
+        rows.map(|row| Ok((crate::keys::texts(row.key()), self.read(row.value())?)))
+            .collect()
     }
 
     /// The stored rows below `prefix` as they are: JSON texts, which an answer can hold unchanged.
-    pub(crate) fn texts_below<T>(&self, prefix: &'a RowKey<T>) -> impl Iterator<Item = &'a [u8]> + use<'a, T> {
+    pub(crate) fn texts_below<T>(
+        &self,
+        prefix: &'a RowKey<T>,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a, T> {
         self.stored.below(prefix.bytes()).map(StoredRow::value)
     }
 
@@ -200,7 +240,9 @@ impl<'a> Draft<'a> {
         &self,
         prefix: &'a RowKey<T>,
     ) -> impl Iterator<Item = (&'a [u8], u64, &'a [u8])> + use<'a, T> {
-        self.stored.below(prefix.bytes()).map(|row| (row.key(), row.revision(), row.value()))
+        self.stored
+            .below(prefix.bytes())
+            .map(|row| (row.key(), row.revision(), row.value()))
     }
 
     /// As [`Draft::texts_below`], with the keys, and without the rows before the key `first`.
@@ -209,7 +251,9 @@ impl<'a> Draft<'a> {
         prefix: &'a RowKey<T>,
         first: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a, T> {
-        self.stored.below_from(prefix.bytes(), first).map(|row| (row.key(), row.value()))
+        self.stored
+            .below_from(prefix.bytes(), first)
+            .map(|row| (row.key(), row.value()))
     }
 
     /// Whether a stored key begins with `prefix`. The commit does not depend on it.
@@ -217,14 +261,20 @@ impl<'a> Draft<'a> {
         self.stored.below(prefix.bytes()).next().is_some()
     }
 
-    /// Whether a key begins with `prefix` after what this draft has written. The commit does not depend on it.
+    /// Whether a key begins with `prefix` after what this draft has written. The commit does not
+    /// depend on it.
     pub(crate) fn keeps_below<T>(&self, prefix: &RowKey<T>) -> bool {
         let prefix = prefix.bytes();
-        let mut written = self.written.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix));
+        let mut written = self
+            .written
+            .range(prefix.clone()..)
+            .take_while(|(key, _)| key.starts_with(prefix));
         let stays = |key: &[u8]| {
-            !self.written.contains_key(key) && !self.cleared.iter().any(|cleared| key.starts_with(cleared))
+            !self.written.contains_key(key)
+                && !self.cleared.iter().any(|cleared| key.starts_with(cleared))
         };
-        written.any(|(_, value)| value.is_some()) || self.stored.below(prefix).any(|row| stays(row.key()))
+        written.any(|(_, value)| value.is_some())
+            || self.stored.below(prefix).any(|row| stays(row.key()))
     }
 
     /// How many rows the tenant of `key` has in the key's table.
@@ -243,34 +293,50 @@ impl<'a> Draft<'a> {
 
     fn write(&mut self, key: &Bytes, value: Bytes) {
         self.written.insert(key.clone(), Some(value.clone()));
-        self.writes.push(RowWrite::Put { key: key.clone(), value });
+        self.writes.push(RowWrite::Put {
+            key: key.clone(),
+            value,
+        });
     }
 
-    /// The text of a contract is stored. Its methods are derived later, because this takes long and needs no other row.
+    /// The text of a contract is stored. Its methods are derived later, because this takes long and
+    /// needs no other row.
     pub(crate) fn derive_later(&mut self, digest: &str, text: &str) {
         self.contracts.insert(digest.to_owned(), text.to_owned());
     }
 
     pub(crate) fn delete<T>(&mut self, key: &RowKey<T>) {
         self.written.insert(key.bytes().clone(), None);
-        self.writes.push(RowWrite::Delete { key: key.bytes().clone() });
+        self.writes.push(RowWrite::Delete {
+            key: key.bytes().clone(),
+        });
     }
 
-    /// Deletes every row whose key begins with `prefix`, also rows that are added before the commit.
+    /// Deletes every row whose key begins with `prefix`, also rows that are added before the
+    /// commit.
     pub(crate) fn delete_below<T>(&mut self, prefix: &RowKey<T>) {
-        self.written.retain(|key, _| !key.starts_with(prefix.bytes()));
+        self.written
+            .retain(|key, _| !key.starts_with(prefix.bytes()));
         self.cleared.push(prefix.bytes().clone());
-        self.writes.push(RowWrite::DeleteBelow { prefix: prefix.bytes().clone() });
+        self.writes.push(RowWrite::DeleteBelow {
+            prefix: prefix.bytes().clone(),
+        });
     }
 
     /// The commit is refused if the row is gone by then.
     pub(crate) fn expect_present<T>(&mut self, key: &RowKey<T>) {
-        self.checks.entry(key.bytes().clone()).or_insert(RowCheck::Present { key: key.bytes().clone() });
+        self.checks
+            .entry(key.bytes().clone())
+            .or_insert(RowCheck::Present {
+                key: key.bytes().clone(),
+            });
     }
 
     /// The commit is refused if there is a row below `prefix` by then.
     pub(crate) fn expect_none_below<T>(&mut self, prefix: &RowKey<T>) {
-        let check = RowCheck::NoneBelow { prefix: prefix.bytes().clone() };
+        let check = RowCheck::NoneBelow {
+            prefix: prefix.bytes().clone(),
+        };
         self.checks.insert(prefix.bytes().clone(), check);
     }
 
@@ -292,7 +358,10 @@ impl<'a> Draft<'a> {
     /// 32 random hexadecimal digits: the same ones when the handler runs again.
     pub(crate) fn new_id(&mut self) -> String {
         self.drawn += 1;
-        format!("{:032x}", xxh3_128_with_seed(&self.drawn.to_be_bytes(), self.seed))
+        format!(
+            "{:032x}",
+            xxh3_128_with_seed(&self.drawn.to_be_bytes(), self.seed)
+        )
     }
 
     /// The request has shown these dependencies, which are not stored yet.
@@ -322,8 +391,21 @@ impl<'a> Draft<'a> {
 
     /// Ends the draft. A transaction without writes needs no commit.
     pub fn finish(self) -> Transaction {
-        let Self { checks, writes, renewed, found, contracts, .. } = self;
-        Transaction { checks: checks.into_values().collect(), writes, renewed, found, contracts }
+        let Self {
+            checks,
+            writes,
+            renewed,
+            found,
+            contracts,
+            ..
+        } = self;
+        Transaction {
+            checks: checks.into_values().collect(),
+            writes,
+            renewed,
+            found,
+            contracts,
+        }
     }
 }
 

@@ -1,12 +1,13 @@
 //! The environment file of the HTTP ingress. It may have private keys and other secrets.
 //!
-//! So its text is a large row: only replicas have it, and an ingress fetches it. All other nodes have its digest.
-//! The large row begins with a random salt, so the digest does not help to guess a weak secret.
+//! So its text is a large row: only replicas have it, and an ingress fetches it. All other nodes
+//! have its digest. The large row begins with a random salt, so the digest does not help to guess a
+//! weak secret.
 //!
 //! The products, apps and keys of the ingress are a second document in the same tables.
 //!
-//! A backup without a key has neither document. So the same commit stores an excerpt without secrets as a small row.
-//! It has what a proxy must not run without: the flow hooks.
+//! A backup without a key has neither document. So the same commit stores an excerpt without
+//! secrets as a small row. It has what a proxy must not run without: the flow hooks.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -28,7 +29,8 @@ const MAX_REPLACED: usize = 8 << 20;
 /// The largest excerpt of a document.
 const MAX_EXCERPT: usize = 64 << 10;
 
-/// What every node knows about a document. After a restore, the excerpt may be that of another text.
+/// What every node knows about a document. After a restore, the excerpt may be that of another
+/// text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DocumentSummary {
     /// The [`digest`] of the row with the [`content_key`]. Empty: there is no such row.
@@ -49,8 +51,16 @@ pub struct IngressDocument {
 
 /// What these rows say about a document. `None`: nothing.
 pub fn summary(store: &RowStore, name: &str) -> Option<DocumentSummary> {
-    let text = |key: RowKey<String>| store.get(key.bytes()).and_then(|row| read(row.value()).ok()).unwrap_or_default();
-    let summary = DocumentSummary { digest: text(digest_key(name)), excerpt: text(excerpt_key(name)) };
+    let text = |key: RowKey<String>| {
+        store
+            .get(key.bytes())
+            .and_then(|row| read(row.value()).ok())
+            .unwrap_or_default()
+    };
+    let summary = DocumentSummary {
+        digest: text(digest_key(name)),
+        excerpt: text(excerpt_key(name)),
+    };
     (summary != DocumentSummary::default()).then_some(summary)
 }
 
@@ -66,22 +76,46 @@ pub fn digest(content: &[u8]) -> String {
 
 /// The file in the large row. `None`: the row has another form.
 pub fn text_of(content: &[u8]) -> Option<&str> {
-    std::str::from_utf8(content).ok()?.split_once('\n').map(|(_salt, text)| text)
+    std::str::from_utf8(content)
+        .ok()?
+        .split_once('\n')
+        .map(|(_salt, text)| text)
 }
 
 /// Replaces the environment file.
 pub fn put_request(name: &str, document: IngressDocument, now: i64) -> RegistryRequest {
     let salt = format!("{:032x}", document.salt);
     let query = [("salt", salt.as_str()), ("excerpt", &document.excerpt)];
-    request(Verb::Put, &["environments", name, "content"], &query, document.text, now)
+    request(
+        Verb::Put,
+        &["environments", name, "content"],
+        &query,
+        document.text,
+        now,
+    )
 }
 
-/// Replaces a document only if its row still has the [`digest`] `expected`. Otherwise the answer is 412. An empty
-/// digest expects that there is no row.
-pub fn replace_request(name: &str, expected: &str, document: IngressDocument, now: i64) -> RegistryRequest {
+/// Replaces a document only if its row still has the [`digest`] `expected`. Otherwise the answer
+/// is 412. An empty digest expects that there is no row.
+pub fn replace_request(
+    name: &str,
+    expected: &str,
+    document: IngressDocument,
+    now: i64,
+) -> RegistryRequest {
     let salt = format!("{:032x}", document.salt);
-    let query = [("salt", salt.as_str()), ("excerpt", &document.excerpt), ("expected", expected)];
-    request(Verb::Put, &["environments", name, "replacement"], &query, document.text, now)
+    let query = [
+        ("salt", salt.as_str()),
+        ("excerpt", &document.excerpt),
+        ("expected", expected),
+    ];
+    request(
+        Verb::Put,
+        &["environments", name, "replacement"],
+        &query,
+        document.text,
+        now,
+    )
 }
 
 /// The methods below `/internal/environments`, which only nodes call.
@@ -102,7 +136,12 @@ fn excerpt_key(name: &str) -> RowKey<String> {
 }
 
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    write(call, call.parameter(1), &given_text(call, MAX_ENVIRONMENT)?, draft)?;
+    write(
+        call,
+        call.parameter(1),
+        &given_text(call, MAX_ENVIRONMENT)?,
+        draft,
+    )?;
     Ok(RegistryAnswer::empty())
 }
 
@@ -110,14 +149,20 @@ fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let name = call.parameter(1);
     let current = draft.get(&digest_key(name))?.unwrap_or_default();
     if current != call.request.query("expected").unwrap_or_default() {
-        return Err(refuse(StatusCode::PRECONDITION_FAILED, "the document has changed"));
+        return Err(refuse(
+            StatusCode::PRECONDITION_FAILED,
+            "the document has changed",
+        ));
     }
     write(call, name, &given_text(call, MAX_REPLACED)?, draft)?;
     Ok(RegistryAnswer::empty())
 }
 
 fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    let salt = call.request.query("salt").ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the salt is missing"))?;
+    let salt = call
+        .request
+        .query("salt")
+        .ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the salt is missing"))?;
     let excerpt = call.request.query("excerpt").unwrap_or_default().to_owned();
     if excerpt.len() > MAX_EXCERPT {
         let why = format!("the flow hooks have at most {} KiB", MAX_EXCERPT >> 10);
@@ -131,7 +176,8 @@ fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Resu
 }
 
 fn given_text(call: &Call<'_>, limit: usize) -> Result<String, Failure> {
-    let text = std::str::from_utf8(&call.request.body).map_err(|error| RegistryError::invalid(error.to_string()))?;
+    let text = std::str::from_utf8(&call.request.body)
+        .map_err(|error| RegistryError::invalid(error.to_string()))?;
     if text.len() > limit {
         let why = format!("an environment has at most {} MiB", limit >> 20);
         return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &why));
@@ -147,7 +193,11 @@ mod tests {
     const FILE: &str = "name: prod\napiKeys: [{key: s3cret}]";
 
     fn document(text: &'static str, salt: u128) -> IngressDocument {
-        IngressDocument { text: text.into(), excerpt: "hooks".to_owned(), salt }
+        IngressDocument {
+            text: text.into(),
+            excerpt: "hooks".to_owned(),
+            salt,
+        }
     }
 
     fn run(registry: &mut MemoryRegistry, request: &RegistryRequest) {
@@ -156,9 +206,17 @@ mod tests {
 
     /// The file as an ingress gets it. No small row may have its secret.
     fn fetched(registry: &MemoryRegistry) -> String {
-        assert!(registry.store.below(b"").all(|row| !String::from_utf8_lossy(row.value()).contains("s3cret")));
+        assert!(
+            registry
+                .store
+                .below(b"")
+                .all(|row| !String::from_utf8_lossy(row.value()).contains("s3cret"))
+        );
         let (_, content) = registry.rows.rows.get(content_key("prod").bytes()).unwrap();
-        assert_eq!(summary(&registry.store, "prod").unwrap().digest, digest(content));
+        assert_eq!(
+            summary(&registry.store, "prod").unwrap().digest,
+            digest(content)
+        );
         text_of(content).unwrap().to_owned()
     }
 
@@ -177,21 +235,41 @@ mod tests {
     fn an_excerpt_is_small_and_is_restored_before_any_deployment() {
         let mut registry = MemoryRegistry::default();
         run(&mut registry, &put_request("prod", document(FILE, 1), 7));
-        let large = IngressDocument { excerpt: "x".repeat(MAX_EXCERPT + 1), ..document(FILE, 2) };
-        assert_eq!(registry.run(&put_request("prod", large, 7)).0.status, StatusCode::PAYLOAD_TOO_LARGE);
+        let large = IngressDocument {
+            excerpt: "x".repeat(MAX_EXCERPT + 1),
+            ..document(FILE, 2)
+        };
+        assert_eq!(
+            registry.run(&put_request("prod", large, 7)).0.status,
+            StatusCode::PAYLOAD_TOO_LARGE
+        );
         assert_eq!(summary(&registry.store, "prod").unwrap().excerpt, "hooks");
         let key = excerpt_key("prod");
-        assert!(!crate::keys::is_secret(key.bytes()) && key.bytes()[0] < RegistryTable::BundleDeployment as u8);
+        assert!(
+            !crate::keys::is_secret(key.bytes())
+                && key.bytes()[0] < RegistryTable::BundleDeployment as u8
+        );
     }
 
     #[test]
     fn of_two_changes_of_the_same_document_only_the_first_is_stored() {
         let mut registry = MemoryRegistry::default();
-        run(&mut registry, &replace_request("prod", "", document("first", 1), 7));
-        let late = registry.run(&replace_request("prod", "", document("late", 2), 7)).0;
-        assert_eq!((late.status, &*fetched(&registry)), (StatusCode::PRECONDITION_FAILED, "first"));
+        run(
+            &mut registry,
+            &replace_request("prod", "", document("first", 1), 7),
+        );
+        let late = registry
+            .run(&replace_request("prod", "", document("late", 2), 7))
+            .0;
+        assert_eq!(
+            (late.status, &*fetched(&registry)),
+            (StatusCode::PRECONDITION_FAILED, "first")
+        );
         let seen = summary(&registry.store, "prod").unwrap().digest;
-        run(&mut registry, &replace_request("prod", &seen, document("second", 3), 7));
+        run(
+            &mut registry,
+            &replace_request("prod", &seen, document("second", 3), 7),
+        );
         assert_eq!(fetched(&registry), "second");
     }
 }

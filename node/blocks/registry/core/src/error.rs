@@ -102,7 +102,8 @@ impl ErrorCode {
     /// Whether the answer is an error with this code.
     pub(crate) fn is_in(self, answer: &RegistryAnswer) -> bool {
         let code = (self as u32).to_string();
-        serde_json::from_slice::<serde_json::Value>(&answer.body).is_ok_and(|body| body["errorCode"] == code)
+        serde_json::from_slice::<serde_json::Value>(&answer.body)
+            .is_ok_and(|body| body["errorCode"] == code)
     }
 
     const fn message(self) -> &'static str {
@@ -162,7 +163,10 @@ pub struct RegistryError {
 
 impl RegistryError {
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
-        Self { code, detail: detail.into() }
+        Self {
+            code,
+            detail: detail.into(),
+        }
     }
 
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
@@ -170,15 +174,19 @@ impl RegistryError {
     }
 
     pub(crate) fn into_answer(self) -> RegistryAnswer {
-        let status =
-            StatusCode::from_u16((self.code as u32 / 1000) as u16).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let status = StatusCode::from_u16((self.code as u32 / 1000) as u16)
+            .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         RegistryAnswer::json_with(status, &self.body())
     }
 
     /// The error as JSON, also for lists of results.
     pub fn body(&self) -> ErrorBody<'_> {
         let code = (self.code as u32).to_string();
-        ErrorBody { error_code: code, error_message: self.code.message(), detail: &self.detail }
+        ErrorBody {
+            error_code: code,
+            error_message: self.code.message(),
+            detail: &self.detail,
+        }
     }
 }
 
@@ -198,7 +206,8 @@ pub struct ErrorBody<'a> {
     detail: &'a str,
 }
 
-/// Only ends the handler. The budget keeps the error, and [`over_budget`](crate::over_budget) makes the answer.
+/// Only ends the handler. The budget keeps the error, and [`over_budget`](crate::over_budget) makes
+/// the answer.
 impl From<OverBudget> for Failure {
     fn from(over: OverBudget) -> Self {
         RegistryError::invalid(over.to_string()).into()

@@ -1,5 +1,5 @@
-//! Reads the JSON of clients as the original registry does: names of fields in any case, `null` as absent, unknown
-//! fields ignored.
+//! Reads the JSON of clients as the original registry does: names of fields in any case, `null` as
+//! absent, unknown fields ignored.
 
 use serde::Deserializer;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
@@ -16,7 +16,8 @@ const FREE_NAMES: [&str; 5] = ["properties", "property", "tags", "labels", "spec
 ///
 /// # Errors
 ///
-/// The text is no JSON, has too many values, or a value has another type. The error says what and where.
+/// The text is no JSON, has too many values, or a value has another type. The error says what and
+/// where.
 pub fn read<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, String> {
     let value = document::read_body(text).map_err(|error| error.to_string())?;
     T::deserialize(StrictValue(tidy(value, names))).map_err(|error| error.to_string())
@@ -32,7 +33,11 @@ fn tidy(value: Value, names: &[&str]) -> Value {
                     None => name,
                 };
                 let is_free = value.is_object() && FREE_NAMES.contains(&&*name);
-                let value = if is_free { without_nulls(value) } else { tidy(value, names) };
+                let value = if is_free {
+                    without_nulls(value)
+                } else {
+                    tidy(value, names)
+                };
                 tidied.insert(name, value);
             }
             Value::Object(tidied)
@@ -43,12 +48,15 @@ fn tidy(value: Value, names: &[&str]) -> Value {
 }
 
 fn without_nulls(mut object: Value) -> Value {
-    object.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    object
+        .as_object_mut()
+        .into_iter()
+        .for_each(|fields| fields.retain(|_, value| !value.is_null()));
     object
 }
 
-/// A value that is read strictly by its type. Serde alone would also accept a list in place of an object, and take its
-/// items for the fields in their order.
+/// A value that is read strictly by its type. Serde alone would also accept a list in place of an
+/// object, and take its items for the fields in their order.
 struct StrictValue(Value);
 
 impl<'de> Deserializer<'de> for StrictValue {
@@ -56,9 +64,13 @@ impl<'de> Deserializer<'de> for StrictValue {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
         match self.0 {
-            Value::Array(items) => visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(StrictValue))),
+            Value::Array(items) => {
+                visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(StrictValue)))
+            }
             Value::Object(fields) => {
-                let fields = fields.into_iter().map(|(name, value)| (name, StrictValue(value)));
+                let fields = fields
+                    .into_iter()
+                    .map(|(name, value)| (name, StrictValue(value)));
                 visitor.visit_map(MapDeserializer::new(fields))
             }
             plain @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
@@ -68,7 +80,11 @@ impl<'de> Deserializer<'de> for StrictValue {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.0.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -107,8 +123,15 @@ mod tests {
     #[test]
     fn names_may_have_any_case_and_null_is_absent() {
         let text = r#"{"Service":{"serviceNAME":"a","level":null,"Properties":{"Service":"x","y":null}},"other":1}"#;
-        let read: Value = read(text.as_bytes(), &["service", "serviceName", "level", "properties"]).unwrap();
-        assert_eq!(read, json!({"service":{"serviceName":"a","properties":{"Service":"x"}},"other":1}));
+        let read: Value = read(
+            text.as_bytes(),
+            &["service", "serviceName", "level", "properties"],
+        )
+        .unwrap();
+        assert_eq!(
+            read,
+            json!({"service":{"serviceName":"a","properties":{"Service":"x"}},"other":1})
+        );
     }
 
     #[test]
@@ -120,16 +143,26 @@ mod tests {
         let read = |text: &str| read::<Vec<Named>>(text.as_bytes(), &["name"]);
         assert_eq!(
             read(r#"[{"NAME":"a"},{"name":null}]"#),
-            Ok(vec![Named { name: Some("a".into()) }, Named { name: None }])
+            Ok(vec![
+                Named {
+                    name: Some("a".into())
+                },
+                Named { name: None }
+            ])
         );
-        assert!(read(r#"[["a"]]"#).unwrap_err().contains("invalid type: sequence"));
+        assert!(
+            read(r#"[["a"]]"#)
+                .unwrap_err()
+                .contains("invalid type: sequence")
+        );
     }
 
     #[test]
     fn a_body_with_too_many_values_is_refused_while_it_is_read() {
         // The lists do not end, so only a limit that applies earlier can name itself.
         for (item, error) in [("{},", "50000 lists and objects"), ("0,", "300000 values")] {
-            let refused = read::<Value>(format!("[{}", item.repeat(600_000)).as_bytes(), &[]).unwrap_err();
+            let refused =
+                read::<Value>(format!("[{}", item.repeat(600_000)).as_bytes(), &[]).unwrap_err();
             assert!(refused.contains(error), "{refused}");
         }
     }

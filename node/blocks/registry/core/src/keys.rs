@@ -1,8 +1,8 @@
 //! Every table of the registry, and how its keys are made.
 //!
-//! A key is the number of its table and then texts, each with an end mark. So keys sort by table, then text by text,
-//! and all rows of a service, or of a tenant, are one range. The number of a released table and the order of its texts
-//! never change.
+//! A key is the number of its table and then texts, each with an end mark. So keys sort by table,
+//! then text by text, and all rows of a service, or of a tenant, are one range. The number of a
+//! released table and the order of its texts never change.
 
 use std::marker::PhantomData;
 
@@ -22,7 +22,8 @@ pub enum RegistryTable {
     ServiceAlias = 3,
     /// domain, project, service id, instance id: an instance.
     Instance = 4,
-    /// domain, project, service id: written whenever an instance of the service comes, goes or changes.
+    /// domain, project, service id: written whenever an instance of the service comes, goes or
+    /// changes.
     InstanceChange = 5,
     /// domain, project, service id, schema id: summary and digest of a contract.
     Schema = 6,
@@ -30,9 +31,11 @@ pub enum RegistryTable {
     Tags = 7,
     /// domain, project, service id, rule id: an access rule of the service.
     Rule = 8,
-    /// domain, project, consumer's id, provider's environment, application, name: the consumer uses the provider.
+    /// domain, project, consumer's id, provider's environment, application, name: the consumer uses
+    /// the provider.
     Provider = 9,
-    /// domain, project, provider's environment, application, name, consumer's id: the same, found by the provider.
+    /// domain, project, provider's environment, application, name, consumer's id: the same, found
+    /// by the provider.
     Consumer = 10,
     /// digest, domain, project, service id, schema id: that schema has the text with this digest.
     ContractUser = 11,
@@ -56,10 +59,11 @@ pub enum RegistryTable {
     EnginePort = 42,
     /// AppId: the application and its tenant.
     Application = 50,
-    /// digest: interface, group, version and application, if the contract with this digest is one of Dubbo.
+    /// digest: interface, group, version and application, if the contract with this digest is one
+    /// of Dubbo.
     DubboService = 51,
-    /// environment: the part of its row in `IngressEnvironmentContent` that every backup has. It guards proxies, so its
-    /// number is lower than theirs: a restore stores it first.
+    /// environment: the part of its row in `IngressEnvironmentContent` that every backup has. It
+    /// guards proxies, so its number is lower than theirs: a restore stores it first.
     IngressEnvironmentExcerpt = 59,
     /// kind, name, revision: a bundle of the HTTP ingress.
     BundleRevision = 60,
@@ -69,13 +73,16 @@ pub enum RegistryTable {
     BundleDeployment = 62,
     /// environment: the digest of its row in `IngressEnvironmentContent`.
     IngressEnvironmentDigest = 64,
-    /// `floor`: the lowest revision of configuration values since the last restore. `mark`: how far a restore is.
+    /// `floor`: the lowest revision of configuration values since the last restore. `mark`: how far
+    /// a restore is.
     Restore = 70,
     /// namespace, kind, name: the apps that own this name.
     NameOwner = 80,
-    /// namespace, app id: this app has run while names had owners. Written whenever the app uses more of a limit.
+    /// namespace, app id: this app has run while names had owners. Written whenever the app uses
+    /// more of a limit.
     KnownApp = 81,
-    /// digest: the text of a contract. Rows from this table on are large: only replicas of the registry hold them.
+    /// digest: the text of a contract. Rows from this table on are large: only replicas of the
+    /// registry hold them.
     Contract = LARGE_ROWS,
     /// domain, project, configuration id, revision: a configuration value as it was then.
     ConfigurationHistory = 129,
@@ -85,7 +92,8 @@ pub enum RegistryTable {
     BundleContent = 131,
     /// environment: a salt, a line break, and the environment file of the ingress.
     IngressEnvironmentContent = 132,
-    /// a `ContractQuestion` in JSON: the methods that these instances tell. No replica stores such a row.
+    /// a `ContractQuestion` in JSON: the methods that these instances tell. No replica stores such
+    /// a row.
     LearnedMethods = 200,
 }
 
@@ -106,7 +114,8 @@ pub(crate) const DOMAIN_TABLES: [RegistryTable; 13] = [
     RegistryTable::ConfigurationHistory,
 ];
 
-/// The tables with passwords, keys or tokens. A digest is useless without its content, so it counts too.
+/// The tables with passwords, keys or tokens. A digest is useless without its content, so it counts
+/// too.
 const SECRET_TABLES: [RegistryTable; 4] = [
     RegistryTable::Account,
     RegistryTable::TokenSecret,
@@ -116,7 +125,9 @@ const SECRET_TABLES: [RegistryTable; 4] = [
 
 /// Whether the row with this key may leave the cluster only in an encrypted backup.
 pub fn is_secret(key: &[u8]) -> bool {
-    SECRET_TABLES.iter().any(|table| key.first() == Some(&(*table as u8)))
+    SECRET_TABLES
+        .iter()
+        .any(|table| key.first() == Some(&(*table as u8)))
 }
 
 const END: u8 = 0;
@@ -130,9 +141,11 @@ pub struct RowKey<T> {
 }
 
 impl<T> RowKey<T> {
-    /// The key with these texts; with fewer texts than the table has, the prefix of all keys that begin with them.
+    /// The key with these texts; with fewer texts than the table has, the prefix of all keys that
+    /// begin with them.
     pub fn new(table: RegistryTable, texts: &[&str]) -> Self {
-        let mut key = BytesMut::with_capacity(1 + texts.iter().map(|text| text.len() + 1).sum::<usize>());
+        let mut key =
+            BytesMut::with_capacity(1 + texts.iter().map(|text| text.len() + 1).sum::<usize>());
         key.put_u8(table as u8);
         for text in texts {
             for byte in text.bytes() {
@@ -143,12 +156,18 @@ impl<T> RowKey<T> {
             }
             key.put_u8(END);
         }
-        Self { bytes: key.freeze(), holds: PhantomData }
+        Self {
+            bytes: key.freeze(),
+            holds: PhantomData,
+        }
     }
 
     /// The inverse of [`Self::bytes`].
     pub(crate) fn of_bytes(bytes: Bytes) -> Self {
-        Self { bytes, holds: PhantomData }
+        Self {
+            bytes,
+            holds: PhantomData,
+        }
     }
 
     /// The key as the store and the log have it.
@@ -157,7 +176,8 @@ impl<T> RowKey<T> {
     }
 }
 
-/// The lowest count of changes that a domain of configuration values may have. Without a restore there is no such row.
+/// The lowest count of changes that a domain of configuration values may have. Without a restore
+/// there is no such row.
 pub(crate) fn revision_floor_key() -> RowKey<u64> {
     RowKey::new(RegistryTable::Restore, &["floor"])
 }
@@ -177,9 +197,15 @@ pub(crate) fn texts(key: &[u8]) -> Vec<String> {
     texts
 }
 
-/// The prefix by which rows are counted: the table and two texts. In most tables these texts are the tenant.
+/// The prefix by which rows are counted: the table and two texts. In most tables these texts are
+/// the tenant.
 pub(crate) fn family(key: &[u8]) -> &[u8] {
-    let mut ends = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == END).map(|(at, _)| at + 1);
+    let mut ends = key
+        .iter()
+        .enumerate()
+        .skip(1)
+        .filter(|(_, byte)| **byte == END)
+        .map(|(at, _)| at + 1);
     match (ends.next(), ends.next()) {
         (Some(_), Some(second)) if second < key.len() => &key[..second],
         _ => &key[..key.len().min(1)],
@@ -193,17 +219,25 @@ mod tests {
     use super::*;
 
     fn key(texts: &[&str]) -> Bytes {
-        RowKey::<()>::new(RegistryTable::Instance, texts).bytes().clone()
+        RowKey::<()>::new(RegistryTable::Instance, texts)
+            .bytes()
+            .clone()
     }
 
     #[test]
     fn keys_keep_their_bytes() {
-        assert_eq!(key(&["ab", "", "\0\u{1}c"]).as_ref(), b"\x04ab\0\0\x01\x01\x01\x02c\0");
+        assert_eq!(
+            key(&["ab", "", "\0\u{1}c"]).as_ref(),
+            b"\x04ab\0\0\x01\x01\x01\x02c\0"
+        );
     }
 
     #[test]
     fn a_family_is_a_tenant_or_a_table() {
-        assert_eq!(family(&key(&["d", "p", "s", "i"])), key(&["d", "p"]).as_ref());
+        assert_eq!(
+            family(&key(&["d", "p", "s", "i"])),
+            key(&["d", "p"]).as_ref()
+        );
         assert_eq!(family(&key(&["name"])), [RegistryTable::Instance as u8]);
         assert_eq!(family(&key(&["d", "p"])), [RegistryTable::Instance as u8]);
         assert_eq!(family(b""), b"");

@@ -1,10 +1,11 @@
 //! What the service registry answers. Pure: no clock, no task, no I/O, no randomness.
 //!
-//! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler reads and writes
-//! rows through a [`Draft`], as if it were alone, and returns an answer ([`handle`]). The node then commits the draft
-//! by the registry's Raft group: if another request has changed a row that the handler read, it runs again. This is
-//! optimistic concurrency control (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler
-//! that writes nothing is a read, which every node answers from its own [`RowStore`].
+//! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler
+//! reads and writes rows through a [`Draft`], as if it were alone, and returns an answer
+//! ([`handle`]). The node then commits the draft by the registry's Raft group: if another request
+//! has changed a row that the handler read, it runs again. This is optimistic concurrency control
+//! (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler that
+//! writes nothing is a read, which every node answers from its own [`RowStore`].
 //!
 //! A module uses only modules below it:
 //!

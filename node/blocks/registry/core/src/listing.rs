@@ -1,7 +1,8 @@
-//! What the registry has, for operators: services, instances and contracts of all tenants, page by page.
+//! What the registry has, for operators: services, instances and contracts of all tenants, page by
+//! page.
 //!
-//! Rows are in the order of domain, project, environment, application, name and version of their service. So a page can
-//! begin at any row, also at one that has been deleted meanwhile.
+//! Rows are in the order of domain, project, environment, application, name and version of their
+//! service. So a page can begin at any row, also at one that has been deleted meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -123,7 +124,9 @@ pub struct SchemaOverview {
 impl SchemaOverview {
     /// The key of the large row with the methods of this contract.
     pub fn methods_key(&self) -> Option<Bytes> {
-        self.digest.as_deref().map(|digest| contract::methods_key(digest).bytes().clone())
+        self.digest
+            .as_deref()
+            .map(|digest| contract::methods_key(digest).bytes().clone())
     }
 
     /// The methods in such a row.
@@ -165,7 +168,9 @@ impl RegistryListing {
                 return Ok(Vec::new());
             }
             let tenant = service.tenant();
-            let row = draft.peek(&tenant.service(&service.service_id))?.unwrap_or_default();
+            let row = draft
+                .peek(&tenant.service(&service.service_id))?
+                .unwrap_or_default();
             let instances = tenant.instances(&service.service_id);
             let (mut count, mut up) = (0, 0);
             for text in draft.texts_below(&instances) {
@@ -191,14 +196,34 @@ impl RegistryListing {
     pub fn instances(&self, store: &RowStore) -> Result<ListingPage<InstanceOverview>, Failure> {
         self.page(store, |service, after, room| {
             let tenant = service.tenant();
-            let (all, id) = (tenant.instances(&service.service_id), after.unwrap_or_default());
+            let (all, id) = (
+                tenant.instances(&service.service_id),
+                after.unwrap_or_default(),
+            );
             let first = tenant.instance(&service.service_id, id);
-            let rows = store.below_from(all.bytes(), first.bytes()).filter(|row| row.key() != first.bytes());
+            let rows = store
+                .below_from(all.bytes(), first.bytes())
+                .filter(|row| row.key() != first.bytes());
             let overview = |row: &[u8]| {
                 let instance: MicroServiceInstance = read(row)?;
-                let MicroServiceInstance { instance_id, host_name: host, status, endpoints, .. } = instance;
+                let MicroServiceInstance {
+                    instance_id,
+                    host_name: host,
+                    status,
+                    endpoints,
+                    ..
+                } = instance;
                 let service = service.clone();
-                Ok((instance_id.clone(), InstanceOverview { service, instance_id, host, status, endpoints }))
+                Ok((
+                    instance_id.clone(),
+                    InstanceOverview {
+                        service,
+                        instance_id,
+                        host,
+                        status,
+                        endpoints,
+                    },
+                ))
             };
             rows.take(room).map(|row| overview(row.value())).collect()
         })
@@ -213,43 +238,78 @@ impl RegistryListing {
         let draft = Draft::new(store, &|_| None, 0);
         self.page(store, |service, after, room| {
             let tenant = service.tenant();
-            let row = draft.peek(&tenant.service(&service.service_id))?.unwrap_or_default();
-            let mut schemas: BTreeMap<_, _> = row.schemas.into_iter().map(|schema| (schema, None)).collect();
+            let row = draft
+                .peek(&tenant.service(&service.service_id))?
+                .unwrap_or_default();
+            let mut schemas: BTreeMap<_, _> = row
+                .schemas
+                .into_iter()
+                .map(|schema| (schema, None))
+                .collect();
             let stored = stored_schemas(&tenant, &service.service_id, &draft)?;
-            schemas.extend(stored.into_iter().map(|(schema, record)| (schema, Some(record))));
-            let rest = schemas.into_iter().filter(|(schema, _)| after.is_none_or(|after| &**schema > after));
+            schemas.extend(
+                stored
+                    .into_iter()
+                    .map(|(schema, record)| (schema, Some(record))),
+            );
+            let rest = schemas
+                .into_iter()
+                .filter(|(schema, _)| after.is_none_or(|after| &**schema > after));
             let overview = |(schema, record): (String, Option<SchemaRecord>)| {
                 let size = record.as_ref().map(|record: &SchemaRecord| record.size);
                 let digest = record.as_ref().map(|record| record.digest.clone());
                 let summary = record.map(|record| record.summary).unwrap_or_default();
-                (schema.clone(), SchemaOverview { service: service.clone(), schema, size, summary, digest })
+                (
+                    schema.clone(),
+                    SchemaOverview {
+                        service: service.clone(),
+                        schema,
+                        size,
+                        summary,
+                        digest,
+                    },
+                )
             };
             Ok(rest.take(room).map(overview).collect())
         })
     }
 
-    /// Collects rows, one service after the other. `rows_of` gets a service, the id of its last row on the page before,
-    /// and how many rows the page still takes. It returns rows with their ids.
+    /// Collects rows, one service after the other. `rows_of` gets a service, the id of its last row
+    /// on the page before, and how many rows the page still takes. It returns rows with their ids.
     fn page<T>(
         &self,
         store: &RowStore,
         rows_of: impl Fn(&ServiceIdentity, Option<&str>, usize) -> Result<Vec<(String, T)>, Failure>,
     ) -> Result<ListingPage<T>, Failure> {
-        let mut page = ListingPage { rows: Vec::new(), next: None };
+        let mut page = ListingPage {
+            rows: Vec::new(),
+            next: None,
+        };
         let tenant: Vec<&str> = match (&self.domain, &self.project) {
             (Some(domain), Some(project)) => vec![domain, project],
             (Some(domain), None) => vec![domain],
             (None, _) => Vec::new(),
         };
         let names = |texts: &[&str]| RowKey::<String>::new(RegistryTable::ServiceName, texts);
-        let place = self.after.as_ref().map(|after| after.each_ref().map(String::as_str));
-        let (wanted, first) = (names(&tenant), names(place.as_ref().map_or(&[][..], |texts| &texts[..NAME_TEXTS])));
+        let place = self
+            .after
+            .as_ref()
+            .map(|after| after.each_ref().map(String::as_str));
+        let (wanted, first) = (
+            names(&tenant),
+            names(place.as_ref().map_or(&[][..], |texts| &texts[..NAME_TEXTS])),
+        );
         for row in store.below_from(wanted.bytes(), first.bytes()) {
-            let Some(service) = ServiceIdentity::of(keys::texts(row.key()), read(row.value())?) else { continue };
+            let Some(service) = ServiceIdentity::of(keys::texts(row.key()), read(row.value())?)
+            else {
+                continue;
+            };
             if !self.has(&service) {
                 continue;
             }
-            let after = place.filter(|_| row.key() == first.bytes()).map(|texts| texts[NAME_TEXTS]);
+            let after = place
+                .filter(|_| row.key() == first.bytes())
+                .map(|texts| texts[NAME_TEXTS]);
             let rows = rows_of(&service, after, self.limit - page.rows.len())?;
             let last = rows.last().map(|(id, _)| id.clone());
             page.rows.extend(rows.into_iter().map(|(_, row)| row));
@@ -263,7 +323,9 @@ impl RegistryListing {
 
     fn has(&self, service: &ServiceIdentity) -> bool {
         let is_named = |wanted: &String| [&service.name, &service.service_id].contains(&wanted);
-        self.project.as_ref().is_none_or(|project| *project == service.project)
+        self.project
+            .as_ref()
+            .is_none_or(|project| *project == service.project)
             && self.service.as_ref().is_none_or(is_named)
     }
 }
@@ -271,15 +333,34 @@ impl RegistryListing {
 impl ServiceIdentity {
     fn of(texts: Vec<String>, service_id: String) -> Option<Self> {
         let [domain, project, environment, application, name, version] = texts.try_into().ok()?;
-        Some(Self { domain, project, environment, application, name, version, service_id })
+        Some(Self {
+            domain,
+            project,
+            environment,
+            application,
+            name,
+            version,
+            service_id,
+        })
     }
 
     fn tenant(&self) -> Tenant {
-        Tenant { domain: self.domain.clone(), project: self.project.clone() }
+        Tenant {
+            domain: self.domain.clone(),
+            project: self.project.clone(),
+        }
     }
 
     fn cursor(self, id: String) -> ListingCursor {
-        let Self { domain, project, environment, application, name, version, service_id: _ } = self;
+        let Self {
+            domain,
+            project,
+            environment,
+            application,
+            name,
+            version,
+            service_id: _,
+        } = self;
         [domain, project, environment, application, name, version, id]
     }
 }

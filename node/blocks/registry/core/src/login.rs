@@ -1,14 +1,15 @@
 //! What the leader and the handlers of accounts tell each other about wrong passwords.
 
-/// What a request means for the count of wrong passwords. A key is the name of the account, `::`, and the address of
-/// the client.
+/// What a request means for the count of wrong passwords. A key is the name of the account, `::`,
+/// and the address of the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginResult {
     /// The client with this key has sent the account's password.
     Right(String),
     /// The client with this key has sent another password.
     Wrong(String),
-    /// An operator has reset the password of the account with this name. The count begins again for all clients.
+    /// An operator has reset the password of the account with this name. The count begins again for
+    /// all clients.
     Reset(String),
 }
 

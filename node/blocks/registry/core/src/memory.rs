@@ -1,4 +1,5 @@
-//! A registry of one node in memory: requests in, answers out. For tests, and for `--example memory`.
+//! A registry of one node in memory: requests in, answers out. For tests, and for
+//! `--example memory`.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::v4::dependencies;
 use crate::v4::instances::remove_expired;
 use crate::v4::leases::LeaseTable;
 
-/// Does what the nodes and their leader do, at once and in one thread. Its time is that of the last request.
+/// Does what the nodes and their leader do, at once and in one thread. Its time is that of the last
+/// request.
 #[derive(Clone, Default)]
 pub struct MemoryRegistry {
     /// The budget of a handler. `None`: as on a node.
@@ -45,17 +47,20 @@ pub struct MemoryRegistry {
 impl MemoryRegistry {
     /// Turns accounts on. `now`: in seconds since the Unix epoch.
     pub fn with_root(mut self, password: &str, now: i64) -> Self {
-        self.settings.accounts = Some(AccountSettings { tokens: TokenSigner::new(&[7; 32]) });
+        self.settings.accounts = Some(AccountSettings {
+            tokens: TokenSigner::new(&[7; 32]),
+        });
         self.write(|draft| create_root(password, now, draft).expect("the password is strong"));
         self
     }
 
-    /// Removes what has expired by the time of the request, runs it, commits what it writes, and returns its answer and
-    /// what has changed.
+    /// Removes what has expired by the time of the request, runs it, commits what it writes, and
+    /// returns its answer and what has changed.
     pub fn run(&mut self, request: &RegistryRequest) -> (RegistryAnswer, Vec<RowChange>) {
         self.now = Duration::from_secs(request.now.unsigned_abs());
         let expired = self.leases.expired(self.now);
-        let mut changes = self.write(|draft| remove_expired(&expired, draft).expect("every row can be read"));
+        let mut changes =
+            self.write(|draft| remove_expired(&expired, draft).expect("every row can be read"));
         let mut request = request.clone();
         self.guard.add_locks(&mut request);
         let (handled, login, transaction) = self.draft(&request);
@@ -64,7 +69,9 @@ impl MemoryRegistry {
         }
         let answer = match handled {
             Ok(answer) => answer,
-            Err(Failure::Answer(answer)) => return (self.polls.complete(&request, *answer), changes),
+            Err(Failure::Answer(answer)) => {
+                return (self.polls.complete(&request, *answer), changes);
+            }
             Err(failure) => panic!("{failure:?}"),
         };
         let found = transaction.found.clone();
@@ -75,14 +82,29 @@ impl MemoryRegistry {
 
     fn draft(&self, request: &RegistryRequest) -> (Handled, Option<LoginResult>, Transaction) {
         let large = |key: &Bytes| {
-            let found = self.rows.rows.get(key).map(|(revision, value)| (*revision, value.clone()));
-            Some(found.map_or(LargeRow::Absent, |(revision, value)| LargeRow::Found { revision, value }))
+            let found = self
+                .rows
+                .rows
+                .get(key)
+                .map(|(revision, value)| (*revision, value.clone()));
+            Some(
+                found.map_or(LargeRow::Absent, |(revision, value)| LargeRow::Found {
+                    revision,
+                    value,
+                }),
+            )
         };
-        let budget = self.steps.map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
+        let budget = self
+            .steps
+            .map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
         let mut draft = Draft::new(&self.store, &large, request.seed).within(budget);
         let handled = handle(request, &self.settings, &mut draft);
         let (login, mut transaction) = (draft.take_login(), draft.finish());
-        (complete(handled, &mut transaction, &WorkBudget::default()), login, transaction)
+        (
+            complete(handled, &mut transaction, &WorkBudget::default()),
+            login,
+            transaction,
+        )
     }
 
     /// Changes rows without a request.
@@ -94,7 +116,10 @@ impl MemoryRegistry {
     }
 
     fn commit(&mut self, transaction: Transaction) -> Vec<RowChange> {
-        transaction.renewed.iter().for_each(|key| self.leases.renew(key, self.now));
+        transaction
+            .renewed
+            .iter()
+            .for_each(|key| self.leases.renew(key, self.now));
         if transaction.writes.is_empty() {
             return Vec::new();
         }
@@ -111,7 +136,9 @@ impl MemoryRegistry {
             "with one writer, no row changes between a draft and its commit"
         );
         let changes = self.store.apply(self.index, &command.writes);
-        changes.iter().for_each(|change| self.leases.follow(change, self.now));
+        changes
+            .iter()
+            .for_each(|change| self.leases.follow(change, self.now));
         changes
     }
 }

@@ -1,4 +1,5 @@
-//! Services, instances and their parts, as the API shows them and as rows hold them. Empty fields are left out.
+//! Services, instances and their parts, as the API shows them and as rows hold them. Empty fields
+//! are left out.
 
 use std::collections::BTreeMap;
 
@@ -123,12 +124,18 @@ model! {
 impl MicroService {
     /// Whether a client of Nacos has created this service.
     pub fn is_of_nacos(&self) -> bool {
-        self.framework.as_ref().is_some_and(|framework| framework.name == NACOS_FRAMEWORK)
+        self.framework
+            .as_ref()
+            .is_some_and(|framework| framework.name == NACOS_FRAMEWORK)
     }
 
     /// Whether only apps with nodes of this cluster provide this service.
     pub fn is_of_nodes(&self) -> bool {
-        self.register_by == SIDECAR && self.framework.as_ref().is_some_and(|framework| framework.name == CALLBOARD)
+        self.register_by == SIDECAR
+            && self
+                .framework
+                .as_ref()
+                .is_some_and(|framework| framework.name == CALLBOARD)
     }
 }
 

@@ -6,11 +6,12 @@
 //! 2. the app with that id,
 //! 3. the app that has used it first.
 //!
-//! A consumer group that a Component file names is open to the apps that have this file, and no other app can take it.
+//! A consumer group that a Component file names is open to the apps that have this file, and no
+//! other app can take it.
 //!
-//! The owners are rows of the registry. So every node has them in memory, backups carry them, and a service gets its
-//! owner in the commit that creates it. Nodes are trusted: each one says which app it serves, and keeps that app from
-//! what is refused.
+//! The owners are rows of the registry. So every node has them in memory, backups carry them, and a
+//! service gets its owner in the commit that creates it. Nodes are trusted: each one says which app
+//! it serves, and keeps that app from what is refused.
 //!
 //! ```text
 //!   guard      what an app may see and change in the registry, through its sidecar
@@ -31,7 +32,10 @@ mod values;
 pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, periods_of, preview};
 pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
 pub(crate) use guard::{run_guarded, within_namespace};
-pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnedPeriod, OwnerReason, decides_owners};
+pub use model::{
+    ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnedPeriod, OwnerReason,
+    decides_owners,
+};
 pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, free_request, list};
 
 use crate::call::{Route, RunsAt};

@@ -9,11 +9,12 @@ use crate::login::LoginLock;
 
 /// The headers by which a request names its domain.
 pub(crate) const DOMAIN_HEADERS: [&str; 2] = ["x-domain-name", "x-tenant-name"];
-/// The node adds it at the port of an engine. It only takes rights away, so a client gains nothing by sending it.
+/// The node adds it at the port of an engine. It only takes rights away, so a client gains nothing
+/// by sending it.
 pub(crate) const ENGINE_PORT: HeaderName = HeaderName::from_static("callboard-engine-port");
 
-/// Begins the path of a request that a node makes from a message of Nacos. No path of a URL begins with an empty segment
-/// and has more, so no client can name another connection.
+/// Begins the path of a request that a node makes from a message of Nacos. No path of a URL begins
+/// with an empty segment and has more, so no client can name another connection.
 pub(crate) const NACOS_CALL: &str = "";
 
 /// The headers that handlers read. Others are not passed to the node that runs the request.
@@ -33,7 +34,8 @@ pub const HEADERS: [HeaderName; 13] = [
     HOST,
 ];
 
-/// An HTTP request with its whole body. On the same rows and settings, its handler always does the same.
+/// An HTTP request with its whole body. On the same rows and settings, its handler always does the
+/// same.
 #[derive(Debug, Clone)]
 pub struct RegistryRequest {
     /// `None`: no endpoint has this method.
@@ -42,7 +44,8 @@ pub struct RegistryRequest {
     pub path: Vec<String>,
     /// Decoded, in their order.
     pub query: Vec<(String, String)>,
-    /// Handlers read only those in [`HEADERS`]. A signature covers others, so the node that took it checks it.
+    /// Handlers read only those in [`HEADERS`]. A signature covers others, so the node that took it
+    /// checks it.
     pub headers: HeaderMap,
     /// As the client has sent it. Each handler has its own limit.
     pub body: Bytes,
@@ -71,12 +74,27 @@ pub struct SidecarCaller {
 
 impl RegistryRequest {
     /// `now`: in seconds since the Unix epoch; `seed`: random.
-    pub fn new(method: &Method, uri: &Uri, mut headers: HeaderMap, body: Bytes, now: i64, seed: u64) -> Self {
+    pub fn new(
+        method: &Method,
+        uri: &Uri,
+        mut headers: HeaderMap,
+        body: Bytes,
+        now: i64,
+        seed: u64,
+    ) -> Self {
         // HTTP/2 has the host in the URI.
-        if let Some(host) = uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
+        if let Some(host) = uri
+            .authority()
+            .and_then(|host| HeaderValue::from_str(host.as_str()).ok())
+        {
             headers.entry(HOST).or_insert(host);
         }
-        let path = uri.path().trim_matches('/').split('/').map(decode).collect();
+        let path = uri
+            .path()
+            .trim_matches('/')
+            .split('/')
+            .map(decode)
+            .collect();
         let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned();
         let (client, locks, verb) = (String::new(), Vec::new(), Verb::of(method));
         Self {
@@ -94,14 +112,26 @@ impl RegistryRequest {
         }
     }
 
-    /// A request of a node itself. `domain`: empty for the default one; `now`: in seconds since the Unix epoch.
-    pub fn internal(verb: Verb, path: &[&str], domain: &str, body: impl Into<Bytes>, now: i64) -> Self {
-        let domain = HeaderValue::from_bytes(domain.as_bytes()).ok().filter(|domain| !domain.is_empty());
+    /// A request of a node itself. `domain`: empty for the default one; `now`: in seconds since the
+    /// Unix epoch.
+    pub fn internal(
+        verb: Verb,
+        path: &[&str],
+        domain: &str,
+        body: impl Into<Bytes>,
+        now: i64,
+    ) -> Self {
+        let domain = HeaderValue::from_bytes(domain.as_bytes())
+            .ok()
+            .filter(|domain| !domain.is_empty());
         Self {
             verb: Some(verb),
             path: path.iter().map(|segment| (*segment).to_owned()).collect(),
             query: Vec::new(),
-            headers: domain.map(|domain| (HeaderName::from_static("x-domain-name"), domain)).into_iter().collect(),
+            headers: domain
+                .map(|domain| (HeaderName::from_static("x-domain-name"), domain))
+                .into_iter()
+                .collect(),
             body: body.into(),
             client: String::new(),
             locks: Vec::new(),
@@ -114,7 +144,10 @@ impl RegistryRequest {
 
     /// The first value of a query parameter.
     pub fn query(&self, name: &str) -> Option<&str> {
-        self.query.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
+        self.query
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| &**value)
     }
 
     /// The value of a header, if it is text and not empty.
@@ -133,7 +166,8 @@ impl RegistryRequest {
     /// Lets the domain `default` mean this one. So does every domain in a request of a node.
     pub(crate) fn replace_default_domain(&mut self, own: &str) {
         for header in DOMAIN_HEADERS {
-            let means_own = self.is_internal || self.header(header).is_none_or(|domain| domain == "default");
+            let means_own =
+                self.is_internal || self.header(header).is_none_or(|domain| domain == "default");
             if means_own && let Ok(own) = HeaderValue::from_bytes(own.as_bytes()) {
                 self.headers.insert(header, own);
             }
@@ -142,7 +176,9 @@ impl RegistryRequest {
 
     /// Whether a header is no text in UTF-8.
     pub(crate) fn has_garbled(&self, name: &str) -> bool {
-        self.headers.get(name).is_some_and(|value| std::str::from_utf8(value.as_bytes()).is_err())
+        self.headers
+            .get(name)
+            .is_some_and(|value| std::str::from_utf8(value.as_bytes()).is_err())
     }
 }
 

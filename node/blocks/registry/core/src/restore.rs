@@ -1,12 +1,15 @@
-//! Stores the rows of a backup, and remembers how far a restore is. Only a node can send these requests.
+//! Stores the rows of a backup, and remembers how far a restore is. Only a node can send these
+//! requests.
 //!
 //! Clients wait meanwhile, but nodes do not. So a row is stored only after those that it points to
 //! ([`is_stored_first`]), and some rows are not stored as they are:
 //!
-//! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of another cluster.
+//! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of
+//!   another cluster.
 //! - A service replaces one with the same name and version, and gets its instances.
 //! - The counters of configuration values are counted again, and their revision is raised.
-//! - The mark of the backup does not replace that of the cluster. The cluster inherits a restore that was loading.
+//! - The mark of the backup does not replace that of the cluster. The cluster inherits a restore
+//!   that was loading.
 
 use bytes::{Buf, BufMut, Bytes};
 use callboard_machine::registry::is_large;
@@ -26,10 +29,11 @@ use crate::tenant::Tenant;
 use crate::v4::center::is_center;
 use crate::v4::removal::restore_service;
 
-/// Whether a row is stored before all for which this is false. Both kinds are stored in the order of their keys.
+/// Whether a row is stored before all for which this is false. Both kinds are stored in the order
+/// of their keys.
 ///
-/// Contracts, histories and files come before the small rows that name them. Services come before those, because a
-/// service that is replaced takes its contracts with it.
+/// Contracts, histories and files come before the small rows that name them. Services come before
+/// those, because a service that is replaced takes its contracts with it.
 pub fn is_stored_first(key: &[u8]) -> bool {
     is_large(key) || key.first() == Some(&(RegistryTable::Service as u8))
 }
@@ -42,24 +46,47 @@ pub fn append_row(body: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     }
 }
 
-/// Stores rows of a run, in one commit. `now`: in seconds since the Unix epoch, as in the other requests.
+/// Stores rows of a run, in one commit. `now`: in seconds since the Unix epoch, as in the other
+/// requests.
 pub fn rows_request(run: u64, body: Bytes, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["restore", "rows"], &[("run", &run.to_string())], body, now)
+    request(
+        Verb::Put,
+        &["restore", "rows"],
+        &[("run", &run.to_string())],
+        body,
+        now,
+    )
 }
 
-/// Makes the revisions of configuration values higher than `floor`, from the next change of each domain on.
+/// Makes the revisions of configuration values higher than `floor`, from the next change of each
+/// domain on.
 pub fn floor_request(floor: u64, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["restore", "floor"], &[], floor.to_string().into(), now)
+    request(
+        Verb::Put,
+        &["restore", "floor"],
+        &[],
+        floor.to_string().into(),
+        now,
+    )
 }
 
-/// Changes the mark. The answer is the changed [`RestoreMark`] as JSON, or status 400 with a [`RestoreRefusal`] as text.
+/// Changes the mark. The answer is the changed [`RestoreMark`] as JSON, or status 400 with a
+/// [`RestoreRefusal`] as text.
 pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["restore", "mark"], &[], serde_json::to_vec(change).unwrap_or_default().into(), now)
+    request(
+        Verb::Put,
+        &["restore", "mark"],
+        &[],
+        serde_json::to_vec(change).unwrap_or_default().into(),
+        now,
+    )
 }
 
 /// The mark in these rows.
 pub fn mark(rows: &RowStore) -> RestoreMark {
-    rows.get(mark_key().bytes()).and_then(|row| read(row.value()).ok()).unwrap_or_default()
+    rows.get(mark_key().bytes())
+        .and_then(|row| read(row.value()).ok())
+        .unwrap_or_default()
 }
 
 /// Whether this is the key of the mark.
@@ -77,27 +104,39 @@ pub fn holds_all(rows: &RowStore) -> bool {
     rows.get(hold_key().bytes()).is_some()
 }
 
-/// Whether a restore keeps this call from the registry. Nodes still register, and instances still send heartbeats.
+/// Whether a restore keeps this call from the registry. Nodes still register, and instances still
+/// send heartbeats.
 pub(crate) fn is_held(call: &Call<'_>, draft: &Draft<'_>) -> bool {
     if draft.revision(&hold_key()).is_none() {
         return false;
     }
     if call.request.is_internal {
-        return matches!(*call.path, ["kie" | "bundles" | "deployments" | "environments", ..] | [_, "engine-ports"]);
+        return matches!(
+            *call.path,
+            ["kie" | "bundles" | "deployments" | "environments", ..] | [_, "engine-ports"]
+        );
     }
-    let is_heartbeat = matches!(*call.path, ["heartbeats"] | ["microservices", _, "instances", _, "heartbeat"]);
+    let is_heartbeat = matches!(
+        *call.path,
+        ["heartbeats"] | ["microservices", _, "instances", _, "heartbeat"]
+    );
     !is_heartbeat && !matches!(*call.path, [] | ["health" | "version" | "token"])
 }
 
-/// Names what users have stored in the registry, if anything. Services and accounts do not count: nodes and apps
-/// create them when they start.
+/// Names what users have stored in the registry, if anything. Services and accounts do not count:
+/// nodes and apps create them when they start.
 pub fn stored_by_users(rows: &RowStore) -> Option<&'static str> {
     let tables = [
         (RegistryTable::Configuration, "configuration values"),
         (RegistryTable::BundleRevision, "API proxies"),
-        (RegistryTable::IngressEnvironmentDigest, "settings of the ingress"),
+        (
+            RegistryTable::IngressEnvironmentDigest,
+            "settings of the ingress",
+        ),
     ];
-    tables.into_iter().find_map(|(table, name)| rows.below(&[table as u8]).next().map(|_| name))
+    tables
+        .into_iter()
+        .find_map(|(table, name)| rows.below(&[table as u8]).next().map(|_| name))
 }
 
 /// The methods below `/internal/restore`.
@@ -123,7 +162,9 @@ fn put_mark(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let stored = draft.get(&mark_key())?.unwrap_or_default();
     let now = call.request.now.saturating_mul(1_000_000);
     let generation = call.settings.recovery_generation;
-    let mark = stored.changed(read(&call.request.body)?, now, generation).map_err(|why| refused(&why))?;
+    let mark = stored
+        .changed(read(&call.request.body)?, now, generation)
+        .map_err(|why| refused(&why))?;
     draft.put(&mark_key(), &mark);
     if mark.open.as_ref().is_some_and(|open| open.plan.is_whole()) {
         draft.put(&hold_key(), &true);
@@ -150,11 +191,23 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let open = open.ok_or_else(|| refused(&RestoreRefusal::Replaced))?;
     let mut body = call.request.body.clone();
     while !body.is_empty() {
-        let row = take_part(&mut body).filter(|key| !key.is_empty()).zip(take_part(&mut body));
-        let (key, value) = row.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "a row is incomplete"))?;
+        let row = take_part(&mut body)
+            .filter(|key| !key.is_empty())
+            .zip(take_part(&mut body));
+        let (key, value) =
+            row.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "a row is incomplete"))?;
         if is_mark(&key) {
-            let open = OpenRestore { inherited: half_done(&value).map(Box::new), ..open.clone() };
-            draft.put(&mark_key(), &RestoreMark { run, open: Some(open) });
+            let open = OpenRestore {
+                inherited: half_done(&value).map(Box::new),
+                ..open.clone()
+            };
+            draft.put(
+                &mark_key(),
+                &RestoreMark {
+                    run,
+                    open: Some(open),
+                },
+            );
         } else {
             put_row(call, key, value, draft)?;
         }
@@ -165,8 +218,13 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// The mark, if the run of the request may go on.
 fn sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Failure> {
     let mark = draft.get(&mark_key())?.unwrap_or_default();
-    let run = call.request.query("run").and_then(|run| run.parse().ok()).unwrap_or_default();
-    mark.check_run(run, call.settings.recovery_generation).map_err(|why| refused(&why))?;
+    let run = call
+        .request
+        .query("run")
+        .and_then(|run| run.parse().ok())
+        .unwrap_or_default();
+    mark.check_run(run, call.settings.recovery_generation)
+        .map_err(|why| refused(&why))?;
     Ok(mark)
 }
 
@@ -175,11 +233,19 @@ fn take_part(body: &mut Bytes) -> Option<Bytes> {
     (length <= body.len()).then(|| body.split_to(length))
 }
 
-fn put_row(call: &Call<'_>, key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn put_row(
+    call: &Call<'_>,
+    key: Bytes,
+    value: Bytes,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let is_in = |table: RegistryTable| key.first() == Some(&(table as u8));
     let texts = texts(&key);
     let text = |at: usize| texts.get(at).map_or("", String::as_str);
-    let tenant = Tenant { domain: text(0).to_owned(), project: text(1).to_owned() };
+    let tenant = Tenant {
+        domain: text(0).to_owned(),
+        project: text(1).to_owned(),
+    };
     if is_in(RegistryTable::Service) {
         return restore_service(&tenant, &read::<MicroService>(&value)?, draft);
     }
@@ -187,23 +253,34 @@ fn put_row(call: &Call<'_>, key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> 
         return count_restored(call, text(0), draft);
     }
     // Its connection has ended, or has registered it in another state since.
-    if is_in(RegistryTable::Instance) && read::<MicroServiceInstance>(&value)?.properties.contains_key(CONNECTION) {
+    if is_in(RegistryTable::Instance)
+        && read::<MicroServiceInstance>(&value)?
+            .properties
+            .contains_key(CONNECTION)
+    {
         return Ok(());
     }
     let is_wanted = if is_in(RegistryTable::ServiceName) || is_in(RegistryTable::ServiceAlias) {
-        draft.peek(&tenant.service(&read::<String>(&value)?))?.is_some()
+        draft
+            .peek(&tenant.service(&read::<String>(&value)?))?
+            .is_some()
     } else if is_in(RegistryTable::Instance) || is_in(RegistryTable::InstanceChange) {
         let service = draft.peek(&tenant.service(text(2)))?;
-        let has_nodes = |service: &MicroService| service.is_of_nodes() || is_center(&tenant, service);
+        let has_nodes =
+            |service: &MicroService| service.is_of_nodes() || is_center(&tenant, service);
         service.is_some_and(|service| is_in(RegistryTable::InstanceChange) || !has_nodes(&service))
     } else {
         !is_in(RegistryTable::Restore)
     };
     if is_in(RegistryTable::BundleRevision) {
-        // The cluster may have another revision with this number. Its files must not mix with those that follow.
+        // The cluster may have another revision with this number. Its files must not mix with those
+        // that follow.
         let stored: Option<serde_json::Value> = draft.peek(&RowKey::of_bytes(key.clone()))?;
         if stored.is_some() && stored != read(&value).ok() {
-            draft.delete_below(&RowKey::<()>::new(RegistryTable::BundleFile, &[text(0), text(1), text(2)]));
+            draft.delete_below(&RowKey::<()>::new(
+                RegistryTable::BundleFile,
+                &[text(0), text(1), text(2)],
+            ));
         }
     }
     if is_wanted {

@@ -1,18 +1,21 @@
-//! The rule "one restore at a time". The mark is one row of the registry, so each change of it is atomic.
+//! The rule "one restore at a time". The mark is one row of the registry, so each change of it is
+//! atomic.
 //!
 //! ```text
 //!   Begin -> Checking -> Loading -> Completing -> Close
 //!               '-----------'-----> Abandoning -> Close
 //! ```
 //!
-//! The partitions get their hold after `Begin`, and lose it before `Close`. So the mark is open as long as any data is
-//! held, and no row is loaded after any data is served again. A command that repeats the same plan takes the restore
-//! over under a higher run. It need not wait for the earlier command, whose requests are refused from then on.
+//! The partitions get their hold after `Begin`, and lose it before `Close`. So the mark is open as
+//! long as any data is held, and no row is loaded after any data is served again. A command that
+//! repeats the same plan takes the restore over under a higher run. It need not wait for the
+//! earlier command, whose requests are refused from then on.
 //!
-//! A recovery may lose rows that a run has sent. So it ends the run, and the next one sends all rows again.
+//! A recovery may lose rows that a run has sent. So it ends the run, and the next one sends all
+//! rows again.
 //!
-//! The mark is in backups, too. If a restore was loading at the moment of a backup, the backup has only a part of its
-//! rows. The restore of that backup then ends with the same restore open.
+//! The mark is in backups, too. If a restore was loading at the moment of a backup, the backup has
+//! only a part of its rows. The restore of that backup then ends with the same restore open.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +50,8 @@ pub struct OpenRestore {
     /// The recovery generation in which its latest run began.
     #[serde(default)]
     pub generation: u64,
-    /// The restore that was loading at the moment of the backup. It is open when this one is complete.
+    /// The restore that was loading at the moment of the backup. It is open when this one is
+    /// complete.
     #[serde(default)]
     pub inherited: Option<Box<OpenRestore>>,
 }
@@ -78,7 +82,8 @@ pub struct RestorePlan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum RestorePhase {
-    /// The partitions get their hold, and a node checks what the cluster has. No row is written yet.
+    /// The partitions get their hold, and a node checks what the cluster has. No row is written
+    /// yet.
     Checking,
     /// The command sends rows.
     Loading,
@@ -109,7 +114,8 @@ pub struct RestoreTarget {
     pub cluster: String,
     /// One kind of data that the cluster has, in words for the user. `None`: it is empty.
     pub data: Option<String>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
+    /// it.
     pub max_partitions: u32,
     /// The restore that has not ended.
     pub open: Option<OpenRestore>,
@@ -122,8 +128,8 @@ pub enum MarkChange {
     Begin(Box<RestoreRequest>),
     /// A step of the run with this number.
     Of(u64, RunStep),
-    /// An operator gives up the open restore. The run rises even if there is none, because a recovery may have lost the
-    /// mark of a hold.
+    /// An operator gives up the open restore. The run rises even if there is none, because a
+    /// recovery may have lost the mark of a hold.
     Abandon,
 }
 
@@ -167,22 +173,29 @@ impl std::fmt::Display for RestoreRefusal {
         match self {
             Self::Other(open) => write!(
                 f,
-                "another restore runs or was interrupted: {open}. Nothing was changed. Wait for it, repeat its command, \
-                 or give it up with `callboard restore --abandon`"
+                "another restore runs or was interrupted: {open}. Nothing was changed. Wait for \
+                 it, repeat its command, or give it up with `callboard restore --abandon`"
             ),
-            Self::Abandoning => f.write_str("a restore is partly abandoned. Run `callboard restore --abandon` again"),
-            Self::Replaced => f.write_str("this restore was abandoned, or another command has taken it over"),
-            Self::Recovered => {
-                f.write_str("the cluster was recovered during this restore, and may have lost rows of it")
+            Self::Abandoning => f.write_str(
+                "a restore is partly abandoned. Run `callboard restore --abandon` again",
+            ),
+            Self::Replaced => {
+                f.write_str("this restore was abandoned, or another command has taken it over")
             }
+            Self::Recovered => f.write_str(
+                "the cluster was recovered during this restore, and may have lost \
+                 rows of it",
+            ),
             Self::RecoveredAtEnd => f.write_str(
-                "the cluster was recovered at the end of this restore, and may have lost rows of it. Clients may have \
-                 written since. Run `callboard restore --abandon`, and then restore again with --overwrite",
+                "the cluster was recovered at the end of this restore, and may have lost rows of \
+                 it. Clients may have written since. Run `callboard restore --abandon`, and then \
+                 restore again with --overwrite",
             ),
             Self::HasData(data) => write!(
                 f,
-                "the cluster is not empty: it has {data}. Nothing was changed. Restore into a new cluster, restore only \
-                 some actors with --type, or replace what the backup has with --overwrite"
+                "the cluster is not empty: it has {data}. Nothing was changed. Restore into a \
+                 new cluster, restore only some actors with --type, or replace what the backup \
+                 has with --overwrite"
             ),
         }
     }
@@ -191,24 +204,46 @@ impl std::fmt::Display for RestoreRefusal {
 impl std::error::Error for RestoreRefusal {}
 
 impl RestoreMark {
-    /// The mark after a change. `now` is in microseconds since 1970. `generation` is the cluster's recovery generation.
+    /// The mark after a change. `now` is in microseconds since 1970. `generation` is the cluster's
+    /// recovery generation.
     ///
     /// # Errors
     ///
     /// Another restore is open, or the run of the step has ended.
-    pub fn changed(self, change: MarkChange, now: i64, generation: u64) -> Result<Self, RestoreRefusal> {
+    pub fn changed(
+        self,
+        change: MarkChange,
+        now: i64,
+        generation: u64,
+    ) -> Result<Self, RestoreRefusal> {
         // The clock keeps it above the runs that a recovery has lost.
-        let next_run = self.run.saturating_add(1).max(u64::try_from(now).unwrap_or_default());
+        let next_run = self
+            .run
+            .saturating_add(1)
+            .max(u64::try_from(now).unwrap_or_default());
         match change {
-            MarkChange::Begin(request) => {
-                Ok(Self { run: next_run, open: Some(begun(self.open, *request, now, generation)?) })
-            }
-            MarkChange::Abandon => Ok(Self { run: next_run, open: self.open.map(|open| open.abandoned(generation)) }),
+            MarkChange::Begin(request) => Ok(Self {
+                run: next_run,
+                open: Some(begun(self.open, *request, now, generation)?),
+            }),
+            MarkChange::Abandon => Ok(Self {
+                run: next_run,
+                open: self.open.map(|open| open.abandoned(generation)),
+            }),
             MarkChange::Of(run, step) => {
                 self.check_run(run, generation)?;
                 Ok(match self.successor().filter(|_| step == RunStep::Close) {
-                    Some(next) => Self { run: next_run, open: Some(OpenRestore { generation, ..next.clone() }) },
-                    None => Self { run, open: self.open.and_then(|open| open.after(step)) },
+                    Some(next) => Self {
+                        run: next_run,
+                        open: Some(OpenRestore {
+                            generation,
+                            ..next.clone()
+                        }),
+                    },
+                    None => Self {
+                        run,
+                        open: self.open.and_then(|open| open.after(step)),
+                    },
                 })
             }
         }
@@ -223,8 +258,14 @@ impl RestoreMark {
         if run != self.run {
             return Err(RestoreRefusal::Replaced);
         }
-        match self.open.as_ref().filter(|open| open.generation < generation) {
-            Some(open) if open.phase == RestorePhase::Completing => Err(RestoreRefusal::RecoveredAtEnd),
+        match self
+            .open
+            .as_ref()
+            .filter(|open| open.generation < generation)
+        {
+            Some(open) if open.phase == RestorePhase::Completing => {
+                Err(RestoreRefusal::RecoveredAtEnd)
+            }
             Some(_) => Err(RestoreRefusal::Recovered),
             None => Ok(()),
         }
@@ -232,13 +273,26 @@ impl RestoreMark {
 
     /// The restore that is open after `Close`.
     pub fn successor(&self) -> Option<&OpenRestore> {
-        self.open.as_ref().filter(|open| open.phase == RestorePhase::Completing)?.inherited.as_deref()
+        self.open
+            .as_ref()
+            .filter(|open| open.phase == RestorePhase::Completing)?
+            .inherited
+            .as_deref()
     }
 
-    /// The restore of which a backup with this mark has only a part. None of its steps counts in another cluster.
+    /// The restore of which a backup with this mark has only a part. None of its steps counts in
+    /// another cluster.
     pub fn half_done(&self) -> Option<OpenRestore> {
-        let open = self.open.as_ref().filter(|open| open.phase == RestorePhase::Loading).or(self.successor())?;
-        Some(OpenRestore { steps: 0, inherited: None, ..open.clone() })
+        let open = self
+            .open
+            .as_ref()
+            .filter(|open| open.phase == RestorePhase::Loading)
+            .or(self.successor())?;
+        Some(OpenRestore {
+            steps: 0,
+            inherited: None,
+            ..open.clone()
+        })
     }
 }
 
@@ -266,8 +320,17 @@ fn begun(
     if is_recovered && open.phase == RestorePhase::Completing {
         return Err(RestoreRefusal::RecoveredAtEnd);
     }
-    let steps = if open.sequence == sequence && !is_recovered { open.steps } else { 0 };
-    Ok(OpenRestore { sequence, steps, generation, ..open })
+    let steps = if open.sequence == sequence && !is_recovered {
+        open.steps
+    } else {
+        0
+    };
+    Ok(OpenRestore {
+        sequence,
+        steps,
+        generation,
+        ..open
+    })
 }
 
 impl OpenRestore {
@@ -280,22 +343,47 @@ impl OpenRestore {
         if self.phase == RestorePhase::Abandoning {
             return Err(RestoreRefusal::Abandoning);
         }
-        if self.plan == *plan { Ok(()) } else { Err(RestoreRefusal::Other(self.plan.to_string())) }
+        if self.plan == *plan {
+            Ok(())
+        } else {
+            Err(RestoreRefusal::Other(self.plan.to_string()))
+        }
     }
 
     fn abandoned(self, generation: u64) -> Self {
         let is_whole = self.phase == RestorePhase::Completing && self.generation >= generation;
-        if is_whole { self } else { Self { phase: RestorePhase::Abandoning, generation, ..self } }
+        if is_whole {
+            self
+        } else {
+            Self {
+                phase: RestorePhase::Abandoning,
+                generation,
+                ..self
+            }
+        }
     }
 
     /// A step that does not fit the phase is a late repetition, and changes nothing.
     fn after(self, step: RunStep) -> Option<Self> {
         use RestorePhase::{Abandoning, Checking, Completing, Loading};
         match (self.phase, step) {
-            (Checking, RunStep::Accept { keeps_topics }) => Some(Self { phase: Loading, keeps_topics, ..self }),
-            (Checking, RunStep::Refuse) => Some(Self { phase: Abandoning, ..self }),
-            (Loading, RunStep::Progress(steps)) => Some(Self { steps: steps.max(self.steps), ..self }),
-            (Loading, RunStep::Complete) => Some(Self { phase: Completing, ..self }),
+            (Checking, RunStep::Accept { keeps_topics }) => Some(Self {
+                phase: Loading,
+                keeps_topics,
+                ..self
+            }),
+            (Checking, RunStep::Refuse) => Some(Self {
+                phase: Abandoning,
+                ..self
+            }),
+            (Loading, RunStep::Progress(steps)) => Some(Self {
+                steps: steps.max(self.steps),
+                ..self
+            }),
+            (Loading, RunStep::Complete) => Some(Self {
+                phase: Completing,
+                ..self
+            }),
             (Completing | Abandoning, RunStep::Close) => None,
             (Checking | Loading | Completing | Abandoning, _) => Some(self),
         }
@@ -303,7 +391,8 @@ impl OpenRestore {
 }
 
 impl RestoreRequest {
-    /// The rule "a whole backup goes only into an empty cluster". `data` is as in [`RestoreTarget`].
+    /// The rule "a whole backup goes only into an empty cluster". `data` is as in
+    /// [`RestoreTarget`].
     ///
     /// # Errors
     ///
@@ -322,15 +411,30 @@ impl RestorePlan {
 
     /// Whether both plans may write the same actor.
     pub fn overlaps(&self, other: &Self) -> bool {
-        let shares_id = self.ids.is_empty() || other.ids.is_empty() || !self.ids.is_disjoint(&other.ids);
-        let shares_type = self.namespace == other.namespace && !self.types.is_disjoint(&other.types);
+        let shares_id =
+            self.ids.is_empty() || other.ids.is_empty() || !self.ids.is_disjoint(&other.ids);
+        let shares_type =
+            self.namespace == other.namespace && !self.types.is_disjoint(&other.types);
         self.is_whole() || other.is_whole() || (shares_type && shares_id)
     }
 
     /// What the partitions hold for it.
     pub fn scope(&self) -> HoldScope {
-        let Self { namespace, types, ids, .. } = self.clone();
-        if self.is_whole() { HoldScope::Whole } else { HoldScope::Actors { namespace, types, ids } }
+        let Self {
+            namespace,
+            types,
+            ids,
+            ..
+        } = self.clone();
+        if self.is_whole() {
+            HoldScope::Whole
+        } else {
+            HoldScope::Actors {
+                namespace,
+                types,
+                ids,
+            }
+        }
     }
 }
 
@@ -338,18 +442,35 @@ impl RestorePlan {
 impl std::fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const SHOWN: usize = 5;
-        write!(f, "backup {}", self.manifest.split('/').next().unwrap_or_default())?;
+        write!(
+            f,
+            "backup {}",
+            self.manifest.split('/').next().unwrap_or_default()
+        )?;
         if let Some(at) = self.at.and_then(chrono::DateTime::from_timestamp_micros) {
-            write!(f, " --at {}", at.to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true))?;
+            write!(
+                f,
+                " --at {}",
+                at.to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true)
+            )?;
         }
         for (flag, names) in [("--type", &self.types), ("--id", &self.ids)] {
-            names.iter().take(SHOWN).try_for_each(|name| write!(f, " {flag} {}", name.escape_debug()))?;
+            names
+                .iter()
+                .take(SHOWN)
+                .try_for_each(|name| write!(f, " {flag} {}", name.escape_debug()))?;
             if names.len() > SHOWN {
                 write!(f, " and {} more", names.len() - SHOWN)?;
             }
         }
-        let flags = [(" --without-reminders", self.without_reminders), (" --without-topics", self.without_topics)];
-        flags.into_iter().filter(|(_, is_given)| *is_given).try_for_each(|(flag, _)| f.write_str(flag))
+        let flags = [
+            (" --without-reminders", self.without_reminders),
+            (" --without-topics", self.without_topics),
+        ];
+        flags
+            .into_iter()
+            .filter(|(_, is_given)| *is_given)
+            .try_for_each(|(flag, _)| f.write_str(flag))
     }
 }
 
@@ -359,8 +480,15 @@ mod tests {
     use super::*;
 
     fn begin(manifest: &str, sequence: &str) -> MarkChange {
-        let plan = RestorePlan { manifest: manifest.to_owned(), ..RestorePlan::default() };
-        MarkChange::Begin(Box::new(RestoreRequest { plan, sequence: sequence.to_owned(), ..Default::default() }))
+        let plan = RestorePlan {
+            manifest: manifest.to_owned(),
+            ..RestorePlan::default()
+        };
+        MarkChange::Begin(Box::new(RestoreRequest {
+            plan,
+            sequence: sequence.to_owned(),
+            ..Default::default()
+        }))
     }
 
     #[test]
@@ -368,14 +496,34 @@ mod tests {
         let mut mark = RestoreMark::default();
         for (change, expected) in [
             (begin("a", "s"), Ok(Some((Checking, 0)))),
-            (begin("b", "s"), Err(RestoreRefusal::Other("backup a".to_owned()))),
-            (MarkChange::Of(1, RunStep::Accept { keeps_topics: false }), Ok(Some((Loading, 0)))),
-            (MarkChange::Of(1, RunStep::Progress(7)), Ok(Some((Loading, 7)))),
+            (
+                begin("b", "s"),
+                Err(RestoreRefusal::Other("backup a".to_owned())),
+            ),
+            (
+                MarkChange::Of(
+                    1,
+                    RunStep::Accept {
+                        keeps_topics: false,
+                    },
+                ),
+                Ok(Some((Loading, 0))),
+            ),
+            (
+                MarkChange::Of(1, RunStep::Progress(7)),
+                Ok(Some((Loading, 7))),
+            ),
             (MarkChange::Of(1, RunStep::Close), Ok(Some((Loading, 7)))),
             (begin("a", "s"), Ok(Some((Loading, 7)))),
-            (MarkChange::Of(1, RunStep::Complete), Err(RestoreRefusal::Replaced)),
+            (
+                MarkChange::Of(1, RunStep::Complete),
+                Err(RestoreRefusal::Replaced),
+            ),
             (begin("a", "t"), Ok(Some((Loading, 0)))),
-            (MarkChange::Of(3, RunStep::Complete), Ok(Some((Completing, 0)))),
+            (
+                MarkChange::Of(3, RunStep::Complete),
+                Ok(Some((Completing, 0))),
+            ),
             // Some partitions may serve already, so no row may be loaded again.
             (begin("a", "u"), Ok(Some((Completing, 0)))),
             (MarkChange::Of(4, RunStep::Close), Ok(None)),
@@ -384,11 +532,18 @@ mod tests {
             (MarkChange::Abandon, Ok(Some((Abandoning, 0)))),
             (begin("b", "s"), Err(RestoreRefusal::Abandoning)),
             (MarkChange::Of(6, RunStep::Close), Ok(None)),
-            (MarkChange::Of(5, RunStep::Complete), Err(RestoreRefusal::Replaced)),
+            (
+                MarkChange::Of(5, RunStep::Complete),
+                Err(RestoreRefusal::Replaced),
+            ),
         ] {
             let changed = mark.clone().changed(change.clone(), 0, 0);
             mark = changed.clone().unwrap_or(mark);
-            assert_eq!(changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))), expected, "{change:?}");
+            assert_eq!(
+                changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))),
+                expected,
+                "{change:?}"
+            );
         }
     }
 
@@ -397,37 +552,98 @@ mod tests {
         let mut mark = RestoreMark::default();
         for (generation, change, expected) in [
             (0, begin("a", "s"), Ok(Some((Checking, 0)))),
-            (0, MarkChange::Of(1, RunStep::Accept { keeps_topics: false }), Ok(Some((Loading, 0)))),
-            (0, MarkChange::Of(1, RunStep::Progress(7)), Ok(Some((Loading, 7)))),
-            (5, MarkChange::Of(1, RunStep::Progress(9)), Err(RestoreRefusal::Recovered)),
-            (5, MarkChange::Of(1, RunStep::Complete), Err(RestoreRefusal::Recovered)),
+            (
+                0,
+                MarkChange::Of(
+                    1,
+                    RunStep::Accept {
+                        keeps_topics: false,
+                    },
+                ),
+                Ok(Some((Loading, 0))),
+            ),
+            (
+                0,
+                MarkChange::Of(1, RunStep::Progress(7)),
+                Ok(Some((Loading, 7))),
+            ),
+            (
+                5,
+                MarkChange::Of(1, RunStep::Progress(9)),
+                Err(RestoreRefusal::Recovered),
+            ),
+            (
+                5,
+                MarkChange::Of(1, RunStep::Complete),
+                Err(RestoreRefusal::Recovered),
+            ),
             (5, begin("a", "s"), Ok(Some((Loading, 0)))),
-            (5, MarkChange::Of(2, RunStep::Complete), Ok(Some((Completing, 0)))),
-            (6, MarkChange::Of(2, RunStep::Complete), Err(RestoreRefusal::RecoveredAtEnd)),
+            (
+                5,
+                MarkChange::Of(2, RunStep::Complete),
+                Ok(Some((Completing, 0))),
+            ),
+            (
+                6,
+                MarkChange::Of(2, RunStep::Complete),
+                Err(RestoreRefusal::RecoveredAtEnd),
+            ),
             (6, begin("a", "s"), Err(RestoreRefusal::RecoveredAtEnd)),
             (6, MarkChange::Abandon, Ok(Some((Abandoning, 0)))),
             (6, MarkChange::Of(3, RunStep::Close), Ok(None)),
         ] {
             let changed = mark.clone().changed(change.clone(), 0, generation);
             mark = changed.clone().unwrap_or(mark);
-            assert_eq!(changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))), expected, "{change:?}");
+            assert_eq!(
+                changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))),
+                expected,
+                "{change:?}"
+            );
         }
     }
 
     #[test]
     fn plans_overlap_if_they_may_name_the_same_actor() {
         let names = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        let plan = |types, ids| RestorePlan { types: names(types), ids: names(ids), ..RestorePlan::default() };
-        let others = [plan("", ""), plan("Cat", ""), plan("Cat Dog", "tom"), plan("Cat", "kim"), plan("Dog", "")];
-        assert_eq!(others.map(|other| plan("Cat", "tom").overlaps(&other)), [true, true, true, false, false]);
+        let plan = |types, ids| RestorePlan {
+            types: names(types),
+            ids: names(ids),
+            ..RestorePlan::default()
+        };
+        let others = [
+            plan("", ""),
+            plan("Cat", ""),
+            plan("Cat Dog", "tom"),
+            plan("Cat", "kim"),
+            plan("Dog", ""),
+        ];
+        assert_eq!(
+            others.map(|other| plan("Cat", "tom").overlaps(&other)),
+            [true, true, true, false, false]
+        );
     }
 
     #[test]
     fn a_cluster_with_data_takes_only_an_undo_or_an_overwrite() {
         let whole = RestoreRequest::default();
-        assert_eq!([None, Some("state")].map(|data| whole.check_data(data).is_ok()), [true, false]);
-        let plan = RestorePlan { types: ["Cat".to_owned()].into(), ..RestorePlan::default() };
-        for request in [RestoreRequest { plan, ..whole.clone() }, RestoreRequest { overwrite: true, ..whole }] {
+        assert_eq!(
+            [None, Some("state")].map(|data| whole.check_data(data).is_ok()),
+            [true, false]
+        );
+        let plan = RestorePlan {
+            types: ["Cat".to_owned()].into(),
+            ..RestorePlan::default()
+        };
+        for request in [
+            RestoreRequest {
+                plan,
+                ..whole.clone()
+            },
+            RestoreRequest {
+                overwrite: true,
+                ..whole
+            },
+        ] {
             assert_eq!(request.check_data(Some("state")), Ok(()));
         }
     }

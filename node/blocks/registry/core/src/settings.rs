@@ -16,11 +16,13 @@ pub struct RegistrySettings {
     pub quotas: RegistryQuotas,
     /// Contracts of services in production may be changed.
     pub schemas_editable: bool,
-    /// The catalogue shows types and paths as in the SAE's manual: a list with one text, which is a JSON list.
+    /// The catalogue shows types and paths as in the SAE's manual: a list with one text, which is a
+    /// JSON list.
     pub methods_double_encoded: bool,
     /// Cluster id and recovery generation. They make the revisions of two histories different.
     pub history: String,
-    /// When the cluster was last recovered after it had lost a majority, in microseconds since 1970. 0: never.
+    /// When the cluster was last recovered after it had lost a majority, in microseconds
+    /// since 1970. 0: never.
     pub recovery_generation: u64,
     /// When this node last became the leader of the registry, by its wall clock.
     pub leads_since: Timestamp,
@@ -28,8 +30,9 @@ pub struct RegistrySettings {
     pub version: String,
     /// `None`: accounts are off, and every client may do everything.
     pub accounts: Option<AccountSettings>,
-    /// Names or aliases of services that consumers of every tenant find. They belong to application `default` of domain
-    /// and project `default`. If they are in several environments, those in `production` count.
+    /// Names or aliases of services that consumers of every tenant find. They belong to application
+    /// `default` of domain and project `default`. If they are in several environments, those in
+    /// `production` count.
     pub shared_services: BTreeSet<String>,
     /// Every instance has these properties, whatever its app sends.
     pub instance_properties: BTreeMap<String, String>,

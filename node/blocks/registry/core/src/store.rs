@@ -1,9 +1,10 @@
 //! The rows of the registry in memory, as every node has them.
 //!
-//! A row is a JSON text, in the form in which the API shows it: lists of rows become answers without being parsed.
-//! Large rows are left out ([`keys::is_large`]).
+//! A row is a JSON text, in the form in which the API shows it: lists of rows become answers
+//! without being parsed. Large rows are left out ([`keys::is_large`]).
 //!
-//! Changes may arrive twice, or older than a row that was copied meanwhile; a change never replaces a newer row.
+//! Changes may arrive twice, or older than a row that was copied meanwhile; a change never replaces
+//! a newer row.
 
 mod row;
 
@@ -48,7 +49,8 @@ impl RowStore {
         self.index
     }
 
-    /// Records that the store is complete up to this log index. Entries that change no row move the index, too.
+    /// Records that the store is complete up to this log index. Entries that change no row move the
+    /// index, too.
     pub fn set_index(&mut self, index: u64) {
         self.index = index;
     }
@@ -61,9 +63,9 @@ impl RowStore {
     /// Whether a write adds a row, or enlarges one by more than a new status does.
     pub fn is_enlarged_by(&self, write: &RowWrite) -> bool {
         match write {
-            RowWrite::Put { key, value } if !keys::is_large(key) => {
-                self.get(key).is_none_or(|stored| value.len() > stored.value().len() + SMALL_CHANGE)
-            }
+            RowWrite::Put { key, value } if !keys::is_large(key) => self
+                .get(key)
+                .is_none_or(|stored| value.len() > stored.value().len() + SMALL_CHANGE),
             RowWrite::Put { .. } | RowWrite::Delete { .. } | RowWrite::DeleteBelow { .. } => false,
         }
     }
@@ -89,18 +91,32 @@ impl RowStore {
     }
 
     /// The rows whose key begins with `prefix`, in key order, from the key `first` on.
-    pub fn below_from<'a>(&'a self, prefix: &'a [u8], first: &[u8]) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
-        self.range(prefix.max(first), None).take_while(move |row| row.key().starts_with(prefix))
+    pub fn below_from<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        first: &[u8],
+    ) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
+        self.range(prefix.max(first), None)
+            .take_while(move |row| row.key().starts_with(prefix))
     }
 
-    fn range<'a>(&'a self, from: &[u8], to: Option<&[u8]>) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
+    fn range<'a>(
+        &'a self,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
         let end = to.map_or(Bound::Unbounded, Bound::Excluded);
-        self.rows.range::<[u8], _>((Bound::Included(from), end)).map(|RowByKey(row)| row)
+        self.rows
+            .range::<[u8], _>((Bound::Included(from), end))
+            .map(|RowByKey(row)| row)
     }
 
     /// A copy of the rows of these tables.
     pub fn only(&self, tables: &[RegistryTable]) -> Self {
-        let mut copy = Self { index: self.index, ..Self::default() };
+        let mut copy = Self {
+            index: self.index,
+            ..Self::default()
+        };
         for table in tables {
             for row in self.below(&[*table as u8]) {
                 copy.put(row.clone());
@@ -117,7 +133,11 @@ impl RowStore {
     /// How many rows each domain has in a table whose keys begin with a domain.
     pub fn count_by_domain(&self, table: RegistryTable) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        for (family, count) in self.counts.iter().filter(|(family, _)| family.first() == Some(&(table as u8))) {
+        for (family, count) in self
+            .counts
+            .iter()
+            .filter(|(family, _)| family.first() == Some(&(table as u8)))
+        {
             let domain = keys::texts(family).into_iter().next();
             *counts.entry(domain.unwrap_or_default()).or_default() += count;
         }
@@ -125,7 +145,11 @@ impl RowStore {
     }
 
     /// Applies the writes of the entry at log `index`, and returns what has changed.
-    pub fn apply<'a>(&mut self, index: u64, writes: impl IntoIterator<Item = &'a RowWrite>) -> Vec<RowChange> {
+    pub fn apply<'a>(
+        &mut self,
+        index: u64,
+        writes: impl IntoIterator<Item = &'a RowWrite>,
+    ) -> Vec<RowChange> {
         let mut changes = Vec::new();
         for write in writes {
             match write {
@@ -135,7 +159,8 @@ impl RowStore {
                 RowWrite::Put { .. } => {}
                 RowWrite::Delete { key } => changes.extend(self.delete(index, key)),
                 RowWrite::DeleteBelow { prefix } => {
-                    let below: Vec<Box<[u8]>> = self.below(prefix).map(|row| row.key().into()).collect();
+                    let below: Vec<Box<[u8]>> =
+                        self.below(prefix).map(|row| row.key().into()).collect();
                     changes.extend(below.iter().filter_map(|key| self.delete(index, key)));
                 }
             }
@@ -146,16 +171,31 @@ impl RowStore {
 
     /// Replaces a row, unless it is newer.
     pub fn put(&mut self, row: StoredRow) -> Option<RowChange> {
-        if self.get(row.key()).is_some_and(|stored| stored.revision() > row.revision()) {
+        if self
+            .get(row.key())
+            .is_some_and(|stored| stored.revision() > row.revision())
+        {
             return None;
         }
-        let before = self.rows.replace(RowByKey(row.clone())).map(|RowByKey(before)| before);
+        let before = self
+            .rows
+            .replace(RowByKey(row.clone()))
+            .map(|RowByKey(before)| before);
         self.bytes += row.size();
         match &before {
             Some(before) => self.bytes -= before.size(),
-            None => *self.counts.entry(keys::family(row.key()).into()).or_default() += 1,
+            None => {
+                *self
+                    .counts
+                    .entry(keys::family(row.key()).into())
+                    .or_default() += 1
+            }
         }
-        Some(RowChange { key: row.key().into(), before, after: Some(row) })
+        Some(RowChange {
+            key: row.key().into(),
+            before,
+            after: Some(row),
+        })
     }
 
     fn delete(&mut self, index: u64, key: &[u8]) -> Option<RowChange> {
@@ -170,20 +210,35 @@ impl RowStore {
                 self.counts.remove(keys::family(key));
             }
         }
-        Some(RowChange { key: key.into(), before: Some(row), after: None })
+        Some(RowChange {
+            key: key.into(),
+            before: Some(row),
+            after: None,
+        })
     }
 
-    /// Replaces a range by the copied `rows`, which are as of log `index`. A copy of all rows arrives in several such
-    /// pieces. `to`: where the range ends; `None`: it has no end.
+    /// Replaces a range by the copied `rows`, which are as of log `index`. A copy of all rows
+    /// arrives in several such pieces. `to`: where the range ends; `None`: it has no end.
     pub fn replace_range(
         &mut self,
         index: u64,
         (from, to): (&[u8], Option<&[u8]>),
         rows: Vec<StoredRow>,
     ) -> Vec<RowChange> {
-        let is_gone = |key: &&[u8]| rows.binary_search_by(|copied| copied.key().cmp(key)).is_err();
-        let gone: Vec<Box<[u8]>> = self.range(from, to).map(StoredRow::key).filter(is_gone).map(Box::from).collect();
-        let mut changes: Vec<_> = gone.iter().filter_map(|key| self.delete(index, key)).collect();
+        let is_gone = |key: &&[u8]| {
+            rows.binary_search_by(|copied| copied.key().cmp(key))
+                .is_err()
+        };
+        let gone: Vec<Box<[u8]>> = self
+            .range(from, to)
+            .map(StoredRow::key)
+            .filter(is_gone)
+            .map(Box::from)
+            .collect();
+        let mut changes: Vec<_> = gone
+            .iter()
+            .filter_map(|key| self.delete(index, key))
+            .collect();
         for row in rows {
             if self.get(row.key()) != Some(&row) {
                 changes.extend(self.put(row));

@@ -1,5 +1,5 @@
-//! Tokens of accounts: JSON Web Tokens (RFC 7519), signed with HS512 (RFC 7518, section 3.2). Every node of the cluster
-//! can check one by itself.
+//! Tokens of accounts: JSON Web Tokens (RFC 7519), signed with HS512 (RFC 7518, section 3.2). Every
+//! node of the cluster can check one by itself.
 
 use callboard_jwt::Hs512Secret;
 use chrono::Duration;
@@ -20,7 +20,8 @@ pub struct TokenClaims {
     pub roles: Vec<String>,
     /// A later account with the same name has another id, so this token is not valid for it.
     pub id: String,
-    /// The stamp that the account had at the login. The token is valid only while the account has it.
+    /// The stamp that the account had at the login. The token is valid only while the account has
+    /// it.
     #[serde(default)]
     pub stamp: String,
 }
@@ -41,7 +42,10 @@ impl TokenSigner {
 
     /// `now`: in seconds since the Unix epoch.
     pub fn sign(&self, claims: TokenClaims, life: Duration, now: i64) -> String {
-        self.0.sign(&json!(ExpiringClaims { exp: now.saturating_add(life.num_seconds()), claims }))
+        self.0.sign(&json!(ExpiringClaims {
+            exp: now.saturating_add(life.num_seconds()),
+            claims
+        }))
     }
 
     /// A secret for this id, which only the nodes of the cluster can compute.
@@ -51,8 +55,13 @@ impl TokenSigner {
 
     pub fn check(&self, token: &str, now: i64) -> Result<TokenClaims, RegistryError> {
         let token = self.0.verify::<ExpiringClaims>(token);
-        let token = token.map_err(|error| RegistryError::new(ErrorCode::Unauthorized, error.to_string()))?;
-        if now <= token.exp { Ok(token.claims) } else { Err(RegistryError::new(ErrorCode::TokenExpired, "")) }
+        let token = token
+            .map_err(|error| RegistryError::new(ErrorCode::Unauthorized, error.to_string()))?;
+        if now <= token.exp {
+            Ok(token.claims)
+        } else {
+            Err(RegistryError::new(ErrorCode::TokenExpired, ""))
+        }
     }
 }
 
@@ -89,25 +98,55 @@ mod tests {
 
     #[test]
     fn a_token_is_good_until_its_end_and_for_its_cluster() {
-        let claims =
-            TokenClaims { account: "a".to_owned(), roles: Vec::new(), id: "1".to_owned(), stamp: String::new() };
+        let claims = TokenClaims {
+            account: "a".to_owned(),
+            roles: Vec::new(),
+            id: "1".to_owned(),
+            stamp: String::new(),
+        };
         let signer = TokenSigner::new(&[1; 32]);
         let token = signer.sign(claims, Duration::minutes(15), 1_000);
-        let code = |signer: &TokenSigner, token: &str, now| signer.check(token, now).map_err(|error| error.code);
+        let code = |signer: &TokenSigner, token: &str, now| {
+            signer.check(token, now).map_err(|error| error.code)
+        };
         assert_eq!(signer.check(&token, 1_900).unwrap().account, "a");
         assert_eq!(code(&signer, &token, 1_901), Err(ErrorCode::TokenExpired));
-        assert_eq!(code(&TokenSigner::new(&[2; 32]), &token, 1_000), Err(ErrorCode::Unauthorized));
+        assert_eq!(
+            code(&TokenSigner::new(&[2; 32]), &token, 1_000),
+            Err(ErrorCode::Unauthorized)
+        );
         for bad in ["", "nonsense", "a.b.c", &format!("{token}x")] {
-            assert_eq!(code(&signer, bad, 1_000), Err(ErrorCode::Unauthorized), "{bad}");
+            assert_eq!(
+                code(&signer, bad, 1_000),
+                Err(ErrorCode::Unauthorized),
+                "{bad}"
+            );
         }
     }
 
     #[test]
     fn a_token_lives_from_15_minutes_to_24_hours() {
-        for (text, minutes) in [("", 720), ("15m", 15), ("24h", 1440), ("1h30m", 90), ("3600s", 60)] {
+        for (text, minutes) in [
+            ("", 720),
+            ("15m", 15),
+            ("24h", 1440),
+            ("1h30m", 90),
+            ("3600s", 60),
+        ] {
             assert_eq!(life(text).unwrap(), Duration::minutes(minutes), "{text}");
         }
-        for text in ["10s", "25h", "14m59s", "1", "h", "1d", "-1h", "é", "15m1", "99999999999h"] {
+        for text in [
+            "10s",
+            "25h",
+            "14m59s",
+            "1",
+            "h",
+            "1d",
+            "-1h",
+            "é",
+            "15m1",
+            "99999999999h",
+        ] {
             assert!(life(text).is_err(), "{text}");
         }
     }

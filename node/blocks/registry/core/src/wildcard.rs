@@ -1,11 +1,18 @@
-//! Patterns of clients. They are compared part by part and not compiled: a regular expression with hundreds of `.*`
-//! takes seconds for each text.
+//! Patterns of clients. They are compared part by part and not compiled: a regular expression with
+//! hundreds of `.*` takes seconds for each text.
 
 /// Whether the whole text matches. `*` in the pattern stands for any text.
 pub fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let Some((begin, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some((begin, rest)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(mut text) = text.strip_prefix(begin).and_then(|text| text.strip_suffix(end)) else { return false };
+    let Some(mut text) = text
+        .strip_prefix(begin)
+        .and_then(|text| text.strip_suffix(end))
+    else {
+        return false;
+    };
     middle.split('*').all(|part| {
         let found = text.find(part);
         text = found.map_or(text, |at| &text[at + part.len()..]);
@@ -19,16 +26,25 @@ mod tests {
 
     #[test]
     fn a_star_stands_for_any_text_and_other_signs_for_themselves() {
-        for (pattern, text) in [("Test", "Test"), ("Test*", "Test"), ("*estA", "TestA"), ("Tes*A", "TestA"), ("*", "")]
-        {
+        for (pattern, text) in [
+            ("Test", "Test"),
+            ("Test*", "Test"),
+            ("*estA", "TestA"),
+            ("Tes*A", "TestA"),
+            ("*", ""),
+        ] {
             assert!(matches_wildcard(pattern, text), "{pattern} {text}");
         }
         for (pattern, text) in [("a*b*c", "a-b-c"), ("a**c", "ac"), ("*b*b*", "bb")] {
             assert!(matches_wildcard(pattern, text), "{pattern} {text}");
         }
-        for (pattern, text) in
-            [("Test", "TestA"), ("Test*", "DevA"), ("T.st", "Test"), ("ab*ba", "aba"), ("*b*b*", "b")]
-        {
+        for (pattern, text) in [
+            ("Test", "TestA"),
+            ("Test*", "DevA"),
+            ("T.st", "Test"),
+            ("ab*ba", "aba"),
+            ("*b*b*", "b"),
+        ] {
             assert!(!matches_wildcard(pattern, text), "{pattern} {text}");
         }
     }

@@ -1,7 +1,8 @@
 //! Runs requests on the leader, and commits what they write.
 //!
-//! Requests run side by side, each on the latest rows. The group refuses a commit if a row has changed that the handler
-//! has read. Then the handler runs again. A request that was committed before gets its first answer.
+//! Requests run side by side, each on the latest rows. The group refuses a commit if a row has
+//! changed that the handler has read. Then the handler runs again. A request that was committed
+//! before gets its first answer.
 
 use std::sync::Arc;
 
@@ -63,8 +64,21 @@ impl RequestCommitter {
         found: Arc<FoundQueue>,
         polls: Arc<LongPolls>,
     ) -> Self {
-        let (contended, memory_limit) = (tokio::sync::Mutex::default(), held::usual_limit(memory_size()));
-        Self { context, rows, settings, leader, runner, found, polls, contended, memory_limit }
+        let (contended, memory_limit) = (
+            tokio::sync::Mutex::default(),
+            held::usual_limit(memory_size()),
+        );
+        Self {
+            context,
+            rows,
+            settings,
+            leader,
+            runner,
+            found,
+            polls,
+            contended,
+            memory_limit,
+        }
     }
 
     /// Runs a request on the latest rows, and commits what it writes.
@@ -78,7 +92,13 @@ impl RequestCommitter {
     ) -> Result<LeaderAnswer, NotLeading> {
         let replica = self.context.groups.registry().ok_or(NotLeading(None))?;
         self.leader.admit(&replica, &mut request)?;
-        let first_answer = || if sent_before { known_answer(&replica, id) } else { None };
+        let first_answer = || {
+            if sent_before {
+                known_answer(&replica, id)
+            } else {
+                None
+            }
+        };
         if let Some(known) = first_answer() {
             return Ok(known);
         }
@@ -89,56 +109,102 @@ impl RequestCommitter {
         for _ in 0..MAX_RUNS {
             self.rows.reach(replica.applied_index()).await;
             let drafted = match hashes_passwords(&request) {
-                true => self.runner.draft_slowly(&request, |request| self.leader.add_locks(request)).await,
+                true => {
+                    self.runner
+                        .draft_slowly(&request, |request| self.leader.add_locks(request))
+                        .await
+                }
                 false => {
                     let replica = replica.clone();
-                    self.runner.draft(&request, move |key| read_row(&replica, key)).await
+                    self.runner
+                        .draft(&request, move |key| read_row(&replica, key))
+                        .await
                 }
             };
             if let Err(Failure::NeedsRows(_)) = drafted.handled {
                 // A large row was replaced while the handler ran.
                 continue;
             }
-            let (answer, transaction) = self.settle(&request, self.runner.finish(&request, drafted).await);
+            let (answer, transaction) =
+                self.settle(&request, self.runner.finish(&request, drafted).await);
             if transaction.writes.is_empty() {
                 let answer = self.polls.complete(&request, answer);
-                // The caller's node waits until it has the rows of this answer. A heartbeat has changed none.
-                let revision = if request.verb == Some(Verb::Put) { 0 } else { replica.applied_index() };
-                // The first run may have been committed meanwhile. Then the repeated request gets the first answer.
+                // The caller's node waits until it has the rows of this answer. A heartbeat has
+                // changed none.
+                let revision = if request.verb == Some(Verb::Put) {
+                    0
+                } else {
+                    replica.applied_index()
+                };
+                // The first run may have been committed meanwhile. Then the repeated request gets
+                // the first answer.
                 return Ok(first_answer().unwrap_or(LeaderAnswer { answer, revision }));
             }
             // A deletion is always allowed, although it may also write a small row.
             if request.verb != Some(Verb::Delete)
                 && let Some(full) = self.lacks_room(&transaction.writes)
             {
-                return Ok(LeaderAnswer { answer: unavailable(&request, full), revision: 0 });
+                return Ok(LeaderAnswer {
+                    answer: unavailable(&request, full),
+                    revision: 0,
+                });
             }
             let answer = encode_answer(&answer).encode_to_vec().into();
-            match replica.propose(command(id, transaction, answer)).await.map_err(not_leading)? {
-                RegistryResponse::Done { revision, answer } => return Ok(committed_answer(revision, &answer)),
-                // Requests that change the same row can conflict again and again. So they run one at a time.
-                RegistryResponse::Conflict if alone.is_none() => alone = Some(self.contended.lock().await),
+            match replica
+                .propose(command(id, transaction, answer))
+                .await
+                .map_err(not_leading)?
+            {
+                RegistryResponse::Done { revision, answer } => {
+                    return Ok(committed_answer(revision, &answer));
+                }
+                // Requests that change the same row can conflict again and again. So they run one
+                // at a time.
+                RegistryResponse::Conflict if alone.is_none() => {
+                    alone = Some(self.contended.lock().await)
+                }
                 RegistryResponse::Conflict => {}
             }
         }
         let answer = unavailable(&request, "too many other requests change the same rows");
-        Ok(LeaderAnswer { answer, revision: 0 })
+        Ok(LeaderAnswer {
+            answer,
+            revision: 0,
+        })
     }
 
     /// Why these writes cannot be stored. Every node has the rows in memory.
     fn lacks_room(&self, writes: &[RowWrite]) -> Option<&'static str> {
-        let is_short = || self.context.disk.is_short_for(GroupId::Partition(PartitionId::REGISTRY));
-        if writes.iter().any(|write| matches!(write, RowWrite::Put { .. })) && is_short() {
+        let is_short = || {
+            self.context
+                .disk
+                .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
+        };
+        if writes
+            .iter()
+            .any(|write| matches!(write, RowWrite::Put { .. }))
+            && is_short()
+        {
             return Some("the disks that store the registry are nearly full");
         }
         let rows = self.rows.read();
-        let is_full = rows.bytes() as u64 > self.memory_limit && writes.iter().any(|write| rows.is_enlarged_by(write));
+        let is_full = rows.bytes() as u64 > self.memory_limit
+            && writes.iter().any(|write| rows.is_enlarged_by(write));
         is_full.then_some("the registry has as much as a quarter of its leader's memory, or 1 GiB")
     }
 
-    /// Records leases, logins and dependencies of a request. Returns the answer, and what is to be committed.
-    fn settle(&self, request: &RegistryRequest, drafted: DraftedRequest) -> (RegistryAnswer, Transaction) {
-        let DraftedRequest { handled, login, mut transaction } = drafted;
+    /// Records leases, logins and dependencies of a request. Returns the answer, and what is to be
+    /// committed.
+    fn settle(
+        &self,
+        request: &RegistryRequest,
+        drafted: DraftedRequest,
+    ) -> (RegistryAnswer, Transaction) {
+        let DraftedRequest {
+            handled,
+            login,
+            mut transaction,
+        } = drafted;
         self.leader.record(login, &transaction.renewed, request.now);
         self.found.note(std::mem::take(&mut transaction.found));
         match handled {
@@ -156,7 +222,9 @@ fn only_reads(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
 fn not_leading(error: ProposeError) -> NotLeading {
     match error {
         ProposeError::NotReady { leader, .. } => NotLeading(leader),
-        ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_) => NotLeading(None),
+        ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_) => {
+            NotLeading(None)
+        }
     }
 }
 
@@ -179,9 +247,18 @@ mod tests {
     #[test]
     fn a_search_that_is_sent_with_post_only_reads() {
         let only_reads = |path: &[&str]| {
-            only_reads(&RegistryRequest::internal(Verb::Post, path, "", "", 0), &RegistrySettings::default())
+            only_reads(
+                &RegistryRequest::internal(Verb::Post, path, "", "", 0),
+                &RegistrySettings::default(),
+            )
         };
-        assert!(only_reads(&["v4", "default", "registry", "instances", "action"]));
+        assert!(only_reads(&[
+            "v4",
+            "default",
+            "registry",
+            "instances",
+            "action"
+        ]));
         assert!(!only_reads(&["v4", "default", "registry", "microservices"]));
     }
 }

@@ -55,11 +55,13 @@ pub struct RegistryContext {
     pub proxies: usize,
     /// Whether this node calls registered instances, for their contracts and their health.
     pub calls_instances: bool,
-    /// Whether clients of this node read the configuration values of the domain `default` without an account.
+    /// Whether clients of this node read the configuration values of the domain `default` without
+    /// an account.
     pub is_configuration_open: bool,
     /// The app of this node.
     pub app: SidecarCaller,
-    /// This node has `--name-owners`. That counts before the cluster has committed the node's record.
+    /// This node has `--name-owners`. That counts before the cluster has committed the node's
+    /// record.
     pub wants_name_owners: bool,
 }
 
@@ -68,17 +70,22 @@ impl RegistryContext {
         self.wants_name_owners || self.meta.state().has_name_owners()
     }
 
-    /// The only domain of this node's app and ingress. `None`: they have that of `--registry-scope`.
+    /// The only domain of this node's app and ingress. `None`: they have that of
+    /// `--registry-scope`.
     pub(crate) fn own_domain(&self) -> Option<&str> {
         self.has_name_owners().then_some(&self.app.namespace)
     }
 
-    /// Another node that may have a replica of the registry. Successive turns go through all of them.
+    /// Another node that may have a replica of the registry. Successive turns go through all of
+    /// them.
     pub(crate) fn holder(&self, turn: usize) -> Option<NodeId> {
         let state = self.meta.state();
         let row = state.partitions.get(&PartitionId::REGISTRY);
-        let holders: Vec<NodeId> =
-            row.into_iter().flat_map(PartitionRecord::possible_replicas).map(|placed| placed.node).collect();
+        let holders: Vec<NodeId> = row
+            .into_iter()
+            .flat_map(PartitionRecord::possible_replicas)
+            .map(|placed| placed.node)
+            .collect();
         seek::leader(holders, self.node, turn)
     }
 }

@@ -1,5 +1,6 @@
-//! The rows on the disk of a node that has no replica of the registry. With them it can answer after a restart, before
-//! it reaches another node. If the node has a replica, the replica stores the rows.
+//! The rows on the disk of a node that has no replica of the registry. With them it can answer
+//! after a restart, before it reaches another node. If the node has a replica, the replica stores
+//! the rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use callboard_util::Instant;
 
 use crate::rows::LocalRows;
 
-/// After all rows could not be written, the next attempt waits this long. Updates wait for each attempt.
+/// After all rows could not be written, the next attempt waits this long. Updates wait for each
+/// attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 pub struct DiskCopy {
@@ -31,13 +33,26 @@ pub struct DiskCopy {
 
 impl DiskCopy {
     pub fn new(copy: RegistryCopy, room: DiskRoom) -> Self {
-        Self { copy, room, changes: None, index: 0, failed: None }
+        Self {
+            copy,
+            room,
+            changes: None,
+            index: 0,
+            failed: None,
+        }
     }
 
     /// About `limit` bytes of the rows from this key on. `None`: the disk has no complete copy.
-    pub fn load(&mut self, from: Option<&[u8]>, limit: usize) -> Result<Option<RegistryUpdate>, Error> {
+    pub fn load(
+        &mut self,
+        from: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Option<RegistryUpdate>, Error> {
         let update = self.copy.rows(from.unwrap_or_default(), limit)?;
-        if let Some(RegistryUpdate::Copy { index, next: None, .. }) = update {
+        if let Some(RegistryUpdate::Copy {
+            index, next: None, ..
+        }) = update
+        {
             (self.changes, self.index) = (Some(Vec::new()), index);
         }
         Ok(update)
@@ -53,7 +68,8 @@ impl DiskCopy {
         }
     }
 
-    /// Ends the notes of changes: the next [`DiskCopy::save`] writes all rows. Until then the disk keeps the old ones.
+    /// Ends the notes of changes: the next [`DiskCopy::save`] writes all rows. Until then the disk
+    /// keeps the old ones.
     pub fn fall_behind(&mut self) {
         self.changes = None;
     }
@@ -66,8 +82,13 @@ impl DiskCopy {
         match self.changes.take() {
             Some(changes) if changes.is_empty() && index == self.index => {}
             Some(changes) => self.copy.change(changes, index)?,
-            None if self.room.is_short() || self.failed.is_some_and(has_just_failed) => return Ok(()),
-            None => self.save_all(rows.clone(), index).await.inspect_err(|_| self.failed = Some(clock::monotonic()))?,
+            None if self.room.is_short() || self.failed.is_some_and(has_just_failed) => {
+                return Ok(());
+            }
+            None => self
+                .save_all(rows.clone(), index)
+                .await
+                .inspect_err(|_| self.failed = Some(clock::monotonic()))?,
         }
         (self.changes, self.index) = (Some(Vec::new()), index);
         Ok(())
@@ -78,7 +99,12 @@ impl DiskCopy {
         let former = self.copy.clone();
         let saving = tokio::task::spawn_blocking(move || {
             let first_from = |key: &[u8]| rows.read().below_from(b"", key).next().map(copied);
-            former.replace(std::iter::successors(first_from(b""), |row| first_from(&keyspace::after(&row.key))), index)
+            former.replace(
+                std::iter::successors(first_from(b""), |row| {
+                    first_from(&keyspace::after(&row.key))
+                }),
+                index,
+            )
         });
         self.copy = saving.await.map_err(|_| Error::Stopped)??;
         Ok(())
@@ -86,8 +112,15 @@ impl DiskCopy {
 }
 
 fn copied(row: &StoredRow) -> RegistryRow {
-    let (key, value) = (Bytes::copy_from_slice(row.key()), Bytes::copy_from_slice(row.value()));
-    RegistryRow { key, revision: row.revision(), value }
+    let (key, value) = (
+        Bytes::copy_from_slice(row.key()),
+        Bytes::copy_from_slice(row.value()),
+    );
+    RegistryRow {
+        key,
+        revision: row.revision(),
+        value,
+    }
 }
 
 #[cfg(test)]
@@ -119,10 +152,29 @@ mod tests {
             flush_every: long,
             max_proposals: 1,
         };
-        let groups = Groups::open(config, disk.open(), Arc::new(NoPartitions), Arc::new(NoPeers)).await.unwrap();
+        let groups = Groups::open(
+            config,
+            disk.open(),
+            Arc::new(NoPartitions),
+            Arc::new(NoPeers),
+        )
+        .await
+        .unwrap();
         let rows = Arc::new(LocalRows::default());
-        rows.change(|store| store.put(StoredRow::new(b"key", 1, b"{}")).into_iter().collect(), |_, _| {}).await;
-        (DiskCopy::new(groups.registry_copy(0).unwrap(), DiskRoom::default()), rows)
+        rows.change(
+            |store| {
+                store
+                    .put(StoredRow::new(b"key", 1, b"{}"))
+                    .into_iter()
+                    .collect()
+            },
+            |_, _| {},
+        )
+        .await;
+        (
+            DiskCopy::new(groups.registry_copy(0).unwrap(), DiskRoom::default()),
+            rows,
+        )
     }
 
     /// The log index up to which the disk is complete.

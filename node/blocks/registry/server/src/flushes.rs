@@ -1,8 +1,9 @@
 //! Flushes the first rows of a node to its disk early.
 //!
-//! After a restart, a node reads its rows from its disk, and answers finds without other nodes. But the store is
-//! flushed only once a minute, and after a crash the log counts only as far as a majority confirms it. So a node that
-//! crashes in its first minute would have no rows. During this time it flushes the store more often.
+//! After a restart, a node reads its rows from its disk, and answers finds without other nodes. But
+//! the store is flushed only once a minute, and after a crash the log counts only as far as a
+//! majority confirms it. So a node that crashes in its first minute would have no rows. During this
+//! time it flushes the store more often.
 
 use std::time::Duration;
 

@@ -1,11 +1,13 @@
 //! Keeps the rows of this node up to date.
 //!
-//! A node follows its own replica of the registry's group, or that of another node. It gets the commands after its
-//! position in the log, as long as they are kept (`callboard_raft`, `registry_feed`). Otherwise it gets a copy of all
-//! rows, in pieces. Commands after a copy may be older than some of its rows: they never replace a newer row.
+//! A node follows its own replica of the registry's group, or that of another node. It gets the
+//! commands after its position in the log, as long as they are kept (`callboard_raft`,
+//! `registry_feed`). Otherwise it gets a copy of all rows, in pieces. Commands after a copy may be
+//! older than some of its rows: they never replace a newer row.
 //!
-//! A replica that is cut off from its group has no news, although others may have some. So "no news" counts only if the
-//! replica is in touch with its group. Otherwise the node asks another replica.
+//! A replica that is cut off from its group has no news, although others may have some. So "no
+//! news" counts only if the replica is in touch with its group. Otherwise the node asks another
+//! replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +42,8 @@ const STOPPING_PAUSE: Duration = Duration::from_millis(200);
 const IN_TOUCH_WITHIN: Duration = Duration::from_secs(3);
 /// How long such a replica waits for a change.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
-/// About how many bytes an update has. On its way into the rows, an update is in memory several times.
+/// About how many bytes an update has. On its way into the rows, an update is in memory several
+/// times.
 const UPDATE_BYTES: usize = 256 << 10;
 
 /// How far a follower is.
@@ -67,8 +70,14 @@ pub struct RowFollower {
 impl RowFollower {
     /// Follows until the tasks of the node stop. It does not stop within an update.
     pub async fn run(self) {
-        let copy = self.context.groups.registry_copy(self.context.recovery_generation);
-        let mut disk = copy.inspect_err(report).ok().map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
+        let copy = self
+            .context
+            .groups
+            .registry_copy(self.context.recovery_generation);
+        let mut disk = copy
+            .inspect_err(report)
+            .ok()
+            .map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
         let (mut position, mut turn) = (FollowPosition::default(), 0);
         if self.context.groups.registry().is_none()
             && let Some(disk) = &mut disk
@@ -108,7 +117,10 @@ impl RowFollower {
         while let Some(update) = disk.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
             self.take_update(position, update, None).await;
             if position.copy_from.is_none() {
-                tracing::debug!(index = position.index, "the registry's rows are those of this node's disk");
+                tracing::debug!(
+                    index = position.index,
+                    "the registry's rows are those of this node's disk"
+                );
                 break;
             }
         }
@@ -126,19 +138,40 @@ impl RowFollower {
         }
     }
 
-    /// `None`: neither this node's replica nor the node that was asked at this `turn` has an update, or can say that
-    /// there is none.
-    async fn next_update(&self, position: &FollowPosition, turn: usize, wait: Duration) -> Option<RegistryUpdate> {
-        let own = self.context.groups.registry().filter(|replica| is_source(replica, position));
+    /// `None`: neither this node's replica nor the node that was asked at this `turn` has an
+    /// update, or can say that there is none.
+    async fn next_update(
+        &self,
+        position: &FollowPosition,
+        turn: usize,
+        wait: Duration,
+    ) -> Option<RegistryUpdate> {
+        let own = self
+            .context
+            .groups
+            .registry()
+            .filter(|replica| is_source(replica, position));
         if let Some(replica) = own
             && let Some(update) = update_of(&replica, position, wait, &self.context.disk).await
         {
             return Some(update);
         }
         let source = self.context.holder(turn)?;
-        let FollowPosition { index, copy_from: from } = position.clone();
-        let request = wire::RegistryFollow { index, from, wait_ms: wait.as_millis() as u64 };
-        match self.context.links.ask(source, &request, wait + ANSWER_TIME).await {
+        let FollowPosition {
+            index,
+            copy_from: from,
+        } = position.clone();
+        let request = wire::RegistryFollow {
+            index,
+            from,
+            wait_ms: wait.as_millis() as u64,
+        };
+        match self
+            .context
+            .links
+            .ask(source, &request, wait + ANSWER_TIME)
+            .await
+        {
             Ok(StoredBody(update)) => Some(update),
             Err(error) => {
                 tracing::debug!(%source, %error, "a node has no update of the registry");
@@ -165,7 +198,9 @@ impl RowFollower {
         match update {
             RegistryUpdate::Entries { entries, upto } => {
                 for (index, command) in entries {
-                    self.rows.change(|store| store.apply(index, &command.writes), &mut observe).await;
+                    self.rows
+                        .change(|store| store.apply(index, &command.writes), &mut observe)
+                        .await;
                 }
                 position.index = upto;
             }
@@ -174,10 +209,20 @@ impl RowFollower {
                     position.index = index;
                     Bytes::new()
                 });
-                let rows =
-                    rows.iter().map(|RegistryRow { key, revision, value }| StoredRow::new(key, *revision, value));
+                let rows = rows.iter().map(
+                    |RegistryRow {
+                         key,
+                         revision,
+                         value,
+                     }| StoredRow::new(key, *revision, value),
+                );
                 let (range, rows) = ((&*from, next.as_deref()), rows.collect());
-                self.rows.change(|store| store.replace_range(index, range, rows), &mut observe).await;
+                self.rows
+                    .change(
+                        |store| store.replace_range(index, range, rows),
+                        &mut observe,
+                    )
+                    .await;
                 position.copy_from = next;
             }
         }
@@ -189,7 +234,8 @@ impl RowFollower {
     /// The rows have changed. They are locked until this returns.
     fn on_changes(&self, rows: &RowStore, changes: Vec<RowChange>) {
         if changes.iter().any(|change| is_switch(&change.key)) {
-            self.settings.change(|settings| settings.accounts = settings_of(rows));
+            self.settings
+                .change(|settings| settings.accounts = settings_of(rows));
             // Clients that watch must connect again, because they may need a token now.
             self.watchers.end_all();
         }
@@ -201,8 +247,8 @@ impl RowFollower {
     }
 }
 
-/// Waits for something that the follower lacks, and returns it. After `wait` the update is empty. `None`: another
-/// replica may have more.
+/// Waits for something that the follower lacks, and returns it. After `wait` the update is empty.
+/// `None`: another replica may have more.
 pub async fn update_of(
     replica: &RegistryReplica,
     position: &FollowPosition,
@@ -213,12 +259,23 @@ pub async fn update_of(
         return None;
     }
     // On a full disk, a replica hears from its leader and takes no changes.
-    let silence = || if disk.is_full() { Duration::MAX } else { replica.silence() };
+    let silence = || {
+        if disk.is_full() {
+            Duration::MAX
+        } else {
+            replica.silence()
+        }
+    };
     if position.copy_from.is_none() {
-        let wait = if silence() < IN_TOUCH_WITHIN { wait } else { wait.min(SHORT_WAIT) };
+        let wait = if silence() < IN_TOUCH_WITHIN {
+            wait
+        } else {
+            wait.min(SHORT_WAIT)
+        };
         let mut applied = replica.applied();
         // After the time, or if the replica has ended, the update is empty.
-        let _ = tokio::time::timeout(wait, applied.wait_for(|applied| *applied > position.index)).await;
+        let _ =
+            tokio::time::timeout(wait, applied.wait_for(|applied| *applied > position.index)).await;
     }
     match replica.update(position.index, position.copy_from.as_deref(), UPDATE_BYTES) {
         Ok(update) => is_current(&update, position, silence()).then_some(update),
@@ -233,16 +290,19 @@ fn report(error: &Error) {
     tracing::warn!(%error, "this node's copy of the registry cannot be used, so a restart needs another node");
 }
 
-/// Whether the replica is as new as the follower. A replica that has applied nothing has not joined its group yet.
+/// Whether the replica is as new as the follower. A replica that has applied nothing has not joined
+/// its group yet.
 fn is_source(replica: &RegistryReplica, position: &FollowPosition) -> bool {
     replica.applied_index() >= position.index.max(1)
 }
 
-/// Whether the follower needs no other replica: the update has news, or there is none. `silence`: for how long the
-/// replica has not heard from its group.
+/// Whether the follower needs no other replica: the update has news, or there is none. `silence`:
+/// for how long the replica has not heard from its group.
 fn is_current(update: &RegistryUpdate, position: &FollowPosition, silence: Duration) -> bool {
     match update {
-        RegistryUpdate::Entries { entries: _, upto } => *upto > position.index || silence < IN_TOUCH_WITHIN,
+        RegistryUpdate::Entries { entries: _, upto } => {
+            *upto > position.index || silence < IN_TOUCH_WITHIN
+        }
         RegistryUpdate::Copy { .. } => true,
     }
 }
@@ -253,9 +313,19 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_cut_off_cannot_say_that_there_is_nothing_new() {
-        let position = FollowPosition { index: 7, copy_from: None };
-        let entries = |upto| RegistryUpdate::Entries { entries: Vec::new(), upto };
-        let copy = RegistryUpdate::Copy { index: 7, rows: Vec::new(), next: None };
+        let position = FollowPosition {
+            index: 7,
+            copy_from: None,
+        };
+        let entries = |upto| RegistryUpdate::Entries {
+            entries: Vec::new(),
+            upto,
+        };
+        let copy = RegistryUpdate::Copy {
+            index: 7,
+            rows: Vec::new(),
+            next: None,
+        };
         for (update, seconds, expected) in [
             (entries(7), 0, true),
             (entries(7), 2, true),
@@ -264,7 +334,11 @@ mod tests {
             (copy, 60, true),
         ] {
             let silence = Duration::from_secs(seconds);
-            assert_eq!(is_current(&update, &position, silence), expected, "{update:?} after {seconds} s");
+            assert_eq!(
+                is_current(&update, &position, silence),
+                expected,
+                "{update:?} after {seconds} s"
+            );
         }
     }
 }

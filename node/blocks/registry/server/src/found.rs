@@ -1,7 +1,7 @@
 //! Stores the dependencies that finds show.
 //!
-//! A find runs on any node and only reads. If it shows a dependency that the registry does not know yet, the node sends
-//! this to the leader afterwards, many at once.
+//! A find runs on any node and only reads. If it shows a dependency that the registry does not know
+//! yet, the node sends this to the leader afterwards, many at once.
 
 use std::time::Duration;
 
@@ -36,39 +36,64 @@ impl FoundQueue {
     pub fn new() -> (Self, FoundWriter) {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
         let unstored = watch::Sender::default();
-        (Self { waiting: sender, unstored: unstored.clone() }, FoundWriter { waiting: receiver, unstored })
+        (
+            Self {
+                waiting: sender,
+                unstored: unstored.clone(),
+            },
+            FoundWriter {
+                waiting: receiver,
+                unstored,
+            },
+        )
     }
 
     /// Adds dependencies, as far as the queue has room.
     pub fn note(&self, found: Vec<NewDependency>) {
         for dependency in found {
-            let Ok(place) = self.waiting.try_reserve() else { return };
+            let Ok(place) = self.waiting.try_reserve() else {
+                return;
+            };
             // Counted first: it may be stored before `send` returns.
             self.unstored.send_modify(|unstored| *unstored += 1);
             place.send(dependency);
         }
     }
 
-    /// Waits until the dependencies that earlier finds on this node have shown are stored, at most for `limit`.
+    /// Waits until the dependencies that earlier finds on this node have shown are stored, at most
+    /// for `limit`.
     pub async fn wait_until_stored(&self, limit: Duration) {
         // The sender lives as long as `self`.
-        let _ = tokio::time::timeout(limit, self.unstored.subscribe().wait_for(|unstored| *unstored == 0)).await;
+        let _ = tokio::time::timeout(
+            limit,
+            self.unstored
+                .subscribe()
+                .wait_for(|unstored| *unstored == 0),
+        )
+        .await;
     }
 }
 
 impl FoundWriter {
     /// Sends its requests by `send`, until the queue is dropped.
-    pub async fn run<A: Future<Output = RegistryAnswer>>(mut self, send: impl Fn(RegistryRequest) -> A) {
+    pub async fn run<A: Future<Output = RegistryAnswer>>(
+        mut self,
+        send: impl Fn(RegistryRequest) -> A,
+    ) {
         let mut found = Vec::new();
         while self.waiting.recv_many(&mut found, MAX_STORED).await > 0 {
             store(&found, &send).await;
-            self.unstored.send_modify(|unstored| *unstored -= found.len());
+            self.unstored
+                .send_modify(|unstored| *unstored -= found.len());
             found.clear();
         }
     }
 }
 
-async fn store<A: Future<Output = RegistryAnswer>>(found: &[NewDependency], send: &impl Fn(RegistryRequest) -> A) {
+async fn store<A: Future<Output = RegistryAnswer>>(
+    found: &[NewDependency],
+    send: &impl Fn(RegistryRequest) -> A,
+) {
     for _ in 0..MAX_TRIES {
         let answer = send(found_request(found, clock::wall().as_secs())).await;
         if answer.status.is_success() {
@@ -76,5 +101,7 @@ async fn store<A: Future<Output = RegistryAnswer>>(found: &[NewDependency], send
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-    tracing::warn!("the registry cannot store which services use which; the next searches try again");
+    tracing::warn!(
+        "the registry cannot store which services use which; the next searches try again"
+    );
 }

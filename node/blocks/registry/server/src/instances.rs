@@ -1,7 +1,8 @@
-//! Calls registered instances for the registry itself. These calls are rare, so each has a connection of its own.
+//! Calls registered instances for the registry itself. These calls are rare, so each has a
+//! connection of its own.
 //!
-//! A client has chosen the address, so the rules of [`callboard_http::client::egress`] apply. Redirects are not
-//! followed. The caller limits the time.
+//! A client has chosen the address, so the rules of [`callboard_http::client::egress`] apply.
+//! Redirects are not followed. The caller limits the time.
 
 use std::time::Duration;
 
@@ -18,7 +19,12 @@ use http::{Method, Request, StatusCode, Uri};
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an instance may take for its health check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const LIMITS: PoolLimits = PoolLimits { connections: 1, idle: 1, idle_for: Duration::ZERO, head: 64 << 10 };
+const LIMITS: PoolLimits = PoolLimits {
+    connections: 1,
+    idle: 1,
+    idle_for: Duration::ZERO,
+    head: 64 << 10,
+};
 
 /// Whether the instance passes its health check.
 pub async fn is_healthy(probe: &InstanceProbe) -> bool {
@@ -37,21 +43,33 @@ pub async fn is_healthy(probe: &InstanceProbe) -> bool {
     tokio::time::timeout(PROBE_TIMEOUT, checked).await == Ok(Some(true))
 }
 
-/// Status and body of the answer. A body of more than `limit` bytes counts as empty. `None`: there is no answer.
+/// Status and body of the answer. A body of more than `limit` bytes counts as empty. `None`: there
+/// is no answer.
 pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode, Bytes)> {
     let url: Uri = url.parse().ok()?;
     let address = address_of(&url)?;
     let mut request = json_request(method, url.path_and_query()?.as_str())?;
-    request.headers_mut().insert(HOST, address.authority().parse().ok()?);
+    request
+        .headers_mut()
+        .insert(HOST, address.authority().parse().ok()?);
     let pool = Http1Pool::new(address, LIMITS).within(&TO_SERVICES);
     let (head, exchange) = pool.send(request, OPEN).await.ok()?.into_parts();
-    Some((head.status, exchange.collect(limit).await.ok()?.unwrap_or_default()))
+    Some((
+        head.status,
+        exchange.collect(limit).await.ok()?.unwrap_or_default(),
+    ))
 }
 
 /// A request without a body that asks for JSON. `None`: the path is not valid.
 pub fn json_request(method: Method, path: &str) -> Option<Request<Body>> {
-    let request = Request::builder().uri(path).header(ACCEPT, "application/json, */*;q=0.1");
-    let request = if method == Method::POST { request.header(CONTENT_LENGTH, "0") } else { request };
+    let request = Request::builder()
+        .uri(path)
+        .header(ACCEPT, "application/json, */*;q=0.1");
+    let request = if method == Method::POST {
+        request.header(CONTENT_LENGTH, "0")
+    } else {
+        request
+    };
     request.method(method).body(Body::empty()).ok()
 }
 
@@ -60,10 +78,19 @@ fn address_of(url: &Uri) -> Option<ServerAddress> {
     let tls = match is_https {
         true => {
             let name = host.trim_matches(['[', ']']).to_owned().try_into().ok()?;
-            Some(TlsTarget { config: tls::public(), name })
+            Some(TlsTarget {
+                config: tls::public(),
+                name,
+            })
         }
         false => None,
     };
     let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-    Some(ServerAddress { host: host.to_owned(), port, tls, timeout: DIAL_TIMEOUT, is_external: true })
+    Some(ServerAddress {
+        host: host.to_owned(),
+        port,
+        tls,
+        timeout: DIAL_TIMEOUT,
+        is_external: true,
+    })
 }

@@ -12,7 +12,8 @@ use callboard_registry_core::draft::LargeRow;
 use crate::context::{ATTEMPT_PAUSE, REQUEST_TIMEOUT, RegistryContext};
 use crate::rows::LocalRows;
 
-/// About how many bytes of rows are read at once. A message between nodes has at most 64 MiB, and a row 16 MiB.
+/// About how many bytes of rows are read at once. A message between nodes has at most 64 MiB, and a
+/// row 16 MiB.
 pub const PIECE: usize = 16 << 20;
 
 /// The large rows that a request reads, by key.
@@ -21,7 +22,9 @@ pub type FetchedRows = BTreeMap<Bytes, LargeRow>;
 /// Reads a large row from this node's replica. `None`: the disk cannot be read.
 pub fn read_row(replica: &RegistryReplica, key: &Bytes) -> Option<LargeRow> {
     match replica.row(key) {
-        Ok(Some(RegistryRow { revision, value, .. })) => Some(LargeRow::Found { revision, value }),
+        Ok(Some(RegistryRow {
+            revision, value, ..
+        })) => Some(LargeRow::Found { revision, value }),
         Ok(None) => Some(LargeRow::Absent),
         Err(error) => {
             tracing::error!(%error, "a row of the registry cannot be read");
@@ -30,7 +33,8 @@ pub fn read_row(replica: &RegistryReplica, key: &Bytes) -> Option<LargeRow> {
     }
 }
 
-/// Reads the rows of the first keys, until these rows have `limit` bytes or more. `None`: as for [`read_row`].
+/// Reads the rows of the first keys, until these rows have `limit` bytes or more. `None`: as for
+/// [`read_row`].
 pub fn read_piece(
     keys: &[Bytes],
     limit: usize,
@@ -68,24 +72,42 @@ impl LargeRowReader {
         fetched.remove(&key)
     }
 
-    /// Adds the rows with these keys, from a replica that is as new as this node. `false`: no replica answers.
+    /// Adds the rows with these keys, from a replica that is as new as this node. `false`: no
+    /// replica answers.
     ///
-    /// If the rows are large, it adds only the first ones. The handler then asks for the others, or needs no more.
+    /// If the rows are large, it adds only the first ones. The handler then asks for the others, or
+    /// needs no more.
     pub async fn fetch(&self, keys: Vec<Bytes>, fetched: &mut FetchedRows) -> bool {
         let index = self.rows.index();
-        if let Some(replica) = self.context.groups.registry().filter(|replica| replica.applied_index() >= index) {
-            fetched.extend(read_piece(&keys, PIECE, |key| read_row(&replica, key)).unwrap_or_default());
+        if let Some(replica) = self
+            .context
+            .groups
+            .registry()
+            .filter(|replica| replica.applied_index() >= index)
+        {
+            fetched.extend(
+                read_piece(&keys, PIECE, |key| read_row(&replica, key)).unwrap_or_default(),
+            );
             return true;
         }
         let until = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
         for turn in 0.. {
-            if let Some(wire::RegistryRows { rows, unread }) = self.fetch_from_another(&keys, index, turn).await {
+            if let Some(wire::RegistryRows { rows, unread }) =
+                self.fetch_from_another(&keys, index, turn).await
+            {
                 let read = keys.len().saturating_sub(unread as usize);
-                fetched.extend(keys.into_iter().take(read).map(|key| (key, LargeRow::Absent)));
                 fetched.extend(
-                    rows.into_iter()
-                        .map(|wire::RegistryRow { key, revision, value }| (key, LargeRow::Found { revision, value })),
+                    keys.into_iter()
+                        .take(read)
+                        .map(|key| (key, LargeRow::Absent)),
                 );
+                fetched.extend(rows.into_iter().map(
+                    |wire::RegistryRow {
+                         key,
+                         revision,
+                         value,
+                     }| (key, LargeRow::Found { revision, value }),
+                ));
                 return true;
             }
             if clock::monotonic() >= until {
@@ -96,10 +118,22 @@ impl LargeRowReader {
         false
     }
 
-    async fn fetch_from_another(&self, keys: &[Bytes], index: u64, turn: usize) -> Option<wire::RegistryRows> {
+    async fn fetch_from_another(
+        &self,
+        keys: &[Bytes],
+        index: u64,
+        turn: usize,
+    ) -> Option<wire::RegistryRows> {
         let holder = self.context.holder(turn)?;
-        let request = wire::RegistryRead { keys: keys.to_vec(), index };
-        self.context.links.ask(holder, &request, REQUEST_TIMEOUT).await.ok()
+        let request = wire::RegistryRead {
+            keys: keys.to_vec(),
+            index,
+        };
+        self.context
+            .links
+            .ask(holder, &request, REQUEST_TIMEOUT)
+            .await
+            .ok()
     }
 }
 
@@ -112,10 +146,16 @@ mod tests {
         let read = |key: &Bytes| match &**key {
             b"damaged" => None,
             b"absent" => Some(LargeRow::Absent),
-            _ => Some(LargeRow::Found { revision: 1, value: Bytes::from_static(&[0; 60]) }),
+            _ => Some(LargeRow::Found {
+                revision: 1,
+                value: Bytes::from_static(&[0; 60]),
+            }),
         };
         let count = |keys: &[&'static str]| {
-            let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
+            let keys: Vec<Bytes> = keys
+                .iter()
+                .map(|key| Bytes::from_static(key.as_bytes()))
+                .collect();
             read_piece(&keys, 100, read).map(|rows| rows.len())
         };
         assert_eq!(count(&["a", "absent", "b", "c", "damaged"]), Some(3));

@@ -1,8 +1,9 @@
-//! The duties of the leader of the registry's group: it keeps the leases of instances, counts failed logins, checks
-//! instances in pull mode, and removes instances that send no heartbeats and versions that have no instances.
+//! The duties of the leader of the registry's group: it keeps the leases of instances, counts
+//! failed logins, checks instances in pull mode, and removes instances that send no heartbeats and
+//! versions that have no instances.
 //!
-//! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum may have missed
-//! heartbeats. So it gives every instance its full time again.
+//! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum
+//! may have missed heartbeats. So it gives every instance its full time again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use callboard_registry_core::v4::instances::remove_expired;
 use callboard_registry_core::v4::leases::LeaseTable;
 use callboard_registry_core::v4::probes::InstanceProbe;
 use callboard_registry_core::v4::removal::remove_idle;
-use callboard_registry_core::{Draft, Failure, LoginResult, RegistryRequest, RowChange, Transaction};
+use callboard_registry_core::{
+    Draft, Failure, LoginResult, RegistryRequest, RowChange, Transaction,
+};
 use callboard_types::NodeId;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -32,17 +35,20 @@ use crate::wire::RequestId;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader searches for old versions of services that have no instance.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
-/// The pause between two rounds of health checks. An instance in pull mode expires after 120 seconds.
+/// The pause between two rounds of health checks. An instance in pull mode expires after 120
+/// seconds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// How many health checks run at a time.
 const MAX_PROBES: usize = 64;
 /// After a longer pause, or without a quorum for this long, heartbeats may have been lost.
 const MAX_SILENCE: Duration = Duration::from_secs(3);
-/// How long the leader waits until expired instances are removed. Together with [`EXPIRY_INTERVAL`], this is shorter
-/// than [`MAX_SILENCE`]: otherwise the leader would take the wait for a pause of its node.
+/// How long the leader waits until expired instances are removed. Together with
+/// [`EXPIRY_INTERVAL`], this is shorter than [`MAX_SILENCE`]: otherwise the leader would take the
+/// wait for a pause of its node.
 const REMOVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The request has no answer, but may have been committed. Holds the node to ask next, if this node knows it.
+/// The request has no answer, but may have been committed. Holds the node to ask next, if this node
+/// knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotLeading(pub Option<NodeId>);
 
@@ -51,13 +57,23 @@ pub struct RegistryLeader {
     context: Arc<RegistryContext>,
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
-    /// `None`: this node does not lead the registry's group. Code that also locks the rows locks them first.
+    /// `None`: this node does not lead the registry's group. Code that also locks the rows locks
+    /// them first.
     duties: Mutex<Option<LeaderDuties>>,
 }
 
 impl RegistryLeader {
-    pub fn new(context: Arc<RegistryContext>, rows: Arc<LocalRows>, settings: Arc<SharedSettings>) -> Self {
-        Self { context, rows, settings, duties: Mutex::default() }
+    pub fn new(
+        context: Arc<RegistryContext>,
+        rows: Arc<LocalRows>,
+        settings: Arc<SharedSettings>,
+    ) -> Self {
+        Self {
+            context,
+            rows,
+            settings,
+            duties: Mutex::default(),
+        }
     }
 
     /// Leads in every term of this node. It never returns.
@@ -65,7 +81,12 @@ impl RegistryLeader {
         let mut changes = self.context.groups.changes();
         loop {
             changes.mark_unchanged();
-            if let Some(replica) = self.context.groups.registry().filter(|replica| *replica.leading().borrow()) {
+            if let Some(replica) = self
+                .context
+                .groups
+                .registry()
+                .filter(|replica| *replica.leading().borrow())
+            {
                 self.lead_term(&replica).await;
             }
             // The groups live as long as the node.
@@ -91,22 +112,31 @@ impl RegistryLeader {
             match replica.confirm().await {
                 Ok(index) => break index,
                 // The node may still be the leader, so it tries again.
-                Err(error) => tracing::debug!(%error, "the leader of the registry waits for a quorum"),
+                Err(error) => {
+                    tracing::debug!(%error, "the leader of the registry waits for a quorum")
+                }
             }
             tokio::time::sleep(ATTEMPT_PAUSE).await;
         };
         self.rows.reach(index).await;
-        self.settings.change(|settings| settings.leads_since = clock::wall());
+        self.settings
+            .change(|settings| settings.leads_since = clock::wall());
         {
             let rows = self.rows.read();
             let leases = LeaseTable::of(&rows, lease_time());
-            *self.duties.lock() = Some(LeaderDuties { leases, logins: LoginGuard::default(), has_quorum: true });
+            *self.duties.lock() = Some(LeaderDuties {
+                leases,
+                logins: LoginGuard::default(),
+                has_quorum: true,
+            });
         }
         let mut looked = lease_time();
         loop {
             clock::next_beat(EXPIRY_INTERVAL).await;
             let now = lease_time();
-            let has_quorum = replica.quorum_silence().is_some_and(|silence| silence < MAX_SILENCE);
+            let has_quorum = replica
+                .quorum_silence()
+                .is_some_and(|silence| silence < MAX_SILENCE);
             let was_paused = now.saturating_sub(looked) > MAX_SILENCE;
             looked = now;
             let expired = match &mut *self.duties.lock() {
@@ -116,11 +146,14 @@ impl RegistryLeader {
             if expired.is_empty() {
                 continue;
             }
-            // Without a quorum, this would wait until there is one, and heartbeats would succeed meanwhile. The lease
-            // table returns instances again that are not removed now.
+            // Without a quorum, this would wait until there is one, and heartbeats would succeed
+            // meanwhile. The lease table returns instances again that are not removed now.
             let what = "instances without heartbeats";
             let removed = self.commit(replica, what, |draft| remove_expired(&expired, draft));
-            if tokio::time::timeout(REMOVED_WITHIN, removed).await.unwrap_or(false) {
+            if tokio::time::timeout(REMOVED_WITHIN, removed)
+                .await
+                .unwrap_or(false)
+            {
                 tracing::info!(instances = expired.len(), "{what} have left the registry");
             }
         }
@@ -130,8 +163,15 @@ impl RegistryLeader {
     async fn probe_instances(&self) {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            let pulled = self.duties.lock().as_ref().map(|duties| duties.leases.pulled()).unwrap_or_default();
-            stream::iter(pulled).for_each_concurrent(MAX_PROBES, |key| self.probe(key)).await;
+            let pulled = self
+                .duties
+                .lock()
+                .as_ref()
+                .map(|duties| duties.leases.pulled())
+                .unwrap_or_default();
+            stream::iter(pulled)
+                .for_each_concurrent(MAX_PROBES, |key| self.probe(key))
+                .await;
         }
     }
 
@@ -140,7 +180,10 @@ impl RegistryLeader {
         let Some(probe) = probe else { return };
         match is_healthy(&probe).await {
             true => self.record(None, &[key], 0),
-            false => tracing::debug!(?probe, "an instance in pull mode has failed its health check"),
+            false => tracing::debug!(
+                ?probe,
+                "an instance in pull mode has failed its health check"
+            ),
         }
     }
 
@@ -153,9 +196,16 @@ impl RegistryLeader {
                 _ => idle.look(&self.rows.read(), kept, lease_time()),
             };
             let what = "versions of services without instances";
-            if !old.is_empty() && self.commit(replica, what, |draft| remove_idle(&old, draft)).await {
+            if !old.is_empty()
+                && self
+                    .commit(replica, what, |draft| remove_idle(&old, draft))
+                    .await
+            {
                 let services: Vec<&String> = old.iter().map(|(_, service_id)| service_id).collect();
-                tracing::info!(?services, "{what} have left the registry: each has {kept} newer ones, or is of Nacos");
+                tracing::info!(
+                    ?services,
+                    "{what} have left the registry: each has {kept} newer ones, or is of Nacos"
+                );
             }
             tokio::time::sleep(IDLE_INTERVAL).await;
         }
@@ -175,7 +225,10 @@ impl RegistryLeader {
         };
         match transaction {
             Ok(transaction) if transaction.writes.is_empty() => false,
-            Ok(transaction) => match replica.propose(command(rand::random(), transaction, Bytes::new())).await {
+            Ok(transaction) => match replica
+                .propose(command(rand::random(), transaction, Bytes::new()))
+                .await
+            {
                 Ok(RegistryResponse::Done { .. }) => true,
                 result @ (Ok(RegistryResponse::Conflict) | Err(_)) => {
                     tracing::debug!(?result, "{what} stay for now");
@@ -193,28 +246,44 @@ impl RegistryLeader {
     pub fn follow_leases(&self, changes: &[RowChange]) {
         if let Some(duties) = &mut *self.duties.lock() {
             let now = lease_time();
-            changes.iter().for_each(|change| duties.leases.follow(change, now));
+            changes
+                .iter()
+                .for_each(|change| duties.leases.follow(change, now));
         }
     }
 
-    /// Lets a request in if this node leads and has a quorum, and adds the current locks of names to it.
-    pub fn admit(&self, replica: &RegistryReplica, request: &mut RegistryRequest) -> Result<(), NotLeading> {
+    /// Lets a request in if this node leads and has a quorum, and adds the current locks of names
+    /// to it.
+    pub fn admit(
+        &self,
+        replica: &RegistryReplica,
+        request: &mut RegistryRequest,
+    ) -> Result<(), NotLeading> {
         match &*self.duties.lock() {
             Some(duties) if duties.has_quorum => duties.logins.add_locks(request),
             Some(_) => return Err(NotLeading(None)),
-            None => return Err(NotLeading(replica.leader().filter(|leader| *leader != self.context.node))),
+            None => {
+                return Err(NotLeading(
+                    replica
+                        .leader()
+                        .filter(|leader| *leader != self.context.node),
+                ));
+            }
         }
         Ok(())
     }
 
-    /// Counts the login of a request, and renews the leases of its instances. `at`: seconds since the Unix epoch.
+    /// Counts the login of a request, and renews the leases of its instances. `at`: seconds since
+    /// the Unix epoch.
     pub fn record(&self, login: Option<LoginResult>, renewed: &[Bytes], at: i64) {
         if let Some(duties) = &mut *self.duties.lock() {
             if let Some(login) = login {
                 duties.logins.record(login, at);
             }
             let now = lease_time();
-            renewed.iter().for_each(|instance| duties.leases.renew(instance, now));
+            renewed
+                .iter()
+                .for_each(|instance| duties.leases.renew(instance, now));
         }
     }
 
@@ -257,30 +326,51 @@ fn lease_time() -> Duration {
 /// The log entry of a transaction. `answer`: what the request gets if it comes again.
 pub fn command(id: RequestId, transaction: Transaction, answer: Bytes) -> RegistryCommand {
     let Transaction { checks, writes, .. } = transaction;
-    RegistryCommand { id, checks, writes, answer }
+    RegistryCommand {
+        id,
+        checks,
+        writes,
+        answer,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// How many instances expire in each look of a leader. One instance with a lifetime of 20 seconds registers at
-    /// second 0, and sends no heartbeat. A look: the second, whether there is a quorum, whether the node was paused.
+    /// How many instances expire in each look of a leader. One instance with a lifetime of 20
+    /// seconds registers at second 0, and sends no heartbeat. A look: the second, whether there is
+    /// a quorum, whether the node was paused.
     fn expired(looks: &[(u64, bool, bool)]) -> Vec<usize> {
         let mut leases = LeaseTable::default();
         leases.begin(b"instance", Duration::from_secs(20), Duration::ZERO);
-        let mut duties = LeaderDuties { leases, logins: LoginGuard::default(), has_quorum: true };
+        let mut duties = LeaderDuties {
+            leases,
+            logins: LoginGuard::default(),
+            has_quorum: true,
+        };
         let look = |(second, has_quorum, was_paused): &(u64, bool, bool)| {
-            duties.look(Duration::from_secs(*second), *has_quorum, *was_paused).len()
+            duties
+                .look(Duration::from_secs(*second), *has_quorum, *was_paused)
+                .len()
         };
         looks.iter().map(look).collect()
     }
 
     #[test]
-    fn nothing_expires_without_a_quorum_and_after_it_or_after_a_pause_every_instance_has_its_full_time() {
+    fn nothing_expires_without_a_quorum_and_after_it_or_after_a_pause_every_instance_has_its_full_time()
+     {
         assert_eq!(expired(&[(21, true, false), (22, true, false)]), [0, 1]);
-        let after_a_loss = [(22, false, false), (99, false, false), (100, true, false), (121, true, false)];
+        let after_a_loss = [
+            (22, false, false),
+            (99, false, false),
+            (100, true, false),
+            (121, true, false),
+        ];
         assert_eq!(expired(&after_a_loss), [0; 4]);
-        assert_eq!(expired(&[(100, true, true), (121, true, false), (122, true, false)]), [0, 0, 1]);
+        assert_eq!(
+            expired(&[(100, true, true), (121, true, false), (122, true, false)]),
+            [0, 0, 1]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the leader of the registry's group, on this node or on another one, and has it run a request.
+//! Finds the leader of the registry's group, on this node or on another one, and has it run a
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,11 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::wire::{RequestId, decode_answer, encode_request};
 
-/// How long a request waits for one leader. Then it goes to the next one, which may know it already.
+/// How long a request waits for one leader. Then it goes to the next one, which may know it
+/// already.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for requests that hash passwords, which wait in a queue. A second attempt would only add work.
+/// The same for requests that hash passwords, which wait in a queue. A second attempt would only
+/// add work.
 const HASHING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Repeats a request under one id until a leader answers. So the group commits it at most once.
@@ -28,8 +31,16 @@ pub struct LeaderClient {
 }
 
 impl LeaderClient {
-    pub fn new(context: Arc<RegistryContext>, rows: Arc<LocalRows>, committer: Arc<RequestCommitter>) -> Self {
-        Self { context, rows, committer }
+    pub fn new(
+        context: Arc<RegistryContext>,
+        rows: Arc<LocalRows>,
+        committer: Arc<RequestCommitter>,
+    ) -> Self {
+        Self {
+            context,
+            rows,
+            committer,
+        }
     }
 
     /// Waits for the leader's answer, and then until this node has what the request has changed.
@@ -43,13 +54,21 @@ impl LeaderClient {
         }
     }
 
-    /// Waits until this node has everything that the leader has now. `false`: this takes too long, or no leader can be
-    /// reached.
+    /// Waits until this node has everything that the leader has now. `false`: this takes too long,
+    /// or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
-        let asked = RegistryRequest::internal(Verb::Get, &["v4", "default", "registry", "version"], "", "", 0);
+        let asked = RegistryRequest::internal(
+            Verb::Get,
+            &["v4", "default", "registry", "version"],
+            "",
+            "",
+            0,
+        );
         match self.ask(rand::random(), &asked).await {
             Some(LeaderAnswer { revision, .. }) => {
-                tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(revision)).await.is_ok()
+                tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(revision))
+                    .await
+                    .is_ok()
             }
             None => false,
         }
@@ -62,7 +81,9 @@ impl LeaderClient {
         for attempt in 0.. {
             let limit = match hashes_passwords(request) {
                 true => HASHING_TIMEOUT,
-                false => until.saturating_since(clock::monotonic()).min(ATTEMPT_TIMEOUT),
+                false => until
+                    .saturating_since(clock::monotonic())
+                    .min(ATTEMPT_TIMEOUT),
             };
             match self.ask_once(id, request, hint, (attempt, limit)).await {
                 Ok(answer) => return Some(answer),
@@ -84,7 +105,8 @@ impl LeaderClient {
         (attempt, limit): (usize, Duration),
     ) -> Result<LeaderAnswer, NotLeading> {
         let sent_before = attempt > 0;
-        let run = tokio::time::timeout(limit, self.committer.run(id, request.clone(), sent_before)).await;
+        let run =
+            tokio::time::timeout(limit, self.committer.run(id, request.clone(), sent_before)).await;
         // A run that was cancelled may have been committed.
         let sent_before = sent_before || run.is_err();
         let own = match run.unwrap_or(Err(NotLeading(None))) {
@@ -97,13 +119,23 @@ impl LeaderClient {
         let leader = known.or_else(|| self.context.holder(attempt / 2));
         let leader = leader.ok_or(NotLeading(None))?;
         let call = encode_request(id, request, sent_before);
-        let result = self.context.links.ask(leader, &call, limit).await.map_err(|error| {
-            tracing::debug!(%leader, %error, "a request to the registry has no answer yet");
-            NotLeading(None)
-        })?;
+        let result = self
+            .context
+            .links
+            .ask(leader, &call, limit)
+            .await
+            .map_err(|error| {
+                tracing::debug!(%leader, %error, "a request to the registry has no answer yet");
+                NotLeading(None)
+            })?;
         match result.answer {
-            Some(answer) => Ok(LeaderAnswer { answer: decode_answer(answer), revision: result.revision }),
-            None => Err(NotLeading((result.leader != 0).then_some(NodeId(result.leader)))),
+            Some(answer) => Ok(LeaderAnswer {
+                answer: decode_answer(answer),
+                revision: result.revision,
+            }),
+            None => Err(NotLeading(
+                (result.leader != 0).then_some(NodeId(result.leader)),
+            )),
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Asks instances, and the app of this node, for their contracts when the catalogue or a consumer wants one.
+//! Asks instances, and the app of this node, for their contracts when the catalogue or a consumer
+//! wants one.
 //!
-//! Nothing is asked before, and nothing is stored. An answer stays in memory for a short time, also the answer that an
-//! instance has no contract. So clients cannot make a node flood an app with requests.
+//! Nothing is asked before, and nothing is stored. An answer stays in memory for a short time, also
+//! the answer that an instance has no contract. So clients cannot make a node flood an app with
+//! requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -12,7 +14,8 @@ use callboard_base::clock;
 use callboard_base::compute::ComputePool;
 use callboard_http::body::Body;
 use callboard_registry_core::contract::{
-    ContractDocument, ContractQuestion, ContractSource, DocumentPlaces, LearnedContract, MAX_LEARNED,
+    ContractDocument, ContractQuestion, ContractSource, DocumentPlaces, LearnedContract,
+    MAX_LEARNED,
 };
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, Verb};
@@ -28,7 +31,8 @@ use crate::context::RegistryContext;
 use crate::instances::{fetch, json_request};
 use crate::wire::{decode_answer, encode_request};
 
-/// How long the instances of one question may take together. Clients of the catalogue wait for ten seconds.
+/// How long the instances of one question may take together. Clients of the catalogue wait for ten
+/// seconds.
 const ASKED_WITHIN: Duration = Duration::from_secs(8);
 /// How long an answer is used.
 const KEPT_FOR: Duration = Duration::from_secs(30);
@@ -39,11 +43,13 @@ const MAX_ASKING: usize = 4;
 /// With more answers, or more bytes in them, all are forgotten.
 const MAX_KEPT: usize = 1_024;
 const MAX_KEPT_BYTES: usize = 32 << 20;
-/// A node asks another one for the methods of its app at this path, followed by the names of the service.
+/// A node asks another one for the methods of its app at this path, followed by the names of the
+/// service.
 const PATH: [&str; 2] = ["internal", "learned-contract"];
 
 /// Sends a request to the app of this node. `None`: the app does not answer.
-pub type OwnAppCall = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Option<Response<Body>>> + Send + Sync>;
+pub type OwnAppCall =
+    Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Option<Response<Body>>> + Send + Sync>;
 
 /// The app of this node, as a source of its contract.
 pub struct DescribedApp {
@@ -58,8 +64,8 @@ pub struct DescribedApp {
 }
 
 impl DescribedApp {
-    /// A client can register an instance with the id of any node. It must not get the contract of another tenant.
-    /// `domain` replaces the one of the app's settings.
+    /// A client can register an instance with the id of any node. It must not get the contract of
+    /// another tenant. `domain` replaces the one of the app's settings.
     fn provides(&self, service: &[String], domain: Option<&str>) -> bool {
         let [own, rest @ ..] = &self.service;
         matches!(service, [first, others @ ..] if first == domain.unwrap_or(own) && others == rest)
@@ -102,13 +108,24 @@ impl<'a> DocumentOrigin<'a> {
             Self::App(app) => {
                 let request = json_request(method, &app.places.path(kind))?;
                 let (head, body) = (app.call)(request).await?.into_parts();
-                (head.status, body.collect(MAX_LEARNED as u64).await.unwrap_or_default())
+                (
+                    head.status,
+                    body.collect(MAX_LEARNED as u64).await.unwrap_or_default(),
+                )
             }
-            Self::Given(app) => {
-                (StatusCode::OK, app.given.clone().filter(|_| kind == ContractDocument::OpenApi).unwrap_or_default())
-            }
+            Self::Given(app) => (
+                StatusCode::OK,
+                app.given
+                    .clone()
+                    .filter(|_| kind == ContractDocument::OpenApi)
+                    .unwrap_or_default(),
+            ),
         };
-        Some(if status.is_success() { body } else { Bytes::new() })
+        Some(if status.is_success() {
+            body
+        } else {
+            Bytes::new()
+        })
     }
 }
 
@@ -131,7 +148,12 @@ pub struct ContractLearner {
 
 impl ContractLearner {
     pub fn new(context: Arc<RegistryContext>) -> Self {
-        Self { context, app: OnceLock::new(), places: Semaphore::new(MAX_ASKING), kept: Mutex::default() }
+        Self {
+            context,
+            app: OnceLock::new(),
+            places: Semaphore::new(MAX_ASKING),
+            kept: Mutex::default(),
+        }
     }
 
     /// Only the first call counts.
@@ -146,7 +168,9 @@ impl ContractLearner {
             let row = match source {
                 ContractSource::Node(node) => self.of_node(node, &question.service, until).await,
                 ContractSource::Instance { places, start } if self.context.calls_instances => {
-                    self.told(DocumentOrigin::Url(places, start), until).await.row
+                    self.told(DocumentOrigin::Url(places, start), until)
+                        .await
+                        .row
                 }
                 ContractSource::Instance { .. } => None,
             };
@@ -160,24 +184,39 @@ impl ContractLearner {
     /// The contracts of this node's app, as Java Chassis 3 asks for them. `None`: the app has none.
     pub async fn for_chassis(&self) -> Option<Bytes> {
         let app = self.app.get()?;
-        let origin = if app.given.is_some() { DocumentOrigin::Given(app) } else { DocumentOrigin::App(app) };
-        self.told(origin, clock::runtime() + ASKED_WITHIN).await.for_chassis
+        let origin = if app.given.is_some() {
+            DocumentOrigin::Given(app)
+        } else {
+            DocumentOrigin::App(app)
+        };
+        self.told(origin, clock::runtime() + ASKED_WITHIN)
+            .await
+            .for_chassis
     }
 
-    /// Answers a node that asks for the methods of this node's app. `None`: the request is another one.
+    /// Answers a node that asks for the methods of this node's app. `None`: the request is another
+    /// one.
     pub async fn answer_node(&self, request: &RegistryRequest) -> Option<RegistryAnswer> {
         let (path, service) = request.path.split_at_checked(PATH.len())?;
         if !request.is_internal || !path.iter().map(String::as_str).eq(PATH) {
             return None;
         }
-        Some(match Box::pin(self.of_own_app(service, clock::runtime() + ASKED_WITHIN)).await {
-            Some(row) => RegistryAnswer::text(StatusCode::OK, row),
-            None => RegistryAnswer::text(StatusCode::NOT_FOUND, "the app of this node tells no contract"),
-        })
+        Some(
+            match Box::pin(self.of_own_app(service, clock::runtime() + ASKED_WITHIN)).await {
+                Some(row) => RegistryAnswer::text(StatusCode::OK, row),
+                None => RegistryAnswer::text(
+                    StatusCode::NOT_FOUND,
+                    "the app of this node tells no contract",
+                ),
+            },
+        )
     }
 
     async fn of_own_app(&self, service: &[String], until: Instant) -> Option<Bytes> {
-        let app = self.app.get().filter(|app| app.provides(service, self.context.own_domain()))?;
+        let app = self
+            .app
+            .get()
+            .filter(|app| app.provides(service, self.context.own_domain()))?;
         self.told(DocumentOrigin::App(app), until).await.row
     }
 
@@ -190,7 +229,14 @@ impl ContractLearner {
         request.path.extend_from_slice(service);
         let call = encode_request(rand::random(), &request, false);
         let limit = until.saturating_duration_since(clock::runtime());
-        let answer = decode_answer(self.context.links.ask(node, &call, limit).await.ok()?.answer?);
+        let answer = decode_answer(
+            self.context
+                .links
+                .ask(node, &call, limit)
+                .await
+                .ok()?
+                .answer?,
+        );
         answer.status.is_success().then_some(answer.body)
     }
 
@@ -213,14 +259,23 @@ impl ContractLearner {
     }
 
     fn known(&self, key: &str) -> Option<ToldContract> {
-        self.kept.lock().get(key).filter(|(until, _)| *until > clock::runtime()).map(|(_, told)| told.clone())
+        self.kept
+            .lock()
+            .get(key)
+            .filter(|(until, _)| *until > clock::runtime())
+            .map(|(_, told)| told.clone())
     }
 
     fn keep(&self, key: String, told: ToldContract, kept_for: Duration) {
         let (mut kept, now) = (self.kept.lock(), clock::runtime());
         kept.retain(|_, (until, _)| *until > now);
-        let texts = kept.values().flat_map(|(_, told)| told.row.iter().chain(&told.for_chassis));
-        let bytes: usize = texts.map(Bytes::len).chain(kept.keys().map(String::len)).sum();
+        let texts = kept
+            .values()
+            .flat_map(|(_, told)| told.row.iter().chain(&told.for_chassis));
+        let bytes: usize = texts
+            .map(Bytes::len)
+            .chain(kept.keys().map(String::len))
+            .sum();
         if kept.len() >= MAX_KEPT || bytes > MAX_KEPT_BYTES {
             kept.clear();
         }
@@ -228,9 +283,13 @@ impl ContractLearner {
     }
 }
 
-/// Asks for one document after another, and returns how long the result may be used. Documents are read in the
-/// compute pool. `None`: one is over its budget.
-async fn ask(origin: DocumentOrigin<'_>, pool: &ComputePool, until: Instant) -> Option<(ToldContract, Duration)> {
+/// Asks for one document after another, and returns how long the result may be used. Documents are
+/// read in the compute pool. `None`: one is over its budget.
+async fn ask(
+    origin: DocumentOrigin<'_>,
+    pool: &ComputePool,
+    until: Instant,
+) -> Option<(ToldContract, Duration)> {
     let mut learned = LearnedContract::default();
     let mut kept_for = KEPT_FOR;
     for kind in ContractDocument::ALL {
@@ -260,7 +319,10 @@ async fn ask(origin: DocumentOrigin<'_>, pool: &ComputePool, until: Instant) -> 
     };
     let finish = move |budget: &WorkBudget| {
         let for_chassis = name.and_then(|name| learned.for_chassis(&name, budget));
-        ToldContract { for_chassis, row: learned.into_row() }
+        ToldContract {
+            for_chassis,
+            row: learned.into_row(),
+        }
     };
     Some((in_pool(pool, finish).await?, kept_for))
 }
@@ -273,7 +335,10 @@ async fn in_pool<T: Send + 'static>(
         let result = work(budget);
         budget.check().map(|()| result)
     });
-    done.await.flatten().inspect_err(|over| tracing::warn!("cannot read the contract of an instance: {over}")).ok()
+    done.await
+        .flatten()
+        .inspect_err(|over| tracing::warn!("cannot read the contract of an instance: {over}"))
+        .ok()
 }
 
 #[cfg(test)]
@@ -286,9 +351,17 @@ mod tests {
     fn a_node_tells_the_contract_of_its_app_only_for_its_own_service() {
         let service = |domain: &str| [domain, "default", "", "shop", "stock"].map(str::to_owned);
         let call: OwnAppCall = Box::new(|_| std::future::ready(None).boxed());
-        let app = DescribedApp { service: service("bank"), given: None, places: DocumentPlaces::default(), call };
+        let app = DescribedApp {
+            service: service("bank"),
+            given: None,
+            places: DocumentPlaces::default(),
+            call,
+        };
         assert!(app.provides(&service("bank"), None) && !app.provides(&service("stranger"), None));
-        assert!(app.provides(&service("prod"), Some("prod")) && !app.provides(&service("bank"), Some("prod")));
+        assert!(
+            app.provides(&service("prod"), Some("prod"))
+                && !app.provides(&service("bank"), Some("prod"))
+        );
         assert!(!app.provides(&[], None));
     }
 }

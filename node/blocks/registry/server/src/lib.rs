@@ -1,8 +1,8 @@
 //! The service registry on a node.
 //!
-//! The pure crate `callboard-registry-core` decides what a request answers and writes. This crate gives it rows, a
-//! leader and time. [`ServiceRegistry`] is the interface. Each part behind it owns its state, and uses only parts below
-//! it:
+//! The pure crate `callboard-registry-core` decides what a request answers and writes. This crate
+//! gives it rows, a leader and time. [`ServiceRegistry`] is the interface. Each part behind it owns
+//! its state, and uses only parts below it:
 //!
 //! ```text
 //!   restore_watch  lists a restore that has not ended as a problem
@@ -32,12 +32,13 @@
 //!   wire           the messages between nodes
 //! ```
 //!
-//! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the watchers and the
-//! leader, one after another.
+//! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the
+//! watchers and the leader, one after another.
 //!
-//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a contract that was
-//! never uploaded like a large row: its key names instances, and `learner.rs` asks them. The leader checks instances in
-//! pull mode (`node/blocks/registry/core/src/v4/probes.rs`).
+//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a
+//! contract that was never uploaded like a large row: its key names instances, and `learner.rs`
+//! asks them. The leader checks instances in pull mode
+//! (`node/blocks/registry/core/src/v4/probes.rs`).
 //!
 //! # Terms
 //!

@@ -1,7 +1,8 @@
-//! The connections of clients of Nacos. `node/blocks/registry/core/src/nacos` decides what their messages mean.
+//! The connections of clients of Nacos. `node/blocks/registry/core/src/nacos` decides what their
+//! messages mean.
 //!
-//! A client opens one stream, on which the node pushes changes. It makes all other calls over the same connection. The
-//! stream is its *session*: its instances and subscriptions last as long.
+//! A client opens one stream, on which the node pushes changes. It makes all other calls over the
+//! same connection. The stream is its *session*: its instances and subscriptions last as long.
 //!
 //! ```text
 //!   grpc      the two methods
@@ -12,8 +13,9 @@
 //!   envelope  the one message of protobuf
 //! ```
 //!
-//! A client whose stream ends connects to its next node, and registers and subscribes again. The node relies on this
-//! whenever a session cannot go on: it stops, it reaches no leader, an instance is gone, or an account has lost a right.
+//! A client whose stream ends connects to its next node, and registers and subscribes again. The
+//! node relies on this whenever a session cannot go on: it stops, it reaches no leader, an instance
+//! is gone, or an account has lost a right.
 
 mod calls;
 pub mod envelope;

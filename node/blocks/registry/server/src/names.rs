@@ -1,6 +1,7 @@
 //! Claims names for the app of this node, and lists those that are refused as problems.
 //!
-//! [`callboard_registry_core::names`] decides. Without `--name-owners` in the cluster, nothing is claimed or stored.
+//! [`callboard_registry_core::names`] decides. Without `--name-owners` in the cluster, nothing is
+//! claimed or stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,11 @@ pub struct NameKeeper {
 }
 
 impl NameKeeper {
-    pub(crate) fn new(context: Arc<RegistryContext>, rows: Arc<LocalRows>, router: Arc<RequestRouter>) -> Self {
+    pub(crate) fn new(
+        context: Arc<RegistryContext>,
+        rows: Arc<LocalRows>,
+        router: Arc<RequestRouter>,
+    ) -> Self {
         Self {
             context,
             rows,
@@ -68,15 +73,29 @@ impl NameKeeper {
     /// A name, with what the meta group knows of its earlier use.
     pub fn name(&self, namespace: &str, kind: OwnedKind, text: &str) -> OwnedName {
         let first_host = match kind {
-            OwnedKind::ActorType => self.context.meta.state().types.get(&(namespace.into(), text.into())).cloned(),
+            OwnedKind::ActorType => self
+                .context
+                .meta
+                .state()
+                .types
+                .get(&(namespace.into(), text.into()))
+                .cloned(),
             OwnedKind::ConsumerGroup | OwnedKind::Service => None,
         };
-        OwnedName { first_host, ..OwnedName::new(kind, text) }
+        OwnedName {
+            first_host,
+            ..OwnedName::new(kind, text)
+        }
     }
 
-    /// Claims all names of one kind that the app uses at the moment, and lists the refused ones. Without a leader this
-    /// takes some seconds, and free names stay pending: call it again then. `None`: names have no owners.
-    pub async fn claim(&self, kind: OwnedKind, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
+    /// Claims all names of one kind that the app uses at the moment, and lists the refused ones.
+    /// Without a leader this takes some seconds, and free names stay pending: call it again then.
+    /// `None`: names have no owners.
+    pub async fn claim(
+        &self,
+        kind: OwnedKind,
+        claims: &BTreeSet<NameClaim>,
+    ) -> Option<ClaimPreview> {
         let decided = self.store(claims).await;
         self.list(kind, decided.as_ref());
         decided
@@ -89,7 +108,11 @@ impl NameKeeper {
 
     /// Marks a request as one of this node's app, if names have owners.
     pub fn of_app(&self, request: RegistryRequest) -> RegistryRequest {
-        if self.is_on() { names::through_sidecar(request, &self.context.app) } else { request }
+        if self.is_on() {
+            names::through_sidecar(request, &self.context.app)
+        } else {
+            request
+        }
     }
 
     /// Lists the name or the limit for which this answer refuses the app, if it does.
@@ -101,19 +124,30 @@ impl NameKeeper {
                 self.service_refused.notify_one();
             }
         }
-        if let Some(limit) = answer.headers.get(LIMIT_REACHED).and_then(|value| value.to_str().ok()) {
-            let what = format!("the registry refuses the app {}: it has {limit}", self.context.app.app_id);
-            let advice = "let the app delete what it does not need; `callboard help owners` has the limits";
-            self.context
-                .tasks
-                .problems()
-                .record(Problem::new(ProblemKind::AppLimitReached, what, advice).about("registry"), 1);
+        if let Some(limit) = answer
+            .headers
+            .get(LIMIT_REACHED)
+            .and_then(|value| value.to_str().ok())
+        {
+            let what = format!(
+                "the registry refuses the app {}: it has {limit}",
+                self.context.app.app_id
+            );
+            let advice =
+                "let the app delete what it does not need; `callboard help owners` has the limits";
+            self.context.tasks.problems().record(
+                Problem::new(ProblemKind::AppLimitReached, what, advice).about("registry"),
+                1,
+            );
         }
     }
 
-    /// Stores the id of the app, so that it has this name. False: the leader has not confirmed that.
+    /// Stores the id of the app, so that it has this name. False: the leader has not confirmed
+    /// that.
     pub(crate) async fn claim_id(&self) -> bool {
-        self.store(&BTreeSet::new()).await.is_none_or(|decided| decided.is_stored)
+        self.store(&BTreeSet::new())
+            .await
+            .is_none_or(|decided| decided.is_stored)
     }
 
     pub(crate) fn on_changes(&self, changes: &[RowChange]) {
@@ -122,7 +156,8 @@ impl NameKeeper {
         }
     }
 
-    /// Tells the users of [`Self::changes`] when the setting changes. `was_on`: the setting before they have begun.
+    /// Tells the users of [`Self::changes`] when the setting changes. `was_on`: the setting before
+    /// they have begun.
     pub(crate) async fn follow_setting(&self, mut was_on: bool, watchers: &WatcherTable) {
         let mut meta = self.context.meta.watch();
         loop {
@@ -142,9 +177,13 @@ impl NameKeeper {
     pub(crate) async fn follow_refused_services(&self) {
         let mut changes = self.changes();
         loop {
-            self.refused_services.lock().retain(|_, until| *until > clock::runtime());
+            self.refused_services
+                .lock()
+                .retain(|_, until| *until > clock::runtime());
             let refused = self.refused_services.lock().clone();
-            let decided = self.is_on().then(|| self.preview(&refused.keys().cloned().map(NameClaim::from).collect()));
+            let decided = self
+                .is_on()
+                .then(|| self.preview(&refused.keys().cloned().map(NameClaim::from).collect()));
             self.list(OwnedKind::Service, decided.as_ref());
             let first_end = refused.into_values().min();
             tokio::select! {
@@ -161,7 +200,9 @@ impl NameKeeper {
             return None;
         }
         // Both requests are boxed, because their futures are large and rare.
-        self.caught_up.get_or_init(|| self.router.leader.catch_up().boxed()).await;
+        self.caught_up
+            .get_or_init(|| self.router.leader.catch_up().boxed())
+            .await;
         let known = self.preview(claims);
         if known.is_stored {
             return Some(known);
@@ -180,18 +221,31 @@ impl NameKeeper {
         if self.rows.index() == 0 {
             return ClaimPreview::default();
         }
-        names::preview(&self.rows.read(), &self.context.app, claims, clock::wall().as_secs())
-            .inspect_err(|failure| tracing::error!(?failure, "the owners of a name cannot be read"))
-            .unwrap_or_default()
+        names::preview(
+            &self.rows.read(),
+            &self.context.app,
+            claims,
+            clock::wall().as_secs(),
+        )
+        .inspect_err(|failure| tracing::error!(?failure, "the owners of a name cannot be read"))
+        .unwrap_or_default()
     }
 
     /// Replaces the problems about names of this kind.
     fn list(&self, kind: OwnedKind, decided: Option<&ClaimPreview>) {
         let problem = |(NameClaim { name, .. }, verdict): (&NameClaim, &ClaimVerdict)| {
-            let ClaimVerdict::Refused(refusal) = verdict else { return None };
+            let ClaimVerdict::Refused(refusal) = verdict else {
+                return None;
+            };
             let app = &self.context.app;
             let (what, advice) = refusal.explain(app, name);
-            let subject = format!("{}/{}/{}/{}", app.namespace, app.app_id, kind.word(), name.text);
+            let subject = format!(
+                "{}/{}/{}/{}",
+                app.namespace,
+                app.app_id,
+                kind.word(),
+                name.text
+            );
             Some(Problem::new(ProblemKind::NameRefused, what, advice).about(subject))
         };
         let verdicts = decided.into_iter().flat_map(|decided| &decided.verdicts);
@@ -202,6 +256,9 @@ impl NameKeeper {
             tracing::warn!("{problem}");
         }
         *of_kind = problems;
-        self.context.tasks.problems().set(ProblemKind::NameRefused, listed.values().flatten().cloned());
+        self.context
+            .tasks
+            .problems()
+            .set(ProblemKind::NameRefused, listed.values().flatten().cloned());
     }
 }

@@ -20,7 +20,8 @@ use crate::learner::ContractLearner;
 use crate::refusals::unavailable;
 use crate::wire::{decode_request, encode_answer};
 
-/// The longest body of an answer to a request of another node. The rest of the message is for its headers.
+/// The longest body of an answer to a request of another node. The rest of the message is for its
+/// headers.
 const MAX_ANSWER: usize = MAX_BODY - (64 << 10);
 /// The longest that a follower may ask to wait.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -34,36 +35,70 @@ pub struct RegistryPeerService {
 }
 
 impl RegistryPeerService {
-    pub fn new(context: Arc<RegistryContext>, committer: Arc<RequestCommitter>, learner: Arc<ContractLearner>) -> Self {
-        Self { context, committer, learner }
+    pub fn new(
+        context: Arc<RegistryContext>,
+        committer: Arc<RequestCommitter>,
+        learner: Arc<ContractLearner>,
+    ) -> Self {
+        Self {
+            context,
+            committer,
+            learner,
+        }
     }
 
-    /// Runs a request that another node has sent on, if this node leads. Every node tells the contract of its app.
-    pub async fn handle_call(self, call: wire::RegistryCall) -> Result<wire::RegistryResult, PeerFailure> {
+    /// Runs a request that another node has sent on, if this node leads. Every node tells the
+    /// contract of its app.
+    pub async fn handle_call(
+        self,
+        call: wire::RegistryCall,
+    ) -> Result<wire::RegistryResult, PeerFailure> {
         let sent_before = call.sent_before;
-        let (id, request) =
-            decode_request(call).ok_or_else(|| PeerFailure::rejected("the id of a request has 16 bytes"))?;
+        let (id, request) = decode_request(call)
+            .ok_or_else(|| PeerFailure::rejected("the id of a request has 16 bytes"))?;
         if let Some(answer) = self.learner.answer_node(&request).await {
-            return Ok(wire::RegistryResult { answer: Some(encode_answer(&answer)), revision: 0, leader: 0 });
+            return Ok(wire::RegistryResult {
+                answer: Some(encode_answer(&answer)),
+                revision: 0,
+                leader: 0,
+            });
         }
         let result = match self.committer.run(id, request.clone(), sent_before).await {
             Ok(LeaderAnswer { answer, revision }) => {
                 let answer = encode_answer(&sendable(&request, answer));
-                wire::RegistryResult { answer: Some(answer), revision, leader: 0 }
+                wire::RegistryResult {
+                    answer: Some(answer),
+                    revision,
+                    leader: 0,
+                }
             }
-            Err(NotLeading(leader)) => {
-                wire::RegistryResult { answer: None, revision: 0, leader: leader.map_or(0, |leader| leader.0) }
-            }
+            Err(NotLeading(leader)) => wire::RegistryResult {
+                answer: None,
+                revision: 0,
+                leader: leader.map_or(0, |leader| leader.0),
+            },
         };
         Ok(result)
     }
 
     /// Sends changes of the rows to a node that follows this node's replica.
-    pub async fn handle_follow(self, request: wire::RegistryFollow) -> Result<StoredBody<RegistryUpdate>, PeerFailure> {
-        let wire::RegistryFollow { index, from, wait_ms } = request;
-        let position = FollowPosition { index, copy_from: from };
+    pub async fn handle_follow(
+        self,
+        request: wire::RegistryFollow,
+    ) -> Result<StoredBody<RegistryUpdate>, PeerFailure> {
+        let wire::RegistryFollow {
+            index,
+            from,
+            wait_ms,
+        } = request;
+        let position = FollowPosition {
+            index,
+            copy_from: from,
+        };
         let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
-        let Some(replica) = self.context.groups.registry() else { return Err(behind()) };
+        let Some(replica) = self.context.groups.registry() else {
+            return Err(behind());
+        };
         let update = tokio::select! {
             biased;
             // A stopping node answers at once, because its links wait for its answers.
@@ -73,33 +108,56 @@ impl RegistryPeerService {
         update.map(StoredBody).ok_or_else(behind)
     }
 
-    /// Sends rows that only replicas have: those of the first keys, if all are too large for one message.
-    pub async fn handle_read(self, request: wire::RegistryRead) -> Result<wire::RegistryRows, PeerFailure> {
+    /// Sends rows that only replicas have: those of the first keys, if all are too large for one
+    /// message.
+    pub async fn handle_read(
+        self,
+        request: wire::RegistryRead,
+    ) -> Result<wire::RegistryRows, PeerFailure> {
         let wire::RegistryRead { keys, index } = request;
-        let replica = self.context.groups.registry().filter(|replica| replica.applied_index() >= index);
+        let replica = self
+            .context
+            .groups
+            .registry()
+            .filter(|replica| replica.applied_index() >= index);
         let replica = replica.ok_or_else(behind)?;
         let read = read_piece(&keys, PIECE, |key| read_row(&replica, key)).ok_or_else(behind)?;
         let unread = (keys.len() - read.len()) as u64;
         let rows = read.into_iter().filter_map(|(key, row)| match row {
-            LargeRow::Found { revision, value } => Some(wire::RegistryRow { key, revision, value }),
+            LargeRow::Found { revision, value } => Some(wire::RegistryRow {
+                key,
+                revision,
+                value,
+            }),
             LargeRow::Absent => None,
         });
-        Ok(wire::RegistryRows { rows: rows.collect(), unread })
+        Ok(wire::RegistryRows {
+            rows: rows.collect(),
+            unread,
+        })
     }
 }
 
-/// The answer, or an error if one message between nodes cannot hold it. Only a read can have such an answer.
+/// The answer, or an error if one message between nodes cannot hold it. Only a read can have such
+/// an answer.
 fn sendable(request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
     if answer.body.len() <= MAX_ANSWER {
         return answer;
     }
-    let why = format!("the leader's answer has more than {MAX_ANSWER} bytes: ask without noCache, or ask the leader");
+    let why = format!(
+        "the leader's answer has more than {MAX_ANSWER} bytes: ask without noCache, or ask the \
+         leader"
+    );
     unavailable(request, &why)
 }
 
 /// Another node may have what was asked for.
 fn behind() -> PeerFailure {
-    PeerFailure::new(ErrorClass::Busy, 0, "this node has no replica of the registry that is as new as asked for")
+    PeerFailure::new(
+        ErrorClass::Busy,
+        0,
+        "this node has no replica of the registry that is as new as asked for",
+    )
 }
 
 #[cfg(test)]
@@ -111,8 +169,19 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_too_long_for_a_message_becomes_an_error_that_says_so() {
-        let request = RegistryRequest::internal(Verb::Get, &["v4", "default", "registry", "microservices"], "", "", 0);
-        let sent = |length| sendable(&request, RegistryAnswer::text(StatusCode::OK, vec![0_u8; length]));
+        let request = RegistryRequest::internal(
+            Verb::Get,
+            &["v4", "default", "registry", "microservices"],
+            "",
+            "",
+            0,
+        );
+        let sent = |length| {
+            sendable(
+                &request,
+                RegistryAnswer::text(StatusCode::OK, vec![0_u8; length]),
+            )
+        };
         assert_eq!(sent(MAX_ANSWER).status, StatusCode::OK);
         let refused = sent(MAX_ANSWER + 1);
         assert_eq!(refused.status, StatusCode::INTERNAL_SERVER_ERROR);

@@ -28,8 +28,18 @@ pub struct LongPolls {
 }
 
 impl LongPolls {
-    pub fn new(rows: Arc<LocalRows>, settings: Arc<SharedSettings>, stops: CancellationToken) -> Self {
-        Self { rows, settings, stops, changes: broadcast::Sender::new(MAX_WAITING), log: Mutex::default() }
+    pub fn new(
+        rows: Arc<LocalRows>,
+        settings: Arc<SharedSettings>,
+        stops: CancellationToken,
+    ) -> Self {
+        Self {
+            rows,
+            settings,
+            stops,
+            changes: broadcast::Sender::new(MAX_WAITING),
+            log: Mutex::default(),
+        }
     }
 
     /// Tells the waiting polls about changed values.
@@ -46,12 +56,14 @@ impl LongPolls {
         self.log.lock().complete(request, answer)
     }
 
-    /// If the request is a long poll that its caller may make, waits for a change. Returns the request to run then.
+    /// If the request is a long poll that its caller may make, waits for a change. Returns the
+    /// request to run then.
     pub async fn wait_for_change(&self, request: RegistryRequest) -> RegistryRequest {
         let mut changes = self.changes.subscribe();
         let planned = {
             let (settings, rows) = (self.settings.get(), self.rows.read());
-            let is_admitted = || admit(&request, &settings, &Draft::new(&rows, &|_| None, 0)).is_ok();
+            let is_admitted =
+                || admit(&request, &settings, &Draft::new(&rows, &|_| None, 0)).is_ok();
             plan_poll(&request, &rows).filter(|_| is_admitted())
         };
         let Some(wait) = planned else { return request };

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_registry_core::v4::sidecar::{RegisteredStatus, SidecarContract, change_status, unregister};
+use callboard_registry_core::v4::sidecar::{
+    RegisteredStatus, SidecarContract, change_status, unregister,
+};
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, Tenant};
 use http::StatusCode;
 use tokio::sync::watch;
@@ -47,7 +49,8 @@ pub enum OwnInstanceKind {
     App,
     /// The registry's port of a node without an app.
     RegistryPort,
-    /// The registry's port of a sidecar. If names have owners, it is not registered: its clients act as its app.
+    /// The registry's port of a sidecar. If names have owners, it is not registered: its clients
+    /// act as its app.
     SidecarPort,
 }
 
@@ -60,7 +63,8 @@ pub(crate) struct InstanceKeeper<'a> {
 }
 
 impl InstanceKeeper<'_> {
-    /// Keeps the instance registered until the node stops. `status_of` tells the instance's status from `state`.
+    /// Keeps the instance registered until the node stops. `status_of` tells the instance's status
+    /// from `state`.
     pub async fn run<F, T>(
         &self,
         own: OwnInstance<F>,
@@ -97,14 +101,18 @@ impl InstanceKeeper<'_> {
     /// Removes the instance, if it is registered.
     async fn remove<F>(&self, own: &OwnInstance<F>, registered: Option<&OwnRegistration>) {
         if let Some(OwnRegistration { service_id, .. }) = registered {
-            let request = unregister(&own.tenant, [service_id, &own.instance_id], clock::wall().as_secs());
+            let request = unregister(
+                &own.tenant,
+                [service_id, &own.instance_id],
+                clock::wall().as_secs(),
+            );
             // Without an answer, the instance expires.
             let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.answer(request)).await;
         }
     }
 
-    /// Registers the instance, or sends its heartbeat, and changes its status if that is another one than `before`. An
-    /// error is the time until the next attempt.
+    /// Registers the instance, or sends its heartbeat, and changes its status if that is another
+    /// one than `before`. An error is the time until the next attempt.
     async fn register<F: Fn(RegisteredStatus, i64) -> RegistryRequest>(
         &self,
         own: &OwnInstance<F>,
@@ -115,7 +123,8 @@ impl InstanceKeeper<'_> {
             self.remove(own, before).await;
             return Err(BEAT_EVERY);
         }
-        // This deletes the services that another app has registered under this name, so it must come first.
+        // This deletes the services that another app has registered under this name, so it must
+        // come first.
         if self.kind == OwnInstanceKind::App && !self.names.claim_id().await {
             return Err(RETRY_PAUSE);
         }
@@ -123,22 +132,40 @@ impl InstanceKeeper<'_> {
         let service_id = self.service_of((own.registration)(status, now)).await?;
         let mut has_contract = before.is_some_and(|before| before.has_contract);
         if let Some(contract) = &own.contract {
-            has_contract = self.keep_contract(contract, &own.tenant, &service_id, has_contract).await;
+            has_contract = self
+                .keep_contract(contract, &own.tenant, &service_id, has_contract)
+                .await;
         }
         if before.is_none_or(|before| before.status != status) {
             // Registering an instance again does not change its status.
             let request = change_status(&own.tenant, [&service_id, &own.instance_id], status, now);
-            self.answer(request).await.status.is_success().then_some(()).ok_or(RETRY_PAUSE)?;
+            self.answer(request)
+                .await
+                .status
+                .is_success()
+                .then_some(())
+                .ok_or(RETRY_PAUSE)?;
         }
-        Ok(OwnRegistration { service_id, status, has_contract })
+        Ok(OwnRegistration {
+            service_id,
+            status,
+            has_contract,
+        })
     }
 
-    /// Stores the contract, unless the service has it. It is deleted together with the service. Returns whether this is
-    /// done.
+    /// Stores the contract, unless the service has it. It is deleted together with the service.
+    /// Returns whether this is done.
     ///
-    /// `was_done`: another node may have stored a contract since then, because its app has another version. That one
-    /// stays. Otherwise the two nodes would replace each other's with every heartbeat.
-    async fn keep_contract(&self, contract: &SidecarContract, tenant: &Tenant, service: &str, was_done: bool) -> bool {
+    /// `was_done`: another node may have stored a contract since then, because its app has another
+    /// version. That one stays. Otherwise the two nodes would replace each other's with every
+    /// heartbeat.
+    async fn keep_contract(
+        &self,
+        contract: &SidecarContract,
+        tenant: &Tenant,
+        service: &str,
+        was_done: bool,
+    ) -> bool {
         let now = clock::wall().as_secs();
         let stored = self.answer(contract.search(tenant, service, now)).await;
         if contract.is_shown_by(&stored) || was_done && stored.status.is_success() {
@@ -153,7 +180,11 @@ impl InstanceKeeper<'_> {
     }
 
     async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
-        let request = if self.kind == OwnInstanceKind::App { self.names.of_app(request) } else { request };
+        let request = if self.kind == OwnInstanceKind::App {
+            self.names.of_app(request)
+        } else {
+            request
+        };
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
         let answer = Box::pin(self.router.answer(request)).await;
         self.names.on_answer(&answer);
@@ -172,9 +203,14 @@ impl InstanceKeeper<'_> {
     }
 }
 
-/// The pause after a failed attempt. The registry refuses some names of apps, and will refuse them again.
+/// The pause after a failed attempt. The registry refuses some names of apps, and will refuse them
+/// again.
 fn pause_after(status: StatusCode) -> Duration {
-    if status.is_client_error() { BEAT_EVERY } else { RETRY_PAUSE }
+    if status.is_client_error() {
+        BEAT_EVERY
+    } else {
+        RETRY_PAUSE
+    }
 }
 
 #[cfg(test)]
@@ -183,6 +219,8 @@ mod tests {
 
     #[test]
     fn a_refused_registration_is_repeated_less_often_than_one_without_a_leader() {
-        assert!(pause_after(StatusCode::BAD_REQUEST) > pause_after(StatusCode::INTERNAL_SERVER_ERROR));
+        assert!(
+            pause_after(StatusCode::BAD_REQUEST) > pause_after(StatusCode::INTERNAL_SERVER_ERROR)
+        );
     }
 }

@@ -22,13 +22,23 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    pub fn new(rows: Arc<LocalRows>, settings: Arc<SharedSettings>, accounts: &AccountsConfig) -> Self {
+    pub fn new(
+        rows: Arc<LocalRows>,
+        settings: Arc<SharedSettings>,
+        accounts: &AccountsConfig,
+    ) -> Self {
         let wants_accounts = matches!(accounts, AccountsConfig::On { .. });
-        Self { rows, settings, wants_accounts, has_switched: AtomicBool::default(), is_current: AtomicBool::default() }
+        Self {
+            rows,
+            settings,
+            wants_accounts,
+            has_switched: AtomicBool::default(),
+            is_current: AtomicBool::default(),
+        }
     }
 
-    /// Waits until this node can answer. Requests of clients also wait until accounts are on, if the node's settings
-    /// want them. If this takes too long, the error says what is missing.
+    /// Waits until this node can answer. Requests of clients also wait until accounts are on, if
+    /// the node's settings want them. If this takes too long, the error says what is missing.
     pub(crate) async fn wait(&self, is_internal: bool) -> Result<(), &'static str> {
         let is_ready = |reached: &u64| *reached > 0 && (is_internal || !self.awaits_accounts());
         match tokio::time::timeout(REQUEST_TIMEOUT, self.rows.watch().wait_for(is_ready)).await {
@@ -51,10 +61,14 @@ impl Readiness {
         self.has_switched.store(true, Ordering::Release);
     }
 
-    /// Whether this node waits until accounts are on. Before, it must not answer clients: it would check no account.
+    /// Whether this node waits until accounts are on. Before, it must not answer clients: it would
+    /// check no account.
     ///
-    /// The wait ends when this node has switched accounts on. Later, another node may switch them off.
+    /// The wait ends when this node has switched accounts on. Later, another node may switch them
+    /// off.
     fn awaits_accounts(&self) -> bool {
-        self.wants_accounts && self.settings.get().accounts.is_none() && !self.has_switched.load(Ordering::Acquire)
+        self.wants_accounts
+            && self.settings.get().accounts.is_none()
+            && !self.has_switched.load(Ordering::Acquire)
     }
 }

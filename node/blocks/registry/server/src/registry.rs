@@ -8,12 +8,18 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_http::body::Body;
 use callboard_network::peer::PeerHandlers;
 use callboard_registry_core::accounts::guard::client_address;
-use callboard_registry_core::accounts::root_password::{RootPasswordError, reset_request, reset_result};
+use callboard_registry_core::accounts::root_password::{
+    RootPasswordError, reset_request, reset_result,
+};
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::names::is_app_with_namespace;
-use callboard_registry_core::v4::callable::{CallableService, ServiceName, callable_revision, find_callable};
+use callboard_registry_core::v4::callable::{
+    CallableService, ServiceName, callable_revision, find_callable,
+};
 use callboard_registry_core::v4::sidecar::RegisteredStatus;
-use callboard_registry_core::{Draft, RegistryAnswer, RegistryRequest, RegistrySettings, RowStore, Tenant};
+use callboard_registry_core::{
+    Draft, RegistryAnswer, RegistryRequest, RegistrySettings, RowStore, Tenant,
+};
 use http::{HeaderMap, Request, Response};
 use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
@@ -62,9 +68,21 @@ impl ServiceRegistry {
         let watchers = Arc::new(WatcherTable::default());
         let (found, found_writer) = FoundQueue::new();
         let found = Arc::new(found);
-        let polls = Arc::new(LongPolls::new(rows.clone(), settings.clone(), context.stops.clone()));
-        let runner = Arc::new(HandlerRunner::new(rows.clone(), settings.clone(), context.tasks.clone()));
-        let leader = Arc::new(RegistryLeader::new(context.clone(), rows.clone(), settings.clone()));
+        let polls = Arc::new(LongPolls::new(
+            rows.clone(),
+            settings.clone(),
+            context.stops.clone(),
+        ));
+        let runner = Arc::new(HandlerRunner::new(
+            rows.clone(),
+            settings.clone(),
+            context.tasks.clone(),
+        ));
+        let leader = Arc::new(RegistryLeader::new(
+            context.clone(),
+            rows.clone(),
+            settings.clone(),
+        ));
         let committer = Arc::new(RequestCommitter::new(
             context.clone(),
             rows.clone(),
@@ -87,9 +105,18 @@ impl ServiceRegistry {
             found,
             leader: LeaderClient::new(context.clone(), rows.clone(), committer.clone()),
         });
-        let sockets = Arc::new(SocketServer::new(context.clone(), rows.clone(), watchers.clone(), router.clone()));
+        let sockets = Arc::new(SocketServer::new(
+            context.clone(),
+            rows.clone(),
+            watchers.clone(),
+            router.clone(),
+        ));
         let peers = RegistryPeerService::new(context.clone(), committer, learner);
-        let names = Arc::new(NameKeeper::new(context.clone(), rows.clone(), router.clone()));
+        let names = Arc::new(NameKeeper::new(
+            context.clone(),
+            rows.clone(),
+            router.clone(),
+        ));
         let subscribers = NacosSubscribers::new();
         let nacos = NacosSessions::new(SessionParts {
             context: context.clone(),
@@ -109,7 +136,15 @@ impl ServiceRegistry {
             polls,
             names: names.clone(),
         };
-        let registry = Self { context, rows, router, sockets, nacos, names, peers };
+        let registry = Self {
+            context,
+            rows,
+            router,
+            sockets,
+            nacos,
+            names,
+            peers,
+        };
         registry.spawn_tasks(follower, found_writer);
         Arc::new(registry)
     }
@@ -121,12 +156,20 @@ impl ServiceRegistry {
         let names = self.names.clone();
         let was_on = names.is_on();
         spawn_until_stop(tasks, TaskKind::Service, "registry-names", async move {
-            futures_util::future::join(names.follow_setting(was_on, &watchers), names.follow_refused_services()).await;
+            futures_util::future::join(
+                names.follow_setting(was_on, &watchers),
+                names.follow_refused_services(),
+            )
+            .await;
         });
         tasks.spawn(TaskKind::Service, "registry-rows", follower.run());
-        spawn_until_stop(tasks, TaskKind::Service, "registry-leader", async move { leader.run().await });
+        spawn_until_stop(tasks, TaskKind::Service, "registry-leader", async move {
+            leader.run().await
+        });
         let nacos = self.nacos.clone();
-        spawn_until_stop(tasks, TaskKind::Service, "registry-nacos", async move { nacos.keep_leases().await });
+        spawn_until_stop(tasks, TaskKind::Service, "registry-nacos", async move {
+            nacos.keep_leases().await
+        });
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Service, "registry-found", async move {
             found_writer.run(|request| router.answer(request)).await;
@@ -140,11 +183,13 @@ impl ServiceRegistry {
             switch_accounts(&router, &context.accounts).await;
         });
         let router = self.router.clone();
-        spawn_until_stop(tasks, TaskKind::Work, "registry-current", async move { become_current(&router).await });
+        spawn_until_stop(tasks, TaskKind::Work, "registry-current", async move {
+            become_current(&router).await
+        });
     }
 
-    /// Answers a request of a client. Apart from a long poll, this takes a few seconds at most, even if the registry
-    /// has no leader.
+    /// Answers a request of a client. Apart from a long poll, this takes a few seconds at most,
+    /// even if the registry has no leader.
     pub async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
         let answer = self.router.answer(request).await;
         self.names.on_answer(&answer);
@@ -156,19 +201,26 @@ impl ServiceRegistry {
         &self.names
     }
 
-    /// Gives the account `root` this password, ends its tokens, and lifts its locks after wrong passwords. This also
-    /// works while accounts are switched off. It checks no permission: the caller must know that an operator asks.
+    /// Gives the account `root` this password, ends its tokens, and lifts its locks after wrong
+    /// passwords. This also works while accounts are switched off. It checks no permission: the
+    /// caller must know that an operator asks.
     ///
     /// # Errors
     ///
-    /// The password is too weak, accounts have never been on, or the registry has not confirmed the change.
+    /// The password is too weak, accounts have never been on, or the registry has not confirmed the
+    /// change.
     pub async fn reset_root_password(&self, password: &str) -> Result<(), RootPasswordError> {
         let request = reset_request(password, callboard_base::clock::wall().as_secs())?;
         reset_result(&self.router.answer(request).await)
     }
 
-    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has none.
-    pub async fn accept_socket(&self, request: &mut Request<()>, asked: &RegistryRequest) -> Option<Response<Body>> {
+    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has
+    /// none.
+    pub async fn accept_socket(
+        &self,
+        request: &mut Request<()>,
+        asked: &RegistryRequest,
+    ) -> Option<Response<Body>> {
         self.sockets.accept(request, asked).await
     }
 
@@ -177,12 +229,14 @@ impl ServiceRegistry {
         NacosConnection::new(self.nacos.clone(), audience)
     }
 
-    /// The name by which the wrong passwords of a client are counted. `peer`: where its connection comes from.
+    /// The name by which the wrong passwords of a client are counted. `peer`: where its connection
+    /// comes from.
     pub fn client_of(&self, peer: IpAddr, headers: &HeaderMap) -> String {
         client_address(peer, headers, self.context.proxies)
     }
 
-    /// Keeps an instance registered until the node stops. `status_of` tells the instance's status from `state`.
+    /// Keeps an instance registered until the node stops. `status_of` tells the instance's status
+    /// from `state`.
     pub async fn keep_registered<F, T>(
         self: Arc<Self>,
         own: OwnInstance<F>,
@@ -191,19 +245,25 @@ impl ServiceRegistry {
     ) where
         F: Fn(RegisteredStatus, i64) -> RegistryRequest,
     {
-        InstanceKeeper { router: &self.router, names: &self.names, kind: own.kind, stops: &self.context.stops }
-            .run(own, state, status_of)
-            .await;
+        InstanceKeeper {
+            router: &self.router,
+            names: &self.names,
+            kind: own.kind,
+            stops: &self.context.stops,
+        }
+        .run(own, state, status_of)
+        .await;
         self.context.tasks.stopping().await;
     }
 
-    /// Lets the registry ask the app of this node for its contract, when a client wants it. Only the first call counts.
+    /// Lets the registry ask the app of this node for its contract, when a client wants it. Only
+    /// the first call counts.
     pub fn connect_app(&self, app: DescribedApp) {
         self.router.learner.connect(app);
     }
 
-    /// The contracts of this node's app for Java Chassis 3: a JSON object with an OpenAPI 3 text for each schema id.
-    /// `None`: the app has no contract. This takes some seconds at most.
+    /// The contracts of this node's app for Java Chassis 3: a JSON object with an OpenAPI 3 text
+    /// for each schema id. `None`: the app has no contract. This takes some seconds at most.
     pub async fn chassis_contracts(&self) -> Option<Bytes> {
         self.router.learner.for_chassis().await
     }
@@ -213,14 +273,17 @@ impl ServiceRegistry {
         self.context.node.to_string()
     }
 
-    /// The rows of this node: none before it has received them. They cannot change while the guard lives.
+    /// The rows of this node: none before it has received them. They cannot change while the guard
+    /// lives.
     pub fn rows(&self) -> RwLockReadGuard<'_, RowStore> {
         self.rows.read()
     }
 
     /// What `read` finds in the rows of this node. `None`: the node has not received them yet.
     pub async fn read_rows<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Option<T> {
-        tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(1)).await.ok()?;
+        tokio::time::timeout(REQUEST_TIMEOUT, self.rows.reach(1))
+            .await
+            .ok()?;
         Some(read(&self.rows.read()))
     }
 
@@ -229,8 +292,9 @@ impl ServiceRegistry {
         self.router.large.read(key).await
     }
 
-    /// The instances of a service that the app `caller` can call, and the revision of this answer. `None`: the answer
-    /// is still that of revision `known`. If names have owners, the domain is the namespace of this node.
+    /// The instances of a service that the app `caller` can call, and the revision of this answer.
+    /// `None`: the answer is still that of revision `known`. If names have owners, the domain is
+    /// the namespace of this node.
     pub fn find_callable(
         &self,
         tenant: &Tenant,
@@ -243,12 +307,17 @@ impl ServiceRegistry {
             return Some((0, CallableService::OfNodes));
         }
         let domain = self.context.own_domain().unwrap_or(&tenant.domain);
-        let tenant = &Tenant { domain: domain.to_owned(), project: tenant.project.clone() };
+        let tenant = &Tenant {
+            domain: domain.to_owned(),
+            project: tenant.project.clone(),
+        };
         let rows = self.rows.read();
         let draft = Draft::new(&rows, &|_| None, 0);
         let found = callable_revision(tenant, service, caller, &draft).and_then(|revision| {
             let is_known = known == Some(revision);
-            let found = (!is_known).then(|| find_callable(tenant, service, caller, &draft)).transpose()?;
+            let found = (!is_known)
+                .then(|| find_callable(tenant, service, caller, &draft))
+                .transpose()?;
             Ok(found.map(|found| (revision, found)))
         });
         found.unwrap_or_else(|failure| {
@@ -267,8 +336,8 @@ impl ServiceRegistry {
         self.rows.watch()
     }
 
-    /// Waits until this node has everything that the leader has now. `false`: this takes too long, or no leader can be
-    /// reached.
+    /// Waits until this node has everything that the leader has now. `false`: this takes too long,
+    /// or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
         self.router.leader.catch_up().await
     }

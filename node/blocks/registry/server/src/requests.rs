@@ -1,4 +1,5 @@
-//! Answers the requests of clients. Reads are answered from the rows of this node; the leader runs everything else.
+//! Answers the requests of clients. Reads are answered from the rows of this node; the leader runs
+//! everything else.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,9 @@ use callboard_base::held::HeldAnswer;
 use callboard_registry_core::contract::ContractQuestion;
 use callboard_registry_core::kie::track::is_tracked;
 use callboard_registry_core::kie::{is_for_values, reads_default_values};
-use callboard_registry_core::{Failure, RegistryAnswer, RegistryRequest, RunsAt, is_for_catalogue, runs_at};
+use callboard_registry_core::{
+    Failure, RegistryAnswer, RegistryRequest, RunsAt, is_for_catalogue, runs_at,
+};
 use http::{HeaderName, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -48,19 +51,23 @@ pub struct RequestRouter {
 }
 
 impl RequestRouter {
-    /// Answers a request of a client. This takes a few seconds at most, even if the registry has no leader.
+    /// Answers a request of a client. This takes a few seconds at most, even if the registry has no
+    /// leader.
     pub async fn answer(&self, mut request: RegistryRequest) -> RegistryAnswer {
         let id = rand::random();
         request.seed = seed_of(id);
         if let Err(missing) = self.readiness.wait(request.is_internal).await {
             return unavailable(&request, missing);
         }
-        // This node then reads for the client. So the settings of the leader, which runs some reads, do not matter.
+        // This node then reads for the client. So the settings of the leader, which runs some
+        // reads, do not matter.
         request.is_internal |= self.is_configuration_open && reads_default_values(&request);
         if request.query("wait").is_some() {
             request = self.polls.wait_for_change(request).await;
         }
-        let wants_latest = request.query("noCache").is_some_and(|value| value == "1" || value == "true");
+        let wants_latest = request
+            .query("noCache")
+            .is_some_and(|value| value == "1" || value == "true");
         let may_write = runs_at(&request, &self.settings.get()) == RunsAt::Leader;
         let answer = match may_write || wants_latest || is_tracked(&request) {
             // The leader would not ask instances for their contracts.
@@ -71,14 +78,22 @@ impl RequestRouter {
             true => self.leader.answer(id, &request).await,
             false => {
                 let answer = self.answer_from_rows(&request).await;
-                if self.readiness.is_stale() { answer.header(STALE, "true") } else { answer }
+                if self.readiness.is_stale() {
+                    answer.header(STALE, "true")
+                } else {
+                    answer
+                }
             }
         };
         if answer.status == StatusCode::UNAUTHORIZED && !may_write && is_for_values(&request) {
             self.warn_of_refusal(&request);
         }
         // After a write, an error would say that nothing has changed.
-        if may_write { answer } else { counted(&request, answer) }
+        if may_write {
+            answer
+        } else {
+            counted(&request, answer)
+        }
     }
 
     /// Some clients send no token to the configuration API, and run on without their configuration.
@@ -88,8 +103,9 @@ impl RequestRouter {
             *warned = Some(now);
             tracing::warn!(
                 client = %request.client,
-                "a client without a valid token gets no configuration from the registry (kie). If it cannot send one, \
-                 as go-chassis, --registry-open-configuration lets it read"
+                "a client without a valid token gets no configuration from the registry (kie). \
+                 If it cannot send one, as go-chassis, --registry-open-configuration lets it \
+                 read"
             );
         }
     }
@@ -100,36 +116,46 @@ impl RequestRouter {
         for _ in 0..MAX_FETCHES {
             let told = learned.clone();
             let known = fetched.clone();
-            let drafted = self.runner.draft(request, move |key| match ContractQuestion::of_key(key) {
-                // Instances are asked once, also if others have registered meanwhile.
-                Some(_) => told.clone(),
-                None => known.get(key).cloned(),
-            });
+            let drafted =
+                self.runner
+                    .draft(request, move |key| match ContractQuestion::of_key(key) {
+                        // Instances are asked once, also if others have registered meanwhile.
+                        Some(_) => told.clone(),
+                        None => known.get(key).cloned(),
+                    });
             let drafted = drafted.await;
             self.found.note(drafted.transaction.found);
             match drafted.handled {
                 Ok(answer) => return answer,
                 Err(Failure::NeedsRows(keys)) => {
-                    if let Some(question) = keys.first().and_then(|key| ContractQuestion::of_key(key)) {
+                    if let Some(question) =
+                        keys.first().and_then(|key| ContractQuestion::of_key(key))
+                    {
                         // Boxed, because it is large and rare.
                         learned = Some(Box::pin(self.learner.row(&question)).await);
                         continue;
                     }
-                    // A fetched row that does not exist was just replaced, and this node still has older rows.
+                    // A fetched row that does not exist was just replaced, and this node still has
+                    // older rows.
                     let is_behind = keys.iter().any(|key| fetched.contains_key(key));
-                    if is_behind && !self.leader.catch_up().await || !self.large.fetch(keys, &mut fetched).await {
+                    if is_behind && !self.leader.catch_up().await
+                        || !self.large.fetch(keys, &mut fetched).await
+                    {
                         break;
                     }
                 }
-                Err(failure @ (Failure::Answer(_) | Failure::Corrupt(_))) => return answer_of(request, failure),
+                Err(failure @ (Failure::Answer(_) | Failure::Corrupt(_))) => {
+                    return answer_of(request, failure);
+                }
             }
         }
         unavailable(request, "no replica of the registry can be reached")
     }
 }
 
-/// The answer, whose body counts as memory until it is sent. The API has no pages, so lists can be very long. If the
-/// bodies of all calls would need too much memory, the answer is an error that names the limit.
+/// The answer, whose body counts as memory until it is sent. The API has no pages, so lists can be
+/// very long. If the bodies of all calls would need too much memory, the answer is an error that
+/// names the limit.
 fn counted(request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
     match HeldAnswer::within_limit(answer.body) {
         Ok(body) => RegistryAnswer { body, ..answer },

@@ -1,6 +1,8 @@
-//! Lists a restore that has not ended as a problem. Each node does so from its own copy of the registry.
+//! Lists a restore that has not ended as a problem. Each node does so from its own copy of the
+//! registry.
 //!
-//! A recovery may lose the mark in the registry, or the hold of a partition. The leader of the partition notices both.
+//! A recovery may lose the mark in the registry, or the hold of a partition. The leader of the
+//! partition notices both.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +25,21 @@ const CHECK_HOLDS_EVERY: Duration = Duration::from_secs(1);
 pub type HoldSetter = Box<dyn Fn(RestoreHold) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Follows the mark of restores and the holds until the tasks stop.
-pub async fn follow(registry: Arc<ServiceRegistry>, groups: Groups, set_hold: HoldSetter, tasks: Tasks) {
+pub async fn follow(
+    registry: Arc<ServiceRegistry>,
+    groups: Groups,
+    set_hold: HoldSetter,
+    tasks: Tasks,
+) {
     let mut changes = registry.watch();
     loop {
         let mark = restore::mark(&registry.rows());
         let holds = groups.led_holds();
-        let listed = mark.open.as_ref().map(problem).or_else(|| unmarked_problem(&holds));
+        let listed = mark
+            .open
+            .as_ref()
+            .map(problem)
+            .or_else(|| unmarked_problem(&holds));
         tasks.problems().set(ProblemKind::RestoreUnfinished, listed);
         if missing_hold(&mark, &holds).is_some() {
             tokio::select! {
@@ -52,33 +63,54 @@ async fn hold_again(registry: &ServiceRegistry, groups: &Groups, set_hold: &Hold
         return;
     }
     let mark = restore::mark(&registry.rows());
-    let Some(hold) = missing_hold(&mark, &groups.led_holds()) else { return };
+    let Some(hold) = missing_hold(&mark, &groups.led_holds()) else {
+        return;
+    };
     // The partitions that still have their hold refuse this one. The next round checks the result.
     set_hold(hold).await;
 }
 
-/// The hold for a partition that has lost its own. It has lost rows, too, so the number is below that of the run: the
-/// partition takes rows only from a repeated command.
+/// The hold for a partition that has lost its own. It has lost rows, too, so the number is below
+/// that of the run: the partition takes rows only from a repeated command.
 fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<RestoreHold> {
-    let open = mark.open.as_ref().filter(|open| open.phase == RestorePhase::Loading)?;
+    let open = mark
+        .open
+        .as_ref()
+        .filter(|open| open.phase == RestorePhase::Loading)?;
     let run = mark.run.saturating_sub(1);
-    let is_missing = holds.iter().any(|hold| hold.run < run && hold.scope == HoldScope::Released);
-    is_missing.then(|| RestoreHold { run, scope: open.plan.scope() })
+    let is_missing = holds
+        .iter()
+        .any(|hold| hold.run < run && hold.scope == HoldScope::Released);
+    is_missing.then(|| RestoreHold {
+        run,
+        scope: open.plan.scope(),
+    })
 }
 
 /// The problem of holds for which the registry has no open restore.
 fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
-    let what = "a restore that the registry does not know holds data: requests for that data get status 503";
-    let advice = "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
+    let what = "a restore that the registry does not know holds data: requests for that data get \
+                status 503";
+    let advice =
+        "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
     let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);
     is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, what, advice))
 }
 
 fn problem(open: &OpenRestore) -> Problem {
-    let held = if open.plan.is_whole() { "all data" } else { "these actors" };
-    let what = format!("the restore of {} has not ended: requests for {held} get status 503", open.plan);
-    let advice = "if its command has stopped, run it again, or give it up with `callboard restore --abandon`";
-    Problem::new(ProblemKind::RestoreUnfinished, what, advice).since(Timestamp::from_micros(open.since))
+    let held = if open.plan.is_whole() {
+        "all data"
+    } else {
+        "these actors"
+    };
+    let what = format!(
+        "the restore of {} has not ended: requests for {held} get status 503",
+        open.plan
+    );
+    let advice = "if its command has stopped, run it again, or give it up with `callboard \
+                  restore --abandon`";
+    Problem::new(ProblemKind::RestoreUnfinished, what, advice)
+        .since(Timestamp::from_micros(open.since))
 }
 
 #[cfg(test)]
@@ -100,12 +132,28 @@ mod tests {
     #[test]
     fn an_empty_partition_is_held_again_only_while_rows_are_loaded() {
         let after = |mark: RestoreMark, step| mark.changed(MarkChange::Of(9, step), 9, 0).unwrap();
-        let begun = RestoreMark::default().changed(MarkChange::Begin(Box::default()), 9, 0).unwrap();
-        let loading = after(begun, RunStep::Accept { keeps_topics: false });
+        let begun = RestoreMark::default()
+            .changed(MarkChange::Begin(Box::default()), 9, 0)
+            .unwrap();
+        let loading = after(
+            begun,
+            RunStep::Accept {
+                keeps_topics: false,
+            },
+        );
         let empty = holds(0, HoldScope::Released);
-        assert_eq!(missing_hold(&loading, &empty), Some(RestoreHold { run: 8, scope: HoldScope::Whole }));
+        assert_eq!(
+            missing_hold(&loading, &empty),
+            Some(RestoreHold {
+                run: 8,
+                scope: HoldScope::Whole
+            })
+        );
         assert_eq!(missing_hold(&loading, &holds(8, HoldScope::Whole)), None);
         assert_eq!(missing_hold(&loading, &holds(9, HoldScope::Released)), None);
-        assert_eq!(missing_hold(&after(loading, RunStep::Complete), &empty), None);
+        assert_eq!(
+            missing_hold(&after(loading, RunStep::Complete), &empty),
+            None
+        );
     }
 }

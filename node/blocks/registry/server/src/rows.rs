@@ -7,7 +7,8 @@ use callboard_util::work::{OverBudget, WorkBudget};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
-/// How long a change waits for readers before it lets others read. This is enough for short reads to end.
+/// How long a change waits for readers before it lets others read. This is enough for short reads
+/// to end.
 const SHORT_READ: Duration = Duration::from_millis(1);
 const LET_OTHERS_READ: Duration = Duration::from_millis(4);
 /// After so many attempts, a change waits until all readers have ended. This takes about a second.
@@ -16,7 +17,8 @@ const ATTEMPTS: usize = 200;
 #[derive(Default)]
 pub struct LocalRows {
     store: RwLock<RowStore>,
-    /// Readers in the compute pool also hold this lock. A change waits for them here, where it blocks no thread.
+    /// Readers in the compute pool also hold this lock. A change waits for them here, where it
+    /// blocks no thread.
     slow_readers: tokio::sync::RwLock<()>,
     /// The log index up to which the rows are complete. 0: they have never been.
     reached: watch::Sender<u64>,
@@ -35,7 +37,8 @@ impl LocalRows {
     ) -> Result<T, OverBudget> {
         for _ in 0..ATTEMPTS {
             budget.offload().await?;
-            // A reader that waits for a thread must not hold up changes. So it takes the lock only on its thread.
+            // A reader that waits for a thread must not hold up changes. So it takes the lock only
+            // on its thread.
             if let Ok(_reading) = self.slow_readers.try_read() {
                 return Ok(read(&self.store.read()));
             }
@@ -57,8 +60,8 @@ impl LocalRows {
         }
     }
 
-    /// A change that waits for a reader blocks all later readers, and this thread. So it waits only for a short time,
-    /// and then tries again: some requests read thousands of rows.
+    /// A change that waits for a reader blocks all later readers, and this thread. So it waits only
+    /// for a short time, and then tries again: some requests read thousands of rows.
     async fn write(&self) -> RwLockWriteGuard<'_, RowStore> {
         let _no_slow_reader = self.slow_readers.write().await;
         for _ in 0..ATTEMPTS {
@@ -87,7 +90,11 @@ impl LocalRows {
     /// Waits until the rows are complete up to this log index.
     pub async fn reach(&self, index: u64) {
         // The sender lives as long as `self`.
-        let _ = self.reached.subscribe().wait_for(|reached| *reached >= index).await;
+        let _ = self
+            .reached
+            .subscribe()
+            .wait_for(|reached| *reached >= index)
+            .await;
     }
 }
 

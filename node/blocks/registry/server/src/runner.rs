@@ -1,7 +1,8 @@
 //! Runs handlers on the rows of this node.
 //!
-//! A handler is first tried on its worker with a small budget. If it needs more, it runs again in the compute pool, where
-//! each client has a share. Contracts are always parsed there. Passwords are hashed on threads of their own.
+//! A handler is first tried on its worker with a small budget. If it needs more, it runs again in
+//! the compute pool, where each client has a share. Contracts are always parsed there. Passwords
+//! are hashed on threads of their own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use callboard_base::tasks::Tasks;
 use callboard_registry_core::accounts::ACCESS_TABLES;
 use callboard_registry_core::draft::{LargeRow, LargeRows};
 use callboard_registry_core::{
-    Draft, Failure, Handled, LoginResult, RegistryRequest, RegistrySettings, RowStore, Transaction, complete, handle,
-    over_budget,
+    Draft, Failure, Handled, LoginResult, RegistryRequest, RegistrySettings, RowStore, Transaction,
+    complete, handle, over_budget,
 };
 use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use tokio::sync::{Semaphore, oneshot};
@@ -21,8 +22,8 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
-/// The longest wait for a place to hash passwords. It is shorter than an attempt to ask the leader, so that the caller
-/// gets the reason.
+/// The longest wait for a place to hash passwords. It is shorter than an attempt to ask the leader,
+/// so that the caller gets the reason.
 const HASHING_WAIT: Duration = Duration::from_secs(8);
 /// The longest wait for a thread to parse contracts. It is shorter than such an attempt, too.
 const PARSING_WAIT: Duration = Duration::from_millis(1_500);
@@ -38,7 +39,12 @@ pub struct HandlerRunner {
 
 impl HandlerRunner {
     pub fn new(rows: Arc<LocalRows>, settings: Arc<SharedSettings>, tasks: Tasks) -> Self {
-        Self { rows, settings, hashing: Arc::new(Semaphore::new(hashing_places())), tasks }
+        Self {
+            rows,
+            settings,
+            hashing: Arc::new(Semaphore::new(hashing_places())),
+            tasks,
+        }
     }
 
     /// Runs the handler of a request on the rows of this node.
@@ -48,8 +54,9 @@ impl HandlerRunner {
         large: impl Fn(&Bytes) -> Option<LargeRow> + Send + 'static,
     ) -> DraftedRequest {
         let settings = self.settings.get();
-        let inline =
-            WorkBudget::try_inline(|budget| DraftedRequest::of(request, &settings, &self.rows.read(), &large, budget));
+        let inline = WorkBudget::try_inline(|budget| {
+            DraftedRequest::of(request, &settings, &self.rows.read(), &large, budget)
+        });
         if let Some(drafted) = inline {
             return drafted;
         }
@@ -59,23 +66,31 @@ impl HandlerRunner {
         let drafted = self.tasks.compute().drive(&user, REQUEST_STEPS, |budget| {
             Box::pin(async move {
                 let budget = &budget;
-                rows.read_slowly(budget, move |rows| DraftedRequest::of(&copy, &settings, rows, &large, budget)).await
+                rows.read_slowly(budget, move |rows| {
+                    DraftedRequest::of(&copy, &settings, rows, &large, budget)
+                })
+                .await
             })
         });
-        Box::pin(drafted).await.unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
+        Box::pin(drafted)
+            .await
+            .unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
     }
 
-    /// As [`Self::draft`], for a request that hashes passwords. Meanwhile it blocks neither the rows nor this thread.
+    /// As [`Self::draft`], for a request that hashes passwords. Meanwhile it blocks neither the
+    /// rows nor this thread.
     ///
-    /// A hash takes 20 ms and 19 MiB, and clients need no account to ask for one. So only some are computed at a time.
-    /// A hash still counts if its client has disconnected. `add_locks` runs after the wait for a place, so that it sees
-    /// the wrong passwords of the requests before.
+    /// A hash takes 20 ms and 19 MiB, and clients need no account to ask for one. So only some are
+    /// computed at a time. A hash still counts if its client has disconnected. `add_locks` runs
+    /// after the wait for a place, so that it sees the wrong passwords of the requests before.
     pub async fn draft_slowly(
         &self,
         request: &RegistryRequest,
         add_locks: impl FnOnce(&mut RegistryRequest),
     ) -> DraftedRequest {
-        let Ok(Ok(place)) = tokio::time::timeout(HASHING_WAIT, self.hashing.clone().acquire_owned()).await else {
+        let Ok(Ok(place)) =
+            tokio::time::timeout(HASHING_WAIT, self.hashing.clone().acquire_owned()).await
+        else {
             let answer = unavailable(request, "too many passwords are being checked: try again");
             return DraftedRequest::failed(Failure::Answer(Box::new(answer)));
         };
@@ -83,15 +98,27 @@ impl HandlerRunner {
         let (mut request, settings) = (request.clone(), self.settings.get());
         add_locks(&mut request);
         let hashing = tokio::task::spawn_blocking(move || {
-            let drafted = DraftedRequest::of(&request, &settings, &rows, &|_| None, &WorkBudget::default());
+            let drafted = DraftedRequest::of(
+                &request,
+                &settings,
+                &rows,
+                &|_| None,
+                &WorkBudget::default(),
+            );
             drop(place);
             drafted
         });
-        hashing.await.unwrap_or_else(|error| DraftedRequest::failed(Failure::Corrupt(error.to_string())))
+        hashing
+            .await
+            .unwrap_or_else(|error| DraftedRequest::failed(Failure::Corrupt(error.to_string())))
     }
 
     /// Does what is left to do before the commit.
-    pub async fn finish(&self, request: &RegistryRequest, drafted: DraftedRequest) -> DraftedRequest {
+    pub async fn finish(
+        &self,
+        request: &RegistryRequest,
+        drafted: DraftedRequest,
+    ) -> DraftedRequest {
         if drafted.transaction.contracts.is_empty() {
             return drafted.completed(&WorkBudget::default());
         }
@@ -128,11 +155,19 @@ impl DraftedRequest {
     ) -> Self {
         let mut draft = Draft::new(rows, large, request.seed).within(budget.clone());
         let handled = handle(request, settings, &mut draft);
-        Self { handled, login: draft.take_login(), transaction: draft.finish() }
+        Self {
+            handled,
+            login: draft.take_login(),
+            transaction: draft.finish(),
+        }
     }
 
     fn failed(failure: Failure) -> Self {
-        Self { handled: Err(failure), login: None, transaction: Transaction::default() }
+        Self {
+            handled: Err(failure),
+            login: None,
+            transaction: Transaction::default(),
+        }
     }
 
     fn completed(mut self, budget: &WorkBudget) -> Self {
@@ -141,13 +176,13 @@ impl DraftedRequest {
     }
 }
 
-/// Whose share of the compute pool a request takes. Clients without a sidecar have one together, so that a few
-/// addresses cannot fill the pool.
+/// Whose share of the compute pool a request takes. Clients without a sidecar have one together, so
+/// that a few addresses cannot fill the pool.
 fn compute_user(request: &RegistryRequest) -> String {
-    request
-        .app
-        .as_ref()
-        .map_or_else(|| "registry".to_owned(), |app| format!("registry/{}/{}", app.namespace, app.app_id))
+    request.app.as_ref().map_or_else(
+        || "registry".to_owned(),
+        |app| format!("registry/{}/{}", app.namespace, app.app_id),
+    )
 }
 
 /// Half of the processors hash passwords at most, so that the others serve everything else.

@@ -1,10 +1,12 @@
-//! Websockets (RFC 6455): clients watch the instances of their providers, or prove that an instance is alive.
+//! Websockets (RFC 6455): clients watch the instances of their providers, or prove that an instance
+//! is alive.
 //!
-//! The Java client never connects again if the node refuses a websocket or closes it normally. So a node that cannot
-//! serve one now accepts it, and then breaks the connection: the client connects again.
+//! The Java client never connects again if the node refuses a websocket or closes it normally. So a
+//! node that cannot serve one now accepts it, and then breaks the connection: the client connects
+//! again.
 //!
-//! A websocket outlives the time limit of its token. But the node checks its caller again whenever accounts or roles
-//! change, and breaks the connection if the caller has other rights.
+//! A websocket outlives the time limit of its token. But the node checks its caller again whenever
+//! accounts or roles change, and breaks the connection if the caller has other rights.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,13 +65,20 @@ impl SocketPurpose {
     /// `None`: the endpoint has no websocket.
     fn of(tenant: Tenant, path: &[&str], request: &RegistryRequest) -> Option<Self> {
         match path {
-            ["microservices", service_id, "watcher"] => {
-                Some(Self::Watch { tenant, service_id: (*service_id).to_owned() })
-            }
+            ["microservices", service_id, "watcher"] => Some(Self::Watch {
+                tenant,
+                service_id: (*service_id).to_owned(),
+            }),
             ["microservices", _, "instances", _, "heartbeat"] => {
                 // The websocket checks the caller itself, because the token may expire.
-                let beat = RegistryRequest { verb: Some(Verb::Put), is_internal: true, ..request.clone() };
-                Some(Self::Heartbeat { beat: Box::new(beat) })
+                let beat = RegistryRequest {
+                    verb: Some(Verb::Put),
+                    is_internal: true,
+                    ..request.clone()
+                };
+                Some(Self::Heartbeat {
+                    beat: Box::new(beat),
+                })
             }
             _ => None,
         }
@@ -104,10 +113,17 @@ impl SocketServer {
         watchers: Arc<WatcherTable>,
         router: Arc<RequestRouter>,
     ) -> Self {
-        Self { context, rows, watchers, router, open: FairShares::new(descriptors::budget().registry_sockets) }
+        Self {
+            context,
+            rows,
+            watchers,
+            router,
+            open: FairShares::new(descriptors::budget().registry_sockets),
+        }
     }
 
-    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has none.
+    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has
+    /// none.
     pub async fn accept(
         self: &Arc<Self>,
         request: &mut Request<()>,
@@ -124,15 +140,20 @@ impl SocketServer {
         let response = match create_response_with_body(request, Body::empty) {
             Ok(response) => response,
             Err(error) => {
-                return Some(callboard_http::error::text(StatusCode::BAD_REQUEST, error.to_string()));
+                return Some(callboard_http::error::text(
+                    StatusCode::BAD_REQUEST,
+                    error.to_string(),
+                ));
             }
         };
         let upgrade = hyper::upgrade::on(request);
         let served = self.clone().serve_socket(upgrade, admitted);
-        self.context.tasks.spawn(TaskKind::Work, "registry-socket", async move {
-            served.await;
-            drop(place);
-        });
+        self.context
+            .tasks
+            .spawn(TaskKind::Work, "registry-socket", async move {
+                served.await;
+                drop(place);
+            });
         Some(response)
     }
 
@@ -142,11 +163,22 @@ impl SocketServer {
         let (settings, rows) = (self.router.settings.get(), self.rows.read());
         let (call, _) = admit(asked, &settings, &Draft::new(&rows, &|_| None, 0))?;
         let purpose = SocketPurpose::of(call.tenant, &call.path, asked);
-        Ok(purpose.map(|purpose| AdmittedSocket { purpose, asked: asked.clone(), access: call.access, access_changes }))
+        Ok(purpose.map(|purpose| AdmittedSocket {
+            purpose,
+            asked: asked.clone(),
+            access: call.access,
+            access_changes,
+        }))
     }
 
-    /// Waits until the request that has opened a websocket is refused, or gets other rights than `access`.
-    async fn access_ends(&self, asked: &RegistryRequest, access: &CallerAccess, mut changes: watch::Receiver<()>) {
+    /// Waits until the request that has opened a websocket is refused, or gets other rights than
+    /// `access`.
+    async fn access_ends(
+        &self,
+        asked: &RegistryRequest,
+        access: &CallerAccess,
+        mut changes: watch::Receiver<()>,
+    ) {
         while changes.changed().await.is_ok() {
             if !matches!(self.admit(asked), Ok(Some(again)) if again.access == *access) {
                 return;
@@ -154,14 +186,19 @@ impl SocketServer {
         }
     }
 
-    /// `admitted` is `None` if the client must try again: the node is starting, or has too many websockets.
+    /// `admitted` is `None` if the client must try again: the node is starting, or has too many
+    /// websockets.
     async fn serve_socket(self: Arc<Self>, upgrade: OnUpgrade, admitted: Option<AdmittedSocket>) {
-        let Ok(Ok(upgraded)) = tokio::time::timeout(OPEN_TIME, upgrade).await else { return };
+        let Ok(Ok(upgraded)) = tokio::time::timeout(OPEN_TIME, upgrade).await else {
+            return;
+        };
         let limits = WebSocketConfig::default()
             .read_buffer_size(MAX_MESSAGE)
             .max_message_size(Some(MAX_MESSAGE))
             .max_frame_size(Some(MAX_MESSAGE));
-        let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(limits)).await;
+        let mut socket =
+            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(limits))
+                .await;
         let served = match admitted {
             Some(admitted) => self.serve_admitted(&mut socket, admitted).await,
             None => break_off(&mut socket).await,
@@ -171,12 +208,22 @@ impl SocketServer {
         }
     }
 
-    async fn serve_admitted(&self, socket: &mut ClientSocket, admitted: AdmittedSocket) -> Result<(), SocketError> {
-        let AdmittedSocket { purpose, asked, access, access_changes } = admitted;
+    async fn serve_admitted(
+        &self,
+        socket: &mut ClientSocket,
+        admitted: AdmittedSocket,
+    ) -> Result<(), SocketError> {
+        let AdmittedSocket {
+            purpose,
+            asked,
+            access,
+            access_changes,
+        } = admitted;
         let serve = async {
             match &purpose {
                 SocketPurpose::Watch { tenant, service_id } => {
-                    self.serve_watch(socket, tenant.clone(), service_id, &access).await
+                    self.serve_watch(socket, tenant.clone(), service_id, &access)
+                        .await
                 }
                 SocketPurpose::Heartbeat { beat } => self.serve_heartbeats(socket, beat).await,
             }
@@ -204,7 +251,10 @@ impl SocketServer {
     ) -> Result<(), SocketError> {
         // A client that watches right after its first find expects the instances that it has found.
         self.router.found.wait_until_stored(FOUND_TIME).await;
-        let begin = || self.watchers.begin(tenant.clone(), service_id, &self.rows.read());
+        let begin = || {
+            self.watchers
+                .begin(tenant.clone(), service_id, &self.rows.read())
+        };
         let mut begun = begin();
         if let Ok(None) = begun {
             // The service may be newer than the rows of this node.
@@ -232,7 +282,12 @@ impl SocketServer {
                 }
             }
             let Some(from) = present.next else { break };
-            let next = first_frames(&tenant, service_id, &from, &Draft::new(&self.rows.read(), &|_| None, 0));
+            let next = first_frames(
+                &tenant,
+                service_id,
+                &from,
+                &Draft::new(&self.rows.read(), &|_| None, 0),
+            );
             // If the service is gone, there are no further instances.
             present = match next {
                 Ok(next) => next.unwrap_or_default(),
@@ -267,7 +322,11 @@ impl SocketServer {
     }
 
     /// Each pong of the client is a heartbeat.
-    async fn serve_heartbeats(&self, socket: &mut ClientSocket, beat: &RegistryRequest) -> Result<(), SocketError> {
+    async fn serve_heartbeats(
+        &self,
+        socket: &mut ClientSocket,
+        beat: &RegistryRequest,
+    ) -> Result<(), SocketError> {
         let mut pings = ClientPings::new();
         send(socket, Message::Ping(Bytes::new())).await?;
         loop {
@@ -307,7 +366,10 @@ struct ClientPings {
 impl ClientPings {
     fn new() -> Self {
         let first = callboard_base::clock::runtime() + PING_EVERY;
-        Self { every: tokio::time::interval_at(first, PING_EVERY), unanswered: 0 }
+        Self {
+            every: tokio::time::interval_at(first, PING_EVERY),
+            unanswered: 0,
+        }
     }
 
     /// Waits until the next ping is due. False: the client has not answered the last ones.
@@ -335,7 +397,9 @@ async fn break_off(socket: &mut ClientSocket) -> Result<(), SocketError> {
         stream.write_all(INVALID_FRAME).await?;
         stream.shutdown().await
     };
-    tokio::time::timeout(SEND_TIME, ended).await.map_or(Ok(()), |ended| Ok(ended?))
+    tokio::time::timeout(SEND_TIME, ended)
+        .await
+        .map_or(Ok(()), |ended| Ok(ended?))
 }
 
 #[cfg(test)]
@@ -344,12 +408,29 @@ mod tests {
 
     #[test]
     fn the_heartbeats_of_a_websocket_outlive_the_token_that_opened_it() {
-        let path = ["microservices", "service", "instances", "instance", "heartbeat"];
-        let request =
-            RegistryRequest::new(&http::Method::GET, &"/".parse().unwrap(), Default::default(), Bytes::new(), 0, 0);
-        let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+        let path = [
+            "microservices",
+            "service",
+            "instances",
+            "instance",
+            "heartbeat",
+        ];
+        let request = RegistryRequest::new(
+            &http::Method::GET,
+            &"/".parse().unwrap(),
+            Default::default(),
+            Bytes::new(),
+            0,
+            0,
+        );
+        let tenant = Tenant {
+            domain: "default".to_owned(),
+            project: "default".to_owned(),
+        };
         let purpose = SocketPurpose::of(tenant, &path, &request);
-        let Some(SocketPurpose::Heartbeat { beat }) = purpose else { panic!("it is a websocket for heartbeats") };
+        let Some(SocketPurpose::Heartbeat { beat }) = purpose else {
+            panic!("it is a websocket for heartbeats")
+        };
         assert!(beat.is_internal && beat.verb == Some(Verb::Put));
     }
 }

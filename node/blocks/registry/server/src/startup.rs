@@ -38,7 +38,11 @@ fn switch_request(accounts: &AccountsConfig) -> Option<RegistryRequest> {
         AccountsConfig::Off => Some(off_request(now)),
         AccountsConfig::On { root_password } => {
             let secret: [u128; 2] = rand::random();
-            Some(on_request(root_password, &format!("{:032x}{:032x}", secret[0], secret[1]), now))
+            Some(on_request(
+                root_password,
+                &format!("{:032x}{:032x}", secret[0], secret[1]),
+                now,
+            ))
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The clients of Nacos on this node that wait for changes of services and configurations.
 //!
-//! A change only marks what a client must be told. So a slow client needs no queue, and gets the latest state.
+//! A change only marks what a client must be told. So a slow client needs no queue, and gets the
+//! latest state.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -31,10 +32,15 @@ pub struct NacosSubscribers {
 impl NacosSubscribers {
     pub fn new() -> Arc<Self> {
         let places = FairShares::new(MAX_SUBSCRIPTIONS);
-        Arc::new(Self { by_subject: Mutex::default(), places, next_id: AtomicU64::default() })
+        Arc::new(Self {
+            by_subject: Mutex::default(),
+            places,
+            next_id: AtomicU64::default(),
+        })
     }
 
-    /// Marks `interest` in `pending` after each change. `None`: the address `client` has its share of subscriptions.
+    /// Marks `interest` in `pending` after each change. `None`: the address `client` has its share
+    /// of subscriptions.
     pub fn subscribe(
         self: &Arc<Self>,
         client: &str,
@@ -44,8 +50,17 @@ impl NacosSubscribers {
     ) -> Option<NacosSubscription> {
         let place = self.places.take(client)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.by_subject.lock().entry(subject.clone()).or_default().insert(id, (interest, pending));
-        Some(NacosSubscription { all: self.clone(), subject, id, _place: place })
+        self.by_subject
+            .lock()
+            .entry(subject.clone())
+            .or_default()
+            .insert(id, (interest, pending));
+        Some(NacosSubscription {
+            all: self.clone(),
+            subject,
+            id,
+            _place: place,
+        })
     }
 
     /// `rows` has the changes already.
@@ -54,11 +69,16 @@ impl NacosSubscribers {
         if by_subject.is_empty() {
             return;
         }
-        let subjects = changes.iter().filter_map(|change| NacosSubject::of_change(change, rows));
+        let subjects = changes
+            .iter()
+            .filter_map(|change| NacosSubject::of_change(change, rows));
         for subscribers in subjects.filter_map(|subject| by_subject.get(&subject)) {
             let mut shared: HashMap<&NacosInterest, SharedHosts> = HashMap::new();
             for (interest, pending) in subscribers.values() {
-                pending.mark(interest.clone(), shared.entry(interest).or_default().clone());
+                pending.mark(
+                    interest.clone(),
+                    shared.entry(interest).or_default().clone(),
+                );
             }
         }
     }
@@ -74,7 +94,9 @@ pub struct NacosSubscription {
 
 impl Drop for NacosSubscription {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut subscribers) = self.all.by_subject.lock().entry(self.subject.clone()) {
+        if let Entry::Occupied(mut subscribers) =
+            self.all.by_subject.lock().entry(self.subject.clone())
+        {
             if let Some((interest, pending)) = subscribers.get_mut().remove(&self.id) {
                 pending.marked.lock().remove(&interest);
             }

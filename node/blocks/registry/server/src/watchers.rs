@@ -10,8 +10,9 @@ use callboard_registry_core::{Draft, Failure, RowChange, RowStore, Tenant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// If this many frames wait for a watcher when the next write has some for it, its watch ends, and the client connects
-/// again. The frames of one write always fit: a watcher cannot read any of them before all are there.
+/// If this many frames wait for a watcher when the next write has some for it, its watch ends, and
+/// the client connects again. The frames of one write always fit: a watcher cannot read any of them
+/// before all are there.
 const MAX_WAITING: usize = 1_000;
 
 /// A service whose providers are watched.
@@ -32,16 +33,27 @@ pub struct WatchedFrames {
 }
 
 impl WatcherTable {
-    /// Begins a watch. `None`: there is no such service. The caller locks `rows`, so that no change is missed.
-    pub fn begin(&self, tenant: Tenant, service_id: &str, rows: &RowStore) -> Result<Option<WatchedFrames>, Failure> {
+    /// Begins a watch. `None`: there is no such service. The caller locks `rows`, so that no change
+    /// is missed.
+    pub fn begin(
+        &self,
+        tenant: Tenant,
+        service_id: &str,
+        rows: &RowStore,
+    ) -> Result<Option<WatchedFrames>, Failure> {
         let first = first_frames(&tenant, service_id, b"", &Draft::new(rows, &|_| None, 0))?;
         let Some(first) = first else { return Ok(None) };
         let (sender, later) = mpsc::channel(Semaphore::MAX_PERMITS);
-        self.watchers.lock().entry((tenant, service_id.to_owned())).or_default().push(sender);
+        self.watchers
+            .lock()
+            .entry((tenant, service_id.to_owned()))
+            .or_default()
+            .push(sender);
         Ok(Some(WatchedFrames { first, later }))
     }
 
-    /// Wakes when accounts or roles have changed, before the frames of the same or a later write are sent.
+    /// Wakes when accounts or roles have changed, before the frames of the same or a later write
+    /// are sent.
     pub fn access_changes(&self) -> watch::Receiver<()> {
         self.access_changes.subscribe()
     }
@@ -55,12 +67,17 @@ impl WatcherTable {
             return;
         }
         let is_watched = |tenant: &Tenant, service_id: &str| {
-            self.watchers.lock().contains_key(&(tenant.clone(), service_id.to_owned()))
+            self.watchers
+                .lock()
+                .contains_key(&(tenant.clone(), service_id.to_owned()))
         };
         match frames_of(changes, &Draft::new(rows, &|_| None, 0), &is_watched) {
             Ok(frames) => self.send(&frames),
             Err(failure) => {
-                tracing::error!(?failure, "watchers cannot be told of a change: they have to begin again");
+                tracing::error!(
+                    ?failure,
+                    "watchers cannot be told of a change: they have to begin again"
+                );
                 self.end_all();
             }
         }
@@ -75,15 +92,30 @@ impl WatcherTable {
     /// Sends the frames of one write.
     fn send(&self, frames: &[WatchFrame]) {
         let mut by_service: HashMap<(&Tenant, &String), Vec<&Bytes>> = HashMap::new();
-        for WatchFrame { tenant, consumer_ids, text } in frames {
-            consumer_ids.iter().for_each(|service_id| by_service.entry((tenant, service_id)).or_default().push(text));
+        for WatchFrame {
+            tenant,
+            consumer_ids,
+            text,
+        } in frames
+        {
+            consumer_ids.iter().for_each(|service_id| {
+                by_service
+                    .entry((tenant, service_id))
+                    .or_default()
+                    .push(text)
+            });
         }
         let mut watchers = self.watchers.lock();
         for ((tenant, service_id), texts) in by_service {
-            if let Entry::Occupied(mut senders) = watchers.entry((tenant.clone(), service_id.clone())) {
+            if let Entry::Occupied(mut senders) =
+                watchers.entry((tenant.clone(), service_id.clone()))
+            {
                 senders.get_mut().retain(|sender| {
                     let waiting = sender.max_capacity() - sender.capacity();
-                    waiting < MAX_WAITING && texts.iter().all(|text| sender.try_send(Bytes::clone(text)).is_ok())
+                    waiting < MAX_WAITING
+                        && texts
+                            .iter()
+                            .all(|text| sender.try_send(Bytes::clone(text)).is_ok())
                 });
                 if senders.get().is_empty() {
                     senders.remove();

@@ -13,21 +13,37 @@ pub const fn seed_of(id: RequestId) -> u64 {
     id as u64
 }
 
-/// The request for the leader, with only the headers that handlers read. `sent_before`: it may have been committed.
-pub fn encode_request(id: RequestId, request: &RegistryRequest, sent_before: bool) -> wire::RegistryCall {
+/// The request for the leader, with only the headers that handlers read. `sent_before`: it may have
+/// been committed.
+pub fn encode_request(
+    id: RequestId,
+    request: &RegistryRequest,
+    sent_before: bool,
+) -> wire::RegistryCall {
     let kept = callboard_registry_core::request::HEADERS;
-    let pair = |(name, value): &(String, String)| wire::QueryPair { name: name.clone(), value: value.clone() };
+    let pair = |(name, value): &(String, String)| wire::QueryPair {
+        name: name.clone(),
+        value: value.clone(),
+    };
     wire::RegistryCall {
         id: id.to_be_bytes().to_vec().into(),
         method: request.verb.map_or("", Verb::name).to_owned(),
         path: request.path.clone(),
         query: request.query.iter().map(pair).collect(),
-        headers: encode_headers(request.headers.iter().filter(|(name, _)| kept.contains(name))),
+        headers: encode_headers(
+            request
+                .headers
+                .iter()
+                .filter(|(name, _)| kept.contains(name)),
+        ),
         body: request.body.clone(),
         client: request.client.clone(),
         now: request.now,
         internal: request.is_internal,
-        app: request.app.clone().map(|SidecarCaller { namespace, app_id }| wire::CallingApp { namespace, app_id }),
+        app: request
+            .app
+            .clone()
+            .map(|SidecarCaller { namespace, app_id }| wire::CallingApp { namespace, app_id }),
         sent_before,
     }
 }
@@ -36,15 +52,24 @@ pub fn encode_request(id: RequestId, request: &RegistryRequest, sent_before: boo
 pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRequest)> {
     let id = RequestId::from_be_bytes(<[u8; 16]>::try_from(&*call.id).ok()?);
     let request = RegistryRequest {
-        verb: Method::from_bytes(call.method.as_bytes()).ok().as_ref().and_then(Verb::of),
+        verb: Method::from_bytes(call.method.as_bytes())
+            .ok()
+            .as_ref()
+            .and_then(Verb::of),
         path: call.path,
-        query: call.query.into_iter().map(|pair| (pair.name, pair.value)).collect(),
+        query: call
+            .query
+            .into_iter()
+            .map(|pair| (pair.name, pair.value))
+            .collect(),
         headers: decode_headers(call.headers),
         body: call.body,
         client: call.client,
         locks: Vec::new(),
         is_internal: call.internal,
-        app: call.app.map(|wire::CallingApp { namespace, app_id }| SidecarCaller { namespace, app_id }),
+        app: call
+            .app
+            .map(|wire::CallingApp { namespace, app_id }| SidecarCaller { namespace, app_id }),
         now: call.now,
         seed: seed_of(id),
     };
@@ -52,13 +77,23 @@ pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRe
 }
 
 pub fn encode_answer(answer: &RegistryAnswer) -> wire::RegistryAnswer {
-    let RegistryAnswer { status, headers, body } = answer;
-    wire::RegistryAnswer { status: status.as_u16().into(), headers: encode_headers(headers.iter()), body: body.clone() }
+    let RegistryAnswer {
+        status,
+        headers,
+        body,
+    } = answer;
+    wire::RegistryAnswer {
+        status: status.as_u16().into(),
+        headers: encode_headers(headers.iter()),
+        body: body.clone(),
+    }
 }
 
 /// An invalid status becomes 500, and invalid headers are left out.
 pub fn decode_answer(answer: wire::RegistryAnswer) -> RegistryAnswer {
-    let status = u16::try_from(answer.status).ok().and_then(|status| StatusCode::from_u16(status).ok());
+    let status = u16::try_from(answer.status)
+        .ok()
+        .and_then(|status| StatusCode::from_u16(status).ok());
     RegistryAnswer {
         status: status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
         headers: decode_headers(answer.headers),
@@ -66,7 +101,9 @@ pub fn decode_answer(answer: wire::RegistryAnswer) -> RegistryAnswer {
     }
 }
 
-fn encode_headers<'a>(headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)>) -> Vec<wire::Header> {
+fn encode_headers<'a>(
+    headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)>,
+) -> Vec<wire::Header> {
     let header = |(name, value): (&HeaderName, &HeaderValue)| wire::Header {
         name: name.as_str().to_owned(),
         value: value.as_bytes().to_vec().into(),
@@ -93,13 +130,23 @@ mod tests {
 
     #[test]
     fn a_request_arrives_at_the_leader_as_it_came() {
-        let uri = "/v4/a%2Fb/registry/instances?appId=x&version=1%2B&version=".parse().unwrap();
+        let uri = "/v4/a%2Fb/registry/instances?appId=x&version=1%2B&version="
+            .parse()
+            .unwrap();
         let mut headers = HeaderMap::new();
         headers.append("x-domain-name", HeaderValue::from_static("d"));
         headers.append("cookie", HeaderValue::from_static("left out"));
         let request = RegistryRequest::new(&Method::PUT, &uri, headers, "{}".into(), 7, 9);
-        let app = Some(SidecarCaller { namespace: "prod".to_owned(), app_id: "shop".to_owned() });
-        let request = RegistryRequest { client: "10.0.0.1".to_owned(), is_internal: true, app, ..request };
+        let app = Some(SidecarCaller {
+            namespace: "prod".to_owned(),
+            app_id: "shop".to_owned(),
+        });
+        let request = RegistryRequest {
+            client: "10.0.0.1".to_owned(),
+            is_internal: true,
+            app,
+            ..request
+        };
         let (id, sent) = decode_request(encode_request(9, &request, false)).unwrap();
         assert_eq!(id, 9);
         assert_eq!(sent.headers.len(), 1);
@@ -112,7 +159,8 @@ mod tests {
 
     #[test]
     fn an_answer_comes_back_whole() {
-        let answer = RegistryAnswer::text(StatusCode::NOT_FOUND, "?").header(http::header::ALLOW, "GET");
+        let answer =
+            RegistryAnswer::text(StatusCode::NOT_FOUND, "?").header(http::header::ALLOW, "GET");
         assert_eq!(decode_answer(encode_answer(&answer)), answer);
     }
 }

@@ -1,11 +1,13 @@
-//! The event and the message for each action of a worker. The answer of a worker is input from outside: it cannot
-//! choose its source app, leave its namespace, or exceed a limit.
+//! The event and the message for each action of a worker. The answer of a worker is input from
+//! outside: it cannot choose its source app, leave its namespace, or exceed a limit.
 
 use std::collections::BTreeSet;
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
-use callboard_proto::taskhub::{self as wire, HistoryEvent, TaskFailureDetails, TaskRouter, WorkflowAction};
+use callboard_proto::taskhub::{
+    self as wire, HistoryEvent, TaskFailureDetails, TaskRouter, WorkflowAction,
+};
 use callboard_types::Timestamp;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
@@ -14,7 +16,8 @@ use crate::events::{access_denied, event, failure, start_of, target_app, uuid};
 use crate::history::ExecutionHistory;
 use crate::keys::InstanceKey;
 use crate::limits::{
-    MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, OverWorkflowLimit, within,
+    MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, OverWorkflowLimit,
+    within,
 };
 use crate::notes::{ExecutionNote, ExecutionSpan};
 use crate::outbox::InstanceOutbox;
@@ -39,10 +42,18 @@ impl InstanceScope {
     }
 
     /// A message is forced, because its sender cannot react to a refusal.
-    pub fn message(&mut self, targets: Vec<InstanceAddress>, operation: InstanceOperation) -> OutboxRow {
+    pub fn message(
+        &mut self,
+        targets: Vec<InstanceAddress>,
+        operation: InstanceOperation,
+    ) -> OutboxRow {
         let mut change = InstanceChange::new(self.random() as u64, operation);
         change.set_insistence(Insistence::Forced);
-        OutboxRow { targets, change, created: self.now.0 }
+        OutboxRow {
+            targets,
+            change,
+            created: self.now.0,
+        }
     }
 
     /// Sends the result of the execution that began with `start`, if it is a child.
@@ -52,7 +63,9 @@ impl InstanceScope {
         output: Option<&str>,
         failure: Option<TaskFailureDetails>,
     ) {
-        let Some(parent) = &start.parent_instance else { return };
+        let Some(parent) = &start.parent_instance else {
+            return;
+        };
         let instance = parent.workflow_instance.clone().unwrap_or_default();
         let result = TaskResult {
             execution_id: instance.execution_id.unwrap_or_default(),
@@ -62,17 +75,24 @@ impl InstanceScope {
             output: output.map(str::to_owned),
             failure,
         };
-        let target = InstanceAddress { app: parent.app_id().to_owned(), id: instance.instance_id };
+        let target = InstanceAddress {
+            app: parent.app_id().to_owned(),
+            id: instance.instance_id,
+        };
         let row = self.message(vec![target], InstanceOperation::Finish(result));
         self.outbox.push(row);
     }
 
     pub fn router(&self) -> TaskRouter {
-        TaskRouter { source_app_id: self.key.app.to_string(), ..TaskRouter::default() }
+        TaskRouter {
+            source_app_id: self.key.app.to_string(),
+            ..TaskRouter::default()
+        }
     }
 }
 
-/// Why the runtime fails an execution. A replay would give the same answer, so another turn would not help.
+/// Why the runtime fails an execution. A replay would give the same answer, so another turn would
+/// not help.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecutionFault {
     #[error("the workflow has {0}. Divide it with child workflows or continue-as-new")]
@@ -90,7 +110,8 @@ impl ExecutionFault {
     }
 }
 
-/// Adds the actions of one turn to a history. After a fault, the caller truncates the history, and nothing is sent.
+/// Adds the actions of one turn to a history. After a fault, the caller truncates the history, and
+/// nothing is sent.
 pub(crate) struct ActionRecorder<'a> {
     scope: &'a mut InstanceScope,
     history: &'a mut ExecutionHistory,
@@ -110,9 +131,21 @@ impl<'a> ActionRecorder<'a> {
         time: Timestamp,
         reserved: usize,
     ) -> Self {
-        let trace = history.events().iter().find_map(start_of).and_then(ExecutionSpan::context_below);
+        let trace = history
+            .events()
+            .iter()
+            .find_map(start_of)
+            .and_then(ExecutionSpan::context_below);
         let other_bytes = reserved + scope.outbox.bytes();
-        Self { scope, history, time, trace, other_bytes, messages: Vec::new(), unreachable: Vec::new() }
+        Self {
+            scope,
+            history,
+            time,
+            trace,
+            other_bytes,
+            messages: Vec::new(),
+            unreachable: Vec::new(),
+        }
     }
 
     pub fn record_all(&mut self, mut actions: Vec<WorkflowAction>) -> Result<(), ExecutionFault> {
@@ -120,25 +153,52 @@ impl<'a> ActionRecorder<'a> {
         actions.retain(|action| self.history.action(action.id).is_none());
         within("open tasks", actions.len(), MAX_OPEN_TASKS)?;
         actions.sort_by_key(|action| action.id);
-        actions.into_iter().try_for_each(|action| self.record(action))
+        actions
+            .into_iter()
+            .try_for_each(|action| self.record(action))
     }
 
-    /// Fills the outbox. Returns the tasks that fail at once, because their target cannot exist or is out of reach.
+    /// Fills the outbox. Returns the tasks that fail at once, because their target cannot exist or
+    /// is out of reach.
     pub fn finish(self) -> Result<Vec<(i32, TaskFailureDetails)>, ExecutionFault> {
         self.check_size()?;
-        within("open tasks", self.history.open_tasks().count(), MAX_OPEN_TASKS)?;
-        within("undelivered messages", self.scope.outbox.count() + self.messages.len(), MAX_OPEN_TASKS)?;
+        within(
+            "open tasks",
+            self.history.open_tasks().count(),
+            MAX_OPEN_TASKS,
+        )?;
+        within(
+            "undelivered messages",
+            self.scope.outbox.count() + self.messages.len(),
+            MAX_OPEN_TASKS,
+        )?;
         let mut apps: BTreeSet<&str> = self.history.open_tasks().map(target_app).collect();
-        apps.extend(self.scope.outbox.pending().map(|(target, _)| target.app.as_str()));
-        apps.extend(self.messages.iter().flat_map(|row| &row.targets).map(|target| target.app.as_str()));
+        apps.extend(
+            self.scope
+                .outbox
+                .pending()
+                .map(|(target, _)| target.app.as_str()),
+        );
+        apps.extend(
+            self.messages
+                .iter()
+                .flat_map(|row| &row.targets)
+                .map(|target| target.app.as_str()),
+        );
         within("apps with open tasks", apps.len(), MAX_APPS)?;
-        self.messages.into_iter().for_each(|row| self.scope.outbox.push(row));
+        self.messages
+            .into_iter()
+            .for_each(|row| self.scope.outbox.push(row));
         Ok(self.unreachable)
     }
 
     fn record(
         &mut self,
-        WorkflowAction { id, router, workflow_action_type }: WorkflowAction,
+        WorkflowAction {
+            id,
+            router,
+            workflow_action_type,
+        }: WorkflowAction,
     ) -> Result<(), ExecutionFault> {
         let invalid = |why: &str| ExecutionFault::Invalid(id, why.to_owned());
         if id < 0 || self.history.action(id).is_some() {
@@ -148,7 +208,9 @@ impl<'a> ActionRecorder<'a> {
         let asked = router.or_else(|| inner_router(&action)).unwrap_or_default();
         let router = TaskRouter {
             target_app_id: asked.target_app_id.filter(|app| !app.is_empty()),
-            target_app_namespace: asked.target_app_namespace.filter(|namespace| !namespace.is_empty()),
+            target_app_namespace: asked
+                .target_app_namespace
+                .filter(|namespace| !namespace.is_empty()),
             ..self.scope.router()
         };
         let recorded = match action {
@@ -158,28 +220,62 @@ impl<'a> ActionRecorder<'a> {
             Action::CreateDetachedWorkflow(detached) => {
                 let instance_id = detached.instance_id.clone();
                 self.send_to(id, &router, &instance_id, self.detached_start(detached))?;
-                EventType::DetachedWorkflowInstanceCreated(wire::DetachedWorkflowInstanceCreatedEvent { instance_id })
+                EventType::DetachedWorkflowInstanceCreated(
+                    wire::DetachedWorkflowInstanceCreatedEvent { instance_id },
+                )
             }
-            Action::SendEvent(wire::SendEventAction { instance, name, data: input }) => {
+            Action::SendEvent(wire::SendEventAction {
+                instance,
+                name,
+                data: input,
+            }) => {
                 let instance_id = instance.unwrap_or_default().instance_id;
-                let raised = wire::EventRaisedEvent { name: name.clone(), input: input.clone() };
+                let raised = wire::EventRaisedEvent {
+                    name: name.clone(),
+                    input: input.clone(),
+                };
                 self.send_to(id, &router, &instance_id, InstanceOperation::Raise(raised))?;
-                EventType::EventSent(wire::EventSentEvent { instance_id, name, input })
+                EventType::EventSent(wire::EventSentEvent {
+                    instance_id,
+                    name,
+                    input,
+                })
             }
-            Action::TerminateWorkflow(wire::TerminateWorkflowAction { instance_id, reason, recurse }) => {
-                let terminated = wire::ExecutionTerminatedEvent { input: reason, recurse };
-                return self.send_to(id, &router, &instance_id, InstanceOperation::Terminate(terminated));
+            Action::TerminateWorkflow(wire::TerminateWorkflowAction {
+                instance_id,
+                reason,
+                recurse,
+            }) => {
+                let terminated = wire::ExecutionTerminatedEvent {
+                    input: reason,
+                    recurse,
+                };
+                return self.send_to(
+                    id,
+                    &router,
+                    &instance_id,
+                    InstanceOperation::Terminate(terminated),
+                );
             }
             // The execution has looked at these before.
             Action::CompleteWorkflow(_) | Action::WorkflowVersionNotAvailable(_) => return Ok(()),
         };
-        self.history.push(HistoryEvent { event_id: id, router: Some(router), ..event(self.time, recorded) });
+        self.history.push(HistoryEvent {
+            event_id: id,
+            router: Some(router),
+            ..event(self.time, recorded)
+        });
         self.launch(id)
     }
 
     /// Checks the target of a task that the history has, and starts it if it is a child.
     pub fn launch(&mut self, id: i32) -> Result<(), ExecutionFault> {
-        let Some(HistoryEvent { event_type: Some(task), router: Some(router), .. }) = self.history.action(id) else {
+        let Some(HistoryEvent {
+            event_type: Some(task),
+            router: Some(router),
+            ..
+        }) = self.history.action(id)
+        else {
             return Ok(());
         };
         if let EventType::ChildWorkflowInstanceCreated(child) = task {
@@ -196,20 +292,39 @@ impl<'a> ActionRecorder<'a> {
     }
 
     fn check_size(&self) -> Result<(), ExecutionFault> {
-        within("events in its history", self.history.events().len(), MAX_EVENTS)?;
-        Ok(within("bytes in its history", self.history.bytes() + self.other_bytes, MAX_INSTANCE_BYTES)?)
+        within(
+            "events in its history",
+            self.history.events().len(),
+            MAX_EVENTS,
+        )?;
+        Ok(within(
+            "bytes in its history",
+            self.history.bytes() + self.other_bytes,
+            MAX_INSTANCE_BYTES,
+        )?)
     }
 
-    fn address(&self, router: &TaskRouter, id: &str) -> Result<InstanceAddress, TaskFailureDetails> {
+    fn address(
+        &self,
+        router: &TaskRouter,
+        id: &str,
+    ) -> Result<InstanceAddress, TaskFailureDetails> {
         let own = &self.scope.key;
-        if router.target_app_namespace.as_ref().is_some_and(|namespace| **namespace != *own.namespace) {
+        if router
+            .target_app_namespace
+            .as_ref()
+            .is_some_and(|namespace| **namespace != *own.namespace)
+        {
             return Err(access_denied());
         }
         let app = router.target_app_id.as_deref().unwrap_or(&own.app);
         InstanceKey::new(own.namespace.clone(), app, id)
             .check()
             .map_err(|why| failure("InvalidWorkflowAction", why))?;
-        Ok(InstanceAddress { app: app.to_owned(), id: id.to_owned() })
+        Ok(InstanceAddress {
+            app: app.to_owned(),
+            id: id.to_owned(),
+        })
     }
 
     fn send_to(
@@ -219,7 +334,9 @@ impl<'a> ActionRecorder<'a> {
         id: &str,
         operation: InstanceOperation,
     ) -> Result<(), ExecutionFault> {
-        let target = self.address(router, id).map_err(|why| ExecutionFault::Invalid(action, why.error_message))?;
+        let target = self
+            .address(router, id)
+            .map_err(|why| ExecutionFault::Invalid(action, why.error_message))?;
         self.send(target, operation);
         self.check_size()
     }
@@ -231,7 +348,11 @@ impl<'a> ActionRecorder<'a> {
     }
 
     fn activity(&mut self, task: wire::ScheduleTaskAction) -> Result<EventType, ExecutionFault> {
-        within("bytes in the name of an activity", task.name.len(), MAX_NAME_BYTES)?;
+        within(
+            "bytes in the name of an activity",
+            task.name.len(),
+            MAX_NAME_BYTES,
+        )?;
         let given = Some(task.task_execution_id).filter(|id| !id.is_empty());
         Ok(EventType::TaskScheduled(wire::TaskScheduledEvent {
             name: task.name,
@@ -261,16 +382,25 @@ impl<'a> ActionRecorder<'a> {
         })
     }
 
-    fn child_start(&self, id: i32, child: &wire::ChildWorkflowInstanceCreatedEvent) -> InstanceOperation {
+    fn child_start(
+        &self,
+        id: i32,
+        child: &wire::ChildWorkflowInstanceCreatedEvent,
+    ) -> InstanceOperation {
         let key = &self.scope.key;
-        let parent_instance = self.history.events().iter().find_map(start_of).map(|own| wire::ParentInstanceInfo {
-            task_scheduled_id: id,
-            name: Some(own.name.clone()),
-            version: own.version.clone(),
-            workflow_instance: own.workflow_instance.clone(),
-            app_id: Some(key.app.to_string()),
-            app_namespace: Some(key.namespace.to_string()),
-        });
+        let parent_instance =
+            self.history
+                .events()
+                .iter()
+                .find_map(start_of)
+                .map(|own| wire::ParentInstanceInfo {
+                    task_scheduled_id: id,
+                    name: Some(own.name.clone()),
+                    version: own.version.clone(),
+                    workflow_instance: own.workflow_instance.clone(),
+                    app_id: Some(key.app.to_string()),
+                    app_namespace: Some(key.namespace.to_string()),
+                });
         let event = wire::ExecutionStartedEvent {
             name: child.name.clone(),
             version: child.version.clone(),
@@ -279,7 +409,11 @@ impl<'a> ActionRecorder<'a> {
             parent_trace_context: self.trace.clone(),
             ..Default::default()
         };
-        start(event, self.history.propagate(&key.app, child.history_propagation_scope(), Some(id)))
+        start(
+            event,
+            self.history
+                .propagate(&key.app, child.history_propagation_scope(), Some(id)),
+        )
     }
 
     fn detached_start(&self, detached: wire::CreateDetachedWorkflowAction) -> InstanceOperation {
@@ -296,16 +430,27 @@ impl<'a> ActionRecorder<'a> {
     }
 }
 
-/// Takes the first completion out of the actions, with its id. A continue-as-new also removes the tasks, because no
-/// execution would take their results.
-pub(crate) fn take_completion(actions: &mut Vec<WorkflowAction>) -> Option<(i32, wire::CompleteWorkflowAction)> {
-    let ends =
-        actions.extract_if(.., |action| matches!(action.workflow_action_type, Some(Action::CompleteWorkflow(_))));
+/// Takes the first completion out of the actions, with its id. A continue-as-new also removes the
+/// tasks, because no execution would take their results.
+pub(crate) fn take_completion(
+    actions: &mut Vec<WorkflowAction>,
+) -> Option<(i32, wire::CompleteWorkflowAction)> {
+    let ends = actions.extract_if(.., |action| {
+        matches!(
+            action.workflow_action_type,
+            Some(Action::CompleteWorkflow(_))
+        )
+    });
     let first = ends.min_by_key(|action| action.id)?;
-    let Some(Action::CompleteWorkflow(completion)) = first.workflow_action_type else { return None };
+    let Some(Action::CompleteWorkflow(completion)) = first.workflow_action_type else {
+        return None;
+    };
     if completion.workflow_status() == wire::OrchestrationStatus::ContinuedAsNew {
         let is_task = |action: &Action| {
-            matches!(action, Action::ScheduleTask(_) | Action::CreateTimer(_) | Action::CreateChildWorkflow(_))
+            matches!(
+                action,
+                Action::ScheduleTask(_) | Action::CreateTimer(_) | Action::CreateChildWorkflow(_)
+            )
         };
         actions.retain(|action| !action.workflow_action_type.as_ref().is_some_and(is_task));
     }
@@ -318,36 +463,61 @@ pub(crate) fn version_conflict(
     past_patches: &[String],
     response: &wire::WorkflowResponse,
 ) -> Option<(wire::StalledReason, String)> {
-    let mut actions = response.actions.iter().filter_map(|action| action.workflow_action_type.as_ref());
+    let mut actions = response
+        .actions
+        .iter()
+        .filter_map(|action| action.workflow_action_type.as_ref());
     if actions.any(|action| matches!(action, Action::WorkflowVersionNotAvailable(_))) {
         let description = format!("Version not available: {}", version.unwrap_or_default());
         return Some((wire::StalledReason::VersionNotAvailable, description));
     }
-    let patches = response.version.as_ref().map_or(&[][..], |version| &version.patches);
+    let patches = response
+        .version
+        .as_ref()
+        .map_or(&[][..], |version| &version.patches);
     (!patches.starts_with(past_patches)).then(|| {
         let [past, current] = [past_patches, patches].map(|patches| patches.join(", "));
-        let description = format!("Patch mismatch. History patches: [{past}], current patches: [{current}]. ");
+        let description =
+            format!("Patch mismatch. History patches: [{past}], current patches: [{current}]. ");
         (wire::StalledReason::PatchMismatch, description)
     })
 }
 
 /// The event for the result of an activity or a child.
-pub(crate) fn result_of(task: &HistoryEvent, output: Option<String>, failure: Option<TaskFailureDetails>) -> EventType {
+pub(crate) fn result_of(
+    task: &HistoryEvent,
+    output: Option<String>,
+    failure: Option<TaskFailureDetails>,
+) -> EventType {
     let task_scheduled_id = task.event_id;
     let Some(EventType::TaskScheduled(activity)) = &task.event_type else {
         return if failure.is_some() {
-            let failed = wire::ChildWorkflowInstanceFailedEvent { task_scheduled_id, failure_details: failure };
+            let failed = wire::ChildWorkflowInstanceFailedEvent {
+                task_scheduled_id,
+                failure_details: failure,
+            };
             EventType::ChildWorkflowInstanceFailed(failed)
         } else {
-            let completed = wire::ChildWorkflowInstanceCompletedEvent { task_scheduled_id, result: output };
+            let completed = wire::ChildWorkflowInstanceCompletedEvent {
+                task_scheduled_id,
+                result: output,
+            };
             EventType::ChildWorkflowInstanceCompleted(completed)
         };
     };
     let task_execution_id = activity.task_execution_id.clone();
     if failure.is_some() {
-        EventType::TaskFailed(wire::TaskFailedEvent { task_scheduled_id, failure_details: failure, task_execution_id })
+        EventType::TaskFailed(wire::TaskFailedEvent {
+            task_scheduled_id,
+            failure_details: failure,
+            task_execution_id,
+        })
     } else {
-        EventType::TaskCompleted(wire::TaskCompletedEvent { task_scheduled_id, result: output, task_execution_id })
+        EventType::TaskCompleted(wire::TaskCompletedEvent {
+            task_scheduled_id,
+            result: output,
+            task_execution_id,
+        })
     }
 }
 
@@ -356,7 +526,10 @@ pub(crate) fn child_id(parent: &str, action: i32) -> String {
     format!("{parent}:{action:04x}")
 }
 
-fn start(event: wire::ExecutionStartedEvent, propagated: Option<wire::PropagatedHistory>) -> InstanceOperation {
+fn start(
+    event: wire::ExecutionStartedEvent,
+    propagated: Option<wire::PropagatedHistory>,
+) -> InstanceOperation {
     InstanceOperation::Start(Box::new(InstanceStart {
         event,
         propagated,
@@ -374,7 +547,13 @@ fn inner_router(action: &Action) -> Option<TaskRouter> {
     None
 }
 
-fn timer_created(wire::CreateTimerAction { fire_at, name, origin }: wire::CreateTimerAction) -> EventType {
+fn timer_created(
+    wire::CreateTimerAction {
+        fire_at,
+        name,
+        origin,
+    }: wire::CreateTimerAction,
+) -> EventType {
     use wire::create_timer_action::Origin as Asked;
     use wire::timer_created_event::Origin;
     let origin = origin.map(|origin| match origin {
@@ -383,5 +562,10 @@ fn timer_created(wire::CreateTimerAction { fire_at, name, origin }: wire::Create
         Asked::ActivityRetry(origin) => Origin::ActivityRetry(origin),
         Asked::ChildWorkflowRetry(origin) => Origin::ChildWorkflowRetry(origin),
     });
-    EventType::TimerCreated(wire::TimerCreatedEvent { fire_at, name, origin, rerun_parent_instance_info: None })
+    EventType::TimerCreated(wire::TimerCreatedEvent {
+        fire_at,
+        name,
+        origin,
+        rerun_parent_instance_info: None,
+    })
 }

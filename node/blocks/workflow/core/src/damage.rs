@@ -1,7 +1,8 @@
 //! The mark of a damaged instance: one row in a companion.
 //!
-//! Damage shows only when the rows of an instance are read. The mark keeps that finding, so the problem outlives a restart
-//! and follows its partition. A mark is a hint, and the rows decide: no request is refused because of it.
+//! Damage shows only when the rows of an instance are read. The mark keeps that finding, so the
+//! problem outlives a restart and follows its partition. A mark is a hint, and the rows decide: no
+//! request is refused because of it.
 //!
 //! These texts are part of the disk format: a golden vector checks them.
 
@@ -27,7 +28,9 @@ pub struct DamageMark {
 impl DamageMark {
     /// Returns the mark for damage that is found at this time.
     pub fn new(now: Timestamp) -> Self {
-        Self { found_at: now.as_micros() }
+        Self {
+            found_at: now.as_micros(),
+        }
     }
 
     /// Returns the companion that has the mark of this instance.
@@ -38,12 +41,24 @@ impl DamageMark {
     /// Returns the operation that stores this mark.
     pub fn put(&self, key: &InstanceKey) -> (ActorKey, ActorOp) {
         let value = self.encode_to_vec().into();
-        (Self::place(key), ActorOp::Upsert { key: MARK_KEY.to_owned(), value, expires_at: None })
+        (
+            Self::place(key),
+            ActorOp::Upsert {
+                key: MARK_KEY.to_owned(),
+                value,
+                expires_at: None,
+            },
+        )
     }
 
     /// Returns the operation that deletes the mark of this instance.
     pub fn delete(key: &InstanceKey) -> (ActorKey, ActorOp) {
-        (Self::place(key), ActorOp::Delete { key: MARK_KEY.to_owned() })
+        (
+            Self::place(key),
+            ActorOp::Delete {
+                key: MARK_KEY.to_owned(),
+            },
+        )
     }
 }
 
@@ -57,7 +72,14 @@ mod tests {
         let (place, op) = DamageMark::new(Timestamp(5)).put(&key);
 
         assert_eq!(place, companion_place(&key.actor(), "damaged\0", ""));
-        assert_eq!(op, ActorOp::Upsert { key: "mark".into(), value: vec![8, 5].into(), expires_at: None });
+        assert_eq!(
+            op,
+            ActorOp::Upsert {
+                key: "mark".into(),
+                value: vec![8, 5].into(),
+                expires_at: None
+            }
+        );
         assert_eq!(InstanceKey::at(&place), Some(key));
     }
 }

@@ -1,4 +1,5 @@
-//! What an instance has done, and what it waits for. An instance that has not ended always has a reason.
+//! What an instance has done, and what it waits for. An instance that has not ended always has a
+//! reason.
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{HistoryEvent, OrchestrationStatus, WorkflowState};
@@ -43,7 +44,8 @@ pub enum WaitReason {
     },
     /// A client that resumes it.
     Suspended,
-    /// A result that will not come, because the child has ended or is gone. Only the rows of the child show this.
+    /// A result that will not come, because the child has ended or is gone. Only the rows of the
+    /// child show this.
     LostChild {
         /// The id of the child.
         id: String,
@@ -97,35 +99,75 @@ impl InstanceDescription {
     ///
     /// The rows are not as an instance has written them.
     pub fn of(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, DamagedInstance> {
-        let Some(execution) = Execution::load(key, rows)? else { return Ok(None) };
+        let Some(execution) = Execution::load(key, rows)? else {
+            return Ok(None);
+        };
         let has_ended = is_terminal(execution.status());
-        let mut waits = if has_ended { Vec::new() } else { waits_of(&execution) };
+        let mut waits = if has_ended {
+            Vec::new()
+        } else {
+            waits_of(&execution)
+        };
         waits.extend(execution.history.open_tasks().filter_map(task_wait));
         for (target, row) in InstanceOutbox::load(rows)?.pending() {
-            let reason = WaitReason::Delivery { app: target.app.clone(), id: target.id.clone() };
-            waits.push(InstanceWait { reason, since: Timestamp(row.created) });
+            let reason = WaitReason::Delivery {
+                app: target.app.clone(),
+                id: target.id.clone(),
+            };
+            waits.push(InstanceWait {
+                reason,
+                since: Timestamp(row.created),
+            });
         }
         if waits.is_empty() && !has_ended {
-            let reason = WaitReason::Event { name: None, until: None };
-            waits.push(InstanceWait { reason, since: Timestamp(execution.meta.updated) });
+            let reason = WaitReason::Event {
+                name: None,
+                until: None,
+            };
+            waits.push(InstanceWait {
+                reason,
+                since: Timestamp(execution.meta.updated),
+            });
         }
         waits.sort();
         let mut history = execution.history.events().to_vec();
         for stall in &execution.meta.stalls {
-            let later = history.iter().position(|event| from_wire(event.timestamp) > from_wire(stall.timestamp));
+            let later = history
+                .iter()
+                .position(|event| from_wire(event.timestamp) > from_wire(stall.timestamp));
             history.insert(later.unwrap_or(history.len()), stall.clone());
         }
         let state = execution.state();
-        Ok(Some(Self { state, history, inbox: if has_ended { Vec::new() } else { execution.inbox }, waits }))
+        Ok(Some(Self {
+            state,
+            history,
+            inbox: if has_ended {
+                Vec::new()
+            } else {
+                execution.inbox
+            },
+            waits,
+        }))
     }
 
     /// The waits for children to which no message is on the way, each with the key of the child.
-    pub fn awaited_children(&self, namespace: &str) -> impl Iterator<Item = (&InstanceWait, InstanceKey)> {
+    pub fn awaited_children(
+        &self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&InstanceWait, InstanceKey)> {
         let runs = !is_terminal(self.state.workflow_status());
         self.waits.iter().filter_map(move |wait| {
-            let WaitReason::Child { app, id } = &wait.reason else { return None };
-            let delivery = WaitReason::Delivery { app: app.clone(), id: id.clone() };
-            let has_started = self.waits.binary_search_by(|other| other.reason.cmp(&delivery)).is_err();
+            let WaitReason::Child { app, id } = &wait.reason else {
+                return None;
+            };
+            let delivery = WaitReason::Delivery {
+                app: app.clone(),
+                id: id.clone(),
+            };
+            let has_started = self
+                .waits
+                .binary_search_by(|other| other.reason.cmp(&delivery))
+                .is_err();
             (runs && has_started).then(|| (wait, InstanceKey::new(namespace, &**app, &**id)))
         })
     }
@@ -139,16 +181,25 @@ fn waits_of(execution: &Execution) -> Vec<InstanceWait> {
         let since = event.map_or(Timestamp(meta.created), |event| from_wire(event.timestamp));
         waits.push(InstanceWait { reason, since });
     };
-    if let Some(event) = meta.stalls.last().filter(|_| meta.status() == OrchestrationStatus::Stalled)
+    if let Some(event) = meta
+        .stalls
+        .last()
+        .filter(|_| meta.status() == OrchestrationStatus::Stalled)
         && let Some(EventType::ExecutionStalled(stall)) = &event.event_type
     {
-        add(WaitReason::Stalled { description: stall.description().to_owned() }, Some(event));
+        add(
+            WaitReason::Stalled {
+                description: stall.description().to_owned(),
+            },
+            Some(event),
+        );
     }
     if meta.is_suspended {
         let mut events = execution.history.events().iter().chain(&execution.inbox);
         add(
             WaitReason::Suspended,
-            events.rfind(|event| matches!(event.event_type, Some(EventType::ExecutionSuspended(_)))),
+            events
+                .rfind(|event| matches!(event.event_type, Some(EventType::ExecutionSuspended(_)))),
         );
     }
     if let Some(at) = meta.starts_at {
@@ -162,13 +213,25 @@ fn waits_of(execution: &Execution) -> Vec<InstanceWait> {
 
 fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {
     let reason = if let Some(EventType::TaskScheduled(activity)) = &task.event_type {
-        WaitReason::Activity { name: activity.name.clone(), app: target_app(task).to_owned() }
+        WaitReason::Activity {
+            name: activity.name.clone(),
+            app: target_app(task).to_owned(),
+        }
     } else if let Some(EventType::TimerCreated(timer)) = &task.event_type {
         let at = from_wire(timer.fire_at);
-        let event = |name: &str| WaitReason::Event { name: Some(name.to_owned()), until: (at < NEVER).then_some(at) };
+        let event = |name: &str| WaitReason::Event {
+            name: Some(name.to_owned()),
+            until: (at < NEVER).then_some(at),
+        };
         awaited_event(timer).map_or(WaitReason::Timer { at }, event)
     } else {
-        child_of(task).map(|child| WaitReason::Child { app: child.app, id: child.id })?
+        child_of(task).map(|child| WaitReason::Child {
+            app: child.app,
+            id: child.id,
+        })?
     };
-    Some(InstanceWait { reason, since: from_wire(task.timestamp) })
+    Some(InstanceWait {
+        reason,
+        since: from_wire(task.timestamp),
+    })
 }

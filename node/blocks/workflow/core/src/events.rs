@@ -13,35 +13,55 @@ use callboard_types::Timestamp;
 pub(crate) const NO_ID: i32 = -1;
 /// The year 9999. Workers set a timer in that year for a wait without a timeout.
 pub const NEVER: Timestamp = Timestamp::from_secs(253_370_764_800);
-/// How many causes of a failure are kept. Decoders stop at a depth of 100, so a deeper one would make its row unreadable.
+/// How many causes of a failure are kept. Decoders stop at a depth of 100, so a deeper one would
+/// make its row unreadable.
 const MAX_CAUSES: usize = 32;
 
 /// An instant as events have it.
 pub fn to_wire(time: Timestamp) -> WireTime {
-    WireTime { seconds: time.as_secs(), nanos: (time.as_micros().rem_euclid(1_000_000) * 1_000) as i32 }
+    WireTime {
+        seconds: time.as_secs(),
+        nanos: (time.as_micros().rem_euclid(1_000_000) * 1_000) as i32,
+    }
 }
 
 /// An instant between the years 1970 and 9999. It is rounded up, so that no timer is early.
 pub fn from_wire(time: Option<WireTime>) -> Timestamp {
     let WireTime { seconds, nanos } = time.unwrap_or_default();
-    let micros = seconds.saturating_mul(1_000_000).saturating_add((i64::from(nanos) + 999).div_euclid(1_000));
+    let micros = seconds
+        .saturating_mul(1_000_000)
+        .saturating_add((i64::from(nanos) + 999).div_euclid(1_000));
     Timestamp(micros.clamp(0, NEVER.0))
 }
 
 /// Whether an instance with this status has ended.
 pub fn is_terminal(status: OrchestrationStatus) -> bool {
-    matches!(status, OrchestrationStatus::Completed | OrchestrationStatus::Failed | OrchestrationStatus::Terminated)
+    matches!(
+        status,
+        OrchestrationStatus::Completed
+            | OrchestrationStatus::Failed
+            | OrchestrationStatus::Terminated
+    )
 }
 
 /// For example `RUNNING`.
 pub fn status_name(status: OrchestrationStatus) -> &'static str {
-    status.as_str_name().trim_start_matches("ORCHESTRATION_STATUS_")
+    status
+        .as_str_name()
+        .trim_start_matches("ORCHESTRATION_STATUS_")
 }
 
 /// A UUID of version 4.
 pub fn uuid(random: u128) -> String {
     let hex = format!("{random:032x}");
-    format!("{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..])
+    format!(
+        "{}-{}-4{}-a{}-{}",
+        &hex[..8],
+        &hex[8..12],
+        &hex[13..16],
+        &hex[17..20],
+        &hex[20..]
+    )
 }
 
 /// A failure that the runtime has found. Another attempt would fail, too.
@@ -61,7 +81,8 @@ pub fn access_denied() -> TaskFailureDetails {
 
 /// The failure of a worker, with no more causes than a row can have.
 pub fn with_few_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
-    let last = (0..MAX_CAUSES).try_fold(&mut details, |outer, _| outer.inner_failure.as_deref_mut());
+    let last =
+        (0..MAX_CAUSES).try_fold(&mut details, |outer, _| outer.inner_failure.as_deref_mut());
     if let Some(last) = last {
         last.inner_failure = None;
     }
@@ -69,23 +90,40 @@ pub fn with_few_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
 }
 
 pub(crate) fn event(time: Timestamp, event_type: EventType) -> HistoryEvent {
-    HistoryEvent { event_id: NO_ID, timestamp: Some(to_wire(time)), router: None, event_type: Some(event_type) }
+    HistoryEvent {
+        event_id: NO_ID,
+        timestamp: Some(to_wire(time)),
+        router: None,
+        event_type: Some(event_type),
+    }
 }
 
 pub(crate) fn start_of(event: &HistoryEvent) -> Option<&ExecutionStartedEvent> {
-    if let Some(EventType::ExecutionStarted(start)) = &event.event_type { Some(start) } else { None }
+    if let Some(EventType::ExecutionStarted(start)) = &event.event_type {
+        Some(start)
+    } else {
+        None
+    }
 }
 
 /// The app at which the action of this event takes effect.
 pub(crate) fn target_app(event: &HistoryEvent) -> &str {
-    event.router.as_ref().map_or("", |router| router.target_app_id.as_deref().unwrap_or(&router.source_app_id))
+    event.router.as_ref().map_or("", |router| {
+        router
+            .target_app_id
+            .as_deref()
+            .unwrap_or(&router.source_app_id)
+    })
 }
 
-/// The name of the event whose timeout this timer is. Older workers name the timer after it, and give no origin.
+/// The name of the event whose timeout this timer is. Older workers name the timer after it, and
+/// give no origin.
 pub fn awaited_event(timer: &TimerCreatedEvent) -> Option<&str> {
     match &timer.origin {
         Some(Origin::ExternalEvent(awaited)) => Some(&awaited.name),
-        Some(Origin::CreateTimer(_) | Origin::ActivityRetry(_) | Origin::ChildWorkflowRetry(_)) => None,
+        Some(Origin::CreateTimer(_) | Origin::ActivityRetry(_) | Origin::ChildWorkflowRetry(_)) => {
+            None
+        }
         None => timer.name.as_deref(),
     }
 }
@@ -106,20 +144,28 @@ pub(crate) enum EventRole {
 }
 
 pub(crate) fn role(event: &HistoryEvent) -> EventRole {
-    let Some(event_type) = &event.event_type else { return EventRole::Frame };
+    let Some(event_type) = &event.event_type else {
+        return EventRole::Frame;
+    };
     match event_type {
-        EventType::TaskScheduled(_) | EventType::TimerCreated(_) | EventType::ChildWorkflowInstanceCreated(_) => {
-            EventRole::Task
+        EventType::TaskScheduled(_)
+        | EventType::TimerCreated(_)
+        | EventType::ChildWorkflowInstanceCreated(_) => EventRole::Task,
+        EventType::EventSent(_) | EventType::DetachedWorkflowInstanceCreated(_) => {
+            EventRole::Message
         }
-        EventType::EventSent(_) | EventType::DetachedWorkflowInstanceCreated(_) => EventRole::Message,
         EventType::TaskCompleted(result) => EventRole::ResultOf(result.task_scheduled_id),
         EventType::TaskFailed(result) => EventRole::ResultOf(result.task_scheduled_id),
-        EventType::ChildWorkflowInstanceCompleted(result) => EventRole::ResultOf(result.task_scheduled_id),
-        EventType::ChildWorkflowInstanceFailed(result) => EventRole::ResultOf(result.task_scheduled_id),
-        EventType::TimerFired(fired) => EventRole::ResultOf(fired.timer_id),
-        EventType::EventRaised(_) | EventType::ExecutionSuspended(_) | EventType::ExecutionResumed(_) => {
-            EventRole::Signal
+        EventType::ChildWorkflowInstanceCompleted(result) => {
+            EventRole::ResultOf(result.task_scheduled_id)
         }
+        EventType::ChildWorkflowInstanceFailed(result) => {
+            EventRole::ResultOf(result.task_scheduled_id)
+        }
+        EventType::TimerFired(fired) => EventRole::ResultOf(fired.timer_id),
+        EventType::EventRaised(_)
+        | EventType::ExecutionSuspended(_)
+        | EventType::ExecutionResumed(_) => EventRole::Signal,
         EventType::WorkflowStarted(_)
         | EventType::ExecutionStarted(_)
         | EventType::ExecutionCompleted(_)
@@ -130,7 +176,11 @@ pub(crate) fn role(event: &HistoryEvent) -> EventRole {
 
 /// Whether a worker is suspended after it has replayed these events.
 pub(crate) fn leave_suspended(events: &[HistoryEvent]) -> bool {
-    let latest_first = events.iter().rev().filter_map(|event| event.event_type.as_ref());
-    let mut since_resume = latest_first.take_while(|event| !matches!(event, EventType::ExecutionResumed(_)));
+    let latest_first = events
+        .iter()
+        .rev()
+        .filter_map(|event| event.event_type.as_ref());
+    let mut since_resume =
+        latest_first.take_while(|event| !matches!(event, EventType::ExecutionResumed(_)));
     since_resume.any(|event| matches!(event, EventType::ExecutionSuspended(_)))
 }

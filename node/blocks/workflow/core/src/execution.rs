@@ -1,18 +1,21 @@
 //! One run of a workflow, from its start to its end or to a continue-as-new.
 //!
-//! An accepted event waits in the inbox until a turn moves it into the history. Suspension and termination change the
-//! status at once, so they need no worker.
+//! An accepted event waits in the inbox until a turn moves it into the history. Suspension and
+//! termination change the status at once, so they need no worker.
 
 use std::time::Duration;
 
 use callboard_proto::taskhub::history_event::EventType;
-use callboard_proto::taskhub::{self as wire, HistoryEvent, OrchestrationStatus as Status, TaskFailureDetails};
+use callboard_proto::taskhub::{
+    self as wire, HistoryEvent, OrchestrationStatus as Status, TaskFailureDetails,
+};
 use callboard_types::Timestamp;
 use prost::Message;
 
 use crate::actions::{ExecutionFault, InstanceScope, result_of, version_conflict};
 use crate::events::{
-    EventRole, NO_ID, event, failure, from_wire, is_terminal, role, start_of, status_name, target_app, uuid,
+    EventRole, NO_ID, event, failure, from_wire, is_terminal, role, start_of, status_name,
+    target_app, uuid,
 };
 use crate::history::{ExecutionHistory, child_of};
 use crate::keys::InstanceKey;
@@ -36,7 +39,8 @@ pub struct Execution {
     /// A copy of the event that began it.
     pub(crate) start: wire::ExecutionStartedEvent,
     pub(crate) history: ExecutionHistory,
-    /// After the end, no turn takes it. Its results then only show which activities need not run again.
+    /// After the end, no turn takes it. Its results then only show which activities need not run
+    /// again.
     pub(crate) inbox: Vec<HistoryEvent>,
     pub(crate) inbox_bytes: usize,
     /// How many events at the beginning of the inbox are in its rows as they are here.
@@ -58,23 +62,39 @@ impl Execution {
         let inbox = rows::events_of(rows, rows::INBOX)?;
         let Some(meta) = rows.get(rows::META_KEY) else {
             // A purge deletes the events together with the meta row.
-            return if past.is_empty() && inbox.is_empty() { Ok(None) } else { Err(DamagedInstance) };
+            return if past.is_empty() && inbox.is_empty() {
+                Ok(None)
+            } else {
+                Err(DamagedInstance)
+            };
         };
         let meta: InstanceMeta = rows::decode(meta)?;
 
         // A replay of a history without its last steps would run their activities again.
         let is_complete = rows::numbered(rows, rows::HISTORY).count() as u64 == meta.history_rows;
-        let start = past.iter().chain(&inbox).find_map(start_of).ok_or(DamagedInstance)?.clone();
-        let started = start.workflow_instance.as_ref().and_then(|instance| instance.execution_id.as_ref());
+        let start = past
+            .iter()
+            .chain(&inbox)
+            .find_map(start_of)
+            .ok_or(DamagedInstance)?
+            .clone();
+        let started = start
+            .workflow_instance
+            .as_ref()
+            .and_then(|instance| instance.execution_id.as_ref());
         if !is_complete || started != Some(&meta.execution_id) {
             return Err(DamagedInstance);
         }
 
-        let propagated = rows.get(rows::PROPAGATED_KEY).map(rows::decode).transpose()?;
+        let propagated = rows
+            .get(rows::PROPAGATED_KEY)
+            .map(rows::decode)
+            .transpose()?;
         let mut execution = Self::empty(key, meta, start, propagated);
         execution.stored_history = past.len();
         execution.stored_inbox = inbox.len();
-        past.into_iter().for_each(|event| execution.history.push(event));
+        past.into_iter()
+            .for_each(|event| execution.history.push(event));
         for event in inbox {
             if let EventRole::ResultOf(id) = role(&event) {
                 execution.history.close(id);
@@ -106,7 +126,13 @@ impl Execution {
 
     /// The execution that has started this one as its child.
     pub fn parent_execution(&self) -> Option<&str> {
-        self.start.parent_instance.as_ref()?.workflow_instance.as_ref()?.execution_id.as_deref()
+        self.start
+            .parent_instance
+            .as_ref()?
+            .workflow_instance
+            .as_ref()?
+            .execution_id
+            .as_deref()
     }
 
     /// All children, also those that have ended.
@@ -121,7 +147,9 @@ impl Execution {
 
     /// Whether a worker has something to replay.
     pub fn needs_turn(&self) -> bool {
-        !is_terminal(self.status()) && self.meta.starts_at.is_none() && (self.meta.needs_turn || !self.inbox.is_empty())
+        !is_terminal(self.status())
+            && self.meta.starts_at.is_none()
+            && (self.meta.needs_turn || !self.inbox.is_empty())
     }
 
     /// Whether the answer to the latest turn is still wanted.
@@ -129,7 +157,8 @@ impl Execution {
         self.turn.is_some()
     }
 
-    /// Tells whether the code that has given an answer fits the history. Any other answer stalls the execution.
+    /// Tells whether the code that has given an answer fits the history. Any other answer stalls
+    /// the execution.
     pub fn version_check(&self) -> impl Fn(&wire::WorkflowResponse) -> bool + use<> {
         let patches = self.history.patches().to_vec();
         move |response| version_conflict(None, &patches, response).is_none()
@@ -142,13 +171,17 @@ impl Execution {
 
     /// The activities without a result, each with the app that runs it.
     pub fn open_activities(&self) -> impl Iterator<Item = (i32, &str)> {
-        self.history.open_activities().map(|task| (task.event_id, target_app(task)))
+        self.history
+            .open_activities()
+            .map(|task| (task.event_id, target_app(task)))
     }
 
     /// What a worker gets for an activity. It is the same for each attempt.
     pub fn activity_request(&self, task_id: i32) -> Option<wire::ActivityRequest> {
         let event = self.history.action(task_id)?;
-        let Some(EventType::TaskScheduled(task)) = &event.event_type else { return None };
+        let Some(EventType::TaskScheduled(task)) = &event.event_type else {
+            return None;
+        };
         let own_app = &event.router.as_ref()?.source_app_id;
         Some(wire::ActivityRequest {
             name: task.name.clone(),
@@ -158,7 +191,11 @@ impl Execution {
             task_id,
             parent_trace_context: task.parent_trace_context.clone(),
             task_execution_id: task.task_execution_id.clone(),
-            propagated_history: self.history.propagate(own_app, task.history_propagation_scope(), Some(task_id)),
+            propagated_history: self.history.propagate(
+                own_app,
+                task.history_propagation_scope(),
+                Some(task_id),
+            ),
         })
     }
 
@@ -173,17 +210,30 @@ impl Execution {
             status: Status::Pending.into(),
             created: scope.now.0,
             execution_id: uuid(scope.random()),
-            starts_at: Some(from_wire(start.scheduled_start_timestamp).0).filter(|due| *due > scope.now.0),
+            starts_at: Some(from_wire(start.scheduled_start_timestamp).0)
+                .filter(|due| *due > scope.now.0),
             ..InstanceMeta::default()
         };
         let execution_id = Some(meta.execution_id.clone());
-        start.workflow_instance = Some(wire::WorkflowInstance { instance_id: scope.key.id.to_string(), execution_id });
+        start.workflow_instance = Some(wire::WorkflowInstance {
+            instance_id: scope.key.id.to_string(),
+            execution_id,
+        });
         if start.parent_trace_context.is_some() {
-            start.workflow_span_id.get_or_insert_with(|| format!("{:016x}", scope.random() as u64));
+            start
+                .workflow_span_id
+                .get_or_insert_with(|| format!("{:016x}", scope.random() as u64));
         }
         let mut router = scope.router();
-        if let Some(parent) = start.parent_instance.as_ref().filter(|parent| parent.app_id() != &*scope.key.app) {
-            router.target_app_id = Some(std::mem::replace(&mut router.source_app_id, parent.app_id().to_owned()));
+        if let Some(parent) = start
+            .parent_instance
+            .as_ref()
+            .filter(|parent| parent.app_id() != &*scope.key.app)
+        {
+            router.target_app_id = Some(std::mem::replace(
+                &mut router.source_app_id,
+                parent.app_id().to_owned(),
+            ));
         }
         let mut execution = Self::empty(&scope.key, meta, start.clone(), propagated);
         execution.accept(scope.now, EventType::ExecutionStarted(start), Some(router));
@@ -197,7 +247,16 @@ impl Execution {
         propagated: Option<wire::PropagatedHistory>,
     ) -> Self {
         let history = ExecutionHistory::new(&key.id, &meta.execution_id, propagated);
-        Self { meta, start, history, inbox: Vec::new(), inbox_bytes: 0, stored_inbox: 0, stored_history: 0, turn: None }
+        Self {
+            meta,
+            start,
+            history,
+            inbox: Vec::new(),
+            inbox_bytes: 0,
+            stored_inbox: 0,
+            stored_history: 0,
+            turn: None,
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -207,14 +266,30 @@ impl Execution {
     /// A time that no earlier event has.
     pub(crate) fn tick(&mut self, now: Timestamp) -> Timestamp {
         let next = Timestamp(self.meta.updated.saturating_add(1));
-        let time = if next.saturating_since(now) > MAX_CLOCK_LEAD { now } else { next.max(now) };
+        let time = if next.saturating_since(now) > MAX_CLOCK_LEAD {
+            now
+        } else {
+            next.max(now)
+        };
         self.meta.updated = time.0;
         time
     }
 
-    pub(crate) fn accept(&mut self, now: Timestamp, event_type: EventType, router: Option<wire::TaskRouter>) {
-        let time = if is_terminal(self.status()) { now } else { self.tick(now) };
-        self.enqueue(HistoryEvent { router, ..event(time, event_type) });
+    pub(crate) fn accept(
+        &mut self,
+        now: Timestamp,
+        event_type: EventType,
+        router: Option<wire::TaskRouter>,
+    ) {
+        let time = if is_terminal(self.status()) {
+            now
+        } else {
+            self.tick(now)
+        };
+        self.enqueue(HistoryEvent {
+            router,
+            ..event(time, event_type)
+        });
     }
 
     pub(crate) fn enqueue(&mut self, event: HistoryEvent) {
@@ -223,8 +298,16 @@ impl Execution {
     }
 
     /// Begins a turn in the history, with the first events of the inbox.
-    pub(crate) fn consume(&mut self, time: Timestamp, version: Option<wire::WorkflowVersion>, count: usize) {
-        self.history.push(event(time, EventType::WorkflowStarted(wire::WorkflowStartedEvent { version })));
+    pub(crate) fn consume(
+        &mut self,
+        time: Timestamp,
+        version: Option<wire::WorkflowVersion>,
+        count: usize,
+    ) {
+        self.history.push(event(
+            time,
+            EventType::WorkflowStarted(wire::WorkflowStartedEvent { version }),
+        ));
         for event in self.inbox.drain(..count) {
             self.inbox_bytes -= event.encoded_len();
             self.history.push(event);
@@ -234,7 +317,11 @@ impl Execution {
     }
 
     /// Takes an external event, a suspension or its end. Returns whether it has an effect.
-    pub(crate) fn signal(&mut self, scope: &InstanceScope, signal: EventType) -> Result<bool, InstanceRefusal> {
+    pub(crate) fn signal(
+        &mut self,
+        scope: &InstanceScope,
+        signal: EventType,
+    ) -> Result<bool, InstanceRefusal> {
         let is_event = matches!(signal, EventType::EventRaised(_));
         let suspends = matches!(signal, EventType::ExecutionSuspended(_));
         if is_terminal(self.status()) || (!is_event && suspends == self.meta.is_suspended) {
@@ -243,13 +330,23 @@ impl Execution {
         let bytes = signal.encoded_len();
         within("bytes in the event", bytes, MAX_INBOX_BYTES)
             .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
-        if self.inbox.iter().filter(|event| role(event) == EventRole::Signal).count() >= MAX_INBOX_EVENTS
+        if self
+            .inbox
+            .iter()
+            .filter(|event| role(event) == EventRole::Signal)
+            .count()
+            >= MAX_INBOX_EVENTS
             || self.inbox_bytes + bytes > MAX_INBOX_BYTES
         {
-            return Err(InstanceRefusalKind::Busy.because(format!("the inbox of workflow '{}' is full", scope.key.id)));
+            return Err(InstanceRefusalKind::Busy
+                .because(format!("the inbox of workflow '{}' is full", scope.key.id)));
         }
-        within("bytes in the history", self.bytes() + bytes, MAX_INSTANCE_BYTES)
-            .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
+        within(
+            "bytes in the history",
+            self.bytes() + bytes,
+            MAX_INSTANCE_BYTES,
+        )
+        .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
         self.accept(scope.now, signal, None);
         if !is_event {
             self.meta.is_suspended = suspends;
@@ -260,11 +357,20 @@ impl Execution {
 
     /// Sets the status of an execution that has neither ended nor stalled.
     pub(crate) fn show_progress(&mut self) {
-        let unsuspended = if self.meta.first_turn.is_some() { Status::Running } else { Status::Pending };
-        self.meta.set_status(if self.meta.is_suspended { Status::Suspended } else { unsuspended });
+        let unsuspended = if self.meta.first_turn.is_some() {
+            Status::Running
+        } else {
+            Status::Pending
+        };
+        self.meta.set_status(if self.meta.is_suspended {
+            Status::Suspended
+        } else {
+            unsuspended
+        });
     }
 
-    /// Takes a result if it comes from the app or the child that has got the task. Returns whether it has an effect.
+    /// Takes a result if it comes from the app or the child that has got the task. Returns whether
+    /// it has an effect.
     pub(crate) fn finish_task(&mut self, scope: &mut InstanceScope, result: TaskResult) -> bool {
         let is_from_target = self.history.action(result.task_id).is_some_and(|task| {
             let is_same_kind = match &result.child_id {
@@ -286,13 +392,19 @@ impl Execution {
         failure: Option<TaskFailureDetails>,
     ) -> bool {
         let is_first = self.history.close(id);
-        let Some(task) = self.history.action(id).filter(|_| is_first) else { return false };
+        let Some(task) = self.history.action(id).filter(|_| is_first) else {
+            return false;
+        };
         if is_terminal(self.status()) {
             self.accept(scope.now, result_of(task, None, None), None);
             return true;
         }
         let result = result_of(task, output, failure);
-        match within("bytes in its history", self.bytes() + result.encoded_len(), MAX_INSTANCE_BYTES) {
+        match within(
+            "bytes in its history",
+            self.bytes() + result.encoded_len(),
+            MAX_INSTANCE_BYTES,
+        ) {
             Ok(()) => self.accept(scope.now, result, task.router.clone()),
             Err(over) => self.fail(scope, &over.into()),
         }
@@ -302,60 +414,108 @@ impl Execution {
     /// Fires the timers and the scheduled start that are due.
     pub(crate) fn pass_time(&mut self, scope: &mut InstanceScope) {
         self.meta.starts_at.take_if(|due| *due <= scope.now.0);
-        let mut due: Vec<_> = self.history.open_timers().filter(|(due, _)| *due <= scope.now).collect();
+        let mut due: Vec<_> = self
+            .history
+            .open_timers()
+            .filter(|(due, _)| *due <= scope.now)
+            .collect();
         due.sort_unstable();
         for (_, timer_id) in due {
             if self.history.close(timer_id)
                 && let Some(created) = self.history.action(timer_id)
                 && let Some(EventType::TimerCreated(timer)) = &created.event_type
             {
-                self.note(scope, from_wire(created.timestamp), NoteSubject::Timer(timer_id));
-                let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id };
+                self.note(
+                    scope,
+                    from_wire(created.timestamp),
+                    NoteSubject::Timer(timer_id),
+                );
+                let fired = wire::TimerFiredEvent {
+                    fire_at: timer.fire_at,
+                    timer_id,
+                };
                 self.accept(scope.now, EventType::TimerFired(fired), None);
             }
         }
     }
 
     /// Returns whether this is another stall than the current one.
-    pub(crate) fn stall(&mut self, now: Timestamp, reason: wire::StalledReason, description: &str) -> bool {
-        let stall = wire::ExecutionStalledEvent { reason: reason.into(), description: Some(shortened(description)) };
+    pub(crate) fn stall(
+        &mut self,
+        now: Timestamp,
+        reason: wire::StalledReason,
+        description: &str,
+    ) -> bool {
+        let stall = wire::ExecutionStalledEvent {
+            reason: reason.into(),
+            description: Some(shortened(description)),
+        };
         let stall = EventType::ExecutionStalled(stall);
         // A size is another one after each result, and would hide a conflict of versions.
         let is_known = reason == wire::StalledReason::PayloadSizeExceeded
-            || self.meta.stalls.last().is_some_and(|last| last.event_type.as_ref() == Some(&stall));
+            || self
+                .meta
+                .stalls
+                .last()
+                .is_some_and(|last| last.event_type.as_ref() == Some(&stall));
         if is_terminal(self.status()) || (self.status() == Status::Stalled && is_known) {
             return false;
         }
         let time = self.tick(now);
         self.meta.stalls.push(event(time, stall));
-        self.meta.stalls.drain(..self.meta.stalls.len().saturating_sub(MAX_STALLS));
+        self.meta
+            .stalls
+            .drain(..self.meta.stalls.len().saturating_sub(MAX_STALLS));
         self.meta.set_status(Status::Stalled);
         true
     }
 
     /// Returns whether a stall has ended. `fits` gets the app and the bytes of an activity.
     pub(crate) fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) -> bool {
-        let bytes = |task| self.activity_request(task).map_or(0, |request| request.encoded_len());
+        let bytes = |task| {
+            self.activity_request(task)
+                .map_or(0, |request| request.encoded_len())
+        };
         let is_over = self.status() == Status::Stalled
             && !self.needs_turn()
-            && self.open_activities().all(|(task, app)| fits(app, bytes(task)));
+            && self
+                .open_activities()
+                .all(|(task, app)| fits(app, bytes(task)));
         if is_over {
             self.show_progress();
         }
         is_over
     }
 
-    pub(crate) fn terminate(&mut self, scope: &mut InstanceScope, terminated: wire::ExecutionTerminatedEvent) {
+    pub(crate) fn terminate(
+        &mut self,
+        scope: &mut InstanceScope,
+        terminated: wire::ExecutionTerminatedEvent,
+    ) {
         let result = terminated.input.clone();
         self.accept(scope.now, EventType::ExecutionTerminated(terminated), None);
         let workflow_status = Status::Terminated.into();
-        self.abort(scope, wire::ExecutionCompletedEvent { workflow_status, result, failure_details: None });
+        self.abort(
+            scope,
+            wire::ExecutionCompletedEvent {
+                workflow_status,
+                result,
+                failure_details: None,
+            },
+        );
     }
 
     pub(crate) fn fail(&mut self, scope: &mut InstanceScope, fault: &ExecutionFault) {
         let workflow_status = Status::Failed.into();
         let failure_details = Some(fault.details());
-        self.abort(scope, wire::ExecutionCompletedEvent { workflow_status, result: None, failure_details });
+        self.abort(
+            scope,
+            wire::ExecutionCompletedEvent {
+                workflow_status,
+                result: None,
+                failure_details,
+            },
+        );
     }
 
     /// Ends the execution without a worker. The history gets all that was accepted.
@@ -367,11 +527,20 @@ impl Execution {
         self.end(scope, NO_ID, end);
     }
 
-    pub(crate) fn end(&mut self, scope: &mut InstanceScope, event_id: i32, end: wire::ExecutionCompletedEvent) {
+    pub(crate) fn end(
+        &mut self,
+        scope: &mut InstanceScope,
+        event_id: i32,
+        end: wire::ExecutionCompletedEvent,
+    ) {
         let status = end.workflow_status();
         self.note_end(scope, status, end.failure_details.as_ref());
         let ended = event(self.tick(scope.now), EventType::ExecutionCompleted(end));
-        self.history.push(HistoryEvent { event_id, router: Some(scope.router()), ..ended });
+        self.history.push(HistoryEvent {
+            event_id,
+            router: Some(scope.router()),
+            ..ended
+        });
         self.meta.set_status(status);
         self.meta.starts_at = None;
         self.turn = None;
@@ -380,29 +549,61 @@ impl Execution {
 
     /// Sends the result to the parent. Returns whether the execution has ended.
     pub(crate) fn report_end(&self, scope: &mut InstanceScope) -> bool {
-        let last = self.history.events().last().and_then(|event| event.event_type.as_ref());
-        let Some(EventType::ExecutionCompleted(end)) = last else { return false };
+        let last = self
+            .history
+            .events()
+            .last()
+            .and_then(|event| event.event_type.as_ref());
+        let Some(EventType::ExecutionCompleted(end)) = last else {
+            return false;
+        };
         if self.status() == Status::Completed {
             scope.tell_parent(&self.start, end.result.as_deref(), None);
         } else {
-            let message = format!("child workflow '{}' has ended as {}", scope.key.id, status_name(self.status()));
-            let details = end.failure_details.clone().unwrap_or_else(|| failure("ChildWorkflowEnded", message));
+            let message = format!(
+                "child workflow '{}' has ended as {}",
+                scope.key.id,
+                status_name(self.status())
+            );
+            let details = end
+                .failure_details
+                .clone()
+                .unwrap_or_else(|| failure("ChildWorkflowEnded", message));
             scope.tell_parent(&self.start, None, Some(details));
         }
         true
     }
 
-    pub(crate) fn note_end(&self, scope: &mut InstanceScope, status: Status, failure: Option<&TaskFailureDetails>) {
+    pub(crate) fn note_end(
+        &self,
+        scope: &mut InstanceScope,
+        status: Status,
+        failure: Option<&TaskFailureDetails>,
+    ) {
         let error = failure.map(|failure| shortened(&failure.error_message));
         let begun = Timestamp(self.meta.first_turn.unwrap_or(self.meta.created));
-        self.note(scope, begun, NoteSubject::Execution { status: status.into(), error });
+        self.note(
+            scope,
+            begun,
+            NoteSubject::Execution {
+                status: status.into(),
+                error,
+            },
+        );
     }
 
     pub(crate) fn note(&self, scope: &mut InstanceScope, begun: Timestamp, subject: NoteSubject) {
         let name = self.meta.name.clone();
         let id = scope.key.id.to_string();
         let span = ExecutionSpan::of(&self.start);
-        scope.notes.push(ExecutionNote { name, id, span, begun: begun.0, ended: scope.now.0, subject });
+        scope.notes.push(ExecutionNote {
+            name,
+            id,
+            span,
+            begun: begun.0,
+            ended: scope.now.0,
+            subject,
+        });
     }
 }
 

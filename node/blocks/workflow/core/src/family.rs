@@ -17,14 +17,23 @@ use crate::rows::{DamagedInstance, InstanceRows};
 /// # Errors
 ///
 /// The rows are not as an instance has written them.
-pub fn will_report(child: &InstanceKey, rows: &InstanceRows, parent: &str) -> Result<bool, DamagedInstance> {
-    let runs = |one: Execution| one.parent_execution() == Some(parent) && !is_terminal(one.status());
+pub fn will_report(
+    child: &InstanceKey,
+    rows: &InstanceRows,
+    parent: &str,
+) -> Result<bool, DamagedInstance> {
+    let runs =
+        |one: Execution| one.parent_execution() == Some(parent) && !is_terminal(one.status());
     let is_result = |change: &InstanceChange| {
-        let Some(InstanceOperation::Finish(result)) = &change.operation else { return false };
+        let Some(InstanceOperation::Finish(result)) = &change.operation else {
+            return false;
+        };
         result.execution_id == parent
     };
     Ok(Execution::load(child, rows)?.is_some_and(runs)
-        || InstanceOutbox::load(rows)?.pending().any(|(_, row)| is_result(&row.change)))
+        || InstanceOutbox::load(rows)?
+            .pending()
+            .any(|(_, row)| is_result(&row.change)))
 }
 
 /// The execution that a request is for.
@@ -33,7 +42,9 @@ pub(crate) fn addressed<'a>(
     change: &InstanceChange,
 ) -> Result<&'a mut Execution, InstanceRefusal> {
     let parent = change.parent_execution.as_deref();
-    let found = execution.as_mut().filter(|execution| parent.is_none() || execution.parent_execution() == parent);
+    let found = execution
+        .as_mut()
+        .filter(|execution| parent.is_none() || execution.parent_execution() == parent);
     let execution = found.ok_or_else(InstanceRefusal::not_found)?;
     execution.meets(change.precondition.as_ref())?;
     if execution.status() == Status::Stalled && change.insistence() == Insistence::Normal {
@@ -48,10 +59,16 @@ impl Execution {
     /// # Errors
     ///
     /// It is another one.
-    pub fn meets(&self, precondition: Option<&InstancePrecondition>) -> Result<(), InstanceRefusal> {
-        let Some(InstancePrecondition { name, created }) = precondition else { return Ok(()) };
+    pub fn meets(
+        &self,
+        precondition: Option<&InstancePrecondition>,
+    ) -> Result<(), InstanceRefusal> {
+        let Some(InstancePrecondition { name, created }) = precondition else {
+            return Ok(());
+        };
         if name != self.name() || created.is_some_and(|created| created != self.meta.created) {
-            return Err(InstanceRefusalKind::Replaced.because("the instance has started again in the meantime"));
+            return Err(InstanceRefusalKind::Replaced
+                .because("the instance has started again in the meantime"));
         }
         Ok(())
     }
@@ -66,15 +83,28 @@ pub(crate) fn terminate_children(
 ) {
     let mut all = parent.children();
     // A child with an invalid name has never started, and no wake-up can name its app.
-    all.retain(|child| InstanceKey::new(scope.key.namespace.clone(), &*child.app, &*child.id).check().is_ok());
-    // Each app has a row of its own, which ends together with its wake-up. If one commit cannot hold these, all share a row.
+    all.retain(|child| {
+        InstanceKey::new(scope.key.namespace.clone(), &*child.app, &*child.id)
+            .check()
+            .is_ok()
+    });
+    // Each app has a row of its own, which ends together with its wake-up. If one commit cannot
+    // hold these, all share a row.
     let mut groups: Vec<_> = all.chunk_by(|one, next| one.app == next.app).collect();
-    if groups.len() > MAX_APPS || groups.len() * output.as_ref().map_or(0, String::len) > MAX_REASON_BYTES {
+    if groups.len() > MAX_APPS
+        || groups.len() * output.as_ref().map_or(0, String::len) > MAX_REASON_BYTES
+    {
         groups = vec![all.as_slice()];
     }
-    let terminated = ExecutionTerminatedEvent { input: output, recurse: true };
+    let terminated = ExecutionTerminatedEvent {
+        input: output,
+        recurse: true,
+    };
     for children in groups {
-        let mut row = scope.message(children.to_vec(), InstanceOperation::Terminate(terminated.clone()));
+        let mut row = scope.message(
+            children.to_vec(),
+            InstanceOperation::Terminate(terminated.clone()),
+        );
         row.change.parent_execution = Some(parent.id().to_owned());
         row.change.is_from_operator = cause.is_from_operator;
         scope.outbox.push(row);

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use callboard_policy::workflow::WorkflowRetention;
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
-use callboard_proto::taskhub::{self as wire, HistoryPropagationScope as Scope, OrchestrationStatus as Status};
+use callboard_proto::taskhub::{
+    self as wire, HistoryPropagationScope as Scope, OrchestrationStatus as Status,
+};
 use callboard_types::Timestamp;
 use proptest::prelude::*;
 
@@ -30,11 +32,21 @@ fn a_repeated_start_creates_no_second_child_after_a_continue_as_new_or_a_purge()
     stage.ring("c");
     stage.deliver("c");
     assert_eq!(stage.outline("a"), "WS ES CWIC0 | CWIC0");
-    assert!(stage.deliver("a").is_empty(), "the result confirms the start");
+    assert!(
+        stage.deliver("a").is_empty(),
+        "the result confirms the start"
+    );
     stage.memory.clear();
     stage.send("c", start).unwrap();
-    let left = stage.tables.state_rows().filter(|(actor, ..)| **actor == key("c").actor());
-    assert_eq!(left.map(|(_, key, row)| (key, row.expires_at.is_some())).collect::<Vec<_>>(), [("receipts", true)]);
+    let left = stage
+        .tables
+        .state_rows()
+        .filter(|(actor, ..)| **actor == key("c").actor());
+    assert_eq!(
+        left.map(|(_, key, row)| (key, row.expires_at.is_some()))
+            .collect::<Vec<_>>(),
+        [("receipts", true)]
+    );
     assert_eq!(stage.alarm("c"), None);
 }
 
@@ -42,14 +54,18 @@ fn a_repeated_start_creates_no_second_child_after_a_continue_as_new_or_a_purge()
 fn an_ended_child_reports_again_to_a_restored_parent_that_repeats_its_start() {
     let mut stage = WorkflowStage::after(vec![child(0, "c")]);
     let awaited = |stage: &WorkflowStage| stage.describe("a").awaited_children("default").count();
-    let reports = |stage: &WorkflowStage| will_report(&key("c"), &stage.rows("c"), stage.stored("a").id()).unwrap();
+    let reports = |stage: &WorkflowStage| {
+        will_report(&key("c"), &stage.rows("c"), stage.stored("a").id()).unwrap()
+    };
     assert_eq!((awaited(&stage), reports(&stage)), (0, false));
     let first = stage.deliver("a").remove(0).change;
     assert_eq!((awaited(&stage), reports(&stage)), (1, true));
     stage.turn("c", vec![end(Status::Completed)]);
     assert!(reports(&stage));
     let lost = stage.instance("c").next_message().unwrap();
-    stage.with("c", |instance| instance.finish_message(lost, MessageOutcome::Delivered, NOW));
+    stage.with("c", |instance| {
+        instance.finish_message(lost, MessageOutcome::Delivered, NOW)
+    });
     assert!(!reports(&stage));
     for _ in 0..2 {
         stage.send("c", first.clone()).unwrap();
@@ -66,16 +82,38 @@ fn a_termination_follows_the_start_passes_ended_children_and_spares_strangers() 
     stage.ask("stranger", start()).unwrap();
     stage.deliver("a");
     assert_eq!(stage.outline("a"), "WS ES CWIC0 CWIC1 | CWIF1");
-    stage.turn("ended", vec![child(0, "grandchild"), end(Status::Completed)]);
-    let detached = wire::CreateDetachedWorkflowAction { instance_id: "detached".into(), ..Default::default() };
-    stage.turn("a", vec![child(2, "late"), action(3, Action::CreateDetachedWorkflow(detached))]);
+    stage.turn(
+        "ended",
+        vec![child(0, "grandchild"), end(Status::Completed)],
+    );
+    let detached = wire::CreateDetachedWorkflowAction {
+        instance_id: "detached".into(),
+        ..Default::default()
+    };
+    stage.turn(
+        "a",
+        vec![
+            child(2, "late"),
+            action(3, Action::CreateDetachedWorkflow(detached)),
+        ],
+    );
     stage.ask("a", terminate()).unwrap();
     stage.ask("a", purge()).unwrap();
     stage.memory.clear();
     stage.deliver("a");
     stage.deliver("ended");
-    let statuses = ["late", "grandchild", "ended", "stranger", "detached"].map(|id| stage.stored(id).status());
-    assert_eq!(statuses, [Status::Terminated, Status::Terminated, Status::Completed, Status::Pending, Status::Pending]);
+    let statuses =
+        ["late", "grandchild", "ended", "stranger", "detached"].map(|id| stage.stored(id).status());
+    assert_eq!(
+        statuses,
+        [
+            Status::Terminated,
+            Status::Terminated,
+            Status::Completed,
+            Status::Pending,
+            Status::Pending
+        ]
+    );
     assert!(stage.rows("a").is_empty());
 }
 
@@ -115,7 +153,10 @@ fn a_parent_hears_of_a_child_that_is_purged_or_terminated_and_then_replaced() {
 #[test]
 fn an_id_with_children_is_used_again_only_after_a_look_at_them() {
     let mut stage = WorkflowStage::after(vec![child(0, "c"), end(Status::Completed)]);
-    assert_eq!(stage.ask("a", start()).unwrap_err().kind(), Kind::AlreadyExists);
+    assert_eq!(
+        stage.ask("a", start()).unwrap_err().kind(),
+        Kind::AlreadyExists
+    );
     stage.deliver("a");
     assert_eq!(stage.ask("a", start()), Ok(ChangeAnswer::CheckChildren));
     let checked = start_with(|start| start.checked_execution = stage.stored("a").id().into());
@@ -128,7 +169,9 @@ fn a_child_at_an_absent_app_waits_without_an_alarm_until_its_parent_is_terminate
     let attempt = |stage: &mut WorkflowStage, outcome| {
         assert!(stage.instance("a").on_wake_up("bank"));
         let message = stage.instance("a").next_message().unwrap();
-        stage.with("a", |instance| instance.finish_message(message, outcome, NOW));
+        stage.with("a", |instance| {
+            instance.finish_message(message, outcome, NOW)
+        });
     };
     attempt(&mut stage, MessageOutcome::Failed);
     stage.ring("a");
@@ -147,7 +190,9 @@ fn the_termination_of_a_child_waits_for_a_node_of_its_app_but_for_no_worker() {
     stage.deliver("a");
     stage.ask("a", terminate()).unwrap();
     let message = stage.instance("a").next_message().unwrap();
-    stage.with("a", |instance| instance.finish_message(message, MessageOutcome::AppAbsent, NOW));
+    stage.with("a", |instance| {
+        instance.finish_message(message, MessageOutcome::AppAbsent, NOW)
+    });
     assert_eq!(stage.wake_ups("a"), ["bank"]);
     stage.memory.clear();
     stage.ring("a");
@@ -164,10 +209,22 @@ fn the_termination_by_an_operator_needs_no_permission_at_any_depth() {
         stage.deliver("a");
         stage.turn("c", vec![at("mint", child(0, "g"))]);
         stage.deliver("c");
-        stage.send("a", InstanceChange { is_from_operator, ..InstanceChange::new(u64::MAX, terminate()) }).unwrap();
+        stage
+            .send(
+                "a",
+                InstanceChange {
+                    is_from_operator,
+                    ..InstanceChange::new(u64::MAX, terminate())
+                },
+            )
+            .unwrap();
         for (parent, child) in [("a", "c"), ("c", "g")] {
             stage.memory.clear();
-            let sent = stage.deliver(parent).into_iter().find(|message| message.target.id == child).unwrap();
+            let sent = stage
+                .deliver(parent)
+                .into_iter()
+                .find(|message| message.target.id == child)
+                .unwrap();
             assert_eq!(needed_permission(&sent.change).is_none(), is_from_operator);
         }
     }
@@ -180,15 +237,33 @@ fn a_termination_for_many_apps_is_one_row_that_the_alarm_sends_again() {
         for task in 0..apps {
             let app = format!("app{task}");
             stage.turn("a", vec![at(&app, child(task, "c"))]);
-            let result = TaskResult { app, child_id: Some("c".into()), ..stage.result("a", task) };
+            let result = TaskResult {
+                app,
+                child_id: Some("c".into()),
+                ..stage.result("a", task)
+            };
             stage.ask("a", InstanceOperation::Finish(result)).unwrap();
         }
-        let terminated = wire::ExecutionTerminatedEvent { input: Some("x".repeat(output_bytes)), recurse: true };
-        stage.ask("a", InstanceOperation::Terminate(terminated)).unwrap();
-        assert_eq!(stage.rows("a").keys().filter(|key| key.starts_with("outbox")).count(), 1);
+        let terminated = wire::ExecutionTerminatedEvent {
+            input: Some("x".repeat(output_bytes)),
+            recurse: true,
+        };
+        stage
+            .ask("a", InstanceOperation::Terminate(terminated))
+            .unwrap();
+        assert_eq!(
+            stage
+                .rows("a")
+                .keys()
+                .filter(|key| key.starts_with("outbox"))
+                .count(),
+            1
+        );
         assert!(stage.wake_ups("a").is_empty());
         let message = stage.instance("a").next_message().unwrap();
-        stage.with("a", |instance| instance.finish_message(message, MessageOutcome::AppAbsent, NOW));
+        stage.with("a", |instance| {
+            instance.finish_message(message, MessageOutcome::AppAbsent, NOW)
+        });
         stage.ring("a");
         assert_eq!(stage.deliver("a").len(), apps as usize);
         assert_eq!(stage.tables.reminder_rows().count(), 0);
@@ -205,11 +280,23 @@ fn a_child_with_an_invalid_name_does_not_prevent_a_termination() {
 
 #[test]
 fn an_event_and_a_termination_reach_another_instance_once() {
-    let instance = Some(wire::WorkflowInstance { instance_id: "b".into(), execution_id: None });
-    let send = Action::SendEvent(wire::SendEventAction { instance, ..Default::default() });
-    let stop =
-        Action::TerminateWorkflow(wire::TerminateWorkflowAction { instance_id: "b".into(), ..Default::default() });
-    let mut stage = WorkflowStage::after(vec![action(0, send), action(1, stop), end(Status::ContinuedAsNew)]);
+    let instance = Some(wire::WorkflowInstance {
+        instance_id: "b".into(),
+        execution_id: None,
+    });
+    let send = Action::SendEvent(wire::SendEventAction {
+        instance,
+        ..Default::default()
+    });
+    let stop = Action::TerminateWorkflow(wire::TerminateWorkflowAction {
+        instance_id: "b".into(),
+        ..Default::default()
+    });
+    let mut stage = WorkflowStage::after(vec![
+        action(0, send),
+        action(1, stop),
+        end(Status::ContinuedAsNew),
+    ]);
     stage.ask("b", start()).unwrap();
     let messages = stage.deliver("a");
     assert_eq!(stage.outline("b"), "WS ES ER ET EC |");
@@ -233,15 +320,32 @@ fn with_heir() -> WorkflowStage {
 
 #[test]
 fn a_task_sees_as_much_history_as_its_scope_says() {
-    for (scope, expected) in
-        [(Scope::None, &[][..]), (Scope::OwnHistory, &[("c", 3)]), (Scope::Lineage, &[("a", 3), ("c", 3)])]
-    {
+    for (scope, expected) in [
+        (Scope::None, &[][..]),
+        (Scope::OwnHistory, &[("c", 3)]),
+        (Scope::Lineage, &[("a", 3), ("c", 3)]),
+    ] {
         let mut stage = with_heir();
-        let task = wire::ScheduleTaskAction { history_propagation_scope: Some(scope.into()), ..Default::default() };
-        stage.turn("c", vec![action(0, Action::ScheduleTask(task)), activity(1)]);
-        let chunks = stage.stored("c").activity_request(0).unwrap().propagated_history.unwrap_or_default().chunks;
+        let task = wire::ScheduleTaskAction {
+            history_propagation_scope: Some(scope.into()),
+            ..Default::default()
+        };
+        stage.turn(
+            "c",
+            vec![action(0, Action::ScheduleTask(task)), activity(1)],
+        );
+        let chunks = stage
+            .stored("c")
+            .activity_request(0)
+            .unwrap()
+            .propagated_history
+            .unwrap_or_default()
+            .chunks;
         assert_eq!(
-            chunks.iter().map(|chunk| (&*chunk.instance_id, chunk.raw_events.len())).collect::<Vec<_>>(),
+            chunks
+                .iter()
+                .map(|chunk| (&*chunk.instance_id, chunk.raw_events.len()))
+                .collect::<Vec<_>>(),
             expected
         );
     }
@@ -250,26 +354,50 @@ fn a_task_sees_as_much_history_as_its_scope_says() {
 #[test]
 fn the_rows_keep_their_bytes() {
     let mut stage = with_heir();
-    let retention = WorkflowRetention { terminated: Some(Duration::from_secs(1)), ..Default::default() };
+    let retention = WorkflowRetention {
+        terminated: Some(Duration::from_secs(1)),
+        ..Default::default()
+    };
     stage.instance("c").set_retention(retention.into());
     stage.answer(
         "c",
-        wire::WorkflowResponse { actions: vec![child(0, "")], custom_status: Some("s".into()), ..Default::default() },
+        wire::WorkflowResponse {
+            actions: vec![child(0, "")],
+            custom_status: Some("s".into()),
+            ..Default::default()
+        },
     );
     stage.with("c", |instance| instance.stall_for_size("large", NOW));
     stage.force("c", terminate());
-    stage.ask("a", InstanceOperation::Suspend(Default::default())).unwrap();
-    let hex = |row: &[u8]| row.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    stage
+        .ask("a", InstanceOperation::Suspend(Default::default()))
+        .unwrap();
+    let hex = |row: &[u8]| {
+        row.iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+    };
     let rows = stage.rows("a").into_iter().chain(stage.rows("c"));
-    let lines: String = rows.map(|(key, row)| format!("{key} {}\n", hex(&row))).collect();
-    assert!(lines == include_str!("../golden_rows.txt"), "stores and backups have other bytes than these:\n{lines}");
+    let lines: String = rows
+        .map(|(key, row)| format!("{key} {}\n", hex(&row)))
+        .collect();
+    assert!(
+        lines == include_str!("../golden_rows.txt"),
+        "stores and backups have other bytes than these:\n{lines}"
+    );
 }
 
-/// Does what the stored wake-up and alarm of an instance ask for, and nothing else. `sent` gets each request.
+/// Does what the stored wake-up and alarm of an instance ask for, and nothing else. `sent` gets
+/// each request.
 fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceChange)>) {
     if stage.alarm(id).is_some() {
         stage.ring(id);
-        sent.extend(stage.deliver(id).into_iter().map(|message| (message.target.id, message.change)));
+        sent.extend(
+            stage
+                .deliver(id)
+                .into_iter()
+                .map(|message| (message.target.id, message.change)),
+        );
     }
     if stage.wake_ups(id).is_empty() {
         return;
@@ -281,10 +409,28 @@ fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceCha
         sent.push((id.to_owned(), result.clone()));
         stage.send(id, result).unwrap();
     } else if !stored.has_past() {
-        let last = if id == "a" { child(2, "c") } else { activity(2) };
-        stage.turn(id, vec![activity(0), timer(1, Timestamp::from_secs(1_010), None), last]);
+        let last = if id == "a" {
+            child(2, "c")
+        } else {
+            activity(2)
+        };
+        stage.turn(
+            id,
+            vec![
+                activity(0),
+                timer(1, Timestamp::from_secs(1_010), None),
+                last,
+            ],
+        );
     } else {
-        stage.turn(id, stored.history.open_tasks().next().map_or(vec![end(Status::Completed)], |_| vec![]));
+        stage.turn(
+            id,
+            stored
+                .history
+                .open_tasks()
+                .next()
+                .map_or(vec![end(Status::Completed)], |_| vec![]),
+        );
     }
 }
 

@@ -1,15 +1,16 @@
 //! The events of past turns, and the tasks that have no result yet.
 //!
-//! The events are kept in the request for the worker, so a turn copies none of them. All else is derived from them, one
-//! event at a time: an instance that is loaded again has the same open tasks.
+//! The events are kept in the request for the worker, so a turn copies none of them. All else is
+//! derived from them, one event at a time: an instance that is loaded again has the same open
+//! tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{
-    HistoryEvent, HistoryPropagationScope, OrchestrationStatus, PropagatedHistory, PropagatedHistoryChunk,
-    WorkflowRequest,
+    HistoryEvent, HistoryPropagationScope, OrchestrationStatus, PropagatedHistory,
+    PropagatedHistoryChunk, WorkflowRequest,
 };
 use callboard_types::Timestamp;
 use prost::Message;
@@ -26,20 +27,29 @@ pub(crate) struct ExecutionHistory {
     actions: BTreeMap<i32, usize>,
     /// The tasks that have a result neither here nor in the inbox.
     open: BTreeSet<i32>,
-    /// The timeouts of waits for events, by the event's name in capitals. The inbox does not change them.
+    /// The timeouts of waits for events, by the event's name in capitals. The inbox does not change
+    /// them.
     timeouts: BTreeSet<(String, i32)>,
     patches: Vec<String>,
 }
 
 impl ExecutionHistory {
-    pub fn new(instance_id: &str, execution_id: &str, propagated_history: Option<PropagatedHistory>) -> Self {
+    pub fn new(
+        instance_id: &str,
+        execution_id: &str,
+        propagated_history: Option<PropagatedHistory>,
+    ) -> Self {
         let request = WorkflowRequest {
             instance_id: instance_id.to_owned(),
             execution_id: Some(execution_id.to_owned()),
             propagated_history,
             ..WorkflowRequest::default()
         };
-        Self { bytes: request.encoded_len(), request: Arc::new(request), ..Self::default() }
+        Self {
+            bytes: request.encoded_len(),
+            request: Arc::new(request),
+            ..Self::default()
+        }
     }
 
     pub fn events(&self) -> &[HistoryEvent] {
@@ -72,13 +82,16 @@ impl ExecutionHistory {
     }
 
     pub fn open_activities(&self) -> impl Iterator<Item = &HistoryEvent> {
-        self.open_tasks().filter(|task| matches!(task.event_type, Some(EventType::TaskScheduled(_))))
+        self.open_tasks()
+            .filter(|task| matches!(task.event_type, Some(EventType::TaskScheduled(_))))
     }
 
     /// The timers that will fire, each with its id.
     pub fn open_timers(&self) -> impl Iterator<Item = (Timestamp, i32)> {
         self.open_tasks().filter_map(|task| {
-            let Some(EventType::TimerCreated(timer)) = &task.event_type else { return None };
+            let Some(EventType::TimerCreated(timer)) = &task.event_type else {
+                return None;
+            };
             Some((from_wire(timer.fire_at), task.event_id)).filter(|(due, _)| *due < NEVER)
         })
     }
@@ -104,18 +117,31 @@ impl ExecutionHistory {
         } else if let Some(EventType::EventRaised(raised)) = &event.event_type {
             self.cancel_oldest_timeout(raised.name.to_uppercase());
         } else if let Some(EventType::WorkflowStarted(turn)) = &event.event_type {
-            self.patches.extend(turn.version.iter().flat_map(|version| version.patches.clone()));
+            self.patches.extend(
+                turn.version
+                    .iter()
+                    .flat_map(|version| version.patches.clone()),
+            );
         } else if let Some(EventType::ExecutionCompleted(end)) = &event.event_type {
             // Code that succeeds may have called activities without waiting for them.
             let has_succeeded = end.workflow_status() == OrchestrationStatus::Completed;
-            self.open = self.open_activities().filter(|_| has_succeeded).map(|task| task.event_id).collect();
+            self.open = self
+                .open_activities()
+                .filter(|_| has_succeeded)
+                .map(|task| task.event_id)
+                .collect();
         }
         self.bytes += event.encoded_len();
         Arc::make_mut(&mut self.request).past_events.push(event);
     }
 
     fn cancel_oldest_timeout(&mut self, name: String) {
-        if let Some(timeout) = self.timeouts.range((name.clone(), i32::MIN)..=(name, i32::MAX)).next().cloned() {
+        if let Some(timeout) = self
+            .timeouts
+            .range((name.clone(), i32::MIN)..=(name, i32::MAX))
+            .next()
+            .cloned()
+        {
             self.timeouts.remove(&timeout);
             self.close(timeout.1);
         }
@@ -124,11 +150,20 @@ impl ExecutionHistory {
     /// Keeps only the first events.
     pub fn truncate(&mut self, length: usize) {
         let request = Arc::unwrap_or_clone(std::mem::take(&mut self.request));
-        *self = Self::new(&request.instance_id, &request.execution_id.unwrap_or_default(), request.propagated_history);
-        request.past_events.into_iter().take(length).for_each(|event| self.push(event));
+        *self = Self::new(
+            &request.instance_id,
+            &request.execution_id.unwrap_or_default(),
+            request.propagated_history,
+        );
+        request
+            .past_events
+            .into_iter()
+            .take(length)
+            .for_each(|event| self.push(event));
     }
 
-    /// The request for a turn. Drop it before the next change, which would copy the history otherwise.
+    /// The request for a turn. Drop it before the next change, which would copy the history
+    /// otherwise.
     pub fn request(&mut self, new_events: Vec<HistoryEvent>) -> Arc<WorkflowRequest> {
         Arc::make_mut(&mut self.request).new_events = new_events;
         self.request.clone()
@@ -141,36 +176,61 @@ impl ExecutionHistory {
 
     /// The named version that the first turn has chosen.
     pub fn version(&self) -> Option<&str> {
-        let Some(EventType::WorkflowStarted(turn)) = &self.events().first()?.event_type else { return None };
+        let Some(EventType::WorkflowStarted(turn)) = &self.events().first()?.event_type else {
+            return None;
+        };
         turn.version.as_ref()?.name.as_deref()
     }
 
     /// What a task sees of this history: the events up to its own one. Without a task, all events.
-    pub fn propagate(&self, app: &str, scope: HistoryPropagationScope, task: Option<i32>) -> Option<PropagatedHistory> {
+    pub fn propagate(
+        &self,
+        app: &str,
+        scope: HistoryPropagationScope,
+        task: Option<i32>,
+    ) -> Option<PropagatedHistory> {
         let mut chunks = match scope {
             HistoryPropagationScope::None => return None,
             HistoryPropagationScope::OwnHistory => Vec::new(),
-            HistoryPropagationScope::Lineage => {
-                self.inherited().map(|parents| parents.chunks.clone()).unwrap_or_default()
-            }
+            HistoryPropagationScope::Lineage => self
+                .inherited()
+                .map(|parents| parents.chunks.clone())
+                .unwrap_or_default(),
         };
-        let count = task.and_then(|id| self.actions.get(&id)).map_or(usize::MAX, |position| position + 1);
+        let count = task
+            .and_then(|id| self.actions.get(&id))
+            .map_or(usize::MAX, |position| position + 1);
         chunks.push(PropagatedHistoryChunk {
-            raw_events: self.events().iter().take(count).map(|event| event.encode_to_vec().into()).collect(),
+            raw_events: self
+                .events()
+                .iter()
+                .take(count)
+                .map(|event| event.encode_to_vec().into())
+                .collect(),
             app_id: app.to_owned(),
             instance_id: self.request.instance_id.clone(),
             workflow_name: self.events().iter().find_map(start_of)?.name.clone(),
         });
-        Some(PropagatedHistory { scope: scope.into(), chunks })
+        Some(PropagatedHistory {
+            scope: scope.into(),
+            chunks,
+        })
     }
 }
 
 pub(crate) fn child_of(event: &HistoryEvent) -> Option<InstanceAddress> {
-    let Some(EventType::ChildWorkflowInstanceCreated(child)) = &event.event_type else { return None };
-    Some(InstanceAddress { app: target_app(event).to_owned(), id: child.instance_id.clone() })
+    let Some(EventType::ChildWorkflowInstanceCreated(child)) = &event.event_type else {
+        return None;
+    };
+    Some(InstanceAddress {
+        app: target_app(event).to_owned(),
+        id: child.instance_id.clone(),
+    })
 }
 
 fn timeout_of(event: &HistoryEvent) -> Option<(String, i32)> {
-    let Some(EventType::TimerCreated(timer)) = &event.event_type else { return None };
+    let Some(EventType::TimerCreated(timer)) = &event.event_type else {
+        return None;
+    };
     Some((awaited_event(timer)?.to_uppercase(), event.event_id))
 }

@@ -1,9 +1,11 @@
 //! The search index: one empty row for each instance, in a companion.
 //!
-//! Instances with the same status, app and name form a *group*, in which the newest comes first. A search seeks to each
-//! group that it wants, so it finds one failed instance among a million at once. An entry moves only when the status changes.
+//! Instances with the same status, app and name form a *group*, in which the newest comes first. A
+//! search seeks to each group that it wants, so it finds one failed instance among a million at
+//! once. An entry moves only when the status changes.
 //!
-//! An entry is a hint, and the instance decides: a restore over existing instances leaves their former entries behind.
+//! An entry is a hint, and the instance decides: a restore over existing instances leaves their
+//! former entries behind.
 //!
 //! These texts are part of the disk format: a golden vector checks them.
 
@@ -29,7 +31,8 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
-    /// The companion that has the entry. Its id is the *position* of the instance, which orders all groups alike.
+    /// The companion that has the entry. Its id is the *position* of the instance, which orders all
+    /// groups alike.
     pub fn place(&self, key: &InstanceKey) -> ActorKey {
         let group = groups_of_app(self.status, &key.workflow_app(), Some(&self.name));
         companion_place(&key.actor(), group, &position_at(self.created))
@@ -37,13 +40,32 @@ impl IndexEntry {
 }
 
 /// What a commit must change in the index. `None`: there is no such instance.
-pub fn changes(key: &InstanceKey, before: Option<&IndexEntry>, after: Option<&IndexEntry>) -> Vec<(ActorKey, ActorOp)> {
+pub fn changes(
+    key: &InstanceKey,
+    before: Option<&IndexEntry>,
+    after: Option<&IndexEntry>,
+) -> Vec<(ActorKey, ActorOp)> {
     if before == after {
         return Vec::new();
     }
-    let put = ActorOp::Upsert { key: ENTRY_KEY.to_owned(), value: Bytes::new(), expires_at: None };
-    let steps = [(before, ActorOp::Delete { key: ENTRY_KEY.to_owned() }), (after, put)];
-    steps.into_iter().filter_map(|(entry, op)| Some((entry?.place(key), op))).collect()
+    let put = ActorOp::Upsert {
+        key: ENTRY_KEY.to_owned(),
+        value: Bytes::new(),
+        expires_at: None,
+    };
+    let steps = [
+        (
+            before,
+            ActorOp::Delete {
+                key: ENTRY_KEY.to_owned(),
+            },
+        ),
+        (after, put),
+    ];
+    steps
+        .into_iter()
+        .filter_map(|(entry, op)| Some((entry?.place(key), op)))
+        .collect()
 }
 
 /// How the groups with this status begin.
@@ -53,11 +75,19 @@ pub fn groups_of_status(status: i32) -> String {
 
 /// How the groups of an app with this status begin, or the one group with this name.
 pub fn groups_of_app(status: i32, app: &WorkflowApp, name: Option<&str>) -> String {
-    let name = name.map(|name| format!("{:016x}", xxh3_64(name.as_bytes()))).unwrap_or_default();
-    format!("{}{}\0{}\0{name}", groups_of_status(status), app.namespace, app.app)
+    let name = name
+        .map(|name| format!("{:016x}", xxh3_64(name.as_bytes())))
+        .unwrap_or_default();
+    format!(
+        "{}{}\0{}\0{name}",
+        groups_of_status(status),
+        app.namespace,
+        app.app
+    )
 }
 
-/// How the positions of the instances begin that were created at this time. Those of earlier ones follow.
+/// How the positions of the instances begin that were created at this time. Those of earlier ones
+/// follow.
 pub fn position_at(created: Timestamp) -> String {
     format!("{:016x}", i64::MAX.abs_diff(created.as_micros()))
 }
@@ -70,28 +100,50 @@ mod tests {
     use crate::keys::MAX_ID_BYTES;
 
     fn entry(status: i32) -> IndexEntry {
-        IndexEntry { status, name: String::new(), created: Timestamp::from_micros(1) }
+        IndexEntry {
+            status,
+            name: String::new(),
+            created: Timestamp::from_micros(1),
+        }
     }
 
     #[test]
     fn an_entry_matches_its_golden_vector_and_moves_only_when_it_changes() {
         let key = InstanceKey::new("prod", "shop", "7");
         let group = ["index", "3", "prod", "shop", "2d06800538d394c2"].join("\0");
-        assert_eq!(entry(3).place(&key), companion_place(&key.actor(), group, "7ffffffffffffffe"));
+        assert_eq!(
+            entry(3).place(&key),
+            companion_place(&key.actor(), group, "7ffffffffffffffe")
+        );
         assert_eq!(changes(&key, Some(&entry(0)), Some(&entry(0))), []);
         let moved = changes(&key, Some(&entry(0)), Some(&entry(3)));
-        let [(old, ActorOp::Delete { .. }), (new, ActorOp::Upsert { .. })] = &moved[..] else { panic!("{moved:?}") };
+        let [(old, ActorOp::Delete { .. }), (new, ActorOp::Upsert { .. })] = &moved[..] else {
+            panic!("{moved:?}")
+        };
         assert_eq!([old, new], [&entry(0).place(&key), &entry(3).place(&key)]);
     }
 
     #[test]
     fn the_newest_comes_first() {
-        assert!([i64::MAX, 16, 15, 0, -1, i64::MIN].map(|at| position_at(Timestamp(at))).is_sorted_by(|a, b| a < b));
+        assert!(
+            [i64::MAX, 16, 15, 0, -1, i64::MIN]
+                .map(|at| position_at(Timestamp(at)))
+                .is_sorted_by(|a, b| a < b)
+        );
     }
 
     #[test]
     fn the_longest_names_fit_into_a_key() {
         let key = InstanceKey::new("n".repeat(256), "a".repeat(256), "i".repeat(MAX_ID_BYTES));
-        assert_eq!(check_actor(&IndexEntry { name: "w".repeat(5_000), ..entry(0) }.place(&key)), Ok(()));
+        assert_eq!(
+            check_actor(
+                &IndexEntry {
+                    name: "w".repeat(5_000),
+                    ..entry(0)
+                }
+                .place(&key)
+            ),
+            Ok(())
+        );
     }
 }

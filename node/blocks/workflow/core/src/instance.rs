@@ -1,7 +1,8 @@
 //! One id of a workflow: its current execution, and what outlives that.
 //!
-//! Each call changes the instance in memory. [`WorkflowInstance::commit`] then gives all changes as one entry for the log.
-//! There is no way back: if that entry fails, the owner drops the instance and loads it again.
+//! Each call changes the instance in memory. [`WorkflowInstance::commit`] then gives all changes as
+//! one entry for the log. There is no way back: if that entry fails, the owner drops the instance
+//! and loads it again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::limits::{MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_REASON_BYTES, within};
 use crate::outbox::{InstanceMessage, InstanceOutbox, MessageOutcome, awaited_app, needs_alarm};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind as Kind};
 use crate::requests::{
-    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes, TaskResult, TreeReach,
+    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes,
+    TaskResult, TreeReach,
 };
 use crate::rows::{self, DamagedInstance, InstanceAddress, InstanceRows, RequestReceipts};
 use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
@@ -45,19 +47,40 @@ pub struct WorkflowInstance {
 }
 
 impl WorkflowInstance {
-    /// Reads the rows, of which there may be none. All ids that the instance makes follow from the random `seed`.
+    /// Reads the rows, of which there may be none. All ids that the instance makes follow from the
+    /// random `seed`.
     ///
     /// # Errors
     ///
     /// The rows are not as an instance has written them.
-    pub fn load(key: InstanceKey, rows: &InstanceRows, seed: u128) -> Result<Self, DamagedInstance> {
+    pub fn load(
+        key: InstanceKey,
+        rows: &InstanceRows,
+        seed: u128,
+    ) -> Result<Self, DamagedInstance> {
         let execution = Execution::load(&key, rows)?;
-        let receipts: RequestReceipts = rows.get(rows::RECEIPTS_KEY).map(rows::decode).transpose()?.unwrap_or_default();
+        let receipts: RequestReceipts = rows
+            .get(rows::RECEIPTS_KEY)
+            .map(rows::decode)
+            .transpose()?
+            .unwrap_or_default();
         let stored = StoredInstance::of(rows, execution.as_ref(), receipts.clone());
         let outbox = InstanceOutbox::load(rows)?;
-        let scope = InstanceScope { key, now: Timestamp(0), seed, outbox, notes: Vec::new() };
-        let mut instance =
-            Self { scope, execution, receipts, retry_at: None, stored, uncommitted: Uncommitted::Nothing };
+        let scope = InstanceScope {
+            key,
+            now: Timestamp(0),
+            seed,
+            outbox,
+            notes: Vec::new(),
+        };
+        let mut instance = Self {
+            scope,
+            execution,
+            receipts,
+            retry_at: None,
+            stored,
+            uncommitted: Uncommitted::Nothing,
+        };
         instance.stored.wake_ups = instance.wake_ups();
         if instance.scope.outbox.count() == 0 {
             instance.stored.alarm = StoredAlarm::Known(instance.alarm());
@@ -77,7 +100,9 @@ impl WorkflowInstance {
 
     /// About how many bytes of memory the instance needs.
     pub fn memory(&self) -> usize {
-        let events = self.execution().map_or(0, |one| one.history.events().len() + one.inbox.len());
+        let events = self
+            .execution()
+            .map_or(0, |one| one.history.events().len() + one.inbox.len());
         let encoded = self.execution().map_or(0, Execution::bytes) + self.scope.outbox.bytes();
         2 * encoded + (events + 2 * self.scope.outbox.count()) * size_of::<wire::HistoryEvent>()
     }
@@ -87,7 +112,11 @@ impl WorkflowInstance {
     /// # Errors
     ///
     /// The instance refuses the request, and is unchanged.
-    pub fn change(&mut self, mut change: InstanceChange, now: Timestamp) -> Result<ChangeAnswer, InstanceRefusal> {
+    pub fn change(
+        &mut self,
+        mut change: InstanceChange,
+        now: Timestamp,
+    ) -> Result<ChangeAnswer, InstanceRefusal> {
         self.scope.now = now;
         if let Some(termination) = change.termination.take() {
             let answer = self.change(change, now)?;
@@ -97,7 +126,9 @@ impl WorkflowInstance {
             }
             return Ok(answer);
         }
-        let is_own_start = self.execution().is_some_and(|one| one.meta.start_request == change.id);
+        let is_own_start = self
+            .execution()
+            .is_some_and(|one| one.meta.start_request == change.id);
         if is_own_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
             // A restore may have taken the parent back to the time before it got the result.
             self.step(now, |execution, scope| execution.report_end(scope));
@@ -108,49 +139,75 @@ impl WorkflowInstance {
         if let Some(retention) = change.retention {
             self.set_retention(retention);
         }
-        match change.operation.take().ok_or_else(|| Kind::Invalid.because("the operation is unknown"))? {
+        match change
+            .operation
+            .take()
+            .ok_or_else(|| Kind::Invalid.because("the operation is unknown"))?
+        {
             InstanceOperation::Start(start) => return self.start(&change, *start),
             InstanceOperation::Rerun(_) if self.execution.is_some() => {
-                return Err(
-                    Kind::AlreadyExists.because(format!("workflow '{}' has already been created", self.scope.key.id))
-                );
+                return Err(Kind::AlreadyExists.because(format!(
+                    "workflow '{}' has already been created",
+                    self.scope.key.id
+                )));
             }
             InstanceOperation::Rerun(rerun) => {
                 let execution = rerun::begin(&mut self.scope, rerun)?;
                 self.replace(&change, execution);
             }
-            InstanceOperation::Raise(event) => self.signal(&change, EventType::EventRaised(event))?,
-            InstanceOperation::Suspend(event) => self.signal(&change, EventType::ExecutionSuspended(event))?,
-            InstanceOperation::Resume(event) => self.signal(&change, EventType::ExecutionResumed(event))?,
+            InstanceOperation::Raise(event) => {
+                self.signal(&change, EventType::EventRaised(event))?
+            }
+            InstanceOperation::Suspend(event) => {
+                self.signal(&change, EventType::ExecutionSuspended(event))?
+            }
+            InstanceOperation::Resume(event) => {
+                self.signal(&change, EventType::ExecutionResumed(event))?
+            }
             InstanceOperation::Terminate(event) => self.terminate(&change, event)?,
-            InstanceOperation::Purge(reach) => self.purge(&change, reach.try_into().unwrap_or_default())?,
+            InstanceOperation::Purge(reach) => {
+                self.purge(&change, reach.try_into().unwrap_or_default())?
+            }
             InstanceOperation::Finish(result) => self.finish_task(result, now),
         }
         Ok(ChangeAnswer::Done)
     }
 
-    /// Takes the app's current setting, unless the execution has ended. It is stored with the next step.
+    /// Takes the app's current setting, unless the execution has ended. It is stored with the next
+    /// step.
     pub fn set_retention(&mut self, retention: RetentionTimes) {
-        if let Some(execution) = self.execution.as_mut().filter(|execution| !is_terminal(execution.status())) {
+        if let Some(execution) = self
+            .execution
+            .as_mut()
+            .filter(|execution| !is_terminal(execution.status()))
+        {
             execution.meta.retention = Some(retention);
         }
     }
 
-    /// The request for a worker, if a turn is due. It replaces an earlier one, whose answer the caller must drop.
+    /// The request for a worker, if a turn is due. It replaces an earlier one, whose answer the
+    /// caller must drop.
     pub fn begin_turn(&mut self, now: Timestamp) -> Option<Arc<wire::WorkflowRequest>> {
-        self.execution.as_mut().filter(|execution| execution.needs_turn()).map(|execution| turn::begin(execution, now))
+        self.execution
+            .as_mut()
+            .filter(|execution| execution.needs_turn())
+            .map(|execution| turn::begin(execution, now))
     }
 
     /// Takes the answer to the latest turn.
     pub fn finish_turn(&mut self, response: wire::WorkflowResponse, now: Timestamp) {
-        self.step(now, |execution, scope| turn::finish(execution, scope, response));
+        self.step(now, |execution, scope| {
+            turn::finish(execution, scope, response)
+        });
     }
 
     /// Takes the result of an activity or a child, if the task waits for it.
     pub fn finish_task(&mut self, result: TaskResult, now: Timestamp) {
         // The result shows that the start has arrived.
-        if let Some(child) = result.child_id.clone().map(|id| InstanceAddress { app: result.app.clone(), id })
-            && let Some(first) = self.scope.outbox.first_for(&child)
+        if let Some(child) = result.child_id.clone().map(|id| InstanceAddress {
+            app: result.app.clone(),
+            id,
+        }) && let Some(first) = self.scope.outbox.first_for(&child)
             && first.child_task() == Some((result.task_id, &result.execution_id))
         {
             self.scope.outbox.remove_first(&child);
@@ -161,10 +218,13 @@ impl WorkflowInstance {
 
     /// Stalls the execution, because a turn or an activity is too large for the workers.
     pub fn stall_for_size(&mut self, description: &str, now: Timestamp) {
-        self.step(now, |execution, _| execution.stall(now, wire::StalledReason::PayloadSizeExceeded, description));
+        self.step(now, |execution, _| {
+            execution.stall(now, wire::StalledReason::PayloadSizeExceeded, description)
+        });
     }
 
-    /// Ends a stall if each open activity `fits` the workers of its app. If a turn is due, its answer decides.
+    /// Ends a stall if each open activity `fits` the workers of its app. If a turn is due, its
+    /// answer decides.
     pub fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) {
         self.step(self.scope.now, |execution, _| execution.end_stall(fits));
     }
@@ -196,7 +256,8 @@ impl WorkflowInstance {
         self.scope.outbox.take_ready()
     }
 
-    /// Sends all messages again, as after a load. The caller has given up those that were on their way.
+    /// Sends all messages again, as after a load. The caller has given up those that were on their
+    /// way.
     pub fn restart_messages(&mut self) {
         self.scope.outbox.restart();
     }
@@ -208,12 +269,21 @@ impl WorkflowInstance {
         outcome: MessageOutcome,
         now: Timestamp,
     ) {
-        if self.scope.outbox.first_for(&target).is_none_or(|first| first.id != change.id) {
+        if self
+            .scope
+            .outbox
+            .first_for(&target)
+            .is_none_or(|first| first.id != change.id)
+        {
             return;
         }
         match outcome {
-            MessageOutcome::AppAbsent if !self.gives_up(&change) => return self.scope.outbox.pause(target),
-            MessageOutcome::AppAbsent | MessageOutcome::Delivered => self.scope.outbox.remove_first(&target),
+            MessageOutcome::AppAbsent if !self.gives_up(&change) => {
+                return self.scope.outbox.pause(target);
+            }
+            MessageOutcome::AppAbsent | MessageOutcome::Delivered => {
+                self.scope.outbox.remove_first(&target)
+            }
             MessageOutcome::Failed => {
                 self.scope.outbox.pause(target);
                 self.retry_at = self.retry_at.or(self.scope.outbox.retry_time(now));
@@ -222,27 +292,41 @@ impl WorkflowInstance {
                 self.scope.outbox.remove_first(&target);
                 if let Some((task, parent)) = change.child_task() {
                     let why = refusal.into_child_failure();
-                    self.step(now, |one, scope| one.id() == parent && one.resolve(scope, task, None, Some(why)));
+                    self.step(now, |one, scope| {
+                        one.id() == parent && one.resolve(scope, task, None, Some(why))
+                    });
                 }
             }
         }
         self.uncommitted = self.uncommitted.max(Uncommitted::Deliveries);
     }
 
-    /// All changes since the last call. The rule "open work always has a wake-up" stands here: each commit derives the
-    /// wake-ups and the alarm from the whole state.
+    /// All changes since the last call. The rule "open work always has a wake-up" stands here: each
+    /// commit derives the wake-ups and the alarm from the whole state.
     pub fn commit(&mut self, now: Timestamp) -> InstanceCommit {
         let InstanceScope { key, outbox, .. } = &self.scope;
-        let needs_retry =
-            outbox.pending().any(|(to, row)| needs_alarm(&key.app, to, row) || self.gives_up(&row.change));
-        self.retry_at = outbox.retry_time(now).and_then(|next| self.retry_at.or(needs_retry.then_some(next)));
+        let needs_retry = outbox
+            .pending()
+            .any(|(to, row)| needs_alarm(&key.app, to, row) || self.gives_up(&row.change));
+        self.retry_at = outbox
+            .retry_time(now)
+            .and_then(|next| self.retry_at.or(needs_retry.then_some(next)));
         let is_gone = self.execution.is_none() && outbox.count() == 0;
 
-        let mut commit = InstanceCommit { notes: std::mem::take(&mut self.scope.notes), ..InstanceCommit::default() };
-        self.stored.write_execution(&self.scope.key, self.execution.as_mut(), &mut commit);
-        self.stored.write_receipts(&self.receipts, is_gone.then(|| now.saturating_add(RECEIPTS_KEPT)), &mut commit.ops);
+        let mut commit = InstanceCommit {
+            notes: std::mem::take(&mut self.scope.notes),
+            ..InstanceCommit::default()
+        };
+        self.stored
+            .write_execution(&self.scope.key, self.execution.as_mut(), &mut commit);
+        self.stored.write_receipts(
+            &self.receipts,
+            is_gone.then(|| now.saturating_add(RECEIPTS_KEPT)),
+            &mut commit.ops,
+        );
         self.scope.outbox.write(&mut commit.ops);
-        self.stored.write_wake_ups(&self.scope.key, self.wake_ups(), now, &mut commit);
+        self.stored
+            .write_wake_ups(&self.scope.key, self.wake_ups(), now, &mut commit);
         self.stored.write_alarm(self.alarm(), &mut commit.ops);
         self.uncommitted = Uncommitted::Nothing;
         commit
@@ -251,8 +335,10 @@ impl WorkflowInstance {
     /// The apps without which the instance cannot go on.
     pub fn wake_ups(&self) -> BTreeSet<String> {
         let InstanceScope { key, outbox, .. } = &self.scope;
-        let mut apps: BTreeSet<&str> =
-            outbox.pending().filter_map(|(target, row)| awaited_app(&key.app, target, row)).collect();
+        let mut apps: BTreeSet<&str> = outbox
+            .pending()
+            .filter_map(|(target, row)| awaited_app(&key.app, target, row))
+            .collect();
         if let Some(execution) = &self.execution {
             apps.extend(execution.needs_turn().then_some(&*key.app));
             apps.extend(execution.open_activities().map(|(_, app)| app));
@@ -262,48 +348,94 @@ impl WorkflowInstance {
 
     /// The next time at which the instance has something to do without a worker.
     fn alarm(&self) -> Option<Timestamp> {
-        let timer = self.execution().and_then(|execution| execution.history.open_timers().min()).map(|(due, _)| due);
-        let start = self.execution().and_then(|execution| execution.meta.starts_at).map(Timestamp);
-        [timer, start, self.purge_time(), self.retry_at].into_iter().flatten().min().filter(|due| *due < NEVER)
+        let timer = self
+            .execution()
+            .and_then(|execution| execution.history.open_timers().min())
+            .map(|(due, _)| due);
+        let start = self
+            .execution()
+            .and_then(|execution| execution.meta.starts_at)
+            .map(Timestamp);
+        [timer, start, self.purge_time(), self.retry_at]
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|due| *due < NEVER)
     }
 
-    /// Retention waits for the outbox, so that operators see an instance whose messages do not arrive.
+    /// Retention waits for the outbox, so that operators see an instance whose messages do not
+    /// arrive.
     fn purge_time(&self) -> Option<Timestamp> {
-        let meta = &self.execution().filter(|_| self.scope.outbox.count() == 0)?.meta;
-        Some(Timestamp(meta.updated).saturating_add(meta.retention?.of(meta.status())?.max(SHORTEST_RETENTION)))
+        let meta = &self
+            .execution()
+            .filter(|_| self.scope.outbox.count() == 0)?
+            .meta;
+        Some(
+            Timestamp(meta.updated)
+                .saturating_add(meta.retention?.of(meta.status())?.max(SHORTEST_RETENTION)),
+        )
     }
 
     /// After a termination or a purge, no start waits for an absent app.
     fn gives_up(&self, message: &InstanceChange) -> bool {
         matches!(message.operation, Some(InstanceOperation::Start(_)))
-            && self.execution().is_none_or(|execution| execution.status() == Status::Terminated)
+            && self
+                .execution()
+                .is_none_or(|execution| execution.status() == Status::Terminated)
     }
 
     /// `change` returns whether it has an effect.
-    fn step(&mut self, now: Timestamp, change: impl FnOnce(&mut Execution, &mut InstanceScope) -> bool) {
+    fn step(
+        &mut self,
+        now: Timestamp,
+        change: impl FnOnce(&mut Execution, &mut InstanceScope) -> bool,
+    ) {
         self.scope.now = now;
-        if self.execution.as_mut().is_some_and(|execution| change(execution, &mut self.scope)) {
+        if self
+            .execution
+            .as_mut()
+            .is_some_and(|execution| change(execution, &mut self.scope))
+        {
             self.uncommitted = Uncommitted::Step;
         }
     }
 
-    fn start(&mut self, change: &InstanceChange, start: InstanceStart) -> Result<ChangeAnswer, InstanceRefusal> {
-        within("bytes in the name of the workflow", start.event.name.len(), MAX_NAME_BYTES)
-            .and(within("bytes in the input of the workflow", start.encoded_len(), MAX_INBOX_BYTES))
-            .map_err(|over| Kind::Invalid.because(over))?;
+    fn start(
+        &mut self,
+        change: &InstanceChange,
+        start: InstanceStart,
+    ) -> Result<ChangeAnswer, InstanceRefusal> {
+        within(
+            "bytes in the name of the workflow",
+            start.event.name.len(),
+            MAX_NAME_BYTES,
+        )
+        .and(within(
+            "bytes in the input of the workflow",
+            start.encoded_len(),
+            MAX_INBOX_BYTES,
+        ))
+        .map_err(|over| Kind::Invalid.because(over))?;
         if let Some(former) = &self.execution {
             let id = &self.scope.key.id;
             if !is_terminal(former.status()) {
-                return Err(Kind::AlreadyExists.because(format!("an active workflow with ID '{id}' already exists")));
+                return Err(Kind::AlreadyExists
+                    .because(format!("an active workflow with ID '{id}' already exists")));
             }
             if former.meets(change.precondition.as_ref()).is_err() {
-                return Err(Kind::AlreadyExists.because(format!("another workflow with ID '{id}' already exists")));
+                return Err(Kind::AlreadyExists
+                    .because(format!("another workflow with ID '{id}' already exists")));
             }
             if start.is_unique {
                 let why = "already exists and the create enforces instance ID uniqueness";
                 return Err(Kind::AlreadyExists.because(format!("a workflow with ID '{id}' {why}")));
             }
-            if let Some((child, _)) = self.scope.outbox.pending().find(|(_, row)| row.change.child_task().is_some()) {
+            if let Some((child, _)) = self
+                .scope
+                .outbox
+                .pending()
+                .find(|(_, row)| row.change.child_task().is_some())
+            {
                 return Err(InstanceRefusal::child_runs(id, &child.id));
             }
             if start.checked_execution != former.id() && !former.children().is_empty() {
@@ -325,7 +457,11 @@ impl WorkflowInstance {
         self.uncommitted = Uncommitted::Step;
     }
 
-    fn signal(&mut self, change: &InstanceChange, signal: EventType) -> Result<(), InstanceRefusal> {
+    fn signal(
+        &mut self,
+        change: &InstanceChange,
+        signal: EventType,
+    ) -> Result<(), InstanceRefusal> {
         if addressed(&mut self.execution, change)?.signal(&self.scope, signal)? {
             self.receipts.add(change.id);
             self.uncommitted = Uncommitted::Step;
@@ -338,8 +474,12 @@ impl WorkflowInstance {
         change: &InstanceChange,
         event: wire::ExecutionTerminatedEvent,
     ) -> Result<(), InstanceRefusal> {
-        within("bytes in the output", event.input.as_ref().map_or(0, String::len), MAX_REASON_BYTES)
-            .map_err(|over| Kind::Invalid.because(over))?;
+        within(
+            "bytes in the output",
+            event.input.as_ref().map_or(0, String::len),
+            MAX_REASON_BYTES,
+        )
+        .map_err(|over| Kind::Invalid.because(over))?;
         let execution = addressed(&mut self.execution, change)?;
         let runs = !is_terminal(execution.status());
         // A child that has ended passes the termination on, because its own children may run.
@@ -368,7 +508,10 @@ impl WorkflowInstance {
                 terminate_children(execution, &mut self.scope, change, None);
             }
             if !is_with_parent {
-                let why = failure("ChildWorkflowEnded", format!("child workflow '{}' was purged", self.scope.key.id));
+                let why = failure(
+                    "ChildWorkflowEnded",
+                    format!("child workflow '{}' was purged", self.scope.key.id),
+                );
                 self.scope.tell_parent(&execution.start, None, Some(why));
             }
         }
@@ -380,7 +523,11 @@ impl WorkflowInstance {
     }
 
     fn remove(&mut self) {
-        match self.execution.take().filter(|former| former.meta.is_from_workflow) {
+        match self
+            .execution
+            .take()
+            .filter(|former| former.meta.is_from_workflow)
+        {
             Some(former) => self.receipts.add(former.meta.start_request),
             None => self.receipts.ids.clear(),
         }

@@ -14,7 +14,9 @@ use crate::instance::WorkflowInstance;
 use crate::limits::{MAX_APPS, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, MAX_OPEN_TASKS};
 use crate::notes::ExecutionSpan;
 use crate::refusal::InstanceRefusalKind as Kind;
-use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition, TaskResult};
+use crate::requests::{
+    Insistence, InstanceChange, InstanceOperation, InstancePrecondition, TaskResult,
+};
 use crate::rerun;
 use crate::rows::{HISTORY, INBOX, InstanceRows, META_KEY, row_key};
 use crate::stage_test::*;
@@ -30,15 +32,32 @@ fn a_chain_has_the_events_of_dapr_and_its_purge_leaves_nothing() {
         assert_eq!(stage.wake_ups("a"), ["shop"]);
         stage.finish("a", id);
     }
-    assert_eq!(stage.ask("a", purge()).unwrap_err().kind(), Kind::NotCompleted);
+    assert_eq!(
+        stage.ask("a", purge()).unwrap_err().kind(),
+        Kind::NotCompleted
+    );
     stage.turn("a", vec![end(Status::Completed)]);
-    assert_eq!(stage.outline("a"), "WS ES TS0 WS TC0 TS1 WS TC1 TS2 WS TC2 EC |");
+    assert_eq!(
+        stage.outline("a"),
+        "WS ES TS0 WS TC0 TS1 WS TC1 TS2 WS TC2 EC |"
+    );
     let stored = stage.stored("a");
-    let rows: Vec<_> = stored.meta.state_keys().iter().map(|key| stage.rows("a")[key].clone()).collect();
-    assert_eq!(stored.meta.state_from(&rows).unwrap().output.as_deref(), Some("7"));
+    let rows: Vec<_> = stored
+        .meta
+        .state_keys()
+        .iter()
+        .map(|key| stage.rows("a")[key].clone())
+        .collect();
+    assert_eq!(
+        stored.meta.state_from(&rows).unwrap().output.as_deref(),
+        Some("7")
+    );
     stage.ask("a", purge()).unwrap();
     assert!(stage.is_empty());
-    assert_eq!(stage.ask("a", raise("go")).unwrap_err().kind(), Kind::NotFound);
+    assert_eq!(
+        stage.ask("a", raise("go")).unwrap_err().kind(),
+        Kind::NotFound
+    );
 }
 
 #[test]
@@ -46,12 +65,28 @@ fn a_task_takes_one_result_and_only_from_its_target() {
     let mut stage = WorkflowStage::after(vec![child(2, "c"), timer(1, SOON, None), activity(0)]);
     let right = stage.result("a", 0);
     let wrong = [
-        TaskResult { app: "other".into(), ..right.clone() },
-        TaskResult { execution_id: "former".into(), ..right.clone() },
-        TaskResult { child_id: Some("c".into()), ..right.clone() },
-        TaskResult { task_id: 2, child_id: Some("stranger".into()), ..right.clone() },
+        TaskResult {
+            app: "other".into(),
+            ..right.clone()
+        },
+        TaskResult {
+            execution_id: "former".into(),
+            ..right.clone()
+        },
+        TaskResult {
+            child_id: Some("c".into()),
+            ..right.clone()
+        },
+        TaskResult {
+            task_id: 2,
+            child_id: Some("stranger".into()),
+            ..right.clone()
+        },
     ];
-    for result in wrong.into_iter().chain([1, 2, 3].map(|task_id| TaskResult { task_id, ..right.clone() })) {
+    for result in wrong.into_iter().chain([1, 2, 3].map(|task_id| TaskResult {
+        task_id,
+        ..right.clone()
+    })) {
         stage.ask("a", InstanceOperation::Finish(result)).unwrap();
     }
     assert!(stage.describe("a").inbox.is_empty());
@@ -67,7 +102,13 @@ fn a_task_takes_one_result_and_only_from_its_target() {
 
 #[test]
 fn a_timer_is_never_early_and_an_event_cancels_its_oldest_timeout() {
-    assert_eq!(from_wire(Some(callboard_proto::Timestamp { seconds: 0, nanos: 1 })), Timestamp(1));
+    assert_eq!(
+        from_wire(Some(callboard_proto::Timestamp {
+            seconds: 0,
+            nanos: 1
+        })),
+        Timestamp(1)
+    );
     let mut stage = WorkflowStage::after(vec![
         timer(0, SOON, Some("Go")),
         timer(1, LATER, Some("go")),
@@ -82,14 +123,33 @@ fn a_timer_is_never_early_and_an_event_cancels_its_oldest_timeout() {
     stage.ring("a");
     assert_eq!(stage.outline("a"), "WS ES TC0 TC1 TC2 WS ER | TF1");
     assert_eq!(stage.alarm("a"), None);
-    let reasons: Vec<_> = stage.describe("a").waits.into_iter().map(|wait| wait.reason).collect();
-    assert_eq!(reasons, [WaitReason::Turn, WaitReason::Event { name: Some("end".into()), until: None }]);
+    let reasons: Vec<_> = stage
+        .describe("a")
+        .waits
+        .into_iter()
+        .map(|wait| wait.reason)
+        .collect();
+    assert_eq!(
+        reasons,
+        [
+            WaitReason::Turn,
+            WaitReason::Event {
+                name: Some("end".into()),
+                until: None
+            }
+        ]
+    );
 }
 
 #[test]
 fn an_event_does_not_begin_a_scheduled_instance() {
     let mut stage = WorkflowStage::new();
-    stage.ask("b", start_with(|start| start.event.scheduled_start_timestamp = Some(to_wire(SOON)))).unwrap();
+    stage
+        .ask(
+            "b",
+            start_with(|start| start.event.scheduled_start_timestamp = Some(to_wire(SOON))),
+        )
+        .unwrap();
     stage.ask("b", raise("go")).unwrap();
     assert!(stage.instance("b").begin_turn(NOW).is_none());
     assert_eq!(stage.alarm("b"), Some(SOON));
@@ -103,7 +163,10 @@ fn a_termination_needs_no_worker_and_outruns_its_answer() {
     stage.ask("a", raise("go")).unwrap();
     stage.instance("a").begin_turn(NOW).unwrap();
     stage.ask("a", terminate()).unwrap();
-    let late = wire::WorkflowResponse { actions: vec![end(Status::ContinuedAsNew)], ..Default::default() };
+    let late = wire::WorkflowResponse {
+        actions: vec![end(Status::ContinuedAsNew)],
+        ..Default::default()
+    };
     stage.with("a", |instance| instance.finish_turn(late, NOW));
     stage.ask("a", terminate()).unwrap();
     assert_eq!(stage.outline("a"), "WS ES TS0 TC1 WS ER ET EC |");
@@ -124,39 +187,78 @@ fn an_activity_that_completed_code_has_not_awaited_runs_until_its_result() {
 fn a_continue_as_new_keeps_events_and_suspension_and_drops_tasks() {
     let mut stage = WorkflowStage::after(vec![activity(0), activity(1), timer(2, SOON, None)]);
     let former_result = stage.result("a", 0);
-    stage.ask("a", InstanceOperation::Resume(Default::default())).unwrap();
+    stage
+        .ask("a", InstanceOperation::Resume(Default::default()))
+        .unwrap();
     assert!(stage.describe("a").inbox.is_empty());
-    stage.ask("a", InstanceOperation::Suspend(Default::default())).unwrap();
+    stage
+        .ask("a", InstanceOperation::Suspend(Default::default()))
+        .unwrap();
     stage.instance("a").begin_turn(NOW).unwrap();
     stage.ask("a", raise("unseen")).unwrap();
     stage.finish("a", 1);
-    let carried = EventType::EventRaised(wire::EventRaisedEvent { name: "carried".into(), input: None });
-    let carryover_events = vec![event(NOW, carried), event(NOW, EventType::TaskCompleted(Default::default()))];
+    let carried = EventType::EventRaised(wire::EventRaisedEvent {
+        name: "carried".into(),
+        input: None,
+    });
+    let carryover_events = vec![
+        event(NOW, carried),
+        event(NOW, EventType::TaskCompleted(Default::default())),
+    ];
     let next = wire::CompleteWorkflowAction {
         workflow_status: Status::ContinuedAsNew.into(),
         carryover_events,
         ..Default::default()
     };
     let actions = vec![child(3, "c"), action(4, Action::CompleteWorkflow(next))];
-    stage.with("a", |instance| instance.finish_turn(wire::WorkflowResponse { actions, ..Default::default() }, NOW));
-    assert_eq!(raised_names(&stage.describe("a").inbox), ["carried", "unseen"]);
+    stage.with("a", |instance| {
+        instance.finish_turn(
+            wire::WorkflowResponse {
+                actions,
+                ..Default::default()
+            },
+            NOW,
+        )
+    });
+    assert_eq!(
+        raised_names(&stage.describe("a").inbox),
+        ["carried", "unseen"]
+    );
     assert_eq!(stage.stored("a").status(), Status::Suspended);
     assert_eq!(stage.alarm("a"), None);
     stage.turn("a", vec![activity(0)]);
-    stage.ask("a", InstanceOperation::Finish(former_result)).unwrap();
+    stage
+        .ask("a", InstanceOperation::Finish(former_result))
+        .unwrap();
     assert_eq!(stage.outline("a"), "WS ES ES ER ER TS0 |");
 }
 
 #[test]
 fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trace() {
     let mut stage = WorkflowStage::new();
-    let context = wire::TraceContext { trace_parent: format!("00-{:032x}-{:016x}-01", 5, 6), trace_state: None };
-    stage.ask("b", start_with(|start| start.event.parent_trace_context = Some(context))).unwrap();
+    let context = wire::TraceContext {
+        trace_parent: format!("00-{:032x}-{:016x}-01", 5, 6),
+        trace_state: None,
+    };
+    stage
+        .ask(
+            "b",
+            start_with(|start| start.event.parent_trace_context = Some(context)),
+        )
+        .unwrap();
     stage.turn("b", vec![activity(0)]);
     let first = ExecutionSpan::of(&stage.stored("b").start).unwrap();
     assert_eq!(first.parent, Some(6));
-    let below = stage.stored("b").activity_request(0).unwrap().parent_trace_context.unwrap();
-    assert_eq!(below.trace_parent, format!("00-{:032x}-{:016x}-01", 5, first.span));
+    let below = stage
+        .stored("b")
+        .activity_request(0)
+        .unwrap()
+        .parent_trace_context
+        .unwrap();
+    assert_eq!(
+        below.trace_parent,
+        format!("00-{:032x}-{:016x}-01", 5, first.span)
+    );
     stage.finish("b", 0);
     stage.turn("b", vec![end(Status::ContinuedAsNew)]);
     let second = ExecutionSpan::of(&stage.stored("b").start).unwrap();
@@ -164,9 +266,15 @@ fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trac
 }
 
 fn patched(patches: &[&str], actions: Vec<WorkflowAction>) -> wire::WorkflowResponse {
-    let version =
-        wire::WorkflowVersion { name: Some("v1".into()), patches: patches.iter().map(ToString::to_string).collect() };
-    wire::WorkflowResponse { actions, version: Some(version), ..Default::default() }
+    let version = wire::WorkflowVersion {
+        name: Some("v1".into()),
+        patches: patches.iter().map(ToString::to_string).collect(),
+    };
+    wire::WorkflowResponse {
+        actions,
+        version: Some(version),
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -174,12 +282,25 @@ fn a_request_spares_another_execution_than_its_sender_has_seen() {
     let mut stage = WorkflowStage::new();
     for (id, operation) in (1 << 32..).zip([raise("go"), terminate(), purge()]) {
         let mut send = |name: &str, created| {
-            let precondition = Some(InstancePrecondition { name: name.into(), created });
+            let precondition = Some(InstancePrecondition {
+                name: name.into(),
+                created,
+            });
             let insistence = Insistence::Forced.into();
-            stage.send("a", InstanceChange { precondition, insistence, ..InstanceChange::new(id, operation.clone()) })
+            stage.send(
+                "a",
+                InstanceChange {
+                    precondition,
+                    insistence,
+                    ..InstanceChange::new(id, operation.clone())
+                },
+            )
         };
         assert_eq!(send("other", None).unwrap_err().kind(), Kind::Replaced);
-        assert_eq!(send("order", Some(NOW.0 - 1)).unwrap_err().kind(), Kind::Replaced);
+        assert_eq!(
+            send("order", Some(NOW.0 - 1)).unwrap_err().kind(),
+            Kind::Replaced
+        );
         send("order", Some(NOW.0)).unwrap();
     }
     assert!(stage.is_empty());
@@ -188,11 +309,19 @@ fn a_request_spares_another_execution_than_its_sender_has_seen() {
 #[test]
 fn another_app_replaces_only_an_ended_instance_of_the_workflow_that_it_may_start() {
     let mut stage = WorkflowStage::new();
-    stage.send("a", InstanceChange::new(1 << 32, terminate())).unwrap();
+    stage
+        .send("a", InstanceChange::new(1 << 32, terminate()))
+        .unwrap();
     let mut start_as = |name: &str| {
         let precondition = Some(InstancePrecondition::named(name.into()));
         let start = start_with(|start| start.event.name = name.into());
-        stage.send("a", InstanceChange { precondition, ..InstanceChange::new(1 << 33, start) })
+        stage.send(
+            "a",
+            InstanceChange {
+                precondition,
+                ..InstanceChange::new(1 << 33, start)
+            },
+        )
     };
     assert_eq!(start_as("other").unwrap_err().kind(), Kind::AlreadyExists);
     start_as("order").unwrap();
@@ -203,7 +332,9 @@ fn the_stall_of_an_activity_ends_when_it_fits_and_that_of_a_turn_does_not() {
     let mut stage = WorkflowStage::after(vec![activity(0)]);
     let status_with = |stage: &mut WorkflowStage, limit: usize| {
         stage.with("a", |instance| instance.stall_for_size("large", NOW));
-        stage.with("a", |instance| instance.end_stall(|_, bytes| bytes <= limit));
+        stage.with("a", |instance| {
+            instance.end_stall(|_, bytes| bytes <= limit)
+        });
         stage.stored("a").status()
     };
     assert_eq!(status_with(&mut stage, 1), Status::Stalled);
@@ -216,7 +347,10 @@ fn the_stall_of_an_activity_ends_when_it_fits_and_that_of_a_turn_does_not() {
 fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
     let missing = action(0, Action::WorkflowVersionNotAvailable(Default::default()));
     for (unfit, text) in [
-        (patched(&["q"], vec![activity(1)]), "Patch mismatch. History patches: [p], current patches: [q]. "),
+        (
+            patched(&["q"], vec![activity(1)]),
+            "Patch mismatch. History patches: [p], current patches: [q]. ",
+        ),
         (patched(&[], vec![missing]), "Version not available: v1"),
     ] {
         let mut stage = WorkflowStage::new();
@@ -230,9 +364,22 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
         }
         assert_eq!(stage.tables, stalled);
         assert_eq!(stage.outline("a"), "WS ES TS0 ES | TC0");
-        assert_eq!(stage.describe("a").waits[0].reason, WaitReason::Stalled { description: text.into() });
+        assert_eq!(
+            stage.describe("a").waits[0].reason,
+            WaitReason::Stalled {
+                description: text.into()
+            }
+        );
         assert_eq!(stage.wake_ups("a"), ["shop"]);
-        assert_eq!(stage.instance("a").begin_turn(NOW).unwrap().past_events.len(), 3);
+        assert_eq!(
+            stage
+                .instance("a")
+                .begin_turn(NOW)
+                .unwrap()
+                .past_events
+                .len(),
+            3
+        );
 
         stage.answer("a", patched(&["p", "r"], vec![activity(1)]));
         assert_eq!(stage.stored("a").status(), Status::Running);
@@ -246,20 +393,57 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
 
 #[test]
 fn an_answer_that_is_invalid_or_too_large_fails_the_instance_and_sends_nothing() {
-    let huge = wire::ScheduleTaskAction { input: Some("x".repeat(MAX_INSTANCE_BYTES)), ..Default::default() };
+    let huge = wire::ScheduleTaskAction {
+        input: Some("x".repeat(MAX_INSTANCE_BYTES)),
+        ..Default::default()
+    };
     for (mut actions, error_type) in [
-        (vec![activity(1), timer(1, SOON, None)], "InvalidWorkflowAction"),
+        (
+            vec![activity(1), timer(1, SOON, None)],
+            "InvalidWorkflowAction",
+        ),
         (vec![activity(-1)], "InvalidWorkflowAction"),
-        (vec![WorkflowAction { id: 1, ..Default::default() }], "InvalidWorkflowAction"),
-        (vec![action(1, Action::CreateDetachedWorkflow(Default::default()))], "InvalidWorkflowAction"),
+        (
+            vec![WorkflowAction {
+                id: 1,
+                ..Default::default()
+            }],
+            "InvalidWorkflowAction",
+        ),
+        (
+            vec![action(
+                1,
+                Action::CreateDetachedWorkflow(Default::default()),
+            )],
+            "InvalidWorkflowAction",
+        ),
         (vec![end(Status::Pending)], "InvalidWorkflowAction"),
-        (vec![action(1, Action::ScheduleTask(huge))], "WorkflowLimitExceeded"),
-        ((1..=MAX_OPEN_TASKS as i32).map(activity).collect(), "WorkflowLimitExceeded"),
-        ((1..=MAX_APPS as i32).map(|id| at(&format!("app{id}"), activity(id))).collect(), "WorkflowLimitExceeded"),
+        (
+            vec![action(1, Action::ScheduleTask(huge))],
+            "WorkflowLimitExceeded",
+        ),
+        (
+            (1..=MAX_OPEN_TASKS as i32).map(activity).collect(),
+            "WorkflowLimitExceeded",
+        ),
+        (
+            (1..=MAX_APPS as i32)
+                .map(|id| at(&format!("app{id}"), activity(id)))
+                .collect(),
+            "WorkflowLimitExceeded",
+        ),
     ] {
         actions.push(child(0, "c"));
         let stage = WorkflowStage::after(actions);
-        assert_eq!(stage.stored("a").state().failure_details.unwrap().error_type, error_type);
+        assert_eq!(
+            stage
+                .stored("a")
+                .state()
+                .failure_details
+                .unwrap()
+                .error_type,
+            error_type
+        );
         assert_eq!(stage.outline("a"), "WS ES EC |");
         assert_eq!(stage.tables.reminder_rows().count(), 0);
     }
@@ -273,21 +457,41 @@ fn a_task_cannot_leave_its_namespace_or_forge_its_source() {
         target_app_id: None,
     };
     let mut stage = WorkflowStage::after(
-        [activity(0), child(1, "c")].map(|task| WorkflowAction { router: Some(router.clone()), ..task }).into(),
+        [activity(0), child(1, "c")]
+            .map(|task| WorkflowAction {
+                router: Some(router.clone()),
+                ..task
+            })
+            .into(),
     );
     assert_eq!(stage.outline("a"), "WS ES TS0 CWIC1 | TF0 CWIF1");
-    assert_eq!(stage.describe("a").history[2].router.as_ref().unwrap().source_app_id, "shop");
+    assert_eq!(
+        stage.describe("a").history[2]
+            .router
+            .as_ref()
+            .unwrap()
+            .source_app_id,
+        "shop"
+    );
     assert!(stage.deliver("a").is_empty());
 }
 
 #[test]
 fn a_failure_with_very_many_causes_leaves_the_rows_readable() {
-    let wrap = |inner, _| wire::TaskFailureDetails { inner_failure: Some(Box::new(inner)), ..Default::default() };
+    let wrap = |inner, _| wire::TaskFailureDetails {
+        inner_failure: Some(Box::new(inner)),
+        ..Default::default()
+    };
     let failure_details = Some((0..100).fold(Default::default(), wrap));
-    let failed =
-        wire::CompleteWorkflowAction { workflow_status: Status::Failed.into(), failure_details, ..Default::default() };
+    let failed = wire::CompleteWorkflowAction {
+        workflow_status: Status::Failed.into(),
+        failure_details,
+        ..Default::default()
+    };
     assert_eq!(
-        WorkflowStage::after(vec![action(0, Action::CompleteWorkflow(failed))]).stored("a").status(),
+        WorkflowStage::after(vec![action(0, Action::CompleteWorkflow(failed))])
+            .stored("a")
+            .status(),
         Status::Failed
     );
 }
@@ -304,8 +508,18 @@ fn the_largest_fan_out_with_a_full_inbox_takes_results_and_can_be_terminated() {
     stage.finish("a", 0);
     assert_eq!(stage.describe("a").inbox.len(), MAX_INBOX_EVENTS + 1);
     assert!(stage.rows("a").len() < MAX_INBOX_EVENTS / 2);
-    let actions = (1..=MAX_OPEN_TASKS as i32).map(|id| child(id, "")).collect();
-    stage.with("a", |instance| instance.finish_turn(wire::WorkflowResponse { actions, ..Default::default() }, NOW));
+    let actions = (1..=MAX_OPEN_TASKS as i32)
+        .map(|id| child(id, ""))
+        .collect();
+    stage.with("a", |instance| {
+        instance.finish_turn(
+            wire::WorkflowResponse {
+                actions,
+                ..Default::default()
+            },
+            NOW,
+        )
+    });
     stage.ask("a", terminate()).unwrap();
     assert_eq!(stage.describe("a").waits.len(), 2 * MAX_OPEN_TASKS);
 }
@@ -315,10 +529,19 @@ fn an_id_is_free_after_the_end_and_a_repeated_start_is_no_second_one() {
     let mut stage = WorkflowStage::new();
     let first = InstanceChange::new(u64::MAX, start());
     stage.send("b", first.clone()).unwrap();
-    assert_eq!(stage.ask("b", start()).unwrap_err().message, "an active workflow with ID 'b' already exists");
+    assert_eq!(
+        stage.ask("b", start()).unwrap_err().message,
+        "an active workflow with ID 'b' already exists"
+    );
     stage.turn("b", vec![end(Status::Completed)]);
     stage.send("b", first.clone()).unwrap();
-    assert_eq!(stage.ask("b", start_with(|start| start.is_unique = true)).unwrap_err().kind(), Kind::AlreadyExists);
+    assert_eq!(
+        stage
+            .ask("b", start_with(|start| start.is_unique = true))
+            .unwrap_err()
+            .kind(),
+        Kind::AlreadyExists
+    );
     stage.ask("b", start()).unwrap();
     stage.send("b", first).unwrap();
     assert_eq!(stage.outline("b"), "| ES");
@@ -326,7 +549,10 @@ fn an_id_is_free_after_the_end_and_a_repeated_start_is_no_second_one() {
 
 #[test]
 fn retention_purges_by_the_status_and_spares_the_next_instance_of_the_id() {
-    let retention = WorkflowRetention { completed: Some(Duration::from_secs(60)), ..Default::default() };
+    let retention = WorkflowRetention {
+        completed: Some(Duration::from_secs(60)),
+        ..Default::default()
+    };
     let mut stage = WorkflowStage::new();
     for (status, due) in [(Status::Failed, None), (Status::Completed, Some(1_060))] {
         stage.instance("a").set_retention(retention.into());
@@ -361,9 +587,20 @@ fn a_rerun_repeats_its_task_and_those_that_were_open() {
     assert_eq!(copy(&stage, 2), Err(Kind::Invalid));
     assert_eq!(copy(&stage, u32::MAX), Err(Kind::NoSuchEvent));
     stage.ask("b", copy(&stage, 3).unwrap()).unwrap();
-    assert_eq!(stage.ask("b", copy(&stage, 3).unwrap()).unwrap_err().kind(), Kind::AlreadyExists);
+    assert_eq!(
+        stage.ask("b", copy(&stage, 3).unwrap()).unwrap_err().kind(),
+        Kind::AlreadyExists
+    );
     assert_eq!(stage.outline("b"), "WS ES TS0 CWIC1 TC2 WS TC0 TS3 |");
-    assert_eq!(stage.stored("b").activity_request(3).unwrap().input.as_deref(), Some("other"));
+    assert_eq!(
+        stage
+            .stored("b")
+            .activity_request(3)
+            .unwrap()
+            .input
+            .as_deref(),
+        Some("other")
+    );
     assert!(stage.stored("b").needs_turn());
     assert_eq!(stage.deliver("b")[0].target.id, "b:0001");
     assert_eq!(stage.alarm("b"), Some(SOON));
@@ -384,8 +621,13 @@ fn an_instance_is_damaged_if_its_rows_have_a_gap_or_belong_to_two_executions() {
     let is_damaged = |rows: &InstanceRows| WorkflowInstance::load(key("a"), rows, 0).is_err();
     assert!(!is_damaged(&sound));
 
-    for lost in [META_KEY.to_owned(), row_key(HISTORY, 0), row_key(HISTORY, 1), row_key(HISTORY, 2), row_key(INBOX, 0)]
-    {
+    for lost in [
+        META_KEY.to_owned(),
+        row_key(HISTORY, 0),
+        row_key(HISTORY, 1),
+        row_key(HISTORY, 2),
+        row_key(INBOX, 0),
+    ] {
         let mut rows = sound.clone();
         rows.remove(&lost).unwrap();
         assert!(is_damaged(&rows), "without {lost}");
@@ -394,6 +636,9 @@ fn an_instance_is_damaged_if_its_rows_have_a_gap_or_belong_to_two_executions() {
     }
 
     let mut mixed = sound;
-    mixed.insert(row_key(HISTORY, 0), stage.rows("b")[&row_key(HISTORY, 0)].clone());
+    mixed.insert(
+        row_key(HISTORY, 0),
+        stage.rows("b")[&row_key(HISTORY, 0)].clone(),
+    );
     assert!(is_damaged(&mixed));
 }

@@ -1,14 +1,17 @@
 //! The names of instances, and the keys of their rows and wake-ups.
 //!
-//! An instance is an actor of a reserved type. While it has work for a worker, it has a *wake-up*: a reminder of a
-//! companion whose type names the worker's app. So the owner can leave all work for an absent app on disk.
+//! An instance is an actor of a reserved type. While it has work for a worker, it has a *wake-up*:
+//! a reminder of a companion whose type names the worker's app. So the owner can leave all work for
+//! an absent app on disk.
 //!
 //! These texts are part of the disk format: golden vectors check them.
 
 use std::sync::Arc;
 
 use callboard_machine::partition::{ActorOp, ReminderSpec};
-use callboard_types::{ActorKey, FailurePolicy, JOB_TYPES, RESERVED_TYPES, Timestamp, companion_place};
+use callboard_types::{
+    ActorKey, FailurePolicy, JOB_TYPES, RESERVED_TYPES, Timestamp, companion_place,
+};
 
 /// The longest id of an instance. The key of a companion must have room for it.
 pub const MAX_ID_BYTES: usize = 2_048;
@@ -47,14 +50,20 @@ pub enum InvalidInstanceName {
     #[error("the workflow instance ID is invalid: it must have 1 to {MAX_ID_BYTES} bytes")]
     Id,
     /// The app or the namespace is empty, too long, or has a NUL.
-    #[error("the app ID or the namespace is invalid: each must have 1 to {MAX_APP_BYTES} bytes, and no NUL")]
+    #[error(
+        "the app ID or the namespace is invalid: each must have 1 to {MAX_APP_BYTES} bytes, and \
+         no NUL"
+    )]
     App,
 }
 
 impl WorkflowApp {
     /// Takes the parts as they are.
     pub fn new(namespace: impl Into<Arc<str>>, app: impl Into<Arc<str>>) -> Self {
-        Self { namespace: namespace.into(), app: app.into() }
+        Self {
+            namespace: namespace.into(),
+            app: app.into(),
+        }
     }
 
     /// Its instance with this id.
@@ -71,8 +80,16 @@ impl WorkflowApp {
 
 impl InstanceKey {
     /// Takes the parts as they are. Those from outside need [`Self::check`].
-    pub fn new(namespace: impl Into<Arc<str>>, app: impl Into<Arc<str>>, id: impl Into<Arc<str>>) -> Self {
-        Self { namespace: namespace.into(), app: app.into(), id: id.into() }
+    pub fn new(
+        namespace: impl Into<Arc<str>>,
+        app: impl Into<Arc<str>>,
+        id: impl Into<Arc<str>>,
+    ) -> Self {
+        Self {
+            namespace: namespace.into(),
+            app: app.into(),
+            id: id.into(),
+        }
     }
 
     /// Checks that rows can be stored under this key.
@@ -81,16 +98,25 @@ impl InstanceKey {
     ///
     /// The first part that is not valid.
     pub fn check(&self) -> Result<(), InvalidInstanceName> {
-        let is_name = |name: &str| (1..=MAX_APP_BYTES).contains(&name.len()) && !name.contains('\0');
+        let is_name =
+            |name: &str| (1..=MAX_APP_BYTES).contains(&name.len()) && !name.contains('\0');
         if !is_name(&self.namespace) || !is_name(&self.app) {
             return Err(InvalidInstanceName::App);
         }
-        if (1..=MAX_ID_BYTES).contains(&self.id.len()) { Ok(()) } else { Err(InvalidInstanceName::Id) }
+        if (1..=MAX_ID_BYTES).contains(&self.id.len()) {
+            Ok(())
+        } else {
+            Err(InvalidInstanceName::Id)
+        }
     }
 
     /// The key of its rows and timers.
     pub fn actor(&self) -> ActorKey {
-        ActorKey::new(self.namespace.clone(), type_start(&self.namespace) + &self.app + TYPE_END, self.id.clone())
+        ActorKey::new(
+            self.namespace.clone(),
+            type_start(&self.namespace) + &self.app + TYPE_END,
+            self.id.clone(),
+        )
     }
 
     /// The instance that has this key or companion. `None`: the key is of something else.
@@ -111,28 +137,46 @@ impl InstanceKey {
 
     /// Says that it has no more work for this app.
     pub fn delete_wake_up(&self, worker_app: &str) -> (ActorKey, ActorOp) {
-        (self.wake_up(worker_app), ActorOp::DeleteReminder { name: WAKE_UP.to_owned() })
+        (
+            self.wake_up(worker_app),
+            ActorOp::DeleteReminder {
+                name: WAKE_UP.to_owned(),
+            },
+        )
     }
 
     fn wake_up(&self, worker_app: &str) -> ActorKey {
-        companion_place(&self.actor(), format!("{WAKE_TYPES}{}\0{worker_app}", self.namespace), "")
+        companion_place(
+            &self.actor(),
+            format!("{WAKE_TYPES}{}\0{worker_app}", self.namespace),
+            "",
+        )
     }
 }
 
 /// The app whose instances have this actor type. `None`: it is another type.
 pub fn app_of<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
-    actor_type.strip_suffix(TYPE_END)?.strip_prefix(&type_start(namespace))
+    actor_type
+        .strip_suffix(TYPE_END)?
+        .strip_prefix(&type_start(namespace))
 }
 
 /// Returns the first key that sorts after this one.
 pub fn behind_id(key: &ActorKey) -> ActorKey {
-    ActorKey { actor_id: format!("{}\0", key.actor_id).into(), ..key.clone() }
+    ActorKey {
+        actor_id: format!("{}\0", key.actor_id).into(),
+        ..key.clone()
+    }
 }
 
 /// As in Dapr, unless that would be a type of jobs, as in the namespace `job`.
 fn type_start(namespace: &str) -> String {
     let start = format!("{RESERVED_TYPES}{namespace}.");
-    if start.starts_with(JOB_TYPES) { format!("{RESERVED_TYPES}@{namespace}.") } else { start }
+    if start.starts_with(JOB_TYPES) {
+        format!("{RESERVED_TYPES}@{namespace}.")
+    } else {
+        start
+    }
 }
 
 /// Sets a reminder that fires once.
@@ -146,7 +190,12 @@ pub(crate) fn put_reminder(name: &str, due: Timestamp) -> ActorOp {
         expires_at: None,
         policy: FailurePolicy::default(),
     };
-    ActorOp::PutReminder { name: name.to_owned(), spec, due, overwrite: true }
+    ActorOp::PutReminder {
+        name: name.to_owned(),
+        spec,
+        due,
+        overwrite: true,
+    }
 }
 
 #[cfg(test)]
@@ -156,16 +205,28 @@ mod tests {
     #[test]
     fn golden_vectors_hold() {
         let key = InstanceKey::new("prod", "shop", "7");
-        assert_eq!(key.actor(), ActorKey::new("prod", "dapr.internal.prod.shop.workflow", "7"));
-        assert_eq!(key.wake_up("bank"), companion_place(&key.actor(), "wake\0prod\0bank", ""));
-        assert_eq!(&*InstanceKey::new("job", "shop", "7").actor().actor_type, "dapr.internal.@job.shop.workflow");
+        assert_eq!(
+            key.actor(),
+            ActorKey::new("prod", "dapr.internal.prod.shop.workflow", "7")
+        );
+        assert_eq!(
+            key.wake_up("bank"),
+            companion_place(&key.actor(), "wake\0prod\0bank", "")
+        );
+        assert_eq!(
+            &*InstanceKey::new("job", "shop", "7").actor().actor_type,
+            "dapr.internal.@job.shop.workflow"
+        );
     }
 
     #[test]
     fn each_key_leads_back_to_its_instance() {
-        for (namespace, app, id) in
-            [("a.b", "c", "1"), ("a", "b.c", "\0/||"), ("job", "x.workflow", "é"), ("job.a", "b", ".")]
-        {
+        for (namespace, app, id) in [
+            ("a.b", "c", "1"),
+            ("a", "b.c", "\0/||"),
+            ("job", "x.workflow", "é"),
+            ("job.a", "b", "."),
+        ] {
             let key = InstanceKey::new(namespace, app, id);
             for place in [key.actor(), key.wake_up("w.x")] {
                 assert!(place.is_of_service());
@@ -176,14 +237,31 @@ mod tests {
                 Some(WorkflowApp::new(namespace, "w.x"))
             );
         }
-        assert_eq!(InstanceKey::at(&ActorKey::new("job", "dapr.internal.job.shop.workflow", "nightly")), None);
+        assert_eq!(
+            InstanceKey::at(&ActorKey::new(
+                "job",
+                "dapr.internal.job.shop.workflow",
+                "nightly"
+            )),
+            None
+        );
     }
 
     #[test]
     fn names_have_limits() {
-        let check = |app: &str, bytes| InstanceKey::new("prod", app, "i".repeat(bytes)).check().err();
+        let check = |app: &str, bytes| {
+            InstanceKey::new("prod", app, "i".repeat(bytes))
+                .check()
+                .err()
+        };
         assert_eq!(check("shop", MAX_ID_BYTES), None);
-        assert_eq!([0, MAX_ID_BYTES + 1].map(|bytes| check("shop", bytes)), [Some(InvalidInstanceName::Id); 2]);
-        assert_eq!(["", "a\0b"].map(|app| check(app, 1)), [Some(InvalidInstanceName::App); 2]);
+        assert_eq!(
+            [0, MAX_ID_BYTES + 1].map(|bytes| check("shop", bytes)),
+            [Some(InvalidInstanceName::Id); 2]
+        );
+        assert_eq!(
+            ["", "a\0b"].map(|app| check(app, 1)),
+            [Some(InvalidInstanceName::App); 2]
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! What a workflow decides: its history, its next steps, and its rows. This crate has no clock, task or I/O.
+//! What a workflow decides: its history, its next steps, and its rows. This crate has no clock,
+//! task or I/O.
 //!
-//! A worker replays the history of an instance with the events of its inbox, and answers with actions. That is a turn.
-//! The events, the actions and the wake-ups for them are one commit, so no crash can separate them.
+//! A worker replays the history of an instance with the events of its inbox, and answers with
+//! actions. That is a turn. The events, the actions and the wake-ups for them are one commit, so no
+//! crash can separate them.
 //!
 //! ```text
 //!   requests      what clients, workers and other instances ask of an instance; `refusal` says why not

@@ -28,6 +28,14 @@ pub(crate) struct OverWorkflowLimit {
     limit: usize,
 }
 
-pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<(), OverWorkflowLimit> {
-    if size > limit { Err(OverWorkflowLimit { what, size, limit }) } else { Ok(()) }
+pub(crate) fn within(
+    what: &'static str,
+    size: usize,
+    limit: usize,
+) -> Result<(), OverWorkflowLimit> {
+    if size > limit {
+        Err(OverWorkflowLimit { what, size, limit })
+    } else {
+        Ok(())
+    }
 }

@@ -36,7 +36,8 @@ pub enum NoteSubject {
     },
 }
 
-/// The ids of the one span of an execution. They are in its history, so each owner uses the same ones.
+/// The ids of the one span of an execution. They are in its history, so each owner uses the same
+/// ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutionSpan {
     /// The id of the trace.
@@ -49,25 +50,43 @@ pub struct ExecutionSpan {
 
 impl ExecutionSpan {
     pub(crate) fn of(start: &ExecutionStartedEvent) -> Option<Self> {
-        let mut parts = start.parent_trace_context.as_ref()?.trace_parent.split('-').skip(1);
-        let trace = u128::from_str_radix(parts.next()?, 16).ok().filter(|trace| *trace != 0)?;
+        let mut parts = start
+            .parent_trace_context
+            .as_ref()?
+            .trace_parent
+            .split('-')
+            .skip(1);
+        let trace = u128::from_str_radix(parts.next()?, 16)
+            .ok()
+            .filter(|trace| *trace != 0)?;
         let parent = u64::from_str_radix(parts.next()?, 16).ok()?;
         let is_sampled = u8::from_str_radix(parts.next()?, 16).ok()? & 1 == 1;
         let span = u64::from_str_radix(start.workflow_span_id.as_ref()?, 16).ok()?;
-        is_sampled.then_some(Self { trace, span, parent: (parent != span).then_some(parent) })
+        is_sampled.then_some(Self {
+            trace,
+            span,
+            parent: (parent != span).then_some(parent),
+        })
     }
 
     /// The context that the tasks of an execution get.
     pub(crate) fn context_below(start: &ExecutionStartedEvent) -> Option<TraceContext> {
         let Self { trace, span, .. } = Self::of(start)?;
         let trace_state = start.parent_trace_context.as_ref()?.trace_state.clone();
-        Some(TraceContext { trace_parent: traceparent(trace, span), trace_state })
+        Some(TraceContext {
+            trace_parent: traceparent(trace, span),
+            trace_state,
+        })
     }
 
-    /// Makes the execution the first span of a new trace. Otherwise an endless workflow would have an endless trace.
+    /// Makes the execution the first span of a new trace. Otherwise an endless workflow would have
+    /// an endless trace.
     pub(crate) fn begin_trace(start: &mut ExecutionStartedEvent, trace: u128) {
         let span = trace as u64;
-        start.parent_trace_context = Some(TraceContext { trace_parent: traceparent(trace, span), trace_state: None });
+        start.parent_trace_context = Some(TraceContext {
+            trace_parent: traceparent(trace, span),
+            trace_state: None,
+        });
         start.workflow_span_id = Some(format!("{span:016x}"));
     }
 }

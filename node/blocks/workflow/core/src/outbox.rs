@@ -1,10 +1,12 @@
-//! Messages to other instances. A message is stored with the step that sends it, and deleted when its target has it.
+//! Messages to other instances. A message is stored with the step that sends it, and deleted when
+//! its target has it.
 //!
-//! Each target gets its messages one after another, so a termination never overtakes the start of a child. Targets do
-//! not wait for each other. A message may arrive twice, and the target recognises it.
+//! Each target gets its messages one after another, so a termination never overtakes the start of a
+//! child. Targets do not wait for each other. A message may arrive twice, and the target recognises
+//! it.
 //!
-//! The start of a child takes along a termination that waits behind it. Otherwise the child could start children in
-//! between, and a termination would never reach the end of an endless recursion.
+//! The start of a child takes along a termination that waits behind it. Otherwise the child could
+//! start children in between, and a termination would never reach the end of an endless recursion.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,7 +18,9 @@ use prost::Message;
 
 use crate::refusal::InstanceRefusal;
 use crate::requests::{InstanceChange, InstanceOperation};
-use crate::rows::{DamagedInstance, InstanceAddress, InstanceRows, OUTBOX, OutboxRow, decode, numbered, row_key};
+use crate::rows::{
+    DamagedInstance, InstanceAddress, InstanceRows, OUTBOX, OutboxRow, decode, numbered, row_key,
+};
 
 /// A message is sent again when it is twice as old, within these bounds.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
@@ -38,15 +42,21 @@ pub enum MessageOutcome {
     Delivered,
     /// The target will never take it.
     Refused(InstanceRefusal),
-    /// No node of the target's app runs, so its access policy is not known. The app's wake-up sends it again.
+    /// No node of the target's app runs, so its access policy is not known. The app's wake-up sends
+    /// it again.
     AppAbsent,
     /// The alarm sends it again.
     Failed,
 }
 
-/// What the policy of another app must allow for this message. As in Dapr, a parent has no more rights than its app.
+/// What the policy of another app must allow for this message. As in Dapr, a parent has no more
+/// rights than its app.
 pub fn needed_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
-    match change.operation.as_ref().filter(|_| !change.is_from_operator)? {
+    match change
+        .operation
+        .as_ref()
+        .filter(|_| !change.is_from_operator)?
+    {
         InstanceOperation::Start(_) => Some(WorkflowOperation::Schedule),
         InstanceOperation::Rerun(_) => Some(WorkflowOperation::Rerun),
         InstanceOperation::Raise(_) => Some(WorkflowOperation::Raise),
@@ -103,7 +113,10 @@ impl InstanceOutbox {
             if !self.queues.contains_key(target) {
                 self.ready.insert(target.clone());
             }
-            self.queues.entry(target.clone()).or_default().push_back(number);
+            self.queues
+                .entry(target.clone())
+                .or_default()
+                .push_back(number);
         }
         self.next_number = number.wrapping_add(1);
         self.bytes += row.encoded_len();
@@ -113,7 +126,10 @@ impl InstanceOutbox {
 
     /// All messages, once for each target that lacks them.
     pub fn pending(&self) -> impl Iterator<Item = (&InstanceAddress, &OutboxRow)> {
-        let queued = self.queues.iter().flat_map(|(target, queue)| queue.iter().map(move |number| (target, number)));
+        let queued = self
+            .queues
+            .iter()
+            .flat_map(|(target, queue)| queue.iter().map(move |number| (target, number)));
         queued.filter_map(|(target, number)| Some((target, &self.rows.get(number)?.0)))
     }
 
@@ -123,17 +139,29 @@ impl InstanceOutbox {
 
     pub fn take_ready(&mut self) -> Option<InstanceMessage> {
         let target = self.ready.pop_first()?;
-        let mut queued = self.queues.get(&target)?.iter().filter_map(|number| Some(&self.rows.get(number)?.0.change));
+        let mut queued = self
+            .queues
+            .get(&target)?
+            .iter()
+            .filter_map(|number| Some(&self.rows.get(number)?.0.change));
         let mut change = queued.next()?.clone();
         if change.child_task().is_some() {
-            change.termination = queued.next().filter(|next| next.parent_execution.is_some()).cloned().map(Box::new);
+            change.termination = queued
+                .next()
+                .filter(|next| next.parent_execution.is_some())
+                .cloned()
+                .map(Box::new);
         }
         Some(InstanceMessage { change, target })
     }
 
     pub fn remove_first(&mut self, target: &InstanceAddress) {
-        let Some(queue) = self.queues.get_mut(target) else { return };
-        let Some(number) = queue.pop_front() else { return };
+        let Some(queue) = self.queues.get_mut(target) else {
+            return;
+        };
+        let Some(number) = queue.pop_front() else {
+            return;
+        };
         self.paused.remove(target);
         if queue.is_empty() {
             self.queues.remove(target);
@@ -141,7 +169,9 @@ impl InstanceOutbox {
         } else {
             self.ready.insert(target.clone());
         }
-        let Some((row, lacking)) = self.rows.get_mut(&number) else { return };
+        let Some((row, lacking)) = self.rows.get_mut(&number) else {
+            return;
+        };
         *lacking -= 1;
         if *lacking == 0 {
             self.bytes -= row.encoded_len();
@@ -166,28 +196,44 @@ impl InstanceOutbox {
     /// When to try again, by the age of the latest message.
     pub fn retry_time(&self, now: Timestamp) -> Option<Timestamp> {
         let (_, (latest, _)) = self.rows.last_key_value()?;
-        Some(now.saturating_add(now.saturating_since(Timestamp(latest.created)).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)))
+        Some(
+            now.saturating_add(
+                now.saturating_since(Timestamp(latest.created))
+                    .clamp(SHORTEST_PAUSE, LONGEST_PAUSE),
+            ),
+        )
     }
 
     pub fn write(&mut self, ops: &mut Vec<ActorOp>) {
         for number in std::mem::take(&mut self.changed) {
             let key = row_key(OUTBOX, number);
             ops.push(match self.rows.get(&number) {
-                Some((row, _)) => ActorOp::Upsert { key, value: row.encode_to_vec().into(), expires_at: None },
+                Some((row, _)) => ActorOp::Upsert {
+                    key,
+                    value: row.encode_to_vec().into(),
+                    expires_at: None,
+                },
                 None => ActorOp::Delete { key },
             });
         }
     }
 }
 
-/// The other app whose node must run before this message can leave an instance of `own_app`. A row for several apps
-/// awaits none of them: the alarm sends it again.
-pub(crate) fn awaited_app<'a>(own_app: &str, target: &'a InstanceAddress, row: &OutboxRow) -> Option<&'a str> {
+/// The other app whose node must run before this message can leave an instance of `own_app`. A row
+/// for several apps awaits none of them: the alarm sends it again.
+pub(crate) fn awaited_app<'a>(
+    own_app: &str,
+    target: &'a InstanceAddress,
+    row: &OutboxRow,
+) -> Option<&'a str> {
     let has_one_app = row.targets.first()?.app == row.targets.last()?.app;
-    (has_one_app && target.app != own_app && needed_permission(&row.change).is_some()).then_some(target.app.as_str())
+    (has_one_app && target.app != own_app && needed_permission(&row.change).is_some())
+        .then_some(target.app.as_str())
 }
 
-/// Whether the alarm must send this message again. A wake-up fires only for a worker, and a termination needs none.
+/// Whether the alarm must send this message again. A wake-up fires only for a worker, and a
+/// termination needs none.
 pub(crate) fn needs_alarm(own_app: &str, target: &InstanceAddress, row: &OutboxRow) -> bool {
-    awaited_app(own_app, target, row).is_none() || matches!(row.change.operation, Some(InstanceOperation::Terminate(_)))
+    awaited_app(own_app, target, row).is_none()
+        || matches!(row.change.operation, Some(InstanceOperation::Terminate(_)))
 }

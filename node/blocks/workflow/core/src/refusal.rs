@@ -49,7 +49,10 @@ pub enum InstanceRefusalKind {
 impl InstanceRefusalKind {
     /// A refusal of this kind.
     pub fn because(self, message: impl Display) -> InstanceRefusal {
-        InstanceRefusal { kind: self.into(), message: message.to_string() }
+        InstanceRefusal {
+            kind: self.into(),
+            message: message.to_string(),
+        }
     }
 }
 
@@ -62,13 +65,17 @@ impl InstanceRefusal {
     /// An id cannot be used again while a descendant of its instance runs.
     pub fn child_runs(id: &str, child: &str) -> Self {
         let why = format!("child workflow '{child}': orchestration has not yet completed");
-        InstanceRefusalKind::AlreadyExists.because(format!("cannot recreate workflow with ID '{id}': {why}"))
+        InstanceRefusalKind::AlreadyExists
+            .because(format!("cannot recreate workflow with ID '{id}': {why}"))
     }
 
-    /// The rows of an instance cannot be loaded. The text names it, because a list or a tree has many.
+    /// The rows of an instance cannot be loaded. The text names it, because a list or a tree has
+    /// many.
     pub fn damaged(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
         const PURGE: &str = "`callboard workflows purge --force`";
-        let why = format!("'{id}' of the app {app}: {DamagedInstance}; restore it, or purge it by force ({PURGE})");
+        let why = format!(
+            "'{id}' of the app {app}: {DamagedInstance}; restore it, or purge it by force ({PURGE})"
+        );
         InstanceRefusalKind::Damaged.because(why)
     }
 
@@ -96,11 +103,18 @@ impl InstanceRefusal {
         if self.kind() == InstanceRefusalKind::Denied {
             return access_denied();
         }
-        TaskFailureDetails { is_non_retriable: false, ..failure("ChildWorkflowNotStarted", self) }
+        TaskFailureDetails {
+            is_non_retriable: false,
+            ..failure("ChildWorkflowNotStarted", self)
+        }
     }
 
     /// Whether the caller may try again.
     pub fn class(&self) -> ErrorClass {
-        if self.kind() == InstanceRefusalKind::Busy { ErrorClass::Busy } else { ErrorClass::Rejected }
+        if self.kind() == InstanceRefusalKind::Busy {
+            ErrorClass::Busy
+        } else {
+            ErrorClass::Rejected
+        }
     }
 }

@@ -1,12 +1,13 @@
-//! What clients, workers and other instances ask of an instance. The outbox stores these messages, so a number never
-//! changes its meaning.
+//! What clients, workers and other instances ask of an instance. The outbox stores these messages,
+//! so a number never changes its meaning.
 
 use std::time::Duration;
 
 use callboard_policy::workflow::WorkflowRetention;
 use callboard_proto::taskhub::{
-    EventRaisedEvent, ExecutionResumedEvent, ExecutionStartedEvent, ExecutionSuspendedEvent, ExecutionTerminatedEvent,
-    HistoryEvent, OrchestrationStatus, PropagatedHistory, TaskFailureDetails,
+    EventRaisedEvent, ExecutionResumedEvent, ExecutionStartedEvent, ExecutionSuspendedEvent,
+    ExecutionTerminatedEvent, HistoryEvent, OrchestrationStatus, PropagatedHistory,
+    TaskFailureDetails,
 };
 
 use crate::events::is_terminal;
@@ -20,7 +21,8 @@ pub struct InstanceChange {
     /// Whether the status of the instance may refuse the request.
     #[prost(enumeration = "Insistence", tag = "2")]
     pub insistence: i32,
-    /// The request is only for a child of this execution. Another instance may have taken the child's id.
+    /// The request is only for a child of this execution. Another instance may have taken the
+    /// child's id.
     #[prost(string, optional, tag = "3")]
     pub parent_execution: Option<String>,
     /// The setting of the instance's app, if a node of that app sends the request.
@@ -35,12 +37,14 @@ pub struct InstanceChange {
     /// No access policy restricts the request, or the terminations that follow from it.
     #[prost(bool, tag = "14")]
     pub is_from_operator: bool,
-    /// Only with the start of a child: its termination, if that is on the way already. The child then never runs.
+    /// Only with the start of a child: its termination, if that is on the way already. The child
+    /// then never runs.
     #[prost(message, optional, boxed, tag = "15")]
     pub termination: Option<Box<InstanceChange>>,
 }
 
-/// What a search or an access policy has chosen an instance by. Another instance may have taken the id since then.
+/// What a search or an access policy has chosen an instance by. Another instance may have taken the
+/// id since then.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InstancePrecondition {
     /// The name of the workflow.
@@ -54,14 +58,21 @@ pub struct InstancePrecondition {
 impl InstancePrecondition {
     /// Any execution of this workflow meets it.
     pub fn named(name: String) -> Self {
-        Self { name, created: None }
+        Self {
+            name,
+            created: None,
+        }
     }
 }
 
 impl InstanceChange {
     /// A request that is not forced, for any instance that has the id.
     pub fn new(id: u64, operation: InstanceOperation) -> Self {
-        Self { id, operation: Some(operation), ..Self::default() }
+        Self {
+            id,
+            operation: Some(operation),
+            ..Self::default()
+        }
     }
 
     /// Whether the request terminates an instance with its children.
@@ -70,11 +81,17 @@ impl InstanceChange {
             || matches!(&self.operation, Some(InstanceOperation::Terminate(event)) if event.recurse)
     }
 
-    /// The id of the task in the parent's history, and the parent's execution, if this starts a child.
+    /// The id of the task in the parent's history, and the parent's execution, if this starts a
+    /// child.
     pub fn child_task(&self) -> Option<(i32, &str)> {
-        let Some(InstanceOperation::Start(start)) = &self.operation else { return None };
+        let Some(InstanceOperation::Start(start)) = &self.operation else {
+            return None;
+        };
         let parent = start.event.parent_instance.as_ref()?;
-        Some((parent.task_scheduled_id, parent.workflow_instance.as_ref()?.execution_id.as_deref()?))
+        Some((
+            parent.task_scheduled_id,
+            parent.workflow_instance.as_ref()?.execution_id.as_deref()?,
+        ))
     }
 }
 
@@ -83,8 +100,8 @@ impl InstanceChange {
 pub enum ChangeAnswer {
     /// The request has taken effect, or needs none.
     Done,
-    /// The start would replace an execution that has children. The sender must look at them, and ask again. So no
-    /// instance ever waits for another one.
+    /// The start would replace an execution that has children. The sender must look at them, and
+    /// ask again. So no instance ever waits for another one.
     CheckChildren,
 }
 
@@ -189,14 +206,28 @@ impl RetentionTimes {
             (OrchestrationStatus::Failed, self.failed),
             (OrchestrationStatus::Terminated, self.terminated),
         ];
-        times.into_iter().find(|(end, _)| *end == status)?.1.map(Duration::from_millis)
+        times
+            .into_iter()
+            .find(|(end, _)| *end == status)?
+            .1
+            .map(Duration::from_millis)
     }
 }
 
 impl From<WorkflowRetention> for RetentionTimes {
-    fn from(WorkflowRetention { completed, failed, terminated }: WorkflowRetention) -> Self {
+    fn from(
+        WorkflowRetention {
+            completed,
+            failed,
+            terminated,
+        }: WorkflowRetention,
+    ) -> Self {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Self { completed: completed.map(millis), failed: failed.map(millis), terminated: terminated.map(millis) }
+        Self {
+            completed: completed.map(millis),
+            failed: failed.map(millis),
+            terminated: terminated.map(millis),
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! A rerun: a new instance that has the history of an ended one up to a task, and runs that task again. The earlier
-//! tasks that had no result at that point run again, too.
+//! A rerun: a new instance that has the history of an ended one up to a task, and runs that task
+//! again. The earlier tasks that had no result at that point run again, too.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,15 @@ use crate::requests::{InstanceOperation, InstanceRerun};
 /// # Errors
 ///
 /// The source runs or is a child, or the request does not fit the event that it names.
-pub fn copy(source: &Execution, request: &RerunWorkflowFromEventRequest) -> Result<InstanceOperation, InstanceRefusal> {
-    let RerunWorkflowFromEventRequest { source_instance_id: id, event_id, .. } = request;
+pub fn copy(
+    source: &Execution,
+    request: &RerunWorkflowFromEventRequest,
+) -> Result<InstanceOperation, InstanceRefusal> {
+    let RerunWorkflowFromEventRequest {
+        source_instance_id: id,
+        event_id,
+        ..
+    } = request;
     if !is_terminal(source.status()) {
         return Err(Invalid.because(format!("'{id}' is not in a terminal state")));
     }
@@ -29,9 +36,12 @@ pub fn copy(source: &Execution, request: &RerunWorkflowFromEventRequest) -> Resu
         return Err(Invalid.because(format!("'{id}': cannot rerun from child-workflows")));
     }
     let all = source.history.events();
-    let position = all.iter().position(|event| u32::try_from(event.event_id) == Ok(*event_id));
-    let position =
-        position.ok_or_else(|| NoSuchEvent.because(format!("does not have history event with ID '{event_id}'")))?;
+    let position = all
+        .iter()
+        .position(|event| u32::try_from(event.event_id) == Ok(*event_id));
+    let position = position.ok_or_else(|| {
+        NoSuchEvent.because(format!("does not have history event with ID '{event_id}'"))
+    })?;
     let mut events = all[..=position].to_vec();
     let mut finished = BTreeSet::new();
     for event in events.iter_mut().rev() {
@@ -44,18 +54,27 @@ pub fn copy(source: &Execution, request: &RerunWorkflowFromEventRequest) -> Resu
         }
     }
     edit(&mut events[position], request)?;
-    let next = all.get(position + 1).and_then(|event| event.event_type.as_ref());
+    let next = all
+        .get(position + 1)
+        .and_then(|event| event.event_type.as_ref());
     Ok(InstanceOperation::Rerun(InstanceRerun {
         events,
         needs_turn: !matches!(next, Some(EventType::WorkflowStarted(_))),
     }))
 }
 
-fn edit(target: &mut HistoryEvent, request: &RerunWorkflowFromEventRequest) -> Result<(), InstanceRefusal> {
+fn edit(
+    target: &mut HistoryEvent,
+    request: &RerunWorkflowFromEventRequest,
+) -> Result<(), InstanceRefusal> {
     let id = target.event_id;
-    let source = Some(RerunParentInstanceInfo { instance_id: request.source_instance_id.clone() });
+    let source = Some(RerunParentInstanceInfo {
+        instance_id: request.source_instance_id.clone(),
+    });
     let refuse_child_id = |kind| match request.new_child_workflow_instance_id {
-        Some(_) => Err(Invalid.because(format!("cannot set new child workflow instance ID on {kind} event '{id}'"))),
+        Some(_) => Err(Invalid.because(format!(
+            "cannot set new child workflow instance ID on {kind} event '{id}'"
+        ))),
         None => Ok(()),
     };
     let input = if let Some(EventType::TaskScheduled(activity)) = &mut target.event_type {
@@ -73,21 +92,37 @@ fn edit(target: &mut HistoryEvent, request: &RerunWorkflowFromEventRequest) -> R
         child.rerun_parent_instance_info = source;
         Some(&mut child.input)
     } else if let Some(EventType::DetachedWorkflowInstanceCreated(_)) = target.event_type {
-        return Err(Invalid.because(format!("event '{id}' is a detached workflow spawn and cannot be rerun")));
+        return Err(Invalid.because(format!(
+            "event '{id}' is a detached workflow spawn and cannot be rerun"
+        )));
     } else {
-        return Err(NoSuchEvent.because(format!("target event with ID '{id}' is not an event that can be rerun")));
+        return Err(NoSuchEvent.because(format!(
+            "target event with ID '{id}' is not an event that can be rerun"
+        )));
     };
     if request.overwrite_input {
-        let input = input.ok_or_else(|| Invalid.because(format!("cannot write input to timer event '{id}'")))?;
+        let input = input
+            .ok_or_else(|| Invalid.because(format!("cannot write input to timer event '{id}'")))?;
         input.clone_from(&request.input);
     }
     Ok(())
 }
 
 /// The execution of the copy.
-pub(crate) fn begin(scope: &mut InstanceScope, rerun: InstanceRerun) -> Result<Execution, InstanceRefusal> {
-    let start = rerun.events.iter().find_map(start_of).ok_or_else(|| Invalid.because("the history has no start"))?;
-    let start = ExecutionStartedEvent { workflow_span_id: None, scheduled_start_timestamp: None, ..start.clone() };
+pub(crate) fn begin(
+    scope: &mut InstanceScope,
+    rerun: InstanceRerun,
+) -> Result<Execution, InstanceRefusal> {
+    let start = rerun
+        .events
+        .iter()
+        .find_map(start_of)
+        .ok_or_else(|| Invalid.because("the history has no start"))?;
+    let start = ExecutionStartedEvent {
+        workflow_span_id: None,
+        scheduled_start_timestamp: None,
+        ..start.clone()
+    };
     let mut execution = Execution::begin(scope, start, None);
     execution.inbox.clear();
     execution.inbox_bytes = 0;
@@ -101,10 +136,17 @@ pub(crate) fn begin(scope: &mut InstanceScope, rerun: InstanceRerun) -> Result<E
         }
         execution.history.push(event);
     }
-    let open: Vec<i32> = execution.history.open_tasks().map(|task| task.event_id).collect();
+    let open: Vec<i32> = execution
+        .history
+        .open_tasks()
+        .map(|task| task.event_id)
+        .collect();
     let now = scope.now;
     let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, 0);
-    let launched = open.into_iter().try_for_each(|id| recorder.launch(id)).and_then(|()| recorder.finish());
+    let launched = open
+        .into_iter()
+        .try_for_each(|id| recorder.launch(id))
+        .and_then(|()| recorder.finish());
     for (id, why) in launched.map_err(|fault| Invalid.because(fault))? {
         execution.resolve(scope, id, None, Some(why));
     }

@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use callboard_proto::taskhub::history_event::EventType;
-use callboard_proto::taskhub::{ExecutionStartedEvent, HistoryEvent, OrchestrationStatus, WorkflowState};
+use callboard_proto::taskhub::{
+    ExecutionStartedEvent, HistoryEvent, OrchestrationStatus, WorkflowState,
+};
 use callboard_types::Timestamp;
 use prost::Message;
 
@@ -91,27 +93,52 @@ pub struct InstanceMeta {
 impl InstanceMeta {
     /// What a search finds the instance by.
     pub fn index_entry(&self) -> IndexEntry {
-        IndexEntry { status: self.status, name: self.name.clone(), created: Timestamp(self.created) }
+        IndexEntry {
+            status: self.status,
+            name: self.name.clone(),
+            created: Timestamp(self.created),
+        }
     }
 
     /// The rows for [`Self::state_from`], in the order in which to read them.
     pub fn state_keys(&self) -> Vec<String> {
-        let end = is_terminal(self.status()).then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
-        let start = row_key(if self.history_rows == 0 { INBOX } else { HISTORY }, 0);
+        let end = is_terminal(self.status())
+            .then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
+        let start = row_key(
+            if self.history_rows == 0 {
+                INBOX
+            } else {
+                HISTORY
+            },
+            0,
+        );
         end.into_iter().chain([start]).collect()
     }
 
     /// What clients see. `None`: a commit has replaced the rows since this one was read.
     pub fn state_from(&self, rows: &[Bytes]) -> Option<WorkflowState> {
-        let lists: Vec<EventList> = rows.iter().map(|row| decode(row).ok()).collect::<Option<_>>()?;
+        let lists: Vec<EventList> = rows
+            .iter()
+            .map(|row| decode(row).ok())
+            .collect::<Option<_>>()?;
         let start = lists.last()?.events.iter().find_map(start_of)?;
         let state = self.state(start, lists.first()?.events.last());
         (state.execution_id.as_ref() == Some(&self.execution_id)).then_some(state)
     }
 
-    pub(crate) fn state(&self, start: &ExecutionStartedEvent, last: Option<&HistoryEvent>) -> WorkflowState {
-        let last = last.filter(|_| is_terminal(self.status())).and_then(|event| event.event_type.as_ref());
-        let end = if let Some(EventType::ExecutionCompleted(end)) = last { Some(end) } else { None };
+    pub(crate) fn state(
+        &self,
+        start: &ExecutionStartedEvent,
+        last: Option<&HistoryEvent>,
+    ) -> WorkflowState {
+        let last = last
+            .filter(|_| is_terminal(self.status()))
+            .and_then(|event| event.event_type.as_ref());
+        let end = if let Some(EventType::ExecutionCompleted(end)) = last {
+            Some(end)
+        } else {
+            None
+        };
         let instance = start.workflow_instance.clone().unwrap_or_default();
         let parent = start.parent_instance.clone().unwrap_or_default();
         let time = |micros| to_wire(Timestamp(micros));
@@ -181,7 +208,8 @@ pub(crate) struct RequestReceipts {
 impl RequestReceipts {
     pub fn add(&mut self, id: u64) {
         self.ids.push(id);
-        self.ids.drain(..self.ids.len().saturating_sub(MAX_RECEIPTS));
+        self.ids
+            .drain(..self.ids.len().saturating_sub(MAX_RECEIPTS));
     }
 }
 
@@ -194,12 +222,20 @@ pub(crate) fn decode<M: Message + Default>(row: &Bytes) -> Result<M, DamagedInst
 }
 
 /// The rows that have a prefix, with their numbers.
-pub(crate) fn numbered<'a>(rows: &'a InstanceRows, prefix: &'a str) -> impl Iterator<Item = (u64, &'a Bytes)> {
-    rows.iter().filter_map(move |(key, row)| Some((key.strip_prefix(prefix)?.parse().ok()?, row)))
+pub(crate) fn numbered<'a>(
+    rows: &'a InstanceRows,
+    prefix: &'a str,
+) -> impl Iterator<Item = (u64, &'a Bytes)> {
+    rows.iter()
+        .filter_map(move |(key, row)| Some((key.strip_prefix(prefix)?.parse().ok()?, row)))
 }
 
-/// Decodes the events of the history or the inbox. Their rows are numbered from 0 without a gap, and none is empty.
-pub(crate) fn events_of(rows: &InstanceRows, prefix: &str) -> Result<Vec<HistoryEvent>, DamagedInstance> {
+/// Decodes the events of the history or the inbox. Their rows are numbered from 0 without a gap,
+/// and none is empty.
+pub(crate) fn events_of(
+    rows: &InstanceRows,
+    prefix: &str,
+) -> Result<Vec<HistoryEvent>, DamagedInstance> {
     let mut events = Vec::new();
     for number in 0..numbered(rows, prefix).count() as u64 {
         let row = rows.get(&row_key(prefix, number)).ok_or(DamagedInstance)?;

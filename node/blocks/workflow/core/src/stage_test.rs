@@ -18,7 +18,8 @@ use crate::keys::{InstanceKey, WorkflowApp};
 use crate::outbox::{InstanceMessage, MessageOutcome};
 use crate::refusal::InstanceRefusal;
 use crate::requests::{
-    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult, TreeReach,
+    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult,
+    TreeReach,
 };
 use crate::rows::InstanceRows;
 use crate::stored::Uncommitted;
@@ -37,8 +38,13 @@ impl WorkflowStage {
     /// With the pending instance `a`.
     pub fn new() -> Self {
         let mut stage = Self::default();
-        let claim =
-            ClaimCommand { node: NodeId(1), replica: ReplicaId(1), nonce: 1, now: NOW, max_clock_offset_micros: 0 };
+        let claim = ClaimCommand {
+            node: NodeId(1),
+            replica: ReplicaId(1),
+            nonce: 1,
+            now: NOW,
+            max_clock_offset_micros: 0,
+        };
         stage.apply(&PartitionCommand::Claim(claim));
         stage.ask("a", start()).unwrap();
         stage
@@ -53,18 +59,23 @@ impl WorkflowStage {
 
     fn apply(&mut self, command: &PartitionCommand) -> PartitionResponse {
         self.counter += 1;
-        partition::apply(&mut self.tables, self.counter, command).unwrap().response
+        partition::apply(&mut self.tables, self.counter, command)
+            .unwrap()
+            .response
     }
 
     pub fn rows(&self, id: &str) -> InstanceRows {
         let actor = key(id).actor();
         let own = self.tables.state_rows().filter(|(of, ..)| **of == actor);
-        own.map(|(_, key, row)| (key.to_owned(), row.value.clone())).collect()
+        own.map(|(_, key, row)| (key.to_owned(), row.value.clone()))
+            .collect()
     }
 
     pub fn instance(&mut self, id: &str) -> &mut WorkflowInstance {
         if !self.memory.contains_key(id) {
-            let loaded = WorkflowInstance::load(key(id), &self.rows(id), u128::from(self.counter) << 64).unwrap();
+            let loaded =
+                WorkflowInstance::load(key(id), &self.rows(id), u128::from(self.counter) << 64)
+                    .unwrap();
             self.memory.insert(id.to_owned(), loaded);
         }
         self.memory.get_mut(id).unwrap()
@@ -76,27 +87,49 @@ impl WorkflowStage {
         let outcome = change(instance);
         if instance.uncommitted() != Uncommitted::Nothing {
             let commit = instance.commit(NOW);
-            let companions = commit.companions.into_iter().map(|(actor, op)| (actor, vec![op]));
+            let companions = commit
+                .companions
+                .into_iter()
+                .map(|(actor, op)| (actor, vec![op]));
             for (actor, ops) in companions.chain([(key(id).actor(), commit.ops)]) {
-                let command = ActorCommand { epoch: Epoch(1), actor, write: None, now: NOW, ops };
+                let command = ActorCommand {
+                    epoch: Epoch(1),
+                    actor,
+                    write: None,
+                    now: NOW,
+                    ops,
+                };
                 partition::check(&command).unwrap();
-                assert_eq!(self.apply(&PartitionCommand::Actor(command)), PartitionResponse::Done);
+                assert_eq!(
+                    self.apply(&PartitionCommand::Actor(command)),
+                    PartitionResponse::Done
+                );
             }
         }
         outcome
     }
 
-    pub fn send(&mut self, id: &str, change: InstanceChange) -> Result<ChangeAnswer, InstanceRefusal> {
+    pub fn send(
+        &mut self,
+        id: &str,
+        change: InstanceChange,
+    ) -> Result<ChangeAnswer, InstanceRefusal> {
         self.with(id, |instance| instance.change(change, NOW))
     }
 
-    pub fn ask(&mut self, id: &str, operation: InstanceOperation) -> Result<ChangeAnswer, InstanceRefusal> {
+    pub fn ask(
+        &mut self,
+        id: &str,
+        operation: InstanceOperation,
+    ) -> Result<ChangeAnswer, InstanceRefusal> {
         self.send(id, InstanceChange::new(self.counter, operation))
     }
 
     pub fn force(&mut self, id: &str, operation: InstanceOperation) {
-        let change =
-            InstanceChange { insistence: Insistence::Forced.into(), ..InstanceChange::new(self.counter, operation) };
+        let change = InstanceChange {
+            insistence: Insistence::Forced.into(),
+            ..InstanceChange::new(self.counter, operation)
+        };
         self.send(id, change).unwrap();
     }
 
@@ -106,15 +139,27 @@ impl WorkflowStage {
     }
 
     pub fn turn(&mut self, id: &str, actions: Vec<WorkflowAction>) {
-        self.answer(id, wire::WorkflowResponse { actions, ..Default::default() });
+        self.answer(
+            id,
+            wire::WorkflowResponse {
+                actions,
+                ..Default::default()
+            },
+        );
     }
 
     pub fn result(&self, id: &str, task_id: i32) -> TaskResult {
-        TaskResult { execution_id: self.stored(id).id().to_owned(), task_id, app: "shop".into(), ..Default::default() }
+        TaskResult {
+            execution_id: self.stored(id).id().to_owned(),
+            task_id,
+            app: "shop".into(),
+            ..Default::default()
+        }
     }
 
     pub fn finish(&mut self, id: &str, task_id: i32) {
-        self.ask(id, InstanceOperation::Finish(self.result(id, task_id))).unwrap();
+        self.ask(id, InstanceOperation::Finish(self.result(id, task_id)))
+            .unwrap();
     }
 
     /// Brings all messages of an instance to their targets, and returns them.
@@ -122,35 +167,64 @@ impl WorkflowStage {
         let mut sent = Vec::new();
         while let Some(message) = self.instance(id).next_message() {
             let answer = self.send(&message.target.id, message.change.clone());
-            let outcome = answer.map_or_else(MessageOutcome::Refused, |_| MessageOutcome::Delivered);
-            self.with(id, |instance| instance.finish_message(message.clone(), outcome, NOW));
+            let outcome =
+                answer.map_or_else(MessageOutcome::Refused, |_| MessageOutcome::Delivered);
+            self.with(id, |instance| {
+                instance.finish_message(message.clone(), outcome, NOW)
+            });
             sent.push(message);
         }
         sent
     }
 
     pub fn stored(&self, id: &str) -> Execution {
-        Execution::load(&key(id), &self.rows(id)).unwrap().expect("it exists")
+        Execution::load(&key(id), &self.rows(id))
+            .unwrap()
+            .expect("it exists")
     }
 
     pub fn describe(&self, id: &str) -> InstanceDescription {
-        InstanceDescription::of(&key(id), &self.rows(id)).unwrap().expect("it exists")
+        InstanceDescription::of(&key(id), &self.rows(id))
+            .unwrap()
+            .expect("it exists")
     }
 
-    /// The capitals of each event's kind, and the id of its task: `WS ES TS0 | TC0`. The inbox follows the bar.
+    /// The capitals of each event's kind, and the id of its task: `WS ES TS0 | TC0`. The inbox
+    /// follows the bar.
     pub fn outline(&self, id: &str) -> String {
         let short = |event: &wire::HistoryEvent| {
             let text = format!("{:?}", event.event_type.as_ref().unwrap());
-            let kind: String = text.chars().take_while(|c| *c != '(').filter(char::is_ascii_uppercase).collect();
-            let task = if let EventRole::ResultOf(task) = role(event) { task } else { event.event_id };
-            if task < 0 { kind } else { format!("{kind}{task}") }
+            let kind: String = text
+                .chars()
+                .take_while(|c| *c != '(')
+                .filter(char::is_ascii_uppercase)
+                .collect();
+            let task = if let EventRole::ResultOf(task) = role(event) {
+                task
+            } else {
+                event.event_id
+            };
+            if task < 0 {
+                kind
+            } else {
+                format!("{kind}{task}")
+            }
         };
         let InstanceDescription { history, inbox, .. } = self.describe(id);
-        history.iter().map(short).chain(["|".to_owned()]).chain(inbox.iter().map(short)).collect::<Vec<_>>().join(" ")
+        history
+            .iter()
+            .map(short)
+            .chain(["|".to_owned()])
+            .chain(inbox.iter().map(short))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     pub fn alarm(&self, id: &str) -> Option<Timestamp> {
-        self.tables.due_rows().find(|(_, actor, _)| **actor == key(id).actor()).map(|(due, ..)| due)
+        self.tables
+            .due_rows()
+            .find(|(_, actor, _)| **actor == key(id).actor())
+            .map(|(due, ..)| due)
     }
 
     pub fn ring(&mut self, id: &str) {
@@ -159,8 +233,18 @@ impl WorkflowStage {
     }
 
     pub fn wake_ups(&self, id: &str) -> Vec<String> {
-        let own = self.tables.reminder_rows().filter(|(actor, ..)| InstanceKey::at(actor) == Some(key(id)));
-        own.filter_map(|(actor, ..)| Some(WorkflowApp::of_wake_type(&actor.actor_type)?.app.to_string())).collect()
+        let own = self
+            .tables
+            .reminder_rows()
+            .filter(|(actor, ..)| InstanceKey::at(actor) == Some(key(id)));
+        own.filter_map(|(actor, ..)| {
+            Some(
+                WorkflowApp::of_wake_type(&actor.actor_type)?
+                    .app
+                    .to_string(),
+            )
+        })
+        .collect()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -184,11 +268,17 @@ pub fn start_with(edit: impl FnOnce(&mut InstanceStart)) -> InstanceOperation {
 }
 
 pub fn raise(name: &str) -> InstanceOperation {
-    InstanceOperation::Raise(wire::EventRaisedEvent { name: name.into(), input: None })
+    InstanceOperation::Raise(wire::EventRaisedEvent {
+        name: name.into(),
+        input: None,
+    })
 }
 
 pub fn terminate() -> InstanceOperation {
-    InstanceOperation::Terminate(wire::ExecutionTerminatedEvent { input: Some("stop".into()), recurse: true })
+    InstanceOperation::Terminate(wire::ExecutionTerminatedEvent {
+        input: Some("stop".into()),
+        recurse: true,
+    })
 }
 
 pub fn purge() -> InstanceOperation {
@@ -196,32 +286,55 @@ pub fn purge() -> InstanceOperation {
 }
 
 pub fn action(id: i32, action: Action) -> WorkflowAction {
-    WorkflowAction { id, router: None, workflow_action_type: Some(action) }
+    WorkflowAction {
+        id,
+        router: None,
+        workflow_action_type: Some(action),
+    }
 }
 
 pub fn activity(id: i32) -> WorkflowAction {
-    action(id, Action::ScheduleTask(wire::ScheduleTaskAction { name: "pay".into(), ..Default::default() }))
+    action(
+        id,
+        Action::ScheduleTask(wire::ScheduleTaskAction {
+            name: "pay".into(),
+            ..Default::default()
+        }),
+    )
 }
 
 pub fn child(id: i32, instance_id: &str) -> WorkflowAction {
-    let child = wire::CreateChildWorkflowAction { instance_id: instance_id.into(), ..Default::default() };
+    let child = wire::CreateChildWorkflowAction {
+        instance_id: instance_id.into(),
+        ..Default::default()
+    };
     action(id, Action::CreateChildWorkflow(child))
 }
 
 pub fn timer(id: i32, due: Timestamp, event: Option<&str>) -> WorkflowAction {
-    let timer = wire::CreateTimerAction { fire_at: Some(to_wire(due)), name: event.map(Into::into), origin: None };
+    let timer = wire::CreateTimerAction {
+        fire_at: Some(to_wire(due)),
+        name: event.map(Into::into),
+        origin: None,
+    };
     action(id, Action::CreateTimer(timer))
 }
 
 pub fn end(status: Status) -> WorkflowAction {
-    let end =
-        wire::CompleteWorkflowAction { workflow_status: status.into(), result: Some("7".into()), ..Default::default() };
+    let end = wire::CompleteWorkflowAction {
+        workflow_status: status.into(),
+        result: Some("7".into()),
+        ..Default::default()
+    };
     action(-1, Action::CompleteWorkflow(end))
 }
 
 pub fn at(app: &str, action: WorkflowAction) -> WorkflowAction {
     WorkflowAction {
-        router: Some(wire::TaskRouter { target_app_id: Some(app.into()), ..Default::default() }),
+        router: Some(wire::TaskRouter {
+            target_app_id: Some(app.into()),
+            ..Default::default()
+        }),
         ..action
     }
 }
@@ -229,6 +342,12 @@ pub fn at(app: &str, action: WorkflowAction) -> WorkflowAction {
 pub fn raised_names(events: &[wire::HistoryEvent]) -> Vec<&str> {
     let kinds = events.iter().filter_map(|event| event.event_type.as_ref());
     kinds
-        .filter_map(|kind| if let EventType::EventRaised(raised) = kind { Some(&*raised.name) } else { None })
+        .filter_map(|kind| {
+            if let EventType::EventRaised(raised) = kind {
+                Some(&*raised.name)
+            } else {
+                None
+            }
+        })
         .collect()
 }

@@ -1,7 +1,7 @@
 //! What the store has of an instance, and the operations that bring it up to date.
 //!
-//! A commit is the difference between the instance in memory and what is stored. No rule writes a row or sets a reminder
-//! by itself, so no rule can forget one.
+//! A commit is the difference between the instance in memory and what is stored. No rule writes a
+//! row or sets a reminder by itself, so no rule can forget one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::index::{self, IndexEntry};
 use crate::keys::{InstanceKey, put_reminder};
 use crate::notes::ExecutionNote;
 use crate::rows::{
-    EventList, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY, RequestReceipts, numbered, row_key,
+    EventList, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY,
+    RequestReceipts, numbered, row_key,
 };
 
 /// The name of the one reminder of an instance.
@@ -72,12 +73,18 @@ pub(crate) struct StoredInstance {
 }
 
 impl StoredInstance {
-    pub fn of(rows: &InstanceRows, execution: Option<&Execution>, receipts: RequestReceipts) -> Self {
+    pub fn of(
+        rows: &InstanceRows,
+        execution: Option<&Execution>,
+        receipts: RequestReceipts,
+    ) -> Self {
         Self {
             index: execution.map(|execution| execution.meta.index_entry()),
             history_rows: numbered(rows, HISTORY).count() as u64,
             inbox_rows: numbered(rows, INBOX).count() as u64,
-            propagated_of: execution.filter(|_| rows.contains_key(PROPAGATED_KEY)).map(|one| one.id().to_owned()),
+            propagated_of: execution
+                .filter(|_| rows.contains_key(PROPAGATED_KEY))
+                .map(|one| one.id().to_owned()),
             receipts,
             receipts_may_expire: execution.is_none(),
             ..Self::default()
@@ -91,12 +98,19 @@ impl StoredInstance {
         commit: &mut InstanceCommit,
     ) {
         let ops = &mut commit.ops;
-        let inherited = execution.as_ref().and_then(|one| Some((one.id(), one.history.inherited()?)));
+        let inherited = execution
+            .as_ref()
+            .and_then(|one| Some((one.id(), one.history.inherited()?)));
         if inherited.map(|(id, _)| id) != self.propagated_of.as_deref() {
-            ops.push(inherited.map_or_else(|| delete(PROPAGATED_KEY), |(_, row)| upsert(PROPAGATED_KEY, row, None)));
+            ops.push(inherited.map_or_else(
+                || delete(PROPAGATED_KEY),
+                |(_, row)| upsert(PROPAGATED_KEY, row, None),
+            ));
             self.propagated_of = inherited.map(|(id, _)| id.to_owned());
         }
-        let entry = execution.as_ref().map(|execution| execution.meta.index_entry());
+        let entry = execution
+            .as_ref()
+            .map(|execution| execution.meta.index_entry());
         if let Some(execution) = execution {
             write_events(
                 HISTORY,
@@ -105,7 +119,13 @@ impl StoredInstance {
                 &mut self.history_rows,
                 ops,
             );
-            write_events(INBOX, &execution.inbox, &mut execution.stored_inbox, &mut self.inbox_rows, ops);
+            write_events(
+                INBOX,
+                &execution.inbox,
+                &mut execution.stored_inbox,
+                &mut self.inbox_rows,
+                ops,
+            );
             execution.meta.history_rows = self.history_rows;
             ops.push(upsert(META_KEY, &execution.meta, None));
         } else {
@@ -113,7 +133,9 @@ impl StoredInstance {
             write_events(INBOX, &[], &mut 0, &mut self.inbox_rows, ops);
             ops.push(delete(META_KEY));
         }
-        commit.companions.extend(index::changes(key, self.index.as_ref(), entry.as_ref()));
+        commit
+            .companions
+            .extend(index::changes(key, self.index.as_ref(), entry.as_ref()));
         self.index = entry;
     }
 
@@ -123,7 +145,8 @@ impl StoredInstance {
         expires_at: Option<Timestamp>,
         ops: &mut Vec<ActorOp>,
     ) {
-        let has_other_end = !receipts.ids.is_empty() && (expires_at.is_some() || self.receipts_may_expire);
+        let has_other_end =
+            !receipts.ids.is_empty() && (expires_at.is_some() || self.receipts_may_expire);
         if *receipts != self.receipts || has_other_end {
             ops.push(if receipts.ids.is_empty() {
                 delete(RECEIPTS_KEY)
@@ -143,8 +166,15 @@ impl StoredInstance {
         commit: &mut InstanceCommit,
     ) {
         let due = now.saturating_add(WAKE_UP_DELAY);
-        commit.companions.extend(apps.difference(&self.wake_ups).map(|app| key.put_wake_up(app, due)));
-        commit.companions.extend(self.wake_ups.difference(&apps).map(|app| key.delete_wake_up(app)));
+        commit.companions.extend(
+            apps.difference(&self.wake_ups)
+                .map(|app| key.put_wake_up(app, due)),
+        );
+        commit.companions.extend(
+            self.wake_ups
+                .difference(&apps)
+                .map(|app| key.delete_wake_up(app)),
+        );
         self.wake_ups = apps;
     }
 
@@ -153,21 +183,36 @@ impl StoredInstance {
             self.alarm = StoredAlarm::Known(due);
             ops.push(match due {
                 Some(due) => put_reminder(ALARM, due),
-                None => ActorOp::DeleteReminder { name: ALARM.to_owned() },
+                None => ActorOp::DeleteReminder {
+                    name: ALARM.to_owned(),
+                },
             });
         }
     }
 }
 
-/// Adds one row with the events after the `stored` ones. If none is stored, that row replaces all `rows`.
-fn write_events(prefix: &str, events: &[HistoryEvent], stored: &mut usize, rows: &mut u64, ops: &mut Vec<ActorOp>) {
+/// Adds one row with the events after the `stored` ones. If none is stored, that row replaces all
+/// `rows`.
+fn write_events(
+    prefix: &str,
+    events: &[HistoryEvent],
+    stored: &mut usize,
+    rows: &mut u64,
+    ops: &mut Vec<ActorOp>,
+) {
     let former_rows = *rows;
     if *stored == 0 || (*rows >= MAX_EVENT_ROWS && *stored < events.len()) {
         *stored = 0;
         *rows = 0;
     }
     if *stored < events.len() {
-        ops.push(upsert(row_key(prefix, *rows), &EventList { events: events[*stored..].to_vec() }, None));
+        ops.push(upsert(
+            row_key(prefix, *rows),
+            &EventList {
+                events: events[*stored..].to_vec(),
+            },
+            None,
+        ));
         *stored = events.len();
         *rows += 1;
     }
@@ -175,7 +220,11 @@ fn write_events(prefix: &str, events: &[HistoryEvent], stored: &mut usize, rows:
 }
 
 fn upsert(key: impl Into<String>, row: &impl Message, expires_at: Option<Timestamp>) -> ActorOp {
-    ActorOp::Upsert { key: key.into(), value: row.encode_to_vec().into(), expires_at }
+    ActorOp::Upsert {
+        key: key.into(),
+        value: row.encode_to_vec().into(),
+        expires_at,
+    }
 }
 
 fn delete(key: impl Into<String>) -> ActorOp {

@@ -1,6 +1,7 @@
 //! A turn: a worker replays the history with the events of the inbox, and answers with actions.
 //!
-//! A replay has no effect, so a turn may begin before its events are durable, and may be given up at any time.
+//! A replay has no effect, so a turn may begin before its events are durable, and may be given up
+//! at any time.
 
 use std::sync::Arc;
 
@@ -9,8 +10,12 @@ use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status};
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::{ActionRecorder, ExecutionFault, InstanceScope, take_completion, version_conflict};
-use crate::events::{EventRole, event, from_wire, is_terminal, leave_suspended, role, with_few_causes};
+use crate::actions::{
+    ActionRecorder, ExecutionFault, InstanceScope, take_completion, version_conflict,
+};
+use crate::events::{
+    EventRole, event, from_wire, is_terminal, leave_suspended, role, with_few_causes,
+};
 use crate::execution::Execution;
 use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, within};
 use crate::notes::{ExecutionSpan, NoteSubject};
@@ -19,8 +24,16 @@ use crate::rows::InstanceMeta;
 pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::WorkflowRequest> {
     let time = execution.tick(now);
     execution.turn = Some((time, execution.inbox.len()));
-    let started = event(time, EventType::WorkflowStarted(wire::WorkflowStartedEvent::default()));
-    execution.history.request([started].into_iter().chain(execution.inbox.iter().cloned()).collect())
+    let started = event(
+        time,
+        EventType::WorkflowStarted(wire::WorkflowStartedEvent::default()),
+    );
+    execution.history.request(
+        [started]
+            .into_iter()
+            .chain(execution.inbox.iter().cloned())
+            .collect(),
+    )
 }
 
 /// Takes the answer to the latest turn. Returns whether it has an effect.
@@ -29,22 +42,31 @@ pub(crate) fn finish(
     scope: &mut InstanceScope,
     mut response: wire::WorkflowResponse,
 ) -> bool {
-    let Some((time, count)) = execution.turn.take() else { return false };
-    if let Some((reason, description)) =
-        version_conflict(execution.history.version(), execution.history.patches(), &response)
-    {
+    let Some((time, count)) = execution.turn.take() else {
+        return false;
+    };
+    if let Some((reason, description)) = version_conflict(
+        execution.history.version(),
+        execution.history.patches(),
+        &response,
+    ) {
         return execution.stall(scope.now, reason, &description);
     }
     let mut version = response.version.take().unwrap_or_default();
     version.patches.drain(..execution.history.patches().len());
-    if let Err(over) = within("bytes in its history", execution.bytes() + version.encoded_len(), MAX_INSTANCE_BYTES) {
+    if let Err(over) = within(
+        "bytes in its history",
+        execution.bytes() + version.encoded_len(),
+        MAX_INSTANCE_BYTES,
+    ) {
         execution.fail(scope, &over.into());
         return true;
     }
     execution.consume(time, (version.encoded_len() > 0).then_some(version), count);
     if execution.meta.first_turn.is_none() {
         execution.meta.first_turn = Some(time.0);
-        let due = from_wire(execution.start.scheduled_start_timestamp).max(Timestamp(execution.meta.created));
+        let due = from_wire(execution.start.scheduled_start_timestamp)
+            .max(Timestamp(execution.meta.created));
         execution.note(scope, due, NoteSubject::Scheduling);
     }
     execution.show_progress();
@@ -61,17 +83,29 @@ fn take_actions(
     scope: &mut InstanceScope,
     response: wire::WorkflowResponse,
 ) -> Result<(), ExecutionFault> {
-    let wire::WorkflowResponse { mut actions, custom_status, .. } = response;
+    let wire::WorkflowResponse {
+        mut actions,
+        custom_status,
+        ..
+    } = response;
     let completion = take_completion(&mut actions);
     let mut reserved = execution.inbox_bytes + custom_status.as_ref().map_or(0, String::len);
     if let Some((id, completion)) = &completion {
         let status = completion.workflow_status();
         if !is_terminal(status) && status != Status::ContinuedAsNew {
-            return Err(ExecutionFault::Invalid(*id, "a workflow cannot end with this status".to_owned()));
+            return Err(ExecutionFault::Invalid(
+                *id,
+                "a workflow cannot end with this status".to_owned(),
+            ));
         }
-        within("events to carry over", completion.carryover_events.len(), MAX_EVENTS)?;
+        within(
+            "events to carry over",
+            completion.carryover_events.len(),
+            MAX_EVENTS,
+        )?;
         // The message to the parent is a second copy.
-        reserved += completion.encoded_len() * (1 + usize::from(execution.start.parent_instance.is_some()));
+        reserved +=
+            completion.encoded_len() * (1 + usize::from(execution.start.parent_instance.is_some()));
     }
     let time = execution.tick(scope.now);
     let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, reserved);
@@ -79,10 +113,28 @@ fn take_actions(
     let unreachable = recorder.finish()?;
     execution.meta.custom_status = custom_status;
     match completion {
-        Some((_, next)) if next.workflow_status() == Status::ContinuedAsNew => continue_as_new(execution, scope, next),
-        Some((id, wire::CompleteWorkflowAction { workflow_status, result, failure_details, .. })) => {
+        Some((_, next)) if next.workflow_status() == Status::ContinuedAsNew => {
+            continue_as_new(execution, scope, next)
+        }
+        Some((
+            id,
+            wire::CompleteWorkflowAction {
+                workflow_status,
+                result,
+                failure_details,
+                ..
+            },
+        )) => {
             let failure_details = failure_details.map(with_few_causes);
-            execution.end(scope, id, wire::ExecutionCompletedEvent { workflow_status, result, failure_details });
+            execution.end(
+                scope,
+                id,
+                wire::ExecutionCompletedEvent {
+                    workflow_status,
+                    result,
+                    failure_details,
+                },
+            );
         }
         None => {}
     }
@@ -92,7 +144,11 @@ fn take_actions(
     Ok(())
 }
 
-fn continue_as_new(execution: &mut Execution, scope: &mut InstanceScope, action: wire::CompleteWorkflowAction) {
+fn continue_as_new(
+    execution: &mut Execution,
+    scope: &mut InstanceScope,
+    action: wire::CompleteWorkflowAction,
+) {
     execution.note_end(scope, Status::ContinuedAsNew, None);
     let mut start = wire::ExecutionStartedEvent {
         name: execution.start.name.clone(),
@@ -106,19 +162,39 @@ fn continue_as_new(execution: &mut Execution, scope: &mut InstanceScope, action:
         ExecutionSpan::begin_trace(&mut start, scope.random());
     }
     let history = &execution.history;
-    let propagated = history.inherited().and_then(|parents| history.propagate(&scope.key.app, parents.scope(), None));
+    let propagated = history
+        .inherited()
+        .and_then(|parents| history.propagate(&scope.key.app, parents.scope(), None));
     let former = std::mem::replace(execution, Execution::begin(scope, start, propagated));
-    let InstanceMeta { created, updated, .. } = execution.meta;
+    let InstanceMeta {
+        created, updated, ..
+    } = execution.meta;
     let execution_id = execution.id().to_owned();
-    execution.meta =
-        InstanceMeta { created, updated, execution_id, first_turn: Some(created), stalls: Vec::new(), ..former.meta };
+    execution.meta = InstanceMeta {
+        created,
+        updated,
+        execution_id,
+        first_turn: Some(created),
+        stalls: Vec::new(),
+        ..former.meta
+    };
     if leave_suspended(former.history.events()) {
-        execution.accept(scope.now, EventType::ExecutionSuspended(Default::default()), None);
+        execution.accept(
+            scope.now,
+            EventType::ExecutionSuspended(Default::default()),
+            None,
+        );
     }
-    // The worker has not seen the events that came during its turn, so it could not carry them over.
-    let unseen = former.inbox.into_iter().filter(|event| role(event) == EventRole::Signal);
-    let carried =
-        action.carryover_events.into_iter().filter(|event| matches!(event.event_type, Some(EventType::EventRaised(_))));
+    // The worker has not seen the events that came during its turn, so it could not carry them
+    // over.
+    let unseen = former
+        .inbox
+        .into_iter()
+        .filter(|event| role(event) == EventRole::Signal);
+    let carried = action
+        .carryover_events
+        .into_iter()
+        .filter(|event| matches!(event.event_type, Some(EventType::EventRaised(_))));
     for signal in carried.chain(unseen).filter_map(|event| event.event_type) {
         execution.accept(scope.now, signal, None);
     }

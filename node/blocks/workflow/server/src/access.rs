@@ -1,7 +1,8 @@
 //! Decides whether an app may use the instances of another app of its namespace.
 //!
-//! Only the nodes of the target app have its policies, so one of them answers. If none does, nothing is allowed. No
-//! answer is kept: a changed policy counts from the next call. The node of a worker checks activities by itself.
+//! Only the nodes of the target app have its policies, so one of them answers. If none does,
+//! nothing is allowed. No answer is kept: a changed policy counts from the next call. The node of a
+//! worker checks activities by itself.
 
 use std::sync::Arc;
 
@@ -29,7 +30,10 @@ pub enum AccessRefusal {
     #[error("{ACCESS_DENIED}")]
     Denied,
     /// The caller may ask again later.
-    #[error("no node of the app '{app}' answers in this namespace, so its workflow access policy is not known")]
+    #[error(
+        "no node of the app '{app}' answers in this namespace, so its workflow access policy is \
+         not known"
+    )]
     NoNode {
         /// The target app.
         app: String,
@@ -57,7 +61,8 @@ impl WorkflowAccess {
         Self { questions }
     }
 
-    /// Checks a call of `source_app`. That is the app of a node or of an instance, never what a client says.
+    /// Checks a call of `source_app`. That is the app of a node or of an instance, never what a
+    /// client says.
     ///
     /// # Errors
     ///
@@ -81,7 +86,11 @@ impl WorkflowAccess {
         };
         for node in self.questions.nodes_of(&target.namespace, &target.app) {
             if let Some(is_allowed) = self.questions.ask(node, &question).await.flatten() {
-                return if is_allowed { Ok(()) } else { Err(AccessRefusal::Denied) };
+                return if is_allowed {
+                    Ok(())
+                } else {
+                    Err(AccessRefusal::Denied)
+                };
             }
         }
         Err(AccessRefusal::NoNode { app: question.app })
@@ -89,15 +98,33 @@ impl WorkflowAccess {
 }
 
 /// Lets this node answer for its app.
-pub fn answer(handlers: QuestionHandlers, config: Arc<Config>, resources: Arc<LiveResources>) -> QuestionHandlers {
+pub fn answer(
+    handlers: QuestionHandlers,
+    config: Arc<Config>,
+    resources: Arc<LiveResources>,
+) -> QuestionHandlers {
     handlers.on(move |question: WorkflowAccessQuestion| {
-        let WorkflowAccessQuestion { namespace, app, caller, operation, name } = question;
+        let WorkflowAccessQuestion {
+            namespace,
+            app,
+            caller,
+            operation,
+            name,
+        } = question;
         if namespace != config.namespace || app != config.app_id {
             return None;
         }
-        let is_allowed = resources.now().workflow_access.allows(&caller, operation, &name);
+        let is_allowed = resources
+            .now()
+            .workflow_access
+            .allows(&caller, operation, &name);
         if !is_allowed {
-            tracing::warn!(caller, ?operation, workflow = shortened(&name, LOGGED_NAME), "{ACCESS_DENIED}");
+            tracing::warn!(
+                caller,
+                ?operation,
+                workflow = shortened(&name, LOGGED_NAME),
+                "{ACCESS_DENIED}"
+            );
         }
         Some(is_allowed)
     })

@@ -1,7 +1,7 @@
 //! Brings requests to the owners of instances, for clients and for outboxes.
 //!
-//! What concerns a whole tree of instances is done here, one instance at a time. An instance never waits for another
-//! one, so a parent and its child cannot block each other.
+//! What concerns a whole tree of instances is done here, one instance at a time. An instance never
+//! waits for another one, so a parent and its child cannot block each other.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,9 @@ use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::family::will_report;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
-use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition};
+use callboard_workflow_core::requests::{
+    Insistence, InstanceChange, InstanceOperation, InstancePrecondition,
+};
 use callboard_workflow_core::rows::InstanceRows;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use prost::Message;
@@ -28,7 +30,8 @@ use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, SERVICE, Workflo
 const VISITED_AT_ONCE: usize = 16;
 /// Awaited children that a description looks at. Lost ones move up when the others end.
 const CHECKED_CHILDREN: usize = 16;
-/// How often a start looks at the children of the instance that it replaces. Another start can come first each time.
+/// How often a start looks at the children of the instance that it replaces. Another start can come
+/// first each time.
 const REPLACE_ATTEMPTS: usize = 4;
 /// Instances of one tree.
 const MAX_TREE: usize = 200_000;
@@ -50,13 +53,27 @@ impl TreeMember {
     /// A damaged root shows neither its name nor its children, and may still run.
     fn damaged_root(key: InstanceKey) -> Self {
         let status = OrchestrationStatus::Running;
-        Self { key, name: String::new(), parent_execution: None, execution_id: String::new(), status }
+        Self {
+            key,
+            name: String::new(),
+            parent_execution: None,
+            execution_id: String::new(),
+            status,
+        }
     }
 }
 
 impl InstanceClient {
-    pub async fn state(&self, key: &InstanceKey, read: WorkflowStateRead) -> Result<Option<WorkflowState>, Error> {
-        Ok(self.ask(key, InstanceAsk::State(read)).await?.state.map(|state| *state))
+    pub async fn state(
+        &self,
+        key: &InstanceKey,
+        read: WorkflowStateRead,
+    ) -> Result<Option<WorkflowState>, Error> {
+        Ok(self
+            .ask(key, InstanceAsk::State(read))
+            .await?
+            .state
+            .map(|state| *state))
     }
 
     pub async fn rows(&self, key: &InstanceKey) -> Result<InstanceRows, Error> {
@@ -65,24 +82,36 @@ impl InstanceClient {
 
     /// What the rows of this one instance show.
     pub async fn describe_alone(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
-        Ok(InstanceDescription::of(key, &self.rows(key).await?)?.ok_or_else(InstanceRefusal::not_found)?)
+        Ok(InstanceDescription::of(key, &self.rows(key).await?)?
+            .ok_or_else(InstanceRefusal::not_found)?)
     }
 
-    /// Also finds the first child whose result will not come. A child that cannot be read does not fail this.
+    /// Also finds the first child whose result will not come. A child that cannot be read does not
+    /// fail this.
     pub async fn describe(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
         let before = self.describe_alone(key).await?;
-        let awaited: Vec<_> = before.awaited_children(&key.namespace).take(CHECKED_CHILDREN).collect();
+        let awaited: Vec<_> = before
+            .awaited_children(&key.namespace)
+            .take(CHECKED_CHILDREN)
+            .collect();
         for (wait, child) in awaited {
             let rows = match self.rows(&child).await {
                 Ok(rows) => rows,
                 Err(error) if error.is_damage() => continue,
                 Err(_) => break,
             };
-            if will_report(&child, &rows, before.state.execution_id.as_deref().unwrap_or_default()) == Ok(false) {
+            if will_report(
+                &child,
+                &rows,
+                before.state.execution_id.as_deref().unwrap_or_default(),
+            ) == Ok(false)
+            {
                 // The result may have arrived between the two reads.
                 let mut after = self.describe_alone(key).await?;
                 if let Some(still) = after.waits.iter_mut().find(|other| *other == wait) {
-                    still.reason = WaitReason::LostChild { id: child.id.to_string() };
+                    still.reason = WaitReason::LostChild {
+                        id: child.id.to_string(),
+                    };
                 }
                 after.waits.sort();
                 return Ok(after);
@@ -94,18 +123,30 @@ impl InstanceClient {
     /// Returns after the commit.
     pub async fn change(&self, key: &InstanceKey, mut change: InstanceChange) -> Result<(), Error> {
         for _ in 0..REPLACE_ATTEMPTS {
-            if !self.ask(key, InstanceAsk::Change(Box::new(change.clone()))).await?.check_children {
+            if !self
+                .ask(key, InstanceAsk::Change(Box::new(change.clone())))
+                .await?
+                .check_children
+            {
                 return Ok(());
             }
-            let mut members = self.tree(key, None, Insistence::Normal).await?.into_iter().flatten();
-            if let (Some(root), Some(InstanceOperation::Start(start))) = (members.next(), &mut change.operation) {
+            let mut members = self
+                .tree(key, None, Insistence::Normal)
+                .await?
+                .into_iter()
+                .flatten();
+            if let (Some(root), Some(InstanceOperation::Start(start))) =
+                (members.next(), &mut change.operation)
+            {
                 start.checked_execution = root.execution_id;
             }
             if let Some(child) = members.find(|child| !is_terminal(child.status)) {
                 return Err(InstanceRefusal::child_runs(&key.id, &child.key.id).into());
             }
         }
-        Err(InstanceRefusalKind::Busy.because(format!("other requests keep starting '{}'", key.id)).into())
+        Err(InstanceRefusalKind::Busy
+            .because(format!("other requests keep starting '{}'", key.id))
+            .into())
     }
 
     /// Brings a purge to an instance and its descendants, and counts them.
@@ -115,39 +156,64 @@ impl InstanceClient {
         purge: &InstanceChange,
         access: &WorkflowAccess,
     ) -> Result<u32, Error> {
-        let mut levels = self.tree(root, purge.precondition.as_ref(), purge.insistence()).await?;
+        let mut levels = self
+            .tree(root, purge.precondition.as_ref(), purge.insistence())
+            .await?;
         if !purge.is_from_operator {
             keep_purgeable(&mut levels, access).await?;
         }
-        // Children are first, so that a repetition finds those that are left. But a parent that runs would start more.
+        // Children are first, so that a repetition finds those that are left. But a parent that
+        // runs would start more.
         if purge.insistence() == Insistence::Normal {
-            levels.iter().flatten().try_for_each(|member| InstanceRefusal::unless_ended(member.status))?;
+            levels
+                .iter()
+                .flatten()
+                .try_for_each(|member| InstanceRefusal::unless_ended(member.status))?;
             levels.reverse();
         }
         let mut count = 0;
         for level in &levels {
             for members in level.chunks(VISITED_AT_ONCE) {
-                let purges: Vec<_> = members.iter().map(|member| self.purge_member(member, purge)).collect();
+                let purges: Vec<_> = members
+                    .iter()
+                    .map(|member| self.purge_member(member, purge))
+                    .collect();
                 count += try_join_all(purges).await?.into_iter().sum::<u32>();
             }
         }
-        if count == 0 { Err(InstanceRefusal::not_found().into()) } else { Ok(count) }
+        if count == 0 {
+            Err(InstanceRefusal::not_found().into())
+        } else {
+            Ok(count)
+        }
     }
 
-    async fn purge_member(&self, member: &TreeMember, purge: &InstanceChange) -> Result<u32, Error> {
+    async fn purge_member(
+        &self,
+        member: &TreeMember,
+        purge: &InstanceChange,
+    ) -> Result<u32, Error> {
         let mut change = purge.clone();
-        change.precondition.take_if(|_| member.parent_execution.is_some());
+        change
+            .precondition
+            .take_if(|_| member.parent_execution.is_some());
         change.parent_execution.clone_from(&member.parent_execution);
-        match self.ask(&member.key, InstanceAsk::Change(Box::new(change))).await {
-            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => Ok(0),
+        match self
+            .ask(&member.key, InstanceAsk::Change(Box::new(change)))
+            .await
+        {
+            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
+                Ok(0)
+            }
             outcome => outcome.map(|_| 1),
         }
     }
 
-    /// An instance and its descendants, by depth. A child is left out if it is purged, or if a stranger has its id.
+    /// An instance and its descendants, by depth. A child is left out if it is purged, or if a
+    /// stranger has its id.
     ///
-    /// A damaged instance fails the walk, unless that is for a forced request. A damaged descendant is then left out,
-    /// because it cannot show that it belongs to this tree.
+    /// A damaged instance fails the walk, unless that is for a forced request. A damaged descendant
+    /// is then left out, because it cannot show that it belongs to this tree.
     async fn tree(
         &self,
         root: &InstanceKey,
@@ -161,30 +227,55 @@ impl InstanceClient {
             let mut level = Vec::new();
             for named in std::mem::take(&mut next).chunks(VISITED_AT_ONCE) {
                 let reads: Vec<_> = named.iter().map(|(key, _)| self.rows(key)).collect();
-                for (rows, (key, parent_execution)) in join_all(reads).await.into_iter().zip(named.iter().cloned()) {
-                    if insistence == Insistence::Forced && rows.as_ref().is_err_and(Error::is_damage) {
-                        level.extend(parent_execution.is_none().then(|| TreeMember::damaged_root(key)));
+                for (rows, (key, parent_execution)) in
+                    join_all(reads).await.into_iter().zip(named.iter().cloned())
+                {
+                    if insistence == Insistence::Forced
+                        && rows.as_ref().is_err_and(Error::is_damage)
+                    {
+                        level.extend(
+                            parent_execution
+                                .is_none()
+                                .then(|| TreeMember::damaged_root(key)),
+                        );
                         continue;
                     }
 
-                    let Some(execution) = Execution::load(&key, &rows?)? else { continue };
-                    if parent_execution.is_some() && parent_execution.as_deref() != execution.parent_execution() {
+                    let Some(execution) = Execution::load(&key, &rows?)? else {
+                        continue;
+                    };
+                    if parent_execution.is_some()
+                        && parent_execution.as_deref() != execution.parent_execution()
+                    {
                         continue;
                     }
                     execution.meets(of_root.filter(|_| parent_execution.is_none()))?;
                     let execution_id = execution.id().to_owned();
                     for child in execution.children() {
                         let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
-                        next.extend(child.check().is_ok().then(|| (child, Some(execution_id.clone()))));
+                        next.extend(
+                            child
+                                .check()
+                                .is_ok()
+                                .then(|| (child, Some(execution_id.clone()))),
+                        );
                         size += 1;
                     }
                     if size > MAX_TREE {
-                        let why =
-                            format!("'{}' has more than {MAX_TREE} descendants: purge its children first", root.id);
+                        let why = format!(
+                            "'{}' has more than {MAX_TREE} descendants: purge its children first",
+                            root.id
+                        );
                         return Err(InstanceRefusalKind::Invalid.because(why).into());
                     }
                     let name = execution.name().to_owned();
-                    level.push(TreeMember { key, name, parent_execution, execution_id, status: execution.status() });
+                    level.push(TreeMember {
+                        key,
+                        name,
+                        parent_execution,
+                        execution_id,
+                        status: execution.status(),
+                    });
                 }
             }
             levels.push(level);
@@ -193,30 +284,66 @@ impl InstanceClient {
     }
 
     /// Boxed, because the future of the router is large.
-    fn ask<'a>(&'a self, key: &'a InstanceKey, ask: InstanceAsk) -> BoxFuture<'a, Result<InstanceReply, Error>> {
+    fn ask<'a>(
+        &'a self,
+        key: &'a InstanceKey,
+        ask: InstanceAsk,
+    ) -> BoxFuture<'a, Result<InstanceReply, Error>> {
         Box::pin(async move {
-            key.check().map_err(|why| InstanceRefusalKind::Invalid.because(why))?;
-            // A purge leaves no receipt, so its repetition could delete the next instance of this id.
+            key.check()
+                .map_err(|why| InstanceRefusalKind::Invalid.because(why))?;
+            // A purge leaves no receipt, so its repetition could delete the next instance of this
+            // id.
             let is_purge = matches!(&ask, InstanceAsk::Change(change) if matches!(change.operation, Some(InstanceOperation::Purge(_))));
             let [namespace, app, id] = [&key.namespace, &key.app, &key.id].map(ToString::to_string);
-            let body = InstanceCall { namespace, app, id, ask: Some(ask) }.encode_to_vec();
-            let answer = self.0.ask_service_at(&key.actor(), SERVICE, body.into(), !is_purge).await?;
-            let unreadable = |_| Error::Actors(OwnerError::Unknown("the owner's answer cannot be read".into()).into());
+            let body = InstanceCall {
+                namespace,
+                app,
+                id,
+                ask: Some(ask),
+            }
+            .encode_to_vec();
+            let answer = self
+                .0
+                .ask_service_at(&key.actor(), SERVICE, body.into(), !is_purge)
+                .await?;
+            let unreadable = |_| {
+                Error::Actors(
+                    OwnerError::Unknown("the owner's answer cannot be read".into()).into(),
+                )
+            };
             let mut reply = InstanceReply::decode(answer).map_err(unreadable)?;
-            reply.refusal.take().map_or(Ok(reply), |refusal| Err(refusal.into()))
+            reply
+                .refusal
+                .take()
+                .map_or(Ok(reply), |refusal| Err(refusal.into()))
         })
     }
 }
 
 /// Leaves out each child that the app of its parent may not purge, with its descendants.
-async fn keep_purgeable(levels: &mut [Vec<TreeMember>], access: &WorkflowAccess) -> Result<(), Error> {
+async fn keep_purgeable(
+    levels: &mut [Vec<TreeMember>],
+    access: &WorkflowAccess,
+) -> Result<(), Error> {
     let mut denied = Vec::new();
     for depth in 1..levels.len() {
-        let parents = levels[depth - 1].iter().map(|parent| (parent.execution_id.clone(), parent.key.app.clone()));
+        let parents = levels[depth - 1]
+            .iter()
+            .map(|parent| (parent.execution_id.clone(), parent.key.app.clone()));
         let apps: BTreeMap<_, _> = parents.collect();
         for child in std::mem::take(&mut levels[depth]) {
-            let Some(app) = child.parent_execution.as_ref().and_then(|parent| apps.get(parent)) else { continue };
-            match access.check(app, &child.key, WorkflowOperation::Purge, &child.name).await {
+            let Some(app) = child
+                .parent_execution
+                .as_ref()
+                .and_then(|parent| apps.get(parent))
+            else {
+                continue;
+            };
+            match access
+                .check(app, &child.key, WorkflowOperation::Purge, &child.name)
+                .await
+            {
                 Ok(()) => levels[depth].push(child),
                 Err(AccessRefusal::Denied) => denied.push(child.key),
                 Err(absent @ AccessRefusal::NoNode { .. }) => {

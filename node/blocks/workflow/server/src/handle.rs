@@ -1,4 +1,5 @@
-//! The handle of a node's workflows. It trusts the keys that it gets: the API checks namespace and access policy.
+//! The handle of a node's workflows. It trusts the keys that it gets: the API checks namespace and
+//! access policy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,8 +18,8 @@ use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{
-    AwaitedStatus, Insistence, InstanceChange, InstanceOperation, InstancePrecondition, InstanceStart, Payloads,
-    TaskResult, TreeReach,
+    AwaitedStatus, Insistence, InstanceChange, InstanceOperation, InstancePrecondition,
+    InstanceStart, Payloads, TaskResult, TreeReach,
 };
 use callboard_workflow_core::rerun;
 
@@ -52,8 +53,9 @@ pub struct WorkflowParts {
 
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///
-/// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot read or commit.
-/// A damaged instance refuses each change but a forced purge, and each read that needs its damaged rows.
+/// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot
+/// read or commit. A damaged instance refuses each change but a forced purge, and each read that
+/// needs its damaged rows.
 #[derive(Clone)]
 pub struct Workflows {
     context: Arc<WorkflowContext>,
@@ -65,10 +67,20 @@ pub struct Workflows {
 
 impl Workflows {
     /// Runs the instances of all partitions that this node owns, from now on.
-    pub fn new(WorkflowParts { actors, workers, questions, live, telemetry, tasks }: WorkflowParts) -> Self {
+    pub fn new(
+        WorkflowParts {
+            actors,
+            workers,
+            questions,
+            live,
+            telemetry,
+            tasks,
+        }: WorkflowParts,
+    ) -> Self {
         let room = Arc::default();
         let suspects = Arc::default();
-        let problems = WorkflowProblems::new(workers.clone(), Arc::clone(&room), tasks.problems().clone());
+        let problems =
+            WorkflowProblems::new(workers.clone(), Arc::clone(&room), tasks.problems().clone());
         let search = InstanceSearch::new(actors.clone(), problems, Arc::clone(&suspects));
 
         let context = Arc::new(WorkflowContext {
@@ -84,19 +96,32 @@ impl Workflows {
             tasks,
         });
         actors.add_service(SERVICE, &context);
-        Self { context, search, live, precondition: None, is_operator: false }
+        Self {
+            context,
+            search,
+            live,
+            precondition: None,
+            is_operator: false,
+        }
     }
 
     /// A handle that changes or copies an instance only if it meets the precondition.
     #[must_use]
     pub fn expecting(&self, precondition: Option<InstancePrecondition>) -> Self {
-        Self { precondition, ..self.clone() }
+        Self {
+            precondition,
+            ..self.clone()
+        }
     }
 
-    /// A handle whose terminations and purges reach the children in other apps, whatever their policies say.
+    /// A handle whose terminations and purges reach the children in other apps, whatever their
+    /// policies say.
     #[must_use]
     pub fn for_operator(&self) -> Self {
-        Self { is_operator: true, ..self.clone() }
+        Self {
+            is_operator: true,
+            ..self.clone()
+        }
     }
 
     /// The workers of the cluster, and the streams of this node.
@@ -130,7 +155,11 @@ impl Workflows {
     /// # Errors
     ///
     /// The id is in use or invalid, or the request is too large.
-    pub async fn start(&self, key: &InstanceKey, request: wire::CreateInstanceRequest) -> Result<(), Error> {
+    pub async fn start(
+        &self,
+        key: &InstanceKey,
+        request: wire::CreateInstanceRequest,
+    ) -> Result<(), Error> {
         let event = wire::ExecutionStartedEvent {
             name: request.name,
             version: request.version,
@@ -140,8 +169,17 @@ impl Workflows {
             tags: request.tags,
             ..Default::default()
         };
-        let start = InstanceStart { event, is_unique: request.enforce_unique_instance_id, ..Default::default() };
-        self.change(key, InstanceOperation::Start(Box::new(start)), Insistence::Normal).await
+        let start = InstanceStart {
+            event,
+            is_unique: request.enforce_unique_instance_id,
+            ..Default::default()
+        };
+        self.change(
+            key,
+            InstanceOperation::Start(Box::new(start)),
+            Insistence::Normal,
+        )
+        .await
     }
 
     /// The state of an instance. `None`: it does not exist.
@@ -149,8 +187,21 @@ impl Workflows {
     /// # Errors
     ///
     /// The id is invalid.
-    pub async fn get(&self, key: &InstanceKey, payloads: Payloads) -> Result<Option<WorkflowState>, Error> {
-        self.context.client.state(key, WorkflowStateRead { payloads: payloads.into(), ..Default::default() }).await
+    pub async fn get(
+        &self,
+        key: &InstanceKey,
+        payloads: Payloads,
+    ) -> Result<Option<WorkflowState>, Error> {
+        self.context
+            .client
+            .state(
+                key,
+                WorkflowStateRead {
+                    payloads: payloads.into(),
+                    ..Default::default()
+                },
+            )
+            .await
     }
 
     /// Waits until the instance exists and has the status, also while its partition has no owner.
@@ -166,20 +217,37 @@ impl Workflows {
     ) -> Result<WorkflowState, Error> {
         self.poll(
             key,
-            WorkflowStateRead { payloads: payloads.into(), awaited: Some(awaited.into()), has_existed: false },
+            WorkflowStateRead {
+                payloads: payloads.into(),
+                awaited: Some(awaited.into()),
+                has_existed: false,
+            },
         )
         .await
     }
 
-    /// After [`Self::start`], waits until the instance is not pending any more. It may be purged by then.
+    /// After [`Self::start`], waits until the instance is not pending any more. It may be purged by
+    /// then.
     ///
     /// # Errors
     ///
     /// This node stops.
     pub async fn wait_for_first_turn(&self, key: &InstanceKey) -> Result<(), Error> {
         let awaited = Some(AwaitedStatus::Started.into());
-        match self.poll(key, WorkflowStateRead { awaited, has_existed: true, ..Default::default() }).await {
-            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => Ok(()),
+        match self
+            .poll(
+                key,
+                WorkflowStateRead {
+                    awaited,
+                    has_existed: true,
+                    ..Default::default()
+                },
+            )
+            .await
+        {
+            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
+                Ok(())
+            }
             outcome => outcome.map(drop),
         }
     }
@@ -189,8 +257,18 @@ impl Workflows {
     /// # Errors
     ///
     /// The instance does not exist or is stalled, or its inbox is full.
-    pub async fn raise(&self, key: &InstanceKey, name: String, input: Option<String>) -> Result<(), Error> {
-        self.change(key, InstanceOperation::Raise(wire::EventRaisedEvent { name, input }), Insistence::Normal).await
+    pub async fn raise(
+        &self,
+        key: &InstanceKey,
+        name: String,
+        input: Option<String>,
+    ) -> Result<(), Error> {
+        self.change(
+            key,
+            InstanceOperation::Raise(wire::EventRaisedEvent { name, input }),
+            Insistence::Normal,
+        )
+        .await
     }
 
     /// Suspends an instance. Its activities and timers go on, and their results wait.
@@ -200,7 +278,12 @@ impl Workflows {
     /// As [`Self::raise`].
     pub async fn suspend(&self, key: &InstanceKey, reason: Option<String>) -> Result<(), Error> {
         let suspended = wire::ExecutionSuspendedEvent { input: reason };
-        self.change(key, InstanceOperation::Suspend(suspended), Insistence::Normal).await
+        self.change(
+            key,
+            InstanceOperation::Suspend(suspended),
+            Insistence::Normal,
+        )
+        .await
     }
 
     /// Ends a suspension.
@@ -210,7 +293,8 @@ impl Workflows {
     /// As [`Self::raise`].
     pub async fn resume(&self, key: &InstanceKey, reason: Option<String>) -> Result<(), Error> {
         let resumed = wire::ExecutionResumedEvent { input: reason };
-        self.change(key, InstanceOperation::Resume(resumed), Insistence::Normal).await
+        self.change(key, InstanceOperation::Resume(resumed), Insistence::Normal)
+            .await
     }
 
     /// Ends an instance without a worker. Its descendants follow a moment later.
@@ -225,22 +309,36 @@ impl Workflows {
         reach: TreeReach,
         insistence: Insistence,
     ) -> Result<(), Error> {
-        let terminated = wire::ExecutionTerminatedEvent { input: output, recurse: reach == TreeReach::Recursive };
-        self.change(key, InstanceOperation::Terminate(terminated), insistence).await
+        let terminated = wire::ExecutionTerminatedEvent {
+            input: output,
+            recurse: reach == TreeReach::Recursive,
+        };
+        self.change(key, InstanceOperation::Terminate(terminated), insistence)
+            .await
     }
 
-    /// Deletes instances, and counts them. A parent that waits for one of them gets a failure. A child in another app
-    /// stays unless the policy of that app allows the purge.
+    /// Deletes instances, and counts them. A parent that waits for one of them gets a failure. A
+    /// child in another app stays unless the policy of that app allows the purge.
     ///
     /// # Errors
     ///
-    /// The instance does not exist, one of them has not ended and the request is not forced, or no node of such an app
-    /// answers.
-    pub async fn purge(&self, key: &InstanceKey, reach: TreeReach, insistence: Insistence) -> Result<u32, Error> {
+    /// The instance does not exist, one of them has not ended and the request is not forced, or no
+    /// node of such an app answers.
+    pub async fn purge(
+        &self,
+        key: &InstanceKey,
+        reach: TreeReach,
+        insistence: Insistence,
+    ) -> Result<u32, Error> {
         let purge = self.request(InstanceOperation::Purge(reach.into()), insistence);
         match reach {
             TreeReach::Alone => self.context.client.change(key, purge).await.map(|()| 1),
-            TreeReach::Recursive => self.context.client.purge_tree(key, &purge, self.access()).await,
+            TreeReach::Recursive => {
+                self.context
+                    .client
+                    .purge_tree(key, &purge, self.access())
+                    .await
+            }
         }
     }
 
@@ -254,7 +352,11 @@ impl Workflows {
         source: &InstanceKey,
         mut request: wire::RerunWorkflowFromEventRequest,
     ) -> Result<String, Error> {
-        let id = request.new_instance_id.take().filter(|id| !id.is_empty()).unwrap_or_else(|| uuid(rand::random()));
+        let id = request
+            .new_instance_id
+            .take()
+            .filter(|id| !id.is_empty())
+            .unwrap_or_else(|| uuid(rand::random()));
         if *id == *source.id {
             let why = "rerun workflow instance ID must be different from the original instance ID";
             return Err(InstanceRefusalKind::Invalid.because(why).into());
@@ -262,13 +364,21 @@ impl Workflows {
         request.source_instance_id = source.id.to_string();
         request.new_instance_id = Some(id.clone());
         let missing = || {
-            InstanceRefusalKind::NotFound.because(format!("workflow instance does not exist with ID '{}'", source.id))
+            InstanceRefusalKind::NotFound.because(format!(
+                "workflow instance does not exist with ID '{}'",
+                source.id
+            ))
         };
         let rows = self.context.client.rows(source).await?;
         let execution = Execution::load(source, &rows)?.ok_or_else(missing)?;
         execution.meets(self.precondition.as_ref())?;
         let copy = rerun::copy(&execution, &request)?;
-        self.change(&source.workflow_app().instance(id.as_str()), copy, Insistence::Normal).await?;
+        self.change(
+            &source.workflow_app().instance(id.as_str()),
+            copy,
+            Insistence::Normal,
+        )
+        .await?;
         Ok(id)
     }
 
@@ -292,7 +402,12 @@ impl Workflows {
 
     /// Stores the result of an activity. One that no task waits for is dropped.
     pub(crate) async fn store_result(&self, result: ActivityResult) -> Result<(), Error> {
-        let ActivityResult { key, execution_id, sender_app: app, response } = result;
+        let ActivityResult {
+            key,
+            execution_id,
+            sender_app: app,
+            response,
+        } = result;
         let failure = response.failure_details.map(with_few_causes);
         let result = TaskResult {
             execution_id,
@@ -302,7 +417,8 @@ impl Workflows {
             output: response.result,
             failure,
         };
-        self.change(&key, InstanceOperation::Finish(result), Insistence::Normal).await
+        self.change(&key, InstanceOperation::Finish(result), Insistence::Normal)
+            .await
     }
 
     async fn change(
@@ -326,14 +442,22 @@ impl Workflows {
         }
     }
 
-    async fn poll(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<WorkflowState, Error> {
+    async fn poll(
+        &self,
+        key: &InstanceKey,
+        mut read: WorkflowStateRead,
+    ) -> Result<WorkflowState, Error> {
         loop {
             match self.context.client.state(key, read).await {
-                Ok(Some(state)) if read.awaited().is_reached(state.workflow_status()) => return Ok(state),
+                Ok(Some(state)) if read.awaited().is_reached(state.workflow_status()) => {
+                    return Ok(state);
+                }
                 Ok(state) => read.has_existed |= state.is_some(),
                 Err(error) => {
                     let is_closed = matches!(error, Error::Actors(callboard_actors::Error::Closed));
-                    if is_closed || matches!(error.class(), ErrorClass::Rejected | ErrorClass::Fatal) {
+                    if is_closed
+                        || matches!(error.class(), ErrorClass::Rejected | ErrorClass::Fatal)
+                    {
                         return Err(error);
                     }
                     tokio::time::sleep(ASK_AGAIN).await;

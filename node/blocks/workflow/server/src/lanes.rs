@@ -30,15 +30,23 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
 
     /// Waits behind the queue of a lane, and then for `pause` if the lane is still in use.
     pub async fn give_way(&self, key: K, pause: Duration) {
-        let Some(lane) = self.0.lock().get(&key).and_then(Weak::upgrade) else { return };
+        let Some(lane) = self.0.lock().get(&key).and_then(Weak::upgrade) else {
+            return;
+        };
         drop(lane.acquire().await);
         if lane.available_permits() < WIDTH {
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// Runs `work` with one permit. After `longest`, it goes on without that, so work that hangs cannot close the lane.
-    pub async fn pass<F: Future>(&self, key: K, longest: Duration, work: impl FnOnce() -> F) -> F::Output {
+    /// Runs `work` with one permit. After `longest`, it goes on without that, so work that hangs
+    /// cannot close the lane.
+    pub async fn pass<F: Future>(
+        &self,
+        key: K,
+        longest: Duration,
+        work: impl FnOnce() -> F,
+    ) -> F::Output {
         let permit = self.of(key).acquire_owned().await;
         let mut work = pin!(work());
         let early = tokio::time::timeout(longest, &mut work).await;

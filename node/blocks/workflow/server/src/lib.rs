@@ -10,8 +10,9 @@
 //! worker ── GetWorkItems
 //! ```
 //!
-//! The rules are in `callboard-workflow-core`. The owner is often no node of the instance's app, so it uses none of its
-//! own settings: `access` asks a node of the app, and `telemetry` reports to one.
+//! The rules are in `callboard-workflow-core`. The owner is often no node of the instance's app, so
+//! it uses none of its own settings: `access` asks a node of the app, and `telemetry` reports to
+//! one.
 //!
 //! # Terms
 //!

@@ -8,7 +8,10 @@ use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::rows::{DamagedInstance, InstanceRows, META_KEY};
 
 /// The limits of an instance keep it well below this size, so a larger one is damaged.
-const LARGEST: RowLimit = RowLimit { rows: 10_000, bytes: 48 << 20 };
+const LARGEST: RowLimit = RowLimit {
+    rows: 10_000,
+    bytes: 48 << 20,
+};
 
 /// What the store has of one instance at one moment.
 pub(crate) struct InstanceLoad {
@@ -24,17 +27,29 @@ pub(crate) struct InstanceLoad {
 impl InstanceLoad {
     /// Decodes all rows of an instance.
     pub fn from_rows(key: &InstanceKey, rows: Vec<StateRow>) -> Self {
-        let revision = rows.iter().find(|row| row.key == META_KEY).map(|row| row.value.revision);
+        let revision = rows
+            .iter()
+            .find(|row| row.key == META_KEY)
+            .map(|row| row.value.revision);
         let bytes = rows.iter().map(|row| row.value.value.len()).sum();
-        let rows = rows.into_iter().map(|row| (row.key, row.value.value)).collect();
+        let rows = rows
+            .into_iter()
+            .map(|row| (row.key, row.value.value))
+            .collect();
         let instance = WorkflowInstance::load(key.clone(), &rows, rand::random());
 
-        Self { rows, bytes, revision, instance }
+        Self {
+            rows,
+            bytes,
+            revision,
+            instance,
+        }
     }
 
     /// Reads and decodes an instance of any size. It blocks on the disk.
     ///
-    /// The scan must be one that never gives up. An instance deletes rows all the time, so it has many tombstones.
+    /// The scan must be one that never gives up. An instance deletes rows all the time, so it has
+    /// many tombstones.
     pub fn read(reader: &PartitionReader, key: &InstanceKey) -> Result<Self, Error> {
         let actor = key.actor();
         let now = clock::wall();
@@ -43,6 +58,11 @@ impl InstanceLoad {
         }
 
         let revision = reader.state(&actor, META_KEY, now)?.map(|row| row.revision);
-        Ok(Self { rows: InstanceRows::new(), bytes: LARGEST.bytes, revision, instance: Err(DamagedInstance) })
+        Ok(Self {
+            rows: InstanceRows::new(),
+            bytes: LARGEST.bytes,
+            revision,
+            instance: Err(DamagedInstance),
+        })
     }
 }

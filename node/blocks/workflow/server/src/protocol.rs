@@ -49,7 +49,8 @@ pub(crate) struct WorkflowStateRead {
 pub(crate) struct InstanceReply {
     #[prost(message, optional, tag = "1")]
     pub refusal: Option<InstanceRefusal>,
-    /// See [`ChangeAnswer::CheckChildren`](callboard_workflow_core::requests::ChangeAnswer::CheckChildren).
+    /// See
+    /// [`ChangeAnswer::CheckChildren`](callboard_workflow_core::requests::ChangeAnswer::CheckChildren).
     #[prost(bool, tag = "2")]
     pub check_children: bool,
     #[prost(message, optional, boxed, tag = "3")]
@@ -60,6 +61,9 @@ pub(crate) struct InstanceReply {
 
 impl From<InstanceRefusal> for InstanceReply {
     fn from(refusal: InstanceRefusal) -> Self {
-        Self { refusal: Some(refusal), ..Self::default() }
+        Self {
+            refusal: Some(refusal),
+            ..Self::default()
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Finds instances in all partitions.
 //!
-//! Each owner answers with the first matches of its partition, and the node that asks merges them. A cursor is a position
-//! in an order that all partitions share, so it stays valid when they move or split.
+//! Each owner answers with the first matches of its partition, and the node that asks merges them.
+//! A cursor is a position in an order that all partitions share, so it stays valid when they move
+//! or split.
 
 mod damage;
 mod problems;
@@ -73,7 +74,10 @@ pub struct FoundInstance {
 impl FoundInstance {
     /// No later execution with this id meets it.
     pub fn precondition(&self) -> InstancePrecondition {
-        InstancePrecondition { name: self.name.clone(), created: Some(self.created.as_micros()) }
+        InstancePrecondition {
+            name: self.name.clone(),
+            created: Some(self.created.as_micros()),
+        }
     }
 }
 
@@ -106,11 +110,19 @@ pub struct InstanceSearch {
 }
 
 impl InstanceSearch {
-    /// From now on, the owners of this node answer searches, and list the instances that cannot go on as problems.
-    pub(crate) fn new(actors: Actors, problems: WorkflowProblems, suspects: Arc<SuspectsByEpoch>) -> Self {
+    /// From now on, the owners of this node answer searches, and list the instances that cannot go
+    /// on as problems.
+    pub(crate) fn new(
+        actors: Actors,
+        problems: WorkflowProblems,
+        suspects: Arc<SuspectsByEpoch>,
+    ) -> Self {
         let service = Arc::new(SearchService::new(problems, suspects));
         actors.add_service(SERVICE, &service);
-        Self { actors, _service: service }
+        Self {
+            actors,
+            _service: service,
+        }
     }
 
     /// One page of the matching instances, the newest first.
@@ -118,13 +130,35 @@ impl InstanceSearch {
     /// # Errors
     ///
     /// The cursor is not valid, or an owner does not answer.
-    pub async fn find(&self, query: &InstanceQuery) -> Result<SearchPage<FoundInstance>, SearchError> {
-        let InstanceQuery { namespace, app, name, statuses, id_prefix, created_from, created_before, limit, cursor } =
-            query.clone();
-        let earlier_than = |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
+    pub async fn find(
+        &self,
+        query: &InstanceQuery,
+    ) -> Result<SearchPage<FoundInstance>, SearchError> {
+        let InstanceQuery {
+            namespace,
+            app,
+            name,
+            statuses,
+            id_prefix,
+            created_from,
+            created_before,
+            limit,
+            cursor,
+        } = query.clone();
+        let earlier_than =
+            |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
         let from = created_before.map(earlier_than).unwrap_or_default();
         let until = created_from.map(earlier_than);
-        let search = WorkflowSearch { namespace, app, name, statuses, id_prefix, from, until, ..Default::default() };
+        let search = WorkflowSearch {
+            namespace,
+            app,
+            name,
+            statuses,
+            id_prefix,
+            from,
+            until,
+            ..Default::default()
+        };
         let found = |found: WorkflowMatch| FoundInstance {
             key: InstanceKey::new(found.namespace, found.app, found.id),
             name: found.name,
@@ -154,7 +188,8 @@ impl InstanceSearch {
             id_prefix: prefix.to_owned(),
             ..Default::default()
         };
-        self.page(search, token, limit, |found| found.position).await
+        self.page(search, token, limit, |found| found.position)
+            .await
     }
 
     /// The apps that have instances, in order.
@@ -164,9 +199,16 @@ impl InstanceSearch {
     /// An owner does not answer.
     pub async fn apps(&self) -> Result<Vec<WorkflowApp>, SearchError> {
         let found = self
-            .ask(&WorkflowSearch { listing: Listing::Apps.into(), limit: MAX_PAGE as u32, ..Default::default() })
+            .ask(&WorkflowSearch {
+                listing: Listing::Apps.into(),
+                limit: MAX_PAGE as u32,
+                ..Default::default()
+            })
             .await?;
-        let apps: BTreeSet<_> = found.into_iter().map(|found| WorkflowApp::new(found.namespace, found.app)).collect();
+        let apps: BTreeSet<_> = found
+            .into_iter()
+            .map(|found| WorkflowApp::new(found.namespace, found.app))
+            .collect();
         Ok(apps.into_iter().collect())
     }
 
@@ -177,26 +219,42 @@ impl InstanceSearch {
         limit: usize,
         item: impl Fn(WorkflowMatch) -> T,
     ) -> Result<SearchPage<T>, SearchError> {
-        let from =
-            URL_SAFE_NO_PAD.decode(cursor.unwrap_or_default()).ok().and_then(|text| String::from_utf8(text).ok());
+        let from = URL_SAFE_NO_PAD
+            .decode(cursor.unwrap_or_default())
+            .ok()
+            .and_then(|text| String::from_utf8(text).ok());
         search.from = search.from.max(from.ok_or(SearchError::InvalidCursor)?);
         let limit = limit.clamp(1, MAX_PAGE);
         // One more match says where the next page begins.
         search.limit = limit as u32 + 1;
         let mut found = self.ask(&search).await?;
         found.sort_by(|a, b| a.position.cmp(&b.position));
-        let next = found.get(limit).map(|first| URL_SAFE_NO_PAD.encode(&first.position));
-        Ok(SearchPage { items: found.into_iter().take(limit).map(item).collect(), next })
+        let next = found
+            .get(limit)
+            .map(|first| URL_SAFE_NO_PAD.encode(&first.position));
+        Ok(SearchPage {
+            items: found.into_iter().take(limit).map(item).collect(),
+            next,
+        })
     }
 
-    async fn ask(&self, search: &WorkflowSearch) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
+    async fn ask(
+        &self,
+        search: &WorkflowSearch,
+    ) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
         let body = Bytes::from(search.encode_to_vec());
-        let request =
-            |range| ServiceRequest { service: SERVICE.into(), range, body: body.clone(), is_idempotent: true };
+        let request = |range| ServiceRequest {
+            service: SERVICE.into(),
+            range,
+            body: body.clone(),
+            is_idempotent: true,
+        };
         let mut found = Vec::new();
         for answer in self.actors.ask_services(|_| true, request).await? {
             found.extend(
-                WorkflowMatches::decode(answer).map_err(|error| OwnerError::Storage(error.to_string()))?.matches,
+                WorkflowMatches::decode(answer)
+                    .map_err(|error| OwnerError::Storage(error.to_string()))?
+                    .matches,
             );
         }
         Ok(found)

@@ -1,7 +1,9 @@
-//! The instances that wait for a check for damage, which the search service of their partition makes.
+//! The instances that wait for a check for damage, which the search service of their partition
+//! makes.
 //!
-//! An instance is a suspect when it could not be loaded, and when a restore or an import has written it. The second
-//! matters for an instance that waits for an event: nothing else may load it for days.
+//! An instance is a suspect when it could not be loaded, and when a restore or an import has
+//! written it. The second matters for an instance that waits for an event: nothing else may load it
+//! for days.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +18,8 @@ use tokio::sync::Notify;
 /// More ranges become one that spans them all. Its check then also loads the instances in between.
 const MAX_RANGES: usize = 1_024;
 
-/// Gives the two services of an epoch the same [`DamageSuspects`]: one adds them, and the other checks them.
+/// Gives the two services of an epoch the same [`DamageSuspects`]: one adds them, and the other
+/// checks them.
 #[derive(Default)]
 pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<DamageSuspects>>>);
 
@@ -33,7 +36,9 @@ impl SuspectsByEpoch {
         let mut epochs = self.0.lock();
         epochs.retain(|_, suspects| suspects.strong_count() > 0);
 
-        let known = epochs.entry((epoch.partition(), epoch.epoch())).or_default();
+        let known = epochs
+            .entry((epoch.partition(), epoch.epoch()))
+            .or_default();
         let suspects = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&suspects);
         suspects
@@ -52,7 +57,11 @@ impl DamageSuspects {
         ranges.insert(start, end);
 
         if ranges.len() > MAX_RANGES {
-            let span = ranges.keys().next().cloned().zip(ranges.values().max().cloned());
+            let span = ranges
+                .keys()
+                .next()
+                .cloned()
+                .zip(ranges.values().max().cloned());
             *ranges = span.into_iter().collect();
         }
         self.added.notify_one();
@@ -80,20 +89,32 @@ mod tests {
     #[test]
     fn a_few_suspects_stay_apart() {
         let suspects = DamageSuspects::default();
-        [9, 1, 9].into_iter().for_each(|number| suspects.add(&instance(number)));
+        [9, 1, 9]
+            .into_iter()
+            .for_each(|number| suspects.add(&instance(number)));
 
-        assert_eq!(suspects.take(), [1, 9].map(|number| instance(number)..behind_id(&instance(number))));
+        assert_eq!(
+            suspects.take(),
+            [1, 9].map(|number| instance(number)..behind_id(&instance(number)))
+        );
         assert_eq!(suspects.take(), []);
     }
 
     #[test]
     fn any_number_of_suspects_is_bounded_and_none_is_lost() {
         let suspects = DamageSuspects::default();
-        let all: Vec<_> = (0..3 * MAX_RANGES).map(|number| instance(number * 7_919 % 10_007)).collect();
-        all.iter().chain(&all[..10]).for_each(|key| suspects.add(key));
+        let all: Vec<_> = (0..3 * MAX_RANGES)
+            .map(|number| instance(number * 7_919 % 10_007))
+            .collect();
+        all.iter()
+            .chain(&all[..10])
+            .for_each(|key| suspects.add(key));
 
         let ranges = suspects.take();
         assert!(ranges.len() <= MAX_RANGES);
-        assert!(all.iter().all(|key| ranges.iter().any(|range| range.contains(key))));
+        assert!(
+            all.iter()
+                .all(|key| ranges.iter().any(|range| range.contains(key)))
+        );
     }
 }

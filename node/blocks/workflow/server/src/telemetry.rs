@@ -1,7 +1,7 @@
 //! Spans and metrics of instances. Names and labels are those of Dapr.
 //!
-//! A node of the instance's app records them, because it has the app's collector and labels. An owner of another app
-//! sends them there in batches. They are lost if the app has no node.
+//! A node of the instance's app records them, because it has the app's collector and labels. An
+//! owner of another app sends them there in batches. They are lost if the app has no node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +28,11 @@ const GATHERED_FOR: Duration = Duration::from_millis(20);
 /// Further notes of an app in that time are dropped.
 const MAX_BATCH: usize = 1_024;
 /// The label `status` of an execution. A continue-as-new does not count.
-const OUTCOMES: [(Status, &str); 3] =
-    [(Status::Completed, "success"), (Status::Failed, "failed"), (Status::Terminated, "terminated")];
+const OUTCOMES: [(Status, &str); 3] = [
+    (Status::Completed, "success"),
+    (Status::Failed, "failed"),
+    (Status::Terminated, "terminated"),
+];
 
 /// Records the instances of this node's app.
 pub struct InstanceTelemetry {
@@ -62,7 +65,11 @@ impl InstanceTelemetry {
                 "dapr_runtime_workflow_execution_latency",
                 &["namespace", "workflow_name", "status"],
             ),
-            scheduling: latencies(spec, "dapr_runtime_workflow_scheduling_latency", &["namespace", "workflow_name"]),
+            scheduling: latencies(
+                spec,
+                "dapr_runtime_workflow_scheduling_latency",
+                &["namespace", "workflow_name"],
+            ),
             names: BoundedLabel::new(spec, "dapr_runtime_workflow", "workflow_name"),
         })
     }
@@ -74,7 +81,10 @@ impl InstanceTelemetry {
         register_counts(
             metrics,
             &self.executions,
-            &[("dapr_runtime_workflow_execution_count", "Workflows that have ended.")],
+            &[(
+                "dapr_runtime_workflow_execution_count",
+                "Workflows that have ended.",
+            )],
         );
     }
 
@@ -104,16 +114,22 @@ impl InstanceTelemetry {
         let name = |evidence| self.names.bound(note.name.as_str().into(), evidence);
         let namespace = &*self.app.namespace;
         match note.subject {
-            NoteSubject::Scheduling => {
-                self.scheduling.with_label_values(&[namespace, &name(LabelEvidence::Unconfirmed)]).observe(took)
-            }
+            NoteSubject::Scheduling => self
+                .scheduling
+                .with_label_values(&[namespace, &name(LabelEvidence::Unconfirmed)])
+                .observe(took),
             NoteSubject::Timer(_) => {}
             NoteSubject::Execution { status, .. } => {
-                let Some((end, label)) = OUTCOMES.into_iter().find(|(end, _)| i32::from(*end) == status) else {
+                let Some((end, label)) = OUTCOMES
+                    .into_iter()
+                    .find(|(end, _)| i32::from(*end) == status)
+                else {
                     return;
                 };
                 let name = name(LabelEvidence::of_success(end == Status::Completed));
-                self.executions.with_label_values(&[namespace, &name, label]).observe(took);
+                self.executions
+                    .with_label_values(&[namespace, &name, label])
+                    .observe(took);
             }
         }
     }
@@ -121,20 +137,30 @@ impl InstanceTelemetry {
 
 fn export_span(note: &ExecutionNote) {
     let Some(ids) = note.span else { return };
-    let context = SpanContext { trace: ids.trace, span: ids.span, is_sampled: true };
+    let context = SpanContext {
+        trace: ids.trace,
+        span: ids.span,
+        is_sampled: true,
+    };
     let begun = Timestamp(note.begun);
     let mut span = match &note.subject {
         NoteSubject::Scheduling => return,
         NoteSubject::Timer(id) => {
-            let mut span =
-                Span::past(context.child(rand::random()), Some(ids.span), SpanKind::Internal, begun, || "timer".into());
+            let mut span = Span::past(
+                context.child(rand::random()),
+                Some(ids.span),
+                SpanKind::Internal,
+                begun,
+                || "timer".into(),
+            );
             span.set_attribute("durabletask.type", "timer");
             span.set_attribute("durabletask.task.task_id", id);
             span
         }
         NoteSubject::Execution { status, error } => {
-            let mut span =
-                Span::past(context, ids.parent, SpanKind::Server, begun, || format!("orchestration||{}", note.name));
+            let mut span = Span::past(context, ids.parent, SpanKind::Server, begun, || {
+                format!("orchestration||{}", note.name)
+            });
             span.set_attribute("durabletask.type", "orchestration");
             span.set_attribute("durabletask.task.name", &note.name);
             span.set_attribute(
@@ -159,8 +185,17 @@ pub(crate) struct NoteForwarder {
 }
 
 impl NoteForwarder {
-    pub fn new(telemetry: Arc<InstanceTelemetry>, questions: NodeQuestions, tasks: Tasks) -> Arc<Self> {
-        Arc::new(Self { telemetry, questions, tasks, batches: Mutex::default() })
+    pub fn new(
+        telemetry: Arc<InstanceTelemetry>,
+        questions: NodeQuestions,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            telemetry,
+            questions,
+            tasks,
+            batches: Mutex::default(),
+        })
     }
 
     pub fn report(self: &Arc<Self>, app: WorkflowApp, notes: Vec<ExecutionNote>) {
@@ -170,7 +205,11 @@ impl NoteForwarder {
         let mut batches = self.batches.lock();
         let batch = batches.entry(app.clone()).or_default();
         if batch.is_empty() {
-            self.tasks.spawn(TaskKind::Work, "workflow notes", self.clone().send_soon(app));
+            self.tasks.spawn(
+                TaskKind::Work,
+                "workflow notes",
+                self.clone().send_soon(app),
+            );
         }
         batch.extend(notes);
         batch.truncate(MAX_BATCH);
@@ -179,7 +218,11 @@ impl NoteForwarder {
     async fn send_soon(self: Arc<Self>, app: WorkflowApp) {
         tokio::time::sleep(GATHERED_FOR).await;
         let notes = self.batches.lock().remove(&app).unwrap_or_default();
-        let batch = NoteBatch { namespace: app.namespace.to_string(), app: app.app.to_string(), notes };
+        let batch = NoteBatch {
+            namespace: app.namespace.to_string(),
+            app: app.app.to_string(),
+            notes,
+        };
         for node in self.questions.nodes_of(&app.namespace, &app.app) {
             if self.questions.ask(node, &batch).await == Some(true) {
                 return;

@@ -9,8 +9,9 @@
 //!          offers.rs       tells all owners of the streams, and of lost activities
 //! ```
 //!
-//! The answer to a turn is the response of the owner's call. The call for an activity ends when a worker has it, so
-//! long activities occupy nothing on a link. The worker's node sends the result to whichever node then owns the instance.
+//! The answer to a turn is the response of the owner's call. The call for an activity ends when a
+//! worker has it, so long activities occupy nothing on a link. The worker's node sends the result
+//! to whichever node then owns the instance.
 
 mod claims;
 mod context;

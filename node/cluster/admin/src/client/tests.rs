@@ -18,19 +18,32 @@ impl AdminClient for OneAnswerNode {
 
     async fn exchange(&self, request: EncodedRequest) -> Result<Response<Bytes>, AdminCallError> {
         self.received.set(request).expect("a request is sent once");
-        Ok(Response::builder().status(self.status).body(Bytes::from(self.body)).unwrap())
+        Ok(Response::builder()
+            .status(self.status)
+            .body(Bytes::from(self.body))
+            .unwrap())
     }
 }
 
 fn answering(status: u16, body: &'static str) -> OneAnswerNode {
-    OneAnswerNode { status, body, received: OnceLock::new() }
+    OneAnswerNode {
+        status,
+        body,
+        received: OnceLock::new(),
+    }
 }
 
 #[test]
 fn the_transport_gets_the_route_the_parameters_and_the_body() {
     let node = answering(204, "");
-    let request = SetSetting { key: "a&b".to_owned(), ..SetSetting::default() };
-    node.send(request, "blue".to_owned()).now_or_never().unwrap().unwrap();
+    let request = SetSetting {
+        key: "a&b".to_owned(),
+        ..SetSetting::default()
+    };
+    node.send(request, "blue".to_owned())
+        .now_or_never()
+        .unwrap()
+        .unwrap();
     let received = node.received.get().unwrap();
     assert_eq!(received.method, "PUT");
     assert_eq!(received.target, "/cluster/v1/configuration/items?key=a%26b");
@@ -39,26 +52,55 @@ fn the_transport_gets_the_route_the_parameters_and_the_body() {
 
 #[test]
 fn work_that_goes_on_is_a_success() {
-    let node = answering(202, r#"{"done":false,"held":3,"led":0,"placed":0,"left":false}"#);
-    assert_eq!(node.ask(DrainNode::default()).now_or_never().unwrap().unwrap().held, 3);
+    let node = answering(
+        202,
+        r#"{"done":false,"held":3,"led":0,"placed":0,"left":false}"#,
+    );
+    assert_eq!(
+        node.ask(DrainNode::default())
+            .now_or_never()
+            .unwrap()
+            .unwrap()
+            .held,
+        3
+    );
 }
 
 #[test]
 fn a_renamed_field_is_an_error() {
-    let answer = answering(200, r#"{"edition":2}"#).ask(RotateKeys {}).now_or_never().unwrap();
-    assert!(matches!(answer, Err(AdminCallError::Unreadable(_))), "{answer:?}");
+    let answer = answering(200, r#"{"edition":2}"#)
+        .ask(RotateKeys {})
+        .now_or_never()
+        .unwrap();
+    assert!(
+        matches!(answer, Err(AdminCallError::Unreadable(_))),
+        "{answer:?}"
+    );
 }
 
 #[test]
 fn a_refusal_has_the_message_of_any_body() {
     for (body, expected) in [
-        (r#"{"errorCode":"ERR_BUSY","message":"wait"}"#, "wait (ERR_BUSY)"),
-        (r#"{"code":"ingress","message":"wait","contexts":[]}"#, "wait"),
+        (
+            r#"{"errorCode":"ERR_BUSY","message":"wait"}"#,
+            "wait (ERR_BUSY)",
+        ),
+        (
+            r#"{"code":"ingress","message":"wait","contexts":[]}"#,
+            "wait",
+        ),
         ("wait\n", "wait"),
         (r#"{"version":2}"#, r#"{"version":2}"#),
     ] {
-        let error = answering(409, body).ask(RotateKeys {}).now_or_never().unwrap().unwrap_err();
+        let error = answering(409, body)
+            .ask(RotateKeys {})
+            .now_or_never()
+            .unwrap()
+            .unwrap_err();
         assert!(matches!(error, AdminCallError::Refused(_)), "{error:?}");
-        assert_eq!(error.to_string(), format!("the node answered 409 Conflict: {expected}"));
+        assert_eq!(
+            error.to_string(),
+            format!("the node answered 409 Conflict: {expected}")
+        );
     }
 }

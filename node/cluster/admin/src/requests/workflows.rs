@@ -31,7 +31,8 @@ requests! {
         pub after: Option<String>,
     }
 
-    /// Deletes one page of the instances that match, with their children. Repeat it with `after` until `next` is null.
+    /// Deletes one page of the instances that match, with their children. Repeat it with `after`
+    /// until `next` is null.
     #[derive(Default)]
     pub struct PurgeWorkflows {
         /// Default: that of the node.
@@ -53,7 +54,8 @@ requests! {
         pub after: Option<String>,
     }
 
-    /// Starts an instance of a workflow. The body is its input. The answer does not wait for a worker.
+    /// Starts an instance of a workflow. The body is its input. The answer does not wait for a
+    /// worker.
     #[derive(Default)]
     pub struct RunWorkflow {
         /// Default: that of the node.
@@ -111,7 +113,8 @@ instance_requests! {
     /// Ends an instance and its children. The body is its output.
     pub struct TerminateWorkflow {}
 
-    /// Runs an ended instance again from one step, as another instance. A body replaces the input of that step.
+    /// Runs an ended instance again from one step, as another instance. A body replaces the input
+    /// of that step.
     pub struct RerunWorkflow {
         /// The number of an activity, a timer or a child in the history. Default: the first one.
         pub step: Option<u32>,

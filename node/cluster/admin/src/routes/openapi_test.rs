@@ -1,21 +1,26 @@
-//! Makes `openapi.json` from the types. This is a test, so that a build of the product does not compile utoipa.
+//! Makes `openapi.json` from the types. This is a test, so that a build of the product does not
+//! compile utoipa.
 
 use utoipa::openapi::extensions::ExtensionsBuilder;
 use utoipa::openapi::path::{OperationBuilder, Parameter, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
-use utoipa::openapi::security::{ApiKey, ApiKeyValue, Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::security::{
+    ApiKey, ApiKeyValue, Http, HttpAuthScheme, SecurityRequirement, SecurityScheme,
+};
 use utoipa::openapi::{
-    ComponentsBuilder, Content, Info, KnownFormat, ObjectBuilder, OneOfBuilder, OpenApiBuilder, Paths, Ref, RefOr,
-    Required, Response, ResponseBuilder, Schema, SchemaFormat, Type,
+    ComponentsBuilder, Content, Info, KnownFormat, ObjectBuilder, OneOfBuilder, OpenApiBuilder,
+    Paths, Ref, RefOr, Required, Response, ResponseBuilder, Schema, SchemaFormat, Type,
 };
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use super::*;
 use crate::body::{BINARY, ErrorAnswerBody, IngressErrorAnswer, JSON, JSON_LINES};
 
-const ABOUT: &str = "Each node answers for the whole cluster. An unknown parameter gets 400. To get the next page of a \
-    list, send `next` as `after`. Times are in RFC 3339. `x-right` says whose token an operation needs, if the cluster \
-    asks for tokens: `change` that of an operator, `read` also that of a reader, `member` also that of an app.";
+const ABOUT: &str = "Each node answers for the whole cluster. An unknown parameter gets 400. To \
+                     get the next page of a list, send `next` as `after`. Times are in RFC 3339. \
+                     `x-right` says whose token an operation needs, if the cluster asks for \
+                     tokens: `change` that of an operator, `read` also that of a reader, \
+                     `member` also that of an app.";
 
 const ERRORS: [(u16, &str); 12] = [
     (400, "A parameter or the body is not valid."),
@@ -52,7 +57,13 @@ impl DescribedFormat for NoBody {
 impl DescribedFormat for Binary {
     fn media(_: &mut ApiDescription) -> MediaTypes {
         let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
-        vec![(BINARY, ObjectBuilder::new().schema_type(Type::String).format(Some(format)).into())]
+        vec![(
+            BINARY,
+            ObjectBuilder::new()
+                .schema_type(Type::String)
+                .format(Some(format))
+                .into(),
+        )]
     }
 }
 
@@ -84,7 +95,10 @@ impl<T: ToSchema> DescribedFormat for JsonOr202<T> {
 
 impl DescribedFormat for StateAnswer {
     fn media(description: &mut ApiDescription) -> MediaTypes {
-        vec![(JSON, description.schema::<StateListing>()), (JSON_LINES, Value::schema())]
+        vec![
+            (JSON, description.schema::<StateListing>()),
+            (JSON_LINES, Value::schema()),
+        ]
     }
 }
 
@@ -97,11 +111,16 @@ pub struct ApiDescription {
 impl ApiDescription {
     pub fn add<R>(&mut self, tag: &str)
     where
-        R: AdminRequest<BodyFormat: DescribedFormat, ResponseFormat: DescribedFormat> + IntoParams + ToSchema,
+        R: AdminRequest<BodyFormat: DescribedFormat, ResponseFormat: DescribedFormat>
+            + IntoParams
+            + ToSchema,
     {
         let route = R::ROUTE;
         R::schemas(&mut self.schemas);
-        let text = serde_json::to_value(R::schema()).unwrap()["description"].as_str().unwrap().replace('\n', " ");
+        let text = serde_json::to_value(R::schema()).unwrap()["description"]
+            .as_str()
+            .unwrap()
+            .replace('\n', " ");
         let right = format!("{:?}", route.right()).to_lowercase();
         let mut operation = OperationBuilder::new()
             .tag(tag)
@@ -117,7 +136,10 @@ impl ApiDescription {
             operation = operation.request_body(Some(body.required(Some(Required::True)).build()));
         }
         for (status, text) in R::ResponseFormat::STATUSES {
-            operation = operation.response(status.to_string(), response(text, R::ResponseFormat::media(self)));
+            operation = operation.response(
+                status.to_string(),
+                response(text, R::ResponseFormat::media(self)),
+            );
         }
         for (status, text) in ERRORS {
             let error: RefOr<Response> = match status {
@@ -134,7 +156,11 @@ impl ApiDescription {
             operation = operation.response(status.to_string(), error);
         }
         let method = serde_json::from_value(route.method().as_str().to_lowercase().into()).unwrap();
-        self.paths.add_path_operation(format!("{BASE_PATH}{}", route.path()), vec![method], operation);
+        self.paths.add_path_operation(
+            format!("{BASE_PATH}{}", route.path()),
+            vec![method],
+            operation,
+        );
     }
 
     /// A reference for a struct. A number, or any JSON, stands in place.
@@ -149,30 +175,53 @@ impl ApiDescription {
 
     fn into_json(mut self) -> String {
         let body = self.schema::<ErrorAnswerBody>();
-        let errors = ERRORS.map(|(status, text)| (format!("Error{status}"), error(status, text, body.clone())));
+        let errors = ERRORS
+            .map(|(status, text)| (format!("Error{status}"), error(status, text, body.clone())));
         let components = ComponentsBuilder::new()
             .schemas_from_iter(self.schemas)
             .responses_from_iter(errors)
-            .security_scheme("bearer", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)))
-            .security_scheme("basic", SecurityScheme::Http(Http::new(HttpAuthScheme::Basic)))
-            .security_scheme("apiToken", SecurityScheme::ApiKey(ApiKey::Header(ApiKeyValue::new("dapr-api-token"))));
-        let tokens = ["bearer", "basic", "apiToken"].map(|name| SecurityRequirement::new(name, [""; 0]));
+            .security_scheme(
+                "bearer",
+                SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)),
+            )
+            .security_scheme(
+                "basic",
+                SecurityScheme::Http(Http::new(HttpAuthScheme::Basic)),
+            )
+            .security_scheme(
+                "apiToken",
+                SecurityScheme::ApiKey(ApiKey::Header(ApiKeyValue::new("dapr-api-token"))),
+            );
+        let tokens =
+            ["bearer", "basic", "apiToken"].map(|name| SecurityRequirement::new(name, [""; 0]));
         let mut info = Info::new("Callboard cluster API", "1");
         info.description = Some(ABOUT.to_owned());
         let document = OpenApiBuilder::new()
             .info(info)
             .paths(self.paths)
             .components(Some(components.build()))
-            .security(Some(tokens.into_iter().chain([SecurityRequirement::default()])));
+            .security(Some(
+                tokens.into_iter().chain([SecurityRequirement::default()]),
+            ));
         // The comments are written for Rust.
-        document.build().to_pretty_json().unwrap().replace("`None`", "`null`").replace("[`", "`").replace("`]", "`")
+        document
+            .build()
+            .to_pretty_json()
+            .unwrap()
+            .replace("`None`", "`null`")
+            .replace("[`", "`")
+            .replace("`]", "`")
             + "\n"
     }
 }
 
 /// Adds what the table says about a parameter.
 fn with_rules(mut parameter: Parameter, route: AdminRoute) -> Parameter {
-    if route.path().split('/').any(|part| placeholder(part) == Some(&parameter.name)) {
+    if route
+        .path()
+        .split('/')
+        .any(|part| placeholder(part) == Some(&parameter.name))
+    {
         parameter.parameter_in = ParameterIn::Path;
     }
     if (parameter.required == Required::True || route.rules().refuses_empty)
@@ -211,6 +260,9 @@ fn the_description_is_that_of_the_types() {
     if std::env::var_os("UPDATE_OPENAPI").is_some() {
         std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), made).unwrap();
     } else {
-        assert!(made == crate::OPENAPI, "openapi.json is old: run `UPDATE_OPENAPI=1 cargo test -p callboard-admin`");
+        assert!(
+            made == crate::OPENAPI,
+            "openapi.json is old: run `UPDATE_OPENAPI=1 cargo test -p callboard-admin`"
+        );
     }
 }

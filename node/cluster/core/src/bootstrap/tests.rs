@@ -7,11 +7,18 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId(7);
 
 fn granted(cluster: u128, proposer: u64) -> BootstrapPromise {
-    BootstrapPromise::Granted { cluster: ClusterId(cluster), proposer: NodeId(proposer) }
+    BootstrapPromise::Granted {
+        cluster: ClusterId(cluster),
+        proposer: NodeId(proposer),
+    }
 }
 
 fn word(node: u64, expect: usize, promise: BootstrapPromise) -> BootstrapMessage {
-    BootstrapMessage { node: NodeId(node), expect, promise }
+    BootstrapMessage {
+        node: NodeId(node),
+        expect,
+        promise,
+    }
 }
 
 fn node(me: u64, promise: BootstrapPromise) -> BootstrapDecision {
@@ -20,14 +27,20 @@ fn node(me: u64, promise: BootstrapPromise) -> BootstrapDecision {
 
 #[test]
 fn the_lowest_node_proposes_when_all_are_up() {
-    let (mut low, mut high) = (node(1, BootstrapPromise::Free), node(3, BootstrapPromise::Free));
+    let (mut low, mut high) = (
+        node(1, BootstrapPromise::Free),
+        node(3, BootstrapPromise::Free),
+    );
     assert_eq!(low.next(), BootstrapStep::Ask(MissingNodes::Nodes(2)));
     low.on_answer(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
     assert_eq!(low.next(), BootstrapStep::Ask(MissingNodes::Nodes(1)));
     low.on_answer(BootstrapPromise::Free, word(3, 3, BootstrapPromise::Free));
     assert_eq!(low.next(), BootstrapStep::Propose);
     for other in [1, 2] {
-        high.on_answer(BootstrapPromise::Free, word(other, 3, BootstrapPromise::Free));
+        high.on_answer(
+            BootstrapPromise::Free,
+            word(other, 3, BootstrapPromise::Free),
+        );
     }
     assert_eq!(high.next(), BootstrapStep::Ask(MissingNodes::Proposal));
 }
@@ -74,8 +87,14 @@ fn a_grant_binds_until_its_proposer_reports_that_it_has_given_up() {
 #[test]
 fn a_node_that_has_granted_a_proposal_joins_no_other_cluster() {
     let mut one = node(2, granted(7, 1));
-    one.on_answer(one.promise(), word(5, 3, BootstrapPromise::Member(ClusterId(8))));
-    assert_eq!(one.next(), BootstrapStep::Ask(MissingNodes::Proposer(NodeId(1))));
+    one.on_answer(
+        one.promise(),
+        word(5, 3, BootstrapPromise::Member(ClusterId(8))),
+    );
+    assert_eq!(
+        one.next(),
+        BootstrapStep::Ask(MissingNodes::Proposer(NodeId(1)))
+    );
     one.on_answer(one.promise(), word(3, 3, BootstrapPromise::Member(CLUSTER)));
     assert_eq!(one.next(), BootstrapStep::Join(BTreeSet::from([NodeId(3)])));
 }
@@ -118,7 +137,8 @@ fn event(nodes: usize) -> impl Strategy<Value = FormingEvent> {
     ]
 }
 
-/// An answer that has not arrived: the node that asked, which of its starts that was, and its promise at that time.
+/// An answer that has not arrived: the node that asked, which of its starts that was, and its
+/// promise at that time.
 struct DelayedAnswer {
     to: usize,
     life: u32,
@@ -139,37 +159,68 @@ struct FormingNodes {
 impl FormingNodes {
     fn new(nodes: usize, expect: usize) -> Self {
         let (nodes, lives) = (vec![None; nodes], vec![0; nodes]);
-        Self { expect, nodes, lives, answers: Vec::new(), made: BTreeSet::new(), proposed: 0 }
+        Self {
+            expect,
+            nodes,
+            lives,
+            answers: Vec::new(),
+            made: BTreeSet::new(),
+            proposed: 0,
+        }
     }
 
     fn start(&mut self, at: usize) {
-        let promise = self.nodes[at].as_ref().map_or(BootstrapPromise::Free, BootstrapDecision::promise);
-        self.nodes[at] = Some(BootstrapDecision::new(NodeId(at as u64), self.expect, promise));
+        let promise = self.nodes[at]
+            .as_ref()
+            .map_or(BootstrapPromise::Free, BootstrapDecision::promise);
+        self.nodes[at] = Some(BootstrapDecision::new(
+            NodeId(at as u64),
+            self.expect,
+            promise,
+        ));
         self.lives[at] += 1;
     }
 
     fn ask(&mut self, from: usize, to: usize) {
-        let Some(asker) = self.nodes[from].as_ref().filter(|_| from != to).map(BootstrapDecision::message) else {
+        let Some(asker) = self.nodes[from]
+            .as_ref()
+            .filter(|_| from != to)
+            .map(BootstrapDecision::message)
+        else {
             return;
         };
-        let Some(asked) = &mut self.nodes[to] else { return };
+        let Some(asked) = &mut self.nodes[to] else {
+            return;
+        };
         asked.on_question(asker);
         let word = asked.message();
-        self.answers.push(DelayedAnswer { to: from, life: self.lives[from], asked: asker.promise, word });
+        self.answers.push(DelayedAnswer {
+            to: from,
+            life: self.lives[from],
+            asked: asker.promise,
+            word,
+        });
     }
 
     fn arrive(&mut self, at: usize) {
         if self.answers.is_empty() {
             return;
         }
-        let DelayedAnswer { to, life, asked, word } = self.answers.remove(at % self.answers.len());
+        let DelayedAnswer {
+            to,
+            life,
+            asked,
+            word,
+        } = self.answers.remove(at % self.answers.len());
         if let Some(node) = self.nodes[to].as_mut().filter(|_| self.lives[to] == life) {
             node.on_answer(asked, word);
         }
     }
 
     fn act(&mut self, at: usize) {
-        let Some(node) = &mut self.nodes[at] else { return };
+        let Some(node) = &mut self.nodes[at] else {
+            return;
+        };
         match node.next() {
             BootstrapStep::Ask(_) => {}
             BootstrapStep::Propose => self.propose(at),
@@ -178,15 +229,24 @@ impl FormingNodes {
                 node.joined(cluster);
             }
             BootstrapStep::Join(members) => {
-                let Some(Some(member)) = members.first().map(|member| &self.nodes[member.0 as usize]) else { return };
-                let BootstrapPromise::Member(cluster) = member.promise() else { return };
+                let Some(Some(member)) =
+                    members.first().map(|member| &self.nodes[member.0 as usize])
+                else {
+                    return;
+                };
+                let BootstrapPromise::Member(cluster) = member.promise() else {
+                    return;
+                };
                 self.nodes[at].as_mut().expect("it runs").joined(cluster);
             }
         }
     }
 
     fn propose(&mut self, at: usize) {
-        if let Some(node) = self.nodes[at].as_mut().filter(|node| node.promise() == BootstrapPromise::Free) {
+        if let Some(node) = self.nodes[at]
+            .as_mut()
+            .filter(|node| node.promise() == BootstrapPromise::Free)
+        {
             self.proposed += 1;
             node.propose(ClusterId(self.proposed));
         }
@@ -196,7 +256,9 @@ impl FormingNodes {
         match *event {
             FormingEvent::Ask(from, to) => self.ask(from, to),
             FormingEvent::Arrive(at) => self.arrive(at),
-            FormingEvent::Lose(at) if !self.answers.is_empty() => drop(self.answers.remove(at % self.answers.len())),
+            FormingEvent::Lose(at) if !self.answers.is_empty() => {
+                drop(self.answers.remove(at % self.answers.len()))
+            }
             FormingEvent::Lose(_) => {}
             FormingEvent::Act(at) => self.act(at),
             FormingEvent::Propose(at) => self.propose(at),
@@ -233,7 +295,8 @@ impl FormingNodes {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
-    /// Even if nodes crash, start late or cannot be reached, there is at most one cluster, and one in the end.
+    /// Even if nodes crash, start late or cannot be reached, there is at most one cluster, and one
+    /// in the end.
     #[test]
     fn there_is_never_a_second_cluster_and_always_one_in_the_end(
         (expect, nodes, events) in (1..=4_usize).prop_flat_map(|expect| {

@@ -1,16 +1,19 @@
-//! Minimum-cost flow: the cheapest way to send units through a network of arcs with limited capacity.
+//! Minimum-cost flow: the cheapest way to send units through a network of arcs with limited
+//! capacity.
 //!
-//! Assigning replicas within limits is a flow: for each seat, one unit goes from its row through a zone to a node, and
-//! every arc has a capacity and a price. The exact algorithm is longer than a greedy one, but it has three advantages:
-//! if an assignment within the limits exists, it is found; no other assignment moves fewer replicas; and a table that
-//! is already within its limits does not change.
+//! Assigning replicas within limits is a flow: for each seat, one unit goes from its row through a
+//! zone to a node, and every arc has a capacity and a price. The exact algorithm is longer than a
+//! greedy one, but it has three advantages: if an assignment within the limits exists, it is found;
+//! no other assignment moves fewer replicas; and a table that is already within its limits does not
+//! change.
 //!
-//! The method is successive shortest paths with potentials: as long as units are left, find the price of the cheapest
-//! path, then send units along all paths of that price. Prices are not negative, so the potentials begin at zero. The
-//! answer depends only on the order in which the arcs were added.
+//! The method is successive shortest paths with potentials: as long as units are left, find the
+//! price of the cheapest path, then send units along all paths of that price. Prices are not
+//! negative, so the potentials begin at zero. The answer depends only on the order in which the
+//! arcs were added.
 //!
-//! Source: Ahuja, Magnanti and Orlin, "Network Flows", 1993, sections 9.7 (successive shortest paths) and 9.8 (the
-//! primal-dual algorithm).
+//! Source: Ahuja, Magnanti and Orlin, "Network Flows", 1993, sections 9.7 (successive shortest
+//! paths) and 9.8 (the primal-dual algorithm).
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -40,7 +43,11 @@ pub struct FlowNetwork {
 impl FlowNetwork {
     /// A network of this many points and no arcs.
     pub fn new(points: usize) -> Self {
-        Self { arcs: Vec::new(), from: vec![Vec::new(); points], potential: vec![0; points] }
+        Self {
+            arcs: Vec::new(),
+            from: vec![Vec::new(); points],
+            potential: vec![0; points],
+        }
     }
 
     /// One more point.
@@ -53,8 +60,16 @@ impl FlowNetwork {
     pub fn arc(&mut self, from: usize, to: usize, capacity: u32, price: i64) -> ArcId {
         assert!(price >= 0, "the potentials begin at zero");
         let id = self.arcs.len() as u32;
-        self.arcs.push(FlowArc { to: to as u32, left: capacity, price });
-        self.arcs.push(FlowArc { to: from as u32, left: 0, price: -price });
+        self.arcs.push(FlowArc {
+            to: to as u32,
+            left: capacity,
+            price,
+        });
+        self.arcs.push(FlowArc {
+            to: from as u32,
+            left: 0,
+            price: -price,
+        });
         self.from[from].push(id);
         self.from[to].push(id + 1);
         ArcId(id)
@@ -76,8 +91,8 @@ impl FlowNetwork {
         sent
     }
 
-    /// Dijkstra over the reduced prices; afterwards arcs of a cheapest path have a reduced price of zero. False: the
-    /// sink cannot be reached.
+    /// Dijkstra over the reduced prices; afterwards arcs of a cheapest path have a reduced price of
+    /// zero. False: the sink cannot be reached.
     fn price_paths(&mut self, source: usize, sink: usize) -> bool {
         let mut distance = vec![i64::MAX; self.from.len()];
         let mut heap = BinaryHeap::from([Reverse((0, source))]);
@@ -118,8 +133,15 @@ impl FlowNetwork {
         let mut on_path = vec![false; self.from.len()];
         let mut sent = 0;
         while sent < units {
-            let Some(path) = self.path(source, sink, &mut next, &mut on_path) else { break };
-            let room = path.iter().map(|&id| self.arcs[id as usize].left).min().unwrap_or(0).min(units - sent);
+            let Some(path) = self.path(source, sink, &mut next, &mut on_path) else {
+                break;
+            };
+            let room = path
+                .iter()
+                .map(|&id| self.arcs[id as usize].left)
+                .min()
+                .unwrap_or(0)
+                .min(units - sent);
             for id in path {
                 self.arcs[id as usize].left -= room;
                 self.arcs[(id ^ 1) as usize].left += room;
@@ -129,8 +151,15 @@ impl FlowNetwork {
         sent
     }
 
-    /// One path from source to sink. `next` remembers which arcs of a point do not lead to the sink.
-    fn path(&self, source: usize, sink: usize, next: &mut [usize], on_path: &mut [bool]) -> Option<Vec<u32>> {
+    /// One path from source to sink. `next` remembers which arcs of a point do not lead to the
+    /// sink.
+    fn path(
+        &self,
+        source: usize,
+        sink: usize,
+        next: &mut [usize],
+        on_path: &mut [bool],
+    ) -> Option<Vec<u32>> {
         on_path.fill(false);
         on_path[source] = true;
         let (mut path, mut at): (Vec<u32>, usize) = (Vec::new(), source);
@@ -177,8 +206,8 @@ mod tests {
 
     #[test]
     fn a_unit_changes_its_path_if_another_one_can_pass_then() {
-        // Taking 0-1-2-3 first, which is cheapest, would block the second unit; so the arc in the middle becomes free
-        // again.
+        // Taking 0-1-2-3 first, which is cheapest, would block the second unit; so the arc in the
+        // middle becomes free again.
         let mut flow = FlowNetwork::new(4);
         let arcs = [
             flow.arc(0, 1, 1, 0),
@@ -200,9 +229,12 @@ mod tests {
         assert_eq!(FlowNetwork::new(2).send(0, 1, 1), 0);
     }
 
-    /// The cheapest assignment of rows to columns, each column up to its capacity, by trying all of them.
+    /// The cheapest assignment of rows to columns, each column up to its capacity, by trying all of
+    /// them.
     fn brute(prices: &[Vec<i64>], room: &mut [u32], row: usize) -> Option<i64> {
-        let Some(choices) = prices.get(row) else { return Some(0) };
+        let Some(choices) = prices.get(row) else {
+            return Some(0);
+        };
         let mut best = None;
         for (column, price) in choices.iter().enumerate() {
             if room[column] > 0 {

@@ -1,9 +1,10 @@
 //! Which replica of a group a node holds, given the row of the table.
 //!
-//! A node drops its replica in two cases: the row names a later replica on this node, or it does not name the node any
-//! more and the group has reached the row. But the table may be old: a node that starts reads an old table until it has
-//! caught up. Ids of replicas rise and are never used twice. So a table whose next id is not above the replica's id is
-//! older than the replica, and does not decide about it.
+//! A node drops its replica in two cases: the row names a later replica on this node, or it does
+//! not name the node any more and the group has reached the row. But the table may be old: a node
+//! that starts reads an old table until it has caught up. Ids of replicas rise and are never used
+//! twice. So a table whose next id is not above the replica's id is older than the replica, and
+//! does not decide about it.
 
 use callboard_types::ReplicaId;
 
@@ -35,7 +36,9 @@ pub fn next(held: Option<ReplicaId>, row: PlacementRow) -> ReplicaAction {
         (None, Some(named)) => ReplicaAction::Take(named),
         // An earlier replica, which the row has replaced by another one.
         (Some(held), Some(named)) if held < named => ReplicaAction::Drop(held),
-        (Some(held), None) if row.is_settled && held.0 < row.next_replica => ReplicaAction::Drop(held),
+        (Some(held), None) if row.is_settled && held.0 < row.next_replica => {
+            ReplicaAction::Drop(held)
+        }
         (Some(_), Some(_)) | (Some(_) | None, None) => ReplicaAction::Stays,
     }
 }
@@ -45,16 +48,36 @@ mod tests {
     use super::*;
 
     fn decide(held: Option<u64>, named: Option<u64>, is_settled: bool) -> ReplicaAction {
-        next(held.map(ReplicaId), PlacementRow { named: named.map(ReplicaId), is_settled, next_replica: 10 })
+        next(
+            held.map(ReplicaId),
+            PlacementRow {
+                named: named.map(ReplicaId),
+                is_settled,
+                next_replica: 10,
+            },
+        )
     }
 
     #[test]
     fn a_node_holds_the_replica_that_the_row_names_and_drops_others() {
-        assert_eq!(decide(None, Some(4), false), ReplicaAction::Take(ReplicaId(4)));
+        assert_eq!(
+            decide(None, Some(4), false),
+            ReplicaAction::Take(ReplicaId(4))
+        );
         assert_eq!(decide(Some(4), Some(4), true), ReplicaAction::Stays);
-        assert_eq!(decide(Some(3), Some(4), false), ReplicaAction::Drop(ReplicaId(3)));
-        assert_eq!(decide(Some(3), None, true), ReplicaAction::Drop(ReplicaId(3)));
-        assert_eq!(decide(Some(3), None, false), ReplicaAction::Stays, "the group still needs it");
+        assert_eq!(
+            decide(Some(3), Some(4), false),
+            ReplicaAction::Drop(ReplicaId(3))
+        );
+        assert_eq!(
+            decide(Some(3), None, true),
+            ReplicaAction::Drop(ReplicaId(3))
+        );
+        assert_eq!(
+            decide(Some(3), None, false),
+            ReplicaAction::Stays,
+            "the group still needs it"
+        );
         assert_eq!(decide(None, None, true), ReplicaAction::Stays);
     }
 

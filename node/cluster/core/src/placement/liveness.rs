@@ -1,12 +1,14 @@
-//! Which nodes are up, down or lost: what gossip reports, delayed so that data does not move too early.
+//! Which nodes are up, down or lost: what gossip reports, delayed so that data does not move too
+//! early.
 //!
-//! Gossip takes about a second to report a node as dead, and about as long to report it as alive again. Leadership
-//! follows that at once. Replicas do not: copying a node's data costs more than waiting for its restart. So a node that
-//! does not answer keeps its replicas until that has lasted for [`LivenessConfig::lost_after`], and one that answers
-//! again counts as present only after [`LivenessConfig::settle`]. A node that has always answered counts at once.
+//! Gossip takes about a second to report a node as dead, and about as long to report it as alive
+//! again. Leadership follows that at once. Replicas do not: copying a node's data costs more than
+//! waiting for its restart. So a node that does not answer keeps its replicas until that has lasted
+//! for [`LivenessConfig::lost_after`], and one that answers again counts as present only after
+//! [`LivenessConfig::settle`]. A node that has always answered counts at once.
 //!
-//! The leader of the meta group measures these times from what it has seen itself, so after a change of the leader they
-//! begin again. That only makes a wait longer.
+//! The leader of the meta group measures these times from what it has seen itself, so after a
+//! change of the leader they begin again. That only makes a wait longer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +29,10 @@ pub struct LivenessConfig {
 
 impl Default for LivenessConfig {
     fn default() -> Self {
-        Self { lost_after: Duration::from_secs(300), settle: Duration::from_secs(10) }
+        Self {
+            lost_after: Duration::from_secs(300),
+            settle: Duration::from_secs(10),
+        }
     }
 }
 
@@ -53,11 +58,14 @@ enum SeenNode {
 impl LivenessTracker {
     /// A tracker that knows no node before the first [`observe`](Self::observe).
     pub const fn new(config: LivenessConfig) -> Self {
-        Self { config, nodes: BTreeMap::new() }
+        Self {
+            config,
+            nodes: BTreeMap::new(),
+        }
     }
 
-    /// Records which of the registered nodes answer at `now`. A node that leaves is included, since it leads until its
-    /// groups have moved. Nodes that are not registered any more are removed.
+    /// Records which of the registered nodes answer at `now`. A node that leaves is included, since
+    /// it leads until its groups have moved. Nodes that are not registered any more are removed.
     pub fn observe(
         &mut self,
         now: Instant,
@@ -67,11 +75,16 @@ impl LivenessTracker {
         let before = std::mem::take(&mut self.nodes);
         let seen = |node: NodeId| match (before.get(&node), is_live(node)) {
             (None, true) => SeenNode::Always,
-            (None | Some(SeenNode::Always | SeenNode::Back { .. }), false) => SeenNode::Silent { since: now },
+            (None | Some(SeenNode::Always | SeenNode::Back { .. }), false) => {
+                SeenNode::Silent { since: now }
+            }
             (Some(SeenNode::Silent { .. }), true) => SeenNode::Back { since: now },
             (Some(&unchanged), _) => unchanged,
         };
-        self.nodes = registered.into_iter().map(|node| (node, seen(node))).collect();
+        self.nodes = registered
+            .into_iter()
+            .map(|node| (node, seen(node)))
+            .collect();
     }
 
     /// Whether the node answers. One that is not registered does not.
@@ -91,7 +104,8 @@ impl LivenessTracker {
         }
     }
 
-    /// Whether the node has not answered for so long that its replicas are created again on other nodes.
+    /// Whether the node has not answered for so long that its replicas are created again on other
+    /// nodes.
     pub fn is_lost(&self, node: NodeId, now: Instant) -> bool {
         let silent = |seen: &SeenNode| match seen {
             SeenNode::Silent { since } => now.saturating_since(*since) >= self.config.lost_after,
@@ -109,9 +123,15 @@ impl LivenessTracker {
         }
     }
 
-    /// As [`standing`](Self::standing), with the nodes that report that they are about to stop. While another node
-    /// stops, one that has just come back counts at once, because it may be the only one left.
-    pub fn standing_as_said(&self, node: NodeId, now: Instant, stops: impl Fn(NodeId) -> bool) -> NodeStanding {
+    /// As [`standing`](Self::standing), with the nodes that report that they are about to stop.
+    /// While another node stops, one that has just come back counts at once, because it may be the
+    /// only one left.
+    pub fn standing_as_said(
+        &self,
+        node: NodeId,
+        now: Instant,
+        stops: impl Fn(NodeId) -> bool,
+    ) -> NodeStanding {
         let is_live = |node: &NodeId| self.is_live(*node);
         let standing = self.standing(node, now);
         if is_live(&node) && stops(node) {
@@ -145,7 +165,8 @@ mod tests {
     const A: NodeId = NodeId(1);
 
     #[test]
-    fn a_node_that_has_just_come_back_counts_while_another_one_stops_but_not_while_it_stops_itself() {
+    fn a_node_that_has_just_come_back_counts_while_another_one_stops_but_not_while_it_stops_itself()
+    {
         const B: NodeId = NodeId(2);
         let mut liveness = LivenessTracker::new(LivenessConfig::default());
         for (second, a_is_live) in [(0, true), (1, false), (2, true)] {
@@ -174,7 +195,10 @@ mod tests {
     #[test]
     fn a_node_that_has_always_answered_is_live_at_once() {
         let liveness = seen(&[(7, true)]);
-        assert_eq!((liveness.is_live(A), liveness.is_settled(A, at(7))), (true, true));
+        assert_eq!(
+            (liveness.is_live(A), liveness.is_settled(A, at(7))),
+            (true, true)
+        );
         assert_eq!(liveness.standing(A, at(7)), NodeStanding::Live);
         assert_eq!(liveness.next_change(at(7)), None);
     }
@@ -182,7 +206,10 @@ mod tests {
     #[test]
     fn a_node_that_does_not_answer_is_down_at_once_and_lost_after_the_wait() {
         let liveness = seen(&[(0, true), (10, false), (60, false)]);
-        assert_eq!((liveness.is_live(A), liveness.standing(A, at(10))), (false, NodeStanding::Down));
+        assert_eq!(
+            (liveness.is_live(A), liveness.standing(A, at(10))),
+            (false, NodeStanding::Down)
+        );
         assert_eq!(liveness.standing(A, at(309)), NodeStanding::Down);
         assert_eq!(liveness.next_change(at(60)), Some(at(310)));
         assert_eq!(liveness.standing(A, at(310)), NodeStanding::Lost);
@@ -191,23 +218,40 @@ mod tests {
 
     #[test]
     fn the_wait_begins_with_the_first_observation() {
-        assert_eq!(seen(&[(1_000, false)]).standing(A, at(1_299)), NodeStanding::Down);
-        assert_eq!(seen(&[(1_000, false)]).standing(A, at(1_300)), NodeStanding::Lost);
+        assert_eq!(
+            seen(&[(1_000, false)]).standing(A, at(1_299)),
+            NodeStanding::Down
+        );
+        assert_eq!(
+            seen(&[(1_000, false)]).standing(A, at(1_300)),
+            NodeStanding::Lost
+        );
     }
 
     #[test]
     fn a_node_that_comes_back_gets_nothing_more_until_it_has_stayed() {
         let liveness = seen(&[(0, true), (10, false), (400, true)]);
-        assert_eq!((liveness.is_live(A), liveness.is_settled(A, at(409))), (true, false));
+        assert_eq!(
+            (liveness.is_live(A), liveness.is_settled(A, at(409))),
+            (true, false)
+        );
         assert_eq!(liveness.standing(A, at(409)), NodeStanding::Down);
         assert_eq!(liveness.next_change(at(400)), Some(at(410)));
-        assert_eq!((liveness.standing(A, at(410)), liveness.is_settled(A, at(410))), (NodeStanding::Live, true));
+        assert_eq!(
+            (
+                liveness.standing(A, at(410)),
+                liveness.is_settled(A, at(410))
+            ),
+            (NodeStanding::Live, true)
+        );
     }
 
     #[test]
     fn a_node_that_comes_and_goes_is_never_lost() {
         let mut history = vec![(0, true)];
-        history.extend((0..10).flat_map(|round| [(round * 200 + 10, false), (round * 200 + 150, true)]));
+        history.extend(
+            (0..10).flat_map(|round| [(round * 200 + 10, false), (round * 200 + 150, true)]),
+        );
         assert_eq!(seen(&history).standing(A, at(2_200)), NodeStanding::Live);
         history.push((2_010, false));
         assert_eq!(seen(&history).standing(A, at(2_200)), NodeStanding::Down);
@@ -217,6 +261,9 @@ mod tests {
     fn a_node_that_is_not_registered_is_not_live() {
         let mut liveness = seen(&[(0, true)]);
         liveness.observe(at(1), [], |_| true);
-        assert_eq!((liveness.is_live(A), liveness.standing(A, at(1))), (false, NodeStanding::Down));
+        assert_eq!(
+            (liveness.is_live(A), liveness.standing(A, at(1))),
+            (false, NodeStanding::Down)
+        );
     }
 }

@@ -7,24 +7,41 @@ use proptest::prelude::*;
 use super::*;
 
 fn member(node: u64, zone: &str, standing: NodeStanding) -> PlacementNode {
-    PlacementNode { node: NodeId(node), zone: zone.into(), weight: 1, standing }
+    PlacementNode {
+        node: NodeId(node),
+        zone: zone.into(),
+        weight: 1,
+        standing,
+    }
 }
 
 fn nodes(ids: impl IntoIterator<Item = u64>) -> Vec<PlacementNode> {
-    ids.into_iter().map(|id| member(id, "", NodeStanding::Live)).collect()
+    ids.into_iter()
+        .map(|id| member(id, "", NodeStanding::Live))
+        .collect()
 }
 
 /// Node `n` in zone `n mod zones`.
 fn zoned(count: u64, zones: u64) -> Vec<PlacementNode> {
-    (0..count).map(|id| member(id, &format!("z{}", id % zones), NodeStanding::Live)).collect()
+    (0..count)
+        .map(|id| member(id, &format!("z{}", id % zones), NodeStanding::Live))
+        .collect()
 }
 
 fn fresh(members: &[PlacementNode], partitions: u32, replication_factor: u32) -> PlacementTable {
-    propose(members, &PlacementTable::default(), partitions, replication_factor)
+    propose(
+        members,
+        &PlacementTable::default(),
+        partitions,
+        replication_factor,
+    )
 }
 
 fn rows(table: &PlacementTable) -> impl Iterator<Item = &TargetRow> {
-    table.rows.iter().map(|row| row.as_ref().expect("every partition is placed"))
+    table
+        .rows
+        .iter()
+        .map(|row| row.as_ref().expect("every partition is placed"))
 }
 
 /// ceil(1.1 total / nodes)
@@ -34,7 +51,10 @@ fn bound(total: u32, nodes: usize) -> u32 {
 
 fn seats(table: &PlacementTable) -> BTreeSet<(usize, NodeId)> {
     let of_row = |(partition, row): (usize, &TargetRow)| -> Vec<_> {
-        row.replicas.iter().map(|replica| (partition, replica.node)).collect()
+        row.replicas
+            .iter()
+            .map(|replica| (partition, replica.node))
+            .collect()
     };
     rows(table).enumerate().flat_map(of_row).collect()
 }
@@ -44,22 +64,45 @@ fn moved(before: &PlacementTable, after: &PlacementTable) -> usize {
 }
 
 fn leaders_moved(before: &PlacementTable, after: &PlacementTable) -> usize {
-    rows(before).zip(rows(after)).filter(|(before, after)| before.leader != after.leader).count()
+    rows(before)
+        .zip(rows(after))
+        .filter(|(before, after)| before.leader != after.leader)
+        .count()
 }
 
-fn assert_sound(table: &PlacementTable, members: &[PlacementNode], partitions: u32, replication_factor: u32) {
-    let storage: BTreeSet<_> =
-        members.iter().filter(|member| member.standing != NodeStanding::Out).map(|member| member.node).collect();
+fn assert_sound(
+    table: &PlacementTable,
+    members: &[PlacementNode],
+    partitions: u32,
+    replication_factor: u32,
+) {
+    let storage: BTreeSet<_> = members
+        .iter()
+        .filter(|member| member.standing != NodeStanding::Out)
+        .map(|member| member.node)
+        .collect();
     assert_eq!(table.rows.len(), partitions as usize);
     for row in rows(table) {
         let held: BTreeSet<_> = row.replicas.iter().map(|replica| replica.node).collect();
         assert_eq!(held.len(), row.replicas.len(), "no two on one node");
         assert_eq!(held.len(), storage.len().min(replication_factor as usize));
         assert!(held.is_subset(&storage));
-        assert_eq!(row.voters().count(), voter_count(storage.len(), replication_factor));
+        assert_eq!(
+            row.voters().count(),
+            voter_count(storage.len(), replication_factor)
+        );
         assert_eq!(row.voters().count() % 2, 1);
-        assert_eq!(row.replicas[0], Replica { node: row.leader, role: VotingRole::Voter });
-        assert!(row.replicas.is_sorted_by_key(|replica| replica.role), "voters first");
+        assert_eq!(
+            row.replicas[0],
+            Replica {
+                node: row.leader,
+                role: VotingRole::Voter
+            }
+        );
+        assert!(
+            row.replicas.is_sorted_by_key(|replica| replica.role),
+            "voters first"
+        );
     }
 }
 
@@ -78,15 +121,23 @@ fn the_second_node_holds_learners_and_half_of_the_votes() {
         assert_eq!((row.voters().count(), row.learners().count()), (1, 1));
     }
     assert_eq!([1, 2].map(|node| table.holds(NodeId(node))), [16, 16]);
-    assert_eq!([1, 2].map(|node| table.leads(NodeId(node)) <= 9), [true, true]);
+    assert_eq!(
+        [1, 2].map(|node| table.leads(NodeId(node)) <= 9),
+        [true, true]
+    );
 }
 
 #[test]
 fn without_a_storage_node_the_table_stays() {
     let table = fresh(&nodes(1..=3), 4, 3);
-    let gone: Vec<_> = (1..=3).map(|node| member(node, "", NodeStanding::Out)).collect();
+    let gone: Vec<_> = (1..=3)
+        .map(|node| member(node, "", NodeStanding::Out))
+        .collect();
     assert_eq!(propose(&gone, &table, 4, 3), table);
-    assert_eq!(propose(&[], &PlacementTable::default(), 4, 3), PlacementTable::default());
+    assert_eq!(
+        propose(&[], &PlacementTable::default(), 4, 3),
+        PlacementTable::default()
+    );
 }
 
 #[test]
@@ -110,11 +161,19 @@ fn a_node_that_does_not_answer_keeps_its_replicas_and_gets_no_others() {
     let held = before.holds(NodeId(3));
     let with_newcomer: Vec<_> = members.iter().cloned().chain(nodes([6])).collect();
     let after = propose(&with_newcomer, &before, 16, 3);
-    assert!(after.holds(NodeId(3)) >= 8 && after.holds(NodeId(6)) >= 7, "of a share of 8");
+    assert!(
+        after.holds(NodeId(3)) >= 8 && after.holds(NodeId(6)) >= 7,
+        "of a share of 8"
+    );
     members[0].standing = NodeStanding::Out;
     let after = propose(&members, &before, 16, 3);
     assert!(after.holds(NodeId(3)) <= held);
-    assert!(seats(&after).iter().filter(|(_, node)| *node == NodeId(3)).all(|seat| seats(&before).contains(seat)));
+    assert!(
+        seats(&after)
+            .iter()
+            .filter(|(_, node)| *node == NodeId(3))
+            .all(|seat| seats(&before).contains(seat))
+    );
 }
 
 #[test]
@@ -124,10 +183,13 @@ fn a_group_with_one_vote_does_not_give_it_to_a_node_that_does_not_answer() {
     (members[1].standing, members[2].standing) = (NodeStanding::Out, NodeStanding::Down);
     let after = propose(&members, &before, 16, 3);
     assert!(rows(&after).all(|row| row.voters().collect::<Vec<_>>() == [NodeId(1)]));
-    // If a node has the only vote when it stops answering, it keeps the vote: no other node is sure to have all its
-    // entries.
+    // If a node has the only vote when it stops answering, it keeps the vote: no other node is sure
+    // to have all its entries.
     let two = fresh(&nodes(1..=2), 16, 3);
-    let silent = [member(1, "", NodeStanding::Live), member(2, "", NodeStanding::Down)];
+    let silent = [
+        member(1, "", NodeStanding::Live),
+        member(2, "", NodeStanding::Down),
+    ];
     assert_eq!(propose(&silent, &two, 16, 3), two);
 }
 
@@ -140,14 +202,31 @@ fn a_node_that_stops_gives_away_only_its_sole_votes() {
 
     let two = fresh(&nodes(1..=2), 16, 3);
     let standing = |first, second| [member(1, "", first), member(2, "", second)];
-    let after = propose(&standing(NodeStanding::Live, NodeStanding::Stopping), &two, 16, 3);
+    let after = propose(
+        &standing(NodeStanding::Live, NodeStanding::Stopping),
+        &two,
+        16,
+        3,
+    );
     assert!(rows(&after).all(|row| row.voters().eq([NodeId(1)]) && row.learners().eq([NodeId(2)])));
     // It is down, and then it is up again.
-    assert_eq!(propose(&standing(NodeStanding::Live, NodeStanding::Down), &after, 16, 3), after);
+    assert_eq!(
+        propose(
+            &standing(NodeStanding::Live, NodeStanding::Down),
+            &after,
+            16,
+            3
+        ),
+        after
+    );
     assert!(propose(&nodes(1..=2), &after, 16, 3).leads(NodeId(2)) >= 7);
     // No other node can take them.
     for other in [NodeStanding::Stopping, NodeStanding::Down] {
-        assert_eq!(propose(&standing(other, NodeStanding::Stopping), &two, 16, 3), two, "{other:?}");
+        assert_eq!(
+            propose(&standing(other, NodeStanding::Stopping), &two, 16, 3),
+            two,
+            "{other:?}"
+        );
     }
 }
 
@@ -159,16 +238,25 @@ fn a_lost_node_is_replaced_where_there_is_room_and_still_counts_as_registered() 
     let after = propose(&members, &before, 16, 3);
     assert_eq!(after.holds(NodeId(3)), 0);
     assert_sound(&after, &members, 16, 3);
-    assert_eq!(moved(&before, &after) as u32, before.holds(NodeId(3)), "only its replicas move");
+    assert_eq!(
+        moved(&before, &after) as u32,
+        before.holds(NodeId(3)),
+        "only its replicas move"
+    );
 
-    // Three nodes are registered, one is lost: no other node can take its replicas, and there are still three voters.
+    // Three nodes are registered, one is lost: no other node can take its replicas, and there are
+    // still three voters.
     let mut members = nodes(1..=3);
     let before = fresh(&members, 16, 3);
     members[2].standing = NodeStanding::Lost;
     let after = propose(&members, &before, 16, 3);
     assert_eq!(seats(&after), seats(&before));
     assert_sound(&after, &members, 16, 3);
-    assert_eq!(after.leads(NodeId(3)), 0, "but it is not a preferred leader");
+    assert_eq!(
+        after.leads(NodeId(3)),
+        0,
+        "but it is not a preferred leader"
+    );
 }
 
 #[test]
@@ -187,7 +275,10 @@ fn a_zone_that_has_lost_all_its_nodes_does_not_count() {
 fn the_first_placement_is_even() {
     let table = fresh(&nodes(1..=10), 16, 3);
     for node in (1..=10).map(NodeId) {
-        assert!((4..=5).contains(&table.holds(node)) && (1..=2).contains(&table.leads(node)), "{node}");
+        assert!(
+            (4..=5).contains(&table.holds(node)) && (1..=2).contains(&table.leads(node)),
+            "{node}"
+        );
     }
 }
 
@@ -205,10 +296,13 @@ fn a_node_that_returns_gets_its_share_back() {
 
 #[test]
 fn a_small_zone_holds_one_replica_of_every_row() {
-    // Two zones have only one node each: the spread over zones counts more than equal shares, and the other nodes have
-    // equal shares.
+    // Two zones have only one node each: the spread over zones counts more than equal shares, and
+    // the other nodes have equal shares.
     let mut members = nodes(3..=10);
-    members.extend([member(1, "a", NodeStanding::Live), member(2, "b", NodeStanding::Live)]);
+    members.extend([
+        member(1, "a", NodeStanding::Live),
+        member(2, "b", NodeStanding::Live),
+    ]);
     let table = fresh(&members, 16, 3);
     assert_eq!([1, 2].map(|node| table.holds(NodeId(node))), [16, 16]);
     assert!((3..=10).all(|node| (1..=3).contains(&table.holds(NodeId(node)))));
@@ -219,8 +313,15 @@ fn a_heavier_node_holds_and_leads_more() {
     let mut members = nodes(1..=6);
     members[0].weight = 3;
     let table = fresh(&members, 64, 3);
-    assert!((57..=64).contains(&table.holds(NodeId(1))), "its share of 72 is more than one of each row");
-    assert!((21..=27).contains(&table.leads(NodeId(1))), "{}", table.leads(NodeId(1)));
+    assert!(
+        (57..=64).contains(&table.holds(NodeId(1))),
+        "its share of 72 is more than one of each row"
+    );
+    assert!(
+        (21..=27).contains(&table.leads(NodeId(1))),
+        "{}",
+        table.leads(NodeId(1))
+    );
 }
 
 #[test]
@@ -230,14 +331,17 @@ fn among_a_hundred_nodes_one_that_joins_or_leaves_moves_little_more_than_its_sha
         let before = fresh(&zoned(100, zones), P, 3);
         let (most, led) = (0..100)
             .map(|node| (before.holds(NodeId(node)), before.leads(NodeId(node))))
-            .fold((0, 0), |(held, led), (holds, leads)| (held.max(holds), led.max(leads)));
+            .fold((0, 0), |(held, led), (holds, leads)| {
+                (held.max(holds), led.max(leads))
+            });
         assert!(most <= bound(3 * P, 100) && led <= bound(P, 100));
 
         let joined = propose(&zoned(101, zones), &before, P, 3);
         let ideal = f64::from(3 * P) / 101.0;
         let (seats, leaders) = (moved(&before, &joined), leaders_moved(&before, &joined));
         println!(
-            "{zones} zones, 100 nodes and one more: {seats} of {} replicas move (ideal {ideal:.1}), {leaders} of {P} leaders (ideal {:.1})",
+            "{zones} zones, 100 nodes and one more: {seats} of {} replicas move (ideal \
+             {ideal:.1}), {leaders} of {P} leaders (ideal {:.1})",
             3 * P,
             f64::from(P) / 101.0
         );
@@ -255,7 +359,8 @@ fn among_a_hundred_nodes_one_that_joins_or_leaves_moves_little_more_than_its_sha
             worst_leaders = worst_leaders.max(leaders_moved(&before, &after));
         }
         println!(
-            "{zones} zones, 100 nodes and one less: {worst} replicas move at worst (ideal {:.2}), {worst_leaders} leaders (ideal {:.2})",
+            "{zones} zones, 100 nodes and one less: {worst} replicas move at worst (ideal \
+             {:.2}), {worst_leaders} leaders (ideal {:.2})",
             f64::from(3 * P) / 100.0,
             f64::from(P) / 100.0
         );
@@ -268,12 +373,27 @@ fn the_golden_table_of_four_nodes_holds() {
     let mut zones = nodes(1..=4);
     zones[3].zone = "other".into();
     let table = fresh(&zones, 8, 3);
-    let text: Vec<_> =
-        rows(&table).map(|row| row.replicas.iter().map(|replica| replica.node.0).collect::<Vec<_>>()).collect();
+    let text: Vec<_> = rows(&table)
+        .map(|row| {
+            row.replicas
+                .iter()
+                .map(|replica| replica.node.0)
+                .collect::<Vec<_>>()
+        })
+        .collect();
     assert_eq!(text, GOLDEN);
 }
 
-const GOLDEN: [[u64; 3]; 8] = [[3, 4, 2], [2, 4, 1], [4, 2, 3], [3, 1, 4], [1, 3, 4], [4, 1, 2], [2, 4, 3], [1, 2, 4]];
+const GOLDEN: [[u64; 3]; 8] = [
+    [3, 4, 2],
+    [2, 4, 1],
+    [4, 2, 3],
+    [3, 1, 4],
+    [1, 3, 4],
+    [4, 1, 2],
+    [2, 4, 3],
+    [1, 2, 4],
+];
 
 #[derive(Debug, Clone)]
 struct Change {
@@ -293,7 +413,9 @@ fn change() -> impl Strategy<Value = Change> {
 fn over_many_changes_none_moves_much_more_than_the_share() {
     let mut random = 7_u64;
     let mut next_random = || {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) as usize
     };
     let mut ids: Vec<u64> = (0..20).collect();
@@ -308,7 +430,11 @@ fn over_many_changes_none_moves_much_more_than_the_share() {
         let after = propose(&nodes(ids.iter().copied()), &table, 128, 3);
         let share = 384.0 / before.max(ids.len()) as f64;
         let moved = moved(&table, &after) as f64;
-        assert!(moved <= 1.5 * share, "{before} to {} nodes: {moved} moved, the share is {share:.1}", ids.len());
+        assert!(
+            moved <= 1.5 * share,
+            "{before} to {} nodes: {moved} moved, the share is {share:.1}",
+            ids.len()
+        );
         table = after;
     }
 }

@@ -1,29 +1,31 @@
-//! The ring: which members a key prefers, in order, so that a member that joins or leaves moves only its share of the
-//! keys.
+//! The ring: which members a key prefers, in order, so that a member that joins or leaves moves
+//! only its share of the keys.
 //!
-//! Each member has many positions on the ring, its *virtual nodes*; a hash decides where they are. A key has a
-//! position, too. From there the ring is read clockwise: the member of the first virtual node *at or after* the key is
-//! the preferred one, the next *other* member is the second choice, and so on; each member counts once. When a member
-//! leaves, only the keys that preferred it get another one. When a member joins, it takes only the keys right before
-//! its virtual nodes.
+//! Each member has many positions on the ring, its *virtual nodes*; a hash decides where they are.
+//! A key has a position, too. From there the ring is read clockwise: the member of the first
+//! virtual node *at or after* the key is the preferred one, the next *other* member is the second
+//! choice, and so on; each member counts once. When a member leaves, only the keys that preferred
+//! it get another one. When a member joins, it takes only the keys right before its virtual nodes.
 //!
-//! There are two uses. Partitions need the order of all storage nodes ([`Ring::order`]); [`placement`](crate::placement)
-//! uses it only as a preference, since any ring spreads a few large partitions unevenly. Service calls with a hash key
-//! need one instance ([`Ring::get`], or the first healthy one of the order).
+//! There are two uses. Partitions need the order of all storage nodes ([`Ring::order`]);
+//! [`placement`](crate::placement) uses it only as a preference, since any ring spreads a few large
+//! partitions unevenly. Service calls with a hash key need one instance ([`Ring::get`], or the
+//! first healthy one of the order).
 //!
-//! All nodes of a cluster must agree on the positions: two builds that disagreed would undo each other's moves for
-//! ever. So the positions are xxh3-64 over fixed bytes with fixed seeds, equal positions are ordered by id, and the
-//! order and repeats of the members do not matter. [`RING_VERSION`] is stored with the cluster's settings, and golden
-//! vectors check the positions.
+//! All nodes of a cluster must agree on the positions: two builds that disagreed would undo each
+//! other's moves for ever. So the positions are xxh3-64 over fixed bytes with fixed seeds, equal
+//! positions are ordered by id, and the order and repeats of the members do not matter.
+//! [`RING_VERSION`] is stored with the cluster's settings, and golden vectors check the positions.
 //!
-//! A member of weight w has w times [`VNODES`] virtual nodes. With 128 of them the shares differ by about 4 % at 3
-//! members and by 25 % at 100.
+//! A member of weight w has w times [`VNODES`] virtual nodes. With 128 of them the shares differ by
+//! about 4 % at 3 members and by 25 % at 100.
 //!
-//! The ring itself is that of the `hashring` crate. It takes positions as they are ([`IdentityHasher`]), because all
-//! nodes must agree on them.
+//! The ring itself is that of the `hashring` crate. It takes positions as they are
+//! ([`IdentityHasher`]), because all nodes must agree on them.
 //!
-//! Sources: Karger et al., "Consistent Hashing and Random Trees", 1997; for virtual nodes and the order of preference,
-//! DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, sections 4.2 and 4.3.
+//! Sources: Karger et al., "Consistent Hashing and Random Trees", 1997; for virtual nodes and the
+//! order of preference, DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007,
+//! sections 4.2 and 4.3.
 
 #[cfg(test)]
 mod tests;
@@ -83,7 +85,9 @@ struct IdentityHasher(u64);
 
 impl Hasher for IdentityHasher {
     fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |position, byte| position << 8 | u64::from(*byte));
+        self.0 = bytes
+            .iter()
+            .fold(self.0, |position, byte| position << 8 | u64::from(*byte));
     }
 
     fn write_u64(&mut self, position: u64) {
@@ -98,12 +102,18 @@ impl Hasher for IdentityHasher {
 impl<Id: RingId> Ring<Id> {
     /// A ring of members and their weights. Of a repeated member the largest weight counts.
     pub fn new(members: impl IntoIterator<Item = (Id, u32)>) -> Self {
-        let mut weighted: Vec<(Id, u32)> = members.into_iter().filter(|(_, weight)| *weight > 0).collect();
+        let mut weighted: Vec<(Id, u32)> = members
+            .into_iter()
+            .filter(|(_, weight)| *weight > 0)
+            .collect();
         weighted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
         weighted.dedup_by_key(|(id, _)| *id);
         let vnodes = weighted.into_iter().flat_map(|(member, weight)| {
             let count = VNODES * weight.min(MAX_WEIGHT);
-            (0..count).map(move |number| VirtualNode { position: vnode_position(member.to_u64(), number), member })
+            (0..count).map(move |number| VirtualNode {
+                position: vnode_position(member.to_u64(), number),
+                member,
+            })
         });
         Self::of_vnodes(vnodes.collect())
     }
@@ -117,14 +127,24 @@ impl<Id: RingId> Ring<Id> {
 
     /// The member that the key prefers; `None`: the ring is empty.
     pub fn get(&self, key: &[u8]) -> Option<Id> {
-        self.vnodes.get(&key_position(key)).map(|vnode| vnode.member)
+        self.vnodes
+            .get(&key_position(key))
+            .map(|vnode| vnode.member)
     }
 
-    /// Every member once, the preferred one first. This copies the whole ring: use [`Ring::get`] for one member.
+    /// Every member once, the preferred one first. This copies the whole ring: use [`Ring::get`]
+    /// for one member.
     pub fn order(&self, key: &[u8]) -> Vec<Id> {
-        let vnodes = self.vnodes.get_with_replicas(&key_position(key), usize::MAX).unwrap_or_default();
+        let vnodes = self
+            .vnodes
+            .get_with_replicas(&key_position(key), usize::MAX)
+            .unwrap_or_default();
         let mut seen = BTreeSet::new();
-        vnodes.into_iter().map(|vnode| vnode.member).filter(|member| seen.insert(*member)).collect()
+        vnodes
+            .into_iter()
+            .map(|vnode| vnode.member)
+            .filter(|member| seen.insert(*member))
+            .collect()
     }
 }
 

@@ -1,18 +1,21 @@
 //! How large a node's fair share is, and by how much a node may differ from it.
 //!
-//! Without zones and weights the share is the mean: replicas divided by nodes. Two things change that. A row never uses
-//! one node twice, so a node holds at most one replica of each row. And a row is spread over the zones, so a zone holds
-//! at most its seats in each row. So the replicas are divided by weight; a zone that would get more than its limit gets
-//! the limit, and the rest is divided among the others. Then the share of each zone is divided among its nodes in the
-//! same way.
+//! Without zones and weights the share is the mean: replicas divided by nodes. Two things change
+//! that. A row never uses one node twice, so a node holds at most one replica of each row. And a
+//! row is spread over the zones, so a zone holds at most its seats in each row. So the replicas are
+//! divided by weight; a zone that would get more than its limit gets the limit, and the rest is
+//! divided among the others. Then the share of each zone is divided among its nodes in the same
+//! way.
 //!
-//! A node may differ from its share by 10 %, rounded outwards to whole replicas: [`SeatBand::high`] is `ceil(1.1
-//! share)`, [`SeatBand::low`] is `floor(0.9 share)`. Within this band nothing is moved. But a replica that has to move
-//! goes where it brings the numbers closest to the shares, so that the table does not stay close to a limit, and a
-//! small change of the shares needs few moves. An assignment within all bands always exists: the shares themselves are
-//! one, in fractions, and since all limits are whole numbers, there is also one in whole numbers.
+//! A node may differ from its share by 10 %, rounded outwards to whole replicas: [`SeatBand::high`]
+//! is `ceil(1.1 share)`, [`SeatBand::low`] is `floor(0.9 share)`. Within this band nothing is
+//! moved. But a replica that has to move goes where it brings the numbers closest to the shares, so
+//! that the table does not stay close to a limit, and a small change of the shares needs few moves.
+//! An assignment within all bands always exists: the shares themselves are one, in fractions, and
+//! since all limits are whole numbers, there is also one in whole numbers.
 //!
-//! The calculation uses fractions of whole numbers, so that every build on every machine gets the same bands.
+//! The calculation uses fractions of whole numbers, so that every build on every machine gets the
+//! same bands.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +44,10 @@ pub struct SeatShares {
 pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
     let zones = by_zone(nodes);
     let seats = seats(&zones, per_row);
-    let limits: Vec<_> = zones.iter().map(|(zone, held)| (weight(nodes, held), seats[zone] * rows)).collect();
+    let limits: Vec<_> = zones
+        .iter()
+        .map(|(zone, held)| (weight(nodes, held), seats[zone] * rows))
+        .collect();
     let mut bands = vec![ExactFraction::whole(0).band(); nodes.len()];
     let divided = divide(ExactFraction::whole(rows * per_row), &limits);
     for (held, zone_share) in zones.values().zip(divided) {
@@ -56,7 +62,10 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
 /// The shares of the leaders of `rows` rows; zones do not matter.
 pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
     let limits: Vec<_> = nodes.iter().map(|&(_, weight)| (weight, rows)).collect();
-    divide(ExactFraction::whole(rows), &limits).into_iter().map(ExactFraction::band).collect()
+    divide(ExactFraction::whole(rows), &limits)
+        .into_iter()
+        .map(ExactFraction::band)
+        .collect()
 }
 
 fn by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
@@ -67,10 +76,16 @@ fn by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
     zones
 }
 
-/// For the most even spread, every zone has the same number of seats of a row, but not more than it has nodes.
+/// For the most even spread, every zone has the same number of seats of a row, but not more than it
+/// has nodes.
 fn seats(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap<usize, u32> {
-    let within = |most: u32| zones.iter().map(move |(&zone, held)| (zone, most.min(held.len() as u32)));
-    let most = (1..per_row).find(|&most| within(most).map(|(_, seats)| seats).sum::<u32>() >= per_row);
+    let within = |most: u32| {
+        zones
+            .iter()
+            .map(move |(&zone, held)| (zone, most.min(held.len() as u32)))
+    };
+    let most =
+        (1..per_row).find(|&most| within(most).map(|(_, seats)| seats).sum::<u32>() >= per_row);
     within(most.unwrap_or(per_row)).collect()
 }
 
@@ -78,17 +93,21 @@ fn weight(nodes: &[(usize, u32)], held: &[usize]) -> u32 {
     held.iter().map(|&node| nodes[node].1).sum()
 }
 
-/// Divides `total` by weight, so that no share is above its limit. What exceeds all limits is left out.
+/// Divides `total` by weight, so that no share is above its limit. What exceeds all limits is left
+/// out.
 fn divide(total: ExactFraction, parts: &[(u32, u32)]) -> Vec<ExactFraction> {
     let mut shares = vec![None; parts.len()];
     let mut rest = total;
     loop {
         let open = || (0..parts.len()).filter(|&part| shares[part].is_none());
         let weight: u32 = open().map(|part| parts[part].0).sum();
-        let full: Vec<_> = open().filter(|&part| rest.times(parts[part].0, weight).exceeds(parts[part].1)).collect();
+        let full: Vec<_> = open()
+            .filter(|&part| rest.times(parts[part].0, weight).exceeds(parts[part].1))
+            .collect();
         if full.is_empty() {
-            let share =
-                |(part, share): (usize, Option<ExactFraction>)| share.unwrap_or(rest.times(parts[part].0, weight));
+            let share = |(part, share): (usize, Option<ExactFraction>)| {
+                share.unwrap_or(rest.times(parts[part].0, weight))
+            };
             return shares.into_iter().enumerate().map(share).collect();
         }
         for part in full {
@@ -106,15 +125,24 @@ struct ExactFraction {
 
 impl ExactFraction {
     fn whole(number: u32) -> Self {
-        Self { over: number.into(), under: 1 }
+        Self {
+            over: number.into(),
+            under: 1,
+        }
     }
 
     fn times(self, over: u32, under: u32) -> Self {
-        Self { over: self.over * u128::from(over), under: self.under * u128::from(under.max(1)) }
+        Self {
+            over: self.over * u128::from(over),
+            under: self.under * u128::from(under.max(1)),
+        }
     }
 
     fn less(self, number: u32) -> Self {
-        Self { over: self.over.saturating_sub(u128::from(number) * self.under), under: self.under }
+        Self {
+            over: self.over.saturating_sub(u128::from(number) * self.under),
+            under: self.under,
+        }
     }
 
     fn exceeds(self, number: u32) -> bool {
@@ -123,9 +151,17 @@ impl ExactFraction {
 
     fn band(self) -> SeatBand {
         let (low, below) = (self.over * 9 / (self.under * 10), self.over / self.under);
-        let (above, high) = (self.over.div_ceil(self.under), (self.over * 11).div_ceil(self.under * 10));
+        let (above, high) = (
+            self.over.div_ceil(self.under),
+            (self.over * 11).div_ceil(self.under * 10),
+        );
         // Shares are at most the number of partitions.
-        SeatBand { low: low as u32, below: below as u32, above: above as u32, high: high as u32 }
+        SeatBand {
+            low: low as u32,
+            below: below as u32,
+            above: above as u32,
+            high: high as u32,
+        }
     }
 }
 
@@ -140,7 +176,12 @@ mod tests {
     #[test]
     fn the_share_without_zones_and_weights_is_the_mean() {
         let even = |nodes, rows, per_row| replicas(&vec![(0, 1); nodes], rows, per_row).bands[0];
-        let band = |low, below, above, high| SeatBand { low, below, above, high };
+        let band = |low, below, above, high| SeatBand {
+            low,
+            below,
+            above,
+            high,
+        };
         assert_eq!(even(3, 16, 3), band(14, 16, 16, 18));
         assert_eq!(even(10, 100, 1), band(9, 10, 10, 11));
         assert_eq!(even(100, 128, 3), band(3, 3, 4, 5));
@@ -168,8 +209,15 @@ mod tests {
     #[test]
     fn seats_are_as_even_as_the_zones_allow() {
         let seats_of = |zones: &[usize], per_row| {
-            let nodes: Vec<_> = zones.iter().enumerate().flat_map(|(zone, &count)| vec![(zone, 1); count]).collect();
-            replicas(&nodes, 4, per_row).seats.into_values().collect::<Vec<_>>()
+            let nodes: Vec<_> = zones
+                .iter()
+                .enumerate()
+                .flat_map(|(zone, &count)| vec![(zone, 1); count])
+                .collect();
+            replicas(&nodes, 4, per_row)
+                .seats
+                .into_values()
+                .collect::<Vec<_>>()
         };
         assert_eq!(seats_of(&[3, 3, 3], 3), [1, 1, 1]);
         assert_eq!(seats_of(&[3, 3], 3), [2, 2]);

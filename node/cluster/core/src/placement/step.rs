@@ -1,8 +1,9 @@
 //! The next step that brings one group closer to its row in the table.
 //!
-//! The leader of the group decides each step. It may stop at any time, and the next leader does not know its plan. So a
-//! step depends only on the present membership, the lag of the members and the leader, and the group works after every
-//! step. For example, these steps move a replica from node a to node d, while b and c keep theirs:
+//! The leader of the group decides each step. It may stop at any time, and the next leader does not
+//! know its plan. So a step depends only on the present membership, the lag of the members and the
+//! leader, and the group works after every step. For example, these steps move a replica from node
+//! a to node d, while b and c keep theirs:
 //!
 //! ```text
 //!   AddLearner d        d gets a replica and the log; it does not vote
@@ -14,20 +15,23 @@
 //!   TransferLeader d    if the table prefers d, and nothing else is left to do
 //! ```
 //!
-//! A change of voters that was left half done (a joint membership) is finished first, as it was begun. If the table has
-//! changed, learners that it does not name any more are removed. The group does not wait for a learner that does not
-//! answer, and a voter that does not answer is the first to be replaced.
+//! A change of voters that was left half done (a joint membership) is finished first, as it was
+//! begun. If the table has changed, learners that it does not name any more are removed. The group
+//! does not wait for a learner that does not answer, and a voter that does not answer is the first
+//! to be replaced.
 //!
 //! Invariants of each step:
 //!
 //! - The number of voters is odd. Votes are replaced one for one, and added or removed in pairs.
 //! - A majority of the proposed voters is up, and each added voter has caught up.
-//! - The leader keeps its vote. There is one exception: when the only vote moves to another node, no odd set of voters
-//!   in between contains both nodes. The leader then steps down when the change is committed.
-//! - No step is proposed while a change is under way. A replica is dropped only if no membership names it.
+//! - The leader keeps its vote. There is one exception: when the only vote moves to another node,
+//!   no odd set of voters in between contains both nodes. The leader then steps down when the
+//!   change is committed.
+//! - No step is proposed while a change is under way. A replica is dropped only if no membership
+//!   names it.
 //!
-//! The steps are those of Ongaro, "Consensus: Bridging Theory and Practice", 2014: section 3.10 (leadership transfer),
-//! 4.2.1 (catching up without a vote) and 4.3 (joint consensus).
+//! The steps are those of Ongaro, "Consensus: Bridging Theory and Practice", 2014: section 3.10
+//! (leadership transfer), 4.2.1 (catching up without a vote) and 4.3 (joint consensus).
 
 use std::collections::BTreeMap;
 
@@ -49,9 +53,11 @@ pub struct ObservedGroup {
     pub leader: Option<NodeId>,
     /// How many entries of the leader's log each member lacks. Absent: not known.
     pub behind: BTreeMap<NodeId, u64>,
-    /// Nodes that got a replica and have not confirmed that it is deleted, whether or not the membership names them.
+    /// Nodes that got a replica and have not confirmed that it is deleted, whether or not the
+    /// membership names them.
     pub holders: Vec<NodeId>,
-    /// The log has a membership entry that is not committed; the fields here show the membership before it.
+    /// The log has a membership entry that is not committed; the fields here show the membership
+    /// before it.
     pub uncommitted: bool,
     /// A step that the caller has begun and that has not returned.
     pub begun: Option<PlacementStep>,
@@ -67,7 +73,8 @@ impl ObservedGroup {
 /// One change of one group. Each may be repeated without harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlacementStep {
-    /// Give the node a replica with a new id, unless it holds one, and add it to the membership as a learner.
+    /// Give the node a replica with a new id, unless it holds one, and add it to the membership as
+    /// a learner.
     AddLearner(NodeId),
     /// Make these nodes the voters. All of them are members already; the others stay as learners.
     ChangeVoters(Vec<NodeId>),
@@ -101,7 +108,8 @@ pub struct CatchUpLimits<'a> {
     pub nodes: &'a LivenessTracker,
     /// How many entries a member may lack.
     pub caught_up: u64,
-    /// The time of the decision. A node must have answered for a while before it is preferred as leader.
+    /// The time of the decision. A node must have answered for a while before it is preferred as
+    /// leader.
     pub now: Instant,
 }
 
@@ -110,7 +118,12 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     let Some(leader) = group.leader.filter(|leader| limits.nodes.is_live(*leader)) else {
         return StepDecision::Blocked;
     };
-    let path = MovePath { row, group, limits, leader };
+    let path = MovePath {
+        row,
+        group,
+        limits,
+        leader,
+    };
     if group.is_changing() {
         StepDecision::Waiting
     } else if let Some(incoming) = &group.incoming {
@@ -120,9 +133,13 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     }
 }
 
-/// The nodes of the row that are catching up, or are about to. Without a leader that is up, there are none.
+/// The nodes of the row that are catching up, or are about to. Without a leader that is up, there
+/// are none.
 fn filling(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
-    if !group.leader.is_some_and(|leader| limits.nodes.is_live(leader)) {
+    if !group
+        .leader
+        .is_some_and(|leader| limits.nodes.is_live(leader))
+    {
         return Vec::new();
     }
     let mut filled = group.learners.clone();
@@ -138,7 +155,11 @@ fn filling(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) ->
 
 impl CatchUpLimits<'_> {
     fn has_caught_up(&self, group: &ObservedGroup, node: NodeId) -> bool {
-        group.leader == Some(node) || group.behind.get(&node).is_some_and(|behind| *behind <= self.caught_up)
+        group.leader == Some(node)
+            || group
+                .behind
+                .get(&node)
+                .is_some_and(|behind| *behind <= self.caught_up)
     }
 
     /// Whether the node can vote at once.
@@ -147,7 +168,11 @@ impl CatchUpLimits<'_> {
     }
 
     fn has_majority(&self, voters: &[NodeId]) -> bool {
-        2 * voters.iter().filter(|voter| self.nodes.is_live(**voter)).count() > voters.len()
+        2 * voters
+            .iter()
+            .filter(|voter| self.nodes.is_live(**voter))
+            .count()
+            > voters.len()
     }
 }
 
@@ -192,32 +217,53 @@ impl MovePath<'_> {
         one_vote_moves.then_some(PlacementStep::ChangeVoters(wanted))
     }
 
-    /// The node that should lead before the leader loses its vote: a voter both before and after the change.
+    /// The node that should lead before the leader loses its vote: a voter both before and after
+    /// the change.
     fn next_leader(&self, wanted: &[NodeId]) -> Option<NodeId> {
-        let fit =
-            |node: &NodeId| *node != self.leader && wanted.contains(node) && self.limits.is_ready(self.group, *node);
+        let fit = |node: &NodeId| {
+            *node != self.leader && wanted.contains(node) && self.limits.is_ready(self.group, *node)
+        };
         if self.group.voters.contains(&self.row.leader) && fit(&self.row.leader) {
             return Some(self.row.leader);
         }
         self.group.voters.iter().copied().find(fit)
     }
 
-    /// The voters that are closest to the row's and possible in one change, with `kept` among them; `None`: no change.
+    /// The voters that are closest to the row's and possible in one change, with `kept` among them;
+    /// `None`: no change.
     fn next_voters(&self, kept: &[NodeId]) -> Option<Vec<NodeId>> {
         let (mut voters, goal) = (self.group.voters.clone(), self.row.voters().count());
-        let mut ready: Vec<_> = self.row.voters().filter(|node| !voters.contains(node)).collect();
-        ready.retain(|node| self.group.learners.contains(node) && self.limits.is_ready(self.group, *node));
-        let mut surplus: Vec<_> = voters.iter().copied().filter(|node| !kept.contains(node)).collect();
+        let mut ready: Vec<_> = self
+            .row
+            .voters()
+            .filter(|node| !voters.contains(node))
+            .collect();
+        ready.retain(|node| {
+            self.group.learners.contains(node) && self.limits.is_ready(self.group, *node)
+        });
+        let mut surplus: Vec<_> = voters
+            .iter()
+            .copied()
+            .filter(|node| !kept.contains(node))
+            .collect();
         surplus.retain(|node| self.row.role_of(*node) != Some(VotingRole::Voter));
         // They are removed from the front: those that do not answer first, the leader last.
-        surplus.sort_by_key(|node| (self.limits.nodes.is_live(*node), *node == self.leader, *node));
+        surplus.sort_by_key(|node| {
+            (
+                self.limits.nodes.is_live(*node),
+                *node == self.leader,
+                *node,
+            )
+        });
         let swaps = ready.len().min(surplus.len());
         voters.retain(|node| !surplus[..swaps].contains(node));
         voters.extend(ready.drain(..swaps));
         surplus.drain(..swaps);
         if voters.len() < goal {
             let more = (goal - voters.len()).min(ready.len());
-            voters.extend(&ready[..more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0)]);
+            voters.extend(
+                &ready[..more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0)],
+            );
         } else {
             let fewer = (voters.len() - goal).min(surplus.len());
             let fewer = fewer - usize::from((voters.len() - fewer).is_multiple_of(2) && fewer > 0);
@@ -238,17 +284,27 @@ impl MovePath<'_> {
             return Some(PlacementStep::RemoveLearner(learner));
         }
         let member = |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
-        group.holders.iter().copied().find(|node| unwanted(node) && !member(node)).map(PlacementStep::DropReplica)
+        group
+            .holders
+            .iter()
+            .copied()
+            .find(|node| unwanted(node) && !member(node))
+            .map(PlacementStep::DropReplica)
     }
 
-    /// One node after the other: a leader that sends the log to two nodes at once takes twice as long for the first.
+    /// One node after the other: a leader that sends the log to two nodes at once takes twice as
+    /// long for the first.
     fn add(&self) -> Option<PlacementStep> {
         if !filling(self.row, self.group, self.limits).is_empty() {
             return None;
         }
-        let member = |node: &NodeId| self.group.voters.contains(node) || self.group.learners.contains(node);
+        let member =
+            |node: &NodeId| self.group.voters.contains(node) || self.group.learners.contains(node);
         let wanted = self.row.replicas.iter().map(|replica| replica.node);
-        wanted.filter(|node| !member(node)).find(|node| self.limits.nodes.is_live(*node)).map(PlacementStep::AddLearner)
+        wanted
+            .filter(|node| !member(node))
+            .find(|node| self.limits.nodes.is_live(*node))
+            .map(PlacementStep::AddLearner)
     }
 
     fn nothing_to_do(&self) -> StepDecision {
@@ -259,12 +315,18 @@ impl MovePath<'_> {
             VotingRole::Voter => self.group.voters.contains(&replica.node),
             VotingRole::Learner => self.group.learners.contains(&replica.node),
         };
-        if !self.row.replicas.iter().all(role) || self.group.voters.len() != self.row.voters().count() {
+        if !self.row.replicas.iter().all(role)
+            || self.group.voters.len() != self.row.voters().count()
+        {
             return StepDecision::Blocked;
         }
         let preferred = self.row.leader;
         let settled = self.limits.nodes.is_settled(preferred, self.limits.now);
         let can_lead = self.limits.is_ready(self.group, preferred) && settled;
-        if preferred != self.leader && can_lead { StepDecision::Prefer(preferred) } else { StepDecision::Settled }
+        if preferred != self.leader && can_lead {
+            StepDecision::Prefer(preferred)
+        } else {
+            StepDecision::Settled
+        }
     }
 }

@@ -1,9 +1,9 @@
-//! Runs the steps on simulated groups, which elect leaders, copy logs and lose nodes, while the controllers that carry
-//! out the steps are stopped and started.
+//! Runs the steps on simulated groups, which elect leaders, copy logs and lose nodes, while the
+//! controllers that carry out the steps are stopped and started.
 //!
-//! A step takes a while, and its first half is visible: a node holds a replica before the membership names it, and a
-//! change of voters is joint before it is done. When the leader stops, a change that it had begun stays half done. The
-//! next leader knows nothing but the table.
+//! A step takes a while, and its first half is visible: a node holds a replica before the
+//! membership names it, and a change of voters is joint before it is done. When the leader stops, a
+//! change that it had begun stays half done. The next leader knows nothing but the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,10 @@ use super::*;
 const NODES: u64 = 7;
 const PARTITIONS: u32 = 6;
 const CAUGHT_UP: u64 = 5;
-const LIVENESS: LivenessConfig =
-    LivenessConfig { lost_after: std::time::Duration::from_secs(30), settle: std::time::Duration::from_secs(3) };
+const LIVENESS: LivenessConfig = LivenessConfig {
+    lost_after: std::time::Duration::from_secs(30),
+    settle: std::time::Duration::from_secs(3),
+};
 /// Entries that a learner receives per second.
 const COPIED: u64 = 40;
 
@@ -70,16 +72,31 @@ fn majority_in(voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
 impl Sim {
     fn has_quorum(&self, up: &BTreeSet<NodeId>) -> bool {
         majority_in(&self.group.voters, up)
-            && self.group.incoming.as_ref().is_none_or(|incoming| majority_in(incoming, up))
+            && self
+                .group
+                .incoming
+                .as_ref()
+                .is_none_or(|incoming| majority_in(incoming, up))
     }
 
     fn is_voter(&self, node: NodeId) -> bool {
-        self.group.voters.contains(&node) || self.group.incoming.as_ref().is_some_and(|voters| voters.contains(&node))
+        self.group.voters.contains(&node)
+            || self
+                .group
+                .incoming
+                .as_ref()
+                .is_some_and(|voters| voters.contains(&node))
     }
 
     fn members(&self) -> BTreeSet<NodeId> {
         let incoming = self.group.incoming.iter().flatten();
-        self.group.voters.iter().chain(&self.group.learners).chain(incoming).copied().collect()
+        self.group
+            .voters
+            .iter()
+            .chain(&self.group.learners)
+            .chain(incoming)
+            .copied()
+            .collect()
     }
 
     fn pass_second(&mut self, up: &BTreeSet<NodeId>) {
@@ -90,22 +107,31 @@ impl Sim {
         }
         if self.group.leader.filter(leads).is_none() {
             let electable = self.members().into_iter().filter(leads);
-            self.group.leader = electable.max_by_key(|node| (self.has.get(node).copied().unwrap_or(0), *node));
+            self.group.leader =
+                electable.max_by_key(|node| (self.has.get(node).copied().unwrap_or(0), *node));
         }
         self.log += 3;
         for node in self.members().intersection(up) {
             let has = self.has.entry(*node).or_default();
             *has = self.log.min(*has + COPIED);
         }
-        let leader = self.group.leader.expect("a majority that is up elects a leader");
+        let leader = self
+            .group
+            .leader
+            .expect("a majority that is up elects a leader");
         self.has.insert(leader, self.log);
-        self.group.behind =
-            self.members().iter().map(|node| (*node, self.log - self.has.get(node).unwrap_or(&0))).collect();
+        self.group.behind = self
+            .members()
+            .iter()
+            .map(|node| (*node, self.log - self.has.get(node).unwrap_or(&0)))
+            .collect();
     }
 
     /// The second half of the step that was begun, once it can be committed.
     fn carry_on(&mut self, up: &BTreeSet<NodeId>) {
-        let Some((step, age)) = self.begun.take() else { return };
+        let Some((step, age)) = self.begun.take() else {
+            return;
+        };
         if !self.has_quorum(up) || !self.group.leader.is_some_and(|leader| up.contains(&leader)) {
             // The call fails; the visible half of the step stays.
             return;
@@ -122,7 +148,9 @@ impl Sim {
                 }
             }
             PlacementStep::ChangeVoters(voters) => {
-                group.learners.extend(group.voters.iter().filter(|node| !voters.contains(node)));
+                group
+                    .learners
+                    .extend(group.voters.iter().filter(|node| !voters.contains(node)));
                 group.learners.retain(|node| !voters.contains(node));
                 group.voters = voters;
                 group.incoming = None;
@@ -144,7 +172,11 @@ impl Sim {
         let leader = self.group.leader.expect("a step has a leader");
         match step {
             PlacementStep::AddLearner(node) => {
-                assert!(up.contains(node) && row.role_of(*node).is_some() && !self.members().contains(node));
+                assert!(
+                    up.contains(node)
+                        && row.role_of(*node).is_some()
+                        && !self.members().contains(node)
+                );
                 if !self.group.holders.contains(node) {
                     self.group.holders.push(*node);
                 }
@@ -155,7 +187,11 @@ impl Sim {
                 assert!(self.group.behind[node] <= CAUGHT_UP);
             }
             PlacementStep::RemoveLearner(node) => {
-                assert!(self.group.learners.contains(node) && !self.is_voter(*node) && row.role_of(*node).is_none());
+                assert!(
+                    self.group.learners.contains(node)
+                        && !self.is_voter(*node)
+                        && row.role_of(*node).is_none()
+                );
                 assert_eq!(self.group.incoming, None, "a change is finished first");
             }
             PlacementStep::DropReplica(node) => {
@@ -165,19 +201,37 @@ impl Sim {
         self.begun = Some((step.clone(), 0));
     }
 
-    fn begin_change(&mut self, voters: &[NodeId], leader: NodeId, row: &TargetRow, up: &BTreeSet<NodeId>) {
+    fn begin_change(
+        &mut self,
+        voters: &[NodeId],
+        leader: NodeId,
+        row: &TargetRow,
+        up: &BTreeSet<NodeId>,
+    ) {
         assert_eq!(voters.len() % 2, 1, "voters are odd");
         if let Some(incoming) = &self.group.incoming {
-            assert_eq!(voters, incoming, "a joint membership is finished as it was begun");
+            assert_eq!(
+                voters, incoming,
+                "a joint membership is finished as it was begun"
+            );
             return;
         }
-        assert!(majority_in(voters, up), "{voters:?} of {up:?} would have no majority");
-        for voter in voters.iter().filter(|voter| !self.group.voters.contains(voter)) {
+        assert!(
+            majority_in(voters, up),
+            "{voters:?} of {up:?} would have no majority"
+        );
+        for voter in voters
+            .iter()
+            .filter(|voter| !self.group.voters.contains(voter))
+        {
             assert!(self.group.learners.contains(voter) && self.group.behind[voter] <= CAUGHT_UP);
             assert!(row.voters().any(|wanted| wanted == *voter));
         }
         let sole = self.group.voters.len() == 1 && voters.len() == 1;
-        assert!(voters.contains(&leader) || sole, "the leader {leader} must give up the leadership before its vote");
+        assert!(
+            voters.contains(&leader) || sole,
+            "the leader {leader} must give up the leadership before its vote"
+        );
         self.group.incoming = Some(voters.to_vec());
     }
 }
@@ -195,11 +249,26 @@ impl PlacedCluster {
             steps: 0,
         };
         world.propose();
-        for (partition, row) in (0..).map(PartitionId).zip(world.table.rows.iter().flatten()) {
+        for (partition, row) in (0..)
+            .map(PartitionId)
+            .zip(world.table.rows.iter().flatten())
+        {
             // As after forming a cluster: the voters exist, and learners are added.
             let voters: Vec<_> = row.voters().collect();
-            let group = ObservedGroup { holders: voters.clone(), voters, ..ObservedGroup::default() };
-            world.groups.insert(partition, Sim { group, log: 200, has: BTreeMap::new(), begun: None });
+            let group = ObservedGroup {
+                holders: voters.clone(),
+                voters,
+                ..ObservedGroup::default()
+            };
+            world.groups.insert(
+                partition,
+                Sim {
+                    group,
+                    log: 200,
+                    has: BTreeMap::new(),
+                    begun: None,
+                },
+            );
         }
         world
     }
@@ -207,11 +276,21 @@ impl PlacedCluster {
     fn propose(&mut self) {
         let now = Instant(self.now * 1_000_000);
         let up = self.up.clone();
-        self.liveness.observe(now, (1..=NODES).map(NodeId), |node| up.contains(&node));
+        self.liveness
+            .observe(now, (1..=NODES).map(NodeId), |node| up.contains(&node));
         let member = |node: u64| {
             let id = NodeId(node);
-            let standing = if self.storage.contains(&id) { self.liveness.standing(id, now) } else { NodeStanding::Out };
-            PlacementNode { node: id, zone: format!("z{}", node % 3).into(), weight: 1, standing }
+            let standing = if self.storage.contains(&id) {
+                self.liveness.standing(id, now)
+            } else {
+                NodeStanding::Out
+            };
+            PlacementNode {
+                node: id,
+                zone: format!("z{}", node % 3).into(),
+                weight: 1,
+                standing,
+            }
         };
         let members: Vec<_> = (1..=NODES).map(member).collect();
         self.table = propose(&members, &self.table, PARTITIONS, 3);
@@ -223,20 +302,38 @@ impl PlacedCluster {
         for sim in self.groups.values_mut() {
             let quorum = sim.has_quorum(&up);
             sim.carry_on(&up);
-            assert!(!quorum || sim.has_quorum(&up), "a step took the majority away");
+            assert!(
+                !quorum || sim.has_quorum(&up),
+                "a step took the majority away"
+            );
             sim.pass_second(&up);
-            assert!(sim.group.incoming.is_some() || sim.group.voters.len() % 2 == 1, "voters are odd");
-            assert!(sim.members().iter().all(|node| sim.group.holders.contains(node)), "members hold replicas");
+            assert!(
+                sim.group.incoming.is_some() || sim.group.voters.len() % 2 == 1,
+                "voters are odd"
+            );
+            assert!(
+                sim.members()
+                    .iter()
+                    .all(|node| sim.group.holders.contains(node)),
+                "members hold replicas"
+            );
         }
         self.control();
     }
 
     fn control(&mut self) {
         self.propose();
-        let limits = CatchUpLimits { nodes: &self.liveness, caught_up: CAUGHT_UP, now: Instant(self.now * 1_000_000) };
+        let limits = CatchUpLimits {
+            nodes: &self.liveness,
+            caught_up: CAUGHT_UP,
+            now: Instant(self.now * 1_000_000),
+        };
         for (partition, sim) in &mut self.groups {
             let row = self.table.row(*partition).expect("placed");
-            let seen = ObservedGroup { begun: sim.begun.as_ref().map(|(step, _)| step.clone()), ..sim.group.clone() };
+            let seen = ObservedGroup {
+                begun: sim.begun.as_ref().map(|(step, _)| step.clone()),
+                ..sim.group.clone()
+            };
             let step = match step::next(row, &seen, limits) {
                 StepDecision::Step(step) => step,
                 StepDecision::Prefer(node) => PlacementStep::TransferLeader(node),
@@ -253,7 +350,9 @@ impl PlacedCluster {
             ClusterEvent::Crash(node) => {
                 self.up.remove(&NodeId(node));
             }
-            ClusterEvent::Restart(node) | ClusterEvent::Join(node) if self.storage.contains(&NodeId(node)) => {
+            ClusterEvent::Restart(node) | ClusterEvent::Join(node)
+                if self.storage.contains(&NodeId(node)) =>
+            {
                 self.up.insert(NodeId(node));
             }
             ClusterEvent::Join(node) => {
@@ -270,14 +369,18 @@ impl PlacedCluster {
             }
             ClusterEvent::Elect { partition, node } => {
                 let sim = self.groups.get_mut(&PartitionId(partition)).expect("known");
-                if sim.is_voter(NodeId(node)) && self.up.contains(&NodeId(node)) && sim.has_quorum(&self.up) {
+                if sim.is_voter(NodeId(node))
+                    && self.up.contains(&NodeId(node))
+                    && sim.has_quorum(&self.up)
+                {
                     sim.group.leader = Some(NodeId(node));
                 }
             }
         }
     }
 
-    /// All nodes come back and the faults end: all groups become what the table says, and then no more steps are taken.
+    /// All nodes come back and the faults end: all groups become what the table says, and then no
+    /// more steps are taken.
     fn heal(&mut self) {
         // A node that leaves runs until it holds nothing.
         self.up = (1..=NODES).map(NodeId).collect();
@@ -285,14 +388,22 @@ impl PlacedCluster {
         (0..5).for_each(|_| self.pass_second());
         for _ in 0..600 {
             self.pass_second();
-            if self.groups.iter().all(|(partition, sim)| self.is_settled(*partition, sim)) {
+            if self
+                .groups
+                .iter()
+                .all(|(partition, sim)| self.is_settled(*partition, sim))
+            {
                 let steps = self.steps;
                 (0..20).for_each(|_| self.pass_second());
                 assert_eq!(self.steps, steps, "a settled cluster takes no more steps");
                 return;
             }
         }
-        let open: Vec<_> = self.groups.iter().filter(|(partition, sim)| !self.is_settled(**partition, sim)).collect();
+        let open: Vec<_> = self
+            .groups
+            .iter()
+            .filter(|(partition, sim)| !self.is_settled(**partition, sim))
+            .collect();
         panic!("never settled: {open:#?} on the way to {:?}", self.table);
     }
 
@@ -333,13 +444,20 @@ fn a_node_that_is_down_is_replaced_after_the_wait_and_not_before() {
     world.apply(&ClusterEvent::Crash(2));
     (0..29).for_each(|_| world.pass_second());
     let copies = |world: &PlacedCluster| {
-        world.groups.values().any(|sim| sim.begun.iter().any(|(step, _)| matches!(step, PlacementStep::AddLearner(_))))
+        world.groups.values().any(|sim| {
+            sim.begun
+                .iter()
+                .any(|(step, _)| matches!(step, PlacementStep::AddLearner(_)))
+        })
     };
     assert!(!copies(&world) && world.table.holds(NodeId(2)) > 0);
     (0..300).for_each(|_| world.pass_second());
     assert_eq!(world.table.holds(NodeId(2)), 0);
     for (partition, sim) in &world.groups {
-        assert!(!sim.members().contains(&NodeId(2)) && world.is_settled(*partition, sim), "{partition}: {sim:?}");
+        assert!(
+            !sim.members().contains(&NodeId(2)) && world.is_settled(*partition, sim),
+            "{partition}: {sim:?}"
+        );
     }
     assert!(world.steps > steps);
 }
@@ -353,5 +471,10 @@ fn a_controller_that_stops_every_few_seconds_still_finishes() {
         world.apply(&ClusterEvent::Pass(4));
         world.apply(&ClusterEvent::ControllerDies);
     }
-    assert!(world.groups.iter().all(|(partition, sim)| world.is_settled(*partition, sim)));
+    assert!(
+        world
+            .groups
+            .iter()
+            .all(|(partition, sim)| world.is_settled(*partition, sim))
+    );
 }

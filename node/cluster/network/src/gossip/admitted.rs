@@ -1,11 +1,13 @@
 //! Decides which nodes the gossip library learns of.
 //!
-//! The library remembers every node that a message names, and tells all others of it. A program with the cluster's key
-//! could invent so many that the list of them no longer fits into a message; then healthy nodes would not hear of each
-//! other. So nodes beyond a limit are removed from a message before the library gets it.
+//! The library remembers every node that a message names, and tells all others of it. A program
+//! with the cluster's key could invent so many that the list of them no longer fits into a message;
+//! then healthy nodes would not hear of each other. So nodes beyond a limit are removed from a
+//! message before the library gets it.
 //!
-//! The cluster's log names every node soon after its start, and gossip cannot change the log. So the limit for nodes
-//! that it does not name is low. Such a node only has to wait until it is registered.
+//! The cluster's log names every node soon after its start, and gossip cannot change the log. So
+//! the limit for nodes that it does not name is low. Such a node only has to wait until it is
+//! registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use super::{announce, scan};
 pub(super) const MAX_STRANGERS: usize = 64;
 /// Most nodes, counting restarts. Fewer than a message may name (`scan`).
 const MAX_ADMITTED: usize = 900;
-/// A node that no message has named for this long is forgotten here. Messages name a live node all the time.
+/// A node that no message has named for this long is forgotten here. Messages name a live node all
+/// the time.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// The nodes that the cluster's log names. Clones share the list.
@@ -64,7 +67,10 @@ struct AdmittedNode {
 
 impl AdmittedNodes {
     pub fn new(registered: RegisteredNodes) -> Self {
-        Self { registered, known: BTreeMap::new() }
+        Self {
+            registered,
+            known: BTreeMap::new(),
+        }
     }
 
     /// Removes from a message the nodes beyond the limits. Returns how many these were.
@@ -77,7 +83,12 @@ impl AdmittedNodes {
                 known.was_registered = known.was_registered || registered.contains(known.node);
                 return true;
             }
-            let Some(node) = std::str::from_utf8(named.name).ok().and_then(announce::node_of) else { return false };
+            let Some(node) = std::str::from_utf8(named.name)
+                .ok()
+                .and_then(announce::node_of)
+            else {
+                return false;
+            };
             let strangers = strangers.get_or_insert_with(|| {
                 known.retain(|_, one| now.saturating_since(one.heard) < FORGET_AFTER);
                 known.values().filter(|one| !one.was_registered).count()
@@ -87,7 +98,14 @@ impl AdmittedNodes {
                 return false;
             }
             *strangers += usize::from(!was_registered);
-            known.insert(named.id.to_vec(), AdmittedNode { node, heard: now, was_registered });
+            known.insert(
+                named.id.to_vec(),
+                AdmittedNode {
+                    node,
+                    heard: now,
+                    was_registered,
+                },
+            );
             true
         })
     }
@@ -104,11 +122,25 @@ pub(super) mod tests {
         let text = |text: &str| [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat();
         let node = |node: u64| {
             let (name, start) = (text(&announce::node_text(NodeId(node))), 1u64.to_le_bytes());
-            [&name[..], &start, &[4, 127, 0, 0, 1, 9, 0], &1u64.to_le_bytes(), &[0; 16]].concat()
+            [
+                &name[..],
+                &start,
+                &[4, 127, 0, 0, 1, 9, 0],
+                &1u64.to_le_bytes(),
+                &[0; 16],
+            ]
+            .concat()
         };
         let nodes: Vec<_> = nodes.into_iter().map(node).collect();
         let count = (nodes.len() as u16).to_le_bytes();
-        [&45_139u16.to_le_bytes()[..], &[0, 0], &count, &nodes.concat(), &text("test")].concat()
+        [
+            &45_139u16.to_le_bytes()[..],
+            &[0, 0],
+            &count,
+            &nodes.concat(),
+            &text("test"),
+        ]
+        .concat()
     }
 
     fn at(seconds: u64) -> Instant {
@@ -122,18 +154,29 @@ pub(super) mod tests {
         let mut filter = |nodes: Vec<u64>, seconds| {
             let mut message = question(nodes);
             let refused = admitted.filter(&mut message, at(seconds));
-            assert!(scan::acceptable(&message) && ChitchatMessage::deserialize(&mut message.as_slice()).is_ok());
+            assert!(
+                scan::acceptable(&message)
+                    && ChitchatMessage::deserialize(&mut message.as_slice()).is_ok()
+            );
             (refused, message)
         };
         registered.replace([NodeId(1), NodeId(2)]);
         assert_eq!(filter(vec![1, 7], 0), (0, question([1, 7])));
         let (refused, _) = filter((1_000..1_900).collect(), 1);
         assert_eq!(refused, 900 - (MAX_STRANGERS - 1));
-        assert_eq!(filter(vec![1, 2, 3, 7], 2), (1, question([1, 2, 7])), "3 is a stranger");
+        assert_eq!(
+            filter(vec![1, 2, 3, 7], 2),
+            (1, question([1, 2, 7])),
+            "3 is a stranger"
+        );
         registered.replace([1, 2, 3].map(NodeId));
         assert_eq!(filter(vec![3], 3), (0, question([3])));
         let later = FORGET_AFTER.as_secs() + 3;
-        assert_eq!(filter(vec![8, 9], later), (0, question([8, 9])), "the invented ones are forgotten");
+        assert_eq!(
+            filter(vec![8, 9], later),
+            (0, question([8, 9])),
+            "the invented ones are forgotten"
+        );
     }
 
     #[test]

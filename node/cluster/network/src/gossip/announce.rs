@@ -6,12 +6,14 @@
 //! | `own` | `partition=epoch` of each partition that the node owns, separated by spaces |
 //! | `t/<actor type>` | digest of the type's configuration, hexadecimal |
 //!
-//! Each type has its own key. So a new or removed type costs the network one key and does not change the others. Other
-//! nodes know a node as soon as its `me` has arrived. Its types may arrive one round later.
+//! Each type has its own key. So a new or removed type costs the network one key and does not
+//! change the others. Other nodes know a node as soon as its `me` has arrived. Its types may arrive
+//! one round later.
 //!
-//! A reader ignores keys of later versions and every value that it cannot read, because gossip is only a hint. Writer
-//! and reader limit everything. The writer leaves out what exceeds a limit, and logs that. Otherwise such a value would
-//! never fit into a datagram and would block all later values.
+//! A reader ignores keys of later versions and every value that it cannot read, because gossip is
+//! only a hint. Writer and reader limit everything. The writer leaves out what exceeds a limit, and
+//! logs that. Otherwise such a value would never fit into a datagram and would block all later
+//! values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +32,8 @@ pub const MAX_TYPES: usize = 1_000;
 pub const MAX_TYPES_BYTES: usize = 64 << 10;
 /// Longest name of a type. `callboard_machine::limits` accepts no longer one.
 const MAX_TYPE: usize = 1_024;
-/// Longest name, address or zone, in bytes. A longer one is cut, so that `me` fits into a datagram even when each
-/// character needs escaping.
+/// Longest name, address or zone, in bytes. A longer one is cut, so that `me` fits into a datagram
+/// even when each character needs escaping.
 const MAX_TEXT: usize = 512;
 /// Most addresses of one node.
 const MAX_ADDRESSES: usize = 8;
@@ -59,15 +61,16 @@ pub struct NodeAnnouncement {
     pub peer: Vec<Arc<str>>,
     /// The node's app, if it is the sidecar of one.
     pub app: Option<ViewApp>,
-    /// Actor types that the node's app hosts, with the digest of each type's configuration. Readers ignore them while
-    /// the app is unhealthy. So a short health problem changes one small value and not all of these. An app that hosts
-    /// actors over a stream has types here but no `app`.
+    /// Actor types that the node's app hosts, with the digest of each type's configuration. Readers
+    /// ignore them while the app is unhealthy. So a short health problem changes one small value
+    /// and not all of these. An app that hosts actors over a stream has types here but no `app`.
     pub types: BTreeMap<Arc<str>, u64>,
     /// Partitions that the node owns, and the epoch of each. Callers ask this node first.
     pub owned: BTreeMap<PartitionId, Epoch>,
     /// The topics have used their share of its disk.
     pub topics_over_budget: bool,
-    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
+    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes
+    /// events.
     pub topics_at_limit: bool,
     /// Its disk needs the room of retained events.
     pub evicts_events: bool,
@@ -217,8 +220,17 @@ impl NodeAnnouncement {
             namespace: short(&self.namespace),
             cluster: self.cluster.map(|id| id.to_string()),
             recovery: self.recovery,
-            peer: self.peer.iter().take(MAX_ADDRESSES).map(|address| short(address)).collect(),
-            app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy, unready: !app.ready }),
+            peer: self
+                .peer
+                .iter()
+                .take(MAX_ADDRESSES)
+                .map(|address| short(address))
+                .collect(),
+            app: self.app.as_ref().map(|app| AppText {
+                id: short(&app.id),
+                healthy: app.healthy,
+                unready: !app.ready,
+            }),
             topics_over_budget: self.topics_over_budget,
             topics_at_limit: self.topics_at_limit,
             evicts_events: self.evicts_events,
@@ -232,7 +244,10 @@ impl NodeAnnouncement {
             workers: Some(self.workers).filter(|digest| *digest != 0),
         };
         let mut keys = GossipKeys::new();
-        keys.insert(ME.to_owned(), serde_json::to_string(&me).unwrap_or_default());
+        keys.insert(
+            ME.to_owned(),
+            serde_json::to_string(&me).unwrap_or_default(),
+        );
         let owned: Vec<_> = self
             .owned
             .iter()
@@ -269,7 +284,11 @@ impl NodeAnnouncement {
             } else if key == ME {
                 me = serde_json::from_str::<OwnAnnouncement>(value).ok();
             } else if key == OWNED {
-                owned = value.split(' ').take(MAX_PARTITIONS).filter_map(partition).collect();
+                owned = value
+                    .split(' ')
+                    .take(MAX_PARTITIONS)
+                    .filter_map(partition)
+                    .collect();
             }
         }
         let me = me?;
@@ -289,8 +308,17 @@ impl NodeAnnouncement {
             namespace: me.namespace.into(),
             cluster,
             recovery: me.recovery,
-            peer: me.peer.into_iter().take(MAX_ADDRESSES).map(Arc::from).collect(),
-            app: me.app.map(|app| ViewApp { id: app.id.into(), healthy: app.healthy, ready: !app.unready }),
+            peer: me
+                .peer
+                .into_iter()
+                .take(MAX_ADDRESSES)
+                .map(Arc::from)
+                .collect(),
+            app: me.app.map(|app| ViewApp {
+                id: app.id.into(),
+                healthy: app.healthy,
+                ready: !app.unready,
+            }),
             types,
             owned,
             topics_over_budget: me.topics_over_budget,
@@ -321,7 +349,10 @@ pub fn node_of(text: &str) -> Option<NodeId> {
 
 fn partition(text: &str) -> Option<(PartitionId, Epoch)> {
     let (partition, epoch) = text.split_once('=')?;
-    Some((PartitionId(partition.parse().ok()?), Epoch(epoch.parse().ok()?)))
+    Some((
+        PartitionId(partition.parse().ok()?),
+        Epoch(epoch.parse().ok()?),
+    ))
 }
 
 fn short(text: &str) -> String {

@@ -37,7 +37,13 @@ pub struct MembershipConfig {
 
 impl MembershipConfig {
     /// Settings with the default timing: a round of gossip every 200 ms.
-    pub fn new(cluster: &str, keys: ClusterKeys, node: NodeId, node_start: u64, advertise: SocketAddr) -> Self {
+    pub fn new(
+        cluster: &str,
+        keys: ClusterKeys,
+        node: NodeId,
+        node_start: u64,
+        advertise: SocketAddr,
+    ) -> Self {
         Self {
             cluster: cluster.to_owned(),
             node,
@@ -53,8 +59,8 @@ impl MembershipConfig {
     }
 }
 
-/// How fast gossip is. A node is dead when its heartbeat is missing for `phi` times the mean interval of its last
-/// `window` heartbeats. The mean begins with `initial_interval`.
+/// How fast gossip is. A node is dead when its heartbeat is missing for `phi` times the mean
+/// interval of its last `window` heartbeats. The mean begins with `initial_interval`.
 #[derive(Debug, Clone)]
 pub(crate) struct GossipTuning {
     /// The time between two rounds.
@@ -64,7 +70,8 @@ pub(crate) struct GossipTuning {
     pub window: usize,
     /// Longer intervals do not count towards the mean.
     pub max_interval: Duration,
-    /// A dead node is forgotten after this time. After half of it, other nodes are no longer told about it.
+    /// A dead node is forgotten after this time. After half of it, other nodes are no longer told
+    /// about it.
     pub forget_dead: Duration,
     /// Changes of this node's announcement within this time are sent together.
     pub coalesce: Duration,

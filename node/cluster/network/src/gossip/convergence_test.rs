@@ -1,5 +1,5 @@
-//! How fast changes reach all nodes. Runs in virtual time over the library's in-memory network, so the results are the
-//! same on every machine.
+//! How fast changes reach all nodes. Runs in virtual time over the library's in-memory network, so
+//! the results are the same on every machine.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +14,8 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An in-memory network. It also checks that [`scan`] accepts every message, and counts the datagrams that UDP would
-/// need.
+/// An in-memory network. It also checks that [`scan`] accepts every message, and counts the
+/// datagrams that UDP would need.
 #[derive(Clone, Default)]
 pub(super) struct Network {
     pub channels: ChannelTransport,
@@ -32,7 +32,10 @@ struct Checked {
 #[async_trait]
 impl Transport for Network {
     async fn open(&self, at: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(Checked { socket: self.channels.open(at).await?, network: self.clone() }))
+        Ok(Box::new(Checked {
+            socket: self.channels.open(at).await?,
+            network: self.clone(),
+        }))
     }
 }
 
@@ -44,7 +47,9 @@ impl Socket for Checked {
             .cut(&bytes, callboard_base::clock::wall())
             .map_or(0, |parts| parts.len());
         self.network.datagrams.fetch_add(parts, Ordering::Relaxed);
-        self.network.longest.fetch_max(bytes.len(), Ordering::Relaxed);
+        self.network
+            .longest
+            .fetch_max(bytes.len(), Ordering::Relaxed);
         if parts == 0 || !scan::acceptable(&bytes) {
             self.network.unacceptable.fetch_add(1, Ordering::Relaxed);
         }
@@ -94,12 +99,21 @@ impl Network {
     fn start_with(&self, config: MembershipConfig, me: NodeAnnouncement) -> GossipNode {
         let tasks = Tasks::new();
         let seeds = vec![address(1).to_string()];
-        let membership = GossipHandle::over(config, Arc::new(self.clone()), Arc::default(), me, seeds, &tasks);
+        let membership = GossipHandle::over(
+            config,
+            Arc::new(self.clone()),
+            Arc::default(),
+            me,
+            seeds,
+            &tasks,
+        );
         GossipNode { membership, tasks }
     }
 
     fn many(&self, count: u64) -> Vec<GossipNode> {
-        (1..=count).map(|node| self.start(node, 1, announcement(node))).collect()
+        (1..=count)
+            .map(|node| self.start(node, 1, announcement(node)))
+            .collect()
     }
 
     pub fn check(&self) {
@@ -112,17 +126,27 @@ impl GossipNode {
     pub async fn sees(&self, wanted: impl FnMut(&Arc<GossipMembers>) -> bool) {
         let mut view = self.membership.members();
         let waited = tokio::time::timeout(TIMEOUT, view.wait_for(wanted)).await;
-        drop(waited.expect("the view does not meet the condition in time").expect("gossip runs"));
+        drop(
+            waited
+                .expect("the view does not meet the condition in time")
+                .expect("gossip runs"),
+        );
     }
 
     pub async fn end(self) {
         self.tasks.join().await;
-        assert_eq!(self.membership.counters().restarts.load(Ordering::Relaxed), 0);
+        assert_eq!(
+            self.membership.counters().restarts.load(Ordering::Relaxed),
+            0
+        );
     }
 }
 
 /// Virtual time until the views of all `nodes` meet the condition.
-pub(super) async fn until_all(nodes: &[GossipNode], wanted: impl Fn(&Arc<GossipMembers>) -> bool + Copy) -> Duration {
+pub(super) async fn until_all(
+    nodes: &[GossipNode],
+    wanted: impl Fn(&Arc<GossipMembers>) -> bool + Copy,
+) -> Duration {
     let began = clock::runtime();
     for node in nodes {
         node.sees(wanted).await;
@@ -147,7 +171,8 @@ async fn a_hundred_nodes_know_each_other_within_five_seconds() {
     let took = until_all(&nodes, |members| live(members) == 100).await;
     let statistics = network.channels.statistics();
     println!(
-        "100 nodes through one seed: {took:?}, {} messages, {} bytes, {} datagrams, longest message {} bytes",
+        "100 nodes through one seed: {took:?}, {} messages, {} bytes, {} datagrams, longest \
+         message {} bytes",
         statistics.num_messages_total,
         statistics.num_bytes_total,
         network.datagrams.load(Ordering::Relaxed),
@@ -162,13 +187,31 @@ async fn a_hundred_nodes_know_each_other_within_five_seconds() {
 async fn nodes_with_two_hundred_types_each_know_all_of_them() {
     let network = Network::default();
     let with_types = |node| NodeAnnouncement {
-        types: (0..200).map(|n| (format!("Type-{n:03}-with-quite-a-name-{node}").into(), 0xABCD_EF01 + n)).collect(),
+        types: (0..200)
+            .map(|n| {
+                (
+                    format!("Type-{n:03}-with-quite-a-name-{node}").into(),
+                    0xABCD_EF01 + n,
+                )
+            })
+            .collect(),
         ..announcement(node)
     };
-    let nodes: Vec<_> = (1..=30).map(|node| network.start(node, 1, with_types(node))).collect();
-    let took =
-        until_all(&nodes, |members| members.live().filter(|member| member.said.types.len() == 200).count() == 30).await;
-    println!("30 nodes of 200 types: {took:?}, longest message {}", network.longest.load(Ordering::Relaxed));
+    let nodes: Vec<_> = (1..=30)
+        .map(|node| network.start(node, 1, with_types(node)))
+        .collect();
+    let took = until_all(&nodes, |members| {
+        members
+            .live()
+            .filter(|member| member.said.types.len() == 200)
+            .count()
+            == 30
+    })
+    .await;
+    println!(
+        "30 nodes of 200 types: {took:?}, longest message {}",
+        network.longest.load(Ordering::Relaxed)
+    );
     assert!(took <= Duration::from_secs(5), "{took:?}");
     network.check();
     end(nodes).await;
@@ -178,12 +221,20 @@ async fn nodes_with_two_hundred_types_each_know_all_of_them() {
 async fn the_largest_announcements_reach_all_nodes() {
     let network = Network::default();
     let greatest = |node: u64| NodeAnnouncement {
-        types: (0..announce::MAX_TYPES as u64).map(|n| (format!("{node:03}-{n:059}").into(), u64::MAX - n)).collect(),
+        types: (0..announce::MAX_TYPES as u64)
+            .map(|n| (format!("{node:03}-{n:059}").into(), u64::MAX - n))
+            .collect(),
         ..announcement(node)
     };
-    let nodes: Vec<_> = (1..=8).map(|node| network.start(node, 1, greatest(node))).collect();
+    let nodes: Vec<_> = (1..=8)
+        .map(|node| network.start(node, 1, greatest(node)))
+        .collect();
     let all = |members: &Arc<GossipMembers>| {
-        members.live().filter(|member| member.said.types.len() == announce::MAX_TYPES).count() == 8
+        members
+            .live()
+            .filter(|member| member.said.types.len() == announce::MAX_TYPES)
+            .count()
+            == 8
     };
     let took = until_all(&nodes, all).await;
     println!(
@@ -206,14 +257,18 @@ async fn a_killed_node_is_dead_within_three_seconds_and_its_restart_replaces_it(
         let victim = NodeId(count);
         nodes.pop().expect("a node").end().await;
         let dead = |members: &Arc<GossipMembers>| {
-            members.get(victim).is_some_and(|member| matches!(member.standing, MemberStanding::Dead { .. }))
+            members
+                .get(victim)
+                .is_some_and(|member| matches!(member.standing, MemberStanding::Dead { .. }))
         };
         let took = until_all(&nodes, dead).await;
         println!("{count} nodes: a killed one is dead for all after {took:?}");
         assert!(took <= Duration::from_secs(3), "{took:?}");
         nodes.push(network.start(count, 2, announcement(count)));
         let back = |members: &Arc<GossipMembers>| {
-            members.get(victim).is_some_and(|member| member.is_live() && member.node_start == 2)
+            members
+                .get(victim)
+                .is_some_and(|member| member.is_live() && member.node_start == 2)
                 && members.all.len() == count as usize
         };
         let took = until_all(&nodes, back).await;
@@ -232,7 +287,8 @@ async fn all_nodes_know_within_a_round_that_a_node_has_left() {
     let leaver = nodes.pop().expect("a node");
     let gone = |members: &Arc<GossipMembers>| {
         let member = members.get(NodeId(10));
-        live(members) == 9 && member.is_some_and(|member| matches!(member.standing, MemberStanding::Left { .. }))
+        live(members) == 9
+            && member.is_some_and(|member| matches!(member.standing, MemberStanding::Left { .. }))
     };
     let ((), took) = tokio::join!(leaver.membership.leave(), until_all(&nodes, gone));
     assert!(took < Duration::from_millis(200), "{took:?}");
@@ -250,8 +306,11 @@ async fn in_a_small_cluster_a_change_reaches_all_nodes_within_a_round() {
     until_all(&nodes, |members| live(members) == 5).await;
     for recovery in 1..20 {
         nodes[1].membership.publish(|me| me.recovery = recovery);
-        let heard =
-            until_all(&nodes, |members| members.get(NodeId(2)).is_some_and(|member| member.said.recovery == recovery));
+        let heard = until_all(&nodes, |members| {
+            members
+                .get(NodeId(2))
+                .is_some_and(|member| member.said.recovery == recovery)
+        });
         let took = heard.await;
         assert!(took <= Duration::from_millis(200), "{took:?}");
         tokio::time::sleep(Duration::from_millis(370)).await;
@@ -268,13 +327,22 @@ async fn a_change_reaches_thirty_nodes_within_two_seconds() {
         me.types.insert("Cat".into(), 7);
     });
     let hosted = |members: &Arc<GossipMembers>| {
-        members.get(NodeId(5)).is_some_and(|member| member.said.types.get("Cat") == Some(&7))
+        members
+            .get(NodeId(5))
+            .is_some_and(|member| member.said.types.get("Cat") == Some(&7))
     };
     let took = until_all(&nodes, hosted).await;
     nodes[4].membership.publish(|me| me.types.clear());
-    let withdrawn =
-        until_all(&nodes, |members| members.get(NodeId(5)).is_some_and(|member| member.said.types.is_empty())).await;
-    println!("30 nodes: a type is known to all after {took:?}, and known to be withdrawn after {withdrawn:?}");
+    let withdrawn = until_all(&nodes, |members| {
+        members
+            .get(NodeId(5))
+            .is_some_and(|member| member.said.types.is_empty())
+    })
+    .await;
+    println!(
+        "30 nodes: a type is known to all after {took:?}, and known to be withdrawn after \
+         {withdrawn:?}"
+    );
     assert!(took.max(withdrawn) <= Duration::from_secs(2));
     end(nodes).await;
 }
@@ -284,7 +352,9 @@ async fn after_a_partition_of_the_network_all_nodes_are_live_again() {
     let network = Network::default();
     let nodes = network.many(6);
     until_all(&nodes, |members| live(members) == 6).await;
-    let pairs: Vec<_> = (1..=3).flat_map(|a| (4..=6).map(move |b| (address(a), address(b)))).collect();
+    let pairs: Vec<_> = (1..=3)
+        .flat_map(|a| (4..=6).map(move |b| (address(a), address(b))))
+        .collect();
     for (a, b) in &pairs {
         network.channels.remove_link(*a, *b).await;
     }
@@ -302,8 +372,13 @@ async fn after_a_partition_of_the_network_all_nodes_are_live_again() {
 async fn after_a_long_partition_the_nodes_find_each_other_through_a_seed() {
     let network = Network::default();
     let start = |node| {
-        let mut config =
-            MembershipConfig::new("test", ClusterKeys::of_cluster(ClusterId(1)), NodeId(node), 1, address(node));
+        let mut config = MembershipConfig::new(
+            "test",
+            ClusterKeys::of_cluster(ClusterId(1)),
+            NodeId(node),
+            1,
+            address(node),
+        );
         config.tuning.forget_dead = Duration::from_secs(5);
         network.start_with(config, announcement(node))
     };
@@ -327,7 +402,10 @@ async fn no_node_is_declared_dead_in_three_quiet_minutes() {
     let network = Network::default();
     let nodes = network.many(7);
     until_all(&nodes, |members| live(members) == 7).await;
-    let versions: Vec<_> = nodes.iter().map(|node| node.membership.members().borrow().version).collect();
+    let versions: Vec<_> = nodes
+        .iter()
+        .map(|node| node.membership.members().borrow().version)
+        .collect();
     tokio::time::sleep(Duration::from_secs(180)).await;
     for (node, version) in nodes.iter().zip(versions) {
         assert_eq!(node.membership.members().borrow().version, version);

@@ -1,7 +1,8 @@
-//! Answers a gateway: takes its announcement, and sends it the members that have changed since its last call.
+//! Answers a gateway: takes its announcement, and sends it the members that have changed since its
+//! last call.
 //!
-//! A call without news waits for a change (long polling). So an idle gateway and its home node exchange two small
-//! messages a second, however many nodes the cluster has.
+//! A call without news waits for a change (long polling). So an idle gateway and its home node
+//! exchange two small messages a second, however many nodes the cluster has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +23,13 @@ pub(super) const WAIT: Duration = Duration::from_millis(500);
 const PAGE_BYTES: usize = 128 << 10;
 
 impl GossipHandle {
-    /// Answers the call of a gateway. Any node tells which storage nodes it knows, but only a storage node becomes the
-    /// home node of the caller.
+    /// Answers the call of a gateway. Any node tells which storage nodes it knows, but only a
+    /// storage node becomes the home node of the caller.
     ///
     /// # Errors
     ///
-    /// The call is malformed, or this node cannot speak for the gateway: it leaves, is full, or is a gateway itself.
+    /// The call is malformed, or this node cannot speak for the gateway: it leaves, is full, or is
+    /// a gateway itself.
     pub async fn answer_gateway(
         self,
         from: Arc<PeerId>,
@@ -48,30 +50,69 @@ impl GossipHandle {
         let (mut members, source_start) = (inner.members.clone(), inner.node_start);
         let Some(caller) = call.caller else {
             let members = members.borrow().clone();
-            let storage = members.all.iter().filter(|member| member.said.role == ViewRole::Storage);
-            return Ok(wire::MembersUpdate { members: storage.map(encode).collect(), ..Default::default() });
+            let storage = members
+                .all
+                .iter()
+                .filter(|member| member.said.role == ViewRole::Storage);
+            return Ok(wire::MembersUpdate {
+                members: storage.map(encode).collect(),
+                ..Default::default()
+            });
         };
         let has_announcement = self.take_call(from, &caller, call.version)?;
-        let after = if call.source_start == source_start { call.after } else { 0 };
+        let after = if call.source_start == source_start {
+            call.after
+        } else {
+            0
+        };
         if has_announcement && caller.keys.is_empty() {
             // Without a change, the answer is empty.
-            drop(tokio::time::timeout(WAIT, members.wait_for(|members| members.last_change > after)).await);
+            drop(
+                tokio::time::timeout(
+                    WAIT,
+                    members.wait_for(|members| members.last_change > after),
+                )
+                .await,
+            );
         }
         let (members, upto) = changes(&members.borrow().clone(), after);
-        Ok(wire::MembersUpdate { source_start, upto, has_announcement, members })
+        Ok(wire::MembersUpdate {
+            source_start,
+            upto,
+            has_announcement,
+            members,
+        })
     }
 
     /// Returns whether this node has the caller's latest announcement.
-    fn take_call(&self, from: NodeId, caller: &wire::Member, version: u64) -> Result<bool, PeerFailure> {
+    fn take_call(
+        &self,
+        from: NodeId,
+        caller: &wire::Member,
+        version: u64,
+    ) -> Result<bool, PeerFailure> {
         if !self.gossips() {
             return Err(PeerFailure::rejected("this node is a gateway"));
         }
         let gossip = caller.gossip.parse().map_err(PeerFailure::rejected)?;
-        let at = GatewayVersion { node_start: caller.node_start, version, gossip };
-        let said = announcement(caller).map(|said| NodeAnnouncement { role: ViewRole::Gateway, ..said });
+        let at = GatewayVersion {
+            node_start: caller.node_start,
+            version,
+            gossip,
+        };
+        let said = announcement(caller).map(|said| NodeAnnouncement {
+            role: ViewRole::Gateway,
+            ..said
+        });
         let mut taken = Ok(false);
         self.inner.gateways.send_if_modified(|gateways| {
-            let changed = gateways.on_call(self.inner.time.now(), from, at, said, &self.inner.registered);
+            let changed = gateways.on_call(
+                self.inner.time.now(),
+                from,
+                at,
+                said,
+                &self.inner.registered,
+            );
             taken = changed.map(|_| gateways.has(from, at));
             changed == Ok(true)
         });
@@ -84,7 +125,11 @@ fn changes(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
     if members.last_change <= after {
         return (Vec::new(), after);
     }
-    let mut changed: Vec<_> = members.all.iter().filter(|member| member.last_change > after).collect();
+    let mut changed: Vec<_> = members
+        .all
+        .iter()
+        .filter(|member| member.last_change > after)
+        .collect();
     changed.sort_unstable_by_key(|member| member.last_change);
     let (mut page, mut bytes) = (Vec::new(), 0);
     for member in changed {
@@ -114,7 +159,11 @@ fn encode(member: &GossipMember) -> wire::Member {
 }
 
 pub(super) fn encode_keys(said: &NodeAnnouncement) -> Vec<wire::AnnouncedKey> {
-    said.encode().keys.into_iter().map(|(key, value)| wire::AnnouncedKey { key, value }).collect()
+    said.encode()
+        .keys
+        .into_iter()
+        .map(|(key, value)| wire::AnnouncedKey { key, value })
+        .collect()
 }
 
 /// `None` if the member cannot be read. Gossip is a hint, so that is no error.
@@ -129,5 +178,10 @@ pub(super) fn decode(member: &wire::Member) -> Option<SeenMember> {
 }
 
 fn announcement(member: &wire::Member) -> Option<NodeAnnouncement> {
-    NodeAnnouncement::decode(member.keys.iter().map(|pair| (pair.key.as_str(), pair.value.as_str())))
+    NodeAnnouncement::decode(
+        member
+            .keys
+            .iter()
+            .map(|pair| (pair.key.as_str(), pair.value.as_str())),
+    )
 }

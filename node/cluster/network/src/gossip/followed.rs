@@ -1,10 +1,10 @@
 //! What a gateway knows of the other nodes: the answers of its home nodes, put together.
 //!
 //! - What the home node says of a member replaces what was known.
-//! - A new home node begins with all its members. If it has just started, it does not know all gateways yet. So a member
-//!   that it leaves out is dead only after a while.
-//! - Without a home node, the storage nodes are dead. The other gateways stay as they were last known, so apps can
-//!   still call each other (fail static).
+//! - A new home node begins with all its members. If it has just started, it does not know all
+//!   gateways yet. So a member that it leaves out is dead only after a while.
+//! - Without a home node, the storage nodes are dead. The other gateways stay as they were last
+//!   known, so apps can still call each other (fail static).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,14 +40,17 @@ impl FollowedMembers {
         }
         if self.all.len() < MAX_MEMBERS || self.all.contains_key(&seen.node) {
             let dead_from = (!seen.alive).then_some(now);
-            self.all.insert(seen.node, FollowedMember { seen, dead_from });
+            self.all
+                .insert(seen.node, FollowedMember { seen, dead_from });
         }
     }
 
-    /// Another node has named this member. It may know less, so only a later start counts. Returns whether it is one.
+    /// Another node has named this member. It may know less, so only a later start counts. Returns
+    /// whether it is one.
     pub fn put_if_later(&mut self, now: Instant, seen: SeenMember) -> bool {
         let is_later = self.all.get(&seen.node).is_none_or(|known| {
-            let is_moved = known.dead_from.is_some() && seen.alive && known.seen.gossip != seen.gossip;
+            let is_moved =
+                known.dead_from.is_some() && seen.alive && known.seen.gossip != seen.gossip;
             is_moved || known.seen.node_start < seen.node_start
         });
         if is_later {
@@ -59,31 +62,50 @@ impl FollowedMembers {
     /// A new home node is about to name all its members.
     pub fn begin_again(&mut self, now: Instant) {
         for known in self.all.values_mut() {
-            known.dead_from.get_or_insert(now.saturating_add(FINDS_HOME_WITHIN));
+            known
+                .dead_from
+                .get_or_insert(now.saturating_add(FINDS_HOME_WITHIN));
         }
     }
 
-    /// The home node has not named all its members yet. The time for those that it has left out so far begins again.
+    /// The home node has not named all its members yet. The time for those that it has left out so
+    /// far begins again.
     pub fn await_more(&mut self, now: Instant) {
-        for from in self.all.values_mut().filter_map(|known| known.dead_from.as_mut()).filter(|from| now < **from) {
+        for from in self
+            .all
+            .values_mut()
+            .filter_map(|known| known.dead_from.as_mut())
+            .filter(|from| now < **from)
+        {
             *from = now.saturating_add(FINDS_HOME_WITHIN);
         }
     }
 
     /// No storage node answers.
     pub fn lose_storage_nodes(&mut self, now: Instant) {
-        for known in self.all.values_mut().filter(|known| known.seen.said.role == ViewRole::Storage) {
+        for known in self
+            .all
+            .values_mut()
+            .filter(|known| known.seen.said.role == ViewRole::Storage)
+        {
             known.dead_from = Some(known.dead_from.map_or(now, |from| from.min(now)));
         }
     }
 
     pub fn forget_dead(&mut self, now: Instant, after: Duration) {
-        self.all.retain(|_, known| known.dead_from.is_none_or(|from| now < from.saturating_add(after)));
+        self.all.retain(|_, known| {
+            known
+                .dead_from
+                .is_none_or(|from| now < from.saturating_add(after))
+        });
     }
 
     pub fn seen(&self, now: Instant) -> impl Iterator<Item = SeenMember> {
         let alive = move |known: &FollowedMember| known.dead_from.is_none_or(|from| now < from);
-        self.all.values().map(move |known| SeenMember { alive: alive(known), ..known.seen.clone() })
+        self.all.values().map(move |known| SeenMember {
+            alive: alive(known),
+            ..known.seen.clone()
+        })
     }
 }
 
@@ -100,9 +122,22 @@ mod tests {
 
     /// Node 1 stores data.
     fn member(node: u64, node_start: u64) -> SeenMember {
-        let role = if node == 1 { ViewRole::Storage } else { ViewRole::Gateway };
-        let said = Arc::new(NodeAnnouncement { role, ..NodeAnnouncement::default() });
-        SeenMember { node: NodeId(node), node_start, gossip: ([127, 0, 0, 1], 1).into(), alive: true, said }
+        let role = if node == 1 {
+            ViewRole::Storage
+        } else {
+            ViewRole::Gateway
+        };
+        let said = Arc::new(NodeAnnouncement {
+            role,
+            ..NodeAnnouncement::default()
+        });
+        SeenMember {
+            node: NodeId(node),
+            node_start,
+            gossip: ([127, 0, 0, 1], 1).into(),
+            alive: true,
+            said,
+        }
     }
 
     fn three() -> FollowedMembers {
@@ -112,7 +147,10 @@ mod tests {
     }
 
     fn alive(members: &FollowedMembers, seconds: u64) -> Vec<bool> {
-        members.seen(at(seconds)).map(|member| member.alive).collect()
+        members
+            .seen(at(seconds))
+            .map(|member| member.alive)
+            .collect()
     }
 
     #[test]
@@ -122,7 +160,10 @@ mod tests {
         members.put(at(10), member(1, 6));
         members.await_more(at(12));
         members.put(at(14), member(2, 5));
-        assert_eq!([alive(&members, 14), alive(&members, 15)], [[true, true, true], [true, true, false]]);
+        assert_eq!(
+            [alive(&members, 14), alive(&members, 15)],
+            [[true, true, true], [true, true, false]]
+        );
         members.forget_dead(at(20), Duration::from_secs(5));
         assert_eq!(alive(&members, 20), [true, true]);
     }

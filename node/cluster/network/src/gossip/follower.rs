@@ -1,12 +1,13 @@
 //! The gateway's side of membership. It runs in place of gossip, and gives the node the same view.
 //!
-//! The gateway calls its home node again and again (`feed`). A call brings a changed announcement there, shows that the
-//! gateway is alive, and returns what has changed.
+//! The gateway calls its home node again and again (`feed`). A call brings a changed announcement
+//! there, shows that the gateway is alive, and returns what has changed.
 //!
-//! It looks for another home node if a call fails, or if its own sees no majority of the storage nodes. In each round it
-//! then asks one more storage node, without waiting for the earlier ones (as in RFC 8305, "Happy Eyeballs"). The storage
-//! nodes may have other addresses by now. So a gateway without a home node also asks at its seeds, and at each address
-//! from which gossip of its cluster arrives.
+//! It looks for another home node if a call fails, or if its own sees no majority of the storage
+//! nodes. In each round it then asks one more storage node, without waiting for the earlier ones
+//! (as in RFC 8305, "Happy Eyeballs"). The storage nodes may have other addresses by now. So a
+//! gateway without a home node also asks at its seeds, and at each address from which gossip of its
+//! cluster arrives.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -78,13 +79,20 @@ impl MemberSources for LinkedSources {
         call: wire::MembersFollow,
         limit: Duration,
     ) -> BoxFuture<'static, MembersAnswer> {
-        let Self { nodes, peers, sockets } = self.clone();
+        let Self {
+            nodes,
+            peers,
+            sockets,
+        } = self.clone();
         Box::pin(async move {
             match source {
                 MemberSource::Node(node) => nodes.ask(node, &call, limit).await.ok(),
                 MemberSource::Address(address) => {
                     sockets.show_cluster(address).await;
-                    peers.ask_address(&address.to_string(), &call, limit).await.ok()
+                    peers
+                        .ask_address(&address.to_string(), &call, limit)
+                        .await
+                        .ok()
                 }
             }
         })
@@ -107,7 +115,8 @@ pub(super) struct MemberFollower {
     /// The running call of the home node.
     call: Option<BoxFuture<'static, MembersAnswer>>,
     probes: FuturesUnordered<BoxFuture<'static, (MemberSource, MembersAnswer)>>,
-    /// Chooses whom the next round asks. It begins anywhere, so that the gateways spread over the storage nodes.
+    /// Chooses whom the next round asks. It begins anywhere, so that the gateways spread over the
+    /// storage nodes.
     turn: usize,
 }
 
@@ -131,7 +140,11 @@ struct FeedCursor {
 }
 
 impl MemberFollower {
-    pub fn new(config: MembershipConfig, mut channels: GossipChannels, sources: Box<dyn MemberSources>) -> Self {
+    pub fn new(
+        config: MembershipConfig,
+        mut channels: GossipChannels,
+        sources: Box<dyn MemberSources>,
+    ) -> Self {
         let said = Arc::new(channels.announced.borrow_and_update().clone());
         Self {
             homeless_since: channels.time.now(),
@@ -149,14 +162,21 @@ impl MemberFollower {
         }
     }
 
-    /// Follows until the tasks stop, or until the node becomes a storage node: then it returns what gossip needs. `senders`
-    /// has the last address from which gossip has come.
+    /// Follows until the tasks stop, or until the node becomes a storage node: then it returns what
+    /// gossip needs. `senders` has the last address from which gossip has come.
     pub async fn run(
         mut self,
         mut senders: watch::Receiver<Option<SocketAddr>>,
     ) -> Option<(MembershipConfig, GossipChannels)> {
-        let (left, leave) = (self.channels.left.clone().drop_guard(), self.channels.leave.clone());
-        let mut gives_up = std::pin::pin!(leave.cancelled().then(|()| tokio::time::sleep(LEAVE_WITHIN)));
+        let (left, leave) = (
+            self.channels.left.clone().drop_guard(),
+            self.channels.leave.clone(),
+        );
+        let mut gives_up = std::pin::pin!(
+            leave
+                .cancelled()
+                .then(|()| tokio::time::sleep(LEAVE_WITHIN))
+        );
         let mut rounds = clock::beats(self.config.tuning.interval);
         self.observe();
         while !self.has_left() {
@@ -188,13 +208,15 @@ impl MemberFollower {
     }
 
     fn has_left(&self) -> bool {
-        self.said.phase == AnnouncedPhase::Leaving && self.home.is_some_and(|home| home.has == self.version)
+        self.said.phase == AnnouncedPhase::Leaving
+            && self.home.is_some_and(|home| home.has == self.version)
     }
 
     fn on_announcement(&mut self) {
         self.said = Arc::new(self.channels.announced.borrow_and_update().clone());
         self.version += 1;
-        // Only a call that waits for a change is given up. After any other one, the next call follows soon.
+        // Only a call that waits for a change is given up. After any other one, the next call
+        // follows soon.
         if self.home.is_some_and(|home| home.has == home.sent) {
             self.call_home();
         }
@@ -207,13 +229,27 @@ impl MemberFollower {
         let caller = wire::Member {
             node_start: self.config.node_start,
             gossip: self.config.advertise.to_string(),
-            keys: if home.has == self.version { Vec::new() } else { feed::encode_keys(&self.said) },
+            keys: if home.has == self.version {
+                Vec::new()
+            } else {
+                feed::encode_keys(&self.said)
+            },
             ..wire::Member::default()
         };
         let cursor = self.cursor.filter(|cursor| cursor.node == home.node);
-        let (source_start, after) = cursor.map_or((0, 0), |cursor| (cursor.node_start, cursor.upto));
-        let call = wire::MembersFollow { caller: Some(caller), version: self.version, source_start, after };
-        let limit = if home.has_answered { feed::WAIT + ANSWER_WITHIN } else { FIRST_ANSWER_WITHIN };
+        let (source_start, after) =
+            cursor.map_or((0, 0), |cursor| (cursor.node_start, cursor.upto));
+        let call = wire::MembersFollow {
+            caller: Some(caller),
+            version: self.version,
+            source_start,
+            after,
+        };
+        let limit = if home.has_answered {
+            feed::WAIT + ANSWER_WITHIN
+        } else {
+            FIRST_ANSWER_WITHIN
+        };
         self.call = Some(self.sources.ask(MemberSource::Node(home.node), call, limit));
     }
 
@@ -228,20 +264,36 @@ impl MemberFollower {
             }
             return;
         };
-        if self.cursor.is_none_or(|cursor| (cursor.node, cursor.node_start) != (home.node, update.source_start)) {
+        if self.cursor.is_none_or(|cursor| {
+            (cursor.node, cursor.node_start) != (home.node, update.source_start)
+        }) {
             self.members.begin_again(now);
             // A node that has just started takes all others for dead.
-            self.channels.observer.stalled(now, self.config.tuning.interval * STALL_GRACE);
+            self.channels
+                .observer
+                .stalled(now, self.config.tuning.interval * STALL_GRACE);
         }
         if feed::is_full(&update) {
             self.members.await_more(now);
         }
-        self.cursor = Some(FeedCursor { node: home.node, node_start: update.source_start, upto: update.upto });
+        self.cursor = Some(FeedCursor {
+            node: home.node,
+            node_start: update.source_start,
+            upto: update.upto,
+        });
         home.has_answered = true;
-        home.has = if update.has_announcement { home.sent } else { 0 };
+        home.has = if update.has_announcement {
+            home.sent
+        } else {
+            0
+        };
         self.call_home();
         if !update.members.is_empty() {
-            update.members.iter().filter_map(feed::decode).for_each(|member| self.members.put(now, member));
+            update
+                .members
+                .iter()
+                .filter_map(feed::decode)
+                .for_each(|member| self.members.put(now, member));
             self.observe();
         }
     }
@@ -254,13 +306,20 @@ impl MemberFollower {
             self.cursor = None;
         }
         let is_needed = self.home.is_none();
-        self.channels.needs_seeds.send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
+        self.channels
+            .needs_seeds
+            .send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
         if self.home.is_none() {
             let seeds = self.channels.seeds.borrow().clone();
-            let others: Vec<_> = seeds.iter().copied().filter(|seed| *seed != self.config.advertise).collect();
+            let others: Vec<_> = seeds
+                .iter()
+                .copied()
+                .filter(|seed| *seed != self.config.advertise)
+                .collect();
             self.probe(self.in_turn(&others).map(MemberSource::Address));
         }
-        self.members.forget_dead(now, self.config.tuning.forget_dead);
+        self.members
+            .forget_dead(now, self.config.tuning.forget_dead);
         self.observe();
     }
 
@@ -274,7 +333,10 @@ impl MemberFollower {
             Some(_) => return,
         };
         self.turn += 1;
-        let candidates: Vec<_> = candidates.into_iter().filter(|node| *node != self.config.node).collect();
+        let candidates: Vec<_> = candidates
+            .into_iter()
+            .filter(|node| *node != self.config.node)
+            .collect();
         self.probe(self.in_turn(&candidates).map(MemberSource::Node));
     }
 
@@ -285,8 +347,11 @@ impl MemberFollower {
     /// Asks which storage nodes the source knows.
     fn probe(&mut self, source: Option<MemberSource>) {
         if let Some(source) = source.filter(|_| self.probes.len() < MAX_PROBES) {
-            let answer = self.sources.ask(source, wire::MembersFollow::default(), FIRST_ANSWER_WITHIN);
-            self.probes.push(answer.map(move |answer| (source, answer)).boxed());
+            let answer =
+                self.sources
+                    .ask(source, wire::MembersFollow::default(), FIRST_ANSWER_WITHIN);
+            self.probes
+                .push(answer.map(move |answer| (source, answer)).boxed());
         }
     }
 
@@ -295,9 +360,14 @@ impl MemberFollower {
         let storage: Vec<_> = update.members.iter().filter_map(feed::decode).collect();
         match source {
             MemberSource::Node(node) => {
-                let sees_more =
-                    || storage.iter().filter(|member| member.alive).count() > self.live_storage_nodes().len();
-                if self.home.is_none_or(|home| home.has_answered && sees_more()) {
+                let sees_more = || {
+                    storage.iter().filter(|member| member.alive).count()
+                        > self.live_storage_nodes().len()
+                };
+                if self
+                    .home
+                    .is_none_or(|home| home.has_answered && sees_more())
+                {
                     self.settle_at(node);
                 }
             }
@@ -322,21 +392,46 @@ impl MemberFollower {
             self.homeless_since = self.channels.time.now();
         }
         self.version += 1;
-        self.home = Some(HomeNode { node, has_answered: false, sent: 0, has: 0 });
+        self.home = Some(HomeNode {
+            node,
+            has_answered: false,
+            sent: 0,
+            has: 0,
+        });
         self.probes.clear();
         self.call_home();
     }
 
     fn live_storage_nodes(&self) -> BTreeSet<NodeId> {
         let members = self.channels.members.borrow();
-        members.live().filter(|member| member.said.role == ViewRole::Storage).map(|member| member.node).collect()
+        members
+            .live()
+            .filter(|member| member.said.role == ViewRole::Storage)
+            .map(|member| member.node)
+            .collect()
     }
 
     fn observe(&mut self) {
-        let MembershipConfig { node, node_start, advertise, .. } = self.config;
-        let me = SeenMember { node, node_start, gossip: advertise, alive: true, said: self.said.clone() };
+        let MembershipConfig {
+            node,
+            node_start,
+            advertise,
+            ..
+        } = self.config;
+        let me = SeenMember {
+            node,
+            node_start,
+            gossip: advertise,
+            alive: true,
+            said: self.said.clone(),
+        };
         let now = self.channels.time.now();
-        let seen = self.members.seen(now).filter(|member| member.node != node).chain([me]).collect();
+        let seen = self
+            .members
+            .seen(now)
+            .filter(|member| member.node != node)
+            .chain([me])
+            .collect();
         self.channels.show(seen);
     }
 }

@@ -1,13 +1,14 @@
-//! How a storage node speaks for its gateways. It is their *home node*: they announce themselves here, and it repeats
-//! that in its own gossip. So a gateway costs gossip nothing until it changes.
+//! How a storage node speaks for its gateways. It is their *home node*: they announce themselves
+//! here, and it repeats that in its own gossip. So a gateway costs gossip nothing until it changes.
 //!
 //! | key | value |
 //! |---|---|
 //! | `g/<node>/me`, `g/<node>/t/<type>` | the keys of the gateway's announcement (`announce`) |
 //! | `g/<node>/via` | JSON: its start, its address, the version of its announcement, and whether it has called lately |
 //!
-//! `via` is written last, so a reader never sees half of an announcement. A gateway raises the version with each change,
-//! and when it takes another home node. So of two home nodes, the one with the higher version is right.
+//! `via` is written last, so a reader never sees half of an announcement. A gateway raises the
+//! version with each change, and when it takes another home node. So of two home nodes, the one
+//! with the higher version is right.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,10 +28,11 @@ use super::members::SeenMember;
 const PREFIX: &str = "g/";
 /// It sorts behind all keys of an announcement.
 const VIA: &str = "via";
-/// A gateway that has not called for this long is dead. It calls twice a second, and looks for another home node after
-/// 1.5 seconds without an answer.
+/// A gateway that has not called for this long is dead. It calls twice a second, and looks for
+/// another home node after 1.5 seconds without an answer.
 pub(super) const SILENCE: Duration = Duration::from_millis(2_500);
-/// The gateways of a home node that has ended count as alive for this long, while they look for another one.
+/// The gateways of a home node that has ended count as alive for this long, while they look for
+/// another one.
 pub(super) const FINDS_HOME_WITHIN: Duration = Duration::from_secs(3);
 /// Most bytes of the announcements of all gateways of one home node.
 const MAX_BYTES: usize = 16 << 20;
@@ -73,8 +75,8 @@ struct HomeGateway {
 }
 
 impl HomeGateways {
-    /// A gateway has called. `said` is missing if the gateway thinks that this node has it. Returns whether the keys of
-    /// gossip have changed.
+    /// A gateway has called. `said` is missing if the gateway thinks that this node has it. Returns
+    /// whether the keys of gossip have changed.
     pub fn on_call(
         &mut self,
         now: Instant,
@@ -83,7 +85,10 @@ impl HomeGateways {
         said: Option<NodeAnnouncement>,
         registered: &RegisteredNodes,
     ) -> Result<bool, HomeIsFull> {
-        let same_start = self.all.get_mut(&node).filter(|known| known.via.at.node_start == at.node_start);
+        let same_start = self
+            .all
+            .get_mut(&node)
+            .filter(|known| known.via.at.node_start == at.node_start);
         // A call may be overtaken by a later one.
         if let Some(known) = same_start.filter(|known| known.via.at.version >= at.version) {
             known.heard = now;
@@ -91,20 +96,39 @@ impl HomeGateways {
             return Ok(!std::mem::replace(&mut known.via.alive, true));
         }
         let Some(said) = said else { return Ok(false) };
-        let was_registered = registered.contains(node) || self.all.get(&node).is_some_and(|known| known.was_registered);
+        let was_registered = registered.contains(node)
+            || self
+                .all
+                .get(&node)
+                .is_some_and(|known| known.was_registered);
         let via = GatewayVia { at, alive: true };
-        let gateway = HomeGateway { via, keys: said.encode().keys, heard: now, was_registered };
+        let gateway = HomeGateway {
+            via,
+            keys: said.encode().keys,
+            heard: now,
+            was_registered,
+        };
         if !self.has_room(node, &gateway) {
             self.all.retain(|_, known| known.via.alive);
-            self.has_room(node, &gateway).then_some(()).ok_or(HomeIsFull)?;
+            self.has_room(node, &gateway)
+                .then_some(())
+                .ok_or(HomeIsFull)?;
         }
         self.all.insert(node, gateway);
         Ok(true)
     }
 
     fn has_room(&self, node: NodeId, gateway: &HomeGateway) -> bool {
-        let all = || self.all.iter().filter(|(other, _)| **other != node).map(|(_, known)| known).chain([gateway]);
-        let bytes = all().flat_map(|known| &known.keys).map(|(key, value)| key.len() + value.len());
+        let all = || {
+            self.all
+                .iter()
+                .filter(|(other, _)| **other != node)
+                .map(|(_, known)| known)
+                .chain([gateway])
+        };
+        let bytes = all()
+            .flat_map(|known| &known.keys)
+            .map(|(key, value)| key.len() + value.len());
         let strangers = all().filter(|known| !known.was_registered);
         all().count() <= MAX_NODES
             && bytes.sum::<usize>() <= MAX_BYTES
@@ -118,12 +142,20 @@ impl HomeGateways {
 
     /// This node was paused until `now`, so no gateway could call it.
     pub fn stalled(&mut self, now: Instant) {
-        self.all.values_mut().filter(|known| known.via.alive).for_each(|known| known.heard = now);
+        self.all
+            .values_mut()
+            .filter(|known| known.via.alive)
+            .for_each(|known| known.heard = now);
     }
 
-    /// Marks silent gateways as dead. Forgets a dead one after `forget_dead`, or when it `has_other_home`. Returns whether
-    /// the keys of gossip have changed.
-    pub fn expire(&mut self, now: Instant, forget_dead: Duration, has_other_home: impl Fn(NodeId) -> bool) -> bool {
+    /// Marks silent gateways as dead. Forgets a dead one after `forget_dead`, or when it
+    /// `has_other_home`. Returns whether the keys of gossip have changed.
+    pub fn expire(
+        &mut self,
+        now: Instant,
+        forget_dead: Duration,
+        has_other_home: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let mut has_changed = false;
         self.all.retain(|node, known| {
             let silence = now.saturating_since(known.heard);
@@ -139,7 +171,11 @@ impl HomeGateways {
     pub fn keys(&self) -> impl Iterator<Item = (String, String)> {
         self.all.iter().flat_map(|(node, known)| {
             let via = (VIA, serde_json::to_string(&known.via).unwrap_or_default());
-            let keys = known.keys.iter().map(|(key, value)| (key.as_str(), value.clone())).chain([via]);
+            let keys = known
+                .keys
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.clone()))
+                .chain([via]);
             keys.map(move |(key, value)| (format!("{PREFIX}{node}/{key}"), value))
         })
     }
@@ -154,21 +190,36 @@ pub(super) struct GossipedGateways {
 }
 
 impl GossipedGateways {
-    /// Replaces the gateways by those in the gossip keys of their home node. Decodes only announcements that have changed.
+    /// Replaces the gateways by those in the gossip keys of their home node. Decodes only
+    /// announcements that have changed.
     pub fn read(&mut self, state: &NodeState) {
         let before = std::mem::take(&mut self.all);
         let gateway = |(key, via): (&str, &str)| {
-            let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else { return None };
-            let (node, via) = (announce::node_of(name)?, serde_json::from_str::<GatewayVia>(via).ok()?);
-            let known = before.get(&node).filter(|(known, _)| known.at == via.at).map(|(_, said)| said.clone());
+            let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else {
+                return None;
+            };
+            let (node, via) = (
+                announce::node_of(name)?,
+                serde_json::from_str::<GatewayVia>(via).ok()?,
+            );
+            let known = before
+                .get(&node)
+                .filter(|(known, _)| known.at == via.at)
+                .map(|(_, said)| said.clone());
             let said = known.or_else(|| {
                 let prefix = key.strip_suffix(VIA)?;
-                let keys = state.iter_prefix(prefix).map(|(key, value)| (&key[prefix.len()..], value.value.as_str()));
+                let keys = state
+                    .iter_prefix(prefix)
+                    .map(|(key, value)| (&key[prefix.len()..], value.value.as_str()));
                 NodeAnnouncement::decode(keys).map(Arc::new)
             });
             Some((node, (via, said?)))
         };
-        self.all = state.key_values().filter_map(gateway).take(MAX_NODES).collect();
+        self.all = state
+            .key_values()
+            .filter_map(gateway)
+            .take(MAX_NODES)
+            .collect();
     }
 
     pub fn note_home_alive(&mut self, now: Instant) {
@@ -177,15 +228,33 @@ impl GossipedGateways {
 }
 
 /// Each start of each gateway once, as its latest home node sees it.
-pub(super) fn seen<'a>(now: Instant, homes: impl Iterator<Item = &'a GossipedGateways>) -> Vec<SeenMember> {
+pub(super) fn seen<'a>(
+    now: Instant,
+    homes: impl Iterator<Item = &'a GossipedGateways>,
+) -> Vec<SeenMember> {
     let mut latest: BTreeMap<(NodeId, u64), ((u64, bool), SeenMember)> = BTreeMap::new();
     for home in homes {
-        let is_trusted = home.home_alive_at.is_some_and(|at| now.saturating_since(at) < FINDS_HOME_WITHIN);
+        let is_trusted = home
+            .home_alive_at
+            .is_some_and(|at| now.saturating_since(at) < FINDS_HOME_WITHIN);
         for (node, (via, said)) in &home.all {
-            let GatewayVersion { node_start, version, gossip } = via.at;
+            let GatewayVersion {
+                node_start,
+                version,
+                gossip,
+            } = via.at;
             let alive = via.alive && is_trusted;
-            if latest.get(&(*node, node_start)).is_none_or(|(rank, _)| *rank < (version, alive)) {
-                let member = SeenMember { node: *node, node_start, gossip, alive, said: said.clone() };
+            if latest
+                .get(&(*node, node_start))
+                .is_none_or(|(rank, _)| *rank < (version, alive))
+            {
+                let member = SeenMember {
+                    node: *node,
+                    node_start,
+                    gossip,
+                    alive,
+                    said: said.clone(),
+                };
                 latest.insert((*node, node_start), ((version, alive), member));
             }
         }
@@ -204,11 +273,18 @@ mod tests {
     }
 
     fn version(node_start: u64, version: u64) -> GatewayVersion {
-        GatewayVersion { node_start, version, gossip: ([127, 0, 0, 1], 1).into() }
+        GatewayVersion {
+            node_start,
+            version,
+            gossip: ([127, 0, 0, 1], 1).into(),
+        }
     }
 
     fn named(name: &str) -> Option<NodeAnnouncement> {
-        Some(NodeAnnouncement { name: name.into(), ..NodeAnnouncement::default() })
+        Some(NodeAnnouncement {
+            name: name.into(),
+            ..NodeAnnouncement::default()
+        })
     }
 
     #[test]
@@ -220,40 +296,81 @@ mod tests {
             (version(5, 2), None, false, true),
             (version(5, 1), named("overtaken"), false, false),
             (version(5, 3), None, false, false),
-            (version(4, 1), named("restarted with its clock set back"), true, true),
+            (
+                version(4, 1),
+                named("restarted with its clock set back"),
+                true,
+                true,
+            ),
         ];
         for (called, said, changes, is_known) in calls {
-            assert_eq!(home.on_call(at(0), NodeId(1), called, said, &registered), Ok(changes), "{called:?}");
+            assert_eq!(
+                home.on_call(at(0), NodeId(1), called, said, &registered),
+                Ok(changes),
+                "{called:?}"
+            );
             assert_eq!(home.has(NodeId(1), called), is_known, "{called:?}");
         }
-        assert!(home.keys().last().is_some_and(|(key, _)| key.ends_with(VIA)));
+        assert!(
+            home.keys()
+                .last()
+                .is_some_and(|(key, _)| key.ends_with(VIA))
+        );
     }
 
     #[test]
     fn a_silent_gateway_is_dead_until_it_calls_and_is_forgotten_later() {
         let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
         for node in [1, 2] {
-            home.on_call(at(0), NodeId(node), version(1, 1), named("shop"), &registered).unwrap();
+            home.on_call(
+                at(0),
+                NodeId(node),
+                version(1, 1),
+                named("shop"),
+                &registered,
+            )
+            .unwrap();
         }
-        let alive = |home: &HomeGateways| home.all.values().map(|known| known.via.alive).collect::<Vec<_>>();
+        let alive = |home: &HomeGateways| {
+            home.all
+                .values()
+                .map(|known| known.via.alive)
+                .collect::<Vec<_>>()
+        };
         home.stalled(at(1_000));
         assert!(!home.expire(at(3_499), FORGET, |_| true));
-        assert!(home.expire(at(3_500), FORGET, |_| true) && !home.expire(at(3_600), FORGET, |_| true));
-        assert_eq!(home.on_call(at(3_700), NodeId(2), version(1, 1), None, &registered), Ok(true));
+        assert!(
+            home.expire(at(3_500), FORGET, |_| true) && !home.expire(at(3_600), FORGET, |_| true)
+        );
+        assert_eq!(
+            home.on_call(at(3_700), NodeId(2), version(1, 1), None, &registered),
+            Ok(true)
+        );
         assert_eq!(alive(&home), [false, true]);
         assert!(home.expire(at(20_000), FORGET, |node| node == NodeId(1)));
         assert_eq!(alive(&home), [false]);
-        assert!(home.expire(at(3_700).saturating_add(FORGET), FORGET, |_| false) && home.all.is_empty());
+        assert!(
+            home.expire(at(3_700).saturating_add(FORGET), FORGET, |_| false) && home.all.is_empty()
+        );
     }
 
     #[test]
     fn invented_gateways_are_limited_and_do_not_keep_out_those_of_the_cluster() {
         let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
         registered.replace([NodeId(1)]);
-        let call =
-            |home: &mut HomeGateways, node| home.on_call(at(0), NodeId(node), version(1, 1), named(""), &registered);
-        assert_eq!((100..1_000).filter(|node| call(&mut home, *node).is_ok()).count(), MAX_STRANGERS);
-        assert_eq!([call(&mut home, 1), call(&mut home, 2)], [Ok(true), Err(HomeIsFull)]);
+        let call = |home: &mut HomeGateways, node| {
+            home.on_call(at(0), NodeId(node), version(1, 1), named(""), &registered)
+        };
+        assert_eq!(
+            (100..1_000)
+                .filter(|node| call(&mut home, *node).is_ok())
+                .count(),
+            MAX_STRANGERS
+        );
+        assert_eq!(
+            [call(&mut home, 1), call(&mut home, 2)],
+            [Ok(true), Err(HomeIsFull)]
+        );
         home.expire(at(0).saturating_add(SILENCE), FORGET, |_| false);
         assert_eq!(call(&mut home, 2), Ok(true), "the dead ones make room");
     }

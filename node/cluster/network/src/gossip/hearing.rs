@@ -1,11 +1,12 @@
 //! Notices the nodes whose UDP datagrams do not arrive. Gossip with them uses the links instead.
 //!
-//! A node that does not hear another one asks it over a link. The exchange informs both, so this also works if UDP is
-//! blocked in one direction only. The gossip library knows only addresses, so each node has a second address that stands
-//! for its link ([`link_address`]).
+//! A node that does not hear another one asks it over a link. The exchange informs both, so this
+//! also works if UDP is blocked in one direction only. The gossip library knows only addresses, so
+//! each node has a second address that stands for its link ([`link_address`]).
 //!
-//! The sender's address of a datagram may differ from the one that the node advertises. So with each message over a link,
-//! a node also sends its id by UDP ([`id_message`]). UDP counts as blocked only if these ids do not arrive.
+//! The sender's address of a datagram may differ from the one that the node advertises. So with
+//! each message over a link, a node also sends its id by UDP ([`id_message`]). UDP counts as
+//! blocked only if these ids do not arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -20,18 +21,24 @@ const LINK_PREFIX: u128 = 0x0100 << 112;
 const ID_PREFIX: &[u8] = b"node";
 /// In a small cluster, a node is silent after this many rounds. That is long before it seems dead.
 const SILENT_ROUNDS: u32 = 3;
-/// UDP counts as blocked when this many messages have come over a link, in at least this time, and no datagram.
+/// UDP counts as blocked when this many messages have come over a link, in at least this time, and
+/// no datagram.
 const BLOCKED_MESSAGES: u32 = 10;
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
 /// The address that stands for the link with a node.
 pub(super) fn link_address(node: NodeId) -> SocketAddr {
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::from_bits(LINK_PREFIX | u128::from(node.0))), 0)
+    SocketAddr::new(
+        IpAddr::V6(Ipv6Addr::from_bits(LINK_PREFIX | u128::from(node.0))),
+        0,
+    )
 }
 
 /// The reverse of [`link_address`].
 pub(super) fn linked_node(address: SocketAddr) -> Option<NodeId> {
-    let IpAddr::V6(ip) = address.ip() else { return None };
+    let IpAddr::V6(ip) = address.ip() else {
+        return None;
+    };
     let node = NodeId(ip.to_bits() as u64);
     (link_address(node) == address).then_some(node)
 }
@@ -42,7 +49,9 @@ pub(super) fn id_message(node: NodeId) -> Vec<u8> {
 
 /// The node of a message that begins with an [`id_message`].
 pub(super) fn id_in(message: &[u8]) -> Option<NodeId> {
-    Some(NodeId(u64::from_le_bytes(*message.strip_prefix(ID_PREFIX)?.first_chunk()?)))
+    Some(NodeId(u64::from_le_bytes(
+        *message.strip_prefix(ID_PREFIX)?.first_chunk()?,
+    )))
 }
 
 /// What gossip knows of another node that the cluster's log names.
@@ -71,18 +80,29 @@ struct PartnerHearing {
 
 impl PartnerHearing {
     fn is_blocked(&self, now: Instant) -> bool {
-        let Some((first, count)) = self.by_link else { return false };
+        let Some((first, count)) = self.by_link else {
+            return false;
+        };
         count >= BLOCKED_MESSAGES && now.saturating_since(first) >= BLOCKED_AFTER
     }
 }
 
 impl UdpHearing {
     /// Replaces the list of the other nodes.
-    pub fn set_partners(&mut self, partners: impl IntoIterator<Item = GossipPartner>, now: Instant) {
+    pub fn set_partners(
+        &mut self,
+        partners: impl IntoIterator<Item = GossipPartner>,
+        now: Instant,
+    ) {
         let mut before = std::mem::take(&mut self.nodes);
         for partner in partners {
-            let known = before.remove(&partner.node).unwrap_or(PartnerHearing { partner, by_udp: now, by_link: None });
-            self.nodes.insert(partner.node, PartnerHearing { partner, ..known });
+            let known = before.remove(&partner.node).unwrap_or(PartnerHearing {
+                partner,
+                by_udp: now,
+                by_link: None,
+            });
+            self.nodes
+                .insert(partner.node, PartnerHearing { partner, ..known });
         }
     }
 
@@ -95,8 +115,13 @@ impl UdpHearing {
             }
             return;
         }
-        let is_sender = |partner: &GossipPartner| partner.address == Some(from) || Some(partner.node) == named;
-        for known in self.nodes.values_mut().filter(|known| is_sender(&known.partner)) {
+        let is_sender =
+            |partner: &GossipPartner| partner.address == Some(from) || Some(partner.node) == named;
+        for known in self
+            .nodes
+            .values_mut()
+            .filter(|known| is_sender(&known.partner))
+        {
             (known.by_udp, known.by_link) = (now, None);
         }
     }
@@ -110,20 +135,38 @@ impl UdpHearing {
         let silence = |known: &PartnerHearing| now.saturating_since(known.by_udp);
         let short = round * SILENT_ROUNDS;
         // In a large cluster, two nodes seldom choose each other.
-        let long = short * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
+        let long =
+            short * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
         let hears_none = self.nodes.values().all(|known| silence(known) >= short);
-        let limit = |known: &PartnerHearing| if hears_none || !known.partner.is_live { short } else { long };
-        self.nodes.values().filter(|known| silence(known) >= limit(known)).map(|known| known.partner.node).collect()
+        let limit = |known: &PartnerHearing| {
+            if hears_none || !known.partner.is_live {
+                short
+            } else {
+                long
+            }
+        };
+        self.nodes
+            .values()
+            .filter(|known| silence(known) >= limit(known))
+            .map(|known| known.partner.node)
+            .collect()
     }
 
     /// The nodes that have answered over a link, and whose datagrams have not arrived since.
     pub fn blocked(&self, now: Instant) -> BTreeSet<NodeId> {
-        self.nodes.values().filter(|known| known.is_blocked(now)).map(|known| known.partner.node).collect()
+        self.nodes
+            .values()
+            .filter(|known| known.is_blocked(now))
+            .map(|known| known.partner.node)
+            .collect()
     }
 
     /// Those of them that are alive.
     pub fn unheard(&self, now: Instant) -> BTreeSet<NodeId> {
-        let alive = self.nodes.values().filter(|known| known.partner.is_live && known.is_blocked(now));
+        let alive = self
+            .nodes
+            .values()
+            .filter(|known| known.partner.is_live && known.is_blocked(now));
         alive.map(|known| known.partner.node).collect()
     }
 }
@@ -143,7 +186,11 @@ mod tests {
     }
 
     fn hearing(count: u64) -> UdpHearing {
-        let partner = |node| GossipPartner { node: NodeId(node), address: Some(address(node)), is_live: true };
+        let partner = |node| GossipPartner {
+            node: NodeId(node),
+            address: Some(address(node)),
+            is_live: true,
+        };
         let mut hearing = UdpHearing::default();
         hearing.set_partners((1..=count).map(partner), at(0));
         hearing
@@ -152,8 +199,17 @@ mod tests {
     #[test]
     fn addresses_of_links_and_messages_with_an_id_are_recognised() {
         let node = NodeId(u64::MAX - 1);
-        assert_eq!((linked_node(link_address(node)), id_in(&id_message(node))), (Some(node), Some(node)));
-        assert_eq!((linked_node("[::1]:0".parse().unwrap()), linked_node(address(1))), (None, None));
+        assert_eq!(
+            (linked_node(link_address(node)), id_in(&id_message(node))),
+            (Some(node), Some(node))
+        );
+        assert_eq!(
+            (
+                linked_node("[::1]:0".parse().unwrap()),
+                linked_node(address(1))
+            ),
+            (None, None)
+        );
         assert_eq!(id_in(b"node7"), None);
     }
 
@@ -175,7 +231,11 @@ mod tests {
             hearing.on_message(link_address(NodeId(1)), None, at(round * 200));
         }
         assert!(hearing.unheard(at(1_999)).is_empty());
-        assert_eq!(hearing.unheard(at(2_000)), BTreeSet::from([NodeId(1)]), "node 2 may be dead");
+        assert_eq!(
+            hearing.unheard(at(2_000)),
+            BTreeSet::from([NodeId(1)]),
+            "node 2 may be dead"
+        );
         hearing.on_message(address(99), Some(NodeId(1)), at(2_100));
         assert!(hearing.blocked(at(2_100)).is_empty());
     }

@@ -1,4 +1,5 @@
-//! Nodes over UDP on the loopback address. These tests check results only; `convergence_test` checks the times.
+//! Nodes over UDP on the loopback address. These tests check results only; `convergence_test`
+//! checks the times.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +51,11 @@ struct Kind {
 
 impl Default for Kind {
     fn default() -> Self {
-        Self { cluster: "test", key: [0; 32], node_start: 1 }
+        Self {
+            cluster: "test",
+            key: [0; 32],
+            node_start: 1,
+        }
     }
 }
 
@@ -60,13 +65,30 @@ impl MemberNode {
         Self::on(socket, address, node, seeds, kind)
     }
 
-    fn on(socket: UdpSocket, address: SocketAddr, node: u64, seeds: &[String], kind: &Kind) -> Self {
+    fn on(
+        socket: UdpSocket,
+        address: SocketAddr,
+        node: u64,
+        seeds: &[String],
+        kind: &Kind,
+    ) -> Self {
         let tasks = Tasks::new();
         let keys = ClusterKeys::new([kind.key]);
-        let mut config = MembershipConfig::new(kind.cluster, keys, NodeId(node), kind.node_start, address);
+        let mut config =
+            MembershipConfig::new(kind.cluster, keys, NodeId(node), kind.node_start, address);
         config.tuning.resolve_every = Duration::from_millis(200);
-        let started = GossipHandle::start(config, vec![socket.into()], announcement(node), seeds.to_vec(), &tasks);
-        Self { membership: started.unwrap(), tasks, address }
+        let started = GossipHandle::start(
+            config,
+            vec![socket.into()],
+            announcement(node),
+            seeds.to_vec(),
+            &tasks,
+        );
+        Self {
+            membership: started.unwrap(),
+            tasks,
+            address,
+        }
     }
 
     fn seed(&self) -> Vec<String> {
@@ -76,11 +98,21 @@ impl MemberNode {
     async fn sees(&self, wanted: impl FnMut(&Arc<GossipMembers>) -> bool) {
         let mut view = self.membership.members();
         let waited = tokio::time::timeout(TIMEOUT, view.wait_for(wanted)).await;
-        drop(waited.expect("the view does not meet the condition in time").expect("gossip runs"));
+        drop(
+            waited
+                .expect("the view does not meet the condition in time")
+                .expect("gossip runs"),
+        );
     }
 
     async fn sees_live(&self, nodes: &[u64]) {
-        self.sees(|members| members.live().map(|member| member.node.0).eq(nodes.iter().copied())).await;
+        self.sees(|members| {
+            members
+                .live()
+                .map(|member| member.node.0)
+                .eq(nodes.iter().copied())
+        })
+        .await;
     }
 
     async fn counts(&self, counter: impl Fn(&GossipCounters) -> &AtomicU64) {
@@ -89,7 +121,9 @@ impl MemberNode {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, counted).await.expect("the counter rises in time");
+        tokio::time::timeout(TIMEOUT, counted)
+            .await
+            .expect("the counter rises in time");
     }
 
     fn restarts(&self) -> u64 {
@@ -122,7 +156,13 @@ async fn end(nodes: Vec<MemberNode>) {
 
 #[tokio::test]
 async fn five_nodes_find_each_other_through_one_seed() {
-    for kind in [Kind::default(), Kind { key: [7; 32], ..Kind::default() }] {
+    for kind in [
+        Kind::default(),
+        Kind {
+            key: [7; 32],
+            ..Kind::default()
+        },
+    ] {
         let nodes = cluster(5, &kind).await;
         let seen = nodes[0].membership.members().borrow().clone();
         let fourth = seen.get(NodeId(4)).unwrap();
@@ -139,15 +179,28 @@ async fn a_killed_node_is_dead_and_its_restart_replaces_it() {
     let address = victim.address;
     victim.end().await;
     nodes[0].sees_live(&[1, 2]).await;
-    let dead = nodes[0].membership.members().borrow().get(NodeId(3)).unwrap().standing;
+    let dead = nodes[0]
+        .membership
+        .members()
+        .borrow()
+        .get(NodeId(3))
+        .unwrap()
+        .standing;
     assert!(matches!(dead, MemberStanding::Dead { .. }), "{dead:?}");
     let socket = UdpSocket::bind(address).unwrap();
-    let next = Kind { node_start: 2, ..Kind::default() };
+    let next = Kind {
+        node_start: 2,
+        ..Kind::default()
+    };
     nodes.push(MemberNode::on(socket, address, 3, &nodes[1].seed(), &next));
     for node in &nodes {
         // Another node may still see the earlier start as alive.
-        node.sees(|members| members.get(NodeId(3)).is_some_and(|member| member.is_live() && member.node_start == 2))
-            .await;
+        node.sees(|members| {
+            members
+                .get(NodeId(3))
+                .is_some_and(|member| member.is_live() && member.node_start == 2)
+        })
+        .await;
         node.sees_live(&[1, 2, 3]).await;
     }
     end(nodes).await;
@@ -158,19 +211,34 @@ async fn a_restarted_node_replaces_its_earlier_start_before_that_is_dead() {
     let mut nodes = cluster(3, &Kind::default()).await;
     let victim = nodes.pop().unwrap();
     victim.end().await;
-    nodes.push(MemberNode::start(3, &nodes[0].seed(), &Kind { node_start: 2, ..Kind::default() }));
+    nodes.push(MemberNode::start(
+        3,
+        &nodes[0].seed(),
+        &Kind {
+            node_start: 2,
+            ..Kind::default()
+        },
+    ));
     for node in &nodes {
-        node.sees(|members| members.get(NodeId(3)).is_some_and(|member| member.is_live() && member.node_start == 2))
-            .await;
+        node.sees(|members| {
+            members
+                .get(NodeId(3))
+                .is_some_and(|member| member.is_live() && member.node_start == 2)
+        })
+        .await;
     }
     end(nodes).await;
 }
 
 #[tokio::test]
 async fn nodes_without_the_right_key_are_kept_out() {
-    let kind = |key| Kind { key, ..Kind::default() };
+    let kind = |key| Kind {
+        key,
+        ..Kind::default()
+    };
     let nodes = cluster(2, &kind([1; 32])).await;
-    let outsiders = [kind([0; 32]), kind([2; 32])].map(|kind| MemberNode::start(9, &nodes[0].seed(), &kind));
+    let outsiders =
+        [kind([0; 32]), kind([2; 32])].map(|kind| MemberNode::start(9, &nodes[0].seed(), &kind));
     for outsider in &outsiders {
         // They ask in every round and get no answers. Without answers they see no other node.
         outsider.counts(|counters| &counters.datagrams_sent).await;
@@ -191,12 +259,20 @@ async fn nodes_without_the_right_key_are_kept_out() {
 #[tokio::test]
 async fn nodes_of_another_cluster_name_or_id_are_kept_out() {
     let nodes = cluster(2, &Kind::default()).await;
-    let other = MemberNode::start(8, &nodes[0].seed(), &Kind { cluster: "other", ..Kind::default() });
+    let other = MemberNode::start(
+        8,
+        &nodes[0].seed(),
+        &Kind {
+            cluster: "other",
+            ..Kind::default()
+        },
+    );
     other.counts(|counters| &counters.messages_received).await;
     let twin = MemberNode::start(9, &nodes[0].seed(), &Kind::default());
     twin.sees_live(&[1, 2, 9]).await;
     nodes[0].sees_live(&[1, 2, 9]).await;
-    twin.membership.publish(|me| me.cluster = Some(ClusterId(2)));
+    twin.membership
+        .publish(|me| me.cluster = Some(ClusterId(2)));
     nodes[0].sees_live(&[1, 2]).await;
     twin.sees_live(&[9]).await;
     for node in &nodes {
@@ -209,13 +285,24 @@ async fn nodes_of_another_cluster_name_or_id_are_kept_out() {
 #[tokio::test]
 async fn published_changes_and_removals_reach_all_nodes() {
     let nodes = cluster(3, &Kind::default()).await;
-    let healthy = |healthy| Some(ViewApp { id: "shop".into(), healthy, ready: true });
+    let healthy = |healthy| {
+        Some(ViewApp {
+            id: "shop".into(),
+            healthy,
+            ready: true,
+        })
+    };
     nodes[2].membership.publish(|me| {
         me.app = healthy(true);
         me.types = (0..200).map(|n| (format!("Type{n}").into(), n)).collect();
     });
     for node in &nodes {
-        node.sees(|members| members.get(NodeId(3)).is_some_and(|member| member.said.types.len() == 200)).await;
+        node.sees(|members| {
+            members
+                .get(NodeId(3))
+                .is_some_and(|member| member.said.types.len() == 200)
+        })
+        .await;
     }
     nodes[2].membership.publish(|me| {
         me.app = healthy(false);
@@ -238,11 +325,18 @@ async fn a_seed_may_be_a_host_name_and_may_be_given_later() {
     let name = format!("localhost:{}", first.address.port());
     // The other seeds do not answer, do not exist, or are the node itself.
     let (silent, nowhere) = socket();
-    let seeds = [nowhere.to_string(), "10.255.255.1:9".to_owned(), "no port".to_owned(), name];
+    let seeds = [
+        nowhere.to_string(),
+        "10.255.255.1:9".to_owned(),
+        "no port".to_owned(),
+        name,
+    ];
     let second = MemberNode::start(2, &seeds, &Kind::default());
     second.sees_live(&[1, 2]).await;
     let third = MemberNode::start(3, &[], &Kind::default());
-    third.membership.seed(vec![third.address.to_string(), second.address.to_string()]);
+    third
+        .membership
+        .seed(vec![third.address.to_string(), second.address.to_string()]);
     third.sees_live(&[1, 2, 3]).await;
     drop(silent);
     end(vec![first, second, third]).await;
@@ -255,16 +349,30 @@ async fn a_node_that_leaves_is_never_seen_as_dead() {
     leaver.membership.leave().await;
     for node in &nodes {
         node.sees_live(&[1, 2]).await;
-        let standing = node.membership.members().borrow().get(NodeId(3)).unwrap().standing;
-        assert!(matches!(standing, MemberStanding::Left { .. }), "{standing:?}");
+        let standing = node
+            .membership
+            .members()
+            .borrow()
+            .get(NodeId(3))
+            .unwrap()
+            .standing;
+        assert!(
+            matches!(standing, MemberStanding::Left { .. }),
+            "{standing:?}"
+        );
     }
     end(nodes).await;
     leaver.end().await;
 }
 
 /// The messages that a node sends to a seed which never answers.
-async fn first_message(node: &MemberNode, seed: &tokio::net::UdpSocket, keys: ClusterKeys) -> Vec<u8> {
-    node.membership.seed(vec![seed.local_addr().unwrap().to_string()]);
+async fn first_message(
+    node: &MemberNode,
+    seed: &tokio::net::UdpSocket,
+    keys: ClusterKeys,
+) -> Vec<u8> {
+    node.membership
+        .seed(vec![seed.local_addr().unwrap().to_string()]);
     let mut assembler = MessageAssembler::new(keys);
     let mut buffer = [0; 2_000];
     loop {
@@ -293,7 +401,11 @@ async fn no_datagram_stops_a_node_from_gossiping() {
             }),
             1 => message.truncate(random.random_range(1..message.len())),
             2 => message.extend((0..random.random_range(1..50)).map(|_| rand::random::<u8>())),
-            _ => message = (0..random.random_range(1..200)).map(|_| rand::random()).collect(),
+            _ => {
+                message = (0..random.random_range(1..200))
+                    .map(|_| rand::random())
+                    .collect()
+            }
         }
         let mut datagrams = splitter.cut(&message, clock::wall()).unwrap();
         if random.random_ratio(1, 4) {
@@ -310,7 +422,8 @@ async fn no_datagram_stops_a_node_from_gossiping() {
     for one in [&node, &member] {
         one.membership.register([1, 2].map(NodeId));
     }
-    let found = |members: &Arc<GossipMembers>| members.get(NodeId(2)).is_some_and(GossipMember::is_live);
+    let found =
+        |members: &Arc<GossipMembers>| members.get(NodeId(2)).is_some_and(GossipMember::is_live);
     node.sees(found).await;
     end(vec![node, member]).await;
 }
@@ -319,13 +432,28 @@ async fn no_datagram_stops_a_node_from_gossiping() {
 async fn a_message_beyond_the_limits_is_dropped_before_the_library_decodes_it() {
     let node = MemberNode::start(1, &[], &Kind::default());
     let attacker = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let message = [&45_139u16.to_le_bytes()[..], &[0, 2], &[2, 0, 0].repeat(5_000), &[0]].concat();
+    let message = [
+        &45_139u16.to_le_bytes()[..],
+        &[0, 2],
+        &[2, 0, 0].repeat(5_000),
+        &[0],
+    ]
+    .concat();
     assert!(ChitchatMessage::deserialize(&mut message.as_slice()).is_ok());
-    for datagram in MessageSplitter::new(keys(), 0).cut(&message, clock::wall()).unwrap() {
+    for datagram in MessageSplitter::new(keys(), 0)
+        .cut(&message, clock::wall())
+        .unwrap()
+    {
         attacker.send_to(&datagram, node.address).await.unwrap();
     }
     node.counts(|counters| &counters.malformed).await;
-    assert_eq!(node.membership.counters().messages_received.load(Ordering::Relaxed), 0);
+    assert_eq!(
+        node.membership
+            .counters()
+            .messages_received
+            .load(Ordering::Relaxed),
+        0
+    );
     node.end().await;
 }
 
@@ -338,38 +466,70 @@ async fn nodes_that_a_program_invents_do_not_keep_the_others_apart() {
     let (mut splitter, mut next) = (MessageSplitter::new(keys(), 0), 1_000);
     let flood = async {
         // Two of these messages name more nodes than any message may.
-        while nodes[0].membership.counters().ignored.load(Ordering::Relaxed) < 5_000 {
-            for datagram in splitter.cut(&question(next..next + 900), clock::wall()).unwrap() {
+        while nodes[0]
+            .membership
+            .counters()
+            .ignored
+            .load(Ordering::Relaxed)
+            < 5_000
+        {
+            for datagram in splitter
+                .cut(&question(next..next + 900), clock::wall())
+                .unwrap()
+            {
                 attacker.send_to(&datagram, nodes[0].address).await.unwrap();
             }
             next += 900;
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, flood).await.expect("the node ignores them in time");
+    tokio::time::timeout(TIMEOUT, flood)
+        .await
+        .expect("the node ignores them in time");
     nodes.push(MemberNode::start(4, &nodes[0].seed(), &Kind::default()));
     register(&nodes[3]);
     nodes[2].membership.publish(|me| me.recovery = 9);
     for node in &nodes {
         node.sees_live(&[1, 2, 3, 4]).await;
-        node.sees(|members| members.get(NodeId(3)).is_some_and(|member| member.said.recovery == 9)).await;
+        node.sees(|members| {
+            members
+                .get(NodeId(3))
+                .is_some_and(|member| member.said.recovery == 9)
+        })
+        .await;
     }
     end(nodes).await;
 }
 
-/// A message that the library decodes and that then makes it panic: the version it gives a node is lower than the
-/// version of one of that node's values.
+/// A message that the library decodes and that then makes it panic: the version it gives a node is
+/// lower than the version of one of that node's values.
 fn poison(victim: &MemberNode) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat();
-    let SocketAddr::V4(address) = victim.address else { panic!("an IPv4 address") };
+    let SocketAddr::V4(address) = victim.address else {
+        panic!("an IPv4 address")
+    };
     let number = |number: u64| number.to_le_bytes();
     let (name, key) = (text(&announce::node_text(NodeId(1))), text("me"));
-    let id = [&name[..], &number(1), &[4], &address.ip().octets(), &address.port().to_le_bytes()].concat();
+    let id = [
+        &name[..],
+        &number(1),
+        &[4],
+        &address.ip().octets(),
+        &address.port().to_le_bytes(),
+    ]
+    .concat();
     let node = [&[0], &id[..], &number(0), &number(0)].concat();
     let value = [&[1], &key[..], &text("x"), &number(1_000), &[0]].concat();
     let version = [&[2][..], &number(500)].concat();
     let block = [node, value, version].concat();
-    [&45_139u16.to_le_bytes()[..], &[0, 2, 2], &(block.len() as u16).to_le_bytes(), &block, &[0]].concat()
+    [
+        &45_139u16.to_le_bytes()[..],
+        &[0, 2, 2],
+        &(block.len() as u16).to_le_bytes(),
+        &block,
+        &[0],
+    ]
+    .concat()
 }
 
 #[tokio::test]
@@ -378,13 +538,19 @@ async fn a_message_that_ends_the_library_only_restarts_it() {
     let attacker = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let message = poison(&nodes[0]);
     assert!(scan::acceptable(&message));
-    for datagram in MessageSplitter::new(keys(), 0).cut(&message, clock::wall()).unwrap() {
+    for datagram in MessageSplitter::new(keys(), 0)
+        .cut(&message, clock::wall())
+        .unwrap()
+    {
         attacker.send_to(&datagram, nodes[0].address).await.unwrap();
     }
     nodes[0].counts(|counters| &counters.restarts).await;
     for node in &nodes {
         let again = |members: &Arc<GossipMembers>| {
-            members.live().count() == 2 && members.get(NodeId(1)).is_some_and(|member| member.node_start == 2)
+            members.live().count() == 2
+                && members
+                    .get(NodeId(1))
+                    .is_some_and(|member| member.node_start == 2)
         };
         node.sees(again).await;
     }
@@ -396,20 +562,38 @@ async fn a_message_that_ends_the_library_only_restarts_it() {
 #[tokio::test]
 async fn gossip_without_a_socket_is_refused() {
     let config = MembershipConfig::new("test", keys(), NodeId(1), 1, ([127, 0, 0, 1], 1).into());
-    let started = GossipHandle::start(config, Vec::new(), NodeAnnouncement::default(), Vec::new(), &Tasks::new());
+    let started = GossipHandle::start(
+        config,
+        Vec::new(),
+        NodeAnnouncement::default(),
+        Vec::new(),
+        &Tasks::new(),
+    );
     assert!(started.is_err());
 }
 
 #[tokio::test]
 async fn nodes_of_both_address_families_gossip_over_one_socket_each() {
-    let Ok(six) = UdpSocket::bind("[::1]:0") else { return };
+    let Ok(six) = UdpSocket::bind("[::1]:0") else {
+        return;
+    };
     let six_at = six.local_addr().unwrap();
     let (four, four_at) = socket();
     let tasks = Tasks::new();
     let config = MembershipConfig::new("test", keys(), NodeId(1), 1, four_at);
-    let membership =
-        GossipHandle::start(config, vec![four.into(), six.into()], announcement(1), vec![], &tasks).unwrap();
-    let both = MemberNode { membership, tasks, address: four_at };
+    let membership = GossipHandle::start(
+        config,
+        vec![four.into(), six.into()],
+        announcement(1),
+        vec![],
+        &tasks,
+    )
+    .unwrap();
+    let both = MemberNode {
+        membership,
+        tasks,
+        address: four_at,
+    };
     let (socket, address) = {
         let socket = UdpSocket::bind("[::1]:0").unwrap();
         let address = socket.local_addr().unwrap();

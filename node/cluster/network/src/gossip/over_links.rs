@@ -22,45 +22,73 @@ pub(super) struct LinkGossip {
 
 impl LinkGossip {
     /// The addresses that the gossip library must ask in this round.
-    pub fn on_round(&mut self, config: &MembershipConfig, members: &GossipMembers) -> Vec<SocketAddr> {
-        let Some(links) = &config.links else { return Vec::new() };
-        // A gateway sends no datagrams. One that is not live gets a link, because it may be unable to make one itself.
+    pub fn on_round(
+        &mut self,
+        config: &MembershipConfig,
+        members: &GossipMembers,
+    ) -> Vec<SocketAddr> {
+        let Some(links) = &config.links else {
+            return Vec::new();
+        };
+        // A gateway sends no datagrams. One that is not live gets a link, because it may be unable
+        // to make one itself.
         let is_quiet = |member: &GossipMember| match member.standing {
             MemberStanding::Live => member.said.role == ViewRole::Gateway,
             MemberStanding::Dead { .. } => false,
             MemberStanding::Left { .. } => true,
         };
-        let should_send = |node: &NodeId| *node != config.node && !members.get(*node).is_some_and(is_quiet);
+        let should_send =
+            |node: &NodeId| *node != config.node && !members.get(*node).is_some_and(is_quiet);
         let others = config.registered.all().into_iter().filter(should_send);
         let partners = others.map(|node| {
             let member = members.get(node);
             let address = member.map(|member| member.gossip);
-            GossipPartner { node, address, is_live: member.is_some_and(GossipMember::is_live) }
+            GossipPartner {
+                node,
+                address,
+                is_live: member.is_some_and(GossipMember::is_live),
+            }
         });
         let (silent, blocked) = {
             let (mut hearing, now) = (config.hearing.lock(), clock::monotonic());
             hearing.set_partners(partners, now);
-            (hearing.silent(config.tuning.interval, now), hearing.blocked(now))
+            (
+                hearing.silent(config.tuning.interval, now),
+                hearing.blocked(now),
+            )
         };
         self.log(blocked, members, config.advertise.port());
         if silent.is_empty() {
             return Vec::new();
         }
         let neighbours = links.neighbours();
-        for node in silent.iter().filter(|node| !neighbours.contains(node)).sample(&mut rand::rng(), SILENT_PER_ROUND) {
+        for node in silent
+            .iter()
+            .filter(|node| !neighbours.contains(node))
+            .sample(&mut rand::rng(), SILENT_PER_ROUND)
+        {
             links.keep_link(*node);
         }
-        // The only node between two storage nodes may be a gateway, which passes on tunnels but no gossip.
-        let linked = silent.into_iter().filter(|node| neighbours.contains(node) || links.is_tunnelled(*node));
-        linked.map(hearing::link_address).sample(&mut rand::rng(), SILENT_PER_ROUND)
+        // The only node between two storage nodes may be a gateway, which passes on tunnels but no
+        // gossip.
+        let linked = silent
+            .into_iter()
+            .filter(|node| neighbours.contains(node) || links.is_tunnelled(*node));
+        linked
+            .map(hearing::link_address)
+            .sample(&mut rand::rng(), SILENT_PER_ROUND)
     }
 
     fn log(&mut self, blocked: BTreeSet<NodeId>, members: &GossipMembers, port: u16) {
-        let name = |node: NodeId| members.get(node).map_or_else(|| node.to_string(), |one| one.said.name.to_string());
+        let name = |node: NodeId| {
+            members
+                .get(node)
+                .map_or_else(|| node.to_string(), |one| one.said.name.to_string())
+        };
         for node in blocked.difference(&self.warned_of) {
             tracing::warn!(
-                "UDP datagrams from {} do not arrive at port {port} of this node; gossip uses the links instead. Check \
-                 the firewall",
+                "UDP datagrams from {} do not arrive at port {port} of this node; gossip uses \
+                 the links instead. Check the firewall",
                 name(*node)
             );
         }

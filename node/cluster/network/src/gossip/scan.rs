@@ -1,20 +1,20 @@
 //! Checks whether the gossip library may decode a message.
 //!
-//! The library trusts what it decodes: it unpacks compressed blocks of any size, and its arithmetic fails on a list of
-//! nodes that does not fit into a datagram. So this module first reads the structure of a message without unpacking
-//! anything, and rejects what exceeds a limit. The layout is that of the pinned version. The tests check it against the
-//! library.
+//! The library trusts what it decodes: it unpacks compressed blocks of any size, and its arithmetic
+//! fails on a list of nodes that does not fit into a datagram. So this module first reads the
+//! structure of a message without unpacking anything, and rejects what exceeds a limit. The layout
+//! is that of the pinned version. The tests check it against the library.
 
 /// Most nodes in one message, including restarts within the last minutes.
 const MAX_NODES: u16 = 1_000;
 /// Longest name of a node. An id in hexadecimal is shorter.
 const MAX_NODE_NAME: u16 = 64;
-/// Most compressed blocks of one message. The library fills a block with 16 KiB; an empty block can still unpack to 64
-/// KiB.
+/// Most compressed blocks of one message. The library fills a block with 16 KiB; an empty block can
+/// still unpack to 64 KiB.
 const MAX_BLOCKS: usize = 512;
 
-/// Lengths of the fields that follow a node's name in a digest: start number, port, and then heartbeat and two
-/// versions.
+/// Lengths of the fields that follow a node's name in a digest: start number, port, and then
+/// heartbeat and two versions.
 const GENERATION: usize = 8;
 const PORT: usize = 2;
 const COUNTERS: usize = 24;
@@ -29,9 +29,12 @@ pub struct DigestNode<'a> {
     pub id: &'a [u8],
 }
 
-/// Removes the nodes that `admits` refuses from the digest of an acceptable message. Returns how many these were.
+/// Removes the nodes that `admits` refuses from the digest of an acceptable message. Returns how
+/// many these were.
 pub fn retain_nodes(message: &mut Vec<u8>, admits: impl FnMut(&DigestNode<'_>) -> bool) -> usize {
-    let Some((refused, rest)) = retained(message, admits) else { return 0 };
+    let Some((refused, rest)) = retained(message, admits) else {
+        return 0;
+    };
     if refused > 0 {
         *message = rest;
     }
@@ -39,7 +42,10 @@ pub fn retain_nodes(message: &mut Vec<u8>, admits: impl FnMut(&DigestNode<'_>) -
 }
 
 /// `None`: the message has no digest.
-fn retained(message: &[u8], mut admits: impl FnMut(&DigestNode<'_>) -> bool) -> Option<(usize, Vec<u8>)> {
+fn retained(
+    message: &[u8],
+    mut admits: impl FnMut(&DigestNode<'_>) -> bool,
+) -> Option<(usize, Vec<u8>)> {
     let (head, mut rest) = message.split_at_checked(HEAD)?;
     matches!(head.last(), Some(0 | 1)).then_some(())?;
     let nodes = number(&mut rest)?;
@@ -52,7 +58,10 @@ fn retained(message: &[u8], mut admits: impl FnMut(&DigestNode<'_>) -> bool) -> 
             count += 1;
         }
     }
-    Some((usize::from(nodes - count), [head, &count.to_le_bytes(), &kept, rest].concat()))
+    Some((
+        usize::from(nodes - count),
+        [head, &count.to_le_bytes(), &kept, rest].concat(),
+    ))
 }
 
 /// Whether `message` has the library's layout and is within the limits.
@@ -156,14 +165,25 @@ mod tests {
     fn node(length: u16, version: u8) -> Vec<u8> {
         let address = if version == 4 { 4 } else { 16 };
         let rest = GENERATION + 1 + address + PORT + COUNTERS;
-        let mut node = [&length.to_le_bytes()[..], &vec![b'a'; usize::from(length)], &vec![0; rest]].concat();
+        let mut node = [
+            &length.to_le_bytes()[..],
+            &vec![b'a'; usize::from(length)],
+            &vec![0; rest],
+        ]
+        .concat();
         node[2 + usize::from(length) + GENERATION] = version;
         node
     }
 
     fn question(nodes: &[Vec<u8>]) -> Vec<u8> {
         let count = nodes.len() as u16;
-        message(&[&[0], &count.to_le_bytes(), &nodes.concat(), &4u16.to_le_bytes(), b"test"])
+        message(&[
+            &[0],
+            &count.to_le_bytes(),
+            &nodes.concat(),
+            &4u16.to_le_bytes(),
+            b"test",
+        ])
     }
 
     fn blocks(count: usize) -> Vec<u8> {
@@ -173,8 +193,16 @@ mod tests {
 
     #[test]
     fn messages_of_the_library_are_acceptable_only_at_their_exact_length() {
-        let names: Vec<_> = [(1, 4), (16, 6), (MAX_NODE_NAME, 4)].map(|(length, version)| node(length, version)).into();
-        for good in [question(&[]), question(&names), message(&[&[3]]), blocks(0), blocks(3)] {
+        let names: Vec<_> = [(1, 4), (16, 6), (MAX_NODE_NAME, 4)]
+            .map(|(length, version)| node(length, version))
+            .into();
+        for good in [
+            question(&[]),
+            question(&names),
+            message(&[&[3]]),
+            blocks(0),
+            blocks(3),
+        ] {
             assert!(acceptable(&good));
             assert!(ChitchatMessage::deserialize(&mut good.as_slice()).is_ok());
             assert!(!acceptable(&[&good[..], &[0]].concat()));
@@ -201,7 +229,12 @@ mod tests {
 
     #[test]
     fn another_version_or_kind_is_not_acceptable() {
-        for bad in [[0x54, 0xB0, 0, 3], [0x53, 0xB0, 1, 3], [0x53, 0xB0, 0, 4], [0x53, 0xB0, 0, 255]] {
+        for bad in [
+            [0x54, 0xB0, 0, 3],
+            [0x53, 0xB0, 1, 3],
+            [0x53, 0xB0, 0, 4],
+            [0x53, 0xB0, 0, 255],
+        ] {
             assert!(!acceptable(&bad));
         }
         assert!(!acceptable(&question(&[node(1, 5)])));

@@ -1,11 +1,14 @@
-//! The addresses of the seeds: some are given as IP addresses, others as host names that are resolved again and again.
+//! The addresses of the seeds: some are given as IP addresses, others as host names that are
+//! resolved again and again.
 //!
-//! A host name may stand for several nodes, and its addresses may change. If resolving fails, the last answer stays in
-//! use. Only a few names are resolved at a time, and none is resolved again before its answer has come, because each
-//! look-up occupies a thread until the system's resolver gives up.
+//! A host name may stand for several nodes, and its addresses may change. If resolving fails, the
+//! last answer stays in use. Only a few names are resolved at a time, and none is resolved again
+//! before its answer has come, because each look-up occupies a thread until the system's resolver
+//! gives up.
 //!
-//! A gateway uses its seeds only while it has no home node. At other times it resolves them only when they change,
-//! because a cluster may have thousands of gateways, and in Kubernetes each look-up is about ten DNS queries.
+//! A gateway uses its seeds only while it has no home node. At other times it resolves them only
+//! when they change, because a cluster may have thousands of gateways, and in Kubernetes each
+//! look-up is about ten DNS queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +28,8 @@ const MAX_ADDRESSES: usize = 32;
 /// Most look-ups at a time.
 const MAX_LOOKUPS: usize = 4;
 
-/// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop. It repeats look-ups only while `needed`.
+/// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop. It repeats look-ups only
+/// while `needed`.
 pub async fn follow(
     mut seeds: watch::Receiver<Vec<String>>,
     addresses: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
@@ -34,13 +38,16 @@ pub async fn follow(
     tasks: Tasks,
 ) {
     let mut book = SeedBook::default();
-    // If the handle is dropped, the seeds cannot change any more, but their names must still be resolved.
+    // If the handle is dropped, the seeds cannot change any more, but their names must still be
+    // resolved.
     let mut no_publisher = false;
     'seeds: loop {
         book.keep(&seeds.borrow_and_update().clone());
         publish(&book, &addresses);
         let names: Vec<_> = book.names.keys().cloned().collect();
-        let mut answers = stream::iter(names).map(look_up).buffer_unordered(MAX_LOOKUPS);
+        let mut answers = stream::iter(names)
+            .map(look_up)
+            .buffer_unordered(MAX_LOOKUPS);
         loop {
             tokio::select! {
                 biased;
@@ -111,7 +118,10 @@ struct SeedName {
 impl SeedBook {
     fn keep(&mut self, wanted: &[String]) {
         if wanted.len() > MAX_SEEDS {
-            tracing::warn!(given = wanted.len(), "only the first {MAX_SEEDS} seeds are used");
+            tracing::warn!(
+                given = wanted.len(),
+                "only the first {MAX_SEEDS} seeds are used"
+            );
         }
         let (mut fixed, mut names) = (BTreeSet::new(), BTreeMap::new());
         for seed in wanted.iter().take(MAX_SEEDS) {
@@ -128,16 +138,25 @@ impl SeedBook {
     }
 
     fn learn(&mut self, name: &str, answer: SeedLookup) {
-        let Some(known) = self.names.get_mut(name) else { return };
+        let Some(known) = self.names.get_mut(name) else {
+            return;
+        };
         match answer {
             Ok(addresses) => {
                 if known.warned {
                     tracing::info!(name, "the host name of the seed can be resolved again");
                 }
-                *known = SeedName { addresses, warned: false };
+                *known = SeedName {
+                    addresses,
+                    warned: false,
+                };
             }
             Err(error) if !known.warned => {
-                tracing::warn!(name, error, "the host name of the seed cannot be resolved; it is tried again");
+                tracing::warn!(
+                    name,
+                    error,
+                    "the host name of the seed cannot be resolved; it is tried again"
+                );
                 known.warned = true;
             }
             Err(_) => {}
@@ -145,7 +164,12 @@ impl SeedBook {
     }
 
     fn addresses(&self) -> BTreeSet<SocketAddr> {
-        self.names.values().flat_map(|name| &name.addresses).chain(&self.fixed).copied().collect()
+        self.names
+            .values()
+            .flat_map(|name| &name.addresses)
+            .chain(&self.fixed)
+            .copied()
+            .collect()
     }
 }
 
@@ -159,17 +183,28 @@ mod tests {
 
     fn book(seeds: &[&str]) -> SeedBook {
         let mut book = SeedBook::default();
-        book.keep(&seeds.iter().map(|seed| (*seed).to_owned()).collect::<Vec<_>>());
+        book.keep(
+            &seeds
+                .iter()
+                .map(|seed| (*seed).to_owned())
+                .collect::<Vec<_>>(),
+        );
         book
     }
 
     #[test]
     fn addresses_are_used_at_once_and_names_from_their_first_answer() {
         let mut book = book(&["10.0.0.1:5", "[::1]:5", "cats:5", "no port"]);
-        assert_eq!(book.addresses(), BTreeSet::from([at("10.0.0.1:5"), at("[::1]:5")]));
+        assert_eq!(
+            book.addresses(),
+            BTreeSet::from([at("10.0.0.1:5"), at("[::1]:5")])
+        );
         book.learn("cats:5", Ok(vec![at("10.0.0.2:5"), at("10.0.0.1:5")]));
         book.learn("no port", Err("invalid".into()));
-        assert_eq!(book.addresses(), BTreeSet::from([at("10.0.0.1:5"), at("10.0.0.2:5"), at("[::1]:5")]));
+        assert_eq!(
+            book.addresses(),
+            BTreeSet::from([at("10.0.0.1:5"), at("10.0.0.2:5"), at("[::1]:5")])
+        );
     }
 
     #[test]
@@ -195,7 +230,11 @@ mod tests {
     #[test]
     fn the_number_of_seeds_is_limited() {
         let mut book = SeedBook::default();
-        book.keep(&(0..MAX_SEEDS + 5).map(|n| format!("10.0.0.1:{}", n + 1)).collect::<Vec<_>>());
+        book.keep(
+            &(0..MAX_SEEDS + 5)
+                .map(|n| format!("10.0.0.1:{}", n + 1))
+                .collect::<Vec<_>>(),
+        );
         assert_eq!(book.addresses().len(), MAX_SEEDS);
     }
 
@@ -203,7 +242,11 @@ mod tests {
     async fn names_are_resolved_again_only_when_they_are_needed() {
         let (sender, mut needed) = watch::channel(false);
         let mut refresh = std::pin::pin!(next_refresh(Duration::from_secs(3), &mut needed));
-        assert!(tokio::time::timeout(Duration::from_secs(3_600), &mut refresh).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_secs(3_600), &mut refresh)
+                .await
+                .is_err()
+        );
 
         sender.send_replace(true);
         assert!(tokio::time::timeout(Duration::ZERO, refresh).await.is_ok());
@@ -214,15 +257,29 @@ mod tests {
         let (sender, seeds) = watch::channel(vec!["localhost:7".to_owned()]);
         let (found, mut addresses) = watch::channel(Arc::default());
         let tasks = Tasks::new();
-        let following = follow(seeds, found, watch::channel(true).1, Duration::from_millis(5), tasks.clone());
+        let following = follow(
+            seeds,
+            found,
+            watch::channel(true).1,
+            Duration::from_millis(5),
+            tasks.clone(),
+        );
         let checks = async {
-            addresses.wait_for(|all| all.contains(&at("127.0.0.1:7"))).await.unwrap();
+            addresses
+                .wait_for(|all| all.contains(&at("127.0.0.1:7")))
+                .await
+                .unwrap();
             sender.send_replace(vec!["10.0.0.1:8".to_owned()]);
-            addresses.wait_for(|all| **all == BTreeSet::from([at("10.0.0.1:8")])).await.unwrap();
+            addresses
+                .wait_for(|all| **all == BTreeSet::from([at("10.0.0.1:8")]))
+                .await
+                .unwrap();
             drop(sender);
             tasks.stop();
         };
         let both = async { tokio::join!(following, checks) };
-        tokio::time::timeout(Duration::from_secs(20), both).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), both)
+            .await
+            .unwrap();
     }
 }

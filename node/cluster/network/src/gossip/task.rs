@@ -1,16 +1,18 @@
-//! Runs the gossip library: starts it, gives it this node's announcement, reads what it knows of other nodes, and stops
-//! it.
+//! Runs the gossip library: starts it, gives it this node's announcement, reads what it knows of
+//! other nodes, and stops it.
 //!
-//! This task reads the library's state twice per round and does not subscribe to its events: those copy the state of
-//! every node each time, and do not include dead nodes. An announcement is decoded again only when its version has
-//! changed.
+//! This task reads the library's state twice per round and does not subscribe to its events: those
+//! copy the state of every node each time, and do not include dead nodes. An announcement is
+//! decoded again only when its version has changed.
 //!
-//! This module contacts the seeds itself. While no other node is known, it asks some seeds in every round. Later it
-//! sometimes asks those that are not live, so that two halves of a cluster find each other again after a network
-//! partition. A seed that does not answer costs one datagram and no log line.
+//! This module contacts the seeds itself. While no other node is known, it asks some seeds in every
+//! round. Later it sometimes asks those that are not live, so that two halves of a cluster find
+//! each other again after a network partition. A seed that does not answer costs one datagram and
+//! no log line.
 //!
-//! A change of this node's announcement is pushed to a few peers at once. All others have it a few rounds later. If the
-//! library ends by itself, it is started again with a higher start number. That is counted and logged as an error.
+//! A change of this node's announcement is pushed to a few peers at once. All others have it a few
+//! rounds later. If the library ends by itself, it is started again with a higher start number.
+//! That is counted and logged as an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,7 +26,9 @@ use callboard_cluster_core::view::ClusterView;
 use callboard_types::NodeId;
 use callboard_util::Instant;
 use chitchat::transport::Transport;
-use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat,
+};
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +47,8 @@ const PUSH_TO: usize = 8;
 const LEAVE_PUSH_TO: usize = 64;
 /// Most seeds that are asked in one round.
 const SEEDS_PER_ROUND: usize = 3;
-/// Rounds between two questions to seeds while other nodes are known. A node that has lost its disk must get one while
-/// it listens for its old cluster.
+/// Rounds between two questions to seeds while other nodes are known. A node that has lost its disk
+/// must get one while it listens for its old cluster.
 const SEED_ROUNDS: u32 = 5;
 /// Registered nodes that are asked in a round while there are others.
 const REGISTERED_PER_ROUND: usize = 3;
@@ -58,10 +62,12 @@ pub(super) const STALL_GRACE: u32 = 3;
 const HEARS_ALL_WITHIN: Duration = Duration::from_secs(3);
 /// Pause before the library is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// How long a deleted key is remembered. A node that was away for longer gets the whole state again.
+/// How long a deleted key is remembered. A node that was away for longer gets the whole state
+/// again.
 const TOMBSTONES: Duration = Duration::from_secs(15 * 60);
 
-/// What connects the task of a node with its handle. A gateway that becomes a storage node passes it on to its next task.
+/// What connects the task of a node with its handle. A gateway that becomes a storage node passes
+/// it on to its next task.
 pub(super) struct GossipChannels {
     pub announced: watch::Receiver<NodeAnnouncement>,
     pub seeds: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
@@ -111,9 +117,24 @@ enum GossipEnd {
 }
 
 impl GossipTask {
-    pub fn new(config: MembershipConfig, channels: GossipChannels, transport: Arc<dyn Transport>) -> Self {
-        let inherited = channels.members.borrow().live().map(GossipMember::seen).collect();
-        Self { config, began: channels.time.now(), channels, transport, inherited }
+    pub fn new(
+        config: MembershipConfig,
+        channels: GossipChannels,
+        transport: Arc<dyn Transport>,
+    ) -> Self {
+        let inherited = channels
+            .members
+            .borrow()
+            .live()
+            .map(GossipMember::seen)
+            .collect();
+        Self {
+            config,
+            began: channels.time.now(),
+            channels,
+            transport,
+            inherited,
+        }
     }
 
     /// Gossips until the node leaves or the tasks stop.
@@ -125,7 +146,10 @@ impl GossipTask {
                 GossipEnd::Stopped => return,
                 GossipEnd::Left => break,
                 GossipEnd::Failed => {
-                    tracing::error!(node_start, "the gossip library ended unexpectedly and is started again");
+                    tracing::error!(
+                        node_start,
+                        "the gossip library ended unexpectedly and is started again"
+                    );
                     GossipCounters::add(&self.channels.counters.restarts, 1);
                     node_start += 1;
                     tokio::select! {
@@ -145,14 +169,24 @@ impl GossipTask {
         let time = self.channels.time;
         let mut said = announce::EncodedKeys::default();
         let me = self.config.id(node_start);
-        let handle = match spawn_chitchat(self.config.library(me.clone()), Vec::new(), &*self.transport).await {
+        let handle = match spawn_chitchat(
+            self.config.library(me.clone()),
+            Vec::new(),
+            &*self.transport,
+        )
+        .await
+        {
             Ok(handle) => handle,
             Err(error) => {
                 tracing::error!(%error, "gossip cannot start");
                 return GossipEnd::Failed;
             }
         };
-        let mut library = GossipLibrary { handle, me, read: BTreeMap::new() };
+        let mut library = GossipLibrary {
+            handle,
+            me,
+            read: BTreeMap::new(),
+        };
         let mut ended = pin!(library.handle.termination_watcher());
         let tuning = self.config.tuning.clone();
         let mut ticks = clock::beats(tuning.interval / READS_PER_ROUND);
@@ -187,8 +221,12 @@ impl GossipTask {
                 _ = ticks.tick() => false,
             };
             if time.now().saturating_since(awake) > tuning.interval * STALL {
-                self.channels.observer.stalled(time.now(), tuning.interval * STALL_GRACE);
-                self.channels.gateways.send_modify(|gateways| gateways.stalled(time.now()));
+                self.channels
+                    .observer
+                    .stalled(time.now(), tuning.interval * STALL_GRACE);
+                self.channels
+                    .gateways
+                    .send_modify(|gateways| gateways.stalled(time.now()));
             }
             awake = time.now();
             if push {
@@ -202,7 +240,9 @@ impl GossipTask {
                     let members = self.channels.members.borrow().clone();
                     library.ask(over_links.on_round(&self.config, &members));
                     let is_live = |node| members.get(node).is_some_and(GossipMember::is_live);
-                    self.channels.gateways.send_if_modified(|own| own.expire(time.now(), tuning.forget_dead, is_live));
+                    self.channels.gateways.send_if_modified(|own| {
+                        own.expire(time.now(), tuning.forget_dead, is_live)
+                    });
                 }
                 tick = tick.wrapping_add(1);
             }
@@ -214,7 +254,8 @@ impl GossipTask {
         let now = self.channels.time.now();
         let mut seen = library.read_members(now).await;
         let is_new = now.saturating_since(self.began) < HEARS_ALL_WITHIN;
-        self.inherited.retain(|old| is_new && !seen.iter().any(|one| one.node == old.node && one.alive));
+        self.inherited
+            .retain(|old| is_new && !seen.iter().any(|one| one.node == old.node && one.alive));
         seen.extend(self.inherited.iter().cloned());
         self.channels.show(seen);
     }
@@ -238,16 +279,39 @@ impl GossipTask {
         let own = self.config.advertise;
         let seeds = self.channels.seeds.borrow().clone();
         let members = self.channels.members.borrow().clone();
-        let gateways = || members.live().filter(|member| member.said.role == ViewRole::Gateway);
-        let is_live = |seed: &SocketAddr| live.contains(seed) || gateways().any(|member| member.gossip == *seed);
-        let candidates = seeds.iter().copied().filter(|seed| *seed != own && !is_live(seed));
-        let count = if live.is_empty() || round.is_multiple_of(SEED_ROUNDS) { SEEDS_PER_ROUND } else { 0 };
+        let gateways = || {
+            members
+                .live()
+                .filter(|member| member.said.role == ViewRole::Gateway)
+        };
+        let is_live = |seed: &SocketAddr| {
+            live.contains(seed) || gateways().any(|member| member.gossip == *seed)
+        };
+        let candidates = seeds
+            .iter()
+            .copied()
+            .filter(|seed| *seed != own && !is_live(seed));
+        let count = if live.is_empty() || round.is_multiple_of(SEED_ROUNDS) {
+            SEEDS_PER_ROUND
+        } else {
+            0
+        };
         library.ask(candidates.sample(&mut rand::rng(), count));
-        // The library asks any live nodes. Those that a program has invented must not keep it from the others.
-        let registered = members.live().filter(|member| self.config.registered.contains(member.node));
-        let registered: BTreeSet<_> = registered.map(|member| member.gossip).filter(|at| live.contains(at)).collect();
+        // The library asks any live nodes. Those that a program has invented must not keep it from
+        // the others.
+        let registered = members
+            .live()
+            .filter(|member| self.config.registered.contains(member.node));
+        let registered: BTreeSet<_> = registered
+            .map(|member| member.gossip)
+            .filter(|at| live.contains(at))
+            .collect();
         if registered.len() < live.len() {
-            library.ask(registered.into_iter().sample(&mut rand::rng(), REGISTERED_PER_ROUND));
+            library.ask(
+                registered
+                    .into_iter()
+                    .sample(&mut rand::rng(), REGISTERED_PER_ROUND),
+            );
         }
     }
 }
@@ -272,11 +336,15 @@ impl GossipLibrary {
     async fn set(&self, old: &GossipKeys, new: &GossipKeys) {
         let apply = |library: &mut Chitchat| {
             let own = library.self_node_state();
-            // Other nodes get the changes in this order, and the last key of a gateway must come last.
+            // Other nodes get the changes in this order, and the last key of a gateway must come
+            // last.
             for key in old.keys().filter(|key| !new.contains_key(*key)) {
                 own.delete(key);
             }
-            for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
+            for (key, value) in new
+                .iter()
+                .filter(|(key, value)| old.get(*key) != Some(value))
+            {
                 own.set(key, value);
             }
         };
@@ -285,7 +353,9 @@ impl GossipLibrary {
 
     async fn read_members(&mut self, now: Instant) -> Vec<SeenMember> {
         let (read, me) = (&mut self.read, &self.me);
-        self.handle.with_chitchat(|library| read_members(library, me, read, now)).await
+        self.handle
+            .with_chitchat(|library| read_members(library, me, read, now))
+            .await
     }
 
     /// The gossip addresses of the other live participants.
@@ -328,7 +398,9 @@ fn read_members(
     read.retain(|id, _| states.contains_key(id));
     let mut seen = Vec::with_capacity(states.len());
     for (id, state) in states {
-        let Some(node) = announce::node_of(&id.node_id) else { continue };
+        let Some(node) = announce::node_of(&id.node_id) else {
+            continue;
+        };
         let known = read.entry(id.clone()).or_default();
         if std::mem::replace(&mut known.version, state.max_version()) != state.max_version() {
             known.said = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
@@ -339,13 +411,27 @@ fn read_members(
             known.gateways.note_home_alive(now);
         }
         if let Some(said) = known.said.clone() {
-            seen.push(SeenMember { node, node_start: id.generation_id, gossip: id.gossip_advertise_addr, alive, said });
+            seen.push(SeenMember {
+                node,
+                node_start: id.generation_id,
+                gossip: id.gossip_advertise_addr,
+                alive,
+                said,
+            });
         }
     }
     // A gateway that has become a storage node speaks for itself.
-    let speaking: BTreeSet<_> = seen.iter().filter(|one| one.alive).map(|one| (one.node, one.node_start)).collect();
+    let speaking: BTreeSet<_> = seen
+        .iter()
+        .filter(|one| one.alive)
+        .map(|one| (one.node, one.node_start))
+        .collect();
     let gateways = gateways::seen(now, read.values().map(|known| &known.gateways));
-    seen.extend(gateways.into_iter().filter(|one| !speaking.contains(&(one.node, one.node_start))));
+    seen.extend(
+        gateways
+            .into_iter()
+            .filter(|one| !speaking.contains(&(one.node, one.node_start))),
+    );
     seen
 }
 
@@ -355,7 +441,15 @@ impl MembershipConfig {
     }
 
     fn library(&self, me: ChitchatId) -> ChitchatConfig {
-        let GossipTuning { interval, phi, initial_interval, window, max_interval, forget_dead, .. } = self.tuning;
+        let GossipTuning {
+            interval,
+            phi,
+            initial_interval,
+            window,
+            max_interval,
+            forget_dead,
+            ..
+        } = self.tuning;
         ChitchatConfig {
             chitchat_id: me,
             cluster_id: self.cluster.clone(),
@@ -376,7 +470,8 @@ impl MembershipConfig {
     }
 }
 
-/// The runtime's clock as the instants of pure code. It stops while the machine is suspended, and tests can pause it.
+/// The runtime's clock as the instants of pure code. It stops while the machine is suspended, and
+/// tests can pause it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct GossipClock {
     origin: tokio::time::Instant,
@@ -385,10 +480,14 @@ pub(super) struct GossipClock {
 
 impl GossipClock {
     pub fn start() -> Self {
-        Self { origin: clock::runtime(), at_origin: clock::monotonic() }
+        Self {
+            origin: clock::runtime(),
+            at_origin: clock::monotonic(),
+        }
     }
 
     pub fn now(&self) -> Instant {
-        self.at_origin.saturating_add(clock::runtime().saturating_duration_since(self.origin))
+        self.at_origin
+            .saturating_add(clock::runtime().saturating_duration_since(self.origin))
     }
 }

@@ -1,9 +1,11 @@
-//! Carries the gossip library's messages in this node's datagrams, over sockets that the node has bound.
+//! Carries the gossip library's messages in this node's datagrams, over sockets that the node has
+//! bound.
 //!
-//! To the library this transport never fails. A message that cannot be sent is counted and lost, like any datagram. A
-//! datagram that is not gossip of this cluster is counted and dropped.
+//! To the library this transport never fails. A message that cannot be sent is counted and lost,
+//! like any datagram. A datagram that is not gossip of this cluster is counted and dropped.
 //!
-//! There is at most one socket per address family. An answer is sent through the socket of its family.
+//! There is at most one socket per address family. An answer is sent through the socket of its
+//! family.
 
 use std::io;
 use std::net::SocketAddr;
@@ -59,7 +61,8 @@ pub struct GossipCounters {
     pub stale: AtomicU64,
     /// Datagrams that are not gossip or exceed a limit.
     pub malformed: AtomicU64,
-    /// Nodes in messages that were ignored, because the cluster does not know them and there are too many.
+    /// Nodes in messages that were ignored, because the cluster does not know them and there are
+    /// too many.
     pub ignored: AtomicU64,
     /// How often the gossip library ended unexpectedly and was started again.
     pub restarts: AtomicU64,
@@ -71,8 +74,8 @@ impl GossipCounters {
     }
 }
 
-/// The node's bound sockets, in the form that the gossip library opens. It may open them again after it has dropped
-/// them.
+/// The node's bound sockets, in the form that the gossip library opens. It may open them again
+/// after it has dropped them.
 #[derive(Debug)]
 pub struct GossipSockets {
     sockets: Arc<Vec<UdpSocket>>,
@@ -84,25 +87,48 @@ impl GossipSockets {
     /// # Errors
     ///
     /// If there is no socket, or the runtime does not accept one.
-    pub fn new(sockets: Vec<BoundUdp>, config: &MembershipConfig, counters: Arc<GossipCounters>) -> io::Result<Self> {
+    pub fn new(
+        sockets: Vec<BoundUdp>,
+        config: &MembershipConfig,
+        counters: Arc<GossipCounters>,
+    ) -> io::Result<Self> {
         if sockets.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "gossip needs a socket"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "gossip needs a socket",
+            ));
         }
-        let sockets: Vec<_> = sockets.into_iter().map(BoundUdp::start).collect::<io::Result<_>>()?;
-        Ok(Self { sockets: Arc::new(sockets), config: config.clone(), counters })
+        let sockets: Vec<_> = sockets
+            .into_iter()
+            .map(BoundUdp::start)
+            .collect::<io::Result<_>>()?;
+        Ok(Self {
+            sockets: Arc::new(sockets),
+            config: config.clone(),
+            counters,
+        })
     }
 
-    /// For a gateway: sends a datagram that ends as a question of the library does. A member ignores it. A node that has
-    /// lost its disk learns from it that its cluster still exists ([`super::names_cluster`]).
+    /// For a gateway: sends a datagram that ends as a question of the library does. A member
+    /// ignores it. A node that has lost its disk learns from it that its cluster still exists
+    /// ([`super::names_cluster`]).
     pub async fn show_cluster(&self, to: SocketAddr) {
         let name = self.config.cluster.as_bytes();
         let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
         let message = [&hearing::id_message(self.config.node), &length[..], name].concat();
-        let datagrams = MessageSplitter::new(self.config.keys.clone(), rand::random()).cut(&message, clock::wall());
-        send(&self.sockets, to, datagrams.unwrap_or_default(), &self.counters).await;
+        let datagrams = MessageSplitter::new(self.config.keys.clone(), rand::random())
+            .cut(&message, clock::wall());
+        send(
+            &self.sockets,
+            to,
+            datagrams.unwrap_or_default(),
+            &self.counters,
+        )
+        .await;
     }
 
-    /// For a gateway: notes who sends gossip of this cluster, and answers none of it. It never returns.
+    /// For a gateway: notes who sends gossip of this cluster, and answers none of it. It never
+    /// returns.
     pub async fn note_senders(&self, senders: watch::Sender<Option<SocketAddr>>) {
         let mut socket = self.socket();
         while let Ok((from, _)) = socket.recv().await {
@@ -201,13 +227,21 @@ impl Socket for OpenSocket {
 
 impl OpenSocket {
     /// Returns the node's address, and the datagrams with this node's id that must go there by UDP.
-    fn send_over_link(&mut self, node: NodeId, datagrams: Vec<Vec<u8>>) -> Option<(SocketAddr, Vec<Vec<u8>>)> {
+    fn send_over_link(
+        &mut self,
+        node: NodeId,
+        datagrams: Vec<Vec<u8>>,
+    ) -> Option<(SocketAddr, Vec<Vec<u8>>)> {
         let links = self.links.as_ref()?;
         for datagram in datagrams {
             links.send_datagram(node, datagram.into());
         }
         let address = self.hearing.lock().address(node)?;
-        Some((address, self.splitter.cut(&hearing::id_message(self.node), clock::wall())?))
+        Some((
+            address,
+            self.splitter
+                .cut(&hearing::id_message(self.node), clock::wall())?,
+        ))
     }
 
     fn poll_datagram(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(usize, SocketAddr)>> {
@@ -221,7 +255,9 @@ impl OpenSocket {
         let count = self.sockets.len();
         for step in 0..count {
             let at = (self.first + step) % count;
-            let Some(socket) = self.sockets.get(at) else { continue };
+            let Some(socket) = self.sockets.get(at) else {
+                continue;
+            };
             let mut buffer = ReadBuf::new(&mut self.buffer);
             if let Poll::Ready(received) = socket.poll_recv_from(cx, &mut buffer) {
                 self.first = at + 1;
@@ -235,7 +271,10 @@ impl OpenSocket {
     fn decode(&mut self, length: usize, from: SocketAddr) -> Option<ChitchatMessage> {
         GossipCounters::add(&self.counters.datagrams_received, 1);
         GossipCounters::add(&self.counters.bytes_received, length);
-        let mut message = match self.assembler.take(from, self.buffer.get(..length)?, clock::wall()) {
+        let mut message = match self
+            .assembler
+            .take(from, self.buffer.get(..length)?, clock::wall())
+        {
             Ok(message) => message?,
             Err(DatagramRefusal::Forged) => {
                 GossipCounters::add(&self.counters.forged, 1);
@@ -248,7 +287,8 @@ impl OpenSocket {
                 GossipCounters::add(&self.counters.stale, 1);
                 if self.may_warn() {
                     let minutes = STALE.as_secs() / 60;
-                    tracing::warn!(%from, "gossip of a node is ignored: its clock and this node's differ by more than {minutes} minutes");
+                    tracing::warn!(%from, "gossip of a node is ignored: its clock and this \
+                         node's differ by more than {minutes} minutes");
                 }
                 return None;
             }
@@ -258,7 +298,9 @@ impl OpenSocket {
             }
         };
         let named = hearing::id_in(&message);
-        self.hearing.lock().on_message(from, named, clock::monotonic());
+        self.hearing
+            .lock()
+            .on_message(from, named, clock::monotonic());
         if named.is_some() {
             return None;
         }
@@ -269,7 +311,11 @@ impl OpenSocket {
         } else {
             None
         };
-        let counter = if decoded.is_some() { &self.counters.messages_received } else { &self.counters.malformed };
+        let counter = if decoded.is_some() {
+            &self.counters.messages_received
+        } else {
+            &self.counters.malformed
+        };
         GossipCounters::add(counter, 1);
         decoded
     }
@@ -283,7 +329,9 @@ impl OpenSocket {
 
     fn may_warn(&mut self) -> bool {
         let now = clock::monotonic();
-        let may = self.warned_at.is_none_or(|last| now.saturating_since(last) >= WARN_EVERY);
+        let may = self
+            .warned_at
+            .is_none_or(|last| now.saturating_since(last) >= WARN_EVERY);
         if may {
             self.warned_at = Some(now);
         }
@@ -291,8 +339,15 @@ impl OpenSocket {
     }
 }
 
-async fn send(sockets: &[UdpSocket], to: SocketAddr, datagrams: Vec<Vec<u8>>, counters: &GossipCounters) {
-    let Some(socket) = socket_for(sockets, to) else { return };
+async fn send(
+    sockets: &[UdpSocket],
+    to: SocketAddr,
+    datagrams: Vec<Vec<u8>>,
+    counters: &GossipCounters,
+) {
+    let Some(socket) = socket_for(sockets, to) else {
+        return;
+    };
     for datagram in datagrams {
         match socket.send_to(&datagram, to).await {
             Ok(sent) => {
@@ -309,6 +364,10 @@ async fn send(sockets: &[UdpSocket], to: SocketAddr, datagrams: Vec<Vec<u8>>, co
 
 /// The socket that reaches `to`.
 fn socket_for(sockets: &[UdpSocket], to: SocketAddr) -> Option<&UdpSocket> {
-    let same = |socket: &&UdpSocket| socket.local_addr().is_ok_and(|own| own.is_ipv4() == to.is_ipv4());
+    let same = |socket: &&UdpSocket| {
+        socket
+            .local_addr()
+            .is_ok_and(|own| own.is_ipv4() == to.is_ipv4())
+    };
     sockets.iter().find(same).or(sockets.first())
 }

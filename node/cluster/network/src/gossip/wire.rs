@@ -4,23 +4,27 @@
 //! datagram = 0xCB · form · message u32 · part u8 · parts u8 · payload · time u64 · tag
 //! ```
 //!
-//! Every datagram ends with the time at which it was written and the HMAC-SHA256 of all bytes before the tag. A datagram
-//! whose tag does not match any of the keys is dropped without an answer. So strangers cannot add nodes, and cannot make a
-//! node send gossip. Datagrams are not encrypted. Only a node that is alone reacts: if a dropped datagram names its
-//! cluster, it asks the sender over a link ([`crate::foreign`]).
+//! Every datagram ends with the time at which it was written and the HMAC-SHA256 of all bytes
+//! before the tag. A datagram whose tag does not match any of the keys is dropped without an
+//! answer. So strangers cannot add nodes, and cannot make a node send gossip. Datagrams are not
+//! encrypted. Only a node that is alone reacts: if a dropped datagram names its cluster, it asks
+//! the sender over a link ([`crate::foreign`]).
 //!
-//! A cluster with encrypted links has secret keys. In any other one, the key is made of the cluster's id, which a node
-//! learns over a connection when it joins. Every program that can open a connection to a node of such a cluster can
-//! ask that node for the id. A program that can only send datagrams, perhaps with a false sender's address, cannot learn it.
+//! A cluster with encrypted links has secret keys. In any other one, the key is made of the
+//! cluster's id, which a node learns over a connection when it joins. Every program that can open a
+//! connection to a node of such a cluster can ask that node for the id. A program that can only
+//! send datagrams, perhaps with a false sender's address, cannot learn it.
 //!
-//! An attacker can send an old datagram again. This is harmless while the nodes in it are remembered, because their
-//! heartbeats and versions only rise. After that it could make a dead node look alive. By then the datagram is older
-//! than [`STALE`], and a cluster with secret keys drops it.
+//! An attacker can send an old datagram again. This is harmless while the nodes in it are
+//! remembered, because their heartbeats and versions only rise. After that it could make a dead
+//! node look alive. By then the datagram is older than [`STALE`], and a cluster with secret keys
+//! drops it.
 //!
-//! Each part is smaller than the packet size of ordinary networks, so no network has to fragment it. It also leaves
-//! room for the seal when the gossip library fills a whole UDP datagram. A message is complete when all its parts have
-//! arrived. If a part is lost, the next round sends the state again. Incomplete messages are kept up to a number and a
-//! size. The oldest are dropped first.
+//! Each part is smaller than the packet size of ordinary networks, so no network has to fragment
+//! it. It also leaves room for the seal when the gossip library fills a whole UDP datagram. A
+//! message is complete when all its parts have arrived. If a part is lost, the next round sends the
+//! state again. Incomplete messages are kept up to a number and a size. The oldest are dropped
+//! first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -38,8 +42,9 @@ const HEAD: usize = 8;
 const TIME: usize = 8;
 const TAG: usize = 32;
 const SEAL: usize = TIME + TAG;
-/// A sealed datagram is dropped if its time differs from this node's clock by more than this. Shorter than the time for
-/// which dead nodes are remembered, and longer than the error of most clocks.
+/// A sealed datagram is dropped if its time differs from this node's clock by more than this.
+/// Shorter than the time for which dead nodes are remembered, and longer than the error of most
+/// clocks.
 pub const STALE: Duration = Duration::from_secs(5 * 60);
 
 /// Longest datagram that is sent. It fits into an Ethernet frame with IPv6 inside a tunnel.
@@ -53,7 +58,8 @@ const MAX_PENDING: usize = 64;
 /// Most payload bytes of all incomplete messages.
 const MAX_PENDING_BYTES: usize = 2 << 20;
 
-/// The keys of a cluster. The first key signs, and a tag of any of them is accepted. Clones share the keys.
+/// The keys of a cluster. The first key signs, and a tag of any of them is accepted. Clones share
+/// the keys.
 #[derive(Clone)]
 pub struct ClusterKeys {
     keys: Arc<RwLock<Vec<hmac::Key>>>,
@@ -63,17 +69,24 @@ pub struct ClusterKeys {
 impl ClusterKeys {
     /// Secret keys, best first. Without any key, no datagram is sent or accepted.
     pub fn new(secrets: impl IntoIterator<Item = [u8; 32]>) -> Self {
-        let keys = Self { keys: Arc::default(), is_secret: true };
+        let keys = Self {
+            keys: Arc::default(),
+            is_secret: true,
+        };
         keys.replace(secrets);
         keys
     }
 
     /// The key of a cluster that has no secret ones.
     pub fn of_cluster(cluster: ClusterId) -> Self {
-        Self { is_secret: false, ..Self::new([Self::open_key(cluster)]) }
+        Self {
+            is_secret: false,
+            ..Self::new([Self::open_key(cluster)])
+        }
     }
 
-    /// That key as bytes: the id of the cluster. HMAC fills a short key with zeros (RFC 2104), so those do not count.
+    /// That key as bytes: the id of the cluster. HMAC fills a short key with zeros (RFC 2104), so
+    /// those do not count.
     pub fn open_key(cluster: ClusterId) -> [u8; 32] {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&cluster.0.to_be_bytes());
@@ -82,7 +95,10 @@ impl ClusterKeys {
 
     /// Replaces all keys, also in the clones.
     pub fn replace(&self, secrets: impl IntoIterator<Item = [u8; 32]>) {
-        *self.keys.write() = secrets.into_iter().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, &secret)).collect();
+        *self.keys.write() = secrets
+            .into_iter()
+            .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, &secret))
+            .collect();
     }
 
     /// `None` if there is no key yet.
@@ -91,7 +107,10 @@ impl ClusterKeys {
     }
 
     fn opens(&self, content: &[u8], tag: &[u8]) -> bool {
-        self.keys.read().iter().any(|key| hmac::verify(key, content, tag).is_ok())
+        self.keys
+            .read()
+            .iter()
+            .any(|key| hmac::verify(key, content, tag).is_ok())
     }
 }
 
@@ -101,14 +120,22 @@ impl std::fmt::Debug for ClusterKeys {
     }
 }
 
-/// Whether a datagram ends a question of the gossip library to a node of the cluster `name`. The tag is not checked.
+/// Whether a datagram ends a question of the gossip library to a node of the cluster `name`. The
+/// tag is not checked.
 pub fn names_cluster(datagram: &[u8], name: &str) -> bool {
-    let Some([MAGIC, SEALED, _, _, _, _, part, parts]) = datagram.first_chunk::<HEAD>().copied() else { return false };
-    let payload = datagram.get(HEAD..datagram.len().saturating_sub(SEAL)).unwrap_or_default();
+    let Some([MAGIC, SEALED, _, _, _, _, part, parts]) = datagram.first_chunk::<HEAD>().copied()
+    else {
+        return false;
+    };
+    let payload = datagram
+        .get(HEAD..datagram.len().saturating_sub(SEAL))
+        .unwrap_or_default();
     // The question ends with the name, after its length.
     let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
     part.checked_add(1) == Some(parts)
-        && payload.strip_suffix(name.as_bytes()).is_some_and(|before| before.ends_with(&length))
+        && payload
+            .strip_suffix(name.as_bytes())
+            .is_some_and(|before| before.ends_with(&length))
 }
 
 /// Why a datagram was dropped.
@@ -118,7 +145,8 @@ pub enum DatagramRefusal {
     Malformed,
     /// The tag is wrong: the sender does not have this cluster's keys.
     Forged,
-    /// The time in the datagram is too far from now. It was sent again by an attacker, or the sender's clock is wrong.
+    /// The time in the datagram is too far from now. It was sent again by an attacker, or the
+    /// sender's clock is wrong.
     Stale,
 }
 
@@ -130,13 +158,14 @@ pub struct MessageSplitter {
 }
 
 impl MessageSplitter {
-    /// `first` must be random. Otherwise parts from before and after a restart could be joined into one message.
+    /// `first` must be random. Otherwise parts from before and after a restart could be joined into
+    /// one message.
     pub fn new(keys: ClusterKeys, first: u32) -> Self {
         Self { keys, next: first }
     }
 
-    /// The datagrams of `message` with the time `now`. `None` if the message is empty or too long, or if there is no
-    /// key yet.
+    /// The datagrams of `message` with the time `now`. `None` if the message is empty or too long,
+    /// or if there is no key yet.
     pub fn cut(&mut self, message: &[u8], now: Timestamp) -> Option<Vec<Vec<u8>>> {
         if message.is_empty() || message.len() > MAX_MESSAGE {
             return None;
@@ -180,7 +209,12 @@ struct PendingMessage {
 
 impl MessageAssembler {
     pub fn new(keys: ClusterKeys) -> Self {
-        Self { keys, pending: BTreeMap::new(), order: VecDeque::new(), bytes: 0 }
+        Self {
+            keys,
+            pending: BTreeMap::new(),
+            order: VecDeque::new(),
+            bytes: 0,
+        }
     }
 
     /// Takes one datagram. Returns the message that it completes, if any.
@@ -195,7 +229,9 @@ impl MessageAssembler {
         now: Timestamp,
     ) -> Result<Option<Vec<u8>>, DatagramRefusal> {
         let content = self.verified(datagram, now)?;
-        let Some((head, payload)) = content.split_first_chunk::<HEAD>() else { return Err(DatagramRefusal::Malformed) };
+        let Some((head, payload)) = content.split_first_chunk::<HEAD>() else {
+            return Err(DatagramRefusal::Malformed);
+        };
         let [_, _, n0, n1, n2, n3, part, parts] = *head;
         let (part, parts) = (usize::from(part), usize::from(parts));
         if part >= parts || parts > MAX_PARTS || payload.is_empty() || payload.len() > DATAGRAM {
@@ -204,32 +240,66 @@ impl MessageAssembler {
         if parts == 1 {
             return Ok(Some(payload.to_vec()));
         }
-        Ok(self.join((from, u32::from_le_bytes([n0, n1, n2, n3])), part, parts, payload))
+        Ok(self.join(
+            (from, u32::from_le_bytes([n0, n1, n2, n3])),
+            part,
+            parts,
+            payload,
+        ))
     }
 
     /// Checks the seal and returns the datagram without it.
-    fn verified<'a>(&self, datagram: &'a [u8], now: Timestamp) -> Result<&'a [u8], DatagramRefusal> {
+    fn verified<'a>(
+        &self,
+        datagram: &'a [u8],
+        now: Timestamp,
+    ) -> Result<&'a [u8], DatagramRefusal> {
         if !datagram.starts_with(&[MAGIC, SEALED]) {
             return Err(DatagramRefusal::Malformed);
         }
-        let (sealed, tag) = datagram.split_last_chunk::<TAG>().ok_or(DatagramRefusal::Malformed)?;
+        let (sealed, tag) = datagram
+            .split_last_chunk::<TAG>()
+            .ok_or(DatagramRefusal::Malformed)?;
         if !self.keys.opens(sealed, tag) {
             return Err(DatagramRefusal::Forged);
         }
-        let (content, written) = sealed.split_last_chunk::<TIME>().ok_or(DatagramRefusal::Malformed)?;
+        let (content, written) = sealed
+            .split_last_chunk::<TIME>()
+            .ok_or(DatagramRefusal::Malformed)?;
         let written = Timestamp::from_micros(i64::from_le_bytes(*written));
-        let off = now.saturating_since(written).max(written.saturating_since(now));
-        if self.keys.is_secret && off > STALE { Err(DatagramRefusal::Stale) } else { Ok(content) }
+        let off = now
+            .saturating_since(written)
+            .max(written.saturating_since(now));
+        if self.keys.is_secret && off > STALE {
+            Err(DatagramRefusal::Stale)
+        } else {
+            Ok(content)
+        }
     }
 
-    fn join(&mut self, id: (SocketAddr, u32), part: usize, parts: usize, payload: &[u8]) -> Option<Vec<u8>> {
-        if self.pending.get(&id).is_some_and(|pending| pending.parts.len() != parts) {
-            // The sender uses this number again. The missing parts of the older message will not come.
+    fn join(
+        &mut self,
+        id: (SocketAddr, u32),
+        part: usize,
+        parts: usize,
+        payload: &[u8],
+    ) -> Option<Vec<u8>> {
+        if self
+            .pending
+            .get(&id)
+            .is_some_and(|pending| pending.parts.len() != parts)
+        {
+            // The sender uses this number again. The missing parts of the older message will not
+            // come.
             self.forget(id);
         }
         let pending = self.pending.entry(id).or_insert_with(|| {
             self.order.push_back(id);
-            PendingMessage { parts: vec![None; parts], missing: parts, bytes: 0 }
+            PendingMessage {
+                parts: vec![None; parts],
+                missing: parts,
+                bytes: 0,
+            }
         });
         let slot = pending.parts.get_mut(part)?;
         if slot.is_some() {
@@ -243,7 +313,8 @@ impl MessageAssembler {
             self.shrink();
             return None;
         }
-        self.forget(id).map(|whole| whole.parts.into_iter().flatten().flatten().collect())
+        self.forget(id)
+            .map(|whole| whole.parts.into_iter().flatten().flatten().collect())
     }
 
     fn forget(&mut self, id: (SocketAddr, u32)) -> Option<PendingMessage> {
@@ -255,7 +326,9 @@ impl MessageAssembler {
 
     fn shrink(&mut self) {
         while self.pending.len() > MAX_PENDING || self.bytes > MAX_PENDING_BYTES {
-            let Some(oldest) = self.order.front().copied() else { return };
+            let Some(oldest) = self.order.front().copied() else {
+                return;
+            };
             self.forget(oldest);
         }
     }

@@ -1,17 +1,17 @@
 //! The certificate authority that is derived from a secret. Every node derives the same one.
 //!
-//! Its key comes from the secret and its name from the key. So two nodes with the same secret trust each other without
-//! any earlier contact.
+//! Its key comes from the secret and its name from the key. So two nodes with the same secret trust
+//! each other without any earlier contact.
 //!
-//! A key is the HMAC-SHA256 (RFC 2104) of its purpose under the secret. The secret is random, so it needs no extraction
-//! step as in HKDF (RFC 5869, section 3.3).
+//! A key is the HMAC-SHA256 (RFC 2104) of its purpose under the secret. The secret is random, so it
+//! needs no extraction step as in HKDF (RFC 5869, section 3.3).
 
 use callboard_machine::meta::ClusterSecret;
 use callboard_types::Timestamp;
 use rcgen::string::Ia5String;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
 use ring::hmac;
@@ -20,15 +20,19 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs
 
 use super::SpiffeId;
 
-/// A certificate is valid from this many seconds before it is issued, because some clocks are behind.
+/// A certificate is valid from this many seconds before it is issued, because some clocks are
+/// behind.
 const BEFORE: i64 = DAY;
 /// A certificate expires this many seconds after it is issued.
 const AFTER: i64 = 3 * DAY;
 const DAY: i64 = 24 * 60 * 60;
 
 /// The bytes before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
-const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-/// First and last year of an authority's validity. It does not expire in practice: keys are changed instead.
+const PKCS8: [u8; 16] = [
+    0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
+];
+/// First and last year of an authority's validity. It does not expire in practice: keys are changed
+/// instead.
 const YEARS: (i32, i32) = (2000, 2099);
 
 pub(crate) struct CertificateAuthority {
@@ -36,7 +40,8 @@ pub(crate) struct CertificateAuthority {
     key: KeyPair,
 }
 
-/// Derives a key for one purpose. It reveals nothing about the secret or about keys for other purposes.
+/// Derives a key for one purpose. It reveals nothing about the secret or about keys for other
+/// purposes.
 pub fn derived(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
     let mut bytes = [0; 32];
@@ -45,16 +50,19 @@ pub fn derived(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
 }
 
 impl CertificateAuthority {
-    /// The authority of this secret. Any 32 bytes are a valid Ed25519 key, so this fails for no secret.
+    /// The authority of this secret. Any 32 bytes are a valid Ed25519 key, so this fails for no
+    /// secret.
     pub fn of(secret: &ClusterSecret) -> Result<Self, Error> {
         let pkcs8 = [&PKCS8[..], &derived(secret, "callboard authority")].concat();
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
+        let key =
+            KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
         let mark = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..8]);
         let mut params = CertificateParams::default();
         params.distinguished_name = named(&format!("callboard {mark}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        (params.not_before, params.not_after) = (date_time_ymd(YEARS.0, 1, 1), date_time_ymd(YEARS.1, 1, 1));
+        (params.not_before, params.not_after) =
+            (date_time_ymd(YEARS.0, 1, 1), date_time_ymd(YEARS.1, 1, 1));
         Ok(Self { params, key })
     }
 
@@ -64,8 +72,15 @@ impl CertificateAuthority {
     }
 
     /// A certificate of another authority, signed by this one.
-    pub fn vouch_for(&self, other: &CertificateAuthority) -> Result<CertificateDer<'static>, Error> {
-        Ok(other.params.signed_by(&other.key, &self.issuer())?.der().clone())
+    pub fn vouch_for(
+        &self,
+        other: &CertificateAuthority,
+    ) -> Result<CertificateDer<'static>, Error> {
+        Ok(other
+            .params
+            .signed_by(&other.key, &self.issuer())?
+            .der()
+            .clone())
     }
 
     /// Issues a certificate for an app's node, and its key.
@@ -79,10 +94,16 @@ impl CertificateAuthority {
         params.distinguished_name = named("callboard node");
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(name.to_string())?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         (params.not_before, params.not_after) = (date(now, -BEFORE), date(now, AFTER));
         let certificate = params.signed_by(&key, &self.issuer())?;
-        Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der()).into()))
+        Ok((
+            certificate.der().clone(),
+            PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+        ))
     }
 
     fn issuer(&self) -> Issuer<'_, &KeyPair> {
@@ -97,6 +118,8 @@ fn named(name: &str) -> DistinguishedName {
 }
 
 fn date(now: Timestamp, seconds: i64) -> OffsetDateTime {
-    // If the clock is so wrong that the date cannot be written, no certificate would be valid anyway.
-    OffsetDateTime::from_unix_timestamp(now.as_micros() / 1_000_000 + seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    // If the clock is so wrong that the date cannot be written, no certificate would be valid
+    // anyway.
+    OffsetDateTime::from_unix_timestamp(now.as_micros() / 1_000_000 + seconds)
+        .unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

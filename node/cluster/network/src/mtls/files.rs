@@ -1,8 +1,8 @@
 //! Certificates from files that another system manages, for example cert-manager.
 //!
-//! The files are read again and again and their content is compared. That works for every way of changing them, such as
-//! a new target of a symbolic link or a rewritten file. While the files do not fit together, as in the middle of a
-//! change, the previous certificates stay in use.
+//! The files are read again and again and their content is compared. That works for every way of
+//! changing them, such as a new target of a symbolic link or a rewritten file. While the files do
+//! not fit together, as in the middle of a change, the previous certificates stay in use.
 
 use std::path::Path;
 
@@ -23,8 +23,17 @@ impl CertificateContent {
     ///
     /// If a file cannot be read.
     pub fn read(files: &CertificateFiles) -> Result<Self, Error> {
-        let read = |path: &Path| std::fs::read(path).map_err(|why| Error::Read { path: path.to_owned(), why });
-        Ok(Self([read(&files.certificate)?, read(&files.key)?, read(&files.authority)?]))
+        let read = |path: &Path| {
+            std::fs::read(path).map_err(|why| Error::Read {
+                path: path.to_owned(),
+                why,
+            })
+        };
+        Ok(Self([
+            read(&files.certificate)?,
+            read(&files.key)?,
+            read(&files.authority)?,
+        ]))
     }
 
     /// Parses the content. An error names its file, from `files`.
@@ -39,7 +48,11 @@ impl CertificateContent {
             path: files.key.clone(),
             why: "holds no private key in PEM form".to_owned(),
         })?;
-        Ok(TlsMaterial::new(chain, key, &certificates(authority, &files.authority)?)?)
+        Ok(TlsMaterial::new(
+            chain,
+            key,
+            &certificates(authority, &files.authority)?,
+        )?)
     }
 }
 
@@ -47,8 +60,9 @@ fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>,
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) | Err(_) => {
-            Err(Error::Content { path: path.to_owned(), why: "holds no certificate in PEM form".to_owned() })
-        }
+        Ok(_) | Err(_) => Err(Error::Content {
+            path: path.to_owned(),
+            why: "holds no certificate in PEM form".to_owned(),
+        }),
     }
 }

@@ -1,4 +1,5 @@
-//! A node's own certificate and the authorities it trusts. Both are one value and are replaced together.
+//! A node's own certificate and the authorities it trusts. Both are one value and are replaced
+//! together.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,7 +18,9 @@ use super::{Error, SpiffeId};
 /// The cryptography provider for all TLS connections.
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(ring::default_provider())).clone()
+    PROVIDER
+        .get_or_init(|| Arc::new(ring::default_provider()))
+        .clone()
 }
 
 /// The side of a connection that shows a certificate.
@@ -37,22 +40,36 @@ pub struct TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Makes a certificate for `name` with the first secret of the ring. When this node dials, it trusts every node
-    /// that has one of the secrets. A node that dials this one must have one of the first `admits` secrets.
+    /// Makes a certificate for `name` with the first secret of the ring. When this node dials, it
+    /// trusts every node that has one of the secrets. A node that dials this one must have one of
+    /// the first `admits` secrets.
     ///
     /// # Errors
     ///
     /// If the ring is empty.
-    pub fn of_ring(ring: &[ClusterSecret], admits: usize, name: &SpiffeId, now: Timestamp) -> Result<Self, Error> {
-        let authorities = ring.iter().map(CertificateAuthority::of).collect::<Result<Vec<_>, _>>()?;
-        let (own, others) = authorities.split_first().ok_or(rcgen::Error::CouldNotParseKeyPair)?;
+    pub fn of_ring(
+        ring: &[ClusterSecret],
+        admits: usize,
+        name: &SpiffeId,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let authorities = ring
+            .iter()
+            .map(CertificateAuthority::of)
+            .collect::<Result<Vec<_>, _>>()?;
+        let (own, others) = authorities
+            .split_first()
+            .ok_or(rcgen::Error::CouldNotParseKeyPair)?;
         let (certificate, key) = own.issue(name, now)?;
         let mut chain = vec![certificate];
         for other in others {
             // A node that trusts only this other authority can then verify the certificate.
             chain.push(other.vouch_for(own)?);
         }
-        let roots = authorities.iter().map(CertificateAuthority::certificate).collect::<Result<Vec<_>, _>>()?;
+        let roots = authorities
+            .iter()
+            .map(CertificateAuthority::certificate)
+            .collect::<Result<Vec<_>, _>>()?;
         let mut material = Self::new(chain, key, &roots)?;
         material.dialling.truncate(admits);
         Ok(material)
@@ -71,8 +88,13 @@ impl TlsMaterial {
         let shown = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);
         let anchor = |root| anchor_from_trusted_cert(root).map(|anchor| anchor.to_owned());
         let anchors = roots.iter().map(anchor).collect::<Result<Vec<_>, _>>();
-        let dialled = anchors.map_err(|why| tokio_rustls::rustls::Error::General(format!("an authority: {why}")))?;
-        Ok(Self { shown, dialling: dialled.clone(), dialled })
+        let dialled = anchors
+            .map_err(|why| tokio_rustls::rustls::Error::General(format!("an authority: {why}")))?;
+        Ok(Self {
+            shown,
+            dialling: dialled.clone(),
+            dialled,
+        })
     }
 
     /// Verifies a chain of certificates and returns the app that it names, if any.
@@ -89,7 +111,8 @@ impl TlsMaterial {
         if chain.is_empty() {
             return Err("it shows no certificate".to_owned());
         }
-        self.verify(chain, end, unix(now)).map_err(|why| describe(&why))
+        self.verify(chain, end, unix(now))
+            .map_err(|why| describe(&why))
     }
 
     fn verify(
@@ -111,39 +134,53 @@ impl TlsMaterial {
 
     /// When this node's certificate expires. `None` if it is not valid now.
     pub fn ends(&self, now: Timestamp) -> Option<Timestamp> {
-        self.verify(&self.shown.cert, ConnectionEnd::Dialled, unix(now)).ok()?;
+        self.verify(&self.shown.cert, ConnectionEnd::Dialled, unix(now))
+            .ok()?;
         // The error for a time in the far future contains the expiry date.
         match self.verify(
             &self.shown.cert,
             ConnectionEnd::Dialled,
             UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX)),
         ) {
-            Err(webpki::Error::CertExpired { not_after, .. }) => {
-                Some(Timestamp::from_secs(i64::try_from(not_after.as_secs()).unwrap_or(i64::MAX)))
-            }
+            Err(webpki::Error::CertExpired { not_after, .. }) => Some(Timestamp::from_secs(
+                i64::try_from(not_after.as_secs()).unwrap_or(i64::MAX),
+            )),
             Ok(_) | Err(_) => Some(Timestamp::MAX),
         }
     }
 }
 
 fn unix(at: Timestamp) -> UnixTime {
-    UnixTime::since_unix_epoch(Duration::from_micros(u64::try_from(at.as_micros()).unwrap_or(0)))
+    UnixTime::since_unix_epoch(Duration::from_micros(
+        u64::try_from(at.as_micros()).unwrap_or(0),
+    ))
 }
 
 /// Describes why a certificate is refused, and a possible cause.
 fn describe(why: &webpki::Error) -> String {
-    let between = |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
+    let between =
+        |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
     // The second error means an authority with the same name but another key.
-    if matches!(why, webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) {
-        return "its certificate is of an authority that is not known here: if the keys of the cluster were changed, the \
-                node that joins needs the new token in CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
+    if matches!(
+        why,
+        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey
+    ) {
+        return "its certificate is of an authority that is not known here: if the keys of the \
+                cluster were changed, the node that joins needs the new token in \
+                CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
             .to_owned();
     }
     if let webpki::Error::CertExpired { time, not_after } = why {
-        return format!("its certificate expired {} ago, by this node's clock", between(time, not_after));
+        return format!(
+            "its certificate expired {} ago, by this node's clock",
+            between(time, not_after)
+        );
     }
     if let webpki::Error::CertNotValidYet { time, not_before } = why {
-        return format!("its certificate becomes valid in {}, by this node's clock", between(time, not_before));
+        return format!(
+            "its certificate becomes valid in {}, by this node's clock",
+            between(time, not_before)
+        );
     }
     format!("its certificate is not accepted here: {why}")
 }

@@ -1,9 +1,11 @@
-//! The names of apps in certificates: `spiffe://<trust domain>/ns/<namespace>/<app id>`, as in Dapr.
+//! The names of apps in certificates: `spiffe://<trust domain>/ns/<namespace>/<app id>`, as in
+//! Dapr.
 //!
-//! Characters that are not allowed there are percent-encoded. So every app id has a name, and no two have the same.
+//! Characters that are not allowed there are percent-encoded. So every app id has a name, and no
+//! two have the same.
 //!
-//! Source: "The SPIFFE Identity and Verifiable Identity Document", section 2. The escapes are an addition: SPIFFE
-//! allows none.
+//! Source: "The SPIFFE Identity and Verifiable Identity Document", section 2. The escapes are an
+//! addition: SPIFFE allows none.
 
 use std::fmt;
 
@@ -18,8 +20,8 @@ const LONGEST: usize = 2_048;
 /// The name of an app, its namespace and its trust domain.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SpiffeId {
-    /// `spec.accessControl.trustDomain` of the node's Configuration. Like the other parts, it is not escaped and not
-    /// empty.
+    /// `spec.accessControl.trustDomain` of the node's Configuration. Like the other parts, it is
+    /// not escaped and not empty.
     pub trust_domain: String,
     /// The namespace in which the app runs.
     pub namespace: String,
@@ -30,8 +32,16 @@ pub struct SpiffeId {
 impl SpiffeId {
     /// `None` if the URI does not name an app.
     pub fn parse(uri: &str) -> Option<Self> {
-        let mut parts = uri.strip_prefix(SCHEME).filter(|_| uri.len() <= LONGEST)?.split('/');
-        let mut part = || percent_decode_str(parts.next()?).decode_utf8().ok().filter(|part| !part.is_empty());
+        let mut parts = uri
+            .strip_prefix(SCHEME)
+            .filter(|_| uri.len() <= LONGEST)?
+            .split('/');
+        let mut part = || {
+            percent_decode_str(parts.next()?)
+                .decode_utf8()
+                .ok()
+                .filter(|part| !part.is_empty())
+        };
         let (trust_domain, marker, namespace, app_id) = (part()?, part()?, part()?, part()?);
         let id = Self {
             trust_domain: trust_domain.into_owned(),
@@ -45,7 +55,11 @@ impl SpiffeId {
 impl fmt::Display for SpiffeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let escaped = |text| utf8_percent_encode(text, ESCAPED);
-        let (domain, namespace, app) = (escaped(&self.trust_domain), escaped(&self.namespace), escaped(&self.app_id));
+        let (domain, namespace, app) = (
+            escaped(&self.trust_domain),
+            escaped(&self.namespace),
+            escaped(&self.app_id),
+        );
         write!(f, "{SCHEME}{domain}/{NAMESPACE}/{namespace}/{app}")
     }
 }
@@ -57,15 +71,23 @@ mod tests {
     use super::*;
 
     fn id(trust_domain: &str, namespace: &str, app_id: &str) -> SpiffeId {
-        let [trust_domain, namespace, app_id] = [trust_domain, namespace, app_id].map(str::to_owned);
-        SpiffeId { trust_domain, namespace, app_id }
+        let [trust_domain, namespace, app_id] =
+            [trust_domain, namespace, app_id].map(str::to_owned);
+        SpiffeId {
+            trust_domain,
+            namespace,
+            app_id,
+        }
     }
 
     #[test]
     fn an_app_has_the_same_name_as_in_dapr() {
         let shop = id("public", "default", "shop");
         assert_eq!(shop.to_string(), "spiffe://public/ns/default/shop");
-        assert_eq!(SpiffeId::parse("spiffe://public/ns/default/shop"), Some(shop));
+        assert_eq!(
+            SpiffeId::parse("spiffe://public/ns/default/shop"),
+            Some(shop)
+        );
     }
 
     #[test]
@@ -83,7 +105,10 @@ mod tests {
         ] {
             assert_eq!(SpiffeId::parse(other), None, "{other}");
         }
-        assert_eq!(SpiffeId::parse(&format!("spiffe://a/ns/b/{}", "c".repeat(LONGEST))), None);
+        assert_eq!(
+            SpiffeId::parse(&format!("spiffe://a/ns/b/{}", "c".repeat(LONGEST))),
+            None
+        );
     }
 
     proptest! {

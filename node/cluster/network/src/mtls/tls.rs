@@ -1,13 +1,16 @@
-//! TLS for the links: version 1.3 only, certificates on both sides, and always the current [`TlsMaterial`].
+//! TLS for the links: version 1.3 only, certificates on both sides, and always the current
+//! [`TlsMaterial`].
 //!
-//! The TLS configurations are made once and look up the material at each handshake. So code that holds a configuration
-//! need not renew it. Sessions are never resumed: each connection is checked against the current material.
+//! The TLS configurations are made once and look up the material at each handshake. So code that
+//! holds a configuration need not renew it. Sessions are never resumed: each connection is checked
+//! against the current material.
 //!
-//! The dialling side checks the other certificate during the handshake, before it sends any data. The dialled side
-//! completes the handshake with any certificate and checks it afterwards ([`SecuredLinks::judge`]). So it can send the
-//! reason when it refuses.
+//! The dialling side checks the other certificate during the handshake, before it sends any data.
+//! The dialled side completes the handshake with any certificate and checks it afterwards
+//! ([`SecuredLinks::judge`]). So it can send the reason when it refuses.
 //!
-//! While a running cluster switches mTLS on, its nodes are *permissive*: they also talk to nodes that do not encrypt.
+//! While a running cluster switches mTLS on, its nodes are *permissive*: they also talk to nodes
+//! that do not encrypt.
 //!
 //! Source: RFC 8446 (TLS 1.3); the mode `PERMISSIVE` of Istio.
 
@@ -21,7 +24,9 @@ use callboard_machine::limits::MAX_NODES;
 use callboard_types::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
 use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
 use tokio_rustls::rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -30,8 +35,8 @@ use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, Resolves
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    ServerConfig, SignatureScheme,
 };
 
 use super::SpiffeId;
@@ -72,23 +77,41 @@ impl SecuredLinks {
     pub fn new(material: TlsMaterial) -> Self {
         let present = Arc::new(PresentMaterial(watch::Sender::new(Arc::new(material))));
         // This is rustls' own provider, and it always supports TLS 1.3.
-        let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let client =
+            ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let client = client.expect("ring supports TLS 1.3").dangerous();
-        let mut client =
-            client.with_custom_certificate_verifier(present.clone()).with_client_cert_resolver(present.clone());
+        let mut client = client
+            .with_custom_certificate_verifier(present.clone())
+            .with_client_cert_resolver(present.clone());
         (client.resumption, client.enable_sni) = (Resumption::disabled(), false);
-        let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-        let server = server.expect("ring supports TLS 1.3").with_client_cert_verifier(present.clone());
+        let server =
+            ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let server = server
+            .expect("ring supports TLS 1.3")
+            .with_client_cert_verifier(present.clone());
         let mut server = server.with_cert_resolver(present.clone());
-        (server.session_storage, server.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-        Self { present, renewals: Arc::default(), client: Arc::new(client), server: Arc::new(server), switching: None }
+        (server.session_storage, server.send_tls13_tickets) =
+            (Arc::new(NoServerSessionStorage {}), 0);
+        Self {
+            present,
+            renewals: Arc::default(),
+            client: Arc::new(client),
+            server: Arc::new(server),
+            switching: None,
+        }
     }
 
     /// Also talks to nodes that do not encrypt, until [`end_permissive`](Self::end_permissive).
     #[must_use]
     pub fn permissive(self) -> Self {
-        let switching = PermissiveLinks { is_over: watch::Sender::new(false), encrypting: Mutex::default() };
-        Self { switching: Some(Arc::new(switching)), ..self }
+        let switching = PermissiveLinks {
+            is_over: watch::Sender::new(false),
+            encrypting: Mutex::default(),
+        };
+        Self {
+            switching: Some(Arc::new(switching)),
+            ..self
+        }
     }
 
     /// Whether nodes that do not encrypt get a link.
@@ -96,26 +119,32 @@ impl SecuredLinks {
         self.while_permissive().is_some()
     }
 
-    /// Whether this process has begun as a permissive node. Other nodes may still be permissive, and dial without TLS.
+    /// Whether this process has begun as a permissive node. Other nodes may still be permissive,
+    /// and dial without TLS.
     pub(crate) fn began_permissive(&self) -> bool {
         self.switching.is_some()
     }
 
-    /// Demands TLS from now on, and closes the accepted connections without it. This cannot be taken back.
+    /// Demands TLS from now on, and closes the accepted connections without it. This cannot be
+    /// taken back.
     pub fn end_permissive(&self) {
         if let Some(switching) = self.while_permissive() {
             switching.is_over.send_replace(true);
         }
     }
 
-    /// Whether connections to the node use TLS. While links are permissive, a link must have shown that it has TLS.
+    /// Whether connections to the node use TLS. While links are permissive, a link must have shown
+    /// that it has TLS.
     pub fn encrypts_to(&self, node: NodeId) -> bool {
-        self.while_permissive().is_none_or(|switching| switching.encrypting.lock().contains(&node))
+        self.while_permissive()
+            .is_none_or(|switching| switching.encrypting.lock().contains(&node))
     }
 
     /// Notes how the latest link to a node was made.
     pub(crate) fn note_link(&self, node: NodeId, is_encrypted: bool) {
-        let Some(switching) = self.while_permissive() else { return };
+        let Some(switching) = self.while_permissive() else {
+            return;
+        };
         let mut encrypting = switching.encrypting.lock();
         // A node without data has a new id at each start, so the former ones would add up.
         if encrypting.len() >= 2 * MAX_NODES {
@@ -138,7 +167,9 @@ impl SecuredLinks {
     }
 
     fn while_permissive(&self) -> Option<&PermissiveLinks> {
-        self.switching.as_deref().filter(|switching| !*switching.is_over.borrow())
+        self.switching
+            .as_deref()
+            .filter(|switching| !*switching.is_over.borrow())
     }
 
     /// Replaces the own certificate and the trusted authorities.
@@ -162,31 +193,42 @@ impl SecuredLinks {
         self.client.clone()
     }
 
-    /// The configuration for accepting a node. It accepts any certificate: the caller must then call
-    /// [`judge`](Self::judge).
+    /// The configuration for accepting a node. It accepts any certificate: the caller must then
+    /// call [`judge`](Self::judge).
     pub fn server(&self) -> Arc<ServerConfig> {
         self.server.clone()
     }
 
-    /// The server name for each connection. Certificates name apps and not hosts, so it is not checked.
+    /// The server name for each connection. Certificates name apps and not hosts, so it is not
+    /// checked.
     pub fn name() -> ServerName<'static> {
         ServerName::try_from("callboard").expect("this is a valid DNS name")
     }
 
-    /// Checks the certificates of a node that has dialled this one, and returns the app that they name.
+    /// Checks the certificates of a node that has dialled this one, and returns the app that they
+    /// name.
     ///
     /// # Errors
     ///
     /// If the certificate is not accepted. The text is for logs.
     pub fn judge(&self, chain: &[CertificateDer<'_>]) -> Result<Option<SpiffeId>, String> {
-        self.present.material().judge(chain, ConnectionEnd::Dialling, clock::wall())
+        self.present
+            .material()
+            .judge(chain, ConnectionEnd::Dialling, clock::wall())
     }
 
-    /// Resolves when a certificate that was accepted is no longer trusted, because the trusted authorities have
-    /// changed. Does not resolve when the certificate expires: by then its node has a new one for new connections.
+    /// Resolves when a certificate that was accepted is no longer trusted, because the trusted
+    /// authorities have changed. Does not resolve when the certificate expires: by then its node
+    /// has a new one for new connections.
     pub(crate) async fn no_longer_trusted(&self, chain: &[CertificateDer<'_>]) {
         let (mut changes, shown) = (self.present.0.subscribe(), clock::wall());
-        let judged = changes.wait_for(|material| material.judge(chain, ConnectionEnd::Dialling, shown).is_err()).await;
+        let judged = changes
+            .wait_for(|material| {
+                material
+                    .judge(chain, ConnectionEnd::Dialling, shown)
+                    .is_err()
+            })
+            .await;
         // `wait_for` cannot fail: `self` holds the sender.
         drop(judged);
     }
@@ -218,12 +260,18 @@ impl ServerCertVerifier for PresentMaterial {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
-        match self.material().judge(&chain, ConnectionEnd::Dialled, clock::wall()) {
+        let chain: Vec<_> = std::iter::once(end_entity)
+            .chain(intermediates)
+            .cloned()
+            .collect();
+        match self
+            .material()
+            .judge(&chain, ConnectionEnd::Dialled, clock::wall())
+        {
             Ok(_) => Ok(ServerCertVerified::assertion()),
-            Err(why) => {
-                Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(HandshakeRefusal(why))))))
-            }
+            Err(why) => Err(Error::InvalidCertificate(CertificateError::Other(
+                OtherError(Arc::new(HandshakeRefusal(why))),
+            ))),
         }
     }
 
@@ -233,7 +281,12 @@ impl ServerCertVerifier for PresentMaterial {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -242,11 +295,18 @@ impl ServerCertVerifier for PresentMaterial {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -265,8 +325,8 @@ impl ClientCertVerifier for PresentMaterial {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // rustls still checks that the other side has the key. `judge` checks the certificate right after the
-        // handshake.
+        // rustls still checks that the other side has the key. `judge` checks the certificate right
+        // after the handshake.
         Ok(ClientCertVerified::assertion())
     }
 
@@ -276,7 +336,12 @@ impl ClientCertVerifier for PresentMaterial {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -285,11 +350,18 @@ impl ClientCertVerifier for PresentMaterial {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 

@@ -1,4 +1,5 @@
-//! Join tokens as text: a prefix that says what it is, the secret, and a checksum that detects missing characters.
+//! Join tokens as text: a prefix that says what it is, the secret, and a checksum that detects
+//! missing characters.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +23,10 @@ pub fn generate() -> ClusterSecret {
 /// The token for a secret. It contains the secret itself, so it must not be logged.
 pub fn write(secret: &ClusterSecret) -> String {
     let sum = digest(&SHA256, &secret.0);
-    format!("{JOIN_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode([&secret.0, &sum.as_ref()[..SUM]].concat()))
+    format!(
+        "{JOIN_TOKEN_PREFIX}{}",
+        URL_SAFE_NO_PAD.encode([&secret.0, &sum.as_ref()[..SUM]].concat())
+    )
 }
 
 /// The secret in a token. Ignores white space around it.
@@ -35,7 +39,11 @@ pub fn read(text: &str) -> Result<ClusterSecret, NoToken> {
     let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| NoToken)?;
     let (secret, sum) = bytes.split_last_chunk::<SUM>().ok_or(NoToken)?;
     let secret = ClusterSecret(secret.try_into().map_err(|_| NoToken)?);
-    if digest(&SHA256, &secret.0).as_ref().starts_with(sum) { Ok(secret) } else { Err(NoToken) }
+    if digest(&SHA256, &secret.0).as_ref().starts_with(sum) {
+        Ok(secret)
+    } else {
+        Err(NoToken)
+    }
 }
 
 #[cfg(test)]
@@ -52,7 +60,11 @@ mod tests {
             assert_eq!(read(&text[..at]), Err(NoToken), "{at}");
             let mut other = text.clone().into_bytes();
             other[at] = if other[at] == b'A' { b'B' } else { b'A' };
-            assert_eq!(read(&String::from_utf8(other).unwrap()), Err(NoToken), "{at}");
+            assert_eq!(
+                read(&String::from_utf8(other).unwrap()),
+                Err(NoToken),
+                "{at}"
+            );
         }
         assert_eq!(read("swordfish"), Err(NoToken));
     }

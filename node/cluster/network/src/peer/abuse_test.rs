@@ -1,4 +1,5 @@
-//! The peer port is open to the network. Whatever arrives there, the node keeps running and serves the members.
+//! The peer port is open to the network. Whatever arrives there, the node keeps running and serves
+//! the members.
 
 #![allow(clippy::disallowed_methods)] // clients and listeners that are not part of a node
 
@@ -6,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_proto::peer::frame::Content;
-use callboard_proto::peer::{Cancel, Failure, Frame, Frames, Part, Ping, Pong, Refusal, Request, Response};
+use callboard_proto::peer::{
+    Cancel, Failure, Frame, Frames, Part, Ping, Pong, Refusal, Request, Response,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +19,10 @@ use super::rig_test::*;
 use super::*;
 
 fn impatient() -> PeerConfig {
-    PeerConfig { hello_timeout: Duration::from_millis(300), ..config() }
+    PeerConfig {
+        hello_timeout: Duration::from_millis(300),
+        ..config()
+    }
 }
 
 async fn still_serves(b: &PeerNode) {
@@ -56,16 +62,26 @@ async fn a_connection_without_a_hello_is_closed() {
     let b = PeerNode::with(identity(2), impatient(), echo());
     let silent = TcpStream::connect(b.address).await.unwrap();
     let mut preface_only = TcpStream::connect(b.address).await.unwrap();
-    preface_only.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    preface_only
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        .await
+        .unwrap();
     tokio::join!(wait_until_closed(silent), wait_until_closed(preface_only));
 }
 
 #[tokio::test]
 async fn connections_are_bounded_and_silent_ones_make_room_for_members() {
-    let limits = PeerConfig { accepted_connections: 2, hello_timeout: LONG * 10, ..config() };
+    let limits = PeerConfig {
+        accepted_connections: 2,
+        hello_timeout: LONG * 10,
+        ..config()
+    };
     let b = PeerNode::with(identity(2), limits, echo());
     let oldest = TcpStream::connect(b.address).await.unwrap();
-    let held = (TcpStream::connect(b.address).await.unwrap(), TcpStream::connect(b.address).await.unwrap());
+    let held = (
+        TcpStream::connect(b.address).await.unwrap(),
+        TcpStream::connect(b.address).await.unwrap(),
+    );
     wait_until_closed(oldest).await;
     drop(Raw::member(1, &b).await);
     drop(held);
@@ -74,14 +90,23 @@ async fn connections_are_bounded_and_silent_ones_make_room_for_members() {
 #[tokio::test]
 async fn a_link_must_begin_with_exactly_one_hello() {
     let b = PeerNode::with(identity(2), impatient(), echo());
-    let hello = || Frame { call: 0, content: Some(Content::Hello(raw_hello(1))) };
+    let hello = || Frame {
+        call: 0,
+        content: Some(Content::Hello(raw_hello(1))),
+    };
     for first in [
         Frames::default(),
         one_frame(1, Content::Ping(Ping { number: 1 })),
-        Frames { frames: vec![hello(), hello()] },
-        Frames { frames: vec![Frame::default()] },
+        Frames {
+            frames: vec![hello(), hello()],
+        },
+        Frames {
+            frames: vec![Frame::default()],
+        },
     ] {
-        let Err(status) = Raw::open(b.address, &b.tasks, first).await else { panic!("a link was made") };
+        let Err(status) = Raw::open(b.address, &b.tasks, first).await else {
+            panic!("a link was made")
+        };
         assert_eq!(status.code(), tonic::Code::InvalidArgument, "{status}");
     }
     still_serves(&b).await;
@@ -91,7 +116,12 @@ async fn a_link_must_begin_with_exactly_one_hello() {
 async fn a_frame_that_breaks_the_protocol_ends_its_link() {
     let b = PeerNode::new(2, echo());
     let request = |length: u64, body: usize| {
-        Content::Request(Request { kind: Kind::ActorRequest.into(), timeout_ms: 1_000, length, body: bytes(body) })
+        Content::Request(Request {
+            kind: Kind::ActorRequest.into(),
+            timeout_ms: 1_000,
+            length,
+            body: bytes(body),
+        })
     };
     for frames in [
         vec![Content::Hello(raw_hello(1))],
@@ -106,7 +136,11 @@ async fn a_frame_that_breaks_the_protocol_ends_its_link() {
             raw.say.send(one_frame(7, content)).await.unwrap();
         }
         let (_, ended) = raw.rest().await;
-        assert_eq!(ended.unwrap_err().code(), tonic::Code::InvalidArgument, "{frames:?}");
+        assert_eq!(
+            ended.unwrap_err().code(),
+            tonic::Code::InvalidArgument,
+            "{frames:?}"
+        );
     }
     assert_eq!(b.peers.counters().violations, 6);
     still_serves(&b).await;
@@ -116,7 +150,15 @@ async fn a_frame_that_breaks_the_protocol_ends_its_link() {
 async fn a_message_beyond_its_limit_ends_its_link() {
     let b = PeerNode::new(2, echo());
     let mut raw = Raw::member(1, &b).await;
-    raw.say.send(one_frame(1, Content::Part(Part { body: bytes(super::outbox::MAX_MESSAGE) }))).await.unwrap();
+    raw.say
+        .send(one_frame(
+            1,
+            Content::Part(Part {
+                body: bytes(super::outbox::MAX_MESSAGE),
+            }),
+        ))
+        .await
+        .unwrap();
     let (_, ended) = raw.rest().await;
     // The node cannot decode the message. It ends the session without an error status.
     ended.unwrap();
@@ -125,23 +167,48 @@ async fn a_message_beyond_its_limit_ends_its_link() {
 
 fn any_frame(random: &mut StdRng) -> Frame {
     let body = bytes(random.random_range(0..300));
-    let length =
-        [body.len() as u64, random.random_range(0..1_000), random.random(), 70 << 20][random.random_range(0..4)];
+    let length = [
+        body.len() as u64,
+        random.random_range(0..1_000),
+        random.random(),
+        70 << 20,
+    ][random.random_range(0..4)];
     let content = match random.random_range(0..12) {
         0..=3 => Content::Request(Request {
-            kind: if random.random() { Kind::ActorRequest.into() } else { random.random_range(-2..20) },
+            kind: if random.random() {
+                Kind::ActorRequest.into()
+            } else {
+                random.random_range(-2..20)
+            },
             timeout_ms: random.random(),
-            length: if random.random_range(0..3) > 0 { body.len() as u64 } else { length },
+            length: if random.random_range(0..3) > 0 {
+                body.len() as u64
+            } else {
+                length
+            },
             body,
         }),
         4 | 5 => Content::Part(Part { body }),
         6 | 7 => Content::Cancel(Cancel {}),
-        8 | 9 => Content::Ping(Ping { number: random.random() }),
-        10 => Content::Response(Response { failure: Some(Failure::default()), length, body }),
-        _ => Content::Refusal(Refusal { reason: random.random(), text: "x".to_owned(), generation: 9 }),
+        8 | 9 => Content::Ping(Ping {
+            number: random.random(),
+        }),
+        10 => Content::Response(Response {
+            failure: Some(Failure::default()),
+            length,
+            body,
+        }),
+        _ => Content::Refusal(Refusal {
+            reason: random.random(),
+            text: "x".to_owned(),
+            generation: 9,
+        }),
     };
     let content = (random.random_range(0..20) > 0).then_some(content);
-    Frame { call: random.random_range(0..10), content }
+    Frame {
+        call: random.random_range(0..10),
+        content,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,7 +220,9 @@ async fn frames_in_any_order_end_at_most_their_own_link() {
     for _ in 0..100 {
         let mut raw = Raw::member(7, &b).await;
         for _ in 0..20 {
-            let frames = (0..random.random_range(0..10)).map(|_| any_frame(&mut random)).collect();
+            let frames = (0..random.random_range(0..10))
+                .map(|_| any_frame(&mut random))
+                .collect();
             if raw.say.send(Frames { frames }).await.is_err() {
                 break;
             }
@@ -163,7 +232,13 @@ async fn frames_in_any_order_end_at_most_their_own_link() {
         let _ = raw.rest().await;
         assert_eq!(member.ask(&b, "x").await.unwrap(), "x");
     }
-    assert_eq!((member.peers.counters().links_dialled, member.peers.counters().links_lost), (1, 0));
+    assert_eq!(
+        (
+            member.peers.counters().links_dialled,
+            member.peers.counters().links_lost
+        ),
+        (1, 0)
+    );
 }
 
 /// The other direction: this node dials a listener that answers with random bytes.
@@ -180,10 +255,28 @@ async fn a_peer_that_answers_with_noise_is_not_called() {
             let _ = stream.write_all(&noise).await;
         }
     });
-    let a = PeerNode::with(identity(1), PeerConfig { hello_timeout: Duration::from_millis(100), ..config() }, echo());
-    a.peers.directory().set(identity(2).node, vec![address.to_string()]);
+    let a = PeerNode::with(
+        identity(1),
+        PeerConfig {
+            hello_timeout: Duration::from_millis(100),
+            ..config()
+        },
+        echo(),
+    );
+    a.peers
+        .directory()
+        .set(identity(2).node, vec![address.to_string()]);
     for _ in 0..3 {
-        let outcome = a.peers.call(identity(2).node, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG).await;
+        let outcome = a
+            .peers
+            .call(
+                identity(2).node,
+                PeerLane::Calls,
+                Kind::ActorRequest,
+                Bytes::new(),
+                LONG,
+            )
+            .await;
         assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
     }
 }

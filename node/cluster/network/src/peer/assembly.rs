@@ -1,17 +1,20 @@
 //! Puts the parts of a body together, within limits.
 //!
-//! The first frame of a body announces its length. So the receiver refuses a body that is too large before it arrives.
-//! It allocates memory for the bytes that have come, not for the announced length. Parts of a call that is not being
-//! assembled are ignored: that call was refused or cancelled while they were on their way. A body that is longer than
-//! announced, or a second body under the same call number, violates the protocol.
+//! The first frame of a body announces its length. So the receiver refuses a body that is too large
+//! before it arrives. It allocates memory for the bytes that have come, not for the announced
+//! length. Parts of a call that is not being assembled are ignored: that call was refused or
+//! cancelled while they were on their way. A body that is longer than announced, or a second body
+//! under the same call number, violates the protocol.
 
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 
-/// Bodies up to this size are copied out of the receive buffer. A slice would keep the whole buffer in memory.
+/// Bodies up to this size are copied out of the receive buffer. A slice would keep the whole buffer
+/// in memory.
 const COPIED: usize = 16 << 10;
-/// The least that one open body counts towards the limit. Otherwise many short ones would have no limit.
+/// The least that one open body counts towards the limit. Otherwise many short ones would have no
+/// limit.
 const LEAST: usize = 4 << 10;
 /// Most memory that is allocated before the body has arrived.
 const FIRST: usize = 256 << 10;
@@ -51,10 +54,21 @@ pub(super) struct ProtocolViolation(pub &'static str);
 
 impl<H> FrameGathering<H> {
     pub fn new(max_body: usize, max_held: usize) -> Self {
-        Self { open: HashMap::new(), held: 0, max_body, max_held: max_held.max(max_body) }
+        Self {
+            open: HashMap::new(),
+            held: 0,
+            max_body,
+            max_held: max_held.max(max_body),
+        }
     }
 
-    pub fn begin(&mut self, call: u64, head: H, length: u64, first: Bytes) -> Result<FirstFrame<H>, ProtocolViolation> {
+    pub fn begin(
+        &mut self,
+        call: u64,
+        head: H,
+        length: u64,
+        first: Bytes,
+    ) -> Result<FirstFrame<H>, ProtocolViolation> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if first.len() > length {
             return Err(ProtocolViolation("a body is longer than announced"));
@@ -79,8 +93,14 @@ impl<H> FrameGathering<H> {
     }
 
     /// Adds the next part of a body. Returns the whole body with its last part.
-    pub fn part(&mut self, call: u64, bytes: &Bytes) -> Result<Option<(H, Bytes)>, ProtocolViolation> {
-        let Some(open) = self.open.get_mut(&call) else { return Ok(None) };
+    pub fn part(
+        &mut self,
+        call: u64,
+        bytes: &Bytes,
+    ) -> Result<Option<(H, Bytes)>, ProtocolViolation> {
+        let Some(open) = self.open.get_mut(&call) else {
+            return Ok(None);
+        };
         if bytes.len() > open.length - open.body.len() {
             return Err(ProtocolViolation("a body is longer than announced"));
         }
@@ -88,7 +108,9 @@ impl<H> FrameGathering<H> {
         if open.body.len() < open.length {
             return Ok(None);
         }
-        Ok(self.forget(call).map(|open| (open.head, open.body.freeze())))
+        Ok(self
+            .forget(call)
+            .map(|open| (open.head, open.body.freeze())))
     }
 
     /// Discards an open body whose call has ended.
@@ -108,7 +130,11 @@ fn charge(length: usize) -> usize {
 }
 
 fn own(body: Bytes) -> Bytes {
-    if body.len() <= COPIED { Bytes::copy_from_slice(&body) } else { body }
+    if body.len() <= COPIED {
+        Bytes::copy_from_slice(&body)
+    } else {
+        body
+    }
 }
 
 #[cfg(test)]
@@ -125,14 +151,21 @@ mod tests {
 
     #[test]
     fn a_body_is_put_together_from_parts_of_any_size() {
-        for cuts in [vec![100_000], vec![0, 100_000], vec![1, 99_998, 1], vec![50_000, 0, 50_000]] {
+        for cuts in [
+            vec![100_000],
+            vec![0, 100_000],
+            vec![1, 99_998, 1],
+            vec![50_000, 0, 50_000],
+        ] {
             let (mut gathering, whole) = (gathering(), bytes(100_000));
             let mut at = 0;
             let mut parts = cuts.iter().map(|length| {
                 at += length;
                 whole.slice(at - length..at)
             });
-            let begun = gathering.begin(1, 'a', 100_000, parts.next().unwrap()).unwrap();
+            let begun = gathering
+                .begin(1, 'a', 100_000, parts.next().unwrap())
+                .unwrap();
             let mut result = match begun {
                 FirstFrame::Whole(head, body) => Some((head, body)),
                 FirstFrame::Open => None,
@@ -150,31 +183,64 @@ mod tests {
     #[test]
     fn announced_lengths_count_towards_the_limit() {
         let mut gathering = gathering();
-        assert_eq!(gathering.begin(1, 'a', 100_001, bytes(1)), Ok(FirstFrame::TooLarge('a')));
-        assert_eq!(gathering.begin(1, 'a', u64::MAX, bytes(1)), Ok(FirstFrame::TooLarge('a')));
-        assert_eq!(gathering.begin(2, 'b', 100_000, bytes(1)), Ok(FirstFrame::Open));
-        assert_eq!(gathering.begin(3, 'c', 50_001, bytes(1)), Ok(FirstFrame::NoRoom('c')));
-        assert_eq!(gathering.begin(3, 'c', 50_000, bytes(1)), Ok(FirstFrame::Open));
-        assert_eq!(gathering.begin(4, 'd', 2, bytes(1)), Ok(FirstFrame::NoRoom('d')));
-        assert_eq!(gathering.begin(5, 'e', 3, bytes(3)), Ok(FirstFrame::Whole('e', bytes(3))));
+        assert_eq!(
+            gathering.begin(1, 'a', 100_001, bytes(1)),
+            Ok(FirstFrame::TooLarge('a'))
+        );
+        assert_eq!(
+            gathering.begin(1, 'a', u64::MAX, bytes(1)),
+            Ok(FirstFrame::TooLarge('a'))
+        );
+        assert_eq!(
+            gathering.begin(2, 'b', 100_000, bytes(1)),
+            Ok(FirstFrame::Open)
+        );
+        assert_eq!(
+            gathering.begin(3, 'c', 50_001, bytes(1)),
+            Ok(FirstFrame::NoRoom('c'))
+        );
+        assert_eq!(
+            gathering.begin(3, 'c', 50_000, bytes(1)),
+            Ok(FirstFrame::Open)
+        );
+        assert_eq!(
+            gathering.begin(4, 'd', 2, bytes(1)),
+            Ok(FirstFrame::NoRoom('d'))
+        );
+        assert_eq!(
+            gathering.begin(5, 'e', 3, bytes(3)),
+            Ok(FirstFrame::Whole('e', bytes(3)))
+        );
         gathering.drop_call(2);
-        assert_eq!(gathering.begin(4, 'd', 100_000, bytes(1)), Ok(FirstFrame::Open));
+        assert_eq!(
+            gathering.begin(4, 'd', 100_000, bytes(1)),
+            Ok(FirstFrame::Open)
+        );
     }
 
     #[test]
     fn an_announced_length_allocates_no_memory() {
         let mut gathering = FrameGathering::new(1 << 30, 1 << 40);
         for call in 0..1_000 {
-            assert_eq!(gathering.begin(call, 'a', 1 << 30, Bytes::new()), Ok(FirstFrame::Open));
+            assert_eq!(
+                gathering.begin(call, 'a', 1 << 30, Bytes::new()),
+                Ok(FirstFrame::Open)
+            );
         }
-        let set_aside: usize = gathering.open.values().map(|open| open.body.capacity()).sum();
+        let set_aside: usize = gathering
+            .open
+            .values()
+            .map(|open| open.body.capacity())
+            .sum();
         assert!(set_aside <= 1_000 * FIRST);
     }
 
     #[test]
     fn the_number_of_open_short_bodies_is_limited() {
         let mut gathering = FrameGathering::new(100, 10 * LEAST);
-        let open = (0..100).filter(|call| gathering.begin(*call, 'a', 1, Bytes::new()) == Ok(FirstFrame::Open)).count();
+        let open = (0..100)
+            .filter(|call| gathering.begin(*call, 'a', 1, Bytes::new()) == Ok(FirstFrame::Open))
+            .count();
         assert_eq!(open, 10);
     }
 
@@ -200,7 +266,8 @@ mod tests {
     fn a_small_body_does_not_keep_the_receive_buffer() {
         let buffer = bytes(100_000);
         let body = buffer.slice(10..20);
-        let FirstFrame::Whole(_, kept) = gathering().begin(1, 'a', 10, body.clone()).unwrap() else {
+        let FirstFrame::Whole(_, kept) = gathering().begin(1, 'a', 10, body.clone()).unwrap()
+        else {
             panic!("not whole")
         };
         assert_eq!(kept, body);

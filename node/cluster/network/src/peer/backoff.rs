@@ -1,8 +1,8 @@
 //! How long to wait before the next attempt to dial a node.
 //!
-//! The pause doubles from the shortest to the longest. After a link that lasted for a while the next pause is the
-//! shortest one again. A link that ended at once does not reset the pause: otherwise a node that accepts links and
-//! drops them would be dialled in a loop.
+//! The pause doubles from the shortest to the longest. After a link that lasted for a while the
+//! next pause is the shortest one again. A link that ended at once does not reset the pause:
+//! otherwise a node that accepts links and drops them would be dialled in a loop.
 
 use std::time::Duration;
 
@@ -15,7 +15,11 @@ pub(super) struct DialBackoff {
 
 impl DialBackoff {
     pub fn new(shortest: Duration, longest: Duration) -> Self {
-        Self { shortest, longest: longest.max(shortest), next: shortest }
+        Self {
+            shortest,
+            longest: longest.max(shortest),
+            next: shortest,
+        }
     }
 
     /// Counts a failed attempt and returns the pause before the next one.

@@ -1,5 +1,5 @@
-//! Calls over real links: each call gets its own answer, many share a message, and a large body does not delay small
-//! ones.
+//! Calls over real links: each call gets its own answer, many share a message, and a large body
+//! does not delay small ones.
 
 #![allow(clippy::disallowed_methods)] // clients that are not part of a node
 
@@ -37,27 +37,39 @@ async fn both_nodes_call_each_other() {
     a.knows(&b);
     b.knows(&a);
     let (there, back) = tokio::join!(a.ask(&b, "there"), b.ask(&a, "back"));
-    assert_eq!((there.unwrap(), back.unwrap()), (Bytes::from("there"), Bytes::from("back")));
+    assert_eq!(
+        (there.unwrap(), back.unwrap()),
+        (Bytes::from("there"), Bytes::from("back"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_of_one_lane_begin_in_the_order_in_which_they_were_made() {
     let seen: Arc<Mutex<Vec<u32>>> = Arc::default();
     let noted = seen.clone();
-    let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, move |call: PeerCall| {
-        let noted = noted.clone();
-        async move {
-            noted.lock().unwrap().push(u32::from_be_bytes(call.body[..].try_into().unwrap()));
-            // Some are ready at once, others are not.
-            if call.body[3].is_multiple_of(3) {
-                tokio::task::yield_now().await;
+    let (a, b) = pair(
+        PeerHandlers::new().on(Kind::ActorRequest, move |call: PeerCall| {
+            let noted = noted.clone();
+            async move {
+                noted
+                    .lock()
+                    .unwrap()
+                    .push(u32::from_be_bytes(call.body[..].try_into().unwrap()));
+                // Some are ready at once, others are not.
+                if call.body[3].is_multiple_of(3) {
+                    tokio::task::yield_now().await;
+                }
+                Ok(Bytes::new())
             }
-            Ok(Bytes::new())
-        }
-    }));
-    a.ask(&b, Bytes::copy_from_slice(&0_u32.to_be_bytes())).await.unwrap();
+        }),
+    );
+    a.ask(&b, Bytes::copy_from_slice(&0_u32.to_be_bytes()))
+        .await
+        .unwrap();
     // `join_all` polls the calls in this order, and the first poll queues the call.
-    for answer in join_all((1..5_000_u32).map(|n| a.ask(&b, Bytes::copy_from_slice(&n.to_be_bytes())))).await {
+    for answer in
+        join_all((1..5_000_u32).map(|n| a.ask(&b, Bytes::copy_from_slice(&n.to_be_bytes())))).await
+    {
         answer.unwrap();
     }
     assert_eq!(*seen.lock().unwrap(), (0..5_000).collect::<Vec<_>>());
@@ -84,10 +96,25 @@ async fn waiting_calls_share_one_message() {
 async fn bodies_of_any_length_arrive_unchanged() {
     let (a, b) = pair(echo());
     let part = super::outbox::PART;
-    let lengths = [0, 1, part - 1, part, part + 1, 2 * part, 3 * part + 7, 5 << 20];
+    let lengths = [
+        0,
+        1,
+        part - 1,
+        part,
+        part + 1,
+        2 * part,
+        3 * part + 7,
+        5 << 20,
+    ];
     let calls = lengths.iter().map(|length| {
         let (a, b) = (&a, &b);
-        async move { assert_eq!(a.ask(b, bytes(*length)).await, Ok(bytes(*length)), "{length}") }
+        async move {
+            assert_eq!(
+                a.ask(b, bytes(*length)).await,
+                Ok(bytes(*length)),
+                "{length}"
+            )
+        }
     });
     join_all(calls).await;
 }
@@ -117,9 +144,23 @@ async fn small_calls_pass_large_ones_in_both_directions() {
 async fn a_body_beyond_the_limit_is_refused_before_it_is_sent() {
     let (a, b) = pair(echo());
     let limit = PeerConfig::default().bulk.max_body;
-    let answer = a.peers.call(b.id(), PeerLane::Bulk, Kind::ActorRequest, bytes(limit + 1), LONG).await;
-    let Err(PeerError::Refused(failure)) = answer else { panic!("it was taken") };
-    assert_eq!((failure.class, failure.code), (ErrorClass::Rejected, TRANSPORT));
+    let answer = a
+        .peers
+        .call(
+            b.id(),
+            PeerLane::Bulk,
+            Kind::ActorRequest,
+            bytes(limit + 1),
+            LONG,
+        )
+        .await;
+    let Err(PeerError::Refused(failure)) = answer else {
+        panic!("it was taken")
+    };
+    assert_eq!(
+        (failure.class, failure.code),
+        (ErrorClass::Rejected, TRANSPORT)
+    );
     assert_eq!(a.peers.counters().frames_sent, 0);
 }
 
@@ -127,16 +168,25 @@ async fn a_body_beyond_the_limit_is_refused_before_it_is_sent() {
 async fn a_body_beyond_the_other_sides_limit_is_refused_by_it() {
     let mut small = config();
     small.calls.max_body = 1_000;
-    let (a, b) = (PeerNode::new(1, echo()), PeerNode::with(identity(2), small.clone(), echo()));
+    let (a, b) = (
+        PeerNode::new(1, echo()),
+        PeerNode::with(identity(2), small.clone(), echo()),
+    );
     a.knows(&b);
     for length in [1_001, 1 << 20] {
         let answer = a.ask(&b, bytes(length)).await;
-        let Err(PeerError::Refused(failure)) = answer else { panic!("{answer:?}") };
+        let Err(PeerError::Refused(failure)) = answer else {
+            panic!("{answer:?}")
+        };
         assert_eq!(failure.class, ErrorClass::Rejected);
     }
     assert_eq!(a.ask(&b, bytes(1_000)).await, Ok(bytes(1_000)));
-    // If the answer is too large, the handler has already done its work. So the outcome is unknown, not refused.
-    let (c, d) = (PeerNode::with(identity(3), small, echo()), PeerNode::new(4, large_answers()));
+    // If the answer is too large, the handler has already done its work. So the outcome is unknown,
+    // not refused.
+    let (c, d) = (
+        PeerNode::with(identity(3), small, echo()),
+        PeerNode::new(4, large_answers()),
+    );
     c.knows(&d);
     let answer = c.ask(&d, "x").await;
     assert!(matches!(answer, Err(PeerError::Lost(_))), "{answer:?}");
@@ -146,19 +196,29 @@ async fn a_body_beyond_the_other_sides_limit_is_refused_by_it() {
 /// Answers "x" with 1 MiB, and every other body with the same body.
 fn large_answers() -> PeerHandlers {
     PeerHandlers::new().on(Kind::ActorRequest, |call: PeerCall| async move {
-        if call.body == "x" { Ok(bytes(1 << 20)) } else { Ok(call.body) }
+        if call.body == "x" {
+            Ok(bytes(1 << 20))
+        } else {
+            Ok(call.body)
+        }
     })
 }
 
 #[tokio::test]
 async fn a_failure_arrives_with_all_its_fields() {
-    let failure =
-        PeerFailure { class: ErrorClass::Redirected, code: 9, text: "over there".to_owned(), detail: bytes(200_000) };
+    let failure = PeerFailure {
+        class: ErrorClass::Redirected,
+        code: 9,
+        text: "over there".to_owned(),
+        detail: bytes(200_000),
+    };
     let given = failure.clone();
-    let (a, b) = pair(PeerHandlers::new().on(Kind::ActorRequest, move |_: PeerCall| {
-        let failure = given.clone();
-        async move { Err(failure) }
-    }));
+    let (a, b) = pair(
+        PeerHandlers::new().on(Kind::ActorRequest, move |_: PeerCall| {
+            let failure = given.clone();
+            async move { Err(failure) }
+        }),
+    );
     assert_eq!(a.ask(&b, "x").await, Err(PeerError::Refused(failure)));
 }
 
@@ -170,7 +230,16 @@ async fn the_handler_gets_the_callers_id_and_timeout() {
         *noted.lock().unwrap() = Some(call);
         async { Ok(Bytes::new()) }
     }));
-    a.peers.call(b.id(), PeerLane::Raft, Kind::Seal, Bytes::new(), Duration::from_millis(1_234)).await.unwrap();
+    a.peers
+        .call(
+            b.id(),
+            PeerLane::Raft,
+            Kind::Seal,
+            Bytes::new(),
+            Duration::from_millis(1_234),
+        )
+        .await
+        .unwrap();
     let call = seen.lock().unwrap().take().unwrap();
     let from = PeerId {
         node: NodeId(1),
@@ -180,7 +249,9 @@ async fn the_handler_gets_the_callers_id_and_timeout() {
         app: None,
     };
     assert_eq!((&*call.from, call.kind), (&from, Kind::Seal));
-    assert!(call.timeout <= Duration::from_millis(1_234) && call.timeout > Duration::from_millis(500));
+    assert!(
+        call.timeout <= Duration::from_millis(1_234) && call.timeout > Duration::from_millis(500)
+    );
 }
 
 #[tokio::test]
@@ -188,10 +259,17 @@ async fn each_lane_opens_its_own_connection_on_first_use() {
     let (a, b) = pair(echo());
     let wire = Wire::to(b.address).await;
     a.knows_at(&b, wire.address);
-    for (lane, made) in
-        [(PeerLane::Calls, 1), (PeerLane::Calls, 1), (PeerLane::Raft, 2), (PeerLane::Bulk, 3), (PeerLane::Raft, 3)]
-    {
-        a.peers.call(b.id(), lane, Kind::ActorRequest, Bytes::new(), LONG).await.unwrap();
+    for (lane, made) in [
+        (PeerLane::Calls, 1),
+        (PeerLane::Calls, 1),
+        (PeerLane::Raft, 2),
+        (PeerLane::Bulk, 3),
+        (PeerLane::Raft, 3),
+    ] {
+        a.peers
+            .call(b.id(), lane, Kind::ActorRequest, Bytes::new(), LONG)
+            .await
+            .unwrap();
         assert_eq!(wire.made(), made, "{lane:?}");
         assert!(a.peers.is_connected(b.id(), lane));
     }
@@ -200,8 +278,13 @@ async fn each_lane_opens_its_own_connection_on_first_use() {
 #[tokio::test]
 async fn a_kind_without_a_handler_is_rejected() {
     let (a, b) = pair(echo());
-    let answer = a.peers.call(b.id(), PeerLane::Calls, Kind::Admin, Bytes::new(), LONG).await;
-    let Err(PeerError::Refused(failure)) = answer else { panic!("{answer:?}") };
+    let answer = a
+        .peers
+        .call(b.id(), PeerLane::Calls, Kind::Admin, Bytes::new(), LONG)
+        .await;
+    let Err(PeerError::Refused(failure)) = answer else {
+        panic!("{answer:?}")
+    };
     assert_eq!(failure.class, ErrorClass::Rejected);
 }
 
@@ -210,8 +293,13 @@ async fn a_node_calls_neither_itself_nor_an_unknown_node() {
     let a = PeerNode::new(1, echo());
     a.knows(&a);
     for (to, text) in [(a.id(), "itself"), (NodeId(9), "no address")] {
-        let answer = a.peers.call(to, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG).await;
-        let Err(PeerError::NotSent(why)) = answer else { panic!("{answer:?}") };
+        let answer = a
+            .peers
+            .call(to, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG)
+            .await;
+        let Err(PeerError::NotSent(why)) = answer else {
+            panic!("{answer:?}")
+        };
         assert!(why.contains(text), "{why}");
     }
 }
@@ -220,21 +308,41 @@ async fn a_node_calls_neither_itself_nor_an_unknown_node() {
 async fn a_node_can_be_called_by_address_only() {
     let (a, b) = pair(echo());
     let address = b.address.to_string();
-    let (peer, answer) = a.peers.call_address(&address, Kind::ActorRequest, bytes(100_000), LONG).await.unwrap();
+    let (peer, answer) = a
+        .peers
+        .call_address(&address, Kind::ActorRequest, bytes(100_000), LONG)
+        .await
+        .unwrap();
     assert_eq!((peer.node, answer), (b.id(), bytes(100_000)));
     // The link ends with the call.
     a.peers.close(LONG).await;
-    tokio::time::timeout(LONG, b.peers.close(LONG)).await.unwrap();
+    tokio::time::timeout(LONG, b.peers.close(LONG))
+        .await
+        .unwrap();
     assert_eq!(a.peers.counters().links_lost, 0);
 }
 
 #[tokio::test]
 async fn the_own_address_and_an_unused_address_are_not_called() {
     let a = PeerNode::new(1, echo());
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    for address in [a.address.to_string(), free.to_string(), "no address".to_owned(), String::new()] {
-        let answer = a.peers.call_address(&address, Kind::ActorRequest, Bytes::new(), LONG).await;
-        assert!(matches!(answer, Err(PeerError::NotSent(_))), "{address}: {answer:?}");
+    let free = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    for address in [
+        a.address.to_string(),
+        free.to_string(),
+        "no address".to_owned(),
+        String::new(),
+    ] {
+        let answer = a
+            .peers
+            .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+            .await;
+        assert!(
+            matches!(answer, Err(PeerError::NotSent(_))),
+            "{address}: {answer:?}"
+        );
     }
 }
 
@@ -242,13 +350,28 @@ async fn the_own_address_and_an_unused_address_are_not_called() {
 async fn two_nodes_on_one_machine_measure_no_clock_offset() {
     let (a, b) = pair(echo());
     assert_eq!(a.peers.clock_offset(b.id()), None);
-    a.peers.call(b.id(), PeerLane::Raft, Kind::ActorRequest, Bytes::new(), LONG).await.unwrap();
+    a.peers
+        .call(
+            b.id(),
+            PeerLane::Raft,
+            Kind::ActorRequest,
+            Bytes::new(),
+            LONG,
+        )
+        .await
+        .unwrap();
     let first = a.peers.clock_offset(b.id()).unwrap();
     // A ping measures the offset at least as exactly as the exchange of hellos.
-    until("a ping's answer", || a.peers.counters().frames_received >= 2).await;
+    until("a ping's answer", || {
+        a.peers.counters().frames_received >= 2
+    })
+    .await;
     let second = a.peers.clock_offset(b.id()).unwrap();
     for offset in [first, second] {
-        assert!(u128::from(offset.micros.unsigned_abs()) <= offset.error.as_micros() + 1, "{offset:?}");
+        assert!(
+            u128::from(offset.micros.unsigned_abs()) <= offset.error.as_micros() + 1,
+            "{offset:?}"
+        );
     }
 }
 

@@ -1,9 +1,10 @@
-//! The calls of one link, at the node that makes them: which calls wait to be sent, and which wait for an answer.
+//! The calls of one link, at the node that makes them: which calls wait to be sent, and which wait
+//! for an answer.
 //!
-//! Pure: no clock, no wakers, no channel. `W` is the value that receives the outcome of a call. When its link ends or
-//! its time is up, a call that is still *unsent* certainly had no effect. Any other call may have had one. This type
-//! hands frames to the stream and also ends the link, and its owner calls both methods under one lock. So it is always
-//! certain whether a call was unsent.
+//! Pure: no clock, no wakers, no channel. `W` is the value that receives the outcome of a call.
+//! When its link ends or its time is up, a call that is still *unsent* certainly had no effect. Any
+//! other call may have had one. This type hands frames to the stream and also ends the link, and
+//! its owner calls both methods under one lock. So it is always certain whether a call was unsent.
 
 use std::collections::HashMap;
 use std::task::{Context, Poll};
@@ -71,7 +72,13 @@ impl<W> CallTable<W> {
     }
 
     /// Queues a call and returns its number. Takes the body only if the call is queued.
-    pub fn submit(&mut self, kind: i32, timeout_ms: u32, body: &mut Bytes, waiter: W) -> Result<u64, NotTaken> {
+    pub fn submit(
+        &mut self,
+        kind: i32,
+        timeout_ms: u32,
+        body: &mut Bytes,
+        waiter: W,
+    ) -> Result<u64, NotTaken> {
         if self.phase != CallPhase::Open {
             return Err(NotTaken::Closed);
         }
@@ -86,13 +93,20 @@ impl<W> CallTable<W> {
             return Err(NotTaken::Full("bytes in the queue"));
         }
         self.last += 1;
-        self.outbox.push(self.last, FrameHead::Request { kind, timeout_ms }, std::mem::take(body));
+        self.outbox.push(
+            self.last,
+            FrameHead::Request { kind, timeout_ms },
+            std::mem::take(body),
+        );
         self.pending.insert(self.last, waiter);
         Ok(self.last)
     }
 
     pub fn push_control(&mut self, content: Content) {
-        self.outbox.push_control(Frame { call: 0, content: Some(content) });
+        self.outbox.push_control(Frame {
+            call: 0,
+            content: Some(content),
+        });
     }
 
     /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
@@ -120,14 +134,21 @@ impl<W> CallTable<W> {
     }
 
     /// Handles a frame from the peer. Returns the outcome of a call that ends with it.
-    pub fn on_frame(&mut self, call: u64, content: Content) -> Result<Option<(W, CallResult)>, ProtocolViolation> {
+    pub fn on_frame(
+        &mut self,
+        call: u64,
+        content: Content,
+    ) -> Result<Option<(W, CallResult)>, ProtocolViolation> {
         match content {
             Content::Response(response) => {
                 if self.outbox.is_unsent(call) {
                     return Err(ProtocolViolation("an answer to a call that was not sent"));
                 }
                 let length = response.length;
-                match self.answers.begin(call, response.failure, length, response.body)? {
+                match self
+                    .answers
+                    .begin(call, response.failure, length, response.body)?
+                {
                     FirstFrame::Whole(head, body) => Ok(self.answered(call, head, body)),
                     FirstFrame::Open => {
                         if !self.pending.contains_key(&call) {
@@ -148,15 +169,20 @@ impl<W> CallTable<W> {
                 Some((head, body)) => Ok(self.answered(call, head, body)),
                 None => Ok(None),
             },
-            Content::Hello(_) | Content::Request(_) | Content::Cancel(_) | Content::Ping(_) => {
-                Err(ProtocolViolation("a frame that the dialled side does not send"))
-            }
+            Content::Hello(_) | Content::Request(_) | Content::Cancel(_) | Content::Ping(_) => Err(
+                ProtocolViolation("a frame that the dialled side does not send"),
+            ),
             // `PeerLink` and `CarrierLink` handle these.
             Content::Refusal(_) | Content::Pong(_) | Content::Tunnel(_) => Ok(None),
         }
     }
 
-    fn answered(&mut self, call: u64, failure: Option<WireFailure>, body: Bytes) -> Option<(W, CallResult)> {
+    fn answered(
+        &mut self,
+        call: u64,
+        failure: Option<WireFailure>,
+        body: Bytes,
+    ) -> Option<(W, CallResult)> {
         let waiter = self.close(call)?;
         let outcome = match failure {
             None => Ok(body),
@@ -165,8 +191,8 @@ impl<W> CallTable<W> {
         Some((waiter, outcome))
     }
 
-    /// Ends a call whose caller has left, and returns how far the call had come. `None` when the call has ended
-    /// already: then its outcome was sent to the waiter.
+    /// Ends a call whose caller has left, and returns how far the call had come. `None` when the
+    /// call has ended already: then its outcome was sent to the waiter.
     pub fn leave(&mut self, call: u64) -> Option<CallProgress> {
         self.pending.remove(&call)?;
         if self.outbox.take_back(call) {
@@ -175,7 +201,10 @@ impl<W> CallTable<W> {
         self.outbox.drop_rest(call);
         self.answers.drop_call(call);
         if self.phase == CallPhase::Open {
-            self.outbox.push_control(Frame { call, content: Some(Content::Cancel(Cancel {})) });
+            self.outbox.push_control(Frame {
+                call,
+                content: Some(Content::Cancel(Cancel {})),
+            });
         }
         Some(CallProgress::Stream)
     }
@@ -191,8 +220,17 @@ impl<W> CallTable<W> {
     pub fn end(&mut self) -> Vec<(W, CallProgress)> {
         self.phase = CallPhase::Ended;
         let outbox = std::mem::take(&mut self.outbox);
-        let reached = |call| if outbox.is_unsent(call) { CallProgress::Unsent } else { CallProgress::Stream };
-        self.pending.drain().map(|(call, waiter)| (waiter, reached(call))).collect()
+        let reached = |call| {
+            if outbox.is_unsent(call) {
+                CallProgress::Unsent
+            } else {
+                CallProgress::Stream
+            }
+        };
+        self.pending
+            .drain()
+            .map(|(call, waiter)| (waiter, reached(call)))
+            .collect()
     }
 
     /// Calls without an answer.

@@ -1,4 +1,5 @@
-//! The direct links of this node, as carriers of the packets of tunnels. Both ends of a link can send packets.
+//! The direct links of this node, as carriers of the packets of tunnels. Both ends of a link can
+//! send packets.
 //!
 //! Both ends send a beat in each round. So a node stops using a silent link before that link ends.
 
@@ -31,18 +32,24 @@ struct PacketCarrier {
 
 impl PacketCarrier {
     fn works(&self, now: Instant) -> bool {
-        self.heard.is_some_and(|heard| now.saturating_since(heard) < WORKS_FOR)
+        self.heard
+            .is_some_and(|heard| now.saturating_since(heard) < WORKS_FOR)
     }
 }
 
 impl PacketCarriers {
     pub fn new(own: NodeId) -> Self {
-        Self { own, links: BTreeMap::new(), last: 0 }
+        Self {
+            own,
+            links: BTreeMap::new(),
+            last: 0,
+        }
     }
 
     pub fn add(&mut self, node: NodeId, send: PacketSender) -> CarrierKey {
         self.last += 1;
-        self.links.insert((node, self.last), PacketCarrier { send, heard: None });
+        self.links
+            .insert((node, self.last), PacketCarrier { send, heard: None });
         (node, self.last)
     }
 
@@ -59,23 +66,45 @@ impl PacketCarriers {
     /// Sends a beat on each of the links that `wanted` selects.
     pub fn beat(&self, wanted: impl Fn(CarrierKey) -> bool) {
         for (key, link) in self.links.iter().filter(|(key, _)| wanted(**key)) {
-            (link.send)(TunnelPacket { path: vec![self.own.0, key.0.0], ..TunnelPacket::default() });
+            (link.send)(TunnelPacket {
+                path: vec![self.own.0, key.0.0],
+                ..TunnelPacket::default()
+            });
         }
     }
 
     /// The nodes with which a link works, in the order of their ids.
     pub fn neighbours(&self, now: Instant) -> Vec<NodeId> {
         let working = self.links.iter().filter(|(_, link)| link.works(now));
-        working.map(|(key, _)| key.0).collect::<BTreeSet<_>>().into_iter().collect()
+        working
+            .map(|(key, _)| key.0)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
-    /// Sends a packet to the next node of its path. It takes the oldest link that works, so that packets stay in order.
-    /// If none works, the neighbour may only be slow. `false`: no link has taken the packet.
+    /// Sends a packet to the next node of its path. It takes the oldest link that works, so that
+    /// packets stay in order. If none works, the neighbour may only be slow. `false`: no link has
+    /// taken the packet.
     pub fn send(&self, packet: &TunnelPacket) -> bool {
-        let Some(next) = packet.path.iter().skip_while(|node| **node != self.own.0).nth(1) else { return false };
+        let Some(next) = packet
+            .path
+            .iter()
+            .skip_while(|node| **node != self.own.0)
+            .nth(1)
+        else {
+            return false;
+        };
         let (next, now) = (NodeId(*next), clock::monotonic());
-        let links = || self.links.range((next, 0)..=(next, u64::MAX)).map(|(_, link)| link);
+        let links = || {
+            self.links
+                .range((next, 0)..=(next, u64::MAX))
+                .map(|(_, link)| link)
+        };
         let silent = links().filter(|link| link.heard.is_some() && !link.works(now));
-        links().filter(|link| link.works(now)).chain(silent).any(|link| (link.send)(packet.clone()))
+        links()
+            .filter(|link| link.works(now))
+            .chain(silent)
+            .any(|link| (link.send)(packet.clone()))
     }
 }

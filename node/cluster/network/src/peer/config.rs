@@ -9,7 +9,8 @@ use callboard_proto::peer as wire;
 /// The largest body of a request to another node, and of its answer, in bytes.
 pub const MAX_BODY: usize = 64 << 20;
 
-/// Which stream a call takes. Each lane has its own connection, so a call on one lane never waits for one on another.
+/// Which stream a call takes. Each lane has its own connection, so a call on one lane never waits
+/// for one on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum PeerLane {
     /// Small and urgent: the messages of the Raft groups.
@@ -64,9 +65,11 @@ pub struct LaneLimits {
     pub max_body: usize,
     /// Sum of the announced lengths of bodies whose parts are still arriving. At least `max_body`.
     pub gathered_bytes: usize,
-    /// Calls of one link that handlers work on, or whose answers wait to be sent. Further calls are refused at once.
+    /// Calls of one link that handlers work on, or whose answers wait to be sent. Further calls are
+    /// refused at once.
     pub handlers: usize,
-    /// After `keep_alive` without traffic the peer gets a ping. The link ends if the answer takes longer than this.
+    /// After `keep_alive` without traffic the peer gets a ping. The link ends if the answer takes
+    /// longer than this.
     pub keep_alive_timeout: Duration,
 }
 
@@ -83,8 +86,8 @@ pub struct PeerConfig {
     pub keep_alive: Duration,
     /// Longest time to open a connection to one address.
     pub connect_timeout: Duration,
-    /// Longest time between opening a connection and the peer's hello. Also how long a connection may stay open without
-    /// a link.
+    /// Longest time between opening a connection and the peer's hello. Also how long a connection
+    /// may stay open without a link.
     pub hello_timeout: Duration,
     /// How long a call waits for a link that is down.
     pub connect_wait: Duration,
@@ -96,15 +99,18 @@ pub struct PeerConfig {
     pub backoff_longest: Duration,
     /// A link that lasted this long resets the pause between attempts.
     pub held_after: Duration,
-    /// How long a lost link is dialled again, counted from the loss or from the last call that needed the link.
+    /// How long a lost link is dialled again, counted from the loss or from the last call that
+    /// needed the link.
     pub redial_for: Duration,
-    /// A link closes when it was not used for between this time and twice this time. Raft lanes stay open.
+    /// A link closes when it was not used for between this time and twice this time. Raft lanes
+    /// stay open.
     pub idle_for: Duration,
     /// How often this node measures the offset of the peer's clock, on Raft lanes.
     pub clock_every: Duration,
     /// Most accepted links at a time, of all peers together.
     pub accepted_links: usize,
-    /// Most accepted connections at a time, of all peers together. Those without a request make room for new ones.
+    /// Most accepted connections at a time, of all peers together. Those without a request make
+    /// room for new ones.
     pub accepted_connections: usize,
 }
 
@@ -121,7 +127,8 @@ impl PeerConfig {
 
 const MIB: usize = 1 << 20;
 
-/// Large enough for the largest command, and for a piece of a snapshot that ends with the row of such a command.
+/// Large enough for the largest command, and for a piece of a snapshot that ends with the row of
+/// such a command.
 const BULK_BODY: usize = 32 * MIB;
 const _: () = assert!(BULK_BODY > MAX_COMMAND_BYTES + 2 * MIB);
 
@@ -134,11 +141,16 @@ impl Default for PeerConfig {
             max_body: MAX_BODY,
             gathered_bytes: 256 * MIB,
             handlers: 16_384,
-            // When a process ends, its links close at once. This finds machines that have failed. A busy one answers
-            // late, so a shorter timeout would end its calls with an unknown outcome.
+            // When a process ends, its links close at once. This finds machines that have failed. A
+            // busy one answers late, so a shorter timeout would end its calls with an unknown
+            // outcome.
             keep_alive_timeout: Duration::from_secs(2),
         };
-        let raft = LaneLimits { pending_calls: 8_192, handlers: 4_096, ..calls.clone() };
+        let raft = LaneLimits {
+            pending_calls: 8_192,
+            handlers: 4_096,
+            ..calls.clone()
+        };
         let bulk = LaneLimits {
             // A group has up to 64 chunks or appends in flight to one node.
             queued_calls: 1_024,
@@ -147,7 +159,8 @@ impl Default for PeerConfig {
             max_body: BULK_BODY,
             gathered_bytes: 64 * MIB,
             handlers: 1_024,
-            // The ping waits behind the part of a large body that is already in the kernel's send buffer.
+            // The ping waits behind the part of a large body that is already in the kernel's send
+            // buffer.
             keep_alive_timeout: Duration::from_secs(5),
         };
         Self {
@@ -163,7 +176,8 @@ impl Default for PeerConfig {
             backoff_longest: Duration::from_secs(1),
             held_after: Duration::from_secs(1),
             redial_for: Duration::from_secs(60),
-            // A node follows the five voters of the meta group in turn, and comes back to each within 20 seconds.
+            // A node follows the five voters of the meta group in turn, and comes back to each
+            // within 20 seconds.
             idle_for: Duration::from_secs(25),
             clock_every: Duration::from_secs(1),
             accepted_links: 4_096,

@@ -48,8 +48,8 @@ counters! {
     dials_failed,
     /// Links accepted.
     links_accepted,
-    /// Links that one side refused for good, for example because the nodes are in different clusters. Named like its
-    /// metric.
+    /// Links that one side refused for good, for example because the nodes are in different
+    /// clusters. Named like its metric.
     strangers,
     /// Connections and links refused because of a limit.
     links_too_many,
@@ -74,17 +74,24 @@ pub(super) fn one(counter: &AtomicU64) {
 impl LinkCounters {
     pub fn sent(&self, batch: &Frames) {
         one(&self.batches_sent);
-        self.frames_sent.fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
+        self.frames_sent
+            .fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
         self.bytes_sent.fetch_add(bodies(batch), Ordering::Relaxed);
     }
 
     pub fn received(&self, batch: &Frames) {
         one(&self.batches_received);
-        self.frames_received.fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
-        self.bytes_received.fetch_add(bodies(batch), Ordering::Relaxed);
+        self.frames_received
+            .fetch_add(batch.frames.len() as u64, Ordering::Relaxed);
+        self.bytes_received
+            .fetch_add(bodies(batch), Ordering::Relaxed);
     }
 }
 
 fn bodies(batch: &Frames) -> u64 {
-    batch.frames.iter().map(|frame| body_length(frame) as u64).sum()
+    batch
+        .frames
+        .iter()
+        .map(|frame| body_length(frame) as u64)
+        .sum()
 }

@@ -1,6 +1,7 @@
 //! Makes a link to an address: connects, exchanges hellos, and checks the peer's hello.
 //!
-//! Callers get the link only after this check. So a call to the wrong node fails as one that was not sent.
+//! Callers get the link only after this check. So a call to the wrong node fails as one that was
+//! not sent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ use crate::mtls::SecuredLinks;
 /// How long a refused peer has to read the reason.
 const FAREWELL: Duration = Duration::from_millis(500);
 
-/// Whether links are encrypted. `None` while that is not known yet: then this node neither dials nor accepts.
+/// Whether links are encrypted. `None` while that is not known yet: then this node neither dials
+/// nor accepts.
 pub(super) type LinkSecurity = Arc<RwLock<Option<Option<SecuredLinks>>>>;
 
 /// What is needed to make links.
@@ -115,18 +117,41 @@ impl PeerDialler {
         let may_carry = tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
         let own = self.identity.borrow().clone();
         let (wall, asked) = (clock::wall(), clock::monotonic());
-        let hello = Content::Hello(hello::hello(&own, self.processes.own, target.lane, target.node, wall));
-        let hello = Frame { call: 0, content: Some(hello) };
+        let hello = Content::Hello(hello::hello(
+            &own,
+            self.processes.own,
+            target.lane,
+            target.node,
+            wall,
+        ));
+        let hello = Frame {
+            call: 0,
+            content: Some(hello),
+        };
         let limits = self.config.lane(target.lane).clone();
-        let link = PeerLink::new(limits, hello, self.counting.clone(), offsets.clone(), self.cut.child_token());
+        let link = PeerLink::new(
+            limits,
+            hello,
+            self.counting.clone(),
+            offsets.clone(),
+            self.cut.child_token(),
+        );
         // If this fails or is dropped, the connection must close too.
         let unmade = UnmadeLink(Some(&link));
-        let OpenedLink { mut inbound, ends, is_encrypted } = self.connect(tunnel, target, &link).await?;
-        let first = tokio::time::timeout(self.config.hello_timeout, first_message(&mut inbound)).await;
+        let OpenedLink {
+            mut inbound,
+            ends,
+            is_encrypted,
+        } = self.connect(tunnel, target, &link).await?;
+        let first =
+            tokio::time::timeout(self.config.hello_timeout, first_message(&mut inbound)).await;
         let first = first.map_err(|_| LinkDialError::Failed("no hello in time".to_owned()))??;
         let (theirs, rest) = match first {
             FirstAnswer::Refused(refusal) if refusal.reason == Reason::Busy => {
-                return Err(LinkDialError::Failed(format!("{}: {refusal}", target.address)));
+                return Err(LinkDialError::Failed(format!(
+                    "{}: {refusal}",
+                    target.address
+                )));
             }
             FirstAnswer::Refused(refusal) => {
                 one(&self.counting.strangers);
@@ -136,10 +161,19 @@ impl PeerDialler {
             FirstAnswer::Hello(theirs, rest) => (theirs, rest),
         };
         let checked = hello::check(&own, target.node, &theirs).and_then(|introduction| {
-            let counted = self.processes.enter(&introduction.peer, theirs.process, target.address)?;
+            let counted =
+                self.processes
+                    .enter(&introduction.peer, theirs.process, target.address)?;
             Ok((introduction, counted))
         });
-        let (PeerIntroduction { peer, wall: their_wall, .. }, counted) = match checked {
+        let (
+            PeerIntroduction {
+                peer,
+                wall: their_wall,
+                ..
+            },
+            counted,
+        ) = match checked {
             Ok(checked) => checked,
             Err(refusal) => {
                 one(&self.counting.strangers);
@@ -150,24 +184,36 @@ impl PeerDialler {
         };
         self.generation.note_peer(&own, &peer);
         self.measure(offsets, wall, asked, their_wall);
-        // The peer could open tunnels on a carrier. So it must pass the check for connections that it opens.
+        // The peer could open tunnels on a carrier. So it must pass the check for connections that
+        // it opens.
         let carrier = (may_carry && !self.is_of_other_user(ends).await).then(|| {
             let link = link.clone();
-            self.tunnels.carry_on(peer.node, Box::new(move |packet| link.send_packet(packet)))
+            self.tunnels
+                .carry_on(peer.node, Box::new(move |packet| link.send_packet(packet)))
         });
         one(&self.counting.links_dialled);
         if let Some(Some(secured)) = &*self.secured.read() {
             secured.note_link(peer.node, is_encrypted);
         }
-        self.read((link.clone(), counted, carrier), peer.clone(), target.lane, inbound, rest);
+        self.read(
+            (link.clone(), counted, carrier),
+            peer.clone(),
+            target.lane,
+            inbound,
+            rest,
+        );
         unmade.keep();
         Ok((link, peer))
     }
 
     async fn is_of_other_user(&self, ends: Option<SocketEnds>) -> bool {
         let check = *self.other_users.lock();
-        let (Some(check), Some((local, remote))) = (check, ends) else { return false };
-        tokio::task::spawn_blocking(move || check(local, remote)).await.unwrap_or(true)
+        let (Some(check), Some((local, remote))) = (check, ends) else {
+            return false;
+        };
+        tokio::task::spawn_blocking(move || check(local, remote))
+            .await
+            .unwrap_or(true)
     }
 
     async fn connect(
@@ -180,12 +226,21 @@ impl PeerDialler {
         let refused = |text: String| {
             one(&self.counting.strangers);
             let text = format!("{}: {text}", target.address);
-            LinkDialError::Refused(HelloRefusal { reason: Reason::Unverified, text, recovery_generation: 0 })
+            LinkDialError::Refused(HelloRefusal {
+                reason: Reason::Unverified,
+                text,
+                recovery_generation: 0,
+            })
         };
-        let secured =
-            self.secured.read().clone().ok_or_else(|| failed("this node is not in its cluster yet".to_owned()))?;
-        let keep_alive =
-            KeepAlive { every: self.config.keep_alive, timeout: self.config.lane(target.lane).keep_alive_timeout };
+        let secured = self
+            .secured
+            .read()
+            .clone()
+            .ok_or_else(|| failed("this node is not in its cluster yet".to_owned()))?;
+        let keep_alive = KeepAlive {
+            every: self.config.keep_alive,
+            timeout: self.config.lane(target.lane).keep_alive_timeout,
+        };
         let connecting = async {
             let through = target.node.filter(|_| tunnel.is_some());
             let (mut tunnel, mut secured) = (tunnel, secured.as_ref());
@@ -194,10 +249,18 @@ impl PeerDialler {
                     Some(stream) => stream,
                     None => self.open_stream(target.address, through).await?,
                 };
-                let ends = stream.local_addr().ok().zip(stream.peer_addr()).filter(|_| secured.is_none());
-                match http2::connect(stream, secured, keep_alive, link.cutting(), &self.tasks).await {
-                    Ok(connection) => return Ok::<_, HandshakeError>((connection, ends, secured.is_some())),
-                    Err(HandshakeError::NotEncrypted) if secured.is_some_and(SecuredLinks::is_permissive) => {}
+                let ends = stream
+                    .local_addr()
+                    .ok()
+                    .zip(stream.peer_addr())
+                    .filter(|_| secured.is_none());
+                match http2::connect(stream, secured, keep_alive, link.cutting(), &self.tasks).await
+                {
+                    Ok(connection) => {
+                        return Ok::<_, HandshakeError>((connection, ends, secured.is_some()));
+                    }
+                    Err(HandshakeError::NotEncrypted)
+                        if secured.is_some_and(SecuredLinks::is_permissive) => {}
                     Err(error) => return Err(error),
                 }
                 secured = None;
@@ -210,40 +273,70 @@ impl PeerDialler {
             HandshakeError::Refused(text) => refused(text),
             HandshakeError::NotEncrypted => refused(NOT_ENCRYPTED.to_owned()),
         })?;
-        let mut client =
-            PeerClient::with_origin(connection, Uri::from_static("http://peer")).max_decoding_message_size(MAX_MESSAGE);
-        let opened = tokio::time::timeout(self.config.hello_timeout, client.link(link.outbound())).await;
+        let mut client = PeerClient::with_origin(connection, Uri::from_static("http://peer"))
+            .max_decoding_message_size(MAX_MESSAGE);
+        let opened =
+            tokio::time::timeout(self.config.hello_timeout, client.link(link.outbound())).await;
         match opened {
             Err(_) => Err(failed("no answer in time".to_owned())),
             Ok(Err(status)) => Err(failed(http2::describe(&status))),
-            Ok(Ok(response)) => Ok(OpenedLink { inbound: response.into_inner(), ends, is_encrypted }),
+            Ok(Ok(response)) => Ok(OpenedLink {
+                inbound: response.into_inner(),
+                ends,
+                is_encrypted,
+            }),
         }
     }
 
     /// Connects to `address`, or opens a tunnel to the node `through`.
-    async fn open_stream(&self, address: &str, through: Option<NodeId>) -> Result<TcpStream, HandshakeError> {
+    async fn open_stream(
+        &self,
+        address: &str,
+        through: Option<NodeId>,
+    ) -> Result<TcpStream, HandshakeError> {
         let Some(node) = through else {
-            return TcpStream::connect(address).await.map_err(|error| HandshakeError::Failed(error.to_string()));
+            return TcpStream::connect(address)
+                .await
+                .map_err(|error| HandshakeError::Failed(error.to_string()));
         };
         let opened = self.tunnels.open(node, self.config.connect_timeout).await;
-        opened.map(|(stream, _)| stream).ok_or_else(|| HandshakeError::Failed("no tunnel leads there".to_owned()))
+        opened
+            .map(|(stream, _)| stream)
+            .ok_or_else(|| HandshakeError::Failed("no tunnel leads there".to_owned()))
     }
 
     /// Measures the offset of the peer's clock by the exchange of hellos.
-    fn measure(&self, offsets: &Mutex<OffsetEstimator>, asked_wall: Timestamp, asked: Instant, theirs: Timestamp) {
-        offsets.lock().add(RoundTrip { asked_wall, asked, answered: clock::monotonic(), theirs });
+    fn measure(
+        &self,
+        offsets: &Mutex<OffsetEstimator>,
+        asked_wall: Timestamp,
+        asked: Instant,
+        theirs: Timestamp,
+    ) {
+        offsets.lock().add(RoundTrip {
+            asked_wall,
+            asked,
+            answered: clock::monotonic(),
+            theirs,
+        });
     }
 
     /// Tells the peer why this node refuses it, and closes the connection afterwards.
-    fn send_refusal(&self, link: &Arc<PeerLink>, refusal: &HelloRefusal, mut inbound: Streaming<Frames>) {
+    fn send_refusal(
+        &self,
+        link: &Arc<PeerLink>,
+        refusal: &HelloRefusal,
+        mut inbound: Streaming<Frames>,
+    ) {
         link.refuse(refusal);
         let link = link.clone();
-        self.tasks.spawn(tasks::TaskKind::Work, "peer-farewell", async move {
-            let heard = async { while let Ok(Some(_)) = inbound.message().await {} };
-            // The link ends even if the peer did not read the reason.
-            let _ = tokio::time::timeout(FAREWELL, heard).await;
-            link.end("this node refuses the peer");
-        });
+        self.tasks
+            .spawn(tasks::TaskKind::Work, "peer-farewell", async move {
+                let heard = async { while let Ok(Some(_)) = inbound.message().await {} };
+                // The link ends even if the peer did not read the reason.
+                let _ = tokio::time::timeout(FAREWELL, heard).await;
+                link.end("this node refuses the peer");
+            });
     }
 
     /// Reads the peer's messages until the link ends.
@@ -256,49 +349,51 @@ impl PeerDialler {
         rest: Frames,
     ) {
         let (dialler, live) = (self.clone(), self.live.token());
-        self.tasks.spawn(tasks::TaskKind::Work, "peer-link", async move {
-            let _live = (live, counted);
-            // If this task panics or is aborted, waiting calls must end too: their answers would never be read.
-            let _end = EndsLink(&link);
-            let mut look = clock::beats(dialler.config.clock_every);
-            let mut cut = std::pin::pin!(link.is_cut());
-            let mut message = Ok(Some(rest));
-            let why = loop {
-                match message {
-                    Ok(Some(frames)) => {
-                        if let Some(carrier) = &carrier {
-                            carrier.on_frames(&frames);
+        self.tasks
+            .spawn(tasks::TaskKind::Work, "peer-link", async move {
+                let _live = (live, counted);
+                // If this task panics or is aborted, waiting calls must end too: their answers
+                // would never be read.
+                let _end = EndsLink(&link);
+                let mut look = clock::beats(dialler.config.clock_every);
+                let mut cut = std::pin::pin!(link.is_cut());
+                let mut message = Ok(Some(rest));
+                let why = loop {
+                    match message {
+                        Ok(Some(frames)) => {
+                            if let Some(carrier) = &carrier {
+                                carrier.on_frames(&frames);
+                            }
+                            if let Err(why) = dialler.on_frames(&link, &peer, frames) {
+                                break why;
+                            }
                         }
-                        if let Err(why) = dialler.on_frames(&link, &peer, frames) {
-                            break why;
-                        }
+                        Ok(None) => break "the peer closed the link".to_owned(),
+                        Err(status) => break http2::describe(&status),
                     }
-                    Ok(None) => break "the peer closed the link".to_owned(),
-                    Err(status) => break http2::describe(&status),
-                }
-                message = tokio::select! {
-                    biased;
-                    () = &mut cut => break "the link was cut".to_owned(),
-                    _ = look.tick() => {
-                        if link.is_leaving() && link.pending() == 0 {
-                            break "all calls are answered".to_owned();
+                    message = tokio::select! {
+                        biased;
+                        () = &mut cut => break "the link was cut".to_owned(),
+                        _ = look.tick() => {
+                            if link.is_leaving() && link.pending() == 0 {
+                                break "all calls are answered".to_owned();
+                            }
+                            if lane == PeerLane::Raft {
+                                link.ping();
+                            }
+                            Ok(Some(Frames::default()))
                         }
-                        if lane == PeerLane::Raft {
-                            link.ping();
-                        }
-                        Ok(Some(Frames::default()))
-                    }
-                    message = inbound.message() => message,
+                        message = inbound.message() => message,
+                    };
+                    // Lets other tasks of this thread run even if this peer sends without a pause.
+                    tokio::task::coop::consume_budget().await;
                 };
-                // Lets other tasks of this thread run even if this peer sends without a pause.
-                tokio::task::coop::consume_budget().await;
-            };
-            if !link.is_leaving() {
-                one(&dialler.counting.links_lost);
-                tracing::debug!(%peer, lane = lane.name(), why, "a link was lost");
-            }
-            link.end(&why);
-        });
+                if !link.is_leaving() {
+                    one(&dialler.counting.links_lost);
+                    tracing::debug!(%peer, lane = lane.name(), why, "a link was lost");
+                }
+                link.end(&why);
+            });
     }
 
     fn on_frames(&self, link: &Arc<PeerLink>, peer: &PeerId, frames: Frames) -> Result<(), String> {
@@ -330,14 +425,25 @@ enum FirstAnswer {
 async fn first_message(inbound: &mut Streaming<Frames>) -> Result<FirstAnswer, LinkDialError> {
     let message = match inbound.message().await {
         Ok(Some(message)) => message,
-        Ok(None) => return Err(LinkDialError::Failed("the peer closed the connection without a hello".to_owned())),
+        Ok(None) => {
+            return Err(LinkDialError::Failed(
+                "the peer closed the connection without a hello".to_owned(),
+            ));
+        }
         Err(status) => return Err(LinkDialError::Failed(http2::describe(&status))),
     };
     let mut frames = message.frames.into_iter();
     let first = frames.next().and_then(|frame| frame.content);
     match first {
-        Some(Content::Hello(theirs)) => Ok(FirstAnswer::Hello(theirs, Frames { frames: frames.collect() })),
-        Some(Content::Refusal(refusal)) => Ok(FirstAnswer::Refused(HelloRefusal::from_wire(&refusal))),
+        Some(Content::Hello(theirs)) => Ok(FirstAnswer::Hello(
+            theirs,
+            Frames {
+                frames: frames.collect(),
+            },
+        )),
+        Some(Content::Refusal(refusal)) => {
+            Ok(FirstAnswer::Refused(HelloRefusal::from_wire(&refusal)))
+        }
         Some(
             Content::Request(_)
             | Content::Response(_)
@@ -347,7 +453,9 @@ async fn first_message(inbound: &mut Streaming<Frames>) -> Result<FirstAnswer, L
             | Content::Pong(_)
             | Content::Tunnel(_),
         )
-        | None => Err(LinkDialError::Failed("the first message is not a hello".to_owned())),
+        | None => Err(LinkDialError::Failed(
+            "the first message is not a hello".to_owned(),
+        )),
     }
 }
 

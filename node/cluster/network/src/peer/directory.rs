@@ -1,7 +1,8 @@
 //! The addresses at which each node probably listens.
 //!
-//! Gossip, the cluster's registry and joining fill it. Its entries are hints: the hello of the node that answers shows
-//! whether an address is right. A node without an entry is not dialled, and a node that is removed loses its links.
+//! Gossip, the cluster's registry and joining fill it. Its entries are hints: the hello of the node
+//! that answers shows whether an address is right. A node without an entry is not dialled, and a
+//! node that is removed loses its links.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -85,7 +86,12 @@ impl AddressDirectory {
 
     /// `host:port`, best first. Empty for an unknown node.
     pub fn addresses(&self, node: NodeId) -> Vec<String> {
-        self.inner.nodes.read().get(&node).map(|entry| entry.addresses.clone()).unwrap_or_default()
+        self.inner
+            .nodes
+            .read()
+            .get(&node)
+            .map(|entry| entry.addresses.clone())
+            .unwrap_or_default()
     }
 
     /// All nodes with an entry, sorted by id.
@@ -97,11 +103,15 @@ impl AddressDirectory {
 
     /// Cancelled when the node is removed. `None` for a node without an entry.
     pub(super) fn presence(&self, node: NodeId) -> Option<CancellationToken> {
-        self.inner.nodes.read().get(&node).map(|entry| entry.gone.clone())
+        self.inner
+            .nodes
+            .read()
+            .get(&node)
+            .map(|entry| entry.gone.clone())
     }
 
-    /// A node has made a link to this one, so it can be reached again. Ends the pause before the next attempt to dial
-    /// it.
+    /// A node has made a link to this one, so it can be reached again. Ends the pause before the
+    /// next attempt to dial it.
     pub(super) fn is_back(&self) {
         self.inner.changes.send_modify(|changes| *changes += 1);
     }

@@ -1,9 +1,9 @@
 //! What a failed call means: is it safe to make the call again?
 //!
-//! That depends on where the call was when it failed. As long as its frame waits in this node's own queue, nothing can
-//! have happened: the call is `NotSent`. Once the frame was handed to the stream, this node cannot know how far it
-//! came. Without an answer the call is then `Lost` or `TimedOut`. A refusal is an answer, and its class says what
-//! happened.
+//! That depends on where the call was when it failed. As long as its frame waits in this node's own
+//! queue, nothing can have happened: the call is `NotSent`. Once the frame was handed to the
+//! stream, this node cannot know how far it came. Without an answer the call is then `Lost` or
+//! `TimedOut`. A refusal is an answer, and its class says what happened.
 
 use std::fmt::Display;
 
@@ -28,7 +28,8 @@ pub enum PeerError {
     /// No byte of the call left this node's own queue: it is safe to make it again.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The link ended after the call was sent and before the answer came. The call may have had its effect.
+    /// The link ended after the call was sent and before the answer came. The call may have had its
+    /// effect.
     #[error("lost: {0}")]
     Lost(String),
     /// The call was sent and no answer came in time. It may have had its effect.
@@ -45,7 +46,8 @@ pub enum PeerError {
 pub struct PeerFailure {
     /// What may have happened at the other node, and so whether the caller may try again.
     pub class: ErrorClass,
-    /// [`TRANSPORT`] for failures of the transport. The two sides of each kind of call agree on the other codes.
+    /// [`TRANSPORT`] for failures of the transport. The two sides of each kind of call agree on the
+    /// other codes.
     pub code: u32,
     /// For logs. Cut to 1 KiB on the wire.
     pub text: String,
@@ -56,7 +58,12 @@ pub struct PeerFailure {
 impl PeerFailure {
     /// A failure without a detail.
     pub fn new(class: ErrorClass, code: u32, text: impl Into<String>) -> Self {
-        Self { class, code, text: text.into(), detail: Bytes::new() }
+        Self {
+            class,
+            code,
+            text: text.into(),
+            detail: Bytes::new(),
+        }
     }
 
     /// The request is malformed or does not fit this node. It had no effect.
@@ -71,7 +78,9 @@ impl PeerFailure {
 
     /// The error of an owner or a host, if the detail has one.
     pub(crate) fn actor_error(&self) -> Option<ActorError> {
-        ActorError::decode(self.detail.clone()).ok().filter(|error| *error != ActorError::default())
+        ActorError::decode(self.detail.clone())
+            .ok()
+            .filter(|error| *error != ActorError::default())
     }
 
     pub(super) fn transport(class: ErrorClass, text: impl Into<String>) -> Self {
@@ -88,7 +97,11 @@ impl PeerFailure {
             ErrorClass::Fenced => wire::Class::Fenced,
             ErrorClass::Fatal => wire::Class::Fatal,
         };
-        wire::Failure { class: class.into(), code: self.code, text: self.text[..cut(&self.text)].to_owned() }
+        wire::Failure {
+            class: class.into(),
+            code: self.code,
+            text: self.text[..cut(&self.text)].to_owned(),
+        }
     }
 
     pub(super) fn from_wire(head: wire::Failure, detail: Bytes) -> Self {
@@ -97,17 +110,27 @@ impl PeerFailure {
             wire::Class::Redirected => ErrorClass::Redirected,
             wire::Class::Busy => ErrorClass::Busy,
             wire::Class::Fenced => ErrorClass::Fenced,
-            // A fatal error of the other node is not fatal here. This node only knows that the call may have had its
-            // effect.
-            wire::Class::Unknown | wire::Class::Fatal | wire::Class::Unspecified => ErrorClass::Unknown,
+            // A fatal error of the other node is not fatal here. This node only knows that the call
+            // may have had its effect.
+            wire::Class::Unknown | wire::Class::Fatal | wire::Class::Unspecified => {
+                ErrorClass::Unknown
+            }
         };
-        Self { class, code: head.code, text: head.text, detail }
+        Self {
+            class,
+            code: head.code,
+            text: head.text,
+            detail,
+        }
     }
 }
 
 impl From<ActorError> for PeerFailure {
     fn from(error: ActorError) -> Self {
-        Self { detail: error.encode_to_vec().into(), ..Self::new(ErrorClass::Rejected, DETAILED, "") }
+        Self {
+            detail: error.encode_to_vec().into(),
+            ..Self::new(ErrorClass::Rejected, DETAILED, "")
+        }
     }
 }
 
@@ -122,27 +145,56 @@ mod tests {
 
     #[test]
     fn a_failure_is_decoded_as_it_was_encoded() {
-        for class in
-            [ErrorClass::Rejected, ErrorClass::Redirected, ErrorClass::Busy, ErrorClass::Unknown, ErrorClass::Fenced]
-        {
-            let failure = PeerFailure { class, code: 7, text: "no".to_owned(), detail: Bytes::from_static(b"owner") };
-            assert_eq!(PeerFailure::from_wire(failure.to_wire(), failure.detail.clone()), failure);
+        for class in [
+            ErrorClass::Rejected,
+            ErrorClass::Redirected,
+            ErrorClass::Busy,
+            ErrorClass::Unknown,
+            ErrorClass::Fenced,
+        ] {
+            let failure = PeerFailure {
+                class,
+                code: 7,
+                text: "no".to_owned(),
+                detail: Bytes::from_static(b"owner"),
+            };
+            assert_eq!(
+                PeerFailure::from_wire(failure.to_wire(), failure.detail.clone()),
+                failure
+            );
         }
     }
 
     #[test]
     fn a_fatal_failure_of_another_node_is_unknown_here() {
         let failure = PeerFailure::new(ErrorClass::Fatal, 1, "disk");
-        assert_eq!(PeerFailure::from_wire(failure.to_wire(), Bytes::new()).class, ErrorClass::Unknown);
-        let strange = wire::Failure { class: 99, code: 1, text: String::new() };
-        assert_eq!(PeerFailure::from_wire(strange, Bytes::new()).class, ErrorClass::Unknown);
+        assert_eq!(
+            PeerFailure::from_wire(failure.to_wire(), Bytes::new()).class,
+            ErrorClass::Unknown
+        );
+        let strange = wire::Failure {
+            class: 99,
+            code: 1,
+            text: String::new(),
+        };
+        assert_eq!(
+            PeerFailure::from_wire(strange, Bytes::new()).class,
+            ErrorClass::Unknown
+        );
     }
 
     #[test]
     fn the_error_of_an_actor_travels_in_the_detail() {
-        let error = ActorError { code: 1, owner: 7, ..ActorError::default() };
+        let error = ActorError {
+            code: 1,
+            owner: 7,
+            ..ActorError::default()
+        };
         let failure = PeerFailure::from(error.clone());
-        assert_eq!((failure.code, &failure.detail[..]), (3, &[0x08_u8, 1, 0x28, 7][..]));
+        assert_eq!(
+            (failure.code, &failure.detail[..]),
+            (3, &[0x08_u8, 1, 0x28, 7][..])
+        );
         assert_eq!(failure.actor_error(), Some(error));
         assert_eq!(PeerFailure::busy("full").actor_error(), None);
     }

@@ -30,10 +30,12 @@ pub struct PeerCall {
 
 /// Answers calls.
 ///
-/// Calls of one link begin in the order in which they were made. For this, `handle` and the first poll of its future
-/// run on the link's own task and must not block. If the future is not ready then, a task of its own continues it.
+/// Calls of one link begin in the order in which they were made. For this, `handle` and the first
+/// poll of its future run on the link's own task and must not block. If the future is not ready
+/// then, a task of its own continues it.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Begins the work on a call. The caller gets a failure as [`PeerError::Refused`](super::PeerError::Refused).
+    /// Begins the work on a call. The caller gets a failure as
+    /// [`PeerError::Refused`](super::PeerError::Refused).
     fn handle(&self, call: PeerCall) -> BoxFuture<'static, Result<Bytes, PeerFailure>>;
 }
 
@@ -67,15 +69,22 @@ impl PeerHandlers {
         Self::default()
     }
 
-    /// Requests of type `R` go to `answer`, with a clone of `state`. A request that cannot be decoded is refused.
+    /// Requests of type `R` go to `answer`, with a clone of `state`. A request that cannot be
+    /// decoded is refused.
     #[must_use]
-    pub fn serve<S, R, W>(self, state: &S, answer: impl Fn(S, R) -> W + Copy + Send + Sync + 'static) -> Self
+    pub fn serve<S, R, W>(
+        self,
+        state: &S,
+        answer: impl Fn(S, R) -> W + Copy + Send + Sync + 'static,
+    ) -> Self
     where
         S: Clone + Send + Sync + 'static,
         R: PeerRequest,
         W: Future<Output = Result<R::Response, R::Refusal>> + Send + 'static,
     {
-        self.serve_from(state, move |state: S, _from: Arc<PeerId>, request: R| answer(state, request))
+        self.serve_from(state, move |state: S, _from: Arc<PeerId>, request: R| {
+            answer(state, request)
+        })
     }
 
     /// The same for a handler that needs to know the calling node.
@@ -95,37 +104,43 @@ impl PeerHandlers {
                     Ok(request) => answer(state, from, request).await,
                     Err(why) => Err(<R::Refusal as PeerRefusal>::malformed(why)),
                 };
-                answered.map(|response| response.to_body()).map_err(Into::<PeerFailure>::into)
+                answered
+                    .map(|response| response.to_body())
+                    .map_err(Into::<PeerFailure>::into)
             }
         };
         self.with(R::KIND, Arc::new(handler), R::END)
     }
 
-    /// Calls of `kind` go to `handler` as bytes. Its work runs to the end even when the caller has left.
+    /// Calls of `kind` go to `handler` as bytes. Its work runs to the end even when the caller has
+    /// left.
     #[must_use]
     pub fn on(self, kind: Kind, handler: impl PeerHandler) -> Self {
         self.with(kind, Arc::new(handler), WorkEnd::OfItsOwn)
     }
 
-    /// The same, but the work is dropped when its caller leaves, its time is up, or the link is lost.
+    /// The same, but the work is dropped when its caller leaves, its time is up, or the link is
+    /// lost.
     #[must_use]
     pub fn on_cancellable(self, kind: Kind, handler: impl PeerHandler) -> Self {
         self.with(kind, Arc::new(handler), WorkEnd::WithCaller)
     }
 
     fn with(mut self, kind: Kind, handler: Arc<dyn PeerHandler>, end: WorkEnd) -> Self {
-        self.by_kind.insert(kind.into(), HandlerEntry { kind, handler, end });
+        self.by_kind
+            .insert(kind.into(), HandlerEntry { kind, handler, end });
         self
     }
 
-    /// From now on `others` answer instead of these handlers, also on links that are already open. Can be called once.
+    /// From now on `others` answer instead of these handlers, also on links that are already open.
+    /// Can be called once.
     pub fn hand_over(&self, others: PeerHandlers) {
         // A second call changes nothing.
         let _ = self.successor.set(others);
     }
 
-    /// Answers a call of another node that runs in this process, as if it came over a link. If the work outlives its
-    /// caller, it continues in `tasks`.
+    /// Answers a call of another node that runs in this process, as if it came over a link. If the
+    /// work outlives its caller, it continues in `tasks`.
     ///
     /// # Errors
     ///

@@ -1,11 +1,13 @@
-//! The first bytes between two nodes: are links encrypted, and which certificate does the other side show?
+//! The first bytes between two nodes: are links encrypted, and which certificate does the other
+//! side show?
 //!
-//! When one node encrypts its links and the other does not, both should log that reason. So the dialled node looks at
-//! the first byte. If a peer sends plain text to a node that encrypts, the node answers in plain text, with a refusal
-//! and nothing else. If a peer sends TLS to a node that does not encrypt, the node answers with a TLS alert that is
-//! used for nothing else.
+//! When one node encrypts its links and the other does not, both should log that reason. So the
+//! dialled node looks at the first byte. If a peer sends plain text to a node that encrypts, the
+//! node answers in plain text, with a refusal and nothing else. If a peer sends TLS to a node that
+//! does not encrypt, the node answers with a TLS alert that is used for nothing else.
 //!
-//! A permissive node serves both kinds of peers. It dials with TLS, and after that alert once more without.
+//! A permissive node serves both kinds of peers. It dials with TLS, and after that alert once more
+//! without.
 
 use std::io;
 use std::sync::Arc;
@@ -24,8 +26,8 @@ use crate::mtls::{SecuredLinks, SpiffeId};
 const HANDSHAKE: u8 = 22;
 /// A TLS record with the fatal alert "no application protocol": links are not encrypted here.
 const NOT_ENCRYPTED_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
-/// More than the first message of a handshake. If the socket is closed with unread bytes, the peer does not get the
-/// alert.
+/// More than the first message of a handshake. If the socket is closed with unread bytes, the peer
+/// does not get the alert.
 const HELLO: usize = 4 << 10;
 
 pub(super) type AcceptedStream = Either<TcpStream, server::TlsStream<TcpStream>>;
@@ -37,7 +39,10 @@ pub(super) enum DiallerStanding {
     /// Links are not encrypted: every peer may talk, and its identity is not proven.
     Open,
     /// The peer has shown a valid certificate, which may name an app.
-    Verified { app: Option<Arc<SpiffeId>>, chain: Arc<[CertificateDer<'static>]> },
+    Verified {
+        app: Option<Arc<SpiffeId>>,
+        chain: Arc<[CertificateDer<'static>]>,
+    },
     /// The peer only gets this reason.
     Refused(Arc<str>),
 }
@@ -76,25 +81,39 @@ pub(super) async fn answer(
             };
             // The peer may have left. This node logs the reason as well.
             let _ = alert.await;
-            Err(RefusedDialler::Refused("it encrypts its links (mTLS), and this cluster does not".to_owned()))
+            Err(RefusedDialler::Refused(
+                "it encrypts its links (mTLS), and this cluster does not".to_owned(),
+            ))
         }
-        (Some(secured), false) if secured.is_permissive() => Ok((Either::Left(stream), DiallerStanding::Open)),
+        (Some(secured), false) if secured.is_permissive() => {
+            Ok((Either::Left(stream), DiallerStanding::Open))
+        }
         (Some(_), false) => {
-            let why = "this cluster encrypts its links (mTLS), and the node does not encrypt: give it the cluster's join \
-                       token (CALLBOARD_JOIN_TOKEN), which `callboard token` prints";
+            let why = "this cluster encrypts its links (mTLS), and the node does not encrypt: \
+                       give it the cluster's join token (CALLBOARD_JOIN_TOKEN), which `callboard \
+                       token` prints";
             Ok((Either::Left(stream), DiallerStanding::Refused(why.into())))
         }
         (Some(secured), true) => {
             let accepted = TlsAcceptor::from(secured.server()).accept(stream).await;
             let stream = accepted.map_err(|error| match tls(&error) {
                 Some(TlsError::AlertReceived(_)) => RefusedDialler::Refused(
-                    "it does not accept the certificate of this node; its own log says why".to_owned(),
+                    "it does not accept the certificate of this node; its own log says why"
+                        .to_owned(),
                 ),
                 Some(_) | None => RefusedDialler::Gone,
             })?;
-            let chain: Arc<[_]> = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
+            let chain: Arc<[_]> = stream
+                .get_ref()
+                .1
+                .peer_certificates()
+                .unwrap_or_default()
+                .into();
             let standing = match secured.judge(&chain) {
-                Ok(app) => DiallerStanding::Verified { app: app.map(Arc::new), chain },
+                Ok(app) => DiallerStanding::Verified {
+                    app: app.map(Arc::new),
+                    chain,
+                },
                 Err(why) => DiallerStanding::Refused(why.into()),
             };
             Ok((Either::Right(stream), standing))
@@ -113,20 +132,32 @@ pub(super) enum HandshakeError {
     NotEncrypted,
 }
 
-pub(super) const NOT_ENCRYPTED: &str = "this node encrypts its links (mTLS), and the cluster there does not: leave out \
-                                        --enable-mtls and the join token, or add --mtls-permissive";
+pub(super) const NOT_ENCRYPTED: &str = "this node encrypts its links (mTLS), and the cluster \
+     there does not: leave out --enable-mtls and the join token, or add --mtls-permissive";
 
 /// The dialling side.
-pub(super) async fn call(stream: TcpStream, secured: Option<&SecuredLinks>) -> Result<DialledStream, HandshakeError> {
-    let Some(secured) = secured else { return Ok(Either::Left(stream)) };
-    let connected = TlsConnector::from(secured.client()).connect(SecuredLinks::name(), stream).await;
-    connected.map(Either::Right).map_err(|error| match tls(&error) {
-        Some(TlsError::InvalidCertificate(CertificateError::Other(why))) => HandshakeError::Refused(why.0.to_string()),
-        Some(TlsError::AlertReceived(AlertDescription::NoApplicationProtocol) | TlsError::InvalidMessage(_)) => {
-            HandshakeError::NotEncrypted
-        }
-        Some(_) | None => HandshakeError::Failed(format!("the TLS handshake failed: {error}")),
-    })
+pub(super) async fn call(
+    stream: TcpStream,
+    secured: Option<&SecuredLinks>,
+) -> Result<DialledStream, HandshakeError> {
+    let Some(secured) = secured else {
+        return Ok(Either::Left(stream));
+    };
+    let connected = TlsConnector::from(secured.client())
+        .connect(SecuredLinks::name(), stream)
+        .await;
+    connected
+        .map(Either::Right)
+        .map_err(|error| match tls(&error) {
+            Some(TlsError::InvalidCertificate(CertificateError::Other(why))) => {
+                HandshakeError::Refused(why.0.to_string())
+            }
+            Some(
+                TlsError::AlertReceived(AlertDescription::NoApplicationProtocol)
+                | TlsError::InvalidMessage(_),
+            ) => HandshakeError::NotEncrypted,
+            Some(_) | None => HandshakeError::Failed(format!("the TLS handshake failed: {error}")),
+        })
 }
 
 fn tls(error: &io::Error) -> Option<&TlsError> {

@@ -1,15 +1,16 @@
 //! The hello: the first message of each side of a link, and the check that the other side makes.
 //!
-//! A node refuses a peer with a reason: no protocol in common, another cluster by name or by id, a lower recovery
-//! generation, another node than the one that was dialled, or this node itself under another address. A node that has
-//! not joined a cluster yet says so, and passes as a member of any cluster with its cluster name. The handlers decide
-//! what it may ask for: they see its [`PeerId`].
+//! A node refuses a peer with a reason: no protocol in common, another cluster by name or by id, a
+//! lower recovery generation, another node than the one that was dialled, or this node itself under
+//! another address. A node that has not joined a cluster yet says so, and passes as a member of any
+//! cluster with its cluster name. The handlers decide what it may ask for: they see its [`PeerId`].
 //!
-//! Each side names a range of protocols: from the one that its cluster uses to the latest that its program speaks. The
-//! ranges must overlap. A link does not choose among them: the meta group says what nodes may send (`MetaState::uses`).
+//! Each side names a range of protocols: from the one that its cluster uses to the latest that its
+//! program speaks. The ranges must overlap. A link does not choose among them: the meta group says
+//! what nodes may send (`MetaState::uses`).
 //!
-//! A node does not refuse a peer with a *higher* generation. That peer refuses this node, and [`GenerationSeen`] then
-//! reports the higher generation to the rest of this node.
+//! A node does not refuse a peer with a *higher* generation. That peer refuses this node, and
+//! [`GenerationSeen`] then reports the higher generation to the rest of this node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub struct NodeIdentity {
     pub cluster_name: String,
     /// The recovery generation of the cluster.
     pub recovery_generation: u64,
-    /// The protocol that the cluster uses: peers must speak it. `OLDEST_PROTOCOL` while the node does not know it.
+    /// The protocol that the cluster uses: peers must speak it. `OLDEST_PROTOCOL` while the node
+    /// does not know it.
     pub protocol: u32,
     /// Never changes while the process runs.
     pub node: NodeId,
@@ -53,8 +55,8 @@ pub struct PeerId {
     pub cluster: Option<ClusterId>,
     /// Its recovery generation when the link was made.
     pub recovery_generation: u64,
-    /// The app that the peer's certificate names. Unlike the other fields it is verified. `None` when links are not
-    /// encrypted, and for nodes that this one has dialled.
+    /// The app that the peer's certificate names. Unlike the other fields it is verified. `None`
+    /// when links are not encrypted, and for nodes that this one has dialled.
     pub app: Option<Arc<SpiffeId>>,
 }
 
@@ -75,12 +77,20 @@ pub(super) struct HelloRefusal {
 
 impl HelloRefusal {
     pub fn to_wire(&self) -> wire::Refusal {
-        wire::Refusal { reason: self.reason.into(), text: self.text.clone(), generation: self.recovery_generation }
+        wire::Refusal {
+            reason: self.reason.into(),
+            text: self.text.clone(),
+            generation: self.recovery_generation,
+        }
     }
 
     pub fn from_wire(refusal: &wire::Refusal) -> Self {
         let end = refusal.text.floor_char_boundary(NAME);
-        Self { reason: refusal.reason(), text: refusal.text[..end].to_owned(), recovery_generation: refusal.generation }
+        Self {
+            reason: refusal.reason(),
+            text: refusal.text[..end].to_owned(),
+            recovery_generation: refusal.generation,
+        }
     }
 }
 
@@ -130,7 +140,13 @@ pub(super) fn check(
     expected: Option<NodeId>,
     theirs: &wire::Hello,
 ) -> Result<PeerIntroduction, HelloRefusal> {
-    let refuse = |reason, text| Err(HelloRefusal { reason, text, recovery_generation: own.recovery_generation });
+    let refuse = |reason, text| {
+        Err(HelloRefusal {
+            reason,
+            text,
+            recovery_generation: own.recovery_generation,
+        })
+    };
     // This check comes first: in another version the other fields may have another meaning.
     common_protocol(own, theirs)?;
     let lane = PeerLane::from_wire(theirs.lane());
@@ -138,18 +154,31 @@ pub(super) fn check(
     let (Some(lane), true) = (lane, names <= NAME) else {
         return refuse(Reason::Malformed, "the hello is not valid".to_owned());
     };
-    let cluster = ClusterId((u128::from(theirs.cluster_high) << 64) | u128::from(theirs.cluster_low));
+    let cluster =
+        ClusterId((u128::from(theirs.cluster_high) << 64) | u128::from(theirs.cluster_low));
     let cluster = (cluster != ClusterId::default()).then_some(cluster);
     let (node, name) = (NodeId(theirs.node), theirs.node_name.clone());
-    let peer = PeerId { node, name, cluster, recovery_generation: theirs.generation, app: None };
+    let peer = PeerId {
+        node,
+        name,
+        cluster,
+        recovery_generation: theirs.generation,
+        app: None,
+    };
     same_cluster(own, &theirs.cluster_name, &peer)?;
     if peer.node == own.node {
-        return refuse(Reason::SameNode, format!("node {} has dialled itself", own.node));
+        return refuse(
+            Reason::SameNode,
+            format!("node {} has dialled itself", own.node),
+        );
     }
     if let Some(expected) = expected.filter(|expected| *expected != peer.node) {
         return refuse(
             Reason::WrongNode,
-            format!("node {} was expected at this address, and {peer} answered", expected),
+            format!(
+                "node {} was expected at this address, and {peer} answered",
+                expected
+            ),
         );
     }
     if let Some(expects) = theirs.expects.filter(|expects| *expects != own.node.0) {
@@ -161,40 +190,73 @@ pub(super) fn check(
         );
         return refuse(Reason::WrongNode, text);
     }
-    Ok(PeerIntroduction { peer, lane, wall: Timestamp(theirs.wall) })
+    Ok(PeerIntroduction {
+        peer,
+        lane,
+        wall: Timestamp(theirs.wall),
+    })
 }
 
-/// Checks that the two ranges of protocols overlap. Also called for open links when this node's identity changes.
-pub(super) fn common_protocol(own: &NodeIdentity, theirs: &wire::Hello) -> Result<(), HelloRefusal> {
+/// Checks that the two ranges of protocols overlap. Also called for open links when this node's
+/// identity changes.
+pub(super) fn common_protocol(
+    own: &NodeIdentity,
+    theirs: &wire::Hello,
+) -> Result<(), HelloRefusal> {
     let needed = own.protocol.max(theirs.version);
     let spoken = latest_protocol().min(theirs.latest_version);
     if theirs.version > 0 && needed <= spoken {
         return Ok(());
     }
     let text = format!(
-        "one node uses protocol {needed}, and the other speaks only up to {spoken}: it needs a later version of \
-         Callboard. See `callboard help upgrades`"
+        "one node uses protocol {needed}, and the other speaks only up to {spoken}: it needs a \
+         later version of Callboard. See `callboard help upgrades`"
     );
-    Err(HelloRefusal { reason: Reason::Version, text, recovery_generation: own.recovery_generation })
+    Err(HelloRefusal {
+        reason: Reason::Version,
+        text,
+        recovery_generation: own.recovery_generation,
+    })
 }
 
-/// Checks that a peer is in this node's cluster. Also called for open links when this node's identity changes.
-pub(super) fn same_cluster(own: &NodeIdentity, cluster_name: &str, peer: &PeerId) -> Result<(), HelloRefusal> {
-    let refuse = |reason, text| Err(HelloRefusal { reason, text, recovery_generation: own.recovery_generation });
+/// Checks that a peer is in this node's cluster. Also called for open links when this node's
+/// identity changes.
+pub(super) fn same_cluster(
+    own: &NodeIdentity,
+    cluster_name: &str,
+    peer: &PeerId,
+) -> Result<(), HelloRefusal> {
+    let refuse = |reason, text| {
+        Err(HelloRefusal {
+            reason,
+            text,
+            recovery_generation: own.recovery_generation,
+        })
+    };
     if cluster_name != own.cluster_name {
-        let text = format!("{peer} is in cluster {cluster_name:?}, not in {:?}", own.cluster_name);
+        let text = format!(
+            "{peer} is in cluster {cluster_name:?}, not in {:?}",
+            own.cluster_name
+        );
         return refuse(Reason::ClusterName, text);
     }
     if let (Some(mine), Some(theirs)) = (own.cluster, peer.cluster)
         && mine != theirs
     {
-        let text = format!("{peer} is in another cluster with the name {cluster_name:?}: {theirs}, not {mine}");
+        let text = format!(
+            "{peer} is in another cluster with the name {cluster_name:?}: {theirs}, not {mine}"
+        );
         return refuse(Reason::ClusterId, text);
     }
-    // Generations can be compared within one cluster only. A node that has not joined a cluster has none.
-    if peer.cluster.is_some() && own.cluster.is_some() && peer.recovery_generation < own.recovery_generation {
+    // Generations can be compared within one cluster only. A node that has not joined a cluster has
+    // none.
+    if peer.cluster.is_some()
+        && own.cluster.is_some()
+        && peer.recovery_generation < own.recovery_generation
+    {
         let text = format!(
-            "{peer} has recovery generation {}, and the cluster has been recovered since: it has {}",
+            "{peer} has recovery generation {}, and the cluster has been recovered since: it has \
+             {}",
             peer.recovery_generation, own.recovery_generation
         );
         return refuse(Reason::Generation, text);
@@ -226,7 +288,8 @@ impl GenerationSeen {
         }
     }
 
-    /// Takes the generation from a refusal. A peer gives this reason only to a member of its own cluster.
+    /// Takes the generation from a refusal. A peer gives this reason only to a member of its own
+    /// cluster.
     pub fn note_refusal(&self, refusal: &HelloRefusal) {
         if refusal.reason == Reason::Generation {
             self.note(refusal.recovery_generation);
@@ -238,11 +301,14 @@ impl GenerationSeen {
     }
 }
 
-/// Whether the sender of this hello says that it is in another cluster of this name, and expects another node here.
+/// Whether the sender of this hello says that it is in another cluster of this name, and expects
+/// another node here.
 pub(super) fn is_foreign(own: &NodeIdentity, said: &wire::Hello) -> bool {
     let cluster = (u128::from(said.cluster_high) << 64) | u128::from(said.cluster_low);
     let is_other_cluster = cluster != 0 && own.cluster.is_none_or(|own| own.0 != cluster);
-    is_other_cluster && said.expects.is_some_and(|node| node != own.node.0) && said.cluster_name == own.cluster_name
+    is_other_cluster
+        && said.expects.is_some_and(|node| node != own.node.0)
+        && said.cluster_name == own.cluster_name
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The HTTP/2 connections that carry the links: one per link, with the same settings on both sides.
 //!
-//! The HTTP/2 layer buffers little. So calls wait in the link's own queue, where they can be ordered, taken back and
-//! counted, and a small call waits for at most one window of a large body. A window of 4 MiB allows 200 MB/s at a round
-//! trip of 20 ms. When the other side is silent it gets a ping, and the connection ends if no answer comes.
+//! The HTTP/2 layer buffers little. So calls wait in the link's own queue, where they can be
+//! ordered, taken back and counted, and a small call waits for at most one window of a large body.
+//! A window of 4 MiB allows 200 MB/s at a round trip of 20 ms. When the other side is silent it
+//! gets a ping, and the connection ends if no answer comes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -30,10 +31,11 @@ const REQUEST_WINDOW: u32 = 4 << 20;
 const ANSWER_WINDOW: u32 = 1 << 20;
 /// Bytes that the HTTP/2 layer buffers before it sends them.
 const SEND_BUFFER: usize = 256 << 10;
-/// Most requests at a time on one connection. A link is one request; invocations of apps share other connections.
+/// Most requests at a time on one connection. A link is one request; invocations of apps share
+/// other connections.
 const STREAMS: u32 = 2_048;
-/// Longest header list. Invocations carry gRPC metadata and headers that nodes add. A longer list would end the
-/// connection and with it all requests that share it.
+/// Longest header list. Invocations carry gRPC metadata and headers that nodes add. A longer list
+/// would end the connection and with it all requests that share it.
 pub const HEADERS: u32 = 16 << 20;
 
 /// What an accepted connection may use. Sizes are bytes.
@@ -55,9 +57,15 @@ impl DiallerLimits {
         connection_window: CONNECTION_WINDOW,
         message: MAX_MESSAGE,
     };
-    /// Enough to send a hello or the head of an invocation, and to get the refusal. HTTP/2 begins with these windows.
-    pub const STRANGER: Self =
-        Self { streams: 2, headers: 16 << 10, stream_window: 65_535, connection_window: 65_535, message: 4 << 10 };
+    /// Enough to send a hello or the head of an invocation, and to get the refusal. HTTP/2 begins
+    /// with these windows.
+    pub const STRANGER: Self = Self {
+        streams: 2,
+        headers: 16 << 10,
+        stream_window: 65_535,
+        connection_window: 65_535,
+        message: 4 << 10,
+    };
 }
 
 /// When to ping a silent peer, and how long to wait for its answer.
@@ -102,8 +110,10 @@ pub(super) async fn connect(
         .max_header_list_size(HEADERS)
         .keep_alive_interval(keep_alive.every)
         .keep_alive_timeout(keep_alive.timeout);
-    let (sender, driver) =
-        builder.handshake(TokioIo::new(stream)).await.map_err(|error| HandshakeError::Failed(describe(&error)))?;
+    let (sender, driver) = builder
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| HandshakeError::Failed(describe(&error)))?;
     let stopping = tasks.clone();
     tasks.spawn(TaskKind::Work, "peer-connection", async move {
         tokio::select! {
@@ -143,5 +153,7 @@ pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    cause.downcast_ref::<tonic::Status>().map_or_else(|| cause.to_string(), |status| status.message().to_owned())
+    cause
+        .downcast_ref::<tonic::Status>()
+        .map_or_else(|| cause.to_string(), |status| status.message().to_owned())
 }

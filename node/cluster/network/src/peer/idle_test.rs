@@ -13,8 +13,15 @@ const PERIOD: Duration = Duration::from_millis(20);
 
 /// Two nodes. The first has the address of the second, and closes idle links soon.
 fn thrifty_pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
-    let soon = PeerConfig { idle_for: PERIOD, connect_wait: LONG, ..config() };
-    let (a, b) = (PeerNode::with(identity(1), soon, PeerHandlers::new()), PeerNode::new(2, handlers));
+    let soon = PeerConfig {
+        idle_for: PERIOD,
+        connect_wait: LONG,
+        ..config()
+    };
+    let (a, b) = (
+        PeerNode::with(identity(1), soon, PeerHandlers::new()),
+        PeerNode::new(2, handlers),
+    );
     a.knows(&b);
     (a, b)
 }
@@ -25,20 +32,38 @@ async fn an_idle_link_closes_without_a_fault_and_the_next_call_makes_another() {
     let tasks = a.tasks.count();
     for round in 1..=2 {
         assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
-        until("the end of the link and its tasks", || a.tasks.count() == tasks).await;
+        until("the end of the link and its tasks", || {
+            a.tasks.count() == tasks
+        })
+        .await;
         assert!(!a.peers.is_connected(b.id(), PeerLane::Calls) && !a.peers.is_cut_off(b.id()));
         let counts = a.peers.counters();
-        assert_eq!((counts.links_dialled, counts.links_lost, counts.reconnects), (round, 0, 0));
+        assert_eq!(
+            (counts.links_dialled, counts.links_lost, counts.reconnects),
+            (round, 0, 0)
+        );
     }
 }
 
 #[tokio::test]
 async fn a_raft_lane_stays_open() {
     let (a, b) = thrifty_pair(echo());
-    a.peers.call(b.id(), PeerLane::Raft, Kind::ActorRequest, Bytes::new(), LONG).await.unwrap();
+    a.peers
+        .call(
+            b.id(),
+            PeerLane::Raft,
+            Kind::ActorRequest,
+            Bytes::new(),
+            LONG,
+        )
+        .await
+        .unwrap();
     for _ in 0..2 {
         a.ask(&b, "x").await.unwrap();
-        until("the end of the other link", || !a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+        until("the end of the other link", || {
+            !a.peers.is_connected(b.id(), PeerLane::Calls)
+        })
+        .await;
     }
     assert!(a.peers.is_connected(b.id(), PeerLane::Raft));
 }
@@ -47,21 +72,42 @@ async fn a_raft_lane_stays_open() {
 async fn a_link_is_in_use_with_a_waiting_call_or_a_tunnel_but_not_with_beats() {
     let made = || {
         let limits = PeerConfig::default().calls;
-        PeerLink::new(limits, Frame::default(), Arc::default(), Arc::default(), CancellationToken::new())
+        PeerLink::new(
+            limits,
+            Frame::default(),
+            Arc::default(),
+            Arc::default(),
+            CancellationToken::new(),
+        )
     };
-    let packet = |step: TunnelStep| TunnelPacket { step: step.into(), ..TunnelPacket::default() };
-    let arrives = |step| one_frame(0, callboard_proto::peer::frame::Content::Tunnel(packet(step)));
+    let packet = |step: TunnelStep| TunnelPacket {
+        step: step.into(),
+        ..TunnelPacket::default()
+    };
+    let arrives = |step| {
+        one_frame(
+            0,
+            callboard_proto::peer::frame::Content::Tunnel(packet(step)),
+        )
+    };
     let (beating, sending, receiving, waiting) = (made(), made(), made(), made());
-    let _call = waiting.submit(Kind::ActorRequest, LONG, &mut Bytes::new()).unwrap();
+    let _call = waiting
+        .submit(Kind::ActorRequest, LONG, &mut Bytes::new())
+        .unwrap();
     let mut used = [&sending, &receiving, &waiting].map(|link| Box::pin(link.idle(PERIOD)));
     for _ in 0..4 {
         assert!(sending.send_packet(packet(TunnelStep::Data)));
         assert!(receiving.on_frames(arrives(TunnelStep::Datagram)).is_ok());
         for (at, idle) in used.iter_mut().enumerate() {
-            assert!(poll_immediate(idle).await.is_none(), "link {at} counts as idle");
+            assert!(
+                poll_immediate(idle).await.is_none(),
+                "link {at} counts as idle"
+            );
         }
         assert!(beating.send_packet(packet(TunnelStep::Beat)));
         assert!(beating.on_frames(arrives(TunnelStep::Beat)).is_ok());
-        tokio::time::timeout(PERIOD * 3 / 2, beating.idle(PERIOD)).await.expect("beats are no use");
+        tokio::time::timeout(PERIOD * 3 / 2, beating.idle(PERIOD))
+            .await
+            .expect("beats are no use");
     }
 }

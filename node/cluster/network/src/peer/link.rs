@@ -1,9 +1,10 @@
-//! One link on the node that dialled it: a stream of messages to the peer, one from the peer, and the calls that use
-//! them.
+//! One link on the node that dialled it: a stream of messages to the peer, one from the peer, and
+//! the calls that use them.
 //!
-//! A caller puts a frame into the queue and wakes the writer. The writer is the request body of the stream. The HTTP/2
-//! layer polls it whenever it can take more bytes, so all frames that wait by then go into one message. A task of its
-//! own reads the peer's messages. All three share one short lock around [`CallTable`].
+//! A caller puts a frame into the queue and wakes the writer. The writer is the request body of the
+//! stream. The HTTP/2 layer polls it whenever it can take more bytes, so all frames that wait by
+//! then go into one message. A task of its own reads the peer's messages. All three share one short
+//! lock around [`CallTable`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -69,7 +70,15 @@ impl PeerLink {
         };
         let [leaving, ended] = std::array::from_fn(|_| CancellationToken::new());
         let is_used = AtomicBool::new(false);
-        Arc::new(Self { state: Mutex::new(state), counting, offsets, cut, leaving, ended, is_used })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            counting,
+            offsets,
+            cut,
+            leaving,
+            ended,
+            is_used,
+        })
     }
 
     /// The stream of messages to the peer.
@@ -78,12 +87,25 @@ impl PeerLink {
     }
 
     /// Queues a call. Takes the body only if the call is queued.
-    pub fn submit(self: &Arc<Self>, kind: Kind, timeout: Duration, body: &mut Bytes) -> Result<PendingReply, NotTaken> {
-        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
+    pub fn submit(
+        self: &Arc<Self>,
+        kind: Kind,
+        timeout: Duration,
+        body: &mut Bytes,
+    ) -> Result<PendingReply, NotTaken> {
+        let timeout_ms = u32::try_from(timeout.as_millis())
+            .unwrap_or(u32::MAX)
+            .max(1);
         self.note_use();
         let (sender, outcome) = oneshot::channel();
-        let call = self.change(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
-        Ok(PendingReply { link: self.clone(), call, outcome, done: false })
+        let call =
+            self.change(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
+        Ok(PendingReply {
+            link: self.clone(),
+            call,
+            outcome,
+            done: false,
+        })
     }
 
     /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
@@ -97,14 +119,16 @@ impl PeerLink {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
-    /// Tunnels and gossip of other nodes may depend on this link. Beats are no use: every link has them.
+    /// Tunnels and gossip of other nodes may depend on this link. Beats are no use: every link has
+    /// them.
     fn note_packet(&self, packet: &TunnelPacket) {
         if packet.step() != TunnelStep::Beat {
             self.note_use();
         }
     }
 
-    /// Resolves after a whole `period` in which the link was not used and had no call without an answer.
+    /// Resolves after a whole `period` in which the link was not used and had no call without an
+    /// answer.
     pub async fn idle(&self, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
@@ -125,8 +149,8 @@ impl PeerLink {
         });
     }
 
-    /// Handles a message of the peer. Fails when the peer broke the protocol. Returns a refusal when the peer takes no
-    /// new calls; it still answers those it has.
+    /// Handles a message of the peer. Fails when the peer broke the protocol. Returns a refusal
+    /// when the peer takes no new calls; it still answers those it has.
     pub fn on_frames(&self, message: Frames) -> Result<Option<HelloRefusal>, ProtocolViolation> {
         self.counting.received(&message);
         let mut outcomes = Vec::with_capacity(message.frames.len());
@@ -137,9 +161,13 @@ impl PeerLink {
                 match content {
                     // A frame of a later minor version. Such frames may be ignored.
                     None => {}
-                    Some(Content::Pong(pong)) => self.on_pong(&state.ping, pong.number, Timestamp(pong.wall)),
+                    Some(Content::Pong(pong)) => {
+                        self.on_pong(&state.ping, pong.number, Timestamp(pong.wall))
+                    }
                     Some(Content::Tunnel(packet)) => self.note_packet(&packet),
-                    Some(Content::Refusal(refusal)) => result = Ok(Some(HelloRefusal::from_wire(&refusal))),
+                    Some(Content::Refusal(refusal)) => {
+                        result = Ok(Some(HelloRefusal::from_wire(&refusal)))
+                    }
                     Some(content) => match state.calls.on_frame(call, content) {
                         Ok(outcome) => outcomes.extend(outcome),
                         Err(violation) => {
@@ -163,13 +191,19 @@ impl PeerLink {
     fn on_pong(&self, ping: &(u64, Timestamp, Instant), number: u64, theirs: Timestamp) {
         let (last, asked_wall, asked) = *ping;
         if number == last {
-            self.offsets.lock().add(RoundTrip { asked_wall, asked, answered: clock::monotonic(), theirs });
+            self.offsets.lock().add(RoundTrip {
+                asked_wall,
+                asked,
+                answered: clock::monotonic(),
+                theirs,
+            });
         }
     }
 
     /// Takes no new calls. The link ends when those it has are complete.
     pub fn retire(&self) {
-        // Under one lock: the reader ends a leaving link that has no calls, so no call may slip in between.
+        // Under one lock: the reader ends a leaving link that has no calls, so no call may slip in
+        // between.
         self.change(|state| {
             self.leaving.cancel();
             state.calls.retire();
@@ -189,7 +223,9 @@ impl PeerLink {
     pub fn refuse(&self, refusal: &HelloRefusal) {
         self.leaving.cancel();
         self.change(|state| {
-            state.calls.push_control(Content::Refusal(refusal.to_wire()));
+            state
+                .calls
+                .push_control(Content::Refusal(refusal.to_wire()));
             state.calls.retire();
         });
     }
@@ -253,7 +289,9 @@ impl Stream for LinkOutbound {
         let mut state = self.link.state.lock();
         ready!(state.calls.poll_gathered(cx));
         let batch = match state.hello.take() {
-            Some(hello) => Some(Frames { frames: vec![hello] }),
+            Some(hello) => Some(Frames {
+                frames: vec![hello],
+            }),
             None => state.calls.next_batch(),
         };
         if let Some(batch) = batch {
@@ -288,14 +326,17 @@ impl PendingReply {
             Ok(outcome) => outcome,
             Err(_) => match self.leave() {
                 Some(CallProgress::Unsent) => {
-                    return Err(PeerError::NotSent("its time was up while it waited in the queue".to_owned()));
+                    return Err(PeerError::NotSent(
+                        "its time was up while it waited in the queue".to_owned(),
+                    ));
                 }
                 Some(CallProgress::Stream) => return Err(PeerError::TimedOut),
                 None => (&mut self.outcome).await,
             },
         };
         self.done = true;
-        // Each place that removes a waiter from the table sends to it, so this error should not occur.
+        // Each place that removes a waiter from the table sends to it, so this error should not
+        // occur.
         outcome.unwrap_or_else(|_| Err(PeerError::Lost("the link has ended".to_owned())))
     }
 

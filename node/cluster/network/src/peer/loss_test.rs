@@ -23,18 +23,24 @@ async fn when_a_link_is_lost_sent_calls_are_lost_and_queued_calls_are_not_sent()
     }
     // The calls before the last one have more bytes than all windows take.
     wire.hold();
-    let mut calls: Vec<_> = (0..200).map(|_| Box::pin(a.ask(&b, bytes(60 << 10)))).collect();
+    let mut calls: Vec<_> = (0..200)
+        .map(|_| Box::pin(a.ask(&b, bytes(60 << 10))))
+        .collect();
     for call in &mut calls {
         assert!(poll_immediate(call).await.is_none());
     }
-    until("what the link takes", || a.peers.counters().frames_sent > 10).await;
+    until("what the link takes", || {
+        a.peers.counters().frames_sent > 10
+    })
+    .await;
     wire.cut();
     let first = first.await;
     assert!(matches!(first, Err(PeerError::Lost(_))), "{first:?}");
     let outcomes = join_all(calls).await;
     let unsent = |outcome: &CallResult| matches!(outcome, Err(PeerError::NotSent(_)));
     assert!(unsent(outcomes.last().unwrap()), "{:?}", outcomes.last());
-    // Every call that was handed to the stream is lost. The counter also counts the hello and the first call.
+    // Every call that was handed to the stream is lost. The counter also counts the hello and the
+    // first call.
     let lost = outcomes.iter().filter(|outcome| !unsent(outcome)).count() as u64;
     assert_eq!(lost + 2, a.peers.counters().frames_sent);
     gate.open();
@@ -49,7 +55,10 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
     let b = PeerNode::new(
         2,
         PeerHandlers::new().on(Kind::ActorRequest, move |call: PeerCall| {
-            noted.lock().unwrap().insert(u64::from_be_bytes(call.body[..8].try_into().unwrap()));
+            noted
+                .lock()
+                .unwrap()
+                .insert(u64::from_be_bytes(call.body[..8].try_into().unwrap()));
             async move {
                 tokio::task::yield_now().await;
                 Ok(call.body)
@@ -60,16 +69,26 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
     a.knows_at(&b, wire.address);
     let (mut answered, mut lost, mut unsent) = (0, 0, 0);
     for round in 0..25_u64 {
-        let calls =
-            (0..500_u64).map(|n| {
-                let (a, b) = (&a, &b);
-                let number = round * 1_000 + n;
-                let mut body = number.to_be_bytes().to_vec();
-                body.resize(8 + (n as usize * 997) % 20_000, 0);
-                async move {
-                    (number, a.peers.call(b.id(), PeerLane::Calls, Kind::ActorRequest, Bytes::from(body), LONG).await)
-                }
-            });
+        let calls = (0..500_u64).map(|n| {
+            let (a, b) = (&a, &b);
+            let number = round * 1_000 + n;
+            let mut body = number.to_be_bytes().to_vec();
+            body.resize(8 + (n as usize * 997) % 20_000, 0);
+            async move {
+                (
+                    number,
+                    a.peers
+                        .call(
+                            b.id(),
+                            PeerLane::Calls,
+                            Kind::ActorRequest,
+                            Bytes::from(body),
+                            LONG,
+                        )
+                        .await,
+                )
+            }
+        });
         // Each round cuts the link after another number of sent bytes.
         let sent = a.peers.counters().bytes_sent + 150_000 * round;
         let cutting = async {
@@ -93,7 +112,10 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
             }
         }
     }
-    assert!(answered > 0 && lost > 0 && unsent > 0, "{answered} {lost} {unsent}");
+    assert!(
+        answered > 0 && lost > 0 && unsent > 0,
+        "{answered} {lost} {unsent}"
+    );
 }
 
 #[tokio::test]
@@ -119,7 +141,10 @@ async fn a_silent_link_ends_within_about_a_second() {
     gate.open();
     wire.release();
     wire.cut();
-    until("the partition's end", || a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+    until("the partition's end", || {
+        a.peers.is_connected(b.id(), PeerLane::Calls)
+    })
+    .await;
     assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
 }
 
@@ -133,7 +158,13 @@ async fn an_idle_link_stays_open_over_many_pings() {
     a.ask(&b, "x").await.unwrap();
     tokio::time::sleep(Duration::from_millis(400)).await;
     a.ask(&b, "x").await.unwrap();
-    assert_eq!((a.peers.counters().links_dialled, a.peers.counters().links_lost), (1, 0));
+    assert_eq!(
+        (
+            a.peers.counters().links_dialled,
+            a.peers.counters().links_lost
+        ),
+        (1, 0)
+    );
 }
 
 #[tokio::test]
@@ -142,15 +173,37 @@ async fn a_node_that_restarts_on_its_port_is_dialled_again() {
     let address = b.address.to_string();
     a.ask(&b, "x").await.unwrap();
     b.end().await;
-    until("the loss", || !a.peers.is_connected(identity(2).node, PeerLane::Calls)).await;
-    let gone = a.peers.call(identity(2).node, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG).await;
+    until("the loss", || {
+        !a.peers.is_connected(identity(2).node, PeerLane::Calls)
+    })
+    .await;
+    let gone = a
+        .peers
+        .call(
+            identity(2).node,
+            PeerLane::Calls,
+            Kind::ActorRequest,
+            Bytes::new(),
+            LONG,
+        )
+        .await;
     assert!(matches!(gone, Err(PeerError::NotSent(_))), "{gone:?}");
     let b = PeerNode::at(&address, identity(2), config(), echo());
     // The link is made again without a new call.
-    until("the return", || a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+    until("the return", || {
+        a.peers.is_connected(b.id(), PeerLane::Calls)
+    })
+    .await;
     assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
     let counters = a.peers.counters();
-    assert_eq!((counters.links_lost, counters.reconnects, counters.links_dialled), (1, 1, 2));
+    assert_eq!(
+        (
+            counters.links_lost,
+            counters.reconnects,
+            counters.links_dialled
+        ),
+        (1, 1, 2)
+    );
     assert!(counters.dials_failed > 0);
 }
 
@@ -174,15 +227,34 @@ async fn a_call_waits_for_a_link_but_not_for_long() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
-    a.peers.directory().set(identity(2).node, vec![address.clone()]);
-    let call = |timeout| a.peers.call(identity(2).node, PeerLane::Calls, Kind::ActorRequest, Bytes::from("x"), timeout);
+    a.peers
+        .directory()
+        .set(identity(2).node, vec![address.clone()]);
+    let call = |timeout| {
+        a.peers.call(
+            identity(2).node,
+            PeerLane::Calls,
+            Kind::ActorRequest,
+            Bytes::from("x"),
+            timeout,
+        )
+    };
     // The call waits for the shorter of its own timeout and `connect_wait`.
-    for (timeout, most) in [(LONG, config().connect_wait), (Duration::from_millis(50), Duration::from_millis(50))] {
+    for (timeout, most) in [
+        (LONG, config().connect_wait),
+        (Duration::from_millis(50), Duration::from_millis(50)),
+    ] {
         let begun = tokio::time::Instant::now();
         let outcome = call(timeout).await;
-        let Err(PeerError::NotSent(why)) = outcome else { panic!("{outcome:?}") };
+        let Err(PeerError::NotSent(why)) = outcome else {
+            panic!("{outcome:?}")
+        };
         assert!(why.contains("refused"), "{why}");
-        assert!(begun.elapsed() >= most && begun.elapsed() < most * 5, "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() >= most && begun.elapsed() < most * 5,
+            "{:?}",
+            begun.elapsed()
+        );
     }
     let waiting = call(LONG);
     let late = async {
@@ -199,10 +271,22 @@ async fn a_call_that_times_out_in_the_queue_was_not_sent() {
     let mut patient = config();
     patient.keep_alive = LONG;
     let a = PeerNode::with(identity(1), patient.clone(), PeerHandlers::new());
-    let b = PeerNode::with(identity(2), patient, PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
+    let b = PeerNode::with(
+        identity(2),
+        patient,
+        PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
+    );
     let wire = Wire::to(b.address).await;
     a.knows_at(&b, wire.address);
-    let call = |body| a.peers.call(b.id(), PeerLane::Calls, Kind::ActorRequest, body, Duration::from_millis(300));
+    let call = |body| {
+        a.peers.call(
+            b.id(),
+            PeerLane::Calls,
+            Kind::ActorRequest,
+            body,
+            Duration::from_millis(300),
+        )
+    };
     assert_eq!(call(Bytes::from("x")).await, Err(PeerError::TimedOut));
     wire.hold();
     let outcomes = join_all((0..200).map(|_| call(bytes(60 << 10)))).await;
@@ -212,9 +296,15 @@ async fn a_call_that_times_out_in_the_queue_was_not_sent() {
     gate.open();
     wire.release();
     // The calls that were not sent were taken back: the peer does not get them later.
-    let timed_out = outcomes.iter().filter(|outcome| **outcome == Err(PeerError::TimedOut)).count();
+    let timed_out = outcomes
+        .iter()
+        .filter(|outcome| **outcome == Err(PeerError::TimedOut))
+        .count();
     a.ask(&b, "last").await.unwrap();
-    assert_eq!(gate.begun.load(std::sync::atomic::Ordering::SeqCst), 1 + timed_out + 1);
+    assert_eq!(
+        gate.begun.load(std::sync::atomic::Ordering::SeqCst),
+        1 + timed_out + 1
+    );
 }
 
 #[tokio::test]
@@ -240,7 +330,9 @@ async fn a_call_fails_at_once_when_the_queue_is_full() {
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert!(taken.len() < 200, "there is no bound");
     };
-    let Err(PeerError::NotSent(why)) = refused else { panic!("{refused:?}") };
+    let Err(PeerError::NotSent(why)) = refused else {
+        panic!("{refused:?}")
+    };
     assert!(why.contains("bytes in the queue"), "{why}");
     wire.release();
     for outcome in join_all(taken).await {
@@ -271,7 +363,10 @@ async fn a_node_removed_from_the_directory_still_answers_earlier_calls() {
 async fn a_lost_node_is_no_longer_dialled_when_no_call_needs_it() {
     let a = PeerNode::with(
         identity(1),
-        PeerConfig { redial_for: Duration::from_millis(300), ..config() },
+        PeerConfig {
+            redial_for: Duration::from_millis(300),
+            ..config()
+        },
         PeerHandlers::new(),
     );
     let idle = a.tasks.count();
@@ -299,10 +394,18 @@ async fn a_closing_node_completes_running_calls_and_takes_no_new_ones() {
     }
     let mut closing = Box::pin(b.peers.close(LONG));
     assert!(poll_immediate(&mut closing).await.is_none());
-    until("the peer's refusal", || !a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+    until("the peer's refusal", || {
+        !a.peers.is_connected(b.id(), PeerLane::Calls)
+    })
+    .await;
     let outcome = a.ask(&b, "y").await;
-    let Err(PeerError::NotSent(why)) = outcome else { panic!("{outcome:?}") };
-    assert!(why.contains("is stopping") || why.contains("refused"), "{why}");
+    let Err(PeerError::NotSent(why)) = outcome else {
+        panic!("{outcome:?}")
+    };
+    assert!(
+        why.contains("is stopping") || why.contains("refused"),
+        "{why}"
+    );
     gate.open();
     assert_eq!(asked.await.unwrap(), "x");
     tokio::time::timeout(LONG, closing).await.unwrap();

@@ -1,8 +1,8 @@
 //! The requests between nodes, with the kind and the response of each.
 //!
-//! [`PeerHandlers::serve`](super::PeerHandlers::serve) and the `ask` methods encode and decode them, so callers and
-//! handlers see no bytes. Two kinds are not listed, because their users have formats of their own: the messages of the
-//! Raft groups, and [`questions`](crate::questions).
+//! [`PeerHandlers::serve`](super::PeerHandlers::serve) and the `ask` methods encode and decode
+//! them, so callers and handlers see no bytes. Two kinds are not listed, because their users have
+//! formats of their own: the messages of the Raft groups, and [`questions`](crate::questions).
 
 use std::fmt::Display;
 
@@ -122,7 +122,9 @@ impl<T: Storable + Send + 'static> PeerBody for StoredBody<T> {
     }
 
     fn from_body(body: Bytes) -> Result<Self, String> {
-        <T as Storable>::decode(&body).map(Self).map_err(|error| error.to_string())
+        <T as Storable>::decode(&body)
+            .map(Self)
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -140,11 +142,16 @@ impl PeerRefusal for PeerFailure {
 
 impl PeerRefusal for wire::ActorError {
     fn malformed(why: impl Display) -> Self {
-        Self { code: wire::actor_error::Code::AppInvalid.into(), text: why.to_string(), ..Self::default() }
+        Self {
+            code: wire::actor_error::Code::AppInvalid.into(),
+            text: why.to_string(),
+            ..Self::default()
+        }
     }
 }
 
-/// Decodes the answer to an `R`. An answer that cannot be decoded counts as lost: the request may have had its effect.
+/// Decodes the answer to an `R`. An answer that cannot be decoded counts as lost: the request may
+/// have had its effect.
 pub(crate) fn decode_response<R: PeerRequest>(body: Bytes) -> Result<R::Response, PeerError> {
     <R::Response as PeerBody>::from_body(body).map_err(|why| {
         tracing::warn!(kind = ?R::KIND, %why, "the answer of another node cannot be decoded");

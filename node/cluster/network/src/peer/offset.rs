@@ -1,12 +1,13 @@
 //! Measures the offset between a peer's wall clock and this node's.
 //!
-//! A round trip limits the offset: the peer has read its clock between the moment the ping left and the moment the
-//! answer came. So the estimate is the middle of the trip, with an error of half the trip. Of the last few trips the
-//! one with the smallest error counts. Each error grows with time, because the clocks may drift apart. Trips that
-//! contradict the latest one were taken before one of the clocks was set, and are dropped.
+//! A round trip limits the offset: the peer has read its clock between the moment the ping left and
+//! the moment the answer came. So the estimate is the middle of the trip, with an error of half the
+//! trip. Of the last few trips the one with the smallest error counts. Each error grows with time,
+//! because the clocks may drift apart. Trips that contradict the latest one were taken before one
+//! of the clocks was set, and are dropped.
 //!
-//! Source: NTP computes its offset in the same way, and also prefers the shortest of eight trips (RFC 5905, sections 8
-//! and 10).
+//! Source: NTP computes its offset in the same way, and also prefers the shortest of eight trips
+//! (RFC 5905, sections 8 and 10).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -51,13 +52,18 @@ impl OffsetSample {
     fn of(trip: RoundTrip) -> Self {
         let half = trip.answered.0.saturating_sub(trip.asked.0).div_ceil(2);
         let middle = trip.asked_wall.saturating_add(Duration::from_micros(half));
-        Self { micros: trip.theirs.as_micros().saturating_sub(middle.as_micros()), error: half, at: trip.answered }
+        Self {
+            micros: trip.theirs.as_micros().saturating_sub(middle.as_micros()),
+            error: half,
+            at: trip.answered,
+        }
     }
 
     /// The possible error at `now`.
     fn error(&self, now: Instant) -> u64 {
         let age = now.0.saturating_sub(self.at.0);
-        self.error.saturating_add((age / 1_000).saturating_mul(DRIFT_PER_SECOND) / 1_000)
+        self.error
+            .saturating_add((age / 1_000).saturating_mul(DRIFT_PER_SECOND) / 1_000)
     }
 
     fn contradicts(&self, other: &OffsetSample, now: Instant) -> bool {
@@ -73,7 +79,8 @@ pub(super) struct OffsetEstimator {
 impl OffsetEstimator {
     pub fn add(&mut self, trip: RoundTrip) {
         let latest = OffsetSample::of(trip);
-        self.samples.retain(|sample| !sample.contradicts(&latest, latest.at));
+        self.samples
+            .retain(|sample| !sample.contradicts(&latest, latest.at));
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
         }
@@ -82,7 +89,10 @@ impl OffsetEstimator {
 
     pub fn best(&self, now: Instant) -> Option<ClockOffset> {
         let best = self.samples.iter().min_by_key(|sample| sample.error(now))?;
-        Some(ClockOffset { micros: best.micros, error: Duration::from_micros(best.error(now)) })
+        Some(ClockOffset {
+            micros: best.micros,
+            error: Duration::from_micros(best.error(now)),
+        })
     }
 }
 
@@ -90,7 +100,8 @@ impl OffsetEstimator {
 mod tests {
     use super::*;
 
-    /// A trip of `rtt` that begins at `at` on both clocks of this node. The peer's clock is `ahead`.
+    /// A trip of `rtt` that begins at `at` on both clocks of this node. The peer's clock is
+    /// `ahead`.
     fn trip(at: u64, rtt: u64, ahead: i64) -> RoundTrip {
         let wall = i64::try_from(at).unwrap();
         let theirs = wall + ahead + i64::try_from(rtt / 2).unwrap();
@@ -107,7 +118,10 @@ mod tests {
         let mut offsets = OffsetEstimator::default();
         assert_eq!(offsets.best(Instant(0)), None);
         offsets.add(trip(1_000, 400, -70_000));
-        let expected = ClockOffset { micros: -70_000, error: Duration::from_micros(200) };
+        let expected = ClockOffset {
+            micros: -70_000,
+            error: Duration::from_micros(200),
+        };
         assert_eq!(offsets.best(Instant(1_400)), Some(expected));
     }
 
@@ -117,11 +131,17 @@ mod tests {
         for rtt in [10_000, 300, 9_000, 8_000] {
             offsets.add(trip(0, rtt, 50));
         }
-        assert_eq!(offsets.best(Instant(10_000)).unwrap().error, Duration::from_micros(151));
+        assert_eq!(
+            offsets.best(Instant(10_000)).unwrap().error,
+            Duration::from_micros(151)
+        );
         for _ in 0..SAMPLES {
             offsets.add(trip(20_000, 5_000, 50));
         }
-        assert_eq!(offsets.best(Instant(25_000)).unwrap().error, Duration::from_micros(2_500));
+        assert_eq!(
+            offsets.best(Instant(25_000)).unwrap().error,
+            Duration::from_micros(2_500)
+        );
     }
 
     #[test]
@@ -130,7 +150,10 @@ mod tests {
         offsets.add(trip(0, 100, 0));
         let error = |at| offsets.best(Instant(at)).unwrap().error;
         assert_eq!(error(100), Duration::from_micros(50));
-        assert_eq!(error(10_000_100), Duration::from_micros(50 + 10 * DRIFT_PER_SECOND));
+        assert_eq!(
+            error(10_000_100),
+            Duration::from_micros(50 + 10 * DRIFT_PER_SECOND)
+        );
     }
 
     #[test]
@@ -139,7 +162,13 @@ mod tests {
         offsets.add(trip(0, 100, 0));
         offsets.add(trip(1_000_000, 5_000, 3_600_000_000));
         let best = offsets.best(Instant(1_005_000)).unwrap();
-        assert_eq!(best, ClockOffset { micros: 3_600_000_000, error: Duration::from_micros(2_500) });
+        assert_eq!(
+            best,
+            ClockOffset {
+                micros: 3_600_000_000,
+                error: Duration::from_micros(2_500)
+            }
+        );
     }
 
     #[test]

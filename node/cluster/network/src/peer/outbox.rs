@@ -1,11 +1,13 @@
 //! The frames that wait to be sent on one stream, and the choice of the next message.
 //!
-//! All frames that wait are sent together: under load one message carries many frames and its cost is paid once. Small
-//! bodies are sent whole and in order. A body above [`PART`] is sent in parts, one part per message, and a few large
-//! bodies take turns. So a small call waits for one part of a large body, not for the whole.
+//! All frames that wait are sent together: under load one message carries many frames and its cost
+//! is paid once. Small bodies are sent whole and in order. A body above [`PART`] is sent in parts,
+//! one part per message, and a few large bodies take turns. So a small call waits for one part of a
+//! large body, not for the whole.
 //!
-//! A call is *unsent* until [`FrameOutbox::next_batch`] has returned its first frame. This decides between "not sent"
-//! and "lost" (`calls`), so there is exactly one place where a frame leaves the queue.
+//! A call is *unsent* until [`FrameOutbox::next_batch`] has returned its first frame. This decides
+//! between "not sent" and "lost" (`calls`), so there is exactly one place where a frame leaves the
+//! queue.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -17,7 +19,8 @@ use callboard_proto::peer::{Failure, Frame, Frames, Part, Request, Response, Tun
 
 /// Longest piece of a body in one frame.
 pub(super) const PART: usize = 64 << 10;
-/// A message is complete when it has this many bytes or frames. It is then shorter than [`MAX_MESSAGE`].
+/// A message is complete when it has this many bytes or frames. It is then shorter than
+/// [`MAX_MESSAGE`].
 const BATCH_BYTES: usize = 64 << 10;
 const BATCH_FRAMES: usize = 512;
 /// Longest message that either side takes.
@@ -47,11 +50,27 @@ impl FrameHead {
     fn frame(self, call: u64, length: usize, body: Bytes) -> Frame {
         let length = length as u64;
         let content = match self {
-            FrameHead::Request { kind, timeout_ms } => Content::Request(Request { kind, timeout_ms, length, body }),
-            FrameHead::Answer => Content::Response(Response { failure: None, length, body }),
-            FrameHead::Failure(failure) => Content::Response(Response { failure: Some(failure), length, body }),
+            FrameHead::Request { kind, timeout_ms } => Content::Request(Request {
+                kind,
+                timeout_ms,
+                length,
+                body,
+            }),
+            FrameHead::Answer => Content::Response(Response {
+                failure: None,
+                length,
+                body,
+            }),
+            FrameHead::Failure(failure) => Content::Response(Response {
+                failure: Some(failure),
+                length,
+                body,
+            }),
         };
-        Frame { call, content: Some(content) }
+        Frame {
+            call,
+            content: Some(content),
+        }
     }
 
     fn size(&self) -> usize {
@@ -98,7 +117,10 @@ impl FrameOutbox {
     pub fn push(&mut self, call: u64, head: FrameHead, body: Bytes) {
         self.bytes += body.len();
         if body.len() <= PART {
-            self.small.push_back(WaitingBody { call, load: Some((head, body)) });
+            self.small.push_back(WaitingBody {
+                call,
+                load: Some((head, body)),
+            });
         } else {
             self.large.push_back((call, head, body));
         }
@@ -150,7 +172,9 @@ impl FrameOutbox {
             self.sweep();
             return true;
         }
-        let large = self.large_index(call).and_then(|place| self.large.remove(place));
+        let large = self
+            .large_index(call)
+            .and_then(|place| self.large.remove(place));
         if let Some((_, _, body)) = &large {
             self.bytes -= body.len();
         }
@@ -166,12 +190,17 @@ impl FrameOutbox {
         }
     }
 
-    /// Lets the other tasks that are ready run once before the first message, so that their frames leave with it. The
-    /// runtime would run the writer right after the task that has woken it, and each frame would cost a system call.
+    /// Lets the other tasks that are ready run once before the first message, so that their frames
+    /// leave with it. The runtime would run the writer right after the task that has woken it, and
+    /// each frame would cost a system call.
     pub fn poll_gathered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let has_calls = self.calls() > 0;
         let had_gathered = std::mem::replace(&mut self.has_gathered, has_calls);
-        if has_calls && !had_gathered { pin!(tokio::task::yield_now()).poll(cx) } else { Poll::Ready(()) }
+        if has_calls && !had_gathered {
+            pin!(tokio::task::yield_now()).poll(cx)
+        } else {
+            Poll::Ready(())
+        }
     }
 
     /// The next message; `None` when nothing waits.
@@ -189,7 +218,10 @@ impl FrameOutbox {
             && let Some(packet) = self.packets.pop_front()
         {
             bytes += packet_size(&packet);
-            frames.push(Frame { call: 0, content: Some(Content::Tunnel(packet)) });
+            frames.push(Frame {
+                call: 0,
+                content: Some(Content::Tunnel(packet)),
+            });
         }
         self.packet_bytes -= bytes;
         while bytes < BATCH_BYTES
@@ -207,8 +239,8 @@ impl FrameOutbox {
         (!frames.is_empty()).then_some(Frames { frames })
     }
 
-    /// The next part of a large body. Begins another body if few are being sent, else continues the one whose turn it
-    /// is.
+    /// The next part of a large body. Begins another body if few are being sent, else continues the
+    /// one whose turn it is.
     fn next_part(&mut self) -> Option<Frame> {
         let (frame, rest) = match self.large.pop_front_if(|_| self.rests.len() < UNDER_WAY) {
             Some((call, head, mut body)) => {
@@ -219,7 +251,13 @@ impl FrameOutbox {
             None => {
                 let mut rest = self.rests.pop_front()?;
                 let part = rest.body.split_to(rest.body.len().min(PART));
-                (Frame { call: rest.call, content: Some(Content::Part(Part { body: part })) }, rest)
+                (
+                    Frame {
+                        call: rest.call,
+                        content: Some(Content::Part(Part { body: part })),
+                    },
+                    rest,
+                )
             }
         };
         self.bytes -= body_length(&frame);
@@ -230,15 +268,21 @@ impl FrameOutbox {
     }
 
     fn small_index(&self, call: u64) -> Option<usize> {
-        let place = self.small.binary_search_by_key(&call, |waiting| waiting.call).ok()?;
+        let place = self
+            .small
+            .binary_search_by_key(&call, |waiting| waiting.call)
+            .ok()?;
         self.small[place].load.is_some().then_some(place)
     }
 
     fn large_index(&self, call: u64) -> Option<usize> {
-        self.large.binary_search_by_key(&call, |(call, _, _)| *call).ok()
+        self.large
+            .binary_search_by_key(&call, |(call, _, _)| *call)
+            .ok()
     }
 
-    /// Removes the empty entries of calls that were taken back when they are more than half of the queue.
+    /// Removes the empty entries of calls that were taken back when they are more than half of the
+    /// queue.
     fn sweep(&mut self) {
         if self.taken_back > SWEEP && self.taken_back > self.small.len() / 2 {
             self.small.retain(|waiting| waiting.load.is_some());
@@ -257,7 +301,13 @@ pub(super) fn body_length(frame: &Frame) -> usize {
         Some(Content::Response(response)) => response.body.len(),
         Some(Content::Part(part)) => part.body.len(),
         Some(Content::Tunnel(packet)) => packet.body.len(),
-        Some(Content::Hello(_) | Content::Refusal(_) | Content::Cancel(_) | Content::Ping(_) | Content::Pong(_))
+        Some(
+            Content::Hello(_)
+            | Content::Refusal(_)
+            | Content::Cancel(_)
+            | Content::Ping(_)
+            | Content::Pong(_),
+        )
         | None => 0,
     }
 }

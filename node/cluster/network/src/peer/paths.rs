@@ -1,11 +1,12 @@
 //! Finds a path to a node over the links that exist, and checks the path of a packet that arrives.
 //!
-//! Two nodes are *neighbours* if a direct link between them works, whichever of them has dialled it. A node that needs a
-//! path asks other nodes for their neighbours, and searches the answers breadth first. Each packet names its whole path
-//! (source routing). So a relay keeps no state, and a packet cannot travel in a circle.
+//! Two nodes are *neighbours* if a direct link between them works, whichever of them has dialled
+//! it. A node that needs a path asks other nodes for their neighbours, and searches the answers
+//! breadth first. Each packet names its whole path (source routing). So a relay keeps no state, and
+//! a packet cannot travel in a circle.
 //!
-//! Source: Alfatafta, Alkhatib, Alquraan and Al-Kiswany, "Toward a Generic Fault Tolerance Technique for Partial Network
-//! Partitioning" (OSDI 2020).
+//! Source: Alfatafta, Alkhatib, Alquraan and Al-Kiswany, "Toward a Generic Fault Tolerance
+//! Technique for Partial Network Partitioning" (OSDI 2020).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,7 +25,8 @@ const LIST_LASTS: Duration = Duration::from_secs(5);
 pub enum LinkRoute {
     /// Over connections that this node has opened to the other one's port.
     Direct,
-    /// This node cannot connect. It uses a connection that is open between the two, usually one that the other node opened.
+    /// This node cannot connect. It uses a connection that is open between the two, usually one
+    /// that the other node opened.
     CallBack,
     /// This node cannot connect. This neighbour passes the traffic on.
     Relayed(NodeId),
@@ -55,7 +57,8 @@ impl NeighbourLists {
     }
 
     pub fn forget_old(&mut self, now: Instant) {
-        self.0.retain(|_, (said, _)| now.saturating_since(*said) < LIST_LASTS);
+        self.0
+            .retain(|_, (said, _)| now.saturating_since(*said) < LIST_LASTS);
     }
 
     /// A shortest path from `own` to each node that has one. `neighbours` are those of `own`.
@@ -63,9 +66,12 @@ impl NeighbourLists {
         let (mut paths, mut open) = (BTreeMap::new(), VecDeque::from([(vec![own], neighbours)]));
         while let Some((path, next)) = open.pop_front() {
             for node in next.iter().filter(|node| **node != own) {
-                let Entry::Vacant(entry) = paths.entry(*node) else { continue };
+                let Entry::Vacant(entry) = paths.entry(*node) else {
+                    continue;
+                };
                 let longer = [path.as_slice(), &[*node]].concat();
-                if let Some((_, further)) = self.0.get(node).filter(|_| longer.len() < LONGEST_PATH) {
+                if let Some((_, further)) = self.0.get(node).filter(|_| longer.len() < LONGEST_PATH)
+                {
                     open.push_back((longer.clone(), further.as_slice()));
                 }
                 entry.insert(longer);
@@ -84,10 +90,18 @@ pub(super) enum PacketFate {
     Drop,
 }
 
-/// Decides on a packet that the neighbour `from` has sent. Only members of the cluster send, relay and receive packets.
-pub(super) fn fate(path: &[u64], from: NodeId, own: NodeId, members: &BTreeSet<NodeId>) -> PacketFate {
+/// Decides on a packet that the neighbour `from` has sent. Only members of the cluster send, relay
+/// and receive packets.
+pub(super) fn fate(
+    path: &[u64],
+    from: NodeId,
+    own: NodeId,
+    members: &BTreeSet<NodeId>,
+) -> PacketFate {
     let is_valid = path.len() <= LONGEST_PATH
-        && path.iter().all(|node| *node == own.0 || members.contains(&NodeId(*node)))
+        && path
+            .iter()
+            .all(|node| *node == own.0 || members.contains(&NodeId(*node)))
         && path.iter().collect::<BTreeSet<_>>().len() == path.len()
         && path.windows(2).any(|hop| hop == [from.0, own.0]);
     match path {
@@ -108,14 +122,29 @@ mod tests {
     #[test]
     fn a_path_is_a_shortest_one_and_has_a_limit() {
         let mut lists = NeighbourLists::default();
-        for (node, neighbours) in [(2, [1, 3]), (3, [7, 4]), (4, [3, 5]), (5, [4, 6]), (7, [1, 2])] {
+        for (node, neighbours) in [
+            (2, [1, 3]),
+            (3, [7, 4]),
+            (4, [3, 5]),
+            (5, [4, 6]),
+            (7, [1, 2]),
+        ] {
             lists.note(NodeId(node), nodes(&neighbours), Instant::ZERO);
         }
         let paths = lists.paths(NodeId(1), &nodes(&[2, 7]));
-        assert_eq!(paths.keys().copied().collect::<Vec<_>>(), nodes(&[2, 3, 4, 5, 7]));
+        assert_eq!(
+            paths.keys().copied().collect::<Vec<_>>(),
+            nodes(&[2, 3, 4, 5, 7])
+        );
         assert_eq!(paths[&NodeId(5)], nodes(&[1, 2, 3, 4, 5]));
-        assert_eq!(LinkRoute::of_tunnel(&paths[&NodeId(7)]), LinkRoute::CallBack);
-        assert_eq!(LinkRoute::of_tunnel(&paths[&NodeId(4)]), LinkRoute::Relayed(NodeId(2)));
+        assert_eq!(
+            LinkRoute::of_tunnel(&paths[&NodeId(7)]),
+            LinkRoute::CallBack
+        );
+        assert_eq!(
+            LinkRoute::of_tunnel(&paths[&NodeId(4)]),
+            LinkRoute::Relayed(NodeId(2))
+        );
         lists.forget_old(Instant::ZERO.saturating_add(LIST_LASTS));
         assert_eq!(lists.paths(NodeId(1), &nodes(&[2, 7])).len(), 2);
     }
@@ -136,7 +165,11 @@ mod tests {
             (&[], PacketFate::Drop),
         ];
         for (path, expected) in cases {
-            assert_eq!(fate(path, NodeId(1), NodeId(2), &members), expected, "{path:?}");
+            assert_eq!(
+                fate(path, NodeId(1), NodeId(2), &members),
+                expected,
+                "{path:?}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Notices when two processes run as one node, because their data directories are copies of one. Both would vote with the same
-//! id, and neither knows what the other has acknowledged.
+//! Notices when two processes run as one node, because their data directories are copies of one.
+//! Both would vote with the same id, and neither knows what the other has acknowledged.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,7 +34,10 @@ pub(super) struct ProcessLink {
 
 impl LinkedProcesses {
     pub fn new() -> Self {
-        Self { own: rand::random(), others: Arc::default() }
+        Self {
+            own: rand::random(),
+            others: Arc::default(),
+        }
     }
 
     /// Counts a link with a process that runs as this node.
@@ -42,7 +45,12 @@ impl LinkedProcesses {
     /// # Errors
     ///
     /// Another process runs as this node, and has a link.
-    pub fn enter(&self, peer: &PeerId, process: u64, address: impl ToString) -> Result<ProcessLink, HelloRefusal> {
+    pub fn enter(
+        &self,
+        peer: &PeerId,
+        process: u64,
+        address: impl ToString,
+    ) -> Result<ProcessLink, HelloRefusal> {
         let mut others = self.others.lock();
         let known = others.entry(peer.node).or_insert_with(|| LinkedProcess {
             process,
@@ -52,10 +60,17 @@ impl LinkedProcesses {
         if known.process != process {
             let text = format!("another process runs as {peer}, at {}", known.address);
             let recovery_generation = peer.recovery_generation;
-            return Err(HelloRefusal { reason: Reason::AlreadyRuns, text, recovery_generation });
+            return Err(HelloRefusal {
+                reason: Reason::AlreadyRuns,
+                text,
+                recovery_generation,
+            });
         }
         known.links += 1;
-        Ok(ProcessLink { processes: self.clone(), node: peer.node })
+        Ok(ProcessLink {
+            processes: self.clone(),
+            node: peer.node,
+        })
     }
 }
 
@@ -88,7 +103,10 @@ mod tests {
         let first = processes.enter(&peer(1), 10, "here").unwrap();
         let second = processes.enter(&peer(1), 10, "there").unwrap();
         let refusal = processes.enter(&peer(1), 11, "there").unwrap_err();
-        assert_eq!((refusal.reason, refusal.text.ends_with("at here")), (Reason::AlreadyRuns, true));
+        assert_eq!(
+            (refusal.reason, refusal.text.ends_with("at here")),
+            (Reason::AlreadyRuns, true)
+        );
         let other = processes.enter(&peer(2), 11, "there").unwrap();
         drop(first);
         assert!(processes.enter(&peer(1), 11, "there").is_err());

@@ -15,7 +15,8 @@ use super::remote::RemoteNodes;
 pub struct PeerReach(pub(super) Arc<RemoteNodes>);
 
 impl PeerReach {
-    /// Makes a link to the node if there is none. The link notices when the node's port cannot be reached.
+    /// Makes a link to the node if there is none. The link notices when the node's port cannot be
+    /// reached.
     pub fn keep_link(&self, node: NodeId) {
         self.0.keep_link(node);
     }

@@ -32,7 +32,10 @@ async fn nodes_of_different_clusters_refuse_each_other() {
     ] {
         a.knows(&other);
         other.knows(&a);
-        for why in [not_sent(a.ask(&other, "x").await), not_sent(other.ask(&a, "x").await)] {
+        for why in [
+            not_sent(a.ask(&other, "x").await),
+            not_sent(other.ask(&a, "x").await),
+        ] {
             assert!(why.contains("cluster"), "{why}");
         }
         assert_eq!(other.peers.counters().links_accepted, 0);
@@ -43,20 +46,29 @@ async fn nodes_of_different_clusters_refuse_each_other() {
 
 #[tokio::test]
 async fn a_node_with_a_lower_generation_is_refused_and_learns_the_higher_one() {
-    let (old, recovered) = (node(1, |_| {}), node(2, |identity| identity.recovery_generation = 7));
+    let (old, recovered) = (
+        node(1, |_| {}),
+        node(2, |identity| identity.recovery_generation = 7),
+    );
     old.knows(&recovered);
     recovered.knows(&old);
     let mut seen = old.peers.generation_seen();
     assert_eq!(*seen.borrow_and_update(), 1);
     let why = not_sent(old.ask(&recovered, "x").await);
     assert!(why.contains("generation 1"), "{why}");
-    tokio::time::timeout(LONG, seen.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(LONG, seen.changed())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(*seen.borrow_and_update(), 7);
     // The recovered node also refuses when it dials. The other node would accept it.
     not_sent(recovered.ask(&old, "x").await);
     assert_eq!(*recovered.peers.generation_seen().borrow(), 7);
     // With the new generation the node is accepted again.
-    old.peers.identify(NodeIdentity { recovery_generation: 7, ..identity(1) });
+    old.peers.identify(NodeIdentity {
+        recovery_generation: 7,
+        ..identity(1)
+    });
     assert_eq!(old.ask(&recovered, "x").await.unwrap(), "x");
     assert_eq!(recovered.ask(&old, "x").await.unwrap(), "x");
 }
@@ -64,10 +76,15 @@ async fn a_node_with_a_lower_generation_is_refused_and_learns_the_higher_one() {
 #[tokio::test]
 async fn an_address_at_which_another_node_answers_is_forgotten() {
     let (a, b, c) = (node(1, |_| {}), node(2, |_| {}), node(3, |_| {}));
-    a.peers.directory().set(b.id(), vec![c.address.to_string(), b.address.to_string()]);
+    a.peers
+        .directory()
+        .set(b.id(), vec![c.address.to_string(), b.address.to_string()]);
     assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
     assert_eq!(c.peers.counters().links_accepted, 0);
-    assert_eq!(a.peers.directory().addresses(b.id()), [b.address.to_string()]);
+    assert_eq!(
+        a.peers.directory().addresses(b.id()),
+        [b.address.to_string()]
+    );
     // The same holds for the node's own address.
     a.peers.directory().set(c.id(), vec![a.address.to_string()]);
     not_sent(a.ask(&c, "x").await);
@@ -78,7 +95,10 @@ async fn an_address_at_which_another_node_answers_is_forgotten() {
 async fn the_dialled_node_sends_the_reason_of_each_refusal() {
     let b = node(2, |_| {});
     for (reason, change) in [
-        (Reason::Version, (|hello| hello.version = u32::MAX) as fn(&mut callboard_proto::peer::Hello)),
+        (
+            Reason::Version,
+            (|hello| hello.version = u32::MAX) as fn(&mut callboard_proto::peer::Hello),
+        ),
         (Reason::ClusterId, |hello| hello.cluster_low = 0xD),
         (Reason::ClusterName, |hello| hello.cluster_name.clear()),
         (Reason::Generation, |hello| hello.generation = 0),
@@ -88,9 +108,19 @@ async fn the_dialled_node_sends_the_reason_of_each_refusal() {
     ] {
         let mut hello = raw_hello(1);
         change(&mut hello);
-        let mut raw = Raw::open(b.address, &b.tasks, one_frame(0, Content::Hello(hello))).await.unwrap();
+        let mut raw = Raw::open(b.address, &b.tasks, one_frame(0, Content::Hello(hello)))
+            .await
+            .unwrap();
         let (heard, ended) = raw.rest().await;
-        let [Frame { content: Some(Content::Refusal(refusal)), .. }] = &heard[..] else { panic!("{heard:?}") };
+        let [
+            Frame {
+                content: Some(Content::Refusal(refusal)),
+                ..
+            },
+        ] = &heard[..]
+        else {
+            panic!("{heard:?}")
+        };
         assert_eq!((refusal.reason(), refusal.generation), (reason, 1));
         ended.unwrap();
     }
@@ -109,7 +139,10 @@ async fn a_node_that_was_refused_because_of_a_limit_can_connect_later() {
     let why = not_sent(a.ask(&b, "x").await);
     assert!(why.contains("too many links"), "{why}");
     drop(first);
-    until("a free place", || !why.is_empty() && b.peers.counters().links_too_many > 0).await;
+    until("a free place", || {
+        !why.is_empty() && b.peers.counters().links_too_many > 0
+    })
+    .await;
     assert_eq!(retry(&a, &b).await, "x");
     assert_eq!(a.peers.counters().strangers, 0);
 }
@@ -129,15 +162,24 @@ async fn a_node_that_joins_the_cluster_makes_new_links_and_loses_no_call() {
     let (noted, gate) = (seen.clone(), Gate::default());
     let b = PeerNode::new(
         2,
-        PeerHandlers::new().on(Kind::Seal, gate.handler()).on(Kind::ActorRequest, move |call: PeerCall| {
-            noted.lock().unwrap().push(call.from.cluster);
-            async move { Ok(call.body) }
-        }),
+        PeerHandlers::new().on(Kind::Seal, gate.handler()).on(
+            Kind::ActorRequest,
+            move |call: PeerCall| {
+                noted.lock().unwrap().push(call.from.cluster);
+                async move { Ok(call.body) }
+            },
+        ),
     );
-    let a = node(1, |identity| (identity.cluster, identity.recovery_generation) = (None, 0));
+    let a = node(1, |identity| {
+        (identity.cluster, identity.recovery_generation) = (None, 0)
+    });
     a.knows(&b);
     a.ask(&b, "x").await.unwrap();
-    let mut under_way = Box::pin(a.peers.call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::from("y"), LONG));
+    let mut under_way =
+        Box::pin(
+            a.peers
+                .call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::from("y"), LONG),
+        );
     tokio::select! {
         () = gate.begun(1) => {}
         answer = &mut under_way => panic!("{answer:?}"),
@@ -156,8 +198,14 @@ async fn a_node_that_joins_another_cluster_is_refused() {
     let (a, b) = (node(1, |_| {}), node(2, |identity| identity.cluster = None));
     a.knows(&b);
     a.ask(&b, "x").await.unwrap();
-    b.peers.identify(NodeIdentity { cluster: Some(ClusterId(0xD)), ..identity(2) });
-    until("the peer's refusal", || !a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+    b.peers.identify(NodeIdentity {
+        cluster: Some(ClusterId(0xD)),
+        ..identity(2)
+    });
+    until("the peer's refusal", || {
+        !a.peers.is_connected(b.id(), PeerLane::Calls)
+    })
+    .await;
     let why = not_sent(a.ask(&b, "x").await);
     assert!(why.contains("cluster"), "{why}");
 }
@@ -165,14 +213,23 @@ async fn a_node_that_joins_another_cluster_is_refused() {
 #[tokio::test]
 async fn a_node_without_a_cluster_may_call_members() {
     let b = node(2, |_| {});
-    let joining = node(9, |identity| (identity.cluster, identity.recovery_generation) = (None, 0));
+    let joining = node(9, |identity| {
+        (identity.cluster, identity.recovery_generation) = (None, 0)
+    });
     let address = b.address.to_string();
-    let (peer, _) = joining.peers.call_address(&address, Kind::ActorRequest, Bytes::new(), LONG).await.unwrap();
+    let (peer, _) = joining
+        .peers
+        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+        .await
+        .unwrap();
     assert_eq!((peer.cluster, peer.node), (Some(CLUSTER), NodeId(2)));
     let other = node(9, |identity| {
         identity.cluster = None;
         identity.cluster_name = "other".to_owned();
     });
-    let outcome = other.peers.call_address(&address, Kind::ActorRequest, Bytes::new(), LONG).await;
+    let outcome = other
+        .peers
+        .call_address(&address, Kind::ActorRequest, Bytes::new(), LONG)
+        .await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
 }

@@ -1,14 +1,18 @@
-//! The links to other nodes: made when they are needed, closed when they are idle, and made again when they are lost.
+//! The links to other nodes: made when they are needed, closed when they are idle, and made again
+//! when they are lost.
 //!
-//! Each lane to each node has at most one task that keeps its link. The task dials, publishes the link, waits for its
-//! end, and dials again after a pause. It runs while the link is wanted: from the first call that finds no link until
-//! some time after the last loss or the last such call. A node that is removed from the directory has no such tasks.
+//! Each lane to each node has at most one task that keeps its link. The task dials, publishes the
+//! link, waits for its end, and dials again after a pause. It runs while the link is wanted: from
+//! the first call that finds no link until some time after the last loss or the last such call. A
+//! node that is removed from the directory has no such tasks.
 //!
-//! The task also ends with an idle link. Otherwise one question to all nodes would leave links between all of them, and
-//! their number grows with the square of the nodes. Raft lanes stay open: they measure clocks, and carry elections.
+//! The task also ends with an idle link. Otherwise one question to all nodes would leave links
+//! between all of them, and their number grows with the square of the nodes. Raft lanes stay open:
+//! they measure clocks, and carry elections.
 //!
-//! If the node's port cannot be reached, the link uses a tunnel (`tunnels`). Meanwhile the task dials the port again and
-//! again. When that succeeds, new calls take the direct link, and the tunnel ends with its last call.
+//! If the node's port cannot be reached, the link uses a tunnel (`tunnels`). Meanwhile the task
+//! dials the port again and again. When that succeeds, new calls take the direct link, and the
+//! tunnel ends with its last call.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -122,17 +126,26 @@ impl RemoteNode {
             demand: Mutex::default(),
             route: Mutex::default(),
         });
-        Arc::new(Self { node, lanes, offsets: Arc::default(), gone, has_warned: AtomicBool::new(false) })
+        Arc::new(Self {
+            node,
+            lanes,
+            offsets: Arc::default(),
+            gone,
+            has_warned: AtomicBool::new(false),
+        })
     }
 
-    /// A tunnel counts first: a direct link may be older than the fault. `None` if no lane is wanted and was dialled.
+    /// A tunnel counts first: a direct link may be older than the fault. `None` if no lane is
+    /// wanted and was dialled.
     fn route(&self) -> Option<LinkRoute> {
         let wanted = self.lanes.iter().filter(|slot| slot.demand.lock().kept);
-        wanted.filter_map(|slot| *slot.route.lock()).min_by_key(|route| match route {
-            LinkRoute::Relayed(_) | LinkRoute::CallBack => 0,
-            LinkRoute::Direct => 1,
-            LinkRoute::Unreachable => 2,
-        })
+        wanted
+            .filter_map(|slot| *slot.route.lock())
+            .min_by_key(|route| match route {
+                LinkRoute::Relayed(_) | LinkRoute::CallBack => 0,
+                LinkRoute::Direct => 1,
+                LinkRoute::Unreachable => 2,
+            })
     }
 
     fn slot(&self, lane: PeerLane) -> &LaneSlot {
@@ -152,7 +165,8 @@ impl LaneSlot {
         self.current.send_replace(LaneState::Down(Arc::from(why)));
     }
 
-    /// Notes that the link is wanted. Returns `true` when the caller must start the task that keeps it.
+    /// Notes that the link is wanted. Returns `true` when the caller must start the task that keeps
+    /// it.
     fn want(&self) -> bool {
         let mut demand = self.demand.lock();
         demand.wanted_at = clock::monotonic();
@@ -162,17 +176,19 @@ impl LaneSlot {
     /// Whether the task that keeps the link continues. If not, the next call starts a new one.
     fn is_still_wanted(&self, redial_for: Duration) -> bool {
         let mut demand = self.demand.lock();
-        demand.kept = demand.waiting > 0 || demand.wanted_at.saturating_add(redial_for) > clock::monotonic();
+        demand.kept =
+            demand.waiting > 0 || demand.wanted_at.saturating_add(redial_for) > clock::monotonic();
         demand.kept
     }
 }
 
-/// Cleans up when the task that keeps a lane's link ends for any reason, so that a later call can start a new one.
+/// Cleans up when the task that keeps a lane's link ends for any reason, so that a later call can
+/// start a new one.
 struct LaneKeeper<'a>(Option<&'a LaneSlot>);
 
 impl LaneKeeper<'_> {
-    /// The task has ended because the link is no longer wanted. A new task may already run, so there is nothing to
-    /// clean up.
+    /// The task has ended because the link is no longer wanted. A new task may already run, so
+    /// there is nothing to clean up.
     fn not_wanted(mut self) {
         self.0 = None;
     }
@@ -212,9 +228,19 @@ impl Drop for LinkWaiter<'_> {
 }
 
 impl RemoteNodes {
-    pub fn new(dialler: PeerDialler, directory: AddressDirectory, closing: CancellationToken) -> Arc<Self> {
+    pub fn new(
+        dialler: PeerDialler,
+        directory: AddressDirectory,
+        closing: CancellationToken,
+    ) -> Arc<Self> {
         let own = dialler.identity.borrow().node;
-        Arc::new(Self { own, dialler, directory, closing, remotes: RwLock::default() })
+        Arc::new(Self {
+            own,
+            dialler,
+            directory,
+            closing,
+            remotes: RwLock::default(),
+        })
     }
 
     pub fn directory(&self) -> &AddressDirectory {
@@ -222,8 +248,18 @@ impl RemoteNodes {
     }
 
     /// Calls a node. `wait` is the longest time to wait for a missing link.
-    pub async fn call(self: &Arc<Self>, to: NodeId, lane: PeerLane, call: OutgoingCall, wait: Duration) -> CallResult {
-        let OutgoingCall { kind, body, timeout } = call;
+    pub async fn call(
+        self: &Arc<Self>,
+        to: NodeId,
+        lane: PeerLane,
+        call: OutgoingCall,
+        wait: Duration,
+    ) -> CallResult {
+        let OutgoingCall {
+            kind,
+            body,
+            timeout,
+        } = call;
         if to == self.own {
             return Err(PeerError::NotSent("a node does not call itself".to_owned()));
         }
@@ -243,7 +279,10 @@ impl RemoteNodes {
                 }
             }
             let until = deadline.min(begun + wait);
-            link = Some(self.wait_for_link(&self.remote(to)?, lane, link.as_ref(), until).await?);
+            link = Some(
+                self.wait_for_link(&self.remote(to)?, lane, link.as_ref(), until)
+                    .await?,
+            );
             left = deadline.saturating_duration_since(clock::runtime());
         }
     }
@@ -254,24 +293,36 @@ impl RemoteNodes {
     }
 
     pub fn is_connected(&self, node: NodeId, lane: PeerLane) -> bool {
-        self.remotes.read().get(&node).is_some_and(|remote| remote.slot(lane).link().is_some())
+        self.remotes
+            .read()
+            .get(&node)
+            .is_some_and(|remote| remote.slot(lane).link().is_some())
     }
 
     /// Calls need a link to the node, and there is none.
     pub fn is_cut_off(&self, node: NodeId) -> bool {
         let remotes = self.remotes.read();
-        let Some(remote) = remotes.get(&node) else { return false };
+        let Some(remote) = remotes.get(&node) else {
+            return false;
+        };
         // A link for bulk data says little: its loss is noticed seconds later.
         let slots = [PeerLane::Raft, PeerLane::Calls].map(|lane| remote.slot(lane));
-        slots.iter().all(|slot| slot.link().is_none()) && slots.iter().any(|slot| slot.demand.lock().kept)
+        slots.iter().all(|slot| slot.link().is_none())
+            && slots.iter().any(|slot| slot.demand.lock().kept)
     }
 
     pub fn routes(&self) -> BTreeMap<NodeId, LinkRoute> {
-        self.remotes.read().values().filter_map(|remote| Some((remote.node, remote.route()?))).collect()
+        self.remotes
+            .read()
+            .values()
+            .filter_map(|remote| Some((remote.node, remote.route()?)))
+            .collect()
     }
 
     pub fn is_tunnelled(&self, node: NodeId) -> bool {
-        self.present(node).and_then(|remote| remote.route()).is_some_and(LinkRoute::is_tunnel)
+        self.present(node)
+            .and_then(|remote| remote.route())
+            .is_some_and(LinkRoute::is_tunnel)
     }
 
     pub fn tunnels(&self) -> &PeerTunnels {
@@ -279,10 +330,13 @@ impl RemoteNodes {
     }
 
     pub async fn tunnel(&self, node: NodeId) -> Option<(TcpStream, LinkRoute)> {
-        self.tunnels().open(node, self.dialler.config.connect_timeout).await
+        self.tunnels()
+            .open(node, self.dialler.config.connect_timeout)
+            .await
     }
 
-    /// Runs the rounds of the tunnels, and makes the links that their paths may need. Never returns.
+    /// Runs the rounds of the tunnels, and makes the links that their paths may need. Never
+    /// returns.
     pub async fn run_tunnels(self: &Arc<Self>) {
         let mut rounds = clock::beats(tunnels::ROUND);
         loop {
@@ -310,14 +364,19 @@ impl RemoteNodes {
     fn want(self: &Arc<Self>, remote: &Arc<RemoteNode>, lane: PeerLane) {
         if remote.slot(lane).want() {
             let keep = self.clone().keep(remote.clone(), lane);
-            self.dialler.tasks.spawn(tasks::TaskKind::Work, "peer-keeper", keep);
+            self.dialler
+                .tasks
+                .spawn(tasks::TaskKind::Work, "peer-keeper", keep);
         }
     }
 
     /// The entry of a node that was called before, unless the directory has removed the node since.
     fn present(&self, node: NodeId) -> Option<Arc<RemoteNode>> {
         let remotes = self.remotes.read();
-        remotes.get(&node).filter(|remote| !remote.gone.is_cancelled()).cloned()
+        remotes
+            .get(&node)
+            .filter(|remote| !remote.gone.is_cancelled())
+            .cloned()
     }
 
     fn remote(&self, node: NodeId) -> Result<Arc<RemoteNode>, PeerError> {
@@ -325,11 +384,16 @@ impl RemoteNodes {
             return Ok(remote);
         }
         let Some(gone) = self.directory.presence(node) else {
-            return Err(PeerError::NotSent(format!("no address of node {node} is known")));
+            return Err(PeerError::NotSent(format!(
+                "no address of node {node} is known"
+            )));
         };
         let mut remotes = self.remotes.write();
         remotes.retain(|_, remote| !remote.gone.is_cancelled());
-        Ok(remotes.entry(node).or_insert_with(|| RemoteNode::new(node, gone)).clone())
+        Ok(remotes
+            .entry(node)
+            .or_insert_with(|| RemoteNode::new(node, gone))
+            .clone())
     }
 
     /// Waits for a link other than `past`, which takes no new calls.
@@ -344,8 +408,12 @@ impl RemoteNodes {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
         let slot = remote.slot(lane);
-        let Some(_place) = LinkWaiter::take(slot, self.dialler.config.lane(lane).queued_calls) else {
-            return Err(PeerError::NotSent(format!("too many calls wait for a link to {}", remote.node)));
+        let Some(_place) = LinkWaiter::take(slot, self.dialler.config.lane(lane).queued_calls)
+        else {
+            return Err(PeerError::NotSent(format!(
+                "too many calls wait for a link to {}",
+                remote.node
+            )));
         };
         self.want(remote, lane);
         let mut current = slot.current.subscribe();
@@ -440,7 +508,8 @@ impl RemoteNodes {
         }
     }
 
-    /// Offers a link to calls until it ends, and replaces a tunnel when the port can be reached again.
+    /// Offers a link to calls until it ends, and replaces a tunnel when the port can be reached
+    /// again.
     async fn hold(
         &self,
         remote: &RemoteNode,
@@ -468,9 +537,14 @@ impl RemoteNodes {
         ending
     }
 
-    /// Dials the port of a node that answers through a tunnel. It warns only when this fails too: the first failure may
-    /// have been that of a busy or starting node.
-    async fn dial_until_direct(&self, remote: &RemoteNode, lane: PeerLane, tunnelled: &MadeLink) -> MadeLink {
+    /// Dials the port of a node that answers through a tunnel. It warns only when this fails too:
+    /// the first failure may have been that of a busy or starting node.
+    async fn dial_until_direct(
+        &self,
+        remote: &RemoteNode,
+        lane: PeerLane,
+        tunnelled: &MadeLink,
+    ) -> MadeLink {
         loop {
             tokio::time::sleep(self.dialler.config.backoff_longest).await;
             let error = match self.dial(remote, lane).await {
@@ -478,18 +552,25 @@ impl RemoteNodes {
                 Err(error) => error,
             };
             if !remote.has_warned.swap(true, Ordering::Relaxed) {
-                let (peer, addresses) = (&tunnelled.peer, self.directory.addresses(remote.node).join(", "));
+                let (peer, addresses) = (
+                    &tunnelled.peer,
+                    self.directory.addresses(remote.node).join(", "),
+                );
                 tracing::warn!(
                     why = error.text(),
-                    "this node cannot connect to {peer} at TCP {addresses}, although that node runs; calls to it use \
-                     other links. Check the firewall"
+                    "this node cannot connect to {peer} at TCP {addresses}, although that node \
+                     runs; calls to it use other links. Check the firewall"
                 );
             }
         }
     }
 
     /// Makes a link, directly or through a tunnel. The error is that of the direct attempt.
-    async fn connect(&self, remote: &RemoteNode, lane: PeerLane) -> Result<MadeLink, LinkDialError> {
+    async fn connect(
+        &self,
+        remote: &RemoteNode,
+        lane: PeerLane,
+    ) -> Result<MadeLink, LinkDialError> {
         // Another lane has found the port closed, so this one does not wait for it.
         if self.is_tunnelled(remote.node)
             && let Some(made) = self.dial_tunnel(remote, lane).await
@@ -497,16 +578,31 @@ impl RemoteNodes {
             return Ok(made);
         }
         match self.dial(remote, lane).await {
-            Err(error @ LinkDialError::Failed(_)) => self.dial_tunnel(remote, lane).await.ok_or(error),
+            Err(error @ LinkDialError::Failed(_)) => {
+                self.dial_tunnel(remote, lane).await.ok_or(error)
+            }
             answered @ (Ok(_) | Err(LinkDialError::Refused(_))) => answered,
         }
     }
 
     async fn dial_tunnel(&self, remote: &RemoteNode, lane: PeerLane) -> Option<MadeLink> {
         let (stream, route) = self.tunnel(remote.node).await?;
-        let address = self.directory.addresses(remote.node).into_iter().next().unwrap_or_default();
-        let target = DialTarget { address: &address, node: Some(remote.node), lane };
-        let (link, peer) = self.dialler.dial_through(Some(stream), target, &remote.offsets).await.ok()?;
+        let address = self
+            .directory
+            .addresses(remote.node)
+            .into_iter()
+            .next()
+            .unwrap_or_default();
+        let target = DialTarget {
+            address: &address,
+            node: Some(remote.node),
+            lane,
+        };
+        let (link, peer) = self
+            .dialler
+            .dial_through(Some(stream), target, &remote.offsets)
+            .await
+            .ok()?;
         tracing::debug!(%peer, lane = lane.name(), ?route, "a link was made through a tunnel");
         Some(MadeLink { link, peer, route })
     }
@@ -514,14 +610,22 @@ impl RemoteNodes {
     async fn dial(&self, remote: &RemoteNode, lane: PeerLane) -> Result<MadeLink, LinkDialError> {
         let mut last = LinkDialError::Failed("no address is known".to_owned());
         for address in self.directory.addresses(remote.node) {
-            let target = DialTarget { address: &address, node: Some(remote.node), lane };
+            let target = DialTarget {
+                address: &address,
+                node: Some(remote.node),
+                lane,
+            };
             match self.dialler.dial(target, &remote.offsets).await {
                 Ok((link, peer)) => {
                     tracing::debug!(%peer, lane = lane.name(), address, "a link was made");
                     if remote.has_warned.swap(false, Ordering::Relaxed) {
                         tracing::info!("this node can connect to {peer} at TCP {address} again");
                     }
-                    return Ok(MadeLink { link, peer, route: LinkRoute::Direct });
+                    return Ok(MadeLink {
+                        link,
+                        peer,
+                        route: LinkRoute::Direct,
+                    });
                 }
                 Err(error) => {
                     if let LinkDialError::Refused(refusal) = &error
@@ -544,17 +648,27 @@ impl PeerDialler {
         if body.len() <= most {
             return Ok(());
         }
-        let text = format!("the body has {} bytes, and at most {most} are allowed", body.len());
-        Err(PeerError::Refused(PeerFailure::transport(ErrorClass::Rejected, text)))
+        let text = format!(
+            "the body has {} bytes, and at most {most} are allowed",
+            body.len()
+        );
+        Err(PeerError::Refused(PeerFailure::transport(
+            ErrorClass::Rejected,
+            text,
+        )))
     }
 }
 
-/// Logs once why a node refuses this one or is refused. The part of the node that watches its peers logs that one
-/// cannot be reached.
+/// Logs once why a node refuses this one or is refused. The part of the node that watches its peers
+/// logs that one cannot be reached.
 fn report(node: NodeId, lane: PeerLane, error: LinkDialError, last: &mut Option<String>) {
     match error {
-        LinkDialError::Failed(why) => tracing::debug!(%node, lane = lane.name(), why, "no link could be made"),
-        LinkDialError::Refused(refusal) if matches!(refusal.reason, Reason::WrongNode | Reason::SameNode) => {
+        LinkDialError::Failed(why) => {
+            tracing::debug!(%node, lane = lane.name(), why, "no link could be made")
+        }
+        LinkDialError::Refused(refusal)
+            if matches!(refusal.reason, Reason::WrongNode | Reason::SameNode) =>
+        {
             tracing::debug!(%node, lane = lane.name(), why = %refusal, "another node answers at this address");
         }
         LinkDialError::Refused(refusal) => {

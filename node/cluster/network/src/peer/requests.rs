@@ -7,10 +7,14 @@ use hyper::body::Incoming;
 
 use crate::mtls::SpiffeId;
 
-/// Serves HTTP requests of other nodes that are not calls. Their bodies are streamed in both directions.
+/// Serves HTTP requests of other nodes that are not calls. Their bodies are streamed in both
+/// directions.
 pub trait PeerRequests: Send + Sync + 'static {
     /// Answers one request. [`caller`] says which app has sent it.
-    fn serve(&self, request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<tonic::body::Body>>;
+    fn serve(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'static, http::Response<tonic::body::Body>>;
 }
 
 /// The app whose node has sent such a request. For calls see [`PeerId::app`](super::PeerId::app).
@@ -18,14 +22,19 @@ pub trait PeerRequests: Send + Sync + 'static {
 pub enum RequestCaller {
     /// Links are not encrypted: only the request itself names its caller.
     Unproven,
-    /// The app that a valid certificate names. `None` if it names no app: then the name in the request must not be
-    /// trusted.
+    /// The app that a valid certificate names. `None` if it names no app: then the name in the
+    /// request must not be trusted.
     Proven(Option<Arc<SpiffeId>>),
 }
 
-/// What the link has proved about the sender of a request. `Unproven` for a request that came in another way.
+/// What the link has proved about the sender of a request. `Unproven` for a request that came in
+/// another way.
 pub fn caller<B>(request: &http::Request<B>) -> RequestCaller {
-    request.extensions().get().cloned().unwrap_or(RequestCaller::Unproven)
+    request
+        .extensions()
+        .get()
+        .cloned()
+        .unwrap_or(RequestCaller::Unproven)
 }
 
 /// The path prefix of such requests. The rest of the path is for the app.

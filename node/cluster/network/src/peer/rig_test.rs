@@ -1,5 +1,5 @@
-//! Helpers for the tests of links: nodes on loopback ports, a proxy between them that can hold or cut connections, and
-//! a peer that sends any frames a test wants.
+//! Helpers for the tests of links: nodes on loopback ports, a proxy between them that can hold or
+//! cut connections, and a peer that sends any frames a test wants.
 
 #![allow(clippy::disallowed_methods)] // clients and listeners that are not part of a node
 
@@ -42,7 +42,11 @@ pub(super) fn identity(node: u64) -> NodeIdentity {
 /// The default configuration with shorter waits.
 pub(super) fn config() -> PeerConfig {
     let (connect_wait, backoff_longest) = (Duration::from_millis(400), Duration::from_millis(100));
-    PeerConfig { connect_wait, backoff_longest, ..PeerConfig::default() }
+    PeerConfig {
+        connect_wait,
+        backoff_longest,
+        ..PeerConfig::default()
+    }
 }
 
 pub(super) struct PeerNode {
@@ -60,7 +64,12 @@ impl PeerNode {
         Self::at("127.0.0.1:0", identity, config, handlers)
     }
 
-    pub fn at(address: &str, identity: NodeIdentity, config: PeerConfig, handlers: PeerHandlers) -> Self {
+    pub fn at(
+        address: &str,
+        identity: NodeIdentity,
+        config: PeerConfig,
+        handlers: PeerHandlers,
+    ) -> Self {
         Self::secured(address, identity, config, handlers, None)
     }
 
@@ -77,7 +86,11 @@ impl PeerNode {
         let listener = std::net::TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
         peers.serve(listener, handlers).unwrap();
-        Self { peers, tasks, address }
+        Self {
+            peers,
+            tasks,
+            address,
+        }
     }
 
     pub fn id(&self) -> NodeId {
@@ -90,11 +103,21 @@ impl PeerNode {
     }
 
     pub fn knows_at(&self, other: &PeerNode, address: SocketAddr) {
-        self.peers.directory().set(other.id(), vec![address.to_string()]);
+        self.peers
+            .directory()
+            .set(other.id(), vec![address.to_string()]);
     }
 
     pub async fn ask(&self, other: &PeerNode, body: impl Into<Bytes>) -> CallResult {
-        self.peers.call(other.id(), PeerLane::Calls, Kind::ActorRequest, body.into(), LONG).await
+        self.peers
+            .call(
+                other.id(),
+                PeerLane::Calls,
+                Kind::ActorRequest,
+                body.into(),
+                LONG,
+            )
+            .await
     }
 
     pub async fn end(self) {
@@ -104,12 +127,18 @@ impl PeerNode {
 
 /// Answers each call with its own body.
 pub(super) fn echo() -> PeerHandlers {
-    PeerHandlers::new().on(Kind::ActorRequest, |call: PeerCall| async move { Ok(call.body) })
+    PeerHandlers::new().on(
+        Kind::ActorRequest,
+        |call: PeerCall| async move { Ok(call.body) },
+    )
 }
 
 /// Two nodes. The first has the address of the second.
 pub(super) fn pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
-    let (a, b) = (PeerNode::new(1, PeerHandlers::new()), PeerNode::new(2, handlers));
+    let (a, b) = (
+        PeerNode::new(1, PeerHandlers::new()),
+        PeerNode::new(2, handlers),
+    );
     a.knows(&b);
     (a, b)
 }
@@ -167,11 +196,15 @@ impl Gate {
     }
 
     pub async fn begun(&self, count: usize) {
-        until("a call at the gate", || self.begun.load(Ordering::SeqCst) >= count).await;
+        until("a call at the gate", || {
+            self.begun.load(Ordering::SeqCst) >= count
+        })
+        .await;
     }
 }
 
-/// A TCP proxy to an address. It can hold all bytes, as in a network partition, or cut its connections.
+/// A TCP proxy to an address. It can hold all bytes, as in a network partition, or cut its
+/// connections.
 pub(super) struct Wire {
     pub address: SocketAddr,
     state: Arc<WireState>,
@@ -188,16 +221,27 @@ struct WireState {
 impl Wire {
     pub async fn to(address: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let wire = Self { address: listener.local_addr().unwrap(), state: Arc::default() };
+        let wire = Self {
+            address: listener.local_addr().unwrap(),
+            state: Arc::default(),
+        };
         let state = wire.state.clone();
         tokio::spawn(async move {
             loop {
-                let Ok((near, _)) = listener.accept().await else { return };
-                let Ok(far) = TcpStream::connect(address).await else { continue };
+                let Ok((near, _)) = listener.accept().await else {
+                    return;
+                };
+                let Ok(far) = TcpStream::connect(address).await else {
+                    continue;
+                };
                 state.made.fetch_add(1, Ordering::SeqCst);
                 let cut = state.cut.lock().unwrap().clone();
-                let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-                let (there, back) = (carry(near_in, far_out, state.clone()), carry(far_in, near_out, state.clone()));
+                let ((near_in, near_out), (far_in, far_out)) =
+                    (near.into_split(), far.into_split());
+                let (there, back) = (
+                    carry(near_in, far_out, state.clone()),
+                    carry(far_in, near_out, state.clone()),
+                );
                 tokio::spawn(async move {
                     tokio::select! {
                         () = cut.cancelled() => {}
@@ -268,29 +312,55 @@ pub(super) struct Raw {
 
 impl Raw {
     /// Opens a link with any first message.
-    pub async fn open(address: SocketAddr, tasks: &Tasks, first: Frames) -> Result<Self, tonic::Status> {
-        let keep_alive = super::http2::KeepAlive { every: LONG, timeout: LONG };
+    pub async fn open(
+        address: SocketAddr,
+        tasks: &Tasks,
+        first: Frames,
+    ) -> Result<Self, tonic::Status> {
+        let keep_alive = super::http2::KeepAlive {
+            every: LONG,
+            timeout: LONG,
+        };
         let cut = CancellationToken::new();
         let stream = TcpStream::connect(address).await.unwrap().into();
-        let connection = super::http2::connect(stream, None, keep_alive, cut.clone(), tasks).await.unwrap();
+        let connection = super::http2::connect(stream, None, keep_alive, cut.clone(), tasks)
+            .await
+            .unwrap();
         let (say, said) = mpsc::channel(16);
         say.send(first).await.unwrap();
         let mut client = PeerClient::with_origin(connection, "http://peer".parse().unwrap());
-        let opened = client.link(tokio_stream::wrappers::ReceiverStream::new(said)).await;
-        Ok(Self { say, hear: opened?.into_inner(), cut })
+        let opened = client
+            .link(tokio_stream::wrappers::ReceiverStream::new(said))
+            .await;
+        Ok(Self {
+            say,
+            hear: opened?.into_inner(),
+            cut,
+        })
     }
 
     /// Opens a link with a valid hello.
     pub async fn member(node: u64, to: &PeerNode) -> Self {
-        let mut raw = Self::open(to.address, &to.tasks, one_frame(0, Content::Hello(raw_hello(node)))).await.unwrap();
+        let mut raw = Self::open(
+            to.address,
+            &to.tasks,
+            one_frame(0, Content::Hello(raw_hello(node))),
+        )
+        .await
+        .unwrap();
         let heard = raw.heard().await;
-        assert!(matches!(heard.frames[0].content, Some(Content::Hello(_))), "{heard:?}");
+        assert!(
+            matches!(heard.frames[0].content, Some(Content::Hello(_))),
+            "{heard:?}"
+        );
         raw
     }
 
     /// The next message.
     pub async fn heard(&mut self) -> Frames {
-        let message = tokio::time::timeout(LONG, self.hear.message()).await.expect("no message came in time");
+        let message = tokio::time::timeout(LONG, self.hear.message())
+            .await
+            .expect("no message came in time");
         message.unwrap().expect("the link has ended")
     }
 
@@ -318,9 +388,20 @@ impl Drop for Raw {
 }
 
 pub(super) fn raw_hello(node: u64) -> Hello {
-    super::hello::hello(&identity(node), 0, PeerLane::Calls, None, callboard_base::clock::wall())
+    super::hello::hello(
+        &identity(node),
+        0,
+        PeerLane::Calls,
+        None,
+        callboard_base::clock::wall(),
+    )
 }
 
 pub(super) fn one_frame(call: u64, content: Content) -> Frames {
-    Frames { frames: vec![Frame { call, content: Some(content) }] }
+    Frames {
+        frames: vec![Frame {
+            call,
+            content: Some(content),
+        }],
+    }
 }

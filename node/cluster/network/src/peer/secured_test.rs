@@ -1,5 +1,5 @@
-//! Encrypted links: which nodes may connect, which app name they get, and what both sides log when one refuses the
-//! other.
+//! Encrypted links: which nodes may connect, which app name they get, and what both sides log when
+//! one refuses the other.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,12 +19,22 @@ use crate::mtls::{SpiffeId, TlsMaterial};
 const OPEN: &[u8] = &[];
 
 fn name(app_id: &str) -> SpiffeId {
-    SpiffeId { trust_domain: "public".into(), namespace: "default".into(), app_id: app_id.into() }
+    SpiffeId {
+        trust_domain: "public".into(),
+        namespace: "default".into(),
+        app_id: app_id.into(),
+    }
 }
 
 fn material(ring: &[u8]) -> TlsMaterial {
     let secrets: Vec<_> = ring.iter().map(|byte| ClusterSecret([*byte; 32])).collect();
-    TlsMaterial::of_ring(&secrets, secrets.len(), &name("shop"), callboard_base::clock::wall()).unwrap()
+    TlsMaterial::of_ring(
+        &secrets,
+        secrets.len(),
+        &name("shop"),
+        callboard_base::clock::wall(),
+    )
+    .unwrap()
 }
 
 /// A node with these secrets. Without secrets its links are not encrypted.
@@ -48,11 +58,19 @@ async fn a_call_carries_the_app_of_the_callers_certificate() {
         noted.lock().unwrap().push(call.from.app.clone());
         async move { Ok(call.body) }
     });
-    let (a, b) = (node(1, &[1], PeerHandlers::new()), node(2, &[2, 1], handlers));
+    let (a, b) = (
+        node(1, &[1], PeerHandlers::new()),
+        node(2, &[2, 1], handlers),
+    );
     a.knows(&b);
     assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
     assert_eq!(a.ask(&b, bytes(3 << 20)).await.unwrap().len(), 3 << 20);
-    assert!(seen.lock().unwrap().iter().all(|app| app.as_deref() == Some(&name("shop"))));
+    assert!(
+        seen.lock()
+            .unwrap()
+            .iter()
+            .all(|app| app.as_deref() == Some(&name("shop")))
+    );
 }
 
 #[tokio::test]
@@ -70,22 +88,31 @@ async fn both_sides_get_the_reason_when_a_node_is_refused() {
         assert!(refused_node.peers.counters().strangers >= here);
         assert_eq!(member.peers.counters().links_accepted, 0);
     }
-    until("the member has counted both", || member.peers.counters().strangers >= 2).await;
+    until("the member has counted both", || {
+        member.peers.counters().strangers >= 2
+    })
+    .await;
     let open = node(3, OPEN, echo());
     member.knows(&open);
     let why = refused(member.ask(&open, "x").await);
     assert!(why.contains("and the cluster there does not"), "{why}");
-    until("the node without encryption has counted it", || open.peers.counters().strangers > 0).await;
+    until("the node without encryption has counted it", || {
+        open.peers.counters().strangers > 0
+    })
+    .await;
 }
 
-/// The dialling node accepts the member's certificate, but the member does not accept that of the dialling node.
+/// The dialling node accepts the member's certificate, but the member does not accept that of the
+/// dialling node.
 #[tokio::test]
 async fn the_dialled_node_sends_the_reason_of_its_refusal() {
     let (member, away) = (node(2, &[3, 2], echo()), node(1, &[1, 2], echo()));
     // Only the dialling node accepts the older secret.
     let secured = away.peers.secured().unwrap();
     let shown = [1, 2].map(|byte| ClusterSecret([byte; 32]));
-    secured.replace(TlsMaterial::of_ring(&shown[..1], 1, &name("shop"), callboard_base::clock::wall()).unwrap());
+    secured.replace(
+        TlsMaterial::of_ring(&shown[..1], 1, &name("shop"), callboard_base::clock::wall()).unwrap(),
+    );
     away.knows(&member);
     let why = refused(away.ask(&member, "x").await);
     assert!(why.contains("not known here"), "{why}");
@@ -102,11 +129,17 @@ async fn links_survive_a_change_of_keys_and_end_after_a_second_missed_one() {
     a.ask(&b, "x").await.unwrap();
     first.replace(material(&[2, 1]));
     a.peers.renew();
-    until("a link under the new keys", || a.peers.counters().links_dialled >= 2).await;
+    until("a link under the new keys", || {
+        a.peers.counters().links_dialled >= 2
+    })
+    .await;
     a.ask(&b, "x").await.unwrap();
     assert_eq!(a.peers.counters().links_lost, 0);
     second.replace(material(&[4, 3]));
-    until("the link of the node without the new keys to end", || !a.peers.is_connected(b.id(), PeerLane::Calls)).await;
+    until("the link of the node without the new keys to end", || {
+        !a.peers.is_connected(b.id(), PeerLane::Calls)
+    })
+    .await;
     assert!(refused(a.ask(&b, "x").await).contains("not known here"));
 }
 
@@ -114,7 +147,10 @@ async fn links_survive_a_change_of_keys_and_end_after_a_second_missed_one() {
 struct Noting(Mutex<Vec<RequestCaller>>);
 
 impl PeerRequests for Noting {
-    fn serve(&self, request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<tonic::body::Body>> {
+    fn serve(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'static, http::Response<tonic::body::Body>> {
         self.0.lock().unwrap().push(caller(&request));
         Box::pin(async { http::Response::new(tonic::body::Body::empty()) })
     }
@@ -125,32 +161,60 @@ async fn a_request_carries_the_callers_app_and_is_refused_without_a_certificate(
     let member = node(2, &[1], PeerHandlers::new());
     let noting = Arc::new(Noting(Mutex::default()));
     member.peers.serve_requests(noting.clone());
-    let keep_alive = super::http2::KeepAlive { every: LONG, timeout: LONG };
+    let keep_alive = super::http2::KeepAlive {
+        every: LONG,
+        timeout: LONG,
+    };
     let mut answered = Vec::new();
     for secured in [Some(SecuredLinks::new(material(&[1]))), None] {
-        let stream = callboard_base::sockets::TcpStream::connect(member.address).await.unwrap();
+        let stream = callboard_base::sockets::TcpStream::connect(member.address)
+            .await
+            .unwrap();
         let cut = CancellationToken::new();
-        let connected = super::http2::connect(stream, secured.as_ref(), keep_alive, cut.clone(), &member.tasks).await;
-        let request = http::Request::post(format!("http://peer{INVOKE_PATH}/x")).body(tonic::body::Body::empty());
+        let connected = super::http2::connect(
+            stream,
+            secured.as_ref(),
+            keep_alive,
+            cut.clone(),
+            &member.tasks,
+        )
+        .await;
+        let request = http::Request::post(format!("http://peer{INVOKE_PATH}/x"))
+            .body(tonic::body::Body::empty());
         let mut connection = connected.unwrap();
-        let response = tonic::codegen::Service::call(&mut connection, request.unwrap()).await.unwrap();
+        let response = tonic::codegen::Service::call(&mut connection, request.unwrap())
+            .await
+            .unwrap();
         answered.push(response.status().as_u16());
         cut.cancel();
     }
     assert_eq!(answered, [200, 403]);
-    assert_eq!(*noting.0.lock().unwrap(), [RequestCaller::Proven(Some(Arc::new(name("shop"))))]);
+    assert_eq!(
+        *noting.0.lock().unwrap(),
+        [RequestCaller::Proven(Some(Arc::new(name("shop"))))]
+    );
 }
 
 fn permissive(number: u64, ring: &[u8]) -> PeerNode {
     let secured = SecuredLinks::new(material(ring)).permissive();
-    PeerNode::secured("127.0.0.1:0", identity(number), config(), echo(), Some(secured))
+    PeerNode::secured(
+        "127.0.0.1:0",
+        identity(number),
+        config(),
+        echo(),
+        Some(secured),
+    )
 }
 
 #[tokio::test]
 async fn a_permissive_node_encrypts_where_it_can_and_talks_to_open_nodes() {
     let own = permissive(1, &[1]);
     let secured = own.peers.secured().unwrap();
-    let others = [(node(2, OPEN, echo()), false), (permissive(3, &[1]), true), (node(4, &[1], echo()), true)];
+    let others = [
+        (node(2, OPEN, echo()), false),
+        (permissive(3, &[1]), true),
+        (node(4, &[1], echo()), true),
+    ];
     for (other, encrypts) in others {
         own.knows(&other);
         other.knows(&own);
@@ -170,13 +234,32 @@ async fn a_permissive_node_encrypts_where_it_can_and_talks_to_open_nodes() {
 async fn an_answer_that_waits_on_an_open_link_is_not_sent_when_the_permissive_time_has_ended() {
     let secured = SecuredLinks::new(material(&[1])).permissive();
     let waiting = |permitted_by: Option<SecuredLinks>| {
-        let peer = PeerId { node: NodeId(2), name: String::new(), cluster: None, recovery_generation: 0, app: None };
-        let (limits, first) = (PeerConfig::default().calls, callboard_proto::peer::Frame::default());
-        let session = PeerSession::new(Arc::new(peer), limits, Arc::new(echo()), Tasks::new(), Arc::default(), first);
-        let place = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
+        let peer = PeerId {
+            node: NodeId(2),
+            name: String::new(),
+            cluster: None,
+            recovery_generation: 0,
+            app: None,
+        };
+        let (limits, first) = (
+            PeerConfig::default().calls,
+            callboard_proto::peer::Frame::default(),
+        );
+        let session = PeerSession::new(
+            Arc::new(peer),
+            limits,
+            Arc::new(echo()),
+            Tasks::new(),
+            Arc::default(),
+            first,
+        );
+        let place = Arc::new(tokio::sync::Semaphore::new(1))
+            .try_acquire_owned()
+            .unwrap();
         SessionOutbound::session(session, place, permitted_by)
     };
-    let [mut early, mut late, mut encrypted] = [Some(secured.clone()), Some(secured.clone()), None].map(waiting);
+    let [mut early, mut late, mut encrypted] =
+        [Some(secured.clone()), Some(secured.clone()), None].map(waiting);
     assert!(early.next().await.is_some());
     secured.end_permissive();
     assert!(late.next().await.is_none());
@@ -191,7 +274,10 @@ async fn an_open_node_loses_its_link_when_the_permissive_time_ends() {
     assert!(!member.peers.is_encrypted());
     member.peers.secured().unwrap().end_permissive();
     assert!(member.peers.is_encrypted());
-    until("the link has ended", || open.peers.counters().links_lost > 0).await;
+    until("the link has ended", || {
+        open.peers.counters().links_lost > 0
+    })
+    .await;
     assert!(open.ask(&member, "x").await.is_err());
     member.knows(&open);
     let why = refused(member.ask(&open, "x").await);
@@ -206,7 +292,10 @@ struct Holding {
 }
 
 impl PeerRequests for Holding {
-    fn serve(&self, request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<tonic::body::Body>> {
+    fn serve(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'static, http::Response<tonic::body::Body>> {
         let (begun, released) = (self.begun.clone(), self.released.clone());
         Box::pin(async move {
             if request.uri().path().ends_with("/slow") {
@@ -219,16 +308,32 @@ impl PeerRequests for Holding {
 }
 
 #[tokio::test]
-async fn a_running_invocation_gets_its_answer_when_the_permissive_time_ends_and_no_later_one_does() {
+async fn a_running_invocation_gets_its_answer_when_the_permissive_time_ends_and_no_later_one_does()
+{
     let (member, holding) = (permissive(1, &[1]), Arc::<Holding>::default());
     member.peers.serve_requests(holding.clone());
-    let keep_alive = super::http2::KeepAlive { every: LONG, timeout: LONG };
-    let stream = callboard_base::sockets::TcpStream::connect(member.address).await.unwrap();
-    let connected = super::http2::connect(stream, None, keep_alive, CancellationToken::new(), &member.tasks).await;
+    let keep_alive = super::http2::KeepAlive {
+        every: LONG,
+        timeout: LONG,
+    };
+    let stream = callboard_base::sockets::TcpStream::connect(member.address)
+        .await
+        .unwrap();
+    let connected = super::http2::connect(
+        stream,
+        None,
+        keep_alive,
+        CancellationToken::new(),
+        &member.tasks,
+    )
+    .await;
     let mut connection = connected.unwrap();
     let mut invoke = |method: &str| {
         let request = http::Request::post(format!("http://peer{INVOKE_PATH}/{method}"));
-        tonic::codegen::Service::call(&mut connection, request.body(tonic::body::Body::empty()).unwrap())
+        tonic::codegen::Service::call(
+            &mut connection,
+            request.body(tonic::body::Body::empty()).unwrap(),
+        )
     };
     let running = invoke("slow");
     holding.begun.cancelled().await;
@@ -240,22 +345,36 @@ async fn a_running_invocation_gets_its_answer_when_the_permissive_time_ends_and_
 }
 
 #[tokio::test]
-async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permissive_time_ends_before_it() {
+async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permissive_time_ends_before_it()
+ {
     let member = permissive(1, &[1]);
     member.peers.serve_requests(Arc::<Holding>::default());
     let connect = async || {
-        let stream = callboard_base::sockets::TcpStream::connect(member.address).await.unwrap();
+        let stream = callboard_base::sockets::TcpStream::connect(member.address)
+            .await
+            .unwrap();
         let (client, mut connection) = h2::client::handshake(stream).await.unwrap();
         let mut pings = connection.ping_pong().unwrap();
-        member.tasks.spawn(callboard_base::tasks::TaskKind::Work, "client", async move { drop(connection.await) });
+        member.tasks.spawn(
+            callboard_base::tasks::TaskKind::Work,
+            "client",
+            async move { drop(connection.await) },
+        );
         // The answer shows that the node serves the connection.
         pings.ping(h2::Ping::opaque()).await.unwrap();
         client
     };
     let may_be_repeated = async |mut client: h2::client::SendRequest<bytes::Bytes>| {
-        let request = http::Request::post(format!("http://peer{INVOKE_PATH}/fast")).body(()).unwrap();
-        let error = async { client.send_request(request, true)?.0.await }.await.unwrap_err();
-        let is_unprocessed = matches!(error.reason(), Some(h2::Reason::REFUSED_STREAM | h2::Reason::NO_ERROR));
+        let request = http::Request::post(format!("http://peer{INVOKE_PATH}/fast"))
+            .body(())
+            .unwrap();
+        let error = async { client.send_request(request, true)?.0.await }
+            .await
+            .unwrap_err();
+        let is_unprocessed = matches!(
+            error.reason(),
+            Some(h2::Reason::REFUSED_STREAM | h2::Reason::NO_ERROR)
+        );
         assert!(is_unprocessed && error.is_remote(), "{error}");
     };
     let early = connect().await;
@@ -267,7 +386,9 @@ async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permi
 /// Begins HTTP/2 without TLS. Returns the connection, and the entries of the node's SETTINGS frame.
 async fn plain_http2(node: &PeerNode) -> std::io::Result<(tokio::net::TcpStream, Vec<(u16, u32)>)> {
     let mut stream = tokio::net::TcpStream::connect(node.address).await?;
-    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
+    stream
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        .await?;
     let mut head = [0; 9];
     stream.read_exact(&mut head).await?;
     let mut settings = Vec::new();
@@ -279,7 +400,11 @@ async fn plain_http2(node: &PeerNode) -> std::io::Result<(tokio::net::TcpStream,
 
 /// A node that closes no connection because of its age.
 fn patient(secured: Option<SecuredLinks>) -> PeerNode {
-    let config = PeerConfig { hello_timeout: LONG * 10, keep_alive: LONG * 10, ..config() };
+    let config = PeerConfig {
+        hello_timeout: LONG * 10,
+        keep_alive: LONG * 10,
+        ..config()
+    };
     PeerNode::secured("127.0.0.1:0", identity(2), config, echo(), secured)
 }
 
@@ -291,7 +416,10 @@ async fn strangers_get_few_connections_with_tiny_limits_and_keep_no_member_out()
         strangers.push(plain_http2(&dialled).await.unwrap());
     }
     // Streams, window, frame and headers: RFC 9113, 6.5.2.
-    assert_eq!(strangers[0].1, [(3, 2), (4, 65_535), (5, 16_384), (6, 16_384)]);
+    assert_eq!(
+        strangers[0].1,
+        [(3, 2), (4, 65_535), (5, 16_384), (6, 16_384)]
+    );
     assert!(plain_http2(&dialled).await.is_err());
     let member = node(1, &[1], echo());
     member.knows(&dialled);
@@ -305,21 +433,39 @@ async fn a_header_that_is_repeated_by_its_index_ends_its_connection_also_without
         let (mut stream, _) = plain_http2(&dialled).await.unwrap();
         let unfinished_block = [&[0, 0x40, 0, 1, 0, 0, 0, 0, 1][..], &[0x90; 0x4000]].concat();
         stream.write_all(&unfinished_block).await.unwrap();
-        assert!(tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await.is_ok());
+        assert!(
+            tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new()))
+                .await
+                .is_ok()
+        );
     }
 }
 
 #[tokio::test]
 async fn a_foreign_hello_without_a_certificate_is_noted_as_refused() {
     let from = std::net::IpAddr::from([127, 0, 0, 1]);
-    for (ring, expected) in [(OPEN, ForeignContact::RefusedHello(from)), (&[1][..], ForeignContact::Hello(from))] {
+    for (ring, expected) in [
+        (OPEN, ForeignContact::RefusedHello(from)),
+        (&[1][..], ForeignContact::Hello(from)),
+    ] {
         let secured = Some(SecuredLinks::new(material(&[1])));
-        let empty =
-            PeerNode::secured("127.0.0.1:0", NodeIdentity { cluster: None, ..identity(2) }, config(), echo(), secured);
+        let empty = PeerNode::secured(
+            "127.0.0.1:0",
+            NodeIdentity {
+                cluster: None,
+                ..identity(2)
+            },
+            config(),
+            echo(),
+            secured,
+        );
         let former = node(3, ring, echo());
         let dialler = node(1, ring, echo());
         dialler.knows_at(&former, empty.address);
         assert!(dialler.ask(&former, "x").await.is_err());
-        until("the hello is noted", || empty.peers.foreign_contacts().take() == Some(expected)).await;
+        until("the hello is noted", || {
+            empty.peers.foreign_contacts().take() == Some(expected)
+        })
+        .await;
     }
 }

@@ -48,13 +48,14 @@ const PLAIN_CALLS_END_WITHIN: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Refused peers that are remembered, so that each refusal is logged once.
 const REFUSED_PEERS: usize = 256;
-/// Refused connections that are served at a time, to tell them the reason. Further ones are just closed.
+/// Refused connections that are served at a time, to tell them the reason. Further ones are just
+/// closed.
 pub(super) const REFUSED_CONNECTIONS: usize = 128;
 /// How long a dismissed peer has to close the link itself.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Takes the local and the remote address of a connection, and says whether another user of this machine has opened it.
-/// It may block.
+/// Takes the local and the remote address of a connection, and says whether another user of this
+/// machine has opened it. It may block.
 pub type OtherUserCheck = fn(SocketAddr, SocketAddr) -> bool;
 
 /// The state that all accepted links share.
@@ -87,9 +88,22 @@ pub(super) struct LinkAcceptor {
 
 impl LinkAcceptor {
     /// Shares with `dialler` what the node says and knows.
-    pub fn new(dialler: &PeerDialler, directory: AddressDirectory, closing: CancellationToken) -> Self {
-        let PeerDialler { config, identity, generation, counting, tasks, secured, processes, cut, .. } =
-            dialler.clone();
+    pub fn new(
+        dialler: &PeerDialler,
+        directory: AddressDirectory,
+        closing: CancellationToken,
+    ) -> Self {
+        let PeerDialler {
+            config,
+            identity,
+            generation,
+            counting,
+            tasks,
+            secured,
+            processes,
+            cut,
+            ..
+        } = dialler.clone();
         Self {
             connections: ConnectionTable::new(config.accepted_connections),
             links: Arc::new(Semaphore::new(config.accepted_links)),
@@ -128,24 +142,28 @@ impl LinkAcceptor {
             from: None,
             is_tunnel: false,
         };
-        self.tasks.spawn(tasks::TaskKind::Service, "peer", async move {
-            tokio::select! {
-                biased;
-                () = service.acceptor.closing.cancelled() => {}
-                () = service.accept_all(&listener) => {}
-                () = service.accept_tunnels() => {}
-            }
-            drop(listener);
-            // `Tasks` treats a service that ends before the node stops as a failure.
-            service.acceptor.tasks.stopping().await;
-        });
+        self.tasks
+            .spawn(tasks::TaskKind::Service, "peer", async move {
+                tokio::select! {
+                    biased;
+                    () = service.acceptor.closing.cancelled() => {}
+                    () = service.accept_all(&listener) => {}
+                    () = service.accept_tunnels() => {}
+                }
+                drop(listener);
+                // `Tasks` treats a service that ends before the node stops as a failure.
+                service.acceptor.tasks.stopping().await;
+            });
         Ok(())
     }
 
     /// Waits until no accepted link and no connection is left.
     pub async fn ended(&self) {
         // The semaphore is never closed.
-        let _ = self.links.acquire_many(u32::try_from(self.config.accepted_links).unwrap_or(u32::MAX)).await;
+        let _ = self
+            .links
+            .acquire_many(u32::try_from(self.config.accepted_links).unwrap_or(u32::MAX))
+            .await;
         self.connections.ended().await;
     }
 
@@ -153,7 +171,8 @@ impl LinkAcceptor {
     fn note_refusal(&self, node: impl ToString, refusal: &HelloRefusal) {
         one(&self.counting.strangers);
         if matches!(refusal.reason, Reason::SameNode | Reason::WrongNode) {
-            // The peer had an outdated address of another node, or its own address. That is no reason for a warning.
+            // The peer had an outdated address of another node, or its own address. That is no
+            // reason for a warning.
             return;
         }
         let mut refused_peers = self.refused_peers.lock();
@@ -195,11 +214,26 @@ impl PeerListener {
 
     /// Serves tunnels like connections to the port. Never returns.
     async fn accept_tunnels(&self) {
-        let (acceptor, service) = (&self.acceptor, Self { is_tunnel: true, ..self.clone() });
+        let (acceptor, service) = (
+            &self.acceptor,
+            Self {
+                is_tunnel: true,
+                ..self.clone()
+            },
+        );
         if let Some(mut opened) = acceptor.tunnels.listen() {
             while let Some(key) = opened.recv().await {
-                let from = acceptor.directory.addresses(key.0).iter().find_map(|address| address.parse().ok());
-                service.on_connection(acceptor.tunnels.accept(key), from.unwrap_or(tunnels::NO_ADDRESS)).await;
+                let from = acceptor
+                    .directory
+                    .addresses(key.0)
+                    .iter()
+                    .find_map(|address| address.parse().ok());
+                service
+                    .on_connection(
+                        acceptor.tunnels.accept(key),
+                        from.unwrap_or(tunnels::NO_ADDRESS),
+                    )
+                    .await;
             }
         }
         std::future::pending::<()>().await;
@@ -207,28 +241,45 @@ impl PeerListener {
 
     async fn on_connection(&self, stream: TcpStream, from: SocketAddr) {
         // A connection for which no other one makes room is closed. The peer dials again later.
-        let Some(place) = self.acceptor.connections.admit(from.ip()).await.map(Arc::new) else {
+        let Some(place) = self
+            .acceptor
+            .connections
+            .admit(from.ip())
+            .await
+            .map(Arc::new)
+        else {
             one(&self.acceptor.counting.links_too_many);
             return;
         };
         let service = self.clone();
-        self.acceptor.tasks.spawn(tasks::TaskKind::Work, "peer-connection", async move {
-            let cut = service.acceptor.cut.child_token();
-            tokio::select! {
-                biased;
-                () = cut.cancelled() => {}
-                () = service.identify_and_serve(stream, from, &place) => {}
-                () = place.dismissed() => {}
-            }
-        });
+        self.acceptor
+            .tasks
+            .spawn(tasks::TaskKind::Work, "peer-connection", async move {
+                let cut = service.acceptor.cut.child_token();
+                tokio::select! {
+                    biased;
+                    () = cut.cancelled() => {}
+                    () = service.identify_and_serve(stream, from, &place) => {}
+                    () = place.dismissed() => {}
+                }
+            });
     }
 
-    /// Checks the peer's certificate and serves the connection as long as that certificate is valid.
-    async fn identify_and_serve(mut self, stream: TcpStream, from: SocketAddr, place: &Arc<ConnectionPlace>) {
-        let Some(secured) = self.acceptor.secured.read().clone() else { return };
+    /// Checks the peer's certificate and serves the connection as long as that certificate is
+    /// valid.
+    async fn identify_and_serve(
+        mut self,
+        stream: TcpStream,
+        from: SocketAddr,
+        place: &Arc<ConnectionPlace>,
+    ) {
+        let Some(secured) = self.acceptor.secured.read().clone() else {
+            return;
+        };
         let local = stream.local_addr();
         let handshake = handshake::answer(stream, secured.as_ref());
-        let stream = match tokio::time::timeout(self.acceptor.config.hello_timeout, handshake).await {
+        let stream = match tokio::time::timeout(self.acceptor.config.hello_timeout, handshake).await
+        {
             Ok(Ok((stream, standing))) => {
                 (self.standing, self.from) = (standing, Some(from.ip()));
                 stream
@@ -236,7 +287,11 @@ impl PeerListener {
             Ok(Err(RefusedDialler::Refused(text))) => {
                 self.acceptor.note_refusal(
                     from.ip(),
-                    &HelloRefusal { reason: Reason::Unverified, text, recovery_generation: 0 },
+                    &HelloRefusal {
+                        reason: Reason::Unverified,
+                        text,
+                        recovery_generation: 0,
+                    },
                 );
                 return;
             }
@@ -245,31 +300,44 @@ impl PeerListener {
         // A tunnel arrives on a link that has passed this check.
         let is_open = matches!(self.standing, DiallerStanding::Open);
         if is_open && !self.is_tunnel && self.is_of_other_user(local, from).await {
-            let why = "this cluster asks for tokens, and the node belongs to another user of this machine. Nodes of \
-                       several users need --enable-mtls and the join token: see `callboard help mtls`";
+            let why = "this cluster asks for tokens, and the node belongs to another user of \
+                       this machine. Nodes of several users need --enable-mtls and the join \
+                       token: see `callboard help mtls`";
             self.standing = DiallerStanding::Refused(why.into());
         }
         let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
-        let Ok(_counted) = is_refused.then(|| self.acceptor.refused_connections.try_acquire()).transpose() else {
+        let Ok(_counted) = is_refused
+            .then(|| self.acceptor.refused_connections.try_acquire())
+            .transpose()
+        else {
             one(&self.acceptor.counting.links_too_many);
             return;
         };
-        let (ending, has_link) = (self.acceptor.closing.child_token(), Arc::<AtomicBool>::default());
+        let (ending, has_link) = (
+            self.acceptor.closing.child_token(),
+            Arc::<AtomicBool>::default(),
+        );
         let distrusted = async {
             match (&secured, &self.standing) {
-                (Some(secured), DiallerStanding::Verified { chain, .. }) => secured.no_longer_trusted(chain).await,
+                (Some(secured), DiallerStanding::Verified { chain, .. }) => {
+                    secured.no_longer_trusted(chain).await
+                }
                 (Some(secured), DiallerStanding::Open) => {
                     secured.no_longer_permissive().await;
-                    // A link ends at once, and its node repeats what it must. An invocation cannot be repeated.
+                    // A link ends at once, and its node repeats what it must. An invocation cannot
+                    // be repeated.
                     if !has_link.load(Ordering::Relaxed) {
                         ending.cancel();
                         tokio::time::sleep(PLAIN_CALLS_END_WITHIN).await;
                     }
                     return;
                 }
-                (_, DiallerStanding::Open | DiallerStanding::Verified { .. } | DiallerStanding::Refused(_)) => {
-                    std::future::pending().await
-                }
+                (
+                    _,
+                    DiallerStanding::Open
+                    | DiallerStanding::Verified { .. }
+                    | DiallerStanding::Refused(_),
+                ) => std::future::pending().await,
             }
             tracing::warn!(%from, "a node has missed changes of the cluster's keys; its connection is closed");
         };
@@ -281,13 +349,17 @@ impl PeerListener {
     }
 
     async fn is_of_other_user(&self, local: io::Result<SocketAddr>, from: SocketAddr) -> bool {
-        let Some(check) = *self.acceptor.other_users.lock() else { return false };
+        let Some(check) = *self.acceptor.other_users.lock() else {
+            return false;
+        };
         let Ok(local) = local else { return true };
-        tokio::task::spawn_blocking(move || check(local, from)).await.unwrap_or(true)
+        tokio::task::spawn_blocking(move || check(local, from))
+            .await
+            .unwrap_or(true)
     }
 
-    /// Serves a connection until it ends or has had no request for a while. After `ending` it takes no request, and ends
-    /// with its last answer. Any request but an invocation sets `has_link`.
+    /// Serves a connection until it ends or has had no request for a while. After `ending` it takes
+    /// no request, and ends with its last answer. Any request but an invocation sets `has_link`.
     async fn serve(
         &self,
         stream: AcceptedStream,
@@ -298,16 +370,27 @@ impl PeerListener {
         let config = &self.acceptor.config;
         let keep_alive = KeepAlive {
             every: config.keep_alive,
-            // The lane is not known yet. The longest timeout is safe, because the peer detects a dead link by its own
-            // pings.
+            // The lane is not known yet. The longest timeout is safe, because the peer detects a
+            // dead link by its own pings.
             timeout: config.bulk.keep_alive_timeout,
         };
         let traffic = Arc::<RequestTraffic>::default();
         let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
-        let limits = if is_refused { DiallerLimits::STRANGER } else { DiallerLimits::MEMBER };
+        let limits = if is_refused {
+            DiallerLimits::STRANGER
+        } else {
+            DiallerLimits::MEMBER
+        };
         let peers = PeerServer::new(self.clone()).max_decoding_message_size(limits.message);
-        let has_switched = self.acceptor.secured.read().iter().flatten().any(SecuredLinks::began_permissive);
-        // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat its invocations.
+        let has_switched = self
+            .acceptor
+            .secured
+            .read()
+            .iter()
+            .flatten()
+            .any(SecuredLinks::began_permissive);
+        // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat
+        // its invocations.
         let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
         let service = {
             let traffic = traffic.clone();
@@ -318,7 +401,10 @@ impl PeerListener {
                     place.keep();
                 }
                 let (mut peers, open) = (peers.clone(), OpenRequest::new(&traffic));
-                let others = others.get().filter(|_| request.uri().path().starts_with(INVOKE_PATH)).cloned();
+                let others = others
+                    .get()
+                    .filter(|_| request.uri().path().starts_with(INVOKE_PATH))
+                    .cloned();
                 has_link.fetch_or(others.is_none(), Ordering::Relaxed);
                 // A node that stops has its own refusal.
                 let is_ending = ending.is_cancelled() && !self.acceptor.closing.is_cancelled();
@@ -329,23 +415,32 @@ impl PeerListener {
                     let response = match others {
                         _ if egress::is_marked(request.headers()) => forbidden(),
                         Some(_) if is_refused && !is_late => forbidden(),
-                        // A client may ignore the GOAWAY. This code says that the request had no effect (RFC 9113, 8.7).
-                        Some(_) if is_ending || is_late => return Err(h2::Error::from(h2::Reason::REFUSED_STREAM)),
+                        // A client may ignore the GOAWAY. This code says that the request had no
+                        // effect (RFC 9113, 8.7).
+                        Some(_) if is_ending || is_late => {
+                            return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                        }
                         Some(others) => others.serve(request).await,
                         None if is_ending => unavailable(),
-                        None => peers.call(request).await.unwrap_or_else(|never| match never {}),
+                        None => peers
+                            .call(request)
+                            .await
+                            .unwrap_or_else(|never| match never {}),
                     };
                     Ok(response.map(|body| open.with(body)))
                 }
             })
         };
         let stream = match self.standing {
-            // Strangers can fill the memory for large heads. That must not end the connection of a proven member.
+            // Strangers can fill the memory for large heads. That must not end the connection of a
+            // proven member.
             DiallerStanding::Verified { .. } => Either::Left(stream),
-            DiallerStanding::Open | DiallerStanding::Refused(_) => Either::Right(HeaderGuard::new(stream)),
+            DiallerStanding::Open | DiallerStanding::Refused(_) => {
+                Either::Right(HeaderGuard::new(stream))
+            }
         };
-        let connection =
-            http2::server(&self.acceptor.tasks, keep_alive, limits).serve_connection(TokioIo::new(stream), service);
+        let connection = http2::server(&self.acceptor.tasks, keep_alive, limits)
+            .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
         let (mut asked_to_end, mut seen) = (false, 0);
         let (mut closing, mut is_closing) = (std::pin::pin!(ending.cancelled()), false);
@@ -353,7 +448,8 @@ impl PeerListener {
             let ended = tokio::select! {
                 biased;
                 () = &mut closing, if !is_closing => {
-                    // If the node goes on, the first request may be on its way, and a reset would lose it.
+                    // If the node goes on, the first request may be on its way, and a reset would
+                    // lose it.
                     if self.acceptor.closing.is_cancelled() && !traffic.is_in_use(&mut 0) {
                         return;
                     }
@@ -398,29 +494,43 @@ fn forbidden() -> http::Response<tonic::body::Body> {
 impl Peer for PeerListener {
     type LinkStream = SessionOutbound;
 
-    async fn link(&self, request: Request<Streaming<Frames>>) -> Result<Response<SessionOutbound>, Status> {
+    async fn link(
+        &self,
+        request: Request<Streaming<Frames>>,
+    ) -> Result<Response<SessionOutbound>, Status> {
         let acceptor = &self.acceptor;
         let mut inbound = request.into_inner();
         let mut identity = acceptor.identity.subscribe();
         let own = identity.borrow_and_update().clone();
-        let said = tokio::time::timeout(acceptor.config.hello_timeout, first_message(&mut inbound)).await;
+        let said =
+            tokio::time::timeout(acceptor.config.hello_timeout, first_message(&mut inbound)).await;
         let said = said.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
         if let Some(from) = self.from.filter(|_| hello::is_foreign(&own, &said)) {
             acceptor.foreign.note(match self.standing {
-                DiallerStanding::Open | DiallerStanding::Verified { .. } => ForeignContact::Hello(from),
+                DiallerStanding::Open | DiallerStanding::Verified { .. } => {
+                    ForeignContact::Hello(from)
+                }
                 DiallerStanding::Refused(_) => ForeignContact::RefusedHello(from),
             });
         }
         if let DiallerStanding::Refused(why) = &self.standing {
-            let refusal = HelloRefusal { reason: Reason::Unverified, text: why.to_string(), recovery_generation: 0 };
+            let refusal = HelloRefusal {
+                reason: Reason::Unverified,
+                text: why.to_string(),
+                recovery_generation: 0,
+            };
             // The id in the hello is not proven, so the log names the IP address.
-            let node = self.from.map_or_else(|| NodeId(said.node).to_string(), |from| from.to_string());
+            let node = self
+                .from
+                .map_or_else(|| NodeId(said.node).to_string(), |from| from.to_string());
             acceptor.note_refusal(node, &refusal);
             return Ok(Response::new(SessionOutbound::refusal(&refusal)));
         }
         let checked = hello::check(&own, None, &said).and_then(|introduction| {
             let from = self.from.map_or_else(String::new, |from| from.to_string());
-            let counted = acceptor.processes.enter(&introduction.peer, said.process, from)?;
+            let counted = acceptor
+                .processes
+                .enter(&introduction.peer, said.process, from)?;
             Ok((introduction, counted))
         });
         let (PeerIntroduction { mut peer, lane, .. }, counted) = match checked {
@@ -452,18 +562,30 @@ impl Peer for PeerListener {
         one(&acceptor.counting.links_accepted);
         acceptor.directory.is_back();
         tracing::debug!(%peer, lane = lane.name(), "a link was accepted");
-        let hello = Content::Hello(hello::hello(&own, acceptor.processes.own, lane, None, clock::wall()));
+        let hello = Content::Hello(hello::hello(
+            &own,
+            acceptor.processes.own,
+            lane,
+            None,
+            clock::wall(),
+        ));
         let session = PeerSession::new(
             Arc::new(peer),
             acceptor.config.lane(lane).clone(),
             self.handlers.clone(),
             acceptor.tasks.clone(),
             acceptor.counting.clone(),
-            Frame { call: 0, content: Some(hello) },
+            Frame {
+                call: 0,
+                content: Some(hello),
+            },
         );
         let carrier = (!self.is_tunnel && lane != PeerLane::Bulk).then(|| {
             let sender = session.clone();
-            acceptor.tunnels.carry_on(session.peer().node, Box::new(move |packet| sender.send_packet(packet)))
+            acceptor.tunnels.carry_on(
+                session.peer().node,
+                Box::new(move |packet| sender.send_packet(packet)),
+            )
         });
         let reader = FrameReader {
             acceptor: acceptor.clone(),
@@ -474,10 +596,21 @@ impl Peer for PeerListener {
             carrier,
             _counted: counted,
         };
-        acceptor.tasks.spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
+        acceptor
+            .tasks
+            .spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
         let is_open = matches!(self.standing, DiallerStanding::Open);
-        let permitted_by = acceptor.secured.read().clone().flatten().filter(|_| is_open);
-        Ok(Response::new(SessionOutbound::session(session, link, permitted_by)))
+        let permitted_by = acceptor
+            .secured
+            .read()
+            .clone()
+            .flatten()
+            .filter(|_| is_open);
+        Ok(Response::new(SessionOutbound::session(
+            session,
+            link,
+            permitted_by,
+        )))
     }
 }
 
@@ -486,7 +619,9 @@ async fn first_message(inbound: &mut Streaming<Frames>) -> Result<Hello, Status>
     let mut frames = message.frames.into_iter();
     match (frames.next().and_then(|frame| frame.content), frames.next()) {
         (Some(Content::Hello(hello)), None) => Ok(hello),
-        (_, _) => Err(Status::invalid_argument("the first message must be exactly one hello")),
+        (_, _) => Err(Status::invalid_argument(
+            "the first message must be exactly one hello",
+        )),
     }
 }
 
@@ -504,7 +639,8 @@ struct FrameReader {
 impl FrameReader {
     async fn read(self, mut inbound: Streaming<Frames>) {
         let (session, counting) = (self.session.clone(), self.acceptor.counting.clone());
-        // If this task panics or is aborted, the session must end too. Otherwise handlers would keep working for it.
+        // If this task panics or is aborted, the session must end too. Otherwise handlers would
+        // keep working for it.
         let mut ends = EndsSession(Some(&session));
         let mut gathering = session.gathering();
         let (peer, lane) = (session.peer().clone(), self.lane.name());
@@ -544,9 +680,13 @@ impl FrameReader {
         }
     }
 
-    /// Resolves when this node stops reading from the peer: it stops, or its cluster is no longer that of the peer.
+    /// Resolves when this node stops reading from the peer: it stops, or its cluster is no longer
+    /// that of the peer.
     async fn is_dismissed(&self) {
-        let (cut, closing) = (self.acceptor.cut.child_token(), self.acceptor.closing.child_token());
+        let (cut, closing) = (
+            self.acceptor.cut.child_token(),
+            self.acceptor.closing.child_token(),
+        );
         let mut identity = self.identity.clone();
         let other_cluster = async {
             loop {
@@ -554,7 +694,8 @@ impl FrameReader {
                     std::future::pending::<()>().await;
                 }
                 let own = identity.borrow_and_update().clone();
-                let in_cluster = hello::same_cluster(&own, &self.said.cluster_name, self.session.peer());
+                let in_cluster =
+                    hello::same_cluster(&own, &self.said.cluster_name, self.session.peer());
                 if let Err(refusal) = hello::common_protocol(&own, &self.said).and(in_cluster) {
                     return refusal;
                 }
@@ -580,7 +721,10 @@ impl FrameReader {
 }
 
 /// Waits for room for more answers, then for the next message.
-async fn next(session: &PeerSession, inbound: &mut Streaming<Frames>) -> Result<Option<Frames>, Status> {
+async fn next(
+    session: &PeerSession,
+    inbound: &mut Streaming<Frames>,
+) -> Result<Option<Frames>, Status> {
     session.has_room().await;
     inbound.message().await
 }

@@ -32,36 +32,67 @@ async fn a_call_beyond_the_limit_is_refused_and_the_others_continue() {
     let handlers = PeerHandlers::new()
         .on(Kind::ActorRequest, gate.handler())
         .on(Kind::Seal, |_: PeerCall| async { Ok(Bytes::new()) });
-    let (a, b) = (PeerNode::new(1, PeerHandlers::new()), PeerNode::with(identity(2), few_handlers(4), handlers));
+    let (a, b) = (
+        PeerNode::new(1, PeerHandlers::new()),
+        PeerNode::with(identity(2), few_handlers(4), handlers),
+    );
     a.knows(&b);
-    a.peers.call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::new(), LONG).await.unwrap();
+    a.peers
+        .call(b.id(), PeerLane::Calls, Kind::Seal, Bytes::new(), LONG)
+        .await
+        .unwrap();
     let mut waiting: Vec<_> = (0..4).map(|_| Box::pin(a.ask(&b, "x"))).collect();
     for call in &mut waiting {
         assert!(poll_immediate(call).await.is_none());
     }
     gate.begun(4).await;
     for kind in [Kind::ActorRequest, Kind::Seal] {
-        let outcome = a.peers.call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG).await;
-        let Err(PeerError::Refused(failure)) = outcome else { panic!("{outcome:?}") };
+        let outcome = a
+            .peers
+            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG)
+            .await;
+        let Err(PeerError::Refused(failure)) = outcome else {
+            panic!("{outcome:?}")
+        };
         assert_eq!((failure.class, failure.code), (ErrorClass::Busy, TRANSPORT));
     }
     // Each lane has its own limit.
-    a.peers.call(b.id(), PeerLane::Raft, Kind::Seal, Bytes::new(), LONG).await.unwrap();
+    a.peers
+        .call(b.id(), PeerLane::Raft, Kind::Seal, Bytes::new(), LONG)
+        .await
+        .unwrap();
     gate.open();
     for outcome in join_all(waiting).await {
         outcome.unwrap();
     }
-    assert_eq!(a.peers.call(b.id(), PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG).await, Ok(Bytes::new()));
+    assert_eq!(
+        a.peers
+            .call(
+                b.id(),
+                PeerLane::Calls,
+                Kind::ActorRequest,
+                Bytes::new(),
+                LONG
+            )
+            .await,
+        Ok(Bytes::new())
+    );
     assert_eq!((count(&gate.begun), b.peers.counters().calls_busy), (5, 2));
 }
 
 #[tokio::test]
 async fn cancellable_work_is_dropped_when_its_caller_leaves() {
     let (kept, cancelled) = (Gate::default(), Gate::default());
-    let handlers =
-        PeerHandlers::new().on(Kind::ActorRequest, kept.handler()).on_cancellable(Kind::Meta, cancelled.handler());
+    let handlers = PeerHandlers::new()
+        .on(Kind::ActorRequest, kept.handler())
+        .on_cancellable(Kind::Meta, cancelled.handler());
     let (a, b) = pair(handlers);
-    let call = |kind| Box::pin(a.peers.call(b.id(), PeerLane::Calls, kind, Bytes::new(), FOREVER));
+    let call = |kind| {
+        Box::pin(
+            a.peers
+                .call(b.id(), PeerLane::Calls, kind, Bytes::new(), FOREVER),
+        )
+    };
     let (mut to_kept, mut to_cancelled) = (call(Kind::ActorRequest), call(Kind::Meta));
     tokio::select! {
         () = async { kept.begun(1).await; cancelled.begun(1).await } => {}
@@ -78,12 +109,24 @@ async fn cancellable_work_is_dropped_when_its_caller_leaves() {
 #[tokio::test]
 async fn cancellable_work_is_dropped_when_its_time_is_up() {
     let (kept, cancelled) = (Gate::default(), Gate::default());
-    let handlers =
-        PeerHandlers::new().on(Kind::ActorRequest, kept.handler()).on_cancellable(Kind::Meta, cancelled.handler());
+    let handlers = PeerHandlers::new()
+        .on(Kind::ActorRequest, kept.handler())
+        .on_cancellable(Kind::Meta, cancelled.handler());
     let (a, b) = pair(handlers);
-    let call = |kind| a.peers.call(b.id(), PeerLane::Calls, kind, Bytes::new(), Duration::from_millis(100));
+    let call = |kind| {
+        a.peers.call(
+            b.id(),
+            PeerLane::Calls,
+            kind,
+            Bytes::new(),
+            Duration::from_millis(100),
+        )
+    };
     let outcomes = tokio::join!(call(Kind::ActorRequest), call(Kind::Meta));
-    assert_eq!(outcomes, (Err(PeerError::TimedOut), Err(PeerError::TimedOut)));
+    assert_eq!(
+        outcomes,
+        (Err(PeerError::TimedOut), Err(PeerError::TimedOut))
+    );
     until("the cancelled one's end", || count(&cancelled.dropped) == 1).await;
     assert_eq!((count(&cancelled.finished), count(&kept.dropped)), (0, 0));
     kept.open();
@@ -93,10 +136,21 @@ async fn cancellable_work_is_dropped_when_its_time_is_up() {
 #[tokio::test]
 async fn cancellable_work_times_out_without_a_cancel_from_the_caller() {
     let cancelled = Gate::default();
-    let b = PeerNode::new(2, PeerHandlers::new().on_cancellable(Kind::Meta, cancelled.handler()));
+    let b = PeerNode::new(
+        2,
+        PeerHandlers::new().on_cancellable(Kind::Meta, cancelled.handler()),
+    );
     let raw = Raw::member(1, &b).await;
-    let request = Request { kind: Kind::Meta.into(), timeout_ms: 50, length: 0, body: Bytes::new() };
-    raw.say.send(one_frame(1, Content::Request(request))).await.unwrap();
+    let request = Request {
+        kind: Kind::Meta.into(),
+        timeout_ms: 50,
+        length: 0,
+        body: Bytes::new(),
+    };
+    raw.say
+        .send(one_frame(1, Content::Request(request)))
+        .await
+        .unwrap();
     until("its end", || count(&cancelled.dropped) == 1).await;
     assert_eq!(count(&cancelled.finished), 0);
 }
@@ -104,12 +158,16 @@ async fn cancellable_work_times_out_without_a_cancel_from_the_caller() {
 #[tokio::test]
 async fn cancellable_work_is_dropped_when_the_link_is_lost() {
     let (kept, cancelled) = (Gate::default(), Gate::default());
-    let handlers =
-        PeerHandlers::new().on(Kind::ActorRequest, kept.handler()).on_cancellable(Kind::Meta, cancelled.handler());
+    let handlers = PeerHandlers::new()
+        .on(Kind::ActorRequest, kept.handler())
+        .on_cancellable(Kind::Meta, cancelled.handler());
     let (a, b) = pair(handlers);
     let wire = Wire::to(b.address).await;
     a.knows_at(&b, wire.address);
-    let call = |kind| a.peers.call(b.id(), PeerLane::Calls, kind, Bytes::new(), FOREVER);
+    let call = |kind| {
+        a.peers
+            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), FOREVER)
+    };
     let cut = async {
         kept.begun(1).await;
         cancelled.begun(1).await;
@@ -129,16 +187,28 @@ async fn cancellable_work_is_dropped_when_the_link_is_lost() {
 async fn a_panic_of_a_handler_makes_the_outcome_unknown_and_keeps_the_link() {
     let (a, b) = pair(
         echo()
-            .on(Kind::Seal, |_: PeerCall| -> std::future::Ready<Result<Bytes, PeerFailure>> { panic!("at once") })
-            .on(Kind::Meta, |_: PeerCall| async { panic!("at the first step") })
+            .on(
+                Kind::Seal,
+                |_: PeerCall| -> std::future::Ready<Result<Bytes, PeerFailure>> {
+                    panic!("at once")
+                },
+            )
+            .on(Kind::Meta, |_: PeerCall| async {
+                panic!("at the first step")
+            })
             .on(Kind::Join, |_: PeerCall| async {
                 tokio::task::yield_now().await;
                 panic!("later")
             }),
     );
     for kind in [Kind::Seal, Kind::Meta, Kind::Join] {
-        let outcome = a.peers.call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG).await;
-        let Err(PeerError::Refused(failure)) = outcome else { panic!("{outcome:?}") };
+        let outcome = a
+            .peers
+            .call(b.id(), PeerLane::Calls, kind, Bytes::new(), LONG)
+            .await;
+        let Err(PeerError::Refused(failure)) = outcome else {
+            panic!("{outcome:?}")
+        };
         assert_eq!(failure.class, ErrorClass::Unknown);
     }
     assert_eq!(a.ask(&b, "x").await.unwrap(), "x");
@@ -146,9 +216,19 @@ async fn a_panic_of_a_handler_makes_the_outcome_unknown_and_keeps_the_link() {
 }
 
 fn requests(from: u64, count: u64) -> Frames {
-    let request = || Request { kind: Kind::ActorRequest.into(), timeout_ms: 60_000, length: 1_000, body: bytes(1_000) };
-    let frames = (from..from + count).map(|call| Frame { call, content: Some(Content::Request(request())) });
-    Frames { frames: frames.collect() }
+    let request = || Request {
+        kind: Kind::ActorRequest.into(),
+        timeout_ms: 60_000,
+        length: 1_000,
+        body: bytes(1_000),
+    };
+    let frames = (from..from + count).map(|call| Frame {
+        call,
+        content: Some(Content::Request(request())),
+    });
+    Frames {
+        frames: frames.collect(),
+    }
 }
 
 #[tokio::test]
@@ -168,7 +248,11 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
     let mut raw = Raw::member(1, &b).await;
     let mut asked = 0;
     // The node stops reading when too many answers wait for this peer.
-    while let Ok(sent) = tokio::time::timeout(Duration::from_millis(500), raw.say.send(requests(asked + 1, 100))).await
+    while let Ok(sent) = tokio::time::timeout(
+        Duration::from_millis(500),
+        raw.say.send(requests(asked + 1, 100)),
+    )
+    .await
     {
         sent.unwrap();
         asked += 100;
@@ -176,8 +260,8 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
     }
     let received = b.peers.counters().frames_received;
     assert!(received < asked, "{received} of {asked}");
-    // Handlers have run only for the answers that fit into the window, the one or two messages behind it, and the
-    // limit.
+    // Handlers have run only for the answers that fit into the window, the one or two messages
+    // behind it, and the limit.
     let most = (1 << 20) / ANSWER + 4 + PLACES;
     assert!(count(&worked) <= most, "{} of {most}", count(&worked));
     // When the peer reads again, it gets an answer to every call.
@@ -186,9 +270,11 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
     let listening = async {
         while answered < asked {
             let message = hear.message().await.unwrap().unwrap();
-            answered +=
-                message.frames.iter().filter(|frame| matches!(frame.content, Some(Content::Response(_)))).count()
-                    as u64;
+            answered += message
+                .frames
+                .iter()
+                .filter(|frame| matches!(frame.content, Some(Content::Response(_))))
+                .count() as u64;
         }
     };
     let all = tokio::time::timeout(LONG, listening).await.is_ok();
@@ -199,7 +285,10 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
 #[tokio::test]
 async fn a_peer_that_sends_no_more_still_gets_its_answers() {
     let gate = Gate::default();
-    let b = PeerNode::new(2, PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
+    let b = PeerNode::new(
+        2,
+        PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
+    );
     let mut raw = Raw::member(1, &b).await;
     raw.say.send(requests(1, 3)).await.unwrap();
     gate.begun(3).await;
@@ -213,23 +302,44 @@ async fn a_peer_that_sends_no_more_still_gets_its_answers() {
 #[tokio::test]
 async fn a_closing_node_begins_no_call_and_answers_running_ones() {
     let gate = Gate::default();
-    let b = PeerNode::new(2, PeerHandlers::new().on(Kind::ActorRequest, gate.handler()));
+    let b = PeerNode::new(
+        2,
+        PeerHandlers::new().on(Kind::ActorRequest, gate.handler()),
+    );
     let mut raw = Raw::member(1, &b).await;
     raw.say.send(requests(1, 1)).await.unwrap();
     gate.begun(1).await;
     let mut closing = Box::pin(b.peers.close(LONG));
     assert!(poll_immediate(&mut closing).await.is_none());
     let heard = raw.heard().await;
-    assert!(matches!(heard.frames[0].content, Some(Content::Refusal(_))), "{heard:?}");
+    assert!(
+        matches!(heard.frames[0].content, Some(Content::Refusal(_))),
+        "{heard:?}"
+    );
     raw.say.send(requests(2, 1)).await.unwrap();
     let heard = raw.heard().await;
-    let [Frame { call: 2, content: Some(Content::Response(response)) }] = &heard.frames[..] else {
+    let [
+        Frame {
+            call: 2,
+            content: Some(Content::Response(response)),
+        },
+    ] = &heard.frames[..]
+    else {
         panic!("{heard:?}")
     };
-    assert_eq!(response.failure.as_ref().unwrap().class(), callboard_proto::peer::Class::Busy);
+    assert_eq!(
+        response.failure.as_ref().unwrap().class(),
+        callboard_proto::peer::Class::Busy
+    );
     gate.open();
     let heard = raw.heard().await;
-    let [Frame { call: 1, content: Some(Content::Response(response)) }] = &heard.frames[..] else {
+    let [
+        Frame {
+            call: 1,
+            content: Some(Content::Response(response)),
+        },
+    ] = &heard.frames[..]
+    else {
         panic!("{heard:?}")
     };
     assert_eq!((&response.failure, count(&gate.begun)), (&None, 1));
@@ -244,16 +354,42 @@ async fn large_bodies_beyond_the_limit_are_refused() {
     (config.calls.max_body, config.calls.gathered_bytes) = (1 << 20, 1 << 20);
     let b = PeerNode::with(identity(2), config, echo());
     let mut raw = Raw::member(1, &b).await;
-    let begun = |length| Request { kind: Kind::ActorRequest.into(), timeout_ms: 60_000, length, body: Bytes::new() };
-    raw.say.send(one_frame(1, Content::Request(begun(1 << 20)))).await.unwrap();
-    raw.say.send(one_frame(2, Content::Request(begun(1)))).await.unwrap();
+    let begun = |length| Request {
+        kind: Kind::ActorRequest.into(),
+        timeout_ms: 60_000,
+        length,
+        body: Bytes::new(),
+    };
+    raw.say
+        .send(one_frame(1, Content::Request(begun(1 << 20))))
+        .await
+        .unwrap();
+    raw.say
+        .send(one_frame(2, Content::Request(begun(1))))
+        .await
+        .unwrap();
     let heard = raw.heard().await;
-    let [Frame { call: 2, content: Some(Content::Response(response)) }] = &heard.frames[..] else {
+    let [
+        Frame {
+            call: 2,
+            content: Some(Content::Response(response)),
+        },
+    ] = &heard.frames[..]
+    else {
         panic!("{heard:?}")
     };
-    assert_eq!(response.failure.as_ref().unwrap().class(), callboard_proto::peer::Class::Busy);
+    assert_eq!(
+        response.failure.as_ref().unwrap().class(),
+        callboard_proto::peer::Class::Busy
+    );
     // After the first call is cancelled there is room again.
-    raw.say.send(one_frame(1, Content::Cancel(callboard_proto::peer::Cancel {}))).await.unwrap();
+    raw.say
+        .send(one_frame(
+            1,
+            Content::Cancel(callboard_proto::peer::Cancel {}),
+        ))
+        .await
+        .unwrap();
     raw.say.send(requests(3, 1)).await.unwrap();
     let heard = raw.heard().await;
     assert_eq!(heard.frames[0].call, 3);

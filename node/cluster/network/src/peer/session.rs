@@ -1,13 +1,13 @@
 //! One link on the node that has accepted it: calls come in, answers go out.
 //!
-//! A call occupies one of the link's slots from its beginning until its answer was handed to the stream. So a peer that
-//! sends calls and reads no answers runs out of slots, and this node keeps a limited amount of data for it. Further
-//! calls are refused at once. The refusals are limited too: this node stops reading while too many answers wait to be
-//! sent.
+//! A call occupies one of the link's slots from its beginning until its answer was handed to the
+//! stream. So a peer that sends calls and reads no answers runs out of slots, and this node keeps a
+//! limited amount of data for it. Further calls are refused at once. The refusals are limited too:
+//! this node stops reading while too many answers wait to be sent.
 //!
-//! A call begins on the task that reads the link, in order. It moves to a task of its own only if it is not ready at
-//! once. Its work ends with its caller only if the handler was registered like that. A turn of an actor always runs to
-//! its end.
+//! A call begins on the task that reads the link, in order. It moves to a task of its own only if
+//! it is not ready at once. Its work ends with its caller only if the handler was registered like
+//! that. A turn of an actor always runs to its end.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -91,9 +91,22 @@ impl PeerSession {
     ) -> Arc<Self> {
         let mut outbox = FrameOutbox::default();
         outbox.push_control(hello);
-        let state =
-            SessionState { outbox, running: 0, cancellable: HashMap::new(), phase: SessionPhase::Open, writer: None };
-        Arc::new(Self { peer, limits, handlers, tasks, counting, state: Mutex::new(state), room: Notify::new() })
+        let state = SessionState {
+            outbox,
+            running: 0,
+            cancellable: HashMap::new(),
+            phase: SessionPhase::Open,
+            writer: None,
+        };
+        Arc::new(Self {
+            peer,
+            limits,
+            handlers,
+            tasks,
+            counting,
+            state: Mutex::new(state),
+            room: Notify::new(),
+        })
     }
 
     pub fn peer(&self) -> &Arc<PeerId> {
@@ -118,7 +131,8 @@ impl PeerSession {
 
     fn is_crowded(&self, state: &SessionState) -> bool {
         let waiting = state.outbox.calls();
-        waiting > self.limits.handlers.saturating_mul(2) || state.outbox.bytes() > self.limits.gathered_bytes
+        waiting > self.limits.handlers.saturating_mul(2)
+            || state.outbox.bytes() > self.limits.gathered_bytes
     }
 
     /// Handles a message of the peer.
@@ -139,7 +153,11 @@ impl PeerSession {
             }
         }
         if !answers.is_empty() {
-            self.change(|state| answers.drain(..).for_each(|(call, outcome)| state.answer(call, outcome)));
+            self.change(|state| {
+                answers
+                    .drain(..)
+                    .for_each(|(call, outcome)| state.answer(call, outcome))
+            });
         }
         result
     }
@@ -154,7 +172,10 @@ impl PeerSession {
         match content {
             Content::Request(request) => {
                 let timeout = Duration::from_millis(request.timeout_ms.into());
-                let asked = RequestHead { kind: request.kind, timeout };
+                let asked = RequestHead {
+                    kind: request.kind,
+                    timeout,
+                };
                 match gathering.begin(call, asked, request.length, request.body)? {
                     FirstFrame::Whole(asked, body) => answers.extend(self.begin(call, asked, body)),
                     FirstFrame::Open => {}
@@ -163,9 +184,14 @@ impl PeerSession {
                             "the body has {} bytes, and at most {} are allowed",
                             request.length, self.limits.max_body
                         );
-                        answers.push((call, Err(PeerFailure::transport(ErrorClass::Rejected, text))));
+                        answers.push((
+                            call,
+                            Err(PeerFailure::transport(ErrorClass::Rejected, text)),
+                        ));
                     }
-                    FirstFrame::NoRoom(_) => answers.push((call, Err(self.busy("too many large bodies at once")))),
+                    FirstFrame::NoRoom(_) => {
+                        answers.push((call, Err(self.busy("too many large bodies at once"))))
+                    }
                 }
             }
             Content::Part(part) => {
@@ -182,23 +208,40 @@ impl PeerSession {
                 }
             }
             Content::Ping(ping) => {
-                let pong = Content::Pong(Pong { number: ping.number, wall: clock::wall().as_micros() });
-                self.change(|state| state.outbox.push_control(Frame { call: 0, content: Some(pong) }));
+                let pong = Content::Pong(Pong {
+                    number: ping.number,
+                    wall: clock::wall().as_micros(),
+                });
+                self.change(|state| {
+                    state.outbox.push_control(Frame {
+                        call: 0,
+                        content: Some(pong),
+                    })
+                });
             }
             // `CarrierLink` handles it.
             Content::Tunnel(_) => {}
             Content::Hello(_) | Content::Response(_) | Content::Pong(_) | Content::Refusal(_) => {
-                return Err(ProtocolViolation("a frame that the dialling side does not send"));
+                return Err(ProtocolViolation(
+                    "a frame that the dialling side does not send",
+                ));
             }
         }
         Ok(())
     }
 
     /// Begins a call. Returns its outcome if that is known at once.
-    fn begin(self: &Arc<Self>, call: u64, asked: RequestHead, body: Bytes) -> Option<(u64, WorkOutcome)> {
+    fn begin(
+        self: &Arc<Self>,
+        call: u64,
+        asked: RequestHead,
+        body: Bytes,
+    ) -> Option<(u64, WorkOutcome)> {
         let Some(entry) = self.handlers.get(asked.kind) else {
-            let failure =
-                PeerFailure::transport(ErrorClass::Rejected, format!("calls of kind {} are not served", asked.kind));
+            let failure = PeerFailure::transport(
+                ErrorClass::Rejected,
+                format!("calls of kind {} are not served", asked.kind),
+            );
             return Some((call, Err(failure)));
         };
         if let Err(failure) = self.take_slot() {
@@ -215,32 +258,47 @@ impl PeerSession {
         }
         match entry.end {
             WorkEnd::OfItsOwn => {
-                let place = WorkPlace { session: self.clone(), call };
-                self.tasks.spawn(tasks::TaskKind::Work, "peer-call", async move {
-                    let outcome = settled(work.await);
-                    place.answer(outcome);
-                });
+                let place = WorkPlace {
+                    session: self.clone(),
+                    call,
+                };
+                self.tasks
+                    .spawn(tasks::TaskKind::Work, "peer-call", async move {
+                        let outcome = settled(work.await);
+                        place.answer(outcome);
+                    });
             }
             WorkEnd::WithCaller => {
                 let (work, abort) = abortable(work);
                 if let Some(other) = self.state.lock().cancellable.insert(call, abort) {
-                    // The peer has used a call number twice and could not tell the two answers apart.
+                    // The peer has used a call number twice and could not tell the two answers
+                    // apart.
                     other.abort();
                 }
-                let place = WorkPlace { session: self.clone(), call };
-                self.tasks.spawn(tasks::TaskKind::Work, "peer-call", async move {
-                    // Otherwise the caller has left, or its time is up. Then it needs no answer.
-                    if let Ok(Ok(outcome)) = tokio::time::timeout(asked.timeout, work).await {
-                        place.answer(settled(outcome));
-                    }
-                });
+                let place = WorkPlace {
+                    session: self.clone(),
+                    call,
+                };
+                self.tasks
+                    .spawn(tasks::TaskKind::Work, "peer-call", async move {
+                        // Otherwise the caller has left, or its time is up. Then it needs no
+                        // answer.
+                        if let Ok(Ok(outcome)) = tokio::time::timeout(asked.timeout, work).await {
+                            place.answer(settled(outcome));
+                        }
+                    });
             }
         }
         None
     }
 
     fn work(&self, entry: &HandlerEntry, asked: &RequestHead, body: Bytes) -> PendingWork {
-        let call = PeerCall { from: self.peer.clone(), kind: entry.kind, body, timeout: asked.timeout };
+        let call = PeerCall {
+            from: self.peer.clone(),
+            kind: entry.kind,
+            body,
+            timeout: asked.timeout,
+        };
         let made = std::panic::catch_unwind(AssertUnwindSafe(|| entry.handler.handle(call)));
         let work = made.unwrap_or_else(|panic| Box::pin(async move { Err(panicked(&*panic)) }));
         AssertUnwindSafe(work).catch_unwind()
@@ -274,7 +332,10 @@ impl PeerSession {
             if state.phase == SessionPhase::Open {
                 state.phase = SessionPhase::Dismissed(refusal.text.clone());
                 let refusal_frame = Content::Refusal(refusal.to_wire());
-                state.outbox.push_control(Frame { call: 0, content: Some(refusal_frame) });
+                state.outbox.push_control(Frame {
+                    call: 0,
+                    content: Some(refusal_frame),
+                });
             }
         });
     }
@@ -331,7 +392,10 @@ impl SessionState {
         }
         match outcome {
             Ok(body) => self.outbox.push(call, FrameHead::Answer, body),
-            Err(failure) => self.outbox.push(call, FrameHead::Failure(failure.to_wire()), failure.detail),
+            Err(failure) => {
+                self.outbox
+                    .push(call, FrameHead::Failure(failure.to_wire()), failure.detail)
+            }
         }
     }
 }
@@ -344,7 +408,8 @@ struct WorkPlace {
 
 impl WorkPlace {
     fn answer(self, outcome: WorkOutcome) {
-        self.session.change(|state| state.answer(self.call, outcome));
+        self.session
+            .change(|state| state.answer(self.call, outcome));
     }
 }
 
@@ -362,7 +427,10 @@ fn settled(outcome: Result<WorkOutcome, Box<dyn std::any::Any + Send>>) -> WorkO
 }
 
 fn panicked(panic: &(dyn std::any::Any + Send)) -> PeerFailure {
-    let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     tracing::error!(panic = text, "the handler of another node's call panicked");
     // The handler may have had an effect before it panicked.
     PeerFailure::transport(ErrorClass::Unknown, "the handler of the call panicked")
@@ -379,7 +447,8 @@ pub(super) struct SessionGuard {
     session: Arc<PeerSession>,
     /// Counts the link as open until the stream ends.
     _link: tokio::sync::OwnedSemaphorePermit,
-    /// The node's own links, if they have mTLS and this one has not. The stream ends when they are not permissive.
+    /// The node's own links, if they have mTLS and this one has not. The stream ends when they are
+    /// not permissive.
     permitted_by: Option<SecuredLinks>,
 }
 
@@ -389,11 +458,18 @@ impl SessionOutbound {
         link: tokio::sync::OwnedSemaphorePermit,
         permitted_by: Option<SecuredLinks>,
     ) -> Self {
-        Self::Session(SessionGuard { session, _link: link, permitted_by })
+        Self::Session(SessionGuard {
+            session,
+            _link: link,
+            permitted_by,
+        })
     }
 
     pub fn refusal(refusal: &HelloRefusal) -> Self {
-        Self::Refusal(Some(Frame { call: 0, content: Some(Content::Refusal(refusal.to_wire())) }))
+        Self::Refusal(Some(Frame {
+            call: 0,
+            content: Some(Content::Refusal(refusal.to_wire())),
+        }))
     }
 }
 
@@ -402,11 +478,19 @@ impl Stream for SessionOutbound {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match self.get_mut() {
-            Self::Refusal(frame) => Poll::Ready(frame.take().map(|frame| Ok(Frames { frames: vec![frame] }))),
+            Self::Refusal(frame) => Poll::Ready(frame.take().map(|frame| {
+                Ok(Frames {
+                    frames: vec![frame],
+                })
+            })),
             Self::Session(guard) => {
                 let batch = ready!(guard.session.poll_batch(cx));
-                // The connection closes a moment later. An answer of that moment may contain the cluster's keys.
-                let is_permitted = guard.permitted_by.as_ref().is_none_or(SecuredLinks::is_permissive);
+                // The connection closes a moment later. An answer of that moment may contain the
+                // cluster's keys.
+                let is_permitted = guard
+                    .permitted_by
+                    .as_ref()
+                    .is_none_or(SecuredLinks::is_permissive);
                 Poll::Ready(batch.filter(|_| is_permitted))
             }
         }

@@ -1,8 +1,9 @@
 //! One end of a tunnel: turns bytes into packets, and packets into bytes.
 //!
-//! Links keep packets in order, so a tunnel never sends one again. Each packet says how many bytes came before it. If
-//! some are missing, the tunnel ends, as a broken connection does. An end sends at most [`WINDOW`] bytes more than the
-//! other end has read. This limits what waits at the relays, too.
+//! Links keep packets in order, so a tunnel never sends one again. Each packet says how many bytes
+//! came before it. If some are missing, the tunnel ends, as a broken connection does. An end sends
+//! at most [`WINDOW`] bytes more than the other end has read. This limits what waits at the relays,
+//! too.
 
 use std::collections::VecDeque;
 use std::io;
@@ -121,7 +122,11 @@ impl TunnelEnd {
     }
 
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        self.reader
+            .take()
+            .into_iter()
+            .chain(self.writer.take())
+            .for_each(Waker::wake);
     }
 
     /// Whether the other end has accepted the tunnel.
@@ -142,7 +147,12 @@ impl TunnelEnd {
         Poll::Ready(self.inbox.front().copied())
     }
 
-    pub fn poll_read(&mut self, carriers: &PacketCarriers, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<()> {
+    pub fn poll_read(
+        &mut self,
+        carriers: &PacketCarriers,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<()> {
         std::task::ready!(self.poll_peek(cx));
         let first = self.inbox.as_slices().0;
         let length = first.len().min(buf.remaining());
@@ -162,7 +172,10 @@ impl TunnelEnd {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         if self.is_closed {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the tunnel has ended")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::BrokenPipe,
+                "the tunnel has ended",
+            )));
         }
         let room = (WINDOW - (self.sent - self.acknowledged)) as usize;
         if room == 0 {
@@ -170,7 +183,11 @@ impl TunnelEnd {
             return Poll::Pending;
         }
         let length = buf.len().min(room).min(PIECE);
-        self.send(carriers, TunnelStep::Data, Bytes::copy_from_slice(&buf[..length]));
+        self.send(
+            carriers,
+            TunnelStep::Data,
+            Bytes::copy_from_slice(&buf[..length]),
+        );
         Poll::Ready(Ok(length))
     }
 }
@@ -183,10 +200,24 @@ mod tests {
     fn a_tunnel_takes_only_the_next_bytes_and_only_a_window_of_them() {
         let mut end = TunnelEnd::new(vec![1, 2], 7, Instant::ZERO);
         let rest = WINDOW as usize - 3;
-        let cases = [(0, 3, true), (4, 1, false), (0, 3, false), (3, rest + 1, false), (3, rest, true)];
+        let cases = [
+            (0, 3, true),
+            (4, 1, false),
+            (0, 3, false),
+            (3, rest + 1, false),
+            (3, rest, true),
+        ];
         for (offset, length, is_taken) in cases {
-            let packet = TunnelPacket { offset, body: vec![0; length].into(), ..TunnelPacket::default() };
-            assert_eq!(end.on_data(&packet, Instant::ZERO), is_taken, "{length} bytes at {offset}");
+            let packet = TunnelPacket {
+                offset,
+                body: vec![0; length].into(),
+                ..TunnelPacket::default()
+            };
+            assert_eq!(
+                end.on_data(&packet, Instant::ZERO),
+                is_taken,
+                "{length} bytes at {offset}"
+            );
         }
     }
 }

@@ -1,11 +1,12 @@
-//! Connections to nodes that cannot be dialled: byte streams in packets, over the direct links that exist.
+//! Connections to nodes that cannot be dialled: byte streams in packets, over the direct links that
+//! exist.
 //!
-//! A tunnel replaces only the TCP connection. TLS and the hellos pass through it from end to end, so a relay gets no
-//! more trust than the network. A relay opens no connection for a packet: it passes the packet to a member with which
-//! it has a link, or reports that it cannot.
+//! A tunnel replaces only the TCP connection. TLS and the hellos pass through it from end to end,
+//! so a relay gets no more trust than the network. A relay opens no connection for a packet: it
+//! passes the packet to a member with which it has a link, or reports that it cannot.
 //!
-//! A tunnel is tried only along a known path (`paths`). A dead node has none. It costs a few questions per round, and
-//! no time of the attempts to dial it.
+//! A tunnel is tried only along a known path (`paths`). A dead node has none. It costs a few
+//! questions per round, and no time of the attempts to dial it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +39,8 @@ use super::tunnel_end::TunnelEnd;
 /// The time between two calls of [`PeerTunnels::on_round`].
 pub(super) const ROUND: Duration = Duration::from_millis(400);
 /// The address of both ends of a tunnel.
-pub(super) const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+pub(super) const NO_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 /// Most tunnels that end at this node.
 const TUNNELS: usize = 1_024;
 /// Most datagrams that wait for gossip.
@@ -51,7 +53,8 @@ const LISTED: usize = 2_048;
 const WANTED_NEIGHBOURS: usize = 8;
 /// How long the search for paths continues after an attempt that found none.
 const SEARCH_FOR: Duration = Duration::from_secs(5);
-/// For this long after a new fault, a node asks in each round. Later it asks in one of [`SLOW_ROUNDS`].
+/// For this long after a new fault, a node asks in each round. Later it asks in one of
+/// [`SLOW_ROUNDS`].
 const FAST_FOR: Duration = Duration::from_secs(10);
 const SLOW_ROUNDS: usize = 5;
 
@@ -107,7 +110,10 @@ impl PeerTunnels {
         if table.members.contains(&node) {
             table.carriers.beat(|link| link == key);
         }
-        CarrierLink { tunnels: self.clone(), key }
+        CarrierLink {
+            tunnels: self.clone(),
+            key,
+        }
     }
 
     /// The tunnels that other nodes open. Only the first caller gets them.
@@ -123,14 +129,25 @@ impl PeerTunnels {
 
     /// The stream of a tunnel that [`listen`](Self::listen) has reported.
     pub fn accept(&self, key: TunnelKey) -> TcpStream {
-        TcpStream::over(TunnelStream { tunnels: self.clone(), key })
+        TcpStream::over(TunnelStream {
+            tunnels: self.clone(),
+            key,
+        })
     }
 
-    /// Opens a tunnel to the port of `node`. `None` at once if no path is known; then the search for one continues.
+    /// Opens a tunnel to the port of `node`. `None` at once if no path is known; then the search
+    /// for one continues.
     pub async fn open(&self, node: NodeId, limit: Duration) -> Option<(TcpStream, LinkRoute)> {
         let (key, route) = self.0.lock().open(node, clock::monotonic())?;
-        let stream = TunnelStream { tunnels: self.clone(), key };
-        let accepted = poll_fn(|cx| stream.with_end(|end, _| end.poll_accepted(cx)).unwrap_or(Poll::Ready(false)));
+        let stream = TunnelStream {
+            tunnels: self.clone(),
+            key,
+        };
+        let accepted = poll_fn(|cx| {
+            stream
+                .with_end(|end, _| end.poll_accepted(cx))
+                .unwrap_or(Poll::Ready(false))
+        });
         let is_accepted = tokio::time::timeout(limit, accepted).await.unwrap_or(false);
         is_accepted.then(|| (TcpStream::over(stream), route))
     }
@@ -138,7 +155,8 @@ impl PeerTunnels {
     /// A link was lost, or could not be made for the first time. Paths may be needed soon.
     pub fn note_fault(&self) {
         let (mut table, now) = (self.0.lock(), clock::monotonic());
-        (table.search_until, table.fast_until) = (now.saturating_add(SEARCH_FOR), now.saturating_add(FAST_FOR));
+        (table.search_until, table.fast_until) =
+            (now.saturating_add(SEARCH_FOR), now.saturating_add(FAST_FOR));
     }
 
     pub fn neighbours(&self) -> Vec<NodeId> {
@@ -148,11 +166,24 @@ impl PeerTunnels {
     /// Sends a datagram to a neighbour, or else along a tunnel to the node. It may be lost.
     pub fn send_datagram(&self, node: NodeId, body: Bytes) {
         let table = self.0.lock();
-        let mut tunnels = table.ends.range((node, 0)..=(node, u64::MAX)).filter_map(|(_, end)| end.path());
-        let relayed = tunnels.next_back().filter(|_| !table.carriers.neighbours(clock::monotonic()).contains(&node));
+        let mut tunnels = table
+            .ends
+            .range((node, 0)..=(node, u64::MAX))
+            .filter_map(|(_, end)| end.path());
+        let relayed = tunnels.next_back().filter(|_| {
+            !table
+                .carriers
+                .neighbours(clock::monotonic())
+                .contains(&node)
+        });
         let path = relayed.map_or_else(|| vec![table.carriers.own.0, node.0], <[u64]>::to_vec);
         let step = TunnelStep::Datagram.into();
-        table.carriers.send(&TunnelPacket { path, step, body, ..TunnelPacket::default() });
+        table.carriers.send(&TunnelPacket {
+            path,
+            step,
+            body,
+            ..TunnelPacket::default()
+        });
     }
 
     /// The datagrams of neighbours. Only the last caller gets them.
@@ -170,12 +201,16 @@ impl PeerTunnels {
 
 impl TunnelTable {
     fn paths(&self, now: Instant) -> BTreeMap<NodeId, Vec<NodeId>> {
-        self.lists.paths(self.carriers.own, &self.carriers.neighbours(now))
+        self.lists
+            .paths(self.carriers.own, &self.carriers.neighbours(now))
     }
 
     fn open(&mut self, node: NodeId, now: Instant) -> Option<(TunnelKey, LinkRoute)> {
         self.search_until = now.saturating_add(SEARCH_FOR);
-        let path = self.paths(now).remove(&node).filter(|_| self.ends.len() < TUNNELS)?;
+        let path = self
+            .paths(now)
+            .remove(&node)
+            .filter(|_| self.ends.len() < TUNNELS)?;
         self.last_number = self.last_number.wrapping_add(1);
         let mut end = TunnelEnd::new(ids(&path), self.last_number, now);
         end.send(&self.carriers, TunnelStep::Open, Bytes::new());
@@ -190,7 +225,9 @@ impl TunnelTable {
         for end in self.ends.values_mut() {
             end.on_round(&self.carriers, now);
         }
-        if now < self.search_until && (now < self.fast_until || self.round.is_multiple_of(SLOW_ROUNDS)) {
+        if now < self.search_until
+            && (now < self.fast_until || self.round.is_multiple_of(SLOW_ROUNDS))
+        {
             self.ask_for_neighbours(now);
         }
         if now >= self.search_until.max(self.asked_until) {
@@ -198,15 +235,31 @@ impl TunnelTable {
         }
         // Each node takes the members after it, so that no member gets the links of all.
         let (own, neighbours) = (self.carriers.own, self.carriers.neighbours(now));
-        let next = self.members.range(own..).chain(self.members.range(..own)).copied().filter(|node| *node != own);
-        next.take(WANTED_NEIGHBOURS).filter(|node| !neighbours.contains(node)).collect()
+        let next = self
+            .members
+            .range(own..)
+            .chain(self.members.range(..own))
+            .copied()
+            .filter(|node| *node != own);
+        next.take(WANTED_NEIGHBOURS)
+            .filter(|node| !neighbours.contains(node))
+            .collect()
     }
 
     fn ask_for_neighbours(&self, now: Instant) {
         let paths = self.paths(now);
         let first = self.round.wrapping_mul(ASKED_PER_ROUND) % paths.len().max(1);
-        for path in paths.values().cycle().skip(first).take(ASKED_PER_ROUND.min(paths.len())) {
-            let question = TunnelPacket { path: ids(path), step: TunnelStep::Ask.into(), ..TunnelPacket::default() };
+        for path in paths
+            .values()
+            .cycle()
+            .skip(first)
+            .take(ASKED_PER_ROUND.min(paths.len()))
+        {
+            let question = TunnelPacket {
+                path: ids(path),
+                step: TunnelStep::Ask.into(),
+                ..TunnelPacket::default()
+            };
             self.carriers.send(&question);
         }
     }
@@ -241,24 +294,48 @@ impl TunnelTable {
             TunnelStep::Close => self.ends.get_mut(&key).into_iter().for_each(TunnelEnd::end),
             TunnelStep::Ask => {
                 self.asked_until = now.saturating_add(SEARCH_FOR);
-                let neighbours = self.carriers.neighbours(now).iter().take(LISTED).map(|node| node.0).collect();
-                self.carriers.send(&TunnelPacket { neighbours, ..answer(packet, TunnelStep::Neighbours) });
+                let neighbours = self
+                    .carriers
+                    .neighbours(now)
+                    .iter()
+                    .take(LISTED)
+                    .map(|node| node.0)
+                    .collect();
+                self.carriers.send(&TunnelPacket {
+                    neighbours,
+                    ..answer(packet, TunnelStep::Neighbours)
+                });
             }
             TunnelStep::Neighbours => {
-                let listed = packet.neighbours.iter().copied().map(NodeId).filter(|node| self.members.contains(node));
+                let listed = packet
+                    .neighbours
+                    .iter()
+                    .copied()
+                    .map(NodeId)
+                    .filter(|node| self.members.contains(node));
                 self.lists.note(origin, listed.collect(), now);
             }
             TunnelStep::Datagram => {
                 // If gossip does not run or has too many, the datagram is lost.
-                let _ = self.datagrams.as_ref().map(|datagrams| datagrams.try_send((origin, packet.body.clone())));
+                let _ = self
+                    .datagrams
+                    .as_ref()
+                    .map(|datagrams| datagrams.try_send((origin, packet.body.clone())));
             }
         }
     }
 
     fn on_open(&mut self, key: TunnelKey, packet: &TunnelPacket, now: Instant) {
         let has_room = self.ends.len() < TUNNELS;
-        let Entry::Vacant(entry) = self.ends.entry(key) else { return };
-        if has_room && self.accepted.as_ref().is_some_and(|accepted| accepted.try_send(key).is_ok()) {
+        let Entry::Vacant(entry) = self.ends.entry(key) else {
+            return;
+        };
+        if has_room
+            && self
+                .accepted
+                .as_ref()
+                .is_some_and(|accepted| accepted.try_send(key).is_ok())
+        {
             let end = entry.insert(TunnelEnd::new(way_back(packet), packet.tunnel, now));
             end.send(&self.carriers, TunnelStep::Data, Bytes::new());
         } else {
@@ -283,7 +360,12 @@ fn way_back(packet: &TunnelPacket) -> Vec<u64> {
 }
 
 fn answer(packet: &TunnelPacket, step: TunnelStep) -> TunnelPacket {
-    TunnelPacket { path: way_back(packet), step: step.into(), tunnel: packet.tunnel, ..TunnelPacket::default() }
+    TunnelPacket {
+        path: way_back(packet),
+        step: step.into(),
+        tunnel: packet.tunnel,
+        ..TunnelPacket::default()
+    }
 }
 
 /// A direct link that carries packets. The task that reads the link owns it.
@@ -297,7 +379,10 @@ impl CarrierLink {
     pub fn on_frames(&self, message: &Frames) {
         for frame in &message.frames {
             if let Some(Content::Tunnel(packet)) = &frame.content {
-                self.tunnels.0.lock().on_packet(self.key, packet, clock::monotonic());
+                self.tunnels
+                    .0
+                    .lock()
+                    .on_packet(self.key, packet, clock::monotonic());
             }
         }
     }
@@ -339,13 +424,23 @@ impl fmt::Debug for TunnelStream {
 }
 
 impl AsyncRead for TunnelStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.with_end(|end, carriers| end.poll_read(carriers, cx, buf)).unwrap_or(Poll::Ready(())).map(Ok)
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.with_end(|end, carriers| end.poll_read(carriers, cx, buf))
+            .unwrap_or(Poll::Ready(()))
+            .map(Ok)
     }
 }
 
 impl AsyncWrite for TunnelStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = self.with_end(|end, carriers| end.poll_write(carriers, cx, buf));
         written.unwrap_or_else(|| Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())))
     }
@@ -366,6 +461,7 @@ impl SimulatedStream for TunnelStream {
     }
 
     fn poll_peek(&self, cx: &mut Context<'_>) -> Poll<Option<u8>> {
-        self.with_end(|end, _| end.poll_peek(cx)).unwrap_or(Poll::Ready(None))
+        self.with_end(|end, _| end.poll_peek(cx))
+            .unwrap_or(Poll::Ready(None))
     }
 }

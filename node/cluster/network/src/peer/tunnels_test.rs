@@ -8,13 +8,23 @@ use super::*;
 /// An address at which no process listens.
 const CLOSED: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
-/// Members of one cluster. For each pair in `open`, the first node can connect to the second. All other ports are closed.
+/// Members of one cluster. For each pair in `open`, the first node can connect to the second. All
+/// other ports are closed.
 fn cluster(count: u64, open: &[(usize, usize)]) -> Vec<PeerNode> {
-    let nodes: Vec<_> = (1..=count).map(|node| PeerNode::new(node, echo())).collect();
+    let nodes: Vec<_> = (1..=count)
+        .map(|node| PeerNode::new(node, echo()))
+        .collect();
     for (from, node) in nodes.iter().enumerate() {
         node.peers.set_members(nodes.iter().map(PeerNode::id));
         for (to, other) in nodes.iter().enumerate().filter(|(to, _)| *to != from) {
-            node.knows_at(other, if open.contains(&(from, to)) { other.address } else { CLOSED });
+            node.knows_at(
+                other,
+                if open.contains(&(from, to)) {
+                    other.address
+                } else {
+                    CLOSED
+                },
+            );
         }
     }
     nodes
@@ -22,7 +32,10 @@ fn cluster(count: u64, open: &[(usize, usize)]) -> Vec<PeerNode> {
 
 async fn reached(from: &PeerNode, to: &PeerNode) -> LinkRoute {
     from.peers.reach().keep_link(to.id());
-    until("a link", || from.peers.is_connected(to.id(), PeerLane::Calls)).await;
+    until("a link", || {
+        from.peers.is_connected(to.id(), PeerLane::Calls)
+    })
+    .await;
     from.peers.routes()[&to.id()]
 }
 
@@ -34,7 +47,10 @@ async fn a_node_with_a_closed_port_is_called_over_its_own_link_until_the_port_op
     assert_eq!(reached(a, b).await, LinkRoute::CallBack);
     assert!(a.ask(b, bytes(3 << 20)).await.unwrap() == bytes(3 << 20));
     a.knows(b);
-    until("a direct link", || a.peers.routes().get(&b.id()) == Some(&LinkRoute::Direct)).await;
+    until("a direct link", || {
+        a.peers.routes().get(&b.id()) == Some(&LinkRoute::Direct)
+    })
+    .await;
     assert_eq!(a.ask(b, "x").await.unwrap(), "x");
 }
 
@@ -44,11 +60,20 @@ async fn a_call_crosses_a_line_of_five_nodes_and_ends_with_the_last_one() {
     let last = nodes.pop().unwrap();
     nodes[3].peers.reach().keep_link(nodes[0].id());
     let (first, id) = (&nodes[0], last.id());
-    assert_eq!(reached(first, &last).await, LinkRoute::Relayed(nodes[1].id()));
+    assert_eq!(
+        reached(first, &last).await,
+        LinkRoute::Relayed(nodes[1].id())
+    );
     assert_eq!(first.ask(&last, "x").await.unwrap(), "x");
     last.end().await;
-    until("the loss", || first.peers.routes().get(&id) == Some(&LinkRoute::Unreachable)).await;
-    let outcome = first.peers.call(id, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG).await;
+    until("the loss", || {
+        first.peers.routes().get(&id) == Some(&LinkRoute::Unreachable)
+    })
+    .await;
+    let outcome = first
+        .peers
+        .call(id, PeerLane::Calls, Kind::ActorRequest, Bytes::new(), LONG)
+        .await;
     assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
 }
 

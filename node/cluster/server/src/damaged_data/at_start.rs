@@ -1,4 +1,5 @@
-//! The final decision on a reset. The node makes it at its start, while its store is closed and it answers no other node.
+//! The final decision on a reset. The node makes it at its start, while its store is closed and it
+//! answers no other node.
 
 use std::io;
 use std::path::Path;
@@ -32,16 +33,22 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 pub fn is_damage(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         // An `io::Error` does not list its own content as a cause.
-        let content = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        let content = cause
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
         content.is_some_and(|content| content.is::<DamagedFile>())
             || cause.is::<DamagedFile>()
-            || cause.downcast_ref::<callboard_storage::Error>().is_some_and(callboard_storage::Error::is_damage)
-            || cause.downcast_ref::<StartError>().is_some_and(StartError::is_damage)
+            || cause
+                .downcast_ref::<callboard_storage::Error>()
+                .is_some_and(callboard_storage::Error::is_damage)
+            || cause
+                .downcast_ref::<StartError>()
+                .is_some_and(StartError::is_damage)
     })
 }
 
-/// If the last run has requested a reset, grants it if the other nodes have all data, and refuses it otherwise. True: there
-/// was a request, and the process starts again in either case.
+/// If the last run has requested a reset, grants it if the other nodes have all data, and refuses
+/// it otherwise. True: there was a request, and the process starts again in either case.
 ///
 /// # Errors
 ///
@@ -69,7 +76,8 @@ pub async fn decide_requested_reset(
         std::fs::rename(&found, dir.join(LEFT)).context("leave the damaged data")?;
     } else {
         tracing::error!(
-            "the data of this node is damaged or older, and the other nodes do not have all of it: it keeps its data"
+            "the data of this node is damaged or older, and the other nodes do not have all of \
+             it: it keeps its data"
         );
         // If the store does not open later, the node needs this list of what it had applied.
         write_line(&dir.join(KEPT), "").and_then(|()| std::fs::rename(&found, dir.join(PLACE)))?;
@@ -78,7 +86,8 @@ pub async fn decide_requested_reset(
     Ok(true)
 }
 
-/// Grants a reset to a node whose store does not open, if the other nodes have all data. Otherwise nothing changes.
+/// Grants a reset to a node whose store does not open, if the other nodes have all data. Otherwise
+/// nothing changes.
 ///
 /// # Errors
 ///
@@ -89,7 +98,9 @@ pub async fn decide_reset_without_store(
     keyring: &Keyring,
     shutdown: &ShutdownSignal,
 ) -> anyhow::Result<()> {
-    let Some(place) = read_place(&dir.join(PLACE))?.filter(|_| may_reset(dir)) else { return Ok(()) };
+    let Some(place) = read_place(&dir.join(PLACE))?.filter(|_| may_reset(dir)) else {
+        return Ok(());
+    };
     if others_have_everything(dir, &place, peers, keyring).await? {
         std::fs::rename(dir.join(PLACE), dir.join(LEFT)).context("leave the damaged data")?;
         shutdown.restart();
@@ -110,8 +121,17 @@ async fn others_have_everything(
         return Ok(false);
     }
     let (cluster, recovery_generation) = (Some(ClusterId(cluster)), place.recovery_generation);
-    peers.identify(NodeIdentity { cluster, recovery_generation, ..peers.identity().as_ref().clone() });
-    peers.secure(keyring.secure(None, KeySource::Joins { left: keyring::read_token(&dir.join(keyring::TOKEN))? })?);
+    peers.identify(NodeIdentity {
+        cluster,
+        recovery_generation,
+        ..peers.identity().as_ref().clone()
+    });
+    peers.secure(keyring.secure(
+        None,
+        KeySource::Joins {
+            left: keyring::read_token(&dir.join(keyring::TOKEN))?,
+        },
+    )?);
     for tried in 0..QUESTIONS {
         if tried > 0 {
             tokio::time::sleep(ASK_AGAIN).await;
@@ -126,15 +146,31 @@ async fn others_have_everything(
 async fn have_everything(place: &FormerPlace, node: NodeId, peers: &NodeLinks) -> bool {
     let ask = async |kind, body: Vec<u8>| {
         let body = Bytes::from(body);
-        let asked = place.others.iter().map(|address| peers.call_address(address, kind, body.clone(), ANSWERED_WITHIN));
-        join_all(asked).await.into_iter().flatten().collect::<Vec<_>>()
+        let asked = place
+            .others
+            .iter()
+            .map(|address| peers.call_address(address, kind, body.clone(), ANSWERED_WITHIN));
+        join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
     };
     let states = ask(Kind::Meta, wire::MetaFollow::default().encode_to_vec()).await;
-    let states = states.iter().filter_map(|(_, answer)| MetaUpdate::decode(answer).ok().map(MetaUpdate::into_state));
-    let Some((_, state)) = states.max_by_key(|(index, _)| *index) else { return false };
+    let states = states
+        .iter()
+        .filter_map(|(_, answer)| MetaUpdate::decode(answer).ok().map(MetaUpdate::into_state));
+    let Some((_, state)) = states.max_by_key(|(index, _)| *index) else {
+        return false;
+    };
     let answers = ask(Kind::Admin, Vec::new()).await.into_iter();
     let reports = answers
-        .filter_map(|(peer, answer)| Some((peer.node, status_report::decode(wire::Report::decode(answer).ok()?).ok()?)))
+        .filter_map(|(peer, answer)| {
+            Some((
+                peer.node,
+                status_report::decode(wire::Report::decode(answer).ok()?).ok()?,
+            ))
+        })
         .collect();
     have_applied(&place.applied, &reports) && can_spare(&state, node, &reports, GroupsAre::Moved)
 }

@@ -21,7 +21,8 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::place::{
-    DAMAGED, FOUND, FormerPlace, KEPT, PLACE, REOPENED, ignore_missing, kept_stores, may_reset, write_place,
+    DAMAGED, FOUND, FormerPlace, KEPT, PLACE, REOPENED, ignore_missing, kept_stores, may_reset,
+    write_place,
 };
 use super::redundancy::{DamageRemedy, GroupsAre, can_spare};
 use crate::reports::{ReportClient, damage_problem};
@@ -130,12 +131,20 @@ impl DataCheck {
 
     fn plan_repair(&self) -> PendingRepair {
         let now = clock::monotonic();
-        let wait = if self.dir.join(KEPT).exists() { KEEPS_FOR } else { UP_FOR };
-        PendingRepair { restart_at: now.saturating_add(wait), ask_at: now, remedy: None }
+        let wait = if self.dir.join(KEPT).exists() {
+            KEEPS_FOR
+        } else {
+            UP_FOR
+        };
+        PendingRepair {
+            restart_at: now.saturating_add(wait),
+            ask_at: now,
+            remedy: None,
+        }
     }
 
-    /// Tells the operator what the damage needs. If the other nodes have everything, it restarts this node, which requests
-    /// the reset while it drains.
+    /// Tells the operator what the damage needs. If the other nodes have everything, it restarts
+    /// this node, which requests the reset while it drains.
     async fn try_repair(&self, repair: &mut PendingRepair, problems: &NodeProblems) {
         let now = clock::monotonic();
         if now < repair.ask_at {
@@ -155,60 +164,84 @@ impl DataCheck {
             }
         }
         // A node that was told to stop asks the others at its next start.
-        if remedy == DamageRemedy::Reset && now >= repair.restart_at && !self.shutdown.graceful.is_cancelled() {
+        if remedy == DamageRemedy::Reset
+            && now >= repair.restart_at
+            && !self.shutdown.graceful.is_cancelled()
+        {
             tracing::warn!(
-                "the data of this node is damaged, and the other nodes have all of it: it starts again without its data"
+                "the data of this node is damaged, and the other nodes have all of it: it starts \
+                 again without its data"
             );
             self.shutdown.restart();
         }
     }
 
-    /// A compaction that meets damage makes the store refuse all writes until it is opened again. By then it is marked, and
-    /// compacts nothing. So after a restart, an only copy serves all that it can read.
+    /// A compaction that meets damage makes the store refuse all writes until it is opened again.
+    /// By then it is marked, and compacts nothing. So after a restart, an only copy serves all that
+    /// it can read.
     async fn restart_if_read_only(&self) {
         let reopened = self.dir.join(REOPENED);
         if reopened.exists() || self.config.data == DataDir::Ephemeral {
             return;
         }
-        let Some(state) = self.state.upgrade() else { return };
+        let Some(state) = self.state.upgrade() else {
+            return;
+        };
         let flushed = tokio::task::spawn_blocking(move || state.flush()).await;
         let is_read_only = matches!(flushed, Ok(Err(error)) if error.is_damage());
-        if is_read_only && !self.shutdown.graceful.is_cancelled() && write_line(&reopened, "").is_ok() {
-            tracing::warn!("the damaged store refuses all writes: this node starts again, and keeps its data");
+        if is_read_only
+            && !self.shutdown.graceful.is_cancelled()
+            && write_line(&reopened, "").is_ok()
+        {
+            tracing::warn!(
+                "the damaged store refuses all writes: this node starts again, and keeps its data"
+            );
             self.shutdown.restart();
         }
     }
 
-    /// Whether the node has lost writes that it had confirmed. With `--unsafe-no-sync`, each power cut does that.
-    /// Or whether it has writes that the others have lost: then its state is not that of the cluster either.
+    /// Whether the node has lost writes that it had confirmed. With `--unsafe-no-sync`, each power
+    /// cut does that. Or whether it has writes that the others have lost: then its state is not
+    /// that of the cluster either.
     fn has_older_data(&self) -> bool {
-        (self.config.sync_log && self.groups.has_lost_entries()) || self.groups.data_alarms().has_dropped_writes
+        (self.config.sync_log && self.groups.has_lost_entries())
+            || self.groups.data_alarms().has_dropped_writes
     }
 
-    /// Restarts this node for a reset of its older data, if the other nodes have everything and were not asked in vain before.
+    /// Restarts this node for a reset of its older data, if the other nodes have everything and
+    /// were not asked in vain before.
     async fn restart_for_older_data(&self) {
         tokio::time::sleep(UP_FOR).await;
         let stays = self.shutdown.graceful.is_cancelled() || self.dir.join(KEPT).exists();
-        if stays || !self.may_reset() || !self.others_have_everything(GroupsAre::AboutToMove).await {
+        if stays || !self.may_reset() || !self.others_have_everything(GroupsAre::AboutToMove).await
+        {
             return;
         }
-        tracing::warn!("this node runs with an older copy of its data: it starts again, and gets all from the others");
+        tracing::warn!(
+            "this node runs with an older copy of its data: it starts again, and gets all from \
+             the others"
+        );
         self.shutdown.restart();
     }
 
-    /// For a node that has drained: if its data is damaged or older and no group needs it, this writes down the request for a
-    /// reset. The next start decides on it.
+    /// For a node that has drained: if its data is damaged or older and no group needs it, this
+    /// writes down the request for a reset. The next start decides on it.
     pub async fn request_reset_if_needed(&self) {
-        let is_sound = callboard_storage::damaged_places() == 0 && !self.groups.is_damaged() && !self.has_older_data();
+        let is_sound = callboard_storage::damaged_places() == 0
+            && !self.groups.is_damaged()
+            && !self.has_older_data();
         if is_sound || !self.may_reset() {
             return;
         }
-        // No signal or request has told the node to stop: the damage has ended its Raft groups. It starts again, but only
-        // once: a node that has already asked in vain would do so for ever.
+        // No signal or request has told the node to stop: the damage has ended its Raft groups. It
+        // starts again, but only once: a node that has already asked in vain would do so for ever.
         let starts_again = !self.shutdown.graceful.is_cancelled() && !self.dir.join(KEPT).exists();
-        // Such a node may have started a moment ago, and not know the others yet. Their answer at the next start counts.
+        // Such a node may have started a moment ago, and not know the others yet. Their answer at
+        // the next start counts.
         if !starts_again && !self.others_have_everything(GroupsAre::Moved).await {
-            tracing::error!("the other nodes do not have all data any more: this node keeps its damaged data");
+            tracing::error!(
+                "the other nodes do not have all data any more: this node keeps its damaged data"
+            );
             // Without this file, the node would restart again and again.
             if let Err(error) = write_line(&self.dir.join(KEPT), "") {
                 tracing::debug!(%error, "the node will soon try again to get its data from the others");
@@ -216,9 +249,17 @@ impl DataCheck {
             return;
         }
         let place = self.place();
-        // A store with dropped writes is never removed, so the others need not have all that it has applied.
-        let statuses = if place.has_dropped_writes { Vec::new() } else { self.groups.statuses() };
-        let applied = statuses.iter().map(|status| (status.group.to_string(), status.applied)).collect();
+        // A store with dropped writes is never removed, so the others need not have all that it has
+        // applied.
+        let statuses = if place.has_dropped_writes {
+            Vec::new()
+        } else {
+            self.groups.statuses()
+        };
+        let applied = statuses
+            .iter()
+            .map(|status| (status.group.to_string(), status.applied))
+            .collect();
         match write_place(&self.dir.join(FOUND), &FormerPlace { applied, ..place }) {
             Ok(()) if starts_again => self.shutdown.restart(),
             Ok(()) => {}
@@ -244,14 +285,23 @@ impl DataCheck {
 
     fn place(&self) -> FormerPlace {
         let (state, node) = (self.meta.state(), self.node);
-        let others = state.nodes.iter().filter(|(other, record)| **other != node && !record.address.is_empty());
+        let others = state
+            .nodes
+            .iter()
+            .filter(|(other, record)| **other != node && !record.address.is_empty());
         FormerPlace {
             node: node.to_string(),
-            cluster: state.cluster.map(|cluster| cluster.to_string()).unwrap_or_default(),
+            cluster: state
+                .cluster
+                .map(|cluster| cluster.to_string())
+                .unwrap_or_default(),
             recovery_generation: state.recovery_generation,
             applied: BTreeMap::new(),
             has_dropped_writes: self.groups.data_alarms().has_dropped_writes,
-            stored: state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Storage),
+            stored: state
+                .nodes
+                .get(&node)
+                .is_some_and(|record| record.role == StoredRole::Storage),
             others: others.map(|(_, record)| record.address.clone()).collect(),
         }
     }
@@ -268,9 +318,15 @@ impl DataCheck {
     async fn reports_of_others(&self) -> BTreeMap<NodeId, StatusReport> {
         let me = self.node;
         let view = self.view.borrow().clone();
-        let others = view.nodes().filter(|report| report.node != me && report.presence == NodePresence::Up);
-        let asked =
-            others.map(|report| async { Some((report.node, self.reports.ask_with_retries(report.node).await?)) });
+        let others = view
+            .nodes()
+            .filter(|report| report.node != me && report.presence == NodePresence::Up);
+        let asked = others.map(|report| async {
+            Some((
+                report.node,
+                self.reports.ask_with_retries(report.node).await?,
+            ))
+        });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
@@ -285,12 +341,15 @@ impl DataCheck {
         let aside = dir.join(DAMAGED);
         let state = self.meta.state();
         let is_up = |node: &NodeId| *node == self.node || self.view.borrow().is_up(*node);
-        let is_whole = state.placement_rows().all(|(_, row)| row.is_settled()) && state.nodes.keys().all(is_up);
+        let is_whole = state.placement_rows().all(|(_, row)| row.is_settled())
+            && state.nodes.keys().all(is_up);
         if !aside.exists() || !is_whole {
             return;
         }
         match ignore_missing(tokio::fs::remove_dir_all(&aside).await) {
-            Ok(()) => tracing::info!("the damaged data of this node is removed: the cluster has all its copies again"),
+            Ok(()) => tracing::info!(
+                "the damaged data of this node is removed: the cluster has all its copies again"
+            ),
             Err(error) => {
                 tracing::warn!(%error, at = %aside.display(), "the damaged data of this node cannot be removed")
             }

@@ -1,4 +1,5 @@
-//! Whether the other nodes have everything that this one has. Pure: this decides by their reports, and asks no node.
+//! Whether the other nodes have everything that this one has. Pure: this decides by their reports,
+//! and asks no node.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,14 @@ pub enum GroupsAre {
     Moved,
 }
 
-/// Whether every group has a majority and a sound copy among the nodes of `reports`, which are all nodes but `node`.
-pub fn can_spare(state: &MetaState, node: NodeId, reports: &BTreeMap<NodeId, StatusReport>, groups: GroupsAre) -> bool {
+/// Whether every group has a majority and a sound copy among the nodes of `reports`, which are all
+/// nodes but `node`.
+pub fn can_spare(
+    state: &MetaState,
+    node: NodeId,
+    reports: &BTreeMap<NodeId, StatusReport>,
+    groups: GroupsAre,
+) -> bool {
     if !have_sound_copies(state, node, reports) {
         return false;
     }
@@ -34,10 +41,21 @@ pub fn can_spare(state: &MetaState, node: NodeId, reports: &BTreeMap<NodeId, Sta
     }
 }
 
-/// Whether each group of `node` has a copy without known damage among `reports`, which are those of the other nodes.
-fn have_sound_copies(state: &MetaState, node: NodeId, reports: &BTreeMap<NodeId, StatusReport>) -> bool {
-    let mut held = state.placement_rows().filter(|(_, row)| row.possible_replica_on(node).is_some());
-    held.all(|(group, _)| reports.values().any(|report| !report.is_damaged() && report.group(group).is_some()))
+/// Whether each group of `node` has a copy without known damage among `reports`, which are those of
+/// the other nodes.
+fn have_sound_copies(
+    state: &MetaState,
+    node: NodeId,
+    reports: &BTreeMap<NodeId, StatusReport>,
+) -> bool {
+    let mut held = state
+        .placement_rows()
+        .filter(|(_, row)| row.possible_replica_on(node).is_some());
+    held.all(|(group, _)| {
+        reports
+            .values()
+            .any(|report| !report.is_damaged() && report.group(group).is_some())
+    })
 }
 
 /// How the damaged data of a node can be replaced.
@@ -54,14 +72,20 @@ pub enum DamageRemedy {
 }
 
 impl DamageRemedy {
-    /// The remedy for `node`, if its disk allows a reset. `reports` are those of the other nodes that answer.
+    /// The remedy for `node`, if its disk allows a reset. `reports` are those of the other nodes
+    /// that answer.
     pub fn of(state: &MetaState, node: NodeId, reports: &BTreeMap<NodeId, StatusReport>) -> Self {
         if can_spare(state, node, reports, GroupsAre::AboutToMove) {
             return Self::Reset;
         }
-        let may_be_sound = |other: NodeId| other != node && !reports.get(&other).is_some_and(StatusReport::is_damaged);
+        let may_be_sound = |other: NodeId| {
+            other != node && !reports.get(&other).is_some_and(StatusReport::is_damaged)
+        };
         let mut rows = state.placement_rows();
-        if rows.all(|(_, row)| row.possible_replicas().any(|placed| may_be_sound(placed.node))) {
+        if rows.all(|(_, row)| {
+            row.possible_replicas()
+                .any(|placed| may_be_sound(placed.node))
+        }) {
             Self::StartOthers
         } else {
             Self::Restore
@@ -71,25 +95,39 @@ impl DamageRemedy {
     /// What the operator should do.
     pub const fn advice(self) -> &'static str {
         match self {
-            Self::Reset => "stop no other node. This one will start again, and get its data from them. Check its disk",
+            Self::Reset => {
+                "stop no other node. This one will start again, and get its data from them. \
+                 Check its disk"
+            }
             Self::ResetByHand => {
-                "the other nodes have all data, but this one has no room for a second copy, was reset lately, or has \
-                 a shared store. Make room, or stop it and start it with an empty data directory and --join"
+                "the other nodes have all data, but this one has no room for a second copy, was \
+                 reset lately, or has a shared store. Make room, or stop it and start it with an \
+                 empty data directory and --join"
             }
             Self::StartOthers => {
-                "start the nodes that are down, and keep this one running: they have copies, and its vote is needed. \
-                 It then gets its data from them"
+                "start the nodes that are down, and keep this one running: they have copies, and \
+                 its vote is needed. It then gets its data from them"
             }
-            Self::Restore => "no other node has a sound copy of all data: restore a backup into a new cluster",
+            Self::Restore => {
+                "no other node has a sound copy of all data: restore a backup into a new cluster"
+            }
         }
     }
 }
 
-/// Whether some other sound node has every entry that this one had applied. A majority alone does not prove this: one of its
-/// nodes may run on an older copy of its data.
-pub fn have_applied(applied: &BTreeMap<String, u64>, reports: &BTreeMap<NodeId, StatusReport>) -> bool {
-    let groups = || reports.values().filter(|report| !report.is_damaged()).flat_map(|report| &report.groups);
-    applied
-        .iter()
-        .all(|(group, index)| groups().any(|other| other.group.to_string() == *group && other.applied >= *index))
+/// Whether some other sound node has every entry that this one had applied. A majority alone does
+/// not prove this: one of its nodes may run on an older copy of its data.
+pub fn have_applied(
+    applied: &BTreeMap<String, u64>,
+    reports: &BTreeMap<NodeId, StatusReport>,
+) -> bool {
+    let groups = || {
+        reports
+            .values()
+            .filter(|report| !report.is_damaged())
+            .flat_map(|report| &report.groups)
+    };
+    applied.iter().all(|(group, index)| {
+        groups().any(|other| other.group.to_string() == *group && other.applied >= *index)
+    })
 }

@@ -16,31 +16,58 @@ use crate::status_report::{GroupReport, StatusReport};
 #[test]
 fn the_type_of_an_error_says_whether_data_is_damaged() {
     let is_damage = |error: anyhow::Error| is_damage(&error.context("open /srv/damaged goods"));
-    let corrupt = || Error::Corrupt { what: "state row", why: "this program reads up to: table ".to_owned() };
-    let newer = || Error::Newer { what: "state row", why: "damaged".to_owned() };
+    let corrupt = || Error::Corrupt {
+        what: "state row",
+        why: "this program reads up to: table ".to_owned(),
+    };
+    let newer = || Error::Newer {
+        what: "state row",
+        why: "damaged".to_owned(),
+    };
     let words = "Corruption: damaged, unreadable, quarantined";
     let group = GroupId::Meta;
     assert!(is_damage(corrupt().into()) && is_damage(StartError::Storage(corrupt()).into()));
     assert!(is_damage(StartError::LostEnd { group, had: 7 }.into()));
     assert!(is_damage(StartError::Quarantined(String::new()).into()));
     assert!(!is_damage(newer().into()) && !is_damage(StartError::Storage(newer()).into()));
-    assert!(!is_damage(anyhow::anyhow!(words)) && !is_damage(StartError::Mismatch(words.to_owned()).into()));
-    assert!(!is_damage(StartError::Raft { group, why: words.to_owned() }.into()));
-    assert!(!is_damage(Error::Io { action: "read", source: words.into() }.into()));
+    assert!(
+        !is_damage(anyhow::anyhow!(words))
+            && !is_damage(StartError::Mismatch(words.to_owned()).into())
+    );
+    assert!(!is_damage(
+        StartError::Raft {
+            group,
+            why: words.to_owned()
+        }
+        .into()
+    ));
+    assert!(!is_damage(
+        Error::Io {
+            action: "read",
+            source: words.into()
+        }
+        .into()
+    ));
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join(LEFT);
     for content in [&b"a line 00000000"[..], &b"\xff"[..]] {
         std::fs::write(&file, content).unwrap();
         assert!(is_damage(read_place(&file).unwrap_err()));
     }
-    assert!(!is_damage(read_place(dir.path()).unwrap_err()), "it cannot be read");
+    assert!(
+        !is_damage(read_place(dir.path()).unwrap_err()),
+        "it cannot be read"
+    );
 }
 
 #[test]
 fn a_store_with_dropped_writes_is_kept_where_no_check_removes_it() {
     let dir = tempfile::tempdir().unwrap();
     let old = r#"{"node":"1","cluster":"2","recovery_generation":0,"stored":true,"others":[],"applied":{}}"#;
-    let place = FormerPlace { has_dropped_writes: true, ..serde_json::from_str::<FormerPlace>(old).unwrap() };
+    let place = FormerPlace {
+        has_dropped_writes: true,
+        ..serde_json::from_str::<FormerPlace>(old).unwrap()
+    };
     write_place(&dir.path().join(LEFT), &place).unwrap();
     let store = dir.path().join(STORE);
     // The second time, the node has ended before it has joined. Its new store stays.
@@ -50,7 +77,11 @@ fn a_store_with_dropped_writes_is_kept_where_no_check_removes_it() {
         assert_eq!(store.exists(), stays);
     }
     let kept = kept_stores(dir.path());
-    assert!(kept.len() == 1 && Path::new(&kept[0]).join(STORE).exists() && !dir.path().join(DAMAGED).exists());
+    assert!(
+        kept.len() == 1
+            && Path::new(&kept[0]).join(STORE).exists()
+            && !dir.path().join(DAMAGED).exists()
+    );
 }
 
 #[test]
@@ -72,7 +103,13 @@ fn an_older_copy_does_not_have_everything() {
             restricted: false,
             modulus: None,
         };
-        BTreeMap::from([(NodeId(2), StatusReport { groups: vec![group], ..StatusReport::default() })])
+        BTreeMap::from([(
+            NodeId(2),
+            StatusReport {
+                groups: vec![group],
+                ..StatusReport::default()
+            },
+        )])
     };
     let applied = BTreeMap::from([("meta".to_owned(), 7)]);
     assert!(have_applied(&applied, &with(7)) && have_applied(&BTreeMap::new(), &with(0)));
@@ -93,7 +130,10 @@ fn a_store_is_set_aside_once() {
     };
     let (store, aside) = (dir.path().join(STORE), dir.path().join(DAMAGED));
     std::fs::create_dir(&store).unwrap();
-    assert_eq!((set_aside(dir.path()).unwrap(), store.exists()), (None, true));
+    assert_eq!(
+        (set_aside(dir.path()).unwrap(), store.exists()),
+        (None, true)
+    );
     write_place(&dir.path().join(LEFT), &place).unwrap();
     assert_eq!(set_aside(dir.path()).unwrap().as_ref(), Some(&place));
     assert!(aside.exists() && !store.exists());
@@ -104,7 +144,13 @@ fn a_store_is_set_aside_once() {
     has_joined(dir.path(), &place, ClusterId(1)).unwrap();
     assert!(aside.exists() && read_place(&dir.path().join(LEFT)).unwrap().is_none());
     has_joined(dir.path(), &place, ClusterId(2)).unwrap();
-    assert!(!aside.exists() && dir.path().join(format!("damaged-{}", ClusterId(1))).exists());
+    assert!(
+        !aside.exists()
+            && dir
+                .path()
+                .join(format!("damaged-{}", ClusterId(1)))
+                .exists()
+    );
 }
 
 #[test]

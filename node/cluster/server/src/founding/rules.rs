@@ -1,9 +1,10 @@
 //! When a node gives way to another cluster of its name.
 //!
-//! The more a node has to lose, the more it asks for. A node without a cluster gives way to a hello that passes its
-//! mTLS, and to a node with other keys: it may have lost the keys of its cluster. The only member of a cluster gives way
-//! only to a list of members that it has read itself, over a link that is encrypted if its own links are. A cluster of
-//! several members never gives way. A datagram or a refused hello alone has no effect.
+//! The more a node has to lose, the more it asks for. A node without a cluster gives way to a hello
+//! that passes its mTLS, and to a node with other keys: it may have lost the keys of its cluster.
+//! The only member of a cluster gives way only to a list of members that it has read itself, over a
+//! link that is encrypted if its own links are. A cluster of several members never gives way. A
+//! datagram or a refused hello alone has no effect.
 
 use std::net::SocketAddr;
 
@@ -23,19 +24,27 @@ pub struct OwnAddresses {
 
 impl OwnAddresses {
     pub fn of(address: &AdvertisedAddress, scope: MemberScope) -> Self {
-        Self { peer: address.peer.clone(), gossip: address.gossip, scope }
+        Self {
+            peer: address.peer.clone(),
+            gossip: address.gossip,
+            scope,
+        }
     }
 
     pub fn port(&self) -> u16 {
         self.gossip.port()
     }
 
-    /// Whether this address of another cluster's member leads here. The loopback address may be of any machine.
+    /// Whether this address of another cluster's member leads here. The loopback address may be of
+    /// any machine.
     fn includes(&self, address: &str) -> bool {
         let any_port = self.scope == MemberScope::Machine && !is_loopback(host(address));
         [self.peer.clone(), self.gossip.to_string()]
             .iter()
-            .any(|own| own.eq_ignore_ascii_case(address) || (any_port && host(own).eq_ignore_ascii_case(host(address))))
+            .any(|own| {
+                own.eq_ignore_ascii_case(address)
+                    || (any_port && host(own).eq_ignore_ascii_case(host(address)))
+            })
     }
 }
 
@@ -60,7 +69,15 @@ impl ClaimEvidence {
         if theirs.cluster.is_none() || theirs.cluster == cluster {
             return Self::Nothing;
         }
-        if theirs.nodes.values().any(|record| own.includes(&record.address)) { Self::Listed } else { Self::NotListed }
+        if theirs
+            .nodes
+            .values()
+            .any(|record| own.includes(&record.address))
+        {
+            Self::Listed
+        } else {
+            Self::NotListed
+        }
     }
 
     /// Adds what the contact itself shows. A hello counts only if its sender has shown no list.
@@ -68,7 +85,9 @@ impl ClaimEvidence {
         match (self, contact) {
             (_, ForeignContact::RefusedHello(_)) => self,
             (Self::Listed | Self::NotListed, _) | (_, ForeignContact::Gossip(_)) => self,
-            (Self::Dialled | Self::OtherKeys | Self::Nothing, ForeignContact::Hello(_)) => Self::Dialled,
+            (Self::Dialled | Self::OtherKeys | Self::Nothing, ForeignContact::Hello(_)) => {
+                Self::Dialled
+            }
         }
     }
 }
@@ -90,11 +109,23 @@ impl FounderStage {
         let is_alone = match own.scope {
             MemberScope::Node => state.nodes.keys().all(|other| *other == node),
             MemberScope::Machine => {
-                state.nodes.values().all(|record| is_of_machine(&record.address, &own.peer))
-                    && state.nodes.values().filter(|record| record.role == StoredRole::Storage).count() <= 1
+                state
+                    .nodes
+                    .values()
+                    .all(|record| is_of_machine(&record.address, &own.peer))
+                    && state
+                        .nodes
+                        .values()
+                        .filter(|record| record.role == StoredRole::Storage)
+                        .count()
+                        <= 1
             }
         };
-        if is_alone { Self::Alone } else { Self::Accompanied }
+        if is_alone {
+            Self::Alone
+        } else {
+            Self::Accompanied
+        }
     }
 
     /// Whether the node makes no cluster, or stops serving.
@@ -113,11 +144,16 @@ pub mod tests {
 
     use super::*;
 
-    /// A cluster whose nodes have the ids 1, 2, ... Each has an address, and stores data or does not.
+    /// A cluster whose nodes have the ids 1, 2, ... Each has an address, and stores data or does
+    /// not.
     pub fn cluster(nodes: &[(&str, bool)]) -> MetaState {
         let record = |(address, stores): &(&str, bool)| NodeRecord {
             name: String::new(),
-            role: if *stores { StoredRole::Storage } else { StoredRole::Gateway },
+            role: if *stores {
+                StoredRole::Storage
+            } else {
+                StoredRole::Gateway
+            },
             zone: String::new(),
             node_start: 1,
             address: (*address).to_owned(),
@@ -128,11 +164,19 @@ pub mod tests {
             wants_name_owners: false,
         };
         let nodes = (1..).map(NodeId).zip(nodes.iter().map(record)).collect();
-        MetaState { cluster: Some(ClusterId(7)), nodes, ..MetaState::default() }
+        MetaState {
+            cluster: Some(ClusterId(7)),
+            nodes,
+            ..MetaState::default()
+        }
     }
 
     fn own(scope: MemberScope) -> OwnAddresses {
-        OwnAddresses { peer: "host-1:50002".to_owned(), gossip: SocketAddr::from(([10, 0, 0, 1], 50002)), scope }
+        OwnAddresses {
+            peer: "host-1:50002".to_owned(),
+            gossip: SocketAddr::from(([10, 0, 0, 1], 50002)),
+            scope,
+        }
     }
 
     #[test]
@@ -144,7 +188,12 @@ pub mod tests {
             (FounderStage::Accompanied, vec![]),
         ] {
             let all = [Listed, NotListed, Dialled, OtherKeys, Nothing].into_iter();
-            assert_eq!(all.filter(|evidence| stage.gives_way(*evidence)).collect::<Vec<_>>(), expected, "{stage:?}");
+            assert_eq!(
+                all.filter(|evidence| stage.gives_way(*evidence))
+                    .collect::<Vec<_>>(),
+                expected,
+                "{stage:?}"
+            );
         }
     }
 
@@ -152,11 +201,22 @@ pub mod tests {
     fn a_list_of_members_counts_more_than_a_hello() {
         use ClaimEvidence::{Dialled, Listed, NotListed, Nothing, OtherKeys};
         let from = SocketAddr::from(([10, 0, 0, 2], 50002));
-        let cases = [(Listed, Listed), (NotListed, NotListed), (OtherKeys, Dialled), (Nothing, Dialled)];
+        let cases = [
+            (Listed, Listed),
+            (NotListed, NotListed),
+            (OtherKeys, Dialled),
+            (Nothing, Dialled),
+        ];
         for (answer, after_hello) in cases {
-            assert_eq!(answer.with_contact(ForeignContact::Hello(from.ip())), after_hello);
+            assert_eq!(
+                answer.with_contact(ForeignContact::Hello(from.ip())),
+                after_hello
+            );
             assert_eq!(answer.with_contact(ForeignContact::Gossip(from)), answer);
-            assert_eq!(answer.with_contact(ForeignContact::RefusedHello(from.ip())), answer);
+            assert_eq!(
+                answer.with_contact(ForeignContact::RefusedHello(from.ip())),
+                answer
+            );
         }
     }
 
@@ -173,9 +233,20 @@ pub mod tests {
             ("", MemberScope::Machine, false),
         ] {
             let theirs = cluster(&[("host-2:50002", true), (address, true)]);
-            let expected = if listed { ClaimEvidence::Listed } else { ClaimEvidence::NotListed };
-            assert_eq!(ClaimEvidence::of_members(&theirs, Some(ClusterId(8)), &own(scope)), expected, "{address}");
-            assert_eq!(ClaimEvidence::of_members(&theirs, theirs.cluster, &own(scope)), ClaimEvidence::Nothing);
+            let expected = if listed {
+                ClaimEvidence::Listed
+            } else {
+                ClaimEvidence::NotListed
+            };
+            assert_eq!(
+                ClaimEvidence::of_members(&theirs, Some(ClusterId(8)), &own(scope)),
+                expected,
+                "{address}"
+            );
+            assert_eq!(
+                ClaimEvidence::of_members(&theirs, theirs.cluster, &own(scope)),
+                ClaimEvidence::Nothing
+            );
         }
     }
 
@@ -185,9 +256,21 @@ pub mod tests {
         for (nodes, scope, alone) in [
             (vec![me], MemberScope::Node, true),
             (vec![me, ("host-1:41000", false)], MemberScope::Node, false),
-            (vec![me, ("host-1:41000", false), ("127.0.0.1:9", false)], MemberScope::Machine, true),
-            (vec![me, ("host-1:41000", true)], MemberScope::Machine, false),
-            (vec![me, ("host-2:50002", false)], MemberScope::Machine, false),
+            (
+                vec![me, ("host-1:41000", false), ("127.0.0.1:9", false)],
+                MemberScope::Machine,
+                true,
+            ),
+            (
+                vec![me, ("host-1:41000", true)],
+                MemberScope::Machine,
+                false,
+            ),
+            (
+                vec![me, ("host-2:50002", false)],
+                MemberScope::Machine,
+                false,
+            ),
         ] {
             let stage = FounderStage::of(&cluster(&nodes), NodeId(1), &own(scope));
             assert_eq!(stage == FounderStage::Alone, alone, "{nodes:?}");

@@ -3,22 +3,41 @@
 use super::*;
 
 fn keyring(dir: &Path, mtls: MtlsConfig) -> Keyring {
-    Keyring::new(&Config { mtls, ..Config::new("shop") }, dir).unwrap()
+    Keyring::new(
+        &Config {
+            mtls,
+            ..Config::new("shop")
+        },
+        dir,
+    )
+    .unwrap()
 }
 
 fn keys(token: Option<u8>) -> ClusterSecrets {
     let secret = |byte| ClusterSecret([byte; 32]);
-    ClusterSecrets { version: 2, current: secret(1), previous: Some(secret(2)), token: token.map(secret) }
+    ClusterSecrets {
+        version: 2,
+        current: secret(1),
+        previous: Some(secret(2)),
+        token: token.map(secret),
+    }
 }
 
 fn given(token: Option<u8>, wanted: bool) -> MtlsConfig {
-    MtlsConfig { wanted, token: token.map(|byte| ClusterSecret([byte; 32])), files: None, permissive: false }
+    MtlsConfig {
+        wanted,
+        token: token.map(|byte| ClusterSecret([byte; 32])),
+        files: None,
+        permissive: false,
+    }
 }
 
 #[test]
 fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
     let alone = KeySource::Returns { alone: true };
-    let joins = |left: Option<u8>| KeySource::Joins { left: left.map(|byte| ClusterSecret([byte; 32])) };
+    let joins = |left: Option<u8>| KeySource::Joins {
+        left: left.map(|byte| ClusterSecret([byte; 32])),
+    };
     // `expected`: whether links are encrypted. `None`: the start is refused.
     for (case, (mtls, keys, way, expected)) in [
         (given(None, false), None, KeySource::Founds, Some(false)),
@@ -32,8 +51,18 @@ fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
         (given(Some(3), true), None, KeySource::Together, Some(true)),
         (given(None, false), Some(keys(Some(3))), alone, Some(true)),
         (given(None, true), None, alone, Some(true)),
-        (given(None, true), None, KeySource::Returns { alone: false }, None),
-        (given(Some(3), false), None, KeySource::Returns { alone: false }, Some(true)),
+        (
+            given(None, true),
+            None,
+            KeySource::Returns { alone: false },
+            None,
+        ),
+        (
+            given(Some(3), false),
+            None,
+            KeySource::Returns { alone: false },
+            Some(true),
+        ),
         // The cluster has certificates from files, and this node was given none.
         (given(None, false), Some(keys(None)), alone, None),
     ]
@@ -47,8 +76,17 @@ fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
             std::fs::write(dir.path().join(TOKEN), "of a cluster that is gone").unwrap();
         }
         let secured = ring.secure(keys.as_ref(), way);
-        assert_eq!(secured.as_ref().ok().map(Option::is_some), expected, "case {case}: {:?}", secured.err());
-        assert_eq!(ring.token_file().is_some(), expected.unwrap_or(is_stale), "case {case}");
+        assert_eq!(
+            secured.as_ref().ok().map(Option::is_some),
+            expected,
+            "case {case}: {:?}",
+            secured.err()
+        );
+        assert_eq!(
+            ring.token_file().is_some(),
+            expected.unwrap_or(is_stale),
+            "case {case}"
+        );
     }
 }
 
@@ -56,18 +94,28 @@ fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
 fn a_token_that_was_given_is_forgotten_when_the_keys_of_the_cluster_are_there() {
     let dir = tempfile::tempdir().unwrap();
     let (ring, keys) = (keyring(dir.path(), given(Some(9), false)), keys(Some(3)));
-    let secured = ring.secure(Some(&keys), KeySource::Returns { alone: false }).unwrap().unwrap();
+    let secured = ring
+        .secure(Some(&keys), KeySource::Returns { alone: false })
+        .unwrap()
+        .unwrap();
     let secrets = |ring: &Keyring| -> (Vec<u8>, usize) {
         let (secrets, admits) = ring.ring(Some(&keys));
         (secrets.iter().map(|secret| secret.0[0]).collect(), admits)
     };
     assert_eq!(secrets(&ring), (vec![1, 2, 3, 9], 3));
     assert!(!ring.keep(&secured, Some(&keys)).unwrap().renew_links);
-    assert_eq!(secrets(&ring), (vec![1, 2, 3, 9], 3), "it may still be needed");
+    assert_eq!(
+        secrets(&ring),
+        (vec![1, 2, 3, 9], 3),
+        "it may still be needed"
+    );
     ring.mark_in_touch();
     assert!(!ring.keep(&secured, Some(&keys)).unwrap().renew_links);
     assert_eq!(secrets(&ring), (vec![1, 2, 3], 3));
-    let later = ClusterSecrets { version: 3, ..keys.clone() };
+    let later = ClusterSecrets {
+        version: 3,
+        ..keys.clone()
+    };
     assert!(ring.keep(&secured, Some(&later)).unwrap().renew_links);
     assert_eq!(*ring.inner.version.borrow(), 3);
 }
@@ -83,10 +131,18 @@ fn a_node_joins_with_the_token_on_its_machine_even_if_it_was_given_an_older_one(
             std::fs::write(&file, token::write(&secret(9))).unwrap();
         }
         let ring = keyring(dir.path(), given(Some(3), false));
-        assert!(ring.secure(None, KeySource::Joins { left }).unwrap().is_some());
+        assert!(
+            ring.secure(None, KeySource::Joins { left })
+                .unwrap()
+                .is_some()
+        );
         assert_eq!(ring.ring(None), (vec![secret(9), secret(3)], 2));
         ring.store_token(None).unwrap();
-        assert_eq!(read_token(&file).unwrap(), Some(secret(9)), "the next start needs it, too");
+        assert_eq!(
+            read_token(&file).unwrap(),
+            Some(secret(9)),
+            "the next start needs it, too"
+        );
     }
 }
 
@@ -94,7 +150,10 @@ fn a_node_joins_with_the_token_on_its_machine_even_if_it_was_given_an_older_one(
 fn a_node_that_waits_for_its_cluster_replaces_its_certificate_before_it_expires() {
     let dir = tempfile::tempdir().unwrap();
     let ring = keyring(dir.path(), given(Some(3), false));
-    let secured = ring.secure(None, KeySource::Joins { left: None }).unwrap().unwrap();
+    let secured = ring
+        .secure(None, KeySource::Joins { left: None })
+        .unwrap()
+        .unwrap();
     let first = secured.material();
     ring.keep(&secured, None).unwrap();
     assert!(Arc::ptr_eq(&first, &secured.material()));
@@ -111,27 +170,54 @@ fn the_token_file_is_private_and_outlives_an_interrupted_start() {
     founder.secure(None, KeySource::Founds).unwrap();
     founder.store_token(None).unwrap();
     let file = dir.path().join(TOKEN);
-    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let token = read_token(&file).unwrap();
     assert!(token.is_some());
     // Without the flag, and before the cluster had its keys.
     let again = keyring(dir.path(), given(None, false));
-    assert!(again.secure(None, KeySource::Returns { alone: true }).unwrap().is_some());
+    assert!(
+        again
+            .secure(None, KeySource::Returns { alone: true })
+            .unwrap()
+            .is_some()
+    );
     assert_eq!(again.inner.held.lock().tokens.first(), token.as_ref());
 }
 
 #[test]
 fn a_token_that_no_cluster_has_accepted_leaves_nothing_behind() {
     let beside_others = KeySource::Returns { alone: false };
-    for way in [beside_others, KeySource::Joins { left: None }, KeySource::Together, KeySource::Founds] {
+    for way in [
+        beside_others,
+        KeySource::Joins { left: None },
+        KeySource::Together,
+        KeySource::Founds,
+    ] {
         let dir = tempfile::tempdir().unwrap();
-        assert!(keyring(dir.path(), given(Some(3), true)).secure(None, way).unwrap().is_some());
+        assert!(
+            keyring(dir.path(), given(Some(3), true))
+                .secure(None, way)
+                .unwrap()
+                .is_some()
+        );
         assert!(!dir.path().join(TOKEN).exists(), "{way:?}");
     }
     // The file alone does not turn encryption on.
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join(TOKEN), token::write(&ClusterSecret([3; 32]))).unwrap();
-    assert!(keyring(dir.path(), given(None, false)).secure(None, beside_others).unwrap().is_none());
+    std::fs::write(
+        dir.path().join(TOKEN),
+        token::write(&ClusterSecret([3; 32])),
+    )
+    .unwrap();
+    assert!(
+        keyring(dir.path(), given(None, false))
+            .secure(None, beside_others)
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[test]
@@ -147,16 +233,31 @@ fn one_node_does_not_give_keys_to_a_cluster_of_several() {
         (vec![a, b, gateway], MemberScope::Node, vec![1, 3], false),
         (vec![a, b, c], MemberScope::Node, vec![1, 3], true),
         (vec![a, beside], MemberScope::Machine, vec![1], true),
-        (vec![a, beside, gateway], MemberScope::Machine, vec![1, 2], false),
+        (
+            vec![a, beside, gateway],
+            MemberScope::Machine,
+            vec![1, 2],
+            false,
+        ),
     ] {
-        let (state, encrypt) = (crate::founding::test_cluster(&nodes), encrypt.into_iter().map(NodeId).collect());
-        assert_eq!(may_set_first_keys(&state, NodeId(1), scope, &encrypt), expected, "{nodes:?} {encrypt:?}");
+        let (state, encrypt) = (
+            crate::founding::test_cluster(&nodes),
+            encrypt.into_iter().map(NodeId).collect(),
+        );
+        assert_eq!(
+            may_set_first_keys(&state, NodeId(1), scope, &encrypt),
+            expected,
+            "{nodes:?} {encrypt:?}"
+        );
     }
 }
 
 #[test]
 fn a_node_is_permissive_only_in_a_cluster_that_has_no_keys() {
-    let (returns, joins) = (KeySource::Returns { alone: false }, KeySource::Joins { left: None });
+    let (returns, joins) = (
+        KeySource::Returns { alone: false },
+        KeySource::Joins { left: None },
+    );
     for (permissive, keys, way, expected) in [
         (true, None, returns, true),
         (true, None, joins, true),
@@ -166,8 +267,21 @@ fn a_node_is_permissive_only_in_a_cluster_that_has_no_keys() {
         (false, None, returns, false),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let ring = keyring(dir.path(), MtlsConfig { permissive, ..given(Some(3), false) });
-        assert_eq!(ring.secure(keys.as_ref(), way).unwrap().unwrap().is_permissive(), expected, "{way:?}");
+        let ring = keyring(
+            dir.path(),
+            MtlsConfig {
+                permissive,
+                ..given(Some(3), false)
+            },
+        );
+        assert_eq!(
+            ring.secure(keys.as_ref(), way)
+                .unwrap()
+                .unwrap()
+                .is_permissive(),
+            expected,
+            "{way:?}"
+        );
         ring.store_token(keys.as_ref()).unwrap();
         assert_eq!(dir.path().join(TOKEN).exists(), !expected, "{way:?}");
     }
@@ -176,20 +290,39 @@ fn a_node_is_permissive_only_in_a_cluster_that_has_no_keys() {
 #[test]
 fn a_permissive_node_signs_gossip_like_an_open_one_until_the_cluster_has_keys() {
     let dir = tempfile::tempdir().unwrap();
-    let ring = keyring(dir.path(), MtlsConfig { permissive: true, ..given(Some(3), false) });
-    let secured = ring.secure(None, KeySource::Returns { alone: false }).unwrap().unwrap();
+    let ring = keyring(
+        dir.path(),
+        MtlsConfig {
+            permissive: true,
+            ..given(Some(3), false)
+        },
+    );
+    let secured = ring
+        .secure(None, KeySource::Returns { alone: false })
+        .unwrap()
+        .unwrap();
     let open = ClusterKeys::open_key(ClusterId(7));
     ring.gossip(ClusterId(7), None);
     ring.mark_in_touch();
     ring.keep(&secured, None).unwrap();
-    assert_eq!(ring.gossip_secrets(None), [open, derived(&ClusterSecret([3; 32]), "callboard gossip")]);
+    assert_eq!(
+        ring.gossip_secrets(None),
+        [open, derived(&ClusterSecret([3; 32]), "callboard gossip")]
+    );
     assert!(!ring.gossip_secrets(Some(&keys(Some(3)))).contains(&open));
 }
 
 #[test]
 fn permissive_nodes_wait_for_every_node_and_not_only_for_most() {
-    let state = crate::founding::test_cluster(&[("a:1", true), ("b:1", true), ("c:1", true), ("d:1", false)]);
-    let lacking = |encrypt: &[u64]| nodes_without_mtls(&state, &encrypt.iter().copied().map(NodeId).collect());
+    let state = crate::founding::test_cluster(&[
+        ("a:1", true),
+        ("b:1", true),
+        ("c:1", true),
+        ("d:1", false),
+    ]);
+    let lacking = |encrypt: &[u64]| {
+        nodes_without_mtls(&state, &encrypt.iter().copied().map(NodeId).collect())
+    };
     assert!(matches!(&lacking(&[1, 2, 3])[..], [gateway] if gateway.ends_with("at d:1")));
     assert!(lacking(&[1, 2, 3, 4]).is_empty());
 }

@@ -1,7 +1,7 @@
 //! Spaces out the attempts to give a group to the same node.
 //!
-//! Each attempt pauses the calls of a partition. A transfer that succeeds counts, too: a node that is unfit loses the group
-//! again, and would get it back at once.
+//! Each attempt pauses the calls of a partition. A transfer that succeeds counts, too: a node that
+//! is unfit loses the group again, and would get it back at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(16);
 /// Attempts are forgotten when there has been none for this long.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 
-/// A group, and the start of a node that is to lead it. A node that has started again begins without attempts.
+/// A group, and the start of a node that is to lead it. A node that has started again begins
+/// without attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TransferTarget {
     pub group: GroupId,
@@ -33,17 +34,24 @@ pub(super) struct TransferBackoff {
 impl TransferBackoff {
     /// Whether the next attempt may begin.
     pub fn permits(&self, target: TransferTarget, now: Instant) -> bool {
-        self.attempts.get(&target).is_none_or(|(ended, wait)| now.saturating_since(*ended) >= *wait)
+        self.attempts
+            .get(&target)
+            .is_none_or(|(ended, wait)| now.saturating_since(*ended) >= *wait)
     }
 
     /// An attempt has ended, with any result.
     pub fn attempted(&mut self, target: TransferTarget, now: Instant) {
-        self.attempts.retain(|_, (ended, _)| now.saturating_since(*ended) < FORGOTTEN_AFTER);
-        let wait = self.attempts.get(&target).map_or(FIRST_WAIT, |(_, wait)| LONGEST_WAIT.min(*wait * 2));
+        self.attempts
+            .retain(|_, (ended, _)| now.saturating_since(*ended) < FORGOTTEN_AFTER);
+        let wait = self
+            .attempts
+            .get(&target)
+            .map_or(FIRST_WAIT, |(_, wait)| LONGEST_WAIT.min(*wait * 2));
         self.attempts.insert(target, (now, wait));
     }
 
-    /// The node was too slow for an attempt. No call has waited for that, so the wait does not grow.
+    /// The node was too slow for an attempt. No call has waited for that, so the wait does not
+    /// grow.
     pub fn postponed(&mut self, target: TransferTarget, now: Instant) {
         self.attempts.entry(target).or_insert((now, FIRST_WAIT)).0 = now;
     }
@@ -53,7 +61,11 @@ impl TransferBackoff {
 mod tests {
     use super::*;
 
-    const TARGET: TransferTarget = TransferTarget { group: GroupId::Meta, node: NodeId(1), node_start: 1 };
+    const TARGET: TransferTarget = TransferTarget {
+        group: GroupId::Meta,
+        node: NodeId(1),
+        node_start: 1,
+    };
 
     fn at(seconds: u64) -> Instant {
         Instant(seconds * 1_000_000)
@@ -77,7 +89,19 @@ mod tests {
         let mut backoff = TransferBackoff::default();
         backoff.attempted(TARGET, at(0));
         assert!(!backoff.permits(TARGET, at(0)));
-        assert!(backoff.permits(TransferTarget { node: NodeId(2), ..TARGET }, at(0)));
-        assert!(backoff.permits(TransferTarget { node_start: 2, ..TARGET }, at(0)));
+        assert!(backoff.permits(
+            TransferTarget {
+                node: NodeId(2),
+                ..TARGET
+            },
+            at(0)
+        ));
+        assert!(backoff.permits(
+            TransferTarget {
+                node_start: 2,
+                ..TARGET
+            },
+            at(0)
+        ));
     }
 }

@@ -1,4 +1,5 @@
-//! What gossip says about the nodes, as far as placement depends on it. Each answer may be out of date.
+//! What gossip says about the nodes, as far as placement depends on it. Each answer may be out of
+//! date.
 
 use std::sync::Arc;
 
@@ -29,19 +30,30 @@ impl GossipedNodes {
     }
 
     pub fn is_disk_short(&self, node: NodeId) -> bool {
-        self.view.borrow().node(node).is_some_and(|report| report.disk_short)
+        self.view
+            .borrow()
+            .node(node)
+            .is_some_and(|report| report.disk_short)
     }
 
     pub fn is_disk_slow(&self, node: NodeId) -> bool {
-        self.view.borrow().node(node).is_some_and(|report| report.disk_slow)
+        self.view
+            .borrow()
+            .node(node)
+            .is_some_and(|report| report.disk_slow)
     }
 
     pub fn is_damaged(&self, node: NodeId) -> bool {
-        self.view.borrow().node(node).is_some_and(|report| report.data_damaged)
+        self.view
+            .borrow()
+            .node(node)
+            .is_some_and(|report| report.data_damaged)
     }
 
     pub fn observe(&self, nodes: &mut LivenessTracker, state: &MetaState) {
-        nodes.observe(clock::monotonic(), state.nodes.keys().copied(), |node| self.is_live(node));
+        nodes.observe(clock::monotonic(), state.nodes.keys().copied(), |node| {
+            self.is_live(node)
+        });
     }
 
     pub fn is_live(&self, node: NodeId) -> bool {

@@ -1,8 +1,9 @@
 //! Hands the leadership of groups over to other nodes.
 //!
-//! The owner of a partition first asks the other node whether it can take over. Only then does it end its epoch and send
-//! its notice, so a slow or dead successor costs no call any time. The transfer itself is Raft's (Ongaro, "Consensus: Bridging
-//! Theory and Practice", 2014, section 3.10).
+//! The owner of a partition first asks the other node whether it can take over. Only then does it
+//! end its epoch and send its notice, so a slow or dead successor costs no call any time. The
+//! transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section
+//! 3.10).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -25,8 +26,8 @@ const HEARD_LATELY: Duration = Duration::from_millis(500);
 /// How long a hand-over waits for an answer of the next leader, and how often it looks.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 const ANSWER_POLL: Duration = Duration::from_millis(20);
-/// A node that needs longer for an answer is slow. Calls wait for several of its answers during a hand-over, and as a leader
-/// it would hardly keep its lease.
+/// A node that needs longer for an answer is slow. Calls wait for several of its answers during a
+/// hand-over, and as a leader it would hardly keep its lease.
 const PROMPT_ANSWER: Duration = Duration::from_millis(250);
 
 /// Gives away groups that this node leads. Clones share it.
@@ -35,14 +36,19 @@ pub struct GroupLeadership {
     joined: Arc<JoinedNode>,
     view: watch::Receiver<Arc<ClusterView>>,
     limits: MoveLimits,
-    /// Set when this node hands over what it leads, because it is about to stop: the running turns of its partitions must
-    /// end by then.
+    /// Set when this node hands over what it leads, because it is about to stop: the running turns
+    /// of its partitions must end by then.
     turns_by: Arc<OnceLock<Instant>>,
 }
 
 impl GroupLeadership {
     pub fn new(joined: Arc<JoinedNode>, view: watch::Receiver<Arc<ClusterView>>) -> Self {
-        Self { joined, view, limits: MoveLimits::default(), turns_by: Arc::default() }
+        Self {
+            joined,
+            view,
+            limits: MoveLimits::default(),
+            turns_by: Arc::default(),
+        }
     }
 
     /// Whether [`Self::stop`] was called.
@@ -52,12 +58,20 @@ impl GroupLeadership {
 
     /// Whether a replica of a group that this node leads has answered lately.
     pub(super) fn answers(&self, group: GroupId, replica: ReplicaId) -> bool {
-        self.joined.groups().status(group).is_some_and(|status| is_heard(&status, replica))
+        self.joined
+            .groups()
+            .status(group)
+            .is_some_and(|status| is_heard(&status, replica))
     }
 
     /// The same, but it waits a moment, because a busy node may answer late.
     async fn answers_soon(&self, group: GroupId, replica: ReplicaId) -> bool {
-        let leads = || self.joined.groups().status(group).is_some_and(|status| status.is_leader());
+        let leads = || {
+            self.joined
+                .groups()
+                .status(group)
+                .is_some_and(|status| status.is_leader())
+        };
         let answered = async {
             while leads() && !self.answers(group, replica) {
                 tokio::time::sleep(ANSWER_POLL).await;
@@ -69,21 +83,39 @@ impl GroupLeadership {
 
     /// Whether the node answers within `limit` that it can take the group. No turn stops for this.
     async fn accepts(&self, group: GroupId, to: NodeId, limit: Duration) -> bool {
-        let GroupId::Partition(partition) = group else { return true };
-        self.joined.links.ask(to, &wire::HandoverOffer { partition: partition.0 }, limit).await.is_ok()
+        let GroupId::Partition(partition) = group else {
+            return true;
+        };
+        self.joined
+            .links
+            .ask(
+                to,
+                &wire::HandoverOffer {
+                    partition: partition.0,
+                },
+                limit,
+            )
+            .await
+            .is_ok()
     }
 
-    /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes to a slow node.
+    /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes
+    /// to a slow node.
     pub(super) async fn is_prompt(&self, group: GroupId, to: NodeId) -> bool {
         self.accepts(group, to, PROMPT_ANSWER).await
     }
 
     async fn check_successor(&self, group: GroupId, replica: ReplicaId) -> Result<(), ChangeError> {
-        if self.answers_soon(group, replica).await { Ok(()) } else { Err(ChangeError::Busy(group)) }
+        if self.answers_soon(group, replica).await {
+            Ok(())
+        } else {
+            Err(ChangeError::Busy(group))
+        }
     }
 
-    /// Moves the only vote of a group to another replica, and the leadership with it. If that replica were dead, the group would
-    /// be lost: this node could not take the vote back. So this checks it again after the owner has ended its epoch.
+    /// Moves the only vote of a group to another replica, and the leadership with it. If that
+    /// replica were dead, the group would be lost: this node could not take the vote back. So this
+    /// checks it again after the owner has ended its epoch.
     pub(super) async fn hand_over_only_vote(
         &self,
         group: GroupId,
@@ -93,48 +125,85 @@ impl GroupLeadership {
         self.check_successor(group, replica).await?;
         let change = async {
             self.check_successor(group, replica).await?;
-            self.joined.groups().change_voters(group, BTreeSet::from([replica])).await
+            self.joined
+                .groups()
+                .change_voters(group, BTreeSet::from([replica]))
+                .await
         };
         self.end_epoch_for(group, to, change).await
     }
 
-    /// Makes another node the leader. The owner ends its epoch first, so that calls wait instead of failing.
-    pub async fn hand_over(&self, group: GroupId, to: NodeId, replica: ReplicaId) -> Result<(), ChangeError> {
+    /// Makes another node the leader. The owner ends its epoch first, so that calls wait instead of
+    /// failing.
+    pub async fn hand_over(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        replica: ReplicaId,
+    ) -> Result<(), ChangeError> {
         self.check_successor(group, replica).await?;
-        self.end_epoch_for(group, to, self.joined.groups().transfer_leader(group, replica)).await
+        self.end_epoch_for(
+            group,
+            to,
+            self.joined.groups().transfer_leader(group, replica),
+        )
+        .await
     }
 
-    /// Hands a partition over, if this node owns it, while `transfer` makes another node the leader.
+    /// Hands a partition over, if this node owns it, while `transfer` makes another node the
+    /// leader.
     async fn end_epoch_for(
         &self,
         group: GroupId,
         to: NodeId,
         transfer: impl Future<Output = Result<(), ChangeError>> + Send,
     ) -> Result<(), ChangeError> {
-        let GroupId::Partition(partition) = group else { return transfer.await };
-        let cause = self.turns_by.get().map_or(DrainCause::OwnerMove, |by| DrainCause::Shutdown { by: *by });
-        self.joined.owners().hand_over(partition, to, cause, &self.joined.links, Box::pin(transfer)).await
+        let GroupId::Partition(partition) = group else {
+            return transfer.await;
+        };
+        let cause = self
+            .turns_by
+            .get()
+            .map_or(DrainCause::OwnerMove, |by| DrainCause::Shutdown { by: *by });
+        self.joined
+            .owners()
+            .hand_over(partition, to, cause, &self.joined.links, Box::pin(transfer))
+            .await
     }
 
-    /// Hands over all groups that this node leads to nodes that can lead at once. A group without such a node stays.
+    /// Hands over all groups that this node leads to nodes that can lead at once. A group without
+    /// such a node stays.
     pub async fn leave_all(&self) {
-        let led = self.joined.groups().statuses().into_iter().filter(GroupStatus::is_leader);
+        let led = self
+            .joined
+            .groups()
+            .statuses()
+            .into_iter()
+            .filter(GroupStatus::is_leader);
         futures_util::future::join_all(led.map(|status| self.leave(status))).await;
     }
 
-    /// Does the same for a node that is about to stop, and waits until no group needs it. Where it has the only vote, the
-    /// planner gives that to another node with a copy: it knows that this node stops. Each partition moves as soon as its
-    /// jobs have ended, or at `turns_by`.
+    /// Does the same for a node that is about to stop, and waits until no group needs it. Where it
+    /// has the only vote, the planner gives that to another node with a copy: it knows that this
+    /// node stops. Each partition moves as soon as its jobs have ended, or at `turns_by`.
     pub async fn stop(&self, turns_by: Instant) {
         let _set_before = self.turns_by.set(turns_by);
         let mut left = BTreeSet::new();
         loop {
-            let held = self.joined.groups().statuses().into_iter().map(|status| status.group);
+            let held = self
+                .joined
+                .groups()
+                .statuses()
+                .into_iter()
+                .map(|status| status.group);
             let groups: Vec<_> = held.filter(|group| left.insert(*group)).collect();
             if groups.is_empty() {
                 return;
             }
-            futures_util::future::join_all(groups.into_iter().map(|group| self.leave_until_done(group))).await;
+            futures_util::future::join_all(
+                groups.into_iter().map(|group| self.leave_until_done(group)),
+            )
+            .await;
             self.wait_for_child().await;
         }
     }
@@ -148,11 +217,16 @@ impl GroupLeadership {
                 .is_some_and(|own| own.modulus > Some(parent.modulus))
         };
         let mut states = self.joined.meta.watch();
-        let has_row = states.wait_for(|state| !state.running_split().is_some_and(|(parent, _)| has_split(parent)));
+        let has_row = states.wait_for(|state| {
+            !state
+                .running_split()
+                .is_some_and(|(parent, _)| has_split(parent))
+        });
         let _in_time = tokio::time::timeout(ANSWER_LIMIT, has_row).await.is_ok();
     }
 
-    /// On a busy machine, the other replicas may have been silent for too long to lead at once. So this tries again.
+    /// On a busy machine, the other replicas may have been silent for too long to lead at once. So
+    /// this tries again.
     async fn leave_until_done(&self, group: GroupId) {
         let mut changes = self.joined.groups().changes();
         let status = || self.joined.groups().status(group);
@@ -168,11 +242,15 @@ impl GroupLeadership {
         }
     }
 
-    /// Whether the group would stop without this node, at least until an election, and another node that stays up has a
-    /// copy.
+    /// Whether the group would stop without this node, at least until an election, and another node
+    /// that stays up has a copy.
     fn needs_this_node(&self, status: &GroupStatus) -> bool {
         // Until the change that takes this node's vote away is agreed, the group needs that vote.
-        let decides_alone = !status.agreed || status.voters.iter().any(|voters| *voters == [status.replica]);
+        let decides_alone = !status.agreed
+            || status
+                .voters
+                .iter()
+                .any(|voters| *voters == [status.replica]);
         if !decides_alone && !status.is_leader() {
             return false;
         }
@@ -183,33 +261,69 @@ impl GroupLeadership {
             Some(NodePresence::Leaving) => false,
             Some(NodePresence::Down) | None => is_heard(status, replica),
         };
-        status.members.iter().any(|(replica, node)| *node != self.joined.node() && stays(*replica, *node))
+        status
+            .members
+            .iter()
+            .any(|(replica, node)| *node != self.joined.node() && stays(*replica, *node))
     }
 
     async fn leave(&self, status: GroupStatus) {
         let lag = |replica: &ReplicaId| status.lag(*replica).unwrap_or(u64::MAX);
         let view = self.view.borrow().clone();
         let is_slow = |replica: &ReplicaId| {
-            status.members.get(replica).and_then(|node| view.node(*node)).is_some_and(|said| said.disk_slow)
+            status
+                .members
+                .get(replica)
+                .and_then(|node| view.node(*node))
+                .is_some_and(|said| said.disk_slow)
         };
         let is_damaged = |replica: &ReplicaId| {
-            status.members.get(replica).and_then(|node| view.node(*node)).is_some_and(|said| said.data_damaged)
+            status
+                .members
+                .get(replica)
+                .and_then(|node| view.node(*node))
+                .is_some_and(|said| said.data_damaged)
         };
         let able = |replica: &ReplicaId| {
             let keeps_up = is_heard(&status, *replica) && keeps_up(&status, *replica);
-            *replica != status.replica && keeps_up && (!is_slow(replica) || is_slow(&status.replica))
+            *replica != status.replica
+                && keeps_up
+                && (!is_slow(replica) || is_slow(&status.replica))
         };
-        let decides_alone = status.voters.iter().all(|voters| *voters == [status.replica]);
+        let decides_alone = status
+            .voters
+            .iter()
+            .all(|voters| *voters == [status.replica]);
         let candidates: Vec<ReplicaId> = if decides_alone {
-            // A group has one vote or three. Until a third node has a copy, the only vote can move to a node that is to have one.
+            // A group has one vote or three. Until a third node has a copy, the only vote can move
+            // to a node that is to have one.
             let state = self.joined.meta.state();
-            let row = state.placement_rows().find(|(group, _)| *group == status.group).map(|(_, row)| row);
-            let to_vote = row.into_iter().flat_map(|row| &row.replicas).filter(|placed| !placed.learner);
-            let close = |replica: &ReplicaId| able(replica) && lag(replica) <= self.limits.caught_up;
-            to_vote.map(|placed| placed.replica).filter(close).min_by_key(lag).into_iter().collect()
+            let row = state
+                .placement_rows()
+                .find(|(group, _)| *group == status.group)
+                .map(|(_, row)| row);
+            let to_vote = row
+                .into_iter()
+                .flat_map(|row| &row.replicas)
+                .filter(|placed| !placed.learner);
+            let close =
+                |replica: &ReplicaId| able(replica) && lag(replica) <= self.limits.caught_up;
+            to_vote
+                .map(|placed| placed.replica)
+                .filter(close)
+                .min_by_key(lag)
+                .into_iter()
+                .collect()
         } else {
-            let mut voters: Vec<_> = status.voters.iter().flatten().copied().filter(able).collect();
-            // Among equally close voters, each group prefers another one. Otherwise one node would get all groups.
+            let mut voters: Vec<_> = status
+                .voters
+                .iter()
+                .flatten()
+                .copied()
+                .filter(able)
+                .collect();
+            // Among equally close voters, each group prefers another one. Otherwise one node would
+            // get all groups.
             if let (GroupId::Partition(partition), false) = (status.group, voters.is_empty()) {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
@@ -219,21 +333,31 @@ impl GroupLeadership {
             voters.retain(|replica| !has_sound_voter || !is_damaged(replica));
             voters
         };
-        let Some((replica, node)) = self.choose_successor(&status, &candidates).await else { return };
+        let Some((replica, node)) = self.choose_successor(&status, &candidates).await else {
+            return;
+        };
         let handed = if decides_alone {
             self.hand_over_only_vote(status.group, node, replica).await
         } else {
             self.hand_over(status.group, node, replica).await
         };
         if let Err(error) = handed
-            && self.joined.groups().status(status.group).is_some_and(|status| status.is_leader())
+            && self
+                .joined
+                .groups()
+                .status(status.group)
+                .is_some_and(|status| status.is_leader())
         {
             tracing::warn!(group = %status.group, %error, "not handed over: its next owner is elected instead");
         }
     }
 
     /// The first of the candidates that answers promptly, else the first that answers at all.
-    async fn choose_successor(&self, status: &GroupStatus, candidates: &[ReplicaId]) -> Option<(ReplicaId, NodeId)> {
+    async fn choose_successor(
+        &self,
+        status: &GroupStatus,
+        candidates: &[ReplicaId],
+    ) -> Option<(ReplicaId, NodeId)> {
         for limit in [PROMPT_ANSWER, ANSWER_LIMIT] {
             for replica in candidates {
                 if let Some(node) = status.members.get(replica).copied()
@@ -249,5 +373,8 @@ impl GroupLeadership {
 
 /// Whether a replica has answered its leader lately.
 pub fn is_heard(status: &GroupStatus, replica: ReplicaId) -> bool {
-    status.heard.get(&replica).is_some_and(|heard| *heard < HEARD_LATELY)
+    status
+        .heard
+        .get(&replica)
+        .is_some_and(|heard| *heard < HEARD_LATELY)
 }

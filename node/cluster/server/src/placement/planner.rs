@@ -1,6 +1,7 @@
 //! Changes the placement table where the nodes have changed, a few rows at a time.
 //!
-//! Every node runs the planner, so that it knows since when a node is silent. Only the leader of the meta group proposes.
+//! Every node runs the planner, so that it knows since when a node is silent. Only the leader of
+//! the meta group proposes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use callboard_cluster_core::placement::{
     LivenessConfig, LivenessTracker, MoveLimits, NodeStanding, PlacementNode, propose,
 };
 use callboard_cluster_core::voters;
-use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement, StoredRole};
+use callboard_machine::meta::{
+    MetaCommand, MetaState, PartitionRecord, ReplicaPlacement, StoredRole,
+};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};
 
@@ -23,7 +26,8 @@ use super::splits::{next_split, target_for_nodes};
 use crate::joined_node::JoinedNode;
 use crate::meta_records::is_replaced;
 
-/// A node that gossip has not seen for this long is lost: other nodes get replicas in place of its own.
+/// A node that gossip has not seen for this long is lost: other nodes get replicas in place of its
+/// own.
 const LOST_AFTER: Duration = Duration::from_secs(300);
 
 /// Proposes the rows of the meta group, of the partitions and of the registry's group.
@@ -38,18 +42,27 @@ pub struct PlacementPlanner {
 impl PlacementPlanner {
     /// Plans until the tasks stop.
     pub async fn run(self) {
-        let mut nodes = LivenessTracker::new(LivenessConfig { lost_after: LOST_AFTER, ..LivenessConfig::default() });
+        let mut nodes = LivenessTracker::new(LivenessConfig {
+            lost_after: LOST_AFTER,
+            ..LivenessConfig::default()
+        });
         let mut voting = LivenessTracker::new(voters::LIVENESS);
         let mut changes = self.joined.groups().changes();
         loop {
             let state = self.joined.meta.state();
             self.gossip.observe(&mut nodes, &state);
             self.gossip.observe(&mut voting, &state);
-            let status = self.joined.groups().status(GroupId::Meta).filter(GroupStatus::is_leader);
+            let status = self
+                .joined
+                .groups()
+                .status(GroupId::Meta)
+                .filter(GroupStatus::is_leader);
             if let Some(status) = status {
                 let now = clock::monotonic();
-                let stops = |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
-                let is_replaced = |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
+                let stops =
+                    |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
+                let is_replaced =
+                    |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
                 let standing = |nodes: &LivenessTracker, node| match is_replaced(node) {
                     // It must not count as a node that could come back: groups would wait for it.
                     true => NodeStanding::Out,
@@ -57,16 +70,26 @@ impl PlacementPlanner {
                 };
                 let voting_members = members(&state, |node| standing(&voting, node));
                 let target = voters::target(&voting_members, &observed(&status, &state.meta));
-                let meta = target.and_then(|target| replaced(&state.meta, &target, state.next_replica));
+                let meta =
+                    target.and_then(|target| replaced(&state.meta, &target, state.next_replica));
                 let next = match meta {
-                    Some(replicas) if state.meta.is_settled() || is_stuck(&state.meta, &voting_members) => {
-                        Some(MetaCommand::PlaceMeta { version: state.meta.version + 1, replicas })
+                    Some(replicas)
+                        if state.meta.is_settled() || is_stuck(&state.meta, &voting_members) =>
+                    {
+                        Some(MetaCommand::PlaceMeta {
+                            version: state.meta.version + 1,
+                            replicas,
+                        })
                     }
                     Some(_) | None => {
                         let members = members(&state, |node| standing(&nodes, node));
-                        self.next_change(&state, &members).or_else(|| next_registry_row(&state, &members)).or_else(
-                            || remove_silent_nodes(&state, |node| nodes.is_lost(node, now) || is_replaced(node)),
-                        )
+                        self.next_change(&state, &members)
+                            .or_else(|| next_registry_row(&state, &members))
+                            .or_else(|| {
+                                remove_silent_nodes(&state, |node| {
+                                    nodes.is_lost(node, now) || is_replaced(node)
+                                })
+                            })
                     }
                 };
                 if let Some(command) = next {
@@ -82,63 +105,123 @@ impl PlacementPlanner {
         }
     }
 
-    /// Splits come before moves, because the table for fewer partitions would move more data. But they do not hold up the
-    /// moves that a node needs which is down, leaves or has trouble with its disk.
+    /// Splits come before moves, because the table for fewer partitions would move more data. But
+    /// they do not hold up the moves that a node needs which is down, leaves or has trouble with
+    /// its disk.
     fn next_change(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
-        // A new node counts at once. So it gets its share of the halves, and not first a copy of the whole.
+        // A new node counts at once. So it gets its share of the halves, and not first a copy of
+        // the whole.
         let answers = |member: &&PlacementNode| {
-            matches!(member.standing, NodeStanding::Live | NodeStanding::Down) && self.gossip.is_live(member.node)
+            matches!(member.standing, NodeStanding::Live | NodeStanding::Down)
+                && self.gossip.is_live(member.node)
         };
         let is_fit = |node: NodeId| {
-            members.iter().filter(answers).any(|member| member.node == node)
+            members
+                .iter()
+                .filter(answers)
+                .any(|member| member.node == node)
                 && !self.gossip.is_damaged(node)
                 && !self.gossip.is_disk_short(node)
                 && !self.gossip.is_disk_slow(node)
         };
-        let split =
-            target_for_nodes(state, members.iter().filter(answers).count()).or_else(|| next_split(state, is_fit));
-        let all_are_fit = || state.partitions.values().flat_map(|row| &row.replicas).all(|placed| is_fit(placed.node));
+        let split = target_for_nodes(state, members.iter().filter(answers).count())
+            .or_else(|| next_split(state, is_fit));
+        let all_are_fit = || {
+            state
+                .partitions
+                .values()
+                .flat_map(|row| &row.replicas)
+                .all(|placed| is_fit(placed.node))
+        };
         let moves_wait = state.partition_map().count() < state.target_partitions() && all_are_fit();
-        split.or_else(|| if moves_wait { None } else { self.next_row(state, members) })
+        split.or_else(|| {
+            if moves_wait {
+                None
+            } else {
+                self.next_row(state, members)
+            }
+        })
     }
 
     /// The next move, as long as few enough groups move.
     fn next_row(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
         let settings = state.settings.as_ref()?;
-        let moving = state.partitions.values().filter(|row| !row.is_settled()).count();
+        let moving = state
+            .partitions
+            .values()
+            .filter(|row| !row.is_settled())
+            .count();
         let may_change = |row: &PartitionRecord| {
-            row.initialized && (row.is_settled() && moving < self.limits.moves || is_stuck(row, members))
+            row.initialized
+                && (row.is_settled() && moving < self.limits.moves || is_stuck(row, members))
         };
         if !state.partitions.values().any(may_change) {
             return None;
         }
-        let table = propose(members, &table(state), state.partition_map().count(), settings.replicas);
-        state.partitions.iter().filter(|(_, row)| may_change(row)).find_map(|(&partition, row)| {
-            let replicas = replaced(row, table.row(partition)?, state.next_replica)?;
-            // A row that splits keeps its replicas. Its only vote may still move, if that copy is damaged and cannot split.
-            let is_kept = |placed: &ReplicaPlacement| row.replicas.iter().any(|old| old.replica == placed.replica);
-            let may_place = !row.is_splitting || replicas.len() == row.replicas.len() && replicas.iter().all(is_kept);
-            may_place.then_some(MetaCommand::Place { partition, version: row.version + 1, replicas })
-        })
+        let table = propose(
+            members,
+            &table(state),
+            state.partition_map().count(),
+            settings.replicas,
+        );
+        state
+            .partitions
+            .iter()
+            .filter(|(_, row)| may_change(row))
+            .find_map(|(&partition, row)| {
+                let replicas = replaced(row, table.row(partition)?, state.next_replica)?;
+                // A row that splits keeps its replicas. Its only vote may still move, if that copy
+                // is damaged and cannot split.
+                let is_kept = |placed: &ReplicaPlacement| {
+                    row.replicas.iter().any(|old| old.replica == placed.replica)
+                };
+                let may_place = !row.is_splitting
+                    || replicas.len() == row.replicas.len() && replicas.iter().all(is_kept);
+                may_place.then_some(MetaCommand::Place {
+                    partition,
+                    version: row.version + 1,
+                    replicas,
+                })
+            })
     }
 
-    /// Where groups have one voter, a damaged node gives its votes to a node with a copy, as one that stops does.
+    /// Where groups have one voter, a damaged node gives its votes to a node with a copy, as one
+    /// that stops does.
     fn has_damaged_only_votes(&self, node: NodeId, state: &MetaState) -> bool {
         self.gossip.is_damaged(node) && state.meta.voters().count() == 1
     }
 
     /// Whether a storage node is about to stop. This node knows that of itself before gossip does.
     fn stops(&self, node: NodeId, state: &MetaState) -> bool {
-        let stores = state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Storage);
-        stores && if node == self.joined.node() { self.leadership.is_stopping() } else { self.gossip.is_stopping(node) }
+        let stores = state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.role == StoredRole::Storage);
+        stores
+            && if node == self.joined.node() {
+                self.leadership.is_stopping()
+            } else {
+                self.gossip.is_stopping(node)
+            }
     }
 }
 
-/// Removes a node from the registry that has been down for long and holds no replica. Otherwise apps that come and go, each
-/// with a node of its own, would make the registry grow for ever, and each new owner waits for the leases of all nodes in it. A
-/// node that comes back registers again.
-pub fn remove_silent_nodes(state: &MetaState, is_lost: impl Fn(NodeId) -> bool) -> Option<MetaCommand> {
-    let holds = |node: NodeId| state.placement_rows().any(|(_, row)| row.possible_replica_on(node).is_some());
-    let node = state.nodes.keys().copied().find(|node| is_lost(*node) && !holds(*node))?;
+/// Removes a node from the registry that has been down for long and holds no replica. Otherwise
+/// apps that come and go, each with a node of its own, would make the registry grow for ever, and
+/// each new owner waits for the leases of all nodes in it. A node that comes back registers again.
+pub fn remove_silent_nodes(
+    state: &MetaState,
+    is_lost: impl Fn(NodeId) -> bool,
+) -> Option<MetaCommand> {
+    let holds = |node: NodeId| {
+        state
+            .placement_rows()
+            .any(|(_, row)| row.possible_replica_on(node).is_some())
+    };
+    let node = state
+        .nodes
+        .keys()
+        .copied()
+        .find(|node| is_lost(*node) && !holds(*node))?;
     Some(MetaCommand::RemoveNode { node })
 }

@@ -1,4 +1,5 @@
-//! Places the registry's group on the nodes of the meta group, because both need the same number of votes.
+//! Places the registry's group on the nodes of the meta group, because both need the same number of
+//! votes.
 //!
 //! The first row names one node, and that node forms the group.
 
@@ -16,7 +17,10 @@ use crate::joined_node::JoinedNode;
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// The next change of the registry's row.
-pub(super) fn next_registry_row(state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
+pub(super) fn next_registry_row(
+    state: &MetaState,
+    members: &[PlacementNode],
+) -> Option<MetaCommand> {
     if !state.meta.is_settled() {
         return None;
     }
@@ -29,25 +33,46 @@ pub(super) fn next_registry_row(state: &MetaState, members: &[PlacementNode]) ->
         }
         Some(_) | None => {
             // A node that stops cannot form the group.
-            let is_live = |node| members.iter().any(|one| one.node == node && one.standing == NodeStanding::Live);
-            let first = state.meta.replicas.iter().find(|placed| !placed.learner && is_live(placed.node))?;
-            vec![ReplicaPlacement { replica: ReplicaId(state.next_replica), ..*first }]
+            let is_live = |node| {
+                members
+                    .iter()
+                    .any(|one| one.node == node && one.standing == NodeStanding::Live)
+            };
+            let first = state
+                .meta
+                .replicas
+                .iter()
+                .find(|placed| !placed.learner && is_live(placed.node))?;
+            vec![ReplicaPlacement {
+                replica: ReplicaId(state.next_replica),
+                ..*first
+            }]
         }
     };
     let version = row.map_or(0, |row| row.version) + 1;
-    Some(MetaCommand::Place { partition: PartitionId::REGISTRY, version, replicas })
+    Some(MetaCommand::Place {
+        partition: PartitionId::REGISTRY,
+        version,
+        replicas,
+    })
 }
 
 /// The replica of `node` that has to form the group.
 fn forming_replica(row: &PartitionRecord, node: NodeId) -> Option<ReplicaId> {
-    row.on(node).filter(|_| !row.initialized).map(|placed| placed.replica)
+    row.on(node)
+        .filter(|_| !row.initialized)
+        .map(|placed| placed.replica)
 }
 
 /// Forms the registry's group when the table says that this node has to.
 pub(super) async fn form_registry(joined: Arc<JoinedNode>) {
     let mut meta = joined.meta.watch();
     loop {
-        let row = meta.borrow_and_update().partitions.get(&PartitionId::REGISTRY).cloned();
+        let row = meta
+            .borrow_and_update()
+            .partitions
+            .get(&PartitionId::REGISTRY)
+            .cloned();
         let work = async {
             match row.and_then(|row| forming_replica(&row, joined.node())) {
                 Some(replica) => form_registry_as(&joined, replica).await,
@@ -65,11 +90,19 @@ pub(super) async fn form_registry(joined: Arc<JoinedNode>) {
 
 async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
     let partition = PartitionId::REGISTRY;
-    if let Err(error) = joined.groups().reset(GroupId::Partition(partition), replica).await {
+    if let Err(error) = joined
+        .groups()
+        .reset(GroupId::Partition(partition), replica)
+        .await
+    {
         tracing::warn!(%error, "the registry's group does not begin yet");
         return tokio::time::sleep(AGAIN).await;
     }
-    if let Err(error) = joined.meta.propose(MetaCommand::GroupInitialized { partition }).await {
+    if let Err(error) = joined
+        .meta
+        .propose(MetaCommand::GroupInitialized { partition })
+        .await
+    {
         tracing::info!(%error, "the registry's group waits for the meta group");
     }
     // This node learns of the answer a little later.

@@ -1,4 +1,5 @@
-//! Makes this node hold a replica of each group whose row names it, and drop a replica that no settled row names.
+//! Makes this node hold a replica of each group whose row names it, and drop a replica that no
+//! settled row names.
 
 use std::sync::Arc;
 
@@ -14,10 +15,17 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     loop {
         let state = joined.meta.state();
-        // The child of a running split needs this node's vote, also if the parent here has got a snapshot without it.
-        let child = state.running_split().map(|(parent, row)| (GroupId::Partition(parent.child()), row));
+        // The child of a running split needs this node's vote, also if the parent here has got a
+        // snapshot without it.
+        let child = state
+            .running_split()
+            .map(|(parent, row)| (GroupId::Partition(parent.child()), row));
         for (group, row) in state.placement_rows().chain(child) {
-            let named = row.replicas.iter().find(|placed| placed.node == joined.node()).map(|placed| placed.replica);
+            let named = row
+                .replicas
+                .iter()
+                .find(|placed| placed.node == joined.node())
+                .map(|placed| placed.replica);
             let held = joined.groups().status(group).map(|status| status.replica);
             let row = PlacementRow {
                 named,

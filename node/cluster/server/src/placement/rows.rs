@@ -1,18 +1,24 @@
-//! Converts the placement table and the groups to the types of the core, and its answers to rows of the table.
+//! Converts the placement table and the groups to the types of the core, and its answers to rows of
+//! the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_cluster_core::placement::{
     NodeStanding, ObservedGroup, PlacementNode, PlacementTable, Replica, TargetRow, VotingRole,
 };
-use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole};
+use callboard_machine::meta::{
+    MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
+};
 use callboard_raft::GroupStatus;
 use callboard_types::{NodeId, PartitionId, ReplicaId};
 
 use crate::health::keeps_up;
 
 /// The registered nodes. `standing` tells the state of those that may hold replicas.
-pub(super) fn members(state: &MetaState, standing: impl Fn(NodeId) -> NodeStanding) -> Vec<PlacementNode> {
+pub(super) fn members(
+    state: &MetaState,
+    standing: impl Fn(NodeId) -> NodeStanding,
+) -> Vec<PlacementNode> {
     let member = |(&node, record): (&NodeId, &NodeRecord)| PlacementNode {
         node,
         zone: record.zone.as_str().into(),
@@ -27,40 +33,78 @@ pub(super) fn members(state: &MetaState, standing: impl Fn(NodeId) -> NodeStandi
 
 /// The committed table, in the types of the core.
 pub fn table(state: &MetaState) -> PlacementTable {
-    let count = state.settings.as_ref().map_or(0, |_| state.partition_map().count());
-    let row = |number| state.partitions.get(&PartitionId(number)).filter(|row| !row.replicas.is_empty()).map(wanted);
-    PlacementTable { rows: (0..count).map(row).collect() }
+    let count = state
+        .settings
+        .as_ref()
+        .map_or(0, |_| state.partition_map().count());
+    let row = |number| {
+        state
+            .partitions
+            .get(&PartitionId(number))
+            .filter(|row| !row.replicas.is_empty())
+            .map(wanted)
+    };
+    PlacementTable {
+        rows: (0..count).map(row).collect(),
+    }
 }
 
 /// A row in the types of the core.
 pub(super) fn wanted(row: &PartitionRecord) -> TargetRow {
     let replica = |placed: &ReplicaPlacement| Replica {
         node: placed.node,
-        role: if placed.learner { VotingRole::Learner } else { VotingRole::Voter },
+        role: if placed.learner {
+            VotingRole::Learner
+        } else {
+            VotingRole::Voter
+        },
     };
     let replicas: Vec<_> = row.replicas.iter().map(replica).collect();
-    let leader = replicas.iter().find(|one| one.role == VotingRole::Voter).or(replicas.first());
+    let leader = replicas
+        .iter()
+        .find(|one| one.role == VotingRole::Voter)
+        .or(replicas.first());
     let leader = leader.map_or(NodeId(0), |one| one.node);
     TargetRow { replicas, leader }
 }
 
-/// The replicas that `row` should have. A replica that stays keeps its id. `None`: the row has them already.
-pub(super) fn replaced(row: &PartitionRecord, target: &TargetRow, next_replica: u64) -> Option<Vec<ReplicaPlacement>> {
+/// The replicas that `row` should have. A replica that stays keeps its id. `None`: the row has them
+/// already.
+pub(super) fn replaced(
+    row: &PartitionRecord,
+    target: &TargetRow,
+    next_replica: u64,
+) -> Option<Vec<ReplicaPlacement>> {
     let mut fresh = next_replica;
     let mut ordered: Vec<&Replica> = target.replicas.iter().collect();
     // The preferred leader is the first voter.
-    ordered.sort_by_key(|replica| (replica.role != VotingRole::Voter, replica.node != target.leader));
+    ordered.sort_by_key(|replica| {
+        (
+            replica.role != VotingRole::Voter,
+            replica.node != target.leader,
+        )
+    });
     let mut placement = |replica: &Replica| {
-        let held = row.possible_replica_on(replica.node).map(|placed| placed.replica);
+        let held = row
+            .possible_replica_on(replica.node)
+            .map(|placed| placed.replica);
         let id = held.unwrap_or_else(|| {
             fresh += 1;
             ReplicaId(fresh - 1)
         });
-        ReplicaPlacement { node: replica.node, replica: id, learner: replica.role == VotingRole::Learner }
+        ReplicaPlacement {
+            node: replica.node,
+            replica: id,
+            learner: replica.role == VotingRole::Learner,
+        }
     };
     let replicas: Vec<_> = ordered.into_iter().map(&mut placement).collect();
     let same = |a: &[ReplicaPlacement], b: &[ReplicaPlacement]| {
-        let set = |row: &[ReplicaPlacement]| row.iter().map(|one| (one.node, one.learner)).collect::<BTreeSet<_>>();
+        let set = |row: &[ReplicaPlacement]| {
+            row.iter()
+                .map(|one| (one.node, one.learner))
+                .collect::<BTreeSet<_>>()
+        };
         set(a) == set(b) && a.first().map(|one| one.node) == b.first().map(|one| one.node)
     };
     (!same(&replicas, &row.replicas)).then_some(replicas)
@@ -74,7 +118,8 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
     let voters = sets.next().map(|set| nodes(set)).unwrap_or_default();
     let incoming = sets.next().map(|set| nodes(set));
     let learners = nodes(&status.learners());
-    // A replica that does not answer, or lacks old entries, gets neither a vote nor the leadership, however few they are.
+    // A replica that does not answer, or lacks old entries, gets neither a vote nor the leadership,
+    // however few they are.
     let behind: BTreeMap<_, _> = status
         .members
         .iter()
@@ -95,8 +140,13 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
     }
 }
 
-/// Whether the group moves to a node that is down or leaves. Such a row is planned again before it is settled.
+/// Whether the group moves to a node that is down or leaves. Such a row is planned again before it
+/// is settled.
 pub(super) fn is_stuck(row: &PartitionRecord, members: &[PlacementNode]) -> bool {
-    let is_live = |node| members.iter().any(|member| member.node == node && member.standing == NodeStanding::Live);
+    let is_live = |node| {
+        members
+            .iter()
+            .any(|member| member.node == node && member.standing == NodeStanding::Live)
+    };
     !row.is_settled() && row.replicas.iter().any(|placed| !is_live(placed.node))
 }

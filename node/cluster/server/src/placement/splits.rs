@@ -1,7 +1,8 @@
-//! When partitions split. `raft/machine/src/meta/split.rs` has the steps, and the owner of each partition carries them out.
+//! When partitions split. `raft/machine/src/meta/split.rs` has the steps, and the owner of each
+//! partition carries them out.
 //!
-//! Few partitions are best for speed, because each commit then carries more writes. More are needed to give each node its
-//! share, and to keep a copy small enough to move.
+//! Few partitions are best for speed, because each commit then carries more writes. More are needed
+//! to give each node its share, and to keep a copy small enough to move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,8 @@ const PARTITIONS_PER_NODE: usize = 2;
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
 /// How often a node with a running split looks whether it owns the child.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A split usually takes less than a second. One that waits for a hanging subscriber takes about 45 s.
+/// A split usually takes less than a second. One that waits for a hanging subscriber takes about 45
+/// s.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Notices when the wanted splits make no progress.
@@ -43,41 +45,71 @@ impl SplitProgress {
     pub fn observe(&mut self, state: &MetaState, now: Instant) -> Option<Problem> {
         let (map, target) = (state.partition_map(), state.target_partitions());
         let count = map.count();
-        let step = SplitStep { partitions: count, is_running: state.running_split().is_some() };
-        let since = self.waiting.filter(|(seen, _)| *seen == step).map_or(now, |(_, since)| since);
+        let step = SplitStep {
+            partitions: count,
+            is_running: state.running_split().is_some(),
+        };
+        let since = self
+            .waiting
+            .filter(|(seen, _)| *seen == step)
+            .map_or(now, |(_, since)| since);
         self.waiting = (count < target).then_some((step, since));
         if self.waiting.is_none() || now.saturating_since(since) < STALLED_AFTER {
             return None;
         }
         let (overdue, advice) = if step.is_running {
-            ("ended", "look for long turns with `callboard calls`, and read the logs of that partition's nodes")
+            (
+                "ended",
+                "look for long turns with `callboard calls`, and read the logs of that \
+                 partition's nodes",
+            )
         } else {
-            ("begun", "solve the problems of that partition's nodes; if it moves, wait for the end of the move")
+            (
+                "begun",
+                "solve the problems of that partition's nodes; if it moves, wait for the end of \
+                 the move",
+            )
         };
         let partition = map.next_to_split().partition.0;
         let what = format!(
-            "the cluster stays at {count} of {target} partitions: the split of partition {partition} has not {overdue}"
+            "the cluster stays at {count} of {target} partitions: the split of partition \
+             {partition} has not {overdue}"
         );
         Some(Problem::new(ProblemKind::SplitStalled, what, advice))
     }
 }
 
-/// For the planner: raises the target if so many storage nodes need more partitions. A single node needs only one.
+/// For the planner: raises the target if so many storage nodes need more partitions. A single node
+/// needs only one.
 pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
-    let wanted = u32::try_from(PARTITIONS_PER_NODE * nodes).ok().filter(|_| nodes > 1 && splits_by_itself(state))?;
+    let wanted = u32::try_from(PARTITIONS_PER_NODE * nodes)
+        .ok()
+        .filter(|_| nodes > 1 && splits_by_itself(state))?;
     raise_target(state, wanted)
 }
 
-/// For the planner: begins the next split, if one is wanted, and its partition is at rest on nodes that are `fit`.
-pub(super) fn next_split(state: &MetaState, is_fit: impl Fn(NodeId) -> bool) -> Option<MetaCommand> {
+/// For the planner: begins the next split, if one is wanted, and its partition is at rest on nodes
+/// that are `fit`.
+pub(super) fn next_split(
+    state: &MetaState,
+    is_fit: impl Fn(NodeId) -> bool,
+) -> Option<MetaCommand> {
     let map = state.partition_map();
     let partition = map.next_to_split().partition;
-    let row = state.partitions.get(&partition).filter(|_| map.count() < state.target_partitions())?;
-    (row.is_at_rest() && row.replicas.iter().all(|placed| is_fit(placed.node)))
-        .then_some(MetaCommand::BeginSplit { partition, version: row.version + 1 })
+    let row = state
+        .partitions
+        .get(&partition)
+        .filter(|_| map.count() < state.target_partitions())?;
+    (row.is_at_rest() && row.replicas.iter().all(|placed| is_fit(placed.node))).then_some(
+        MetaCommand::BeginSplit {
+            partition,
+            version: row.version + 1,
+        },
+    )
 }
 
-/// Tells the meta group what only the leaders of partitions know, and lists a stalled split, until the tasks stop.
+/// Tells the meta group what only the leaders of partitions know, and lists a stalled split, until
+/// the tasks stop.
 pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     let mut measure_at = clock::runtime() + MEASURE_EVERY;
@@ -85,12 +117,20 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     loop {
         let state = joined.meta.state();
         // The few nodes of the meta group are enough to say it.
-        let stalled = progress.observe(&state, clock::monotonic()).filter(|_| state.meta.on(joined.node()).is_some());
-        joined.tasks().problems().set(ProblemKind::SplitStalled, stalled);
+        let stalled = progress
+            .observe(&state, clock::monotonic())
+            .filter(|_| state.meta.on(joined.node()).is_some());
+        joined
+            .tasks()
+            .problems()
+            .set(ProblemKind::SplitStalled, stalled);
         let child = state.running_split().map(|(parent, _)| parent.child());
         let child = child.filter(|child| joined.groups().partition(*child).is_some());
         let mut command = match child {
-            Some(child) => joined.owners().epoch(child).map(|_| MetaCommand::FinishSplit { child }),
+            Some(child) => joined
+                .owners()
+                .epoch(child)
+                .map(|_| MetaCommand::FinishSplit { child }),
             None => forgotten_split(&state, &joined.groups().statuses()),
         };
         if command.is_none() && clock::runtime() >= measure_at {
@@ -116,25 +156,39 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     }
 }
 
-/// The mean counts, and not the largest partition: no split makes one large bucket or topic smaller.
+/// The mean counts, and not the largest partition: no split makes one large bucket or topic
+/// smaller.
 async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaCommand> {
     let count = state.partition_map().count();
-    if !splits_by_itself(state) || count < state.target_partitions() || joined.groups().partitions().is_empty() {
+    if !splits_by_itself(state)
+        || count < state.target_partitions()
+        || joined.groups().partitions().is_empty()
+    {
         return None;
     }
     let bytes = joined.groups().mean_partition_bytes().await?;
     raise_target(state, count + 1).filter(|_| bytes > joined.local.config.split_size)
 }
 
-/// After a recovery, the table may be older than a split. It then goes through the steps again, and finds the child.
+/// After a recovery, the table may be older than a split. It then goes through the steps again, and
+/// finds the child.
 fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCommand> {
-    let is_known =
-        |status: &&GroupStatus| matches!(status.group, GroupId::Partition(id) if state.partitions.contains_key(&id));
-    raise_target(state, statuses.iter().filter(is_known).filter_map(|status| status.modulus).max()?)
+    let is_known = |status: &&GroupStatus| matches!(status.group, GroupId::Partition(id) if state.partitions.contains_key(&id));
+    raise_target(
+        state,
+        statuses
+            .iter()
+            .filter(is_known)
+            .filter_map(|status| status.modulus)
+            .max()?,
+    )
 }
 
 fn splits_by_itself(state: &MetaState) -> bool {
-    state.settings.as_ref().is_some_and(|settings| settings.auto_split)
+    state
+        .settings
+        .as_ref()
+        .is_some_and(|settings| settings.auto_split)
 }
 
 fn raise_target(state: &MetaState, wanted: u32) -> Option<MetaCommand> {

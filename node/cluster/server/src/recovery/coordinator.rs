@@ -1,7 +1,8 @@
 //! Runs a recovery on the node that the operator has asked.
 //!
-//! It has the two phases of a two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978): every node that is
-//! left writes the proposal to disk, and only then does any of them begin.
+//! It has the two phases of a two-phase commit (Gray, "Notes on Data Base Operating Systems",
+//! 1978): every node that is left writes the proposal to disk, and only then does any of them
+//! begin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +25,9 @@ use crate::health::running_nodes;
 use crate::reports::{ReportClient, own_report};
 use crate::store::OpenedStore;
 
-/// A node writes the recovery to disk within this time. This is shorter than `GRACE` in `generation`: the first nodes have started again by
-/// then, and the node that still sends the recovery to others must not stop as one that was given up.
+/// A node writes the recovery to disk within this time. This is shorter than `GRACE` in
+/// `generation`: the first nodes have started again by then, and the node that still sends the
+/// recovery to others must not stop as one that was given up.
 const TELL_LIMIT: Duration = Duration::from_secs(4);
 
 /// Finds out what is lost, and proposes the recovery to all nodes that are left.
@@ -49,25 +51,56 @@ impl RecoveryCoordinator {
         // Nodes may have joined since this node last received the registry.
         let joined: BTreeSet<NodeId> = {
             let view = self.view.borrow();
-            view.nodes().map(|report| report.node).filter(|node| view.is_up(*node)).collect()
+            view.nodes()
+                .map(|report| report.node)
+                .filter(|node| view.is_up(*node))
+                .collect()
         };
-        if state.settings.as_ref().is_some_and(|settings| settings.ephemeral) {
+        if state
+            .settings
+            .as_ref()
+            .is_some_and(|settings| settings.ephemeral)
+        {
             return Err(Error::Ephemeral);
         }
-        let others = state.nodes.keys().copied().chain(joined).filter(|node| *node != me).collect::<BTreeSet<_>>();
-        let answers =
-            join_all(others.into_iter().map(|node| async move { (node, self.reports.ask_with_retries(node).await) }))
-                .await;
-        let mut reports = BTreeMap::from([(me, own_report(&self.store.groups, &*self.store.owners))]);
-        reports.extend(answers.into_iter().filter_map(|(node, report)| Some((node, report?))));
-        let seen = self.peers.identity().recovery_generation.max(*self.peers.generation_seen().borrow());
-        // The first answers are seconds old by now: their leaders may have heard a node just before it was lost.
+        let others = state
+            .nodes
+            .keys()
+            .copied()
+            .chain(joined)
+            .filter(|node| *node != me)
+            .collect::<BTreeSet<_>>();
+        let answers = join_all(
+            others
+                .into_iter()
+                .map(|node| async move { (node, self.reports.ask_with_retries(node).await) }),
+        )
+        .await;
+        let mut reports =
+            BTreeMap::from([(me, own_report(&self.store.groups, &*self.store.owners))]);
+        reports.extend(
+            answers
+                .into_iter()
+                .filter_map(|(node, report)| Some((node, report?))),
+        );
+        let seen = self
+            .peers
+            .identity()
+            .recovery_generation
+            .max(*self.peers.generation_seen().borrow());
+        // The first answers are seconds old by now: their leaders may have heard a node just before
+        // it was lost.
         let asked_again = reports.keys().filter(|node| **node != me);
-        let fresh =
-            join_all(asked_again.map(|node| async move { Some((*node, self.reports.ask(*node).await?)) })).await;
+        let fresh = join_all(
+            asked_again.map(|node| async move { Some((*node, self.reports.ask(*node).await?)) }),
+        )
+        .await;
         reports.extend(fresh.into_iter().flatten());
         let running = running_nodes(&reports, &self.view.borrow());
-        let silent = state.nodes.iter().filter(|(node, _)| !reports.contains_key(node) && running.contains(node));
+        let silent = state
+            .nodes
+            .iter()
+            .filter(|(node, _)| !reports.contains_key(node) && running.contains(node));
         let silent: Vec<_> = silent.map(|(_, record)| record.name.as_str()).collect();
         if !silent.is_empty() {
             return Err(Error::Silent(silent.join(", ")));
@@ -76,7 +109,8 @@ impl RecoveryCoordinator {
         losses(&state, &reports, now.max(seen.saturating_add(1)))
     }
 
-    /// Has all nodes that are left continue without the lost ones. All of them start again, this node included.
+    /// Has all nodes that are left continue without the lost ones. All of them start again, this
+    /// node included.
     pub async fn recover(&self) -> Result<RecoveryLosses, Error> {
         let losses = self.losses().await?;
         // Nodes that start again do not answer: a second recovery would count them as lost.
@@ -84,19 +118,34 @@ impl RecoveryCoordinator {
             return Err(Error::Begun);
         }
         let state = self.meta.state();
-        let name = |node: NodeId| state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.clone());
-        let proposed = wire::Recovery { proposed: true, ..losses.message(&state) };
+        let name = |node: NodeId| {
+            state
+                .nodes
+                .get(&node)
+                .map_or_else(|| node.to_string(), |record| record.name.clone())
+        };
+        let proposed = wire::Recovery {
+            proposed: true,
+            ..losses.message(&state)
+        };
         self.participant.take(&proposed).await?;
         for (node, told) in self.announce(&losses, &proposed).await {
-            told.map_err(|why| Error::Refused { node: name(node), why: why.to_string() })?;
+            told.map_err(|why| Error::Refused {
+                node: name(node),
+                why: why.to_string(),
+            })?;
         }
         tracing::warn!(
             generation = losses.recovery_generation,
             lost = losses.lost.len(),
             "nodes are given up for good"
         );
-        let begun = wire::Recovery { proposed: false, ..proposed };
-        // This node first: from here on the recovery has begun, even if this node fails before it has told the others.
+        let begun = wire::Recovery {
+            proposed: false,
+            ..proposed
+        };
+        // This node first: from here on the recovery has begun, even if this node fails before it
+        // has told the others.
         match self.participant.begin(losses.recovery_generation).await {
             Ok(true) => {}
             Ok(false) => return Err(Error::Begun),
@@ -117,7 +166,11 @@ impl RecoveryCoordinator {
         losses: &RecoveryLosses,
         recovery: &wire::Recovery,
     ) -> Vec<(NodeId, Result<wire::Nothing, LinkError>)> {
-        let others = losses.left.iter().copied().filter(|node| *node != self.store.node);
+        let others = losses
+            .left
+            .iter()
+            .copied()
+            .filter(|node| *node != self.store.node);
         let told = others.map(|node| {
             let asked = self.links.ask(node, recovery, TELL_LIMIT);
             async move { (node, asked.await) }

@@ -5,20 +5,25 @@
 pub enum Error {
     /// Every group has a majority among the nodes that have answered.
     #[error(
-        "every group has its majority: there is nothing to recover. Nodes that are down for good leave by themselves. \
-         If the status says that a node has lost writes, see `callboard help data`"
+        "every group has its majority: there is nothing to recover. Nodes that are down for good \
+         leave by themselves. If the status says that a node has lost writes, see `callboard \
+         help data`"
     )]
     Unharmed,
     /// All replicas of the meta group are lost. Has the names of their nodes.
     #[error(
-        "no node that is left has a copy of the cluster's registry: start one of {0}, or restore its data directory"
+        "no node that is left has a copy of the cluster's registry: start one of {0}, or restore \
+         its data directory"
     )]
     NoRegistry(String),
     /// The nodes must start again for a recovery, and these would lose their data by that.
     #[error("the cluster keeps nothing on disk (--ephemeral): start a new one")]
     Ephemeral,
     /// Gossip or a leader hears the nodes with these names, but they send no report.
-    #[error("{0} is up and does not answer: a recovery would give up all its data. Wait for it, or stop it first")]
+    #[error(
+        "{0} is up and does not answer: a recovery would give up all its data. Wait for it, or \
+         stop it first"
+    )]
     Silent(String),
     /// This node has accepted the proposal of another recovery, or is about to start again.
     #[error("a recovery is under way: look at `callboard status` in a moment")]

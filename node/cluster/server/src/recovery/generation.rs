@@ -1,4 +1,5 @@
-//! Keeps the recovery generation of a running node up to date, and stops a node that the cluster has given up.
+//! Keeps the recovery generation of a running node up to date, and stops a node that the cluster
+//! has given up.
 
 use std::io;
 use std::time::Duration;
@@ -12,11 +13,13 @@ use callboard_raft::Groups;
 use super::marks::{superseded_text, write_generation};
 use super::proposal::RecoveryParticipant;
 
-/// How long a node may have an older generation than others before it stops: the recovery may be on its way to it.
+/// How long a node may have an older generation than others before it stops: the recovery may be on
+/// its way to it.
 const GRACE: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Keeps the node's generation up to date. Returns, which stops the node, when the others have continued without it.
+/// Keeps the node's generation up to date. Returns, which stops the node, when the others have
+/// continued without it.
 pub async fn follow_generation(
     participant: RecoveryParticipant,
     groups: Groups,
@@ -41,8 +44,13 @@ pub async fn follow_generation(
                 Err(error) => Err(io::Error::other(error)),
             };
             match kept {
-                Ok(()) => peers.identify(NodeIdentity { recovery_generation: generation, ..known.as_ref().clone() }),
-                Err(error) => tracing::error!(%error, "the generation of the cluster cannot be kept"),
+                Ok(()) => peers.identify(NodeIdentity {
+                    recovery_generation: generation,
+                    ..known.as_ref().clone()
+                }),
+                Err(error) => {
+                    tracing::error!(%error, "the generation of the cluster cannot be kept")
+                }
             }
             continue;
         }
@@ -51,17 +59,21 @@ pub async fn follow_generation(
             behind = None;
             continue;
         }
-        // The node that runs the recovery may have failed before it told this one that the recovery has begun.
+        // The node that runs the recovery may have failed before it told this one that the recovery
+        // has begun.
         match participant.begin(met).await {
             Ok(true) => {
                 tracing::warn!(
-                    "the other nodes continue without nodes that are given up for good, and so does this one"
+                    "the other nodes continue without nodes that are given up for good, and so \
+                     does this one"
                 );
                 participant.start_again();
                 return tasks.stopping().await;
             }
             Ok(false) => {}
-            Err(error) => tracing::error!(%error, "it cannot be read whether this node takes part in a recovery"),
+            Err(error) => {
+                tracing::error!(%error, "it cannot be read whether this node takes part in a recovery")
+            }
         }
         if now.saturating_since(*behind.get_or_insert(now)) < GRACE {
             continue;

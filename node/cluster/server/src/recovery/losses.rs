@@ -1,4 +1,5 @@
-//! What a cluster has lost, computed from the reports of the nodes that are left. Pure: this asks no node.
+//! What a cluster has lost, computed from the reports of the nodes that are left. Pure: this asks
+//! no node.
 //!
 //! [`callboard_cluster_core::recovery`] decides the fate of each group.
 
@@ -15,7 +16,8 @@ use crate::status_report::StatusReport;
 /// What is lost, and how a recovery continues without it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryLosses {
-    /// The generation after the recovery: the wall clock in microseconds, and above every generation that the node has met.
+    /// The generation after the recovery: the wall clock in microseconds, and above every
+    /// generation that the node has met.
     pub recovery_generation: u64,
     /// Registered nodes that have not answered. The recovery gives them up for good.
     pub lost: BTreeSet<NodeId>,
@@ -23,47 +25,97 @@ pub struct RecoveryLosses {
     pub left: BTreeSet<NodeId>,
     /// Groups without a majority, each with the replica that continues alone.
     pub alone: BTreeMap<GroupId, (NodeId, ReplicaId)>,
-    /// Groups that have their majority and were moving to nodes that are all lost, each with a replica that it still has.
+    /// Groups that have their majority and were moving to nodes that are all lost, each with a
+    /// replica that it still has.
     pub stranded: BTreeMap<GroupId, (NodeId, ReplicaId)>,
     /// Partitions without any copy: they begin empty.
     pub gone: BTreeSet<PartitionId>,
 }
 
-/// What is lost if only the nodes of `reports` are left. Fails with [`Error::Unharmed`] or [`Error::NoRegistry`].
+/// What is lost if only the nodes of `reports` are left. Fails with [`Error::Unharmed`] or
+/// [`Error::NoRegistry`].
 pub(crate) fn losses(
     state: &MetaState,
     reports: &BTreeMap<NodeId, StatusReport>,
     generation: u64,
 ) -> Result<RecoveryLosses, Error> {
     let left: BTreeSet<NodeId> = reports.keys().copied().collect();
-    let lost: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| !left.contains(node)).collect();
+    let lost: BTreeSet<NodeId> = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| !left.contains(node))
+        .collect();
     let (alone, stranded) = (BTreeMap::new(), BTreeMap::new());
-    let mut losses =
-        RecoveryLosses { recovery_generation: generation, lost, left, alone, stranded, gone: BTreeSet::new() };
+    let mut losses = RecoveryLosses {
+        recovery_generation: generation,
+        lost,
+        left,
+        alone,
+        stranded,
+        gone: BTreeSet::new(),
+    };
     let map = state.partition_map();
-    // The child of a split may have no row: it is too new, or the table is too old. Its copies began as those of its parent.
-    let without_row = (map.count()..map.most()).map(PartitionId).map(|child| (GroupId::Partition(child), None));
+    // The child of a split may have no row: it is too new, or the table is too old. Its copies
+    // began as those of its parent.
+    let without_row = (map.count()..map.most())
+        .map(PartitionId)
+        .map(|child| (GroupId::Partition(child), None));
     // The keys that the latest copy of each partition has.
     let mut ranges: BTreeMap<PartitionId, HashRange> = BTreeMap::new();
-    for (group, row) in state.placement_rows().map(|(group, row)| (group, Some(row))).chain(without_row) {
-        let held = reports.iter().filter_map(|(node, report)| Some((*node, report.group(group)?)));
+    for (group, row) in state
+        .placement_rows()
+        .map(|(group, row)| (group, Some(row)))
+        .chain(without_row)
+    {
+        let held = reports
+            .iter()
+            .filter_map(|(node, report)| Some((*node, report.group(group)?)));
         let copies: Vec<_> = held
-            .map(|(node, report)| (ReplicaCopy { node, last: (report.last_term, report.last_log) }, report))
+            .map(|(node, report)| {
+                (
+                    ReplicaCopy {
+                        node,
+                        last: (report.last_term, report.last_log),
+                    },
+                    report,
+                )
+            })
             .collect();
-        let latest = copies.iter().max_by_key(|(copy, report)| (copy.last, report.modulus));
+        let latest = copies
+            .iter()
+            .max_by_key(|(copy, report)| (copy.last, report.modulus));
         let placed = || row.into_iter().flat_map(|row| &row.replicas);
-        let voters = || vec![placed().filter(|placed| !placed.learner).map(|placed| placed.node).collect()];
+        let voters = || {
+            vec![
+                placed()
+                    .filter(|placed| !placed.learner)
+                    .map(|placed| placed.node)
+                    .collect(),
+            ]
+        };
         let electorates = latest.map_or_else(voters, |(_, report)| report.electorates());
-        let fate = decide(&electorates, &copies.iter().map(|(copy, _)| *copy).collect::<Vec<_>>());
+        let fate = decide(
+            &electorates,
+            &copies.iter().map(|(copy, _)| *copy).collect::<Vec<_>>(),
+        );
         if let GroupId::Partition(partition) = group {
             let parent = map.parent_of(partition).map(|parent| parent.partition);
-            let unsplit = parent.and_then(|parent| ranges.get(&parent)).filter(|range| range.covers(partition));
+            let unsplit = parent
+                .and_then(|parent| ranges.get(&parent))
+                .filter(|range| range.covers(partition));
             match (unsplit.copied(), latest) {
-                // No copy is needed: the parent's has these keys. It splits again if the table has the child, or waits for it.
+                // No copy is needed: the parent's has these keys. It splits again if the table has
+                // the child, or waits for it.
                 (Some(range), _) if fate == GroupFate::Gone || row.is_none() => {
                     let is_due = row.is_some() || is_running_child(state, partition);
-                    let survivor = parent.and_then(|parent| losses.alone.get(&GroupId::Partition(parent)).copied());
-                    losses.alone.extend(survivor.filter(|_| is_due).map(|survivor| (group, survivor)));
+                    let survivor = parent
+                        .and_then(|parent| losses.alone.get(&GroupId::Partition(parent)).copied());
+                    losses.alone.extend(
+                        survivor
+                            .filter(|_| is_due)
+                            .map(|survivor| (group, survivor)),
+                    );
                     ranges.insert(partition, range);
                     continue;
                 }
@@ -75,17 +127,30 @@ pub(crate) fn losses(
             }
         }
         match (fate, group) {
-            (GroupFate::Unharmed, _) if row.is_none() || placed().any(|placed| losses.left.contains(&placed.node)) => {}
+            (GroupFate::Unharmed, _)
+                if row.is_none() || placed().any(|placed| losses.left.contains(&placed.node)) => {}
             (GroupFate::Unharmed, _) => {
-                losses.stranded.extend(latest.map(|(copy, report)| (group, (copy.node, report.replica))));
+                losses
+                    .stranded
+                    .extend(latest.map(|(copy, report)| (group, (copy.node, report.replica))));
             }
             (GroupFate::Alone(node), _) => {
                 // Of the copies with the latest entry, a sound one comes first.
                 let last = copies.iter().map(|(copy, _)| copy.last).max();
-                let mut equal = copies.iter().filter(|(copy, _)| Some(copy.last) == last).map(|(copy, _)| copy.node);
-                let node = equal.find(|node| !reports[node].is_damaged()).unwrap_or(node);
-                let replica = copies.iter().find(|(copy, _)| copy.node == node).map(|(_, report)| report.replica);
-                losses.alone.extend(replica.map(|replica| (group, (node, replica))));
+                let mut equal = copies
+                    .iter()
+                    .filter(|(copy, _)| Some(copy.last) == last)
+                    .map(|(copy, _)| copy.node);
+                let node = equal
+                    .find(|node| !reports[node].is_damaged())
+                    .unwrap_or(node);
+                let replica = copies
+                    .iter()
+                    .find(|(copy, _)| copy.node == node)
+                    .map(|(_, report)| report.replica);
+                losses
+                    .alone
+                    .extend(replica.map(|replica| (group, (node, replica))));
             }
             (GroupFate::Gone, GroupId::Partition(partition)) => drop(losses.gone.insert(partition)),
             (GroupFate::Gone, GroupId::Meta) => {
@@ -102,15 +167,24 @@ pub(crate) fn losses(
 }
 
 fn is_running_child(state: &MetaState, partition: PartitionId) -> bool {
-    state.running_split().is_some_and(|(parent, _)| parent.child() == partition)
+    state
+        .running_split()
+        .is_some_and(|(parent, _)| parent.child() == partition)
 }
 
 impl RecoveryLosses {
     /// The recovery as the nodes send and store it.
     pub(super) fn message(&self, state: &MetaState) -> wire::Recovery {
         let of_meta = self.alone.get(&GroupId::Meta).map(|(node, _)| *node);
-        let stores = |node: &&NodeId| state.nodes.get(node).is_some_and(|record| record.role == StoredRole::Storage);
-        let by = of_meta.or_else(|| self.left.iter().find(stores).copied()).unwrap_or_default();
+        let stores = |node: &&NodeId| {
+            state
+                .nodes
+                .get(node)
+                .is_some_and(|record| record.role == StoredRole::Storage)
+        };
+        let by = of_meta
+            .or_else(|| self.left.iter().find(stores).copied())
+            .unwrap_or_default();
         let survivor = |begun| {
             move |(group, (node, replica)): (&GroupId, &(NodeId, ReplicaId))| wire::SoleVoter {
                 partition: match group {
@@ -123,15 +197,21 @@ impl RecoveryLosses {
             }
         };
         // A stranded group has its majority, so no replica has to continue alone.
-        let (alone, stranded) = (self.alone.iter().map(survivor(false)), self.stranded.iter().map(survivor(true)));
+        let (alone, stranded) = (
+            self.alone.iter().map(survivor(false)),
+            self.stranded.iter().map(survivor(true)),
+        );
         wire::Recovery {
             generation: self.recovery_generation,
             lost: self.lost.iter().map(|node| node.0).collect(),
             alone: alone.chain(stranded).collect(),
             gone: self.gone.iter().map(|partition| partition.0).collect(),
             by: by.0,
-            // New replicas get ids far above the known ones. No replica that this node has not seen has such an id.
-            fresh_from: state.next_replica.saturating_add(callboard_machine::limits::REPLICAS_FORGOTTEN / 2),
+            // New replicas get ids far above the known ones. No replica that this node has not seen
+            // has such an id.
+            fresh_from: state
+                .next_replica
+                .saturating_add(callboard_machine::limits::REPLICAS_FORGOTTEN / 2),
             proposed: false,
         }
     }

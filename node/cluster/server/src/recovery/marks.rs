@@ -34,44 +34,65 @@ impl RecoveryMarks {
         let met = met.map(|line| line.parse()).transpose();
         Ok(Self {
             dir: dir.to_owned(),
-            recovery: read_marks(dir).with_context(|| format!("read {}", dir.join(FILE).display()))?,
-            met: met.with_context(|| format!("read {}", dir.join(GENERATION).display()))?.unwrap_or(0),
+            recovery: read_marks(dir)
+                .with_context(|| format!("read {}", dir.join(FILE).display()))?,
+            met: met
+                .with_context(|| format!("read {}", dir.join(GENERATION).display()))?
+                .unwrap_or(0),
         })
     }
 
     /// Groups that continue with nothing but their replica on `node`.
     pub fn alone(&self, node: NodeId) -> BTreeSet<GroupId> {
         let alone = self.recovery.iter().flat_map(|recovery| &recovery.alone);
-        alone.filter(|survivor| survivor.node == node.0 && !survivor.begun).map(group_of).collect()
+        alone
+            .filter(|survivor| survivor.node == node.0 && !survivor.begun)
+            .map(group_of)
+            .collect()
     }
 
-    /// Notes that these groups have continued alone. They may get other replicas from now on, so the next start must not repeat it.
+    /// Notes that these groups have continued alone. They may get other replicas from now on, so
+    /// the next start must not repeat it.
     pub fn confirm_begun(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let Some(recovery) = &mut self.recovery else { return Ok(()) };
-        for survivor in recovery.alone.iter_mut().filter(|survivor| survivor.node == node.0) {
+        let Some(recovery) = &mut self.recovery else {
+            return Ok(());
+        };
+        for survivor in recovery
+            .alone
+            .iter_mut()
+            .filter(|survivor| survivor.node == node.0)
+        {
             // `finish` still has to bring this into the table.
             survivor.begun = true;
         }
         write_recovery(&self.dir.join(FILE), recovery).context("write down how far the recovery is")
     }
 
-    /// The generation of this node, by its store and by the recovery in which it takes part. Fails if it has met a higher one.
+    /// The generation of this node, by its store and by the recovery in which it takes part. Fails
+    /// if it has met a higher one.
     pub fn recovery_generation(&self, stored: u64) -> anyhow::Result<u64> {
-        let own = stored.max(self.recovery.as_ref().map_or(0, |recovery| recovery.generation));
+        let own = stored.max(
+            self.recovery
+                .as_ref()
+                .map_or(0, |recovery| recovery.generation),
+        );
         anyhow::ensure!(own >= self.met, "{}", superseded_text(own, self.met));
         Ok(own)
     }
 }
 
 pub fn group_of(survivor: &wire::SoleVoter) -> GroupId {
-    survivor.partition.map_or(GroupId::Meta, |partition| GroupId::Partition(PartitionId(partition)))
+    survivor.partition.map_or(GroupId::Meta, |partition| {
+        GroupId::Partition(PartitionId(partition))
+    })
 }
 
 pub fn superseded_text(own: u64, met: u64) -> String {
     format!(
-        "the cluster was recovered without this node (generation {met}, this node is of {own}): its data belongs to a \
-         history that was given up, and it serves nothing any more. To have it join again, start it with an empty data directory \
-         and --join with the address of another node"
+        "the cluster was recovered without this node (generation {met}, this node is of {own}): \
+         its data belongs to a history that was given up, and it serves nothing any more. To \
+         have it join again, start it with an empty data directory and --join with the address \
+         of another node"
     )
 }
 
@@ -87,7 +108,9 @@ pub fn read_recovery(file: &Path) -> io::Result<Option<wire::Recovery>> {
         Err(error) => return Err(error),
     };
     let message = checked::open_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[SEALED]));
-    wire::Recovery::decode(message.ok_or_else(checked::DamagedFile::by_checksum)?).map(Some).map_err(io::Error::other)
+    wire::Recovery::decode(message.ok_or_else(checked::DamagedFile::by_checksum)?)
+        .map(Some)
+        .map_err(io::Error::other)
 }
 
 pub fn write_recovery(file: &Path, recovery: &wire::Recovery) -> io::Result<()> {
@@ -99,5 +122,7 @@ pub fn write_recovery(file: &Path, recovery: &wire::Recovery) -> io::Result<()> 
 /// Writes down the highest generation that the node has met.
 pub async fn write_generation(dir: &Path, generation: u64) -> io::Result<()> {
     let file = dir.join(GENERATION);
-    tokio::task::spawn_blocking(move || write_line(&file, &generation.to_string())).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || write_line(&file, &generation.to_string()))
+        .await
+        .map_err(io::Error::other)?
 }

@@ -1,8 +1,9 @@
-//! A recovery is proposed to every node that is left, and begins only when all of them have written it to disk.
+//! A recovery is proposed to every node that is left, and begins only when all of them have written
+//! it to disk.
 //!
-//! So no node is left behind when the one that runs the recovery fails halfway: a node that has the proposal, and meets its
-//! generation on another node, takes part by itself. Of two recoveries that are asked for at once, one begins at most, because
-//! a node accepts one proposal at a time.
+//! So no node is left behind when the one that runs the recovery fails halfway: a node that has the
+//! proposal, and meets its generation on another node, takes part by itself. Of two recoveries that
+//! are asked for at once, one begins at most, because a node accepts one proposal at a time.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,10 +22,12 @@ use super::marks::{FILE, read_recovery, write_recovery};
 
 /// The file of a proposal, which may have begun on other nodes.
 const PROPOSED: &str = "recovery-proposed";
-/// A node accepts no other proposal for this long. That is longer than it takes to tell all nodes twice.
+/// A node accepts no other proposal for this long. That is longer than it takes to tell all nodes
+/// twice.
 const TAKEN_FOR: Duration = Duration::from_secs(15);
 
-/// A node's part in a recovery: it writes down the proposal, and starts again when the recovery begins. Clones share it.
+/// A node's part in a recovery: it writes down the proposal, and starts again when the recovery
+/// begins. Clones share it.
 #[derive(Clone)]
 pub struct RecoveryParticipant {
     pub(super) dir: PathBuf,
@@ -35,7 +38,11 @@ pub struct RecoveryParticipant {
 
 impl RecoveryParticipant {
     pub fn new(dir: &Path, shutdown: ShutdownSignal) -> Self {
-        Self { dir: dir.to_owned(), shutdown, taken: Arc::default() }
+        Self {
+            dir: dir.to_owned(),
+            shutdown,
+            taken: Arc::default(),
+        }
     }
 
     /// Whether this node is about to start again, as part of a recovery.
@@ -51,29 +58,39 @@ impl RecoveryParticipant {
     pub(super) async fn take(&self, recovery: &wire::Recovery) -> Result<(), Error> {
         let mut taken = self.taken.lock().await;
         let now = clock::monotonic();
-        let is_other = |(generation, until): (u64, Instant)| generation != recovery.generation && now < until;
+        let is_other =
+            |(generation, until): (u64, Instant)| generation != recovery.generation && now < until;
         if self.has_begun() || taken.is_some_and(is_other) {
             return Err(Error::Begun);
         }
         let (file, proposal) = (self.dir.join(PROPOSED), recovery.clone());
-        on_disk(move || write_recovery(&file, &proposal)).await.map_err(|error| Error::Disk(error.to_string()))?;
+        on_disk(move || write_recovery(&file, &proposal))
+            .await
+            .map_err(|error| Error::Disk(error.to_string()))?;
         *taken = Some((recovery.generation, now.saturating_add(TAKEN_FOR)));
         Ok(())
     }
 
-    /// Has the node take part in the recovery from its next start on. False: it has no such proposal.
+    /// Has the node take part in the recovery from its next start on. False: it has no such
+    /// proposal.
     pub(super) async fn begin(&self, generation: u64) -> io::Result<bool> {
         let _one_at_a_time = self.taken.lock().await;
         let dir = self.dir.clone();
         on_disk(move || match read_recovery(&dir.join(PROPOSED))? {
             Some(recovery) if recovery.generation == generation => {
-                let recovery = wire::Recovery { proposed: false, ..recovery };
+                let recovery = wire::Recovery {
+                    proposed: false,
+                    ..recovery
+                };
                 write_recovery(&dir.join(FILE), &recovery)?;
                 std::fs::remove_file(dir.join(PROPOSED))?;
                 Ok(true)
             }
             // The message may come twice, or late.
-            Some(_) | None => Ok(read_recovery(&dir.join(FILE))?.is_some_and(|begun| begun.generation == generation)),
+            Some(_) | None => {
+                Ok(read_recovery(&dir.join(FILE))?
+                    .is_some_and(|begun| begun.generation == generation))
+            }
         })
         .await
     }
@@ -83,10 +100,18 @@ impl RecoveryParticipant {
         handlers.serve_from(self, Self::handle)
     }
 
-    async fn handle(self, from: Arc<PeerId>, recovery: wire::Recovery) -> Result<wire::Nothing, PeerFailure> {
+    async fn handle(
+        self,
+        from: Arc<PeerId>,
+        recovery: wire::Recovery,
+    ) -> Result<wire::Nothing, PeerFailure> {
         if recovery.proposed {
             self.take(&recovery).await.map_err(PeerFailure::busy)?;
-        } else if self.begin(recovery.generation).await.map_err(PeerFailure::busy)? {
+        } else if self
+            .begin(recovery.generation)
+            .await
+            .map_err(PeerFailure::busy)?
+        {
             tracing::warn!(by = %from, "nodes are given up for good: this one continues without them");
             self.start_again();
         } else {
@@ -96,6 +121,10 @@ impl RecoveryParticipant {
     }
 }
 
-async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)?
 }

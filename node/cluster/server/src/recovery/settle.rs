@@ -1,5 +1,5 @@
-//! What is left to do when the nodes have started again: the placement table must name no lost node, and partitions without
-//! any copy must begin empty.
+//! What is left to do when the nodes have started again: the placement table must name no lost
+//! node, and partitions without any copy must begin empty.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_machine::meta::{
-    MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
+    MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, PartitionRecord,
+    ReplicaPlacement, StoredRole,
 };
 use callboard_network::meta::MetaClient;
 use callboard_proto::calls as wire;
@@ -22,21 +23,29 @@ const RESET_AGAIN: Duration = Duration::from_millis(200);
 /// The pause between two commands for the meta group.
 const COMMAND_PAUSE: Duration = Duration::from_millis(10);
 
-/// Completes the recovery, if this node is the one to do so, and removes its file when the store has the result.
+/// Completes the recovery, if this node is the one to do so, and removes its file when the store
+/// has the result.
 pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, tasks: Tasks) {
-    let Some(mut recovery) = marks.recovery.clone() else { return };
+    let Some(mut recovery) = marks.recovery.clone() else {
+        return;
+    };
     let generation = recovery.generation;
     let work = async {
         if recovery.by == store.node.0 {
             settle(&recovery, &store, &meta).await;
             while !recovery.gone.is_empty() {
-                recovery.gone = reset_partitions(&recovery.gone, recovery.fresh_from, &store, &meta).await;
+                recovery.gone =
+                    reset_partitions(&recovery.gone, recovery.fresh_from, &store, &meta).await;
                 tokio::time::sleep(RESET_AGAIN).await;
             }
-            // This is written down, because the next start must not repeat it: these partitions get other replicas now.
+            // This is written down, because the next start must not repeat it: these partitions get
+            // other replicas now.
             replace(&marks.dir, generation, Some(recovery.clone())).await?;
         }
-        let _ = meta.watch().wait_for(|state| state.recovery_generation >= generation).await;
+        let _ = meta
+            .watch()
+            .wait_for(|state| state.recovery_generation >= generation)
+            .await;
         store.groups.flush().await.map_err(io::Error::other)?;
         write_generation(&marks.dir, generation).await?;
         replace(&marks.dir, generation, None).await
@@ -51,12 +60,17 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
     }
 }
 
-/// Replaces the file of this generation's recovery by what is left to do. The file of a later recovery stays.
+/// Replaces the file of this generation's recovery by what is left to do. The file of a later
+/// recovery stays.
 async fn replace(dir: &Path, generation: u64, left: Option<wire::Recovery>) -> io::Result<()> {
     let dir = dir.to_owned();
     let replaced = tokio::task::spawn_blocking(move || match (read_marks(&dir)?, left) {
-        (Some(known), Some(left)) if known.generation == generation => write_recovery(&dir.join(FILE), &left),
-        (Some(known), None) if known.generation == generation => std::fs::remove_file(dir.join(FILE)),
+        (Some(known), Some(left)) if known.generation == generation => {
+            write_recovery(&dir.join(FILE), &left)
+        }
+        (Some(known), None) if known.generation == generation => {
+            std::fs::remove_file(dir.join(FILE))
+        }
         (Some(_) | None, _) => Ok(()),
     });
     replaced.await.map_err(io::Error::other)?
@@ -66,7 +80,9 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
     let mut refused = BTreeSet::new();
     loop {
         let state = meta.state();
-        let Some((group, command)) = next(recovery, &state, store.node, &refused) else { return };
+        let Some((group, command)) = next(recovery, &state, store.node, &refused) else {
+            return;
+        };
         match meta.propose(command).await {
             Ok(MetaResponse::Done) => {}
             // This node's copy of the state does not have its last command yet.
@@ -85,15 +101,32 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
     }
 }
 
-/// Resets partitions that have lost all copies: each gets an empty replica on this node. Returns those to try again.
-async fn reset_partitions(gone: &[u32], fresh_from: u64, store: &OpenedStore, meta: &MetaClient) -> Vec<u32> {
+/// Resets partitions that have lost all copies: each gets an empty replica on this node. Returns
+/// those to try again.
+async fn reset_partitions(
+    gone: &[u32],
+    fresh_from: u64,
+    store: &OpenedStore,
+    meta: &MetaClient,
+) -> Vec<u32> {
     let mut left = Vec::new();
     for partition in gone.iter().copied().map(PartitionId) {
         let state = meta.state();
-        let placed = state.partitions.get(&partition).and_then(|row| row.on(store.node));
-        let Some(placed) = placed.filter(|placed| placed.replica.0 >= fresh_from) else { continue };
-        match store.groups.reset(GroupId::Partition(partition), placed.replica).await {
-            Ok(()) => tracing::warn!(%partition, "nothing was left of the partition: it begins empty"),
+        let placed = state
+            .partitions
+            .get(&partition)
+            .and_then(|row| row.on(store.node));
+        let Some(placed) = placed.filter(|placed| placed.replica.0 >= fresh_from) else {
+            continue;
+        };
+        match store
+            .groups
+            .reset(GroupId::Partition(partition), placed.replica)
+            .await
+        {
+            Ok(()) => {
+                tracing::warn!(%partition, "nothing was left of the partition: it begins empty")
+            }
             Err(error) => {
                 // The groups may still be dropping an earlier, empty replica.
                 tracing::warn!(%partition, %error, "the partition does not begin anew yet");
@@ -115,38 +148,72 @@ pub(super) fn next(
     refused: &BTreeSet<RefusedRepairs>,
 ) -> Option<(RefusedRepairs, MetaCommand)> {
     if state.recovery_generation < recovery.generation {
-        return Some((Ok(GroupId::Meta), MetaCommand::RaiseGeneration { generation: recovery.generation }));
+        return Some((
+            Ok(GroupId::Meta),
+            MetaCommand::RaiseGeneration {
+                generation: recovery.generation,
+            },
+        ));
     }
     // The child of a running split has no row. It needs one to begin empty.
     let child = state.running_split().map(|(parent, _)| parent.child());
     if let Some(child) = child.filter(|child| recovery.gone.contains(&child.0)) {
-        return Some((Ok(GroupId::Partition(child)), MetaCommand::FinishSplit { child }));
+        return Some((
+            Ok(GroupId::Partition(child)),
+            MetaCommand::FinishSplit { child },
+        ));
     }
     // Marked as leaving, they get no replicas from the planner.
-    let lost = || recovery.lost.iter().copied().map(NodeId).filter(|node| !refused.contains(&Err(*node)));
-    let staying = lost().find_map(|node| Some((node, state.nodes.get(&node).filter(|record| !record.leaving)?)));
+    let lost = || {
+        recovery
+            .lost
+            .iter()
+            .copied()
+            .map(NodeId)
+            .filter(|node| !refused.contains(&Err(*node)))
+    };
+    let staying = lost().find_map(|node| {
+        Some((
+            node,
+            state.nodes.get(&node).filter(|record| !record.leaving)?,
+        ))
+    });
     if let Some((node, record)) = staying {
-        let record = NodeRecord { leaving: true, ..record.clone() };
+        let record = NodeRecord {
+            leaving: true,
+            ..record.clone()
+        };
         return Some((Err(node), MetaCommand::PutNode { node, record }));
     }
-    for (group, row) in state.placement_rows().filter(|(group, _)| !refused.contains(&Ok(*group))) {
+    for (group, row) in state
+        .placement_rows()
+        .filter(|(group, _)| !refused.contains(&Ok(*group)))
+    {
         let replicas = without_lost(recovery, state, me, group, row);
         if replicas != row.replicas {
             let version = row.version + 1;
             let command = match group {
                 GroupId::Meta => MetaCommand::PlaceMeta { version, replicas },
-                GroupId::Partition(partition) => MetaCommand::Place { partition, version, replicas },
+                GroupId::Partition(partition) => MetaCommand::Place {
+                    partition,
+                    version,
+                    replicas,
+                },
             };
             return Some((Ok(group), command));
         }
     }
-    let is_free = |node: &NodeId| state.placement_rows().all(|(_, row)| row.on(*node).is_none());
+    let is_free = |node: &NodeId| {
+        state
+            .placement_rows()
+            .all(|(_, row)| row.on(*node).is_none())
+    };
     let node = lost().find(|node| state.nodes.contains_key(node) && is_free(node))?;
     Some((Err(node), MetaCommand::RemoveNode { node }))
 }
 
-/// The replicas that a row keeps. The planner may have added new ones since the recovery: they stay. A group that was moving
-/// to lost nodes only stays where it is.
+/// The replicas that a row keeps. The planner may have added new ones since the recovery: they
+/// stay. A group that was moving to lost nodes only stays where it is.
 fn without_lost(
     recovery: &wire::Recovery,
     state: &MetaState,
@@ -154,25 +221,48 @@ fn without_lost(
     group: GroupId,
     row: &PartitionRecord,
 ) -> Vec<ReplicaPlacement> {
-    let survivor = recovery.alone.iter().find(|survivor| group_of(survivor) == group);
-    let is_survivor =
-        |placed: &&ReplicaPlacement| survivor.is_some_and(|survivor| survivor.replica == placed.replica.0);
+    let survivor = recovery
+        .alone
+        .iter()
+        .find(|survivor| group_of(survivor) == group);
+    let is_survivor = |placed: &&ReplicaPlacement| {
+        survivor.is_some_and(|survivor| survivor.replica == placed.replica.0)
+    };
     // An empty copy may be left of such a partition. It waits for a leader that will never come.
-    let is_gone = matches!(group, GroupId::Partition(partition) if recovery.gone.contains(&partition.0));
+    let is_gone =
+        matches!(group, GroupId::Partition(partition) if recovery.gone.contains(&partition.0));
     let is_kept = |placed: &&ReplicaPlacement| {
         let is_fresh = placed.replica.0 >= recovery.fresh_from;
-        !recovery.lost.contains(&placed.node.0) && (is_fresh || (survivor.is_none() && !is_gone) || is_survivor(placed))
+        !recovery.lost.contains(&placed.node.0)
+            && (is_fresh || (survivor.is_none() && !is_gone) || is_survivor(placed))
     };
     let former = row.former.iter().filter(is_survivor);
-    let mut kept: Vec<ReplicaPlacement> = row.replicas.iter().filter(is_kept).chain(former).copied().collect();
+    let mut kept: Vec<ReplicaPlacement> = row
+        .replicas
+        .iter()
+        .filter(is_kept)
+        .chain(former)
+        .copied()
+        .collect();
     if kept.is_empty() {
         let may_take = |node: &NodeId| {
-            let stores = state.nodes.get(node).is_some_and(|record| record.role == StoredRole::Storage);
+            let stores = state
+                .nodes
+                .get(node)
+                .is_some_and(|record| record.role == StoredRole::Storage);
             stores && !recovery.lost.contains(&node.0)
         };
-        let node = std::iter::once(me).chain(state.nodes.keys().copied()).find(may_take);
-        let Some(node) = node else { return row.replicas.clone() };
-        kept.push(ReplicaPlacement { node, replica: ReplicaId(state.next_replica), learner: false });
+        let node = std::iter::once(me)
+            .chain(state.nodes.keys().copied())
+            .find(may_take);
+        let Some(node) = node else {
+            return row.replicas.clone();
+        };
+        kept.push(ReplicaPlacement {
+            node,
+            replica: ReplicaId(state.next_replica),
+            learner: false,
+        });
     }
     if kept.iter().all(|placed| placed.learner) {
         kept[0].learner = false;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_base::tasks::ShutdownSignal;
 use callboard_cluster_core::placement::holding::{self, PlacementRow, ReplicaAction};
 use callboard_machine::meta::{
-    ClusterSettings, MetaCommand, MetaResponse, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
+    ClusterSettings, MetaCommand, MetaResponse, MetaState, NodeRecord, PartitionRecord,
+    ReplicaPlacement, StoredRole,
 };
 use callboard_proto::calls as wire;
 use callboard_raft::ReplicaRole;
@@ -22,7 +23,11 @@ const P1: PartitionId = PartitionId(1);
 const GENERATION: u64 = 77;
 
 fn placed(nodes: &[u64]) -> Vec<ReplicaPlacement> {
-    let place = |node: &u64| ReplicaPlacement { node: NodeId(*node), replica: ReplicaId(node * 10), learner: false };
+    let place = |node: &u64| ReplicaPlacement {
+        node: NodeId(*node),
+        replica: ReplicaId(node * 10),
+        learner: false,
+    };
     nodes.iter().map(place).collect()
 }
 
@@ -74,7 +79,9 @@ fn five() -> MetaState {
 /// The reports of the nodes that are left. A node with a higher id has a longer log.
 fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
     let report = |node: u64| {
-        let held = state.placement_rows().filter(|(_, row)| row.on(NodeId(node)).is_some());
+        let held = state
+            .placement_rows()
+            .filter(|(_, row)| row.on(NodeId(node)).is_some());
         let groups = held.map(|(group, row)| GroupReport {
             group,
             replica: ReplicaId(node * 10),
@@ -103,7 +110,14 @@ fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
             restricted: false,
             modulus: None,
         });
-        (NodeId(node), StatusReport { version: "1".into(), groups: groups.collect(), ..StatusReport::default() })
+        (
+            NodeId(node),
+            StatusReport {
+                version: "1".into(),
+                groups: groups.collect(),
+                ..StatusReport::default()
+            },
+        )
     };
     nodes.iter().copied().map(report).collect()
 }
@@ -117,7 +131,9 @@ fn found(nodes: &[u64]) -> Result<RecoveryLosses, Error> {
 fn carried_out(state: &mut MetaState, recovery: &wire::Recovery) {
     let me = NodeId(recovery.by);
     for _ in 0..100 {
-        let Some((_, command)) = next(recovery, state, me, &BTreeSet::new()) else { return };
+        let Some((_, command)) = next(recovery, state, me, &BTreeSet::new()) else {
+            return;
+        };
         assert_eq!(state.apply(&command).0, MetaResponse::Done, "{command:?}");
     }
     panic!("the recovery never ends");
@@ -132,45 +148,73 @@ fn a_cluster_that_has_its_majorities_is_left_alone() {
 #[test]
 fn a_node_is_spared_only_if_every_group_has_its_majority_without_it() {
     let mut state = five();
-    let spares =
-        |state: &MetaState, node, others: &[u64], groups| can_spare(state, NodeId(node), &left(state, others), groups);
+    let spares = |state: &MetaState, node, others: &[u64], groups| {
+        can_spare(state, NodeId(node), &left(state, others), groups)
+    };
     for groups in [GroupsAre::AboutToMove, GroupsAre::Moved] {
         assert!(spares(&state, 1, &[2, 3, 4, 5], groups));
         assert!(spares(&state, 4, &[1, 2, 3, 5], groups));
-        assert!(!spares(&state, 1, &[2, 4, 5], groups), "of the first partition, one copy would be left");
+        assert!(
+            !spares(&state, 1, &[2, 4, 5], groups),
+            "of the first partition, one copy would be left"
+        );
     }
-    // Node 4 has the only vote of a partition, and node 5 a copy. The vote moves when node 4 drains.
+    // Node 4 has the only vote of a partition, and node 5 a copy. The vote moves when node 4
+    // drains.
     let row = state.partitions.get_mut(&P1).unwrap();
     row.replicas = placed(&[4, 5]);
     row.replicas[1].learner = true;
     assert!(spares(&state, 4, &[1, 2, 3, 5], GroupsAre::AboutToMove));
     assert!(!spares(&state, 4, &[1, 2, 3, 5], GroupsAre::Moved));
-    assert!(!spares(&state, 4, &[1, 2, 3], GroupsAre::AboutToMove), "no other node has a copy");
+    assert!(
+        !spares(&state, 4, &[1, 2, 3], GroupsAre::AboutToMove),
+        "no other node has a copy"
+    );
 }
 
 #[test]
 fn a_group_without_majority_continues_with_its_latest_copy_and_one_without_copies_is_listed() {
     let losses = found(&[1]).unwrap();
-    assert_eq!(losses.alone.keys().copied().collect::<Vec<_>>(), [GroupId::Meta, GroupId::Partition(P0)]);
+    assert_eq!(
+        losses.alone.keys().copied().collect::<Vec<_>>(),
+        [GroupId::Meta, GroupId::Partition(P0)]
+    );
     assert_eq!(losses.gone, BTreeSet::from([P1]));
     assert_eq!(losses.lost, [2, 3, 4, 5].map(NodeId).into());
     let losses = found(&[3, 4]).unwrap();
-    assert_eq!(losses.alone.get(&GroupId::Partition(P0)), Some(&(NodeId(3), ReplicaId(30))));
-    assert!(!losses.alone.contains_key(&GroupId::Partition(P1)), "two of its three are there");
+    assert_eq!(
+        losses.alone.get(&GroupId::Partition(P0)),
+        Some(&(NodeId(3), ReplicaId(30)))
+    );
+    assert!(
+        !losses.alone.contains_key(&GroupId::Partition(P1)),
+        "two of its three are there"
+    );
 }
 
 #[test]
 fn the_child_of_a_split_is_lost_only_if_no_copy_of_its_parent_has_its_keys() {
     // Partition 2 has split off partition 0, and has moved to nodes that are lost.
     let (mut state, child) = (five(), PartitionId(2));
-    state.partitions.insert(child, state.partitions[&P1].clone());
+    state
+        .partitions
+        .insert(child, state.partitions[&P1].clone());
     let mut reports = left(&state, &[1]);
     let found = losses(&state, &reports, GENERATION).unwrap();
-    assert_eq!(found.alone.get(&GroupId::Partition(child)), Some(&(NodeId(1), ReplicaId(10))));
+    assert_eq!(
+        found.alone.get(&GroupId::Partition(child)),
+        Some(&(NodeId(1), ReplicaId(10)))
+    );
     assert_eq!(found.gone, BTreeSet::from([P1]));
 
-    reports.values_mut().flat_map(|report| &mut report.groups).for_each(|copy| copy.modulus = Some(4));
-    assert_eq!(losses(&state, &reports, GENERATION).unwrap().gone, BTreeSet::from([P1, child]));
+    reports
+        .values_mut()
+        .flat_map(|report| &mut report.groups)
+        .for_each(|copy| copy.modulus = Some(4));
+    assert_eq!(
+        losses(&state, &reports, GENERATION).unwrap().gone,
+        BTreeSet::from([P1, child])
+    );
 }
 
 #[test]
@@ -178,11 +222,22 @@ fn a_child_that_has_no_row_yet_is_recovered_with_its_parent() {
     let (state, child) = (five(), GroupId::Partition(PartitionId(2)));
     let mut reports = left(&state, &[1]);
     let copies = &mut reports.get_mut(&NodeId(1)).unwrap().groups;
-    let parent = copies.iter_mut().find(|copy| copy.group == GroupId::Partition(P0)).unwrap();
+    let parent = copies
+        .iter_mut()
+        .find(|copy| copy.group == GroupId::Partition(P0))
+        .unwrap();
     parent.modulus = Some(4);
-    let of_child = GroupReport { group: child, ..parent.clone() };
+    let of_child = GroupReport {
+        group: child,
+        ..parent.clone()
+    };
     copies.push(of_child);
-    assert!(losses(&state, &reports, GENERATION).unwrap().alone.contains_key(&child));
+    assert!(
+        losses(&state, &reports, GENERATION)
+            .unwrap()
+            .alone
+            .contains_key(&child)
+    );
 }
 
 #[test]
@@ -199,11 +254,22 @@ fn the_table_then_names_no_lost_node_and_the_lost_are_off_the_registry() {
         let recovery = losses.message(&state);
         carried_out(&mut state, &recovery);
         assert_eq!(state.recovery_generation, GENERATION);
-        assert_eq!(state.nodes.keys().copied().collect::<BTreeSet<_>>(), losses.left, "{nodes:?}");
+        assert_eq!(
+            state.nodes.keys().copied().collect::<BTreeSet<_>>(),
+            losses.left,
+            "{nodes:?}"
+        );
         for (group, row) in state.placement_rows() {
             assert!(row.voters().count() > 0, "{group} {row:?}");
             if let Some((node, replica)) = losses.alone.get(&group) {
-                assert_eq!(row.replicas, [ReplicaPlacement { node: *node, replica: *replica, learner: false }]);
+                assert_eq!(
+                    row.replicas,
+                    [ReplicaPlacement {
+                        node: *node,
+                        replica: *replica,
+                        learner: false
+                    }]
+                );
             }
         }
     }
@@ -215,20 +281,35 @@ fn replicas_that_the_planner_has_added_since_stay() {
     let recovery = found(&[1, 4]).unwrap().message(&state);
     carried_out(&mut state, &recovery);
     let row = state.partitions[&P0].clone();
-    let fresh = ReplicaPlacement { node: NodeId(4), replica: ReplicaId(state.next_replica), learner: true };
+    let fresh = ReplicaPlacement {
+        node: NodeId(4),
+        replica: ReplicaId(state.next_replica),
+        learner: true,
+    };
     let replicas = [row.replicas.clone(), vec![fresh]].concat();
-    let place = MetaCommand::Place { partition: P0, version: row.version + 1, replicas };
+    let place = MetaCommand::Place {
+        partition: P0,
+        version: row.version + 1,
+        replicas,
+    };
     assert_eq!(state.apply(&place).0, MetaResponse::Done);
     assert_eq!(next(&recovery, &state, NodeId(1), &BTreeSet::new()), None);
 }
 
 /// What a node does with its replica of a group, according to the table.
 fn holds(state: &MetaState, group: GroupId, node: u64, held: u64) -> ReplicaAction {
-    let (_, row) = state.placement_rows().find(|(other, _)| *other == group).expect("a row");
+    let (_, row) = state
+        .placement_rows()
+        .find(|(other, _)| *other == group)
+        .expect("a row");
     let named = row.on(NodeId(node)).map(|placed| placed.replica);
     holding::next(
         Some(ReplicaId(held)),
-        PlacementRow { named, is_settled: row.is_settled(), next_replica: state.next_replica },
+        PlacementRow {
+            named,
+            is_settled: row.is_settled(),
+            next_replica: state.next_replica,
+        },
     )
 }
 
@@ -245,17 +326,31 @@ fn a_group_that_was_moving_to_lost_nodes_keeps_its_old_replica() {
     (row.version, row.replicas, row.former) = (5, placed(&[2]), placed(&[1]));
     let losses = losses(&state, &reports, GENERATION).unwrap();
     let p0 = GroupId::Partition(P0);
-    assert_eq!((&losses.alone, losses.stranded.get(&p0)), (&BTreeMap::new(), Some(&(NodeId(1), ReplicaId(10)))));
+    assert_eq!(
+        (&losses.alone, losses.stranded.get(&p0)),
+        (&BTreeMap::new(), Some(&(NodeId(1), ReplicaId(10))))
+    );
     let recovery = losses.message(&state);
     carried_out(&mut state, &recovery);
-    assert_eq!(state.partitions[&P0].replicas, placed(&[1]), "it is all there is");
+    assert_eq!(
+        state.partitions[&P0].replicas,
+        placed(&[1]),
+        "it is all there is"
+    );
     assert_eq!(holds(&state, p0, 1, 10), ReplicaAction::Stays);
-    assert!(state.partitions[&P1].on(NodeId(1)).is_some(), "it begins empty");
+    assert!(
+        state.partitions[&P1].on(NodeId(1)).is_some(),
+        "it begins empty"
+    );
     assert_eq!(state.nodes.keys().copied().collect::<Vec<_>>(), [NodeId(1)]);
 }
 
 fn proposal(generation: u64) -> wire::Recovery {
-    wire::Recovery { generation, proposed: true, ..wire::Recovery::default() }
+    wire::Recovery {
+        generation,
+        proposed: true,
+        ..wire::Recovery::default()
+    }
 }
 
 #[tokio::test]
@@ -263,23 +358,54 @@ async fn of_two_recoveries_that_are_asked_for_at_once_a_node_takes_one() {
     let dir = tempfile::tempdir().unwrap();
     let participant = RecoveryParticipant::new(dir.path(), ShutdownSignal::default());
     participant.take(&proposal(7)).await.unwrap();
-    participant.take(&proposal(7)).await.expect("the same proposal may come twice");
-    assert!(matches!(participant.take(&proposal(8)).await, Err(Error::Begun)));
+    participant
+        .take(&proposal(7))
+        .await
+        .expect("the same proposal may come twice");
+    assert!(matches!(
+        participant.take(&proposal(8)).await,
+        Err(Error::Begun)
+    ));
     assert_eq!(read_marks(dir.path()).unwrap(), None, "nothing has begun");
     assert!(!participant.begin(8).await.unwrap());
     assert!(participant.begin(7).await.unwrap() && participant.begin(7).await.unwrap());
-    assert_eq!(read_marks(dir.path()).unwrap(), Some(wire::Recovery { proposed: false, ..proposal(7) }));
+    assert_eq!(
+        read_marks(dir.path()).unwrap(),
+        Some(wire::Recovery {
+            proposed: false,
+            ..proposal(7)
+        })
+    );
 }
 
 /// The node that runs the recovery fails after it has begun, and this node starts again meanwhile.
 #[tokio::test]
 async fn a_node_takes_part_in_a_recovery_that_it_knows_the_proposal_of() {
     let dir = tempfile::tempdir().unwrap();
-    RecoveryParticipant::new(dir.path(), ShutdownSignal::default()).take(&proposal(7)).await.unwrap();
-    assert_eq!(RecoveryMarks::read(dir.path()).unwrap().recovery_generation(5).unwrap(), 5, "it may never begin");
+    RecoveryParticipant::new(dir.path(), ShutdownSignal::default())
+        .take(&proposal(7))
+        .await
+        .unwrap();
+    assert_eq!(
+        RecoveryMarks::read(dir.path())
+            .unwrap()
+            .recovery_generation(5)
+            .unwrap(),
+        5,
+        "it may never begin"
+    );
     let participant = RecoveryParticipant::new(dir.path(), ShutdownSignal::default());
-    assert!(participant.begin(7).await.unwrap(), "it has met others of this generation");
-    assert_eq!(RecoveryMarks::read(dir.path()).unwrap().recovery_generation(5).unwrap(), 7);
+    assert!(
+        participant.begin(7).await.unwrap(),
+        "it has met others of this generation"
+    );
+    assert_eq!(
+        RecoveryMarks::read(dir.path())
+            .unwrap()
+            .recovery_generation(5)
+            .unwrap(),
+        7
+    );
 }
 
 #[test]
@@ -304,12 +430,19 @@ fn a_node_that_has_met_a_higher_generation_does_not_start_unless_it_takes_part()
     assert_eq!(marks().recovery_generation(0).unwrap(), 0);
     callboard_os::small_files::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
     let refused = marks().recovery_generation(5).unwrap_err().to_string();
-    assert!(refused.contains("generation 77") && refused.contains("empty data directory"), "{refused}");
+    assert!(
+        refused.contains("generation 77") && refused.contains("empty data directory"),
+        "{refused}"
+    );
     let recovery = found(&[1]).unwrap().message(&five());
     write_recovery(&dir.path().join(FILE), &recovery).unwrap();
     assert_eq!(marks().recovery_generation(5).unwrap(), GENERATION);
     let here = marks().alone(NodeId(1));
     assert_eq!(here, [GroupId::Meta, GroupId::Partition(P0)].into());
     marks().confirm_begun(NodeId(1)).unwrap();
-    assert_eq!(marks().alone(NodeId(1)), BTreeSet::new(), "the group may have other replicas since");
+    assert_eq!(
+        marks().alone(NodeId(1)),
+        BTreeSet::new(),
+        "the group may have other replicas since"
+    );
 }

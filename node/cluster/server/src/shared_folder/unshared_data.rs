@@ -1,8 +1,8 @@
 //! Data directories of this machine whose data is not in the shared store.
 //!
-//! A node that ran with `--standalone`, `--join` or `--node-name` has a directory of its own. An app that later starts
-//! without the flag does not find the state that it has saved there. So the log names each such directory, and the
-//! command that imports it, until it is imported.
+//! A node that ran with `--standalone`, `--join` or `--node-name` has a directory of its own. An
+//! app that later starts without the flag does not find the state that it has saved there. So the
+//! log names each such directory, and the command that imports it, until it is imported.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,9 @@ const APART: &str = "apart";
 
 /// Adds the directories of stopped nodes that are beside the shared store's `folder` to its list.
 pub fn record_stopped_nodes(folder: &Path) -> anyhow::Result<()> {
-    let Some(nodes) = folder.parent() else { return Ok(()) };
+    let Some(nodes) = folder.parent() else {
+        return Ok(());
+    };
     let found = with_data(nodes)?;
     if found.is_empty() {
         return Ok(());
@@ -31,21 +33,33 @@ pub fn record_stopped_nodes(folder: &Path) -> anyhow::Result<()> {
 pub fn record(folder: &Path, mut data: BTreeSet<PathBuf>) -> io::Result<()> {
     let known = fs::read_to_string(folder.join(APART)).unwrap_or_default();
     data.extend(known.lines().map(PathBuf::from));
-    let lines: String = data.iter().map(|path| format!("{}\n", path.display())).collect();
+    let lines: String = data
+        .iter()
+        .map(|path| format!("{}\n", path.display()))
+        .collect();
     fs::write(folder.join(APART), lines)
 }
 
 /// Logs which data is outside the shared store, and how to import it.
 pub fn log(folder: &Path) {
-    let Ok(lines) = fs::read_to_string(folder.join(APART)) else { return };
-    let is_apart = |path: &&str| Path::new(path).join("store").is_dir() && imported_into(Path::new(path)).is_empty();
+    let Ok(lines) = fs::read_to_string(folder.join(APART)) else {
+        return;
+    };
+    let is_apart = |path: &&str| {
+        Path::new(path).join("store").is_dir() && imported_into(Path::new(path)).is_empty()
+    };
     let apart: Vec<_> = lines.lines().filter(is_apart).collect();
     for directory in &apart {
-        tracing::warn!("{directory} holds data that the nodes which share a store on this machine do not use");
+        tracing::warn!(
+            "{directory} holds data that the nodes which share a store on this machine do not use"
+        );
     }
     if !apart.is_empty() {
         let apart: Vec<_> = apart.iter().map(quoted).collect();
-        tracing::warn!("to bring it into the store that they share, run: callboard import {}", apart.join(" "));
+        tracing::warn!(
+            "to bring it into the store that they share, run: callboard import {}",
+            apart.join(" ")
+        );
     }
 }
 
@@ -54,14 +68,19 @@ fn with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     let beside = fs::read_dir(nodes).with_context(|| format!("read {}", nodes.display()))?;
     for path in beside.flatten().map(|entry| entry.path()) {
-        let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         if name.starts_with('@') || path.is_symlink() || !path.join("store").is_dir() {
             continue;
         }
         match data_dir::holds_data(&path, callboard_raft::held_groups) {
             Ok(true) => drop(found.insert(path)),
             Ok(false) => {}
-            Err(error) => tracing::warn!(directory = %path.display(), "the data there cannot be read: {error:#}"),
+            Err(error) => {
+                tracing::warn!(directory = %path.display(), "the data there cannot be read: {error:#}")
+            }
         }
     }
     Ok(found)

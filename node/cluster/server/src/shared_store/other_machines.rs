@@ -1,4 +1,5 @@
-//! Whether nodes of other machines are in the cluster. They need the shared store in a process that they can reach.
+//! Whether nodes of other machines are in the cluster. They need the shared store in a process that
+//! they can reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use callboard_util::Instant;
 use crate::member::ClusterMember;
 use crate::shared_folder::is_loopback;
 
-/// When a process of this machine is killed, its node looks like one of another machine until gossip has noticed the
-/// end. That takes a shorter time.
+/// When a process of this machine is killed, its node looks like one of another machine until
+/// gossip has noticed the end. That takes a shorter time.
 const SEEN_FOR: Duration = Duration::from_secs(5);
 
 /// Since when nodes of other machines run.
@@ -26,18 +27,33 @@ impl OtherMachines {
     /// Looks again. Returns whether nodes of other machines have run for [`SEEN_FOR`].
     pub fn look(&mut self, member: &ClusterMember) -> bool {
         let joined = &member.joined;
-        let neighbours = joined.neighbours.iter().flat_map(LocalNodes::peers).map(|entry| entry.node);
+        let neighbours = joined
+            .neighbours
+            .iter()
+            .flat_map(LocalNodes::peers)
+            .map(|entry| entry.node);
         let here: BTreeSet<NodeId> = neighbours.chain([joined.node()]).collect();
         let view = member.gossip.view().borrow().clone();
-        self.observe(clock::monotonic(), &joined.meta.state(), |node| !here.contains(&node) && view.is_up(node))
+        self.observe(clock::monotonic(), &joined.meta.state(), |node| {
+            !here.contains(&node) && view.is_up(node)
+        })
     }
 
     /// `is_elsewhere`: whether a node runs, and not on this machine.
-    fn observe(&mut self, now: Instant, state: &MetaState, is_elsewhere: impl Fn(NodeId) -> bool) -> bool {
+    fn observe(
+        &mut self,
+        now: Instant,
+        state: &MetaState,
+        is_elsewhere: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let is_remote = |address: &str| !address.is_empty() && !is_loopback(address);
-        let found = state.nodes.iter().any(|(node, record)| is_elsewhere(*node) && is_remote(&record.address));
+        let found = state
+            .nodes
+            .iter()
+            .any(|(node, record)| is_elsewhere(*node) && is_remote(&record.address));
         self.since = self.since.filter(|_| found).or(found.then_some(now));
-        self.since.is_some_and(|since| now.saturating_since(since) >= SEEN_FOR)
+        self.since
+            .is_some_and(|since| now.saturating_since(since) >= SEEN_FOR)
     }
 }
 
@@ -61,10 +77,18 @@ mod tests {
             operator_secret: None,
             wants_name_owners: false,
         };
-        let nodes = [(NodeId(1), record("127.0.0.1:7")), (NodeId(2), record("10.0.0.7:7")), (NodeId(3), record(""))];
-        let state = MetaState { nodes: nodes.into(), ..MetaState::default() };
+        let nodes = [
+            (NodeId(1), record("127.0.0.1:7")),
+            (NodeId(2), record("10.0.0.7:7")),
+            (NodeId(3), record("")),
+        ];
+        let state = MetaState {
+            nodes: nodes.into(),
+            ..MetaState::default()
+        };
         let mut machines = OtherMachines::default();
-        // The process of node 2 is killed after 1 s. Its record stays. It starts on another machine after 10 s.
+        // The process of node 2 is killed after 1 s. Its record stays. It starts on another machine
+        // after 10 s.
         for (second, elsewhere, expected) in [
             (0, vec![1, 3], false),
             (1, vec![1, 2, 3], false),
@@ -76,7 +100,9 @@ mod tests {
             (15, vec![1, 2, 3], true),
             (16, vec![1, 3], false),
         ] {
-            let found = machines.observe(Instant(second * 1_000_000), &state, |node| elsewhere.contains(&node.0));
+            let found = machines.observe(Instant(second * 1_000_000), &state, |node| {
+                elsewhere.contains(&node.0)
+            });
             assert_eq!(found, expected, "after {second} s");
         }
     }

@@ -1,5 +1,5 @@
-//! The node of the shared store: a storage node of the cluster, without an app and without APIs for callers, inside the process
-//! that holds the store.
+//! The node of the shared store: a storage node of the cluster, without an app and without APIs for
+//! callers, inside the process that holds the store.
 
 use std::fs;
 use std::path::Path;
@@ -23,7 +23,8 @@ use crate::transport::SameProcess;
 
 /// The file of the port on which the store's node was last reached.
 const PORT: &str = "port";
-/// All partitions are handed over within this time. Their turns have ended before that, or are cut off.
+/// All partitions are handed over within this time. Their turns have ended before that, or are cut
+/// off.
 const QUIESCES_WITHIN: Duration = Duration::from_secs(5);
 /// The links send their last answers within this time.
 const LINKS_CLOSE_WITHIN: Duration = Duration::from_millis(200);
@@ -49,11 +50,13 @@ pub trait StoreWiring: Send + Sync {
 /// The parts that serve the partitions of the store. The store cannot close until they are dropped.
 #[async_trait]
 pub trait StoreParts: Send + Sync {
-    /// Waits until no turn runs in any partition, and lets no other begin. False: turns still run at `turns_by`.
+    /// Waits until no turn runs in any partition, and lets no other begin. False: turns still run
+    /// at `turns_by`.
     async fn at_rest(&self, turns_by: Instant) -> bool;
 
-    /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next holder. Turns that run after
-    /// `turns_by` are cut off. Then it gives the hosts time to learn of the hand-over.
+    /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next
+    /// holder. Turns that run after `turns_by` are cut off. Then it gives the hosts time to learn
+    /// of the hand-over.
     async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration);
 }
 
@@ -88,8 +91,13 @@ impl StoreNode {
         };
         let listeners = bind(config, taken.path())?;
         let tasks = process.tasks.clone();
-        let setup =
-            LocalSetup { config: config.clone(), dir: taken.path().to_owned(), running: None, listeners, process };
+        let setup = LocalSetup {
+            config: config.clone(),
+            dir: taken.path().to_owned(),
+            running: None,
+            listeners,
+            process,
+        };
         let (member, parts) = match wiring.start(setup, JoinMode::SharedStore(folder)).await {
             Ok(started) => started,
             Err(error) => {
@@ -97,7 +105,11 @@ impl StoreNode {
                 return Err(error);
             }
         };
-        let mut node = Self { member, parts, shown: None };
+        let mut node = Self {
+            member,
+            parts,
+            shown: None,
+        };
         match folder.show_holder(&node.member.joined.entry) {
             Ok(shown) => {
                 node.shown = Some(shown);
@@ -122,8 +134,8 @@ impl StoreNode {
         }
     }
 
-    /// Waits until no turn runs in any partition, `turns_by` at most. No other turn begins after that. Does nothing if other
-    /// nodes can own the partitions: they inherit the running turns.
+    /// Waits until no turn runs in any partition, `turns_by` at most. No other turn begins after
+    /// that. Does nothing if other nodes can own the partitions: they inherit the running turns.
     pub(super) async fn at_rest(&self, turns_by: Instant) {
         if self.member.has_other_storage_nodes() {
             return;
@@ -133,10 +145,15 @@ impl StoreNode {
         }
     }
 
-    /// Quiesces all partitions, writes down their state, and closes the store. The next holder reads that state, so apps keep
-    /// their active actors. Turns that run after `turns_by` are cut off.
+    /// Quiesces all partitions, writes down their state, and closes the store. The next holder
+    /// reads that state, so apps keep their active actors. Turns that run after `turns_by` are cut
+    /// off.
     pub(super) async fn close(self, taken: &TakenStore, turns_by: Instant) {
-        let Self { member, parts, shown } = self;
+        let Self {
+            member,
+            parts,
+            shown,
+        } = self;
         let ProcessContext { nodes, tasks, .. } = member.joined.local.process.clone();
         if member.has_other_storage_nodes() {
             member.hand_over(QUIESCES_WITHIN / 2, turns_by).await;
@@ -145,14 +162,18 @@ impl StoreNode {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
         }
-        // The long wait for turns is over. A turn that has begun since must be cut off before the links close: a call with an
-        // idempotency key is repeated after a cut, but not after a broken link.
+        // The long wait for turns is over. A turn that has begun since must be cut off before the
+        // links close: a call with an idempotency key is repeated after a cut, but not after a
+        // broken link.
         let by = turns_by.min(clock::monotonic().saturating_add(QUIESCES_WITHIN / 2));
         parts.hand_over(taken.path(), by, QUIESCES_WITHIN).await;
         drop(shown);
         nodes.remove(member.joined.node());
         member.joined.local.peers.close(LINKS_CLOSE_WITHIN).await;
-        if tokio::time::timeout(ENDS_WITHIN, tasks.join()).await.is_err() {
+        if tokio::time::timeout(ENDS_WITHIN, tasks.join())
+            .await
+            .is_err()
+        {
             tracing::warn!("some tasks of the shared store did not end in time");
         }
         drop(parts);
@@ -164,7 +185,8 @@ impl StoreNode {
         };
         if tokio::time::timeout(ENDS_WITHIN, closed).await.is_err() {
             tracing::error!(
-                "the shared store is still in use in this process: the next holder waits for the end of it"
+                "the shared store is still in use in this process: the next holder waits for the \
+                 end of it"
             );
         }
     }
@@ -173,12 +195,21 @@ impl StoreNode {
 /// Listens on the last holder's port if that is free, because the other nodes know it.
 fn bind(config: &Config, path: &Path) -> anyhow::Result<PeerListeners> {
     let file = path.join(PORT);
-    let last = fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-    let config =
-        Config { ports: PortConfig { peer: PortChoice::preferred(last), ..config.ports.clone() }, ..config.clone() };
+    let last = fs::read_to_string(&file)
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(0);
+    let config = Config {
+        ports: PortConfig {
+            peer: PortChoice::preferred(last),
+            ..config.ports.clone()
+        },
+        ..config.clone()
+    };
     let bound = listeners::bind_peer(&config)?;
     if bound.port != last {
-        fs::write(&file, bound.port.to_string()).context("write down the port of the shared store")?;
+        fs::write(&file, bound.port.to_string())
+            .context("write down the port of the shared store")?;
     }
     Ok(bound)
 }

@@ -1,7 +1,8 @@
 //! Since when the problems exist that only a survey can see, such as a node that is down.
 //!
-//! Nodes with replicas survey the cluster all the time, and remember when they first saw each problem. The node that
-//! answers an operator asks a few of them. So all nodes name the same time, also gateways and nodes that have just started.
+//! Nodes with replicas survey the cluster all the time, and remember when they first saw each
+//! problem. The node that answers an operator asks a few of them. So all nodes name the same time,
+//! also gateways and nodes that have just started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,26 +64,54 @@ impl ProblemsFirstSeen {
     }
 }
 
-/// Gives each problem of `survey` a beginning: the earliest that a node with a good clock knows, or else this moment.
-pub async fn date(problems: &mut [ClusterProblem], survey: &ClusterSurvey, questions: &NodeQuestions) {
+/// Gives each problem of `survey` a beginning: the earliest that a node with a good clock knows, or
+/// else this moment.
+pub async fn date(
+    problems: &mut [ClusterProblem],
+    survey: &ClusterSurvey,
+    questions: &NodeQuestions,
+) {
     let question = FirstSeenQuestion(undated(problems));
     if question.0.is_empty() {
         return;
     }
-    let holders = survey.reports.iter().filter(|(_, report)| !report.groups.is_empty()).map(|(node, _)| *node);
-    let asked: Vec<_> = holders.filter(|node| !survey.clocks.contains_key(node)).take(ASKED).collect();
+    let holders = survey
+        .reports
+        .iter()
+        .filter(|(_, report)| !report.groups.is_empty())
+        .map(|(node, _)| *node);
+    let asked: Vec<_> = holders
+        .filter(|node| !survey.clocks.contains_key(node))
+        .take(ASKED)
+        .collect();
     let answers = join_all(asked.into_iter().map(|node| questions.ask(node, &question))).await;
-    for one in problems.iter_mut().filter(|one| one.problem.since.is_none()) {
+    for one in problems
+        .iter_mut()
+        .filter(|one| one.problem.since.is_none())
+    {
         let key = key_of(one);
-        let earliest = answers.iter().flatten().filter_map(|seen| seen.get(&key).copied()).min();
+        let earliest = answers
+            .iter()
+            .flatten()
+            .filter_map(|seen| seen.get(&key).copied())
+            .min();
         one.problem.since = Some(earliest.map_or_else(clock::wall, Timestamp::from_micros));
     }
 }
 
 fn undated(problems: &[ClusterProblem]) -> BTreeSet<String> {
-    problems.iter().filter(|one| one.problem.since.is_none()).map(key_of).collect()
+    problems
+        .iter()
+        .filter(|one| one.problem.since.is_none())
+        .map(key_of)
+        .collect()
 }
 
 fn key_of(one: &ClusterProblem) -> String {
-    format!("{} {} {}", one.problem.kind.name(), one.node.unwrap_or_default(), one.problem.subject)
+    format!(
+        "{} {} {}",
+        one.problem.kind.name(),
+        one.node.unwrap_or_default(),
+        one.problem.subject
+    )
 }

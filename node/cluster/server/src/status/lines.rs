@@ -65,7 +65,8 @@ pub struct NodeLine {
     pub leads: usize,
     /// Of how many partitions with actors it has a replica: by its report, else by the table.
     pub holds: usize,
-    /// Its process holds the store that the nodes of a machine share. Role and replicas are those of the store.
+    /// Its process holds the store that the nodes of a machine share. Role and replicas are those
+    /// of the store.
     pub has_shared_store: bool,
     /// The version of its program. `None`: the node has not answered.
     pub version: Option<String>,
@@ -116,7 +117,8 @@ pub struct ReplicaLine {
     pub replica: ReplicaId,
     /// What the row wants it to be. `None`: the replica is to be dropped.
     pub wanted: Option<ReplicaSeat>,
-    /// What it is in its group, by the leader's report. `None`: no member, or no leader has answered.
+    /// What it is in its group, by the leader's report. `None`: no member, or no leader has
+    /// answered.
     pub seat: Option<ReplicaSeat>,
     /// By its own node's report.
     pub role: Option<ReplicaRole>,
@@ -186,11 +188,14 @@ pub struct ClusterSummary {
     pub moves: usize,
     /// How many storage nodes may fail at this moment, whichever they are, without loss of service.
     pub may_fail: usize,
-    /// Whether a rolling restart may stop its next node. With one or two storage nodes: all their copies are current.
+    /// Whether a rolling restart may stop its next node. With one or two storage nodes: all their
+    /// copies are current.
     pub may_stop: bool,
-    /// The zones that may not fail at this moment. Empty: any one zone may. `None`: the storage nodes have no zones.
+    /// The zones that may not fail at this moment. Empty: any one zone may. `None`: the storage
+    /// nodes have no zones.
     pub needed_zones: Option<Vec<String>>,
-    /// Voters on nodes that have answered, which their leaders do not hear or which are not nearly current.
+    /// Voters on nodes that have answered, which their leaders do not hear or which are not nearly
+    /// current.
     pub behind: usize,
     /// Groups that have lost their majority.
     pub without_quorum: Vec<GroupId>,
@@ -199,15 +204,23 @@ pub struct ClusterSummary {
 }
 
 impl ClusterSurvey {
-    /// The node that users see. For the node of a shared store, that is the node beside the app in the same process.
-    /// A store that has not answered, or has a process for itself, is shown as it is.
+    /// The node that users see. For the node of a shared store, that is the node beside the app in
+    /// the same process. A store that has not answered, or has a process for itself, is shown as it
+    /// is.
     pub fn process_of(&self, node: NodeId) -> NodeId {
-        let is_store = self.state.nodes.get(&node).is_some_and(|record| record.name == SHARED_STORE);
+        let is_store = self
+            .state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.name == SHARED_STORE);
         let neighbour = self.reports.get(&node).and_then(|report| report.neighbour);
-        neighbour.filter(|other| is_store && self.state.nodes.contains_key(other)).unwrap_or(node)
+        neighbour
+            .filter(|other| is_store && self.state.nodes.contains_key(other))
+            .unwrap_or(node)
     }
 
-    /// A node's [`distinct_name`] by its record, else by gossip, else its id. A shared store has the name of its process.
+    /// A node's [`distinct_name`] by its record, else by gossip, else its id. A shared store has
+    /// the name of its process.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_of(node);
         let registered = distinct_name(&self.state, node);
@@ -218,11 +231,20 @@ impl ClusterSurvey {
     /// Registered nodes, by name. One process is one node.
     pub fn nodes(&self) -> Vec<NodeLine> {
         let running = running_nodes(&self.reports, &self.view);
-        let mut lines: Vec<_> =
-            self.state.nodes.iter().map(|(node, record)| self.node(*node, record, &running)).collect();
-        let stores: Vec<_> = lines.extract_if(.., |line| self.process_of(line.node) != line.node).collect();
+        let mut lines: Vec<_> = self
+            .state
+            .nodes
+            .iter()
+            .map(|(node, record)| self.node(*node, record, &running))
+            .collect();
+        let stores: Vec<_> = lines
+            .extract_if(.., |line| self.process_of(line.node) != line.node)
+            .collect();
         for store in stores {
-            if let Some(holder) = lines.iter_mut().find(|line| line.node == self.process_of(store.node)) {
+            if let Some(holder) = lines
+                .iter_mut()
+                .find(|line| line.node == self.process_of(store.node))
+            {
                 (holder.role, holder.leads, holder.holds) = (store.role, store.leads, store.holds);
                 holder.has_shared_store = true;
             }
@@ -232,14 +254,21 @@ impl ClusterSurvey {
     }
 
     fn node(&self, node: NodeId, record: &NodeRecord, running: &BTreeSet<NodeId>) -> NodeLine {
-        let heard = self.view.node(node).filter(|report| report.presence != NodePresence::Down);
+        let heard = self
+            .view
+            .node(node)
+            .filter(|report| report.presence != NodePresence::Down);
         let report = self.reports.get(&node);
         let of_partitions = |count: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
-            let partitions = report?.groups.iter().filter(|group| is_of_actors(group.group));
+            let partitions = report?
+                .groups
+                .iter()
+                .filter(|group| is_of_actors(group.group));
             Some(partitions.filter(|group| count(group)).count())
         };
-        let is_placed =
-            |(partition, row): &(&PartitionId, &PartitionRecord)| partition.holds_actors() && row.on(node).is_some();
+        let is_placed = |(partition, row): &(&PartitionId, &PartitionRecord)| {
+            partition.holds_actors() && row.on(node).is_some()
+        };
         let placed = || self.state.partitions.iter().filter(is_placed).count();
         NodeLine {
             node,
@@ -250,8 +279,11 @@ impl ClusterSurvey {
             state: self.state_of(node, record, running),
             is_this: node == self.me,
             app: heard.and_then(|heard| heard.app.clone()),
-            types: heard.map(|heard| heard.types.keys().map(|name| name.to_string()).collect()).unwrap_or_default(),
-            leads: of_partitions(&GroupReport::leads).unwrap_or_else(|| heard.map_or(0, |heard| heard.owns.len())),
+            types: heard
+                .map(|heard| heard.types.keys().map(|name| name.to_string()).collect())
+                .unwrap_or_default(),
+            leads: of_partitions(&GroupReport::leads)
+                .unwrap_or_else(|| heard.map_or(0, |heard| heard.owns.len())),
             holds: of_partitions(&|_| true).unwrap_or_else(placed),
             has_shared_store: false,
             version: report.map(|report| report.version.clone()),
@@ -259,8 +291,17 @@ impl ClusterSurvey {
     }
 
     pub(super) fn address(&self, node: NodeId) -> String {
-        let heard = self.view.node(node).filter(|report| report.presence != NodePresence::Down);
-        let registered = || self.state.nodes.get(&node).map(|record| record.address.clone()).unwrap_or_default();
+        let heard = self
+            .view
+            .node(node)
+            .filter(|report| report.presence != NodePresence::Down);
+        let registered = || {
+            self.state
+                .nodes
+                .get(&node)
+                .map(|record| record.address.clone())
+                .unwrap_or_default()
+        };
         heard.map_or_else(registered, |heard| heard.peer.to_string())
     }
 
@@ -274,30 +315,47 @@ impl ClusterSurvey {
     }
 
     fn is_stopping(&self, node: NodeId) -> bool {
-        self.view.node(node).is_some_and(|report: &Arc<NodeReport>| report.presence == NodePresence::Leaving)
+        self.view
+            .node(node)
+            .is_some_and(|report: &Arc<NodeReport>| report.presence == NodePresence::Leaving)
     }
 
     /// Whether the node was drained, and no group needs it any more. It may then be switched off.
     pub(super) fn is_drained(&self, node: NodeId) -> bool {
-        self.state.nodes.get(&node).is_some_and(|record| record.leaving)
-            && self.state.placement_rows().all(|(_, row)| row.possible_replica_on(node).is_none())
+        self.state
+            .nodes
+            .get(&node)
+            .is_some_and(|record| record.leaving)
+            && self
+                .state
+                .placement_rows()
+                .all(|(_, row)| row.possible_replica_on(node).is_none())
     }
 
-    /// Whether the node stops in order, or has left. Gossip may still list it, but it need not respond.
+    /// Whether the node stops in order, or has left. Gossip may still list it, but it need not
+    /// respond.
     pub(super) fn may_be_absent(&self, node: NodeId) -> bool {
         self.is_stopping(node) || !self.state.nodes.contains_key(&node)
     }
 
     /// Every partition, by number.
     pub fn partitions(&self) -> Vec<GroupLine> {
-        let rows = self.state.partitions.iter().filter(|(partition, _)| partition.holds_actors());
-        rows.map(|(partition, row)| self.group(GroupId::Partition(*partition), row)).collect()
+        let rows = self
+            .state
+            .partitions
+            .iter()
+            .filter(|(partition, _)| partition.holds_actors());
+        rows.map(|(partition, row)| self.group(GroupId::Partition(*partition), row))
+            .collect()
     }
 
     /// The child of the running split, as soon as its parent has given up its keys.
     fn child_without_row(&self) -> Option<GroupLine> {
         let (parent, row) = self.state.running_split()?;
-        let mut copies = self.reports.values().filter_map(|report| report.group(GroupId::Partition(parent.partition)));
+        let mut copies = self
+            .reports
+            .values()
+            .filter_map(|report| report.group(GroupId::Partition(parent.partition)));
         let has_split = copies.any(|copy| copy.modulus > Some(parent.modulus));
         has_split.then(|| self.group(GroupId::Partition(parent.child()), row))
     }
@@ -314,29 +372,59 @@ impl ClusterSurvey {
     }
 
     fn group(&self, group: GroupId, row: &PartitionRecord) -> GroupLine {
-        let of_group = |(node, report): (&NodeId, &StatusReport)| Some((*node, report.group(group)?.clone()));
-        let reports: BTreeMap<NodeId, GroupReport> = self.reports.iter().filter_map(of_group).collect();
+        let of_group =
+            |(node, report): (&NodeId, &StatusReport)| Some((*node, report.group(group)?.clone()));
+        let reports: BTreeMap<NodeId, GroupReport> =
+            self.reports.iter().filter_map(of_group).collect();
         let leader = leader_of(&self.reports, group).map(|(node, _)| node);
-        let owner = reports.iter().filter_map(|(node, report)| Some((report.epoch?, *node))).max();
+        let owner = reports
+            .iter()
+            .filter_map(|(node, report)| Some((report.epoch?, *node)))
+            .max();
         let owner = owner.or_else(|| self.said_to_own(group));
         let leading = leader.and_then(|leader| reports.get(&leader));
         let seat_of = |node: NodeId, replica: ReplicaId| {
-            let member = leading?.members.iter().find(|member| (member.node, member.replica) == (node, replica))?;
-            Some(if member.votes || member.incoming { ReplicaSeat::Voter } else { ReplicaSeat::Learner })
+            let member = leading?
+                .members
+                .iter()
+                .find(|member| (member.node, member.replica) == (node, replica))?;
+            Some(if member.votes || member.incoming {
+                ReplicaSeat::Voter
+            } else {
+                ReplicaSeat::Learner
+            })
         };
         let line = |node, replica, wanted| {
-            let own = reports.get(&node).filter(|report| report.replica == replica);
-            let (role, applied) = (own.map(|report| report.role), own.map(|report| report.applied));
-            ReplicaLine { node, replica, wanted, seat: seat_of(node, replica), role, applied }
+            let own = reports
+                .get(&node)
+                .filter(|report| report.replica == replica);
+            let (role, applied) = (
+                own.map(|report| report.role),
+                own.map(|report| report.applied),
+            );
+            ReplicaLine {
+                node,
+                replica,
+                wanted,
+                seat: seat_of(node, replica),
+                role,
+                applied,
+            }
         };
         let wanted = row.replicas.iter().map(|placed| {
-            let seat = if placed.learner { ReplicaSeat::Learner } else { ReplicaSeat::Voter };
+            let seat = if placed.learner {
+                ReplicaSeat::Learner
+            } else {
+                ReplicaSeat::Voter
+            };
             line(placed.node, placed.replica, Some(seat))
         });
-        let is_placed = |replica: ReplicaId| row.replicas.iter().any(|placed| placed.replica == replica);
+        let is_placed =
+            |replica: ReplicaId| row.replicas.iter().any(|placed| placed.replica == replica);
         let beside = leading.into_iter().flat_map(|leading| &leading.members);
-        let beside =
-            beside.filter(|member| !is_placed(member.replica)).map(|member| line(member.node, member.replica, None));
+        let beside = beside
+            .filter(|member| !is_placed(member.replica))
+            .map(|member| line(member.node, member.replica, None));
         GroupLine {
             group,
             owner: owner.map(|(_, node)| node),
@@ -353,21 +441,35 @@ impl ClusterSurvey {
 
     /// The owner by gossip, for nodes that have not answered.
     fn said_to_own(&self, group: GroupId) -> Option<(Epoch, NodeId)> {
-        let GroupId::Partition(partition) = group else { return None };
+        let GroupId::Partition(partition) = group else {
+            return None;
+        };
         let silent = self.silent.iter().filter_map(|node| self.view.node(*node));
-        silent.filter_map(|report| Some((*report.owns.get(&partition)?, report.node))).max()
+        silent
+            .filter_map(|report| Some((*report.owns.get(&partition)?, report.node)))
+            .max()
     }
 
     /// Every group whose row is not settled.
     pub fn moves(&self) -> Vec<MoveLine> {
-        let moving = self.state.placement_rows().filter(|(_, row)| !row.is_settled());
-        moving.map(|(group, row)| self.moved(self.group(group, row))).collect()
+        let moving = self
+            .state
+            .placement_rows()
+            .filter(|(_, row)| !row.is_settled());
+        moving
+            .map(|(group, row)| self.moved(self.group(group, row)))
+            .collect()
     }
 
     fn moved(&self, line: GroupLine) -> MoveLine {
         let differing = |side: fn(&ReplicaLine) -> Option<ReplicaSeat>| -> Vec<_> {
-            let differ = line.replicas.iter().filter(|replica| replica.wanted != replica.seat);
-            differ.filter_map(|replica| Some((replica.node, side(replica)?))).collect()
+            let differ = line
+                .replicas
+                .iter()
+                .filter(|replica| replica.wanted != replica.seat);
+            differ
+                .filter_map(|replica| Some((replica.node, side(replica)?)))
+                .collect()
         };
         let known = line.leader.is_some();
         MoveLine {
@@ -382,11 +484,19 @@ impl ClusterSurvey {
 
     /// Every replica that gets a snapshot or a long backlog, by group.
     pub fn transfers(&self) -> Vec<TransferLine> {
-        let leaders = self.state.placement_rows().filter_map(|(group, _)| leader_of(&self.reports, group));
+        let leaders = self
+            .state
+            .placement_rows()
+            .filter_map(|(group, _)| leader_of(&self.reports, group));
         let mut lines = Vec::new();
         for (from, report) in leaders {
             lines.extend(report.members.iter().filter_map(|member| {
-                Some(TransferLine { group: report.group, from, to: member.node, progress: member.transfer? })
+                Some(TransferLine {
+                    group: report.group,
+                    from,
+                    to: member.node,
+                    progress: member.transfer?,
+                })
             }));
         }
         lines
@@ -401,25 +511,64 @@ impl ClusterSurvey {
         let nodes = self.nodes();
         let count = |state| nodes.iter().filter(|line| line.state == state).count();
         let health = self.health();
-        let sizes = health.groups.iter().flat_map(|group| &group.electorates).map(BTreeSet::len);
-        let voters = health.groups.iter().flat_map(|group| &group.copies).filter(|copy| copy.votes);
+        let sizes = health
+            .groups
+            .iter()
+            .flat_map(|group| &group.electorates)
+            .map(BTreeSet::len);
+        let voters = health
+            .groups
+            .iter()
+            .flat_map(|group| &group.copies)
+            .filter(|copy| copy.votes);
         let is_storage = |record: &&NodeRecord| record.role == StoredRole::Storage;
-        let lines = self.partitions().into_iter().chain(self.child_without_row());
+        let lines = self
+            .partitions()
+            .into_iter()
+            .chain(self.child_without_row());
         ClusterSummary {
-            storage: self.state.nodes.values().filter(is_storage).filter(|record| !record.leaving).count(),
-            gateways: nodes.iter().filter(|line| line.role == StoredRole::Gateway).count(),
+            storage: self
+                .state
+                .nodes
+                .values()
+                .filter(is_storage)
+                .filter(|record| !record.leaving)
+                .count(),
+            gateways: nodes
+                .iter()
+                .filter(|line| line.role == StoredRole::Gateway)
+                .count(),
             up: count(NodeState::Up),
             leaving: count(NodeState::Leaving),
             down: count(NodeState::Down),
-            partitions: self.state.partitions.keys().filter(|partition| partition.holds_actors()).count(),
+            partitions: self
+                .state
+                .partitions
+                .keys()
+                .filter(|partition| partition.holds_actors())
+                .count(),
             target_partitions: self.state.target_partitions() as usize,
-            unowned: lines.filter(|line| line.owner.is_none()).map(|line| line.group).collect(),
-            moves: self.state.placement_rows().filter(|(_, row)| !row.is_settled()).count(),
+            unowned: lines
+                .filter(|line| line.owner.is_none())
+                .map(|line| line.group)
+                .collect(),
+            moves: self
+                .state
+                .placement_rows()
+                .filter(|(_, row)| !row.is_settled())
+                .count(),
             may_fail: health.may_fail(),
             may_stop: health.may_stop(),
             needed_zones: health.needed_zones(&self.state),
-            behind: voters.filter(|copy| matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind))).count(),
-            without_quorum: health.groups.iter().filter(|one| !one.has_majority).map(|one| one.group).collect(),
+            behind: voters
+                .filter(|copy| matches!(copy.flaw, Some(CopyFlaw::Unheard | CopyFlaw::Behind)))
+                .count(),
+            without_quorum: health
+                .groups
+                .iter()
+                .filter(|one| !one.has_majority)
+                .map(|one| one.group)
+                .collect(),
             fewest_voters: sizes.min().unwrap_or(0),
         }
     }

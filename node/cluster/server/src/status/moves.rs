@@ -1,4 +1,5 @@
-//! Since when each group moves. The placement table has no times, so each node notes when it first sees a move.
+//! Since when each group moves. The placement table has no times, so each node notes when it first
+//! sees a move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,11 @@ impl GroupMoves {
     }
 
     pub(super) fn since(&self) -> BTreeMap<GroupId, Timestamp> {
-        self.seen.lock().iter().map(|(group, (_, since))| (*group, *since)).collect()
+        self.seen
+            .lock()
+            .iter()
+            .map(|(group, (_, since))| (*group, *since))
+            .collect()
     }
 }
 
@@ -63,7 +68,11 @@ mod tests {
 
     #[test]
     fn a_move_begins_when_its_version_of_the_row_is_first_seen() {
-        let row = |version, settled| PartitionRecord { version, settled, ..PartitionRecord::default() };
+        let row = |version, settled| PartitionRecord {
+            version,
+            settled,
+            ..PartitionRecord::default()
+        };
         let state = |version, settled| MetaState {
             partitions: BTreeMap::from([(PartitionId(0), row(version, settled))]),
             ..MetaState::default()
@@ -72,7 +81,10 @@ mod tests {
         let moves = GroupMoves::default();
         let look = |version, settled, now| {
             moves.observe(&state(version, settled), at(now));
-            moves.since().get(&GroupId::Partition(PartitionId(0))).copied()
+            moves
+                .since()
+                .get(&GroupId::Partition(PartitionId(0)))
+                .copied()
         };
         assert_eq!(look(2, 2, 1), None);
         assert_eq!(look(3, 2, 2), Some(at(2)));

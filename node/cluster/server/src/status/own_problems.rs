@@ -1,4 +1,5 @@
-//! Lists the problems that follow from this node's figures, and says by gossip whether the node has any problem.
+//! Lists the problems that follow from this node's figures, and says by gossip whether the node has
+//! any problem.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,8 @@ impl OwnProblemWatch {
                 _ = figures.tick() => self.read_figures(),
                 () = clock::next_beat(ANNOUNCE_EVERY) => {}
             }
-            self.gossip.publish(|me| me.data_damaged = self.joined.groups().is_damaged());
+            self.gossip
+                .publish(|me| me.data_damaged = self.joined.groups().is_damaged());
         }
     }
 
@@ -48,9 +50,16 @@ impl OwnProblemWatch {
     }
 
     fn unsynced_log(&self) -> Option<Problem> {
-        let is_unsafe = !self.joined.local.config.sync_log && !self.joined.groups().partitions().is_empty();
+        let is_unsafe =
+            !self.joined.local.config.sync_log && !self.joined.groups().partitions().is_empty();
         let what = "the log is not synced, so a power cut loses acknowledged writes";
-        is_unsafe.then(|| Problem::new(ProblemKind::UnsafeSetting, what, "start the node without --unsafe-no-sync"))
+        is_unsafe.then(|| {
+            Problem::new(
+                ProblemKind::UnsafeSetting,
+                what,
+                "start the node without --unsafe-no-sync",
+            )
+        })
     }
 
     fn has_blocked_link(&self) -> bool {

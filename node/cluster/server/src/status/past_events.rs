@@ -1,7 +1,8 @@
-//! Keeps the past events of the node's list of problems across a restart, because the stop itself causes many of them.
+//! Keeps the past events of the node's list of problems across a restart, because the stop itself
+//! causes many of them.
 //!
-//! The file is written only when the events have changed, and it is not synced. The node runs on if it cannot read or
-//! write the file: the log has the events, too.
+//! The file is written only when the events have changed, and it is not synced. The node runs on if
+//! it cannot read or write the file: the log has the events, too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -43,9 +44,15 @@ impl PastEventFile {
         };
         let now = clock::wall();
         for event in &events {
-            problems.restore(event.problem(), Timestamp::from_micros(event.until_us).saturating_since(now));
+            problems.restore(
+                event.problem(),
+                Timestamp::from_micros(event.until_us).saturating_since(now),
+            );
         }
-        Self { path, saved: Some(events.iter().map(SavedEvent::problem).collect()) }
+        Self {
+            path,
+            saved: Some(events.iter().map(SavedEvent::problem).collect()),
+        }
     }
 
     /// Saves each change until the tasks stop, and a last time then.
@@ -66,8 +73,10 @@ impl PastEventFile {
             return;
         }
         let now = clock::wall();
-        let events: Vec<_> =
-            events.into_iter().map(|(problem, left)| SavedEvent::of(problem, now.saturating_add(left))).collect();
+        let events: Vec<_> = events
+            .into_iter()
+            .map(|(problem, left)| SavedEvent::of(problem, now.saturating_add(left)))
+            .collect();
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || write(&path, &events)).await;
         match written.unwrap_or_else(|ended| Err(ended.into())) {
@@ -96,19 +105,41 @@ struct SavedEvent {
 
 impl SavedEvent {
     fn of(problem: Problem, until: Timestamp) -> Self {
-        let Problem { kind, subject, what, advice, since, count } = problem;
+        let Problem {
+            kind,
+            subject,
+            what,
+            advice,
+            since,
+            count,
+        } = problem;
         let since_us = since.map(Timestamp::as_micros);
-        Self { kind: kind.name().to_owned(), subject, what, advice, count, since_us, until_us: until.as_micros() }
+        Self {
+            kind: kind.name().to_owned(),
+            subject,
+            what,
+            advice,
+            count,
+            since_us,
+            until_us: until.as_micros(),
+        }
     }
 
     fn problem(&self) -> Problem {
-        let problem = Problem::new(ProblemKind::named(&self.kind), &self.what, &self.advice).about(&self.subject);
-        Problem { count: self.count, since: self.since_us.map(Timestamp::from_micros), ..problem }
+        let problem = Problem::new(ProblemKind::named(&self.kind), &self.what, &self.advice)
+            .about(&self.subject);
+        Problem {
+            count: self.count,
+            since: self.since_us.map(Timestamp::from_micros),
+            ..problem
+        }
     }
 }
 
 fn read(path: &Path) -> io::Result<Vec<SavedEvent>> {
-    let Some(line) = read_line(path)? else { return Ok(Vec::new()) };
+    let Some(line) = read_line(path)? else {
+        return Ok(Vec::new());
+    };
     Ok(serde_json::from_str(&line)?)
 }
 
@@ -152,7 +183,13 @@ mod tests {
         })
         .await;
         let after = run(dir.path(), |problems| problems.record(event("a"), 1)).await;
-        assert_eq!(after, [Problem { count: 3, ..before[1].clone() }]);
+        assert_eq!(
+            after,
+            [Problem {
+                count: 3,
+                ..before[1].clone()
+            }]
+        );
         assert_eq!(run(dir.path(), |_| {}).await, after);
     }
 
@@ -160,11 +197,23 @@ mod tests {
     fn a_restored_event_is_listed_for_the_rest_of_its_hour_whatever_the_clock_has_done() {
         let dir = tempfile::tempdir().unwrap();
         let now = clock::wall();
-        let ends = [("ended", now), ("later", Timestamp::MAX), ("soon", now.saturating_add(Duration::from_secs(600)))];
-        write(&dir.path().join(PAST_EVENTS), &ends.map(|(name, until)| SavedEvent::of(event(name), until))).unwrap();
+        let ends = [
+            ("ended", now),
+            ("later", Timestamp::MAX),
+            ("soon", now.saturating_add(Duration::from_secs(600))),
+        ];
+        write(
+            &dir.path().join(PAST_EVENTS),
+            &ends.map(|(name, until)| SavedEvent::of(event(name), until)),
+        )
+        .unwrap();
         let problems = NodeProblems::default();
         PastEventFile::restore(dir.path(), &problems);
-        let minutes: Vec<_> = problems.past_events().iter().map(|(_, left)| left.as_secs().div_ceil(60)).collect();
+        let minutes: Vec<_> = problems
+            .past_events()
+            .iter()
+            .map(|(_, left)| left.as_secs().div_ceil(60))
+            .collect();
         assert_eq!(minutes, [60, 10]);
     }
 
@@ -175,6 +224,12 @@ mod tests {
         std::fs::write(&path, b"[\xff").unwrap();
         assert!(run(dir.path(), |_| {}).await.is_empty());
         assert!(!path.exists());
-        assert_eq!(run(&dir.path().join("gone"), |problems| problems.record(event("a"), 1)).await.len(), 1);
+        assert_eq!(
+            run(&dir.path().join("gone"), |problems| problems
+                .record(event("a"), 1))
+            .await
+            .len(),
+            1
+        );
     }
 }

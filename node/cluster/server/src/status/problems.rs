@@ -1,4 +1,5 @@
-//! The one list of the cluster's problems: those that the nodes report, and those that only a survey can see. Pure.
+//! The one list of the cluster's problems: those that the nodes report, and those that only a
+//! survey can see. Pure.
 //!
 //! The status, the console, the metric and the log all show this list, and add nothing to it.
 
@@ -17,7 +18,8 @@ use crate::clock_offsets::describe_offset;
 use crate::health::{ClusterHealth, CopyFlaw, SLOW_SYNC};
 use crate::shared_folder::SHARED_STORE;
 
-/// The most problems of one kind that are named. A wrong firewall rule may affect each pair of nodes.
+/// The most problems of one kind that are named. A wrong firewall rule may affect each pair of
+/// nodes.
 const MAX_OF_KIND: usize = 20;
 /// For these kinds it does not matter which nodes report them. Each subject is listed once.
 const OF_WHOLE_CLUSTER: [ProblemKind; 10] = [
@@ -42,11 +44,15 @@ pub struct ClusterProblem {
     pub problem: Problem,
 }
 
-/// The problems that `survey` shows, the worst kind first. Only those that nodes have reported have a beginning.
+/// The problems that `survey` shows, the worst kind first. Only those that nodes have reported have
+/// a beginning.
 pub fn problems_of(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     let summary = survey.summary();
     let health = survey.health();
-    let mut search = ProblemSearch { survey, found: Vec::new() };
+    let mut search = ProblemSearch {
+        survey,
+        found: Vec::new(),
+    };
     search.reported();
     search.lost_writes();
     search.majorities(&health);
@@ -61,7 +67,8 @@ pub fn problems_of(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     bounded(search.found)
 }
 
-/// Sorts the problems, merges those that are the same, and puts one line in place of the surplus of a kind.
+/// Sorts the problems, merges those that are the same, and puts one line in place of the surplus of
+/// a kind.
 fn bounded(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
     let identity = |one: &ClusterProblem| (one.problem.kind, one.node, one.problem.subject.clone());
     found.sort_by_cached_key(|one| (identity(one), one.problem.since));
@@ -71,9 +78,16 @@ fn bounded(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
         listed.extend(of_kind.iter().take(MAX_OF_KIND).cloned());
         if let Some(next) = of_kind.get(MAX_OF_KIND) {
             let kind = next.problem.kind;
-            let what = format!("further problems of the kind {}: {}", kind.name(), of_kind.len() - MAX_OF_KIND);
+            let what = format!(
+                "further problems of the kind {}: {}",
+                kind.name(),
+                of_kind.len() - MAX_OF_KIND
+            );
             let problem = Problem::new(kind, what, "solve the listed ones first").about("(more)");
-            listed.push(ClusterProblem { node: None, problem });
+            listed.push(ClusterProblem {
+                node: None,
+                problem,
+            });
         }
     }
     listed
@@ -86,11 +100,18 @@ struct ProblemSearch<'a> {
 
 impl ProblemSearch<'_> {
     fn at(&mut self, node: NodeId, problem: Problem) {
-        self.found.push(ClusterProblem { node: Some(node), problem });
+        self.found.push(ClusterProblem {
+            node: Some(node),
+            problem,
+        });
     }
 
     fn of_cluster(&mut self, problems: impl IntoIterator<Item = Problem>) {
-        self.found.extend(problems.into_iter().map(|problem| ClusterProblem { node: None, problem }));
+        self.found
+            .extend(problems.into_iter().map(|problem| ClusterProblem {
+                node: None,
+                problem,
+            }));
     }
 
     fn reported(&mut self) {
@@ -101,16 +122,26 @@ impl ProblemSearch<'_> {
                     self.of_cluster([problem.clone()]);
                 } else {
                     let what = format!("on {}, {}", survey.name(*node), problem.what);
-                    self.at(*node, Problem { what, ..problem.clone() });
+                    self.at(
+                        *node,
+                        Problem {
+                            what,
+                            ..problem.clone()
+                        },
+                    );
                 }
             }
             for (actor_type, count) in &report.waiting_reminders {
                 let what = format!(
-                    "{count} due reminders of the type {actor_type} wait on {}, because the turns of earlier ones have not ended",
+                    "{count} due reminders of the type {actor_type} wait on {}, because the \
+                     turns of earlier ones have not ended",
                     survey.name(*node)
                 );
                 let advice = "find the slow turns with `callboard calls`";
-                self.at(*node, Problem::new(ProblemKind::RemindersWaiting, what, advice).about(actor_type));
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::RemindersWaiting, what, advice).about(actor_type),
+                );
             }
         }
     }
@@ -122,25 +153,41 @@ impl ProblemSearch<'_> {
             let name = || survey.name(*node);
             if report.alarms.lacks_writes {
                 let what = format!(
-                    "{} has lost writes that it had confirmed, and votes only for nodes that have them",
+                    "{} has lost writes that it had confirmed, and votes only for nodes that \
+                     have them",
                     name()
                 );
-                let advice = "start the other nodes; if none has the writes, see `callboard help data`";
-                self.at(*node, Problem::new(ProblemKind::WritesLost, what, advice).about("log"));
+                let advice =
+                    "start the other nodes; if none has the writes, see `callboard help data`";
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::WritesLost, what, advice).about("log"),
+                );
             }
             if report.alarms.has_dropped_writes {
                 let what = format!(
-                    "the cluster has lost acknowledged writes that {} still has. That node keeps them, and does not \
-                     follow the others until its store is set aside",
+                    "the cluster has lost acknowledged writes that {} still has. That node keeps \
+                     them, and does not follow the others until its store is set aside",
                     name()
                 );
-                self.at(*node, Problem::new(ProblemKind::WritesLost, what, "see `callboard help data`").about("store"));
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::WritesLost, what, "see `callboard help data`")
+                        .about("store"),
+                );
             }
             for folder in &report.alarms.kept_stores {
-                let what = format!("the cluster has lost acknowledged writes. {} keeps them in {folder}", name());
-                let advice = "compare that data with the cluster's first: `callboard import` keeps rows that exist \
-                              unless it overwrites, and brings back deleted keys. See `callboard help data`";
-                self.at(*node, Problem::new(ProblemKind::WritesLost, what, advice).about(folder));
+                let what = format!(
+                    "the cluster has lost acknowledged writes. {} keeps them in {folder}",
+                    name()
+                );
+                let advice = "compare that data with the cluster's first: `callboard import` \
+                              keeps rows that exist unless it overwrites, and brings back \
+                              deleted keys. See `callboard help data`";
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::WritesLost, what, advice).about(folder),
+                );
             }
         }
     }
@@ -149,40 +196,66 @@ impl ProblemSearch<'_> {
     fn majorities(&mut self, health: &ClusterHealth) {
         let survey = self.survey;
         let waiting = || health.groups.iter().filter(|group| !group.has_majority);
-        let Some(groups) = group_names(waiting().map(|group| group.group)) else { return };
-        let voters: BTreeSet<NodeId> = waiting().flat_map(|group| &group.electorates).flatten().copied().collect();
-        let missing = voters.into_iter().filter(|node| !health.running.contains(node));
+        let Some(groups) = group_names(waiting().map(|group| group.group)) else {
+            return;
+        };
+        let voters: BTreeSet<NodeId> = waiting()
+            .flat_map(|group| &group.electorates)
+            .flatten()
+            .copied()
+            .collect();
+        let missing = voters
+            .into_iter()
+            .filter(|node| !health.running.contains(node));
         let named = |node| match survey.state.nodes.get(&node) {
             Some(record) if record.name == SHARED_STORE => {
-                "the store that the nodes of a machine share (start one there without --data-dir and --node-name)"
+                "the store that the nodes of a machine share (start one there without --data-dir \
+                 and --node-name)"
                     .to_owned()
             }
-            Some(record) if !record.address.is_empty() => format!("{} ({})", record.name, record.address),
+            Some(record) if !record.address.is_empty() => {
+                format!("{} ({})", record.name, record.address)
+            }
             Some(_) | None => survey.name(node),
         };
         let missing: Vec<_> = missing.map(named).collect();
-        let what = format!("no majority is up of: {groups}. What they hold waits for: {}", missing.join(", "));
-        let advice = "start these nodes; if they are gone for good, `callboard recover` says how the cluster continues \
-                      without them";
+        let what = format!(
+            "no majority is up of: {groups}. What they hold waits for: {}",
+            missing.join(", ")
+        );
+        let advice = "start these nodes; if they are gone for good, `callboard recover` says how \
+                      the cluster continues without them";
         self.of_cluster([Problem::new(ProblemKind::NoMajority, what, advice)]);
     }
 
     fn leaders(&mut self, health: &ClusterHealth, summary: &ClusterSummary) {
-        let advice =
-            "if this lasts for more than some seconds, solve the other problems, and read the logs of the nodes";
-        let unled = health.groups.iter().filter(|group| group.has_majority && !group.is_led);
+        let advice = "if this lasts for more than some seconds, solve the other problems, and \
+                      read the logs of the nodes";
+        let unled = health
+            .groups
+            .iter()
+            .filter(|group| group.has_majority && !group.is_led);
         if let Some(groups) = group_names(unled.map(|group| group.group)) {
             let what = format!("no leader has reported for: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoLeader, what, advice)]);
         }
-        // The halves of each split have no owner for a moment. That only lasts if a node fails, or the split stalls.
-        let mut reported = self.survey.reports.values().flat_map(|report| &report.problems);
+        // The halves of each split have no owner for a moment. That only lasts if a node fails, or
+        // the split stalls.
+        let mut reported = self
+            .survey
+            .reports
+            .values()
+            .flat_map(|report| &report.problems);
         let splits_in_order = summary.partitions < summary.target_partitions
             && summary.down == 0
             && self.survey.silent.is_empty()
             && !reported.any(|problem| problem.kind == ProblemKind::SplitStalled);
         let map = self.survey.state.partition_map();
-        let unowned = summary.unowned.iter().copied().filter(|group| !(splits_in_order && may_split_now(map, *group)));
+        let unowned = summary
+            .unowned
+            .iter()
+            .copied()
+            .filter(|group| !(splits_in_order && may_split_now(map, *group)));
         if let Some(groups) = group_names(unowned) {
             let what = format!("partitions without a known owner: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoOwner, what, advice)]);
@@ -194,43 +267,100 @@ impl ProblemSearch<'_> {
         for line in survey.nodes() {
             if line.state == NodeState::Down && !survey.is_drained(line.node) {
                 let name = survey.name(line.node);
-                let advice = format!("start it again; if it is gone for good, run `callboard remove {}`", line.node);
-                self.at(line.node, Problem::new(ProblemKind::NodeDown, format!("node {name} is down"), advice));
+                let advice = format!(
+                    "start it again; if it is gone for good, run `callboard remove {}`",
+                    line.node
+                );
+                self.at(
+                    line.node,
+                    Problem::new(
+                        ProblemKind::NodeDown,
+                        format!("node {name} is down"),
+                        advice,
+                    ),
+                );
             }
         }
-        for node in survey.silent.iter().filter(|node| !survey.may_be_absent(**node)) {
-            let what = format!("node {} is up, but has not sent its report", survey.name(*node));
-            self.at(*node, Problem::new(ProblemKind::NodeSilent, what, "check its load, its network and its log"));
+        for node in survey
+            .silent
+            .iter()
+            .filter(|node| !survey.may_be_absent(**node))
+        {
+            let what = format!(
+                "node {} is up, but has not sent its report",
+                survey.name(*node)
+            );
+            self.at(
+                *node,
+                Problem::new(
+                    ProblemKind::NodeSilent,
+                    what,
+                    "check its load, its network and its log",
+                ),
+            );
         }
         for (node, by) in &survey.clocks {
             let off = describe_offset(*by);
-            let what = format!("the clock of {} is {off} the others', so it owns no partitions", survey.name(*node));
-            self.at(*node, Problem::new(ProblemKind::ClockOff, what, "set that clock"));
+            let what = format!(
+                "the clock of {} is {off} the others', so it owns no partitions",
+                survey.name(*node)
+            );
+            self.at(
+                *node,
+                Problem::new(ProblemKind::ClockOff, what, "set that clock"),
+            );
         }
     }
 
     fn disks(&mut self) {
         let survey = self.survey;
-        for (node, _) in survey.reports.iter().filter(|(_, report)| report.slowest_sync >= SLOW_SYNC) {
+        for (node, _) in survey
+            .reports
+            .iter()
+            .filter(|(_, report)| report.slowest_sync >= SLOW_SYNC)
+        {
             let what = format!(
-                "the disk of {} hangs or is slow: a sync takes a second or longer, so its copies do not count",
+                "the disk of {} hangs or is slow: a sync takes a second or longer, so its copies \
+                 do not count",
                 survey.name(*node)
             );
-            self.at(*node, Problem::new(ProblemKind::DiskSlow, what, "check that disk, and what else uses it"));
+            self.at(
+                *node,
+                Problem::new(
+                    ProblemKind::DiskSlow,
+                    what,
+                    "check that disk, and what else uses it",
+                ),
+            );
         }
-        let stores = |node| survey.state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Storage);
-        let short = survey.view.nodes().filter(|said| said.disk_short && said.presence != NodePresence::Down);
+        let stores = |node| {
+            survey
+                .state
+                .nodes
+                .get(&node)
+                .is_some_and(|record| record.role == StoredRole::Storage)
+        };
+        let short = survey
+            .view
+            .nodes()
+            .filter(|said| said.disk_short && said.presence != NodePresence::Down);
         for node in short.map(|said| said.node).filter(|node| stores(*node)) {
             let what = format!("the disk of {} is nearly full", survey.name(node));
-            let advice = "make room there. Until then, other nodes own its actors if most have room, and its copies \
-                          may fall behind";
+            let advice = "make room there. Until then, other nodes own its actors if most have \
+                          room, and its copies may fall behind";
             self.at(node, Problem::new(ProblemKind::DiskShort, what, advice));
         }
     }
 
     fn copies(&mut self, health: &ClusterHealth) {
-        let voters = health.groups.iter().flat_map(|group| &group.copies).filter(|copy| copy.votes);
-        let flaws: BTreeSet<_> = voters.filter_map(|copy| Some((copy.node, copy.flaw?))).collect();
+        let voters = health
+            .groups
+            .iter()
+            .flat_map(|group| &group.copies)
+            .filter(|copy| copy.votes);
+        let flaws: BTreeSet<_> = voters
+            .filter_map(|copy| Some((copy.node, copy.flaw?)))
+            .collect();
         for (node, flaw) in flaws {
             let (subject, state) = match flaw {
                 CopyFlaw::Unheard => ("unheard", "have not answered their leaders lately"),
@@ -243,32 +373,51 @@ impl ProblemSearch<'_> {
                 | CopyFlaw::Stopping
                 | CopyFlaw::Damaged => continue,
             };
-            let what = format!("copies on {} {state}, so they do not count", self.survey.name(node));
+            let what = format!(
+                "copies on {} {state}, so they do not count",
+                self.survey.name(node)
+            );
             let advice = "stop no other node meanwhile. If this lasts, read the log of that node";
-            self.at(node, Problem::new(ProblemKind::CopiesBehind, what, advice).about(subject));
+            self.at(
+                node,
+                Problem::new(ProblemKind::CopiesBehind, what, advice).about(subject),
+            );
         }
     }
 
     fn transfers(&mut self) {
         let survey = self.survey;
         for line in survey.transfers() {
-            let Some((restarts, cause)) = line.progress.restarts else { continue };
+            let Some((restarts, cause)) = line.progress.restarts else {
+                continue;
+            };
             let sender = survey.name(line.from);
             let (why, advice) = match cause {
                 RestartCause::Interrupted => (
                     "its snapshot was interrupted",
-                    format!("if this goes on, check the disk and the log of that node, and its link to {sender}"),
+                    format!(
+                        "if this goes on, check the disk and the log of that node, and its link \
+                         to {sender}"
+                    ),
                 ),
                 RestartCause::LogPurged => (
                     "the leader could not keep its log until the copy had caught up",
-                    format!("if this goes on, raise --transfer-rate of {sender}, give it a larger disk, or write less"),
+                    format!(
+                        "if this goes on, raise --transfer-rate of {sender}, give it a larger \
+                         disk, or write less"
+                    ),
                 ),
             };
             let group = group_name(line.group);
             let receiver = survey.name(line.to);
             let times = human::counted(restarts, "time", "times");
-            let what = format!("the transfer of partition {group} to {receiver} has started again {times}: {why}");
-            self.at(line.to, Problem::new(ProblemKind::TransferRestarted, what, advice).about(group));
+            let what = format!(
+                "the transfer of partition {group} to {receiver} has started again {times}: {why}"
+            );
+            self.at(
+                line.to,
+                Problem::new(ProblemKind::TransferRestarted, what, advice).about(group),
+            );
         }
     }
 
@@ -276,61 +425,93 @@ impl ProblemSearch<'_> {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             let name = || survey.name(*node);
-            for (other, route) in report
-                .routes
-                .iter()
-                .filter(|(other, _)| health.running.contains(*other) && !survey.may_be_absent(**other))
-            {
+            for (other, route) in report.routes.iter().filter(|(other, _)| {
+                health.running.contains(*other) && !survey.may_be_absent(**other)
+            }) {
                 let meanwhile = match route {
                     LinkRoute::Direct => continue,
                     LinkRoute::CallBack => "uses the connections of the other direction".to_owned(),
-                    LinkRoute::Relayed(relay) => format!("sends its messages through {}", survey.name(*relay)),
+                    LinkRoute::Relayed(relay) => {
+                        format!("sends its messages through {}", survey.name(*relay))
+                    }
                     LinkRoute::Unreachable => "does not reach that node".to_owned(),
                 };
-                let what =
-                    format!("node {} cannot connect to {} at {}", name(), survey.name(*other), survey.address(*other));
+                let what = format!(
+                    "node {} cannot connect to {} at {}",
+                    name(),
+                    survey.name(*other),
+                    survey.address(*other)
+                );
                 let advice = format!("open that TCP port. Until then, it {meanwhile}");
-                self.at(*node, Problem::new(ProblemKind::LinkBlocked, what, advice).about(other.to_string()));
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::LinkBlocked, what, advice).about(other.to_string()),
+                );
             }
-            let unheard = report.unheard_by_udp.iter().filter(|other| survey.reports.contains_key(*other));
-            let unheard: Vec<_> = unheard.take(MAX_OF_KIND).map(|other| survey.name(*other)).collect();
+            let unheard = report
+                .unheard_by_udp
+                .iter()
+                .filter(|other| survey.reports.contains_key(*other));
+            let unheard: Vec<_> = unheard
+                .take(MAX_OF_KIND)
+                .map(|other| survey.name(*other))
+                .collect();
             if !unheard.is_empty() {
-                let what = format!("node {} gets no gossip from {} over UDP", name(), unheard.join(", "));
+                let what = format!(
+                    "node {} gets no gossip from {} over UDP",
+                    name(),
+                    unheard.join(", ")
+                );
                 let advice = format!("open {} for UDP, too", survey.address(*node));
-                self.at(*node, Problem::new(ProblemKind::LinkBlocked, what, advice).about("udp"));
+                self.at(
+                    *node,
+                    Problem::new(ProblemKind::LinkBlocked, what, advice).about("udp"),
+                );
             }
         }
     }
 }
 
-/// One storage node is the usual case on a laptop, and no problem. Commands and console say it in their own words.
+/// One storage node is the usual case on a laptop, and no problem. Commands and console say it in
+/// their own words.
 fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
-    let replicas = survey.state.settings.as_ref().map_or(0, |settings| settings.replicas);
+    let replicas = survey
+        .state
+        .settings
+        .as_ref()
+        .map_or(0, |settings| settings.replicas);
     let few = |what: &str, advice: &str| Some(Problem::new(ProblemKind::FewCopies, what, advice));
     match summary.storage {
         1 => None,
         storage @ (0 | 2) => few(
             &format!(
-                "storage nodes: {storage}. Each write is on one disk, and if its node is lost, the actors there stop"
+                "storage nodes: {storage}. Each write is on one disk, and if its node is lost, \
+                 the actors there stop"
             ),
-            "run three storage nodes. Then each write is on two disks, and other nodes take over within 3 seconds",
+            "run three storage nodes. Then each write is on two disks, and other nodes take over \
+             within 3 seconds",
         ),
         _ if replicas < 3 => few(
             "the cluster keeps one copy of its data: no partition survives the loss of its node",
             "run `callboard replicas 3`",
         ),
         _ if summary.fewest_voters < 3 => few(
-            "not every group has three voters yet: losing one node may stop actors until it is back",
+            "not every group has three voters yet: losing one node may stop actors until it is \
+             back",
             "stop no node until `callboard status --wait` returns",
         ),
         _ => None,
     }
 }
 
-/// Whether the group is a half of the running split. The reports of a survey may be one split behind its table, or ahead.
+/// Whether the group is a half of the running split. The reports of a survey may be one split
+/// behind its table, or ahead.
 fn may_split_now(map: PartitionMap, group: GroupId) -> bool {
-    let parents = (map.count() - 1..=map.count() + 1).filter_map(|child| map.parent_of(PartitionId(child)));
-    parents.flat_map(HashRange::halves).any(|half| group == GroupId::Partition(half.partition))
+    let parents =
+        (map.count() - 1..=map.count() + 1).filter_map(|child| map.parent_of(PartitionId(child)));
+    parents
+        .flat_map(HashRange::halves)
+        .any(|half| group == GroupId::Partition(half.partition))
 }
 
 /// `None`: there are no groups.

@@ -1,8 +1,8 @@
-//! The actors API over gRPC: decodes messages for the [operations](crate::operations::actors), and encodes the
-//! answers.
+//! The actors API over gRPC: decodes messages for the [operations](crate::operations::actors), and
+//! encodes the answers.
 //!
-//! Bytes are stored as in Dapr: state unchanged, and the data of reminders and timers as a JSON string in base64, as
-//! their callbacks contain it.
+//! Bytes are stored as in Dapr: state unchanged, and the data of reminders and timers as a JSON
+//! string in base64, as their callbacks contain it.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,10 +20,11 @@ use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
 use callboard_proto::dapr::common::job_failure_policy::Policy;
 use callboard_proto::dapr::runtime::{
-    ActorReminder, ExecuteActorStateTransactionRequest, GetActorReminderRequest, GetActorReminderResponse,
-    GetActorStateRequest, GetActorStateResponse, InvokeActorRequest, InvokeActorResponse, ListActorRemindersRequest,
-    ListActorRemindersResponse, NamedActorReminder, RegisterActorReminderRequest, RegisterActorTimerRequest,
-    TransactionalActorStateOperation, UnregisterActorReminderRequest, UnregisterActorRemindersByTypeRequest,
+    ActorReminder, ExecuteActorStateTransactionRequest, GetActorReminderRequest,
+    GetActorReminderResponse, GetActorStateRequest, GetActorStateResponse, InvokeActorRequest,
+    InvokeActorResponse, ListActorRemindersRequest, ListActorRemindersResponse, NamedActorReminder,
+    RegisterActorReminderRequest, RegisterActorTimerRequest, TransactionalActorStateOperation,
+    UnregisterActorReminderRequest, UnregisterActorRemindersByTypeRequest,
     UnregisterActorRemindersByTypeResponse, UnregisterActorTimerRequest,
 };
 use callboard_types::{ActorKey, FailurePolicy, Timestamp};
@@ -45,8 +46,9 @@ pub async fn invoke(
     asked: InvokeActorRequest,
 ) -> Result<InvokeActorResponse, ApiError> {
     let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
-    let method = method::normalize(&asked.method)
-        .map_err(|why| ApiError::new(ApiCode::BadRequest, format!("invalid actor method: {why}")))?;
+    let method = method::normalize(&asked.method).map_err(|why| {
+        ApiError::new(ApiCode::BadRequest, format!("invalid actor method: {why}"))
+    })?;
     let mut headers = HeaderMap::try_with_capacity(asked.metadata.len() + ROOM)
         .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
     // The metadata of the gRPC call is not passed on to the actor, except for the trace.
@@ -59,12 +61,17 @@ pub async fn invoke(
     let key_headers = idempotency::KEY_HEADERS;
     for name in &key_headers {
         for value in metadata.get_all(name) {
-            headers.try_append(name, value.clone()).map_err(|_| idempotency::invalid_key())?;
+            headers
+                .try_append(name, value.clone())
+                .map_err(|_| idempotency::invalid_key())?;
         }
     }
     for (name, value) in asked.metadata {
-        // Other metadata is left out if it is no valid header. Without its key, the call could run twice.
-        let is_of_key = key_headers.iter().any(|header| name.eq_ignore_ascii_case(header.as_str()));
+        // Other metadata is left out if it is no valid header. Without its key, the call could run
+        // twice.
+        let is_of_key = key_headers
+            .iter()
+            .any(|header| name.eq_ignore_ascii_case(header.as_str()));
         if is_of_key && HeaderValue::try_from(&value).is_err() {
             return Err(idempotency::invalid_key());
         }
@@ -76,7 +83,9 @@ pub async fn invoke(
     }
     // Most clients send JSON without a content type, but HTTP apps need one.
     if !asked.data.is_empty() {
-        headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+        headers
+            .entry(CONTENT_TYPE)
+            .or_insert(HeaderValue::from_static("application/json"));
     }
     let call = api::ActorCall {
         caller: &node.config.app_id,
@@ -88,16 +97,24 @@ pub async fn invoke(
     };
     let _place = calls.of_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
     let answer = api::invoke(node, &actor, call).await?;
-    Ok(InvokeActorResponse { data: answer.into_body() })
+    Ok(InvokeActorResponse {
+        data: answer.into_body(),
+    })
 }
 
-pub async fn get_state(node: &NodeContext, asked: GetActorStateRequest) -> Result<GetActorStateResponse, ApiError> {
+pub async fn get_state(
+    node: &NodeContext,
+    asked: GetActorStateRequest,
+) -> Result<GetActorStateResponse, ApiError> {
     let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let Some(value) = api::state::get(node, &actor, &asked.key).await? else {
         return Ok(GetActorStateResponse::default());
     };
     let expires = api::state::expiry(&value).map(|expires| ("ttlExpireTime".to_owned(), expires));
-    Ok(GetActorStateResponse { data: value.value, metadata: expires.into_iter().collect() })
+    Ok(GetActorStateResponse {
+        data: value.value,
+        metadata: expires.into_iter().collect(),
+    })
 }
 
 pub async fn save_state(
@@ -107,21 +124,43 @@ pub async fn save_state(
 ) -> Result<(), ApiError> {
     let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let now = clock::wall();
-    let ops: Result<Vec<_>, Unfit> = asked.operations.into_iter().map(|row| operation(row, now)).collect();
+    let ops: Result<Vec<_>, Unfit> = asked
+        .operations
+        .into_iter()
+        .map(|row| operation(row, now))
+        .collect();
     if let Err(Unfit::Unsupported(operation)) = &ops {
         let why = format!("operation type {operation} not supported");
-        return Err(ApiError::new(ApiCode::ActorStateTransactionSave, why).with_grpc(GrpcCode::Unimplemented));
+        return Err(ApiError::new(ApiCode::ActorStateTransactionSave, why)
+            .with_grpc(GrpcCode::Unimplemented));
     }
     api::state::save(node, &actor, source, ops, now).await
 }
 
 fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
-    let key = || if row.key.is_empty() { Err(Unfit::NoKey) } else { Ok(row.key.clone()) };
+    let key = || {
+        if row.key.is_empty() {
+            Err(Unfit::NoKey)
+        } else {
+            Ok(row.key.clone())
+        }
+    };
     match row.operation_type.as_str() {
         "upsert" => {
-            let value = row.value.as_ref().map(|value| Bytes::copy_from_slice(&value.value)).unwrap_or_default();
-            let expires_at = row.metadata.get(TTL).map_or(Ok(None), |ttl| expiry_of(ttl, now))?;
-            Ok(ActorOp::Upsert { key: key()?, value, expires_at })
+            let value = row
+                .value
+                .as_ref()
+                .map(|value| Bytes::copy_from_slice(&value.value))
+                .unwrap_or_default();
+            let expires_at = row
+                .metadata
+                .get(TTL)
+                .map_or(Ok(None), |ttl| expiry_of(ttl, now))?;
+            Ok(ActorOp::Upsert {
+                key: key()?,
+                value,
+                expires_at,
+            })
         }
         "delete" => Ok(ActorOp::Delete { key: key()? }),
         _unknown => Err(Unfit::Unsupported(row.operation_type)),
@@ -156,10 +195,14 @@ pub(super) fn policy(given: Option<JobFailurePolicy>) -> Result<FailurePolicy, A
         Some(Policy::Drop(_)) => Ok(FailurePolicy::Drop),
         Some(Policy::Constant(constant)) => {
             let interval = constant.interval.unwrap_or_default();
-            let interval = std::time::Duration::try_from(interval)
-                .map_err(|_| ApiError::bad_request("the interval of a failure policy cannot be negative"))?;
+            let interval = std::time::Duration::try_from(interval).map_err(|_| {
+                ApiError::bad_request("the interval of a failure policy cannot be negative")
+            })?;
             let interval_micros = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
-            Ok(FailurePolicy::Constant { interval_micros, max_retries: constant.max_retries })
+            Ok(FailurePolicy::Constant {
+                interval_micros,
+                max_retries: constant.max_retries,
+            })
         }
     }
 }
@@ -180,7 +223,10 @@ pub async fn delete_reminders(
     asked: UnregisterActorRemindersByTypeRequest,
 ) -> Result<UnregisterActorRemindersByTypeResponse, ApiError> {
     match asked.actor_id {
-        Some(id) => api::reminders::delete_of_actor(node, &actor_of(node, &asked.actor_type, &id)?, source).await?,
+        Some(id) => {
+            api::reminders::delete_of_actor(node, &actor_of(node, &asked.actor_type, &id)?, source)
+                .await?
+        }
         None => api::reminders::delete_of_type(node, &asked.actor_type, source).await?,
     }
     Ok(UnregisterActorRemindersByTypeResponse {})
@@ -192,8 +238,22 @@ pub async fn get_reminder(
 ) -> Result<GetActorReminderResponse, ApiError> {
     let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let reminder = api::reminders::get(node, &actor, &asked.name).await?;
-    let ActorReminder { actor_type, actor_id, due_time, period, data, ttl } = shown(&actor, &reminder);
-    Ok(GetActorReminderResponse { actor_type, actor_id, due_time, period, data, ttl })
+    let ActorReminder {
+        actor_type,
+        actor_id,
+        due_time,
+        period,
+        data,
+        ttl,
+    } = shown(&actor, &reminder);
+    Ok(GetActorReminderResponse {
+        actor_type,
+        actor_id,
+        due_time,
+        period,
+        data,
+        ttl,
+    })
 }
 
 pub async fn list_reminders(
@@ -208,11 +268,17 @@ pub async fn list_reminders(
         Some(id) => {
             let actor = actor_of(node, &asked.actor_type, &id)?;
             let reminders = api::reminders::of_actor(node, &actor).await?;
-            reminders.into_iter().map(|(name, reminder)| named(name, &actor, &reminder)).collect()
+            reminders
+                .into_iter()
+                .map(|(name, reminder)| named(name, &actor, &reminder))
+                .collect()
         }
         None => {
             let reminders = api::reminders::of_type(node, &asked.actor_type).await?;
-            reminders.into_iter().map(|(actor, name, reminder)| named(name, &actor, &reminder)).collect()
+            reminders
+                .into_iter()
+                .map(|(actor, name, reminder)| named(name, &actor, &reminder))
+                .collect()
         }
     };
     Ok(ListActorRemindersResponse { reminders })

@@ -9,8 +9,9 @@ use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::dapr::runtime::{
-    GetConfigurationRequest, GetConfigurationResponse, SubscribeConfigurationRequest, SubscribeConfigurationResponse,
-    UnsubscribeConfigurationRequest, UnsubscribeConfigurationResponse,
+    GetConfigurationRequest, GetConfigurationResponse, SubscribeConfigurationRequest,
+    SubscribeConfigurationResponse, UnsubscribeConfigurationRequest,
+    UnsubscribeConfigurationResponse,
 };
 use http::Response;
 use tokio::sync::mpsc;
@@ -23,13 +24,20 @@ use crate::operations::configuration::{self, ConfigurationWatch};
 /// How many changes a subscription holds that its app has not read.
 const AHEAD: usize = 8;
 
-pub async fn get(node: &NodeContext, asked: GetConfigurationRequest) -> Result<GetConfigurationResponse, ApiError> {
-    let GetConfigurationRequest { store_name, keys, .. } = asked;
-    Ok(GetConfigurationResponse { items: configuration::get(node, &store_name, keys).await? })
+pub async fn get(
+    node: &NodeContext,
+    asked: GetConfigurationRequest,
+) -> Result<GetConfigurationResponse, ApiError> {
+    let GetConfigurationRequest {
+        store_name, keys, ..
+    } = asked;
+    Ok(GetConfigurationResponse {
+        items: configuration::get(node, &store_name, keys).await?,
+    })
 }
 
-/// Answers with a stream of changes, which lasts until the app ends the subscription or disconnects, or the node closes
-/// its servers.
+/// Answers with a stream of changes, which lasts until the app ends the subscription or
+/// disconnects, or the node closes its servers.
 pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
     let (asked, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
         Ok(asked) => asked,
@@ -40,27 +48,33 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
         Err(error) => return unary::refused(error),
     };
     let (changes, sent) = mpsc::channel(AHEAD);
-    let first = SubscribeConfigurationResponse { id: watch.id.clone(), ..SubscribeConfigurationResponse::default() };
-    node.tasks().spawn(TaskKind::Work, "configuration", async move {
-        loop {
-            let next = tokio::select! {
-                biased;
-                () = changes.closed() => return,
-                next = watch.next() => next,
-            };
-            let message = match next {
-                Some(changed) => {
-                    Ok(SubscribeConfigurationResponse { id: watch.id.clone(), items: HashMap::from([changed]) })
+    let first = SubscribeConfigurationResponse {
+        id: watch.id.clone(),
+        ..SubscribeConfigurationResponse::default()
+    };
+    node.tasks()
+        .spawn(TaskKind::Work, "configuration", async move {
+            loop {
+                let next = tokio::select! {
+                    biased;
+                    () = changes.closed() => return,
+                    next = watch.next() => next,
+                };
+                let message = match next {
+                    Some(changed) => Ok(SubscribeConfigurationResponse {
+                        id: watch.id.clone(),
+                        items: HashMap::from([changed]),
+                    }),
+                    // Also when the node stops: an error would crash apps that use Dapr's SDK 3.6
+                    // for JavaScript.
+                    None => Err(GrpcStatus::new(Code::Ok, "")),
+                };
+                let is_end = message.is_err();
+                if changes.send(message).await.is_err() || is_end {
+                    return;
                 }
-                // Also when the node stops: an error would crash apps that use Dapr's SDK 3.6 for JavaScript.
-                None => Err(GrpcStatus::new(Code::Ok, "")),
-            };
-            let is_end = message.is_err();
-            if changes.send(message).await.is_err() || is_end {
-                return;
             }
-        }
-    });
+        });
     streams::answer(Some(first), ReceiverStream::new(sent))
 }
 
@@ -70,6 +84,10 @@ pub async fn unsubscribe(
 ) -> Result<UnsubscribeConfigurationResponse, ApiError> {
     let UnsubscribeConfigurationRequest { store_name, id } = asked;
     let ok = configuration::unsubscribe(node, &store_name, &id);
-    let message = if ok { String::new() } else { format!("subscription {id} does not exist") };
+    let message = if ok {
+        String::new()
+    } else {
+        format!("subscription {id} does not exist")
+    };
     Ok(UnsubscribeConfigurationResponse { ok, message })
 }

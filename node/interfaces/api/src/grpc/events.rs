@@ -1,7 +1,8 @@
 //! `SubscribeActorEventsAlpha1`: an app hosts actors over a stream that it opens.
 //!
-//! The first message names the types that the app hosts. It has the same content as `/dapr/config`, and the same rules
-//! apply. The stream then belongs to the app channel ([`events`](callboard_app::events)).
+//! The first message names the types that the app hosts. It has the same content as `/dapr/config`,
+//! and the same rules apply. The stream then belongs to the app channel
+//! ([`events`](callboard_app::events)).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use callboard_proto::dapr::runtime::subscribe_actor_events_request_alpha1::Reque
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_proto::dapr::runtime::{
     ActorReentrancyConfig, SubscribeActorEventsRequestAlpha1 as FromApp,
-    SubscribeActorEventsRequestInitialAlpha1 as Initial, SubscribeActorEventsResponseAlpha1 as ToApp,
+    SubscribeActorEventsRequestInitialAlpha1 as Initial,
+    SubscribeActorEventsResponseAlpha1 as ToApp,
     SubscribeActorEventsResponseInitialAlpha1 as Welcome,
 };
 use callboard_util::parse::duration::format_go;
@@ -29,7 +31,8 @@ use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 
-/// The answers have their own share of the compute pool, so they never wait behind the app's requests.
+/// The answers have their own share of the compute pool, so they never wait behind the app's
+/// requests.
 const ANSWERS_USER: &str = "actor-answers";
 
 pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
@@ -41,11 +44,19 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
         Err(status) => return unary::ended(status),
     };
     let Some(RequestType::InitialRequest(initial)) = first else {
-        return unary::ended(GrpcStatus::new(Code::InvalidArgument, "the first message must be the initial request"));
+        return unary::ended(GrpcStatus::new(
+            Code::InvalidArgument,
+            "the first message must be the initial request",
+        ));
     };
-    let (types, entities) = match pool.run(API_USER, 0, move |_| (hosted(&initial), initial.entities)).await {
+    let (types, entities) = match pool
+        .run(API_USER, 0, move |_| (hosted(&initial), initial.entities))
+        .await
+    {
         Ok((Ok(types), entities)) => (types, entities),
-        Ok((Err(error), _)) => return unary::ended(GrpcStatus::new(Code::InvalidArgument, error.to_string())),
+        Ok((Err(error), _)) => {
+            return unary::ended(GrpcStatus::new(Code::InvalidArgument, error.to_string()));
+        }
         Err(busy) => return unary::refused(busy.into()),
     };
     tracing::info!(types = ?entities, "the app hosts actors over a stream");
@@ -54,34 +65,40 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     }
     let (answers, asked) = match node.app().host_over_stream(types) {
         Ok(open) => open,
-        Err(error) => return unary::ended(GrpcStatus::new(Code::FailedPrecondition, error.to_string())),
+        Err(error) => {
+            return unary::ended(GrpcStatus::new(Code::FailedPrecondition, error.to_string()));
+        }
     };
     let mut messages = messages.uncounted();
     let tasks = node.tasks().clone();
-    node.tasks().spawn(TaskKind::Work, "actor-events", async move {
-        let taking = async {
-            loop {
-                match messages.next(tasks.compute(), ANSWERS_USER).await {
-                    Ok(Some(message)) => answers.take(message),
-                    Ok(None) => break,
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot read the app's event stream");
-                        break;
+    node.tasks()
+        .spawn(TaskKind::Work, "actor-events", async move {
+            let taking = async {
+                loop {
+                    match messages.next(tasks.compute(), ANSWERS_USER).await {
+                        Ok(Some(message)) => answers.take(message),
+                        Ok(None) => break,
+                        Err(error) => {
+                            tracing::debug!(%error, "cannot read the app's event stream");
+                            break;
+                        }
                     }
                 }
+            };
+            tokio::select! {
+                biased;
+                () = tasks.stopping() => {}
+                () = taking => tracing::info!("the app's event stream has ended"),
             }
-        };
-        tokio::select! {
-            biased;
-            () = tasks.stopping() => {}
-            () = taking => tracing::info!("the app's event stream has ended"),
-        }
-    });
-    let welcome = ToApp { response_type: Some(ResponseType::InitialResponse(Welcome {})) };
+        });
+    let welcome = ToApp {
+        response_type: Some(ResponseType::InitialResponse(Welcome {})),
+    };
     streams::answer(Some(welcome), ReceiverStream::new(asked).map(Ok))
 }
 
-/// The types that the app hosts. Converts the message into the JSON of `/dapr/config`, and parses that.
+/// The types that the app hosts. Converts the message into the JSON of `/dapr/config`, and parses
+/// that.
 fn hosted(initial: &Initial) -> Result<HostedTypes, actor_config::Error> {
     let mut document = settings(
         &initial.entities,
@@ -108,7 +125,10 @@ fn settings(
 ) -> Map<String, Value> {
     let mut settings = Map::new();
     settings.insert("entities".to_owned(), entities.into());
-    for (name, span) in [("actorIdleTimeout", idle), ("drainOngoingCallTimeout", drain)] {
+    for (name, span) in [
+        ("actorIdleTimeout", idle),
+        ("drainOngoingCallTimeout", drain),
+    ] {
         if let Some(span) = span {
             // The parser replaces a negative duration by the default.
             let text = Duration::try_from(span).map_or_else(|_| span.to_string(), format_go);
@@ -117,7 +137,10 @@ fn settings(
     }
     if let Some(reentrancy) = reentrancy {
         let depth = reentrancy.max_stack_depth;
-        settings.insert("reentrancy".to_owned(), json!({ "enabled": reentrancy.enabled, "maxStackDepth": depth }));
+        settings.insert(
+            "reentrancy".to_owned(),
+            json!({ "enabled": reentrancy.enabled, "maxStackDepth": depth }),
+        );
     }
     settings
 }
@@ -135,7 +158,10 @@ mod tests {
 
     #[test]
     fn an_initial_request_is_read_like_the_document_of_an_http_app() {
-        let reentrancy = ActorReentrancyConfig { enabled: true, max_stack_depth: Some(7) };
+        let reentrancy = ActorReentrancyConfig {
+            enabled: true,
+            max_stack_depth: Some(7),
+        };
         let initial = Initial {
             entities: vec!["cat".to_owned(), "dog".to_owned()],
             actor_idle_timeout: span(1, 500_000_000),
@@ -149,18 +175,33 @@ mod tests {
         };
         let types = hosted(&initial).unwrap().types;
         let cat = types["cat"];
-        assert_eq!((cat.idle_timeout, cat.reentrancy.enabled), (Duration::from_millis(1_500), true));
+        assert_eq!(
+            (cat.idle_timeout, cat.reentrancy.enabled),
+            (Duration::from_millis(1_500), true)
+        );
         assert_eq!(cat.reentrancy.max_stack_depth, 7);
         // A type in `entitiesConfig` ignores the general settings.
         let drain_timeout = Some(Duration::from_secs(9));
-        assert_eq!(types["dog"], ActorTypeConfig { drain_timeout, ..ActorTypeConfig::default() });
+        assert_eq!(
+            types["dog"],
+            ActorTypeConfig {
+                drain_timeout,
+                ..ActorTypeConfig::default()
+            }
+        );
     }
 
     #[test]
     fn a_negative_duration_means_the_default_and_an_empty_request_hosts_no_types() {
-        let negative =
-            Initial { entities: vec!["cat".to_owned()], actor_idle_timeout: span(0, -5), ..Initial::default() };
-        assert_eq!(hosted(&negative).unwrap().types["cat"], ActorTypeConfig::default());
+        let negative = Initial {
+            entities: vec!["cat".to_owned()],
+            actor_idle_timeout: span(0, -5),
+            ..Initial::default()
+        };
+        assert_eq!(
+            hosted(&negative).unwrap().types["cat"],
+            ActorTypeConfig::default()
+        );
         assert!(hosted(&Initial::default()).unwrap().types.is_empty());
     }
 }

@@ -20,20 +20,33 @@ use super::unary;
 
 const HTTP_STATUS: HeaderName = HeaderName::from_static("dapr-http-status");
 
-/// The app and the method of a call. They are in the extensions of the answer, because the call's span shows them.
+/// The app and the method of a call. They are in the extensions of the answer, because the call's
+/// span shows them.
 #[derive(Debug, Clone)]
 pub struct CalledService {
     pub app_id: String,
     pub method: String,
 }
 
-pub async fn answer(invoker: &ServiceInvoker, limit: u64, metadata: HeaderMap, body: Bytes) -> Response<Body> {
+pub async fn answer(
+    invoker: &ServiceInvoker,
+    limit: u64,
+    metadata: HeaderMap,
+    body: Bytes,
+) -> Response<Body> {
     let (asked, _memory) = match frame::decode::<InvokeServiceRequest>(body) {
         Ok(asked) => asked,
         Err(error) => return unary::ended(error.into()),
     };
-    let method = asked.message.as_ref().map(|message| message.method.clone()).unwrap_or_default();
-    let called = CalledService { app_id: asked.id.clone(), method };
+    let method = asked
+        .message
+        .as_ref()
+        .map(|message| message.method.clone())
+        .unwrap_or_default();
+    let called = CalledService {
+        app_id: asked.id.clone(),
+        method,
+    };
     let mut response = call(invoker, limit, metadata, asked).await;
     response.extensions_mut().insert(called);
     response
@@ -55,7 +68,10 @@ async fn call(
         Ok(place) => place,
         Err(overloaded) => return unary::refused(overloaded),
     };
-    let response = match invoker.invoke(&asked.id, WantedMethod::Name(&method), request).await {
+    let response = match invoker
+        .invoke(&asked.id, WantedMethod::Name(&method), request)
+        .await
+    {
         Ok(response) => response,
         Err(error) => return unary::refused(error),
     };
@@ -67,7 +83,10 @@ async fn call(
 }
 
 /// The call as an HTTP request.
-fn request(message: InvokeRequest, mut metadata: HeaderMap) -> Result<Request<Body>, http::uri::InvalidUri> {
+fn request(
+    message: InvokeRequest,
+    mut metadata: HeaderMap,
+) -> Result<Request<Body>, http::uri::InvalidUri> {
     let extension = message.http_extension.unwrap_or_default();
     let data = message.data.unwrap_or_default();
     metadata.remove(CONTENT_TYPE);
@@ -79,7 +98,9 @@ fn request(message: InvokeRequest, mut metadata: HeaderMap) -> Result<Request<Bo
     }
     let mut request = Request::new(Body::full(data.value));
     if !data.type_url.is_empty() {
-        metadata.entry(CONTENT_TYPE).or_insert(internal_headers::PROTOBUF);
+        metadata
+            .entry(CONTENT_TYPE)
+            .or_insert(internal_headers::PROTOBUF);
         request.extensions_mut().insert(TypeUrl(data.type_url));
     }
     *request.method_mut() = verb(extension.verb());
@@ -107,13 +128,20 @@ fn verb(verb: Verb) -> Method {
 }
 
 /// The app's answer as a message, or its error as a status.
-async fn answered(response: Response<Body>, limit: u64) -> Result<Response<Body>, callboard_http::body::Error> {
+async fn answered(
+    response: Response<Body>,
+    limit: u64,
+) -> Result<Response<Body>, callboard_http::body::Error> {
     let (mut head, body) = response.into_parts();
     let status = HeaderValue::from(head.status.as_u16());
-    let app_status =
-        head.headers.remove(internal_headers::STATUS).and_then(|status| GrpcStatus::decode(status.as_bytes()));
+    let app_status = head
+        .headers
+        .remove(internal_headers::STATUS)
+        .and_then(|status| GrpcStatus::decode(status.as_bytes()));
     let text = |value: Option<HeaderValue>| {
-        value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).unwrap_or_default()
+        value
+            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+            .unwrap_or_default()
     };
     let type_url = text(head.headers.remove(internal_headers::TYPE_URL));
     let content_type = text(head.headers.remove(CONTENT_TYPE));
@@ -132,8 +160,17 @@ async fn answered(response: Response<Body>, limit: u64) -> Result<Response<Body>
     // Read up to twice the limit, so that the error for a slightly larger answer can name its size.
     let value = body.collect(limit.saturating_mul(2)).await?;
     if !head.status.is_success() {
-        return Ok(refused(GrpcStatus::of_http(head.status, &String::from_utf8_lossy(&value)), metadata));
+        return Ok(refused(
+            GrpcStatus::of_http(head.status, &String::from_utf8_lossy(&value)),
+            metadata,
+        ));
     }
-    let answer = InvokeResponse { data: Some(Any { type_url, value: value.into() }), content_type };
+    let answer = InvokeResponse {
+        data: Some(Any {
+            type_url,
+            value: value.into(),
+        }),
+        content_type,
+    };
     Ok(unary::answered(&answer, metadata, limit))
 }

@@ -4,10 +4,13 @@ use callboard_app::jobs;
 use callboard_dapr::reminder::job::JobRequest;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::dapr::common::job_failure_policy::Policy;
-use callboard_proto::dapr::common::{JobFailurePolicy, JobFailurePolicyConstant, JobFailurePolicyDrop};
+use callboard_proto::dapr::common::{
+    JobFailurePolicy, JobFailurePolicyConstant, JobFailurePolicyDrop,
+};
 use callboard_proto::dapr::runtime::{
-    DeleteJobRequest, DeleteJobResponse, DeleteJobsByPrefixRequest, DeleteJobsByPrefixResponse, GetJobRequest,
-    GetJobResponse, Job, ListJobsRequest, ListJobsResponse, ScheduleJobRequest, ScheduleJobResponse,
+    DeleteJobRequest, DeleteJobResponse, DeleteJobsByPrefixRequest, DeleteJobsByPrefixResponse,
+    GetJobRequest, GetJobResponse, Job, ListJobsRequest, ListJobsResponse, ScheduleJobRequest,
+    ScheduleJobResponse,
 };
 use callboard_types::FailurePolicy;
 
@@ -15,21 +18,49 @@ use super::actors::policy;
 use crate::context::NodeContext;
 use crate::operations::jobs as api;
 
-pub async fn schedule(node: &NodeContext, asked: ScheduleJobRequest) -> Result<ScheduleJobResponse, ApiError> {
-    let Some(Job { name, schedule, repeats, due_time, ttl, data, failure_policy }) = asked.job else {
-        return Err(api::refused(node, ApiCode::JobEmpty, "Job is empty".to_owned()));
+pub async fn schedule(
+    node: &NodeContext,
+    asked: ScheduleJobRequest,
+) -> Result<ScheduleJobResponse, ApiError> {
+    let Some(Job {
+        name,
+        schedule,
+        repeats,
+        due_time,
+        ttl,
+        data,
+        failure_policy,
+    }) = asked.job
+    else {
+        return Err(api::refused(
+            node,
+            ApiCode::JobEmpty,
+            "Job is empty".to_owned(),
+        ));
     };
     let (overwrite, policy) = (asked.overwrite, policy(failure_policy)?);
-    let job = JobRequest { schedule, repeats, due_time, ttl, overwrite, policy };
+    let job = JobRequest {
+        schedule,
+        repeats,
+        due_time,
+        ttl,
+        overwrite,
+        policy,
+    };
     api::schedule(node, &name, job, data).await?;
     Ok(ScheduleJobResponse {})
 }
 
 pub async fn get(node: &NodeContext, asked: GetJobRequest) -> Result<GetJobResponse, ApiError> {
-    Ok(GetJobResponse { job: Some(shown(api::get(node, &asked.name).await?)) })
+    Ok(GetJobResponse {
+        job: Some(shown(api::get(node, &asked.name).await?)),
+    })
 }
 
-pub async fn delete(node: &NodeContext, asked: DeleteJobRequest) -> Result<DeleteJobResponse, ApiError> {
+pub async fn delete(
+    node: &NodeContext,
+    asked: DeleteJobRequest,
+) -> Result<DeleteJobResponse, ApiError> {
     api::delete(node, &asked.name).await?;
     Ok(DeleteJobResponse {})
 }
@@ -42,17 +73,28 @@ pub async fn delete_by_prefix(
     Ok(DeleteJobsByPrefixResponse {})
 }
 
-pub async fn list(node: &NodeContext, _asked: ListJobsRequest) -> Result<ListJobsResponse, ApiError> {
-    Ok(ListJobsResponse { jobs: api::list(node).await?.into_iter().map(shown).collect() })
+pub async fn list(
+    node: &NodeContext,
+    _asked: ListJobsRequest,
+) -> Result<ListJobsResponse, ApiError> {
+    Ok(ListJobsResponse {
+        jobs: api::list(node).await?.into_iter().map(shown).collect(),
+    })
 }
 
 fn shown((name, job): api::NamedJob) -> Job {
     let (repeats, spec) = (api::repeats(&job), job.spec);
     let policy = match spec.policy {
         FailurePolicy::Drop => Policy::Drop(JobFailurePolicyDrop {}),
-        FailurePolicy::Constant { interval_micros, max_retries } => {
+        FailurePolicy::Constant {
+            interval_micros,
+            max_retries,
+        } => {
             let interval = std::time::Duration::from_micros(interval_micros);
-            Policy::Constant(JobFailurePolicyConstant { interval: interval.try_into().ok(), max_retries })
+            Policy::Constant(JobFailurePolicyConstant {
+                interval: interval.try_into().ok(),
+                max_retries,
+            })
         }
     };
     let given = |text: String| (!text.is_empty()).then_some(text);
@@ -63,6 +105,8 @@ fn shown((name, job): api::NamedJob) -> Job {
         due_time: given(spec.due_time),
         ttl: given(spec.ttl),
         data: spec.data.as_deref().map(|data| jobs::stored(Some(data))),
-        failure_policy: Some(JobFailurePolicy { policy: Some(policy) }),
+        failure_policy: Some(JobFailurePolicy {
+            policy: Some(policy),
+        }),
     }
 }

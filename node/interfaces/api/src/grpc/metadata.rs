@@ -1,19 +1,22 @@
-//! The node's metadata as a message. It contains the counts of active actors twice, because some clients read only the
-//! older field.
+//! The node's metadata as a message. It contains the counts of active actors twice, because some
+//! clients read only the older field.
 
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::actor_runtime::ActorRuntimeStatus;
 use callboard_proto::dapr::runtime::{
-    ActiveActorsCount, ActorRuntime, AppConnectionHealthProperties, AppConnectionProperties, GetMetadataRequest,
-    GetMetadataResponse, MetadataHttpEndpoint, MetadataResiliency, MetadataWorkflowAccessPolicy, MetadataWorkflows,
-    PubsubSubscription, PubsubSubscriptionRule, PubsubSubscriptionRules, PubsubSubscriptionType, RegisteredComponents,
-    SetMetadataRequest,
+    ActiveActorsCount, ActorRuntime, AppConnectionHealthProperties, AppConnectionProperties,
+    GetMetadataRequest, GetMetadataResponse, MetadataHttpEndpoint, MetadataResiliency,
+    MetadataWorkflowAccessPolicy, MetadataWorkflows, PubsubSubscription, PubsubSubscriptionRule,
+    PubsubSubscriptionRules, PubsubSubscriptionType, RegisteredComponents, SetMetadataRequest,
 };
 
 use crate::context::NodeContext;
 use crate::operations::metadata::{self, ActiveTypeCount, NodeMetadata, SubscriptionInfo};
 
-pub async fn get(node: &NodeContext, _asked: GetMetadataRequest) -> Result<GetMetadataResponse, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    _asked: GetMetadataRequest,
+) -> Result<GetMetadataResponse, ApiError> {
     Ok(metadata::of(node, |metadata| message(&metadata)))
 }
 
@@ -23,38 +26,62 @@ pub async fn set(node: &NodeContext, asked: SetMetadataRequest) -> Result<(), Ap
 
 fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
     let (app, runtime) = (&metadata.app_connection_properties, &metadata.actor_runtime);
-    let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<String>>();
-    let components = metadata.components.iter().map(|component| RegisteredComponents {
-        name: component.name.to_owned(),
-        r#type: component.kind.to_owned(),
-        version: component.version.to_owned(),
-        capabilities: owned(component.capabilities),
-    });
-    let status = if runtime.host_ready { ActorRuntimeStatus::Running } else { ActorRuntimeStatus::Initializing };
-    let connected_workers = metadata.workflows.as_ref().map_or(0, |workers| count(workers.count));
+    let owned = |texts: &[&str]| {
+        texts
+            .iter()
+            .map(|text| (*text).to_owned())
+            .collect::<Vec<String>>()
+    };
+    let components = metadata
+        .components
+        .iter()
+        .map(|component| RegisteredComponents {
+            name: component.name.to_owned(),
+            r#type: component.kind.to_owned(),
+            version: component.version.to_owned(),
+            capabilities: owned(component.capabilities),
+        });
+    let status = if runtime.host_ready {
+        ActorRuntimeStatus::Running
+    } else {
+        ActorRuntimeStatus::Initializing
+    };
+    let connected_workers = metadata
+        .workflows
+        .as_ref()
+        .map_or(0, |workers| count(workers.count));
     let policies = metadata.workflow_access_policies.iter();
     GetMetadataResponse {
         id: metadata.id.to_owned(),
         active_actors_count: counts(&metadata.actors),
         registered_components: components.collect(),
-        extended_metadata: metadata.extended.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+        extended_metadata: metadata
+            .extended
+            .iter()
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+            .collect(),
         subscriptions: metadata.subscriptions.iter().map(subscription).collect(),
         http_endpoints: metadata
             .http_endpoints
             .iter()
-            .map(|endpoint| MetadataHttpEndpoint { name: endpoint.name.to_owned() })
+            .map(|endpoint| MetadataHttpEndpoint {
+                name: endpoint.name.to_owned(),
+            })
             .collect(),
         app_connection_properties: Some(AppConnectionProperties {
             port: app.port.into(),
             protocol: app.protocol.to_owned(),
             channel_address: app.channel_address.to_owned(),
             max_concurrency: count(app.max_concurrency),
-            health: app.health.as_ref().map(|health| AppConnectionHealthProperties {
-                health_check_path: health.health_check_path.unwrap_or_default().to_owned(),
-                health_probe_interval: health.health_probe_interval.clone(),
-                health_probe_timeout: health.health_probe_timeout.clone(),
-                health_threshold: i32::try_from(health.health_threshold).unwrap_or(i32::MAX),
-            }),
+            health: app
+                .health
+                .as_ref()
+                .map(|health| AppConnectionHealthProperties {
+                    health_check_path: health.health_check_path.unwrap_or_default().to_owned(),
+                    health_probe_interval: health.health_probe_interval.clone(),
+                    health_probe_timeout: health.health_probe_timeout.clone(),
+                    health_threshold: i32::try_from(health.health_threshold).unwrap_or(i32::MAX),
+                }),
         }),
         runtime_version: metadata.runtime_version.to_owned(),
         enabled_features: owned(&metadata.enabled_features),
@@ -67,29 +94,53 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
         resiliencies: metadata
             .resiliencies
             .iter()
-            .map(|resiliency| MetadataResiliency { name: resiliency.name.to_owned() })
+            .map(|resiliency| MetadataResiliency {
+                name: resiliency.name.to_owned(),
+            })
             .collect(),
         workflows: Some(MetadataWorkflows { connected_workers }),
-        workflow_access_policies: policies.map(|one| MetadataWorkflowAccessPolicy { name: one.name.into() }).collect(),
+        workflow_access_policies: policies
+            .map(|one| MetadataWorkflowAccessPolicy {
+                name: one.name.into(),
+            })
+            .collect(),
         ..GetMetadataResponse::default()
     }
 }
 
 fn subscription(one: &SubscriptionInfo<'_>) -> PubsubSubscription {
     let rules = one.rules.iter();
-    let rules = rules.map(|rule| PubsubSubscriptionRule { r#match: rule.condition.into(), path: rule.path.into() });
+    let rules = rules.map(|rule| PubsubSubscriptionRule {
+        r#match: rule.condition.into(),
+        path: rule.path.into(),
+    });
     PubsubSubscription {
         pubsub_name: one.pubsubname.to_owned(),
         topic: one.topic.to_owned(),
-        metadata: one.metadata.cloned().unwrap_or_default().into_iter().collect(),
-        rules: Some(PubsubSubscriptionRules { rules: rules.collect() }),
+        metadata: one
+            .metadata
+            .cloned()
+            .unwrap_or_default()
+            .into_iter()
+            .collect(),
+        rules: Some(PubsubSubscriptionRules {
+            rules: rules.collect(),
+        }),
         dead_letter_topic: one.dead_letter_topic.to_owned(),
-        r#type: PubsubSubscriptionType::from_str_name(one.kind).unwrap_or_default().into(),
+        r#type: PubsubSubscriptionType::from_str_name(one.kind)
+            .unwrap_or_default()
+            .into(),
     }
 }
 
 fn counts(actors: &[ActiveTypeCount]) -> Vec<ActiveActorsCount> {
-    actors.iter().map(|one| ActiveActorsCount { r#type: one.actor_type.clone(), count: count(one.count) }).collect()
+    actors
+        .iter()
+        .map(|one| ActiveActorsCount {
+            r#type: one.actor_type.clone(),
+            count: count(one.count),
+        })
+        .collect()
 }
 
 fn count(count: usize) -> i32 {

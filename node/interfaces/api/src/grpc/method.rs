@@ -1,7 +1,7 @@
 //! Finds the method of a gRPC call by its path. Pure code.
 //!
-//! Methods of the Dapr service that this runtime does not have are known, too, so that the error can name the missing
-//! part.
+//! Methods of the Dapr service that this runtime does not have are known, too, so that the error
+//! can name the missing part.
 
 use crate::metrics::Label;
 use crate::operations::unsupported::UnsupportedApi;
@@ -106,7 +106,10 @@ pub enum ReflectionVersion {
 impl CalledMethod {
     pub fn of(path: &str) -> Self {
         if let Some(name) = path.strip_prefix(SERVICE) {
-            let missing = || UnsupportedApi::of_method(name).map_or(CalledMethod::Unknown, CalledMethod::Unsupported);
+            let missing = || {
+                UnsupportedApi::of_method(name)
+                    .map_or(CalledMethod::Unknown, CalledMethod::Unsupported)
+            };
             return DaprMethod::named(name).map_or_else(missing, CalledMethod::Dapr);
         }
         if let Some(name) = path.strip_prefix(TASK_HUB) {
@@ -129,7 +132,9 @@ impl CalledMethod {
     pub fn label(&self) -> Label {
         match self {
             CalledMethod::Dapr(rpc) => rpc.label(),
-            CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown => Label::Refused,
+            CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown => {
+                Label::Refused
+            }
             CalledMethod::Reflection(_) => Label::Metadata,
             CalledMethod::OfApp => Label::Invoke,
         }
@@ -162,8 +167,12 @@ impl DaprMethod {
             "GetSecret" => DaprMethod::GetSecret,
             "GetBulkSecret" => DaprMethod::GetBulkSecret,
             "GetConfiguration" | "GetConfigurationAlpha1" => DaprMethod::GetConfiguration,
-            "SubscribeConfiguration" | "SubscribeConfigurationAlpha1" => DaprMethod::SubscribeConfiguration,
-            "UnsubscribeConfiguration" | "UnsubscribeConfigurationAlpha1" => DaprMethod::UnsubscribeConfiguration,
+            "SubscribeConfiguration" | "SubscribeConfigurationAlpha1" => {
+                DaprMethod::SubscribeConfiguration
+            }
+            "UnsubscribeConfiguration" | "UnsubscribeConfigurationAlpha1" => {
+                DaprMethod::UnsubscribeConfiguration
+            }
             "TryLockAlpha1" => DaprMethod::TryLock,
             "UnlockAlpha1" => DaprMethod::Unlock,
             "ScheduleJob" | "ScheduleJobAlpha1" => DaprMethod::ScheduleJob,
@@ -179,13 +188,21 @@ impl DaprMethod {
             "Shutdown" => DaprMethod::Shutdown,
             "StartWorkflowAlpha1" | "StartWorkflowBeta1" => DaprMethod::StartWorkflow,
             "GetWorkflowAlpha1" | "GetWorkflowBeta1" => DaprMethod::GetWorkflow,
-            "RaiseEventWorkflowAlpha1" | "RaiseEventWorkflowBeta1" => DaprMethod::RaiseEventWorkflow,
-            "PauseWorkflowAlpha1" | "PauseWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Pause),
-            "ResumeWorkflowAlpha1" | "ResumeWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Resume),
+            "RaiseEventWorkflowAlpha1" | "RaiseEventWorkflowBeta1" => {
+                DaprMethod::RaiseEventWorkflow
+            }
+            "PauseWorkflowAlpha1" | "PauseWorkflowBeta1" => {
+                DaprMethod::ControlWorkflow(WorkflowControl::Pause)
+            }
+            "ResumeWorkflowAlpha1" | "ResumeWorkflowBeta1" => {
+                DaprMethod::ControlWorkflow(WorkflowControl::Resume)
+            }
             "TerminateWorkflowAlpha1" | "TerminateWorkflowBeta1" => {
                 DaprMethod::ControlWorkflow(WorkflowControl::Terminate)
             }
-            "PurgeWorkflowAlpha1" | "PurgeWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Purge),
+            "PurgeWorkflowAlpha1" | "PurgeWorkflowBeta1" => {
+                DaprMethod::ControlWorkflow(WorkflowControl::Purge)
+            }
             _ => return None,
         })
     }
@@ -194,7 +211,9 @@ impl DaprMethod {
         match self {
             DaprMethod::InvokeService => Label::Invoke,
             DaprMethod::InvokeActor => Label::ActorMethod,
-            DaprMethod::GetActorState | DaprMethod::ExecuteActorStateTransaction => Label::ActorState,
+            DaprMethod::GetActorState | DaprMethod::ExecuteActorStateTransaction => {
+                Label::ActorState
+            }
             DaprMethod::RegisterActorReminder
             | DaprMethod::UnregisterActorReminder
             | DaprMethod::UnregisterActorRemindersByType
@@ -224,7 +243,9 @@ impl DaprMethod {
             DaprMethod::PublishEvent | DaprMethod::BulkPublishEvent => Label::Publish,
             DaprMethod::GetMetadata | DaprMethod::SetMetadata => Label::Metadata,
             DaprMethod::Shutdown => Label::Shutdown,
-            DaprMethod::TaskHub(TaskHubMethod::WaitForStart | TaskHubMethod::WaitForCompletion) => Label::WorkflowWait,
+            DaprMethod::TaskHub(TaskHubMethod::WaitForStart | TaskHubMethod::WaitForCompletion) => {
+                Label::WorkflowWait
+            }
             // A worker reads a history that it has dropped from its cache.
             DaprMethod::TaskHub(
                 TaskHubMethod::Hello
@@ -243,8 +264,12 @@ impl DaprMethod {
 
     /// Whether the answer is a stream that lasts until the node closes its servers.
     pub fn is_subscription(self) -> bool {
-        [Self::SubscribeConfiguration, Self::SubscribeTopicEvents, Self::TaskHub(TaskHubMethod::GetWorkItems)]
-            .contains(&self)
+        [
+            Self::SubscribeConfiguration,
+            Self::SubscribeTopicEvents,
+            Self::TaskHub(TaskHubMethod::GetWorkItems),
+        ]
+        .contains(&self)
     }
 }
 
@@ -279,12 +304,22 @@ mod tests {
     #[test]
     fn methods_of_the_dapr_service_are_found_or_refused_by_name() {
         let of = |name: &str| CalledMethod::of(&format!("{SERVICE}{name}"));
-        assert_eq!(of("InvokeActor"), CalledMethod::Dapr(DaprMethod::InvokeActor));
-        assert_eq!(of("SubscribeActorEventsAlpha1"), CalledMethod::Dapr(DaprMethod::SubscribeActorEvents));
-        assert_eq!(of("BulkPublishEventAlpha1"), CalledMethod::Dapr(DaprMethod::BulkPublishEvent));
-        for (name, part) in
-            [("SubtleSignAlpha1", UnsupportedApi::Cryptography), ("ConverseAlpha2", UnsupportedApi::Conversation)]
-        {
+        assert_eq!(
+            of("InvokeActor"),
+            CalledMethod::Dapr(DaprMethod::InvokeActor)
+        );
+        assert_eq!(
+            of("SubscribeActorEventsAlpha1"),
+            CalledMethod::Dapr(DaprMethod::SubscribeActorEvents)
+        );
+        assert_eq!(
+            of("BulkPublishEventAlpha1"),
+            CalledMethod::Dapr(DaprMethod::BulkPublishEvent)
+        );
+        for (name, part) in [
+            ("SubtleSignAlpha1", UnsupportedApi::Cryptography),
+            ("ConverseAlpha2", UnsupportedApi::Conversation),
+        ] {
             assert_eq!(of(name), CalledMethod::Unsupported(part), "{name}");
         }
         assert_eq!(of("Nonsense"), CalledMethod::Unknown);
@@ -292,10 +327,19 @@ mod tests {
 
     #[test]
     fn other_services_belong_to_apps() {
-        assert_eq!(CalledMethod::of("/helloworld.Greeter/SayHello"), CalledMethod::OfApp);
+        assert_eq!(
+            CalledMethod::of("/helloworld.Greeter/SayHello"),
+            CalledMethod::OfApp
+        );
         assert_eq!(CalledMethod::of("/"), CalledMethod::OfApp);
-        assert_eq!(CalledMethod::of("/TaskHubSidecarService/RewindInstance"), CalledMethod::Unknown);
+        assert_eq!(
+            CalledMethod::of("/TaskHubSidecarService/RewindInstance"),
+            CalledMethod::Unknown
+        );
         let reflection = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
-        assert_eq!(CalledMethod::of(reflection), CalledMethod::Reflection(ReflectionVersion::V1Alpha));
+        assert_eq!(
+            CalledMethod::of(reflection),
+            CalledMethod::Reflection(ReflectionVersion::V1Alpha)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its answer lists them.
+//! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its answer
+//! lists them.
 
 use callboard_dapr::pubsub::bulk::PublishEntry;
 use callboard_dapr::pubsub::envelope::EventMetadata;
@@ -19,11 +20,18 @@ pub async fn one(
     span: &mut Span,
     asked: PublishEventRequest,
 ) -> Result<(), ApiError> {
-    let PublishEventRequest { pubsub_name, topic, data, data_content_type, metadata } = asked;
+    let PublishEventRequest {
+        pubsub_name,
+        topic,
+        data,
+        data_content_type,
+        metadata,
+    } = asked;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
-    call.publish(&data, &data_content_type, metadata.into_iter().collect()).await
+    call.publish(&data, &data_content_type, metadata.into_iter().collect())
+        .await
 }
 
 pub async fn bulk(
@@ -32,7 +40,12 @@ pub async fn bulk(
     span: &mut Span,
     asked: BulkPublishRequest,
 ) -> Result<BulkPublishResponse, ApiError> {
-    let BulkPublishRequest { pubsub_name, topic, mut entries, metadata } = asked;
+    let BulkPublishRequest {
+        pubsub_name,
+        topic,
+        mut entries,
+        metadata,
+    } = asked;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
@@ -47,6 +60,13 @@ pub async fn bulk(
         .collect();
     let metadata: EventMetadata = metadata.into_iter().collect();
     let failed = call.publish_bulk(entries, metadata).await?;
-    let failed = failed.into_iter().map(|one| BulkPublishResponseFailedEntry { entry_id: one.id, error: one.error });
-    Ok(BulkPublishResponse { failed_entries: failed.collect() })
+    let failed = failed
+        .into_iter()
+        .map(|one| BulkPublishResponseFailedEntry {
+            entry_id: one.id,
+            error: one.error,
+        });
+    Ok(BulkPublishResponse {
+        failed_entries: failed.collect(),
+    })
 }

@@ -13,7 +13,8 @@ use http::Uri;
 use crate::admission::ApiLog;
 use crate::metrics::{ApiMetrics, Label};
 
-/// A call of this API. It counts when this is dropped: when its answer has ended, or when the caller has left.
+/// A call of this API. It counts when this is dropped: when its answer has ended, or when the
+/// caller has left.
 pub struct CalledRpc {
     pub metrics: Arc<ApiMetrics>,
     pub label: Label,
@@ -37,9 +38,18 @@ impl CalledRpc {
 
 impl Drop for CalledRpc {
     fn drop(&mut self) {
-        let (status, took) =
-            (self.status.unwrap_or(Code::Cancelled), clock::monotonic().saturating_since(self.started));
-        self.metrics.answered_grpc(self.label, self.uri.path(), status, self.code, self.lengths, took);
+        let (status, took) = (
+            self.status.unwrap_or(Code::Cancelled),
+            clock::monotonic().saturating_since(self.started),
+        );
+        self.metrics.answered_grpc(
+            self.label,
+            self.uri.path(),
+            status,
+            self.code,
+            self.lengths,
+            took,
+        );
         if let Some(log) = self.log.take() {
             log.write("gRPC", status as u16, None, took);
         }

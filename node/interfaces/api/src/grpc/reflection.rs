@@ -17,9 +17,11 @@ use tonic_reflection::server::Builder;
 use super::method::ReflectionVersion;
 use super::unary;
 
-type ServeReflection = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<tonic::body::Body>> + Send + Sync>;
+type ServeReflection =
+    Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<tonic::body::Body>> + Send + Sync>;
 
-/// Both versions of the service. `None` if the descriptors in the binary are invalid, which a test excludes.
+/// Both versions of the service. `None` if the descriptors in the binary are invalid, which a test
+/// excludes.
 pub struct ReflectionService {
     v1: Option<ServeReflection>,
     v1alpha: Option<ServeReflection>,
@@ -28,19 +30,31 @@ pub struct ReflectionService {
 impl ReflectionService {
     pub fn new() -> Self {
         let builder = || Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-        Self { v1: builder().build_v1().ok().map(serve), v1alpha: builder().build_v1alpha().ok().map(serve) }
+        Self {
+            v1: builder().build_v1().ok().map(serve),
+            v1alpha: builder().build_v1alpha().ok().map(serve),
+        }
     }
 
-    pub async fn answer(&self, version: ReflectionVersion, request: Request<Body>) -> Response<Body> {
+    pub async fn answer(
+        &self,
+        version: ReflectionVersion,
+        request: Request<Body>,
+    ) -> Response<Body> {
         let serve = match version {
             ReflectionVersion::V1 => &self.v1,
             ReflectionVersion::V1Alpha => &self.v1alpha,
         };
         let Some(serve) = serve else {
-            return unary::ended(GrpcStatus::new(Code::Unimplemented, "reflection is not available"));
+            return unary::ended(GrpcStatus::new(
+                Code::Unimplemented,
+                "reflection is not available",
+            ));
         };
         let aborted = |status: tonic::Status| body::Error::Aborted(status.to_string());
-        serve(request).await.map(|body| Body::stream(body.map_err(aborted)))
+        serve(request)
+            .await
+            .map(|body| Body::stream(body.map_err(aborted)))
     }
 }
 

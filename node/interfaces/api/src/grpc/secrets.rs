@@ -2,23 +2,40 @@
 
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
-    GetBulkSecretRequest, GetBulkSecretResponse, GetSecretRequest, GetSecretResponse, SecretResponse,
+    GetBulkSecretRequest, GetBulkSecretResponse, GetSecretRequest, GetSecretResponse,
+    SecretResponse,
 };
 use callboard_resources::SecretTexts;
 
 use crate::context::NodeContext;
 use crate::operations::secrets;
 
-pub async fn get(node: &NodeContext, asked: GetSecretRequest) -> Result<GetSecretResponse, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    asked: GetSecretRequest,
+) -> Result<GetSecretResponse, ApiError> {
     let namespace = asked.metadata.get("namespace").map(String::as_str);
     let secret = secrets::get(node, &asked.store_name, &asked.key, namespace).await?;
-    Ok(GetSecretResponse { data: secret.into_iter().collect() })
+    Ok(GetSecretResponse {
+        data: secret.into_iter().collect(),
+    })
 }
 
-pub async fn get_bulk(node: &NodeContext, asked: GetBulkSecretRequest) -> Result<GetBulkSecretResponse, ApiError> {
+pub async fn get_bulk(
+    node: &NodeContext,
+    asked: GetBulkSecretRequest,
+) -> Result<GetBulkSecretResponse, ApiError> {
     let namespace = asked.metadata.get("namespace").map(String::as_str);
     let all = secrets::get_all(node, &asked.store_name, namespace).await?;
-    let answer =
-        |(name, secret): (String, SecretTexts)| (name, SecretResponse { secrets: secret.into_iter().collect() });
-    Ok(GetBulkSecretResponse { data: all.into_iter().map(answer).collect() })
+    let answer = |(name, secret): (String, SecretTexts)| {
+        (
+            name,
+            SecretResponse {
+                secrets: secret.into_iter().collect(),
+            },
+        )
+    };
+    Ok(GetBulkSecretResponse {
+        data: all.into_iter().map(answer).collect(),
+    })
 }

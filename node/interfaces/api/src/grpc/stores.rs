@@ -6,8 +6,9 @@ use bytes::Bytes;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
-    DeleteBulkStateRequest, DeleteStateRequest, ExecuteStateTransactionRequest, GetBulkSecretRequest,
-    GetBulkStateRequest, GetSecretRequest, GetStateRequest, QueryStateRequest, SaveStateRequest,
+    DeleteBulkStateRequest, DeleteStateRequest, ExecuteStateTransactionRequest,
+    GetBulkSecretRequest, GetBulkStateRequest, GetSecretRequest, GetStateRequest,
+    QueryStateRequest, SaveStateRequest,
 };
 use callboard_telemetry::traces::span::Span;
 use http::Response;

@@ -24,7 +24,8 @@ const FIRST_WITHIN: Duration = Duration::from_secs(30);
 /// The same while the node drains. The message of a new stream may be on its way.
 const FIRST_WHILE_DRAINING: Duration = Duration::from_secs(1);
 
-/// Waits until `read` has the first message of a subscription. A silent stream does not hold up the stop of the node.
+/// Waits until `read` has the first message of a subscription. A silent stream does not hold up the
+/// stop of the node.
 pub async fn first_message<M>(
     node: &NodeContext,
     read: impl Future<Output = Result<M, frame::Error>>,
@@ -44,9 +45,12 @@ pub async fn first_message<M>(
     }
 }
 
-/// Ends the messages of a client when the node drains. Tools keep their stream open between their questions.
+/// Ends the messages of a client when the node drains. Tools keep their stream open between their
+/// questions.
 pub fn until_draining(node: &NodeContext, messages: Body) -> Body {
-    Body::stream(StreamBody::new(BodyStream::new(messages).take_until(draining(node.phase.subscribe()))))
+    Body::stream(StreamBody::new(
+        BodyStream::new(messages).take_until(draining(node.phase.subscribe())),
+    ))
 }
 
 async fn draining(mut phase: watch::Receiver<NodePhase>) {
@@ -54,14 +58,18 @@ async fn draining(mut phase: watch::Receiver<NodePhase>) {
     let _ = phase.wait_for(|phase| *phase == NodePhase::Draining).await;
 }
 
-/// An answer with the message `first`, then the messages of `next`. It ends with the first status in `next`, or with
-/// [`node_ends`] if there is none.
+/// An answer with the message `first`, then the messages of `next`. It ends with the first status
+/// in `next`, or with [`node_ends`] if there is none.
 pub fn answer<M, S>(first: Option<M>, next: S) -> Response<Body>
 where
     M: Message + Unpin + 'static,
     S: Stream<Item = Result<M, GrpcStatus>> + Send + Unpin + 'static,
 {
-    let mut response = Response::new(Body::stream(StreamedMessages { first, next, ended: false }));
+    let mut response = Response::new(Body::stream(StreamedMessages {
+        first,
+        next,
+        ended: false,
+    }));
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
     response
 }
@@ -77,17 +85,24 @@ struct StreamedMessages<M, S> {
     ended: bool,
 }
 
-impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_body::Body for StreamedMessages<M, S> {
+impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_body::Body
+    for StreamedMessages<M, S>
+{
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         if self.ended {
             return Poll::Ready(None);
         }
         let message = match self.first.take() {
             Some(first) => Ok(first),
-            None => std::task::ready!(self.next.poll_next_unpin(cx)).unwrap_or_else(|| Err(node_ends())),
+            None => {
+                std::task::ready!(self.next.poll_next_unpin(cx)).unwrap_or_else(|| Err(node_ends()))
+            }
         };
         Poll::Ready(Some(Ok(match message {
             Ok(message) => Frame::data(frame::put(&message)),

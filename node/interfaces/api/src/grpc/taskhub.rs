@@ -47,8 +47,12 @@ pub fn answer<'a>(
         TaskHubMethod::Hello => call(body, |()| async { Ok(()) }),
         TaskHubMethod::Start => call(body, |asked| start(node, &head.headers, asked)),
         TaskHubMethod::Get => call(body, |asked| get(node, asked)),
-        TaskHubMethod::WaitForStart => call(body, |asked| wait(node, AwaitedStatus::Started, asked)),
-        TaskHubMethod::WaitForCompletion => call(body, |asked| wait(node, AwaitedStatus::Ended, asked)),
+        TaskHubMethod::WaitForStart => {
+            call(body, |asked| wait(node, AwaitedStatus::Started, asked))
+        }
+        TaskHubMethod::WaitForCompletion => {
+            call(body, |asked| wait(node, AwaitedStatus::Ended, asked))
+        }
         TaskHubMethod::RaiseEvent => call(body, |asked| raise(node, asked)),
         TaskHubMethod::Suspend => call(body, |asked| suspend(node, asked)),
         TaskHubMethod::Resume => call(body, |asked| resume(node, asked)),
@@ -57,12 +61,16 @@ pub fn answer<'a>(
         TaskHubMethod::Rerun => call(body, |asked| rerun(node, asked)),
         TaskHubMethod::List => call(body, |asked| list(node, asked)),
         TaskHubMethod::GetHistory => call(body, |asked| history(node, asked)),
-        TaskHubMethod::GetWorkItems => {
-            Box::pin(async move { work_items(node, &head.headers, client, body).unwrap_or_else(unary::ended) })
-        }
+        TaskHubMethod::GetWorkItems => Box::pin(async move {
+            work_items(node, &head.headers, client, body).unwrap_or_else(unary::ended)
+        }),
         TaskHubMethod::CompleteTurn => Box::pin(async move {
             match node.workflows.workers().complete_turn(body, client) {
-                Ok(()) => unary::answered(&wire::CompleteTaskResponse {}, HeaderMap::new(), node.config.http.max_body),
+                Ok(()) => unary::answered(
+                    &wire::CompleteTaskResponse {},
+                    HeaderMap::new(),
+                    node.config.http.max_body,
+                ),
                 Err(error) => unary::ended(frame::Error::from(error).into()),
             }
         }),
@@ -75,20 +83,37 @@ pub fn answer<'a>(
     }
 }
 
-/// Ends the work item whose answer is too large. Most workers only log the error, and the item would stay open.
-pub async fn refuse_answer(node: &NodeContext, method: TaskHubMethod, head: &Parts, error: &frame::Error) {
-    let answers =
-        [(TaskHubMethod::CompleteTurn, WorkKind::Turn), (TaskHubMethod::CompleteActivity, WorkKind::Activity)];
+/// Ends the work item whose answer is too large. Most workers only log the error, and the item
+/// would stay open.
+pub async fn refuse_answer(
+    node: &NodeContext,
+    method: TaskHubMethod,
+    head: &Parts,
+    error: &frame::Error,
+) {
+    let answers = [
+        (TaskHubMethod::CompleteTurn, WorkKind::Turn),
+        (TaskHubMethod::CompleteActivity, WorkKind::Activity),
+    ];
     if let Some((_, kind)) = answers.into_iter().find(|(answer, _)| *answer == method)
-        && let frame::Error::TooLarge { length, beginning, .. } = error
+        && let frame::Error::TooLarge {
+            length, beginning, ..
+        } = error
     {
         settle_upload(&head.extensions);
-        node.workflows.refuse_answer(kind, beginning, *length as usize, head.extensions.get().copied()).await;
+        node.workflows
+            .refuse_answer(
+                kind,
+                beginning,
+                *length as usize,
+                head.extensions.get().copied(),
+            )
+            .await;
     }
 }
 
-/// The result of an activity on its way in. No SDK sends a result twice. So if its call ends before the node has read it,
-/// the streams of its connection end, and the activity runs again.
+/// The result of an activity on its way in. No SDK sends a result twice. So if its call ends before
+/// the node has read it, the streams of its connection end, and the activity runs again.
 pub struct ResultUpload {
     workers: Workers,
     client: Option<SocketAddr>,
@@ -97,7 +122,11 @@ pub struct ResultUpload {
 
 impl ResultUpload {
     pub fn begin(node: &NodeContext, client: Option<SocketAddr>) -> Arc<Self> {
-        Arc::new(Self { workers: node.workflows.workers().clone(), client, is_settled: AtomicBool::new(false) })
+        Arc::new(Self {
+            workers: node.workflows.workers().clone(),
+            client,
+            is_settled: AtomicBool::new(false),
+        })
     }
 }
 
@@ -116,8 +145,12 @@ pub fn settle_upload(extensions: &Extensions) {
     }
 }
 
-/// A unary call. The limits of an instance bound its answer, so a history that has outgrown `--max-body-size` can be read.
-fn call<'a, Q, A, F>(body: Bytes, run: impl FnOnce(Q) -> F + Send + 'a) -> BoxFuture<'a, Response<Body>>
+/// A unary call. The limits of an instance bound its answer, so a history that has outgrown
+/// `--max-body-size` can be read.
+fn call<'a, Q, A, F>(
+    body: Bytes,
+    run: impl FnOnce(Q) -> F + Send + 'a,
+) -> BoxFuture<'a, Response<Body>>
 where
     Q: Name + Default + 'a,
     A: Message + 'a,
@@ -133,12 +166,21 @@ fn work_items(
     body: Bytes,
 ) -> Result<Response<Body>, GrpcStatus> {
     let (asked, _memory) = frame::decode::<wire::GetWorkItemsRequest>(body)?;
-    let user_agent = headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let user_agent = headers
+        .get(USER_AGENT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let items = node.workflows.workers().open(&asked, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
     let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
     // The worker of the SDK for JavaScript connects again only after the status OK.
-    Ok(streams::answer(None, items.map(Ok).chain(stream::iter([Err(GrpcStatus::new(Code::Ok, ""))])).boxed()))
+    Ok(streams::answer(
+        None,
+        items
+            .map(Ok)
+            .chain(stream::iter([Err(GrpcStatus::new(Code::Ok, ""))]))
+            .boxed(),
+    ))
 }
 
 async fn start(
@@ -153,13 +195,22 @@ async fn start(
     if starts_now {
         instance.first_turn().await;
     }
-    Ok(wire::CreateInstanceResponse { instance_id, staged: instance.is_staged() })
+    Ok(wire::CreateInstanceResponse {
+        instance_id,
+        staged: instance.is_staged(),
+    })
 }
 
-async fn get(node: &NodeContext, asked: wire::GetInstanceRequest) -> Result<wire::GetInstanceResponse, ApiError> {
+async fn get(
+    node: &NodeContext,
+    asked: wire::GetInstanceRequest,
+) -> Result<wire::GetInstanceResponse, ApiError> {
     let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
     let workflow_state = instance.get(payloads(&asked)).await?;
-    Ok(wire::GetInstanceResponse { exists: workflow_state.is_some(), workflow_state })
+    Ok(wire::GetInstanceResponse {
+        exists: workflow_state.is_some(),
+        workflow_state,
+    })
 }
 
 async fn wait(
@@ -168,32 +219,64 @@ async fn wait(
     asked: wire::GetInstanceRequest,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
     let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
-    match node.subscriptions.closed.run_until_cancelled(Box::pin(instance.wait(status, payloads(&asked)))).await {
+    match node
+        .subscriptions
+        .closed
+        .run_until_cancelled(Box::pin(instance.wait(status, payloads(&asked))))
+        .await
+    {
         Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
-        Some(state) => Ok(wire::GetInstanceResponse { exists: true, workflow_state: Some(state?) }),
+        Some(state) => Ok(wire::GetInstanceResponse {
+            exists: true,
+            workflow_state: Some(state?),
+        }),
         None => Err(ApiError::new(ApiCode::Unavailable, "the node is stopping")),
     }
 }
 
-async fn raise(node: &NodeContext, asked: wire::RaiseEventRequest) -> Result<wire::RaiseEventResponse, ApiError> {
+async fn raise(
+    node: &NodeContext,
+    asked: wire::RaiseEventRequest,
+) -> Result<wire::RaiseEventResponse, ApiError> {
     let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
     instance.raise(asked.name, asked.input).await?;
-    Ok(wire::RaiseEventResponse { staged: instance.is_staged() })
+    Ok(wire::RaiseEventResponse {
+        staged: instance.is_staged(),
+    })
 }
 
-async fn suspend(node: &NodeContext, asked: wire::SuspendRequest) -> Result<wire::SuspendResponse, ApiError> {
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.suspend(asked.reason).await?;
+async fn suspend(
+    node: &NodeContext,
+    asked: wire::SuspendRequest,
+) -> Result<wire::SuspendResponse, ApiError> {
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
+        .suspend(asked.reason)
+        .await?;
     Ok(wire::SuspendResponse::default())
 }
 
-async fn resume(node: &NodeContext, asked: wire::ResumeRequest) -> Result<wire::ResumeResponse, ApiError> {
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.resume(asked.reason).await?;
+async fn resume(
+    node: &NodeContext,
+    asked: wire::ResumeRequest,
+) -> Result<wire::ResumeResponse, ApiError> {
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
+        .resume(asked.reason)
+        .await?;
     Ok(wire::ResumeResponse::default())
 }
 
-async fn terminate(node: &NodeContext, asked: wire::TerminateRequest) -> Result<wire::TerminateResponse, ApiError> {
-    let reach = if asked.recursive { TreeReach::Recursive } else { TreeReach::Alone };
-    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.terminate(asked.output, reach).await?;
+async fn terminate(
+    node: &NodeContext,
+    asked: wire::TerminateRequest,
+) -> Result<wire::TerminateResponse, ApiError> {
+    let reach = if asked.recursive {
+        TreeReach::Recursive
+    } else {
+        TreeReach::Alone
+    };
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?
+        .terminate(asked.output, reach)
+        .await?;
     Ok(wire::TerminateResponse::default())
 }
 
@@ -201,36 +284,62 @@ async fn purge(
     node: &NodeContext,
     asked: wire::PurgeInstancesRequest,
 ) -> Result<wire::PurgeInstancesResponse, ApiError> {
-    let reach = if asked.recursive { TreeReach::Recursive } else { TreeReach::Alone };
-    let insistence = if asked.force() { Insistence::Forced } else { Insistence::Normal };
+    let reach = if asked.recursive {
+        TreeReach::Recursive
+    } else {
+        TreeReach::Alone
+    };
+    let insistence = if asked.force() {
+        Insistence::Forced
+    } else {
+        Insistence::Normal
+    };
     let deleted = match (asked.request, other_app(node, asked.router.as_ref())?) {
         (Some(PurgeTarget::InstanceId(id)), app) => {
-            CalledWorkflow::of(node, app, &id)?.purge(reach, insistence).await?
+            CalledWorkflow::of(node, app, &id)?
+                .purge(reach, insistence)
+                .await?
         }
-        (Some(PurgeTarget::PurgeInstanceFilter(filter)), None) => purge_all(node, filter, reach, insistence).await?,
+        (Some(PurgeTarget::PurgeInstanceFilter(filter)), None) => {
+            purge_all(node, filter, reach, insistence).await?
+        }
         (Some(PurgeTarget::PurgeInstanceFilter(_)), Some(_)) | (None, _) => {
-            return Err(ApiError::bad_request("a purge needs an instance ID, or a filter for the app's own instances"));
+            return Err(ApiError::bad_request(
+                "a purge needs an instance ID, or a filter for the app's own instances",
+            ));
         }
     };
     let deleted_instance_count = i32::try_from(deleted).unwrap_or(i32::MAX);
-    Ok(wire::PurgeInstancesResponse { deleted_instance_count, is_complete: Some(true) })
+    Ok(wire::PurgeInstancesResponse {
+        deleted_instance_count,
+        is_complete: Some(true),
+    })
 }
 
-/// A filter without a status finds only finished instances. Those that cannot be purged yet are skipped.
+/// A filter without a status finds only finished instances. Those that cannot be purged yet are
+/// skipped.
 async fn purge_all(
     node: &NodeContext,
     filter: wire::PurgeInstanceFilter,
     reach: TreeReach,
     insistence: Insistence,
 ) -> Result<u32, WorkflowCallError> {
-    let finished = [OrchestrationStatus::Completed, OrchestrationStatus::Failed, OrchestrationStatus::Terminated];
+    let finished = [
+        OrchestrationStatus::Completed,
+        OrchestrationStatus::Failed,
+        OrchestrationStatus::Terminated,
+    ];
     let mut statuses = filter.runtime_status;
     statuses.sort_unstable();
     statuses.dedup();
     let mut query = InstanceQuery {
         namespace: Some(node.config.namespace.clone()),
         app: Some(node.config.app_id.clone()),
-        statuses: if statuses.is_empty() { finished.map(i32::from).into() } else { statuses },
+        statuses: if statuses.is_empty() {
+            finished.map(i32::from).into()
+        } else {
+            statuses
+        },
         created_from: filter.created_time_from.map(|time| from_wire(Some(time))),
         created_before: filter.created_time_to.map(|time| from_wire(Some(time))),
         limit: PURGED_AT_ONCE,
@@ -240,8 +349,13 @@ async fn purge_all(
     loop {
         let page = node.workflows.search().find(&query).await?;
         let purges = try_join_all(page.items.into_iter().map(|found| async move {
-            match CalledWorkflow::found(node, found).purge(reach, insistence).await {
-                Err(WorkflowCallError::Refused(Code::NotFound | Code::FailedPrecondition, _)) => Ok(0),
+            match CalledWorkflow::found(node, found)
+                .purge(reach, insistence)
+                .await
+            {
+                Err(WorkflowCallError::Refused(Code::NotFound | Code::FailedPrecondition, _)) => {
+                    Ok(0)
+                }
                 purged => purged,
             }
         }));
@@ -258,11 +372,15 @@ async fn rerun(
     mut asked: wire::RerunWorkflowFromEventRequest,
 ) -> Result<wire::RerunWorkflowFromEventResponse, ApiError> {
     let router = asked.router.take();
-    let new_instance_id =
-        CalledWorkflow::routed(node, router.as_ref(), &asked.source_instance_id)?.rerun(asked).await?;
+    let new_instance_id = CalledWorkflow::routed(node, router.as_ref(), &asked.source_instance_id)?
+        .rerun(asked)
+        .await?;
     let copy = CalledWorkflow::routed(node, router.as_ref(), &new_instance_id)?;
     copy.first_turn().await;
-    Ok(wire::RerunWorkflowFromEventResponse { new_instance_id, staged: copy.is_staged() })
+    Ok(wire::RerunWorkflowFromEventResponse {
+        new_instance_id,
+        staged: copy.is_staged(),
+    })
 }
 
 async fn list(
@@ -270,21 +388,40 @@ async fn list(
     asked: wire::ListInstanceIDsRequest,
 ) -> Result<wire::ListInstanceIDsResponse, ApiError> {
     let app = WorkflowApp::new(node.config.namespace.as_str(), node.config.app_id.as_str());
-    let token = asked.continuation_token.as_deref().filter(|token| !token.is_empty());
-    let size = asked.page_size.filter(|size| *size > 0).unwrap_or(PAGE_SIZE) as usize;
-    let page = node.workflows.search().ids(&app, asked.instance_id_prefix(), token, size).await;
+    let token = asked
+        .continuation_token
+        .as_deref()
+        .filter(|token| !token.is_empty());
+    let size = asked
+        .page_size
+        .filter(|size| *size > 0)
+        .unwrap_or(PAGE_SIZE) as usize;
+    let page = node
+        .workflows
+        .search()
+        .ids(&app, asked.instance_id_prefix(), token, size)
+        .await;
     let page = page.map_err(WorkflowCallError::from)?;
-    Ok(wire::ListInstanceIDsResponse { instance_ids: page.items, continuation_token: page.next })
+    Ok(wire::ListInstanceIDsResponse {
+        instance_ids: page.items,
+        continuation_token: page.next,
+    })
 }
 
 async fn history(
     node: &NodeContext,
     asked: wire::GetInstanceHistoryRequest,
 ) -> Result<wire::GetInstanceHistoryResponse, ApiError> {
-    let events = CalledWorkflow::of(node, None, &asked.instance_id)?.history().await?;
+    let events = CalledWorkflow::of(node, None, &asked.instance_id)?
+        .history()
+        .await?;
     Ok(wire::GetInstanceHistoryResponse { events })
 }
 
 fn payloads(asked: &wire::GetInstanceRequest) -> Payloads {
-    if asked.get_inputs_and_outputs { Payloads::With } else { Payloads::Without }
+    if asked.get_inputs_and_outputs {
+        Payloads::With
+    } else {
+        Payloads::Without
+    }
 }

@@ -1,6 +1,7 @@
 //! `SubscribeTopicEventsAlpha1`: an app gets the events of one topic over a stream that it opens.
 //!
-//! The first message names the topic. Each later one answers an event. The codes and texts of the errors are Dapr's.
+//! The first message names the topic. Each later one answers an event. The codes and texts of the
+//! errors are Dapr's.
 
 use std::sync::Arc;
 
@@ -13,8 +14,10 @@ use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType as Said;
 use callboard_proto::dapr::runtime::subscribe_topic_events_response_alpha1::SubscribeTopicEventsResponseType as Sent;
 use callboard_proto::dapr::runtime::{
-    SubscribeTopicEventsRequestAlpha1 as FromApp, SubscribeTopicEventsRequestInitialAlpha1 as Initial,
-    SubscribeTopicEventsResponseAlpha1 as ToApp, SubscribeTopicEventsResponseInitialAlpha1 as Welcome,
+    SubscribeTopicEventsRequestAlpha1 as FromApp,
+    SubscribeTopicEventsRequestInitialAlpha1 as Initial,
+    SubscribeTopicEventsResponseAlpha1 as ToApp,
+    SubscribeTopicEventsResponseInitialAlpha1 as Welcome,
 };
 use callboard_pubsub_server::subscriber::{self, StreamingSubscription};
 use callboard_util::work::{REQUEST_STEPS, WorkBudget};
@@ -37,12 +40,18 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     };
     let subscription = match first {
         Some(Said::InitialRequest(initial)) => {
-            match pool.run(API_USER, REQUEST_STEPS, |budget| read(initial, budget)).await {
+            match pool
+                .run(API_USER, REQUEST_STEPS, |budget| read(initial, budget))
+                .await
+            {
                 Ok(subscription) => subscription,
                 Err(busy) => return unary::refused(busy.into()),
             }
         }
-        Some(Said::EventProcessed(_)) | None => Err(GrpcStatus::new(Code::Unknown, "initial request is required")),
+        Some(Said::EventProcessed(_)) | None => Err(GrpcStatus::new(
+            Code::Unknown,
+            "initial request is required",
+        )),
     };
     let subscription = match subscription {
         Ok(subscription) => subscription,
@@ -51,14 +60,16 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
     let mut component = node.resources.now().pubsub(pubsub).cloned();
     if let Some(file) = component.take() {
-        // If the cluster does not answer, the stream opens and waits. The subscriber checks the scopes again.
+        // If the cluster does not answer, the stream opens and waits. The subscriber checks the
+        // scopes again.
         let resolved = node.subscriber.aliases().resolve(&file).await;
         component = Some(resolved.unwrap_or(file));
     }
     match component {
         None => return unary::refused(publish::not_found(pubsub)),
         Some(component) if !component.may_subscribe(topic) => {
-            let why = format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
+            let why =
+                format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
             return unary::ended(GrpcStatus::new(Code::PermissionDenied, why));
         }
         Some(component) => {
@@ -70,31 +81,50 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     let (opened, events) = match node.subscriber.open_stream(subscription).await {
         Ok(open) => open,
         Err(error) => {
-            let code = if error == subscriber::Error::Stopping { Code::Unavailable } else { Code::ResourceExhausted };
+            let code = if error == subscriber::Error::Stopping {
+                Code::Unavailable
+            } else {
+                Code::ResourceExhausted
+            };
             return unary::ended(GrpcStatus::new(code, error.to_string()));
         }
     };
     let (end, ended) = oneshot::channel::<GrpcStatus>();
     let tasks = node.tasks().clone();
-    node.tasks().spawn(TaskKind::Work, "topic-events", async move {
-        let status = tokio::select! {
-            biased;
-            () = opened.ended() => streams::node_ends(),
-            status = take_answers(&opened, &mut messages, tasks.compute()) => status,
-        };
-        // The app may have left.
-        let _ = end.send(status);
-    });
-    let message = |sent| ToApp { subscribe_topic_events_response_type: Some(sent) };
-    let events = ReceiverStream::new(events).map(move |event| Ok(message(Sent::EventMessage(event))));
-    let last = ended.map(|status| Err(status.unwrap_or_else(|_| streams::node_ends()))).into_stream();
-    streams::answer(Some(message(Sent::InitialResponse(Welcome {}))), events.chain(last))
+    node.tasks()
+        .spawn(TaskKind::Work, "topic-events", async move {
+            let status = tokio::select! {
+                biased;
+                () = opened.ended() => streams::node_ends(),
+                status = take_answers(&opened, &mut messages, tasks.compute()) => status,
+            };
+            // The app may have left.
+            let _ = end.send(status);
+        });
+    let message = |sent| ToApp {
+        subscribe_topic_events_response_type: Some(sent),
+    };
+    let events =
+        ReceiverStream::new(events).map(move |event| Ok(message(Sent::EventMessage(event))));
+    let last = ended
+        .map(|status| Err(status.unwrap_or_else(|_| streams::node_ends())))
+        .into_stream();
+    streams::answer(
+        Some(message(Sent::InitialResponse(Welcome {}))),
+        events.chain(last),
+    )
 }
 
 fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, GrpcStatus> {
-    for (given, name) in [(&initial.pubsub_name, "pubsubName"), (&initial.topic, "topic")] {
+    for (given, name) in [
+        (&initial.pubsub_name, "pubsubName"),
+        (&initial.topic, "topic"),
+    ] {
         if given.is_empty() {
-            return Err(GrpcStatus::new(Code::Unknown, format!("{name} is required")));
+            return Err(GrpcStatus::new(
+                Code::Unknown,
+                format!("{name} is required"),
+            ));
         }
     }
     let spec = SubscriptionSpec {
@@ -110,7 +140,11 @@ fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, Grpc
 }
 
 /// Returns the status with which the stream ends.
-async fn take_answers(opened: &StreamingSubscription, messages: &mut GrpcMessages, pool: &ComputePool) -> GrpcStatus {
+async fn take_answers(
+    opened: &StreamingSubscription,
+    messages: &mut GrpcMessages,
+    pool: &ComputePool,
+) -> GrpcStatus {
     loop {
         match messages.next::<FromApp>(pool, API_USER).await {
             Ok(Some(message)) => match message.subscribe_topic_events_request_type {

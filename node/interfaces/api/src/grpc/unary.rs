@@ -13,7 +13,8 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use prost::{Message, Name};
 
-/// Decodes the request, passes it to `run`, and writes the answer, which may have `limit` bytes at most.
+/// Decodes the request, passes it to `run`, and writes the answer, which may have `limit` bytes at
+/// most.
 pub async fn answer<Q, A, F>(limit: u64, body: Bytes, run: impl FnOnce(Q) -> F) -> Response<Body>
 where
     Q: Name + Default,
@@ -35,7 +36,8 @@ pub fn answered(message: &impl Message, metadata: HeaderMap, limit: u64) -> Resp
     let length = message.encoded_len() as u64;
     if length > limit {
         let why = format!(
-            "grpc: trying to send message larger than max ({length} vs. {limit}); --max-body-size sets the limit"
+            "grpc: trying to send message larger than max ({length} vs. {limit}); \
+             --max-body-size sets the limit"
         );
         return ended(GrpcStatus::new(Code::ResourceExhausted, why));
     }
@@ -52,19 +54,28 @@ pub fn ended(status: GrpcStatus) -> Response<Body> {
     status.into_response()
 }
 
-/// The most bytes of an error's text. The text is sent twice, and some clients accept only 8 KiB of metadata.
+/// The most bytes of an error's text. The text is sent twice, and some clients accept only 8 KiB of
+/// metadata.
 const TEXT: usize = 1_024;
 
-/// The answer for an API error. If the error has no details, its code is sent as the details, like `errorCode` over
-/// HTTP.
+/// The answer for an API error. If the error has no details, its code is sent as the details, like
+/// `errorCode` over HTTP.
 pub fn refused(error: ApiError) -> Response<Body> {
     let mut details: Vec<_> = error.details.iter().map(ErrorDetail::to_any).collect();
     if details.is_empty() {
         details.push(ErrorDetail::Reason(error.code.as_str(), Vec::new()).to_any());
     }
     if let Some(after) = error.retry_after {
-        let (seconds, nanos) = (i64::try_from(after.as_secs()).unwrap_or(i64::MAX), after.subsec_nanos() as i32);
-        details.push(any("RetryInfo", &rpc::RetryInfo { retry_delay: Some(Duration { seconds, nanos }) }));
+        let (seconds, nanos) = (
+            i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
+            after.subsec_nanos() as i32,
+        );
+        details.push(any(
+            "RetryInfo",
+            &rpc::RetryInfo {
+                retry_delay: Some(Duration { seconds, nanos }),
+            },
+        ));
     }
     let text = &error.message[..error.message.floor_char_boundary(TEXT)];
     let mut response = ended(GrpcStatus::with_details(error.grpc, text, details));

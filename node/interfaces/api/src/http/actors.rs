@@ -1,5 +1,5 @@
-//! The actors API over HTTP: decodes requests for the [operations](crate::operations::actors), and encodes answers
-//! as JSON.
+//! The actors API over HTTP: decodes requests for the [operations](crate::operations::actors), and
+//! encodes answers as JSON.
 //!
 //! The content type of a request is ignored, because the SDKs send different ones.
 
@@ -27,8 +27,8 @@ use crate::operations::actors as api;
 mod reminders;
 mod state;
 
-/// Answers one call of the actors API. Requests about reminders, timers and deletions are rare. Their futures are boxed,
-/// so that those of calls and state stay small.
+/// Answers one call of the actors API. Requests about reminders, timers and deletions are rare.
+/// Their futures are boxed, so that those of calls and state stay small.
 pub async fn handle(
     node: &Arc<NodeContext>,
     calls: &CallShares,
@@ -39,7 +39,8 @@ pub async fn handle(
     let actor = api::actor(node, path.actor_type.clone(), path.actor_id.clone())?;
     match route {
         ActorRoute::Method { method, .. } => {
-            let _place = calls.of_actor_call(request.version(), request.headers(), &actor.actor_type)?;
+            let _place =
+                calls.of_actor_call(request.version(), request.headers(), &actor.actor_type)?;
             invoke(node, &node.config.app_id, &actor, &method, request).await
         }
         ActorRoute::SaveState { .. } => state::save(node, &actor, request).await,
@@ -47,15 +48,21 @@ pub async fn handle(
         ActorRoute::PutReminder { name, .. } => {
             let source = source(&request);
             let request = registration(node, request, ReminderRequest::from_json).await?;
-            Box::pin(api::reminders::put(node, &actor, source, &name, request)).await.map(|()| no_content())
+            Box::pin(api::reminders::put(node, &actor, source, &name, request))
+                .await
+                .map(|()| no_content())
         }
         ActorRoute::GetReminder { name, .. } => Box::pin(reminders::get(node, &actor, &name)).await,
-        ActorRoute::DeleteReminder { name, .. } => Box::pin(reminders::delete(node, &actor, &name, request)).await,
+        ActorRoute::DeleteReminder { name, .. } => {
+            Box::pin(reminders::delete(node, &actor, &name, request)).await
+        }
         ActorRoute::ListReminders { .. } => Box::pin(reminders::list(node, &actor)).await,
         ActorRoute::PutTimer { name, .. } => {
             let source = source(&request);
             let request = registration(node, request, TimerRequest::from_json).await?;
-            Box::pin(api::timers::put(node, &actor, source, &name, request)).await.map(|()| no_content())
+            Box::pin(api::timers::put(node, &actor, source, &name, request))
+                .await
+                .map(|()| no_content())
         }
         // Succeeds even if there is no such timer.
         ActorRoute::DeleteTimer { name, .. } => {
@@ -65,19 +72,24 @@ pub async fn handle(
             let _place = calls.of_actor_type(request.version(), &actor.actor_type)?;
             let role = request.extensions().get().copied();
             let source = source(&request);
-            Box::pin(api::delete(node, &actor, source, role)).await.map(|()| no_content())
+            Box::pin(api::delete(node, &actor, source, role))
+                .await
+                .map(|()| no_content())
         }
     }
 }
 
-/// Lets the HTTP ingress call methods of actors, with the checks and errors of this API. The path of the request is
-/// the method. The reference to the node is weak, because the node owns the ingress.
+/// Lets the HTTP ingress call methods of actors, with the checks and errors of this API. The path
+/// of the request is the method. The reference to the node is weak, because the node owns the
+/// ingress.
 pub fn actor_caller(node: &Arc<NodeContext>) -> ActorCaller {
     let node = Arc::downgrade(node);
     Arc::new(move |kind, id, request| {
         let node = node.upgrade();
         Box::pin(async move {
-            let Some(node) = node else { return ApiError::bad_request("the node has stopped").into_response() };
+            let Some(node) = node else {
+                return ApiError::bad_request("the node has stopped").into_response();
+            };
             let method = request.uri().path().trim_matches('/').to_owned();
             // A client may have chosen the id.
             if let Err(refused) = path_readings::check_outside_id(&id) {
@@ -102,10 +114,20 @@ async fn invoke(
 ) -> Result<Response<Body>, ApiError> {
     let method = method::normalize(method).map_err(ApiError::bad_request)?;
     let (head, body) = request.into_parts();
-    let unread = |error: body::Error| ApiError::bad_request(format_args!("failed to read body: {error}"));
-    let body = body.collect(node.config.http.max_body).await.map_err(|error| ApiError::unread(error, unread))?;
-    let call =
-        api::ActorCall { caller, method: &method, query: head.uri.query(), headers: head.headers, body, timeout: None };
+    let unread =
+        |error: body::Error| ApiError::bad_request(format_args!("failed to read body: {error}"));
+    let body = body
+        .collect(node.config.http.max_body)
+        .await
+        .map_err(|error| ApiError::unread(error, unread))?;
+    let call = api::ActorCall {
+        caller,
+        method: &method,
+        query: head.uri.query(),
+        headers: head.headers,
+        body,
+        timeout: None,
+    };
     Ok(api::invoke(node, actor, call).await?.map(Body::full))
 }
 
@@ -119,8 +141,8 @@ async fn read(node: &NodeContext, request: Request<Body>) -> Result<Bytes, ApiEr
     body.map_err(|error| ApiError::unread(error, ApiError::malformed))
 }
 
-/// Reads a reminder or a timer from the body of a request. As in Dapr, errors in the body come before those in the
-/// name.
+/// Reads a reminder or a timer from the body of a request. As in Dapr, errors in the body come
+/// before those in the name.
 async fn registration<T>(
     node: &NodeContext,
     request: Request<Body>,

@@ -1,7 +1,8 @@
 //! The server of the cluster API. [`callboard_admin`] has its routes and their types.
 //!
-//! A handler takes the request type of its route, and returns the response type. This module applies the rules of the
-//! route, decodes the request, calls the handler, and encodes the response. The middleware has checked the right.
+//! A handler takes the request type of its route, and returns the response type. This module
+//! applies the rules of the route, decodes the request, calls the handler, and encodes the
+//! response. The middleware has checked the right.
 
 use std::time::Duration;
 
@@ -55,7 +56,9 @@ const PROOF_LASTS: Duration = Duration::from_millis(250);
 /// Answers one request of the cluster API.
 pub async fn handle(node: &NodeContext, path: AdminPath, request: Request<Body>) -> Response<Body> {
     match path.route {
-        Ok(route) => serve(node, route, &path.segments, request).await.unwrap_or_else(ApiError::into_response),
+        Ok(route) => serve(node, route, &path.segments, request)
+            .await
+            .unwrap_or_else(ApiError::into_response),
         Err(missing) => no_route(&missing),
     }
 }
@@ -72,13 +75,23 @@ async fn serve(
     }
     let (head, body) = request.into_parts();
     let limit = rules.max_body.unwrap_or(node.config.http.max_body);
-    let body = body.collect(limit).await.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
+    let body = body
+        .collect(limit)
+        .await
+        .map_err(|error| ApiError::unread(error, ApiError::body_read))?;
     let segments = segments.iter().map(String::as_str).collect();
-    let answer = dispatch(RoutedAdminCall { node, route, segments, head: &head, body })?;
+    let answer = dispatch(RoutedAdminCall {
+        node,
+        route,
+        segments,
+        head: &head,
+        body,
+    })?;
     Ok(answer.await)
 }
 
-/// The work of a handler, or why it cannot begin. Each future has its own box, because some are large.
+/// The work of a handler, or why it cannot begin. Each future has its own box, because some are
+/// large.
 type StartedHandler<'a> = Result<BoxFuture<'a, Response<Body>>, ApiError>;
 
 fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
@@ -101,14 +114,15 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::FinishUpgrade => call.run(upgrade::finish),
         AdminRoute::RotateKeys => call.run(operate::keys),
         AdminRoute::RotateTokens => call.run(operate::tokens),
-        AdminRoute::GetConsole => call.run(move |node, request| console::entry(node, request, role)),
+        AdminRoute::GetConsole => {
+            call.run(move |node, request| console::entry(node, request, role))
+        }
         AdminRoute::GetOpenapi => call.run(openapi),
         AdminRoute::ListActors => call.run(lists::actors),
         AdminRoute::GetActor => call.run(stored::actor),
         AdminRoute::DeleteActor => call.run(stored::delete),
-        AdminRoute::CallActor => {
-            call.run_with_body(move |node, request, body| stored::call(node, request, body, headers))
-        }
+        AdminRoute::CallActor => call
+            .run_with_body(move |node, request, body| stored::call(node, request, body, headers)),
         AdminRoute::SetActorValue => call.run_with_body(stored::set_value),
         AdminRoute::DeleteActorValue => call.run(stored::delete_value),
         AdminRoute::GetState => call.run(move |node, request| rows::state(node, request, role)),
@@ -149,8 +163,12 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::TerminateWorkflow => call.run_with_body(workflows::terminate),
         AdminRoute::RerunWorkflow => call.run_with_body(workflows::rerun),
         AdminRoute::ListSettingStores => call.run(settings::stores),
-        AdminRoute::ListSettings => call.run(move |node, request| settings::items(node, request, role)),
-        AdminRoute::GetSettingHistory => call.run(move |node, request| settings::history(node, request, role)),
+        AdminRoute::ListSettings => {
+            call.run(move |node, request| settings::items(node, request, role))
+        }
+        AdminRoute::GetSettingHistory => {
+            call.run(move |node, request| settings::history(node, request, role))
+        }
         AdminRoute::SetSetting => call.run_with_body(settings::set),
         AdminRoute::DeleteSetting => call.run(settings::delete),
         AdminRoute::ListKieValues => call.run(kie::items),
@@ -167,7 +185,9 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::ListMethods => call.run(registry::methods),
         AdminRoute::SetRootPassword => call.run_with_body(registry::root_password),
         AdminRoute::ListProxies => call.run(ingress::proxies),
-        AdminRoute::TraceProxy => call.run(move |node, request| ingress::trace(node, request, role)),
+        AdminRoute::TraceProxy => {
+            call.run(move |node, request| ingress::trace(node, request, role))
+        }
         AdminRoute::SetEnvironment => call.run_with_body(ingress::set_environment),
         AdminRoute::CutBackup => call.run(backup::cut),
         AdminRoute::ReadBackupRows => call.run_with_body(backup::rows),
@@ -204,13 +224,20 @@ impl<'a> RoutedAdminCall<'a> {
         self.run_with_body::<R, F, ApiError>(move |node, request, ()| handler(node, request))
     }
 
-    fn run_with_body<R, F, E>(self, handler: impl FnOnce(&'a NodeContext, R, R::Body) -> F + 'a) -> StartedHandler<'a>
+    fn run_with_body<R, F, E>(
+        self,
+        handler: impl FnOnce(&'a NodeContext, R, R::Body) -> F + 'a,
+    ) -> StartedHandler<'a>
     where
         R: AdminRequest,
         F: Future<Output = Result<R::Response, E>> + Send + 'a,
         E: Into<Response<Body>> + 'a,
     {
-        assert_eq!(R::ROUTE, self.route, "a handler runs only with the right of its own route");
+        assert_eq!(
+            R::ROUTE,
+            self.route,
+            "a handler runs only with the right of its own route"
+        );
         let query = self.head.uri.query().unwrap_or_default();
         let body = R::decode_body(self.body);
         // Parameters in a body are missing in the query. This error says why.
@@ -229,13 +256,21 @@ impl<'a> RoutedAdminCall<'a> {
 
 fn respond(encoded: Result<EncodedResponse, InvalidBody>) -> Response<Body> {
     match encoded {
-        Ok(EncodedResponse { status, content_type: Some(content_type), body }) => {
+        Ok(EncodedResponse {
+            status,
+            content_type: Some(content_type),
+            body,
+        }) => {
             let mut response = Response::new(Body::full(body));
             *response.status_mut() = status;
-            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
             response
         }
-        Ok(EncodedResponse { content_type: None, .. }) => no_content(),
+        Ok(EncodedResponse {
+            content_type: None, ..
+        }) => no_content(),
         Err(error) => errors::unencodable(error).into_response(),
     }
 }
@@ -255,7 +290,8 @@ async fn openapi(_: &NodeContext, _: GetOpenapi) -> Result<RawJson, ApiError> {
     Ok(RawJson(Bytes::from_static(OPENAPI.as_bytes())))
 }
 
-/// Answers `GET ready` on the public port. A proof writes to the log, and any stranger may ask. So they share one.
+/// Answers `GET ready` on the public port. A proof writes to the log, and any stranger may ask. So
+/// they share one.
 #[derive(Default)]
 pub struct PublicReadiness(Mutex<Option<(Instant, Result<(), ApiError>)>>);
 
@@ -266,7 +302,10 @@ impl PublicReadiness {
             Err(error) => return ApiError::bad_request(error).into_response(),
         };
         let mut last = self.0.lock().await;
-        let (at, proof) = match last.take().filter(|(at, _)| clock::monotonic().saturating_since(*at) < PROOF_LASTS) {
+        let (at, proof) = match last
+            .take()
+            .filter(|(at, _)| clock::monotonic().saturating_since(*at) < PROOF_LASTS)
+        {
             Some(recent) => recent,
             None => {
                 let proof = operate::ready(node, request).await;

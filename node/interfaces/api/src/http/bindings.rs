@@ -41,13 +41,26 @@ pub async fn handle(node: &NodeContext, name: String, request: Request<Body>) ->
 
 async fn read(request: Request<Body>, limit: u64) -> Result<BindingRequest, ApiError> {
     let (head, body) = request.into_parts();
-    let body = body.collect(limit).await.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
-    let BindingBody { operation, data, metadata } = serde_json::from_slice(&body).map_err(ApiError::malformed)?;
+    let body = body
+        .collect(limit)
+        .await
+        .map_err(|error| ApiError::unread(error, ApiError::malformed))?;
+    let BindingBody {
+        operation,
+        data,
+        metadata,
+    } = serde_json::from_slice(&body).map_err(ApiError::malformed)?;
     Ok(BindingRequest {
         operation: operation.unwrap_or_default(),
         // As in Dapr, the binding gets JSON text: a string keeps its quotes.
-        data: data.map_or(Bytes::from_static(b"null"), |data| body.slice_ref(data.get().as_bytes())),
-        metadata: metadata.into_iter().flatten().map(|(key, text)| (key, text.unwrap_or_default())).collect(),
+        data: data.map_or(Bytes::from_static(b"null"), |data| {
+            body.slice_ref(data.get().as_bytes())
+        }),
+        metadata: metadata
+            .into_iter()
+            .flatten()
+            .map(|(key, text)| (key, text.unwrap_or_default()))
+            .collect(),
         headers: head.headers,
     })
 }

@@ -12,8 +12,14 @@ use super::route::{ConfigurationCall, ConfigurationRoute};
 use crate::context::NodeContext;
 use crate::operations::configuration;
 
-pub async fn handle(node: &Arc<NodeContext>, route: ConfigurationRoute, query: Option<&str>) -> Response<Body> {
-    answered(node, route, query).await.unwrap_or_else(ApiError::into_response)
+pub async fn handle(
+    node: &Arc<NodeContext>,
+    route: ConfigurationRoute,
+    query: Option<&str>,
+) -> Response<Body> {
+    answered(node, route, query)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
 async fn answered(
@@ -25,9 +31,15 @@ async fn answered(
     Ok(match call {
         ConfigurationCall::Get => {
             let items = configuration::get(node, &store, keys).await?;
-            let items: Map<_, _> =
-                items.iter().map(|(key, item)| (key.clone(), configuration::to_json(item))).collect();
-            if items.is_empty() { no_content() } else { json_answer(json!(items).to_string()) }
+            let items: Map<_, _> = items
+                .iter()
+                .map(|(key, item)| (key.clone(), configuration::to_json(item)))
+                .collect();
+            if items.is_empty() {
+                no_content()
+            } else {
+                json_answer(json!(items).to_string())
+            }
         }
         ConfigurationCall::Subscribe => {
             let id = configuration::subscribe_app(node, store, keys).await?;

@@ -23,7 +23,9 @@ pub async fn entry(
     role: Option<OperatorRole>,
 ) -> Result<ConsoleEntry, ApiError> {
     let secret = *node.cluster.operator_tokens.watch().borrow();
-    let wanted = role.zip(secret).filter(|_| node.ports.console.is_some() && request.login);
+    let wanted = role
+        .zip(secret)
+        .filter(|_| node.ports.console.is_some() && request.login);
     let entry = ConsoleEntry {
         port: node.ports.console,
         local_only: !node.config.is_reachable(PortPurpose::Console),
@@ -34,7 +36,10 @@ pub async fn entry(
             OperatorRole::Reader => ConsoleRole::Reader,
             OperatorRole::Operator => ConsoleRole::Operator,
         }),
-        ticket: wanted.map(|(role, secret)| node.login_tickets.issue(role, secret, clock::wall().as_secs())),
+        ticket: wanted.map(|(role, secret)| {
+            node.login_tickets
+                .issue(role, secret, clock::wall().as_secs())
+        }),
     };
     Ok(entry)
 }
@@ -44,7 +49,11 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     if head.uri.path() != "/" || head.method != Method::GET || target::names_app(&head.headers) {
         return None;
     }
-    head.headers.get(ACCEPT)?.to_str().ok().filter(|accepted| accepted.contains("text/html"))?;
+    head.headers
+        .get(ACCEPT)?
+        .to_str()
+        .ok()
+        .filter(|accepted| accepted.contains("text/html"))?;
     let asked: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
     let scheme = match head.extensions.get::<ConnectionTransport>() {
         Some(ConnectionTransport::Tls | ConnectionTransport::Exposed) => "https",
@@ -52,8 +61,12 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     };
     let address = format!("{scheme}://{}:{}/", asked.host(), port?);
     let mut response = text(StatusCode::FOUND, format!("The console is {address}\n"));
-    response.headers_mut().insert(LOCATION, HeaderValue::try_from(address).ok()?);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+        .headers_mut()
+        .insert(LOCATION, HeaderValue::try_from(address).ok()?);
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Some(response)
 }
 
@@ -72,10 +85,21 @@ mod tests {
             ("/", ("accept", "*/*"), None),
             ("/", ("dapr-app-id", "shop"), None),
         ] {
-            let request = Request::get(path).header("host", "[::1]:3500").header(header.0, header.1);
-            let (head, ()) = request.header(browser.0, browser.1).body(()).unwrap().into_parts();
-            let location = redirect(&head, Some(9640)).map(|response| response.headers()[LOCATION].clone());
-            assert_eq!(location, expected.map(HeaderValue::from_static), "{path} {header:?}");
+            let request = Request::get(path)
+                .header("host", "[::1]:3500")
+                .header(header.0, header.1);
+            let (head, ()) = request
+                .header(browser.0, browser.1)
+                .body(())
+                .unwrap()
+                .into_parts();
+            let location =
+                redirect(&head, Some(9640)).map(|response| response.headers()[LOCATION].clone());
+            assert_eq!(
+                location,
+                expected.map(HeaderValue::from_static),
+                "{path} {header:?}"
+            );
             assert!(redirect(&head, None).is_none());
         }
     }

@@ -25,7 +25,9 @@ impl ConsoleGateway {
 
     /// Replaces a session by the token of its role, and removes one that is not valid.
     fn exchange_session(&self, request: &mut Request<Body>) {
-        let Some(session) = credentials(request.headers(), "Bearer").filter(|given| given.starts_with(SESSION)) else {
+        let Some(session) =
+            credentials(request.headers(), "Bearer").filter(|given| given.starts_with(SESSION))
+        else {
             return;
         };
         let token = self.secret().and_then(|secret| {
@@ -46,15 +48,18 @@ impl ConsoleBackend for ConsoleGateway {
         Box::pin(
             inner
                 .middleware
-                .serve_console(request, client, move |routed, request| inner.dispatch(routed, client, request)),
+                .serve_console(request, client, move |routed, request| {
+                    inner.dispatch(routed, client, request)
+                }),
         )
     }
 
     fn log_in(&self, given: &str) -> Option<String> {
         let secret = self.secret()?;
         let now = clock::wall().as_secs();
-        let of_token =
-            OperatorRole::ALL.into_iter().find(|role| same(given.as_bytes(), role.token(&secret).as_bytes()));
+        let of_token = OperatorRole::ALL
+            .into_iter()
+            .find(|role| same(given.as_bytes(), role.token(&secret).as_bytes()));
         let role = of_token.or_else(|| self.0.node.login_tickets.redeem(given, &secret, now))?;
         Some(session(&secret, role, now.saturating_add(SESSION_SECONDS)))
     }

@@ -1,7 +1,8 @@
 //! Cross-origin requests: the origins whose web pages may call the API. Pure code.
 //!
-//! Without configured origins, no headers are added, and OPTIONS is a request like any other. With them, a preflight is
-//! answered here, before the token is checked. The status is always 200; the headers say what is allowed.
+//! Without configured origins, no headers are added, and OPTIONS is a request like any other. With
+//! them, a preflight is answered here, before the token is checked. The status is always 200; the
+//! headers say what is allowed.
 //!
 //! Source: WHATWG, Fetch Standard, "CORS protocol".
 
@@ -34,12 +35,22 @@ impl CorsVerdict {
 impl CorsPolicy {
     /// Returns `None` if no origins are configured.
     pub fn new(origins: &[String]) -> Option<Self> {
-        let origins: Vec<String> = origins.iter().map(|origin| origin.trim().to_ascii_lowercase()).collect();
-        let origins: Vec<String> = origins.into_iter().filter(|origin| !origin.is_empty()).collect();
-        (!origins.is_empty()).then(|| Self { any: origins.iter().any(|origin| origin == "*"), origins })
+        let origins: Vec<String> = origins
+            .iter()
+            .map(|origin| origin.trim().to_ascii_lowercase())
+            .collect();
+        let origins: Vec<String> = origins
+            .into_iter()
+            .filter(|origin| !origin.is_empty())
+            .collect();
+        (!origins.is_empty()).then(|| Self {
+            any: origins.iter().any(|origin| origin == "*"),
+            origins,
+        })
     }
 
-    /// Answers a preflight, and gives other requests to `next`. `policy`: `None` without configured origins.
+    /// Answers a preflight, and gives other requests to `next`. `policy`: `None` without configured
+    /// origins.
     pub async fn answer<F>(
         policy: Option<&Self>,
         request: Request<Body>,
@@ -48,7 +59,9 @@ impl CorsPolicy {
     where
         F: Future<Output = Response<Body>>,
     {
-        let Some(policy) = policy else { return next(request).await };
+        let Some(policy) = policy else {
+            return next(request).await;
+        };
         match policy.check(&request) {
             Err(preflight) => *preflight,
             Ok(verdict) => {
@@ -75,7 +88,11 @@ impl CorsPolicy {
         }
         let mut response = Response::new(Body::empty());
         let answer = response.headers_mut();
-        for name in ["Origin", "Access-Control-Request-Method", "Access-Control-Request-Headers"] {
+        for name in [
+            "Origin",
+            "Access-Control-Request-Method",
+            "Access-Control-Request-Headers",
+        ] {
             answer.append(VARY, HeaderValue::from_static(name));
         }
         if let (Some(origin), Some(method)) = (self.allowed(headers), allowed_method(asked)) {
@@ -102,7 +119,11 @@ impl CorsPolicy {
 fn allowed_method(asked: &HeaderValue) -> Option<HeaderValue> {
     let asked = asked.to_str().ok()?.to_ascii_uppercase();
     let known = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
-    if known.contains(&asked.as_str()) { HeaderValue::try_from(asked).ok() } else { None }
+    if known.contains(&asked.as_str()) {
+        HeaderValue::try_from(asked).ok()
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -110,7 +131,12 @@ mod tests {
     use super::*;
 
     fn cors(origins: &[&str]) -> Option<CorsPolicy> {
-        CorsPolicy::new(&origins.iter().map(|origin| (*origin).to_owned()).collect::<Vec<_>>())
+        CorsPolicy::new(
+            &origins
+                .iter()
+                .map(|origin| (*origin).to_owned())
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn from(origin: &str, asked: Option<&str>) -> HeaderMap {
@@ -137,20 +163,34 @@ mod tests {
             ("http://c.example", "GET", false),
             ("http://a.example", "BREW", false),
         ] {
-            let response = cors.preflight(&Method::OPTIONS, &from(origin, Some(asked))).unwrap();
+            let response = cors
+                .preflight(&Method::OPTIONS, &from(origin, Some(asked)))
+                .unwrap();
             assert_eq!(response.status(), 200);
             assert!(response.headers().contains_key(VARY));
             let shown = response.headers().get(ACCESS_CONTROL_ALLOW_ORIGIN);
-            assert_eq!(shown.map(|value| value == origin), allowed.then_some(true), "{origin} {asked}");
+            assert_eq!(
+                shown.map(|value| value == origin),
+                allowed.then_some(true),
+                "{origin} {asked}"
+            );
         }
     }
 
     #[test]
     fn only_options_with_a_requested_method_is_a_preflight() {
         let cors = cors(&["*"]).unwrap();
-        assert!(cors.preflight(&Method::OPTIONS, &from("http://a", None)).is_none());
-        assert!(cors.preflight(&Method::GET, &from("http://a", Some("GET"))).is_none());
-        let response = cors.preflight(&Method::OPTIONS, &from("http://a", Some("GET"))).unwrap();
+        assert!(
+            cors.preflight(&Method::OPTIONS, &from("http://a", None))
+                .is_none()
+        );
+        assert!(
+            cors.preflight(&Method::GET, &from("http://a", Some("GET")))
+                .is_none()
+        );
+        let response = cors
+            .preflight(&Method::OPTIONS, &from("http://a", Some("GET")))
+            .unwrap();
         assert_eq!(response.headers()[ACCESS_CONTROL_ALLOW_ORIGIN], "*");
     }
 
@@ -160,11 +200,18 @@ mod tests {
         let answer = async |origin| {
             let mut request = Request::new(Body::empty());
             *request.headers_mut() = from(origin, None);
-            let answered = CorsPolicy::answer(cors.as_ref(), request, async |_| Response::new(Body::empty())).await;
+            let answered = CorsPolicy::answer(cors.as_ref(), request, async |_| {
+                Response::new(Body::empty())
+            })
+            .await;
             answered.into_parts().0.headers
         };
         let (good, bad) = (answer("http://a").await, answer("http://b").await);
         assert_eq!(good[ACCESS_CONTROL_ALLOW_ORIGIN], "http://a");
-        assert!(good.contains_key(VARY) && bad.contains_key(VARY) && !bad.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN));
+        assert!(
+            good.contains_key(VARY)
+                && bad.contains_key(VARY)
+                && !bad.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN)
+        );
     }
 }

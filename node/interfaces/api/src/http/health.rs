@@ -1,7 +1,7 @@
 //! The health endpoints for SDKs and orchestrators. They need no token.
 //!
-//! `healthz/outbound` does not depend on the app, because some SDKs open the app's port only after this endpoint has
-//! answered.
+//! `healthz/outbound` does not depend on the app, because some SDKs open the app's port only after
+//! this endpoint has answered.
 
 use callboard_app::AppView;
 use callboard_http::body::Body;
@@ -11,12 +11,18 @@ use http::Response;
 
 use crate::context::NodePhase;
 
-pub fn healthz(phase: NodePhase, app: &AppView, own_id: &str, query: Option<&str>) -> Response<Body> {
+pub fn healthz(
+    phase: NodePhase,
+    app: &AppView,
+    own_id: &str,
+    query: Option<&str>,
+) -> Response<Body> {
     if let Some(app_id) = query.and_then(app_id) {
         return if app_id == own_id {
             no_content()
         } else {
-            ApiError::new(ApiCode::HealthAppIdNotMatch, "dapr app-id does not match").into_response()
+            ApiError::new(ApiCode::HealthAppIdNotMatch, "dapr app-id does not match")
+                .into_response()
         };
     }
     let waits_for = match phase {
@@ -25,14 +31,22 @@ pub fn healthz(phase: NodePhase, app: &AppView, own_id: &str, query: Option<&str
         NodePhase::Outbound => app_target(app),
         NodePhase::Draining => "draining",
     };
-    ApiError::new(ApiCode::HealthNotReady, format!("dapr is not ready: [{waits_for}]")).into_response()
+    ApiError::new(
+        ApiCode::HealthNotReady,
+        format!("dapr is not ready: [{waits_for}]"),
+    )
+    .into_response()
 }
 
 pub fn outbound(phase: NodePhase) -> Response<Body> {
     if phase >= NodePhase::Outbound {
         return no_content();
     }
-    ApiError::new(ApiCode::OutboundHealthNotReady, "dapr outbound is not ready").into_response()
+    ApiError::new(
+        ApiCode::OutboundHealthNotReady,
+        "dapr outbound is not ready",
+    )
+    .into_response()
 }
 
 /// What the node is still waiting for from the app.
@@ -47,9 +61,17 @@ fn app_target(app: &AppView) -> &'static str {
 
 /// The value of `appid`, if it is given and not empty.
 fn app_id(query: &str) -> Option<String> {
-    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let mut values = pairs.filter(|(name, _)| *name == "appid").map(|(_, value)| value);
-    values.next().and_then(|value| query_unescape(value).ok()).filter(|value| !value.is_empty()).map(Into::into)
+    let pairs = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let mut values = pairs
+        .filter(|(name, _)| *name == "appid")
+        .map(|(_, value)| value);
+    values
+        .next()
+        .and_then(|value| query_unescape(value).ok())
+        .filter(|value| !value.is_empty())
+        .map(Into::into)
 }
 
 #[cfg(test)]
@@ -58,15 +80,28 @@ mod tests {
 
     #[test]
     fn the_status_depends_on_the_phase_and_names_what_is_missing() {
-        let view = |port_open, healthy, config_read| AppView { port_open, healthy, config_read, ..AppView::default() };
+        let view = |port_open, healthy, config_read| AppView {
+            port_open,
+            healthy,
+            config_read,
+            ..AppView::default()
+        };
         for (phase, app, status) in [
             (NodePhase::Starting, view(true, true, true), 500),
             (NodePhase::Outbound, view(false, false, false), 500),
             (NodePhase::Ready, view(false, false, false), 204),
             (NodePhase::Draining, view(true, true, true), 500),
         ] {
-            assert_eq!(healthz(phase, &app, "own", None).status(), status, "{phase:?}");
-            let outbound_status = if phase == NodePhase::Starting { 500 } else { 204 };
+            assert_eq!(
+                healthz(phase, &app, "own", None).status(),
+                status,
+                "{phase:?}"
+            );
+            let outbound_status = if phase == NodePhase::Starting {
+                500
+            } else {
+                204
+            };
             assert_eq!(outbound(phase).status(), outbound_status, "{phase:?}");
         }
         assert_eq!(app_target(&view(true, false, false)), "app health");
@@ -75,10 +110,16 @@ mod tests {
     #[test]
     fn a_query_with_an_app_id_checks_only_the_name() {
         let app = AppView::default();
-        assert_eq!(healthz(NodePhase::Starting, &app, "own", Some("appid=own")).status(), 204);
+        assert_eq!(
+            healthz(NodePhase::Starting, &app, "own", Some("appid=own")).status(),
+            204
+        );
         let other = healthz(NodePhase::Ready, &app, "own", Some("appid=other"));
         assert_eq!(other.status(), 500);
-        assert_eq!(other.extensions().get::<ApiCode>(), Some(&ApiCode::HealthAppIdNotMatch));
+        assert_eq!(
+            other.extensions().get::<ApiCode>(),
+            Some(&ApiCode::HealthAppIdNotMatch)
+        );
     }
 
     #[test]

@@ -15,22 +15,33 @@ use crate::large_requests::begin_in_pool;
 use crate::operations::jobs as api;
 
 pub async fn handle(node: &NodeContext, route: JobRoute, body: Body) -> Response<Body> {
-    answered(node, route, body).await.unwrap_or_else(ApiError::into_response)
+    answered(node, route, body)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(node: &NodeContext, route: JobRoute, body: Body) -> Result<Response<Body>, ApiError> {
+async fn answered(
+    node: &NodeContext,
+    route: JobRoute,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
     let JobRoute { name, call } = route;
     match call {
         JobCall::Schedule => {
             let body = body.collect(node.config.http.max_body).await;
             let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
-            let JobBody { request, name: other_name, data } = JobBody::from_json(&body).map_err(ApiError::malformed)?;
+            let JobBody {
+                request,
+                name: other_name,
+                data,
+            } = JobBody::from_json(&body).map_err(ApiError::malformed)?;
             if other_name.is_some() {
                 let why = "Set the job name in the url only".to_owned();
                 return Err(api::refused(node, ApiCode::JobNameTwice, why));
             }
             let read = |text: &bytes::Bytes| {
-                jobs::read_json(text).ok_or_else(|| ApiError::malformed("the data is nested too deeply"))
+                jobs::read_json(text)
+                    .ok_or_else(|| ApiError::malformed("the data is nested too deeply"))
             };
             let data = data.as_ref().map(read).transpose()?;
             api::schedule(node, &name, request, data).await?;
@@ -38,9 +49,18 @@ async fn answered(node: &NodeContext, route: JobRoute, body: Body) -> Result<Res
         }
         JobCall::Get => {
             let job = api::get(node, &name).await?;
-            let is_large = job.1.spec.data.as_ref().is_some_and(|data| data.len() > INLINE_BYTES);
+            let is_large = job
+                .1
+                .spec
+                .data
+                .as_ref()
+                .is_some_and(|data| data.len() > INLINE_BYTES);
             let answer = async { Ok(json_answer(shown(job)?.to_string())) };
-            if is_large { begin_in_pool(node, |_| answer).await } else { answer.await }
+            if is_large {
+                begin_in_pool(node, |_| answer).await
+            } else {
+                answer.await
+            }
         }
         JobCall::Delete => {
             api::delete(node, &name).await?;
@@ -62,5 +82,8 @@ fn shown((name, job): api::NamedJob) -> Result<Value, OverBudget> {
         ("data", jobs::shown(&jobs::stored(spec.data.as_deref()))?),
         ("failurePolicy", Some(policy_json(spec.policy))),
     ];
-    Ok(members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
+    Ok(members
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        .collect())
 }

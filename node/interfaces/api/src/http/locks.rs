@@ -20,24 +20,42 @@ struct LockBody {
 }
 
 pub async fn handle(node: &NodeContext, route: LockRoute, body: Body) -> Response<Body> {
-    answered(node, route, body).await.unwrap_or_else(ApiError::into_response)
+    answered(node, route, body)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(node: &NodeContext, route: LockRoute, body: Body) -> Result<Response<Body>, ApiError> {
+async fn answered(
+    node: &NodeContext,
+    route: LockRoute,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
-    let LockBody { resource_id, lock_owner, expiry_in_seconds } =
-        serde_json::from_slice(&body).map_err(ApiError::malformed)?;
+    let LockBody {
+        resource_id,
+        lock_owner,
+        expiry_in_seconds,
+    } = serde_json::from_slice(&body).map_err(ApiError::malformed)?;
     let (kind, store_name) = match route {
         LockRoute::Lock { store } => (LockRequestKind::Take, store),
         LockRoute::Prolong { store } => (LockRequestKind::Prolong, store),
         LockRoute::Unlock { store: store_name } => {
-            let asked = UnlockRequest { store_name, resource_id, lock_owner };
+            let asked = UnlockRequest {
+                store_name,
+                resource_id,
+                lock_owner,
+            };
             let status = i32::from(locks::unlock(node, &asked).await?);
             return Ok(json_answer(json!({ "status": status }).to_string()));
         }
     };
-    let asked = TryLockRequest { store_name, resource_id, lock_owner, expiry_in_seconds };
+    let asked = TryLockRequest {
+        store_name,
+        resource_id,
+        lock_owner,
+        expiry_in_seconds,
+    };
     let answer = locks::lock(node, kind, &asked).await?;
     let mut response = json_answer(json!({ "success": answer.is_granted() }).to_string());
     response.headers_mut().extend(answer.headers());

@@ -1,10 +1,12 @@
 //! The steps that all requests of the HTTP API have in common.
 //!
-//! The order is the same as in Dapr: clean the path and find the route; limit the body; read the trace context; apply
-//! the cross-origin rules; check the token; run the user's pipeline; call the handler; write metrics and the log of API
-//! calls. Before all of them, web pages of other sites are refused ([`SiteRules`]), which Dapr does not do.
+//! The order is the same as in Dapr: clean the path and find the route; limit the body; read the
+//! trace context; apply the cross-origin rules; check the token; run the user's pipeline; call the
+//! handler; write metrics and the log of API calls. Before all of them, web pages of other sites
+//! are refused ([`SiteRules`]), which Dapr does not do.
 //!
-//! If too many requests are in progress ([`RequestAdmission`]), the answer is 503 with `Retry-After`.
+//! If too many requests are in progress ([`RequestAdmission`]), the answer is 503 with
+//! `Retry-After`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -53,7 +55,13 @@ impl ApiMiddleware {
         let admission = Arc::new(admission);
         let http = &config.http;
         let cors = CorsPolicy::new(&http.allowed_origins).map(Arc::new);
-        Self { admission, max_body: http.max_body, cors, sites, console_port: None }
+        Self {
+            admission,
+            max_body: http.max_body,
+            cors,
+            sites,
+            console_port: None,
+        }
     }
 
     /// Answers one request. Calls `dispatch` if no earlier step refuses it.
@@ -69,13 +77,16 @@ impl ApiMiddleware {
         let (exchange, checked) = self.before(request, client);
         let response = match checked {
             Ok((routed, request, None)) => dispatch(routed, request).await,
-            Ok((routed, request, run)) => Box::pin(pipeline::finish(run, routed, request, dispatch)).await,
+            Ok((routed, request, run)) => {
+                Box::pin(pipeline::finish(run, routed, request, dispatch)).await
+            }
             Err(refusal) => *refusal,
         };
         exchange.answer(response)
     }
 
-    /// The steps before the handler. None of them waits. The error is the answer of the step that has refused.
+    /// The steps before the handler. None of them waits. The error is the answer of the step that
+    /// has refused.
     fn before(
         &self,
         request: Request<Incoming>,
@@ -87,25 +98,40 @@ impl ApiMiddleware {
         let run = pipeline::begin(&self.admission, &mut head, client);
         let routed = match route::route(&head.method, head.uri.path()) {
             // An app may use these paths itself.
-            Ok(ApiRoute::Admin(_) | ApiRoute::Registry | ApiRoute::Ingress(_)) if target::names_app(&head.headers) => {
+            Ok(ApiRoute::Admin(_) | ApiRoute::Registry | ApiRoute::Ingress(_))
+                if target::names_app(&head.headers) =>
+            {
                 Ok(ApiRoute::Invoke)
             }
             routed => routed,
         };
         let routed = self.offered(routed);
-        // An import may contain values that were stored under a larger limit. An upload may be a whole bundle.
+        // An import may contain values that were stored under a larger limit. An upload may be a
+        // whole bundle.
         let is_admin = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)));
-        let max_body = if is_admin { self.max_body.max(callboard_admin::MAX_BODY) } else { self.max_body };
+        let max_body = if is_admin {
+            self.max_body.max(callboard_admin::MAX_BODY)
+        } else {
+            self.max_body
+        };
         let (body, memory) = Body::received(incoming, head.version, max_body);
-        let (method, uri, asked) = (head.method.clone(), head.uri.clone(), body.known_length().unwrap_or(0));
+        let (method, uri, asked) = (
+            head.method.clone(),
+            head.uri.clone(),
+            body.known_length().unwrap_or(0),
+        );
         let label = label(&routed);
         let slot = self.admission.admit(label);
-        let log = self.admission.log(label, &head.headers, |hides_paths| match hides_paths {
-            true => spans::operation(&routed),
-            false => format!("{} {}", head.method, head.uri.path()),
-        });
+        let log = self
+            .admission
+            .log(label, &head.headers, |hides_paths| match hides_paths {
+                true => spans::operation(&routed),
+                false => format!("{} {}", head.method, head.uri.path()),
+            });
         let link = match routed {
-            Ok(ApiRoute::Invoke) if head.method == Method::OPTIONS && !calls_app(&head) => LinkUse::Allowed,
+            Ok(ApiRoute::Invoke) if head.method == Method::OPTIONS && !calls_app(&head) => {
+                LinkUse::Allowed
+            }
             // These requests run an app's code, whatever their method is.
             Ok(ApiRoute::Invoke | ApiRoute::Actor(_)) => LinkUse::Refused,
             _ => LinkUse::Allowed,
@@ -128,7 +154,14 @@ impl ApiMiddleware {
             (Some(_), Some(refusal)) => Some(text(StatusCode::FORBIDDEN, refusal)),
             (Some(_), None) => console::redirect(&head, self.console_port),
         };
-        let mut exchange = ApiExchange { span: None, trace: None, cors: None, counted, slot, _memory: memory };
+        let mut exchange = ApiExchange {
+            span: None,
+            trace: None,
+            cors: None,
+            counted,
+            slot,
+            _memory: memory,
+        };
         let mut request = Request::from_parts(head, body);
         let checked = match refusal {
             Some(refusal) => Err(Box::new(refusal)),
@@ -137,8 +170,9 @@ impl ApiMiddleware {
         (exchange, checked.map(|()| (routed, request, run)))
     }
 
-    /// Answers a request of the console, which may use only the cluster API. It passes the same limit, rights and
-    /// pipeline as a request at the port. It is not in the metrics or the log of API calls: a page would fill them.
+    /// Answers a request of the console, which may use only the cluster API. It passes the same
+    /// limit, rights and pipeline as a request at the port. It is not in the metrics or the log of
+    /// API calls: a page would fill them.
     pub async fn serve_console<F>(
         &self,
         request: Request<Body>,
@@ -154,7 +188,9 @@ impl ApiMiddleware {
         if !matches!(routed, Ok(ApiRoute::Admin(_))) {
             return text(StatusCode::NOT_FOUND, "the cluster API has no such request");
         }
-        let Some(_slot) = self.admission.admit(Label::Admin) else { return overloaded().into_response() };
+        let Some(_slot) = self.admission.admit(Label::Admin) else {
+            return overloaded().into_response();
+        };
         let mut request = Request::from_parts(head, body);
         if let Err(refusal) = self.authorize(&routed, client, &mut request) {
             return *refusal;
@@ -169,18 +205,29 @@ impl ApiMiddleware {
         client: IpAddr,
         request: &mut Request<Body>,
     ) -> Result<(), Box<Response<Body>>> {
-        let right = routed.as_ref().map_or(RouteRight::App, |route| route.right(request.method()));
-        let user = (right == RouteRight::Change).then(|| claimed_user(request.headers())).flatten();
+        let right = routed
+            .as_ref()
+            .map_or(RouteRight::App, |route| route.right(request.method()));
+        let user = (right == RouteRight::Change)
+            .then(|| claimed_user(request.headers()))
+            .flatten();
         if matches!(right, RouteRight::Read | RouteRight::Change)
-            && request.extensions().get::<ConnectionTransport>() == Some(&ConnectionTransport::Exposed)
+            && request.extensions().get::<ConnectionTransport>()
+                == Some(&ConnectionTransport::Exposed)
         {
-            let why = "other machines must use the cluster API of this node over TLS: write https:// in its address";
+            let why = "other machines must use the cluster API of this node over TLS: write \
+                       https:// in its address";
             return Err(Box::new(text(StatusCode::FORBIDDEN, why)));
         }
-        let role = self.admission.tokens.authorize(right, request.headers_mut());
+        let role = self
+            .admission
+            .tokens
+            .authorize(right, request.headers_mut());
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
         let is_audited = match routed {
-            Ok(ApiRoute::Admin(AdminPath { route: Ok(route), .. })) => route.rules().audited,
+            Ok(ApiRoute::Admin(AdminPath {
+                route: Ok(route), ..
+            })) => route.rules().audited,
             Ok(_) | Err(_) => right == RouteRight::Change && request.method() != Method::GET,
         };
         if is_audited {
@@ -194,17 +241,24 @@ impl ApiMiddleware {
         Ok(())
     }
 
-    /// Ignores a route that the configuration has switched off. As in Dapr, the request may then be an invocation.
+    /// Ignores a route that the configuration has switched off. As in Dapr, the request may then be
+    /// an invocation.
     fn offered(&self, routed: Result<ApiRoute, RouteError>) -> Result<ApiRoute, RouteError> {
         let offers = |routed: &Result<ApiRoute, RouteError>| match routed {
-            Ok(ApiRoute::Lock(LockRoute::Unlock { .. })) => self.admission.offers_unlock(ApiProtocol::Http),
+            Ok(ApiRoute::Lock(LockRoute::Unlock { .. })) => {
+                self.admission.offers_unlock(ApiProtocol::Http)
+            }
             _ => self.admission.offers(ApiProtocol::Http, label(routed)),
         };
         if offers(&routed) {
             return routed;
         }
         let invoke = Ok(ApiRoute::Invoke);
-        if offers(&invoke) { invoke } else { Ok(ApiRoute::NotFound) }
+        if offers(&invoke) {
+            invoke
+        } else {
+            Ok(ApiRoute::NotFound)
+        }
     }
 
     /// The steps for an admitted request: trace, cross-origin rules, token.
@@ -217,23 +271,37 @@ impl ApiMiddleware {
     ) -> Result<(), Box<Response<Body>>> {
         let is_health = matches!(routed, Ok(ApiRoute::Healthz | ApiRoute::HealthzOutbound));
         let trace = accept_trace(request.headers_mut(), is_health);
-        exchange.trace = trace.map_err(|invalid| text(StatusCode::BAD_REQUEST, invalid.to_string()))?;
-        exchange.span = exchange.trace.as_ref().map(|trace| spans::begin(trace, routed, request));
+        exchange.trace =
+            trace.map_err(|invalid| text(StatusCode::BAD_REQUEST, invalid.to_string()))?;
+        exchange.span = exchange
+            .trace
+            .as_ref()
+            .map(|trace| spans::begin(trace, routed, request));
         // An extension costs allocations, so only the routes that read it get one.
         let is_read = |trace: &&TraceContext| match routed {
-            Ok(ApiRoute::Actor(route)) => trace.parent.is_some() && !matches!(route, ActorRoute::Method { .. }),
+            Ok(ApiRoute::Actor(route)) => {
+                trace.parent.is_some() && !matches!(route, ActorRoute::Method { .. })
+            }
             other => matches!(other, Ok(ApiRoute::Publish(_))),
         };
         if let Some(trace) = exchange.trace.as_ref().filter(is_read) {
             request.extensions_mut().insert(trace.clone());
         }
-        exchange.cors = self.cors.as_ref().map(|cors| cors.check(request)).transpose()?;
+        exchange.cors = self
+            .cors
+            .as_ref()
+            .map(|cors| cors.check(request))
+            .transpose()?;
         self.authorize(routed, client, request)
     }
 }
 
 /// A request that has passed all checks but those of the user's pipeline.
-type CheckedRequest = (Result<ApiRoute, RouteError>, Request<Body>, Option<PipelineRun>);
+type CheckedRequest = (
+    Result<ApiRoute, RouteError>,
+    Request<Body>,
+    Option<PipelineRun>,
+);
 
 /// What the steps before the handler keep for its answer.
 struct ApiExchange {
@@ -248,7 +316,14 @@ struct ApiExchange {
 
 impl ApiExchange {
     fn answer(self, mut response: Response<Body>) -> Response<ServedAnswer> {
-        let Self { span, trace, cors, mut counted, slot, .. } = self;
+        let Self {
+            span,
+            trace,
+            cors,
+            mut counted,
+            slot,
+            ..
+        } = self;
         if let Some(cors) = cors {
             cors.answer(response.headers_mut());
         }
@@ -262,12 +337,15 @@ impl ApiExchange {
         counted.status = response.status();
         counted.code = response.extensions().get::<ApiCode>().copied();
         counted.answered = response.body().length_in_memory().unwrap_or(0);
-        response.map(|body| ServedAnswer { body: body.observed(move |frame| counted.read(frame)), slot })
+        response.map(|body| ServedAnswer {
+            body: body.observed(move |frame| counted.read(frame)),
+            slot,
+        })
     }
 }
 
-/// A request with the head of its answer. It counts when this is dropped: when the answer has ended, or when the client
-/// has left.
+/// A request with the head of its answer. It counts when this is dropped: when the answer has
+/// ended, or when the client has left.
 struct AnsweredRequest {
     metrics: Arc<ApiMetrics>,
     label: Label,
@@ -292,9 +370,21 @@ impl AnsweredRequest {
 
 impl Drop for AnsweredRequest {
     fn drop(&mut self) {
-        let Self { status, asked, answered, .. } = *self;
+        let Self {
+            status,
+            asked,
+            answered,
+            ..
+        } = *self;
         let took = clock::monotonic().saturating_since(self.started);
-        let call = HttpCall { method: &self.method, path: self.uri.path(), status, asked, answered, took };
+        let call = HttpCall {
+            method: &self.method,
+            path: self.uri.path(),
+            status,
+            asked,
+            answered,
+            took,
+        };
         self.metrics.answered(self.label, &call, self.code);
         if let Some(log) = self.log.take() {
             log.write("HTTP", status.as_u16(), Some(answered), took);
@@ -306,11 +396,15 @@ fn refusal(right: RouteRight, denied: AccessDenied) -> Response<Body> {
     let why = match right {
         // Dapr's text.
         RouteRight::Anyone | RouteRight::Member | RouteRight::App => "invalid api token",
-        RouteRight::Read => "this needs the token of an operator or a reader: see `callboard help security`",
+        RouteRight::Read => {
+            "this needs the token of an operator or a reader: see `callboard help security`"
+        }
         RouteRight::Change => "this needs the token of an operator: see `callboard help security`",
     };
     match denied {
-        AccessDenied::MissingToken | AccessDenied::WrongToken => text(StatusCode::UNAUTHORIZED, why),
+        AccessDenied::MissingToken | AccessDenied::WrongToken => {
+            text(StatusCode::UNAUTHORIZED, why)
+        }
         AccessDenied::OtherRights => text(StatusCode::FORBIDDEN, why),
     }
 }
@@ -320,11 +414,18 @@ fn accept_trace(
     headers: &mut HeaderMap,
     is_health: bool,
 ) -> Result<Option<TraceContext>, trace_context::InvalidTraceHeaders> {
-    if is_health { Ok(None) } else { trace_context::accept(headers, rand::random, export::samples).map(Some) }
+    if is_health {
+        Ok(None)
+    } else {
+        trace_context::accept(headers, rand::random, export::samples).map(Some)
+    }
 }
 
 fn calls_app(head: &Parts) -> bool {
-    !matches!(target::find(head.uri.path(), &head.headers), Ok(RequestedTarget::NoTarget))
+    !matches!(
+        target::find(head.uri.path(), &head.headers),
+        Ok(RequestedTarget::NoTarget)
+    )
 }
 
 fn label(routed: &Result<ApiRoute, RouteError>) -> Label {

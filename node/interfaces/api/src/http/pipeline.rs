@@ -1,7 +1,7 @@
 //! `spec.httpPipeline` of the Configuration, for requests of the HTTP API.
 //!
-//! As in Dapr, it also runs for health checks. It does not run for the routes of operators, who have their own token in
-//! `Authorization`.
+//! As in Dapr, it also runs for health checks. It does not run for the routes of operators, who
+//! have their own token in `Authorization`.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -16,15 +16,23 @@ use http::{Request, Response};
 use super::route::{self, ApiRoute, RouteError};
 use crate::admission::RequestAdmission;
 
-/// Replaces the path by its alias. Call it before anything is decided by the path. `None`: there is nothing to check.
-pub fn begin(admission: &RequestAdmission, head: &mut Parts, client: IpAddr) -> Option<PipelineRun> {
+/// Replaces the path by its alias. Call it before anything is decided by the path. `None`: there is
+/// nothing to check.
+pub fn begin(
+    admission: &RequestAdmission,
+    head: &mut Parts,
+    client: IpAddr,
+) -> Option<PipelineRun> {
     let resources = admission.resources.with(ResourcePart::ApiPipeline)?;
     let routed = route::route(&head.method, head.uri.path());
     // With the name of an app, such a path is an invocation.
-    let is_of_operators =
-        matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_))) && !target::names_app(&head.headers);
-    // Operators get tokens only when the node starts. A bearer check that comes later must guard their routes, too.
-    let lacks_guard = || resources.api_pipeline.asks_for_token() && admission.tokens.of_operators.borrow().is_none();
+    let is_of_operators = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)))
+        && !target::names_app(&head.headers);
+    // Operators get tokens only when the node starts. A bearer check that comes later must guard
+    // their routes, too.
+    let lacks_guard = || {
+        resources.api_pipeline.asks_for_token() && admission.tokens.of_operators.borrow().is_none()
+    };
     if is_of_operators && !lacks_guard() {
         return None;
     }
@@ -41,7 +49,9 @@ pub async fn finish<F>(
 where
     F: Future<Output = Response<Body>>,
 {
-    let next = |request: Request<Body>| async move { Ok::<_, Infallible>(dispatch(routed, request).await) };
+    let next = |request: Request<Body>| async move {
+        Ok::<_, Infallible>(dispatch(routed, request).await)
+    };
     let Ok(response) = through(run, request, Body::full, next).await;
     response
 }

@@ -13,8 +13,14 @@ use super::route::PublishRoute;
 use crate::context::NodeContext;
 use crate::operations::publish::{FailedEntry, PublishCall};
 
-pub async fn handle(node: &NodeContext, route: PublishRoute, request: Request<Body>) -> Response<Body> {
-    answered(node, &route, request).await.unwrap_or_else(ApiError::into_response)
+pub async fn handle(
+    node: &NodeContext,
+    route: PublishRoute,
+    request: Request<Body>,
+) -> Response<Body> {
+    answered(node, &route, request)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
 async fn answered(
@@ -24,23 +30,37 @@ async fn answered(
 ) -> Result<Response<Body>, ApiError> {
     let (head, body) = request.into_parts();
     let call = PublishCall::new(node, &head, &route.pubsub, &route.topic).await?;
-    let metadata: EventMetadata = QueryParameters::parse(head.uri.query().unwrap_or_default())?.metadata().collect();
+    let metadata: EventMetadata = QueryParameters::parse(head.uri.query().unwrap_or_default())?
+        .metadata()
+        .collect();
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
     if !route.is_bulk {
-        let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        call.publish(&body, content_type.unwrap_or_default(), metadata).await?;
+        let content_type = head
+            .headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        call.publish(&body, content_type.unwrap_or_default(), metadata)
+            .await?;
         return Ok(no_content());
     }
     let entries = bulk::read_entries(&body).map_err(|error| call.unfit(&error))?;
     let failed = call.publish_bulk(entries, metadata).await?;
-    Ok(if failed.is_empty() { no_content() } else { partly_failed(&failed) })
+    Ok(if failed.is_empty() {
+        no_content()
+    } else {
+        partly_failed(&failed)
+    })
 }
 
 fn partly_failed(failed: &[FailedEntry]) -> Response<Body> {
     let code = ApiCode::PubsubPublish;
-    let entries: Vec<_> = failed.iter().map(|entry| json!({"entryId": entry.id, "error": entry.error})).collect();
-    let mut response = json_answer(json!({"failedEntries": entries, "errorCode": code.as_str()}).to_string());
+    let entries: Vec<_> = failed
+        .iter()
+        .map(|entry| json!({"entryId": entry.id, "error": entry.error}))
+        .collect();
+    let mut response =
+        json_answer(json!({"failedEntries": entries, "errorCode": code.as_str()}).to_string());
     *response.status_mut() = code.status();
     response.extensions_mut().insert(code);
     response

@@ -17,7 +17,11 @@ impl QueryParameters {
     pub fn parse(text: &str) -> Result<Self, ApiError> {
         // The library lets malformed escapes pass.
         query_unescape(text).map_err(ApiError::bad_request)?;
-        Ok(Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect()))
+        Ok(Self(
+            form_urlencoded::parse(text.as_bytes())
+                .into_owned()
+                .collect(),
+        ))
     }
 
     /// All values of a parameter that may occur more than once, in their order.
@@ -34,6 +38,8 @@ impl QueryParameters {
 
     /// The request metadata from parameters of the form `metadata.<name>=`.
     pub(crate) fn metadata(&self) -> impl Iterator<Item = (String, String)> {
-        self.0.iter().filter_map(|(name, value)| Some((name.strip_prefix("metadata.")?.to_owned(), value.clone())))
+        self.0.iter().filter_map(|(name, value)| {
+            Some((name.strip_prefix("metadata.")?.to_owned(), value.clone()))
+        })
     }
 }

@@ -1,7 +1,8 @@
 //! The APIs of the service registry: services and instances, configuration, engines, the catalogue.
 //!
-//! The HTTP API serves them. With `--registry-port` they also have their own ports, which need no API token.
-//! If names have owners, a request to a sidecar counts as one of its app: see [`RegistryAudience`].
+//! The HTTP API serves them. With `--registry-port` they also have their own ports, which need no
+//! API token. If names have owners, a request to a sidecar counts as one of its app: see
+//! [`RegistryAudience`].
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +32,8 @@ use super::middleware::ApiMiddleware;
 use crate::admission::{RequestAdmission, overloaded};
 use crate::metrics::Label;
 
-/// A larger answer is compressed on a blocking thread, because that takes more than a few milliseconds.
+/// A larger answer is compressed on a blocking thread, because that takes more than a few
+/// milliseconds.
 const MAX_PACKED_IN_PLACE: usize = 256 << 10;
 
 /// The largest body of a request in bytes. Some endpoints allow less.
@@ -53,30 +55,68 @@ pub struct RegistryApi {
 }
 
 impl RegistryApi {
-    pub(super) fn new(registry: Arc<ServiceRegistry>, middleware: &ApiMiddleware, config: &Config) -> Self {
-        let ApiMiddleware { admission, sites, cors, .. } = middleware;
+    pub(super) fn new(
+        registry: Arc<ServiceRegistry>,
+        middleware: &ApiMiddleware,
+        config: &Config,
+    ) -> Self {
+        let ApiMiddleware {
+            admission,
+            sites,
+            cors,
+            ..
+        } = middleware;
         let (admission, sites, cors) = (admission.clone(), sites.clone(), cors.clone());
         let clients = FairShares::new(config.limits.requests);
-        let audience = if config.is_sidecar() { RegistryAudience::OwnApp } else { RegistryAudience::Clients };
-        Self { registry, admission, sites, cors, clients, audience, engine: None, client: Ipv4Addr::LOCALHOST.into() }
+        let audience = if config.is_sidecar() {
+            RegistryAudience::OwnApp
+        } else {
+            RegistryAudience::Clients
+        };
+        Self {
+            registry,
+            admission,
+            sites,
+            cors,
+            clients,
+            audience,
+            engine: None,
+            client: Ipv4Addr::LOCALHOST.into(),
+        }
     }
 
     /// The same API for the port of an engine. It shares all limits with this one.
     #[must_use]
     pub fn for_engine(&self, port: EnginePort, config: &Config) -> Self {
-        let sites = SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, vec![port.number]);
-        Self { sites: Arc::new(sites), engine: Some(Arc::new(port)), ..self.clone() }
+        let sites = SiteRules::new(
+            &config.http.allowed_origins,
+            &config.http.allowed_hosts,
+            vec![port.number],
+        );
+        Self {
+            sites: Arc::new(sites),
+            engine: Some(Arc::new(port)),
+            ..self.clone()
+        }
     }
 
     /// The port for gRPC of Nacos. It shares all limits with this API.
     pub fn for_nacos(&self) -> NacosApi {
-        NacosApi { api: self.clone(), connection: Arc::new(self.registry.nacos_connection(self.audience)) }
+        NacosApi {
+            api: self.clone(),
+            connection: Arc::new(self.registry.nacos_connection(self.audience)),
+        }
     }
 
     /// `None`: the node or this client has too many requests in progress.
     fn admit(&self, headers: &HeaderMap) -> Option<OpenCount> {
         let slot = self.admission.admit(Label::Registry)?;
-        Some(slot.holding(self.clients.take(self.registry.client_of(self.client, headers))?))
+        Some(
+            slot.holding(
+                self.clients
+                    .take(self.registry.client_of(self.client, headers))?,
+            ),
+        )
     }
 }
 
@@ -86,23 +126,44 @@ impl RequestHandler for RegistryApi {
         let slot = self.admit(request.headers());
         let (head, body) = request.into_parts();
         let (body, _until_answer) = Body::received(body, head.version, MAX_BODY);
-        let response = match (&slot, self.sites.refusal(self.client, &head, LinkUse::Allowed)) {
+        let response = match (
+            &slot,
+            self.sites.refusal(self.client, &head, LinkUse::Allowed),
+        ) {
             (None, _) => overloaded().into_response(),
             (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal),
             (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.all.page(),
             (Some(_), None) => {
-                let handle =
-                    |request| handle(&self.registry, self.audience, self.engine.as_deref(), self.client, request);
-                CorsPolicy::answer(self.cors.as_deref(), Request::from_parts(head, body), handle).await
+                let handle = |request| {
+                    handle(
+                        &self.registry,
+                        self.audience,
+                        self.engine.as_deref(),
+                        self.client,
+                        request,
+                    )
+                };
+                CorsPolicy::answer(
+                    self.cors.as_deref(),
+                    Request::from_parts(head, body),
+                    handle,
+                )
+                .await
             }
         };
         let took = clock::monotonic().saturating_since(started);
-        self.admission.metrics.registry.record(response.status(), took);
+        self.admission
+            .metrics
+            .registry
+            .record(response.status(), took);
         response.map(|body| ServedAnswer { body, slot })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
-        Self { client: client.ip(), ..self.clone() }
+        Self {
+            client: client.ip(),
+            ..self.clone()
+        }
     }
 }
 
@@ -122,12 +183,22 @@ impl RequestHandler for NacosApi {
         let (head, body) = request.into_parts();
         let (body, _until_answer) = Body::received(body, head.version, u64::MAX);
         let response = match slot {
-            Some(_) => connection.handle(client, Request::from_parts(head, body)).await,
+            Some(_) => {
+                connection
+                    .handle(client, Request::from_parts(head, body))
+                    .await
+            }
             None => GrpcStatus::new(Code::ResourceExhausted, overloaded().message).into_response(),
         };
-        api.admission.metrics.registry.record(response.status(), clock::monotonic().saturating_since(started));
+        api.admission.metrics.registry.record(
+            response.status(),
+            clock::monotonic().saturating_since(started),
+        );
         // Streams have a limit of their own.
-        response.map(|body| ServedAnswer { slot: slot.filter(|_| body.length_in_memory().is_some()), body })
+        response.map(|body| ServedAnswer {
+            slot: slot.filter(|_| body.length_in_memory().is_some()),
+            body,
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -143,21 +214,35 @@ pub async fn handle(
     request: Request<Body>,
 ) -> Response<Body> {
     let (mut head, body) = request.into_parts();
-    let is_websocket =
-        head.headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let is_websocket = head
+        .headers
+        .get(UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
     // Only the handshake of a websocket reads them again.
-    let headers = if is_websocket { head.headers.clone() } else { std::mem::take(&mut head.headers) };
+    let headers = if is_websocket {
+        head.headers.clone()
+    } else {
+        std::mem::take(&mut head.headers)
+    };
     let (client, takes_gzip) = (registry.client_of(client, &headers), accepts_gzip(&headers));
     let now = clock::wall().as_secs();
-    let mut asked =
-        RegistryRequest { client, ..RegistryRequest::new(&head.method, &head.uri, headers, Bytes::new(), now, 0) };
+    let mut asked = RegistryRequest {
+        client,
+        ..RegistryRequest::new(&head.method, &head.uri, headers, Bytes::new(), now, 0)
+    };
     if let Some(port) = engine {
         port.mark(&mut asked);
     }
-    if audience == RegistryAudience::OwnApp && head.extensions.get() != Some(&OperatorRole::Operator) {
+    if audience == RegistryAudience::OwnApp
+        && head.extensions.get() != Some(&OperatorRole::Operator)
+    {
         asked = registry.names().of_app(asked);
     }
-    if is_websocket && let Some(response) = registry.accept_socket(&mut Request::from_parts(head, ()), &asked).await {
+    if is_websocket
+        && let Some(response) = registry
+            .accept_socket(&mut Request::from_parts(head, ()), &asked)
+            .await
+    {
         return response;
     }
     let mut answer = match body.collect(MAX_BODY).await {
@@ -165,7 +250,9 @@ pub async fn handle(
             asked.body = body;
             registry.answer(asked).await
         }
-        Err(body::Error::NoMemory(full)) => refusal(&asked, ErrorCode::Unavailable, &full.to_string()),
+        Err(body::Error::NoMemory(full)) => {
+            refusal(&asked, ErrorCode::Unavailable, &full.to_string())
+        }
         Err(error) => {
             let detail = format!("the body cannot be read: {error}; it may have {MAX_BODY} bytes");
             refusal(&asked, ErrorCode::InvalidParameters, &detail)
@@ -174,7 +261,9 @@ pub async fn handle(
     if takes_gzip && answer.body.len() > MAX_PACKED_IN_PLACE {
         let (mut headers, body) = (answer.headers.clone(), answer.body.clone());
         // If the thread fails, the answer stays plain.
-        if let Ok((body, headers)) = tokio::task::spawn_blocking(move || (gzip(&mut headers, body), headers)).await {
+        if let Ok((body, headers)) =
+            tokio::task::spawn_blocking(move || (gzip(&mut headers, body), headers)).await
+        {
             (answer.body, answer.headers) = (HeldAnswer::hold(body, None), headers);
         }
     } else if takes_gzip {

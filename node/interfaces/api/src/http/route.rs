@@ -1,14 +1,15 @@
 //! Finds the route of a request by its method and path. Pure code.
 //!
-//! The *escaped* path is first cleaned (duplicate slashes, `.` and `..`) and split. Then each parameter is decoded
-//! once; `+` is a plus. So an encoded slash does not split a segment, and an encoded `..` does not change the path.
-//! Only keys of state may have plain slashes, because nothing follows a key.
+//! The *escaped* path is first cleaned (duplicate slashes, `.` and `..`) and split. Then each
+//! parameter is decoded once; `+` is a plus. So an encoded slash does not split a segment, and an
+//! encoded `..` does not change the path. Only keys of state may have plain slashes, because
+//! nothing follows a key.
 //!
-//! A request that matches no route is [`ApiRoute::Invoke`]. There is no 405 and no general 404, because a header may
-//! name an app, and any path may then be a method of that app.
+//! A request that matches no route is [`ApiRoute::Invoke`]. There is no 405 and no general 404,
+//! because a header may name an app, and any path may then be a method of that app.
 //!
-//! Names are checked later, by the operations. The target of an invocation is read from the raw path in
-//! `invoke::target`, because cleaning would damage `http://` targets.
+//! Names are checked later, by the operations. The target of an invocation is read from the raw
+//! path in `invoke::target`, because cleaning would damage `http://` targets.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -68,13 +69,17 @@ impl ApiRoute {
     pub fn right(&self, method: &Method) -> RouteRight {
         match self {
             Self::Healthz | Self::HealthzOutbound => RouteRight::Anyone,
-            Self::Admin(AdminPath { route: Ok(route), .. }) => match route.right() {
+            Self::Admin(AdminPath {
+                route: Ok(route), ..
+            }) => match route.right() {
                 AdminRight::Member => RouteRight::Member,
                 AdminRight::Read => RouteRight::Read,
                 AdminRight::Change => RouteRight::Change,
             },
             // An unknown route of the cluster API needs a right, too.
-            Self::Admin(_) | Self::Ingress(ManagedSubject::Bundles) if method == Method::GET => RouteRight::Read,
+            Self::Admin(_) | Self::Ingress(ManagedSubject::Bundles) if method == Method::GET => {
+                RouteRight::Read
+            }
             Self::Admin(_) | Self::Ingress(_) => RouteRight::Change,
             Self::Actor(_)
             | Self::State(_)
@@ -220,7 +225,8 @@ pub enum JobCall {
     Delete,
 }
 
-/// A call of the workflow API, below `/v1.0`, `/v1.0-alpha1` or `/v1.0-beta1`. The component may have any name.
+/// A call of the workflow API, below `/v1.0`, `/v1.0-alpha1` or `/v1.0-beta1`. The component may
+/// have any name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkflowRoute {
     /// The id of the instance. For a start, the name of the workflow.
@@ -240,7 +246,8 @@ pub enum WorkflowEndpoint {
     Control(WorkflowControl),
 }
 
-/// `POST|PUT publish/{pubsub}/{topic}`, and `publish/bulk/{pubsub}/{topic}`, which is also below `/v1.0-alpha1`.
+/// `POST|PUT publish/{pubsub}/{topic}`, and `publish/bulk/{pubsub}/{topic}`, which is also below
+/// `/v1.0-alpha1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishRoute {
     pub pubsub: String,
@@ -271,10 +278,16 @@ pub struct RouteError {
 ///
 /// A parameter of the matching route has an invalid escape.
 pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
-    // Slashes and dots in a key are part of it, so the path is not cleaned. `before`: the names in front of the key.
+    // Slashes and dots in a key are part of it, so the path is not cleaned. `before`: the names in
+    // front of the key.
     let with_key = |prefix: &str, before: usize| {
-        let has_dots = |rest: &str| rest.split('/').take(before).any(|name| matches!(name, "." | ".."));
-        path.strip_prefix(prefix).filter(|rest| !rest.contains('.') || !has_dots(rest))
+        let has_dots = |rest: &str| {
+            rest.split('/')
+                .take(before)
+                .any(|name| matches!(name, "." | ".."))
+        };
+        path.strip_prefix(prefix)
+            .filter(|rest| !rest.contains('.') || !has_dots(rest))
     };
     if let Some(rest) = with_key("/v1.0/state/", 1)
         && let Some(found) = state(method, rest)?
@@ -295,7 +308,9 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
     match matched(method, &path)? {
         Some(route) => Ok(route),
         None => match path.strip_suffix('/') {
-            Some(stripped) if !stripped.is_empty() => Ok(matched(method, stripped)?.unwrap_or(ApiRoute::Invoke)),
+            Some(stripped) if !stripped.is_empty() => {
+                Ok(matched(method, stripped)?.unwrap_or(ApiRoute::Invoke))
+            }
             Some(_) | None => Ok(ApiRoute::Invoke),
         },
     }
@@ -303,9 +318,14 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
 
 fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = path.strip_prefix(BASE_PATH) {
-        let segments = rest.split('/').map(|segment| unescape("path", segment).map(Cow::into_owned));
+        let segments = rest
+            .split('/')
+            .map(|segment| unescape("path", segment).map(Cow::into_owned));
         let segments: Vec<String> = segments.collect::<Result<_, _>>()?;
-        let route = AdminRoute::find(method, &segments.iter().map(String::as_str).collect::<Vec<_>>());
+        let route = AdminRoute::find(
+            method,
+            &segments.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
         return Ok(Some(ApiRoute::Admin(AdminPath { route, segments })));
     }
     if is_of_registry(path) {
@@ -314,7 +334,10 @@ fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> 
     if let Some(subject) = subject_of(path) {
         return Ok(Some(ApiRoute::Ingress(subject)));
     }
-    let Some((stage, rest)) = path.strip_prefix("/v1.0").and_then(|path| path.split_once('/')) else {
+    let Some((stage, rest)) = path
+        .strip_prefix("/v1.0")
+        .and_then(|path| path.split_once('/'))
+    else {
         return Ok(None);
     };
     if matches!(stage, "" | "-alpha1")
@@ -344,7 +367,8 @@ fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> 
         "-alpha2" | "-beta1" => None,
         _ => return Ok(None),
     };
-    let unsupported = || UnsupportedApi::of_path(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
+    let unsupported =
+        || UnsupportedApi::of_path(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
     Ok(route.or_else(unsupported))
 }
 
@@ -373,13 +397,17 @@ fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     }
     if let Some(name) = rest.strip_prefix("bindings/") {
         if RouteVerb::of(method) == RouteVerb::Write && !name.is_empty() && !name.contains('/') {
-            return Ok(Some(ApiRoute::Binding { name: unescape("name", name)?.into_owned() }));
+            return Ok(Some(ApiRoute::Binding {
+                name: unescape("name", name)?.into_owned(),
+            }));
         }
         return Ok(None);
     }
     if let Some(key) = rest.strip_prefix("metadata/") {
         if method == Method::PUT && !key.is_empty() && !key.contains('/') {
-            return Ok(Some(ApiRoute::MetadataKey { key: unescape("key", key)?.into_owned() }));
+            return Ok(Some(ApiRoute::MetadataKey {
+                key: unescape("key", key)?.into_owned(),
+            }));
         }
         return Ok(None);
     }
@@ -394,16 +422,28 @@ fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
 }
 
 fn secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, RouteError> {
-    let Some((store, name)) = rest.split_once('/') else { return Ok(None) };
+    let Some((store, name)) = rest.split_once('/') else {
+        return Ok(None);
+    };
     if method != Method::GET || store.is_empty() || name.is_empty() {
         return Ok(None);
     }
-    let name = if name == "bulk" { None } else { Some(unescape("key", name)?.into_owned()) };
-    Ok(Some(SecretRoute { store: unescape("secretStoreName", store)?.into_owned(), name }))
+    let name = if name == "bulk" {
+        None
+    } else {
+        Some(unescape("key", name)?.into_owned())
+    };
+    Ok(Some(SecretRoute {
+        store: unescape("secretStoreName", store)?.into_owned(),
+        name,
+    }))
 }
 
 fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
-    let Some(name) = rest.strip_prefix("jobs/").filter(|name| !name.is_empty() && !name.contains('/')) else {
+    let Some(name) = rest
+        .strip_prefix("jobs/")
+        .filter(|name| !name.is_empty() && !name.contains('/'))
+    else {
         return Ok(None);
     };
     let call = match *method {
@@ -412,28 +452,43 @@ fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
         Method::DELETE => JobCall::Delete,
         _ => return Ok(None),
     };
-    Ok(Some(JobRoute { name: unescape("name", name)?.into_owned(), call }))
+    Ok(Some(JobRoute {
+        name: unescape("name", name)?.into_owned(),
+        call,
+    }))
 }
 
 fn workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, RouteError> {
-    let Some(rest) = rest.strip_prefix("workflows/") else { return Ok(None) };
+    let Some(rest) = rest.strip_prefix("workflows/") else {
+        return Ok(None);
+    };
     let segments: Vec<_> = rest.splitn(5, '/').collect();
-    let [_component, name, verb @ ..] = &segments[..] else { return Ok(None) };
+    let [_component, name, verb @ ..] = &segments[..] else {
+        return Ok(None);
+    };
     let endpoint = match (method.as_str(), verb) {
         ("GET", []) => WorkflowEndpoint::Get,
         ("POST", ["start"]) => WorkflowEndpoint::Start,
-        ("POST", ["raiseEvent", event]) => WorkflowEndpoint::Raise { event_name: unescape("eventName", event)?.into() },
+        ("POST", ["raiseEvent", event]) => WorkflowEndpoint::Raise {
+            event_name: unescape("eventName", event)?.into(),
+        },
         ("POST", ["pause"]) => WorkflowEndpoint::Control(WorkflowControl::Pause),
         ("POST", ["resume"]) => WorkflowEndpoint::Control(WorkflowControl::Resume),
         ("POST", ["terminate"]) => WorkflowEndpoint::Control(WorkflowControl::Terminate),
         ("POST", ["purge"]) => WorkflowEndpoint::Control(WorkflowControl::Purge),
         _ => return Ok(None),
     };
-    Ok(Some(WorkflowRoute { name: unescape("instanceID", name)?.into_owned(), endpoint }))
+    Ok(Some(WorkflowRoute {
+        name: unescape("instanceID", name)?.into_owned(),
+        endpoint,
+    }))
 }
 
 fn publish(method: &Method, stage: &str, rest: &str) -> Result<Option<PublishRoute>, RouteError> {
-    let Some(rest) = rest.strip_prefix("publish/").filter(|_| RouteVerb::of(method) == RouteVerb::Write) else {
+    let Some(rest) = rest
+        .strip_prefix("publish/")
+        .filter(|_| RouteVerb::of(method) == RouteVerb::Write)
+    else {
         return Ok(None);
     };
     let (is_bulk, rest) = match (stage, rest.strip_prefix("bulk/")) {
@@ -443,28 +498,48 @@ fn publish(method: &Method, stage: &str, rest: &str) -> Result<Option<PublishRou
     };
     let (pubsub, topic) = rest.split_once('/').unwrap_or((rest, ""));
     // As in Dapr, a `+` in a topic is a space.
-    let topic = query_unescape(topic.trim_end_matches('/')).map_err(|why| RouteError { parameter: "topic", why })?;
-    Ok(Some(PublishRoute { pubsub: unescape("pubsubname", pubsub)?.into_owned(), topic: topic.into_owned(), is_bulk }))
+    let topic = query_unescape(topic.trim_end_matches('/')).map_err(|why| RouteError {
+        parameter: "topic",
+        why,
+    })?;
+    Ok(Some(PublishRoute {
+        pubsub: unescape("pubsubname", pubsub)?.into_owned(),
+        topic: topic.into_owned(),
+        is_bulk,
+    }))
 }
 
 fn configuration(method: &Method, rest: &str) -> Result<Option<ConfigurationRoute>, RouteError> {
-    let Some(rest) = rest.strip_prefix("configuration/").filter(|_| *method == Method::GET) else { return Ok(None) };
+    let Some(rest) = rest
+        .strip_prefix("configuration/")
+        .filter(|_| *method == Method::GET)
+    else {
+        return Ok(None);
+    };
     let (store, call) = match *rest.split('/').collect::<Vec<_>>() {
         [store] => (store, ConfigurationCall::Get),
         [store, "subscribe"] => (store, ConfigurationCall::Subscribe),
-        [store, id, "unsubscribe"] => {
-            (store, ConfigurationCall::Unsubscribe { id: unescape("configurationSubscribeID", id)?.into_owned() })
-        }
+        [store, id, "unsubscribe"] => (
+            store,
+            ConfigurationCall::Unsubscribe {
+                id: unescape("configurationSubscribeID", id)?.into_owned(),
+            },
+        ),
         _ => return Ok(None),
     };
     if store.is_empty() {
         return Ok(None);
     }
-    Ok(Some(ConfigurationRoute { store: unescape("storeName", store)?.into_owned(), call }))
+    Ok(Some(ConfigurationRoute {
+        store: unescape("storeName", store)?.into_owned(),
+        call,
+    }))
 }
 
 fn lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteError> {
-    let Some((verb, store)) = rest.split_once('/') else { return Ok(None) };
+    let Some((verb, store)) = rest.split_once('/') else {
+        return Ok(None);
+    };
     if *method != Method::POST || store.is_empty() || store.contains('/') {
         return Ok(None);
     }
@@ -478,15 +553,25 @@ fn lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteError> {
 }
 
 fn query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
-    let store = rest.strip_prefix("state/").and_then(|rest| rest.strip_suffix("/query"));
-    let Some(store) = store.filter(|store| !store.is_empty() && !store.contains('/')) else { return Ok(None) };
+    let store = rest
+        .strip_prefix("state/")
+        .and_then(|rest| rest.strip_suffix("/query"));
+    let Some(store) = store.filter(|store| !store.is_empty() && !store.contains('/')) else {
+        return Ok(None);
+    };
     let store = unescape("storeName", store)?.into_owned();
-    Ok((RouteVerb::of(method) == RouteVerb::Write)
-        .then_some(ApiRoute::State(StateRoute { store, call: StateCall::Query })))
+    Ok(
+        (RouteVerb::of(method) == RouteVerb::Write).then_some(ApiRoute::State(StateRoute {
+            store,
+            call: StateCall::Query,
+        })),
+    )
 }
 
 fn state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> {
-    let (store, key) = rest.split_once('/').map_or((rest, None), |(store, key)| (store, Some(key)));
+    let (store, key) = rest
+        .split_once('/')
+        .map_or((rest, None), |(store, key)| (store, Some(key)));
     if store.is_empty() || key.is_some_and(str::is_empty) {
         return Ok(None);
     }
@@ -499,7 +584,10 @@ fn state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> 
         (RouteVerb::Write, Some("transaction")) => StateCall::Transact,
         _ => return Ok(None),
     };
-    Ok(Some(StateRoute { store: unescape("storeName", store)?.into_owned(), call }))
+    Ok(Some(StateRoute {
+        store: unescape("storeName", store)?.into_owned(),
+        call,
+    }))
 }
 
 /// What the path names behind the actor's id.
@@ -516,7 +604,9 @@ enum ActorPart<'a> {
 
 fn actors(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError> {
     let mut segments = rest.splitn(4, '/');
-    let (Some(actor_type), Some(actor_id)) = (segments.next(), segments.next()) else { return Ok(None) };
+    let (Some(actor_type), Some(actor_id)) = (segments.next(), segments.next()) else {
+        return Ok(None);
+    };
     let part = match (segments.next(), segments.next()) {
         (None, None) => ActorPart::Actor,
         (Some("state"), None) => ActorPart::State,
@@ -552,9 +642,15 @@ fn actors(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteError>
     let owned = |parameter, segment| unescape(parameter, segment).map(Cow::into_owned);
     Ok(Some(match part {
         ActorPart::Actor => ActorRoute::DeleteActor { actor },
-        ActorPart::Method(name) => ActorRoute::Method { actor, method: owned("method", name)? },
+        ActorPart::Method(name) => ActorRoute::Method {
+            actor,
+            method: owned("method", name)?,
+        },
         ActorPart::State => ActorRoute::SaveState { actor },
-        ActorPart::StateKey(key) => ActorRoute::GetState { actor, key: owned("key", key)? },
+        ActorPart::StateKey(key) => ActorRoute::GetState {
+            actor,
+            key: owned("key", key)?,
+        },
         ActorPart::Reminders => ActorRoute::ListReminders { actor },
         ActorPart::Reminder(name) => {
             let name = owned("name", name)?;

@@ -12,12 +12,20 @@ use super::route::SecretRoute;
 use crate::context::NodeContext;
 use crate::operations::secrets;
 
-pub async fn handle(node: &NodeContext, route: &SecretRoute, query: Option<&str>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(
+    node: &NodeContext,
+    route: &SecretRoute,
+    query: Option<&str>,
+) -> Result<Response<Body>, ApiError> {
     let query = QueryParameters::parse(query.unwrap_or_default())?;
     let namespace = query.get("metadata.namespace");
     match &route.name {
-        Some(name) => secrets::get(node, &route.store, name, namespace).await.map(|secret| shown(&secret)),
-        None => secrets::get_all(node, &route.store, namespace).await.map(|all| shown(&BTreeMap::from_iter(all))),
+        Some(name) => secrets::get(node, &route.store, name, namespace)
+            .await
+            .map(|secret| shown(&secret)),
+        None => secrets::get_all(node, &route.store, namespace)
+            .await
+            .map(|all| shown(&BTreeMap::from_iter(all))),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The spans of requests of the HTTP API. Their names and tags are Dapr's, so that its tutorials and queries find them.
+//! The spans of requests of the HTTP API. Their names and tags are Dapr's, so that its tutorials
+//! and queries find them.
 //!
 //! Names contain no ids, because there would be too many names.
 
@@ -11,7 +12,11 @@ use http::Request;
 use super::route::{ActorRoute, ApiRoute, LockRoute, RouteError, StateCall, WorkflowEndpoint};
 use crate::span_tags::{tag_headers, tag_store, tag_topic};
 
-pub fn begin(trace: &TraceContext, routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> Span {
+pub fn begin(
+    trace: &TraceContext,
+    routed: &Result<ApiRoute, RouteError>,
+    request: &Request<Body>,
+) -> Span {
     let mut span = Span::request(trace, || name(routed, request));
     if span.is_recorded() {
         let (method, path) = (request.method(), request.uri().path());
@@ -118,7 +123,9 @@ pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
         Ok(ApiRoute::State(route)) => {
             let store = &route.store;
             match route.call {
-                StateCall::Get { .. } | StateCall::Save | StateCall::Delete { .. } => format!("/v1.0/state/{store}"),
+                StateCall::Get { .. } | StateCall::Save | StateCall::Delete { .. } => {
+                    format!("/v1.0/state/{store}")
+                }
                 StateCall::GetBulk => format!("/v1.0/state/{store}/bulk"),
                 StateCall::Transact => format!("/v1.0/state/{store}/transaction"),
                 StateCall::Query => format!("/v1.0-alpha1/state/{store}/query"),
@@ -137,7 +144,12 @@ pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
             WorkflowEndpoint::Control(control) => format!("{control:?}Workflow"),
         },
         Ok(ApiRoute::Publish(route)) => {
-            format!("/v1.0/publish/{}{}/{}", if route.is_bulk { "bulk/" } else { "" }, route.pubsub, route.topic)
+            format!(
+                "/v1.0/publish/{}{}/{}",
+                if route.is_bulk { "bulk/" } else { "" },
+                route.pubsub,
+                route.topic
+            )
         }
         Ok(ApiRoute::Binding { name }) => format!("/v1.0/bindings/{name}"),
         Ok(ApiRoute::Metadata | ApiRoute::MetadataKey { .. }) => "/v1.0/metadata".to_owned(),

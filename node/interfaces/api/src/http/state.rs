@@ -1,4 +1,5 @@
-//! The state API over HTTP: decodes JSON for the [operations](crate::operations::state), and encodes the answers.
+//! The state API over HTTP: decodes JSON for the [operations](crate::operations::state), and
+//! encodes the answers.
 
 use std::sync::Arc;
 
@@ -25,11 +26,21 @@ use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 pub mod items;
 
 /// Answers one call of the state API.
-pub async fn handle(node: &Arc<NodeContext>, route: StateRoute, request: Request<Body>) -> Response<Body> {
-    answered(node, route, request).await.unwrap_or_else(ApiError::into_response)
+pub async fn handle(
+    node: &Arc<NodeContext>,
+    route: StateRoute,
+    request: Request<Body>,
+) -> Response<Body> {
+    answered(node, route, request)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
-async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+async fn answered(
+    node: &NodeContext,
+    route: StateRoute,
+    request: Request<Body>,
+) -> Result<Response<Body>, ApiError> {
     let StateRoute { store, call } = route;
     let query = QueryParameters::parse(request.uri().query().unwrap_or_default())?;
     let (head, body) = request.into_parts();
@@ -49,9 +60,16 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
         }
         StateCall::GetBulk => {
             api::known(node, &store)?;
-            let items::BulkGet { keys, parallelism, metadata } = items::bulk(&body).map_err(ApiError::malformed)?;
-            let items = api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
-            let values = items.iter().filter_map(|item| item.found.as_ref().ok()?.as_ref());
+            let items::BulkGet {
+                keys,
+                parallelism,
+                metadata,
+            } = items::bulk(&body).map_err(ApiError::malformed)?;
+            let items =
+                api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
+            let values = items
+                .iter()
+                .filter_map(|item| item.found.as_ref().ok()?.as_ref());
             if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
                 return begin_in_pool(node, |_| async { listed(items) }).await;
             }
@@ -61,24 +79,49 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
             api::known(node, &store)?;
             let mut items = items::items(&body).map_err(ApiError::malformed)?;
             let _copies = hold_for(items.len())?;
-            items.iter_mut().for_each(|item| item.metadata = with_query(std::mem::take(&mut item.metadata)));
+            items
+                .iter_mut()
+                .for_each(|item| item.metadata = with_query(std::mem::take(&mut item.metadata)));
             api::save(node, &store, items).await?;
         }
         StateCall::Delete { key } => {
             let options = items::options(query.get("concurrency"), query.get("consistency"));
             let options = Some(options.map_err(ApiError::malformed)?);
             let (etag, metadata) = (etag(&head.headers), with_query(RequestMetadata::new()));
-            api::delete(node, &store, StateItem { key, etag, metadata, options, ..StateItem::default() }).await?;
+            api::delete(
+                node,
+                &store,
+                StateItem {
+                    key,
+                    etag,
+                    metadata,
+                    options,
+                    ..StateItem::default()
+                },
+            )
+            .await?;
         }
         StateCall::Transact => {
             api::known(node, &store)?;
-            let items::StateTransaction { mut operations, metadata } =
-                items::transaction(&body).map_err(ApiError::malformed)?;
+            let items::StateTransaction {
+                mut operations,
+                metadata,
+            } = items::transaction(&body).map_err(ApiError::malformed)?;
             let _copies = hold_for(operations.len())?;
-            for item in operations.iter_mut().filter_map(|operation| operation.request.as_mut()) {
+            for item in operations
+                .iter_mut()
+                .filter_map(|operation| operation.request.as_mut())
+            {
                 item.metadata = with_query(std::mem::take(&mut item.metadata));
             }
-            api::transact(node, &store, operations, &with_query(metadata), (&head, api::StateValueForm::Json)).await?;
+            api::transact(
+                node,
+                &store,
+                operations,
+                &with_query(metadata),
+                (&head, api::StateValueForm::Json),
+            )
+            .await?;
         }
         StateCall::Query => return Err(api::query(node, &store)),
     }
@@ -87,7 +130,9 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
 
 fn etag(headers: &HeaderMap) -> Option<Etag> {
     let value = headers.get(IF_MATCH)?;
-    Some(Etag { value: String::from_utf8_lossy(value.as_bytes()).into_owned() })
+    Some(Etag {
+        value: String::from_utf8_lossy(value.as_bytes()).into_owned(),
+    })
 }
 
 fn shown(found: FoundValue) -> Response<Body> {
@@ -116,20 +161,46 @@ fn listed(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
         error: Option<String>,
     }
     let row = |BulkItem { key, found }| match found {
-        Ok(Some(FoundValue { data, etag, expires })) => {
-            let metadata = expires.map(|expires| ("ttlExpireTime".to_owned(), expires)).into_iter().collect();
-            StateItem { key, data: Some(embedded(&data)), etag: Some(etag), metadata, error: None }
+        Ok(Some(FoundValue {
+            data,
+            etag,
+            expires,
+        })) => {
+            let metadata = expires
+                .map(|expires| ("ttlExpireTime".to_owned(), expires))
+                .into_iter()
+                .collect();
+            StateItem {
+                key,
+                data: Some(embedded(&data)),
+                etag: Some(etag),
+                metadata,
+                error: None,
+            }
         }
-        Ok(None) => StateItem { key, ..StateItem::default() },
-        Err(why) => StateItem { key, error: Some(why), ..StateItem::default() },
+        Ok(None) => StateItem {
+            key,
+            ..StateItem::default()
+        },
+        Err(why) => StateItem {
+            key,
+            error: Some(why),
+            ..StateItem::default()
+        },
     };
     let rows: Vec<StateItem> = items.into_iter().map(row).collect();
-    let text = serde_json::to_vec(&rows).map_err(|error| ApiError::new(ApiCode::Error, error.to_string()))?;
+    let text = serde_json::to_vec(&rows)
+        .map_err(|error| ApiError::new(ApiCode::Error, error.to_string()))?;
     Ok(json_answer(text))
 }
 
-/// A stored value as a part of a JSON document. A value that is not JSON becomes a string in base64.
+/// A stored value as a part of a JSON document. A value that is not JSON becomes a string in
+/// base64.
 pub fn embedded(value: &[u8]) -> Box<RawValue> {
-    let json = std::str::from_utf8(value).ok().and_then(|text| RawValue::from_string(text.to_owned()).ok());
-    json.unwrap_or_else(|| RawValue::from_string(json::quoted(&STANDARD.encode(value))).expect("a quoted text is JSON"))
+    let json = std::str::from_utf8(value)
+        .ok()
+        .and_then(|text| RawValue::from_string(text.to_owned()).ok());
+    json.unwrap_or_else(|| {
+        RawValue::from_string(json::quoted(&STANDARD.encode(value))).expect("a quoted text is JSON")
+    })
 }

@@ -2,7 +2,9 @@
 
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json as json_answer};
-use callboard_proto::dapr::runtime::{GetWorkflowRequest, RaiseEventWorkflowRequest, StartWorkflowRequest};
+use callboard_proto::dapr::runtime::{
+    GetWorkflowRequest, RaiseEventWorkflowRequest, StartWorkflowRequest,
+};
 use http::{Request, Response, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -12,8 +14,14 @@ use super::route::{WorkflowEndpoint, WorkflowRoute};
 use crate::context::NodeContext;
 use crate::operations::workflows::runtime;
 
-pub async fn handle(node: &NodeContext, route: WorkflowRoute, request: Request<Body>) -> Response<Body> {
-    answered(node, route, request).await.unwrap_or_else(ApiError::into_response)
+pub async fn handle(
+    node: &NodeContext,
+    route: WorkflowRoute,
+    request: Request<Body>,
+) -> Response<Body> {
+    answered(node, route, request)
+        .await
+        .unwrap_or_else(ApiError::into_response)
 }
 
 async fn answered(
@@ -26,34 +34,55 @@ async fn answered(
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
     let app_id = query.get("appID").map(str::to_owned);
-    let target = |instance_id| GetWorkflowRequest { instance_id, app_id: app_id.clone(), ..Default::default() };
+    let target = |instance_id| GetWorkflowRequest {
+        instance_id,
+        app_id: app_id.clone(),
+        ..Default::default()
+    };
     match route.endpoint {
         WorkflowEndpoint::Get => get(node, target(route.name)).await,
         WorkflowEndpoint::Start => {
             let instance_id = query.get("instanceID").unwrap_or_default().to_owned();
             let workflow_name = route.name;
-            let asked = StartWorkflowRequest { instance_id, workflow_name, input: body, app_id, ..Default::default() };
+            let asked = StartWorkflowRequest {
+                instance_id,
+                workflow_name,
+                input: body,
+                app_id,
+                ..Default::default()
+            };
             let started = runtime::start(node, &head.headers, asked).await?;
             Ok(accepted(&json!({"instanceID": started.instance_id})))
         }
         WorkflowEndpoint::Raise { event_name } => {
             let instance_id = route.name;
-            let asked =
-                RaiseEventWorkflowRequest { instance_id, event_name, event_data: body, app_id, ..Default::default() };
-            runtime::raise(node, asked).await.map(|()| accepted(&json!({})))
+            let asked = RaiseEventWorkflowRequest {
+                instance_id,
+                event_name,
+                event_data: body,
+                app_id,
+                ..Default::default()
+            };
+            runtime::raise(node, asked)
+                .await
+                .map(|()| accepted(&json!({})))
         }
         WorkflowEndpoint::Control(control) => {
             if !body.is_empty() {
                 serde_json::from_slice::<IgnoredAny>(&body).map_err(ApiError::malformed)?;
             }
-            runtime::control(node, control, target(route.name)).await.map(|()| accepted(&json!({})))
+            runtime::control(node, control, target(route.name))
+                .await
+                .map(|()| accepted(&json!({})))
         }
     }
 }
 
 async fn get(node: &NodeContext, asked: GetWorkflowRequest) -> Result<Response<Body>, ApiError> {
     let found = runtime::get(node, asked).await?;
-    let created = found.created_at.ok_or_else(|| runtime::not_found(&found.instance_id))?;
+    let created = found
+        .created_at
+        .ok_or_else(|| runtime::not_found(&found.instance_id))?;
     let mut shown = json!({
         "instanceID": found.instance_id,
         "workflowName": found.workflow_name,

@@ -1,4 +1,5 @@
-//! Operations on stores: of state, of configuration, of secrets. Names and labels are those of Dapr.
+//! Operations on stores: of state, of configuration, of secrets. Names and labels are those of
+//! Dapr.
 
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
@@ -27,9 +28,16 @@ pub struct ComponentCalls {
 }
 
 impl ComponentCalls {
-    /// Empty metrics for the components of `namespace`. The page shows them after [`ComponentCalls::register`].
+    /// Empty metrics for the components of `namespace`. The page shows them after
+    /// [`ComponentCalls::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
-        let of = |name| latencies(spec, name, &["component", "namespace", "operation", "success"]);
+        let of = |name| {
+            latencies(
+                spec,
+                name,
+                &["component", "namespace", "operation", "success"],
+            )
+        };
         Self {
             namespace: namespace.to_owned(),
             state: of("dapr_component_state_latencies"),
@@ -41,16 +49,29 @@ impl ComponentCalls {
     /// Adds them to the page.
     pub fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
-            (&self.state, "dapr_component_state_count", "Operations on state stores."),
-            (&self.configuration, "dapr_component_configuration_count", "Operations on configuration stores."),
-            (&self.secret, "dapr_component_secret_count", "Operations on secret stores."),
+            (
+                &self.state,
+                "dapr_component_state_count",
+                "Operations on state stores.",
+            ),
+            (
+                &self.configuration,
+                "dapr_component_configuration_count",
+                "Operations on configuration stores.",
+            ),
+            (
+                &self.secret,
+                "dapr_component_secret_count",
+                "Operations on secret stores.",
+            ),
         ] {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
     }
 
-    /// Counts an operation that began at `begun` and has ended now. There must be a component with this name.
+    /// Counts an operation that began at `begun` and has ended now. There must be a component with
+    /// this name.
     pub fn record<T, E>(
         &self,
         kind: ComponentKind,
@@ -65,6 +86,8 @@ impl ComponentCalls {
         };
         let success = if result.is_ok() { "true" } else { "false" };
         let took = clock::monotonic().saturating_since(begun);
-        latency.with_label_values(&[component, &*self.namespace, operation, success]).observe(milliseconds(took));
+        latency
+            .with_label_values(&[component, &*self.namespace, operation, success])
+            .observe(milliseconds(took));
     }
 }

@@ -15,22 +15,46 @@ pub struct WorkflowOperationCounts {
 impl WorkflowOperationCounts {
     /// Empty metrics. The page shows them after [`Self::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
-        let latency = latencies(spec, "dapr_runtime_workflow_operation_latency", &["namespace", "operation", "status"]);
-        Self { namespace: namespace.to_owned(), latency }
+        let latency = latencies(
+            spec,
+            "dapr_runtime_workflow_operation_latency",
+            &["namespace", "operation", "status"],
+        );
+        Self {
+            namespace: namespace.to_owned(),
+            latency,
+        }
     }
 
     /// Adds them to the page.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.latency.clone()));
-        register_counts(metrics, &self.latency, &[("dapr_runtime_workflow_operation_count", "Workflow operations.")]);
+        register_counts(
+            metrics,
+            &self.latency,
+            &[(
+                "dapr_runtime_workflow_operation_count",
+                "Workflow operations.",
+            )],
+        );
     }
 
     /// Runs an operation and counts it.
-    pub async fn count<T, E>(&self, operation: &str, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    pub async fn count<T, E>(
+        &self,
+        operation: &str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let started = clock::monotonic();
         let result = work.await;
-        let labels = [self.namespace.as_str(), operation, if result.is_ok() { "success" } else { "failed" }];
-        self.latency.with_label_values(&labels).observe(milliseconds(clock::monotonic().saturating_since(started)));
+        let labels = [
+            self.namespace.as_str(),
+            operation,
+            if result.is_ok() { "success" } else { "failed" },
+        ];
+        self.latency
+            .with_label_values(&labels)
+            .observe(milliseconds(clock::monotonic().saturating_since(started)));
         result
     }
 }

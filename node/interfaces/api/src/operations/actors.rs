@@ -1,5 +1,5 @@
-//! The operations of the actors API. They check names, call [`Actors`](callboard_actors::Actors), and turn its errors into
-//! API errors.
+//! The operations of the actors API. They check names, call [`Actors`](callboard_actors::Actors),
+//! and turn its errors into API errors.
 
 mod call;
 pub mod errors;
@@ -24,7 +24,11 @@ use crate::context::NodeContext;
 pub use call::{ActorCall, invoke};
 
 /// Checks the names, and returns the actor. Refuses reserved types.
-pub fn actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -> Result<ActorKey, ApiError> {
+pub fn actor(
+    node: &NodeContext,
+    actor_type: Arc<str>,
+    actor_id: Arc<str>,
+) -> Result<ActorKey, ApiError> {
     names::check_type(&actor_type).map_err(ApiError::bad_request)?;
     names::check_id(&actor_id).map_err(ApiError::bad_request)?;
     let actor = node.actors.key(actor_type, actor_id);
@@ -33,10 +37,12 @@ pub fn actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -> Re
     Ok(actor)
 }
 
-/// Who sends a request, by its context. Each request has a `traceparent` by now, so only its extension
-/// [`TraceContext`] tells whether it came with one.
+/// Who sends a request, by its context. Each request has a `traceparent` by now, so only its
+/// extension [`TraceContext`] tells whether it came with one.
 pub fn source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
-    let given = extensions.get::<TraceContext>().filter(|trace| trace.parent.is_some());
+    let given = extensions
+        .get::<TraceContext>()
+        .filter(|trace| trace.parent.is_some());
     WriteSource::of_request(given.map(|trace| trace.context), headers)
 }
 
@@ -45,7 +51,8 @@ fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = format!(
-        "actor type \"{actor_type}\" is reserved for the Dapr workflow runtime; direct actor API access is not permitted"
+        "actor type \"{actor_type}\" is reserved for the Dapr workflow runtime; direct actor API \
+         access is not permitted"
     );
     Err(ApiError::new(ApiCode::ActorTypeReserved, message))
 }
@@ -55,11 +62,15 @@ async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError
     if node.actors.is_active(actor) || Box::pin(node.actors.hosts_actor(actor)).await {
         return Ok(());
     }
-    let message = format!("only an app that hosts the actor type {} may use the state of its actors", actor.actor_type);
+    let message = format!(
+        "only an app that hosts the actor type {} may use the state of its actors",
+        actor.actor_type
+    );
     Err(ApiError::new(ApiCode::PermissionDenied, message))
 }
 
-/// Deletes the actor's state and reminders in one commit. `role`: that of a caller with the token of an operator.
+/// Deletes the actor's state and reminders in one commit. `role`: that of a caller with the token
+/// of an operator.
 pub async fn delete(
     node: &NodeContext,
     actor: &ActorKey,
@@ -68,7 +79,9 @@ pub async fn delete(
 ) -> Result<(), ApiError> {
     if role != Some(OperatorRole::Operator) {
         check_host(node, actor).await?;
-        node.actors.check_source(actor, source).map_err(|error| errors::DELETE_ACTOR.answer(&error))?;
+        node.actors
+            .check_source(actor, source)
+            .map_err(|error| errors::DELETE_ACTOR.answer(&error))?;
     }
     match node.actors.delete(actor).await {
         Ok(()) => Ok(()),

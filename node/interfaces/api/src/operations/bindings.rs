@@ -9,14 +9,18 @@ use http::header::{HeaderName, HeaderValue};
 
 use crate::context::NodeContext;
 
-/// The result of the call, and its metadata as headers `metadata.<key>`. A failure may have metadata, too.
+/// The result of the call, and its metadata as headers `metadata.<key>`. A failure may have
+/// metadata, too.
 pub async fn invoke(
     node: &NodeContext,
     name: &str,
     request: &BindingRequest,
 ) -> (Result<BindingAnswer, ApiError>, HeaderMap) {
     let Some(bindings) = node.bindings.get() else {
-        return (Err(ApiError::new(ApiCode::Unavailable, "the node is starting")), HeaderMap::new());
+        return (
+            Err(ApiError::new(ApiCode::Unavailable, "the node is starting")),
+            HeaderMap::new(),
+        );
     };
     match bindings.invoke(name, request).await {
         Ok(answer) => {
@@ -25,7 +29,10 @@ pub async fn invoke(
         }
         Err(failure) => {
             let why = format!("error invoking output binding {name}: {failure}");
-            (Err(ApiError::new(ApiCode::InvokeOutputBinding, why)), headers_of(&failure.metadata))
+            (
+                Err(ApiError::new(ApiCode::InvokeOutputBinding, why)),
+                headers_of(&failure.metadata),
+            )
         }
     }
 }
@@ -34,10 +41,14 @@ pub async fn invoke(
 fn headers_of(metadata: &BTreeMap<String, String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (key, text) in metadata {
-        let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        let is_plain = key
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
             && text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(format!("metadata.{key}")), HeaderValue::try_from(text))
-            && is_plain
+        if let (Ok(name), Ok(value)) = (
+            HeaderName::try_from(format!("metadata.{key}")),
+            HeaderValue::try_from(text),
+        ) && is_plain
             && !name.as_str().ends_with("-bin")
         {
             headers.insert(name, value);

@@ -1,11 +1,13 @@
 //! The configuration API: items that operators change, and that apps read and watch.
 //!
-//! A configuration store is a name for the built-in store. All apps share its items. Operators write them with
-//! `callboard config set`, and apps over the state API, with the name of the configuration store.
+//! A configuration store is a name for the built-in store. All apps share its items. Operators
+//! write them with `callboard config set`, and apps over the state API, with the name of the
+//! configuration store.
 //!
-//! A subscription reads the items twice a second, so it continues when another node becomes their owner. It reads them
-//! page by page, and keeps only their keys and etags. If the app refuses a change, the subscription forgets the
-//! item's etag after a pause. So the app gets the item again, with the value that it has then.
+//! A subscription reads the items twice a second, so it continues when another node becomes their
+//! owner. It reads them page by page, and keeps only their keys and etags. If the app refuses a
+//! change, the subscription forgets the item's etag after a pause. So the app gets the item again,
+//! with the value that it has then.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -38,7 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_ITEMS: usize = limits::MAX_OPS;
 /// The most bytes of items that are read without their keys.
 const MAX_BYTES: usize = 64 << 20;
-/// The pause before an app gets an item again grows by the first with each refusal, up to the second.
+/// The pause before an app gets an item again grows by the first with each refusal, up to the
+/// second.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// After this many refusals of an item in a row, the log has a warning.
@@ -74,35 +77,62 @@ impl ItemPage {
 /// # Errors
 ///
 /// There is no such store, it has too many items to return them all, or its owner does not answer.
-pub async fn get(node: &NodeContext, store: &str, keys: Vec<String>) -> Result<ConfigurationItems, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    store: &str,
+    keys: Vec<String>,
+) -> Result<ConfigurationItems, ApiError> {
     let (found, begun) = (find(node, store)?, clock::monotonic());
     let items = read_all(node, &found, &keys).await;
-    node.components.record(ComponentKind::Configuration, (store, "get"), begun, &items);
+    node.components
+        .record(ComponentKind::Configuration, (store, "get"), begun, &items);
     if items.as_ref().is_ok_and(HashMap::is_empty) {
         Box::pin(warn_if_empty(node, &found)).await;
     }
     items
 }
 
-/// Warns once for each store. Guides for Dapr put the items into Redis, where this node never looks.
+/// Warns once for each store. Guides for Dapr put the items into Redis, where this node never
+/// looks.
 async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
-    let is_first = node.subscriptions.checked_stores.lock().insert(store.name.clone());
-    if is_first && state::page(node, store, None).await.is_ok_and(|(items, _)| items.is_empty()) {
+    let is_first = node
+        .subscriptions
+        .checked_stores
+        .lock()
+        .insert(store.name.clone());
+    if is_first
+        && state::page(node, store, None)
+            .await
+            .is_ok_and(|(items, _)| items.is_empty())
+    {
         let (name, kind) = (&store.name, &store.kind);
         tracing::warn!(
-            "the app reads the configuration store {name} ({kind}), which is empty. It is the built-in store, so \
-             items on another server are not seen. Add one with `callboard config set KEY VALUE --store {name}`"
+            "the app reads the configuration store {name} ({kind}), which is empty. It is the \
+             built-in store, so items on another server are not seen. Add one with `callboard \
+             config set KEY VALUE --store {name}`"
         );
     }
 }
 
-async fn read_all(node: &NodeContext, found: &StateComponent, keys: &[String]) -> Result<ConfigurationItems, ApiError> {
+async fn read_all(
+    node: &NodeContext,
+    found: &StateComponent,
+    keys: &[String],
+) -> Result<ConfigurationItems, ApiError> {
     let (mut items, mut bytes, mut after) = (ConfigurationItems::new(), 0, None::<String>);
     loop {
         let page = read(node, found, keys, after.as_deref()).await?;
         after = page.next().cloned();
-        bytes += page.items.iter().map(|(key, stored)| key.len() + stored.item.value.len()).sum::<usize>();
-        items.extend(page.items.into_iter().map(|(key, stored)| (key, stored.item)));
+        bytes += page
+            .items
+            .iter()
+            .map(|(key, stored)| key.len() + stored.item.value.len())
+            .sum::<usize>();
+        items.extend(
+            page.items
+                .into_iter()
+                .map(|(key, stored)| (key, stored.item)),
+        );
         if items.len() > MAX_ITEMS || (after.is_some() && bytes > MAX_BYTES) {
             return Err(too_many(found));
         }
@@ -114,7 +144,9 @@ async fn read_all(node: &NodeContext, found: &StateComponent, keys: &[String]) -
 
 fn too_many(store: &StateComponent) -> ApiError {
     let (name, mebibytes) = (&store.name, MAX_BYTES >> 20);
-    ApiError::bad_request(format_args!("{name} has more than {MAX_ITEMS} items or {mebibytes} MiB: name the keys"))
+    ApiError::bad_request(format_args!(
+        "{name} has more than {MAX_ITEMS} items or {mebibytes} MiB: name the keys"
+    ))
 }
 
 /// The items with these keys; without keys, one page of those behind the key `after`.
@@ -125,23 +157,39 @@ async fn read(
     after: Option<&str>,
 ) -> Result<ItemPage, ApiError> {
     let store = &found.name;
-    let failed = |why: &str| ApiError::new(ApiCode::ConfigurationGet, format!("failed to get items of {store}: {why}"));
+    let failed = |why: &str| {
+        ApiError::new(
+            ApiCode::ConfigurationGet,
+            format!("failed to get items of {store}: {why}"),
+        )
+    };
     let values = if keys.is_empty() {
         state::page(node, found, after).await
     } else {
         let named = state::get_bulk(node, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
         named.map(|values| (values, false))
     };
-    let (values, more) =
-        values.map_err(|error| if error.code == ApiCode::StateBulkGet { failed(&error.message) } else { error })?;
-    let items = values.into_iter().filter_map(|BulkItem { key, found: value }| match value {
-        Ok(value) => Some(Ok((key, shown(value?, found.is_redis())))),
-        Err(why) => Some(Err(failed(&why))),
-    });
-    Ok(ItemPage { items: items.collect::<Result<_, _>>()?, more })
+    let (values, more) = values.map_err(|error| {
+        if error.code == ApiCode::StateBulkGet {
+            failed(&error.message)
+        } else {
+            error
+        }
+    })?;
+    let items = values
+        .into_iter()
+        .filter_map(|BulkItem { key, found: value }| match value {
+            Ok(value) => Some(Ok((key, shown(value?, found.is_redis())))),
+            Err(why) => Some(Err(failed(&why))),
+        });
+    Ok(ItemPage {
+        items: items.collect::<Result<_, _>>()?,
+        more,
+    })
 }
 
-/// If the stored JSON is a string, its text is the item's value. For Redis, a version may follow: `101||2`.
+/// If the stored JSON is a string, its text is the item's value. For Redis, a version may follow:
+/// `101||2`.
 fn shown(found: FoundValue, is_redis: bool) -> StoredItem {
     let text = serde_json::from_slice::<String>(&found.data);
     let text = text.unwrap_or_else(|_| String::from_utf8_lossy(&found.data).into_owned());
@@ -149,12 +197,23 @@ fn shown(found: FoundValue, is_redis: bool) -> StoredItem {
         Some((value, version)) => (value.to_owned(), version.to_owned()),
         None => (text, String::new()),
     };
-    StoredItem { item: ConfigurationItem { value, version, metadata: HashMap::new() }, etag: found.etag }
+    StoredItem {
+        item: ConfigurationItem {
+            value,
+            version,
+            metadata: HashMap::new(),
+        },
+        etag: found.etag,
+    }
 }
 
 fn find(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, ApiError> {
     let resources = node.resources.now();
-    let found = resources.configurations.iter().find(|one| one.name == store).cloned();
+    let found = resources
+        .configurations
+        .iter()
+        .find(|one| one.name == store)
+        .cloned();
     found.ok_or_else(|| {
         let (code, reason, message) = match resources.configurations.is_empty() {
             true => (
@@ -180,7 +239,8 @@ pub struct ConfigurationWatch {
     keys: Vec<String>,
     /// The etags of the items that the app knows. Their values are not kept.
     seen: BTreeMap<String, String>,
-    /// The items up to this key have been compared. `None`: the next comparison begins with the first item.
+    /// The items up to this key have been compared. `None`: the next comparison begins with the
+    /// first item.
     compared: Option<String>,
     /// Changes that were found together, at most those of one page. Apps count one event for each.
     found: VecDeque<(String, ConfigurationItem)>,
@@ -194,19 +254,41 @@ impl ConfigurationWatch {
     /// # Errors
     ///
     /// As for [`get`]; or there are too many subscriptions, or the node stops.
-    pub async fn open(node: &Arc<NodeContext>, store: String, keys: Vec<String>) -> Result<Self, ApiError> {
+    pub async fn open(
+        node: &Arc<NodeContext>,
+        store: String,
+        keys: Vec<String>,
+    ) -> Result<Self, ApiError> {
         let component = find(node, &store)?;
         let (id, begun) = (uuid::Uuid::new_v4().to_string(), clock::monotonic());
         let (seen, found, ended) = (BTreeMap::new(), VecDeque::new(), CancellationToken::new());
         let refused = RefusedItems::default();
-        let mut watch = Self { node: node.clone(), id, store, keys, seen, compared: None, found, refused, ended };
+        let mut watch = Self {
+            node: node.clone(),
+            id,
+            store,
+            keys,
+            seen,
+            compared: None,
+            found,
+            refused,
+            ended,
+        };
         let read = watch.read_first().await;
-        node.components.record(ComponentKind::Configuration, (&watch.store, "get"), begun, &read);
+        node.components.record(
+            ComponentKind::Configuration,
+            (&watch.store, "get"),
+            begun,
+            &read,
+        );
         read?;
         if watch.seen.is_empty() {
             Box::pin(warn_if_empty(node, &component)).await;
         }
-        let subscription = OpenSubscription { store: watch.store.clone(), ended: watch.ended.clone() };
+        let subscription = OpenSubscription {
+            store: watch.store.clone(),
+            ended: watch.ended.clone(),
+        };
         node.subscriptions.add(watch.id.clone(), subscription)?;
         Ok(watch)
     }
@@ -222,8 +304,9 @@ impl ConfigurationWatch {
         }
     }
 
-    /// Waits for the next item that changes, and returns it with its key. A deleted item has neither value nor version.
-    /// `None`: the app has unsubscribed, the node closes its servers, or the store has got too many items.
+    /// Waits for the next item that changes, and returns it with its key. A deleted item has
+    /// neither value nor version. `None`: the app has unsubscribed, the node closes its servers, or
+    /// the store has got too many items.
     pub async fn next(&mut self) -> Option<(String, ConfigurationItem)> {
         let (node, ended) = (self.node.clone(), self.ended.clone());
         tokio::select! {
@@ -241,12 +324,17 @@ impl ConfigurationWatch {
             }
             if self.compared.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                self.refused.forget_etags(&mut self.seen, clock::monotonic());
+                self.refused
+                    .forget_etags(&mut self.seen, clock::monotonic());
             }
             if let Err(error) = self.compare_page().await {
                 let store = &self.store;
                 if self.seen.len() > MAX_ITEMS {
-                    tracing::warn!(store, "a subscription to configuration items ends: {}", error.message);
+                    tracing::warn!(
+                        store,
+                        "a subscription to configuration items ends: {}",
+                        error.message
+                    );
                     return None;
                 }
                 tracing::debug!(store, error = %error.message, "cannot compare configuration items");
@@ -259,11 +347,22 @@ impl ConfigurationWatch {
     async fn compare_page(&mut self) -> Result<(), ApiError> {
         let store = find(&self.node, &self.store)?;
         // Boxed, because the future is large.
-        let page = Box::pin(read(&self.node, &store, &self.keys, self.compared.as_deref())).await?;
+        let page = Box::pin(read(
+            &self.node,
+            &store,
+            &self.keys,
+            self.compared.as_deref(),
+        ))
+        .await?;
         let next = page.next().cloned();
-        self.found.extend(changes(&mut self.seen, self.compared.as_deref(), page));
+        self.found
+            .extend(changes(&mut self.seen, self.compared.as_deref(), page));
         self.compared = next;
-        if self.seen.len() > MAX_ITEMS { Err(too_many(&store)) } else { Ok(()) }
+        if self.seen.len() > MAX_ITEMS {
+            Err(too_many(&store))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -273,13 +372,15 @@ impl Drop for ConfigurationWatch {
     }
 }
 
-/// The items whose last change the app has refused, by key: how often in a row, and when the app gets them again.
+/// The items whose last change the app has refused, by key: how often in a row, and when the app
+/// gets them again.
 #[derive(Default)]
 struct RefusedItems(BTreeMap<String, (u32, Instant)>);
 
 impl RefusedItems {
-    /// Returns how often in a row the app has refused the item. `None`: there are [`MAX_ITEMS`] others already, so the
-    /// app does not get it again. That needs deleted items, because a store has no more than that.
+    /// Returns how often in a row the app has refused the item. `None`: there are [`MAX_ITEMS`]
+    /// others already, so the app does not get it again. That needs deleted items, because a store
+    /// has no more than that.
     fn add(&mut self, key: &str, now: Instant) -> Option<u32> {
         let count = match self.0.get(key) {
             Some((count, _)) => count.saturating_add(1),
@@ -287,7 +388,8 @@ impl RefusedItems {
             None => return None,
         };
         let pause = AGAIN_AFTER.saturating_mul(count).min(LONGEST_PAUSE);
-        self.0.insert(key.to_owned(), (count, now.saturating_add(pause)));
+        self.0
+            .insert(key.to_owned(), (count, now.saturating_add(pause)));
         Some(count)
     }
 
@@ -295,24 +397,32 @@ impl RefusedItems {
         self.0.remove(key);
     }
 
-    /// Makes the next comparison find the items whose pause is over, also deleted ones. No stored etag is empty.
+    /// Makes the next comparison find the items whose pause is over, also deleted ones. No stored
+    /// etag is empty.
     fn forget_etags(&self, seen: &mut BTreeMap<String, String>, now: Instant) {
         let due = self.0.iter().filter(|(_, (_, again_at))| *again_at <= now);
         seen.extend(due.map(|(key, _)| (key.clone(), String::new())));
     }
 }
 
-/// Brings `seen` up to date with a page that begins behind the key `after`, and returns what has changed.
+/// Brings `seen` up to date with a page that begins behind the key `after`, and returns what has
+/// changed.
 fn changes(
     seen: &mut BTreeMap<String, String>,
     after: Option<&str>,
     page: ItemPage,
 ) -> Vec<(String, ConfigurationItem)> {
-    let behind = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+    let behind = (
+        after.map_or(Bound::Unbounded, Bound::Excluded),
+        Bound::Unbounded,
+    );
     let last = page.next();
     let before = seen.range::<str, _>(behind).map(|(key, _)| key);
     let before = before.take_while(|key| last.is_none_or(|last| *key <= last));
-    let deleted: Vec<String> = before.filter(|key| !page.items.contains_key(*key)).cloned().collect();
+    let deleted: Vec<String> = before
+        .filter(|key| !page.items.contains_key(*key))
+        .cloned()
+        .collect();
     let mut changed = Vec::new();
     for key in deleted {
         seen.remove(&key);
@@ -330,17 +440,26 @@ fn changes(
 /// Ends a subscription. Returns whether there was one.
 pub fn unsubscribe(node: &NodeContext, store: &str, id: &str) -> bool {
     let mut open = node.subscriptions.open.lock();
-    let is_known = open.get(id).is_some_and(|subscription| subscription.store == store);
+    let is_known = open
+        .get(id)
+        .is_some_and(|subscription| subscription.store == store);
     let ended = if is_known { open.remove(id) } else { None };
-    ended.inspect(|subscription| subscription.ended.cancel()).is_some()
+    ended
+        .inspect(|subscription| subscription.ended.cancel())
+        .is_some()
 }
 
-/// Subscribes an app that gets each change by `POST /configuration/{store}/{key}`. Returns the subscription's id.
+/// Subscribes an app that gets each change by `POST /configuration/{store}/{key}`. Returns the
+/// subscription's id.
 ///
 /// # Errors
 ///
 /// As for [`ConfigurationWatch::open`]; or the node cannot call an app.
-pub async fn subscribe_app(node: &Arc<NodeContext>, store: String, keys: Vec<String>) -> Result<String, ApiError> {
+pub async fn subscribe_app(
+    node: &Arc<NodeContext>,
+    store: String,
+    keys: Vec<String>,
+) -> Result<String, ApiError> {
     find(node, &store)?;
     if !node.app().is_initialized() {
         let why = "app channel is not initialized. cannot subscribe to configuration updates";
@@ -348,28 +467,39 @@ pub async fn subscribe_app(node: &Arc<NodeContext>, store: String, keys: Vec<Str
     }
     let mut watch = ConfigurationWatch::open(node, store, keys).await?;
     let (id, node) = (watch.id.clone(), node.clone());
-    node.clone().tasks().spawn(TaskKind::Work, "configuration", async move {
-        let mut phase = node.phase.subscribe();
-        loop {
-            let next = tokio::select! {
-                biased;
-                () = node.tasks().stopping() => None,
-                _ = phase.wait_for(|phase| *phase == NodePhase::Draining) => None,
-                next = watch.next() => next,
-            };
-            let Some((key, item)) = next else { return };
-            tell_app(&node, &mut watch, &key, &item).await;
-        }
-    });
+    node.clone()
+        .tasks()
+        .spawn(TaskKind::Work, "configuration", async move {
+            let mut phase = node.phase.subscribe();
+            loop {
+                let next = tokio::select! {
+                    biased;
+                    () = node.tasks().stopping() => None,
+                    _ = phase.wait_for(|phase| *phase == NodePhase::Draining) => None,
+                    next = watch.next() => next,
+                };
+                let Some((key, item)) = next else { return };
+                tell_app(&node, &mut watch, &key, &item).await;
+            }
+        });
     Ok(id)
 }
 
-/// Sends one change to the app. If the app does not take it, the subscription finds the item again later.
-async fn tell_app(node: &NodeContext, watch: &mut ConfigurationWatch, key: &str, item: &ConfigurationItem) {
+/// Sends one change to the app. If the app does not take it, the subscription finds the item again
+/// later.
+async fn tell_app(
+    node: &NodeContext,
+    watch: &mut ConfigurationWatch,
+    key: &str,
+    item: &ConfigurationItem,
+) {
     let body = json!({"id": watch.id, "items": {key: to_json(item)}}).to_string();
     let mut request = Request::new(Body::full(body));
-    (*request.method_mut(), *request.uri_mut()) = (Method::POST, path::configuration(&watch.store, key));
-    request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    (*request.method_mut(), *request.uri_mut()) =
+        (Method::POST, path::configuration(&watch.store, key));
+    request
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let why = match node.app().forward(request).await {
         Ok(answer) if answer.status().is_success() => return watch.refused.remove(key),
         Ok(answer) => answer.status().to_string(),
@@ -377,9 +507,24 @@ async fn tell_app(node: &NodeContext, watch: &mut ConfigurationWatch, key: &str,
     };
     let store = &watch.store;
     match watch.refused.add(key, clock::monotonic()) {
-        Some(WARN_AFTER) => tracing::warn!(store, key, why, "the app refuses a configuration item; sending it again"),
-        Some(_) => tracing::debug!(store, key, why, "the app did not accept a configuration item"),
-        None => tracing::warn!(store, key, why, "the app refuses too many configuration items; this one is dropped"),
+        Some(WARN_AFTER) => tracing::warn!(
+            store,
+            key,
+            why,
+            "the app refuses a configuration item; sending it again"
+        ),
+        Some(_) => tracing::debug!(
+            store,
+            key,
+            why,
+            "the app did not accept a configuration item"
+        ),
+        None => tracing::warn!(
+            store,
+            key,
+            why,
+            "the app refuses too many configuration items; this one is dropped"
+        ),
     }
 }
 
@@ -397,8 +542,17 @@ mod tests {
     use super::*;
 
     fn page(etags: &[(&str, &str)], more: bool) -> ItemPage {
-        let item = |etag: &str| StoredItem { etag: etag.to_owned(), ..StoredItem::default() };
-        ItemPage { items: etags.iter().map(|(key, etag)| ((*key).to_owned(), item(etag))).collect(), more }
+        let item = |etag: &str| StoredItem {
+            etag: etag.to_owned(),
+            ..StoredItem::default()
+        };
+        ItemPage {
+            items: etags
+                .iter()
+                .map(|(key, etag)| ((*key).to_owned(), item(etag)))
+                .collect(),
+            more,
+        }
     }
 
     #[test]
@@ -426,7 +580,10 @@ mod tests {
         let (mut refused, mut seen) = (RefusedItems::default(), BTreeMap::new());
         let mut found = |refused: &RefusedItems, now: u64, etags: &[(&str, &str)]| {
             refused.forget_etags(&mut seen, second(now));
-            changes(&mut seen, None, page(etags, false)).into_iter().map(|(key, _)| key).collect::<Vec<_>>()
+            changes(&mut seen, None, page(etags, false))
+                .into_iter()
+                .map(|(key, _)| key)
+                .collect::<Vec<_>>()
         };
         let stored = [("a", "1"), ("b", "1")];
         assert_eq!(found(&refused, 0, &stored), ["a", "b"]);
@@ -437,25 +594,54 @@ mod tests {
             assert_eq!(found(&refused, now + 5, &stored), ["a"]);
         }
         refused.add("a", second(600));
-        assert_eq!(found(&refused, 600, &[("a", "2"), ("b", "2")]), ["a", "b"], "newer changes do not wait");
+        assert_eq!(
+            found(&refused, 600, &[("a", "2"), ("b", "2")]),
+            ["a", "b"],
+            "newer changes do not wait"
+        );
         assert_eq!(found(&refused, 600, &[("b", "2")]), ["a"]);
-        assert_eq!(found(&refused, 605, &[("b", "2")]), ["a"], "a deletion is sent again, too");
+        assert_eq!(
+            found(&refused, 605, &[("b", "2")]),
+            ["a"],
+            "a deletion is sent again, too"
+        );
         refused.remove("a");
         assert!(found(&refused, 700, &[("b", "2")]).is_empty());
     }
 
     #[test]
     fn a_text_is_shown_without_its_quotes_and_everything_else_as_it_is() {
-        for (stored, expected) in [("\"101\"", "101"), ("101", "101"), ("{\"a\":1}", "{\"a\":1}"), ("plain", "plain")] {
-            let value = FoundValue { data: stored.into(), etag: "7".to_owned(), expires: None };
+        for (stored, expected) in [
+            ("\"101\"", "101"),
+            ("101", "101"),
+            ("{\"a\":1}", "{\"a\":1}"),
+            ("plain", "plain"),
+        ] {
+            let value = FoundValue {
+                data: stored.into(),
+                etag: "7".to_owned(),
+                expires: None,
+            };
             assert_eq!(shown(value, true).item.value, expected, "{stored}");
         }
         let found = |is_redis| {
-            let StoredItem { item, etag } =
-                shown(FoundValue { data: "\"101||2\"".into(), etag: "7".to_owned(), expires: None }, is_redis);
+            let StoredItem { item, etag } = shown(
+                FoundValue {
+                    data: "\"101||2\"".into(),
+                    etag: "7".to_owned(),
+                    expires: None,
+                },
+                is_redis,
+            );
             (item.value, item.version, etag)
         };
-        assert_eq!(found(true), ("101".to_owned(), "2".to_owned(), "7".to_owned()));
-        assert_eq!(found(false), ("101||2".to_owned(), String::new(), "7".to_owned()));
+        assert_eq!(
+            found(true),
+            ("101".to_owned(), "2".to_owned(), "7".to_owned())
+        );
+        assert_eq!(
+            found(false),
+            ("101||2".to_owned(), String::new(), "7".to_owned())
+        );
     }
 }

@@ -1,8 +1,10 @@
-//! Reads the idempotency key of a request, and decides who its caller is and what counts as the same request.
+//! Reads the idempotency key of a request, and decides who its caller is and what counts as the
+//! same request.
 //!
-//! Each caller has keys of its own. The caller is the app, and the client and the user that the app or the ingress
-//! names. An actor may also check credentials by itself, and a stored answer would bypass that check. So credentials
-//! belong to the request: with other ones, a repetition is refused. If they belonged to the caller, it would run again.
+//! Each caller has keys of its own. The caller is the app, and the client and the user that the app
+//! or the ingress names. An actor may also check credentials by itself, and a stored answer would
+//! bypass that check. So credentials belong to the request: with other ones, a repetition is
+//! refused. If they belonged to the caller, it would run again.
 
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The client for which the caller sends the request.
 const CLIENT: HeaderName = HeaderName::from_static("callboard-idempotency-client");
-/// The user whom the caller has authenticated. The credentials may then change between two attempts.
+/// The user whom the caller has authenticated. The credentials may then change between two
+/// attempts.
 const USER: HeaderName = HeaderName::from_static("callboard-idempotency-user");
 /// The headers that name a key and its caller.
 pub const KEY_HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, CLIENT, USER];
@@ -38,21 +41,38 @@ impl<'a> GivenKey<'a> {
     ///
     /// The key is empty or too long, or the request has different keys, clients or users.
     pub fn of_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
-        if headers.has_rare(&IDEMPOTENCY_KEY) { Self::of(headers, &[]) } else { Ok(None) }
+        if headers.has_rare(&IDEMPOTENCY_KEY) {
+            Self::of(headers, &[])
+        } else {
+            Ok(None)
+        }
     }
 
-    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key, the client and the user
-    /// may be there. They are removed, because subscribers get the metadata.
-    pub fn of_publish(headers: &'a HeaderMap, metadata: &mut EventMetadata) -> Result<Option<Self>, ApiError> {
-        let names: Vec<String> = metadata.keys().filter(|name| names_key(name)).cloned().collect();
-        let given: Vec<_> = names.iter().filter_map(|name| metadata.remove_entry(name)).collect();
+    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key, the
+    /// client and the user may be there. They are removed, because subscribers get the metadata.
+    pub fn of_publish(
+        headers: &'a HeaderMap,
+        metadata: &mut EventMetadata,
+    ) -> Result<Option<Self>, ApiError> {
+        let names: Vec<String> = metadata
+            .keys()
+            .filter(|name| names_key(name))
+            .cloned()
+            .collect();
+        let given: Vec<_> = names
+            .iter()
+            .filter_map(|name| metadata.remove_entry(name))
+            .collect();
         Self::of(headers, &given)
     }
 
     fn of(headers: &'a HeaderMap, metadata: &[(String, String)]) -> Result<Option<Self>, ApiError> {
         let single = |name: HeaderName| -> Result<Option<Vec<u8>>, ApiError> {
-            let entries = metadata.iter().filter(|(entry, _)| entry.eq_ignore_ascii_case(name.as_str()));
-            let mut given = values(headers, name.clone()).chain(entries.map(|(_, value)| value.as_bytes()));
+            let entries = metadata
+                .iter()
+                .filter(|(entry, _)| entry.eq_ignore_ascii_case(name.as_str()));
+            let mut given =
+                values(headers, name.clone()).chain(entries.map(|(_, value)| value.as_bytes()));
             let first = given.next();
             if given.any(|other| Some(other) != first) {
                 return Err(ApiError::bad_request(format!(
@@ -61,20 +81,31 @@ impl<'a> GivenKey<'a> {
             }
             Ok(first.map(<[u8]>::to_vec))
         };
-        let Some(text) = single(IDEMPOTENCY_KEY)? else { return Ok(None) };
+        let Some(text) = single(IDEMPOTENCY_KEY)? else {
+            return Ok(None);
+        };
         if text.is_empty() || text.len() > MAX_KEY_BYTES {
             return Err(invalid_key());
         }
         let client = single(CLIENT)?.unwrap_or_default();
         let user = single(USER)?.unwrap_or_default();
-        Ok(Some(Self { text, client, user, headers }))
+        Ok(Some(Self {
+            text,
+            client,
+            user,
+            headers,
+        }))
     }
 
     /// The key of a call that the app `caller` makes. `request`: its method, query and body.
     pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
         let credentials = values(self.headers, AUTHORIZATION).chain(values(self.headers, COOKIE));
         let has_user = !self.user.is_empty();
-        self.for_request(caller, request.into_iter().chain(credentials.filter(|_| !has_user)), window)
+        self.for_request(
+            caller,
+            request.into_iter().chain(credentials.filter(|_| !has_user)),
+            window,
+        )
     }
 
     /// The key of a request of the app `caller`. A repetition has the same `parts`.
@@ -97,11 +128,15 @@ impl<'a> GivenKey<'a> {
 
 /// Whether an entry of metadata with this name is an idempotency key, its client or its user.
 pub fn names_key(name: &str) -> bool {
-    KEY_HEADERS.into_iter().any(|header| name.eq_ignore_ascii_case(header.as_str()))
+    KEY_HEADERS
+        .into_iter()
+        .any(|header| name.eq_ignore_ascii_case(header.as_str()))
 }
 
 pub fn invalid_key() -> ApiError {
-    ApiError::bad_request(format!("a request may have one idempotency key, of 1 to {MAX_KEY_BYTES} visible characters"))
+    ApiError::bad_request(format!(
+        "a request may have one idempotency key, of 1 to {MAX_KEY_BYTES} visible characters"
+    ))
 }
 
 pub fn code_of(refusal: KeyRefusal) -> ApiCode {
@@ -123,9 +158,17 @@ mod tests {
 
     fn key(caller: &str, body: &str, more: &[(HeaderName, &'static str)]) -> IdempotencyKey {
         let all = more.iter().cloned().chain([(IDEMPOTENCY_KEY, "k")]);
-        let headers: HeaderMap = all.map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
-        let given = GivenKey::of_call(&headers).expect("it is valid").expect("a key");
-        given.for_call(caller, ["add", "", body].map(str::as_bytes), Duration::from_secs(1))
+        let headers: HeaderMap = all
+            .map(|(name, value)| (name, HeaderValue::from_static(value)))
+            .collect();
+        let given = GivenKey::of_call(&headers)
+            .expect("it is valid")
+            .expect("a key");
+        given.for_call(
+            caller,
+            ["add", "", body].map(str::as_bytes),
+            Duration::from_secs(1),
+        )
     }
 
     #[test]
@@ -138,18 +181,30 @@ mod tests {
             (key("shop", "1", &[(COOKIE, "a"), (USER, "")]), true, false),
             (key("audit", "1", &[]), false, true),
             (key("shop", "1", &[(CLIENT, "a")]), false, true),
-            (key("shop", "1", &[(USER, "a"), (AUTHORIZATION, "a")]), false, true),
+            (
+                key("shop", "1", &[(USER, "a"), (AUTHORIZATION, "a")]),
+                false,
+                true,
+            ),
         ] {
-            assert_eq!((other.id == first.id, other.fingerprint == first.fingerprint), (is_same_key, is_same_request));
+            assert_eq!(
+                (other.id == first.id, other.fingerprint == first.fingerprint),
+                (is_same_key, is_same_request)
+            );
         }
     }
 
     #[test]
     fn the_metadata_of_a_publish_names_client_and_user_as_headers_do() {
         for name in [CLIENT, USER] {
-            let headers: HeaderMap = [(IDEMPOTENCY_KEY, HeaderValue::from_static("k"))].into_iter().collect();
-            let mut metadata = EventMetadata::from([(name.as_str().to_uppercase(), "a".to_owned())]);
-            let given = GivenKey::of_publish(&headers, &mut metadata).expect("it is valid").expect("a key");
+            let headers: HeaderMap = [(IDEMPOTENCY_KEY, HeaderValue::from_static("k"))]
+                .into_iter()
+                .collect();
+            let mut metadata =
+                EventMetadata::from([(name.as_str().to_uppercase(), "a".to_owned())]);
+            let given = GivenKey::of_publish(&headers, &mut metadata)
+                .expect("it is valid")
+                .expect("a key");
             let found = given.for_request("shop", std::iter::empty(), Duration::ZERO);
             assert_eq!(found.id, key("shop", "1", &[(name, "a")]).id);
             assert!(metadata.is_empty(), "subscribers would get {metadata:?}");

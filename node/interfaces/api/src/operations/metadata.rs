@@ -1,7 +1,8 @@
 //! The metadata of this node, as the API returns it.
 //!
-//! Clients ask for it often (one SDK does so for every actor that it activates), so it is built only from data in
-//! memory. The types here have the shape of the HTTP answer: like Dapr, it leaves out zeros and empty lists.
+//! Clients ask for it often (one SDK does so for every actor that it activates), so it is built
+//! only from data in memory. The types here have the shape of the HTTP answer: like Dapr, it leaves
+//! out zeros and empty lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -179,7 +180,10 @@ pub struct MetadataSources<'a> {
 pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
     let actors = active_actors(facts);
     let resources = facts.resources;
-    let pairs = facts.extended.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let pairs = facts
+        .extended
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()));
     let mut extended: BTreeMap<&str, &str> = pairs.collect();
     extended.insert(VERSION_KEY, RUNTIME_VERSION);
     NodeMetadata {
@@ -188,27 +192,66 @@ pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
         enabled_features: features(resources),
         actor_runtime: actor_runtime(facts, actors.clone()),
         actors,
-        components: resources.stores.iter().map(|store| component(store)).chain(others(resources)).collect(),
+        components: resources
+            .stores
+            .iter()
+            .map(|store| component(store))
+            .chain(others(resources))
+            .collect(),
         extended,
-        subscriptions: facts.subscriptions.iter().map(|one| subscription(one)).collect(),
-        http_endpoints: resources.endpoints.iter().map(|endpoint| NamedItem { name: &endpoint.name }).collect(),
-        app_connection_properties: facts.config.app.as_ref().map_or_else(AppConnection::default, connection),
-        resiliencies: resources.resiliencies.iter().map(|one| NamedItem { name: &one.name }).collect(),
-        workflows: (facts.workers > 0).then_some(ConnectedWorkers { count: facts.workers }),
-        workflow_access_policies: resources.workflow_access.names.iter().map(|name| NamedItem { name }).collect(),
+        subscriptions: facts
+            .subscriptions
+            .iter()
+            .map(|one| subscription(one))
+            .collect(),
+        http_endpoints: resources
+            .endpoints
+            .iter()
+            .map(|endpoint| NamedItem {
+                name: &endpoint.name,
+            })
+            .collect(),
+        app_connection_properties: facts
+            .config
+            .app
+            .as_ref()
+            .map_or_else(AppConnection::default, connection),
+        resiliencies: resources
+            .resiliencies
+            .iter()
+            .map(|one| NamedItem { name: &one.name })
+            .collect(),
+        workflows: (facts.workers > 0).then_some(ConnectedWorkers {
+            count: facts.workers,
+        }),
+        workflow_access_policies: resources
+            .workflow_access
+            .names
+            .iter()
+            .map(|name| NamedItem { name })
+            .collect(),
     }
 }
 
 fn features(resources: &Resources) -> Vec<&str> {
     let configuration = &resources.configuration;
-    let usual = FEATURES.into_iter().take(if configuration.hot_reload { 2 } else { 1 });
-    let configured = configuration.features.iter().map(String::as_str).filter(|name| !FEATURES.contains(name));
+    let usual = FEATURES
+        .into_iter()
+        .take(if configuration.hot_reload { 2 } else { 1 });
+    let configured = configuration
+        .features
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !FEATURES.contains(name));
     usual.chain(configured).collect()
 }
 
 fn subscription(one: &TopicSubscription) -> SubscriptionInfo<'_> {
     let rules = one.rules.iter().map(|rule| RoutingRuleInfo {
-        condition: rule.condition.as_ref().map_or("", |condition| condition.as_str()),
+        condition: rule
+            .condition
+            .as_ref()
+            .map_or("", |condition| condition.as_str()),
         path: &rule.path,
     });
     SubscriptionInfo {
@@ -223,22 +266,46 @@ fn subscription(one: &TopicSubscription) -> SubscriptionInfo<'_> {
 
 fn component(store: &StateComponent) -> ComponentInfo<'_> {
     let capabilities = &STORE_CAPABILITIES;
-    ComponentInfo { name: &store.name, kind: &store.kind, version: &store.version, capabilities }
+    ComponentInfo {
+        name: &store.name,
+        kind: &store.kind,
+        version: &store.version,
+        capabilities,
+    }
 }
 
 /// Secret stores, middleware, pub/sub, bindings, lock stores and configuration stores.
 pub fn others(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
-    let secrets = resources.secrets.names().map(|(name, kind): (_, &str)| (name, kind));
-    let secrets = secrets.chain(resources.middleware.iter().map(|(name, one)| (name.as_str(), one.kind.as_str())));
-    let secrets = secrets.chain(resources.bindings.iter().map(|one| (one.name.as_str(), one.kind.as_str())));
-    let secrets = secrets.chain(resources.defined_pubsubs().map(|one| (one.name.as_str(), one.kind.as_str())));
+    let secrets = resources
+        .secrets
+        .names()
+        .map(|(name, kind): (_, &str)| (name, kind));
+    let secrets = secrets.chain(
+        resources
+            .middleware
+            .iter()
+            .map(|(name, one)| (name.as_str(), one.kind.as_str())),
+    );
+    let secrets = secrets.chain(
+        resources
+            .bindings
+            .iter()
+            .map(|one| (one.name.as_str(), one.kind.as_str())),
+    );
+    let secrets = secrets.chain(
+        resources
+            .defined_pubsubs()
+            .map(|one| (one.name.as_str(), one.kind.as_str())),
+    );
     let stores = resources.locks.iter().chain(&resources.configurations);
-    secrets.chain(stores.map(|store| (store.name.as_str(), store.kind.as_str()))).map(|(name, kind)| ComponentInfo {
-        name,
-        kind,
-        version: "v1",
-        capabilities: capabilities_of(kind),
-    })
+    secrets
+        .chain(stores.map(|store| (store.name.as_str(), store.kind.as_str())))
+        .map(|(name, kind)| ComponentInfo {
+            name,
+            kind,
+            version: "v1",
+            capabilities: capabilities_of(kind),
+        })
 }
 
 /// Dapr's words for what a component of this type can do.
@@ -251,18 +318,32 @@ fn capabilities_of(kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// The number of activations of each hosted type. Types that are not hosted any more but still active are included.
+/// The number of activations of each hosted type. Types that are not hosted any more but still
+/// active are included.
 fn active_actors(facts: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
-    let hosted = facts.app.hosted.iter().flat_map(|hosted| hosted.types.keys());
-    let mut counts: BTreeMap<String, usize> = hosted.map(|actor_type| (actor_type.to_string(), 0)).collect();
+    let hosted = facts
+        .app
+        .hosted
+        .iter()
+        .flat_map(|hosted| hosted.types.keys());
+    let mut counts: BTreeMap<String, usize> = hosted
+        .map(|actor_type| (actor_type.to_string(), 0))
+        .collect();
     if facts.workers > 0 {
-        let Config { namespace, app_id, .. } = facts.config;
-        counts.extend(WORKFLOW_ACTORS.map(|kind| (format!("dapr.internal.{namespace}.{app_id}.{kind}"), 0)));
+        let Config {
+            namespace, app_id, ..
+        } = facts.config;
+        counts.extend(
+            WORKFLOW_ACTORS.map(|kind| (format!("dapr.internal.{namespace}.{app_id}.{kind}"), 0)),
+        );
     }
     for (actor_type, count) in &facts.active {
         *counts.entry(actor_type.clone()).or_default() += count;
     }
-    counts.into_iter().map(|(actor_type, count)| ActiveTypeCount { actor_type, count }).collect()
+    counts
+        .into_iter()
+        .map(|(actor_type, count)| ActiveTypeCount { actor_type, count })
+        .collect()
 }
 
 fn connection(app: &AppConfig) -> AppConnection<'_> {
@@ -284,21 +365,36 @@ fn actor_runtime(facts: &MetadataSources<'_>, actors: Vec<ActiveTypeCount>) -> A
     let waits_for_app = facts.config.app.is_some() && !facts.app.config_read;
     let initializing = facts.phase == NodePhase::Starting || waits_for_app;
     ActorRuntime {
-        runtime_status: if initializing { "INITIALIZING" } else { "RUNNING" },
+        runtime_status: if initializing {
+            "INITIALIZING"
+        } else {
+            "RUNNING"
+        },
         active_actors: actors,
         host_ready: !initializing,
-        placement: if initializing { "" } else { "placement: connected" },
+        placement: if initializing {
+            ""
+        } else {
+            "placement: connected"
+        },
     }
 }
 
 /// Adds a key and its value to the node's metadata. Callers see them under `extended`.
-pub fn set(extended: &RwLock<BTreeMap<String, String>>, key: String, value: String) -> Result<(), ApiError> {
+pub fn set(
+    extended: &RwLock<BTreeMap<String, String>>,
+    key: String,
+    value: String,
+) -> Result<(), ApiError> {
     let mut extended = extended.write();
     let others = extended.iter().filter(|(other, _)| **other != key);
-    let (keys, bytes) = others
-        .fold((1, key.len() + value.len()), |(keys, bytes), (key, value)| (keys + 1, bytes + key.len() + value.len()));
+    let (keys, bytes) = others.fold(
+        (1, key.len() + value.len()),
+        |(keys, bytes), (key, value)| (keys + 1, bytes + key.len() + value.len()),
+    );
     if keys > EXTENDED_KEYS || bytes > EXTENDED_BYTES {
-        let full = format!("metadata holds at most {EXTENDED_KEYS} keys and {EXTENDED_BYTES} bytes");
+        let full =
+            format!("metadata holds at most {EXTENDED_KEYS} keys and {EXTENDED_BYTES} bytes");
         return Err(ApiError::new(ApiCode::TooManyRequests, full).retry_after(EXTENDED_RETRY));
     }
     extended.insert(key, value);
@@ -307,7 +403,11 @@ pub fn set(extended: &RwLock<BTreeMap<String, String>>, key: String, value: Stri
 
 /// Builds the current metadata, and passes it to `show`.
 pub fn of<T>(node: &NodeContext, show: impl FnOnce(NodeMetadata<'_>) -> T) -> T {
-    let (app, resources, extended) = (node.app().watch().borrow().clone(), node.resources.now(), node.extended.read());
+    let (app, resources, extended) = (
+        node.app().watch().borrow().clone(),
+        node.resources.now(),
+        node.extended.read(),
+    );
     let facts = MetadataSources {
         config: &node.config,
         phase: *node.phase.borrow(),

@@ -21,7 +21,8 @@ pub async fn get(
     let (resources, begun) = (node.resources.now(), clock::monotonic());
     check_store(&resources, store)?;
     let found = read(&resources, store, name, namespace).await;
-    node.components.record(ComponentKind::Secret, (store, "get"), begun, &found);
+    node.components
+        .record(ComponentKind::Secret, (store, "get"), begun, &found);
     found
 }
 
@@ -31,14 +32,24 @@ async fn read(
     name: &str,
     namespace: Option<&str>,
 ) -> Result<SecretTexts, ApiError> {
-    if !resources.secrets.allow(&resources.configuration.secrets, store, name) {
+    if !resources
+        .secrets
+        .allow(&resources.configuration.secrets, store, name)
+    {
         let why = format!("access denied by policy to get {name:?} from {store:?}");
         return Err(ApiError::new(ApiCode::PermissionDenied, why));
     }
-    resources.secrets.get(store, name, namespace, |variable| std::env::var(variable).ok()).await.map_err(|why| {
-        let why = format!("failed getting secret with key {name} from secret store {store}: {why}");
-        ApiError::new(ApiCode::SecretGet, why)
-    })
+    resources
+        .secrets
+        .get(store, name, namespace, |variable| {
+            std::env::var(variable).ok()
+        })
+        .await
+        .map_err(|why| {
+            let why =
+                format!("failed getting secret with key {name} from secret store {store}: {why}");
+            ApiError::new(ApiCode::SecretGet, why)
+        })
 }
 
 /// All secrets that the app may read, by name.
@@ -56,25 +67,42 @@ pub async fn get_all(
     let variables = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
         .collect();
-    let all = resources.secrets.all(store, namespace, variables).await.map_err(|why| {
-        ApiError::new(ApiCode::SecretGet, format!("failed getting secrets from secret store {store}: {why}"))
-    });
-    node.components.record(ComponentKind::Secret, (store, "bulk_get"), begun, &all);
+    let all = resources
+        .secrets
+        .all(store, namespace, variables)
+        .await
+        .map_err(|why| {
+            ApiError::new(
+                ApiCode::SecretGet,
+                format!("failed getting secrets from secret store {store}: {why}"),
+            )
+        });
+    node.components
+        .record(ComponentKind::Secret, (store, "bulk_get"), begun, &all);
     Ok(all?
         .into_iter()
-        .filter(|(name, _)| resources.secrets.allow(&resources.configuration.secrets, store, name))
+        .filter(|(name, _)| {
+            resources
+                .secrets
+                .allow(&resources.configuration.secrets, store, name)
+        })
         .collect())
 }
 
 fn check_store(resources: &Resources, store: &str) -> Result<(), ApiError> {
     if resources.secrets.names().next().is_none() {
-        let why = resources.secrets.with_hint(store, "secret store is not configured");
+        let why = resources
+            .secrets
+            .with_hint(store, "secret store is not configured");
         return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, why));
     }
     match resources.secrets.names().any(|(name, _)| name == store) {
         true => Ok(()),
         false => {
-            let why = resources.secrets.with_hint(store, &format!("failed finding secret store with key {store}"));
+            let why = resources.secrets.with_hint(
+                store,
+                &format!("failed finding secret store with key {store}"),
+            );
             Err(ApiError::new(ApiCode::SecretStoreNotFound, why))
         }
     }

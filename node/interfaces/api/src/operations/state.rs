@@ -1,11 +1,12 @@
 //! The operations of the state API: keys of a state store that belong to no actor.
 //!
-//! The HTTP API, too, passes requests as messages of the gRPC API. All changes of a request in one bucket are one
-//! command, so they take effect together or not at all. Conditions on etags are checked when the log applies the
-//! command. Reads are always linearizable, whatever consistency the request asks for.
+//! The HTTP API, too, passes requests as messages of the gRPC API. All changes of a request in one
+//! bucket are one command, so they take effect together or not at all. Conditions on etags are
+//! checked when the log applies the command. Reads are always linearizable, whatever consistency
+//! the request asks for.
 //!
-//! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout` refuses a setting
-//! that does not fit the stored values.
+//! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout`
+//! refuses a setting that does not fit the stored values.
 
 mod changes;
 mod errors;
@@ -78,7 +79,8 @@ pub async fn get(
 ) -> Result<Option<FoundValue>, ApiError> {
     let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
     let found = read(node, store, key, metadata).await;
-    node.components.record(ComponentKind::State, (&store.name, "get"), begun, &found);
+    node.components
+        .record(ComponentKind::State, (&store.name, "get"), begun, &found);
     found
 }
 
@@ -91,15 +93,19 @@ async fn read(
     errors::check_key(store, key)?;
     let operation = StoreOperation::Get(key);
     let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
-    let value = node.actors.state(&bucket, key).await.map_err(|error| operation.answer(store, &error))?;
+    let value = node
+        .actors
+        .state(&bucket, key)
+        .await
+        .map_err(|error| operation.answer(store, &error))?;
     if value.is_none() && named_partition_key(metadata).is_none() {
         Box::pin(layout::check_missing(node, store, operation)).await?;
     }
     shown(store, value).map_err(|why| operation.failed(store, why))
 }
 
-/// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit, only its item has an
-/// error.
+/// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit,
+/// only its item has an error.
 pub async fn get_bulk(
     node: &NodeContext,
     store: &str,
@@ -109,7 +115,12 @@ pub async fn get_bulk(
 ) -> Result<Vec<BulkItem>, ApiError> {
     let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
     let found = read_bulk(node, store, keys, parallelism, metadata).await;
-    node.components.record(ComponentKind::State, (&store.name, "bulk_get"), begun, &found);
+    node.components.record(
+        ComponentKind::State,
+        (&store.name, "bulk_get"),
+        begun,
+        &found,
+    );
     found
 }
 
@@ -120,7 +131,8 @@ async fn read_bulk(
     parallelism: i64,
     metadata: &RequestMetadata,
 ) -> Result<Vec<BulkItem>, ApiError> {
-    keys.iter().try_for_each(|key| errors::check_key(store, key))?;
+    keys.iter()
+        .try_for_each(|key| errors::check_key(store, key))?;
     if keys.len() > limits::MAX_OPS {
         return Err(ApiError::bad_request(format_args!(
             "{} keys are asked for, the limit is {}",
@@ -130,44 +142,78 @@ async fn read_bulk(
     }
     let read = async |key: &String| {
         let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
-        node.actors.state(&bucket, key).await.map_err(|error| StoreOperation::GetBulk.answer(store, &error))
+        node.actors
+            .state(&bucket, key)
+            .await
+            .map_err(|error| StoreOperation::GetBulk.answer(store, &error))
     };
-    let at_a_time = usize::try_from(parallelism).ok().filter(|wanted| *wanted > 0).unwrap_or(PARALLEL).min(PARALLEL);
-    let left_out = || Err(format!("left out: the answer would have more than {MAX_ANSWER} bytes"));
+    let at_a_time = usize::try_from(parallelism)
+        .ok()
+        .filter(|wanted| *wanted > 0)
+        .unwrap_or(PARALLEL)
+        .min(PARALLEL);
+    let left_out = || {
+        Err(format!(
+            "left out: the answer would have more than {MAX_ANSWER} bytes"
+        ))
+    };
     let (mut found, mut bytes) = (Vec::with_capacity(keys.len()), 0);
     for keys in keys.chunks(at_a_time) {
         for value in join_all(keys.iter().map(&read)).await {
             let value = value?;
             bytes += value.as_ref().map_or(0, |value| value.value.len());
-            found.push(if bytes > MAX_ANSWER { left_out() } else { shown(store, value) });
+            found.push(if bytes > MAX_ANSWER {
+                left_out()
+            } else {
+                shown(store, value)
+            });
         }
         if bytes > MAX_ANSWER {
             break;
         }
     }
-    if found.iter().any(|found| matches!(found, Ok(None))) && named_partition_key(metadata).is_none() {
+    if found.iter().any(|found| matches!(found, Ok(None)))
+        && named_partition_key(metadata).is_none()
+    {
         Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
     }
     found.resize_with(keys.len(), left_out);
-    Ok(keys.into_iter().zip(found).map(|(key, found)| BulkItem { key, found }).collect())
+    Ok(keys
+        .into_iter()
+        .zip(found)
+        .map(|(key, found)| BulkItem { key, found })
+        .collect())
 }
 
-/// One page of a store's values: those behind the key `after`, in the order of their keys. The second value says
-/// whether there may be more.
+/// One page of a store's values: those behind the key `after`, in the order of their keys. The
+/// second value says whether there may be more.
 pub async fn page(
     node: &NodeContext,
     store: &StateComponent,
     after: Option<&str>,
 ) -> Result<(Vec<BulkItem>, bool), ApiError> {
     let bucket = bucket_key(node, store, "")?;
-    let (rows, more) =
-        node.actors.state_page(&bucket, after).await.map_err(|error| StoreOperation::GetBulk.answer(store, &error))?;
-    let found = rows.into_iter().map(|row| BulkItem { key: row.key, found: shown(store, Some(row.value)) });
+    let (rows, more) = node
+        .actors
+        .state_page(&bucket, after)
+        .await
+        .map_err(|error| StoreOperation::GetBulk.answer(store, &error))?;
+    let found = rows.into_iter().map(|row| BulkItem {
+        key: row.key,
+        found: shown(store, Some(row.value)),
+    });
     Ok((found.collect(), more))
 }
 
 pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Result<(), ApiError> {
-    change(node, store, StoreOperation::Save, items.into_iter().map(StateChange::Set), None).await
+    change(
+        node,
+        store,
+        StoreOperation::Save,
+        items.into_iter().map(StateChange::Set),
+        None,
+    )
+    .await
 }
 
 pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<(), ApiError> {
@@ -175,15 +221,33 @@ pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<
     if key == BY_KEY_MARK {
         return Box::pin(layout::delete_mark(node, &*errors::store(node, store)?)).await;
     }
-    change(node, store, StoreOperation::Delete(&key), [StateChange::Delete(item)], None).await
+    change(
+        node,
+        store,
+        StoreOperation::Delete(&key),
+        [StateChange::Delete(item)],
+        None,
+    )
+    .await
 }
 
-pub async fn delete_bulk(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Result<(), ApiError> {
-    change(node, store, StoreOperation::DeleteBulk, items.into_iter().map(StateChange::Delete), None).await
+pub async fn delete_bulk(
+    node: &NodeContext,
+    store: &str,
+    items: Vec<StateItem>,
+) -> Result<(), ApiError> {
+    change(
+        node,
+        store,
+        StoreOperation::DeleteBulk,
+        items.into_iter().map(StateChange::Delete),
+        None,
+    )
+    .await
 }
 
-/// `metadata` applies to each operation that does not have the same entry itself. `request` is for the events of an
-/// outbox: the head of the request, and how its values have arrived.
+/// `metadata` applies to each operation that does not have the same entry itself. `request` is for
+/// the events of an outbox: the head of the request, and how its values have arrived.
 pub async fn transact(
     node: &NodeContext,
     store: &str,
@@ -196,15 +260,26 @@ pub async fn transact(
         return Err(errors::too_many(known, operations.len()));
     }
     let _copies = hold_copies(metadata.iter(), operations.len())?;
-    for item in operations.iter_mut().map(|operation| operation.request.get_or_insert_default()) {
+    for item in operations
+        .iter_mut()
+        .map(|operation| operation.request.get_or_insert_default())
+    {
         for (name, value) in metadata {
-            item.metadata.entry(name.clone()).or_insert_with(|| value.clone());
+            item.metadata
+                .entry(name.clone())
+                .or_insert_with(|| value.clone());
         }
     }
     let events = match &known.outbox {
-        Some(settings) => {
-            Some(Box::new(Box::pin(OutboxEvents::of(node, (&**known, settings), request, &operations)).await?))
-        }
+        Some(settings) => Some(Box::new(
+            Box::pin(OutboxEvents::of(
+                node,
+                (&**known, settings),
+                request,
+                &operations,
+            ))
+            .await?,
+        )),
         None => None,
     };
     let mut buckets = Vec::new();
@@ -229,14 +304,22 @@ pub async fn transact(
         let why = match known.partition_by {
             PartitionBy::Prefix => String::new(),
             PartitionBy::Key => format!(
-                ": state store {store} has partitionBy: key, so give the transaction this metadata, and read its keys with it"
+                ": state store {store} has partitionBy: key, so give the transaction this \
+                 metadata, and read its keys with it"
             ),
         };
         return Err(ApiError::bad_request(format_args!(
             "the operations of a transaction have one {PARTITION_KEY}{why}"
         )));
     }
-    change(node, store, StoreOperation::Transact, changes, events.as_deref()).await?;
+    change(
+        node,
+        store,
+        StoreOperation::Transact,
+        changes,
+        events.as_deref(),
+    )
+    .await?;
     if let Some(events) = events {
         Box::pin(events.committed()).await;
     }
@@ -248,7 +331,8 @@ pub fn query(node: &NodeContext, store: &str) -> ApiError {
     errors::store(node, store).map_or_else(|unknown| unknown, |store| errors::no_query(&store))
 }
 
-/// Commits the changes with one command per bucket. Most requests have only one bucket, as all with `events` have.
+/// Commits the changes with one command per bucket. Most requests have only one bucket, as all with
+/// `events` have.
 async fn change(
     node: &NodeContext,
     store: &str,
@@ -259,7 +343,12 @@ async fn change(
     let (store, begun) = (&errors::store(node, store)?, clock::monotonic());
     // Boxed, because the future is large.
     let changed = Box::pin(write(node, store, operation, changes, events)).await;
-    node.components.record(ComponentKind::State, (&store.name, operation.label()), begun, &changed);
+    node.components.record(
+        ComponentKind::State,
+        (&store.name, operation.label()),
+        begun,
+        &changed,
+    );
     changed
 }
 
@@ -277,8 +366,12 @@ async fn write(
         let item = change.item();
         errors::check_key(store, &item.key)?;
         uses_setting |= named_partition_key(&item.metadata).is_none();
-        let bucket = buckets.entry(partition_key(store, &item.key, &item.metadata)).or_default();
-        bucket.add(store, change, now).map_err(|unfit| operation.unfit(store, unfit))?;
+        let bucket = buckets
+            .entry(partition_key(store, &item.key, &item.metadata))
+            .or_default();
+        bucket
+            .add(store, change, now)
+            .map_err(|unfit| operation.unfit(store, unfit))?;
     }
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
@@ -311,10 +404,13 @@ fn named_partition_key(metadata: &RequestMetadata) -> Option<&String> {
 
 /// The partition key that the request names for a key, or else that which the store gives it.
 fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) -> String {
-    named_partition_key(metadata).cloned().unwrap_or_else(|| store.partition_by.partition_key(key))
+    named_partition_key(metadata)
+        .cloned()
+        .unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
-/// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come from a request.
+/// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come
+/// from a request.
 pub fn bucket_place(node: &NodeContext, store: &StateComponent, partition_key: &str) -> ActorKey {
     StateBucket {
         namespace: node.actors.namespace().to_owned(),
@@ -326,13 +422,19 @@ pub fn bucket_place(node: &NodeContext, store: &StateComponent, partition_key: &
 }
 
 /// The bucket that a request names. All reads and writes of the state API find their bucket here.
-fn bucket_key(node: &NodeContext, store: &StateComponent, partition_key: &str) -> Result<ActorKey, ApiError> {
+fn bucket_key(
+    node: &NodeContext,
+    store: &StateComponent,
+    partition_key: &str,
+) -> Result<ActorKey, ApiError> {
     if is_reserved(partition_key) {
-        return Err(ApiError::bad_request(format_args!("the {PARTITION_KEY} {partition_key} is reserved")));
+        return Err(ApiError::bad_request(format_args!(
+            "the {PARTITION_KEY} {partition_key} is reserved"
+        )));
     }
     let key = bucket_place(node, store, partition_key);
-    // The names of store and prefix were checked when the resources were read, so only the partition key can be too
-    // long.
+    // The names of store and prefix were checked when the resources were read, so only the
+    // partition key can be too long.
     callboard_machine::partition::check_actor(&key)
         .map_err(|_| ApiError::bad_request(format_args!("{PARTITION_KEY} is too long")))?;
     Ok(key)
@@ -342,8 +444,15 @@ fn shown(store: &StateComponent, value: Option<StateValue>) -> Result<Option<Fou
     let Some(value) = value else { return Ok(None) };
     let (expires, etag) = (expiry(&value), value.revision.to_string());
     let data = match &store.encryption {
-        Some(encryption) => encryption.open(&value.value).map_err(|error| error.to_string())?.into(),
+        Some(encryption) => encryption
+            .open(&value.value)
+            .map_err(|error| error.to_string())?
+            .into(),
         None => value.value,
     };
-    Ok(Some(FoundValue { data, etag, expires }))
+    Ok(Some(FoundValue {
+        data,
+        etag,
+        expires,
+    }))
 }

@@ -1,5 +1,5 @@
-//! Parts of the Dapr API that this runtime does not have. The error names the part, so that the user knows that the
-//! request was right but the part is missing.
+//! Parts of the Dapr API that this runtime does not have. The error names the part, so that the
+//! user knows that the request was right but the part is missing.
 
 use callboard_http::error::{ApiCode, ApiError};
 
@@ -21,7 +21,10 @@ impl UnsupportedApi {
 
     /// Finds the part by a method of the gRPC API, with or without a suffix such as `Alpha1`.
     pub fn of_method(name: &str) -> Option<Self> {
-        let plain = ["Alpha1", "Alpha2", "Beta1"].iter().find_map(|stage| name.strip_suffix(stage)).unwrap_or(name);
+        let plain = ["Alpha1", "Alpha2", "Beta1"]
+            .iter()
+            .find_map(|stage| name.strip_suffix(stage))
+            .unwrap_or(name);
         Some(match plain {
             "Encrypt" | "Decrypt" => UnsupportedApi::Cryptography,
             "Converse" => UnsupportedApi::Conversation,
@@ -35,6 +38,9 @@ impl UnsupportedApi {
             UnsupportedApi::Cryptography => "cryptography API",
             UnsupportedApi::Conversation => "conversation API",
         };
-        ApiError::new(ApiCode::ApiUnimplemented, format!("this API is not implemented: this runtime has no {what}"))
+        ApiError::new(
+            ApiCode::ApiUnimplemented,
+            format!("this API is not implemented: this runtime has no {what}"),
+        )
     }
 }

@@ -1,9 +1,10 @@
 //! Finds the node that has opened a stream.
 //!
-//! All streams come from 127.0.0.1, so the address does not tell. But the kernel lists each connection with the inode of
-//! its socket, and the sockets of each process: proc_net(5) and proc_pid_fd(5). Reading these takes milliseconds, so
-//! streams that open at the same time share one reading, and readings are rare. The first bytes of a stream may
-//! therefore not count for its caller.
+//! All streams come from 127.0.0.1, so the address does not tell. But the kernel lists each
+//! connection with the inode of its socket, and the sockets of each process: proc_net(5) and
+//! proc_pid_fd(5). Reading these takes milliseconds, so streams that open at the same time share
+//! one reading, and readings are rare. The first bytes of a stream may therefore not count for its
+//! caller.
 
 use std::collections::HashMap;
 use std::fs;
@@ -17,7 +18,8 @@ use tokio::time::Instant;
 use super::node::NodeRelay;
 use crate::usage;
 
-/// The shortest time between two readings. Without it, they would take a whole core while many nodes start.
+/// The shortest time between two readings. Without it, they would take a whole core while many
+/// nodes start.
 const READ_EVERY: Duration = Duration::from_millis(500);
 
 /// The local and the remote address of a socket.
@@ -37,7 +39,8 @@ struct ConnectionReading {
 }
 
 impl StreamCallers {
-    /// The node that has an open connection between these addresses. `None`: no known process has it.
+    /// The node that has an open connection between these addresses. `None`: no known process has
+    /// it.
     pub async fn find(&self, from: SocketAddr, to: SocketAddr) -> Option<Arc<NodeRelay>> {
         let asked = Instant::now();
         let mut reading = self.reading.lock().await;
@@ -45,7 +48,9 @@ impl StreamCallers {
             tokio::time::sleep_until(reading.begun.map_or(asked, |begun| begun + READ_EVERY)).await;
             let begun = Some(Instant::now());
             let nodes = self.nodes.lock().clone();
-            let owners = tokio::task::spawn_blocking(move || read_owners(&nodes)).await.ok()?;
+            let owners = tokio::task::spawn_blocking(move || read_owners(&nodes))
+                .await
+                .ok()?;
             *reading = ConnectionReading { begun, owners };
         }
         reading.owners.get(&(from, to)).cloned()
@@ -53,7 +58,10 @@ impl StreamCallers {
 }
 
 fn read_owners(nodes: &[Arc<NodeRelay>]) -> HashMap<CallerSocket, Arc<NodeRelay>> {
-    let by_supervisor: HashMap<_, _> = nodes.iter().filter_map(|node| Some((*node.supervisor.get()?, node))).collect();
+    let by_supervisor: HashMap<_, _> = nodes
+        .iter()
+        .filter_map(|node| Some((*node.supervisor.get()?, node)))
+        .collect();
     if by_supervisor.is_empty() {
         return HashMap::new();
     }
@@ -65,14 +73,24 @@ fn read_owners(nodes: &[Arc<NodeRelay>]) -> HashMap<CallerSocket, Arc<NodeRelay>
     }
     let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     let connections = table.lines().filter_map(parse_connection);
-    connections.filter_map(|(ends, inode)| Some((ends, Arc::clone(by_inode.get(&inode)?)))).collect()
+    connections
+        .filter_map(|(ends, inode)| Some((ends, Arc::clone(by_inode.get(&inode)?))))
+        .collect()
 }
 
 fn socket_inodes(process: u32) -> impl Iterator<Item = u64> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     descriptors.filter_map(|descriptor| {
         let target = fs::read_link(descriptor.path()).ok()?;
-        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+        target
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
     })
 }
 
@@ -88,7 +106,10 @@ fn parse_connection(line: &str) -> Option<(CallerSocket, u64)> {
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let host = Ipv4Addr::from(u32::from_str_radix(host, 16).ok()?.to_ne_bytes());
-    Some(SocketAddr::from((host, u16::from_str_radix(port, 16).ok()?)))
+    Some(SocketAddr::from((
+        host,
+        u16::from_str_radix(port, 16).ok()?,
+    )))
 }
 
 #[cfg(test)]
@@ -111,6 +132,11 @@ mod tests {
         assert!(callers.find(from, to).await.is_none());
 
         own.set_supervisor(std::os::unix::process::parent_id());
-        assert!(callers.find(from, to).await.is_some_and(|found| Arc::ptr_eq(&found, &own)));
+        assert!(
+            callers
+                .find(from, to)
+                .await
+                .is_some_and(|found| Arc::ptr_eq(&found, &own))
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Carries UDP datagrams between nodes.
 //!
-//! A datagram leaves through the socket of its sender's relay. So the receiver sees the address that the sender
-//! advertises, and its answer passes a relay, too. Datagrams of other programs are dropped.
+//! A datagram leaves through the socket of its sender's relay. So the receiver sees the address
+//! that the sender advertises, and its answer passes a relay, too. Datagrams of other programs are
+//! dropped.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -35,14 +36,19 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         // An error reports an earlier datagram that did not arrive.
-        let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else { continue };
-        let Some(sender) = senders.lock().get(&from).cloned() else { continue };
+        let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else {
+            continue;
+        };
+        let Some(sender) = senders.lock().get(&from).cloned() else {
+            continue;
+        };
         while on_their_way.try_join_next().is_some() {}
         let conditions = port.node.conditions();
         if conditions.blocked || conditions.loses() || on_their_way.len() >= MAX_DATAGRAMS {
             continue;
         }
-        let due = transmit(Some(&sender.node), Some(&port.node), length, Instant::now()) + conditions.delay;
+        let due = transmit(Some(&sender.node), Some(&port.node), length, Instant::now())
+            + conditions.delay;
         let datagram = buffer[..length].to_vec();
         let target = port.node.target;
         on_their_way.spawn(async move {

@@ -17,8 +17,8 @@ use super::streams;
 /// Relays listen on the loopback addresses that follow this one.
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 0);
 
-/// A network of relays. It has a thread of its own, so that a busy caller adds no delay. When it is dropped, all relays
-/// close, and all streams through them end.
+/// A network of relays. It has a thread of its own, so that a busy caller adds no delay. When it is
+/// dropped, all relays close, and all streams through them end.
 #[derive(Debug)]
 pub struct RelayNetwork {
     runtime: Handle,
@@ -40,7 +40,9 @@ impl RelayNetwork {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (running, dropped) = oneshot::channel();
-        std::thread::Builder::new().name("relay".to_owned()).spawn(move || runtime.block_on(dropped))?;
+        std::thread::Builder::new()
+            .name("relay".to_owned())
+            .spawn(move || runtime.block_on(dropped))?;
         Ok(Self {
             runtime: handle,
             conditions: Mutex::new(LinkConditions::FINE),
@@ -57,8 +59,12 @@ impl RelayNetwork {
     /// The relay cannot listen on the number of that port.
     pub fn add(&self, target: SocketAddr) -> io::Result<Arc<NodeRelay>> {
         let mut nodes = self.callers.nodes.lock();
-        let number = u16::try_from(nodes.len() + 1).map_err(|_| io::Error::from(io::ErrorKind::AddrNotAvailable))?;
-        let address = SocketAddr::from((Ipv4Addr::from(BASE_ADDRESS.to_bits() + u32::from(number)), target.port()));
+        let number = u16::try_from(nodes.len() + 1)
+            .map_err(|_| io::Error::from(io::ErrorKind::AddrNotAvailable))?;
+        let address = SocketAddr::from((
+            Ipv4Addr::from(BASE_ADDRESS.to_bits() + u32::from(number)),
+            target.port(),
+        ));
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let socket = std::net::UdpSocket::bind(address)?;
@@ -67,15 +73,24 @@ impl RelayNetwork {
         let _entered = self.runtime.enter();
         let listener = TcpListener::from_std(listener)?;
         let node = Arc::new(NodeRelay::new(address, target, *self.conditions.lock()));
-        let port = DatagramPort { node: Arc::clone(&node), socket: Arc::new(UdpSocket::from_std(socket)?) };
+        let port = DatagramPort {
+            node: Arc::clone(&node),
+            socket: Arc::new(UdpSocket::from_std(socket)?),
+        };
         nodes.push(Arc::clone(&node));
         self.ports.lock().insert(target, port.clone());
-        self.runtime.spawn(streams::serve(listener, Arc::clone(&node), Arc::clone(&self.callers)));
-        self.runtime.spawn(datagrams::serve(port, Arc::clone(&self.ports)));
+        self.runtime.spawn(streams::serve(
+            listener,
+            Arc::clone(&node),
+            Arc::clone(&self.callers),
+        ));
+        self.runtime
+            .spawn(datagrams::serve(port, Arc::clone(&self.ports)));
         Ok(node)
     }
 
-    /// Changes the conditions of one node. Nodes are numbered from 0, in the order in which they were added.
+    /// Changes the conditions of one node. Nodes are numbered from 0, in the order in which they
+    /// were added.
     pub fn set(&self, node: usize, conditions: LinkConditions) {
         self.callers.nodes.lock()[node].set(conditions);
     }
@@ -108,7 +123,13 @@ mod tests {
         assert_eq!(called.read_u8().await.unwrap(), 1);
         called.write_u16(2).await.unwrap();
         assert_eq!(caller.read_u16().await.unwrap(), 2);
-        assert_eq!(relay.bytes(), RelayedBytes { sent: 2, received: 1 });
+        assert_eq!(
+            relay.bytes(),
+            RelayedBytes {
+                sent: 2,
+                received: 1
+            }
+        );
 
         drop(network);
         assert!(caller.read_u8().await.is_err());
@@ -122,11 +143,30 @@ mod tests {
         let receiver = bind().await;
         let from = network.add(sender.local_addr().unwrap()).unwrap();
         let to = network.add(receiver.local_addr().unwrap()).unwrap();
-        bind().await.send_to(b"stranger", to.address()).await.unwrap();
+        bind()
+            .await
+            .send_to(b"stranger", to.address())
+            .await
+            .unwrap();
         sender.send_to(b"node", to.address()).await.unwrap();
 
-        assert_eq!(receiver.recv_from(&mut [0; 16]).await.unwrap(), (4, from.address()));
-        assert_eq!(from.bytes(), RelayedBytes { sent: 4, received: 0 });
-        assert_eq!(to.bytes(), RelayedBytes { sent: 0, received: 4 });
+        assert_eq!(
+            receiver.recv_from(&mut [0; 16]).await.unwrap(),
+            (4, from.address())
+        );
+        assert_eq!(
+            from.bytes(),
+            RelayedBytes {
+                sent: 4,
+                received: 0
+            }
+        );
+        assert_eq!(
+            to.bytes(),
+            RelayedBytes {
+                sent: 0,
+                received: 4
+            }
+        );
     }
 }

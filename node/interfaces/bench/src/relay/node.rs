@@ -1,4 +1,5 @@
-//! The state of one node's relay, and the time at which bytes pass it. The time is an argument, and nothing here waits.
+//! The state of one node's relay, and the time at which bytes pass it. The time is an argument, and
+//! nothing here waits.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -24,11 +25,19 @@ pub struct LinkConditions {
 
 impl LinkConditions {
     /// Everything passes at once.
-    pub const FINE: Self = Self { delay: Duration::ZERO, bandwidth: None, loss: 0.0, blocked: false };
+    pub const FINE: Self = Self {
+        delay: Duration::ZERO,
+        bandwidth: None,
+        loss: 0.0,
+        blocked: false,
+    };
 
     /// A network whose only flaw is this round trip.
     pub fn with_round_trip(round_trip: Duration) -> Self {
-        Self { delay: round_trip / 2, ..Self::FINE }
+        Self {
+            delay: round_trip / 2,
+            ..Self::FINE
+        }
     }
 
     pub(super) fn loses(self) -> bool {
@@ -79,14 +88,18 @@ impl NodeRelay {
         self.conditions.send_replace(conditions);
     }
 
-    /// Names the parent of the node's process, once. Streams that its children open then count for this node.
+    /// Names the parent of the node's process, once. Streams that its children open then count for
+    /// this node.
     pub fn set_supervisor(&self, process: u32) {
         self.supervisor.get_or_init(|| process);
     }
 
     /// What has passed so far.
     pub fn bytes(&self) -> RelayedBytes {
-        RelayedBytes { sent: self.uplink.lock().bytes, received: self.downlink.lock().bytes }
+        RelayedBytes {
+            sent: self.uplink.lock().bytes,
+            received: self.downlink.lock().bytes,
+        }
     }
 
     pub(super) fn conditions(&self) -> LinkConditions {
@@ -95,15 +108,32 @@ impl NodeRelay {
 
     pub(super) async fn until_unblocked(&self) {
         // The wait cannot fail, because `self` has the sender.
-        let _ = self.conditions.subscribe().wait_for(|conditions| !conditions.blocked).await;
+        let _ = self
+            .conditions
+            .subscribe()
+            .wait_for(|conditions| !conditions.blocked)
+            .await;
     }
 }
 
-/// Counts `length` bytes, and returns when they have passed the sender's uplink and the receiver's downlink. The delay
-/// comes after that. An end that is `None` is unknown, and has no limit.
-pub(super) fn transmit(from: Option<&NodeRelay>, to: Option<&NodeRelay>, length: usize, now: Instant) -> Instant {
-    let sent = from.map(|node| node.uplink.lock().push(length, node.conditions().bandwidth, now));
-    let received = to.map(|node| node.downlink.lock().push(length, node.conditions().bandwidth, now));
+/// Counts `length` bytes, and returns when they have passed the sender's uplink and the receiver's
+/// downlink. The delay comes after that. An end that is `None` is unknown, and has no limit.
+pub(super) fn transmit(
+    from: Option<&NodeRelay>,
+    to: Option<&NodeRelay>,
+    length: usize,
+    now: Instant,
+) -> Instant {
+    let sent = from.map(|node| {
+        node.uplink
+            .lock()
+            .push(length, node.conditions().bandwidth, now)
+    });
+    let received = to.map(|node| {
+        node.downlink
+            .lock()
+            .push(length, node.conditions().bandwidth, now)
+    });
     sent.max(received).unwrap_or(now)
 }
 
@@ -118,8 +148,11 @@ struct LinkQueue {
 impl LinkQueue {
     fn push(&mut self, length: usize, bandwidth: Option<NonZeroU64>, now: Instant) -> Instant {
         self.bytes += length as u64;
-        let start = self.busy_until.map_or(now, |busy_until| busy_until.max(now));
-        self.busy_until = bandwidth.map(|rate| start + Duration::from_secs_f64(length as f64 / rate.get() as f64));
+        let start = self
+            .busy_until
+            .map_or(now, |busy_until| busy_until.max(now));
+        self.busy_until = bandwidth
+            .map(|rate| start + Duration::from_secs_f64(length as f64 / rate.get() as f64));
         self.busy_until.unwrap_or(now)
     }
 }
@@ -136,25 +169,52 @@ pub(super) mod tests {
     }
 
     pub fn limited(bandwidth: u64) -> LinkConditions {
-        LinkConditions { bandwidth: NonZeroU64::new(bandwidth), ..LinkConditions::FINE }
+        LinkConditions {
+            bandwidth: NonZeroU64::new(bandwidth),
+            ..LinkConditions::FINE
+        }
     }
 
     #[test]
     fn all_that_a_node_sends_shares_its_bandwidth() {
         let [sender, first, second] = [limited(1_000); 3].map(relay);
         let now = Instant::now();
-        assert_eq!(transmit(Some(&sender), Some(&first), 1_000, now), now + SECOND);
-        assert_eq!(transmit(Some(&sender), Some(&second), 1_000, now), now + 2 * SECOND);
-        assert_eq!(sender.bytes(), RelayedBytes { sent: 2_000, received: 0 });
+        assert_eq!(
+            transmit(Some(&sender), Some(&first), 1_000, now),
+            now + SECOND
+        );
+        assert_eq!(
+            transmit(Some(&sender), Some(&second), 1_000, now),
+            now + 2 * SECOND
+        );
+        assert_eq!(
+            sender.bytes(),
+            RelayedBytes {
+                sent: 2_000,
+                received: 0
+            }
+        );
     }
 
     #[test]
     fn all_that_a_node_receives_shares_its_bandwidth() {
         let [receiver, other] = [limited(1_000); 2].map(relay);
         let now = Instant::now();
-        assert_eq!(transmit(Some(&other), Some(&receiver), 1_000, now), now + SECOND);
-        assert_eq!(transmit(None, Some(&receiver), 1_000, now), now + 2 * SECOND);
-        assert_eq!(receiver.bytes(), RelayedBytes { sent: 0, received: 2_000 });
+        assert_eq!(
+            transmit(Some(&other), Some(&receiver), 1_000, now),
+            now + SECOND
+        );
+        assert_eq!(
+            transmit(None, Some(&receiver), 1_000, now),
+            now + 2 * SECOND
+        );
+        assert_eq!(
+            receiver.bytes(),
+            RelayedBytes {
+                sent: 0,
+                received: 2_000
+            }
+        );
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Carries TCP streams through a delay line.
 //!
-//! One half reads pieces and notes when each is due, and the other half writes them at that time. So many pieces are on
-//! their way at once, and the delay does not limit the throughput. The reading half waits for the bandwidth and for room
-//! in the line. TCP passes that wait on to the sender.
+//! One half reads pieces and notes when each is due, and the other half writes them at that time.
+//! So many pieces are on their way at once, and the delay does not limit the throughput. The
+//! reading half waits for the bandwidth and for room in the line. TCP passes that wait on to the
+//! sender.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -19,11 +20,13 @@ use super::node::{NodeRelay, transmit};
 
 /// The streams of a node take turns with pieces of this size.
 const MAX_PIECE: usize = 16 << 10;
-/// Pieces in one direction of one stream: at most 32 MiB, which allows 300 MB/s at a round trip of 200 ms.
+/// Pieces in one direction of one stream: at most 32 MiB, which allows 300 MB/s at a round trip of
+/// 200 ms.
 const MAX_PIECES: usize = 2_048;
 /// Streams to one node at a time.
 const MAX_STREAMS: usize = 4_096;
-/// The next piece is read this long before the link is free, so that a late timer wastes no bandwidth.
+/// The next piece is read this long before the link is free, so that a late timer wastes no
+/// bandwidth.
 const READ_AHEAD: Duration = Duration::from_millis(5);
 /// The shortest time after which TCP sends a lost piece again.
 const RESENT_AFTER: Duration = Duration::from_millis(200);
@@ -32,7 +35,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The nodes at the two ends of a stream.
 struct RelayedStreamEnds {
-    /// Empty until it is found. The stream does not wait for that, because the wait would add to the delay.
+    /// Empty until it is found. The stream does not wait for that, because the wait would add to
+    /// the delay.
     caller: OnceLock<Arc<NodeRelay>>,
     called: Arc<NodeRelay>,
 }
@@ -59,14 +63,24 @@ pub async fn serve(listener: TcpListener, called: Arc<NodeRelay>, callers: Arc<S
     }
 }
 
-async fn carry(mut near: TcpStream, from: SocketAddr, called: Arc<NodeRelay>, callers: Arc<StreamCallers>) {
+async fn carry(
+    mut near: TcpStream,
+    from: SocketAddr,
+    called: Arc<NodeRelay>,
+    callers: Arc<StreamCallers>,
+) {
     called.until_unblocked().await;
     // If the node does not listen, the stream ends, as it would without a relay.
-    let Ok(mut far) = TcpStream::connect(called.target).await else { return };
+    let Ok(mut far) = TcpStream::connect(called.target).await else {
+        return;
+    };
     if near.set_nodelay(true).and(far.set_nodelay(true)).is_err() {
         return;
     }
-    let ends = RelayedStreamEnds { caller: OnceLock::new(), called };
+    let ends = RelayedStreamEnds {
+        caller: OnceLock::new(),
+        called,
+    };
     let find_caller = async {
         if let Some(caller) = callers.find(from, ends.called.address()).await {
             ends.caller.get_or_init(|| caller);
@@ -98,8 +112,15 @@ async fn delay_line(
         {
             let passed = ends.transmit(direction, length);
             let conditions = ends.called.conditions();
-            let resent = if conditions.loses() { RESENT_AFTER } else { Duration::ZERO };
-            room.send((passed + conditions.delay + resent, buffer[..length].to_vec()));
+            let resent = if conditions.loses() {
+                RESENT_AFTER
+            } else {
+                Duration::ZERO
+            };
+            room.send((
+                passed + conditions.delay + resent,
+                buffer[..length].to_vec(),
+            ));
             until(passed - READ_AHEAD).await;
         }
         drop(line);
@@ -151,7 +172,10 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     fn ends(conditions: LinkConditions) -> RelayedStreamEnds {
-        RelayedStreamEnds { caller: OnceLock::new(), called: Arc::new(relay(conditions)) }
+        RelayedStreamEnds {
+            caller: OnceLock::new(),
+            called: Arc::new(relay(conditions)),
+        }
     }
 
     /// The time on the paused clock until `length` bytes have arrived unchanged.
@@ -159,7 +183,13 @@ mod tests {
         let sent: Vec<u8> = (0..=250).cycle().take(length).collect();
         let mut arrived = Vec::new();
         let begun = Instant::now();
-        delay_line(sent.as_slice(), &mut arrived, ends, StreamDirection::ToCalled).await;
+        delay_line(
+            sent.as_slice(),
+            &mut arrived,
+            ends,
+            StreamDirection::ToCalled,
+        )
+        .await;
         assert!(arrived == sent, "the bytes have changed");
         begun.elapsed()
     }
@@ -173,27 +203,44 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_time_for_the_bandwidth_adds_to_the_delay() {
-        let ends = ends(LinkConditions { delay: DELAY, ..limited(4 * MAX_PIECE as u64) });
-        assert_eq!(time_to_carry(&ends, 40 * MAX_PIECE).await, Duration::from_secs(10) + DELAY);
+        let ends = ends(LinkConditions {
+            delay: DELAY,
+            ..limited(4 * MAX_PIECE as u64)
+        });
+        assert_eq!(
+            time_to_carry(&ends, 40 * MAX_PIECE).await,
+            Duration::from_secs(10) + DELAY
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_uses_the_bandwidth_of_its_caller() {
         let ends = ends(LinkConditions::FINE);
-        let caller = ends.caller.get_or_init(|| Arc::new(relay(limited(MAX_PIECE as u64))));
-        assert_eq!(time_to_carry(&ends, 3 * MAX_PIECE).await, Duration::from_secs(3));
+        let caller = ends
+            .caller
+            .get_or_init(|| Arc::new(relay(limited(MAX_PIECE as u64))));
+        assert_eq!(
+            time_to_carry(&ends, 3 * MAX_PIECE).await,
+            Duration::from_secs(3)
+        );
         assert_eq!(caller.bytes().sent, ends.called.bytes().received);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lost_piece_arrives_late() {
-        let ends = ends(LinkConditions { loss: 1.0, ..LinkConditions::FINE });
+        let ends = ends(LinkConditions {
+            loss: 1.0,
+            ..LinkConditions::FINE
+        });
         assert_eq!(time_to_carry(&ends, 1).await, RESENT_AFTER);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_blocked_stream_goes_on_after_the_block() {
-        let ends = ends(LinkConditions { blocked: true, ..LinkConditions::FINE });
+        let ends = ends(LinkConditions {
+            blocked: true,
+            ..LinkConditions::FINE
+        });
         let unblock = async {
             sleep(HOUR).await;
             ends.called.set(LinkConditions::FINE);
@@ -207,6 +254,9 @@ mod tests {
         let (to, _unread) = duplex(1);
         let endless = delay_line(tokio::io::repeat(0), to, &ends, StreamDirection::ToCalled);
         assert!(timeout(HOUR, endless).await.is_err());
-        assert_eq!(ends.called.bytes().received, ((MAX_PIECES + 1) * MAX_PIECE) as u64);
+        assert_eq!(
+            ends.called.bytes().received,
+            ((MAX_PIECES + 1) * MAX_PIECE) as u64
+        );
     }
 }

@@ -15,7 +15,11 @@ pub const SUBCOMMAND: &str = "scaling";
 
 /// Measure clusters with a slow network between their nodes, and print a table in Markdown.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench scaling", bin_name = "callboard bench scaling", version)]
+#[command(
+    name = "callboard bench scaling",
+    bin_name = "callboard bench scaling",
+    version
+)]
 pub struct ScalingBenchArgs {
     /// The callboard binary to measure [default: the one beside this program]
     #[arg(long, value_name = "PATH")]
@@ -61,9 +65,15 @@ impl ScalingBenchArgs {
 
 fn round_trip(text: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_millis(2)..=Duration::from_secs(1);
-    parse_go_duration(text).ok().filter(|time| allowed.contains(time)).ok_or("give a time from 2ms to 1s")
+    parse_go_duration(text)
+        .ok()
+        .filter(|time| allowed.contains(time))
+        .ok_or("give a time from 2ms to 1s")
 }
 
 fn bandwidth(text: &str) -> Result<NonZeroU64, &'static str> {
-    quantity::parse(text).ok().and_then(NonZeroU64::new).ok_or("give a size above 0, such as 500k or 2M")
+    quantity::parse(text)
+        .ok()
+        .and_then(NonZeroU64::new)
+        .ok_or("give a size above 0, such as 500k or 2M")
 }

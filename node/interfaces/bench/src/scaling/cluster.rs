@@ -22,7 +22,8 @@ use crate::relay::{LinkConditions, NodeRelay, RelayNetwork};
 use crate::scenario::SidecarTarget;
 use crate::wire::PreparedRequest;
 
-/// Nodes listen for each other on the loopback addresses that follow this one. No outgoing connection takes a port there.
+/// Nodes listen for each other on the loopback addresses that follow this one. No outgoing
+/// connection takes a port there.
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 78, 0, 0);
 /// How long all moves after a change may take.
 const SETTLE_TIME: Duration = Duration::from_secs(300);
@@ -57,7 +58,8 @@ pub struct RelayedNode {
 #[derive(Debug)]
 pub struct RelayedCluster<'a> {
     pub nodes: Vec<RelayedNode>,
-    /// For the nodes that start from here on. Unlike a flag, a variable does not stop an older binary.
+    /// For the nodes that start from here on. Unlike a flag, a variable does not stop an older
+    /// binary.
     pub variables: Vec<(String, String)>,
     /// The name of the cluster, and the id of all apps.
     id: String,
@@ -83,8 +85,15 @@ impl<'a> RelayedCluster<'a> {
             ..BenchArgs::parse_from(["callboard bench"])
         };
         let place = BenchPlace::add_empty(&args, env, places)?;
-        let mut cluster =
-            Self { nodes: Vec::new(), variables: Vec::new(), id: place::next_id(), args, env, network, place };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            variables: Vec::new(),
+            id: place::next_id(),
+            args,
+            env,
+            network,
+            place,
+        };
         // The data is removed after the stop, so a node needs no time to hand it over.
         cluster.default_flag("--dapr-graceful-shutdown-seconds", "1");
         Ok(cluster)
@@ -92,7 +101,12 @@ impl<'a> RelayedCluster<'a> {
 
     /// Gives a flag to the nodes that start from here on, unless the user has given it.
     pub fn default_flag(&mut self, flag: &str, value: &str) {
-        if !self.args.node_flags.iter().any(|given| given.split('=').next() == Some(flag)) {
+        if !self
+            .args
+            .node_flags
+            .iter()
+            .any(|given| given.split('=').next() == Some(flag))
+        {
             self.args.node_flags.push(format!("{flag}={value}"));
         }
     }
@@ -118,7 +132,10 @@ impl<'a> RelayedCluster<'a> {
         let number = u32::try_from(self.nodes.len())? + 1;
         let host = Ipv4Addr::from(BASE_ADDRESS.to_bits() + number);
         let port = TcpListener::bind((host, 0))?.local_addr()?.port();
-        let relay = self.network.add((host, port).into()).context("open a relay")?;
+        let relay = self
+            .network
+            .add((host, port).into())
+            .context("open a relay")?;
         let (role, app) = match duty {
             NodeDuty::Storage => ("storage", None),
             NodeDuty::StorageWithApp => ("storage", Some(EchoProtocol::Http)),
@@ -131,12 +148,30 @@ impl<'a> RelayedCluster<'a> {
             format!("--dapr-internal-grpc-port={port}"),
             format!("--advertise={}", relay.address().ip()),
         ];
-        flags.extend(self.nodes.first().map(|first| format!("--join={}", first.relay.address())));
+        flags.extend(
+            self.nodes
+                .first()
+                .map(|first| format!("--join={}", first.relay.address())),
+        );
         let name = format!("node-{number}");
-        let launch = BenchNodeLaunch { app_id: &self.id, name: &name, flags, app };
+        let launch = BenchNodeLaunch {
+            app_id: &self.id,
+            name: &name,
+            flags,
+            app,
+        };
         let started = |supervisor| relay.set_supervisor(supervisor);
-        let (target, metrics) = self.place.start_apart(&self.args, self.env, &launch, &self.variables, started).await?;
-        let node = RelayedNode { name, duty, target, metrics, relay };
+        let (target, metrics) = self
+            .place
+            .start_apart(&self.args, self.env, &launch, &self.variables, started)
+            .await?;
+        let node = RelayedNode {
+            name,
+            duty,
+            target,
+            metrics,
+            relay,
+        };
         self.nodes.push(node.clone());
         Ok(node)
     }
@@ -152,18 +187,45 @@ impl<'a> RelayedCluster<'a> {
 
     /// Asks the cluster API of the first node.
     pub async fn get(&self, route: &str) -> anyhow::Result<Value> {
-        let address = self.nodes.first().context("the cluster has no node")?.target.dapr;
-        let request = http::request("GET", &format!("/cluster/v1/{route}"), &address.to_string(), &[], b"");
-        let (status, body) = http::ask(address, &request).await.with_context(|| format!("ask for {route}"))?;
+        let address = self
+            .nodes
+            .first()
+            .context("the cluster has no node")?
+            .target
+            .dapr;
+        let request = http::request(
+            "GET",
+            &format!("/cluster/v1/{route}"),
+            &address.to_string(),
+            &[],
+            b"",
+        );
+        let (status, body) = http::ask(address, &request)
+            .await
+            .with_context(|| format!("ask for {route}"))?;
         ensure!(status == 200, "ask for {route}: status {status}");
         Ok(serde_json::from_slice(&body)?)
     }
 
-    /// Changes the cluster through its first node. That runs under this user, so it asks for no token.
+    /// Changes the cluster through its first node. That runs under this user, so it asks for no
+    /// token.
     pub async fn put(&self, route: &str) -> anyhow::Result<()> {
-        let address = self.nodes.first().context("the cluster has no node")?.target.dapr;
-        let request = http::request("PUT", &format!("/cluster/v1/{route}"), &address.to_string(), &[], b"");
-        let (status, _) = http::ask(address, &request).await.with_context(|| format!("put {route}"))?;
+        let address = self
+            .nodes
+            .first()
+            .context("the cluster has no node")?
+            .target
+            .dapr;
+        let request = http::request(
+            "PUT",
+            &format!("/cluster/v1/{route}"),
+            &address.to_string(),
+            &[],
+            b"",
+        );
+        let (status, _) = http::ask(address, &request)
+            .await
+            .with_context(|| format!("put {route}"))?;
         ensure!(status == 204, "put {route}: status {status}");
         Ok(())
     }
@@ -171,10 +233,18 @@ impl<'a> RelayedCluster<'a> {
     async fn settle(&self) -> anyhow::Result<()> {
         let begun = Instant::now();
         let mut last_change = begun;
-        // A new node gets its share of the leaders only after this time, and the status does not count that as a move.
-        let balanced_after = if self.nodes.len() > 1 { LivenessConfig::default().settle } else { Duration::ZERO };
+        // A new node gets its share of the leaders only after this time, and the status does not
+        // count that as a move.
+        let balanced_after = if self.nodes.len() > 1 {
+            LivenessConfig::default().settle
+        } else {
+            Duration::ZERO
+        };
         while last_change.elapsed() < QUIET_TIME || begun.elapsed() < balanced_after + QUIET_TIME {
-            ensure!(begun.elapsed() < SETTLE_TIME, "the cluster did not come to rest within {SETTLE_TIME:?}");
+            ensure!(
+                begun.elapsed() < SETTLE_TIME,
+                "the cluster did not come to rest within {SETTLE_TIME:?}"
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
             if !self.is_at_rest().await.unwrap_or(false) {
                 last_change = Instant::now();
@@ -186,13 +256,19 @@ impl<'a> RelayedCluster<'a> {
     /// Whether all nodes are up, each storage node has copies, and nothing moves.
     async fn is_at_rest(&self) -> anyhow::Result<bool> {
         let status = self.get("status").await?;
-        let is_owned = status["partitions"]["unowned"].as_array().is_some_and(Vec::is_empty);
+        let is_owned = status["partitions"]["unowned"]
+            .as_array()
+            .is_some_and(Vec::is_empty);
         if status["nodes"]["up"] != self.nodes.len() || place::is_changing(&status) || !is_owned {
             return Ok(false);
         }
         let listed = self.get("nodes").await?;
-        let nodes = listed["nodes"].as_array().context("the answer has no nodes")?;
-        Ok(nodes.iter().all(|node| node["role"] != "storage" || node["holds"] != 0))
+        let nodes = listed["nodes"]
+            .as_array()
+            .context("the answer has no nodes")?;
+        Ok(nodes
+            .iter()
+            .all(|node| node["role"] != "storage" || node["holds"] != 0))
     }
 }
 
@@ -203,7 +279,12 @@ pub async fn send_once(
     connections: usize,
 ) -> anyhow::Result<LoadOutcome> {
     let plan = closed_loop(to, requests, connections, SEND_TIME);
-    run_without_errors(LoadPlan { warm_up: Duration::ZERO, repeat: RepeatMode::Once, ..plan }).await
+    run_without_errors(LoadPlan {
+        warm_up: Duration::ZERO,
+        repeat: RepeatMode::Once,
+        ..plan
+    })
+    .await
 }
 
 /// A closed loop whose warm-up is a fifth of its duration.
@@ -214,14 +295,30 @@ pub fn closed_loop(
     duration: Duration,
 ) -> LoadPlan {
     let arrival = ArrivalModel::Closed;
-    LoadPlan { to, requests, connections, arrival, warm_up: duration / 5, duration, repeat: RepeatMode::Forever }
+    LoadPlan {
+        to,
+        requests,
+        connections,
+        arrival,
+        warm_up: duration / 5,
+        duration,
+        repeat: RepeatMode::Forever,
+    }
 }
 
 /// Runs a plan. A figure of a run with errors would mislead, so an error fails the row.
 pub async fn run_without_errors(plan: LoadPlan) -> anyhow::Result<LoadOutcome> {
     let outcome = load::run_on_threads(plan, 1).await?;
-    let LoadOutcome { refused, broken, .. } = &outcome;
-    ensure!(outcome.errors() == 0, "{broken} requests had no answer; refused, by status: {refused:?}");
-    ensure!(!outcome.latencies.is_empty(), "no request was counted; give a longer --duration");
+    let LoadOutcome {
+        refused, broken, ..
+    } = &outcome;
+    ensure!(
+        outcome.errors() == 0,
+        "{broken} requests had no answer; refused, by status: {refused:?}"
+    );
+    ensure!(
+        !outcome.latencies.is_empty(),
+        "no request was counted; give a longer --duration"
+    );
     Ok(outcome)
 }

@@ -1,5 +1,5 @@
-//! What changes when a cluster gets more nodes: the spread of the writes, the wait for splits, the rate of turns, and
-//! the idle traffic.
+//! What changes when a cluster gets more nodes: the spread of the writes, the wait for splits, the
+//! rate of turns, and the idle traffic.
 //!
 //! These networks have no delay, because the figures do not depend on it.
 
@@ -10,7 +10,9 @@ use anyhow::{Context, ensure};
 use callboard_util::human;
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once};
+use super::cluster::{
+    NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
+};
 use super::row::ScalingCell;
 use crate::counters;
 use crate::relay::{LinkConditions, RelayedBytes};
@@ -24,7 +26,8 @@ pub const MANY_NODES: usize = 9;
 pub const FEW_GATEWAYS: usize = 10;
 /// The actors or keys that get one write each. With these, chance changes a share by about 0.01.
 const SPREAD_WRITES: usize = 3_000;
-/// The value that a turn writes. With the default bandwidth, nine nodes commit so few that two cores suffice.
+/// The value that a turn writes. With the default bandwidth, nine nodes commit so few that two
+/// cores suffice.
 const LARGE_VALUE: usize = 16_000;
 /// More connections would only lengthen the queues of the links, in which the heartbeats wait, too.
 const CONNECTIONS_PER_NODE: usize = 4;
@@ -36,43 +39,71 @@ metadata: { name: statestore }
 spec: { type: state.callboard, version: v1, metadata: [{ name: partitionBy, value: key }] }
 ";
 
-/// The share of all writes that the busiest node stores, for actors and for a state store that places each key by itself.
+/// The share of all writes that the busiest node stores, for actors and for a state store that
+/// places each key by itself.
 pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
     let resources = tempfile::TempDir::new().context("make a folder for the resources")?;
-    std::fs::write(resources.path().join("store.yaml"), SPREAD_STORE).context("write a Component")?;
+    std::fs::write(resources.path().join("store.yaml"), SPREAD_STORE)
+        .context("write a Component")?;
     cluster.default_flag("--resources-path", &resources.path().to_string_lossy());
     cluster.grow(NodeDuty::StorageWithApp, 1).await?;
     cluster.grow(NodeDuty::StorageWithApp, MANY_NODES).await?;
     let status = cluster.get("status").await?;
-    let copies = status["replicas"].as_f64().context("the status has no number of copies")?;
+    let copies = status["replicas"]
+        .as_f64()
+        .context("the status has no number of copies")?;
     let actors = copies * largest_part_of_entries(&cluster, Scenario::ReadWrite).await?;
     let store = copies * largest_part_of_entries(&cluster, Scenario::State).await?;
     let even = copies / MANY_NODES as f64;
     Ok(ScalingCell {
         figure: format!("{actors:.2}; {store:.2}"),
-        details: format!("actors; a spread store. Even: {even:.2}. {} partitions", status["partitions"]["total"]),
+        details: format!(
+            "actors; a spread store. Even: {even:.2}. {} partitions",
+            status["partitions"]["total"]
+        ),
     })
 }
 
-/// Sends the writes, and returns the busiest node's part of the entries that all nodes have added to their logs.
-async fn largest_part_of_entries(cluster: &RelayedCluster<'_>, scenario: Scenario) -> anyhow::Result<f64> {
-    let target = SidecarTarget { actors: SPREAD_WRITES, ..cluster.nodes[0].target.clone() };
+/// Sends the writes, and returns the busiest node's part of the entries that all nodes have added
+/// to their logs.
+async fn largest_part_of_entries(
+    cluster: &RelayedCluster<'_>,
+    scenario: Scenario,
+) -> anyhow::Result<f64> {
+    let target = SidecarTarget {
+        actors: SPREAD_WRITES,
+        ..cluster.nodes[0].target.clone()
+    };
     let writes = scenario::requests(scenario, &target).context(scenario.needs())?;
     let before = log_entries(cluster).await?;
     send_once(cluster.addresses(), writes, cluster.nodes.len()).await?;
     let after = log_entries(cluster).await?;
-    let added: Vec<f64> = after.iter().zip(before).map(|(after, before)| after - before).collect();
+    let added: Vec<f64> = after
+        .iter()
+        .zip(before)
+        .map(|(after, before)| after - before)
+        .collect();
     Ok(added.iter().copied().fold(0.0, f64::max) / added.iter().sum::<f64>())
 }
 
 async fn log_entries(cluster: &RelayedCluster<'_>) -> anyhow::Result<Vec<f64>> {
-    futures_util::future::try_join_all(cluster.nodes.iter().map(|node| counters::log_entries(node.metrics))).await
+    futures_util::future::try_join_all(
+        cluster
+            .nodes
+            .iter()
+            .map(|node| counters::log_entries(node.metrics)),
+    )
+    .await
 }
 
 /// The longest wait of a turn while the partitions double, and that without a split.
-pub async fn split_wait(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn split_wait(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.grow(NodeDuty::StorageWithApp, FEW_NODES).await?;
-    let turns = scenario::requests(Scenario::ReadWrite, &cluster.nodes[0].target).context("the node has no app")?;
+    let turns = scenario::requests(Scenario::ReadWrite, &cluster.nodes[0].target)
+        .context("the node has no app")?;
     let load = || {
         run_without_errors(closed_loop(
             cluster.addresses(),
@@ -81,34 +112,49 @@ pub async fn split_wait(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>
             args.duration,
         ))
     };
-    let count =
-        async || cluster.get("status").await?["partitions"]["total"].as_u64().context("no number of partitions");
+    let count = async || {
+        cluster.get("status").await?["partitions"]["total"]
+            .as_u64()
+            .context("no number of partitions")
+    };
     let (before, at_rest) = (count().await?, load().await?);
     let split = async {
         // After the warm-up.
         tokio::time::sleep(args.duration / 4).await;
-        cluster.put(&format!("partitions?count={}", 2 * before)).await
+        cluster
+            .put(&format!("partitions?count={}", 2 * before))
+            .await
     };
     let (splitting, ()) = tokio::try_join!(load(), split)?;
     let after = count().await?;
-    ensure!(after == 2 * before, "the splits have outlasted the load; give a longer --duration");
-    let [splitting, at_rest] = [splitting, at_rest].map(|outcome| outcome.latencies.summary().max / 1e3);
+    ensure!(
+        after == 2 * before,
+        "the splits have outlasted the load; give a longer --duration"
+    );
+    let [splitting, at_rest] =
+        [splitting, at_rest].map(|outcome| outcome.latencies.summary().max / 1e3);
     Ok(ScalingCell {
         figure: format!("{splitting:.0}"),
         details: format!("from {before} to {after} partitions; {at_rest:.0} without a split"),
     })
 }
 
-/// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit. The details have
-/// the rate at each size on the way.
-pub async fn limited_turns(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+/// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit.
+/// The details have the rate at each size on the way.
+pub async fn limited_turns(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     let few = limited_rate(args, &mut cluster, FEW_NODES).await?;
     let (mut many, mut curve) = (few, vec![few.to_string()]);
     for nodes in (FEW_NODES..=MANY_NODES).step_by(2).skip(1) {
         many = limited_rate(args, &mut cluster, nodes).await?;
         curve.push(many.to_string());
     }
-    Ok(ScalingCell { figure: format!("{:.2}", many.rate / few.rate), details: curve.join("; ") })
+    Ok(ScalingCell {
+        figure: format!("{:.2}", many.rate / few.rate),
+        details: curve.join("; "),
+    })
 }
 
 /// One run with a limited bandwidth.
@@ -117,16 +163,27 @@ struct LimitedRun {
     nodes: usize,
     /// Turns per second.
     rate: f64,
-    /// The part of its bandwidth that the busiest link has used. If it is far below 1, something else was the limit.
+    /// The part of its bandwidth that the busiest link has used. If it is far below 1, something
+    /// else was the limit.
     fullness: f64,
-    /// The bytes that all nodes have sent for each byte of a value. Three copies need 2; more is sent repeatedly.
+    /// The bytes that all nodes have sent for each byte of a value. Three copies need 2; more is
+    /// sent repeatedly.
     amplification: f64,
 }
 
 impl fmt::Display for LimitedRun {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { nodes, rate, fullness, amplification } = self;
-        write!(out, "{nodes} nodes {rate:.0}/s, {:.0} % full, sent {amplification:.1} times", 100.0 * fullness)
+        let Self {
+            nodes,
+            rate,
+            fullness,
+            amplification,
+        } = self;
+        write!(
+            out,
+            "{nodes} nodes {rate:.0}/s, {:.0} % full, sent {amplification:.1} times",
+            100.0 * fullness
+        )
     }
 }
 
@@ -137,24 +194,48 @@ async fn limited_rate(
     nodes: usize,
 ) -> anyhow::Result<LimitedRun> {
     cluster.grow(NodeDuty::StorageWithApp, nodes).await?;
-    // The last node has actor ids of its own. So no actor is active in an app that was chosen before the growth.
+    // The last node has actor ids of its own. So no actor is active in an app that was chosen
+    // before the growth.
     let target = &cluster.nodes[nodes - 1].target;
-    let turns: Arc<[_]> = (0..target.actors).map(|actor| target.fill(actor, LARGE_VALUE).into()).collect();
-    let plan = closed_loop(cluster.addresses(), turns, CONNECTIONS_PER_NODE * nodes, args.duration);
+    let turns: Arc<[_]> = (0..target.actors)
+        .map(|actor| target.fill(actor, LARGE_VALUE).into())
+        .collect();
+    let plan = closed_loop(
+        cluster.addresses(),
+        turns,
+        CONNECTIONS_PER_NODE * nodes,
+        args.duration,
+    );
 
-    cluster.set_network(LinkConditions { bandwidth: Some(args.bandwidth), ..LinkConditions::FINE });
-    let before: Vec<_> = cluster.nodes.iter().map(|node| node.relay.bytes()).collect();
+    cluster.set_network(LinkConditions {
+        bandwidth: Some(args.bandwidth),
+        ..LinkConditions::FINE
+    });
+    let before: Vec<_> = cluster
+        .nodes
+        .iter()
+        .map(|node| node.relay.bytes())
+        .collect();
     let warm_up = plan.warm_up;
-    let outcome = run_without_errors(plan).await.with_context(|| format!("{nodes} nodes"))?;
+    let outcome = run_without_errors(plan)
+        .await
+        .with_context(|| format!("{nodes} nodes"))?;
     let since = |(node, before): (&RelayedNode, RelayedBytes)| {
         let after = node.relay.bytes();
-        RelayedBytes { sent: after.sent - before.sent, received: after.received - before.received }
+        RelayedBytes {
+            sent: after.sent - before.sent,
+            received: after.received - before.received,
+        }
     };
     let carried: Vec<_> = cluster.nodes.iter().zip(before).map(since).collect();
     cluster.set_network(LinkConditions::FINE);
 
     let seconds = (warm_up + outcome.elapsed).as_secs_f64();
-    let most = carried.iter().map(|bytes| bytes.sent.max(bytes.received)).max().unwrap_or(0);
+    let most = carried
+        .iter()
+        .map(|bytes| bytes.sent.max(bytes.received))
+        .max()
+        .unwrap_or(0);
     let sent: u64 = carried.iter().map(|bytes| bytes.sent).sum();
     let rate = outcome.throughput();
     Ok(LimitedRun {
@@ -166,28 +247,44 @@ async fn limited_rate(
 }
 
 /// The idle traffic of a gateway among many to that among few.
-pub async fn idle_traffic(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn idle_traffic(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.grow(NodeDuty::Storage, FEW_NODES).await?;
     let few = idle_rate(args, &mut cluster, FEW_GATEWAYS).await?;
     let many = idle_rate(args, &mut cluster, usize::from(args.gateways)).await?;
     Ok(ScalingCell {
         figure: format!("{:.2}", many / few),
-        details: format!("{} kB/s to {} kB/s", human::rounded(many / 1e3), human::rounded(few / 1e3)),
+        details: format!(
+            "{} kB/s to {} kB/s",
+            human::rounded(many / 1e3),
+            human::rounded(few / 1e3)
+        ),
     })
 }
 
 /// The bytes per second that a gateway sends and receives, as the mean of all gateways.
-async fn idle_rate(args: &ScalingBenchArgs, cluster: &mut RelayedCluster<'_>, gateways: usize) -> anyhow::Result<f64> {
+async fn idle_rate(
+    args: &ScalingBenchArgs,
+    cluster: &mut RelayedCluster<'_>,
+    gateways: usize,
+) -> anyhow::Result<f64> {
     cluster.grow(NodeDuty::Gateway, gateways).await?;
     tokio::time::sleep(args.idle_after).await;
     let total = || {
-        let bytes = cluster.with_duty(NodeDuty::Gateway).map(|node| node.relay.bytes());
+        let bytes = cluster
+            .with_duty(NodeDuty::Gateway)
+            .map(|node| node.relay.bytes());
         bytes.map(|bytes| bytes.sent + bytes.received).sum::<u64>()
     };
     let before = total();
     tokio::time::sleep(args.duration).await;
     let carried = total() - before;
     let nodes = &cluster.get("status").await?["nodes"];
-    ensure!(nodes["up"] == cluster.nodes.len(), "not all nodes are up after the count: {nodes}");
+    ensure!(
+        nodes["up"] == cluster.nodes.len(),
+        "not all nodes are up after the count: {nodes}"
+    );
     Ok(carried as f64 / gateways as f64 / args.duration.as_secs_f64())
 }

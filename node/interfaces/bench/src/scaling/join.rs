@@ -1,11 +1,12 @@
 //! How long a second storage node takes to get its copies.
 //!
-//! The time begins with the start of its process, and ends when each of its replicas has applied all that the first node
-//! had applied before. The details show how much of it passed before the first replica of a partition existed. That part
-//! does not depend on the data.
+//! The time begins with the start of its process, and ends when each of its replicas has applied
+//! all that the first node had applied before. The details show how much of it passed before the
+//! first replica of a partition existed. That part does not depend on the data.
 //!
-//! The cluster has one partition, because only a few partitions move at a time: with more, the figure would depend on
-//! the place of the rows in that queue. The rows must arrive as a snapshot, as they do in a cluster that has run for long.
+//! The cluster has one partition, because only a few partitions move at a time: with more, the
+//! figure would depend on the place of the rows in that queue. The rows must arrive as a snapshot,
+//! as they do in a cluster that has run for long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ const ROWS_PER_REQUEST: usize = 1_000;
 /// The requests that are in memory at a time.
 const REQUESTS_PER_BATCH: usize = 100;
 
-/// A node purges a log when it flushes its state, if the log has 1,024 entries. With this memory, it flushes after 16 MiB
-/// of log.
+/// A node purges a log when it flushes its state, if the log has 1,024 entries. With this memory,
+/// it flushes after 16 MiB of log.
 const STORE_MEMORY: &str = "64Mi";
 const SMALL_WRITES: usize = 1_100;
 const LARGE_WRITES: usize = 17;
@@ -42,54 +43,97 @@ const PURGE_TIME: Duration = Duration::from_secs(2);
 const JOIN_TIME: Duration = Duration::from_secs(30 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn measure(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn measure(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.default_flag("--partitions", "1");
-    cluster.variables.push(("CALLBOARD_AUTO_SPLIT".to_owned(), "false".to_owned()));
-    cluster.variables.push(("CALLBOARD_STORE_MEMORY".to_owned(), STORE_MEMORY.to_owned()));
+    cluster
+        .variables
+        .push(("CALLBOARD_AUTO_SPLIT".to_owned(), "false".to_owned()));
+    cluster
+        .variables
+        .push(("CALLBOARD_STORE_MEMORY".to_owned(), STORE_MEMORY.to_owned()));
     cluster.grow(NodeDuty::Storage, 1).await?;
     let first = cluster.nodes[0].clone();
     purge_log(&first).await.context("fill the log")?;
-    write_rows(&first, args.join_rows).await.context("write the rows")?;
+    write_rows(&first, args.join_rows)
+        .await
+        .context("write the rows")?;
     let wanted = counters::applied_by_partition(first.metrics).await?;
-    ensure!(!wanted.is_empty(), "the first node shows no partition in its metrics");
+    ensure!(
+        !wanted.is_empty(),
+        "the first node shows no partition in its metrics"
+    );
 
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let begun = Instant::now();
     let joiner = cluster.add(NodeDuty::Storage).await?;
     until_applied(&joiner, |applied| !applied.is_empty()).await?;
     let before_copy = begun.elapsed();
-    until_applied(&joiner, |applied| wanted.iter().all(|(group, index)| applied.get(group) >= Some(index))).await?;
+    until_applied(&joiner, |applied| {
+        wanted
+            .iter()
+            .all(|(group, index)| applied.get(group) >= Some(index))
+    })
+    .await?;
     let whole = begun.elapsed();
 
     let entries = counters::log_entries(joiner.metrics).await?;
-    ensure!(entries < SMALL_WRITES as f64, "the copy came as {entries} entries of the log, and not as a snapshot");
+    ensure!(
+        entries < SMALL_WRITES as f64,
+        "the copy came as {entries} entries of the log, and not as a snapshot"
+    );
     let details = format!(
         "{:.0} before the copy, {:.0} for it; {} MB received",
         args.in_round_trips(before_copy),
         args.in_round_trips(whole - before_copy),
         human::rounded(joiner.relay.bytes().received as f64 / 1e6)
     );
-    Ok(ScalingCell { figure: format!("{:.0}", args.in_round_trips(whole)), details })
+    Ok(ScalingCell {
+        figure: format!("{:.0}", args.in_round_trips(whole)),
+        details,
+    })
 }
 
 /// Overwrites one key until the node purges the beginning of its log.
 async fn purge_log(node: &RelayedNode) -> anyhow::Result<()> {
-    let filler = |bytes: usize| save(node, &json!([{ "key": "filler", "value": "x".repeat(bytes) }]));
+    let filler = |bytes: usize| {
+        save(
+            node,
+            &json!([{ "key": "filler", "value": "x".repeat(bytes) }]),
+        )
+    };
     let small = std::iter::repeat_n(filler(1), SMALL_WRITES);
     let large = std::iter::repeat_n(filler(LARGE_BYTES), LARGE_WRITES);
-    send_once([node.target.dapr].into(), small.chain(large).chain([filler(1)]).collect(), 1).await?;
+    send_once(
+        [node.target.dapr].into(),
+        small.chain(large).chain([filler(1)]).collect(),
+        1,
+    )
+    .await?;
     tokio::time::sleep(PURGE_TIME).await;
     Ok(())
 }
 
 async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
     let row = |number: u32| {
-        // Random values do not get smaller if a link compresses them. In JSON, a value has two quotes.
+        // Random values do not get smaller if a link compresses them. In JSON, a value has two
+        // quotes.
         json!({ "key": format!("{number:0KEY_BYTES$}"), "value": app::random_text(VALUE_BYTES - 2) })
     };
-    let request = |first: u32| save(node, &(first..rows).take(ROWS_PER_REQUEST).map(row).collect());
+    let request = |first: u32| {
+        save(
+            node,
+            &(first..rows).take(ROWS_PER_REQUEST).map(row).collect(),
+        )
+    };
     for first in (0..rows).step_by(ROWS_PER_REQUEST * REQUESTS_PER_BATCH) {
-        let batch: Arc<[_]> = (first..rows).step_by(ROWS_PER_REQUEST).take(REQUESTS_PER_BATCH).map(request).collect();
+        let batch: Arc<[_]> = (first..rows)
+            .step_by(ROWS_PER_REQUEST)
+            .take(REQUESTS_PER_BATCH)
+            .map(request)
+            .collect();
         send_once([node.target.dapr].into(), batch, 2).await?;
     }
     Ok(())
@@ -100,10 +144,16 @@ fn save(node: &RelayedNode, items: &Value) -> PreparedRequest {
 }
 
 /// Reads the node's metrics, because they need no message to another node.
-async fn until_applied(node: &RelayedNode, is_enough: impl Fn(&BTreeMap<u32, u64>) -> bool) -> anyhow::Result<()> {
+async fn until_applied(
+    node: &RelayedNode,
+    is_enough: impl Fn(&BTreeMap<u32, u64>) -> bool,
+) -> anyhow::Result<()> {
     let begun = Instant::now();
     while !is_enough(&counters::applied_by_partition(node.metrics).await?) {
-        ensure!(begun.elapsed() < JOIN_TIME, "the join did not end within {JOIN_TIME:?}");
+        ensure!(
+            begun.elapsed() < JOIN_TIME,
+            "the join did not end within {JOIN_TIME:?}"
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The latency of writes and turns, in round trips between nodes. The client and the apps reach their nodes without delay.
+//! The latency of writes and turns, in round trips between nodes. The client and the apps reach
+//! their nodes without delay.
 //!
 //! Each cluster forms on a fast network, which then becomes slow. Each figure is a median.
 
@@ -8,7 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once};
+use super::cluster::{
+    NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
+};
 use super::row::ScalingCell;
 use crate::app::ACTOR_TYPE;
 use crate::relay::LinkConditions;
@@ -26,44 +29,79 @@ const GATEWAYS: usize = 2;
 const PROBES: usize = 20;
 
 /// Many writes to one state store, sent to the owner of its partition.
-pub async fn commit(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn commit(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.grow(NodeDuty::Storage, STORAGE_NODES).await?;
     let writes = requests(Scenario::State, &cluster.nodes[0])?;
     let owner = owner_of(&cluster, &writes[0]).await?;
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
-    let outcome =
-        run_without_errors(closed_loop([owner.target.dapr].into(), writes, CONNECTIONS, args.duration)).await?;
+    let outcome = run_without_errors(closed_loop(
+        [owner.target.dapr].into(),
+        writes,
+        CONNECTIONS,
+        args.duration,
+    ))
+    .await?;
     Ok(cell(args, &outcome.latencies))
 }
 
-/// Single turns of an active actor, sent to its owner. The owner's app runs them, so only the write needs the network.
-pub async fn rested_turn(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
-    cluster.grow(NodeDuty::StorageWithApp, STORAGE_NODES).await?;
+/// Single turns of an active actor, sent to its owner. The owner's app runs them, so only the write
+/// needs the network.
+pub async fn rested_turn(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
+    cluster
+        .grow(NodeDuty::StorageWithApp, STORAGE_NODES)
+        .await?;
     let turn = requests(Scenario::HotReadWrite, &cluster.nodes[0])?;
     let owner = owner_of(&cluster, &turn[0]).await?;
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let mut latencies = LatencyRecorder::default();
     for _ in 0..=args.duration.as_secs() / REST.as_secs() {
         tokio::time::sleep(REST).await;
-        latencies.merge(&send_once([owner.target.dapr].into(), Arc::clone(&turn), 1).await?.latencies);
+        latencies.merge(
+            &send_once([owner.target.dapr].into(), Arc::clone(&turn), 1)
+                .await?
+                .latencies,
+        );
     }
     Ok(cell(args, &latencies))
 }
 
 /// One turn after the other of an active actor, sent to a gateway. Only gateways have apps.
-pub async fn gateway_turn(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn gateway_turn(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.grow(NodeDuty::Storage, STORAGE_NODES).await?;
     cluster.grow(NodeDuty::Gateway, GATEWAYS).await?;
-    let gateway = cluster.with_duty(NodeDuty::Gateway).next().context("there is no gateway")?;
+    let gateway = cluster
+        .with_duty(NodeDuty::Gateway)
+        .next()
+        .context("there is no gateway")?;
     let turn = requests(Scenario::HotReadWrite, gateway)?;
-    send_once([gateway.target.dapr].into(), Arc::clone(&turn), 1).await.context("activate the actor")?;
+    send_once([gateway.target.dapr].into(), Arc::clone(&turn), 1)
+        .await
+        .context("activate the actor")?;
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
-    let outcome = run_without_errors(closed_loop([gateway.target.dapr].into(), turn, 1, args.duration)).await?;
+    let outcome = run_without_errors(closed_loop(
+        [gateway.target.dapr].into(),
+        turn,
+        1,
+        args.duration,
+    ))
+    .await?;
     Ok(cell(args, &outcome.latencies))
 }
 
 /// As [`gateway_turn`], with one commit at the end of each turn.
-pub async fn gateway_turn_end(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
+pub async fn gateway_turn_end(
+    args: &ScalingBenchArgs,
+    mut cluster: RelayedCluster<'_>,
+) -> anyhow::Result<ScalingCell> {
     cluster.default_flag("--commit-at-turn-end", ACTOR_TYPE);
     gateway_turn(args, cluster).await
 }
@@ -73,16 +111,28 @@ fn requests(scenario: Scenario, node: &RelayedNode) -> anyhow::Result<Arc<[Prepa
 }
 
 /// Repeats a write, and returns the owner of the partition whose log has grown most.
-async fn owner_of(cluster: &RelayedCluster<'_>, write: &PreparedRequest) -> anyhow::Result<RelayedNode> {
+async fn owner_of(
+    cluster: &RelayedCluster<'_>,
+    write: &PreparedRequest,
+) -> anyhow::Result<RelayedNode> {
     let before = cluster.get("partitions").await?;
-    send_once(cluster.addresses(), vec![write.clone(); PROBES].into(), 1).await.context("find the owner")?;
+    send_once(cluster.addresses(), vec![write.clone(); PROBES].into(), 1)
+        .await
+        .context("find the owner")?;
     let after = cluster.get("partitions").await?;
-    let [before, after] = [&before, &after].map(|answer| answer["partitions"].as_array().into_iter().flatten());
+    let [before, after] =
+        [&before, &after].map(|answer| answer["partitions"].as_array().into_iter().flatten());
     let grown = before.zip(after).max_by_key(|(before, after)| {
-        after["lastLog"].as_u64().zip(before["lastLog"].as_u64()).map(|(after, before)| after.saturating_sub(before))
+        after["lastLog"]
+            .as_u64()
+            .zip(before["lastLog"].as_u64())
+            .map(|(after, before)| after.saturating_sub(before))
     });
     let (_, partition) = grown.context("the cluster has no partition")?;
-    let owner = cluster.nodes.iter().find(|node| partition["owner"]["name"] == node.name);
+    let owner = cluster
+        .nodes
+        .iter()
+        .find(|node| partition["owner"]["name"] == node.name);
     owner.cloned().context("the partition has no owner")
 }
 
@@ -91,6 +141,10 @@ fn cell(args: &ScalingBenchArgs, latencies: &LatencyRecorder) -> ScalingCell {
     let round_trips = |micros: f64| args.in_round_trips(Duration::from_secs_f64(micros / 1e6));
     ScalingCell {
         figure: format!("{:.2}", round_trips(summary.p50)),
-        details: format!("mean {:.2}, p99 {:.2}", round_trips(summary.mean), round_trips(summary.p99)),
+        details: format!(
+            "mean {:.2}, p99 {:.2}",
+            round_trips(summary.mean),
+            round_trips(summary.p99)
+        ),
     }
 }

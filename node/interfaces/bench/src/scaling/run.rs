@@ -18,7 +18,8 @@ use crate::relay::RelayNetwork;
 use crate::table::{self, TableBenchArgs};
 use crate::{measurement, report};
 
-/// The cell of a measurement that has failed. Its error goes to stderr, and the other rows are still measured.
+/// The cell of a measurement that has failed. Its error goes to stderr, and the other rows are
+/// still measured.
 const FAILED: &str = "failed";
 
 /// Measures, prints the table, and returns the exit code: 1 if a row has failed.
@@ -29,17 +30,38 @@ const FAILED: &str = "failed";
 pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     // The relays have two descriptors for each link of the cluster.
     let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("raise the limit of open files")?;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: most,
+            maximum: most,
+        },
+    )
+    .context("raise the limit of open files")?;
     let first = args.binary.clone().map_or_else(place::own_binary, Ok)?;
-    let binaries: Vec<_> = std::iter::once(first).chain(args.compare.iter().cloned()).collect();
-    let measured = measurement::with_places(async |places| Ok(measure_rows(args, env, &binaries, places).await))?;
-    let Some(rows) = measured else { return Ok(measurement::INTERRUPTED) };
+    let binaries: Vec<_> = std::iter::once(first)
+        .chain(args.compare.iter().cloned())
+        .collect();
+    let measured = measurement::with_places(async |places| {
+        Ok(measure_rows(args, env, &binaries, places).await)
+    })?;
+    let Some(rows) = measured else {
+        return Ok(measurement::INTERRUPTED);
+    };
 
     let has_failed = rows.iter().flatten().any(|cell| cell == FAILED);
     let compared = args.compare.iter().map(|path| path.display().to_string());
-    let head = [String::new(), "Callboard".to_owned()].into_iter().chain(compared).collect();
+    let head = [String::new(), "Callboard".to_owned()]
+        .into_iter()
+        .chain(compared)
+        .collect();
     let table = table::aligned(std::iter::once(head).chain(rows).collect());
-    writeln!(std::io::stdout().lock(), "{table}\n{}. A round trip takes {:?}.", report::machine(), args.round_trip)?;
+    writeln!(
+        std::io::stdout().lock(),
+        "{table}\n{}. A round trip takes {:?}.",
+        report::machine(),
+        args.round_trip
+    )?;
     Ok(u8::from(has_failed))
 }
 
@@ -51,14 +73,24 @@ async fn measure_rows(
     places: &mut Vec<BenchPlace>,
 ) -> Vec<Vec<String>> {
     let mut lines = Vec::new();
-    for row in ScalingRow::value_variants().iter().filter(|row| args.rows.is_empty() || args.rows.contains(row)) {
+    for row in ScalingRow::value_variants()
+        .iter()
+        .filter(|row| args.rows.is_empty() || args.rows.contains(row))
+    {
         let title = title(*row, args);
         let mut line = vec![title.clone()];
         for binary in binaries {
             let measured = measure_cell(*row, args, env, binary, places).await;
-            let text = measured.as_ref().map_or_else(|error| format!("{FAILED}: {error:#}"), ScalingCell::to_string);
+            let text = measured.as_ref().map_or_else(
+                |error| format!("{FAILED}: {error:#}"),
+                ScalingCell::to_string,
+            );
             eprintln!("{title}, {}: {text}", binary.display());
-            line.push(if measured.is_ok() { text } else { FAILED.to_owned() });
+            line.push(if measured.is_ok() {
+                text
+            } else {
+                FAILED.to_owned()
+            });
         }
         lines.push(line);
     }
@@ -81,7 +113,9 @@ async fn measure_cell(
         ScalingRow::Commit => round_trips::commit(args, cluster(&mut *places)?).await,
         ScalingRow::Rested => round_trips::rested_turn(args, cluster(&mut *places)?).await,
         ScalingRow::GatewayTurn => round_trips::gateway_turn(args, cluster(&mut *places)?).await,
-        ScalingRow::GatewayTurnEnd => round_trips::gateway_turn_end(args, cluster(&mut *places)?).await,
+        ScalingRow::GatewayTurnEnd => {
+            round_trips::gateway_turn_end(args, cluster(&mut *places)?).await
+        }
         ScalingRow::Share => growth::busiest_share(cluster(&mut *places)?).await,
         ScalingRow::Split => growth::split_wait(args, cluster(&mut *places)?).await,
         ScalingRow::Bandwidth => growth::limited_turns(args, cluster(&mut *places)?).await,
@@ -108,7 +142,10 @@ async fn loopback_turns(
         ..usual
     };
     let rate = table::turn_rate_of_three(&table_args, env, binary, places).await?;
-    Ok(ScalingCell { figure: human::rounded(rate), details: format!("median of {} rounds", table_args.rounds) })
+    Ok(ScalingCell {
+        figure: human::rounded(rate),
+        details: format!("median of {} rounds", table_args.rounds),
+    })
 }
 
 /// The text in the first column.
@@ -116,13 +153,27 @@ fn title(row: ScalingRow, args: &ScalingBenchArgs) -> String {
     match row {
         ScalingRow::Join => {
             let megabytes = f64::from(args.join_rows) * join::ROW_BYTES as f64 / 1e6;
-            format!("round trips of a join with {} MB of small rows", human::rounded(megabytes))
+            format!(
+                "round trips of a join with {} MB of small rows",
+                human::rounded(megabytes)
+            )
         }
-        ScalingRow::Commit => format!("round trips of a commit, {} connections", round_trips::CONNECTIONS),
-        ScalingRow::Rested => format!("round trips of a turn's write after {} s of rest", round_trips::REST.as_secs()),
-        ScalingRow::GatewayTurn => "round trips of a turn with a read and a write, beside gateways".to_owned(),
+        ScalingRow::Commit => format!(
+            "round trips of a commit, {} connections",
+            round_trips::CONNECTIONS
+        ),
+        ScalingRow::Rested => format!(
+            "round trips of a turn's write after {} s of rest",
+            round_trips::REST.as_secs()
+        ),
+        ScalingRow::GatewayTurn => {
+            "round trips of a turn with a read and a write, beside gateways".to_owned()
+        }
         ScalingRow::GatewayTurnEnd => "the same with --commit-at-turn-end".to_owned(),
-        ScalingRow::Share => format!("the busiest node's share of all writes, {} storage nodes", growth::MANY_NODES),
+        ScalingRow::Share => format!(
+            "the busiest node's share of all writes, {} storage nodes",
+            growth::MANY_NODES
+        ),
         ScalingRow::Split => "the longest wait of a short turn during splits, in ms".to_owned(),
         ScalingRow::Bandwidth => format!(
             "durable turns of {} storage nodes to those of {}, {} kB/s each",
@@ -131,7 +182,11 @@ fn title(row: ScalingRow, args: &ScalingBenchArgs) -> String {
             human::rounded(args.bandwidth.get() as f64 / 1e3)
         ),
         ScalingRow::IdleGateway => {
-            format!("idle traffic of a gateway among {}, to that among {}", args.gateways, growth::FEW_GATEWAYS)
+            format!(
+                "idle traffic of a gateway among {}, to that among {}",
+                args.gateways,
+                growth::FEW_GATEWAYS
+            )
         }
         ScalingRow::Loopback => "durable turns per second on three nodes, loopback".to_owned(),
     }

@@ -16,7 +16,11 @@ const OWN_FLAGS: [&str; 5] = ["--binary", "--compare", "--rows", "--rounds", "--
 
 /// Measure the main jobs of a node beside a plain proxy, and print a table in Markdown.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench table", bin_name = "callboard bench table", version)]
+#[command(
+    name = "callboard bench table",
+    bin_name = "callboard bench table",
+    version
+)]
 pub struct TableBenchArgs {
     /// The callboard binary to measure [default: the one beside this program]
     #[arg(long, value_name = "PATH")]
@@ -51,9 +55,13 @@ pub struct TableBenchArgs {
     pub node_flags: Vec<String>,
 }
 
-/// Whether arguments without a subcommand ask for the table: there are none, or one is a flag that only the table has.
+/// Whether arguments without a subcommand ask for the table: there are none, or one is a flag that
+/// only the table has.
 pub fn is_meant(words: &[OsString]) -> bool {
-    let mut flags = words.iter().filter_map(|word| word.to_str()?.split('=').next()).take_while(|word| *word != "--");
+    let mut flags = words
+        .iter()
+        .filter_map(|word| word.to_str()?.split('=').next())
+        .take_while(|word| *word != "--");
     words.is_empty() || flags.any(|flag| OWN_FLAGS.contains(&flag))
 }
 
@@ -63,7 +71,14 @@ mod tests {
 
     #[test]
     fn the_table_needs_no_subcommand() {
-        let meant = |line: &str| is_meant(&line.split_whitespace().map(OsString::from).collect::<Vec<_>>());
+        let meant = |line: &str| {
+            is_meant(
+                &line
+                    .split_whitespace()
+                    .map(OsString::from)
+                    .collect::<Vec<_>>(),
+            )
+        };
         assert!(meant("") && meant("--duration 1s --rows=call") && meant("--chart a.svg"));
         assert!(!meant("--self") && !meant("--help") && !meant("--self -- --rows"));
     }

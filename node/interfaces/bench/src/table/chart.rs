@@ -1,6 +1,8 @@
-//! Draws the processor time per request as a bar chart in SVG, for the rows that run at their highest rate.
+//! Draws the processor time per request as a bar chart in SVG, for the rows that run at their
+//! highest rate.
 //!
-//! The chart has no background, and its colours are of middle brightness. So it is readable on light and dark pages.
+//! The chart has no background, and its colours are of middle brightness. So it is readable on
+//! light and dark pages.
 
 use callboard_util::human;
 
@@ -22,17 +24,46 @@ const COLOURS: [&str; 4] = ["#3b82f6", "#d97706", "#16a34a", "#a855f7"];
 pub fn svg(results: &TableResults) -> String {
     let bars = |row: BenchRow| -> Vec<(usize, f64, f64)> {
         let of = |binary, figure| results.median(row, binary, figure);
-        let bar = |binary| Some((binary, of(binary, BenchFigure::H)?, of(binary, BenchFigure::Rate)?));
+        let bar = |binary| {
+            Some((
+                binary,
+                of(binary, BenchFigure::H)?,
+                of(binary, BenchFigure::Rate)?,
+            ))
+        };
         (0..results.binaries.len()).filter_map(bar).collect()
     };
-    let is_drawn = |row: &BenchRow| !matches!(row, BenchRow::TurnThreeP50 | BenchRow::CallP99 | BenchRow::TurnP99);
-    let rows: Vec<_> = results.rows.iter().copied().filter(is_drawn).map(|row| (row, bars(row))).collect();
-    let highest = rows.iter().flat_map(|(_, bars)| bars).map(|(_, h, _)| *h).fold(1.0, f64::max);
-    let mut parts = vec![text(LEFT, GAP, "start", "Processor time per request (less is better)")];
+    let is_drawn = |row: &BenchRow| {
+        !matches!(
+            row,
+            BenchRow::TurnThreeP50 | BenchRow::CallP99 | BenchRow::TurnP99
+        )
+    };
+    let rows: Vec<_> = results
+        .rows
+        .iter()
+        .copied()
+        .filter(is_drawn)
+        .map(|row| (row, bars(row)))
+        .collect();
+    let highest = rows
+        .iter()
+        .flat_map(|(_, bars)| bars)
+        .map(|(_, h, _)| *h)
+        .fold(1.0, f64::max);
+    let mut parts = vec![text(
+        LEFT,
+        GAP,
+        "start",
+        "Processor time per request (less is better)",
+    )];
     let mut y = LINE + 2 * GAP;
     if results.binaries.len() > 1 {
         for (binary, name) in results.binaries.iter().enumerate() {
-            parts.extend([bar(y, 13.0, COLOURS[binary % COLOURS.len()]), text(LEFT + 19, y, "start", name)]);
+            parts.extend([
+                bar(y, 13.0, COLOURS[binary % COLOURS.len()]),
+                text(LEFT + 19, y, "start", name),
+            ]);
             y += LINE;
         }
         y += 2 * GAP;
@@ -40,10 +71,17 @@ pub fn svg(results: &TableResults) -> String {
     for (row, bars) in rows.iter().filter(|(_, bars)| !bars.is_empty()) {
         parts.push(text(LEFT - 10, y, "end", row.title()));
         for (binary, h, rate) in bars {
-            let colour = if row.is_reference() { GREY } else { COLOURS[binary % COLOURS.len()] };
+            let colour = if row.is_reference() {
+                GREY
+            } else {
+                COLOURS[binary % COLOURS.len()]
+            };
             let length = LONGEST * h / highest;
             let label = format!("{h:.1} H, {}/s", human::count(rate.round()));
-            parts.extend([bar(y, length, colour), text(LEFT + length as usize + 6, y, "start", &label)]);
+            parts.extend([
+                bar(y, length, colour),
+                text(LEFT + length as usize + 6, y, "start", &label),
+            ]);
             y += LINE;
         }
         y += GAP;
@@ -61,7 +99,10 @@ fn bar(top: usize, length: f64, colour: &str) -> String {
 
 fn text(x: usize, top: usize, anchor: &str, text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
-    format!("<text x='{x}' y='{}' text-anchor='{anchor}'>{text}</text>", top + 11)
+    format!(
+        "<text x='{x}' y='{}' text-anchor='{anchor}'>{text}</text>",
+        top + 11
+    )
 }
 
 #[cfg(test)]
@@ -71,11 +112,24 @@ mod tests {
     #[test]
     fn bars_are_as_long_as_their_processor_time() {
         let mut results = TableResults::new(vec!["a".into(), "<b&c".into()]);
-        for (row, binary, h) in [(BenchRow::Call, 0, 2.0), (BenchRow::Call, 1, 8.0), (BenchRow::CallP99, 0, 99.0)] {
-            results.add(row, binary, [(BenchFigure::H, h), (BenchFigure::Rate, 1_500.0)].into());
+        for (row, binary, h) in [
+            (BenchRow::Call, 0, 2.0),
+            (BenchRow::Call, 1, 8.0),
+            (BenchRow::CallP99, 0, 99.0),
+        ] {
+            results.add(
+                row,
+                binary,
+                [(BenchFigure::H, h), (BenchFigure::Rate, 1_500.0)].into(),
+            );
         }
         let svg = svg(&results);
-        for part in ["width='80.0'", "width='320.0'", ">2.0 H, 1,500/s<", ">&lt;b&amp;c<"] {
+        for part in [
+            "width='80.0'",
+            "width='320.0'",
+            ">2.0 H, 1,500/s<",
+            ">&lt;b&amp;c<",
+        ] {
             assert!(svg.contains(part), "{part}: {svg}");
         }
         assert!(!svg.contains("99.0 H"), "{svg}");

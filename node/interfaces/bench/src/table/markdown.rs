@@ -1,12 +1,16 @@
-//! Writes the results as a table in Markdown. Its columns are aligned, so that it is also readable in a terminal.
+//! Writes the results as a table in Markdown. Its columns are aligned, so that it is also readable
+//! in a terminal.
 
 use callboard_util::human;
 
-use super::results::BenchFigure::{self, CoreShare, Errors, H, Megabytes, Micros, OfNginx, P50, P99, Rate, Switches};
+use super::results::BenchFigure::{
+    self, CoreShare, Errors, H, Megabytes, Micros, OfNginx, P50, P99, Rate, Switches,
+};
 use super::results::TableResults;
 use super::row::BenchRow;
 
-/// One column for each binary. After each binary but the first follows the ratio of the first one to it.
+/// One column for each binary. After each binary but the first follows the ratio of the first one
+/// to it.
 pub fn table(results: &TableResults) -> String {
     let mut head = vec![String::new()];
     for (binary, name) in results.binaries.iter().enumerate() {
@@ -32,9 +36,11 @@ const fn shown(row: BenchRow) -> (&'static [BenchFigure], usize) {
     match row {
         BenchRow::Proxy => (&[Rate, Micros, Switches], 0),
         BenchRow::Nginx => (&[Rate, H, Switches], 0),
-        BenchRow::Call | BenchRow::Turn | BenchRow::TurnThree | BenchRow::Hot | BenchRow::HotTurnEnd => {
-            (&[Rate, H, Switches], 2)
-        }
+        BenchRow::Call
+        | BenchRow::Turn
+        | BenchRow::TurnThree
+        | BenchRow::Hot
+        | BenchRow::HotTurnEnd => (&[Rate, H, Switches], 2),
         BenchRow::TurnThreeP50 => (&[P50, Rate, H, Switches], 1),
         BenchRow::Idle | BenchRow::IdleAfter => (&[CoreShare, Megabytes], 2),
         BenchRow::Ingress => (&[Rate, H, Switches, OfNginx], 2),
@@ -43,18 +49,33 @@ const fn shown(row: BenchRow) -> (&'static [BenchFigure], usize) {
 }
 
 fn cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
-    let values: Vec<_> = shown(row).0.iter().map(|figure| (*figure, results.median(row, binary, *figure))).collect();
+    let values: Vec<_> = shown(row)
+        .0
+        .iter()
+        .map(|figure| (*figure, results.median(row, binary, *figure)))
+        .collect();
     if values.iter().all(|(_, value)| value.is_none()) {
         return "-".to_owned();
     }
-    let errors = Some(results.errors(row, binary)).filter(|errors| *errors > 0.0).map(|errors| (Errors, Some(errors)));
-    values.into_iter().chain(errors).map(|(figure, value)| with_unit(figure, value)).collect::<Vec<_>>().join(", ")
+    let errors = Some(results.errors(row, binary))
+        .filter(|errors| *errors > 0.0)
+        .map(|errors| (Errors, Some(errors)));
+    values
+        .into_iter()
+        .chain(errors)
+        .map(|(figure, value)| with_unit(figure, value))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn with_unit(figure: BenchFigure, value: Option<f64>) -> String {
-    let number = |digits: usize| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"));
+    let number =
+        |digits: usize| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"));
     match figure {
-        Rate => format!("{}/s", value.map_or_else(|| "-".to_owned(), |rate| human::count(rate.round()))),
+        Rate => format!(
+            "{}/s",
+            value.map_or_else(|| "-".to_owned(), |rate| human::count(rate.round()))
+        ),
         Micros => format!("{} µs", number(1)),
         H => format!("{} H", number(1)),
         Switches => format!("{} cs", number(2)),
@@ -69,7 +90,9 @@ fn with_unit(figure: BenchFigure, value: Option<f64>) -> String {
 
 fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
     let ratio = |figure: &BenchFigure| {
-        let other = results.median(row, binary, *figure).filter(|other| *other > 0.0)?;
+        let other = results
+            .median(row, binary, *figure)
+            .filter(|other| *other > 0.0)?;
         let name = match figure {
             Rate | OfNginx => "rate",
             Micros | H | CoreShare => "time",
@@ -79,20 +102,36 @@ fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
             Megabytes => "memory",
             Errors => "errors",
         };
-        Some(format!("{name} {:.2}", results.median(row, 0, *figure)? / other))
+        Some(format!(
+            "{name} {:.2}",
+            results.median(row, 0, *figure)? / other
+        ))
     };
     let (figures, compared) = shown(row);
     let ratios: Vec<_> = figures.iter().take(compared).filter_map(ratio).collect();
-    if ratios.is_empty() { "-".to_owned() } else { ratios.join(", ") }
+    if ratios.is_empty() {
+        "-".to_owned()
+    } else {
+        ratios.join(", ")
+    }
 }
 
 /// The first line is the head. All lines have the same number of cells.
 pub fn aligned(mut lines: Vec<Vec<String>>) -> String {
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).fold(3, usize::max);
+    let width = |column: usize| {
+        lines
+            .iter()
+            .map(|line| line[column].chars().count())
+            .fold(3, usize::max)
+    };
     let widths: Vec<_> = (0..lines[0].len()).map(width).collect();
     lines.insert(1, widths.iter().map(|width| "-".repeat(*width)).collect());
     let text = |line: &Vec<String>| {
-        let cells: Vec<_> = line.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}")).collect();
+        let cells: Vec<_> = line
+            .iter()
+            .zip(&widths)
+            .map(|(cell, &width)| format!("{cell:<width$}"))
+            .collect();
         format!("| {} |\n", cells.join(" | "))
     };
     lines.iter().map(text).collect()
@@ -105,8 +144,16 @@ mod tests {
     #[test]
     fn a_compared_binary_has_its_figures_and_the_ratios() {
         let mut results = TableResults::new(vec!["a".into(), "b".into()]);
-        results.add(BenchRow::Call, 0, [(Rate, 2_000.0), (H, 1.5), (Switches, 0.25)].into());
-        results.add(BenchRow::Call, 1, [(Rate, 1_000.0), (H, 3.0), (Switches, 1.0)].into());
+        results.add(
+            BenchRow::Call,
+            0,
+            [(Rate, 2_000.0), (H, 1.5), (Switches, 0.25)].into(),
+        );
+        results.add(
+            BenchRow::Call,
+            1,
+            [(Rate, 1_000.0), (H, 3.0), (Switches, 1.0)].into(),
+        );
         let expected = "\
             |                          | a                       | b                       | a / b                |\n\
             | ------------------------ | ----------------------- | ----------------------- | -------------------- |\n\
@@ -118,9 +165,22 @@ mod tests {
     fn what_was_not_measured_is_a_dash_and_errors_are_shown() {
         let mut results = TableResults::new(vec!["a".into(), "b".into()]);
         for errors in [0.0, 0.0, 4.0] {
-            results.add(BenchRow::Ingress, 0, [(Rate, 9.0), (H, 2.0), (Switches, 1.0), (Errors, errors)].into());
+            results.add(
+                BenchRow::Ingress,
+                0,
+                [(Rate, 9.0), (H, 2.0), (Switches, 1.0), (Errors, errors)].into(),
+            );
         }
-        assert_eq!(cell(&results, BenchRow::Ingress, 0), "9/s, 2.0 H, 1.00 cs, - of nginx, **4 errors**");
-        assert_eq!([cell(&results, BenchRow::Ingress, 1), ratios(&results, BenchRow::Ingress, 1)], ["-", "-"]);
+        assert_eq!(
+            cell(&results, BenchRow::Ingress, 0),
+            "9/s, 2.0 H, 1.00 cs, - of nginx, **4 errors**"
+        );
+        assert_eq!(
+            [
+                cell(&results, BenchRow::Ingress, 1),
+                ratios(&results, BenchRow::Ingress, 1)
+            ],
+            ["-", "-"]
+        );
     }
 }

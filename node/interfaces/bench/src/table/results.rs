@@ -44,7 +44,10 @@ pub struct TableResults {
 
 impl TableResults {
     pub fn new(binaries: Vec<String>) -> Self {
-        Self { binaries, ..Self::default() }
+        Self {
+            binaries,
+            ..Self::default()
+        }
     }
 
     pub fn add(&mut self, row: BenchRow, binary: usize, figures: RunFigures) {
@@ -67,11 +70,22 @@ impl TableResults {
 
     /// The rate of the binary that is slowest in this row.
     pub fn lowest_rate(&self, row: BenchRow) -> Option<f64> {
-        (0..self.binaries.len()).filter_map(|binary| self.median(row, binary, BenchFigure::Rate)).reduce(f64::min)
+        (0..self.binaries.len())
+            .filter_map(|binary| self.median(row, binary, BenchFigure::Rate))
+            .reduce(f64::min)
     }
 
-    fn values(&self, row: BenchRow, binary: usize, figure: BenchFigure) -> impl Iterator<Item = f64> {
-        self.runs.get(&(row, binary)).into_iter().flatten().filter_map(move |run| run.get(&figure).copied())
+    fn values(
+        &self,
+        row: BenchRow,
+        binary: usize,
+        figure: BenchFigure,
+    ) -> impl Iterator<Item = f64> {
+        self.runs
+            .get(&(row, binary))
+            .into_iter()
+            .flatten()
+            .filter_map(move |run| run.get(&figure).copied())
     }
 }
 
@@ -85,7 +99,8 @@ mod tests {
         for (binary, rate) in [(0, 90.0), (0, 10.0), (0, 20.0), (1, 4.0), (1, 2.0)] {
             results.add(BenchRow::Call, binary, [(BenchFigure::Rate, rate)].into());
         }
-        let medians = [0, 1, 2].map(|binary| results.median(BenchRow::Call, binary, BenchFigure::Rate));
+        let medians =
+            [0, 1, 2].map(|binary| results.median(BenchRow::Call, binary, BenchFigure::Rate));
         assert_eq!(medians, [Some(20.0), Some(3.0), None]);
         assert_eq!(results.lowest_rate(BenchRow::Call), Some(3.0));
     }

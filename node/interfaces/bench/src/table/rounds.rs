@@ -34,9 +34,15 @@ const REST: Duration = Duration::from_secs(1);
 /// A server does not start or stopped during the measurement, or the chart cannot be written.
 pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let first = args.binary.clone().map_or_else(place::own_binary, Ok)?;
-    let binaries: Vec<_> = std::iter::once(first).chain(args.compare.iter().cloned()).collect();
+    let binaries: Vec<_> = std::iter::once(first)
+        .chain(args.compare.iter().cloned())
+        .collect();
     let compared = args.compare.iter().map(|path| path.display().to_string());
-    let mut results = TableResults::new(std::iter::once("Callboard".to_owned()).chain(compared).collect());
+    let mut results = TableResults::new(
+        std::iter::once("Callboard".to_owned())
+            .chain(compared)
+            .collect(),
+    );
     let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
     let measured = measurement::with_places(async |places| {
         measure(args, env, (&binaries, files.path()), places, &mut results).await
@@ -55,7 +61,8 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         args.duration
     )?;
     if let Some(file) = &args.chart {
-        std::fs::write(file, chart::svg(&results)).with_context(|| format!("--chart {}", file.display()))?;
+        std::fs::write(file, chart::svg(&results))
+            .with_context(|| format!("--chart {}", file.display()))?;
     }
     Ok(0)
 }
@@ -71,13 +78,25 @@ pub async fn turn_rate_of_three(
     binary: &Path,
     places: &mut Vec<BenchPlace>,
 ) -> anyhow::Result<f64> {
-    let args = TableBenchArgs { rows: vec![BenchRow::TurnThree], ..args.clone() };
+    let args = TableBenchArgs {
+        rows: vec![BenchRow::TurnThree],
+        ..args.clone()
+    };
     let mut results = TableResults::new(vec![binary.display().to_string()]);
     let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
-    measure(&args, env, (&[binary.to_owned()], files.path()), places, &mut results).await?;
+    measure(
+        &args,
+        env,
+        (&[binary.to_owned()], files.path()),
+        places,
+        &mut results,
+    )
+    .await?;
     let errors = results.errors(BenchRow::TurnThree, 0);
     ensure!(errors == 0.0, "{errors} requests failed");
-    results.median(BenchRow::TurnThree, 0, BenchFigure::Rate).context("no rate is known")
+    results
+        .median(BenchRow::TurnThree, 0, BenchFigure::Rate)
+        .context("no rate is known")
 }
 
 async fn measure(
@@ -89,7 +108,9 @@ async fn measure(
 ) -> anyhow::Result<()> {
     for (setup, phases) in row::schedule(&args.rows) {
         results.rows.extend(phases.iter().flatten());
-        let Some(mut servers) = SetupServers::start(setup, (args, env), binaries, files, places).await? else {
+        let Some(mut servers) =
+            SetupServers::start(setup, (args, env), binaries, files, places).await?
+        else {
             continue;
         };
         for rows in &phases {
@@ -115,10 +136,19 @@ async fn idle_rounds(
     for nodes in (0..args.rounds).flat_map(|_| all) {
         let (begun, count) = (Instant::now(), nodes.processes.len() as f64);
         let ((), used) = usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
-        let (used, memory) = used.zip(usage::resident_memory(&nodes.processes)).context("a node has stopped")?;
+        let (used, memory) = used
+            .zip(usage::resident_memory(&nodes.processes))
+            .context("a node has stopped")?;
         let share = 100.0 * used.time.div_duration_f64(begun.elapsed()) / count;
-        eprintln!("{}, {}: {share:.2} %", row.title(), results.binaries[nodes.binary]);
-        let figures = [(BenchFigure::CoreShare, share), (BenchFigure::Megabytes, memory as f64 / 1e6 / count)];
+        eprintln!(
+            "{}, {}: {share:.2} %",
+            row.title(),
+            results.binaries[nodes.binary]
+        );
+        let figures = [
+            (BenchFigure::CoreShare, share),
+            (BenchFigure::Megabytes, memory as f64 / 1e6 / count),
+        ];
         results.add(row, nodes.binary, figures.into());
     }
     Ok(())
@@ -131,8 +161,12 @@ async fn load_rounds(
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     // A row that needs another one finds its actors active.
-    let calls_all = |row: BenchRow| matches!(scenario(row), Some(Scenario::Noop | Scenario::ReadWrite));
-    if rows.iter().any(|row| row.needs().is_none() && calls_all(*row)) {
+    let calls_all =
+        |row: BenchRow| matches!(scenario(row), Some(Scenario::Noop | Scenario::ReadWrite));
+    if rows
+        .iter()
+        .any(|row| row.needs().is_none() && calls_all(*row))
+    {
         for nodes in &servers.nodes {
             activate(nodes).await?;
         }
@@ -140,25 +174,51 @@ async fn load_rounds(
     let mut runs = Vec::new();
     for row in rows {
         let arrival = match row.needs() {
-            Some(full) => ArrivalModel::Open(results.lowest_rate(full).context("no rate is known")? / 2.0),
+            Some(full) => {
+                ArrivalModel::Open(results.lowest_rate(full).context("no rate is known")? / 2.0)
+            }
             None => ArrivalModel::Closed,
         };
         for nodes in &servers.nodes {
-            let loaded = scenario(*row).map_or_else(|| nodes.ingress.clone(), |scenario| nodes.loaded(scenario));
-            runs.push((*row, nodes.binary, arrival, loaded.context("the node cannot run this row")?));
+            let loaded = scenario(*row)
+                .map_or_else(|| nodes.ingress.clone(), |scenario| nodes.loaded(scenario));
+            runs.push((
+                *row,
+                nodes.binary,
+                arrival,
+                loaded.context("the node cannot run this row")?,
+            ));
         }
     }
-    runs.splice(..0, servers.nginx.clone().map(|nginx| (BenchRow::Nginx, 0, ArrivalModel::Closed, nginx)));
+    runs.splice(
+        ..0,
+        servers
+            .nginx
+            .clone()
+            .map(|nginx| (BenchRow::Nginx, 0, ArrivalModel::Closed, nginx)),
+    );
     for _ in 0..args.rounds {
         // The proxy is much faster than a node, and has enough requests in half of the time.
-        let mut proxy = run_once(BenchRow::Proxy, &mut servers.proxy, ArrivalModel::Closed, args.duration / 2).await?;
+        let mut proxy = run_once(
+            BenchRow::Proxy,
+            &mut servers.proxy,
+            ArrivalModel::Closed,
+            args.duration / 2,
+        )
+        .await?;
         let (h, mut nginx_rate) = (proxy[&BenchFigure::Micros], None);
         proxy.insert(BenchFigure::H, 1.0);
         results.add(BenchRow::Proxy, 0, proxy);
         for (row, binary, arrival, loaded) in &mut runs {
-            let name = if row.is_reference() { String::new() } else { format!(", {}", results.binaries[*binary]) };
+            let name = if row.is_reference() {
+                String::new()
+            } else {
+                format!(", {}", results.binaries[*binary])
+            };
             let name = format!("{}{name}", row.title());
-            let mut figures = run_once(*row, loaded, *arrival, args.duration).await.with_context(|| name.clone())?;
+            let mut figures = run_once(*row, loaded, *arrival, args.duration)
+                .await
+                .with_context(|| name.clone())?;
             let (rate, micros) = (figures[&BenchFigure::Rate], figures[&BenchFigure::Micros]);
             eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {h:.1} µs");
             nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
@@ -167,7 +227,8 @@ async fn load_rounds(
             results.add(*row, *binary, figures);
         }
         // A run may leave work for the disk. So the binaries change their order in each round.
-        runs.chunk_by_mut(|one, other| one.0 == other.0).for_each(|row| row.rotate_left(1));
+        runs.chunk_by_mut(|one, other| one.0 == other.0)
+            .for_each(|row| row.rotate_left(1));
     }
     Ok(())
 }
@@ -176,19 +237,35 @@ async fn load_rounds(
 const fn scenario(row: BenchRow) -> Option<Scenario> {
     match row {
         BenchRow::Call | BenchRow::CallP99 => Some(Scenario::Noop),
-        BenchRow::Turn | BenchRow::TurnP99 | BenchRow::TurnThree | BenchRow::TurnThreeP50 => Some(Scenario::ReadWrite),
+        BenchRow::Turn | BenchRow::TurnP99 | BenchRow::TurnThree | BenchRow::TurnThreeP50 => {
+            Some(Scenario::ReadWrite)
+        }
         BenchRow::Hot | BenchRow::HotTurnEnd => Some(Scenario::HotReadWrite),
-        BenchRow::Proxy | BenchRow::Nginx | BenchRow::Ingress | BenchRow::Idle | BenchRow::IdleAfter => None,
+        BenchRow::Proxy
+        | BenchRow::Nginx
+        | BenchRow::Ingress
+        | BenchRow::Idle
+        | BenchRow::IdleAfter => None,
     }
 }
 
 /// Calls each actor once, without state.
 async fn activate(nodes: &BinaryNodes) -> anyhow::Result<()> {
-    let loaded = nodes.loaded(Scenario::Noop).context("the node has no actors")?;
-    let plan = LoadPlan { repeat: RepeatMode::Once, ..plan(&loaded, CONNECTIONS, ACTIVATION_TIME) };
-    let LoadOutcome { latencies, refused, .. } = load::run_on_threads(plan, 1).await?;
+    let loaded = nodes
+        .loaded(Scenario::Noop)
+        .context("the node has no actors")?;
+    let plan = LoadPlan {
+        repeat: RepeatMode::Once,
+        ..plan(&loaded, CONNECTIONS, ACTIVATION_TIME)
+    };
+    let LoadOutcome {
+        latencies, refused, ..
+    } = load::run_on_threads(plan, 1).await?;
     let (active, all) = (latencies.len(), loaded.requests.len() as u64);
-    ensure!(active == all, "only {active} of {all} actors were activated; refused, by status: {refused:?}");
+    ensure!(
+        active == all,
+        "only {active} of {all} actors were activated; refused, by status: {refused:?}"
+    );
     Ok(())
 }
 
@@ -199,10 +276,15 @@ async fn run_once(
     arrival: ArrivalModel,
     duration: Duration,
 ) -> anyhow::Result<RunFigures> {
-    let connections = if row == BenchRow::TurnThreeP50 { 1 } else { CONNECTIONS };
+    let connections = if row == BenchRow::TurnThreeP50 {
+        1
+    } else {
+        CONNECTIONS
+    };
     let warm_up = duration / WARM_UP_DIVISOR;
-    // The processor time covers a whole plan, so its requests must be known. The closed loop warms up in a plan of its
-    // own. The open loop has a fixed rate, and must keep its connections: opening them would raise the p99.
+    // The processor time covers a whole plan, so its requests must be known. The closed loop warms
+    // up in a plan of its own. The open loop has a fixed rate, and must keep its connections:
+    // opening them would raise the p99.
     let (warm_up, uncounted) = match arrival {
         ArrivalModel::Closed => {
             let outcome = load::run_on_threads(plan(loaded, connections, warm_up), 1).await?;
@@ -211,15 +293,32 @@ async fn run_once(
         }
         ArrivalModel::Open(rate) => (warm_up, rate * warm_up.as_secs_f64()),
     };
-    let plan = LoadPlan { arrival, warm_up, ..plan(loaded, connections, duration) };
+    let plan = LoadPlan {
+        arrival,
+        warm_up,
+        ..plan(loaded, connections, duration)
+    };
     let (outcome, used) = usage::during(&loaded.processes, load::run_on_threads(plan, 1)).await;
-    let (outcome, used) = (outcome?, used.context("read the processor time: a server has stopped")?);
-    ensure!(outcome.throughput() > 0.0, "no request succeeded; refused, by status: {:?}", outcome.refused);
-    let (requests, latency) = (outcome.latencies.len() as f64 + uncounted, outcome.latencies.summary());
+    let (outcome, used) = (
+        outcome?,
+        used.context("read the processor time: a server has stopped")?,
+    );
+    ensure!(
+        outcome.throughput() > 0.0,
+        "no request succeeded; refused, by status: {:?}",
+        outcome.refused
+    );
+    let (requests, latency) = (
+        outcome.latencies.len() as f64 + uncounted,
+        outcome.latencies.summary(),
+    );
     advance(loaded, requests as usize / connections);
     Ok(RunFigures::from([
         (BenchFigure::Rate, outcome.throughput()),
-        (BenchFigure::Micros, used.time.as_secs_f64() * 1e6 / requests),
+        (
+            BenchFigure::Micros,
+            used.time.as_secs_f64() * 1e6 / requests,
+        ),
         (BenchFigure::Switches, used.switches as f64 / requests),
         (BenchFigure::P50, latency.p50 / 1e3),
         (BenchFigure::P99, latency.p99 / 1e3),
@@ -227,7 +326,8 @@ async fn run_once(
     ]))
 }
 
-/// Lets each connection go on where it has stopped. Otherwise short runs would call the same few actors in each round.
+/// Lets each connection go on where it has stopped. Otherwise short runs would call the same few
+/// actors in each round.
 fn advance(loaded: &mut LoadedServers, sent: usize) {
     let requests = Arc::make_mut(&mut loaded.requests);
     requests.rotate_left(sent % requests.len());

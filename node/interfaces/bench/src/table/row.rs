@@ -1,7 +1,8 @@
 //! The rows of the table, the nodes that they need, and their order.
 
 use BenchRow::{
-    Call, CallP99, Hot, HotTurnEnd, Idle, IdleAfter, Ingress, Nginx, Proxy, Turn, TurnP99, TurnThree, TurnThreeP50,
+    Call, CallP99, Hot, HotTurnEnd, Idle, IdleAfter, Ingress, Nginx, Proxy, Turn, TurnP99,
+    TurnThree, TurnThreeP50,
 };
 
 /// One row. The table shows them in this order.
@@ -46,23 +47,39 @@ pub enum NodeSetup {
     WithIngress,
 }
 
-/// The setups run one after the other, so that idle nodes do not take time from the measured ones. Each has phases: the
-/// rows of a phase take turns, and have all their rounds before the next phase begins.
+/// The setups run one after the other, so that idle nodes do not take time from the measured ones.
+/// Each has phases: the rows of a phase take turns, and have all their rounds before the next phase
+/// begins.
 const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
     (NodeSetup::Alone, &[&[Call, Turn, Hot], &[CallP99, TurnP99]]),
     (NodeSetup::CommitAtTurnEnd, &[&[HotTurnEnd]]),
-    (NodeSetup::Three, &[&[Idle], &[TurnThree, TurnThreeP50], &[IdleAfter]]),
+    (
+        NodeSetup::Three,
+        &[&[Idle], &[TurnThree, TurnThreeP50], &[IdleAfter]],
+    ),
     (NodeSetup::WithIngress, &[&[Ingress]]),
 ];
 
-/// The setups and phases for the chosen rows and the rows that they need. No chosen row means all rows.
+/// The setups and phases for the chosen rows and the rows that they need. No chosen row means all
+/// rows.
 pub fn schedule(chosen: &[BenchRow]) -> Vec<(NodeSetup, Vec<Vec<BenchRow>>)> {
-    let wanted = |row: &BenchRow| chosen.is_empty() || chosen.iter().any(|it| it == row || it.needs() == Some(*row));
+    let wanted = |row: &BenchRow| {
+        chosen.is_empty()
+            || chosen
+                .iter()
+                .any(|it| it == row || it.needs() == Some(*row))
+    };
     let phases = |all: &[&[BenchRow]]| -> Vec<Vec<BenchRow>> {
-        let phases = all.iter().map(|rows| rows.iter().copied().filter(wanted).collect::<Vec<_>>());
+        let phases = all
+            .iter()
+            .map(|rows| rows.iter().copied().filter(wanted).collect::<Vec<_>>());
         phases.filter(|rows| !rows.is_empty()).collect()
     };
-    ORDER.into_iter().map(|(setup, all)| (setup, phases(all))).filter(|(_, phases)| !phases.is_empty()).collect()
+    ORDER
+        .into_iter()
+        .map(|(setup, all)| (setup, phases(all)))
+        .filter(|(_, phases)| !phases.is_empty())
+        .collect()
 }
 
 impl BenchRow {
@@ -91,7 +108,8 @@ impl BenchRow {
             CallP99 => Some(Call),
             TurnP99 => Some(Turn),
             IdleAfter => Some(TurnThree),
-            Proxy | Call | Turn | TurnThree | TurnThreeP50 | Hot | HotTurnEnd | Idle | Nginx | Ingress => None,
+            Proxy | Call | Turn | TurnThree | TurnThreeP50 | Hot | HotTurnEnd | Idle | Nginx
+            | Ingress => None,
         }
     }
 
@@ -114,14 +132,24 @@ mod tests {
 
     #[test]
     fn every_row_is_measured_once_by_default() {
-        let mut rows: Vec<_> = schedule(&[]).into_iter().flat_map(|(_, phases)| phases).flatten().collect();
+        let mut rows: Vec<_> = schedule(&[])
+            .into_iter()
+            .flat_map(|(_, phases)| phases)
+            .flatten()
+            .collect();
         rows.sort_unstable();
         assert_eq!(rows, BenchRow::value_variants());
     }
 
     #[test]
     fn a_row_follows_the_row_that_it_needs() {
-        assert_eq!(schedule(&[TurnP99]), [(NodeSetup::Alone, vec![vec![Turn], vec![TurnP99]])]);
-        assert_eq!(schedule(&[IdleAfter]), [(NodeSetup::Three, vec![vec![TurnThree], vec![IdleAfter]])]);
+        assert_eq!(
+            schedule(&[TurnP99]),
+            [(NodeSetup::Alone, vec![vec![Turn], vec![TurnP99]])]
+        );
+        assert_eq!(
+            schedule(&[IdleAfter]),
+            [(NodeSetup::Three, vec![vec![TurnThree], vec![IdleAfter]])]
+        );
     }
 }

@@ -49,8 +49,8 @@ pub struct SetupServers {
 }
 
 impl SetupServers {
-    /// Starts the servers, and adds them to `places`. Their files are in `files`. A binary that refuses the flags of
-    /// the setup is left out. Returns `None` if all refuse them.
+    /// Starts the servers, and adds them to `places`. Their files are in `files`. A binary that
+    /// refuses the flags of the setup is left out. Returns `None` if all refuse them.
     ///
     /// # Errors
     ///
@@ -65,22 +65,34 @@ impl SetupServers {
         let mut nodes = Vec::new();
         for (binary, path) in binaries.iter().enumerate() {
             let files = files.join(binary.to_string());
-            let started = BinaryNodes::start(setup, (args, env), (binary, path), &files, places).await;
+            let started =
+                BinaryNodes::start(setup, (args, env), (binary, path), &files, places).await;
             nodes.extend(started.with_context(|| path.display().to_string())?);
         }
-        let (Some(first), Some(place)) = (nodes.first(), places.first_mut()) else { return Ok(None) };
+        let (Some(first), Some(place)) = (nodes.first(), places.first_mut()) else {
+            return Ok(None);
+        };
         let target = &first.targets[0];
         let backend = target.app.context("the node has no app")?;
-        let proxy = start_proxy(target, backend, place).await.context("the plain proxy")?;
+        let proxy = start_proxy(target, backend, place)
+            .await
+            .context("the plain proxy")?;
         let nginx = match setup == NodeSetup::WithIngress {
             true => NginxProxy::start(&args.nginx, files, backend, place).await?,
             false => None,
         };
         let nginx = match nginx {
-            Some(nginx) => Some(LoadedServers::of_path(nginx.address, ingress::BACKEND_PATH, nginx.processes).await?),
+            Some(nginx) => Some(
+                LoadedServers::of_path(nginx.address, ingress::BACKEND_PATH, nginx.processes)
+                    .await?,
+            ),
             None => None,
         };
-        Ok(Some(Self { nodes, proxy, nginx }))
+        Ok(Some(Self {
+            nodes,
+            proxy,
+            nginx,
+        }))
     }
 }
 
@@ -101,7 +113,9 @@ impl BinaryNodes {
             ..BenchArgs::parse_from(["callboard bench"])
         };
         // The data is removed after the stop, so a node needs no time to hand it over.
-        place.node_flags.push("--dapr-graceful-shutdown-seconds=1".to_owned());
+        place
+            .node_flags
+            .push("--dapr-graceful-shutdown-seconds=1".to_owned());
         let mut ingress = None;
         match setup {
             NodeSetup::Alone => {}
@@ -123,7 +137,9 @@ impl BinaryNodes {
             Some(_) => BenchPlace::add_cluster(&place, env, places).await?,
             None => BenchPlace::add(&place, env, places).await?,
         }
-        let BenchPlace { targets, processes, .. } = places.last().context("no node has started")?;
+        let BenchPlace {
+            targets, processes, ..
+        } = places.last().context("no node has started")?;
         let ingress = match ingress.zip(targets[0].app) {
             Some((address, backend)) => {
                 let path = ingress::write_pass_through(files, backend)?;
@@ -131,13 +147,22 @@ impl BinaryNodes {
             }
             None => None,
         };
-        Ok(Some(Self { binary, processes: processes.clone(), targets: targets.clone(), ingress }))
+        Ok(Some(Self {
+            binary,
+            processes: processes.clone(),
+            targets: targets.clone(),
+            ingress,
+        }))
     }
 
     /// The requests of a scenario, spread over the nodes.
     pub fn loaded(&self, scenario: Scenario) -> Option<LoadedServers> {
         Some(LoadedServers {
-            to: self.targets.iter().filter_map(|target| scenario.address(target)).collect(),
+            to: self
+                .targets
+                .iter()
+                .filter_map(|target| scenario.address(target))
+                .collect(),
             processes: self.processes.clone(),
             requests: scenario::requests(scenario, &self.targets[0])?,
         })
@@ -149,13 +174,22 @@ impl LoadedServers {
     async fn of_path(address: SocketAddr, path: &str, processes: Vec<u32>) -> anyhow::Result<Self> {
         let request = http::request("GET", path, &address.to_string(), &[], b"");
         ingress::answers(address, &request).await?;
-        Ok(Self { to: [address].into(), processes, requests: [request.into()].into() })
+        Ok(Self {
+            to: [address].into(),
+            processes,
+            requests: [request.into()].into(),
+        })
     }
 }
 
 /// Whether `callboard run` knows the flag. It reports an unknown flag also beside `--help`.
 async fn accepts(binary: &Path, flag: &str) -> anyhow::Result<bool> {
-    Ok(tokio::process::Command::new(binary).args(["run", flag, "--help"]).output().await?.status.success())
+    Ok(tokio::process::Command::new(binary)
+        .args(["run", flag, "--help"])
+        .output()
+        .await?
+        .status
+        .success())
 }
 
 /// Starts the plain proxy. Its requests have the same body as the calls of actors.
@@ -165,12 +199,26 @@ async fn start_proxy(
     place: &mut BenchPlace,
 ) -> anyhow::Result<LoadedServers> {
     let address = SocketAddr::from(([127, 0, 0, 1], ingress::free_port()?));
-    let args = [plain_proxy::SUBCOMMAND.to_owned(), address.to_string(), backend.to_string()];
-    let words = std::iter::once(std::env::current_exe()?.into_os_string()).chain(args.map(OsString::from));
-    let group = AppCommand::of(words, AppOutput::Stderr).context("no command")?.start(&[])?;
-    let supervisor = group.group().context("it has no process id")?.unsigned_abs();
+    let args = [
+        plain_proxy::SUBCOMMAND.to_owned(),
+        address.to_string(),
+        backend.to_string(),
+    ];
+    let words =
+        std::iter::once(std::env::current_exe()?.into_os_string()).chain(args.map(OsString::from));
+    let group = AppCommand::of(words, AppOutput::Stderr)
+        .context("no command")?
+        .start(&[])?;
+    let supervisor = group
+        .group()
+        .context("it has no process id")?
+        .unsigned_abs();
     place.stop_with_nodes(group);
     let answering = LoadedServers::of_path(address, ingress::BACKEND_PATH, Vec::new()).await?;
     let requests = scenario::requests(Scenario::Direct, target).context("the node has no app")?;
-    Ok(LoadedServers { processes: usage::children(supervisor), requests, ..answering })
+    Ok(LoadedServers {
+        processes: usage::children(supervisor),
+        requests,
+        ..answering
+    })
 }

@@ -37,25 +37,45 @@ fn node(app_id: &str, name: &str, port: u16) -> RunningNode {
 fn selector(flag: &str, value: &str) -> NodeSelector {
     let value = Some(value.to_owned());
     match flag {
-        "app-id" => NodeSelector { app_id: value, address: None },
-        _ => NodeSelector { address: value, app_id: None },
+        "app-id" => NodeSelector {
+            app_id: value,
+            address: None,
+        },
+        _ => NodeSelector {
+            address: value,
+            app_id: None,
+        },
     }
 }
 
-fn found(selector: &NodeSelector, port: Option<&str>, running: &[RunningNode]) -> (String, Option<String>) {
-    let chosen = choose(selector, CommandScope::Node, port, running).unwrap_or_else(|error| panic!("{error:#}"));
+fn found(
+    selector: &NodeSelector,
+    port: Option<&str>,
+    running: &[RunningNode],
+) -> (String, Option<String>) {
+    let chosen = choose(selector, CommandScope::Node, port, running)
+        .unwrap_or_else(|error| panic!("{error:#}"));
     (chosen.endpoint.authority, chosen.because)
 }
 
 fn refused(selector: &NodeSelector, running: &[RunningNode]) -> String {
-    format!("{:#}", choose(selector, CommandScope::Node, None, running).unwrap_err())
+    format!(
+        "{:#}",
+        choose(selector, CommandScope::Node, None, running).unwrap_err()
+    )
 }
 
 #[test]
 fn a_node_that_the_user_names_is_used_without_a_message() {
     let running = [node("shop", "shop", 3500), node("cart", "cart", 3501)];
-    assert_eq!(found(&selector("app-id", "cart"), Some("9"), &running), ("127.0.0.1:3501".into(), None));
-    assert_eq!(found(&selector("address", "1.2.3.4:5"), Some("9"), &running), ("1.2.3.4:5".into(), None));
+    assert_eq!(
+        found(&selector("app-id", "cart"), Some("9"), &running),
+        ("127.0.0.1:3501".into(), None)
+    );
+    assert_eq!(
+        found(&selector("address", "1.2.3.4:5"), Some("9"), &running),
+        ("1.2.3.4:5".into(), None)
+    );
 }
 
 #[test]
@@ -72,7 +92,11 @@ fn a_message_names_a_node_that_the_user_did_not_name() {
 
 #[test]
 fn several_nodes_are_listed_with_the_flags_that_select_them() {
-    let running = [node("shop", "shop", 3500), node("shop", "shop-2", 3502), node("cart", "cart", 3501)];
+    let running = [
+        node("shop", "shop", 3500),
+        node("shop", "shop-2", 3502),
+        node("cart", "cart", 3501),
+    ];
     let text = refused(&NodeSelector::default(), &running);
     for line in [
         "3 nodes run here; say which one is meant:",
@@ -80,28 +104,57 @@ fn several_nodes_are_listed_with_the_flags_that_select_them() {
         "  --address 127.0.0.1:3502  (node shop-2 of app id shop)",
         "  --app-id cart  (node cart at 127.0.0.1:3501)",
     ] {
-        assert!(text.lines().any(|found| found == line), "{line:?} is not in\n{text}");
+        assert!(
+            text.lines().any(|found| found == line),
+            "{line:?} is not in\n{text}"
+        );
     }
     let text = refused(&selector("app-id", "shop"), &running);
-    assert!(text.starts_with("--app-id shop: 2 nodes") && text.contains("--address 127.0.0.1:3502"), "{text}");
+    assert!(
+        text.starts_with("--app-id shop: 2 nodes") && text.contains("--address 127.0.0.1:3502"),
+        "{text}"
+    );
     assert!(!text.contains("cart"), "{text}");
     let text = refused(&selector("app-id", "none"), &running);
-    assert!(text.starts_with("--app-id none: no such node") && text.contains("cart (127.0.0.1:3501)"), "{text}");
+    assert!(
+        text.starts_with("--app-id none: no such node") && text.contains("cart (127.0.0.1:3501)"),
+        "{text}"
+    );
     assert!(refused(&NodeSelector::default(), &[]).contains("callboard run"));
 }
 
 #[test]
 fn a_command_about_the_cluster_can_use_any_of_its_nodes() {
     let running = [node("shop", "shop", 3500), node("shop", "shop-2", 3502)];
-    let of = |running: &[RunningNode]| choose(&NodeSelector::default(), CommandScope::Cluster, None, running);
+    let of = |running: &[RunningNode]| {
+        choose(
+            &NodeSelector::default(),
+            CommandScope::Cluster,
+            None,
+            running,
+        )
+    };
     let chosen = of(&running).unwrap();
     assert_eq!(chosen.endpoint.authority, "127.0.0.1:3500");
-    assert!(chosen.because.is_some_and(|because| because.contains("2 nodes of cluster default")));
-    let other = RunningNode { cluster: "other".into(), ..node("cart", "cart", 3501) };
+    assert!(
+        chosen
+            .because
+            .is_some_and(|because| because.contains("2 nodes of cluster default"))
+    );
+    let other = RunningNode {
+        cluster: "other".into(),
+        ..node("cart", "cart", 3501)
+    };
     assert!(of(&[running[0].clone(), other]).is_err());
-    let standalone = RunningNode { standalone: true, ..node("cart", "cart", 3501) };
+    let standalone = RunningNode {
+        standalone: true,
+        ..node("cart", "cart", 3501)
+    };
     assert!(of(&[running[0].clone(), standalone]).is_err());
-    assert_eq!(found(&selector("app-id", "shop-2"), None, &running), ("127.0.0.1:3502".into(), None));
+    assert_eq!(
+        found(&selector("app-id", "shop-2"), None, &running),
+        ("127.0.0.1:3502".into(), None)
+    );
 }
 
 #[test]
@@ -109,11 +162,19 @@ fn two_services_count_as_one_cluster_only_if_its_id_is_the_same() {
     for (other_cluster, is_chosen) in [(Some(1), true), (Some(2), false), (None, false)] {
         let running = [Some(1), other_cluster].map(|cluster| RunningNode {
             cluster_id: cluster.map(ClusterId),
-            realm: NodeRealm { ephemeral: false, service_user: Some(100) },
+            realm: NodeRealm {
+                ephemeral: false,
+                service_user: Some(100),
+            },
             ..node("shop", "shop", 3500)
         });
 
-        let chosen = choose(&NodeSelector::default(), CommandScope::Cluster, None, &running);
+        let chosen = choose(
+            &NodeSelector::default(),
+            CommandScope::Cluster,
+            None,
+            &running,
+        );
         assert_eq!(chosen.is_ok(), is_chosen, "{other_cluster:?}");
     }
 }

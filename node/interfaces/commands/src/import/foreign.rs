@@ -10,8 +10,9 @@
 //!   survey       counts the rows, and keeps the first mistakes
 //! ```
 //!
-//! The source is read once, into a temporary file of lines that has no name. That file is read twice: to check all
-//! rows, and then to give them to the loader. So a source that breaks off or has a mistake changes nothing.
+//! The source is read once, into a temporary file of lines that has no name. That file is read
+//! twice: to check all rows, and then to give them to the loader. So a source that breaks off or
+//! has a mistake changes nothing.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
@@ -78,17 +79,29 @@ pub enum ForeignSource {
 
 impl ForeignSource {
     /// The source that the command line names. `None`: it names only data directories.
-    pub fn named(words: &[PathBuf], args: &ForeignArgs, password: Option<&str>) -> anyhow::Result<Option<Self>> {
+    pub fn named(
+        words: &[PathBuf],
+        args: &ForeignArgs,
+        password: Option<&str>,
+    ) -> anyhow::Result<Option<Self>> {
         let is_url = |word: &Path| word.to_string_lossy().contains("://");
-        let is_foreign = |word: &Path| is_url(word) || word == Path::new("-") || (word.exists() && !word.is_dir());
+        let is_foreign = |word: &Path| {
+            is_url(word) || word == Path::new("-") || (word.exists() && !word.is_dir())
+        };
         if !words.iter().any(|word| is_foreign(word)) {
-            let why = "these flags are for Redis and for files of JSON lines, and the command names no such source";
+            let why = "these flags are for Redis and for files of JSON lines, and the command \
+                       names no such source";
             ensure!(*args == ForeignArgs::default(), why);
             return Ok(None);
         }
-        let [word] = words else { bail!("give one URL or one file at a time") };
+        let [word] = words else {
+            bail!("give one URL or one file at a time")
+        };
         Ok(Some(if is_url(word) {
-            Self::Redis(Box::new(RedisSource::new(&word.to_string_lossy(), password)?))
+            Self::Redis(Box::new(RedisSource::new(
+                &word.to_string_lossy(),
+                password,
+            )?))
         } else if word.as_path() == Path::new("-") {
             Self::StandardInput
         } else {
@@ -114,7 +127,9 @@ pub async fn run(
     let is_by_key = args.keys.partition_by_key;
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
     if !args.dry_run && !args.again && mode == LoadMode::Keep {
-        input.keys.skip_imported(history::earlier_imports(&context.client()?, &input.names).await?);
+        input
+            .keys
+            .skip_imported(history::earlier_imports(&context.client()?, &input.names).await?);
     }
 
     let mut survey = input.survey()?;
@@ -126,7 +141,11 @@ pub async fn run(
         args.skip_unreadable || !survey.has_mistakes(),
         "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
     );
-    let has_store = input.keys.layouts().iter().any(|layout| layout.bucket.store == store);
+    let has_store = input
+        .keys
+        .layouts()
+        .iter()
+        .any(|layout| layout.bucket.store == store);
     ensure!(
         has_store || !is_by_key,
         "--partition-by-key is for the store {store}, which the source lacks. Give --store"
@@ -136,7 +155,10 @@ pub async fn run(
         return Ok(0);
     }
 
-    ensure!(!survey.is_empty() || survey.has_imported_rows(), "the source has nothing to import");
+    ensure!(
+        !survey.is_empty() || survey.has_imported_rows(),
+        "the source has nothing to import"
+    );
     for layout in input.keys.layouts() {
         check_layout(context, layout).await?;
     }
@@ -144,10 +166,16 @@ pub async fn run(
     let mut totals = None;
     if !survey.is_empty() {
         let loader = RowLoader::new(context.client()?, mode);
-        totals = Some(input.load(loader).await.context("the import has stopped; run the same command again")?);
+        totals = Some(
+            input
+                .load(loader)
+                .await
+                .context("the import has stopped; run the same command again")?,
+        );
     }
 
-    // The mark also ends the warning about `state.redis`, so a store without rows of its own gets one, too.
+    // The mark also ends the warning about `state.redis`, so a store without rows of its own gets
+    // one, too.
     let recorded = history::record(context.client()?, &input.names, &scope).await;
     recorded.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
@@ -156,12 +184,16 @@ pub async fn run(
 
     match totals {
         Some(totals) => totals.print(out)?,
-        None => writeln!(out, "The cluster has imported this source already, so nothing is changed.")?,
+        None => writeln!(
+            out,
+            "The cluster has imported this source already, so nothing is changed."
+        )?,
     }
     if survey.has_imported_rows() {
         writeln!(
             out,
-            "--again adds all that the cluster lacks, also what apps have deleted since the earlier import."
+            "--again adds all that the cluster lacks, also what apps have deleted since the \
+             earlier import."
         )?;
         writeln!(out, "--overwrite also replaces what differs.")?;
     }
@@ -170,8 +202,8 @@ pub async fn run(
 
 /// All lines of a source.
 struct ImportInput {
-    /// The names by which a later import recognizes the source: the address and the run id of a Redis or the digest
-    /// of a file, and a digest of the rows in any order. They have no secret.
+    /// The names by which a later import recognizes the source: the address and the run id of a
+    /// Redis or the digest of a file, and a digest of the rows in any order. They have no secret.
     names: Vec<String>,
     lines: File,
     count: u64,
@@ -188,7 +220,8 @@ impl ImportInput {
             rows_digest = rows_digest.wrapping_add(note(&mut keys, line)?);
             count += 1;
             show(&mut progress, "Reading", count, total);
-            copy.write_all(line).context("write a temporary file; TMPDIR names its folder")
+            copy.write_all(line)
+                .context("write a temporary file; TMPDIR names its folder")
         };
 
         let mut names = Vec::new();
@@ -206,8 +239,15 @@ impl ImportInput {
         };
         names.extend([name, format!("rows:{rows_digest:032x}")]);
 
-        let lines = copy.into_inner().map_err(|error| anyhow!("write a temporary file: {error}"))?;
-        Ok(Self { names, lines, count, keys })
+        let lines = copy
+            .into_inner()
+            .map_err(|error| anyhow!("write a temporary file: {error}"))?;
+        Ok(Self {
+            names,
+            lines,
+            count,
+            keys,
+        })
     }
 
     fn survey(&mut self) -> anyhow::Result<ImportSurvey> {
@@ -216,7 +256,10 @@ impl ImportInput {
         let (mut survey, mut progress) = (ImportSurvey::default(), ProgressLine::new());
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
-            self.keys.rows_of(&line, clock::wall()).into_iter().for_each(|row| survey.add(number, row));
+            self.keys
+                .rows_of(&line, clock::wall())
+                .into_iter()
+                .for_each(|row| survey.add(number, row));
             show(&mut progress, "Checking", number, self.count);
         }
         Ok(survey)
@@ -226,29 +269,57 @@ impl ImportInput {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let mut progress = ProgressLine::new();
-        let spread = self.keys.layouts().into_iter().filter(|layout| layout.partition_by == PartitionBy::Key);
+        let spread = self
+            .keys
+            .layouts()
+            .into_iter()
+            .filter(|layout| layout.partition_by == PartitionBy::Key);
         for SourceLayout { bucket, .. } in spread {
-            let value = StateValue { value: Bytes::from_static(BY_KEY_VALUE), expires_at: None, revision: 0 };
-            loader.push(BackupRecord::State { actor: bucket.place(), key: BY_KEY_MARK.to_owned(), value }).await?;
+            let value = StateValue {
+                value: Bytes::from_static(BY_KEY_VALUE),
+                expires_at: None,
+                revision: 0,
+            };
+            loader
+                .push(BackupRecord::State {
+                    actor: bucket.place(),
+                    key: BY_KEY_MARK.to_owned(),
+                    value,
+                })
+                .await?;
         }
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
-            for record in self.keys.rows_of(&line, clock::wall()).into_iter().flatten() {
+            for record in self
+                .keys
+                .rows_of(&line, clock::wall())
+                .into_iter()
+                .flatten()
+            {
                 loader.push(record).await?;
             }
             show(&mut progress, "Importing", number, self.count);
         }
-        loader.finish_showing(|fraction| progress.show("Importing reminders", fraction, "")).await
+        loader
+            .finish_showing(|fraction| progress.show("Importing reminders", fraction, ""))
+            .await
     }
 }
 
-/// The rows that an import without flags takes from these lines. The fuzz tests use it, because it needs no file.
+/// The rows that an import without flags takes from these lines. The fuzz tests use it, because it
+/// needs no file.
 pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
-    let Ok(mut keys) = DaprKeys::new(DaprKeyOptions::default()) else { return Vec::new() };
+    let Ok(mut keys) = DaprKeys::new(DaprKeyOptions::default()) else {
+        return Vec::new();
+    };
     if lines.iter().any(|line| note(&mut keys, line).is_err()) {
         return Vec::new();
     }
-    lines.iter().flat_map(|line| keys.rows_of(line, Timestamp::from_secs(1))).flatten().collect()
+    lines
+        .iter()
+        .flat_map(|line| keys.rows_of(line, Timestamp::from_secs(1)))
+        .flatten()
+        .collect()
 }
 
 /// Shows a line to `keys`, and returns the digest of its row, or 0 if it has none.
@@ -257,7 +328,9 @@ fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
         Ok(Some(ImportLine::Dapr(row))) => {
             keys.note(&row)?;
             // The expiry is left out: before Redis 7 it differs from scan to scan.
-            Ok(short(&[row.key.as_bytes(), &short(&row.value).to_be_bytes()].concat()))
+            Ok(short(
+                &[row.key.as_bytes(), &short(&row.value).to_be_bytes()].concat(),
+            ))
         }
         Ok(Some(ImportLine::Own(_))) => Ok(short(line.trim_ascii())),
         // The survey reports a line that cannot be read.
@@ -266,7 +339,10 @@ fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
 }
 
 /// Gives each line to `add`, and returns the digest of all of them.
-fn read_lines(mut from: impl BufRead, mut add: impl FnMut(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<String> {
+fn read_lines(
+    mut from: impl BufRead,
+    mut add: impl FnMut(&[u8]) -> anyhow::Result<()>,
+) -> anyhow::Result<String> {
     let (mut all, mut line) = (digest::Context::new(&SHA256), Vec::new());
     while next_line(&mut from, &mut line)? {
         all.update(&line);
@@ -278,15 +354,24 @@ fn read_lines(mut from: impl BufRead, mut add: impl FnMut(&[u8]) -> anyhow::Resu
 /// Replaces `line` with the next line, with its line break. Returns false at the end.
 fn next_line(from: &mut impl BufRead, line: &mut Vec<u8>) -> anyhow::Result<bool> {
     line.clear();
-    let length = Read::take(from, MAX_LINE).read_until(b'\n', line).context("read a line")?;
-    ensure!((length as u64) < MAX_LINE, "a line has {MAX_LINE} bytes or more");
+    let length = Read::take(from, MAX_LINE)
+        .read_until(b'\n', line)
+        .context("read a line")?;
+    ensure!(
+        (length as u64) < MAX_LINE,
+        "a line has {MAX_LINE} bytes or more"
+    );
     Ok(length > 0)
 }
 
 /// `total` is 0 if it is not known.
 fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
     if done.is_multiple_of(PROGRESS_ROWS) {
-        let fraction = if total == 0 { 0.0 } else { (done as f64 / total as f64).min(1.0) };
+        let fraction = if total == 0 {
+            0.0
+        } else {
+            (done as f64 / total as f64).min(1.0)
+        };
         progress.show(title, fraction, &format!("{done} rows"));
     }
 }
@@ -298,17 +383,29 @@ async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyh
     }
     let store = layout.bucket.store;
     match layout.partition_by {
-        PartitionBy::Prefix => bail!("the store {store} has partitionBy: key. Give --store {store} --partition-by-key"),
+        PartitionBy::Prefix => {
+            bail!("the store {store} has partitionBy: key. Give --store {store} --partition-by-key")
+        }
         PartitionBy::Key => {
-            bail!("the store {store} has values with partitionBy: prefix. Import into a store with another name")
+            bail!(
+                "the store {store} has values with partitionBy: prefix. Import into a store with \
+                 another name"
+            )
         }
     }
 }
 
-/// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note it when they start.
-fn note_in_local_nodes(context: &ClientContext<'_>, namespace: &str, store: &str) -> anyhow::Result<()> {
+/// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note
+/// it when they start.
+fn note_in_local_nodes(
+    context: &ClientContext<'_>,
+    namespace: &str,
+    store: &str,
+) -> anyhow::Result<()> {
     let running = context.registry.running();
-    let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else { return Ok(()) };
+    let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else {
+        return Ok(());
+    };
     for node in &running {
         let is_of_cluster = node.pid == asked.pid || node.shares_cluster_with(asked);
         // Root must not write to a path that a service has chosen.

@@ -1,10 +1,13 @@
-//! Which requests of an import the cluster has answered. If the import is interrupted, the next run leaves them out.
+//! Which requests of an import the cluster has answered. If the import is interrupted, the next run
+//! leaves them out.
 //!
-//! The cluster uses the rows as soon as it has them. If they were sent again, it would fire reminders again that have
-//! fired since, and bring back values that it has deleted. Only requests that had no answer yet are sent twice.
+//! The cluster uses the rows as soon as it has them. If they were sent again, it would fire
+//! reminders again that have fired since, and bring back values that it has deleted. Only requests
+//! that had no answer yet are sent twice.
 //!
-//! The list is a file in the first of the directories, and is removed at the end of the import. It names a request by a
-//! digest of its whole content. So what has changed in the directories since is sent.
+//! The list is a file in the first of the directories, and is removed at the end of the import. It
+//! names a request by a digest of its whole content. So what has changed in the directories since
+//! is sent.
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
@@ -20,8 +23,8 @@ const FILE: &str = "importing";
 pub type RequestDigest = u128;
 
 pub struct ImportProgress {
-    /// When the first run began. Each run reads the rows that had not expired by then, so that it makes the same
-    /// requests.
+    /// When the first run began. Each run reads the rows that had not expired by then, so that it
+    /// makes the same requests.
     pub began: Timestamp,
     answered: HashSet<RequestDigest>,
     path: PathBuf,
@@ -38,15 +41,25 @@ impl ImportProgress {
             Err(error) => return Err(error),
         };
         let mut lines = known.lines();
-        let began = lines.next().and_then(|line| line.parse().ok()).map(Timestamp::from_micros);
+        let began = lines
+            .next()
+            .and_then(|line| line.parse().ok())
+            .map(Timestamp::from_micros);
         // A killed import may have cut off a line.
-        let answered = lines.filter_map(|line| RequestDigest::from_str_radix(line, 16).ok()).collect();
+        let answered = lines
+            .filter_map(|line| RequestDigest::from_str_radix(line, 16).ok())
+            .collect();
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
         if began.is_none() {
             file.set_len(0)?;
             write!(file, "{}", now.as_micros())?;
         }
-        Ok(Self { began: began.unwrap_or(now), answered, path, file })
+        Ok(Self {
+            began: began.unwrap_or(now),
+            answered,
+            path,
+            file,
+        })
     }
 
     /// Whether an earlier run has done a part.
@@ -80,7 +93,10 @@ pub fn digest(cluster: &str, overwrite: bool, body: &[u8]) -> RequestDigest {
         context.update(part);
     }
     let whole = context.finish();
-    whole.as_ref().first_chunk().map_or(0, |beginning| RequestDigest::from_be_bytes(*beginning))
+    whole
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |beginning| RequestDigest::from_be_bytes(*beginning))
 }
 
 #[cfg(test)]
@@ -90,8 +106,10 @@ mod tests {
     #[test]
     fn an_import_knows_what_earlier_runs_have_done() {
         let folder = tempfile::tempdir().unwrap();
-        let open = |second| ImportProgress::open(folder.path(), Timestamp::from_secs(second)).unwrap();
-        let [one, other, third] = [&b"one"[..], b"other", b"third"].map(|body| digest("c1", false, body));
+        let open =
+            |second| ImportProgress::open(folder.path(), Timestamp::from_secs(second)).unwrap();
+        let [one, other, third] =
+            [&b"one"[..], b"other", b"third"].map(|body| digest("c1", false, body));
         let mut first = open(1);
         assert!(!first.continues());
         first.add(one).unwrap();
@@ -100,8 +118,14 @@ mod tests {
         let mut second = open(2);
         second.add(other).unwrap();
         let last = open(3);
-        assert_eq!((last.began, last.continues()), (Timestamp::from_secs(1), true));
-        assert_eq!([one, other, third].map(|request| last.has(request)), [true, true, false]);
+        assert_eq!(
+            (last.began, last.continues()),
+            (Timestamp::from_secs(1), true)
+        );
+        assert_eq!(
+            [one, other, third].map(|request| last.has(request)),
+            [true, true, false]
+        );
         last.remove().unwrap();
         assert!(!open(4).continues());
     }

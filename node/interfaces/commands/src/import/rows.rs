@@ -1,5 +1,5 @@
-//! Turns the rows of a store into import requests. All rows of one actor are in one request, unless they are too many
-//! for one command.
+//! Turns the rows of a store into import requests. All rows of one actor are in one request, unless
+//! they are too many for one command.
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -26,23 +26,35 @@ pub struct ImportBatch {
 }
 
 /// All rows of the partition that have not expired by `now`, in order, without those of pub/sub.
-pub fn batches(reader: PartitionReader, now: Timestamp) -> impl Iterator<Item = Result<ImportBatch, Error>> {
+pub fn batches(
+    reader: PartitionReader,
+    now: Timestamp,
+) -> impl Iterator<Item = Result<ImportBatch, Error>> {
     let of_state = reader.clone();
     let state = paged(move |last: Option<&StateRow>| {
         let last = last.map(|row| (row.actor.clone(), row.key.clone()));
         of_state.scan_state(None, last.as_ref(), PAGE, now)
     });
     // The positions of two clusters cannot be mixed in one shard.
-    let state = state.filter(|row| !row.as_ref().is_ok_and(|row| belongs_to_topics(&row.actor.namespace)));
+    let state = state.filter(|row| {
+        !row.as_ref()
+            .is_ok_and(|row| belongs_to_topics(&row.actor.namespace))
+    });
     let reminders = paged(move |last: Option<&ReminderRow>| {
         let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
         reader.scan_reminders(None, last.as_ref(), PAGE)
     });
-    ImportBatches { state: state.peekable(), reminders: reminders.peekable(), last: None }
+    ImportBatches {
+        state: state.peekable(),
+        reminders: reminders.peekable(),
+        last: None,
+    }
 }
 
 /// Iterates over rows. `read` returns the rows after a given one. After an error the iterator ends.
-fn paged<R, E>(mut read: impl FnMut(Option<&R>) -> Result<Vec<R>, E>) -> impl Iterator<Item = Result<R, E>> {
+fn paged<R, E>(
+    mut read: impl FnMut(Option<&R>) -> Result<Vec<R>, E>,
+) -> impl Iterator<Item = Result<R, E>> {
     let mut rows = VecDeque::new();
     let mut is_over = false;
     std::iter::from_fn(move || {
@@ -85,8 +97,14 @@ where
         if let Some(Err(error)) = self.reminders.next_if(Result::is_err) {
             return Some(Err(error));
         }
-        let with_state = self.state.peek().and_then(|row| Some(&row.as_ref().ok()?.actor));
-        let with_reminder = self.reminders.peek().and_then(|row| Some(&row.as_ref().ok()?.0));
+        let with_state = self
+            .state
+            .peek()
+            .and_then(|row| Some(&row.as_ref().ok()?.actor));
+        let with_reminder = self
+            .reminders
+            .peek()
+            .and_then(|row| Some(&row.as_ref().ok()?.0));
         let actor = with_state.into_iter().chain(with_reminder).min()?.clone();
         let mut room = BatchRoom::of(&actor);
         let mut ops = Vec::new();
@@ -99,20 +117,32 @@ where
         let fits = |room: &mut BatchRoom, row: &StateRow| {
             row.actor == actor && room.take(2 * row.key.len() + row.value.value.len())
         };
-        while let Some(Ok(row)) = self.state.next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row))) {
-            ops.push(ActorOp::Upsert { key: row.key, value: row.value.value, expires_at: row.value.expires_at });
+        while let Some(Ok(row)) = self
+            .state
+            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row)))
+        {
+            ops.push(ActorOp::Upsert {
+                key: row.key,
+                value: row.value.value,
+                expires_at: row.value.expires_at,
+            });
         }
         let fits = |room: &mut BatchRoom, (of, name, reminder): &ReminderRow| {
             let data = reminder.spec.data.as_ref().map_or(0, |data| data.len());
             *of == actor && room.take(name.len() + data + REMINDER_TEXTS)
         };
-        while let Some(Ok((_, name, reminder))) =
-            self.reminders.next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row)))
+        while let Some(Ok((_, name, reminder))) = self
+            .reminders
+            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut room, row)))
         {
             ops.push(remaining_reminder(&actor, name, reminder));
         }
         self.last = Some(actor.clone());
-        Some(Ok(ImportBatch { actor, is_first, ops }))
+        Some(Ok(ImportBatch {
+            actor,
+            is_first,
+            ops,
+        }))
     }
 }
 

@@ -1,8 +1,8 @@
 //! A data directory to import. Only a copy of its store is opened, so the directory is not changed.
 //!
-//! The directory may have only some of its cluster's replicas. In the opened copy each replica is a whole group by
-//! itself, as after a recovery (`raft/src/recovery/force_single_voter.rs`). So it needs no majority to apply the rest
-//! of its log.
+//! The directory may have only some of its cluster's replicas. In the opened copy each replica is a
+//! whole group by itself, as after a recovery (`raft/src/recovery/force_single_voter.rs`). So it
+//! needs no majority to apply the rest of its log.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -23,7 +23,8 @@ use tempfile::{Builder, TempDir};
 
 /// Cache for each directory. There may be several.
 const MEMORY_BYTES: usize = 16 << 20;
-/// Name of the copied store. It is not `store`, because nodes search the folders beside theirs for that name.
+/// Name of the copied store. It is not `store`, because nodes search the folders beside theirs for
+/// that name.
 const COPY: &str = "copy";
 /// How long to wait until RocksDB has closed its files.
 const CLOSES_WITHIN: Duration = Duration::from_secs(5);
@@ -37,25 +38,36 @@ pub struct ImportSource {
 
 impl ImportSource {
     pub fn take(path: &Path) -> anyhow::Result<Self> {
-        let mut path = path.canonicalize().with_context(|| format!("{}", path.display()))?;
+        let mut path = path
+            .canonicalize()
+            .with_context(|| format!("{}", path.display()))?;
         if data_dir::has_shared_store(&path) {
             path.push(data_dir::DATA);
         }
         let shown = path.display();
-        ensure!(path.join("store").is_dir(), "{shown}: this is no data directory of a node: it has no store");
+        ensure!(
+            path.join("store").is_dir(),
+            "{shown}: this is no data directory of a node: it has no store"
+        );
         data_dir::check_format(&path)?;
         match data_dir::lock_if_free(&path).with_context(|| format!("lock {shown}"))? {
             Some(lock) => Ok(Self { path, _lock: lock }),
             None => {
-                let by = data_dir::holder_of(&path).map_or_else(|| "another process".to_owned(), |by| by.text);
-                bail!("{shown} is in use by {by}. Only the data of a stopped node can be imported: stop it first")
+                let by = data_dir::holder_of(&path)
+                    .map_or_else(|| "another process".to_owned(), |by| by.text);
+                bail!(
+                    "{shown} is in use by {by}. Only the data of a stopped node can be imported: \
+                     stop it first"
+                )
             }
         }
     }
 
     /// Whether the cluster already has all of the data.
     pub fn is_imported(&self, cluster: &str) -> bool {
-        import_mark::imported_into(&self.path).iter().any(|into| into == cluster)
+        import_mark::imported_into(&self.path)
+            .iter()
+            .any(|into| into == cluster)
     }
 
     pub fn mark(&self, cluster: &str) -> io::Result<()> {
@@ -69,11 +81,21 @@ impl ImportSource {
         let folder = copied.with_context(|| format!("copy {}", self.path.display()))?;
         let opened = StoreCopy::open(folder.path()).await;
         // The user knows the path of the directory and not that of the copy.
-        let [of_copy, own] = [folder.path().join(COPY), self.path.join("store")].map(|path| path.display().to_string());
-        let with_own_path =
-            |error| anyhow!("{}: {}", self.path.display(), format!("{error:#}").replace(&of_copy, &own));
+        let [of_copy, own] = [folder.path().join(COPY), self.path.join("store")]
+            .map(|path| path.display().to_string());
+        let with_own_path = |error| {
+            anyhow!(
+                "{}: {}",
+                self.path.display(),
+                format!("{error:#}").replace(&of_copy, &own)
+            )
+        };
         let (groups, store) = opened.map_err(with_own_path)?;
-        Ok(StoreCopy { groups, store, _folder: folder })
+        Ok(StoreCopy {
+            groups,
+            store,
+            _folder: folder,
+        })
     }
 }
 
@@ -95,7 +117,10 @@ impl ApplyObserver for NoEffects {
 impl StoreCopy {
     async fn open(folder: &Path) -> anyhow::Result<(Groups, Weak<dyn StateDb>)> {
         let path = folder.join(COPY);
-        let options = OpenOptions { memory_bytes: MEMORY_BYTES, ..OpenOptions::default() };
+        let options = OpenOptions {
+            memory_bytes: MEMORY_BYTES,
+            ..OpenOptions::default()
+        };
         let opened = tokio::task::spawn_blocking(move || {
             let stores = callboard_storage::open(&path, &options)?;
             let groups = held_groups(&*stores.state)?;
@@ -103,13 +128,15 @@ impl StoreCopy {
         });
         let (stores, held) = opened.await??;
         ensure!(
-            held.iter().any(|group| matches!(group, GroupId::Partition(_))),
+            held.iter()
+                .any(|group| matches!(group, GroupId::Partition(_))),
             "there is no data to import: its node was a gateway, which stores none"
         );
         let store = Arc::downgrade(&stores.state);
         // This node has no peers, so its id does not matter.
         let config = groups_config(NodeId(1));
-        let groups = Groups::recover(config, stores, held, Arc::new(NoEffects), Arc::new(NoPeers)).await?;
+        let groups =
+            Groups::recover(config, stores, held, Arc::new(NoEffects), Arc::new(NoPeers)).await?;
         Ok((groups, store))
     }
 
@@ -123,7 +150,11 @@ impl StoreCopy {
     }
 
     pub async fn close(self) {
-        let Self { groups, store, _folder } = self;
+        let Self {
+            groups,
+            store,
+            _folder,
+        } = self;
         groups.shutdown().await;
         let closed = async {
             while store.strong_count() > 0 {
@@ -134,16 +165,28 @@ impl StoreCopy {
     }
 }
 
-/// Copies the store to a folder beside its directory. There large files can be linked and need no extra space. If that
-/// folder cannot be written, the copy is in the system's temporary folder.
+/// Copies the store to a folder beside its directory. There large files can be linked and need no
+/// extra space. If that folder cannot be written, the copy is in the system's temporary folder.
 fn copy(path: &Path) -> io::Result<TempDir> {
-    let (beside, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default().to_string_lossy());
+    let (beside, name) = (
+        path.parent().unwrap_or(path),
+        path.file_name().unwrap_or_default().to_string_lossy(),
+    );
     let name = format!("@import-{name}");
     // A killed import may have left this folder.
     let _ = fs::remove_dir_all(beside.join(&name));
     let private = Permissions::from_mode(0o700);
-    let folder = Builder::new().prefix(&name).rand_bytes(0).permissions(private.clone()).tempdir_in(beside);
-    let folder = folder.or_else(|_| Builder::new().prefix("callboard-import-").permissions(private).tempdir())?;
+    let folder = Builder::new()
+        .prefix(&name)
+        .rand_bytes(0)
+        .permissions(private.clone())
+        .tempdir_in(beside);
+    let folder = folder.or_else(|_| {
+        Builder::new()
+            .prefix("callboard-import-")
+            .permissions(private)
+            .tempdir()
+    })?;
     copy_folder(&path.join("store"), &folder.path().join(COPY))?;
     Ok(folder)
 }

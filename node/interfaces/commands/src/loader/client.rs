@@ -22,7 +22,8 @@ use crate::operator_client::{ClusterApiError, OperatorClient};
 
 /// Requests for single actors at a time.
 const AT_ONCE: usize = 8;
-/// How long a request is repeated. Its actor may be in a turn, or its partition may have no owner at the moment.
+/// How long a request is repeated. Its actor may be in a turn, or its partition may have no owner
+/// at the moment.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long one answer may take. A node gives up before that.
@@ -39,11 +40,15 @@ pub struct ImportClient {
 
 impl ImportClient {
     pub fn new(node: OperatorClient) -> Self {
-        Self { node, run: None, idle: Mutex::default() }
+        Self {
+            node,
+            run: None,
+            idle: Mutex::default(),
+        }
     }
 
-    /// Sends all actors in one request, and then each alone that the node has left out. `committed` gets the position
-    /// of an actor as soon as the cluster has its rows.
+    /// Sends all actors in one request, and then each alone that the node has left out. `committed`
+    /// gets the position of an actor as soon as the cluster has its rows.
     pub async fn load(
         &self,
         actors: &[LoadedActor],
@@ -54,14 +59,20 @@ impl ImportClient {
         if actors.is_empty() {
             return Ok(());
         }
-        let request = ImportActors { overwrite, run: self.run };
+        let request = ImportActors {
+            overwrite,
+            run: self.run,
+        };
         let mut outcome: BatchOutcome = parsed(self.send(request, encode_actors(actors)).await)?;
         totals.of_actors += outcome.of_actors;
         totals.of_stores += outcome.of_stores;
         outcome.left.sort_unstable();
-        let (left, done): (Vec<_>, Vec<_>) = (0..actors.len()).partition(|at| outcome.left.binary_search(at).is_ok());
+        let (left, done): (Vec<_>, Vec<_>) =
+            (0..actors.len()).partition(|at| outcome.left.binary_search(at).is_ok());
         done.into_iter().for_each(&mut committed);
-        let alone = left.into_iter().map(|at| async move { (at, self.load_one(&actors[at], overwrite).await) });
+        let alone = left
+            .into_iter()
+            .map(|at| async move { (at, self.load_one(&actors[at], overwrite).await) });
         let mut answers = stream::iter(alone).buffer_unordered(AT_ONCE);
         while let Some((at, rows)) = answers.next().await {
             let actor = &actors[at].actor;
@@ -71,13 +82,25 @@ impl ImportClient {
         Ok(())
     }
 
-    /// Makes all later ETags and tokens higher than those of a source whose highest known revision is `known`.
+    /// Makes all later ETags and tokens higher than those of a source whose highest known revision
+    /// is `known`.
     pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
-        self.send(RaiseRevisions {}, known).await.context("raise the revisions")
+        self.send(RaiseRevisions {}, known)
+            .await
+            .context("raise the revisions")
     }
 
     async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
-        parsed(self.send(ImportActor { overwrite, run: self.run }, one.encode()).await)
+        parsed(
+            self.send(
+                ImportActor {
+                    overwrite,
+                    run: self.run,
+                },
+                one.encode(),
+            )
+            .await,
+        )
     }
 }
 
@@ -85,19 +108,31 @@ impl AdminClient for ImportClient {
     type Error = ClusterApiError;
 
     /// Repeats the request while it may succeed in a moment.
-    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
+    async fn exchange(
+        &self,
+        request: EncodedRequest,
+    ) -> Result<http::Response<Bytes>, ClusterApiError> {
         let give_up = clock::monotonic().saturating_add(RETRY_TIMEOUT);
         let request = self.node.authorized(request);
         loop {
             let idle = self.idle.lock().pop();
             let mut connection = match idle {
                 Some(open) => open,
-                None => self.node.endpoint.connect().await.map_err(ClusterApiError::Unanswered)?,
+                None => self
+                    .node
+                    .endpoint
+                    .connect()
+                    .await
+                    .map_err(ClusterApiError::Unanswered)?,
             };
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, connection.ask(request.clone())).await;
-            let answer = answer.unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.node.endpoint.url())));
+            let answer =
+                tokio::time::timeout(ANSWER_TIMEOUT, connection.ask(request.clone())).await;
+            let answer = answer
+                .unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.node.endpoint.url())));
             // An error may succeed, too: the node may have closed an idle connection.
-            let is_final = answer.as_ref().is_ok_and(|answer| !may_succeed_later(answer.status));
+            let is_final = answer
+                .as_ref()
+                .is_ok_and(|answer| !may_succeed_later(answer.status));
             if is_final {
                 self.idle.lock().push(connection);
             }
@@ -111,10 +146,14 @@ impl AdminClient for ImportClient {
 
 /// The JSON of a successful answer.
 pub fn parsed<T: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> anyhow::Result<T> {
-    answer?.parse().context("the node's answer is not understood")
+    answer?
+        .parse()
+        .context("the node's answer is not understood")
 }
 
 /// Whether the same request may succeed in a moment.
 fn may_succeed_later(status: StatusCode) -> bool {
-    status == StatusCode::CONFLICT || status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
+    status == StatusCode::CONFLICT
+        || status == StatusCode::TOO_MANY_REQUESTS
+        || status.is_server_error()
 }

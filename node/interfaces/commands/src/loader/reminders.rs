@@ -5,15 +5,18 @@ use callboard_dapr::reminder::job;
 use callboard_machine::partition::{ActorOp, ReminderSpec, StoredReminder};
 use callboard_types::ActorKey;
 
-/// Registers the remaining firings of a reminder. Its next occurrence becomes the first one. The later ones are
-/// computed from texts, so these must contain points in time: durations would count from the import.
+/// Registers the remaining firings of a reminder. Its next occurrence becomes the first one. The
+/// later ones are computed from texts, so these must contain points in time: durations would count
+/// from the import.
 ///
-/// A period of months counts from the next occurrence, too. If a reminder began on the 31st and is next due on a 30th,
-/// it then fires on the 30th of each month.
+/// A period of months counts from the next occurrence, too. If a reminder began on the 31st and is
+/// next due on a 30th, it then fires on the 30th of each month.
 pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredReminder) -> ActorOp {
     let occurrence = reminder.number();
     let StoredReminder { spec, due, .. } = reminder;
-    let repeats = spec.repeats.map(|total| total.saturating_sub(occurrence.saturating_sub(1)).max(1));
+    let repeats = spec
+        .repeats
+        .map(|total| total.saturating_sub(occurrence.saturating_sub(1)).max(1));
     let period = match (repeats, spec.period.split_once('/')) {
         // The schedule of a job has no count in it.
         _ if job::app_of(&actor.actor_type).is_some() => spec.period.clone(),
@@ -23,5 +26,16 @@ pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredRemind
     };
     let due_time = rfc3339_micros(due).unwrap_or(spec.due_time);
     let ttl = spec.expires_at.and_then(rfc3339_micros).unwrap_or_default();
-    ActorOp::PutReminder { name, spec: ReminderSpec { due_time, period, ttl, repeats, ..spec }, due, overwrite: false }
+    ActorOp::PutReminder {
+        name,
+        spec: ReminderSpec {
+            due_time,
+            period,
+            ttl,
+            repeats,
+            ..spec
+        },
+        due,
+        overwrite: false,
+    }
 }

@@ -7,7 +7,8 @@ use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::{ActorOp, check_op};
 use callboard_types::{ActorKey, bucket};
 
-/// Keys of a state store need not be in one commit, and smaller requests put less load on the cluster.
+/// Keys of a state store need not be in one commit, and smaller requests put less load on the
+/// cluster.
 const BUCKET_BYTES: usize = 1 << 20;
 /// Bytes of the texts of a reminder, and some overhead.
 pub const REMINDER_TEXTS: usize = 1_024;
@@ -23,8 +24,15 @@ pub struct BatchRoom {
 
 impl BatchRoom {
     pub fn of(actor: &ActorKey) -> Self {
-        let bytes = if bucket::is_of_buckets(&actor.namespace) { BUCKET_BYTES } else { MAX_COMMAND_BYTES };
-        Self { ops: MAX_OPS, bytes }
+        let bytes = if bucket::is_of_buckets(&actor.namespace) {
+            BUCKET_BYTES
+        } else {
+            MAX_COMMAND_BYTES
+        };
+        Self {
+            ops: MAX_OPS,
+            bytes,
+        }
     }
 
     /// Takes the room for a row if there is enough. The first row always fits.
@@ -48,7 +56,8 @@ pub struct RoundSize {
 impl RoundSize {
     pub fn add(&mut self, actor: &ActorKey, op: &ActorOp) {
         self.rows += 1;
-        self.bytes += actor.namespace.len() + actor.actor_type.len() + actor.actor_id.len() + bytes_of(op);
+        self.bytes +=
+            actor.namespace.len() + actor.actor_type.len() + actor.actor_id.len() + bytes_of(op);
     }
 
     pub fn is_full(&self) -> bool {
@@ -74,13 +83,17 @@ enum RowPlace {
 }
 
 impl LoadRound {
-    /// Adds an `Upsert`, a `PutReminder` or a `DeleteActor`. Gives it back if this round must be sent first; an empty
-    /// round takes everything. Adjacent rows of one actor stay together, as long as they fit into one commit.
+    /// Adds an `Upsert`, a `PutReminder` or a `DeleteActor`. Gives it back if this round must be
+    /// sent first; an empty round takes everything. Adjacent rows of one actor stay together, as
+    /// long as they fit into one commit.
     pub fn add(&mut self, actor: &ActorKey, op: ActorOp) -> Option<ActorOp> {
         if self.size.is_full() && self.last.as_ref() != Some(actor) {
             return Some(op);
         }
-        let (room, ops) = self.actors.entry(actor.clone()).or_insert_with(|| (BatchRoom::of(actor), BTreeMap::new()));
+        let (room, ops) = self
+            .actors
+            .entry(actor.clone())
+            .or_insert_with(|| (BatchRoom::of(actor), BTreeMap::new()));
         if !room.take(bytes_of(&op)) {
             return Some(op);
         }
@@ -100,13 +113,22 @@ impl LoadRound {
     /// Empties the round. Each actor is in the result once.
     pub fn take(&mut self) -> Vec<LoadedActor> {
         let actors = std::mem::take(self).actors.into_iter();
-        actors.map(|(actor, (_, ops))| LoadedActor { actor, ops: ops.into_values().collect() }).collect()
+        actors
+            .map(|(actor, (_, ops))| LoadedActor {
+                actor,
+                ops: ops.into_values().collect(),
+            })
+            .collect()
     }
 }
 
 /// A key counts twice, because the condition of its write contains it, too.
 fn bytes_of(op: &ActorOp) -> usize {
-    let condition = if let ActorOp::Upsert { key, .. } = op { key.len() } else { 0 };
+    let condition = if let ActorOp::Upsert { key, .. } = op {
+        key.len()
+    } else {
+        0
+    };
     check_op(op).unwrap_or(MAX_COMMAND_BYTES) + condition
 }
 
@@ -119,27 +141,48 @@ mod tests {
     }
 
     fn put(key: &str, size: usize) -> ActorOp {
-        ActorOp::Upsert { key: key.to_owned(), value: vec![0; size].into(), expires_at: None }
+        ActorOp::Upsert {
+            key: key.to_owned(),
+            value: vec![0; size].into(),
+            expires_at: None,
+        }
     }
 
     #[test]
     fn rows_in_any_order_are_joined_by_actor_and_a_repeated_row_counts_once() {
         let mut round = LoadRound::default();
-        for (id, op) in [("b", put("k", 1)), ("a", ActorOp::DeleteActor), ("b", put("k", 2)), ("a", put("k", 3))] {
+        for (id, op) in [
+            ("b", put("k", 1)),
+            ("a", ActorOp::DeleteActor),
+            ("b", put("k", 2)),
+            ("a", put("k", 3)),
+        ] {
             assert_eq!(round.add(&cat(id), op), None);
         }
         let ops: Vec<_> = round.take().into_iter().map(|one| one.ops).collect();
-        assert_eq!(ops, [vec![ActorOp::DeleteActor, put("k", 3)], vec![put("k", 2)]]);
+        assert_eq!(
+            ops,
+            [vec![ActorOp::DeleteActor, put("k", 3)], vec![put("k", 2)]]
+        );
         assert!(round.take().is_empty());
     }
 
     #[test]
     fn a_full_round_takes_the_rest_of_its_last_actor_as_far_as_one_commit_can() {
         let mut round = LoadRound::default();
-        let rows = [("a", "1", ROUND_BYTES), ("b", "1", 1), ("a", "2", 1), ("a", "3", MAX_COMMAND_BYTES - 2)];
+        let rows = [
+            ("a", "1", ROUND_BYTES),
+            ("b", "1", 1),
+            ("a", "2", 1),
+            ("a", "3", MAX_COMMAND_BYTES - 2),
+        ];
         let taken = rows.map(|(id, key, size)| round.add(&cat(id), put(key, size)).is_none());
         assert_eq!(taken, [true, false, true, false]);
         assert_eq!(round.take().len(), 1);
-        assert!(round.add(&cat("a"), put("3", MAX_COMMAND_BYTES - 2)).is_none());
+        assert!(
+            round
+                .add(&cat("a"), put("3", MAX_COMMAND_BYTES - 2))
+                .is_none()
+        );
     }
 }

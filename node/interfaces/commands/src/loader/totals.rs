@@ -56,7 +56,16 @@ impl LoadTotals {
 
 impl Display for LoadTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ImportCounts { written, kept, same } = self.of_stores.state;
-        write!(f, "{} actors and {} keys of state stores", self.actors, written + kept + same)
+        let ImportCounts {
+            written,
+            kept,
+            same,
+        } = self.of_stores.state;
+        write!(
+            f,
+            "{} actors and {} keys of state stores",
+            self.actors,
+            written + kept + same
+        )
     }
 }

@@ -1,6 +1,7 @@
 //! The command line of `workflows`. It takes the flags of `dapr workflow`.
 //!
-//! An empty value is refused where a missing one means "all": it is most often a variable that a script has not set.
+//! An empty value is refused where a missing one means "all": it is most often a variable that a
+//! script has not set.
 
 use callboard_admin::workflows::WorkflowPhase;
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
@@ -13,7 +14,8 @@ pub struct WorkflowsCommand {
     pub action: Option<WorkflowSubcommand>,
     #[command(flatten)]
     pub list: WorkflowListArgs,
-    /// The app of the instances; without it a list has all apps, and other commands mean the only app that runs
+    /// The app of the instances; without it a list has all apps, and other commands mean the only
+    /// app that runs
     #[arg(long, short, global = true, value_name = "ID", value_parser = NonEmpty::new())]
     pub app_id: Option<String>,
     /// The namespace of the app; without it that of the asked node
@@ -134,7 +136,8 @@ pub struct WorkflowListArgs {
     /// Only those that are pending, running, suspended, stalled, completed, failed or terminated
     #[arg(long, short, visible_alias = "filter-status", value_parser = status)]
     pub status: Option<WorkflowPhase>,
-    /// Only those created since a time such as 2025-01-31T08:00:00Z, a date, or a duration before now such as 90m
+    /// Only those created since a time such as 2025-01-31T08:00:00Z, a date, or a duration before
+    /// now such as 90m
     #[arg(long, short = 'm', visible_alias = "filter-max-age", value_name = "TIME", value_parser = NonEmpty::new())]
     pub since: Option<String>,
     /// Only those created before such a time
@@ -144,7 +147,13 @@ pub struct WorkflowListArgs {
     #[arg(long, value_name = "N")]
     pub limit: Option<usize>,
     /// What to print
-    #[arg(long, short, value_name = "FORM", default_value = "short", default_value_if("json", "true", "json"))]
+    #[arg(
+        long,
+        short,
+        value_name = "FORM",
+        default_value = "short",
+        default_value_if("json", "true", "json")
+    )]
     pub output: WorkflowForm,
     /// The same as --output json
     #[arg(long, conflicts_with = "output")]
@@ -159,7 +168,8 @@ pub struct WorkflowPurgeArgs {
     /// All that have ended
     #[arg(long)]
     all: bool,
-    /// All that have ended, and were created before a time, a date, or a duration before now such as 720h
+    /// All that have ended, and were created before a time, a date, or a duration before now such
+    /// as 720h
     #[arg(long, visible_alias = "all-older-than", value_name = "TIME", value_parser = NonEmpty::new())]
     pub before: Option<String>,
     /// Only those with this status
@@ -188,7 +198,8 @@ fn status(name: &str) -> anyhow::Result<WorkflowPhase> {
     WorkflowPhase::named(name).ok_or_else(|| anyhow::anyhow!("expected one of {}", known()))
 }
 
-/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is a mistake of the user.
+/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is a mistake of the
+/// user.
 fn payload(text: &str) -> serde_json::Result<String> {
     match serde_json::from_str::<IgnoredAny>(text) {
         Ok(_) => Ok(text.to_owned()),
@@ -202,7 +213,8 @@ mod tests {
     use super::*;
 
     fn is_valid(line: &str) -> bool {
-        let grammar = WorkflowsCommand::augment_args(clap::Command::new("workflows").no_binary_name(true));
+        let grammar =
+            WorkflowsCommand::augment_args(clap::Command::new("workflows").no_binary_name(true));
         grammar.try_get_matches_from(line.split(' ')).is_ok()
     }
 
@@ -210,7 +222,8 @@ mod tests {
     fn the_command_lines_of_dapr_are_valid() {
         for line in [
             "-a shop -n prod ls -w order -s RUNNING -m 1.5h -o wide -c redis://x -t state",
-            "list --app-id shop --filter-name order --filter-status FAILED --filter-max-age 2023-01-02 --output ids",
+            "list --app-id shop --filter-name order --filter-status FAILED --filter-max-age \
+             2023-01-02 --output ids",
             "run order -a shop -i 1 -x {} -s 0s",
             "history 1 -o yaml",
             "raise-event 1/paid --input -1",
@@ -218,7 +231,8 @@ mod tests {
             "suspend 1 -r why",
             "terminate 1 -o {}",
             "purge 1 2 --force",
-            "purge --all-older-than 24h --all-filter-status FAILED --scheduler-namespace dapr-system",
+            "purge --all-older-than 24h --all-filter-status FAILED --scheduler-namespace \
+             dapr-system",
         ] {
             assert!(is_valid(line), "{line}");
         }
@@ -227,7 +241,15 @@ mod tests {
     #[test]
     fn a_purge_says_exactly_what_it_deletes() {
         assert!(is_valid("purge --all"));
-        for rest in ["--force", "--status FAILED", "1 --all", "1 --name a", "--before=", "--all --name=", "--all -a "] {
+        for rest in [
+            "--force",
+            "--status FAILED",
+            "1 --all",
+            "1 --name a",
+            "--before=",
+            "--all --name=",
+            "--all -a ",
+        ] {
             assert!(!is_valid(&format!("purge {rest}")), "{rest}");
         }
     }

@@ -1,4 +1,5 @@
-//! Prints instances and their histories. Lists and histories have the columns and the fields of `dapr workflow`.
+//! Prints instances and their histories. Lists and histories have the columns and the fields of
+//! `dapr workflow`.
 
 use std::io::{self, Write};
 
@@ -49,10 +50,20 @@ const WIDE_EVENTS: &FieldColumns = &[
     ("EXECUTION_ID", "executionId"),
     ("ATTRS", "attrs"),
 ];
-const SHORT_EVENTS: &FieldColumns =
-    &[WIDE_EVENTS[1], WIDE_EVENTS[2], WIDE_EVENTS[3], WIDE_EVENTS[5], WIDE_EVENTS[6], WIDE_EVENTS[7]];
+const SHORT_EVENTS: &FieldColumns = &[
+    WIDE_EVENTS[1],
+    WIDE_EVENTS[2],
+    WIDE_EVENTS[3],
+    WIDE_EVENTS[5],
+    WIDE_EVENTS[6],
+    WIDE_EVENTS[7],
+];
 
-pub fn instances(out: &mut impl Write, lines: &[WorkflowLine], form: WorkflowForm) -> anyhow::Result<()> {
+pub fn instances(
+    out: &mut impl Write,
+    lines: &[WorkflowLine],
+    form: WorkflowForm,
+) -> anyhow::Result<()> {
     let now = human::rfc3339(clock::wall());
     let row = |line: &WorkflowLine| {
         json!({
@@ -68,14 +79,34 @@ pub fn instances(out: &mut impl Write, lines: &[WorkflowLine], form: WorkflowFor
             "failureMessage": table::optional(line.failure.as_ref()),
         })
     };
-    let columns = if form == WorkflowForm::Wide { WIDE_INSTANCES } else { SHORT_INSTANCES };
-    rows(out, &lines.iter().map(row).collect::<Vec<_>>(), form, columns, "instanceID")
+    let columns = if form == WorkflowForm::Wide {
+        WIDE_INSTANCES
+    } else {
+        SHORT_INSTANCES
+    };
+    rows(
+        out,
+        &lines.iter().map(row).collect::<Vec<_>>(),
+        form,
+        columns,
+        "instanceID",
+    )
 }
 
-pub fn history(out: &mut impl Write, details: &WorkflowDetails, form: WorkflowForm) -> anyhow::Result<()> {
-    let WorkflowDetails { instance, events, .. } = details;
+pub fn history(
+    out: &mut impl Write,
+    details: &WorkflowDetails,
+    form: WorkflowForm,
+) -> anyhow::Result<()> {
+    let WorkflowDetails {
+        instance, events, ..
+    } = details;
     let row = |(event, previous): (&WorkflowEventLine, &WorkflowEventLine)| {
-        let usual = if event.error.is_some() { WorkflowPhase::Failed } else { WorkflowPhase::Running };
+        let usual = if event.error.is_some() {
+            WorkflowPhase::Failed
+        } else {
+            WorkflowPhase::Running
+        };
         let is_result = event.ends.is_some() || event.status.is_some_and(WorkflowPhase::has_ended);
         let data = if is_result { "output" } else { "input" };
         let ends = event.ends.map(|step| step.to_string());
@@ -98,15 +129,39 @@ pub fn history(out: &mut impl Write, details: &WorkflowDetails, form: WorkflowFo
     };
     let previous = events.first().into_iter().chain(events);
     let stored = events.iter().take_while(|event| event.turn.is_some());
-    let columns = if form == WorkflowForm::Wide { WIDE_EVENTS } else { SHORT_EVENTS };
-    rows(out, &stored.zip(previous).map(row).collect::<Vec<_>>(), form, columns, "eventId")
+    let columns = if form == WorkflowForm::Wide {
+        WIDE_EVENTS
+    } else {
+        SHORT_EVENTS
+    };
+    rows(
+        out,
+        &stored.zip(previous).map(row).collect::<Vec<_>>(),
+        form,
+        columns,
+        "eventId",
+    )
 }
 
 /// One instance for people.
 pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<()> {
-    let WorkflowLine { name, id, app, status, custom_status, .. } = &details.instance;
-    writeln!(out, "{}", printable(&format!("{name} {id} of {app}: {}", status.name())))?;
-    let parent = details.parent.as_ref().map(|parent| format!("{} of {}", parent.id, parent.app));
+    let WorkflowLine {
+        name,
+        id,
+        app,
+        status,
+        custom_status,
+        ..
+    } = &details.instance;
+    writeln!(
+        out,
+        "{}",
+        printable(&format!("{name} {id} of {app}: {}", status.name()))
+    )?;
+    let parent = details
+        .parent
+        .as_ref()
+        .map(|parent| format!("{} of {}", parent.id, parent.app));
     for (label, text) in [
         ("", &details.waiting),
         ("Parent: ", &parent),
@@ -116,7 +171,11 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
         ("Error: ", &details.error),
     ] {
         if let Some(text) = text {
-            writeln!(out, "{label}{}", text.lines().map(printable).collect::<Vec<_>>().join("\n  "))?;
+            writeln!(
+                out,
+                "{label}{}",
+                text.lines().map(printable).collect::<Vec<_>>().join("\n  ")
+            )?;
         }
     }
     let steps: Vec<_> = details.events.iter().filter_map(timeline_row).collect();
@@ -124,13 +183,22 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
         return Ok(());
     }
     writeln!(out)?;
-    table::print_within(out, &["TIME", "STEP", "WHAT", "NAME", "DATA"], &steps, MAX_CELL)
+    table::print_within(
+        out,
+        &["TIME", "STEP", "WHAT", "NAME", "DATA"],
+        &steps,
+        MAX_CELL,
+    )
 }
 
 fn timeline_row(event: &WorkflowEventLine) -> Option<Vec<String>> {
     let remark = table::optional(event.remark().map(|remark| format!(", {remark}")));
     let event = event.clone();
-    let names = [event.name, event.instance.map(|other| other.id), event.app.map(|app| format!("at {app}"))];
+    let names = [
+        event.name,
+        event.instance.map(|other| other.id),
+        event.app.map(|app| format!("at {app}")),
+    ];
     Some(vec![
         event.at,
         table::optional(event.step.or(event.ends)),
@@ -156,16 +224,35 @@ fn rows(
         WorkflowForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(rows)?)?,
         WorkflowForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(rows)?)?,
         WorkflowForm::Ids => {
-            let mut ids = rows.iter().map(|row| table::cell(row.get(id))).filter(|id| !id.is_empty());
+            let mut ids = rows
+                .iter()
+                .map(|row| table::cell(row.get(id)))
+                .filter(|id| !id.is_empty());
             ids.try_for_each(|id| writeln!(out, "{}", printable(&id)))?;
         }
         WorkflowForm::Short | WorkflowForm::Wide if rows.is_empty() => writeln!(out, "None.")?,
         WorkflowForm::Short | WorkflowForm::Wide => {
             // Scripts split a line at its spaces.
-            let filled = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-            let cells = |row: &Value| columns.iter().map(|(_, field)| filled(table::cell(row.get(field)))).collect();
+            let filled = |cell: String| {
+                if cell.is_empty() {
+                    "-".to_owned()
+                } else {
+                    cell
+                }
+            };
+            let cells = |row: &Value| {
+                columns
+                    .iter()
+                    .map(|(_, field)| filled(table::cell(row.get(field))))
+                    .collect()
+            };
             let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
-            table::print_within(out, &titles, &rows.iter().map(cells).collect::<Vec<_>>(), MAX_CELL)?;
+            table::print_within(
+                out,
+                &titles,
+                &rows.iter().map(cells).collect::<Vec<_>>(),
+                MAX_CELL,
+            )?;
         }
     }
     Ok(())
@@ -173,7 +260,9 @@ fn rows(
 
 /// `name=value` for each value that exists.
 fn pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
-    let given = values.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
+    let given = values
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
     given.collect::<Vec<_>>().join(separator)
 }
 

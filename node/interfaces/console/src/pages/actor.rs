@@ -1,4 +1,5 @@
-//! One actor: where it lives, what it does, and what it has stored. Looking at it does not activate it.
+//! One actor: where it lives, what it does, and what it has stored. Looking at it does not activate
+//! it.
 
 use callboard_admin::calls::{LiveActor, LiveTimer};
 use callboard_admin::client::AdminClient;
@@ -15,7 +16,9 @@ use super::calls::cycle_badge;
 use super::parts::{CELL_TEXT, PAGE_ROWS, shown, silence, type_url, unusual};
 use super::reminders;
 use crate::forms::non_empty;
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain,
+};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
@@ -41,14 +44,31 @@ macro_rules! about {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let actor_type = visit.query.get("type");
     let id = visit.query.get("id");
-    let mut actor =
-        ShownActor { namespace: visit.query.given("namespace"), actor_type: actor_type.to_owned(), id: id.to_owned() };
+    let mut actor = ShownActor {
+        namespace: visit.query.given("namespace"),
+        actor_type: actor_type.to_owned(),
+        id: id.to_owned(),
+    };
     if actor.namespace.is_none() {
-        let stored = visit.ask(about!(actor, GetActor { limit: PageLimit(1), after: None })).await;
+        let stored = visit
+            .ask(about!(
+                actor,
+                GetActor {
+                    limit: PageLimit(1),
+                    after: None
+                }
+            ))
+            .await;
         actor.namespace = stored.ok().and_then(|stored| non_empty(&stored.namespace));
     }
     let (stored, live, turns) = join3(
-        visit.ask(about!(actor, GetActor { limit: PAGE_ROWS, after: visit.query.given("after") })),
+        visit.ask(about!(
+            actor,
+            GetActor {
+                limit: PAGE_ROWS,
+                after: visit.query.given("after")
+            }
+        )),
         visit.ask(about!(actor, GetActivation {})),
         visit.ask(about!(actor, ListTurns {})),
     )
@@ -56,23 +76,58 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 
     let namespace = actor.namespace.as_deref().unwrap_or_default();
     let name = format!("{actor_type}/{id}");
-    let question = format!("Delete {name}, with all its state and reminders? This cannot be undone.");
-    let delete = visit.form(&about!(actor, DeleteActor {}), "Delete actor").danger().confirm(question).done();
-    let call = visit.form(&about!(actor, CallActor { method: String::new() }), "Call");
+    let question =
+        format!("Delete {name}, with all its state and reminders? This cannot be undone.");
+    let delete = visit
+        .form(&about!(actor, DeleteActor {}), "Delete actor")
+        .danger()
+        .confirm(question)
+        .done();
+    let call = visit.form(
+        &about!(
+            actor,
+            CallActor {
+                method: String::new()
+            }
+        ),
+        "Call",
+    );
     let call = call.field("method", "Method", "", "name").required();
-    let call = call.text_area("Body", "", "{}").primary().with_output().done();
-    let siblings = link("", format!("All actors of the type {actor_type}"), type_url(namespace, actor_type));
-    let page = ConsolePage { lead: siblings.note(unusual(namespace)), ..ConsolePage::new("actor", "/actors", name) };
+    let call = call
+        .text_area("Body", "", "{}")
+        .primary()
+        .with_output()
+        .done();
+    let siblings = link(
+        "",
+        format!("All actors of the type {actor_type}"),
+        type_url(namespace, actor_type),
+    );
+    let page = ConsolePage {
+        lead: siblings.note(unusual(namespace)),
+        ..ConsolePage::new("actor", "/actors", name)
+    };
     let of_live = |show: fn(&LiveActor) -> Markup| live.as_ref().map(show).unwrap_or_default();
-    let turns_panel = panel("turns", "Last turns").class(if call.is_empty() { "panel" } else { "panel two-thirds" });
+    let turns_panel = panel("turns", "Last turns").class(if call.is_empty() {
+        "panel"
+    } else {
+        "panel two-thirds"
+    });
     page.tools(delete)
         .with(of_live(|live| silence(&live.silent)))
         .with(panel("place", "").body(shown(&live, place)))
         .with(panel("running", "Running and waiting calls").body(of_live(mailbox)))
         .with(panel("state", "State").body(shown(&stored, |stored| state(visit, &actor, stored))))
         .with(turns_panel.body(shown(&turns, last_turns)))
-        .with(panel("call", "Call a method").class("panel third").body(call))
-        .with(panel("reminders", "Reminders").body(shown(&stored, |stored| reminders::of_actor(visit, stored))))
+        .with(
+            panel("call", "Call a method")
+                .class("panel third")
+                .body(call),
+        )
+        .with(
+            panel("reminders", "Reminders")
+                .body(shown(&stored, |stored| reminders::of_actor(visit, stored))),
+        )
         .with(panel("timers", "Timers").body(shown(&live, |live| timers(&live.timers))))
 }
 
@@ -83,11 +138,17 @@ fn place(live: &LiveActor) -> Markup {
         Some(active) if active.method.is_some() => badge(Tone::Good, "runs a turn"),
         Some(_) => badge(Tone::Good, "active"),
     };
-    let host = live.activation.as_ref().and_then(|active| active.host.as_ref());
+    let host = live
+        .activation
+        .as_ref()
+        .and_then(|active| active.host.as_ref());
     facts(vec![
         ("Status", status),
         ("Runs in the app at", host.map_or_else(dash, plain)),
-        ("Owner of its data", live.owner.as_ref().map_or_else(dash, plain)),
+        (
+            "Owner of its data",
+            live.owner.as_ref().map_or_else(dash, plain),
+        ),
         ("Partition", link("", live.partition, "/cluster".to_owned())),
         ("Waiting calls", plain(live.waiting.len())),
     ])
@@ -96,11 +157,19 @@ fn place(live: &LiveActor) -> Markup {
 fn mailbox(live: &LiveActor) -> Markup {
     let mut table = DataTable::new(&["Method", "State", "Caller", ">For"]);
     for (at, call) in live.running.iter().chain(&live.waiting).enumerate() {
-        let state = if call.waits { badge(Tone::Plain, "waits") } else { badge(Tone::Good, "runs") };
+        let state = if call.waits {
+            badge(Tone::Plain, "waits")
+        } else {
+            badge(Tone::Good, "runs")
+        };
         let (tone, cycle) = cycle_badge(call.cycle);
         let caller = call.caller.as_ref().map_or_else(dash, plain);
         let age = plain(human::millis(call.age_ms as f64));
-        table.row(at, tone, [inline("mono", &call.method), state.and(cycle), caller, age]);
+        table.row(
+            at,
+            tone,
+            [inline("mono", &call.method), state.and(cycle), caller, age],
+        );
     }
     table.unless_empty()
 }
@@ -108,29 +177,67 @@ fn mailbox(live: &LiveActor) -> Markup {
 fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup {
     let mut table = DataTable::new(&["Key", "*Value", ">Size", ">Expires", ">"]);
     for line in &stored.state {
-        let set = about!(actor, SetActorValue { key: line.key.clone(), etag: Some(line.etag.clone()) });
-        let delete = about!(actor, DeleteActorValue { key: line.key.clone(), etag: Some(line.etag.clone()) });
+        let set = about!(
+            actor,
+            SetActorValue {
+                key: line.key.clone(),
+                etag: Some(line.etag.clone())
+            }
+        );
+        let delete = about!(
+            actor,
+            DeleteActorValue {
+                key: line.key.clone(),
+                etag: Some(line.etag.clone())
+            }
+        );
         let text = words::pretty(&line.value);
-        let edit = visit.form(&set, "Save").text_area("New value, as JSON", &text, "");
-        let edit = edit.primary().only_if(!line.is_partial).done().behind("Edit");
-        let question = format!("Delete the value {}?", human::shortened(&line.key, CELL_TEXT));
+        let edit = visit
+            .form(&set, "Save")
+            .text_area("New value, as JSON", &text, "");
+        let edit = edit
+            .primary()
+            .only_if(!line.is_partial)
+            .done()
+            .behind("Edit");
+        let question = format!(
+            "Delete the value {}?",
+            human::shortened(&line.key, CELL_TEXT)
+        );
         let cells = [
             inline("mono", &line.key),
-            code(&text).note(if line.is_partial { "This value is cut, or is no text." } else { "" }).and(edit),
+            code(&text)
+                .note(if line.is_partial {
+                    "This value is cut, or is no text."
+                } else {
+                    ""
+                })
+                .and(edit),
             plain(human::size(line.size)),
-            line.expires_at.as_deref().map_or_else(|| inline("dim", "never"), moment),
-            visit.form(&delete, "Delete").danger().confirm(question).done(),
+            line.expires_at
+                .as_deref()
+                .map_or_else(|| inline("dim", "never"), moment),
+            visit
+                .form(&delete, "Delete")
+                .danger()
+                .confirm(question)
+                .done(),
         ];
         table.row(&line.key, Tone::Plain, cells);
     }
-    let table = table.or_empty("It has no state", "Values appear here when its app saves them.");
+    let table = table.or_empty(
+        "It has no state",
+        "Values appear here when its app saves them.",
+    );
     table.and(visit.pager("after", stored.next.as_deref()))
 }
 
 fn last_turns(last: &LastTurns) -> Markup {
     let mut table = DataTable::new(&["Method", "Result", ">Waited", ">Ran", ">When"]);
     for turn in &last.turns {
-        let result = turn.status.map_or_else(|| "no answer".to_owned(), |status| status.to_string());
+        let result = turn
+            .status
+            .map_or_else(|| "no answer".to_owned(), |status| status.to_string());
         let method = match turn.trace.as_str() {
             "" => inline("mono", &turn.method),
             trace => link("mono", &turn.method, url("/trace", &[("id", trace)])),
@@ -144,14 +251,25 @@ fn last_turns(last: &LastTurns) -> Markup {
         ];
         table.row(&turn.at, Tone::Plain, cells);
     }
-    table.or_empty("No recent turns", "The nodes remember the turns of the actors that were called last.")
+    table.or_empty(
+        "No recent turns",
+        "The nodes remember the turns of the actors that were called last.",
+    )
 }
 
 fn timers(timers: &[LiveTimer]) -> Markup {
     let mut table = DataTable::new(&["Name", "Period", "Node", ">Next tick"]);
     for timer in timers {
-        let next = timer.due_in_ms.map_or_else(|| "now".to_owned(), |ms| format!("in {}", human::millis(ms as f64)));
-        let cells = [inline("mono", &timer.name), reminders::period(&timer.period), plain(&timer.node), plain(next)];
+        let next = timer.due_in_ms.map_or_else(
+            || "now".to_owned(),
+            |ms| format!("in {}", human::millis(ms as f64)),
+        );
+        let cells = [
+            inline("mono", &timer.name),
+            reminders::period(&timer.period),
+            plain(&timer.node),
+            plain(next),
+        ];
         table.row(&timer.name, Tone::Plain, cells);
     }
     table.or_empty("It has no timers", "")

@@ -15,7 +15,9 @@ use futures_util::future::join4;
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
 use super::traffic;
 use crate::forms::non_empty;
-use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain};
+use crate::view::{
+    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain,
+};
 use crate::visit::{PageVisit, url};
 
 /// How many types and methods the page lists.
@@ -42,33 +44,75 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         limit: ACTOR_ROWS,
         after: query.given("active-after"),
     };
-    let stats = GetStats { namespace: non_empty(namespace), actor_type: non_empty(actor_type), ..GetStats::default() };
-    let (stored, active, stats, nodes) =
-        join4(visit.ask(stored), visit.ask(active), visit.ask(stats), visit.ask(ListNodes::default())).await;
+    let stats = GetStats {
+        namespace: non_empty(namespace),
+        actor_type: non_empty(actor_type),
+        ..GetStats::default()
+    };
+    let (stored, active, stats, nodes) = join4(
+        visit.ask(stored),
+        visit.ask(active),
+        visit.ask(stats),
+        visit.ask(ListNodes::default()),
+    )
+    .await;
     let all_nodes = nodes.iter().flat_map(|answer| &answer.nodes);
-    let hosted: BTreeSet<&str> = all_nodes.flat_map(|node| &node.types).map(String::as_str).collect();
+    let hosted: BTreeSet<&str> = all_nodes
+        .flat_map(|node| &node.types)
+        .map(String::as_str)
+        .collect();
 
-    let filter = ActionForm::filter("/actors", vec![("namespace", namespace.to_owned())], "Search");
-    let filter = filter.field("q", "Id begins with", prefix, "any").field("type", "Type", actor_type, "all types");
-    let title = if actor_type.is_empty() { "Actors".to_owned() } else { format!("Actors of the type {actor_type}") };
+    let filter = ActionForm::filter(
+        "/actors",
+        vec![("namespace", namespace.to_owned())],
+        "Search",
+    );
+    let filter = filter.field("q", "Id begins with", prefix, "any").field(
+        "type",
+        "Type",
+        actor_type,
+        "all types",
+    );
+    let title = if actor_type.is_empty() {
+        "Actors".to_owned()
+    } else {
+        format!("Actors of the type {actor_type}")
+    };
     let mut page = ConsolePage::new("actors", "/actors", title)
-        .lead("An actor is stored if it has state or reminders, and active while its app has it in memory.")
-        .with(active.as_ref().map(|active| silence(&active.silent)).unwrap_or_default())
+        .lead(
+            "An actor is stored if it has state or reminders, and active while its app has it \
+             in memory.",
+        )
+        .with(
+            active
+                .as_ref()
+                .map(|active| silence(&active.silent))
+                .unwrap_or_default(),
+        )
         .with(panel("filter", "").body(filter.done()));
     if prefix.is_empty() {
         let methods = panel("methods", "Methods").hint("last minute");
         let method_table = shown(&stats, |stats| traffic::methods(&stats.methods, RANKED));
         page = if actor_type.is_empty() {
-            let types = panel("types", "Types").hint("last minute").class("panel half");
+            let types = panel("types", "Types")
+                .hint("last minute")
+                .class("panel half");
             let types = types.body(shown(&stats, |stats| type_table(stats, &hosted)));
-            page.with(types).with(methods.class("panel half").body(method_table))
+            page.with(types)
+                .with(methods.class("panel half").body(method_table))
         } else {
-            page.with(stats.as_ref().map(traffic::tiles).unwrap_or_default()).with(methods.body(method_table))
+            page.with(stats.as_ref().map(traffic::tiles).unwrap_or_default())
+                .with(methods.body(method_table))
         };
     }
-    let count = active.as_ref().map(|active| format!("the cluster has {} in all", human::count(active.active)));
-    let active_panel = panel("active", "Active").class("panel half").hint(count.unwrap_or_default());
-    let stored = shown(&stored, |stored| stored_table(visit, stored)).and(direct_links(visit, &hosted));
+    let count = active
+        .as_ref()
+        .map(|active| format!("the cluster has {} in all", human::count(active.active)));
+    let active_panel = panel("active", "Active")
+        .class("panel half")
+        .hint(count.unwrap_or_default());
+    let stored =
+        shown(&stored, |stored| stored_table(visit, stored)).and(direct_links(visit, &hosted));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
         .with(active_panel.body(shown(&active, |active| active_table(visit, active))))
 }
@@ -78,47 +122,110 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
     let mut table = traffic::table(&["Type", "App"]);
     for row in stats.types.iter().take(RANKED) {
         let name = traffic::type_link(&row.namespace, &row.actor_type);
-        let cells = traffic::cells(vec![name.note(unusual(&row.namespace)), plain(&row.app)], Some(&row.figures));
-        table.row(row_key(&[&row.namespace, &row.actor_type]), Tone::Plain, cells);
+        let cells = traffic::cells(
+            vec![name.note(unusual(&row.namespace)), plain(&row.app)],
+            Some(&row.figures),
+        );
+        table.row(
+            row_key(&[&row.namespace, &row.actor_type]),
+            Tone::Plain,
+            cells,
+        );
     }
-    let idle = hosted.iter().copied().filter(|name| stats.types.iter().all(|row| row.actor_type != *name));
+    let idle = hosted
+        .iter()
+        .copied()
+        .filter(|name| stats.types.iter().all(|row| row.actor_type != *name));
     for name in idle.take(RANKED.saturating_sub(stats.types.len())) {
-        table.row(name, Tone::Plain, traffic::cells(vec![traffic::type_link("", name), dash()], None));
+        table.row(
+            name,
+            Tone::Plain,
+            traffic::cells(vec![traffic::type_link("", name), dash()], None),
+        );
     }
-    table.or_empty("No app hosts actors", "An app names its actor types in its answer to GET /dapr/config.")
+    table.or_empty(
+        "No app hosts actors",
+        "An app names its actor types in its answer to GET /dapr/config.",
+    )
 }
 
 fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
     let mut table = DataTable::new(&["Actor", "Keys", ">Reminders"]);
-    for actor in stored.actors.iter().filter(|actor| job::app_of(&actor.actor_type).is_none()) {
-        let keys = format!("{}{}", actor.keys.join(", "), if actor.more_keys { ", \u{2026}" } else { "" });
+    for actor in stored
+        .actors
+        .iter()
+        .filter(|actor| job::app_of(&actor.actor_type).is_none())
+    {
+        let keys = format!(
+            "{}{}",
+            actor.keys.join(", "),
+            if actor.more_keys { ", \u{2026}" } else { "" }
+        );
         let cells = [
             actor_link(&actor.namespace, &actor.actor_type, &actor.id),
-            if keys.is_empty() { dash() } else { inline("dim", human::shortened(&keys, CELL_TEXT / 2)) },
-            if actor.reminders == 0 { dash() } else { plain(actor.reminders) },
+            if keys.is_empty() {
+                dash()
+            } else {
+                inline("dim", human::shortened(&keys, CELL_TEXT / 2))
+            },
+            if actor.reminders == 0 {
+                dash()
+            } else {
+                plain(actor.reminders)
+            },
         ];
-        table.row(row_key(&[&actor.namespace, &actor.actor_type, &actor.id]), Tone::Plain, cells);
+        table.row(
+            row_key(&[&actor.namespace, &actor.actor_type, &actor.id]),
+            Tone::Plain,
+            cells,
+        );
     }
     let (title, hint) = match (stored.next.is_some(), visit.query.get("q")) {
         (true, _) => ("None on this page", "The next page may have some."),
-        (false, "") => ("No actor is stored", "An actor appears here when it saves state or registers a reminder."),
-        (false, _) => ("No stored actor has such an id", "The search compares the beginning of ids, with case."),
+        (false, "") => (
+            "No actor is stored",
+            "An actor appears here when it saves state or registers a reminder.",
+        ),
+        (false, _) => (
+            "No stored actor has such an id",
+            "The search compares the beginning of ids, with case.",
+        ),
     };
-    table.or_empty(title, hint).and(visit.pager("after", stored.next.as_deref()))
+    table
+        .or_empty(title, hint)
+        .and(visit.pager("after", stored.next.as_deref()))
 }
 
-/// Every actor exists, also one that has never been called. So a search also leads to the id as it is.
+/// Every actor exists, also one that has never been called. So a search also leads to the id as it
+/// is.
 fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
-    let (namespace, wanted, id) = (visit.query.get("namespace"), visit.query.get("type"), visit.query.get("q"));
-    let types: Vec<&str> = if wanted.is_empty() { hosted.iter().copied().take(6).collect() } else { vec![wanted] };
+    let (namespace, wanted, id) = (
+        visit.query.get("namespace"),
+        visit.query.get("type"),
+        visit.query.get("q"),
+    );
+    let types: Vec<&str> = if wanted.is_empty() {
+        hosted.iter().copied().take(6).collect()
+    } else {
+        vec![wanted]
+    };
     if id.is_empty() || types.is_empty() {
         return Markup::default();
     }
     let links = types.into_iter().map(|name| {
-        let href = url("/actor", &[("namespace", namespace), ("type", name), ("id", id)]);
-        link("chip mono", human::shortened(&format!("{name}/{id}"), CELL_TEXT / 3), href)
+        let href = url(
+            "/actor",
+            &[("namespace", namespace), ("type", name), ("id", id)],
+        );
+        link(
+            "chip mono",
+            human::shortened(&format!("{name}/{id}"), CELL_TEXT / 3),
+            href,
+        )
     });
-    inline("dim", "Open by this id:").and(links.collect()).within("pager")
+    inline("dim", "Open by this id:")
+        .and(links.collect())
+        .within("pager")
 }
 
 fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
@@ -129,17 +236,32 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
     actors.sort_by(|a, b| (&a.actor_type, &a.actor_id).cmp(&(&b.actor_type, &b.actor_id)));
     for actor in actors {
         let turn = match &actor.method {
-            Some(method) => badge(Tone::Good, format!("runs {}", human::shortened(method, CELL_TEXT / 4))),
-            None => inline("dim", format!("{} ago", human::millis(actor.last_turn_ms as f64))),
+            Some(method) => badge(
+                Tone::Good,
+                format!("runs {}", human::shortened(method, CELL_TEXT / 4)),
+            ),
+            None => inline(
+                "dim",
+                format!("{} ago", human::millis(actor.last_turn_ms as f64)),
+            ),
         };
         let name = actor_link(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let key = row_key(&[&actor.namespace, &actor.actor_type, &actor.actor_id]);
-        table.row(key, Tone::Plain, [name, actor.host.as_ref().map_or_else(dash, plain), turn]);
+        table.row(
+            key,
+            Tone::Plain,
+            [name, actor.host.as_ref().map_or_else(dash, plain), turn],
+        );
     }
     let (title, hint) = match (active.next.is_some(), prefix) {
         (true, _) => ("None on this page", "The next page may have some."),
-        (false, "") => ("No actor is active", "A call activates an actor. It rests again when it has been idle."),
+        (false, "") => (
+            "No actor is active",
+            "A call activates an actor. It rests again when it has been idle.",
+        ),
         (false, _) => ("No active actor has such an id", ""),
     };
-    table.or_empty(title, hint).and(visit.pager("active-after", active.next.as_deref()))
+    table
+        .or_empty(title, hint)
+        .and(visit.pager("active-after", active.next.as_deref()))
 }

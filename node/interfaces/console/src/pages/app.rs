@@ -10,13 +10,18 @@ use http::StatusCode;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, app_url, row_key, shown, silence, unusual};
 use super::traffic;
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain,
+};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
-    let request = GetApp { namespace: visit.query.given("namespace"), id: id.to_owned() };
+    let request = GetApp {
+        namespace: visit.query.given("namespace"),
+        id: id.to_owned(),
+    };
     let (app, stats) = join(visit.ask(request), visit.ask(GetStats::default())).await;
     let page = ConsolePage::new("app", "/apps", id);
     let app = match app {
@@ -28,9 +33,19 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         Err(refusal) => return page.with(refusal.notice()),
     };
     let values = values(visit, &app).await;
-    let others = app.namespaces.iter().filter(|other| **other != app.namespace);
-    let others: Markup =
-        others.map(|other| link("button", format!("In namespace {other}"), app_url(other, id))).collect();
+    let others = app
+        .namespaces
+        .iter()
+        .filter(|other| **other != app.namespace);
+    let others: Markup = others
+        .map(|other| {
+            link(
+                "button",
+                format!("In namespace {other}"),
+                app_url(other, id),
+            )
+        })
+        .collect();
     let lead = plain(format!("Runs at {}.", names(&app.nodes))).note(unusual(&app.namespace));
     let deliveries = shown(&stats, |stats| deliveries(stats, &app.namespace, id));
     ConsolePage { lead, ..page }
@@ -38,7 +53,11 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(silence(&app.silent))
         .with(panel("components", "Components").body(components(&app)))
         .with(panel("subscriptions", "Subscriptions").body(subscriptions(&app)))
-        .with(panel("deliveries", "Deliveries").hint("in the last minute").body(deliveries))
+        .with(
+            panel("deliveries", "Deliveries")
+                .hint("in the last minute")
+                .body(deliveries),
+        )
         .with(values)
 }
 
@@ -48,11 +67,19 @@ fn names(nodes: &[String]) -> String {
 
 /// Empty if these are all nodes of the app.
 fn only_at(nodes: &[String], app: &AppDetails) -> String {
-    if nodes.len() == app.nodes.len() { String::new() } else { format!("only at {}", names(nodes)) }
+    if nodes.len() == app.nodes.len() {
+        String::new()
+    } else {
+        format!("only at {}", names(nodes))
+    }
 }
 
 fn mono_or_dash(text: &str) -> Markup {
-    if text.is_empty() { dash() } else { inline("mono", text) }
+    if text.is_empty() {
+        dash()
+    } else {
+        inline("mono", text)
+    }
 }
 
 fn components(app: &AppDetails) -> Markup {
@@ -65,19 +92,36 @@ fn components(app: &AppDetails) -> Markup {
         table.row(
             at,
             tone,
-            [mono_or_dash(&line.name).note(only_at(&line.nodes, app)), mono_or_dash(&line.kind), state],
+            [
+                mono_or_dash(&line.name).note(only_at(&line.nodes, app)),
+                mono_or_dash(&line.kind),
+                state,
+            ],
         );
     }
-    table.or_empty("It has no Components", "Its node reads them from the folders of --resources-path.")
+    table.or_empty(
+        "It has no Components",
+        "Its node reads them from the folders of --resources-path.",
+    )
 }
 
 fn subscriptions(app: &AppDetails) -> Markup {
     let mut table = DataTable::new(&["Topic", "Group", "Goes to", "Dead letter topic", "Kind"]);
     for (at, line) in app.subscriptions.iter().enumerate() {
-        let href = url("/topic", &[("namespace", &app.namespace), ("pubsub", &line.pubsub), ("topic", &line.topic)]);
+        let href = url(
+            "/topic",
+            &[
+                ("namespace", &app.namespace),
+                ("pubsub", &line.pubsub),
+                ("topic", &line.topic),
+            ],
+        );
         let (tone, group) = match &line.group {
             Some(group) => (Tone::Plain, inline("mono", group)),
-            None => (Tone::Warn, badge(Tone::Warn, "refused").note("its Component is missing, or forbids the topic")),
+            None => (
+                Tone::Warn,
+                badge(Tone::Warn, "refused").note("its Component is missing, or forbids the topic"),
+            ),
         };
         let cells = [
             link("mono", &line.topic, href).note(&line.pubsub),
@@ -88,13 +132,23 @@ fn subscriptions(app: &AppDetails) -> Markup {
         ];
         table.row(at, tone, cells);
     }
-    table.or_empty("It has no subscriptions", "An app names them at /dapr/subscribe, or in a Subscription file.")
+    table.or_empty(
+        "It has no subscriptions",
+        "An app names them at /dapr/subscribe, or in a Subscription file.",
+    )
 }
 
 fn deliveries(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
     let mut table = traffic::table(&["Kind", "Topic or binding"]);
-    for row in stats.handlers.iter().filter(|row| row.namespace == namespace && row.app == id) {
-        let cells = traffic::cells(vec![plain(&row.kind), mono_or_dash(&row.name)], Some(&row.figures));
+    for row in stats
+        .handlers
+        .iter()
+        .filter(|row| row.namespace == namespace && row.app == id)
+    {
+        let cells = traffic::cells(
+            vec![plain(&row.kind), mono_or_dash(&row.name)],
+            Some(&row.figures),
+        );
         table.row(row_key(&[&row.kind, &row.name]), Tone::Plain, cells);
     }
     table.unless_empty()
@@ -102,9 +156,17 @@ fn deliveries(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
 
 /// One page of the store that the user has chosen, or of the first one.
 async fn values(visit: &PageVisit, app: &AppDetails) -> Markup {
-    let mut stores: Vec<&AppComponentLine> = app.components.iter().filter(|line| line.key_prefix.is_some()).collect();
+    let mut stores: Vec<&AppComponentLine> = app
+        .components
+        .iter()
+        .filter(|line| line.key_prefix.is_some())
+        .collect();
     stores.dedup_by(|one, other| one.name == other.name);
-    let Some(store) = stores.iter().find(|line| line.name == visit.query.get("store")).or(stores.first()) else {
+    let Some(store) = stores
+        .iter()
+        .find(|line| line.name == visit.query.get("store"))
+        .or(stores.first())
+    else {
         return Markup::default();
     };
     let request = ListStoreValues {
@@ -116,16 +178,39 @@ async fn values(visit: &PageVisit, app: &AppDetails) -> Markup {
     };
     let page = visit.ask(request).await;
     let tabs = stores.iter().map(|line| {
-        let href = url("/app", &[("namespace", &app.namespace), ("id", visit.query.get("id")), ("store", &line.name)]);
-        link(if line.name == store.name { "current" } else { "" }, &line.name, href)
+        let href = url(
+            "/app",
+            &[
+                ("namespace", &app.namespace),
+                ("id", visit.query.get("id")),
+                ("store", &line.name),
+            ],
+        );
+        link(
+            if line.name == store.name {
+                "current"
+            } else {
+                ""
+            },
+            &line.name,
+            href,
+        )
     });
-    let table = shown(&page, |page| value_table(page, store).and(visit.pager("after", page.next.as_deref())));
-    panel("values", "Stored values").tools(tabs.collect::<Markup>().within("tabs")).body(table)
+    let table = shown(&page, |page| {
+        value_table(page, store).and(visit.pager("after", page.next.as_deref()))
+    });
+    panel("values", "Stored values")
+        .tools(tabs.collect::<Markup>().within("tabs"))
+        .body(table)
 }
 
 fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
     let mut table = DataTable::new(&["Key", "*Value", ">Size", ">Expires"]);
-    for StoreValueLine { line, partition_key } in &page.values {
+    for StoreValueLine {
+        line,
+        partition_key,
+    } in &page.values
+    {
         let value = if store.is_encrypted {
             badge(Tone::Plain, "encrypted")
         } else {
@@ -136,14 +221,23 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
             })
         };
         let is_usual = partition_key.is_empty() || *partition_key == line.key;
-        let partition = if is_usual { String::new() } else { format!("partition key {partition_key}") };
+        let partition = if is_usual {
+            String::new()
+        } else {
+            format!("partition key {partition_key}")
+        };
         let cells = [
             inline("mono", &line.key).note(partition),
             value,
             plain(human::size(line.size)),
-            line.expires_at.as_deref().map_or_else(|| inline("dim", "never"), moment),
+            line.expires_at
+                .as_deref()
+                .map_or_else(|| inline("dim", "never"), moment),
         ];
         table.row(row_key(&[partition_key, &line.key]), Tone::Plain, cells);
     }
-    table.or_empty("No values", "Values appear here when the app saves them. Each actor has its state on its own page.")
+    table.or_empty(
+        "No values",
+        "Values appear here when the app saves them. Each actor has its state on its own page.",
+    )
 }

@@ -24,22 +24,41 @@ const RED_FROM_ONE_IN: u64 = 100;
 const NAMES: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, stats, roster) =
-        join3(visit.ask(ListNodes::default()), visit.ask(GetStats::default()), visit.ask(ListApps {})).await;
+    let (nodes, stats, roster) = join3(
+        visit.ask(ListNodes::default()),
+        visit.ask(GetStats::default()),
+        visit.ask(ListApps {}),
+    )
+    .await;
     let roster = roster.unwrap_or_default();
     let hint = match &stats {
-        Ok(stats) if stats.edges.len() > ARROWS => format!("the {ARROWS} busiest connections of the last minute"),
+        Ok(stats) if stats.edges.len() > ARROWS => {
+            format!("the {ARROWS} busiest connections of the last minute")
+        }
         Ok(_) | Err(_) => "in the last minute".to_owned(),
     };
-    let edges = stats.as_ref().map(|stats| edge_table(&stats.edges)).unwrap_or_default();
+    let edges = stats
+        .as_ref()
+        .map(|stats| edge_table(&stats.edges))
+        .unwrap_or_default();
     ConsolePage::new("apps", "/apps", "Apps")
         .lead("Your programs, each beside a node.")
-        .with(stats.as_ref().map(|stats| silence(&stats.silent)).unwrap_or_default())
         .with(
-            panel("apps", "Who runs where")
-                .body(shown(&nodes, |answer| app_table(answer, &roster, stats.as_ref().ok()))),
+            stats
+                .as_ref()
+                .map(|stats| silence(&stats.silent))
+                .unwrap_or_default(),
         )
-        .with(panel("map", "Who calls whom").hint(hint).body(shown(&stats, |stats| map(&stats.edges))))
+        .with(
+            panel("apps", "Who runs where").body(shown(&nodes, |answer| {
+                app_table(answer, &roster, stats.as_ref().ok())
+            })),
+        )
+        .with(
+            panel("map", "Who calls whom")
+                .hint(hint)
+                .body(shown(&stats, |stats| map(&stats.edges))),
+        )
         .with(panel("edges", "Connections").body(edges))
 }
 
@@ -54,35 +73,69 @@ fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterSta
     for (&app, nodes) in &apps {
         let is_healthy = |node: &ListedNode| node.app.as_ref().is_some_and(|app| app.healthy);
         let healthy = nodes.iter().filter(|node| is_healthy(node)).count();
-        let tone = if healthy == nodes.len() { Tone::Good } else { Tone::Warn };
-        let places = nodes.iter().map(|node| inline(if is_healthy(node) { "chip" } else { "chip warn" }, &node.name));
+        let tone = if healthy == nodes.len() {
+            Tone::Good
+        } else {
+            Tone::Warn
+        };
+        let places = nodes.iter().map(|node| {
+            inline(
+                if is_healthy(node) {
+                    "chip"
+                } else {
+                    "chip warn"
+                },
+                &node.name,
+            )
+        });
         let types: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.types).collect();
         let first = vec![
             link("strong", app, app_url("", app)),
             badge(tone, format!("{healthy} of {} healthy", nodes.len())),
             some_of(places),
-            some_of(types.iter().map(|name| link("chip mono", name, type_url("", name)))),
+            some_of(
+                types
+                    .iter()
+                    .map(|name| link("chip mono", name, type_url("", name))),
+            ),
         ];
-        let figures = stats.and_then(|stats| stats.apps.iter().find(|row| row.app == app)).map(|row| &row.figures);
+        let figures = stats
+            .and_then(|stats| stats.apps.iter().find(|row| row.app == app))
+            .map(|row| &row.figures);
         table.row(app, Tone::Plain, traffic::cells(first, figures));
     }
-    for app in roster.apps.iter().filter(|app| !apps.contains_key(app.id.as_str())) {
+    for app in roster
+        .apps
+        .iter()
+        .filter(|app| !apps.contains_key(app.id.as_str()))
+    {
         let first = vec![
             link("strong", &app.id, app_url(&app.namespace, &app.id)).note(unusual(&app.namespace)),
             badge(Tone::Plain, format!("{} without a port", app.nodes.len())),
             some_of(app.nodes.iter().map(|name| inline("chip", name))),
             dash(),
         ];
-        table.row(row_key(&[&app.namespace, &app.id]), Tone::Plain, traffic::cells(first, None));
+        table.row(
+            row_key(&[&app.namespace, &app.id]),
+            Tone::Plain,
+            traffic::cells(first, None),
+        );
     }
-    table.or_empty("No app runs", "Start one: callboard run --app-id shop --app-port 8080 -- python app.py")
+    table.or_empty(
+        "No app runs",
+        "Start one: callboard run --app-id shop --app-port 8080 -- python app.py",
+    )
 }
 
 fn some_of(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
     let more = names.len().saturating_sub(NAMES);
     let more = (more > 0).then(|| inline("dim", format!("and {more} more")));
     let names: Markup = names.take(NAMES).chain(more).collect();
-    if names.is_empty() { dash() } else { names.within("chips") }
+    if names.is_empty() {
+        dash()
+    } else {
+        names.within("chips")
+    }
 }
 
 pub fn map(edges: &[CallEdge]) -> Markup {
@@ -99,15 +152,40 @@ pub fn map(edges: &[CallEdge]) -> Markup {
             (None, Some(topic)) => (topic.clone(), app_url(&edge.namespace, &edge.to)),
             (None, None) => ("invocations".to_owned(), String::new()),
         };
-        let to = if edge.to.is_empty() { "(no app)".to_owned() } else { edge.to.clone() };
-        let rate = human::rounded(figures.calls_per_second) + if edge.topic.is_some() { " events" } else { "" };
+        let to = if edge.to.is_empty() {
+            "(no app)".to_owned()
+        } else {
+            edge.to.clone()
+        };
+        let rate = human::rounded(figures.calls_per_second)
+            + if edge.topic.is_some() { " events" } else { "" };
         let failed = traffic::failed_share(figures);
-        let label = if figures.errors == 0 { format!("{rate}/s") } else { format!("{rate}/s \u{b7} {failed} fail") };
-        let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN { Tone::Bad } else { Tone::Plain };
+        let label = if figures.errors == 0 {
+            format!("{rate}/s")
+        } else {
+            format!("{rate}/s \u{b7} {failed} fail")
+        };
+        let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN {
+            Tone::Bad
+        } else {
+            Tone::Plain
+        };
         let median = human::millis(figures.p50_ms);
         let namespace = unusual(&edge.namespace);
-        let tooltip = format!("{} calls {to}, {target}: {label}, p50 {median} {namespace}", edge.from);
-        MapArrow { from: edge.from.clone(), to, target, href, rate: figures.calls_per_second, label, tooltip, tone }
+        let tooltip = format!(
+            "{} calls {to}, {target}: {label}, p50 {median} {namespace}",
+            edge.from
+        );
+        MapArrow {
+            from: edge.from.clone(),
+            to,
+            target,
+            href,
+            rate: figures.calls_per_second,
+            label,
+            tooltip,
+            tone,
+        }
     };
     call_map(&edges.iter().take(ARROWS).map(arrow).collect::<Vec<_>>()).within("scroll padded")
 }
@@ -117,7 +195,11 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
     for edge in edges {
         let actor_type = edge.actor_type.as_deref();
         let topic = edge.topic.as_deref();
-        let of_topic = || topic.map_or_else(dash, |name| inline("dim", "topic").and(inline("mono", name)));
+        let of_topic = || {
+            topic.map_or_else(dash, |name| {
+                inline("dim", "topic").and(inline("mono", name))
+            })
+        };
         let first = vec![
             link("nowrap", &edge.from, app_url("", &edge.from)),
             plain(&edge.to).note(unusual(&edge.namespace)),

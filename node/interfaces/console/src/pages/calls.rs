@@ -1,12 +1,16 @@
 //! The turns and deliveries that run at this moment, the calls behind them, and deadlocks.
 
-use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn};
+use callboard_admin::calls::{
+    CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn,
+};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListCalls;
 use callboard_util::human;
 
 use super::parts::{CELL_TEXT, actor_link, app_url, row_key, shown, silence, unusual};
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain,
+};
 use crate::visit::{PageVisit, url};
 
 /// How many of the calls that wait for a turn its row names.
@@ -15,16 +19,29 @@ const WAITERS: usize = 3;
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let calls = visit.ask(ListCalls::default()).await;
     let of_calls = |show: fn(&RunningCalls) -> Markup| calls.as_ref().map(show).unwrap_or_default();
+    let hint = calls.as_ref().map(|calls| {
+        format!(
+            "{} running, {} waiting",
+            calls.running.saturating_sub(calls.delivering),
+            calls.waiting
+        )
+    });
+    let turns = panel("turns", "Turns").hint(hint.unwrap_or_default());
     let hint = calls
         .as_ref()
-        .map(|calls| format!("{} running, {} waiting", calls.running.saturating_sub(calls.delivering), calls.waiting));
-    let turns = panel("turns", "Turns").hint(hint.unwrap_or_default());
-    let hint = calls.as_ref().map(|calls| format!("{} running", calls.delivering));
+        .map(|calls| format!("{} running", calls.delivering));
     let deliveries = panel("deliveries", "Events and jobs").hint(hint.unwrap_or_default());
     ConsolePage::new("calls", "/calls", "Running calls")
-        .lead("An actor runs one turn at a time, and its other calls wait. The longest turn is first.")
+        .lead(
+            "An actor runs one turn at a time, and its other calls wait. The longest turn is \
+             first.",
+        )
         .with(of_calls(|calls| silence(&calls.silent)))
-        .with(panel("cycles", "").class("bare").body(of_calls(|calls| calls.cycles.iter().map(cycle).collect())))
+        .with(
+            panel("cycles", "")
+                .class("bare")
+                .body(of_calls(|calls| calls.cycles.iter().map(cycle).collect())),
+        )
         .with(turns.body(shown(&calls, |calls| turn_table(&calls.turns))))
         .with(deliveries.body(of_calls(|calls| delivery_table(&calls.deliveries))))
 }
@@ -43,35 +60,80 @@ fn cycle(cycle: &CallCycle) -> Markup {
         CycleCertainty::Certain => (
             Tone::Bad,
             "Deadlock",
-            "Each call waits for the next one, and the last for the first. If this lasts, the node fails the last \
-             call, and the others go on. Call actors in one fixed order, or make the type reentrant.",
+            "Each call waits for the next one, and the last for the first. If this lasts, the \
+             node fails the last call, and the others go on. Call actors in one fixed order, or \
+             make the type reentrant.",
         ),
         CycleCertainty::Suspected => (
             Tone::Warn,
             "Suspected deadlock",
-            "These calls seem to wait for each other. They carry no context of their turns, so the node fails none \
-             of them. Pass the traceparent header on, and the node will know.",
+            "These calls seem to wait for each other. They carry no context of their turns, so \
+             the node fails none of them. Pass the traceparent header on, and the node will \
+             know.",
         ),
     };
     let step = |call: &CallSummary| {
-        let href = url("/actor", &[("namespace", &call.namespace), ("type", &call.actor_type), ("id", &call.actor_id)]);
-        let name = human::shortened(&format!("{}/{}.{}", call.actor_type, call.actor_id, call.method), CELL_TEXT);
-        let state = format!("{} for {}", if call.waits { "waits" } else { "runs" }, human::millis(call.age_ms as f64));
+        let href = url(
+            "/actor",
+            &[
+                ("namespace", &call.namespace),
+                ("type", &call.actor_type),
+                ("id", &call.actor_id),
+            ],
+        );
+        let name = human::shortened(
+            &format!("{}/{}.{}", call.actor_type, call.actor_id, call.method),
+            CELL_TEXT,
+        );
+        let state = format!(
+            "{} for {}",
+            if call.waits { "waits" } else { "runs" },
+            human::millis(call.age_ms as f64)
+        );
         link("mono", name, href).note(state).within("chip")
     };
     let title = format!("{title}, for {}", human::millis(cycle.age_ms as f64));
-    notice(tone, &title, cycle.calls.iter().map(step).collect::<Markup>().within("cycle").and(plain(advice)))
+    notice(
+        tone,
+        &title,
+        cycle
+            .calls
+            .iter()
+            .map(step)
+            .collect::<Markup>()
+            .within("cycle")
+            .and(plain(advice)),
+    )
 }
 
 fn turn_table(turns: &[RunningTurn]) -> Markup {
-    let mut table = DataTable::new(&["Actor", "Method", ">Running for", "Host", "Caller", "Waiting behind it"]);
+    let mut table = DataTable::new(&[
+        "Actor",
+        "Method",
+        ">Running for",
+        "Host",
+        "Caller",
+        "Waiting behind it",
+    ]);
     for turn in turns {
         let call = &turn.call;
         let (tone, cycle) = cycle_badge(call.cycle);
-        let mut waiting = if turn.waiting == 0 { dash() } else { plain(human::counted(turn.waiting, "call", "calls")) };
+        let mut waiting = if turn.waiting == 0 {
+            dash()
+        } else {
+            plain(human::counted(turn.waiting, "call", "calls"))
+        };
         for waiter in turn.waiters.iter().take(WAITERS) {
-            let caller = waiter.caller.as_ref().map(|caller| format!(" from {caller}")).unwrap_or_default();
-            waiting = waiting.note(format!("{}{caller}, {}", waiter.method, human::millis(waiter.age_ms as f64)));
+            let caller = waiter
+                .caller
+                .as_ref()
+                .map(|caller| format!(" from {caller}"))
+                .unwrap_or_default();
+            waiting = waiting.note(format!(
+                "{}{caller}, {}",
+                waiter.method,
+                human::millis(waiter.age_ms as f64)
+            ));
         }
         let cells = [
             actor_link(&call.namespace, &call.actor_type, &call.actor_id),
@@ -81,9 +143,21 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
             call.caller.as_ref().map_or_else(dash, plain),
             waiting,
         ];
-        table.row(row_key(&[&call.namespace, &call.actor_type, &call.actor_id, &call.method]), tone, cells);
+        table.row(
+            row_key(&[
+                &call.namespace,
+                &call.actor_type,
+                &call.actor_id,
+                &call.method,
+            ]),
+            tone,
+            cells,
+        );
     }
-    table.or_empty("No turn runs at this moment", "Most turns end within milliseconds. One that hangs stays here.")
+    table.or_empty(
+        "No turn runs at this moment",
+        "Most turns end within milliseconds. One that hangs stays here.",
+    )
 }
 
 fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
@@ -98,5 +172,8 @@ fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
         ];
         table.row(at, Tone::Plain, cells);
     }
-    table.or_empty("No app handles an event or a job at this moment", "A handler that hangs stays here.")
+    table.or_empty(
+        "No app handles an event or a job at this moment",
+        "A handler that hangs stays here.",
+    )
 }

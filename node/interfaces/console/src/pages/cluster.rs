@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedTransfer, MovedSeat,
-    MovesAnswer, PartitionsAnswer,
+    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState,
+    ListedTransfer, MovedSeat, MovesAnswer, PartitionsAnswer,
 };
 use callboard_admin::parameters::{NodeParameter, WaitSeconds};
 use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
@@ -14,12 +14,16 @@ use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, shown};
 use crate::drawings::{RingSector, ring};
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, explained, inline, link, notice, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, dash, explained, inline, link, notice, panel,
+    plain,
+};
 use crate::visit::{PageVisit, moment, url};
 
 /// How many colours the style sheet has for nodes.
 pub const COLOURS: usize = 8;
-/// The reports of the nodes are not of the same moment. So under load, a current copy may seem this far behind.
+/// The reports of the nodes are not of the same moment. So under load, a current copy may seem this
+/// far behind.
 const USUAL_LAG: u64 = 1_000;
 /// A cluster may have thousands of gateways.
 const NODES_SHOWN: usize = 200;
@@ -29,8 +33,15 @@ pub struct NodeColours(BTreeMap<String, String>);
 
 impl NodeColours {
     pub fn of(nodes: &[ListedNode]) -> Self {
-        let storage = nodes.iter().filter(|node| node.role == ListedNodeRole::Storage).enumerate();
-        Self(storage.map(|(at, node)| (node.id.clone(), format!("n{}", at % COLOURS))).collect())
+        let storage = nodes
+            .iter()
+            .filter(|node| node.role == ListedNodeRole::Storage)
+            .enumerate();
+        Self(
+            storage
+                .map(|(at, node)| (node.id.clone(), format!("n{}", at % COLOURS)))
+                .collect(),
+        )
     }
 
     fn class(&self, id: &str) -> &str {
@@ -59,18 +70,36 @@ pub fn app_cell(node: &ListedNode) -> Markup {
 }
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, groups, moves) =
-        join3(visit.ask(ListNodes { sizes: true }), visit.ask(ListPartitions {}), visit.ask(ListMoves {})).await;
-    let colours = NodeColours::of(nodes.as_ref().map(|answer| answer.nodes.as_slice()).unwrap_or_default());
-    let ring_panel = panel("ring", "Ring").class("panel third").hint("owners outside, copies inside");
+    let (nodes, groups, moves) = join3(
+        visit.ask(ListNodes { sizes: true }),
+        visit.ask(ListPartitions {}),
+        visit.ask(ListMoves {}),
+    )
+    .await;
+    let colours = NodeColours::of(
+        nodes
+            .as_ref()
+            .map(|answer| answer.nodes.as_slice())
+            .unwrap_or_default(),
+    );
+    let ring_panel = panel("ring", "Ring")
+        .class("panel third")
+        .hint("owners outside, copies inside");
     let nodes_panel = panel("nodes", "Nodes").class("panel two-thirds");
     let partitions = panel("partitions", "Partitions").hint("lag is in entries of the log");
     ConsolePage::new("cluster", "/cluster", "Cluster")
-        .lead("Each actor belongs to one partition. One node owns the partition, and others keep copies of it.")
+        .lead(
+            "Each actor belongs to one partition. One node owns the partition, and others keep \
+             copies of it.",
+        )
         .with(ring_panel.body(shown(&groups, |groups| ring_of(groups, &colours))))
-        .with(nodes_panel.body(shown(&nodes, |answer| node_table(visit, &answer.nodes, &colours))))
+        .with(nodes_panel.body(shown(&nodes, |answer| {
+            node_table(visit, &answer.nodes, &colours)
+        })))
         .with(
-            panel("moves", "Moves").class("panel two-thirds").body(shown(&moves, |moves| move_table(moves, &colours))),
+            panel("moves", "Moves")
+                .class("panel two-thirds")
+                .body(shown(&moves, |moves| move_table(moves, &colours))),
         )
         .with(partitions.body(shown(&groups, |groups| group_table(groups, &colours))))
 }
@@ -115,100 +144,210 @@ fn lag(group: &ListedGroup, copy: &ListedCopy) -> Option<u64> {
 fn ring_of(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
     let sector = |group: &ListedGroup| {
         let owner = group.owner.as_ref();
-        let mut bands = vec![owner.map_or("missing", |owner| colours.class(&owner.id)).to_owned()];
-        let owned = owner.map_or_else(|| "no owner".to_owned(), |owner| format!("owner {}", owner.name));
+        let mut bands = vec![
+            owner
+                .map_or("missing", |owner| colours.class(&owner.id))
+                .to_owned(),
+        ];
+        let owned = owner.map_or_else(
+            || "no owner".to_owned(),
+            |owner| format!("owner {}", owner.name),
+        );
         let mut tooltip = format!("Partition {}: {owned}", group.partition);
-        for copy in group.replicas.iter().filter(|copy| owner.is_none_or(|owner| owner.id != copy.id)) {
+        for copy in group
+            .replicas
+            .iter()
+            .filter(|copy| owner.is_none_or(|owner| owner.id != copy.id))
+        {
             let (class, word) = CopyCondition::of(group, copy).shown_as();
             bands.push(format!("{} {class}", colours.class(&copy.id)));
             tooltip.push_str(&format!("\nCopy on {} {word}", copy.name));
         }
-        RingSector { name: group.partition.to_string(), tooltip, bands }
+        RingSector {
+            name: group.partition.to_string(),
+            tooltip,
+            bands,
+        }
     };
-    ring(&groups.partitions.iter().map(sector).collect::<Vec<_>>(), "partitions").within("padded")
+    ring(
+        &groups.partitions.iter().map(sector).collect::<Vec<_>>(),
+        "partitions",
+    )
+    .within("padded")
 }
 
 fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) -> Markup {
     let mut sorted: Vec<&ListedNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.role != ListedNodeRole::Storage);
-    let mut table = DataTable::new(&["Node", "State", "App", ">Owns", ">Copies", ">Disk", "Version", ">"]);
+    let mut table = DataTable::new(&[
+        "Node", "State", "App", ">Owns", ">Copies", ">Disk", "Version", ">",
+    ]);
     for node in sorted.into_iter().take(NODES_SHOWN) {
         let is_storage = node.role == ListedNodeRole::Storage;
-        let remarks = [node.address.as_str(), node.zone.as_str(), if is_storage { "" } else { "gateway" }];
-        let remarks: Vec<&str> = remarks.into_iter().filter(|remark| !remark.is_empty()).collect();
-        let this = if node.this { inline("dim nowrap", "this node") } else { Markup::default() };
+        let remarks = [
+            node.address.as_str(),
+            node.zone.as_str(),
+            if is_storage { "" } else { "gateway" },
+        ];
+        let remarks: Vec<&str> = remarks
+            .into_iter()
+            .filter(|remark| !remark.is_empty())
+            .collect();
+        let this = if node.this {
+            inline("dim nowrap", "this node")
+        } else {
+            Markup::default()
+        };
         let may_drain = visit.may_change() && is_storage && node.state == ListedNodeState::Up;
-        let drain = may_drain.then(|| link("button", "Drain", url("/cluster/drain", &[("node", node.id.as_str())])));
+        let drain = may_drain.then(|| {
+            link(
+                "button",
+                "Drain",
+                url("/cluster/drain", &[("node", node.id.as_str())]),
+            )
+        });
         let cells = [
-            colours.named(&node.id, &node.name).and(this).note(remarks.join(" \u{b7} ")),
+            colours
+                .named(&node.id, &node.name)
+                .and(this)
+                .note(remarks.join(" \u{b7} ")),
             state_badge(node),
             app_cell(node),
             plain(node.leads),
             plain(node.holds),
             node.disk.map_or_else(dash, disk_cell),
-            node.version.as_ref().map_or_else(dash, |version| inline("dim", version)),
+            node.version
+                .as_ref()
+                .map_or_else(dash, |version| inline("dim", version)),
             drain.unwrap_or_default(),
         ];
-        table.row(&node.id, if node.state == ListedNodeState::Down { Tone::Bad } else { Tone::Plain }, cells);
+        table.row(
+            &node.id,
+            if node.state == ListedNodeState::Down {
+                Tone::Bad
+            } else {
+                Tone::Plain
+            },
+            cells,
+        );
     }
     let more = nodes.len().saturating_sub(NODES_SHOWN);
-    let more = (more > 0)
-        .then(|| inline("dim", format!("The command \"callboard nodes\" lists {more} more.")).within("pager"));
-    table.or_empty("No node is registered yet", "").and(more.unwrap_or_default())
+    let more = (more > 0).then(|| {
+        inline(
+            "dim",
+            format!("The command \"callboard nodes\" lists {more} more."),
+        )
+        .within("pager")
+    });
+    table
+        .or_empty("No node is registered yet", "")
+        .and(more.unwrap_or_default())
 }
 
 fn disk_cell(disk: ListedNodeDisk) -> Markup {
-    let trouble = [(disk.nearly_full, "nearly full"), (disk.slow, "slow")].into_iter().filter(|(has, _)| *has);
+    let trouble = [(disk.nearly_full, "nearly full"), (disk.slow, "slow")]
+        .into_iter()
+        .filter(|(has, _)| *has);
     let trouble: Markup = trouble.map(|(_, what)| badge(Tone::Bad, what)).collect();
-    let tooltip = format!("The size of its data. Its slowest recent sync took {}.", human::millis(disk.sync_ms));
-    let data = disk.data_bytes.map_or_else(dash, |bytes| explained("", human::size(bytes), &tooltip));
-    trouble.and(data).note(disk.free_bytes.map(|bytes| format!("{} free", human::size(bytes))).unwrap_or_default())
+    let tooltip = format!(
+        "The size of its data. Its slowest recent sync took {}.",
+        human::millis(disk.sync_ms)
+    );
+    let data = disk
+        .data_bytes
+        .map_or_else(dash, |bytes| explained("", human::size(bytes), &tooltip));
+    trouble.and(data).note(
+        disk.free_bytes
+            .map(|bytes| format!("{} free", human::size(bytes)))
+            .unwrap_or_default(),
+    )
 }
 
 fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
     let side = |nodes: Option<&[MovedSeat]>| match nodes {
         None | Some([]) => dash(),
-        Some(nodes) => nodes.iter().map(|node| colours.named(&node.id, &node.name)).collect::<Markup>().within("chips"),
+        Some(nodes) => nodes
+            .iter()
+            .map(|node| colours.named(&node.id, &node.name))
+            .collect::<Markup>()
+            .within("chips"),
     };
     let mut table = DataTable::new(&["Partition", "From", "To", ">Began"]);
     for one in &moves.moves {
         let began = one.since.as_deref().map_or_else(dash, moment);
-        let cells = [plain(&one.partition), side(one.from.as_deref()), side(one.to.as_deref()), began];
+        let cells = [
+            plain(&one.partition),
+            side(one.from.as_deref()),
+            side(one.to.as_deref()),
+            began,
+        ];
         table.row(&one.partition, Tone::Plain, cells);
     }
-    let moved =
-        table.or_empty("No partition is moving", "Partitions move when a storage node joins, drains or is lost.");
+    let moved = table.or_empty(
+        "No partition is moving",
+        "Partitions move when a storage node joins, drains or is lost.",
+    );
     transfer_table(&moves.transfers, colours).and(moved)
 }
 
 fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup {
-    let mut table = DataTable::new(&["Transfer of", "From", "To", "*Arrived", ">Time left", ">Restarts"]);
+    let mut table = DataTable::new(&[
+        "Transfer of",
+        "From",
+        "To",
+        "*Arrived",
+        ">Time left",
+        ">Restarts",
+    ]);
     for one in transfers {
         let cells = [
             plain(&one.partition),
             colours.named(&one.from.id, &one.from.name),
             colours.named(&one.to.id, &one.to.name),
             plain(one.progress()),
-            one.seconds_left.map_or_else(dash, |seconds| plain(human::seconds(seconds))),
+            one.seconds_left
+                .map_or_else(dash, |seconds| plain(human::seconds(seconds))),
             plain(one.restarts),
         ];
-        let tone = if one.restarts > 0 { Tone::Warn } else { Tone::Plain };
+        let tone = if one.restarts > 0 {
+            Tone::Warn
+        } else {
+            Tone::Plain
+        };
         table.row(format!("{} to {}", one.partition, one.to.id), tone, cells);
     }
     table.unless_empty()
 }
 
 fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
-    let mut table = DataTable::new(&["Partition", "Owner", "*Copies", ">Lag", ">Entries", ">Epoch", "State"]);
+    let mut table = DataTable::new(&[
+        "Partition",
+        "Owner",
+        "*Copies",
+        ">Lag",
+        ">Entries",
+        ">Epoch",
+        "State",
+    ]);
     let with_owner = groups.partitions.iter().map(|group| (group, &group.owner));
-    let with_leader = std::iter::once(&groups.meta).chain(&groups.registry).map(|group| (group, &group.leader));
+    let with_leader = std::iter::once(&groups.meta)
+        .chain(&groups.registry)
+        .map(|group| (group, &group.leader));
     for (group, owner) in with_owner.chain(with_leader) {
-        let conditions: Vec<CopyCondition> = group.replicas.iter().map(|copy| CopyCondition::of(group, copy)).collect();
+        let conditions: Vec<CopyCondition> = group
+            .replicas
+            .iter()
+            .map(|copy| CopyCondition::of(group, copy))
+            .collect();
         let mut copies: Vec<_> = group.replicas.iter().zip(&conditions).collect();
         copies.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let copies = copies.into_iter().map(|(copy, condition)| {
             let name = format!("{}: {}", copy.name, condition.shown_as().1);
-            let warning = if *condition == CopyCondition::Current { "" } else { "warn" };
+            let warning = if *condition == CopyCondition::Current {
+                ""
+            } else {
+                "warn"
+            };
             inline(
                 &format!("chip swatch {} {warning}", colours.class(&copy.id)),
                 name.strip_suffix(": ").unwrap_or(&name),
@@ -221,12 +360,21 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             Some(_) if conditions.contains(&CopyCondition::Behind) => (Tone::Warn, "catching up"),
             Some(_) => (Tone::Good, "in order"),
         };
-        let number = |number: Option<u64>| number.map_or_else(dash, |number| plain(human::count(number)));
+        let number =
+            |number: Option<u64>| number.map_or_else(dash, |number| plain(human::count(number)));
         let cells = [
             plain(&group.partition),
-            owner.as_ref().map_or_else(dash, |owner| colours.named(&owner.id, &owner.name)),
+            owner
+                .as_ref()
+                .map_or_else(dash, |owner| colours.named(&owner.id, &owner.name)),
             copies.collect::<Markup>().within("chips"),
-            number(group.replicas.iter().filter_map(|copy| lag(group, copy)).max()),
+            number(
+                group
+                    .replicas
+                    .iter()
+                    .filter_map(|copy| lag(group, copy))
+                    .max(),
+            ),
             number(group.applied),
             number(group.epoch),
             badge(tone, state),
@@ -242,61 +390,108 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("node");
     let nodes: &[ListedNode] = match &nodes {
         Ok(answer) => &answer.nodes,
-        Err(refusal) => return ConsolePage::new("drain", "/cluster", "Drain").with(refusal.notice()),
+        Err(refusal) => {
+            return ConsolePage::new("drain", "/cluster", "Drain").with(refusal.notice());
+        }
     };
     let found = nodes.iter().find(|node| node.id == id);
     let Some((node, id)) = found.zip(NodeParameter::try_from(id.to_owned()).ok()) else {
-        return ConsolePage::new("drain", "/cluster", "Drain").lead("The cluster has no node with this id.");
+        return ConsolePage::new("drain", "/cluster", "Drain")
+            .lead("The cluster has no node with this id.");
     };
     let back = link("button", "Back to the cluster", "/cluster".to_owned());
     let body = match drain_plan(node, nodes) {
         Ok(steps) => {
             let steps: Markup = steps.iter().map(|step| inline("item", step)).collect();
-            let form = visit.form(&DrainNode { node: Some(id), wait: WaitSeconds(0) }, &format!("Drain {}", node.name));
-            notice(Tone::Warn, "This will happen:", steps.and(form.primary().done().and(back).within("chips")))
+            let form = visit.form(
+                &DrainNode {
+                    node: Some(id),
+                    wait: WaitSeconds(0),
+                },
+                &format!("Drain {}", node.name),
+            );
+            notice(
+                Tone::Warn,
+                "This will happen:",
+                steps.and(form.primary().done().and(back).within("chips")),
+            )
         }
         Err(why) => notice(Tone::Plain, &why, back.within("chips")),
     };
-    let page = ConsolePage::new("drain", "/cluster", format!("Drain {}", node.name)).lead(&node.address);
+    let page =
+        ConsolePage::new("drain", "/cluster", format!("Drain {}", node.name)).lead(&node.address);
     page.with(panel("plan", "").class("bare").body(body))
 }
 
 /// What a drain of `node` will do, or why it cannot be begun here.
 fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, String> {
     let takes = |other: &&ListedNode| {
-        other.id != node.id && other.role == ListedNodeRole::Storage && other.state == ListedNodeState::Up
+        other.id != node.id
+            && other.role == ListedNodeRole::Storage
+            && other.state == ListedNodeState::Up
     };
-    let heirs: Vec<&str> = nodes.iter().filter(takes).map(|other| other.name.as_str()).collect();
+    let heirs: Vec<&str> = nodes
+        .iter()
+        .filter(takes)
+        .map(|other| other.name.as_str())
+        .collect();
     let (name, copies) = (&node.name, counted(node.holds, "copy", "copies"));
-    let stays = format!("{name} still accepts requests and hosts actors. It takes data again after a restart.");
+    let stays = format!(
+        "{name} still accepts requests and hosts actors. It takes data again after a restart."
+    );
     match node.state {
-        ListedNodeState::Down => return Err(format!("{name} is down, so it cannot hand anything over.")),
-        ListedNodeState::Leaving if node.holds == 0 => return Err(format!("{name} is drained. You can stop it.")),
-        ListedNodeState::Leaving => return Err(format!("{name} is draining, and still has {copies}.")),
+        ListedNodeState::Down => {
+            return Err(format!("{name} is down, so it cannot hand anything over."));
+        }
+        ListedNodeState::Leaving if node.holds == 0 => {
+            return Err(format!("{name} is drained. You can stop it."));
+        }
+        ListedNodeState::Leaving => {
+            return Err(format!("{name} is draining, and still has {copies}."));
+        }
         ListedNodeState::Up => {}
     }
     if node.role == ListedNodeRole::Gateway {
         return Err(format!("{name} holds no data. You can stop it."));
     }
     if node.shared_store && !node.this {
-        return Err(format!("{name} holds the shared store of its machine. Drain it in its own console."));
+        return Err(format!(
+            "{name} holds the shared store of its machine. Drain it in its own console."
+        ));
     }
     if node.shared_store {
         let store = "Another node of this machine takes the shared store. Calls wait for a moment.";
-        return Ok(vec![store.to_owned(), "If no other node runs here, nothing changes.".to_owned(), stays]);
+        return Ok(vec![
+            store.to_owned(),
+            "If no other node runs here, nothing changes.".to_owned(),
+            stays,
+        ]);
     }
     let safety = match heirs.len() {
-        0 => return Err(format!("{name} cannot be drained: no other storage node is up that could take its data.")),
+        0 => {
+            return Err(format!(
+                "{name} cannot be drained: no other storage node is up that could take its data."
+            ));
+        }
         left @ 1..=2 => format!(
             "With {} left, each write is on one disk, and no node may fail.",
             counted(left, "storage node", "storage nodes")
         ),
         left => format!("{left} storage nodes are left."),
     };
-    let (owned, heirs) = (counted(node.leads, "partition", "partitions"), heirs.join(", "));
+    let (owned, heirs) = (
+        counted(node.leads, "partition", "partitions"),
+        heirs.join(", "),
+    );
     Ok(vec![
-        format!("Other nodes take over the {owned} that it owns. Running turns end first, and new calls wait briefly."),
-        format!("It gives up its {copies}. The data stays with {}.", human::shortened(&heirs, CELL_TEXT)),
+        format!(
+            "Other nodes take over the {owned} that it owns. Running turns end first, and new \
+             calls wait briefly."
+        ),
+        format!(
+            "It gives up its {copies}. The data stays with {}.",
+            human::shortened(&heirs, CELL_TEXT)
+        ),
         safety,
         stays,
     ])
@@ -307,7 +502,14 @@ mod tests {
     use super::*;
 
     fn node(name: &str, state: ListedNodeState) -> ListedNode {
-        ListedNode { id: name.to_owned(), name: name.to_owned(), state, leads: 5, holds: 16, ..ListedNode::default() }
+        ListedNode {
+            id: name.to_owned(),
+            name: name.to_owned(),
+            state,
+            leads: 5,
+            holds: 16,
+            ..ListedNode::default()
+        }
     }
 
     #[test]
@@ -316,8 +518,15 @@ mod tests {
             "partition": "3", "from": {"id": "1", "name": "old"}, "to": {"id": "2", "name": "new"},
             "stage": "snapshot", "done": 3 << 20, "total": 12 << 20, "secondsLeft": 9, "restarts": 0,
         });
-        let html = transfer_table(&[serde_json::from_value(transfer).unwrap()], &NodeColours::of(&[])).to_string();
-        assert!(html.contains("3.0 MiB of about 12 MiB (25 %)") && html.contains("9 s"), "{html}");
+        let html = transfer_table(
+            &[serde_json::from_value(transfer).unwrap()],
+            &NodeColours::of(&[]),
+        )
+        .to_string();
+        assert!(
+            html.contains("3.0 MiB of about 12 MiB (25 %)") && html.contains("9 s"),
+            "{html}"
+        );
     }
 
     #[test]
@@ -326,14 +535,21 @@ mod tests {
         for (states, expected) in [
             (&[Up][..], "cannot be drained"),
             (&[Up, Down, Leaving], "cannot be drained"),
-            (&[Up, Up, Up], "With 2 storage nodes left, each write is on one disk"),
-            (&[Up, Up, Up, Up], "The data stays with b, c, d. 3 storage nodes are left"),
+            (
+                &[Up, Up, Up],
+                "With 2 storage nodes left, each write is on one disk",
+            ),
+            (
+                &[Up, Up, Up, Up],
+                "The data stays with b, c, d. 3 storage nodes are left",
+            ),
             (&[Leaving, Up], "a is draining, and still has 16 copies"),
             (&[Down, Up], "a is down"),
         ] {
             let named = ["a", "b", "c", "d"].into_iter().zip(states);
             let nodes: Vec<ListedNode> = named.map(|(name, state)| node(name, *state)).collect();
-            let plan = drain_plan(&nodes[0], &nodes).map_or_else(|why| why, |steps| steps.join(" "));
+            let plan =
+                drain_plan(&nodes[0], &nodes).map_or_else(|why| why, |steps| steps.join(" "));
             assert!(plan.contains(expected), "{plan}");
         }
     }

@@ -14,7 +14,9 @@ use futures_util::future::join4;
 use super::cluster::{NodeColours, app_cell, state_badge};
 use super::parts::{CELL_TEXT, shown};
 use super::{apps, traffic};
-use crate::view::{ConsolePage, DataTable, Markup, Tone, dash, facts, inline, link, notice, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, dash, facts, inline, link, notice, panel, plain,
+};
 use crate::visit::PageVisit;
 use crate::words;
 
@@ -24,16 +26,48 @@ const ROWS: usize = 6;
 const MANY_ERRORS: u64 = 5;
 /// The kinds of problems that another page says more about: the sentence, and that page.
 const HEADLINES: [(ProblemKind, &str, &str); 10] = [
-    (ProblemKind::NoMajority, "Too many nodes are down, so a part of the cluster cannot serve.", "/cluster"),
-    (ProblemKind::NoOwner, "Some partitions have no owner, so calls of their actors wait.", "/cluster"),
+    (
+        ProblemKind::NoMajority,
+        "Too many nodes are down, so a part of the cluster cannot serve.",
+        "/cluster",
+    ),
+    (
+        ProblemKind::NoOwner,
+        "Some partitions have no owner, so calls of their actors wait.",
+        "/cluster",
+    ),
     (ProblemKind::Deadlock, "A deadlock blocks calls.", "/calls"),
-    (ProblemKind::NodeDown, "Not all nodes are up. The others serve all data.", "/cluster"),
+    (
+        ProblemKind::NodeDown,
+        "Not all nodes are up. The others serve all data.",
+        "/cluster",
+    ),
     (ProblemKind::AppDown, "An app does not answer.", "/apps"),
-    (ProblemKind::EventsParked, "Parked events wait for you.", "/topics"),
-    (ProblemKind::LagGrowing, "A subscriber does not keep up with its events.", "/topics"),
-    (ProblemKind::WorkflowsStalled, "Some workflows cannot go on.", "/workflows?status=STALLED"),
-    (ProblemKind::WorkflowsWithoutWorker, "Some workflows wait for a worker.", "/workflows"),
-    (ProblemKind::DeadlockSuspected, "A deadlock is suspected.", "/calls"),
+    (
+        ProblemKind::EventsParked,
+        "Parked events wait for you.",
+        "/topics",
+    ),
+    (
+        ProblemKind::LagGrowing,
+        "A subscriber does not keep up with its events.",
+        "/topics",
+    ),
+    (
+        ProblemKind::WorkflowsStalled,
+        "Some workflows cannot go on.",
+        "/workflows?status=STALLED",
+    ),
+    (
+        ProblemKind::WorkflowsWithoutWorker,
+        "Some workflows wait for a worker.",
+        "/workflows",
+    ),
+    (
+        ProblemKind::DeadlockSuspected,
+        "A deadlock is suspected.",
+        "/calls",
+    ),
 ];
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
@@ -41,14 +75,30 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         visit.ask(GetStatus {}),
         visit.ask(ListNodes::default()),
         visit.ask(GetStats::default()),
-        visit.ask(ListCalls { limit: PageLimit(1), ..ListCalls::default() }),
+        visit.ask(ListCalls {
+            limit: PageLimit(1),
+            ..ListCalls::default()
+        }),
     )
     .await;
-    let listed: &[ListedNode] = nodes.as_ref().map(|answer| answer.nodes.as_slice()).unwrap_or_default();
-    let failing = stats.as_ref().ok().and_then(|stats| failing_calls(&stats.total));
+    let listed: &[ListedNode] = nodes
+        .as_ref()
+        .map(|answer| answer.nodes.as_slice())
+        .unwrap_or_default();
+    let failing = stats
+        .as_ref()
+        .ok()
+        .and_then(|stats| failing_calls(&stats.total));
     let judged = shown(&status, verdict).and(failing.unwrap_or_default());
-    let summary = status.as_ref().map(|status| summary(status, listed, calls.as_ref().ok())).unwrap_or_default();
-    let nodes_panel = panel("nodes", "Nodes").class("panel half").tools(link("", "Cluster", "/cluster".to_owned()));
+    let summary = status
+        .as_ref()
+        .map(|status| summary(status, listed, calls.as_ref().ok()))
+        .unwrap_or_default();
+    let nodes_panel = panel("nodes", "Nodes").class("panel half").tools(link(
+        "",
+        "Cluster",
+        "/cluster".to_owned(),
+    ));
     let busiest = panel("busiest", "Busiest methods").class("panel half");
     let busiest = busiest.tools(link("", "All actors", "/actors".to_owned()));
     let map_panel = panel("map", "Who calls whom").tools(link("", "Apps", "/apps".to_owned()));
@@ -58,57 +108,120 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(panel("verdict", "").class("bare").body(judged))
         .with(panel("summary", "").body(summary))
         .with(shown(&stats, traffic::tiles))
-        .with(map_panel.body(edges.map(|stats| apps::map(&stats.edges)).unwrap_or_default()))
-        .with(nodes_panel.body(shown(&nodes, |answer| node_table(&answer.nodes, stats.as_ref().ok()))))
-        .with(busiest.body(shown(&stats, |stats| traffic::methods(&stats.methods, ROWS))))
+        .with(
+            map_panel.body(
+                edges
+                    .map(|stats| apps::map(&stats.edges))
+                    .unwrap_or_default(),
+            ),
+        )
+        .with(nodes_panel.body(shown(&nodes, |answer| {
+            node_table(&answer.nodes, stats.as_ref().ok())
+        })))
+        .with(busiest.body(shown(&stats, |stats| {
+            traffic::methods(&stats.methods, ROWS)
+        })))
 }
 
 /// The list of problems, under a sentence about the worst one.
 fn verdict(status: &StatusAnswer) -> Markup {
-    let Some(worst) = status.problems.first() else { return all_is_well(status) };
+    let Some(worst) = status.problems.first() else {
+        return all_is_well(status);
+    };
     let kind = ProblemKind::named(&worst.kind);
     let headline = HEADLINES.iter().find(|(other, ..)| *other == kind);
     let details = headline.map(|(_, _, path)| link("", "Show the details", (*path).to_owned()));
     let sentence = headline.map_or("The cluster needs attention.", |(_, sentence, _)| sentence);
-    let tone = if kind.is_critical() { Tone::Bad } else { Tone::Warn };
-    notice(tone, sentence, status.problems.iter().map(problem_item).chain(details).collect())
+    let tone = if kind.is_critical() {
+        Tone::Bad
+    } else {
+        Tone::Warn
+    };
+    notice(
+        tone,
+        sentence,
+        status
+            .problems
+            .iter()
+            .map(problem_item)
+            .chain(details)
+            .collect(),
+    )
 }
 
 fn problem_item(problem: &ListedProblem) -> Markup {
     let what = words::sentence(&problem.what);
     let advice = words::sentence(&problem.advice);
     let since = words::distance(&problem.since, clock::wall().as_micros() / 1_000);
-    let count = if problem.count > 0 { format!(", {} in all", human::count(problem.count)) } else { String::new() };
-    inline("item", format!("{what} {advice} First seen {since}{count}."))
+    let count = if problem.count > 0 {
+        format!(", {} in all", human::count(problem.count))
+    } else {
+        String::new()
+    };
+    inline(
+        "item",
+        format!("{what} {advice} First seen {since}{count}."),
+    )
 }
 
 fn all_is_well(status: &StatusAnswer) -> Markup {
-    let up = counted(status.nodes.up + status.nodes.leaving, "node is", "nodes are");
+    let up = counted(
+        status.nodes.up + status.nodes.leaving,
+        "node is",
+        "nodes are",
+    );
     let remark = match (status.moves, status.nodes.storage) {
         (1.., _) => "Partitions are moving. Calls go on meanwhile.",
-        (0, ..=1) => "There is one copy of the data. With three storage nodes, one of them may fail.",
+        (0, ..=1) => {
+            "There is one copy of the data. With three storage nodes, one of them may fail."
+        }
         (0, _) => "",
     };
-    let spare = if status.may_fail > 0 { format!(", and {} may fail", status.may_fail) } else { String::new() };
-    notice(Tone::Good, &format!("All is well: {up} up{spare}."), plain(remark))
+    let spare = if status.may_fail > 0 {
+        format!(", and {} may fail", status.may_fail)
+    } else {
+        String::new()
+    };
+    notice(
+        Tone::Good,
+        &format!("All is well: {up} up{spare}."),
+        plain(remark),
+    )
 }
 
-/// Errors may be the answers that an app wants to give. So they are no problem of the cluster, and have their own notice.
+/// Errors may be the answers that an app wants to give. So they are no problem of the cluster, and
+/// have their own notice.
 fn failing_calls(total: &CallFigures) -> Option<Markup> {
     (total.errors >= MANY_ERRORS && total.errors >= total.calls / 20).then(|| {
-        let sentence = format!("{} of the calls of the last minute have failed.", traffic::failed_share(total));
-        notice(Tone::Warn, &sentence, link("", "Show the failed calls", "/traces?only=failed".to_owned()))
+        let sentence = format!(
+            "{} of the calls of the last minute have failed.",
+            traffic::failed_share(total)
+        );
+        notice(
+            Tone::Warn,
+            &sentence,
+            link(
+                "",
+                "Show the failed calls",
+                "/traces?only=failed".to_owned(),
+            ),
+        )
     })
 }
 
 fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCalls>) -> Markup {
     let figure = |number: usize| inline("figure", human::count(number));
-    let mut apps: Vec<&str> = nodes.iter().filter_map(|node| Some(node.app.as_ref()?.id.as_str())).collect();
+    let mut apps: Vec<&str> = nodes
+        .iter()
+        .filter_map(|node| Some(node.app.as_ref()?.id.as_str()))
+        .collect();
     let instances = apps.len();
     apps.sort_unstable();
     apps.dedup();
     let up = status.nodes.up + status.nodes.leaving;
-    let running = calls.map_or_else(dash, |calls| figure(calls.running).note(format!("{} waiting", calls.waiting)));
+    let running = calls.map_or_else(dash, |calls| {
+        figure(calls.running).note(format!("{} waiting", calls.waiting))
+    });
     let storage = counted(status.nodes.storage, "storage node", "storage nodes");
     let zone = match status.zone_may_fail {
         Some(true) => "; any one zone may fail",
@@ -116,9 +229,18 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
         None => "",
     };
     let mut all = vec![
-        ("Nodes up", figure(up).note(format!("of {}", up + status.nodes.down))),
-        ("Nodes that may fail", figure(status.may_fail).note(format!("of {storage}{zone}"))),
-        ("Apps", figure(apps.len()).note(counted(instances, "instance", "instances"))),
+        (
+            "Nodes up",
+            figure(up).note(format!("of {}", up + status.nodes.down)),
+        ),
+        (
+            "Nodes that may fail",
+            figure(status.may_fail).note(format!("of {storage}{zone}")),
+        ),
+        (
+            "Apps",
+            figure(apps.len()).note(counted(instances, "instance", "instances")),
+        ),
         (
             "Partitions",
             figure(status.partitions.total).note(match status.partitions.splitting_to {
@@ -131,7 +253,10 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
     for backup in &status.backups {
         let age = backup.age_seconds.map(human::seconds);
         let age = age.map_or_else(dash, |age| inline("figure", age));
-        all.push(("Age of the backup", age.note(human::shortened(&backup.to, CELL_TEXT))));
+        all.push((
+            "Age of the backup",
+            age.note(human::shortened(&backup.to, CELL_TEXT)),
+        ));
     }
     facts(all)
 }
@@ -144,13 +269,28 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
     let mut table = DataTable::new(&["Node", "State", "App", ">Partitions", ">Calls/s from it"]);
     for node in sorted.into_iter().take(ROWS) {
         let figures = stats.and_then(|stats| stats.nodes.iter().find(|row| row.id == node.id));
-        let rate = figures.map_or_else(dash, |row| plain(human::rounded(row.figures.calls_per_second)));
+        let rate = figures.map_or_else(dash, |row| {
+            plain(human::rounded(row.figures.calls_per_second))
+        });
         let name = colours.named(&node.id, &node.name);
-        table.row(&node.id, Tone::Plain, [name, state_badge(node), app_cell(node), plain(node.leads), rate]);
+        table.row(
+            &node.id,
+            Tone::Plain,
+            [
+                name,
+                state_badge(node),
+                app_cell(node),
+                plain(node.leads),
+                rate,
+            ],
+        );
     }
     let more = nodes.len().saturating_sub(ROWS);
-    let more = (more > 0).then(|| link("", format!("{more} more"), "/cluster".to_owned()).within("pager"));
-    table.or_empty("No node is registered yet", "").and(more.unwrap_or_default())
+    let more =
+        (more > 0).then(|| link("", format!("{more} more"), "/cluster".to_owned()).within("pager"));
+    table
+        .or_empty("No node is registered yet", "")
+        .and(more.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -161,10 +301,25 @@ mod tests {
 
     #[test]
     fn all_is_well_only_with_an_empty_list() {
-        let nodes = NodeTally { storage: 3, up: 3, ..NodeTally::default() };
-        let mut status = StatusAnswer { nodes, may_fail: 1, ..StatusAnswer::default() };
-        assert!(verdict(&status).to_string().contains("All is well: 3 nodes are up, and 1 may fail."));
-        for (kind, headline) in [("of-a-later-version", "needs attention"), ("deadlock", "A deadlock blocks calls.")] {
+        let nodes = NodeTally {
+            storage: 3,
+            up: 3,
+            ..NodeTally::default()
+        };
+        let mut status = StatusAnswer {
+            nodes,
+            may_fail: 1,
+            ..StatusAnswer::default()
+        };
+        assert!(
+            verdict(&status)
+                .to_string()
+                .contains("All is well: 3 nodes are up, and 1 may fail.")
+        );
+        for (kind, headline) in [
+            ("of-a-later-version", "needs attention"),
+            ("deadlock", "A deadlock blocks calls."),
+        ] {
             let problem = ListedProblem {
                 kind: kind.into(),
                 what: "it fails".into(),
@@ -173,14 +328,27 @@ mod tests {
             };
             status.problems.insert(0, problem);
             let shown = verdict(&status).to_string();
-            assert!(shown.contains(headline) && !shown.contains("All is well"), "{shown}");
-            assert_eq!(shown.matches("It fails. Act.").count(), status.problems.len());
+            assert!(
+                shown.contains(headline) && !shown.contains("All is well"),
+                "{shown}"
+            );
+            assert_eq!(
+                shown.matches("It fails. Act.").count(),
+                status.problems.len()
+            );
         }
     }
 
     #[test]
     fn only_many_failed_calls_get_a_notice() {
-        let is_shown = |errors| failing_calls(&CallFigures { calls: 100, errors, ..CallFigures::default() }).is_some();
+        let is_shown = |errors| {
+            failing_calls(&CallFigures {
+                calls: 100,
+                errors,
+                ..CallFigures::default()
+            })
+            .is_some()
+        };
         assert_eq!([1, 50].map(is_shown), [false, true]);
     }
 }

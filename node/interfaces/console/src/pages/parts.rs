@@ -21,18 +21,37 @@ pub fn silence(nodes: &[String]) -> Markup {
     if nodes.is_empty() {
         return Markup::default();
     }
-    let title = format!("No answer from {}.", human::shortened(&nodes.join(", "), CELL_TEXT));
-    notice(Tone::Warn, &title, plain("This page lacks what happens there."))
+    let title = format!(
+        "No answer from {}.",
+        human::shortened(&nodes.join(", "), CELL_TEXT)
+    );
+    notice(
+        Tone::Warn,
+        &title,
+        plain("This page lacks what happens there."),
+    )
 }
 
 /// The namespace, unless it is the usual one.
 pub fn unusual(namespace: &str) -> String {
-    if namespace.is_empty() || namespace == "default" { String::new() } else { format!("namespace {namespace}") }
+    if namespace.is_empty() || namespace == "default" {
+        String::new()
+    } else {
+        format!("namespace {namespace}")
+    }
 }
 
 pub fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
-    let href = url("/actor", &[("namespace", namespace), ("type", actor_type), ("id", id)]);
-    link("mono", human::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
+    let href = url(
+        "/actor",
+        &[("namespace", namespace), ("type", actor_type), ("id", id)],
+    );
+    link(
+        "mono",
+        human::shortened(&format!("{actor_type}/{id}"), CELL_TEXT),
+        href,
+    )
+    .note(unusual(namespace))
 }
 
 pub fn app_url(namespace: &str, id: &str) -> String {

@@ -7,13 +7,19 @@ use callboard_util::human;
 
 use super::parts::{row_key, shown};
 use crate::drawings::bar;
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain,
+};
 use crate::visit::{PageVisit, url};
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let served = visit.ask(ListProxies {}).await;
     let lead = match &served {
-        Ok(ProxiesAnswer { port: Some(port), environment, .. }) => {
+        Ok(ProxiesAnswer {
+            port: Some(port),
+            environment,
+            ..
+        }) => {
             format!("What this node serves on port {port}, in the environment {environment}.")
         }
         Ok(_) => "This node has no ingress. --ingress-port opens one.".to_owned(),
@@ -34,29 +40,53 @@ fn proxy_table(served: &ProxiesAnswer) -> Markup {
         let trace = url("/proxy", &[("name", proxy.name.as_str())]);
         let cells = [
             inline("strong", &proxy.name).note(if is_proxy { "" } else { "shared flow" }),
-            if proxy.paths.is_empty() { dash() } else { inline("mono", proxy.paths.join(", ")) },
+            if proxy.paths.is_empty() {
+                dash()
+            } else {
+                inline("mono", proxy.paths.join(", "))
+            },
             plain(proxy.revision),
             state,
-            if is_proxy && !proxy.paths.is_empty() { link("button", "Trace", trace) } else { Markup::default() },
+            if is_proxy && !proxy.paths.is_empty() {
+                link("button", "Trace", trace)
+            } else {
+                Markup::default()
+            },
         ];
         table.row(row_key(&[&proxy.kind, &proxy.name]), Tone::Plain, cells);
     }
-    table.or_empty("This node serves no proxy", "To learn how to deploy one, run: callboard help ingress")
+    table.or_empty(
+        "This node serves no proxy",
+        "To learn how to deploy one, run: callboard help ingress",
+    )
 }
 
 pub fn page(visit: &PageVisit) -> ConsolePage {
     let name = visit.query.get("name");
-    let request = TraceProxy { name: name.to_owned(), wait: Some(30) };
-    let form = visit.form(&request, "Trace the next request").primary().with_output();
+    let request = TraceProxy {
+        name: name.to_owned(),
+        wait: Some(30),
+    };
+    let form = visit
+        .form(&request, "Trace the next request")
+        .primary()
+        .with_output();
     let hint = "press the button, then send a request to this node within 30 seconds";
     ConsolePage::new("proxy", "/proxies", name)
-        .lead("What each step of the proxy reads, writes and decides. The values of secrets are hidden.")
+        .lead(
+            "What each step of the proxy reads, writes and decides. The values of secrets are \
+             hidden.",
+        )
         .with(panel("trace", "Trace").hint(hint).body(form.done()))
 }
 
 /// The result of the action `trace`.
 pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
-    let total = trace.steps.iter().map(|step| step.begun as f64 + step.took as f64).fold(trace.took as f64, f64::max);
+    let total = trace
+        .steps
+        .iter()
+        .map(|step| step.begun as f64 + step.took as f64)
+        .fold(trace.took as f64, f64::max);
     let mut table = DataTable::new(&["Step", "Result", "*Variables", "Time", ">Took"]);
     for (at, step) in trace.steps.iter().enumerate() {
         let (class, result) = match &step.fault {
@@ -68,19 +98,43 @@ pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
         let cells = [
             inline("strong nowrap", &step.step).note(&step.flow),
             result,
-            if variables.is_empty() { dash() } else { variables },
+            if variables.is_empty() {
+                dash()
+            } else {
+                variables
+            },
             bar(class, step.begun as f64, step.took as f64, total),
             plain(human::millis(step.took as f64)),
         ];
         table.row(at, Tone::Plain, cells);
     }
-    let title = format!("{}: status {} in {}", trace.request, trace.status, human::millis(trace.took as f64));
-    let tone = if trace.status < 400 { Tone::Good } else { Tone::Bad };
-    notice(tone, &title, Markup::default()).and(table.or_empty("The request has passed no step", ""))
+    let title = format!(
+        "{}: status {} in {}",
+        trace.request,
+        trace.status,
+        human::millis(trace.took as f64)
+    );
+    let tone = if trace.status < 400 {
+        Tone::Good
+    } else {
+        Tone::Bad
+    };
+    notice(tone, &title, Markup::default())
+        .and(table.or_empty("The request has passed no step", ""))
 }
 
 fn variables(label: &str, variables: &[ProxyTraceVariable]) -> Markup {
-    let line = |one: &ProxyTraceVariable| format!("{} = {}", one.name, one.value.as_deref().unwrap_or("(no value)"));
+    let line = |one: &ProxyTraceVariable| {
+        format!(
+            "{} = {}",
+            one.name,
+            one.value.as_deref().unwrap_or("(no value)")
+        )
+    };
     let lines: Vec<String> = variables.iter().map(line).collect();
-    if lines.is_empty() { Markup::default() } else { inline("note", label).and(code(&lines.join("\n"))) }
+    if lines.is_empty() {
+        Markup::default()
+    } else {
+        inline("note", label).and(code(&lines.join("\n")))
+    }
 }

@@ -1,18 +1,27 @@
-//! The services of the registry, their instances, and the methods that the catalogue derives from their contracts.
+//! The services of the registry, their instances, and the methods that the catalogue derives from
+//! their contracts.
 
 use callboard_admin::client::AdminClient;
-use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer};
+use callboard_admin::cluster::{
+    InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer,
+};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
 use callboard_util::human;
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, facts, inline, link, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, dash, facts, inline, link, panel, plain,
+};
 use crate::visit::{PageVisit, url};
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let request = ListServices { limit: PAGE_ROWS, after: visit.query.given("after"), ..ListServices::default() };
+    let request = ListServices {
+        limit: PAGE_ROWS,
+        after: visit.query.given("after"),
+        ..ListServices::default()
+    };
     let services = visit.ask(request).await;
     ConsolePage::new("services", "/services", "Services")
         .lead("What has registered with the service registry, in all tenants.")
@@ -20,7 +29,14 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
 }
 
 fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
-    let mut table = DataTable::new(&["Service", "Version", "Instances", "Application", "Environment", "Tenant"]);
+    let mut table = DataTable::new(&[
+        "Service",
+        "Version",
+        "Instances",
+        "Application",
+        "Environment",
+        "Tenant",
+    ]);
     for row in &answer.services {
         let service = &row.service;
         let names = [
@@ -38,14 +54,20 @@ fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
         ];
         table.row(row_key(&names.map(|(_, value)| value)), Tone::Plain, cells);
     }
-    let table = table.or_empty("No service is registered", "To learn how one registers, run: callboard help registry");
+    let table = table.or_empty(
+        "No service is registered",
+        "To learn how one registers, run: callboard help registry",
+    );
     table.and(visit.pager("after", answer.next.as_deref()))
 }
 
 fn instances_up(service: &RegisteredService) -> Markup {
     match (service.up, service.instances) {
         (_, 0) => badge(Tone::Plain, "none"),
-        (up, all) => badge(if up == all { Tone::Good } else { Tone::Warn }, format!("{up} of {all} up")),
+        (up, all) => badge(
+            if up == all { Tone::Good } else { Tone::Warn },
+            format!("{up} of {all} up"),
+        ),
     }
 }
 
@@ -80,11 +102,21 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         limit: PageLimit(20),
         after: query.given("methods-after"),
     };
-    let (services, instances, methods) = join3(visit.ask(services), visit.ask(instances), visit.ask(methods)).await;
+    let (services, instances, methods) = join3(
+        visit.ask(services),
+        visit.ask(instances),
+        visit.ask(methods),
+    )
+    .await;
     let row = match services.as_ref().map(|answer| answer.services.first()) {
         Ok(Some(row)) => row,
-        Ok(None) => return ConsolePage::new("service", "/services", "Service").lead("There is no such service."),
-        Err(refusal) => return ConsolePage::new("service", "/services", "Service").with(refusal.notice()),
+        Ok(None) => {
+            return ConsolePage::new("service", "/services", "Service")
+                .lead("There is no such service.");
+        }
+        Err(refusal) => {
+            return ConsolePage::new("service", "/services", "Service").with(refusal.notice());
+        }
     };
     let service = &row.service;
     let summary = facts(vec![
@@ -98,8 +130,13 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     ConsolePage::new("service", "/services", &service.name)
         .lead(format!("Service {}", service.service_id))
         .with(panel("summary", "").body(summary))
-        .with(panel("instances", "Instances").body(shown(&instances, |answer| instance_table(visit, answer))))
-        .with(panel("methods", "Methods").body(shown(&methods, |answer| method_table(visit, answer))))
+        .with(
+            panel("instances", "Instances")
+                .body(shown(&instances, |answer| instance_table(visit, answer))),
+        )
+        .with(
+            panel("methods", "Methods").body(shown(&methods, |answer| method_table(visit, answer))),
+        )
 }
 
 fn instance_table(visit: &PageVisit, answer: &InstancesAnswer) -> Markup {
@@ -107,29 +144,54 @@ fn instance_table(visit: &PageVisit, answer: &InstancesAnswer) -> Markup {
     for instance in &answer.instances {
         let cells = [
             plain(&instance.host),
-            badge(if instance.status == "UP" { Tone::Good } else { Tone::Warn }, instance.status.to_lowercase()),
-            instance.endpoints.iter().map(|endpoint| inline("mono", endpoint)).collect::<Markup>(),
+            badge(
+                if instance.status == "UP" {
+                    Tone::Good
+                } else {
+                    Tone::Warn
+                },
+                instance.status.to_lowercase(),
+            ),
+            instance
+                .endpoints
+                .iter()
+                .map(|endpoint| inline("mono", endpoint))
+                .collect::<Markup>(),
             inline("mono dim", &instance.instance_id),
         ];
         table.row(&instance.instance_id, Tone::Plain, cells);
     }
-    let table = table.or_empty("It has no instances", "An instance is removed when its heartbeats stop.");
+    let table = table.or_empty(
+        "It has no instances",
+        "An instance is removed when its heartbeats stop.",
+    );
     table.and(visit.pager("after", answer.next.as_deref()))
 }
 
 fn method_table(visit: &PageVisit, answer: &MethodsAnswer) -> Markup {
     let mut table = DataTable::new(&["Method", "Request", "Parameters", "Returns", "Contract"]);
     for method in &answer.methods {
-        let verbs: Markup = method.verbs.iter().map(|verb| badge(Tone::Plain, verb)).collect();
+        let verbs: Markup = method
+            .verbs
+            .iter()
+            .map(|verb| badge(Tone::Plain, verb))
+            .collect();
         let cells = [
             inline("mono strong", &method.name).note(human::shortened(&method.detail, CELL_TEXT)),
             verbs.and(inline("mono", method.paths.join(", "))),
-            method.parameters.iter().map(|parameter| inline("mono", parameter).within("line")).collect(),
+            method
+                .parameters
+                .iter()
+                .map(|parameter| inline("mono", parameter).within("line"))
+                .collect(),
             inline("mono", &method.returns),
             inline("dim", &method.schema),
         ];
         table.row(row_key(&[&method.schema, &method.name]), Tone::Plain, cells);
     }
-    let table = table.or_empty("No methods are known", "They come from its contracts: Swagger, OpenAPI or Dubbo.");
+    let table = table.or_empty(
+        "No methods are known",
+        "They come from its contracts: Swagger, OpenAPI or Dubbo.",
+    );
     table.and(visit.pager("methods-after", answer.next.as_deref()))
 }

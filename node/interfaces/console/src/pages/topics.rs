@@ -2,15 +2,17 @@
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
-    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
-    SendBackLetters,
+    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked,
+    RemoveConsumerGroup, SendBackLetters,
 };
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicLine};
 use callboard_util::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
 use crate::forms::non_empty;
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain,
+};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
@@ -24,17 +26,38 @@ struct ShownTopic<'a> {
 impl<'a> ShownTopic<'a> {
     fn asked(visit: &'a PageVisit) -> Self {
         let query = &visit.query;
-        Self { namespace: query.get("namespace"), pubsub: query.get("pubsub"), name: query.get("topic") }
+        Self {
+            namespace: query.get("namespace"),
+            pubsub: query.get("pubsub"),
+            name: query.get("topic"),
+        }
     }
 
     fn of(line: &'a TopicLine) -> Self {
-        Self { namespace: &line.namespace, pubsub: &line.pubsub, name: &line.topic }
+        Self {
+            namespace: &line.namespace,
+            pubsub: &line.pubsub,
+            name: &line.topic,
+        }
     }
 
     /// The address of a page about it. `group` and `event` may be empty.
     fn url(&self, page: &str, group: &str, event: &str) -> String {
-        let Self { namespace, pubsub, name } = *self;
-        url(page, &[("namespace", namespace), ("pubsub", pubsub), ("topic", name), ("group", group), ("event", event)])
+        let Self {
+            namespace,
+            pubsub,
+            name,
+        } = *self;
+        url(
+            page,
+            &[
+                ("namespace", namespace),
+                ("pubsub", pubsub),
+                ("topic", name),
+                ("group", group),
+                ("event", event),
+            ],
+        )
     }
 }
 
@@ -55,10 +78,13 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let lead = if list.as_ref().is_ok_and(|list| list.is_partial) {
         "There are too many topics to list all. Some are missing here, and sums may be too low."
     } else {
-        "How far each consumer group has come. A parked event has failed too often, and waits for you."
+        "How far each consumer group has come. A parked event has failed too often, and waits \
+         for you."
     };
     let table = shown(&list, |list| topic_table(&list.topics));
-    ConsolePage::new("topics", "/topics", "Topics").lead(lead).with(panel("topics", "").body(table))
+    ConsolePage::new("topics", "/topics", "Topics")
+        .lead(lead)
+        .with(panel("topics", "").body(table))
 }
 
 fn topic_table(topics: &[TopicLine]) -> Markup {
@@ -75,61 +101,151 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     ]);
     for line in topics {
         let topic = ShownTopic::of(line);
-        let name = link("mono", human::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
-        let name = name.note(format!("{} {}", line.pubsub_names(), unusual(&line.namespace)).trim_end());
+        let name = link(
+            "mono",
+            human::shortened(&line.topic, CELL_TEXT),
+            topic.url("/topic", "", ""),
+        );
+        let name =
+            name.note(format!("{} {}", line.pubsub_names(), unusual(&line.namespace)).trim_end());
         let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
-        let waiting = amount(line.events.saturating_sub(line.retained), line.bytes.saturating_sub(line.retained_bytes));
-        let delayed = if line.delayed > 0 { format!("{} delayed", human::count(line.delayed)) } else { String::new() };
-        let own = [name, waiting.note(delayed), amount(line.retained, line.retained_bytes)];
+        let waiting = amount(
+            line.events.saturating_sub(line.retained),
+            line.bytes.saturating_sub(line.retained_bytes),
+        );
+        let delayed = if line.delayed > 0 {
+            format!("{} delayed", human::count(line.delayed))
+        } else {
+            String::new()
+        };
+        let own = [
+            name,
+            waiting.note(delayed),
+            amount(line.retained, line.retained_bytes),
+        ];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
-            let rest = [inline("dim", "none yet"), dash(), dash(), dash(), dash(), dash()];
+            let rest = [
+                inline("dim", "none yet"),
+                dash(),
+                dash(),
+                dash(),
+                dash(),
+                dash(),
+            ];
             table.row(key(""), Tone::Plain, own.clone().into_iter().chain(rest));
         }
         for group in &line.groups {
-            table.row(key(&group.group), Tone::Plain, own.clone().into_iter().chain(group_cells(&topic, group)));
+            table.row(
+                key(&group.group),
+                Tone::Plain,
+                own.clone().into_iter().chain(group_cells(&topic, group)),
+            );
         }
     }
-    table.or_empty("No topics", "A topic exists from its first event or subscription on.")
+    table.or_empty(
+        "No topics",
+        "A topic exists from its first event or subscription on.",
+    )
 }
 
 fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
     let parked = topic.url("/topic", &group.group, "");
     [
         inline("mono", human::shortened(&group.group, CELL_TEXT)),
-        if group.subscribers == 0 { badge(Tone::Warn, "none") } else { plain(human::count(group.subscribers)) },
+        if group.subscribers == 0 {
+            badge(Tone::Warn, "none")
+        } else {
+            plain(human::count(group.subscribers))
+        },
         plain(human::count(group.lag)),
         group.oldest_at.as_deref().map_or_else(dash, moment),
-        if group.retrying == 0 { dash() } else { plain(human::count(group.retrying)) },
-        if group.parked == 0 { dash() } else { link("bad", human::count(group.parked), parked) },
+        if group.retrying == 0 {
+            dash()
+        } else {
+            plain(human::count(group.retrying))
+        },
+        if group.parked == 0 {
+            dash()
+        } else {
+            link("bad", human::count(group.parked), parked)
+        },
     ]
 }
 
-/// With `group`, it lists the parked events of that group. Otherwise it lists the events that are kept.
+/// With `group`, it lists the parked events of that group. Otherwise it lists the events that are
+/// kept.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let topic = ShownTopic::asked(visit);
     let name = topic.name;
     let group = visit.query.get("group");
     let after = visit.query.given("after");
-    let list =
-        ListTopics { namespace: non_empty(topic.namespace), pubsub: non_empty(topic.pubsub), topic: non_empty(name) };
+    let list = ListTopics {
+        namespace: non_empty(topic.namespace),
+        pubsub: non_empty(topic.pubsub),
+        topic: non_empty(name),
+    };
     let list = visit.ask(list).await;
     let events = if group.is_empty() {
-        visit.ask(about!(topic, ListEvents { delayed: false, limit: PAGE_ROWS, after })).await
+        visit
+            .ask(about!(
+                topic,
+                ListEvents {
+                    delayed: false,
+                    limit: PAGE_ROWS,
+                    after
+                }
+            ))
+            .await
     } else {
-        visit.ask(about!(topic, ListParked { group: group.to_owned(), limit: PAGE_ROWS, after })).await
+        visit
+            .ask(about!(
+                topic,
+                ListParked {
+                    group: group.to_owned(),
+                    limit: PAGE_ROWS,
+                    after
+                }
+            ))
+            .await
     };
-    let delayed: u64 = list.iter().flat_map(|list| &list.topics).map(|line| line.delayed).sum();
+    let delayed: u64 = list
+        .iter()
+        .flat_map(|list| &list.topics)
+        .map(|line| line.delayed)
+        .sum();
     let delayed_events = if delayed > 0 && group.is_empty() {
         let after = visit.query.given("delayed-after");
-        Some(visit.ask(about!(topic, ListEvents { delayed: true, limit: PAGE_ROWS, after })).await)
+        Some(
+            visit
+                .ask(about!(
+                    topic,
+                    ListEvents {
+                        delayed: true,
+                        limit: PAGE_ROWS,
+                        after
+                    }
+                ))
+                .await,
+        )
     } else {
         None
     };
     let events_panel = if group.is_empty() {
         let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
-        let purge = purge.confirm(format!("Delete all events of {name}? No group will get them."));
-        let send_back = visit.form(&about!(topic, SendBackLetters { group: None, event: None }), "Send all back");
+        let purge = purge.confirm(format!(
+            "Delete all events of {name}? No group will get them."
+        ));
+        let send_back = visit.form(
+            &about!(
+                topic,
+                SendBackLetters {
+                    group: None,
+                    event: None
+                }
+            ),
+            "Send all back",
+        );
         let send_back = send_back.only_if(events.as_ref().is_ok_and(has_letters));
         panel("events", "Kept events").tools(send_back.done().and(purge.done()))
     } else {
@@ -137,14 +253,30 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .hint(format!("of the group {group}"))
             .tools(actions(visit, &topic, group, None))
     };
-    let groups: Markup = shown(&list, |list| list.topics.iter().map(|line| group_table(visit, line)).collect());
+    let groups: Markup = shown(&list, |list| {
+        list.topics
+            .iter()
+            .map(|line| group_table(visit, line))
+            .collect()
+    });
     let page = ConsolePage::new("topic", "/topics", human::shortened(name, CELL_TEXT))
-        .lead(format!("A topic of the component {}.", visit.query.get("pubsub")))
+        .lead(format!(
+            "A topic of the component {}.",
+            visit.query.get("pubsub")
+        ))
         .with(panel("groups", "Consumer groups").body(groups))
-        .with(events_panel.body(shown(&events, |events| event_table(visit, &topic, group, events))));
-    let Some(events) = delayed_events else { return page };
+        .with(events_panel.body(shown(&events, |events| {
+            event_table(visit, &topic, group, events)
+        })));
+    let Some(events) = delayed_events else {
+        return page;
+    };
     let table = shown(&events, |events| delayed_table(visit, &topic, events));
-    page.with(panel("delayed", "Delayed events").hint(format!("{} in all", human::count(delayed))).body(table))
+    page.with(
+        panel("delayed", "Delayed events")
+            .hint(format!("{} in all", human::count(delayed)))
+            .body(table),
+    )
 }
 
 fn delayed_table(visit: &PageVisit, topic: &ShownTopic<'_>, page: &EventPage) -> Markup {
@@ -154,38 +286,94 @@ fn delayed_table(visit: &PageVisit, topic: &ShownTopic<'_>, page: &EventPage) ->
             link("mono", &line.event, topic.url("/event", "", &line.event)),
             line.due_at.as_deref().map_or_else(dash, moment),
             moment(&line.published_at),
-            line.key.as_deref().map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            line.key
+                .as_deref()
+                .map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
             plain(human::size(line.size)),
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
-    table.or_empty("No events", "").and(visit.pager("delayed-after", page.next.as_deref()))
+    table
+        .or_empty("No events", "")
+        .and(visit.pager("delayed-after", page.next.as_deref()))
 }
 
 fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
-    let mut table = DataTable::new(&["*Group", "Subscribers", ">Lag", "Oldest waiting", ">Retrying", ">Parked", ">"]);
+    let mut table = DataTable::new(&[
+        "*Group",
+        "Subscribers",
+        ">Lag",
+        "Oldest waiting",
+        ">Retrying",
+        ">Parked",
+        ">",
+    ]);
     let topic = ShownTopic::of(line);
     for group in &line.groups {
-        let remove = visit.form(&about!(topic, RemoveConsumerGroup { group: group.group.clone() }), "Remove").danger();
-        let question = format!("Remove {}? It loses its waiting and parked events.", group.group);
-        let remove = remove.confirm(question).only_if(group.subscribers == 0).done();
-        table.row(&group.group, Tone::Plain, group_cells(&topic, group).into_iter().chain([remove]));
+        let remove = visit
+            .form(
+                &about!(
+                    topic,
+                    RemoveConsumerGroup {
+                        group: group.group.clone()
+                    }
+                ),
+                "Remove",
+            )
+            .danger();
+        let question = format!(
+            "Remove {}? It loses its waiting and parked events.",
+            group.group
+        );
+        let remove = remove
+            .confirm(question)
+            .only_if(group.subscribers == 0)
+            .done();
+        table.row(
+            &group.group,
+            Tone::Plain,
+            group_cells(&topic, group).into_iter().chain([remove]),
+        );
     }
     let dropped = match line.dropped {
         0 => String::new(),
-        count => format!("Events that were removed before all groups had them: {}.", human::count(count)),
+        count => format!(
+            "Events that were removed before all groups had them: {}.",
+            human::count(count)
+        ),
     };
-    table.or_empty("No group yet", "The topic keeps its events until an app subscribes.").note(dropped)
+    table
+        .or_empty(
+            "No group yet",
+            "The topic keeps its events until an app subscribes.",
+        )
+        .note(dropped)
 }
 
 /// The buttons for one parked event, or for all of the group if there is no `event`.
 fn actions(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, event: Option<&str>) -> Markup {
     let (again, delete, what) = match event {
-        None => ("Deliver all again", "Delete all", format!("all parked events of {group}")),
+        None => (
+            "Deliver all again",
+            "Delete all",
+            format!("all parked events of {group}"),
+        ),
         Some(event) => ("Deliver again", "Delete", format!("the event {event}")),
     };
-    let redeliver = about!(topic, RedeliverParked { group: group.to_owned(), event: event.map(str::to_owned) });
-    let discard = about!(topic, DiscardParked { group: group.to_owned(), event: event.map(str::to_owned) });
+    let redeliver = about!(
+        topic,
+        RedeliverParked {
+            group: group.to_owned(),
+            event: event.map(str::to_owned)
+        }
+    );
+    let discard = about!(
+        topic,
+        DiscardParked {
+            group: group.to_owned(),
+            event: event.map(str::to_owned)
+        }
+    );
     let delete = visit.form(&discard, delete).danger();
     let delete = delete.confirm(format!("Delete {what}? This cannot be undone."));
     visit.form(&redeliver, again).done().and(delete.done())
@@ -197,28 +385,58 @@ fn has_letters(page: &EventPage) -> bool {
 
 /// Why the event has failed, and for a dead letter also where.
 fn failure(line: &EventLine) -> Markup {
-    let origin = line.dead_letter.as_ref().map(|letter| format!("topic {}, group {}", letter.topic, letter.group));
+    let origin = line
+        .dead_letter
+        .as_ref()
+        .map(|letter| format!("topic {}, group {}", letter.topic, letter.group));
     plain(&line.reason).note(origin.unwrap_or_default())
 }
 
 /// The button of a dead letter that can go back.
 fn letter_action(visit: &PageVisit, topic: &ShownTopic<'_>, line: &EventLine) -> Markup {
-    if line.dead_letter.as_ref().is_some_and(|letter| letter.sent_back_at.is_some()) {
+    if line
+        .dead_letter
+        .as_ref()
+        .is_some_and(|letter| letter.sent_back_at.is_some())
+    {
         return inline("dim", "sent back");
     }
-    let request = about!(topic, SendBackLetters { group: None, event: Some(line.event.clone()) });
-    visit.form(&request, "Send back").only_if(line.dead_letter.is_some()).done()
+    let request = about!(
+        topic,
+        SendBackLetters {
+            group: None,
+            event: Some(line.event.clone())
+        }
+    );
+    visit
+        .form(&request, "Send back")
+        .only_if(line.dead_letter.is_some())
+        .done()
 }
 
 fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &EventPage) -> Markup {
-    let columns = ["Event", "Published", "Key", ">Size", ">Attempts", "*Why", ">"];
+    let columns = [
+        "Event",
+        "Published",
+        "Key",
+        ">Size",
+        ">Attempts",
+        "*Why",
+        ">",
+    ];
     // A table leaves out the cells that have no column.
-    let mut table = DataTable::new(if group.is_empty() && !has_letters(page) { &columns[..4] } else { &columns[..] });
+    let mut table = DataTable::new(if group.is_empty() && !has_letters(page) {
+        &columns[..4]
+    } else {
+        &columns[..]
+    });
     for line in &page.events {
         let cells = [
             link("mono", &line.event, topic.url("/event", group, &line.event)),
             moment(&line.published_at),
-            line.key.as_deref().map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            line.key
+                .as_deref()
+                .map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
             plain(human::size(line.size)),
             plain(human::count(line.attempts)),
             failure(line),
@@ -230,33 +448,72 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
-    table.or_empty("No events", "").and(visit.pager("after", page.next.as_deref()))
+    table
+        .or_empty("No events", "")
+        .and(visit.pager("after", page.next.as_deref()))
 }
 
 pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     let topic = ShownTopic::asked(visit);
     let group = visit.query.get("group");
     let name = visit.query.get("event");
-    let event = visit.ask(about!(topic, GetEvent { group: non_empty(group), event: name.to_owned() })).await;
+    let event = visit
+        .ask(about!(
+            topic,
+            GetEvent {
+                group: non_empty(group),
+                event: name.to_owned()
+            }
+        ))
+        .await;
     let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();
-    let tools = if is_parked { back.and(actions(visit, &topic, group, Some(name))) } else { back };
-    ConsolePage::new("event", "/topics", format!("Event {}", human::shortened(name, CELL_TEXT)))
-        .lead(format!("Of the topic {}.", visit.query.get("topic")))
-        .tools(tools)
-        .still()
-        .with(panel("event", "").body(shown(&event, content)))
+    let tools = if is_parked {
+        back.and(actions(visit, &topic, group, Some(name)))
+    } else {
+        back
+    };
+    ConsolePage::new(
+        "event",
+        "/topics",
+        format!("Event {}", human::shortened(name, CELL_TEXT)),
+    )
+    .lead(format!("Of the topic {}.", visit.query.get("topic")))
+    .tools(tools)
+    .still()
+    .with(panel("event", "").body(shown(&event, content)))
 }
 
 fn content(event: &EventContent) -> Markup {
     let line = &event.line;
-    let mut known = vec![("Published", moment(&line.published_at)), ("Size", plain(human::size(line.size)))];
+    let mut known = vec![
+        ("Published", moment(&line.published_at)),
+        ("Size", plain(human::size(line.size))),
+    ];
     known.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
     known.extend(line.due_at.as_deref().map(|at| ("Due", moment(at))));
     known.extend(line.expires_at.as_deref().map(|at| ("Expires", moment(at))));
-    known.extend(line.parked_at.as_deref().map(|at| ("Parked", moment(at).note(&line.reason))));
-    known.extend(line.dead_letter.as_ref().map(|_| ("Dead letter", failure(line))));
-    let metadata: Markup = event.metadata.iter().map(|(name, text)| plain(name).note(text)).collect();
-    let cut = if event.is_partial { "The event is cut, or is no text." } else { "" };
-    facts(known).and(code(&words::pretty(&event.content)).note(cut)).and(metadata.behind("Metadata"))
+    known.extend(
+        line.parked_at
+            .as_deref()
+            .map(|at| ("Parked", moment(at).note(&line.reason))),
+    );
+    known.extend(
+        line.dead_letter
+            .as_ref()
+            .map(|_| ("Dead letter", failure(line))),
+    );
+    let metadata: Markup = event
+        .metadata
+        .iter()
+        .map(|(name, text)| plain(name).note(text))
+        .collect();
+    let cut = if event.is_partial {
+        "The event is cut, or is no text."
+    } else {
+        ""
+    };
+    facts(known)
+        .and(code(&words::pretty(&event.content)).note(cut))
+        .and(metadata.behind("Metadata"))
 }

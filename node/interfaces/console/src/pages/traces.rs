@@ -14,7 +14,9 @@ use http::StatusCode;
 use super::cluster::COLOURS;
 use super::parts::{CELL_TEXT, shown, silence, unusual};
 use crate::drawings::bar;
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs};
+use crate::view::{
+    ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs,
+};
 use crate::visit::{PageVisit, moment, url};
 
 /// Deeper steps are not indented further.
@@ -31,13 +33,33 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         "slow" => Some(NotableKind::Slow),
         _ => None,
     };
-    let calls = visit.ask(ListTraces { only: kind, ..ListTraces::default() }).await;
+    let calls = visit
+        .ask(ListTraces {
+            only: kind,
+            ..ListTraces::default()
+        })
+        .await;
     let views = [("All", ""), ("Failed", "failed"), ("Slow", "slow")];
-    let slow = calls.as_ref().map(|calls| format!(" A call is slow from {}.", human::millis(calls.slow_ms as f64)));
+    let slow = calls.as_ref().map(|calls| {
+        format!(
+            " A call is slow from {}.",
+            human::millis(calls.slow_ms as f64)
+        )
+    });
     ConsolePage::new("traces", "/traces", "Slow and failed calls")
-        .lead(format!("Those of the last 15 minutes, or a sample if there are many.{}", slow.unwrap_or_default()))
-        .tools(tabs(views.map(|(label, view)| (label, url("/traces", &[("only", view)]), view == only))))
-        .with(calls.as_ref().map(|calls| silence(&calls.silent)).unwrap_or_default())
+        .lead(format!(
+            "Those of the last 15 minutes, or a sample if there are many.{}",
+            slow.unwrap_or_default()
+        ))
+        .tools(tabs(views.map(|(label, view)| {
+            (label, url("/traces", &[("only", view)]), view == only)
+        })))
+        .with(
+            calls
+                .as_ref()
+                .map(|calls| silence(&calls.silent))
+                .unwrap_or_default(),
+        )
         .with(panel("traces", "").body(shown(&calls, call_table)))
 }
 
@@ -45,29 +67,52 @@ fn call_table(calls: &NotableCalls) -> Markup {
     let mut table = DataTable::new(&["Call", "*Result", "Came in at", ">Took", ">When"]);
     for call in &calls.calls {
         let result = match &call.error {
-            Some(error) => badge(Tone::Bad, "failed").and(inline("dim", human::shortened(brief(error), 2 * CELL_TEXT))),
+            Some(error) => badge(Tone::Bad, "failed")
+                .and(inline("dim", human::shortened(brief(error), 2 * CELL_TEXT))),
             None => badge(Tone::Warn, "slow"),
         };
-        let name = link("mono", &call.name, url("/trace", &[("id", call.trace.as_str())]));
+        let name = link(
+            "mono",
+            &call.name,
+            url("/trace", &[("id", call.trace.as_str())]),
+        );
         let took = plain(human::millis(call.took_ms));
-        let cells = [name.note(unusual(&call.namespace)), result, plain(&call.node), took, moment(&call.at)];
+        let cells = [
+            name.note(unusual(&call.namespace)),
+            result,
+            plain(&call.node),
+            took,
+            moment(&call.at),
+        ];
         table.row(&call.trace, Tone::Plain, cells);
     }
-    table.or_empty("No such call in the last 15 minutes", "The nodes keep them by themselves. You need no collector.")
+    table.or_empty(
+        "No such call in the last 15 minutes",
+        "The nodes keep them by themselves. You need no collector.",
+    )
 }
 
 /// It is not fetched again, so it stays when the nodes forget the trace.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
-    let trace = visit.ask(GetTrace { trace: id.to_owned() });
+    let trace = visit.ask(GetTrace {
+        trace: id.to_owned(),
+    });
     let (trace, nodes) = join(trace, visit.ask(ListNodes::default())).await;
     let first = trace.as_ref().ok().and_then(|trace| trace.steps.first());
     let title = first.map_or("Trace", |step| step.name.as_str());
-    let page = ConsolePage::new("trace", "/traces", title).lead(format!("Trace {id}")).still();
+    let page = ConsolePage::new("trace", "/traces", title)
+        .lead(format!("Trace {id}"))
+        .still();
     match &trace {
-        Ok(trace) => page.with(silence(&trace.silent)).with(waterfall(visit, trace, &nodes.unwrap_or_default())),
+        Ok(trace) => page.with(silence(&trace.silent)).with(waterfall(
+            visit,
+            trace,
+            &nodes.unwrap_or_default(),
+        )),
         Err(refusal) if refusal.status == StatusCode::NOT_FOUND => {
-            let hint = "The nodes keep slow and failed calls for 15 minutes, and other calls only for a moment.";
+            let hint = "The nodes keep slow and failed calls for 15 minutes, and other calls \
+                        only for a moment.";
             page.with(panel("waterfall", "").body(empty("No node has this trace any more", hint)))
         }
         Err(refusal) => page.with(refusal.notice()),
@@ -76,18 +121,47 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 
 fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Markup {
     let (id, shows_all) = (visit.query.get("id"), visit.query.get("steps") == "all");
-    let steps = if shows_all { trace.steps.iter().collect() } else { main_steps(&trace.steps) };
-    let took = steps.iter().map(|step| step.start_ms + step.took_ms).fold(0.0, f64::max);
+    let steps = if shows_all {
+        trace.steps.iter().collect()
+    } else {
+        main_steps(&trace.steps)
+    };
+    let took = steps
+        .iter()
+        .map(|step| step.start_ms + step.took_ms)
+        .fold(0.0, f64::max);
     let used: BTreeSet<&str> = steps.iter().map(|step| step.node.as_str()).collect();
     // Storage nodes come first, so they have the colours that they have on the ring.
-    let storage = nodes.nodes.iter().filter(|node| node.role == ListedNodeRole::Storage);
-    let coloured: Vec<&str> = storage.map(|node| node.name.as_str()).chain(used.iter().copied()).collect();
+    let storage = nodes
+        .nodes
+        .iter()
+        .filter(|node| node.role == ListedNodeRole::Storage);
+    let coloured: Vec<&str> = storage
+        .map(|node| node.name.as_str())
+        .chain(used.iter().copied())
+        .collect();
     let mut table = DataTable::new(&["Step", "Node", "*Time", ">Took"]);
     for (at, step) in steps.iter().enumerate() {
-        let colour = format!("n{}", coloured.iter().position(|name| *name == step.node).unwrap_or(0) % COLOURS);
+        let colour = format!(
+            "n{}",
+            coloured
+                .iter()
+                .position(|name| *name == step.node)
+                .unwrap_or(0)
+                % COLOURS
+        );
         let mut name = inline("dim nowrap", kind(step)).and(inline("mono", &step.name));
-        name = name.note(if step.guessed { "a guess: it came in while the turn above ran" } else { "" });
-        name = name.and(step.error.as_ref().map(|error| inline("note bad", brief(error))).unwrap_or_default());
+        name = name.note(if step.guessed {
+            "a guess: it came in while the turn above ran"
+        } else {
+            ""
+        });
+        name = name.and(
+            step.error
+                .as_ref()
+                .map(|error| inline("note bad", brief(error)))
+                .unwrap_or_default(),
+        );
         let name = (0..step.depth.min(MAX_DEPTH)).fold(name, |name, _| name.within("indent"));
         let class = match &step.error {
             Some(_) => "bad".to_owned(),
@@ -96,39 +170,72 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         };
         let time = bar(&class, step.start_ms, step.took_ms, took);
         let node = inline(&format!("swatch {colour}"), &step.node);
-        table.row(at, Tone::Plain, [name, node, time, plain(human::millis(step.took_ms))]);
+        table.row(
+            at,
+            Tone::Plain,
+            [name, node, time, plain(human::millis(step.took_ms))],
+        );
     }
     let has_failed = steps.iter().any(|step| step.error.is_some());
-    let time = trace.at.get(..19).map_or_else(|| trace.at.clone(), |time| format!("{} UTC", time.replace('T', " ")));
+    let time = trace.at.get(..19).map_or_else(
+        || trace.at.clone(),
+        |time| format!("{} UTC", time.replace('T', " ")),
+    );
     let summary = facts(vec![
-        ("Result", if has_failed { badge(Tone::Bad, "a step has failed") } else { badge(Tone::Good, "no error") }),
+        (
+            "Result",
+            if has_failed {
+                badge(Tone::Bad, "a step has failed")
+            } else {
+                badge(Tone::Good, "no error")
+            },
+        ),
         ("Took", plain(human::millis(took))),
         ("Began", plain(time)),
         ("Nodes", plain(used.len())),
     ]);
     let all = url("/trace", &[("id", id), ("steps", "all")]);
-    let all = (steps.len() < trace.steps.len()).then(|| link("", format!("Show all {} steps", trace.steps.len()), all));
-    let hint = if trace.truncated { "the trace had more steps than the nodes keep" } else { "" };
-    let steps = panel("waterfall", "Steps").hint(hint).tools(all.unwrap_or_default());
-    panel("summary", "").body(summary).and(steps.body(table.or_empty("No steps", "")))
+    let all = (steps.len() < trace.steps.len())
+        .then(|| link("", format!("Show all {} steps", trace.steps.len()), all));
+    let hint = if trace.truncated {
+        "the trace had more steps than the nodes keep"
+    } else {
+        ""
+    };
+    let steps = panel("waterfall", "Steps")
+        .hint(hint)
+        .tools(all.unwrap_or_default());
+    panel("summary", "")
+        .body(summary)
+        .and(steps.body(table.or_empty("No steps", "")))
 }
 
-/// Leaves out short waits, and guesses that are probably wrong: those below a turn that has passed its context to
-/// another call. Such an app passes it to all its calls, so another client has made these.
+/// Leaves out short waits, and guesses that are probably wrong: those below a turn that has passed
+/// its context to another call. Such an app passes it to all its calls, so another client has made
+/// these.
 fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
     let has_certain_sibling = |at: usize| {
         let depth = steps[at].depth;
-        let before = steps[..at].iter().rev().take_while(|other| other.depth >= depth);
+        let before = steps[..at]
+            .iter()
+            .rev()
+            .take_while(|other| other.depth >= depth);
         let mut family = before.chain(steps[at..].iter().take_while(|other| other.depth >= depth));
-        family.any(|other| other.depth == depth && !other.guessed && matches!(other.kind.as_str(), "call" | "invoke"))
+        family.any(|other| {
+            other.depth == depth
+                && !other.guessed
+                && matches!(other.kind.as_str(), "call" | "invoke")
+        })
     };
     let (mut kept, mut left_out_from) = (Vec::new(), None);
     for (at, step) in steps.iter().enumerate() {
         if left_out_from.is_some_and(|depth| step.depth > depth) {
             continue;
         }
-        let is_short_wait = step.kind == "mailbox" && step.took_ms < SHORT_WAIT_MS && step.error.is_none();
-        let is_left_out = step.depth > 0 && (is_short_wait || (step.guessed && has_certain_sibling(at)));
+        let is_short_wait =
+            step.kind == "mailbox" && step.took_ms < SHORT_WAIT_MS && step.error.is_none();
+        let is_left_out =
+            step.depth > 0 && (is_short_wait || (step.guessed && has_certain_sibling(at)));
         left_out_from = is_left_out.then_some(step.depth);
         kept.extend((!is_left_out).then_some(step));
     }
@@ -167,9 +274,21 @@ mod tests {
         ];
         let steps = steps.map(|(depth, kind, name)| {
             let (kind, guessed) = (kind.to_owned(), name.ends_with('?'));
-            WaterfallStep { depth, kind, name: name.to_owned(), guessed, ..WaterfallStep::default() }
+            WaterfallStep {
+                depth,
+                kind,
+                name: name.to_owned(),
+                guessed,
+                ..WaterfallStep::default()
+            }
         });
-        let kept: Vec<String> = main_steps(&steps).iter().map(|step| format!("{} {}", step.kind, step.name)).collect();
-        assert_eq!(kept, ["call a", "turn a", "call c", "turn c", "write c", "call d?"]);
+        let kept: Vec<String> = main_steps(&steps)
+            .iter()
+            .map(|step| format!("{} {}", step.kind, step.name))
+            .collect();
+        assert_eq!(
+            kept,
+            ["call a", "turn a", "call c", "turn c", "write c", "call d?"]
+        );
     }
 }

@@ -28,7 +28,10 @@ pub fn cells(mut first: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Marku
         None => first.extend([dash(), dash(), dash(), dash()]),
         Some(figures) => first.extend([
             plain(human::rounded(figures.calls_per_second)),
-            inline(if figures.errors > 0 { "bad" } else { "dim" }, failed_share(figures)),
+            inline(
+                if figures.errors > 0 { "bad" } else { "dim" },
+                failed_share(figures),
+            ),
             plain(human::millis(figures.p50_ms)),
             plain(human::millis(figures.p99_ms)),
         ]),
@@ -37,48 +40,99 @@ pub fn cells(mut first: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Marku
 }
 
 pub fn failed_share(figures: &CallFigures) -> String {
-    format!("{}%", human::rounded(100.0 * figures.errors as f64 / figures.calls.max(1) as f64))
+    format!(
+        "{}%",
+        human::rounded(100.0 * figures.errors as f64 / figures.calls.max(1) as f64)
+    )
 }
 
-/// Four charts, each with its value of the last minute. They begin with the first call of the last five minutes.
+/// Four charts, each with its value of the last minute. They begin with the first call of the last
+/// five minutes.
 pub fn tiles(stats: &ClusterStats) -> Markup {
     let total = &stats.total;
     let mut history = stats.history.as_slice();
     if let [complete @ .., last] = history
-        && words::until(&last.at, clock::wall().as_micros() / 1_000).is_some_and(|ms| ms > -YOUNG_POINT_MS)
+        && words::until(&last.at, clock::wall().as_micros() / 1_000)
+            .is_some_and(|ms| ms > -YOUNG_POINT_MS)
     {
         history = complete;
     }
-    let idle = history.iter().position(|point| point.figures.calls > 0).unwrap_or(0);
+    let idle = history
+        .iter()
+        .position(|point| point.figures.calls > 0)
+        .unwrap_or(0);
     let history = &history[idle.min(history.len().saturating_sub(FEWEST_POINTS))..];
     let period = human::millis(history.len() as f64 * POINT_MS);
-    let tile = |class: &str, label: &str, note: &str, of: fn(&CallFigures) -> f64, show: fn(f64) -> String| {
+    let tile = |class: &str,
+                label: &str,
+                note: &str,
+                of: fn(&CallFigures) -> f64,
+                show: fn(f64) -> String| {
         let point = |point: &StatsPoint| {
             let time = point.at.get(11..19).unwrap_or_default();
-            (of(&point.figures), format!("{} at {time} UTC", show(of(&point.figures))))
+            (
+                of(&point.figures),
+                format!("{} at {time} UTC", show(of(&point.figures))),
+            )
         };
         let points: Vec<(f64, String)> = history.iter().map(point).collect();
         let peak = points.iter().map(|(value, _)| *value).fold(0.0, f64::max);
-        let figure =
-            if total.calls == 0 { inline("figure dim", "\u{2013}") } else { inline("figure", show(of(total))) };
+        let figure = if total.calls == 0 {
+            inline("figure dim", "\u{2013}")
+        } else {
+            inline("figure", show(of(total)))
+        };
         let note = if peak > 0.0 {
             format!("{note}last {period}: peak {}", show(peak))
         } else {
             format!("last {period}: none")
         };
-        inline("label", label).and(figure).note(note).and(chart(label, &points)).within(class)
+        inline("label", label)
+            .and(figure)
+            .note(note)
+            .and(chart(label, &points))
+            .within(class)
     };
     let (failed, errors) = match total.errors {
         0 => (String::new(), "tile"),
-        _ => (format!("{} of calls \u{b7} ", failed_share(total)), "tile bad"),
+        _ => (
+            format!("{} of calls \u{b7} ", failed_share(total)),
+            "tile bad",
+        ),
     };
     let tiles = [
-        tile("tile", "Calls a second", "", |figures| figures.calls_per_second, human::rounded),
-        tile(errors, "Errors a second", &failed, |figures| figures.errors_per_second, human::rounded),
-        tile("tile", "Median duration (p50)", "", |figures| figures.p50_ms, human::millis),
-        tile("tile", "Slowest 1% (p99)", "", |figures| figures.p99_ms, human::millis),
+        tile(
+            "tile",
+            "Calls a second",
+            "",
+            |figures| figures.calls_per_second,
+            human::rounded,
+        ),
+        tile(
+            errors,
+            "Errors a second",
+            &failed,
+            |figures| figures.errors_per_second,
+            human::rounded,
+        ),
+        tile(
+            "tile",
+            "Median duration (p50)",
+            "",
+            |figures| figures.p50_ms,
+            human::millis,
+        ),
+        tile(
+            "tile",
+            "Slowest 1% (p99)",
+            "",
+            |figures| figures.p99_ms,
+            human::millis,
+        ),
     ];
-    panel("traffic", "").class("bare").body(tiles.into_iter().collect::<Markup>().within("tiles"))
+    panel("traffic", "")
+        .class("bare")
+        .body(tiles.into_iter().collect::<Markup>().within("tiles"))
 }
 
 pub fn type_link(namespace: &str, actor_type: &str) -> Markup {
@@ -94,10 +148,21 @@ pub fn methods(methods: &[MethodStats], limit: usize) -> Markup {
     for row in methods.iter().take(limit) {
         let name = match row.actor_type.as_str() {
             OTHER_NAMES => inline("dim", OTHER_NAMES),
-            name => link("mono", format!("{name}.{}", row.method), type_url(&row.namespace, name)),
+            name => link(
+                "mono",
+                format!("{name}.{}", row.method),
+                type_url(&row.namespace, name),
+            ),
         };
         let key = row_key(&[&row.namespace, &row.actor_type, &row.method]);
-        rows.row(key, Tone::Plain, cells(vec![name.note(unusual(&row.namespace))], Some(&row.figures)));
+        rows.row(
+            key,
+            Tone::Plain,
+            cells(vec![name.note(unusual(&row.namespace))], Some(&row.figures)),
+        );
     }
-    rows.or_empty("No actor was called in the last minute", "Call one, and its method appears here.")
+    rows.or_empty(
+        "No actor was called in the last minute",
+        "Call one, and its method appears here.",
+    )
 }

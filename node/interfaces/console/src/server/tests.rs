@@ -13,15 +13,21 @@ const HOSTILE: &str = "\"'></textarea><script>alert(1)</script>";
 
 static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(OPENAPI).unwrap());
 
-/// Accepts the tokens `operator` and `reader`. It checks no parameter, so only the console can refuse one.
+/// Accepts the tokens `operator` and `reader`. It checks no parameter, so only the console can
+/// refuse one.
 struct HostileBackend;
 
 impl ConsoleBackend for HostileBackend {
     fn send(&self, _: IpAddr, request: Request<Body>) -> BackendAnswer<'_> {
-        let role = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let role = request
+            .headers()
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok());
         let response = match role {
             None => text(StatusCode::UNAUTHORIZED, "no token"),
-            Some("reader") if request.method() != Method::GET => text(StatusCode::FORBIDDEN, "only a reader"),
+            Some("reader") if request.method() != Method::GET => {
+                text(StatusCode::FORBIDDEN, "only a reader")
+            }
             Some(role) => json(answer(&request, role).to_string()),
         };
         Box::pin(std::future::ready(response))
@@ -33,11 +39,18 @@ impl ConsoleBackend for HostileBackend {
 }
 
 fn answer(request: &Request<Body>, role: &str) -> Value {
-    let segments: Vec<&str> = request.uri().path().strip_prefix(BASE_PATH).unwrap().split('/').collect();
+    let segments: Vec<&str> = request
+        .uri()
+        .path()
+        .strip_prefix(BASE_PATH)
+        .unwrap()
+        .split('/')
+        .collect();
     let route = AdminRoute::find(request.method(), &segments).unwrap();
-    let operation =
-        &DESCRIPTION["paths"][format!("{BASE_PATH}{}", route.path())][route.method().as_str().to_lowercase()];
-    let mut answer = example(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
+    let operation = &DESCRIPTION["paths"][format!("{BASE_PATH}{}", route.path())]
+        [route.method().as_str().to_lowercase()];
+    let mut answer =
+        example(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
     if route == AdminRoute::GetConsole {
         answer["role"] = role.into();
     } else if route == AdminRoute::ListTopics {
@@ -58,10 +71,19 @@ fn example(schema: &Value) -> Value {
         return example(DESCRIPTION.pointer(&reference[1..]).unwrap());
     }
     if let Some(choices) = schema["oneOf"].as_array() {
-        return choices.iter().map(example).rfind(|choice| !choice.is_null()).unwrap();
+        return choices
+            .iter()
+            .map(example)
+            .rfind(|choice| !choice.is_null())
+            .unwrap();
     }
     if let Some(parts) = schema["allOf"].as_array() {
-        return Value::Object(parts.iter().flat_map(|part| example(part).as_object().unwrap().clone()).collect());
+        return Value::Object(
+            parts
+                .iter()
+                .flat_map(|part| example(part).as_object().unwrap().clone())
+                .collect(),
+        );
     }
     match schema["type"].as_str().or(schema["type"][0].as_str()) {
         Some("string") => schema["enum"][0].as_str().unwrap_or(HOSTILE).into(),
@@ -70,21 +92,37 @@ fn example(schema: &Value) -> Value {
         Some("array") => Value::Array(vec![example(&schema["items"])]),
         Some("object") => {
             let fields = schema["properties"].as_object().into_iter().flatten();
-            Value::Object(fields.map(|(name, field)| (name.clone(), example(field))).collect())
+            Value::Object(
+                fields
+                    .map(|(name, field)| (name.clone(), example(field)))
+                    .collect(),
+            )
         }
         _ => Value::Null,
     }
 }
 
-async fn ask(console: &ConsoleServer, method: &str, target: &str, role: &str, form: String) -> (Response<()>, String) {
-    let mut request = Request::builder().method(method).uri(target).header("host", "localhost");
+async fn ask(
+    console: &ConsoleServer,
+    method: &str,
+    target: &str,
+    role: &str,
+    form: String,
+) -> (Response<()>, String) {
+    let mut request = Request::builder()
+        .method(method)
+        .uri(target)
+        .header("host", "localhost");
     if !role.is_empty() {
         request = request.header(AUTHORIZATION, role);
     }
     let (head, ()) = request.body(()).unwrap().into_parts();
     let (head, body) = console.answer(head, Body::full(form)).await.into_parts();
     let body = body.collect(u64::MAX).await.unwrap();
-    (Response::from_parts(head, ()), String::from_utf8(body.to_vec()).unwrap())
+    (
+        Response::from_parts(head, ()),
+        String::from_utf8(body.to_vec()).unwrap(),
+    )
 }
 
 fn console() -> ConsoleServer {
@@ -94,16 +132,41 @@ fn console() -> ConsoleServer {
 #[tokio::test]
 async fn every_page_shows_a_script_tag_as_text() {
     let console = console();
-    let details = ["/cluster/drain", "/app", "/actor", "/trace", "/service", "/item", "/proxy", "/topic", "/event"];
-    let names = ["id", "type", "q", "node", "name", "key", "pubsub", "topic", "group", "event"];
-    let query = names.map(|name| format!("{name}={}", escaped(HOSTILE))).join("&");
+    let details = [
+        "/cluster/drain",
+        "/app",
+        "/actor",
+        "/trace",
+        "/service",
+        "/item",
+        "/proxy",
+        "/topic",
+        "/event",
+    ];
+    let names = [
+        "id", "type", "q", "node", "name", "key", "pubsub", "topic", "group", "event",
+    ];
+    let query = names
+        .map(|name| format!("{name}={}", escaped(HOSTILE)))
+        .join("&");
     for path in SECTIONS.map(|link| link.path).into_iter().chain(details) {
         for target in [path.to_owned(), format!("{path}?view=dropped&{query}")] {
             let (head, page) = ask(&console, "GET", &target, "operator", String::new()).await;
             assert_eq!(head.status(), 200, "{target}");
-            assert!(head.headers()["content-security-policy"].to_str().unwrap().contains("default-src 'none'"));
-            assert!(page.contains("alert(1)") && !page.contains("<script>"), "{target}: {page}");
-            assert!(!page.contains("cannot be shown") && !page.contains(" style="), "{target}: {page}");
+            assert!(
+                head.headers()["content-security-policy"]
+                    .to_str()
+                    .unwrap()
+                    .contains("default-src 'none'")
+            );
+            assert!(
+                page.contains("alert(1)") && !page.contains("<script>"),
+                "{target}: {page}"
+            );
+            assert!(
+                !page.contains("cannot be shown") && !page.contains(" style="),
+                "{target}: {page}"
+            );
         }
     }
 }
@@ -112,7 +175,10 @@ async fn every_page_shows_a_script_tag_as_text() {
 async fn a_stranger_gets_only_the_login_page() {
     let (head, page) = ask(&console(), "GET", "/actors", "", String::new()).await;
     assert_eq!(head.status(), 401);
-    assert!(page.contains("data-page=\"login\"") && !page.contains("alert(1)"), "{page}");
+    assert!(
+        page.contains("data-page=\"login\"") && !page.contains("alert(1)"),
+        "{page}"
+    );
 }
 
 #[tokio::test]
@@ -126,18 +192,40 @@ async fn a_change_needs_a_post_the_page_token_and_the_right() {
         ("POST", "reader", form.as_str(), 403),
         ("POST", "", form.as_str(), 401),
     ] {
-        let (head, page) = ask(&console, method, "/do/call?type=a&id=b&method=c", role, form.to_owned()).await;
+        let (head, page) = ask(
+            &console,
+            method,
+            "/do/call?type=a&id=b&method=c",
+            role,
+            form.to_owned(),
+        )
+        .await;
         assert_eq!(head.status(), status, "{method} {role} {form}");
         assert_eq!(page.contains("data-ok=\"true\""), status == 200, "{page}");
         assert!(!page.contains("<script>"), "{page}");
     }
-    let (_, page) = ask(&console, "GET", "/actor?type=a&id=b", "reader", String::new()).await;
+    let (_, page) = ask(
+        &console,
+        "GET",
+        "/actor?type=a&id=b",
+        "reader",
+        String::new(),
+    )
+    .await;
     assert!(!page.contains("/do/"), "{page}");
 }
 
 /// Sends a form as an operator, and returns the page with its outcome.
 async fn submit(console: &ConsoleServer, target: &str, fields: &str) -> String {
-    ask(console, "POST", target, "operator", format!("page-token={}&{fields}", console.guard.page_token())).await.1
+    ask(
+        console,
+        "POST",
+        target,
+        "operator",
+        format!("page-token={}&{fields}", console.guard.page_token()),
+    )
+    .await
+    .1
 }
 
 #[tokio::test]
@@ -156,7 +244,14 @@ async fn each_form_of_the_pages_is_a_valid_request() {
         "/item?key=*&labels=*&store=*",
         "/proxy?name=*",
     ] {
-        let (_, page) = ask(&console, "GET", &path.replace('*', &escaped(HOSTILE)), "operator", String::new()).await;
+        let (_, page) = ask(
+            &console,
+            "GET",
+            &path.replace('*', &escaped(HOSTILE)),
+            "operator",
+            String::new(),
+        )
+        .await;
         for form in page.split(" action=\"/do/").skip(1) {
             let target = form.split_once('"').unwrap().0.replace("&#38;", "&");
             let action = target.split_once('?').unwrap().0;
@@ -167,7 +262,10 @@ async fn each_form_of_the_pages_is_a_valid_request() {
                 _ => "",
             };
             let outcome = submit(&console, &format!("/do/{target}"), fields).await;
-            assert!(outcome.contains("data-ok") && !outcome.contains("That has failed"), "{target}: {outcome}");
+            assert!(
+                outcome.contains("data-ok") && !outcome.contains("That has failed"),
+                "{target}: {outcome}"
+            );
             assert!(!outcome.contains("<script>"), "{target}: {outcome}");
             actions.insert(action.to_owned());
         }
@@ -182,15 +280,30 @@ async fn an_empty_or_unknown_field_stops_an_action() {
         ("/do/drain?wait=0", "node=", "Node is empty"),
         ("/do/delete-reminder?type=a", "id=", "Id is empty"),
         ("/do/fire?type=a&id=b", "name=", "Name is empty"),
-        ("/do/discard-parked?pubsub=a&topic=b&group=c", "event=", "Event is empty"),
-        ("/do/delete-value?type=a&id=b&key=c", "etag=", "Etag is empty"),
-        ("/do/purge-topic?pubsub=a&topic=b", "group=c", "Group is not one of the parameters"),
+        (
+            "/do/discard-parked?pubsub=a&topic=b&group=c",
+            "event=",
+            "Event is empty",
+        ),
+        (
+            "/do/delete-value?type=a&id=b&key=c",
+            "etag=",
+            "Etag is empty",
+        ),
+        (
+            "/do/purge-topic?pubsub=a&topic=b",
+            "group=c",
+            "Group is not one of the parameters",
+        ),
         ("/do/delete-actor?type=a", "id=%FF", "valid"),
     ] {
         let in_form = submit(&console, target, field).await;
         let in_query = submit(&console, &format!("{target}&{field}"), "").await;
         for page in [in_form, in_query] {
-            assert!(page.contains(why) && !page.contains("data-ok=\"true\""), "{target} {field}: {page}");
+            assert!(
+                page.contains(why) && !page.contains("data-ok=\"true\""),
+                "{target} {field}: {page}"
+            );
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The body of an app's answer, over HTTP/1 or HTTP/2.
 //!
-//! Data that has arrived together with the head is read at once, so that a small answer needs neither a box nor an open
-//! connection. The rest streams.
+//! Data that has arrived together with the head is read at once, so that a small answer needs
+//! neither a box nor an open connection. The rest streams.
 //!
-//! A body that ends before its declared length is an error, whatever the reason: a caller must never mistake a part for
-//! the whole body.
+//! A body that ends before its declared length is an error, whatever the reason: a caller must
+//! never mistake a part for the whole body.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,7 +71,8 @@ impl AppAnswer {
 impl AppChannelInner {
     /// Reads a whole answer of at most `limit` bytes.
     pub(super) async fn read_whole(&self, answer: AppAnswer, limit: u64) -> Result<Bytes, Error> {
-        let memory = HeldAnswer::announced(answer.declared_length().filter(|length| *length <= limit));
+        let memory =
+            HeldAnswer::announced(answer.declared_length().filter(|length| *length <= limit));
         let read = match answer {
             AppAnswer::Http1(exchange) => exchange.collect(limit).await,
             AppAnswer::Http2(answer) => answer.collect(limit).await,
@@ -112,11 +113,23 @@ pub(super) async fn streamed_from_app(
             Poll::Ready(Some(Ok(chunk))) => ready.extend_from_slice(&chunk),
             Poll::Ready(Some(Err(error))) => {
                 let rest = BodyRest::Failed(error);
-                return Body::stream(StreamedBody::new(joined(first, ready), rest, declared, inner, slot));
+                return Body::stream(StreamedBody::new(
+                    joined(first, ready),
+                    rest,
+                    declared,
+                    inner,
+                    slot,
+                ));
             }
             Poll::Pending => {
                 let rest = BodyRest::Coming(answer);
-                return Body::stream(StreamedBody::new(joined(first, ready), rest, declared, inner, slot));
+                return Body::stream(StreamedBody::new(
+                    joined(first, ready),
+                    rest,
+                    declared,
+                    inner,
+                    slot,
+                ));
             }
         }
         if ready.len() as u64 > READ_AT_ONCE {
@@ -170,7 +183,13 @@ impl StreamedBody {
         inner: Option<Arc<AppChannelInner>>,
         slot: Option<AppSlot>,
     ) -> Self {
-        Self { head, rest, due, inner, _slot: slot }
+        Self {
+            head,
+            rest,
+            due,
+            inner,
+            _slot: slot,
+        }
     }
 }
 
@@ -178,7 +197,10 @@ impl http_body::Body for StreamedBody {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         if !self.head.is_empty() {
             let chunk = std::mem::take(&mut self.head);
             if let Some(due) = &mut self.due {
@@ -220,6 +242,7 @@ impl http_body::Body for StreamedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.due.map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.due
+            .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

@@ -1,9 +1,10 @@
 //! Input bindings at the app: whether it wants one, and the delivery of an event.
 //!
-//! The ticks of a cron binding are jobs with reserved names. The channel does not send them to the app as jobs: it
-//! gives them to the node's [`TickReceiver`].
+//! The ticks of a cron binding are jobs with reserved names. The channel does not send them to the
+//! app as jobs: it gives them to the node's [`TickReceiver`].
 //!
-//! Source: Dapr's "Bindings API reference", the part "Invoking service code through input bindings".
+//! Source: Dapr's "Bindings API reference", the part "Invoking service code through input
+//! bindings".
 
 use std::sync::Weak;
 
@@ -11,7 +12,9 @@ use bytes::Bytes;
 use callboard_http::client::http1::OPEN;
 use callboard_http::grpc::Code;
 use callboard_policy::resiliency::retry::FailureKind;
-use callboard_proto::dapr::runtime::{BindingEventRequest, BindingEventResponse, ListInputBindingsResponse};
+use callboard_proto::dapr::runtime::{
+    BindingEventRequest, BindingEventResponse, ListInputBindingsResponse,
+};
 use callboard_telemetry::stats::DeliveryKind;
 use callboard_types::ErrorClass;
 use futures_util::future::BoxFuture;
@@ -32,7 +35,11 @@ const SHOWN: usize = 256;
 /// Takes the runs of the jobs of cron bindings.
 pub trait TickReceiver: Send + Sync {
     /// Answers as an app answers a job. `headers` say which run of the job it is.
-    fn receive<'a>(&'a self, job: &'a str, headers: HeaderMap) -> BoxFuture<'a, Result<Response<Bytes>, Error>>;
+    fn receive<'a>(
+        &'a self,
+        job: &'a str,
+        headers: HeaderMap,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Error>>;
 }
 
 /// An event of an input binding. It has no data.
@@ -63,29 +70,47 @@ impl AppChannel {
         self.inner.ticks.get_or_init(|| receiver);
     }
 
-    pub(super) async fn run_tick(&self, job: &str, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+    pub(super) async fn run_tick(
+        &self,
+        job: &str,
+        headers: HeaderMap,
+    ) -> Result<Response<Bytes>, Error> {
         self.inner.transport_if_healthy()?;
-        let receiver = self.inner.ticks.get().and_then(Weak::upgrade).ok_or(Error::NotInitialized)?;
+        let receiver = self
+            .inner
+            .ticks
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or(Error::NotInitialized)?;
         receiver.receive(job, headers).await
     }
 
-    /// Asks the app whether it wants the events of a binding: by `OPTIONS` at its route, or by `ListInputBindings`.
+    /// Asks the app whether it wants the events of a binding: by `OPTIONS` at its route, or by
+    /// `ListInputBindings`.
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`]. [`Error::Lost`] also if the app reports an error of its own, which is no answer.
+    /// As [`AppChannel::call_if`]. [`Error::Lost`] also if the app reports an error of its own,
+    /// which is no answer.
     pub async fn wants_binding(&self, binding: &str, route: &Uri) -> Result<bool, Error> {
         if self.speaks_grpc() {
             return match self.callback(USER, LIST, &(), HeaderMap::new()).await? {
                 Ok(list) => {
-                    let list = ListInputBindingsResponse::decode(list).map_err(|why| Error::Lost(why.to_string()))?;
+                    let list = ListInputBindingsResponse::decode(list)
+                        .map_err(|why| Error::Lost(why.to_string()))?;
                     Ok(list.bindings.iter().any(|name| name == binding))
                 }
                 Err(status) if status.code == Code::Unimplemented => Ok(false),
-                Err(status) => Err(Error::Lost(format!("{:?}: {}", status.code, status.message))),
+                Err(status) => Err(Error::Lost(format!(
+                    "{:?}: {}",
+                    status.code, status.message
+                ))),
             };
         }
-        let status = self.call_route(Method::OPTIONS, route, HeaderMap::new()).await?.status();
+        let status = self
+            .call_route(Method::OPTIONS, route, HeaderMap::new())
+            .await?
+            .status();
         if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
             return Err(Error::Lost(format!("OPTIONS {route}: {status}")));
         }
@@ -98,7 +123,9 @@ impl AppChannel {
     ///
     /// As [`AppChannel::call_if`]. A failure that the app reports is an answer.
     pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
-        let watch = self.stats().delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
+        let watch = self
+            .stats()
+            .delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
         let answer = self.call_binding_handler(event).await;
         match &answer {
             Ok(InputAnswer::Handled(_)) => watch.end(None::<&str>),
@@ -110,20 +137,40 @@ impl AppChannel {
     }
 
     async fn call_binding_handler(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
-        let InputEvent { binding, route, metadata, mut headers } = event;
+        let InputEvent {
+            binding,
+            route,
+            metadata,
+            mut headers,
+        } = event;
         if self.speaks_grpc() {
-            let metadata = metadata.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-            let message = BindingEventRequest { name: binding.to_owned(), data: Bytes::new(), metadata };
-            return Ok(match self.callback(USER, ON_EVENT, &message, headers).await? {
-                Ok(answer) => InputAnswer::Handled(BindingEventResponse::decode(answer).unwrap_or_default()),
-                Err(status) => {
-                    let text: String = status.message.chars().take(SHOWN).collect();
-                    InputAnswer::Failed(FailureKind::Grpc(status.code as i32), format!("{:?}: {text}", status.code))
-                }
-            });
+            let metadata = metadata
+                .into_iter()
+                .map(|(name, text)| (name.to_owned(), text))
+                .collect();
+            let message = BindingEventRequest {
+                name: binding.to_owned(),
+                data: Bytes::new(),
+                metadata,
+            };
+            return Ok(
+                match self.callback(USER, ON_EVENT, &message, headers).await? {
+                    Ok(answer) => InputAnswer::Handled(
+                        BindingEventResponse::decode(answer).unwrap_or_default(),
+                    ),
+                    Err(status) => {
+                        let text: String = status.message.chars().take(SHOWN).collect();
+                        InputAnswer::Failed(
+                            FailureKind::Grpc(status.code as i32),
+                            format!("{:?}: {text}", status.code),
+                        )
+                    }
+                },
+            );
         }
         for (name, text) in metadata {
-            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
+            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(text))
+            {
                 headers.insert(name, value);
             }
         }
@@ -132,13 +179,29 @@ impl AppChannel {
         if answer.status().is_success() {
             return Ok(InputAnswer::Handled(BindingEventResponse::default()));
         }
-        let text: String = String::from_utf8_lossy(answer.body()).chars().take(SHOWN).collect();
-        Ok(InputAnswer::Failed(FailureKind::Http(answer.status().as_u16()), format!("{}: {text}", answer.status())))
+        let text: String = String::from_utf8_lossy(answer.body())
+            .chars()
+            .take(SHOWN)
+            .collect();
+        Ok(InputAnswer::Failed(
+            FailureKind::Http(answer.status().as_u16()),
+            format!("{}: {text}", answer.status()),
+        ))
     }
 
-    async fn call_route(&self, method: Method, route: &Uri, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+    async fn call_route(
+        &self,
+        method: Method,
+        route: &Uri,
+        headers: HeaderMap,
+    ) -> Result<Response<Bytes>, Error> {
         let mut request = Request::new(Bytes::new());
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, route.clone(), headers);
-        self.call_on(self.inner.transport_if_healthy()?, request, OPEN).await
+        (
+            *request.method_mut(),
+            *request.uri_mut(),
+            *request.headers_mut(),
+        ) = (method, route.clone(), headers);
+        self.call_on(self.inner.transport_if_healthy()?, request, OPEN)
+            .await
     }
 }

@@ -1,4 +1,5 @@
-//! Counts the requests to the app. A request counts when its value here is dropped, so also if its caller gives it up.
+//! Counts the requests to the app. A request counts when its value here is dropped, so also if its
+//! caller gives it up.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -85,7 +86,14 @@ pub(super) struct SentRpc {
 impl SentRpc {
     pub fn new(inner: &AppChannelInner, method: impl Into<Cow<'static, str>>, span: Span) -> Self {
         let (calls, method, began) = (inner.counted.clone(), method.into(), clock::monotonic());
-        Self { calls, method, began, status: None, lengths: None, span }
+        Self {
+            calls,
+            method,
+            began,
+            status: None,
+            lengths: None,
+            span,
+        }
     }
 
     /// Reads the status at the end of an answer that streams.
@@ -99,10 +107,13 @@ impl Drop for SentRpc {
         let took = clock::monotonic().saturating_since(self.began);
         if self.method == HEALTH_CHECK {
             // Only its time limit ends it early.
-            return self.calls.probed_grpc(self.status.unwrap_or(Code::DeadlineExceeded), took);
+            return self
+                .calls
+                .probed_grpc(self.status.unwrap_or(Code::DeadlineExceeded), took);
         }
         let status = self.status.unwrap_or(Code::Cancelled);
-        self.calls.record_grpc(&self.method, status, self.lengths, took);
+        self.calls
+            .record_grpc(&self.method, status, self.lengths, took);
         if status != Code::Ok {
             self.span.set_error(&format_args!("{status:?}"));
         }
@@ -117,7 +128,9 @@ impl AppChannelInner {
         }
         match self.speaks_http() {
             true => drop(SentRequest::new(&self.counted, request)),
-            false => self.counted.record_grpc(ON_INVOKE, Code::Unavailable, None, Duration::ZERO),
+            false => self
+                .counted
+                .record_grpc(ON_INVOKE, Code::Unavailable, None, Duration::ZERO),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Apps that host actors over an event stream. The app opens the stream, so it needs no port.
 //!
-//! The app first names the types that it hosts. It then gets the requests of turns as messages (`messages`). An app may
-//! open several streams (`streams`).
+//! The app first names the types that it hosts. It then gets the requests of turns as messages
+//! (`messages`). An app may open several streams (`streams`).
 //!
-//! When a stream ends, its process may still run, and may come back with old instances of actors. So the outcome of
-//! running turns is unknown, and the instances of types that lose their stream are doubtful. [`AppView::streams`] tells
-//! the host, which ends such an instance before it opens the actor again.
+//! When a stream ends, its process may still run, and may come back with old instances of actors.
+//! So the outcome of running turns is unknown, and the instances of types that lose their stream
+//! are doubtful. [`AppView::streams`] tells the host, which ends such an instance before it opens
+//! the actor again.
 //!
 //! [`AppView::streams`]: crate::AppView::streams
 
@@ -63,9 +64,14 @@ pub struct StreamAnswers {
 impl StreamAnswers {
     /// Passes an answer to the caller that waits for it.
     pub fn take(&self, message: FromApp) {
-        let Some((id, response)) = messages::answer(message) else { return };
+        let Some((id, response)) = messages::answer(message) else {
+            return;
+        };
         let mut state = self.app.inner.events.state.lock();
-        let waits = state.open.get_mut(&self.stream).and_then(|stream| stream.waiting.remove(&id));
+        let waits = state
+            .open
+            .get_mut(&self.stream)
+            .and_then(|stream| stream.waiting.remove(&id));
         drop(state);
         // The caller may have left.
         if let Some(waits) = waits {
@@ -81,12 +87,16 @@ impl Drop for StreamAnswers {
 }
 
 impl AppChannel {
-    /// Opens a stream for an app that hosts these types. The receiver gets the requests for the app.
+    /// Opens a stream for an app that hosts these types. The receiver gets the requests for the
+    /// app.
     ///
     /// # Errors
     ///
     /// The node calls this app over HTTP.
-    pub fn host_over_stream(&self, types: HostedTypes) -> Result<(StreamAnswers, mpsc::Receiver<ToApp>), SpeaksHttp> {
+    pub fn host_over_stream(
+        &self,
+        types: HostedTypes,
+    ) -> Result<(StreamAnswers, mpsc::Receiver<ToApp>), SpeaksHttp> {
         if self.inner.speaks_http() {
             return Err(SpeaksHttp);
         }
@@ -94,16 +104,36 @@ impl AppChannel {
         let stream = {
             let mut state = self.inner.events.state.lock();
             let stream = state.table.open(types);
-            state.open.insert(stream, EventStream { requests, waiting: HashMap::new() });
+            state.open.insert(
+                stream,
+                EventStream {
+                    requests,
+                    waiting: HashMap::new(),
+                },
+            );
             stream
         };
         self.inner.publish();
-        Ok((StreamAnswers { app: self.clone(), stream }, asked))
+        Ok((
+            StreamAnswers {
+                app: self.clone(),
+                stream,
+            },
+            asked,
+        ))
     }
 
     /// Ends all streams, because the node stops.
     pub fn end_streams(&self) {
-        let open: Vec<_> = self.inner.events.state.lock().open.keys().copied().collect();
+        let open: Vec<_> = self
+            .inner
+            .events
+            .state
+            .lock()
+            .open
+            .keys()
+            .copied()
+            .collect();
         for stream in open {
             self.inner.end_stream(stream);
         }
@@ -113,7 +143,8 @@ impl AppChannel {
 /// Why an app cannot host actors over a stream.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error(
-    "the app speaks HTTP: actors are hosted over a stream by an app with --app-protocol grpc, or without --app-port"
+    "the app speaks HTTP: actors are hosted over a stream by an app with --app-protocol grpc, or \
+     without --app-port"
 )]
 pub struct SpeaksHttp;
 
@@ -124,7 +155,8 @@ impl AppChannelInner {
             state.table.close(stream);
             state.open.remove(&stream)
         };
-        // Withdraw the types first. Dropping the stream then tells the waiting callers that they get no answer.
+        // Withdraw the types first. Dropping the stream then tells the waiting callers that they
+        // get no answer.
         if ended.is_some() {
             self.publish();
         }
@@ -139,23 +171,28 @@ impl ActorEventStreams {
         (state.table.hosted(), state.table.serving().clone())
     }
 
-    /// Sends a request over the actor's stream, and waits for the answer. `limit` is the largest message in bytes that
-    /// the app accepts.
+    /// Sends a request over the actor's stream, and waits for the answer. `limit` is the largest
+    /// message in bytes that the app accepts.
     pub async fn call(
         &self,
         request: &Request<Bytes>,
         gate: WriteGate<'_>,
         limit: usize,
     ) -> Result<Response<Bytes>, Error> {
-        let asked =
-            StreamRequest::read(request).ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
-        let (is_end, actor) = (asked.is_end(), (asked.actor_type.clone(), asked.actor_id.clone()));
+        let asked = StreamRequest::read(request)
+            .ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
+        let (is_end, actor) = (
+            asked.is_end(),
+            (asked.actor_type.clone(), asked.actor_id.clone()),
+        );
         let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
         let (stream, lives, requests, id) = self.stream_of(&actor).ok_or_else(not_hosted)?;
         let message = asked.message(id.clone());
         let size = message.encoded_len();
         if size > limit {
-            let why = format!("the request is too large for the app's stream: {size} bytes, the limit is {limit}");
+            let why = format!(
+                "the request is too large for the app's stream: {size} bytes, the limit is {limit}"
+            );
             return Err(Error::Invalid(why));
         }
         // This waits if the app reads slowly.
@@ -166,12 +203,15 @@ impl ActorEventStreams {
         let opens = (!is_end).then(|| actor.clone());
         let (_waiting, answer) = self.expect(stream, id, opens).ok_or_else(not_hosted)?;
         permit.send(message);
-        let answer = answer.await.map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
+        let answer = answer
+            .await
+            .map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
         if is_end && answer.is_ok() {
             self.state.lock().table.ended(&actor, stream);
         }
         answer.map(|mut response| {
-            // If the app never had this instance, it answers with an error. The instance is gone either way.
+            // If the app never had this instance, it answers with an error. The instance is gone
+            // either way.
             if is_end && lives == InstancePlace::Perhaps {
                 *response.status_mut() = StatusCode::OK;
             }
@@ -180,14 +220,23 @@ impl ActorEventStreams {
     }
 
     /// The stream of the actor, and the id for a new request on it.
-    fn stream_of(&self, actor: &ActorName) -> Option<(StreamId, InstancePlace, mpsc::Sender<ToApp>, String)> {
+    fn stream_of(
+        &self,
+        actor: &ActorName,
+    ) -> Option<(StreamId, InstancePlace, mpsc::Sender<ToApp>, String)> {
         let mut state = self.state.lock();
         let (stream, lives) = state.table.place(actor)?;
         state.last_request += 1;
-        Some((stream, lives, state.open.get(&stream)?.requests.clone(), state.last_request.to_string()))
+        Some((
+            stream,
+            lives,
+            state.open.get(&stream)?.requests.clone(),
+            state.last_request.to_string(),
+        ))
     }
 
-    /// Registers a request that waits for its answer. `opens` is the actor that lives at this stream from now on.
+    /// Registers a request that waits for its answer. `opens` is the actor that lives at this
+    /// stream from now on.
     fn expect(
         &self,
         stream: StreamId,
@@ -196,15 +245,27 @@ impl ActorEventStreams {
     ) -> Option<(AnswerSlot<'_>, oneshot::Receiver<Response<Bytes>>)> {
         let (waits, answer) = oneshot::channel();
         let mut state = self.state.lock();
-        state.open.get_mut(&stream)?.waiting.insert(id.clone(), waits);
+        state
+            .open
+            .get_mut(&stream)?
+            .waiting
+            .insert(id.clone(), waits);
         if let Some(actor) = opens {
             state.table.lives(actor, stream);
         }
-        Some((AnswerSlot { events: self, stream, id }, answer))
+        Some((
+            AnswerSlot {
+                events: self,
+                stream,
+                id,
+            },
+            answer,
+        ))
     }
 }
 
-/// A request that waits for its answer. Dropping it removes the entry, so that a caller that leaves frees it.
+/// A request that waits for its answer. Dropping it removes the entry, so that a caller that leaves
+/// frees it.
 struct AnswerSlot<'a> {
     events: &'a ActorEventStreams,
     stream: StreamId,

@@ -1,7 +1,8 @@
 //! Sends due jobs to the app: `POST /job/{name}` over HTTP, `OnJobEvent` over gRPC.
 //!
-//! As in Dapr, the data of a job is a protobuf message of any type, and JSON is a `google.protobuf.Value`. It is stored
-//! as JSON text with the type and the bytes, in the same field as the data of reminders.
+//! As in Dapr, the data of a job is a protobuf message of any type, and JSON is a
+//! `google.protobuf.Value`. It is stored as JSON text with the type and the bytes, in the same
+//! field as the data of reminders.
 //!
 //! Source: Dapr's "Jobs API reference".
 
@@ -37,14 +38,19 @@ impl AppChannel {
         self.inner.own_id.as_bytes() == app_id.as_bytes()
     }
 
-    /// Runs a job. Every 2xx status is a success, and 404 means that the app will never run this job. An app that
-    /// speaks gRPC gets the `headers` as metadata.
+    /// Runs a job. Every 2xx status is a success, and 404 means that the app will never run this
+    /// job. An app that speaks gRPC gets the `headers` as metadata.
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port. A failure that the app reports
-    /// is an answer.
-    pub async fn run_job(&self, name: &str, data: Any, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+    /// As [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port. A failure
+    /// that the app reports is an answer.
+    pub async fn run_job(
+        &self,
+        name: &str,
+        data: Any,
+        headers: HeaderMap,
+    ) -> Result<Response<Bytes>, Error> {
         if job::is_of_ticks(name) {
             return self.run_tick(name, headers).await;
         }
@@ -52,16 +58,26 @@ impl AppChannel {
         let watch = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
         let answer = self.send_job(name, data, headers).await;
         match answer.as_ref().map(Response::status) {
-            Ok(status) => watch.end((!status.is_success()).then(|| format!("the app has answered {status}"))),
+            Ok(status) => {
+                watch.end((!status.is_success()).then(|| format!("the app has answered {status}")))
+            }
             Err(error) if error.class() == ErrorClass::Busy => watch.discard(),
             Err(error) => watch.end(Some(error)),
         }
-        let is_success = answer.as_ref().is_ok_and(|answer| answer.status().is_success());
-        self.counted().ran_job(is_success, clock::monotonic().saturating_since(begun));
+        let is_success = answer
+            .as_ref()
+            .is_ok_and(|answer| answer.status().is_success());
+        self.counted()
+            .ran_job(is_success, clock::monotonic().saturating_since(begun));
         answer
     }
 
-    async fn send_job(&self, name: &str, data: Any, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+    async fn send_job(
+        &self,
+        name: &str,
+        data: Any,
+        headers: HeaderMap,
+    ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
         let mut answer = match transport {
@@ -71,29 +87,43 @@ impl AppChannel {
             }
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
                 let body = if data.value.len() > INLINE_BYTES {
-                    inner.tasks.compute().run("jobs", 0, |_| body_of(data)).await.flatten()
+                    inner
+                        .tasks
+                        .compute()
+                        .run("jobs", 0, |_| body_of(data))
+                        .await
+                        .flatten()
                 } else {
                     body_of(data)
                 };
                 let body = body.map_err(|over| {
                     let why = format!("cannot read the data of the job: {over}");
-                    if over.is_transient() { Error::NotSent(why) } else { Error::Invalid(why) }
+                    if over.is_transient() {
+                        Error::NotSent(why)
+                    } else {
+                        Error::Invalid(why)
+                    }
                 });
                 let mut request = Request::new(body?);
                 (*request.method_mut(), *request.uri_mut()) = (Method::POST, path::job(name));
                 *request.headers_mut() = headers;
-                request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+                request
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
                 self.call_on(transport, request, OPEN).await?
             }
         };
         if answer.status() == StatusCode::NOT_FOUND {
-            answer.headers_mut().insert(PERMANENT, HeaderValue::from_static("true"));
+            answer
+                .headers_mut()
+                .insert(PERMANENT, HeaderValue::from_static("true"));
         }
         Ok(answer)
     }
 }
 
-/// The body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other types as encoded messages.
+/// The body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other types as
+/// encoded messages.
 fn body_of(data: Any) -> Result<Bytes, OverBudget> {
     let Any { type_url, value } = data;
     let bytes = Bytes::from(value);
@@ -116,7 +146,10 @@ fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
 pub fn read_json(text: &[u8]) -> Option<Any> {
     let value = value_of(parse_json(text).ok()?).encode_to_vec();
     Value::decode(&*value).ok()?;
-    Some(Any { type_url: JSON.to_owned(), value })
+    Some(Any {
+        type_url: JSON.to_owned(),
+        value,
+    })
 }
 
 /// The data as the HTTP API shows it. `None`: there is none.
@@ -132,7 +165,9 @@ pub fn shown(data: &Any) -> Result<Option<Json>, OverBudget> {
         true => decode_json(&data.value)?.unwrap_or_default(),
         false => Json::String(STANDARD.encode(&data.value)),
     };
-    Ok(Some(serde_json::json!({"@type": data.type_url, "value": value})))
+    Ok(Some(
+        serde_json::json!({"@type": data.type_url, "value": value}),
+    ))
 }
 
 /// The data of a job as it is stored.
@@ -146,7 +181,10 @@ struct StoredData {
 
 /// The JSON text to be stored.
 pub fn store(data: &Any) -> Bytes {
-    let stored = StoredData { type_url: data.type_url.clone(), value: STANDARD.encode(&data.value) };
+    let stored = StoredData {
+        type_url: data.type_url.clone(),
+        value: STANDARD.encode(&data.value),
+    };
     // Two strings can always be serialized. The fallback only avoids a panic in the code.
     serde_json::to_vec(&stored).unwrap_or_default().into()
 }
@@ -166,9 +204,14 @@ pub(super) fn value_of(json: Json) -> Value {
         Json::Bool(value) => Kind::BoolValue(value),
         Json::Number(value) => Kind::NumberValue(value.as_f64().unwrap_or_default()),
         Json::String(value) => Kind::StringValue(value),
-        Json::Array(values) => Kind::ListValue(ListValue { values: values.into_iter().map(value_of).collect() }),
+        Json::Array(values) => Kind::ListValue(ListValue {
+            values: values.into_iter().map(value_of).collect(),
+        }),
         Json::Object(fields) => Kind::StructValue(Struct {
-            fields: fields.into_iter().map(|(name, value)| (name, value_of(value))).collect(),
+            fields: fields
+                .into_iter()
+                .map(|(name, value)| (name, value_of(value)))
+                .collect(),
         }),
     };
     Value { kind: Some(kind) }
@@ -180,13 +223,17 @@ fn json_of(value: Value) -> Json {
     match value.kind {
         None | Some(Kind::NullValue(_)) => Json::Null,
         Some(Kind::BoolValue(value)) => value.into(),
-        Some(Kind::NumberValue(value)) if value.fract() == 0.0 && value.abs() <= WHOLE => (value as i64).into(),
+        Some(Kind::NumberValue(value)) if value.fract() == 0.0 && value.abs() <= WHOLE => {
+            (value as i64).into()
+        }
         Some(Kind::NumberValue(value)) => value.into(),
         Some(Kind::StringValue(value)) => value.into(),
         Some(Kind::ListValue(list)) => list.values.into_iter().map(json_of).collect(),
-        Some(Kind::StructValue(fields)) => {
-            fields.fields.into_iter().map(|(name, value)| (name, json_of(value))).collect()
-        }
+        Some(Kind::StructValue(fields)) => fields
+            .fields
+            .into_iter()
+            .map(|(name, value)| (name, json_of(value)))
+            .collect(),
     }
 }
 
@@ -196,23 +243,44 @@ mod tests {
 
     #[test]
     fn json_comes_back_as_it_went_in() {
-        for text in ["null", "true", "123", "-0.5", r#""a\"b""#, r#"{"a":[1,{"b":null}],"c":"d"}"#] {
+        for text in [
+            "null",
+            "true",
+            "123",
+            "-0.5",
+            r#""a\"b""#,
+            r#"{"a":[1,{"b":null}],"c":"d"}"#,
+        ] {
             let data = read_json(text.as_bytes()).expect("JSON");
             assert_eq!(stored(Some(&store(&data))), data);
             assert_eq!(body_of(data).unwrap(), text);
         }
         assert_eq!(read_json(b"{"), None);
         let deep = |levels| ["[".repeat(levels), "]".repeat(levels)].concat();
-        assert!(read_json(deep(20).as_bytes()).is_some() && read_json(deep(100).as_bytes()).is_none());
+        assert!(
+            read_json(deep(20).as_bytes()).is_some() && read_json(deep(100).as_bytes()).is_none()
+        );
     }
 
     #[test]
     fn text_and_bytes_reach_an_http_app_without_their_wrapper() {
-        let data = |kind: &str, value: Vec<u8>| Any { type_url: format!("type.googleapis.com/{kind}"), value };
+        let data = |kind: &str, value: Vec<u8>| Any {
+            type_url: format!("type.googleapis.com/{kind}"),
+            value,
+        };
         let text = "hello".to_owned();
-        assert_eq!(body_of(data("google.protobuf.StringValue", text.encode_to_vec())).unwrap(), "hello");
-        assert_eq!(body_of(data("google.protobuf.BytesValue", text.encode_to_vec())).unwrap(), "hello");
-        assert_eq!(body_of(data("google.type.Expr", b"{\"a\": 1}".to_vec())).unwrap(), "{\"a\": 1}");
+        assert_eq!(
+            body_of(data("google.protobuf.StringValue", text.encode_to_vec())).unwrap(),
+            "hello"
+        );
+        assert_eq!(
+            body_of(data("google.protobuf.BytesValue", text.encode_to_vec())).unwrap(),
+            "hello"
+        );
+        assert_eq!(
+            body_of(data("google.type.Expr", b"{\"a\": 1}".to_vec())).unwrap(),
+            "{\"a\": 1}"
+        );
         assert_eq!(body_of(stored(None)).unwrap(), "");
     }
 }

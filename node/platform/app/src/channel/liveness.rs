@@ -1,8 +1,8 @@
 //! Lists an app that is away or frozen among the problems of the node. This changes no route.
 //!
-//! The kernel accepts connections for a frozen process, so an open port proves nothing. If the app has responded to no
-//! request for a while, the node sends a probe. Any response will do, so a slow handler is
-//! listed only if it blocks the whole server.
+//! The kernel accepts connections for a frozen process, so an open port proves nothing. If the app
+//! has responded to no request for a while, the node sends a probe. Any response will do, so a slow
+//! handler is listed only if it blocks the whole server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Dapr's default for health checks, which the SDKs serve for actors.
 const PROBE_PATH: &str = "/healthz";
 
-/// Keeps [`ProblemKind::AppDown`] current until it is dropped. `probes` must not share its connections with calls.
+/// Keeps [`ProblemKind::AppDown`] current until it is dropped. `probes` must not share its
+/// connections with calls.
 pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport) {
     let app_id = inner.own_id.to_str().unwrap_or_default();
     let mut views = inner.view.subscribe();
@@ -38,17 +39,24 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         }
 
         // A prefork server, such as gunicorn, opens its port before it has loaded the app.
-        let probe_after = if view.config_read { PROBE_AFTER } else { START_GRACE };
+        let probe_after = if view.config_read {
+            PROBE_AFTER
+        } else {
+            START_GRACE
+        };
         // Health checks find a frozen app by the user's own limits.
         if inner.health.is_none() && is_frozen(inner, probes, probe_after).await {
             let what = format!("app {app_id} has its port open, but responds to no request");
-            let advice = "if no long handler blocks its server, restart it. With --enable-app-health-check, other \
-                          instances take its calls";
+            let advice = "if no long handler blocks its server, restart it. With \
+                          --enable-app-health-check, other instances take its calls";
             problem = Some(Problem::new(ProblemKind::AppDown, what, advice));
         }
 
         let is_draining = inner.draining.load(Ordering::Acquire);
-        inner.tasks.problems().set(ProblemKind::AppDown, problem.filter(|_| !is_draining));
+        inner
+            .tasks
+            .problems()
+            .set(ProblemKind::AppDown, problem.filter(|_| !is_draining));
         tokio::select! {
             biased;
             Ok(()) = views.changed() => {}
@@ -73,14 +81,18 @@ async fn responds(inner: &AppChannelInner, probes: &AppTransport) -> bool {
     }
     let mut probe = request(Method::GET, PROBE_PATH);
     inner.address_to_app(probe.headers_mut());
-    matches!(probes.send(probe, OPEN).await, Ok(_) | Err(SendError::Malformed(_)))
+    matches!(
+        probes.send(probe, OPEN).await,
+        Ok(_) | Err(SendError::Malformed(_))
+    )
 }
 
 impl AppChannelInner {
     /// Records that a request waits for the app.
     pub(super) fn note_request(&self) {
         if self.silent_since.load(Ordering::Relaxed) == Instant::MAX.0 {
-            self.silent_since.store(clock::monotonic().0, Ordering::Relaxed);
+            self.silent_since
+                .store(clock::monotonic().0, Ordering::Relaxed);
         }
     }
 

@@ -1,7 +1,9 @@
-//! Watches the app: waits until its port opens, reads its configuration, probes its health, and checks its port.
+//! Watches the app: waits until its port opens, reads its configuration, probes its health, and
+//! checks its port.
 //!
-//! `app_state` decides the order of the steps; this module carries them out. To check the port, it opens and closes a
-//! connection once a second. Without health checks, this is the only way to notice that the app's process has ended.
+//! `app_state` decides the order of the steps; this module carries them out. To check the port, it
+//! opens and closes a connection once a second. Without health checks, this is the only way to
+//! notice that the app's process has ended.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +28,8 @@ use crate::Error;
 use crate::app_state::{AppEvent, ObservationPlan, ObservationStep};
 
 const DIAL_EVERY: Duration = Duration::from_millis(100);
-/// After this many tries the log says that the node waits for the app. Most apps have started by then.
+/// After this many tries the log says that the node waits for the app. Most apps have started by
+/// then.
 const LATE: u32 = 10;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the port of a running app is checked.
@@ -40,16 +43,26 @@ const CONFIG_TRIES: u32 = 3;
 /// The pause between two later requests to an app that has never answered one.
 const CONFIG_AGAIN: Duration = Duration::from_secs(5);
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time-out of later requests for `/dapr/config`. It is short, because the port is not checked meanwhile.
+/// The time-out of later requests for `/dapr/config`. It is short, because the port is not checked
+/// meanwhile.
 const CONFIG_AGAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to ask the app again after a call of a type that it has not named.
 const MISSED_FOR: Duration = Duration::from_secs(5);
 const CONFIG_BYTES: u64 = 4 << 20;
 const OWN_ID: HeaderName = HeaderName::from_static("dapr-app-id");
 
-pub(super) async fn run(inner: Arc<AppChannelInner>, tasks: Tasks, plan: ObservationPlan, app: AppConfig) {
-    let Some(transport) = &inner.transport else { return };
-    let Some(probes) = AppTransport::to(&app, &tasks, inner.limits) else { return };
+pub(super) async fn run(
+    inner: Arc<AppChannelInner>,
+    tasks: Tasks,
+    plan: ObservationPlan,
+    app: AppConfig,
+) {
+    let Some(transport) = &inner.transport else {
+        return;
+    };
+    let Some(probes) = AppTransport::to(&app, &tasks, inner.limits) else {
+        return;
+    };
     if !plan.read_config && inner.speaks_http() {
         tracing::info!("the app's configuration endpoint is disabled: /dapr/config is not called");
     }
@@ -79,8 +92,8 @@ struct AppSupervisor<'a> {
     inner: &'a AppChannelInner,
     problems: &'a NodeProblems,
     transport: &'a AppTransport,
-    /// Only for health probes. Slow calls may use up the connections of `transport`: a probe would then wait for them,
-    /// and a busy app would count as unhealthy.
+    /// Only for health probes. Slow calls may use up the connections of `transport`: a probe would
+    /// then wait for them, and a busy app would count as unhealthy.
     probes: &'a AppTransport,
     reads_config: bool,
     /// How many times in a row the port has not accepted a connection.
@@ -127,7 +140,8 @@ impl AppSupervisor<'_> {
         tokio::time::sleep(DIAL_EVERY).await;
     }
 
-    /// Whether the port accepts a connection. `None` if the answer is not clear, for example after a time-out.
+    /// Whether the port accepts a connection. `None` if the answer is not clear, for example after
+    /// a time-out.
     async fn accepts(&self) -> Option<bool> {
         match tokio::time::timeout(DIAL_TIMEOUT, self.transport.address().connect()).await {
             Ok(Ok(_stream)) => Some(true),
@@ -150,13 +164,18 @@ impl AppSupervisor<'_> {
     }
 
     async fn probe(&mut self) {
-        let Some(health) = &self.inner.health else { return };
+        let Some(health) = &self.inner.health else {
+            return;
+        };
         self.probed = clock::monotonic();
         // As in Dapr, a check without an answer counts as 500.
         let mut status = StatusCode::INTERNAL_SERVER_ERROR;
-        let checked = tokio::time::timeout(health.timeout, self.is_healthy(&health.path, &mut status)).await;
+        let checked =
+            tokio::time::timeout(health.timeout, self.is_healthy(&health.path, &mut status)).await;
         if self.inner.speaks_http() {
-            self.inner.counted.probed(status, clock::monotonic().saturating_since(self.probed));
+            self.inner
+                .counted
+                .probed(status, clock::monotonic().saturating_since(self.probed));
         }
         let healthy = match checked {
             Ok(Ok(healthy)) => healthy,
@@ -193,10 +212,13 @@ impl AppSupervisor<'_> {
         }
     }
 
-    /// Whether to ask the app again: it has not answered yet, or a type was called that it had not named. Some time
-    /// must have passed since the last request.
+    /// Whether to ask the app again: it has not answered yet, or a type was called that it had not
+    /// named. Some time must have passed since the last request.
     fn misses_type(&self) -> bool {
-        let (missed, now) = (Instant(self.inner.missed_type.load(Ordering::Acquire)), clock::monotonic());
+        let (missed, now) = (
+            Instant(self.inner.missed_type.load(Ordering::Acquire)),
+            clock::monotonic(),
+        );
         if self.config_failures > 0 {
             return now.saturating_since(self.asked) >= CONFIG_AGAIN;
         }
@@ -206,11 +228,13 @@ impl AppSupervisor<'_> {
             && now.saturating_since(self.asked) >= CONFIG_RETRY
     }
 
-    /// Asks the app again for its types. Another process may have taken the port between two checks, for example when a
-    /// server reloads its code. An answer that is not a valid configuration changes no type: it may come from a proxy
-    /// that answers while the app starts.
+    /// Asks the app again for its types. Another process may have taken the port between two
+    /// checks, for example when a server reloads its code. An answer that is not a valid
+    /// configuration changes no type: it may come from a proxy that answers while the app starts.
     async fn read_config_again(&mut self) {
-        let Ok(Ok((status, body))) = tokio::time::timeout(CONFIG_AGAIN_TIMEOUT, self.ask_config()).await else {
+        let Ok(Ok((status, body))) =
+            tokio::time::timeout(CONFIG_AGAIN_TIMEOUT, self.ask_config()).await
+        else {
             return;
         };
         self.config_failures = 0;
@@ -231,14 +255,21 @@ impl AppSupervisor<'_> {
     async fn ask_config(&mut self) -> Result<(StatusCode, Bytes), Error> {
         self.asked = clock::monotonic();
         let mut request = request(Method::GET, "/dapr/config");
-        request.headers_mut().insert(OWN_ID, self.inner.own_id.clone());
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request
+            .headers_mut()
+            .insert(OWN_ID, self.inner.own_id.clone());
+        request
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let answer = self.inner.send(self.transport, request, OPEN).await?;
         let (head, body) = answer.into_parts();
         if head.status != StatusCode::OK {
             return Ok((head.status, Bytes::new()));
         }
-        self.inner.read_whole(body, CONFIG_BYTES).await.map(|body| (head.status, body))
+        self.inner
+            .read_whole(body, CONFIG_BYTES)
+            .await
+            .map(|body| (head.status, body))
     }
 
     async fn read_config(&mut self) {
@@ -247,10 +278,13 @@ impl AppSupervisor<'_> {
             Ok(Ok((status, body))) => {
                 self.config_failures = 0;
                 if status == StatusCode::OK {
-                    return self.inner.observe(AppEvent::Config(Some(self.hosted_types(&body))));
+                    return self
+                        .inner
+                        .observe(AppEvent::Config(Some(self.hosted_types(&body))));
                 }
                 tracing::debug!(%status, "the app hosts no actors");
-                self.inner.observe(AppEvent::Config(Some(HostedTypes::default())));
+                self.inner
+                    .observe(AppEvent::Config(Some(HostedTypes::default())));
             }
             Ok(Err(error)) => self.config_failed(&error.to_string()).await,
             Err(_) => self.config_failed("no answer in time").await,
@@ -277,8 +311,9 @@ impl AppSupervisor<'_> {
         ));
     }
 
-    /// A proxy may listen on the port before the app starts, so this asks again. But the app may also speak another
-    /// protocol. So after some tries the node goes on, and the app hosts no actors until it answers.
+    /// A proxy may listen on the port before the app starts, so this asks again. But the app may
+    /// also speak another protocol. So after some tries the node goes on, and the app hosts no
+    /// actors until it answers.
     async fn config_failed(&mut self, why: &str) {
         self.config_failures += 1;
         if self.config_failures < CONFIG_TRIES {
@@ -287,9 +322,11 @@ impl AppSupervisor<'_> {
         }
         tracing::warn!(
             why,
-            "the app does not answer GET /dapr/config: it hosts no actors. If it speaks gRPC or TLS, use --app-protocol"
+            "the app does not answer GET /dapr/config: it hosts no actors. If it speaks gRPC or \
+             TLS, use --app-protocol"
         );
-        self.inner.observe(AppEvent::Config(Some(HostedTypes::default())));
+        self.inner
+            .observe(AppEvent::Config(Some(HostedTypes::default())));
     }
 
     async fn watch(&mut self) {
@@ -321,7 +358,9 @@ impl AppSupervisor<'_> {
 
     /// Waits for `span`. Returns true at once if a call has woken the supervisor.
     async fn pause(&self, span: Duration) -> bool {
-        tokio::time::timeout(span, self.inner.noticed.notified()).await.is_ok()
+        tokio::time::timeout(span, self.inner.noticed.notified())
+            .await
+            .is_ok()
     }
 }
 

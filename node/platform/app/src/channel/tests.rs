@@ -1,4 +1,5 @@
-//! Tests of the app channel over real sockets: what it sends, which connections it reuses, and which errors it returns.
+//! Tests of the app channel over real sockets: what it sends, which connections it reuses, and
+//! which errors it returns.
 
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -19,8 +20,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 
-const LIMITS: ChannelLimits =
-    ChannelLimits { head: 4_096, metadata: 1 << 20, body: 1 << 20, message: 1 << 20, answer: Duration::from_secs(60) };
+const LIMITS: ChannelLimits = ChannelLimits {
+    head: 4_096,
+    metadata: 1 << 20,
+    body: 1 << 20,
+    message: 1 << 20,
+    answer: Duration::from_secs(60),
+};
 
 struct AppChannelRig {
     tasks: Tasks,
@@ -29,8 +35,14 @@ struct AppChannelRig {
 
 impl AppChannelRig {
     fn new(tasks: Tasks, config: AppConfig) -> Self {
-        let channel =
-            AppChannel::start(Some(config), "own", Some("app-token".into()), &tasks, LIMITS, AppCalls::default());
+        let channel = AppChannel::start(
+            Some(config),
+            "own",
+            Some("app-token".into()),
+            &tasks,
+            LIMITS,
+            AppCalls::default(),
+        );
         Self { tasks, channel }
     }
 
@@ -51,7 +63,11 @@ impl AppChannelRig {
 }
 
 fn put(path: &str, body: &'static str) -> Request<Bytes> {
-    Request::builder().method("PUT").uri(path).body(Bytes::from_static(body.as_bytes())).unwrap()
+    Request::builder()
+        .method("PUT")
+        .uri(path)
+        .body(Bytes::from_static(body.as_bytes()))
+        .unwrap()
 }
 
 /// An app that hosts cats and answers "ok".
@@ -72,12 +88,22 @@ async fn a_call_carries_host_and_app_token_and_returns_the_whole_answer() {
     app.answers("/actors/", 207, "done");
     let rig = AppChannelRig::new(tasks, config(&app));
     let mut request = put("/actors/t/i/method/m?q=1", "body");
-    request.headers_mut().insert(API_TOKEN, HeaderValue::from_static("of the caller"));
+    request
+        .headers_mut()
+        .insert(API_TOKEN, HeaderValue::from_static("of the caller"));
     let response = rig.channel.call_if(request, OPEN).await.unwrap();
-    assert_eq!((response.status().as_u16(), response.body().as_ref()), (207, &b"done"[..]));
+    assert_eq!(
+        (response.status().as_u16(), response.body().as_ref()),
+        (207, &b"done"[..])
+    );
     let seen = &app.calls_to("/actors/")[0];
     assert_eq!(
-        (seen.method.as_str(), seen.path.as_str(), seen.query.as_deref(), seen.body.as_ref()),
+        (
+            seen.method.as_str(),
+            seen.path.as_str(),
+            seen.query.as_deref(),
+            seen.body.as_ref()
+        ),
         ("PUT", "/actors/t/i/method/m", Some("q=1"), &b"body"[..])
     );
     assert_eq!(seen.headers[HOST], app.address.to_string().as_str());
@@ -108,12 +134,18 @@ async fn a_connection_that_the_app_closed_while_idle_is_replaced_before_anything
     let app = App::scripted(move |mut stream| {
         let (requests, closed) = (requests.clone(), closed.clone());
         async move {
-            let Ok(request) = read_request(&mut stream).await else { return };
+            let Ok(request) = read_request(&mut stream).await else {
+                return;
+            };
             if request.starts_with("PUT") {
                 requests.fetch_add(1, Ordering::SeqCst);
             }
             // The answer does not say that the connection closes.
-            send(&mut stream, "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
+            send(
+                &mut stream,
+                "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
+            )
+            .await;
             drop(stream);
             closed.send(request).unwrap();
         }
@@ -137,16 +169,29 @@ async fn a_request_is_not_repeated_if_the_app_closes_the_connection_after_it() {
     let app = App::scripted(move |mut stream| {
         let requests = requests.clone();
         async move {
-            if read_request(&mut stream).await.is_ok_and(|request| request.starts_with("PUT")) {
+            if read_request(&mut stream)
+                .await
+                .is_ok_and(|request| request.starts_with("PUT"))
+            {
                 requests.fetch_add(1, Ordering::SeqCst);
             }
         }
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            read_config: false,
+            ..config(&app)
+        },
+    );
     let error = rig.channel.call_if(put("/x", "b"), OPEN).await.unwrap_err();
     assert!(matches!(error, Error::Lost(_)), "{error:?}");
-    assert!(error.to_string().starts_with("error invoking app channel: "));
+    assert!(
+        error
+            .to_string()
+            .starts_with("error invoking app channel: ")
+    );
     assert_eq!(count.load(Ordering::SeqCst), 1);
     rig.end().await;
 }
@@ -154,11 +199,17 @@ async fn a_request_is_not_repeated_if_the_app_closes_the_connection_after_it() {
 #[tokio::test]
 async fn a_request_counts_as_not_sent_if_an_app_that_shuts_down_has_not_read_it() {
     let large: &str = "b".repeat(5_000).leak();
-    for (body, reads, closes_port, is_unsent) in
-        [("b", false, true, true), ("b", true, true, false), ("b", false, false, false), (large, false, true, false)]
-    {
+    for (body, reads, closes_port, is_unsent) in [
+        ("b", false, true, true),
+        ("b", true, true, false),
+        ("b", false, false, false),
+        (large, false, true, false),
+    ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let config = AppConfig { read_config: false, ..AppConfig::new(listener.local_addr().unwrap().port()) };
+        let config = AppConfig {
+            read_config: false,
+            ..AppConfig::new(listener.local_addr().unwrap().port())
+        };
         let rig = AppChannelRig::new(Tasks::new(), config);
 
         let app = async {
@@ -180,7 +231,11 @@ async fn a_request_counts_as_not_sent_if_an_app_that_shuts_down_has_not_read_it(
         let (answer, _listener) = tokio::join!(rig.channel.call_if(put("/x", body), OPEN), app);
 
         let error = answer.unwrap_err();
-        assert_eq!(matches!(error, Error::NotSent(_)), is_unsent, "{reads}, {closes_port}: {error:?}");
+        assert_eq!(
+            matches!(error, Error::NotSent(_)),
+            is_unsent,
+            "{reads}, {closes_port}: {error:?}"
+        );
         rig.end().await;
     }
 }
@@ -192,8 +247,8 @@ async fn a_closed_port_means_that_nothing_was_sent() {
     let config = config(&app);
     drop(app);
     let rig = AppChannelRig::new(tasks, config);
-    // The port closes when the listener's task ends. Until then, a call may succeed, and its connection may be reset
-    // before or after the request was written.
+    // The port closes when the listener's task ends. Until then, a call may succeed, and its
+    // connection may be reset before or after the request was written.
     let refusal = loop {
         match rig.channel.call_if(put("/x", ""), OPEN).await {
             Err(Error::NotSent(text)) if text.contains("connection refused") => break text,
@@ -248,13 +303,27 @@ async fn a_body_shorter_than_declared_is_an_error() {
         if read_request(&mut stream).await.is_err() {
             return;
         }
-        send(&mut stream, "HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\nshort").await;
+        send(
+            &mut stream,
+            "HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\nshort",
+        )
+        .await;
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            read_config: false,
+            ..config(&app)
+        },
+    );
     let error = rig.channel.call_if(put("/x", ""), OPEN).await.unwrap_err();
     assert!(matches!(error, Error::Lost(_)), "{error:?}");
-    let streamed = rig.channel.forward(put("/x", "").map(Body::full)).await.unwrap();
+    let streamed = rig
+        .channel
+        .forward(put("/x", "").map(Body::full))
+        .await
+        .unwrap();
     assert!(streamed.into_body().collect(1_000).await.is_err());
     rig.end().await;
 }
@@ -271,18 +340,30 @@ async fn a_body_that_ends_with_the_apps_process_is_an_error() {
             if read_request(&mut stream).await.is_err() {
                 return;
             }
-            send(&mut stream, "HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\nshort").await;
+            send(
+                &mut stream,
+                "HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\nshort",
+            )
+            .await;
             began.send(()).unwrap();
             let dying = dying.lock().take().unwrap();
             let _ = dying.await;
         }
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            read_config: false,
+            ..config(&app)
+        },
+    );
     rig.until(|view| view.port_open).await;
     let (channel, call) = (rig.channel.clone(), oneshot::channel());
     rig.tasks.spawn(TaskKind::Work, "call", async move {
-        call.0.send(channel.call_if(put("/x", ""), OPEN).await).unwrap();
+        call.0
+            .send(channel.call_if(put("/x", ""), OPEN).await)
+            .unwrap();
     });
     begun.recv().await.unwrap();
     // The port closes before the connection, as it does when a process ends.
@@ -298,11 +379,21 @@ async fn a_body_that_ends_with_the_apps_process_is_an_error() {
 async fn the_head_and_the_body_of_an_answer_have_limits() {
     let tasks = Tasks::new();
     let app = App::plain().await;
-    app.on("/head", async |_| Reply::ok().header("x", &"v".repeat(5_000)));
-    app.on("/body", async |_| Reply::ok().body(vec![b'x'; (1 << 20) + 1]));
+    app.on("/head", async |_| {
+        Reply::ok().header("x", &"v".repeat(5_000))
+    });
+    app.on("/body", async |_| {
+        Reply::ok().body(vec![b'x'; (1 << 20) + 1])
+    });
     let rig = AppChannelRig::new(tasks, config(&app));
-    assert!(matches!(rig.channel.call_if(put("/head", ""), OPEN).await, Err(Error::Lost(_))));
-    assert!(matches!(rig.channel.call_if(put("/body", ""), OPEN).await, Err(Error::TooLarge { limit: 1_048_576 })));
+    assert!(matches!(
+        rig.channel.call_if(put("/head", ""), OPEN).await,
+        Err(Error::Lost(_))
+    ));
+    assert!(matches!(
+        rig.channel.call_if(put("/body", ""), OPEN).await,
+        Err(Error::TooLarge { limit: 1_048_576 })
+    ));
     rig.end().await;
 }
 
@@ -313,19 +404,32 @@ async fn calls_wait_for_max_concurrency_and_a_cancelled_call_frees_its_slot() {
     let app = App::scripted(move |mut stream| {
         let arrived = arrived.clone();
         async move {
-            let Ok(request) = read_request(&mut stream).await else { return };
+            let Ok(request) = read_request(&mut stream).await else {
+                return;
+            };
             let hangs = request.starts_with("PUT /hang");
             arrived.send(()).unwrap();
             if hangs {
                 // Waits until the caller closes the connection.
                 let _ = stream.read_u8().await;
             } else {
-                send(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
+                send(
+                    &mut stream,
+                    "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+                )
+                .await;
             }
         }
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { max_concurrency: Some(1), read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            max_concurrency: Some(1),
+            read_config: false,
+            ..config(&app)
+        },
+    );
     let mut hanging = Box::pin(rig.channel.call_if(put("/hang", ""), OPEN));
     tokio::select! {
         biased;
@@ -334,7 +438,10 @@ async fn calls_wait_for_max_concurrency_and_a_cancelled_call_frees_its_slot() {
     }
     let mut waiting = Box::pin(rig.channel.call_if(put("/x", ""), OPEN));
     assert!(futures_util::poll!(&mut waiting).is_pending());
-    assert!(arrivals.try_recv().is_err(), "the second call waits for a slot");
+    assert!(
+        arrivals.try_recv().is_err(),
+        "the second call waits for a slot"
+    );
     drop(hanging);
     assert_eq!(waiting.await.unwrap().status(), StatusCode::OK);
     rig.end().await;
@@ -358,7 +465,11 @@ async fn a_forwarded_body_arrives_chunk_by_chunk_in_both_directions() {
                 head.push(stream.read_u8().await.unwrap());
             }
             step.send("saw one").unwrap();
-            send(&mut stream, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n").await;
+            send(
+                &mut stream,
+                "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n",
+            )
+            .await;
             let mut rest = Vec::new();
             while !rest.ends_with(b"0\r\n\r\n") {
                 rest.push(stream.read_u8().await.unwrap());
@@ -368,10 +479,20 @@ async fn a_forwarded_body_arrives_chunk_by_chunk_in_both_directions() {
         }
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            read_config: false,
+            ..config(&app)
+        },
+    );
     let (sender, body) = Body::channel(1);
     sender.send(Ok(Bytes::from_static(b"one"))).await.unwrap();
-    let request = Request::builder().method("POST").uri("/stream").body(body).unwrap();
+    let request = Request::builder()
+        .method("POST")
+        .uri("/stream")
+        .body(body)
+        .unwrap();
     let response = rig.channel.forward(request).await.unwrap();
     assert_eq!(steps.recv().await.unwrap(), "saw one");
     let mut answered = response.into_body();
@@ -393,14 +514,28 @@ async fn dropping_an_answer_closes_its_connection() {
             if read_request(&mut stream).await.is_err() {
                 return;
             }
-            send(&mut stream, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n").await;
+            send(
+                &mut stream,
+                "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n",
+            )
+            .await;
             assert!(stream.read_u8().await.is_err());
             closed.send(()).unwrap();
         }
     })
     .await;
-    let rig = AppChannelRig::new(tasks, AppConfig { read_config: false, ..config(&app) });
-    let response = rig.channel.forward(put("/x", "").map(Body::full)).await.unwrap();
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            read_config: false,
+            ..config(&app)
+        },
+    );
+    let response = rig
+        .channel
+        .forward(put("/x", "").map(Body::full))
+        .await
+        .unwrap();
     drop(response);
     was_closed.recv().await.unwrap();
     rig.end().await;
@@ -417,16 +552,28 @@ async fn calls_are_refused_while_health_checks_fail() {
         timeout: Duration::from_millis(500),
         threshold: 2,
     };
-    let rig = AppChannelRig::new(tasks, AppConfig { health: Some(health), ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            health: Some(health),
+            ..config(&app)
+        },
+    );
     rig.until(|view| view.port_open).await;
-    assert!(matches!(rig.channel.call_if(put("/x", ""), OPEN).await, Err(Error::Unhealthy)));
+    assert!(matches!(
+        rig.channel.call_if(put("/x", ""), OPEN).await,
+        Err(Error::Unhealthy)
+    ));
     app.answers("/custom", 204, "");
     rig.until(|view| view.hosted.is_some()).await;
     rig.channel.call_if(put("/x", ""), OPEN).await.unwrap();
     app.answers("/custom", 503, "");
     let view = rig.until(|view| !view.healthy).await;
     assert!(view.hosted.is_none() && view.app_process == 0);
-    assert!(matches!(rig.channel.call_if(put("/x", ""), OPEN).await, Err(Error::Unhealthy)));
+    assert!(matches!(
+        rig.channel.call_if(put("/x", ""), OPEN).await,
+        Err(Error::Unhealthy)
+    ));
     app.answers("/custom", 204, "");
     rig.until(|view| view.hosted.is_some()).await;
     rig.end().await;
@@ -446,13 +593,36 @@ async fn a_port_that_breaks_each_connection_is_probed_only_at_its_interval() {
     })
     .await;
     let (path, interval) = ("/healthz".to_owned(), Duration::from_secs(60));
-    let health = HealthCheck { path, interval, timeout: TIMEOUT, threshold: 1 };
-    let rig = AppChannelRig::new(tasks, AppConfig { health: Some(health), ..config(&app) });
+    let health = HealthCheck {
+        path,
+        interval,
+        timeout: TIMEOUT,
+        threshold: 1,
+    };
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            health: Some(health),
+            ..config(&app)
+        },
+    );
     let (metrics, probed) = (rig.metrics(), || count.load(Ordering::SeqCst));
-    eventually(TIMEOUT, "the app is probed", async || (probed() > 0).then_some(())).await;
+    eventually(TIMEOUT, "the app is probed", async || {
+        (probed() > 0).then_some(())
+    })
+    .await;
     let failed = "dapr_http_healthprobes_completed_count{app_id=\"own\",status=\"500\"} 1";
-    eventually(TIMEOUT, failed, async || metrics.render().contains(failed).then_some(())).await;
-    stays(Duration::from_millis(100), "the next probe waits", 1, async || probed()).await;
+    eventually(TIMEOUT, failed, async || {
+        metrics.render().contains(failed).then_some(())
+    })
+    .await;
+    stays(
+        Duration::from_millis(100),
+        "the next probe waits",
+        1,
+        async || probed(),
+    )
+    .await;
     rig.end().await;
 }
 
@@ -460,27 +630,56 @@ async fn a_port_that_breaks_each_connection_is_probed_only_at_its_interval() {
 async fn requests_without_an_answer_count_as_500_unless_the_node_has_refused_them() {
     let tasks = Tasks::new();
     let app = App::scripted(|mut stream| async move {
-        let Ok(request) = read_request(&mut stream).await else { return };
+        let Ok(request) = read_request(&mut stream).await else {
+            return;
+        };
         if request.starts_with("PUT /silent") {
             // Waits until the caller closes the connection.
             let _ = stream.read_u8().await;
         }
     })
     .await;
-    let limits = ChannelLimits { answer: Duration::from_millis(200), ..LIMITS };
-    let config = AppConfig { read_config: false, ..config(&app) };
-    let channel = AppChannel::start(Some(config), "own", None, &tasks, limits, AppCalls::default());
+    let limits = ChannelLimits {
+        answer: Duration::from_millis(200),
+        ..LIMITS
+    };
+    let config = AppConfig {
+        read_config: false,
+        ..config(&app)
+    };
+    let channel = AppChannel::start(
+        Some(config),
+        "own",
+        None,
+        &tasks,
+        limits,
+        AppCalls::default(),
+    );
     let rig = AppChannelRig { tasks, channel };
     let forwarded = |path| {
         let mut request = put(path, "").map(Body::full);
-        request.headers_mut().insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
+        request
+            .headers_mut()
+            .insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
         request
     };
-    assert!(matches!(rig.channel.call_if(put("/lost", ""), OPEN).await, Err(Error::Lost(_))));
-    assert!(matches!(rig.channel.call_if(put("/refused", ""), &|| false).await, Err(Error::Forbidden)));
-    assert!(matches!(rig.channel.forward(forwarded("/silent")).await, Err(Error::Lost(_))));
+    assert!(matches!(
+        rig.channel.call_if(put("/lost", ""), OPEN).await,
+        Err(Error::Lost(_))
+    ));
+    assert!(matches!(
+        rig.channel.call_if(put("/refused", ""), &|| false).await,
+        Err(Error::Forbidden)
+    ));
+    assert!(matches!(
+        rig.channel.forward(forwarded("/silent")).await,
+        Err(Error::Lost(_))
+    ));
     app.stop().await;
-    assert!(matches!(rig.channel.forward(forwarded("/away")).await, Err(Error::NotSent(_))));
+    assert!(matches!(
+        rig.channel.forward(forwarded("/away")).await,
+        Err(Error::NotSent(_))
+    ));
     let text = rig.metrics().render();
     for path in ["/lost", "/silent", "/away"] {
         let labels = format!("app_id=\"own\",method=\"PUT\",path=\"{path}\",status=\"500\"");
@@ -497,14 +696,24 @@ async fn an_app_stays_healthy_while_slow_calls_use_up_its_connection() {
     let (app, gate) = (hosting().await, Arc::new(Gate::closed()));
     app.hold_at("/slow", &gate);
     let (interval, path) = (Duration::from_millis(20), "/healthz".to_owned());
-    let health = HealthCheck { path, interval, timeout: TIMEOUT, threshold: 1 };
-    let config = AppConfig { protocol: AppProtocol::H2c, health: Some(health), ..config(&app) };
+    let health = HealthCheck {
+        path,
+        interval,
+        timeout: TIMEOUT,
+        threshold: 1,
+    };
+    let config = AppConfig {
+        protocol: AppProtocol::H2c,
+        health: Some(health),
+        ..config(&app)
+    };
     let rig = AppChannelRig::new(tasks, config);
     rig.until(|view| view.hosted.is_some()).await;
     let calls = (0..MAX_STREAMS).map(|_| rig.channel.call_if(put("/slow", ""), OPEN));
     let probed = async {
         app.wait_for(MAX_STREAMS as usize, "/slow", TIMEOUT).await;
-        app.wait_for(app.count("/healthz") + 2, "/healthz", TIMEOUT).await;
+        app.wait_for(app.count("/healthz") + 2, "/healthz", TIMEOUT)
+            .await;
         gate.open();
     };
     tokio::join!(futures_util::future::join_all(calls), probed);
@@ -516,9 +725,15 @@ async fn an_app_stays_healthy_while_slow_calls_use_up_its_connection() {
 async fn without_an_app_the_channel_is_not_initialized() {
     let tasks = Tasks::new();
     let channel = AppChannel::start(None, "own", None, &tasks, LIMITS, AppCalls::default());
-    assert!(matches!(channel.call_if(put("/actors/t/i/method/m", ""), OPEN).await, Err(Error::NotSent(_))));
+    assert!(matches!(
+        channel.call_if(put("/actors/t/i/method/m", ""), OPEN).await,
+        Err(Error::NotSent(_))
+    ));
     let request = Request::new(Body::empty());
-    assert!(matches!(channel.forward(request).await, Err(Error::NotInitialized)));
+    assert!(matches!(
+        channel.forward(request).await,
+        Err(Error::NotInitialized)
+    ));
     tasks.join().await;
 }
 
@@ -527,10 +742,21 @@ async fn an_h2c_app_is_called_over_one_connection() {
     let tasks = Tasks::new();
     let app = App::plain().await;
     app.on("/x", async |call| Reply::ok().body(call.body));
-    let rig = AppChannelRig::new(tasks, AppConfig { protocol: AppProtocol::H2c, read_config: false, ..config(&app) });
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            protocol: AppProtocol::H2c,
+            read_config: false,
+            ..config(&app)
+        },
+    );
     let bodies: [&'static str; 3] = ["null", "{\"a\":1}", ""];
     let calls = bodies.map(|body| rig.channel.call_if(put("/x?y=1", body), OPEN));
-    for (answered, body) in futures_util::future::join_all(calls).await.into_iter().zip(bodies) {
+    for (answered, body) in futures_util::future::join_all(calls)
+        .await
+        .into_iter()
+        .zip(bodies)
+    {
         assert_eq!(answered.unwrap().body(), body);
     }
     let seen = &app.calls_to("/x")[0];
@@ -553,8 +779,13 @@ async fn an_idle_http2_connection_is_closed_after_its_time() {
     };
     for (idle_for, connections) in [(Duration::MAX, 1), (Duration::ZERO, 2)] {
         let before = app.accepted();
-        let pool =
-            callboard_http::client::http2::Http2Pool::new(address.clone(), 4_096, idle_for, tasks.clone()).unwrap();
+        let pool = callboard_http::client::http2::Http2Pool::new(
+            address.clone(),
+            4_096,
+            idle_for,
+            tasks.clone(),
+        )
+        .unwrap();
         for _ in 0..2 {
             let answered = pool.send(Request::new(Body::empty()), OPEN).await.unwrap();
             pool.sweep();
@@ -570,8 +801,22 @@ async fn an_https_app_is_called_whatever_its_certificate() {
     let tasks = Tasks::new();
     let app = App::secured(json!({}), self_signed()).await;
     app.answers("/x", 200, "tls");
-    let rig = AppChannelRig::new(tasks, AppConfig { protocol: AppProtocol::Https, read_config: false, ..config(&app) });
-    assert_eq!(rig.channel.call_if(put("/x", ""), OPEN).await.unwrap().body(), "tls");
+    let rig = AppChannelRig::new(
+        tasks,
+        AppConfig {
+            protocol: AppProtocol::Https,
+            read_config: false,
+            ..config(&app)
+        },
+    );
+    assert_eq!(
+        rig.channel
+            .call_if(put("/x", ""), OPEN)
+            .await
+            .unwrap()
+            .body(),
+        "tls"
+    );
     assert_eq!(app.count("/x"), 1);
     rig.end().await;
 }
@@ -596,7 +841,15 @@ async fn an_app_that_listens_only_on_the_ipv6_loopback_address_is_found() {
     app.answers("/x", 200, "ok");
     let rig = AppChannelRig::new(tasks, config(&app));
     rig.until(|view| view.hosted.is_some()).await;
-    assert_eq!(rig.channel.call_if(put("/x", ""), OPEN).await.unwrap().body().as_ref(), b"ok");
+    assert_eq!(
+        rig.channel
+            .call_if(put("/x", ""), OPEN)
+            .await
+            .unwrap()
+            .body()
+            .as_ref(),
+        b"ok"
+    );
     drop(app);
     rig.until(|view| !view.port_open).await;
     rig.end().await;

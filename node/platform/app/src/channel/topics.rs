@@ -1,6 +1,7 @@
 //! Asks the app for its subscriptions to topics, and posts events to an app that speaks HTTP.
 //!
-//! Source: Dapr's "Pub/sub API reference", the part "Provide a route for Dapr to discover topic subscriptions".
+//! Source: Dapr's "Pub/sub API reference", the part "Provide a route for Dapr to discover topic
+//! subscriptions".
 
 use bytes::Bytes;
 use callboard_http::body::Body;
@@ -38,7 +39,8 @@ pub enum ListedSubscriptions {
 }
 
 impl AppChannel {
-    /// Asks the app for its subscriptions. The request waits for no slot of `--app-max-concurrency`.
+    /// Asks the app for its subscriptions. The request waits for no slot of
+    /// `--app-max-concurrency`.
     ///
     /// # Errors
     ///
@@ -47,51 +49,85 @@ impl AppChannel {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
         if let AppTransport::Grpc(_) = transport {
-            return Ok(match grpc::call(inner, transport, LIST, &(), HeaderMap::new()).await?.1 {
-                Ok(list) => match frame::decode(list) {
-                    Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
-                    Err(error) if error.code() == Code::Unavailable => ListedSubscriptions::Failed(error.to_string()),
-                    Err(error) => ListedSubscriptions::Refused(error.to_string()),
+            return Ok(
+                match grpc::call(inner, transport, LIST, &(), HeaderMap::new())
+                    .await?
+                    .1
+                {
+                    Ok(list) => match frame::decode(list) {
+                        Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
+                        Err(error) if error.code() == Code::Unavailable => {
+                            ListedSubscriptions::Failed(error.to_string())
+                        }
+                        Err(error) => ListedSubscriptions::Refused(error.to_string()),
+                    },
+                    Err(status) if status.code == Code::Unimplemented => {
+                        ListedSubscriptions::Absent
+                    }
+                    Err(status) if status.code == Code::Unavailable => {
+                        ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))
+                    }
+                    Err(status) => ListedSubscriptions::Refused(format!(
+                        "{:?}: {}",
+                        status.code, status.message
+                    )),
                 },
-                Err(status) if status.code == Code::Unimplemented => ListedSubscriptions::Absent,
-                Err(status) if status.code == Code::Unavailable => {
-                    ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))
-                }
-                Err(status) => ListedSubscriptions::Refused(format!("{:?}: {}", status.code, status.message)),
-            });
+            );
         }
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = Uri::from_static("/dapr/subscribe");
-        request.headers_mut().insert("dapr-app-id", inner.own_id.clone());
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request
+            .headers_mut()
+            .insert("dapr-app-id", inner.own_id.clone());
+        request
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let (head, body) = inner.send(transport, request, OPEN).await?.into_parts();
         Ok(match head.status {
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => {
-                ListedSubscriptions::Absent
+            StatusCode::NOT_FOUND
+            | StatusCode::METHOD_NOT_ALLOWED
+            | StatusCode::NOT_IMPLEMENTED => ListedSubscriptions::Absent,
+            status if status.is_success() => {
+                ListedSubscriptions::Json(inner.read_whole(body, LIST_BYTES).await?)
             }
-            status if status.is_success() => ListedSubscriptions::Json(inner.read_whole(body, LIST_BYTES).await?),
-            status if status.is_redirection() => ListedSubscriptions::Refused(format!("status {status}")),
+            status if status.is_redirection() => {
+                ListedSubscriptions::Refused(format!("status {status}"))
+            }
             status => ListedSubscriptions::Failed(format!("status {status}")),
         })
     }
 
-    /// Posts an event to a route of the app. The route may lack its first `/`, and may have a query. Like all requests
-    /// of the node itself, it does not pass `spec.appHttpPipeline`.
+    /// Posts an event to a route of the app. The route may lack its first `/`, and may have a
+    /// query. Like all requests of the node itself, it does not pass `spec.appHttpPipeline`.
     ///
     /// # Errors
     ///
     /// As [`AppChannel::call_if`]. [`Error::Invalid`] if the route is no URI.
-    pub async fn post_event(&self, route: &str, headers: HeaderMap, body: Bytes) -> Result<Response<Bytes>, Error> {
+    pub async fn post_event(
+        &self,
+        route: &str,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Error> {
         let transport = self.inner.transport_if_healthy()?;
         let mut request = Request::new(body);
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, uri_of(route)?, headers);
+        (
+            *request.method_mut(),
+            *request.uri_mut(),
+            *request.headers_mut(),
+        ) = (Method::POST, uri_of(route)?, headers);
         self.call_on(transport, request, OPEN).await
     }
 }
 
 /// A JSON object as an app that speaks gRPC gets it.
 pub fn struct_of(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
-    Struct { fields: fields.into_iter().map(|(name, value)| (name, jobs::value_of(value))).collect() }
+    Struct {
+        fields: fields
+            .into_iter()
+            .map(|(name, value)| (name, jobs::value_of(value)))
+            .collect(),
+    }
 }
 
 fn uri_of(route: &str) -> Result<Uri, Error> {
@@ -99,7 +135,9 @@ fn uri_of(route: &str) -> Result<Uri, Error> {
     let mut uri = "/".to_owned();
     path::push_verbatim(&mut uri, method.trim_start_matches('/').as_bytes());
     uri.push_str(query);
-    Uri::try_from(uri).map_err(|error| Error::Invalid(format!("the route of the subscription is no URI: {error}")))
+    Uri::try_from(uri).map_err(|error| {
+        Error::Invalid(format!("the route of the subscription is no URI: {error}"))
+    })
 }
 
 #[cfg(test)]
@@ -108,9 +146,13 @@ mod tests {
 
     #[test]
     fn a_route_is_always_a_path_of_the_app() {
-        for (route, uri) in
-            [("orders", "/orders"), ("/a/b?c=1", "/a/b?c=1"), ("//host/a", "/host/a"), ("a b", "/a%20b"), ("", "/")]
-        {
+        for (route, uri) in [
+            ("orders", "/orders"),
+            ("/a/b?c=1", "/a/b?c=1"),
+            ("//host/a", "/host/a"),
+            ("a b", "/a%20b"),
+            ("", "/"),
+        ] {
             assert_eq!(uri_of(route).expect("a URI"), uri);
         }
         assert!(uri_of("a?b c").is_err());

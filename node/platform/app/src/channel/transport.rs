@@ -19,9 +19,9 @@ use crate::ChannelLimits;
 
 /// How long to wait for a new connection to the app.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection to the app may be idle. All may be idle, because keeping them for a few seconds costs less
-/// than opening them again for the next burst. The servers of the SDKs close idle connections after 5 s, so the node
-/// does it earlier.
+/// How long a connection to the app may be idle. All may be idle, because keeping them for a few
+/// seconds costs less than opening them again for the next burst. The servers of the SDKs close
+/// idle connections after 5 s, so the node does it earlier.
 const IDLE_FOR: Duration = Duration::from_secs(4);
 
 /// The connection pool to the app, by protocol.
@@ -32,7 +32,8 @@ pub enum AppTransport {
 }
 
 impl AppTransport {
-    /// The transport for an app with this configuration. `None` if the app cannot be called; the log then says why.
+    /// The transport for an app with this configuration. `None` if the app cannot be called; the
+    /// log then says why.
     pub fn to(app: &AppConfig, tasks: &Tasks, limits: ChannelLimits) -> Option<Self> {
         let address = |tls| ServerAddress {
             host: app.address.clone(),
@@ -42,19 +43,41 @@ impl AppTransport {
             is_external: false,
         };
         let connections = descriptors::budget().to_app;
-        let pool = http1::PoolLimits { connections, idle: connections, idle_for: IDLE_FOR, head: limits.head };
+        let pool = http1::PoolLimits {
+            connections,
+            idle: connections,
+            idle_for: IDLE_FOR,
+            head: limits.head,
+        };
         match app.protocol {
-            AppProtocol::Http => Some(AppTransport::Http1(http1::Http1Pool::new(address(None), pool))),
+            AppProtocol::Http => Some(AppTransport::Http1(http1::Http1Pool::new(
+                address(None),
+                pool,
+            ))),
             AppProtocol::Https => {
-                let tls = TlsTarget { config: tls::unverified(), name: server_name(app)? };
-                Some(AppTransport::Http1(http1::Http1Pool::new(address(Some(tls)), pool)))
+                let tls = TlsTarget {
+                    config: tls::unverified(),
+                    name: server_name(app)?,
+                };
+                Some(AppTransport::Http1(http1::Http1Pool::new(
+                    address(Some(tls)),
+                    pool,
+                )))
             }
-            AppProtocol::H2c => multiplexed(app, address(None), IDLE_FOR, tasks, limits).map(AppTransport::Http2),
-            // gRPC servers announce it before they close an idle connection, so the node need not close it earlier.
-            AppProtocol::Grpc => multiplexed(app, address(None), Duration::MAX, tasks, limits).map(AppTransport::Grpc),
+            AppProtocol::H2c => {
+                multiplexed(app, address(None), IDLE_FOR, tasks, limits).map(AppTransport::Http2)
+            }
+            // gRPC servers announce it before they close an idle connection, so the node need not
+            // close it earlier.
+            AppProtocol::Grpc => multiplexed(app, address(None), Duration::MAX, tasks, limits)
+                .map(AppTransport::Grpc),
             AppProtocol::Grpcs => {
-                let tls = TlsTarget { config: tls::unverified_http2(), name: server_name(app)? };
-                multiplexed(app, address(Some(tls)), Duration::MAX, tasks, limits).map(AppTransport::Grpc)
+                let tls = TlsTarget {
+                    config: tls::unverified_http2(),
+                    name: server_name(app)?,
+                };
+                multiplexed(app, address(Some(tls)), Duration::MAX, tasks, limits)
+                    .map(AppTransport::Grpc)
             }
         }
     }
@@ -80,10 +103,15 @@ impl AppTransport {
         gate: WriteGate<'a>,
     ) -> impl Future<Output = Result<Response<AppAnswer>, SendError>> {
         match self {
-            AppTransport::Http1(pool) => pool.send(request, gate).map_ok(|it| it.map(AppAnswer::Http1)).left_future(),
+            AppTransport::Http1(pool) => pool
+                .send(request, gate)
+                .map_ok(|it| it.map(AppAnswer::Http1))
+                .left_future(),
             // Boxed, so that the future of a call over HTTP/1 stays small.
             AppTransport::Http2(pool) | AppTransport::Grpc(pool) => {
-                Box::pin(pool.send(request, gate)).map_ok(|it| it.map(AppAnswer::Http2)).right_future()
+                Box::pin(pool.send(request, gate))
+                    .map_ok(|it| it.map(AppAnswer::Http2))
+                    .right_future()
             }
         }
     }
@@ -100,7 +128,10 @@ impl AppTransport {
 fn server_name(app: &AppConfig) -> Option<ServerName<'static>> {
     let name = ServerName::try_from(app.address.clone());
     name.inspect_err(|_| {
-        tracing::error!(address = app.address, "the app's address is not a host name; the app is not called")
+        tracing::error!(
+            address = app.address,
+            "the app's address is not a host name; the app is not called"
+        )
     })
     .ok()
 }

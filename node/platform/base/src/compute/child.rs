@@ -1,4 +1,5 @@
-//! A child process for work that only a kill can end. It is this program, with a socket as its input.
+//! A child process for work that only a kill can end. It is this program, with a socket as its
+//! input.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -23,9 +24,14 @@ pub fn this_binary() -> PathBuf {
 
 /// The life of a child. `serve` gets the socket to the node.
 pub fn main(serve: impl FnOnce(UnixStream) -> io::Result<()>) -> ExitCode {
-    // If the machine has no memory left, the kernel should end a child and not the node. It also runs without this.
+    // If the machine has no memory left, the kernel should end a child and not the node. It also
+    // runs without this.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let served = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from).and_then(serve);
+    let served = io::stdin()
+        .as_fd()
+        .try_clone_to_owned()
+        .map(UnixStream::from)
+        .and_then(serve);
     served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -50,29 +56,51 @@ impl ComputeChild {
             .arg0("callboard")
             .arg(subcommand)
             .env_clear()
-            .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .envs(
+                INHERITED
+                    .into_iter()
+                    .filter_map(|name| Some((name, std::env::var_os(name)?))),
+            )
             .stdin(OwnedFd::from(other_end))
             .stdout(Stdio::null())
             // After Ctrl-C, the node still finishes its requests.
             .process_group(0)
             .spawn()?;
-        Ok(Self { child: RefCell::new(child), socket })
+        Ok(Self {
+            child: RefCell::new(child),
+            socket,
+        })
     }
 
-    /// The socket to the child. It asks `must_end` before each transfer and after [`CHECK_EVERY`], and then fails.
+    /// The socket to the child. It asks `must_end` before each transfer and after [`CHECK_EVERY`],
+    /// and then fails.
     pub fn socket<'a>(&'a self, must_end: impl FnMut() -> bool + 'a) -> impl Read + Write + 'a {
-        SupervisedSocket { socket: &self.socket, must_end }
+        SupervisedSocket {
+            socket: &self.socket,
+            must_end,
+        }
     }
 
-    /// Its memory in bytes, without the pages of files if the kernel tells them apart. See `proc_pid_status(5)`.
+    /// Its memory in bytes, without the pages of files if the kernel tells them apart. See
+    /// `proc_pid_status(5)`.
     ///
     /// # Errors
     ///
     /// The child has ended.
     pub fn resident(&self) -> io::Result<u64> {
         let status = self.read("status")?;
-        let field = |name: &str| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
-        let kibibytes = field("RssAnon:").or_else(|| field("VmRSS:")).ok_or(io::ErrorKind::NotFound)?;
+        let field = |name: &str| {
+            status
+                .split_once(name)?
+                .1
+                .split_whitespace()
+                .next()?
+                .parse::<u64>()
+                .ok()
+        };
+        let kibibytes = field("RssAnon:")
+            .or_else(|| field("VmRSS:"))
+            .ok_or(io::ErrorKind::NotFound)?;
         Ok(kibibytes << 10)
     }
 
@@ -80,13 +108,23 @@ impl ComputeChild {
     pub(super) fn ticks(&self) -> io::Result<u64> {
         let stat = self.read("stat")?;
         // The name in parentheses may have spaces.
-        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-        times.map(str::parse::<u64>).sum::<Result<u64, _>>().map_err(io::Error::other)
+        let times = stat
+            .rsplit(')')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .skip(11)
+            .take(2);
+        times
+            .map(str::parse::<u64>)
+            .sum::<Result<u64, _>>()
+            .map_err(io::Error::other)
     }
 
     fn read(&self, file: &str) -> io::Result<String> {
         let mut text = String::with_capacity(4 << 10);
-        std::fs::File::open(format!("/proc/{}/{file}", self.child.borrow().id()))?.read_to_string(&mut text)?;
+        std::fs::File::open(format!("/proc/{}/{file}", self.child.borrow().id()))?
+            .read_to_string(&mut text)?;
         Ok(text)
     }
 
@@ -125,7 +163,10 @@ struct SupervisedSocket<'a, F> {
 }
 
 impl<F: FnMut() -> bool> SupervisedSocket<'_, F> {
-    fn transfer(&mut self, mut attempt: impl FnMut(&UnixStream) -> io::Result<usize>) -> io::Result<usize> {
+    fn transfer(
+        &mut self,
+        mut attempt: impl FnMut(&UnixStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
         while !(self.must_end)() {
             match attempt(self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -1,11 +1,13 @@
-//! Child processes for evaluations that their library can neither count nor interrupt, such as an XSL transformation.
+//! Child processes for evaluations that their library can neither count nor interrupt, such as an
+//! XSL transformation.
 //!
-//! A thread cannot be stopped from outside, but a process can. A thread of the pool sends the request and waits.
-//! Meanwhile it charges the processor time and the memory of the child to the budget, and kills the child when the
-//! budget ends. A child that has stayed small serves the next request. A node without such work has no child.
+//! A thread cannot be stopped from outside, but a process can. A thread of the pool sends the
+//! request and waits. Meanwhile it charges the processor time and the memory of the child to the
+//! budget, and kills the child when the budget ends. A child that has stayed small serves the next
+//! request. A node without such work has no child.
 //!
-//! Request and answer are lists of texts. On the socket a list is its size in bytes, and then each text behind its own
-//! size. Sizes have four bytes, little-endian.
+//! Request and answer are lists of texts. On the socket a list is its size in bytes, and then each
+//! text behind its own size. Sizes have four bytes, little-endian.
 
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -21,7 +23,8 @@ use crate::clock;
 pub const SUBCOMMAND: &str = "__evaluate";
 /// The steps for one clock tick of processor time, which is 10 ms.
 const STEPS_PER_TICK: u64 = 2_500_000;
-/// Bytes of a child that do not count as body memory. A child that has more after its answer is ended.
+/// Bytes of a child that do not count as body memory. A child that has more after its answer is
+/// ended.
 const FREE_BYTES: u64 = 16 << 20;
 
 /// Makes the answer to a request.
@@ -38,14 +41,18 @@ pub fn main(evaluate: Evaluate) -> ExitCode {
 fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
     let answers = socket.try_clone()?;
     let (sender, requests) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);
-    std::thread::Builder::new().stack_size(super::STACK).spawn(move || {
-        for request in requests {
-            let answer = std::panic::catch_unwind(|| texts_of(&request).map(|request| evaluate(&request)));
-            if !matches!(answer, Ok(Ok(answer)) if write_list(&answers, &answer).is_ok()) {
-                std::process::exit(1);
+    std::thread::Builder::new()
+        .stack_size(super::STACK)
+        .spawn(move || {
+            for request in requests {
+                let answer = std::panic::catch_unwind(|| {
+                    texts_of(&request).map(|request| evaluate(&request))
+                });
+                if !matches!(answer, Ok(Ok(answer)) if write_list(&answers, &answer).is_ok()) {
+                    std::process::exit(1);
+                }
             }
-        }
-    })?;
+        })?;
     while sender.send(read_list(&mut socket)?).is_ok() {}
     Ok(())
 }
@@ -63,7 +70,12 @@ pub(super) fn ask(request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, 
 fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
     let idle = IDLE.lock().pop().filter(ComputeChild::is_running);
     let child = idle.map_or_else(|| ComputeChild::start(SUBCOMMAND), Ok)?;
-    let mut meter = ChildMeter { child: &child, budget, paid_ticks: child.ticks()?, memory: None };
+    let mut meter = ChildMeter {
+        child: &child,
+        budget,
+        paid_ticks: child.ticks()?,
+        memory: None,
+    };
     let mut charged = clock::runtime();
     let mut socket = child.socket(|| {
         let now = clock::runtime();
@@ -96,7 +108,9 @@ impl ChildMeter<'_> {
         let unpaid = self.child.ticks()?.saturating_sub(self.paid_ticks);
         self.paid_ticks += unpaid;
         // Each look costs a little, so that the budget also ends for a child that does not run.
-        self.budget.spend(unpaid * STEPS_PER_TICK + STEPS_PER_TICK / 64).map_err(io::Error::other)?;
+        self.budget
+            .spend(unpaid * STEPS_PER_TICK + STEPS_PER_TICK / 64)
+            .map_err(io::Error::other)?;
         let bytes = self.child.resident()?.saturating_sub(FREE_BYTES);
         self.memory = None;
         self.memory = Some(self.budget.hold(bytes).map_err(io::Error::other)?);
@@ -105,9 +119,15 @@ impl ChildMeter<'_> {
 }
 
 fn write_list(socket: impl Write, texts: &[impl AsRef<str>]) -> io::Result<()> {
-    let size = |bytes: usize| u32::try_from(bytes).map(u32::to_le_bytes).map_err(io::Error::other);
+    let size = |bytes: usize| {
+        u32::try_from(bytes)
+            .map(u32::to_le_bytes)
+            .map_err(io::Error::other)
+    };
     let mut socket = BufWriter::new(socket);
-    socket.write_all(&size(texts.iter().map(|text| 4 + text.as_ref().len()).sum())?)?;
+    socket.write_all(&size(
+        texts.iter().map(|text| 4 + text.as_ref().len()).sum(),
+    )?)?;
     for text in texts {
         socket.write_all(&size(text.as_ref().len())?)?;
         socket.write_all(text.as_ref().as_bytes())?;
@@ -126,7 +146,9 @@ fn read_list(socket: &mut impl Read) -> io::Result<Vec<u8>> {
 fn texts_of(mut list: &[u8]) -> io::Result<Vec<&str>> {
     let mut texts = Vec::new();
     while let Some((size, rest)) = list.split_first_chunk() {
-        let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*size) as usize).ok_or(ErrorKind::InvalidData)?;
+        let (text, rest) = rest
+            .split_at_checked(u32::from_le_bytes(*size) as usize)
+            .ok_or(ErrorKind::InvalidData)?;
         texts.push(std::str::from_utf8(text).map_err(io::Error::other)?);
         list = rest;
     }

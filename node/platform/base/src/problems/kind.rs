@@ -34,7 +34,8 @@ kinds! {
     NoMajority = "no-majority", critical: true;
     /// A partition has no owner.
     NoOwner = "no-owner", critical: true;
-    /// A node lacks acknowledged writes, has started without some, or is the only one that still has some.
+    /// A node lacks acknowledged writes, has started without some, or is the only one that still
+    /// has some.
     WritesLost = "writes-lost", critical: true;
     /// A node has found damage in its data.
     DamagedCopy = "damaged-copy", critical: true;
@@ -94,7 +95,8 @@ kinds! {
     ResourceInvalid = "resource-invalid", critical: false;
     /// Requests were refused, because the `partitionBy` of a state store does not fit its values.
     StoreRefused = "store-refused", critical: false;
-    /// A Component names a broker on another host, and the user has not said that the built-in one is meant.
+    /// A Component names a broker on another host, and the user has not said that the built-in one
+    /// is meant.
     BrokerNotReached = "broker-not-reached", critical: false;
     /// The `/dapr/config` of an app has a mistake, so the app hosts no actors.
     ActorConfigRefused = "actor-config-refused", critical: false;
@@ -102,15 +104,18 @@ kinds! {
     EnginePortClosed = "engine-port-closed", critical: false;
     /// A subscription of an app gets no events.
     SubscriptionRefused = "subscription-refused", critical: false;
-    /// An app does not name its subscriptions, so only the routes last known are closed to the ingress.
+    /// An app does not name its subscriptions, so only the routes last known are closed to the
+    /// ingress.
     SubscriptionsUnknown = "subscriptions-unknown", critical: false;
     /// An app may not use an actor type, a consumer group or the name of a service.
     NameRefused = "name-refused", critical: false;
-    /// An app has as many subscriptions, services or instances as one app may have, or the cache of a proxy is full.
+    /// An app has as many subscriptions, services or instances as one app may have, or the cache of
+    /// a proxy is full.
     AppLimitReached = "app-limit-reached", critical: false;
     /// Events were removed before every consumer group had handled them.
     EventsDropped = "events-dropped", critical: false;
-    /// Events wait for a consumer group that has no subscriber. They are deleted with the group after seven days.
+    /// Events wait for a consumer group that has no subscriber. They are deleted with the group
+    /// after seven days.
     GroupAbsent = "group-absent", critical: false;
     /// Actors get the same events under two subscriptions.
     EventsRepeated = "events-repeated", critical: false;
@@ -153,11 +158,19 @@ kinds! {
 impl ProblemKind {
     /// `critical` or `warning`, as the cluster API and the metrics name it.
     pub const fn severity(self) -> &'static str {
-        if self.is_critical() { "critical" } else { "warning" }
+        if self.is_critical() {
+            "critical"
+        } else {
+            "warning"
+        }
     }
 
     /// The kind with this [name](Self::name), or [`Self::Other`].
     pub fn named(name: &str) -> Self {
-        Self::ALL.iter().copied().find(|kind| kind.name() == name).unwrap_or(Self::Other)
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|kind| kind.name() == name)
+            .unwrap_or(Self::Other)
     }
 }

@@ -1,4 +1,5 @@
-//! The problems of one node. Each kind has its own limit, so that many problems of one kind hide no other kind.
+//! The problems of one node. Each kind has its own limit, so that many problems of one kind hide no
+//! other kind.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +21,17 @@ const MAX_SUBJECTS: usize = 32;
 /// Longer subjects and texts are cut.
 const MAX_TEXT_BYTES: usize = 1_024;
 
-/// Where the parts of a node report their problems. Clones share the list. Each call takes one short lock.
+/// Where the parts of a node report their problems. Clones share the list. Each call takes one
+/// short lock.
 ///
-/// Kind and subject identify a problem. If it is reported again, it gets the latest texts and keeps its beginning.
+/// Kind and subject identify a problem. If it is reported again, it gets the latest texts and keeps
+/// its beginning.
 #[derive(Debug, Clone, Default)]
 pub struct NodeProblems(Arc<Mutex<ProblemTable>>);
 
 impl NodeProblems {
-    /// Lists a condition until [`Self::clear`] is called. If a kind can have many subjects, use [`Self::set`].
+    /// Lists a condition until [`Self::clear`] is called. If a kind can have many subjects, use
+    /// [`Self::set`].
     pub fn raise(&self, problem: Problem) {
         self.0.lock().insert(problem, Instant::MAX, clock::wall());
     }
@@ -39,21 +43,27 @@ impl NodeProblems {
         }
     }
 
-    /// Replaces all problems of `kind` by these conditions of that kind. For a part that checks from time to time.
+    /// Replaces all problems of `kind` by these conditions of that kind. For a part that checks
+    /// from time to time.
     pub fn set(&self, kind: ProblemKind, problems: impl IntoIterator<Item = Problem>) {
         let problems: Vec<Problem> = problems.into_iter().take(MAX_SUBJECTS).collect();
         self.0.lock().replace(kind, problems, clock::wall());
     }
 
-    /// Lists a past event that has affected `count` items, for an hour. A repetition adds to the count, and the hour
-    /// begins again. The log gets each event that enters the list, and a few of the others.
+    /// Lists a past event that has affected `count` items, for an hour. A repetition adds to the
+    /// count, and the hour begins again. The log gets each event that enters the list, and a few of
+    /// the others.
     pub fn record(&self, problem: Problem, count: u64) {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
         let line = table.takes_line(&problem, now).then(|| problem.to_string());
         let kind = problem.kind.name();
-        table.insert(Problem { count, ..problem }, now.saturating_add(EVENT_LISTED_FOR), clock::wall());
+        table.insert(
+            Problem { count, ..problem },
+            now.saturating_add(EVENT_LISTED_FOR),
+            clock::wall(),
+        );
         drop(table);
         if let Some(line) = line {
             tracing::warn!(kind, count, "{line}");
@@ -65,11 +75,18 @@ impl NodeProblems {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
-        let events = table.kinds.values().flat_map(BTreeMap::values).filter(|(_, expires)| *expires != Instant::MAX);
-        events.map(|(problem, expires)| (problem.clone(), expires.saturating_since(now))).collect()
+        let events = table
+            .kinds
+            .values()
+            .flat_map(BTreeMap::values)
+            .filter(|(_, expires)| *expires != Instant::MAX);
+        events
+            .map(|(problem, expires)| (problem.clone(), expires.saturating_since(now)))
+            .collect()
     }
 
-    /// Lists a past event of an earlier process for the time that is `left`, and for an hour at most.
+    /// Lists a past event of an earlier process for the time that is `left`, and for an hour at
+    /// most.
     pub fn restore(&self, problem: Problem, left: Duration) {
         if !left.is_zero() {
             let expires = clock::monotonic().saturating_add(left.min(EVENT_LISTED_FOR));
@@ -98,7 +115,10 @@ impl ProblemTable {
     fn takes_line(&mut self, problem: &Problem, now: Instant) -> bool {
         let listed = self.kinds.entry(problem.kind).or_default();
         let is_new = listed.len() < MAX_SUBJECTS && !listed.contains_key(cut(&problem.subject));
-        let is_logged = is_new || self.last_line.is_none_or(|last| now.saturating_since(last) >= LOG_AGAIN_AFTER);
+        let is_logged = is_new
+            || self
+                .last_line
+                .is_none_or(|last| now.saturating_since(last) >= LOG_AGAIN_AFTER);
         if is_logged {
             self.last_line = Some(now);
         }
@@ -112,24 +132,36 @@ impl ProblemTable {
         if listed.len() >= MAX_SUBJECTS {
             return;
         }
-        let began = earlier.as_ref().and_then(|earlier| earlier.since).unwrap_or(wall);
+        let began = earlier
+            .as_ref()
+            .and_then(|earlier| earlier.since)
+            .unwrap_or(wall);
         let merged = Problem {
             kind: problem.kind,
             subject: subject.to_owned(),
             what: cut(&problem.what).to_owned(),
             advice: cut(&problem.advice).to_owned(),
             since: Some(problem.since.unwrap_or(began)),
-            count: earlier.map_or(0, |earlier| earlier.count).saturating_add(problem.count),
+            count: earlier
+                .map_or(0, |earlier| earlier.count)
+                .saturating_add(problem.count),
         };
         listed.insert(subject.to_owned(), (merged, expires));
     }
 
     fn replace(&mut self, kind: ProblemKind, problems: Vec<Problem>, wall: Timestamp) {
         if let Some(listed) = self.kinds.get_mut(&kind) {
-            listed.retain(|subject, _| problems.iter().any(|problem| cut(&problem.subject) == subject.as_str()));
+            listed.retain(|subject, _| {
+                problems
+                    .iter()
+                    .any(|problem| cut(&problem.subject) == subject.as_str())
+            });
         }
         for problem in problems {
-            debug_assert_eq!(problem.kind, kind, "the next call would not clear a problem of another kind");
+            debug_assert_eq!(
+                problem.kind, kind,
+                "the next call would not clear a problem of another kind"
+            );
             self.insert(problem, Instant::MAX, wall);
         }
     }
@@ -141,7 +173,11 @@ impl ProblemTable {
     }
 
     fn list(&self) -> Vec<Problem> {
-        self.kinds.values().flat_map(BTreeMap::values).map(|(problem, _)| problem.clone()).collect()
+        self.kinds
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|(problem, _)| problem.clone())
+            .collect()
     }
 }
 
@@ -165,16 +201,42 @@ mod tests {
         table.replace(KIND, vec![about("a"), about("b")], Timestamp(1));
         table.replace(KIND, vec![about("b")], Timestamp(2));
         table.replace(KIND, vec![about("a"), about("b")], Timestamp(3));
-        assert_eq!(table.list(), [about("a").since(Timestamp(3)), about("b").since(Timestamp(1))]);
+        assert_eq!(
+            table.list(),
+            [
+                about("a").since(Timestamp(3)),
+                about("b").since(Timestamp(1))
+            ]
+        );
     }
 
     #[test]
     fn events_add_up_and_expire_after_the_last_one() {
         let mut table = ProblemTable::default();
-        table.insert(Problem { count: 2, ..about("a") }, Instant(10), Timestamp(1));
-        table.insert(Problem { count: 3, ..about("a") }, Instant(20), Timestamp(2));
+        table.insert(
+            Problem {
+                count: 2,
+                ..about("a")
+            },
+            Instant(10),
+            Timestamp(1),
+        );
+        table.insert(
+            Problem {
+                count: 3,
+                ..about("a")
+            },
+            Instant(20),
+            Timestamp(2),
+        );
         table.expire(Instant(19));
-        assert_eq!(table.list(), [Problem { count: 5, ..about("a").since(Timestamp(1)) }]);
+        assert_eq!(
+            table.list(),
+            [Problem {
+                count: 5,
+                ..about("a").since(Timestamp(1))
+            }]
+        );
         table.expire(Instant(20));
         assert!(table.list().is_empty());
     }
@@ -183,13 +245,18 @@ mod tests {
     fn a_new_event_is_logged_and_a_repetition_only_after_a_pause() {
         let mut table = ProblemTable::default();
         let later = Instant(0).saturating_add(LOG_AGAIN_AFTER);
-        let logged = [("a", Instant(0)), ("a", Instant(0)), ("b", Instant(0)), ("a", later), ("b", later)].map(
-            |(subject, now)| {
-                let is_logged = table.takes_line(&about(subject), now);
-                table.insert(about(subject), Instant::MAX, Timestamp(1));
-                is_logged
-            },
-        );
+        let logged = [
+            ("a", Instant(0)),
+            ("a", Instant(0)),
+            ("b", Instant(0)),
+            ("a", later),
+            ("b", later),
+        ]
+        .map(|(subject, now)| {
+            let is_logged = table.takes_line(&about(subject), now);
+            table.insert(about(subject), Instant::MAX, Timestamp(1));
+            is_logged
+        });
         assert_eq!(logged, [true, false, true, true, false]);
     }
 
@@ -202,7 +269,12 @@ mod tests {
         let long = "€".repeat(MAX_TEXT_BYTES);
         problems.raise(Problem::new(ProblemKind::DiskFull, long.as_str(), "").about(long.as_str()));
         assert_eq!(problems.list().len(), MAX_SUBJECTS + 1);
-        assert!(problems.list().iter().all(|problem| problem.what.len() <= MAX_TEXT_BYTES));
+        assert!(
+            problems
+                .list()
+                .iter()
+                .all(|problem| problem.what.len() <= MAX_TEXT_BYTES)
+        );
         problems.clear(ProblemKind::DiskFull, &long);
         assert_eq!(problems.list().len(), MAX_SUBJECTS);
     }

@@ -1,8 +1,9 @@
 //! A limit that refuses a user who has many more permits than are free.
 //!
-//! The users are not in a table, which would need a lock and a limit of its own. Each user counts in two counters that
-//! its hash selects, and the lower one is its count: a count-min sketch. Two users share both counters once in a
-//! million cases. A client cannot cause that, because the hash has a random key.
+//! The users are not in a table, which would need a lock and a limit of its own. Each user counts
+//! in two counters that its hash selects, and the lower one is its count: a count-min sketch. Two
+//! users share both counters once in a million cases. A client cannot cause that, because the hash
+//! has a random key.
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
@@ -10,8 +11,8 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use http::Version;
 
-/// A user may have this many times as many permits as are free. So one user leaves a quarter of all permits, and
-/// several of them leave some, too.
+/// A user may have this many times as many permits as are free. So one user leaves a quarter of all
+/// permits, and several of them leave some, too.
 pub const SHARE: usize = 3;
 /// The same for all users of a group together: they leave an eighth.
 const GROUP_SHARE: usize = 7;
@@ -40,7 +41,12 @@ impl FairShares {
     /// `most`: the number of permits.
     pub fn new(most: usize) -> Arc<Self> {
         let counters = (0..2 * ROW).map(|_| AtomicU32::new(0)).collect();
-        Arc::new(Self { most, taken: AtomicUsize::new(0), counters, hasher: RandomState::new() })
+        Arc::new(Self {
+            most,
+            taken: AtomicUsize::new(0),
+            counters,
+            hasher: RandomState::new(),
+        })
     }
 
     /// A permit for `user`. `None`: it has its share, or all permits are taken.
@@ -48,7 +54,8 @@ impl FairShares {
         self.permit(self.hasher.hash_one(user), None)
     }
 
-    /// Like [`take`](Self::take), for one of the users of a group. The group as a whole leaves permits, too.
+    /// Like [`take`](Self::take), for one of the users of a group. The group as a whole leaves
+    /// permits, too.
     pub fn take_within(self: &Arc<Self>, group: impl Hash, user: impl Hash) -> Option<FairPermit> {
         let group = self.hasher.hash_one(group);
         self.permit(self.hasher.hash_one((group, user)), Some(group))
@@ -61,21 +68,33 @@ impl FairShares {
 
     fn permit(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPermit> {
         // The wanted permit is one of the free ones.
-        let free = self.most.saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
+        let free = self
+            .most
+            .saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
         let (of_user, of_group) = (self.count(user), group.map_or(0, |group| self.count(group)));
         // If it is refused, dropping it lowers the counts again.
-        let permit = FairPermit { shares: self.clone(), user, group };
-        (of_user <= free.saturating_mul(SHARE) && of_group <= free.saturating_mul(GROUP_SHARE)).then_some(permit)
+        let permit = FairPermit {
+            shares: self.clone(),
+            user,
+            group,
+        };
+        (of_user <= free.saturating_mul(SHARE) && of_group <= free.saturating_mul(GROUP_SHARE))
+            .then_some(permit)
     }
 
     /// Counts one more permit under `hash`, and returns how many it has then.
     fn count(&self, hash: u64) -> usize {
-        let [first, second] = self.counters_of(hash).map(|counter| counter.fetch_add(1, Ordering::Relaxed));
+        let [first, second] = self
+            .counters_of(hash)
+            .map(|counter| counter.fetch_add(1, Ordering::Relaxed));
         first.min(second) as usize + 1
     }
 
     fn counters_of(&self, hash: u64) -> [&AtomicU32; 2] {
-        [&self.counters[hash as usize % ROW], &self.counters[ROW + (hash >> 32) as usize % ROW]]
+        [
+            &self.counters[hash as usize % ROW],
+            &self.counters[ROW + (hash >> 32) as usize % ROW],
+        ]
     }
 }
 
@@ -90,8 +109,8 @@ impl Drop for FairPermit {
     }
 }
 
-/// The requests in progress on a port; clones share it. A request over HTTP/1 also occupies a connection, and the port
-/// may have fewer of those.
+/// The requests in progress on a port; clones share it. A request over HTTP/1 also occupies a
+/// connection, and the port may have fewer of those.
 #[derive(Debug, Clone)]
 pub struct RequestShares {
     requests: Arc<FairShares>,
@@ -106,10 +125,13 @@ pub struct RequestPermit {
 }
 
 impl RequestShares {
-    /// `requests` and `connections` are the limits of the port. An eighth of the connections stays for other requests,
-    /// and for refusals.
+    /// `requests` and `connections` are the limits of the port. An eighth of the connections stays
+    /// for other requests, and for refusals.
     pub fn new(requests: usize, connections: usize) -> Self {
-        Self { requests: FairShares::new(requests), connections: FairShares::new(connections - connections / 8) }
+        Self {
+            requests: FairShares::new(requests),
+            connections: FairShares::new(connections - connections / 8),
+        }
     }
 
     /// See [`FairShares::take`]. `version` is that of the request.
@@ -118,15 +140,31 @@ impl RequestShares {
     }
 
     /// See [`FairShares::take_within`].
-    pub fn take_within(&self, version: Version, group: impl Hash, user: impl Hash) -> Option<RequestPermit> {
+    pub fn take_within(
+        &self,
+        version: Version,
+        group: impl Hash,
+        user: impl Hash,
+    ) -> Option<RequestPermit> {
         let group = self.requests.hasher.hash_one(group);
-        self.both(version, self.requests.hasher.hash_one((group, user)), Some(group))
+        self.both(
+            version,
+            self.requests.hasher.hash_one((group, user)),
+            Some(group),
+        )
     }
 
     /// Both limits count under the same hashes.
     fn both(&self, version: Version, user: u64, group: Option<u64>) -> Option<RequestPermit> {
-        let connection = if version == Version::HTTP_2 { None } else { Some(self.connections.permit(user, group)?) };
-        Some(RequestPermit { _request: self.requests.permit(user, group)?, _connection: connection })
+        let connection = if version == Version::HTTP_2 {
+            None
+        } else {
+            Some(self.connections.permit(user, group)?)
+        };
+        Some(RequestPermit {
+            _request: self.requests.permit(user, group)?,
+            _connection: connection,
+        })
     }
 }
 
@@ -162,7 +200,9 @@ mod tests {
     fn a_user_leaves_permits_to_its_group_and_a_group_to_other_groups() {
         let shares = FairShares::new(100);
         let first = as_many_as_possible(|| shares.take_within("hangs", 0));
-        let others: Vec<_> = (1..100).filter_map(|client| shares.take_within("hangs", client)).collect();
+        let others: Vec<_> = (1..100)
+            .filter_map(|client| shares.take_within("hangs", client))
+            .collect();
         assert_eq!((first.len(), others.len()), (75, 13));
         assert!(shares.take_within("lives", 0).is_some());
     }

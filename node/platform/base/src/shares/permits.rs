@@ -1,7 +1,7 @@
 //! A limit for work that waits: permits for all users, and a few that are reserved for each one.
 //!
-//! If the work of one user hangs, it can hold all common permits. The other users then go on with their reserved ones.
-//! While common permits are left, the user does not matter.
+//! If the work of one user hangs, it can hold all common permits. The other users then go on with
+//! their reserved ones. While common permits are left, the user does not matter.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,11 @@ impl PermitShares {
 
     /// `common` permits for all users, and `for_each` more for each one.
     pub fn reserving(common: usize, for_each: usize) -> Self {
-        Self { common: Arc::new(Semaphore::new(common)), for_each, reserved: Mutex::default() }
+        Self {
+            common: Arc::new(Semaphore::new(common)),
+            for_each,
+            reserved: Mutex::default(),
+        }
     }
 
     /// The permits for all users.
@@ -40,7 +44,11 @@ impl PermitShares {
 
     /// A common permit or a reserved one. `None`: the user would have to wait.
     pub fn try_permit(&self, user: &str) -> Option<OwnedSemaphorePermit> {
-        self.common.clone().try_acquire_owned().or_else(|_full| self.reserved_for(user).try_acquire_owned()).ok()
+        self.common
+            .clone()
+            .try_acquire_owned()
+            .or_else(|_full| self.reserved_for(user).try_acquire_owned())
+            .ok()
     }
 
     /// Waits for a common permit or a reserved one. `None`: [`common`](Self::common) was closed.

@@ -14,7 +14,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 async fn carried_work_runs_in_its_callers_task_while_the_caller_waits() {
     let tasks = Tasks::new();
     let name = tokio::task::try_id();
-    let (answer, ran_in) = tasks.carry("test", async { (7, tokio::task::try_id()) }).await;
+    let (answer, ran_in) = tasks
+        .carry("test", async { (7, tokio::task::try_id()) })
+        .await;
     assert_eq!((answer, ran_in), (7, name));
     tasks.join().await;
 }
@@ -31,7 +33,10 @@ async fn carried_work_continues_when_its_caller_leaves() {
     assert!(futures_util::poll!(&mut work).is_pending());
     drop(work);
     start.notify_one();
-    assert_eq!(tokio::time::timeout(TIMEOUT, end).await.expect("in time"), Ok("done"));
+    assert_eq!(
+        tokio::time::timeout(TIMEOUT, end).await.expect("in time"),
+        Ok("done")
+    );
     tasks.join().await;
 }
 
@@ -39,16 +44,28 @@ async fn carried_work_continues_when_its_caller_leaves() {
 async fn carried_work_runs_even_if_its_caller_leaves_before_the_first_poll() {
     let tasks = Tasks::new();
     let (done, end) = oneshot::channel();
-    drop(tasks.carry("test", async move { done.send("done").expect("the test waits") }));
-    assert_eq!(tokio::time::timeout(TIMEOUT, end).await.expect("in time"), Ok("done"));
+    drop(tasks.carry(
+        "test",
+        async move { done.send("done").expect("the test waits") },
+    ));
+    assert_eq!(
+        tokio::time::timeout(TIMEOUT, end).await.expect("in time"),
+        Ok("done")
+    );
     tasks.join().await;
 }
 
 #[tokio::test]
 async fn join_does_not_wait_for_work_that_ends_with_the_services() {
     let tasks = Tasks::new();
-    drop(tasks.carry("test", std::future::pending::<()>()).until_stop());
-    tokio::time::timeout(TIMEOUT, tasks.join()).await.expect("in time");
+    drop(
+        tasks
+            .carry("test", std::future::pending::<()>())
+            .until_stop(),
+    );
+    tokio::time::timeout(TIMEOUT, tasks.join())
+        .await
+        .expect("in time");
 }
 
 #[tokio::test]
@@ -60,5 +77,7 @@ async fn join_waits_for_work_whose_caller_has_left() {
     let mut joined = Box::pin(tasks.join());
     assert!(futures_util::poll!(&mut joined).is_pending());
     start.notify_one();
-    tokio::time::timeout(TIMEOUT, joined).await.expect("in time");
+    tokio::time::timeout(TIMEOUT, joined)
+        .await
+        .expect("in time");
 }

@@ -1,8 +1,9 @@
 //! Several names for one broker: which names of a namespace share their topics.
 //!
-//! The topics of a name are kept under its *stored name*. A new name gets that of a known name with the same
-//! [`ServerIdentity`], and keeps it. The table also has the protected topics of each name, because the nodes that use
-//! the other names may not have its file. The table is stored as JSON, so its fields are part of the disk format.
+//! The topics of a name are kept under its *stored name*. A new name gets that of a known name with
+//! the same [`ServerIdentity`], and keeps it. The table also has the protected topics of each name,
+//! because the nodes that use the other names may not have its file. The table is stored as JSON,
+//! so its fields are part of the disk format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ pub struct AliasTable {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct AliasEntry {
     stored: String,
-    /// By app id. Apps may have different files for one name, and no app lifts the protection of another.
+    /// By app id. Apps may have different files for one name, and no app lifts the protection of
+    /// another.
     apps: BTreeMap<String, BrokerDeclaration>,
 }
 
@@ -38,44 +40,66 @@ struct BrokerDeclaration {
 
 impl AliasEntry {
     fn has_server_of(&self, component: &PubsubComponent) -> bool {
-        component.server.is_some() && self.apps.values().any(|declared| declared.server == component.server)
+        component.server.is_some()
+            && self
+                .apps
+                .values()
+                .any(|declared| declared.server == component.server)
     }
 
     fn protects(&self, topic: &str) -> bool {
-        self.apps.values().any(|declared| declared.protected.contains_key(topic))
+        self.apps
+            .values()
+            .any(|declared| declared.protected.contains_key(topic))
     }
 }
 
 impl AliasTable {
     /// The name under which the topics of this name are kept.
     pub fn stored_name<'a>(&'a self, name: &'a str) -> &'a str {
-        self.names.get(name).map_or(name, |entry| entry.stored.as_str())
+        self.names
+            .get(name)
+            .map_or(name, |entry| entry.stored.as_str())
     }
 
     /// The other names that have the topics of this one, in order.
     pub fn aliases(&self, name: &str) -> Vec<String> {
         let stored = self.stored_name(name);
-        let others = self.names.iter().filter(|(other, entry)| other.as_str() != name && entry.stored == stored);
+        let others = self
+            .names
+            .iter()
+            .filter(|(other, entry)| other.as_str() != name && entry.stored == stored);
         others.map(|(other, _)| other.clone()).collect()
     }
 
     /// The stored names that have the broker of this component, but not its topics.
     pub fn apart_from(&self, component: &PubsubComponent) -> BTreeSet<String> {
         let stored = self.stored_name(&component.name);
-        let apart = self.names.values().filter(|entry| entry.has_server_of(component) && entry.stored != stored);
+        let apart = self
+            .names
+            .values()
+            .filter(|entry| entry.has_server_of(component) && entry.stored != stored);
         apart.map(|entry| entry.stored.clone()).collect()
     }
 
-    /// The names whose use [`declare`](Self::declare) must know. There are none unless a component is new.
+    /// The names whose use [`declare`](Self::declare) must know. There are none unless a component
+    /// is new.
     pub fn names_to_inspect(&self, components: &[Arc<PubsubComponent>]) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
-        for new in components.iter().filter(|one| one.server.is_some() && !self.names.contains_key(&one.name)) {
+        for new in components
+            .iter()
+            .filter(|one| one.server.is_some() && !self.names.contains_key(&one.name))
+        {
             names.insert(new.name.clone());
             names.extend(self.apart_from(new));
         }
         if !names.is_empty() {
             // A known name may get the address of a new one at the same time.
-            names.extend(components.iter().map(|one| self.stored_name(&one.name).to_owned()));
+            names.extend(
+                components
+                    .iter()
+                    .map(|one| self.stored_name(&one.name).to_owned()),
+            );
         }
         names
     }
@@ -84,23 +108,39 @@ impl AliasTable {
     pub fn declare(&mut self, app_id: &str, components: &[Arc<PubsubComponent>], used: &UsedNames) {
         let mut components = components.to_vec();
         // New names come last, so that they find the others.
-        components.sort_by_key(|one| !self.names.contains_key(&one.name) && !used.contains_key(&one.name));
+        components.sort_by_key(|one| {
+            !self.names.contains_key(&one.name) && !used.contains_key(&one.name)
+        });
         for component in &components {
             if component.server.is_some() && !self.names.contains_key(&component.name) {
-                let stored = self.name_to_join(component, used).unwrap_or_else(|| component.name.clone());
-                self.names.insert(component.name.clone(), AliasEntry { stored, apps: BTreeMap::new() });
+                let stored = self
+                    .name_to_join(component, used)
+                    .unwrap_or_else(|| component.name.clone());
+                self.names.insert(
+                    component.name.clone(),
+                    AliasEntry {
+                        stored,
+                        apps: BTreeMap::new(),
+                    },
+                );
             }
-            let Some(entry) = self.names.get_mut(&component.name) else { continue };
+            let Some(entry) = self.names.get_mut(&component.name) else {
+                continue;
+            };
             // The table does not grow with apps that add nothing.
             let adds_server = component.server.is_some() && !entry.has_server_of(component);
             if adds_server || !component.protected.is_empty() || entry.apps.contains_key(app_id) {
-                let declared =
-                    BrokerDeclaration { server: component.server.clone(), protected: component.protected.clone() };
+                let declared = BrokerDeclaration {
+                    server: component.server.clone(),
+                    protected: component.protected.clone(),
+                };
                 entry.apps.insert(app_id.to_owned(), declared);
             }
         }
         debug_assert!(
-            self.names.values().all(|entry| self.stored_name(&entry.stored) == entry.stored),
+            self.names
+                .values()
+                .all(|entry| self.stored_name(&entry.stored) == entry.stored),
             "a stored name is no alias"
         );
     }
@@ -110,13 +150,24 @@ impl AliasTable {
             return None;
         }
         self.apart_from(new).into_iter().find(|stored| {
-            // Any app may have published the events of an open topic. They must not reach a protected one.
-            let is_open = |topic: &str| !self.names.values().any(|one| one.stored == *stored && one.protects(topic));
-            !used.get(stored).into_iter().flatten().any(|topic| new.protected.contains_key(topic) && is_open(topic))
+            // Any app may have published the events of an open topic. They must not reach a
+            // protected one.
+            let is_open = |topic: &str| {
+                !self
+                    .names
+                    .values()
+                    .any(|one| one.stored == *stored && one.protects(topic))
+            };
+            !used
+                .get(stored)
+                .into_iter()
+                .flatten()
+                .any(|topic| new.protected.contains_key(topic) && is_open(topic))
         })
     }
 
-    /// Gives each name that has events of its own its topics back. Only a restore brings such events.
+    /// Gives each name that has events of its own its topics back. Only a restore brings such
+    /// events.
     pub fn separate(&mut self, used: &UsedNames) {
         for (name, entry) in &mut self.names {
             if used.get(name).is_some_and(|topics| !topics.is_empty()) {
@@ -125,13 +176,20 @@ impl AliasTable {
         }
     }
 
-    /// The rule "a second name never opens a protected topic": the component as this app may use it.
+    /// The rule "a second name never opens a protected topic": the component as this app may use
+    /// it.
     pub fn resolve(&self, app_id: &str, component: &PubsubComponent) -> PubsubComponent {
         let stored = self.stored_name(&component.name);
         let stored_name = (stored != component.name).then(|| stored.to_owned());
-        let mut sharing = TopicSharing { stored_name, ..TopicSharing::default() };
+        let mut sharing = TopicSharing {
+            stored_name,
+            ..TopicSharing::default()
+        };
         let others = self.aliases(&component.name);
-        let declarations = others.iter().filter_map(|name| self.names.get(name)).flat_map(|entry| entry.apps.values());
+        let declarations = others
+            .iter()
+            .filter_map(|name| self.names.get(name))
+            .flat_map(|entry| entry.apps.values());
         for (topic, grants) in declarations.flat_map(|declared| &declared.protected) {
             if !grants.publishers.contains(app_id) {
                 sharing.no_publishing.insert(topic.clone());
@@ -151,14 +209,26 @@ mod tests {
     use super::*;
     use crate::pubsub::component::ComponentUser;
 
-    const PAY: &[(&str, &str)] =
-        &[("protectedTopics", "pay"), ("publishingScopes", "shop=pay"), ("subscriptionScopes", "bank=pay;spy=news")];
+    const PAY: &[(&str, &str)] = &[
+        ("protectedTopics", "pay"),
+        ("publishingScopes", "shop=pay"),
+        ("subscriptionScopes", "bank=pay;spy=news"),
+    ];
 
     fn redis(name: &str, host: &str, settings: &[(&str, &str)]) -> Arc<PubsubComponent> {
-        let settings: Vec<_> = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        let user = ComponentUser { app_id: "shop", ..ComponentUser::default() };
-        let mut component = PubsubComponent::read(name, "pubsub.redis", "v1", &settings, user).unwrap();
-        component.server = ServerIdentity::of("pubsub.redis", |name| (name == "redisHost").then(|| host.to_owned()));
+        let settings: Vec<_> = settings
+            .iter()
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect();
+        let user = ComponentUser {
+            app_id: "shop",
+            ..ComponentUser::default()
+        };
+        let mut component =
+            PubsubComponent::read(name, "pubsub.redis", "v1", &settings, user).unwrap();
+        component.server = ServerIdentity::of("pubsub.redis", |name| {
+            (name == "redisHost").then(|| host.to_owned())
+        });
         Arc::new(component)
     }
 
@@ -169,21 +239,44 @@ mod tests {
     #[test]
     fn a_name_keeps_its_topics_when_its_address_changes() {
         let mut table = AliasTable::default();
-        for (name, host) in
-            [("out", "a"), ("in", "a"), ("far", "b"), ("far", "a"), ("in", "c"), ("new", "c"), ("in", "")]
-        {
+        for (name, host) in [
+            ("out", "a"),
+            ("in", "a"),
+            ("far", "b"),
+            ("far", "a"),
+            ("in", "c"),
+            ("new", "c"),
+            ("in", ""),
+        ] {
             table.declare("shop", &[redis(name, host, &[])], &UsedNames::new());
         }
-        assert_eq!(["out", "in", "far", "new"].map(|name| table.stored_name(name)), ["out", "out", "far", "out"]);
-        assert_eq!(table.resolve("shop", &redis("in", "", &[])).stored_name(), "out");
+        assert_eq!(
+            ["out", "in", "far", "new"].map(|name| table.stored_name(name)),
+            ["out", "out", "far", "out"]
+        );
+        assert_eq!(
+            table.resolve("shop", &redis("in", "", &[])).stored_name(),
+            "out"
+        );
     }
 
     #[test]
     fn a_name_with_data_of_its_own_keeps_it() {
         let mut table = AliasTable::default();
-        table.declare("shop", &[redis("in", "a", &[]), redis("out", "a", &[])], &with_events("out", "news"));
-        table.declare("shop", &[redis("old", "a", &[])], &with_events("old", "news"));
-        assert_eq!(["in", "out", "old"].map(|name| table.stored_name(name)), ["out", "out", "old"]);
+        table.declare(
+            "shop",
+            &[redis("in", "a", &[]), redis("out", "a", &[])],
+            &with_events("out", "news"),
+        );
+        table.declare(
+            "shop",
+            &[redis("old", "a", &[])],
+            &with_events("old", "news"),
+        );
+        assert_eq!(
+            ["in", "out", "old"].map(|name| table.stored_name(name)),
+            ["out", "out", "old"]
+        );
         table.separate(&with_events("in", "news"));
         assert_eq!(table.stored_name("in"), "in");
     }
@@ -191,7 +284,11 @@ mod tests {
     #[test]
     fn a_second_name_opens_no_protected_topic_in_either_order() {
         let open = redis("in", "a", &[]);
-        let mut files = [("spy", open.clone()), ("shop", redis("out", "a", PAY)), ("spy", redis("out", "a", &[]))];
+        let mut files = [
+            ("spy", open.clone()),
+            ("shop", redis("out", "a", PAY)),
+            ("spy", redis("out", "a", &[])),
+        ];
         for _ in 0..2 {
             files.reverse();
             let mut table = AliasTable::default();
@@ -201,17 +298,35 @@ mod tests {
             let rights = ["spy", "shop", "bank"].map(|app| {
                 let open = table.resolve(app, &open);
                 assert!(open.may_publish("news") && open.may_subscribe("n*"));
-                [open.may_publish("pay"), open.may_subscribe("pay"), open.may_subscribe("p*")]
+                [
+                    open.may_publish("pay"),
+                    open.may_subscribe("pay"),
+                    open.may_subscribe("p*"),
+                ]
             });
-            assert_eq!(rights, [[false, false, false], [true, false, false], [false, true, true]]);
+            assert_eq!(
+                rights,
+                [
+                    [false, false, false],
+                    [true, false, false],
+                    [false, true, true]
+                ]
+            );
             table.declare("shop", &[redis("out", "a", &[])], &UsedNames::new());
-            assert!(table.resolve("spy", &open).may_publish("pay"), "the app that has protected it can open it");
+            assert!(
+                table.resolve("spy", &open).may_publish("pay"),
+                "the app that has protected it can open it"
+            );
         }
     }
 
     #[test]
     fn earlier_events_of_an_open_topic_do_not_reach_a_protected_one() {
-        for (first, topic, stored) in [(&PAY[..0], "pay", "out"), (&PAY[..0], "news", "in"), (PAY, "pay", "in")] {
+        for (first, topic, stored) in [
+            (&PAY[..0], "pay", "out"),
+            (&PAY[..0], "news", "in"),
+            (PAY, "pay", "in"),
+        ] {
             let mut table = AliasTable::default();
             table.declare("spy", &[redis("in", "a", first)], &UsedNames::new());
             table.declare("shop", &[redis("out", "a", PAY)], &with_events("in", topic));

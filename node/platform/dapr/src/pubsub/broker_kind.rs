@@ -1,4 +1,5 @@
-//! The broker that the type of a Component names. The built-in broker stands in for it, and follows its rules.
+//! The broker that the type of a Component names. The built-in broker stands in for it, and follows
+//! its rules.
 //!
 //! Source: Dapr's page "Pub/sub brokers component specs".
 
@@ -34,7 +35,10 @@ pub enum BrokerKind {
 impl BrokerKind {
     /// The broker that a `spec.type` names, such as `pubsub.redis`. Capital letters do not matter.
     pub fn of(component_type: &str) -> Self {
-        match component_type.to_ascii_lowercase().trim_start_matches("pubsub.") {
+        match component_type
+            .to_ascii_lowercase()
+            .trim_start_matches("pubsub.")
+        {
             "callboard" => Self::BuiltIn,
             "in-memory" => Self::InMemory,
             "redis" => Self::Redis,

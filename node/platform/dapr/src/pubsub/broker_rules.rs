@@ -1,4 +1,5 @@
-//! Settings and metadata of other brokers that decide when, in which order or to whom an event goes.
+//! Settings and metadata of other brokers that decide when, in which order or to whom an event
+//! goes.
 //!
 //! ```text
 //!   table             all names, and the effect of each; `deploy/docs/brokers.md` shows it

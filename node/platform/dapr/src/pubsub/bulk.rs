@@ -14,7 +14,8 @@ use serde::{Deserialize, Deserializer};
 use crate::pubsub::envelope::{ContentKind, EventMetadata};
 use crate::pubsub::subscription::read_metadata;
 
-/// The most entries of one request. Each one becomes an envelope, which is much larger than a small entry.
+/// The most entries of one request. Each one becomes an envelope, which is much larger than a small
+/// entry.
 pub const MAX_ENTRIES: usize = 10_000;
 
 /// One event of a bulk publish. It borrows from its request what it can.
@@ -51,7 +52,8 @@ pub enum Error {
 ///
 /// # Errors
 ///
-/// The body is no array of entries, it is too long, or the `event` of one does not fit its `contentType`.
+/// The body is no array of entries, it is too long, or the `event` of one does not fit its
+/// `contentType`.
 pub fn read_entries(body: &[u8]) -> Result<Vec<PublishEntry<'_>>, Error> {
     let entries: Option<BulkEntries<'_>> =
         serde_json::from_slice(body).map_err(|error| json::Error::Syntax(error.to_string()))?;
@@ -62,7 +64,8 @@ pub fn read_entries(body: &[u8]) -> Result<Vec<PublishEntry<'_>>, Error> {
     entries.iter().map(read_entry).collect()
 }
 
-/// An array of objects. It keeps only one more than [`MAX_ENTRIES`], because small ones grow much in memory.
+/// An array of objects. It keeps only one more than [`MAX_ENTRIES`], because small ones grow much
+/// in memory.
 #[derive(Default)]
 struct BulkEntries<'a>(Vec<JsonFields<'a>>);
 
@@ -81,7 +84,8 @@ impl<'de> Visitor<'de> for BulkEntries<'de> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Self, A::Error> {
         while let Some(entry) = entries.next_element()? {
-            self.0.extend((self.0.len() <= MAX_ENTRIES).then_some(entry));
+            self.0
+                .extend((self.0.len() <= MAX_ENTRIES).then_some(entry));
         }
         Ok(self)
     }
@@ -97,21 +101,37 @@ pub fn check_entries(entries: &[PublishEntry<'_>]) -> Result<(), Error> {
         return Err(Error::TooMany);
     }
     let mut ids = HashSet::with_capacity(entries.len());
-    if entries.iter().all(|entry| !entry.id.is_empty() && ids.insert(&entry.id)) { Ok(()) } else { Err(Error::EntryId) }
+    if entries
+        .iter()
+        .all(|entry| !entry.id.is_empty() && ids.insert(&entry.id))
+    {
+        Ok(())
+    } else {
+        Err(Error::EntryId)
+    }
 }
 
 fn read_entry<'a>(fields: &JsonFields<'a>) -> Result<PublishEntry<'a>, Error> {
     let content_type = fields.text("contentType")?.unwrap_or_default();
     let text = || fields.text("event").ok().flatten();
     let data = match ContentKind::of(&content_type) {
-        ContentKind::Json | ContentKind::CloudEvent => Some(bytes_of(compact(fields.raw("event").unwrap_or("null")))),
+        ContentKind::Json | ContentKind::CloudEvent => {
+            Some(bytes_of(compact(fields.raw("event").unwrap_or("null"))))
+        }
         ContentKind::Text => text().map(bytes_of),
-        ContentKind::Binary => text().and_then(|text| STANDARD.decode(&*text).ok()).map(Cow::Owned),
+        ContentKind::Binary => text()
+            .and_then(|text| STANDARD.decode(&*text).ok())
+            .map(Cow::Owned),
         ContentKind::Other => None,
     };
     let data = data.ok_or(Error::Mismatch)?;
     let id = fields.text("entryId")?.unwrap_or_default();
-    Ok(PublishEntry { id, data, content_type, metadata: read_metadata(fields)? })
+    Ok(PublishEntry {
+        id,
+        data,
+        content_type,
+        metadata: read_metadata(fields)?,
+    })
 }
 
 fn bytes_of(text: Cow<'_, str>) -> Cow<'_, [u8]> {
@@ -135,24 +155,40 @@ mod tests {
         for (content_type, event, bytes) in [
             ("application/json", r#"{"a": 1.50}"#, r#"{"a":1.50}"#),
             ("application/json", r#""a""#, r#""a""#),
-            ("application/cloudevents+json", r#"{"id": "1"}"#, r#"{"id":"1"}"#),
+            (
+                "application/cloudevents+json",
+                r#"{"id": "1"}"#,
+                r#"{"id":"1"}"#,
+            ),
             ("text/plain; charset=utf-8", r#""a\n""#, "a\n"),
             ("application/xml", r#""<a/>""#, "<a/>"),
             ("application/octet-stream", r#""aGk=""#, "hi"),
         ] {
-            assert_eq!(data(content_type, event), Ok(Vec::from(bytes)), "{content_type}");
+            assert_eq!(
+                data(content_type, event),
+                Ok(Vec::from(bytes)),
+                "{content_type}"
+            );
         }
-        for (content_type, event) in
-            [("", r#""a""#), ("foo/bar", r#""a""#), ("text/plain", "{}"), ("application/octet-stream", r#""?""#)]
-        {
-            assert_eq!(data(content_type, event), Err(Error::Mismatch), "{content_type}");
+        for (content_type, event) in [
+            ("", r#""a""#),
+            ("foo/bar", r#""a""#),
+            ("text/plain", "{}"),
+            ("application/octet-stream", r#""?""#),
+        ] {
+            assert_eq!(
+                data(content_type, event),
+                Err(Error::Mismatch),
+                "{content_type}"
+            );
         }
     }
 
     #[test]
     fn a_request_is_a_limited_array_of_entries_with_ids_of_their_own() {
         let checked = |ids: &[&str]| {
-            let entry = |id| serde_json::json!({"entryId": id, "contentType": "text/plain", "event": ""});
+            let entry =
+                |id| serde_json::json!({"entryId": id, "contentType": "text/plain", "event": ""});
             let body = serde_json::to_vec(&ids.iter().map(entry).collect::<Vec<_>>()).unwrap();
             check_entries(&read_entries(&body)?)
         };

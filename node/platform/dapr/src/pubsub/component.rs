@@ -1,10 +1,11 @@
-//! A Component of the type `pubsub.*`: a name for the built-in broker, with its settings and scopes.
+//! A Component of the type `pubsub.*`: a name for the built-in broker, with its settings and
+//! scopes.
 //!
-//! Files were written for other brokers, so a setting has the names that those give it. A setting that has no effect is
-//! not an error. A known setting with a value that cannot be read is one.
+//! Files were written for other brokers, so a setting has the names that those give it. A setting
+//! that has no effect is not an error. A known setting with a value that cannot be read is one.
 //!
-//! Sources: Dapr's pages "Scope Pub/sub topic access" and "Component spec" (for the placeholders), and its reference
-//! pages of Redis Streams, Kafka, RabbitMQ and Azure Service Bus.
+//! Sources: Dapr's pages "Scope Pub/sub topic access" and "Component spec" (for the placeholders),
+//! and its reference pages of Redis Streams, Kafka, RabbitMQ and Azure Service Bus.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,8 +39,14 @@ const CONCURRENCY: &[&str] = &["concurrency", "prefetchCount", "maxActiveMessage
 const MAX_ATTEMPTS: &[&str] = &["maxDeliveryCount"];
 const FIRST_RETRY: &[&str] = &["redeliverInterval"];
 const PROCESSING_TIMEOUT: &[&str] = &["processingTimeout"];
-const POSITION: &[&str] =
-    &["initialPosition", "initialOffset", "deliverPolicy", "subscribeInitialPosition", "fromWhere", "consumeFromWhere"];
+const POSITION: &[&str] = &[
+    "initialPosition",
+    "initialOffset",
+    "deliverPolicy",
+    "subscribeInitialPosition",
+    "fromWhere",
+    "consumeFromWhere",
+];
 const START_TIME: &[&str] = &["startTime"];
 const START_SEQUENCE: &[&str] = &["startSequence"];
 const RETENTION: &[&str] = &["retention"];
@@ -123,7 +130,8 @@ pub struct BrokerSettings {
     pub max_bytes: Option<u64>,
     /// `maxAge`: how long an event is kept.
     pub max_age: Option<Duration>,
-    /// `whenFull: dropOldest`: a full backlog loses its oldest events, and does not refuse publishers.
+    /// `whenFull: dropOldest`: a full backlog loses its oldest events, and does not refuse
+    /// publishers.
     pub drops_oldest: bool,
     /// `order: none`: events without a key go to all shards of their topic.
     pub is_spread: bool,
@@ -142,7 +150,8 @@ pub struct ComponentUser<'a> {
     pub uuid: &'a str,
 }
 
-/// Why a Component cannot be used. The text has no value of a setting, because that may come from a secret.
+/// Why a Component cannot be used. The text has no value of a setting, because that may come from a
+/// secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A setting has a value of the wrong form.
@@ -171,13 +180,18 @@ pub fn is_valid_name(name: &str) -> bool {
 
 /// Whether a setting with this name has an effect for some type. Capital letters do not matter.
 pub fn is_known_setting(name: &str) -> bool {
-    KNOWN.into_iter().flatten().any(|known| known.eq_ignore_ascii_case(name.trim())) || broker_rules::is_setting(name)
+    KNOWN
+        .into_iter()
+        .flatten()
+        .any(|known| known.eq_ignore_ascii_case(name.trim()))
+        || broker_rules::is_setting(name)
 }
 
 /// Whether the setting has no effect in a Component of this type.
 fn is_ignored(kind: &str, name: &str) -> bool {
     !is_known_setting(name)
-        || broker_rules::is_setting(name) && !broker_rules::is_setting_of(BrokerKind::of(kind), name)
+        || broker_rules::is_setting(name)
+            && !broker_rules::is_setting_of(BrokerKind::of(kind), name)
 }
 
 impl PubsubComponent {
@@ -216,9 +230,15 @@ impl PubsubComponent {
     ) -> Result<Self, Error> {
         let given = GivenSettings::new(settings, user)?;
         let group = given.find(GROUP).map_or(user.app_id, |(_, group)| group);
-        let rules = PubsubRules::read(BrokerKind::of(kind), user.app_id, |name| Some(given.find(&[name])?.1))?;
+        let rules = PubsubRules::read(BrokerKind::of(kind), user.app_id, |name| {
+            Some(given.find(&[name])?.1)
+        })?;
         let group = rules.group.as_deref().unwrap_or(group);
-        if rules.dead_letter_topic.as_deref().is_some_and(|topic| !is_valid_name(topic)) {
+        if rules
+            .dead_letter_topic
+            .as_deref()
+            .is_some_and(|topic| !is_valid_name(topic))
+        {
             return Err(Error::Name("dead letter topic"));
         }
         for (what, text) in [("component", name), ("consumer group", group)] {
@@ -226,7 +246,9 @@ impl PubsubComponent {
                 return Err(Error::Name(what));
             }
         }
-        let has_namespace = settings.iter().any(|(_, value)| value.contains("{namespace}"));
+        let has_namespace = settings
+            .iter()
+            .any(|(_, value)| value.contains("{namespace}"));
         Ok(Self {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -236,8 +258,16 @@ impl PubsubComponent {
             is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
             settings: given.with_rules(given.of_broker()?, &rules),
             rules,
-            ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| is_ignored(kind, name)).collect(),
-            topic_prefix: if has_namespace { user.namespace.to_owned() } else { String::new() },
+            ignored: settings
+                .iter()
+                .map(|(name, _)| name.clone())
+                .filter(|name| is_ignored(kind, name))
+                .collect(),
+            topic_prefix: if has_namespace {
+                user.namespace.to_owned()
+            } else {
+                String::new()
+            },
             scopes: TopicScopes {
                 allowed: given.topics(ALLOWED),
                 protected: given.topics(PROTECTED),
@@ -251,32 +281,56 @@ impl PubsubComponent {
         })
     }
 
-    /// The pause after a failed attempt, counted from 1, if the settings of the named broker give one.
+    /// The pause after a failed attempt, counted from 1, if the settings of the named broker give
+    /// one.
     pub fn listed_pause(&self, attempt: u32) -> Option<Duration> {
         let pauses = &self.rules.pauses;
-        let listed = pauses.get(attempt.saturating_sub(1) as usize).or(pauses.last());
-        listed.copied().filter(|_| self.settings.first_retry.is_none())
+        let listed = pauses
+            .get(attempt.saturating_sub(1) as usize)
+            .or(pauses.last());
+        listed
+            .copied()
+            .filter(|_| self.settings.first_retry.is_none())
     }
 
     /// Whether the scopes let the app publish to this topic.
     pub fn may_publish(&self, topic: &str) -> bool {
         self.scopes.allow(self.scopes.publishing.as_ref(), topic)
-            && !self.sharing.no_publishing.iter().any(|closed| self.own_topic(closed) == Some(topic))
+            && !self
+                .sharing
+                .no_publishing
+                .iter()
+                .any(|closed| self.own_topic(closed) == Some(topic))
     }
 
-    /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be allowed as it is
-    /// written, and so must each protected topic that it covers. Otherwise the app would become a consumer group of that
-    /// topic, and use up its events.
+    /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be
+    /// allowed as it is written, and so must each protected topic that it covers. Otherwise the app
+    /// would become a consumer group of that topic, and use up its events.
     pub fn may_subscribe(&self, topic: &str) -> bool {
-        let pattern = self.rules.read_topic(topic).map_or_else(|_| topic.to_owned(), |(pattern, _)| pattern);
-        let closed: Vec<&str> = self.sharing.no_subscribing.iter().filter_map(|one| self.own_topic(one)).collect();
-        let protected = self.scopes.protected.iter().map(String::as_str).chain(closed.iter().copied());
-        let allows =
-            |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic);
+        let pattern = self
+            .rules
+            .read_topic(topic)
+            .map_or_else(|_| topic.to_owned(), |(pattern, _)| pattern);
+        let closed: Vec<&str> = self
+            .sharing
+            .no_subscribing
+            .iter()
+            .filter_map(|one| self.own_topic(one))
+            .collect();
+        let protected = self
+            .scopes
+            .protected
+            .iter()
+            .map(String::as_str)
+            .chain(closed.iter().copied());
+        let allows = |topic: &str| {
+            self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic)
+        };
         allows(topic) && protected.filter(|one| covers(&pattern, one)).all(allows)
     }
 
-    /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name without the namespace.
+    /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name
+    /// without the namespace.
     pub fn stored_topic(&self, topic: &str) -> String {
         [self.topic_prefix.as_str(), topic].concat()
     }
@@ -322,11 +376,15 @@ impl GivenSettings {
             if value.contains("{podName}") && user.pod_name.is_empty() {
                 return Err(Error::NoPodName);
             }
-            // As in Dapr, `{namespace}` also has the app id. Otherwise all apps of a namespace would be one group.
+            // As in Dapr, `{namespace}` also has the app id. Otherwise all apps of a namespace
+            // would be one group.
             let value = value
                 .trim()
                 .replace("{appID}", user.app_id)
-                .replace("{namespace}", &format!("{}.{}", user.namespace, user.app_id))
+                .replace(
+                    "{namespace}",
+                    &format!("{}.{}", user.namespace, user.app_id),
+                )
                 .replace("{podName}", user.pod_name)
                 .replace(UUID_PLACEHOLDER, user.uuid);
             given.push((name.trim().to_owned(), value));
@@ -337,10 +395,19 @@ impl GivenSettings {
     fn of_broker(&self) -> Result<BrokerSettings, Error> {
         const NUMBER: &str = "a whole number";
         // For the other brokers, zero means "no limit" or "the default".
-        let count = |names| self.parsed(names, NUMBER, |text| text.parse::<u32>().ok()).map(positive);
-        let span = |names| self.parsed(names, "a duration such as 30s", duration).map(positive);
-        let is_length_of_redis = self.find(MAX_EVENTS).is_some_and(|(name, _)| name == LENGTH_OF_REDIS);
-        let max_events = positive(self.parsed(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
+        let count = |names| {
+            self.parsed(names, NUMBER, |text| text.parse::<u32>().ok())
+                .map(positive)
+        };
+        let span = |names| {
+            self.parsed(names, "a duration such as 30s", duration)
+                .map(positive)
+        };
+        let is_length_of_redis = self
+            .find(MAX_EVENTS)
+            .is_some_and(|(name, _)| name == LENGTH_OF_REDIS);
+        let max_events =
+            positive(self.parsed(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
         let when_full = self.choice(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
         let concurrency = self.parsed(CONCURRENCY, NUMBER, |text| match text {
             // The words of RabbitMQ's component.
@@ -354,12 +421,18 @@ impl GivenSettings {
             first_retry: span(FIRST_RETRY)?,
             processing_timeout: span(PROCESSING_TIMEOUT)?,
             start: self.start()?,
-            retention: self.parsed(RETENTION, "a duration such as 24h", |text| parse_go_duration(text).ok())?,
+            retention: self.parsed(RETENTION, "a duration such as 24h", |text| {
+                parse_go_duration(text).ok()
+            })?,
             max_events,
-            max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| quantity::parse(text).ok())?),
+            max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| {
+                quantity::parse(text).ok()
+            })?),
             max_age: span(MAX_AGE)?,
             drops_oldest: when_full.unwrap_or(is_length_of_redis && max_events.is_some()),
-            is_spread: self.choice(ORDER, "topic or none", ["topic", "none"])?.unwrap_or(false),
+            is_spread: self
+                .choice(ORDER, "topic or none", ["topic", "none"])?
+                .unwrap_or(false),
         })
     }
 
@@ -380,11 +453,16 @@ impl GivenSettings {
 
     /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
     fn start(&self) -> Result<Option<GroupStart>, Error> {
-        const WORDS: &str = "oldest or now, a broker's word for one of them, or time with a startTime";
-        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| text.parse().ok().map(GroupStart::At))?;
-        let sequence = self.parsed(START_SEQUENCE, "1: events have other numbers here, so use startTime", |text| {
-            matches!(text, "0" | "1").then_some(GroupStart::Oldest)
+        const WORDS: &str =
+            "oldest or now, a broker's word for one of them, or time with a startTime";
+        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| {
+            text.parse().ok().map(GroupStart::At)
         })?;
+        let sequence = self.parsed(
+            START_SEQUENCE,
+            "1: events have other numbers here, so use startTime",
+            |text| matches!(text, "0" | "1").then_some(GroupStart::Oldest),
+        )?;
         let named = self.parsed(POSITION, WORDS, |word| match word {
             "time" => time,
             "sequence" => sequence,
@@ -393,10 +471,14 @@ impl GivenSettings {
         Ok(named.or(time).or(sequence))
     }
 
-    /// The first of these names that is given, with its value. Of equal names the last one counts, as in Dapr.
+    /// The first of these names that is given, with its value. Of equal names the last one counts,
+    /// as in Dapr.
     fn find(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|name| {
-            let (_, value) = self.0.iter().rfind(|(given, _)| given.eq_ignore_ascii_case(name))?;
+            let (_, value) = self
+                .0
+                .iter()
+                .rfind(|(given, _)| given.eq_ignore_ascii_case(name))?;
             Some((*name, value.as_str()))
         })
     }
@@ -407,16 +489,32 @@ impl GivenSettings {
         expected: &'static str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        self.find(names).map(|(name, text)| parse(text).ok_or(Error::Setting { name, expected })).transpose()
+        self.find(names)
+            .map(|(name, text)| parse(text).ok_or(Error::Setting { name, expected }))
+            .transpose()
     }
 
     /// Whether the setting has the second of two words.
-    fn choice(&self, names: &[&'static str], expected: &'static str, words: [&str; 2]) -> Result<Option<bool>, Error> {
-        self.parsed(names, expected, |text| Some(words.iter().position(|word| word.eq_ignore_ascii_case(text))? == 1))
+    fn choice(
+        &self,
+        names: &[&'static str],
+        expected: &'static str,
+        words: [&str; 2],
+    ) -> Result<Option<bool>, Error> {
+        self.parsed(names, expected, |text| {
+            Some(
+                words
+                    .iter()
+                    .position(|word| word.eq_ignore_ascii_case(text))?
+                    == 1,
+            )
+        })
     }
 
     fn topics(&self, name: &'static str) -> BTreeSet<String> {
-        self.find(&[name]).map(|(_, list)| topics(list)).unwrap_or_default()
+        self.find(&[name])
+            .map(|(_, list)| topics(list))
+            .unwrap_or_default()
     }
 
     fn protected_topics(&self, prefix: &str) -> Result<ProtectedTopics, Error> {
@@ -425,15 +523,26 @@ impl GivenSettings {
         let protected = self.topics(PROTECTED).into_iter().map(|topic| {
             let [publishers, subscribers] = [&publishing, &subscribing].map(|lists| {
                 let granted = lists.iter().filter(|(_, list)| list.contains(&topic));
-                granted.map(|(app, _)| app.clone()).collect::<BTreeSet<String>>()
+                granted
+                    .map(|(app, _)| app.clone())
+                    .collect::<BTreeSet<String>>()
             });
-            (format!("{prefix}{topic}"), TopicGrants { publishers, subscribers })
+            (
+                format!("{prefix}{topic}"),
+                TopicGrants {
+                    publishers,
+                    subscribers,
+                },
+            )
         });
         Ok(protected.collect())
     }
 
     /// The lists in `app1=a,b;app2=c`.
-    fn topics_by_app(&self, name: &'static str) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+    fn topics_by_app(
+        &self,
+        name: &'static str,
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
         let text = self.find(&[name]).map_or("", |(_, text)| text);
         let mut lists = BTreeMap::<String, BTreeSet<String>>::new();
         for entry in text.split(';').filter(|entry| !entry.trim().is_empty()) {
@@ -441,15 +550,25 @@ impl GivenSettings {
             let (app, list) = entry
                 .split_once('=')
                 .filter(|(app, list)| !app.contains(',') && !list.contains('='))
-                .ok_or(Error::Setting { name, expected: "a list such as app1=topic1,topic2;app2=topic3" })?;
-            lists.entry(app.trim().to_owned()).or_default().extend(topics(list));
+                .ok_or(Error::Setting {
+                    name,
+                    expected: "a list such as app1=topic1,topic2;app2=topic3",
+                })?;
+            lists
+                .entry(app.trim().to_owned())
+                .or_default()
+                .extend(topics(list));
         }
         Ok(lists)
     }
 }
 
 fn topics(list: &str) -> BTreeSet<String> {
-    list.split(',').map(str::trim).filter(|topic| !topic.is_empty()).map(str::to_owned).collect()
+    list.split(',')
+        .map(str::trim)
+        .filter(|topic| !topic.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
@@ -458,7 +577,10 @@ fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
 
 /// A duration of Go, or a number of milliseconds, as the component for Redis reads it.
 fn duration(text: &str) -> Option<Duration> {
-    text.parse().map(Duration::from_millis).ok().or_else(|| parse_go_duration(text).ok())
+    text.parse()
+        .map(Duration::from_millis)
+        .ok()
+        .or_else(|| parse_go_duration(text).ok())
 }
 
 #[cfg(test)]

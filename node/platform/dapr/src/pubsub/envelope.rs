@@ -1,10 +1,11 @@
-//! Makes the event that the broker stores out of what an app publishes: a CloudEvent in JSON, or the raw bytes.
+//! Makes the event that the broker stores out of what an app publishes: a CloudEvent in JSON, or
+//! the raw bytes.
 //!
-//! JSON of the app stays text, so numbers keep their digits. The broker never reads an envelope: key and expiry are
-//! fields beside it.
+//! JSON of the app stays text, so numbers keep their digits. The broker never reads an envelope:
+//! key and expiry are fields beside it.
 //!
-//! Sources: CloudEvents 1.0, "JSON Event Format"; Dapr's pages "Publishing & subscribing messages with Cloudevents",
-//! "Message Time-to-Live" and "How-To: Enable the transactional outbox pattern".
+//! Sources: CloudEvents 1.0, "JSON Event Format"; Dapr's pages "Publishing & subscribing messages
+//! with Cloudevents", "Message Time-to-Live" and "How-To: Enable the transactional outbox pattern".
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -52,7 +53,8 @@ pub struct OutgoingEvent {
     pub payload: Bytes,
     /// All metadata of the publish.
     pub metadata: EventMetadata,
-    /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in order.
+    /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in
+    /// order.
     pub key: Option<String>,
     /// From this time on, the event is not delivered.
     pub expires_at: Option<Timestamp>,
@@ -88,7 +90,8 @@ pub enum Error {
     /// The metadata asks for something that the broker cannot do.
     #[error(transparent)]
     Rule(#[from] RuleError),
-    /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the parser's.
+    /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the
+    /// parser's.
     #[error("{0}")]
     NoCloudEvent(String),
     /// The envelope has too many fields.
@@ -131,7 +134,8 @@ impl ContentKind {
     }
 }
 
-/// Makes the events of one request. Most fields of their envelopes are the same, and it writes those only once.
+/// Makes the events of one request. Most fields of their envelopes are the same, and it writes
+/// those only once.
 #[derive(Debug)]
 pub struct EventMaker<'a> {
     origin: EventOrigin<'a>,
@@ -152,7 +156,8 @@ struct PayloadChunk {
 }
 
 impl PayloadChunk {
-    /// Queues count only payloads. So the chunks grow with them, and a request holds at most three times as much.
+    /// Queues count only payloads. So the chunks grow with them, and a request holds at most three
+    /// times as much.
     fn copy(&mut self, payload: &[u8]) -> Bytes {
         let chunk = &mut self.room;
         if chunk.capacity() < payload.len() {
@@ -179,13 +184,20 @@ impl EventMaker<'_> {
         mut metadata: EventMetadata,
     ) -> Result<OutgoingEvent, Error> {
         let origin = &self.origin;
-        let terms = origin.rules.of_publish(origin.now, |name| metadata_value(&metadata, name))?;
+        let terms = origin
+            .rules
+            .of_publish(origin.now, |name| metadata_value(&metadata, name))?;
         let expiry = origin.expiry(&metadata, terms.due_at);
         if is_raw(&metadata)? {
             // Without an envelope, only the metadata can carry the trace.
-            for (name, value) in [("traceid", origin.traceparent), ("tracestate", origin.tracestate)] {
+            for (name, value) in [
+                ("traceid", origin.traceparent),
+                ("tracestate", origin.tracestate),
+            ] {
                 if !value.is_empty() {
-                    metadata.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+                    metadata
+                        .entry(name.to_owned())
+                        .or_insert_with(|| value.to_owned());
                 }
             }
             return Ok(outgoing(self.chunk.copy(data), expiry, metadata, terms));
@@ -205,7 +217,12 @@ impl EventMaker<'_> {
         } else {
             fields.write_json(&self.shared, &mut self.json);
         }
-        Ok(outgoing(self.chunk.copy(&self.json), expires_at, metadata, terms))
+        Ok(outgoing(
+            self.chunk.copy(&self.json),
+            expires_at,
+            metadata,
+            terms,
+        ))
     }
 }
 
@@ -223,8 +240,9 @@ impl<'a> EventOrigin<'a> {
         }
     }
 
-    /// The event for one upsert of a state transaction. `id` is a new random UUID, and `metadata` is that of the
-    /// operation: `contentType` describes the value, and each entry but `id` and the data becomes a field.
+    /// The event for one upsert of a state transaction. `id` is a new random UUID, and `metadata`
+    /// is that of the operation: `contentType` describes the value, and each entry but `id` and the
+    /// data becomes a field.
     ///
     /// # Errors
     ///
@@ -237,20 +255,33 @@ impl<'a> EventOrigin<'a> {
     ) -> Result<OutgoingEvent, Error> {
         // This key places the state, so any other name of the order key comes first.
         const OF_STATE: &str = "partitionKey";
-        let mut terms =
-            self.rules.of_publish(self.now, |name| metadata_value(metadata, name).filter(|_| name != OF_STATE))?;
-        terms.key = terms.key.or_else(|| metadata_value(metadata, OF_STATE).map(str::to_owned));
+        let mut terms = self.rules.of_publish(self.now, |name| {
+            metadata_value(metadata, name).filter(|_| name != OF_STATE)
+        })?;
+        terms.key = terms
+            .key
+            .or_else(|| metadata_value(metadata, OF_STATE).map(str::to_owned));
         let content_type = metadata_value(metadata, "contentType").unwrap_or_default();
         let id = format!("outbox-{id}");
         let mut fields = EnvelopeFields::around(&id, value, content_type);
         self.fill(&mut fields);
         let is_field = |name: &str| !matches!(name, "id" | "data" | "data_base64");
         let given = metadata.iter().filter(|(name, _)| is_field(name));
-        fields.set_all(given.map(|(name, value)| (name.into(), value.as_str())).collect());
+        fields.set_all(
+            given
+                .map(|(name, value)| (name.into(), value.as_str()))
+                .collect(),
+        );
         // A time to live in this metadata is that of the state, not of the event.
         let expires_at = self.expiry(&EventMetadata::new(), terms.due_at);
-        let routing = metadata_value(metadata, ROUTING_KEY).map(|key| (ROUTING_KEY.to_owned(), key.to_owned()));
-        Ok(outgoing(fields.to_json(), expires_at, routing.into_iter().collect(), terms))
+        let routing = metadata_value(metadata, ROUTING_KEY)
+            .map(|key| (ROUTING_KEY.to_owned(), key.to_owned()));
+        Ok(outgoing(
+            fields.to_json(),
+            expires_at,
+            routing.into_iter().collect(),
+            terms,
+        ))
     }
 
     /// Adds the fields that the publisher has not given.
@@ -260,10 +291,18 @@ impl<'a> EventOrigin<'a> {
         if !fields.has("traceid") {
             // CloudEvents knows only `traceparent`. An app that sets it continues its own trace.
             let own = fields.text("traceparent");
-            let of_request = if self.traceparent.is_empty() { NO_TRACE } else { self.traceparent };
+            let of_request = if self.traceparent.is_empty() {
+                NO_TRACE
+            } else {
+                self.traceparent
+            };
             fields.set_trace(own.map_or(Cow::from(of_request), Cow::from));
         }
-        let source = if self.app_id.is_empty() { "Dapr" } else { self.app_id };
+        let source = if self.app_id.is_empty() {
+            "Dapr"
+        } else {
+            self.app_id
+        };
         for (name, value) in [
             ("source", Cow::from(source)),
             ("type", DEFAULT_TYPE.into()),
@@ -280,7 +319,12 @@ impl<'a> EventOrigin<'a> {
     /// The end of the time to live, which begins when the event is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
         let span = time_to_live(metadata).or(self.rules.default_ttl)?;
-        Some(due_at.unwrap_or(self.now).max(self.now).saturating_add(span.min(MAX_TIME_TO_LIVE)))
+        Some(
+            due_at
+                .unwrap_or(self.now)
+                .max(self.now)
+                .saturating_add(span.min(MAX_TIME_TO_LIVE)),
+        )
     }
 }
 
@@ -299,7 +343,9 @@ pub fn is_raw(metadata: &EventMetadata) -> Result<bool, Error> {
 
 /// The value of an entry, unless it is empty. Capital letters in its name do not matter.
 pub fn metadata_value<'a>(metadata: &'a EventMetadata, name: &str) -> Option<&'a str> {
-    let found = metadata.iter().find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
+    let found = metadata
+        .iter()
+        .find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
     found.map(|(_, value)| value.as_str())
 }
 
@@ -314,8 +360,13 @@ fn overridden<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
 
 /// Whole seconds, or a duration of Go. As in Dapr, other values are ignored.
 fn time_to_live(metadata: &EventMetadata) -> Option<Duration> {
-    let text = metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
-    let span = text.parse().map(Duration::from_secs).ok().or_else(|| parse_go_duration(text).ok())?;
+    let text =
+        metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
+    let span = text
+        .parse()
+        .map(Duration::from_secs)
+        .ok()
+        .or_else(|| parse_go_duration(text).ok())?;
     (!span.is_zero()).then_some(span)
 }
 
@@ -325,22 +376,37 @@ fn outgoing(
     metadata: EventMetadata,
     terms: PublishTerms,
 ) -> OutgoingEvent {
-    OutgoingEvent { payload, key: terms.key, metadata, expires_at, due_at: terms.due_at }
+    OutgoingEvent {
+        payload,
+        key: terms.key,
+        metadata,
+        expires_at,
+        due_at: terms.due_at,
+    }
 }
 
 /// RFC 3339 in UTC, in whole seconds.
 fn time_text(at: Timestamp) -> String {
-    DateTime::from_timestamp_micros(at.as_micros()).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
+    DateTime::from_timestamp_micros(at.as_micros())
+        .unwrap_or_default()
+        .to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
 fn read_time(text: &str) -> Option<Timestamp> {
-    DateTime::parse_from_rfc3339(text).ok().map(|time| Timestamp::from_micros(time.timestamp_micros()))
+    DateTime::parse_from_rfc3339(text)
+        .ok()
+        .map(|time| Timestamp::from_micros(time.timestamp_micros()))
 }
 
 /// The JSON text of each field of an envelope that may have `most` of them.
-pub(crate) fn read_fields(envelope: &[u8], most: u64) -> Result<BTreeMap<String, &RawValue>, Error> {
+pub(crate) fn read_fields(
+    envelope: &[u8],
+    most: u64,
+) -> Result<BTreeMap<String, &RawValue>, Error> {
     let mut json = serde_json::Deserializer::from_slice(envelope);
-    let fields = json.deserialize_map(LimitedFields(most)).and_then(|fields| json.end().map(|()| fields));
+    let fields = json
+        .deserialize_map(LimitedFields(most))
+        .and_then(|fields| json.end().map(|()| fields));
     let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
     OverBudget::at_most(fields.len() as u64, most, "fields in its CloudEvent")?;
     Ok(fields)
@@ -367,7 +433,8 @@ impl<'de> Visitor<'de> for LimitedFields {
     }
 }
 
-/// The fields of an envelope, each name once. They borrow their texts, which are copied only into the JSON.
+/// The fields of an envelope, each name once. They borrow their texts, which are copied only into
+/// the JSON.
 #[derive(Debug)]
 pub(crate) struct EnvelopeFields<'a>(Vec<(Cow<'a, str>, FieldValue<'a>)>);
 
@@ -390,10 +457,19 @@ impl<'a> EnvelopeFields<'a> {
     fn around(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
         let mut fields = Self::default();
         fields.set("id", id);
-        fields.set("datacontenttype", if content_type.is_empty() { "text/plain" } else { content_type });
+        fields.set(
+            "datacontenttype",
+            if content_type.is_empty() {
+                "text/plain"
+            } else {
+                content_type
+            },
+        );
         let kind = ContentKind::of(content_type);
         match std::str::from_utf8(data) {
-            Ok(text) if kind == ContentKind::Json && serde_json::from_str::<&RawValue>(text).is_ok() => {
+            Ok(text)
+                if kind == ContentKind::Json && serde_json::from_str::<&RawValue>(text).is_ok() =>
+            {
                 fields.put("data", FieldValue::Json(compact(text)));
             }
             Ok(text) if kind != ContentKind::Binary => fields.set("data", text),
@@ -406,22 +482,41 @@ impl<'a> EnvelopeFields<'a> {
     /// The fields of the app's own envelope.
     fn of_app(data: &'a [u8]) -> Result<Self, Error> {
         let given = read_fields(data, MAX_FIELDS)?;
-        Ok(Self(given.into_iter().map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get())))).collect()))
+        Ok(Self(
+            given
+                .into_iter()
+                .map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get()))))
+                .collect(),
+        ))
     }
 
-    /// When the event expires: at the end of its time to live, or else by the field of the app's own envelope.
+    /// When the event expires: at the end of its time to live, or else by the field of the app's
+    /// own envelope.
     fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
-        let Some(at) = expiry else { return read_time(&self.text("expiration")?) };
+        let Some(at) = expiry else {
+            return read_time(&self.text("expiration")?);
+        };
         self.set("expiration", time_text(at));
         Some(at)
     }
 
-    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is one.
+    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is
+    /// one.
     fn set_overrides(&mut self, metadata: &'a EventMetadata) -> bool {
         let mut has_any = false;
         // `traceparent` comes after `traceid`, so it wins.
-        for name in ["id", "source", "type", "subject", "traceid", "traceparent", "tracestate"] {
-            let Some(value) = overridden(metadata, name) else { continue };
+        for name in [
+            "id",
+            "source",
+            "type",
+            "subject",
+            "traceid",
+            "traceparent",
+            "tracestate",
+        ] {
+            let Some(value) = overridden(metadata, name) else {
+                continue;
+            };
             has_any = true;
             if matches!(name, "traceid" | "traceparent") {
                 self.set_trace(value);
@@ -436,10 +531,15 @@ impl<'a> EnvelopeFields<'a> {
         self.put(name, FieldValue::Text(text.into()));
     }
 
-    /// Sets fields whose names a client has chosen. They may be many, so this does not search for each one.
+    /// Sets fields whose names a client has chosen. They may be many, so this does not search for
+    /// each one.
     pub fn set_all(&mut self, texts: BTreeMap<Cow<'a, str>, &'a str>) {
         self.0.retain(|(name, _)| !texts.contains_key(name));
-        self.0.extend(texts.into_iter().map(|(name, text)| (name, FieldValue::Text(text.into()))));
+        self.0.extend(
+            texts
+                .into_iter()
+                .map(|(name, text)| (name, FieldValue::Text(text.into()))),
+        );
     }
 
     pub fn set_bytes(&mut self, data: &[u8]) {
@@ -458,7 +558,8 @@ impl<'a> EnvelopeFields<'a> {
         out.into()
     }
 
-    /// Replaces `out` by one object with these fields, and then the members of the compact object `other`.
+    /// Replaces `out` by one object with these fields, and then the members of the compact object
+    /// `other`.
     fn write_json(&self, other: &[u8], out: &mut Vec<u8>) {
         let size = |(name, value): &(Cow<'_, str>, FieldValue<'_>)| match value {
             FieldValue::Text(text) => name.len() + text.len() + 6,
@@ -492,11 +593,14 @@ impl<'a> EnvelopeFields<'a> {
     }
 
     fn get(&self, name: &str) -> Option<&FieldValue<'a>> {
-        self.0.iter().find_map(|(known, value)| (known == name).then_some(value))
+        self.0
+            .iter()
+            .find_map(|(known, value)| (known == name).then_some(value))
     }
 
     fn has(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))
+        self.get(name)
+            .is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))
     }
 
     /// A field, if it is a string and not empty.
@@ -511,7 +615,9 @@ impl<'a> EnvelopeFields<'a> {
 
 fn write_string(text: &str, out: &mut Vec<u8>) {
     // Few texts need an escape. Without an early end, the compiler checks many bytes at once.
-    if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
+    if text.bytes().fold(false, |found, byte| {
+        found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
+    }) {
         return serde_json::to_writer(out, text).expect("a vector takes every write");
     }
     out.push(b'"');

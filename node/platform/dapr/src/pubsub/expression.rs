@@ -1,11 +1,13 @@
-//! An expression of the Common Expression Language (CEL) over one variable, `event`: the envelope as a map.
+//! An expression of the Common Expression Language (CEL) over one variable, `event`: the envelope
+//! as a map.
 //!
-//! The app writes the expression, but any publisher chooses the event, and the library has no limit of its own. So the
-//! cost for an event is estimated from above before the expression runs, as cel-go's cost estimator does it. The
-//! [`WorkBudget`] of the event pays for it, and for parsing the event. All rules of a subscription share that budget.
+//! The app writes the expression, but any publisher chooses the event, and the library has no limit
+//! of its own. So the cost for an event is estimated from above before the expression runs, as
+//! cel-go's cost estimator does it. The [`WorkBudget`] of the event pays for it, and for parsing
+//! the event. All rules of a subscription share that budget.
 //!
-//! Only the fields of the envelope that the expression names are parsed. As in Dapr, a JSON number is a `double`. It
-//! can be compared with an `int`.
+//! Only the fields of the envelope that the expression names are parsed. As in Dapr, a JSON number
+//! is a `double`. It can be compared with an `int`.
 //!
 //! Source: the language definition in the repository google/cel-spec.
 
@@ -14,7 +16,9 @@ use std::sync::{Arc, LazyLock};
 
 use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, operators};
-use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString, CelUInt};
+use cel::common::types::{
+    CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString, CelUInt,
+};
 use cel::common::value::Val;
 use cel::parser::Parser;
 use cel::{Context, Env, ExecutionError, IdedExpr};
@@ -23,7 +27,8 @@ use serde_json::{Map, Value};
 use crate::pubsub::pattern::{CelPattern, MAX_PATTERN_BYTES};
 use crate::pubsub::received::ReceivedEvent;
 
-/// The budget for reading one event and finding its route or its actor. The steps take about a second at most.
+/// The budget for reading one event and finding its route or its actor. The steps take about a
+/// second at most.
 pub const EVENT_STEPS: u64 = 1 << 27;
 
 const VARIABLE: &str = "event";
@@ -37,17 +42,45 @@ const PARSING_STEPS: u64 = 2 << 10;
 const STEP: u64 = 32;
 /// A value of the interpreter needs at most so many times its size in memory.
 const OVERHEAD: u64 = 3;
-/// Replaces `matches`, for which the library compiles the pattern at each use. No expression can name it.
+/// Replaces `matches`, for which the library compiles the pattern at each use. No expression can
+/// name it.
 const MATCHES: &str = "@matches";
 /// A `double` holds whole numbers exactly up to here.
 const MAX_EXACT: u64 = 1 << 53;
 
-const TYPES: [&str; 10] = ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
+const TYPES: [&str; 10] = [
+    "bool",
+    "bytes",
+    "double",
+    "int",
+    "list",
+    "map",
+    "null_type",
+    "string",
+    "type",
+    "uint",
+];
 /// The functions whose result is as small as a number.
-const SMALL_FUNCTIONS: [&str; 9] =
-    ["bool", "contains", "double", "endsWith", "int", "size", "startsWith", "type", "uint"];
+const SMALL_FUNCTIONS: [&str; 9] = [
+    "bool",
+    "contains",
+    "double",
+    "endsWith",
+    "int",
+    "size",
+    "startsWith",
+    "type",
+    "uint",
+];
 /// The functions and operators whose result is as large as their arguments.
-const LARGE_FUNCTIONS: [&str; 6] = ["bytes", "dyn", "string", operators::ADD, operators::CONDITIONAL, operators::INDEX];
+const LARGE_FUNCTIONS: [&str; 6] = [
+    "bytes",
+    "dyn",
+    "string",
+    operators::ADD,
+    operators::CONDITIONAL,
+    operators::INDEX,
+];
 
 /// The standard functions. They have no state.
 static FUNCTIONS: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
@@ -63,7 +96,8 @@ pub struct EventExpression {
     patterns: Arc<[CelPattern]>,
 }
 
-/// One event as its expressions see it. Each field is parsed once, when the first expression needs it.
+/// One event as its expressions see it. Each field is parsed once, when the first expression needs
+/// it.
 pub struct EventScope<'a> {
     event: &'a ReceivedEvent,
     budget: &'a WorkBudget,
@@ -74,8 +108,8 @@ pub struct EventScope<'a> {
     memory: Vec<WorkMemory>,
 }
 
-/// Why an expression does not compile, or has no result for an event. The text follows the expression in a sentence,
-/// and has no value of the event.
+/// Why an expression does not compile, or has no result for an event. The text follows the
+/// expression in a sentence, and has no value of the event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The text is not CEL, is too long or too deep, or has an unknown name.
@@ -114,14 +148,29 @@ impl EventExpression {
             return Err(Error::Invalid(format!("it has more than {MAX_TEXT} bytes")));
         }
         budget.spend(text.len() as u64 * PARSING_STEPS)?;
-        let mut tree = Parser::new().max_recursion_depth(MAX_DEPTH).parse(text).map_err(|found| {
-            Error::Invalid(found.errors.into_iter().next().map(|first| first.msg).unwrap_or_default())
-        })?;
+        let mut tree = Parser::new()
+            .max_recursion_depth(MAX_DEPTH)
+            .parse(text)
+            .map_err(|found| {
+                Error::Invalid(
+                    found
+                        .errors
+                        .into_iter()
+                        .next()
+                        .map(|first| first.msg)
+                        .unwrap_or_default(),
+                )
+            })?;
         let mut patterns = Vec::new();
         compile_patterns(&mut tree, &mut patterns, budget)?;
         let mut fields = Some(BTreeSet::new());
         check(&tree, &[], &mut fields).map_err(Error::Invalid)?;
-        Ok(Self { text: text.to_owned(), tree: Arc::new(tree), fields, patterns: patterns.into() })
+        Ok(Self {
+            text: text.to_owned(),
+            tree: Arc::new(tree),
+            fields,
+            patterns: patterns.into(),
+        })
     }
 
     /// The expression as it was written.
@@ -135,7 +184,9 @@ impl EventExpression {
     ///
     /// The expression fails for this event, or its result is no boolean.
     pub fn is_true(&self, event: &mut EventScope<'_>) -> Result<bool, Error> {
-        let cel::Value::Bool(result) = self.run(event)? else { return Err(Error::OtherType("a boolean")) };
+        let cel::Value::Bool(result) = self.run(event)? else {
+            return Err(Error::OtherType("a boolean"));
+        };
         Ok(result)
     }
 
@@ -150,7 +201,9 @@ impl EventExpression {
             cel::Value::Int(number) => Some(number.to_string()),
             cel::Value::UInt(number) => Some(number.to_string()),
             // A larger one has lost digits, so two numbers could give the same text.
-            cel::Value::Float(number) => (number.abs() <= MAX_EXACT as f64).then(|| number.to_string()),
+            cel::Value::Float(number) => {
+                (number.abs() <= MAX_EXACT as f64).then(|| number.to_string())
+            }
             cel::Value::List(_)
             | cel::Value::Map(_)
             | cel::Value::Function(..)
@@ -166,10 +219,21 @@ impl EventExpression {
     fn run(&self, event: &mut EventScope<'_>) -> Result<cel::Value, Error> {
         let budget = event.budget;
         let (parsed, context) = event.with_fields(self.fields.as_ref())?;
-        let mut estimate = CostEstimate { event: parsed, budget, variables: Vec::new(), work: 0, made: 0 };
+        let mut estimate = CostEstimate {
+            event: parsed,
+            budget,
+            variables: Vec::new(),
+            work: 0,
+            made: 0,
+        };
         let result = estimate.visit(&self.tree);
         budget.spend(estimate.work)?;
-        let _memory = budget.hold(estimate.made.saturating_mul(OVERHEAD).saturating_add(result.size))?;
+        let _memory = budget.hold(
+            estimate
+                .made
+                .saturating_mul(OVERHEAD)
+                .saturating_add(result.size),
+        )?;
         if !self.patterns.is_empty() {
             let patterns = self.patterns.clone();
             let budget = budget.clone();
@@ -178,23 +242,37 @@ impl EventExpression {
                 let cel::Value::String(text) = text else {
                     return Err(ExecutionError::function_error(MATCHES, "no string"));
                 };
-                Ok(patterns[index as usize].is_match(&text, &budget).unwrap_or(false))
+                Ok(patterns[index as usize]
+                    .is_match(&text, &budget)
+                    .unwrap_or(false))
             };
-            context.add_function(MATCHES, matches).map_err(|_| Error::Failed)?;
+            context
+                .add_function(MATCHES, matches)
+                .map_err(|_| Error::Failed)?;
         }
         let result = context.resolve(&self.tree);
         budget.check()?;
         // The library's texts quote values of the event.
-        result.map_err(
-            |error| if matches!(error, ExecutionError::NoSuchKey(_)) { Error::NoSuchField } else { Error::Failed },
-        )
+        result.map_err(|error| {
+            if matches!(error, ExecutionError::NoSuchKey(_)) {
+                Error::NoSuchField
+            } else {
+                Error::Failed
+            }
+        })
     }
 }
 
 impl<'a> EventScope<'a> {
     /// `budget` pays for all expressions that run in this scope.
     pub fn new(event: &'a ReceivedEvent, budget: &'a WorkBudget) -> Self {
-        Self { event, budget, parsed: Value::Object(Map::new()), context: None, memory: Vec::new() }
+        Self {
+            event,
+            budget,
+            parsed: Value::Object(Map::new()),
+            context: None,
+            memory: Vec::new(),
+        }
     }
 
     /// Parses these fields, or all.
@@ -207,7 +285,8 @@ impl<'a> EventScope<'a> {
             if names.is_none_or(|names| names.contains(name)) && self.parsed.get(name).is_none() {
                 self.memory.push(self.budget.hold_json(json)?);
                 let value = serde_json::from_slice(json).map_err(|_| Error::Failed)?;
-                self.memory.push(self.budget.hold(ValueExtent::of(&value).size * OVERHEAD)?);
+                self.memory
+                    .push(self.budget.hold(ValueExtent::of(&value).size * OVERHEAD)?);
                 self.parsed[name] = value;
                 self.context = None;
             }
@@ -235,52 +314,93 @@ fn converted(value: &Value) -> Box<dyn Val> {
             (_, _) => Box::new(CelDouble::from(number.as_f64().unwrap_or_default())),
         },
         Value::String(text) => Box::new(CelString::from(text.clone())),
-        Value::Array(items) => Box::new(CelList::from(items.iter().map(converted).collect::<Vec<_>>())),
+        Value::Array(items) => Box::new(CelList::from(
+            items.iter().map(converted).collect::<Vec<_>>(),
+        )),
         Value::Object(members) => {
-            let members = members.iter().map(|(name, value)| (CelMapKey::from(name.clone()), converted(value)));
+            let members = members
+                .iter()
+                .map(|(name, value)| (CelMapKey::from(name.clone()), converted(value)));
             Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
         }
     }
 }
 
-fn compile_patterns(node: &mut IdedExpr, patterns: &mut Vec<CelPattern>, budget: &WorkBudget) -> Result<(), Error> {
+fn compile_patterns(
+    node: &mut IdedExpr,
+    patterns: &mut Vec<CelPattern>,
+    budget: &WorkBudget,
+) -> Result<(), Error> {
     let mut below = |node: &mut IdedExpr| compile_patterns(node, patterns, budget);
     match &mut node.expr {
         Expr::Call(call) => {
-            call.target.as_deref_mut().into_iter().chain(&mut call.args).try_for_each(below)?;
-            if call.func_name == "matches" { compile_pattern(call, patterns, budget) } else { Ok(()) }
+            call.target
+                .as_deref_mut()
+                .into_iter()
+                .chain(&mut call.args)
+                .try_for_each(below)?;
+            if call.func_name == "matches" {
+                compile_pattern(call, patterns, budget)
+            } else {
+                Ok(())
+            }
         }
-        Expr::Comprehension(each) => below(&mut each.iter_range).and_then(|()| below(&mut each.loop_step)),
+        Expr::Comprehension(each) => {
+            below(&mut each.iter_range).and_then(|()| below(&mut each.loop_step))
+        }
         Expr::Select(select) => below(&mut select.operand),
         Expr::List(list) => list.elements.iter_mut().try_for_each(below),
-        Expr::Map(map) => map.entries.iter_mut().try_for_each(|entry| match &mut entry.expr {
-            EntryExpr::MapEntry(pair) => below(&mut pair.key).and_then(|()| below(&mut pair.value)),
-            EntryExpr::StructField(_) => Ok(()),
-        }),
+        Expr::Map(map) => map
+            .entries
+            .iter_mut()
+            .try_for_each(|entry| match &mut entry.expr {
+                EntryExpr::MapEntry(pair) => {
+                    below(&mut pair.key).and_then(|()| below(&mut pair.value))
+                }
+                EntryExpr::StructField(_) => Ok(()),
+            }),
         Expr::Ident(_) | Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => Ok(()),
     }
 }
 
 /// Turns a call of `matches` into one of [`MATCHES`].
-fn compile_pattern(call: &mut CallExpr, patterns: &mut Vec<CelPattern>, budget: &WorkBudget) -> Result<(), Error> {
+fn compile_pattern(
+    call: &mut CallExpr,
+    patterns: &mut Vec<CelPattern>,
+    budget: &WorkBudget,
+) -> Result<(), Error> {
     if let Some(text) = call.target.take() {
         call.args.insert(0, *text);
     }
     // Otherwise a publisher could choose the pattern.
-    let [_, IdedExpr { expr: Expr::Literal(LiteralValue::String(pattern)), .. }] = &call.args[..] else {
-        return Err(Error::Invalid("the pattern of matches must be a string in quotes".to_owned()));
+    let [
+        _,
+        IdedExpr {
+            expr: Expr::Literal(LiteralValue::String(pattern)),
+            ..
+        },
+    ] = &call.args[..]
+    else {
+        return Err(Error::Invalid(
+            "the pattern of matches must be a string in quotes".to_owned(),
+        ));
     };
     let room = MAX_PATTERN_BYTES - patterns.iter().map(|pattern| pattern.size).sum::<usize>();
-    let pattern = CelPattern::compile(pattern.inner(), room, budget).map_err(|why| Error::Invalid(why.to_string()))?;
+    let pattern = CelPattern::compile(pattern.inner(), room, budget)
+        .map_err(|why| Error::Invalid(why.to_string()))?;
     call.func_name = MATCHES.to_owned();
     call.args[1].expr = Expr::Literal(LiteralValue::UInt(CelUInt::from(patterns.len() as u64)));
     patterns.push(pattern);
     Ok(())
 }
 
-/// Refuses unknown names, and collects the `fields` of the envelope that are used. `variables` are those of the loops
-/// around the node.
-fn check(node: &IdedExpr, variables: &[&str], fields: &mut Option<BTreeSet<String>>) -> Result<(), String> {
+/// Refuses unknown names, and collects the `fields` of the envelope that are used. `variables` are
+/// those of the loops around the node.
+fn check(
+    node: &IdedExpr,
+    variables: &[&str],
+    fields: &mut Option<BTreeSet<String>>,
+) -> Result<(), String> {
     match &node.expr {
         Expr::Select(select) if is_event(&select.operand) => {
             if let Some(fields) = fields {
@@ -289,27 +409,40 @@ fn check(node: &IdedExpr, variables: &[&str], fields: &mut Option<BTreeSet<Strin
             return Ok(());
         }
         Expr::Ident(name) if name == VARIABLE => *fields = None,
-        Expr::Ident(name) if variables.contains(&name.as_str()) || TYPES.contains(&name.as_str()) => {}
-        Expr::Ident(name) => return Err(format!("{name} is not known; the variable is {VARIABLE}")),
+        Expr::Ident(name)
+            if variables.contains(&name.as_str()) || TYPES.contains(&name.as_str()) => {}
+        Expr::Ident(name) => {
+            return Err(format!("{name} is not known; the variable is {VARIABLE}"));
+        }
         Expr::Call(call) => check_call(call)?,
         Expr::Comprehension(each) => {
             if each.iter_var == VARIABLE {
-                return Err(format!("the variable of a loop cannot have the name {VARIABLE}"));
+                return Err(format!(
+                    "the variable of a loop cannot have the name {VARIABLE}"
+                ));
             }
             check(&each.iter_range, variables, fields)?;
-            let inner = [variables, &[each.iter_var.as_str(), each.accu_var.as_str()][..]].concat();
+            let inner = [
+                variables,
+                &[each.iter_var.as_str(), each.accu_var.as_str()][..],
+            ]
+            .concat();
             return check(&each.loop_step, &inner, fields);
         }
         Expr::Struct(_) | Expr::Unspecified => return Err("messages are not supported".to_owned()),
         Expr::Select(_) | Expr::List(_) | Expr::Map(_) | Expr::Literal(_) => {}
     }
-    operands(node).into_iter().try_for_each(|operand| check(operand, variables, fields))
+    operands(node)
+        .into_iter()
+        .try_for_each(|operand| check(operand, variables, fields))
 }
 
 fn check_call(call: &CallExpr) -> Result<(), String> {
     let name = call.func_name.as_str();
     // The library reads `.name` as `name`.
-    let is_operator = !name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.'));
+    let is_operator = !name
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.'));
     if !is_operator && !SMALL_FUNCTIONS.contains(&name) && !LARGE_FUNCTIONS.contains(&name) {
         return Err(format!("the function {name} is not supported"));
     }
@@ -323,7 +456,12 @@ fn is_event(node: &IdedExpr) -> bool {
 /// The nodes directly below one that is no loop.
 fn operands(node: &IdedExpr) -> Vec<&IdedExpr> {
     match &node.expr {
-        Expr::Call(call) => call.target.as_deref().into_iter().chain(&call.args).collect(),
+        Expr::Call(call) => call
+            .target
+            .as_deref()
+            .into_iter()
+            .chain(&call.args)
+            .collect(),
         Expr::Select(select) => vec![&*select.operand],
         Expr::List(list) => list.elements.iter().collect(),
         Expr::Map(map) => {
@@ -333,7 +471,11 @@ fn operands(node: &IdedExpr) -> Vec<&IdedExpr> {
             });
             pairs.flatten().collect()
         }
-        Expr::Comprehension(_) | Expr::Ident(_) | Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => Vec::new(),
+        Expr::Comprehension(_)
+        | Expr::Ident(_)
+        | Expr::Literal(_)
+        | Expr::Struct(_)
+        | Expr::Unspecified => Vec::new(),
     }
 }
 
@@ -347,36 +489,53 @@ struct ValueExtent {
 }
 
 impl ValueExtent {
-    const SMALL: Self = Self { size: STEP, items: 0 };
+    const SMALL: Self = Self {
+        size: STEP,
+        items: 0,
+    };
 
     fn of(value: &Value) -> Self {
         match value {
             Value::Null | Value::Bool(_) | Value::Number(_) => Self::SMALL,
             Value::String(text) => Self::text(text.len()),
             Value::Array(items) => Self::collection(items.iter().map(Self::of)),
-            Value::Object(members) => {
-                Self::collection(members.iter().map(|(name, value)| Self::of(value).and(Self::text(name.len()))))
-            }
+            Value::Object(members) => Self::collection(
+                members
+                    .iter()
+                    .map(|(name, value)| Self::of(value).and(Self::text(name.len()))),
+            ),
         }
     }
 
     fn text(bytes: usize) -> Self {
-        Self { size: STEP + bytes as u64, items: 0 }
+        Self {
+            size: STEP + bytes as u64,
+            items: 0,
+        }
     }
 
     fn collection(parts: impl ExactSizeIterator<Item = Self>) -> Self {
-        let empty = Self { size: STEP, items: parts.len() as u64 };
-        parts.fold(empty, |all, part| Self { items: all.items.max(part.items), ..all.and(part) })
+        let empty = Self {
+            size: STEP,
+            items: parts.len() as u64,
+        };
+        parts.fold(empty, |all, part| Self {
+            items: all.items.max(part.items),
+            ..all.and(part)
+        })
     }
 
     /// Two values, or their concatenation.
     fn and(self, other: Self) -> Self {
-        Self { size: self.size.saturating_add(other.size), items: self.items.saturating_add(other.items) }
+        Self {
+            size: self.size.saturating_add(other.size),
+            items: self.items.saturating_add(other.items),
+        }
     }
 }
 
-/// Adds up the work of an expression for one event. A part of a value counts as much as the whole value, unless a
-/// fixed path leads to it.
+/// Adds up the work of an expression for one event. A part of a value counts as much as the whole
+/// value, unless a fixed path leads to it.
 struct CostEstimate<'a> {
     event: &'a Value,
     /// Pays for the estimate itself.
@@ -396,11 +555,16 @@ impl<'a> CostEstimate<'a> {
             return self.measure(value);
         }
         match &node.expr {
-            Expr::Select(select) if select.test && self.at_path(&select.operand).is_some() => ValueExtent::SMALL,
+            Expr::Select(select) if select.test && self.at_path(&select.operand).is_some() => {
+                ValueExtent::SMALL
+            }
             Expr::Select(select) => self.visit(&select.operand),
             // The result that a loop has gathered so far is not copied, so it counts as nothing.
             Expr::Ident(name) => {
-                let found = self.variables.iter().rfind(|(known, _)| *known == name.as_str());
+                let found = self
+                    .variables
+                    .iter()
+                    .rfind(|(known, _)| *known == name.as_str());
                 found.map(|(_, extent)| *extent).unwrap_or_default()
             }
             Expr::Literal(LiteralValue::String(text)) => ValueExtent::text(text.inner().len()),
@@ -411,15 +575,23 @@ impl<'a> CostEstimate<'a> {
                 self.make(ValueExtent::collection(parts.into_iter()))
             }
             Expr::Call(call) => {
-                let all = self.read_operands(node).into_iter().fold(ValueExtent::SMALL, ValueExtent::and);
-                if LARGE_FUNCTIONS.contains(&call.func_name.as_str()) { self.make(all) } else { ValueExtent::SMALL }
+                let all = self
+                    .read_operands(node)
+                    .into_iter()
+                    .fold(ValueExtent::SMALL, ValueExtent::and);
+                if LARGE_FUNCTIONS.contains(&call.func_name.as_str()) {
+                    self.make(all)
+                } else {
+                    ValueExtent::SMALL
+                }
             }
             Expr::Comprehension(each) => self.visit_loop(each),
         }
     }
 
-    /// The part of the event that a node such as `event.data.items[0]` names, or `null` if the event lacks it. It also
-    /// adds the work for the names on the way, which the interpreter copies.
+    /// The part of the event that a node such as `event.data.items[0]` names, or `null` if the
+    /// event lacks it. It also adds the work for the names on the way, which the interpreter
+    /// copies.
     fn at_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
         match &node.expr {
             Expr::Ident(name) => {
@@ -428,17 +600,30 @@ impl<'a> CostEstimate<'a> {
             }
             Expr::Select(select) => {
                 self.spend(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
-                self.at_path(&select.operand).filter(|_| !select.test).map(|object| &object[&select.field])
+                self.at_path(&select.operand)
+                    .filter(|_| !select.test)
+                    .map(|object| &object[&select.field])
             }
             Expr::Call(call) if call.func_name == operators::INDEX => {
-                let [parent, IdedExpr { expr: Expr::Literal(index), .. }] = &call.args[..] else { return None };
+                let [
+                    parent,
+                    IdedExpr {
+                        expr: Expr::Literal(index),
+                        ..
+                    },
+                ] = &call.args[..]
+                else {
+                    return None;
+                };
                 let parent = self.at_path(parent)?;
                 self.spend(STEP);
                 if let LiteralValue::String(name) = index {
                     self.spend(name.inner().len() as u64);
                     return Some(&parent[name.inner()]);
                 }
-                let LiteralValue::Int(at) = index else { return None };
+                let LiteralValue::Int(at) = index else {
+                    return None;
+                };
                 Some(&parent[usize::try_from(*at.inner()).ok()?])
             }
             Expr::Call(_)
@@ -453,28 +638,52 @@ impl<'a> CostEstimate<'a> {
 
     /// The result has no meaning once the budget has ended. The budget keeps that error.
     fn measure(&self, value: &Value) -> ValueExtent {
-        let extent = if self.budget.check().is_ok() { ValueExtent::of(value) } else { ValueExtent::SMALL };
+        let extent = if self.budget.check().is_ok() {
+            ValueExtent::of(value)
+        } else {
+            ValueExtent::SMALL
+        };
         let _ = self.budget.spend(extent.size / 8);
         extent
     }
 
-    /// The work of a round grows in proportion to the size of its item. So all rounds together cost no more than as
-    /// many rounds with an item of the mean size.
+    /// The work of a round grows in proportion to the size of its item. So all rounds together cost
+    /// no more than as many rounds with an item of the mean size.
     fn visit_loop(&mut self, each: &'a ComprehensionExpr) -> ValueExtent {
         let range = self.visit(&each.iter_range);
         let rounds = range.items.max(1);
         let before = std::mem::take(&mut self.work);
         let made_before = std::mem::take(&mut self.made);
-        self.variables.push((each.iter_var.as_str(), ValueExtent { size: range.size.div_ceil(rounds), ..range }));
+        self.variables.push((
+            each.iter_var.as_str(),
+            ValueExtent {
+                size: range.size.div_ceil(rounds),
+                ..range
+            },
+        ));
         let step = self.visit(&each.loop_step);
         self.variables.pop();
-        self.work = self.work.saturating_mul(rounds).saturating_add(before).saturating_add(range.size);
-        self.made = self.made.saturating_mul(rounds).saturating_add(made_before).saturating_add(range.size);
-        ValueExtent { size: step.size.saturating_mul(rounds), items: step.items.max(rounds) }
+        self.work = self
+            .work
+            .saturating_mul(rounds)
+            .saturating_add(before)
+            .saturating_add(range.size);
+        self.made = self
+            .made
+            .saturating_mul(rounds)
+            .saturating_add(made_before)
+            .saturating_add(range.size);
+        ValueExtent {
+            size: step.size.saturating_mul(rounds),
+            items: step.items.max(rounds),
+        }
     }
 
     fn read_operands(&mut self, node: &'a IdedExpr) -> Vec<ValueExtent> {
-        let extents: Vec<_> = operands(node).into_iter().map(|operand| self.visit(operand)).collect();
+        let extents: Vec<_> = operands(node)
+            .into_iter()
+            .map(|operand| self.visit(operand))
+            .collect();
         for extent in &extents {
             self.spend(extent.size);
         }

@@ -1,11 +1,13 @@
 //! Where a new consumer group begins, and whether it ends with its node.
 //!
-//! The user's offset counts first. Without one, an ephemeral group begins now, the first durable group of a topic gets
-//! everything, and a later one begins where the named broker would let it. The log orders the registrations, so all
-//! shards agree on the first group, also for a subscription with a wildcard.
+//! The user's offset counts first. Without one, an ephemeral group begins now, the first durable
+//! group of a topic gets everything, and a later one begins where the named broker would let it.
+//! The log orders the registrations, so all shards agree on the first group, also for a
+//! subscription with a wildcard.
 //!
-//! Source: Dapr's components. That of Redis creates a group at the id 0, and that of `JetStream` delivers all by
-//! default. Kafka's begins at the newest offset. The others give a group a new queue, which is empty.
+//! Source: Dapr's components. That of Redis creates a group at the id 0, and that of `JetStream`
+//! delivers all by default. Kafka's begins at the newest offset. The others give a group a new
+//! queue, which is empty.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +35,10 @@ impl GroupStart {
     pub fn usual(broker: BrokerKind, is_ephemeral: bool) -> Self {
         if is_ephemeral {
             Self::Now
-        } else if matches!(broker, BrokerKind::BuiltIn | BrokerKind::Redis | BrokerKind::JetStream) {
+        } else if matches!(
+            broker,
+            BrokerKind::BuiltIn | BrokerKind::Redis | BrokerKind::JetStream
+        ) {
             Self::Oldest
         } else {
             Self::NowUnlessFirst

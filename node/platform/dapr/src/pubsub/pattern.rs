@@ -1,12 +1,13 @@
-//! The regular expression of CEL's `matches`. It is compiled once, and each use pays for its worst case: the length of
-//! the text times the states of the automaton.
+//! The regular expression of CEL's `matches`. It is compiled once, and each use pays for its worst
+//! case: the length of the text times the states of the automaton.
 //!
 //! Source: "Syntax" in the wiki of RE2, to which CEL's language definition refers.
 
 use callboard_util::work::{OverBudget, WorkBudget};
 use regex::{Regex, RegexBuilder};
 
-/// The library does not tell the size of an automaton. So its limit begins here, in bytes, and doubles until it fits.
+/// The library does not tell the size of an automaton. So its limit begins here, in bytes, and
+/// doubles until it fits.
 const SMALLEST: usize = 512;
 /// The most bytes for the automata of one expression.
 pub const MAX_PATTERN_BYTES: usize = 512 << 10;
@@ -33,7 +34,10 @@ pub struct CelPattern {
 pub enum Error {
     #[error("the pattern of matches is no regular expression")]
     Syntax,
-    #[error("the patterns of matches need more than {MAX_PATTERN_BYTES} bytes: use smaller counts of repetitions")]
+    #[error(
+        "the patterns of matches need more than {MAX_PATTERN_BYTES} bytes: use smaller counts of \
+         repetitions"
+    )]
     TooLarge,
     #[error(transparent)]
     OverBudget(#[from] OverBudget),
@@ -48,7 +52,11 @@ impl CelPattern {
         let mut size = SMALLEST;
         while size <= room {
             budget.spend((parsing + size * SIZE_STEPS) as u64)?;
-            match builder.size_limit(size).dfa_size_limit(size + CACHE_BYTES).build() {
+            match builder
+                .size_limit(size)
+                .dfa_size_limit(size + CACHE_BYTES)
+                .build()
+            {
                 Ok(regex) => return Ok(Self { regex, size }),
                 Err(regex::Error::CompiledTooBig(_)) => size *= 2,
                 Err(_syntax) => return Err(Error::Syntax),
@@ -64,9 +72,13 @@ impl CelPattern {
     }
 }
 
-/// At most so many classes of the pattern are under the flag `i`. With the flag `x`, white space can hide it.
+/// At most so many classes of the pattern are under the flag `i`. With the flag `x`, white space
+/// can hide it.
 fn folded_classes(pattern: &str) -> usize {
-    let mut flags = pattern.split("(?").skip(1).flat_map(|rest| rest.chars().take_while(char::is_ascii_alphabetic));
+    let mut flags = pattern
+        .split("(?")
+        .skip(1)
+        .flat_map(|rest| rest.chars().take_while(char::is_ascii_alphabetic));
     if !flags.any(|flag| matches!(flag, 'i' | 'x')) {
         return 0;
     }
@@ -74,7 +86,8 @@ fn folded_classes(pattern: &str) -> usize {
     signs.iter().map(|sign| pattern.matches(sign).count()).sum()
 }
 
-/// In RE2, `\d`, `\s`, `\w` and `\b` know only ASCII. The library's `\w` has all scripts, and a thousand states.
+/// In RE2, `\d`, `\s`, `\w` and `\b` know only ASCII. The library's `\w` has all scripts, and a
+/// thousand states.
 fn with_ascii_classes(pattern: &str) -> String {
     let mut ascii = String::new();
     let mut letters = pattern.chars();

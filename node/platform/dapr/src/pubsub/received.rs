@@ -1,5 +1,5 @@
-//! An envelope as a subscriber reads it. A field is parsed only when a rule or a gRPC app needs it, so an HTTP app
-//! gets the stored bytes.
+//! An envelope as a subscriber reads it. A field is parsed only when a rule or a gRPC app needs it,
+//! so an HTTP app gets the stored bytes.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,22 @@ use callboard_util::work::{JsonShape, NODE_STEPS, OverBudget};
 use serde_json::{Map, Value};
 
 use crate::pubsub::envelope::{
-    self, BINARY, ContentKind, DEFAULT_TYPE, EnvelopeFields, EventMetadata, MAX_FIELDS, is_raw, metadata_value,
-    read_fields,
+    self, BINARY, ContentKind, DEFAULT_TYPE, EnvelopeFields, EventMetadata, MAX_FIELDS, is_raw,
+    metadata_value, read_fields,
 };
 
 /// The fields that a gRPC app gets by themselves, and not as extensions.
-const OWN_FIELDS: [&str; 7] = ["id", "source", "type", "specversion", "datacontenttype", "data", "data_base64"];
-/// The most fields of a stored envelope, and the most JSON values in its extensions. The node adds some fields to those
-/// of the app.
+const OWN_FIELDS: [&str; 7] = [
+    "id",
+    "source",
+    "type",
+    "specversion",
+    "datacontenttype",
+    "data",
+    "data_base64",
+];
+/// The most fields of a stored envelope, and the most JSON values in its extensions. The node adds
+/// some fields to those of the app.
 const MAX_STORED_FIELDS: u64 = MAX_FIELDS + 24;
 /// The steps to read or wrap one byte of an event.
 const READING_STEPS: u64 = 2;
@@ -46,7 +54,10 @@ pub enum Error {
 
 impl ReceivedEvent {
     /// The steps to read or wrap an event with this metadata.
-    pub fn steps<'a>(payload: &[u8], metadata: impl Iterator<Item = (&'a String, &'a String)>) -> u64 {
+    pub fn steps<'a>(
+        payload: &[u8],
+        metadata: impl Iterator<Item = (&'a String, &'a String)>,
+    ) -> u64 {
         let entries = metadata.map(|(name, value)| NODE_STEPS + (name.len() + value.len()) as u64);
         (payload.len() as u64 + entries.sum::<u64>()) * READING_STEPS
     }
@@ -63,17 +74,29 @@ impl ReceivedEvent {
     fn with_at_most(payload: Bytes, fields: u64) -> Result<Self, Error> {
         let fields = read_fields(&payload, fields).map_err(|error| match error {
             envelope::Error::OverBudget(over) => Error::OverBudget(over),
-            envelope::Error::NoCloudEvent(_) | envelope::Error::RawPayload(_) | envelope::Error::Rule(_) => {
-                Error::NoCloudEvent
-            }
+            envelope::Error::NoCloudEvent(_)
+            | envelope::Error::RawPayload(_)
+            | envelope::Error::Rule(_) => Error::NoCloudEvent,
         })?;
-        let fields = fields.into_iter().map(|(name, json)| (name, payload.slice_ref(json.get().as_bytes()))).collect();
-        Ok(Self { json: payload, fields })
+        let fields = fields
+            .into_iter()
+            .map(|(name, json)| (name, payload.slice_ref(json.get().as_bytes())))
+            .collect();
+        Ok(Self {
+            json: payload,
+            fields,
+        })
     }
 
-    /// Puts a stored event into a new envelope, for a subscription with `rawPayload`. `id` must be the same at each
-    /// attempt.
-    pub fn wrap_raw(payload: &[u8], id: &str, pubsub: &str, topic: &str, metadata: &EventMetadata) -> Self {
+    /// Puts a stored event into a new envelope, for a subscription with `rawPayload`. `id` must be
+    /// the same at each attempt.
+    pub fn wrap_raw(
+        payload: &[u8],
+        id: &str,
+        pubsub: &str,
+        topic: &str,
+        metadata: &EventMetadata,
+    ) -> Self {
         let mut envelope = EnvelopeFields::default();
         for (name, value) in [
             ("id", id),
@@ -87,16 +110,21 @@ impl ReceivedEvent {
             envelope.set(name, value);
         }
         envelope.set_bytes(payload);
-        if let Some(trace) = metadata_value(metadata, "traceparent").or_else(|| metadata_value(metadata, "traceid")) {
+        if let Some(trace) =
+            metadata_value(metadata, "traceparent").or_else(|| metadata_value(metadata, "traceid"))
+        {
             envelope.set_trace(trace);
-            envelope.set("tracestate", metadata_value(metadata, "tracestate").unwrap_or_default());
+            envelope.set(
+                "tracestate",
+                metadata_value(metadata, "tracestate").unwrap_or_default(),
+            );
         }
         Self::of_fields(&envelope)
     }
 
-    /// Reads an event in the binary mode of CloudEvents' "Kafka Protocol Binding": the metadata `ce_<name>` has the
-    /// fields, and the payload is the data. `None` unless it was published with `rawPayload` and the metadata
-    /// `content-type: application/octet-stream`.
+    /// Reads an event in the binary mode of CloudEvents' "Kafka Protocol Binding": the metadata
+    /// `ce_<name>` has the fields, and the payload is the data. `None` unless it was published with
+    /// `rawPayload` and the metadata `content-type: application/octet-stream`.
     pub fn of_binary_mode(payload: &[u8], metadata: &EventMetadata) -> Option<Self> {
         let content_type = metadata_value(metadata, "content-type")?;
         if ContentKind::of(content_type) != ContentKind::Binary || is_raw(metadata) != Ok(true) {
@@ -114,7 +142,8 @@ impl ReceivedEvent {
     }
 
     fn of_fields(envelope: &EnvelopeFields<'_>) -> Self {
-        Self::with_at_most(envelope.to_json(), u64::MAX).expect("an envelope of texts is a JSON object")
+        Self::with_at_most(envelope.to_json(), u64::MAX)
+            .expect("an envelope of texts is a JSON object")
     }
 
     /// The whole envelope.
@@ -132,7 +161,8 @@ impl ReceivedEvent {
         self.text("traceparent").or_else(|| self.text("traceid"))
     }
 
-    /// The data as a gRPC app gets it. `None`: the content type is neither JSON nor text, and Dapr then sends no data.
+    /// The data as a gRPC app gets it. `None`: the content type is neither JSON nor text, and Dapr
+    /// then sends no data.
     ///
     /// # Errors
     ///
@@ -140,16 +170,29 @@ impl ReceivedEvent {
     pub fn data(&self) -> Result<Option<Bytes>, Error> {
         let given = |name: &str| self.fields.get(name).filter(|json| &json[..] != b"null");
         if given("data_base64").is_some() {
-            let bytes = self.text("data_base64").and_then(|text| STANDARD.decode(text).ok());
-            return bytes.map(|bytes| Some(Bytes::from(bytes))).ok_or(Error::NoBase64);
+            let bytes = self
+                .text("data_base64")
+                .and_then(|text| STANDARD.decode(text).ok());
+            return bytes
+                .map(|bytes| Some(Bytes::from(bytes)))
+                .ok_or(Error::NoBase64);
         }
-        let Some(json) = given("data") else { return Ok(Some(Bytes::new())) };
+        let Some(json) = given("data") else {
+            return Ok(Some(Bytes::new()));
+        };
         // CloudEvents says that data without a content type is JSON.
-        Ok(match self.text("datacontenttype").map_or(ContentKind::Json, |kind| ContentKind::of(&kind)) {
-            ContentKind::Json | ContentKind::CloudEvent => Some(json.clone()),
-            ContentKind::Text => Some(self.text("data").map_or_else(|| json.clone(), Bytes::from)),
-            ContentKind::Binary | ContentKind::Other => None,
-        })
+        Ok(
+            match self
+                .text("datacontenttype")
+                .map_or(ContentKind::Json, |kind| ContentKind::of(&kind))
+            {
+                ContentKind::Json | ContentKind::CloudEvent => Some(json.clone()),
+                ContentKind::Text => {
+                    Some(self.text("data").map_or_else(|| json.clone(), Bytes::from))
+                }
+                ContentKind::Binary | ContentKind::Other => None,
+            },
+        )
     }
 
     /// The fields that a gRPC app gets as `extensions`.
@@ -162,14 +205,24 @@ impl ReceivedEvent {
         let mut values = 0;
         for (name, json) in self.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
             values += JsonShape::of(json)?.values;
-            OverBudget::at_most(values, MAX_STORED_FIELDS, "JSON values in the extensions of its CloudEvent")?;
-            extensions.extend(serde_json::from_slice(json).ok().map(|value| (name.to_owned(), value)));
+            OverBudget::at_most(
+                values,
+                MAX_STORED_FIELDS,
+                "JSON values in the extensions of its CloudEvent",
+            )?;
+            extensions.extend(
+                serde_json::from_slice(json)
+                    .ok()
+                    .map(|value| (name.to_owned(), value)),
+            );
         }
         Ok(extensions)
     }
 
     /// The name and the JSON text of each field.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.fields.iter().map(|(name, json)| (name.as_str(), &json[..]))
+        self.fields
+            .iter()
+            .map(|(name, json)| (name.as_str(), &json[..]))
     }
 }

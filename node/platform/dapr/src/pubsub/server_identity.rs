@@ -1,9 +1,10 @@
 //! Which server a Component names: its type, addresses, database or virtual host, and account.
 //!
-//! Only listed settings count, and only listed parts of a connection string. So no password enters the digest. The
-//! digest is stored, so it is part of the disk format.
+//! Only listed settings count, and only listed parts of a connection string. So no password enters
+//! the digest. The digest is stored, so it is part of the disk format.
 //!
-//! Sources: Dapr's reference pages of pub/sub brokers and state stores, and "RabbitMQ URI Specification".
+//! Sources: Dapr's reference pages of pub/sub brokers and state stores, and "RabbitMQ URI
+//! Specification".
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -53,16 +54,25 @@ const DATABASES: &[&str] = &[
     "containerName",
     "bucket",
 ];
-const ACCOUNTS: &[&str] = &["redisUsername", "saslUsername", "username", "user", "oidcClientID", "clientEmail"];
+const ACCOUNTS: &[&str] = &[
+    "redisUsername",
+    "saslUsername",
+    "username",
+    "user",
+    "oidcClientID",
+    "clientEmail",
+];
 /// For other servers than those of AWS, `accessKey` may be a password.
 const ACCOUNTS_OF_AWS: &[&str] = &["accessKey", "assumeRoleArn"];
 
-/// The digest of what a Component says about its server. Two Components with the same one name the same data.
+/// The digest of what a Component says about its server. Two Components with the same one name the
+/// same data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServerIdentity(String);
 
 impl ServerIdentity {
-    /// `kind` is `spec.type`, and `setting` gives a value of `spec.metadata`. `None`: the Component names no server.
+    /// `kind` is `spec.type`, and `setting` gives a value of `spec.metadata`. `None`: the Component
+    /// names no server.
     pub fn of(kind: &str, setting: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let kind = kind.to_ascii_lowercase();
         let (block, product) = kind.split_once('.')?;
@@ -76,10 +86,19 @@ impl ServerIdentity {
             BrokerKind::Mqtt => ("mqtt3", "1883"),
             BrokerKind::ServiceBusTopics => ("azure.servicebus.topics", ""),
             BrokerKind::SnsSqs => ("aws.snssqs", ""),
-            BrokerKind::ServiceBusQueues | BrokerKind::GooglePubSub | BrokerKind::Other => (product, ""),
+            BrokerKind::ServiceBusQueues | BrokerKind::GooglePubSub | BrokerKind::Other => {
+                (product, "")
+            }
         };
-        let given = |name: &str| setting(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-        let mut parts = ServerParts { usual_port, ..ServerParts::default() };
+        let given = |name: &str| {
+            setting(name)
+                .map(|text| text.trim().to_owned())
+                .filter(|text| !text.is_empty())
+        };
+        let mut parts = ServerParts {
+            usual_port,
+            ..ServerParts::default()
+        };
         for text in ADDRESSES.iter().filter_map(|name| given(name)) {
             parts.add_connection(&text);
         }
@@ -88,37 +107,60 @@ impl ServerIdentity {
         }
         for name in DATABASES.iter().chain(&["port"]) {
             let value = given(name).filter(|value| value != "0" && value != usual_port);
-            parts.databases.extend(value.map(|value| format!("{name}={value}")));
+            parts
+                .databases
+                .extend(value.map(|value| format!("{name}={value}")));
         }
-        let accounts = if broker == BrokerKind::SnsSqs { ACCOUNTS_OF_AWS } else { ACCOUNTS };
-        parts.accounts.extend(accounts.iter().filter_map(|name| given(name)));
+        let accounts = if broker == BrokerKind::SnsSqs {
+            ACCOUNTS_OF_AWS
+        } else {
+            ACCOUNTS
+        };
+        parts
+            .accounts
+            .extend(accounts.iter().filter_map(|name| given(name)));
         if broker == BrokerKind::RabbitMq {
             // The account of a URL that names none.
             parts.accounts.remove("guest");
         }
         let sets = [parts.addresses, parts.databases, parts.accounts];
         let digests = sets.map(|set| fingerprint(set.iter().map(String::as_bytes)));
-        let all = [block, product].into_iter().chain(digests.iter().map(String::as_str));
+        let all = [block, product]
+            .into_iter()
+            .chain(digests.iter().map(String::as_str));
         Some(Self(fingerprint(all.map(str::as_bytes))))
     }
 }
 
-/// Whether a pub/sub Component names a broker on another host, which may have readers that we never reach. Redis does
-/// not count: it is Dapr's default, and seldom has other readers. The parameters are those of [`ServerIdentity::of`].
+/// Whether a pub/sub Component names a broker on another host, which may have readers that we never
+/// reach. Redis does not count: it is Dapr's default, and seldom has other readers. The parameters
+/// are those of [`ServerIdentity::of`].
 pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
     let broker = BrokerKind::of(kind);
-    if matches!(broker, BrokerKind::BuiltIn | BrokerKind::InMemory | BrokerKind::Redis) {
+    if matches!(
+        broker,
+        BrokerKind::BuiltIn | BrokerKind::InMemory | BrokerKind::Redis
+    ) {
         return false;
     }
     // These are in their cloud, unless `endpoint` names an emulator.
     let is_of_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
-    let names: &[&str] = if is_of_cloud { &["endpoint"] } else { ADDRESSES };
+    let names: &[&str] = if is_of_cloud {
+        &["endpoint"]
+    } else {
+        ADDRESSES
+    };
     let mut parts = ServerParts::default();
     for text in names.iter().filter_map(|name| setting(name)) {
         parts.add_connection(text.trim());
     }
-    let is_own = |host: &str| host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback());
-    let mut addresses = parts.addresses.iter().filter_map(|address| address.rsplit_once(':'));
+    let is_own = |host: &str| {
+        host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
+    };
+    let mut addresses = parts
+        .addresses
+        .iter()
+        .filter_map(|address| address.rsplit_once(':'));
     addresses.any(|(host, _port)| !is_own(host)) || is_of_cloud && parts.addresses.is_empty()
 }
 
@@ -134,20 +176,27 @@ struct ServerParts {
 impl ServerParts {
     /// Takes `name=value` pairs, or a list of addresses or URLs.
     fn add_connection(&mut self, text: &str) {
-        let has_pairs = text.split_once('=').is_some_and(|(name, _)| !name.contains([':', '/', '@']));
+        let has_pairs = text
+            .split_once('=')
+            .is_some_and(|(name, _)| !name.contains([':', '/', '@']));
         if has_pairs {
             return self.add_pairs(text);
         }
         // A password may have a comma, so only its scheme begins the next URL.
         match text.split_once("://") {
-            Some((scheme, _)) => text.split(format!("{scheme}://").as_str()).for_each(|url| self.add_url(url)),
+            Some((scheme, _)) => text
+                .split(format!("{scheme}://").as_str())
+                .for_each(|url| self.add_url(url)),
             None => self.add_url(text),
         }
     }
 
     fn add_pairs(&mut self, text: &str) {
         let separator = if text.contains(';') { ';' } else { ' ' };
-        for (name, value) in text.split(separator).filter_map(|pair| pair.split_once('=')) {
+        for (name, value) in text
+            .split(separator)
+            .filter_map(|pair| pair.split_once('='))
+        {
             let value = value.trim();
             match name.trim().to_ascii_lowercase().as_str() {
                 "endpoint" | "host" | "server" | "data source" => {
@@ -168,15 +217,25 @@ impl ServerParts {
     fn add_url(&mut self, url: &str) {
         let (credentials, rest) = url.rsplit_once('@').unwrap_or(("", url));
         // Credentials without a colon may be a token.
-        let account = credentials.split_once(':').map(|(account, _)| account.to_owned());
-        self.accounts.extend(account.filter(|account| !account.is_empty()));
-        let rest = rest.split_once('?').map_or(rest, |(rest, _)| rest).trim_end_matches([',', ' ']);
+        let account = credentials
+            .split_once(':')
+            .map(|(account, _)| account.to_owned());
+        self.accounts
+            .extend(account.filter(|account| !account.is_empty()));
+        let rest = rest
+            .split_once('?')
+            .map_or(rest, |(rest, _)| rest)
+            .trim_end_matches([',', ' ']);
         let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
         if !matches!(database, "" | "/" | "%2f" | "%2F") {
             self.databases.insert(database.to_owned());
         }
         // Some clients of Redis write `host:port,password=...`.
-        for address in hosts.split(',').map(str::trim).take_while(|address| !address.contains('=')) {
+        for address in hosts
+            .split(',')
+            .map(str::trim)
+            .take_while(|address| !address.contains('='))
+        {
             self.add_address(&address.to_ascii_lowercase());
         }
     }
@@ -185,10 +244,17 @@ impl ServerParts {
         if address.is_empty() {
             return;
         }
-        let with_port = address.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+        let with_port = address
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.ends_with(']'));
         let (host, port) = with_port.unwrap_or((address, self.usual_port));
-        let host = if matches!(host, "" | "127.0.0.1" | "[::1]" | "0.0.0.0") { "localhost" } else { host };
-        self.addresses.insert(format!("{}:{port}", host.trim_end_matches('.')));
+        let host = if matches!(host, "" | "127.0.0.1" | "[::1]" | "0.0.0.0") {
+            "localhost"
+        } else {
+            host
+        };
+        self.addresses
+            .insert(format!("{}:{port}", host.trim_end_matches('.')));
     }
 }
 
@@ -201,22 +267,54 @@ mod tests {
         let mut parts = text.split(" | ");
         let kind = format!("pubsub.{}", parts.next().unwrap());
         let settings: Vec<_> = parts.map(|part| part.split_once(' ').unwrap()).collect();
-        ServerIdentity::of(&kind, |name| settings.iter().find(|one| one.0 == name).map(|one| one.1.to_owned()))
+        ServerIdentity::of(&kind, |name| {
+            settings
+                .iter()
+                .find(|one| one.0 == name)
+                .map(|one| one.1.to_owned())
+        })
     }
 
     #[test]
     fn spellings_and_passwords_do_not_count_but_type_address_database_and_account_do() {
         let servers = [
-            ["redis | redisHost LocalHost:6379", "redis | redisHost 127.0.0.1 | redisDB 0 | redisPassword x"],
-            ["redis | redisHost localhost:6380", "redis | redisHost [::1]:6380,password=x"],
-            ["redis | redisHost localhost | redisDB 1", "redis | redisHost [::1] | redisDB 1"],
-            ["redis | redisHost localhost | redisUsername a", "redis | redisHost :6379 | redisUsername a"],
-            ["kafka | brokers localhost:6379", "kafka | brokers localhost:6379 | saslPassword x"],
+            [
+                "redis | redisHost LocalHost:6379",
+                "redis | redisHost 127.0.0.1 | redisDB 0 | redisPassword x",
+            ],
+            [
+                "redis | redisHost localhost:6380",
+                "redis | redisHost [::1]:6380,password=x",
+            ],
+            [
+                "redis | redisHost localhost | redisDB 1",
+                "redis | redisHost [::1] | redisDB 1",
+            ],
+            [
+                "redis | redisHost localhost | redisUsername a",
+                "redis | redisHost :6379 | redisUsername a",
+            ],
+            [
+                "kafka | brokers localhost:6379",
+                "kafka | brokers localhost:6379 | saslPassword x",
+            ],
             ["kafka | brokers a:9092, b:9092", "kafka | brokers b,a"],
-            ["rabbitmq | host amqp://mq", "rabbitmq | connectionString amqp://guest:guest@mq:5672/%2F"],
-            ["rabbitmq | host amqp://a:x,=/@y@mq", "rabbitmq | hostname mq | username a | password z"],
-            ["rabbitmq | host amqp://a:x@mq/shop", "rabbitmq | host amqp://a:y@mq/shop?heartbeat=5"],
-            ["jetstream | natsURL nats://token@a,nats://token@b", "jetstream | natsURL nats://b:4222, nats://a"],
+            [
+                "rabbitmq | host amqp://mq",
+                "rabbitmq | connectionString amqp://guest:guest@mq:5672/%2F",
+            ],
+            [
+                "rabbitmq | host amqp://a:x,=/@y@mq",
+                "rabbitmq | hostname mq | username a | password z",
+            ],
+            [
+                "rabbitmq | host amqp://a:x@mq/shop",
+                "rabbitmq | host amqp://a:y@mq/shop?heartbeat=5",
+            ],
+            [
+                "jetstream | natsURL nats://token@a,nats://token@b",
+                "jetstream | natsURL nats://b:4222, nats://a",
+            ],
             ["mqtt | url tcp://a:1883", "mqtt3 | url mqtt://a"],
             [
                 "azure.servicebus | connectionString Endpoint=sb://a.example/;SharedAccessKey=x=",
@@ -226,29 +324,55 @@ mod tests {
         for [one, other] in servers {
             assert_eq!(identity(one), identity(other), "{one}");
         }
-        let distinct: BTreeSet<_> = servers.iter().filter_map(|[one, _]| identity(one)).collect();
+        let distinct: BTreeSet<_> = servers
+            .iter()
+            .filter_map(|[one, _]| identity(one))
+            .collect();
         assert_eq!(distinct.len(), servers.len());
-        assert_eq!(["redis | redisDB 1", "in-memory | host a", "callboard | host a"].map(identity), [None, None, None]);
+        assert_eq!(
+            [
+                "redis | redisDB 1",
+                "in-memory | host a",
+                "callboard | host a"
+            ]
+            .map(identity),
+            [None, None, None]
+        );
     }
 
     #[test]
     fn a_broker_is_remote_if_any_of_its_hosts_is_not_this_one() {
         for (kind, name, value, is_remote) in [
             ("redis", "redisHost", "redis.example:6379", false),
-            ("kafka", "brokers", "localhost:9092,127.0.0.2,[::1]:9092", false),
+            (
+                "kafka",
+                "brokers",
+                "localhost:9092,127.0.0.2,[::1]:9092",
+                false,
+            ),
             ("kafka", "brokers", "localhost:9092,kafka:9092", true),
             ("rabbitmq", "host", "amqp://localhost:x@mq", true),
-            ("azure.servicebus", "connectionString", "Endpoint=sb://a.example/;SharedAccessKey=x", true),
+            (
+                "azure.servicebus",
+                "connectionString",
+                "Endpoint=sb://a.example/;SharedAccessKey=x",
+                true,
+            ),
             ("aws.snssqs", "region", "eu-west-1", true),
             ("gcp.pubsub", "endpoint", "http://localhost:8085", false),
         ] {
-            let found = is_remote_broker(&format!("pubsub.{kind}"), |asked| (asked == name).then(|| value.to_owned()));
+            let found = is_remote_broker(&format!("pubsub.{kind}"), |asked| {
+                (asked == name).then(|| value.to_owned())
+            });
             assert_eq!(found, is_remote, "{value}");
         }
     }
 
     #[test]
     fn the_digest_matches_its_golden_vector() {
-        assert_eq!(identity("redis | redisHost localhost").unwrap().0, "k_pfCWyntTgyi7byEz-FXUQk0BYpz-nGBj6B03y8uXU");
+        assert_eq!(
+            identity("redis | redisHost localhost").unwrap().0,
+            "k_pfCWyntTgyi7byEz-FXUQk0BYpz-nGBj6B03y8uXU"
+        );
     }
 }

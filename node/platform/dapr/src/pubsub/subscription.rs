@@ -2,8 +2,8 @@
 //!
 //! A subscription with a mistake is refused by itself. Dapr refuses the whole list of the app.
 //!
-//! Sources: Dapr's pages "Subscription spec", "Declarative, streaming, and programmatic subscription types" and
-//! "How-To: Route messages to different event handlers".
+//! Sources: Dapr's pages "Subscription spec", "Declarative, streaming, and programmatic
+//! subscription types" and "How-To: Route messages to different event handlers".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +59,8 @@ pub struct SubscriptionSpec {
     pub rules: Vec<(String, String)>,
     /// The path if no rule matches. A gRPC app may have an empty one, and a stream has `/`.
     pub default_path: Option<String>,
-    /// Known names: `rawPayload`, `consumerID`, `actorType`, `actorMethod`, `actorId`, `transactional`.
+    /// Known names: `rawPayload`, `consumerID`, `actorType`, `actorMethod`, `actorId`,
+    /// `transactional`.
     pub metadata: EventMetadata,
     /// Empty: none.
     pub dead_letter_topic: String,
@@ -79,9 +80,18 @@ pub struct BulkWindow {
 impl BulkWindow {
     /// A number below 1 means Dapr's default: 100 events, or a second.
     pub fn new(max_events: i64, max_wait_ms: i64) -> Self {
-        let max_events = usize::try_from(max_events).ok().filter(|count| *count > 0).unwrap_or(100);
-        let max_wait = u32::try_from(max_wait_ms).ok().filter(|millis| *millis > 0).unwrap_or(1_000);
-        Self { max_events, max_wait: Duration::from_millis(max_wait.into()) }
+        let max_events = usize::try_from(max_events)
+            .ok()
+            .filter(|count| *count > 0)
+            .unwrap_or(100);
+        let max_wait = u32::try_from(max_wait_ms)
+            .ok()
+            .filter(|millis| *millis > 0)
+            .unwrap_or(1_000);
+        Self {
+            max_events,
+            max_wait: Duration::from_millis(max_wait.into()),
+        }
     }
 }
 
@@ -94,7 +104,8 @@ pub struct TopicSubscription {
     pub topic: String,
     /// Where the subscription comes from.
     pub kind: SubscriptionKind,
-    /// The first rule that matches decides. The default path is the last rule. Empty only with an `actor`.
+    /// The first rule that matches decides. The default path is the last rule. Empty only with an
+    /// `actor`.
     pub rules: Vec<RoutingRule>,
     /// As written.
     pub metadata: EventMetadata,
@@ -126,7 +137,8 @@ pub struct ActorTarget {
     pub actor_type: String,
     /// `actorMethod`.
     pub method: String,
-    /// The writes of the turn commit together with the acknowledgement, unless `transactional` is `false`.
+    /// The writes of the turn commit together with the acknowledgement, unless `transactional` is
+    /// `false`.
     pub is_transactional: bool,
     /// `actorId`.
     pub id: EventExpression,
@@ -174,14 +186,15 @@ pub struct RefusedSubscription {
     pub pubsub: String,
     /// Empty if it cannot be read.
     pub topic: String,
-    /// Its routes, as far as they can be read. The app has handlers there, although they get no events.
+    /// Its routes, as far as they can be read. The app has handlers there, although they get no
+    /// events.
     pub paths: Vec<String>,
     /// The mistake.
     pub why: Error,
 }
 
-/// Reads the answer to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller pays for the
-/// tree of the body, and `budget` for the expressions.
+/// Reads the answer to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller
+/// pays for the tree of the body, and `budget` for the expressions.
 ///
 /// # Errors
 ///
@@ -197,21 +210,38 @@ pub fn read_list(
         serde_json::from_slice(body).map_err(|error| json::Error::Syntax(error.to_string()))?;
     let read = |entry: Value| {
         let spec = SubscriptionSpec::from_json(entry.to_string().as_bytes());
-        spec.and_then(|spec| spec.compile(SubscriptionKind::Programmatic, budget)).map_err(|why| {
-            let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-            RefusedSubscription { pubsub: text("pubsubname"), topic: text("topic"), paths: paths_of(&entry), why }
-        })
+        spec.and_then(|spec| spec.compile(SubscriptionKind::Programmatic, budget))
+            .map_err(|why| {
+                let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
+                RefusedSubscription {
+                    pubsub: text("pubsubname"),
+                    topic: text("topic"),
+                    paths: paths_of(&entry),
+                    why,
+                }
+            })
     };
     Ok(entries.into_iter().flatten().map(read).collect())
 }
 
 /// The routes in an entry of an app's list, whatever mistakes the entry has.
 fn paths_of(entry: &Value) -> Vec<String> {
-    let rules = entry["routes"]["rules"].as_array().into_iter().flatten().map(|rule| &rule["path"]);
+    let rules = entry["routes"]["rules"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|rule| &rule["path"]);
     let paths = rules.chain([&entry["routes"]["default"], &entry["route"]]);
-    let method = entry["metadata"]["actorType"].as_str().zip(entry["metadata"]["actorMethod"].as_str());
+    let method = entry["metadata"]["actorType"]
+        .as_str()
+        .zip(entry["metadata"]["actorMethod"].as_str());
     let of_actors = method.map(|(actor_type, method)| route_of_method(actor_type, method));
-    paths.filter_map(Value::as_str).filter(|path| !path.is_empty()).map(str::to_owned).chain(of_actors).collect()
+    paths
+        .filter_map(Value::as_str)
+        .filter(|path| !path.is_empty())
+        .map(str::to_owned)
+        .chain(of_actors)
+        .collect()
 }
 
 /// The route of a method for all actors of a type: the path of a call without the id.
@@ -219,21 +249,28 @@ pub fn route_of_method(actor_type: &str, method: &str) -> String {
     format!("/actors/{actor_type}/method/{method}")
 }
 
-/// One subscription for each component, topic and group: the last one of the app, or else the first one of the files.
-/// Those of the files come first in the result. Streams do not compete.
+/// One subscription for each component, topic and group: the last one of the app, or else the first
+/// one of the files. Those of the files come first in the result. Streams do not compete.
 pub fn winners(
     programmatic: &[Arc<TopicSubscription>],
     declarative: &[Arc<TopicSubscription>],
 ) -> Vec<Arc<TopicSubscription>> {
     let mut taken = BTreeSet::new();
-    let mut is_first =
-        |one: &&Arc<TopicSubscription>| taken.insert((one.pubsub.clone(), one.topic.clone(), one.group.clone()));
+    let mut is_first = |one: &&Arc<TopicSubscription>| {
+        taken.insert((one.pubsub.clone(), one.topic.clone(), one.group.clone()))
+    };
     let of_app: Vec<_> = programmatic.iter().rev().filter(&mut is_first).collect();
-    declarative.iter().filter(is_first).chain(of_app.into_iter().rev()).cloned().collect()
+    declarative
+        .iter()
+        .filter(is_first)
+        .chain(of_app.into_iter().rev())
+        .cloned()
+        .collect()
 }
 
 impl SubscriptionSpec {
-    /// Reads an entry of an app's list, or the `spec` of a Subscription file. Capital letters in names do not matter.
+    /// Reads an entry of an app's list, or the `spec` of a Subscription file. Capital letters in
+    /// names do not matter.
     ///
     /// # Errors
     ///
@@ -243,7 +280,10 @@ impl SubscriptionSpec {
         let routes = fields.object("routes")?.unwrap_or_default();
         let mut rules = Vec::new();
         for rule in routes.objects("rules")? {
-            rules.push((rule.string("match")?.unwrap_or_default(), rule.string("path")?.unwrap_or_default()));
+            rules.push((
+                rule.string("match")?.unwrap_or_default(),
+                rule.string("path")?.unwrap_or_default(),
+            ));
         }
         let paths = [routes.string("default")?, fields.string("route")?];
         let bulk = fields.object("bulkSubscribe")?.unwrap_or_default();
@@ -267,8 +307,20 @@ impl SubscriptionSpec {
     /// # Errors
     ///
     /// A name, an expression or the metadata is not valid, or the events have no place to go to.
-    pub fn compile(self, kind: SubscriptionKind, budget: &WorkBudget) -> Result<TopicSubscription, Error> {
-        let Self { pubsub, topic, rules, default_path, metadata, dead_letter_topic, bulk } = self;
+    pub fn compile(
+        self,
+        kind: SubscriptionKind,
+        budget: &WorkBudget,
+    ) -> Result<TopicSubscription, Error> {
+        let Self {
+            pubsub,
+            topic,
+            rules,
+            default_path,
+            metadata,
+            dead_letter_topic,
+            bulk,
+        } = self;
         let dead_letter_topic = Some(dead_letter_topic).filter(|topic| !topic.is_empty());
         let group = metadata_value(&metadata, "consumerID").map(str::to_owned);
         for (field, name) in [
@@ -284,17 +336,35 @@ impl SubscriptionSpec {
         if rules.len() > MAX_RULES {
             return Err(Error::TooManyRules);
         }
-        let all = rules.into_iter().chain(default_path.map(|path| (String::new(), path)));
-        let rules = all.map(|(text, path)| RoutingRule::new(&text, path, budget)).collect::<Result<Vec<_>, _>>()?;
+        let all = rules
+            .into_iter()
+            .chain(default_path.map(|path| (String::new(), path)));
+        let rules = all
+            .map(|(text, path)| RoutingRule::new(&text, path, budget))
+            .collect::<Result<Vec<_>, _>>()?;
         let actor = ActorTarget::of(&metadata, budget)?;
         if actor.is_none() && rules.is_empty() {
             return Err(Error::NoRoute);
         }
-        if actor.is_some() && (bulk.is_some() || rules.iter().any(|rule| rule.condition.is_some())) {
-            return Err(Error::Actor("can have neither routing rules nor bulkSubscribe"));
+        if actor.is_some() && (bulk.is_some() || rules.iter().any(|rule| rule.condition.is_some()))
+        {
+            return Err(Error::Actor(
+                "can have neither routing rules nor bulkSubscribe",
+            ));
         }
         let is_raw = envelope::is_raw(&metadata)?;
-        Ok(TopicSubscription { pubsub, topic, kind, rules, metadata, dead_letter_topic, bulk, is_raw, group, actor })
+        Ok(TopicSubscription {
+            pubsub,
+            topic,
+            kind,
+            rules,
+            metadata,
+            dead_letter_topic,
+            bulk,
+            is_raw,
+            group,
+            actor,
+        })
     }
 }
 
@@ -305,9 +375,18 @@ impl TopicSubscription {
     ///
     /// The built-in broker cannot obey them.
     pub fn terms(&self, component: &PubsubComponent) -> Result<SubscriptionTerms, RuleError> {
-        let terms = component.rules.of_subscription(&self.topic, |name| metadata_value(&self.metadata, name))?;
-        if terms.group.as_deref().is_some_and(|group| !is_valid_name(group)) {
-            return Err(RuleError { name: "queueName", expected: "at most 255 bytes, without a control character" });
+        let terms = component
+            .rules
+            .of_subscription(&self.topic, |name| metadata_value(&self.metadata, name))?;
+        if terms
+            .group
+            .as_deref()
+            .is_some_and(|group| !is_valid_name(group))
+        {
+            return Err(RuleError {
+                name: "queueName",
+                expected: "at most 255 bytes, without a control character",
+            });
         }
         Ok(terms)
     }
@@ -316,7 +395,10 @@ impl TopicSubscription {
     pub fn with_defaults_of(self: Arc<Self>, component: &PubsubComponent) -> Arc<Self> {
         match &component.rules.dead_letter_topic {
             Some(topic) if self.dead_letter_topic.is_none() && *topic != self.topic => {
-                Arc::new(Self { dead_letter_topic: Some(topic.clone()), ..Self::clone(&self) })
+                Arc::new(Self {
+                    dead_letter_topic: Some(topic.clone()),
+                    ..Self::clone(&self)
+                })
             }
             Some(_) | None => self,
         }
@@ -326,12 +408,15 @@ impl TopicSubscription {
     ///
     /// # Errors
     ///
-    /// A condition fails for this event. Later rules are not tried: the event may be meant for this one.
+    /// A condition fails for this event. Later rules are not tried: the event may be meant for this
+    /// one.
     pub fn route(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<Option<&str>, Error> {
         let mut scope = EventScope::new(event, budget);
         for rule in &self.rules {
             let matches = match &rule.condition {
-                Some(condition) => condition.is_true(&mut scope).map_err(|why| failed(condition.as_str(), why))?,
+                Some(condition) => condition
+                    .is_true(&mut scope)
+                    .map_err(|why| failed(condition.as_str(), why))?,
                 None => true,
             };
             if matches {
@@ -344,8 +429,10 @@ impl TopicSubscription {
 
 impl RoutingRule {
     fn new(condition: &str, path: String, budget: &WorkBudget) -> Result<Self, Error> {
-        let condition =
-            Some(condition.trim()).filter(|text| !text.is_empty()).map(|text| compiled(text, budget)).transpose()?;
+        let condition = Some(condition.trim())
+            .filter(|text| !text.is_empty())
+            .map(|text| compiled(text, budget))
+            .transpose()?;
         Ok(Self { condition, path })
     }
 }
@@ -357,7 +444,10 @@ impl ActorTarget {
     ///
     /// The expression fails for this event, or its result is no valid id.
     pub fn id(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<String, Error> {
-        let id = self.id.text(&mut EventScope::new(event, budget)).map_err(|why| failed(self.id.as_str(), why))?;
+        let id = self
+            .id
+            .text(&mut EventScope::new(event, budget))
+            .map_err(|why| failed(self.id.as_str(), why))?;
         path_readings::check_outside_id(&id)?;
         Ok(id)
     }
@@ -369,41 +459,68 @@ impl ActorTarget {
 
     /// The name under which actors keep the marks of this group. It is part of the disk format.
     ///
-    /// Each expression has its own marks. A new one may lead a waiting event to an actor that has had later events
-    /// under the old one, and that actor must not take it for seen.
+    /// Each expression has its own marks. A new one may lead a waiting event to an actor that has
+    /// had later events under the old one, and that actor must not take it for seen.
     pub fn name_of_marks(&self, group: &str) -> String {
         format!("{group}\0{:016x}", xxh3_64(self.id.as_str().as_bytes()))
     }
 
     fn of(metadata: &EventMetadata, budget: &WorkBudget) -> Result<Option<Self>, Error> {
-        let given = ["actorType", "actorMethod", "actorId"].map(|name| metadata_value(metadata, name));
+        let given =
+            ["actorType", "actorMethod", "actorId"].map(|name| metadata_value(metadata, name));
         let (actor_type, method, id) = match given {
             [None, None, None] => return Ok(None),
             [Some(actor_type), Some(method), Some(id)] => (actor_type, method, id),
-            [_, _, _] => return Err(Error::Actor("needs actorType, actorMethod and actorId in its metadata")),
+            [_, _, _] => {
+                return Err(Error::Actor(
+                    "needs actorType, actorMethod and actorId in its metadata",
+                ));
+            }
         };
         names::check_hosted_type(actor_type)?;
         // The method becomes a part of a path. It must not lead to another actor, or to a reminder.
-        if !is_valid_name(method) || method.contains(['/', '\\', '?', '#', '%']) || method.starts_with('.') {
+        if !is_valid_name(method)
+            || method.contains(['/', '\\', '?', '#', '%'])
+            || method.starts_with('.')
+        {
             return Err(Error::Actor("needs a plain name as its actorMethod"));
         }
-        let is_transactional = match metadata_value(metadata, "transactional").map(str::to_ascii_lowercase).as_deref() {
+        let is_transactional = match metadata_value(metadata, "transactional")
+            .map(str::to_ascii_lowercase)
+            .as_deref()
+        {
             None | Some("true") => true,
             Some("false") => false,
-            Some(_) => return Err(Error::Actor("needs true or false as the value of transactional")),
+            Some(_) => {
+                return Err(Error::Actor(
+                    "needs true or false as the value of transactional",
+                ));
+            }
         };
         let (actor_type, method) = (actor_type.to_owned(), method.to_owned());
-        Ok(Some(Self { actor_type, method, is_transactional, id: compiled(id, budget)? }))
+        Ok(Some(Self {
+            actor_type,
+            method,
+            is_transactional,
+            id: compiled(id, budget)?,
+        }))
     }
 }
 
-/// The member `metadata`. Users write `rawPayload: true` without quotes, so every value becomes text.
+/// The member `metadata`. Users write `rawPayload: true` without quotes, so every value becomes
+/// text.
 pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, json::Error> {
-    let Some(text) = fields.given("metadata") else { return Ok(EventMetadata::new()) };
+    let Some(text) = fields.given("metadata") else {
+        return Ok(EventMetadata::new());
+    };
     let entries: BTreeMap<String, &RawValue> =
-        serde_json::from_str(text).map_err(|_| json::Error::Field { field: "metadata", expected: "an object" })?;
+        serde_json::from_str(text).map_err(|_| json::Error::Field {
+            field: "metadata",
+            expected: "an object",
+        })?;
     let as_text = |value: &RawValue| {
-        serde_json::from_str(value.get()).unwrap_or_else(|_| json::compact(value.get()).into_owned())
+        serde_json::from_str(value.get())
+            .unwrap_or_else(|_| json::compact(value.get()).into_owned())
     };
     Ok(entries
         .into_iter()
@@ -417,7 +534,10 @@ fn compiled(text: &str, budget: &WorkBudget) -> Result<EventExpression, Error> {
 }
 
 fn failed(text: &str, why: expression::Error) -> Error {
-    Error::Expression { text: text.chars().take(100).collect(), why }
+    Error::Expression {
+        text: text.chars().take(100).collect(),
+        why,
+    }
 }
 
 #[cfg(test)]

@@ -1,18 +1,21 @@
 //! Jobs: what an app asks for, and when a job runs.
 //!
-//! A job belongs to an app, and any instance of the app may run it. It is stored as a reminder under its own key, with
-//! the texts of the request. Its schedule is a length of time (`@every 1h30m`), a name such as `@daily`, or a cron
-//! expression with five or six fields; the first of six is for seconds. A cron expression is in UTC, unless it begins
-//! with a time zone: `CRON_TZ=Europe/Berlin 0 30 7 * * *`.
+//! A job belongs to an app, and any instance of the app may run it. It is stored as a reminder
+//! under its own key, with the texts of the request. Its schedule is a length of time
+//! (`@every 1h30m`), a name such as `@daily`, or a cron expression with five or six fields; the
+//! first of six is for seconds. A cron expression is in UTC, unless it begins with a time zone:
+//! `CRON_TZ=Europe/Berlin 0 30 7 * * *`.
 //!
-//! As with reminders, missed runs are made up for, except those from before the registration, and no run comes early.
-//! A job may choose to leave them out (`missed`).
+//! As with reminders, missed runs are made up for, except those from before the registration, and
+//! no run comes early. A job may choose to leave them out (`missed`).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_types::{ActorKey, FailurePolicy, JOB_TYPES, Timestamp};
-use callboard_util::parse::duration::{CalendarInterval, MAX_TIME_TEXT, parse_interval, parse_when, shown};
+use callboard_util::parse::duration::{
+    CalendarInterval, MAX_TIME_TEXT, parse_interval, parse_when, shown,
+};
 use callboard_util::parse::json::{self, JsonFields};
 use chrono::DateTime;
 use chrono_tz::Tz;
@@ -42,8 +45,8 @@ pub fn app_of(actor_type: &str) -> Option<&str> {
     actor_type.strip_prefix(JOB_TYPES)
 }
 
-/// The name of the job that makes the ticks of a cron binding. `schedule` is a checksum of the schedule's text. The end
-/// of the name says that missed ticks are left out.
+/// The name of the job that makes the ticks of a cron binding. `schedule` is a checksum of the
+/// schedule's text. The end of the name says that missed ticks are left out.
 pub fn name_of_ticks(binding: &str, schedule: u32) -> String {
     format!("{TICKS}{binding}.{schedule:08x}.missed-none")
 }
@@ -67,13 +70,15 @@ pub struct JobBody {
 /// What an app asks for, without the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRequest {
-    /// `@every <duration>`, a name such as `@daily`, or a cron expression. `None`: the job runs once.
+    /// `@every <duration>`, a name such as `@daily`, or a cron expression. `None`: the job runs
+    /// once.
     pub schedule: Option<String>,
     /// Total number of runs; `None`: no limit.
     pub repeats: Option<u32>,
     /// The first run: an instant or a duration. `None`: the first time of the schedule.
     pub due_time: Option<String>,
-    /// The end: an instant, or a duration from the due time if there is one, else from the registration.
+    /// The end: an instant, or a duration from the due time if there is one, else from the
+    /// registration.
     pub ttl: Option<String>,
     /// `false`: an existing job of the name is an error.
     pub overwrite: bool,
@@ -91,14 +96,21 @@ impl JobBody {
         let expected = "a whole number, 0 or more";
         let request = JobRequest {
             schedule: fields.string("schedule")?,
-            repeats: repeats.map_err(|_| json::Error::Field { field: "repeats", expected })?,
+            repeats: repeats.map_err(|_| json::Error::Field {
+                field: "repeats",
+                expected,
+            })?,
             due_time: fields.string("dueTime")?.or(fields.string("due_time")?),
             ttl: fields.string("ttl")?,
             overwrite: fields.bool("overwrite")?.unwrap_or(false),
             policy: policy_member(&fields)?,
         };
         let name = fields.string("name")?.filter(|name| !name.is_empty());
-        Ok(Self { request, name, data: data_member(&fields) })
+        Ok(Self {
+            request,
+            name,
+            data: data_member(&fields),
+        })
     }
 }
 
@@ -160,14 +172,17 @@ impl JobSchedule {
             return Err(JobScheduleError::NoRuns);
         }
         let repetition = JobRepetition::read(schedule)?;
-        let instant = |text: &str, base: Timestamp, error: JobScheduleError| match parse_when(text) {
+        let instant = |text: &str, base: Timestamp, error: JobScheduleError| match parse_when(text)
+        {
             Ok(None) => Ok(None),
             Ok(Some(when)) => when.from(base).map(Some).ok_or(error),
             Err(_) => Err(error),
         };
         let due = instant(due_time, registered, JobScheduleError::DueTime)?;
         let expires_at = instant(ttl, due.unwrap_or(registered), JobScheduleError::Ttl)?;
-        let first = due.or_else(|| repetition.after(registered)).ok_or(JobScheduleError::NothingScheduled)?;
+        let first = due
+            .or_else(|| repetition.after(registered))
+            .ok_or(JobScheduleError::NothingScheduled)?;
         if expires_at.is_some_and(|end| first > end) {
             return Err(JobScheduleError::TtlBeforeDue);
         }
@@ -175,24 +190,36 @@ impl JobSchedule {
             JobRepetition::Once => Some(1),
             JobRepetition::Every(_) | JobRepetition::Cron(..) => repeats,
         };
-        Ok(Self { first, registered, repetition, total, expires_at })
+        Ok(Self {
+            first,
+            registered,
+            repetition,
+            total,
+            expires_at,
+        })
     }
 
     /// The absolute times for the command that stores the job.
     pub fn plan(&self) -> ReminderPlan {
-        ReminderPlan { due: self.first, repeats: self.total, expires_at: self.expires_at }
+        ReminderPlan {
+            due: self.first,
+            repeats: self.total,
+            expires_at: self.expires_at,
+        }
     }
 
-    /// When the run after number `occurrence` (from 1), which was due at `due`, is due; `None`: there is none.
+    /// When the run after number `occurrence` (from 1), which was due at `due`, is due; `None`:
+    /// there is none.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
         if self.total.is_some_and(|total| occurrence >= total) {
             return None;
         }
-        // The due time may be long past. The next run is then the first one of its series after the registration.
+        // The due time may be long past. The next run is then the first one of its series after the
+        // registration.
         let next = match self.repetition {
-            JobRepetition::Every(interval) if due < self.registered => {
-                interval.times(steps_up_to(interval, due, self.registered) + 1)?.after(due)
-            }
+            JobRepetition::Every(interval) if due < self.registered => interval
+                .times(steps_up_to(interval, due, self.registered) + 1)?
+                .after(due),
             JobRepetition::Once | JobRepetition::Every(_) | JobRepetition::Cron(..) => {
                 self.repetition.after(due.max(self.registered))
             }
@@ -200,17 +227,27 @@ impl JobSchedule {
         next.filter(|next| self.expires_at.is_none_or(|end| *next <= end))
     }
 
-    /// The last run up to `end` that is at most `most` runs after the one at `from`, and how many runs. For a cron
-    /// expression, more than [`COUNTED_RUNS`] count as one more.
-    pub(super) fn last_up_to(&self, from: Timestamp, end: Timestamp, most: u64) -> (Timestamp, u64) {
+    /// The last run up to `end` that is at most `most` runs after the one at `from`, and how many
+    /// runs. For a cron expression, more than [`COUNTED_RUNS`] count as one more.
+    pub(super) fn last_up_to(
+        &self,
+        from: Timestamp,
+        end: Timestamp,
+        most: u64,
+    ) -> (Timestamp, u64) {
         if let JobRepetition::Every(interval) = self.repetition {
             return last_on_grid(interval, from, from, end, most);
         }
         let (mut last, mut runs) = (from, 0);
         while runs < most {
-            let Some(next) = self.repetition.after(last).filter(|next| *next <= end) else { break };
+            let Some(next) = self.repetition.after(last).filter(|next| *next <= end) else {
+                break;
+            };
             if runs == COUNTED_RUNS {
-                return (self.repetition.last_between(last, end).unwrap_or(next), runs + 1);
+                return (
+                    self.repetition.last_between(last, end).unwrap_or(next),
+                    runs + 1,
+                );
             }
             (last, runs) = (next, runs + 1);
         }
@@ -219,10 +256,13 @@ impl JobSchedule {
 }
 
 impl JobRepetition {
-    /// The last run of a cron expression after `from` and up to `end`, by a binary search over whole seconds.
+    /// The last run of a cron expression after `from` and up to `end`, by a binary search over
+    /// whole seconds.
     fn last_between(&self, from: Timestamp, end: Timestamp) -> Option<Timestamp> {
-        let run_after =
-            |seconds: u64| self.after(from.saturating_add(Duration::from_secs(seconds))).filter(|run| *run <= end);
+        let run_after = |seconds: u64| {
+            self.after(from.saturating_add(Duration::from_secs(seconds)))
+                .filter(|run| *run <= end)
+        };
         let (mut within, mut over) = (0, end.saturating_since(from).as_secs() + 1);
         while over - within > 1 {
             let middle = within + (over - within) / 2;
@@ -244,19 +284,31 @@ impl JobRepetition {
             return Err(unfit("it is too long".to_owned()));
         }
         if let Some(length) = text.strip_prefix("@every ") {
-            let interval = parse_interval(length.trim()).map_err(|error| unfit(error.to_string()))?;
+            let interval =
+                parse_interval(length.trim()).map_err(|error| unfit(error.to_string()))?;
             return match interval.is_zero() || interval.is_negative() {
                 true => Err(unfit("the duration must be longer than zero".to_owned())),
                 false => Ok(JobRepetition::Every(interval.round_up())),
             };
         }
-        let zoned = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ="));
+        let zoned = text
+            .strip_prefix("CRON_TZ=")
+            .or_else(|| text.strip_prefix("TZ="));
         let (zone, pattern) = match zoned.and_then(|rest| rest.split_once(' ')) {
-            Some((zone, pattern)) => (zone.parse().map_err(|_| unfit(format!("no time zone {zone}")))?, pattern),
+            Some((zone, pattern)) => (
+                zone.parse()
+                    .map_err(|_| unfit(format!("no time zone {zone}")))?,
+                pattern,
+            ),
             None => (Tz::UTC, text),
         };
-        let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).build();
-        let cron = parser.parse(pattern).map_err(|error| unfit(error.to_string()))?;
+        let parser = CronParser::builder()
+            .year(Year::Disallowed)
+            .sloppy_ranges(true)
+            .build();
+        let cron = parser
+            .parse(pattern)
+            .map_err(|error| unfit(error.to_string()))?;
         Ok(JobRepetition::Cron(Box::new(cron), zone))
     }
 
@@ -266,7 +318,8 @@ impl JobRepetition {
             JobRepetition::Once => None,
             JobRepetition::Every(interval) => interval.after(instant),
             JobRepetition::Cron(cron, zone) => {
-                let from = DateTime::from_timestamp_micros(instant.as_micros())?.with_timezone(zone);
+                let from =
+                    DateTime::from_timestamp_micros(instant.as_micros())?.with_timezone(zone);
                 let next = cron.find_next_occurrence(&from, false).ok()?;
                 Some(Timestamp(next.timestamp_micros()))
             }
@@ -302,21 +355,49 @@ mod tests {
             ("", "@every 1m", None, "", vec![60, 120, 180, 240]),
             ("5s", "@every 1m", Some(2), "", vec![5, 65]),
             ("", "@every 1s", None, "2s", vec![1, 2]),
-            ("", "@hourly", None, "", vec![hour, 2 * hour, 3 * hour, 4 * hour]),
+            (
+                "",
+                "@hourly",
+                None,
+                "",
+                vec![hour, 2 * hour, 3 * hour, 4 * hour],
+            ),
             ("", "@daily", Some(1), "", vec![12 * hour]),
             ("", "30 * * * *", Some(2), "", vec![hour / 2, hour * 3 / 2]),
             ("", "*/20 * * * * *", Some(3), "", vec![20, 40, 60]),
             ("", "0 0 0 * * sun", Some(1), "", vec![12 * hour]),
             // Seven in Berlin is six in UTC on this day, and five from the next one on.
-            ("", "CRON_TZ=Europe/Berlin 0 0 7 * * *", Some(2), "", vec![17 * hour, 41 * hour]),
+            (
+                "",
+                "CRON_TZ=Europe/Berlin 0 0 7 * * *",
+                Some(2),
+                "",
+                vec![17 * hour, 41 * hour],
+            ),
             ("2026-03-28T13:00:00Z", "", None, "", vec![hour]),
             ("", "0 0/30 * * * *", Some(2), "", vec![hour / 2, hour]),
             ("1h", "@every 1h", None, "90m", vec![hour, 2 * hour]),
             // What would have been due before the job existed is not made up for.
-            ("2026-03-28T11:00:10Z", "@every 1m", Some(3), "", vec![-3_590, 10, 70]),
-            ("1970-01-01T00:00:00Z", "@daily", Some(2), "", vec![-NOW.as_micros() / SECOND, 12 * hour]),
+            (
+                "2026-03-28T11:00:10Z",
+                "@every 1m",
+                Some(3),
+                "",
+                vec![-3_590, 10, 70],
+            ),
+            (
+                "1970-01-01T00:00:00Z",
+                "@daily",
+                Some(2),
+                "",
+                vec![-NOW.as_micros() / SECOND, 12 * hour],
+            ),
         ] {
-            assert_eq!(runs(due_time, schedule, repeats, ttl), expected, "{due_time:?} {schedule:?}");
+            assert_eq!(
+                runs(due_time, schedule, repeats, ttl),
+                expected,
+                "{due_time:?} {schedule:?}"
+            );
         }
     }
 
@@ -329,24 +410,50 @@ mod tests {
         assert_eq!(refused("soon", "", ""), JobScheduleError::DueTime);
         assert_eq!(refused("0s", "", "R2/PT1S"), JobScheduleError::Ttl);
         assert_eq!(refused("0s", "", "-5s"), JobScheduleError::TtlBeforeDue);
-        assert_eq!(JobSchedule::new("0s", "", Some(0), "", NOW).expect_err("no run"), JobScheduleError::NoRuns);
-        for wrong in
-            ["test", "@every", "@every 0s", "@every -1s", "* * *", "CRON_TZ=Nowhere * * * * *", "0 0 0 1 1 * 2030"]
-        {
-            assert!(matches!(refused("", wrong, ""), JobScheduleError::Schedule(..)), "{wrong}");
+        assert_eq!(
+            JobSchedule::new("0s", "", Some(0), "", NOW).expect_err("no run"),
+            JobScheduleError::NoRuns
+        );
+        for wrong in [
+            "test",
+            "@every",
+            "@every 0s",
+            "@every -1s",
+            "* * *",
+            "CRON_TZ=Nowhere * * * * *",
+            "0 0 0 1 1 * 2030",
+        ] {
+            assert!(
+                matches!(refused("", wrong, ""), JobScheduleError::Schedule(..)),
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn the_body_may_have_the_names_of_protobuf_or_of_json() {
         for due in ["dueTime", "due_time"] {
-            let body = format!(r#"{{"schedule":"@daily","repeats":3,"{due}":"10s","data":{{ "a": 1 }}}}"#);
-            let JobBody { request, name, data } = JobBody::from_json(body.as_bytes()).expect("a job");
-            assert_eq!((request.due_time.as_deref(), request.repeats, name), (Some("10s"), Some(3), None));
+            let body =
+                format!(r#"{{"schedule":"@daily","repeats":3,"{due}":"10s","data":{{ "a": 1 }}}}"#);
+            let JobBody {
+                request,
+                name,
+                data,
+            } = JobBody::from_json(body.as_bytes()).expect("a job");
+            assert_eq!(
+                (request.due_time.as_deref(), request.repeats, name),
+                (Some("10s"), Some(3), None)
+            );
             assert_eq!(data.as_deref(), Some(&br#"{"a":1}"#[..]));
             assert!(!request.overwrite);
         }
         assert!(JobBody::from_json(br#"{"schedule":"@daily","repeats":-1}"#).is_err());
-        assert_eq!(JobBody::from_json(br#"{"name":"x"}"#).expect("a job").name.as_deref(), Some("x"));
+        assert_eq!(
+            JobBody::from_json(br#"{"name":"x"}"#)
+                .expect("a job")
+                .name
+                .as_deref(),
+            Some("x")
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! When a reminder or timer fires: the first due instant, each next one, and the end.
 //!
-//! A [`Schedule`] is a pure function of the three texts of the request (due time, period, ttl) and of the instant at
-//! which it was registered, so the owner of a reminder rebuilds it after any restart from what is stored and gets the
-//! same answers. Reminders and timers differ in four points, all decided here:
+//! A [`Schedule`] is a pure function of the three texts of the request (due time, period, ttl) and
+//! of the instant at which it was registered, so the owner of a reminder rebuilds it after any
+//! restart from what is stored and gets the same answers. Reminders and timers differ in four
+//! points, all decided here:
 //!
 //! | | reminder | timer |
 //! |---|---|---|
@@ -11,31 +12,37 @@
 //! | `Rn` without an interval | n firings back to back | one firing |
 //! | ttl | a firing due exactly then still happens (inclusive) | it does not (exclusive) |
 //!
-//! Common rules. The next due instant is the previous *scheduled* one plus the period, never the time of delivery plus
-//! the period. So lateness does not accumulate, and instants that were missed while no owner could fire are delivered
-//! one after another, unless the reminder has chosen otherwise (`missed`).
-//! A due time in the past fires at once; the second firing is the first one after the registration
-//! on the *grid* (due time plus whole periods). Firings that would have been due before the registration are not made
-//! up for. (Otherwise `1970-01-01T00:00:00Z` with a period of a second would be a billion firings in a row.) Calendar
-//! periods are counted from the first firing, so a reminder on the 31st comes on the last day of short months and on
-//! the 31st again after them. A ttl duration counts from the due time when there is one, else from the registration. A
-//! period of zero or less without `Rn` means no repetition: Python's SDK writes a negative one as
-//! `-1h59m59s0ms0μs`, and several SDKs write "none" as zero. An interval that leaves the calendar ends the schedule.
+//! Common rules. The next due instant is the previous *scheduled* one plus the period, never the
+//! time of delivery plus the period. So lateness does not accumulate, and instants that were missed
+//! while no owner could fire are delivered one after another, unless the reminder has chosen
+//! otherwise (`missed`). A due time in the past fires at once; the second firing is the first one
+//! after the registration on the *grid* (due time plus whole periods). Firings that would have been
+//! due before the registration are not made up for. (Otherwise `1970-01-01T00:00:00Z` with a period
+//! of a second would be a billion firings in a row.) Calendar periods are counted from the first
+//! firing, so a reminder on the 31st comes on the last day of short months and on the 31st again
+//! after them. A ttl duration counts from the due time when there is one, else from the
+//! registration. A period of zero or less without `Rn` means no repetition: Python's SDK writes a
+//! negative one as `-1h59m59s0ms0μs`, and several SDKs write "none" as zero. An interval that
+//! leaves the calendar ends the schedule.
 //!
-//! *Invariants.* No due instant is earlier than the one before; a repeating interval moves strictly forward; exactly n
-//! firings under `Rn` unless the ttl ends it sooner; none beyond the ttl.
+//! *Invariants.* No due instant is earlier than the one before; a repeating interval moves strictly
+//! forward; exactly n firings under `Rn` unless the ttl ends it sooner; none beyond the ttl.
 //!
 //! *Deliberately absent:* a clock, retries after failures (`reminder`), delivery (`due`, `timer`).
 
 use callboard_types::{ErrorClass, Timestamp};
-use callboard_util::parse::duration::{self, CalendarInterval, DueTime, RepeatPeriod, parse_period, parse_when, shown};
+use callboard_util::parse::duration::{
+    self, CalendarInterval, DueTime, RepeatPeriod, parse_period, parse_when, shown,
+};
 
 use super::ReminderPlan;
 
-/// Why a request gives no schedule. The texts are Dapr's, without the "error creating ..." before them.
+/// Why a request gives no schedule. The texts are Dapr's, without the "error creating ..." before
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The period is outside the grammar, or beyond the calendar. The variant has the beginning of its text.
+    /// The period is outside the grammar, or beyond the calendar. The variant has the beginning of
+    /// its text.
     #[error("unsupported period format: {0}")]
     ReminderPeriod(String),
     /// The due time is outside the grammar, or beyond the calendar.
@@ -124,10 +131,18 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// A text outside the grammar, a combination that schedules nothing, or a ttl before the first firing.
-    pub fn reminder(due_time: &str, period: &str, ttl: &str, registered: Timestamp) -> Result<Self, Error> {
+    /// A text outside the grammar, a combination that schedules nothing, or a ttl before the first
+    /// firing.
+    pub fn reminder(
+        due_time: &str,
+        period: &str,
+        ttl: &str,
+        registered: Timestamp,
+    ) -> Result<Self, Error> {
         let due = parse_when(due_time).map_err(|error| match error {
-            duration::Error::Repetitions | duration::Error::ZeroRepetitions => Error::ReminderDueTimeRepeats,
+            duration::Error::Repetitions | duration::Error::ZeroRepetitions => {
+                Error::ReminderDueTimeRepeats
+            }
             duration::Error::Duration(_) | duration::Error::Time(_) => Error::ReminderDueTime,
         })?;
         let unsupported = || Error::ReminderPeriod(shown(period));
@@ -141,17 +156,25 @@ impl Schedule {
         }
         let due = instant(due, registered, Error::ReminderDueTime)?;
         let expires_at = instant(lifetime, due.unwrap_or(registered), Error::ReminderTtl)?;
-        let repetition =
-            ScheduleRepetition::of(repeated, due, registered, |total| ScheduleRepetition::BackToBack { total });
+        let repetition = ScheduleRepetition::of(repeated, due, registered, |total| {
+            ScheduleRepetition::BackToBack { total }
+        });
         let first = match (due, repetition) {
             (Some(due), _) => due,
-            (None, ScheduleRepetition::Every { interval, .. }) => interval.after(registered).ok_or_else(unsupported)?,
+            (None, ScheduleRepetition::Every { interval, .. }) => {
+                interval.after(registered).ok_or_else(unsupported)?
+            }
             (None, ScheduleRepetition::Once | ScheduleRepetition::BackToBack { .. }) => registered,
         };
         if expires_at.is_some_and(|end| first > end) {
             return Err(Error::TtlBeforeDue);
         }
-        Ok(Self { first, repetition, expires_at, boundary: FiringBoundary::Inclusive })
+        Ok(Self {
+            first,
+            repetition,
+            expires_at,
+            boundary: FiringBoundary::Inclusive,
+        })
     }
 
     /// The schedule of the timer `key` (`type||id||name`, for the error text), created at `now`.
@@ -159,26 +182,51 @@ impl Schedule {
     /// # Errors
     ///
     /// A text outside the grammar, or a ttl that ends before the first tick.
-    pub fn timer(key: &str, due_time: &str, period: &str, ttl: &str, now: Timestamp) -> Result<Self, Error> {
+    pub fn timer(
+        key: &str,
+        due_time: &str,
+        period: &str,
+        ttl: &str,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
         let due = parse_when(due_time).map_err(Error::TimerDueTime)?;
         let repeated = parse_period(period).map_err(|error| match error {
             duration::Error::ZeroRepetitions => Error::TimerZeroRepetitions,
-            duration::Error::Duration(_) | duration::Error::Time(_) | duration::Error::Repetitions => {
-                Error::TimerPeriod(error)
-            }
+            duration::Error::Duration(_)
+            | duration::Error::Time(_)
+            | duration::Error::Repetitions => Error::TimerPeriod(error),
         })?;
         let lifetime = parse_when(ttl).map_err(Error::TimerTtl)?;
-        let due = instant(due, now, Error::TimerDueTime(duration::Error::Time(shown(due_time))))?;
+        let due = instant(
+            due,
+            now,
+            Error::TimerDueTime(duration::Error::Time(shown(due_time))),
+        )?;
         let first = due.unwrap_or(now);
-        let expires_at = instant(lifetime, first, Error::TimerTtl(duration::Error::Time(shown(ttl))))?;
+        let expires_at = instant(
+            lifetime,
+            first,
+            Error::TimerTtl(duration::Error::Time(shown(ttl))),
+        )?;
         if expires_at.is_some_and(|end| first >= end || now >= end) {
-            return Err(Error::TimerExpired { key: key.to_owned(), due_time: shown(due_time), ttl: shown(ttl) });
+            return Err(Error::TimerExpired {
+                key: key.to_owned(),
+                due_time: shown(due_time),
+                ttl: shown(ttl),
+            });
         }
-        let repetition = ScheduleRepetition::of(repeated, Some(first), now, |_| ScheduleRepetition::Once);
-        Ok(Self { first, repetition, expires_at, boundary: FiringBoundary::Exclusive })
+        let repetition =
+            ScheduleRepetition::of(repeated, Some(first), now, |_| ScheduleRepetition::Once);
+        Ok(Self {
+            first,
+            repetition,
+            expires_at,
+            boundary: FiringBoundary::Exclusive,
+        })
     }
 
-    /// The same schedule by another clock, which shows `to` when the clock of the schedule shows `from`.
+    /// The same schedule by another clock, which shows `to` when the clock of the schedule shows
+    /// `from`.
     pub fn moved(mut self, from: Timestamp, to: Timestamp) -> Self {
         let by = to.as_micros().saturating_sub(from.as_micros());
         let moved = |at: Timestamp| Timestamp::from_micros(at.as_micros().saturating_add(by));
@@ -192,7 +240,11 @@ impl Schedule {
 
     /// The absolute times for the command that stores a reminder.
     pub fn plan(&self) -> ReminderPlan {
-        ReminderPlan { due: self.first, repeats: self.repeats(), expires_at: self.expires_at }
+        ReminderPlan {
+            due: self.first,
+            repeats: self.repeats(),
+            expires_at: self.expires_at,
+        }
     }
 
     /// When the first firing is due. If that is in the past, it fires at once.
@@ -219,15 +271,24 @@ impl Schedule {
         matches!(self.repetition, ScheduleRepetition::BackToBack { .. })
     }
 
-    /// The last firing up to `end` that is at most `most` periods after the one at `from`, and how many periods.
-    pub(super) fn last_up_to(&self, from: Timestamp, end: Timestamp, most: u64) -> (Timestamp, u64) {
+    /// The last firing up to `end` that is at most `most` periods after the one at `from`, and how
+    /// many periods.
+    pub(super) fn last_up_to(
+        &self,
+        from: Timestamp,
+        end: Timestamp,
+        most: u64,
+    ) -> (Timestamp, u64) {
         match self.repetition {
-            ScheduleRepetition::Every { interval, anchor, .. } => last_on_grid(interval, anchor, from, end, most),
+            ScheduleRepetition::Every {
+                interval, anchor, ..
+            } => last_on_grid(interval, anchor, from, end, most),
             ScheduleRepetition::Once | ScheduleRepetition::BackToBack { .. } => (from, 0),
         }
     }
 
-    /// When the firing after number `occurrence` (from 1), which was due at `due`, is due; `None`: there is none.
+    /// When the firing after number `occurrence` (from 1), which was due at `due`, is due; `None`:
+    /// there is none.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
         if self.repeats().is_some_and(|total| occurrence >= total) {
             return None;
@@ -235,12 +296,20 @@ impl Schedule {
         let next = match self.repetition {
             ScheduleRepetition::Once => return None,
             ScheduleRepetition::BackToBack { total: _ } => due,
-            ScheduleRepetition::Every { interval, anchor, offset, total: _ } => {
-                let on_grid = occurrence.checked_add(offset).and_then(|steps| interval.times(steps)?.after(anchor));
+            ScheduleRepetition::Every {
+                interval,
+                anchor,
+                offset,
+                total: _,
+            } => {
+                let on_grid = occurrence
+                    .checked_add(offset)
+                    .and_then(|steps| interval.times(steps)?.after(anchor));
                 match on_grid {
                     Some(next) if next > due => next,
-                    // The caller's `due` is beyond the grid, which happens only if a clock was set back between the
-                    // registration and the rebuild. The schedule must move forward all the same.
+                    // The caller's `due` is beyond the grid, which happens only if a clock was set
+                    // back between the registration and the rebuild. The schedule must move forward
+                    // all the same.
                     Some(_) | None => interval.after(due)?,
                 }
             }
@@ -254,14 +323,17 @@ impl Schedule {
 }
 
 impl ScheduleRepetition {
-    /// `due`: the first firing, if the request names it. `bare`: the meaning of `Rn` without an interval.
+    /// `due`: the first firing, if the request names it. `bare`: the meaning of `Rn` without an
+    /// interval.
     fn of(
         period: Option<RepeatPeriod>,
         due: Option<Timestamp>,
         registered: Timestamp,
         bare: impl FnOnce(u64) -> ScheduleRepetition,
     ) -> ScheduleRepetition {
-        let Some(RepeatPeriod { interval, repeats }) = period else { return ScheduleRepetition::Once };
+        let Some(RepeatPeriod { interval, repeats }) = period else {
+            return ScheduleRepetition::Once;
+        };
         if interval.is_zero() || interval.is_negative() {
             return repeats.map_or(ScheduleRepetition::Once, bare);
         }
@@ -270,13 +342,24 @@ impl ScheduleRepetition {
             Some(due) => (due, steps_up_to(interval, due, registered)),
             None => (registered, 1),
         };
-        ScheduleRepetition::Every { interval, anchor, offset, total: repeats }
+        ScheduleRepetition::Every {
+            interval,
+            anchor,
+            offset,
+            total: repeats,
+        }
     }
 }
 
-/// How many whole `interval`s fit after `start` up to and including `end`; 0 when `end` is not later.
+/// How many whole `interval`s fit after `start` up to and including `end`; 0 when `end` is not
+/// later.
 pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Timestamp) -> u64 {
-    let beyond = |steps: u64| interval.times(steps).and_then(|span| span.after(start)).is_none_or(|at| at > end);
+    let beyond = |steps: u64| {
+        interval
+            .times(steps)
+            .and_then(|span| span.after(start))
+            .is_none_or(|at| at > end)
+    };
     // No interval is shorter than a microsecond, and two instants are less than 2^64 of them apart.
     let (mut within, mut over) = (0, u64::MAX);
     if end <= start {
@@ -293,8 +376,8 @@ pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Tim
     within
 }
 
-/// Goes from `from` along the grid that begins at `anchor`: up to `end`, and by at most `most` steps. Returns where it
-/// arrives, and the number of steps.
+/// Goes from `from` along the grid that begins at `anchor`: up to `end`, and by at most `most`
+/// steps. Returns where it arrives, and the number of steps.
 pub(super) fn last_on_grid(
     interval: CalendarInterval,
     anchor: Timestamp,
@@ -303,12 +386,21 @@ pub(super) fn last_on_grid(
     most: u64,
 ) -> (Timestamp, u64) {
     let before = steps_up_to(interval, anchor, from);
-    let steps = steps_up_to(interval, anchor, end).saturating_sub(before).min(most);
-    let last = interval.times(before + steps).and_then(|span| span.after(anchor));
-    last.filter(|last| *last > from).map_or((from, 0), |last| (last, steps))
+    let steps = steps_up_to(interval, anchor, end)
+        .saturating_sub(before)
+        .min(most);
+    let last = interval
+        .times(before + steps)
+        .and_then(|span| span.after(anchor));
+    last.filter(|last| *last > from)
+        .map_or((from, 0), |last| (last, steps))
 }
 
-fn instant(when: Option<DueTime>, base: Timestamp, error: Error) -> Result<Option<Timestamp>, Error> {
+fn instant(
+    when: Option<DueTime>,
+    base: Timestamp,
+    error: Error,
+) -> Result<Option<Timestamp>, Error> {
     match when {
         None => Ok(None),
         Some(when) => when.from(base).map(Some).ok_or(error),

@@ -57,39 +57,84 @@ fn a_request_keeps_its_texts_and_its_data() {
 #[test]
 fn absent_null_and_empty_times_are_none_but_absent_and_null_data_differ() {
     let absent = request("{}");
-    assert_eq!((absent.data.as_deref(), absent.overwrite, absent.period.as_str()), (None, true, ""));
+    assert_eq!(
+        (
+            absent.data.as_deref(),
+            absent.overwrite,
+            absent.period.as_str()
+        ),
+        (None, true, "")
+    );
     let null = request(r#"{"data":null,"dueTime":null,"period":null,"ttl":null,"overwrite":null}"#);
-    assert_eq!(null, ReminderRequest { data: Some(Bytes::from_static(b"null")), ..absent.clone() });
+    assert_eq!(
+        null,
+        ReminderRequest {
+            data: Some(Bytes::from_static(b"null")),
+            ..absent.clone()
+        }
+    );
     assert_eq!(request(r#"{"PERIOD":"","duetime":""}"#), absent);
     assert_eq!(absent.plan(NOW), Err(schedule::Error::NothingScheduled));
 }
 
 #[test]
 fn malformed_bodies_are_refused() {
-    for body in ["", "[]", "{", r#"{"dueTime":5}"#, r#"{"overwrite":"yes"}"#, r#"{"period":{}}"#, r#"{"ttl":["1s"]}"#] {
-        assert!(ReminderRequest::from_json(body.as_bytes()).is_err(), "{body}");
+    for body in [
+        "",
+        "[]",
+        "{",
+        r#"{"dueTime":5}"#,
+        r#"{"overwrite":"yes"}"#,
+        r#"{"period":{}}"#,
+        r#"{"ttl":["1s"]}"#,
+    ] {
+        assert!(
+            ReminderRequest::from_json(body.as_bytes()).is_err(),
+            "{body}"
+        );
     }
 }
 
 #[test]
 fn failure_policies_are_read_in_every_spelling() {
-    let constant = |interval_micros, max_retries| FailurePolicy::Constant { interval_micros, max_retries };
+    let constant = |interval_micros, max_retries| FailurePolicy::Constant {
+        interval_micros,
+        max_retries,
+    };
     let cases = [
         (r#"{}"#, FailurePolicy::default()),
         (r#"{"failurePolicy":null}"#, FailurePolicy::default()),
         (r#"{"failurePolicy":{}}"#, FailurePolicy::default()),
         (r#"{"failurePolicy":{"drop":{}}}"#, FailurePolicy::Drop),
         (r#"{"failure_policy":{"drop":{}}}"#, FailurePolicy::Drop),
-        (r#"{"failure_policy":{"constant":{"interval":"1s","maxRetries":3}}}"#, constant(1_000_000, Some(3))),
+        (
+            r#"{"failure_policy":{"constant":{"interval":"1s","maxRetries":3}}}"#,
+            constant(1_000_000, Some(3)),
+        ),
         (
             r#"{"failurePolicy":{"constant":{"interval":"0h0m2s0ms0\u03bcs","maxRetries":4}}}"#,
             constant(2_000_000, Some(4)),
         ),
-        (r#"{"failure_policy":{"constant":{"interval":"0.5s","max_retries":"7"}}}"#, constant(500_000, Some(7))),
-        (r#"{"failure_policy":{"constant":{"interval":2}}}"#, constant(2_000_000, None)),
-        (r#"{"failure_policy":{"constant":{"interval":0.25,"max_retries":0}}}"#, constant(250_000, Some(0))),
-        (r#"{"failure_policy":{"constant":{"maxRetries":1}}}"#, constant(0, Some(1))),
-        (r#"{"failure_policy":{"constant":{"interval":null,"maxRetries":null}}}"#, constant(0, None)),
+        (
+            r#"{"failure_policy":{"constant":{"interval":"0.5s","max_retries":"7"}}}"#,
+            constant(500_000, Some(7)),
+        ),
+        (
+            r#"{"failure_policy":{"constant":{"interval":2}}}"#,
+            constant(2_000_000, None),
+        ),
+        (
+            r#"{"failure_policy":{"constant":{"interval":0.25,"max_retries":0}}}"#,
+            constant(250_000, Some(0)),
+        ),
+        (
+            r#"{"failure_policy":{"constant":{"maxRetries":1}}}"#,
+            constant(0, Some(1)),
+        ),
+        (
+            r#"{"failure_policy":{"constant":{"interval":null,"maxRetries":null}}}"#,
+            constant(0, None),
+        ),
         (r#"{"failure_policy":{"constant":{}}}"#, constant(0, None)),
     ];
     for (body, expected) in cases {
@@ -119,41 +164,97 @@ fn unknown_failure_policies_are_refused() {
 
 #[test]
 fn the_default_policy_makes_four_attempts_a_second_apart() {
-    let second = AfterFailure::Retry { after: Duration::from_secs(1) };
-    let after: Vec<_> = (1..=5).map(|attempts| after_failure(FailurePolicy::default(), attempts)).collect();
-    assert_eq!(after, [second, second, second, AfterFailure::GiveUp, AfterFailure::GiveUp]);
+    let second = AfterFailure::Retry {
+        after: Duration::from_secs(1),
+    };
+    let after: Vec<_> = (1..=5)
+        .map(|attempts| after_failure(FailurePolicy::default(), attempts))
+        .collect();
+    assert_eq!(
+        after,
+        [
+            second,
+            second,
+            second,
+            AfterFailure::GiveUp,
+            AfterFailure::GiveUp
+        ]
+    );
 }
 
 #[test]
 fn a_policy_makes_one_attempt_more_than_its_retries() {
     assert_eq!(after_failure(FailurePolicy::Drop, 1), AfterFailure::GiveUp);
-    let four = FailurePolicy::Constant { interval_micros: 0, max_retries: Some(4) };
-    assert_eq!(after_failure(four, 4), AfterFailure::Retry { after: Duration::ZERO });
+    let four = FailurePolicy::Constant {
+        interval_micros: 0,
+        max_retries: Some(4),
+    };
+    assert_eq!(
+        after_failure(four, 4),
+        AfterFailure::Retry {
+            after: Duration::ZERO
+        }
+    );
     assert_eq!(after_failure(four, 5), AfterFailure::GiveUp);
-    let none = FailurePolicy::Constant { interval_micros: 5, max_retries: Some(0) };
+    let none = FailurePolicy::Constant {
+        interval_micros: 5,
+        max_retries: Some(0),
+    };
     assert_eq!(after_failure(none, 1), AfterFailure::GiveUp);
 }
 
 #[test]
 fn many_retries_get_a_minimum_interval() {
-    let many = FailurePolicy::Constant { interval_micros: 0, max_retries: Some(u32::MAX) };
-    assert_eq!(after_failure(many, UNPACED_ATTEMPTS - 1), AfterFailure::Retry { after: Duration::ZERO });
-    assert_eq!(after_failure(many, UNPACED_ATTEMPTS), AfterFailure::Retry { after: RETRY_FLOOR });
-    let spinning = FailurePolicy::Constant { interval_micros: 0, max_retries: None };
-    assert_eq!(after_failure(spinning, u32::MAX), AfterFailure::Retry { after: RETRY_FLOOR });
-    let slow = FailurePolicy::Constant { interval_micros: 5_000_000, max_retries: None };
-    assert_eq!(after_failure(slow, 1), AfterFailure::Retry { after: Duration::from_secs(5) });
+    let many = FailurePolicy::Constant {
+        interval_micros: 0,
+        max_retries: Some(u32::MAX),
+    };
+    assert_eq!(
+        after_failure(many, UNPACED_ATTEMPTS - 1),
+        AfterFailure::Retry {
+            after: Duration::ZERO
+        }
+    );
+    assert_eq!(
+        after_failure(many, UNPACED_ATTEMPTS),
+        AfterFailure::Retry { after: RETRY_FLOOR }
+    );
+    let spinning = FailurePolicy::Constant {
+        interval_micros: 0,
+        max_retries: None,
+    };
+    assert_eq!(
+        after_failure(spinning, u32::MAX),
+        AfterFailure::Retry { after: RETRY_FLOOR }
+    );
+    let slow = FailurePolicy::Constant {
+        interval_micros: 5_000_000,
+        max_retries: None,
+    };
+    assert_eq!(
+        after_failure(slow, 1),
+        AfterFailure::Retry {
+            after: Duration::from_secs(5)
+        }
+    );
 }
 
 #[test]
 fn a_view_shows_what_dapr_shows() {
     assert_eq!(
-        view(&request(r#"{"data":"reminderdata","dueTime":"1s","period":"1s","ttl":"2552-01-01T00:00:00Z"}"#)),
+        view(&request(
+            r#"{"data":"reminderdata","dueTime":"1s","period":"1s","ttl":"2552-01-01T00:00:00Z"}"#
+        )),
         r#"{"actorID":"1234","actorType":"foo","data":"reminderdata","dueTime":"1s","period":"@every 1s","ttl":"2552-01-01T00:00:00Z"}"#
     );
-    assert_eq!(view(&request(r#"{"dueTime":"1s"}"#)), r#"{"actorID":"1234","actorType":"foo","dueTime":"1s"}"#);
     assert_eq!(
-        view(&request(r#"{"data":null,"period":"PT1M","ttl":"5m","failurePolicy":{"drop":{}}}"#)),
+        view(&request(r#"{"dueTime":"1s"}"#)),
+        r#"{"actorID":"1234","actorType":"foo","dueTime":"1s"}"#
+    );
+    assert_eq!(
+        view(&request(
+            r#"{"data":null,"period":"PT1M","ttl":"5m","failurePolicy":{"drop":{}}}"#
+        )),
         r#"{"actorID":"1234","actorType":"foo","data":null,"period":"@every 1m0s","ttl":"5m","failurePolicy":{"drop":{}}}"#
     );
 }
@@ -171,13 +272,19 @@ fn a_period_with_repeats_or_months_is_shown_as_given() {
         ("P99999W", "P99999W"),
     ] {
         let view = view(&request(&format!(r#"{{"period":"{given}"}}"#)));
-        assert_eq!(view, format!(r#"{{"actorID":"1234","actorType":"foo","period":"{shown}"}}"#));
+        assert_eq!(
+            view,
+            format!(r#"{{"actorID":"1234","actorType":"foo","period":"{shown}"}}"#)
+        );
     }
 }
 
 #[test]
 fn data_that_is_no_json_is_left_out_of_a_view() {
-    let broken = ReminderRequest { data: Some(Bytes::from_static(b"}\xff")), ..request("{}") };
+    let broken = ReminderRequest {
+        data: Some(Bytes::from_static(b"}\xff")),
+        ..request("{}")
+    };
     assert_eq!(view(&broken), r#"{"actorID":"1234","actorType":"foo"}"#);
 }
 
@@ -197,9 +304,15 @@ fn ids_are_escaped_in_a_view() {
 
 #[test]
 fn a_callback_always_has_empty_times() {
-    assert_eq!(callback_body(Some(b"\"bXlkYXRh\"")), br#"{"data":"bXlkYXRh","dueTime":"","period":""}"#);
+    assert_eq!(
+        callback_body(Some(b"\"bXlkYXRh\"")),
+        br#"{"data":"bXlkYXRh","dueTime":"","period":""}"#
+    );
     assert_eq!(callback_body(None), br#"{"dueTime":"","period":""}"#);
-    assert_eq!(callback_body(Some(b"null")), br#"{"data":null,"dueTime":"","period":""}"#);
+    assert_eq!(
+        callback_body(Some(b"null")),
+        br#"{"data":null,"dueTime":"","period":""}"#
+    );
 }
 
 proptest! {

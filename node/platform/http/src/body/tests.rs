@@ -18,11 +18,23 @@ async fn trailers_come_after_the_last_chunk() {
     for bytes in ["abc", ""] {
         let mut body = Body::ending(Bytes::from_static(bytes.as_bytes()), trailers.clone());
         let mut frames = Vec::new();
-        while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+        {
             assert!(!frames.contains(&"trailers"));
-            frames.push(if frame.unwrap().is_trailers() { "trailers" } else { "data" });
+            frames.push(if frame.unwrap().is_trailers() {
+                "trailers"
+            } else {
+                "data"
+            });
         }
-        assert_eq!(frames, if bytes.is_empty() { vec!["trailers"] } else { vec!["data", "trailers"] });
+        assert_eq!(
+            frames,
+            if bytes.is_empty() {
+                vec!["trailers"]
+            } else {
+                vec!["data", "trailers"]
+            }
+        );
         assert!(body.is_end_stream());
     }
 }
@@ -32,7 +44,10 @@ async fn collecting_joins_chunks_and_stops_at_the_limit() {
     for (limit, expected) in [(6, Some("abcdef")), (5, None)] {
         let (sender, body) = Body::channel(4);
         for chunk in ["ab", "cd", "ef"] {
-            sender.send(Ok(Bytes::from_static(chunk.as_bytes()))).await.unwrap();
+            sender
+                .send(Ok(Bytes::from_static(chunk.as_bytes())))
+                .await
+                .unwrap();
         }
         drop(sender);
         match (body.collect(limit).await, expected) {
@@ -48,7 +63,10 @@ async fn the_client_of_a_wrapped_request_that_is_too_large_can_send_its_rest() {
     let (sender, body) = Body::channel(1);
     let sending = async move {
         for _ in 0..10 {
-            sender.send(Ok(Bytes::from_static(b"ab"))).await.expect("the node still reads");
+            sender
+                .send(Ok(Bytes::from_static(b"ab")))
+                .await
+                .expect("the node still reads");
         }
     };
     let (collected, ()) = tokio::join!(Body::stream(body).collect_request(3), sending);
@@ -58,7 +76,10 @@ async fn the_client_of_a_wrapped_request_that_is_too_large_can_send_its_rest() {
 #[tokio::test]
 async fn a_sender_that_fails_is_an_error_and_not_the_end() {
     let (sender, body) = Body::channel(1);
-    sender.send(Err(Error::Aborted("gone".into()))).await.unwrap();
+    sender
+        .send(Err(Error::Aborted("gone".into())))
+        .await
+        .unwrap();
     assert!(matches!(body.collect(10).await, Err(Error::Aborted(why)) if why == "gone"));
 }
 
@@ -70,14 +91,19 @@ async fn a_body_that_stops_arriving_is_an_error() {
     drop(sender);
 }
 
-/// Collects a body whose chunks of `size` bytes arrive at an interval. Returns the result and the time it took.
+/// Collects a body whose chunks of `size` bytes arrive at an interval. Returns the result and the
+/// time it took.
 async fn dripped(chunks: usize, size: usize, every: Duration) -> (Result<usize, Error>, Duration) {
     let (sender, body) = Body::channel(1);
     let start = callboard_base::clock::runtime();
     let sending = async move {
         for _ in 0..chunks {
             tokio::time::sleep(every).await;
-            if sender.send(Ok(Bytes::from(vec![b'x'; size]))).await.is_err() {
+            if sender
+                .send(Ok(Bytes::from(vec![b'x'; size])))
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -91,7 +117,10 @@ async fn a_body_that_arrives_too_slowly_is_an_error() {
     let (collected, after) = dripped(100, 1, Duration::from_secs(29)).await;
     assert!(matches!(collected, Err(Error::Slow)), "{collected:?}");
     // The sender notices the end only when it sends its next chunk.
-    assert!(after >= COLLECT_TIME && after < COLLECT_TIME + SILENCE, "{after:?}");
+    assert!(
+        after >= COLLECT_TIME && after < COLLECT_TIME + SILENCE,
+        "{after:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,5 +134,8 @@ async fn a_large_body_may_take_longer_than_a_small_one() {
 
 #[tokio::test]
 async fn a_full_body_over_the_limit_is_refused() {
-    assert!(matches!(Body::full("abcd").collect(3).await, Err(Error::TooLarge)));
+    assert!(matches!(
+        Body::full("abcd").collect(3).await,
+        Err(Error::TooLarge)
+    ));
 }

@@ -1,11 +1,14 @@
-//! The rule for every call that leaves a node: it never reaches an API of a node, or the credentials of a cloud.
+//! The rule for every call that leaves a node: it never reaches an API of a node, or the
+//! credentials of a cloud.
 //!
-//! A stranger may have chosen the URL of an invocation, the endpoint of an instance, or the host of a callout. The APIs
-//! trust their callers more than that stranger (server-side request forgery, CWE-918). Two checks keep him out:
+//! A stranger may have chosen the URL of an invocation, the endpoint of an instance, or the host of
+//! a callout. The APIs trust their callers more than that stranger (server-side request forgery,
+//! CWE-918). Two checks keep him out:
 //!
-//! - The client resolves the name, checks every address ([`check`]), and connects only to these addresses.
-//! - An address does not show a proxy or a Service in front of an API. So each request has a mark ([`mark`]), and all
-//!   ports refuse it, except those that are published.
+//! - The client resolves the name, checks every address ([`check`]), and connects only to these
+//!   addresses.
+//! - An address does not show a proxy or a Service in front of an API. So each request has a mark
+//!   ([`mark`]), and all ports refuse it, except those that are published.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -29,7 +32,8 @@ const METADATA: [IpAddr; 14] = [
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    // Pods of GKE, Tencent Cloud, Scaleway and Oracle Cloud. Containers use other link-local addresses for their host.
+    // Pods of GKE, Tencent Cloud, Scaleway and Oracle Cloud. Containers use other link-local
+    // addresses for their host.
     IpAddr::V4(Ipv4Addr::new(169, 254, 169, 252)),
     IpAddr::V4(Ipv4Addr::new(169, 254, 0, 23)),
     IpAddr::V4(Ipv4Addr::new(169, 254, 42, 42)),
@@ -63,9 +67,14 @@ pub fn is_marked(headers: &HeaderMap) -> bool {
 /// [`io::ErrorKind::PermissionDenied`] if one of them may not be called.
 pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
     let own = OWN_APIS.get().map_or(&[][..], Vec::as_slice);
-    let is_closed = |to: &SocketAddr| is_metadata(to.ip()) || own.iter().any(|listener| leads_to(*to, *listener));
+    let is_closed = |to: &SocketAddr| {
+        is_metadata(to.ip()) || own.iter().any(|listener| leads_to(*to, *listener))
+    };
     match addresses.iter().any(is_closed) {
-        true => Err(io::Error::new(io::ErrorKind::PermissionDenied, "this address may not be called")),
+        true => Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "this address may not be called",
+        )),
         false => Ok(()),
     }
 }
@@ -85,13 +94,17 @@ pub fn is_metadata(address: IpAddr) -> bool {
 
 /// The IPv4 address that an IPv6 address leads to, or else the address itself.
 pub fn plain(address: IpAddr) -> IpAddr {
-    let IpAddr::V6(v6) = address else { return address };
+    let IpAddr::V6(v6) = address else {
+        return address;
+    };
     let [.., high, low] = v6.segments();
     let embedded = Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match v6.segments() {
         // NAT64 and 6to4 lead to the IPv4 address in them.
         [0x64, 0xff9b, 0, 0, 0, 0, _, _] | [0x64, 0xff9b, 1, ..] => IpAddr::V4(embedded),
-        [0x2002, high, low, ..] => IpAddr::V4(Ipv4Addr::from((u32::from(high) << 16) | u32::from(low))),
+        [0x2002, high, low, ..] => {
+            IpAddr::V4(Ipv4Addr::from((u32::from(high) << 16) | u32::from(low)))
+        }
         _ => v6.to_canonical(),
     }
 }
@@ -111,7 +124,11 @@ mod tests {
             ("127.0.0.1:8080", "0.0.0.0:3500", false),
             ("198.51.100.7:3500", "0.0.0.0:3500", false),
         ] {
-            assert_eq!(leads_to(address.parse().unwrap(), listener.parse().unwrap()), leads, "{address} {listener}");
+            assert_eq!(
+                leads_to(address.parse().unwrap(), listener.parse().unwrap()),
+                leads,
+                "{address} {listener}"
+            );
         }
     }
 
@@ -119,7 +136,11 @@ mod tests {
     fn one_address_of_cloud_credentials_closes_a_host() {
         let public: SocketAddr = "198.51.100.7:80".parse().unwrap();
         assert!(check(&[public]).is_ok());
-        for closed in ["169.254.169.254:80", "[::ffff:169.254.169.254]:443", "[64:ff9b::a9fe:a9fe]:80"] {
+        for closed in [
+            "169.254.169.254:80",
+            "[::ffff:169.254.169.254]:443",
+            "[64:ff9b::a9fe:a9fe]:80",
+        ] {
             let refused = check(&[public, closed.parse().unwrap()]).unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::PermissionDenied, "{closed}");
         }

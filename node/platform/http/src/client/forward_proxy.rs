@@ -1,8 +1,10 @@
-//! Forward proxies: servers that pass requests on to the world outside. The environment variables `HTTP_PROXY`,
-//! `HTTPS_PROXY` and `NO_PROXY` name them, also in lower case. They mean what they mean for Go's HTTP client.
+//! Forward proxies: servers that pass requests on to the world outside. The environment variables
+//! `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` name them, also in lower case. They mean what they
+//! mean for Go's HTTP client.
 //!
-//! No request to this machine goes through a proxy. A request without TLS names its whole URL, so that the proxy can
-//! pass it on. For TLS, the proxy opens a tunnel (`CONNECT`), and sees neither the request nor the answer.
+//! No request to this machine goes through a proxy. A request without TLS names its whole URL, so
+//! that the proxy can pass it on. For TLS, the proxy opens a tunnel (`CONNECT`), and sees neither
+//! the request nor the answer.
 //!
 //! Sources: RFC 9112, section 3.2.2 (the whole URL), and RFC 9110, section 9.3.6 (`CONNECT`).
 
@@ -45,7 +47,8 @@ pub struct ForwardProxies {
     direct: Vec<DirectServers>,
 }
 
-/// Servers that are called without a proxy: an entry of `NO_PROXY`. With a port, only that port is meant.
+/// Servers that are called without a proxy: an entry of `NO_PROXY`. With a port, only that port is
+/// meant.
 #[derive(Debug, PartialEq, Eq)]
 enum DirectServers {
     All,
@@ -64,7 +67,10 @@ pub struct ServerRoute {
 
 impl From<ServerAddress> for ServerRoute {
     fn from(address: ServerAddress) -> Self {
-        Self { address, proxy: None }
+        Self {
+            address,
+            proxy: None,
+        }
     }
 }
 
@@ -78,7 +84,8 @@ impl ServerRoute {
     ///
     /// # Errors
     ///
-    /// The server or the proxy cannot be reached, the proxy refuses the tunnel, or the TLS handshake fails.
+    /// The server or the proxy cannot be reached, the proxy refuses the tunnel, or the TLS
+    /// handshake fails.
     pub async fn dial(&self) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
         match self.told_proxy() {
             Some(proxy) => Ok(ClientStream::plain(proxy.connect(&self.address).await?)),
@@ -93,7 +100,11 @@ impl ServerRoute {
     /// As [`ServerRoute::dial`].
     pub async fn dial_server(&self) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
         match &self.proxy {
-            Some(proxy) => self.address.secure(proxy.tunnel(&self.address).await?).await,
+            Some(proxy) => {
+                self.address
+                    .secure(proxy.tunnel(&self.address).await?)
+                    .await
+            }
             None => self.address.dial().await,
         }
     }
@@ -102,9 +113,15 @@ impl ServerRoute {
 impl ForwardProxy {
     /// Reads `http://user:password@host:port`. Only the host is needed.
     fn parse(text: &str) -> Option<Self> {
-        let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+        let url = if text.contains("://") {
+            text.to_owned()
+        } else {
+            format!("http://{text}")
+        };
         let url: Uri = url.parse().ok()?;
-        let authority = url.authority().filter(|_| url.scheme_str() == Some("http"))?;
+        let authority = url
+            .authority()
+            .filter(|_| url.scheme_str() == Some("http"))?;
         let credentials = authority.as_str().rsplit_once('@').map(|(user, _)| {
             let colon = if user.contains(':') { "" } else { ":" };
             let user = format!("{}{colon}", percent_decode_str(user).decode_utf8_lossy());
@@ -114,8 +131,14 @@ impl ForwardProxy {
         if let Some(value) = &mut credentials {
             value.set_sensitive(true);
         }
-        let host = Some(authority.host()).filter(|host| !host.is_empty())?.to_owned();
-        Some(Self { host, port: authority.port_u16().unwrap_or(80), credentials })
+        let host = Some(authority.host())
+            .filter(|host| !host.is_empty())?
+            .to_owned();
+        Some(Self {
+            host,
+            port: authority.port_u16().unwrap_or(80),
+            credentials,
+        })
     }
 
     /// Connects with the proxy, for calls of `server`.
@@ -125,8 +148,13 @@ impl ForwardProxy {
             egress::check(&addresses).map_err(|error| DialError::Io(server.authority(), error))?;
         }
         let timeout = server.timeout;
-        let address =
-            ServerAddress { host: self.host.clone(), port: self.port, tls: None, timeout, is_external: false };
+        let address = ServerAddress {
+            host: self.host.clone(),
+            port: self.port,
+            tls: None,
+            timeout,
+            is_external: false,
+        };
         address.connect().await
     }
 
@@ -142,11 +170,17 @@ impl ForwardProxy {
     }
 
     async fn ask(&self, tcp: &mut TcpStream, server: &str) -> io::Result<()> {
-        let credentials = self.credentials.as_ref().and_then(|value| value.to_str().ok());
-        let credentials = credentials.map_or_else(String::new, |value| format!("Proxy-Authorization: {value}\r\n"));
+        let credentials = self
+            .credentials
+            .as_ref()
+            .and_then(|value| value.to_str().ok());
+        let credentials = credentials.map_or_else(String::new, |value| {
+            format!("Proxy-Authorization: {value}\r\n")
+        });
         let asked = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{credentials}\r\n");
         tcp.write_all(asked.as_bytes()).await?;
-        // Behind the head of a good answer comes nothing: the server waits for the client's first bytes.
+        // Behind the head of a good answer comes nothing: the server waits for the client's first
+        // bytes.
         let mut answer = Vec::new();
         while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
             if answer.len() > MAX_HEAD || tcp.read_buf(&mut answer).await? == 0 {
@@ -166,7 +200,11 @@ impl ForwardProxies {
     /// Reads the variables. The log names those that have no effect.
     pub fn read(env: impl Fn(&str) -> Option<String>) -> Self {
         let text = |name: &str| {
-            let given = |name: &str| env(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+            let given = |name: &str| {
+                env(name)
+                    .map(|text| text.trim().to_owned())
+                    .filter(|text| !text.is_empty())
+            };
             given(name).or_else(|| given(&name.to_ascii_lowercase()))
         };
         let proxy = |name: &str| {
@@ -177,17 +215,40 @@ impl ForwardProxies {
             proxy.map(Arc::new)
         };
         let direct = text("NO_PROXY").unwrap_or_default();
-        let direct = direct.split(',').filter_map(|entry| DirectServers::parse(entry.trim())).collect();
-        Self { http: proxy("HTTP_PROXY"), https: proxy("HTTPS_PROXY"), direct }
+        let direct = direct
+            .split(',')
+            .filter_map(|entry| DirectServers::parse(entry.trim()))
+            .collect();
+        Self {
+            http: proxy("HTTP_PROXY"),
+            https: proxy("HTTPS_PROXY"),
+            direct,
+        }
     }
 
     /// The way to a server.
     pub fn route(&self, address: ServerAddress) -> ServerRoute {
-        let host = address.host.trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
-        let is_here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        let is_direct = is_here || self.direct.iter().any(|servers| servers.contain(&host, address.port));
-        let proxy = if address.tls.is_some() { &self.https } else { &self.http };
-        ServerRoute { proxy: proxy.clone().filter(|_| !is_direct), address }
+        let host = address
+            .host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_ascii_lowercase();
+        let is_here =
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let is_direct = is_here
+            || self
+                .direct
+                .iter()
+                .any(|servers| servers.contain(&host, address.port));
+        let proxy = if address.tls.is_some() {
+            &self.https
+        } else {
+            &self.http
+        };
+        ServerRoute {
+            proxy: proxy.clone().filter(|_| !is_direct),
+            address,
+        }
     }
 }
 
@@ -200,7 +261,9 @@ impl DirectServers {
             return Some(Self::Network(network, None));
         }
         // An IPv6 address has colons of its own.
-        let with_port = entry.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
+        let with_port = entry
+            .rsplit_once(':')
+            .filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
         let (host, port) = match with_port {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
             None => (entry, None),
@@ -220,7 +283,12 @@ impl DirectServers {
             Self::Network(network, only) => (ip.is_some_and(|ip| network.contains(&ip)), only),
             Self::Domain(name, only) => {
                 let below = host.strip_suffix(name.as_str()).filter(|_| ip.is_none());
-                (below.is_some_and(|below| below.is_empty() || below.ends_with('.') || name.starts_with('.')), only)
+                (
+                    below.is_some_and(|below| {
+                        below.is_empty() || below.ends_with('.') || name.starts_with('.')
+                    }),
+                    only,
+                )
             }
         };
         is_host && only.is_none_or(|only| only == port)
@@ -234,14 +302,23 @@ mod tests {
     use super::*;
 
     fn server(host: &str, port: u16) -> ServerAddress {
-        ServerAddress { host: host.to_owned(), port, tls: None, timeout: Duration::from_secs(10), is_external: false }
+        ServerAddress {
+            host: host.to_owned(),
+            port,
+            tls: None,
+            timeout: Duration::from_secs(10),
+            is_external: false,
+        }
     }
 
     #[test]
     fn the_variables_say_which_servers_are_behind_a_proxy() {
         let env = |name: &str| match name {
             "http_proxy" => Some("proxy:3128".to_owned()),
-            "NO_PROXY" => Some("near.example, .below.example,*.star.example,10.0.0.0/8,[fd00::1],ported:81".to_owned()),
+            "NO_PROXY" => Some(
+                "near.example, .below.example,*.star.example,10.0.0.0/8,[fd00::1],ported:81"
+                    .to_owned(),
+            ),
             _ => None,
         };
         let proxies = ForwardProxies::read(env);
@@ -262,23 +339,43 @@ mod tests {
             ("127.0.0.2", true),
             ("[::1]", true),
         ] {
-            assert_eq!(proxies.route(server(host, 80)).proxy.is_none(), is_direct, "{host}");
+            assert_eq!(
+                proxies.route(server(host, 80)).proxy.is_none(),
+                is_direct,
+                "{host}"
+            );
         }
         assert!(proxies.route(server("ported", 81)).proxy.is_none());
-        let all =
-            ForwardProxies::read(|name| Some(if name == "NO_PROXY" { "*".to_owned() } else { "proxy".to_owned() }));
+        let all = ForwardProxies::read(|name| {
+            Some(if name == "NO_PROXY" {
+                "*".to_owned()
+            } else {
+                "proxy".to_owned()
+            })
+        });
         assert!(all.http.is_some() && all.route(server("far.example", 80)).proxy.is_none());
     }
 
     #[test]
     fn a_proxy_is_a_url_or_only_a_host() {
         let parsed = |text: &str| {
-            let ForwardProxy { host, port, credentials } = ForwardProxy::parse(text)?;
-            Some((host, port, credentials.map(|value| value.to_str().unwrap().to_owned())))
+            let ForwardProxy {
+                host,
+                port,
+                credentials,
+            } = ForwardProxy::parse(text)?;
+            Some((
+                host,
+                port,
+                credentials.map(|value| value.to_str().unwrap().to_owned()),
+            ))
         };
         assert_eq!(parsed("proxy"), Some(("proxy".to_owned(), 80, None)));
         let named = Some("Basic bWU6cEB3".to_owned());
-        assert_eq!(parsed("http://me:p%40w@proxy:3128/"), Some(("proxy".to_owned(), 3_128, named)));
+        assert_eq!(
+            parsed("http://me:p%40w@proxy:3128/"),
+            Some(("proxy".to_owned(), 3_128, named))
+        );
         for wrong in ["https://proxy", "socks5://proxy:1", "http://", "a b"] {
             assert_eq!(parsed(wrong), None, "{wrong}");
         }
@@ -287,10 +384,17 @@ mod tests {
     #[tokio::test]
     async fn a_proxy_opens_a_tunnel_or_says_why_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = ForwardProxy::parse(&format!("me:pw@{}", listener.local_addr().unwrap())).unwrap();
+        let proxy =
+            ForwardProxy::parse(&format!("me:pw@{}", listener.local_addr().unwrap())).unwrap();
         for (answer, why) in [
-            ("HTTP/1.1 200 Connection established\r\nVia: x\r\n\r\n", None),
-            ("HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno", Some("403 Forbidden")),
+            (
+                "HTTP/1.1 200 Connection established\r\nVia: x\r\n\r\n",
+                None,
+            ),
+            (
+                "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno",
+                Some("403 Forbidden"),
+            ),
             ("HTTP/1.1 200", Some("not complete")),
         ] {
             let answers = async {
@@ -305,9 +409,18 @@ mod tests {
             let far = server("far.example", 443);
             let (opened, asked) = tokio::join!(proxy.tunnel(&far), answers);
             let head = "CONNECT far.example:443 HTTP/1.1\r\nHost: far.example:443\r\n";
-            assert_eq!(asked, format!("{head}Proxy-Authorization: Basic bWU6cHc=\r\n\r\n"));
-            let error = opened.err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(why.map_or(error.is_empty(), |why| error.contains(why)), "{error}");
+            assert_eq!(
+                asked,
+                format!("{head}Proxy-Authorization: Basic bWU6cHc=\r\n\r\n")
+            );
+            let error = opened
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default();
+            assert!(
+                why.map_or(error.is_empty(), |why| error.contains(why)),
+                "{error}"
+            );
         }
     }
 }

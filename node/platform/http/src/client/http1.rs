@@ -1,20 +1,22 @@
 //! A pool of HTTP/1.1 connections to one address.
 //!
-//! A connection has no task of its own. The task that sends a request polls the connection, so a call needs no spawn,
-//! no channel and no wake-up of another thread. Idle connections are not polled. When one is used again, the first poll
-//! shows whether the server has closed it, before any byte of the request is written. Dropping an exchange closes its
-//! connection, so the app can notice that the caller has left.
+//! A connection has no task of its own. The task that sends a request polls the connection, so a
+//! call needs no spawn, no channel and no wake-up of another thread. Idle connections are not
+//! polled. When one is used again, the first poll shows whether the server has closed it, before
+//! any byte of the request is written. Dropping an exchange closes its connection, so the app can
+//! notice that the caller has left.
 //!
-//! The connection that was used last is reused first. Idle connections are closed before the server does it (after 5 s
-//! in the servers of the SDKs). A request is sent again only if no byte of it was written. At most
-//! [`PoolLimits::connections`] are in use at a time, and further callers wait ([`Http1Pool::with_queue`]). A new
-//! connection is opened only if none is idle.
+//! The connection that was used last is reused first. Idle connections are closed before the server
+//! does it (after 5 s in the servers of the SDKs). A request is sent again only if no byte of it
+//! was written. At most [`PoolLimits::connections`] are in use at a time, and further callers wait
+//! ([`Http1Pool::with_queue`]). A new connection is opened only if none is idle.
 //!
-//! An app that shuts down closes its port, and all connections on which it has not read a request. A request may just have
-//! arrived on one of them. It counts as not sent if that can be told ([`ExchangeStart::looks_unread`]).
+//! An app that shuts down closes its port, and all connections on which it has not read a request.
+//! A request may just have arrived on one of them. It counts as not sent if that can be told
+//! ([`ExchangeStart::looks_unread`]).
 //!
-//! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent again. RFC 1122, section
-//! 4.2.2.13, on closing a connection with unread data.
+//! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent
+//! again. RFC 1122, section 4.2.2.13, on closing a connection with unread data.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -42,8 +44,8 @@ use crate::body::Body;
 use crate::limits::MAX_HEADERS;
 use crate::open_count::OpenCounter;
 
-/// How long a request waits for a free connection. The limit is needed because the requests that use the connections
-/// may themselves wait for this one.
+/// How long a request waits for a free connection. The limit is needed because the requests that
+/// use the connections may themselves wait for this one.
 pub const CONNECTION_WAIT: Duration = Duration::from_secs(30);
 
 /// The limits of a pool.
@@ -59,8 +61,8 @@ pub struct PoolLimits {
     pub head: usize,
 }
 
-/// Called right before the first byte of a request is written. Returns whether the request is still allowed, which may
-/// have changed while it waited for a connection.
+/// Called right before the first byte of a request is written. Returns whether the request is still
+/// allowed, which may have changed while it waited for a connection.
 pub type WriteGate<'a> = &'a (dyn Fn() -> bool + Send + Sync);
 
 /// A gate that is always open.
@@ -127,7 +129,8 @@ struct Http1Connection {
     meter: Arc<ByteMeter>,
     /// How many answers it has carried, up to [`KEPT_ALIVE`].
     answers: u8,
-    /// It is kept alive, and its last answer came a moment ago: the kernel is not asked whether it is still open.
+    /// It is kept alive, and its last answer came a moment ago: the kernel is not asked whether it
+    /// is still open.
     is_warm: bool,
     _place: Option<FairPermit>,
 }
@@ -140,7 +143,9 @@ struct ConnectionDriver {
 impl ConnectionDriver {
     /// Polls the connection. Returns whether it has ended.
     fn drive(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(future) = &mut self.future else { return true };
+        let Some(future) = &mut self.future else {
+            return true;
+        };
         match Pin::new(future).poll(cx) {
             Poll::Ready(_) => {
                 self.future = None;
@@ -152,7 +157,8 @@ impl ConnectionDriver {
 }
 
 impl Http1Pool {
-    /// A pool in which any number of requests may wait for a free connection, each for 30 s. Opens no connection yet.
+    /// A pool in which any number of requests may wait for a free connection, each for 30 s. Opens
+    /// no connection yet.
     pub fn new(route: impl Into<ServerRoute>, limits: PoolLimits) -> Arc<Self> {
         Self::with_queue(route, limits, usize::MAX, CONNECTION_WAIT)
     }
@@ -164,13 +170,24 @@ impl Http1Pool {
         waiting: usize,
         longest_wait: Duration,
     ) -> Arc<Self> {
-        let (uses, waiting) = (Arc::new(Semaphore::new(limits.connections)), OpenCounter::new(waiting));
+        let (uses, waiting) = (
+            Arc::new(Semaphore::new(limits.connections)),
+            OpenCounter::new(waiting),
+        );
         let (idle, common) = (Mutex::new(Vec::new()), OnceLock::new());
-        Arc::new(Self { route: route.into(), limits, idle, uses, waiting, longest_wait, common })
+        Arc::new(Self {
+            route: route.into(),
+            limits,
+            idle,
+            uses,
+            waiting,
+            longest_wait,
+            common,
+        })
     }
 
-    /// Counts the connections of a new pool against a limit that it shares with other pools. Above the server's share
-    /// of it, requests fail with [`SendError::Busy`].
+    /// Counts the connections of a new pool against a limit that it shares with other pools. Above
+    /// the server's share of it, requests fail with [`SendError::Busy`].
     #[must_use]
     pub fn within(self: Arc<Self>, common: &Arc<FairShares>) -> Arc<Self> {
         self.common.get_or_init(|| common.clone());
@@ -197,8 +214,8 @@ impl Http1Pool {
         self.is_unused() && self.idle.lock().is_empty()
     }
 
-    /// Sends a request, and returns the head of the answer. The request must have a `Host`. Its URI must be in origin
-    /// form, unless a proxy must be told all of it ([`ServerRoute::told_proxy`]).
+    /// Sends a request, and returns the head of the answer. The request must have a `Host`. Its URI
+    /// must be in origin form, unless a proxy must be told all of it ([`ServerRoute::told_proxy`]).
     ///
     /// # Errors
     ///
@@ -215,7 +232,9 @@ impl Http1Pool {
         }
         if request.method() == Method::GET && request.body().known_length().is_none() {
             // Otherwise hyper leaves the body out.
-            request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            request
+                .headers_mut()
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         let permit = self.permit().await?;
         loop {
@@ -229,12 +248,16 @@ impl Http1Pool {
             let start = ExchangeStart::of(&request, &connection.meter);
             match exchange(&mut connection, request, gate).await {
                 Ok(response) => return Ok(self.answered(response, connection, permit)),
-                Err(ExchangeFailure { error: SendError::NotSent(_), unsent: Some(unsent) }) if !is_new => {
+                Err(ExchangeFailure {
+                    error: SendError::NotSent(_),
+                    unsent: Some(unsent),
+                }) if !is_new => {
                     request = *unsent;
                 }
-                Err(ExchangeFailure { error: lost @ SendError::Lost(_), .. })
-                    if start.looks_unread(&connection.meter) =>
-                {
+                Err(ExchangeFailure {
+                    error: lost @ SendError::Lost(_),
+                    ..
+                }) if start.looks_unread(&connection.meter) => {
                     return Err(Box::pin(self.shutdown_error()).await.unwrap_or(lost));
                 }
                 Err(ExchangeFailure { error, .. }) => return Err(error),
@@ -242,8 +265,9 @@ impl Http1Pool {
         }
     }
 
-    /// The refusal of a new connection, if the server has closed its port. An external server does not count, because a load
-    /// balancer in front of it may reset a connection whose request it has passed on.
+    /// The refusal of a new connection, if the server has closed its port. An external server does
+    /// not count, because a load balancer in front of it may reset a connection whose request it
+    /// has passed on.
     async fn shutdown_error(&self) -> Option<SendError> {
         if self.address().is_external {
             return None;
@@ -266,20 +290,26 @@ impl Http1Pool {
     }
 
     fn in_use(&self) -> SendError {
-        SendError::Busy(format!("all connections to {} are in use", self.address().authority()))
+        SendError::Busy(format!(
+            "all connections to {} are in use",
+            self.address().authority()
+        ))
     }
 
-    /// Opens a connection, unless there is an idle one that the server has not closed. Sends no request.
+    /// Opens a connection, unless there is an idle one that the server has not closed. Sends no
+    /// request.
     ///
     /// # Errors
     ///
-    /// [`SendError::Busy`] if no connection becomes free in time. [`SendError::Dial`] or [`SendError::NotSent`] if none
-    /// can be opened.
+    /// [`SendError::Busy`] if no connection becomes free in time. [`SendError::Dial`] or
+    /// [`SendError::NotSent`] if none can be opened.
     pub async fn reach(&self) -> Result<(), SendError> {
         let _permit = self.permit().await?;
         let open = std::future::poll_fn(|cx| {
             Poll::Ready(loop {
-                let Some(mut connection) = self.take_idle() else { break None };
+                let Some(mut connection) = self.take_idle() else {
+                    break None;
+                };
                 if !connection.driver.drive(cx) {
                     break Some(connection);
                 }
@@ -289,7 +319,10 @@ impl Http1Pool {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await?,
         };
-        self.idle.lock().push(IdleConnection { connection, since: clock::monotonic() });
+        self.idle.lock().push(IdleConnection {
+            connection,
+            since: clock::monotonic(),
+        });
         Ok(())
     }
 
@@ -299,7 +332,8 @@ impl Http1Pool {
         // The oldest ones are first.
         let stale: Vec<IdleConnection> = {
             let mut idle = self.idle.lock();
-            let fresh = idle.partition_point(|one| now.saturating_since(one.since) > self.limits.idle_for);
+            let fresh =
+                idle.partition_point(|one| now.saturating_since(one.since) > self.limits.idle_for);
             idle.drain(..fresh).collect()
         };
         drop(stale);
@@ -335,7 +369,11 @@ impl Http1Pool {
 
     async fn connect(&self) -> Result<Box<Http1Connection>, SendError> {
         let server = (&self.address().host, self.address().port);
-        let place = self.common.get().map(|common| common.take(server).ok_or_else(|| self.in_use())).transpose()?;
+        let place = self
+            .common
+            .get()
+            .map(|common| common.take(server).ok_or_else(|| self.in_use()))
+            .transpose()?;
         let (stream, meter) = self.route.dial().await?;
         let (sender, future) = http1::Builder::new()
             .max_headers(MAX_HEADERS)
@@ -344,8 +382,17 @@ impl Http1Pool {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| SendError::NotSent(error.to_string()))?;
-        let driver = ConnectionDriver { future: Some(future) };
-        Ok(Box::new(Http1Connection { sender, driver, meter, answers: 0, is_warm: false, _place: place }))
+        let driver = ConnectionDriver {
+            future: Some(future),
+        };
+        Ok(Box::new(Http1Connection {
+            sender,
+            driver,
+            meter,
+            answers: 0,
+            is_warm: false,
+            _place: place,
+        }))
     }
 
     fn answered(
@@ -365,16 +412,18 @@ impl Http1Pool {
 
 /// After this many answers on one connection, the server is known to keep connections alive.
 const KEPT_ALIVE: u8 = 8;
-/// Such a server closes a connection within this time after an answer only if it ends. That may also happen a moment
-/// after any check.
+/// Such a server closes a connection within this time after an answer only if it ends. That may
+/// also happen a moment after any check.
 const WARM_FOR: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
 
-/// A server takes a request of this many bytes in one read. It is the smallest read buffer of the SDKs' servers (Go, Kestrel).
+/// A server takes a request of this many bytes in one read. It is the smallest read buffer of the
+/// SDKs' servers (Go, Kestrel).
 const ONE_READ: u64 = 4_096;
-/// A server that shuts down resets an unread request within this time. It aborts running ones only later.
+/// A server that shuts down resets an unread request within this time. It aborts running ones only
+/// later.
 const RESET_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state of a connection before a request.
@@ -389,14 +438,20 @@ struct ExchangeStart {
 impl ExchangeStart {
     fn of(request: &Request<Body>, meter: &ByteMeter) -> Self {
         let is_one_write = request.body().is_full();
-        Self { at: clock::monotonic(), written: meter.written(), read: meter.read(), is_one_write }
+        Self {
+            at: clock::monotonic(),
+            written: meter.written(),
+            read: meter.read(),
+            is_one_write,
+        }
     }
 
     /// Whether the connection has ended like one whose request the server has not read.
     ///
-    /// The kernel resets a connection that is closed with unread data, and ends any other one in order, also after a crash. A
-    /// server has read all of a small request or nothing, so it has not begun with this one. The exception is a server that
-    /// aborts a request on purpose. So the caller also checks that the server has closed its port.
+    /// The kernel resets a connection that is closed with unread data, and ends any other one in
+    /// order, also after a crash. A server has read all of a small request or nothing, so it has
+    /// not begun with this one. The exception is a server that aborts a request on purpose. So the
+    /// caller also checks that the server has closed its port.
     fn looks_unread(&self, meter: &ByteMeter) -> bool {
         let is_one_read = self.is_one_write && meter.written() - self.written <= ONE_READ;
         let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WITHIN;
@@ -416,20 +471,33 @@ fn exchange(
     request: Request<Body>,
     gate: WriteGate<'_>,
 ) -> impl Future<Output = Result<Response<Incoming>, ExchangeFailure>> {
-    let Http1Connection { sender, driver, meter, answers, is_warm, .. } = connection;
-    // If the server has closed the idle connection, this poll notices it before anything is written. With the waker of
-    // the task, the request would wake that task, which runs already.
+    let Http1Connection {
+        sender,
+        driver,
+        meter,
+        answers,
+        is_warm,
+        ..
+    } = connection;
+    // If the server has closed the idle connection, this poll notices it before anything is
+    // written. With the waker of the task, the request would wake that task, which runs already.
     meter.ask_kernel(!*is_warm);
     let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
     meter.ask_kernel(false);
     let before = meter.written();
     let answer = if closed || !sender.is_ready() {
         let error = SendError::NotSent("the connection was closed".to_owned());
-        Err(ExchangeFailure { error, unsent: Some(Box::new(request)) })
+        Err(ExchangeFailure {
+            error,
+            unsent: Some(Box::new(request)),
+        })
     } else if gate() {
         Ok(sender.try_send_request(request))
     } else {
-        Err(ExchangeFailure { error: SendError::Forbidden, unsent: None })
+        Err(ExchangeFailure {
+            error: SendError::Forbidden,
+            unsent: None,
+        })
     };
     async move {
         // Without a waker, it must not wait because the task has used up its budget.
@@ -437,7 +505,10 @@ fn exchange(
         let sent = std::future::poll_fn(|cx| {
             let ended = driver.drive(cx);
             // The answer can only arrive through `drive`, so it needs no waker of its own.
-            match answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            match answer
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+            {
                 Poll::Pending if ended => Poll::Ready(None),
                 Poll::Pending => Poll::Pending,
                 Poll::Ready(result) => Poll::Ready(Some(result)),
@@ -451,12 +522,22 @@ fn exchange(
             }
             Some(Err(mut failed)) => {
                 let unsent = failed.take_message().filter(|_| !written).map(Box::new);
-                Err(ExchangeFailure { error: classify(&failed.into_error(), written), unsent })
+                Err(ExchangeFailure {
+                    error: classify(&failed.into_error(), written),
+                    unsent,
+                })
             }
             None => {
                 let text = "the connection ended without an answer".to_owned();
-                let error = if written { SendError::Lost(text) } else { SendError::NotSent(text) };
-                Err(ExchangeFailure { error, unsent: None })
+                let error = if written {
+                    SendError::Lost(text)
+                } else {
+                    SendError::NotSent(text)
+                };
+                Err(ExchangeFailure {
+                    error,
+                    unsent: None,
+                })
             }
         }
     }
@@ -474,7 +555,11 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
     if written && error.is_parse() {
         return SendError::Malformed(text);
     }
-    if written { SendError::Lost(text) } else { SendError::NotSent(text) }
+    if written {
+        SendError::Lost(text)
+    } else {
+        SendError::NotSent(text)
+    }
 }
 
 /// The body of an answer, and the connection it arrives on.
@@ -508,17 +593,23 @@ impl HttpExchange {
         self.incoming.is_end_stream()
     }
 
-    /// The next chunk of the body. At the end, the connection returns to the pool if it can be used again.
+    /// The next chunk of the body. At the end, the connection returns to the pool if it can be used
+    /// again.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         let mut no_waker = Context::from_waker(Waker::noop());
         loop {
             // A small body has come with the head.
             let mut frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
             if frame.is_pending() {
-                let ended = self.connection.as_mut().is_none_or(|connection| connection.driver.drive(cx));
+                let ended = self
+                    .connection
+                    .as_mut()
+                    .is_none_or(|connection| connection.driver.drive(cx));
                 frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
                 if frame.is_pending() && ended {
-                    return Poll::Ready(Some(Err(ReadError::Broken("connection closed".to_owned()))));
+                    return Poll::Ready(Some(Err(ReadError::Broken(
+                        "connection closed".to_owned(),
+                    ))));
                 }
             }
             let frame = std::task::ready!(frame);
@@ -549,7 +640,10 @@ impl HttpExchange {
     ///
     /// The body ends before it is complete.
     pub async fn collect(mut self, limit: u64) -> Result<Option<Bytes>, ReadError> {
-        let Some(first) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? else {
+        let Some(first) = std::future::poll_fn(|cx| self.poll_chunk(cx))
+            .await
+            .transpose()?
+        else {
             return Ok(Some(Bytes::new()));
         };
         if first.len() as u64 > limit {
@@ -559,7 +653,10 @@ impl HttpExchange {
             return Ok(Some(first));
         }
         let mut read = BytesMut::from(&*first);
-        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? {
+        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx))
+            .await
+            .transpose()?
+        {
             if (read.len() + chunk.len()) as u64 > limit {
                 return Ok(None);
             }
@@ -570,7 +667,9 @@ impl HttpExchange {
 
     /// Returns the connection to the pool, if it can be used again.
     fn finish(&mut self, cx: &mut Context<'_>) {
-        let Some(mut connection) = self.connection.take() else { return };
+        let Some(mut connection) = self.connection.take() else {
+            return;
+        };
         if !connection.driver.drive(cx) && connection.sender.is_ready() {
             self.pool.return_idle(connection);
         }
@@ -579,7 +678,8 @@ impl HttpExchange {
 
 impl Drop for HttpExchange {
     fn drop(&mut self) {
-        // The caller does not read the body of an answer that has none, so return the connection here.
+        // The caller does not read the body of an answer that has none, so return the connection
+        // here.
         if self.connection.is_some() && self.incoming.is_end_stream() {
             self.finish(&mut Context::from_waker(Waker::noop()));
         }

@@ -1,14 +1,16 @@
-//! A pool of HTTP/2 connections to one address, with or without TLS. Many calls share each connection.
+//! A pool of HTTP/2 connections to one address, with or without TLS. Many calls share each
+//! connection.
 //!
-//! Another connection is opened only if each one has [`CALLS_PER_CONNECTION`] calls. If the server allows fewer
-//! streams, calls wait on the connection. A call that never left this process, or that the server refused without
-//! processing it, counts as not sent. All other failed calls may have had an effect. Idle connections are closed after
-//! a while, before the server closes them.
+//! Another connection is opened only if each one has [`CALLS_PER_CONNECTION`] calls. If the server
+//! allows fewer streams, calls wait on the connection. A call that never left this process, or that
+//! the server refused without processing it, counts as not sent. All other failed calls may have
+//! had an effect. Idle connections are closed after a while, before the server closes them.
 //!
-//! Fewer calls share a connection to another node. There, data waits for apps and for slow clients, and it uses up the
-//! window that all calls of the connection share.
+//! Fewer calls share a connection to another node. There, data waits for apps and for slow clients,
+//! and it uses up the window that all calls of the connection share.
 //!
-//! Sources: RFC 9113, section 5.2 (flow control) and section 8.7 (which requests the server has not processed).
+//! Sources: RFC 9113, section 5.2 (flow control) and section 8.7 (which requests the server has not
+//! processed).
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,11 +41,12 @@ use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 const CALLS_PER_CONNECTION: usize = 2_048;
 /// The most connections of a pool.
 const CONNECTIONS: usize = 8;
-/// The same for another node. A node accepts 4,096 connections of all others together, also those of its groups. More
-/// would not help: 1,024 unread uploads use up these windows, and an app takes no more calls at a time.
+/// The same for another node. A node accepts 4,096 connections of all others together, also those
+/// of its groups. More would not help: 1,024 unread uploads use up these windows, and an app takes
+/// no more calls at a time.
 const CONNECTIONS_TO_NODE: usize = 16;
-/// As how many calls one counts that goes to another node: 128 of them, or 32 with a large body, share a connection.
-/// Even if none of their data is read, half of the window is left.
+/// As how many calls one counts that goes to another node: 128 of them, or 32 with a large body,
+/// share a connection. Even if none of their data is read, half of the window is left.
 const CALL_TO_NODE: usize = CALLS_PER_CONNECTION / 128;
 const UPLOAD_TO_NODE: usize = CALLS_PER_CONNECTION / 32;
 /// A body is large if it is longer than this, in bytes, or if its length is unknown.
@@ -66,7 +69,8 @@ pub struct Http2Pool {
     head: usize,
     /// How long a connection without calls is kept.
     idle_for: Duration,
-    /// Whether the server is another node. Only nodes are pinged, because the servers of apps may close the connection.
+    /// Whether the server is another node. Only nodes are pinged, because the servers of apps may
+    /// close the connection.
     to_node: bool,
     opener: OnceLock<ConnectionOpener>,
     tasks: Tasks,
@@ -107,8 +111,8 @@ impl Drop for ConnectionUse {
 }
 
 impl Http2Pool {
-    /// Opens no connection yet. `head` is the largest header list of an answer in bytes. A connection without calls is
-    /// closed after `idle_for`.
+    /// Opens no connection yet. `head` is the largest header list of an answer in bytes. A
+    /// connection without calls is closed after `idle_for`.
     ///
     /// # Errors
     ///
@@ -122,12 +126,17 @@ impl Http2Pool {
         Self::open(address, head, (idle_for, false), tasks)
     }
 
-    /// For another node of the cluster. Its connections stay open until pings show that the node is gone.
+    /// For another node of the cluster. Its connections stay open until pings show that the node is
+    /// gone.
     ///
     /// # Errors
     ///
     /// As [`Http2Pool::new`].
-    pub fn to_node(address: ServerAddress, head: usize, tasks: Tasks) -> Result<Arc<Self>, uri::InvalidUri> {
+    pub fn to_node(
+        address: ServerAddress,
+        head: usize,
+        tasks: Tasks,
+    ) -> Result<Arc<Self>, uri::InvalidUri> {
         Self::open(address, head, (Duration::MAX, true), tasks)
     }
 
@@ -140,7 +149,17 @@ impl Http2Pool {
         let authority = address.authority().parse()?;
         let (connections, dialling) = (Mutex::default(), tokio::sync::Mutex::default());
         let opener = OnceLock::new();
-        Ok(Arc::new(Self { address, authority, head, idle_for, to_node, opener, tasks, connections, dialling }))
+        Ok(Arc::new(Self {
+            address,
+            authority,
+            head,
+            idle_for,
+            to_node,
+            opener,
+            tasks,
+            connections,
+            dialling,
+        }))
     }
 
     /// Uses `opener` instead of [`ServerAddress::connect`]. Only the first call has an effect.
@@ -159,7 +178,8 @@ impl Http2Pool {
     ///
     /// [`SendError::Dial`] or [`SendError::NotSent`] if no connection can be opened.
     pub async fn reach(&self) -> Result<(), SendError> {
-        // With room for any call: one whose body can be sent only once must not fail because it needs a new connection.
+        // With room for any call: one whose body can be sent only once must not fail because it
+        // needs a new connection.
         let calls = if self.to_node { UPLOAD_TO_NODE } else { 1 };
         self.connection(calls).await.map(drop)
     }
@@ -168,18 +188,28 @@ impl Http2Pool {
     ///
     /// # Errors
     ///
-    /// A [`SendError`] other than `Busy` and `Malformed`. [`SendError::is_unsent`] says whether the request may be sent
-    /// again.
-    pub async fn send(&self, request: Request<Body>, gate: WriteGate<'_>) -> Result<Response<Http2Answer>, SendError> {
+    /// A [`SendError`] other than `Busy` and `Malformed`. [`SendError::is_unsent`] says whether the
+    /// request may be sent again.
+    pub async fn send(
+        &self,
+        request: Request<Body>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<Http2Answer>, SendError> {
         let calls = self.calls_of(&request);
         let (mut request, failure) = notice_failure(self.absolute(request));
-        if !self.to_node && request.headers().get(http::header::CONTENT_TYPE).is_some_and(is_grpc) {
+        if !self.to_node
+            && request
+                .headers()
+                .get(http::header::CONTENT_TYPE)
+                .is_some_and(is_grpc)
+        {
             request = without_length(request);
         }
-        // A connection may have ended since it was last used. Nothing was sent then, and the second try opens another
-        // one.
+        // A connection may have ended since it was last used. Nothing was sent then, and the second
+        // try opens another one.
         for _ in 0..2 {
-            // A websocket has its own connection: its unread data could use up the window that all calls share.
+            // A websocket has its own connection: its unread data could use up the window that all
+            // calls share.
             let used = match tunnel_mark::is_tunnel(&request) {
                 true => ConnectionUse::on(&self.connect().await?, calls),
                 false => self.connection(calls).await?,
@@ -194,7 +224,12 @@ impl Http2Pool {
                 return Err(SendError::Forbidden);
             }
             match sender.try_send_request(request).await {
-                Ok(response) => return Ok(response.map(|incoming| Http2Answer { incoming, _used: used })),
+                Ok(response) => {
+                    return Ok(response.map(|incoming| Http2Answer {
+                        incoming,
+                        _used: used,
+                    }));
+                }
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => {
                         self.forget(&used.0);
@@ -203,7 +238,8 @@ impl Http2Pool {
                     None => {
                         let error = failed.into_error();
                         let why = failure.as_ref().and_then(|failure| failure.get());
-                        return Err(why.map_or_else(|| classify(&error), |why| SendError::Body(why.clone())));
+                        return Err(why
+                            .map_or_else(|| classify(&error), |why| SendError::Body(why.clone())));
                     }
                 },
             }
@@ -214,7 +250,11 @@ impl Http2Pool {
     fn absolute(&self, mut request: Request<Body>) -> Request<Body> {
         request.headers_mut().remove(http::header::HOST);
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
-        parts.scheme = Some(if self.address.tls.is_some() { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
+        parts.scheme = Some(if self.address.tls.is_some() {
+            uri::Scheme::HTTPS
+        } else {
+            uri::Scheme::HTTP
+        });
         parts.authority = Some(self.authority.clone());
         if parts.path_and_query.is_none() {
             parts.path_and_query = Some(uri::PathAndQuery::from_static("/"));
@@ -227,7 +267,10 @@ impl Http2Pool {
 
     /// As how many calls this one counts.
     fn calls_of(&self, request: &Request<Body>) -> usize {
-        let is_small = request.body().known_length().is_some_and(|length| length <= SMALL_BODY);
+        let is_small = request
+            .body()
+            .known_length()
+            .is_some_and(|length| length <= SMALL_BODY);
         match (self.to_node, is_small) {
             (false, _) => 1,
             (true, true) => CALL_TO_NODE,
@@ -249,7 +292,10 @@ impl Http2Pool {
         if let Some((_, why)) = last.as_ref().filter(|(failed, _)| *failed >= asked) {
             return Err(SendError::NotSent(why.clone()));
         }
-        let shared = self.connect().await.inspect_err(|error| *last = Some((clock::monotonic(), error.to_string())))?;
+        let shared = self
+            .connect()
+            .await
+            .inspect_err(|error| *last = Some((clock::monotonic(), error.to_string())))?;
         let used = ConnectionUse::on(&shared, calls);
         self.connections.lock().push(shared);
         Ok(used)
@@ -258,9 +304,15 @@ impl Http2Pool {
     /// The least used connection. `None` if all are full and another one may be opened.
     fn free_connection(&self, calls: usize) -> Option<ConnectionUse> {
         let connections = self.fresh();
-        let least = connections.iter().min_by_key(|one| one.calls.load(Ordering::Relaxed))?;
+        let least = connections
+            .iter()
+            .min_by_key(|one| one.calls.load(Ordering::Relaxed))?;
         let full = least.calls.load(Ordering::Relaxed) + calls > CALLS_PER_CONNECTION;
-        let most = if self.to_node { CONNECTIONS_TO_NODE } else { CONNECTIONS };
+        let most = if self.to_node {
+            CONNECTIONS_TO_NODE
+        } else {
+            CONNECTIONS
+        };
         (!full || connections.len() >= most).then(|| ConnectionUse::on(least, calls))
     }
 
@@ -277,12 +329,18 @@ impl Http2Pool {
     }
 
     fn forget(&self, shared: &Arc<Http2Connection>) {
-        self.connections.lock().retain(|one| !Arc::ptr_eq(one, shared));
+        self.connections
+            .lock()
+            .retain(|one| !Arc::ptr_eq(one, shared));
     }
 
     async fn connect(&self) -> Result<Arc<Http2Connection>, SendError> {
         let (stream, _meter) = match self.opener.get() {
-            Some(open) => self.address.secure(open(self.address.clone()).await?).await?,
+            Some(open) => {
+                self.address
+                    .secure(open(self.address.clone()).await?)
+                    .await?
+            }
             None => self.address.dial().await?,
         };
         let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
@@ -292,9 +350,15 @@ impl Http2Pool {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
         if self.to_node {
-            builder.keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_TIMEOUT);
+            builder
+                .keep_alive_interval(PING_EVERY)
+                .keep_alive_timeout(PING_TIMEOUT);
         }
-        let handshake = tokio::time::timeout(self.address.timeout, builder.handshake(TokioIo::new(stream))).await;
+        let handshake = tokio::time::timeout(
+            self.address.timeout,
+            builder.handshake(TokioIo::new(stream)),
+        )
+        .await;
         let (sender, driver) = match handshake {
             Ok(Ok(made)) => made,
             Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
@@ -311,19 +375,31 @@ impl Http2Pool {
             }
         });
         let idle_since = Mutex::new(clock::monotonic());
-        Ok(Arc::new(Http2Connection { sender, calls: AtomicUsize::new(0), idle_since }))
+        Ok(Arc::new(Http2Connection {
+            sender,
+            calls: AtomicUsize::new(0),
+            idle_since,
+        }))
     }
 }
 
-/// Returns the request, and a cell that gets the reason if its body fails. hyper then resets the stream and reports
-/// only the reset. A body in memory cannot fail.
+/// Returns the request, and a cell that gets the reason if its body fails. hyper then resets the
+/// stream and reports only the reset. A body in memory cannot fail.
 fn notice_failure(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock<String>>>) {
     if request.body().as_full().is_some() {
         return (request, None);
     }
     let failure = Arc::<OnceLock<String>>::default();
     let noticed = failure.clone();
-    (request.map(|body| Body::stream(NoticedBody { body, failure: noticed })), Some(failure))
+    (
+        request.map(|body| {
+            Body::stream(NoticedBody {
+                body,
+                failure: noticed,
+            })
+        }),
+        Some(failure),
+    )
 }
 
 struct NoticedBody {
@@ -335,7 +411,10 @@ impl http_body::Body for NoticedBody {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Err(error)) = &frame {
             // Only the first one counts.
@@ -353,8 +432,9 @@ impl http_body::Body for NoticedBody {
     }
 }
 
-/// Makes a gRPC call go out without `content-length`. The server would show the header to its app as metadata. If the app
-/// passed its metadata on to another call, the length would be wrong there (RFC 9113, section 8.1.1).
+/// Makes a gRPC call go out without `content-length`. The server would show the header to its app
+/// as metadata. If the app passed its metadata on to another call, the length would be wrong there
+/// (RFC 9113, section 8.1.1).
 fn without_length(mut request: Request<Body>) -> Request<Body> {
     request.headers_mut().remove(http::header::CONTENT_LENGTH);
     request.map(|body| Body::stream(UnsizedBody(body)))
@@ -367,7 +447,10 @@ impl http_body::Body for UnsizedBody {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         Pin::new(&mut self.0).poll_frame(cx)
     }
 
@@ -423,7 +506,10 @@ impl<H: Unpin> http_body::Body for HeldBody<H> {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         body::poll_incoming(&mut self.answer.incoming, http::Version::HTTP_2, cx)
     }
 
@@ -435,7 +521,10 @@ impl<H: Unpin> http_body::Body for HeldBody<H> {
 impl Http2Answer {
     /// The body with its trailers. `held` is dropped when the body ends.
     pub fn into_body(self, held: impl Send + Unpin + 'static) -> Body {
-        Body::stream(HeldBody { answer: self, _held: held })
+        Body::stream(HeldBody {
+            answer: self,
+            _held: held,
+        })
     }
 
     /// The length of the rest of the body in bytes, if the server has sent `content-length`.
@@ -451,7 +540,11 @@ impl Http2Answer {
     /// The next chunk of the body, or `None` at its end. Ignores trailers.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         loop {
-            match std::task::ready!(body::poll_incoming(&mut self.incoming, http::Version::HTTP_2, cx)) {
+            match std::task::ready!(body::poll_incoming(
+                &mut self.incoming,
+                http::Version::HTTP_2,
+                cx
+            )) {
                 None => return Poll::Ready(None),
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
@@ -459,7 +552,11 @@ impl Http2Answer {
                     }
                 }
                 Some(Err(error)) => {
-                    let why = if let body::Error::Read(error) = &error { describe(error) } else { error.to_string() };
+                    let why = if let body::Error::Read(error) = &error {
+                        describe(error)
+                    } else {
+                        error.to_string()
+                    };
                     return Poll::Ready(Some(Err(ReadError::Broken(why))));
                 }
             }
@@ -473,7 +570,10 @@ impl Http2Answer {
     /// [`ReadError::Broken`] if the body ends before it is complete.
     pub async fn collect(mut self, limit: u64) -> Result<Option<Bytes>, ReadError> {
         let mut whole = BytesMut::new();
-        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? {
+        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx))
+            .await
+            .transpose()?
+        {
             if (whole.len() + chunk.len()) as u64 > limit {
                 return Ok(None);
             }
@@ -494,22 +594,45 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_is_reset_with_no_error_before_its_end_is_not_whole() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
-        let address = ServerAddress { host, port, tls: None, timeout: Duration::from_secs(5), is_external: false };
+        let (host, port) = (
+            "127.0.0.1".to_owned(),
+            listener.local_addr().unwrap().port(),
+        );
+        let address = ServerAddress {
+            host,
+            port,
+            tls: None,
+            timeout: Duration::from_secs(5),
+            is_external: false,
+        };
         let pool = Http2Pool::new(address, 4_096, Duration::MAX, Tasks::new()).unwrap();
         let (begun, mut streams) = tokio::sync::mpsc::channel(1);
         let server = async {
-            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0)
+                .await
+                .unwrap();
             while let Some(Ok((_request, mut respond))) = connection.accept().await {
                 let mut stream = respond.send_response(Response::new(()), false).unwrap();
-                stream.send_data(Bytes::from_static(b"part"), false).unwrap();
+                stream
+                    .send_data(Bytes::from_static(b"part"), false)
+                    .unwrap();
                 begun.send(stream).await.unwrap();
             }
         };
         let client = async {
             for is_whole in [true, false] {
-                let mut answer = pool.send(Request::new(Body::empty()), OPEN).await.unwrap().into_body();
-                assert_eq!(std::future::poll_fn(|cx| answer.poll_chunk(cx)).await.unwrap().unwrap(), "part");
+                let mut answer = pool
+                    .send(Request::new(Body::empty()), OPEN)
+                    .await
+                    .unwrap()
+                    .into_body();
+                assert_eq!(
+                    std::future::poll_fn(|cx| answer.poll_chunk(cx))
+                        .await
+                        .unwrap()
+                        .unwrap(),
+                    "part"
+                );
                 let mut stream: h2::SendStream<Bytes> = streams.recv().await.unwrap();
                 if is_whole {
                     stream.send_data(Bytes::new(), true).unwrap();
@@ -530,13 +653,24 @@ mod tests {
     async fn few_calls_with_large_bodies_share_a_connection_to_another_node() {
         // The connections stay in its queue. That is enough, because no request is sent.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
-        let address = ServerAddress { host, port, tls: None, timeout: Duration::from_secs(5), is_external: false };
+        let (host, port) = (
+            "127.0.0.1".to_owned(),
+            listener.local_addr().unwrap().port(),
+        );
+        let address = ServerAddress {
+            host,
+            port,
+            tls: None,
+            timeout: Duration::from_secs(5),
+            is_external: false,
+        };
         let app = Http2Pool::new(address.clone(), 4_096, Duration::MAX, Tasks::new()).unwrap();
         let node = Http2Pool::to_node(address, 4_096, Tasks::new()).unwrap();
         let (_sender, streamed) = Body::channel(1);
         let (small, large) = (Request::new(Body::full("small")), Request::new(streamed));
-        for (pool, request, connections) in [(&app, &large, 1), (&node, &small, 1), (&node, &large, 4)] {
+        for (pool, request, connections) in
+            [(&app, &large, 1), (&node, &small, 1), (&node, &large, 4)]
+        {
             let mut used = Vec::new();
             for _ in 0..100 {
                 used.push(pool.connection(pool.calls_of(request)).await.unwrap());

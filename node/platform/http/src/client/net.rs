@@ -1,7 +1,7 @@
 //! Connections to apps and external endpoints, over TCP or TLS.
 //!
-//! Each connection counts the bytes that it has written. If no byte of a request was written, it certainly had no
-//! effect.
+//! Each connection counts the bytes that it has written. If no byte of a request was written, it
+//! certainly had no effect.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -21,9 +21,12 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::egress;
 
-/// Detects a server whose machine is gone. HTTP/2 pings are no option: gRPC servers refuse them at this rate.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5)).with_retries(3);
+/// Detects a server whose machine is gone. HTTP/2 pings are no option: gRPC servers refuse them at
+/// this rate.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(10))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(3);
 
 /// The default address of apps.
 const LOOPBACK: &str = "127.0.0.1";
@@ -48,7 +51,8 @@ pub struct ServerAddress {
 pub struct TlsTarget {
     /// The trusted authorities, the client certificate and the protocols to offer.
     pub config: Arc<ClientConfig>,
-    /// The name that the server's certificate must have. A host name is also sent in the handshake (SNI).
+    /// The name that the server's certificate must have. A host name is also sent in the handshake
+    /// (SNI).
     pub name: ServerName<'static>,
 }
 
@@ -61,7 +65,8 @@ pub enum DialError {
     /// This `host:port` has not answered within [`ServerAddress::timeout`].
     #[error("dial tcp {0}: i/o timeout")]
     Timeout(String),
-    /// Any other failure at this `host:port`, for example a name that does not resolve or a forbidden address.
+    /// Any other failure at this `host:port`, for example a name that does not resolve or a
+    /// forbidden address.
     #[error("dial tcp {0}: {1}")]
     Io(String, io::Error),
     /// The TLS handshake failed or took too long.
@@ -79,7 +84,8 @@ impl ServerAddress {
         }
     }
 
-    /// Opens a connection, with TLS if the address asks for it. The meter counts the bytes that are written to it.
+    /// Opens a connection, with TLS if the address asks for it. The meter counts the bytes that are
+    /// written to it.
     ///
     /// # Errors
     ///
@@ -93,13 +99,21 @@ impl ServerAddress {
     /// # Errors
     ///
     /// [`DialError::Tls`] if the handshake fails or takes too long.
-    pub async fn secure(&self, tcp: TcpStream) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
-        let Some(tls) = &self.tls else { return Ok(ClientStream::plain(tcp)) };
+    pub async fn secure(
+        &self,
+        tcp: TcpStream,
+    ) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
+        let Some(tls) = &self.tls else {
+            return Ok(ClientStream::plain(tcp));
+        };
         let handshake = TlsConnector::from(tls.config.clone()).connect(tls.name.clone(), tcp);
         match tokio::time::timeout(self.timeout, handshake).await {
             Ok(Ok(stream)) => Ok(ClientStream::metered(ClientIo::Tls(Box::new(stream)))),
             Ok(Err(error)) => Err(DialError::Tls(error)),
-            Err(_) => Err(DialError::Tls(io::Error::new(io::ErrorKind::TimedOut, "handshake timeout"))),
+            Err(_) => Err(DialError::Tls(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "handshake timeout",
+            ))),
         }
     }
 
@@ -110,8 +124,8 @@ impl ServerAddress {
 
     /// Opens a TCP connection, for requests or only to check the port.
     ///
-    /// Some programs that listen on `localhost` use only its IPv6 address (Node.js, Vite). So if 127.0.0.1 refuses,
-    /// this tries `[::1]`.
+    /// Some programs that listen on `localhost` use only its IPv6 address (Node.js, Vite). So if
+    /// 127.0.0.1 refuses, this tries `[::1]`.
     ///
     /// # Errors
     ///
@@ -125,8 +139,13 @@ impl ServerAddress {
         };
         let connect = async {
             match checked(&self.resolve().await?).await {
-                Err(refused) if refused.kind() == io::ErrorKind::ConnectionRefused && self.host == LOOPBACK => {
-                    checked(&[(Ipv6Addr::LOCALHOST, self.port).into()]).await.map_err(|_| refused)
+                Err(refused)
+                    if refused.kind() == io::ErrorKind::ConnectionRefused
+                        && self.host == LOOPBACK =>
+                {
+                    checked(&[(Ipv6Addr::LOCALHOST, self.port).into()])
+                        .await
+                        .map_err(|_| refused)
                 }
                 connected => connected,
             }
@@ -154,7 +173,9 @@ pub fn describe(error: &hyper::Error) -> String {
     let mut source = std::error::Error::source(error);
     while let Some(inner) = source {
         // This is how another node says that a body which it passes on has ended early.
-        let is_cut = |error: &h2::Error| error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR);
+        let is_cut = |error: &h2::Error| {
+            error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR)
+        };
         if inner.downcast_ref().is_some_and(is_cut) {
             return "unexpected EOF".to_owned();
         }
@@ -174,9 +195,13 @@ pub fn describe(error: &hyper::Error) -> String {
 /// The text for a failed handshake. For a certificate that is not trusted, it is Dapr's text.
 fn tls_text(error: &io::Error) -> String {
     use tokio_rustls::rustls::Error as Rustls;
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Rustls>());
+    let inner = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Rustls>());
     match inner {
-        Some(error @ Rustls::InvalidCertificate(_)) => format!("failed to verify certificate: {error}"),
+        Some(error @ Rustls::InvalidCertificate(_)) => {
+            format!("failed to verify certificate: {error}")
+        }
         Some(error) => error.to_string(),
         None => error.to_string(),
     }
@@ -188,8 +213,8 @@ pub struct ByteMeter {
     written: AtomicU64,
     read: AtomicU64,
     is_reset: AtomicBool,
-    /// While it is true, reads without data ask the kernel whether the other side has closed the connection. The
-    /// runtime notices that a little later, especially on a busy machine.
+    /// While it is true, reads without data ask the kernel whether the other side has closed the
+    /// connection. The runtime notices that a little later, especially on a busy machine.
     asks_kernel: AtomicBool,
 }
 
@@ -223,7 +248,11 @@ enum ClientIo {
 }
 
 impl AsyncRead for ClientStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = match &mut self.io {
             ClientIo::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buf),
@@ -233,13 +262,19 @@ impl AsyncRead for ClientStream {
             self.note_read(result, buf.filled().len() - before);
         }
 
-        let has_ended = read.is_pending() && self.meter.asks_kernel.load(Ordering::Relaxed) && self.tcp().has_ended();
+        let has_ended = read.is_pending()
+            && self.meter.asks_kernel.load(Ordering::Relaxed)
+            && self.tcp().has_ended();
         if has_ended { Poll::Ready(Ok(())) } else { read }
     }
 }
 
 impl AsyncWrite for ClientStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let wrote = match &mut self.io {
             ClientIo::Tcp(tcp) => Pin::new(tcp).poll_write(cx, buf),
             ClientIo::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
@@ -288,7 +323,13 @@ impl ClientStream {
 
     fn metered(io: ClientIo) -> (Self, Arc<ByteMeter>) {
         let meter = Arc::new(ByteMeter::default());
-        (Self { io, meter: meter.clone() }, meter)
+        (
+            Self {
+                io,
+                meter: meter.clone(),
+            },
+            meter,
+        )
     }
 
     fn tcp(&self) -> &TcpStream {
@@ -299,7 +340,9 @@ impl ClientStream {
     }
 
     fn note_read(&self, result: &io::Result<()>, bytes: usize) {
-        let is_reset = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
+        let is_reset = result
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
         if bytes > 0 {
             self.meter.read.fetch_add(bytes as u64, Ordering::Relaxed);
         } else if is_reset || self.tcp().is_reset_after_end() {
@@ -309,7 +352,9 @@ impl ClientStream {
 
     fn count(&self, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &wrote {
-            self.meter.written.fetch_add(*bytes as u64, Ordering::Relaxed);
+            self.meter
+                .written
+                .fetch_add(*bytes as u64, Ordering::Relaxed);
         }
         wrote
     }

@@ -1,4 +1,5 @@
-//! TLS for outgoing connections. The certificates of external endpoints are verified, those of apps are not.
+//! TLS for outgoing connections. The certificates of external endpoints are verified, those of apps
+//! are not.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -7,7 +8,9 @@ use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, Error as RustlsError};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, ClientConfig, ConfigBuilder, Error as RustlsError,
+};
 
 use super::verifier::{ServerVerifier, TrustedCertificates};
 
@@ -36,13 +39,17 @@ pub enum Error {
     Rustls(#[from] RustlsError),
 }
 
-/// Accepts any certificate. For apps, which run on the same machine. Dapr does not verify them either.
+/// Accepts any certificate. For apps, which run on the same machine. Dapr does not verify them
+/// either.
 pub fn unverified() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
-    CONFIG.get_or_init(|| anonymous(Arc::new(ServerVerifier::AcceptAny))).clone()
+    CONFIG
+        .get_or_init(|| anonymous(Arc::new(ServerVerifier::AcceptAny)))
+        .clone()
 }
 
-/// Like [`unverified`], for apps that speak HTTP/2. gRPC servers expect the protocol in the handshake.
+/// Like [`unverified`], for apps that speak HTTP/2. gRPC servers expect the protocol in the
+/// handshake.
 pub fn unverified_http2() -> Arc<ClientConfig> {
     let mut config = (*unverified()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -52,7 +59,9 @@ pub fn unverified_http2() -> Arc<ClientConfig> {
 /// The same settings, with the client certificate, but it accepts any certificate of the server.
 pub fn without_verification(config: &ClientConfig) -> Arc<ClientConfig> {
     let mut config = config.clone();
-    config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier::AcceptAny));
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(ServerVerifier::AcceptAny));
     // A session that was not verified must not be resumed by a connection that verifies.
     config.resumption = Resumption::disabled();
     Arc::new(config)
@@ -71,7 +80,8 @@ pub fn public_http2() -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// Verifies with the endpoint's own root certificate if it has one, and uses its client certificate if it has one.
+/// Verifies with the endpoint's own root certificate if it has one, and uses its client certificate
+/// if it has one.
 ///
 /// # Errors
 ///
@@ -80,7 +90,8 @@ pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
     endpoint_without(tls, &[])
 }
 
-/// Like [`endpoint`], but it does not offer the cipher suites with these numbers, nor a version that has no other suite.
+/// Like [`endpoint`], but it does not offer the cipher suites with these numbers, nor a version
+/// that has no other suite.
 ///
 /// # Errors
 ///
@@ -90,13 +101,16 @@ pub fn endpoint_without(tls: &ClientTls, excluded: &[u16]) -> Result<Arc<ClientC
         return Ok(public());
     }
     let verifier = match &tls.root_ca {
-        Some(pem) => Arc::new(ServerVerifier::Trusting(TrustedCertificates::new(certificates(pem, "rootCA")?)?)),
+        Some(pem) => Arc::new(ServerVerifier::Trusting(TrustedCertificates::new(
+            certificates(pem, "rootCA")?,
+        )?)),
         None => machine_verifier(),
     };
     let builder = builder(verifier, excluded)?;
     let config = match (&tls.certificate, &tls.private_key) {
         (Some(certificate), Some(key)) => {
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| Error::Pem("privateKey"))?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+                .map_err(|_| Error::Pem("privateKey"))?;
             builder.with_client_auth_cert(certificates(certificate, "certificate")?, key)?
         }
         (None, None) => builder.with_no_client_auth(),
@@ -105,21 +119,32 @@ pub fn endpoint_without(tls: &ClientTls, excluded: &[u16]) -> Result<Arc<ClientC
     Ok(Arc::new(config))
 }
 
-/// Why a handshake has failed. The text has no name or address, so a client from outside may see it.
+/// Why a handshake has failed. The text has no name or address, so a client from outside may see
+/// it.
 pub fn failure_reason(error: &io::Error) -> &'static str {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
-    use CertificateError::{BadSignature, ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer};
+    use CertificateError::{
+        BadSignature, ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer,
+    };
     use RustlsError::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(InvalidCertificate(UnknownIssuer | BadSignature)) => "the server's certificate is not trusted",
+        Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            "the server's certificate is not trusted"
+        }
         Some(InvalidCertificate(ExpiredContext { .. })) => "the server's certificate has expired",
-        Some(InvalidCertificate(NotValidYetContext { .. })) => "the server's certificate is not valid yet",
-        Some(InvalidCertificate(NotValidForNameContext { .. })) => "the server's certificate is for another name",
+        Some(InvalidCertificate(NotValidYetContext { .. })) => {
+            "the server's certificate is not valid yet"
+        }
+        Some(InvalidCertificate(NotValidForNameContext { .. })) => {
+            "the server's certificate is for another name"
+        }
         Some(InvalidCertificate(_)) => "the server's certificate is not valid",
         Some(PeerIncompatible(_) | AlertReceived(ProtocolVersion | InsufficientSecurity)) => {
             "the server has none of the allowed protocols and ciphers"
         }
-        Some(AlertReceived(HandshakeFailure)) => "the server wants other ciphers, or a client certificate",
+        Some(AlertReceived(HandshakeFailure)) => {
+            "the server wants other ciphers, or a client certificate"
+        }
         Some(AlertReceived(_)) => "the server has refused the connection",
         Some(InvalidMessage(_)) => "the server does not speak TLS",
         Some(_) => "the server does not follow the protocol",
@@ -138,12 +163,18 @@ fn certificates(pem: &str, field: &'static str) -> Result<Vec<CertificateDer<'st
 
 fn machine_verifier() -> Arc<ServerVerifier> {
     static VERIFIER: OnceLock<Arc<ServerVerifier>> = OnceLock::new();
-    VERIFIER.get_or_init(|| Arc::new(ServerVerifier::Trusting(TrustedCertificates::of_machine()))).clone()
+    VERIFIER
+        .get_or_init(|| Arc::new(ServerVerifier::Trusting(TrustedCertificates::of_machine())))
+        .clone()
 }
 
 /// With all cipher suites, and without a client certificate.
 fn anonymous(verifier: Arc<ServerVerifier>) -> Arc<ClientConfig> {
-    Arc::new(builder(verifier, &[]).expect("ring supports TLS 1.2 and 1.3").with_no_client_auth())
+    Arc::new(
+        builder(verifier, &[])
+            .expect("ring supports TLS 1.2 and 1.3")
+            .with_no_client_auth(),
+    )
 }
 
 fn builder(
@@ -151,7 +182,12 @@ fn builder(
     excluded: &[u16],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, RustlsError> {
     let mut provider = ring::default_provider();
-    provider.cipher_suites.retain(|suite| !excluded.contains(&suite.suite().into()));
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
+    provider
+        .cipher_suites
+        .retain(|suite| !excluded.contains(&suite.suite().into()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()?;
+    Ok(builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier))
 }

@@ -1,14 +1,21 @@
 //! Decides whether the certificate of a server is trusted.
 //!
-//! A trust store may have authorities, and certificates of servers. The library knows only the first kind, and refuses
-//! what `openssl req -x509` makes: such a certificate calls itself an authority, and often has only a common name.
+//! A trust store may have authorities, and certificates of servers. The library knows only the
+//! first kind, and refuses what `openssl req -x509` makes: such a certificate calls itself an
+//! authority, and often has only a common name.
 
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 
 /// The object identifier 2.5.4.3 in DER. A tag, a length and the text follow it.
 const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
@@ -33,8 +40,14 @@ pub(super) enum ServerVerifier {
 impl TrustedCertificates {
     pub fn new(listed: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
         let mut authorities = RootCertStore::empty();
-        listed.iter().filter(may_sign).try_for_each(|certificate| authorities.add(certificate.clone()))?;
-        Ok(Self { authorities, listed })
+        listed
+            .iter()
+            .filter(may_sign)
+            .try_for_each(|certificate| authorities.add(certificate.clone()))?;
+        Ok(Self {
+            authorities,
+            listed,
+        })
     }
 
     /// The machine's trust store, or built-in root certificates if it has none.
@@ -45,7 +58,10 @@ impl TrustedCertificates {
         if listed.is_empty() {
             authorities.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         }
-        Self { authorities, listed }
+        Self {
+            authorities,
+            listed,
+        }
     }
 
     fn verify(
@@ -57,8 +73,15 @@ impl TrustedCertificates {
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let is_listed = self.listed.contains(certificate);
-        // The library checks the dates first, so a certificate that lacks only an issuer is valid at this time.
-        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.authorities, chain, now, algorithms().all) {
+        // The library checks the dates first, so a certificate that lacks only an issuer is valid
+        // at this time.
+        match verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.authorities,
+            chain,
+            now,
+            algorithms().all,
+        ) {
             Err(Error::InvalidCertificate(error)) if lacks_issuer(&error) => {
                 if !is_listed {
                     return Err(CertificateError::UnknownIssuer.into());
@@ -67,8 +90,12 @@ impl TrustedCertificates {
             signed => signed?,
         }
         match verify_server_name(&parsed, name) {
-            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }))
-                if is_listed && presented.is_empty() && has_common_name(certificate, &name.to_str()) =>
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                presented,
+                ..
+            })) if is_listed
+                && presented.is_empty()
+                && has_common_name(certificate, &name.to_str()) =>
             {
                 Ok(())
             }
@@ -77,31 +104,51 @@ impl TrustedCertificates {
     }
 }
 
-/// False if the certificate says `CA:FALSE`. The library does not check that for a certificate in the trust store.
+/// False if the certificate says `CA:FALSE`. The library does not check that for a certificate in
+/// the trust store.
 fn may_sign(certificate: &&CertificateDer<'_>) -> bool {
-    let mut extensions = (0..certificate.len()).filter_map(|at| certificate[at..].strip_prefix(&BASIC_CONSTRAINTS));
+    let mut extensions =
+        (0..certificate.len()).filter_map(|at| certificate[at..].strip_prefix(&BASIC_CONSTRAINTS));
     !extensions.any(|extension| {
-        // The flag `critical` may come first. The value is a sequence that is empty, or begins with FALSE.
+        // The flag `critical` may come first. The value is a sequence that is empty, or begins with
+        // FALSE.
         let ([0x01, 0x01, _, value @ ..] | value) = extension;
-        matches!(value, [0x04, _, 0x30, 0x00, ..] | [0x04, _, 0x30, _, 0x01, 0x01, 0x00, ..])
+        matches!(
+            value,
+            [0x04, _, 0x30, 0x00, ..] | [0x04, _, 0x30, _, 0x01, 0x01, 0x00, ..]
+        )
     })
 }
 
 /// Whether the issuer is unknown, or the certificate is that of an authority itself.
 fn lacks_issuer(error: &CertificateError) -> bool {
     let CertificateError::Other(other) = error else {
-        return matches!(error, CertificateError::UnknownIssuer | CertificateError::BadSignature);
+        return matches!(
+            error,
+            CertificateError::UnknownIssuer | CertificateError::BadSignature
+        );
     };
-    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+    matches!(
+        other.0.downcast_ref(),
+        Some(webpki::Error::CaUsedAsEndEntity)
+    )
 }
 
-/// Searches the bytes of the subject. That is exact enough only for a certificate that the operator has chosen.
+/// Searches the bytes of the subject. That is exact enough only for a certificate that the operator
+/// has chosen.
 fn has_common_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else { return false };
-    parsed.subject().windows(COMMON_NAME.len() + 2 + name.len()).any(|field| {
-        let Some([_tag, length, text @ ..]) = field.strip_prefix(&COMMON_NAME) else { return false };
-        usize::from(*length) == name.len() && text.eq_ignore_ascii_case(name.as_bytes())
-    })
+    let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else {
+        return false;
+    };
+    parsed
+        .subject()
+        .windows(COMMON_NAME.len() + 2 + name.len())
+        .any(|field| {
+            let Some([_tag, length, text @ ..]) = field.strip_prefix(&COMMON_NAME) else {
+                return false;
+            };
+            usize::from(*length) == name.len() && text.eq_ignore_ascii_case(name.as_bytes())
+        })
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
@@ -119,7 +166,9 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self {
             Self::AcceptAny => {}
-            Self::Trusting(trusted) => trusted.verify(end_entity, intermediates, server_name, now)?,
+            Self::Trusting(trusted) => {
+                trusted.verify(end_entity, intermediates, server_name, now)?
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -155,17 +204,25 @@ mod tests {
 
     #[test]
     fn the_certificate_of_a_server_vouches_for_no_other_server() {
-        for (is_ca, vouches) in [(IsCa::Ca(BasicConstraints::Unconstrained), true), (IsCa::ExplicitNoCa, false)] {
+        for (is_ca, vouches) in [
+            (IsCa::Ca(BasicConstraints::Unconstrained), true),
+            (IsCa::ExplicitNoCa, false),
+        ] {
             let [mut partner, bank] =
                 ["partner", "bank"].map(|name| CertificateParams::new([name.to_owned()]).unwrap());
             partner.is_ca = is_ca;
             let key = KeyPair::generate().unwrap();
             let listed = partner.self_signed(&key).unwrap();
-            let signed = bank.signed_by(&KeyPair::generate().unwrap(), &Issuer::new(partner, key)).unwrap();
+            let signed = bank
+                .signed_by(&KeyPair::generate().unwrap(), &Issuer::new(partner, key))
+                .unwrap();
             let trusted = TrustedCertificates::new(vec![listed.der().clone()]).unwrap();
             let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_700_000_000));
-            let accepted = [(listed, "partner"), (signed, "bank")]
-                .map(|(shown, name)| trusted.verify(shown.der(), &[], &name.try_into().unwrap(), now).is_ok());
+            let accepted = [(listed, "partner"), (signed, "bank")].map(|(shown, name)| {
+                trusted
+                    .verify(shown.der(), &[], &name.try_into().unwrap(), now)
+                    .is_ok()
+            });
             assert_eq!(accepted, [true, vouches]);
         }
     }

@@ -1,6 +1,7 @@
 //! Error details for programs, as gRPC messages and as JSON.
 //!
-//! Source: the messages `ErrorInfo`, `ResourceInfo` and `BadRequest` of Google's `google/rpc/error_details.proto`.
+//! Source: the messages `ErrorInfo`, `ResourceInfo` and `BadRequest` of Google's
+//! `google/rpc/error_details.proto`.
 
 use callboard_proto::rpc::bad_request::FieldViolation;
 use callboard_proto::{Any, rpc};
@@ -26,17 +27,39 @@ impl ErrorDetail {
     pub fn to_any(&self) -> Any {
         match self {
             ErrorDetail::Reason(reason, facts) => {
-                let metadata = facts.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-                let info = rpc::ErrorInfo { reason: (*reason).to_owned(), domain: DOMAIN.to_owned(), metadata };
+                let metadata = facts
+                    .iter()
+                    .map(|(name, value)| ((*name).to_owned(), value.clone()))
+                    .collect();
+                let info = rpc::ErrorInfo {
+                    reason: (*reason).to_owned(),
+                    domain: DOMAIN.to_owned(),
+                    metadata,
+                };
                 any("ErrorInfo", &info)
             }
             ErrorDetail::Resource(kind, name) => {
                 let (resource_type, resource_name) = ((*kind).to_owned(), name.clone());
-                any("ResourceInfo", &rpc::ResourceInfo { resource_type, resource_name, ..rpc::ResourceInfo::default() })
+                any(
+                    "ResourceInfo",
+                    &rpc::ResourceInfo {
+                        resource_type,
+                        resource_name,
+                        ..rpc::ResourceInfo::default()
+                    },
+                )
             }
             ErrorDetail::Field(field, why) => {
-                let violation = FieldViolation { field: field.clone(), description: why.clone() };
-                any("BadRequest", &rpc::BadRequest { field_violations: vec![violation] })
+                let violation = FieldViolation {
+                    field: field.clone(),
+                    description: why.clone(),
+                };
+                any(
+                    "BadRequest",
+                    &rpc::BadRequest {
+                        field_violations: vec![violation],
+                    },
+                )
             }
         }
     }
@@ -45,8 +68,14 @@ impl ErrorDetail {
     pub fn to_json(&self) -> Value {
         match self {
             ErrorDetail::Reason(reason, facts) => {
-                let metadata = facts.iter().map(|(name, value)| ((*name).to_owned(), Value::from(value.as_str())));
-                let metadata = if facts.is_empty() { Value::Null } else { Value::Object(metadata.collect()) };
+                let metadata = facts
+                    .iter()
+                    .map(|(name, value)| ((*name).to_owned(), Value::from(value.as_str())));
+                let metadata = if facts.is_empty() {
+                    Value::Null
+                } else {
+                    Value::Object(metadata.collect())
+                };
                 json!({ "@type": type_url("ErrorInfo"), "reason": reason, "domain": DOMAIN, "metadata": metadata })
             }
             ErrorDetail::Resource(kind, name) => json!({
@@ -63,7 +92,10 @@ impl ErrorDetail {
 
 /// Packs a message of the package `google.rpc`. `kind` is its name there, such as `ErrorInfo`.
 pub fn any(kind: &str, message: &impl Message) -> Any {
-    Any { type_url: type_url(kind), value: message.encode_to_vec() }
+    Any {
+        type_url: type_url(kind),
+        value: message.encode_to_vec(),
+    }
 }
 
 fn type_url(kind: &str) -> String {

@@ -1,5 +1,5 @@
-//! Messages on a gRPC stream. Before each message there is one byte that says whether it is compressed, and four with
-//! its length.
+//! Messages on a gRPC stream. Before each message there is one byte that says whether it is
+//! compressed, and four with its length.
 //!
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
@@ -30,7 +30,10 @@ const FIELD_BYTES: u64 = 256;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The prefix declares a message above the limit.
-    #[error("grpc: received message larger than max ({length} vs. {limit}); --max-body-size sets the limit")]
+    #[error(
+        "grpc: received message larger than max ({length} vs. {limit}); --max-body-size sets the \
+         limit"
+    )]
     TooLarge {
         /// The declared length in bytes.
         length: u64,
@@ -69,7 +72,9 @@ impl Error {
             Error::Compressed => Code::Unimplemented,
             Error::Cut | Error::More | Error::Malformed(_) => Code::Internal,
             Error::Body(body::Error::Silent | body::Error::Slow) => Code::DeadlineExceeded,
-            Error::Body(body::Error::Read(_) | body::Error::Aborted(_) | body::Error::NoMemory(_)) => Code::Unavailable,
+            Error::Body(
+                body::Error::Read(_) | body::Error::Aborted(_) | body::Error::NoMemory(_),
+            ) => Code::Unavailable,
         }
     }
 }
@@ -92,13 +97,16 @@ pub fn put(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-/// Decodes a message of a client or an app. Its fields count as body memory while the second value lives.
+/// Decodes a message of a client or an app. Its fields count as body memory while the second value
+/// lives.
 ///
 /// # Errors
 ///
 /// [`Error::OverBudget`] or [`Error::Malformed`].
 pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory>), Error> {
-    let memory = (message.len() > INLINE_BYTES).then(|| hold_fields(&M::full_name(), &message)).transpose()?;
+    let memory = (message.len() > INLINE_BYTES)
+        .then(|| hold_fields(&M::full_name(), &message))
+        .transpose()?;
     Ok((M::decode(message)?, memory))
 }
 
@@ -112,7 +120,11 @@ pub async fn decode_in<M: Name + Default + 'static>(
     user: &str,
     message: Bytes,
 ) -> Result<(M, Option<HeldMemory>), Error> {
-    if message.len() <= LARGE_BODY { decode(message) } else { pool.run(user, 0, move |_| decode(message)).await? }
+    if message.len() <= LARGE_BODY {
+        decode(message)
+    } else {
+        pool.run(user, 0, move |_| decode(message)).await?
+    }
 }
 
 /// Counts the memory that a message needs when it is decoded. `name` is the full name of its type.
@@ -140,21 +152,31 @@ pub struct GrpcMessages {
 impl GrpcMessages {
     /// `limit` is the largest message in bytes. The stream as a whole has no limit.
     pub fn new(body: Body, limit: u64) -> Self {
-        Self { body, read: BytesMut::new(), limit, memory: Some(HeldMemory::default()) }
+        Self {
+            body,
+            read: BytesMut::new(),
+            limit,
+            memory: Some(HeldMemory::default()),
+        }
     }
 
-    /// For the stream with the answers of an app. It must not end because the requests have filled the body memory.
+    /// For the stream with the answers of an app. It must not end because the requests have filled
+    /// the body memory.
     #[must_use]
     pub fn uncounted(self) -> Self {
-        Self { memory: None, ..self }
+        Self {
+            memory: None,
+            ..self
+        }
     }
 
-    /// The next message, without a time limit. `None` at the end of the stream. A large one is decoded in `pool`,
-    /// in the share of `user`.
+    /// The next message, without a time limit. `None` at the end of the stream. A large one is
+    /// decoded in `pool`, in the share of `user`.
     ///
     /// # Errors
     ///
-    /// The message is too large, compressed, incomplete or malformed, it gets no memory or no thread, or the body fails.
+    /// The message is too large, compressed, incomplete or malformed, it gets no memory or no
+    /// thread, or the body fails.
     pub async fn next<M: Name + Default + 'static>(
         &mut self,
         pool: &ComputePool,
@@ -162,7 +184,9 @@ impl GrpcMessages {
     ) -> Result<Option<M>, Error> {
         loop {
             if let Some(memory) = &self.memory {
-                memory.resize(self.read.len().saturating_sub(LARGE_BODY) as u64).map_err(body::Error::from)?;
+                memory
+                    .resize(self.read.len().saturating_sub(LARGE_BODY) as u64)
+                    .map_err(body::Error::from)?;
             }
             if let Some(message) = take(&mut self.read, self.limit)? {
                 if message.len() > LARGE_BODY {
@@ -184,13 +208,20 @@ impl GrpcMessages {
 ///
 /// # Errors
 ///
-/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::More`] if there are several.
+/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::More`] if there
+/// are several.
 pub async fn one(mut body: Body, limit: u64) -> Result<Bytes, Error> {
     let mut whole = read_one(&mut body, limit).await;
     if let Err(Error::TooLarge { beginning, .. }) = &mut whole {
-        let _elapsed = tokio::time::timeout(BEGINNING_WITHIN, read_beginning(&mut body, beginning)).await;
+        let _elapsed =
+            tokio::time::timeout(BEGINNING_WITHIN, read_beginning(&mut body, beginning)).await;
     }
-    if let Err(Error::TooLarge { .. } | Error::Compressed | Error::More | Error::Body(body::Error::NoMemory(_))) = whole
+    if let Err(
+        Error::TooLarge { .. }
+        | Error::Compressed
+        | Error::More
+        | Error::Body(body::Error::NoMemory(_)),
+    ) = whole
     {
         // The client may still be sending, and reads the error only after that.
         body.discard().await;
@@ -235,7 +266,9 @@ async fn read_one(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
 
 /// Takes the first message out of the data, if it is complete.
 fn take(read: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Error> {
-    let Some(length) = length(read, limit)? else { return Ok(None) };
+    let Some(length) = length(read, limit)? else {
+        return Ok(None);
+    };
     if read.len() < HEAD + length {
         return Ok(None);
     }
@@ -260,11 +293,17 @@ pub fn whole(mut frame: Bytes, limit: u64) -> Result<Bytes, Error> {
 
 /// The length of the message that begins here. `None` if its prefix is not complete.
 fn length(read: &[u8], limit: u64) -> Result<Option<usize>, Error> {
-    let Some([compressed, length @ ..]) = read.first_chunk::<HEAD>() else { return Ok(None) };
+    let Some([compressed, length @ ..]) = read.first_chunk::<HEAD>() else {
+        return Ok(None);
+    };
     let length = u32::from_be_bytes(*length);
     if u64::from(length) > limit {
         let beginning = read[HEAD..read.len().min(HEAD + BEGINNING)].to_vec();
-        return Err(Error::TooLarge { length: length.into(), limit, beginning });
+        return Err(Error::TooLarge {
+            length: length.into(),
+            limit,
+            beginning,
+        });
     }
     if *compressed != 0 {
         return Err(Error::Compressed);
@@ -283,13 +322,19 @@ mod tests {
     }
 
     fn pair(value: &str) -> Pair {
-        Pair { key: "k".to_owned(), value: value.to_owned() }
+        Pair {
+            key: "k".to_owned(),
+            value: value.to_owned(),
+        }
     }
 
     async fn in_pieces(bytes: Bytes, size: usize) -> Body {
         let (sender, body) = Body::channel(1 + bytes.len() / size);
         for piece in bytes.chunks(size) {
-            sender.send(Ok(Bytes::copy_from_slice(piece))).await.unwrap();
+            sender
+                .send(Ok(Bytes::copy_from_slice(piece)))
+                .await
+                .unwrap();
         }
         body
     }
@@ -298,7 +343,9 @@ mod tests {
     async fn a_message_may_arrive_in_pieces_of_any_size() {
         let bytes = put(&pair("value"));
         for size in [1, 4, 5, 6, 100] {
-            let read = one_pair(in_pieces(bytes.clone(), size).await, 100).await.unwrap();
+            let read = one_pair(in_pieces(bytes.clone(), size).await, 100)
+                .await
+                .unwrap();
             assert_eq!(read, pair("value"), "{size}");
         }
     }
@@ -314,12 +361,18 @@ mod tests {
 
     #[tokio::test]
     async fn messages_come_one_after_the_other_and_then_the_end() {
-        let bytes: Vec<u8> = ["a", "", "ccc"].iter().flat_map(|value| put(&pair(value))).collect();
+        let bytes: Vec<u8> = ["a", "", "ccc"]
+            .iter()
+            .flat_map(|value| put(&pair(value)))
+            .collect();
         let pool = ComputePool::default();
         for size in [1, 7, 100] {
             let mut messages = GrpcMessages::new(in_pieces(bytes.clone().into(), size).await, 100);
             for value in ["a", "", "ccc"] {
-                assert_eq!(messages.next::<Pair>(&pool, "app").await.unwrap(), Some(pair(value)));
+                assert_eq!(
+                    messages.next::<Pair>(&pool, "app").await.unwrap(),
+                    Some(pair(value))
+                );
             }
             assert!(messages.next::<Pair>(&pool, "app").await.unwrap().is_none());
         }
@@ -327,8 +380,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_over_the_limit_is_refused_by_its_declared_length() {
-        let error = one_pair(Body::full(put(&pair(&"x".repeat(100)))), 50).await.unwrap_err();
-        let text = "grpc: received message larger than max (105 vs. 50); --max-body-size sets the limit";
+        let error = one_pair(Body::full(put(&pair(&"x".repeat(100)))), 50)
+            .await
+            .unwrap_err();
+        let text =
+            "grpc: received message larger than max (105 vs. 50); --max-body-size sets the limit";
         assert_eq!(error.to_string(), text);
         assert_eq!(error.code(), Code::ResourceExhausted);
     }
@@ -337,8 +393,12 @@ mod tests {
     async fn the_beginning_of_a_message_over_the_limit_is_kept() {
         let sent = put(&pair(&"x".repeat(2 * BEGINNING)));
         for size in [HEAD, sent.len()] {
-            let error = one(in_pieces(sent.clone(), size).await, 50).await.unwrap_err();
-            assert!(matches!(error, Error::TooLarge { beginning, .. } if beginning == sent[HEAD..][..BEGINNING]));
+            let error = one(in_pieces(sent.clone(), size).await, 50)
+                .await
+                .unwrap_err();
+            assert!(
+                matches!(error, Error::TooLarge { beginning, .. } if beginning == sent[HEAD..][..BEGINNING])
+            );
         }
     }
 
@@ -352,7 +412,14 @@ mod tests {
             (Bytes::from_static(b"\x01\0\0\0\0"), Code::Unimplemented),
             (Bytes::from_static(b"\0\0\0\0\x01\xff"), Code::Internal),
         ] {
-            assert_eq!(one_pair(Body::full(bytes.clone()), 100).await.unwrap_err().code(), code, "{bytes:?}");
+            assert_eq!(
+                one_pair(Body::full(bytes.clone()), 100)
+                    .await
+                    .unwrap_err()
+                    .code(),
+                code,
+                "{bytes:?}"
+            );
         }
     }
 
@@ -363,7 +430,10 @@ mod tests {
         let bytes: Vec<u8> = sent.iter().flat_map(put).collect();
         let mut messages = GrpcMessages::new(in_pieces(bytes.into(), 1_000).await, u64::MAX);
         for (message, counts) in sent.into_iter().zip([true, false]) {
-            assert_eq!(messages.next::<Pair>(&pool, "app").await.unwrap(), Some(message));
+            assert_eq!(
+                messages.next::<Pair>(&pool, "app").await.unwrap(),
+                Some(message)
+            );
             assert_eq!(messages.memory.as_ref().unwrap().bytes() > 0, counts);
         }
     }
@@ -376,8 +446,16 @@ mod tests {
             running.push(permit);
         }
         for (length, refusal) in [(100, None), (LARGE_BODY, Some(Code::Unavailable))] {
-            let mut messages = GrpcMessages::new(Body::full(put(&pair(&"x".repeat(length)))), u64::MAX);
-            assert_eq!(messages.next::<Pair>(&pool, "app").await.err().map(|error| error.code()), refusal);
+            let mut messages =
+                GrpcMessages::new(Body::full(put(&pair(&"x".repeat(length)))), u64::MAX);
+            assert_eq!(
+                messages
+                    .next::<Pair>(&pool, "app")
+                    .await
+                    .err()
+                    .map(|error| error.code()),
+                refusal
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Converts HTTP headers into gRPC metadata. Pure code.
 //!
-//! Most headers stay unchanged. Those with a meaning in HTTP itself are renamed to `dapr-<name>`, because they would
-//! otherwise apply to the gRPC call. The trace is also sent in its binary form.
+//! Most headers stay unchanged. Those with a meaning in HTTP itself are renamed to `dapr-<name>`,
+//! because they would otherwise apply to the gRPC call. The trace is also sent in its binary form.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ pub fn is_grpc(kind: &HeaderValue) -> bool {
 pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     let text = metadata.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let is_number = (1..=8).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
+    let is_number =
+        (1..=8).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
     let number: u64 = digits.parse().ok().filter(|_| is_number)?;
     match unit {
         "H" => Some(Duration::from_secs(number * 3_600)),
@@ -107,7 +108,9 @@ pub fn read_trace(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
     if headers.contains_key(TRACEPARENT) {
         return Ok(());
     }
-    let given = headers.get(TRACE_BIN).and_then(|binary| BINARY.decode(binary.as_bytes()).ok());
+    let given = headers
+        .get(TRACE_BIN)
+        .and_then(|binary| BINARY.decode(binary.as_bytes()).ok());
     if let Some(parent) = given.and_then(|binary| trace_context::of_binary(&binary)) {
         headers.try_insert(TRACEPARENT, parent)?;
     }
@@ -131,9 +134,19 @@ mod tests {
 
     #[test]
     fn a_timeout_has_at_most_eight_digits_and_a_unit() {
-        let read =
-            |text: &'static str| timeout(&HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]));
-        for (text, millis) in [("2H", 7_200_000), ("3M", 180_000), ("99S", 99_000), ("1500m", 1_500), ("7000u", 7)] {
+        let read = |text: &'static str| {
+            timeout(&HeaderMap::from_iter([(
+                GRPC_TIMEOUT,
+                HeaderValue::from_static(text),
+            )]))
+        };
+        for (text, millis) in [
+            ("2H", 7_200_000),
+            ("3M", 180_000),
+            ("99S", 99_000),
+            ("1500m", 1_500),
+            ("7000u", 7),
+        ] {
             assert_eq!(read(text), Some(Duration::from_millis(millis)), "{text}");
         }
         assert_eq!(read("99999999n"), Some(Duration::from_nanos(99_999_999)));
@@ -146,16 +159,34 @@ mod tests {
     #[test]
     fn only_headers_with_a_meaning_in_http_are_renamed() {
         let mut headers = HeaderMap::new();
-        for (name, value) in
-            [("content-type", "a/b"), ("x-mine", "1"), ("x-mine", "2"), ("grpc-timeout", "1S"), ("cookie", "c")]
-        {
-            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
+        for (name, value) in [
+            ("content-type", "a/b"),
+            ("x-mine", "1"),
+            ("x-mine", "2"),
+            ("grpc-timeout", "1S"),
+            ("cookie", "c"),
+        ] {
+            headers.append(
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            );
         }
         let metadata = into_metadata(headers);
-        let names: Vec<_> =
-            metadata.iter().map(|(name, value)| format!("{name}={}", value.to_str().unwrap())).collect();
-        for expected in ["dapr-content-type=a/b", "x-mine=1", "x-mine=2", "dapr-grpc-timeout=1S", "dapr-cookie=c"] {
-            assert!(names.iter().any(|name| name == expected), "{expected}: {names:?}");
+        let names: Vec<_> = metadata
+            .iter()
+            .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))
+            .collect();
+        for expected in [
+            "dapr-content-type=a/b",
+            "x-mine=1",
+            "x-mine=2",
+            "dapr-grpc-timeout=1S",
+            "dapr-cookie=c",
+        ] {
+            assert!(
+                names.iter().any(|name| name == expected),
+                "{expected}: {names:?}"
+            );
         }
         assert_eq!(names.len(), 5);
     }
@@ -166,7 +197,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(TRACEPARENT, HeaderValue::from_static(PARENT));
         let mut metadata = into_metadata(headers);
-        assert_eq!(metadata[TRACE_BIN], "AAAK92UZFs1D3YRI6yEcgDGcAbeta3FpIDMxAgE");
+        assert_eq!(
+            metadata[TRACE_BIN],
+            "AAAK92UZFs1D3YRI6yEcgDGcAbeta3FpIDMxAgE"
+        );
         metadata.remove(TRACEPARENT);
         read_trace(&mut metadata).unwrap();
         assert_eq!(metadata[TRACEPARENT], PARENT);
@@ -178,7 +212,11 @@ mod tests {
 
     #[test]
     fn only_content_types_of_grpc_are_accepted() {
-        for kind in ["application/grpc", "application/grpc+proto", "application/grpc;charset=x"] {
+        for kind in [
+            "application/grpc",
+            "application/grpc+proto",
+            "application/grpc;charset=x",
+        ] {
             assert!(is_grpc(&HeaderValue::from_static(kind)), "{kind}");
         }
         for kind in ["application/grpc-web", "application/json", ""] {

@@ -28,7 +28,9 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// The encoding of binary metadata. Written without padding, read with or without it.
 pub const BINARY: GeneralPurpose = GeneralPurpose::new(
     &ALPHABET,
-    GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    GeneralPurposeConfig::new()
+        .with_encode_padding(false)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// How many bytes of an app's answer go into the details. Trailers must be small.
@@ -48,23 +50,42 @@ pub struct GrpcStatus {
 impl GrpcStatus {
     /// A status without details.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), details: Bytes::new() }
+        Self {
+            code,
+            message: message.into(),
+            details: Bytes::new(),
+        }
     }
 
     /// A status whose `details` are sent in `grpc-status-details-bin`.
     pub fn with_details(code: Code, message: impl Into<String>, details: Vec<Any>) -> Self {
         let message = message.into();
-        let whole = rpc::Status { code: code as i32, message: message.clone(), details };
-        Self { code, message, details: whole.encode_to_vec().into() }
+        let whole = rpc::Status {
+            code: code as i32,
+            message: message.clone(),
+            details,
+        };
+        Self {
+            code,
+            message,
+            details: whole.encode_to_vec().into(),
+        }
     }
 
-    /// The gRPC error for an HTTP answer, as in Dapr: the message is the text of the status, and the details contain
-    /// the body.
+    /// The gRPC error for an HTTP answer, as in Dapr: the message is the text of the status, and
+    /// the details contain the body.
     pub fn of_http(status: StatusCode, body: &str) -> Self {
         let text = status.canonical_reason().unwrap_or_default();
         let shown = &body[..body.floor_char_boundary(SHOWN)];
-        let facts = vec![("http.code", status.as_str().to_owned()), ("http.error_message", shown.to_owned())];
-        Self::with_details(code_of(status), text, vec![ErrorDetail::Reason(text, facts).to_any()])
+        let facts = vec![
+            ("http.code", status.as_str().to_owned()),
+            ("http.error_message", shown.to_owned()),
+        ];
+        Self::with_details(
+            code_of(status),
+            text,
+            vec![ErrorDetail::Reason(text, facts).to_any()],
+        )
     }
 
     /// Writes the status into trailers, or into the headers of an answer without a message.
@@ -72,7 +93,10 @@ impl GrpcStatus {
         headers.insert(STATUS, HeaderValue::from(self.code as i32));
         if !self.message.is_empty() {
             let message = utf8_percent_encode(&self.message, ESCAPED).to_string();
-            headers.insert(MESSAGE, HeaderValue::try_from(message).unwrap_or_else(|_| HeaderValue::from_static("")));
+            headers.insert(
+                MESSAGE,
+                HeaderValue::try_from(message).unwrap_or_else(|_| HeaderValue::from_static("")),
+            );
         }
         if !self.details.is_empty()
             && let Ok(details) = HeaderValue::try_from(BINARY.encode(&self.details))
@@ -85,9 +109,19 @@ impl GrpcStatus {
     pub fn take(headers: &mut HeaderMap) -> Option<Self> {
         let code = Code::from_bytes(headers.remove(STATUS)?.as_bytes());
         let message = headers.remove(MESSAGE);
-        let message = message.map(|text| percent_decode(text.as_bytes()).decode_utf8_lossy().into_owned());
-        let details = headers.remove(DETAILS).and_then(|details| BINARY.decode(details.as_bytes()).ok());
-        Some(Self { code, message: message.unwrap_or_default(), details: details.unwrap_or_default().into() })
+        let message = message.map(|text| {
+            percent_decode(text.as_bytes())
+                .decode_utf8_lossy()
+                .into_owned()
+        });
+        let details = headers
+            .remove(DETAILS)
+            .and_then(|details| BINARY.decode(details.as_bytes()).ok());
+        Some(Self {
+            code,
+            message: message.unwrap_or_default(),
+            details: details.unwrap_or_default().into(),
+        })
     }
 
     /// An answer that consists only of this status.
@@ -101,7 +135,9 @@ impl GrpcStatus {
     /// The JSON for callers over HTTP: `{"code":…,"message":…,"details":[…]}`.
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!({ "code": self.code as i32, "message": self.message });
-        let details = rpc::Status::decode(self.details.clone()).map(|whole| whole.details).unwrap_or_default();
+        let details = rpc::Status::decode(self.details.clone())
+            .map(|whole| whole.details)
+            .unwrap_or_default();
         if !details.is_empty() {
             json["details"] = details.iter().map(detail).collect();
         }
@@ -110,8 +146,14 @@ impl GrpcStatus {
 
     /// Encodes the whole status as one header value, for another node.
     pub fn encode(&self) -> String {
-        let details = rpc::Status::decode(self.details.clone()).map(|whole| whole.details).unwrap_or_default();
-        let whole = rpc::Status { code: self.code as i32, message: self.message.clone(), details };
+        let details = rpc::Status::decode(self.details.clone())
+            .map(|whole| whole.details)
+            .unwrap_or_default();
+        let whole = rpc::Status {
+            code: self.code as i32,
+            message: self.message.clone(),
+            details,
+        };
         BINARY.encode(whole.encode_to_vec())
     }
 
@@ -119,16 +161,31 @@ impl GrpcStatus {
     pub fn decode(text: &[u8]) -> Option<Self> {
         let whole = rpc::Status::decode(Bytes::from(BINARY.decode(text).ok()?)).ok()?;
         let code = Code::from_i32(whole.code);
-        let details = if whole.details.is_empty() { Bytes::new() } else { whole.encode_to_vec().into() };
-        Some(Self { code, message: whole.message, details })
+        let details = if whole.details.is_empty() {
+            Bytes::new()
+        } else {
+            whole.encode_to_vec().into()
+        };
+        Some(Self {
+            code,
+            message: whole.message,
+            details,
+        })
     }
 }
 
 fn detail(any: &Any) -> serde_json::Value {
-    let info = any.type_url.ends_with("/google.rpc.ErrorInfo").then(|| rpc::ErrorInfo::decode(&any.value[..]));
+    let info = any
+        .type_url
+        .ends_with("/google.rpc.ErrorInfo")
+        .then(|| rpc::ErrorInfo::decode(&any.value[..]));
     match info {
         Some(Ok(info)) => {
-            let metadata: serde_json::Map<_, _> = info.metadata.into_iter().map(|(k, v)| (k, v.into())).collect();
+            let metadata: serde_json::Map<_, _> = info
+                .metadata
+                .into_iter()
+                .map(|(k, v)| (k, v.into()))
+                .collect();
             let (reason, domain) = (info.reason, info.domain);
             serde_json::json!({ "@type": any.type_url, "reason": reason, "domain": domain, "metadata": metadata })
         }
@@ -141,7 +198,9 @@ fn detail(any: &Any) -> serde_json::Value {
 
 /// The code in trailers or headers. `None` if there is none.
 pub fn code_in(headers: &HeaderMap) -> Option<Code> {
-    headers.get(STATUS).map(|code| Code::from_bytes(code.as_bytes()))
+    headers
+        .get(STATUS)
+        .map(|code| Code::from_bytes(code.as_bytes()))
 }
 
 /// The code with which an answer ends here. `None` if the answer goes on.
@@ -157,7 +216,9 @@ pub fn http_of(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
@@ -197,13 +258,23 @@ mod tests {
     #[test]
     fn every_status_is_read_as_it_was_written() {
         for message in ["", "plain", "50% of it\r\nis ü", "a \"quote\""] {
-            for details in [vec![], vec![ErrorDetail::Reason("R", vec![("k", "v".to_owned())]).to_any()]] {
+            for details in [
+                vec![],
+                vec![ErrorDetail::Reason("R", vec![("k", "v".to_owned())]).to_any()],
+            ] {
                 let status = GrpcStatus::with_details(Code::Aborted, message, details.clone());
-                let status = if details.is_empty() { GrpcStatus::new(Code::Aborted, message) } else { status };
+                let status = if details.is_empty() {
+                    GrpcStatus::new(Code::Aborted, message)
+                } else {
+                    status
+                };
                 let mut headers = HeaderMap::new();
                 headers.insert("x-other", HeaderValue::from_static("stays"));
                 status.write(&mut headers);
-                assert_eq!(GrpcStatus::decode(status.encode().as_bytes()).as_ref(), Some(&status));
+                assert_eq!(
+                    GrpcStatus::decode(status.encode().as_bytes()).as_ref(),
+                    Some(&status)
+                );
                 assert_eq!(GrpcStatus::take(&mut headers), Some(status));
                 assert_eq!(headers.len(), 1);
             }
@@ -215,9 +286,15 @@ mod tests {
     fn an_answer_ends_with_the_status_in_its_trailers() {
         let mut trailers = HeaderMap::new();
         GrpcStatus::new(Code::Aborted, "").write(&mut trailers);
-        assert_eq!((code_in(&trailers), code_in(&HeaderMap::new())), (Some(Code::Aborted), None));
+        assert_eq!(
+            (code_in(&trailers), code_in(&HeaderMap::new())),
+            (Some(Code::Aborted), None)
+        );
         assert_eq!(code_at_end(Some(&Ok(Frame::data(Bytes::new())))), None);
-        assert_eq!(code_at_end(Some(&Ok(Frame::trailers(trailers)))), Some(Code::Aborted));
+        assert_eq!(
+            code_at_end(Some(&Ok(Frame::trailers(trailers)))),
+            Some(Code::Aborted)
+        );
         assert_eq!(code_at_end(None), Some(Code::Unavailable));
     }
 
@@ -226,7 +303,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(STATUS, HeaderValue::from_static("5"));
         headers.insert(DETAILS, HeaderValue::from_static("%%%"));
-        assert_eq!(GrpcStatus::take(&mut headers), Some(GrpcStatus::new(Code::NotFound, "")));
+        assert_eq!(
+            GrpcStatus::take(&mut headers),
+            Some(GrpcStatus::new(Code::NotFound, ""))
+        );
     }
 
     #[test]
@@ -244,13 +324,27 @@ mod tests {
             (200, Code::Ok),
         ];
         for (status, code) in both {
-            assert_eq!((http_of(code).as_u16(), code_of(StatusCode::from_u16(status).unwrap())), (status, code));
+            assert_eq!(
+                (
+                    http_of(code).as_u16(),
+                    code_of(StatusCode::from_u16(status).unwrap())
+                ),
+                (status, code)
+            );
         }
-        for (status, code) in [(500, Code::Unknown), (400, Code::Internal), (418, Code::Unknown), (302, Code::Unknown)]
-        {
+        for (status, code) in [
+            (500, Code::Unknown),
+            (400, Code::Internal),
+            (418, Code::Unknown),
+            (302, Code::Unknown),
+        ] {
             assert_eq!(code_of(StatusCode::from_u16(status).unwrap()), code);
         }
-        for (code, status) in [(Code::FailedPrecondition, 400), (Code::Aborted, 409), (Code::DataLoss, 500)] {
+        for (code, status) in [
+            (Code::FailedPrecondition, 400),
+            (Code::Aborted, 409),
+            (Code::DataLoss, 500),
+        ] {
             assert_eq!(http_of(code).as_u16(), status);
         }
     }
@@ -258,10 +352,16 @@ mod tests {
     #[test]
     fn the_details_contain_the_beginning_of_the_apps_answer() {
         let status = GrpcStatus::of_http(StatusCode::NOT_FOUND, &"ü".repeat(1_000));
-        assert_eq!((status.code, status.message.as_str()), (Code::NotFound, "Not Found"));
+        assert_eq!(
+            (status.code, status.message.as_str()),
+            (Code::NotFound, "Not Found")
+        );
         let shown = &status.to_json()["details"][0]["metadata"];
         assert_eq!(
-            (shown["http.code"].as_str(), shown["http.error_message"].as_str().unwrap().len()),
+            (
+                shown["http.code"].as_str(),
+                shown["http.error_message"].as_str().unwrap().len()
+            ),
             (Some("404"), 1_024)
         );
     }

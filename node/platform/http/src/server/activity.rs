@@ -20,7 +20,8 @@ pub struct ConnectionActivity {
     idle_since: AtomicU64,
     /// Since when the client takes no more bytes. 0 if it does.
     unread_since: AtomicU64,
-    /// The client would take the end of the connection for the end of an answer that is not complete.
+    /// The client would take the end of the connection for the end of an answer that is not
+    /// complete.
     is_inside_answer: AtomicBool,
     /// When the connection was accepted.
     pub opened: Instant,
@@ -59,17 +60,27 @@ pub enum ConnectionVerdict {
     Keep,
     /// The connection has had no request for too long. Close it properly.
     Idle,
-    /// The head of a request takes too long, or the client does not read its answer. Cut the connection.
+    /// The head of a request takes too long, or the client does not read its answer. Cut the
+    /// connection.
     Stuck,
 }
 
 impl ConnectionActivity {
-    /// A new connection. It counts as one whose first head has begun, so that a client that sends nothing is cut, too.
+    /// A new connection. It counts as one whose first head has begun, so that a client that sends
+    /// nothing is cut, too.
     pub fn new(now: Instant) -> Arc<Self> {
         let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
         let (in_flight, unread_since, is_inside_answer) = Default::default();
         let dismissal = ConnectionDismissal::default();
-        Arc::new(Self { in_flight, head_since, idle_since, unread_since, is_inside_answer, opened: now, dismissal })
+        Arc::new(Self {
+            in_flight,
+            head_since,
+            idle_since,
+            unread_since,
+            is_inside_answer,
+            opened: now,
+            dismissal,
+        })
     }
 
     pub fn state(&self) -> ConnectionState {
@@ -102,15 +113,24 @@ impl ConnectionActivity {
         self.dismissal.task.wake();
     }
 
-    /// Resolves when the connection must make room. Poll it after the connection, so that a request that has just
-    /// arrived is read first.
+    /// Resolves when the connection must make room. Poll it after the connection, so that a request
+    /// that has just arrived is read first.
     pub async fn dismissed(&self) {
-        let ConnectionDismissal { if_idle, at_once, task, never: _ } = &self.dismissal;
+        let ConnectionDismissal {
+            if_idle,
+            at_once,
+            task,
+            never: _,
+        } = &self.dismissal;
         std::future::poll_fn(|cx| {
             task.register(cx.waker());
             let is_asked = if_idle.load(Ordering::Acquire) && if_idle.swap(false, Ordering::AcqRel);
             let closes = is_asked && matches!(self.state(), ConnectionState::Idle(_));
-            if closes || at_once.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+            if closes || at_once.load(Ordering::Acquire) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -121,7 +141,8 @@ impl ConnectionActivity {
 
     /// Records that bytes have arrived.
     pub fn on_read(&self, now: impl FnOnce() -> Instant) {
-        let waiting = self.in_flight.load(Ordering::Relaxed) == 0 && self.head_since.load(Ordering::Relaxed) == 0;
+        let waiting = self.in_flight.load(Ordering::Relaxed) == 0
+            && self.head_since.load(Ordering::Relaxed) == 0;
         if waiting {
             self.head_since.store(now().0.max(1), Ordering::Relaxed);
         }
@@ -130,7 +151,8 @@ impl ConnectionActivity {
     /// Records whether a write has to wait for the client.
     pub fn on_write(&self, waits: bool, now: impl FnOnce() -> Instant) {
         if waits != (self.unread_since.load(Ordering::Relaxed) != 0) {
-            self.unread_since.store(if waits { now().0.max(1) } else { 0 }, Ordering::Relaxed);
+            self.unread_since
+                .store(if waits { now().0.max(1) } else { 0 }, Ordering::Relaxed);
         }
     }
 
@@ -146,8 +168,14 @@ impl ConnectionActivity {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Decides what to do with the connection. `heads` says whether an incomplete head can be told from other traffic.
-    pub fn verdict(&self, now: Instant, limits: &ServerLimits, heads: HeadProgress) -> ConnectionVerdict {
+    /// Decides what to do with the connection. `heads` says whether an incomplete head can be told
+    /// from other traffic.
+    pub fn verdict(
+        &self,
+        now: Instant,
+        limits: &ServerLimits,
+        heads: HeadProgress,
+    ) -> ConnectionVerdict {
         let over = |since: u64, span: Duration| now.saturating_since(Instant(since)) >= span;
         let unread_since = self.unread_since.load(Ordering::Relaxed);
         if unread_since != 0 && over(unread_since, limits.unread) {
@@ -158,7 +186,11 @@ impl ConnectionActivity {
         }
         let head_since = self.head_since.load(Ordering::Relaxed);
         if heads == HeadProgress::Visible && head_since != 0 {
-            return if over(head_since, limits.head_time) { ConnectionVerdict::Stuck } else { ConnectionVerdict::Keep };
+            return if over(head_since, limits.head_time) {
+                ConnectionVerdict::Stuck
+            } else {
+                ConnectionVerdict::Keep
+            };
         }
         if over(self.idle_since.load(Ordering::Relaxed), limits.idle) {
             ConnectionVerdict::Idle
@@ -226,14 +258,26 @@ mod tests {
     #[test]
     fn a_connection_without_data_or_with_an_incomplete_head_is_stuck_after_the_head_time() {
         let activity = ConnectionActivity::new(at(1));
-        assert_eq!(activity.verdict(at(10), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
-        assert_eq!(activity.verdict(at(11), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Stuck);
+        assert_eq!(
+            activity.verdict(at(10), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Keep
+        );
+        assert_eq!(
+            activity.verdict(at(11), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Stuck
+        );
         activity.on_request();
         activity.idle_since.store(at(20).0, Ordering::Relaxed);
         activity.on_read(|| at(50));
         activity.on_read(|| at(58));
-        assert_eq!(activity.verdict(at(59), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
-        assert_eq!(activity.verdict(at(60), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Stuck);
+        assert_eq!(
+            activity.verdict(at(59), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Keep
+        );
+        assert_eq!(
+            activity.verdict(at(60), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Stuck
+        );
     }
 
     #[test]
@@ -241,7 +285,10 @@ mod tests {
         let activity = ConnectionActivity::new(at(1));
         let request = activity.on_request();
         activity.on_read(|| at(2));
-        assert_eq!(activity.verdict(at(100_000), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
+        assert_eq!(
+            activity.verdict(at(100_000), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Keep
+        );
         drop(request);
         assert_eq!(activity.in_flight.load(Ordering::Relaxed), 0);
     }
@@ -251,8 +298,14 @@ mod tests {
         let activity = ConnectionActivity::new(at(1));
         drop(activity.on_request());
         activity.idle_since.store(at(5).0, Ordering::Relaxed);
-        assert_eq!(activity.verdict(at(64), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
-        assert_eq!(activity.verdict(at(65), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Idle);
+        assert_eq!(
+            activity.verdict(at(64), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Keep
+        );
+        assert_eq!(
+            activity.verdict(at(65), &LIMITS, HeadProgress::Visible),
+            ConnectionVerdict::Idle
+        );
     }
 
     #[test]
@@ -261,7 +314,13 @@ mod tests {
         drop(activity.on_request());
         activity.idle_since.store(at(5).0, Ordering::Relaxed);
         activity.on_read(|| at(6));
-        assert_eq!(activity.verdict(at(20), &LIMITS, HeadProgress::Hidden), ConnectionVerdict::Keep);
-        assert_eq!(activity.verdict(at(65), &LIMITS, HeadProgress::Hidden), ConnectionVerdict::Idle);
+        assert_eq!(
+            activity.verdict(at(20), &LIMITS, HeadProgress::Hidden),
+            ConnectionVerdict::Keep
+        );
+        assert_eq!(
+            activity.verdict(at(65), &LIMITS, HeadProgress::Hidden),
+            ConnectionVerdict::Idle
+        );
     }
 }

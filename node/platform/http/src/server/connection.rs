@@ -1,4 +1,5 @@
-//! Serves one connection: recognises its protocol, passes its requests to the handler, and closes it.
+//! Serves one connection: recognises its protocol, passes its requests to the handler, and closes
+//! it.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -28,15 +29,18 @@ use super::stream::ServerStream;
 use super::table::ConnectionPlace;
 use super::target_escaper::TargetEscaper;
 use super::unread::{RequestTasks, WaitingAnswer};
-use super::{HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade};
+use super::{
+    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade,
+};
 use crate::client::egress;
 use crate::error::text;
 use crate::limits::MAX_HEADERS;
 use crate::{CONNECTION_WINDOW, body};
 
-/// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one connection, and one
-/// call may wait until another is answered. So this is more than the requests that the node handles at a time.
-/// All connections of a server share this number: a request costs its client only a few bytes.
+/// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one
+/// connection, and one call may wait until another is answered. So this is more than the requests
+/// that the node handles at a time. All connections of a server share this number: a request costs
+/// its client only a few bytes.
 pub(super) const STREAMS: u32 = 20_000;
 /// Each connection can have so many requests besides the shared ones.
 const RESERVED_STREAMS: usize = 8;
@@ -67,7 +71,9 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     let served = async {
         let opened = async {
             let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
-            opening(&shared, stream).await.map(|(http2, stream)| (transport, http2, stream))
+            opening(&shared, stream)
+                .await
+                .map(|(http2, stream)| (transport, http2, stream))
         };
         let (transport, http2, stream) = tokio::select! {
             biased;
@@ -78,7 +84,11 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
             },
         };
         let handler = handler.with_transport(transport);
-        if http2 { serve_http2(&shared, stream, handler).await } else { serve_http1(&shared, stream, handler).await }
+        if http2 {
+            serve_http2(&shared, stream, handler).await
+        } else {
+            serve_http1(&shared, stream, handler).await
+        }
     };
     let ended: Result<(), BoxError> = tokio::select! {
         biased;
@@ -92,8 +102,8 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     }
 }
 
-/// Polls `event` only when it has woken the task. Each request wakes the task several times, and a poll of a token or a
-/// timer takes a lock.
+/// Polls `event` only when it has woken the task. Each request wakes the task several times, and a
+/// poll of a token or a timer takes a lock.
 async fn seldom<T>(event: impl Future<Output = T>) -> T {
     let mut events = FuturesUnordered::from_iter([event]);
     events.select_next_some().await
@@ -101,10 +111,11 @@ async fn seldom<T>(event: impl Future<Output = T>) -> T {
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Reads until it is clear which protocol the client speaks. The returned stream begins with the data that was read.
+/// Reads until it is clear which protocol the client speaks. The returned stream begins with the
+/// data that was read.
 ///
-/// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for it for ever, and a
-/// connection without it could not be closed in order.
+/// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for
+/// it for ever, and a connection without it could not be closed in order.
 pub(super) async fn opening<S: ServerStream>(
     shared: &ServerShared,
     mut stream: WatchedStream<S>,
@@ -148,12 +159,22 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
             let (shared, handler) = (shared.clone(), handler.clone());
             async move {
                 if let Some(mut refusal) = refuse_head::<H>(&request, shared.limits.head) {
-                    refusal.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                    refusal
+                        .headers_mut()
+                        .insert(header::CONNECTION, HeaderValue::from_static("close"));
                     return Ok(serving(refusal, in_flight));
                 }
-                if shared.protocols == ServerProtocols::Http1AndH2c && upgrade::is_wanted(&request) {
+                if shared.protocols == ServerProtocols::Http1AndH2c && upgrade::is_wanted(&request)
+                {
                     let connection = in_flight.connection().clone();
-                    match Box::pin(upgrade::begin(&shared, request, handler.clone(), connection)).await {
+                    match Box::pin(upgrade::begin(
+                        &shared,
+                        request,
+                        handler.clone(),
+                        connection,
+                    ))
+                    .await
+                    {
                         Ok(switching) => return Ok::<_, Infallible>(serving(switching, in_flight)),
                         Err(unchanged) => request = *unchanged,
                     }
@@ -161,11 +182,15 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                 let ends_with_connection = request.version() == Version::HTTP_10;
                 let answer = handler.handle(request).await;
                 if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    // Another task takes the socket. Websockets have limits of their own, below that of the port.
+                    // Another task takes the socket. Websockets have limits of their own, below
+                    // that of the port.
                     in_flight.connection().keep();
                 }
                 let answer = serving(answer, in_flight);
-                Ok(answer.map(|body| ServedBody { ends_with_connection, ..body }))
+                Ok(answer.map(|body| ServedBody {
+                    ends_with_connection,
+                    ..body
+                }))
             }
         })
     };
@@ -177,7 +202,9 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
         .max_headers(MAX_HEADERS)
         .max_header_size(shared.limits.head + HEAD_SLACK)
         .max_buf_size(READ_BUFFER.max(shared.limits.head + HEAD_SLACK));
-    let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let connection = builder
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     drive(shared, connection, &activity, HeadProgress::Visible).await
 }
 
@@ -195,31 +222,49 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
             let handler = handler.clone();
             // A refused request is dropped here, and does not wait for its task.
             let place = reserved.take().or_else(|| shared.streams.take());
-            let admitted = place.zip(HeldMemory::of_head(request.headers().len(), head_size(&request)));
-            let admitted =
-                admitted.map(|held| (held, refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err)));
+            let admitted = place.zip(HeldMemory::of_head(
+                request.headers().len(),
+                head_size(&request),
+            ));
+            let admitted = admitted.map(|held| {
+                (
+                    held,
+                    refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err),
+                )
+            });
             async move {
                 // This code says that the request had no effect (RFC 9113, 8.7).
                 let ((place, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
                 let answer = match head {
-                    // The future of a handler has tens of kilobytes. An answer that waits for its client needs none.
+                    // The future of a handler has tens of kilobytes. An answer that waits for its
+                    // client needs none.
                     Ok(request) => Box::pin(handler.handle(request)).await,
                     Err(refusal) => refusal,
                 };
-                Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody { _stream: Some(place), ..body }))
+                Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody {
+                    _stream: Some(place),
+                    ..body
+                }))
             }
         })
     };
-    let connection = http2::Builder::new(RequestTasks { tasks: shared.tasks.clone(), unread: shared.limits.unread })
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(if H::IS_PUBLISHED { PUBLISHED_STREAMS } else { STREAMS })
-        .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_send_buf_size(SEND_BUFFER)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_TIMEOUT)
-        .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
+    let connection = http2::Builder::new(RequestTasks {
+        tasks: shared.tasks.clone(),
+        unread: shared.limits.unread,
+    })
+    .timer(TokioTimer::new())
+    .max_concurrent_streams(if H::IS_PUBLISHED {
+        PUBLISHED_STREAMS
+    } else {
+        STREAMS
+    })
+    .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
+    .initial_stream_window_size(STREAM_WINDOW)
+    .initial_connection_window_size(CONNECTION_WINDOW)
+    .max_send_buf_size(SEND_BUFFER)
+    .keep_alive_interval(PING_EVERY)
+    .keep_alive_timeout(PING_TIMEOUT)
+    .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
     drive(shared, connection, &activity, HeadProgress::Hidden).await
 }
 
@@ -267,7 +312,9 @@ async fn drive(
     let mut connection = std::pin::pin!(connection);
     let mut closing = std::pin::pin!(seldom(shared.closing.cancelled()));
     let mut is_ending = false;
-    let interval = CHECK_INTERVAL.min(shared.limits.head_time / 2).min(shared.limits.idle / 2);
+    let interval = CHECK_INTERVAL
+        .min(shared.limits.head_time / 2)
+        .min(shared.limits.idle / 2);
     let mut checks = tokio::time::interval(interval.max(Duration::from_millis(1)));
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -287,27 +334,43 @@ async fn drive(
     }
 }
 
-/// The answer to a request that may not reach this handler, or whose head is larger than `limit` bytes.
-fn refuse_head<H: RequestHandler>(request: &Request<Incoming>, limit: usize) -> Option<Response<ServedAnswer>> {
+/// The answer to a request that may not reach this handler, or whose head is larger than `limit`
+/// bytes.
+fn refuse_head<H: RequestHandler>(
+    request: &Request<Incoming>,
+    limit: usize,
+) -> Option<Response<ServedAnswer>> {
     if !H::IS_PUBLISHED && egress::is_marked(request.headers()) {
         let why = "a node does not call the APIs of a node for its callers";
         return Some(text(StatusCode::FORBIDDEN, why).map(ServedAnswer::from));
     }
     if request.headers().len() > MAX_HEADERS {
         let why = format!("the request has more than {MAX_HEADERS} headers");
-        return Some(text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from));
+        return Some(
+            text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from),
+        );
     }
     let size = head_size(request);
     (size > limit).then(|| {
-        let why = format!("the head of the request has {size} bytes, and {limit} are allowed: see --read-buffer-size");
+        let why = format!(
+            "the head of the request has {size} bytes, and {limit} are allowed: \
+             see --read-buffer-size"
+        );
         text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from)
     })
 }
 
 /// Bytes, as HTTP/1.1 writes them: two after each name, and two after each value.
 fn head_size(request: &Request<Incoming>) -> usize {
-    let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
-    request.uri().path_and_query().map_or(0, |path| path.as_str().len()) + lines.sum::<usize>()
+    let lines = request
+        .headers()
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 4);
+    request
+        .uri()
+        .path_and_query()
+        .map_or(0, |path| path.as_str().len())
+        + lines.sum::<usize>()
 }
 
 fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Response<ServedBody> {
@@ -327,7 +390,8 @@ pub(super) struct ServedBody {
     in_flight: RequestInFlight,
     /// The place among the requests over HTTP/2.
     _stream: Option<OpenCount>,
-    /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells the client.
+    /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells
+    /// the client.
     ends_with_connection: bool,
 }
 
@@ -335,7 +399,10 @@ impl http_body::Body for ServedBody {
     type Data = Bytes;
     type Error = body::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = Pin::new(&mut self.answer.body).poll_frame(cx);
         if let Some(waiting) = &self.waiting {
             waiting.on_part(frame.is_ready());
@@ -360,7 +427,8 @@ impl http_body::Body for ServedBody {
     }
 }
 
-/// A stream that first returns the data that was read to recognise the protocol, and that records when bytes pass.
+/// A stream that first returns the data that was read to recognise the protocol, and that records
+/// when bytes pass.
 pub(super) struct WatchedStream<S: ServerStream> {
     /// The reader gets these bytes before any more of `inner`.
     first: Bytes,
@@ -380,25 +448,44 @@ impl<S: ServerStream> Drop for WatchedStream<S> {
 }
 
 impl<S: ServerStream> WatchedStream<S> {
-    pub(super) fn new(inner: S, activity: Arc<ConnectionActivity>, place: Option<ConnectionPlace>) -> Self {
-        Self { first: Bytes::new(), inner, escaper: None, activity, _place: place }
+    pub(super) fn new(
+        inner: S,
+        activity: Arc<ConnectionActivity>,
+        place: Option<ConnectionPlace>,
+    ) -> Self {
+        Self {
+            first: Bytes::new(),
+            inner,
+            escaper: None,
+            activity,
+            _place: place,
+        }
     }
 
     /// Escapes the targets of all requests. Call it before the first read.
     fn escape_targets(&mut self) {
-        if let Some(rewritten) = self.escaper.insert(TargetEscaper::default()).rewrite(&self.first) {
+        if let Some(rewritten) = self
+            .escaper
+            .insert(TargetEscaper::default())
+            .rewrite(&self.first)
+        {
             self.first = rewritten.into();
         }
     }
 
     fn written<T>(&self, polled: Poll<T>) -> Poll<T> {
-        self.activity.on_write(polled.is_pending(), clock::monotonic);
+        self.activity
+            .on_write(polled.is_pending(), clock::monotonic);
         polled
     }
 }
 
 impl<S: ServerStream> AsyncRead for WatchedStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         while self.first.is_empty() {
             let before = buf.filled().len();
             std::task::ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
@@ -406,7 +493,11 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
             if !read.is_empty() {
                 self.activity.on_read(clock::monotonic);
             }
-            let Some(rewritten) = self.escaper.as_mut().and_then(|escaper| escaper.rewrite(read)) else {
+            let Some(rewritten) = self
+                .escaper
+                .as_mut()
+                .and_then(|escaper| escaper.rewrite(read))
+            else {
                 return Poll::Ready(Ok(()));
             };
             buf.set_filled(before);
@@ -420,7 +511,11 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
 }
 
 impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(cx, buf);
         self.written(polled)
     }

@@ -11,12 +11,15 @@ use crate::open_count::OpenCount;
 
 /// Answers requests. It is cloned for each connection, so it should be cheap to clone.
 pub trait RequestHandler: Clone + Send + Sync + 'static {
-    /// Whether the handler is meant for strangers. All others refuse the calls that a node sends for its callers: see
-    /// [`egress`](crate::client::egress).
+    /// Whether the handler is meant for strangers. All others refuse the calls that a node sends
+    /// for its callers: see [`egress`](crate::client::egress).
     const IS_PUBLISHED: bool = false;
 
     /// Answers one request. The server drops the future if the client leaves.
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send;
+    fn handle(
+        &self,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Response<ServedAnswer>> + Send;
 
     /// The handler for a connection of this client.
     fn connected(&self, _client: SocketAddr) -> Self {
@@ -34,7 +37,8 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
 pub struct ServedAnswer {
     /// What the client gets.
     pub body: Body,
-    /// The request's place in a limit of the handler. It is free again when the body has been sent or dropped.
+    /// The request's place in a limit of the handler. It is free again when the body has been sent
+    /// or dropped.
     pub slot: Option<OpenCount>,
 }
 

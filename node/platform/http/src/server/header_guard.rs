@@ -1,8 +1,9 @@
 //! Limits the header blocks of an HTTP/2 connection before they are decoded.
 //!
-//! One byte of HPACK can repeat a header, which then needs about a hundred bytes of memory. The HTTP/2 library limits
-//! only the size of one block, and some ports must allow megabytes. It also keeps a block that never ends. So this
-//! module follows the frames that a client sends, and counts the fields and bytes of each block. It decodes no text.
+//! One byte of HPACK can repeat a header, which then needs about a hundred bytes of memory. The
+//! HTTP/2 library limits only the size of one block, and some ports must allow megabytes. It also
+//! keeps a block that never ends. So this module follows the frames that a client sends, and counts
+//! the fields and bytes of each block. It decodes no text.
 //!
 //! Sources: RFC 9113, sections 4.1, 6.2 and 6.10 (frames), and RFC 7541, sections 5 and 6 (HPACK).
 
@@ -16,10 +17,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The first bytes of an HTTP/2 connection.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A block with more fields ends its connection. A proxy can give a message 1,000 headers, and nodes add some.
+/// A block with more fields ends its connection. A proxy can give a message 1,000 headers, and
+/// nodes add some.
 const MAX_FIELDS: usize = 1_200;
-/// After so many fields, the connection lets other tasks run. The library decodes all that it can read before it
-/// hands out the first request.
+/// After so many fields, the connection lets other tasks run. The library decodes all that it can
+/// read before it hands out the first request.
 const FIELDS_IN_A_ROW: usize = 4_096;
 
 const FRAME_HEAD: usize = 9;
@@ -31,8 +33,8 @@ const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// The server's side of an HTTP/2 connection, from its preface on. A read fails if a header block has more than 1,200
-/// fields, or if [`HeldMemory::of_head`] has no room for an unfinished one.
+/// The server's side of an HTTP/2 connection, from its preface on. A read fails if a header block
+/// has more than 1,200 fields, or if [`HeldMemory::of_head`] has no room for an unfinished one.
 pub struct HeaderGuard<S> {
     inner: S,
     frames: FrameScanner,
@@ -42,12 +44,23 @@ pub struct HeaderGuard<S> {
 impl<S> HeaderGuard<S> {
     /// Guards a stream from which nothing has been read.
     pub fn new(inner: S) -> Self {
-        Self { inner, frames: FrameScanner { before: PREFACE.len(), ..FrameScanner::default() }, unfinished: None }
+        Self {
+            inner,
+            frames: FrameScanner {
+                before: PREFACE.len(),
+                ..FrameScanner::default()
+            },
+            unfinished: None,
+        }
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.frames.fields_in_a_row >= FIELDS_IN_A_ROW {
             self.frames.fields_in_a_row = 0;
             cx.waker().wake_by_ref();
@@ -58,7 +71,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
         let checked = self.frames.scan(&buf.filled()[known..]).and_then(|()| {
             let BlockScanner { fields, bytes, .. } = self.frames.block;
             drop(self.unfinished.take());
-            self.unfinished = Some(HeldMemory::of_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
+            self.unfinished =
+                Some(HeldMemory::of_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
             Ok(())
         });
         Poll::Ready(checked.inspect_err(|_| buf.set_filled(known)))
@@ -66,7 +80,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for HeaderGuard<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 
@@ -97,7 +115,8 @@ struct FrameScanner {
     /// The head of the next frame, and the length of its padding if it is a padded HEADERS frame.
     head: [u8; FRAME_HEAD + 1],
     head_length: usize,
-    /// The bytes that are left of the current frame: before its fragment, of the fragment, and after it.
+    /// The bytes that are left of the current frame: before its fragment, of the fragment, and
+    /// after it.
     before: usize,
     fragment: usize,
     after: usize,
@@ -112,7 +131,8 @@ impl FrameScanner {
             take(&mut input, &mut self.before);
             self.block.scan(take(&mut input, &mut self.fragment))?;
             take(&mut input, &mut self.after);
-            if self.before + self.fragment + self.after == 0 && std::mem::take(&mut self.ends_block) {
+            if self.before + self.fragment + self.after == 0 && std::mem::take(&mut self.ends_block)
+            {
                 self.fields_in_a_row += std::mem::take(&mut self.block).fields;
             }
             let mut missing = FRAME_HEAD.saturating_sub(self.head_length).max(1);
@@ -144,7 +164,9 @@ impl FrameScanner {
                 self.before = if has(PRIORITY) { PRIORITY_BYTES } else { 0 };
                 self.after = if has(PADDED) { usize::from(padding) } else { 0 };
                 let around = usize::from(has(PADDED)) + self.before + self.after;
-                self.fragment = length.checked_sub(around).ok_or(io::ErrorKind::InvalidData)?;
+                self.fragment = length
+                    .checked_sub(around)
+                    .ok_or(io::ErrorKind::InvalidData)?;
                 self.ends_block = flags & END_HEADERS != 0;
             }
             // The library would refuse it only after it has decoded the block.
@@ -155,7 +177,8 @@ impl FrameScanner {
     }
 }
 
-/// Measures one block. A field is an integer and up to two strings. A string is an integer and that many bytes.
+/// Measures one block. A field is an integer and up to two strings. A string is an integer and that
+/// many bytes.
 #[derive(Default)]
 struct BlockScanner {
     fields: usize,
@@ -184,7 +207,9 @@ impl BlockScanner {
         self.bytes += input.len();
         while self.fields <= MAX_FIELDS {
             take(&mut input, &mut self.text);
-            let Some(byte) = input.split_off_first() else { return Ok(()) };
+            let Some(byte) = input.split_off_first() else {
+                return Ok(());
+            };
             self.next = self.on_byte(*byte);
         }
         Err(io::Error::other("a header block has too many fields"))
@@ -198,7 +223,10 @@ impl BlockScanner {
             HpackByte::First => {
                 self.strings -= 1;
                 if value == 0x7f {
-                    return HpackByte::RestOfLength { sum: value, weight: 1 };
+                    return HpackByte::RestOfLength {
+                        sum: value,
+                        weight: 1,
+                    };
                 }
                 self.text = value;
             }
@@ -207,7 +235,10 @@ impl BlockScanner {
             HpackByte::RestOfLength { sum, weight } => {
                 let sum = sum.saturating_add(value.saturating_mul(weight));
                 if has_more {
-                    return HpackByte::RestOfLength { sum, weight: weight.saturating_mul(0x80) };
+                    return HpackByte::RestOfLength {
+                        sum,
+                        weight: weight.saturating_mul(0x80),
+                    };
                 }
                 self.text = sum;
             }
@@ -226,8 +257,16 @@ impl BlockScanner {
         let index = byte & index_bits;
         self.fields += 1;
         // With the index 0, the name is a string, too.
-        self.strings = if is_literal { 1 + u8::from(index == 0) } else { 0 };
-        if index == index_bits { HpackByte::RestOfIndex } else { HpackByte::First }
+        self.strings = if is_literal {
+            1 + u8::from(index == 0)
+        } else {
+            0
+        };
+        if index == index_bits {
+            HpackByte::RestOfIndex
+        } else {
+            HpackByte::First
+        }
     }
 }
 
@@ -244,30 +283,63 @@ mod tests {
     use super::*;
 
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
-        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+        [
+            &(payload.len() as u32).to_be_bytes()[1..],
+            &[kind, flags, 0, 0, 0, 1],
+            payload,
+        ]
+        .concat()
     }
 
     #[test]
     fn fields_of_all_forms_are_counted_however_frames_and_reads_divide_them() {
         let long_value = [&[0x41, 0xff, 0x81, 0x01][..], &[0x82; 256]].concat();
-        let forms: [&[u8]; 6] =
-            [&[0x82], &[0xff, 0x80, 0x01], &[0x40, 1, b'a', 0], &[0x1f, 0x10, 1, 0x82], &[0x3f, 0x01], &long_value];
-        for (form, read) in forms.into_iter().flat_map(|form| [1, 7, 16_384].map(|read| (form, read))) {
+        let forms: [&[u8]; 6] = [
+            &[0x82],
+            &[0xff, 0x80, 0x01],
+            &[0x40, 1, b'a', 0],
+            &[0x1f, 0x10, 1, 0x82],
+            &[0x3f, 0x01],
+            &long_value,
+        ];
+        for (form, read) in forms
+            .into_iter()
+            .flat_map(|form| [1, 7, 16_384].map(|read| (form, read)))
+        {
             for fields in [MAX_FIELDS, MAX_FIELDS + 1] {
                 let block = form.repeat(fields);
                 let (first, second) = block.split_at(101);
                 let request = [
-                    frame(HEADERS, PADDED | PRIORITY, &[&[2][..], &[0x82; 5], first, &[0x82; 2]].concat()),
+                    frame(
+                        HEADERS,
+                        PADDED | PRIORITY,
+                        &[&[2][..], &[0x82; 5], first, &[0x82; 2]].concat(),
+                    ),
                     frame(CONTINUATION, 0, second),
                     frame(CONTINUATION, END_HEADERS, &[]),
                     frame(0, 0, &[0x82; 2_000]),
                 ];
                 let mut frames = FrameScanner::default();
-                let passes = request.concat().repeat(2).chunks(read).all(|part| frames.scan(part).is_ok());
-                assert_eq!(passes, fields == MAX_FIELDS, "{fields} times {form:?} in reads of {read}");
-                assert!(!passes || frames.block.bytes == 0, "a block that has ended holds no memory");
+                let passes = request
+                    .concat()
+                    .repeat(2)
+                    .chunks(read)
+                    .all(|part| frames.scan(part).is_ok());
+                assert_eq!(
+                    passes,
+                    fields == MAX_FIELDS,
+                    "{fields} times {form:?} in reads of {read}"
+                );
+                assert!(
+                    !passes || frames.block.bytes == 0,
+                    "a block that has ended holds no memory"
+                );
             }
         }
-        assert!(FrameScanner::default().scan(&frame(PUSH_PROMISE, 0, &[0; 4])).is_err());
+        assert!(
+            FrameScanner::default()
+                .scan(&frame(PUSH_PROMISE, 0, &[0; 4]))
+                .is_err()
+        );
     }
 }

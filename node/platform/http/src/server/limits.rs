@@ -16,13 +16,13 @@ pub enum ServerProtocols {
 /// The limits of a server.
 #[derive(Debug, Clone, Copy)]
 pub struct ServerLimits {
-    /// The most open connections of all its listeners together, with those that have become websockets.
-    /// A server in a group may borrow more.
+    /// The most open connections of all its listeners together, with those that have become
+    /// websockets. A server in a group may borrow more.
     pub connections: usize,
     /// The largest head of a request in bytes.
     pub head: usize,
-    /// How long a head may take. Counts from its first byte or, for the first request, from the start of the
-    /// connection.
+    /// How long a head may take. Counts from its first byte or, for the first request, from the
+    /// start of the connection.
     pub head_time: Duration,
     /// How long a connection may be idle between two requests.
     pub idle: Duration,
@@ -34,6 +34,12 @@ impl Default for ServerLimits {
     fn default() -> Self {
         let head_time = Duration::from_secs(10);
         let idle = Duration::from_secs(180);
-        Self { connections: 10_000, head: 4 << 10, head_time, idle, unread: Duration::MAX }
+        Self {
+            connections: 10_000,
+            head: 4 << 10,
+            head_time,
+            idle,
+            unread: Duration::MAX,
+        }
     }
 }

@@ -10,8 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 
 /// Detects a client that has disappeared without closing the connection, even during a request.
-const KEEPALIVE: socket2::TcpKeepalive =
-    socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(15));
 
 /// How the bytes of a connection travel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +26,8 @@ pub enum ConnectionTransport {
 }
 
 pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so by itself, and a
-    /// Unix socket cannot.
+    /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so
+    /// by itself, and a Unix socket cannot.
     fn reset_on_drop(&self) {}
 
     /// On a port that takes both TLS and clear text, this waits for the client's first byte.
@@ -65,6 +66,8 @@ impl AcceptConnections for UnixListener {
 
     /// Clients of a Unix socket are on this machine.
     async fn next(&self) -> io::Result<(UnixStream, SocketAddr)> {
-        self.accept().await.map(|(stream, _)| (stream, (Ipv4Addr::LOCALHOST, 0).into()))
+        self.accept()
+            .await
+            .map(|(stream, _)| (stream, (Ipv4Addr::LOCALHOST, 0).into()))
     }
 }

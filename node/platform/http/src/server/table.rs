@@ -2,14 +2,15 @@
 //!
 //! While there is room, every client gets a connection, however many it has. When the port is full:
 //!
-//! 1. Connections without a request close, also those that have sent nothing, half a head or half a TLS handshake.
+//! 1. Connections without a request close, also those that have sent nothing, half a head or half a
+//!    TLS handshake.
 //! 2. If there is none, one is cut whose client has not read its answer for some seconds.
 //! 3. If there is none, one is cut of a client that has many more connections than the new client.
 //! 4. Otherwise the new client is refused.
 //!
-//! A port has room within its own share, and beyond it while the other ports of its [`PortGroup`] do not use theirs. When
-//! one of them needs its share, a port that has borrowed makes room by the same steps. In step 3, its largest client
-//! always loses a connection.
+//! A port has room within its own share, and beyond it while the other ports of its [`PortGroup`]
+//! do not use theirs. When one of them needs its share, a port that has borrowed makes room by the
+//! same steps. In step 3, its largest client always loses a connection.
 //!
 //! The table is locked when a connection begins and ends. Requests do not touch it.
 
@@ -30,18 +31,20 @@ use tokio::sync::futures::Notified;
 
 use super::activity::{ConnectionActivity, ConnectionState};
 
-/// A connection has this long for its first request before it must make room. In a burst of honest clients, the
-/// requests are there, but the node has not read them yet.
+/// A connection has this long for its first request before it must make room. In a burst of honest
+/// clients, the requests are there, but the node has not read them yet.
 const FIRST_REQUEST: Duration = Duration::from_millis(50);
 /// Connections that are idle for so long close first, of whichever client.
 const LONG_IDLE: Duration = Duration::from_secs(1);
 const LONG_UNREAD: Duration = Duration::from_secs(5);
-/// This part of all places is made free at a time, so that a flood does not cost a search for each connection.
+/// This part of all places is made free at a time, so that a flood does not cost a search for each
+/// connection.
 const BATCH_PART: usize = 32;
 /// How often, and how long each time, a new connection waits for room.
 const TRIES: usize = 100;
 const TRY_TIME: Duration = Duration::from_millis(10);
-/// The last free places of a group are not lent. Otherwise a flood would take each place again that it has given back.
+/// The last free places of a group are not lent. Otherwise a flood would take each place again that
+/// it has given back.
 const NEVER_LENT: usize = 8;
 
 /// Ports that lend each other the connections that they do not use. Clones are the same group.
@@ -98,8 +101,9 @@ impl ConnectionTable {
         table
     }
 
-    /// A place for a connection of `client`. If the table is full, this waits until other connections have made room,
-    /// for a second at most. The listener must accept nothing in that time. `None`: there is no room.
+    /// A place for a connection of `client`. If the table is full, this waits until other
+    /// connections have made room, for a second at most. The listener must accept nothing in that
+    /// time. `None`: there is no room.
     pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionPlace> {
         let client = client_network(client);
         for _ in 0..TRIES {
@@ -107,7 +111,9 @@ impl ConnectionTable {
             let freed = self.freed.notified();
             match self.try_admit(client) {
                 Ok(place) => return Some(place),
-                Err(PlaceShortage::Lent(borrower, plan)) => borrower.make_room(plan, borrower.freed.notified()).await,
+                Err(PlaceShortage::Lent(borrower, plan)) => {
+                    borrower.make_room(plan, borrower.freed.notified()).await
+                }
                 Err(PlaceShortage::Full) => {
                     if !self.has_warned.swap(true, Ordering::Relaxed) {
                         let most = self.count();
@@ -140,7 +146,9 @@ impl ConnectionTable {
     pub(super) fn busy(&self) -> usize {
         let open = self.open.lock();
         let states = open.values().map(|(_, connection)| connection.state());
-        states.filter(|state| matches!(state, ConnectionState::Busy | ConnectionState::Unread(_))).count()
+        states
+            .filter(|state| matches!(state, ConnectionState::Busy | ConnectionState::Unread(_)))
+            .count()
     }
 
     fn count(&self) -> usize {
@@ -156,7 +164,8 @@ impl ConnectionTable {
         if count >= self.share && (free <= NEVER_LENT || count >= MOST_CONNECTIONS) {
             return Err(PlaceShortage::Full);
         }
-        // Websockets cannot be taken back. They have their own limit, and the port gets its share beside them.
+        // Websockets cannot be taken back. They have their own limit, and the port gets its share
+        // beside them.
         if free == 0
             && let Some((borrower, plan)) = cheapest_loan(tables())
         {
@@ -168,7 +177,11 @@ impl ConnectionTable {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
         let activity = ConnectionActivity::new(clock::monotonic());
         self.open.lock().insert(id, (client, activity.clone()));
-        Ok(ConnectionPlace { table: self.clone(), id, activity })
+        Ok(ConnectionPlace {
+            table: self.clone(),
+            id,
+            activity,
+        })
     }
 
     /// See [`plan_room`].
@@ -188,9 +201,17 @@ impl ConnectionTable {
 
     /// Tells the connections of `plan` to close, and waits a moment for a free place.
     async fn make_room(&self, plan: RoomPlan, freed: Notified<'_>) {
-        let connection = |id: u64| self.open.lock().get(&id).map(|(_, activity)| activity.clone());
+        let connection = |id: u64| {
+            self.open
+                .lock()
+                .get(&id)
+                .map(|(_, activity)| activity.clone())
+        };
         match plan {
-            RoomPlan::Close(ids) => ids.into_iter().filter_map(connection).for_each(|idle| idle.close_if_idle()),
+            RoomPlan::Close(ids) => ids
+                .into_iter()
+                .filter_map(connection)
+                .for_each(|idle| idle.close_if_idle()),
             RoomPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
             RoomPlan::Wait | RoomPlan::Refuse => {}
         }
@@ -198,13 +219,18 @@ impl ConnectionTable {
     }
 }
 
-/// The table that gives a place back, and how: one with an idle connection, or else the one that has borrowed most.
-fn cheapest_loan(tables: impl Iterator<Item = Arc<ConnectionTable>>) -> Option<(Arc<ConnectionTable>, RoomPlan)> {
+/// The table that gives a place back, and how: one with an idle connection, or else the one that
+/// has borrowed most.
+fn cheapest_loan(
+    tables: impl Iterator<Item = Arc<ConnectionTable>>,
+) -> Option<(Arc<ConnectionTable>, RoomPlan)> {
     let borrowed = |table: &ConnectionTable| table.count().saturating_sub(table.share);
-    let plans = tables.filter(|table| borrowed(table) > 0).filter_map(|table| {
-        let plan = table.plan(None);
-        (plan != RoomPlan::Refuse).then_some((table, plan))
-    });
+    let plans = tables
+        .filter(|table| borrowed(table) > 0)
+        .filter_map(|table| {
+            let plan = table.plan(None);
+            (plan != RoomPlan::Refuse).then_some((table, plan))
+        });
     plans.min_by_key(|(table, plan)| (matches!(plan, RoomPlan::Cut(_)), Reverse(borrowed(table))))
 }
 
@@ -245,7 +271,8 @@ enum RoomPlan {
     Refuse,
 }
 
-/// Decides how a full table makes room for a connection of `newcomer`. `None`: another port needs its place back.
+/// Decides how a full table makes room for a connection of `newcomer`. `None`: another port needs
+/// its place back.
 fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) -> RoomPlan {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
     for connection in open {
@@ -253,18 +280,30 @@ fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) ->
     }
     let count = |client: IpAddr| counts.get(&client).copied().unwrap_or(0);
     let (mut idle, mut unread, mut busy) = (Vec::new(), Vec::new(), Vec::new());
-    for &SeenConnection { id, client, opened, state } in open {
+    for &SeenConnection {
+        id,
+        client,
+        opened,
+        state,
+    } in open
+    {
         match state {
             // Its client may be sending the next request, and could not know what has become of it.
-            ConnectionState::Idle(since) if since > opened && now.saturating_since(since) < FIRST_REQUEST => {
+            ConnectionState::Idle(since)
+                if since > opened && now.saturating_since(since) < FIRST_REQUEST =>
+            {
                 busy.push((count(client), opened, id));
             }
             ConnectionState::Idle(since) => {
                 let is_recent = now.saturating_since(since) < LONG_IDLE;
                 idle.push((is_recent, Reverse(count(client)), since, opened, id));
             }
-            ConnectionState::Unread(since) if now.saturating_since(since) >= LONG_UNREAD => unread.push((since, id)),
-            ConnectionState::Unread(_) | ConnectionState::Busy => busy.push((count(client), opened, id)),
+            ConnectionState::Unread(since) if now.saturating_since(since) >= LONG_UNREAD => {
+                unread.push((since, id))
+            }
+            ConnectionState::Unread(_) | ConnectionState::Busy => {
+                busy.push((count(client), opened, id))
+            }
             ConnectionState::Kept => {}
         }
     }
@@ -274,13 +313,22 @@ fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) ->
             return RoomPlan::Wait;
         }
         let more = idle.iter().skip(1).take(open.len() / BATCH_PART);
-        let more = more.take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST);
-        return RoomPlan::Close(std::iter::once(first).chain(more.map(|&(.., id)| id)).collect());
+        let more =
+            more.take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST);
+        return RoomPlan::Close(
+            std::iter::once(first)
+                .chain(more.map(|&(.., id)| id))
+                .collect(),
+        );
     }
     let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
     let largest = busy.into_iter().max().filter(|(has, ..)| *has > may_keep);
-    let cut = unread.into_iter().min().map(|(_, id)| id).or(largest.map(|(.., id)| id));
+    let cut = unread
+        .into_iter()
+        .min()
+        .map(|(_, id)| id)
+        .or(largest.map(|(.., id)| id));
     cut.map_or(RoomPlan::Refuse, RoomPlan::Cut)
 }
 
@@ -295,12 +343,18 @@ mod tests {
         Instant(NOW.0 - millis * 1_000)
     }
 
-    /// The plan for a connection of client 9. Each open one: its client, its age in milliseconds, and its state.
+    /// The plan for a connection of client 9. Each open one: its client, its age in milliseconds,
+    /// and its state.
     fn plan(open: &[(u8, u64, ConnectionState)]) -> RoomPlan {
         let client = |number: u8| IpAddr::from([192, 0, 2, number]);
         let mut seen = Vec::new();
         for (id, &(number, age, state)) in (0..).zip(open) {
-            seen.push(SeenConnection { id, client: client(number), opened: before(age), state });
+            seen.push(SeenConnection {
+                id,
+                client: client(number),
+                opened: before(age),
+                state,
+            });
         }
         plan_room(&seen, Some(client(9)), NOW)
     }
@@ -308,9 +362,15 @@ mod tests {
     #[test]
     fn an_idle_connection_makes_room_before_any_other() {
         let stalled = (1, 9_000, Unread(before(8_000)));
-        assert_eq!(plan(&[stalled, (1, 900, Busy), (2, 90, Idle(before(90)))]), RoomPlan::Close(vec![2]));
+        assert_eq!(
+            plan(&[stalled, (1, 900, Busy), (2, 90, Idle(before(90)))]),
+            RoomPlan::Close(vec![2])
+        );
         assert_eq!(plan(&[stalled, (1, 900, Busy)]), RoomPlan::Cut(0));
-        assert_eq!(plan(&[(1, 900, Unread(before(800))), (1, 900, Kept)]), RoomPlan::Refuse);
+        assert_eq!(
+            plan(&[(1, 900, Unread(before(800))), (1, 900, Kept)]),
+            RoomPlan::Refuse
+        );
     }
 
     #[test]
@@ -333,7 +393,14 @@ mod tests {
 
     #[test]
     fn a_client_with_all_connections_gives_one_to_another_client_but_not_to_itself() {
-        let of = |client| [(client, 400, Busy), (client, 100, Busy), (client, 300, Busy), (client, 200, Busy)];
+        let of = |client| {
+            [
+                (client, 400, Busy),
+                (client, 100, Busy),
+                (client, 300, Busy),
+                (client, 200, Busy),
+            ]
+        };
         assert_eq!(plan(&of(1)), RoomPlan::Cut(1));
         assert_eq!(plan(&of(9)), RoomPlan::Refuse);
         assert_eq!(plan(&of(1)[..3]), RoomPlan::Refuse);
@@ -342,15 +409,25 @@ mod tests {
     #[test]
     fn a_flood_gives_a_place_back_before_a_newer_client_of_any_port() {
         let group = PortGroup::default();
-        let [modest, flooded, lender] = [1, 1, 20].map(|share| ConnectionTable::in_group(share, &group));
+        let [modest, flooded, lender] =
+            [1, 1, 20].map(|share| ConnectionTable::in_group(share, &group));
         let mut open = Vec::new();
-        for (table, client, connections) in [(&flooded, 1, 6), (&flooded, 2, 1), (&modest, 3, 2), (&lender, 4, 13)] {
+        for (table, client, connections) in [
+            (&flooded, 1, 6),
+            (&flooded, 2, 1),
+            (&modest, 3, 2),
+            (&lender, 4, 13),
+        ] {
             for _ in 0..connections {
-                let Ok(place) = table.try_admit(IpAddr::from([192, 0, 2, client])) else { panic!("there is room") };
+                let Ok(place) = table.try_admit(IpAddr::from([192, 0, 2, client])) else {
+                    panic!("there is room")
+                };
                 open.push((place.activity.on_request(), place));
             }
         }
-        let Err(PlaceShortage::Lent(borrower, plan)) = lender.try_admit(IpAddr::from([192, 0, 2, 4])) else {
+        let Err(PlaceShortage::Lent(borrower, plan)) =
+            lender.try_admit(IpAddr::from([192, 0, 2, 4]))
+        else {
             panic!("the group is full")
         };
         assert!(Arc::ptr_eq(&borrower, &flooded));
@@ -374,7 +451,12 @@ mod tests {
         assert_eq!(flooded.count(), 40 - NEVER_LENT);
         let mut own = Vec::new();
         for _ in 0..30 {
-            own.push(lender.admit(client).await.expect("a port gets its whole share"));
+            own.push(
+                lender
+                    .admit(client)
+                    .await
+                    .expect("a port gets its whole share"),
+            );
             assert!(flooded.count() + lender.count() <= 40);
             assert!(flooded.admit(client).await.is_none());
         }

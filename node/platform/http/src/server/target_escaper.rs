@@ -2,9 +2,10 @@
 //!
 //! Dapr's server accepts `GET /m?q={"a":1}`. hyper answers 400, and has no setting for that.
 //!
-//! To find the request lines, this module follows the bodies of a connection. It must never take a part of a body for a
-//! request line: the body would grow, and hyper would read its end as another request. So it follows only framing that
-//! has one reading. After anything else, it changes no more bytes of the connection. hyper alone refuses requests.
+//! To find the request lines, this module follows the bodies of a connection. It must never take a
+//! part of a body for a request line: the body would grow, and hyper would read its end as another
+//! request. So it follows only framing that has one reading. After anything else, it changes no
+//! more bytes of the connection. hyper alone refuses requests.
 //!
 //! Source: RFC 9112, sections 3 (request line), 6.3 (length of a body) and 7.1 (chunks).
 
@@ -17,7 +18,8 @@ const MAX_LINE: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct TargetEscaper {
     next: ExpectedInput,
-    /// The beginning of a line whose end has not arrived. If it is a request line, hyper has not seen it yet.
+    /// The beginning of a line whose end has not arrived. If it is a request line, hyper has not
+    /// seen it yet.
     partial: Vec<u8>,
 }
 
@@ -47,8 +49,8 @@ enum DeclaredBody {
 }
 
 impl TargetEscaper {
-    /// Takes the next bytes of the client. Returns what hyper must read in their place, which may be nothing yet.
-    /// `None`: they stay as they are.
+    /// Takes the next bytes of the client. Returns what hyper must read in their place, which may
+    /// be nothing yet. `None`: they stay as they are.
     pub(super) fn rewrite(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut output: Option<Vec<u8>> = None;
         let mut at = 0;
@@ -56,7 +58,9 @@ impl TargetEscaper {
             let (length, replacement) = self.take_part(&input[at..]);
             debug_assert!(length > 0, "each part has a byte");
             if let Some(replacement) = replacement {
-                output.get_or_insert_with(|| input[..at].to_vec()).extend(replacement);
+                output
+                    .get_or_insert_with(|| input[..at].to_vec())
+                    .extend(replacement);
             } else if let Some(output) = &mut output {
                 output.extend_from_slice(&input[at..at + length]);
             }
@@ -65,9 +69,12 @@ impl TargetEscaper {
         output
     }
 
-    /// Takes a line or the data of a body from the beginning of `input`. Returns its length and its replacement.
+    /// Takes a line or the data of a body from the beginning of `input`. Returns its length and its
+    /// replacement.
     fn take_part(&mut self, input: &[u8]) -> (usize, Option<Vec<u8>>) {
-        use ExpectedInput::{Body, BodyEnd, Chunk, ChunkEnd, ChunkSize, Header, RequestLine, Unknown};
+        use ExpectedInput::{
+            Body, BodyEnd, Chunk, ChunkEnd, ChunkSize, Header, RequestLine, Unknown,
+        };
         let (length, next) = match self.next {
             Unknown => (input.len(), Unknown),
             Body(left) if left > input.len() => (input.len(), Body(left - input.len())),
@@ -75,7 +82,10 @@ impl TargetEscaper {
             Chunk(left) if left > input.len() => (input.len(), Chunk(left - input.len())),
             Chunk(left) => (left, ChunkEnd),
             RequestLine | Header(_) | ChunkSize | ChunkEnd | BodyEnd => {
-                let length = input.iter().position(|byte| *byte == b'\n').map_or(input.len(), |end| end + 1);
+                let length = input
+                    .iter()
+                    .position(|byte| *byte == b'\n')
+                    .map_or(input.len(), |end| end + 1);
                 return (length, self.take_line(&input[..length]));
             }
         };
@@ -87,7 +97,11 @@ impl TargetEscaper {
     fn take_line(&mut self, piece: &[u8]) -> Option<Vec<u8>> {
         let is_request_line = self.next == ExpectedInput::RequestLine;
         // hyper must see another protocol at once, to refuse it.
-        let is_text = || piece.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace());
+        let is_text = || {
+            piece
+                .iter()
+                .all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace())
+        };
         if !piece.ends_with(b"\n") && self.partial.len() + piece.len() <= MAX_LINE && is_text() {
             self.partial.extend_from_slice(piece);
             return is_request_line.then(Vec::new);
@@ -100,9 +114,12 @@ impl TargetEscaper {
         } else {
             piece
         };
-        let next = line.strip_suffix(b"\r\n").and_then(|line| self.next.after_line(line));
+        let next = line
+            .strip_suffix(b"\r\n")
+            .and_then(|line| self.next.after_line(line));
         self.next = next.unwrap_or(ExpectedInput::Unknown);
-        let is_replaced = is_request_line && (was_split || line.iter().copied().any(may_need_escape));
+        let is_replaced =
+            is_request_line && (was_split || line.iter().copied().any(may_need_escape));
         is_replaced.then(|| escape_request_line(line))
     }
 }
@@ -117,7 +134,13 @@ impl ExpectedInput {
             Self::Header(None | Some(DeclaredBody::Length(0))) => Some(Self::RequestLine),
             Self::Header(Some(DeclaredBody::Length(length))) => Some(Self::Body(length)),
             Self::Header(Some(DeclaredBody::Chunked)) => Some(Self::ChunkSize),
-            Self::ChunkSize => number(line, 16).map(|size| if size == 0 { Self::BodyEnd } else { Self::Chunk(size) }),
+            Self::ChunkSize => number(line, 16).map(|size| {
+                if size == 0 {
+                    Self::BodyEnd
+                } else {
+                    Self::Chunk(size)
+                }
+            }),
             Self::ChunkEnd => line.is_empty().then_some(Self::ChunkSize),
             Self::BodyEnd => line.is_empty().then_some(Self::RequestLine),
             Self::Body(_) | Self::Chunk(_) | Self::Unknown => None,
@@ -131,7 +154,9 @@ impl ExpectedInput {
         let declared = if name.eq_ignore_ascii_case(b"content-length") {
             DeclaredBody::Length(number(value, 10)?)
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
-            value.eq_ignore_ascii_case(b"chunked").then_some(DeclaredBody::Chunked)?
+            value
+                .eq_ignore_ascii_case(b"chunked")
+                .then_some(DeclaredBody::Chunked)?
         } else if name.eq_ignore_ascii_case(b"upgrade") || name.trim_ascii().len() != name.len() {
             return None;
         } else {
@@ -143,13 +168,20 @@ impl ExpectedInput {
 
 /// Reads a number that has only digits.
 fn number(digits: &[u8], radix: u32) -> Option<usize> {
-    let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?;
+    let text = std::str::from_utf8(digits)
+        .ok()
+        .filter(|text| !text.starts_with('+'))?;
     usize::from_str_radix(text, radix).ok()
 }
 
-/// The method stays as it is: an escape would make a wrong one valid. A wrong version stays wrong with escapes.
+/// The method stays as it is: an escape would make a wrong one valid. A wrong version stays wrong
+/// with escapes.
 fn escape_request_line(line: &[u8]) -> Vec<u8> {
-    let (method, rest) = line.split_at(line.iter().position(|byte| *byte == b' ').unwrap_or(line.len()));
+    let (method, rest) = line.split_at(
+        line.iter()
+            .position(|byte| *byte == b' ')
+            .unwrap_or(line.len()),
+    );
     [method, escape_target(rest).as_bytes()].concat()
 }
 
@@ -165,8 +197,14 @@ mod tests {
         for size in 1..=input.len() {
             let mut escaper = TargetEscaper::default();
             let reads = input.as_bytes().chunks(size);
-            let output: Vec<u8> = reads.flat_map(|read| escaper.rewrite(read).unwrap_or(read.to_vec())).collect();
-            assert_eq!(String::from_utf8_lossy(&output), expected, "reads of {size} bytes");
+            let output: Vec<u8> = reads
+                .flat_map(|read| escaper.rewrite(read).unwrap_or(read.to_vec()))
+                .collect();
+            assert_eq!(
+                String::from_utf8_lossy(&output),
+                expected,
+                "reads of {size} bytes"
+            );
         }
     }
 
@@ -176,7 +214,9 @@ mod tests {
         for rest in [
             "If-Match: \"<1>\"\r\nContent-Length: 0\r\n\r\n\r\n".to_owned(),
             format!("Content-Length: {length}\r\nHost: a\r\n\r\n{RAW}"),
-            format!("transfer-encoding: Chunked\r\n\r\n{length:x}\r\n{RAW}\r\n{length:X}\r\n{RAW}\r\n0\r\n\r\n"),
+            format!(
+                "transfer-encoding: Chunked\r\n\r\n{length:x}\r\n{RAW}\r\n{length:X}\r\n{RAW}\r\n0\r\n\r\n"
+            ),
         ] {
             check(
                 &format!("{RAW}PUT / HTTP/1.1\r\n{rest}{RAW}"),
@@ -217,7 +257,10 @@ mod tests {
         for byte in (b'!'..=u8::MAX).filter(|byte| !byte.is_ascii_control()) {
             let target = [b'/', byte, b'?', byte];
             let escaped = escape_target(&target);
-            assert!(may_need_escape(byte) || escaped.as_bytes() == target, "{escaped}");
+            assert!(
+                may_need_escape(byte) || escaped.as_bytes() == target,
+                "{escaped}"
+            );
             assert!(escaped.parse::<http::Uri>().is_ok(), "{escaped}");
         }
     }

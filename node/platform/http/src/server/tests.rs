@@ -26,13 +26,24 @@ impl RequestHandler for Echo {
     async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let (head, body) = request.into_parts();
-        let body = Body::incoming(body, head.version, u64::MAX).collect(u64::MAX).await.unwrap_or_default();
+        let body = Body::incoming(body, head.version, u64::MAX)
+            .collect(u64::MAX)
+            .await
+            .unwrap_or_default();
         if head.uri.path() == "/wait" {
             self.arrived.notify_one();
             self.release.notified().await;
         }
-        let target = head.uri.path_and_query().map_or("", |target| target.as_str());
-        let text = format!("{} {target} {:?} {}", head.method, head.version, String::from_utf8_lossy(&body));
+        let target = head
+            .uri
+            .path_and_query()
+            .map_or("", |target| target.as_str());
+        let text = format!(
+            "{} {target} {:?} {}",
+            head.method,
+            head.version,
+            String::from_utf8_lossy(&body)
+        );
         Response::new(ServedAnswer::from(Body::full(text)))
     }
 }
@@ -51,7 +62,12 @@ impl ServerRig {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         server.serve("test", listener, echo.clone()).unwrap();
-        Self { tasks, server, address, echo }
+        Self {
+            tasks,
+            server,
+            address,
+            echo,
+        }
     }
 
     async fn connect(&self) -> TcpStream {
@@ -95,11 +111,17 @@ async fn http1_connections_are_kept_for_more_requests() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let mut stream = rig.connect().await;
     for at in 0..3 {
-        stream.write_all(format!("GET /{at}?x HTTP/1.1\r\nhost: h\r\n\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(format!("GET /{at}?x HTTP/1.1\r\nhost: h\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
         read_until(&mut stream, &format!("GET /{at}?x HTTP/1.1 ")).await;
     }
     // In one segment, and split inside the head.
-    stream.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\nPOST /b HTTP/1.1\r\nhost: h\r\ncontent-le").await.unwrap();
+    stream
+        .write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\nPOST /b HTTP/1.1\r\nhost: h\r\ncontent-le")
+        .await
+        .unwrap();
     read_until(&mut stream, "GET /a HTTP/1.1 ").await;
     stream.write_all(b"ngth: 2\r\n\r\nhi").await.unwrap();
     read_until(&mut stream, "POST /b HTTP/1.1 hi").await;
@@ -111,20 +133,31 @@ async fn http2_is_recognised_by_its_preface_even_when_it_comes_in_pieces() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let stream = rig.connect().await;
     let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .unwrap();
     rig.tasks.spawn(TaskKind::Work, "client", async move {
         let _ = connection.await;
     });
-    let request = Request::builder().uri("http://h/x").body(Body::empty()).unwrap();
+    let request = Request::builder()
+        .uri("http://h/x")
+        .body(Body::empty())
+        .unwrap();
     let response = sender.send_request(request).await.unwrap();
-    let body = Body::incoming(response.into_body(), http::Version::HTTP_2, 100).collect(100).await.unwrap();
+    let body = Body::incoming(response.into_body(), http::Version::HTTP_2, 100)
+        .collect(100)
+        .await
+        .unwrap();
     assert_eq!(body, "GET /x HTTP/2.0 ");
     let mut dribbled = rig.connect().await;
     for byte in header_guard::PREFACE {
         dribbled.write_all(&[*byte]).await.unwrap();
         dribbled.flush().await.unwrap();
     }
-    dribbled.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
+    dribbled
+        .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
+        .await
+        .unwrap();
     assert_eq!(frame(&mut dribbled).await.kind, SETTINGS);
     drop(sender);
     rig.end().await;
@@ -150,7 +183,12 @@ async fn frame(stream: &mut TcpStream) -> Frame {
     let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
     stream.read_exact(&mut payload).await.unwrap();
     let number = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
-    Frame { kind: head[3], flags: head[4], stream: number, payload }
+    Frame {
+        kind: head[3],
+        flags: head[4],
+        stream: number,
+        payload,
+    }
 }
 
 /// The request `GET http://h/` on a new stream.
@@ -164,8 +202,8 @@ fn get(number: u32) -> Vec<u8> {
     frame
 }
 
-/// Reads frames until stream `number` has ended. Returns the number of acknowledged SETTINGS frames, and the stream's
-/// data.
+/// Reads frames until stream `number` has ended. Returns the number of acknowledged SETTINGS
+/// frames, and the stream's data.
 async fn answer_of(stream: &mut TcpStream, number: u32) -> (usize, String) {
     let (mut acknowledged, mut text) = (0, Vec::new());
     loop {
@@ -188,19 +226,29 @@ async fn answer_of(stream: &mut TcpStream, number: u32) -> (usize, String) {
     }
 }
 
-const OFFER: &str = "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABkAAQAAP__\r\n";
+const OFFER: &str =
+    "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABkAAQAAP__\r\n";
 
 #[tokio::test]
 async fn an_upgrade_is_answered_101_and_the_request_on_stream_one() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     for (request, expected) in [
-        (format!("GET /up?x=1 HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n"), "GET /up?x=1 HTTP/2.0 "),
-        (format!("POST /up HTTP/1.1\r\nhost: h\r\n{OFFER}content-length: 4\r\n\r\nbody"), "POST /up HTTP/2.0 body"),
+        (
+            format!("GET /up?x=1 HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n"),
+            "GET /up?x=1 HTTP/2.0 ",
+        ),
+        (
+            format!("POST /up HTTP/1.1\r\nhost: h\r\n{OFFER}content-length: 4\r\n\r\nbody"),
+            "POST /up HTTP/2.0 body",
+        ),
     ] {
         let mut stream = rig.connect().await;
         stream.write_all(request.as_bytes()).await.unwrap();
         let head = read_until(&mut stream, "\r\n\r\n").await.to_lowercase();
-        assert!(head.starts_with("http/1.1 101 ") && head.contains("upgrade: h2c"), "{head}");
+        assert!(
+            head.starts_with("http/1.1 101 ") && head.contains("upgrade: h2c"),
+            "{head}"
+        );
         let mut opening = header_guard::PREFACE.to_vec();
         opening.extend_from_slice(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]);
         stream.write_all(&opening).await.unwrap();
@@ -221,7 +269,10 @@ async fn a_request_with_a_malformed_offer_is_answered_in_http1() {
     let broken = "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: %%\r\n";
     for (rig, offer) in [(&rig, broken), (&http1_only, OFFER)] {
         let mut stream = rig.connect().await;
-        stream.write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{offer}\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{offer}\r\n").as_bytes())
+            .await
+            .unwrap();
         let text = read_until(&mut stream, "GET /x HTTP/1.1 ").await;
         assert!(text.starts_with("HTTP/1.1 200 "), "{text}");
     }
@@ -233,9 +284,15 @@ async fn a_request_with_a_malformed_offer_is_answered_in_http1() {
 async fn after_an_upgrade_anything_but_http2_ends_the_connection() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let mut stream = rig.connect().await;
-    stream.write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n").as_bytes())
+        .await
+        .unwrap();
     read_until(&mut stream, "\r\n\r\n").await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_to_close(&mut stream).await;
     assert_eq!(rig.echo.count.load(Ordering::SeqCst), 0);
     rig.end().await;
@@ -246,9 +303,15 @@ async fn a_connection_without_data_or_with_a_slow_head_is_cut() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, short(200, 60_000));
     let mut silent = rig.connect().await;
     let mut dribbling = rig.connect().await;
-    dribbling.write_all(b"GET / HTTP/1.1\r\nhost").await.unwrap();
+    dribbling
+        .write_all(b"GET / HTTP/1.1\r\nhost")
+        .await
+        .unwrap();
     let mut second = rig.connect().await;
-    second.write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    second
+        .write_all(b"GET /a HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut second, "GET /a HTTP/1.1 ").await;
     second.write_all(b"GET /b").await.unwrap();
     for stream in [&mut silent, &mut dribbling, &mut second] {
@@ -260,9 +323,13 @@ async fn a_connection_without_data_or_with_a_slow_head_is_cut() {
 #[tokio::test]
 async fn a_client_that_never_begins_http2_is_cut() {
     let limits = short(200, 60_000);
-    let rigs = [ServerProtocols::H2c, ServerProtocols::Http1AndH2c].map(|protocols| ServerRig::new(protocols, limits));
+    let rigs = [ServerProtocols::H2c, ServerProtocols::Http1AndH2c]
+        .map(|protocols| ServerRig::new(protocols, limits));
     let (mut silent, mut upgraded) = (rigs[0].connect().await, rigs[1].connect().await);
-    upgraded.write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n").as_bytes()).await.unwrap();
+    upgraded
+        .write_all(format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n").as_bytes())
+        .await
+        .unwrap();
     read_until(&mut upgraded, "\r\n\r\n").await;
     for stream in [&mut silent, &mut upgraded] {
         assert_eq!(read_to_close(stream).await, "");
@@ -276,11 +343,17 @@ async fn a_client_that_never_begins_http2_is_cut() {
 async fn a_connection_is_not_cut_while_its_handler_is_slow() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, short(50, 100));
     let mut stream = rig.connect().await;
-    stream.write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     rig.echo.arrived.notified().await;
     // In the meantime, another connection is idle until it is closed.
     let mut other = rig.connect().await;
-    other.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    other
+        .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_to_close(&mut other).await;
     rig.echo.release.notify_one();
     read_until(&mut stream, "GET /wait HTTP/1.1 ").await;
@@ -289,14 +362,26 @@ async fn a_connection_is_not_cut_while_its_handler_is_slow() {
 
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answer_is_cut() {
-    let limits = ServerLimits { unread: Duration::from_millis(100), ..short(200, 60_000) };
+    let limits = ServerLimits {
+        unread: Duration::from_millis(100),
+        ..short(200, 60_000)
+    };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
     let mut stream = rig.connect().await;
     // The answer has the same body, which is larger than all buffers.
     let size = 32 << 20;
-    stream.write_all(format!("POST / HTTP/1.1\r\nhost: h\r\ncontent-length: {size}\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(
+            format!("POST / HTTP/1.1\r\nhost: h\r\ncontent-length: {size}\r\n\r\n").as_bytes(),
+        )
+        .await
+        .unwrap();
     stream.write_all("a".repeat(size).as_bytes()).await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_secs(30), rig.server.shared.connections.ended()).await;
+    let ended = tokio::time::timeout(
+        Duration::from_secs(30),
+        rig.server.shared.connections.ended(),
+    )
+    .await;
     ended.expect("the connection is cut");
     drop(stream);
     rig.end().await;
@@ -304,7 +389,10 @@ async fn a_client_that_does_not_read_its_answer_is_cut() {
 
 #[tokio::test]
 async fn an_http2_client_that_does_not_take_one_answer_loses_only_this_one() {
-    let limits = ServerLimits { unread: Duration::from_millis(100), ..short(200, 60_000) };
+    let limits = ServerLimits {
+        unread: Duration::from_millis(100),
+        ..short(200, 60_000)
+    };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
     let mut stream = rig.connect().await;
     let mut opening = header_guard::PREFACE.to_vec();
@@ -321,7 +409,12 @@ async fn an_http2_client_that_does_not_take_one_answer_loses_only_this_one() {
             }
         }
     };
-    assert_eq!(tokio::time::timeout(Duration::from_secs(30), cut).await.expect("the answer is cut"), 1);
+    assert_eq!(
+        tokio::time::timeout(Duration::from_secs(30), cut)
+            .await
+            .expect("the answer is cut"),
+        1
+    );
     let mut next = get(3);
     next.extend_from_slice(&[0, 0, 4, WINDOW_UPDATE, 0, 0, 0, 0, 3, 0, 0, 1, 0]);
     stream.write_all(&next).await.unwrap();
@@ -333,9 +426,16 @@ async fn an_http2_client_that_does_not_take_one_answer_loses_only_this_one() {
 async fn a_request_may_have_hundreds_of_headers() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let mut stream = rig.connect().await;
-    let request = format!("GET / HTTP/1.1\r\nhost: h\r\nconnection: close\r\n{}\r\n", "x: y\r\n".repeat(300));
+    let request = format!(
+        "GET / HTTP/1.1\r\nhost: h\r\nconnection: close\r\n{}\r\n",
+        "x: y\r\n".repeat(300)
+    );
     stream.write_all(request.as_bytes()).await.unwrap();
-    assert!(read_to_close(&mut stream).await.starts_with("HTTP/1.1 200 "));
+    assert!(
+        read_to_close(&mut stream)
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
     rig.end().await;
 }
 
@@ -343,9 +443,16 @@ async fn a_request_may_have_hundreds_of_headers() {
 async fn a_head_over_the_limit_is_431() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let mut stream = rig.connect().await;
-    let request = format!("GET / HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n", "v".repeat(5_000));
+    let request = format!(
+        "GET / HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n",
+        "v".repeat(5_000)
+    );
     stream.write_all(request.as_bytes()).await.unwrap();
-    assert!(read_to_close(&mut stream).await.starts_with("HTTP/1.1 431 "));
+    assert!(
+        read_to_close(&mut stream)
+            .await
+            .starts_with("HTTP/1.1 431 ")
+    );
     let mut endless = rig.connect().await;
     let line = format!("x: {}\r\n", "v".repeat(1_000));
     endless.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
@@ -357,37 +464,66 @@ async fn a_head_over_the_limit_is_431() {
 #[tokio::test]
 async fn garbage_is_refused_and_does_not_affect_other_connections() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
-    for garbage in
-        [&b"\0\0\0\0\r\n\r\n"[..], b"GET\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\ngarbage that is no frame at all"]
-    {
+    for garbage in [
+        &b"\0\0\0\0\r\n\r\n"[..],
+        b"GET\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\ngarbage that is no frame at all",
+    ] {
         let mut stream = rig.connect().await;
         stream.write_all(garbage).await.unwrap();
         let text = read_to_close(&mut stream).await;
         assert!(!text.contains(" 200 "), "{text}");
     }
     let mut stream = rig.connect().await;
-    stream.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut stream, "GET /x HTTP/1.1 ").await;
     rig.end().await;
 }
 
 #[tokio::test]
 async fn a_connection_above_the_limit_gets_503() {
-    let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits { connections: 1, ..ServerLimits::default() });
+    let rig = ServerRig::new(
+        ServerProtocols::Http1AndH2c,
+        ServerLimits {
+            connections: 1,
+            ..ServerLimits::default()
+        },
+    );
     let mut first = rig.connect().await;
-    first.write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    first
+        .write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     rig.echo.arrived.notified().await;
     let mut second = rig.connect().await;
-    second.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    second
+        .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     let refusal = read_to_close(&mut second).await;
     let (head, body) = refusal.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("HTTP/1.1 503 ") && head.contains("retry-after: 1"), "{head}");
-    assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
-    assert!(serde_json::from_str::<serde_json::Value>(body).is_ok(), "{body}");
+    assert!(
+        head.starts_with("HTTP/1.1 503 ") && head.contains("retry-after: 1"),
+        "{head}"
+    );
+    assert!(
+        head.contains(&format!("content-length: {}", body.len())),
+        "{head}"
+    );
+    assert!(
+        serde_json::from_str::<serde_json::Value>(body).is_ok(),
+        "{body}"
+    );
     drop(first);
     rig.server.shared.connections.ended().await;
     let mut third = rig.connect().await;
-    third.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    third
+        .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut third, "GET /x HTTP/1.1 ").await;
     rig.end().await;
 }
@@ -395,13 +531,24 @@ async fn a_connection_above_the_limit_gets_503() {
 #[tokio::test]
 async fn a_connection_without_a_request_makes_room_for_a_new_client() {
     let long = Duration::from_secs(600);
-    let limits = ServerLimits { connections: 1, head_time: long, idle: long, ..ServerLimits::default() };
+    let limits = ServerLimits {
+        connections: 1,
+        head_time: long,
+        idle: long,
+        ..ServerLimits::default()
+    };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
     let mut http2 = header_guard::PREFACE.to_vec();
     http2.extend_from_slice(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]);
     let offer = format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n");
     let answered = b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n";
-    for sent in [&b""[..], &b"GET / HTTP/1.1\r\nhost"[..], &answered[..], &http2[..], offer.as_bytes()] {
+    for sent in [
+        &b""[..],
+        &b"GET / HTTP/1.1\r\nhost"[..],
+        &answered[..],
+        &http2[..],
+        offer.as_bytes(),
+    ] {
         let mut idle = rig.connect().await;
         idle.write_all(sent).await.unwrap();
         // A connection counts as busy during a request, and for a moment after it.
@@ -409,7 +556,10 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
         let admitted = async {
             loop {
                 let mut honest = rig.connect().await;
-                honest.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n").await.unwrap();
+                honest
+                    .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n")
+                    .await
+                    .unwrap();
                 let mut answer = String::new();
                 let _reset = honest.read_to_string(&mut answer).await;
                 if !may_be_busy || answer.starts_with("HTTP/1.1 200 ") {
@@ -417,8 +567,13 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
                 }
             }
         };
-        let answer = tokio::time::timeout(Duration::from_secs(30), admitted).await.expect("a client is admitted");
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer} beside {sent:?}");
+        let answer = tokio::time::timeout(Duration::from_secs(30), admitted)
+            .await
+            .expect("a client is admitted");
+        assert!(
+            answer.starts_with("HTTP/1.1 200 "),
+            "{answer} beside {sent:?}"
+        );
         read_to_close(&mut idle).await;
     }
     rig.end().await;
@@ -428,13 +583,22 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
 async fn closing_waits_for_requests_in_flight_and_accepts_no_connections() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let (mut waiting, mut idle) = (rig.connect().await, rig.connect().await);
-    idle.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    idle.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     read_until(&mut idle, "GET /x HTTP/1.1 ").await;
-    waiting.write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    waiting
+        .write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     rig.echo.arrived.notified().await;
     let mut closing = Box::pin(rig.server.close(Duration::from_secs(60)));
     assert!(futures_util::poll!(&mut closing).is_pending());
-    assert_eq!(read_to_close(&mut idle).await, "", "an idle connection is closed at once");
+    assert_eq!(
+        read_to_close(&mut idle).await,
+        "",
+        "an idle connection is closed at once"
+    );
     while TcpStream::connect(rig.address).await.is_ok() {
         tokio::task::yield_now().await;
     }
@@ -449,7 +613,10 @@ async fn closing_waits_for_requests_in_flight_and_accepts_no_connections() {
 async fn requests_that_outlast_the_grace_period_are_cut_and_counted() {
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, ServerLimits::default());
     let mut waiting = rig.connect().await;
-    waiting.write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n").await.unwrap();
+    waiting
+        .write_all(b"GET /wait HTTP/1.1\r\nhost: h\r\n\r\n")
+        .await
+        .unwrap();
     rig.echo.arrived.notified().await;
     assert_eq!(rig.server.close(Duration::from_millis(1)).await, 1);
     assert_eq!(read_to_close(&mut waiting).await, "");
@@ -462,9 +629,14 @@ async fn a_unix_socket_is_served_like_a_port() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("http.socket");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
-    rig.server.serve_unix("unix", listener, rig.echo.clone()).unwrap();
+    rig.server
+        .serve_unix("unix", listener, rig.echo.clone())
+        .unwrap();
     let mut stream = UnixStream::connect(&path).await.unwrap();
-    stream.write_all(b"GET /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n")
+        .await
+        .unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
     assert!(text.ends_with("GET /x HTTP/1.1 "), "{text}");
@@ -475,7 +647,10 @@ async fn a_unix_socket_is_served_like_a_port() {
 async fn stalled_http2(rig: &ServerRig) -> TcpStream {
     let mut stream = rig.connect().await;
     let settings = [0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
-    stream.write_all(&[header_guard::PREFACE, &settings].concat()).await.unwrap();
+    stream
+        .write_all(&[header_guard::PREFACE, &settings].concat())
+        .await
+        .unwrap();
     stream
 }
 
@@ -492,7 +667,13 @@ async fn reaction(stream: &mut TcpStream, request: &[u8]) -> Frame {
 
 #[tokio::test]
 async fn a_header_that_is_repeated_by_its_index_is_refused_also_below_the_limit_of_bytes() {
-    let rig = ServerRig::new(ServerProtocols::H2c, ServerLimits { head: 4 << 20, ..ServerLimits::default() });
+    let rig = ServerRig::new(
+        ServerProtocols::H2c,
+        ServerLimits {
+            head: 4 << 20,
+            ..ServerLimits::default()
+        },
+    );
     let repeating = |number: u32, times: usize| {
         let mut request = [get(number), vec![0x90; times]].concat();
         let length = (request.len() - 9) as u16;
@@ -500,10 +681,19 @@ async fn a_header_that_is_repeated_by_its_index_is_refused_also_below_the_limit_
         request
     };
     let mut stream = stalled_http2(&rig).await;
-    assert_eq!(reaction(&mut stream, &repeating(1, 512)).await.payload[0], 0x88, "status 200");
-    assert_ne!(reaction(&mut stream, &repeating(3, 513)).await.payload[0], 0x88);
+    assert_eq!(
+        reaction(&mut stream, &repeating(1, 512)).await.payload[0],
+        0x88,
+        "status 200"
+    );
+    assert_ne!(
+        reaction(&mut stream, &repeating(3, 513)).await.payload[0],
+        0x88
+    );
     stream.write_all(&repeating(5, 2_000)).await.unwrap();
-    tokio::time::timeout(Duration::from_secs(30), read_to_close(&mut stream)).await.expect("the connection is cut");
+    tokio::time::timeout(Duration::from_secs(30), read_to_close(&mut stream))
+        .await
+        .expect("the connection is cut");
     assert_eq!(rig.echo.count.load(Ordering::SeqCst), 1);
     rig.end().await;
 }
@@ -516,7 +706,10 @@ async fn http2_connections_share_one_limit_of_requests_and_each_keeps_a_few() {
     for number in (1..17).step_by(2) {
         assert_eq!(reaction(&mut stream, &get(number)).await.kind, HEADERS);
     }
-    assert_eq!(reaction(&mut stream, &get(17)).await.payload, u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes());
+    assert_eq!(
+        reaction(&mut stream, &get(17)).await.payload,
+        u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes()
+    );
     drop(of_others);
     assert_eq!(reaction(&mut stream, &get(19)).await.kind, HEADERS);
     drop(stream);
@@ -528,7 +721,10 @@ async fn a_target_may_have_the_bytes_that_go_accepts_in_each_request_of_a_connec
     for protocols in [ServerProtocols::Http1, ServerProtocols::Http1AndH2c] {
         let rig = ServerRig::new(protocols, ServerLimits::default());
         let mut stream = rig.connect().await;
-        stream.write_all(b"PUT /?q={\"a\":1} HTTP/1.1\r\ncontent-length: 4\r\n\r\n ?\"<GET /<").await.unwrap();
+        stream
+            .write_all(b"PUT /?q={\"a\":1} HTTP/1.1\r\ncontent-length: 4\r\n\r\n ?\"<GET /<")
+            .await
+            .unwrap();
         read_until(&mut stream, "PUT /?q={%22a%22:1} HTTP/1.1  ?\"<").await;
         stream.write_all(b"?\xff HTTP/1.1\r\n\r\n").await.unwrap();
         read_until(&mut stream, "GET /%3C?%FF HTTP/1.1 ").await;

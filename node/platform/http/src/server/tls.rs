@@ -1,9 +1,10 @@
 //! TLS before a server, with a certificate from files that may change.
 //!
-//! The handshake is part of the connection's own task, so a slow client does not delay other clients.
+//! The handshake is part of the connection's own task, so a slow client does not delay other
+//! clients.
 //!
-//! A port may take clear text beside TLS. The first byte tells them apart (RFC 8446, section 5.1), and the handler
-//! learns the [`ConnectionTransport`].
+//! A port may take clear text beside TLS. The first byte tells them apart (RFC 8446, section 5.1),
+//! and the handler learns the [`ConnectionTransport`].
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -47,7 +48,8 @@ pub enum CertificateError {
     Unusable(#[from] rustls::Error),
 }
 
-/// Reads the files now, and again while the node runs: connections get the newest certificate that can be used.
+/// Reads the files now, and again while the node runs: connections get the newest certificate that
+/// can be used.
 ///
 /// # Errors
 ///
@@ -58,7 +60,11 @@ pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, 
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(shown.clone());
-    tasks.spawn(TaskKind::Service, "certificate", follow(files, shown, tasks.clone()));
+    tasks.spawn(
+        TaskKind::Service,
+        "certificate",
+        follow(files, shown, tasks.clone()),
+    );
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
@@ -92,7 +98,10 @@ fn read(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, CertificateError
     };
     let chain = CertificateDer::pem_file_iter(&files.chain).and_then(Iterator::collect);
     let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file(&files.key))?;
-    let read = CertifiedKey::new(chain.map_err(file(&files.chain))?, sign::any_supported_type(&key)?);
+    let read = CertifiedKey::new(
+        chain.map_err(file(&files.chain))?,
+        sign::any_supported_type(&key)?,
+    );
     read.keys_match()?;
     Ok(Arc::new(read))
 }
@@ -116,7 +125,10 @@ impl AcceptConnections for TlsListener {
 
     async fn next(&self) -> io::Result<(TlsConnection, SocketAddr)> {
         let (stream, client) = self.listener.next().await?;
-        Ok((TlsConnection::Handshake(Box::new(self.acceptor.accept(stream))), client))
+        Ok((
+            TlsConnection::Handshake(Box::new(self.acceptor.accept(stream))),
+            client,
+        ))
     }
 }
 
@@ -149,7 +161,9 @@ pub(super) enum TlsConnection {
 
 impl TlsConnection {
     async fn detect(stream: TcpStream, client: IpAddr, acceptor: TlsAcceptor) -> Self {
-        let is_local = stream.local_addr().is_ok_and(|local| stays_on_machine(local.ip(), client));
+        let is_local = stream
+            .local_addr()
+            .is_ok_and(|local| stays_on_machine(local.ip(), client));
         let first = stream.peek().await;
         match first {
             Some(HANDSHAKE_RECORD) => Self::Handshake(Box::new(acceptor.accept(stream))),
@@ -194,18 +208,30 @@ impl ServerStream for TlsConnection {
         if let Self::Detecting(detected) = self {
             *self = ready!(detected.as_mut().poll(cx));
         }
-        Poll::Ready(if let Self::Clear(_, transport) = self { *transport } else { ConnectionTransport::Tls })
+        Poll::Ready(if let Self::Clear(_, transport) = self {
+            *transport
+        } else {
+            ConnectionTransport::Tls
+        })
     }
 }
 
 impl AsyncRead for TlsConnection {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?.poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for TlsConnection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?.poll_write(cx, buf)
     }
 

@@ -1,8 +1,9 @@
 //! Ends answers over HTTP/2 that their clients do not take.
 //!
-//! Each stream of a connection has a window of its own. If a client never opens that of one answer, the connection
-//! looks healthy, and the request would be in progress for ever. So the task of each request measures how long its
-//! answer waits. Only this answer ends; the other requests of the connection go on.
+//! Each stream of a connection has a window of its own. If a client never opens that of one answer,
+//! the connection looks healthy, and the request would be in progress for ever. So the task of each
+//! request measures how long its answer waits. Only this answer ends; the other requests of the
+//! connection go on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,8 @@ impl WaitingAnswer {
         OWN.try_with(Arc::clone).ok()
     }
 
-    /// Records whether the connection has got the next part. It asks for one only when the part before has left.
+    /// Records whether the connection has got the next part. It asks for one only when the part
+    /// before has left.
     pub fn on_part(&self, has_part: bool) {
         *self.0.lock() = has_part.then(clock::runtime);
     }

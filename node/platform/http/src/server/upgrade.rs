@@ -1,12 +1,13 @@
 //! `Upgrade: h2c`: an HTTP/1.1 request that asks to continue the connection in HTTP/2.
 //!
-//! The server answers 101, and then serves the request as stream 1 of an HTTP/2 connection. hyper supports only
-//! connections that begin with HTTP/2. So this module builds such a beginning: the client's preface and SETTINGS, then
-//! the request as a HEADERS frame (with its body as DATA), then the rest of the client's data. The client's SETTINGS
-//! frame comes first and only once, so that it applies to the answer and is acknowledged once.
+//! The server answers 101, and then serves the request as stream 1 of an HTTP/2 connection. hyper
+//! supports only connections that begin with HTTP/2. So this module builds such a beginning: the
+//! client's preface and SETTINGS, then the request as a HEADERS frame (with its body as DATA), then
+//! the rest of the client's data. The client's SETTINGS frame comes first and only once, so that it
+//! applies to the answer and is acknowledged once.
 //!
-//! If the offer is malformed, or the body is larger than the first window, the request is answered in HTTP/1.1. RFC
-//! 7540, 3.2 allows a server to ignore the offer.
+//! If the offer is malformed, or the body is larger than the first window, the request is answered
+//! in HTTP/1.1. RFC 7540, 3.2 allows a server to ignore the offer.
 //!
 //! The frames follow RFC 9113, section 4.1, and the header block RFC 7541, sections 5.1 and 6.2.2.
 
@@ -35,7 +36,8 @@ use super::{RequestHandler, ServedAnswer};
 use crate::body::Body;
 
 const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
-/// The window of a stream before the client's SETTINGS apply. A body of this size can be sent at once.
+/// The window of a stream before the client's SETTINGS apply. A body of this size can be sent at
+/// once.
 const FIRST_WINDOW: u64 = 65_535;
 /// The largest frame before the client's SETTINGS apply.
 pub const FRAME: usize = 16_384;
@@ -55,18 +57,30 @@ pub(super) fn is_wanted(request: &Request<Incoming>) -> bool {
     if !headers.contains_key(UPGRADE) {
         return false;
     }
-    let body_fits = request.body().size_hint().exact().is_some_and(|length| length <= FIRST_WINDOW);
+    let body_fits = request
+        .body()
+        .size_hint()
+        .exact()
+        .is_some_and(|length| length <= FIRST_WINDOW);
     body_fits && offers_h2c(headers)
 }
 
-/// Whether the headers are a well-formed offer: `Upgrade: h2c`, exactly one `HTTP2-Settings`, and both in `Connection`.
+/// Whether the headers are a well-formed offer: `Upgrade: h2c`, exactly one `HTTP2-Settings`, and
+/// both in `Connection`.
 pub fn offers_h2c(headers: &HeaderMap) -> bool {
     let names = |name: &HeaderName, wanted: &str| {
-        let listed = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        listed.flat_map(|value| value.split(',')).any(|one| one.trim().eq_ignore_ascii_case(wanted))
+        let listed = headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        listed
+            .flat_map(|value| value.split(','))
+            .any(|one| one.trim().eq_ignore_ascii_case(wanted))
     };
     let mut settings = headers.get_all(HTTP2_SETTINGS).iter();
-    let (Some(only), None) = (settings.next(), settings.next()) else { return false };
+    let (Some(only), None) = (settings.next(), settings.next()) else {
+        return false;
+    };
     let decoded = URL_SAFE_NO_PAD.decode(only.as_bytes().trim_ascii_end());
     names(&UPGRADE, "h2c")
         && names(&CONNECTION, "upgrade")
@@ -74,18 +88,23 @@ pub fn offers_h2c(headers: &HeaderMap) -> bool {
         && decoded.is_ok_and(|settings| settings.len() % 6 == 0)
 }
 
-/// Answers 101, and serves the connection in HTTP/2 from then on. Returns the request if the connection cannot
-/// be counted. It keeps its place in the server's table.
+/// Answers 101, and serves the connection in HTTP/2 from then on. Returns the request if the
+/// connection cannot be counted. It keeps its place in the server's table.
 pub(super) async fn begin<H: RequestHandler>(
     shared: &Arc<ServerShared>,
     mut request: Request<Incoming>,
     handler: H,
     activity: Arc<ConnectionActivity>,
 ) -> Result<Response<ServedAnswer>, Box<Request<Incoming>>> {
-    let Some(counted) = shared.connections.take() else { return Err(Box::new(request)) };
+    let Some(counted) = shared.connections.take() else {
+        return Err(Box::new(request));
+    };
     let upgraded = hyper::upgrade::on(&mut request);
     let (head, body) = request.into_parts();
-    let Ok(body) = Body::incoming(body, head.version, FIRST_WINDOW).collect(FIRST_WINDOW).await else {
+    let Ok(body) = Body::incoming(body, head.version, FIRST_WINDOW)
+        .collect(FIRST_WINDOW)
+        .await
+    else {
         // The connection is broken, or the declared length is wrong.
         let mut refused = Response::new(ServedAnswer::from(Body::empty()));
         *refused.status_mut() = StatusCode::BAD_REQUEST;
@@ -93,30 +112,42 @@ pub(super) async fn begin<H: RequestHandler>(
     };
     let frames = frames(&head, &body);
     let upgraded_shared = shared.clone();
-    shared.tasks.spawn(TaskKind::Work, "h2c-upgrade", async move {
-        let _counted = counted;
-        let shared = upgraded_shared;
-        let served = async {
-            let upgraded = tokio::time::timeout(shared.limits.head_time, upgraded).await??;
-            let replay = WatchedStream::new(UpgradeReplay::new(TokioIo::new(upgraded), frames), activity.clone(), None);
-            let (_is_http2, stream) = tokio::time::timeout(shared.limits.head_time, opening(&shared, replay)).await??;
-            serve_http2(&shared, stream, handler).await
-        };
-        let ended: Result<(), Box<dyn std::error::Error + Send + Sync>> = tokio::select! {
-            biased;
-            () = shared.cut.cancelled() => Ok(()),
-            () = shared.tasks.stopping() => Ok(()),
-            ended = served => ended,
-            () = activity.dismissed() => Ok(()),
-        };
-        if let Err(error) = ended {
-            tracing::trace!(error, "an upgraded connection ended");
-        }
-    });
+    shared
+        .tasks
+        .spawn(TaskKind::Work, "h2c-upgrade", async move {
+            let _counted = counted;
+            let shared = upgraded_shared;
+            let served = async {
+                let upgraded = tokio::time::timeout(shared.limits.head_time, upgraded).await??;
+                let replay = WatchedStream::new(
+                    UpgradeReplay::new(TokioIo::new(upgraded), frames),
+                    activity.clone(),
+                    None,
+                );
+                let (_is_http2, stream) =
+                    tokio::time::timeout(shared.limits.head_time, opening(&shared, replay))
+                        .await??;
+                serve_http2(&shared, stream, handler).await
+            };
+            let ended: Result<(), Box<dyn std::error::Error + Send + Sync>> = tokio::select! {
+                biased;
+                () = shared.cut.cancelled() => Ok(()),
+                () = shared.tasks.stopping() => Ok(()),
+                ended = served => ended,
+                () = activity.dismissed() => Ok(()),
+            };
+            if let Err(error) = ended {
+                tracing::trace!(error, "an upgraded connection ended");
+            }
+        });
     let mut switching = Response::new(ServedAnswer::from(Body::empty()));
     *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    switching.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    switching.headers_mut().insert(UPGRADE, HeaderValue::from_static("h2c"));
+    switching
+        .headers_mut()
+        .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    switching
+        .headers_mut()
+        .insert(UPGRADE, HeaderValue::from_static("h2c"));
     Ok(switching)
 }
 
@@ -129,7 +160,11 @@ pub fn frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
     loop {
         let (part, after) = rest.split_at(rest.len().min(FRAME));
         let end_headers = if after.is_empty() { END_HEADERS } else { 0 };
-        let end_stream = if kind == HEADERS && body.is_empty() { END_STREAM } else { 0 };
+        let end_stream = if kind == HEADERS && body.is_empty() {
+            END_STREAM
+        } else {
+            0
+        };
         put_frame(&mut frames, kind, end_headers | end_stream, part);
         if after.is_empty() {
             break;
@@ -138,7 +173,16 @@ pub fn frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
     }
     let mut chunks = body.chunks(FRAME).peekable();
     while let Some(chunk) = chunks.next() {
-        put_frame(&mut frames, DATA, if chunks.peek().is_none() { END_STREAM } else { 0 }, chunk);
+        put_frame(
+            &mut frames,
+            DATA,
+            if chunks.peek().is_none() {
+                END_STREAM
+            } else {
+                0
+            },
+            chunk,
+        );
     }
     frames.freeze()
 }
@@ -155,7 +199,10 @@ fn put_frame(frames: &mut BytesMut, kind: u8, flags: u8, payload: &[u8]) {
 fn header_block(head: &http::request::Parts) -> BytesMut {
     let mut block = BytesMut::with_capacity(512);
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    let authority = head.headers.get(HOST).map_or(&b""[..], HeaderValue::as_bytes);
+    let authority = head
+        .headers
+        .get(HOST)
+        .map_or(&b""[..], HeaderValue::as_bytes);
     put_literal(&mut block, b":method", head.method.as_str().as_bytes());
     put_literal(&mut block, b":scheme", b"http");
     put_literal(&mut block, b":path", path.as_bytes());
@@ -163,7 +210,8 @@ fn header_block(head: &http::request::Parts) -> BytesMut {
         put_literal(&mut block, b":authority", authority);
     }
     for (name, value) in &head.headers {
-        let of_http1 = [CONNECTION, UPGRADE, HTTP2_SETTINGS, HOST, TRANSFER_ENCODING].contains(name)
+        let of_http1 = [CONNECTION, UPGRADE, HTTP2_SETTINGS, HOST, TRANSFER_ENCODING]
+            .contains(name)
             || ["keep-alive", "proxy-connection", "te"].contains(&name.as_str());
         if !of_http1 {
             put_literal(&mut block, name.as_str().as_bytes(), value.as_bytes());
@@ -180,7 +228,8 @@ fn put_literal(block: &mut BytesMut, name: &[u8], value: &[u8]) {
     }
 }
 
-/// Writes a length with a prefix of seven bits. The eighth bit says that the text is not compressed.
+/// Writes a length with a prefix of seven bits. The eighth bit says that the text is not
+/// compressed.
 fn put_length(block: &mut BytesMut, length: usize) {
     if length < 127 {
         block.put_u8(length as u8);
@@ -212,7 +261,13 @@ enum ReplayState {
 
 impl<S> UpgradeReplay<S> {
     fn new(inner: S, frames: Bytes) -> Self {
-        Self { inner, state: ReplayState::Opening { gathered: BytesMut::new(), frames } }
+        Self {
+            inner,
+            state: ReplayState::Opening {
+                gathered: BytesMut::new(),
+                frames,
+            },
+        }
     }
 }
 
@@ -222,12 +277,19 @@ impl<S> UpgradeReplay<S> {
 ///
 /// `InvalidData` if the bytes cannot be the beginning of a preface and a SETTINGS frame.
 pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "not the opening of an HTTP/2 connection");
+    let malformed = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "not the opening of an HTTP/2 connection",
+        )
+    };
     let compared = gathered.len().min(PREFACE.len());
     if gathered[..compared] != PREFACE[..compared] {
         return Err(malformed());
     }
-    let Some(frame) = gathered.get(PREFACE.len()..PREFACE.len() + FRAME_HEAD) else { return Ok(None) };
+    let Some(frame) = gathered.get(PREFACE.len()..PREFACE.len() + FRAME_HEAD) else {
+        return Ok(None);
+    };
     let length = usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
     if frame[3] != SETTINGS || frame[4] != 0 || length > FRAME {
         return Err(malformed());
@@ -239,7 +301,11 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ServerStream for UpgradeReplay<S> {}
 
 impl<S: AsyncRead + Unpin> AsyncRead for UpgradeReplay<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
             match &mut this.state {
@@ -275,7 +341,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for UpgradeReplay<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for UpgradeReplay<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 
@@ -294,7 +364,12 @@ mod tests {
 
     #[test]
     fn lengths_are_hpack_integers_of_seven_bits() {
-        for (length, expected) in [(0, vec![0]), (126, vec![126]), (127, vec![127, 0]), (1337, vec![127, 186, 9])] {
+        for (length, expected) in [
+            (0, vec![0]),
+            (126, vec![126]),
+            (127, vec![127, 0]),
+            (1337, vec![127, 186, 9]),
+        ] {
             let mut block = BytesMut::new();
             put_length(&mut block, length);
             assert_eq!(block, expected, "{length}");
@@ -303,12 +378,19 @@ mod tests {
 
     #[test]
     fn a_long_head_continues_in_a_second_frame() {
-        let request = Request::builder().uri("/x").header("a", "v".repeat(20_000)).body(()).unwrap();
+        let request = Request::builder()
+            .uri("/x")
+            .header("a", "v".repeat(20_000))
+            .body(())
+            .unwrap();
         let (head, ()) = request.into_parts();
         let frames = frames(&head, b"");
         assert_eq!((frames[3], frames[4]), (HEADERS, END_STREAM));
         let second = FRAME_HEAD + FRAME;
-        assert_eq!((frames[second + 3], frames[second + 4]), (CONTINUATION, END_HEADERS));
+        assert_eq!(
+            (frames[second + 3], frames[second + 4]),
+            (CONTINUATION, END_HEADERS)
+        );
     }
 
     #[test]
@@ -330,15 +412,36 @@ mod tests {
         let offer = |pairs: &[(&'static str, &'static str)]| {
             let headers: HeaderMap = pairs
                 .iter()
-                .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+                .map(|(name, value)| {
+                    (
+                        HeaderName::from_static(name),
+                        HeaderValue::from_static(value),
+                    )
+                })
                 .collect();
             offers_h2c(&headers)
         };
         let connection = ("connection", "Upgrade, HTTP2-Settings");
-        assert!(offer(&[connection, ("upgrade", "h2c"), ("http2-settings", "AAMAAABkAAQAAP__")]));
-        assert!(!offer(&[connection, ("upgrade", "websocket"), ("http2-settings", "")]));
+        assert!(offer(&[
+            connection,
+            ("upgrade", "h2c"),
+            ("http2-settings", "AAMAAABkAAQAAP__")
+        ]));
+        assert!(!offer(&[
+            connection,
+            ("upgrade", "websocket"),
+            ("http2-settings", "")
+        ]));
         assert!(!offer(&[connection, ("upgrade", "h2c")]));
-        assert!(!offer(&[connection, ("upgrade", "h2c"), ("http2-settings", "!!")]));
-        assert!(!offer(&[("connection", "upgrade"), ("upgrade", "h2c"), ("http2-settings", "")]));
+        assert!(!offer(&[
+            connection,
+            ("upgrade", "h2c"),
+            ("http2-settings", "!!")
+        ]));
+        assert!(!offer(&[
+            ("connection", "upgrade"),
+            ("upgrade", "h2c"),
+            ("http2-settings", "")
+        ]));
     }
 }

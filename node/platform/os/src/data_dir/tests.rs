@@ -1,4 +1,5 @@
-//! One node at a time uses a directory, each node finds its own again, and an unusable directory gives a clear error.
+//! One node at a time uses a directory, each node finds its own again, and an unusable directory
+//! gives a clear error.
 
 use callboard_raft::held_groups;
 
@@ -9,7 +10,10 @@ fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
 }
 
 fn default(folder: &Path) -> DataDirChoice {
-    DataDirChoice::Default { folder: folder.to_owned(), name: "shop".into() }
+    DataDirChoice::Default {
+        folder: folder.to_owned(),
+        name: "shop".into(),
+    }
 }
 
 #[test]
@@ -18,7 +22,10 @@ fn a_folder_in_use_is_refused_with_the_name_of_its_process() {
     let choice = DataDirChoice::Explicit(dir.path().join("data"));
     let held = hold(&choice, "default").unwrap();
     let error = hold(&choice, "default").unwrap_err().to_string();
-    assert!(error.contains(&format!("process {}", std::process::id())), "{error}");
+    assert!(
+        error.contains(&format!("process {}", std::process::id())),
+        "{error}"
+    );
     drop(held);
     hold(&choice, "default").unwrap();
 }
@@ -27,7 +34,8 @@ fn a_folder_in_use_is_refused_with_the_name_of_its_process() {
 fn a_node_waits_for_a_folder_whose_process_drains() {
     let dirs: [_; 3] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
     let [alone, advertised, beside] = dirs.each_ref().map(|dir| dir.path().to_owned());
-    // The last node has data of its own beside a shared store. A store that cannot be read counts as data.
+    // The last node has data of its own beside a shared store. A store that cannot be read counts
+    // as data.
     for file in ["shop/store/FORMAT", "@shared/data/founded"] {
         let file = beside.join(file);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -35,15 +43,30 @@ fn a_node_waits_for_a_folder_whose_process_drains() {
     }
     for (choice, expected) in [
         (default(&alone), "shop"),
-        (DataDirChoice::Advertised { folder: advertised, name: "shop".into() }, "@shared/data"),
-        (DataDirChoice::Standalone { folder: beside, name: "shop".into() }, "shop"),
+        (
+            DataDirChoice::Advertised {
+                folder: advertised,
+                name: "shop".into(),
+            },
+            "@shared/data",
+        ),
+        (
+            DataDirChoice::Standalone {
+                folder: beside,
+                name: "shop".into(),
+            },
+            "shop",
+        ),
     ] {
         let held = hold(&choice, "default").unwrap();
         assert!(held.path().ends_with(expected), "{}", held.path().display());
         held.drains();
         let next = std::thread::spawn(move || hold(&choice, "default").unwrap());
         std::thread::sleep(LOCK_TIMEOUT * 2);
-        assert!(!next.is_finished(), "the node took another folder than {expected}");
+        assert!(
+            !next.is_finished(),
+            "the node took another folder than {expected}"
+        );
         let path = held.path().to_owned();
         drop(held);
         assert_eq!(next.join().unwrap().path(), path);
@@ -59,7 +82,10 @@ fn nodes_with_the_same_name_get_numbered_folders_and_find_them_again() {
     let names = [&first, &second, &third].map(|held| held.node_name().unwrap().to_owned());
     assert_eq!(names, ["shop", "shop-2", "shop-3"]);
     drop(second);
-    assert_eq!(hold(&default(dir.path()), "default").unwrap().node_name(), Some("shop-2"));
+    assert_eq!(
+        hold(&default(dir.path()), "default").unwrap().node_name(),
+        Some("shop-2")
+    );
 }
 
 #[test]
@@ -69,14 +95,20 @@ fn a_folder_belongs_to_one_cluster_for_good() {
     drop(hold(&choice, "blue").unwrap());
     drop(hold(&choice, "blue").unwrap());
     let error = hold(&choice, "green").unwrap_err();
-    assert!(matches!(&error, Error::OtherCluster { found, .. } if found == "blue"), "{error}");
+    assert!(
+        matches!(&error, Error::OtherCluster { found, .. } if found == "blue"),
+        "{error}"
+    );
 }
 
 #[test]
 fn a_default_folder_of_another_cluster_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     drop(hold(&default(dir.path()), "blue").unwrap());
-    assert!(matches!(hold(&default(dir.path()), "green"), Err(Error::OtherCluster { .. })));
+    assert!(matches!(
+        hold(&default(dir.path()), "green"),
+        Err(Error::OtherCluster { .. })
+    ));
 }
 
 #[test]
@@ -107,21 +139,42 @@ fn the_error_for_an_unusable_folder_is_one_line_with_path_attempt_and_reason() {
     fs::write(&file, "").unwrap();
     fs::create_dir_all(locked.join(LOCK)).unwrap();
     for (path, tried) in [
-        (file.clone(), "cannot use it, since it is not a folder: ".to_owned()),
-        (file.join("a/b"), format!("cannot make it, since {} is not a folder: ", file.display())),
-        (locked.clone(), format!("cannot open {}/lock: ", locked.display())),
-        (PathBuf::from("/proc/nope/x"), "cannot make it in /proc: ".to_owned()),
+        (
+            file.clone(),
+            "cannot use it, since it is not a folder: ".to_owned(),
+        ),
+        (
+            file.join("a/b"),
+            format!("cannot make it, since {} is not a folder: ", file.display()),
+        ),
+        (
+            locked.clone(),
+            format!("cannot open {}/lock: ", locked.display()),
+        ),
+        (
+            PathBuf::from("/proc/nope/x"),
+            "cannot make it in /proc: ".to_owned(),
+        ),
     ] {
         let choice = DataDirChoice::Explicit(path.clone());
         let held = hold(&choice, "default").unwrap_err().to_string();
         let start = format!("data folder {}: {tried}", path.display());
-        assert!(held.starts_with(&start), "{held:?} does not start with {start:?}");
+        assert!(
+            held.starts_with(&start),
+            "{held:?} does not start with {start:?}"
+        );
         assert!(held.ends_with("; give another with --data-dir"), "{held}");
-        assert!(held.matches("os error").count() == 1 && !held.contains('\n'), "{held}");
+        assert!(
+            held.matches("os error").count() == 1 && !held.contains('\n'),
+            "{held}"
+        );
         // Only an attempt shows that no folder can be created in `/proc`.
         if !path.starts_with("/proc") {
             let checked = check(&choice, "default").unwrap_err().to_string();
-            assert!(checked.starts_with(&start), "{checked:?} does not start with {start:?}");
+            assert!(
+                checked.starts_with(&start),
+                "{checked:?} does not start with {start:?}"
+            );
         }
     }
 }
@@ -146,7 +199,10 @@ fn a_check_creates_nothing_and_accepts_a_folder_in_use() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     let _held = hold(&choice, "default").unwrap();
     check(&choice, "default").unwrap();
-    assert!(matches!(check(&choice, "green"), Err(Error::OtherCluster { .. })));
+    assert!(matches!(
+        check(&choice, "green"),
+        Err(Error::OtherCluster { .. })
+    ));
     check(&default(dir.path()), "default").unwrap();
     check(&DataDirChoice::Ephemeral, "default").unwrap();
 }
@@ -155,29 +211,51 @@ fn a_check_creates_nothing_and_accepts_a_folder_in_use() {
 fn an_advertised_node_uses_the_shared_store_alone_if_it_is_free() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().canonicalize().unwrap();
-    let advertised = || DataDirChoice::Advertised { folder: folder.clone(), name: "shop".into() };
+    let advertised = || DataDirChoice::Advertised {
+        folder: folder.clone(),
+        name: "shop".into(),
+    };
     let path = |held: &HeldDataDir| held.path().strip_prefix(&folder).unwrap().to_owned();
     let held = hold(&advertised(), "default").unwrap();
     assert_eq!(path(&held), Path::new("@shared/data"));
     assert!(is_shared_store(held.path()) && held.shared().is_none());
-    assert!(matches!(hold_now(&folder.join(SHARED), "default"), Err(Error::Taken { .. })), "no other node can lock it");
+    assert!(
+        matches!(
+            hold_now(&folder.join(SHARED), "default"),
+            Err(Error::Taken { .. })
+        ),
+        "no other node can lock it"
+    );
     let second = hold(&advertised(), "default").unwrap();
-    assert_eq!((path(&second), second.shared()), (PathBuf::from("@apps/shop"), Some(&*folder.join(SHARED))));
+    assert_eq!(
+        (path(&second), second.shared()),
+        (PathBuf::from("@apps/shop"), Some(&*folder.join(SHARED)))
+    );
 }
 
 #[test]
 fn a_standalone_node_uses_the_shared_store_only_if_it_exists() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().canonicalize().unwrap();
-    let standalone = || DataDirChoice::Standalone { folder: folder.clone(), name: "shop".into() };
+    let standalone = || DataDirChoice::Standalone {
+        folder: folder.clone(),
+        name: "shop".into(),
+    };
     let path = |held: &HeldDataDir| held.path().strip_prefix(&folder).unwrap().to_owned();
-    assert_eq!(path(&hold(&standalone(), "default").unwrap()), Path::new("shop"));
+    assert_eq!(
+        path(&hold(&standalone(), "default").unwrap()),
+        Path::new("shop")
+    );
     let data = folder.join(SHARED).join(DATA);
     fs::create_dir_all(&data).unwrap();
     fs::write(data.join(FOUNDED), "1").unwrap();
     let held = hold(&standalone(), "default").unwrap();
     assert_eq!(path(&held), Path::new("@shared/data"));
-    assert_eq!(path(&hold(&standalone(), "default").unwrap()), Path::new("shop"), "the shared store is in use");
+    assert_eq!(
+        path(&hold(&standalone(), "default").unwrap()),
+        Path::new("shop"),
+        "the shared store is in use"
+    );
 }
 
 #[test]
@@ -194,10 +272,22 @@ fn a_copy_of_the_shared_store_that_the_user_names_is_used_as_it_is() {
 #[test]
 fn nodes_with_a_shared_store_have_separate_folders_for_their_apps() {
     let dir = tempfile::tempdir().unwrap();
-    let shared = DataDirChoice::Shared { folder: dir.path().to_owned(), name: "shop".into() };
-    let both = [hold(&shared, "default").unwrap(), hold(&shared, "default").unwrap()];
-    assert_eq!(both.each_ref().map(|held| held.node_name().unwrap()), ["shop", "shop-2"]);
-    assert!(both.iter().all(|held| held.shared() == Some(&*dir.path().join(SHARED))));
+    let shared = DataDirChoice::Shared {
+        folder: dir.path().to_owned(),
+        name: "shop".into(),
+    };
+    let both = [
+        hold(&shared, "default").unwrap(),
+        hold(&shared, "default").unwrap(),
+    ];
+    assert_eq!(
+        both.each_ref().map(|held| held.node_name().unwrap()),
+        ["shop", "shop-2"]
+    );
+    assert!(
+        both.iter()
+            .all(|held| held.shared() == Some(&*dir.path().join(SHARED)))
+    );
 }
 
 #[test]
@@ -207,14 +297,59 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
     let name = || "shop".to_owned();
     for (data, choice) in [
         ("shop", DataDirChoice::Explicit(folder().join("shop"))),
-        ("shop", DataDirChoice::Default { folder: folder(), name: name() }),
-        ("shop", DataDirChoice::Standalone { folder: folder(), name: name() }),
-        ("shop", DataDirChoice::Advertised { folder: folder(), name: name() }),
-        ("@apps/shop", DataDirChoice::Shared { folder: folder(), name: name() }),
-        ("@shared/data", DataDirChoice::Explicit(folder().join(SHARED))),
-        ("@shared/data", DataDirChoice::Shared { folder: folder(), name: name() }),
-        ("@shared/data", DataDirChoice::Standalone { folder: folder(), name: name() }),
-        ("@shared/data", DataDirChoice::Advertised { folder: folder(), name: name() }),
+        (
+            "shop",
+            DataDirChoice::Default {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "shop",
+            DataDirChoice::Standalone {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "shop",
+            DataDirChoice::Advertised {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "@apps/shop",
+            DataDirChoice::Shared {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "@shared/data",
+            DataDirChoice::Explicit(folder().join(SHARED)),
+        ),
+        (
+            "@shared/data",
+            DataDirChoice::Shared {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "@shared/data",
+            DataDirChoice::Standalone {
+                folder: folder(),
+                name: name(),
+            },
+        ),
+        (
+            "@shared/data",
+            DataDirChoice::Advertised {
+                folder: folder(),
+                name: name(),
+            },
+        ),
     ] {
         let data = folder().join(data);
         let store = data.join("store");
@@ -223,11 +358,19 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
         fs::write(data.join(FOUNDED), "").unwrap();
         let entries = || -> usize {
             let folders = store.ancestors().take_while(|path| *path != dir.path());
-            folders.map(|path| fs::read_dir(path).unwrap().count()).sum()
+            folders
+                .map(|path| fs::read_dir(path).unwrap().count())
+                .sum()
         };
         let before = entries();
-        assert!(matches!(check(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
-        assert!(matches!(hold(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
+        assert!(
+            matches!(check(&choice, "default"), Err(Error::Outdated { .. })),
+            "{choice:?}"
+        );
+        assert!(
+            matches!(hold(&choice, "default"), Err(Error::Outdated { .. })),
+            "{choice:?}"
+        );
         assert!(holds_data(&data, held_groups).is_err());
         assert_eq!(entries(), before, "{choice:?}");
         fs::remove_dir_all(folder()).unwrap();

@@ -15,7 +15,8 @@ pub struct LocalEntry {
     pub node: NodeId,
     /// Its name for people: `--node-name`.
     pub name: String,
-    /// The id of its process. Two processes with copies of one data directory differ in this and in `started`.
+    /// The id of its process. Two processes with copies of one data directory differ in this and in
+    /// `started`.
     pub pid: u32,
     /// The wall clock when the process started.
     pub started: Timestamp,
@@ -23,11 +24,13 @@ pub struct LocalEntry {
     pub peer: Vec<String>,
     /// `None` before the node has joined or formed a cluster.
     pub cluster: Option<ClusterId>,
-    /// The file with the token by which this user's other nodes join a cluster with encrypted links.
+    /// The file with the token by which this user's other nodes join a cluster with encrypted
+    /// links.
     pub token: Option<PathBuf>,
     /// The data of its cluster is in the store that this user's nodes on this machine share.
     pub shares: bool,
-    /// Whether its cluster keeps no data. Before the node has a cluster: whether the node itself keeps none.
+    /// Whether its cluster keeps no data. Before the node has a cluster: whether the node itself
+    /// keeps none.
     pub ephemeral: bool,
     /// Its data directory.
     pub data: PathBuf,
@@ -40,7 +43,11 @@ pub struct LocalEntry {
 /// Identifies the machine or container of this process by host name and network namespace.
 pub fn this_place() -> String {
     let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
-    format!("{} {}", rustix::system::uname().nodename().to_string_lossy(), network.display())
+    format!(
+        "{} {}",
+        rustix::system::uname().nodename().to_string_lossy(),
+        network.display()
+    )
 }
 
 #[derive(Serialize, Deserialize)]
@@ -230,7 +237,11 @@ mod tests {
     #[test]
     fn an_entry_is_decoded_as_it_was_encoded() {
         assert_eq!(LocalEntry::decode(&entry().encode()), Some(entry()));
-        let without = LocalEntry { cluster: None, token: None, ..entry() };
+        let without = LocalEntry {
+            cluster: None,
+            token: None,
+            ..entry()
+        };
         assert_eq!(LocalEntry::decode(&without.encode()), Some(without));
     }
 
@@ -242,7 +253,10 @@ mod tests {
             "{".into(),
             text.replace("\"format\": 1", "\"format\": 2"),
             text.replace("000000000000001f", "cat"),
-            text.replace("ffffffffffffffffffffffffffffffff", "fffffffffffffffffffffffffffffffff"),
+            text.replace(
+                "ffffffffffffffffffffffffffffffff",
+                "fffffffffffffffffffffffffffffffff",
+            ),
             text[..text.len() / 2].to_owned(),
         ];
         for text in broken {

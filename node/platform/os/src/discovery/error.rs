@@ -8,7 +8,8 @@ use std::time::Duration;
 pub enum Error {
     /// This cluster name is not allowed as the name of a folder.
     #[error(
-        "cluster name {0:?} cannot be a folder name: use at most 64 letters, digits, '-', '_' and '.', and do not begin with '.'"
+        "cluster name {0:?} cannot be a folder name: use at most 64 letters, digits, '-', '_' \
+         and '.', and do not begin with '.'"
     )]
     Name(String),
     /// Another user owns the folder, and could forge the entries in it.
@@ -34,7 +35,10 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Another process holds the forming lock for too long.
-    #[error("process {by} has been forming the cluster for longer than {waited:?}; stop it or give --standalone")]
+    #[error(
+        "process {by} has been forming the cluster for longer than {waited:?}; stop it or give \
+         --standalone"
+    )]
     StillForming {
         /// The process, as the lock file names it.
         by: String,

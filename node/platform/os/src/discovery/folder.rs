@@ -1,8 +1,9 @@
 //! The folder of one cluster name: its access rights, and the files of the nodes in it.
 //!
-//! A process makes its file under a temporary name, locks it, writes it, and renames it: other processes see only files that
-//! are complete and locked. To change its entry the process renames another such file over the first one, and then unlocks the
-//! first. So a file that is not locked, and still has its name, is from a process that has ended.
+//! A process makes its file under a temporary name, locks it, writes it, and renames it: other
+//! processes see only files that are complete and locked. To change its entry the process renames
+//! another such file over the first one, and then unlocks the first. So a file that is not locked,
+//! and still has its name, is from a process that has ended.
 
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -32,7 +33,8 @@ pub(super) const MAX_FILES: usize = 4 * MAX_NODES;
 pub(super) const MAX_FILE: u64 = 16 << 10;
 const MAX_NAME: usize = 64;
 
-/// Where the folders of this user are: below the runtime directory that the environment names, or below the temporary folder.
+/// Where the folders of this user are: below the runtime directory that the environment names, or
+/// below the temporary folder.
 pub fn of_user() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     match runtime.filter(|folder| folder.is_absolute() && folder.is_dir()) {
@@ -51,11 +53,17 @@ pub fn make_user_folder() -> Result<PathBuf, Error> {
     private(&path).map(|()| path)
 }
 
-/// The folder for temporary files. Containers whose file system is read-only still have one in memory.
+/// The folder for temporary files. Containers whose file system is read-only still have one in
+/// memory.
 pub fn temporary() -> PathBuf {
     let (usual, memory) = (std::env::temp_dir(), Path::new("/dev/shm"));
-    let is_usable = |folder: &Path| rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok();
-    if !is_usable(&usual) && is_usable(memory) { memory.to_owned() } else { usual }
+    let is_usable =
+        |folder: &Path| rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok();
+    if !is_usable(&usual) && is_usable(memory) {
+        memory.to_owned()
+    } else {
+        usual
+    }
 }
 
 fn own_user() -> u32 {
@@ -72,7 +80,11 @@ impl UserFolder {
     /// Makes the folder of a cluster name.
     pub(super) fn of_cluster(base: &Path, cluster: &str) -> Result<Self, Error> {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if cluster.is_empty() || cluster.len() > MAX_NAME || cluster.starts_with('.') || !cluster.chars().all(plain) {
+        if cluster.is_empty()
+            || cluster.len() > MAX_NAME
+            || cluster.starts_with('.')
+            || !cluster.chars().all(plain)
+        {
             return Err(Error::Name(cluster.to_owned()));
         }
         Self::make_folder(base, cluster)
@@ -101,11 +113,21 @@ impl UserFolder {
 
     pub(super) fn register(&self, entry: &LocalEntry) -> Result<LocalRegistration, Error> {
         let process: u64 = rand::random();
-        let stem = self.path.join(format!("{}.{}-{process:016x}", entry.node, entry.pid));
+        let stem = self
+            .path
+            .join(format!("{}.{}-{process:016x}", entry.node, entry.pid));
         let path = stem.with_added_extension(COMPLETE);
         let held = self.make(&path, entry)?;
-        let in_use = File::open(&self.path).ok().filter(|folder| folder.try_lock_shared().is_ok());
-        Ok(LocalRegistration { folder: self.clone(), path, held, entry: entry.clone(), _in_use: in_use })
+        let in_use = File::open(&self.path)
+            .ok()
+            .filter(|folder| folder.try_lock_shared().is_ok());
+        Ok(LocalRegistration {
+            folder: self.clone(),
+            path,
+            held,
+            entry: entry.clone(),
+            _in_use: in_use,
+        })
     }
 
     /// Creates a locked file with `entry` at `path`.
@@ -113,14 +135,25 @@ impl UserFolder {
         let part = path.with_extension(UNFINISHED);
         let made = || {
             // The user may have deleted the folder.
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.path)?;
+            let mut file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&part)?;
             file.lock()?;
             file.write_all(&entry.encode())?;
             fs::rename(&part, path)?;
             Ok(file)
         };
-        made().map_err(|source| Error::Io { path: path.to_owned(), source })
+        made().map_err(|source| Error::Io {
+            path: path.to_owned(),
+            source,
+        })
     }
 
     /// The running nodes, sorted by id.
@@ -135,13 +168,18 @@ impl UserFolder {
 
     /// The entries of all processes that run.
     pub(super) fn all_entries(&self) -> Vec<LocalEntry> {
-        let Ok(files) = fs::read_dir(&self.path) else { return Vec::new() };
+        let Ok(files) = fs::read_dir(&self.path) else {
+            return Vec::new();
+        };
         let mut found = Vec::new();
         for path in files.flatten().map(|file| file.path()).take(MAX_FILES) {
             match path.extension().and_then(|extension| extension.to_str()) {
-                Some(COMPLETE) => {
-                    found.extend(read_live(&path).ok().flatten().and_then(|text| LocalEntry::decode(&text)))
-                }
+                Some(COMPLETE) => found.extend(
+                    read_live(&path)
+                        .ok()
+                        .flatten()
+                        .and_then(|text| LocalEntry::decode(&text)),
+                ),
                 Some(UNFINISHED) => sweep(&path),
                 Some(_) | None => {}
             }
@@ -152,15 +190,27 @@ impl UserFolder {
 
 /// Makes sure that `path` is a folder that only this user can open.
 fn private(path: &Path) -> Result<(), Error> {
-    let failed = |source| Error::Io { path: path.to_owned(), source };
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+    let failed = |source| Error::Io {
+        path: path.to_owned(),
+        source,
+    };
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(failed)?;
     // In a shared folder such as `/tmp` another user may have made it, or a link in its place.
     let found = fs::symlink_metadata(path).map_err(failed)?;
     if !found.is_dir() {
-        return Err(Error::NoFolder { path: path.to_owned() });
+        return Err(Error::NoFolder {
+            path: path.to_owned(),
+        });
     }
     if found.uid() != own_user() {
-        return Err(Error::Foreign { path: path.to_owned(), owner: found.uid() });
+        return Err(Error::Foreign {
+            path: path.to_owned(),
+            owner: found.uid(),
+        });
     }
     if found.mode() & 0o077 != 0 {
         fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(failed)?;
@@ -221,8 +271,8 @@ impl LocalRegistration {
         Ok(())
     }
 
-    /// Makes the file again if it is gone. When a user logs out, systemd deletes the runtime directory, but the user's nodes
-    /// may still run.
+    /// Makes the file again if it is gone. When a user logs out, systemd deletes the runtime
+    /// directory, but the user's nodes may still run.
     ///
     /// # Errors
     ///

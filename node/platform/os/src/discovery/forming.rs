@@ -1,6 +1,7 @@
 //! The lock that lets one node of a machine make the cluster while the others wait.
 //!
-//! A node polls this lock instead of waiting in the kernel. So the wait has a limit and needs no thread.
+//! A node polls this lock instead of waiting in the kernel. So the wait has a limit and needs no
+//! thread.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -17,8 +18,9 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The longest text of a process id that is read.
 const MAX_TEXT: u64 = 32;
 
-/// While this exists no other node of the machine makes the cluster. Take it before looking for other nodes, and keep
-/// it until the node's own entry names the cluster that it has joined or made.
+/// While this exists no other node of the machine makes the cluster. Take it before looking for
+/// other nodes, and keep it until the node's own entry names the cluster that it has joined or
+/// made.
 #[derive(Debug)]
 pub struct FormingGuard {
     /// Unlocked when dropped.
@@ -27,7 +29,10 @@ pub struct FormingGuard {
 
 pub(super) async fn take(folder: &Path, timeout: Duration) -> Result<FormingGuard, Error> {
     let path = folder.join(FILE);
-    let failed = |source| Error::Io { path: path.clone(), source };
+    let failed = |source| Error::Io {
+        path: path.clone(),
+        source,
+    };
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -40,17 +45,24 @@ pub(super) async fn take(folder: &Path, timeout: Duration) -> Result<FormingGuar
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if clock::runtime() < end => tokio::time::sleep(POLL_EVERY).await,
+            Err(TryLockError::WouldBlock) if clock::runtime() < end => {
+                tokio::time::sleep(POLL_EVERY).await
+            }
             Err(TryLockError::WouldBlock) => {
                 let mut by = String::new();
                 // The process id is only for the error text.
                 let _ = file.take(MAX_TEXT).read_to_string(&mut by);
-                return Err(Error::StillForming { by: by.trim().to_owned(), waited: timeout });
+                return Err(Error::StillForming {
+                    by: by.trim().to_owned(),
+                    waited: timeout,
+                });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
     }
-    file.set_len(0).and_then(|()| file.seek(SeekFrom::Start(0))).map_err(failed)?;
+    file.set_len(0)
+        .and_then(|()| file.seek(SeekFrom::Start(0)))
+        .map_err(failed)?;
     writeln!(file, "{}", std::process::id()).map_err(failed)?;
     Ok(FormingGuard { _held: file })
 }

@@ -1,7 +1,8 @@
 //! Keeps ephemeral and durable clusters of one name apart.
 //!
-//! A test run with `--ephemeral` must not change the data of the apps that run beside it. And an app that starts
-//! during the test must not put its data into the test's cluster. So a node sees only one of the two kinds.
+//! A test run with `--ephemeral` must not change the data of the apps that run beside it. And an
+//! app that starts during the test must not put its data into the test's cluster. So a node sees
+//! only one of the two kinds.
 
 use callboard_config::{Config, DataDir};
 
@@ -30,14 +31,20 @@ impl PeerFilter {
 
     /// Returns the filter of a node that has joined its cluster, and shows the entry `own`.
     pub fn for_member(own: &LocalEntry) -> Self {
-        if own.ephemeral { Self::Ephemeral } else { Self::Durable }
+        if own.ephemeral {
+            Self::Ephemeral
+        } else {
+            Self::Durable
+        }
     }
 
     pub(super) fn apply(self, mut entries: Vec<LocalEntry>) -> Vec<LocalEntry> {
         let ephemeral = match self {
             Self::Durable => false,
             Self::Ephemeral => true,
-            Self::PreferDurable => !entries.iter().any(|entry| !entry.ephemeral && entry.cluster.is_some()),
+            Self::PreferDurable => !entries
+                .iter()
+                .any(|entry| !entry.ephemeral && entry.cluster.is_some()),
         };
 
         entries.retain(|entry| entry.ephemeral == ephemeral);

@@ -1,7 +1,8 @@
 //! The nodes that commands such as `callboard list`, `stop` and `invoke` find.
 //!
-//! A node that has APIs for callers puts [`RunningNode`] into its file (`folder`). The commands read the files of all clusters of
-//! this user on this machine, and of nodes that are clusters of their own.
+//! A node that has APIs for callers puts [`RunningNode`] into its file (`folder`). The commands
+//! read the files of all clusters of this user on this machine, and of nodes that are clusters of
+//! their own.
 
 use std::fs;
 use std::io;
@@ -29,7 +30,10 @@ impl NodeRegistry {
 
     /// The registry below `base`, which has a folder for each cluster.
     pub fn at(base: impl Into<PathBuf>) -> Self {
-        Self { base: base.into(), services: None }
+        Self {
+            base: base.into(),
+            services: None,
+        }
     }
 
     /// Adds the nodes that systemd runs. Only root finds any.
@@ -42,23 +46,35 @@ impl NodeRegistry {
 
     /// Returns whether systemd runs nodes that this user cannot find, but root can.
     pub fn has_hidden_services(&self) -> bool {
-        let services = self.services.as_ref().and_then(|parent| fs::read_dir(parent).ok());
-        !rustix::process::geteuid().is_root() && services.is_some_and(|mut services| services.next().is_some())
+        let services = self
+            .services
+            .as_ref()
+            .and_then(|parent| fs::read_dir(parent).ok());
+        !rustix::process::geteuid().is_root()
+            && services.is_some_and(|mut services| services.next().is_some())
     }
 
     /// The nodes that run, oldest first.
     pub fn running(&self) -> Vec<RunningNode> {
         let mut running = Vec::new();
         for (service_user, entry) in self.all_entries() {
-            let realm = NodeRealm { ephemeral: entry.ephemeral, service_user };
-            running.extend(entry.running.map(|node| RunningNode { cluster_id: entry.cluster, realm, ..node }));
+            let realm = NodeRealm {
+                ephemeral: entry.ephemeral,
+                service_user,
+            };
+            running.extend(entry.running.map(|node| RunningNode {
+                cluster_id: entry.cluster,
+                realm,
+                ..node
+            }));
         }
 
         running.sort_by_key(|node| (node.created, node.pid));
         running
     }
 
-    /// Returns the data directory of `node`, and then those of the other nodes with its user and its cluster id.
+    /// Returns the data directory of `node`, and then those of the other nodes with its user and
+    /// its cluster id.
     pub fn member_dirs(&self, node: &RunningNode) -> Vec<PathBuf> {
         let mut dirs = vec![node.data_dir.clone()];
         for (service_user, entry) in self.all_entries() {
@@ -70,18 +86,35 @@ impl NodeRegistry {
         dirs
     }
 
-    /// The other nodes in the cluster of the node with this data directory. The id decides, not the cluster's name.
+    /// The other nodes in the cluster of the node with this data directory. The id decides, not the
+    /// cluster's name.
     pub fn members_beside(&self, data_dir: &Path) -> Vec<LocalEntry> {
-        let (own, others): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(|entry| entry.data == data_dir);
-        let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else { return Vec::new() };
-        others.into_iter().filter(|entry| entry.cluster == Some(cluster)).collect()
+        let (own, others): (Vec<_>, Vec<_>) = self
+            .entries()
+            .into_iter()
+            .partition(|entry| entry.data == data_dir);
+        let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else {
+            return Vec::new();
+        };
+        others
+            .into_iter()
+            .filter(|entry| entry.cluster == Some(cluster))
+            .collect()
     }
 
     /// The entries of this user and of the services, each with the user id of its service.
     fn all_entries(&self) -> impl Iterator<Item = (Option<u32>, LocalEntry)> {
         let own = self.entries().into_iter().map(|entry| (None, entry));
-        let services = self.services.as_deref().map(services::entries).unwrap_or_default();
-        own.chain(services.into_iter().map(|(user, entry)| (Some(user), entry)))
+        let services = self
+            .services
+            .as_deref()
+            .map(services::entries)
+            .unwrap_or_default();
+        own.chain(
+            services
+                .into_iter()
+                .map(|(user, entry)| (Some(user), entry)),
+        )
     }
 
     fn entries(&self) -> Vec<LocalEntry> {
@@ -90,7 +123,9 @@ impl NodeRegistry {
         }
         let folders = fs::read_dir(&self.base).into_iter().flatten().flatten();
         let folders = folders.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders.flat_map(|folder| UserFolder::existing(folder.path()).all_entries()).collect()
+        folders
+            .flat_map(|folder| UserFolder::existing(folder.path()).all_entries())
+            .collect()
     }
 
     /// In a shared folder such as `/tmp` another user may have made the folder of this one.
@@ -99,7 +134,10 @@ impl NodeRegistry {
         if owner == rustix::process::getuid().as_raw() {
             return Ok(());
         }
-        Err(io::Error::other(format!("{} belongs to user {owner}", self.base.display())))
+        Err(io::Error::other(format!(
+            "{} belongs to user {owner}",
+            self.base.display()
+        )))
     }
 }
 
@@ -108,7 +146,8 @@ impl RunningNode {
     ///
     /// # Errors
     ///
-    /// The file cannot be read. Or the node is a service, and this is not a regular file of the service's user.
+    /// The file cannot be read. Or the node is a service, and this is not a regular file of the
+    /// service's user.
     pub fn read_file(&self, path: &Path) -> io::Result<String> {
         match self.realm.service_user {
             Some(user) => services::read_owned(path, user),
@@ -174,20 +213,35 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let registry = NodeRegistry::at(base.path());
         assert_eq!(registry.running(), []);
-        let [one, two] = ["one", "two"].map(|cluster| LocalNodes::below(base.path(), cluster).unwrap());
+        let [one, two] =
+            ["one", "two"].map(|cluster| LocalNodes::below(base.path(), cluster).unwrap());
         let single = LocalNodes::standalone_below(base.path()).unwrap();
         let _registered = [
             one.register(&entry(3, "cart")).unwrap(),
             two.register(&entry(1, "shop")).unwrap(),
             // The node of a shared store has no APIs.
-            two.register(&LocalEntry { running: None, ..entry(4, "store") }).unwrap(),
+            two.register(&LocalEntry {
+                running: None,
+                ..entry(4, "store")
+            })
+            .unwrap(),
         ];
         let registered = single.register(&entry(2, "pets")).unwrap();
-        let listed = || registry.running().into_iter().map(|node| node.app_id).collect::<Vec<_>>();
+        let listed = || {
+            registry
+                .running()
+                .into_iter()
+                .map(|node| node.app_id)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(listed(), ["shop", "pets", "cart"]);
         drop(registered);
         assert_eq!(listed(), ["shop", "cart"]);
-        assert_eq!(two.peers().len(), 2, "nodes of a cluster do not see single nodes");
+        assert_eq!(
+            two.peers().len(),
+            2,
+            "nodes of a cluster do not see single nodes"
+        );
     }
 
     #[test]
@@ -195,15 +249,24 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let service = parent.path().join("shop");
         let local = LocalNodes::below(&service.join("callboard"), "default").unwrap();
-        let _registered = [entry(1, "shop"), entry(2, "\u{1b}[2J")].map(|entry| local.register(&entry).unwrap());
+        let _registered =
+            [entry(1, "shop"), entry(2, "\u{1b}[2J")].map(|entry| local.register(&entry).unwrap());
         let ended = service.join("callboard/default/3.node");
         fs::write(&ended, entry(3, "ended").encode()).unwrap();
-        let registry = NodeRegistry { base: parent.path().join("none"), services: Some(parent.path().to_owned()) };
+        let registry = NodeRegistry {
+            base: parent.path().join("none"),
+            services: Some(parent.path().to_owned()),
+        };
 
         for directory in [parent.path(), &service] {
             for (mode, listed) in [(0o1777, 0), (0o775, 0), (0o755, 1)] {
                 fs::set_permissions(directory, fs::Permissions::from_mode(mode)).unwrap();
-                assert_eq!(registry.running().len(), listed, "{} with mode {mode:o}", directory.display());
+                assert_eq!(
+                    registry.running().len(),
+                    listed,
+                    "{} with mode {mode:o}",
+                    directory.display()
+                );
             }
         }
         assert!(ended.exists(), "no file of a service is deleted");
@@ -213,15 +276,31 @@ mod tests {
     fn a_service_that_names_the_cluster_of_another_user_is_not_led_to_its_tokens() {
         let [own, parent] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         fs::set_permissions(&parent, fs::Permissions::from_mode(0o755)).unwrap();
-        let bases = [(1, own.path().to_owned()), (2, parent.path().join("shop/callboard"))];
+        let bases = [
+            (1, own.path().to_owned()),
+            (2, parent.path().join("shop/callboard")),
+        ];
         let _registered = bases.map(|(node, base)| {
             let data = PathBuf::from(if node == 1 { "/secret" } else { "/data" });
-            let member = LocalEntry { cluster: Some(ClusterId(7)), data, ..entry(node, "shop") };
-            LocalNodes::below(&base, "default").unwrap().register(&member).unwrap()
+            let member = LocalEntry {
+                cluster: Some(ClusterId(7)),
+                data,
+                ..entry(node, "shop")
+            };
+            LocalNodes::below(&base, "default")
+                .unwrap()
+                .register(&member)
+                .unwrap()
         });
 
-        let registry = NodeRegistry { base: own.path().to_owned(), services: Some(parent.path().to_owned()) };
-        assert_eq!(registry.member_dirs(&registry.running()[1]), [Path::new("/data")]);
+        let registry = NodeRegistry {
+            base: own.path().to_owned(),
+            services: Some(parent.path().to_owned()),
+        };
+        assert_eq!(
+            registry.member_dirs(&registry.running()[1]),
+            [Path::new("/data")]
+        );
     }
 
     #[test]

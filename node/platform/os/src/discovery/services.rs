@@ -1,11 +1,12 @@
 //! Lets the commands of root find the nodes that systemd runs as other users.
 //!
-//! The unit gives each service `/run/callboard/<instance>` as its `XDG_RUNTIME_DIR`, so the node registers there as
-//! usual. Only root can make such a directory, so no other user can pose as a service. Root never looks into `/tmp`
-//! or `/run/user` for the nodes of others.
+//! The unit gives each service `/run/callboard/<instance>` as its `XDG_RUNTIME_DIR`, so the node
+//! registers there as usual. Only root can make such a directory, so no other user can pose as a
+//! service. Root never looks into `/tmp` or `/run/user` for the nodes of others.
 //!
-//! A service controls what is in its directory, and may be compromised. So root reads only regular files that the
-//! service's user owns. It writes and deletes nothing for a service, and sends no signal to the pid of its entry.
+//! A service controls what is in its directory, and may be compromised. So root reads only regular
+//! files that the service's user owns. It writes and deletes nothing for a service, and sends no
+//! signal to the pid of its entry.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -32,9 +33,17 @@ pub(super) fn entries(parent: &Path) -> Vec<(u32, LocalEntry)> {
 
     let mut found = Vec::new();
     for service in children(parent.to_owned()) {
-        let Some(user) = sole_writer(&service) else { continue };
-        let files = children(service.join(IN_RUNTIME_DIR)).flat_map(children).take(MAX_FILES);
-        found.extend(files.filter_map(|path| read_entry(&path, user)).map(|entry| (user, entry)));
+        let Some(user) = sole_writer(&service) else {
+            continue;
+        };
+        let files = children(service.join(IN_RUNTIME_DIR))
+            .flat_map(children)
+            .take(MAX_FILES);
+        found.extend(
+            files
+                .filter_map(|path| read_entry(&path, user))
+                .map(|entry| (user, entry)),
+        );
     }
     found
 }
@@ -51,7 +60,12 @@ fn sole_writer(directory: &Path) -> Option<u32> {
 }
 
 fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(directory).into_iter().flatten().take(MAX_FILES).flatten().map(|child| child.path())
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .take(MAX_FILES)
+        .flatten()
+        .map(|child| child.path())
 }
 
 fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
@@ -67,17 +81,25 @@ fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
     }
 
     let text = io::read_to_string(file.take(MAX_FILE)).ok()?;
-    LocalEntry::decode(text.as_bytes()).filter(|entry| entry.running.as_ref().is_none_or(has_printable_names))
+    LocalEntry::decode(text.as_bytes())
+        .filter(|entry| entry.running.as_ref().is_none_or(has_printable_names))
 }
 
 /// Commands print these fields to root's terminal as they are.
 fn has_printable_names(node: &RunningNode) -> bool {
     let data_dir = node.data_dir.display().to_string();
-    let names = [&node.app_id, &node.node_name, &node.cluster, &node.http_address, &data_dir];
+    let names = [
+        &node.app_id,
+        &node.node_name,
+        &node.cluster,
+        &node.http_address,
+        &data_dir,
+    ];
     !names.iter().any(|name| name.contains(char::is_control))
 }
 
-/// Checks the open file and not its path, because the service can replace any directory on the way by a link.
+/// Checks the open file and not its path, because the service can replace any directory on the way
+/// by a link.
 fn open_owned(path: &Path, user: u32) -> io::Result<File> {
     // Without `NONBLOCK`, a FIFO would block the command.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -85,7 +107,10 @@ fn open_owned(path: &Path, user: u32) -> io::Result<File> {
 
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.uid() != user {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is not a regular file of the service's user"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "it is not a regular file of the service's user",
+        ));
     }
     Ok(file)
 }

@@ -1,4 +1,5 @@
-//! Nodes see each other while they run, one of them makes the cluster at a time, and only the user's own folder is used.
+//! Nodes see each other while they run, one of them makes the cluster at a time, and only the
+//! user's own folder is used.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -61,7 +62,10 @@ fn an_updated_entry_replaces_the_earlier_one() {
     let base = tempfile::tempdir().unwrap();
     let local = LocalNodes::below(base.path(), "default").unwrap();
     let mut registered = local.register(&entry(1)).unwrap();
-    let joined = LocalEntry { cluster: Some(ClusterId(9)), ..entry(1) };
+    let joined = LocalEntry {
+        cluster: Some(ClusterId(9)),
+        ..entry(1)
+    };
     registered.update(&joined).unwrap();
     assert_eq!(local.peers(), [joined]);
     assert_eq!(files(&local), 1);
@@ -95,14 +99,21 @@ fn a_node_that_updates_its_entry_all_the_time_is_always_listed() {
         over.store(true, Ordering::Relaxed);
         seen
     });
-    assert!(seen.iter().all(|count| *count == 1), "{} of 2000", seen.iter().filter(|count| **count == 1).count());
+    assert!(
+        seen.iter().all(|count| *count == 1),
+        "{} of 2000",
+        seen.iter().filter(|count| **count == 1).count()
+    );
 }
 
 #[test]
 fn of_two_processes_of_one_node_the_later_one_is_listed() {
     let base = tempfile::tempdir().unwrap();
     let local = LocalNodes::below(base.path(), "default").unwrap();
-    let younger = LocalEntry { started: Timestamp(9), ..entry(1) };
+    let younger = LocalEntry {
+        started: Timestamp(9),
+        ..entry(1)
+    };
     let _registered = [&younger, &entry(1)].map(|entry| local.register(entry).unwrap());
     assert_eq!(local.peers(), [younger]);
 }
@@ -147,18 +158,27 @@ fn an_old_unfinished_file_is_removed() {
     assert_eq!(files(&local), 0);
 }
 
-/// Starts a child process that runs `test` of this module with the given folder, until it is killed.
+/// Starts a child process that runs `test` of this module with the given folder, until it is
+/// killed.
 fn child(test: &str, base: &Path) -> (Child, String) {
     let (_crate, module) = module_path!().split_once("::").unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "--nocapture", &format!("{module}::{test}")])
+        .args([
+            "--ignored",
+            "--exact",
+            "--nocapture",
+            &format!("{module}::{test}"),
+        ])
         .env(FOLDER, base)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let said = lines.map(Result::unwrap).find_map(|line| Some(line.split_once("READY ")?.1.to_owned())).unwrap();
+    let said = lines
+        .map(Result::unwrap)
+        .find_map(|line| Some(line.split_once("READY ")?.1.to_owned()))
+        .unwrap();
     (child, said)
 }
 
@@ -171,7 +191,9 @@ fn ready(text: &str) {
 #[test]
 #[ignore = "runs in a child process of the next test"]
 fn holds_an_entry() {
-    let Some(base) = std::env::var_os(FOLDER) else { return };
+    let Some(base) = std::env::var_os(FOLDER) else {
+        return;
+    };
     let local = LocalNodes::below(Path::new(&base), "default").unwrap();
     let _registered = local.register(&entry(2)).unwrap();
     ready("entry");
@@ -184,7 +206,10 @@ fn the_entry_of_a_killed_process_is_ignored_and_removed() {
     let _own = local.register(&entry(1)).unwrap();
     let (mut child, _) = child("holds_an_entry", base.path());
     let seen = local.peers();
-    assert_eq!(seen.iter().map(|entry| entry.pid).collect::<Vec<_>>(), [std::process::id(), child.id()]);
+    assert_eq!(
+        seen.iter().map(|entry| entry.pid).collect::<Vec<_>>(),
+        [std::process::id(), child.id()]
+    );
     child.kill().unwrap();
     child.wait().unwrap();
     assert_eq!(local.peers(), [entry(1)]);
@@ -194,9 +219,14 @@ fn the_entry_of_a_killed_process_is_ignored_and_removed() {
 #[test]
 #[ignore = "runs in a child process of the next test"]
 fn forms_the_cluster() {
-    let Some(base) = std::env::var_os(FOLDER) else { return };
+    let Some(base) = std::env::var_os(FOLDER) else {
+        return;
+    };
     let local = LocalNodes::below(Path::new(&base), "default").unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let _guard = runtime.block_on(local.forming(TIMEOUT)).unwrap();
     ready("forming");
 }
@@ -207,7 +237,10 @@ async fn another_process_forms_the_cluster_after_the_first_was_killed() {
     let local = LocalNodes::below(base.path(), "default").unwrap();
     let (mut child, _) = child("forms_the_cluster", base.path());
     let refused = local.forming(Duration::from_millis(60)).await.unwrap_err();
-    assert!(matches!(&refused, Error::StillForming { by, .. } if *by == child.id().to_string()), "{refused}");
+    assert!(
+        matches!(&refused, Error::StillForming { by, .. } if *by == child.id().to_string()),
+        "{refused}"
+    );
     let next = local.forming(TIMEOUT);
     let end = async {
         child.kill().unwrap();
@@ -230,8 +263,14 @@ async fn one_of_many_nodes_forms_the_cluster_and_the_others_find_it() {
             let known = local.peers().into_iter().find_map(|peer| peer.cluster);
             // Making a cluster takes a while. The others run meanwhile, and must not make one, too.
             tokio::task::yield_now().await;
-            let cluster = known.unwrap_or_else(|| ClusterId(100 + made.fetch_add(1, Ordering::Relaxed) as u128));
-            registered.update(&LocalEntry { cluster: Some(cluster), ..entry(node) }).unwrap();
+            let cluster = known
+                .unwrap_or_else(|| ClusterId(100 + made.fetch_add(1, Ordering::Relaxed) as u128));
+            registered
+                .update(&LocalEntry {
+                    cluster: Some(cluster),
+                    ..entry(node)
+                })
+                .unwrap();
             drop(guard);
             (registered, cluster)
         }
@@ -252,7 +291,10 @@ async fn a_watcher_sees_nodes_that_come_and_go() {
     let next = tokio::time::timeout(TIMEOUT, seen.wait_for(|nodes| !nodes.is_empty())).await;
     assert_eq!(**next.unwrap().unwrap(), [entry(1)]);
     drop(registered);
-    tokio::time::timeout(TIMEOUT, seen.wait_for(|nodes| nodes.is_empty())).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, seen.wait_for(|nodes| nodes.is_empty()))
+        .await
+        .unwrap()
+        .unwrap();
     tasks.join().await;
 }
 
@@ -296,8 +338,20 @@ fn a_folder_of_another_user_is_refused() {
 #[test]
 fn a_cluster_name_that_leaves_the_folder_is_refused() {
     let base = tempfile::tempdir().unwrap();
-    for name in ["", ".", "..", "../x", "a/b", ".hidden", "a b", &"x".repeat(65)] {
-        assert!(matches!(LocalNodes::below(base.path(), name), Err(Error::Name(_))), "{name:?}");
+    for name in [
+        "",
+        ".",
+        "..",
+        "../x",
+        "a/b",
+        ".hidden",
+        "a b",
+        &"x".repeat(65),
+    ] {
+        assert!(
+            matches!(LocalNodes::below(base.path(), name), Err(Error::Name(_))),
+            "{name:?}"
+        );
     }
     for name in ["default", "Prod-2_b.c", &"x".repeat(64)] {
         assert!(LocalNodes::below(base.path(), name).is_ok(), "{name:?}");

@@ -14,8 +14,13 @@ fn on_v4() -> Config {
     config.peer_listen = v4.clone();
     config.metrics_listen = v4;
     let any = PortChoice::preferred(0);
-    config.ports =
-        callboard_config::PortConfig { http: any, grpc: any, peer: any, metrics: Some(any), console: Some(any) };
+    config.ports = callboard_config::PortConfig {
+        http: any,
+        grpc: any,
+        peer: any,
+        metrics: Some(any),
+        console: Some(any),
+    };
     config
 }
 
@@ -26,7 +31,12 @@ fn taken() -> (TcpListener, u16) {
 }
 
 fn all(bound: &BoundListeners) -> Vec<u16> {
-    vec![bound.ports.http, bound.ports.grpc, bound.ports.peer, bound.ports.metrics.unwrap()]
+    vec![
+        bound.ports.http,
+        bound.ports.grpc,
+        bound.ports.peer,
+        bound.ports.metrics.unwrap(),
+    ]
 }
 
 #[test]
@@ -47,8 +57,14 @@ fn a_taken_explicit_port_is_an_error_that_names_the_process() {
     let mut config = on_v4();
     config.ports.http = PortChoice::fixed(port);
     let error = bind(&config).unwrap_err().to_string();
-    assert!(error.contains(&format!("--dapr-http-port {port}")), "{error}");
-    assert!(error.contains(&format!("process {}", std::process::id())), "{error}");
+    assert!(
+        error.contains(&format!("--dapr-http-port {port}")),
+        "{error}"
+    );
+    assert!(
+        error.contains(&format!("process {}", std::process::id())),
+        "{error}"
+    );
 }
 
 #[test]
@@ -68,10 +84,19 @@ fn the_peer_port_is_also_free_for_gossip() {
     config.ports.peer = PortChoice::preferred(port);
     let bound = bind(&config).unwrap();
     assert_ne!(bound.ports.peer, port);
-    assert_eq!(bound.gossip[0].local_addr().unwrap().port(), bound.ports.peer);
+    assert_eq!(
+        bound.gossip[0].local_addr().unwrap().port(),
+        bound.ports.peer
+    );
     config.ports.peer = PortChoice::fixed(port);
     let error = bind(&config).unwrap_err().to_string();
-    assert!(error.contains(&format!("UDP 127.0.0.1:{port} is in use by process {}", std::process::id())), "{error}");
+    assert!(
+        error.contains(&format!(
+            "UDP 127.0.0.1:{port} is in use by process {}",
+            std::process::id()
+        )),
+        "{error}"
+    );
 }
 
 #[test]
@@ -123,7 +148,13 @@ fn an_address_of_another_machine_is_skipped_unless_it_is_the_only_one() {
     config.http.listen = vec!["127.0.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap()];
     assert_eq!(bind(&config).unwrap().http.len(), 1);
     config.http.listen = vec!["192.0.2.1".parse().unwrap()];
-    assert!(matches!(bind(&config), Err(Error::NoAddress { flag: "dapr-http-port", .. })));
+    assert!(matches!(
+        bind(&config),
+        Err(Error::NoAddress {
+            flag: "dapr-http-port",
+            ..
+        })
+    ));
 }
 
 #[test]

@@ -1,15 +1,17 @@
 //! A circuit breaker: whether a call may go out while others fail.
 //!
-//! A closed breaker lets every call pass and counts failures. When the counts meet the condition ([`TripCondition`]),
-//! it opens and refuses every call at once, which gives the other side time to recover. After a pause it is half-open:
-//! a few calls may try. The first failure among them opens it again; when as many have succeeded, it closes.
+//! A closed breaker lets every call pass and counts failures. When the counts meet the condition
+//! ([`TripCondition`]), it opens and refuses every call at once, which gives the other side time to
+//! recover. After a pause it is half-open: a few calls may try. The first failure among them opens
+//! it again; when as many have succeeded, it closes.
 //!
-//! A call that was under way when the state changed does not count in the next state: each state has a number, every
-//! call keeps the number of its own state, and the end of a call from an earlier state changes nothing. A call whose
-//! caller has left is neither a success nor a failure; if it was one of the few that may try, another one may.
+//! A call that was under way when the state changed does not count in the next state: each state
+//! has a number, every call keeps the number of its own state, and the end of a call from an
+//! earlier state changes nothing. A call whose caller has left is neither a success nor a failure;
+//! if it was one of the few that may try, another one may.
 //!
-//! The pattern is from Michael Nygard, *Release It!* (2007), "Circuit Breaker". The counts and the numbered states follow
-//! `sony/gobreaker`, which Dapr uses.
+//! The pattern is from Michael Nygard, *Release It!* (2007), "Circuit Breaker". The counts and the
+//! numbered states follow `sony/gobreaker`, which Dapr uses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +22,8 @@ use callboard_util::Instant;
 /// The settings of a circuit breaker, from its policy.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BreakerSettings {
-    /// How many calls may try at a time after a pause, and must succeed before the breaker closes; at least one.
+    /// How many calls may try at a time after a pause, and must succeed before the breaker closes;
+    /// at least one.
     pub tries: u32,
     /// The counts are set to zero after this time; zero: never.
     pub interval: Duration,
@@ -32,7 +35,12 @@ pub struct BreakerSettings {
 
 impl Default for BreakerSettings {
     fn default() -> Self {
-        Self { tries: 1, interval: Duration::ZERO, pause: Duration::from_secs(60), trip: TripCondition::default() }
+        Self {
+            tries: 1,
+            interval: Duration::ZERO,
+            pause: Duration::from_secs(60),
+            trip: TripCondition::default(),
+        }
     }
 }
 
@@ -45,13 +53,21 @@ pub struct TripCondition {
 
 impl TripCondition {
     /// `text` is an expression in CEL, and `predicate` calculates it from the counts alone.
-    pub fn new(text: &str, predicate: impl Fn(&BreakerCounts) -> bool + Send + Sync + 'static) -> Self {
-        Self { text: text.into(), predicate: Arc::new(predicate) }
+    pub fn new(
+        text: &str,
+        predicate: impl Fn(&BreakerCounts) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            text: text.into(),
+            predicate: Arc::new(predicate),
+        }
     }
 
     /// `consecutiveFailures >= count`
     pub fn consecutive_failures(count: u32) -> Self {
-        Self::new(&format!("consecutiveFailures >= {count}"), move |counts| counts.consecutive_failures >= count)
+        Self::new(&format!("consecutiveFailures >= {count}"), move |counts| {
+            counts.consecutive_failures >= count
+        })
     }
 
     /// Whether the breaker opens.
@@ -62,7 +78,9 @@ impl TripCondition {
 
 impl Default for TripCondition {
     fn default() -> Self {
-        Self::new("consecutiveFailures > 5", |counts| counts.consecutive_failures > 5)
+        Self::new("consecutiveFailures > 5", |counts| {
+            counts.consecutive_failures > 5
+        })
     }
 }
 
@@ -106,7 +124,11 @@ pub enum BreakerState {
 
 impl BreakerState {
     /// In their order, so that `state as usize` is an index.
-    pub const ALL: [BreakerState; 3] = [BreakerState::Closed, BreakerState::HalfOpen, BreakerState::Open];
+    pub const ALL: [BreakerState; 3] = [
+        BreakerState::Closed,
+        BreakerState::HalfOpen,
+        BreakerState::Open,
+    ];
 
     /// The name in metrics and logs, as Dapr writes it.
     pub const fn as_str(self) -> &'static str {
@@ -158,8 +180,12 @@ pub struct CircuitBreaker {
 impl CircuitBreaker {
     /// A closed breaker.
     pub fn new(settings: &BreakerSettings, now: Instant) -> Self {
-        let mut breaker =
-            Self { state: BreakerState::Closed, number: 0, counts: BreakerCounts::default(), until: None };
+        let mut breaker = Self {
+            state: BreakerState::Closed,
+            number: 0,
+            counts: BreakerCounts::default(),
+            until: None,
+        };
         breaker.enter(BreakerState::Closed, settings, now);
         breaker
     }
@@ -172,7 +198,11 @@ impl CircuitBreaker {
     /// The state at `now`. Ends a pause or an interval whose time is over.
     pub fn state(&mut self, settings: &BreakerSettings, now: Instant) -> BreakerState {
         if self.until.is_some_and(|until| now >= until) {
-            let next = if self.state == BreakerState::Open { BreakerState::HalfOpen } else { self.state };
+            let next = if self.state == BreakerState::Open {
+                BreakerState::HalfOpen
+            } else {
+                self.state
+            };
             self.enter(next, settings, now);
         }
         self.state
@@ -183,7 +213,11 @@ impl CircuitBreaker {
     /// # Errors
     ///
     /// The breaker is open, or it is half-open and has admitted all its trials.
-    pub fn admit(&mut self, settings: &BreakerSettings, now: Instant) -> Result<BreakerPass, BreakerRefusal> {
+    pub fn admit(
+        &mut self,
+        settings: &BreakerSettings,
+        now: Instant,
+    ) -> Result<BreakerPass, BreakerRefusal> {
         match self.state(settings, now) {
             BreakerState::Open => return Err(BreakerRefusal::Open),
             BreakerState::HalfOpen if self.counts.requests >= settings.tries.max(1) => {
@@ -196,7 +230,13 @@ impl CircuitBreaker {
     }
 
     /// Counts the end of a call.
-    pub fn ended(&mut self, settings: &BreakerSettings, pass: BreakerPass, end: CallEnd, now: Instant) {
+    pub fn ended(
+        &mut self,
+        settings: &BreakerSettings,
+        pass: BreakerPass,
+        end: CallEnd,
+        now: Instant,
+    ) {
         let state = self.state(settings, now);
         if pass.0 != self.number {
             return;
@@ -208,7 +248,9 @@ impl CircuitBreaker {
                 counts.total_successes = counts.total_successes.saturating_add(1);
                 counts.consecutive_successes = counts.consecutive_successes.saturating_add(1);
                 counts.consecutive_failures = 0;
-                if state == BreakerState::HalfOpen && counts.consecutive_successes >= settings.tries.max(1) {
+                if state == BreakerState::HalfOpen
+                    && counts.consecutive_successes >= settings.tries.max(1)
+                {
                     self.enter(BreakerState::Closed, settings, now);
                 }
             }

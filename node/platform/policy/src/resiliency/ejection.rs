@@ -1,11 +1,13 @@
-//! Outlier ejection: a server that fails gets no calls for a time, while other servers can take them.
+//! Outlier ejection: a server that fails gets no calls for a time, while other servers can take
+//! them.
 //!
-//! A circuit breaker refuses a call. An ejection only changes which server gets it: the load balancer asks each server's
-//! [`OutlierDetector`], and decides itself what happens if all servers are ejected. The rule is that of consecutive
-//! failures in Envoy's manual, "Outlier detection", with a fixed time of ejection.
+//! A circuit breaker refuses a call. An ejection only changes which server gets it: the load
+//! balancer asks each server's [`OutlierDetector`], and decides itself what happens if all servers
+//! are ejected. The rule is that of consecutive failures in Envoy's manual, "Outlier detection",
+//! with a fixed time of ejection.
 //!
-//! A detector consists of atomics, so that calls share it without a lock. If two calls end at the same moment, either
-//! of them may count as the later one.
+//! A detector consists of atomics, so that calls share it without a lock. If two calls end at the
+//! same moment, either of them may count as the later one.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,14 +21,19 @@ pub struct EjectionPolicy {
     pub max_failures: u32,
     /// How long an ejection lasts. [`Duration::MAX`]: until [`OutlierDetector::readmit`].
     pub duration: Duration,
-    /// Whether the failures still count after the ejection. If so, one more failure ejects the server again.
+    /// Whether the failures still count after the ejection. If so, one more failure ejects the
+    /// server again.
     pub keeps_failures: bool,
 }
 
-/// For the callees of a node: other nodes, instances of services, and subscribers. Only a good answer ends a row of
-/// failures, so a callee that fails again after its ejection is ejected at once.
-pub const CALLEE_EJECTION: EjectionPolicy =
-    EjectionPolicy { max_failures: 3, duration: Duration::from_secs(5), keeps_failures: true };
+/// For the callees of a node: other nodes, instances of services, and subscribers. Only a good
+/// answer ends a row of failures, so a callee that fails again after its ejection is ejected at
+/// once.
+pub const CALLEE_EJECTION: EjectionPolicy = EjectionPolicy {
+    max_failures: 3,
+    duration: Duration::from_secs(5),
+    keeps_failures: true,
+};
 
 /// The recent failures of one server, and whether it is ejected.
 #[derive(Debug, Default)]
@@ -38,8 +45,8 @@ pub struct OutlierDetector {
 }
 
 impl OutlierDetector {
-    /// Whether calls should avoid the server. `now` is not called for a server that was never ejected, which saves
-    /// most calls a reading of the clock.
+    /// Whether calls should avoid the server. `now` is not called for a server that was never
+    /// ejected, which saves most calls a reading of the clock.
     pub fn is_ejected(&self, now: impl FnOnce() -> Instant) -> bool {
         let until = self.until.load(Ordering::Relaxed);
         until != 0 && now() < Instant(until)
@@ -57,7 +64,10 @@ impl OutlierDetector {
 
     /// Counts a failure, and ejects the server if the policy allows no more.
     pub fn failed(&self, policy: &EjectionPolicy, now: Instant) {
-        let failures = self.failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let failures = self
+            .failures
+            .fetch_add(1, Ordering::Relaxed)
+            .saturating_add(1);
         if policy.max_failures > 0 && failures >= policy.max_failures {
             self.eject(policy, now);
         }
@@ -65,13 +75,15 @@ impl OutlierDetector {
 
     /// Ejects the server at once, for example because it accepts no connection.
     pub fn eject(&self, policy: &EjectionPolicy, now: Instant) {
-        self.until.store(now.saturating_add(policy.duration).0, Ordering::Relaxed);
+        self.until
+            .store(now.saturating_add(policy.duration).0, Ordering::Relaxed);
         if !policy.keeps_failures {
             self.failures.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Ends the ejection and forgets the failures, for example because a health check has succeeded.
+    /// Ends the ejection and forgets the failures, for example because a health check has
+    /// succeeded.
     pub fn readmit(&self) {
         self.failures.store(0, Ordering::Relaxed);
         self.until.store(0, Ordering::Relaxed);
@@ -82,8 +94,11 @@ impl OutlierDetector {
 mod tests {
     use super::*;
 
-    const POLICY: EjectionPolicy =
-        EjectionPolicy { max_failures: 2, duration: Duration::from_micros(10), keeps_failures: false };
+    const POLICY: EjectionPolicy = EjectionPolicy {
+        max_failures: 2,
+        duration: Duration::from_micros(10),
+        keeps_failures: false,
+    };
 
     #[test]
     fn only_failures_in_a_row_eject_a_server_and_only_for_a_time() {
@@ -94,13 +109,22 @@ mod tests {
         assert!(!server.is_ejected(|| Instant(0)));
         server.failed(&POLICY, Instant(0));
         server.succeeded();
-        assert_eq!([9, 10].map(|now| server.is_ejected(|| Instant(now))), [true, false]);
+        assert_eq!(
+            [9, 10].map(|now| server.is_ejected(|| Instant(now))),
+            [true, false]
+        );
     }
 
     #[test]
     fn one_failure_after_an_ejection_ejects_again_only_if_the_policy_keeps_failures() {
         for keeps_failures in [false, true] {
-            let (server, policy) = (OutlierDetector::default(), EjectionPolicy { keeps_failures, ..POLICY });
+            let (server, policy) = (
+                OutlierDetector::default(),
+                EjectionPolicy {
+                    keeps_failures,
+                    ..POLICY
+                },
+            );
             for now in [0, 0, 20] {
                 server.failed(&policy, Instant(now));
             }
@@ -111,7 +135,13 @@ mod tests {
     #[test]
     fn an_ejection_without_an_end_lasts_until_the_server_is_readmitted() {
         let server = OutlierDetector::default();
-        server.eject(&EjectionPolicy { duration: Duration::MAX, ..POLICY }, Instant(5));
+        server.eject(
+            &EjectionPolicy {
+                duration: Duration::MAX,
+                ..POLICY
+            },
+            Instant(5),
+        );
         assert!(server.is_ejected(|| Instant(u64::MAX - 1)));
         server.readmit();
         assert!(!server.is_ejected(|| Instant(5)));

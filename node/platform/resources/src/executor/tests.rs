@@ -13,7 +13,11 @@ struct Script {
 
 impl Script {
     fn new(codes: &[u16]) -> Self {
-        Self { codes: codes.to_vec(), made: 0, is_whole: true }
+        Self {
+            codes: codes.to_vec(),
+            made: 0,
+            is_whole: true,
+        }
     }
 }
 
@@ -51,9 +55,11 @@ fn executors(target: serde_json::Value) -> PolicyExecutors {
         },
         "targets": {"apps": {"shop": target}}
     });
-    PolicyExecutors::new(ResiliencyPolicies::of([
-        &crate::resiliency::read("r", serde_json::from_value(spec).unwrap()).unwrap()
-    ]))
+    PolicyExecutors::new(ResiliencyPolicies::of([&crate::resiliency::read(
+        "r",
+        serde_json::from_value(spec).unwrap(),
+    )
+    .unwrap()]))
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,10 +74,20 @@ async fn a_call_is_retried_until_it_succeeds_or_the_policy_allows_no_more() {
         (&[403, 200], 403, 1),
     ] {
         let mut call = Script::new(codes);
-        assert_eq!((executor.run("", &mut call).await, call.made), (Ok(answer), made), "{codes:?}");
+        assert_eq!(
+            (executor.run("", &mut call).await, call.made),
+            (Ok(answer), made),
+            "{codes:?}"
+        );
     }
-    let mut streaming = Script { is_whole: false, ..Script::new(&[500, 200]) };
-    assert_eq!((executor.run("", &mut streaming).await, streaming.made), (Ok(500), 1));
+    let mut streaming = Script {
+        is_whole: false,
+        ..Script::new(&[500, 200])
+    };
+    assert_eq!(
+        (executor.run("", &mut streaming).await, streaming.made),
+        (Ok(500), 1)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,10 +96,15 @@ async fn an_open_breaker_ends_the_attempts_of_its_part_only() {
     let executor = executors.apps.of("shop").unwrap();
     let mut failing = Script::new(&[500]);
     assert_eq!(executor.run("a", &mut failing).await, Ok(500));
-    assert_eq!((executor.run("a", &mut failing).await, failing.made), (Err(BreakerRefusal::Open), 3));
+    assert_eq!(
+        (executor.run("a", &mut failing).await, failing.made),
+        (Err(BreakerRefusal::Open), 3)
+    );
     assert_eq!(executor.run("b", &mut Script::new(&[200])).await, Ok(200));
     let metrics = executors.metrics(|name| format!("of-{name}"));
-    let text = prometheus::TextEncoder::new().encode_to_string(&metrics).unwrap();
+    let text = prometheus::TextEncoder::new()
+        .encode_to_string(&metrics)
+        .unwrap();
     for (metric, policy, status, value) in [
         ("count", "retry", "", 3),
         ("count", "circuitbreaker", "closed", 2),
@@ -106,6 +127,12 @@ async fn an_attempt_has_a_time_limit() {
     let executors = executors(json!({"timeout": "short"}));
     let executor = executors.apps.of("shop").unwrap();
     assert_eq!(executor.within(async { 7 }).await, Ok(7));
-    let late = executor.within(std::future::pending::<()>()).await.unwrap_err();
-    assert_eq!(late.to_string(), "context deadline exceeded: no answer within 1s");
+    let late = executor
+        .within(std::future::pending::<()>())
+        .await
+        .unwrap_err();
+    assert_eq!(
+        late.to_string(),
+        "context deadline exceeded: no answer within 1s"
+    );
 }

@@ -1,7 +1,8 @@
-//! `middleware.http.bearer`: a request needs a JSON Web Token that the issuer has signed for the audience.
+//! `middleware.http.bearer`: a request needs a JSON Web Token that the issuer has signed for the
+//! audience.
 //!
-//! As in Dapr, clocks may differ by five minutes, and a token without `exp` does not expire. The token stays in the
-//! request.
+//! As in Dapr, clocks may differ by five minutes, and a token without `exp` does not expire. The
+//! token stays in the request.
 //!
 //! Sources: RFC 6750, section 2.1; RFC 7519, section 7.2; and Dapr's reference page "Bearer".
 
@@ -45,7 +46,8 @@ fn never() -> f64 {
     LAST_SECOND
 }
 
-/// The claims are read before the signature is checked, so they must not become a `serde_json::Value`.
+/// The claims are read before the signature is checked, so they must not become a
+/// `serde_json::Value`.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum BearerAudience {
@@ -56,17 +58,31 @@ enum BearerAudience {
 impl BearerCheck {
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let given = |name: &str| settings.get(name).filter(|value| !value.is_empty());
-        let issuer = given("issuer").or(given("issuerURL")).ok_or("metadata property 'issuer' is required")?;
-        let audience = given("audience").or(given("clientID")).ok_or("metadata property 'audience' is required")?;
-        Ok(Self { audience: audience.to_owned(), keys: IssuerKeys::new(issuer, given("jwksURL"))? })
+        let issuer = given("issuer")
+            .or(given("issuerURL"))
+            .ok_or("metadata property 'issuer' is required")?;
+        let audience = given("audience")
+            .or(given("clientID"))
+            .ok_or("metadata property 'audience' is required")?;
+        Ok(Self {
+            audience: audience.to_owned(),
+            keys: IssuerKeys::new(issuer, given("jwksURL"))?,
+        })
     }
 
     /// The error is the status of the answer.
     pub async fn check(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
         let token = token_in(headers).ok_or(StatusCode::UNAUTHORIZED)?;
-        let keys = self.keys.current(token.header.kid.as_deref(), clock::monotonic).await;
+        let keys = self
+            .keys
+            .current(token.header.kid.as_deref(), clock::monotonic)
+            .await;
         let keys = keys.ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
-        if self.accepts(&token, &keys, clock::wall().as_secs()) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
+        if self.accepts(&token, &keys, clock::wall().as_secs()) {
+            Ok(())
+        } else {
+            Err(StatusCode::UNAUTHORIZED)
+        }
     }
 
     /// `now`: in seconds since the Unix epoch.

@@ -6,6 +6,9 @@ pub(crate) struct MiddlewareSettings(pub Vec<(String, String)>);
 
 impl MiddlewareSettings {
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(given, _)| given.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(given, _)| given.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
     }
 }

@@ -1,7 +1,7 @@
 //! The public keys with which an issuer signs its tokens.
 //!
-//! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each [`KeyCache::PAUSE`], even
-//! if they leave early.
+//! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each
+//! [`KeyCache::PAUSE`], even if they leave early.
 //!
 //! Source: OpenID Connect Discovery 1.0, section 4.
 
@@ -31,7 +31,12 @@ const FRESH: Duration = Duration::from_secs(10 * 60);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT: u64 = 1 << 20;
 const MAX_REDIRECTS: usize = 3;
-const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 1, idle_for: KeyCache::PAUSE, head: 64 << 10 };
+const CONNECTION: PoolLimits = PoolLimits {
+    connections: 1,
+    idle: 1,
+    idle_for: KeyCache::PAUSE,
+    head: 64 << 10,
+};
 
 type FetchedKeys = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
 
@@ -45,7 +50,8 @@ pub(super) struct IssuerKeys {
     /// `jwksURL`. `None`: the issuer's discovery document names it.
     url: Option<Uri>,
     cache: KeyCache,
-    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel every fetch.
+    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel
+    /// every fetch.
     running: Mutex<Option<KeyFetch>>,
 }
 
@@ -61,11 +67,20 @@ impl IssuerKeys {
         if url.is_none() {
             discovery_of(issuer)?;
         }
-        Ok(Self { issuer: issuer.to_owned(), url, cache: KeyCache::new(FRESH), running: Mutex::new(None) })
+        Ok(Self {
+            issuer: issuer.to_owned(),
+            url,
+            cache: KeyCache::new(FRESH),
+            running: Mutex::new(None),
+        })
     }
 
     /// The keys for a token with this `kid`. `None`: the issuer has not answered.
-    pub async fn current(&self, id: Option<&str>, now: impl Fn() -> Instant + Copy) -> Option<Arc<[WebKey]>> {
+    pub async fn current(
+        &self,
+        id: Option<&str>,
+        now: impl Fn() -> Instant + Copy,
+    ) -> Option<Arc<[WebKey]>> {
         self.cache.current(id, now, move || self.fetch(now())).await
     }
 
@@ -73,18 +88,26 @@ impl IssuerKeys {
         let mut running = self.running.lock().await;
         // The answer to a fetch that was left long ago may be out of date.
         running.take_if(|fetch| now.saturating_since(fetch.begun) >= TIMEOUT);
-        let start = || KeyFetch { begun: now, keys: Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())) };
+        let start = || KeyFetch {
+            begun: now,
+            keys: Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())),
+        };
         let fetched = running.get_or_insert_with(start).keys.as_mut().await;
         *running = None;
         if let Err(why) = &fetched {
-            tracing::warn!(issuer = self.issuer, "the keys for bearer tokens cannot be fetched: {why}");
+            tracing::warn!(
+                issuer = self.issuer,
+                "the keys for bearer tokens cannot be fetched: {why}"
+            );
         }
         fetched.ok()
     }
 }
 
 async fn fetch_in_time(issuer: String, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
-    tokio::time::timeout(TIMEOUT, fetch_keys(&issuer, url)).await.map_err(|_| "no answer in time".to_owned())?
+    tokio::time::timeout(TIMEOUT, fetch_keys(&issuer, url))
+        .await
+        .map_err(|_| "no answer in time".to_owned())?
 }
 
 async fn fetch_keys(issuer: &str, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
@@ -93,38 +116,63 @@ async fn fetch_keys(issuer: &str, url: Option<Uri>) -> Result<Vec<WebKey>, Strin
         None => {
             let found = document(discovery_of(issuer)?).await?;
             if found["issuer"].as_str() != Some(issuer) {
-                return Err(format!("the discovery document is of the issuer {}", found["issuer"]));
+                return Err(format!(
+                    "the discovery document is of the issuer {}",
+                    found["issuer"]
+                ));
             }
-            url_of(found["jwks_uri"].as_str().ok_or("the discovery document has no jwks_uri")?)?
+            url_of(
+                found["jwks_uri"]
+                    .as_str()
+                    .ok_or("the discovery document has no jwks_uri")?,
+            )?
         }
     };
     key_set(&document(url).await?).ok_or_else(|| "the answer is not a key set".to_owned())
 }
 
 fn discovery_of(issuer: &str) -> Result<Uri, String> {
-    url_of(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
+    url_of(&format!(
+        "{}/.well-known/openid-configuration",
+        issuer.trim_end_matches('/')
+    ))
 }
 
 fn url_of(text: &str) -> Result<Uri, String> {
-    let is_whole = |url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some();
-    text.parse::<Uri>().ok().filter(is_whole).ok_or_else(|| format!("{text:?} is not a URL with http or https"))
+    let is_whole =
+        |url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some();
+    text.parse::<Uri>()
+        .ok()
+        .filter(is_whole)
+        .ok_or_else(|| format!("{text:?} is not a URL with http or https"))
 }
 
 /// Reads a JSON document. A redirect never leads from `https` to `http`.
 async fn document(mut url: Uri) -> Result<Value, String> {
     for _ in 0..=MAX_REDIRECTS {
-        let (head, body) = get(&url).await.map_err(|why| format!("{url}: {why}"))?.into_parts();
+        let (head, body) = get(&url)
+            .await
+            .map_err(|why| format!("{url}: {why}"))?
+            .into_parts();
         if head.status == StatusCode::OK {
-            let bytes = body.collect(MAX_DOCUMENT).await.map_err(|why| format!("{url}: {why}"))?;
+            let bytes = body
+                .collect(MAX_DOCUMENT)
+                .await
+                .map_err(|why| format!("{url}: {why}"))?;
             let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
             return parse_json(&bytes).map_err(|why| format!("{url}: {why}"));
         }
-        let location = head.headers.get(LOCATION).and_then(|value| value.to_str().ok());
+        let location = head
+            .headers
+            .get(LOCATION)
+            .and_then(|value| value.to_str().ok());
         let (Some(location), true) = (location, head.status.is_redirection()) else {
             return Err(format!("{url}: {}", head.status));
         };
         let next = match (url.scheme(), url.authority()) {
-            (Some(scheme), Some(host)) if location.starts_with('/') => url_of(&format!("{scheme}://{host}{location}"))?,
+            (Some(scheme), Some(host)) if location.starts_with('/') => {
+                url_of(&format!("{scheme}://{host}{location}"))?
+            }
             (_, _) => url_of(location)?,
         };
         if is_secure(&url) && !is_secure(&next) {
@@ -143,22 +191,48 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
     let host = url.host().unwrap_or_default();
     let (tls, usual_port) = if is_secure(url) {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
-        (Some(TlsTarget { config: tls::public(), name }), 443)
+        (
+            Some(TlsTarget {
+                config: tls::public(),
+                name,
+            }),
+            443,
+        )
     } else {
         (None, 80)
     };
-    let authority = url.port_u16().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+    let authority = url
+        .port_u16()
+        .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
     let port = url.port_u16().unwrap_or(usual_port);
-    let address = ServerAddress { host: host.to_owned(), port, tls, timeout: TIMEOUT, is_external: true };
+    let address = ServerAddress {
+        host: host.to_owned(),
+        port,
+        tls,
+        timeout: TIMEOUT,
+        is_external: true,
+    };
     let route = ForwardProxies::read(|name| std::env::var(name).ok()).route(address);
-    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let origin = if route.told_proxy().is_some() { format!("http://{authority}") } else { String::new() };
+    let query = url
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
+    let origin = if route.told_proxy().is_some() {
+        format!("http://{authority}")
+    } else {
+        String::new()
+    };
     let mut request = Request::get(format!("{origin}{}{query}", url.path()))
         .header(HOST, authority)
         .header(USER_AGENT, "callboard")
         .body(Body::empty())?;
-    if let Some(credentials) = route.told_proxy().and_then(|proxy| proxy.credentials.clone()) {
-        request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
+    if let Some(credentials) = route
+        .told_proxy()
+        .and_then(|proxy| proxy.credentials.clone())
+    {
+        request
+            .headers_mut()
+            .insert(PROXY_AUTHORIZATION, credentials);
     }
     let pool = Http1Pool::new(route, CONNECTION);
     Ok(pool.send(request, OPEN).await?)
@@ -173,8 +247,15 @@ mod tests {
     #[tokio::test]
     async fn a_slow_fetch_goes_on_after_its_client_has_left() {
         let keys = IssuerKeys::new("http://127.0.0.1:1", None).unwrap();
-        *keys.running.lock().await = Some(KeyFetch { begun: Instant::ZERO, keys: Box::pin(async { Ok(Vec::new()) }) });
-        assert!(keys.fetch(Instant::ZERO.saturating_add(TIMEOUT - Duration::from_secs(1))).await.is_some());
+        *keys.running.lock().await = Some(KeyFetch {
+            begun: Instant::ZERO,
+            keys: Box::pin(async { Ok(Vec::new()) }),
+        });
+        assert!(
+            keys.fetch(Instant::ZERO.saturating_add(TIMEOUT - Duration::from_secs(1)))
+                .await
+                .is_some()
+        );
     }
 
     #[tokio::test]
@@ -182,7 +263,11 @@ mod tests {
         let server = App::plain().await;
         let issuer = format!("http://{}", server.address);
         let discovery = serde_json::json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")});
-        server.answers("/.well-known/openid-configuration", 200, &discovery.to_string());
+        server.answers(
+            "/.well-known/openid-configuration",
+            200,
+            &discovery.to_string(),
+        );
         server.answers("/keys", 200, r#"{"keys": [7, {"kid": "a"}]}"#);
         let keys = IssuerKeys::new(&issuer, None).unwrap();
         let at = |time: Duration| move || Instant::ZERO.saturating_add(time);
@@ -193,13 +278,31 @@ mod tests {
             ("unknown", KeyCache::PAUSE, 2),
             ("a", FRESH * 2, 3),
         ] {
-            let found = keys.current(Some(id), at(time)).await.map(|keys| keys.len());
-            assert_eq!((found, server.count("/keys")), (Some(1), fetches), "{id} after {time:?}");
+            let found = keys
+                .current(Some(id), at(time))
+                .await
+                .map(|keys| keys.len());
+            assert_eq!(
+                (found, server.count("/keys")),
+                (Some(1), fetches),
+                "{id} after {time:?}"
+            );
         }
         let other = IssuerKeys::new(&format!("{issuer}/"), None).unwrap();
-        assert!(other.current(Some("a"), at(Duration::ZERO)).await.is_none(), "the document names another issuer");
+        assert!(
+            other.current(Some("a"), at(Duration::ZERO)).await.is_none(),
+            "the document names another issuer"
+        );
         server.stop().await;
-        assert!(keys.current(Some("a"), at(KeyCache::USABLE)).await.is_some());
-        assert!(keys.current(Some("a"), at(KeyCache::USABLE * 2)).await.is_none());
+        assert!(
+            keys.current(Some("a"), at(KeyCache::USABLE))
+                .await
+                .is_some()
+        );
+        assert!(
+            keys.current(Some("a"), at(KeyCache::USABLE * 2))
+                .await
+                .is_none()
+        );
     }
 }

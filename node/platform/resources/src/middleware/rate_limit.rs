@@ -1,7 +1,8 @@
-//! `middleware.http.ratelimit`: a token bucket for each client and path. A bucket holds the requests of one second.
+//! `middleware.http.ratelimit`: a token bucket for each client and path. A bucket holds the
+//! requests of one second.
 //!
-//! As in Dapr, `X-Forwarded-For` and `X-Real-IP` name the client. So the limit stops an attacker only behind a proxy
-//! that sets these headers.
+//! As in Dapr, `X-Forwarded-For` and `X-Real-IP` name the client. So the limit stops an attacker
+//! only behind a proxy that sets these headers.
 //!
 //! Source: Dapr's reference page "Rate limiting".
 
@@ -20,7 +21,8 @@ use super::component::MiddlewareSettings;
 
 const RATE: &str = "maxRequestsPerSecond";
 const DEFAULT_RATE: f64 = 100.0;
-/// Clients choose their paths. Beyond this number, the bucket that was unused for the longest time is removed.
+/// Clients choose their paths. Beyond this number, the bucket that was unused for the longest time
+/// is removed.
 const MAX_BUCKETS: usize = 16_384;
 
 #[derive(Debug)]
@@ -34,18 +36,32 @@ pub(super) struct ClientRates {
 impl ClientRates {
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let per_second = match (settings.get(RATE), settings.0.first()) {
-            (Some(text), _) => text.trim().parse::<f64>().ok().filter(|rate| rate.is_finite() && *rate > 0.0),
-            (None, Some((other, _))) => return Err(format!("there is no setting {other}: write {RATE}")),
+            (Some(text), _) => text
+                .trim()
+                .parse::<f64>()
+                .ok()
+                .filter(|rate| rate.is_finite() && *rate > 0.0),
+            (None, Some((other, _))) => {
+                return Err(format!("there is no setting {other}: write {RATE}"));
+            }
             (None, None) => Some(DEFAULT_RATE),
         };
-        let per_second = per_second.ok_or_else(|| format!("metadata property {RATE} must be a positive value"))?;
-        Ok(Self { per_second, hasher: RandomState::new(), buckets: Mutex::new(LruCache::unbounded()) })
+        let per_second = per_second
+            .ok_or_else(|| format!("metadata property {RATE} must be a positive value"))?;
+        Ok(Self {
+            per_second,
+            hasher: RandomState::new(),
+            buckets: Mutex::new(LruCache::unbounded()),
+        })
     }
 
-    /// Counts a request, and returns how many more may follow at once. `None`: this one is over the limit.
+    /// Counts a request, and returns how many more may follow at once. `None`: this one is over the
+    /// limit.
     pub fn take(&self, client: &str, path: &str, now: Instant) -> Option<u64> {
         // All spellings of a path share one bucket.
-        let key = self.hasher.hash_one((client, clean(&decode_fully(path)).trim_end_matches('/')));
+        let key = self
+            .hasher
+            .hash_one((client, clean(&decode_fully(path)).trim_end_matches('/')));
         let full = self.per_second.max(1.0).floor();
         let mut buckets = self.buckets.lock();
         if buckets.len() >= MAX_BUCKETS && !buckets.contains(&key) {
@@ -79,12 +95,29 @@ impl ClientRates {
 
 /// The client of a request. All IPv6 addresses of one /64 network are one client.
 pub(super) fn client_of(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
-    let header =
-        |name: &str| headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next().map(str::trim);
-    let named = ["x-forwarded-for", "x-real-ip"].into_iter().filter_map(header).find(|text| !text.is_empty());
-    match named.map_or(peer, |text| text.parse().ok()).map(|address| address.to_canonical()) {
+    let header = |name: &str| {
+        headers
+            .get_all(name)
+            .iter()
+            .next_back()?
+            .to_str()
+            .ok()?
+            .rsplit(',')
+            .next()
+            .map(str::trim)
+    };
+    let named = ["x-forwarded-for", "x-real-ip"]
+        .into_iter()
+        .filter_map(header)
+        .find(|text| !text.is_empty());
+    match named
+        .map_or(peer, |text| text.parse().ok())
+        .map(|address| address.to_canonical())
+    {
         Some(IpAddr::V4(address)) => address.to_string(),
-        Some(IpAddr::V6(address)) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).to_string(),
+        Some(IpAddr::V6(address)) => {
+            Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).to_string()
+        }
         None => named.unwrap_or_default().to_owned(),
     }
 }
@@ -97,10 +130,18 @@ mod tests {
     #[test]
     fn each_client_has_the_requests_of_one_second_for_each_path() {
         let rates = ClientRates::new(&settings(&[("MaxRequestsPerSecond", "2")])).unwrap();
-        let take = |client: &str, path: &str, millis: u64| rates.take(client, path, Instant(millis * 1_000));
-        assert_eq!(["/x", "//x/", "/%78"].map(|path| take("a", path, 0)), [Some(1), Some(0), None]);
+        let take = |client: &str, path: &str, millis: u64| {
+            rates.take(client, path, Instant(millis * 1_000))
+        };
+        assert_eq!(
+            ["/x", "//x/", "/%78"].map(|path| take("a", path, 0)),
+            [Some(1), Some(0), None]
+        );
         assert_eq!([take("b", "/x", 0), take("a", "/y", 0)], [Some(1); 2]);
-        assert_eq!([400, 600, 600, 9_000].map(|millis| take("a", "/x", millis)), [None, Some(0), None, Some(1)]);
+        assert_eq!(
+            [400, 600, 600, 9_000].map(|millis| take("a", "/x", millis)),
+            [None, Some(0), None, Some(1)]
+        );
         for number in 0..=MAX_BUCKETS {
             take("a", &number.to_string(), 9_000);
         }
@@ -109,10 +150,24 @@ mod tests {
 
     #[test]
     fn a_rate_must_be_positive_and_have_its_name() {
-        for setting in [(RATE, "0"), (RATE, "-1"), (RATE, "NaN"), (RATE, ""), ("maxRequestPerSecond", "1")] {
-            assert!(ClientRates::new(&settings(&[setting])).is_err(), "{setting:?}");
+        for setting in [
+            (RATE, "0"),
+            (RATE, "-1"),
+            (RATE, "NaN"),
+            (RATE, ""),
+            ("maxRequestPerSecond", "1"),
+        ] {
+            assert!(
+                ClientRates::new(&settings(&[setting])).is_err(),
+                "{setting:?}"
+            );
         }
-        assert_eq!(ClientRates::new(&settings(&[])).unwrap().take("a", "/", Instant::ZERO), Some(99));
+        assert_eq!(
+            ClientRates::new(&settings(&[]))
+                .unwrap()
+                .take("a", "/", Instant::ZERO),
+            Some(99)
+        );
     }
 
     #[test]
@@ -122,7 +177,10 @@ mod tests {
             ("x-real-ip", "2001:db8::7", "2001:db8::"),
             ("accept", "10.0.0.1", "127.0.0.1"),
         ] {
-            let headers = HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))]);
+            let headers = HeaderMap::from_iter([(
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )]);
             assert_eq!(client_of(&headers, Some([127, 0, 0, 1].into())), client);
         }
     }

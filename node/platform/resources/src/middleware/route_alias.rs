@@ -1,7 +1,8 @@
 //! `middleware.http.routeralias`: replaces the path of a request. Pure code.
 //!
-//! A route may have variables: `{id}` stands for one segment, and `{id:[0-9]+}` for a regular expression. Their values
-//! are added to the query, and never to the path. The first route that fits the decoded path counts.
+//! A route may have variables: `{id}` stands for one segment, and `{id:[0-9]+}` for a regular
+//! expression. Their values are added to the query, and never to the path. The first route that
+//! fits the decoded path counts.
 //!
 //! Source: Dapr's reference page "Router alias http request routing".
 
@@ -11,8 +12,18 @@ use regex::Regex;
 
 use super::component::MiddlewareSettings;
 
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/').remove(b':').remove(b'@').remove(b'=').remove(b',').remove(b'+');
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+const IN_PATH: &AsciiSet = &IN_QUERY
+    .remove(b'/')
+    .remove(b':')
+    .remove(b'@')
+    .remove(b'=')
+    .remove(b',')
+    .remove(b'+');
 
 #[derive(Debug)]
 pub(super) struct RouteAliases(Vec<RouteAlias>);
@@ -30,20 +41,32 @@ impl RouteAliases {
     /// The setting `routes` is a map in JSON or YAML. In the older form, each setting is one route.
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let Some(text) = settings.get("routes").filter(|_| settings.0.len() == 1) else {
-            let aliases = settings.0.iter().map(|(route, target)| RouteAlias::new(route, target));
+            let aliases = settings
+                .0
+                .iter()
+                .map(|(route, target)| RouteAlias::new(route, target));
             return aliases.collect::<Result<_, _>>().map(Self);
         };
-        let routes: serde_yaml_ng::Mapping = serde_yaml_ng::from_str(text)
-            .map_err(|error| format!("failed to decode 'routes' property as JSON or YAML: {error}"))?;
-        let aliases = routes
-            .iter()
-            .map(|(route, target)| RouteAlias::new(route.as_str().unwrap_or(""), target.as_str().unwrap_or("")));
+        let routes: serde_yaml_ng::Mapping = serde_yaml_ng::from_str(text).map_err(|error| {
+            format!("failed to decode 'routes' property as JSON or YAML: {error}")
+        })?;
+        let aliases = routes.iter().map(|(route, target)| {
+            RouteAlias::new(route.as_str().unwrap_or(""), target.as_str().unwrap_or(""))
+        });
         aliases.collect::<Result<_, _>>().map(Self)
     }
 
     pub fn apply(&self, uri: &mut Uri) {
-        let path = percent_decode_str(uri.path()).decode_utf8_lossy().into_owned();
-        let Some(target) = self.0.iter().find_map(|alias| alias.target_of(&path, uri.query())) else { return };
+        let path = percent_decode_str(uri.path())
+            .decode_utf8_lossy()
+            .into_owned();
+        let Some(target) = self
+            .0
+            .iter()
+            .find_map(|alias| alias.target_of(&path, uri.query()))
+        else {
+            return;
+        };
         let mut parts = uri.clone().into_parts();
         // This fails only if the target is too long for a URI. The request then keeps its path.
         let Ok(target) = target.parse() else { return };
@@ -67,26 +90,46 @@ impl RouteAlias {
                 depth += i32::from(letter == '{') - i32::from(letter == '}');
                 depth == 0
             };
-            let end = after.find(closes).ok_or_else(|| wrong("has a brace that is not closed"))?;
-            let (name, form) = after[..end].split_once(':').unwrap_or((&after[..end], "[^/]+"));
-            pattern.push_str(&format!("{}(?P<v{}>{form})", regex::escape(literal), variables.len()));
+            let end = after
+                .find(closes)
+                .ok_or_else(|| wrong("has a brace that is not closed"))?;
+            let (name, form) = after[..end]
+                .split_once(':')
+                .unwrap_or((&after[..end], "[^/]+"));
+            pattern.push_str(&format!(
+                "{}(?P<v{}>{form})",
+                regex::escape(literal),
+                variables.len()
+            ));
             variables.push(utf8_percent_encode(name, IN_QUERY).to_string());
             rest = &after[end + 1..];
         }
         let pattern = Regex::new(&format!("^{pattern}{}$", regex::escape(rest)))
             .map_err(|_| wrong("has a regular expression that is not valid"))?;
-        Ok(Self { pattern, variables, target: utf8_percent_encode(target, IN_PATH).to_string() })
+        Ok(Self {
+            pattern,
+            variables,
+            target: utf8_percent_encode(target, IN_PATH).to_string(),
+        })
     }
 
     /// The path and query that a request gets. `None`: the route does not fit.
     fn target_of(&self, path: &str, query: Option<&str>) -> Option<String> {
         let found = self.pattern.captures(path)?;
-        let mut pairs: Vec<String> = query.filter(|query| !query.is_empty()).map(str::to_owned).into_iter().collect();
+        let mut pairs: Vec<String> = query
+            .filter(|query| !query.is_empty())
+            .map(str::to_owned)
+            .into_iter()
+            .collect();
         for (at, name) in self.variables.iter().enumerate() {
             let value = found.name(&format!("v{at}"))?.as_str();
             pairs.push(format!("{name}={}", utf8_percent_encode(value, IN_QUERY)));
         }
-        Some(if pairs.is_empty() { self.target.clone() } else { format!("{}?{}", self.target, pairs.join("&")) })
+        Some(if pairs.is_empty() {
+            self.target.clone()
+        } else {
+            format!("{}?{}", self.target, pairs.join("&"))
+        })
     }
 }
 
@@ -97,10 +140,18 @@ mod tests {
 
     #[test]
     fn a_path_is_replaced_and_its_variables_go_into_the_query() {
-        let routes = [("/a.b", "/v1.0/one"), ("/cats/{id}/info", "/v1.0/two"), ("/n/{n:[0-9]{2}}", "/a b")];
+        let routes = [
+            ("/a.b", "/v1.0/one"),
+            ("/cats/{id}/info", "/v1.0/two"),
+            ("/n/{n:[0-9]{2}}", "/a b"),
+        ];
         let yaml = routes.map(|(route, target)| format!("{route:?}: {target:?}"));
         let (json, yaml) = (format!("{{{}}}", yaml.join(",")), yaml.join("\n"));
-        for given in [settings(&routes), settings(&[("routes", json.as_str())]), settings(&[("Routes", &*yaml)])] {
+        for given in [
+            settings(&routes),
+            settings(&[("routes", json.as_str())]),
+            settings(&[("Routes", &*yaml)]),
+        ] {
             let aliases = RouteAliases::new(&given).unwrap();
             for (sent, expected) in [
                 ("/a.b?x=1", "/v1.0/one?x=1"),
@@ -120,8 +171,17 @@ mod tests {
 
     #[test]
     fn a_route_with_a_mistake_is_refused() {
-        for setting in [("routes", "[a]"), ("route", "{}"), ("/a", ""), ("/{a", "/b"), ("/{a:(}", "/b")] {
-            assert!(RouteAliases::new(&settings(&[setting])).is_err(), "{setting:?}");
+        for setting in [
+            ("routes", "[a]"),
+            ("route", "{}"),
+            ("/a", ""),
+            ("/{a", "/b"),
+            ("/{a:(}", "/b"),
+        ] {
+            assert!(
+                RouteAliases::new(&settings(&[setting])).is_err(),
+                "{setting:?}"
+            );
         }
     }
 }

@@ -34,19 +34,47 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
     }));
     let resource = resource.unwrap();
     assert_eq!(resource.timeouts["general"], secs(5));
-    assert_eq!([resource.timeouts["millis"], resource.timeouts["text"]], [Duration::from_millis(250); 2]);
     assert_eq!(
-        (resource.retries["plain"].pause, resource.retries["plain"].most),
+        [resource.timeouts["millis"], resource.timeouts["text"]],
+        [Duration::from_millis(250); 2]
+    );
+    assert_eq!(
+        (
+            resource.retries["plain"].pause,
+            resource.retries["plain"].most
+        ),
         (RetryPause::Constant(secs(5)), None)
     );
-    assert_eq!(resource.retries["three"], RetryPolicy::constant(3, Duration::from_millis(10)));
+    assert_eq!(
+        resource.retries["three"],
+        RetryPolicy::constant(3, Duration::from_millis(10))
+    );
     let growing = &resource.retries["growing"];
-    assert_eq!((growing.pause, growing.most), (RetryPause::Exponential { longest: secs(15) }, None));
-    let wanted = [FailureKind::Http(429), FailureKind::Http(500), FailureKind::Grpc(6), FailureKind::Grpc(14)];
-    assert_eq!(wanted.map(|failure| growing.matching.wants(failure)), [true, false, true, false]);
+    assert_eq!(
+        (growing.pause, growing.most),
+        (RetryPause::Exponential { longest: secs(15) }, None)
+    );
+    let wanted = [
+        FailureKind::Http(429),
+        FailureKind::Http(500),
+        FailureKind::Grpc(6),
+        FailureKind::Grpc(14),
+    ];
+    assert_eq!(
+        wanted.map(|failure| growing.matching.wants(failure)),
+        [true, false, true, false]
+    );
     assert_eq!(resource.breakers["plain"], BreakerSettings::default());
     let trip = trip::compile("consecutiveFailures > 8").unwrap();
-    assert_eq!(resource.breakers["own"], BreakerSettings { tries: 2, interval: secs(8), pause: secs(45), trip });
+    assert_eq!(
+        resource.breakers["own"],
+        BreakerSettings {
+            tries: 2,
+            interval: secs(8),
+            pause: secs(45),
+            trip
+        }
+    );
     assert!(read(json!({})).is_ok() && read(json!({"policies": null})).is_ok());
 }
 
@@ -55,14 +83,38 @@ fn an_error_names_the_policy_or_target() {
     let retry = |spec: serde_json::Value| json!({"policies": {"retries": {"r": spec}}});
     let breaker = |spec: serde_json::Value| json!({"policies": {"circuitBreakers": {"b": spec}}});
     for (spec, why) in [
-        (json!({"policies": {"timeouts": {"t": "soon"}}}), "timeout t: "),
-        (json!({"policies": {"timeouts": {"t": "-1s"}}}), "timeout t: "),
-        (retry(json!({"policy": "linear"})), "retry r: policy \"linear\" is neither"),
-        (retry(json!({"maxRetries": "many"})), "retry r: \"many\" is not a whole number"),
-        (retry(json!({"matching": {"httpStatusCodes": 11}})), "retry r: \"11\" is not a code"),
-        (retry(json!({"matching": {"gRPCStatusCodes": 400}})), "retry r: \"400\" is not a code"),
-        (breaker(json!({"trip": "failures"})), "circuit breaker b: trip \"failures\": "),
-        (breaker(json!({"maxRequests": -1})), "circuit breaker b: maxRequests -1"),
+        (
+            json!({"policies": {"timeouts": {"t": "soon"}}}),
+            "timeout t: ",
+        ),
+        (
+            json!({"policies": {"timeouts": {"t": "-1s"}}}),
+            "timeout t: ",
+        ),
+        (
+            retry(json!({"policy": "linear"})),
+            "retry r: policy \"linear\" is neither",
+        ),
+        (
+            retry(json!({"maxRetries": "many"})),
+            "retry r: \"many\" is not a whole number",
+        ),
+        (
+            retry(json!({"matching": {"httpStatusCodes": 11}})),
+            "retry r: \"11\" is not a code",
+        ),
+        (
+            retry(json!({"matching": {"gRPCStatusCodes": 400}})),
+            "retry r: \"400\" is not a code",
+        ),
+        (
+            breaker(json!({"trip": "failures"})),
+            "circuit breaker b: trip \"failures\": ",
+        ),
+        (
+            breaker(json!({"maxRequests": -1})),
+            "circuit breaker b: maxRequests -1",
+        ),
         (
             json!({"targets": {"actors": {"cat": {"circuitBreaker": "b"}}}}),
             "actor type cat: a circuit breaker of actors needs",
@@ -90,28 +142,47 @@ fn a_named_target_has_its_own_policies_and_others_the_default_ones() {
             "actors": {"cat": {"retry": "nowhere", "circuitBreaker": "DefaultCircuitBreakerPolicy", "circuitBreakerScope": "both"}}
         }
     }));
-    let second =
-        read(json!({"policies": {"timeouts": {"short": "2s"}, "retries": {"of-another-file": {"maxRetries": 7}}}}));
+    let second = read(
+        json!({"policies": {"timeouts": {"short": "2s"}, "retries": {"of-another-file": {"maxRetries": 7}}}}),
+    );
     let policies = ResiliencyPolicies::of([&first.unwrap(), &second.unwrap()]);
     let most = |rule: &ResiliencyRule| rule.retry.as_ref().and_then(|retry| retry.most);
     let shop = policies.apps.of("shop").unwrap();
     assert_eq!(
-        (shop.target.as_str(), shop.is_named, shop.timeout, most(shop)),
+        (
+            shop.target.as_str(),
+            shop.is_named,
+            shop.timeout,
+            most(shop)
+        ),
         ("app_shop", true, Some(secs(2)), Some(7))
     );
     let bare = policies.apps.of("bare").unwrap();
-    assert!(bare.is_named && bare.timeout.is_none() && bare.retry.is_none() && bare.breaker.is_none());
+    assert!(
+        bare.is_named && bare.timeout.is_none() && bare.retry.is_none() && bare.breaker.is_none()
+    );
     let other = policies.apps.of("other").unwrap();
     assert_eq!(
-        (other.target.as_str(), other.is_named, other.timeout, most(other)),
+        (
+            other.target.as_str(),
+            other.is_named,
+            other.timeout,
+            most(other)
+        ),
         ("app", false, Some(secs(30)), Some(2))
     );
     assert_eq!(other.breaker, Some(BreakerSettings::default()));
     let cat = policies.actors.of("cat").unwrap();
-    assert_eq!((cat.timeout, most(cat), cat.scope), (None, None, BreakerScope::Id));
+    assert_eq!(
+        (cat.timeout, most(cat), cat.scope),
+        (None, None, BreakerScope::Id)
+    );
     assert!(cat.breaker.is_some());
     let dog = policies.actors.of("dog").unwrap();
-    assert_eq!((dog.timeout, most(dog), dog.scope), (Some(secs(3)), Some(1), BreakerScope::Type));
+    assert_eq!(
+        (dog.timeout, most(dog), dog.scope),
+        (Some(secs(3)), Some(1), BreakerScope::Type)
+    );
     assert_eq!(policies.missing, ["nowhere"]);
 }
 
@@ -128,8 +199,7 @@ fn without_default_policies_other_targets_have_none() {
 #[test]
 fn the_built_in_search_for_an_app_can_be_changed_but_not_below_three_tries() {
     for (most, expected) in [(json!(1), Some(3)), (json!(9), Some(9)), (json!(-1), None)] {
-        let spec =
-            json!({"policies": {"retries": {"DaprBuiltInServiceRetries": {"duration": "10ms", "maxRetries": most}}}});
+        let spec = json!({"policies": {"retries": {"DaprBuiltInServiceRetries": {"duration": "10ms", "maxRetries": most}}}});
         let policies = ResiliencyPolicies::of([&read(spec).unwrap()]);
         assert_eq!(
             (policies.lookup_retry.pause, policies.lookup_retry.most),
@@ -148,9 +218,21 @@ fn a_component_has_its_own_policies_or_the_closest_defaults_in_each_direction() 
         }},
         "targets": {"components": {"bus": {"outbound": {"timeout": "own"}}}}
     }));
-    let ResiliencyPolicies { inbound, outbound, .. } = ResiliencyPolicies::of([&resource.unwrap()]);
+    let ResiliencyPolicies {
+        inbound, outbound, ..
+    } = ResiliencyPolicies::of([&resource.unwrap()]);
     let named = [outbound.of_pubsub("bus"), inbound.of_pubsub("bus")];
-    assert_eq!(named.map(|rule| rule.unwrap().timeout), [Some(secs(1)), None]);
-    let others = [inbound.of_pubsub("other"), inbound.of_binding("other"), outbound.of_pubsub("other")];
-    assert_eq!(others.map(|rule| rule.unwrap().timeout), [2, 3, 4].map(|limit| Some(secs(limit))));
+    assert_eq!(
+        named.map(|rule| rule.unwrap().timeout),
+        [Some(secs(1)), None]
+    );
+    let others = [
+        inbound.of_pubsub("other"),
+        inbound.of_binding("other"),
+        outbound.of_pubsub("other"),
+    ];
+    assert_eq!(
+        others.map(|rule| rule.unwrap().timeout),
+        [2, 3, 4].map(|limit| Some(secs(limit)))
+    );
 }

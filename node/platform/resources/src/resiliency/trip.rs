@@ -1,19 +1,21 @@
 //! The expression that says when a circuit breaker opens.
 //!
-//! It is written in CEL, the Common Expression Language (cel-spec, "Language Definition"). The `cel` crate parses and
-//! runs it, but has no type checker. So this module allows only what such conditions need: the five counts, numbers,
-//! `true` and `false`, arithmetic, comparisons, `&&`, `||`, `!`, `?:`, `double()` and `int()`. Everything else is an error
-//! when the policy is read, and never later. Unlike in CEL, arithmetic may mix whole and real numbers.
+//! It is written in CEL, the Common Expression Language (cel-spec, "Language Definition"). The
+//! `cel` crate parses and runs it, but has no type checker. So this module allows only what such
+//! conditions need: the five counts, numbers, `true` and `false`, arithmetic, comparisons, `&&`,
+//! `||`, `!`, `?:`, `double()` and `int()`. Everything else is an error when the policy is read,
+//! and never later. Unlike in CEL, arithmetic may mix whole and real numbers.
 //!
-//! *Invariants.* An expression has a limited length and depth, and no loop. Its value is true or false, or it has none,
-//! as after a division of whole numbers by zero. Then the breaker does not open.
+//! *Invariants.* An expression has a limited length and depth, and no loop. Its value is true or
+//! false, or it has none, as after a division of whole numbers by zero. Then the breaker does not
+//! open.
 
 use std::sync::{Arc, LazyLock};
 
 use callboard_policy::resiliency::breaker::{BreakerCounts, TripCondition};
 use cel::common::ast::operators::{
-    ADD, CONDITIONAL, DIVIDE, EQUALS, GREATER, GREATER_EQUALS, LESS, LESS_EQUALS, LOGICAL_AND, LOGICAL_NOT, LOGICAL_OR,
-    MODULO, MULTIPLY, NEGATE, NOT_EQUALS, SUBSTRACT,
+    ADD, CONDITIONAL, DIVIDE, EQUALS, GREATER, GREATER_EQUALS, LESS, LESS_EQUALS, LOGICAL_AND,
+    LOGICAL_NOT, LOGICAL_OR, MODULO, MULTIPLY, NEGATE, NOT_EQUALS, SUBSTRACT,
 };
 use cel::common::ast::{CallExpr, Expr, LiteralValue};
 use cel::parser::Parser;
@@ -27,7 +29,8 @@ const MAX_DEPTH: u16 = 32;
 /// The standard functions. They have no state.
 static FUNCTIONS: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 /// A decimal point without a digit after it.
-static BARE_POINT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"([0-9]\.)([^0-9]|$)").expect("a valid pattern"));
+static BARE_POINT: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"([0-9]\.)([^0-9]|$)").expect("a valid pattern"));
 
 type TripCount = fn(&BreakerCounts) -> u32;
 
@@ -36,7 +39,9 @@ const COUNTS: [(&str, TripCount); 5] = [
     ("requests", |counts| counts.requests),
     ("totalSuccesses", |counts| counts.total_successes),
     ("totalFailures", |counts| counts.total_failures),
-    ("consecutiveSuccesses", |counts| counts.consecutive_successes),
+    ("consecutiveSuccesses", |counts| {
+        counts.consecutive_successes
+    }),
     ("consecutiveFailures", |counts| counts.consecutive_failures),
 ];
 
@@ -60,29 +65,47 @@ enum ValueKind {
 ///
 /// # Errors
 ///
-/// The text is too long or too deep, is outside this part of CEL, or its value is not true or false.
+/// The text is too long or too deep, is outside this part of CEL, or its value is not true or
+/// false.
 pub fn compile(text: &str) -> Result<TripCondition, Error> {
-    let failed = |why: String| Error { text: text.chars().take(80).collect(), why };
+    let failed = |why: String| Error {
+        text: text.chars().take(80).collect(),
+        why,
+    };
     if text.len() > MAX_LENGTH {
         return Err(failed(format!("it is longer than {MAX_LENGTH} bytes")));
     }
-    let mut tree = parse(text).or_else(|why| parse(&in_strict_syntax(text)).map_err(|_| failed(why)))?;
+    let mut tree =
+        parse(text).or_else(|why| parse(&in_strict_syntax(text)).map_err(|_| failed(why)))?;
     if check(&mut tree).map_err(failed)? != ValueKind::Truth {
-        return Err(failed("its value is a number, not true or false".to_owned()));
+        return Err(failed(
+            "its value is a number, not true or false".to_owned(),
+        ));
     }
     Ok(TripCondition::new(text, move |counts| holds(&tree, counts)))
 }
 
 fn parse(text: &str) -> Result<IdedExpr, String> {
-    Parser::new().max_recursion_depth(MAX_DEPTH).parse(text).map_err(|found| {
-        let why = found.errors.into_iter().next().map(|first| first.msg).unwrap_or_default();
-        format!("it is not CEL with at most {MAX_DEPTH} levels: {why}")
-    })
+    Parser::new()
+        .max_recursion_depth(MAX_DEPTH)
+        .parse(text)
+        .map_err(|found| {
+            let why = found
+                .errors
+                .into_iter()
+                .next()
+                .map(|first| first.msg)
+                .unwrap_or_default();
+            format!("it is not CEL with at most {MAX_DEPTH} levels: {why}")
+        })
 }
 
 /// Rewrites two forms that the grammar of CEL lacks: `5.`, and `a ? b ? c : d : e`.
 fn in_strict_syntax(text: &str) -> String {
-    BARE_POINT.replace_all(text, "${1}0${2}").replace('?', "?(").replace(':', "):")
+    BARE_POINT
+        .replace_all(text, "${1}0${2}")
+        .replace('?', "?(")
+        .replace(':', "):")
 }
 
 fn holds(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
@@ -91,7 +114,10 @@ fn holds(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
         context.add_variable_from_value(name, Value::Int(count(counts).into()));
     }
     let value = context.resolve(tree);
-    debug_assert!(matches!(value, Ok(Value::Bool(_)) | Err(_)), "{tree:?} was read as a truth");
+    debug_assert!(
+        matches!(value, Ok(Value::Bool(_)) | Err(_)),
+        "{tree:?} was read as a truth"
+    );
     matches!(value, Ok(Value::Bool(true)))
 }
 
@@ -104,7 +130,10 @@ fn check(node: &mut IdedExpr) -> Result<ValueKind, String> {
         Expr::Ident(name) => {
             let known = COUNTS.map(|(name, _)| name);
             if !known.contains(&name.as_str()) {
-                return Err(format!("{name:?} is not known; there are {}", known.join(", ")));
+                return Err(format!(
+                    "{name:?} is not known; there are {}",
+                    known.join(", ")
+                ));
             }
             Ok(ValueKind::Whole)
         }
@@ -123,16 +152,27 @@ fn check(node: &mut IdedExpr) -> Result<ValueKind, String> {
 fn check_call(call: &mut CallExpr) -> Result<ValueKind, String> {
     use ValueKind::{Real, Truth, Whole};
 
-    let kinds = call.args.iter_mut().map(check).collect::<Result<Vec<_>, _>>()?;
+    let kinds = call
+        .args
+        .iter_mut()
+        .map(check)
+        .collect::<Result<Vec<_>, _>>()?;
     let operator = call.func_name.trim_matches('_');
     match (call.func_name.as_str(), kinds.as_slice()) {
-        (LOGICAL_NOT, [Truth]) | (LOGICAL_OR | LOGICAL_AND | EQUALS | NOT_EQUALS, [Truth, Truth]) => Ok(Truth),
+        (LOGICAL_NOT, [Truth])
+        | (LOGICAL_OR | LOGICAL_AND | EQUALS | NOT_EQUALS, [Truth, Truth]) => Ok(Truth),
         (LOGICAL_NOT, _) => Err("! needs true or false, not a number".to_owned()),
-        (LOGICAL_OR | LOGICAL_AND, _) => Err(format!("{operator} needs true or false on both sides")),
+        (LOGICAL_OR | LOGICAL_AND, _) => {
+            Err(format!("{operator} needs true or false on both sides"))
+        }
         (CONDITIONAL, [Truth, one, other]) if one == other => Ok(*one),
-        (CONDITIONAL, [Truth, ..]) => Err("the values before and after : are of two kinds".to_owned()),
+        (CONDITIONAL, [Truth, ..]) => {
+            Err("the values before and after : are of two kinds".to_owned())
+        }
         (CONDITIONAL, _) => Err("there is no condition before ?".to_owned()),
-        (NEGATE | "int" | "double", [Truth]) => Err("a number is needed, not true or false".to_owned()),
+        (NEGATE | "int" | "double", [Truth]) => {
+            Err("a number is needed, not true or false".to_owned())
+        }
         (NEGATE, [kind]) => Ok(*kind),
         ("int", [_]) | (ADD | SUBSTRACT | MULTIPLY | DIVIDE | MODULO, [Whole, Whole]) => Ok(Whole),
         ("double", [_]) => Ok(Real),
@@ -142,11 +182,17 @@ fn check_call(call: &mut CallExpr) -> Result<ValueKind, String> {
         (ADD | SUBSTRACT | MULTIPLY | DIVIDE, _) => {
             if let Some(whole) = kinds.iter().position(|kind| *kind == Whole) {
                 let args = vec![std::mem::take(&mut call.args[whole])];
-                call.args[whole].expr = Expr::Call(CallExpr { func_name: "double".to_owned(), target: None, args });
+                call.args[whole].expr = Expr::Call(CallExpr {
+                    func_name: "double".to_owned(),
+                    target: None,
+                    args,
+                });
             }
             Ok(Real)
         }
-        (_, _) => Err(format!("{operator:?} is not known; the functions are int(x) and double(x)")),
+        (_, _) => Err(format!(
+            "{operator:?} is not known; the functions are int(x) and double(x)"
+        )),
     }
 }
 
@@ -174,17 +220,38 @@ mod tests {
             ("1 + 2 * 3 == 7 && (1 + 2) * 3 == 9", true),
             ("10 - 3 - 2 == 5 && 17 % 5 == 2", true),
             ("!(requests < 5) ? totalSuccesses > 5 : true", false),
-            ("requests != 10 ? false : consecutiveSuccesses == 0 ? true : false", true),
+            (
+                "requests != 10 ? false : consecutiveSuccesses == 0 ? true : false",
+                true,
+            ),
             ("-requests < -9 && int(2.9) == 2", true),
-            ("totalFailures > requests * 0.5 && 0.5 + requests > 10", true),
-            ("requests > 9. ? totalFailures > 5 ? true : false : false", true),
+            (
+                "totalFailures > requests * 0.5 && 0.5 + requests > 10",
+                true,
+            ),
+            (
+                "requests > 9. ? totalFailures > 5 ? true : false : false",
+                true,
+            ),
             ("true == (requests > 1)", true),
         ] {
-            assert_eq!(compile(text).unwrap_or_else(|error| panic!("{error}")).holds(&SEEN), holds, "{text}");
+            assert_eq!(
+                compile(text)
+                    .unwrap_or_else(|error| panic!("{error}"))
+                    .holds(&SEEN),
+                holds,
+                "{text}"
+            );
         }
         let default = TripCondition::default();
-        assert!(!default.holds(&BreakerCounts { consecutive_failures: 5, ..SEEN }));
-        assert!(default.holds(&BreakerCounts { consecutive_failures: 6, ..SEEN }));
+        assert!(!default.holds(&BreakerCounts {
+            consecutive_failures: 5,
+            ..SEEN
+        }));
+        assert!(default.holds(&BreakerCounts {
+            consecutive_failures: 6,
+            ..SEEN
+        }));
     }
 
     #[test]
@@ -220,25 +287,37 @@ mod tests {
     fn a_division_by_zero_does_not_open_the_breaker() {
         let trip = compile("totalFailures / consecutiveSuccesses > 0 || requests > 100").unwrap();
         assert!(!trip.holds(&SEEN));
-        assert!(trip.holds(&BreakerCounts { requests: 101, ..SEEN }));
-        assert!(trip.holds(&BreakerCounts { consecutive_successes: 1, ..SEEN }));
+        assert!(trip.holds(&BreakerCounts {
+            requests: 101,
+            ..SEEN
+        }));
+        assert!(trip.holds(&BreakerCounts {
+            consecutive_successes: 1,
+            ..SEEN
+        }));
     }
 
     #[test]
     fn no_text_makes_it_panic() {
         let words = [
-            "requests", "(", ")", "&&", "||", "!", "-", "?", ":", "1", "0", "2.5", "/", "%", "*", ">", "==", "int", "é",
+            "requests", "(", ")", "&&", "||", "!", "-", "?", ":", "1", "0", "2.5", "/", "%", "*",
+            ">", "==", "int", "é",
         ];
         let mut seed = 1_u64;
         for _ in 0..50_000 {
             let mut text = String::new();
             for _ in 0..7 {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                seed = seed
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1_442_695_040_888_963_407);
                 text.push_str(words[(seed >> 33) as usize % words.len()]);
             }
             if let Ok(trip) = compile(&text) {
                 trip.holds(&BreakerCounts::default());
-                trip.holds(&BreakerCounts { requests: u32::MAX, ..SEEN });
+                trip.holds(&BreakerCounts {
+                    requests: u32::MAX,
+                    ..SEEN
+                });
             }
         }
     }

@@ -29,8 +29,8 @@ pub enum ResourcePart {
     AppPipeline = 64,
 }
 
-/// The current resources, shared by all parts of the node. Asking for a part that no file has costs only one relaxed
-/// load.
+/// The current resources, shared by all parts of the node. Asking for a part that no file has costs
+/// only one relaxed load.
 #[derive(Debug, Default)]
 pub struct LiveResources {
     now: RwLock<Arc<Resources>>,
@@ -68,13 +68,28 @@ impl LiveResources {
         let parts = [
             (ResourcePart::Endpoints, !resources.endpoints.is_empty()),
             (ResourcePart::Resiliency, resources.executors.is_some()),
-            (ResourcePart::AccessControl, configuration.access.is_some() || configuration.has_own_trust_domain()),
+            (
+                ResourcePart::AccessControl,
+                configuration.access.is_some() || configuration.has_own_trust_domain(),
+            ),
             (ResourcePart::Api, configuration.api.is_some()),
-            (ResourcePart::ApiLogging, configuration.telemetry.api_logging != ApiLoggingSpec::default()),
-            (ResourcePart::ApiPipeline, !resources.api_pipeline.is_empty()),
-            (ResourcePart::AppPipeline, !resources.app_pipeline.is_empty()),
+            (
+                ResourcePart::ApiLogging,
+                configuration.telemetry.api_logging != ApiLoggingSpec::default(),
+            ),
+            (
+                ResourcePart::ApiPipeline,
+                !resources.api_pipeline.is_empty(),
+            ),
+            (
+                ResourcePart::AppPipeline,
+                !resources.app_pipeline.is_empty(),
+            ),
         ];
-        let parts = parts.into_iter().filter(|(_, there)| *there).fold(0, |parts, (part, _)| parts | part as u8);
+        let parts = parts
+            .into_iter()
+            .filter(|(_, there)| *there)
+            .fold(0, |parts, (part, _)| parts | part as u8);
         let mut now = self.now.write();
         *now = resources;
         self.parts.store(parts, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Middleware Components, and the pipelines that a Configuration makes of them.
 //!
-//! Dapr skips a handler that it cannot find. A handler may be the only check of a token, so here the resources cannot
-//! be used then, unless `--ignore-middleware` names the handler.
+//! Dapr skips a handler that it cannot find. A handler may be the only check of a token, so here
+//! the resources cannot be used then, unless `--ignore-middleware` names the handler.
 
 use std::sync::Arc;
 
@@ -14,10 +14,13 @@ use crate::{Error, IgnoredResource, ResourceReader};
 
 /// Whether the Component is middleware that a node runs.
 pub(super) fn is_middleware(document: &ResourceDocument) -> bool {
-    document.spec_type().is_some_and(|kind| TYPES.contains(&kind))
+    document
+        .spec_type()
+        .is_some_and(|kind| TYPES.contains(&kind))
 }
 
-/// Reads such a Component. If its settings are the same as `before`, it keeps its counts and its keys.
+/// Reads such a Component. If its settings are the same as `before`, it keeps its counts and its
+/// keys.
 pub(super) fn middleware(
     document: ResourceDocument,
     env: EnvVars,
@@ -49,35 +52,53 @@ impl Resources {
         complaints: &[IgnoredResource],
     ) -> Result<(), Error> {
         let ignored = reader.ignored_middleware;
-        let parts =
-            [("httpPipeline", &self.configuration.api_pipeline), ("appHttpPipeline", &self.configuration.app_pipeline)];
+        let parts = [
+            ("httpPipeline", &self.configuration.api_pipeline),
+            ("appHttpPipeline", &self.configuration.app_pipeline),
+        ];
         let mut made = [HttpPipeline::default(), HttpPipeline::default()];
         for ((part, spec), pipeline) in parts.into_iter().zip(&mut made) {
             for handler in &spec.handlers {
                 let name = &handler.name;
                 if ignored.contains(name) || ignored.contains(&handler.kind) {
-                    self.notes.push(format!("--ignore-middleware: {name} in spec.{part} checks and changes nothing"));
+                    self.notes.push(format!(
+                        "--ignore-middleware: {name} in spec.{part} checks and changes nothing"
+                    ));
                     continue;
                 }
                 let found = match part {
-                    "appHttpPipeline" if reader.app_speaks_grpc => Err("the app speaks gRPC".to_owned()),
+                    "appHttpPipeline" if reader.app_speaks_grpc => {
+                        Err("the app speaks gRPC".to_owned())
+                    }
                     _ => self.middleware_of(handler, complaints),
                 };
                 let found = found.map_err(|why| {
                     let remedy = format!("`--ignore-middleware {name}` starts the node without it");
-                    Error::WithoutEffect(format!("the middleware {name:?} in spec.{part} cannot run: {why}; {remedy}"))
+                    Error::WithoutEffect(format!(
+                        "the middleware {name:?} in spec.{part} cannot run: {why}; {remedy}"
+                    ))
                 })?;
                 pipeline.0.push(found);
             }
         }
-        let is_named = |name: &str| parts.iter().flat_map(|(_, spec)| &spec.handlers).any(|one| one.name == name);
-        let unused = self.middleware.keys().filter(|name| !is_named(name.as_str()));
-        self.notes.extend(unused.map(|name| format!("no pipeline of --config names the middleware {name}")));
+        let is_named = |name: &str| {
+            parts
+                .iter()
+                .flat_map(|(_, spec)| &spec.handlers)
+                .any(|one| one.name == name)
+        };
+        let unused = self
+            .middleware
+            .keys()
+            .filter(|name| !is_named(name.as_str()));
+        self.notes.extend(
+            unused.map(|name| format!("no pipeline of --config names the middleware {name}")),
+        );
         let [api, app] = made;
         if api.asks_for_token() {
             self.notes.push(
-                "spec.httpPipeline does not guard the gRPC API, which asks for no bearer token: set DAPR_API_TOKEN, or \
-                 limit it by spec.api"
+                "spec.httpPipeline does not guard the gRPC API, which asks for no bearer token: \
+                 set DAPR_API_TOKEN, or limit it by spec.api"
                     .to_owned(),
             );
         }
@@ -92,17 +113,27 @@ impl Resources {
     ) -> Result<Arc<HttpMiddleware>, String> {
         let PipelineHandler { name, kind, .. } = handler;
         if !TYPES.iter().any(|known| known.eq_ignore_ascii_case(kind)) {
-            return Err(format!("its type is {kind:?}, and only {} are supported", TYPES.join(", ")));
+            return Err(format!(
+                "its type is {kind:?}, and only {} are supported",
+                TYPES.join(", ")
+            ));
         }
         if let Some(found) = self.middleware.get(name) {
             let fits = found.kind.eq_ignore_ascii_case(kind);
-            return if fits { Ok(found.clone()) } else { Err(format!("its Component has the type {}", found.kind)) };
+            return if fits {
+                Ok(found.clone())
+            } else {
+                Err(format!("its Component has the type {}", found.kind))
+            };
         }
         // A document that cannot be read has no name, so it may be the Component.
         let complaint = |wanted: &str| complaints.iter().find(|complaint| complaint.name == wanted);
         Err(match (complaint(name), complaint("")) {
             (Some(own), _) => format!("its Component is not used: {}", own.summary()),
-            (None, Some(other)) => format!("it has no Component, and {} is broken", other.path.display()),
+            (None, Some(other)) => format!(
+                "it has no Component, and {} is broken",
+                other.path.display()
+            ),
             (None, None) => "no Component of this name and type is meant for this app".to_owned(),
         })
     }

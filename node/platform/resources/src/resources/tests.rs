@@ -12,10 +12,19 @@ const READER: ResourceReader<'static> = ResourceReader {
     app_id: "app",
     namespace: None,
     env,
-    secrets: &SecretsConfig { kubernetes: None, is_kubernetes_mode: false, hides_builtin_store: false, stand_in: None },
+    secrets: &SecretsConfig {
+        kubernetes: None,
+        is_kubernetes_mode: false,
+        hides_builtin_store: false,
+        stand_in: None,
+    },
     app_speaks_grpc: false,
     ignored_middleware: &[],
-    own_files: &OwnFiles { secrets: Vec::new(), settings: Vec::new(), resource_folders: Vec::new() },
+    own_files: &OwnFiles {
+        secrets: Vec::new(),
+        settings: Vec::new(),
+        resource_folders: Vec::new(),
+    },
 };
 
 fn env(name: &str) -> Option<String> {
@@ -28,12 +37,24 @@ fn env(name: &str) -> Option<String> {
     }
 }
 
-fn load_as(app_id: &str, namespace: Option<&str>, files: &[(&str, &str)]) -> Result<Resources, Error> {
+fn load_as(
+    app_id: &str,
+    namespace: Option<&str>,
+    files: &[(&str, &str)],
+) -> Result<Resources, Error> {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
-    Resources::load(&[folder.path().to_owned()], &[], ResourceReader { app_id, namespace, ..READER })
+    Resources::load(
+        &[folder.path().to_owned()],
+        &[],
+        ResourceReader {
+            app_id,
+            namespace,
+            ..READER
+        },
+    )
 }
 
 fn load(text: &str) -> Result<Resources, Error> {
@@ -61,9 +82,19 @@ fn an_endpoint_is_read_with_its_headers() {
     let resources = load(ENDPOINT).unwrap();
     let endpoint = resources.endpoint("github").unwrap();
     assert_eq!(endpoint.base_url, "http://api.github.com");
-    let headers: Vec<_> =
-        endpoint.headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
-    assert_eq!(headers, [("accept", "text/plain"), ("x-number", "7"), ("x-token", "t0k3n")]);
+    let headers: Vec<_> = endpoint
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
+        .collect();
+    assert_eq!(
+        headers,
+        [
+            ("accept", "text/plain"),
+            ("x-number", "7"),
+            ("x-token", "t0k3n")
+        ]
+    );
 }
 
 #[test]
@@ -73,7 +104,11 @@ fn several_documents_and_unknown_kinds_share_a_file() {
     );
     let resources = load(&text).unwrap();
     assert_eq!(resources.endpoints.len(), 1);
-    let resiliencies: Vec<_> = resources.resiliencies.iter().map(|one| (&*one.name, &*one.namespace)).collect();
+    let resiliencies: Vec<_> = resources
+        .resiliencies
+        .iter()
+        .map(|one| (&*one.name, &*one.namespace))
+        .collect();
     assert_eq!(resiliencies, [("r", "n")]);
 }
 
@@ -88,7 +123,13 @@ fn scopes_and_namespaces_select_the_nodes_that_use_a_resource() {
         let resources = load_as("app", namespace, &[("a.yml", &spaced)]).unwrap();
         assert_eq!(resources.endpoints.len(), expected, "{namespace:?}");
     }
-    assert_eq!(load_as("app", Some("n2"), &[("a.yml", ENDPOINT)]).unwrap().endpoints.len(), 1);
+    assert_eq!(
+        load_as("app", Some("n2"), &[("a.yml", ENDPOINT)])
+            .unwrap()
+            .endpoints
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -98,19 +139,28 @@ fn two_resources_with_the_same_kind_and_name_are_an_error() {
 }
 
 fn secret_store(name: &str, kind: &str, settings: &str) -> String {
-    format!("kind: Component\nmetadata:\n  name: {name}\nspec:\n  type: secretstores.{kind}\n  metadata: {settings}\n")
+    format!(
+        "kind: Component\nmetadata:\n  name: {name}\nspec:\n  type: secretstores.{kind}\n  metadata: {settings}\n"
+    )
 }
 
-/// An endpoint with a header that refers to a secret of the store `s`. The store is defined after it.
+/// An endpoint with a header that refers to a secret of the store `s`. The store is defined after
+/// it.
 fn header_of(reference: &str, store: &str) -> Arc<HttpEndpoint> {
     let endpoint = ENDPOINT.replace("value: text/plain", &format!("secretKeyRef: {reference}"));
     let text = format!("{endpoint}auth:\n  secretStore: s\n---\n{store}");
-    load(&text).unwrap().endpoint("github").expect("known, whatever it lacks").clone()
+    load(&text)
+        .unwrap()
+        .endpoint("github")
+        .expect("known, whatever it lacks")
+        .clone()
 }
 
 fn accept(endpoint: &HttpEndpoint) -> Option<&str> {
     let found = endpoint.headers.iter().find(|(name, _)| name == "accept");
-    found.map(|(_, value)| value.to_str().unwrap()).filter(|value| !value.is_empty())
+    found
+        .map(|(_, value)| value.to_str().unwrap())
+        .filter(|value| !value.is_empty())
 }
 
 #[test]
@@ -118,11 +168,16 @@ fn a_secret_of_the_environment_store_is_a_variable() {
     let store = secret_store("s", "local.env", "[]");
     for reference in ["{name: TOKEN}", "{name: TOKEN, key: TOKEN}"] {
         let endpoint = header_of(reference, &store);
-        assert_eq!((accept(&endpoint), endpoint.lacks.as_deref()), (Some("t0k3n"), None), "{reference}");
+        assert_eq!(
+            (accept(&endpoint), endpoint.lacks.as_deref()),
+            (Some("t0k3n"), None),
+            "{reference}"
+        );
     }
     let prefixed = secret_store("s", "local.env", "[{name: Prefix, value: TO}]");
     assert_eq!(accept(&header_of("{name: KEN}", &prefixed)), Some("t0k3n"));
-    // A missing variable, an empty one, another key, and the node's own tokens, also through a prefix.
+    // A missing variable, an empty one, another key, and the node's own tokens, also through a
+    // prefix.
     let dapr = secret_store("s", "local.env", "[{name: prefix, value: DAPR_}]");
     for (reference, store) in [
         ("{name: NONE}", &store),
@@ -135,7 +190,10 @@ fn a_secret_of_the_environment_store_is_a_variable() {
         let endpoint = header_of(reference, store);
         assert_eq!(accept(&endpoint), None, "{reference}");
         let lacks = endpoint.lacks.as_deref().expect(reference);
-        assert!(lacks.starts_with("header \"Accept\": secret ") && !lacks.contains("of the node"), "{lacks}");
+        assert!(
+            lacks.starts_with("header \"Accept\": secret ") && !lacks.contains("of the node"),
+            "{lacks}"
+        );
     }
 }
 
@@ -143,10 +201,19 @@ fn a_secret_of_the_environment_store_is_a_variable() {
 fn a_secret_of_a_file_is_found_by_its_path_in_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("secrets.json");
-    std::fs::write(&path, r#"{"plain": "p", "n": 7, "redis": {"user": "u", "deep": [{"key": "d"}]}, "none": null}"#)
-        .unwrap();
+    std::fs::write(
+        &path,
+        r#"{"plain": "p", "n": 7, "redis": {"user": "u", "deep": [{"key": "d"}]}, "none": null}"#,
+    )
+    .unwrap();
     let path = path.display();
-    let store = |more: &str| secret_store("s", "local.file", &format!("[{{name: secretsFile, value: {path}}}{more}]"));
+    let store = |more: &str| {
+        secret_store(
+            "s",
+            "local.file",
+            &format!("[{{name: secretsFile, value: {path}}}{more}]"),
+        )
+    };
     let separated = store(", {name: nestedSeparator, value: /}");
     let multi = store(", {name: multiValued, value: \"true\"}");
     for (reference, store, expected) in [
@@ -165,7 +232,11 @@ fn a_secret_of_a_file_is_found_by_its_path_in_the_file() {
     ] {
         let endpoint = header_of(reference, store);
         assert_eq!(accept(&endpoint), expected, "{reference} of {store}");
-        assert_eq!(endpoint.lacks.is_none(), expected.is_some(), "{reference} of {store}");
+        assert_eq!(
+            endpoint.lacks.is_none(),
+            expected.is_some(),
+            "{reference} of {store}"
+        );
     }
 }
 
@@ -180,39 +251,90 @@ fn the_builtin_secret_store_can_be_closed_to_the_app_and_still_serves_resources(
         (false, "", denial, false),
     ] {
         let stand_in = Some(SecretsStandIn::File("secrets.json".into()));
-        let config = SecretsConfig { hides_builtin_store, stand_in, ..SecretsConfig::default() };
+        let config = SecretsConfig {
+            hides_builtin_store,
+            stand_in,
+            ..SecretsConfig::default()
+        };
         let files = ResourceFiles {
             resources: vec![("store.yaml".into(), resource.to_owned())],
             configurations: vec![("config.yaml".into(), configuration.to_owned())],
             ..ResourceFiles::default()
         };
-        let reader = ResourceReader { secrets: &config, ..READER };
-        let (read, _) = Resources::of(files, reader, &|_| Ok(r#"{"db": {"key": "tea"}}"#.to_owned()), None).unwrap();
-        assert_eq!(read.secrets.names().any(|(name, _)| name == "kubernetes"), is_open, "{resource}{configuration}");
-        let reference: document::SecretKeyRef = serde_yaml_ng::from_str("{name: db, key: key}").unwrap();
-        assert_eq!(read.secrets.find(None, &reference, |_| None).unwrap(), "tea");
+        let reader = ResourceReader {
+            secrets: &config,
+            ..READER
+        };
+        let (read, _) = Resources::of(
+            files,
+            reader,
+            &|_| Ok(r#"{"db": {"key": "tea"}}"#.to_owned()),
+            None,
+        )
+        .unwrap();
+        assert_eq!(
+            read.secrets.names().any(|(name, _)| name == "kubernetes"),
+            is_open,
+            "{resource}{configuration}"
+        );
+        let reference: document::SecretKeyRef =
+            serde_yaml_ng::from_str("{name: db, key: key}").unwrap();
+        assert_eq!(
+            read.secrets.find(None, &reference, |_| None).unwrap(),
+            "tea"
+        );
     }
 }
 
 /// Each file of secrets has the text `secrets`.
-fn with_stand_in(stand_in: SecretsStandIn, resource: &str, secrets: &str) -> (Resources, Vec<IgnoredResource>) {
-    let config = SecretsConfig { stand_in: Some(stand_in), ..SecretsConfig::default() };
-    let files = ResourceFiles { resources: vec![("a.yaml".into(), resource.to_owned())], ..ResourceFiles::default() };
-    Resources::of(files, ResourceReader { secrets: &config, ..READER }, &|_| Ok(secrets.to_owned()), None).unwrap()
+fn with_stand_in(
+    stand_in: SecretsStandIn,
+    resource: &str,
+    secrets: &str,
+) -> (Resources, Vec<IgnoredResource>) {
+    let config = SecretsConfig {
+        stand_in: Some(stand_in),
+        ..SecretsConfig::default()
+    };
+    let files = ResourceFiles {
+        resources: vec![("a.yaml".into(), resource.to_owned())],
+        ..ResourceFiles::default()
+    };
+    Resources::of(
+        files,
+        ResourceReader {
+            secrets: &config,
+            ..READER
+        },
+        &|_| Ok(secrets.to_owned()),
+        None,
+    )
+    .unwrap()
 }
 
 #[test]
 fn a_stand_in_gives_no_secret_that_a_local_store_denies() {
     let rules: secrets::SecretRules =
-        serde_yaml_ng::from_str("scopes: [{storeName: s, deniedSecrets: [KEY, 'db:key']}]").unwrap();
+        serde_yaml_ng::from_str("scopes: [{storeName: s, deniedSecrets: [KEY, 'db:key']}]")
+            .unwrap();
     let variables = secret_store("s", "local.env", "[{name: prefix, value: MY_}]");
     let file = secret_store("s", "local.file", "[{name: secretsFile, value: ./s.json}]");
     for (stand_in, store, denied, open) in [
-        (SecretsStandIn::Env { prefix: String::new() }, variables, "MY_KEY", "KEY"),
+        (
+            SecretsStandIn::Env {
+                prefix: String::new(),
+            },
+            variables,
+            "MY_KEY",
+            "KEY",
+        ),
         (SecretsStandIn::File("s.json".into()), file, "db", "mail"),
     ] {
         let (read, _) = with_stand_in(stand_in, &store, r#"{"db": {"key": "tea"}, "mail": "tea"}"#);
-        assert!(!read.secrets.allow(&rules, "kubernetes", denied), "{denied}");
+        assert!(
+            !read.secrets.allow(&rules, "kubernetes", denied),
+            "{denied}"
+        );
         assert!(read.secrets.allow(&rules, "kubernetes", open), "{open}");
     }
 }
@@ -220,49 +342,105 @@ fn a_stand_in_gives_no_secret_that_a_local_store_denies() {
 #[test]
 fn the_error_of_a_file_of_secrets_quotes_no_value() {
     let (_, complaints) = with_stand_in(SecretsStandIn::File("s.json".into()), "", r#""hunter2""#);
-    assert_eq!(complaints[0].summary(), "kubernetes (--secrets-from: s.json: expected a JSON object)");
+    assert_eq!(
+        complaints[0].summary(),
+        "kubernetes (--secrets-from: s.json: expected a JSON object)"
+    );
 }
 
 #[test]
 fn an_unused_component_names_its_missing_secret_and_the_stand_in() {
     let vault = secret_store("s", "hashicorp.vault", "[]");
-    for (kind, setting) in
-        [("bindings.http", "url"), ("state.redis", "primaryEncryptionKey"), ("pubsub.redis", "consumerID")]
-    {
-        let spec = format!("{{type: {kind}, metadata: [{{name: {setting}, secretKeyRef: {{name: db}}}}]}}");
-        let user = format!("kind: Component\nmetadata: {{name: c}}\nauth: {{secretStore: s}}\nspec: {spec}\n");
+    for (kind, setting) in [
+        ("bindings.http", "url"),
+        ("state.redis", "primaryEncryptionKey"),
+        ("pubsub.redis", "consumerID"),
+    ] {
+        let spec = format!(
+            "{{type: {kind}, metadata: [{{name: {setting}, secretKeyRef: {{name: db}}}}]}}"
+        );
+        let user = format!(
+            "kind: Component\nmetadata: {{name: c}}\nauth: {{secretStore: s}}\nspec: {spec}\n"
+        );
         let unused = load(&format!("{vault}---\n{user}")).unwrap().unused;
-        assert!(unused[1].reason.starts_with(r#"the secret "db" cannot be read from the store "s""#), "{unused:?}");
-        assert!(unused.iter().all(|one| one.reason.contains("--secrets-from")), "{unused:?}");
+        assert!(
+            unused[1]
+                .reason
+                .starts_with(r#"the secret "db" cannot be read from the store "s""#),
+            "{unused:?}"
+        );
+        assert!(
+            unused
+                .iter()
+                .all(|one| one.reason.contains("--secrets-from")),
+            "{unused:?}"
+        );
     }
 }
 
 #[test]
 fn an_endpoint_whose_secret_store_cannot_be_used_says_why() {
     for (store, why) in [
-        (secret_store("other", "local.env", "[]"), "there is no secret store \"s\""),
-        (secret_store("s", "hashicorp.vault", "[]"), "secretstores.hashicorp.vault are not supported"),
-        (secret_store("s", "local.file", "[]"), "secretsFile is missing"),
-        (secret_store("s", "local.file", "[{name: secretsFile, value: /does/not/exist}]"), "read /does/not/exist"),
-        (secret_store("s", "local.file", "[{name: secretsFile, secretKeyRef: {name: x}}]"), "is not supported here"),
+        (
+            secret_store("other", "local.env", "[]"),
+            "there is no secret store \"s\"",
+        ),
+        (
+            secret_store("s", "hashicorp.vault", "[]"),
+            "secretstores.hashicorp.vault are not supported",
+        ),
+        (
+            secret_store("s", "local.file", "[]"),
+            "secretsFile is missing",
+        ),
+        (
+            secret_store(
+                "s",
+                "local.file",
+                "[{name: secretsFile, value: /does/not/exist}]",
+            ),
+            "read /does/not/exist",
+        ),
+        (
+            secret_store(
+                "s",
+                "local.file",
+                "[{name: secretsFile, secretKeyRef: {name: x}}]",
+            ),
+            "is not supported here",
+        ),
     ] {
         let lacks = header_of("{name: TOKEN}", &store).lacks.clone().expect(why);
         assert!(lacks.contains(why), "{lacks}");
     }
     let text = ENDPOINT.replace("value: text/plain", "secretKeyRef: {name: TOKEN}");
     let lacks = load(&text).unwrap().endpoints[0].lacks.clone();
-    assert!(lacks.expect("no store").contains("names no auth.secretStore"));
+    assert!(
+        lacks
+            .expect("no store")
+            .contains("names no auth.secretStore")
+    );
 }
 
 #[test]
 fn tls_settings_may_refer_to_secrets_and_are_not_used_if_one_is_missing() {
     let reference = "  clientTLS:\n    rootCA:\n      secretKeyRef: {name: TOKEN}\n    privateKey:\n      value: k\nauth: {secretStore: s}\n---\n";
-    let text = format!("{ENDPOINT}{reference}{}", secret_store("s", "local.env", "[]"));
-    assert_eq!(load(&text).unwrap().endpoints.len(), 0, "t0k3n is not a certificate");
+    let text = format!(
+        "{ENDPOINT}{reference}{}",
+        secret_store("s", "local.env", "[]")
+    );
+    assert_eq!(
+        load(&text).unwrap().endpoints.len(),
+        0,
+        "t0k3n is not a certificate"
+    );
     let text = text.replace("name: TOKEN}", "name: NONE}");
     let endpoint = load(&text).unwrap().endpoints[0].clone();
     assert!(
-        endpoint.lacks.as_deref().is_some_and(|lacks| lacks.starts_with("clientTLS.rootCA: secret ")),
+        endpoint
+            .lacks
+            .as_deref()
+            .is_some_and(|lacks| lacks.starts_with("clientTLS.rootCA: secret ")),
         "{endpoint:?}"
     );
 }
@@ -291,20 +469,35 @@ fn store(name: &str, settings: &str) -> String {
 #[test]
 fn each_state_store_is_the_built_in_one_except_a_second_one_for_actors() {
     let text = [
-        store("plain", "{name: redisHost, value: 'localhost:6379'}, {name: actorStateStore, value: other}"),
+        store(
+            "plain",
+            "{name: redisHost, value: 'localhost:6379'}, {name: actorStateStore, value: other}",
+        ),
         store("first", "{name: ActorStateStore, value: true}"),
         store("second", "{name: actorStateStore, value: 'true'}"),
     ]
     .join("---\n");
     let stores = load(&text).unwrap().stores;
-    let known: Vec<_> = stores.iter().map(|store| (store.name.as_str(), store.is_of_actors)).collect();
+    let known: Vec<_> = stores
+        .iter()
+        .map(|store| (store.name.as_str(), store.is_of_actors))
+        .collect();
     assert_eq!(known, [("plain", false), ("first", true)]);
-    assert_eq!((stores[0].kind.as_str(), stores[0].version.as_str()), ("state.redis", "v1"));
+    assert_eq!(
+        (stores[0].kind.as_str(), stores[0].version.as_str()),
+        ("state.redis", "v1")
+    );
 }
 
 #[test]
 fn there_is_a_default_store_if_no_file_defines_one_for_any_app() {
-    let names = |resources: Resources| resources.stores.into_iter().map(|store| store.name.clone()).collect::<Vec<_>>();
+    let names = |resources: Resources| {
+        resources
+            .stores
+            .into_iter()
+            .map(|store| store.name.clone())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(names(load(ENDPOINT).unwrap()), ["statestore"]);
     assert_eq!(names(load(&store("orders", "")).unwrap()), ["orders"]);
     let of_others = format!("{}scopes: [other]\n", store("orders", ""));
@@ -324,9 +517,16 @@ fn the_prefix_of_keys_follows_the_strategy_of_the_store() {
         ("Shared", None, Some("Shared")),
         ("a||b", None, None),
     ] {
-        let text = store("orders", &format!("{{name: keyPrefix, value: '{strategy}'}}"));
+        let text = store(
+            "orders",
+            &format!("{{name: keyPrefix, value: '{strategy}'}}"),
+        );
         let resources = load_as("app", namespace, &[("a.yaml", &text)]).unwrap();
-        assert_eq!(resources.store("orders").map(|store| store.prefix.as_str()), expected, "{strategy:?}");
+        assert_eq!(
+            resources.store("orders").map(|store| store.prefix.as_str()),
+            expected,
+            "{strategy:?}"
+        );
     }
 }
 
@@ -334,21 +534,47 @@ fn the_prefix_of_keys_follows_the_strategy_of_the_store() {
 fn a_store_whose_encryption_key_is_missing_is_not_used() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("secrets.json");
-    std::fs::write(&path, format!(r#"{{"good": "{}", "bad": "secret"}}"#, "0f".repeat(16))).unwrap();
-    let secrets = secret_store("s", "local.file", &format!("[{{name: secretsFile, value: {}}}]", path.display()));
+    std::fs::write(
+        &path,
+        format!(r#"{{"good": "{}", "bad": "secret"}}"#, "0f".repeat(16)),
+    )
+    .unwrap();
+    let secrets = secret_store(
+        "s",
+        "local.file",
+        &format!("[{{name: secretsFile, value: {}}}]", path.display()),
+    );
     for (key, good) in [("good", true), ("bad", false), ("none", false)] {
-        let store = store("orders", &format!("{{name: primaryEncryptionKey, secretKeyRef: {{name: {key}}}}}"));
+        let store = store(
+            "orders",
+            &format!("{{name: primaryEncryptionKey, secretKeyRef: {{name: {key}}}}}"),
+        );
         let resources = load(&format!("{store}auth: {{secretStore: s}}\n---\n{secrets}")).unwrap();
-        assert_eq!(resources.store("orders").map(|store| store.encryption.is_some()), good.then_some(true), "{key}");
+        assert_eq!(
+            resources
+                .store("orders")
+                .map(|store| store.encryption.is_some()),
+            good.then_some(true),
+            "{key}"
+        );
     }
-    let second = store("orders", &format!("{{name: secondaryEncryptionKey, value: '{}'}}", "0f".repeat(16)));
+    let second = store(
+        "orders",
+        &format!(
+            "{{name: secondaryEncryptionKey, value: '{}'}}",
+            "0f".repeat(16)
+        ),
+    );
     assert!(load(&second).unwrap().stores.is_empty());
 }
 
 #[test]
 fn a_missing_folder_is_an_error() {
     let reader = READER;
-    assert!(matches!(Resources::load(&["/does/not/exist".into()], &[], reader), Err(Error::Read { .. })));
+    assert!(matches!(
+        Resources::load(&["/does/not/exist".into()], &[], reader),
+        Err(Error::Read { .. })
+    ));
 }
 
 #[test]
@@ -363,15 +589,31 @@ fn the_last_configuration_with_features_decides_and_variables_are_expanded() {
         "1.yaml",
         "kind: Configuration\nmetadata: {name: a}\nspec:\n  features:\n  - {name: A, enabled: true}\n  - {name: ${FEATURE}, enabled: true}\n  - {name: B, enabled: false}\n",
     );
-    let silent = write("2.yaml", "kind: Configuration\nmetadata: {name: b}\nspec:\n  tracing: {samplingRate: \"1\"}\n");
-    let last =
-        write("3.yaml", "kind: Configuration\nmetadata: {name: c}\nspec:\n  features: [{name: C, enabled: true}]\n");
+    let silent = write(
+        "2.yaml",
+        "kind: Configuration\nmetadata: {name: b}\nspec:\n  tracing: {samplingRate: \"1\"}\n",
+    );
+    let last = write(
+        "3.yaml",
+        "kind: Configuration\nmetadata: {name: c}\nspec:\n  features: [{name: C, enabled: true}]\n",
+    );
     let reader = READER;
-    let features = |paths: &[PathBuf]| Resources::load(&[], paths, reader).unwrap().configuration.features;
-    assert_eq!(features(&[first.clone(), silent.clone()]), ["A", "Expanded"]);
+    let features = |paths: &[PathBuf]| {
+        Resources::load(&[], paths, reader)
+            .unwrap()
+            .configuration
+            .features
+    };
+    assert_eq!(
+        features(&[first.clone(), silent.clone()]),
+        ["A", "Expanded"]
+    );
     assert_eq!(features(&[first, silent, last]), ["C"]);
     let broken = write("4.yaml", "kind: [");
-    assert!(matches!(Resources::load(&[], &[broken], reader), Err(Error::Configuration { .. })));
+    assert!(matches!(
+        Resources::load(&[], &[broken], reader),
+        Err(Error::Configuration { .. })
+    ));
 }
 
 const CONFIGURATION: &str = "
@@ -449,24 +691,56 @@ fn meaning(configuration: &str, resources: &str) -> String {
     let files = [folder.path().join("configuration")];
     std::fs::write(&files[0], configuration).unwrap();
     std::fs::write(folder.path().join("a.yaml"), resources).unwrap();
-    let reader = ResourceReader { namespace: Some("n"), ..READER };
+    let reader = ResourceReader {
+        namespace: Some("n"),
+        ..READER
+    };
     let read = Resources::load(&[folder.path().to_owned()], &files, reader).unwrap();
-    assert_eq!((read.stores.len(), read.endpoints.len(), read.resiliencies.len()), (1, 1, 1));
+    assert_eq!(
+        (
+            read.stores.len(),
+            read.endpoints.len(),
+            read.resiliencies.len()
+        ),
+        (1, 1, 1)
+    );
     let policies = read.executors.as_ref().map(|executors| &executors.policies);
     let startup = (metrics(&files, env).unwrap(), tracing(&files, env).unwrap());
-    format!("{:#?}", (&read.configuration, &read.stores, &read.secrets, &read.endpoints, policies, startup))
+    format!(
+        "{:#?}",
+        (
+            &read.configuration,
+            &read.stores,
+            &read.secrets,
+            &read.endpoints,
+            policies,
+            startup
+        )
+    )
 }
 
-/// Dapr reads field names in any case. Otherwise a rule such as `defaultaction: deny` would be lost.
+/// Dapr reads field names in any case. Otherwise a rule such as `defaultaction: deny` would be
+/// lost.
 #[test]
 fn files_mean_the_same_with_all_field_names_in_lower_case() {
     let lower = |text: &str| {
         let words = text.split_inclusive(|c: char| !c.is_ascii_alphabetic());
-        words.map(|word| if word.ends_with(':') { word.to_lowercase() } else { word.to_owned() }).collect::<String>()
+        words
+            .map(|word| {
+                if word.ends_with(':') {
+                    word.to_lowercase()
+                } else {
+                    word.to_owned()
+                }
+            })
+            .collect::<String>()
     };
     let (configuration, resources) = (lower(CONFIGURATION), lower(RESOURCES));
     assert!(configuration.contains("defaultaction: deny") && resources.contains("maxretries: 3"));
-    assert_eq!(meaning(&configuration, &resources), meaning(CONFIGURATION, RESOURCES));
+    assert_eq!(
+        meaning(&configuration, &resources),
+        meaning(CONFIGURATION, RESOURCES)
+    );
 }
 
 /// Go reads a field without a value as if it were not there.
@@ -480,7 +754,12 @@ fn files_mean_the_same_with_a_blank_field_and_without_it() {
         ", namespace: n",
         ", key: TOKEN",
     ] {
-        let read = |instead: &str| meaning(&CONFIGURATION.replace(field, instead), &RESOURCES.replace(field, instead));
+        let read = |instead: &str| {
+            meaning(
+                &CONFIGURATION.replace(field, instead),
+                &RESOURCES.replace(field, instead),
+            )
+        };
         let (name, _) = field.split_once(": ").unwrap();
         assert_eq!(read(&format!("{name}: ")), read(""), "{field}");
     }
@@ -498,74 +777,178 @@ fn a_store_with_a_mistake_in_partition_by_is_not_used() {
         ("{name: partitonBy, value: key}", None),
     ] {
         let resources = load(&store("orders", setting)).ok();
-        assert_eq!(resources.and_then(|all| Some(all.store("orders")?.partition_by)), expected, "{setting}");
+        assert_eq!(
+            resources.and_then(|all| Some(all.store("orders")?.partition_by)),
+            expected,
+            "{setting}"
+        );
     }
 }
 
 #[test]
 fn an_empty_reference_beside_a_value_has_no_effect() {
-    for reference in ["envRef: ''", "envRef: ", "secretKeyRef: {name: '', key: ''}", "secretKeyRef: {name: , key: }"] {
-        let text = store("orders", &format!("{{name: keyPrefix, value: name, {reference}}}"));
+    for reference in [
+        "envRef: ''",
+        "envRef: ",
+        "secretKeyRef: {name: '', key: ''}",
+        "secretKeyRef: {name: , key: }",
+    ] {
+        let text = store(
+            "orders",
+            &format!("{{name: keyPrefix, value: name, {reference}}}"),
+        );
         let resources = load(&text).unwrap();
-        assert_eq!(resources.store("orders").map(|store| store.prefix.as_str()), Some("orders"), "{reference}");
+        assert_eq!(
+            resources.store("orders").map(|store| store.prefix.as_str()),
+            Some("orders"),
+            "{reference}"
+        );
     }
     for empty in ["value: ''", "value: ' '", "envRef: NOT_SET"] {
-        let resources = load(&store("orders", &format!("{{name: ttlInSeconds, {empty}}}"))).unwrap();
-        assert_eq!(resources.store("orders").map(|store| store.time_to_live), Some(None), "{empty}");
+        let resources = load(&store(
+            "orders",
+            &format!("{{name: ttlInSeconds, {empty}}}"),
+        ))
+        .unwrap();
+        assert_eq!(
+            resources.store("orders").map(|store| store.time_to_live),
+            Some(None),
+            "{empty}"
+        );
     }
 }
 
-/// A Configuration file with this text, as the node reads it, and the errors that `--check` finds in it.
+/// A Configuration file with this text, as the node reads it, and the errors that `--check` finds
+/// in it.
 fn configured(text: &str) -> (Configuration, Vec<String>) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
     let files = [file.path().to_owned()];
     let reader = READER;
     let read = Resources::load(&[], &files, reader).unwrap();
-    assert_eq!(trust_domain(&files, env).unwrap().as_deref().unwrap_or("public"), read.configuration.trust_domain);
-    (read.configuration, Resources::check(&[], &files, reader).unwrap().faults)
+    assert_eq!(
+        trust_domain(&files, env)
+            .unwrap()
+            .as_deref()
+            .unwrap_or("public"),
+        read.configuration.trust_domain
+    );
+    (
+        read.configuration,
+        Resources::check(&[], &files, reader).unwrap().faults,
+    )
 }
 
 #[test]
 fn a_configuration_file_needs_neither_a_name_nor_its_kind() {
-    for head in ["", "kind: Configuration\n", "kind: Config\nmetadata: {name: c}\n", "kind:\nmetadata: {name: }\n"] {
-        let (read, faults) =
-            configured(&format!("{head}spec:\n  accessControl: {{trustDomain: here, defaultAction: deny}}\n"));
-        assert_eq!((read.access.is_some(), &*read.trust_domain, faults), (true, "here", Vec::new()), "{head}");
+    for head in [
+        "",
+        "kind: Configuration\n",
+        "kind: Config\nmetadata: {name: c}\n",
+        "kind:\nmetadata: {name: }\n",
+    ] {
+        let (read, faults) = configured(&format!(
+            "{head}spec:\n  accessControl: {{trustDomain: here, defaultAction: deny}}\n"
+        ));
+        assert_eq!(
+            (read.access.is_some(), &*read.trust_domain, faults),
+            (true, "here", Vec::new()),
+            "{head}"
+        );
     }
-    assert_eq!(load(&ENDPOINT.replace("name: github", "name:")).unwrap().endpoints.len(), 0, "others need a name");
+    assert_eq!(
+        load(&ENDPOINT.replace("name: github", "name:"))
+            .unwrap()
+            .endpoints
+            .len(),
+        0,
+        "others need a name"
+    );
 }
 
 #[test]
 fn rules_that_cannot_be_read_deny_everything_that_they_guard() {
-    let state = api::EndpointGroup { name: "state", version: "v1" };
-    let operation = CalledOperation::Http { path: "a", verb: "GET" };
+    let state = api::EndpointGroup {
+        name: "state",
+        version: "v1",
+    };
+    let operation = CalledOperation::Http {
+        path: "a",
+        verb: "GET",
+    };
     for (part, rules) in [
         ("accessControl", "7"),
-        ("accessControl", "{trustDomain: here, defaultAction: allow, policies: [{appId: shop}]}"),
+        (
+            "accessControl",
+            "{trustDomain: here, defaultAction: allow, policies: [{appId: shop}]}",
+        ),
         ("accessControl", "{defaultActon: deny}"),
-        ("api", "{allow: [{name: invoke, version: v1, protocol: http}]}"),
-        ("api", "{allowed: [{name: invoke, version: v1, protocol: https}]}"),
-        ("api", "{denied: [{name: stat, version: v1, protocol: http}]}"),
-        ("api", "{denied: [{name: state, version: v2, protocol: http}]}"),
-        ("secrets", "{scope: [{storeName: vault, defaultAccess: deny}]}"),
-        ("secrets", "{scopes: [{storeName: vault, deniedSecret: [key]}]}"),
+        (
+            "api",
+            "{allow: [{name: invoke, version: v1, protocol: http}]}",
+        ),
+        (
+            "api",
+            "{allowed: [{name: invoke, version: v1, protocol: https}]}",
+        ),
+        (
+            "api",
+            "{denied: [{name: stat, version: v1, protocol: http}]}",
+        ),
+        (
+            "api",
+            "{denied: [{name: state, version: v2, protocol: http}]}",
+        ),
+        (
+            "secrets",
+            "{scope: [{storeName: vault, defaultAccess: deny}]}",
+        ),
+        (
+            "secrets",
+            "{scopes: [{storeName: vault, deniedSecret: [key]}]}",
+        ),
         ("secrets", "{scopes: [{defaultAccess: deny}]}"),
         ("api", "{allowed: state}"),
         ("api", "{denied: [{name: [invoke]}]}"),
-        ("secrets", "{scopes: [{storeName: vault, allowedSecrets: key}]}"),
-        ("secrets", "{scopes: [{storeName: vault, defaultAccess: none}]}"),
-        ("secrets", "{scopes: [{storeName: vault}, {storeName: vault, defaultAccess: deny}]}"),
+        (
+            "secrets",
+            "{scopes: [{storeName: vault, allowedSecrets: key}]}",
+        ),
+        (
+            "secrets",
+            "{scopes: [{storeName: vault, defaultAccess: none}]}",
+        ),
+        (
+            "secrets",
+            "{scopes: [{storeName: vault}, {storeName: vault, defaultAccess: deny}]}",
+        ),
     ] {
-        let (read, faults) = configured(&format!("kind: Configuration\nspec: {{{part}: {rules}}}\n"));
-        let offers = |protocol| read.api.as_ref().is_none_or(|rules| rules.offers(protocol, state));
+        let (read, faults) =
+            configured(&format!("kind: Configuration\nspec: {{{part}: {rules}}}\n"));
+        let offers = |protocol| {
+            read.api
+                .as_ref()
+                .is_none_or(|rules| rules.offers(protocol, state))
+        };
         let allowed = [
-            ("accessControl", read.access.as_ref().is_none_or(|list| list.allows(None, operation))),
-            ("api", offers(api::ApiProtocol::Http) || offers(api::ApiProtocol::Grpc)),
+            (
+                "accessControl",
+                read.access
+                    .as_ref()
+                    .is_none_or(|list| list.allows(None, operation)),
+            ),
+            (
+                "api",
+                offers(api::ApiProtocol::Http) || offers(api::ApiProtocol::Grpc),
+            ),
             ("secrets", read.secrets.allow("vault", "key")),
         ];
         for (guarded, is_allowed) in allowed {
-            assert_eq!(is_allowed, guarded != part, "{guarded} with {part}: {rules}");
+            assert_eq!(
+                is_allowed,
+                guarded != part,
+                "{guarded} with {part}: {rules}"
+            );
         }
         assert!(faults.len() == 1 && faults[0].contains(part), "{faults:?}");
     }
@@ -583,28 +966,61 @@ fn names_that_users_choose_keep_their_capital_letters() {
 #[test]
 fn any_file_may_begin_with_a_byte_order_mark() {
     let folder = tempfile::tempdir().unwrap();
-    let wide = |text: &str, word: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(word).collect::<Vec<_>>();
+    let wide = |text: &str, word: fn(u16) -> [u8; 2]| {
+        text.encode_utf16().flat_map(word).collect::<Vec<_>>()
+    };
     let marked = |text: &str| {
         let text = format!("\u{feff}{text}");
-        [text.clone().into_bytes(), wide(&text, u16::to_le_bytes), wide(&text, u16::to_be_bytes)]
+        [
+            text.clone().into_bytes(),
+            wide(&text, u16::to_le_bytes),
+            wide(&text, u16::to_be_bytes),
+        ]
     };
-    let (secrets, file, configuration) =
-        (folder.path().join("s.json"), folder.path().join("a.yaml"), folder.path().join("c"));
+    let (secrets, file, configuration) = (
+        folder.path().join("s.json"),
+        folder.path().join("a.yaml"),
+        folder.path().join("c"),
+    );
     let text = format!(
         "---\n{}---\nkind: HTTPEndpoint\nmetadata: {{name: e}}\nauth: {{secretStore: s}}\nspec:\n  baseUrl: http://e\n  \
          headers: [{{name: x, secretKeyRef: {{name: key}}}}]\n",
-        secret_store("s", "local.file", &format!("[{{name: secretsFile, value: {}}}]", secrets.display()))
+        secret_store(
+            "s",
+            "local.file",
+            &format!("[{{name: secretsFile, value: {}}}]", secrets.display())
+        )
     );
     let settings = "---\nkind: Configuration\nmetadata: {name: c}\nspec:\n  features: [{name: C, enabled: true}]\n";
-    let bytes = marked(&text).into_iter().zip(marked("{\"key\": \"größer\"}")).zip(marked(settings));
+    let bytes = marked(&text)
+        .into_iter()
+        .zip(marked("{\"key\": \"größer\"}"))
+        .zip(marked(settings));
     for ((resource, secret), settings) in bytes {
-        for (path, bytes) in [(&file, resource), (&secrets, secret), (&configuration, settings)] {
+        for (path, bytes) in [
+            (&file, resource),
+            (&secrets, secret),
+            (&configuration, settings),
+        ] {
             std::fs::write(path, bytes).unwrap();
         }
         let reader = READER;
-        let read = Resources::load(&[folder.path().to_owned()], std::slice::from_ref(&configuration), reader).unwrap();
-        assert_eq!(read.endpoint("e").unwrap().headers[0].1.as_bytes(), "größer".as_bytes());
+        let read = Resources::load(
+            &[folder.path().to_owned()],
+            std::slice::from_ref(&configuration),
+            reader,
+        )
+        .unwrap();
+        assert_eq!(
+            read.endpoint("e").unwrap().headers[0].1.as_bytes(),
+            "größer".as_bytes()
+        );
         assert_eq!(read.configuration.features, ["C"]);
-        assert_eq!(metrics(std::slice::from_ref(&configuration), env).unwrap().enabled, None);
+        assert_eq!(
+            metrics(std::slice::from_ref(&configuration), env)
+                .unwrap()
+                .enabled,
+            None
+        );
     }
 }

@@ -10,13 +10,19 @@ pub(super) fn warnings(stores: &[Arc<StateComponent>]) -> Vec<String> {
     let mut names = BTreeMap::<_, Vec<&str>>::new();
     for store in stores {
         if let Some(server) = &store.server {
-            names.entry((&store.kind, server)).or_default().push(&store.name);
+            names
+                .entry((&store.kind, server))
+                .or_default()
+                .push(&store.name);
         }
     }
     names.retain(|_, names| names.len() > 1);
     let warnings = names.into_iter().map(|((kind, _), names)| {
         let names = names.join(" and ");
-        format!("{names} ({kind}) name the same server, but each name has its own data here: use one name to share it")
+        format!(
+            "{names} ({kind}) name the same server, but each name has its own data here: use \
+             one name to share it"
+        )
     });
     warnings.collect()
 }
@@ -31,11 +37,21 @@ mod tests {
             let spec = format!("{{type: {kind}.redis, metadata: [{{name: redisHost, {host}}}]}}");
             format!("kind: Component\nmetadata: {{name: {name}}}\nspec: {spec}\n---\n")
         };
-        for (kind, host) in [("state", "value: x"), ("lock", "value: x"), ("configuration", "secretKeyRef: {name: x}")]
-        {
-            let files = [component("a", kind, host), component("b", kind, host), component("c", kind, "value: z")];
+        for (kind, host) in [
+            ("state", "value: x"),
+            ("lock", "value: x"),
+            ("configuration", "secretKeyRef: {name: x}"),
+        ] {
+            let files = [
+                component("a", kind, host),
+                component("b", kind, host),
+                component("c", kind, "value: z"),
+            ];
             let notes = read(&files.concat(), None).notes;
-            assert!(notes.len() == 1 && notes[0].starts_with(&format!("a and b ({kind}.redis) name")), "{notes:?}");
+            assert!(
+                notes.len() == 1 && notes[0].starts_with(&format!("a and b ({kind}.redis) name")),
+                "{notes:?}"
+            );
         }
         let files = ["state", "lock"].map(|kind| component(kind, kind, "value: x"));
         assert!(read(&files.concat(), None).notes.is_empty());

@@ -1,7 +1,8 @@
 //! `secretstores.kubernetes`: the Secrets that the pod's service account may read.
 //!
-//! Each request of an app goes to the API server. A Secret that resources refer to is fetched once each time they are
-//! parsed. While the API server is unavailable, such a Secret keeps its former values.
+//! Each request of an app goes to the API server. A Secret that resources refer to is fetched once
+//! each time they are parsed. While the API server is unavailable, such a Secret keeps its former
+//! values.
 //!
 //! Source: `secretstores/kubernetes` in dapr/components-contrib, for the choice of the namespace.
 
@@ -49,31 +50,62 @@ impl PartialEq for KubernetesSecrets {
 impl KubernetesSecrets {
     pub fn new(access: KubernetesAccess, namespace: Option<String>, before: Option<&Self>) -> Self {
         let before = before.filter(|before| before.namespace == namespace);
-        let former = before.map(|before| before.referenced.lock().clone()).unwrap_or_default();
-        Self { access, namespace, referenced: Mutex::default(), former, outage: Mutex::default() }
+        let former = before
+            .map(|before| before.referenced.lock().clone())
+            .unwrap_or_default();
+        Self {
+            access,
+            namespace,
+            referenced: Mutex::default(),
+            former,
+            outage: Mutex::default(),
+        }
     }
 
-    pub async fn get(&self, name: &str, namespace: Option<&str>) -> Result<SecretTexts, SecretLookupError> {
+    pub async fn get(
+        &self,
+        name: &str,
+        namespace: Option<&str>,
+    ) -> Result<SecretTexts, SecretLookupError> {
         let path = format!("{}/{}", self.collection(namespace)?, segment(name)?);
         let secret: SecretObject = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
         secret.texts()
     }
 
-    pub async fn all(&self, namespace: Option<&str>) -> Result<BTreeMap<String, SecretTexts>, SecretLookupError> {
-        let path = format!("{}?fieldSelector=type%21%3D{HELM_RELEASE}", self.collection(namespace)?);
+    pub async fn all(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<BTreeMap<String, SecretTexts>, SecretLookupError> {
+        let path = format!(
+            "{}?fieldSelector=type%21%3D{HELM_RELEASE}",
+            self.collection(namespace)?
+        );
         let list: SecretObjectList = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
         let open = list.items.iter().filter(|secret| !secret.is_reserved());
-        open.map(|secret| secret.texts().map(|texts| (secret.metadata.name.clone(), texts))).collect()
+        open.map(|secret| {
+            secret
+                .texts()
+                .map(|texts| (secret.metadata.name.clone(), texts))
+        })
+        .collect()
     }
 
     /// A Secret for a resource. Blocks the thread, as reading the resource's file does.
     pub fn resolve(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
-        self.referenced.lock().entry(name.to_owned()).or_insert_with(|| self.fetch_or_keep(name)).clone()
+        self.referenced
+            .lock()
+            .entry(name.to_owned())
+            .or_insert_with(|| self.fetch_or_keep(name))
+            .clone()
     }
 
     /// When to fetch the referenced Secrets again. `None` if there are none.
     pub fn refresh_interval(&self) -> Option<Duration> {
-        self.referenced.lock().values().map(|fetched| if fetched.is_ok() { REFRESH } else { RETRY }).min()
+        self.referenced
+            .lock()
+            .values()
+            .map(|fetched| if fetched.is_ok() { REFRESH } else { RETRY })
+            .min()
     }
 
     fn fetch_or_keep(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
@@ -91,29 +123,43 @@ impl KubernetesSecrets {
     fn get_blocking(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         let unavailable = |why: std::io::Error| KubernetesError::Unavailable(why.to_string());
         let fetch = || -> Result<SecretTexts, SecretLookupError> {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(unavailable)?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .map_err(unavailable)?;
             let fetched = runtime.block_on(self.get(name, None));
             // A lookup of the host's name may outlast the timeout.
             runtime.shutdown_background();
             fetched
         };
         std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, fetch).map_err(unavailable)?;
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            let thread = std::thread::Builder::new()
+                .spawn_scoped(scope, fetch)
+                .map_err(unavailable)?;
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
     /// The path of the Secrets of a namespace.
     fn collection(&self, asked: Option<&str>) -> Result<String, SecretLookupError> {
-        let namespace = asked.filter(|name| !name.is_empty()).or(self.namespace.as_deref());
+        let namespace = asked
+            .filter(|name| !name.is_empty())
+            .or(self.namespace.as_deref());
         let namespace = segment(namespace.ok_or(SecretLookupError::NoNamespace)?)?;
         Ok(format!("/api/v1/namespaces/{namespace}/secrets"))
     }
 }
 
-/// Accepts a name only if it is one segment of a path. Any other could reach another object, or evade a scope.
+/// Accepts a name only if it is one segment of a path. Any other could reach another object, or
+/// evade a scope.
 fn segment(name: &str) -> Result<&str, SecretLookupError> {
-    if kubernetes_api::is_name(name) { Ok(name) } else { Err(SecretLookupError::InvalidName) }
+    if kubernetes_api::is_name(name) {
+        Ok(name)
+    } else {
+        Err(SecretLookupError::InvalidName)
+    }
 }
 
 #[derive(Deserialize)]
@@ -141,7 +187,11 @@ struct SecretObjectMetadata {
 impl SecretObject {
     /// Whether it may have the tokens or keys of a Callboard cluster.
     fn is_reserved(&self) -> bool {
-        let is_of_chart = self.metadata.labels.get("app.kubernetes.io/name").is_some_and(|name| name == "callboard");
+        let is_of_chart = self
+            .metadata
+            .labels
+            .get("app.kubernetes.io/name")
+            .is_some_and(|name| name == "callboard");
         is_of_chart || self.data.contains_key("join-token") || self.kind == HELM_RELEASE
     }
 
@@ -169,7 +219,11 @@ mod tests {
 
     /// A store that cannot reach its server.
     fn store(namespace: Option<&str>, before: Option<&KubernetesSecrets>) -> KubernetesSecrets {
-        let access = KubernetesAccess { host: "127.0.0.1".into(), port: 1, credentials: "/does/not/exist".into() };
+        let access = KubernetesAccess {
+            host: "127.0.0.1".into(),
+            port: 1,
+            credentials: "/does/not/exist".into(),
+        };
         KubernetesSecrets::new(access, namespace.map(str::to_owned), before)
     }
 
@@ -180,25 +234,59 @@ mod tests {
     #[test]
     fn the_namespace_of_a_request_counts_before_that_of_the_store() {
         let shop = store(Some("shop"), None);
-        assert_eq!(shop.collection(Some("till")).unwrap(), "/api/v1/namespaces/till/secrets");
-        assert_eq!(shop.collection(Some("")).unwrap(), "/api/v1/namespaces/shop/secrets");
-        assert_eq!(store(None, None).collection(None), Err(SecretLookupError::NoNamespace));
+        assert_eq!(
+            shop.collection(Some("till")).unwrap(),
+            "/api/v1/namespaces/till/secrets"
+        );
+        assert_eq!(
+            shop.collection(Some("")).unwrap(),
+            "/api/v1/namespaces/shop/secrets"
+        );
+        assert_eq!(
+            store(None, None).collection(None),
+            Err(SecretLookupError::NoNamespace)
+        );
     }
 
     #[tokio::test]
     async fn no_name_leaves_its_segment_of_the_path() {
         let shop = store(Some("shop"), None);
-        for name in ["..", ".", "db/", "db/../key", "db?watch=1", "db#", "d%62", "db\r\n", "DB"] {
-            assert_eq!(shop.get(name, None).await, Err(SecretLookupError::InvalidName), "{name}");
-            assert_eq!(shop.all(Some(name)).await, Err(SecretLookupError::InvalidName), "{name}");
+        for name in [
+            "..",
+            ".",
+            "db/",
+            "db/../key",
+            "db?watch=1",
+            "db#",
+            "d%62",
+            "db\r\n",
+            "DB",
+        ] {
+            assert_eq!(
+                shop.get(name, None).await,
+                Err(SecretLookupError::InvalidName),
+                "{name}"
+            );
+            assert_eq!(
+                shop.all(Some(name)).await,
+                Err(SecretLookupError::InvalidName),
+                "{name}"
+            );
         }
-        assert_eq!(shop.get("", None).await, Err(SecretLookupError::InvalidName));
+        assert_eq!(
+            shop.get("", None).await,
+            Err(SecretLookupError::InvalidName)
+        );
         assert_eq!(segment("db-1.shop"), Ok("db-1.shop"));
     }
 
     #[test]
     fn the_secrets_of_the_cluster_are_reserved() {
-        let texts = |object: Value| serde_json::from_value::<SecretObject>(object).unwrap().texts();
+        let texts = |object: Value| {
+            serde_json::from_value::<SecretObject>(object)
+                .unwrap()
+                .texts()
+        };
         assert_eq!(texts(json!({"data": {"password": "dGVh"}})), Ok(password()));
         for object in [
             json!({"data": {"join-token": "dGVh"}}),
@@ -212,7 +300,10 @@ mod tests {
     #[test]
     fn a_reference_keeps_its_value_while_the_server_is_unavailable() {
         let before = store(Some("shop"), None);
-        before.referenced.lock().insert("db".to_owned(), Ok(password()));
+        before
+            .referenced
+            .lock()
+            .insert("db".to_owned(), Ok(password()));
         let now = store(Some("shop"), Some(&before));
         assert_eq!(now.refresh_interval(), None);
         assert_eq!(now.resolve("db"), Ok(password()));

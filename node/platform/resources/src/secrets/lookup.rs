@@ -20,10 +20,16 @@ pub enum SecretLookupError {
     #[error("secret {0} not found")]
     NotFound(String),
     /// Neither the request, the node nor the store names a namespace of Kubernetes.
-    #[error("namespace is missing: set the metadata namespace, the variable NAMESPACE, or defaultNamespace")]
+    #[error(
+        "namespace is missing: set the metadata namespace, the variable NAMESPACE, or \
+         defaultNamespace"
+    )]
     NoNamespace,
     /// No Secret or namespace of Kubernetes can have this name.
-    #[error("a name in Kubernetes has 1 to 253 small letters, digits, `-` and `.`, and begins with a letter or digit")]
+    #[error(
+        "a name in Kubernetes has 1 to 253 small letters, digits, `-` and `.`, and begins with a \
+         letter or digit"
+    )]
     InvalidName,
     /// The Secret may have the tokens or keys of the cluster.
     #[error("no store reads the Secrets of Callboard and Helm, or one with the key join-token")]

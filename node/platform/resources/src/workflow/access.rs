@@ -1,7 +1,8 @@
-//! WorkflowAccessPolicy: what other apps may do with the workflows and activities of this app. Pure code.
+//! WorkflowAccessPolicy: what other apps may do with the workflows and activities of this app. Pure
+//! code.
 //!
-//! Without a policy, all apps of the namespace may do everything. With policies, they may do only what a rule of one
-//! of them allows. The app itself may always do everything.
+//! Without a policy, all apps of the namespace may do everything. With policies, they may do only
+//! what a rule of one of them allows. The app itself may always do everything.
 
 use callboard_policy::workflow::WorkflowOperation;
 use regex::Regex;
@@ -64,11 +65,18 @@ impl WorkflowAccessList {
                 && grant.operations.contains(&operation)
                 && grant.names.is_match(name)
         };
-        caller == self.own_app || self.grants.as_ref().is_none_or(|grants| grants.iter().any(covers))
+        caller == self.own_app
+            || self
+                .grants
+                .as_ref()
+                .is_none_or(|grants| grants.iter().any(covers))
     }
 
     pub(crate) fn of_app(app_id: &str) -> Self {
-        Self { own_app: app_id.to_owned(), ..Self::default() }
+        Self {
+            own_app: app_id.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// Adds a policy without rules.
@@ -85,19 +93,35 @@ impl WorkflowAccessList {
         }
         let grants = self.grants.get_or_insert_default();
         for rule in document.spec::<WorkflowPolicySpec>()?.rules {
-            let callers: Vec<String> = rule.callers.into_iter().map(|caller| caller.app_id).collect();
+            let callers: Vec<String> = rule
+                .callers
+                .into_iter()
+                .map(|caller| caller.app_id)
+                .collect();
             if callers.is_empty() || (rule.workflows.is_empty() && rule.activities.is_empty()) {
                 return Err("each rule needs callers, and workflows or activities".to_owned());
             }
             for workflow in rule.workflows {
-                if workflow.operations.is_empty() || workflow.operations.contains(&WorkflowOperation::Activity) {
-                    return Err(format!("the workflow {:?} needs operations such as schedule or get", workflow.name));
+                if workflow.operations.is_empty()
+                    || workflow.operations.contains(&WorkflowOperation::Activity)
+                {
+                    return Err(format!(
+                        "the workflow {:?} needs operations such as schedule or get",
+                        workflow.name
+                    ));
                 }
                 grants.push(workflow.grant(&callers)?);
             }
             for mut activity in rule.activities {
-                if activity.operations.iter().any(|operation| *operation != WorkflowOperation::Schedule) {
-                    return Err(format!("the activity {:?} can only be scheduled", activity.name));
+                if activity
+                    .operations
+                    .iter()
+                    .any(|operation| *operation != WorkflowOperation::Schedule)
+                {
+                    return Err(format!(
+                        "the activity {:?} can only be scheduled",
+                        activity.name
+                    ));
                 }
                 activity.operations = vec![WorkflowOperation::Activity];
                 grants.push(activity.grant(&callers)?);
@@ -110,10 +134,17 @@ impl WorkflowAccessList {
 impl WorkflowGrantSpec {
     fn grant(self, callers: &[String]) -> Result<WorkflowGrant, String> {
         if !self.requires.is_empty() {
-            return Err("`requires` needs WorkflowHistorySigning, which is not supported".to_owned());
+            return Err(
+                "`requires` needs WorkflowHistorySigning, which is not supported".to_owned(),
+            );
         }
-        let names = glob(&self.name).ok_or_else(|| format!("{:?} is neither a name nor a pattern", self.name))?;
-        Ok(WorkflowGrant { callers: callers.to_vec(), operations: self.operations, names })
+        let names = glob(&self.name)
+            .ok_or_else(|| format!("{:?} is neither a name nor a pattern", self.name))?;
+        Ok(WorkflowGrant {
+            callers: callers.to_vec(),
+            operations: self.operations,
+            names,
+        })
     }
 }
 
@@ -123,11 +154,13 @@ pub(crate) fn may_be_in(text: &str) -> bool {
     let words = lines.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric()));
     let words = words.filter(|word| !word.is_empty());
     words.clone().zip(words.skip(1)).any(|(word, next)| {
-        (resembles(word, "kind") && resembles(next, WORKFLOW_POLICY)) || (word == "callers" && resembles(next, "appID"))
+        (resembles(word, "kind") && resembles(next, WORKFLOW_POLICY))
+            || (word == "callers" && resembles(next, "appID"))
     })
 }
 
-/// Reads a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are classes, `\` escapes.
+/// Reads a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are
+/// classes, `\` escapes.
 fn glob(pattern: &str) -> Option<Regex> {
     let literal = |letter: char| regex::escape(&letter.to_string());
     let mut regex = String::new();
@@ -155,7 +188,9 @@ fn glob(pattern: &str) -> Option<Regex> {
             (_, _) => regex += &literal(letter),
         }
     }
-    Regex::new(&format!("^{regex}$")).ok().filter(|_| !pattern.is_empty())
+    Regex::new(&format!("^{regex}$"))
+        .ok()
+        .filter(|_| !pattern.is_empty())
 }
 
 #[cfg(test)]
@@ -172,8 +207,14 @@ mod tests {
             (r"\*\[", "*[", "a["),
         ] {
             let regex = glob(pattern).unwrap();
-            assert!(matching.split(' ').all(|name| regex.is_match(name)), "{pattern}");
-            assert!(!others.split(' ').any(|name| regex.is_match(name)), "{pattern}");
+            assert!(
+                matching.split(' ').all(|name| regex.is_match(name)),
+                "{pattern}"
+            );
+            assert!(
+                !others.split(' ').any(|name| regex.is_match(name)),
+                "{pattern}"
+            );
         }
         for broken in ["", "[", "[a", "[]*", "[^]*", "[a-]", "a\\"] {
             assert!(glob(broken).is_none(), "{broken}");

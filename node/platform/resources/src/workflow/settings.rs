@@ -67,7 +67,11 @@ fn limit(given: i32) -> Option<u32> {
 
 fn by_name(given: Vec<NamedLimitSpec>) -> Result<BTreeMap<String, u32>, String> {
     let mut limits = BTreeMap::new();
-    for NamedLimitSpec { name, max_concurrent } in given {
+    for NamedLimitSpec {
+        name,
+        max_concurrent,
+    } in given
+    {
         if limits.insert(name.clone(), max_concurrent.get()).is_some() {
             return Err(format!("{name:?} has two limits"));
         }
@@ -77,5 +81,7 @@ fn by_name(given: Vec<NamedLimitSpec>) -> Result<BTreeMap<String, u32>, String> 
 
 fn duration(given: Option<String>) -> Result<Option<Duration>, String> {
     let Some(text) = given else { return Ok(None) };
-    parse_go_duration(&text).map(Some).map_err(|_| format!("{text:?} is not a duration such as 0s, 30m or 168h"))
+    parse_go_duration(&text)
+        .map(Some)
+        .map_err(|_| format!("{text:?} is not a duration such as 0s, 30m or 168h"))
 }

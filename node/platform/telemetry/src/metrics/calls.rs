@@ -1,6 +1,7 @@
 //! Calls over HTTP and gRPC, under the names that Dapr gives their metrics.
 //!
-//! A call is recorded once, in a histogram of latencies. The counters with the same labels are read from it.
+//! A call is recorded once, in a histogram of latencies. The counters with the same labels are read
+//! from it.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -18,8 +19,9 @@ use super::{Metrics, computed_by};
 
 /// Upper bounds of latencies, in milliseconds, as in Dapr.
 const LATENCIES: [f64; 34] = [
-    1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 13.0, 16.0, 20.0, 25.0, 30.0, 40.0, 50.0, 65.0, 80.0, 100.0, 130.0, 160.0,
-    200.0, 250.0, 300.0, 400.0, 500.0, 650.0, 800.0, 1e3, 2e3, 5e3, 1e4, 2e4, 5e4, 1e5,
+    1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 13.0, 16.0, 20.0, 25.0, 30.0, 40.0, 50.0, 65.0, 80.0,
+    100.0, 130.0, 160.0, 200.0, 250.0, 300.0, 400.0, 500.0, 650.0, 800.0, 1e3, 2e3, 5e3, 1e4, 2e4,
+    5e4, 1e5,
 ];
 /// Upper bounds of sizes, from 1 KiB to 4 GiB.
 const SIZES: [f64; 13] = [
@@ -49,9 +51,11 @@ pub struct HttpCall<'a> {
     pub status: StatusCode,
     /// The length of the request's body, 0 if it is not known in advance.
     pub asked: u64,
-    /// The length of the answer's body. For an answer of the app, also 0 if it is not known in advance.
+    /// The length of the answer's body. For an answer of the app, also 0 if it is not known in
+    /// advance.
     pub answered: u64,
-    /// The time to the end of the answer. For an answer of the app, the time to its headers, as in Dapr.
+    /// The time to the end of the answer. For an answer of the app, the time to its headers, as in
+    /// Dapr.
     pub took: Duration,
 }
 
@@ -74,8 +78,14 @@ const ANSWERED: HttpNames = HttpNames {
     asked_labels: &[],
     answered: "response_bytes",
     counts: &[
-        ("dapr_http_server_request_count", "Requests that the HTTP API has answered."),
-        ("dapr_http_server_response_count", "Answers of the HTTP API."),
+        (
+            "dapr_http_server_request_count",
+            "Requests that the HTTP API has answered.",
+        ),
+        (
+            "dapr_http_server_response_count",
+            "Answers of the HTTP API.",
+        ),
     ],
 };
 const SENT: HttpNames = HttpNames {
@@ -84,7 +94,10 @@ const SENT: HttpNames = HttpNames {
     asked: "sent_bytes",
     asked_labels: &["method", "path"],
     answered: "received_bytes",
-    counts: &[("dapr_http_client_completed_count", "Requests to the app; without an answer, with the status 500.")],
+    counts: &[(
+        "dapr_http_client_completed_count",
+        "Requests to the app; without an answer, with the status 500.",
+    )],
 };
 
 /// Calls over HTTP, seen from one side.
@@ -109,12 +122,20 @@ impl HttpCalls {
     }
 
     fn new(spec: &MetricsSpec, names: &'static HttpNames) -> Self {
-        let size =
-            |name: &str, help: &str| HistogramOpts::new(format!("{}_{name}", names.prefix), help).buckets(SIZES.into());
-        let asked = HistogramVec::new(size(names.asked, "Length of a request's body."), names.asked_labels);
+        let size = |name: &str, help: &str| {
+            HistogramOpts::new(format!("{}_{name}", names.prefix), help).buckets(SIZES.into())
+        };
+        let asked = HistogramVec::new(
+            size(names.asked, "Length of a request's body."),
+            names.asked_labels,
+        );
         let answered = Histogram::with_opts(size(names.answered, "Length of an answer's body."));
         let latency = format!("{}_{}", names.prefix, names.latency);
-        let excludes_verbs = spec.http.as_ref().and_then(|http| http.exclude_verbs).unwrap_or_default();
+        let excludes_verbs = spec
+            .http
+            .as_ref()
+            .and_then(|http| http.exclude_verbs)
+            .unwrap_or_default();
         Self {
             names,
             latency: latencies(spec, &latency, &["method", "path", "status"]),
@@ -135,13 +156,22 @@ impl HttpCalls {
 
     /// Counts one call.
     pub fn record(&self, call: &HttpCall<'_>) {
-        let verb = if self.shows_verbs { verb(call.method) } else { "" };
+        let verb = if self.shows_verbs {
+            verb(call.method)
+        } else {
+            ""
+        };
         // Many servers answer a CORS preflight for every path.
-        let evidence = LabelEvidence::of_success(call.status.is_success() && call.method != Method::OPTIONS);
+        let evidence =
+            LabelEvidence::of_success(call.status.is_success() && call.method != Method::OPTIONS);
         let path = self.paths.of(call.path, evidence);
         let labels = [verb, &*path, call.status.as_str()];
-        self.latency.with_label_values(&labels).observe(milliseconds(call.took));
-        self.asked.with_label_values(&labels[..self.names.asked_labels.len()]).observe(call.asked as f64);
+        self.latency
+            .with_label_values(&labels)
+            .observe(milliseconds(call.took));
+        self.asked
+            .with_label_values(&labels[..self.names.asked_labels.len()])
+            .observe(call.asked as f64);
         self.answered.observe(call.answered as f64);
     }
 }
@@ -162,9 +192,13 @@ impl GrpcCalls {
         let labels = ["grpc_server_method", "grpc_server_status"];
         Self {
             latency: latencies(spec, "dapr_grpc_io_server_server_latency", &labels),
-            lengths: ["server_received", "server_sent"].map(|name| message_lengths(name, labels[0])),
+            lengths: ["server_received", "server_sent"]
+                .map(|name| message_lengths(name, labels[0])),
             methods: BoundedLabel::new(spec, "dapr_grpc_io_server", labels[0]),
-            count: ("dapr_grpc_io_server_completed_rpcs", "Calls that the gRPC API has answered."),
+            count: (
+                "dapr_grpc_io_server_completed_rpcs",
+                "Calls that the gRPC API has answered.",
+            ),
         }
     }
 
@@ -173,9 +207,13 @@ impl GrpcCalls {
         let labels = ["grpc_client_method", "grpc_client_status"];
         Self {
             latency: latencies(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
-            lengths: ["client_sent", "client_received"].map(|name| message_lengths(name, labels[0])),
+            lengths: ["client_sent", "client_received"]
+                .map(|name| message_lengths(name, labels[0])),
             methods: BoundedLabel::new(spec, "dapr_grpc_io_client", labels[0]),
-            count: ("dapr_grpc_io_client_completed_rpcs", "Calls of the app over gRPC."),
+            count: (
+                "dapr_grpc_io_client_completed_rpcs",
+                "Calls of the app over gRPC.",
+            ),
         }
     }
 
@@ -188,26 +226,43 @@ impl GrpcCalls {
         register_counts(metrics, &self.latency, &[self.count]);
     }
 
-    /// `method` is the path of the call. `lengths` are those of the request and of the answer, and `None` if the call
-    /// streams.
-    pub fn record(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
-        let method = self.methods.bound(Cow::Borrowed(method), LabelEvidence::of_success(status == grpc::Code::Ok));
-        self.latency.with_label_values(&[&*method, status_name(status)]).observe(milliseconds(took));
+    /// `method` is the path of the call. `lengths` are those of the request and of the answer, and
+    /// `None` if the call streams.
+    pub fn record(
+        &self,
+        method: &str,
+        status: grpc::Code,
+        lengths: Option<[u64; 2]>,
+        took: Duration,
+    ) {
+        let method = self.methods.bound(
+            Cow::Borrowed(method),
+            LabelEvidence::of_success(status == grpc::Code::Ok),
+        );
+        self.latency
+            .with_label_values(&[&*method, status_name(status)])
+            .observe(milliseconds(took));
         for (recorded, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
-            recorded.with_label_values(&[&*method]).observe(length as f64);
+            recorded
+                .with_label_values(&[&*method])
+                .observe(length as f64);
         }
     }
 }
 
 fn message_lengths(name: &str, label: &str) -> HistogramVec {
     let name = format!("dapr_grpc_io_{name}_bytes_per_rpc");
-    let lengths = HistogramOpts::new(name, "Length of the message in a unary call.").buckets(SIZES.into());
+    let lengths =
+        HistogramOpts::new(name, "Length of the message in a unary call.").buckets(SIZES.into());
     HistogramVec::new(lengths, &[label]).expect("the names are valid, and the bounds rise")
 }
 
 /// A histogram of milliseconds, with the buckets of `spec` or those of Dapr.
 pub fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
-    let mut bounds = spec.latency_distribution_buckets.clone().unwrap_or_default();
+    let mut bounds = spec
+        .latency_distribution_buckets
+        .clone()
+        .unwrap_or_default();
     bounds.retain(|bound| bound.is_finite());
     bounds.sort_by(f64::total_cmp);
     bounds.dedup();
@@ -219,23 +274,39 @@ pub fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVe
 }
 
 /// Adds counters of what the histogram has recorded.
-pub fn register_counts(metrics: &Metrics, latency: &HistogramVec, counts: &[(&'static str, &'static str)]) {
+pub fn register_counts(
+    metrics: &Metrics,
+    latency: &HistogramVec,
+    counts: &[(&'static str, &'static str)],
+) {
     let (latency, counts) = (latency.clone(), counts.to_vec());
     metrics.compute(move || {
         let recorded = latency.collect();
-        counts.iter().map(|(name, help)| counted(&recorded, name, help)).collect()
+        counts
+            .iter()
+            .map(|(name, help)| counted(&recorded, name, help))
+            .collect()
     });
 }
 
 fn counted(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
     let of = |metric: &Metric| {
-        let (mut counted, mut counter) = (Metric::from_label(metric.get_label().to_vec()), Counter::default());
+        let (mut counted, mut counter) = (
+            Metric::from_label(metric.get_label().to_vec()),
+            Counter::default(),
+        );
         counter.set_value(metric.get_histogram().get_sample_count() as f64);
         counted.set_counter(counter);
         counted
     };
-    family.set_metric(recorded.iter().flat_map(MetricFamily::get_metric).map(of).collect());
+    family.set_metric(
+        recorded
+            .iter()
+            .flat_map(MetricFamily::get_metric)
+            .map(of)
+            .collect(),
+    );
     family
 }
 
@@ -301,22 +372,58 @@ mod tests {
     #[test]
     fn a_call_is_counted_and_measured_under_daprs_names() {
         let buckets = Some(vec![50.0, 5.0, 5.0, f64::NAN]);
-        let spec = MetricsSpec { latency_distribution_buckets: buckets, ..MetricsSpec::default() };
+        let spec = MetricsSpec {
+            latency_distribution_buckets: buckets,
+            ..MetricsSpec::default()
+        };
         let (metrics, over_http, over_grpc) = server(&spec);
-        let (method, path) = (&Method::from_bytes(b"BREW").unwrap(), "/v1.0/invoke/shop/method/tea");
+        let (method, path) = (
+            &Method::from_bytes(b"BREW").unwrap(),
+            "/v1.0/invoke/shop/method/tea",
+        );
         let (status, took) = (StatusCode::IM_A_TEAPOT, Duration::from_millis(20));
-        let call = HttpCall { method, path, status, asked: 10, answered: 2_000, took };
+        let call = HttpCall {
+            method,
+            path,
+            status,
+            asked: 10,
+            answered: 2_000,
+            took,
+        };
         over_http.record(&call);
-        over_http.record(&HttpCall { method: &Method::GET, ..call });
-        over_http.record(&HttpCall { method: &Method::GET, ..call });
-        over_grpc.record("/dapr.proto.runtime.v1.Dapr/GetState", grpc::Code::Ok, Some([10, 2_000]), took);
+        over_http.record(&HttpCall {
+            method: &Method::GET,
+            ..call
+        });
+        over_http.record(&HttpCall {
+            method: &Method::GET,
+            ..call
+        });
+        over_grpc.record(
+            "/dapr.proto.runtime.v1.Dapr/GetState",
+            grpc::Code::Ok,
+            Some([10, 2_000]),
+            took,
+        );
         let text = metrics.render();
         let labels = |method| format!("method=\"{method}\",path=\"{path}\",status=\"418\"");
         for line in [
-            format!("dapr_http_server_request_count{{app_id=\"shop\",{}}} 2", labels("GET")),
-            format!("dapr_http_server_response_count{{app_id=\"shop\",{}}} 1", labels("_")),
-            format!("dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"5\"}} 0", labels("GET")),
-            format!("dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"50\"}} 2", labels("GET")),
+            format!(
+                "dapr_http_server_request_count{{app_id=\"shop\",{}}} 2",
+                labels("GET")
+            ),
+            format!(
+                "dapr_http_server_response_count{{app_id=\"shop\",{}}} 1",
+                labels("_")
+            ),
+            format!(
+                "dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"5\"}} 0",
+                labels("GET")
+            ),
+            format!(
+                "dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"50\"}} 2",
+                labels("GET")
+            ),
             "dapr_http_server_response_bytes_bucket{app_id=\"shop\",le=\"1024\"} 0".to_owned(),
             "dapr_http_server_request_bytes_sum{app_id=\"shop\"} 30".to_owned(),
             "dapr_grpc_io_server_completed_rpcs{app_id=\"shop\",\
@@ -336,11 +443,24 @@ mod tests {
         let (metrics, over_http, over_grpc) = server(&MetricsSpec::default());
         let record = |path: &str, status: StatusCode, code: grpc::Code| {
             let took = Duration::ZERO;
-            over_http.record(&HttpCall { method: &Method::GET, path, status, asked: 0, answered: 0, took });
+            over_http.record(&HttpCall {
+                method: &Method::GET,
+                path,
+                status,
+                asked: 0,
+                answered: 0,
+                took,
+            });
             over_grpc.record(path, code, None, took);
         };
         record(&"/long".repeat(1_000), StatusCode::OK, grpc::Code::Ok);
-        (0..1_000).for_each(|n| record(&format!("/junk{n}"), StatusCode::NOT_FOUND, grpc::Code::Unimplemented));
+        (0..1_000).for_each(|n| {
+            record(
+                &format!("/junk{n}"),
+                StatusCode::NOT_FOUND,
+                grpc::Code::Unimplemented,
+            )
+        });
         record("/real", StatusCode::OK, grpc::Code::Ok);
         record("/real", StatusCode::BAD_GATEWAY, grpc::Code::Internal);
         let page = metrics.render();

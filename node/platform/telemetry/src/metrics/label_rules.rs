@@ -1,7 +1,7 @@
 //! `spec.metrics.rules` of a Configuration: regular expressions for the labels of a metric.
 //!
-//! They are applied when a client requests the page. So a rule changes only the metric that it names, also if the node
-//! counts two metrics as one.
+//! They are applied when a client requests the page. So a rule changes only the metric that it
+//! names, also if the node counts two metrics as one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,7 +25,10 @@ impl LabelRules {
     pub fn new(spec: &MetricsSpec) -> Self {
         let mut rules = BTreeMap::<_, Vec<_>>::new();
         for rule in spec.rules.iter().flatten() {
-            rules.entry(measure(&rule.name)).or_default().extend(rewrites(rule));
+            rules
+                .entry(measure(&rule.name))
+                .or_default()
+                .extend(rewrites(rule));
             for regex in rule.labels.iter().flat_map(|label| label.regex.values()) {
                 if let Err(error) = Regex::new(regex) {
                     tracing::warn!(%error, "spec.metrics.rules: the regular expression {regex:?} is ignored");
@@ -41,12 +44,17 @@ impl LabelRules {
             return;
         }
         for family in page {
-            let Some(rules) = self.0.get(&measure(family.name())) else { continue };
+            let Some(rules) = self.0.get(&measure(family.name())) else {
+                continue;
+            };
             let mut samples = BTreeMap::<Vec<String>, Metric>::new();
             for mut sample in family.take_metric() {
                 let mut values = Vec::new();
                 for label in sample.mut_label() {
-                    let value = rewritten(rules.iter().filter(|rule| rule.label == label.name()), label.value());
+                    let value = rewritten(
+                        rules.iter().filter(|rule| rule.label == label.name()),
+                        label.value(),
+                    );
                     label.set_value(value.clone());
                     values.push(value);
                 }
@@ -65,15 +73,25 @@ impl LabelRules {
 /// The rules for `label` of all metrics whose names begin with `prefix`.
 pub(super) fn rules_for(spec: &MetricsSpec, prefix: &str, label: &str) -> Vec<LabelRewrite> {
     let prefix = measure(prefix);
-    let rules = spec.rules.iter().flatten().filter(|rule| measure(&rule.name).starts_with(&prefix));
-    rules.flat_map(rewrites).filter(|rewrite| rewrite.label == label).collect()
+    let rules = spec
+        .rules
+        .iter()
+        .flatten()
+        .filter(|rule| measure(&rule.name).starts_with(&prefix));
+    rules
+        .flat_map(rewrites)
+        .filter(|rewrite| rewrite.label == label)
+        .collect()
 }
 
 /// Applies the rules one after the other. As in Dapr, a label without a value stays as it is.
 pub(super) fn rewritten<'a>(rules: impl Iterator<Item = &'a LabelRewrite>, value: &str) -> String {
     let replace = |value: String, rule: &LabelRewrite| match value.is_empty() {
         true => value,
-        false => rule.regex.replace_all(&value, rule.instead.as_str()).into_owned(),
+        false => rule
+            .regex
+            .replace_all(&value, rule.instead.as_str())
+            .into_owned(),
     };
     rules.fold(value.to_owned(), replace)
 }
@@ -81,19 +99,27 @@ pub(super) fn rewritten<'a>(rules: impl Iterator<Item = &'a LabelRewrite>, value
 fn rewrites(rule: &MetricRule) -> Vec<LabelRewrite> {
     let of_label = |LabelRule { name, regex }: &LabelRule| {
         let read = |(instead, regex): (&String, &String)| {
-            Some(LabelRewrite { label: name.clone(), regex: Regex::new(regex).ok()?, instead: instead.clone() })
+            Some(LabelRewrite {
+                label: name.clone(),
+                regex: Regex::new(regex).ok()?,
+                instead: instead.clone(),
+            })
         };
         regex.iter().filter_map(read).collect::<Vec<_>>()
     };
     rule.labels.iter().flat_map(of_label).collect()
 }
 
-/// The name of a metric inside Dapr. A rule may use that name, such as `http/server/latency`, or the one on the page.
+/// The name of a metric inside Dapr. A rule may use that name, such as `http/server/latency`, or
+/// the one on the page.
 fn measure(name: &str) -> String {
-    name.strip_prefix("dapr_").unwrap_or(name).replace(['_', '.'], "/")
+    name.strip_prefix("dapr_")
+        .unwrap_or(name)
+        .replace(['_', '.'], "/")
 }
 
-/// Adds the values of another sample. A metric has only one of these kinds, and the others are zero or ignored.
+/// Adds the values of another sample. A metric has only one of these kinds, and the others are zero
+/// or ignored.
 fn add(sum: &mut Metric, more: &Metric) {
     let (mut counter, mut gauge) = (Counter::default(), Gauge::default());
     counter.set_value(sum.get_counter().get_value() + more.get_counter().get_value());
@@ -105,7 +131,12 @@ fn add(sum: &mut Metric, more: &Metric) {
         bucket.set_cumulative_count(one.cumulative_count() + other.cumulative_count());
         bucket
     };
-    let buckets: Vec<_> = histogram.get_bucket().iter().zip(other.get_bucket()).map(both).collect();
+    let buckets: Vec<_> = histogram
+        .get_bucket()
+        .iter()
+        .zip(other.get_bucket())
+        .map(both)
+        .collect();
     histogram.set_bucket(buckets);
     histogram.set_sample_count(histogram.get_sample_count() + other.get_sample_count());
     histogram.set_sample_sum(histogram.get_sample_sum() + other.get_sample_sum());
@@ -136,23 +167,48 @@ rules:
         let metrics = Metrics::new("shop", &spec);
         let calls = GrpcCalls::answered(&spec);
         calls.register(&metrics);
-        for (method, status, milliseconds) in
-            [("/orders/1", Code::Ok, 2), ("/orders/1", Code::Internal, 9), ("/orders/2", Code::Ok, 9)]
-        {
+        for (method, status, milliseconds) in [
+            ("/orders/1", Code::Ok, 2),
+            ("/orders/1", Code::Internal, 9),
+            ("/orders/2", Code::Ok, 9),
+        ] {
             calls.record(method, status, None, Duration::from_millis(milliseconds));
         }
         let text = metrics.render();
         let counted = |method: &str, status: &str| {
-            format!("{{app_id=\"shop\",grpc_server_method=\"{method}\",grpc_server_status=\"{status}\"")
+            format!(
+                "{{app_id=\"shop\",grpc_server_method=\"{method}\",grpc_server_status=\"{status}\""
+            )
         };
         for line in [
-            format!("dapr_grpc_io_server_completed_rpcs{}}} 2", counted("/orders/", "OK")),
-            format!("dapr_grpc_io_server_completed_rpcs{}}} 1", counted("/orders/", "Internal")),
-            format!("dapr_grpc_io_server_server_latency_count{}}} 2", counted("/orders/1", "any")),
-            format!("dapr_grpc_io_server_server_latency_sum{}}} 11", counted("/orders/1", "any")),
-            format!("dapr_grpc_io_server_server_latency_bucket{},le=\"5\"}} 1", counted("/orders/1", "any")),
-            format!("dapr_grpc_io_server_server_latency_bucket{},le=\"10\"}} 2", counted("/orders/1", "any")),
-            format!("dapr_grpc_io_server_server_latency_count{}}} 1", counted("/orders/2", "any")),
+            format!(
+                "dapr_grpc_io_server_completed_rpcs{}}} 2",
+                counted("/orders/", "OK")
+            ),
+            format!(
+                "dapr_grpc_io_server_completed_rpcs{}}} 1",
+                counted("/orders/", "Internal")
+            ),
+            format!(
+                "dapr_grpc_io_server_server_latency_count{}}} 2",
+                counted("/orders/1", "any")
+            ),
+            format!(
+                "dapr_grpc_io_server_server_latency_sum{}}} 11",
+                counted("/orders/1", "any")
+            ),
+            format!(
+                "dapr_grpc_io_server_server_latency_bucket{},le=\"5\"}} 1",
+                counted("/orders/1", "any")
+            ),
+            format!(
+                "dapr_grpc_io_server_server_latency_bucket{},le=\"10\"}} 2",
+                counted("/orders/1", "any")
+            ),
+            format!(
+                "dapr_grpc_io_server_server_latency_count{}}} 1",
+                counted("/orders/2", "any")
+            ),
         ] {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");
         }

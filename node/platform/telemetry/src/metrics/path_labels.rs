@@ -1,8 +1,9 @@
 //! The label `path` of HTTP calls.
 //!
-//! As in Dapr, the labels for the Dapr API contain no ids: `/v1.0/actors/Cat/{id}/method`. Callers choose the paths of
-//! apps, so the number of labels has a limit. All further paths share one label. A stranger can invent paths, so
-//! those that have never succeeded have a small limit of their own.
+//! As in Dapr, the labels for the Dapr API contain no ids: `/v1.0/actors/Cat/{id}/method`. Callers
+//! choose the paths of apps, so the number of labels has a limit. All further paths share one
+//! label. A stranger can invent paths, so those that have never succeeded have a small limit of
+//! their own.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -47,7 +48,11 @@ impl PathLabels {
     }
 
     pub fn of<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
-        if let Some(found) = self.patterns.as_ref().and_then(|patterns| patterns.find(path)) {
+        if let Some(found) = self
+            .patterns
+            .as_ref()
+            .and_then(|patterns| patterns.find(path))
+        {
             return Cow::Borrowed(found);
         }
         if !self.shows_others {
@@ -72,7 +77,11 @@ pub enum LabelEvidence {
 impl LabelEvidence {
     /// The evidence of a call that has succeeded or failed.
     pub const fn of_success(is_success: bool) -> Self {
-        if is_success { Self::Confirmed } else { Self::Unconfirmed }
+        if is_success {
+            Self::Confirmed
+        } else {
+            Self::Unconfirmed
+        }
     }
 }
 
@@ -87,22 +96,32 @@ pub struct BoundedLabel {
 impl BoundedLabel {
     /// A label of the metrics whose names begin with `metric`.
     pub fn new(spec: &MetricsSpec, metric: &str, label: &str) -> Self {
-        Self { rules: rules_for(spec, metric, label), ..Self::default() }
+        Self {
+            rules: rules_for(spec, metric, label),
+            ..Self::default()
+        }
     }
 
-    /// The value itself. If there are too many, it is what the user's rules make of the value, or else `_`.
+    /// The value itself. If there are too many, it is what the user's rules make of the value, or
+    /// else `_`.
     pub fn bound<'a>(&self, value: Cow<'a, str>, evidence: LabelEvidence) -> Cow<'a, str> {
         let (own, other, limit) = match evidence {
             LabelEvidence::Confirmed => (&self.confirmed, &self.unconfirmed, MAX_VALUES),
             LabelEvidence::Unconfirmed => (&self.unconfirmed, &self.confirmed, MAX_UNCONFIRMED),
         };
-        let admits = |value: &str, limit: usize| other.known.read().contains(value) || own.admits(value, limit);
+        let admits = |value: &str, limit: usize| {
+            other.known.read().contains(value) || own.admits(value, limit)
+        };
         if admits(&value, limit) {
             return value;
         }
         let short = rewritten(self.rules.iter(), &value);
         // The rules may keep a part that callers choose.
-        if short != *value && admits(&short, 2 * limit) { Cow::Owned(short) } else { Cow::Borrowed(OTHER) }
+        if short != *value && admits(&short, 2 * limit) {
+            Cow::Owned(short)
+        } else {
+            Cow::Borrowed(OTHER)
+        }
     }
 }
 
@@ -138,18 +157,27 @@ fn without_ids(path: &str) -> Cow<'_, str> {
             let rest = &names["actors//".len() + actor_type.len() + id.len()..];
             ["actors/", actor_type, "/{id}", rest].concat().into()
         }
-        [version, api @ ("state" | "secrets" | "configuration"), store, ..] if version.starts_with("v1.0") => {
-            format!("/{version}/{api}/{store}").into()
+        [
+            version,
+            api @ ("state" | "secrets" | "configuration"),
+            store,
+            ..,
+        ] if version.starts_with("v1.0") => format!("/{version}/{api}/{store}").into(),
+        [version, "jobs", _] if version.starts_with("v1.0") => {
+            format!("/{version}/jobs/{{name}}").into()
         }
-        [version, "jobs", _] if version.starts_with("v1.0") => format!("/{version}/jobs/{{name}}").into(),
         [version, "workflows", component, _] if version.starts_with("v1.0") => {
             format!("/{version}/workflows/{component}/{{instanceId}}").into()
         }
-        [version, "workflows", component, _, verb, ..] if version.starts_with("v1.0") && verb != "start" => {
+        [version, "workflows", component, _, verb, ..]
+            if version.starts_with("v1.0") && verb != "start" =>
+        {
             format!("/{version}/workflows/{component}/{{instanceId}}/{verb}").into()
         }
         [version, "actors", actor_type, _, part, ..] if version.starts_with("v1.0") => {
-            ["/", version, "/actors/", actor_type, "/{id}/", part].concat().into()
+            ["/", version, "/actors/", actor_type, "/{id}/", part]
+                .concat()
+                .into()
         }
         _ => path.into(),
     }
@@ -166,29 +194,57 @@ mod tests {
     }
 
     fn http(http: HttpMetricsSpec) -> MetricsSpec {
-        MetricsSpec { http: Some(http), ..MetricsSpec::default() }
+        MetricsSpec {
+            http: Some(http),
+            ..MetricsSpec::default()
+        }
     }
 
     /// daprd/metrics/http/cardinality/{high,low}.go
     #[test]
     fn paths_have_no_ids_and_none_at_all_if_the_user_says_so() {
         let of = labels(&MetricsSpec::default());
-        let no = labels(&http(HttpMetricsSpec { increased_cardinality: Some(false), ..HttpMetricsSpec::default() }));
+        let no = labels(&http(HttpMetricsSpec {
+            increased_cardinality: Some(false),
+            ..HttpMetricsSpec::default()
+        }));
         for (path, expected) in [
-            ("/v1.0/invoke/myapp/method/hi", "/v1.0/invoke/myapp/method/hi"),
+            (
+                "/v1.0/invoke/myapp/method/hi",
+                "/v1.0/invoke/myapp/method/hi",
+            ),
             ("/v1.0/state/mystore/myvalue", "/v1.0/state/mystore"),
             ("/v1.0/state/mystore", "/v1.0/state/mystore"),
-            ("/v1.0/actors/cat/felix/method/stroke", "/v1.0/actors/cat/{id}/method"),
+            (
+                "/v1.0/actors/cat/felix/method/stroke",
+                "/v1.0/actors/cat/{id}/method",
+            ),
             ("/v1.0-alpha1/jobs/nightly", "/v1.0-alpha1/jobs/{name}"),
-            ("/v1.0/workflows/dapr/order/start", "/v1.0/workflows/dapr/order/start"),
-            ("/v1.0/workflows/dapr/7", "/v1.0/workflows/dapr/{instanceId}"),
-            ("/v1.0/workflows/dapr/7/raiseEvent/paid", "/v1.0/workflows/dapr/{instanceId}/raiseEvent"),
-            ("/actors/cat/felix/method/remind/feed", "actors/cat/{id}/method/remind/feed"),
+            (
+                "/v1.0/workflows/dapr/order/start",
+                "/v1.0/workflows/dapr/order/start",
+            ),
+            (
+                "/v1.0/workflows/dapr/7",
+                "/v1.0/workflows/dapr/{instanceId}",
+            ),
+            (
+                "/v1.0/workflows/dapr/7/raiseEvent/paid",
+                "/v1.0/workflows/dapr/{instanceId}/raiseEvent",
+            ),
+            (
+                "/actors/cat/felix/method/remind/feed",
+                "actors/cat/{id}/method/remind/feed",
+            ),
             ("/actors/cat/felix", "actors/cat/{id}"),
             ("/orders/state/1", "/orders/state/1"),
             ("/", "/"),
         ] {
-            assert_eq!((of(path), no(path)), (expected.to_owned(), String::new()), "{path}");
+            assert_eq!(
+                (of(path), no(path)),
+                (expected.to_owned(), String::new()),
+                "{path}"
+            );
         }
         assert_eq!(no("/dapr/config"), "/dapr/config");
     }
@@ -198,15 +254,26 @@ mod tests {
     fn a_path_that_matches_a_pattern_has_it_as_its_label() {
         let patterns = ["/orders/{orderID}", "/orders/1234", "/files/"].map(str::to_owned);
         let path_matching = Some(patterns.into());
-        let few = HttpMetricsSpec { increased_cardinality: Some(false), path_matching, ..HttpMetricsSpec::default() };
-        let many = HttpMetricsSpec { increased_cardinality: None, ..few.clone() };
+        let few = HttpMetricsSpec {
+            increased_cardinality: Some(false),
+            path_matching,
+            ..HttpMetricsSpec::default()
+        };
+        let many = HttpMetricsSpec {
+            increased_cardinality: None,
+            ..few.clone()
+        };
         let invoked = "/v1.0/invoke/{app_id}/method/orders/{orderID}";
         for (path, by_few, by_many) in [
             ("/orders/1111", "/orders/{orderID}", "/orders/{orderID}"),
             ("/orders/1234", "/orders/1234", "/orders/1234"),
             ("/files/a/b", "/files/", "/files/"),
             ("/v1.0/invoke/shop/method/orders/1", invoked, invoked),
-            ("/v1.0/invoke/shop/method/items/1", "", "/v1.0/invoke/shop/method/items/1"),
+            (
+                "/v1.0/invoke/shop/method/items/1",
+                "",
+                "/v1.0/invoke/shop/method/items/1",
+            ),
             ("/items/1", "", "/items/1"),
         ] {
             assert_eq!(labels(&http(few.clone()))(path), by_few, "{path}");
@@ -216,14 +283,33 @@ mod tests {
 
     #[test]
     fn when_there_are_too_many_paths_the_rules_of_the_user_shorten_others() {
-        let regex = [("/orders/".to_owned(), "/orders/.+".to_owned()), ("x".to_owned(), "(".to_owned())].into();
-        let labels_of_rule = vec![LabelRule { name: "path".into(), regex }];
-        let rule = MetricRule { name: "dapr_http_server_request_count".into(), labels: labels_of_rule };
-        let of = labels(&MetricsSpec { rules: Some(vec![rule]), ..MetricsSpec::default() });
+        let regex = [
+            ("/orders/".to_owned(), "/orders/.+".to_owned()),
+            ("x".to_owned(), "(".to_owned()),
+        ]
+        .into();
+        let labels_of_rule = vec![LabelRule {
+            name: "path".into(),
+            regex,
+        }];
+        let rule = MetricRule {
+            name: "dapr_http_server_request_count".into(),
+            labels: labels_of_rule,
+        };
+        let of = labels(&MetricsSpec {
+            rules: Some(vec![rule]),
+            ..MetricsSpec::default()
+        });
         for number in 0..MAX_VALUES {
-            assert_eq!(of(&format!("/orders/{number}")), format!("/orders/{number}"));
+            assert_eq!(
+                of(&format!("/orders/{number}")),
+                format!("/orders/{number}")
+            );
         }
-        assert_eq!(["/orders/a746", "/orders/a747", "/items/a746"].map(of), ["/orders/", "/orders/", "_"]);
+        assert_eq!(
+            ["/orders/a746", "/orders/a747", "/items/a746"].map(of),
+            ["/orders/", "/orders/", "_"]
+        );
     }
 
     #[test]
@@ -232,6 +318,9 @@ mod tests {
         for number in 0..MAX_VALUES {
             assert_eq!(of(&format!("/{number}")), format!("/{number}"));
         }
-        assert_eq!((of("/one-more"), of("/0")), ("_".to_owned(), "/0".to_owned()));
+        assert_eq!(
+            (of("/one-more"), of("/0")),
+            ("_".to_owned(), "/0".to_owned())
+        );
     }
 }

@@ -1,11 +1,13 @@
-//! Counts calls by caller, callee and method: in slots of ten seconds, and since the start for Prometheus. Pure code.
+//! Counts calls by caller, callee and method: in slots of ten seconds, and since the start for
+//! Prometheus. Pure code.
 //!
-//! Callers choose the names, so the table is limited. A call that finds no room for its method counts under its type,
-//! and one that finds no room for its type counts under [`OTHER`]. So the totals are always right. Names that have had
-//! no call for five minutes make room for others.
+//! Callers choose the names, so the table is limited. A call that finds no room for its method
+//! counts under its type, and one that finds no room for its type counts under [`OTHER`]. So the
+//! totals are always right. Names that have had no call for five minutes make room for others.
 //!
-//! A stranger can invent names, so the first names do not own the room. In a full table a name replaces one whose
-//! calls have all failed. If its own call has succeeded, it can also replace one that is seldom called.
+//! A stranger can invent names, so the first names do not own the room. In a full table a name
+//! replaces one whose calls have all failed. If its own call has succeeded, it can also replace one
+//! that is seldom called.
 
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,15 +34,16 @@ const METHODS_OF_TYPE: usize = 48;
 /// Names are cut to this many bytes.
 const NAME_BYTES: usize = 128;
 
-/// The upper bounds of the buckets in microseconds. One more bucket has the longer calls. Every second bound is one of
-/// the histogram for Prometheus.
+/// The upper bounds of the buckets in microseconds. One more bucket has the longer calls. Every
+/// second bound is one of the histogram for Prometheus.
 const BOUNDS: [u64; 31] = [
-    100, 160, 250, 360, 500, 700, 1_000, 1_600, 2_500, 3_600, 5_000, 7_000, 10_000, 16_000, 25_000, 36_000, 50_000,
-    70_000, 100_000, 160_000, 250_000, 360_000, 500_000, 700_000, 1_000_000, 1_600_000, 2_500_000, 3_600_000,
-    5_000_000, 7_000_000, 10_000_000,
+    100, 160, 250, 360, 500, 700, 1_000, 1_600, 2_500, 3_600, 5_000, 7_000, 10_000, 16_000, 25_000,
+    36_000, 50_000, 70_000, 100_000, 160_000, 250_000, 360_000, 500_000, 700_000, 1_000_000,
+    1_600_000, 2_500_000, 3_600_000, 5_000_000, 7_000_000, 10_000_000,
 ];
 
-/// Calls by their duration. The counts of several nodes can be added, which their percentiles cannot.
+/// Calls by their duration. The counts of several nodes can be added, which their percentiles
+/// cannot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallCounts {
     /// How many have failed.
@@ -75,10 +78,15 @@ impl CallCounts {
         self.buckets.iter().copied().fold(0, u64::saturating_add)
     }
 
-    /// The milliseconds within which this share of the calls has ended, estimated within its bucket. 0 without calls.
+    /// The milliseconds within which this share of the calls has ended, estimated within its
+    /// bucket. 0 without calls.
     pub fn percentile_ms(&self, share: f64) -> f64 {
         let (wanted, mut before, mut lower) = (share * self.calls() as f64, 0.0, 0);
-        for (count, bound) in self.buckets.into_iter().zip(BOUNDS.into_iter().chain([u64::MAX])) {
+        for (count, bound) in self
+            .buckets
+            .into_iter()
+            .zip(BOUNDS.into_iter().chain([u64::MAX]))
+        {
             let count = count as f64;
             if count > 0.0 && before + count >= wanted {
                 let width = bound.min(self.longest).saturating_sub(lower) as f64;
@@ -96,7 +104,12 @@ impl CallCounts {
 
     /// For Prometheus: bounds in seconds, each with the number of calls that took at most so long.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
-        (0..BOUNDS.len()).step_by(2).map(|at| (BOUNDS[at] as f64 / 1e6, self.buckets[..=at].iter().sum::<u64>()))
+        (0..BOUNDS.len()).step_by(2).map(|at| {
+            (
+                BOUNDS[at] as f64 / 1e6,
+                self.buckets[..=at].iter().sum::<u64>(),
+            )
+        })
     }
 }
 
@@ -144,7 +157,8 @@ pub struct SeriesName<T> {
     pub namespace: T,
     /// The actor type, the target of the invocation, or the app that gets the delivery.
     pub callee: T,
-    /// The method, the topic or the binding. Empty for an invocation or a job, because their names may have ids.
+    /// The method, the topic or the binding. Empty for an invocation or a job, because their names
+    /// may have ids.
     pub method: T,
 }
 
@@ -161,15 +175,34 @@ impl SeriesName<&str> {
 
     fn owned(&self) -> SeriesName<String> {
         let [caller, namespace, callee, method] =
-            [self.caller, self.namespace, self.callee, self.method].map(|name| cut(name, NAME_BYTES).to_owned());
-        SeriesName { kind: self.kind, caller, namespace, callee, method }
+            [self.caller, self.namespace, self.callee, self.method]
+                .map(|name| cut(name, NAME_BYTES).to_owned());
+        SeriesName {
+            kind: self.kind,
+            caller,
+            namespace,
+            callee,
+            method,
+        }
     }
 }
 
 impl SeriesName<String> {
     fn borrowed(&self) -> SeriesName<&str> {
-        let Self { kind, caller, namespace, callee, method } = self;
-        SeriesName { kind: *kind, caller, namespace, callee, method }
+        let Self {
+            kind,
+            caller,
+            namespace,
+            callee,
+            method,
+        } = self;
+        SeriesName {
+            kind: *kind,
+            caller,
+            namespace,
+            callee,
+            method,
+        }
     }
 }
 
@@ -234,7 +267,10 @@ impl CallSeries {
 
     /// The slots of the last five minutes, each with its age: 0 is the slot `now`.
     pub fn recent(&self, now: u64) -> impl Iterator<Item = (usize, &CallCounts)> {
-        let aged = self.slots.iter().map(move |(slot, counts)| (now.saturating_sub(*slot) as usize, counts));
+        let aged = self
+            .slots
+            .iter()
+            .map(move |(slot, counts)| (now.saturating_sub(*slot) as usize, counts));
         aged.filter(|(age, _)| *age < SLOTS)
     }
 }
@@ -259,7 +295,8 @@ impl SeriesTable {
         }
         if !self.has_room(callee) && self.swept != call.slot {
             self.swept = call.slot;
-            self.series.retain(|_, series| series.recent(call.slot).next().is_some());
+            self.series
+                .retain(|_, series| series.recent(call.slot).next().is_some());
         }
         if name.method == OTHER {
             self.overflow(callee, name).count(call, number);
@@ -269,7 +306,8 @@ impl SeriesTable {
             && let Some(replaced) = self.series.remove(&key)
         {
             self.named(callee, name).count(call, number);
-            self.overflow(key.0, replaced.name.borrowed()).absorb(&replaced);
+            self.overflow(key.0, replaced.name.borrowed())
+                .absorb(&replaced);
         } else {
             self.overflow(callee, name).count(call, number);
         }
@@ -277,34 +315,63 @@ impl SeriesTable {
 
     /// The series that makes room for a call of `callee` with another name.
     fn replaceable(&self, callee: u64, call: EndedCall) -> Option<SeriesKey> {
-        let rivals = if self.has_all_methods(callee) { self.of_callee(callee) } else { self.series.range(..) };
+        let rivals = if self.has_all_methods(callee) {
+            self.of_callee(callee)
+        } else {
+            self.series.range(..)
+        };
         let mut ranked: Vec<_> = rivals
             .filter(|(_, series)| series.name.method != OTHER)
-            .map(|(key, series)| (series.total.calls() - series.total.errors, series.last_call, *key))
+            .map(|(key, series)| {
+                (
+                    series.total.calls() - series.total.errors,
+                    series.last_call,
+                    *key,
+                )
+            })
             .collect();
         ranked.sort_unstable();
         match ranked.first()? {
             (0, _, key) => Some(*key),
             _ if call.is_failed => None,
-            // Some apps answer every name. The busier half stays, and in the other half a name has time to get calls.
-            _ => ranked[..ranked.len() / 2].iter().min_by_key(|(_, last_call, _)| last_call).map(|(.., key)| *key),
+            // Some apps answer every name. The busier half stays, and in the other half a name has
+            // time to get calls.
+            _ => ranked[..ranked.len() / 2]
+                .iter()
+                .min_by_key(|(_, last_call, _)| last_call)
+                .map(|(.., key)| *key),
         }
     }
 
     /// The series for the calls of a name that has none of its own.
     fn overflow(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
-        let without_method = SeriesName { method: OTHER, ..name };
+        let without_method = SeriesName {
+            method: OTHER,
+            ..name
+        };
         let has_room = self.overflows() < ROOM_FOR_OVERFLOWS;
         if has_room || self.series.contains_key(&without_method.key(callee)) {
             self.named(callee, without_method)
         } else {
-            self.named(0, SeriesName { caller: "", namespace: "", callee: OTHER, ..without_method })
+            self.named(
+                0,
+                SeriesName {
+                    caller: "",
+                    namespace: "",
+                    callee: OTHER,
+                    ..without_method
+                },
+            )
         }
     }
 
     fn named(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
-        let empty =
-            || CallSeries { name: name.owned(), total: CallCounts::default(), slots: VecDeque::new(), last_call: 0 };
+        let empty = || CallSeries {
+            name: name.owned(),
+            total: CallCounts::default(),
+            slots: VecDeque::new(),
+            last_call: 0,
+        };
         self.series.entry(name.key(callee)).or_insert_with(empty)
     }
 
@@ -313,7 +380,9 @@ impl SeriesTable {
     }
 
     fn overflows(&self) -> usize {
-        self.series().filter(|series| series.name.method == OTHER).count()
+        self.series()
+            .filter(|series| series.name.method == OTHER)
+            .count()
     }
 
     fn has_all_methods(&self, callee: u64) -> bool {
@@ -334,16 +403,28 @@ mod tests {
     use super::*;
 
     fn call(slot: u64, millis: u64) -> EndedCall {
-        EndedCall { slot, took: Duration::from_millis(millis), is_failed: false }
+        EndedCall {
+            slot,
+            took: Duration::from_millis(millis),
+            is_failed: false,
+        }
     }
 
     fn count(table: &mut SeriesTable, callee: &str, method: &str, slot: u64) {
-        let name = SeriesName { kind: CalleeKind::Actor, caller: "shop", namespace: "default", callee, method };
+        let name = SeriesName {
+            kind: CalleeKind::Actor,
+            caller: "shop",
+            namespace: "default",
+            callee,
+            method,
+        };
         table.count(name.callee_key(), name, call(slot, 1));
     }
 
     fn calls_of(table: &SeriesTable, callee: &str, method: &str) -> u64 {
-        let named = table.series().filter(|series| series.name.callee == callee && series.name.method == method);
+        let named = table
+            .series()
+            .filter(|series| series.name.callee == callee && series.name.method == method);
         named.map(|series| series.total.calls()).sum()
     }
 
@@ -356,20 +437,45 @@ mod tests {
         fast.add(&slow);
         assert!((1.6..=2.5).contains(&fast.percentile_ms(0.5)));
         assert!((10_000.0..=55_000.0).contains(&fast.percentile_ms(0.99)));
-        assert_eq!(fast.cumulative().map(|(_, calls)| calls).collect::<Vec<_>>()[3..6], [0, 980, 980]);
+        assert_eq!(
+            fast.cumulative()
+                .map(|(_, calls)| calls)
+                .collect::<Vec<_>>()[3..6],
+            [0, 980, 980]
+        );
     }
 
     #[test]
     fn any_number_of_names_needs_limited_room_and_every_call_counts() {
         let mut table = SeriesTable::default();
         (0..1_000).for_each(|n| count(&mut table, "Cat", &format!("method-{n}"), 1));
-        assert_eq!(calls_of(&table, "Cat", OTHER), 1_000 - METHODS_OF_TYPE as u64);
+        assert_eq!(
+            calls_of(&table, "Cat", OTHER),
+            1_000 - METHODS_OF_TYPE as u64
+        );
         count(&mut table, "Dog", "bark", 1);
-        assert_eq!(calls_of(&table, "Dog", "bark"), 1, "one type does not take all room");
+        assert_eq!(
+            calls_of(&table, "Dog", "bark"),
+            1,
+            "one type does not take all room"
+        );
         (0..1_000).for_each(|n| count(&mut table, &format!("{n}{}", "x".repeat(1_000)), "run", 1));
-        assert_eq!(table.series().count(), ROOM_FOR_METHODS + ROOM_FOR_OVERFLOWS + 1);
-        assert!(table.series().all(|series| series.name.callee.len() <= NAME_BYTES));
-        assert_eq!(table.series().map(|series| series.total.calls()).sum::<u64>(), 2_001);
+        assert_eq!(
+            table.series().count(),
+            ROOM_FOR_METHODS + ROOM_FOR_OVERFLOWS + 1
+        );
+        assert!(
+            table
+                .series()
+                .all(|series| series.name.callee.len() <= NAME_BYTES)
+        );
+        assert_eq!(
+            table
+                .series()
+                .map(|series| series.total.calls())
+                .sum::<u64>(),
+            2_001
+        );
     }
 
     #[test]
@@ -378,19 +484,46 @@ mod tests {
         (0..1_000).for_each(|n| count(&mut table, &format!("type-{n}"), "run", 1));
         (100..200).for_each(|slot| count(&mut table, "Cat", "purr", slot));
         let series: Vec<_> = table.series().collect();
-        assert_eq!((series.len(), series[0].total.calls(), series[0].slots.len()), (1, 100, SLOTS));
-        assert_eq!(series[0].recent(227).map(|(age, _)| age).collect::<Vec<_>>(), [29, 28]);
+        assert_eq!(
+            (series.len(), series[0].total.calls(), series[0].slots.len()),
+            (1, 100, SLOTS)
+        );
+        assert_eq!(
+            series[0]
+                .recent(227)
+                .map(|(age, _)| age)
+                .collect::<Vec<_>>(),
+            [29, 28]
+        );
     }
 
     #[test]
     fn invented_names_push_out_no_real_one_and_keep_out_none() {
-        for (invents_callees, is_failed) in [(false, true), (false, false), (true, true), (true, false)] {
+        for (invents_callees, is_failed) in
+            [(false, true), (false, false), (true, true), (true, false)]
+        {
             let flood = |table: &mut SeriesTable| {
                 for junk in (0..1_000).map(|n| format!("junk-{}", n / 2)) {
-                    let callee = if invents_callees { junk.as_str() } else { "Cat" };
-                    let name =
-                        SeriesName { kind: CalleeKind::Actor, caller: "", namespace: "default", callee, method: &junk };
-                    table.count(name.callee_key(), name, EndedCall { is_failed, ..call(1, 1) });
+                    let callee = if invents_callees {
+                        junk.as_str()
+                    } else {
+                        "Cat"
+                    };
+                    let name = SeriesName {
+                        kind: CalleeKind::Actor,
+                        caller: "",
+                        namespace: "default",
+                        callee,
+                        method: &junk,
+                    };
+                    table.count(
+                        name.callee_key(),
+                        name,
+                        EndedCall {
+                            is_failed,
+                            ..call(1, 1)
+                        },
+                    );
                 }
             };
             let mut table = SeriesTable::default();
@@ -400,8 +533,14 @@ mod tests {
                 count(&mut table, "Cat", method, 2);
             }
             flood(&mut table);
-            assert_eq!(["purr", "eat"].map(|method| calls_of(&table, "Cat", method)), [calls as u64; 2]);
-            let recent = table.series().flat_map(|series| series.recent(2)).map(|(_, counts)| counts.calls());
+            assert_eq!(
+                ["purr", "eat"].map(|method| calls_of(&table, "Cat", method)),
+                [calls as u64; 2]
+            );
+            let recent = table
+                .series()
+                .flat_map(|series| series.recent(2))
+                .map(|(_, counts)| counts.calls());
             assert_eq!(recent.sum::<u64>(), 2_000 + 2 * calls as u64);
         }
     }

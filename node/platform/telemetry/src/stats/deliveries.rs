@@ -41,7 +41,8 @@ impl DeliveryMemory {
         self.begun
     }
 
-    /// The caller of an event. Its `source` is an app id by default, but a publisher may give each event another one.
+    /// The caller of an event. Its `source` is an app id by default, but a publisher may give each
+    /// event another one.
     pub fn publisher<'a>(&mut self, topic: &str, source: &'a str, now: Instant) -> &'a str {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=PUBLISHER_BYTES).contains(&source.len()) || !source.bytes().all(is_plain) {
@@ -68,10 +69,18 @@ mod tests {
     fn a_topic_has_few_publishers_and_idle_ones_make_room() {
         let mut memory = DeliveryMemory::default();
         let now = Instant(0);
-        assert_eq!(["shop", "", "/users/7"].map(|source| memory.publisher("t", source, now)), ["shop", OTHER, OTHER]);
-        let named = (0..1_000).filter(|n| memory.publisher("t", &format!("device-{n}"), now) != OTHER).count();
+        assert_eq!(
+            ["shop", "", "/users/7"].map(|source| memory.publisher("t", source, now)),
+            ["shop", OTHER, OTHER]
+        );
+        let named = (0..1_000)
+            .filter(|n| memory.publisher("t", &format!("device-{n}"), now) != OTHER)
+            .count();
         assert_eq!(named, PUBLISHERS - 1);
         assert_eq!(memory.publisher("t", "shop", now), "shop");
-        assert_eq!(memory.publisher("t", "bank", now.saturating_add(IDLE_AFTER)), "bank");
+        assert_eq!(
+            memory.publisher("t", "bank", now.saturating_add(IDLE_AFTER)),
+            "bank"
+        );
     }
 }

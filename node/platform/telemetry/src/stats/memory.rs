@@ -1,4 +1,5 @@
-//! The statistics of one node. Each table is split into shards, so that calls seldom wait for each other.
+//! The statistics of one node. Each table is split into shards, so that calls seldom wait for each
+//! other.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -12,10 +13,14 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
 use tokio::sync::Notify;
 
-use super::counts::{CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, key_of, slot_of};
+use super::counts::{
+    CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, key_of,
+    slot_of,
+};
 use super::deliveries::DeliveryMemory;
 use super::reports::{
-    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep, ReportedSteps, ReportedTurn,
+    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep,
+    ReportedSteps, ReportedTurn,
 };
 use super::steps::{CallStep, NotableStep, StepContext, StepLog, TraceNotice};
 use super::text::cut;
@@ -24,11 +29,13 @@ use crate::metrics::{Metrics, computed_by};
 
 /// A call that takes this long is slow: the nodes keep its steps.
 pub const SLOW: Duration = Duration::from_millis(250);
-/// Calls that take this long form a group of their own, so that many slightly slow ones do not push them out.
+/// Calls that take this long form a group of their own, so that many slightly slow ones do not push
+/// them out.
 const VERY_SLOW: Duration = Duration::from_secs(2);
 
 const SHARDS: usize = 8;
-/// How many counters of running steps there are. Traces that share one only keep their steps a little longer.
+/// How many counters of running steps there are. Traces that share one only keep their steps a
+/// little longer.
 const RUNNING_COUNTERS: usize = 4_096;
 /// How many notices may wait to be sent.
 const NOTICES: usize = 512;
@@ -54,7 +61,8 @@ struct StatsShards {
     deliveries: Mutex<DeliveryMemory>,
     /// The namespace and the id of the node's app.
     app: OnceLock<[String; 2]>,
-    /// How many requests the app handles, and the XOR of their keys. If there is one, that is its key.
+    /// How many requests the app handles, and the XOR of their keys. If there is one, that is its
+    /// key.
     in_app: AtomicU32,
     keys_in_app: AtomicU64,
     /// The guesses since the app was last idle.
@@ -86,19 +94,25 @@ impl Default for CallStats {
 impl CallStats {
     /// Names the app under which deliveries count. Only the first call has an effect.
     pub fn set_app(&self, namespace: &str, app_id: &str) {
-        self.0.app.get_or_init(|| [namespace, app_id].map(str::to_owned));
+        self.0
+            .app
+            .get_or_init(|| [namespace, app_id].map(str::to_owned));
     }
 
     /// The namespace and the id of the node's app.
     pub(super) fn app(&self) -> [&str; 2] {
-        self.0.app.get().map_or(["", ""], |names| names.each_ref().map(String::as_str))
+        self.0
+            .app
+            .get()
+            .map_or(["", ""], |names| names.each_ref().map(String::as_str))
     }
 
     pub(super) fn deliveries(&self) -> MutexGuard<'_, DeliveryMemory> {
         self.0.deliveries.lock()
     }
 
-    /// The caller under which an event with this `source` counts. A topic has only a few: the rest is `(other)`.
+    /// The caller under which an event with this `source` counts. A topic has only a few: the rest
+    /// is `(other)`.
     pub fn publisher<'a>(&self, topic: &str, source: &'a str) -> &'a str {
         let now = clock::monotonic();
         self.deliveries().publisher(topic, source, now)
@@ -117,28 +131,48 @@ impl CallStats {
         &self.0.running_steps[spread(trace) % RUNNING_COUNTERS]
     }
 
-    /// Whether a step of this trace runs on this node. Traces share counters, so a yes may be wrong.
+    /// Whether a step of this trace runs on this node. Traces share counters, so a yes may be
+    /// wrong.
     pub fn is_running(&self, trace: u128) -> bool {
         self.running(trace).load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn add(&self, step: CallStep) {
-        self.log(step.context.trace).add(step, |trace| self.is_running(trace));
+        self.log(step.context.trace)
+            .add(step, |trace| self.is_running(trace));
     }
 
     /// Counts a call that has ended. If it was slow or has failed, its trace is kept.
     pub(super) fn count(&self, name: SeriesName<&str>, step: &CallStep) {
-        let (callee, now, is_failed) = (name.callee_key(), step.began.saturating_add(step.took), step.error.is_some());
-        let call = EndedCall { slot: slot_of(self.steady(now)), took: step.took, is_failed };
-        self.0.series[callee as usize % SHARDS].lock().count(callee, name, call);
+        let (callee, now, is_failed) = (
+            name.callee_key(),
+            step.began.saturating_add(step.took),
+            step.error.is_some(),
+        );
+        let call = EndedCall {
+            slot: slot_of(self.steady(now)),
+            took: step.took,
+            is_failed,
+        };
+        self.0.series[callee as usize % SHARDS]
+            .lock()
+            .count(callee, name, call);
         if !is_failed && step.took < SLOW {
             return;
         }
         let group = key_of((callee, is_failed, step.took >= VERY_SLOW));
-        let notice = TraceNotice { trace: step.context.trace, group };
+        let notice = TraceNotice {
+            trace: step.context.trace,
+            group,
+        };
         if let Some(kept) = self.log(notice.trace).keep(notice, now) {
-            let [namespace, callee] = [name.namespace, name.callee].map(|name| cut(name, 256).to_owned());
-            kept.show(NotableStep { step: step.clone(), namespace, callee });
+            let [namespace, callee] =
+                [name.namespace, name.callee].map(|name| cut(name, 256).to_owned());
+            kept.show(NotableStep {
+                step: step.clone(),
+                namespace,
+                callee,
+            });
             self.announce(kept.notices());
         }
     }
@@ -167,9 +201,12 @@ impl CallStats {
         self.turns(key).end(key, outer);
     }
 
-    /// The only request that the app handles, with its key. It has probably made a call that comes in now.
+    /// The only request that the app handles, with its key. It has probably made a call that comes
+    /// in now.
     pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
-        if self.0.in_app.load(Ordering::Relaxed) != 1 || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= GUESSES {
+        if self.0.in_app.load(Ordering::Relaxed) != 1
+            || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= GUESSES
+        {
             return None;
         }
         let key = self.0.keys_in_app.load(Ordering::Relaxed);
@@ -184,7 +221,8 @@ impl CallStats {
 
 /// What other nodes and operators read.
 impl CallStats {
-    /// Waits until this node keeps traces of which the other nodes may have steps. They forget those soon.
+    /// Waits until this node keeps traces of which the other nodes may have steps. They forget
+    /// those soon.
     pub async fn next_notices(&self) -> Vec<TraceNotice> {
         loop {
             let notices = std::mem::take(&mut *self.0.notices.lock());
@@ -201,7 +239,8 @@ impl CallStats {
         for notice in notices.iter().take(NOTICES) {
             let mut log = self.log(notice.trace);
             let has_part = self.is_running(notice.trace) || !log.steps(notice.trace).0.is_empty();
-            // Only the first notice is followed by others. Otherwise two traces could announce each other without end.
+            // Only the first notice is followed by others. Otherwise two traces could announce each
+            // other without end.
             if has_part
                 && !log.is_kept(notice.trace)
                 && let Some(kept) = log.keep(*notice, now)
@@ -211,14 +250,26 @@ impl CallStats {
         }
     }
 
-    /// The calls of at least the last `seconds`, and the history. Only series that are `wanted` count.
-    pub fn counts(&self, seconds: u64, wanted: impl Fn(&SeriesName<String>) -> bool) -> ReportedCounts {
+    /// The calls of at least the last `seconds`, and the history. Only series that are `wanted`
+    /// count.
+    pub fn counts(
+        &self,
+        seconds: u64,
+        wanted: impl Fn(&SeriesName<String>) -> bool,
+    ) -> ReportedCounts {
         let now = self.steady(clock::monotonic());
-        let (slot, up) = (slot_of(now), now.saturating_since(self.0.started.1).as_secs_f64());
+        let (slot, up) = (
+            slot_of(now),
+            now.saturating_since(self.0.started.1).as_secs_f64(),
+        );
         let slots = seconds.div_ceil(SLOT_SECONDS).min(SLOTS as u64 - 1) as usize + 1;
         let in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
         // For how long the node has counted in the latest `slots` slots.
-        let length = |slots: usize| (in_slot + (slots as f64 - 1.0) * SLOT_SECONDS as f64).min(up).max(0.0);
+        let length = |slots: usize| {
+            (in_slot + (slots as f64 - 1.0) * SLOT_SECONDS as f64)
+                .min(up)
+                .max(0.0)
+        };
         let empty = |age: usize| (CallCounts::default(), length(age + 1) - length(age));
         let mut history: Vec<_> = (0..SLOTS).map(empty).collect();
         let mut listed = Vec::new();
@@ -236,7 +287,11 @@ impl CallStats {
                 }
             }
         }
-        ReportedCounts { series: listed, seconds: length(slots), history }
+        ReportedCounts {
+            series: listed,
+            seconds: length(slots),
+            history,
+        }
     }
 
     /// The last turns of an actor at the owners of this node, in no order.
@@ -259,13 +314,22 @@ impl CallStats {
         let now = clock::monotonic();
         let [namespace, app] = self.app().map(str::to_owned);
         let memory = self.deliveries();
-        let oldest = memory.running.values().take(limit.min(REPORTED_DELIVERIES)).map(|delivery| ReportedDelivery {
-            kind: delivery.kind,
-            name: delivery.name.as_str().to_owned(),
-            caller: delivery.caller.as_str().to_owned(),
-            age: micros(now.saturating_since(delivery.began)),
-        });
-        ReportedDeliveries { namespace, app, running: memory.running.len(), oldest: oldest.collect() }
+        let oldest = memory
+            .running
+            .values()
+            .take(limit.min(REPORTED_DELIVERIES))
+            .map(|delivery| ReportedDelivery {
+                kind: delivery.kind,
+                name: delivery.name.as_str().to_owned(),
+                caller: delivery.caller.as_str().to_owned(),
+                age: micros(now.saturating_since(delivery.began)),
+            });
+        ReportedDeliveries {
+            namespace,
+            app,
+            running: memory.running.len(),
+            oldest: oldest.collect(),
+        }
     }
 
     /// The slow and failed calls that came in at this node, in no order.
@@ -287,7 +351,9 @@ impl CallStats {
         for trace in traces {
             let log = self.log(*trace);
             let (steps, is_truncated) = log.steps(*trace);
-            found.steps.extend(steps.into_iter().map(|step| reported(step, now)));
+            found
+                .steps
+                .extend(steps.into_iter().map(|step| reported(step, now)));
             found.is_truncated |= is_truncated;
         }
         found
@@ -302,13 +368,28 @@ impl CallStats {
     fn turn_seconds(&self) -> MetricFamily {
         let mut methods = BTreeMap::<(String, String), CallCounts>::new();
         for shard in &self.0.series {
-            for series in shard.lock().series().filter(|series| series.name.kind == CalleeKind::Actor) {
-                methods.entry((series.name.callee.clone(), series.name.method.clone())).or_default().add(&series.total);
+            for series in shard
+                .lock()
+                .series()
+                .filter(|series| series.name.kind == CalleeKind::Actor)
+            {
+                methods
+                    .entry((series.name.callee.clone(), series.name.method.clone()))
+                    .or_default()
+                    .add(&series.total);
             }
         }
-        let labels = methods.keys().cloned().map(|(kind, method)| ([("actor_type", kind), ("method", method)], 0.0));
+        let labels = methods
+            .keys()
+            .cloned()
+            .map(|(kind, method)| ([("actor_type", kind), ("method", method)], 0.0));
         let help = "Time from the request for a turn to its answer or its failure.";
-        let mut family = computed_by(MetricType::HISTOGRAM, "callboard_turn_seconds", help, labels);
+        let mut family = computed_by(
+            MetricType::HISTOGRAM,
+            "callboard_turn_seconds",
+            help,
+            labels,
+        );
         for (metric, counts) in family.mut_metric().iter_mut().zip(methods.values()) {
             metric.set_histogram(histogram(counts));
         }
@@ -345,7 +426,8 @@ fn reported(step: &CallStep, now: (Instant, Timestamp)) -> ReportedStep {
 
 /// What the wall clock showed at an earlier instant.
 fn wall_micros(at: Instant, (now, wall): (Instant, Timestamp)) -> i64 {
-    wall.as_micros().saturating_sub_unsigned(micros(now.saturating_since(at)))
+    wall.as_micros()
+        .saturating_sub_unsigned(micros(now.saturating_since(at)))
 }
 
 fn micros(span: Duration) -> u64 {

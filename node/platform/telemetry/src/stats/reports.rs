@@ -1,4 +1,5 @@
-//! What one node tells others of its statistics. These types travel as JSON; times are microseconds.
+//! What one node tells others of its statistics. These types travel as JSON; times are
+//! microseconds.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,9 +11,11 @@ use super::steps::{CallStepKind, StepLink};
 pub struct ReportedCounts {
     /// The series that have calls in the period.
     pub series: Vec<(SeriesName<String>, CallCounts)>,
-    /// The real length of the period in seconds. It ends now, and begins with a slot or with the node's start.
+    /// The real length of the period in seconds. It ends now, and begins with a slot or with the
+    /// node's start.
     pub seconds: f64,
-    /// All series together, for each slot, with the seconds that the node has counted in it. The latest comes first.
+    /// All series together, for each slot, with the seconds that the node has counted in it. The
+    /// latest comes first.
     pub history: Vec<(CallCounts, f64)>,
 }
 

@@ -1,11 +1,12 @@
 //! The steps of recent calls, and those of slow and failed ones. Pure code.
 //!
-//! When a step ends, it is not known yet whether its call will be slow or fail. So every step goes into a ring. If the
-//! call turns out to be notable, its trace is *kept*: its steps move out of the ring, and later ones follow them. Under
-//! load the ring turns in a fraction of a second. So a step whose trace still runs on this node gets a second ring.
+//! When a step ends, it is not known yet whether its call will be slow or fail. So every step goes
+//! into a ring. If the call turns out to be notable, its trace is *kept*: its steps move out of the
+//! ring, and later ones follow them. Under load the ring turns in a fraction of a second. So a step
+//! whose trace still runs on this node gets a second ring.
 //!
-//! Kept traces form groups, by callee and by what was wrong. The largest group gives up its oldest trace, so that one
-//! method that fails all the time does not hide the others.
+//! Kept traces form groups, by callee and by what was wrong. The largest group gives up its oldest
+//! trace, so that one method that fails all the time does not hide the others.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -125,15 +126,25 @@ impl KeptTrace {
             return;
         }
         self.is_truncated = true;
-        if let Some(shortest) = self.steps.iter_mut().min_by_key(|step| step.took).filter(|old| old.took < step.took) {
+        if let Some(shortest) = self
+            .steps
+            .iter_mut()
+            .min_by_key(|step| step.took)
+            .filter(|old| old.took < step.took)
+        {
             *shortest = step;
         }
     }
 
-    /// Of the notable calls of one trace, a failed one is shown before a slow one, and a longer one before a shorter.
+    /// Of the notable calls of one trace, a failed one is shown before a slow one, and a longer one
+    /// before a shorter.
     pub fn show(&mut self, call: NotableStep) {
         let rank = |call: &NotableStep| (call.step.error.is_some(), call.step.took);
-        if self.notable.as_deref().is_none_or(|shown| rank(shown) < rank(&call)) {
+        if self
+            .notable
+            .as_deref()
+            .is_none_or(|shown| rank(shown) < rank(&call))
+        {
             self.notable = Some(Box::new(call));
         }
     }
@@ -142,7 +153,12 @@ impl KeptTrace {
     pub fn notices(&self) -> impl Iterator<Item = TraceNotice> {
         let linked = self.steps.iter().filter_map(|step| step.link);
         // They are in one group, so that they do not push out the calls that are listed.
-        linked.map(|link| TraceNotice { trace: link.trace, group: 0 }).chain([self.notice])
+        linked
+            .map(|link| TraceNotice {
+                trace: link.trace,
+                group: 0,
+            })
+            .chain([self.notice])
     }
 }
 
@@ -158,7 +174,11 @@ pub(super) struct StepLog {
 impl StepLog {
     /// `is_running` says whether this node has a step of a trace that has not ended.
     pub fn add(&mut self, step: CallStep, is_running: impl Fn(u128) -> bool) {
-        if let Some(kept) = self.kept.iter_mut().find(|kept| kept.notice.trace == step.context.trace) {
+        if let Some(kept) = self
+            .kept
+            .iter_mut()
+            .find(|kept| kept.notice.trace == step.context.trace)
+        {
             kept.add(step);
             return;
         }
@@ -176,11 +196,17 @@ impl StepLog {
 
     /// Begins to keep a trace, or finds it. `None`: too many of its group have just come.
     pub fn keep(&mut self, notice: TraceNotice, now: Instant) -> Option<&mut KeptTrace> {
-        self.kept.retain(|kept| now.saturating_since(kept.since) < KEPT_FOR);
-        if let Some(at) = self.kept.iter().position(|kept| kept.notice.trace == notice.trace) {
+        self.kept
+            .retain(|kept| now.saturating_since(kept.since) < KEPT_FOR);
+        if let Some(at) = self
+            .kept
+            .iter()
+            .position(|kept| kept.notice.trace == notice.trace)
+        {
             return self.kept.get_mut(at);
         }
-        let is_fresh = |kept: &&KeptTrace| now.saturating_since(kept.since) < Duration::from_secs(1);
+        let is_fresh =
+            |kept: &&KeptTrace| now.saturating_since(kept.since) < Duration::from_secs(1);
         if self.of_group(notice.group).filter(is_fresh).count() >= KEPT_A_SECOND {
             return None;
         }
@@ -190,7 +216,13 @@ impl StepLog {
             let oldest_of_largest = (0..self.kept.len()).rev().max_by_key(size)?;
             self.kept.remove(oldest_of_largest);
         }
-        let mut kept = KeptTrace { notice, since: now, notable: None, steps: Vec::new(), is_truncated: false };
+        let mut kept = KeptTrace {
+            notice,
+            since: now,
+            notable: None,
+            steps: Vec::new(),
+            is_truncated: false,
+        };
         for ring in [&mut self.lasting, &mut self.recent] {
             ring.retain(|step| {
                 let is_own = step.context.trace == notice.trace;
@@ -209,7 +241,9 @@ impl StepLog {
     }
 
     fn of_group(&self, group: u64) -> impl Iterator<Item = &KeptTrace> {
-        self.kept.iter().filter(move |kept| kept.notice.group == group)
+        self.kept
+            .iter()
+            .filter(move |kept| kept.notice.group == group)
     }
 
     /// The steps that the log has of a trace, and whether there were more.
@@ -217,13 +251,23 @@ impl StepLog {
         if let Some(kept) = self.kept.iter().find(|kept| kept.notice.trace == trace) {
             return (kept.steps.iter().collect(), kept.is_truncated);
         }
-        let mut own = self.lasting.iter().chain(&self.recent).filter(|step| step.context.trace == trace);
-        (own.by_ref().take(STEPS_OF_TRACE).collect(), own.next().is_some())
+        let mut own = self
+            .lasting
+            .iter()
+            .chain(&self.recent)
+            .filter(|step| step.context.trace == trace);
+        (
+            own.by_ref().take(STEPS_OF_TRACE).collect(),
+            own.next().is_some(),
+        )
     }
 
     /// The slow and failed calls that came in at this node.
     pub fn notable(&self, now: Instant) -> impl Iterator<Item = &NotableStep> {
-        let current = self.kept.iter().filter(move |kept| now.saturating_since(kept.since) < KEPT_FOR);
+        let current = self
+            .kept
+            .iter()
+            .filter(move |kept| now.saturating_since(kept.since) < KEPT_FOR);
         current.filter_map(|kept| kept.notable.as_deref())
     }
 }
@@ -245,7 +289,8 @@ mod tests {
     }
 
     fn keep(log: &mut StepLog, trace: u128, group: u64, second: u64) -> bool {
-        log.keep(TraceNotice { trace, group }, Instant(second * 1_000_000)).is_some()
+        log.keep(TraceNotice { trace, group }, Instant(second * 1_000_000))
+            .is_some()
     }
 
     #[test]
@@ -257,7 +302,10 @@ mod tests {
         log.add(step(1, 2), |_| false);
         (10_000..20_000).for_each(|trace| log.add(step(trace, 1), |_| true));
         assert_eq!(log.steps(1).0.len(), 2);
-        assert_eq!((log.recent.len(), log.lasting.len()), (RECENT_STEPS, LASTING_STEPS));
+        assert_eq!(
+            (log.recent.len(), log.lasting.len()),
+            (RECENT_STEPS, LASTING_STEPS)
+        );
     }
 
     #[test]
@@ -267,14 +315,23 @@ mod tests {
         (0..1_000).for_each(|millis| log.add(step(1, millis), |_| false));
         let (steps, is_truncated) = log.steps(1);
         assert_eq!((steps.len(), is_truncated), (STEPS_OF_TRACE, true));
-        assert!(steps.iter().all(|step| step.took > Duration::from_millis(800)));
+        assert!(
+            steps
+                .iter()
+                .all(|step| step.took > Duration::from_millis(800))
+        );
     }
 
     #[test]
     fn a_method_that_always_fails_does_not_push_out_a_rare_failure() {
         let mut log = StepLog::default();
         keep(&mut log, 1, 1, 0);
-        assert_eq!((2..100).filter(|trace| keep(&mut log, *trace, 2, 0)).count(), KEPT_A_SECOND);
+        assert_eq!(
+            (2..100)
+                .filter(|trace| keep(&mut log, *trace, 2, 0))
+                .count(),
+            KEPT_A_SECOND
+        );
         (100_u64..500).for_each(|second| assert!(keep(&mut log, second.into(), 2, second)));
         let kept: Vec<_> = log.kept.iter().map(|kept| kept.notice.trace).collect();
         assert_eq!((kept.len(), kept[0], kept[1]), (KEPT_TRACES, 1, 469));

@@ -10,7 +10,10 @@ pub(super) struct ShortText<const N: usize> {
 impl<const N: usize> ShortText<N> {
     /// Joins the parts.
     pub fn of(parts: &[&str]) -> Self {
-        let mut text = Self { bytes: [0; N], length: 0 };
+        let mut text = Self {
+            bytes: [0; N],
+            length: 0,
+        };
         for part in parts {
             let fitting = cut(part, N - text.length);
             text.bytes[text.length..][..fitting.len()].copy_from_slice(fitting.as_bytes());
@@ -32,7 +35,10 @@ pub(super) fn cut(text: &str, bytes: usize) -> &str {
     if text.len() <= bytes {
         return text;
     }
-    (0..=bytes).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    (0..=bytes)
+        .rev()
+        .find_map(|end| text.get(..end))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -41,7 +47,11 @@ mod tests {
 
     #[test]
     fn a_text_is_cut_between_two_characters() {
-        for (parts, expected) in [(["ab", "c"], "abc"), (["ab", "cde"], "abcd"), (["abcä", "d"], "abc")] {
+        for (parts, expected) in [
+            (["ab", "c"], "abc"),
+            (["ab", "cde"], "abcd"),
+            (["abcä", "d"], "abc"),
+        ] {
             assert_eq!(ShortText::<4>::of(&parts).as_str(), expected);
         }
     }

@@ -1,7 +1,9 @@
-//! The turns of single actors: those that run in this node's app, and the last ones at its owners. Pure code.
+//! The turns of single actors: those that run in this node's app, and the last ones at its owners.
+//! Pure code.
 //!
-//! The last turns are in two generations. When the current one is full, it replaces the previous one. So an actor is
-//! forgotten only after many *other* actors have had turns, however busy those are.
+//! The last turns are in two generations. When the current one is full, it replaces the previous
+//! one. So an actor is forgotten only after many *other* actors have had turns, however busy those
+//! are.
 
 use std::time::Duration;
 
@@ -57,7 +59,8 @@ impl TurnMemory {
 
     pub fn end(&mut self, key: u64, outer: Option<StepContext>) {
         if let Some((context, turns @ 2..)) = self.running.remove(&key) {
-            self.running.insert(key, (outer.unwrap_or(context), turns - 1));
+            self.running
+                .insert(key, (outer.unwrap_or(context), turns - 1));
         }
     }
 
@@ -70,7 +73,10 @@ impl TurnMemory {
             std::mem::swap(&mut self.current, &mut self.previous);
             self.current.clear();
         }
-        let ring = self.current.entry(actor).or_insert_with(|| self.previous.remove(&actor).unwrap_or_default());
+        let ring = self
+            .current
+            .entry(actor)
+            .or_insert_with(|| self.previous.remove(&actor).unwrap_or_default());
         match ring.turns.get_mut(ring.next) {
             Some(oldest) => *oldest = turn,
             None => ring.turns.push(turn),
@@ -80,7 +86,10 @@ impl TurnMemory {
 
     /// In no order.
     pub fn last(&self, actor: u64) -> impl Iterator<Item = &RememberedTurn> {
-        let ring = self.current.get(&actor).or_else(|| self.previous.get(&actor));
+        let ring = self
+            .current
+            .get(&actor)
+            .or_else(|| self.previous.get(&actor));
         ring.into_iter().flat_map(|ring| ring.turns.iter())
     }
 }
@@ -91,7 +100,14 @@ mod tests {
 
     fn turn(trace: u128) -> RememberedTurn {
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
-        RememberedTurn { trace, method: ShortText::of(&["purr"]), arrived: Instant::ZERO, waited, ran, status: None }
+        RememberedTurn {
+            trace,
+            method: ShortText::of(&["purr"]),
+            arrived: Instant::ZERO,
+            waited,
+            ran,
+            status: None,
+        }
     }
 
     #[test]

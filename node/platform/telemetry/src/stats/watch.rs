@@ -1,4 +1,5 @@
-//! Values that measure one step of a call. A step ends when its value is dropped, so a caller that leaves ends it, too.
+//! Values that measure one step of a call. A step ends when its value is dropped, so a caller that
+//! leaves ends it, too.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -32,7 +33,11 @@ fn after_method(path: &str) -> &str {
 /// The same, as the caller has written it.
 fn called(path: &str) -> Cow<'_, str> {
     let method = after_method(path);
-    if method.contains('%') { percent_encoding::percent_decode_str(method).decode_utf8_lossy() } else { method.into() }
+    if method.contains('%') {
+        percent_encoding::percent_decode_str(method).decode_utf8_lossy()
+    } else {
+        method.into()
+    }
 }
 
 /// The method in the path of a turn, without the name of a reminder or timer.
@@ -41,8 +46,15 @@ pub fn method_of(path: &str) -> &str {
 }
 
 fn without_name(method: &str) -> &str {
-    let is_called = |callback: &&str| method.strip_prefix(*callback).is_some_and(|name| name.starts_with('/'));
-    ["remind", "timer"].into_iter().find(is_called).unwrap_or(method)
+    let is_called = |callback: &&str| {
+        method
+            .strip_prefix(*callback)
+            .is_some_and(|name| name.starts_with('/'))
+    };
+    ["remind", "timer"]
+        .into_iter()
+        .find(is_called)
+        .unwrap_or(method)
 }
 
 /// The outcome of a request, as the watches take it.
@@ -56,8 +68,9 @@ pub fn status_of<B, E>(answer: &Result<Response<B>, E>) -> Result<StatusCode, &E
 
 /// The beginnings of steps.
 impl CallStats {
-    /// A call of an actor comes in at this node. `caller` is an app id, or empty for a reminder or a timer. `chain` is
-    /// the reentrancy id of the call. If the headers name no trace, they get one that is not recorded.
+    /// A call of an actor comes in at this node. `caller` is an app id, or empty for a reminder or
+    /// a timer. `chain` is the reentrancy id of the call. If the headers name no trace, they get
+    /// one that is not recorded.
     pub fn actor_call<'a>(
         &self,
         caller: &'a str,
@@ -68,25 +81,48 @@ impl CallStats {
     ) -> CallWatch<'a> {
         let context = context_of(headers).unwrap_or_else(|| {
             let context = fresh_context();
-            let header = SpanContext { trace: context.trace, span: context.span, is_sampled: false }.to_header();
+            let header = SpanContext {
+                trace: context.trace,
+                span: context.span,
+                is_sampled: false,
+            }
+            .to_header();
             // If there is no room for it, only this node has steps of the call.
             let _ = headers.try_insert(TRACEPARENT, header);
             context
         });
-        let certain = chain.map(key_of).and_then(|key| self.turns(key).running(key));
+        let certain = chain
+            .map(key_of)
+            .and_then(|key| self.turns(key).running(key));
         // Other callers of a busy actor are more likely than the actor itself.
-        let guess = || self.guess_cause().filter(|(key, _)| *key != key_of(actor)).map(|(_, turn)| (turn, true));
-        let cause = if caller.is_empty() { None } else { certain.map(|turn| (turn, false)).or_else(guess) };
-        let (namespace, callee, method) = (&*actor.namespace, &*actor.actor_type, without_name(method));
+        let guess = || {
+            self.guess_cause()
+                .filter(|(key, _)| *key != key_of(actor))
+                .map(|(_, turn)| (turn, true))
+        };
+        let cause = if caller.is_empty() {
+            None
+        } else {
+            certain.map(|turn| (turn, false)).or_else(guess)
+        };
+        let (namespace, callee, method) =
+            (&*actor.namespace, &*actor.actor_type, without_name(method));
         CallWatch {
-            name: Some(SeriesName { kind: CalleeKind::Actor, caller, namespace, callee, method }),
+            name: Some(SeriesName {
+                kind: CalleeKind::Actor,
+                caller,
+                namespace,
+                callee,
+                method,
+            }),
             step: self.begin(CallStepKind::Call, context, name_of(actor, method)),
             cause,
             is_known: None,
         }
     }
 
-    /// An event becomes a call of an actor at this node. No turn of this node's app has made that call.
+    /// An event becomes a call of an actor at this node. No turn of this node's app has made that
+    /// call.
     pub fn actor_event<'a>(
         &self,
         publisher: &'a str,
@@ -95,24 +131,46 @@ impl CallStats {
         headers: &mut HeaderMap,
     ) -> CallWatch<'a> {
         let mut watch = self.actor_call("", actor, method, None, headers);
-        watch.name = watch.name.map(|name| SeriesName { caller: publisher, ..name });
+        watch.name = watch.name.map(|name| SeriesName {
+            caller: publisher,
+            ..name
+        });
         watch
     }
 
-    /// An event or a job goes to this node's app. `name` is its topic, binding or job. `caller` is the
-    /// [publisher](Self::publisher), or empty.
-    pub fn delivery(&self, kind: DeliveryKind, name: &str, caller: &str, headers: &HeaderMap) -> DeliveryWatch {
+    /// An event or a job goes to this node's app. `name` is its topic, binding or job. `caller` is
+    /// the [publisher](Self::publisher), or empty.
+    pub fn delivery(
+        &self,
+        kind: DeliveryKind,
+        name: &str,
+        caller: &str,
+        headers: &HeaderMap,
+    ) -> DeliveryWatch {
         let context = context_of(headers).unwrap_or_else(fresh_context);
         let [_, app_id] = self.app();
         let title = ShortText::of(&[cut(app_id, PART_BYTES), ": ", name]);
         let step = self.begin(CallStepKind::Delivery(kind), context, title);
         let name = ShortText::of(&[name]);
         let caller = ShortText::of(&[caller]);
-        let number = self.deliveries().begin(UnansweredDelivery { kind, name, caller, began: step.step.began });
+        let number = self.deliveries().begin(UnansweredDelivery {
+            kind,
+            name,
+            caller,
+            began: step.step.began,
+        });
         // The span is no key here: the events of one publish share it.
         let key = key_of((kind, number));
         let outer = self.enter_app(key, context);
-        DeliveryWatch { in_app: AppWatch { step, key, outer, chain: None }, number }
+        DeliveryWatch {
+            in_app: AppWatch {
+                step,
+                key,
+                outer,
+                chain: None,
+            },
+            number,
+        }
     }
 
     /// An invocation of `callee` comes in at this node.
@@ -125,31 +183,73 @@ impl CallStats {
     ) -> CallWatch<'a> {
         let context = context_of(headers).unwrap_or_else(fresh_context);
         CallWatch {
-            name: Some(SeriesName { kind: CalleeKind::App, caller, namespace, callee, method: "" }),
+            name: Some(SeriesName {
+                kind: CalleeKind::App,
+                caller,
+                namespace,
+                callee,
+                method: "",
+            }),
             step: self.begin(CallStepKind::Invoke, context, name_in_app(callee, path)),
             cause: self.guess_cause().map(|(_, turn)| (turn, true)),
             is_known: None,
         }
     }
 
-    /// A request for a turn reaches the actor's mailbox. `path` is that for the app, and `span` that of the request.
-    pub fn mailbox(&self, actor: &ActorKey, path: &str, span: Option<SpanContext>, arrived: Instant) -> MailboxWatch {
+    /// A request for a turn reaches the actor's mailbox. `path` is that for the app, and `span`
+    /// that of the request.
+    pub fn mailbox(
+        &self,
+        actor: &ActorKey,
+        path: &str,
+        span: Option<SpanContext>,
+        arrived: Instant,
+    ) -> MailboxWatch {
         let context = span.map_or_else(fresh_context, context_in);
         let method = called(path);
-        let wait = self.begin_at(arrived, CallStepKind::Mailbox, context, name_of(actor, &method));
+        let wait = self.begin_at(
+            arrived,
+            CallStepKind::Mailbox,
+            context,
+            name_of(actor, &method),
+        );
         let method = ShortText::of(&[&*method]);
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
-        let turn = RememberedTurn { trace: context.trace, method, arrived, waited, ran, status: None };
-        MailboxWatch { wait, actor: key_of(actor), turn }
+        let turn = RememberedTurn {
+            trace: context.trace,
+            method,
+            arrived,
+            waited,
+            ran,
+            status: None,
+        };
+        MailboxWatch {
+            wait,
+            actor: key_of(actor),
+            turn,
+        }
     }
 
     /// A turn goes to this node's app. `chain` is the reentrancy id that the app gets.
-    pub fn turn(&self, actor: &ActorKey, path: &str, chain: Option<&str>, span: Option<SpanContext>) -> AppWatch {
+    pub fn turn(
+        &self,
+        actor: &ActorKey,
+        path: &str,
+        chain: Option<&str>,
+        span: Option<SpanContext>,
+    ) -> AppWatch {
         let context = span.map_or_else(fresh_context, context_in);
         let key = key_of(actor);
         let outer = self.enter_app(key, context);
-        let chain = chain.map(key_of).map(|chain| (chain, self.turns(chain).begin(chain, context)));
-        AppWatch { step: self.begin(CallStepKind::Turn, context, name_of(actor, &called(path))), key, outer, chain }
+        let chain = chain
+            .map(key_of)
+            .map(|chain| (chain, self.turns(chain).begin(chain, context)));
+        AppWatch {
+            step: self.begin(CallStepKind::Turn, context, name_of(actor, &called(path))),
+            key,
+            outer,
+            chain,
+        }
     }
 
     /// An invocation goes to this node's app.
@@ -157,10 +257,16 @@ impl CallStats {
         let context = context_of(headers).unwrap_or_else(fresh_context);
         let outer = self.enter_app(context.span, context);
         let step = self.begin(CallStepKind::App, context, name_in_app(app_id, path));
-        AppWatch { step, key: context.span, outer, chain: None }
+        AppWatch {
+            step,
+            key: context.span,
+            outer,
+            chain: None,
+        }
     }
 
-    /// The app writes an actor's state. `None`: no turn of the actor runs. The write needs no trace context.
+    /// The app writes an actor's state. `None`: no turn of the actor runs. The write needs no trace
+    /// context.
     pub fn write(&self, actor: &ActorKey) -> Option<StepWatch> {
         let key = key_of(actor);
         let context = self.turns(key).running(key)?;
@@ -171,10 +277,28 @@ impl CallStats {
         self.begin_at(clock::monotonic(), kind, context, name)
     }
 
-    fn begin_at(&self, began: Instant, kind: CallStepKind, context: StepContext, name: ShortText<104>) -> StepWatch {
+    fn begin_at(
+        &self,
+        began: Instant,
+        kind: CallStepKind,
+        context: StepContext,
+        name: ShortText<104>,
+    ) -> StepWatch {
         self.running(context.trace).fetch_add(1, Ordering::Relaxed);
-        let step = CallStep { context, kind, name, began, took: Duration::ZERO, error: None, link: None };
-        StepWatch { stats: self.clone(), step, has_ended: false }
+        let step = CallStep {
+            context,
+            kind,
+            name,
+            began,
+            took: Duration::ZERO,
+            error: None,
+            link: None,
+        };
+        StepWatch {
+            stats: self.clone(),
+            step,
+            has_ended: false,
+        }
     }
 }
 
@@ -199,11 +323,14 @@ impl StepWatch {
         self.stats.add(self.step.clone());
     }
 
-    /// An actor fails with any status but 2xx. An app that is invoked fails only with 5xx: other statuses are answers.
+    /// An actor fails with any status but 2xx. An app that is invoked fails only with 5xx: other
+    /// statuses are answers.
     fn answered(&mut self, outcome: Result<StatusCode, impl Display>) {
         let is_invoked = matches!(self.step.kind, CallStepKind::Invoke | CallStepKind::App);
         match outcome {
-            Ok(status) if status.is_success() || (is_invoked && !status.is_server_error()) => self.finish(None::<&str>),
+            Ok(status) if status.is_success() || (is_invoked && !status.is_server_error()) => {
+                self.finish(None::<&str>)
+            }
             Ok(status) => self.finish(Some(format!("the answer has the status {status}"))),
             Err(error) => self.finish(Some(error)),
         }
@@ -219,7 +346,9 @@ impl StepWatch {
 impl Drop for StepWatch {
     fn drop(&mut self) {
         self.finish_if_abandoned();
-        self.stats.running(self.step.context.trace).fetch_sub(1, Ordering::Relaxed);
+        self.stats
+            .running(self.step.context.trace)
+            .fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -236,8 +365,8 @@ pub struct CallWatch<'a> {
 }
 
 impl<'a> CallWatch<'a> {
-    /// Calls to callees that do not exist count under [`OTHER`], so that their names leave the room to real ones.
-    /// `is_known` is asked only if the call fails, or if its caller leaves.
+    /// Calls to callees that do not exist count under [`OTHER`], so that their names leave the room
+    /// to real ones. `is_known` is asked only if the call fails, or if its caller leaves.
     pub fn named_if(mut self, is_known: &'a (dyn Fn() -> bool + Sync)) -> Self {
         self.is_known = Some(is_known);
         self
@@ -262,11 +391,37 @@ impl Drop for CallWatch<'_> {
         let Some(name) = self.name else { return };
         let StepWatch { stats, step, .. } = &self.step;
         let is_unknown = step.error.is_some() && self.is_known.is_some_and(|is_known| !is_known());
-        stats.count(if is_unknown { SeriesName { callee: OTHER, method: OTHER, ..name } } else { name }, step);
-        // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the call.
-        if let Some((turn, is_guess)) = self.cause.filter(|(turn, _)| turn.trace != step.context.trace) {
-            let link = Some(StepLink { trace: step.context.trace, turn: turn.span, is_guess });
-            stats.add(CallStep { context: StepContext { trace: turn.trace, ..step.context }, link, ..step.clone() });
+        stats.count(
+            if is_unknown {
+                SeriesName {
+                    callee: OTHER,
+                    method: OTHER,
+                    ..name
+                }
+            } else {
+                name
+            },
+            step,
+        );
+        // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the
+        // call.
+        if let Some((turn, is_guess)) = self
+            .cause
+            .filter(|(turn, _)| turn.trace != step.context.trace)
+        {
+            let link = Some(StepLink {
+                trace: step.context.trace,
+                turn: turn.span,
+                is_guess,
+            });
+            stats.add(CallStep {
+                context: StepContext {
+                    trace: turn.trace,
+                    ..step.context
+                },
+                link,
+                ..step.clone()
+            });
         }
     }
 }
@@ -303,9 +458,14 @@ impl Drop for MailboxWatch {
         self.wait.finish_if_abandoned();
         self.turn.waited = self.wait.step.took;
         if self.wait.step.error.is_none() {
-            self.turn.ran = clock::monotonic().saturating_since(self.turn.arrived).saturating_sub(self.turn.waited);
+            self.turn.ran = clock::monotonic()
+                .saturating_since(self.turn.arrived)
+                .saturating_sub(self.turn.waited);
         }
-        self.wait.stats.turns(self.actor).remember(self.actor, self.turn);
+        self.wait
+            .stats
+            .turns(self.actor)
+            .remember(self.actor, self.turn);
     }
 }
 
@@ -337,7 +497,8 @@ impl Drop for AppWatch {
     }
 }
 
-/// One attempt to deliver an event or a job to this node's app. It counts as a call when it is dropped.
+/// One attempt to deliver an event or a job to this node's app. It counts as a call when it is
+/// dropped.
 #[must_use = "a delivery ends when it is dropped"]
 pub struct DeliveryWatch {
     in_app: AppWatch,
@@ -354,7 +515,12 @@ impl DeliveryWatch {
     /// The attempt does not count: the app could not take it.
     pub fn discard(mut self) {
         self.in_app.step.has_ended = true;
-        self.in_app.step.stats.deliveries().running.remove(&self.number);
+        self.in_app
+            .step
+            .stats
+            .deliveries()
+            .running
+            .remove(&self.number);
     }
 }
 
@@ -362,11 +528,26 @@ impl Drop for DeliveryWatch {
     fn drop(&mut self) {
         self.in_app.step.finish_if_abandoned();
         let StepWatch { stats, step, .. } = &self.in_app.step;
-        let Some(delivery) = stats.deliveries().running.remove(&self.number) else { return };
+        let Some(delivery) = stats.deliveries().running.remove(&self.number) else {
+            return;
+        };
         let [namespace, callee] = stats.app();
         let kind = CalleeKind::Handler(delivery.kind);
-        let method = if delivery.kind == DeliveryKind::Job { "" } else { delivery.name.as_str() };
-        stats.count(SeriesName { kind, caller: delivery.caller.as_str(), namespace, callee, method }, step);
+        let method = if delivery.kind == DeliveryKind::Job {
+            ""
+        } else {
+            delivery.name.as_str()
+        };
+        stats.count(
+            SeriesName {
+                kind,
+                caller: delivery.caller.as_str(),
+                namespace,
+                callee,
+                method,
+            },
+            step,
+        );
     }
 }
 
@@ -375,16 +556,31 @@ fn context_of(headers: &HeaderMap) -> Option<StepContext> {
 }
 
 const fn context_in(span: SpanContext) -> StepContext {
-    StepContext { trace: span.trace, span: span.span }
+    StepContext {
+        trace: span.trace,
+        span: span.span,
+    }
 }
 
 fn fresh_context() -> StepContext {
-    StepContext { trace: rand::random::<u128>().max(1), span: rand::random::<u64>().max(1) }
+    StepContext {
+        trace: rand::random::<u128>().max(1),
+        span: rand::random::<u64>().max(1),
+    }
 }
 
 fn name_of(actor: &ActorKey, method: &str) -> ShortText<104> {
-    let (dot, method) = (if method.is_empty() { "" } else { "." }, without_name(method));
-    ShortText::of(&[cut(&actor.actor_type, PART_BYTES), "/", cut(&actor.actor_id, PART_BYTES), dot, method])
+    let (dot, method) = (
+        if method.is_empty() { "" } else { "." },
+        without_name(method),
+    );
+    ShortText::of(&[
+        cut(&actor.actor_type, PART_BYTES),
+        "/",
+        cut(&actor.actor_id, PART_BYTES),
+        dot,
+        method,
+    ])
 }
 
 fn name_in_app(app: &str, path: &str) -> ShortText<104> {
@@ -405,12 +601,21 @@ mod tests {
     }
 
     fn kinds(stats: &CallStats, trace: u128) -> Vec<&'static str> {
-        stats.steps(&[trace]).steps.iter().map(|step| step.kind.name()).collect()
+        stats
+            .steps(&[trace])
+            .steps
+            .iter()
+            .map(|step| step.kind.name())
+            .collect()
     }
 
     #[test]
     fn the_method_of_a_turn_has_no_name_of_a_reminder() {
-        let methods = [("a/method/purr", "purr"), ("method/method/a/b", "a/b"), ("a/method/remind/x", "remind")];
+        let methods = [
+            ("a/method/purr", "purr"),
+            ("method/method/a/b", "a/b"),
+            ("a/method/remind/x", "remind"),
+        ];
         for (rest, method) in methods {
             assert_eq!(method_of(&format!("/actors/Cat/{rest}")), method);
         }
@@ -418,7 +623,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_node_keeps_its_steps_of_a_failed_call_without_a_traceparent() {
-        let ([entrance, owner, host], felix) = ([(); 3].map(|()| CallStats::default()), cat("felix"));
+        let ([entrance, owner, host], felix) =
+            ([(); 3].map(|()| CallStats::default()), cat("felix"));
         let mut headers = HeaderMap::new();
         let call = entrance.actor_call("shop", &felix, "purr", None, &mut headers);
         let mut wait = owner.mailbox(&felix, PATH, SpanContext::of(&headers), clock::monotonic());
@@ -432,7 +638,10 @@ mod tests {
 
         let (notices, listed) = (entrance.next_notices().await, entrance.notable_calls());
         let trace = listed[0].step.trace;
-        assert_eq!((listed[0].step.name.as_str(), notices[0].trace), ("Cat/felix.purr", trace));
+        assert_eq!(
+            (listed[0].step.name.as_str(), notices[0].trace),
+            ("Cat/felix.purr", trace)
+        );
         host.keep(&notices);
         (0..20_000).for_each(|_| host.turn(&felix, PATH, None, None).end(OK));
         let all = [&entrance, &owner, &host].map(|node| kinds(node, trace));
@@ -446,27 +655,41 @@ mod tests {
         let turn = stats.turn(&felix, PATH, Some("chain"), None);
         let trace = turn.step.step.context.trace;
         let call = |actor: &ActorKey, chain: Option<&str>| {
-            stats.actor_call("shop", actor, "purr", chain, &mut HeaderMap::new()).end(OK);
+            stats
+                .actor_call("shop", actor, "purr", chain, &mut HeaderMap::new())
+                .end(OK);
         };
         call(&tom, None);
         call(&felix, None);
         let _second = stats.turn(&tom, PATH, None, None);
         call(&cat("anna"), None);
         call(&tom, Some("chain"));
-        let guesses: Vec<_> = stats.steps(&[trace]).steps.iter().map(|step| step.link.unwrap().is_guess).collect();
+        let guesses: Vec<_> = stats
+            .steps(&[trace])
+            .steps
+            .iter()
+            .map(|step| step.link.unwrap().is_guess)
+            .collect();
         assert_eq!(guesses, [true, false]);
     }
 
     #[test]
     fn a_call_counts_once_for_statistics_and_metrics_also_if_its_caller_leaves() {
-        let (stats, felix, metrics) = (CallStats::default(), cat("felix"), Metrics::new("a", &MetricsSpec::default()));
+        let (stats, felix, metrics) = (
+            CallStats::default(),
+            cat("felix"),
+            Metrics::new("a", &MetricsSpec::default()),
+        );
         stats.register(&metrics);
         let call = || stats.actor_call("shop", &felix, "purr", None, &mut HeaderMap::new());
         call().end(OK);
         drop(call());
         call().discard();
         let series = stats.counts(60, |_| true).series;
-        assert_eq!((series.len(), series[0].1.calls(), series[0].1.errors), (1, 2, 1));
+        assert_eq!(
+            (series.len(), series[0].1.calls(), series[0].1.errors),
+            (1, 2, 1)
+        );
         let line = r#"callboard_turn_seconds_count{actor_type="Cat",method="purr",app_id="a"} 2"#;
         let page = metrics.render();
         assert!(page.lines().any(|other| other == line), "{page}");
@@ -475,17 +698,27 @@ mod tests {
     #[test]
     fn a_delivery_runs_until_it_ends_and_counts_unless_the_app_was_away() {
         let stats = CallStats::default();
-        let [done, failed, away, left] =
-            ["a", "b", "c", "d"].map(|job| stats.delivery(DeliveryKind::Job, job, "", &HeaderMap::new()));
+        let [done, failed, away, left] = ["a", "b", "c", "d"]
+            .map(|job| stats.delivery(DeliveryKind::Job, job, "", &HeaderMap::new()));
         done.end(None::<&str>);
         let report = stats.running_deliveries(1);
-        assert_eq!((report.running, report.oldest.len(), report.oldest[0].name.as_str()), (3, 1, "b"));
+        assert_eq!(
+            (
+                report.running,
+                report.oldest.len(),
+                report.oldest[0].name.as_str()
+            ),
+            (3, 1, "b")
+        );
         failed.end(Some("no fish"));
         away.discard();
         drop(left);
         assert_eq!(stats.running_deliveries(1).running, 0);
         let series = stats.counts(60, |_| true).series;
-        assert_eq!((series.len(), series[0].1.calls(), series[0].1.errors), (1, 3, 2));
+        assert_eq!(
+            (series.len(), series[0].1.calls(), series[0].1.errors),
+            (1, 3, 2)
+        );
     }
 
     #[test]
@@ -493,7 +726,9 @@ mod tests {
         let stats = CallStats::default();
         for number in 0..2_000 {
             let junk = ActorKey::new("default", format!("Junk{number}"), "a");
-            let call = stats.actor_call("shop", &junk, "go", None, &mut HeaderMap::new()).named_if(&|| false);
+            let call = stats
+                .actor_call("shop", &junk, "go", None, &mut HeaderMap::new())
+                .named_if(&|| false);
             // The other callers leave.
             if number < 1_000 {
                 call.end(Err::<StatusCode, _>("no app hosts the type"));
@@ -504,8 +739,10 @@ mod tests {
         drop(call().named_if(&|| true));
         call().named_if(&|| false).end(OK);
         let series = stats.counts(60, |_| true).series;
-        let mut counted: Vec<_> =
-            series.iter().map(|(name, sum)| (&*name.callee, &*name.method, sum.calls())).collect();
+        let mut counted: Vec<_> = series
+            .iter()
+            .map(|(name, sum)| (&*name.callee, &*name.method, sum.calls()))
+            .collect();
         counted.sort_unstable();
         assert_eq!(counted, [(OTHER, OTHER, 2_000), ("Cat", "purr", 2)]);
     }

@@ -1,8 +1,9 @@
 //! Arranges the steps of a trace, from all nodes, as a tree. Pure code.
 //!
-//! Steps do not name their parents: that would need a new header at each hop, for every call. The steps of one call
-//! have the same name. A call that an app makes comes in at the app's node while the turn runs there, and its span has
-//! the mark of the turn's span. Times of two nodes are compared only to choose among steps that fit equally well.
+//! Steps do not name their parents: that would need a new header at each hop, for every call. The
+//! steps of one call have the same name. A call that an app makes comes in at the app's node while
+//! the turn runs there, and its span has the mark of the turn's span. Times of two nodes are
+//! compared only to choose among steps that fit equally well.
 
 use callboard_types::NodeId;
 
@@ -12,21 +13,33 @@ use super::steps::CallStepKind;
 /// A step, and the node that has done it.
 pub type NodeStep = (NodeId, ReportedStep);
 
-/// The order in which the steps are drawn: the index of each, and its depth. A step is followed by those below it.
+/// The order in which the steps are drawn: the index of each, and its depth. A step is followed by
+/// those below it.
 pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     let mut by_time: Vec<usize> = (0..steps.len()).collect();
     // The wait comes before the turn, whatever the clocks of their nodes say.
-    by_time.sort_by_key(|at| (steps[*at].1.kind != CallStepKind::Mailbox, steps[*at].1.began));
+    by_time.sort_by_key(|at| {
+        (
+            steps[*at].1.kind != CallStepKind::Mailbox,
+            steps[*at].1.began,
+        )
+    });
     let parents: Vec<Option<usize>> = steps.iter().map(|step| parent(steps, step)).collect();
     let (mut order, mut is_drawn) = (Vec::new(), vec![false; steps.len()]);
     // Wrong clocks may make a cycle. Its steps come last.
-    let roots = by_time.iter().filter(|at| parents[**at].is_none()).chain(&by_time);
+    let roots = by_time
+        .iter()
+        .filter(|at| parents[**at].is_none())
+        .chain(&by_time);
     for root in roots {
         let mut next = vec![(*root, 0)];
         while let Some((at, depth)) = next.pop() {
             if !std::mem::replace(&mut is_drawn[at], true) {
                 order.push((at, depth));
-                let below = by_time.iter().rev().filter(|child| parents[**child] == Some(at));
+                let below = by_time
+                    .iter()
+                    .rev()
+                    .filter(|child| parents[**child] == Some(at));
                 next.extend(below.map(|child| (*child, depth + 1)));
             }
         }
@@ -39,7 +52,10 @@ fn parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     let step = &child.1;
     let span = step.link.map_or(step.span, |link| link.turn);
     let ends = |step: &ReportedStep| step.began.saturating_add_unsigned(step.took);
-    let candidates = steps.iter().enumerate().filter(|(_, other)| may_cause(other, child));
+    let candidates = steps
+        .iter()
+        .enumerate()
+        .filter(|(_, other)| may_cause(other, child));
     let distance = |other: &ReportedStep| match step.kind {
         // It may have waited long, but its call ends with it.
         CallStepKind::Turn | CallStepKind::App => ends(other).abs_diff(ends(step)),
@@ -49,22 +65,31 @@ fn parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
         | CallStepKind::Invoke
         | CallStepKind::Delivery(_) => other.began.abs_diff(step.began),
     };
-    candidates.min_by_key(|(_, (_, other))| (other.span != span, distance(other))).map(|(at, _)| at)
+    candidates
+        .min_by_key(|(_, (_, other))| (other.span != span, distance(other)))
+        .map(|(at, _)| at)
 }
 
 fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool {
     match step.kind {
-        CallStepKind::Mailbox | CallStepKind::Turn => parent.kind == CallStepKind::Call && parent.name == step.name,
+        CallStepKind::Mailbox | CallStepKind::Turn => {
+            parent.kind == CallStepKind::Call && parent.name == step.name
+        }
         CallStepKind::App => parent.kind == CallStepKind::Invoke,
         // The publisher does not wait for it.
         CallStepKind::Delivery(_) => false,
         CallStepKind::Write => parent.kind == CallStepKind::Turn && parent.span == step.span,
         CallStepKind::Call | CallStepKind::Invoke => {
-            let runs = (parent.began..=parent.began.saturating_add_unsigned(parent.took)).contains(&step.began);
+            let runs = (parent.began..=parent.began.saturating_add_unsigned(parent.took))
+                .contains(&step.began);
             let has_mark = parent.span >> 32 == step.span >> 32 && parent.span != step.span;
-            let is_cause = step.link.map_or(runs && has_mark, |link| link.turn == parent.span);
-            matches!(parent.kind, CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_))
-                && parent_node == node
+            let is_cause = step
+                .link
+                .map_or(runs && has_mark, |link| link.turn == parent.span);
+            matches!(
+                parent.kind,
+                CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_)
+            ) && parent_node == node
                 && is_cause
         }
     }
@@ -81,10 +106,24 @@ mod tests {
             .iter()
             .map(|&(node, kind, name, span, began, took)| {
                 let name = name.to_owned();
-                (NodeId(node), ReportedStep { trace: 1, span, kind, name, began, took, error: None, link: None })
+                (
+                    NodeId(node),
+                    ReportedStep {
+                        trace: 1,
+                        span,
+                        kind,
+                        name,
+                        began,
+                        took,
+                        error: None,
+                        link: None,
+                    },
+                )
             })
             .collect();
-        let line = |(at, depth): (usize, usize)| format!("{depth} {} {}", steps[at].1.kind.name(), steps[at].1.name);
+        let line = |(at, depth): (usize, usize)| {
+            format!("{depth} {} {}", steps[at].1.kind.name(), steps[at].1.name)
+        };
         arrange(&steps).into_iter().map(line).collect()
     }
 

@@ -1,6 +1,7 @@
 //! Encodes spans for collectors: as OTLP, or as Zipkin's JSON.
 //!
-//! Sources: the "OpenTelemetry Protocol Specification" (OTLP), and `POST /api/v2/spans` of Zipkin's API.
+//! Sources: the "OpenTelemetry Protocol Specification" (OTLP), and `POST /api/v2/spans` of Zipkin's
+//! API.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use callboard_proto::otlp::any_value::Value as Any;
 use callboard_proto::otlp::span::SpanKind as OtlpKind;
 use callboard_proto::otlp::status::StatusCode;
 use callboard_proto::otlp::{
-    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans, ScopeSpans, Span,
-    Status,
+    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans,
+    ScopeSpans, Span, Status,
 };
 use callboard_types::Timestamp;
 use serde_json::{Map, Value, json};
@@ -28,19 +29,37 @@ pub struct TelemetryResource {
 pub(crate) fn otlp(of: &TelemetryResource, records: &[SpanRecord]) -> ExportTraceServiceRequest {
     let text = |key: &str, text: &str| KeyValue {
         key: key.to_owned(),
-        value: Some(AnyValue { value: Some(Any::StringValue(text.to_owned())) }),
+        value: Some(AnyValue {
+            value: Some(Any::StringValue(text.to_owned())),
+        }),
     };
     let attributes = std::iter::once(text("service.name", &of.service));
     let attributes = attributes.chain(of.attributes.iter().map(|(key, value)| text(key, value)));
-    let scope = InstrumentationScope { name: "callboard".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
-    let spans = ScopeSpans { scope: Some(scope), spans: records.iter().map(span).collect() };
-    let resource = Some(Resource { attributes: attributes.collect() });
-    ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { resource, scope_spans: vec![spans] }] }
+    let scope = InstrumentationScope {
+        name: "callboard".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let spans = ScopeSpans {
+        scope: Some(scope),
+        spans: records.iter().map(span).collect(),
+    };
+    let resource = Some(Resource {
+        attributes: attributes.collect(),
+    });
+    ExportTraceServiceRequest {
+        resource_spans: vec![ResourceSpans {
+            resource,
+            scope_spans: vec![spans],
+        }],
+    }
 }
 
 fn span(record: &SpanRecord) -> Span {
     let id = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
-    let (start, end) = (nanos(record.begun), nanos(record.begun).saturating_add(span_nanos(record.took)));
+    let (start, end) = (
+        nanos(record.begun),
+        nanos(record.begun).saturating_add(span_nanos(record.took)),
+    );
     let attribute = |(key, value): &(Cow<'static, str>, AttributeValue)| KeyValue {
         key: key.to_string(),
         value: Some(AnyValue {
@@ -65,12 +84,17 @@ fn span(record: &SpanRecord) -> Span {
         start_time_unix_nano: start,
         end_time_unix_nano: end,
         attributes: record.attributes.iter().map(attribute).collect(),
-        status: record.error.clone().map(|message| Status { message, code: StatusCode::Error.into() }),
+        status: record.error.clone().map(|message| Status {
+            message,
+            code: StatusCode::Error.into(),
+        }),
     }
 }
 
 fn nanos(at: Timestamp) -> u64 {
-    u64::try_from(at.as_micros()).unwrap_or(0).saturating_mul(1_000)
+    u64::try_from(at.as_micros())
+        .unwrap_or(0)
+        .saturating_mul(1_000)
 }
 
 fn span_nanos(took: Duration) -> u64 {
@@ -117,7 +141,11 @@ mod tests {
 
     fn record(parent: Option<u64>, error: Option<&str>) -> SpanRecord {
         SpanRecord {
-            context: SpanContext { trace: 0xab, span: 0xcd, is_sampled: true },
+            context: SpanContext {
+                trace: 0xab,
+                span: 0xcd,
+                is_sampled: true,
+            },
             parent,
             name: "CallActor/cat/stroke".to_owned(),
             kind: SpanKind::Server,
@@ -125,29 +153,57 @@ mod tests {
             took: Duration::from_nanos(2_500),
             attributes: vec![
                 ("url.path".into(), AttributeValue::Text("/x".to_owned())),
-                ("http.response.status_code".into(), AttributeValue::Number(200)),
+                (
+                    "http.response.status_code".into(),
+                    AttributeValue::Number(200),
+                ),
             ],
             error: error.map(str::to_owned),
         }
     }
 
     fn node() -> TelemetryResource {
-        TelemetryResource { service: "zoo".to_owned(), attributes: vec![("host.name".to_owned(), "h1".to_owned())] }
+        TelemetryResource {
+            service: "zoo".to_owned(),
+            attributes: vec![("host.name".to_owned(), "h1".to_owned())],
+        }
     }
 
     #[test]
     fn otlp_has_the_trace_the_parent_and_the_times_of_a_span() {
         let request = otlp(&node(), &[record(Some(7), None), record(None, Some("no"))]);
-        let [of_node] = &request.resource_spans[..] else { panic!("one resource") };
-        let keys: Vec<_> =
-            of_node.resource.as_ref().unwrap().attributes.iter().map(|attribute| attribute.key.as_str()).collect();
+        let [of_node] = &request.resource_spans[..] else {
+            panic!("one resource")
+        };
+        let keys: Vec<_> = of_node
+            .resource
+            .as_ref()
+            .unwrap()
+            .attributes
+            .iter()
+            .map(|attribute| attribute.key.as_str())
+            .collect();
         assert_eq!(keys, ["service.name", "host.name"]);
-        let [first, second] = &of_node.scope_spans[0].spans[..] else { panic!("two spans") };
-        assert_eq!((first.trace_id.len(), &first.span_id[..]), (16, &0xcd_u64.to_be_bytes()[..]));
-        assert_eq!((&first.parent_span_id[..], second.parent_span_id.len()), (&7_u64.to_be_bytes()[..], 0));
-        assert_eq!((first.start_time_unix_nano, first.end_time_unix_nano), (1_000_000_000, 1_000_002_500));
+        let [first, second] = &of_node.scope_spans[0].spans[..] else {
+            panic!("two spans")
+        };
+        assert_eq!(
+            (first.trace_id.len(), &first.span_id[..]),
+            (16, &0xcd_u64.to_be_bytes()[..])
+        );
+        assert_eq!(
+            (&first.parent_span_id[..], second.parent_span_id.len()),
+            (&7_u64.to_be_bytes()[..], 0)
+        );
+        assert_eq!(
+            (first.start_time_unix_nano, first.end_time_unix_nano),
+            (1_000_000_000, 1_000_002_500)
+        );
         assert_eq!((first.attributes.len(), &first.status), (2, &None));
-        assert_eq!(second.status.as_ref().map(|status| status.code()), Some(StatusCode::Error));
+        assert_eq!(
+            second.status.as_ref().map(|status| status.code()),
+            Some(StatusCode::Error)
+        );
     }
 
     #[test]
@@ -155,7 +211,10 @@ mod tests {
         let spans = zipkin(&node(), &[record(Some(7), Some("no"))]);
         let span = &spans[0];
         assert_eq!(span["traceId"], "000000000000000000000000000000ab");
-        assert_eq!((&span["id"], &span["parentId"]), (&"00000000000000cd".into(), &"0000000000000007".into()));
+        assert_eq!(
+            (&span["id"], &span["parentId"]),
+            (&"00000000000000cd".into(), &"0000000000000007".into())
+        );
         assert_eq!(
             (&span["kind"], &span["duration"], &span["tags"]["error"]),
             (&"SERVER".into(), &2.into(), &"no".into())

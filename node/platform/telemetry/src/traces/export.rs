@@ -1,11 +1,12 @@
-//! Exports spans to the collectors. Each has a queue of its own, and a task that sends its spans in batches. So one that
-//! is away does not delay the other.
+//! Exports spans to the collectors. Each has a queue of its own, and a task that sends its spans in
+//! batches. So one that is away does not delay the other.
 //!
-//! Recording a span never waits. If the queue is full, the span is dropped and counted. A batch that the collector does
-//! not accept is sent again a few times, then dropped and counted. The log reports a collector that fails only once.
+//! Recording a span never waits. If the queue is full, the span is dropped and counted. A batch
+//! that the collector does not accept is sent again a few times, then dropped and counted. The log
+//! reports a collector that fails only once.
 //!
-//! The process has one exporter, as it has one log, so that every part of the program can record spans without a
-//! handle.
+//! The process has one exporter, as it has one log, so that every part of the program can record
+//! spans without a handle.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,8 +45,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The largest answer of a collector in bytes.
 const ANSWER: u64 = 1 << 20;
 const HEAD: usize = 64 << 10;
-const CONNECTIONS: http1::PoolLimits =
-    http1::PoolLimits { connections: 2, idle: 1, idle_for: Duration::from_secs(30), head: HEAD };
+const CONNECTIONS: http1::PoolLimits = http1::PoolLimits {
+    connections: 2,
+    idle: 1,
+    idle_for: Duration::from_secs(30),
+    head: HEAD,
+};
 
 static EXPORTER: OnceLock<SpanExporter> = OnceLock::new();
 
@@ -71,9 +76,12 @@ pub fn is_on() -> bool {
     EXPORTER.get().is_some()
 }
 
-/// Whether a new trace is recorded. The result depends only on the trace's id, so it is always the same for one trace.
+/// Whether a new trace is recorded. The result depends only on the trace's id, so it is always the
+/// same for one trace.
 pub fn samples(trace: u128) -> bool {
-    let Some(exporter) = EXPORTER.get() else { return false };
+    let Some(exporter) = EXPORTER.get() else {
+        return false;
+    };
     let rate = f64::from_bits(exporter.rate.load(Ordering::Relaxed));
     // An f64 holds 53 bits exactly.
     ((trace as u64 >> 11) as f64) < rate * (1_u64 << 53) as f64
@@ -87,8 +95,12 @@ pub fn set_rate(rate: f64) {
 }
 
 pub(super) fn record(record: SpanRecord) {
-    let Some(exporter) = EXPORTER.get() else { return };
-    let Some((last, others)) = exporter.queues.split_last() else { return };
+    let Some(exporter) = EXPORTER.get() else {
+        return;
+    };
+    let Some((last, others)) = exporter.queues.split_last() else {
+        return;
+    };
     let add = |queue: &SpanQueue, record| {
         if queue.spans.try_send(record).is_err() {
             exporter.dropped.inc();
@@ -115,28 +127,48 @@ pub enum ExportStartError {
     AlreadyStarted,
 }
 
-/// Starts to record spans, if there is a collector. Fails if the process records them already. The metrics page shows
-/// the counters.
+/// Starts to record spans, if there is a collector. Fails if the process records them already. The
+/// metrics page shows the counters.
 ///
 /// # Errors
 ///
 /// The host or the path of a collector is not valid, or the process records spans already.
-pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) -> Result<(), ExportStartError> {
-    let Some(rate) = collectors.first().map(|settings| settings.rate) else { return Ok(()) };
+pub fn start(
+    collectors: Vec<ExportSettings>,
+    metrics: &Metrics,
+    tasks: &Tasks,
+) -> Result<(), ExportStartError> {
+    let Some(rate) = collectors.first().map(|settings| settings.rate) else {
+        return Ok(());
+    };
     let (mut queues, mut exports) = (Vec::new(), Vec::new());
     for settings in collectors {
         let (spans, queue) = mpsc::channel(QUEUE);
         let (flushes, asked) = mpsc::channel(1);
         queues.push(SpanQueue { spans, flushes });
-        exports.push(export_spans(queue, asked, SpanCollector::new(settings, tasks)?, tasks.clone()));
+        exports.push(export_spans(
+            queue,
+            asked,
+            SpanCollector::new(settings, tasks)?,
+            tasks.clone(),
+        ));
     }
     let counter = |name, help| metrics.register(IntCounter::new(name, help));
     let exporter = SpanExporter {
         rate: AtomicU64::new(rate.to_bits()),
         queues,
-        sent: counter("callboard_spans_sent_total", "Spans that the collector has taken."),
-        dropped: counter("callboard_spans_dropped_total", "Spans for which the queue had no room."),
-        refused: counter("callboard_spans_refused_total", "Spans that the collector did not take."),
+        sent: counter(
+            "callboard_spans_sent_total",
+            "Spans that the collector has taken.",
+        ),
+        dropped: counter(
+            "callboard_spans_dropped_total",
+            "Spans for which the queue had no room.",
+        ),
+        refused: counter(
+            "callboard_spans_refused_total",
+            "Spans that the collector did not take.",
+        ),
     };
     if EXPORTER.set(exporter).is_err() {
         return Err(ExportStartError::AlreadyStarted);
@@ -149,14 +181,19 @@ pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) 
 
 /// Sends the waiting spans before the node stops. Gives up after `within`.
 pub async fn flush(within: Duration) {
-    let Some(exporter) = EXPORTER.get() else { return };
+    let Some(exporter) = EXPORTER.get() else {
+        return;
+    };
     let flushed = exporter.queues.iter().map(|queue| async move {
         let (done, sent) = oneshot::channel();
         if queue.flushes.send(done).await.is_ok() {
             let _ = sent.await;
         }
     });
-    if tokio::time::timeout(within, join_all(flushed)).await.is_err() {
+    if tokio::time::timeout(within, join_all(flushed))
+        .await
+        .is_err()
+    {
         tracing::debug!("the last spans may not have reached the collector");
     }
 }
@@ -186,7 +223,8 @@ async fn export_spans(
                 () = tasks.stopping() => return,
                 () = collector.export(&mut batch) => {}
             }
-            // A caller of `flush` waits for the whole queue. Collectors refuse messages that are too large.
+            // A caller of `flush` waits for the whole queue. Collectors refuse messages that are
+            // too large.
             if done.is_none() || queue.is_empty() {
                 break;
             }
@@ -239,20 +277,46 @@ enum CollectorConnection {
 
 impl SpanCollector {
     fn new(settings: ExportSettings, tasks: &Tasks) -> Result<Self, ExportStartError> {
-        let ExportSettings { format, host, port, path, is_secure, mut headers, timeout, rate: _, resource } = settings;
+        let ExportSettings {
+            format,
+            host,
+            port,
+            path,
+            is_secure,
+            mut headers,
+            timeout,
+            rate: _,
+            resource,
+        } = settings;
         let tls = match is_secure {
             false => None,
             true => {
-                let bare = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-                let name = bare.clone().try_into().map_err(|_| ExportStartError::Host(bare))?;
-                let config = if format == CollectorFormat::Grpc { tls::public_http2() } else { tls::public() };
+                let bare = host
+                    .trim_start_matches('[')
+                    .trim_end_matches(']')
+                    .to_owned();
+                let name = bare
+                    .clone()
+                    .try_into()
+                    .map_err(|_| ExportStartError::Host(bare))?;
+                let config = if format == CollectorFormat::Grpc {
+                    tls::public_http2()
+                } else {
+                    tls::public()
+                };
                 Some(TlsTarget { config, name })
             }
         };
-        let address = ServerAddress { host, port, tls, timeout, is_external: false };
+        let address = ServerAddress {
+            host,
+            port,
+            tls,
+            timeout,
+            is_external: false,
+        };
         let uri = path.parse().map_err(|_| ExportStartError::Path(path))?;
-        let host =
-            HeaderValue::try_from(address.authority()).map_err(|error| ExportStartError::Authority(error.into()))?;
+        let host = HeaderValue::try_from(address.authority())
+            .map_err(|error| ExportStartError::Authority(error.into()))?;
         headers.insert(HOST, host);
         let kind = match format {
             CollectorFormat::Grpc => GRPC,
@@ -272,12 +336,22 @@ impl SpanCollector {
                 CollectorConnection::Http1(Http1Pool::new(address, CONNECTIONS))
             }
         };
-        Ok(Self { connection, format, uri, headers, timeout, resource, is_away: false })
+        Ok(Self {
+            connection,
+            format,
+            uri,
+            headers,
+            timeout,
+            resource,
+            is_away: false,
+        })
     }
 
     /// Sends a batch, and drops it after the last failed try.
     async fn export(&mut self, batch: &mut Vec<SpanRecord>) {
-        let Some(exporter) = EXPORTER.get() else { return };
+        let Some(exporter) = EXPORTER.get() else {
+            return;
+        };
         let (count, body) = (batch.len() as u64, self.encoded(batch));
         batch.clear();
         if count == 0 {
@@ -289,7 +363,10 @@ impl SpanCollector {
                 Ok(Ok(())) => {
                     exporter.sent.inc_by(count);
                     if std::mem::take(&mut self.is_away) {
-                        tracing::info!(collector = self.name(), "the collector accepts spans again");
+                        tracing::info!(
+                            collector = self.name(),
+                            "the collector accepts spans again"
+                        );
                     }
                     return;
                 }
@@ -300,7 +377,8 @@ impl SpanCollector {
                 tracing::warn!(
                     collector = self.name(),
                     why = error,
-                    "the collector does not accept spans; they are dropped and counted until it does"
+                    "the collector does not accept spans; they are dropped and counted until it \
+                     does"
                 );
             }
             if tried < ATTEMPTS {
@@ -312,13 +390,18 @@ impl SpanCollector {
 
     /// Its host and port.
     fn name(&self) -> &str {
-        self.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+        self.headers
+            .get(HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default()
     }
 
     fn encoded(&self, batch: &[SpanRecord]) -> Bytes {
         match self.format {
             CollectorFormat::Grpc => frame::put(&encoding::otlp(&self.resource, batch)),
-            CollectorFormat::Http => prost::Message::encode_to_vec(&encoding::otlp(&self.resource, batch)).into(),
+            CollectorFormat::Http => {
+                prost::Message::encode_to_vec(&encoding::otlp(&self.resource, batch)).into()
+            }
             CollectorFormat::Zipkin => encoding::zipkin(&self.resource, batch).to_string().into(),
         }
     }
@@ -329,13 +412,24 @@ impl SpanCollector {
         *request.headers_mut() = self.headers.clone();
         match &self.connection {
             CollectorConnection::Http1(pool) => {
-                let (head, answer) = pool.send(request, OPEN).await.map_err(|error| error.to_string())?.into_parts();
+                let (head, answer) = pool
+                    .send(request, OPEN)
+                    .await
+                    .map_err(|error| error.to_string())?
+                    .into_parts();
                 // The connection can be used again only if the answer is read to its end.
                 let _ = answer.collect(ANSWER).await;
-                if head.status.is_success() { Ok(()) } else { Err(head.status.to_string()) }
+                if head.status.is_success() {
+                    Ok(())
+                } else {
+                    Err(head.status.to_string())
+                }
             }
             CollectorConnection::Http2(connections) => {
-                let sent = connections.send(request, OPEN).await.map_err(|error| error.to_string())?;
+                let sent = connections
+                    .send(request, OPEN)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 let (mut head, answer) = sent.into_parts();
                 if head.status != StatusCode::OK {
                     return Err(head.status.to_string());
@@ -344,8 +438,11 @@ impl SpanCollector {
                 let mut body = answer.into_body(());
                 while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
                     let frame = frame.map_err(|error| error.to_string())?;
-                    status =
-                        frame.into_trailers().ok().and_then(|mut trailers| GrpcStatus::take(&mut trailers)).or(status);
+                    status = frame
+                        .into_trailers()
+                        .ok()
+                        .and_then(|mut trailers| GrpcStatus::take(&mut trailers))
+                        .or(status);
                 }
                 match status {
                     Some(status) if status.code == Code::Ok => Ok(()),

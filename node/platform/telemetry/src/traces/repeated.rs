@@ -1,4 +1,5 @@
-//! A log line that could repeat thousands of times a second. It appears at most every 10 s, with a count of the rest.
+//! A log line that could repeat thousands of times a second. It appears at most every 10 s, with a
+//! count of the rest.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +19,10 @@ pub struct RepeatedLine {
 impl RepeatedLine {
     /// A line that has not appeared yet.
     pub const fn new() -> Self {
-        Self { next: AtomicU64::new(0), left_out: AtomicU64::new(0) }
+        Self {
+            next: AtomicU64::new(0),
+            left_out: AtomicU64::new(0),
+        }
     }
 
     /// How many lines were left out since the last one. `None`: leave out this one, too.
@@ -27,7 +31,12 @@ impl RepeatedLine {
         let comes = now.0 >= next
             && self
                 .next
-                .compare_exchange(next, now.saturating_add(EVERY).0, Ordering::Relaxed, Ordering::Relaxed)
+                .compare_exchange(
+                    next,
+                    now.saturating_add(EVERY).0,
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                )
                 .is_ok();
         if !comes {
             self.left_out.fetch_add(1, Ordering::Relaxed);
@@ -43,7 +52,10 @@ mod tests {
     #[test]
     fn the_first_line_comes_and_the_next_ones_are_counted() {
         let line = RepeatedLine::new();
-        assert_eq!([line.note(), line.note(), line.note()], [Some(0), None, None]);
+        assert_eq!(
+            [line.note(), line.note(), line.note()],
+            [Some(0), None, None]
+        );
         line.next.store(0, Ordering::Relaxed);
         assert_eq!([line.note(), line.note()], [Some(2), None]);
     }

@@ -1,11 +1,11 @@
-//! The settings of the span exporter, from a Configuration's `spec.tracing` or from the environment variables of
-//! OpenTelemetry.
+//! The settings of the span exporter, from a Configuration's `spec.tracing` or from the environment
+//! variables of OpenTelemetry.
 //!
-//! As in Dapr, the variables count only if the Configuration names no collector. Without a collector no spans are
-//! recorded.
+//! As in Dapr, the variables count only if the Configuration names no collector. Without a
+//! collector no spans are recorded.
 //!
-//! Sources: OpenTelemetry's "Environment Variable Specification" and "OpenTelemetry Protocol Exporter", and Dapr's page
-//! "Configuration spec".
+//! Sources: OpenTelemetry's "Environment Variable Specification" and "OpenTelemetry Protocol
+//! Exporter", and Dapr's page "Configuration spec".
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use percent_encoding::percent_decode_str;
 use super::encoding::TelemetryResource;
 use super::spec::TracingSpec;
 
-/// The share of new traces that is recorded if a Configuration does not say it. The same as in Dapr.
+/// The share of new traces that is recorded if a Configuration does not say it. The same as in
+/// Dapr.
 const DEFAULT_RATE: f64 = 0.0001;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,19 +99,38 @@ pub fn of(
     let env = |name: &str| env(name).filter(|value| !value.trim().is_empty());
     // A variable for traces comes before the general one.
     let otlp = |name: &str| {
-        env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}")).or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
+        env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+            .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
     };
     let is_off = env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
         || env("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
-    let given = |endpoint: &Option<String>| endpoint.clone().filter(|endpoint| !endpoint.trim().is_empty());
-    let rate = spec.sampling_rate().map(|text| rate(&text, "samplingRate")).transpose()?;
+    let given = |endpoint: &Option<String>| {
+        endpoint
+            .clone()
+            .filter(|endpoint| !endpoint.trim().is_empty())
+    };
+    let rate = spec
+        .sampling_rate()
+        .map(|text| rate(&text, "samplingRate"))
+        .transpose()?;
     let mut attributes = vec![("service.instance.id".to_owned(), node.to_owned())];
     attributes.extend(pairs(&env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()));
-    let named = attributes.iter().position(|(key, _)| key == "service.name").map(|at| attributes.remove(at).1);
-    let service = env("OTEL_SERVICE_NAME").or(named).unwrap_or_else(|| app_id.to_owned());
-    let resource = TelemetryResource { service, attributes };
+    let named = attributes
+        .iter()
+        .position(|(key, _)| key == "service.name")
+        .map(|at| attributes.remove(at).1);
+    let service = env("OTEL_SERVICE_NAME")
+        .or(named)
+        .unwrap_or_else(|| app_id.to_owned());
+    let resource = TelemetryResource {
+        service,
+        attributes,
+    };
     let otel = spec.otel.clone().unwrap_or_default();
-    let zipkin = spec.zipkin.as_ref().and_then(|zipkin| given(&zipkin.endpoint_address));
+    let zipkin = spec
+        .zipkin
+        .as_ref()
+        .and_then(|zipkin| given(&zipkin.endpoint_address));
     let mut collectors = Vec::new();
     if let Some(endpoint) = given(&otel.endpoint_address) {
         let format = format(otel.protocol.as_deref(), &endpoint)?;
@@ -121,24 +141,38 @@ pub fn of(
         let timeout = otel.timeout().as_deref().map(parse_go_duration).transpose();
         let timeout = timeout.map_err(|_| InvalidTraceSetting::Timeout)?;
         let address = CollectorAddress::of(&endpoint, format, otel.is_secure.unwrap_or(true))?;
-        let (timeout, rate) = (timeout.unwrap_or(DEFAULT_TIMEOUT), rate.unwrap_or(DEFAULT_RATE));
+        let (timeout, rate) = (
+            timeout.unwrap_or(DEFAULT_TIMEOUT),
+            rate.unwrap_or(DEFAULT_RATE),
+        );
         collectors.push(address.settings(format, headers, timeout, rate, resource.clone()));
     }
     if let Some(endpoint) = zipkin {
         let (format, headers) = (CollectorFormat::Zipkin, HeaderMap::new());
-        let (address, rate) = (CollectorAddress::of(&endpoint, format, false)?, rate.unwrap_or(DEFAULT_RATE));
+        let (address, rate) = (
+            CollectorAddress::of(&endpoint, format, false)?,
+            rate.unwrap_or(DEFAULT_RATE),
+        );
         collectors.push(address.settings(format, headers, DEFAULT_TIMEOUT, rate, resource.clone()));
     }
     if !collectors.is_empty() {
         return Ok(collectors);
     }
-    let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_off) else { return Ok(Vec::new()) };
+    let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_off) else {
+        return Ok(Vec::new());
+    };
     let format = format(otlp("PROTOCOL").as_deref(), &endpoint)?;
     let is_open = otlp("INSECURE").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let mut address = CollectorAddress::of(&endpoint, format, !is_open)?;
     if format == CollectorFormat::Http && env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").is_none() {
         // The general endpoint is a base URL. Traces have their own path below it.
-        address.path = format!("{}/v1/traces", address.path.trim_end_matches('/').trim_end_matches("/v1/traces"));
+        address.path = format!(
+            "{}/v1/traces",
+            address
+                .path
+                .trim_end_matches('/')
+                .trim_end_matches("/v1/traces")
+        );
     }
     let mut headers = HeaderMap::new();
     for (name, value) in pairs(&otlp("HEADERS").unwrap_or_default()) {
@@ -151,13 +185,22 @@ pub fn of(
     };
     let rate = match rate {
         Some(rate) => rate,
-        None => sampler(env("OTEL_TRACES_SAMPLER").as_deref(), env("OTEL_TRACES_SAMPLER_ARG").as_deref())?,
+        None => sampler(
+            env("OTEL_TRACES_SAMPLER").as_deref(),
+            env("OTEL_TRACES_SAMPLER_ARG").as_deref(),
+        )?,
     };
-    Ok(vec![address.settings(format, headers, timeout, rate, resource)])
+    Ok(vec![
+        address.settings(format, headers, timeout, rate, resource),
+    ])
 }
 
 fn rate(text: &str, what: &'static str) -> Result<f64, InvalidTraceSetting> {
-    let rate = text.trim().parse::<f64>().ok().filter(|rate| (0.0..=1.0).contains(rate));
+    let rate = text
+        .trim()
+        .parse::<f64>()
+        .ok()
+        .filter(|rate| (0.0..=1.0).contains(rate));
     rate.ok_or_else(|| InvalidTraceSetting::Rate(what, text.to_owned()))
 }
 
@@ -165,21 +208,30 @@ fn sampler(name: Option<&str>, argument: Option<&str>) -> Result<f64, InvalidTra
     match name.map(|name| name.trim().trim_start_matches("parentbased_")) {
         None | Some("always_on") => Ok(1.0),
         Some("always_off") => Ok(0.0),
-        Some("traceidratio") => argument.map_or(Ok(1.0), |argument| rate(argument, "OTEL_TRACES_SAMPLER_ARG")),
+        Some("traceidratio") => argument.map_or(Ok(1.0), |argument| {
+            rate(argument, "OTEL_TRACES_SAMPLER_ARG")
+        }),
         Some(other) => Err(InvalidTraceSetting::Sampler(other.to_owned())),
     }
 }
 
 /// The format by the protocol's name, else by the usual port and path of each protocol.
 fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, InvalidTraceSetting> {
-    match protocol.map(str::trim).filter(|protocol| !protocol.is_empty()) {
+    match protocol
+        .map(str::trim)
+        .filter(|protocol| !protocol.is_empty())
+    {
         Some("grpc") => Ok(CollectorFormat::Grpc),
         Some("http" | "http/protobuf" | "http/json") => Ok(CollectorFormat::Http),
         None => {
             let at = endpoint.split_once("://").map_or(endpoint, |(_, at)| at);
             let host = at.split('/').next().unwrap_or_default();
             let is_http = host.ends_with(":4318") || endpoint.contains("/v1/traces");
-            Ok(if is_http { CollectorFormat::Http } else { CollectorFormat::Grpc })
+            Ok(if is_http {
+                CollectorFormat::Http
+            } else {
+                CollectorFormat::Grpc
+            })
         }
         Some(other) => Err(InvalidTraceSetting::Protocol(other.to_owned())),
     }
@@ -195,7 +247,11 @@ struct CollectorAddress {
 
 impl CollectorAddress {
     /// Parses `host`, `host:port` or a URL. The scheme of a URL counts more than `is_secure`.
-    fn of(endpoint: &str, format: CollectorFormat, is_secure: bool) -> Result<Self, InvalidTraceSetting> {
+    fn of(
+        endpoint: &str,
+        format: CollectorFormat,
+        is_secure: bool,
+    ) -> Result<Self, InvalidTraceSetting> {
         let wrong = || InvalidTraceSetting::Address(endpoint.to_owned());
         let endpoint = endpoint.trim();
         let (is_url, is_secure) = match endpoint.split_once("://") {
@@ -204,9 +260,17 @@ impl CollectorAddress {
             Some(_) => return Err(wrong()),
             None => (false, is_secure),
         };
-        let url = if is_url { endpoint.to_owned() } else { format!("http://{endpoint}") };
+        let url = if is_url {
+            endpoint.to_owned()
+        } else {
+            format!("http://{endpoint}")
+        };
         let url: Uri = url.parse().map_err(|_| wrong())?;
-        let host = url.host().filter(|host| !host.is_empty()).ok_or_else(wrong)?.to_owned();
+        let host = url
+            .host()
+            .filter(|host| !host.is_empty())
+            .ok_or_else(wrong)?
+            .to_owned();
         let port = url.port_u16().unwrap_or(match (format, is_url, is_secure) {
             (CollectorFormat::Grpc, _, _) => 4_317,
             (CollectorFormat::Zipkin, _, _) => 9_411,
@@ -215,12 +279,19 @@ impl CollectorAddress {
             (CollectorFormat::Http, false, _) => 4_318,
         });
         let path = match (format, url.path()) {
-            (CollectorFormat::Grpc, _) => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+            (CollectorFormat::Grpc, _) => {
+                "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
+            }
             (CollectorFormat::Http, "/" | "") => "/v1/traces",
             (CollectorFormat::Zipkin, "/" | "") => "/api/v2/spans",
             (CollectorFormat::Http | CollectorFormat::Zipkin, path) => path,
         };
-        Ok(Self { host, port, path: path.to_owned(), is_secure })
+        Ok(Self {
+            host,
+            port,
+            path: path.to_owned(),
+            is_secure,
+        })
     }
 
     fn settings(
@@ -231,14 +302,31 @@ impl CollectorAddress {
         rate: f64,
         resource: TelemetryResource,
     ) -> ExportSettings {
-        let Self { host, port, path, is_secure } = self;
-        ExportSettings { format, host, port, path, is_secure, headers, timeout, rate, resource }
+        let Self {
+            host,
+            port,
+            path,
+            is_secure,
+        } = self;
+        ExportSettings {
+            format,
+            host,
+            port,
+            path,
+            is_secure,
+            headers,
+            timeout,
+            rate,
+            resource,
+        }
     }
 }
 
 fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), InvalidTraceSetting> {
-    let name = HeaderName::try_from(name).map_err(|_| InvalidTraceSetting::HeaderName(name.to_owned()))?;
-    let value = HeaderValue::try_from(value).map_err(|_| InvalidTraceSetting::HeaderValue(name.clone()))?;
+    let name =
+        HeaderName::try_from(name).map_err(|_| InvalidTraceSetting::HeaderName(name.to_owned()))?;
+    let value =
+        HeaderValue::try_from(value).map_err(|_| InvalidTraceSetting::HeaderValue(name.clone()))?;
     headers.insert(name, value);
     Ok(())
 }
@@ -247,7 +335,12 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), InvalidTr
 fn pairs(text: &str) -> Vec<(String, String)> {
     let pair = |pair: &str| {
         let (key, value) = pair.split_once('=')?;
-        Some((key.trim().to_owned(), percent_decode_str(value.trim()).decode_utf8_lossy().into_owned()))
+        Some((
+            key.trim().to_owned(),
+            percent_decode_str(value.trim())
+                .decode_utf8_lossy()
+                .into_owned(),
+        ))
     };
     text.split(',').filter_map(pair).collect()
 }

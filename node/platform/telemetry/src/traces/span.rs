@@ -1,8 +1,9 @@
 //! Trace spans. A [`Span`] begins when it is created and ends when it is dropped.
 //!
-//! The headers of a request name its trace and its parent span. A new span writes itself into the headers as the
-//! parent, so that later spans are below it, on this node or another. If the trace is not recorded, a span costs only
-//! two checks: whether there is an exporter, and what the header says.
+//! The headers of a request name its trace and its parent span. A new span writes itself into the
+//! headers as the parent, so that later spans are below it, on this node or another. If the trace
+//! is not recorded, a span costs only two checks: whether there is an exporter, and what the header
+//! says.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -35,8 +36,8 @@ impl Span {
         Self(None)
     }
 
-    /// The span of a request of the API. Its id is already in the trace context. As in Dapr, it is on the client side,
-    /// because the node acts for its app.
+    /// The span of a request of the API. Its id is already in the trace context. As in Dapr, it is
+    /// on the client side, because the node acts for its app.
     pub fn request(trace: &TraceContext, name: impl FnOnce() -> String) -> Self {
         Self::begin(Some(trace.context), trace.parent, SpanKind::Client, name)
     }
@@ -56,8 +57,8 @@ impl Span {
         Self::below(headers, SpanKind::Internal, name, SpanContext::turn)
     }
 
-    /// Like [`child`](Self::child), for the delivery of an event. Its id has a new mark, because the turn that has
-    /// published the event does not wait for it.
+    /// Like [`child`](Self::child), for the delivery of an event. Its id has a new mark, because
+    /// the turn that has published the event does not wait for it.
     pub fn delivery(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         Self::below(headers, SpanKind::Server, name, SpanContext::turn)
     }
@@ -71,14 +72,16 @@ impl Span {
         if !is_recorded(headers) {
             return Self(None);
         }
-        let Some(parent) = SpanContext::of(headers) else { return Self(None) };
+        let Some(parent) = SpanContext::of(headers) else {
+            return Self(None);
+        };
         let context = derive(parent, rand::random());
         headers.insert(TRACEPARENT, context.to_header());
         Self::begin(Some(context), Some(parent.span), kind, name)
     }
 
-    /// The span of a request from outside: below the span that its headers name, or the first one of a new trace. The
-    /// headers then name it.
+    /// The span of a request from outside: below the span that its headers name, or the first one
+    /// of a new trace. The headers then name it.
     pub fn received(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         match SpanContext::of(headers) {
             Some(_) => Self::child(headers, SpanKind::Server, name),
@@ -86,12 +89,14 @@ impl Span {
         }
     }
 
-    /// The first span of a new trace, for work that no request has started. The headers then name it.
+    /// The first span of a new trace, for work that no request has started. The headers then name
+    /// it.
     pub fn root(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         Self::first(headers, SpanKind::Internal, name)
     }
 
-    /// A span whose id was chosen at `begun`, maybe on another node. It ends when it is dropped, like all spans.
+    /// A span whose id was chosen at `begun`, maybe on another node. It ends when it is dropped,
+    /// like all spans.
     pub fn past(
         context: SpanContext,
         parent: Option<u64>,
@@ -112,18 +117,41 @@ impl Span {
             return Self(None);
         }
         let trace = rand::random::<u128>().max(1);
-        let context = SpanContext { trace, span: rand::random::<u64>().max(1), is_sampled: export::samples(trace) };
+        let context = SpanContext {
+            trace,
+            span: rand::random::<u64>().max(1),
+            is_sampled: export::samples(trace),
+        };
         headers.insert(TRACEPARENT, context.to_header());
         // It belongs to another trace.
         headers.remove(TRACESTATE);
         Self::begin(Some(context), None, kind, name)
     }
 
-    fn begin(context: Option<SpanContext>, parent: Option<u64>, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
-        let Some(context) = context.filter(|context| context.is_sampled && export::is_on()) else { return Self(None) };
+    fn begin(
+        context: Option<SpanContext>,
+        parent: Option<u64>,
+        kind: SpanKind,
+        name: impl FnOnce() -> String,
+    ) -> Self {
+        let Some(context) = context.filter(|context| context.is_sampled && export::is_on()) else {
+            return Self(None);
+        };
         let (begun, took, attributes) = (clock::wall(), Duration::ZERO, Vec::new());
-        let record = SpanRecord { context, parent, name: name(), kind, begun, took, attributes, error: None };
-        Self(Some(Box::new(OpenSpan { record, began: clock::monotonic() })))
+        let record = SpanRecord {
+            context,
+            parent,
+            name: name(),
+            kind,
+            begun,
+            took,
+            attributes,
+            error: None,
+        };
+        Self(Some(Box::new(OpenSpan {
+            record,
+            began: clock::monotonic(),
+        })))
     }
 
     /// Replaces the name, where it is known only after the request has been read.
@@ -136,15 +164,24 @@ impl Span {
     /// Adds an attribute. `text` is formatted only if the span is recorded.
     pub fn set_attribute(&mut self, name: impl Into<Cow<'static, str>>, text: impl Display) {
         if let Some(open) = &mut self.0 {
-            open.record.attributes.push((name.into(), AttributeValue::Text(text.to_string())));
+            open.record
+                .attributes
+                .push((name.into(), AttributeValue::Text(text.to_string())));
         }
     }
 
-    /// Records the HTTP status. A 5xx status marks the span as failed; on the client side, a 4xx status does, too.
+    /// Records the HTTP status. A 5xx status marks the span as failed; on the client side, a 4xx
+    /// status does, too.
     pub fn set_status(&mut self, status: StatusCode) {
-        let Some(OpenSpan { record, .. }) = self.0.as_deref_mut() else { return };
-        record.attributes.push(("http.response.status_code".into(), AttributeValue::Number(status.as_u16().into())));
-        let is_error = status.is_server_error() || (record.kind == SpanKind::Client && status.is_client_error());
+        let Some(OpenSpan { record, .. }) = self.0.as_deref_mut() else {
+            return;
+        };
+        record.attributes.push((
+            "http.response.status_code".into(),
+            AttributeValue::Number(status.as_u16().into()),
+        ));
+        let is_error = status.is_server_error()
+            || (record.kind == SpanKind::Client && status.is_client_error());
         if is_error {
             record.error = Some(status.to_string());
         }

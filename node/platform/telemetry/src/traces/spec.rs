@@ -1,4 +1,5 @@
-//! The settings of a Configuration for traces (`spec.tracing`) and for the log of API calls (`spec.logging`).
+//! The settings of a Configuration for traces (`spec.tracing`) and for the log of API calls
+//! (`spec.logging`).
 
 use serde::Deserialize;
 
@@ -92,7 +93,9 @@ impl TracingSpec {
     /// The rate as text. The file may write it with or without quotes.
     pub(crate) fn sampling_rate(&self) -> Option<String> {
         match &self.sampling_rate {
-            serde_yaml_ng::Value::String(text) => Some(text.clone()).filter(|text| !text.is_empty()),
+            serde_yaml_ng::Value::String(text) => {
+                Some(text.clone()).filter(|text| !text.is_empty())
+            }
             serde_yaml_ng::Value::Number(number) => Some(number.to_string()),
             serde_yaml_ng::Value::Null
             | serde_yaml_ng::Value::Bool(_)
@@ -110,7 +113,11 @@ impl OtelSpec {
             (name.trim().to_owned(), value.trim().to_owned())
         };
         match &self.headers {
-            OtelHeaders::Text(text) => text.split(',').filter(|part| !part.trim().is_empty()).map(pair).collect(),
+            OtelHeaders::Text(text) => text
+                .split(',')
+                .filter(|part| !part.trim().is_empty())
+                .map(pair)
+                .collect(),
             OtelHeaders::List(list) => list
                 .iter()
                 .map(|header| match header {

@@ -1,6 +1,8 @@
-//! The time grammar: what a due time, a period, a ttl or a duration flag may look like, and what it means.
+//! The time grammar: what a due time, a period, a ttl or a duration flag may look like, and what it
+//! means.
 //!
-//! The grammar is the union of what Dapr accepts on timers and on reminders and of what its SDKs send:
+//! The grammar is the union of what Dapr accepts on timers and on reminders and of what its SDKs
+//! send:
 //!
 //! | form | dueTime, ttl | period |
 //! |---|---|---|
@@ -10,17 +12,18 @@
 //! | RFC 3339 instant, with or without a fraction of a second | yes | no |
 //! | empty | none | none |
 //!
-//! Years and months are calendar lengths; days and weeks are 24 and 168 hours, which in UTC is always right. A fraction
-//! of a year must be whole months, and a month has no fraction.
+//! Years and months are calendar lengths; days and weeks are 24 and 168 hours, which in UTC is
+//! always right. A fraction of a year must be whole months, and a month has no fraction.
 //!
-//! *Invariants.* No text makes a function here panic or loop beyond its length; no result is earlier than the text says
-//! (remainders below a microsecond are rounded up, since instants are whole microseconds).
+//! *Invariants.* No text makes a function here panic or loop beyond its length; no result is
+//! earlier than the text says (remainders below a microsecond are rounded up, since instants are
+//! whole microseconds).
 //!
-//! *Deliberately absent:* Dapr's habit of skipping unknown characters inside an ISO duration, which turns a typing
-//! error into a period of zero; a clock; cron expressions.
+//! *Deliberately absent:* Dapr's habit of skipping unknown characters inside an ISO duration, which
+//! turns a typing error into a period of zero; a clock; cron expressions.
 //!
-//! Sources: `ParseDuration` and `Duration.String` of Go's package `time`; ISO 8601 for durations and recurring
-//! intervals; RFC 3339, section 5.6.
+//! Sources: `ParseDuration` and `Duration.String` of Go's package `time`; ISO 8601 for durations
+//! and recurring intervals; RFC 3339, section 5.6.
 
 use std::time::Duration;
 
@@ -89,7 +92,10 @@ pub struct CalendarInterval {
 
 impl CalendarInterval {
     /// No months and no exact part. As a period it means "does not repeat".
-    pub const ZERO: CalendarInterval = CalendarInterval { months: 0, nanos: 0 };
+    pub const ZERO: CalendarInterval = CalendarInterval {
+        months: 0,
+        nanos: 0,
+    };
 
     /// Whether both the months and the exact part are zero.
     pub fn is_zero(self) -> bool {
@@ -106,25 +112,35 @@ impl CalendarInterval {
         self.months != 0
     }
 
-    /// The same length in whole microseconds, rounded up, so that repeated addition never falls below the text.
+    /// The same length in whole microseconds, rounded up, so that repeated addition never falls
+    /// below the text.
     pub fn round_up(self) -> Self {
-        Self { months: self.months, nanos: ceil_micros(self.nanos).saturating_mul(NANOS_PER_MICRO) }
+        Self {
+            months: self.months,
+            nanos: ceil_micros(self.nanos).saturating_mul(NANOS_PER_MICRO),
+        }
     }
 
     /// `count` times this length; `None` on overflow.
     pub fn times(self, count: u64) -> Option<Self> {
-        let months = u64::from(self.months).checked_mul(count).and_then(|m| u32::try_from(m).ok())?;
-        Some(Self { months, nanos: self.nanos.checked_mul(i128::from(count))? })
+        let months = u64::from(self.months)
+            .checked_mul(count)
+            .and_then(|m| u32::try_from(m).ok())?;
+        Some(Self {
+            months,
+            nanos: self.nanos.checked_mul(i128::from(count))?,
+        })
     }
 
-    /// `base` plus this: months first (the day is kept, or becomes the last of a shorter month), then the exact part.
-    /// `None` when the result is not a representable instant.
+    /// `base` plus this: months first (the day is kept, or becomes the last of a shorter month),
+    /// then the exact part. `None` when the result is not a representable instant.
     pub fn after(self, base: Timestamp) -> Option<Timestamp> {
         let moved = if self.months == 0 {
             base.as_micros()
         } else {
             let date = DateTime::from_timestamp_micros(base.as_micros())?;
-            date.checked_add_months(Months::new(self.months))?.timestamp_micros()
+            date.checked_add_months(Months::new(self.months))?
+                .timestamp_micros()
         };
         let micros = i64::try_from(ceil_micros(self.nanos)).ok()?;
         moved.checked_add(micros).map(Timestamp)
@@ -183,16 +199,21 @@ pub fn parse_when(text: &str) -> Result<Option<DueTime>, Error> {
         return Ok(Some(DueTime::At(instant)));
     }
     match parse_period(text) {
-        Ok(Some(RepeatPeriod { interval, repeats: None })) => Ok(Some(DueTime::In(interval))),
-        Ok(Some(RepeatPeriod { interval: _, repeats: Some(_) })) | Err(Error::ZeroRepetitions | Error::Repetitions) => {
-            Err(Error::Repetitions)
-        }
+        Ok(Some(RepeatPeriod {
+            interval,
+            repeats: None,
+        })) => Ok(Some(DueTime::In(interval))),
+        Ok(Some(RepeatPeriod {
+            interval: _,
+            repeats: Some(_),
+        }))
+        | Err(Error::ZeroRepetitions | Error::Repetitions) => Err(Error::Repetitions),
         Ok(None) | Err(Error::Duration(_) | Error::Time(_)) => Err(Error::time(text)),
     }
 }
 
-/// Parses a period. Empty is `None`; `Rn` without a duration is an interval of zero. A leading `@every` is ignored: the
-/// API shows periods with it, and what it shows can be registered again.
+/// Parses a period. Empty is `None`; `Rn` without a duration is an interval of zero. A leading
+/// `@every` is ignored: the API shows periods with it, and what it shows can be registered again.
 ///
 /// # Errors
 ///
@@ -203,19 +224,30 @@ pub fn parse_period(text: &str) -> Result<Option<RepeatPeriod>, Error> {
         return Ok(None);
     }
     if text.len() > MAX_TIME_TEXT || !text.starts_with(['R', 'r']) {
-        return parse_interval(text).map(|interval| Some(RepeatPeriod { interval, repeats: None }));
+        return parse_interval(text).map(|interval| {
+            Some(RepeatPeriod {
+                interval,
+                repeats: None,
+            })
+        });
     }
     let (count, rest) = text[1..].split_once('/').unwrap_or((&text[1..], ""));
     if count.is_empty() || !count.bytes().all(|b| b.is_ascii_digit()) {
         return Err(Error::duration(text));
     }
     let repeats: u64 = count.parse().map_err(|_| Error::duration(text))?;
-    let interval =
-        if rest.is_empty() { CalendarInterval::ZERO } else { parse_iso(rest).ok_or_else(|| Error::duration(text))? };
+    let interval = if rest.is_empty() {
+        CalendarInterval::ZERO
+    } else {
+        parse_iso(rest).ok_or_else(|| Error::duration(text))?
+    };
     if repeats == 0 {
         return Err(Error::ZeroRepetitions);
     }
-    Ok(Some(RepeatPeriod { interval, repeats: Some(repeats) }))
+    Ok(Some(RepeatPeriod {
+        interval,
+        repeats: Some(repeats),
+    }))
 }
 
 /// Parses an ISO 8601 or a Go duration, without repetitions.
@@ -230,16 +262,22 @@ pub fn parse_interval(text: &str) -> Result<CalendarInterval, Error> {
     if text.starts_with(['P', 'p']) {
         return parse_iso(text).ok_or_else(|| Error::duration(text));
     }
-    parse_go(text).map(|SignedNanos(nanos)| CalendarInterval { months: 0, nanos: i128::from(nanos) })
+    parse_go(text).map(|SignedNanos(nanos)| CalendarInterval {
+        months: 0,
+        nanos: i128::from(nanos),
+    })
 }
 
-/// Parses a Go duration: one or more decimal numbers with a unit (`ns us µs ms s m h`), an optional sign, or `0`.
+/// Parses a Go duration: one or more decimal numbers with a unit (`ns us µs ms s m h`), an optional
+/// sign, or `0`.
 ///
 /// # Errors
 ///
 /// `Duration`: the text is none, is longer than 256 bytes, or means more than about 292 years.
 pub fn parse_go(text: &str) -> Result<SignedNanos, Error> {
-    go_nanos(text, NANOS_PER_HOUR).map(SignedNanos).ok_or_else(|| Error::duration(text))
+    go_nanos(text, NANOS_PER_HOUR)
+        .map(SignedNanos)
+        .ok_or_else(|| Error::duration(text))
 }
 
 /// As [`parse_go`], with the unit `d` for 24 hours.
@@ -248,7 +286,9 @@ pub fn parse_go(text: &str) -> Result<SignedNanos, Error> {
 ///
 /// The text is not such a duration.
 pub fn parse_go_with_days(text: &str) -> Result<SignedNanos, Error> {
-    go_nanos(text, NANOS_PER_DAY).map(SignedNanos).ok_or_else(|| Error::duration(text))
+    go_nanos(text, NANOS_PER_DAY)
+        .map(SignedNanos)
+        .ok_or_else(|| Error::duration(text))
 }
 
 /// As [`parse_go`], refusing negative lengths: flags and configuration.
@@ -257,7 +297,9 @@ pub fn parse_go_with_days(text: &str) -> Result<SignedNanos, Error> {
 ///
 /// `Duration`: [`parse_go`] refuses the text, or it is negative.
 pub fn parse_go_duration(text: &str) -> Result<Duration, Error> {
-    parse_go(text)?.to_duration().ok_or_else(|| Error::duration(text))
+    parse_go(text)?
+        .to_duration()
+        .ok_or_else(|| Error::duration(text))
 }
 
 /// A duration exactly as Go prints it: `1h0m0s`, `1m30s`, `1.5s`, `500ms`, `100µs`, `1ns`, `0s`.
@@ -291,13 +333,18 @@ fn decimal(value: u128, unit: u128) -> String {
         return whole.to_string();
     }
     let width = unit.ilog10() as usize;
-    format!("{whole}.{}", format!("{fraction:0width$}").trim_end_matches('0'))
+    format!(
+        "{whole}.{}",
+        format!("{fraction:0width$}").trim_end_matches('0')
+    )
 }
 
 fn parse_instant(text: &str) -> Option<Timestamp> {
     let date = DateTime::parse_from_rfc3339(text).ok()?;
     let micros = date.timestamp().checked_mul(1_000_000)?;
-    micros.checked_add(i64::from(date.timestamp_subsec_nanos().div_ceil(1_000))).map(Timestamp)
+    micros
+        .checked_add(i64::from(date.timestamp_subsec_nanos().div_ceil(1_000)))
+        .map(Timestamp)
 }
 
 fn go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
@@ -318,7 +365,9 @@ fn go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
     let mut total: i128 = 0;
     while !rest.is_empty() {
         let (number, after) = DecimalNumber::split(rest, &['.'])?;
-        let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c == '.' || c.is_ascii_digit())
+            .unwrap_or(after.len());
         let unit = match &after[..end] {
             "ns" => 1,
             "us" | "\u{b5}s" | "\u{3bc}s" => NANOS_PER_MICRO,
@@ -332,7 +381,12 @@ fn go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
         total = total.checked_add(number.scaled(unit)?)?;
         rest = &after[end..];
     }
-    i64::try_from(if negative { total.checked_neg()? } else { total }).ok()
+    i64::try_from(if negative {
+        total.checked_neg()?
+    } else {
+        total
+    })
+    .ok()
 }
 
 /// `P…` without repetitions; `None` when it is not one.
@@ -363,7 +417,10 @@ fn parse_iso(text: &str) -> Option<CalendarInterval> {
         }
         rest = &after[1..];
     }
-    Some(CalendarInterval { months: u32::try_from(months).ok()?, nanos })
+    Some(CalendarInterval {
+        months: u32::try_from(months).ok()?,
+        nanos,
+    })
 }
 
 /// A decimal number: `whole + fraction / 10^digits`.
@@ -377,7 +434,8 @@ impl DecimalNumber {
     /// Digits of a fraction that can matter for a result in nanoseconds.
     const FRACTION_DIGITS: usize = 18;
 
-    /// Takes a number from the front; `None` when there is none. One of its parts may be empty (`.5s`, `5.s`).
+    /// Takes a number from the front; `None` when there is none. One of its parts may be empty
+    /// (`.5s`, `5.s`).
     fn split<'a>(text: &'a str, points: &[char]) -> Option<(DecimalNumber, &'a str)> {
         let end = digits_end(text);
         let whole_text = &text[..end];
@@ -391,10 +449,25 @@ impl DecimalNumber {
         if whole_text.is_empty() && fraction_text.is_empty() {
             return None;
         }
-        let whole = if whole_text.is_empty() { 0 } else { i128::from(whole_text.parse::<u64>().ok()?) };
+        let whole = if whole_text.is_empty() {
+            0
+        } else {
+            i128::from(whole_text.parse::<u64>().ok()?)
+        };
         let kept = &fraction_text[..fraction_text.len().min(Self::FRACTION_DIGITS)];
-        let fraction = if kept.is_empty() { 0 } else { kept.parse().ok()? };
-        Some((DecimalNumber { whole, fraction, digits: u32::try_from(kept.len()).ok()? }, rest))
+        let fraction = if kept.is_empty() {
+            0
+        } else {
+            kept.parse().ok()?
+        };
+        Some((
+            DecimalNumber {
+                whole,
+                fraction,
+                digits: u32::try_from(kept.len()).ok()?,
+            },
+            rest,
+        ))
     }
 
     /// The number times `unit`, rounded down to a whole number.
@@ -414,7 +487,9 @@ impl DecimalNumber {
 }
 
 fn digits_end(text: &str) -> usize {
-    text.bytes().position(|b| !b.is_ascii_digit()).unwrap_or(text.len())
+    text.bytes()
+        .position(|b| !b.is_ascii_digit())
+        .unwrap_or(text.len())
 }
 
 fn ceil_micros(nanos: i128) -> i128 {

@@ -1,14 +1,17 @@
-//! Reads the JSON objects of the actor API as Go's decoder does, and passes other JSON on unchanged.
+//! Reads the JSON objects of the actor API as Go's decoder does, and passes other JSON on
+//! unchanged.
 //!
-//! Apps were written against Dapr, whose decoder ignores the case of keys, ignores unknown keys, uses the last of equal
-//! keys and reads `null` as "not given". `serde`'s derive cannot ignore the case, so the few objects of the actor API
-//! are read field by field. Values that are passed on (`data`) stay text: numbers keep their digits, strings their
-//! escapes; only white space between tokens is removed.
+//! Apps were written against Dapr, whose decoder ignores the case of keys, ignores unknown keys,
+//! uses the last of equal keys and reads `null` as "not given". `serde`'s derive cannot ignore the
+//! case, so the few objects of the actor API are read field by field. Values that are passed on
+//! (`data`) stay text: numbers keep their digits, strings their escapes; only white space between
+//! tokens is removed.
 //!
-//! *Invariants.* No input causes a panic or unlimited recursion. Absent and `null` differ where it matters
-//! ([`JsonFields::raw`]).
+//! *Invariants.* No input causes a panic or unlimited recursion. Absent and `null` differ where it
+//! matters ([`JsonFields::raw`]).
 //!
-//! Sources: RFC 8259 for JSON; `Unmarshal` of Go's package `encoding/json` for the matching of keys.
+//! Sources: RFC 8259 for JSON; `Unmarshal` of Go's package `encoding/json` for the matching of
+//! keys.
 
 use std::borrow::Cow;
 
@@ -16,7 +19,8 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Why a body is not the expected object. The text follows Dapr's "failed deserializing HTTP body: ".
+/// Why a body is not the expected object. The text follows Dapr's "failed deserializing HTTP body:
+/// ".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The body is not JSON, or is neither an object nor `null`. The text is the parser's.
@@ -45,7 +49,9 @@ struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 /// Reads an object or `null`, with `serde_json` only.
 impl<'de> Deserialize<'de> for JsonFields<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_option(JsonMembers).map(|members| Self { members })
+        deserializer
+            .deserialize_option(JsonMembers)
+            .map(|members| Self { members })
     }
 }
 
@@ -59,7 +65,11 @@ impl<'a> JsonFields<'a> {
 
     /// The JSON text of a member; `Some("null")` when it is there and null.
     pub fn raw(&self, name: &str) -> Option<&'a str> {
-        self.members.iter().rev().find(|(key, _)| key.0.eq_ignore_ascii_case(name)).map(|(_, value)| value.get())
+        self.members
+            .iter()
+            .rev()
+            .find(|(key, _)| key.0.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.get())
     }
 
     /// Whether the object has no members at all. A member that is `null` counts.
@@ -87,7 +97,9 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn text(&self, field: &'static str) -> Result<Option<Cow<'a, str>>, Error> {
-        Ok(self.typed::<JsonText<'a>>(field, "a string")?.map(|text| text.0))
+        Ok(self
+            .typed::<JsonText<'a>>(field, "a string")?
+            .map(|text| text.0))
     }
 
     /// A boolean member; absent and null are `None`.
@@ -114,7 +126,9 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn strings(&self, field: &'static str) -> Result<Vec<String>, Error> {
-        Ok(self.typed(field, "an array of strings")?.unwrap_or_default())
+        Ok(self
+            .typed(field, "an array of strings")?
+            .unwrap_or_default())
     }
 
     /// An array of objects; absent and null are empty.
@@ -123,7 +137,9 @@ impl<'a> JsonFields<'a> {
     ///
     /// The member is something else.
     pub fn objects(&self, field: &'static str) -> Result<Vec<JsonFields<'a>>, Error> {
-        Ok(self.typed(field, "an array of objects")?.unwrap_or_default())
+        Ok(self
+            .typed(field, "an array of objects")?
+            .unwrap_or_default())
     }
 
     /// An object member; absent and null are `None`.
@@ -135,9 +151,17 @@ impl<'a> JsonFields<'a> {
         self.typed(field, "an object")
     }
 
-    fn typed<T: Deserialize<'a>>(&self, field: &'static str, expected: &'static str) -> Result<Option<T>, Error> {
-        let Some(text) = self.given(field) else { return Ok(None) };
-        serde_json::from_str(text).map(Some).map_err(|_| Error::Field { field, expected })
+    fn typed<T: Deserialize<'a>>(
+        &self,
+        field: &'static str,
+        expected: &'static str,
+    ) -> Result<Option<T>, Error> {
+        let Some(text) = self.given(field) else {
+            return Ok(None);
+        };
+        serde_json::from_str(text)
+            .map(Some)
+            .map_err(|_| Error::Field { field, expected })
     }
 }
 
@@ -171,10 +195,15 @@ impl<'de> Visitor<'de> for JsonMembers {
     }
 }
 
-/// JSON text without white space between its tokens; nothing else changes. `text` must be valid JSON.
+/// JSON text without white space between its tokens; nothing else changes. `text` must be valid
+/// JSON.
 pub fn compact(text: &str) -> Cow<'_, str> {
-    // Programs mostly write no white space at all. Without an early end, the compiler checks many bytes at once.
-    if !text.bytes().fold(false, |found, byte| found | (byte <= b' ')) {
+    // Programs mostly write no white space at all. Without an early end, the compiler checks many
+    // bytes at once.
+    if !text
+        .bytes()
+        .fold(false, |found, byte| found | (byte <= b' '))
+    {
         return text.into();
     }
     let mut out = String::with_capacity(text.len());
@@ -206,22 +235,52 @@ mod tests {
 
     #[test]
     fn keys_match_in_any_case_and_the_last_one_counts() {
-        let fields = JsonFields::parse(br#" {"DueTime":"1s","duetime":"2s","x":{"dueTime":"3s"},"n":null} "#).unwrap();
+        let fields = JsonFields::parse(
+            br#" {"DueTime":"1s","duetime":"2s","x":{"dueTime":"3s"},"n":null} "#,
+        )
+        .unwrap();
         assert_eq!(fields.string("dueTime"), Ok(Some("2s".to_owned())));
         assert_eq!(fields.string("n"), Ok(None));
         assert_eq!(fields.raw("n"), Some("null"));
         assert_eq!(fields.raw("absent"), None);
-        assert_eq!(fields.bool("x"), Err(Error::Field { field: "x", expected: "a boolean" }));
-        assert!(fields.object("x").unwrap().unwrap().string("dueTime").unwrap().is_some());
+        assert_eq!(
+            fields.bool("x"),
+            Err(Error::Field {
+                field: "x",
+                expected: "a boolean"
+            })
+        );
+        assert!(
+            fields
+                .object("x")
+                .unwrap()
+                .unwrap()
+                .string("dueTime")
+                .unwrap()
+                .is_some()
+        );
     }
 
     #[test]
     fn only_objects_and_null_are_objects() {
         assert_eq!(JsonFields::parse(b"null").unwrap().raw("a"), None);
-        for body in
-            ["", "[]", "5", "\"x\"", "{", "{}}", "{} x", "{\"a\":}", "{\"a\":1,}", "{'a':1}", "{\"a\":\"\u{1}\"}"]
-        {
-            assert!(matches!(JsonFields::parse(body.as_bytes()), Err(Error::Syntax(_))), "{body}");
+        for body in [
+            "",
+            "[]",
+            "5",
+            "\"x\"",
+            "{",
+            "{}}",
+            "{} x",
+            "{\"a\":}",
+            "{\"a\":1,}",
+            "{'a':1}",
+            "{\"a\":\"\u{1}\"}",
+        ] {
+            assert!(
+                matches!(JsonFields::parse(body.as_bytes()), Err(Error::Syntax(_))),
+                "{body}"
+            );
         }
         assert!(JsonFields::parse(b"{\"a\":\"\xff\"}").is_err());
     }
@@ -237,7 +296,10 @@ mod tests {
         let cases = [
             ("{ \"foo\": [ 12, 4 ] }", "{\"foo\":[12,4]}"),
             ("\t\r\n null ", "null"),
-            (r#"{ "a b" : " \" x \\" , "c":1.50e+3 }"#, r#"{"a b":" \" x \\","c":1.50e+3}"#),
+            (
+                r#"{ "a b" : " \" x \\" , "c":1.50e+3 }"#,
+                r#"{"a b":" \" x \\","c":1.50e+3}"#,
+            ),
             (r#""\u00e9 é""#, r#""\u00e9 é""#),
         ];
         for (text, expected) in cases {

@@ -11,22 +11,35 @@ pub fn path_at(location: &str, server: &str) -> Option<String> {
         _ => return None,
     };
     let (named, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let mut spellings = [Some(server), server.strip_suffix(usual_port)].into_iter().flatten();
-    spellings.any(|spelling| spelling.eq_ignore_ascii_case(named)).then(|| on_same_host(path))
+    let mut spellings = [Some(server), server.strip_suffix(usual_port)]
+        .into_iter()
+        .flatten();
+    spellings
+        .any(|spelling| spelling.eq_ignore_ascii_case(named))
+        .then(|| on_same_host(path))
 }
 
-/// Whether this begins with one slash. Browsers read a host after two; they take `\` for a slash, and skip tabs.
+/// Whether this begins with one slash. Browsers read a host after two; they take `\` for a slash,
+/// and skip tabs.
 pub fn is_absolute_path(location: &str) -> bool {
-    location.strip_prefix('/').is_some_and(|rest| !rest.starts_with(['/', '\\', '\t']))
+    location
+        .strip_prefix('/')
+        .is_some_and(|rest| !rest.starts_with(['/', '\\', '\t']))
 }
 
 /// Writes what follows the host of a URL as a location that leads to no other host.
 pub fn on_same_host(path: &str) -> String {
     let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
-    if is_absolute_path(&path) { path } else { format!("/.{path}") }
+    if is_absolute_path(&path) {
+        path
+    } else {
+        format!("/.{path}")
+    }
 }
 
 /// The rest of a location that begins with these whole segments.
 pub fn behind<'a>(location: &'a str, segments: &str) -> Option<&'a str> {
-    location.strip_prefix(segments).filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))
+    location
+        .strip_prefix(segments)
+        .filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))
 }

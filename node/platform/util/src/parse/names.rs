@@ -1,11 +1,12 @@
 //! Which texts may name an actor type, an actor, a reminder or a timer.
 //!
-//! Names are parts of URL paths, to the app and back, and some SDKs do not escape them. So texts that would change the
-//! meaning of a path are refused: those with `# ? NUL / \` or control characters, `.` and `..`. Every other text is a
-//! name, including `|`, `||`, `@`, spaces and other scripts. The length limit keeps the keys on disk and in memory
-//! small.
+//! Names are parts of URL paths, to the app and back, and some SDKs do not escape them. So texts
+//! that would change the meaning of a path are refused: those with `# ? NUL / \` or control
+//! characters, `.` and `..`. Every other text is a name, including `|`, `||`, `@`, spaces and other
+//! scripts. The length limit keeps the keys on disk and in memory small.
 //!
-//! *Deliberately absent:* normalisation of methods (a path, not a name) and any notion of which types are hosted.
+//! *Deliberately absent:* normalisation of methods (a path, not a name) and any notion of which
+//! types are hosted.
 
 use callboard_types::{ErrorClass, RESERVED_TYPES};
 
@@ -80,7 +81,10 @@ pub enum Error {
         name: String,
     },
     /// An app may take this id from outside for another one.
-    #[error("invalid actorId: apps may read it as another id: it has an escape such as %61, a ; or a blank at one end")]
+    #[error(
+        "invalid actorId: apps may read it as another id: it has an escape such as %61, a ; or a \
+         blank at one end"
+    )]
     Ambiguous,
     /// The type belongs to the node itself. This has its first 64 characters.
     #[error("the actor type {0:?} is reserved for jobs and workflows")]
@@ -154,13 +158,23 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
         return Err(Error::Empty(kind));
     }
     if name == "." || name == ".." {
-        return Err(Error::Relative { kind, name: shown() });
+        return Err(Error::Relative {
+            kind,
+            name: shown(),
+        });
     }
     if name.contains(['#', '?', '\0', '/', '\\']) {
-        return Err(Error::Forbidden { kind, name: shown() });
+        return Err(Error::Forbidden {
+            kind,
+            name: shown(),
+        });
     }
     if let Some(position) = name.bytes().position(|b| b < 0x20 || b == 0x7f) {
-        return Err(Error::Control { kind, position, name: shown() });
+        return Err(Error::Control {
+            kind,
+            position,
+            name: shown(),
+        });
     }
     // A character has at most four bytes, so the characters of a longer text need not be counted.
     if name.len() > MAX_NAME && (name.len() > 4 * MAX_NAME || name.chars().count() > MAX_NAME) {
@@ -198,25 +212,48 @@ mod tests {
 
     #[test]
     fn a_text_that_would_change_a_path_is_refused() {
-        for name in ["a#b", "a?b", "a\0b", "a/b", "/", "a\\b", ".", "..", "a\nb", "\t", "\u{7f}", ""] {
+        for name in [
+            "a#b", "a?b", "a\0b", "a/b", "/", "a\\b", ".", "..", "a\nb", "\t", "\u{7f}", "",
+        ] {
             assert!(check_type(name).is_err(), "{name:?}");
         }
         assert_eq!(check_id(&"a".repeat(MAX_NAME)), Ok(()));
-        assert_eq!(check_id(&"a".repeat(600)), Err(Error::TooLong(NameKind::ActorId)));
-        assert_eq!(check_id(&"é".repeat(MAX_NAME + 1)), Err(Error::TooLong(NameKind::ActorId)));
+        assert_eq!(
+            check_id(&"a".repeat(600)),
+            Err(Error::TooLong(NameKind::ActorId))
+        );
+        assert_eq!(
+            check_id(&"é".repeat(MAX_NAME + 1)),
+            Err(Error::TooLong(NameKind::ActorId))
+        );
     }
 
     #[test]
     fn errors_say_which_name_and_why() {
         let text = |kind, name: &str| check(kind, name).unwrap_err().to_string();
-        assert_eq!(text(NameKind::Reminder, "a#b"), "name contains forbidden character: \"a#b\"");
-        assert_eq!(text(NameKind::Timer, "a\nb"), "name contains control character at position 1: \"a\\nb\"");
+        assert_eq!(
+            text(NameKind::Reminder, "a#b"),
+            "name contains forbidden character: \"a#b\""
+        );
+        assert_eq!(
+            text(NameKind::Timer, "a\nb"),
+            "name contains control character at position 1: \"a\\nb\""
+        );
         assert_eq!(
             text(NameKind::ActorType, "a/b"),
             "invalid actorType: actorType contains forbidden character: \"a/b\""
         );
-        assert_eq!(text(NameKind::ActorId, ".."), "invalid actorId: actorId must not be \"..\"");
-        assert_eq!(text(NameKind::Reminder, ""), "reminder name cannot be empty");
-        assert_eq!(text(NameKind::Reminder, &"x".repeat(501)), "name is longer than 500 characters");
+        assert_eq!(
+            text(NameKind::ActorId, ".."),
+            "invalid actorId: actorId must not be \"..\""
+        );
+        assert_eq!(
+            text(NameKind::Reminder, ""),
+            "reminder name cannot be empty"
+        );
+        assert_eq!(
+            text(NameKind::Reminder, &"x".repeat(501)),
+            "name is longer than 500 characters"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Sizes as Kubernetes writes them: `4Mi`, `1k` = 1000, `1Ki` = 1024, `1.5Gi`, `1e3`, `500m`.
 //!
-//! A number, then one suffix: binary (`Ki Mi Gi Ti Pi Ei`), decimal (`n u m k M G T P E`) or an exponent (`e3`, `E3`).
-//! The result is whole bytes, rounded up, since a size of half a byte is a size of one.
+//! A number, then one suffix: binary (`Ki Mi Gi Ti Pi Ei`), decimal (`n u m k M G T P E`) or an
+//! exponent (`e3`, `E3`). The result is whole bytes, rounded up, since a size of half a byte is a
+//! size of one.
 //!
 //! *Deliberately absent:* negative sizes, and Go's habit of keeping the spelling.
 //!
@@ -17,7 +18,10 @@ const FRACTION_DIGITS: usize = 19;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The text is outside the grammar, or longer than 64 bytes.
-    #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$': {0:?}")]
+    #[error(
+        "quantities must match the regular expression \
+         '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$': {0:?}"
+    )]
     Format(String),
     /// The number is below zero. `-0` is valid.
     #[error("a size cannot be negative: {0:?}")]
@@ -41,7 +45,9 @@ pub fn parse(text: &str) -> Result<u64, Error> {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
+    let end = unsigned
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(unsigned.len());
     let (number, suffix) = unsigned.split_at(end);
     let scale = QuantityScale::parse(suffix).ok_or_else(|| Error::Format(shown()))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -51,7 +57,9 @@ pub fn parse(text: &str) -> Result<u64, Error> {
     if negative && number.bytes().any(|b| b.is_ascii_digit() && b != b'0') {
         return Err(Error::Negative(shown()));
     }
-    scale.apply(whole, fraction).ok_or_else(|| Error::TooLarge(shown()))
+    scale
+        .apply(whole, fraction)
+        .ok_or_else(|| Error::TooLarge(shown()))
 }
 
 #[derive(Clone, Copy)]
@@ -98,8 +106,13 @@ impl QuantityScale {
         let kept = &fraction[..fraction.len() - beyond.len()];
         let digits = format!("{whole}{kept}");
         let digits = digits.trim_start_matches('0');
-        let mantissa: u128 = if digits.is_empty() { 0 } else { digits.parse().ok()? };
-        // Digits that are left out count as one unit of the last kept digit, which is enough to round up.
+        let mantissa: u128 = if digits.is_empty() {
+            0
+        } else {
+            digits.parse().ok()?
+        };
+        // Digits that are left out count as one unit of the last kept digit, which is enough to
+        // round up.
         let mantissa = mantissa.checked_add(u128::from(beyond.bytes().any(|b| b != b'0')))?;
         if mantissa == 0 {
             return Some(0);
@@ -112,7 +125,9 @@ impl QuantityScale {
         let value = if exponent >= 0 {
             mantissa.checked_mul(10_u128.checked_pow(exponent.unsigned_abs())?)?
         } else {
-            10_u128.checked_pow(exponent.unsigned_abs()).map_or(1, |divisor| mantissa.div_ceil(divisor))
+            10_u128
+                .checked_pow(exponent.unsigned_abs())
+                .map_or(1, |divisor| mantissa.div_ceil(divisor))
         };
         u64::try_from(value).ok()
     }
@@ -164,8 +179,8 @@ mod tests {
     fn an_invalid_size_is_refused() {
         let long = "1".repeat(MAX_TEXT + 1);
         for text in [
-            "", "k", "-", ".", "1.2.3", "1K", "1ki", "1KB", "4 Mi", " 4Mi", "4Mi ", "1e", "1e+", "1e3k", "0x10", "++1",
-            "1mi", "é", &long,
+            "", "k", "-", ".", "1.2.3", "1K", "1ki", "1KB", "4 Mi", " 4Mi", "4Mi ", "1e", "1e+",
+            "1e3k", "0x10", "++1", "1mi", "é", &long,
         ] {
             assert!(matches!(parse(text), Err(Error::Format(_))), "{text}");
         }

@@ -1,11 +1,13 @@
-//! Measures a JSON text (RFC 8259) without building its tree. A tree can be a hundred times larger than its text.
+//! Measures a JSON text (RFC 8259) without building its tree. A tree can be a hundred times larger
+//! than its text.
 
 use serde::de::{DeserializeOwned, Error};
 
 use super::OverBudget;
 
-/// When serde_json builds a `Value`, it parses the string of a member with this name as JSON, with a new limit of
-/// depth. So a string could hide a large tree, and 32 KB of nested ones overflow the stack.
+/// When serde_json builds a `Value`, it parses the string of a member with this name as JSON, with
+/// a new limit of depth. So a string could hide a large tree, and 32 KB of nested ones overflow the
+/// stack.
 pub const RESERVED_MEMBER: &str = "$serde_json::private::RawValue";
 
 const MAX_VALUES: u64 = 1_000_000;
@@ -28,14 +30,18 @@ pub struct JsonShape {
 }
 
 impl JsonShape {
-    /// Reads the first value of `text`. It does not check the syntax: the result covers what a parser builds before it
-    /// finds a mistake.
+    /// Reads the first value of `text`. It does not check the syntax: the result covers what a
+    /// parser builds before it finds a mistake.
     ///
     /// # Errors
     ///
-    /// [`OverBudget::Shape`] above a million values or 127 levels of nesting, and for a [`RESERVED_MEMBER`].
+    /// [`OverBudget::Shape`] above a million values or 127 levels of nesting, and for a
+    /// [`RESERVED_MEMBER`].
     pub fn of(text: &[u8]) -> Result<Self, OverBudget> {
-        let mut shape = Self { values: 1, tree_bytes: text.len() as u64 };
+        let mut shape = Self {
+            values: 1,
+            tree_bytes: text.len() as u64,
+        };
         let mut depth = 0;
         let mut last_string: &[u8] = &[];
         let mut bytes = text.trim_ascii_start().iter();
@@ -74,8 +80,8 @@ impl JsonShape {
     }
 }
 
-/// Parses a small text from outside into a type that has a `serde_json::Value`. A large text needs a budget:
-/// [`WorkBudget::hold_json`](super::WorkBudget::hold_json).
+/// Parses a small text from outside into a type that has a `serde_json::Value`. A large text needs
+/// a budget: [`WorkBudget::hold_json`](super::WorkBudget::hold_json).
 ///
 /// # Errors
 ///
@@ -85,8 +91,8 @@ pub fn parse_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(text)
 }
 
-/// Moves `bytes` from behind the opening quote of a string to behind its end. Returns the content with its escapes, which
-/// is empty if the string does not end.
+/// Moves `bytes` from behind the opening quote of a string to behind its end. Returns the content
+/// with its escapes, which is empty if the string does not end.
 pub fn take_json_string<'a>(bytes: &mut std::slice::Iter<'a, u8>) -> &'a [u8] {
     let rest = bytes.as_slice();
     while let Some(byte) = bytes.find(|byte| matches!(byte, b'"' | b'\\')) {
@@ -112,9 +118,16 @@ mod tests {
     #[test]
     fn a_string_cannot_hide_a_tree() {
         use serde_json::Value;
-        for name in [RESERVED_MEMBER, r"\u0024serde_json::private::RawValue", r"$serde_json::private::Raw\u0056alue"] {
+        for name in [
+            RESERVED_MEMBER,
+            r"\u0024serde_json::private::RawValue",
+            r"$serde_json::private::Raw\u0056alue",
+        ] {
             let hiding = format!(r#" [0,{{"{name}" : "[1]"}}]"#);
-            assert!(serde_json::from_str::<Value>(&hiding).unwrap()[1].is_array(), "the library has changed");
+            assert!(
+                serde_json::from_str::<Value>(&hiding).unwrap()[1].is_array(),
+                "the library has changed"
+            );
             assert!(parse_json::<Value>(hiding.as_bytes()).is_err(), "{name}");
             let harmless = format!(r#"{{"a":"{name}","{name}s":1}}"#);
             assert!(parse_json::<Value>(harmless.as_bytes()).is_ok(), "{name}");
@@ -134,7 +147,13 @@ mod tests {
             (&nested(128), None),
             (&format!("[{}0]", "0,".repeat(1_000_000)), None),
         ] {
-            assert_eq!(JsonShape::of(text.as_bytes()).ok().map(|shape| shape.values), values, "{text:.40}");
+            assert_eq!(
+                JsonShape::of(text.as_bytes())
+                    .ok()
+                    .map(|shape| shape.values),
+                values,
+                "{text:.40}"
+            );
         }
     }
 }

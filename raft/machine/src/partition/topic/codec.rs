@@ -1,8 +1,9 @@
 //! The bytes of a shard's rows. The machine reads these rows itself, so it has their encoding.
 //!
-//! A row is a version byte, and then its fields in order. Numbers are big-endian. Texts, bytes and lists follow their
-//! length (u32), and an optional field follows a 0 or a 1. These bytes are part of the disk and backup formats.
-//! A field that early rows lack follows a tag byte, and is left out if it has its default value.
+//! A row is a version byte, and then its fields in order. Numbers are big-endian. Texts, bytes and
+//! lists follow their length (u32), and an optional field follows a 0 or a 1. These bytes are part
+//! of the disk and backup formats. A field that early rows lack follows a tag byte, and is left out
+//! if it has its default value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +15,14 @@ use super::delayed::{DelayedId, DelayedRecord, DelayedSummary};
 use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 use super::op::EventRecord;
 use super::row::{
-    EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
+    EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead,
+    StoredEvent,
 };
 use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 
 const VERSION: u8 = 1;
-/// This bit of a position says that a revision follows. Early backups have events and marks without one.
+/// This bit of a position says that a revision follows. Early backups have events and marks without
+/// one.
 const HAS_REVISION: u64 = 1 << 63;
 /// This byte before the `only_group` of an event says that a [`StoredOrigin`] comes first.
 const ORIGIN_TAG: u8 = 30;
@@ -83,7 +86,8 @@ macro_rules! field {
     };
 }
 
-/// `name = tag` is a tagged field. Only the end of the row, another tag or an optional field may follow it.
+/// `name = tag` is a tagged field. Only the end of the row, another tag or an optional field may
+/// follow it.
 macro_rules! records {
     ($($record:ident { $($field:ident $(= $tag:literal)?),* })*) => {$(
         impl TopicRow for $record {
@@ -138,14 +142,18 @@ impl TopicRow for bool {
     }
 
     fn read_fields(rest: &mut Bytes) -> Option<Self> {
-        u8::read_fields(rest).filter(|byte| *byte <= 1).map(|byte| byte == 1)
+        u8::read_fields(rest)
+            .filter(|byte| *byte <= 1)
+            .map(|byte| byte == 1)
     }
 }
 
 /// In milliseconds.
 impl TopicRow for Duration {
     fn write_fields(&self, out: &mut Vec<u8>) {
-        u64::try_from(self.as_millis()).unwrap_or(u64::MAX).write_fields(out);
+        u64::try_from(self.as_millis())
+            .unwrap_or(u64::MAX)
+            .write_fields(out);
     }
 
     fn read_fields(rest: &mut Bytes) -> Option<Self> {
@@ -159,7 +167,10 @@ impl TopicRow for NodeRun {
     }
 
     fn read_fields(rest: &mut Bytes) -> Option<Self> {
-        <(u64, u64)>::read_fields(rest).map(|(node, node_start)| Self { node: NodeId(node), node_start })
+        <(u64, u64)>::read_fields(rest).map(|(node, node_start)| Self {
+            node: NodeId(node),
+            node_start,
+        })
     }
 }
 
@@ -174,8 +185,15 @@ impl TopicRow for EventStamp {
 
     fn read_fields(rest: &mut Bytes) -> Option<Self> {
         let first = u64::read_fields(rest)?;
-        let revision = if first & HAS_REVISION == 0 { 0 } else { u64::read_fields(rest)? };
-        Some(Self { revision, position: first & !HAS_REVISION })
+        let revision = if first & HAS_REVISION == 0 {
+            0
+        } else {
+            u64::read_fields(rest)?
+        };
+        Some(Self {
+            revision,
+            position: first & !HAS_REVISION,
+        })
     }
 }
 
@@ -200,7 +218,11 @@ impl TopicRow for EventRecord {
 
 impl TopicRow for StoredEvent {
     fn write_fields(&self, out: &mut Vec<u8>) {
-        EventStamp { revision: self.revision, position: self.position }.write_fields(out);
+        EventStamp {
+            revision: self.revision,
+            position: self.position,
+        }
+        .write_fields(out);
         self.offset.write_fields(out);
         self.published_at.write_fields(out);
         write_tagged(&self.origin, ORIGIN_TAG, out);
@@ -229,7 +251,9 @@ fn write_length(length: usize, out: &mut Vec<u8>) {
 
 /// Memory grows only with the items that are there, whatever the length says.
 fn read_items<T: TopicRow, C: FromIterator<T>>(rest: &mut Bytes) -> Option<C> {
-    (0..u32::read_fields(rest)?).map(|_| T::read_fields(rest)).collect()
+    (0..u32::read_fields(rest)?)
+        .map(|_| T::read_fields(rest))
+        .collect()
 }
 
 /// The events follow each other up to the end of the row.
@@ -353,7 +377,8 @@ mod tests {
     use super::super::row::{event_key, mark_key, parked_key, progress_key};
     use super::*;
 
-    /// `fields` has hexadecimal digits. A field that ends with `L` or `W` is filled up to 8 or 4 bytes.
+    /// `fields` has hexadecimal digits. A field that ends with `L` or `W` is filled up to 8 or 4
+    /// bytes.
     fn check<R: TopicRow + PartialEq + Debug>(value: &R, fields: &str) {
         let whole = |field: &str| match (field.strip_suffix('L'), field.strip_suffix('W')) {
             (Some(digits), _) => format!("{digits:0>16}"),
@@ -367,8 +392,14 @@ mod tests {
         for length in 0..row.len() {
             assert_eq!(R::from_row(&row.slice(..length)), None);
         }
-        assert_eq!(R::from_row(&Bytes::from([&row[..], &[0_u8][..]].concat())), None);
-        assert_eq!(R::from_row(&Bytes::from([&[2_u8][..], &row[1..]].concat())), None);
+        assert_eq!(
+            R::from_row(&Bytes::from([&row[..], &[0_u8][..]].concat())),
+            None
+        );
+        assert_eq!(
+            R::from_row(&Bytes::from([&[2_u8][..], &row[1..]].concat())),
+            None
+        );
     }
 
     #[test]
@@ -391,15 +422,43 @@ mod tests {
             expires_at: Some(Timestamp(9)),
             due_at: None,
         };
-        let stored =
-            StoredEvent { position: 1, offset: 2, published_at: Timestamp(3), event, ..StoredEvent::default() };
+        let stored = StoredEvent {
+            position: 1,
+            offset: 2,
+            published_at: Timestamp(3),
+            event,
+            ..StoredEvent::default()
+        };
         let of_event = "1L 2L 3L 00 01 1W 6b 1W 1W 61 1W 62 01 9L 1W 64";
         check(&stored, &format!("01 {of_event}"));
-        check(&StoredEvent { revision: 9, ..stored.clone() }, &format!("01 8000000000000001 9L {}", &of_event[3..]));
-        check(&EventStamp { revision: 0, position: 1 }, "01 1L");
-        let parked = ParkedRecord { stored, attempts: 4, parked_at: Timestamp(5), reason: "r".to_owned() };
+        check(
+            &StoredEvent {
+                revision: 9,
+                ..stored.clone()
+            },
+            &format!("01 8000000000000001 9L {}", &of_event[3..]),
+        );
+        check(
+            &EventStamp {
+                revision: 0,
+                position: 1,
+            },
+            "01 1L",
+        );
+        let parked = ParkedRecord {
+            stored,
+            attempts: 4,
+            parked_at: Timestamp(5),
+            reason: "r".to_owned(),
+        };
         check(&parked, &format!("01 4W 5L 1W 72 {of_event}"));
-        let attempts = BTreeMap::from([(1, FailedAttempts { attempts: 4, next_at: Timestamp(5) })]);
+        let attempts = BTreeMap::from([(
+            1,
+            FailedAttempts {
+                attempts: 4,
+                next_at: Timestamp(5),
+            },
+        )]);
         let progress = GroupProgress {
             cursor: 1,
             acknowledged: BTreeMap::from([(2, 3)]),
@@ -415,11 +474,38 @@ mod tests {
             seen_at: Timestamp(8),
             ..GroupRecord::default()
         };
-        let ends_with = Some(NodeRun { node: NodeId(4), node_start: 5 });
-        let terms = GroupTerms { retention: Some(Duration::from_millis(3)), ends_with, gets_all_if_first: true };
-        check(&GroupRecord { order: 2, terms, ..group.clone() }, "01 1W 74 1W 67 19 2L 1a 01 3L 01 4L 5L 01 00 8L");
-        check(&RetainedEvents { events: 1, bytes: 2, time: terms.retention }, "01 1L 2L 01 3L");
-        check(&CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(2)) }, "01 01 01 2L");
+        let ends_with = Some(NodeRun {
+            node: NodeId(4),
+            node_start: 5,
+        });
+        let terms = GroupTerms {
+            retention: Some(Duration::from_millis(3)),
+            ends_with,
+            gets_all_if_first: true,
+        };
+        check(
+            &GroupRecord {
+                order: 2,
+                terms,
+                ..group.clone()
+            },
+            "01 1W 74 1W 67 19 2L 1a 01 3L 01 4L 5L 01 00 8L",
+        );
+        check(
+            &RetainedEvents {
+                events: 1,
+                bytes: 2,
+                time: terms.retention,
+            },
+            "01 1L 2L 01 3L",
+        );
+        check(
+            &CursorTerms {
+                is_ephemeral: true,
+                skips_expired_by: Some(Timestamp(2)),
+            },
+            "01 01 01 2L",
+        );
         check(&vec![group], "01 1W 1W 74 1W 67 00 8L");
         check(&vec!["g".to_owned()], "01 1W 1W 67");
     }
@@ -427,43 +513,114 @@ mod tests {
     #[test]
     fn each_tagged_field_of_a_row_may_be_absent() {
         for (one, other) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-            let retained = RetainedEvents { events: one, ..RetainedEvents::default() };
-            let delayed = DelayedSummary { events: other, ..DelayedSummary::default() };
-            let head = ShardHead { retained, delayed, ..ShardHead::default() };
+            let retained = RetainedEvents {
+                events: one,
+                ..RetainedEvents::default()
+            };
+            let delayed = DelayedSummary {
+                events: other,
+                ..DelayedSummary::default()
+            };
+            let head = ShardHead {
+                retained,
+                delayed,
+                ..ShardHead::default()
+            };
             assert_eq!(ShardHead::from_row(&head.to_row()), Some(head));
-            let terms = CursorTerms { is_ephemeral: one == 1, skips_expired_by: None };
-            let history = GroupHistory { generation: other, ..GroupHistory::default() };
-            let progress = GroupProgress { terms, history, ..GroupProgress::default() };
+            let terms = CursorTerms {
+                is_ephemeral: one == 1,
+                skips_expired_by: None,
+            };
+            let history = GroupHistory {
+                generation: other,
+                ..GroupHistory::default()
+            };
+            let progress = GroupProgress {
+                terms,
+                history,
+                ..GroupProgress::default()
+            };
             assert_eq!(GroupProgress::from_row(&progress.to_row()), Some(progress));
         }
     }
 
     #[test]
     fn delayed_events_keep_their_bytes_and_keys() {
-        let id = DelayedId { due_at: Timestamp(1), sequence: 2 };
+        let id = DelayedId {
+            due_at: Timestamp(1),
+            sequence: 2,
+        };
         assert_eq!(id.key(), "d80000000000000010000000000000002");
-        let record = DelayedRecord { id, accepted_at: Timestamp(3), event: EventRecord::default() };
+        let record = DelayedRecord {
+            id,
+            accepted_at: Timestamp(3),
+            event: EventRecord::default(),
+        };
         check(&record, "01 1L 2L 3L 00 0W 00 0W");
-        let summary = DelayedSummary { events: 4, bytes: 5, first: Some(id), next_sequence: 6 };
+        let summary = DelayedSummary {
+            events: 4,
+            bytes: 5,
+            first: Some(id),
+            next_sequence: 6,
+        };
         check(&summary, "01 4L 5L 01 1L 2L 6L");
     }
 
     #[test]
     fn histories_and_origins_keep_their_bytes() {
-        let replay = Some(GroupReplay { from: 2, end: 3, began_at: Timestamp(4), marks: Some(5) });
-        let actors = Some(ActorBinding { target: 6, marks: "a".into(), groups: vec![("b".into(), 7)] });
-        check(&GroupHistory { generation: 1, replay, actors }, "01 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L");
-        let letter =
-            DeadLetterRecord { topic: "t".into(), group: "g".into(), position: 2, attempts: 3, reason: "r".into() };
-        let origin = StoredOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
-        let stored = StoredEvent { origin: Some(Box::new(origin)), ..StoredEvent::default() };
-        check(&stored, "01 0L 0L 0L 1e 01 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
+        let replay = Some(GroupReplay {
+            from: 2,
+            end: 3,
+            began_at: Timestamp(4),
+            marks: Some(5),
+        });
+        let actors = Some(ActorBinding {
+            target: 6,
+            marks: "a".into(),
+            groups: vec![("b".into(), 7)],
+        });
+        check(
+            &GroupHistory {
+                generation: 1,
+                replay,
+                actors,
+            },
+            "01 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L",
+        );
+        let letter = DeadLetterRecord {
+            topic: "t".into(),
+            group: "g".into(),
+            position: 2,
+            attempts: 3,
+            reason: "r".into(),
+        };
+        let origin = StoredOrigin {
+            copy_of: Some((1, None)),
+            letter: Some(letter),
+            sent_back_at: Some(Timestamp(4)),
+        };
+        let stored = StoredEvent {
+            origin: Some(Box::new(origin)),
+            ..StoredEvent::default()
+        };
+        check(
+            &stored,
+            "01 0L 0L 0L 1e 01 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W",
+        );
     }
 
     #[test]
     fn rows_keep_their_keys() {
         let mark = mark_key(&TopicKey::new("n", "p", "t").shard(3), "g");
         let keys = [event_key(255), progress_key("g"), parked_key("g", 1), mark];
-        assert_eq!(keys, ["e00000000000000ff", "cg", "p0001g0000000000000001", "p\0t\x003\0g"]);
+        assert_eq!(
+            keys,
+            [
+                "e00000000000000ff",
+                "cg",
+                "p0001g0000000000000001",
+                "p\0t\x003\0g"
+            ]
+        );
     }
 }

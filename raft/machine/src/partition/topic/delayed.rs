@@ -1,6 +1,7 @@
 //! The rows of delayed events. Such an event has no position until the owner releases it.
 //!
-//! With a position from its publish, it would hold back every cursor, and the marks of actors would skip it.
+//! With a position from its publish, it would hold back every cursor, and the marks of actors would
+//! skip it.
 
 use std::ops::Range;
 
@@ -8,8 +9,8 @@ use callboard_types::Timestamp;
 
 use super::op::EventRecord;
 
-/// The key of an empty row before all delayed events. A seek for the first row of the shard ends there, so it does not
-/// pass the tombstones of released events.
+/// The key of an empty row before all delayed events. A seek for the first row of the shard ends
+/// there, so it does not pass the tombstones of released events.
 pub const DELAYED_SENTINEL_KEY: &str = "d";
 /// The most events of one release.
 pub const RELEASE_EVENTS: usize = 256;
@@ -27,18 +28,29 @@ pub struct DelayedId {
 
 impl DelayedId {
     /// No id is lower.
-    pub const MIN: Self = Self { due_at: Timestamp::MIN, sequence: 0 };
+    pub const MIN: Self = Self {
+        due_at: Timestamp::MIN,
+        sequence: 0,
+    };
 
-    /// The key of the [`DelayedRecord`]. The sign bit of the time is inverted, so keys sort as ids do.
+    /// The key of the [`DelayedRecord`]. The sign bit of the time is inverted, so keys sort as ids
+    /// do.
     pub fn key(self) -> String {
-        format!("d{:016x}{:016x}", self.due_at.as_micros() ^ i64::MIN, self.sequence)
+        format!(
+            "d{:016x}{:016x}",
+            self.due_at.as_micros() ^ i64::MIN,
+            self.sequence
+        )
     }
 
     /// The inverse of [`Self::key`]. `None`: it is the key of another row.
     pub fn from_key(key: &str) -> Option<Self> {
         let (time, sequence) = key.strip_prefix('d')?.split_at_checked(16)?;
         let micros = u64::from_str_radix(time, 16).ok()?.cast_signed() ^ i64::MIN;
-        Some(Self { due_at: Timestamp::from_micros(micros), sequence: u64::from_str_radix(sequence, 16).ok()? })
+        Some(Self {
+            due_at: Timestamp::from_micros(micros),
+            sequence: u64::from_str_radix(sequence, 16).ok()?,
+        })
     }
 
     /// The keys of this event and all later ones.
@@ -49,7 +61,10 @@ impl DelayedId {
 
     /// The lowest id after this one.
     pub fn successor(self) -> Self {
-        Self { sequence: self.sequence.saturating_add(1), ..self }
+        Self {
+            sequence: self.sequence.saturating_add(1),
+            ..self
+        }
     }
 }
 
@@ -80,6 +95,9 @@ pub struct DelayedSummary {
 impl DelayedSummary {
     /// The summary after the last event has gone.
     pub fn emptied(self) -> Self {
-        Self { next_sequence: self.next_sequence, ..Self::default() }
+        Self {
+            next_sequence: self.next_sequence,
+            ..Self::default()
+        }
     }
 }

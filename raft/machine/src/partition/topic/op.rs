@@ -17,22 +17,28 @@ pub struct EventRecord {
     pub key: Option<String>,
     /// The metadata of the request, by name.
     pub metadata: Vec<(String, String)>,
-    /// The event is not delivered from this instant on. The owner decides that; the machine keeps the event.
+    /// The event is not delivered from this instant on. The owner decides that; the machine keeps
+    /// the event.
     pub expires_at: Option<Timestamp>,
-    /// The event gets no position before this instant. Only a publish has it: no row stores this field, so a dead
-    /// letter or a redelivery is not delayed again.
+    /// The event gets no position before this instant. Only a publish has it: no row stores this
+    /// field, so a dead letter or a redelivery is not delayed again.
     pub due_at: Option<Timestamp>,
 }
 
 impl EventRecord {
     /// What the event counts in a [`BacklogLimit`], in bytes: its content, and 64 for its row.
     pub fn size(&self) -> usize {
-        let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len() + 8).sum();
+        let metadata: usize = self
+            .metadata
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + 8)
+            .sum();
         64 + self.data.len() + self.key.as_ref().map_or(0, String::len) + metadata
     }
 }
 
-/// How much one shard may keep, with its parked and delayed events. The command has it, so all replicas use the same.
+/// How much one shard may keep, with its parked and delayed events. The command has it, so all
+/// replicas use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BacklogLimit {
     /// The most events.
@@ -48,34 +54,37 @@ pub struct BacklogLimit {
 pub enum BacklogOverflow {
     /// The command is rejected.
     Refuse,
-    /// The shard exceeds its limit. The owner has checked it before, and the command of a turn must not fail by it.
+    /// The shard exceeds its limit. The owner has checked it before, and the command of a turn must
+    /// not fail by it.
     Admit,
-    /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no room, the command is
-    /// rejected.
+    /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no
+    /// room, the command is rejected.
     DropOldest,
 }
 
-/// One change of a shard. A repeat changes nothing, except that of `Publish` or `Seek`. An operation that names an
-/// unknown group or position changes nothing.
+/// One change of a shard. A repeat changes nothing, except that of `Publish` or `Seek`. An
+/// operation that names an unknown group or position changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicOp {
-    /// Appends events, all or none. They get the next positions; the first position of a shard is 0.
-    /// Those that are not [due](EventRecord::due_at) wait for a `Release`.
+    /// Appends events, all or none. They get the next positions; the first position of a shard
+    /// is 0. Those that are not [due](EventRecord::due_at) wait for a `Release`.
     Publish {
         /// In the order of their positions.
         events: Vec<EventRecord>,
         /// See [`TopicRejection::BacklogFull`].
         limit: BacklogLimit,
     },
-    /// Appends the first delayed events that are due, up to [`RELEASE_EVENTS`](super::RELEASE_EVENTS) and
-    /// [`RELEASE_BYTES`](super::RELEASE_BYTES). A repeat takes the next ones. No limit refuses it.
+    /// Appends the first delayed events that are due, up to
+    /// [`RELEASE_EVENTS`](super::RELEASE_EVENTS) and [`RELEASE_BYTES`](super::RELEASE_BYTES). A
+    /// repeat takes the next ones. No limit refuses it.
     Release {
         /// A reading of the owner's wall clock. Events that are due later stay.
         until: Timestamp,
     },
     /// Deletes all delayed events, and counts them as dropped.
     PurgeDelayed,
-    /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has one.
+    /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has
+    /// one.
     Join {
         /// The name of the consumer group.
         group: String,
@@ -84,7 +93,8 @@ pub enum TopicOp {
         /// They stay with the cursor.
         terms: CursorTerms,
     },
-    /// Removes the cursor, the attempts and the parked events of a group. Its waiting and parked events count as dropped.
+    /// Removes the cursor, the attempts and the parked events of a group. Its waiting and parked
+    /// events count as dropped.
     Leave {
         /// The name of the consumer group.
         group: String,
@@ -103,7 +113,8 @@ pub enum TopicOp {
         /// In any order.
         positions: Vec<u64>,
     },
-    /// An attempt has failed. It is ignored if the event is acknowledged, or has more attempts already.
+    /// An attempt has failed. It is ignored if the event is acknowledged, or has more attempts
+    /// already.
     Attempt {
         /// The name of the consumer group.
         group: String,
@@ -125,7 +136,8 @@ pub enum TopicOp {
         /// Why the last one has failed. A long text is cut.
         reason: String,
     },
-    /// Turns a parked event into a later event of the shard, for this group only and without an expiry.
+    /// Turns a parked event into a later event of the shard, for this group only and without an
+    /// expiry.
     Redeliver {
         /// The name of the consumer group.
         group: String,
@@ -134,7 +146,8 @@ pub enum TopicOp {
     },
     /// Makes a dead letter of the event that the `Publish` before it has appended.
     Label(Box<DeadLetterRecord>),
-    /// Appends a copy of a dead letter to the shard where it has failed, for the group that has given it up.
+    /// Appends a copy of a dead letter to the shard where it has failed, for the group that has
+    /// given it up.
     SendBack {
         /// The dead letter.
         position: u64,
@@ -145,26 +158,31 @@ pub enum TopicOp {
         group: String,
         /// The first event that it gets afterwards.
         position: u64,
-        /// Actors apply the events again. Without this, a group whose events go to actors only moves forward.
+        /// Actors apply the events again. Without this, a group whose events go to actors only
+        /// moves forward.
         applies_again: bool,
     },
-    /// If a seek has moved the group since, the command's operations on shards are left out up to the next `Guard`.
+    /// If a seek has moved the group since, the command's operations on shards are left out up to
+    /// the next `Guard`.
     Guard {
         /// The name of the consumer group.
         group: String,
-        /// The [`GroupHistory::generation`](super::GroupHistory::generation) that the proposer knows.
+        /// The [`GroupHistory::generation`](super::GroupHistory::generation) that the proposer
+        /// knows.
         generation: u64,
         /// They are also left out if the group is done with this event.
         position: Option<u64>,
     },
-    /// Says where the events of a group go. It continues where other groups with the same target are, or were.
+    /// Says where the events of a group go. It continues where other groups with the same target
+    /// are, or were.
     Bind {
         /// The name of the consumer group.
         group: String,
         /// See [`ActorBinding::target`](super::ActorBinding::target). `None`: not to actors.
         target: Option<u64>,
     },
-    /// Lets a registered group begin where the first one with its target has. The shard is `ShardKey::of_groups`.
+    /// Lets a registered group begin where the first one with its target has. The shard is
+    /// `ShardKey::of_groups`.
     ShareStart {
         /// As it was registered.
         topic: String,
@@ -187,18 +205,20 @@ pub enum TopicOp {
         /// See [`RetainedEvents::time`](super::RetainedEvents::time).
         time: Duration,
     },
-    /// Deletes the events before a position, but none that a group still needs. Without a group, only retained ones.
+    /// Deletes the events before a position, but none that a group still needs. Without a group,
+    /// only retained ones.
     Trim {
         /// The first position that stays in any case.
         before: u64,
     },
-    /// Deletes the events before a position, even if groups still need them. Those are counted as dropped.
+    /// Deletes the events before a position, even if groups still need them. Those are counted as
+    /// dropped.
     Purge {
         /// The first position that stays; `u64::MAX`: none stays.
         before: u64,
     },
-    /// The actor of the command has had its turn for this event. The shard may be in any partition: this operation
-    /// changes only the actor's mark. See [`TopicRejection::AlreadySeen`].
+    /// The actor of the command has had its turn for this event. The shard may be in any partition:
+    /// this operation changes only the actor's mark. See [`TopicRejection::AlreadySeen`].
     Seen {
         /// The name of the consumer group.
         group: String,
@@ -213,7 +233,8 @@ pub enum TopicOp {
         topic: String,
         /// The name of the consumer group.
         group: String,
-        /// See [`GroupRecord::since`](super::GroupRecord::since). The value of the first registration stays.
+        /// See [`GroupRecord::since`](super::GroupRecord::since). The value of the first
+        /// registration stays.
         since: Option<Timestamp>,
         /// They replace those of an earlier registration.
         terms: GroupTerms,
@@ -230,7 +251,11 @@ pub enum TopicOp {
 impl TopicOp {
     /// The `Join` of a durable group that wants all kept events.
     pub fn join_at_oldest(group: String) -> Self {
-        Self::Join { group, position: 0, terms: CursorTerms::default() }
+        Self::Join {
+            group,
+            position: 0,
+            terms: CursorTerms::default(),
+        }
     }
 }
 

@@ -25,7 +25,8 @@ use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, StoredOrigin}
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
-/// A mark is kept this long after its last change. An event comes again only until its acknowledgement is committed.
+/// A mark is kept this long after its last change. An event comes again only until its
+/// acknowledgement is committed.
 pub const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The key of the [`ShardHead`].
@@ -70,9 +71,13 @@ pub fn parked_keys(group: &str) -> Range<String> {
     format!("p{:04x}{group}", group.len())..format!("p{:04x}{group}g", group.len())
 }
 
-/// The key of an actor's mark within its `marks_place`. The row is the highest [`EventStamp`] that it has seen.
+/// The key of an actor's mark within its `marks_place`. The row is the highest [`EventStamp`] that
+/// it has seen.
 pub fn mark_key(shard: &ShardKey, group: &str) -> String {
-    format!("{}\0{}\0{}\0{group}", shard.topic.pubsub, shard.topic.name, shard.number)
+    format!(
+        "{}\0{}\0{}\0{group}",
+        shard.topic.pubsub, shard.topic.name, shard.number
+    )
 }
 
 /// What a shard has. The row is never deleted, so no position is given out twice.
@@ -94,8 +99,9 @@ pub struct ShardHead {
     pub parked_bytes: u64,
     /// The events that have no position yet.
     pub delayed: DelayedSummary,
-    /// How many events a limit or a purge has removed while a group still needed them, or before the first group.
-    /// An event that one group drops, discards or leaves behind counts once for that group.
+    /// How many events a limit or a purge has removed while a group still needed them, or before
+    /// the first group. An event that one group drops, discards or leaves behind counts once for
+    /// that group.
     pub dropped: u64,
 }
 
@@ -130,7 +136,8 @@ impl ShardHead {
         self.all_bytes().saturating_sub(self.retained.bytes)
     }
 
-    /// How many events count against the limit, but cannot be removed to make room: the parked and the delayed ones.
+    /// How many events count against the limit, but cannot be removed to make room: the parked and
+    /// the delayed ones.
     pub fn pinned(&self) -> u64 {
         self.parked.saturating_add(self.delayed.events)
     }
@@ -146,8 +153,9 @@ impl ShardHead {
     }
 }
 
-/// Orders the events of a shard for the marks of actors. A shard whose log has lost its end gives out positions again,
-/// but no revision ([`crate::revision`]). So its later events still have higher stamps than the lost ones.
+/// Orders the events of a shard for the marks of actors. A shard whose log has lost its end gives
+/// out positions again, but no revision ([`crate::revision`]). So its later events still have
+/// higher stamps than the lost ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct EventStamp {
     /// See [`StoredEvent::revision`].
@@ -161,13 +169,15 @@ pub struct EventStamp {
 pub struct StoredEvent {
     /// Its number in the shard, from 0 and without gaps.
     pub position: u64,
-    /// The revision of the entry that has appended it; 0 in early backups. A restore does not change it.
+    /// The revision of the entry that has appended it; 0 in early backups. A restore does not
+    /// change it.
     pub revision: u64,
     /// The size of all earlier events of the shard, in bytes.
     pub offset: u64,
     /// Wall clock of the proposer of that entry. For a delayed event, the entry is its release.
     pub published_at: Timestamp,
-    /// Set if an operator has sent a parked event again. All other groups acknowledge it without a delivery.
+    /// Set if an operator has sent a parked event again. All other groups acknowledge it without a
+    /// delivery.
     pub only_group: Option<String>,
     /// Set for such a copy, and for a dead letter.
     pub origin: Option<Box<StoredOrigin>>,
@@ -176,27 +186,40 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
-    /// Its origin, if it is a dead letter that can still be sent back. A copy of a dead letter cannot.
+    /// Its origin, if it is a dead letter that can still be sent back. A copy of a dead letter
+    /// cannot.
     pub fn unsent_letter(&self) -> Option<&DeadLetterRecord> {
-        let origin = self.origin.as_deref().filter(|_| self.only_group.is_none())?;
-        origin.letter.as_ref().filter(|_| origin.sent_back_at.is_none())
+        let origin = self
+            .origin
+            .as_deref()
+            .filter(|_| self.only_group.is_none())?;
+        origin
+            .letter
+            .as_ref()
+            .filter(|_| origin.sent_back_at.is_none())
     }
 }
 
 /// The events of one row: in order, and without a gap. A stored batch has at least one.
 ///
-/// A row costs the store more than a small event does, so those of one publish share rows. A batch of several events
-/// ends at [`batch_end`]. So a reader finds each event with two lookups at most ([`keys_of_event`]).
+/// A row costs the store more than a small event does, so those of one publish share rows. A batch
+/// of several events ends at [`batch_end`]. So a reader finds each event with two lookups at most
+/// ([`keys_of_event`]).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EventBatch(pub Vec<StoredEvent>);
 
 impl EventBatch {
-    /// Events with more bytes together get a row each, because a delivery reads the whole row of its event.
+    /// Events with more bytes together get a row each, because a delivery reads the whole row of
+    /// its event.
     pub const MAX_BYTES: usize = 16 << 10;
 
     /// Takes the event at this position out. It does not keep the bytes of the others in memory.
     pub fn take(&mut self, position: u64) -> Option<StoredEvent> {
-        let mut stored = self.0.remove(self.0.iter().position(|stored| stored.position == position)?);
+        let mut stored = self.0.remove(
+            self.0
+                .iter()
+                .position(|stored| stored.position == position)?,
+        );
         if stored.event.size() < Self::MAX_BYTES {
             stored.event.data = Bytes::copy_from_slice(&stored.event.data);
         }
@@ -227,7 +250,8 @@ pub struct FailedAttempts {
 }
 
 impl FailedAttempts {
-    /// The `next_at` of an event that was at work when its app crashed. It is due at once, and is tried alone.
+    /// The `next_at` of an event that was at work when its app crashed. It is due at once, and is
+    /// tried alone.
     pub const INTERRUPTED: Timestamp = Timestamp(0);
 }
 
@@ -238,7 +262,8 @@ pub struct GroupProgress {
     pub cursor: u64,
     /// As the group has joined.
     pub terms: CursorTerms,
-    /// The acknowledged ranges above the cursor: start to end, without the end. They do not touch each other.
+    /// The acknowledged ranges above the cursor: start to end, without the end. They do not touch
+    /// each other.
     pub acknowledged: BTreeMap<u64, u64>,
     /// By position. None of these events is acknowledged.
     pub attempts: BTreeMap<u64, FailedAttempts>,
@@ -259,14 +284,26 @@ impl GroupProgress {
 
     /// How many events before `next` are not acknowledged.
     pub fn lag(&self, next: u64) -> u64 {
-        let above = self.acknowledged.iter().map(|(start, end)| end.saturating_sub(*start));
+        let above = self
+            .acknowledged
+            .iter()
+            .map(|(start, end)| end.saturating_sub(*start));
         above.fold(next.saturating_sub(self.cursor), u64::saturating_sub)
     }
 
-    /// How many of them are lost if the group leaves. An ephemeral group loses none, nor does one with another name.
+    /// How many of them are lost if the group leaves. An ephemeral group loses none, nor does one
+    /// with another name.
     pub fn lost_by_leaving(&self, next: u64) -> u64 {
-        let has_other_name = self.history.actors.as_ref().is_some_and(ActorBinding::is_shared);
-        if has_other_name || self.terms.is_ephemeral { 0 } else { self.lag(next) }
+        let has_other_name = self
+            .history
+            .actors
+            .as_ref()
+            .is_some_and(ActorBinding::is_shared);
+        if has_other_name || self.terms.is_ephemeral {
+            0
+        } else {
+            self.lag(next)
+        }
     }
 
     /// Marks one event as done. The cursor moves only over acknowledged events.
@@ -281,7 +318,11 @@ impl GroupProgress {
             self.cursor = end;
             return;
         }
-        let before = self.acknowledged.range(..position).next_back().filter(|(_, end)| **end == position);
+        let before = self
+            .acknowledged
+            .range(..position)
+            .next_back()
+            .filter(|(_, end)| **end == position);
         let start = before.map_or(position, |(start, _)| *start);
         self.acknowledged.insert(start, end);
     }
@@ -308,11 +349,13 @@ pub struct GroupRecord {
     pub topic: String,
     /// The name of the group.
     pub group: String,
-    /// The group wants no event that was published before this instant. `None`: it wants all that are kept.
+    /// The group wants no event that was published before this instant. `None`: it wants all that
+    /// are kept.
     pub since: Option<Timestamp>,
     /// Wall clock of the proposer of its last registration.
     pub seen_at: Timestamp,
-    /// Higher than that of each group that the component had at its first registration. 0 in early backups.
+    /// Higher than that of each group that the component had at its first registration. 0 in early
+    /// backups.
     pub order: u64,
     /// What it has asked for.
     pub terms: GroupTerms,

@@ -1,9 +1,11 @@
 //! A subscription for actors keeps its place and its marks when its group gets another name.
 //!
-//! Groups with the same [`ActorBinding::target`] are names of one subscription. Each has a cursor and its own parked
-//! events, but an acknowledgement or a seek of one counts for all. When the last one leaves, the shard keeps its place.
+//! Groups with the same [`ActorBinding::target`] are names of one subscription. Each has a cursor
+//! and its own parked events, but an acknowledgement or a seek of one counts for all. When the last
+//! one leaves, the shard keeps its place.
 //!
-//! Two subscriptions of a shard never have the same marks: the faster one would hide events of the other.
+//! Two subscriptions of a shard never have the same marks: the faster one would hide events of the
+//! other.
 
 use super::ShardEdit;
 use crate::partition::table::PartitionRows;
@@ -19,27 +21,45 @@ const MAX_FORMER_GROUPS: usize = 16;
 impl<T: PartitionRows> ShardEdit<'_, T> {
     /// The group, and all others that are bound to its target.
     pub(super) fn names_of(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
-        let actors = self.progress(group)?.and_then(|progress| progress.history.actors.as_ref());
+        let actors = self
+            .progress(group)?
+            .and_then(|progress| progress.history.actors.as_ref());
         Ok(actors.map_or_else(|| vec![group.to_owned()], bound_groups))
     }
 
     /// The rule "a renamed group continues where its former name is".
     pub(super) fn bind(&mut self, group: &str, target: Option<u64>) -> Result<(), T::Error> {
-        if self.progress(group)?.is_none_or(|progress| progress.history.target() == target) {
+        if self
+            .progress(group)?
+            .is_none_or(|progress| progress.history.target() == target)
+        {
             return Ok(());
         }
-        let former = self.read_progress(group)?.history.actors.filter(|actors| !actors.is_shared());
+        let former = self
+            .read_progress(group)?
+            .history
+            .actors
+            .filter(|actors| !actors.is_shared());
         self.unbind(group)?;
         let Some(target) = target else { return Ok(()) };
         let own = self.read_progress(group)?;
-        let joined: Vec<GroupProgress> =
-            self.joined()?.iter().map(|name| self.read_progress(name)).collect::<Result<_, _>>()?;
-        let mut unbound = self.get::<Vec<GroupProgress>>(UNBOUND_KEY)?.unwrap_or_default();
+        let joined: Vec<GroupProgress> = self
+            .joined()?
+            .iter()
+            .map(|name| self.read_progress(name))
+            .collect::<Result<_, _>>()?;
+        let mut unbound = self
+            .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
+            .unwrap_or_default();
         let has_target = |other: &GroupProgress| other.history.target() == Some(target);
-        let left = unbound.iter().position(has_target).map(|at| unbound.remove(at));
+        let left = unbound
+            .iter()
+            .position(has_target)
+            .map(|at| unbound.remove(at));
         // After a rollback, the group knows more than the place that it has left.
-        let is_outdated =
-            |left: &GroupProgress| former.is_some() && left.cursor <= own.cursor && left.history.had_name(group, 0);
+        let is_outdated = |left: &GroupProgress| {
+            former.is_some() && left.cursor <= own.cursor && left.history.had_name(group, 0)
+        };
         let mut progress = own.clone();
         if let Some(at) = joined.iter().position(has_target) {
             progress.clone_from(&joined[at]);
@@ -49,9 +69,16 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             progress.skip_to(own.cursor);
             self.put(UNBOUND_KEY.to_owned(), &unbound);
         } else if let Some(former) = former {
-            // The group keeps its marks, because a crash may have lost acknowledgements. Its old target gets new ones.
-            if let Some(old) = unbound.last_mut().and_then(|left| left.history.actors.as_mut()) {
-                debug_assert_eq!(old.target, former.target, "the group has just left this target");
+            // The group keeps its marks, because a crash may have lost acknowledgements. Its old
+            // target gets new ones.
+            if let Some(old) = unbound
+                .last_mut()
+                .and_then(|left| left.history.actors.as_mut())
+            {
+                debug_assert_eq!(
+                    old.target, former.target,
+                    "the group has just left this target"
+                );
                 old.marks = ActorBinding::new_marks(group, self.revision);
             }
             progress.history.actors = Some(ActorBinding { target, ..former });
@@ -59,26 +86,51 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         }
         let mut actors = progress.history.actors.take().unwrap_or_else(|| {
             // The marks of early backups have the name of the group, so that is the first choice.
-            let mut others = joined.iter().chain(&unbound).filter_map(|other| other.history.actors.as_ref());
+            let mut others = joined
+                .iter()
+                .chain(&unbound)
+                .filter_map(|other| other.history.actors.as_ref());
             let is_taken = others.any(|other| other.marks == group);
-            let marks = if is_taken { ActorBinding::new_marks(group, self.revision) } else { group.to_owned() };
-            ActorBinding { target, marks, groups: Vec::new() }
+            let marks = if is_taken {
+                ActorBinding::new_marks(group, self.revision)
+            } else {
+                group.to_owned()
+            };
+            ActorBinding {
+                target,
+                marks,
+                groups: Vec::new(),
+            }
         });
         actors.groups.retain(|(name, _)| name != group);
-        actors.groups.push((group.to_owned(), ActorBinding::STILL_BOUND));
-        let progress =
-            GroupProgress { terms: own.terms, parked: own.parked, parked_bytes: own.parked_bytes, ..progress };
+        actors
+            .groups
+            .push((group.to_owned(), ActorBinding::STILL_BOUND));
+        let progress = GroupProgress {
+            terms: own.terms,
+            parked: own.parked,
+            parked_bytes: own.parked_bytes,
+            ..progress
+        };
         self.writes.groups.insert(group.to_owned(), progress);
         self.put_binding(&actors)
     }
 
     pub(super) fn unbind(&mut self, group: &str) -> Result<(), T::Error> {
-        let actors = self.progress(group)?.and_then(|progress| progress.history.actors.take());
-        let Some(mut actors) = actors else { return Ok(()) };
+        let actors = self
+            .progress(group)?
+            .and_then(|progress| progress.history.actors.take());
+        let Some(mut actors) = actors else {
+            return Ok(());
+        };
         actors.groups.retain(|(name, _)| name != group);
         let bound = bound_groups(&actors).len();
-        actors.groups.push((group.to_owned(), self.writes.head.next));
-        actors.groups.sort_by_key(|(_, end)| std::cmp::Reverse(*end));
+        actors
+            .groups
+            .push((group.to_owned(), self.writes.head.next));
+        actors
+            .groups
+            .sort_by_key(|(_, end)| std::cmp::Reverse(*end));
         actors.groups.truncate(bound + MAX_FORMER_GROUPS);
         if bound > 0 {
             return self.put_binding(&actors);
@@ -86,7 +138,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let mut left = self.read_progress(group)?;
         left.attempts.clear();
         left.history.actors = Some(actors);
-        let mut unbound = self.get::<Vec<GroupProgress>>(UNBOUND_KEY)?.unwrap_or_default();
+        let mut unbound = self
+            .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
+            .unwrap_or_default();
         if unbound.len() >= MAX_UNBOUND {
             unbound.remove(0);
         }
@@ -95,10 +149,20 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(())
     }
 
-    /// Events may wait in a shard where the former name was never bound. The new name must not begin after them.
-    pub(super) fn share_start(&mut self, topic: &str, group: &str, target: u64) -> Result<(), T::Error> {
-        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
-        let record = records.iter_mut().find(|one| one.topic == topic && one.group == group);
+    /// Events may wait in a shard where the former name was never bound. The new name must not
+    /// begin after them.
+    pub(super) fn share_start(
+        &mut self,
+        topic: &str,
+        group: &str,
+        target: u64,
+    ) -> Result<(), T::Error> {
+        let mut records = self
+            .get::<Vec<GroupRecord>>(GROUPS_KEY)?
+            .unwrap_or_default();
+        let record = records
+            .iter_mut()
+            .find(|one| one.topic == topic && one.group == group);
         let Some(record) = record else { return Ok(()) };
         let key = format!("a{target:016x}{topic}");
         match self.get::<GroupRecord>(&key)? {
@@ -125,6 +189,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
 }
 
 fn bound_groups(actors: &ActorBinding) -> Vec<String> {
-    let bound = actors.groups.iter().filter(|(_, end)| *end == ActorBinding::STILL_BOUND);
+    let bound = actors
+        .groups
+        .iter()
+        .filter(|(_, end)| *end == ActorBinding::STILL_BOUND);
     bound.map(|(name, _)| name.clone()).collect()
 }

@@ -1,4 +1,5 @@
-//! Events that come from other events: dead letters, and the copies that an operator sends to one group.
+//! Events that come from other events: dead letters, and the copies that an operator sends to one
+//! group.
 
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 
@@ -16,32 +17,58 @@ impl TopicDraft {
         position: u64,
         now: Timestamp,
     ) -> Result<(), T::Error> {
-        let stored = ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.event(position)?;
+        let stored = ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?
+            .event(position)?;
         let Some(stored) = stored else { return Ok(()) };
-        let Some(letter) = stored.unsent_letter().cloned() else { return Ok(()) };
+        let Some(letter) = stored.unsent_letter().cloned() else {
+            return Ok(());
+        };
         // The shard with the same number is in the same partition.
-        let source = TopicKey { name: letter.topic.as_str().into(), ..shard.topic.clone() }.shard(shard.number);
+        let source = TopicKey {
+            name: letter.topic.as_str().into(),
+            ..shard.topic.clone()
+        }
+        .shard(shard.number);
         let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
-        let Some(group) = source.receiver_of(&letter)? else { return Ok(()) };
+        let Some(group) = source.receiver_of(&letter)? else {
+            return Ok(());
+        };
         // A replay has handled the event, or has made a later dead letter of it.
-        let is_replayed = source.read_progress(&group)?.history.replays_after(stored.revision, letter.position);
+        let is_replayed = source
+            .read_progress(&group)?
+            .history
+            .replays_after(stored.revision, letter.position);
         if !(is_replayed && source.is_deliverable(letter.position)?) {
             source.append_copy(&group, letter.position, stored.event, None)?;
         }
-        let origin = StoredOrigin { copy_of: None, letter: Some(letter), sent_back_at: Some(now) };
-        ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.set_origin(position, origin)
+        let origin = StoredOrigin {
+            copy_of: None,
+            letter: Some(letter),
+            sent_back_at: Some(now),
+        };
+        ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?
+            .set_origin(position, origin)
     }
 }
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
     pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
         let reason = limits::cut(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
-        let letter = Some(DeadLetterRecord { reason, ..letter.clone() });
-        self.set_origin(self.writes.head.next.saturating_sub(1), StoredOrigin { letter, ..StoredOrigin::default() })
+        let letter = Some(DeadLetterRecord {
+            reason,
+            ..letter.clone()
+        });
+        self.set_origin(
+            self.writes.head.next.saturating_sub(1),
+            StoredOrigin {
+                letter,
+                ..StoredOrigin::default()
+            },
+        )
     }
 
-    /// Appends the event of this position again, for one group and without an expiry. If a replay is going to bring the
-    /// original, the group needs no copy.
+    /// Appends the event of this position again, for one group and without an expiry. If a replay
+    /// is going to bring the original, the group needs no copy.
     pub(super) fn append_copy(
         &mut self,
         group: &str,
@@ -52,15 +79,32 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         if self.is_waiting(group, position)? && self.is_deliverable(position)? {
             return Ok(());
         }
-        let copy_of = self.event(position)?.map(|original| (position, original.event.expires_at));
+        let copy_of = self
+            .event(position)?
+            .map(|original| (position, original.event.expires_at));
         let copy = self.writes.head.next;
-        self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
-        self.set_origin(copy, StoredOrigin { copy_of, letter, sent_back_at: None })
+        self.append(
+            &[EventRecord {
+                expires_at: None,
+                ..event
+            }],
+            Some(group),
+        );
+        self.set_origin(
+            copy,
+            StoredOrigin {
+                copy_of,
+                letter,
+                sent_back_at: None,
+            },
+        )
     }
 
     /// Whether the event is kept, and has not expired.
     fn is_deliverable(&self, position: u64) -> Result<bool, T::Error> {
-        Ok(self.event(position)?.is_some_and(|stored| stored.event.expires_at.is_none_or(|end| self.now < end)))
+        Ok(self
+            .event(position)?
+            .is_some_and(|stored| stored.event.expires_at.is_none_or(|end| self.now < end)))
     }
 
     /// The group of the dead letter, or its new name. `None`: it is removed.
@@ -70,7 +114,11 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             return Ok(Some(letter.group.clone()));
         }
         for name in joined {
-            if self.read_progress(&name)?.history.had_name(&letter.group, letter.position) {
+            if self
+                .read_progress(&name)?
+                .history
+                .had_name(&letter.group, letter.position)
+            {
                 return Ok(Some(name));
             }
         }
@@ -78,7 +126,9 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     fn set_origin(&mut self, position: u64, origin: StoredOrigin) -> Result<(), T::Error> {
-        let Some(EventBatch(mut events)) = self.batch_of(position)? else { return Ok(()) };
+        let Some(EventBatch(mut events)) = self.batch_of(position)? else {
+            return Ok(());
+        };
         if let Some(stored) = events.iter_mut().find(|stored| stored.position == position) {
             stored.origin = Some(Box::new(origin));
         }

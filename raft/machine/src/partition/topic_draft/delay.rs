@@ -1,5 +1,5 @@
-//! The changes of a shard's delayed events. They count against its limit from their publish on, so a release only
-//! moves them.
+//! The changes of a shard's delayed events. They count against its limit from their publish on, so
+//! a release only moves them.
 
 use callboard_types::Timestamp;
 
@@ -27,11 +27,20 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
 
     /// An event that is due already must not overtake one with the same or an earlier time.
     fn must_wait(&self, due_at: Timestamp) -> bool {
-        due_at > self.now || self.writes.head.delayed.first.is_some_and(|first| first.due_at <= due_at)
+        due_at > self.now
+            || self
+                .writes
+                .head
+                .delayed
+                .first
+                .is_some_and(|first| first.due_at <= due_at)
     }
 
     fn delay(&mut self, event: EventRecord, due_at: Timestamp) {
-        let id = DelayedId { due_at, sequence: self.writes.head.delayed.next_sequence };
+        let id = DelayedId {
+            due_at,
+            sequence: self.writes.head.delayed.next_sequence,
+        };
         if id.sequence == 0 {
             // An interrupted restore may have left rows that the head does not count.
             self.clear(DelayedId::MIN.keys_from());
@@ -42,7 +51,14 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         delayed.bytes = delayed.bytes.saturating_add(size_of_event(&event));
         delayed.first = Some(delayed.first.map_or(id, |first| first.min(id)));
         delayed.next_sequence = id.successor().sequence;
-        self.put(id.key(), &DelayedRecord { id, accepted_at: self.now, event });
+        self.put(
+            id.key(),
+            &DelayedRecord {
+                id,
+                accepted_at: self.now,
+                event,
+            },
+        );
     }
 
     /// The rule "a delayed event gets one position, and not before it is due".
@@ -52,7 +68,12 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let mut released = Vec::new();
         let mut bytes = 0;
         for _ in 0..RELEASE_EVENTS {
-            let Some(id) = delayed.first.filter(|first| first.due_at <= until && bytes < RELEASE_BYTES) else { break };
+            let Some(id) = delayed
+                .first
+                .filter(|first| first.due_at <= until && bytes < RELEASE_BYTES)
+            else {
+                break;
+            };
             let key = id.key();
             if let Some(DelayedRecord { event, .. }) = self.get::<DelayedRecord>(&key)? {
                 bytes += size_of_event(&event);
@@ -60,11 +81,22 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             }
             self.writes.rows.insert(key, None);
             delayed.events = delayed.events.saturating_sub(1);
-            delayed.first = if delayed.events > 0 { self.delayed_after(id)? } else { None };
-            debug_assert!(delayed.first.is_none_or(|first| first > id), "delayed events are released in order");
+            delayed.first = if delayed.events > 0 {
+                self.delayed_after(id)?
+            } else {
+                None
+            };
+            debug_assert!(
+                delayed.first.is_none_or(|first| first > id),
+                "delayed events are released in order"
+            );
         }
         delayed.bytes = delayed.bytes.saturating_sub(bytes);
-        self.writes.head.delayed = if delayed.first.is_some() { delayed } else { delayed.emptied() };
+        self.writes.head.delayed = if delayed.first.is_some() {
+            delayed
+        } else {
+            delayed.emptied()
+        };
         self.append(&released, None);
         Ok(())
     }
@@ -81,9 +113,26 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// The event that follows `first`. All that this command has released are before it.
     fn delayed_after(&self, first: DelayedId) -> Result<Option<DelayedId>, T::Error> {
         let keys = first.successor().keys_from();
-        let written = self.writes.rows.range(keys.clone()).next().map(|(key, _)| key.clone());
-        let is_cleared = self.writes.cleared.iter().any(|cleared| cleared.contains(&keys.start));
-        let stored = if is_cleared { None } else { self.tables.first_state_key(&self.writes.place, keys)? };
-        Ok(written.into_iter().chain(stored).min().and_then(|key| DelayedId::from_key(&key)))
+        let written = self
+            .writes
+            .rows
+            .range(keys.clone())
+            .next()
+            .map(|(key, _)| key.clone());
+        let is_cleared = self
+            .writes
+            .cleared
+            .iter()
+            .any(|cleared| cleared.contains(&keys.start));
+        let stored = if is_cleared {
+            None
+        } else {
+            self.tables.first_state_key(&self.writes.place, keys)?
+        };
+        Ok(written
+            .into_iter()
+            .chain(stored)
+            .min()
+            .and_then(|key| DelayedId::from_key(&key)))
     }
 }

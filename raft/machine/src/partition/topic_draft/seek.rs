@@ -5,16 +5,28 @@ use crate::partition::table::PartitionRows;
 use crate::partition::topic::{GroupReplay, ParkedRecord, parked_key};
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
-    /// The rule "a seek gives actors no event again, unless the operator says so". Marks alone would not keep it: a
-    /// subscription may have none, or may have had another expression.
-    pub(super) fn seek(&mut self, group: &str, position: u64, applies_again: bool) -> Result<(), T::Error> {
+    /// The rule "a seek gives actors no event again, unless the operator says so". Marks alone
+    /// would not keep it: a subscription may have none, or may have had another expression.
+    pub(super) fn seek(
+        &mut self,
+        group: &str,
+        position: u64,
+        applies_again: bool,
+    ) -> Result<(), T::Error> {
         let head = self.writes.head;
         let revision = self.revision;
         let from = position.max(head.first).min(head.next);
-        let replay = GroupReplay { from, end: head.next, began_at: self.now, marks: applies_again.then_some(revision) };
+        let replay = GroupReplay {
+            from,
+            end: head.next,
+            began_at: self.now,
+            marks: applies_again.then_some(revision),
+        };
         let mut skipped = 0;
         for name in self.names_of(group)? {
-            let Some(progress) = self.progress(&name)? else { continue };
+            let Some(progress) = self.progress(&name)? else {
+                continue;
+            };
             let waiting = progress.lag(head.next);
             progress.skip_to(from);
             skipped = waiting.saturating_sub(progress.lag(head.next));
@@ -38,8 +50,15 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     /// The rule "an outcome from before a seek does not undo it".
-    pub(super) fn is_current(&mut self, group: &str, generation: u64, position: Option<u64>) -> Result<bool, T::Error> {
-        let Some(progress) = self.progress(group)? else { return Ok(false) };
+    pub(super) fn is_current(
+        &mut self,
+        group: &str,
+        generation: u64,
+        position: Option<u64>,
+    ) -> Result<bool, T::Error> {
+        let Some(progress) = self.progress(group)? else {
+            return Ok(false);
+        };
         let is_done = position.is_some_and(|position| progress.is_acknowledged(position));
         Ok(progress.history.generation == generation && !is_done)
     }
@@ -47,15 +66,25 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// Whether the group still has to handle the event.
     pub(super) fn is_waiting(&mut self, group: &str, position: u64) -> Result<bool, T::Error> {
         let next = self.writes.head.next;
-        Ok(self.progress(group)?.is_some_and(|progress| position < next && !progress.is_acknowledged(position)))
+        Ok(self
+            .progress(group)?
+            .is_some_and(|progress| position < next && !progress.is_acknowledged(position)))
     }
 
-    /// The group is about to be done with these events. Then so are its other names, and an event that a replay has
-    /// delivered is not parked any more.
-    pub(super) fn prepare_outcomes(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
+    /// The group is about to be done with these events. Then so are its other names, and an event
+    /// that a replay has delivered is not parked any more.
+    pub(super) fn prepare_outcomes(
+        &mut self,
+        group: &str,
+        positions: &[u64],
+    ) -> Result<(), T::Error> {
         for name in self.names_of(group)? {
             let may_be_parked = self.progress(&name)?.is_some_and(|progress| {
-                progress.parked > 0 && progress.history.replay.is_some_and(|replay| progress.cursor < replay.end)
+                progress.parked > 0
+                    && progress
+                        .history
+                        .replay
+                        .is_some_and(|replay| progress.cursor < replay.end)
             });
             if name == group && !may_be_parked {
                 continue;
@@ -78,7 +107,13 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// An event that has expired stays parked, because the replay has not delivered it.
     fn unpark_replayed(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
         let parked = self.get::<ParkedRecord>(&parked_key(group, position))?;
-        if parked.is_some_and(|parked| parked.stored.event.expires_at.is_none_or(|end| self.now < end)) {
+        if parked.is_some_and(|parked| {
+            parked
+                .stored
+                .event
+                .expires_at
+                .is_none_or(|end| self.now < end)
+        }) {
             self.unpark(group, position)?;
         }
         Ok(())

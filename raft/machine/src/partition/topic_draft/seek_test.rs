@@ -20,20 +20,40 @@ fn shard(topic: &str) -> ShardKey {
 }
 
 fn publish(count: u64) -> TopicOp {
-    let limit = BacklogLimit { events: 100, bytes: 1 << 20, overflow: BacklogOverflow::Refuse };
-    TopicOp::Publish { events: vec![EventRecord::default(); count as usize], limit }
+    let limit = BacklogLimit {
+        events: 100,
+        bytes: 1 << 20,
+        overflow: BacklogOverflow::Refuse,
+    };
+    TopicOp::Publish {
+        events: vec![EventRecord::default(); count as usize],
+        limit,
+    }
 }
 
 fn acknowledge(group: &str, positions: &[u64]) -> TopicOp {
-    TopicOp::Acknowledge { group: group.into(), positions: positions.to_vec() }
+    TopicOp::Acknowledge {
+        group: group.into(),
+        positions: positions.to_vec(),
+    }
 }
 
 fn seek(position: u64, applies_again: bool) -> TopicOp {
-    TopicOp::Seek { group: "a".into(), position, applies_again }
+    TopicOp::Seek {
+        group: "a".into(),
+        position,
+        applies_again,
+    }
 }
 
 fn bind(group: &str, target: u64) -> [TopicOp; 2] {
-    [TopicOp::join_at_oldest(group.into()), TopicOp::Bind { group: group.into(), target: Some(target) }]
+    [
+        TopicOp::join_at_oldest(group.into()),
+        TopicOp::Bind {
+            group: group.into(),
+            target: Some(target),
+        },
+    ]
 }
 
 impl SeekRig {
@@ -48,7 +68,10 @@ impl SeekRig {
     }
 
     fn run_in(&mut self, topic: &str, ops: impl IntoIterator<Item = TopicOp>) {
-        let ops = ops.into_iter().map(|op| ActorOp::Topic { shard: shard(topic), op });
+        let ops = ops.into_iter().map(|op| ActorOp::Topic {
+            shard: shard(topic),
+            op,
+        });
         assert_eq!(self.0.run(ops.collect()).response, PartitionResponse::Done);
     }
 
@@ -67,7 +90,9 @@ impl SeekRig {
 
     fn waiting(&self, group: &str) -> Vec<u64> {
         let progress: GroupProgress = self.row(&progress_key(group));
-        (0..self.head().next).filter(|position| !progress.is_acknowledged(*position)).collect()
+        (0..self.head().next)
+            .filter(|position| !progress.is_acknowledged(*position))
+            .collect()
     }
 }
 
@@ -116,7 +141,11 @@ fn actors_get_events_again_only_on_request_and_then_under_new_marks() {
         rig.run([seek(2, true)]);
         assert_eq!(rig.waiting("a"), [2, 3, 4, 5]);
         assert!(marks.insert(rig.history("a").marks_at(2)));
-        assert_eq!(rig.history("a").marks_at(EVENTS).as_deref(), Some("a"), "the name that early backups have");
+        assert_eq!(
+            rig.history("a").marks_at(EVENTS).as_deref(),
+            Some("a"),
+            "the name that early backups have"
+        );
     }
 }
 
@@ -129,13 +158,18 @@ fn a_renamed_group_of_actors_continues_and_another_target_gets_everything() {
     rig.run([acknowledge("b", &[4])]);
     assert_eq!(["a", "b"].map(|group| rig.waiting(group)), [[2, 5]; 2]);
     for (group, dropped) in [("a", 0), ("b", 2)] {
-        rig.run([TopicOp::Leave { group: group.into() }]);
+        rig.run([TopicOp::Leave {
+            group: group.into(),
+        }]);
         assert_eq!(rig.head().dropped, dropped);
     }
     rig.run(bind("c", 1));
     assert_eq!(rig.waiting("c"), [2, 5]);
     assert_eq!(rig.history("c").marks_at(2).as_deref(), Some("a"));
-    assert_eq!([5, EVENTS].map(|position| rig.history("c").had_name("a", position)), [true, false]);
+    assert_eq!(
+        [5, EVENTS].map(|position| rig.history("c").had_name("a", position)),
+        [true, false]
+    );
     rig.run(bind("a", 2));
     assert_eq!(rig.waiting("a"), [0, 1, 2, 3, 4, 5]);
     assert_ne!(rig.history("a").marks_at(2), rig.history("c").marks_at(2));
@@ -143,33 +177,70 @@ fn a_renamed_group_of_actors_continues_and_another_target_gets_everything() {
 
 #[test]
 fn a_replay_has_each_parked_or_copied_event_once() {
-    let park = |position| TopicOp::Park { group: "a".into(), position, attempts: 1, reason: String::new() };
-    let redeliver = |position| TopicOp::Redeliver { group: "a".into(), position };
+    let park = |position| TopicOp::Park {
+        group: "a".into(),
+        position,
+        attempts: 1,
+        reason: String::new(),
+    };
+    let redeliver = |position| TopicOp::Redeliver {
+        group: "a".into(),
+        position,
+    };
     let mut rig = SeekRig::new();
-    rig.run([park(0), park(1), park(2), park(3), redeliver(0), seek(0, false)]);
+    rig.run([
+        park(0),
+        park(1),
+        park(2),
+        park(3),
+        redeliver(0),
+        seek(0, false),
+    ]);
     rig.run([acknowledge("a", &[1]), park(2), redeliver(3)]);
     assert_eq!((rig.head().parked, rig.head().next), (1, EVENTS + 1));
     let copy: StoredEvent = rig.row(&event_key(EVENTS));
-    assert!(rig.history("a").replays_original(EVENTS, copy.origin.as_deref()));
+    assert!(
+        rig.history("a")
+            .replays_original(EVENTS, copy.origin.as_deref())
+    );
     rig.run([seek(1, false)]);
-    assert!(!rig.history("a").replays_original(EVENTS, copy.origin.as_deref()));
+    assert!(
+        !rig.history("a")
+            .replays_original(EVENTS, copy.origin.as_deref())
+    );
 }
 
 #[test]
 fn only_a_dead_letter_goes_back_and_only_once() {
     let mut rig = SeekRig::new();
-    let letter = DeadLetterRecord { topic: "orders".into(), group: "a".into(), ..DeadLetterRecord::default() };
+    let letter = DeadLetterRecord {
+        topic: "orders".into(),
+        group: "a".into(),
+        ..DeadLetterRecord::default()
+    };
     rig.run([acknowledge("a", &[0])]);
     rig.run_in("dead", [publish(2), TopicOp::Label(Box::new(letter))]);
-    rig.run_in("dead", [0, 1, 1, 2].map(|position| TopicOp::SendBack { position }));
+    rig.run_in(
+        "dead",
+        [0, 1, 1, 2].map(|position| TopicOp::SendBack { position }),
+    );
     assert_eq!(rig.head().next, EVENTS + 1);
-    assert_eq!(rig.row::<StoredEvent>(&event_key(EVENTS)).only_group.as_deref(), Some("a"));
+    assert_eq!(
+        rig.row::<StoredEvent>(&event_key(EVENTS))
+            .only_group
+            .as_deref(),
+        Some("a")
+    );
 }
 
 #[test]
 fn a_dead_letter_from_before_a_replay_makes_no_copy_unless_a_seek_has_skipped_its_event() {
     let fail = |rig: &mut SeekRig| {
-        let letter = DeadLetterRecord { topic: "orders".into(), group: "a".into(), ..DeadLetterRecord::default() };
+        let letter = DeadLetterRecord {
+            topic: "orders".into(),
+            group: "a".into(),
+            ..DeadLetterRecord::default()
+        };
         rig.run([acknowledge("a", &[0])]);
         rig.run_in("dead", [publish(1), TopicOp::Label(Box::new(letter))]);
     };

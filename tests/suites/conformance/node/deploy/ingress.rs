@@ -1,4 +1,5 @@
-//! The nginx configuration in front of the nodes: nginx checks it, and then runs with it in front of a node.
+//! The nginx configuration in front of the nodes: nginx checks it, and then runs with it in front
+//! of a node.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -17,19 +18,30 @@ use super::{compose, output_of, said, text};
 /// This folder is not on the PATH of every user.
 const NGINX: &str = "/usr/sbin/nginx";
 
-/// The configuration for this machine: the nodes in `alive` have these `ports` in place of those of the flags, and no
-/// process listens at the addresses of the others.
+/// The configuration for this machine: the nodes in `alive` have these `ports` in place of those of
+/// the flags, and no process listens at the addresses of the others.
 fn configuration(home: &Path, listen: u16, alive: Range<usize>, ports: [(&str, u16); 2]) -> String {
     let mut text = text("compose/nginx.conf");
     for (at, (name, (_, start))) in compose::nodes().iter().enumerate() {
         for (flag, port) in ports {
             let server = format!("server {name}:{} ", start.value(flag).expect("a port"));
-            assert_eq!(text.matches(&server).count(), 1, "{name} is not behind nginx");
-            let port = if alive.contains(&at) { port } else { ports::free() };
+            assert_eq!(
+                text.matches(&server).count(),
+                1,
+                "{name} is not behind nginx"
+            );
+            let port = if alive.contains(&at) {
+                port
+            } else {
+                ports::free()
+            };
             text = text.replace(&server, &format!("server 127.0.0.1:{port} "));
         }
     }
-    assert!(!text.contains("server node-"), "nginx leads to another port of a node");
+    assert!(
+        !text.contains("server node-"),
+        "nginx leads to another port of a node"
+    );
     assert_eq!(text.matches("listen 8080;").count(), 1);
     // By default nginx writes to folders that only root may write.
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -42,7 +54,12 @@ fn configuration(home: &Path, listen: u16, alive: Range<usize>, ports: [(&str, u
 fn nginx(home: &Path, file: &Path) -> Command {
     let mut command = Command::new(NGINX);
     let process = format!("daemon off; pid {}/pid;", home.display());
-    command.arg("-p").arg(home).arg("-c").arg(file).args(["-e", "stderr", "-g", &process]);
+    command
+        .arg("-p")
+        .arg(home)
+        .arg("-c")
+        .arg(file)
+        .args(["-e", "stderr", "-g", &process]);
     command
 }
 
@@ -51,17 +68,36 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
     let home = tempfile::tempdir().expect("a folder");
     let app = App::hosting(&["cat"]).await;
     let own = ["ingress-port", "dapr-public-port"].map(|flag| (flag, ports::free()));
-    let routes = format!("--ingress-route={}", compose::nodes()["node-1"].1.value("ingress-route").expect("routes"));
+    let routes = format!(
+        "--ingress-route={}",
+        compose::nodes()["node-1"]
+            .1
+            .value("ingress-route")
+            .expect("routes")
+    );
     let flags = own.iter().map(|(flag, port)| format!("--{flag}={port}"));
-    let node = flags.fold(Setup::new("theatre").app(&app).arg(routes), Setup::arg).ready().await;
+    let node = flags
+        .fold(Setup::new("theatre").app(&app).arg(routes), Setup::arg)
+        .ready()
+        .await;
     let listen = ports::free();
-    let (file, broken) = (home.path().join("nginx.conf"), home.path().join("broken.conf"));
+    let (file, broken) = (
+        home.path().join("nginx.conf"),
+        home.path().join("broken.conf"),
+    );
     let text = configuration(home.path(), listen, 0..1, own);
     std::fs::write(&file, &text).expect("write the configuration");
     std::fs::write(&broken, text.replace("keepalive", "keepalife")).expect("write another");
-    let Some(output) = output_of(nginx(home.path(), &file).arg("-t")) else { return };
+    let Some(output) = output_of(nginx(home.path(), &file).arg("-t")) else {
+        return;
+    };
     assert!(output.status.success(), "{}", said(&output));
-    assert!(!output_of(nginx(home.path(), &broken).arg("-t")).expect("it ran before").status.success());
+    assert!(
+        !output_of(nginx(home.path(), &broken).arg("-t"))
+            .expect("it ran before")
+            .status
+            .success()
+    );
 
     let _nginx = Process::start(&mut nginx(home.path(), &file), &home.path().join("log"));
     let door = SocketAddr::from(([127, 0, 0, 1], listen));
@@ -75,9 +111,17 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         assert_eq!(post(door, &format!("/cats/tom-{n}/feed")).await, 200);
     }
     assert_eq!(post(door, "/theatre/healthz").await, 200);
-    request(door, "PUT", "/cats/tom/feed?much=yes").body("fish").send().await.expect(200);
+    request(door, "PUT", "/cats/tom/feed?much=yes")
+        .body("fish")
+        .send()
+        .await
+        .expect(200);
     let calls = app.calls_to("/actors/cat/tom/method/feed");
-    assert_eq!((calls.len(), &*calls[0].body), (1, b"fish".as_slice()), "sent once, and whole");
+    assert_eq!(
+        (calls.len(), &*calls[0].body),
+        (1, b"fish".as_slice()),
+        "sent once, and whole"
+    );
     let api = node.http();
     app.forget_calls();
     for (path, status) in [
@@ -85,7 +129,10 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         ("/cluster/v1/drain", 404),
         ("/v1.0/actors/cat/tom/state", 404),
         ("/v1.0/invoke/../shutdown", 404),
-        (&format!("/v1.0/invoke/http://{api}/method/v1.0/shutdown"), 404),
+        (
+            &format!("/v1.0/invoke/http://{api}/method/v1.0/shutdown"),
+            404,
+        ),
         ("/healthz/../v1.0/metadata", 404),
         ("/theatre/../v1.0/shutdown", 404),
         ("/theatre/..%2fv1.0/shutdown", 400),
@@ -97,7 +144,10 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         ("/cats", 400),
     ] {
         // A header may name another target at the Dapr API, and not here.
-        let answer = request(door, "POST", path).header("dapr-app-id", &format!("http://{api}")).send().await;
+        let answer = request(door, "POST", path)
+            .header("dapr-app-id", &format!("http://{api}"))
+            .send()
+            .await;
         assert_eq!(answer.status, status, "{path}: {}", answer.text());
     }
     assert!(app.invocations().is_empty(), "{:?}", app.invocations());
@@ -125,16 +175,24 @@ async fn nginx_tries_another_node_only_if_it_has_sent_nothing() {
             let home = tempfile::tempdir().expect("a directory");
             let file = home.path().join("nginx.conf");
             let door = SocketAddr::from(([127, 0, 0, 1], ports::free()));
-            std::fs::write(&file, configuration(home.path(), door.port(), alive, own)).expect("write it");
+            std::fs::write(&file, configuration(home.path(), door.port(), alive, own))
+                .expect("write it");
             if output_of(nginx(home.path(), &file).arg("-v")).is_none() {
                 return;
             }
             let _nginx = Process::start(&mut nginx(home.path(), &file), &home.path().join("log"));
-            eventually(TIMEOUT, "nginx listens", async || tokio::net::TcpStream::connect(door).await.ok()).await;
+            eventually(TIMEOUT, "nginx listens", async || {
+                tokio::net::TcpStream::connect(door).await.ok()
+            })
+            .await;
 
             node.forget_calls();
             let response = request(door, method, path).body("fish").send().await;
-            assert_eq!((response.status, node.count_of(method, path)), (status, deliveries), "{method} {path}");
+            assert_eq!(
+                (response.status, node.count_of(method, path)),
+                (status, deliveries),
+                "{method} {path}"
+            );
             assert!(node.calls_to(path).iter().all(|call| call.text() == "fish"));
         }
     }

@@ -1,6 +1,6 @@
-//! The due table against a model that has the whole index, under any interleaving of changes, late effects, scans,
-//! firings, failures, restarts, and types that lose and get hosts. No firing is early, none is taken twice at a time,
-//! none that could be taken is held back, and none is lost.
+//! The due table against a model that has the whole index, under any interleaving of changes, late
+//! effects, scans, firings, failures, restarts, and types that lose and get hosts. No firing is
+//! early, none is taken twice at a time, none that could be taken is held back, and none is lost.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -96,7 +96,10 @@ fn actor_type(n: u8) -> Arc<str> {
 /// Five actors of three types have two reminders each, and one has thirty.
 fn id(n: u8) -> ReminderId {
     let actor = if n < 10 { n / 2 } else { 5 };
-    ReminderId { actor: ActorKey::new("ns", actor_type(actor % 3), actor.to_string()), name: n.to_string().into() }
+    ReminderId {
+        actor: ActorKey::new("ns", actor_type(actor % 3), actor.to_string()),
+        name: n.to_string().into(),
+    }
 }
 
 impl DueTableModel {
@@ -119,16 +122,36 @@ impl DueTableModel {
 
     fn apply(&mut self, op: DueOp) {
         match op {
-            DueOp::Put { id: n, after, total, period } => {
+            DueOp::Put {
+                id: n,
+                after,
+                total,
+                period,
+            } => {
                 self.log_index += 1;
-                let key = DueKey { due: Timestamp(self.now + after), id: id(n) };
-                let entry = DueEntry { key, reminder_version: self.log_index, occurrence: 1 };
+                let key = DueKey {
+                    due: Timestamp(self.now + after),
+                    id: id(n),
+                };
+                let entry = DueEntry {
+                    key,
+                    reminder_version: self.log_index,
+                    occurrence: 1,
+                };
                 self.effects.push_back(Effect::Set(entry.clone()));
-                self.rows.insert(id(n), Row { entry, left: total, period });
+                self.rows.insert(
+                    id(n),
+                    Row {
+                        entry,
+                        left: total,
+                        period,
+                    },
+                );
             }
             DueOp::Delete { id: n } => {
                 if let Some(row) = self.rows.remove(&id(n)) {
-                    self.effects.push_back(Effect::Gone(id(n), row.entry.reminder_version));
+                    self.effects
+                        .push_back(Effect::Gone(id(n), row.entry.reminder_version));
                 }
             }
             DueOp::Effects(count) => self.deliver(count),
@@ -141,7 +164,10 @@ impl DueTableModel {
             DueOp::Lose(which, after) => self.with_one_out(which, |world, firing| {
                 world.table.again_at(&firing, Timestamp(world.now + after));
             }),
-            DueOp::Host { actor_type: n, hosted } => self.host(actor_type(n), hosted),
+            DueOp::Host {
+                actor_type: n,
+                hosted,
+            } => self.host(actor_type(n), hosted),
             DueOp::NoticeHosts => self.notice_hosts(),
             DueOp::FindNoHost(which) => self.find_no_host(which),
             DueOp::AskScan => {
@@ -159,14 +185,35 @@ impl DueTableModel {
                 }
             }
             DueOp::Restart => {
-                let DueTableModel { limits, rows, log_index, now, fired, unhosted, .. } =
-                    std::mem::replace(self, DueTableModel::new(self.limits));
-                *self = DueTableModel { rows, log_index, now, fired, unhosted, ..DueTableModel::new(limits) };
+                let DueTableModel {
+                    limits,
+                    rows,
+                    log_index,
+                    now,
+                    fired,
+                    unhosted,
+                    ..
+                } = std::mem::replace(self, DueTableModel::new(self.limits));
+                *self = DueTableModel {
+                    rows,
+                    log_index,
+                    now,
+                    fired,
+                    unhosted,
+                    ..DueTableModel::new(limits)
+                };
             }
         }
         self.table.check();
-        let wrongly_parked = self.table.parked.iter().find(|(_, actor_type)| !self.unhosted.contains(actor_type));
-        assert!(self.unnoticed || wrongly_parked.is_none(), "a type that has a host is not parked");
+        let wrongly_parked = self
+            .table
+            .parked
+            .iter()
+            .find(|(_, actor_type)| !self.unhosted.contains(actor_type));
+        assert!(
+            self.unnoticed || wrongly_parked.is_none(),
+            "a type that has a host is not parked"
+        );
     }
 
     fn host(&mut self, actor_type: Arc<str>, hosted: bool) {
@@ -175,7 +222,10 @@ impl DueTableModel {
             return;
         }
         let of_type = |out: &&mut Out| out.firing.id.actor.actor_type == actor_type;
-        self.out.iter_mut().filter(of_type).for_each(|out| out.no_host = true);
+        self.out
+            .iter_mut()
+            .filter(of_type)
+            .for_each(|out| out.no_host = true);
         self.unnoticed |= self.unhosted.insert(actor_type);
     }
 
@@ -216,8 +266,14 @@ impl DueTableModel {
         let all_taken = firings.len() < max;
         for firing in firings {
             assert!(firing.due.0 <= self.now, "no firing is early");
-            assert!(self.out.iter().all(|other| other.firing.id != firing.id), "one occurrence at a time");
-            assert!(!self.table.is_parked(&firing.id.actor), "no firing of a parked type");
+            assert!(
+                self.out.iter().all(|other| other.firing.id != firing.id),
+                "one occurrence at a time"
+            );
+            assert!(
+                !self.table.is_parked(&firing.id.actor),
+                "no firing of a parked type"
+            );
             if let Some(row) = self.rows.get(&firing.id)
                 && row.entry.version() == firing.version()
             {
@@ -227,19 +283,26 @@ impl DueTableModel {
             self.out.push(Out { firing, no_host });
         }
         if all_taken {
-            assert!(self.table.next_due().is_none_or(|at| at.0 > self.now), "every due firing was taken");
+            assert!(
+                self.table.next_due().is_none_or(|at| at.0 > self.now),
+                "every due firing was taken"
+            );
         }
     }
 
     /// As the shell does: compare with the row, run the turn, propose the outcome, resolve.
     fn answer(&mut self, firing: ReminderFiring) {
-        let row = self.rows.get_mut(&firing.id).filter(|row| row.entry.version() == firing.version());
+        let row = self
+            .rows
+            .get_mut(&firing.id)
+            .filter(|row| row.entry.version() == firing.version());
         if let Some(row) = row {
             self.fired += 1;
             row.left -= 1;
             if row.left == 0 {
                 self.rows.remove(&firing.id);
-                self.effects.push_back(Effect::Gone(firing.id.clone(), firing.reminder_version));
+                self.effects
+                    .push_back(Effect::Gone(firing.id.clone(), firing.reminder_version));
             } else {
                 row.entry.occurrence += 1;
                 row.entry.key.due = Timestamp(firing.due.0 + row.period);
@@ -257,12 +320,20 @@ impl DueTableModel {
     }
 
     fn read_index(&mut self) {
-        let (Some(scan), None) = (&self.scan, &self.read) else { return };
-        let index: BTreeMap<DueKey, DueEntry> =
-            self.rows.values().map(|row| (row.entry.key.clone(), row.entry.clone())).collect();
+        let (Some(scan), None) = (&self.scan, &self.read) else {
+            return;
+        };
+        let index: BTreeMap<DueKey, DueEntry> = self
+            .rows
+            .values()
+            .map(|row| (row.entry.key.clone(), row.entry.clone()))
+            .collect();
         let from = scan.after.as_ref().map_or(Unbounded, Excluded);
         let beyond = index.range((from, Unbounded));
-        let rows: Vec<_> = beyond.take(scan.limit).map(|(_, entry)| entry.clone()).collect();
+        let rows: Vec<_> = beyond
+            .take(scan.limit)
+            .map(|(_, entry)| entry.clone())
+            .collect();
         let exhausted = rows.len() < scan.limit;
         self.read = Some((rows, exhausted));
     }
@@ -274,7 +345,8 @@ impl DueTableModel {
         }
     }
 
-    /// All effects arrive, every type gets a host, time passes beyond every due instant, and every firing is answered.
+    /// All effects arrive, every type gets a host, time passes beyond every due instant, and every
+    /// firing is answered.
     fn finish(&mut self) {
         self.now = i64::MAX / 2;
         (0..TYPES).for_each(|n| self.host(actor_type(n), true));
@@ -293,9 +365,16 @@ impl DueTableModel {
                 break;
             }
         }
-        assert!(self.rows.is_empty(), "reminders that never fired: {:?}", self.rows);
+        assert!(
+            self.rows.is_empty(),
+            "reminders that never fired: {:?}",
+            self.rows
+        );
         self.take(usize::MAX);
-        assert_eq!((self.table.pending(), self.table.loaded()), (self.out.len(), 0));
+        assert_eq!(
+            (self.table.pending(), self.table.loaded()),
+            (self.out.len(), 0)
+        );
     }
 }
 
@@ -303,48 +382,100 @@ impl DueTable {
     /// The invariants that hold between any two calls.
     fn check(&self) {
         let queue = &self.queue;
-        assert!(self.pending.len() <= 11 * self.limits.pending && self.parked.len() <= self.limits.parked_types);
+        assert!(
+            self.pending.len() <= 11 * self.limits.pending
+                && self.parked.len() <= self.limits.parked_types
+        );
         self.check_slow();
         assert!(queue.len() <= 2 * self.limits.window);
-        let under_way = || self.pending.iter().filter(|(_, one)| one.waits_until.is_none()).map(|(id, _)| id);
-        let mut queued: BTreeMap<ReminderId, Timestamp> =
-            queue.ready.keys().map(|key| (key.id.clone(), key.due)).collect();
+        let under_way = || {
+            self.pending
+                .iter()
+                .filter(|(_, one)| one.waits_until.is_none())
+                .map(|(id, _)| id)
+        };
+        let mut queued: BTreeMap<ReminderId, Timestamp> = queue
+            .ready
+            .keys()
+            .map(|key| (key.id.clone(), key.due))
+            .collect();
         for (actor, line) in &queue.lines {
             let pending = self.pending.keys().filter(|id| id.actor == *actor).count();
             let running = under_way().filter(|id| id.actor == *actor).count();
             assert_eq!((line.running, line.waiting), (running, pending - running));
-            assert!(pending <= self.limits.pending_per_actor, "an actor keeps to its share");
-            assert!(pending > 0 || !line.aside.is_empty(), "a line is removed with its last firing");
-            assert!(line.aside.last_key_value().is_none_or(|(last, _)| line.left_from.iter().all(|from| last < from)));
+            assert!(
+                pending <= self.limits.pending_per_actor,
+                "an actor keeps to its share"
+            );
+            assert!(
+                pending > 0 || !line.aside.is_empty(),
+                "a line is removed with its last firing"
+            );
+            assert!(
+                line.aside
+                    .last_key_value()
+                    .is_none_or(|(last, _)| line.left_from.iter().all(|from| last < from))
+            );
             if let Some((first, _)) = line.aside.first_key_value() {
                 let of_actor = queue.ready.keys().filter(|key| key.id.actor == *actor);
-                let earlier = of_actor.filter(|key| (&key.due, &key.id.name) < (&first.0, &first.1)).count();
-                assert!(earlier >= line.free(&self.limits), "no actor is passed over");
+                let earlier = of_actor
+                    .filter(|key| (&key.due, &key.id.name) < (&first.0, &first.1))
+                    .count();
+                assert!(
+                    earlier >= line.free(&self.limits),
+                    "no actor is passed over"
+                );
             }
             for (due, name) in line.aside.keys() {
-                queued.insert(ReminderId { actor: actor.clone(), name: name.clone() }, *due);
+                queued.insert(
+                    ReminderId {
+                        actor: actor.clone(),
+                        name: name.clone(),
+                    },
+                    *due,
+                );
             }
         }
-        assert!(self.pending.keys().all(|id| queue.lines.contains_key(&id.actor)));
-        assert!(queue.len() - queue.ready() <= self.limits.window / 2, "reminders set aside leave room for others");
+        assert!(
+            self.pending
+                .keys()
+                .all(|id| queue.lines.contains_key(&id.actor))
+        );
+        assert!(
+            queue.len() - queue.ready() <= self.limits.window / 2,
+            "reminders set aside leave room for others"
+        );
         assert_eq!(queued.len(), queue.len());
         for (id, due) in &queued {
-            let key = DueKey { due: *due, id: id.clone() };
+            let key = DueKey {
+                due: *due,
+                id: id.clone(),
+            };
             assert_eq!(queue.due_of.get(id), Some(due));
             assert!(self.cursor.covers(&key) && !self.pending.contains_key(id));
             assert!(!self.is_parked(&id.actor) && !self.slow.has(&id.actor));
         }
         if let Some((first, _)) = queue.ready.first_key_value() {
             assert!(
-                queue.lines.get(&first.id.actor).is_none_or(|line| line.free(&self.limits) > 0),
+                queue
+                    .lines
+                    .get(&first.id.actor)
+                    .is_none_or(|line| line.free(&self.limits) > 0),
                 "the first reminder can be taken"
             );
             assert!(!queue.leaves_out(first));
         }
-        let waits: BTreeSet<_> =
-            self.pending.values().filter_map(|p| Some((p.waits_until?, p.firing.id.clone()))).collect();
+        let waits: BTreeSet<_> = self
+            .pending
+            .values()
+            .filter_map(|p| Some((p.waits_until?, p.firing.id.clone())))
+            .collect();
         assert_eq!(waits, self.waiting);
-        assert!(self.waiting.iter().all(|(_, id)| !self.is_parked(&id.actor)));
+        assert!(
+            self.waiting
+                .iter()
+                .all(|(_, id)| !self.is_parked(&id.actor))
+        );
     }
 }
 

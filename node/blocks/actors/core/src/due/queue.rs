@@ -1,20 +1,23 @@
-//! The reminders that a due table has in memory, in due order, with only a few firings per actor under way.
+//! The reminders that a due table has in memory, in due order, with only a few firings per actor
+//! under way.
 //!
-//! Turns of an actor are serial, so an actor gets at most `running_per_actor` firings at a time, and no new one while
-//! `pending_per_actor` are running or wait for their next attempt. When a reminder of an actor at a limit becomes the
-//! first of the queue, it is *set aside*, and the later ones move up. When the actor is below its limits again, the
-//! earliest one that was set aside returns to the queue. So one actor with many due reminders, or many failing ones,
-//! delays only itself.
+//! Turns of an actor are serial, so an actor gets at most `running_per_actor` firings at a time,
+//! and no new one while `pending_per_actor` are running or wait for their next attempt. When a
+//! reminder of an actor at a limit becomes the first of the queue, it is *set aside*, and the later
+//! ones move up. When the actor is below its limits again, the earliest one that was set aside
+//! returns to the queue. So one actor with many due reminders, or many failing ones, delays only
+//! itself.
 //!
-//! *Limits.* Reminders that are set aside must leave room for those of other actors: one actor sets aside at most an
-//! eighth of the window, all together half of it. Beyond that the actor's latest reminders are *left out*: they are
-//! only in the index, as if the actor had a cursor of its own. When none of its reminders is set aside any more and the
-//! actor is below its limit, the queue is *starved*: the table then scans the index from its start, and no actor has
-//! reminders left out.
+//! *Limits.* Reminders that are set aside must leave room for those of other actors: one actor sets
+//! aside at most an eighth of the window, all together half of it. Beyond that the actor's latest
+//! reminders are *left out*: they are only in the index, as if the actor had a cursor of its own.
+//! When none of its reminders is set aside any more and the actor is below its limit, the queue is
+//! *starved*: the table then scans the index from its start, and no actor has reminders left out.
 //!
-//! *Invariants.* The first reminder of the queue belongs to an actor below its limits. An actor with reminders set
-//! aside has earlier ones in the queue: at least as many as it may begin firings. If an actor has reminders left out,
-//! the queue is starved already, or will be when firings of the actor are resolved.
+//! *Invariants.* The first reminder of the queue belongs to an actor below its limits. An actor
+//! with reminders set aside has earlier ones in the queue: at least as many as it may begin
+//! firings. If an actor has reminders left out, the queue is starved already, or will be when
+//! firings of the actor are resolved.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -35,7 +38,8 @@ pub(super) struct ActorLine {
     /// Firings that wait for their next attempt.
     pub(super) waiting: usize,
     pub(super) aside: BTreeMap<ReminderPlace, ReminderVersion>,
-    /// From this reminder on the actor's reminders are not in memory. It is later than all that are set aside.
+    /// From this reminder on the actor's reminders are not in memory. It is later than all that are
+    /// set aside.
     pub(super) left_from: Option<ReminderPlace>,
 }
 
@@ -88,15 +92,29 @@ impl FiringQueue {
 
     /// Whether the actor's reminders from this key on are left out.
     pub(super) fn leaves_out(&self, key: &DueKey) -> bool {
-        let from = self.lines.get(&key.id.actor).and_then(|line| line.left_from.as_ref());
+        let from = self
+            .lines
+            .get(&key.id.actor)
+            .and_then(|line| line.left_from.as_ref());
         from.is_some_and(|(due, name)| (due, name) <= (&key.due, &key.id.name))
     }
 
     /// The form in which a reminder is in memory.
     pub(super) fn version(&self, id: &ReminderId) -> Option<ReminderVersion> {
         let due = *self.due_of.get(id)?;
-        let key = DueKey { due, id: id.clone() };
-        self.ready.get(&key).or_else(|| self.lines.get(&id.actor)?.aside.get(&(due, id.name.clone()))).copied()
+        let key = DueKey {
+            due,
+            id: id.clone(),
+        };
+        self.ready
+            .get(&key)
+            .or_else(|| {
+                self.lines
+                    .get(&id.actor)?
+                    .aside
+                    .get(&(due, id.name.clone()))
+            })
+            .copied()
     }
 
     /// Adds a reminder that is not in memory.
@@ -108,8 +126,16 @@ impl FiringQueue {
     }
 
     pub(super) fn remove(&mut self, id: &ReminderId) {
-        let Some(due) = self.due_of.remove(id) else { return };
-        if self.ready.remove(&DueKey { due, id: id.clone() }).is_none()
+        let Some(due) = self.due_of.remove(id) else {
+            return;
+        };
+        if self
+            .ready
+            .remove(&DueKey {
+                due,
+                id: id.clone(),
+            })
+            .is_none()
             && let Some(line) = self.lines.get_mut(&id.actor)
         {
             line.aside.remove(&(due, id.name.clone()));
@@ -120,11 +146,17 @@ impl FiringQueue {
 
     /// Takes the first reminder if it is due, and counts it as pending.
     pub(super) fn begin(&mut self, now: Timestamp) -> Option<(DueKey, ReminderVersion)> {
-        let first = self.ready.first_entry().filter(|first| first.key().due <= now)?;
+        let first = self
+            .ready
+            .first_entry()
+            .filter(|first| first.key().due <= now)?;
         let (key, version) = first.remove_entry();
         self.due_of.remove(&key.id);
         let line = self.lines.entry(key.id.actor.clone()).or_default();
-        assert!(line.free(&self.limits) > 0, "an actor at its limit is not first");
+        assert!(
+            line.free(&self.limits) > 0,
+            "an actor at its limit is not first"
+        );
         line.running += 1;
         self.settle();
         Some((key, version))
@@ -138,8 +170,8 @@ impl FiringQueue {
         });
     }
 
-    /// A firing that waited is under way again. It does not wait for other firings of its actor, so more may be under
-    /// way than `running_per_actor`.
+    /// A firing that waited is under way again. It does not wait for other firings of its actor, so
+    /// more may be under way than `running_per_actor`.
     pub(super) fn resume(&mut self, actor: &ActorKey) {
         self.change(actor, |line| {
             line.waiting = less(line.waiting);
@@ -158,7 +190,11 @@ impl FiringQueue {
     }
 
     fn change(&mut self, actor: &ActorKey, change: impl FnOnce(&mut ActorLine)) {
-        change(self.lines.get_mut(actor).expect("an actor with a pending firing has a line"));
+        change(
+            self.lines
+                .get_mut(actor)
+                .expect("an actor with a pending firing has a line"),
+        );
         self.refresh(actor);
         self.settle();
     }
@@ -176,20 +212,30 @@ impl FiringQueue {
         self.settle();
     }
 
-    /// Removes the latest reminders until `keep` are left, and returns the last one of these: no later one is in
-    /// memory.
+    /// Removes the latest reminders until `keep` are left, and returns the last one of these: no
+    /// later one is in memory.
     pub(super) fn evict(&mut self, keep: usize) -> Option<DueKey> {
         while self.len() > keep {
-            let Some((key, _)) = self.ready.pop_last() else { break };
+            let Some((key, _)) = self.ready.pop_last() else {
+                break;
+            };
             self.due_of.remove(&key.id);
         }
         let last = self.ready.last_key_value().map(|(last, _)| last.clone())?;
         self.lines.retain(|actor, line| {
-            let is_above =
-                |(due, name): &ReminderPlace| (due, actor, name) > (&last.due, &last.id.actor, &last.id.name);
-            while let Some(latest) = line.aside.last_entry().filter(|latest| is_above(latest.key())) {
+            let is_above = |(due, name): &ReminderPlace| {
+                (due, actor, name) > (&last.due, &last.id.actor, &last.id.name)
+            };
+            while let Some(latest) = line
+                .aside
+                .last_entry()
+                .filter(|latest| is_above(latest.key()))
+            {
                 let ((_, name), _) = latest.remove_entry();
-                self.due_of.remove(&ReminderId { actor: actor.clone(), name });
+                self.due_of.remove(&ReminderId {
+                    actor: actor.clone(),
+                    name,
+                });
             }
             line.left_from = line.left_from.take().filter(|from| !is_above(from));
             line.is_needed()
@@ -208,15 +254,27 @@ impl FiringQueue {
         self.starved = false;
     }
 
-    /// When an actor is below its limits, its earliest reminder that was set aside returns to the queue. To be called
-    /// whenever a firing of the actor ends or waits, or one of its reminders is removed. So the queue always has enough
-    /// reminders of the actor for the firings that it may begin.
+    /// When an actor is below its limits, its earliest reminder that was set aside returns to the
+    /// queue. To be called whenever a firing of the actor ends or waits, or one of its reminders is
+    /// removed. So the queue always has enough reminders of the actor for the firings that it may
+    /// begin.
     fn refresh(&mut self, actor: &ActorKey) {
-        let Entry::Occupied(mut entry) = self.lines.entry(actor.clone()) else { return };
+        let Entry::Occupied(mut entry) = self.lines.entry(actor.clone()) else {
+            return;
+        };
         let line = entry.get_mut();
         let has_room = line.free(&self.limits) > 0;
         if has_room && let Some(((due, name), version)) = line.aside.pop_first() {
-            self.ready.insert(DueKey { due, id: ReminderId { actor: actor.clone(), name } }, version);
+            self.ready.insert(
+                DueKey {
+                    due,
+                    id: ReminderId {
+                        actor: actor.clone(),
+                        name,
+                    },
+                },
+                version,
+            );
         }
         if has_room && line.aside.is_empty() && line.left_from.is_some() {
             self.starved = true;
@@ -229,7 +287,9 @@ impl FiringQueue {
     /// Removes reminders that cannot be taken from the front of the queue.
     fn settle(&mut self) {
         while let Some(first) = self.ready.first_entry() {
-            let Some(line) = self.lines.get_mut(&first.key().id.actor) else { return };
+            let Some(line) = self.lines.get_mut(&first.key().id.actor) else {
+                return;
+            };
             let place = (first.key().due, first.key().id.name.clone());
             let left_out = line.left_from.as_ref().is_some_and(|from| *from <= place);
             if !left_out && line.free(&self.limits) > 0 {
@@ -244,7 +304,10 @@ impl FiringQueue {
             let all = self.due_of.len() - self.ready.len();
             if line.aside.len() > self.aside_per_actor || all > self.aside_total {
                 let (last, _) = line.aside.pop_last().expect("one was just set aside");
-                self.due_of.remove(&ReminderId { actor: id.actor, name: last.1.clone() });
+                self.due_of.remove(&ReminderId {
+                    actor: id.actor,
+                    name: last.1.clone(),
+                });
                 line.left_from = Some(last);
             }
         }
@@ -264,13 +327,15 @@ impl ActorLine {
         self.left_from = None;
     }
 
-    /// An actor without pending firings and without reminders set aside needs no line: if some of its reminders were
-    /// left out, the queue is starved already.
+    /// An actor without pending firings and without reminders set aside needs no line: if some of
+    /// its reminders were left out, the queue is starved already.
     fn is_needed(&self) -> bool {
         self.running + self.waiting > 0 || !self.aside.is_empty()
     }
 }
 
 fn less(count: usize) -> usize {
-    count.checked_sub(1).expect("a firing ends or waits once at a time")
+    count
+        .checked_sub(1)
+        .expect("a firing ends or waits once at a time")
 }

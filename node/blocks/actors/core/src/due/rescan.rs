@@ -1,8 +1,8 @@
 //! Scans of the index from its start, which the shell may ask for at any rate.
 //!
-//! A *pass* ends when all firings are taken that were due at its beginning. The table then rests, for longer the more
-//! rows it has read, and only then begins the next pass. So a backlog at the start of the index neither starves the
-//! reminders behind it nor keeps a processor busy.
+//! A *pass* ends when all firings are taken that were due at its beginning. The table then rests,
+//! for longer the more rows it has read, and only then begins the next pass. So a backlog at the
+//! start of the index neither starves the reminders behind it nor keeps a processor busy.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ pub(super) struct RescanPace {
 
 impl RescanPace {
     pub fn count_rows(&mut self, rows: usize) {
-        self.rest = LONGEST_REST.min(self.rest + REST_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
+        self.rest =
+            LONGEST_REST.min(self.rest + REST_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
     }
 
     /// When the next pass begins. `None`: none is wanted, or one still runs.
@@ -36,16 +37,24 @@ impl RescanPace {
 }
 
 impl DueTable {
-    /// Ends the running pass and begins the next one, each if its time has come. The clock may have been set back.
+    /// Ends the running pass and begins the next one, each if its time has come. The clock may have
+    /// been set back.
     pub(super) fn pace_rescans(&mut self, now: Timestamp) {
         let rested = now.saturating_add(self.rescan.rest);
-        if self.rescan.began.is_some_and(|began| self.has_taken_all(began.min(now))) {
+        if self
+            .rescan
+            .began
+            .is_some_and(|began| self.has_taken_all(began.min(now)))
+        {
             self.rescan.began = None;
             self.rescan.rests_until = rested;
         }
         self.rescan.rests_until = self.rescan.rests_until.min(rested);
         if self.rescan.next_pass().is_some_and(|at| at <= now) {
-            self.rescan = RescanPace { began: Some(now), ..RescanPace::default() };
+            self.rescan = RescanPace {
+                began: Some(now),
+                ..RescanPace::default()
+            };
             self.start_over();
         }
     }

@@ -1,9 +1,10 @@
 //! Actor types whose handlers hang or are slow, so that their firings fill the table.
 //!
-//! When the table has been full for a while, it looks at the type with the most pending firings. If hardly any of them
-//! has ended meanwhile, the table *passes over* this type, so that other types can fire: its firings do not count
-//! against the limit, and none of its other reminders is in memory. The type takes part again when a quarter of its
-//! firings has ended, or after a longer time if they leave room for others. The index is then scanned from its start.
+//! When the table has been full for a while, it looks at the type with the most pending firings. If
+//! hardly any of them has ended meanwhile, the table *passes over* this type, so that other types
+//! can fire: its firings do not count against the limit, and none of its other reminders is in
+//! memory. The type takes part again when a quarter of its firings has ended, or after a longer
+//! time if they leave room for others. The index is then scanned from its start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +13,11 @@ use callboard_types::{ActorKey, Timestamp};
 
 use super::{DueTable, ScanCursor};
 
-/// The most types that are passed over at a time. Firings of further slow types count against the limit.
+/// The most types that are passed over at a time. Firings of further slow types count against the
+/// limit.
 const MAX_SLOW: usize = 8;
-/// A type that leaves room takes part again after this many times [`slow_after`](super::DueLimits::slow_after).
+/// A type that leaves room takes part again after this many times
+/// [`slow_after`](super::DueLimits::slow_after).
 const PASSED_OVER_FOR: u32 = 6;
 
 /// Namespace and type.
@@ -58,13 +61,17 @@ impl DueTable {
         self.pending.len() - self.slow.pending() >= self.limits.pending
     }
 
-    /// Passes over a slow type that has filled the table. True: it did, so more firings may be taken.
+    /// Passes over a slow type that has filled the table. True: it did, so more firings may be
+    /// taken.
     pub(super) fn pass_over_slow(&mut self, now: Timestamp) -> bool {
         if !self.is_full() || self.slow.passed_over.len() >= MAX_SLOW {
             self.slow.full = None;
             return false;
         }
-        let full = self.slow.full.get_or_insert_with(|| FullTable { since: now, ended: BTreeMap::new() });
+        let full = self.slow.full.get_or_insert_with(|| FullTable {
+            since: now,
+            ended: BTreeMap::new(),
+        });
         if now.saturating_since(full.since) < self.limits.slow_after {
             return false;
         }
@@ -74,20 +81,32 @@ impl DueTable {
         for id in self.pending.keys().filter(|id| !self.slow.has(&id.actor)) {
             *types.entry(type_of(&id.actor)).or_default() += 1;
         }
-        let Some((slowest, pending)) = types.into_iter().max_by_key(|(_, pending)| *pending) else { return false };
+        let Some((slowest, pending)) = types.into_iter().max_by_key(|(_, pending)| *pending) else {
+            return false;
+        };
         let is_other = |actor: &ActorKey| type_of(actor) != slowest;
-        let has_others = self.cursor != ScanCursor::End || self.queue.ready.keys().any(|key| is_other(&key.id.actor));
-        if !has_others || ended.get(&slowest).is_some_and(|ended| *ended > pending / 4) {
+        let has_others = self.cursor != ScanCursor::End
+            || self.queue.ready.keys().any(|key| is_other(&key.id.actor));
+        if !has_others
+            || ended
+                .get(&slowest)
+                .is_some_and(|ended| *ended > pending / 4)
+        {
             return false;
         }
         self.queue.retain(is_other);
         let until = now.saturating_add(self.limits.slow_after * PASSED_OVER_FOR);
-        let slow = SlowType { pending, returns_at: pending - pending.div_ceil(4), until };
+        let slow = SlowType {
+            pending,
+            returns_at: pending - pending.div_ceil(4),
+            until,
+        };
         self.slow.passed_over.insert(slowest, slow);
         true
     }
 
-    /// Types that were passed over for long take part again, if a quarter of the limit stays free for other types.
+    /// Types that were passed over for long take part again, if a quarter of the limit stays free
+    /// for other types.
     pub(super) fn return_slow(&mut self, now: Timestamp) {
         let before = self.slow.passed_over.len();
         let mut counted = self.pending.len() - self.slow.pending();
@@ -111,7 +130,9 @@ impl DueTable {
             return;
         }
         let name = type_of(actor);
-        let Some(slow) = self.slow.passed_over.get_mut(&name) else { return };
+        let Some(slow) = self.slow.passed_over.get_mut(&name) else {
+            return;
+        };
         slow.pending -= 1;
         if slow.pending <= slow.returns_at {
             self.slow.passed_over.remove(&name);
@@ -129,8 +150,17 @@ impl DueTable {
     /// The invariants that hold between any two calls.
     pub(super) fn check_slow(&self) {
         for (name, slow) in &self.slow.passed_over {
-            assert_eq!(self.pending.keys().filter(|id| type_of(&id.actor) == *name).count(), slow.pending);
-            assert!(slow.pending > slow.returns_at, "a type takes part again when a quarter of its firings has ended");
+            assert_eq!(
+                self.pending
+                    .keys()
+                    .filter(|id| type_of(&id.actor) == *name)
+                    .count(),
+                slow.pending
+            );
+            assert!(
+                slow.pending > slow.returns_at,
+                "a type takes part again when a quarter of its firings has ended"
+            );
         }
     }
 }

@@ -3,15 +3,29 @@
 use super::*;
 
 fn id(n: u32) -> ReminderId {
-    ReminderId { actor: ActorKey::new("default", "T", format!("{n:06}")), name: "r".into() }
+    ReminderId {
+        actor: ActorKey::new("default", "T", format!("{n:06}")),
+        name: "r".into(),
+    }
 }
 
 fn entry(n: u32, due: i64, generation: u64, occurrence: u64) -> DueEntry {
-    DueEntry { key: DueKey { due: Timestamp(due), id: id(n) }, reminder_version: generation, occurrence }
+    DueEntry {
+        key: DueKey {
+            due: Timestamp(due),
+            id: id(n),
+        },
+        reminder_version: generation,
+        occurrence,
+    }
 }
 
 fn limits(window: usize, pending: usize) -> DueLimits {
-    DueLimits { window, pending, ..DueLimits::default() }
+    DueLimits {
+        window,
+        pending,
+        ..DueLimits::default()
+    }
 }
 
 /// A table that has the whole of an index with these rows.
@@ -24,7 +38,10 @@ fn complete(rows: Vec<DueEntry>) -> DueTable {
 
 fn take(table: &mut DueTable, now: i64) -> Vec<(ReminderId, u64, u32)> {
     let taken = table.take_due(Timestamp(now), 100);
-    taken.into_iter().map(|firing| (firing.id, firing.occurrence, firing.attempt)).collect()
+    taken
+        .into_iter()
+        .map(|firing| (firing.id, firing.occurrence, firing.attempt))
+        .collect()
 }
 
 fn one(table: &mut DueTable, now: i64) -> ReminderFiring {
@@ -45,8 +62,16 @@ fn no_firing_is_taken_before_it_is_due() {
 
 #[test]
 fn the_earliest_come_first_and_no_more_than_asked_for() {
-    let mut table = complete(vec![entry(3, 1, 1, 1), entry(2, 2, 1, 1), entry(1, 3, 1, 1)]);
-    let first: Vec<_> = table.take_due(Timestamp(9), 2).into_iter().map(|firing| firing.id).collect();
+    let mut table = complete(vec![
+        entry(3, 1, 1, 1),
+        entry(2, 2, 1, 1),
+        entry(1, 3, 1, 1),
+    ]);
+    let first: Vec<_> = table
+        .take_due(Timestamp(9), 2)
+        .into_iter()
+        .map(|firing| firing.id)
+        .collect();
     assert_eq!(first, [id(3), id(2)]);
     assert_eq!((table.pending(), table.loaded()), (2, 1));
 }
@@ -77,9 +102,15 @@ fn a_failed_attempt_is_repeated_at_its_instant_with_the_next_number() {
     let mut table = complete(vec![entry(1, 10, 1, 1)]);
     let firing = one(&mut table, 10);
     table.retry_at(&firing, Timestamp(15));
-    assert_eq!((table.next_due(), take(&mut table, 14)), (Some(Timestamp(15)), vec![]));
+    assert_eq!(
+        (table.next_due(), take(&mut table, 14)),
+        (Some(Timestamp(15)), vec![])
+    );
     let again = one(&mut table, 15);
-    assert_eq!((again.attempt, again.due, again.occurrence), (2, Timestamp(10), 1));
+    assert_eq!(
+        (again.attempt, again.due, again.occurrence),
+        (2, Timestamp(10), 1)
+    );
     table.again_at(&again, Timestamp(16));
     assert_eq!(take(&mut table, 16), [(id(1), 1, 2)]);
 }
@@ -88,7 +119,10 @@ fn a_failed_attempt_is_repeated_at_its_instant_with_the_next_number() {
 fn an_outcome_reported_twice_or_for_another_version_changes_nothing() {
     let mut table = complete(vec![entry(1, 10, 1, 1)]);
     let firing = one(&mut table, 10);
-    let other = ReminderFiring { occurrence: 2, ..firing.clone() };
+    let other = ReminderFiring {
+        occurrence: 2,
+        ..firing.clone()
+    };
     table.resolved(&other);
     table.retry_at(&other, Timestamp(11));
     assert_eq!(table.pending(), 1);
@@ -100,7 +134,11 @@ fn an_outcome_reported_twice_or_for_another_version_changes_nothing() {
 
 #[test]
 fn a_removed_reminder_is_neither_taken_nor_repeated() {
-    let mut table = complete(vec![entry(1, 10, 1, 1), entry(2, 10, 2, 1), entry(3, 10, 3, 1)]);
+    let mut table = complete(vec![
+        entry(1, 10, 1, 1),
+        entry(2, 10, 2, 1),
+        entry(3, 10, 3, 1),
+    ]);
     table.remove(&id(3), 3);
     let firings = table.take_due(Timestamp(10), 9);
     assert_eq!(firings.len(), 2);
@@ -109,7 +147,10 @@ fn a_removed_reminder_is_neither_taken_nor_repeated() {
     table.retry_at(&firings[0], Timestamp(11));
     table.retry_at(&firings[1], Timestamp(11));
     table.remove(&id(2), 2);
-    assert_eq!((take(&mut table, 99), table.pending(), table.next_due()), (vec![], 0, None));
+    assert_eq!(
+        (take(&mut table, 99), table.pending(), table.next_due()),
+        (vec![], 0, None)
+    );
 }
 
 #[test]
@@ -154,7 +195,13 @@ fn late_effects_do_not_bring_back_an_older_form() {
 #[test]
 fn reminders_above_the_cursor_are_left_to_the_index() {
     let mut table = DueTable::new(limits(2, 9));
-    assert_eq!(table.wants_refill(), Some(IndexScan { after: None, limit: 2 }));
+    assert_eq!(
+        table.wants_refill(),
+        Some(IndexScan {
+            after: None,
+            limit: 2
+        })
+    );
     assert_eq!(table.wants_refill(), None);
     table.refill(vec![entry(1, 10, 1, 1), entry(2, 20, 1, 1)], false);
     table.put(entry(3, 30, 1, 1));
@@ -162,7 +209,13 @@ fn reminders_above_the_cursor_are_left_to_the_index() {
     assert_eq!(table.loaded(), 3);
     assert_eq!(take(&mut table, 99).len(), 3);
     let scan = table.wants_refill().unwrap();
-    assert_eq!(scan, IndexScan { after: Some(entry(2, 20, 1, 1).key), limit: 2 });
+    assert_eq!(
+        scan,
+        IndexScan {
+            after: Some(entry(2, 20, 1, 1).key),
+            limit: 2
+        }
+    );
     table.refill(vec![entry(3, 30, 1, 1)], true);
     assert_eq!(take(&mut table, 99), [(id(3), 1, 1)]);
     assert_eq!(table.wants_refill(), None);
@@ -176,8 +229,15 @@ fn changes_during_a_scan_replace_its_rows() {
     table.remove(&id(2), 2);
     table.put(entry(3, 5, 9, 1));
     table.put(entry(4, 50, 4, 1));
-    table.refill(vec![entry(1, 10, 1, 1), entry(2, 20, 2, 1), entry(5, 30, 5, 1)], true);
-    let due: Vec<_> = table.take_due(Timestamp(99), 9).into_iter().map(|f| (f.id, f.due.0)).collect();
+    table.refill(
+        vec![entry(1, 10, 1, 1), entry(2, 20, 2, 1), entry(5, 30, 5, 1)],
+        true,
+    );
+    let due: Vec<_> = table
+        .take_due(Timestamp(99), 9)
+        .into_iter()
+        .map(|f| (f.id, f.due.0))
+        .collect();
     assert_eq!(due, [(id(3), 5), (id(5), 30), (id(1), 40), (id(4), 50)]);
 }
 
@@ -206,7 +266,10 @@ fn an_eviction_lowers_the_cursor_and_voids_a_running_scan() {
     assert_eq!(table.loaded(), 2);
     table.refill(vec![], true);
     assert_eq!(take(&mut table, 999).len(), 2);
-    assert_eq!(table.wants_refill().unwrap().after, Some(entry(3, 3, 3, 1).key));
+    assert_eq!(
+        table.wants_refill().unwrap().after,
+        Some(entry(3, 3, 3, 1).key)
+    );
 }
 
 #[test]
@@ -218,7 +281,13 @@ fn too_many_changes_void_a_scan_and_use_no_more_memory() {
     }
     table.refill(vec![entry(0, 10, 1, 1)], true);
     assert_eq!(table.loaded(), 0);
-    assert_eq!(table.wants_refill(), Some(IndexScan { after: None, limit: 1 }));
+    assert_eq!(
+        table.wants_refill(),
+        Some(IndexScan {
+            after: None,
+            limit: 1
+        })
+    );
     table.refill_failed();
     assert!(table.wants_refill().is_some());
 }
@@ -243,19 +312,26 @@ fn an_index_in_another_order_is_a_bug() {
     complete(vec![entry(2, 10, 1, 1), entry(1, 10, 1, 1)]);
 }
 
-/// 100,000 reminders pass through a window of the default size: all of them fire, and memory stays bounded.
+/// 100,000 reminders pass through a window of the default size: all of them fire, and memory stays
+/// bounded.
 #[test]
 fn a_hundred_thousand_reminders_pass_through_the_window() {
     const COUNT: u32 = 100_000;
-    let index: BTreeMap<DueKey, DueEntry> =
-        (0..COUNT).map(|n| entry(n, i64::from(n % 1_000), 1, 1)).map(|entry| (entry.key.clone(), entry)).collect();
+    let index: BTreeMap<DueKey, DueEntry> = (0..COUNT)
+        .map(|n| entry(n, i64::from(n % 1_000), 1, 1))
+        .map(|entry| (entry.key.clone(), entry))
+        .collect();
     let mut table = DueTable::new(DueLimits::default());
     let mut fired = 0;
     loop {
         if let Some(scan) = table.wants_refill() {
             use std::ops::Bound::{Excluded, Unbounded};
             let from = scan.after.map_or(Unbounded, Excluded);
-            let rows: Vec<_> = index.range((from, Unbounded)).take(scan.limit).map(|(_, row)| row.clone()).collect();
+            let rows: Vec<_> = index
+                .range((from, Unbounded))
+                .take(scan.limit)
+                .map(|(_, row)| row.clone())
+                .collect();
             let exhausted = rows.len() < scan.limit;
             table.refill(rows, exhausted);
         }
@@ -275,12 +351,18 @@ fn a_held_firing_takes_no_memory_and_comes_again_when_the_shell_drops_its_work()
     let mut table = complete(vec![entry(1, 10, 1, 1)]);
     let firing = one(&mut table, 10);
     assert!(table.hold(&firing));
-    assert_eq!((table.pending(), table.loaded(), table.wants_refill()), (0, 0, None));
+    assert_eq!(
+        (table.pending(), table.loaded(), table.wants_refill()),
+        (0, 0, None)
+    );
     table.refire(|_, _| false);
     assert_eq!(take(&mut table, 10), []);
     assert_eq!(table.wants_refill().unwrap().after, None);
     table.refill(vec![entry(1, 10, 1, 1)], true);
     assert_eq!(one(&mut table, 10), firing);
     table.refire(|_, _| false);
-    assert!(!table.hold(&firing), "the shell may have dropped the work after its answer");
+    assert!(
+        !table.hold(&firing),
+        "the shell may have dropped the work after its answer"
+    );
 }

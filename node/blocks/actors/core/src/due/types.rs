@@ -1,5 +1,5 @@
-//! The types of the due table: the name of a reminder, its key in the index, its firings, and the limits of a table.
-//! Plain values; [`DueTable`](super::DueTable) decides with them.
+//! The types of the due table: the name of a reminder, its key in the index, its firings, and the
+//! limits of a table. Plain values; [`DueTable`](super::DueTable) decides with them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ pub struct ReminderId {
     pub name: Arc<str>,
 }
 
-/// A key of the due-time index. The order is that of the fields: due instant, namespace, type, id, name; texts by their
-/// bytes. The durable index scans in exactly this order.
+/// A key of the due-time index. The order is that of the fields: due instant, namespace, type, id,
+/// name; texts by their bytes. The durable index scans in exactly this order.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct DueKey {
     /// When the next occurrence is due, by the wall clock.
@@ -65,18 +65,19 @@ pub struct IndexScan {
 pub struct DueLimits {
     /// Reminders queued in memory; up to twice as many for a while. At least 1.
     pub window: usize,
-    /// Firings that are taken and not resolved, including those that wait for another attempt. At the limit only
-    /// further attempts are taken, until `slow_after`.
+    /// Firings that are taken and not resolved, including those that wait for another attempt. At
+    /// the limit only further attempts are taken, until `slow_after`.
     pub pending: usize,
     /// How long the table is full before a type whose firings do not end is passed over.
     /// [`take_due`](super::DueTable::take_due) checks this, so it must be called from time to time.
     pub slow_after: Duration,
-    /// Firings of one actor that are under way at the same time. The actor's turns are serial, so more would gain
-    /// nothing. At least 1. This does not limit further attempts; the next field does.
+    /// Firings of one actor that are under way at the same time. The actor's turns are serial, so
+    /// more would gain nothing. At least 1. This does not limit further attempts; the next field
+    /// does.
     pub running_per_actor: usize,
-    /// Firings of one actor that are taken and not resolved: its share of `pending`, so that one actor whose reminders
-    /// fail cannot use up the common limit. While so many wait for another attempt, the actor's other reminders wait,
-    /// too. At least 1.
+    /// Firings of one actor that are taken and not resolved: its share of `pending`, so that one
+    /// actor whose reminders fail cannot use up the common limit. While so many wait for another
+    /// attempt, the actor's other reminders wait, too. At least 1.
     pub pending_per_actor: usize,
     /// Parked actor types. At the limit [`park`](super::DueTable::park) refuses.
     pub parked_types: usize,

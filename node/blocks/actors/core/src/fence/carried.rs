@@ -1,7 +1,8 @@
 //! When the host may answer a read from the rows that came with a turn ([`crate::carried_state`]).
 //!
-//! The owner reads the rows after the previous turn has ended. So they include every write whose answer has reached the
-//! host during an earlier turn. The host cannot know whether they include any other write:
+//! The owner reads the rows after the previous turn has ended. So they include every write whose
+//! answer has reached the host during an earlier turn. The host cannot know whether they include
+//! any other write:
 //!
 //! | the instance's last write, when the turn arrives | the rows |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | answered since the previous turn | are dropped: the answer may have overtaken the dispatch |
 //! | any write has an unknown outcome | are dropped as long as the token lasts: the write may still be applied |
 //!
-//! Rows that are used end with the turn, with the first write in it, with their lease, and when the instance stops
-//! being live. The owner sends no rows with a call that may join a running turn.
+//! Rows that are used end with the turn, with the first write in it, with their lease, and when the
+//! instance stops being live. The owner sends no rows with a call that may join a running turn.
 
 use callboard_types::{ActorKey, FencingToken};
 use callboard_util::Instant;
@@ -38,7 +39,8 @@ pub enum CarriedRead {
     AskOwner,
 }
 
-/// What the rows of the next turn know of an instance's writes. An instance makes one write at a time.
+/// What the rows of the next turn know of an instance's writes. An instance makes one write at a
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstanceWrites {
     Included,
@@ -74,22 +76,36 @@ pub(super) enum TurnRows {
 impl ActivationFence {
     /// Gives a turn the rows that came with its dispatch.
     pub fn carry(&mut self, actor: &ActorKey, pass: TurnPass, state: Box<CarriedState>) {
-        let Some(at) = self.instances.find(actor) else { return };
+        let Some(at) = self.instances.find(actor) else {
+            return;
+        };
         let instance = &mut self.instances[at];
         let Some(token) = instance.token else { return };
-        // The end of an activation may have overtaken its first dispatch. The actor then lives on another host.
-        if !instance.given && self.closed.get(&token.partition).is_some_and(|closed| token.rank() <= closed.rank()) {
+        // The end of an activation may have overtaken its first dispatch. The actor then lives on
+        // another host.
+        if !instance.given
+            && self
+                .closed
+                .get(&token.partition)
+                .is_some_and(|closed| token.rank() <= closed.rank())
+        {
             return;
         }
-        let flight = instance.in_flight.iter_mut().find(|flight| flight.serial == pass.serial);
+        let flight = instance
+            .in_flight
+            .iter_mut()
+            .find(|flight| flight.serial == pass.serial);
         if let Some(flight) = flight.filter(|flight| matches!(flight.rows, TurnRows::Absent)) {
             flight.rows = TurnRows::Current(state);
         }
     }
 
-    /// Answers a read of the app, if a turn has current rows. The caller reads `now` after the request has arrived.
+    /// Answers a read of the app, if a turn has current rows. The caller reads `now` after the
+    /// request has arrived.
     pub fn read_carried(&mut self, now: Instant, actor: &ActorKey, key: &str) -> CarriedRead {
-        let Some(at) = self.instances.find(actor) else { return CarriedRead::AskOwner };
+        let Some(at) = self.instances.find(actor) else {
+            return CarriedRead::AskOwner;
+        };
         if self.instances[at].state != InstanceState::Live || self.counting_token(at).is_none() {
             return CarriedRead::AskOwner;
         }
@@ -106,20 +122,30 @@ impl ActivationFence {
 
     /// Whether the app has made a read in this turn that rows could answer.
     pub fn has_read(&self, actor: &ActorKey, pass: TurnPass) -> bool {
-        let Some(at) = self.instances.find(actor) else { return false };
-        self.instances[at].in_flight.iter().any(|flight| flight.serial == pass.serial && flight.has_read)
+        let Some(at) = self.instances.find(actor) else {
+            return false;
+        };
+        self.instances[at]
+            .in_flight
+            .iter()
+            .any(|flight| flight.serial == pass.serial && flight.has_read)
     }
 
-    /// The write that got `token` from [`Self::token_for_write`] has ended. Without this call it stays under way.
+    /// The write that got `token` from [`Self::token_for_write`] has ended. Without this call it
+    /// stays under way.
     pub fn write_answered(&mut self, actor: &ActorKey, token: FencingToken, answer: WriteAnswer) {
-        let Some(at) = self.instances.find(actor) else { return };
+        let Some(at) = self.instances.find(actor) else {
+            return;
+        };
         let instance = &mut self.instances[at];
         if instance.token != Some(token) || instance.writes != InstanceWrites::UnderWay {
             return;
         }
         instance.writes = match answer {
             WriteAnswer::Uncertain => InstanceWrites::Uncertain,
-            WriteAnswer::Final if instance.in_flight.is_empty() => InstanceWrites::AnsweredBetweenTurns,
+            WriteAnswer::Final if instance.in_flight.is_empty() => {
+                InstanceWrites::AnsweredBetweenTurns
+            }
             WriteAnswer::Final => InstanceWrites::Included,
         };
     }

@@ -1,4 +1,5 @@
-//! When the fence answers a read from the rows of a turn: one test per rule, and a model of owner, links and app.
+//! When the fence answers a read from the rows of a turn: one test per rule, and a model of owner,
+//! links and app.
 
 use bytes::Bytes;
 use callboard_types::{Activation, ClusterId, NodeId};
@@ -9,7 +10,10 @@ use super::*;
 use crate::carried_state::{CarriedState, CarriedValue};
 
 const P: PartitionId = PartitionId(0);
-const SESSION: SessionId = SessionId { owner: NodeId(1), number: 1 };
+const SESSION: SessionId = SessionId {
+    owner: NodeId(1),
+    number: 1,
+};
 const LEASE_END: Instant = Instant(600);
 
 fn token(epoch: u64, activation: u64) -> FencingToken {
@@ -27,11 +31,18 @@ fn cat() -> ActorKey {
 }
 
 fn value(revision: u64) -> CarriedValue {
-    CarriedValue { value: Bytes::from_static(b"1"), expires_at: None, revision }
+    CarriedValue {
+        value: Bytes::from_static(b"1"),
+        expires_at: None,
+        revision,
+    }
 }
 
 fn rows(revision: u64) -> Box<CarriedState> {
-    Box::new(CarriedState { rows: [("k".to_owned(), value(revision))].into(), until: LEASE_END })
+    Box::new(CarriedState {
+        rows: [("k".to_owned(), value(revision))].into(),
+        until: LEASE_END,
+    })
 }
 
 /// A host whose actor has one key.
@@ -42,7 +53,10 @@ struct CarryingHost {
 
 impl CarryingHost {
     fn new() -> Self {
-        Self { fence: ActivationFence::new(FenceLimits::default()), token: token(1, 5) }
+        Self {
+            fence: ActivationFence::new(FenceLimits::default()),
+            token: token(1, 5),
+        }
     }
 
     /// The actor is active, and at rest.
@@ -54,9 +68,16 @@ impl CarryingHost {
 
     fn open(&mut self) -> TurnPass {
         let token = self.token;
-        let header =
-            DispatchHeader { token, opens: true, session: Some(SESSION), chain: None, idle_deadline: LEASE_END };
-        let DispatchVerdict::Go { pass, .. } = self.fence.open(&cat(), header) else { panic!("not dispatched") };
+        let header = DispatchHeader {
+            token,
+            opens: true,
+            session: Some(SESSION),
+            chain: None,
+            idle_deadline: LEASE_END,
+        };
+        let DispatchVerdict::Go { pass, .. } = self.fence.open(&cat(), header) else {
+            panic!("not dispatched")
+        };
         assert!(self.fence.may_send(&cat(), pass));
         pass
     }
@@ -79,7 +100,10 @@ impl CarryingHost {
     }
 
     fn begin_write(&mut self) {
-        assert!(matches!(self.fence.token_for_write(&cat()), WriteToken::Token(..)));
+        assert!(matches!(
+            self.fence.token_for_write(&cat()),
+            WriteToken::Token(..)
+        ));
     }
 
     fn end_write(&mut self, answer: WriteAnswer) {
@@ -92,7 +116,10 @@ fn the_rows_answer_reads_only_during_their_turn() {
     let mut host = CarryingHost::new();
     let pass = host.begin_turn(7);
     assert_eq!(host.read(), CarriedRead::Known(Some(value(7))));
-    assert_eq!(host.fence.read_carried(Instant::ZERO, &cat(), "other"), CarriedRead::Known(None));
+    assert_eq!(
+        host.fence.read_carried(Instant::ZERO, &cat(), "other"),
+        CarriedRead::Known(None)
+    );
     host.fence.ended(&cat(), pass);
     assert_eq!(host.read(), CarriedRead::AskOwner);
     host.open();
@@ -103,14 +130,26 @@ fn the_rows_answer_reads_only_during_their_turn() {
 fn the_rows_end_with_their_lease() {
     let mut host = CarryingHost::new();
     host.begin_turn(7);
-    assert_eq!(host.fence.read_carried(Instant(LEASE_END.0 - 1), &cat(), "k"), CarriedRead::Known(Some(value(7))));
-    assert_eq!(host.fence.read_carried(LEASE_END, &cat(), "k"), CarriedRead::AskOwner);
+    assert_eq!(
+        host.fence
+            .read_carried(Instant(LEASE_END.0 - 1), &cat(), "k"),
+        CarriedRead::Known(Some(value(7)))
+    );
+    assert_eq!(
+        host.fence.read_carried(LEASE_END, &cat(), "k"),
+        CarriedRead::AskOwner
+    );
 }
 
 #[test]
 fn the_rows_end_when_the_activation_may_have_ended() {
     let ends: [fn(&mut ActivationFence); 5] = [
-        |fence| assert!(matches!(fence.close(&cat(), token(1, 5)), CloseVerdict::Delete(_))),
+        |fence| {
+            assert!(matches!(
+                fence.close(&cat(), token(1, 5)),
+                CloseVerdict::Delete(_)
+            ))
+        },
         |fence| assert_eq!(fence.seal(P, 0, Epoch(2)).running.len(), 1),
         |fence| assert_eq!(fence.mark_lapsed(SESSION, None), 1),
         |fence| assert_eq!(fence.withdraw("cat"), 1),
@@ -127,7 +166,10 @@ fn the_rows_end_when_the_activation_may_have_ended() {
 #[test]
 fn a_first_dispatch_that_comes_after_the_end_of_its_activation_has_no_rows() {
     let mut host = CarryingHost::new();
-    assert_eq!(host.fence.close(&cat(), host.token), CloseVerdict::NotActive);
+    assert_eq!(
+        host.fence.close(&cat(), host.token),
+        CloseVerdict::NotActive
+    );
     assert!(!host.next_turn_has_rows());
 
     let other = ActorKey::new("default", "cat", "b");
@@ -135,7 +177,10 @@ fn a_first_dispatch_that_comes_after_the_end_of_its_activation_has_no_rows() {
     host.fence.close(&other, token(1, 4));
     assert!(host.next_turn_has_rows(), "an earlier activation has ended");
     host.fence.close(&other, token(1, 6));
-    assert!(host.next_turn_has_rows(), "the fence would have seen the end of this one");
+    assert!(
+        host.next_turn_has_rows(),
+        "the fence would have seen the end of this one"
+    );
 }
 
 #[test]
@@ -180,7 +225,11 @@ fn an_uncertain_write_drops_all_rows_of_its_token() {
         assert!(!host.next_turn_has_rows());
         assert!(!host.next_turn_has_rows());
     }
-    let renewal = TokenRenewal { from: host.token, to: token(2, 1), is_in_turn: false };
+    let renewal = TokenRenewal {
+        from: host.token,
+        to: token(2, 1),
+        is_in_turn: false,
+    };
     assert!(host.fence.retoken(&cat(), renewal, Some(SESSION)));
     host.token = token(2, 1);
     assert!(host.next_turn_has_rows());

@@ -1,4 +1,5 @@
-//! One actor in the activation fence: its instance in the app, or the entry that stays after its removal.
+//! One actor in the activation fence: its instance in the app, or the entry that stays after its
+//! removal.
 
 use callboard_types::{ActorKey, FencingToken, ReentrancyId};
 use callboard_util::Instant;
@@ -19,8 +20,8 @@ pub(super) enum InstanceState {
     Sealed,
     /// As `Sealed`, and a removal waits for its turns and sends its `DELETE`.
     Removing(RemovalId),
-    /// A turn that was cut off still runs. The app gets no other instance before it ends, because the host could not
-    /// tell the calls of the two apart. After that, this instance is sealed.
+    /// A turn that was cut off still runs. The app gets no other instance before it ends, because
+    /// the host could not tell the calls of the two apart. After that, this instance is sealed.
     CutOff,
     /// Not in the app. The entry keeps `highest`, because a dispatch with that token waits.
     Vacant,
@@ -31,7 +32,10 @@ impl InstanceState {
     pub(super) const fn removal(self) -> Option<RemovalId> {
         match self {
             InstanceState::Closing(removal) | InstanceState::Removing(removal) => Some(removal),
-            InstanceState::Live | InstanceState::Sealed | InstanceState::CutOff | InstanceState::Vacant => None,
+            InstanceState::Live
+            | InstanceState::Sealed
+            | InstanceState::CutOff
+            | InstanceState::Vacant => None,
         }
     }
 }
@@ -56,10 +60,11 @@ pub(super) struct HostedInstance {
     pub(super) state: InstanceState,
     /// Changes each time the fence gives the app a new instance of the actor.
     pub(super) life: u64,
-    /// The token under which it was opened. `None`: vacant, or opened by an earlier process of this node.
+    /// The token under which it was opened. `None`: vacant, or opened by an earlier process of this
+    /// node.
     pub(super) token: Option<FencingToken>,
-    /// The highest token seen for the actor, if that is not `token`. Most instances have none, so it takes no memory
-    /// of theirs.
+    /// The highest token seen for the actor, if that is not `token`. Most instances have none, so
+    /// it takes no memory of theirs.
     higher: Option<Box<FencingToken>>,
     /// The session in which its last dispatch came.
     pub(super) session: Option<SessionId>,
@@ -79,7 +84,12 @@ impl OfActor for HostedInstance {
 
 impl HostedInstance {
     pub(super) fn live(actor: ActorKey, token: FencingToken) -> Self {
-        Self { state: InstanceState::Live, token: Some(token), given: false, ..Self::listed(actor) }
+        Self {
+            state: InstanceState::Live,
+            token: Some(token),
+            given: false,
+            ..Self::listed(actor)
+        }
     }
 
     /// An instance that an earlier process of this node opened.
@@ -115,12 +125,19 @@ impl HostedInstance {
 
     /// Whether the chain has a turn in the app that was not cut off.
     pub(super) fn is_in(&self, chain: Option<&ReentrancyId>) -> bool {
-        chain.is_some() && self.running().any(|flight| flight.sent && flight.chain.as_ref() == chain)
+        chain.is_some()
+            && self
+                .running()
+                .any(|flight| flight.sent && flight.chain.as_ref() == chain)
     }
 
-    /// In doubt, but no higher token has come for the actor: its running turns may still write and make calls.
+    /// In doubt, but no higher token has come for the actor: its running turns may still write and
+    /// make calls.
     pub(super) fn keeps_running(&self) -> bool {
-        matches!(self.state, InstanceState::Sealed | InstanceState::Removing(_)) && !self.is_waited_for()
+        matches!(
+            self.state,
+            InstanceState::Sealed | InstanceState::Removing(_)
+        ) && !self.is_waited_for()
     }
 
     /// The instance gets another token, or another instance takes its entry.
@@ -151,6 +168,10 @@ mod tests {
 
     #[test]
     fn a_million_instances_at_rest_need_little_memory() {
-        assert!(size_of::<HostedInstance>() <= 208, "{}", size_of::<HostedInstance>());
+        assert!(
+            size_of::<HostedInstance>() <= 208,
+            "{}",
+            size_of::<HostedInstance>()
+        );
     }
 }

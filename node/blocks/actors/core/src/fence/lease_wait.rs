@@ -1,13 +1,14 @@
 //! How a partition gets its next owner, and what that owner waits for before its first turn.
 //!
-//! In a *planned* change, the former owner has ended its turns, reported that to the next owner, and handed the
-//! partition over. Activations live on, and the next owner waits for nothing. Any other change is *unplanned*: the
-//! former owner may not know yet that it is replaced. Hosts run its turns until their leases end, and some of these
-//! hosts may be unknown to the next owner. So the next owner waits until every lease must be over, even if all hosts
-//! that it knows have answered its seal.
+//! In a *planned* change, the former owner has ended its turns, reported that to the next owner,
+//! and handed the partition over. Activations live on, and the next owner waits for nothing. Any
+//! other change is *unplanned*: the former owner may not know yet that it is replaced. Hosts run
+//! its turns until their leases end, and some of these hosts may be unknown to the next owner. So
+//! the next owner waits until every lease must be over, even if all hosts that it knows have
+//! answered its seal.
 //!
-//! A hand-over names one epoch and is valid for the next epoch only: if another node has owned the partition in
-//! between, that node's turns may still run.
+//! A hand-over names one epoch and is valid for the next epoch only: if another node has owned the
+//! partition in between, that node's turns may still run.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +22,14 @@ use super::{ExpiredHosts, HostLeases, SealReport, SealedActivation};
 pub enum OwnershipChange {
     /// The former owner quiesced the partition and handed it over.
     Planned,
-    /// The former owner has failed or was cut off, or has not reported a hand-over. Its turns may still run.
+    /// The former owner has failed or was cut off, or has not reported a hand-over. Its turns may
+    /// still run.
     Unplanned,
 }
 
 impl OwnershipChange {
-    /// How the owner of epoch `claimed` got the partition. `handed_over`: the epoch whose owner reported a hand-over.
+    /// How the owner of epoch `claimed` got the partition. `handed_over`: the epoch whose owner
+    /// reported a hand-over.
     pub fn to(claimed: Epoch, handed_over: Option<Epoch>) -> Self {
         match handed_over {
             Some(former) if former.next() == claimed => OwnershipChange::Planned,
@@ -34,8 +37,8 @@ impl OwnershipChange {
         }
     }
 
-    /// When all leases that former owners gave have ended. `answers`: the host leases of the next owner, which has
-    /// given none yet; `others`: how many other nodes there are.
+    /// When all leases that former owners gave have ended. `answers`: the host leases of the next
+    /// owner, which has given none yet; `others`: how many other nodes there are.
     pub fn leases_end(self, now: Instant, answers: &HostLeases, others: usize) -> Instant {
         match self {
             OwnershipChange::Unplanned if others > 0 => answers.expired_since_claim(),
@@ -44,8 +47,9 @@ impl OwnershipChange {
     }
 }
 
-/// The activations that live on after a hand-over, by host: the latest of each actor, but none that may have ended
-/// while its host could not be reached. After a split, their tokens are those of the parent.
+/// The activations that live on after a hand-over, by host: the latest of each actor, but none that
+/// may have ended while its host could not be reached. After a split, their tokens are those of the
+/// parent.
 pub fn heirs<'a>(
     sealed: &'a [(NodeId, SealReport)],
     former: Epoch,
@@ -95,38 +99,90 @@ mod tests {
             },
             idle_deadline: Instant::ZERO,
         };
-        let report = |activations| SealReport { activations, running: Vec::new() };
+        let report = |activations| SealReport {
+            activations,
+            running: Vec::new(),
+        };
         let reports = [
-            (NodeId(1), report(vec![sealed("a", 7, 1), sealed("b", 7, 9), sealed("c", 6, 99)])),
-            (NodeId(2), report(vec![sealed("a", 7, 4), sealed("b", 7, 2), sealed("d", 7, 3)])),
+            (
+                NodeId(1),
+                report(vec![
+                    sealed("a", 7, 1),
+                    sealed("b", 7, 9),
+                    sealed("c", 6, 99),
+                ]),
+            ),
+            (
+                NodeId(2),
+                report(vec![
+                    sealed("a", 7, 4),
+                    sealed("b", 7, 2),
+                    sealed("d", 7, 3),
+                ]),
+            ),
         ];
         let found = |expired: &ExpiredHosts| {
             let ids = |(host, handed): (NodeId, Vec<&SealedActivation>)| {
-                (host.0, handed.iter().map(|one| one.actor.actor_id.to_string()).collect::<Vec<_>>().concat())
+                (
+                    host.0,
+                    handed
+                        .iter()
+                        .map(|one| one.actor.actor_id.to_string())
+                        .collect::<Vec<_>>()
+                        .concat(),
+                )
             };
-            heirs(&reports, former, expired).into_iter().map(ids).collect::<Vec<_>>()
+            heirs(&reports, former, expired)
+                .into_iter()
+                .map(ids)
+                .collect::<Vec<_>>()
         };
         let owned = |host, ids: &str| (host, ids.to_owned());
-        assert_eq!(found(&ExpiredHosts::default()), [owned(1, "b"), owned(2, "ad")]);
-        // The host could not be reached when number 3 ended, so its instances up to that number may be old.
-        let expired = ExpiredHosts { left_behind: [(NodeId(2), Activation(3))].into(), ..ExpiredHosts::default() };
+        assert_eq!(
+            found(&ExpiredHosts::default()),
+            [owned(1, "b"), owned(2, "ad")]
+        );
+        // The host could not be reached when number 3 ended, so its instances up to that number may
+        // be old.
+        let expired = ExpiredHosts {
+            left_behind: [(NodeId(2), Activation(3))].into(),
+            ..ExpiredHosts::default()
+        };
         assert_eq!(found(&expired), [owned(1, "b"), owned(2, "a")]);
     }
 
     #[test]
     fn a_hand_over_is_good_for_the_next_epoch_only() {
-        assert_eq!(OwnershipChange::to(Epoch(5), Some(Epoch(4))), OwnershipChange::Planned);
+        assert_eq!(
+            OwnershipChange::to(Epoch(5), Some(Epoch(4))),
+            OwnershipChange::Planned
+        );
         for handed in [None, Some(Epoch(3)), Some(Epoch(5)), Some(Epoch(6))] {
-            assert_eq!(OwnershipChange::to(Epoch(5), handed), OwnershipChange::Unplanned);
+            assert_eq!(
+                OwnershipChange::to(Epoch(5), handed),
+                OwnershipChange::Unplanned
+            );
         }
     }
 
     #[test]
     fn the_next_owner_waits_for_every_lease_unless_the_change_was_planned_or_it_is_the_only_node() {
-        let config = SessionConfig { host_lease: Duration::from_micros(600), drift_ppm: 10_000 };
+        let config = SessionConfig {
+            host_lease: Duration::from_micros(600),
+            drift_ppm: 10_000,
+        };
         let answers = HostLeases::new(config, Instant(100));
-        assert_eq!(OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 1), Instant(706));
-        assert_eq!(OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 0), Instant(150));
-        assert_eq!(OwnershipChange::Planned.leases_end(Instant(150), &answers, 9), Instant(150));
+        assert_eq!(
+            OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 1),
+            Instant(706)
+        );
+        assert_eq!(
+            OwnershipChange::Unplanned.leases_end(Instant(150), &answers, 0),
+            Instant(150)
+        );
+        assert_eq!(
+            OwnershipChange::Planned.leases_end(Instant(150), &answers, 9),
+            Instant(150)
+        );
     }
 }

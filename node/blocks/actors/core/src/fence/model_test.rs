@@ -1,5 +1,6 @@
-//! Checks the activation fence against a model of the app, with random events: dispatches of several owners (some of
-//! them superseded), lapses, `DELETE`s with and without an answer, and restarts.
+//! Checks the activation fence against a model of the app, with random events: dispatches of
+//! several owners (some of them superseded), lapses, `DELETE`s with and without an answer, and
+//! restarts.
 
 use callboard_types::{Activation, ClusterId, NodeId, ReentrancyId};
 use callboard_util::Instant;
@@ -12,16 +13,43 @@ const ACTORS: usize = 3;
 
 #[derive(Debug, Clone)]
 enum FenceEvent {
-    Open { actor: usize, epoch: u64, activation: u64, opens: bool, session: usize, chain: Option<usize> },
-    Deliver { which: Index },
-    End { which: Index },
-    Close { actor: usize, epoch: u64, activation: u64 },
-    Cut { actor: usize },
-    Carry { which: Index, answer: DeleteAnswer },
+    Open {
+        actor: usize,
+        epoch: u64,
+        activation: u64,
+        opens: bool,
+        session: usize,
+        chain: Option<usize>,
+    },
+    Deliver {
+        which: Index,
+    },
+    End {
+        which: Index,
+    },
+    Close {
+        actor: usize,
+        epoch: u64,
+        activation: u64,
+    },
+    Cut {
+        actor: usize,
+    },
+    Carry {
+        which: Index,
+        answer: DeleteAnswer,
+    },
     Background,
-    Write { actor: usize },
-    Lapse { session: usize },
-    Claim { epoch: u64, superseded: bool },
+    Write {
+        actor: usize,
+    },
+    Lapse {
+        session: usize,
+    },
+    Claim {
+        epoch: u64,
+        superseded: bool,
+    },
     AppGone,
 }
 
@@ -93,17 +121,26 @@ fn token(epoch: u64, activation: u64) -> FencingToken {
 
 /// 0 stands for an owner on the same node.
 fn session(number: usize) -> Option<SessionId> {
-    (number > 0).then_some(SessionId { owner: NodeId(number as u64), number: 1 })
+    (number > 0).then_some(SessionId {
+        owner: NodeId(number as u64),
+        number: 1,
+    })
 }
 
 impl FencedApp {
     fn new(listed: &[usize]) -> Self {
-        let keys: Vec<ActorKey> = (0..ACTORS).map(|actor| ActorKey::new("n", "t", actor.to_string())).collect();
+        let keys: Vec<ActorKey> = (0..ACTORS)
+            .map(|actor| ActorKey::new("n", "t", actor.to_string()))
+            .collect();
         let mut known = vec![Known::default(); ACTORS];
         let mut fence = ActivationFence::new(FenceLimits::default());
         for &actor in listed {
             fence.list(keys[actor].clone());
-            known[actor] = Known { cached: Some(token(0, 0)), highest: None, doubt: true };
+            known[actor] = Known {
+                cached: Some(token(0, 0)),
+                highest: None,
+                doubt: true,
+            };
         }
         Self {
             fence,
@@ -120,21 +157,47 @@ impl FencedApp {
 
     fn apply(&mut self, event: &FenceEvent) {
         match *event {
-            FenceEvent::Open { actor, epoch, activation, opens, session: number, chain } => {
-                self.open(actor, token(epoch, activation), opens, session(number), chain);
+            FenceEvent::Open {
+                actor,
+                epoch,
+                activation,
+                opens,
+                session: number,
+                chain,
+            } => {
+                self.open(
+                    actor,
+                    token(epoch, activation),
+                    opens,
+                    session(number),
+                    chain,
+                );
             }
             FenceEvent::Deliver { which } => self.deliver(which),
             FenceEvent::Cut { actor } => self.cut(actor),
-            FenceEvent::End { which } if !self.flights.is_empty() => self.end(which.index(self.flights.len())),
-            FenceEvent::Close { actor, epoch, activation } => self.close(actor, token(epoch, activation)),
+            FenceEvent::End { which } if !self.flights.is_empty() => {
+                self.end(which.index(self.flights.len()))
+            }
+            FenceEvent::Close {
+                actor,
+                epoch,
+                activation,
+            } => self.close(actor, token(epoch, activation)),
             FenceEvent::Carry { which, answer } if !self.carriers.is_empty() => {
                 self.carry(which.index(self.carriers.len()), answer);
             }
             FenceEvent::End { .. } | FenceEvent::Carry { .. } => {}
             FenceEvent::Background => {
                 for key in self.fence.must_delete(1, |_| true) {
-                    let actor = self.keys.iter().position(|other| *other == key).expect("known");
-                    let removal = self.fence.begin_removal(&key).expect("no removal of a listed actor is under way");
+                    let actor = self
+                        .keys
+                        .iter()
+                        .position(|other| *other == key)
+                        .expect("known");
+                    let removal = self
+                        .fence
+                        .begin_removal(&key)
+                        .expect("no removal of a listed actor is under way");
                     assert!(self.known[actor].doubt);
                     self.carriers.push((actor, removal));
                 }
@@ -144,7 +207,8 @@ impl FencedApp {
                 if let Some(session) = session(number) {
                     self.fence.mark_lapsed(session, None);
                     for actor in 0..ACTORS {
-                        self.known[actor].doubt |= self.sessions[actor] == Some(session) && self.lives(actor).is_some();
+                        self.known[actor].doubt |=
+                            self.sessions[actor] == Some(session) && self.lives(actor).is_some();
                     }
                 }
             }
@@ -155,7 +219,8 @@ impl FencedApp {
                     self.fence.supersede(PartitionId(0));
                     for actor in 0..ACTORS {
                         let lives = self.lives(actor);
-                        self.known[actor].doubt |= lives.is_some_and(|token| token.epoch.0 < self.floor);
+                        self.known[actor].doubt |=
+                            lives.is_some_and(|token| token.epoch.0 < self.floor);
                     }
                 }
             }
@@ -170,7 +235,12 @@ impl FencedApp {
     }
 
     fn check(&mut self) {
-        let running = self.fence.instances.iter().map(|(_, instance)| instance.running().count()).sum::<usize>();
+        let running = self
+            .fence
+            .instances
+            .iter()
+            .map(|(_, instance)| instance.running().count())
+            .sum::<usize>();
         assert_eq!(self.fence.running, running);
         for actor in 0..ACTORS {
             if !self.knows(actor) {
@@ -188,9 +258,13 @@ impl FencedApp {
         self.fence.instances.find(&self.keys[actor]).is_some()
     }
 
-    /// The token of the actor's instance, in the app or on the way to it. A turn that was cut off proves neither.
+    /// The token of the actor's instance, in the app or on the way to it. A turn that was cut off
+    /// proves neither.
     fn lives(&self, actor: usize) -> Option<FencingToken> {
-        let flying = self.flights.iter().find(|sent| sent.actor == actor && sent.process == self.process && !sent.cut);
+        let flying = self
+            .flights
+            .iter()
+            .find(|sent| sent.actor == actor && sent.process == self.process && !sent.cut);
         self.known[actor].cached.or(flying.map(|sent| sent.token))
     }
 
@@ -204,7 +278,10 @@ impl FencedApp {
         if self.knows(actor) && self.fence.current_token(&self.keys[actor]).is_none() {
             self.fence.cut_off(&self.keys[actor]);
             let process = self.process;
-            let ours = self.flights.iter_mut().filter(|sent| sent.actor == actor && sent.process == process);
+            let ours = self
+                .flights
+                .iter_mut()
+                .filter(|sent| sent.actor == actor && sent.process == process);
             let mut still_runs = false;
             for sent in ours {
                 sent.cut = true;
@@ -216,7 +293,8 @@ impl FencedApp {
         }
     }
 
-    /// Whether a turn of the token is in the app and was not cut off; of the chain, if one is named.
+    /// Whether a turn of the token is in the app and was not cut off; of the chain, if one is
+    /// named.
     fn is_in_turn(&self, actor: usize, token: FencingToken, chain: Option<usize>) -> bool {
         self.flights.iter().any(|sent| {
             (sent.actor, sent.token, sent.process) == (actor, token, self.process)
@@ -234,10 +312,18 @@ impl FencedApp {
         chain: Option<usize>,
     ) {
         let name = chain.map(|number| ReentrancyId::from(number.to_string()));
-        let dispatch = DispatchHeader { token, opens, session, chain: name.as_ref(), idle_deadline: Instant(1) };
+        let dispatch = DispatchHeader {
+            token,
+            opens,
+            session,
+            chain: name.as_ref(),
+            idle_deadline: Instant(1),
+        };
         let verdict = self.fence.open(&self.keys[actor], dispatch);
         let fenced = token.epoch.0 < self.floor
-            || self.known[actor].highest.is_some_and(|highest| token.rank() < highest.rank());
+            || self.known[actor]
+                .highest
+                .is_some_and(|highest| token.rank() < highest.rank());
         assert_eq!(
             verdict == DispatchVerdict::Fenced,
             fenced,
@@ -254,11 +340,20 @@ impl FencedApp {
         }
         match verdict {
             DispatchVerdict::Go { pass, record } => {
-                assert!(!known.doubt || continues, "an instance in doubt gets no other turn");
-                assert!(known.cached.is_none_or(|cached| cached == token), "a turn would see state of another token");
+                assert!(
+                    !known.doubt || continues,
+                    "an instance in doubt gets no other turn"
+                );
+                assert!(
+                    known.cached.is_none_or(|cached| cached == token),
+                    "a turn would see state of another token"
+                );
                 assert!(opens || !record);
                 let beside = self.flights.iter().find(|sent| {
-                    sent.actor == actor && sent.process == self.process && sent.delivered && sent.token != token
+                    sent.actor == actor
+                        && sent.process == self.process
+                        && sent.delivered
+                        && sent.token != token
                 });
                 assert!(beside.is_none(), "a turn runs beside one of another token");
                 self.sessions[actor] = session;
@@ -279,10 +374,15 @@ impl FencedApp {
             }
             DispatchVerdict::Sealed => assert!(
                 self.carriers.iter().any(|&(other, _)| other == actor)
-                    || self.flights.iter().any(|sent| sent.actor == actor && sent.cut && sent.delivered)
+                    || self
+                        .flights
+                        .iter()
+                        .any(|sent| sent.actor == actor && sent.cut && sent.delivered)
             ),
             DispatchVerdict::NotActive => assert!(!opens),
-            DispatchVerdict::Fenced | DispatchVerdict::Full => unreachable!("excluded above, and below the limit"),
+            DispatchVerdict::Fenced | DispatchVerdict::Full => {
+                unreachable!("excluded above, and below the limit")
+            }
         }
     }
 
@@ -293,7 +393,10 @@ impl FencedApp {
         let at = which.index(self.flights.len());
         let sent = &mut self.flights[at];
         if self.fence.may_send(&self.keys[sent.actor], sent.pass) {
-            assert_eq!(sent.process, self.process, "a pass does not survive the app");
+            assert_eq!(
+                sent.process, self.process,
+                "a pass does not survive the app"
+            );
             sent.delivered = true;
             self.known[sent.actor].cached = Some(sent.token);
         }
@@ -306,11 +409,16 @@ impl FencedApp {
             self.known[sent.actor].cached = Some(sent.token);
         }
         let key = &self.keys[sent.actor];
-        let left =
-            if sent.delivered { self.fence.ended(key, sent.pass) } else { self.fence.not_dispatched(key, sent.pass) };
+        let left = if sent.delivered {
+            self.fence.ended(key, sent.pass)
+        } else {
+            self.fence.not_dispatched(key, sent.pass)
+        };
         let running = self.in_flight(sent.actor);
         match left {
-            RemovalProgress::Running(count) => assert_eq!((count, sent.process), (running, self.process)),
+            RemovalProgress::Running(count) => {
+                assert_eq!((count, sent.process), (running, self.process))
+            }
             RemovalProgress::Quiet => assert_eq!((running, sent.process), (0, self.process)),
             RemovalProgress::Gone if sent.process == self.process => {
                 assert!(sent.cut || (!sent.delivered && running == 0));
@@ -329,12 +437,19 @@ impl FencedApp {
             CloseVerdict::Sealed => assert!(self.carriers.iter().any(|&(other, _)| other == actor)),
             CloseVerdict::Fenced => assert!(
                 token.epoch.0 < self.floor
-                    || self.known[actor].highest.is_some_and(|highest| token.rank() < highest.rank())
+                    || self.known[actor]
+                        .highest
+                        .is_some_and(|highest| token.rank() < highest.rank())
             ),
             CloseVerdict::NotActive => {
-                let is_left = |sent: &Sent| sent.actor == actor && sent.process == self.process && sent.delivered;
+                let is_left = |sent: &Sent| {
+                    sent.actor == actor && sent.process == self.process && sent.delivered
+                };
                 let cut_off = self.flights.iter().any(|sent| is_left(sent) && sent.cut);
-                assert!(cut_off || self.known[actor].cached != Some(token), "the instance gets no DELETE");
+                assert!(
+                    cut_off || self.known[actor].cached != Some(token),
+                    "the instance gets no DELETE"
+                );
             }
         }
     }
@@ -348,9 +463,16 @@ impl FencedApp {
         self.carriers.swap_remove(at);
         if wanted {
             let known = &mut self.known[actor];
-            assert!(known.cached.is_some(), "a DELETE of an actor that the app was not given");
-            let is_there = |sent: &Sent| sent.actor == actor && sent.process == self.process && sent.delivered;
-            assert!(!self.flights.iter().any(is_there), "a DELETE of an instance that a handler may be making");
+            assert!(
+                known.cached.is_some(),
+                "a DELETE of an actor that the app was not given"
+            );
+            let is_there =
+                |sent: &Sent| sent.actor == actor && sent.process == self.process && sent.delivered;
+            assert!(
+                !self.flights.iter().any(is_there),
+                "a DELETE of an instance that a handler may be making"
+            );
             match answer {
                 DeleteAnswer::Answered => {
                     known.cached = None;
@@ -367,7 +489,10 @@ impl FencedApp {
         let answer = self.fence.token_for_write(&self.keys[actor]);
         match answer {
             WriteToken::Token(token, number) => {
-                assert!(!known.doubt || self.is_in_turn(actor, token, None), "an instance in doubt writes at rest");
+                assert!(
+                    !known.doubt || self.is_in_turn(actor, token, None),
+                    "an instance in doubt writes at rest"
+                );
                 assert!(token.epoch.0 >= self.floor);
                 assert_eq!(known.highest, Some(token), "a superseded instance writes");
                 assert!(number.0 > self.last_write);
@@ -397,7 +522,10 @@ impl FencedApp {
                     self.open(actor, top, true, None, None);
                 }
             }
-            assert!(self.in_flight(actor) > 0, "actor {actor} cannot be activated");
+            assert!(
+                self.in_flight(actor) > 0,
+                "actor {actor} cannot be activated"
+            );
         }
     }
 }

@@ -1,24 +1,29 @@
-//! Sessions: how a host knows that a node still owns a partition, and how an owner knows that a host has stopped.
+//! Sessions: how a host knows that a node still owns a partition, and how an owner knows that a
+//! host has stopped.
 //!
-//! The host pings the owner; the owner answers with the partitions whose lease it holds. After an answer the host may
-//! dispatch for `host_lease`, counted from when it *sent* the ping. The owner counts the same time, plus the drift of
-//! the clocks, from when it *gave* the answer, which is later. So the host's lease ends first. After its own count, the
-//! owner may run the actor elsewhere, even if it cannot reach the host.
+//! The host pings the owner; the owner answers with the partitions whose lease it holds. After an
+//! answer the host may dispatch for `host_lease`, counted from when it *sent* the ping. The owner
+//! counts the same time, plus the drift of the clocks, from when it *gave* the answer, which is
+//! later. So the host's lease ends first. After its own count, the owner may run the actor
+//! elsewhere, even if it cannot reach the host.
 //!
-//! A session has a number. A host that has lost a session begins another one and refuses the frames of the old one, so
-//! a delayed answer or dispatch has no effect. When the lease for a partition lapses, the session goes on, but the
-//! instances of that partition are in doubt: the owner may have given their actors to another host. So the host deletes
-//! them before it uses the actors again ([`ActivationFence::mark_lapsed`](super::ActivationFence::mark_lapsed)).
+//! A session has a number. A host that has lost a session begins another one and refuses the frames
+//! of the old one, so a delayed answer or dispatch has no effect. When the lease for a partition
+//! lapses, the session goes on, but the instances of that partition are in doubt: the owner may
+//! have given their actors to another host. So the host deletes them before it uses the actors
+//! again ([`ActivationFence::mark_lapsed`](super::ActivationFence::mark_lapsed)).
 //!
-//! An owner that hands a partition over says so in its answer, and does not confirm the partition. The lease ends as
-//! usual, and the host dispatches nothing more under it. But the instances are not in doubt yet, because this owner
-//! gives their actors to no other host: the next owner says which activations live on.
+//! An owner that hands a partition over says so in its answer, and does not confirm the partition.
+//! The lease ends as usual, and the host dispatches nothing more under it. But the instances are
+//! not in doubt yet, because this owner gives their actors to no other host: the next owner says
+//! which activations live on.
 //!
-//! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, two in a row may get
-//! lost. It may also send none: without pings the leases end, and that is always safe.
+//! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, two in
+//! a row may get lost. It may also send none: without pings the leases end, and that is always
+//! safe.
 //!
-//! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency",
-//! 1989.
+//! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
+//! Cache Consistency", 1989.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,10 +33,12 @@ use callboard_util::Instant;
 
 use crate::drift::longer_by_drift;
 
-/// After a planned change of owner, the next owner must take an instance over within this time. Else it is in doubt.
+/// After a planned change of owner, the next owner must take an instance over within this time.
+/// Else it is in doubt.
 pub const ADOPTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// One session of a host with an owner node. Numbers only rise, also over restarts, so no two sessions have the same.
+/// One session of a host with an owner node. Numbers only rise, also over restarts, so no two
+/// sessions have the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId {
     /// The node that the host pings.
@@ -51,7 +58,10 @@ pub struct SessionConfig {
 
 impl Default for SessionConfig {
     fn default() -> Self {
-        Self { host_lease: Duration::from_millis(600), drift_ppm: 1_000 }
+        Self {
+            host_lease: Duration::from_millis(600),
+            drift_ppm: 1_000,
+        }
     }
 }
 
@@ -88,28 +98,47 @@ struct OwnerSession {
 struct LeaseConfirmation {
     /// The end of the lease.
     until: Instant,
-    /// From this instant on, the instances are in doubt. It is later than `until` while the partition is handed over.
+    /// From this instant on, the instances are in doubt. It is later than `until` while the
+    /// partition is handed over.
     doubted: Instant,
 }
 
 impl OwnerLeases {
-    /// `last_number`: the highest number that an earlier process of this node may have used. The wall-clock time is
-    /// high enough.
+    /// `last_number`: the highest number that an earlier process of this node may have used. The
+    /// wall-clock time is high enough.
     pub const fn new(config: SessionConfig, last_number: u64) -> Self {
-        Self { config, last_number, current: BTreeMap::new() }
+        Self {
+            config,
+            last_number,
+            current: BTreeMap::new(),
+        }
     }
 
-    /// Begins a session with an owner. Returns the previous one, if any: the caller must mark its instances as lapsed.
+    /// Begins a session with an owner. Returns the previous one, if any: the caller must mark its
+    /// instances as lapsed.
     pub fn begin(&mut self, owner: NodeId) -> (SessionId, Option<SessionId>) {
         self.last_number += 1;
         let number = self.last_number;
-        let old = self.current.insert(owner, OwnerSession { number, confirmed: BTreeMap::new() });
-        (SessionId { owner, number }, old.map(|old| SessionId { owner, number: old.number }))
+        let old = self.current.insert(
+            owner,
+            OwnerSession {
+                number,
+                confirmed: BTreeMap::new(),
+            },
+        );
+        (
+            SessionId { owner, number },
+            old.map(|old| SessionId {
+                owner,
+                number: old.number,
+            }),
+        )
     }
 
-    /// The owner has confirmed these partitions in its answer to a ping that was sent at `sent`. Returns those whose
-    /// lease ended during a hand-over that was aborted. [`OwnerLeases::lapse`] has not reported them: the caller must
-    /// mark their instances as lapsed before it dispatches again.
+    /// The owner has confirmed these partitions in its answer to a ping that was sent at `sent`.
+    /// Returns those whose lease ended during a hand-over that was aborted. [`OwnerLeases::lapse`]
+    /// has not reported them: the caller must mark their instances as lapsed before it dispatches
+    /// again.
     pub fn answered(
         &mut self,
         now: Instant,
@@ -118,17 +147,30 @@ impl OwnerLeases {
         partitions: impl IntoIterator<Item = PartitionId>,
     ) -> Vec<PartitionId> {
         let until = self.lease_end(sent);
-        let current = self.current.get_mut(&session.owner).filter(|current| current.number == session.number);
-        let Some(current) = current else { return Vec::new() };
+        let current = self
+            .current
+            .get_mut(&session.owner)
+            .filter(|current| current.number == session.number);
+        let Some(current) = current else {
+            return Vec::new();
+        };
         let mut lapsed = Vec::new();
         for partition in partitions {
             let mut until = until;
             match current.confirmed.get(&partition) {
-                Some(known) if now < known.until || known.doubted == known.until => until = until.max(known.until),
+                Some(known) if now < known.until || known.doubted == known.until => {
+                    until = until.max(known.until)
+                }
                 Some(_ended) => lapsed.push(partition),
                 None => {}
             }
-            current.confirmed.insert(partition, LeaseConfirmation { until, doubted: until });
+            current.confirmed.insert(
+                partition,
+                LeaseConfirmation {
+                    until,
+                    doubted: until,
+                },
+            );
         }
         lapsed
     }
@@ -140,7 +182,11 @@ impl OwnerLeases {
         sent: Instant,
         partitions: impl IntoIterator<Item = PartitionId>,
     ) {
-        if let Some(current) = self.current.get_mut(&session.owner).filter(|current| current.number == session.number) {
+        if let Some(current) = self
+            .current
+            .get_mut(&session.owner)
+            .filter(|current| current.number == session.number)
+        {
             for partition in partitions {
                 if let Some(confirmed) = current.confirmed.get_mut(&partition) {
                     confirmed.doubted = sent.saturating_add(ADOPTED_WITHIN).max(confirmed.doubted);
@@ -149,21 +195,35 @@ impl OwnerLeases {
         }
     }
 
-    /// The owner reports that it has taken activations over. The report may be old, so it gives no lease. Earlier
-    /// leases of the partition belong to an earlier epoch: they permit nothing any more, and do not lapse.
+    /// The owner reports that it has taken activations over. The report may be old, so it gives no
+    /// lease. Earlier leases of the partition belong to an earlier epoch: they permit nothing any
+    /// more, and do not lapse.
     pub fn adopted(&mut self, session: SessionId, partition: PartitionId) {
-        if let Some(current) = self.current.get_mut(&session.owner).filter(|current| current.number == session.number) {
+        if let Some(current) = self
+            .current
+            .get_mut(&session.owner)
+            .filter(|current| current.number == session.number)
+        {
             current.confirmed.remove(&partition);
         }
     }
 
     /// Asked immediately before each write to the app.
-    pub fn permit(&self, now: Instant, session: SessionId, partition: PartitionId) -> DispatchPermit {
+    pub fn permit(
+        &self,
+        now: Instant,
+        session: SessionId,
+        partition: PartitionId,
+    ) -> DispatchPermit {
         match self.current.get(&session.owner) {
-            Some(current) if current.number == session.number => match current.confirmed.get(&partition) {
-                Some(&LeaseConfirmation { until, .. }) if now < until => DispatchPermit::Granted { until },
-                Some(_) | None => DispatchPermit::Lapsed,
-            },
+            Some(current) if current.number == session.number => {
+                match current.confirmed.get(&partition) {
+                    Some(&LeaseConfirmation { until, .. }) if now < until => {
+                        DispatchPermit::Granted { until }
+                    }
+                    Some(_) | None => DispatchPermit::Lapsed,
+                }
+            }
             Some(_) | None => DispatchPermit::OldSession,
         }
     }
@@ -175,21 +235,29 @@ impl OwnerLeases {
 
     /// The session with this owner, if there is one.
     pub fn current(&self, owner: NodeId) -> Option<SessionId> {
-        self.current.get(&owner).map(|current| SessionId { owner, number: current.number })
+        self.current.get(&owner).map(|current| SessionId {
+            owner,
+            number: current.number,
+        })
     }
 
     /// Whether the session has neither ended nor been replaced.
     pub fn is_current(&self, session: SessionId) -> bool {
-        self.current.get(&session.owner).is_some_and(|current| current.number == session.number)
+        self.current
+            .get(&session.owner)
+            .is_some_and(|current| current.number == session.number)
     }
 
-    /// Whether instances that the owner has opened are still valid. If so, the host must not end the session, whatever
-    /// gossip says about the owner.
+    /// Whether instances that the owner has opened are still valid. If so, the host must not end
+    /// the session, whatever gossip says about the owner.
     pub fn is_confirmed(&self, now: Instant, owner: NodeId) -> bool {
-        self.current.get(&owner).is_some_and(|session| session.confirmed.values().any(|one| now < one.doubted))
+        self.current
+            .get(&owner)
+            .is_some_and(|session| session.confirmed.values().any(|one| now < one.doubted))
     }
 
-    /// Removes and returns the leases that have ended: the caller must mark their instances as lapsed at once.
+    /// Removes and returns the leases that have ended: the caller must mark their instances as
+    /// lapsed at once.
     pub fn lapse(&mut self, now: Instant) -> Vec<(SessionId, PartitionId)> {
         let mut lapsed = Vec::new();
         for (&owner, session) in &mut self.current {
@@ -207,12 +275,20 @@ impl OwnerLeases {
 
     /// When to call `lapse` next.
     pub fn next_lapse(&self) -> Option<Instant> {
-        self.current.values().flat_map(|session| session.confirmed.values()).map(|one| one.doubted).min()
+        self.current
+            .values()
+            .flat_map(|session| session.confirmed.values())
+            .map(|one| one.doubted)
+            .min()
     }
 
-    /// The node is not an owner any more. The caller must mark the instances of the session as lapsed.
+    /// The node is not an owner any more. The caller must mark the instances of the session as
+    /// lapsed.
     pub fn end(&mut self, owner: NodeId) -> Option<SessionId> {
-        self.current.remove(&owner).map(|session| SessionId { owner, number: session.number })
+        self.current.remove(&owner).map(|session| SessionId {
+            owner,
+            number: session.number,
+        })
     }
 }
 
@@ -226,20 +302,27 @@ pub struct HostLeases {
     left_behind: BTreeMap<NodeId, Activation>,
 }
 
-/// What an owner knows about the hosts that it cannot reach. It passes this on when it hands the partition over.
+/// What an owner knows about the hosts that it cannot reach. It passes this on when it hands the
+/// partition over.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExpiredHosts {
     /// Their leases have ended: the next owner need not wait for them.
     pub hosts: BTreeSet<NodeId>,
-    /// The last activation that ended while its host could not be reached. The host may still have the instance, and
-    /// earlier ones.
+    /// The last activation that ended while its host could not be reached. The host may still have
+    /// the instance, and earlier ones.
     pub left_behind: BTreeMap<NodeId, Activation>,
 }
 
 impl HostLeases {
-    /// `since`: when this node became the owner. A host without an answer may hold a lease of the previous owner.
+    /// `since`: when this node became the owner. A host without an answer may hold a lease of the
+    /// previous owner.
     pub const fn new(config: SessionConfig, since: Instant) -> Self {
-        Self { config, last: BTreeMap::new(), since, left_behind: BTreeMap::new() }
+        Self {
+            config,
+            last: BTreeMap::new(),
+            since,
+            left_behind: BTreeMap::new(),
+        }
     }
 
     /// An answer to the host's ping is about to be sent.
@@ -248,15 +331,26 @@ impl HostLeases {
         *last = now.max(*last);
     }
 
-    /// From this instant on, a host that gets no further answer dispatches nothing for this owner or an earlier one.
+    /// From this instant on, a host that gets no further answer dispatches nothing for this owner
+    /// or an earlier one.
     pub fn lease_expires_at(&self, host: NodeId) -> Instant {
-        let last = self.last.get(&host).map_or(self.since, |&last| last.max(self.since));
-        last.saturating_add(longer_by_drift(self.config.host_lease, self.config.drift_ppm))
+        let last = self
+            .last
+            .get(&host)
+            .map_or(self.since, |&last| last.max(self.since));
+        last.saturating_add(longer_by_drift(
+            self.config.host_lease,
+            self.config.drift_ppm,
+        ))
     }
 
-    /// From this instant on, a host that this owner has never answered dispatches nothing for an earlier owner.
+    /// From this instant on, a host that this owner has never answered dispatches nothing for an
+    /// earlier owner.
     pub(crate) fn expired_since_claim(&self) -> Instant {
-        self.since.saturating_add(longer_by_drift(self.config.host_lease, self.config.drift_ppm))
+        self.since.saturating_add(longer_by_drift(
+            self.config.host_lease,
+            self.config.drift_ppm,
+        ))
     }
 
     /// The activation has ended without an answer from its host, whose lease is over.
@@ -265,10 +359,21 @@ impl HostLeases {
         *last = activation.max(*last);
     }
 
-    /// Which of the `hosts` hold no lease, and what they may still have. Valid until one of them gets an answer.
-    pub fn expired_hosts(&self, now: Instant, hosts: impl IntoIterator<Item = NodeId>) -> ExpiredHosts {
-        let hosts = hosts.into_iter().filter(|host| self.lease_expires_at(*host) <= now).collect();
-        ExpiredHosts { hosts, left_behind: self.left_behind.clone() }
+    /// Which of the `hosts` hold no lease, and what they may still have. Valid until one of them
+    /// gets an answer.
+    pub fn expired_hosts(
+        &self,
+        now: Instant,
+        hosts: impl IntoIterator<Item = NodeId>,
+    ) -> ExpiredHosts {
+        let hosts = hosts
+            .into_iter()
+            .filter(|host| self.lease_expires_at(*host) <= now)
+            .collect();
+        ExpiredHosts {
+            hosts,
+            left_behind: self.left_behind.clone(),
+        }
     }
 }
 
@@ -276,7 +381,10 @@ impl HostLeases {
 mod tests {
     use super::*;
 
-    const CONFIG: SessionConfig = SessionConfig { host_lease: Duration::from_micros(600), drift_ppm: 10_000 };
+    const CONFIG: SessionConfig = SessionConfig {
+        host_lease: Duration::from_micros(600),
+        drift_ppm: 10_000,
+    };
     const OWNER: NodeId = NodeId(7);
     const P: PartitionId = PartitionId(3);
 
@@ -286,22 +394,47 @@ mod tests {
         let (session, _) = sessions.begin(OWNER);
         sessions.answered(Instant(100), session, Instant(100), [P]);
         sessions.adopted(session, P);
-        assert_eq!(sessions.permit(Instant(101), session, P), DispatchPermit::Lapsed);
+        assert_eq!(
+            sessions.permit(Instant(101), session, P),
+            DispatchPermit::Lapsed
+        );
         assert_eq!(sessions.lapse(Instant(1_000)), []);
         sessions.answered(Instant(200), session, Instant(200), [P]);
-        assert_eq!(sessions.permit(Instant(201), session, P), DispatchPermit::Granted { until: Instant(800) });
+        assert_eq!(
+            sessions.permit(Instant(201), session, P),
+            DispatchPermit::Granted {
+                until: Instant(800)
+            }
+        );
     }
 
     #[test]
     fn a_host_may_dispatch_until_its_lease_counted_from_the_sending_of_the_ping() {
         let mut sessions = OwnerLeases::new(CONFIG, 0);
         let (session, _) = sessions.begin(OWNER);
-        assert_eq!(sessions.permit(Instant(0), session, P), DispatchPermit::Lapsed);
+        assert_eq!(
+            sessions.permit(Instant(0), session, P),
+            DispatchPermit::Lapsed
+        );
         sessions.answered(Instant(100), session, Instant(100), [P]);
-        assert!(sessions.is_confirmed(Instant(699), OWNER) && !sessions.is_confirmed(Instant(700), OWNER));
-        assert_eq!(sessions.permit(Instant(699), session, P), DispatchPermit::Granted { until: Instant(700) });
-        assert_eq!(sessions.permit(Instant(700), session, P), DispatchPermit::Lapsed);
-        assert_eq!(sessions.permit(Instant(699), session, PartitionId(4)), DispatchPermit::Lapsed);
+        assert!(
+            sessions.is_confirmed(Instant(699), OWNER)
+                && !sessions.is_confirmed(Instant(700), OWNER)
+        );
+        assert_eq!(
+            sessions.permit(Instant(699), session, P),
+            DispatchPermit::Granted {
+                until: Instant(700)
+            }
+        );
+        assert_eq!(
+            sessions.permit(Instant(700), session, P),
+            DispatchPermit::Lapsed
+        );
+        assert_eq!(
+            sessions.permit(Instant(699), session, PartitionId(4)),
+            DispatchPermit::Lapsed
+        );
     }
 
     #[test]
@@ -312,21 +445,39 @@ mod tests {
         assert_eq!(sessions.next_lapse(), None, "nothing was opened under it");
         sessions.answered(Instant(100), session, Instant(100), [P]);
         sessions.pause_for_handover(session, Instant(300), [P]);
-        assert_eq!(sessions.permit(Instant(699), session, P), DispatchPermit::Granted { until: Instant(700) });
-        assert_eq!(sessions.permit(Instant(700), session, P), DispatchPermit::Lapsed);
+        assert_eq!(
+            sessions.permit(Instant(699), session, P),
+            DispatchPermit::Granted {
+                until: Instant(700)
+            }
+        );
+        assert_eq!(
+            sessions.permit(Instant(700), session, P),
+            DispatchPermit::Lapsed
+        );
         assert_eq!(sessions.lapse(Instant(700)), []);
         let adopted = Instant(300).saturating_add(ADOPTED_WITHIN);
         assert!(sessions.is_confirmed(Instant(adopted.0 - 1), OWNER));
         assert_eq!(sessions.lapse(adopted), [(session, P)]);
-        // The hand-over was aborted, and the owner continues: from here on a missing answer ends the lease as usual.
+        // The hand-over was aborted, and the owner continues: from here on a missing answer ends
+        // the lease as usual.
         sessions.answered(Instant(800), session, Instant(800), [P]);
         sessions.pause_for_handover(session, Instant(900), [P]);
         sessions.answered(Instant(1_000), session, Instant(1_000), [P]);
         assert_eq!(sessions.next_lapse(), Some(Instant(1_600)));
-        // The hand-over was aborted while the host got no answer: the owner may have given its actors to another host.
+        // The hand-over was aborted while the host got no answer: the owner may have given its
+        // actors to another host.
         sessions.pause_for_handover(session, Instant(1_100), [P]);
-        assert_eq!(sessions.answered(Instant(2_000), session, Instant(1_900), [P]), [P]);
-        assert_eq!(sessions.permit(Instant(2_499), session, P), DispatchPermit::Granted { until: Instant(2_500) });
+        assert_eq!(
+            sessions.answered(Instant(2_000), session, Instant(1_900), [P]),
+            [P]
+        );
+        assert_eq!(
+            sessions.permit(Instant(2_499), session, P),
+            DispatchPermit::Granted {
+                until: Instant(2_500)
+            }
+        );
     }
 
     #[test]
@@ -347,9 +498,15 @@ mod tests {
         let (current, before) = sessions.begin(OWNER);
         assert_eq!(before, Some(old));
         assert!(current.number > old.number);
-        assert_eq!(sessions.permit(Instant(1), old, P), DispatchPermit::OldSession);
+        assert_eq!(
+            sessions.permit(Instant(1), old, P),
+            DispatchPermit::OldSession
+        );
         sessions.answered(Instant(1), old, Instant(1), [P]);
-        assert_eq!(sessions.permit(Instant(2), current, P), DispatchPermit::Lapsed);
+        assert_eq!(
+            sessions.permit(Instant(2), current, P),
+            DispatchPermit::Lapsed
+        );
     }
 
     #[test]
@@ -361,7 +518,12 @@ mod tests {
         assert_eq!(sessions.lapse(Instant(600)), [(session, P)]);
         assert_eq!(sessions.lapse(Instant(601)), []);
         sessions.answered(Instant(500), session, Instant(500), [P]);
-        assert_eq!(sessions.permit(Instant(601), session, P), DispatchPermit::Granted { until: Instant(1100) });
+        assert_eq!(
+            sessions.permit(Instant(601), session, P),
+            DispatchPermit::Granted {
+                until: Instant(1100)
+            }
+        );
     }
 
     #[test]
@@ -376,7 +538,11 @@ mod tests {
                 answers.answering(Instant(answered), NodeId(1));
                 let free = answers.lease_expires_at(NodeId(1));
                 let on_a_slow_clock = Instant(sent + (free.0 - sent) * 990_100 / 1_000_000);
-                assert_eq!(sessions.permit(on_a_slow_clock, session, P), DispatchPermit::Lapsed, "{sent} {answered}");
+                assert_eq!(
+                    sessions.permit(on_a_slow_clock, session, P),
+                    DispatchPermit::Lapsed,
+                    "{sent} {answered}"
+                );
             }
         }
     }
@@ -394,12 +560,22 @@ mod tests {
         let (heard, never, gone) = (NodeId(1), NodeId(2), NodeId(3));
         let mut answers = HostLeases::new(CONFIG, Instant(1_000));
         answers.answering(Instant(1_500), heard);
-        assert_eq!(answers.expired_hosts(Instant(1_605), [heard, never]), ExpiredHosts::default());
-        assert_eq!(answers.expired_hosts(Instant(1_606), [heard, never]).hosts, [never].into());
+        assert_eq!(
+            answers.expired_hosts(Instant(1_605), [heard, never]),
+            ExpiredHosts::default()
+        );
+        assert_eq!(
+            answers.expired_hosts(Instant(1_606), [heard, never]).hosts,
+            [never].into()
+        );
         answers.leave_behind(gone, Activation(7));
         answers.leave_behind(gone, Activation(4));
         let expired = answers.expired_hosts(Instant(2_106), [heard, never]);
         assert_eq!(expired.hosts, [heard, never].into());
-        assert_eq!(expired.left_behind, [(gone, Activation(7))].into(), "whether or not it is still registered");
+        assert_eq!(
+            expired.left_behind,
+            [(gone, Activation(7))].into(),
+            "whether or not it is still registered"
+        );
     }
 }

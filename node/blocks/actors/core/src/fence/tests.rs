@@ -18,7 +18,13 @@ fn token(epoch: u64, activation: u64) -> FencingToken {
 }
 
 fn dispatch(token: FencingToken, opens: bool) -> DispatchHeader<'static> {
-    DispatchHeader { token, opens, session: None, chain: None, idle_deadline: Instant(7) }
+    DispatchHeader {
+        token,
+        opens,
+        session: None,
+        chain: None,
+        idle_deadline: Instant(7),
+    }
 }
 
 fn opening(epoch: u64, activation: u64) -> DispatchHeader<'static> {
@@ -30,7 +36,11 @@ fn staying(epoch: u64, activation: u64) -> DispatchHeader<'static> {
 }
 
 fn at_rest(from: FencingToken, to: FencingToken) -> TokenRenewal {
-    TokenRenewal { from, to, is_in_turn: false }
+    TokenRenewal {
+        from,
+        to,
+        is_in_turn: false,
+    }
 }
 
 fn cat() -> ActorKey {
@@ -80,14 +90,27 @@ fn with_instance() -> ActivationFence {
 #[test]
 fn an_opening_dispatch_records_the_actor_and_the_next_ones_do_not() {
     let mut fence = fence();
-    assert!(matches!(fence.open(&cat(), opening(1, 1)), DispatchVerdict::Go { record: true, .. }));
-    assert!(matches!(fence.open(&cat(), opening(1, 1)), DispatchVerdict::Go { record: false, .. }));
-    assert!(matches!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Go { record: false, .. }));
+    assert!(matches!(
+        fence.open(&cat(), opening(1, 1)),
+        DispatchVerdict::Go { record: true, .. }
+    ));
+    assert!(matches!(
+        fence.open(&cat(), opening(1, 1)),
+        DispatchVerdict::Go { record: false, .. }
+    ));
+    assert!(matches!(
+        fence.open(&cat(), staying(1, 1)),
+        DispatchVerdict::Go { record: false, .. }
+    ));
 }
 
 #[test]
 fn the_owner_of_a_half_fences_and_reports_the_tokens_from_before_the_split() {
-    let parent = AncestorEpoch { partition: P, recovery_generation: 0, epoch: Epoch(1) };
+    let parent = AncestorEpoch {
+        partition: P,
+        recovery_generation: 0,
+        epoch: Epoch(1),
+    };
     for change in [OwnershipChange::Planned, OwnershipChange::Unplanned] {
         let (mut fence, dog) = (fence(), ActorKey::new("default", "dog", "a"));
         go(fence.open(&cat(), opening(1, 1)));
@@ -110,13 +133,20 @@ fn instances_of_a_withdrawn_type_end_before_they_are_opened_again() {
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
     let removal = seal(fence.open(&cat(), staying(1, 1)));
     fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
-    assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::NotActive, "its owner opens another one");
+    assert_eq!(
+        fence.open(&cat(), staying(1, 1)),
+        DispatchVerdict::NotActive,
+        "its owner opens another one"
+    );
 }
 
 #[test]
 fn a_dispatch_that_does_not_open_needs_an_instance() {
     let mut fence = fence();
-    assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::NotActive);
+    assert_eq!(
+        fence.open(&cat(), staying(1, 1)),
+        DispatchVerdict::NotActive
+    );
     assert!(fence.is_empty());
 }
 
@@ -126,8 +156,15 @@ fn a_higher_token_waits_for_the_turns_and_the_delete_of_the_lower_one() {
         let mut fence = fence();
         let old = go(fence.open(&cat(), opening(1, 1)));
         let removal = seal(fence.open(&cat(), higher));
-        assert_eq!((removal.previous, removal.in_flight), (Some(token(1, 1)), 1));
-        assert_eq!(fence.open(&cat(), higher), DispatchVerdict::Sealed, "one removal is enough");
+        assert_eq!(
+            (removal.previous, removal.in_flight),
+            (Some(token(1, 1)), 1)
+        );
+        assert_eq!(
+            fence.open(&cat(), higher),
+            DispatchVerdict::Sealed,
+            "one removal is enough"
+        );
         assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
         assert_eq!(fence.current_token(&cat()), None);
         assert!(!fence.may_send(&cat(), old));
@@ -166,7 +203,10 @@ fn an_unanswered_delete_leaves_the_instance_sealed_and_the_next_dispatch_tries_a
     let second = seal(fence.open(&cat(), opening(1, 2)));
     assert_eq!(fence.must_delete(10, |_| true), []);
     fence.removed(&cat(), first.id, DeleteAnswer::Answered);
-    assert!(fence.still_removing(&cat(), second.id), "a removal that reports late changes nothing");
+    assert!(
+        fence.still_removing(&cat(), second.id),
+        "a removal that reports late changes nothing"
+    );
     fence.removed(&cat(), second.id, DeleteAnswer::Answered);
     go(fence.open(&cat(), opening(1, 2)));
 }
@@ -176,16 +216,23 @@ fn a_dispatch_that_does_not_open_is_not_active_after_the_removal_that_it_asked_f
     let mut fence = with_instance();
     let removal = seal(fence.open(&cat(), staying(1, 2)));
     fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
-    assert_eq!(fence.open(&cat(), staying(1, 2)), DispatchVerdict::NotActive);
+    assert_eq!(
+        fence.open(&cat(), staying(1, 2)),
+        DispatchVerdict::NotActive
+    );
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Missing);
 }
 
 #[test]
 fn the_owner_closes_its_activation_and_the_delete_handler_may_still_write() {
     let mut fence = with_instance();
-    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else { panic!("it lives") };
+    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else {
+        panic!("it lives")
+    };
     assert_eq!(removal.in_flight, 0);
-    assert!(matches!(fence.token_for_write(&cat()), WriteToken::Token(written, _) if written == token(1, 1)));
+    assert!(
+        matches!(fence.token_for_write(&cat()), WriteToken::Token(written, _) if written == token(1, 1))
+    );
     assert_eq!(fence.close(&cat(), token(1, 1)), CloseVerdict::Sealed);
     assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Sealed);
     fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
@@ -198,7 +245,9 @@ fn the_owner_closes_its_activation_and_the_delete_handler_may_still_write() {
 fn a_higher_token_during_a_close_stops_its_writes_and_uses_its_delete() {
     for higher in [opening(1, 2), opening(2, 1)] {
         let mut fence = with_instance();
-        let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else { panic!("it lives") };
+        let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else {
+            panic!("it lives")
+        };
         assert_eq!(fence.open(&cat(), higher), DispatchVerdict::Sealed);
         assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
         fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
@@ -232,9 +281,19 @@ fn proof_that_the_app_is_gone_forgets_all_without_delete() {
     assert_eq!(fence.app_gone(), 2);
     assert!(!fence.may_send(&cat(), flight));
     assert_eq!(fence.ended(&cat(), flight), RemovalProgress::Gone);
-    assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::NotActive);
-    assert!(matches!(fence.open(&cat(), opening(1, 2)), DispatchVerdict::Go { record: true, .. }));
-    assert_eq!(fence.ended(&cat(), flight), RemovalProgress::Gone, "a turn of the old process is not one of the new");
+    assert_eq!(
+        fence.open(&cat(), staying(1, 1)),
+        DispatchVerdict::NotActive
+    );
+    assert!(matches!(
+        fence.open(&cat(), opening(1, 2)),
+        DispatchVerdict::Go { record: true, .. }
+    ));
+    assert_eq!(
+        fence.ended(&cat(), flight),
+        RemovalProgress::Gone,
+        "a turn of the old process is not one of the new"
+    );
 }
 
 #[test]
@@ -247,8 +306,14 @@ fn an_app_that_closes_finishes_its_turns_and_keeps_nothing_else() {
     assert!(fence.may_send(&cat(), flight));
     assert_eq!(fence.app_closes(), 1);
     assert!(!fence.has_instance(&idle), "it gets no DELETE");
-    assert!(matches!(fence.token_for_write(&cat()), WriteToken::Token(..)), "the running turn saves its state");
-    assert!(matches!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Seal(_)), "and is the last one");
+    assert!(
+        matches!(fence.token_for_write(&cat()), WriteToken::Token(..)),
+        "the running turn saves its state"
+    );
+    assert!(
+        matches!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Seal(_)),
+        "and is the last one"
+    );
     fence.ended(&cat(), flight);
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
 }
@@ -276,31 +341,72 @@ fn tokens_below_the_epoch_floor_are_fenced_for_every_actor_of_the_partition() {
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
     go(fence.open(&other, opening(3, 1)));
     fence.seal(P, 0, Epoch(2));
-    assert_eq!(fence.open(&other, opening(2, 9)), DispatchVerdict::Fenced, "a floor never sinks");
-    let elsewhere = FencingToken { partition: PartitionId(1), ..token(1, 1) };
-    go(fence.open(&ActorKey::new("default", "cat", "p1"), dispatch(elsewhere, true)));
+    assert_eq!(
+        fence.open(&other, opening(2, 9)),
+        DispatchVerdict::Fenced,
+        "a floor never sinks"
+    );
+    let elsewhere = FencingToken {
+        partition: PartitionId(1),
+        ..token(1, 1)
+    };
+    go(fence.open(
+        &ActorKey::new("default", "cat", "p1"),
+        dispatch(elsewhere, true),
+    ));
 }
 
 #[test]
 fn a_raised_recovery_generation_fences_all_partitions() {
     let mut fence = fence();
-    let recovered = FencingToken { recovery_generation: 1, ..token(1, 1) };
+    let recovered = FencingToken {
+        recovery_generation: 1,
+        ..token(1, 1)
+    };
     go(fence.open(&cat(), dispatch(recovered, true)));
-    let old = FencingToken { partition: PartitionId(1), ..token(9, 9) };
-    assert_eq!(fence.open(&ActorKey::new("default", "cat", "b"), dispatch(old, true)), DispatchVerdict::Fenced);
+    let old = FencingToken {
+        partition: PartitionId(1),
+        ..token(9, 9)
+    };
+    assert_eq!(
+        fence.open(&ActorKey::new("default", "cat", "b"), dispatch(old, true)),
+        DispatchVerdict::Fenced
+    );
 }
 
 #[test]
 fn a_new_owner_learns_the_activations_and_running_turns_of_its_predecessors() {
     let mut fence = with_instance();
     let chain = ReentrancyId::from("x");
-    go(fence.open(&cat(), DispatchHeader { chain: Some(&chain), ..staying(1, 1) }));
-    let elsewhere = FencingToken { partition: PartitionId(1), ..token(1, 1) };
-    go(fence.open(&ActorKey::new("default", "cat", "p1"), dispatch(elsewhere, true)));
+    go(fence.open(
+        &cat(),
+        DispatchHeader {
+            chain: Some(&chain),
+            ..staying(1, 1)
+        },
+    ));
+    let elsewhere = FencingToken {
+        partition: PartitionId(1),
+        ..token(1, 1)
+    };
+    go(fence.open(
+        &ActorKey::new("default", "cat", "p1"),
+        dispatch(elsewhere, true),
+    ));
     let report = fence.seal(P, 0, Epoch(2));
-    let activation = SealedActivation { actor: cat(), token: token(1, 1), idle_deadline: Instant(7) };
+    let activation = SealedActivation {
+        actor: cat(),
+        token: token(1, 1),
+        idle_deadline: Instant(7),
+    };
     assert_eq!(report.activations, [activation]);
-    assert_eq!(report.running, [SealedTurn { actor: cat(), chain: Some(chain) }]);
+    assert_eq!(
+        report.running,
+        [SealedTurn {
+            actor: cat(),
+            chain: Some(chain)
+        }]
+    );
 }
 
 #[test]
@@ -310,14 +416,27 @@ fn after_a_planned_move_an_instance_at_rest_lives_on_under_the_new_token() {
     assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 5)), None));
     assert_eq!(fence.current_token(&cat()), Some(token(2, 5)));
     let pass = go(fence.open(&cat(), staying(2, 5)));
-    assert!(!fence.retoken(&cat(), at_rest(token(2, 5), token(3, 1)), None), "not with a turn in flight");
+    assert!(
+        !fence.retoken(&cat(), at_rest(token(2, 5), token(3, 1)), None),
+        "not with a turn in flight"
+    );
     fence.ended(&cat(), pass);
-    assert!(!fence.retoken(&cat(), at_rest(token(1, 1), token(3, 1)), None), "not from another token");
-    assert!(!fence.retoken(&cat(), at_rest(token(2, 5), token(2, 4)), None), "not to a lower one");
+    assert!(
+        !fence.retoken(&cat(), at_rest(token(1, 1), token(3, 1)), None),
+        "not from another token"
+    );
+    assert!(
+        !fence.retoken(&cat(), at_rest(token(2, 5), token(2, 4)), None),
+        "not to a lower one"
+    );
 }
 
 fn in_turn() -> TokenRenewal {
-    TokenRenewal { from: token(1, 1), to: token(2, 5), is_in_turn: true }
+    TokenRenewal {
+        from: token(1, 1),
+        to: token(2, 5),
+        is_in_turn: true,
+    }
 }
 
 /// A fence whose app runs a turn under (1, 1) when the second epoch begins.
@@ -375,7 +494,11 @@ fn a_turn_is_over_after_an_unplanned_change_or_a_cut() {
     let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
     fence.succeed(P, 0, Epoch(3), OwnershipChange::Unplanned);
     fence.succeed(P, 0, Epoch(2), OwnershipChange::Planned);
-    assert_eq!(writes_under(&mut fence), None, "a late seal changes nothing");
+    assert_eq!(
+        writes_under(&mut fence),
+        None,
+        "a late seal changes nothing"
+    );
 }
 
 #[test]
@@ -393,10 +516,19 @@ fn after_an_unplanned_move_older_instances_are_in_doubt() {
 
 #[test]
 fn a_host_needs_the_leases_of_its_instances_and_all_leases_while_an_outdated_turn_runs() {
-    let [own, next] = [1, 2].map(|owner| SessionId { owner: NodeId(owner), number: 1 });
+    let [own, next] = [1, 2].map(|owner| SessionId {
+        owner: NodeId(owner),
+        number: 1,
+    });
     let needs = |fence: &ActivationFence| [own, next].map(|session| fence.needs_leases(session));
     let mut fence = fence();
-    let pass = go(fence.open(&cat(), DispatchHeader { session: Some(own), ..opening(1, 1) }));
+    let pass = go(fence.open(
+        &cat(),
+        DispatchHeader {
+            session: Some(own),
+            ..opening(1, 1)
+        },
+    ));
     assert!(fence.may_send(&cat(), pass));
     assert_eq!(needs(&fence), [true, false]);
     fence.succeed(P, 0, Epoch(2), OwnershipChange::Unplanned);
@@ -410,9 +542,18 @@ fn a_host_needs_the_leases_of_its_instances_and_all_leases_while_an_outdated_tur
 
 #[test]
 fn a_lapsed_session_seals_its_instances_even_for_the_same_token() {
-    let session = SessionId { owner: NodeId(1), number: 1 };
+    let session = SessionId {
+        owner: NodeId(1),
+        number: 1,
+    };
     let mut fence = fence();
-    let pass = go(fence.open(&cat(), DispatchHeader { session: Some(session), ..opening(1, 1) }));
+    let pass = go(fence.open(
+        &cat(),
+        DispatchHeader {
+            session: Some(session),
+            ..opening(1, 1)
+        },
+    ));
     let local = ActorKey::new("default", "cat", "local");
     go(fence.open(&local, opening(1, 2)));
     assert_eq!(fence.mark_lapsed(session, Some(PartitionId(1))), 0);
@@ -423,20 +564,39 @@ fn a_lapsed_session_seals_its_instances_even_for_the_same_token() {
     let removal = seal(fence.open(&cat(), staying(1, 1)));
     fence.ended(&cat(), pass);
     fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
-    assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::NotActive);
+    assert_eq!(
+        fence.open(&cat(), staying(1, 1)),
+        DispatchVerdict::NotActive
+    );
 }
 
 #[test]
 fn a_turn_in_the_app_continues_while_its_instance_is_in_doubt_and_no_other_begins() {
-    let session = SessionId { owner: NodeId(1), number: 1 };
+    let session = SessionId {
+        owner: NodeId(1),
+        number: 1,
+    };
     let (chain, other) = (ReentrancyId::from("outer"), ReentrancyId::from("other"));
-    let of = |chain| DispatchHeader { session: Some(session), chain: Some(chain), ..staying(1, 1) };
+    let of = |chain| DispatchHeader {
+        session: Some(session),
+        chain: Some(chain),
+        ..staying(1, 1)
+    };
     let in_doubt = || {
         let mut fence = fence();
-        let outer = go(fence.open(&cat(), DispatchHeader { opens: true, ..of(&chain) }));
+        let outer = go(fence.open(
+            &cat(),
+            DispatchHeader {
+                opens: true,
+                ..of(&chain)
+            },
+        ));
         assert!(fence.may_send(&cat(), outer));
         fence.mark_lapsed(session, None);
-        assert!(matches!(fence.token_for_write(&cat()), WriteToken::Token(..)));
+        assert!(matches!(
+            fence.token_for_write(&cat()),
+            WriteToken::Token(..)
+        ));
         (fence, outer)
     };
 
@@ -445,27 +605,49 @@ fn a_turn_in_the_app_continues_while_its_instance_is_in_doubt_and_no_other_begin
     assert!(fence.may_send(&cat(), nested));
     let removal = seal(fence.open(&cat(), of(&other)));
     let again = go(fence.open(&cat(), of(&chain)));
-    assert!(fence.may_send(&cat(), again), "a removal waits for the whole turn");
+    assert!(
+        fence.may_send(&cat(), again),
+        "a removal waits for the whole turn"
+    );
     for pass in [again, nested, outer] {
-        assert!(matches!(fence.token_for_write(&cat()), WriteToken::Token(..)));
+        assert!(matches!(
+            fence.token_for_write(&cat()),
+            WriteToken::Token(..)
+        ));
         fence.ended(&cat(), pass);
     }
-    assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed, "without a turn an instance in doubt may not write");
+    assert_eq!(
+        fence.token_for_write(&cat()),
+        WriteToken::Sealed,
+        "without a turn an instance in doubt may not write"
+    );
     assert_eq!(fence.open(&cat(), of(&chain)), DispatchVerdict::Sealed);
     assert!(fence.still_removing(&cat(), removal.id));
 
     for higher in [opening(1, 2), opening(2, 1)] {
         let (mut fence, _outer) = in_doubt();
         seal(fence.open(&cat(), higher));
-        assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed, "a higher token has come");
+        assert_eq!(
+            fence.token_for_write(&cat()),
+            WriteToken::Sealed,
+            "a higher token has come"
+        );
         assert_eq!(fence.open(&cat(), of(&chain)), DispatchVerdict::Fenced);
     }
     let (mut fence, _outer) = in_doubt();
     fence.seal(P, 0, Epoch(2));
-    assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed, "its epoch is over");
+    assert_eq!(
+        fence.token_for_write(&cat()),
+        WriteToken::Sealed,
+        "its epoch is over"
+    );
     let (mut fence, _outer) = in_doubt();
     fence.cut_off(&cat());
-    assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed, "its time is over");
+    assert_eq!(
+        fence.token_for_write(&cat()),
+        WriteToken::Sealed,
+        "its time is over"
+    );
 }
 
 #[test]
@@ -495,7 +677,11 @@ fn an_instance_has_another_number_than_earlier_and_later_ones() {
     assert_ne!(again, life);
     fence.ended(&cat(), pass);
     assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 1)), None));
-    assert_eq!(fence.life(&cat()), Some(again), "it lives on under another token");
+    assert_eq!(
+        fence.life(&cat()),
+        Some(again),
+        "it lives on under another token"
+    );
 }
 
 #[test]
@@ -504,32 +690,57 @@ fn live_instances_are_counted_by_type_and_those_in_doubt_are_not() {
     go(fence.open(&ActorKey::new("default", "dog", "a"), opening(1, 2)));
     go(fence.open(&ActorKey::new("default", "cat", "b"), opening(1, 3)));
     fence.withdraw("dog");
-    assert_eq!(fence.live().into_iter().collect::<Vec<_>>(), [("cat".into(), 2)]);
+    assert_eq!(
+        fence.live().into_iter().collect::<Vec<_>>(),
+        [("cat".into(), 2)]
+    );
 }
 
 #[test]
 fn a_full_fence_refuses_further_actors_and_forgets_none() {
     let mut fence = ActivationFence::new(FenceLimits { activations: 1 });
     go(fence.open(&cat(), opening(1, 1)));
-    assert_eq!(fence.open(&ActorKey::new("default", "cat", "b"), opening(1, 2)), DispatchVerdict::Full);
+    assert_eq!(
+        fence.open(&ActorKey::new("default", "cat", "b"), opening(1, 2)),
+        DispatchVerdict::Full
+    );
     go(fence.open(&cat(), staying(1, 1)));
 }
 
 #[test]
 fn a_removal_does_not_wait_for_a_turn_that_was_cut_off_but_the_next_instance_does() {
     let mut fence = fence();
-    let (first, second) = (go(fence.open(&cat(), opening(1, 1))), go(fence.open(&cat(), staying(1, 1))));
+    let (first, second) = (
+        go(fence.open(&cat(), opening(1, 1))),
+        go(fence.open(&cat(), staying(1, 1))),
+    );
     assert!(fence.may_send(&cat(), first) && fence.may_send(&cat(), second));
-    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else { panic!("it lives") };
+    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else {
+        panic!("it lives")
+    };
     assert_eq!((removal.in_flight, fence.in_flight(&cat())), (2, 2));
     fence.cut_off(&cat());
     assert!(fence.is_quiet() && fence.in_flight(&cat()) == 0);
-    assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed, "the DELETE must not save the state of half a turn");
-    assert!(!fence.still_removing(&cat(), removal.id), "a handler may be about to make the instance");
-    assert_eq!(fence.close(&cat(), token(1, 1)), CloseVerdict::NotActive, "its owner has nothing to wait for");
+    assert_eq!(
+        fence.token_for_write(&cat()),
+        WriteToken::Sealed,
+        "the DELETE must not save the state of half a turn"
+    );
+    assert!(
+        !fence.still_removing(&cat(), removal.id),
+        "a handler may be about to make the instance"
+    );
+    assert_eq!(
+        fence.close(&cat(), token(1, 1)),
+        CloseVerdict::NotActive,
+        "its owner has nothing to wait for"
+    );
     assert_eq!(fence.open(&cat(), opening(1, 2)), DispatchVerdict::Sealed);
     assert_eq!(fence.token_for_write(&cat()), WriteToken::Sealed);
-    assert_eq!((fence.has_instance(&cat()), fence.close(&cat(), token(1, 2))), (false, CloseVerdict::NotActive));
+    assert_eq!(
+        (fence.has_instance(&cat()), fence.close(&cat(), token(1, 2))),
+        (false, CloseVerdict::NotActive)
+    );
     assert_eq!(fence.ended(&cat(), first), RemovalProgress::Quiet);
     assert_eq!(fence.open(&cat(), opening(1, 2)), DispatchVerdict::Sealed);
     assert_eq!(fence.ended(&cat(), second), RemovalProgress::Gone);
@@ -543,7 +754,9 @@ fn a_removal_does_not_wait_for_a_turn_that_was_cut_off_but_the_next_instance_doe
 fn a_turn_that_is_cut_off_before_it_was_sent_is_never_sent_and_needs_no_delete() {
     let mut fence = fence();
     let pass = go(fence.open(&cat(), opening(1, 1)));
-    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else { panic!("it lives") };
+    let CloseVerdict::Delete(removal) = fence.close(&cat(), token(1, 1)) else {
+        panic!("it lives")
+    };
     fence.cut_off(&cat());
     assert!(!fence.still_removing(&cat(), removal.id) && !fence.may_send(&cat(), pass));
     go(fence.open(&cat(), opening(1, 2)));
@@ -554,7 +767,13 @@ fn a_turn_that_is_cut_off_before_it_was_sent_is_never_sent_and_needs_no_delete()
 #[test]
 fn an_instance_at_rest_may_still_save_its_state_in_its_delete() {
     let mut fence = with_instance();
-    assert!(matches!(fence.close(&cat(), token(1, 1)), CloseVerdict::Delete(_)));
+    assert!(matches!(
+        fence.close(&cat(), token(1, 1)),
+        CloseVerdict::Delete(_)
+    ));
     fence.cut_off(&cat());
-    assert!(matches!(fence.token_for_write(&cat()), WriteToken::Token(..)));
+    assert!(matches!(
+        fence.token_for_write(&cat()),
+        WriteToken::Token(..)
+    ));
 }

@@ -14,7 +14,9 @@ pub struct FenceLimits {
 
 impl Default for FenceLimits {
     fn default() -> Self {
-        Self { activations: 1_000_000 }
+        Self {
+            activations: 1_000_000,
+        }
     }
 }
 
@@ -27,9 +29,11 @@ pub struct DispatchHeader<'a> {
     pub opens: bool,
     /// The session it came in; `None`: from an owner on this node.
     pub session: Option<SessionId>,
-    /// The call chain of the turn. A sealed instance accepts only calls of a chain that already runs in it.
+    /// The call chain of the turn. A sealed instance accepts only calls of a chain that already
+    /// runs in it.
     pub chain: Option<&'a ReentrancyId>,
-    /// When the activation becomes idle if no other turn starts. The fence only keeps it for the next owner.
+    /// When the activation becomes idle if no other turn starts. The fence only keeps it for the
+    /// next owner.
     pub idle_deadline: Instant,
 }
 
@@ -40,17 +44,19 @@ pub enum DispatchVerdict {
     Go {
         /// Names this turn in later calls of the fence.
         pass: TurnPass,
-        /// The app has no instance of the actor: write its name to the activation journal before the dispatch.
+        /// The app has no instance of the actor: write its name to the activation journal before
+        /// the dispatch.
         record: bool,
     },
-    /// There is no instance, and the dispatch does not open one: the owner must open another activation.
+    /// There is no instance, and the dispatch does not open one: the owner must open another
+    /// activation.
     NotActive,
     /// Superseded: this dispatch has no effect and never will.
     Fenced,
     /// An older instance is still there. The caller carries out its removal, then asks again.
     Seal(InstanceRemoval),
-    /// As `Seal`, but another caller removes it, or a turn that was cut off has not ended: wait for that, then ask
-    /// again.
+    /// As `Seal`, but another caller removes it, or a turn that was cut off has not ended: wait for
+    /// that, then ask again.
     Sealed,
     /// The limit is reached.
     Full,
@@ -62,21 +68,24 @@ pub struct TurnPass {
     pub(super) serial: u64,
 }
 
-/// An instance that must be removed from the app. The task that removes it waits until no turn of it is in flight, asks
-/// [`still_removing`](super::ActivationFence::still_removing), sends `DELETE` if so, and reports the result to
-/// [`removed`](super::ActivationFence::removed), even a failure. No other task touches the instance meanwhile. A task
-/// that stopped early would block the actor, so it runs to its end even if its caller has left.
+/// An instance that must be removed from the app. The task that removes it waits until no turn of
+/// it is in flight, asks [`still_removing`](super::ActivationFence::still_removing), sends `DELETE`
+/// if so, and reports the result to [`removed`](super::ActivationFence::removed), even a failure.
+/// No other task touches the instance meanwhile. A task that stopped early would block the actor,
+/// so it runs to its end even if its caller has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InstanceRemoval {
     /// Names this removal in `still_removing` and `removed`.
     pub id: RemovalId,
     /// `None`: an earlier process of this node opened it.
     pub previous: Option<FencingToken>,
-    /// At 0 there is nothing to wait for; else check again after each `ended` that returns `Quiet` or `Gone`.
+    /// At 0 there is nothing to wait for; else check again after each `ended` that returns `Quiet`
+    /// or `Gone`.
     pub in_flight: usize,
 }
 
-/// One removal. Its number is never used twice, so that a removal that reports late changes nothing.
+/// One removal. Its number is never used twice, so that a removal that reports late changes
+/// nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RemovalId {
     pub(super) serial: u64,
@@ -105,10 +114,11 @@ pub enum DeleteAnswer {
 /// The answer to an owner that ends an activation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseVerdict {
-    /// The caller carries out the removal. The app's handler of `DELETE` may write under the token meanwhile.
+    /// The caller carries out the removal. The app's handler of `DELETE` may write under the token
+    /// meanwhile.
     Delete(InstanceRemoval),
-    /// There is no such instance: it is closed already. Or a turn of it was cut off and still runs: the host refuses
-    /// its writes, and removes the instance after it.
+    /// There is no such instance: it is closed already. Or a turn of it was cut off and still runs:
+    /// the host refuses its writes, and removes the instance after it.
     NotActive,
     /// The token is superseded: its owner may not end the instance.
     Fenced,
@@ -134,7 +144,8 @@ pub struct TokenRenewal {
     pub from: FencingToken,
     /// Its token from here on.
     pub to: FencingToken,
-    /// The next owner has inherited the turn or the deactivation that the instance is in, or has just ended.
+    /// The next owner has inherited the turn or the deactivation that the instance is in, or has
+    /// just ended.
     pub is_in_turn: bool,
 }
 
@@ -143,7 +154,8 @@ pub struct TokenRenewal {
 pub struct SealReport {
     /// Instances that the next owner may keep.
     pub activations: Vec<SealedActivation>,
-    /// Turns of older epochs that still run. The next owner starts no turn of their actors before they end.
+    /// Turns of older epochs that still run. The next owner starts no turn of their actors before
+    /// they end.
     pub running: Vec<SealedTurn>,
 }
 

@@ -1,12 +1,15 @@
-//! What ends or suspends more than one turn: deactivation, quiescence, the end of the epoch, and hand-over.
+//! What ends or suspends more than one turn: deactivation, quiescence, the end of the epoch, and
+//! hand-over.
 //!
-//! A deactivation is a turn. It begins at once when the actor is at rest. Otherwise the activation is marked, and the
-//! deactivation begins when the running turn has ended, before all waiting calls. The caller gets it as a
-//! [`DeactivationTurn`] from the function that asked for it, or later from `finish`.
+//! A deactivation is a turn. It begins at once when the actor is at rest. Otherwise the activation
+//! is marked, and the deactivation begins when the running turn has ended, before all waiting
+//! calls. The caller gets it as a [`DeactivationTurn`] from the function that asked for it, or
+//! later from `finish`.
 //!
-//! A quiesced table starts no turns. Running turns continue to their end, with their nested entries, and activations
-//! that are marked to end are deactivated. Calls that arrive wait in their actors' mailboxes under the usual limits, so
-//! they keep their order whether the table resumes or hands them over.
+//! A quiesced table starts no turns. Running turns continue to their end, with their nested
+//! entries, and activations that are marked to end are deactivated. Calls that arrive wait in their
+//! actors' mailboxes under the usual limits, so they keep their order whether the table resumes or
+//! hands them over.
 
 use std::sync::Arc;
 
@@ -15,8 +18,8 @@ use callboard_util::Instant;
 
 use super::slot::{MailboxSlot, SupersededTurn};
 use super::{
-    CallId, DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects, MailboxTypeConfig, Mailboxes,
-    QueuePlace, RunningEntry, TurnRefusal, WaitingCall,
+    CallId, DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects,
+    MailboxTypeConfig, Mailboxes, QueuePlace, RunningEntry, TurnRefusal, WaitingCall,
 };
 use crate::activation::{ActivationLife, EndReason};
 
@@ -42,15 +45,17 @@ pub enum DrainProgress {
 /// What was waiting and running when the epoch ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// Calls that never started, in order of arrival: refuse them with [`TurnRefusal::EpochOver`], or route them again.
+    /// Calls that never started, in order of arrival: refuse them with [`TurnRefusal::EpochOver`],
+    /// or route them again.
     pub waiting: Vec<WaitingCall>,
-    /// Entries that were running. `finish` does nothing for them: only an owner that inherits them can end them.
+    /// Entries that were running. `finish` does nothing for them: only an owner that inherits them
+    /// can end them.
     pub running: Vec<RunningEntry>,
 }
 
 impl Mailboxes {
-    /// When to call `expire` next: never later than the earliest idle deadline, sometimes earlier. `None`: nothing
-    /// becomes idle.
+    /// When to call `expire` next: never later than the earliest idle deadline, sometimes earlier.
+    /// `None`: nothing becomes idle.
     pub fn next_idle_deadline(&self) -> Option<Instant> {
         match self.phase {
             EpochPhase::Open => self.idle.next(),
@@ -58,15 +63,18 @@ impl Mailboxes {
         }
     }
 
-    /// Begins the deactivation of at most `max` activations whose idle deadline has passed. When it returns `max`, more
-    /// may be due.
+    /// Begins the deactivation of at most `max` activations whose idle deadline has passed. When it
+    /// returns `max`, more may be due.
     pub fn expire(&mut self, now: Instant, max: usize) -> Vec<DeactivationTurn> {
-        self.expire_permitted(now, max, |_| Some(())).into_iter().map(|(turn, ())| turn).collect()
+        self.expire_permitted(now, max, |_| Some(()))
+            .into_iter()
+            .map(|(turn, ())| turn)
+            .collect()
     }
 
-    /// Like [`expire`](Self::expire), but each deactivation needs a permit for its actor type. Without one, the
-    /// activation is passed over, so that it does not hold up other types. It still takes calls, and a later call of
-    /// this function tries it again.
+    /// Like [`expire`](Self::expire), but each deactivation needs a permit for its actor type.
+    /// Without one, the activation is passed over, so that it does not hold up other types. It
+    /// still takes calls, and a later call of this function tries it again.
     pub fn expire_permitted<P>(
         &mut self,
         now: Instant,
@@ -92,14 +100,18 @@ impl Mailboxes {
             } else if let Some(permit) = permit_for(&state.actor.actor_type) {
                 begun.push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
             } else {
-                self.passed_over.entry(state.actor.actor_type.clone()).or_default().insert(slot);
+                self.passed_over
+                    .entry(state.actor.actor_type.clone())
+                    .or_default()
+                    .insert(slot);
                 passed += 1;
             }
         }
         begun
     }
 
-    /// Whether idle activations wait for a permit. [`next_idle_deadline`](Self::next_idle_deadline) does not show them.
+    /// Whether idle activations wait for a permit. [`next_idle_deadline`](Self::next_idle_deadline)
+    /// does not show them.
     pub fn has_passed_over(&self) -> bool {
         self.phase == EpochPhase::Open && !self.passed_over.is_empty()
     }
@@ -117,10 +129,14 @@ impl Mailboxes {
             {
                 // If the slot has changed, `settle` enters it into the idle queue again.
                 let is_idle = self.slots.get(slot).is_some_and(|state| {
-                    state.actor.actor_type == *actor_type && state.is_at_rest() && state.idle_deadline() <= now
+                    state.actor.actor_type == *actor_type
+                        && state.is_at_rest()
+                        && state.idle_deadline() <= now
                 });
                 if is_idle {
-                    let Some(permit) = permit_for(actor_type) else { break };
+                    let Some(permit) = permit_for(actor_type) else {
+                        break;
+                    };
                     begun.push((self.begin_deactivation(now, slot, EndReason::Idle), permit));
                 }
                 slots.remove(&slot);
@@ -131,8 +147,9 @@ impl Mailboxes {
         begun
     }
 
-    /// Actor type and slot of the activations that `selects` accepts by actor and host. Checks `max` slots, starting at
-    /// `from`. The second value says where to continue, `None` at the end of the table.
+    /// Actor type and slot of the activations that `selects` accepts by actor and host. Checks
+    /// `max` slots, starting at `from`. The second value says where to continue, `None` at the end
+    /// of the table.
     pub fn selected(
         &self,
         (from, max): (usize, usize),
@@ -146,9 +163,14 @@ impl Mailboxes {
         (found.collect(), (until < self.slots.end()).then_some(until))
     }
 
-    /// Ends the activation of one actor: at once, or after its running turn. Does nothing if the actor is not active or
-    /// its activation ends already.
-    pub fn deactivate(&mut self, now: Instant, actor: &ActorKey, reason: EndReason) -> MailboxEffects {
+    /// Ends the activation of one actor: at once, or after its running turn. Does nothing if the
+    /// actor is not active or its activation ends already.
+    pub fn deactivate(
+        &mut self,
+        now: Instant,
+        actor: &ActorKey,
+        reason: EndReason,
+    ) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
         if let Some(slot) = self.slots.find(actor) {
             self.end_activation(now, slot, reason, &mut effects);
@@ -156,10 +178,11 @@ impl Mailboxes {
         effects
     }
 
-    /// Ends activations that `selects` accepts by actor and host, until the first deactivation begins. An actor with a
-    /// running turn is deactivated when that turn ends.
+    /// Ends activations that `selects` accepts by actor and host, until the first deactivation
+    /// begins. An actor with a running turn is deactivated when that turn ends.
     ///
-    /// Checks `max` slots, starting at `from`. The second value says where to continue, `None` at the end of the table.
+    /// Checks `max` slots, starting at `from`. The second value says where to continue, `None` at
+    /// the end of the table.
     pub fn end_next(
         &mut self,
         now: Instant,
@@ -170,7 +193,10 @@ impl Mailboxes {
         let end = self.slots.end();
         for place in from..from.saturating_add(max).min(end) {
             let state = self.slots.get(place);
-            if !state.is_some_and(|slot| slot.life.is_some_and(|life| selects(&slot.actor, life.host))) {
+            if !state.is_some_and(|slot| {
+                slot.life
+                    .is_some_and(|life| selects(&slot.actor, life.host))
+            }) {
                 continue;
             }
             let mut effects = MailboxEffects::new();
@@ -190,9 +216,10 @@ impl Mailboxes {
         self.slots.is_crowded(self.limits.activations)
     }
 
-    /// Begins the deactivation of an activation at rest on `host`, so that another one has room. Of the next 64 slots it
-    /// takes the one whose last turn is the oldest: an exact order of a million would cost too much. This is LRU by
-    /// sampling, with a hand that goes round the table as in the CLOCK algorithm.
+    /// Begins the deactivation of an activation at rest on `host`, so that another one has room. Of
+    /// the next 64 slots it takes the one whose last turn is the oldest: an exact order of a
+    /// million would cost too much. This is LRU by sampling, with a hand that goes round the table
+    /// as in the CLOCK algorithm.
     pub fn make_room(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
         let end = self.slots.end();
         let sample = (0..end.min(EVICTION_SAMPLE)).map(|step| (self.hand + step) % end);
@@ -207,15 +234,17 @@ impl Mailboxes {
         Some(self.begin_deactivation(now, slot, EndReason::Crowded))
     }
 
-    /// Activations at rest and their hosts. Checks `max` slots of the table, starting at `from`. The second value says
-    /// where to continue, `None` at the end of the table.
+    /// Activations at rest and their hosts. Checks `max` slots of the table, starting at `from`.
+    /// The second value says where to continue, `None` at the end of the table.
     pub fn at_rest(&self, from: usize, max: usize) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.end());
         let lives = |slot: &MailboxSlot| {
             let life = slot.life.filter(|_| slot.is_at_rest())?;
             Some((slot.actor.clone(), life.host?))
         };
-        let found = (from..until).filter_map(|place| self.slots.get(place).and_then(lives)).collect();
+        let found = (from..until)
+            .filter_map(|place| self.slots.get(place).and_then(lives))
+            .collect();
         (found, (until < self.slots.end()).then_some(until))
     }
 
@@ -232,14 +261,21 @@ impl Mailboxes {
         may_end.then(|| self.begin_deactivation(now, slot, reason))
     }
 
-    fn end_activation(&mut self, now: Instant, slot: usize, reason: EndReason, effects: &mut MailboxEffects) {
+    fn end_activation(
+        &mut self,
+        now: Instant,
+        slot: usize,
+        reason: EndReason,
+        effects: &mut MailboxEffects,
+    ) {
         if let Some(life) = &mut self.slots[slot].life {
             life.end_for(reason);
             self.settle(now, slot, effects);
         }
     }
 
-    /// From here on no turn starts: every request waits in its actor's mailbox, except entries of running turns.
+    /// From here on no turn starts: every request waits in its actor's mailbox, except entries of
+    /// running turns.
     pub fn quiesce(&mut self) -> DrainProgress {
         let drained = self.counts.is_drained();
         match self.phase {
@@ -251,18 +287,32 @@ impl Mailboxes {
         if drained {
             DrainProgress::Drained
         } else {
-            DrainProgress::Running { turns: self.counts.running, writes: self.counts.unresolved }
+            DrainProgress::Running {
+                turns: self.counts.running,
+                writes: self.counts.unresolved,
+            }
         }
     }
 
     /// Starts one waiting call of a quiesced table, ahead of the calls that stay held back.
     ///
     /// Does nothing while the actor is busy, or if the call does not wait.
-    pub fn start_waiting(&mut self, now: Instant, actor: &ActorKey, call: CallId) -> MailboxEffects {
+    pub fn start_waiting(
+        &mut self,
+        now: Instant,
+        actor: &ActorKey,
+        call: CallId,
+    ) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
         if matches!(self.phase, EpochPhase::Quiesced { .. })
-            && let Some(slot) = self.slots.find(actor).filter(|slot| self.slots[*slot].is_open())
-            && let Some(place) = self.slots[slot].work.allocated().and_then(|work| work.queue.take_place_of(call))
+            && let Some(slot) = self
+                .slots
+                .find(actor)
+                .filter(|slot| self.slots[*slot].is_open())
+            && let Some(place) = self.slots[slot]
+                .work
+                .allocated()
+                .and_then(|work| work.queue.take_place_of(call))
         {
             self.phase = EpochPhase::Quiesced { reported: false };
             self.start_place(now, slot, place, &mut effects);
@@ -284,7 +334,8 @@ impl Mailboxes {
         effects.into_vec()
     }
 
-    /// Removes all waiting calls, in order of arrival, so that they can be forwarded to the next owner.
+    /// Removes all waiting calls, in order of arrival, so that they can be forwarded to the next
+    /// owner.
     pub fn take_parked(&mut self, now: Instant) -> Vec<WaitingCall> {
         let waiting = self.take_waiting();
         let slots: Vec<usize> = self.slots.iter().map(|(slot, _)| slot).collect();
@@ -294,7 +345,8 @@ impl Mailboxes {
         }
         assert!(
             effects.is_empty(),
-            "an empty queue starts nothing, and an ending activation at rest has begun its deactivation"
+            "an empty queue starts nothing, and an ending activation at rest has begun its \
+             deactivation"
         );
         waiting
     }
@@ -302,14 +354,23 @@ impl Mailboxes {
     fn take_waiting(&mut self) -> Vec<WaitingCall> {
         let mut taken = Vec::with_capacity(self.counts.waiting);
         for (_, slot) in self.slots.iter_mut() {
-            let places = slot.work.allocated().into_iter().flat_map(|work| work.queue.drain());
+            let places = slot
+                .work
+                .allocated()
+                .into_iter()
+                .flat_map(|work| work.queue.drain());
             for QueuePlace { kind, members, .. } in places {
                 let actor = &slot.actor;
-                taken.extend(
-                    members
-                        .into_iter()
-                        .map(|member| (member.serial, WaitingCall { call: member.call, actor: actor.clone(), kind })),
-                );
+                taken.extend(members.into_iter().map(|member| {
+                    (
+                        member.serial,
+                        WaitingCall {
+                            call: member.call,
+                            actor: actor.clone(),
+                            kind,
+                        },
+                    )
+                }));
             }
         }
         self.counts.waiting = 0;
@@ -329,13 +390,17 @@ impl Mailboxes {
         EpochEnd { waiting, running }
     }
 
-    /// A turn of this actor may still run on a host under an older epoch: no turn starts until `release`. A call of
-    /// `chain` comes from inside that turn and is refused.
+    /// A turn of this actor may still run on a host under an older epoch: no turn starts until
+    /// `release`. A call of `chain` comes from inside that turn and is refused.
     ///
     /// # Errors
     ///
     /// The epoch is over, or the table is full.
-    pub fn hold(&mut self, actor: &ActorKey, chain: Option<ReentrancyId>) -> Result<(), TurnRefusal> {
+    pub fn hold(
+        &mut self,
+        actor: &ActorKey,
+        chain: Option<ReentrancyId>,
+    ) -> Result<(), TurnRefusal> {
         let slot = self.slot_for(actor)?;
         self.slots[slot].work.hold = Some(SupersededTurn { chain });
         Ok(())
@@ -352,8 +417,9 @@ impl Mailboxes {
         effects
     }
 
-    /// Takes over an activation at rest that an earlier epoch opened on `host`, and gives it a number of this epoch.
-    /// Returns the number: the caller must send it to the host before the next dispatch.
+    /// Takes over an activation at rest that an earlier epoch opened on `host`, and gives it a
+    /// number of this epoch. Returns the number: the caller must send it to the host before the
+    /// next dispatch.
     ///
     /// # Errors
     ///
@@ -374,8 +440,11 @@ impl Mailboxes {
         let number = Activation(self.minted);
         let last_start = idle_deadline.saturating_sub(config.idle_timeout);
         state.config = config;
-        state.life =
-            Some(ActivationLife { host: Some(host), opened: true, ..ActivationLife::begin(number, last_start) });
+        state.life = Some(ActivationLife {
+            host: Some(host),
+            opened: true,
+            ..ActivationLife::begin(number, last_start)
+        });
         self.idle.rest(slot, state.idle_deadline());
         self.counts.activations += 1;
         Ok(number)

@@ -1,13 +1,16 @@
 //! Turns that began under the epoch before, and go on under this one.
 //!
-//! An owner that hands its partition over lists its running entries ([`Mailboxes::end_all`]). The next owner puts them into
-//! its empty table before it serves. From then on they are ordinary entries: they hold the actor's lock, calls of their
-//! chain join them, and [`Mailboxes::finish`] ends them.
+//! An owner that hands its partition over lists its running entries ([`Mailboxes::end_all`]). The
+//! next owner puts them into its empty table before it serves. From then on they are ordinary
+//! entries: they hold the actor's lock, calls of their chain join them, and [`Mailboxes::finish`]
+//! ends them.
 
 use callboard_types::{ActorKey, NodeId, ReentrancyId};
 use callboard_util::Instant;
 
-use super::{ActivationStatus, CallId, MailboxTypeConfig, Mailboxes, TurnKind, TurnRefusal, TurnStart};
+use super::{
+    ActivationStatus, CallId, MailboxTypeConfig, Mailboxes, TurnKind, TurnRefusal, TurnStart,
+};
 use crate::activation::EndReason;
 
 /// One running entry of the former owner.
@@ -30,16 +33,25 @@ pub struct InheritedEntry<'a> {
 }
 
 impl Mailboxes {
-    /// Continues an entry of the epoch before. Its activation gets a number of this epoch, which the caller must send to
-    /// the host. Entries of one chain share their turn, as they did before.
+    /// Continues an entry of the epoch before. Its activation gets a number of this epoch, which
+    /// the caller must send to the host. Entries of one chain share their turn, as they did before.
     ///
     /// # Errors
     ///
     /// The actor has another turn, the epoch is over, or the table is full.
-    pub fn inherit(&mut self, now: Instant, entry: InheritedEntry<'_>) -> Result<TurnStart, TurnRefusal> {
+    pub fn inherit(
+        &mut self,
+        now: Instant,
+        entry: InheritedEntry<'_>,
+    ) -> Result<TurnStart, TurnRefusal> {
         let slot = self.slot_for(entry.actor)?;
         let state = &mut self.slots[slot];
-        let joins_turn = state.work.holder.as_ref().zip(entry.chain).is_some_and(|(turn, chain)| turn.is_of(chain));
+        let joins_turn = state
+            .work
+            .holder
+            .as_ref()
+            .zip(entry.chain)
+            .is_some_and(|(turn, chain)| turn.is_of(chain));
         if !joins_turn {
             if !state.is_at_rest() || state.life.is_some() {
                 return Err(TurnRefusal::TurnRunning);
@@ -48,7 +60,10 @@ impl Mailboxes {
             self.begin(now, slot, entry.kind, entry.chain.cloned());
         }
 
-        let life = self.slots[slot].life.as_mut().expect("a turn has an activation");
+        let life = self.slots[slot]
+            .life
+            .as_mut()
+            .expect("a turn has an activation");
         life.host = Some(entry.host);
         life.opened = entry.status.is_opened;
         life.closed = entry.status.is_closed;
@@ -63,8 +78,13 @@ impl Mailboxes {
 }
 
 impl ActivationStatus {
-    /// Why an inherited activation ends. If it may not write, its host need not wait for a turn that still runs.
+    /// Why an inherited activation ends. If it may not write, its host need not wait for a turn
+    /// that still runs.
     pub const fn end_reason(self) -> EndReason {
-        if self.is_closed { EndReason::Moved } else { EndReason::Requested }
+        if self.is_closed {
+            EndReason::Moved
+        } else {
+            EndReason::Requested
+        }
     }
 }

@@ -106,7 +106,8 @@ pub enum ActiveState {
 }
 
 impl Mailboxes {
-    /// Whether new turns may start: the partition is not being handed over, and the epoch is not over.
+    /// Whether new turns may start: the partition is not being handed over, and the epoch is not
+    /// over.
     pub fn is_open(&self) -> bool {
         self.phase == EpochPhase::Open
     }
@@ -121,7 +122,8 @@ impl Mailboxes {
         self.counts
     }
 
-    /// How many calls wait for the actors of each type. If any call waits, this looks at every actor.
+    /// How many calls wait for the actors of each type. If any call waits, this looks at every
+    /// actor.
     pub fn waiting_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
         let mut left = self.counts.waiting;
@@ -141,7 +143,9 @@ impl Mailboxes {
     /// How many calls wait for one actor.
     #[cfg(test)]
     pub fn queue_depth(&self, actor: &ActorKey) -> usize {
-        self.slots.find(actor).map_or(0, |slot| self.slots[slot].work.queue.waiting())
+        self.slots
+            .find(actor)
+            .map_or(0, |slot| self.slots[slot].work.queue.waiting())
     }
 
     /// Ends all activations, a few slots at a time.
@@ -174,7 +178,10 @@ impl Mailboxes {
             turn.into_iter().flat_map(move |(holder, life)| {
                 holder.entries.iter().map(move |entry| RunningEntry {
                     actor: slot.actor.clone(),
-                    turn: TurnId { slot: number, serial: entry.serial },
+                    turn: TurnId {
+                        slot: number,
+                        serial: entry.serial,
+                    },
                     call: entry.call,
                     kind: holder.kind,
                     chain: holder.chain.clone(),
@@ -201,8 +208,8 @@ impl Mailboxes {
         summary(&self.slots[self.slots.find(actor)?])
     }
 
-    /// The activations that are `wanted`, with their slots. Checks `max` slots, starting at `from`. The second value
-    /// says where to continue, `None` at the end of the table.
+    /// The activations that are `wanted`, with their slots. Checks `max` slots, starting at `from`.
+    /// The second value says where to continue, `None` at the end of the table.
     pub fn activations_from(
         &self,
         (from, max): (usize, usize),
@@ -224,7 +231,13 @@ fn summary(slot: &MailboxSlot) -> Option<ActivationSummary> {
         activation: life.number,
         host: life.host,
         idle_deadline: slot.idle_deadline(),
-        state: slot.work.holder.as_ref().map_or(ActiveState::AtRest, |holder| ActiveState::InTurn(holder.kind)),
+        state: slot
+            .work
+            .holder
+            .as_ref()
+            .map_or(ActiveState::AtRest, |holder| {
+                ActiveState::InTurn(holder.kind)
+            }),
         last_start: life.last_start,
         waiting: slot.work.queue.waiting(),
     })

@@ -1,5 +1,6 @@
-//! Checks the mailboxes against a simple model, with all events in random order. The model knows only the requests and
-//! the answers. It panics if the rules do not allow an answer, or if an answer that they demand is missing.
+//! Checks the mailboxes against a simple model, with all events in random order. The model knows
+//! only the requests and the answers. It panics if the rules do not allow an answer, or if an
+//! answer that they demand is missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,33 +12,70 @@ use proptest::sample::Index;
 use super::*;
 
 const ACTORS: usize = 4;
-const LIMITS: MailboxLimits = MailboxLimits { activations: 3, mailbox: 4, waiting: 7 };
+const LIMITS: MailboxLimits = MailboxLimits {
+    activations: 3,
+    mailbox: 4,
+    waiting: 7,
+};
 const DEPTH: u32 = 2;
 
-/// Two actors of a reentrant type, one without reentrancy, one that is idle as soon as it is at rest.
+/// Two actors of a reentrant type, one without reentrancy, one that is idle as soon as it is at
+/// rest.
 fn config(actor: usize) -> MailboxTypeConfig {
     let (micros, enabled) = [(50, true), (50, true), (90, false), (0, true)][actor];
     MailboxTypeConfig {
         idle_timeout: Duration::from_micros(micros),
-        reentrancy: ReentrancyPolicy { enabled, max_depth: DEPTH },
+        reentrancy: ReentrancyPolicy {
+            enabled,
+            max_depth: DEPTH,
+        },
     }
 }
 
 #[derive(Debug, Clone)]
 enum MailboxEvent {
-    Admit { actor: usize, kind: RequestKind, chain: Option<usize> },
-    Finish { which: Index, end: TurnEnd },
-    FinishAgain { which: Index },
-    Reopen { which: Index },
-    Cancel { which: Index },
-    Pass { micros: u64 },
-    Expire { max: usize },
-    Deactivate { actor: usize },
+    Admit {
+        actor: usize,
+        kind: RequestKind,
+        chain: Option<usize>,
+    },
+    Finish {
+        which: Index,
+        end: TurnEnd,
+    },
+    FinishAgain {
+        which: Index,
+    },
+    Reopen {
+        which: Index,
+    },
+    Cancel {
+        which: Index,
+    },
+    Pass {
+        micros: u64,
+    },
+    Expire {
+        max: usize,
+    },
+    Deactivate {
+        actor: usize,
+    },
     DeactivateAll,
-    WriteStarted { actor: usize },
-    WriteResolved { actor: usize, outcome: WriteOutcome },
-    Hold { actor: usize, chain: Option<usize> },
-    Release { actor: usize },
+    WriteStarted {
+        actor: usize,
+    },
+    WriteResolved {
+        actor: usize,
+        outcome: WriteOutcome,
+    },
+    Hold {
+        actor: usize,
+        chain: Option<usize>,
+    },
+    Release {
+        actor: usize,
+    },
     Quiesce,
     Resume,
     TakeParked,
@@ -160,8 +198,12 @@ struct MailboxModel {
 
 impl MailboxModel {
     fn new() -> Self {
-        let base =
-            EpochToken { cluster: ClusterId(1), recovery_generation: 0, partition: PartitionId(0), epoch: Epoch(1) };
+        let base = EpochToken {
+            cluster: ClusterId(1),
+            recovery_generation: 0,
+            partition: PartitionId(0),
+            epoch: Epoch(1),
+        };
         Self {
             table: Mailboxes::new(base, LIMITS),
             keys: (0..ACTORS)
@@ -192,14 +234,22 @@ impl MailboxModel {
 
     /// Every running entry, with its actor.
     fn runs(&self) -> Vec<(usize, MailboxRun)> {
-        let of =
-            |(at, actor): (usize, &Watched)| actor.running.iter().map(move |run| (at, run.clone())).collect::<Vec<_>>();
+        let of = |(at, actor): (usize, &Watched)| {
+            actor
+                .running
+                .iter()
+                .map(move |run| (at, run.clone()))
+                .collect::<Vec<_>>()
+        };
         self.actors.iter().enumerate().flat_map(of).collect()
     }
 
     fn fate(&mut self, call: u64, from: Option<TurnFate>, to: TurnFate) {
-        let (actor, known) =
-            self.fates.get(&call).copied().map_or((None, None), |(actor, fate)| (Some(actor), Some(fate)));
+        let (actor, known) = self
+            .fates
+            .get(&call)
+            .copied()
+            .map_or((None, None), |(actor, fate)| (Some(actor), Some(fate)));
         assert_eq!(known, from, "call {call} goes to {to:?}");
         self.fates.insert(call, (actor.expect("known"), to));
     }
@@ -213,17 +263,25 @@ impl MailboxModel {
             MailboxEvent::FinishAgain { which } => {
                 if !self.ended.is_empty() {
                     let turn = *which.get(&self.ended);
-                    assert!(self.table.finish(self.time(), turn, TurnEnd::Lost).is_empty());
+                    assert!(
+                        self.table
+                            .finish(self.time(), turn, TurnEnd::Lost)
+                            .is_empty()
+                    );
                 }
             }
-            MailboxEvent::Reopen { which } => self.pick_run(which, |world, actor, run| world.reopen(actor, &run)),
+            MailboxEvent::Reopen { which } => {
+                self.pick_run(which, |world, actor, run| world.reopen(actor, &run))
+            }
             MailboxEvent::Cancel { which } => self.cancel(which),
             MailboxEvent::Pass { micros } => self.now += micros,
             MailboxEvent::Expire { max } => self.expire(max),
             MailboxEvent::Deactivate { actor } => {
                 let key = self.keys[actor].clone();
                 self.ask_to_end(actor);
-                let effects = self.table.deactivate(self.time(), &key, EndReason::Requested);
+                let effects = self
+                    .table
+                    .deactivate(self.time(), &key, EndReason::Requested);
                 self.watch(effects);
             }
             MailboxEvent::DeactivateAll => {
@@ -234,7 +292,14 @@ impl MailboxModel {
             MailboxEvent::WriteStarted { actor } => {
                 let known = self.actors[actor].exists() || self.existing() < LIMITS.activations;
                 let answer = self.table.write_started(&self.keys[actor]);
-                assert_eq!(answer, if known { Ok(()) } else { Err(TurnRefusal::TooManyActivations) });
+                assert_eq!(
+                    answer,
+                    if known {
+                        Ok(())
+                    } else {
+                        Err(TurnRefusal::TooManyActivations)
+                    }
+                );
                 self.actors[actor].unresolved += usize::from(known);
             }
             MailboxEvent::WriteResolved { actor, outcome } => {
@@ -247,13 +312,18 @@ impl MailboxModel {
                         WriteOutcome::Fenced => watched.mark_ending(true),
                     }
                 }
-                let effects = self.table.write_resolved(Instant(self.now), &self.keys[actor], outcome);
+                let effects =
+                    self.table
+                        .write_resolved(Instant(self.now), &self.keys[actor], outcome);
                 self.watch(effects);
             }
             MailboxEvent::Hold { actor, chain } => {
                 let known = self.actors[actor].exists() || self.existing() < LIMITS.activations;
                 let chain = chain.map(chain_name);
-                assert_eq!(self.table.hold(&self.keys[actor], chain.clone()).is_ok(), known);
+                assert_eq!(
+                    self.table.hold(&self.keys[actor], chain.clone()).is_ok(),
+                    known
+                );
                 if known {
                     self.actors[actor].held = Some(chain);
                 }
@@ -264,7 +334,8 @@ impl MailboxModel {
                 self.watch(effects);
             }
             MailboxEvent::Quiesce => {
-                let drained = self.runs().is_empty() && self.actors.iter().all(|actor| actor.unresolved == 0);
+                let drained =
+                    self.runs().is_empty() && self.actors.iter().all(|actor| actor.unresolved == 0);
                 assert_eq!(self.table.quiesce() == DrainProgress::Drained, drained);
                 self.drained = drained;
                 self.quiesced = true;
@@ -279,13 +350,19 @@ impl MailboxModel {
                 for actor in &mut self.actors {
                     expected.extend(actor.line.drain(..).flat_map(|place| place.calls));
                 }
-                let parked: Vec<u64> =
-                    self.table.take_parked(self.time()).iter().map(|waiting| waiting.call.0).collect();
+                let parked: Vec<u64> = self
+                    .table
+                    .take_parked(self.time())
+                    .iter()
+                    .map(|waiting| waiting.call.0)
+                    .collect();
                 let mut sorted = parked.clone();
                 sorted.sort_unstable();
                 expected.sort_unstable();
                 assert_eq!(sorted, expected);
-                parked.into_iter().for_each(|call| self.fate(call, Some(TurnFate::Waiting), TurnFate::Over));
+                parked
+                    .into_iter()
+                    .for_each(|call| self.fate(call, Some(TurnFate::Waiting), TurnFate::Over));
             }
         }
         self.check();
@@ -303,9 +380,20 @@ impl MailboxModel {
         let call = self.fates.len() as u64;
         let given = chain.map(chain_name);
         let config = config(actor);
-        let expected =
-            self.expect(actor, kind, given.as_ref().filter(|_| kind == RequestKind::Call && config.reentrancy.enabled));
-        let request = TurnRequest { actor: &self.keys[actor], call: CallId(call), kind, chain: given.as_ref(), config };
+        let expected = self.expect(
+            actor,
+            kind,
+            given
+                .as_ref()
+                .filter(|_| kind == RequestKind::Call && config.reentrancy.enabled),
+        );
+        let request = TurnRequest {
+            actor: &self.keys[actor],
+            call: CallId(call),
+            kind,
+            chain: given.as_ref(),
+            config,
+        };
         let mut made = None;
         let next = self.fresh;
         let admission = self.table.admit(Instant(self.now), request, || {
@@ -315,7 +403,11 @@ impl MailboxModel {
         });
         self.fresh += 1;
         let reentrant = kind == RequestKind::Call && config.reentrancy.enabled;
-        let chain = if reentrant { given.or(made.clone()) } else { None };
+        let chain = if reentrant {
+            given.or(made.clone())
+        } else {
+            None
+        };
         assert!(reentrant || made.is_none());
         match (admission, expected) {
             (TurnAdmission::Refused(refusal), Err(expected)) => {
@@ -332,14 +424,26 @@ impl MailboxModel {
                 self.fates.insert(call, (actor, TurnFate::Waiting));
                 let line = &mut self.actors[actor].line;
                 let at = joins.unwrap_or(line.len());
-                assert_eq!(position, line.iter().take(at + 1).map(|place| place.calls.len()).sum::<usize>());
+                assert_eq!(
+                    position,
+                    line.iter()
+                        .take(at + 1)
+                        .map(|place| place.calls.len())
+                        .sum::<usize>()
+                );
                 match joins {
                     Some(at) => line[at].calls.push(call),
-                    None => line.push(Line { kind: kind.into(), chain, calls: vec![call] }),
+                    None => line.push(Line {
+                        kind: kind.into(),
+                        chain,
+                        calls: vec![call],
+                    }),
                 }
             }
             (
-                admission @ (TurnAdmission::Refused(_) | TurnAdmission::Start(_) | TurnAdmission::Queued { .. }),
+                admission @ (TurnAdmission::Refused(_)
+                | TurnAdmission::Start(_)
+                | TurnAdmission::Queued { .. }),
                 expected,
             ) => {
                 panic!("call {call}: {admission:?}, but {expected:?}")
@@ -348,7 +452,12 @@ impl MailboxModel {
     }
 
     /// The answer that the rules demand for a request.
-    fn expect(&self, actor: usize, kind: RequestKind, chain: Option<&ReentrancyId>) -> Result<Expected, TurnRefusal> {
+    fn expect(
+        &self,
+        actor: usize,
+        kind: RequestKind,
+        chain: Option<&ReentrancyId>,
+    ) -> Result<Expected, TurnRefusal> {
         let watched = &self.actors[actor];
         let room = |joins| {
             if watched.waiting() >= LIMITS.mailbox {
@@ -360,19 +469,33 @@ impl MailboxModel {
             }
         };
         if let Some(chain) = chain {
-            if watched.held.as_ref().is_some_and(|held| held.as_ref() == Some(chain)) {
+            if watched
+                .held
+                .as_ref()
+                .is_some_and(|held| held.as_ref() == Some(chain))
+            {
                 return Err(TurnRefusal::Superseded);
             }
             if !watched.running.is_empty() && watched.chain.as_ref() == Some(chain) {
                 return match watched.must_end {
                     Some(true) => Err(TurnRefusal::Superseded),
-                    Some(false) | None if watched.running.len() >= DEPTH as usize => Err(TurnRefusal::StackDepth),
+                    Some(false) | None if watched.running.len() >= DEPTH as usize => {
+                        Err(TurnRefusal::StackDepth)
+                    }
                     Some(false) | None => Ok(Expected::Start { nested: true }),
                 };
             }
-            if let Some(at) = watched.line.iter().position(|place| place.chain.as_ref() == Some(chain)) {
+            if let Some(at) = watched
+                .line
+                .iter()
+                .position(|place| place.chain.as_ref() == Some(chain))
+            {
                 let deep = watched.line[at].calls.len() >= DEPTH as usize;
-                return if deep { Err(TurnRefusal::StackDepth) } else { room(Some(at)) };
+                return if deep {
+                    Err(TurnRefusal::StackDepth)
+                } else {
+                    room(Some(at))
+                };
             }
         }
         if !watched.exists() && self.existing() >= LIMITS.activations {
@@ -382,8 +505,10 @@ impl MailboxModel {
             return Ok(Expected::Start { nested: false });
         }
         let only_deactivation = watched.kind.is_none_or(|kind| kind == TurnKind::Deactivate);
-        let settling =
-            only_deactivation && watched.unresolved == 0 && watched.held.is_none() && watched.line.is_empty();
+        let settling = only_deactivation
+            && watched.unresolved == 0
+            && watched.held.is_none()
+            && watched.line.is_empty();
         if kind == RequestKind::Exclusive && !settling {
             return Err(TurnRefusal::TurnRunning);
         }
@@ -399,7 +524,10 @@ impl MailboxModel {
             watched.kind = Some(start.kind);
             watched.chain = start.chain.clone();
         } else {
-            assert!(start.chain.is_some() && start.chain == watched.chain, "turns of one actor overlap");
+            assert!(
+                start.chain.is_some() && start.chain == watched.chain,
+                "turns of one actor overlap"
+            );
             assert!(watched.running.len() < DEPTH as usize);
         }
         match watched.number {
@@ -415,7 +543,10 @@ impl MailboxModel {
             }
         }
         watched.last_start = now;
-        watched.running.push(MailboxRun { turn: start.turn, call });
+        watched.running.push(MailboxRun {
+            turn: start.turn,
+            call,
+        });
     }
 
     fn finish(&mut self, actor: usize, run: &MailboxRun, end: TurnEnd) {
@@ -453,7 +584,9 @@ impl MailboxModel {
     }
 
     fn left(&mut self, actor: usize, run: &MailboxRun) {
-        self.actors[actor].running.retain(|other| other.turn != run.turn);
+        self.actors[actor]
+            .running
+            .retain(|other| other.turn != run.turn);
         self.ended.push(run.turn);
     }
 
@@ -467,9 +600,20 @@ impl MailboxModel {
         watched.opened &= !alone;
         if alone {
             (watched.kind, watched.chain) = (None, None);
-            match watched.line.first_mut().filter(|front| chain.is_some() && front.chain == chain) {
+            match watched
+                .line
+                .first_mut()
+                .filter(|front| chain.is_some() && front.chain == chain)
+            {
                 Some(front) => front.calls.push(call),
-                None => watched.line.insert(0, Line { kind, chain, calls: vec![call] }),
+                None => watched.line.insert(
+                    0,
+                    Line {
+                        kind,
+                        chain,
+                        calls: vec![call],
+                    },
+                ),
             }
             self.fate(call, Some(TurnFate::Running), TurnFate::Waiting);
         } else {
@@ -483,14 +627,16 @@ impl MailboxModel {
                 self.granted(actor, call, &start);
             }
             TurnAdmission::Queued { position } => assert!(alone && position == 0),
-            TurnAdmission::Refused(refusal) => assert!(!alone && refusal == TurnRefusal::Superseded),
+            TurnAdmission::Refused(refusal) => {
+                assert!(!alone && refusal == TurnRefusal::Superseded)
+            }
         }
         self.watch(effects);
     }
 
     fn cancel(&mut self, which: Index) {
-        // Every call that is not over may be cancelled. A running one stands for a call that has its turn and was not
-        // dispatched.
+        // Every call that is not over may be cancelled. A running one stands for a call that has
+        // its turn and was not dispatched.
         let candidates: Vec<(u64, usize, TurnFate)> = self
             .fates
             .iter()
@@ -503,15 +649,23 @@ impl MailboxModel {
         let (call, actor, fate) = *which.get(&candidates);
         if fate == TurnFate::Waiting {
             let line = &mut self.actors[actor].line;
-            line.iter_mut().for_each(|place| place.calls.retain(|&other| other != call));
+            line.iter_mut()
+                .for_each(|place| place.calls.retain(|&other| other != call));
             line.retain(|place| !place.calls.is_empty());
         } else {
-            let run = self.actors[actor].running.iter().find(|run| run.call == Some(call)).expect("it runs").clone();
+            let run = self.actors[actor]
+                .running
+                .iter()
+                .find(|run| run.call == Some(call))
+                .expect("it runs")
+                .clone();
             self.left(actor, &run);
             self.after(actor, TurnEnd::NotDispatched);
         }
         self.fate(call, Some(fate), TurnFate::Over);
-        let effects = self.table.cancel(self.time(), &self.keys[actor], CallId(call));
+        let effects = self
+            .table
+            .cancel(self.time(), &self.keys[actor], CallId(call));
         self.watch(effects);
     }
 
@@ -532,13 +686,22 @@ impl MailboxModel {
         let due = if self.quiesced {
             0
         } else {
-            (0..ACTORS).filter(|&at| self.idle_at(at).is_some_and(|at| at <= self.now)).count()
+            (0..ACTORS)
+                .filter(|&at| self.idle_at(at).is_some_and(|at| at <= self.now))
+                .count()
         };
         let begun = self.table.expire(self.time(), max);
         assert_eq!(begun.len(), due.min(max));
         for deactivation in begun {
-            let actor = self.keys.iter().position(|key| *key == deactivation.actor).expect("known");
-            assert!(self.idle_at(actor).is_some_and(|at| at <= self.now), "idle only at rest and when due");
+            let actor = self
+                .keys
+                .iter()
+                .position(|key| *key == deactivation.actor)
+                .expect("known");
+            assert!(
+                self.idle_at(actor).is_some_and(|at| at <= self.now),
+                "idle only at rest and when due"
+            );
             assert_eq!(deactivation.reason, EndReason::Idle);
             self.actors[actor].mark_ending(false);
             self.watch([MailboxEffect::Deactivate(deactivation)]);
@@ -558,8 +721,11 @@ impl MailboxModel {
         self.fate(call, Some(TurnFate::Waiting), TurnFate::Running);
         assert!(!self.quiesced);
         let front = &mut self.actors[actor].line[0];
-        let at =
-            front.calls.iter().position(|&waiting| waiting == call).expect("the first place in the queue starts first");
+        let at = front
+            .calls
+            .iter()
+            .position(|&waiting| waiting == call)
+            .expect("the first place in the queue starts first");
         front.calls.remove(at);
         assert_eq!((&front.chain, front.kind), (&start.chain, start.kind));
         if front.calls.is_empty() {
@@ -572,24 +738,37 @@ impl MailboxModel {
         (0..ACTORS).for_each(|actor| self.settle(actor));
         for effect in effects {
             match effect {
-                MailboxEffect::Start { call, start } => self.granted(self.fates[&call.0].0, call.0, &start),
+                MailboxEffect::Start { call, start } => {
+                    self.granted(self.fates[&call.0].0, call.0, &start)
+                }
                 MailboxEffect::Deactivate(deactivation) => {
-                    let actor = self.keys.iter().position(|key| *key == deactivation.actor).expect("known");
+                    let actor = self
+                        .keys
+                        .iter()
+                        .position(|key| *key == deactivation.actor)
+                        .expect("known");
                     let watched = &mut self.actors[actor];
                     assert!(watched.may_start() && watched.opened && watched.must_end.is_some());
                     assert_eq!(watched.number, Some(deactivation.activation.0));
                     watched.kind = Some(TurnKind::Deactivate);
-                    watched.running.push(MailboxRun { turn: deactivation.turn, call: None });
+                    watched.running.push(MailboxRun {
+                        turn: deactivation.turn,
+                        call: None,
+                    });
                 }
                 MailboxEffect::Drained => {
-                    assert!(self.quiesced && !self.drained, "`Drained` is reported once, when nothing runs");
+                    assert!(
+                        self.quiesced && !self.drained,
+                        "`Drained` is reported once, when nothing runs"
+                    );
                     self.drained = true;
                 }
             }
         }
     }
 
-    /// What must hold after every event: no call waits without a reason, and the table's numbers are the model's.
+    /// What must hold after every event: no call waits without a reason, and the table's numbers
+    /// are the model's.
     fn check(&self) {
         for (at, watched) in self.actors.iter().enumerate() {
             if watched.may_start() {
@@ -597,23 +776,41 @@ impl MailboxModel {
                     watched.must_end, None,
                     "actor {at}: an activation that must end does so as soon as it is at rest"
                 );
-                assert!(self.quiesced || watched.line.is_empty(), "actor {at}: a wake-up was lost");
+                assert!(
+                    self.quiesced || watched.line.is_empty(),
+                    "actor {at}: a wake-up was lost"
+                );
             }
             if !watched.running.is_empty() && watched.chain.is_some() {
-                let left_behind = watched.line.iter().any(|place| place.chain == watched.chain);
-                assert!(!left_behind || watched.must_end.is_some(), "actor {at}: a member of the turn still waits");
+                let left_behind = watched
+                    .line
+                    .iter()
+                    .any(|place| place.chain == watched.chain);
+                assert!(
+                    !left_behind || watched.must_end.is_some(),
+                    "actor {at}: a member of the turn still waits"
+                );
             }
             assert_eq!(self.table.queue_depth(&self.keys[at]), watched.waiting());
-            assert_eq!(self.table.activation_of(&self.keys[at]).map(|n| n.0), watched.number);
+            assert_eq!(
+                self.table.activation_of(&self.keys[at]).map(|n| n.0),
+                watched.number
+            );
             if let (false, Some(idle_at)) = (self.quiesced, self.idle_at(at)) {
                 assert!(
-                    self.table.next_idle_deadline().is_some_and(|next| next.0 <= idle_at),
+                    self.table
+                        .next_idle_deadline()
+                        .is_some_and(|next| next.0 <= idle_at),
                     "actor {at} is idle, and the table does not know"
                 );
             }
         }
         let counts = MailboxCounts {
-            activations: self.actors.iter().filter(|actor| actor.number.is_some()).count(),
+            activations: self
+                .actors
+                .iter()
+                .filter(|actor| actor.number.is_some())
+                .count(),
             running: self.runs().len(),
             waiting: self.waiting(),
             unresolved: self.actors.iter().map(|actor| actor.unresolved).sum(),
@@ -636,11 +833,18 @@ impl MailboxModel {
         for actor in 0..ACTORS {
             self.apply(&MailboxEvent::Release { actor });
             while self.actors[actor].unresolved > 0 {
-                self.apply(&MailboxEvent::WriteResolved { actor, outcome: WriteOutcome::Definite });
+                self.apply(&MailboxEvent::WriteResolved {
+                    actor,
+                    outcome: WriteOutcome::Definite,
+                });
             }
         }
         self.run_out();
-        assert!(self.fates.values().all(|(_, fate)| *fate == TurnFate::Over), "a call has no end: {:?}", self.fates);
+        assert!(
+            self.fates.values().all(|(_, fate)| *fate == TurnFate::Over),
+            "a call has no end: {:?}",
+            self.fates
+        );
         self.now += 1_000;
         self.apply(&MailboxEvent::Expire { max: ACTORS });
         self.run_out();
@@ -650,7 +854,9 @@ impl MailboxModel {
 
     fn run_out(&mut self) {
         for _ in 0..1_000 {
-            let Some((actor, run)) = self.runs().pop() else { return };
+            let Some((actor, run)) = self.runs().pop() else {
+                return;
+            };
             self.finish(actor, &run, TurnEnd::Done);
             self.check();
         }

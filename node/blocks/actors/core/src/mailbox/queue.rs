@@ -1,8 +1,9 @@
 //! The calls that wait for one actor, in the order in which they came.
 //!
-//! A place in the queue belongs to a chain, not to a call: a call whose chain already waits joins the place of that
-//! chain, and the calls of one place enter the turn together. A place leaves the queue when it is at the front and its
-//! turn begins, or when its last call has been cancelled. In both cases the other places keep their order.
+//! A place in the queue belongs to a chain, not to a call: a call whose chain already waits joins
+//! the place of that chain, and the calls of one place enter the turn together. A place leaves the
+//! queue when it is at the front and its turn begins, or when its last call has been cancelled. In
+//! both cases the other places keep their order.
 
 use std::collections::VecDeque;
 
@@ -30,7 +31,11 @@ pub(super) struct QueuePlace {
 
 impl QueuePlace {
     pub(super) fn new(kind: TurnKind, chain: Option<ReentrancyId>, member: QueuedCall) -> Self {
-        Self { kind, chain, members: smallvec![member] }
+        Self {
+            kind,
+            chain,
+            members: smallvec![member],
+        }
     }
 }
 
@@ -44,7 +49,10 @@ pub(super) struct CallQueue {
 
 impl CallQueue {
     pub(super) const fn new() -> Self {
-        Self { places: VecDeque::new(), waiting: 0 }
+        Self {
+            places: VecDeque::new(),
+            waiting: 0,
+        }
     }
 
     /// How many calls wait.
@@ -58,13 +66,21 @@ impl CallQueue {
 
     /// The place where a call of `chain` joins, and how many calls it has.
     pub(super) fn find_chain(&self, chain: &ReentrancyId) -> Option<(usize, usize)> {
-        let at = self.places.iter().position(|place| place.chain.as_ref() == Some(chain))?;
+        let at = self
+            .places
+            .iter()
+            .position(|place| place.chain.as_ref() == Some(chain))?;
         Some((at, self.places[at].members.len()))
     }
 
     /// Joins the place at `at`; returns how many calls are before it.
     pub(super) fn join(&mut self, at: usize, member: QueuedCall) -> usize {
-        let before = self.places.iter().take(at + 1).map(|place| place.members.len()).sum();
+        let before = self
+            .places
+            .iter()
+            .take(at + 1)
+            .map(|place| place.members.len())
+            .sum();
         self.places[at].members.push(member);
         self.waiting += 1;
         before
@@ -78,7 +94,8 @@ impl CallQueue {
         before
     }
 
-    /// Puts a call that must run again before all others. If calls of its chain are at the front, it joins them.
+    /// Puts a call that must run again before all others. If calls of its chain are at the front,
+    /// it joins them.
     pub(super) fn push_front(&mut self, place: QueuePlace) {
         self.waiting += place.members.len();
         if let Some(front) = self.places.front_mut()
@@ -99,7 +116,10 @@ impl CallQueue {
 
     /// Removes the place that has this call; the others keep their order.
     pub(super) fn take_place_of(&mut self, call: CallId) -> Option<QueuePlace> {
-        let at = self.places.iter().position(|place| place.members.iter().any(|member| member.call == call))?;
+        let at = self
+            .places
+            .iter()
+            .position(|place| place.members.iter().any(|member| member.call == call))?;
         let place = self.places.remove(at)?;
         self.waiting -= place.members.len();
         Some(place)
@@ -108,9 +128,15 @@ impl CallQueue {
     /// Removes one call; the others keep their order. False: it does not wait here.
     pub(super) fn remove(&mut self, call: CallId) -> bool {
         let found = self.places.iter().enumerate().find_map(|(at, place)| {
-            place.members.iter().position(|member| member.call == call).map(|member| (at, member))
+            place
+                .members
+                .iter()
+                .position(|member| member.call == call)
+                .map(|member| (at, member))
         });
-        let Some((at, member)) = found else { return false };
+        let Some((at, member)) = found else {
+            return false;
+        };
         self.places[at].members.remove(member);
         self.waiting -= 1;
         if self.places[at].members.is_empty() {

@@ -1,14 +1,16 @@
 //! Call chains: which calls share a turn, and how deep they may nest.
 //!
-//! A call chain is named by the id in `Dapr-Reentrancy-Id`. The app sends the id with the calls that it makes while it
-//! handles one. So a call that arrives with the id of the running turn is part of that turn: if it waited, the turn
-//! would never end. All other calls wait.
+//! A call chain is named by the id in `Dapr-Reentrancy-Id`. The app sends the id with the calls
+//! that it makes while it handles one. So a call that arrives with the id of the running turn is
+//! part of that turn: if it waited, the turn would never end. All other calls wait.
 //!
-//! No call joins a turn without a chain (reentrancy off, reminder, timer, exclusive, deactivation). The id is not a
-//! secret and not checked: as in Dapr, a caller that sends the id of a running turn gets into it.
+//! No call joins a turn without a chain (reentrancy off, reminder, timer, exclusive, deactivation).
+//! The id is not a secret and not checked: as in Dapr, a caller that sends the id of a running turn
+//! gets into it.
 //!
-//! Depth is the number of entries of one chain that are in one actor's turn at once. It is the length of the list of
-//! entries and not a separate counter: a refused entry was never in the list, so nothing has to be counted down.
+//! Depth is the number of entries of one chain that are in one actor's turn at once. It is the
+//! length of the list of entries and not a separate counter: a refused entry was never in the list,
+//! so nothing has to be counted down.
 
 use callboard_types::ReentrancyId;
 use smallvec::SmallVec;
@@ -26,7 +28,10 @@ pub struct ReentrancyPolicy {
 
 impl Default for ReentrancyPolicy {
     fn default() -> Self {
-        Self { enabled: false, max_depth: 32 }
+        Self {
+            enabled: false,
+            max_depth: 32,
+        }
     }
 }
 
@@ -37,7 +42,11 @@ impl ReentrancyPolicy {
     }
 
     /// The chain that a call belongs to under this setting. An empty id counts as none.
-    pub(super) fn chain_of<'a>(&self, kind: TurnKind, given: Option<&'a ReentrancyId>) -> Option<&'a ReentrancyId> {
+    pub(super) fn chain_of<'a>(
+        &self,
+        kind: TurnKind,
+        given: Option<&'a ReentrancyId>,
+    ) -> Option<&'a ReentrancyId> {
         given.filter(|id| self.applies_to(kind) && !id.as_str().is_empty())
     }
 
@@ -45,7 +54,9 @@ impl ReentrancyPolicy {
     pub(super) fn applies_to(&self, kind: TurnKind) -> bool {
         match kind {
             TurnKind::Call => self.enabled,
-            TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive | TurnKind::Deactivate => false,
+            TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive | TurnKind::Deactivate => {
+                false
+            }
         }
     }
 }
@@ -70,7 +81,11 @@ pub(super) struct TurnEntry {
 
 impl LockHolder {
     pub(super) fn new(kind: TurnKind, chain: Option<ReentrancyId>) -> Self {
-        Self { kind, chain, entries: SmallVec::new() }
+        Self {
+            kind,
+            chain,
+            entries: SmallVec::new(),
+        }
     }
 
     /// Whether a call of `chain` belongs to this turn.

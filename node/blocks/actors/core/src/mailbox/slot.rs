@@ -1,8 +1,8 @@
 //! What the table knows about one actor.
 //!
-//! A slot exists as long as there is an activation, a turn, a waiting call, an unresolved write or a hold. When none of
-//! them is left, it is freed. Most actors are at rest, so a slot has memory for the others only while it needs them
-//! ([`SlotWork`]).
+//! A slot exists as long as there is an activation, a turn, a waiting call, an unresolved write or
+//! a hold. When none of them is left, it is freed. Most actors are at rest, so a slot has memory
+//! for the others only while it needs them ([`SlotWork`]).
 
 use std::ops::{Deref, DerefMut};
 
@@ -50,7 +50,12 @@ impl Deref for SlotWorkBox {
     type Target = SlotWork;
 
     fn deref(&self) -> &SlotWork {
-        static NONE: SlotWork = SlotWork { holder: None, queue: CallQueue::new(), unresolved: 0, hold: None };
+        static NONE: SlotWork = SlotWork {
+            holder: None,
+            queue: CallQueue::new(),
+            unresolved: 0,
+            hold: None,
+        };
         self.0.as_deref().unwrap_or(&NONE)
     }
 }
@@ -64,8 +69,8 @@ impl DerefMut for SlotWorkBox {
 /// A turn under an older epoch, as its host reported it.
 #[derive(Debug)]
 pub(super) struct SupersededTurn {
-    /// Calls of this chain come from inside that turn. They are refused: that turn would wait for them, and they would
-    /// wait for that turn.
+    /// Calls of this chain come from inside that turn. They are refused: that turn would wait for
+    /// them, and they would wait for that turn.
     pub(super) chain: Option<ReentrancyId>,
 }
 
@@ -77,7 +82,12 @@ impl OfActor for MailboxSlot {
 
 impl MailboxSlot {
     pub(super) fn new(actor: ActorKey, config: MailboxTypeConfig) -> Self {
-        Self { actor, config, life: None, work: SlotWorkBox::default() }
+        Self {
+            actor,
+            config,
+            life: None,
+            work: SlotWorkBox::default(),
+        }
     }
 
     /// No turn runs, and nothing forbids the next one.
@@ -92,14 +102,23 @@ impl MailboxSlot {
 
     /// Only a deactivation may run and nothing waits, so the next turn opens another activation.
     pub(super) fn is_settling(&self) -> bool {
-        let SlotWork { holder, queue, unresolved, hold } = &*self.work;
-        let ending = holder.as_ref().is_none_or(|holder| holder.kind == TurnKind::Deactivate);
+        let SlotWork {
+            holder,
+            queue,
+            unresolved,
+            hold,
+        } = &*self.work;
+        let ending = holder
+            .as_ref()
+            .is_none_or(|holder| holder.kind == TurnKind::Deactivate);
         ending && *unresolved == 0 && hold.is_none() && queue.is_empty()
     }
 
     /// When the activation becomes idle if no other turn starts.
     pub(super) fn idle_deadline(&self) -> Instant {
-        self.life.map_or(Instant::MAX, |life| life.idle_deadline(self.config.idle_timeout))
+        self.life.map_or(Instant::MAX, |life| {
+            life.idle_deadline(self.config.idle_timeout)
+        })
     }
 }
 
@@ -109,6 +128,10 @@ mod tests {
 
     #[test]
     fn a_million_actors_at_rest_need_little_memory() {
-        assert!(size_of::<MailboxSlot>() <= 120, "{}", size_of::<MailboxSlot>());
+        assert!(
+            size_of::<MailboxSlot>() <= 120,
+            "{}",
+            size_of::<MailboxSlot>()
+        );
     }
 }

@@ -1,11 +1,13 @@
 //! What callers ask the mailbox, and what it answers.
 //!
-//! Only values. The enums are exhaustive, so the compiler finds each case that a caller does not handle.
+//! Only values. The enums are exhaustive, so the compiler finds each case that a caller does not
+//! handle.
 
 use std::time::Duration;
 
 use callboard_types::{
-    Activation, ActorKey, ClusterId, Epoch, ErrorClass, FencingToken, NodeId, PartitionId, ReentrancyId,
+    Activation, ActorKey, ClusterId, Epoch, ErrorClass, FencingToken, NodeId, PartitionId,
+    ReentrancyId,
 };
 use callboard_util::Instant;
 use smallvec::SmallVec;
@@ -13,12 +15,13 @@ use smallvec::SmallVec;
 use super::reentrancy::ReentrancyPolicy;
 use crate::activation::EndReason;
 
-/// One request to the mailboxes. The shell chooses the number, unique among the live calls of one table.
+/// One request to the mailboxes. The shell chooses the number, unique among the live calls of one
+/// table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
-/// One entry of a turn. The caller keeps this id from the start of the entry to its end. An id is never used twice, so
-/// an old one matches no entry, and the functions that get it do nothing.
+/// One entry of a turn. The caller keeps this id from the start of the entry to its end. An id is
+/// never used twice, so an old one matches no entry, and the functions that get it do nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TurnId {
     pub(super) slot: usize,
@@ -64,11 +67,16 @@ pub struct MailboxLimits {
 
 impl Default for MailboxLimits {
     fn default() -> Self {
-        Self { activations: 1_000_000, mailbox: 1_024, waiting: 65_536 }
+        Self {
+            activations: 1_000_000,
+            mailbox: 1_024,
+            waiting: 65_536,
+        }
     }
 }
 
-/// What the mailbox needs to know about an actor type. The latest value applies, to running activations too.
+/// What the mailbox needs to know about an actor type. The latest value applies, to running
+/// activations too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MailboxTypeConfig {
     /// [`Duration::MAX`]: never idle.
@@ -79,7 +87,10 @@ pub struct MailboxTypeConfig {
 
 impl Default for MailboxTypeConfig {
     fn default() -> Self {
-        Self { idle_timeout: Duration::from_secs(60 * 60), reentrancy: ReentrancyPolicy::default() }
+        Self {
+            idle_timeout: Duration::from_secs(60 * 60),
+            reentrancy: ReentrancyPolicy::default(),
+        }
     }
 }
 
@@ -92,9 +103,11 @@ pub enum RequestKind {
     Reminder,
     /// A tick of a timer.
     Timer,
-    /// A write from outside the app (actor delete, import). The actor must be at rest, and its activation ends.
+    /// A write from outside the app (actor delete, import). The actor must be at rest, and its
+    /// activation ends.
     Exclusive,
-    /// As `Exclusive`, but it waits in the queue like a call: a restore must reach an actor that is never at rest.
+    /// As `Exclusive`, but it waits in the queue like a call: a restore must reach an actor that is
+    /// never at rest.
     Restore,
 }
 
@@ -133,9 +146,11 @@ pub struct TurnRequest<'a> {
     pub call: CallId,
     /// Decides whether the request may wait, and whether it may join a call chain.
     pub kind: RequestKind,
-    /// The reentrancy id that came with the call. It matters only for calls to types with reentrancy on.
+    /// The reentrancy id that came with the call. It matters only for calls to types with
+    /// reentrancy on.
     pub chain: Option<&'a ReentrancyId>,
-    /// The present settings of the actor's type. They replace those that the table has for the actor.
+    /// The present settings of the actor's type. They replace those that the table has for the
+    /// actor.
     pub config: MailboxTypeConfig,
 }
 
@@ -144,8 +159,9 @@ pub struct TurnRequest<'a> {
 pub enum TurnAdmission {
     /// Run it at once, then call `finish`.
     Start(TurnStart),
-    /// It waits behind `position` other calls. Exactly one of these follows: a [`MailboxEffect::Start`] with its call
-    /// id; its `cancel`; its call id among those that `take_parked` or `end_all` return.
+    /// It waits behind `position` other calls. Exactly one of these follows: a
+    /// [`MailboxEffect::Start`] with its call id; its `cancel`; its call id among those that
+    /// `take_parked` or `end_all` return.
     Queued {
         /// 0: it is the next one. Not updated while it waits.
         position: usize,
@@ -161,10 +177,10 @@ pub struct TurnStart {
     pub turn: TurnId,
     /// The activation in which it runs. `Mailboxes::token` makes the fencing token from it.
     pub activation: Activation,
-    /// The app is not known to have this activation. The shell passes this on to the host's activation fence. For an
-    /// exclusive turn it means that there is nothing to `DELETE`. It stays true until an entry of the activation ends
-    /// other than by [`TurnEnd::NotDispatched`]: entries of one chain that start together may reach the host in any
-    /// order.
+    /// The app is not known to have this activation. The shell passes this on to the host's
+    /// activation fence. For an exclusive turn it means that there is nothing to `DELETE`. It stays
+    /// true until an entry of the activation ends other than by [`TurnEnd::NotDispatched`]: entries
+    /// of one chain that start together may reach the host in any order.
     pub opens: bool,
     /// The node that hosts the activation; `None` until `assign_host`.
     pub host: Option<NodeId>,
@@ -172,7 +188,8 @@ pub struct TurnStart {
     pub kind: TurnKind,
     /// The reentrancy id to send to the app; `None`: send none.
     pub chain: Option<ReentrancyId>,
-    /// When the activation becomes idle if no other turn starts. The host gets it with the dispatch.
+    /// When the activation becomes idle if no other turn starts. The host gets it with the
+    /// dispatch.
     pub idle_deadline: Instant,
 }
 
@@ -183,9 +200,11 @@ pub enum TurnEnd {
     Done,
     /// Provably no byte of the request reached the app.
     NotDispatched,
-    /// The host or its app was lost while the app had the request: a handler may still run. The activation ends.
+    /// The host or its app was lost while the app had the request: a handler may still run. The
+    /// activation ends.
     Lost,
-    /// Its drain timeout has passed, and the owner has stopped waiting for the app. The activation may not write, and ends.
+    /// Its drain timeout has passed, and the owner has stopped waiting for the app. The activation
+    /// may not write, and ends.
     Cut,
 }
 
@@ -216,10 +235,12 @@ pub enum MailboxEffect {
     Drained,
 }
 
-/// Effects of one event. Most events have none, and nearly all others have one, so that nothing is allocated.
+/// Effects of one event. Most events have none, and nearly all others have one, so that nothing is
+/// allocated.
 pub type MailboxEffects = SmallVec<[MailboxEffect; 1]>;
 
-/// A turn that ends an activation: send `DELETE` to its host, wait for the answer, `finish` the turn.
+/// A turn that ends an activation: send `DELETE` to its host, wait for the answer, `finish` the
+/// turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeactivationTurn {
     /// The actor whose instance the app must delete.
@@ -265,9 +286,9 @@ impl TurnRefusal {
     pub const fn class(self) -> ErrorClass {
         match self {
             TurnRefusal::StackDepth | TurnRefusal::TurnRunning => ErrorClass::Rejected,
-            TurnRefusal::MailboxFull | TurnRefusal::TooManyWaiting | TurnRefusal::TooManyActivations => {
-                ErrorClass::Busy
-            }
+            TurnRefusal::MailboxFull
+            | TurnRefusal::TooManyWaiting
+            | TurnRefusal::TooManyActivations => ErrorClass::Busy,
             TurnRefusal::Superseded => ErrorClass::Fenced,
             TurnRefusal::EpochOver => ErrorClass::Redirected,
         }

@@ -9,17 +9,32 @@ use super::*;
 const T: Instant = Instant(1_000);
 const IDLE: Duration = Duration::from_micros(500);
 
-const PLAIN: MailboxTypeConfig =
-    MailboxTypeConfig { idle_timeout: IDLE, reentrancy: ReentrancyPolicy { enabled: false, max_depth: 32 } };
-const REENTRANT: MailboxTypeConfig =
-    MailboxTypeConfig { idle_timeout: IDLE, reentrancy: ReentrancyPolicy { enabled: true, max_depth: 3 } };
+const PLAIN: MailboxTypeConfig = MailboxTypeConfig {
+    idle_timeout: IDLE,
+    reentrancy: ReentrancyPolicy {
+        enabled: false,
+        max_depth: 32,
+    },
+};
+const REENTRANT: MailboxTypeConfig = MailboxTypeConfig {
+    idle_timeout: IDLE,
+    reentrancy: ReentrancyPolicy {
+        enabled: true,
+        max_depth: 3,
+    },
+};
 
 fn table() -> Mailboxes {
     limited(MailboxLimits::default())
 }
 
 fn limited(limits: MailboxLimits) -> Mailboxes {
-    let base = EpochToken { cluster: ClusterId(1), recovery_generation: 2, partition: PartitionId(3), epoch: Epoch(4) };
+    let base = EpochToken {
+        cluster: ClusterId(1),
+        recovery_generation: 2,
+        partition: PartitionId(3),
+        epoch: Epoch(4),
+    };
     Mailboxes::new(base, limits)
 }
 
@@ -27,8 +42,20 @@ fn cat(id: &str) -> ActorKey {
     ActorKey::new("default", "cat", id)
 }
 
-fn ask(table: &mut Mailboxes, cat: &ActorKey, id: u64, kind: RequestKind, config: MailboxTypeConfig) -> TurnAdmission {
-    let request = TurnRequest { actor: cat, call: CallId(id), kind, chain: None, config };
+fn ask(
+    table: &mut Mailboxes,
+    cat: &ActorKey,
+    id: u64,
+    kind: RequestKind,
+    config: MailboxTypeConfig,
+) -> TurnAdmission {
+    let request = TurnRequest {
+        actor: cat,
+        call: CallId(id),
+        kind,
+        chain: None,
+        config,
+    };
     table.admit(T, request, || ReentrancyId::from(format!("fresh-{id}")))
 }
 
@@ -38,16 +65,25 @@ fn call(table: &mut Mailboxes, actor: &ActorKey, call: u64) -> TurnAdmission {
 
 fn call_in(table: &mut Mailboxes, actor: &ActorKey, call: u64, chain: &str) -> TurnAdmission {
     let chain = ReentrancyId::from(chain);
-    let request =
-        TurnRequest { actor, call: CallId(call), kind: RequestKind::Call, chain: Some(&chain), config: REENTRANT };
-    table.admit(T, request, || unreachable!("a call with an id needs no fresh one"))
+    let request = TurnRequest {
+        actor,
+        call: CallId(call),
+        kind: RequestKind::Call,
+        chain: Some(&chain),
+        config: REENTRANT,
+    };
+    table.admit(T, request, || {
+        unreachable!("a call with an id needs no fresh one")
+    })
 }
 
 #[track_caller]
 fn started(admission: TurnAdmission) -> TurnStart {
     match admission {
         TurnAdmission::Start(start) => start,
-        TurnAdmission::Queued { .. } | TurnAdmission::Refused(_) => panic!("not started: {admission:?}"),
+        TurnAdmission::Queued { .. } | TurnAdmission::Refused(_) => {
+            panic!("not started: {admission:?}")
+        }
     }
 }
 
@@ -63,7 +99,9 @@ fn queued(admission: TurnAdmission) -> usize {
 fn refused(admission: TurnAdmission) -> TurnRefusal {
     match admission {
         TurnAdmission::Refused(refusal) => refusal,
-        TurnAdmission::Start(_) | TurnAdmission::Queued { .. } => panic!("not refused: {admission:?}"),
+        TurnAdmission::Start(_) | TurnAdmission::Queued { .. } => {
+            panic!("not refused: {admission:?}")
+        }
     }
 }
 
@@ -97,15 +135,27 @@ fn the_first_turn_opens_an_activation_and_the_next_one_does_not() {
     let mut table = table();
     let first = started(call(&mut table, &cat("a"), 1));
     assert!(first.opens);
-    assert_eq!((first.activation, first.host, first.chain.clone()), (Activation(1), None, None));
+    assert_eq!(
+        (first.activation, first.host, first.chain.clone()),
+        (Activation(1), None, None)
+    );
     assert_eq!(first.idle_deadline, T.saturating_add(IDLE));
     table.assign_host(first.turn, NodeId(9));
     assert!(table.finish(T, first.turn, TurnEnd::Done).is_empty());
     let second = started(call(&mut table, &cat("a"), 2));
     assert!(!second.opens);
-    assert_eq!((second.activation, second.host), (Activation(1), Some(NodeId(9))));
-    assert_eq!(started(call(&mut table, &cat("b"), 3)).activation, Activation(2));
-    assert_eq!(table.token(second.activation).rank(), (2, Epoch(4), Activation(1)));
+    assert_eq!(
+        (second.activation, second.host),
+        (Activation(1), Some(NodeId(9)))
+    );
+    assert_eq!(
+        started(call(&mut table, &cat("b"), 3)).activation,
+        Activation(2)
+    );
+    assert_eq!(
+        table.token(second.activation).rank(),
+        (2, Epoch(4), Activation(1))
+    );
 }
 
 #[test]
@@ -113,7 +163,10 @@ fn calls_reminders_and_timers_of_one_actor_share_one_queue() {
     let mut table = table();
     let a = cat("a");
     let first = started(call(&mut table, &a, 1));
-    for (at, kind) in [RequestKind::Reminder, RequestKind::Timer, RequestKind::Call].into_iter().enumerate() {
+    for (at, kind) in [RequestKind::Reminder, RequestKind::Timer, RequestKind::Call]
+        .into_iter()
+        .enumerate()
+    {
         assert_eq!(queued(ask(&mut table, &a, 2 + at as u64, kind, PLAIN)), at);
     }
     assert_eq!(table.queue_depth(&a), 3);
@@ -190,8 +243,13 @@ fn without_reentrancy_an_id_is_neither_made_nor_used() {
     let mut table = table();
     let a = cat("a");
     let id = ReentrancyId::from("chain");
-    let with_id =
-        |call| TurnRequest { actor: &a, call: CallId(call), kind: RequestKind::Call, chain: Some(&id), config: PLAIN };
+    let with_id = |call| TurnRequest {
+        actor: &a,
+        call: CallId(call),
+        kind: RequestKind::Call,
+        chain: Some(&id),
+        config: PLAIN,
+    };
     let never = || unreachable!("reentrancy is off");
     assert_eq!(started(table.admit(T, with_id(1), never)).chain, None);
     assert_eq!(queued(table.admit(T, with_id(2), never)), 0);
@@ -204,9 +262,17 @@ fn a_top_level_call_gets_a_fresh_id_and_an_empty_one_counts_as_none() {
     assert_eq!(start.chain, Some(ReentrancyId::from("fresh-1")));
     let empty = ReentrancyId::from("");
     let b = cat("b");
-    let request =
-        TurnRequest { actor: &b, call: CallId(2), kind: RequestKind::Call, chain: Some(&empty), config: REENTRANT };
-    assert_eq!(started(table.admit(T, request, || "made".into())).chain, Some("made".into()));
+    let request = TurnRequest {
+        actor: &b,
+        call: CallId(2),
+        kind: RequestKind::Call,
+        chain: Some(&empty),
+        config: REENTRANT,
+    };
+    assert_eq!(
+        started(table.admit(T, request, || "made".into())).chain,
+        Some("made".into())
+    );
 }
 
 #[test]
@@ -217,7 +283,10 @@ fn a_call_with_the_id_that_holds_the_lock_enters_before_all_waiting_calls() {
     queued(call_in(&mut table, &a, 2, "y"));
     let inner = started(call_in(&mut table, &a, 3, "x"));
     assert_eq!(inner.activation, outer.activation);
-    assert!(table.finish(T, outer.turn, TurnEnd::Done).is_empty(), "the turn lasts as long as any entry");
+    assert!(
+        table.finish(T, outer.turn, TurnEnd::Done).is_empty(),
+        "the turn lasts as long as any entry"
+    );
     let (next, _) = one_start(table.finish(T, inner.turn, TurnEnd::Done));
     assert_eq!(next, 2);
 }
@@ -231,9 +300,19 @@ fn calls_of_a_waiting_chain_share_its_place_and_enter_together() {
     assert_eq!(queued(call_in(&mut table, &a, 3, "z")), 1);
     assert_eq!(queued(call_in(&mut table, &a, 4, "y")), 1);
     let together = starts(table.finish(T, first.turn, TurnEnd::Done));
-    assert_eq!(together.iter().map(|(call, _)| *call).collect::<Vec<_>>(), [2, 4]);
-    assert!(table.finish(T, together[0].1.turn, TurnEnd::Done).is_empty());
-    assert_eq!(one_start(table.finish(T, together[1].1.turn, TurnEnd::Done)).0, 3);
+    assert_eq!(
+        together.iter().map(|(call, _)| *call).collect::<Vec<_>>(),
+        [2, 4]
+    );
+    assert!(
+        table
+            .finish(T, together[0].1.turn, TurnEnd::Done)
+            .is_empty()
+    );
+    assert_eq!(
+        one_start(table.finish(T, together[1].1.turn, TurnEnd::Done)).0,
+        3
+    );
 }
 
 #[test]
@@ -244,26 +323,46 @@ fn entries_that_start_together_in_a_fresh_activation_all_open_it() {
     queued(call_in(&mut table, &a, 2, "y"));
     queued(call_in(&mut table, &a, 3, "y"));
     let together = starts(table.finish(T, first.turn, TurnEnd::NotDispatched));
-    assert!(together.iter().all(|(_, start)| start.opens && start.activation == Activation(2)), "{together:?}");
+    assert!(
+        together
+            .iter()
+            .all(|(_, start)| start.opens && start.activation == Activation(2)),
+        "{together:?}"
+    );
     table.finish(T, together[0].1.turn, TurnEnd::Done);
-    assert!(!started(call_in(&mut table, &a, 4, "y")).opens, "an answer shows that it is open");
+    assert!(
+        !started(call_in(&mut table, &a, 4, "y")).opens,
+        "an answer shows that it is open"
+    );
 }
 
 #[test]
 fn the_entry_beyond_the_depth_is_refused_and_does_not_count() {
     let mut table = table();
     let a = cat("a");
-    let entries: Vec<TurnStart> = (1..=3).map(|n| started(call_in(&mut table, &a, n, "x"))).collect();
+    let entries: Vec<TurnStart> = (1..=3)
+        .map(|n| started(call_in(&mut table, &a, n, "x")))
+        .collect();
     for n in 4..10 {
-        assert_eq!(refused(call_in(&mut table, &a, n, "x")), TurnRefusal::StackDepth);
+        assert_eq!(
+            refused(call_in(&mut table, &a, n, "x")),
+            TurnRefusal::StackDepth
+        );
     }
-    assert_eq!(TurnRefusal::StackDepth.to_string(), "maximum stack depth exceeded");
+    assert_eq!(
+        TurnRefusal::StackDepth.to_string(),
+        "maximum stack depth exceeded"
+    );
     table.finish(T, entries[2].turn, TurnEnd::Done);
     let again = started(call_in(&mut table, &a, 11, "x"));
     queued(call_in(&mut table, &a, 12, "y"));
     assert!(table.finish(T, again.turn, TurnEnd::Done).is_empty());
     assert!(table.finish(T, entries[0].turn, TurnEnd::Done).is_empty());
-    assert_eq!(one_start(table.finish(T, entries[1].turn, TurnEnd::Done)).0, 12, "the turn is released");
+    assert_eq!(
+        one_start(table.finish(T, entries[1].turn, TurnEnd::Done)).0,
+        12,
+        "the turn is released"
+    );
 }
 
 #[test]
@@ -274,16 +373,43 @@ fn the_depth_is_counted_for_waiting_chains_and_per_actor() {
     for n in 2..=4 {
         queued(call_in(&mut table, &a, n, "y"));
     }
-    assert_eq!(refused(call_in(&mut table, &a, 5, "y")), TurnRefusal::StackDepth);
+    assert_eq!(
+        refused(call_in(&mut table, &a, 5, "y")),
+        TurnRefusal::StackDepth
+    );
     started(call_in(&mut table, &cat("b"), 6, "y"));
 }
 
 #[test]
 fn a_depth_of_zero_still_lets_turns_run() {
-    assert!(ReentrancyPolicy { enabled: true, max_depth: 0 }.allows_another(0));
-    assert!(!ReentrancyPolicy { enabled: true, max_depth: 0 }.allows_another(1));
-    assert!(ReentrancyPolicy { enabled: true, max_depth: 23 }.allows_another(22));
-    assert!(!ReentrancyPolicy { enabled: true, max_depth: 23 }.allows_another(23));
+    assert!(
+        ReentrancyPolicy {
+            enabled: true,
+            max_depth: 0
+        }
+        .allows_another(0)
+    );
+    assert!(
+        !ReentrancyPolicy {
+            enabled: true,
+            max_depth: 0
+        }
+        .allows_another(1)
+    );
+    assert!(
+        ReentrancyPolicy {
+            enabled: true,
+            max_depth: 23
+        }
+        .allows_another(22)
+    );
+    assert!(
+        !ReentrancyPolicy {
+            enabled: true,
+            max_depth: 23
+        }
+        .allows_another(23)
+    );
 }
 
 #[test]
@@ -292,7 +418,13 @@ fn no_call_joins_the_turn_of_a_reminder_or_timer() {
         let mut table = table();
         let a = cat("a");
         let chain = ReentrancyId::from("x");
-        let request = TurnRequest { actor: &a, call: CallId(1), kind, chain: Some(&chain), config: REENTRANT };
+        let request = TurnRequest {
+            actor: &a,
+            call: CallId(1),
+            kind,
+            chain: Some(&chain),
+            config: REENTRANT,
+        };
         let start = started(table.admit(T, request, || unreachable!("not a call")));
         assert_eq!(start.chain, None);
         queued(call_in(&mut table, &a, 2, "x"));
@@ -301,17 +433,31 @@ fn no_call_joins_the_turn_of_a_reminder_or_timer() {
 
 #[test]
 fn full_mailboxes_and_tables_refuse_and_leave_nothing_behind() {
-    let mut table = limited(MailboxLimits { activations: 2, mailbox: 2, waiting: 3 });
+    let mut table = limited(MailboxLimits {
+        activations: 2,
+        mailbox: 2,
+        waiting: 3,
+    });
     let (a, b) = (cat("a"), cat("b"));
     started(call(&mut table, &a, 1));
     let turn_b = started(call(&mut table, &b, 2)).turn;
-    assert_eq!(refused(call(&mut table, &cat("c"), 3)), TurnRefusal::TooManyActivations);
+    assert_eq!(
+        refused(call(&mut table, &cat("c"), 3)),
+        TurnRefusal::TooManyActivations
+    );
     queued(call(&mut table, &a, 4));
     queued(call(&mut table, &a, 5));
     assert_eq!(refused(call(&mut table, &a, 6)), TurnRefusal::MailboxFull);
     queued(call(&mut table, &b, 7));
-    assert_eq!(refused(call(&mut table, &b, 8)), TurnRefusal::TooManyWaiting);
-    for refusal in [TurnRefusal::TooManyActivations, TurnRefusal::MailboxFull, TurnRefusal::TooManyWaiting] {
+    assert_eq!(
+        refused(call(&mut table, &b, 8)),
+        TurnRefusal::TooManyWaiting
+    );
+    for refusal in [
+        TurnRefusal::TooManyActivations,
+        TurnRefusal::MailboxFull,
+        TurnRefusal::TooManyWaiting,
+    ] {
         assert_eq!(refusal.class(), ErrorClass::Busy);
     }
     table.cancel(T, &b, CallId(7));
@@ -330,8 +476,15 @@ fn an_activation_becomes_idle_one_timeout_after_the_start_of_its_last_turn() {
     assert_eq!(table.expire(Instant(due.0 - 1), 10), []);
     let begun = table.expire(due, 10);
     assert_eq!(begun.len(), 1);
-    assert_eq!((&begun[0].actor, begun[0].activation, begun[0].reason), (&a, Activation(1), EndReason::Idle));
-    assert_eq!(queued(call(&mut table, &a, 2)), 0, "a call during the deactivation waits for it");
+    assert_eq!(
+        (&begun[0].actor, begun[0].activation, begun[0].reason),
+        (&a, Activation(1), EndReason::Idle)
+    );
+    assert_eq!(
+        queued(call(&mut table, &a, 2)),
+        0,
+        "a call during the deactivation waits for it"
+    );
     let (_, next) = one_start(table.finish(due, begun[0].turn, TurnEnd::Done));
     assert!(next.opens);
     assert_eq!(next.activation, Activation(2));
@@ -345,7 +498,11 @@ fn a_turn_may_take_longer_than_the_idle_timeout() {
     let late = Instant(1_000_000);
     assert_eq!(table.expire(late, 10), []);
     table.finish(late, turn, TurnEnd::Done);
-    assert_eq!(table.expire(late, 10).len(), 1, "and the activation is idle when it ends");
+    assert_eq!(
+        table.expire(late, 10).len(),
+        1,
+        "and the activation is idle when it ends"
+    );
 }
 
 #[test]
@@ -353,9 +510,15 @@ fn every_turn_postpones_the_idle_deadline() {
     let mut table = table();
     let a = cat("a");
     for start in [1_000_u64, 1_400, 1_800] {
-        let request =
-            TurnRequest { actor: &a, call: CallId(start), kind: RequestKind::Timer, chain: None, config: PLAIN };
-        let turn = started(table.admit(Instant(start), request, || unreachable!("not a call"))).turn;
+        let request = TurnRequest {
+            actor: &a,
+            call: CallId(start),
+            kind: RequestKind::Timer,
+            chain: None,
+            config: PLAIN,
+        };
+        let turn =
+            started(table.admit(Instant(start), request, || unreachable!("not a call"))).turn;
         table.finish(Instant(start), turn, TurnEnd::Done);
     }
     assert!(table.next_idle_deadline() <= Some(Instant(2_300)));
@@ -384,26 +547,47 @@ fn a_deactivation_on_demand_waits_for_the_turn_and_goes_before_the_waiters() {
     queued(call(&mut table, &a, 2));
     assert!(table.deactivate(T, &a, EndReason::Withdrawn).is_empty());
     let deactivation = one_deactivation(table.finish(T, turn, TurnEnd::Done));
-    assert_eq!((deactivation.activation, deactivation.reason), (Activation(1), EndReason::Withdrawn));
-    assert!(table.deactivate(T, &a, EndReason::Requested).is_empty(), "it ends already");
+    assert_eq!(
+        (deactivation.activation, deactivation.reason),
+        (Activation(1), EndReason::Withdrawn)
+    );
+    assert!(
+        table.deactivate(T, &a, EndReason::Requested).is_empty(),
+        "it ends already"
+    );
     let (next, start) = one_start(table.finish(T, deactivation.turn, TurnEnd::Lost));
-    assert_eq!((next, start.opens, start.activation), (2, true, Activation(2)));
+    assert_eq!(
+        (next, start.opens, start.activation),
+        (2, true, Activation(2))
+    );
 }
 
 #[test]
 fn deactivating_all_takes_those_at_rest_and_marks_those_in_a_turn() {
     let mut table = table();
     let busy = started(call(&mut table, &cat("busy"), 1)).turn;
-    for (n, actor) in [cat("rest"), ActorKey::new("default", "dog", "d")].iter().enumerate() {
+    for (n, actor) in [cat("rest"), ActorKey::new("default", "dog", "d")]
+        .iter()
+        .enumerate()
+    {
         let turn = started(call(&mut table, actor, 10 + n as u64)).turn;
         table.finish(T, turn, TurnEnd::Done);
     }
     let is_cat = |actor: &ActorKey, _| &*actor.actor_type == "cat";
     let (begun, next) = table.end_next(T, EndReason::AppGone, (0, 10), is_cat);
-    assert_eq!(begun.map(|deactivation| deactivation.actor), Some(cat("rest")));
+    assert_eq!(
+        begun.map(|deactivation| deactivation.actor),
+        Some(cat("rest"))
+    );
     let next = next.expect("the table has other slots");
-    assert_eq!(table.end_next(T, EndReason::AppGone, (next, 10), is_cat), (None, None));
-    assert_eq!(one_deactivation(table.finish(T, busy, TurnEnd::Lost)).reason, EndReason::AppGone);
+    assert_eq!(
+        table.end_next(T, EndReason::AppGone, (next, 10), is_cat),
+        (None, None)
+    );
+    assert_eq!(
+        one_deactivation(table.finish(T, busy, TurnEnd::Lost)).reason,
+        EndReason::AppGone
+    );
     assert_eq!(table.counts().activations, 3, "of two cats and a dog");
 }
 
@@ -425,7 +609,10 @@ fn a_turn_whose_host_was_lost_ends_its_activation() {
     let start = started(call(&mut table, &a, 1));
     table.assign_host(start.turn, NodeId(5));
     let deactivation = one_deactivation(table.finish(T, start.turn, TurnEnd::Lost));
-    assert_eq!((deactivation.host, deactivation.reason), (Some(NodeId(5)), EndReason::HostLost));
+    assert_eq!(
+        (deactivation.host, deactivation.reason),
+        (Some(NodeId(5)), EndReason::HostLost)
+    );
 }
 
 #[test]
@@ -438,20 +625,27 @@ fn an_unresolved_write_keeps_the_next_turn_waiting_but_not_a_nested_entry() {
     queued(call_in(&mut table, &a, 3, "y"));
     assert!(table.finish(T, inner.turn, TurnEnd::Done).is_empty());
     assert!(table.finish(T, outer.turn, TurnEnd::Done).is_empty());
-    assert_eq!(one_start(table.write_resolved(T, &a, WriteOutcome::Definite)).0, 3);
+    assert_eq!(
+        one_start(table.write_resolved(T, &a, WriteOutcome::Definite)).0,
+        3
+    );
 }
 
 #[test]
 fn a_write_without_a_known_outcome_ends_the_activation_after_its_turn() {
-    for (outcome, reason) in
-        [(WriteOutcome::Unknown, EndReason::WriteUnknown), (WriteOutcome::Fenced, EndReason::WriteFenced)]
-    {
+    for (outcome, reason) in [
+        (WriteOutcome::Unknown, EndReason::WriteUnknown),
+        (WriteOutcome::Fenced, EndReason::WriteFenced),
+    ] {
         let mut table = table();
         let a = cat("a");
         let turn = started(call(&mut table, &a, 1)).turn;
         table.write_started(&a).unwrap();
         assert!(table.write_resolved(T, &a, outcome).is_empty());
-        assert_eq!(one_deactivation(table.finish(T, turn, TurnEnd::Done)).reason, reason);
+        assert_eq!(
+            one_deactivation(table.finish(T, turn, TurnEnd::Done)).reason,
+            reason
+        );
     }
 }
 
@@ -462,9 +656,17 @@ fn a_doubtful_write_ends_the_activation_but_only_when_the_log_has_answered() {
     let turn = started(call(&mut table, &a, 1)).turn;
     table.write_started(&a).unwrap();
     table.write_started(&a).unwrap();
-    assert!(table.write_resolved(T, &a, WriteOutcome::Unknown).is_empty());
+    assert!(
+        table
+            .write_resolved(T, &a, WriteOutcome::Unknown)
+            .is_empty()
+    );
     assert!(table.finish(T, turn, TurnEnd::Done).is_empty());
-    assert_eq!(table.expire(Instant(1_000_000), 1), [], "a deactivation is a turn and waits too");
+    assert_eq!(
+        table.expire(Instant(1_000_000), 1),
+        [],
+        "a deactivation is a turn and waits too"
+    );
     let deactivation = one_deactivation(table.write_resolved(T, &a, WriteOutcome::Definite));
     assert_eq!(deactivation.reason, EndReason::WriteUnknown);
 }
@@ -476,7 +678,10 @@ fn a_nested_call_of_a_fenced_activation_is_refused() {
     started(call_in(&mut table, &a, 1, "x"));
     table.write_started(&a).unwrap();
     table.write_resolved(T, &a, WriteOutcome::Fenced);
-    assert_eq!(refused(call_in(&mut table, &a, 2, "x")), TurnRefusal::Superseded);
+    assert_eq!(
+        refused(call_in(&mut table, &a, 2, "x")),
+        TurnRefusal::Superseded
+    );
     assert_eq!(TurnRefusal::Superseded.class(), ErrorClass::Fenced);
 }
 
@@ -488,7 +693,12 @@ fn a_write_of_an_actor_that_is_not_active_keeps_its_first_turn_waiting() {
     queued(call(&mut table, &a, 1));
     let (_, start) = one_start(table.write_resolved(T, &a, WriteOutcome::Unknown));
     assert!(start.opens);
-    assert!(table.write_resolved(T, &a, WriteOutcome::Definite).is_empty(), "one report too many is ignored");
+    assert!(
+        table
+            .write_resolved(T, &a, WriteOutcome::Definite)
+            .is_empty(),
+        "one report too many is ignored"
+    );
     table.write_started(&cat("b")).unwrap();
     table.write_resolved(T, &cat("b"), WriteOutcome::Definite);
     assert_eq!(table.slots.len(), 1, "nothing is left of it");
@@ -509,7 +719,10 @@ fn an_instance_that_is_gone_begins_no_write_and_its_last_write_is_still_waited_f
     assert!(!table.awaits_write(&a));
     table.finish(T, exclusive.turn, TurnEnd::Done);
     started(call(&mut table, &a, 3));
-    assert!(table.may_write(&a, Activation(2)), "the next activation may write");
+    assert!(
+        table.may_write(&a, Activation(2)),
+        "the next activation may write"
+    );
 }
 
 #[test]
@@ -517,10 +730,16 @@ fn an_exclusive_request_needs_the_actor_at_rest_and_ends_its_activation() {
     let mut table = table();
     let a = cat("a");
     let turn = started(call(&mut table, &a, 1)).turn;
-    assert_eq!(refused(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN)), TurnRefusal::TurnRunning);
+    assert_eq!(
+        refused(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN)),
+        TurnRefusal::TurnRunning
+    );
     table.finish(T, turn, TurnEnd::Done);
     let exclusive = started(ask(&mut table, &a, 3, RequestKind::Exclusive, PLAIN));
-    assert_eq!((exclusive.opens, exclusive.activation), (false, Activation(1)));
+    assert_eq!(
+        (exclusive.opens, exclusive.activation),
+        (false, Activation(1))
+    );
     queued(call(&mut table, &a, 4));
     let (_, next) = one_start(table.finish(T, exclusive.turn, TurnEnd::Done));
     assert_eq!((next.opens, next.activation), (true, Activation(2)));
@@ -533,8 +752,14 @@ fn an_exclusive_request_waits_only_for_a_deactivation() {
     let turn = started(call(&mut table, &a, 1)).turn;
     table.finish(T, turn, TurnEnd::Done);
     let deactivation = one_deactivation(table.deactivate(T, &a, EndReason::Requested));
-    assert_eq!(queued(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN)), 0);
-    assert_eq!(refused(ask(&mut table, &a, 3, RequestKind::Exclusive, PLAIN)), TurnRefusal::TurnRunning);
+    assert_eq!(
+        queued(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN)),
+        0
+    );
+    assert_eq!(
+        refused(ask(&mut table, &a, 3, RequestKind::Exclusive, PLAIN)),
+        TurnRefusal::TurnRunning
+    );
     let (_, exclusive) = one_start(table.finish(T, deactivation.turn, TurnEnd::Done));
     assert!(exclusive.opens, "there is nothing to delete from the app");
     assert!(table.finish(T, exclusive.turn, TurnEnd::Done).is_empty());
@@ -548,10 +773,17 @@ fn an_exclusive_turn_that_could_not_reach_the_app_leaves_the_activation() {
     let turn = started(call(&mut table, &a, 1)).turn;
     table.finish(T, turn, TurnEnd::Done);
     let exclusive = started(ask(&mut table, &a, 2, RequestKind::Exclusive, PLAIN)).turn;
-    assert!(table.finish(T, exclusive, TurnEnd::NotDispatched).is_empty());
+    assert!(
+        table
+            .finish(T, exclusive, TurnEnd::NotDispatched)
+            .is_empty()
+    );
     assert_eq!(table.activation_of(&a), Some(Activation(1)));
     let exclusive = started(ask(&mut table, &a, 3, RequestKind::Exclusive, PLAIN)).turn;
-    assert_eq!(one_deactivation(table.finish(T, exclusive, TurnEnd::Lost)).reason, EndReason::HostLost);
+    assert_eq!(
+        one_deactivation(table.finish(T, exclusive, TurnEnd::Lost)).reason,
+        EndReason::HostLost
+    );
 }
 
 #[test]
@@ -563,7 +795,10 @@ fn a_call_that_the_host_refused_runs_again_at_the_front_under_another_activation
     let (admission, effects) = table.reopen(T, first.turn);
     let again = started(admission);
     assert!(effects.is_empty());
-    assert_eq!((again.opens, again.activation, again.host), (true, Activation(2), None));
+    assert_eq!(
+        (again.opens, again.activation, again.host),
+        (true, Activation(2), None)
+    );
     assert!(table.finish(T, first.turn, TurnEnd::Done).is_empty());
     assert_eq!(one_start(table.finish(T, again.turn, TurnEnd::Done)).0, 2);
 }
@@ -577,11 +812,17 @@ fn a_cut_turn_may_not_write_and_the_next_call_runs_after_the_delete_of_its_activ
     table.deactivate(T, &a, EndReason::AppGone);
 
     let deactivation = one_deactivation(table.finish(T, first.turn, TurnEnd::Cut));
-    assert_eq!((deactivation.activation, deactivation.reason), (Activation(1), EndReason::Moved));
+    assert_eq!(
+        (deactivation.activation, deactivation.reason),
+        (Activation(1), EndReason::Moved)
+    );
     assert!(!table.may_write(&a, Activation(1)));
 
     let (next, start) = one_start(table.finish(T, deactivation.turn, TurnEnd::Done));
-    assert_eq!((next, start.opens, start.activation), (2, true, Activation(2)));
+    assert_eq!(
+        (next, start.opens, start.activation),
+        (2, true, Activation(2))
+    );
 }
 
 #[test]
@@ -601,9 +842,25 @@ fn a_nested_entry_that_the_host_refused_is_not_run_again() {
 fn handed_over(former: &mut Mailboxes) -> (Mailboxes, Vec<TurnStart>) {
     let mut next = table();
     let mut starts = Vec::new();
-    for RunningEntry { actor, call, kind, chain, status, .. } in former.end_all().running {
+    for RunningEntry {
+        actor,
+        call,
+        kind,
+        chain,
+        status,
+        ..
+    } in former.end_all().running
+    {
         let chain = chain.as_ref();
-        let entry = InheritedEntry { actor: &actor, call, kind, chain, host: NodeId(8), status, config: REENTRANT };
+        let entry = InheritedEntry {
+            actor: &actor,
+            call,
+            kind,
+            chain,
+            host: NodeId(8),
+            status,
+            config: REENTRANT,
+        };
         starts.push(next.inherit(T, entry).expect("the table is empty"));
     }
     (next, starts)
@@ -619,14 +876,23 @@ fn an_inherited_turn_keeps_its_lock_and_takes_the_calls_of_its_chain() {
     let (mut table, inherited) = handed_over(&mut former);
     queued(call_in(&mut table, &a, 3, "y"));
     let nested = started(call_in(&mut table, &a, 4, "x"));
-    assert_eq!((nested.activation, nested.host), (inherited[0].activation, Some(NodeId(8))));
-    assert_eq!(refused(call_in(&mut table, &a, 5, "x")), TurnRefusal::StackDepth);
+    assert_eq!(
+        (nested.activation, nested.host),
+        (inherited[0].activation, Some(NodeId(8)))
+    );
+    assert_eq!(
+        refused(call_in(&mut table, &a, 5, "x")),
+        TurnRefusal::StackDepth
+    );
     assert!(table.may_write(&a, nested.activation));
 
     assert!(table.finish(T, nested.turn, TurnEnd::Done).is_empty());
     assert!(table.finish(T, inherited[1].turn, TurnEnd::Done).is_empty());
     let (next, start) = one_start(table.finish(T, inherited[0].turn, TurnEnd::Done));
-    assert_eq!((next, start.opens, start.activation), (3, false, nested.activation));
+    assert_eq!(
+        (next, start.opens, start.activation),
+        (3, false, nested.activation)
+    );
 }
 
 #[test]
@@ -647,9 +913,17 @@ fn an_entry_is_either_dispatched_before_the_end_of_the_epoch_or_never() {
     let mut table = table();
     let early = started(call(&mut table, &cat("a"), 1));
     let late = started(call(&mut table, &cat("b"), 2));
-    assert_eq!(table.dispatch(early.turn), Some(table.token(early.activation)));
+    assert_eq!(
+        table.dispatch(early.turn),
+        Some(table.token(early.activation))
+    );
 
-    let dispatched: Vec<_> = table.end_all().running.iter().map(|entry| entry.is_dispatched).collect();
+    let dispatched: Vec<_> = table
+        .end_all()
+        .running
+        .iter()
+        .map(|entry| entry.is_dispatched)
+        .collect();
     assert_eq!(dispatched, [true, false]);
     assert_eq!(table.dispatch(late.turn), None);
 }
@@ -660,17 +934,34 @@ fn a_quiesced_table_lets_turns_end_and_keeps_other_calls_waiting_in_order() {
     let (a, b) = (cat("a"), cat("b"));
     let outer = started(call_in(&mut table, &a, 1, "x"));
     queued(call_in(&mut table, &a, 2, "y"));
-    assert_eq!(table.quiesce(), DrainProgress::Running { turns: 1, writes: 0 });
+    assert_eq!(
+        table.quiesce(),
+        DrainProgress::Running {
+            turns: 1,
+            writes: 0
+        }
+    );
     queued(call(&mut table, &b, 3));
     let inner = started(call_in(&mut table, &a, 4, "x"));
     queued(call_in(&mut table, &a, 5, "z"));
     assert!(table.finish(T, inner.turn, TurnEnd::Done).is_empty());
-    assert_eq!(table.finish(T, outer.turn, TurnEnd::Done).as_slice(), [MailboxEffect::Drained]);
+    assert_eq!(
+        table.finish(T, outer.turn, TurnEnd::Done).as_slice(),
+        [MailboxEffect::Drained]
+    );
     assert_eq!(table.quiesce(), DrainProgress::Drained);
-    let parked: Vec<u64> = table.take_parked(T).into_iter().map(|waiting| waiting.call.0).collect();
+    let parked: Vec<u64> = table
+        .take_parked(T)
+        .into_iter()
+        .map(|waiting| waiting.call.0)
+        .collect();
     assert_eq!(parked, [2, 3, 5]);
     assert_eq!(table.counts().waiting, 0);
-    assert_eq!(table.slots.len(), 1, "the activation stays, for the hand-over");
+    assert_eq!(
+        table.slots.len(),
+        1,
+        "the activation stays, for the hand-over"
+    );
 }
 
 #[test]
@@ -681,7 +972,10 @@ fn a_resumed_table_starts_the_waiting_calls() {
     queued(call(&mut table, &cat("a"), 2));
     queued(call(&mut table, &cat("b"), 3));
     let begun = starts(table.resume(T));
-    assert_eq!(begun.iter().map(|(call, _)| *call).collect::<Vec<_>>(), [1, 3]);
+    assert_eq!(
+        begun.iter().map(|(call, _)| *call).collect::<Vec<_>>(),
+        [1, 3]
+    );
     started(call(&mut table, &cat("c"), 4));
 }
 
@@ -690,8 +984,19 @@ fn a_drain_waits_for_writes_under_way() {
     let mut table = table();
     let a = cat("a");
     table.write_started(&a).unwrap();
-    assert_eq!(table.quiesce(), DrainProgress::Running { turns: 0, writes: 1 });
-    assert_eq!(table.write_resolved(T, &a, WriteOutcome::Definite).as_slice(), [MailboxEffect::Drained]);
+    assert_eq!(
+        table.quiesce(),
+        DrainProgress::Running {
+            turns: 0,
+            writes: 1
+        }
+    );
+    assert_eq!(
+        table
+            .write_resolved(T, &a, WriteOutcome::Definite)
+            .as_slice(),
+        [MailboxEffect::Drained]
+    );
 }
 
 #[test]
@@ -702,10 +1007,25 @@ fn when_the_epoch_is_over_waiting_calls_are_returned_and_running_turns_no_longer
     queued(call(&mut table, &a, 2));
     queued(call(&mut table, &a, 3));
     let end = table.end_all();
-    assert_eq!(end.waiting.iter().map(|waiting| waiting.call.0).collect::<Vec<_>>(), [2, 3]);
-    assert_eq!(end.running.iter().map(|running| running.call).collect::<Vec<_>>(), [Some(CallId(1))]);
+    assert_eq!(
+        end.waiting
+            .iter()
+            .map(|waiting| waiting.call.0)
+            .collect::<Vec<_>>(),
+        [2, 3]
+    );
+    assert_eq!(
+        end.running
+            .iter()
+            .map(|running| running.call)
+            .collect::<Vec<_>>(),
+        [Some(CallId(1))]
+    );
     assert!(table.finish(T, first.turn, TurnEnd::Done).is_empty());
-    assert_eq!(refused(table.reopen(T, first.turn).0), TurnRefusal::EpochOver);
+    assert_eq!(
+        refused(table.reopen(T, first.turn).0),
+        TurnRefusal::EpochOver
+    );
     assert_eq!(refused(call(&mut table, &a, 4)), TurnRefusal::EpochOver);
     assert_eq!(table.write_started(&a), Err(TurnRefusal::EpochOver));
     assert_eq!(table.resume(T), []);
@@ -717,13 +1037,20 @@ fn an_actor_that_still_runs_under_an_older_epoch_is_held_and_its_nested_calls_ar
     let mut table = table();
     let a = cat("a");
     table.hold(&a, Some("old".into())).unwrap();
-    assert_eq!(refused(call_in(&mut table, &a, 1, "old")), TurnRefusal::Superseded);
+    assert_eq!(
+        refused(call_in(&mut table, &a, 1, "old")),
+        TurnRefusal::Superseded
+    );
     queued(call_in(&mut table, &a, 2, "x"));
     assert_eq!(one_start(table.release(T, &a)).0, 2);
     assert!(table.release(T, &a).is_empty());
     table.hold(&cat("b"), None).unwrap();
     table.release(T, &cat("b"));
-    assert_eq!(table.slots.len(), 1, "a released hold without a call leaves no slot");
+    assert_eq!(
+        table.slots.len(),
+        1,
+        "a released hold without a call leaves no slot"
+    );
 }
 
 #[test]
@@ -731,12 +1058,21 @@ fn an_adopted_activation_lives_on_at_its_host_under_a_number_of_this_epoch() {
     let mut table = table();
     let a = cat("a");
     let number = table.adopt(&a, NodeId(8), PLAIN, Instant(5_000)).unwrap();
-    assert_eq!(table.adopt(&a, NodeId(8), PLAIN, Instant(5_000)), Err(TurnRefusal::TurnRunning));
+    assert_eq!(
+        table.adopt(&a, NodeId(8), PLAIN, Instant(5_000)),
+        Err(TurnRefusal::TurnRunning)
+    );
     assert_eq!(table.next_idle_deadline(), Some(Instant(5_000)));
     let start = started(call(&mut table, &a, 1));
-    assert_eq!((start.opens, start.activation, start.host), (false, number, Some(NodeId(8))));
+    assert_eq!(
+        (start.opens, start.activation, start.host),
+        (false, number, Some(NodeId(8)))
+    );
     let active: Vec<ActivationSummary> = table.activations().collect();
-    assert_eq!((active.len(), active[0].state), (1, ActiveState::InTurn(TurnKind::Call)));
+    assert_eq!(
+        (active.len(), active[0].state),
+        (1, ActiveState::InTurn(TurnKind::Call))
+    );
 }
 
 #[test]
@@ -758,10 +1094,21 @@ fn only_activations_at_rest_can_be_moved_at_once_and_the_table_is_searched_part_
         next = rest;
     }
     assert_eq!(found.len(), 9, "all but the one in a turn: {found:?}");
-    assert!(found.contains(&(cat("cat-3"), there)) && !found.iter().any(|(actor, _)| *actor == cat("cat-4")));
-    assert_eq!(table.deactivate_at_rest(T, &cat("cat-4"), EndReason::Moved), None);
-    assert_eq!(table.deactivate_at_rest(T, &cat("nobody"), EndReason::Moved), None);
-    let moved = table.deactivate_at_rest(T, &cat("cat-3"), EndReason::Moved).expect("it is at rest");
+    assert!(
+        found.contains(&(cat("cat-3"), there))
+            && !found.iter().any(|(actor, _)| *actor == cat("cat-4"))
+    );
+    assert_eq!(
+        table.deactivate_at_rest(T, &cat("cat-4"), EndReason::Moved),
+        None
+    );
+    assert_eq!(
+        table.deactivate_at_rest(T, &cat("nobody"), EndReason::Moved),
+        None
+    );
+    let moved = table
+        .deactivate_at_rest(T, &cat("cat-3"), EndReason::Moved)
+        .expect("it is at rest");
     assert_eq!((moved.host, moved.reason), (Some(there), EndReason::Moved));
     // A call that comes meanwhile opens the next activation, on whichever host is chosen for it.
     queued(call(&mut table, &cat("cat-3"), 20));
@@ -781,9 +1128,20 @@ fn a_quiesced_table_starts_a_chosen_call_ahead_of_the_others_but_never_beside_a_
 
     table.finish(T, first.turn, TurnEnd::Done);
     let effects = table.start_waiting(T, &felix, CallId(3));
-    let [MailboxEffect::Start { call: CallId(3), start }] = effects.as_slice() else { panic!("{effects:?}") };
+    let [
+        MailboxEffect::Start {
+            call: CallId(3),
+            start,
+        },
+    ] = effects.as_slice()
+    else {
+        panic!("{effects:?}")
+    };
 
     let effects = table.finish(T, start.turn, TurnEnd::Done);
-    assert!(matches!(effects.as_slice(), [MailboxEffect::Drained]), "{effects:?}");
+    assert!(
+        matches!(effects.as_slice(), [MailboxEffect::Drained]),
+        "{effects:?}"
+    );
     assert_eq!(table.counts().waiting, 1);
 }

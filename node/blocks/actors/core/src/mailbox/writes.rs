@@ -1,12 +1,14 @@
 //! Writes under way, and how they delay an actor's next turn.
 //!
-//! A command that was proposed may take effect at any moment until it is applied, refused, or the epoch is over. A turn
-//! that starts meanwhile could read the state without it and see it appear later. So the next turn waits. The running
-//! turn, to which the command belongs, continues, and so do its nested entries.
+//! A command that was proposed may take effect at any moment until it is applied, refused, or the
+//! epoch is over. A turn that starts meanwhile could read the state without it and see it appear
+//! later. So the next turn waits. The running turn, to which the command belongs, continues, and so
+//! do its nested entries.
 //!
-//! If the outcome of a write stays unknown, the activation ends, because the app's cached state may differ from what is
-//! stored. No turn starts until each write has its [`Mailboxes::write_resolved`]. If the log never answers, this node
-//! does not lead any more, and `end_all` follows.
+//! If the outcome of a write stays unknown, the activation ends, because the app's cached state may
+//! differ from what is stored. No turn starts until each write has its
+//! [`Mailboxes::write_resolved`]. If the log never answers, this node does not lead any more, and
+//! `end_all` follows.
 
 use callboard_types::{Activation, ActorKey};
 use callboard_util::Instant;
@@ -19,7 +21,8 @@ impl Mailboxes {
     ///
     /// # Errors
     ///
-    /// The epoch is over, or the actor is not in the table and the table is full: the command must not be proposed.
+    /// The epoch is over, or the actor is not in the table and the table is full: the command must
+    /// not be proposed.
     pub fn write_started(&mut self, actor: &ActorKey) -> Result<(), TurnRefusal> {
         let slot = self.slot_for(actor)?;
         self.slots[slot].work.unresolved += 1;
@@ -27,22 +30,27 @@ impl Mailboxes {
         Ok(())
     }
 
-    /// Whether the actor's activation of this number has not ended. A write of an earlier activation does not count:
-    /// the actor may have another one by now.
+    /// Whether the actor's activation of this number has not ended. A write of an earlier
+    /// activation does not count: the actor may have another one by now.
     pub fn is_current(&self, actor: &ActorKey, activation: Activation) -> bool {
         self.life_of(actor, activation).is_some()
     }
 
-    /// Whether a write under this activation may begin: it is current, and its instance still exists.
+    /// Whether a write under this activation may begin: it is current, and its instance still
+    /// exists.
     pub fn may_write(&self, actor: &ActorKey, activation: Activation) -> bool {
-        self.life_of(actor, activation).is_some_and(|life| !life.closed)
+        self.life_of(actor, activation)
+            .is_some_and(|life| !life.closed)
     }
 
-    /// The activation's instance is gone, but its exclusive turn still has to write something else: no write of the
-    /// instance may begin any more.
+    /// The activation's instance is gone, but its exclusive turn still has to write something else:
+    /// no write of the instance may begin any more.
     pub fn close_writes(&mut self, actor: &ActorKey, activation: Activation) {
         if let Some(slot) = self.slots.find(actor)
-            && let Some(life) = self.slots[slot].life.as_mut().filter(|life| life.number == activation)
+            && let Some(life) = self.slots[slot]
+                .life
+                .as_mut()
+                .filter(|life| life.number == activation)
         {
             life.closed = true;
         }
@@ -50,18 +58,29 @@ impl Mailboxes {
 
     fn life_of(&self, actor: &ActorKey, activation: Activation) -> Option<ActivationLife> {
         let slot = self.slots.find(actor)?;
-        self.slots[slot].life.filter(|life| life.number == activation)
+        self.slots[slot]
+            .life
+            .filter(|life| life.number == activation)
     }
 
     /// Whether a command of the actor may still take effect.
     pub fn awaits_write(&self, actor: &ActorKey) -> bool {
-        self.slots.find(actor).is_some_and(|slot| self.slots[slot].work.unresolved > 0)
+        self.slots
+            .find(actor)
+            .is_some_and(|slot| self.slots[slot].work.unresolved > 0)
     }
 
     /// A command cannot take effect any more: it was applied, refused, or dropped from the log.
-    pub fn write_resolved(&mut self, now: Instant, actor: &ActorKey, outcome: WriteOutcome) -> MailboxEffects {
+    pub fn write_resolved(
+        &mut self,
+        now: Instant,
+        actor: &ActorKey,
+        outcome: WriteOutcome,
+    ) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
-        let Some(slot) = self.slots.find(actor) else { return effects };
+        let Some(slot) = self.slots.find(actor) else {
+            return effects;
+        };
         if self.slots[slot].work.unresolved == 0 {
             return effects;
         }

@@ -20,24 +20,56 @@ fn job_of(schedule: &str, repeats: Option<u64>, ttl: &str) -> StoredSchedule {
 }
 
 fn first(schedule: &StoredSchedule) -> OverdueFiring {
-    OverdueFiring { due: schedule.plan().due, number: 1, registered: REGISTERED, attempt: 1 }
+    OverdueFiring {
+        due: schedule.plan().due,
+        number: 1,
+        registered: REGISTERED,
+        attempt: 1,
+    }
 }
 
-/// The first step at second `now`: its number, how many it misses, whether the app gets it, and the next second.
-fn stepped(choice: MissedFirings, schedule: &StoredSchedule, now: i64) -> (u64, u64, bool, Option<i64>) {
+/// The first step at second `now`: its number, how many it misses, whether the app gets it, and the
+/// next second.
+fn stepped(
+    choice: MissedFirings,
+    schedule: &StoredSchedule,
+    now: i64,
+) -> (u64, u64, bool, Option<i64>) {
     let step = choice.step(schedule, first(schedule), at(now));
-    let next = schedule.next(step.due, step.number).map(|next| (next.as_micros() - REGISTERED.as_micros()) / SECOND);
+    let next = schedule
+        .next(step.due, step.number)
+        .map(|next| (next.as_micros() - REGISTERED.as_micros()) / SECOND);
     (step.number, step.missed, step.is_delivered, next)
 }
 
 #[test]
 fn after_a_stop_the_app_gets_all_firings_the_latest_or_none() {
-    for schedule in [reminder("1s", "1s", ""), job_of("@every 1s", None, ""), job_of("* * * * * *", None, "")] {
-        assert_eq!(stepped(MissedFirings::All, &schedule, 30), (1, 0, true, Some(2)), "{schedule:?}");
-        assert_eq!(stepped(MissedFirings::Latest, &schedule, 30), (30, 29, true, Some(31)), "{schedule:?}");
-        assert_eq!(stepped(MissedFirings::None, &schedule, 30), (30, 30, false, Some(31)), "{schedule:?}");
+    for schedule in [
+        reminder("1s", "1s", ""),
+        job_of("@every 1s", None, ""),
+        job_of("* * * * * *", None, ""),
+    ] {
+        assert_eq!(
+            stepped(MissedFirings::All, &schedule, 30),
+            (1, 0, true, Some(2)),
+            "{schedule:?}"
+        );
+        assert_eq!(
+            stepped(MissedFirings::Latest, &schedule, 30),
+            (30, 29, true, Some(31)),
+            "{schedule:?}"
+        );
+        assert_eq!(
+            stepped(MissedFirings::None, &schedule, 30),
+            (30, 30, false, Some(31)),
+            "{schedule:?}"
+        );
         for choice in [MissedFirings::Latest, MissedFirings::None] {
-            assert_eq!(stepped(choice, &schedule, 1), (1, 0, true, Some(2)), "on time: {schedule:?}");
+            assert_eq!(
+                stepped(choice, &schedule, 1),
+                (1, 0, true, Some(2)),
+                "on time: {schedule:?}"
+            );
         }
     }
 }
@@ -52,10 +84,28 @@ fn missed_firings_use_up_repetitions_and_end_with_the_ttl() {
         job_of("* * * * * *", Some(5), ""),
         job_of("* * * * * *", None, "5s"),
     ] {
-        assert_eq!(stepped(MissedFirings::Latest, &schedule, 30), (5, 4, true, None), "{schedule:?}");
-        assert_eq!(stepped(MissedFirings::None, &schedule, 30), (5, 5, false, None), "{schedule:?}");
-        assert_eq!(stepped(MissedFirings::Latest, &schedule, 3), (3, 2, true, Some(4)), "{schedule:?}");
-        assert_eq!(MissedFirings::Latest.step(&schedule, first(&schedule), at(30)).due, at(5), "{schedule:?}");
+        assert_eq!(
+            stepped(MissedFirings::Latest, &schedule, 30),
+            (5, 4, true, None),
+            "{schedule:?}"
+        );
+        assert_eq!(
+            stepped(MissedFirings::None, &schedule, 30),
+            (5, 5, false, None),
+            "{schedule:?}"
+        );
+        assert_eq!(
+            stepped(MissedFirings::Latest, &schedule, 3),
+            (3, 2, true, Some(4)),
+            "{schedule:?}"
+        );
+        assert_eq!(
+            MissedFirings::Latest
+                .step(&schedule, first(&schedule), at(30))
+                .due,
+            at(5),
+            "{schedule:?}"
+        );
     }
 }
 
@@ -66,14 +116,26 @@ fn the_latest_firing_is_the_one_at_which_all_would_arrive() {
         (reminder("2026-03-31T00:00:00Z", "P1M", ""), 400 * day),
         (reminder("1970-01-01T00:00:00Z", "7s", ""), 100),
         (reminder("10s", "", ""), 100),
-        (job_of("CRON_TZ=Europe/Berlin 0 0 7 * * *", None, ""), 10 * day),
+        (
+            job_of("CRON_TZ=Europe/Berlin 0 0 7 * * *", None, ""),
+            10 * day,
+        ),
     ] {
         let (mut due, mut number) = (schedule.plan().due, 1);
         while let Some(next) = schedule.next(due, number).filter(|next| *next <= at(now)) {
             (due, number) = (next, number + 1);
         }
-        let expected = FiringStep { due, number, missed: number - 1, is_delivered: true };
-        assert_eq!(MissedFirings::Latest.step(&schedule, first(&schedule), at(now)), expected, "{schedule:?}");
+        let expected = FiringStep {
+            due,
+            number,
+            missed: number - 1,
+            is_delivered: true,
+        };
+        assert_eq!(
+            MissedFirings::Latest.step(&schedule, first(&schedule), at(now)),
+            expected,
+            "{schedule:?}"
+        );
     }
 }
 
@@ -82,7 +144,15 @@ fn a_long_stop_is_one_step() {
     let year = 365 * 86_400;
     let (number, _, _, next) = stepped(MissedFirings::Latest, &reminder("1s", "1s", ""), year);
     assert_eq!((number, next), (365 * 86_400, Some(year + 1)));
-    assert_eq!(stepped(MissedFirings::Latest, &job_of("* * * * * *", None, ""), year).3, Some(year + 1));
+    assert_eq!(
+        stepped(
+            MissedFirings::Latest,
+            &job_of("* * * * * *", None, ""),
+            year
+        )
+        .3,
+        Some(year + 1)
+    );
 }
 
 #[test]
@@ -97,11 +167,23 @@ fn none_leaves_out_only_what_is_late() {
         (reminder("1970-01-01T00:00:00Z", "1h", ""), 1, true),
         (reminder("1s", "R3", ""), 60, true),
     ] {
-        assert_eq!(stepped(MissedFirings::None, &schedule, now).2, is_delivered, "{now} {schedule:?}");
+        assert_eq!(
+            stepped(MissedFirings::None, &schedule, now).2,
+            is_delivered,
+            "{now} {schedule:?}"
+        );
     }
     let schedule = reminder("1s", "1s", "");
-    let retry = OverdueFiring { attempt: 2, ..first(&schedule) };
-    assert!(MissedFirings::None.step(&schedule, retry, at(60)).is_delivered, "the failure policy decides on retries");
+    let retry = OverdueFiring {
+        attempt: 2,
+        ..first(&schedule)
+    };
+    assert!(
+        MissedFirings::None
+            .step(&schedule, retry, at(60))
+            .is_delivered,
+        "the failure policy decides on retries"
+    );
 }
 
 #[test]
@@ -121,7 +203,11 @@ fn the_name_counts_first_and_then_the_most_exact_rule() {
         ("@jobs=none", "Cat", "nap", "all"),
         ("none,latest", "Cat", "nap", "latest"),
     ] {
-        assert_eq!(MissedFirings::chosen(rules, actor_type, name).name(), expected, "{rules} {actor_type} {name}");
+        assert_eq!(
+            MissedFirings::chosen(rules, actor_type, name).name(),
+            expected,
+            "{rules} {actor_type} {name}"
+        );
     }
     assert!(are_rules(rules) && are_rules(""));
     let long = format!("{}all", "Cat=all,".repeat(MAX_RULES));

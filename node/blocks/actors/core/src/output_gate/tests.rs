@@ -24,7 +24,13 @@ fn turn(gate: &mut NumberGate, values: &[(u8, usize)]) -> CommitNumber {
 }
 
 fn begin_commit(gate: &mut NumberGate) -> Option<Vec<(u8, usize)>> {
-    Some(gate.begin_commit()?.values.iter().map(|(key, (value, _))| (*key, *value)).collect())
+    Some(
+        gate.begin_commit()?
+            .values
+            .iter()
+            .map(|(key, (value, _))| (*key, *value))
+            .collect(),
+    )
 }
 
 #[test]
@@ -32,12 +38,22 @@ fn turns_that_end_during_a_commit_share_the_next_one() {
     let mut gate = NumberGate::new(LIMITS);
     let first = turn(&mut gate, &[(1, 1)]);
     assert_eq!(begin_commit(&mut gate), Some(vec![(1, 1)]));
-    assert_eq!(turn(&mut gate, &[]), first, "a turn without writes waits for what it could read");
+    assert_eq!(
+        turn(&mut gate, &[]),
+        first,
+        "a turn without writes waits for what it could read"
+    );
     let second = turn(&mut gate, &[(1, 2), (2, 2)]);
     assert_eq!(turn(&mut gate, &[(1, 3)]), second);
-    assert_eq!((begin_commit(&mut gate), gate.get(&1), gate.fate(first)), (None, Some(&3), None));
+    assert_eq!(
+        (begin_commit(&mut gate), gate.get(&1), gate.fate(first)),
+        (None, Some(&3), None)
+    );
     gate.committed();
-    assert_eq!((gate.fate(first), gate.fate(second)), (Some(CommitFate::Durable), None));
+    assert_eq!(
+        (gate.fate(first), gate.fate(second)),
+        (Some(CommitFate::Durable), None)
+    );
     assert_eq!(begin_commit(&mut gate), Some(vec![(1, 3), (2, 2)]));
 }
 
@@ -53,9 +69,15 @@ fn a_turn_may_write_what_fits_into_one_commit() {
     ];
     for (second, answer) in table {
         let mut gate = NumberGate::new(LIMITS);
-        assert_eq!((gate.begin_turn(), gate.hold(None, batch(&[(1, 10)]))), (Ok(()), fits));
+        assert_eq!(
+            (gate.begin_turn(), gate.hold(None, batch(&[(1, 10)]))),
+            (Ok(()), fits)
+        );
         assert_eq!(gate.hold(None, batch(&second)), answer, "{second:?}");
-        assert!(answer.is_ok() || gate.values().count() == 1, "a refused write leaves nothing");
+        assert!(
+            answer.is_ok() || gate.values().count() == 1,
+            "a refused write leaves nothing"
+        );
     }
 }
 
@@ -69,22 +91,37 @@ fn a_full_gate_takes_nothing_until_a_commit_has_ended() {
     assert_eq!(gate.hold(None, batch(&[(9, 1)])), Err(GateRefusal::Full));
     assert_eq!(begin_commit(&mut gate), Some(vec![(0, 20)]));
     gate.committed();
-    assert_eq!((gate.begin_turn(), gate.begin_turn()), (Ok(()), Err(GateRefusal::Closed)));
+    assert_eq!(
+        (gate.begin_turn(), gate.begin_turn()),
+        (Ok(()), Err(GateRefusal::Closed))
+    );
 }
 
 #[test]
 fn a_write_that_is_sent_twice_is_held_once() {
     let mut gate = NumberGate::new(LIMITS);
     let number = |number| Some(WriteNumber(number));
-    assert_eq!((gate.begin_turn(), gate.hold(number(5), batch(&[(1, 1)]))), (Ok(()), Ok(HeldWrite::InTurn)));
+    assert_eq!(
+        (gate.begin_turn(), gate.hold(number(5), batch(&[(1, 1)]))),
+        (Ok(()), Ok(HeldWrite::InTurn))
+    );
     gate.keep_turn();
     assert!(begin_commit(&mut gate).is_some());
     gate.committed();
-    assert_eq!(gate.hold(number(5), batch(&[(1, 1)])), Ok(HeldWrite::InTurn));
-    assert_eq!(gate.hold(number(4), batch(&[(1, 1)])), Err(GateRefusal::Stale(WriteNumber(5))));
+    assert_eq!(
+        gate.hold(number(5), batch(&[(1, 1)])),
+        Ok(HeldWrite::InTurn)
+    );
+    assert_eq!(
+        gate.hold(number(4), batch(&[(1, 1)])),
+        Err(GateRefusal::Stale(WriteNumber(5)))
+    );
     assert!(gate.is_settled());
     for _ in 0..2 {
-        assert_eq!(gate.hold(number(6), batch(&[(1, 2)])), Ok(HeldWrite::Until(CommitNumber(2))));
+        assert_eq!(
+            gate.hold(number(6), batch(&[(1, 2)])),
+            Ok(HeldWrite::Until(CommitNumber(2)))
+        );
         begin_commit(&mut gate);
     }
 }
@@ -97,7 +134,10 @@ fn a_failed_commit_fails_the_running_turn() {
     gate.fail();
     assert_eq!(gate.hold(None, batch(&[(1, 2)])), Err(GateRefusal::Closed));
     let running = gate.keep_turn();
-    assert_eq!([gate.fate(first), gate.fate(running)], [Some(CommitFate::Failed); 2]);
+    assert_eq!(
+        [gate.fate(first), gate.fate(running)],
+        [Some(CommitFate::Failed); 2]
+    );
     assert!(gate.retire());
     assert_eq!(gate.begin_turn(), Err(GateRefusal::Closed));
 }
@@ -113,8 +153,8 @@ fn a_gate_retires_only_after_its_commits() {
 }
 
 proptest! {
-    /// `states` has the state after each ended turn. The disk always has one of them, and an answer is released only
-    /// when the disk has the state of its turn or a later one.
+    /// `states` has the state after each ended turn. The disk always has one of them, and an answer
+    /// is released only when the disk has the state of its turn or a later one.
     #[test]
     fn the_disk_has_whole_turns_and_all_that_was_answered(
         steps in prop::collection::vec((0..40_u8, 0..5_u8, 0..12_usize), 0..120),

@@ -22,16 +22,26 @@ fn route(deadline: Option<u64>) -> RoutedCall {
 fn gives_up(deadline: Option<u64>, failure: RouteFailure) -> u64 {
     let mut route = route(deadline);
     let mut attempts = (0..).step_by(10);
-    attempts.find(|now| route.failed(failure, at(*now), at(*now)) == RetryDecision::TimeUp).expect("it gives up")
+    attempts
+        .find(|now| route.failed(failure, at(*now), at(*now)) == RetryDecision::TimeUp)
+        .expect("it gives up")
 }
 
 #[test]
 fn a_call_without_an_effect_is_tried_until_its_time_is_over() {
     for failure in [RouteFailure::NotOwner, RouteFailure::Unreachable] {
         assert_eq!(gives_up(None, failure), 15_000, "{failure:?}");
-        assert_eq!(gives_up(Some(30_000), failure), 30_000, "the caller's deadline");
+        assert_eq!(
+            gives_up(Some(30_000), failure),
+            30_000,
+            "the caller's deadline"
+        );
         assert_eq!(gives_up(Some(700), failure), 700);
-        assert_eq!(gives_up(Some(90_000), failure), 55_000, "the longest time for a call");
+        assert_eq!(
+            gives_up(Some(90_000), failure),
+            55_000,
+            "the longest time for a call"
+        );
     }
     for failure in [RouteFailure::NoHost, RouteFailure::AppAway] {
         assert_eq!(gives_up(None, failure), 5_000, "{failure:?}");
@@ -42,15 +52,27 @@ fn a_call_without_an_effect_is_tried_until_its_time_is_over() {
 
 #[test]
 fn a_call_that_was_refused_or_may_have_had_an_effect_is_never_tried_again() {
-    assert_eq!(route(Some(30_000)).failed(RouteFailure::Final, at(0), at(1)), RetryDecision::Final);
+    assert_eq!(
+        route(Some(30_000)).failed(RouteFailure::Final, at(0), at(1)),
+        RetryDecision::Final
+    );
 }
 
 #[test]
 fn a_turn_that_a_move_cut_off_runs_again_even_after_a_long_time() {
     let mut route = route(None);
-    assert_eq!(route.failed(RouteFailure::Unreachable, at(0), at(1)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::Cut, at(39_900), at(40_000)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::Unreachable, at(40_010), at(54_999)), RetryDecision::Retry);
+    assert_eq!(
+        route.failed(RouteFailure::Unreachable, at(0), at(1)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::Cut, at(39_900), at(40_000)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::Unreachable, at(40_010), at(54_999)),
+        RetryDecision::Retry
+    );
     assert_eq!(
         route.failed(RouteFailure::Unreachable, at(55_000), at(55_000)),
         RetryDecision::TimeUp,
@@ -61,32 +83,57 @@ fn a_turn_that_a_move_cut_off_runs_again_even_after_a_long_time() {
 #[test]
 fn a_wait_in_a_mailbox_is_not_a_failure() {
     let mut route = route(None);
-    assert_eq!(route.failed(RouteFailure::NotOwner, at(0), at(1)), RetryDecision::Retry);
+    assert_eq!(
+        route.failed(RouteFailure::NotOwner, at(0), at(1)),
+        RetryDecision::Retry
+    );
     assert_eq!(
         route.failed(RouteFailure::NotOwner, at(11), at(20_000)),
         RetryDecision::Retry,
         "it waited its turn for 20 s"
     );
     // But a node that does not answer is a failure: it does not reset the time.
-    assert_eq!(route.failed(RouteFailure::Unreachable, at(20_010), at(28_000)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::Unreachable, at(28_020), at(36_000)), RetryDecision::TimeUp);
+    assert_eq!(
+        route.failed(RouteFailure::Unreachable, at(20_010), at(28_000)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::Unreachable, at(28_020), at(36_000)),
+        RetryDecision::TimeUp
+    );
 }
 
 #[test]
 fn after_a_host_was_found_the_wait_for_a_host_begins_again() {
     let mut route = route(None);
-    assert_eq!(route.failed(RouteFailure::NoHost, at(0), at(0)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::NotOwner, at(4_000), at(4_001)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::NoHost, at(6_000), at(6_001)), RetryDecision::Retry);
-    assert_eq!(route.failed(RouteFailure::NoHost, at(11_001), at(11_001)), RetryDecision::TimeUp);
+    assert_eq!(
+        route.failed(RouteFailure::NoHost, at(0), at(0)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::NotOwner, at(4_000), at(4_001)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::NoHost, at(6_000), at(6_001)),
+        RetryDecision::Retry
+    );
+    assert_eq!(
+        route.failed(RouteFailure::NoHost, at(11_001), at(11_001)),
+        RetryDecision::TimeUp
+    );
 }
 
 #[test]
 fn a_host_that_restarts_is_waited_for_longer() {
     // When the host is known to restart, when this is forgotten, and when the call is given up.
-    for (known, forgotten, given_up) in
-        [(0, 60_000, 10_000), (4_000, 60_000, 10_000), (0, 3_000, 5_000), (0, 7_000, 7_000), (6_000, 60_000, 5_000)]
-    {
+    for (known, forgotten, given_up) in [
+        (0, 60_000, 10_000),
+        (4_000, 60_000, 10_000),
+        (0, 3_000, 5_000),
+        (0, 7_000, 7_000),
+        (6_000, 60_000, 5_000),
+    ] {
         let mut route = route(None);
         let ended = (0..).step_by(10).find(|now| {
             let restarts = (known..forgotten).contains(now);
@@ -99,11 +146,15 @@ fn a_host_that_restarts_is_waited_for_longer() {
 
 #[test]
 fn a_call_to_an_app_that_takes_seconds_to_fail_each_attempt_is_given_up() {
-    for (took, deadline, given_up) in [(5_000, None, 20_000), (1_000, None, 16_000), (5_000, Some(12_000), 15_000)] {
+    for (took, deadline, given_up) in [
+        (5_000, None, 20_000),
+        (1_000, None, 16_000),
+        (5_000, Some(12_000), 15_000),
+    ] {
         let mut route = route(deadline);
-        let ended = (1..)
-            .map(|attempt: u64| attempt * took)
-            .find(|now| route.failed(RouteFailure::AppAway, at(now - took), at(*now)) == RetryDecision::TimeUp);
+        let ended = (1..).map(|attempt: u64| attempt * took).find(|now| {
+            route.failed(RouteFailure::AppAway, at(now - took), at(*now)) == RetryDecision::TimeUp
+        });
         assert_eq!(ended, Some(given_up), "{took} {deadline:?}");
     }
 }

@@ -38,7 +38,9 @@ fn tick(table: &mut TimerTable, now: Timestamp) -> TimerTick {
 #[test]
 fn no_tick_is_taken_before_it_is_due() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("5s", "", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("5s", "", ""), at(0), at(0))
+        .unwrap();
     assert_eq!(table.next_due(), Some(at(5)));
     assert_eq!(table.take_due(Timestamp(at(5).0 - 1), 10), []);
     assert_eq!(tick(&mut table, at(5)).occurrence, 1);
@@ -47,9 +49,14 @@ fn no_tick_is_taken_before_it_is_due() {
 #[test]
 fn the_next_tick_is_queued_only_after_the_callback_and_late_ones_follow_back_to_back() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("", "R4/PT1S", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("", "R4/PT1S", ""), at(0), at(0))
+        .unwrap();
     let first = tick(&mut table, at(0));
-    assert_eq!((table.take_due(at(9), 10).len(), table.next_due()), (0, None));
+    assert_eq!(
+        (table.take_due(at(9), 10).len(), table.next_due()),
+        (0, None)
+    );
     table.finished(&first);
     for (occurrence, due) in [(2, 1), (3, 2), (4, 3)] {
         let late = tick(&mut table, at(9));
@@ -63,7 +70,9 @@ fn the_next_tick_is_queued_only_after_the_callback_and_late_ones_follow_back_to_
 #[test]
 fn a_timer_without_a_period_ends_after_its_tick() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("", "", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("", "", ""), at(0), at(0))
+        .unwrap();
     let only = tick(&mut table, at(0));
     assert_eq!(table.len(), 1);
     table.finished(&only);
@@ -74,7 +83,9 @@ fn a_timer_without_a_period_ends_after_its_tick() {
 #[test]
 fn the_ttl_ends_a_timer_before_a_tick_that_is_due_exactly_then() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("2s", "2s", "3s"), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("2s", "2s", "3s"), at(0), at(0))
+        .unwrap();
     let mut dues = Vec::new();
     while let Some(tick) = table.take_due(at(60), 1).pop() {
         dues.push(tick.due);
@@ -86,7 +97,9 @@ fn the_ttl_ends_a_timer_before_a_tick_that_is_due_exactly_then() {
 #[test]
 fn a_deletion_takes_effect_at_once() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("", "1s", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("", "1s", ""), at(0), at(0))
+        .unwrap();
     let out = tick(&mut table, at(0));
     assert!(table.is_current(&out.actor, &out.name, out.instance, out.occurrence));
     assert!(table.remove(&actor("a"), "n"));
@@ -99,9 +112,13 @@ fn a_deletion_takes_effect_at_once() {
 #[test]
 fn a_replaced_timer_starts_again_and_its_old_tick_no_longer_counts() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("", "R2/PT1S", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("", "R2/PT1S", ""), at(0), at(0))
+        .unwrap();
     let old = tick(&mut table, at(0));
-    table.put(&actor("a"), "n", request("10s", "1s", ""), at(1), at(1)).unwrap();
+    table
+        .put(&actor("a"), "n", request("10s", "1s", ""), at(1), at(1))
+        .unwrap();
     assert!(!table.is_current(&old.actor, &old.name, old.instance, old.occurrence));
     table.finished(&old);
     assert_eq!((table.len(), table.next_due()), (1, Some(at(11))));
@@ -113,32 +130,57 @@ fn a_replaced_timer_starts_again_and_its_old_tick_no_longer_counts() {
 #[test]
 fn a_refused_replacement_leaves_the_old_timer() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("5s", "", ""), at(0), at(0)).unwrap();
-    let error = table.put(&actor("a"), "n", request("soon", "", ""), at(0), at(0)).unwrap_err();
-    assert_eq!(error.to_string(), "error parsing timer due time: unsupported time/duration format: soon");
+    table
+        .put(&actor("a"), "n", request("5s", "", ""), at(0), at(0))
+        .unwrap();
+    let error = table
+        .put(&actor("a"), "n", request("soon", "", ""), at(0), at(0))
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "error parsing timer due time: unsupported time/duration format: soon"
+    );
     assert_eq!(error.class(), ErrorClass::Rejected);
     assert_eq!(table.next_due(), Some(at(5)));
-    let error = table.put(&actor("a"), "n", request("1s", "", "-1s"), at(0), at(0)).unwrap_err();
-    assert_eq!(error.to_string(), "timer T||a||n has already expired: dueTime: 1s TTL: -1s");
+    let error = table
+        .put(&actor("a"), "n", request("1s", "", "-1s"), at(0), at(0))
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "timer T||a||n has already expired: dueTime: 1s TTL: -1s"
+    );
 }
 
 #[test]
 fn a_full_table_refuses_new_names_but_replaces() {
     let mut table = TimerTable::new(1);
-    table.put(&actor("a"), "n", request("5s", "", ""), at(0), at(0)).unwrap();
-    let error = table.put(&actor("a"), "m", request("5s", "", ""), at(0), at(0)).unwrap_err();
-    assert_eq!((error.class(), &error), (ErrorClass::Busy, &Error::Full { limit: 1 }));
-    table.put(&actor("a"), "n", request("6s", "", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("5s", "", ""), at(0), at(0))
+        .unwrap();
+    let error = table
+        .put(&actor("a"), "m", request("5s", "", ""), at(0), at(0))
+        .unwrap_err();
+    assert_eq!(
+        (error.class(), &error),
+        (ErrorClass::Busy, &Error::Full { limit: 1 })
+    );
+    table
+        .put(&actor("a"), "n", request("6s", "", ""), at(0), at(0))
+        .unwrap();
     assert_eq!(table.next_due(), Some(at(6)));
     table.remove(&actor("a"), "n");
-    table.put(&actor("a"), "m", request("5s", "", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "m", request("5s", "", ""), at(0), at(0))
+        .unwrap();
 }
 
 #[test]
 fn an_ended_activation_loses_its_timers_and_no_others() {
     let mut table = table();
     for (id, name) in [("a", "x"), ("a", "y"), ("b", "x")] {
-        table.put(&actor(id), name, request("", "1s", ""), at(0), at(0)).unwrap();
+        table
+            .put(&actor(id), name, request("", "1s", ""), at(0), at(0))
+            .unwrap();
     }
     let out = table.take_due(at(0), 1);
     assert_eq!(table.remove_actor(&actor("a")), 2);
@@ -152,30 +194,52 @@ fn an_ended_activation_loses_its_timers_and_no_others() {
 #[test]
 fn one_blocked_callback_does_not_delay_other_timers() {
     let mut table = table();
-    table.put(&actor("a"), "n", request("", "1s", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("a"), "n", request("", "1s", ""), at(0), at(0))
+        .unwrap();
     let _blocked = tick(&mut table, at(0));
-    table.put(&actor("b"), "n", request("1s", "", ""), at(0), at(0)).unwrap();
+    table
+        .put(&actor("b"), "n", request("1s", "", ""), at(0), at(0))
+        .unwrap();
     assert_eq!(tick(&mut table, at(1)).actor, actor("b"));
 }
 
 #[test]
 fn a_callback_repeats_the_texts_as_registered() {
-    let body = br#"{"data": { "a": 1 }, "callback":"my\"cb","dueTime":"0s","period":"10s","ttl":"1m"}"#;
+    let body =
+        br#"{"data": { "a": 1 }, "callback":"my\"cb","dueTime":"0s","period":"10s","ttl":"1m"}"#;
     assert_eq!(
         TimerRequest::from_json(body).unwrap().callback_body(),
         br#"{"data":{"a":1},"callback":"my\"cb","dueTime":"0s","period":"10s"}"#
     );
-    assert_eq!(TimerRequest::from_json(b"{}").unwrap().callback_body(), br#"{"callback":"","dueTime":"","period":""}"#);
+    assert_eq!(
+        TimerRequest::from_json(b"{}").unwrap().callback_body(),
+        br#"{"callback":"","dueTime":"","period":""}"#
+    );
     let null = TimerRequest::from_json(br#"{"data":null,"period":null}"#).unwrap();
-    assert_eq!(null.callback_body(), br#"{"data":null,"callback":"","dueTime":"","period":""}"#);
+    assert_eq!(
+        null.callback_body(),
+        br#"{"data":null,"callback":"","dueTime":"","period":""}"#
+    );
     assert!(TimerRequest::from_json(br#"{"callback":5}"#).is_err());
 }
 
 #[derive(Debug, Clone)]
 enum TimerOp {
-    Put { id: u8, name: u8, due: i64, total: u64, period: i64 },
-    Remove { id: u8, name: u8 },
-    RemoveActor { id: u8 },
+    Put {
+        id: u8,
+        name: u8,
+        due: i64,
+        total: u64,
+        period: i64,
+    },
+    Remove {
+        id: u8,
+        name: u8,
+    },
+    RemoveActor {
+        id: u8,
+    },
     Advance(i64),
     Take(usize),
     Finish(prop::sample::Index),
@@ -280,11 +344,31 @@ proptest! {
 fn changes_of_the_wall_clock_do_not_change_a_period_and_an_instant_is_of_the_wall_clock() {
     let mut table = TimerTable::new(9);
     // The wall clock was set forward by 100 s since the node started.
-    table.put(&actor("a"), "span", request("5s", "1s", "7s"), at(10), at(110)).unwrap();
-    table.put(&actor("a"), "instant", request("2023-11-14T22:15:20Z", "", ""), at(10), at(110)).unwrap();
+    table
+        .put(
+            &actor("a"),
+            "span",
+            request("5s", "1s", "7s"),
+            at(10),
+            at(110),
+        )
+        .unwrap();
+    table
+        .put(
+            &actor("a"),
+            "instant",
+            request("2023-11-14T22:15:20Z", "", ""),
+            at(10),
+            at(110),
+        )
+        .unwrap();
     assert_eq!(table.next_due(), Some(at(15)));
     assert_eq!(tick(&mut table, at(15)).due, at(15));
-    let due: Vec<_> = table.take_due(at(20), 9).into_iter().map(|tick| (tick.name.to_string(), tick.due)).collect();
+    let due: Vec<_> = table
+        .take_due(at(20), 9)
+        .into_iter()
+        .map(|tick| (tick.name.to_string(), tick.due))
+        .collect();
     assert_eq!(due, [("instant".to_owned(), at(20))]);
 }
 
@@ -292,10 +376,17 @@ fn changes_of_the_wall_clock_do_not_change_a_period_and_an_instant_is_of_the_wal
 fn of_two_timers_on_two_nodes_the_one_that_was_created_last_counts() {
     let (mut old, mut new) = (table(), table());
     // The first node has created many timers before.
-    (0..9).for_each(|_| old.put(&actor("a"), "t", request("1s", "1s", ""), at(1), at(1)).unwrap());
-    new.put(&actor("a"), "t", request("1s", "1s", ""), at(0), at(5)).unwrap();
+    (0..9).for_each(|_| {
+        old.put(&actor("a"), "t", request("1s", "1s", ""), at(1), at(1))
+            .unwrap()
+    });
+    new.put(&actor("a"), "t", request("1s", "1s", ""), at(0), at(5))
+        .unwrap();
     let (of_old, of_new) = (tick(&mut old, at(9)), tick(&mut new, at(9)));
     assert!(!new.gives_way(&of_old.actor, "t", of_old.instance) && new.len() == 1);
     assert!(old.gives_way(&of_new.actor, "t", of_new.instance) && old.is_empty());
-    assert!(old.gives_way(&of_new.actor, "t", of_new.instance), "without a timer of its own");
+    assert!(
+        old.gives_way(&of_new.actor, "t", of_new.instance),
+        "without a timer of its own"
+    );
 }

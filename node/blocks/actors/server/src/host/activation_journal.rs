@@ -1,18 +1,22 @@
-//! A file that lists the actors whose instances the app may hold. A node that restarts after a crash reads it, to know
-//! which instances may still have old state.
+//! A file that lists the actors whose instances the app may hold. A node that restarts after a
+//! crash reads it, to know which instances may still have old state.
 //!
-//! The node appends one line of JSON and its checksum at a time: `+[namespace,type,id]` before an actor's first
-//! dispatch, `-[…]` after the app has answered its `DELETE`. The file is not synced: it survives a crash of the
-//! process, and a crash of the machine ends the app, too. If the last line is incomplete, its actor was never
-//! dispatched, so the line is ignored. The file is rewritten when it has many more lines than there are actors.
+//! The node appends one line of JSON and its checksum at a time: `+[namespace,type,id]` before an
+//! actor's first dispatch, `-[…]` after the app has answered its `DELETE`. The file is not synced:
+//! it survives a crash of the process, and a crash of the machine ends the app, too. If the last
+//! line is incomplete, its actor was never dispatched, so the line is ignored. The file is
+//! rewritten when it has many more lines than there are actors.
 //!
-//! Under the host's lock, a change only becomes a step in a queue. The thread that has queued it writes the file after
-//! it has released that lock, and before it does anything else. So the queue has at most a few steps for each thread.
+//! Under the host's lock, a change only becomes a step in a queue. The thread that has queued it
+//! writes the file after it has released that lock, and before it does anything else. So the queue
+//! has at most a few steps for each thread.
 //!
-//! A rewrite has small steps, too. Each change copies some slots of the fence into a second file, and its own line goes
-//! into both files. After the last slot, the second file replaces the first. So the first is true at each moment.
+//! A rewrite has small steps, too. Each change copies some slots of the fence into a second file,
+//! and its own line goes into both files. After the last slot, the second file replaces the first.
+//! So the first is true at each moment.
 //!
-//! If the file cannot be written, the node logs an error and continues without it. Stored data does not depend on it.
+//! If the file cannot be written, the node logs an error and continues without it. Stored data does
+//! not depend on it.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -32,8 +36,8 @@ const SLOTS_AT_A_TIME: usize = 64;
 /// Most lines have fewer bytes.
 const LINE_BYTES: usize = 128;
 
-/// The open file. Only the host's fence keeps the actors in memory: a second list of a million names would be too
-/// large.
+/// The open file. Only the host's fence keeps the actors in memory: a second list of a million
+/// names would be too large.
 pub struct ActivationJournal {
     queue: Arc<JournalQueue>,
     /// The lines of the file, once all steps are written.
@@ -43,7 +47,8 @@ pub struct ActivationJournal {
     must_write: bool,
 }
 
-/// Writes all queued steps when it is dropped, or waits for the thread that writes them. Drop it after the host's lock.
+/// Writes all queued steps when it is dropped, or waits for the thread that writes them. Drop it
+/// after the host's lock.
 pub(super) struct JournalWrite(Arc<JournalQueue>);
 
 /// How far a rewrite has come.
@@ -79,11 +84,13 @@ struct JournalFiles {
 }
 
 impl ActivationJournal {
-    /// Opens the journal, and lists its actors in a new fence: the app may still hold their instances.
+    /// Opens the journal, and lists its actors in a new fence: the app may still hold their
+    /// instances.
     ///
     /// # Errors
     ///
-    /// The file exists and cannot be read, or it cannot be opened for writing. Damaged lines are only logged.
+    /// The file exists and cannot be read, or it cannot be opened for writing. Damaged lines are
+    /// only logged.
     pub fn open(path: PathBuf, limits: FenceLimits) -> std::io::Result<(Self, ActivationFence)> {
         let text = match std::fs::read(&path) {
             Ok(text) => text,
@@ -91,10 +98,18 @@ impl ActivationJournal {
             Err(error) => return Err(error),
         };
         // A file that other users can read, as after a restore from a backup, is rewritten.
-        let is_private = std::fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0);
+        let is_private =
+            std::fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0);
         let mut fence = ActivationFence::new(limits);
-        let Replayed { mut lines, is_whole } = replay(&path, &text, &mut fence);
-        let mut files = JournalFiles { path, current: None, next: None };
+        let Replayed {
+            mut lines,
+            is_whole,
+        } = replay(&path, &text, &mut fence);
+        let mut files = JournalFiles {
+            path,
+            current: None,
+            next: None,
+        };
         if is_private && is_whole && !text.is_empty() && lines <= 2 * fence.len() + SLACK {
             files.current = Some(OpenOptions::new().append(true).open(&files.path)?);
         } else {
@@ -106,8 +121,16 @@ impl ActivationJournal {
             files.apply(JournalStep::Finish)?;
             lines = rewrite.lines;
         }
-        let queue = Arc::new(JournalQueue { steps: Mutex::default(), files: Mutex::new(files) });
-        let journal = Self { queue, lines, rewrite: None, must_write: false };
+        let queue = Arc::new(JournalQueue {
+            steps: Mutex::default(),
+            files: Mutex::new(files),
+        });
+        let journal = Self {
+            queue,
+            lines,
+            rewrite: None,
+            must_write: false,
+        };
         Ok((journal, fence))
     }
 
@@ -124,7 +147,10 @@ impl ActivationJournal {
     /// Removes all actors, because the app's process has ended.
     pub(super) fn clear(&mut self) {
         if self.lines > 0 {
-            self.queue.steps.lock().extend([JournalStep::Begin, JournalStep::Finish]);
+            self.queue
+                .steps
+                .lock()
+                .extend([JournalStep::Begin, JournalStep::Finish]);
             (self.lines, self.rewrite, self.must_write) = (0, None, true);
         }
     }
@@ -147,7 +173,9 @@ impl ActivationJournal {
         self.must_write = true;
         let mut steps = self.queue.steps.lock();
         // A rewrite itself adds a line for each of its steps, even if all slots are free.
-        if self.rewrite.is_none() && self.lines > 2 * (fence.len() + fence.slots() / SLOTS_AT_A_TIME) + SLACK {
+        if self.rewrite.is_none()
+            && self.lines > 2 * (fence.len() + fence.slots() / SLOTS_AT_A_TIME) + SLACK
+        {
             self.rewrite = Some(JournalRewrite::default());
             steps.push(JournalStep::Begin);
         }
@@ -186,7 +214,8 @@ impl Drop for JournalWrite {
             if let Err(error) = files.apply(step) {
                 tracing::error!(
                     path = %files.path.display(), %error,
-                    "cannot write the activation journal; after a crash the app may keep old instances of actors"
+                    "cannot write the activation journal; after a crash the app may keep old \
+                     instances of actors"
                 );
                 (files.current, files.next) = (None, None);
             }
@@ -204,7 +233,14 @@ impl JournalFiles {
             }
             JournalStep::Begin => {
                 let next = self.path.with_extension("next");
-                self.next = Some(OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(next)?);
+                self.next = Some(
+                    OpenOptions::new()
+                        .write(true)
+                        .create(true)
+                        .truncate(true)
+                        .mode(0o600)
+                        .open(next)?,
+                );
             }
             JournalStep::Copy(text) => {
                 if let Some(next) = &mut self.next {
@@ -261,25 +297,45 @@ fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> Replayed {
     if damaged > 0 {
         tracing::error!(
             path = %path.display(), lines = damaged,
-            "the activation journal is damaged: restart the app, since it may have old instances of actors"
+            "the activation journal is damaged: restart the app, since it may have old instances \
+             of actors"
         );
     }
-    Replayed { lines, is_whole: damaged == 0 && !is_cut }
+    Replayed {
+        lines,
+        is_whole: damaged == 0 && !is_cut,
+    }
 }
 
-/// Reads a line. Namespaces and types are few, so the actor shares them with the `last` one if they are equal.
+/// Reads a line. Namespaces and types are few, so the actor shares them with the `last` one if they
+/// are equal.
 fn entry(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
     let text = checked::open(std::str::from_utf8(text).ok()?).ok()?;
     let (sign, parts) = text.split_at_checked(1)?;
-    let sign = sign.chars().next().filter(|sign| matches!(sign, '+' | '-'))?;
-    let shared = |text: &str, last: &Arc<str>| if *text == **last { last.clone() } else { text.into() };
+    let sign = sign
+        .chars()
+        .next()
+        .filter(|sign| matches!(sign, '+' | '-'))?;
+    let shared = |text: &str, last: &Arc<str>| {
+        if *text == **last {
+            last.clone()
+        } else {
+            text.into()
+        }
+    };
     let key = |[namespace, actor_type, actor_id]: [&str; 3]| {
-        ActorKey::new(shared(namespace, &last.namespace), shared(actor_type, &last.actor_type), actor_id)
+        ActorKey::new(
+            shared(namespace, &last.namespace),
+            shared(actor_type, &last.actor_type),
+            actor_id,
+        )
     };
     // A name with escapes cannot be read in place.
     let plain = serde_json::from_str(parts).map(key);
-    let actor = plain
-        .or_else(|_| serde_json::from_str::<[String; 3]>(parts).map(|names| key(names.each_ref().map(|name| &**name))));
+    let actor = plain.or_else(|_| {
+        serde_json::from_str::<[String; 3]>(parts)
+            .map(|names| key(names.each_ref().map(|name| &**name)))
+    });
     Some((sign, actor.ok()?))
 }
 
@@ -295,13 +351,17 @@ mod tests {
     }
 
     fn open(path: &Path) -> (ActivationJournal, HashSet<ActorKey>) {
-        let (journal, fence) = ActivationJournal::open(path.to_owned(), FenceLimits::default()).expect("opens");
+        let (journal, fence) =
+            ActivationJournal::open(path.to_owned(), FenceLimits::default()).expect("opens");
         (journal, fence.opened().cloned().collect())
     }
 
     #[test]
     fn actors_that_were_added_and_not_removed_are_listed_after_a_restart() {
-        let (dir, fence) = (tempfile::tempdir().expect("a folder"), ActivationFence::new(FenceLimits::default()));
+        let (dir, fence) = (
+            tempfile::tempdir().expect("a folder"),
+            ActivationFence::new(FenceLimits::default()),
+        );
         let path = dir.path().join("opened");
         let (mut journal, _) = open(&path);
         journal.add(&actor("a"), &fence);
@@ -317,27 +377,51 @@ mod tests {
 
     #[test]
     fn an_incomplete_last_line_is_ignored_and_does_not_spoil_the_next_one() {
-        let (dir, fence) = (tempfile::tempdir().expect("a folder"), ActivationFence::new(FenceLimits::default()));
+        let (dir, fence) = (
+            tempfile::tempdir().expect("a folder"),
+            ActivationFence::new(FenceLimits::default()),
+        );
         let path = dir.path().join("opened");
-        std::fs::write(&path, checked::seal(r#"+["n","t","a"]"#) + "\n+[\"n\",\"t\",\"b").expect("writes");
+        std::fs::write(
+            &path,
+            checked::seal(r#"+["n","t","a"]"#) + "\n+[\"n\",\"t\",\"b",
+        )
+        .expect("writes");
         let (mut journal, left) = open(&path);
         assert_eq!(left, HashSet::from([ActorKey::new("n", "t", "a")]));
         journal.add(&actor("c"), &fence);
         drop(journal.take_write());
-        assert_eq!(open(&path).1, HashSet::from([ActorKey::new("n", "t", "a"), actor("c")]));
+        assert_eq!(
+            open(&path).1,
+            HashSet::from([ActorKey::new("n", "t", "a"), actor("c")])
+        );
     }
 
     #[test]
     fn only_the_user_of_the_node_can_read_the_file() {
-        let (dir, fence) = (tempfile::tempdir().expect("a folder"), ActivationFence::new(FenceLimits::default()));
+        let (dir, fence) = (
+            tempfile::tempdir().expect("a folder"),
+            ActivationFence::new(FenceLimits::default()),
+        );
         let path = dir.path().join("opened");
-        let mode = || std::fs::metadata(&path).expect("a file").permissions().mode() & 0o777;
+        let mode = || {
+            std::fs::metadata(&path)
+                .expect("a file")
+                .permissions()
+                .mode()
+                & 0o777
+        };
         let (mut journal, _) = open(&path);
         journal.add(&actor("a"), &fence);
         drop(journal.take_write());
         assert_eq!(mode(), 0o600);
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changes the mode");
-        assert_eq!(open(&path).1, HashSet::from([actor("a")]), "a file that others could read");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))
+            .expect("changes the mode");
+        assert_eq!(
+            open(&path).1,
+            HashSet::from([actor("a")]),
+            "a file that others could read"
+        );
         assert_eq!(mode(), 0o600);
     }
 
@@ -345,7 +429,8 @@ mod tests {
     fn the_file_is_true_after_each_step_of_a_rewrite() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("opened");
-        let (mut journal, mut fence) = ActivationJournal::open(path.clone(), FenceLimits::default()).expect("opens");
+        let (mut journal, mut fence) =
+            ActivationJournal::open(path.clone(), FenceLimits::default()).expect("opens");
         let numbered = |number: usize| actor(&number.to_string());
         for number in 0..4 * SLOTS_AT_A_TIME {
             fence.list(numbered(number));
@@ -354,23 +439,37 @@ mod tests {
         // The next change begins a rewrite.
         journal.lines = 2 * SLACK;
         for step in 0..8 {
-            // As in the host, the fence frees the actor afterwards. The first one is in the slots that its step copies.
+            // As in the host, the fence frees the actor afterwards. The first one is in the slots
+            // that its step copies.
             journal.remove(&numbered(step * 30), &fence);
             fence.unlist(&numbered(step * 30));
             fence.list(numbered(1_000 + step));
             journal.add(&numbered(1_000 + step), &fence);
             drop(journal.take_write());
-            assert!(step > 0 || journal.rewrite.is_some(), "a rewrite has several steps");
+            assert!(
+                step > 0 || journal.rewrite.is_some(),
+                "a rewrite has several steps"
+            );
             let mut left = ActivationFence::new(FenceLimits::default());
             assert!(replay(&path, &std::fs::read(&path).expect("reads"), &mut left).is_whole);
-            assert_eq!(left.opened().collect::<HashSet<_>>(), fence.opened().collect::<HashSet<_>>(), "step {step}");
+            assert_eq!(
+                left.opened().collect::<HashSet<_>>(),
+                fence.opened().collect::<HashSet<_>>(),
+                "step {step}"
+            );
         }
-        assert!(journal.lines < SLACK && !path.with_extension("next").exists(), "the rewrite has ended");
+        assert!(
+            journal.lines < SLACK && !path.with_extension("next").exists(),
+            "the rewrite has ended"
+        );
     }
 
     #[test]
     fn the_file_stays_small_and_clear_empties_it() {
-        let (dir, fence) = (tempfile::tempdir().expect("a folder"), ActivationFence::new(FenceLimits::default()));
+        let (dir, fence) = (
+            tempfile::tempdir().expect("a folder"),
+            ActivationFence::new(FenceLimits::default()),
+        );
         let path = dir.path().join("opened");
         let (mut journal, _) = open(&path);
         for round in 0..3 * SLACK {
@@ -379,7 +478,10 @@ mod tests {
         }
         journal.add(&actor("kept"), &fence);
         drop(journal.take_write());
-        let lines = std::fs::read_to_string(&path).expect("reads").lines().count();
+        let lines = std::fs::read_to_string(&path)
+            .expect("reads")
+            .lines()
+            .count();
         assert!(lines <= SLACK + 2, "{lines}");
         journal.clear();
         drop(journal.take_write());

@@ -60,15 +60,44 @@ pub(super) struct ActorHostInner {
 }
 
 impl ActorHost {
-    /// Starts the host. `left` lists actors whose instances the app may still hold from before a restart. These
-    /// instances are removed before they are used.
-    pub fn start(app: AppChannel, left: LeftActors, node: NodeId, limits: HostLimits, tasks: Tasks) -> Self {
-        let instances = Arc::new(HostedInstances::new(app, left, limits.turn, limits.orphan_timeout));
+    /// Starts the host. `left` lists actors whose instances the app may still hold from before a
+    /// restart. These instances are removed before they are used.
+    pub fn start(
+        app: AppChannel,
+        left: LeftActors,
+        node: NodeId,
+        limits: HostLimits,
+        tasks: Tasks,
+    ) -> Self {
+        let instances = Arc::new(HostedInstances::new(
+            app,
+            left,
+            limits.turn,
+            limits.orphan_timeout,
+        ));
         let counters = HostCounters::default();
-        let remover = Arc::new(InstanceRemover::new(instances.clone(), counters.clone(), tasks.clone()));
+        let remover = Arc::new(InstanceRemover::new(
+            instances.clone(),
+            counters.clone(),
+            tasks.clone(),
+        ));
         let (memory, timers) = (MemoryRoom::watch(&tasks), HostTimers::new(limits.timers));
-        tasks.spawn(TaskKind::Service, "host-removals", remover.clone().remove_doubtful());
-        Self { inner: Arc::new(ActorHostInner { instances, remover, memory, counters, node, timers, tasks }) }
+        tasks.spawn(
+            TaskKind::Service,
+            "host-removals",
+            remover.clone().remove_doubtful(),
+        );
+        Self {
+            inner: Arc::new(ActorHostInner {
+                instances,
+                remover,
+                memory,
+                counters,
+                node,
+                timers,
+                tasks,
+            }),
+        }
     }
 
     pub(crate) fn remover(&self) -> &Arc<InstanceRemover> {
@@ -114,13 +143,14 @@ impl ActorHost {
         self.inner.instances.app.absence()
     }
 
-    /// The types that the app hosts. `None` while it hosts nothing: it has not been reached, or is unhealthy.
+    /// The types that the app hosts. `None` while it hosts nothing: it has not been reached, or is
+    /// unhealthy.
     pub fn hosted(&self) -> Option<Arc<HostedTypes>> {
         self.inner.instances.view.borrow().hosted.clone()
     }
 
-    /// Asks the app for its types again, because a type was called that no app hosts. The app may have begun to host it
-    /// a moment ago.
+    /// Asks the app for its types again, because a type was called that no app hosts. The app may
+    /// have begun to host it a moment ago.
     pub(crate) fn missing_type(&self) {
         if self.inner.instances.view.borrow().hosted.is_some() {
             self.inner.instances.app.miss_type();
@@ -134,7 +164,13 @@ impl ActorHost {
 
     /// The configuration of a type, if the app hosts it at the moment.
     pub(crate) fn type_config(&self, actor_type: &str) -> Option<ActorTypeConfig> {
-        self.inner.instances.view.borrow().hosted.as_ref().and_then(|hosted| hosted.types.get(actor_type).copied())
+        self.inner
+            .instances
+            .view
+            .borrow()
+            .hosted
+            .as_ref()
+            .and_then(|hosted| hosted.types.get(actor_type).copied())
     }
 
     /// Runs a job in the app. Fails if the node has got another app in the meantime.
@@ -151,7 +187,8 @@ impl ActorHost {
         }
         let (limit, before) = (self.inner.instances.turn_limit, self.app().borrow().clone());
         let (app, job) = (app.clone(), name.to_owned());
-        let work = async move { tokio::time::timeout(limit, app.run_job(&job, data, headers)).await };
+        let work =
+            async move { tokio::time::timeout(limit, app.run_job(&job, data, headers)).await };
         // Like a turn, the job goes on if its caller leaves.
         match self.inner.tasks.carry("job", work).until_stop().await {
             Ok(Err(AppError::Lost(why))) => Err(silent_or_gone(why, &before, self.app()).await),
@@ -159,7 +196,10 @@ impl ActorHost {
                 report_failure("job", &name, &answer);
                 answer
             }
-            Err(_elapsed) => Err(AppError::TimedOut(format!("no answer within {} s", limit.as_secs()))),
+            Err(_elapsed) => Err(AppError::TimedOut(format!(
+                "no answer within {} s",
+                limit.as_secs()
+            ))),
         }
     }
 
@@ -178,7 +218,8 @@ impl ActorHost {
         self.table().fence.has_turn(actor)
     }
 
-    /// See [`ActivationFence::is_in_turn`](callboard_actors_core::fence::ActivationFence::is_in_turn).
+    /// See
+    /// [`ActivationFence::is_in_turn`](callboard_actors_core::fence::ActivationFence::is_in_turn).
     pub(crate) fn is_in_turn(&self, actor: &ActorKey) -> bool {
         self.table().fence.is_in_turn(actor)
     }
@@ -188,24 +229,27 @@ impl ActorHost {
         &self.inner.instances.handlers
     }
 
-    /// The number of the actor's instance in the app. Each new instance of the actor gets another one.
+    /// The number of the actor's instance in the app. Each new instance of the actor gets another
+    /// one.
     pub(crate) fn instance(&self, actor: &ActorKey) -> Option<u64> {
         self.table().fence.life(actor)
     }
 
-    /// Whether the actor's instance is from before the start of this process. Such an instance has the number 0.
+    /// Whether the actor's instance is from before the start of this process. Such an instance has
+    /// the number 0.
     pub(crate) fn is_inherited(&self, actor: &ActorKey) -> bool {
         self.instance(actor) == Some(0)
     }
 
-    /// Token and number for the next write of the actor's instance, and the number of the instance. The caller must
-    /// hold the actor's [`WriteLock`](super::write_lock::WriteLock).
+    /// Token and number for the next write of the actor's instance, and the number of the instance.
+    /// The caller must hold the actor's [`WriteLock`](super::write_lock::WriteLock).
     pub(crate) fn write_token(&self, actor: &ActorKey) -> (WriteToken, Option<u64>) {
         let mut table = self.table();
         (table.fence.token_for_write(actor), table.fence.life(actor))
     }
 
-    /// Like [`Self::write_token`], if the actor still has this instance and that has got a token other than `former`.
+    /// Like [`Self::write_token`], if the actor still has this instance and that has got a token
+    /// other than `former`.
     pub(crate) fn renewed_token(
         &self,
         actor: &ActorKey,
@@ -223,50 +267,79 @@ impl ActorHost {
     }
 
     /// The write that got this token has ended. The caller still holds the lock.
-    pub(crate) fn write_answered(&self, actor: &ActorKey, token: FencingToken, answer: WriteAnswer) {
+    pub(crate) fn write_answered(
+        &self,
+        actor: &ActorKey,
+        token: FencingToken,
+        answer: WriteAnswer,
+    ) {
         self.table().fence.write_answered(actor, token, answer);
     }
 
-    /// Answers a read of the app from the state that has come with the running turn, if that is still current.
+    /// Answers a read of the app from the state that has come with the running turn, if that is
+    /// still current.
     pub(crate) fn read_carried(&self, actor: &ActorKey, key: &str) -> CarriedRead {
-        let read = self.table().fence.read_carried(clock::monotonic(), actor, key);
+        let read = self
+            .table()
+            .fence
+            .read_carried(clock::monotonic(), actor, key);
         if read != CarriedRead::AskOwner {
             self.inner.counters.carried_read();
         }
         read
     }
 
-    /// Refuses tokens of older epochs from here on, because the partition has a new owner. After an unplanned change,
-    /// older instances are removed. After a planned one, the new owner says which of them continue.
+    /// Refuses tokens of older epochs from here on, because the partition has a new owner. After an
+    /// unplanned change, older instances are removed. After a planned one, the new owner says which
+    /// of them continue.
     pub(crate) fn seal(&self, seal: &EpochSeal) -> SealReport {
         let mut table = self.table();
         if seal.change == OwnershipChange::Planned {
-            table.adopted_by.insert(seal.partition, clock::monotonic().saturating_add(ADOPTED_WITHIN));
+            table.adopted_by.insert(
+                seal.partition,
+                clock::monotonic().saturating_add(ADOPTED_WITHIN),
+            );
         }
-        let mut report = table.fence.succeed(seal.partition, seal.recovery_generation, seal.epoch, seal.change);
+        let mut report = table.fence.succeed(
+            seal.partition,
+            seal.recovery_generation,
+            seal.epoch,
+            seal.change,
+        );
         let inherited = table.fence.succeed_ancestors(&seal.ancestors, seal.change);
         report.activations.extend(inherited.activations);
         report.running.extend(inherited.running);
 
-        for turn in report.running.iter().filter(|turn| table.fence.is_cut_off(&turn.actor)) {
+        for turn in report
+            .running
+            .iter()
+            .filter(|turn| table.fence.is_cut_off(&turn.actor))
+        {
             self.handlers().cut_off(&turn.actor);
         }
         report
     }
 
-    /// Gives an instance a token of the next owner. Returns false if the instance does not exist any more or cannot
-    /// continue; the owner then opens another one.
-    pub(crate) fn retoken(&self, actor: &ActorKey, renewal: TokenRenewal, session: Option<SessionId>) -> bool {
+    /// Gives an instance a token of the next owner. Returns false if the instance does not exist
+    /// any more or cannot continue; the owner then opens another one.
+    pub(crate) fn retoken(
+        &self,
+        actor: &ActorKey,
+        renewal: TokenRenewal,
+        session: Option<SessionId>,
+    ) -> bool {
         self.table().fence.retoken(actor, renewal, session)
     }
 
-    /// Marks the instances of an expired session or lease as doubtful, because the owner may have run their actors on
-    /// another host since. They are removed before they are used again. Returns how many there are.
+    /// Marks the instances of an expired session or lease as doubtful, because the owner may have
+    /// run their actors on another host since. They are removed before they are used again. Returns
+    /// how many there are.
     pub(crate) fn lapsed(&self, session: SessionId, partition: Option<PartitionId>) -> usize {
         self.table().fence.mark_lapsed(session, partition)
     }
 
-    /// See [`ActivationFence::needs_leases`](callboard_actors_core::fence::ActivationFence::needs_leases).
+    /// See
+    /// [`ActivationFence::needs_leases`](callboard_actors_core::fence::ActivationFence::needs_leases).
     pub(crate) fn needs_leases(&self, session: SessionId) -> bool {
         self.table().fence.needs_leases(session)
     }
@@ -281,21 +354,37 @@ impl ActorHost {
     }
 }
 
-/// The error for a broken connection: `Lost` if the app has ended, `Silent` if it still runs. `before`: the app's state
-/// when it was called.
-pub(super) async fn silent_or_gone(why: String, before: &AppView, mut app: watch::Receiver<AppView>) -> AppError {
+/// The error for a broken connection: `Lost` if the app has ended, `Silent` if it still runs.
+/// `before`: the app's state when it was called.
+pub(super) async fn silent_or_gone(
+    why: String,
+    before: &AppView,
+    mut app: watch::Receiver<AppView>,
+) -> AppError {
     let ended = app.wait_for(|now| !now.is_same_process(before));
     let lives = tokio::time::timeout(GONE_WITHIN, ended).await.is_err();
-    if lives { AppError::Silent(why) } else { AppError::Lost(why) }
+    if lives {
+        AppError::Silent(why)
+    } else {
+        AppError::Lost(why)
+    }
 }
 
-/// Logs the failure on the app's own node, for its developer. The owner, which tries again, may be on another node.
-pub(super) fn report_failure<E>(callback: &str, of: &dyn Display, answer: &Result<Response<Bytes>, E>) {
+/// Logs the failure on the app's own node, for its developer. The owner, which tries again, may be
+/// on another node.
+pub(super) fn report_failure<E>(
+    callback: &str,
+    of: &dyn Display,
+    answer: &Result<Response<Bytes>, E>,
+) {
     let Ok(answer) = answer else { return };
     if !answer.status().is_success()
         && let Some(left_out) = FAILED.note()
     {
-        let text: String = String::from_utf8_lossy(answer.body()).chars().take(256).collect();
+        let text: String = String::from_utf8_lossy(answer.body())
+            .chars()
+            .take(256)
+            .collect();
         tracing::warn!(%of, status = answer.status().as_u16(), text, left_out, "the app has failed to handle a {callback}");
     }
 }

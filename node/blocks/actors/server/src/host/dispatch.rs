@@ -1,7 +1,7 @@
 //! Runs one request of a turn in the app, if the activation fence admits it.
 //!
-//! A request that is under way is a value that reports its end to the fence when it is dropped. So neither a panic nor
-//! a shutdown leaves an actor blocked.
+//! A request that is under way is a value that reports its end to the fence when it is dropped. So
+//! neither a panic nor a shutdown leaves an actor blocked.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -56,22 +56,40 @@ pub(crate) struct TurnDispatch {
 impl ActorHost {
     /// Runs one request of a turn in the app.
     ///
-    /// `permitted` says whether the caller still owns the partition. It is called right before the first byte goes to
-    /// the app, together with a check of the fence, because the wait for a connection may be longer than a lease.
+    /// `permitted` says whether the caller still owns the partition. It is called right before the
+    /// first byte goes to the app, together with a check of the fence, because the wait for a
+    /// connection may be longer than a lease.
     ///
-    /// Once the request has gone to the app, it is followed to its end even if the caller leaves. Until then, no other
-    /// instance of the actor is opened.
+    /// Once the request has gone to the app, it is followed to its end even if the caller leaves.
+    /// Until then, no other instance of the actor is opened.
     pub(crate) async fn dispatch(
         &self,
         actor: &ActorKey,
         mut turn: TurnDispatch,
         permitted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Response<Bytes>, Error> {
-        if !turn.is_gated && self.type_config(&actor.actor_type).is_some_and(|config| config.commit_at_turn_end) {
-            return Err(AppError::NotSent("the actor's owner has not heard of --commit-at-turn-end yet".into()).into());
+        if !turn.is_gated
+            && self
+                .type_config(&actor.actor_type)
+                .is_some_and(|config| config.commit_at_turn_end)
+        {
+            return Err(AppError::NotSent(
+                "the actor's owner has not heard of --commit-at-turn-end yet".into(),
+            )
+            .into());
         }
-        if turn.call.headers.remove_rare(&internal_headers::CLOSED).is_some()
-            && let Some(refusal) = Box::pin(self.inner.instances.app.refusal_of_method(turn.call.uri.path())).await?
+        if turn
+            .call
+            .headers
+            .remove_rare(&internal_headers::CLOSED)
+            .is_some()
+            && let Some(refusal) = Box::pin(
+                self.inner
+                    .instances
+                    .app
+                    .refusal_of_method(turn.call.uri.path()),
+            )
+            .await?
         {
             return Err(Error::Callback(refusal));
         }
@@ -80,7 +98,8 @@ impl ActorHost {
             if self.handlers().is_quarantined(actor) {
                 return Err(Error::Quarantined);
             }
-            // Created before the fence is asked, so that no removal is missed. It costs nothing unless it is awaited.
+            // Created before the fence is asked, so that no removal is missed. It costs nothing
+            // unless it is awaited.
             let removed = self.inner.instances.removed.notified();
             let dispatch = DispatchHeader {
                 token: turn.token,
@@ -95,13 +114,20 @@ impl ActorHost {
                 DispatchVerdict::Fenced => return Err(Error::Fenced),
                 DispatchVerdict::Full => return Err(Error::Full),
                 DispatchVerdict::Seal(removal) => {
-                    let removal =
-                        Box::pin(wait_for_previous(&mut waits_until, self.inner.remover.remove(actor, removal)));
+                    let removal = Box::pin(wait_for_previous(
+                        &mut waits_until,
+                        self.inner.remover.remove(actor, removal),
+                    ));
                     if removal.await? == DeleteAnswer::NoAnswer {
-                        return Err(AppError::NotSent("the actor's previous instance cannot be removed".into()).into());
+                        return Err(AppError::NotSent(
+                            "the actor's previous instance cannot be removed".into(),
+                        )
+                        .into());
                     }
                 }
-                DispatchVerdict::Sealed => Box::pin(wait_for_previous(&mut waits_until, removed)).await?,
+                DispatchVerdict::Sealed => {
+                    Box::pin(wait_for_previous(&mut waits_until, removed)).await?
+                }
             }
         };
         let is_crowded = turn.opens && self.is_crowded();
@@ -116,20 +142,38 @@ impl ActorHost {
         if let Some(state) = turn.state {
             self.table().fence.carry(actor, pass, state);
         }
-        if turn.tick.as_ref().is_some_and(|tick| !self.timer_exists(actor, tick)) {
+        if turn
+            .tick
+            .as_ref()
+            .is_some_and(|tick| !self.timer_exists(actor, tick))
+        {
             in_flight.finished(RequestDelivery::No);
             self.inner.counters.dropped(&actor.actor_type);
             return Err(Error::Unwanted);
         }
         let callback = match turn.tick {
             Some(_) => Some(Callback::Timer),
-            None => turn.call.headers.has_rare(&OCCURRENCE).then_some(Callback::Reminder),
+            None => turn
+                .call
+                .headers
+                .has_rare(&OCCURRENCE)
+                .then_some(Callback::Reminder),
         };
         let began = clock::monotonic();
-        let answer = self.inner.tasks.carry("turn-in-app", in_flight.run(turn.call, permitted)).until_stop().await;
-        self.inner.counters.turn_ended(&actor.actor_type, clock::monotonic().saturating_since(began));
+        let answer = self
+            .inner
+            .tasks
+            .carry("turn-in-app", in_flight.run(turn.call, permitted))
+            .until_stop()
+            .await;
+        self.inner.counters.turn_ended(
+            &actor.actor_type,
+            clock::monotonic().saturating_since(began),
+        );
         if let Some(callback) = callback {
-            self.inner.counters.fired(callback, &actor.actor_type, &answer);
+            self.inner
+                .counters
+                .fired(callback, &actor.actor_type, &answer);
             report_failure(callback.name(), actor, &answer);
         }
         let mut answer = answer?;
@@ -145,8 +189,8 @@ impl ActorHost {
         table.fence.is_crowded() || (self.inner.memory.is_short() && table.fence.len() > FEW)
     }
 
-    /// Whether the timer of a tick still exists. The timer may be on the node that hosted the actor before, and the
-    /// actor may have created it again here.
+    /// Whether the timer of a tick still exists. The timer may be on the node that hosted the actor
+    /// before, and the actor may have created it again here.
     fn timer_exists(&self, actor: &ActorKey, tick: &TickRef) -> bool {
         let timers = &self.inner.timers;
         match tick.node == self.inner.node {
@@ -156,13 +200,21 @@ impl ActorHost {
     }
 }
 
-/// Waits for the end of an actor's previous instance, no longer than for a turn. The first wait of a request sets
-/// `until`. A handler that a move has cut off may itself wait for this request, and no mailbox shows that.
-async fn wait_for_previous<T>(until: &mut Option<Instant>, ended: impl Future<Output = T>) -> Result<T, AppError> {
+/// Waits for the end of an actor's previous instance, no longer than for a turn. The first wait of
+/// a request sets `until`. A handler that a move has cut off may itself wait for this request, and
+/// no mailbox shows that.
+async fn wait_for_previous<T>(
+    until: &mut Option<Instant>,
+    ended: impl Future<Output = T>,
+) -> Result<T, AppError> {
     let now = clock::monotonic();
-    let left = until.get_or_insert(now.saturating_add(TURN_WAIT)).saturating_since(now);
+    let left = until
+        .get_or_insert(now.saturating_add(TURN_WAIT))
+        .saturating_since(now);
     tokio::time::timeout(left, ended).await.map_err(|_elapsed| {
-        let why = format!("a handler of the actor's previous instance has not ended within {TURN_WAIT:?}");
+        let why = format!(
+            "a handler of the actor's previous instance has not ended within {TURN_WAIT:?}"
+        );
         AppError::NotSent(why + ". It may wait for this call: that is a deadlock")
     })
 }
@@ -175,8 +227,8 @@ enum RequestDelivery {
     Perhaps,
 }
 
-/// A turn's request that the fence has admitted. It ends with [`finished`](Self::finished), or when a panic or the
-/// node's shutdown drops it.
+/// A turn's request that the fence has admitted. It ends with [`finished`](Self::finished), or when
+/// a panic or the node's shutdown drops it.
 struct InFlightTurn {
     instances: Arc<HostedInstances>,
     actor: ActorKey,
@@ -194,24 +246,43 @@ impl InFlightTurn {
     ) -> Result<Response<Bytes>, Error> {
         let instances = &self.instances;
         let record = DispatchRecord::begin(instances.app.stats(), &self.actor, &mut call);
-        // For a reminder, an app that has ended differs from an app that does not answer: only the second uses up an
-        // attempt. The end of the app is noticed a moment after its connections break, so remember how the app was
-        // before.
-        let app = call.headers.has_rare(&OCCURRENCE).then(|| (instances.view.borrow().clone(), instances.view.clone()));
-        let may_send = || self.pass.is_some_and(|pass| instances.table().fence.may_send(&self.actor, pass));
-        // Remember whether the request was refused because the owner lease had expired. The activation is then still
-        // valid.
+        // For a reminder, an app that has ended differs from an app that does not answer: only the
+        // second uses up an attempt. The end of the app is noticed a moment after its connections
+        // break, so remember how the app was before.
+        let app = call
+            .headers
+            .has_rare(&OCCURRENCE)
+            .then(|| (instances.view.borrow().clone(), instances.view.clone()));
+        let may_send = || {
+            self.pass
+                .is_some_and(|pass| instances.table().fence.may_send(&self.actor, pass))
+        };
+        // Remember whether the request was refused because the owner lease had expired. The
+        // activation is then still valid.
         let lapsed = AtomicBool::new(false);
         let gate = || {
             let permits = permitted();
             lapsed.store(!permits, Ordering::Relaxed);
             permits && may_send()
         };
-        let commits = if self.is_gated { HandlerCommits::AtTurnEnd } else { HandlerCommits::EachWrite };
-        let handler = instances.handlers.begin(&self.actor, record.context, commits);
-        let asked = tokio::time::timeout(instances.turn_limit, instances.app.call_if(call.into_request(), &gate)).await;
+        let commits = if self.is_gated {
+            HandlerCommits::AtTurnEnd
+        } else {
+            HandlerCommits::EachWrite
+        };
+        let handler = instances
+            .handlers
+            .begin(&self.actor, record.context, commits);
+        let asked = tokio::time::timeout(
+            instances.turn_limit,
+            instances.app.call_if(call.into_request(), &gate),
+        )
+        .await;
         let answer = asked.unwrap_or_else(|_elapsed| {
-            Err(AppError::TimedOut(format!("no answer within {} s", instances.turn_limit.as_secs())))
+            Err(AppError::TimedOut(format!(
+                "no answer within {} s",
+                instances.turn_limit.as_secs()
+            )))
         });
         if answer.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
             handler.end_too_late();
@@ -230,13 +301,18 @@ impl InFlightTurn {
                 | AppError::Invalid(_),
             ) => RequestDelivery::No,
             Ok(_)
-            | Err(AppError::Lost(_) | AppError::Silent(_) | AppError::TimedOut(_) | AppError::TooLarge { .. }) => {
-                RequestDelivery::Perhaps
-            }
+            | Err(
+                AppError::Lost(_)
+                | AppError::Silent(_)
+                | AppError::TimedOut(_)
+                | AppError::TooLarge { .. },
+            ) => RequestDelivery::Perhaps,
         });
         let answer = match (answer, app) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
-            (Err(AppError::Lost(why)), Some((before, app))) => Err(Box::pin(silent_or_gone(why, &before, app)).await),
+            (Err(AppError::Lost(why)), Some((before, app))) => {
+                Err(Box::pin(silent_or_gone(why, &before, app)).await)
+            }
             (answer, _) => answer,
         };
         answer.map_err(|error| match error {
@@ -274,7 +350,10 @@ impl InFlightTurn {
             RequestDelivery::No => table.fence.not_dispatched(&self.actor, pass),
             RequestDelivery::Perhaps => table.fence.ended(&self.actor, pass),
         };
-        if reached == RequestDelivery::No && left == RemovalProgress::Gone && table.fence.life(&self.actor).is_none() {
+        if reached == RequestDelivery::No
+            && left == RemovalProgress::Gone
+            && table.fence.life(&self.actor).is_none()
+        {
             table.note_removed(&self.actor);
         }
         let watched = table.is_watched_end(&self.actor, left);
@@ -310,8 +389,15 @@ impl DispatchRecord {
         let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
         span.set_attribute("url.path", path);
         let sent = SpanContext::of(&call.headers);
-        let chain = call.headers.get_rare(&REENTRANCY_ID).and_then(|chain| chain.to_str().ok());
-        Self { context: context_of(sent, &call.headers), watch: stats.turn(actor, path, chain, sent), span }
+        let chain = call
+            .headers
+            .get_rare(&REENTRANCY_ID)
+            .and_then(|chain| chain.to_str().ok());
+        Self {
+            context: context_of(sent, &call.headers),
+            watch: stats.turn(actor, path, chain, sent),
+            span,
+        }
     }
 
     fn end(mut self, answer: &Result<Response<Bytes>, AppError>) {

@@ -1,11 +1,13 @@
-//! A file that lists the handlers that run in the app. The node's next process reads it, to know its orphans.
+//! A file that lists the handlers that run in the app. The node's next process reads it, to know
+//! its orphans.
 //!
-//! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record for each slot of
-//! the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn overwrites one record before its
-//! request and after its answer. So the file needs no more room on a full disk, and threads need no common lock.
+//! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record
+//! for each slot of the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn
+//! overwrites one record before its request and after its answer. So the file needs no more room on
+//! a full disk, and threads need no common lock.
 //!
-//! The file is not synced: the kernel keeps it when the process ends. After a restart of the machine it may be old, so
-//! the header has the kernel's boot id.
+//! The file is not synced: the kernel keeps it when the process ends. After a restart of the
+//! machine it may be old, so the header has the kernel's boot id.
 //!
 //! ```text
 //!   header   version:1  slots:8  boot id:36
@@ -42,7 +44,8 @@ const FAILED: u8 = 16;
 /// What an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// The state of a handler is `Running` if it may still run. `written`: the time since boot of the last change.
+    /// The state of a handler is `Running` if it may still run. `written`: the time since boot of
+    /// the last change.
     Listed {
         handlers: Vec<AppHandler>,
         written: Duration,
@@ -70,21 +73,35 @@ impl HandlerFile {
         }
     }
 
-    /// Writes these handlers into the first slots, and frees the others. Returns the file and its number of slots.
+    /// Writes these handlers into the first slots, and frees the others. Returns the file and its
+    /// number of slots.
     ///
-    /// If the handlers are in the order of the old file, none moves towards the end. So a crash in between loses none.
+    /// If the handlers are in the order of the old file, none moves towards the end. So a crash in
+    /// between loses none.
     pub fn create(path: PathBuf, handlers: &[AppHandler]) -> io::Result<(Self, usize)> {
         let slots = handlers.len() + GROWTH;
-        let records: Vec<u8> = (0..slots).flat_map(|slot| encode(handlers.get(slot))).collect();
+        let records: Vec<u8> = (0..slots)
+            .flat_map(|slot| encode(handlers.get(slot)))
+            .collect();
         let header = header(slots);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
-        let file = Self { path, file, has_failed: AtomicBool::new(false) };
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&path)?;
+        let file = Self {
+            path,
+            file,
+            has_failed: AtomicBool::new(false),
+        };
         file.write_at(1, &records);
         file.write_at(0, &header);
         Ok((file, slots))
     }
 
-    /// Adds free slots to the `slots` that the file has, and returns their new number. Only one thread may do this.
+    /// Adds free slots to the `slots` that the file has, and returns their new number. Only one
+    /// thread may do this.
     pub fn grow(&self, slots: usize) -> usize {
         self.write_at(1 + slots, &encode(None).repeat(GROWTH));
         self.write_at(0, &header(slots + GROWTH));
@@ -100,12 +117,19 @@ impl HandlerFile {
         if self.has_failed.load(Ordering::Relaxed) {
             return;
         }
-        if let Err(error) = self.file.write_all_at(bytes, (record * RECORD_BYTES) as u64) {
-            let emptied = self.file.set_len(0).or_else(|_| std::fs::remove_file(&self.path));
+        if let Err(error) = self
+            .file
+            .write_all_at(bytes, (record * RECORD_BYTES) as u64)
+        {
+            let emptied = self
+                .file
+                .set_len(0)
+                .or_else(|_| std::fs::remove_file(&self.path));
             self.has_failed.store(true, Ordering::Relaxed);
             tracing::error!(
                 path = %self.path.display(), %error, ?emptied,
-                "cannot write the list of running handlers; after a restart all actors wait for --orphan-timeout"
+                "cannot write the list of running handlers; after a restart all actors wait for \
+                 --orphan-timeout"
             );
         }
     }
@@ -127,10 +151,19 @@ fn header(slots: usize) -> Vec<u8> {
 fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
     bytes.put_u64(clock::since_boot().as_millis() as u64);
-    if let Some(&AppHandler { actor, context, is_gated, is_repeated, state }) = handler {
+    if let Some(&AppHandler {
+        actor,
+        context,
+        is_gated,
+        is_repeated,
+        state,
+    }) = handler
+    {
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
         let state = match state {
-            HandlerState::Running | HandlerState::Orphan(_) | HandlerState::Disconnected(_) => MAY_RUN,
+            HandlerState::Running | HandlerState::Orphan(_) | HandlerState::Disconnected(_) => {
+                MAY_RUN
+            }
             HandlerState::CutOff => 0,
             HandlerState::Failed => FAILED,
         };
@@ -170,7 +203,11 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
 fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
     let flags = Some(record.get_u8()).filter(|flags| flags & USED != 0)?;
     let actor = ActorDigest(record.get_u64());
-    let turn = Some(TurnMark { trace: record.get_u128(), mark: record.get_u32() }).filter(|turn| turn.trace != 0);
+    let turn = Some(TurnMark {
+        trace: record.get_u128(),
+        mark: record.get_u32(),
+    })
+    .filter(|turn| turn.trace != 0);
     let chain = Some(record.get_u64()).filter(|chain| *chain != 0);
     Some(AppHandler {
         actor,
@@ -191,7 +228,10 @@ mod tests {
 
     const RUNNING: AppHandler = AppHandler {
         actor: ActorDigest(5),
-        context: TurnContext { turn: Some(TurnMark { trace: 7, mark: 8 }), chain: Some(9) },
+        context: TurnContext {
+            turn: Some(TurnMark { trace: 7, mark: 8 }),
+            chain: Some(9),
+        },
         is_gated: true,
         is_repeated: false,
         state: HandlerState::Running,
@@ -202,13 +242,24 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("handlers");
         assert_eq!(HandlerFile::read(&path), RecordedHandlers::Missing);
-        let cut_off = AppHandler { is_gated: false, is_repeated: true, state: HandlerState::CutOff, ..RUNNING };
-        let (file, slots) = HandlerFile::create(path.clone(), &[RUNNING, cut_off]).expect("it opens");
+        let cut_off = AppHandler {
+            is_gated: false,
+            is_repeated: true,
+            state: HandlerState::CutOff,
+            ..RUNNING
+        };
+        let (file, slots) =
+            HandlerFile::create(path.clone(), &[RUNNING, cut_off]).expect("it opens");
         file.write(0, None);
-        let failed = AppHandler { state: HandlerState::Failed, ..RUNNING };
+        let failed = AppHandler {
+            state: HandlerState::Failed,
+            ..RUNNING
+        };
         file.write(2, Some(&failed));
         file.write(file.grow(slots) - 1, Some(&RUNNING));
-        let RecordedHandlers::Listed { handlers, .. } = HandlerFile::read(&path) else { panic!("no list") };
+        let RecordedHandlers::Listed { handlers, .. } = HandlerFile::read(&path) else {
+            panic!("no list")
+        };
         assert_eq!(handlers, [cut_off, failed, RUNNING]);
     }
 
@@ -223,6 +274,9 @@ mod tests {
             assert_eq!(decode(&whole[..at]), None, "{at} bytes");
         }
         assert_eq!(decode(&[header(1), vec![0; RECORD_BYTES]].concat()), None);
-        assert_eq!(decode(&sealed(vec![VERSION; 20])), Some(RecordedHandlers::OfEarlierBoot));
+        assert_eq!(
+            decode(&sealed(vec![VERSION; 20])),
+            Some(RecordedHandlers::OfEarlierBoot)
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The handlers in this node's app: the [`HandlerTable`] behind a lock, and its copy in a file.
 //!
-//! A handler is in the file before its request goes to the app, and leaves it before its answer goes to the caller. So
-//! after a restart, exactly the actors that were not idle are quarantined.
+//! A handler is in the file before its request goes to the app, and leaves it before its answer
+//! goes to the caller. So after a restart, exactly the actors that were not idle are quarantined.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors_core::deadlock::TurnMark;
 use callboard_actors_core::handlers::{
-    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
+    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext,
+    WriteOrigin, WriteTarget,
 };
 use callboard_app::call::REENTRANCY_ID;
 use callboard_app::{AppChannel, AppView, Error as AppError};
@@ -49,8 +50,12 @@ pub(super) enum HandlerCommits {
 
 impl AppHandlers {
     pub(super) fn new(left: LeftHandlers, app: AppChannel, orphan_timeout: Duration) -> Self {
-        // The app channel counts processes from 0, and may have seen the end of the first one already.
-        let until = AppMoment { time: clock::monotonic().saturating_add(orphan_timeout), process: 0 };
+        // The app channel counts processes from 0, and may have seen the end of the first one
+        // already.
+        let until = AppMoment {
+            time: clock::monotonic().saturating_add(orphan_timeout),
+            process: 0,
+        };
         let mut table = HandlerTable::default();
         for mut handler in left.listed {
             if handler.state == HandlerState::Running {
@@ -58,12 +63,26 @@ impl AppHandlers {
             }
             table.inherit(handler);
         }
-        let list = Mutex::new(HandlerList { table, slots: left.slots });
-        Self { list, file: left.file, view: app.watch(), app, orphan_timeout }
+        let list = Mutex::new(HandlerList {
+            table,
+            slots: left.slots,
+        });
+        Self {
+            list,
+            file: left.file,
+            view: app.watch(),
+            app,
+            orphan_timeout,
+        }
     }
 
     /// Lists the handler of a request with this context. It is in the file when this returns.
-    pub(super) fn begin(&self, actor: &ActorKey, context: TurnContext, commits: HandlerCommits) -> RunningHandler<'_> {
+    pub(super) fn begin(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        commits: HandlerCommits,
+    ) -> RunningHandler<'_> {
         let handler = AppHandler {
             actor: ActorDigest::of(actor),
             context,
@@ -79,7 +98,12 @@ impl AppHandlers {
             slot
         });
         self.file.write(slot, Some(&handler));
-        RunningHandler { handlers: self, slot, process: self.view.borrow().app_process, end: HandlerEnd::Unseen }
+        RunningHandler {
+            handlers: self,
+            slot,
+            process: self.view.borrow().app_process,
+            end: HandlerEnd::Unseen,
+        }
     }
 
     /// Whether the app must get no request for the actor, because it may still run an orphan of it.
@@ -88,13 +112,24 @@ impl AppHandlers {
     }
 
     /// See [`HandlerTable::origin`].
-    pub fn origin(&self, actor: &ActorKey, of: TurnContext, target: WriteTarget) -> Result<WriteOrigin, OrphanWrite> {
-        self.list.lock().table.origin(actor, of, target, || self.now())
+    pub fn origin(
+        &self,
+        actor: &ActorKey,
+        of: TurnContext,
+        target: WriteTarget,
+    ) -> Result<WriteOrigin, OrphanWrite> {
+        self.list
+            .lock()
+            .table
+            .origin(actor, of, target, || self.now())
     }
 
     /// See [`HandlerTable::is_in_doubt`].
     pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext) -> bool {
-        self.list.lock().table.is_in_doubt(actor, context, || self.now())
+        self.list
+            .lock()
+            .table
+            .is_in_doubt(actor, context, || self.now())
     }
 
     /// See [`HandlerTable::gated_turn`].
@@ -112,7 +147,8 @@ impl AppHandlers {
         self.change(|list| list.table.expire(self.now()))
     }
 
-    /// Changes the list, and writes the slots that no [`RunningHandler`] owns. Most turns change none of those.
+    /// Changes the list, and writes the slots that no [`RunningHandler`] owns. Most turns change
+    /// none of those.
     fn change<R>(&self, change: impl FnOnce(&mut HandlerList) -> R) -> R {
         let mut list = self.list.lock();
         let result = change(&mut list);
@@ -123,17 +159,26 @@ impl AppHandlers {
     }
 
     fn now(&self) -> AppMoment {
-        AppMoment { time: clock::monotonic(), process: self.view.borrow().app_process }
+        AppMoment {
+            time: clock::monotonic(),
+            process: self.view.borrow().app_process,
+        }
     }
 }
 
 /// The context of a request with this span and these headers.
 pub(crate) fn context_of(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
-    TurnContext::new(span.map(mark_of), headers.get_rare(&REENTRANCY_ID).map(HeaderValue::as_bytes))
+    TurnContext::new(
+        span.map(mark_of),
+        headers.get_rare(&REENTRANCY_ID).map(HeaderValue::as_bytes),
+    )
 }
 
 fn mark_of(span: SpanContext) -> TurnMark {
-    TurnMark { trace: span.trace, mark: span.mark() }
+    TurnMark {
+        trace: span.trace,
+        mark: span.mark(),
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,14 +198,16 @@ impl HandlerEnd {
     fn of_status(status: StatusCode) -> Self {
         match status.as_u16() {
             408 | 502..=504 => Self::Disconnected,
-            // Some middleware answers with 500, but so does every handler that has thrown an exception.
+            // Some middleware answers with 500, but so does every handler that has thrown an
+            // exception.
             500.. => Self::Failed,
             _ => Self::Complete,
         }
     }
 }
 
-/// A handler whose answer the host waits for. If this is dropped before its end, the handler is an orphan.
+/// A handler whose answer the host waits for. If this is dropped before its end, the handler is an
+/// orphan.
 pub(super) struct RunningHandler<'a> {
     handlers: &'a AppHandlers,
     slot: usize,
@@ -200,7 +247,10 @@ impl Drop for RunningHandler<'_> {
         let handlers = self.handlers;
         let timeout = || {
             let now = handlers.now();
-            AppMoment { time: now.time.saturating_add(handlers.orphan_timeout), ..now }
+            AppMoment {
+                time: now.time.saturating_add(handlers.orphan_timeout),
+                ..now
+            }
         };
         let state = match self.end {
             HandlerEnd::Complete => {
@@ -210,7 +260,10 @@ impl Drop for RunningHandler<'_> {
             }
             HandlerEnd::CutOff => HandlerState::CutOff,
             HandlerEnd::Failed => HandlerState::Failed,
-            HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment { process: self.process, ..timeout() }),
+            HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment {
+                process: self.process,
+                ..timeout()
+            }),
             HandlerEnd::Unseen => HandlerState::Orphan(timeout()),
         };
         handlers.change(|list| list.table.set_state(self.slot, state));

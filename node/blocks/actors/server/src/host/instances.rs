@@ -1,14 +1,17 @@
-//! What the host knows of the instances in its app: the activation fence and its journal, behind one lock.
+//! What the host knows of the instances in its app: the activation fence and its journal, behind
+//! one lock.
 //!
-//! The only way to the fence is [`HostedInstances::table`], which first checks whether the app's process has ended. So
-//! no decision is made about instances that no longer exist.
+//! The only way to the fence is [`HostedInstances::table`], which first checks whether the app's
+//! process has ended. So no decision is made about instances that no longer exist.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors_core::fence::{ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress};
+use callboard_actors_core::fence::{
+    ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress,
+};
 use callboard_app::events::streams::ServedTypes;
 use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
@@ -45,7 +48,8 @@ pub(super) struct HostTable {
     app_process: u64,
     /// The fence knows that this process has closed its port.
     app_closes: bool,
-    /// When a process of the app has closed its port while it ran requests. `None` once the next one has got an actor.
+    /// When a process of the app has closed its port while it ran requests. `None` once the next
+    /// one has got an actor.
     closed_at: Option<Instant>,
     /// The event streams that the fence knows of.
     streams: Arc<ServedTypes>,
@@ -55,8 +59,8 @@ pub(super) struct HostTable {
     pub adopted_by: BTreeMap<PartitionId, Instant>,
 }
 
-/// The table under its lock. When this is dropped, it releases the lock, and then writes the journal if that has
-/// changed.
+/// The table under its lock. When this is dropped, it releases the lock, and then writes the
+/// journal if that has changed.
 pub(super) struct LockedHostTable<'a> {
     // Fields are dropped in this order.
     table: MutexGuard<'a, HostTable>,
@@ -84,8 +88,17 @@ impl DerefMut for LockedHostTable<'_> {
 }
 
 impl HostedInstances {
-    pub fn new(app: AppChannel, left: LeftActors, turn_limit: Duration, orphan_timeout: Duration) -> Self {
-        let LeftActors { journal, fence, handlers } = left;
+    pub fn new(
+        app: AppChannel,
+        left: LeftActors,
+        turn_limit: Duration,
+        orphan_timeout: Duration,
+    ) -> Self {
+        let LeftActors {
+            journal,
+            fence,
+            handlers,
+        } = left;
         let table = Mutex::new(HostTable {
             fence,
             journal,
@@ -97,15 +110,29 @@ impl HostedInstances {
             adopted_by: BTreeMap::new(),
         });
         let handlers = AppHandlers::new(handlers, app.clone(), orphan_timeout);
-        Self { view: app.watch(), app, table, removed: Notify::new(), quiet: Notify::new(), turn_limit, handlers }
+        Self {
+            view: app.watch(),
+            app,
+            table,
+            removed: Notify::new(),
+            quiet: Notify::new(),
+            turn_limit,
+            handlers,
+        }
     }
 
-    /// Asks the fence. A new actor is in the journal's file when this returns, so before its first request goes to the
-    /// app.
+    /// Asks the fence. A new actor is in the journal's file when this returns, so before its first
+    /// request goes to the app.
     pub fn open(&self, actor: &ActorKey, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
-        let HostTable { fence, journal, closed_at, .. } = &mut *self.table();
+        let HostTable {
+            fence,
+            journal,
+            closed_at,
+            ..
+        } = &mut *self.table();
         if dispatch.chain.is_some() {
-            // Calls of one chain may run together, so this one could overtake the call that has added the actor.
+            // Calls of one chain may run together, so this one could overtake the call that has
+            // added the actor.
             journal.wait_for_others();
         }
         let verdict = fence.open(actor, dispatch);
@@ -116,14 +143,19 @@ impl HostedInstances {
         verdict
     }
 
-    /// Locks the table, and first updates it from the app: if the app's process has ended, all instances are gone. This
-    /// is done under the lock, so that a turn of the next process is never taken for one of the previous process.
+    /// Locks the table, and first updates it from the app: if the app's process has ended, all
+    /// instances are gone. This is done under the lock, so that a turn of the next process is never
+    /// taken for one of the previous process.
     pub fn table(&self) -> LockedHostTable<'_> {
         let mut table = self.table.lock();
         let (app_process, closes, streams) = {
             let view = self.view.borrow();
             let changed = !Arc::ptr_eq(&view.streams, &table.streams);
-            (view.app_process, view.is_ending, changed.then(|| view.streams.clone()))
+            (
+                view.app_process,
+                view.is_ending,
+                changed.then(|| view.streams.clone()),
+            )
         };
         if let Some(streams) = streams {
             table.follow(streams);
@@ -136,7 +168,10 @@ impl HostedInstances {
             self.quiet.notify_waiters();
             self.removed.notify_waiters();
             if gone > 0 {
-                tracing::info!(actors = gone, "the app's process has ended, and with it its active actors");
+                tracing::info!(
+                    actors = gone,
+                    "the app's process has ended, and with it its active actors"
+                );
             }
         }
         if closes && !table.app_closes {
@@ -144,9 +179,15 @@ impl HostedInstances {
             table.closed_at = Some(clock::monotonic());
             let gone = table.fence.app_closes();
             self.removed.notify_waiters();
-            tracing::info!(actors = gone, "the app ends: its active actors without a turn are gone");
+            tracing::info!(
+                actors = gone,
+                "the app ends: its active actors without a turn are gone"
+            );
         }
-        LockedHostTable { table, _write: None }
+        LockedHostTable {
+            table,
+            _write: None,
+        }
     }
 }
 
@@ -156,15 +197,19 @@ impl HostTable {
         self.journal.remove(actor, &self.fence);
     }
 
-    /// Whether the app was shutting down before it has lost a request. A crash closes the port, too, but at the same moment.
+    /// Whether the app was shutting down before it has lost a request. A crash closes the port,
+    /// too, but at the same moment.
     pub fn has_shut_down(&self) -> bool {
-        self.closed_at.is_some_and(|at| clock::monotonic().saturating_since(at) > GONE_WITHIN)
+        self.closed_at
+            .is_some_and(|at| clock::monotonic().saturating_since(at) > GONE_WITHIN)
     }
 
-    /// Marks instances as doubtful if their partition was handed over and the next owner has not taken them over in
-    /// time.
+    /// Marks instances as doubtful if their partition was handed over and the next owner has not
+    /// taken them over in time.
     pub fn remove_left_behind(&mut self, now: Instant) {
-        let Self { adopted_by, fence, .. } = self;
+        let Self {
+            adopted_by, fence, ..
+        } = self;
         adopted_by.retain(|partition, until| {
             let waits = now < *until;
             if !waits {
@@ -174,10 +219,14 @@ impl HostTable {
         });
     }
 
-    /// Marks the instances of a type as doubtful if another event stream, or none, serves the type now.
+    /// Marks the instances of a type as doubtful if another event stream, or none, serves the type
+    /// now.
     fn follow(&mut self, streams: Arc<ServedTypes>) {
         let known = std::mem::replace(&mut self.streams, streams);
-        for (actor_type, _) in known.iter().filter(|(name, stream)| self.streams.get(*name) != Some(*stream)) {
+        for (actor_type, _) in known
+            .iter()
+            .filter(|(name, stream)| self.streams.get(*name) != Some(*stream))
+        {
             self.fence.withdraw(actor_type);
         }
     }

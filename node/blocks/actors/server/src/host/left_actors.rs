@@ -1,4 +1,5 @@
-//! What an earlier process of this node may have left in the app: instances of actors, and handlers that still run.
+//! What an earlier process of this node may have left in the app: instances of actors, and handlers
+//! that still run.
 
 use std::io;
 use std::path::Path;
@@ -34,8 +35,14 @@ impl LeftActors {
     ///
     /// # Errors
     ///
-    /// The journal cannot be read, or one of the files cannot be opened for writing. Damage is only logged.
-    pub fn read(folder: &Path, age: FolderAge, app: Option<&AppConfig>, limits: FenceLimits) -> io::Result<Self> {
+    /// The journal cannot be read, or one of the files cannot be opened for writing. Damage is only
+    /// logged.
+    pub fn read(
+        folder: &Path,
+        age: FolderAge,
+        app: Option<&AppConfig>,
+        limits: FenceLimits,
+    ) -> io::Result<Self> {
         let (mut journal, mut fence) = ActivationJournal::open(folder.join(JOURNAL), limits)?;
         let path = folder.join(HANDLERS);
         let recorded = HandlerFile::read(&path);
@@ -44,11 +51,19 @@ impl LeftActors {
             RecordedHandlers::Listed { handlers, .. } => handlers,
             RecordedHandlers::Missing if age == FolderAge::New && fence.is_empty() => Vec::new(),
             RecordedHandlers::OfEarlierBoot if is_on_this_machine(app) => Vec::new(),
-            RecordedHandlers::Missing | RecordedHandlers::OfEarlierBoot | RecordedHandlers::Damaged => {
+            RecordedHandlers::Missing
+            | RecordedHandlers::OfEarlierBoot
+            | RecordedHandlers::Damaged => {
                 tracing::info!(path = %path.display(), "the list of the app's running handlers is lost");
                 let context = TurnContext::default();
                 let state = HandlerState::Running;
-                vec![AppHandler { actor: ActorDigest::ALL, context, is_gated: false, is_repeated: false, state }]
+                vec![AppHandler {
+                    actor: ActorDigest::ALL,
+                    context,
+                    is_gated: false,
+                    is_repeated: false,
+                    state,
+                }]
             }
         };
         if has_ended {
@@ -56,16 +71,28 @@ impl LeftActors {
             fence.app_gone();
             journal.clear();
             drop(journal.take_write());
-            listed.iter_mut().for_each(|handler| handler.state = HandlerState::CutOff);
+            listed
+                .iter_mut()
+                .for_each(|handler| handler.state = HandlerState::CutOff);
         }
         let (file, slots) = HandlerFile::create(path, &listed)?;
-        Ok(Self { journal, fence, handlers: LeftHandlers { file, slots, listed } })
+        Ok(Self {
+            journal,
+            fence,
+            handlers: LeftHandlers {
+                file,
+                slots,
+                listed,
+            },
+        })
     }
 }
 
 /// Whether the process that got the recorded requests has ended while the node was down.
 fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
-    let Some(address) = app.and_then(AppConfig::loopback_address) else { return false };
+    let Some(address) = app.and_then(AppConfig::loopback_address) else {
+        return false;
+    };
     match recorded {
         RecordedHandlers::Listed { written, .. } => {
             port_holder::listener_started(address).is_some_and(|started| *written < started)

@@ -1,10 +1,10 @@
-//! How an instance is removed from the app: its turns end or are cut off, the app gets the `DELETE`, and the fence gets
-//! the result.
+//! How an instance is removed from the app: its turns end or are cut off, the app gets the
+//! `DELETE`, and the fence gets the result.
 //!
-//! A turn that is cut off is not cancelled in the app. Few apps react to a cancelled request, and the node would no
-//! longer see when the handler ends. It must see that, because a handler that still runs may still write state. The
-//! instance gets its `DELETE` after the handler has ended: from the next dispatch of the actor, or from the task in the
-//! background.
+//! A turn that is cut off is not cancelled in the app. Few apps react to a cancelled request, and
+//! the node would no longer see when the handler ends. It must see that, because a handler that
+//! still runs may still write state. The instance gets its `DELETE` after the handler has ended:
+//! from the next dispatch of the actor, or from the task in the background.
 //!
 //! Each removal runs in a task of its own, so it goes on if its caller leaves.
 
@@ -33,15 +33,17 @@ use super::handlers::{HandlerCommits, context_of};
 use super::instances::{HostTable, HostedInstances};
 use crate::counters::HostCounters;
 
-/// How many doubtful instances are removed at a time, and a few more of each type. The app must still have
-/// time for calls.
+/// How many doubtful instances are removed at a time, and a few more of each type. The app must
+/// still have time for calls.
 const REMOVALS_AT_A_TIME: usize = 256;
 /// The pause before the host tries again to remove the remaining instances.
 const REMOVE_EVERY: Duration = Duration::from_secs(1);
-/// How long an actor that moves waits for its old app to answer the `DELETE`. The `DELETE` itself goes on. The actor
-/// need not wait for it, because what the old app still does for the actor has no effect.
+/// How long an actor that moves waits for its old app to answer the `DELETE`. The `DELETE` itself
+/// goes on. The actor need not wait for it, because what the old app still does for the actor has
+/// no effect.
 const MOVE_LIMIT: Duration = Duration::from_secs(10);
-/// How long the host waits for the answer to a `DELETE`. Without an answer, the instance stays sealed.
+/// How long the host waits for the answer to a `DELETE`. Without an answer, the instance stays
+/// sealed.
 const DELETE_LIMIT: Duration = Duration::from_secs(30);
 
 static UNANSWERED: RepeatedLine = RepeatedLine::new();
@@ -66,11 +68,21 @@ pub(crate) struct InstanceRemover {
 }
 
 impl InstanceRemover {
-    pub(super) fn new(instances: Arc<HostedInstances>, counters: HostCounters, tasks: Tasks) -> Self {
-        Self { instances, counters, permits: PermitShares::new(REMOVALS_AT_A_TIME), tasks }
+    pub(super) fn new(
+        instances: Arc<HostedInstances>,
+        counters: HostCounters,
+        tasks: Tasks,
+    ) -> Self {
+        Self {
+            instances,
+            counters,
+            permits: PermitShares::new(REMOVALS_AT_A_TIME),
+            tasks,
+        }
     }
 
-    /// Ends an activation because its owner asks for it. Returns whether the app has answered the `DELETE`.
+    /// Ends an activation because its owner asks for it. Returns whether the app has answered the
+    /// `DELETE`.
     pub async fn deactivate(
         self: &Arc<Self>,
         actor: &ActorKey,
@@ -85,13 +97,20 @@ impl InstanceRemover {
         closed.unwrap_or(DeleteAnswer::NoAnswer)
     }
 
-    async fn close(self: &Arc<Self>, actor: &ActorKey, token: FencingToken, ongoing: OngoingTurns) -> DeleteAnswer {
+    async fn close(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        token: FencingToken,
+        ongoing: OngoingTurns,
+    ) -> DeleteAnswer {
         loop {
             let removed = self.instances.removed.notified();
             let close = {
                 let mut table = self.instances.table();
                 let close = table.fence.close(actor, token);
-                if ongoing == OngoingTurns::Cut && matches!(close, CloseVerdict::Delete(_) | CloseVerdict::Sealed) {
+                if ongoing == OngoingTurns::Cut
+                    && matches!(close, CloseVerdict::Delete(_) | CloseVerdict::Sealed)
+                {
                     self.cut_off(&mut table, actor);
                 }
                 close
@@ -121,7 +140,11 @@ impl InstanceRemover {
     }
 
     /// Runs a removal in a task of its own, and waits for its result.
-    pub(super) async fn remove(self: &Arc<Self>, actor: &ActorKey, removal: InstanceRemoval) -> DeleteAnswer {
+    pub(super) async fn remove(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        removal: InstanceRemoval,
+    ) -> DeleteAnswer {
         let (done, answer) = oneshot::channel();
         let (remover, actor) = (self.clone(), actor.clone());
         self.tasks.spawn(TaskKind::Work, "remove", async move {
@@ -138,22 +161,33 @@ impl InstanceRemover {
 
     async fn carry_out(&self, actor: &ActorKey, removal: InstanceRemoval) -> DeleteAnswer {
         if removal.in_flight > 0 {
-            // Each request ends within its own limit, but a reentrant one may have begun after the removal. Cut that
-            // off.
+            // Each request ends within its own limit, but a reentrant one may have begun after the
+            // removal. Cut that off.
             self.quiet_within(actor, self.instances.turn_limit).await;
             let mut table = self.instances.table();
             if table.fence.still_removing(actor, removal.id) {
                 self.cut_off(&mut table, actor);
             }
         }
-        let unfinished =
-            UnfinishedRemoval { instances: &self.instances, actor, removal, answer: DeleteAnswer::NoAnswer };
+        let unfinished = UnfinishedRemoval {
+            instances: &self.instances,
+            actor,
+            removal,
+            answer: DeleteAnswer::NoAnswer,
+        };
         let answer = if self.instances.handlers.is_quarantined(actor) {
             // The orphan could create the instance again after the `DELETE`.
             DeleteAnswer::NoAnswer
-        } else if self.instances.table().fence.still_removing(actor, removal.id) {
+        } else if self
+            .instances
+            .table()
+            .fence
+            .still_removing(actor, removal.id)
+        {
             let answer = self.delete(actor).await;
-            let is_done = answer.as_ref().is_ok_and(|answer| answer.status().is_success());
+            let is_done = answer
+                .as_ref()
+                .is_ok_and(|answer| answer.status().is_success());
             self.counters.deactivated(&actor.actor_type, is_done);
             match answer {
                 Ok(response) => {
@@ -169,7 +203,8 @@ impl InstanceRemover {
                     if let Some(left_out) = UNANSWERED.note() {
                         tracing::warn!(
                             %actor, %error, left_out,
-                            "the app did not answer an actor's deactivation; it is tried again later"
+                            "the app did not answer an actor's deactivation; it is tried again \
+                             later"
                         );
                     }
                     DeleteAnswer::NoAnswer
@@ -182,21 +217,36 @@ impl InstanceRemover {
         answer
     }
 
-    /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive its activation.
+    /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive
+    /// its activation.
     async fn delete(&self, actor: &ActorKey) -> Result<Response<Bytes>, AppError> {
         let request = delete_request(actor);
         let context = context_of(SpanContext::of(request.headers()), request.headers());
-        let handler = self.instances.handlers.begin(actor, context, HandlerCommits::EachWrite);
-        let asked = tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
-        let late = |_elapsed| Err(AppError::TimedOut(format!("no answer within {} s", DELETE_LIMIT.as_secs())));
+        let handler = self
+            .instances
+            .handlers
+            .begin(actor, context, HandlerCommits::EachWrite);
+        let asked =
+            tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
+        let late = |_elapsed| {
+            Err(AppError::TimedOut(format!(
+                "no answer within {} s",
+                DELETE_LIMIT.as_secs()
+            )))
+        };
         let answer = asked.unwrap_or_else(late);
         handler.end(&answer);
         answer
     }
 
-    /// Waits until no turn of the actor's instance runs, for `limit` at most. With [`OngoingTurns::Cut`], then cuts off
-    /// what still runs of an old instance, and removes it.
-    pub async fn settle_within(self: &Arc<Self>, actor: &ActorKey, limit: Duration, ongoing: OngoingTurns) {
+    /// Waits until no turn of the actor's instance runs, for `limit` at most. With
+    /// [`OngoingTurns::Cut`], then cuts off what still runs of an old instance, and removes it.
+    pub async fn settle_within(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        limit: Duration,
+        ongoing: OngoingTurns,
+    ) {
         self.quiet_within(actor, limit).await;
         if ongoing == OngoingTurns::Cut {
             let _elapsed = tokio::time::timeout(MOVE_LIMIT, self.remove_superseded(actor)).await;
@@ -246,16 +296,16 @@ impl InstanceRemover {
         let _elapsed = tokio::time::timeout(limit, quiet).await;
     }
 
-    /// Removes all instances from the app because the node stops, including those of owners on other nodes. Returns how
-    /// many are left after `limit`.
+    /// Removes all instances from the app because the node stops, including those of owners on
+    /// other nodes. Returns how many are left after `limit`.
     pub async fn clear(self: &Arc<Self>, limit: Duration) -> usize {
         self.instances.table().fence.seal_all();
         let _elapsed = tokio::time::timeout(limit, self.remove_sealed()).await;
         self.instances.table().fence.len()
     }
 
-    /// Removes doubtful instances in the background. Each actor type has its own rounds, so a type whose `DELETE` hangs
-    /// does not delay the others.
+    /// Removes doubtful instances in the background. Each actor type has its own rounds, so a type
+    /// whose `DELETE` hangs does not delay the others.
     pub(super) async fn remove_doubtful(self: Arc<Self>) {
         let removing = async {
             let (mut rounds, mut in_round) = (FuturesUnordered::new(), BTreeSet::<Arc<str>>::new());
@@ -270,7 +320,9 @@ impl InstanceRemover {
                         }
                     }
                 }
-                self.instances.table().remove_left_behind(clock::monotonic());
+                self.instances
+                    .table()
+                    .remove_left_behind(clock::monotonic());
                 if self.instances.view.borrow().healthy {
                     for (actor_type, sealed) in self.sealed_by_type(&in_round) {
                         in_round.insert(actor_type.clone());
@@ -288,7 +340,8 @@ impl InstanceRemover {
 
     /// Removes doubtful instances of one type for a while, and returns the type.
     async fn round(self: &Arc<Self>, actor_type: Arc<str>, sealed: Vec<ActorKey>) -> Arc<str> {
-        // A removal that waits for a long turn goes on in its own task, and does not hold up the next ones.
+        // A removal that waits for a long turn goes on in its own task, and does not hold up the
+        // next ones.
         let _elapsed = tokio::time::timeout(DELETE_LIMIT, self.remove_each(sealed)).await;
         actor_type
     }
@@ -302,32 +355,47 @@ impl InstanceRemover {
         join_all(types).await;
     }
 
-    /// The doubtful instances that the app can be asked to end, except those of the types in `except`.
+    /// The doubtful instances that the app can be asked to end, except those of the types in
+    /// `except`.
     fn sealed_by_type(&self, except: &BTreeSet<Arc<str>>) -> BTreeMap<Arc<str>, Vec<ActorKey>> {
         let app = &self.instances.app;
-        let is_wanted = |actor: &ActorKey| !except.contains(&actor.actor_type) && app.can_end(&actor.actor_type);
-        let sealed = self.instances.table().fence.must_delete(usize::MAX, is_wanted);
+        let is_wanted = |actor: &ActorKey| {
+            !except.contains(&actor.actor_type) && app.can_end(&actor.actor_type)
+        };
+        let sealed = self
+            .instances
+            .table()
+            .fence
+            .must_delete(usize::MAX, is_wanted);
         let mut by_type: BTreeMap<Arc<str>, Vec<ActorKey>> = BTreeMap::new();
-        for actor in sealed.into_iter().filter(|actor| !self.instances.handlers.is_quarantined(actor)) {
-            by_type.entry(actor.actor_type.clone()).or_default().push(actor);
+        for actor in sealed
+            .into_iter()
+            .filter(|actor| !self.instances.handlers.is_quarantined(actor))
+        {
+            by_type
+                .entry(actor.actor_type.clone())
+                .or_default()
+                .push(actor);
         }
         by_type
     }
 
     /// Tries once to remove each of these instances, some at a time.
     async fn remove_each(self: &Arc<Self>, sealed: Vec<ActorKey>) {
-        let removed = stream::iter(sealed).for_each_concurrent(REMOVALS_AT_A_TIME, |actor| async move {
-            let _permit = self.permits.permit(&actor.actor_type).await;
-            let removal = self.instances.table().fence.begin_removal(&actor);
-            if let Some(removal) = removal {
-                self.remove(&actor, removal).await;
-            }
-        });
+        let removed =
+            stream::iter(sealed).for_each_concurrent(REMOVALS_AT_A_TIME, |actor| async move {
+                let _permit = self.permits.permit(&actor.actor_type).await;
+                let removal = self.instances.table().fence.begin_removal(&actor);
+                if let Some(removal) = removal {
+                    self.remove(&actor, removal).await;
+                }
+            });
         removed.await;
     }
 }
 
-/// A removal that is under way. If a panic drops it before [`end`](Self::end), it counts as not answered.
+/// A removal that is under way. If a panic drops it before [`end`](Self::end), it counts as not
+/// answered.
 struct UnfinishedRemoval<'a> {
     instances: &'a HostedInstances,
     actor: &'a ActorKey,
@@ -344,11 +412,16 @@ impl UnfinishedRemoval<'_> {
 impl Drop for UnfinishedRemoval<'_> {
     fn drop(&mut self) {
         let mut table = self.instances.table();
-        // Remove the actor from the journal before the fence frees it. After that, a dispatch may add it again.
-        if self.answer == DeleteAnswer::Answered && table.fence.still_removing(self.actor, self.removal.id) {
+        // Remove the actor from the journal before the fence frees it. After that, a dispatch may
+        // add it again.
+        if self.answer == DeleteAnswer::Answered
+            && table.fence.still_removing(self.actor, self.removal.id)
+        {
             table.note_removed(self.actor);
         }
-        table.fence.removed(self.actor, self.removal.id, self.answer);
+        table
+            .fence
+            .removed(self.actor, self.removal.id, self.answer);
         drop(table);
         self.instances.removed.notify_waiters();
     }
@@ -359,7 +432,10 @@ fn delete_request(actor: &ActorKey) -> Request<Bytes> {
     let mut request = Request::new(Bytes::new());
     *request.method_mut() = Method::DELETE;
     *request.uri_mut() = path::actor(actor);
-    request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+    request.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("application/x-protobuf"),
+    );
     // The handler may save the state, like that of a turn.
     mark_turn(request.headers_mut(), None, rand::random);
     request

@@ -1,4 +1,5 @@
-//! Answers requests from owners on other nodes: converts the message, calls the host, converts the result.
+//! Answers requests from owners on other nodes: converts the message, calls the host, converts the
+//! result.
 
 use std::sync::Arc;
 
@@ -38,8 +39,8 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// The message is invalid, the lease from the owner has expired, the fence refuses the token, or the app does not
-    /// answer.
+    /// The message is invalid, the lease from the owner has expired, the fence refuses the token,
+    /// or the app does not answer.
     pub async fn dispatch(
         self: Arc<Self>,
         from: Arc<PeerId>,
@@ -48,7 +49,10 @@ impl HostService {
         let actor = convert::decode_actor(message.actor)?;
         let token = convert::decode_token(self.cluster, message.token)?;
         let call = convert::decode_request(message.request)?;
-        let session = SessionId { owner: from.node, number: message.session };
+        let session = SessionId {
+            owner: from.node,
+            number: message.session,
+        };
         let turn = TurnDispatch {
             token,
             opens: message.opens,
@@ -67,7 +71,9 @@ impl HostService {
         } else {
             Err(Error::Lapsed)
         };
-        answer.map(convert::encode_response).map_err(|error| failure::encode_host_error(&error).into())
+        answer
+            .map(convert::encode_response)
+            .map_err(|error| failure::encode_host_error(&error).into())
     }
 
     /// Ends an activation, and says whether the app has answered the `DELETE`.
@@ -75,15 +81,23 @@ impl HostService {
     /// # Errors
     ///
     /// The message is invalid.
-    pub async fn deactivate(self: Arc<Self>, message: wire::Deactivate) -> Result<wire::Deactivated, PeerFailure> {
+    pub async fn deactivate(
+        self: Arc<Self>,
+        message: wire::Deactivate,
+    ) -> Result<wire::Deactivated, PeerFailure> {
         let actor = convert::decode_actor(message.actor)?;
         let token = convert::decode_token(self.cluster, message.token)?;
-        let answered =
-            self.host.remover().deactivate(&actor, token, ongoing(message.cut)).await == DeleteAnswer::Answered;
+        let answered = self
+            .host
+            .remover()
+            .deactivate(&actor, token, ongoing(message.cut))
+            .await
+            == DeleteAnswer::Answered;
         Ok(wire::Deactivated { answered })
     }
 
-    /// Refuses tokens of older epochs from here on, and reports the partition's activations and running turns.
+    /// Refuses tokens of older epochs from here on, and reports the partition's activations and
+    /// running turns.
     pub fn seal(&self, owner: NodeId, message: wire::Seal) -> wire::SealReport {
         let report = self.host.seal(&convert::decode_seal(message));
         if !report.activations.is_empty() || !report.running.is_empty() {
@@ -102,7 +116,10 @@ impl HostService {
         from: Arc<PeerId>,
         message: wire::Retoken,
     ) -> Result<wire::Retokened, PeerFailure> {
-        let session = SessionId { owner: from.node, number: message.session };
+        let session = SessionId {
+            owner: from.node,
+            number: message.session,
+        };
         let mut lives = Vec::with_capacity(message.tokens.len());
         for token in message.tokens {
             let actor = convert::decode_actor(token.actor)?;
@@ -122,10 +139,16 @@ impl HostService {
     /// # Errors
     ///
     /// The message is invalid.
-    pub async fn quiet(self: Arc<Self>, message: wire::Quiet) -> Result<wire::Nothing, PeerFailure> {
+    pub async fn quiet(
+        self: Arc<Self>,
+        message: wire::Quiet,
+    ) -> Result<wire::Nothing, PeerFailure> {
         let actor = convert::decode_actor(message.actor)?;
         let limit = convert::span(message.limit_ms).min(self.host.turn_limit());
-        self.host.remover().settle_within(&actor, limit, ongoing(message.cut)).await;
+        self.host
+            .remover()
+            .settle_within(&actor, limit, ongoing(message.cut))
+            .await;
         Ok(wire::Nothing {})
     }
 
@@ -134,20 +157,45 @@ impl HostService {
     /// # Errors
     ///
     /// A header is invalid, the node has another app by now, or the app does not answer.
-    pub async fn run_job(self: Arc<Self>, message: wire::RunJob) -> Result<wire::AppResponse, PeerFailure> {
-        let wire::RunJob { app_id, name, type_url, data, headers } = message;
-        let data = Any { type_url, value: data.into() };
-        let answer = self.host.run_job(&app_id, &name, data, convert::decode_headers(headers)?).await;
-        answer.map(convert::encode_response).map_err(|error| failure::encode_host_error(&Error::App(error)).into())
+    pub async fn run_job(
+        self: Arc<Self>,
+        message: wire::RunJob,
+    ) -> Result<wire::AppResponse, PeerFailure> {
+        let wire::RunJob {
+            app_id,
+            name,
+            type_url,
+            data,
+            headers,
+        } = message;
+        let data = Any {
+            type_url,
+            value: data.into(),
+        };
+        let answer = self
+            .host
+            .run_job(&app_id, &name, data, convert::decode_headers(headers)?)
+            .await;
+        answer
+            .map(convert::encode_response)
+            .map_err(|error| failure::encode_host_error(&Error::App(error)).into())
     }
 
-    /// The actor types of the app with their configuration. The list is empty while the app hosts none.
+    /// The actor types of the app with their configuration. The list is empty while the app hosts
+    /// none.
     pub fn hosted(&self) -> wire::Hosted {
-        let hosted = self.host.hosted().unwrap_or_else(|| Arc::new(callboard_dapr::actor_config::HostedTypes::none()));
+        let hosted = self
+            .host
+            .hosted()
+            .unwrap_or_else(|| Arc::new(callboard_dapr::actor_config::HostedTypes::none()));
         convert::encode_hosted(&hosted)
     }
 }
 
 fn ongoing(cut: bool) -> OngoingTurns {
-    if cut { OngoingTurns::Cut } else { OngoingTurns::Finish }
+    if cut {
+        OngoingTurns::Cut
+    } else {
+        OngoingTurns::Finish
+    }
 }

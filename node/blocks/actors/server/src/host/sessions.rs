@@ -1,17 +1,18 @@
-//! This host's sessions with owners on other nodes. The host pings an owner, and each answer renews the leases of the
-//! partitions that the owner confirms.
+//! This host's sessions with owners on other nodes. The host pings an owner, and each answer renews
+//! the leases of the partitions that the owner confirms.
 //!
-//! It pings only while the app has actors of that owner, or has lately had a request from it. Otherwise the session
-//! *rests*: its leases end, and the owner's next request waits for one ping. So an owner's load follows its actors, and
-//! not the number of sidecars.
+//! It pings only while the app has actors of that owner, or has lately had a request from it.
+//! Otherwise the session *rests*: its leases end, and the owner's next request waits for one ping.
+//! So an owner's load follows its actors, and not the number of sidecars.
 //!
-//! On a node that stops, a session rests as soon as its last actor is gone. If the node ended with a lease, a partition
-//! that moves at that moment would have to wait for the end of that lease.
+//! On a node that stops, a session rests as soon as its last actor is gone. If the node ended with
+//! a lease, a partition that moves at that moment would have to wait for the end of that lease.
 //!
-//! A request of another node's owner may reach the app only while the lease is valid; `HostSessions::permits` checks
-//! that right before the first byte. When a lease expires, the fence marks the activations of that owner as doubtful.
-//! The rule itself is in [`OwnerLeases`] (`node/blocks/actors/core/src/fence/session.rs`). As in Gray and Cheriton,
-//! "Leases", 1989, the holder counts a lease from before it was granted, so that it ends there first.
+//! A request of another node's owner may reach the app only while the lease is valid;
+//! `HostSessions::permits` checks that right before the first byte. When a lease expires, the fence
+//! marks the activations of that owner as doubtful. The rule itself is in [`OwnerLeases`]
+//! (`node/blocks/actors/core/src/fence/session.rs`). As in Gray and Cheriton, "Leases", 1989, the
+//! holder counts a lease from before it was granted, so that it ends there first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +31,11 @@ use tokio::sync::{Notify, watch};
 
 use super::actor_host::ActorHost;
 
-/// The pause between two pings of one owner. Three pings in a row may get lost before the lease expires.
+/// The pause between two pings of one owner. Three pings in a row may get lost before the lease
+/// expires.
 pub(crate) const PING_EVERY: Duration = Duration::from_millis(200);
-/// A session rests after between one and two times this without a request, unless the app has actors of it.
+/// A session rests after between one and two times this without a request, unless the app has
+/// actors of it.
 const REST_AFTER: Duration = Duration::from_secs(10);
 /// How often to check an owner that gossip no longer lists but that still confirms partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,23 +72,50 @@ impl HostSessions {
         let number = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
         let table = Mutex::new(OwnerLeases::new(config, number));
         let (requests, confirmed) = (Mutex::default(), Notify::new());
-        let inner = HostSessionsInner { host, node_client, table, requests, confirmed, tasks: tasks.clone() };
-        let sessions = Self { inner: Arc::new(inner) };
-        tasks.spawn(TaskKind::Service, "host-sessions", sessions.clone().follow(owners));
-        tasks.spawn(TaskKind::Service, "host-lapses", sessions.clone().watch_lapses());
+        let inner = HostSessionsInner {
+            host,
+            node_client,
+            table,
+            requests,
+            confirmed,
+            tasks: tasks.clone(),
+        };
+        let sessions = Self {
+            inner: Arc::new(inner),
+        };
+        tasks.spawn(
+            TaskKind::Service,
+            "host-sessions",
+            sessions.clone().follow(owners),
+        );
+        tasks.spawn(
+            TaskKind::Service,
+            "host-lapses",
+            sessions.clone().watch_lapses(),
+        );
         sessions
     }
 
     /// Whether a request of this session may reach the app at this moment.
     pub(super) fn permits(&self, session: SessionId, partition: PartitionId) -> bool {
-        matches!(self.inner.table.lock().permit(clock::monotonic(), session, partition), DispatchPermit::Granted { .. })
+        matches!(
+            self.inner
+                .table
+                .lock()
+                .permit(clock::monotonic(), session, partition),
+            DispatchPermit::Granted { .. }
+        )
     }
 
     /// Like [`permits`](Self::permits), but if there is no valid lease, pings the owner first.
     pub(super) async fn confirmed(&self, session: SessionId, partition: PartitionId) -> bool {
         // Also for an old session: the next ping tells the owner the current one.
         self.wake(session.owner);
-        let permit = self.inner.table.lock().permit(clock::monotonic(), session, partition);
+        let permit = self
+            .inner
+            .table
+            .lock()
+            .permit(clock::monotonic(), session, partition);
         match permit {
             DispatchPermit::Granted { .. } => true,
             DispatchPermit::OldSession => false,
@@ -98,7 +128,11 @@ impl HostSessions {
 
     /// The number of the session with this owner. 0: there is none.
     pub(super) fn number(&self, owner: NodeId) -> u64 {
-        self.inner.table.lock().current(owner).map_or(0, |session| session.number)
+        self.inner
+            .table
+            .lock()
+            .current(owner)
+            .map_or(0, |session| session.number)
     }
 
     /// Keeps the session with this owner from resting for a while.
@@ -119,22 +153,39 @@ impl HostSessions {
         let mut known = BTreeSet::new();
         loop {
             let mut wanted = BTreeSet::clone(&owners.borrow_and_update());
-            // A node that still confirms partitions is an owner, even if it is not in the list: gossip about its claim
-            // may be on its way.
-            let confirmed = |owner: &&NodeId| self.inner.table.lock().is_confirmed(clock::monotonic(), **owner);
-            let lingering: Vec<_> = known.difference(&wanted).filter(confirmed).copied().collect();
+            // A node that still confirms partitions is an owner, even if it is not in the list:
+            // gossip about its claim may be on its way.
+            let confirmed = |owner: &&NodeId| {
+                self.inner
+                    .table
+                    .lock()
+                    .is_confirmed(clock::monotonic(), **owner)
+            };
+            let lingering: Vec<_> = known
+                .difference(&wanted)
+                .filter(confirmed)
+                .copied()
+                .collect();
             let lingers = !lingering.is_empty();
             wanted.extend(lingering);
             for &owner in wanted.difference(&known) {
                 let (session, former) = self.inner.table.lock().begin(owner);
                 self.remove_in_doubt(former);
                 let requests = self.inner.requests.lock().entry(owner).or_default().clone();
-                self.inner.tasks.spawn(TaskKind::Work, "host-pings", self.clone().ping_until_ended(session, requests));
+                self.inner.tasks.spawn(
+                    TaskKind::Work,
+                    "host-pings",
+                    self.clone().ping_until_ended(session, requests),
+                );
             }
             for &owner in known.difference(&wanted) {
                 let former = self.inner.table.lock().end(owner);
                 // The task that pings this owner may wait for a request. Wake it, so that it ends.
-                self.inner.requests.lock().remove(&owner).inspect(|requests| requests.notify_one());
+                self.inner
+                    .requests
+                    .lock()
+                    .remove(&owner)
+                    .inspect(|requests| requests.notify_one());
                 self.remove_in_doubt(former);
             }
             known = wanted;
@@ -175,8 +226,11 @@ impl HostSessions {
     async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
         self.introduce(session, &requests).await;
         while self.goes_on(session) {
-            // A request of the last period has left its notification. Only without one, look at the instances.
-            if requests.notified().now_or_never().is_none() && !self.inner.host.needs_leases(session) {
+            // A request of the last period has left its notification. Only without one, look at the
+            // instances.
+            if requests.notified().now_or_never().is_none()
+                && !self.inner.host.needs_leases(session)
+            {
                 tokio::select! {
                     biased;
                     () = self.inner.tasks.stopping() => return,
@@ -207,16 +261,30 @@ impl HostSessions {
         }
     }
 
-    /// Sends one ping. The lease counts from when the ping is sent. Returns whether the owner has answered.
+    /// Sends one ping. The lease counts from when the ping is sent. Returns whether the owner has
+    /// answered.
     async fn ping(&self, session: SessionId) -> bool {
         self.inner.host.counters().pinged();
         let sent = clock::monotonic();
-        let ping = wire::Ping { session: session.number, lease_end: self.inner.table.lock().lease_end(sent).0 };
-        let Ok(pong) = self.inner.node_client.ask(session.owner, &ping, PING_LIMIT).await else { return false };
+        let ping = wire::Ping {
+            session: session.number,
+            lease_end: self.inner.table.lock().lease_end(sent).0,
+        };
+        let Ok(pong) = self
+            .inner
+            .node_client
+            .ask(session.owner, &ping, PING_LIMIT)
+            .await
+        else {
+            return false;
+        };
         let mut table = self.inner.table.lock();
-        let (now, confirmed) = (clock::monotonic(), pong.partitions.into_iter().map(PartitionId));
-        // This answer must not renew a lease that has ended. After a suspension of the machine, `watch_lapses` is late:
-        // its timer does not count that time.
+        let (now, confirmed) = (
+            clock::monotonic(),
+            pong.partitions.into_iter().map(PartitionId),
+        );
+        // This answer must not renew a lease that has ended. After a suspension of the machine,
+        // `watch_lapses` is late: its timer does not count that time.
         for (session, partition) in table.lapse(now) {
             self.lapsed(session, partition);
         }
@@ -229,14 +297,15 @@ impl HostSessions {
         true
     }
 
-    /// Marks the activations under an expired lease as doubtful. The caller holds the lock of the sessions, so that no
-    /// new lease can begin before that.
+    /// Marks the activations under an expired lease as doubtful. The caller holds the lock of the
+    /// sessions, so that no new lease can begin before that.
     fn lapsed(&self, session: SessionId, partition: PartitionId) {
         let doubtful = self.inner.host.lapsed(session, Some(partition));
         if doubtful > 0 {
             tracing::info!(
                 %partition, owner = %session.owner, doubtful,
-                "the owner does not answer; its actors in this app are removed before they are used again"
+                "the owner does not answer; its actors in this app are removed before they are \
+                 used again"
             );
         }
     }

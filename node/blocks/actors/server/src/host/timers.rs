@@ -1,10 +1,12 @@
 //! The timers of this node. Each tick asks the actor's owner for a turn.
 //!
-//! A timer stays on the node where it was created, and ends with the node. The next tick of a timer waits until the
-//! previous one has been answered, so the caller of [`HostTimers::take_due`] must report the end of each tick.
+//! A timer stays on the node where it was created, and ends with the node. The next tick of a timer
+//! waits until the previous one has been answered, so the caller of [`HostTimers::take_due`] must
+//! report the end of each tick.
 //!
-//! If its actor moves, the timer stays behind, and its ticks follow the actor. An actor deletes a timer at the node
-//! where it is now. That node remembers the deletion, and refuses the next tick. The timer then ends on its own node.
+//! If its actor moves, the timer stays behind, and its ticks follow the actor. An actor deletes a
+//! timer at the node where it is now. That node remembers the deletion, and refuses the next tick.
+//! The timer then ends on its own node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,7 +33,8 @@ struct HostTimersInner {
     changed: Notify,
 }
 
-/// When timers were deleted on this node, in microseconds of the wall clock, like the instance numbers of timers.
+/// When timers were deleted on this node, in microseconds of the wall clock, like the instance
+/// numbers of timers.
 #[derive(Default)]
 struct DeletedTimers {
     latest: HashMap<(ActorKey, String), u64>,
@@ -44,25 +47,44 @@ impl DeletedTimers {
         if self.latest.len() >= DELETIONS {
             self.earlier = std::mem::take(&mut self.latest);
         }
-        self.latest.insert((actor.clone(), name.to_owned()), u64::try_from(at.as_micros()).unwrap_or_default());
+        self.latest.insert(
+            (actor.clone(), name.to_owned()),
+            u64::try_from(at.as_micros()).unwrap_or_default(),
+        );
     }
 
     /// Whether the timer was deleted after this instance of it was created.
     fn has(&self, actor: &ActorKey, name: &str, instance: u64) -> bool {
         let timer = (actor.clone(), name.to_owned());
-        [&self.latest, &self.earlier].into_iter().filter_map(|deleted| deleted.get(&timer)).any(|at| *at > instance)
+        [&self.latest, &self.earlier]
+            .into_iter()
+            .filter_map(|deleted| deleted.get(&timer))
+            .any(|at| *at > instance)
     }
 }
 
 impl HostTimers {
     pub fn new(limit: usize) -> Self {
-        let (table, deleted, changed) = (Mutex::new(TimerTable::new(limit)), Mutex::default(), Notify::new());
-        Self { inner: Arc::new(HostTimersInner { table, deleted, changed }) }
+        let (table, deleted, changed) = (
+            Mutex::new(TimerTable::new(limit)),
+            Mutex::default(),
+            Notify::new(),
+        );
+        Self {
+            inner: Arc::new(HostTimersInner {
+                table,
+                deleted,
+                changed,
+            }),
+        }
     }
 
     /// Creates a timer, or replaces the one of that name.
     pub fn put(&self, actor: &ActorKey, name: &str, request: TimerRequest) -> Result<(), Error> {
-        self.inner.table.lock().put(actor, name, request, clock::steady(), clock::wall())?;
+        self.inner
+            .table
+            .lock()
+            .put(actor, name, request, clock::steady(), clock::wall())?;
         self.inner.changed.notify_one();
         Ok(())
     }
@@ -86,15 +108,19 @@ impl HostTimers {
         self.inner.table.lock().take_due(now, max)
     }
 
-    /// Whether another node's timer of the same actor and name counts, because it was created later than the one here,
-    /// and was not deleted here since.
+    /// Whether another node's timer of the same actor and name counts, because it was created later
+    /// than the one here, and was not deleted here since.
     pub fn gives_way(&self, actor: &ActorKey, name: &str, other: u64) -> bool {
-        !self.inner.deleted.lock().has(actor, name, other) && self.inner.table.lock().gives_way(actor, name, other)
+        !self.inner.deleted.lock().has(actor, name, other)
+            && self.inner.table.lock().gives_way(actor, name, other)
     }
 
     /// Whether the timer of a tick still exists. Checked right before the callback.
     pub fn is_current(&self, actor: &ActorKey, name: &str, instance: u64, occurrence: u64) -> bool {
-        self.inner.table.lock().is_current(actor, name, instance, occurrence)
+        self.inner
+            .table
+            .lock()
+            .is_current(actor, name, instance, occurrence)
     }
 
     /// Reports that the tick's callback has ended, with or without success.
@@ -112,11 +138,16 @@ impl HostTimers {
         self.inner.changed.notified().await;
     }
 
-    /// The first timers of an actor: name, period, and the time until the next tick unless one is under way.
+    /// The first timers of an actor: name, period, and the time until the next tick unless one is
+    /// under way.
     pub fn of(&self, actor: &ActorKey, most: usize) -> Vec<(String, String, Option<Duration>)> {
         let (now, table) = (clock::steady(), self.inner.table.lock());
         let timers = table.of(actor).take(most).map(|(name, request, due)| {
-            (name.to_owned(), request.period.clone(), due.map(|due| due.saturating_since(now)))
+            (
+                name.to_owned(),
+                request.period.clone(),
+                due.map(|due| due.saturating_since(now)),
+            )
         });
         timers.collect()
     }
@@ -133,19 +164,31 @@ mod tests {
 
     #[test]
     fn a_timer_that_was_deleted_here_ends_on_the_node_where_the_actor_was_before() {
-        let (timers, cat) = (HostTimers::new(10), ActorKey::new("default", "Cat", "felix"));
+        let (timers, cat) = (
+            HostTimers::new(10),
+            ActorKey::new("default", "Cat", "felix"),
+        );
         let now = || u64::try_from(clock::wall().as_micros()).expect("a time after 1970");
         let created = now() - 1_000_000;
         assert!(timers.gives_way(&cat, "nap", created));
         timers.delete(&cat, "nap");
         assert!(!timers.gives_way(&cat, "nap", created));
-        assert!(timers.gives_way(&cat, "meal", created), "only this timer was deleted");
-        assert!(timers.gives_way(&cat, "nap", now() + 1_000_000), "it was created again");
+        assert!(
+            timers.gives_way(&cat, "meal", created),
+            "only this timer was deleted"
+        );
+        assert!(
+            timers.gives_way(&cat, "nap", now() + 1_000_000),
+            "it was created again"
+        );
     }
 
     #[test]
     fn the_latest_deletions_are_remembered() {
-        let (mut deleted, cat) = (DeletedTimers::default(), ActorKey::new("default", "Cat", "felix"));
+        let (mut deleted, cat) = (
+            DeletedTimers::default(),
+            ActorKey::new("default", "Cat", "felix"),
+        );
         for number in 0..3 * DELETIONS {
             deleted.note(&cat, &number.to_string(), Timestamp::from_secs(1));
         }

@@ -1,8 +1,8 @@
 //! A lock per actor, so that only one write of an actor is under way at a time.
 //!
-//! The writes of an activation are numbered, and the partition refuses a number that comes after a higher one. A write
-//! therefore holds the actor's lock from when it gets its number until it has an answer. Different actors do not wait
-//! for each other.
+//! The writes of an activation are numbered, and the partition refuses a number that comes after a
+//! higher one. A write therefore holds the actor's lock from when it gets its number until it has
+//! an answer. Different actors do not wait for each other.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,8 +29,13 @@ pub struct WriteLockGuard {
 impl WriteLock {
     /// Waits until no earlier write of the actor is under way.
     pub async fn acquire(&self, actor: &ActorKey) -> WriteLockGuard {
-        // Created before the wait, so that its drop also cleans up if the caller leaves while it waits.
-        let mut guard = WriteLockGuard { locks: self.locks.clone(), actor: actor.clone(), held: None };
+        // Created before the wait, so that its drop also cleans up if the caller leaves while it
+        // waits.
+        let mut guard = WriteLockGuard {
+            locks: self.locks.clone(),
+            actor: actor.clone(),
+            held: None,
+        };
         let lock = self.locks.lock().entry(actor.clone()).or_default().clone();
         guard.held = Some(lock.lock_owned().await);
         guard
@@ -41,9 +46,12 @@ impl Drop for WriteLockGuard {
     fn drop(&mut self) {
         let mut locks = self.locks.lock();
         self.held = None;
-        // If the map has the only reference, no task uses the actor's lock, and none can get it while the map is
-        // locked.
-        if locks.get(&self.actor).is_some_and(|lock| Arc::strong_count(lock) == 1) {
+        // If the map has the only reference, no task uses the actor's lock, and none can get it
+        // while the map is locked.
+        if locks
+            .get(&self.actor)
+            .is_some_and(|lock| Arc::strong_count(lock) == 1)
+        {
             locks.remove(&self.actor);
         }
     }

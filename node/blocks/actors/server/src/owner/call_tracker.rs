@@ -1,7 +1,8 @@
-//! Which calls run and wait in one epoch, and since when: for operators, and for the search for deadlocks.
+//! Which calls run and wait in one epoch, and since when: for operators, and for the search for
+//! deadlocks.
 //!
-//! The tracker decides nothing about turns. It can do one thing to a call: end its first wait for a turn. Such a call
-//! has not reached an app, and leaves the mailbox like one whose caller has left.
+//! The tracker decides nothing about turns. It can do one thing to a call: end its first wait for a
+//! turn. Such a call has not reached an app, and leaves the mailbox like one whose caller has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -36,7 +37,8 @@ pub(crate) struct CallTracker {
 
 #[derive(Default)]
 struct CallRecords {
-    /// By the hash of the actor's id and a serial number. So the calls of one actor are neighbours, in their order.
+    /// By the hash of the actor's id and a serial number. So the calls of one actor are neighbours,
+    /// in their order.
     by_key: BTreeMap<(u64, u64), CallRecord>,
     serial: u64,
 }
@@ -89,7 +91,11 @@ pub(crate) struct SlowCalls {
 
 impl CallTracker {
     pub(super) fn new(epoch: LiveCallId, catalog: Arc<HostCatalog>) -> Self {
-        Self { epoch, catalog, table: Mutex::default() }
+        Self {
+            epoch,
+            catalog,
+            table: Mutex::default(),
+        }
     }
 
     /// Tracks a call until the result is dropped.
@@ -100,7 +106,10 @@ impl CallTracker {
         turn: Option<Arc<ActorTurn>>,
         arrived: (Instant, Timestamp),
     ) -> TrackedCall {
-        self.insert(CallRecord { turn, ..CallRecord::new(actor, kind, arrived) })
+        self.insert(CallRecord {
+            turn,
+            ..CallRecord::new(actor, kind, arrived)
+        })
     }
 
     /// Tracks a turn that the former owner has handed over with this description.
@@ -110,10 +119,22 @@ impl CallTracker {
         start: &TurnStart,
         description: Option<Box<LiveCall>>,
     ) -> TrackedCall {
-        let age = description.as_ref().map_or(Duration::ZERO, |call| call.age());
-        let stage = CallStage::Running { id: Some(start.turn), host: start.host, span: None, chain: None };
+        let age = description
+            .as_ref()
+            .map_or(Duration::ZERO, |call| call.age());
+        let stage = CallStage::Running {
+            id: Some(start.turn),
+            host: start.host,
+            span: None,
+            chain: None,
+        };
         let record = CallRecord::new(actor, start.kind, clock::both());
-        self.insert(CallRecord { inherited: description, stage, since: record.since.saturating_sub(age), ..record })
+        self.insert(CallRecord {
+            inherited: description,
+            stage,
+            since: record.since.saturating_sub(age),
+            ..record
+        })
     }
 
     fn insert(self: &Arc<Self>, record: CallRecord) -> TrackedCall {
@@ -122,22 +143,34 @@ impl CallTracker {
         table.serial += 1;
         let key = (hash, table.serial);
         table.by_key.insert(key, record);
-        TrackedCall { tracker: self.clone(), key }
+        TrackedCall {
+            tracker: self.clone(),
+            key,
+        }
     }
 
     /// Describes a running turn for the next owner.
     pub(super) fn describe_turn(&self, actor: &ActorKey, turn: TurnId) -> Option<LiveCall> {
         let table = self.table.lock();
         let is_wanted = |record: &CallRecord| matches!(record.stage, CallStage::Running { id, .. } if id == Some(turn));
-        let (serial, record) = table.of_actor(actor).find(|(_, record)| is_wanted(record))?;
+        let (serial, record) = table
+            .of_actor(actor)
+            .find(|(_, record)| is_wanted(record))?;
         Some(self.describe(serial, record))
     }
 
     /// Whether a turn has run for `age`, and a call has waited for as long behind it.
     pub fn has_stuck_call(&self, age: Duration) -> bool {
         let (before, table) = (clock::monotonic().saturating_sub(age), self.table.lock());
-        let mut old = table.by_key.values().filter(|record| record.since <= before && record.waits() == Some(false));
-        old.any(|turn| table.of_actor(&turn.actor).any(|(_, call)| call.since <= before && call.waits() == Some(true)))
+        let mut old = table
+            .by_key
+            .values()
+            .filter(|record| record.since <= before && record.waits() == Some(false));
+        old.any(|turn| {
+            table
+                .of_actor(&turn.actor)
+                .any(|(_, call)| call.since <= before && call.waits() == Some(true))
+        })
     }
 
     /// The turns that have run for `age`, and have kept a call waiting or have lost their caller.
@@ -146,11 +179,18 @@ impl CallTracker {
     pub fn stuck_turns(&self, age: Duration) -> Vec<LiveCall> {
         let began_by = clock::monotonic().saturating_sub(age);
         let mut table = self.table.lock();
-        let waiting = table.by_key.iter().filter(|(_, record)| record.waits() == Some(true));
+        let waiting = table
+            .by_key
+            .iter()
+            .filter(|(_, record)| record.waits() == Some(true));
         let awaited: BTreeSet<_> = waiting.map(|(_, record)| record.actor.clone()).collect();
 
         let mut stuck = Vec::new();
-        for (key, record) in table.by_key.iter_mut().filter(|(_, record)| record.waits() == Some(false)) {
+        for (key, record) in table
+            .by_key
+            .iter_mut()
+            .filter(|(_, record)| record.waits() == Some(false))
+        {
             record.has_blocked_call |= awaited.contains(&record.actor);
             if record.since <= began_by {
                 let turn = self.describe(key.1, record);
@@ -164,14 +204,22 @@ impl CallTracker {
 
     /// For each call, whether it waits, and since when it does so or runs.
     pub fn ages(&self) -> Vec<(bool, Instant)> {
-        self.table.lock().by_key.values().filter_map(|record| Some((record.waits()?, record.since))).collect()
+        self.table
+            .lock()
+            .by_key
+            .values()
+            .filter_map(|record| Some((record.waits()?, record.since)))
+            .collect()
     }
 
     /// Adds the calls that `wanted` accepts, by whether they wait and since when.
     pub fn report(&self, wanted: impl Fn(bool, Instant) -> bool, calls: &mut Vec<LiveCall>) {
         let table = self.table.lock();
         for (key, record) in &table.by_key {
-            if record.waits().is_some_and(|waits| wanted(waits, record.since)) {
+            if record
+                .waits()
+                .is_some_and(|waits| wanted(waits, record.since))
+            {
                 calls.push(self.describe(key.1, record));
             }
         }
@@ -180,22 +228,33 @@ impl CallTracker {
     /// The turns of one actor and the calls behind them, in the order of their arrival.
     pub fn calls_of(&self, actor: &ActorKey) -> Vec<LiveCall> {
         let table = self.table.lock();
-        let known = table.of_actor(actor).filter(|(_, record)| record.waits().is_some());
-        known.map(|(serial, record)| self.describe(serial, record)).collect()
+        let known = table
+            .of_actor(actor)
+            .filter(|(_, record)| record.waits().is_some());
+        known
+            .map(|(serial, record)| self.describe(serial, record))
+            .collect()
     }
 
     /// The method of the turn that the actor runs.
     pub fn method_of(&self, actor: &ActorKey) -> Option<String> {
         let table = self.table.lock();
-        let turn = table.of_actor(actor).find(|(_, record)| record.waits() == Some(false));
+        let turn = table
+            .of_actor(actor)
+            .find(|(_, record)| record.waits() == Some(false));
         turn.map(|(_, record)| record.method())
     }
 
-    /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets `most` lines at most.
+    /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets `most`
+    /// lines at most.
     pub fn find_slow(&self, after: Duration, most: usize, slow: &mut SlowCalls) {
         let (now, mut table) = (clock::monotonic(), self.table.lock());
         let mut named = Vec::new();
-        for (key, record) in table.by_key.iter_mut().filter(|(_, record)| !record.is_logged) {
+        for (key, record) in table
+            .by_key
+            .iter_mut()
+            .filter(|(_, record)| !record.is_logged)
+        {
             let left = after.saturating_sub(now.saturating_since(record.since));
             if !left.is_zero() {
                 slow.next_in = Some(slow.next_in.map_or(left, |next| next.min(left)));
@@ -210,16 +269,22 @@ impl CallTracker {
         }
         for key in named {
             let record = &table.by_key[&key];
-            let (call, facts) = (self.describe(key.1, record), self.facts(&table, &record.actor).unwrap_or_default());
+            let (call, facts) = (
+                self.describe(key.1, record),
+                self.facts(&table, &record.actor).unwrap_or_default(),
+            );
             slow.lines.push(match call.waits {
-                true => format!("a call waits long: {call} has waited {:.1?} for its turn. {facts}", call.age()),
+                true => format!(
+                    "a call waits long: {call} has waited {:.1?} for its turn. {facts}",
+                    call.age()
+                ),
                 false => format!("a turn takes long: {facts}"),
             });
         }
     }
 
-    /// Remembers what the log says of the cycle that this call has closed. False: the call is gone, or the log has said
-    /// it already.
+    /// Remembers what the log says of the cycle that this call has closed. False: the call is gone,
+    /// or the log has said it already.
     pub fn note_cycle(&self, call: &LiveCall, text: &str) -> bool {
         let noted = self.change(call, |record| record.cycle.replace(text.to_owned()));
         noted.is_some_and(|before| before.as_deref() != Some(text))
@@ -227,9 +292,14 @@ impl CallTracker {
 
     /// Fails a call with [`Error::Deadlock`], if it still waits for its first turn.
     pub fn refuse(&self, call: &LiveCall, cycle: &str) {
-        self.change(call, |record| match std::mem::replace(&mut record.stage, CallStage::Passing) {
-            CallStage::Queued(refusal) => drop(refusal.send(cycle.to_owned())),
-            other @ (CallStage::Passing | CallStage::Restarting | CallStage::Running { .. }) => record.stage = other,
+        self.change(call, |record| {
+            match std::mem::replace(&mut record.stage, CallStage::Passing) {
+                CallStage::Queued(refusal) => drop(refusal.send(cycle.to_owned())),
+                other
+                @ (CallStage::Passing | CallStage::Restarting | CallStage::Running { .. }) => {
+                    record.stage = other
+                }
+            }
         });
     }
 
@@ -242,13 +312,19 @@ impl CallTracker {
     }
 
     fn id_of(&self, serial: u64, record: &CallRecord) -> LiveCallId {
-        LiveCallId { arrived: record.arrived.1.as_micros(), serial, ..self.epoch }
+        LiveCallId {
+            arrived: record.arrived.1.as_micros(),
+            serial,
+            ..self.epoch
+        }
     }
 
     fn describe(&self, serial: u64, record: &CallRecord) -> LiveCall {
         let (actor, turn) = (&record.actor, record.turn.as_deref());
-        let text = |chain: &ReentrancyId| (chain.as_str().len() <= CHAIN_BYTES).then(|| chain.to_string());
-        let caller = turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
+        let text =
+            |chain: &ReentrancyId| (chain.as_str().len() <= CHAIN_BYTES).then(|| chain.to_string());
+        let caller =
+            turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
         let given = turn.and_then(|turn| turn.chain.as_ref());
         let call = LiveCall {
             id: self.id_of(serial, record),
@@ -257,8 +333,17 @@ impl CallTracker {
             actor_id: actor.actor_id.to_string(),
             method: record.method(),
             waits: record.waits() == Some(true),
-            age_ms: u64::try_from(clock::monotonic().saturating_since(record.since).as_millis()).unwrap_or(u64::MAX),
-            since: record.arrived.1.saturating_add(record.since.saturating_since(record.arrived.0)).as_micros(),
+            age_ms: u64::try_from(
+                clock::monotonic()
+                    .saturating_since(record.since)
+                    .as_millis(),
+            )
+            .unwrap_or(u64::MAX),
+            since: record
+                .arrived
+                .1
+                .saturating_add(record.since.saturating_since(record.arrived.0))
+                .as_micros(),
             caller: caller.map(str::to_owned),
             cause: turn.and_then(|turn| turn.cause).map(turn_mark),
             chain: given.and_then(text),
@@ -266,14 +351,24 @@ impl CallTracker {
             ..LiveCall::default()
         };
         if let Some(inherited) = &record.inherited {
-            return LiveCall { id: call.id, age_ms: call.age_ms, ..LiveCall::clone(inherited) };
+            return LiveCall {
+                id: call.id,
+                age_ms: call.age_ms,
+                ..LiveCall::clone(inherited)
+            };
         }
 
         match &record.stage {
             CallStage::Passing | CallStage::Queued(_) => call,
             // It cannot be refused, so it must not be the victim of a cycle.
-            CallStage::Restarting => LiveCall { cause: None, chain: None, ..call },
-            CallStage::Running { host, span, chain, .. } => LiveCall {
+            CallStage::Restarting => LiveCall {
+                cause: None,
+                chain: None,
+                ..call
+            },
+            CallStage::Running {
+                host, span, chain, ..
+            } => LiveCall {
                 host: host.map(|host| host.0),
                 host_app: host.and_then(|host| self.catalog.app_of(host)),
                 mark: span.map(turn_mark),
@@ -284,18 +379,31 @@ impl CallTracker {
         }
     }
 
-    /// Says which turn the actor runs, where, for how long, and who waits behind it. `None`: it runs none.
+    /// Says which turn the actor runs, where, for how long, and who waits behind it. `None`: it
+    /// runs none.
     fn facts(&self, table: &CallRecords, actor: &ActorKey) -> Option<String> {
-        let (serial, record) = table.of_actor(actor).find(|(_, record)| record.waits() == Some(false))?;
+        let (serial, record) = table
+            .of_actor(actor)
+            .find(|(_, record)| record.waits() == Some(false))?;
         let turn = self.describe(serial, record);
-        let host = turn.host.map(|host| format!(" on node {}", self.catalog.name_of(NodeId(host))));
-        let mut waiters = table.of_actor(actor).filter(|(_, record)| record.waits() == Some(true));
+        let host = turn
+            .host
+            .map(|host| format!(" on node {}", self.catalog.name_of(NodeId(host))));
+        let mut waiters = table
+            .of_actor(actor)
+            .filter(|(_, record)| record.waits() == Some(true));
         let behind = match (waiters.next(), waiters.count()) {
             (None, _) => "no call waits behind it".to_owned(),
             (Some((_, first)), 0) => format!("{} waits behind it", first.method()),
-            (Some((_, first)), more) => format!("{} and {more} more wait behind it", first.method()),
+            (Some((_, first)), more) => {
+                format!("{} and {more} more wait behind it", first.method())
+            }
         };
-        Some(format!("{turn} has run for {:.1?}{}, and {behind}", turn.age(), host.unwrap_or_default()))
+        Some(format!(
+            "{turn} has run for {:.1?}{}, and {behind}",
+            turn.age(),
+            host.unwrap_or_default()
+        ))
     }
 }
 
@@ -304,7 +412,8 @@ impl CallRecords {
     fn of_actor<'a>(&'a self, actor: &'a ActorKey) -> impl Iterator<Item = (u64, &'a CallRecord)> {
         let hash = hash_of(actor);
         let near = self.by_key.range((hash, 0)..=(hash, u64::MAX));
-        near.filter(move |(_, record)| record.actor == *actor).map(|(key, record)| (key.1, record))
+        near.filter(move |(_, record)| record.actor == *actor)
+            .map(|(key, record)| (key.1, record))
     }
 }
 
@@ -340,9 +449,11 @@ impl CallRecord {
         match self.kind {
             TurnKind::Deactivate => "(deactivate)".to_owned(),
             TurnKind::Exclusive => "(write)".to_owned(),
-            TurnKind::Call | TurnKind::Reminder | TurnKind::Timer => {
-                self.turn.as_ref().map(|turn| turn.method().to_owned()).unwrap_or_default()
-            }
+            TurnKind::Call | TurnKind::Reminder | TurnKind::Timer => self
+                .turn
+                .as_ref()
+                .map(|turn| turn.method().to_owned())
+                .unwrap_or_default(),
         }
     }
 }
@@ -360,7 +471,10 @@ pub(super) struct TrackedCall {
 
 impl TrackedCall {
     /// Waits for the call's first turn, or until the call is refused as the victim of a cycle.
-    pub async fn admitted<T>(&self, admitted: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub async fn admitted<T>(
+        &self,
+        admitted: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         tokio::select! {
             biased;
             admitted = admitted => match admitted {
@@ -369,7 +483,8 @@ impl TrackedCall {
             },
             // It is polled only if the call has to wait.
             Ok(cycle) = self.queued() => {
-                tracing::error!("deadlock: {cycle}. The last of these calls fails, so that the others can go on");
+                tracing::error!("deadlock: {cycle}. The last of these calls fails, so that the \
+                     others can go on");
                 Err(Error::Deadlock(cycle))
             }
         }
@@ -381,22 +496,45 @@ impl TrackedCall {
         refused.await
     }
 
-    /// The turn goes to its host. This gives it a span of its own in `headers`, by which its calls are recognised.
-    pub fn dispatches(&self, turn: &ActorTurn, start: &TurnStart, host: NodeId, headers: &mut HeaderMap) {
+    /// The turn goes to its host. This gives it a span of its own in `headers`, by which its calls
+    /// are recognised.
+    pub fn dispatches(
+        &self,
+        turn: &ActorTurn,
+        start: &TurnStart,
+        host: NodeId,
+        headers: &mut HeaderMap,
+    ) {
         let now = clock::monotonic();
         let mut table = self.tracker.table.lock();
-        let Some(record) = table.by_key.get_mut(&self.key) else { return };
-        // The handler of an earlier dispatch may still run, and its calls are not those of this turn.
-        let taken = if matches!(record.stage, CallStage::Restarting) { SpanContext::of(headers) } else { turn.cause };
+        let Some(record) = table.by_key.get_mut(&self.key) else {
+            return;
+        };
+        // The handler of an earlier dispatch may still run, and its calls are not those of this
+        // turn.
+        let taken = if matches!(record.stage, CallStage::Restarting) {
+            SpanContext::of(headers)
+        } else {
+            turn.cause
+        };
         let span = trace_context::mark_turn(headers, taken, rand::random);
-        let stage =
-            CallStage::Running { id: Some(start.turn), host: Some(host), span: Some(span), chain: start.chain.clone() };
+        let stage = CallStage::Running {
+            id: Some(start.turn),
+            host: Some(host),
+            span: Some(span),
+            chain: start.chain.clone(),
+        };
         (record.stage, record.since, record.is_logged) = (stage, now, false);
     }
 
     /// A deactivation or an exclusive write has its turn.
     pub fn runs(&self, host: Option<NodeId>) {
-        self.enter(CallStage::Running { id: None, host, span: None, chain: None });
+        self.enter(CallStage::Running {
+            id: None,
+            host,
+            span: None,
+            chain: None,
+        });
     }
 
     /// The call has lost its turn, and waits for another one.
@@ -414,15 +552,24 @@ impl TrackedCall {
     /// The end of the error of a call that has waited too long.
     fn obstacle(&self) -> String {
         let table = self.tracker.table.lock();
-        let Some(record) = table.by_key.get(&self.key) else { return String::new() };
-        let texts = [self.tracker.facts(&table, &record.actor), record.cycle.clone()];
-        texts.into_iter().flatten().fold(String::new(), |all, text| all + ". " + &text)
+        let Some(record) = table.by_key.get(&self.key) else {
+            return String::new();
+        };
+        let texts = [
+            self.tracker.facts(&table, &record.actor),
+            record.cycle.clone(),
+        ];
+        texts
+            .into_iter()
+            .flatten()
+            .fold(String::new(), |all, text| all + ". " + &text)
     }
 }
 
 impl Drop for TrackedCall {
     fn drop(&mut self) {
-        // The record may have the last reference to a large body, so it is dropped after the lock is released.
+        // The record may have the last reference to a large body, so it is dropped after the lock
+        // is released.
         let _record = self.tracker.table.lock().by_key.remove(&self.key);
     }
 }

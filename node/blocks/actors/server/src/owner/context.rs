@@ -30,9 +30,11 @@ pub struct OwnerContext {
     pub node: NodeId,
     /// `callboard recover` raises it.
     pub recovery_generation: u64,
-    /// How far the wall clocks of two nodes may differ. A write whose time is further off gets the owner's time.
+    /// How far the wall clocks of two nodes may differ. A write whose time is further off gets the
+    /// owner's time.
     pub max_clock_offset: Duration,
-    /// Says whether this node's wall clock agrees with the others. While it does not, the node owns nothing.
+    /// Says whether this node's wall clock agrees with the others. While it does not, the node owns
+    /// nothing.
     pub clock: OwnClock,
     /// How long the leases of hosts on other nodes last.
     pub session: SessionConfig,
@@ -42,8 +44,8 @@ pub struct OwnerContext {
     pub partitions: KnownPartitions,
     /// The way to the apps that run turns, on this node and on others.
     pub hosts: HostClient,
-    /// Notices of the process that held the store before this one. The first owner of each partition takes its notice.
-    /// The parent of a split leaves one for its child.
+    /// Notices of the process that held the store before this one. The first owner of each
+    /// partition takes its notice. The parent of a split leaves one for its child.
     pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice>>>,
     /// The turns that this node has dispatched, and that other owners have inherited.
     pub handed_turns: HandedTurns,

@@ -1,8 +1,9 @@
 //! Lets the work of an epoch end that no other owner can take over.
 //!
-//! That is the *jobs*: those of apps, and the work of services. They end first, while turns go on, because they may take long
-//! and may call the actors of the partition. Running turns are handed over ([`EpochHandover`](super::handover)), unless there
-//! is no next owner yet ([`OwnerDrain::at_rest`]).
+//! That is the *jobs*: those of apps, and the work of services. They end first, while turns go on,
+//! because they may take long and may call the actors of the partition. Running turns are handed
+//! over ([`EpochHandover`](super::handover)), unless there is no next owner yet
+//! ([`OwnerDrain::at_rest`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,47 +30,60 @@ const JOB_DRAIN: Duration = Duration::from_secs(20);
 /// How often a node without a successor looks for held calls that its turns need.
 const NESTED_CALL_DELAY: Duration = Duration::from_millis(5);
 
-/// When the partitions of a node that stops are served again, if no running node can inherit their turns.
+/// When the partitions of a node that stops are served again, if no running node can inherit their
+/// turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextOwner {
-    /// Another process takes the shared store, and serves the waiting calls. Jobs must end before that.
+    /// Another process takes the shared store, and serves the waiting calls. Jobs must end before
+    /// that.
     StartsAtOnce,
-    /// Waiting calls may fail, so those that came before the stop are still served, for half of the time. Jobs end later.
+    /// Waiting calls may fail, so those that came before the stop are still served, for half of the
+    /// time. Jobs end later.
     AfterRestart,
 }
 
 /// The drain of one epoch.
 pub(crate) struct OwnerDrain {
     scheduler: Arc<TurnScheduler>,
-    /// Cancelled with the node's tasks. Each turn waits for it, so each epoch has a token of its own.
+    /// Cancelled with the node's tasks. Each turn waits for it, so each epoch has a token of its
+    /// own.
     stopped: CancellationToken,
     tasks: Tasks,
 }
 
 impl OwnerDrain {
     pub(super) fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>) -> Self {
-        Self { scheduler, stopped: context.tasks.stop_token(), tasks: context.tasks.clone() }
+        Self {
+            scheduler,
+            stopped: context.tasks.stop_token(),
+            tasks: context.tasks.clone(),
+        }
     }
 
-    /// Waits for the running jobs, and lets no other begin until the result is dropped. The next owner repeats a job that
-    /// takes too long.
+    /// Waits for the running jobs, and lets no other begin until the result is dropped. The next
+    /// owner repeats a job that takes too long.
     ///
-    /// On a node that stops, turns go on for half of its time at most, because those that begin need the other half. Jobs may
-    /// use that half, too, as long as no call has to wait for it.
+    /// On a node that stops, turns go on for half of its time at most, because those that begin
+    /// need the other half. Jobs may use that half, too, as long as no call has to wait for it.
     pub async fn finish_jobs(&self, cause: DrainCause) -> JobPause {
         let pause = JobPause::begin(&self.scheduler);
         let now = clock::monotonic();
-        // The notice must name the token that the host has. So a renewal that is under way is waited for like a job.
+        // The notice must name the token that the host has. So a renewal that is under way is
+        // waited for like a job.
         let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
         let DrainCause::Shutdown { by } = cause else {
-            self.wait_while(now.saturating_add(JOB_DRAIN), is_busy).await;
+            self.wait_while(now.saturating_add(JOB_DRAIN), is_busy)
+                .await;
             return pause;
         };
 
         let half = JOB_DRAIN.min(by.saturating_since(now) / 2);
         self.wait_while(now.saturating_add(half), is_busy).await;
         self.scheduler.table().mailboxes.quiesce();
-        self.wait_while(by, |table| table.running_jobs > 0 && table.mailboxes.counts().waiting == 0).await;
+        self.wait_while(by, |table| {
+            table.running_jobs > 0 && table.mailboxes.counts().waiting == 0
+        })
+        .await;
         pause
     }
 
@@ -84,8 +98,9 @@ impl OwnerDrain {
         }
     }
 
-    /// Waits for a moment in which none of these partitions has a running turn, because their node stops before the next
-    /// owner starts. From that moment on, none begins. Returns false if there is no such moment until `by`.
+    /// Waits for a moment in which none of these partitions has a running turn, because their node
+    /// stops before the next owner starts. From that moment on, none begins. Returns false if there
+    /// is no such moment until `by`.
     ///
     /// Calls that come meanwhile wait, unless a running turn may need them ([`FinalDrain`]).
     pub async fn at_rest(partitions: &[&Self], next_owner: NextOwner, by: Instant) -> bool {
@@ -101,15 +116,21 @@ impl OwnerDrain {
             let now = clock::monotonic();
             let mut running = Vec::new();
             for drain in partitions {
-                drain.scheduler.calls.report(|waits, _since| !waits, &mut running);
+                drain
+                    .scheduler
+                    .calls
+                    .report(|waits, _since| !waits, &mut running);
             }
             let needed = final_drain.observe(now, &running);
 
             let mut is_at_rest = true;
             for (drain, first_new) in partitions.iter().zip(&first_new_calls) {
-                // Checked before and after: a turn that ends in between may free an actor with a backlog.
+                // Checked before and after: a turn that ends in between may free an actor with a
+                // backlog.
                 is_at_rest &= drain.is_at_rest(next_owner);
-                drain.scheduler.begin_selected(|call, _turn| call.0 < first_new.0 && now < backlog_until);
+                drain
+                    .scheduler
+                    .begin_selected(|call, _turn| call.0 < first_new.0 && now < backlog_until);
                 is_at_rest &= drain.is_at_rest(next_owner);
             }
             if is_at_rest || now >= by {
@@ -117,9 +138,13 @@ impl OwnerDrain {
             }
 
             for drain in partitions {
-                drain.scheduler.begin_selected(|_call, turn| turn.is_among(&needed));
+                drain
+                    .scheduler
+                    .begin_selected(|_call, turn| turn.is_among(&needed));
             }
-            let drained = partitions.iter().map(|drain| Box::pin(drain.scheduler.drained.notified()));
+            let drained = partitions
+                .iter()
+                .map(|drain| Box::pin(drain.scheduler.drained.notified()));
             let _ = tokio::time::timeout(NESTED_CALL_DELAY, select_all(drained)).await;
         }
     }
@@ -148,11 +173,14 @@ impl OwnerDrain {
 
     /// Waits until no job or commit runs, or the epoch has ended.
     pub async fn work_ended(&self) {
-        self.wait_while(Instant::MAX, |table| table.running_jobs + table.pending_commits > 0).await;
+        self.wait_while(Instant::MAX, |table| {
+            table.running_jobs + table.pending_commits > 0
+        })
+        .await;
     }
 
-    /// Resolves when this node closes its store. Callers of turns and jobs must leave then, because the store stays open
-    /// while they use the epoch.
+    /// Resolves when this node closes its store. Callers of turns and jobs must leave then, because
+    /// the store stays open while they use the epoch.
     pub async fn stopped(&self) {
         self.stopped.cancelled().await;
     }
@@ -162,8 +190,8 @@ impl OwnerDrain {
         self.scheduler.table().closing = true;
     }
 
-    /// Ends all activations because the node stops. No turn starts any more, waiting calls return to the router, and
-    /// activations with a running turn end after it.
+    /// Ends all activations because the node stops. No turn starts any more, waiting calls return
+    /// to the router, and activations with a running turn end after it.
     pub fn close(&self) {
         {
             let mut table = self.scheduler.table();
@@ -175,7 +203,9 @@ impl OwnerDrain {
         }
         let scheduler = self.scheduler.clone();
         self.tasks.spawn(TaskKind::Work, "close", async move {
-            scheduler.end_activations(EndReason::Shutdown, |_actor, _host| true).await;
+            scheduler
+                .end_activations(EndReason::Shutdown, |_actor, _host| true)
+                .await;
         });
     }
 }
@@ -196,8 +226,8 @@ impl Drop for JobPause {
     }
 }
 
-/// Work without a turn, which counts as running until this is dropped: a job of an app, or the work of a service. A
-/// hand-over waits for it.
+/// Work without a turn, which counts as running until this is dropped: a job of an app, or the work
+/// of a service. A hand-over waits for it.
 pub struct RunningJob(Arc<TurnScheduler>);
 
 impl RunningJob {

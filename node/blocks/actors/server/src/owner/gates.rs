@@ -1,8 +1,10 @@
-//! The output gates of one epoch: one for each activation of a type that commits at the end of a turn.
+//! The output gates of one epoch: one for each activation of a type that commits at the end of a
+//! turn.
 //!
-//! A gate exists from the first turn of its activation until the activation begins to end. An activation of another
-//! type has one from a turn that has an event or a key until its next ordinary turn. The rules are pure code in
-//! [`callboard_actors_core::output_gate`]; this module gives them a lock, and lets tasks wait for a change.
+//! A gate exists from the first turn of its activation until the activation begins to end. An
+//! activation of another type has one from a turn that has an event or a key until its next
+//! ordinary turn. The rules are pure code in [`callboard_actors_core::output_gate`]; this module
+//! gives them a lock, and lets tasks wait for a change.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +26,8 @@ use tokio::sync::Notify;
 use super::held_intent::HeldIntent;
 use crate::protocol::handover::{HandedGate, HandedWrite};
 
-/// So many types with gates are known by name. If there are more, actors of all types look for a gate.
+/// So many types with gates are known by name. If there are more, actors of all types look for a
+/// gate.
 const NAMED_TYPES: usize = 16;
 
 static DISCARDED: RepeatedLine = RepeatedLine::new();
@@ -95,14 +98,20 @@ impl ActivationGate {
     /// The row that an operation changes. `None`: no gate holds such an operation.
     pub fn row_of(&self, op: &ActorOp) -> Option<HeldRow> {
         match op {
-            ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => Some(HeldRow::State(key.clone())),
+            ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
+                Some(HeldRow::State(key.clone()))
+            }
             ActorOp::PutReminder { name, .. } | ActorOp::DeleteReminder { name } => {
                 Some(HeldRow::Reminder(name.clone()))
             }
-            ActorOp::Topic { op: TopicOp::Publish { .. }, .. } => Some(self.next_published()),
-            ActorOp::Topic { shard, op: TopicOp::Seen { group, .. } } => {
-                Some(HeldRow::Seen(Box::new((shard.clone(), group.clone()))))
-            }
+            ActorOp::Topic {
+                op: TopicOp::Publish { .. },
+                ..
+            } => Some(self.next_published()),
+            ActorOp::Topic {
+                shard,
+                op: TopicOp::Seen { group, .. },
+            } => Some(HeldRow::Seen(Box::new((shard.clone(), group.clone())))),
             ActorOp::Key(KeyOp::Use { key, .. }) => Some(HeldRow::Key(key.id.clone())),
             ActorOp::Intent { id, .. } => Some(HeldRow::Intent(*id)),
             ActorOp::Expect { .. }
@@ -115,12 +124,20 @@ impl ActivationGate {
         }
     }
 
-    /// A copy of the gate for the next owner. `None`: it holds no writes for a running turn any more.
+    /// A copy of the gate for the next owner. `None`: it holds no writes for a running turn any
+    /// more.
     pub fn handed(&self) -> Option<HandedGate> {
         let held = self.held();
-        let writes = held.turn_values().map(|one| HandedWrite { op: one.op.clone(), now: one.now, origin: one.origin });
+        let writes = held.turn_values().map(|one| HandedWrite {
+            op: one.op.clone(),
+            now: one.now,
+            origin: one.origin,
+        });
         let is_of_all_turns = self.scope == GateScope::AllTurns;
-        held.is_in_turn().then(|| HandedGate { is_of_all_turns, writes: writes.collect() })
+        held.is_in_turn().then(|| HandedGate {
+            is_of_all_turns,
+            writes: writes.collect(),
+        })
     }
 
     /// Calls `ready` at once and after each commit, until it returns a value.
@@ -155,23 +172,27 @@ impl ActivationGate {
         self.resolved.notify_waiters();
     }
 
-    /// A write of another trace may come from another client. It has no intent, because it must not be delayed: tracing
-    /// libraries in the turn make such traces, too.
+    /// A write of another trace may come from another client. It has no intent, because it must not
+    /// be delayed: tracing libraries in the turn make such traces, too.
     fn report_discarded<'a>(&self, ops: impl Iterator<Item = &'a HeldOp>) {
-        let count = ops.filter(|one| one.origin == WriteOrigin::OtherTrace).count();
+        let count = ops
+            .filter(|one| one.origin == WriteOrigin::OtherTrace)
+            .count();
         if count == 0 {
             return;
         }
         if let Some(left_out) = DISCARDED.note() {
             tracing::warn!(actor = %self.actor, left_out, "a write of another trace is discarded with a turn that has failed");
         }
-        self.problems.record(writes_discarded(&self.actor), count as u64);
+        self.problems
+            .record(writes_discarded(&self.actor), count as u64);
     }
 }
 
 /// The gates of one epoch, by actor.
 pub(super) struct ActivationGates {
-    /// The types that have had a gate. Actors of other types need no lock to know that they have none.
+    /// The types that have had a gate. Actors of other types need no lock to know that they have
+    /// none.
     types: [OnceLock<Arc<str>>; NAMED_TYPES],
     gates: Mutex<HashMap<ActorKey, Arc<ActivationGate>>>,
     problems: NodeProblems,
@@ -179,13 +200,21 @@ pub(super) struct ActivationGates {
 
 impl ActivationGates {
     pub fn new(problems: NodeProblems) -> Self {
-        Self { types: Default::default(), gates: Mutex::default(), problems }
+        Self {
+            types: Default::default(),
+            gates: Mutex::default(),
+            problems,
+        }
     }
 
     /// The gate of the actor's activation, if it has one.
     pub fn of(&self, actor: &ActorKey) -> Option<Arc<ActivationGate>> {
         self.types[0].get()?;
-        let is_named = self.types.iter().map_while(OnceLock::get).any(|name| *name == actor.actor_type);
+        let is_named = self
+            .types
+            .iter()
+            .map_while(OnceLock::get)
+            .any(|name| *name == actor.actor_type);
         if !is_named && self.types[NAMED_TYPES - 1].get().is_none() {
             return None;
         }
@@ -193,13 +222,22 @@ impl ActivationGates {
     }
 
     /// Makes the gate of an activation. The caller has the actor's turn.
-    pub fn open(&self, actor: &ActorKey, token: FencingToken, host: NodeId, scope: GateScope) -> Arc<ActivationGate> {
+    pub fn open(
+        &self,
+        actor: &ActorKey,
+        token: FencingToken,
+        host: NodeId,
+        scope: GateScope,
+    ) -> Arc<ActivationGate> {
         for name in &self.types {
             if *name.get_or_init(|| actor.actor_type.clone()) == actor.actor_type {
                 break;
             }
         }
-        let held = Mutex::new(HeldOps::new(GateLimits { keys: MAX_OPS, bytes: MAX_COMMAND_BYTES }));
+        let held = Mutex::new(HeldOps::new(GateLimits {
+            keys: MAX_OPS,
+            bytes: MAX_COMMAND_BYTES,
+        }));
         let gate = Arc::new(ActivationGate {
             actor: actor.clone(),
             token,
@@ -214,8 +252,9 @@ impl ActivationGates {
         gate
     }
 
-    /// Waits for the commits of the actor's activation, and removes its gate. The caller has the actor's turn, and ends
-    /// the activation next. So neither an exclusive write nor the next activation overtakes a held write.
+    /// Waits for the commits of the actor's activation, and removes its gate. The caller has the
+    /// actor's turn, and ends the activation next. So neither an exclusive write nor the next
+    /// activation overtakes a held write.
     pub async fn retire(&self, actor: &ActorKey) {
         if let Some(gate) = self.of(actor) {
             gate.until(|held| held.retire().then_some(())).await;
@@ -243,7 +282,11 @@ impl ActivationGates {
 
 /// The problem of a type whose failed turns have taken other writes with them.
 pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
-    let what = format!("failed turns of {} have discarded writes that may come from other clients", actor.actor_type);
-    let advice = "let other clients call a method of the actor, and let its turns pass their traceparent on";
+    let what = format!(
+        "failed turns of {} have discarded writes that may come from other clients",
+        actor.actor_type
+    );
+    let advice =
+        "let other clients call a method of the actor, and let its turns pass their traceparent on";
     Problem::new(ProblemKind::WritesDiscarded, what, advice).about(&*actor.actor_type)
 }

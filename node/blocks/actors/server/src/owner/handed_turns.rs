@@ -1,7 +1,7 @@
 //! The turns that this node has dispatched and then handed to another owner.
 //!
-//! This node stays their *origin*: it gets the app's response, and has the connection to the caller. The lock and the held
-//! writes are at the owner. So the two end such a turn together:
+//! This node stays their *origin*: it gets the app's response, and has the connection to the
+//! caller. The lock and the held writes are at the owner. So the two end such a turn together:
 //!
 //! ```text
 //!   owner  -> origin   AwaitTurn     answered with the outcome when the app has responded
@@ -9,7 +9,8 @@
 //!   owner  -> origin   TurnVerdict   the origin releases the response, or reports that the outcome is not known
 //! ```
 //!
-//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next owner repeats `AwaitTurn`.
+//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next
+//! owner repeats `AwaitTurn`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::cancel_set::CancelSet;
 use crate::protocol::handover::TurnOutcome;
 use crate::protocol::owner_error::Error;
 
-/// How long a response waits for its verdict. None comes if the next owner has failed, or has not got the notice.
+/// How long a response waits for its verdict. None comes if the next owner has failed, or has not
+/// got the notice.
 const VERDICT_WITHIN: Duration = Duration::from_secs(15);
 
 /// Whether the response of a turn may be released.
@@ -75,13 +77,20 @@ impl HandedTurns {
 
         // The wall clock gives a number above those of the node's previous process.
         let mut table = self.0.lock();
-        let number = (table.last_number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or(0));
+        let number =
+            (table.last_number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or(0));
         table.last_number = number;
         table.by_number.insert(number, turn);
-        HandedRequest { turns: self.clone(), number, outcome, verdict }
+        HandedRequest {
+            turns: self.clone(),
+            number,
+            outcome,
+            verdict,
+        }
     }
 
-    /// Waits until the request of the turn has ended. `None`: this node has given the turn up, so it is cut off.
+    /// Waits until the request of the turn has ended. `None`: this node has given the turn up, so
+    /// it is cut off.
     pub(crate) async fn outcome(&self, number: u64) -> Option<(ActorKey, TurnOutcome)> {
         let (actor, mut outcome) = {
             let table = self.0.lock();
@@ -94,9 +103,12 @@ impl HandedTurns {
 
     /// Ends a turn. If its app has not responded yet, the caller does not wait for that any more.
     pub(crate) fn conclude(&self, number: u64, verdict: TurnVerdict) {
-        let Some(turn) = self.0.lock().by_number.remove(&number) else { return };
+        let Some(turn) = self.0.lock().by_number.remove(&number) else {
+            return;
+        };
         if turn.outcome.borrow().is_none() {
-            turn.outcome.send_replace(Some(TurnOutcome::unanswered(TurnEnd::Cut)));
+            turn.outcome
+                .send_replace(Some(TurnOutcome::unanswered(TurnEnd::Cut)));
             turn.cuts.cancel([turn.activation]);
         }
         // The task of the turn may have ended with the node.
@@ -119,7 +131,12 @@ impl HandedTurns {
     /// How many turns a drain of this node waits for. One that hangs counts only for [`MAX_DRAIN`].
     pub fn awaited(&self) -> usize {
         let oldest = clock::monotonic().saturating_sub(MAX_DRAIN);
-        self.0.lock().by_number.values().filter(|turn| turn.handed_at >= oldest).count()
+        self.0
+            .lock()
+            .by_number
+            .values()
+            .filter(|turn| turn.handed_at >= oldest)
+            .count()
     }
 }
 
@@ -143,7 +160,9 @@ impl HandedRequest {
         });
         match tokio::time::timeout(VERDICT_WITHIN, &mut self.verdict).await {
             Ok(Ok(verdict)) => verdict,
-            Ok(Err(_)) | Err(_) => Err(Error::Unknown("the partition's next owner has not ended the turn".into())),
+            Ok(Err(_)) | Err(_) => Err(Error::Unknown(
+                "the partition's next owner has not ended the turn".into(),
+            )),
         }
     }
 }
@@ -158,15 +177,26 @@ impl Drop for HandedRequest {
 mod tests {
     use super::*;
 
-    /// The app responds, and then the owner sends this verdict, or none. Returns what the origin makes of it.
+    /// The app responds, and then the owner sends this verdict, or none. Returns what the origin
+    /// makes of it.
     async fn end_with(verdict: Option<TurnVerdict>) -> TurnVerdict {
         let turns = HandedTurns::default();
-        let request = turns.add(&ActorKey::new("default", "Cat", "felix"), Activation(1), &Arc::default());
+        let request = turns.add(
+            &ActorKey::new("default", "Cat", "felix"),
+            Activation(1),
+            &Arc::default(),
+        );
         let number = request.number();
-        let responded = TurnOutcome { has_response: true, ..TurnOutcome::unanswered(TurnEnd::Done) };
+        let responded = TurnOutcome {
+            has_response: true,
+            ..TurnOutcome::unanswered(TurnEnd::Done)
+        };
 
         let owner = async {
-            turns.outcome(number).await.expect("the origin knows the turn");
+            turns
+                .outcome(number)
+                .await
+                .expect("the origin knows the turn");
             if let Some(verdict) = verdict {
                 turns.conclude(number, verdict);
             }
@@ -180,7 +210,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_response_that_has_arrived_is_released_only_if_the_owner_agrees() {
         assert!(end_with(Some(Ok(()))).await.is_ok());
-        assert!(matches!(end_with(Some(Err(Error::Cut))).await, Err(Error::Cut)));
+        assert!(matches!(
+            end_with(Some(Err(Error::Cut))).await,
+            Err(Error::Cut)
+        ));
         assert!(matches!(end_with(None).await, Err(Error::Unknown(_))));
     }
 }

@@ -1,11 +1,13 @@
 //! Ends an epoch in order, and describes its running turns for the next owner.
 //!
-//! A turn has two parts. Its *request* is in the app, and this node waits for the response. Its *lock* and its held writes are
-//! in the epoch's table. A hand-over gives the second part to the next owner ([`InheritedTurns`](super::inherited)), and keeps
-//! the first ([`HandedTurns`]). So it waits for no app: calls pause only for the commits that are under way.
+//! A turn has two parts. Its *request* is in the app, and this node waits for the response. Its
+//! *lock* and its held writes are in the epoch's table. A hand-over gives the second part to the
+//! next owner ([`InheritedTurns`](super::inherited)), and keeps the first ([`HandedTurns`]). So it
+//! waits for no app: calls pause only for the commits that are under way.
 //!
-//! The epoch ends in one step, under the table's lock. Before it, this owner ends each turn, and takes each write. After it,
-//! this owner takes none, and the notice has all turns that may be in an app.
+//! The epoch ends in one step, under the table's lock. Before it, this owner ends each turn, and
+//! takes each write. After it, this owner takes none, and the notice has all turns that may be in
+//! an app.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +31,8 @@ use crate::protocol::handover::{HandedTurn, HandoverNotice, TurnOrigin};
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the commits under way have, even if the time for the hand-over is over.
 const SHORTEST_SETTLING: Duration = Duration::from_millis(100);
-/// If a turn cannot be handed over, calls pause for its end, and are then served for as long. The time doubles from the first
-/// pause to the longest.
+/// If a turn cannot be handed over, calls pause for its end, and are then served for as long. The
+/// time doubles from the first pause to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_millis(1_600);
 /// The most that the turns of a notice may need, in bytes.
@@ -62,10 +64,11 @@ impl EpochHandover {
 
     /// Ends the epoch, and returns the notice for the next owner.
     ///
-    /// A write from outside the app is waited for, and so are turns whose held writes do not fit into the notice. At `by`, these
-    /// are given up.
+    /// A write from outside the app is waited for, and so are turns whose held writes do not fit
+    /// into the notice. At `by`, these are given up.
     ///
-    /// `None`: the epoch has ended by itself, or a commit was in the way until `by`. The next owner then begins as after a failure.
+    /// `None`: the epoch has ended by itself, or a commit was in the way until `by`. The next owner
+    /// then begins as after a failure.
     pub async fn end_epoch(&self, by: Instant) -> Option<HandoverNotice> {
         let mut pause = Duration::ZERO;
         while !self.scheduler.is_over() {
@@ -88,7 +91,8 @@ impl EpochHandover {
         None
     }
 
-    /// Waits for a moment without a commit, and ends the epoch then. Only the last attempt gives turns up.
+    /// Waits for a moment without a commit, and ends the epoch then. Only the last attempt gives
+    /// turns up.
     async fn attempt(&self, by: Instant, is_last: bool) -> Option<HandoverNotice> {
         let by = by.max(clock::monotonic().saturating_add(SHORTEST_SETTLING));
         loop {
@@ -111,12 +115,18 @@ impl EpochHandover {
 
     fn take_turns(&self, table: &mut OwnerTable, is_last: bool) -> Option<HandoverNotice> {
         let running: Vec<_> = table.mailboxes.running().collect();
-        if !is_last && running.iter().any(|entry| entry.kind == TurnKind::Exclusive) {
+        if !is_last
+            && running
+                .iter()
+                .any(|entry| entry.kind == TurnKind::Exclusive)
+        {
             return None;
         }
 
-        let mut described: Vec<_> =
-            running.iter().filter_map(|entry| Some((entry, self.describe(table, entry)?))).collect();
+        let mut described: Vec<_> = running
+            .iter()
+            .filter_map(|entry| Some((entry, self.describe(table, entry)?)))
+            .collect();
         let mut bytes = 0;
         for (_, turn) in &mut described {
             if bytes + size_of_turn(turn) > MAX_NOTICE_BYTES {
@@ -143,12 +153,19 @@ impl EpochHandover {
 
         // The next owner must hear from the hosts of these turns, even if their leases have lapsed.
         let without_turn = |host: &NodeId| turns.iter().all(|turn| turn.host != *host);
-        let expired =
-            table.host_leases.expired_hosts(clock::monotonic(), self.hosts.others().into_iter().filter(without_turn));
-        Some(HandoverNotice { epoch: self.lease.epoch(), expired, turns })
+        let expired = table.host_leases.expired_hosts(
+            clock::monotonic(),
+            self.hosts.others().into_iter().filter(without_turn),
+        );
+        Some(HandoverNotice {
+            epoch: self.lease.epoch(),
+            expired,
+            turns,
+        })
     }
 
-    /// What the next owner must know of an entry, but for its origin. `None`: nothing, because it is never dispatched.
+    /// What the next owner must know of an entry, but for its origin. `None`: nothing, because it
+    /// is never dispatched.
     fn describe(&self, table: &OwnerTable, entry: &RunningEntry) -> Option<HandedTurn> {
         let mut turn = HandedTurn {
             actor: entry.actor.clone(),
@@ -161,17 +178,30 @@ impl EpochHandover {
             gate: None,
             description: None,
         };
-        if entry.is_dispatched && !matches!(entry.kind, TurnKind::Deactivate | TurnKind::Exclusive) {
-            let gate = self.scheduler.gates.of(&entry.actor).filter(|gate| gate.token == turn.token);
+        if entry.is_dispatched && !matches!(entry.kind, TurnKind::Deactivate | TurnKind::Exclusive)
+        {
+            let gate = self
+                .scheduler
+                .gates
+                .of(&entry.actor)
+                .filter(|gate| gate.token == turn.token);
             turn.gate = gate.and_then(|gate| gate.handed());
-            turn.description = self.scheduler.calls.describe_turn(&entry.actor, entry.turn).map(Box::new);
+            turn.description = self
+                .scheduler
+                .calls
+                .describe_turn(&entry.actor, entry.turn)
+                .map(Box::new);
             return Some(turn);
         }
 
         // Otherwise the next owner would take an activation that must end for one at rest.
         let is_ending = entry.status.is_ending || entry.kind == TurnKind::Exclusive;
         let must_end = entry.kind == TurnKind::Deactivate || (is_ending && entry.status.is_opened);
-        must_end.then_some(HandedTurn { kind: TurnKind::Deactivate, chain: None, ..turn })
+        must_end.then_some(HandedTurn {
+            kind: TurnKind::Deactivate,
+            chain: None,
+            ..turn
+        })
     }
 
     /// Who waits for the response of the entry: this node, unless it has inherited the turn itself.
@@ -179,8 +209,15 @@ impl EpochHandover {
         if let Some(origin) = table.inherited.remove(&entry.turn) {
             return origin;
         }
-        let request = self.handed.add(&entry.actor, entry.activation, &self.scheduler.cut_activations);
-        let origin = TurnOrigin { node: self.node, number: request.number() };
+        let request = self.handed.add(
+            &entry.actor,
+            entry.activation,
+            &self.scheduler.cut_activations,
+        );
+        let origin = TurnOrigin {
+            node: self.node,
+            number: request.number(),
+        };
         table.handed.insert(entry.turn, request);
         origin
     }
@@ -214,23 +251,37 @@ async fn sleep_within(time: Duration, by: Instant) {
     }
 }
 
-/// Makes the turn one whose commit has failed: it keeps its lock, but leaves nothing, and its caller gets an error.
+/// Makes the turn one whose commit has failed: it keeps its lock, but leaves nothing, and its
+/// caller gets an error.
 fn give_up_writes(turn: &mut HandedTurn) {
     turn.description = None;
     if turn.gate.take().is_some() {
-        turn.status = ActivationStatus { is_ending: true, is_closed: true, ..turn.status };
+        turn.status = ActivationStatus {
+            is_ending: true,
+            is_closed: true,
+            ..turn.status
+        };
     }
 }
 
 /// An upper bound for the bytes of the turn in a notice.
 fn size_of_turn(turn: &HandedTurn) -> usize {
-    let names = [&turn.actor.namespace, &turn.actor.actor_type, &turn.actor.actor_id];
+    let names = [
+        &turn.actor.namespace,
+        &turn.actor.actor_type,
+        &turn.actor.actor_id,
+    ];
     let per_entry = ENTRY_OVERHEAD + names.iter().map(|name| name.len()).sum::<usize>();
     let chain = turn.chain.as_ref().map_or(0, |chain| chain.as_str().len());
     let writes = turn.gate.iter().flat_map(|gate| &gate.writes);
-    let description = turn.description.as_ref().map_or(0, |_| per_entry + DESCRIPTION_BYTES);
+    let description = turn
+        .description
+        .as_ref()
+        .map_or(0, |_| per_entry + DESCRIPTION_BYTES);
     per_entry
         + chain
         + description
-        + writes.map(|write| per_entry + partition::check_op(&write.op).unwrap_or(0)).sum::<usize>()
+        + writes
+            .map(|write| per_entry + partition::check_op(&write.op).unwrap_or(0))
+            .sum::<usize>()
 }

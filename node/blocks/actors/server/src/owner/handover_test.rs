@@ -20,16 +20,28 @@ fn token(stage: &Stage) -> FencingToken {
 }
 
 async fn write(owner: &OwnerState, token: FencingToken, op: ActorOp) -> Result<(), Error> {
-    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Turn });
-    let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
-    answered(owner.requests.answer(&cat("felix"), &request)).await.map(drop)
+    let author = Some(WriteAuthor {
+        token,
+        number: None,
+        origin: WriteOrigin::Turn,
+    });
+    let request = ActorRequest::Commit {
+        author,
+        ops: vec![op],
+        now: clock::wall(),
+    };
+    answered(owner.requests.answer(&cat("felix"), &request))
+        .await
+        .map(drop)
 }
 
 /// A turn of felix that has written fish.
 async fn in_turn(mut stage: Stage) -> (Stage, Call, Asked) {
     let mut call = stage.call("felix");
     let asked = stage.asked_by(&mut call).await;
-    write(&stage.owner, token(&stage), upsert("food", "fish")).await.expect("the turn may write");
+    write(&stage.owner, token(&stage), upsert("food", "fish"))
+        .await
+        .expect("the turn may write");
     (stage, call, asked)
 }
 
@@ -43,7 +55,9 @@ async fn a_turn_keeps_its_lock_and_its_instance_and_writes_only_under_the_new_to
     assert!(matches!(late, Err(Error::NotServing(_))), "{late:?}");
     let late = write(&stage.owner, old_token, upsert("toy", "old")).await;
     assert!(matches!(late, Err(Error::Fenced)), "{late:?}");
-    write(&stage.owner, token(&stage), upsert("toy", "ball")).await.expect("the turn may write");
+    write(&stage.owner, token(&stage), upsert("toy", "ball"))
+        .await
+        .expect("the turn may write");
 
     let mut next = stage.call("felix");
     stage.not_asked_by(&mut next).await;
@@ -68,9 +82,12 @@ async fn held_writes_of_three_epochs_commit_together_or_not_at_all() {
         let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
         for key in ["toy", "bed"] {
             stage.hand_over().await;
-            write(&stage.owner, token(&stage), upsert(key, "new")).await.expect("it is held");
+            write(&stage.owner, token(&stage), upsert(key, "new"))
+                .await
+                .expect("it is held");
         }
-        let stored = |stage: &Stage| ["food", "toy", "bed"].map(|key| stage.stored("felix", key).is_some());
+        let stored =
+            |stage: &Stage| ["food", "toy", "bed"].map(|key| stage.stored("felix", key).is_some());
         assert_eq!(stored(&stage), [false; 3]);
 
         asked.answer_with(status);
@@ -84,8 +101,12 @@ async fn held_writes_of_three_epochs_commit_together_or_not_at_all() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hand_over_between_two_epochs_passes_the_turns_on() {
     let (mut stage, call, asked) = in_turn(Stage::open().await).await;
-    let first = answered(stage.partition.hand_over(DrainCause::OwnerMove)).await.notice;
-    let second = answered(stage.partition.hand_over(DrainCause::OwnerMove)).await.notice;
+    let first = answered(stage.partition.hand_over(DrainCause::OwnerMove))
+        .await
+        .notice;
+    let second = answered(stage.partition.hand_over(DrainCause::OwnerMove))
+        .await
+        .notice;
     assert_eq!(first.as_ref().map(|notice| notice.turns.len()), Some(1));
     assert_eq!(first, second);
 
@@ -102,11 +123,16 @@ async fn a_write_from_outside_that_outlasts_the_time_costs_no_other_turn() {
     stage.asked_by(&mut other).await.answer();
     answered(other).await.expect("an answer");
     let owner = stage.owner.clone();
-    let request = ActorRequest::Delete { begins_by: clock::monotonic().saturating_add(TIMEOUT) };
+    let request = ActorRequest::Delete {
+        begins_by: clock::monotonic().saturating_add(TIMEOUT),
+    };
     let mut deletion = Box::pin(async move { owner.requests.answer(&cat("tom"), &request).await });
     let delete = stage.asked_by(&mut deletion).await;
 
-    answered(stage.partition.hand_over(DrainCause::Shutdown { by: clock::monotonic() })).await;
+    answered(stage.partition.hand_over(DrainCause::Shutdown {
+        by: clock::monotonic(),
+    }))
+    .await;
     stage.claim_again().await;
 
     asked.answer();
@@ -128,7 +154,10 @@ async fn no_response_is_released_if_the_next_owner_has_lost_the_partition() {
     asked.answer();
 
     let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Unknown(_) | Error::Cut)), "{answer:?}");
+    assert!(
+        matches!(answer, Err(Error::Unknown(_) | Error::Cut)),
+        "{answer:?}"
+    );
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -172,8 +201,11 @@ async fn a_write_from_outside_holds_a_hand_over_up_but_not_the_calls_that_it_nee
     asked.answer();
     answered(call).await.expect("an answer");
     let owner = stage.owner.clone();
-    let request = ActorRequest::Delete { begins_by: clock::monotonic().saturating_add(TIMEOUT) };
-    let mut deletion = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
+    let request = ActorRequest::Delete {
+        begins_by: clock::monotonic().saturating_add(TIMEOUT),
+    };
+    let mut deletion =
+        Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
     let delete = stage.asked_by(&mut deletion).await;
 
     let partition = stage.partition.clone();

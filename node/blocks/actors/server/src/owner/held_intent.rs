@@ -3,8 +3,8 @@
 use callboard_machine::partition::{ActorOp, IntentId};
 use tokio::sync::mpsc;
 
-/// An intent in the log. It lives as long as its change is held. When it is dropped, the owner checks whether a commit
-/// has deleted it.
+/// An intent in the log. It lives as long as its change is held. When it is dropped, the owner
+/// checks whether a commit has deleted it.
 pub(super) struct HeldIntent {
     pub id: IntentId,
     pub(super) ended: mpsc::Sender<IntentId>,
@@ -13,7 +13,10 @@ pub(super) struct HeldIntent {
 impl HeldIntent {
     /// The operation that deletes it.
     pub fn resolution(&self) -> ActorOp {
-        ActorOp::Intent { id: self.id, record: None }
+        ActorOp::Intent {
+            id: self.id,
+            record: None,
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reads of an app, which see the writes that the running turn of the actor builds on.
 //!
-//! An app's request names the actor, but not the turn. So a read counts as one of the turn if it comes in at the node
-//! of the activation's host while the turn runs. Between turns, such a read waits for the pending commits. All other
-//! reads see only what is committed, and never come here.
+//! An app's request names the actor, but not the turn. So a read counts as one of the turn if it
+//! comes in at the node of the activation's host while the turn runs. Between turns, such a read
+//! waits for the pending commits. All other reads see only what is committed, and never come here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use super::reads::OwnerReads;
 use crate::protocol::ActorResponse;
 use crate::protocol::owner_error::Error;
 
-/// Reads one actor through its gate. The gate is asked before the store: a commit may move a row from one to the other.
+/// Reads one actor through its gate. The gate is asked before the store: a commit may move a row
+/// from one to the other.
 pub(super) struct HeldReads<'a> {
     pub gate: Arc<ActivationGate>,
     pub reads: &'a OwnerReads,
@@ -26,7 +27,11 @@ pub(super) struct HeldReads<'a> {
 impl HeldReads<'_> {
     pub async fn state(self, key: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::State(key.to_owned());
-        let value = match self.in_turn(|held| held.get(&row).map(value_after)).await?.flatten() {
+        let value = match self
+            .in_turn(|held| held.get(&row).map(value_after))
+            .await?
+            .flatten()
+        {
             Some(value) => value,
             None => self.reads.state(&self.gate.actor, key).await?,
         };
@@ -35,7 +40,11 @@ impl HeldReads<'_> {
 
     pub async fn reminder(self, name: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::Reminder(name.to_owned());
-        let reminder = match self.in_turn(|held| held.get(&row).map(reminder_after)).await?.flatten() {
+        let reminder = match self
+            .in_turn(|held| held.get(&row).map(reminder_after))
+            .await?
+            .flatten()
+        {
             Some(reminder) => reminder,
             None => self.reads.reminder(&self.gate.actor, name).await?,
         };
@@ -46,10 +55,18 @@ impl HeldReads<'_> {
     pub async fn reminders(self, limit: usize) -> Result<ActorResponse, Error> {
         let held = self.in_turn(held_reminders).await?.unwrap_or_default();
         let deleted = held.values().filter(|reminder| reminder.is_none()).count();
-        let stored = self.reads.reminders_of(&self.gate.actor, limit.saturating_add(deleted)).await?;
-        let mut all: BTreeMap<_, _> = stored.into_iter().map(|(name, reminder)| (name, Some(reminder))).collect();
+        let stored = self
+            .reads
+            .reminders_of(&self.gate.actor, limit.saturating_add(deleted))
+            .await?;
+        let mut all: BTreeMap<_, _> = stored
+            .into_iter()
+            .map(|(name, reminder)| (name, Some(reminder)))
+            .collect();
         all.extend(held);
-        let existing = all.into_iter().filter_map(|(name, reminder)| Some((name, reminder?)));
+        let existing = all
+            .into_iter()
+            .filter_map(|(name, reminder)| Some((name, reminder?)));
         Ok(ActorResponse::Reminders(existing.take(limit).collect()))
     }
 
@@ -78,16 +95,36 @@ pub(super) fn held_reminders(held: &HeldOps) -> BTreeMap<String, Option<StoredRe
     reminders
 }
 
-/// `None` if the key is deleted or has expired. A held value has no revision yet, because it has no place in the log.
+/// `None` if the key is deleted or has expired. A held value has no revision yet, because it has no
+/// place in the log.
 pub(super) fn value_after(held: &HeldOp) -> Option<StateValue> {
-    let ActorOp::Upsert { value, expires_at, .. } = &held.op else { return None };
-    Some(StateValue { value: value.clone(), expires_at: *expires_at, revision: 0 })
-        .filter(|value| visible(value, clock::wall()))
+    let ActorOp::Upsert {
+        value, expires_at, ..
+    } = &held.op
+    else {
+        return None;
+    };
+    Some(StateValue {
+        value: value.clone(),
+        expires_at: *expires_at,
+        revision: 0,
+    })
+    .filter(|value| visible(value, clock::wall()))
 }
 
 /// A held reminder has no version yet, because it has no place in the log.
 fn reminder_after(held: &HeldOp) -> Option<StoredReminder> {
-    let ActorOp::PutReminder { spec, due, .. } = &held.op else { return None };
+    let ActorOp::PutReminder { spec, due, .. } = &held.op else {
+        return None;
+    };
     let (spec, due, registered) = (spec.clone(), *due, held.now);
-    Some(StoredReminder { spec, reminder_version: 0, occurrence: 1, due, registered, dropped: 0, skipped: 0 })
+    Some(StoredReminder {
+        spec,
+        reminder_version: 0,
+        occurrence: 1,
+        due,
+        registered,
+        dropped: 0,
+        skipped: 0,
+    })
 }

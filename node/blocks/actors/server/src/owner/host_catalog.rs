@@ -1,9 +1,11 @@
 //! Which apps host which actor types, and the choice of a host for an activation.
 //!
-//! The [`HostDirectory`] says which other nodes host which types. Gossip replaces it as a whole. This node's own app is
-//! not in it: the catalog asks it directly, so that a new app gets turns at once.
+//! The [`HostDirectory`] says which other nodes host which types. Gossip replaces it as a whole.
+//! This node's own app is not in it: the catalog asks it directly, so that a new app gets turns at
+//! once.
 //!
-//! The catalog may be out of date. Safety does not depend on it: each host checks tokens and leases itself.
+//! The catalog may be out of date. Safety does not depend on it: each host checks tokens and leases
+//! itself.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
@@ -69,7 +71,8 @@ impl HostDirectory {
         if self.types.is_empty() {
             return None;
         }
-        self.types.get(&(actor.namespace.clone(), actor.actor_type.clone()))
+        self.types
+            .get(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 }
 
@@ -84,15 +87,21 @@ pub(crate) struct HostCatalog {
     view: RwLock<Arc<ClusterView>>,
     /// The nodes that have announced their stop, and have not been up since.
     stopping: Mutex<BTreeSet<NodeId>>,
-    /// The last known configuration of the types on other nodes. It is still needed when the last host of a type is
-    /// leaving, and when this node has just started and has not heard from the hosts.
+    /// The last known configuration of the types on other nodes. It is still needed when the last
+    /// host of a type is leaving, and when this node has just started and has not heard from the
+    /// hosts.
     configured: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
     /// The types that have been in the directory at any time.
     ever_listed: Mutex<HashSet<TypeKey>>,
 }
 
 impl HostCatalog {
-    pub fn new(node: NodeId, namespace: &str, local: ActorHost, configured: HashMap<TypeKey, ActorTypeConfig>) -> Self {
+    pub fn new(
+        node: NodeId,
+        namespace: &str,
+        local: ActorHost,
+        configured: HashMap<TypeKey, ActorTypeConfig>,
+    ) -> Self {
         let (directory, view) = (watch::Sender::new(Arc::default()), RwLock::default());
         let (stopping, configured) = (Mutex::default(), Mutex::new(configured));
         Self {
@@ -120,16 +129,22 @@ impl HostCatalog {
         self.directory.send_if_modified(|known| {
             let changed = **known != directory;
             if changed {
-                let configured = directory.types.iter().map(|(key, hosted)| (key.clone(), hosted.config));
+                let configured = directory
+                    .types
+                    .iter()
+                    .map(|(key, hosted)| (key.clone(), hosted.config));
                 self.configured.lock().extend(configured);
-                self.ever_listed.lock().extend(directory.types.keys().cloned());
+                self.ever_listed
+                    .lock()
+                    .extend(directory.types.keys().cloned());
                 *known = Arc::new(directory);
             }
             changed
         });
     }
 
-    /// Replaces the view. If an app has joined, wakes the tasks that watch the directory, because its jobs may be due.
+    /// Replaces the view. If an app has joined, wakes the tasks that watch the directory, because
+    /// its jobs may be due.
     pub fn set_view(&self, view: Arc<ClusterView>) {
         let before = self.view.read().clone();
         if Arc::ptr_eq(&before, &view) {
@@ -141,10 +156,17 @@ impl HostCatalog {
             NodePresence::Leaving => true,
             NodePresence::Down => stopping.contains(&report.node),
         };
-        *stopping = view.nodes().filter(stops).map(|report| report.node).collect();
+        *stopping = view
+            .nodes()
+            .filter(stops)
+            .map(|report| report.node)
+            .collect();
         drop(stopping);
         *self.view.write() = view.clone();
-        if view.healthy_apps().any(|(namespace, app_id)| !before.has_healthy(namespace, app_id)) {
+        if view
+            .healthy_apps()
+            .any(|(namespace, app_id)| !before.has_healthy(namespace, app_id))
+        {
             self.directory.send_modify(|_| {});
         }
     }
@@ -155,14 +177,21 @@ impl HostCatalog {
 
     /// The configuration of the actor's type, if an app hosts it at the moment.
     pub fn type_config(&self, actor: &ActorKey) -> Option<ActorTypeConfig> {
-        self.local_config(actor).or_else(|| self.directory.borrow().type_hosts(actor).map(|hosted| hosted.config))
+        self.local_config(actor).or_else(|| {
+            self.directory
+                .borrow()
+                .type_hosts(actor)
+                .map(|hosted| hosted.config)
+        })
     }
 
     /// Returns the app id of each node that hosts this type in the namespace of this node's app.
     pub fn hosting_apps(&self, actor_type: &str) -> Vec<String> {
         let view = self.view.read();
         let hosts = view.hosts(&self.namespace, actor_type).iter();
-        hosts.filter_map(|host| Some(view.node(host.node)?.app.as_ref()?.id.to_string())).collect()
+        hosts
+            .filter_map(|host| Some(view.node(host.node)?.app.as_ref()?.id.to_string()))
+            .collect()
     }
 
     /// Whether an app of another node hosts any type.
@@ -175,9 +204,12 @@ impl HostCatalog {
         self.directory.borrow().type_hosts(actor).is_some()
     }
 
-    /// Whether an app of another node has hosted the actor's type at any time since this node has started.
+    /// Whether an app of another node has hosted the actor's type at any time since this node has
+    /// started.
     pub fn was_hosted_elsewhere(&self, actor: &ActorKey) -> bool {
-        self.ever_listed.lock().contains(&(actor.namespace.clone(), actor.actor_type.clone()))
+        self.ever_listed
+            .lock()
+            .contains(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 
     /// Whether a host of the actor's type stops in order, or has just done so: it may restart.
@@ -186,7 +218,8 @@ impl HostCatalog {
         self.directory.borrow().restarting.contains(&key)
     }
 
-    /// Whether the node stops in order, or has done so. A node that has crashed is down, too, but has not announced it.
+    /// Whether the node stops in order, or has done so. A node that has crashed is down, too, but
+    /// has not announced it.
     pub fn has_announced_stop(&self, host: NodeId) -> bool {
         self.stopping.lock().contains(&host)
     }
@@ -198,7 +231,10 @@ impl HostCatalog {
 
     /// The name of a node, or its id if the name is not known.
     pub fn name_of(&self, host: NodeId) -> String {
-        self.view.read().node(host).map_or_else(|| host.to_string(), |report| report.name.to_string())
+        self.view
+            .read()
+            .node(host)
+            .map_or_else(|| host.to_string(), |report| report.name.to_string())
     }
 
     /// The id of a node's app.
@@ -212,12 +248,18 @@ impl HostCatalog {
             return self.view.read().has_healthy(namespace, app_id);
         }
         (*self.namespace == *namespace && self.local.type_config(actor_type).is_some())
-            || self.directory.borrow().types.contains_key(&(namespace.into(), actor_type.into()))
+            || self
+                .directory
+                .borrow()
+                .types
+                .contains_key(&(namespace.into(), actor_type.into()))
     }
 
     /// Whether there is any app that may have actors or jobs.
     pub fn any(&self) -> bool {
-        self.local.hosted().is_some_and(|hosted| !hosted.types.is_empty())
+        self.local
+            .hosted()
+            .is_some_and(|hosted| !hosted.types.is_empty())
             || !self.directory.borrow().types.is_empty()
             || self.view.read().has_apps()
     }
@@ -227,27 +269,40 @@ impl HostCatalog {
         if self.is_local(host) {
             return self.local_config(actor).is_some();
         }
-        self.directory.borrow().type_hosts(actor).is_some_and(|hosted| hosted.hosts.contains(&host))
+        self.directory
+            .borrow()
+            .type_hosts(actor)
+            .is_some_and(|hosted| hosted.hosts.contains(&host))
     }
 
-    /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app expect held writes.
-    /// If this is out of date, the host refuses the turn.
+    /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app
+    /// expect held writes. If this is out of date, the host refuses the turn.
     pub fn has_flag(&self, host: NodeId, actor: &ActorKey) -> bool {
         if self.is_local(host) {
-            return self.local_config(actor).is_some_and(|config| config.commit_at_turn_end);
+            return self
+                .local_config(actor)
+                .is_some_and(|config| config.commit_at_turn_end);
         }
-        self.directory.borrow().type_hosts(actor).is_some_and(|hosted| hosted.committing.contains(&host))
+        self.directory
+            .borrow()
+            .type_hosts(actor)
+            .is_some_and(|hosted| hosted.committing.contains(&host))
     }
 
     /// Whether a host on another node names the actor's type in `--commit-at-turn-end`.
     pub fn has_flag_elsewhere(&self, actor: &ActorKey) -> bool {
-        self.directory.borrow().type_hosts(actor).is_some_and(|hosted| !hosted.committing.is_empty())
+        self.directory
+            .borrow()
+            .type_hosts(actor)
+            .is_some_and(|hosted| !hosted.committing.is_empty())
     }
 
-    /// The configuration of the actor's type, or the last known one if no app hosts it at the moment.
+    /// The configuration of the actor's type, or the last known one if no app hosts it at the
+    /// moment.
     pub fn last_config(&self, actor: &ActorKey) -> Option<ActorTypeConfig> {
         let key = || (actor.namespace.clone(), actor.actor_type.clone());
-        self.type_config(actor).or_else(|| self.configured.lock().get(&key()).copied())
+        self.type_config(actor)
+            .or_else(|| self.configured.lock().get(&key()).copied())
     }
 
     /// The last known configuration of all types on other nodes.
@@ -255,11 +310,13 @@ impl HostCatalog {
         self.configured.lock().clone()
     }
 
-    /// Whether the actor's activation has to leave this host, because its app does not host the type any more.
+    /// Whether the actor's activation has to leave this host, because its app does not host the
+    /// type any more.
     ///
-    /// There are two exceptions. If this node's own app is gone for a moment, its activations stay unless another app
-    /// hosts the type. And a host that has not reported its types yet keeps its activations: an owner that has just
-    /// started takes activations over before it has the reports of their hosts.
+    /// There are two exceptions. If this node's own app is gone for a moment, its activations stay
+    /// unless another app hosts the type. And a host that has not reported its types yet keeps its
+    /// activations: an owner that has just started takes activations over before it has the reports
+    /// of their hosts.
     pub fn has_withdrawn(&self, host: NodeId, actor: &ActorKey) -> bool {
         let is_unheard = match &self.directory.borrow().heard {
             HeardNodes::From(nodes) => !self.is_local(host) && !nodes.contains(&host),
@@ -268,14 +325,19 @@ impl HostCatalog {
         if is_unheard || self.hosts(host, actor) {
             return false;
         }
-        let may_come_back = || self.local.hosted().is_none() && self.directory.borrow().type_hosts(actor).is_none();
+        let may_come_back =
+            || self.local.hosted().is_none() && self.directory.borrow().type_hosts(actor).is_none();
         !self.is_local(host) || !may_come_back()
     }
 
-    /// Whether a new activation of the actor would get another host than `host`. Returns false until the hosts of the
-    /// type have been the same for a while.
+    /// Whether a new activation of the actor would get another host than `host`. Returns false
+    /// until the hosts of the type have been the same for a while.
     pub fn belongs_elsewhere(&self, now: Instant, actor: &ActorKey, host: NodeId) -> bool {
-        let steady = self.directory.borrow().type_hosts(actor).is_some_and(|hosted| hosted.steady_from <= now);
+        let steady = self
+            .directory
+            .borrow()
+            .type_hosts(actor)
+            .is_some_and(|hosted| hosted.steady_from <= now);
         steady && self.choose(actor).is_some_and(|chosen| chosen != host)
     }
 
@@ -284,42 +346,67 @@ impl HostCatalog {
         let me = self.node;
         let here = self.local_config(actor).is_some();
         let directory = self.directory.borrow();
-        let Some(hosted) = directory.type_hosts(actor) else { return here.then_some(me) };
-        let is_there = |host: &NodeId| if *host == me { here } else { hosted.hosts.contains(host) };
-        // The directory may be a moment old: the chosen host may be gone, and this node's own app may have appeared.
+        let Some(hosted) = directory.type_hosts(actor) else {
+            return here.then_some(me);
+        };
+        let is_there = |host: &NodeId| {
+            if *host == me {
+                here
+            } else {
+                hosted.hosts.contains(host)
+            }
+        };
+        // The directory may be a moment old: the chosen host may be gone, and this node's own app
+        // may have appeared.
         let chosen = hosted.selector.choose(me, actor).filter(is_there);
-        chosen.or(here.then_some(me)).or_else(|| hosted.hosts.first().copied())
+        chosen
+            .or(here.then_some(me))
+            .or_else(|| hosted.hosts.first().copied())
     }
 
-    /// Like [`choose`](Self::choose), but none of `except`. It takes another host at random in place of those.
+    /// Like [`choose`](Self::choose), but none of `except`. It takes another host at random in
+    /// place of those.
     pub fn choose_except(&self, actor: &ActorKey, except: &[NodeId]) -> Option<NodeId> {
         let is_allowed = |host: &NodeId| !except.contains(host);
         self.choose(actor).filter(is_allowed).or_else(|| {
             let here = self.local_config(actor).map(|_| self.node);
             let directory = self.directory.borrow();
-            let others = directory.type_hosts(actor).into_iter().flat_map(|hosted| hosted.hosts.iter().copied());
-            others.chain(here).filter(is_allowed).choose(&mut rand::rng())
+            let others = directory
+                .type_hosts(actor)
+                .into_iter()
+                .flat_map(|hosted| hosted.hosts.iter().copied());
+            others
+                .chain(here)
+                .filter(is_allowed)
+                .choose(&mut rand::rng())
         })
     }
 
     /// Chooses one of the healthy instances of an app at random.
     pub fn instance_of(&self, namespace: &str, app_id: &str) -> Option<NodeId> {
         let view = self.view.read();
-        view.instances(namespace, app_id)?.healthy().choose(&mut rand::rng())
+        view.instances(namespace, app_id)?
+            .healthy()
+            .choose(&mut rand::rng())
     }
 
     /// The namespaces that have a healthy instance of the app.
     pub fn namespaces_of_app(&self, app_id: &str) -> Vec<String> {
         let view = self.view.read().clone();
-        view.healthy_apps().filter(|(_, id)| **id == *app_id).map(|(namespace, _)| namespace.to_string()).collect()
+        view.healthy_apps()
+            .filter(|(_, id)| **id == *app_id)
+            .map(|(namespace, _)| namespace.to_string())
+            .collect()
     }
 
-    /// What a reminder or job does with missed firings: as its name says, or the rules of a node whose app can run it.
-    /// `own_rules` are those of this node, which the view may not have yet.
+    /// What a reminder or job does with missed firings: as its name says, or the rules of a node
+    /// whose app can run it. `own_rules` are those of this node, which the view may not have yet.
     pub fn missed_firings(&self, own_rules: &str, actor: &ActorKey, name: &str) -> MissedFirings {
         let view = self.view.read().clone();
         let host = match job::app_of(&actor.actor_type) {
-            Some(app_id) => view.instances(&actor.namespace, app_id).and_then(|app| app.healthy().next()),
+            Some(app_id) => view
+                .instances(&actor.namespace, app_id)
+                .and_then(|app| app.healthy().next()),
             None => self.choose(actor),
         };
         let rules = match host {

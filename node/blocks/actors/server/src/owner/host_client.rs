@@ -1,8 +1,9 @@
 //! The owner's client for hosts: it sends dispatches and other requests to them.
 //!
-//! A host is this node's own app or the app of another node; both have the same functions here. Requests to another
-//! node can get lost. If the answer to a dispatch is lost, the turn may have run. If a host does not answer a
-//! deactivation, the activation has ended only when the host's lease has expired.
+//! A host is this node's own app or the app of another node; both have the same functions here.
+//! Requests to another node can get lost. If the answer to a dispatch is lost, the turn may have
+//! run. If a host does not answer a deactivation, the activation has ended only when the host's
+//! lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -33,7 +34,8 @@ pub use crate::protocol::handover::TypeKey;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{convert, failure};
 
-/// How long to wait for a host that ends an activation: longer than it waits for the app's answer to the `DELETE`.
+/// How long to wait for a host that ends an activation: longer than it waits for the app's answer
+/// to the `DELETE`.
 const DEACTIVATE_LIMIT: Duration = Duration::from_secs(35);
 /// The pause before a silent host is asked again whether the turns of an actor have ended.
 const ASK_HOST_AGAIN: Duration = Duration::from_millis(250);
@@ -85,8 +87,9 @@ impl DispatchRows {
 }
 
 impl HostClient {
-    /// A client that knows no other host yet. `namespace` is that of this node's app. `configured` has the types that
-    /// the last process with this store knew, if it left a [`StoreHandover`](crate::owner::StoreHandover).
+    /// A client that knows no other host yet. `namespace` is that of this node's app. `configured`
+    /// has the types that the last process with this store knew, if it left a
+    /// [`StoreHandover`](crate::owner::StoreHandover).
     pub fn new(
         node: NodeId,
         cluster: ClusterId,
@@ -98,7 +101,17 @@ impl HostClient {
     ) -> Self {
         let catalog = Arc::new(HostCatalog::new(node, namespace, local, configured));
         let (sessions, pinged) = (Mutex::default(), Notify::new());
-        Self { inner: Arc::new(HostClientInner { node, cluster, catalog, node_client, meta, sessions, pinged }) }
+        Self {
+            inner: Arc::new(HostClientInner {
+                node,
+                cluster,
+                catalog,
+                node_client,
+                meta,
+                sessions,
+                pinged,
+            }),
+        }
     }
 
     /// The host on this node.
@@ -125,8 +138,8 @@ impl HostClient {
         self.inner.catalog.set_view(view);
     }
 
-    /// Records the session that a host has named in a ping or a seal. The latest one counts, not the highest number: the
-    /// host may have restarted with its clock set back.
+    /// Records the session that a host has named in a ping or a seal. The latest one counts, not
+    /// the highest number: the host may have restarted with its clock set back.
     pub fn host_answered(&self, host: NodeId, session: u64) {
         if self.inner.sessions.lock().insert(host, session).is_none() {
             self.inner.pinged.notify_waiters();
@@ -155,7 +168,8 @@ impl HostClient {
         turn: TurnDispatch,
         rows: Option<DispatchRows>,
     ) -> Result<Response<Bytes>, HostError> {
-        // A host whose session rests may not have pinged this node yet. The host then refuses the request, and pings.
+        // A host whose session rests may not have pinged this node yet. The host then refuses the
+        // request, and pings.
         let session = self.inner.sessions.lock().get(&host).copied().unwrap_or(0);
         let mut message = wire::Dispatch {
             actor: Some(convert::encode_actor(actor)),
@@ -167,12 +181,19 @@ impl HostClient {
             request: Some(convert::encode_request(&turn.call)),
             tick: turn.tick.as_ref().map(convert::encode_tick),
             gated: turn.is_gated,
-            state: rows.and_then(|rows| rows.for_session(session)).map(convert::encode_carried),
+            state: rows
+                .and_then(|rows| rows.for_session(session))
+                .map(convert::encode_carried),
         };
         if message.state.is_some() && message.encoded_len() > MAX_BODY {
             message.state = None;
         }
-        answer_of(self.inner.node_client.ask(host, &message, self.local().turn_limit()).await)
+        answer_of(
+            self.inner
+                .node_client
+                .ask(host, &message, self.local().turn_limit())
+                .await,
+        )
     }
 
     /// Runs a job at the node of an instance of its app.
@@ -185,12 +206,31 @@ impl HostClient {
         headers: HeaderMap,
     ) -> Result<Response<Bytes>, HostError> {
         if self.catalog().is_local(host) {
-            return self.local().run_job(app_id, name, data, headers).await.map_err(HostError::App);
+            return self
+                .local()
+                .run_job(app_id, name, data, headers)
+                .await
+                .map_err(HostError::App);
         }
         let Any { type_url, value } = data;
-        let (app_id, name, headers) = (app_id.to_owned(), name.to_owned(), convert::encode_headers(&headers));
-        let message = wire::RunJob { app_id, name, type_url, data: value.into(), headers };
-        answer_of(self.inner.node_client.ask(host, &message, self.local().turn_limit()).await)
+        let (app_id, name, headers) = (
+            app_id.to_owned(),
+            name.to_owned(),
+            convert::encode_headers(&headers),
+        );
+        let message = wire::RunJob {
+            app_id,
+            name,
+            type_url,
+            data: value.into(),
+            headers,
+        };
+        answer_of(
+            self.inner
+                .node_client
+                .ask(host, &message, self.local().turn_limit())
+                .await,
+        )
     }
 
     /// Ends an activation at its host, with a `DELETE` to the app.
@@ -202,9 +242,13 @@ impl HostClient {
         ongoing: OngoingTurns,
     ) -> CloseOutcome {
         if self.catalog().is_local(host) {
-            // If the app does not answer, the instance stays sealed, and the host removes it before the next dispatch.
-            let (DeleteAnswer::Answered | DeleteAnswer::NoAnswer) =
-                self.local().remover().deactivate(actor, token, ongoing).await;
+            // If the app does not answer, the instance stays sealed, and the host removes it before
+            // the next dispatch.
+            let (DeleteAnswer::Answered | DeleteAnswer::NoAnswer) = self
+                .local()
+                .remover()
+                .deactivate(actor, token, ongoing)
+                .await;
             return CloseOutcome::Closed;
         }
         let message = wire::Deactivate {
@@ -212,24 +256,40 @@ impl HostClient {
             token: Some(convert::encode_token(&token)),
             cut: ongoing == OngoingTurns::Cut,
         };
-        match self.inner.node_client.ask(host, &message, DEACTIVATE_LIMIT).await {
+        match self
+            .inner
+            .node_client
+            .ask(host, &message, DEACTIVATE_LIMIT)
+            .await
+        {
             Ok(_answered_or_sealed) => CloseOutcome::Closed,
-            Err(LinkError::NotSent(_) | LinkError::Lost(_) | LinkError::Refused { .. }) => CloseOutcome::Silent,
+            Err(LinkError::NotSent(_) | LinkError::Lost(_) | LinkError::Refused { .. }) => {
+                CloseOutcome::Silent
+            }
         }
     }
 
-    /// All registered nodes except this one. Nodes that cannot be reached may still have an app that runs turns.
+    /// All registered nodes except this one. Nodes that cannot be reached may still have an app
+    /// that runs turns.
     pub(crate) fn others(&self) -> BTreeSet<NodeId> {
-        self.inner.meta.state().nodes.keys().copied().filter(|node| *node != self.inner.node).collect()
+        self.inner
+            .meta
+            .state()
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| *node != self.inner.node)
+            .collect()
     }
 
-    /// Whether the host is registered with the cluster. The next owner of a partition asks only registered nodes.
+    /// Whether the host is registered with the cluster. The next owner of a partition asks only
+    /// registered nodes.
     pub fn is_registered(&self, host: NodeId) -> bool {
         self.inner.meta.state().nodes.contains_key(&host)
     }
 
-    /// Whether this is certainly the cluster's only node. The stored list alone does not prove it: it may be older than
-    /// the other nodes.
+    /// Whether this is certainly the cluster's only node. The stored list alone does not prove it:
+    /// it may be older than the other nodes.
     pub(crate) fn is_only_node(&self) -> bool {
         self.others().is_empty() && self.inner.meta.is_latest()
     }
@@ -239,16 +299,25 @@ impl HostClient {
         if self.catalog().is_local(host) {
             return Some(self.local().seal(seal));
         }
-        let report = self.inner.node_client.ask(host, &convert::encode_seal(seal), SEAL_LIMIT).await.ok()?;
+        let report = self
+            .inner
+            .node_client
+            .ask(host, &convert::encode_seal(seal), SEAL_LIMIT)
+            .await
+            .ok()?;
         if report.session != 0 {
             self.host_answered(host, report.session);
         }
         convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()
     }
 
-    /// Gives activations new tokens of this owner's epoch. Returns false if the host does not answer. If it no longer has
-    /// one of them, the actor's next turn opens a new activation.
-    pub(crate) async fn retoken(&self, host: NodeId, renewals: &[(ActorKey, TokenRenewal)]) -> bool {
+    /// Gives activations new tokens of this owner's epoch. Returns false if the host does not
+    /// answer. If it no longer has one of them, the actor's next turn opens a new activation.
+    pub(crate) async fn retoken(
+        &self,
+        host: NodeId,
+        renewals: &[(ActorKey, TokenRenewal)],
+    ) -> bool {
         if self.catalog().is_local(host) {
             for (actor, renewal) in renewals {
                 self.local().retoken(actor, *renewal, None);
@@ -256,21 +325,40 @@ impl HostClient {
             return true;
         }
 
-        let Some(session) = self.session(host).await else { return false };
+        let Some(session) = self.session(host).await else {
+            return false;
+        };
         let tokens = renewals.iter().map(|(actor, renewal)| wire::NewToken {
             actor: Some(convert::encode_actor(actor)),
             from: Some(convert::encode_token(&renewal.from)),
             to: Some(convert::encode_token(&renewal.to)),
             in_turn: renewal.is_in_turn,
         });
-        let message = wire::Retoken { tokens: tokens.collect(), session };
-        self.inner.node_client.ask(host, &message, SEAL_LIMIT).await.is_ok()
+        let message = wire::Retoken {
+            tokens: tokens.collect(),
+            session,
+        };
+        self.inner
+            .node_client
+            .ask(host, &message, SEAL_LIMIT)
+            .await
+            .is_ok()
     }
 
     /// Waits until no turn of the actor's old instance runs at the host, for `limit` at most.
-    pub(crate) async fn settle_within(&self, host: NodeId, actor: &ActorKey, limit: Duration, ongoing: OngoingTurns) {
+    pub(crate) async fn settle_within(
+        &self,
+        host: NodeId,
+        actor: &ActorKey,
+        limit: Duration,
+        ongoing: OngoingTurns,
+    ) {
         if self.catalog().is_local(host) {
-            return self.local().remover().settle_within(actor, limit, ongoing).await;
+            return self
+                .local()
+                .remover()
+                .settle_within(actor, limit, ongoing)
+                .await;
         }
         ask_until_answered(limit, |left| async move {
             let message = wire::Quiet {
@@ -279,15 +367,22 @@ impl HostClient {
                 cut: ongoing == OngoingTurns::Cut,
             };
             // The host itself enforces the limit, and may then cut the turns off.
-            self.inner.node_client.ask(host, &message, left.saturating_add(DEACTIVATE_LIMIT)).await.is_ok()
+            self.inner
+                .node_client
+                .ask(host, &message, left.saturating_add(DEACTIVATE_LIMIT))
+                .await
+                .is_ok()
         })
         .await;
     }
 }
 
-/// Repeats `ask` with the time that is left of `limit`, until it returns true or no time is left. So a host that is back
-/// after a restart or a broken link ends the wait.
-async fn ask_until_answered<F: Future<Output = bool>>(limit: Duration, mut ask: impl FnMut(Duration) -> F) {
+/// Repeats `ask` with the time that is left of `limit`, until it returns true or no time is left.
+/// So a host that is back after a restart or a broken link ends the wait.
+async fn ask_until_answered<F: Future<Output = bool>>(
+    limit: Duration,
+    mut ask: impl FnMut(Duration) -> F,
+) {
     let began = clock::monotonic();
     let left = || limit.saturating_sub(clock::monotonic().saturating_since(began));
     while !ask(left()).await {
@@ -304,7 +399,9 @@ fn answer_of(sent: Result<wire::AppResponse, LinkError>) -> Result<Response<Byte
     match sent {
         Ok(response) => convert::decode_response(response).map_err(|error| lost(error.to_string())),
         Err(LinkError::Lost(text)) => Err(lost(text)),
-        Err(LinkError::Refused { error: Some(error), .. }) => Err(failure::decode_host_error(error)),
+        Err(LinkError::Refused {
+            error: Some(error), ..
+        }) => Err(failure::decode_host_error(error)),
         Err(LinkError::NotSent(text) | LinkError::Refused { text, error: None }) => {
             Err(HostError::App(AppError::NotSent(text)))
         }
@@ -323,7 +420,10 @@ mod tests {
             std::future::ready(limits.len() > 1)
         })
         .await;
-        assert!(matches!(limits[..], [first, second] if second < first), "{limits:?}");
+        assert!(
+            matches!(limits[..], [first, second] if second < first),
+            "{limits:?}"
+        );
 
         let limit = Duration::from_millis(20);
         let began = clock::monotonic();

@@ -1,12 +1,13 @@
 //! Moves activations when the hosts of their type change.
 //!
-//! If a host stops hosting a type, its activations leave at once: idle ones immediately, the others after their turn. A
-//! turn that takes longer than its drain time is cut off, and its caller learns that the outcome is not known. If the
-//! host's node stops, its turns go on: that node waits for them.
+//! If a host stops hosting a type, its activations leave at once: idle ones immediately, the others
+//! after their turn. A turn that takes longer than its drain time is cut off, and its caller learns
+//! that the outcome is not known. If the host's node stops, its turns go on: that node waits for
+//! them.
 //!
-//! If a better host appears, activations move there only when the hosts have been the same for a while, only while they
-//! are idle, and only a few at a time. A call then waits for one `DELETE` at most. An actor that is never idle does not
-//! move.
+//! If a better host appears, activations move there only when the hosts have been the same for a
+//! while, only while they are idle, and only a few at a time. A call then waits for one `DELETE` at
+//! most. An actor that is never idle does not move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,18 +44,27 @@ pub(super) struct HostMoves {
 
 impl HostMoves {
     pub fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>) -> Self {
-        Self { scheduler, catalog: context.hosts.catalog().clone(), tasks: context.tasks.clone() }
+        Self {
+            scheduler,
+            catalog: context.hosts.catalog().clone(),
+            tasks: context.tasks.clone(),
+        }
     }
 
     /// Ends activations on hosts that stop hosting their type, as long as the epoch lasts.
     pub async fn leave_withdrawn_hosts(&self) {
         let (mut app, mut directory) = (self.catalog.local().app(), self.catalog.directory());
         loop {
-            // Activations that this owner has just taken over may be on hosts that stopped hosting their type earlier.
+            // Activations that this owner has just taken over may be on hosts that stopped hosting
+            // their type earlier.
             app.mark_unchanged();
             directory.mark_unchanged();
             self.cut_withdrawn_turns();
-            self.scheduler.end_activations(EndReason::Withdrawn, |actor, host| self.must_leave(actor, host)).await;
+            self.scheduler
+                .end_activations(EndReason::Withdrawn, |actor, host| {
+                    self.must_leave(actor, host)
+                })
+                .await;
             let changed = tokio::select! {
                 changed = app.changed() => changed,
                 changed = directory.changed() => changed,
@@ -70,15 +80,17 @@ impl HostMoves {
         host.is_some_and(|host| self.catalog.has_withdrawn(host, actor))
     }
 
-    /// Whether the host has stopped in order. A turn that was lost there counts as cut off by the end of its grace time.
+    /// Whether the host has stopped in order. A turn that was lost there counts as cut off by the
+    /// end of its grace time.
     pub fn has_stopped(&self, host: NodeId, actor: &ActorKey) -> bool {
         self.catalog.has_announced_stop(host) && self.must_leave(actor, Some(host))
     }
 
-    /// Whether the host is down, and has not announced that. That is no planned change, so its turns are not cut off. They
-    /// end with the link.
+    /// Whether the host is down, and has not announced that. That is no planned change, so its
+    /// turns are not cut off. They end with the link.
     pub fn has_crashed(&self, host: NodeId) -> bool {
-        self.catalog.presence(host) == Some(NodePresence::Down) && !self.catalog.has_announced_stop(host)
+        self.catalog.presence(host) == Some(NodePresence::Down)
+            && !self.catalog.has_announced_stop(host)
     }
 
     /// Whether the host's node is told to stop, and still lets its turns end.
@@ -86,15 +98,19 @@ impl HostMoves {
         self.catalog.presence(host) == Some(NodePresence::Leaving)
     }
 
-    /// Ends the actor's activation if its host does not host the type any more: at once, or after its running turn.
+    /// Ends the actor's activation if its host does not host the type any more: at once, or after
+    /// its running turn.
     ///
-    /// Each call checks this first, because [`Self::leave_withdrawn_hosts`] may reach the actor late: it works in small
-    /// groups, and a new owner serves before it has begun. A turn would then start in an app that hangs, or whose node
-    /// has no time left for it.
+    /// Each call checks this first, because [`Self::leave_withdrawn_hosts`] may reach the actor
+    /// late: it works in small groups, and a new owner serves before it has begun. A turn would
+    /// then start in an app that hangs, or whose node has no time left for it.
     pub fn leave_if_withdrawn(&self, actor: &ActorKey) {
         let mut table = self.scheduler.table();
         if self.must_leave(actor, table.mailboxes.host_of(actor)) {
-            let effects = table.mailboxes.deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
+            let effects =
+                table
+                    .mailboxes
+                    .deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
             drop(table);
             self.scheduler.carry_out(effects);
         }
@@ -112,25 +128,39 @@ impl HostMoves {
         };
         for turn in running {
             let Some(host) = turn.host else { continue };
-            let cut = self.clone().cut_when_overdue(turn.actor, turn.activation, host);
+            let cut = self
+                .clone()
+                .cut_when_overdue(turn.actor, turn.activation, host);
             self.tasks.spawn(TaskKind::Work, "drain", cut);
         }
     }
 
-    /// Cuts the activation's turn off after its drain time, unless the host hosts the type again by then.
+    /// Cuts the activation's turn off after its drain time, unless the host hosts the type again by
+    /// then.
     async fn cut_when_overdue(self, actor: ActorKey, activation: Activation, host: NodeId) {
         let drain_time = host_drain_time(&self.catalog.last_config(&actor).unwrap_or_default());
         let cuts_at = clock::monotonic().saturating_add(drain_time);
-        while self.scheduler.table().mailboxes.is_current(&actor, activation) {
+        while self
+            .scheduler
+            .table()
+            .mailboxes
+            .is_current(&actor, activation)
+        {
             let left = cuts_at.saturating_since(clock::monotonic());
-            if left.is_zero() && (!self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host)) {
+            if left.is_zero()
+                && (!self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host))
+            {
                 return;
             }
             if left.is_zero() && !self.is_leaving(host) {
                 return self.scheduler.cut_activations.cancel([activation]);
             }
 
-            let pause = if left.is_zero() { LEAVING_POLL } else { left.min(DRAIN_POLL) };
+            let pause = if left.is_zero() {
+                LEAVING_POLL
+            } else {
+                left.min(DRAIN_POLL)
+            };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -139,14 +169,19 @@ impl HostMoves {
         }
     }
 
-    /// Moves idle activations to the host that a new activation would get, as long as the epoch lasts.
+    /// Moves idle activations to the host that a new activation would get, as long as the epoch
+    /// lasts.
     pub async fn follow_hosts(&self) {
         // A new owner moves nothing at first, even if the hosts have been the same for long.
         tokio::time::sleep(REBALANCE).await;
         loop {
             let mut rest = self.catalog.has_other_hosts().then_some(0);
             while let Some(from) = rest {
-                let (at_rest, next) = self.scheduler.table().mailboxes.at_rest(from, SLOTS_PER_LOCK);
+                let (at_rest, next) = self
+                    .scheduler
+                    .table()
+                    .mailboxes
+                    .at_rest(from, SLOTS_PER_LOCK);
                 rest = next;
                 self.move_to_better_hosts(at_rest).await;
                 tokio::task::yield_now().await;
@@ -165,7 +200,11 @@ impl HostMoves {
         for batch in moving.chunks(MOVES_AT_A_TIME) {
             let begun: Vec<_> = {
                 let (mut table, now) = (self.scheduler.table(), clock::monotonic());
-                let end = |actor| table.mailboxes.deactivate_at_rest(now, actor, EndReason::Moved);
+                let end = |actor| {
+                    table
+                        .mailboxes
+                        .deactivate_at_rest(now, actor, EndReason::Moved)
+                };
                 batch.iter().filter_map(end).collect()
             };
             for deactivation in begun {

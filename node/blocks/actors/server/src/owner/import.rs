@@ -1,11 +1,13 @@
-//! Imports rows of another store into an actor: rows that the actor lacks and, with `overwrite`, rows that differ.
+//! Imports rows of another store into an actor: rows that the actor lacks and, with `overwrite`,
+//! rows that differ.
 //!
-//! The owner compares the rows before it takes the actor's turn, so that an import without new rows does not end the
-//! activation. The command states what the comparison found, and the log rejects it if the actor has changed since. The
-//! owner then compares again.
+//! The owner compares the rows before it takes the actor's turn, so that an import without new rows
+//! does not end the activation. The command states what the comparison found, and the log rejects
+//! it if the actor has changed since. The owner then compares again.
 //!
-//! Rows that begin with `DeleteActor` come from a restore, and replace all that the actor has. Many inactive actors get
-//! their rows in one entry of the log ([`OwnerImport::load`]), by the same comparison.
+//! Rows that begin with `DeleteActor` come from a restore, and replace all that the actor has. Many
+//! inactive actors get their rows in one entry of the log ([`OwnerImport::load`]), by the same
+//! comparison.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -26,8 +28,8 @@ use crate::protocol::load::{BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ImportCounts, ImportedRows, LoadTerms};
 
-/// How many times one request compares the rows. If the actor changes each time, the caller gets the error and may try
-/// again.
+/// How many times one request compares the rows. If the actor changes each time, the caller gets
+/// the error and may try again.
 const TRIES: usize = 5;
 
 /// What an import will write.
@@ -35,7 +37,8 @@ const TRIES: usize = 5;
 struct ImportPlan {
     imported: ImportedRows,
     ops: Vec<ActorOp>,
-    /// How many reminders the import adds to those that the actor has. A service has limits of its own.
+    /// How many reminders the import adds to those that the actor has. A service has limits of its
+    /// own.
     more_reminders: usize,
 }
 
@@ -67,26 +70,44 @@ impl OwnerImport<'_> {
             }
             self.writes.check_disk(&plan.ops)?;
             let needs_turn = needs_turn(actor, &plan.ops);
-            let kind = if replaces_actor(&plan.ops) { RequestKind::Restore } else { RequestKind::Exclusive };
+            let kind = if replaces_actor(&plan.ops) {
+                RequestKind::Restore
+            } else {
+                RequestKind::Exclusive
+            };
             partition::check_actor(actor).and_then(|()| partition::check_ops(&plan.ops))?;
-            let actors = vec![LoadedActor { actor: actor.clone(), ops: plan.ops }];
-            let load = PartitionLoad { terms, actors, ..PartitionLoad::default() };
+            let actors = vec![LoadedActor {
+                actor: actor.clone(),
+                ops: plan.ops,
+            }];
+            let load = PartitionLoad {
+                terms,
+                actors,
+                ..PartitionLoad::default()
+            };
             let writes = self.writes.clone();
             let commit = async move { writes.commit_batch(load, Vec::new()).await };
-            let written =
-                if needs_turn { self.turns.exclusive_as(kind, actor, begins_by, commit).await } else { commit.await };
+            let written = if needs_turn {
+                self.turns
+                    .exclusive_as(kind, actor, begins_by, commit)
+                    .await
+            } else {
+                commit.await
+            };
             self.services.imported(actor);
             match written {
                 Ok(()) => return Ok(plan.imported),
-                Err(Error::Rejected(CommandRejection::Unexpected { .. } | CommandRejection::ReminderExists { .. }))
-                    if tries < TRIES => {}
+                Err(Error::Rejected(
+                    CommandRejection::Unexpected { .. } | CommandRejection::ReminderExists { .. },
+                )) if tries < TRIES => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Writes the rows of all inactive actors in one entry. The outcome names the others, and those whose rows break a
-    /// limit: they need [`Self::run`], which ends the activation or gives the reason.
+    /// Writes the rows of all inactive actors in one entry. The outcome names the others, and those
+    /// whose rows break a limit: they need [`Self::run`], which ends the activation or gives the
+    /// reason.
     pub async fn load(&self, load: &PartitionLoad) -> Result<BatchOutcome, Error> {
         let (mut outcome, mut turns, mut taken) = (BatchOutcome::default(), Vec::new(), Vec::new());
         for (at, one) in load.actors.iter().enumerate() {
@@ -127,9 +148,15 @@ impl OwnerImport<'_> {
             return Ok(outcome);
         }
         let written: Vec<_> = writes.iter().map(|one| one.actor.clone()).collect();
-        let planned = PartitionLoad { actors: writes, hold: load.hold.clone(), ..*load };
+        let planned = PartitionLoad {
+            actors: writes,
+            hold: load.hold.clone(),
+            ..*load
+        };
         let committed = self.writes.commit_batch(planned, turns).await;
-        written.iter().for_each(|actor| self.services.imported(actor));
+        written
+            .iter()
+            .for_each(|actor| self.services.imported(actor));
         match committed {
             // A row has changed since the comparison.
             Err(Error::Rejected(why)) if why != CommandRejection::Restoring => {
@@ -139,29 +166,43 @@ impl OwnerImport<'_> {
         }
     }
 
-    async fn plan(&self, actor: &ActorKey, ops: &[ActorOp], overwrite: bool) -> Result<ImportPlan, Error> {
+    async fn plan(
+        &self,
+        actor: &ActorKey,
+        ops: &[ActorOp],
+        overwrite: bool,
+    ) -> Result<ImportPlan, Error> {
         let limit = self.max_reminders;
         let (of, ops, now) = (actor.clone(), ops.to_vec(), clock::wall());
-        let plan = self.reads.scan(move |reader| compare(reader, &of, ops, overwrite, now)).await?;
-        if plan.more_reminders > 0 && self.reads.count_reminders(actor, limit).await? + plan.more_reminders > limit {
+        let plan = self
+            .reads
+            .scan(move |reader| compare(reader, &of, ops, overwrite, now))
+            .await?;
+        if plan.more_reminders > 0
+            && self.reads.count_reminders(actor, limit).await? + plan.more_reminders > limit
+        {
             return Err(Error::TooManyReminders(limit));
         }
         Ok(plan)
     }
 }
 
-/// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and services have no turns.
+/// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and
+/// services have no turns.
 fn needs_turn(actor: &ActorKey, ops: &[ActorOp]) -> bool {
     !bucket::is_of_buckets(&actor.namespace)
         && !actor.is_of_service()
-        && !ops.iter().all(|op| matches!(op, ActorOp::PutReminder { .. }))
+        && !ops
+            .iter()
+            .all(|op| matches!(op, ActorOp::PutReminder { .. }))
 }
 
 fn replaces_actor(ops: &[ActorOp]) -> bool {
     ops.first() == Some(&ActorOp::DeleteActor)
 }
 
-/// What a batch writes for an actor that no app can change meanwhile. `None`: the rows break a limit.
+/// What a batch writes for an actor that no app can change meanwhile. `None`: the rows break a
+/// limit.
 fn plan_for_batch(
     reader: &PartitionReader,
     LoadedActor { actor, ops }: LoadedActor,
@@ -172,12 +213,18 @@ fn plan_for_batch(
     let mut plan = compare(reader, &actor, ops, overwrite, now)?;
     let replaces = replaces_actor(&plan.ops);
     let needs_count = replaces || plan.more_reminders > 0;
-    let reminders = if needs_count { reader.count_reminders(&actor, max_reminders)? } else { 0 };
+    let reminders = if needs_count {
+        reader.count_reminders(&actor, max_reminders)?
+    } else {
+        0
+    };
     // A million deleted ranges would make every read of the store slow.
     if replaces && reminders == 0 && reader.scan_state(Some(&actor), None, 1, now)?.is_empty() {
         plan.ops.remove(0);
     }
-    let fits = partition::check_actor(&actor).and_then(|()| partition::check_ops(&plan.ops)).is_ok();
+    let fits = partition::check_actor(&actor)
+        .and_then(|()| partition::check_ops(&plan.ops))
+        .is_ok();
     Ok((fits && reminders + plan.more_reminders <= max_reminders).then_some(plan))
 }
 
@@ -191,9 +238,20 @@ fn compare(
     let mut plan = ImportPlan::default();
     let replaces = replaces_actor(&ops);
     // The rows of a workflow instance fit only each other, so an import keeps all of them or none.
-    if replaces && !overwrite && actor.is_of_service() && !reader.scan_state(Some(actor), None, 1, now)?.is_empty() {
-        let compared =
-            compare(reader, actor, ops.into_iter().skip_while(|op| *op == ActorOp::DeleteActor).collect(), false, now)?;
+    if replaces
+        && !overwrite
+        && actor.is_of_service()
+        && !reader.scan_state(Some(actor), None, 1, now)?.is_empty()
+    {
+        let compared = compare(
+            reader,
+            actor,
+            ops.into_iter()
+                .skip_while(|op| *op == ActorOp::DeleteActor)
+                .collect(),
+            false,
+            now,
+        )?;
         plan.imported = compared.imported;
         for counts in [&mut plan.imported.state, &mut plan.imported.reminders] {
             counts.kept += std::mem::take(&mut counts.written);
@@ -210,26 +268,47 @@ fn compare(
     for op in ops {
         match &op {
             // It has expired since it was read.
-            ActorOp::Upsert { expires_at: Some(end), .. } if *end <= now => {}
+            ActorOp::Upsert {
+                expires_at: Some(end),
+                ..
+            } if *end <= now => {}
             ActorOp::Upsert { .. } if replaces => {
                 plan.imported.state.written += 1;
                 plan.ops.push(op);
             }
-            ActorOp::Upsert { key, value, expires_at } => {
+            ActorOp::Upsert {
+                key,
+                value,
+                expires_at,
+            } => {
                 let there = reader.state(actor, key, now)?;
-                let is_same = there.as_ref().map(|there| there.value == *value && there.expires_at == *expires_at);
+                let is_same = there
+                    .as_ref()
+                    .map(|there| there.value == *value && there.expires_at == *expires_at);
                 if plan.imported.state.count(is_same, overwrite) {
-                    plan.ops.push(ActorOp::Expect { key: key.clone(), revision: there.map(|there| there.revision) });
+                    plan.ops.push(ActorOp::Expect {
+                        key: key.clone(),
+                        revision: there.map(|there| there.revision),
+                    });
                     plan.ops.push(op);
                 }
             }
-            ActorOp::PutReminder { name, spec, due, .. } => {
+            ActorOp::PutReminder {
+                name, spec, due, ..
+            } => {
                 let there = reader.reminder(actor, name)?.filter(|_| !replaces);
-                let is_same = there.as_ref().map(|there| there.spec == *spec && there.due == *due);
+                let is_same = there
+                    .as_ref()
+                    .map(|there| there.spec == *spec && there.due == *due);
                 if plan.imported.reminders.count(is_same, overwrite) {
                     plan.more_reminders += usize::from(there.is_none() && !actor.is_of_service());
                     let (name, spec, due) = (name.clone(), spec.clone(), *due);
-                    plan.ops.push(ActorOp::PutReminder { name, spec, due, overwrite });
+                    plan.ops.push(ActorOp::PutReminder {
+                        name,
+                        spec,
+                        due,
+                        overwrite,
+                    });
                 }
             }
             // An import contains no other operations.
@@ -249,8 +328,8 @@ fn compare(
 }
 
 impl ImportCounts {
-    /// Counts a row, and says whether to write it. `is_same` says whether the actor has the same row; `None`: it has
-    /// none.
+    /// Counts a row, and says whether to write it. `is_same` says whether the actor has the same
+    /// row; `None`: it has none.
     fn count(&mut self, is_same: Option<bool>, overwrite: bool) -> bool {
         let (count, is_written) = match is_same {
             Some(true) => (&mut self.same, false),
@@ -270,45 +349,86 @@ mod tests {
     use super::super::writes::StateWrite;
     use super::*;
 
-    const OVERWRITE: LoadTerms = LoadTerms { overwrite: true, run: None };
+    const OVERWRITE: LoadTerms = LoadTerms {
+        overwrite: true,
+        run: None,
+    };
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_value_that_has_expired_on_its_way_replaces_no_other() {
         let stage = Stage::open().await;
-        let write = StateWrite { author: None, ops: vec![upsert("food", "fish")], now: clock::wall() };
-        answered(stage.owner.writes.commit(&cat("felix"), write)).await.expect("a write");
-        let expires_at = Some(Timestamp::from_secs(1));
-        let rows = [ActorOp::Upsert { key: "food".to_owned(), value: Bytes::new(), expires_at }];
-        let begins_by = clock::monotonic().saturating_add(TIMEOUT);
-        let imported = answered(stage.owner.requests.import().run(&cat("felix"), &rows, OVERWRITE, begins_by))
+        let write = StateWrite {
+            author: None,
+            ops: vec![upsert("food", "fish")],
+            now: clock::wall(),
+        };
+        answered(stage.owner.writes.commit(&cat("felix"), write))
             .await
-            .expect("an import");
+            .expect("a write");
+        let expires_at = Some(Timestamp::from_secs(1));
+        let rows = [ActorOp::Upsert {
+            key: "food".to_owned(),
+            value: Bytes::new(),
+            expires_at,
+        }];
+        let begins_by = clock::monotonic().saturating_add(TIMEOUT);
+        let imported = answered(stage.owner.requests.import().run(
+            &cat("felix"),
+            &rows,
+            OVERWRITE,
+            begins_by,
+        ))
+        .await
+        .expect("an import");
         assert_eq!(imported, ImportedRows::default());
         assert!(stage.stored("felix", "food").is_some());
         stage.end().await;
     }
 
     fn replacing(id: &str) -> LoadedActor {
-        LoadedActor { actor: cat(id), ops: vec![ActorOp::DeleteActor, upsert("food", "ants")] }
+        LoadedActor {
+            actor: cat(id),
+            ops: vec![ActorOp::DeleteActor, upsert("food", "ants")],
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_batch_replaces_inactive_actors_and_leaves_active_ones_out() {
         let mut stage = Stage::open().await;
-        let write = StateWrite { author: None, ops: vec![upsert("mood", "bad")], now: clock::wall() };
-        answered(stage.owner.writes.commit(&cat("tom"), write)).await.expect("a write");
+        let write = StateWrite {
+            author: None,
+            ops: vec![upsert("mood", "bad")],
+            now: clock::wall(),
+        };
+        answered(stage.owner.writes.commit(&cat("tom"), write))
+            .await
+            .expect("a write");
         let mut call = stage.call("felix");
         stage.asked_by(&mut call).await.answer();
         answered(call).await.expect("a call");
 
         let actors = ["tom", "felix", "anna"].map(replacing).to_vec();
-        let load = PartitionLoad { revision_floor: 1 << 52, hold: None, terms: OVERWRITE, actors };
-        let outcome = answered(stage.owner.requests.load(&load)).await.expect("a batch");
-        assert_eq!((outcome.left, outcome.of_actors.state.written), (vec![1], 2));
-        let revisions = ["tom", "felix", "anna"].map(|id| stage.stored(id, "food").map(|value| value.revision));
+        let load = PartitionLoad {
+            revision_floor: 1 << 52,
+            hold: None,
+            terms: OVERWRITE,
+            actors,
+        };
+        let outcome = answered(stage.owner.requests.load(&load))
+            .await
+            .expect("a batch");
+        assert_eq!(
+            (outcome.left, outcome.of_actors.state.written),
+            (vec![1], 2)
+        );
+        let revisions =
+            ["tom", "felix", "anna"].map(|id| stage.stored(id, "food").map(|value| value.revision));
         assert_eq!(revisions, [Some(1 << 52), None, Some(1 << 52)]);
         assert_eq!(stage.stored("tom", "mood"), None);
-        assert!(!stage.owner.scheduler.has_activation(&cat("tom")), "its turn has ended");
+        assert!(
+            !stage.owner.scheduler.has_activation(&cat("tom")),
+            "its turn has ended"
+        );
         stage.end().await;
     }
 
@@ -317,7 +437,10 @@ mod tests {
         let mut stage = Stage::open().await;
         let mut call = stage.call("felix");
         let running = stage.asked_by(&mut call).await;
-        let (owner, begins_by) = (stage.owner.clone(), clock::monotonic().saturating_add(TIMEOUT));
+        let (owner, begins_by) = (
+            stage.owner.clone(),
+            clock::monotonic().saturating_add(TIMEOUT),
+        );
         let mut restore = Box::pin(async move {
             let LoadedActor { actor, ops } = replacing("felix");
             let import = owner.requests.import();
@@ -327,7 +450,10 @@ mod tests {
         running.answer();
         answered(call).await.expect("a call");
         let removal = stage.asked_by(&mut restore).await;
-        assert_eq!((removal.line.as_str(), stage.stored("felix", "food")), ("DELETE /actors/Cat/felix", None));
+        assert_eq!(
+            (removal.line.as_str(), stage.stored("felix", "food")),
+            ("DELETE /actors/Cat/felix", None)
+        );
         removal.answer();
         answered(restore).await.expect("a restore");
         assert!(stage.stored("felix", "food").is_some());
@@ -338,8 +464,28 @@ mod tests {
     fn a_row_is_written_if_it_is_missing_or_if_it_differs_and_may_be_overwritten() {
         let mut counts = ImportCounts::default();
         let written = [None, Some(true), Some(false)].map(|is_same| counts.count(is_same, false));
-        assert_eq!((written, counts), ([true, false, false], ImportCounts { written: 1, kept: 1, same: 1 }));
+        assert_eq!(
+            (written, counts),
+            (
+                [true, false, false],
+                ImportCounts {
+                    written: 1,
+                    kept: 1,
+                    same: 1
+                }
+            )
+        );
         let written = [None, Some(true), Some(false)].map(|is_same| counts.count(is_same, true));
-        assert_eq!((written, counts), ([true, false, true], ImportCounts { written: 3, kept: 1, same: 2 }));
+        assert_eq!(
+            (written, counts),
+            (
+                [true, false, true],
+                ImportCounts {
+                    written: 3,
+                    kept: 1,
+                    same: 2
+                }
+            )
+        );
     }
 }

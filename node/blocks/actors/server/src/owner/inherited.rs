@@ -1,8 +1,9 @@
 //! Runs the turns that the former owner has handed over ([`EpochHandover`](super::handover)).
 //!
-//! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this owner, and calls of its
-//! chain join it. Only its response goes to another node, its origin. This owner asks the origin for the outcome, ends the
-//! turn, and sends the verdict back ([`HandedTurns`]).
+//! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this
+//! owner, and calls of its chain join it. Only its response goes to another node, its origin. This
+//! owner asks the origin for the outcome, ends the turn, and sends the verdict back
+//! ([`HandedTurns`]).
 //!
 //! | who fails | what becomes of the turn |
 //! |---|---|
@@ -14,7 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors_core::fence::TokenRenewal;
-use callboard_actors_core::mailbox::{DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart};
+use callboard_actors_core::mailbox::{
+    DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart,
+};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_network::node_client::LinkError;
@@ -89,25 +92,54 @@ impl InheritedTurns {
         }
     }
 
-    /// Gives the turn its lock and its gate. `None`: the actor has another turn of the same notice, which also ends the
-    /// activation if this one would.
+    /// Gives the turn its lock and its gate. `None`: the actor has another turn of the same notice,
+    /// which also ends the activation if this one would.
     pub fn inherit(&self, turn: HandedTurn) -> Option<InheritedTurn> {
-        let HandedTurn { actor, kind, chain, host, token, status, origin, gate, description } = turn;
+        let HandedTurn {
+            actor,
+            kind,
+            chain,
+            host,
+            token,
+            status,
+            origin,
+            gate,
+            description,
+        } = turn;
         let config = mailbox_config(self.hosts.catalog().last_config(&actor).unwrap_or_default());
 
         let mut table = self.scheduler.table();
         let call = origin.map(|_| table.next_call());
-        let entry = InheritedEntry { actor: &actor, call, kind, chain: chain.as_ref(), host, status, config };
+        let entry = InheritedEntry {
+            actor: &actor,
+            call,
+            kind,
+            chain: chain.as_ref(),
+            host,
+            status,
+            config,
+        };
         let start = table.mailboxes.inherit(clock::monotonic(), entry).ok()?;
-        table.inherited.extend(origin.map(|origin| (start.turn, origin)));
-        let renewal = TokenRenewal { from: token, to: table.mailboxes.token(start.activation), is_in_turn: true };
+        table
+            .inherited
+            .extend(origin.map(|origin| (start.turn, origin)));
+        let renewal = TokenRenewal {
+            from: token,
+            to: table.mailboxes.token(start.activation),
+            is_in_turn: true,
+        };
         drop(table);
 
-        let gated = gate.map(|gate| self.turns.commits.inherit(&actor, renewal.to, host, &start, gate));
+        let gated = gate.map(|gate| {
+            self.turns
+                .commits
+                .inherit(&actor, renewal.to, host, &start, gate)
+        });
         let purpose = match origin {
-            Some(origin) => {
-                InheritedPurpose::Request(origin, self.scheduler.calls.inherit(&actor, &start, description))
-            }
+            Some(origin) => InheritedPurpose::Request(
+                origin,
+                self.scheduler.calls.inherit(&actor, &start, description),
+            ),
             None => InheritedPurpose::Deactivation(DeactivationTurn {
                 actor: actor.clone(),
                 turn: start.turn,
@@ -116,14 +148,29 @@ impl InheritedTurns {
                 reason: status.end_reason(),
             }),
         };
-        Some(InheritedTurn { actor, host, renewal, start, purpose, gated })
+        Some(InheritedTurn {
+            actor,
+            host,
+            renewal,
+            start,
+            purpose,
+            gated,
+        })
     }
 
     /// Follows the turn to its end, in a task of its own.
     pub fn resume(self: &Arc<Self>, turn: InheritedTurn) {
-        let InheritedTurn { actor, start, purpose, gated, .. } = turn;
+        let InheritedTurn {
+            actor,
+            start,
+            purpose,
+            gated,
+            ..
+        } = turn;
         match purpose {
-            InheritedPurpose::Deactivation(deactivation) => self.scheduler.spawn_deactivation(deactivation, None),
+            InheritedPurpose::Deactivation(deactivation) => {
+                self.scheduler.spawn_deactivation(deactivation, None)
+            }
             InheritedPurpose::Request(origin, tracked) => {
                 let follow = self.clone().follow(actor, start, origin, tracked, gated);
                 self.tasks.spawn(TaskKind::Work, "inherited", follow);
@@ -153,10 +200,12 @@ impl InheritedTurns {
             return;
         }
         let verdict = match (outcome, ending) {
-            (Some(outcome), TurnEnding::Here(_pending)) => self.finish(&actor, started, gated, outcome).await,
-            (None, _) | (_, TurnEnding::HandedOver(_) | TurnEnding::EpochOver) => {
-                Err(Error::Unknown("another node may own the partition by now".into()))
+            (Some(outcome), TurnEnding::Here(_pending)) => {
+                self.finish(&actor, started, gated, outcome).await
             }
+            (None, _) | (_, TurnEnding::HandedOver(_) | TurnEnding::EpochOver) => Err(
+                Error::Unknown("another node may own the partition by now".into()),
+            ),
         };
         drop(tracked);
         self.send_verdict(origin, verdict).await;
@@ -185,22 +234,31 @@ impl InheritedTurns {
         // The origin may still get a response from the app, which it must not release.
         match end {
             TurnEnd::Done | TurnEnd::NotDispatched => Ok(()),
-            TurnEnd::Lost => Err(Error::Unknown("the partition's owner has lost the turn".into())),
+            TurnEnd::Lost => Err(Error::Unknown(
+                "the partition's owner has lost the turn".into(),
+            )),
             TurnEnd::Cut => Err(Error::Cut),
         }
     }
 
-    /// Waits until the app has responded to the origin. The turn is lost if the origin cannot be reached.
+    /// Waits until the app has responded to the origin. The turn is lost if the origin cannot be
+    /// reached.
     async fn outcome(&self, actor: &ActorKey, origin: TurnOrigin) -> TurnOutcome {
         if origin.node == self.node {
             let ended = self.handed.outcome(origin.number).await;
-            return ended.map_or(TurnOutcome::unanswered(TurnEnd::Cut), |(_, outcome)| outcome);
+            return ended.map_or(TurnOutcome::unanswered(TurnEnd::Cut), |(_, outcome)| {
+                outcome
+            });
         }
 
-        let message = wire::AwaitTurn { number: origin.number };
+        let message = wire::AwaitTurn {
+            number: origin.number,
+        };
         let limit = self.hosts.local().turn_limit();
         let answer = repeated(|| self.hosts.links().ask(origin.node, &message, limit)).await;
-        let outcome = answer.ok().and_then(|outcome| convert_handover::decode_outcome(actor, &outcome).ok());
+        let outcome = answer
+            .ok()
+            .and_then(|outcome| convert_handover::decode_outcome(actor, &outcome).ok());
         outcome.unwrap_or(TurnOutcome::unanswered(TurnEnd::Lost))
     }
 
@@ -209,16 +267,23 @@ impl InheritedTurns {
             return self.handed.conclude(origin.number, verdict);
         }
         let error = verdict.err().map(|error| failure::encode(&error, None));
-        let message = wire::TurnVerdict { number: origin.number, error };
-        if let Err(error) = repeated(|| self.hosts.links().ask(origin.node, &message, VERDICT_LIMIT)).await {
+        let message = wire::TurnVerdict {
+            number: origin.number,
+            error,
+        };
+        if let Err(error) =
+            repeated(|| self.hosts.links().ask(origin.node, &message, VERDICT_LIMIT)).await
+        {
             tracing::debug!(origin = %origin.node, %error, "the origin of a turn has not got its verdict");
         }
     }
 }
 
-/// Sends a request to the origin until it is answered, [`ATTEMPTS`] times at most. Both requests are idempotent, and a link may
-/// break although its node lives.
-async fn repeated<R, F: Future<Output = Result<R, LinkError>>>(send: impl Fn() -> F) -> Result<R, LinkError> {
+/// Sends a request to the origin until it is answered, [`ATTEMPTS`] times at most. Both requests
+/// are idempotent, and a link may break although its node lives.
+async fn repeated<R, F: Future<Output = Result<R, LinkError>>>(
+    send: impl Fn() -> F,
+) -> Result<R, LinkError> {
     for _ in 1..ATTEMPTS {
         if let Ok(response) = send().await {
             return Ok(response);

@@ -1,9 +1,11 @@
-//! Reports the changes of reminders that are lost with a turn, although they may come from another client.
+//! Reports the changes of reminders that are lost with a turn, although they may come from another
+//! client.
 //!
-//! A request without a context stays in the running turn, because it may be the turn's own. Another client would never
-//! learn that the turn has failed. So the owner commits an *intent* before it answers, and the turn's commit deletes
-//! the intent. Each intent that remains stands for a lost change, also after a crash: the owner logs it, reports a
-//! problem, and lists a registration with the dropped reminders.
+//! A request without a context stays in the running turn, because it may be the turn's own. Another
+//! client would never learn that the turn has failed. So the owner commits an *intent* before it
+//! answers, and the turn's commit deletes the intent. Each intent that remains stands for a lost
+//! change, also after a crash: the owner logs it, reports a problem, and lists a registration with
+//! the dropped reminders.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -71,20 +73,41 @@ impl ReminderIntents {
     }
 
     /// Commits an intent for each operation that changes a reminder.
-    pub async fn begin(&self, actor: &ActorKey, ops: &[ActorOp]) -> Result<Vec<Arc<HeldIntent>>, Error> {
+    pub async fn begin(
+        &self,
+        actor: &ActorKey,
+        ops: &[ActorOp],
+    ) -> Result<Vec<Arc<HeldIntent>>, Error> {
         let mut intents = Vec::new();
         for change in ops.iter().filter_map(|op| IntentRecord::of(actor, op)) {
-            let id = IntentId { epoch: self.epoch, number: self.begun.fetch_add(1, Ordering::Relaxed) };
-            self.commit(actor, vec![ActorOp::Intent { id, record: Some(change.encode()) }]).await?;
-            intents.push(Arc::new(HeldIntent { id, ended: self.ended.clone() }));
+            let id = IntentId {
+                epoch: self.epoch,
+                number: self.begun.fetch_add(1, Ordering::Relaxed),
+            };
+            self.commit(
+                actor,
+                vec![ActorOp::Intent {
+                    id,
+                    record: Some(change.encode()),
+                }],
+            )
+            .await?;
+            intents.push(Arc::new(HeldIntent {
+                id,
+                ended: self.ended.clone(),
+            }));
         }
         Ok(intents)
     }
 
-    /// Takes over an intent of an earlier epoch, because its change is still held. Call it before [`Self::run`].
+    /// Takes over an intent of an earlier epoch, because its change is still held. Call it before
+    /// [`Self::run`].
     pub fn inherit(&self, id: IntentId) -> Arc<HeldIntent> {
         self.inherited.lock().insert(id);
-        Arc::new(HeldIntent { id, ended: self.ended.clone() })
+        Arc::new(HeldIntent {
+            id,
+            ended: self.ended.clone(),
+        })
     }
 
     /// Deletes intents without a report, because their request is not held after all.
@@ -92,16 +115,36 @@ impl ReminderIntents {
         if intents.is_empty() {
             return Ok(());
         }
-        self.commit(actor, intents.iter().map(|intent| intent.resolution()).collect()).await
+        self.commit(
+            actor,
+            intents.iter().map(|intent| intent.resolution()).collect(),
+        )
+        .await
     }
 
-    /// Reports what earlier epochs have left, and then what this one loses. Runs until it is dropped.
+    /// Reports what earlier epochs have left, and then what this one loses. Runs until it is
+    /// dropped.
     pub async fn run(&self) {
-        self.report_all(IntentId { epoch: Epoch::NONE, number: 0 }..IntentId { epoch: self.epoch, number: 0 }).await;
+        self.report_all(
+            IntentId {
+                epoch: Epoch::NONE,
+                number: 0,
+            }..IntentId {
+                epoch: self.epoch,
+                number: 0,
+            },
+        )
+        .await;
         let mut unchecked = self.unchecked.lock().await;
         while let Some(id) = unchecked.recv().await {
             self.inherited.lock().remove(&id);
-            self.report_all(id..IntentId { number: id.number + 1, ..id }).await;
+            self.report_all(
+                id..IntentId {
+                    number: id.number + 1,
+                    ..id
+                },
+            )
+            .await;
         }
     }
 
@@ -125,21 +168,43 @@ impl ReminderIntents {
                     Some(_) if self.inherited.lock().contains(&id) => {}
                     // Both halves of a split have all intents.
                     Some(change) if !self.range.contains(&change.actor) => {
-                        self.commit(&change.actor, vec![ActorOp::Intent { id, record: None }]).await?;
+                        self.commit(&change.actor, vec![ActorOp::Intent { id, record: None }])
+                            .await?;
                     }
                     Some(change) => self.report(id, change).await?,
-                    None => tracing::error!(?id, "the record of a reminder that was lost with its turn is damaged"),
+                    None => tracing::error!(
+                        ?id,
+                        "the record of a reminder that was lost with its turn is damaged"
+                    ),
                 }
-                from = IntentId { number: id.number + 1, ..id };
+                from = IntentId {
+                    number: id.number + 1,
+                    ..id
+                };
             }
         }
     }
 
     async fn report(&self, id: IntentId, change: IntentRecord) -> Result<(), Error> {
-        let IntentRecord { actor, name, registered } = change;
+        let IntentRecord {
+            actor,
+            name,
+            registered,
+        } = change;
         let resolution = ActorOp::Intent { id, record: None };
         if let Some((due, data)) = registered {
-            self.commit(&actor, vec![resolution, ActorOp::ReminderDiscarded { name: name.clone(), due, data }]).await?;
+            self.commit(
+                &actor,
+                vec![
+                    resolution,
+                    ActorOp::ReminderDiscarded {
+                        name: name.clone(),
+                        due,
+                        data,
+                    },
+                ],
+            )
+            .await?;
             tracing::warn!(%actor, name, "a reminder is dropped: it was registered during a turn that has failed");
             self.problems.record(reminders_dropped(&actor), 1);
         } else {
@@ -151,7 +216,16 @@ impl ReminderIntents {
     }
 
     async fn commit(&self, actor: &ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
-        self.writes.propose(actor.clone(), StateWrite { author: None, ops, now: clock::wall() }).await
+        self.writes
+            .propose(
+                actor.clone(),
+                StateWrite {
+                    author: None,
+                    ops,
+                    now: clock::wall(),
+                },
+            )
+            .await
     }
 }
 
@@ -160,7 +234,8 @@ impl ReminderIntents {
 struct IntentRecord {
     actor: ActorKey,
     name: String,
-    /// The first due time, and the data unless it is too large to keep. `None`: the reminder is deleted.
+    /// The first due time, and the data unless it is too large to keep. `None`: the reminder is
+    /// deleted.
     registered: Option<(Timestamp, Option<Bytes>)>,
 }
 
@@ -168,31 +243,59 @@ impl IntentRecord {
     fn of(actor: &ActorKey, op: &ActorOp) -> Option<Self> {
         let name = op.changed_reminder()?.to_owned();
         let ActorOp::PutReminder { spec, due, .. } = op else {
-            return Some(Self { actor: actor.clone(), name, registered: None });
+            return Some(Self {
+                actor: actor.clone(),
+                name,
+                registered: None,
+            });
         };
-        let data = Some(spec.data.clone().unwrap_or_default()).filter(|data| data.len() <= MAX_DROP_DATA_BYTES);
-        Some(Self { actor: actor.clone(), name, registered: Some((*due, data)) })
+        let data = Some(spec.data.clone().unwrap_or_default())
+            .filter(|data| data.len() <= MAX_DROP_DATA_BYTES);
+        Some(Self {
+            actor: actor.clone(),
+            name,
+            registered: Some((*due, data)),
+        })
     }
 
     /// The bytes are part of the disk format.
     fn encode(self) -> Bytes {
-        let ActorKey { namespace, actor_type, actor_id } = self.actor;
-        let texts = vec![namespace.to_string(), actor_type.to_string(), actor_id.to_string(), self.name];
+        let ActorKey {
+            namespace,
+            actor_type,
+            actor_id,
+        } = self.actor;
+        let texts = vec![
+            namespace.to_string(),
+            actor_type.to_string(),
+            actor_id.to_string(),
+            self.name,
+        ];
         (texts, self.registered).to_row()
     }
 
     fn decode(record: &Bytes) -> Option<Self> {
         let (texts, registered): (Vec<String>, _) = TopicRow::from_row(record)?;
         let [namespace, actor_type, actor_id, name] = <[String; 4]>::try_from(texts).ok()?;
-        Some(Self { actor: ActorKey::new(namespace, actor_type, actor_id), name, registered })
+        Some(Self {
+            actor: ActorKey::new(namespace, actor_type, actor_id),
+            name,
+            registered,
+        })
     }
 }
 
 /// The problem of a type that has a new entry in the list of dropped reminders.
 pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
     let (what, advice) = match job::app_of(&actor.actor_type) {
-        Some(app_id) => (format!("runs of jobs of {app_id} were dropped"), "see why with `callboard jobs`"),
-        None => (format!("reminders of {} were dropped", actor.actor_type), "see why with `callboard reminders`"),
+        Some(app_id) => (
+            format!("runs of jobs of {app_id} were dropped"),
+            "see why with `callboard jobs`",
+        ),
+        None => (
+            format!("reminders of {} were dropped", actor.actor_type),
+            "see why with `callboard reminders`",
+        ),
     };
     Problem::new(ProblemKind::RemindersDropped, what, advice).about(&*actor.actor_type)
 }
@@ -204,8 +307,11 @@ mod tests {
     #[test]
     fn a_record_matches_its_golden_vector() {
         let registered = || Some((Timestamp(5), Some(Bytes::from_static(b"x"))));
-        let change =
-            || IntentRecord { actor: ActorKey::new("n", "t", "i"), name: "r".into(), registered: registered() };
+        let change = || IntentRecord {
+            actor: ActorKey::new("n", "t", "i"),
+            name: "r".into(),
+            registered: registered(),
+        };
         let golden = Bytes::from_static(
             b"\x01\0\0\0\x04\0\0\0\x01n\0\0\0\x01t\0\0\0\x01i\0\0\0\x01r\x01\0\0\0\0\0\0\0\x05\x01\0\0\0\x01x",
         );

@@ -1,8 +1,10 @@
-//! The work that an owner does without a caller: it deactivates idle actors and fires due reminders.
+//! The work that an owner does without a caller: it deactivates idle actors and fires due
+//! reminders.
 //!
-//! One task per epoch sleeps until the next actor becomes idle or the next reminder is due, and starts a limited number
-//! at a time. Every change that makes something due earlier wakes the task. A call to an active actor does not, because
-//! it can only delay the moment when the actor becomes idle.
+//! One task per epoch sleeps until the next actor becomes idle or the next reminder is due, and
+//! starts a limited number at a time. Every change that makes something due earlier wakes the task.
+//! A call to an active actor does not, because it can only delay the moment when the actor becomes
+//! idle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +41,8 @@ struct MaintenancePass {
     sleep: Duration,
 }
 
-/// The maintenance of one epoch. It also fills the due table: from the store, and from entries that the log applies.
+/// The maintenance of one epoch. It also fills the due table: from the store, and from entries that
+/// the log applies.
 pub(super) struct OwnerMaintenance {
     partition: PartitionReplica,
     lease: OwnerLease,
@@ -78,10 +81,15 @@ impl OwnerMaintenance {
         loop {
             let pass = self.inspect_table();
             for (deactivation, permit) in pass.idle {
-                self.scheduler.spawn_deactivation(deactivation, Some(permit));
+                self.scheduler
+                    .spawn_deactivation(deactivation, Some(permit));
             }
             for firing in pass.due {
-                self.tasks.spawn(TaskKind::Work, "reminder", self.reminders.clone().fire(firing));
+                self.tasks.spawn(
+                    TaskKind::Work,
+                    "reminder",
+                    self.reminders.clone().fire(firing),
+                );
             }
             if let Some(scan) = pass.refill {
                 self.refill(scan).await;
@@ -111,8 +119,12 @@ impl OwnerMaintenance {
     fn release_parked(&self) {
         let hosts = &self.catalog;
         let mut table = self.scheduler.table();
-        table.parked.retain(|(namespace, name), _| !hosts.hosts_type(namespace, name));
-        table.due.unpark(|namespace, name| hosts.hosts_type(namespace, name));
+        table
+            .parked
+            .retain(|(namespace, name), _| !hosts.hosts_type(namespace, name));
+        table
+            .due
+            .unpark(|namespace, name| hosts.hosts_type(namespace, name));
     }
 
     fn inspect_table(&self) -> MaintenancePass {
@@ -120,7 +132,9 @@ impl OwnerMaintenance {
         let fires = self.lease.check().is_ok() && self.clock.tells_due(now, wall);
         let mut table = self.scheduler.table();
         let fires = fires && !table.closing;
-        let idle = table.mailboxes.expire_permitted(now, BATCH, |actor_type| self.deactivations.try_permit(actor_type));
+        let idle = table.mailboxes.expire_permitted(now, BATCH, |actor_type| {
+            self.deactivations.try_permit(actor_type)
+        });
         let (due, refill) = match fires {
             true => (table.due.take_due(wall, BATCH), table.due.wants_refill()),
             false => (Vec::new(), None),
@@ -128,12 +142,31 @@ impl OwnerMaintenance {
         let next_idle = table.mailboxes.next_idle_deadline().unwrap_or(Instant::MAX);
         // While too many deactivations run, others wait for them.
         let again = now.saturating_add(PERMIT_PAUSE);
-        let next_idle = if table.mailboxes.has_passed_over() { next_idle.min(again) } else { next_idle };
-        let next_due = if fires { table.due.next_due().unwrap_or(Timestamp::MAX) } else { Timestamp::MAX };
-        table.next_wakes = MaintenanceWakes { idle: next_idle, due: next_due };
+        let next_idle = if table.mailboxes.has_passed_over() {
+            next_idle.min(again)
+        } else {
+            next_idle
+        };
+        let next_due = if fires {
+            table.due.next_due().unwrap_or(Timestamp::MAX)
+        } else {
+            Timestamp::MAX
+        };
+        table.next_wakes = MaintenanceWakes {
+            idle: next_idle,
+            due: next_due,
+        };
         let more = idle.len() == BATCH || due.len() == BATCH;
-        let until = next_idle.saturating_since(now).min(next_due.saturating_since(wall)).min(POLL_INTERVAL);
-        MaintenancePass { idle, due, refill, sleep: if more { Duration::ZERO } else { until } }
+        let until = next_idle
+            .saturating_since(now)
+            .min(next_due.saturating_since(wall))
+            .min(POLL_INTERVAL);
+        MaintenancePass {
+            idle,
+            due,
+            refill,
+            sleep: if more { Duration::ZERO } else { until },
+        }
     }
 
     /// Loads the next part of the due-time index into memory.
@@ -145,19 +178,26 @@ impl OwnerMaintenance {
             name: key.id.name.to_string(),
         });
         let limit = scan.limit;
-        let rows = tokio::task::spawn_blocking(move || reader.scan_due(after.as_ref(), limit)).await;
+        let rows =
+            tokio::task::spawn_blocking(move || reader.scan_due(after.as_ref(), limit)).await;
         let error = match rows {
             Ok(Ok(rows)) => {
                 let exhausted = rows.len() < limit;
                 let entries = rows.into_iter().map(|due| DueEntry {
                     key: DueKey {
                         due: due.cursor.due,
-                        id: ReminderId { actor: due.cursor.actor, name: due.cursor.name.into() },
+                        id: ReminderId {
+                            actor: due.cursor.actor,
+                            name: due.cursor.name.into(),
+                        },
                     },
                     reminder_version: due.reminder_version,
                     occurrence: due.occurrence,
                 });
-                self.scheduler.table().due.refill(entries.collect(), exhausted);
+                self.scheduler
+                    .table()
+                    .due
+                    .refill(entries.collect(), exhausted);
                 return;
             }
             Ok(Err(error)) => error.to_string(),
@@ -168,15 +208,26 @@ impl OwnerMaintenance {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    /// Updates the due table from the log. The log calls this while it applies entries, so it must never wait.
+    /// Updates the due table from the log. The log calls this while it applies entries, so it must
+    /// never wait.
     pub fn applied(&self, effects: &[PartitionEffect]) {
         let mut table = self.scheduler.table();
         for effect in effects {
             match effect {
-                PartitionEffect::ReminderSet { actor, name, reminder } => {
-                    let id = ReminderId { actor: actor.clone(), name: name.as_str().into() };
+                PartitionEffect::ReminderSet {
+                    actor,
+                    name,
+                    reminder,
+                } => {
+                    let id = ReminderId {
+                        actor: actor.clone(),
+                        name: name.as_str().into(),
+                    };
                     table.recheck_parked(&id);
-                    let key = DueKey { due: reminder.due, id };
+                    let key = DueKey {
+                        due: reminder.due,
+                        id,
+                    };
                     table.due.put(DueEntry {
                         key,
                         reminder_version: reminder.reminder_version,
@@ -186,8 +237,15 @@ impl OwnerMaintenance {
                         self.scheduler.maintenance_wake.notify_one();
                     }
                 }
-                PartitionEffect::ReminderGone { actor, name, reminder_version } => {
-                    let id = ReminderId { actor: actor.clone(), name: name.as_str().into() };
+                PartitionEffect::ReminderGone {
+                    actor,
+                    name,
+                    reminder_version,
+                } => {
+                    let id = ReminderId {
+                        actor: actor.clone(),
+                        name: name.as_str().into(),
+                    };
                     table.recheck_parked(&id);
                     table.due.remove(&id, *reminder_version);
                 }

@@ -5,12 +5,12 @@
 //! 1. Wait until this replica leads the partition's Raft group.
 //! 2. Claim the next epoch in the group's log.
 //! 3. Take the partition over from earlier owners ([`EpochTakeover`]).
-//! 4. Serve, until the owner lease ends. The epoch's [`OwnerState`] is then never used again: a node that leads again
-//!    later claims a new epoch.
+//! 4. Serve, until the owner lease ends. The epoch's [`OwnerState`] is then never used again: a
+//!    node that leads again later claims a new epoch.
 //!
-//! A planned move ([`PartitionOwner::hand_over`]) ends the epoch in order. Activations and running turns then continue at
-//! the next owner. A split is such a hand-over from this node to itself: it commits the split before step 2, and the halves
-//! claim their next epochs.
+//! A planned move ([`PartitionOwner::hand_over`]) ends the epoch in order. Activations and running
+//! turns then continue at the next owner. A split is such a hand-over from this node to itself: it
+//! commits the split before step 2, and the halves claim their next epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,18 +42,20 @@ use crate::protocol::HostLeaseEnd;
 use crate::protocol::handover::{EpochSeal, HandoverNotice};
 use crate::protocol::owner_error::Error;
 
-/// How long a request waits for the epoch to begin after this node has become the leader. It is less than one second,
-/// because the router assumes that an owner has accepted any attempt that takes longer.
+/// How long a request waits for the epoch to begin after this node has become the leader. It is
+/// less than one second, because the router assumes that an owner has accepted any attempt that
+/// takes longer.
 const BEGIN_LIMIT: Duration = Duration::from_millis(750);
-/// The pause after a failed claim doubles from the first to the longest. A new leader refuses proposals for some
-/// milliseconds, and the calls of the partition wait meanwhile.
+/// The pause after a failed claim doubles from the first to the longest. A new leader refuses
+/// proposals for some milliseconds, and the calls of the partition wait meanwhile.
 const FIRST_CLAIM_PAUSE: Duration = Duration::from_millis(3);
 const LONGEST_CLAIM_PAUSE: Duration = Duration::from_millis(50);
-/// A damaged copy that is elected claims this late. By then, the node knows whether a sound copy lives.
+/// A damaged copy that is elected claims this late. By then, the node knows whether a sound copy
+/// lives.
 const DAMAGED_CLAIM_DELAY: Duration = Duration::from_secs(2);
 
-/// The owner of one partition. It exists as long as the node holds a replica, and owns the partition only while it has
-/// a state.
+/// The owner of one partition. It exists as long as the node holds a replica, and owns the
+/// partition only while it has a state.
 pub struct PartitionOwner {
     partition: PartitionReplica,
     context: OwnerContext,
@@ -76,13 +78,18 @@ pub struct PartitionOwner {
 
 /// The end of an epoch by [`PartitionOwner::hand_over`].
 pub(crate) struct EndedEpoch {
-    /// The latest notice that this node knows. The next owner ignores it if another epoch has begun since.
+    /// The latest notice that this node knows. The next owner ignores it if another epoch has begun
+    /// since.
     pub notice: Option<HandoverNotice>,
     _claiming: OwnedMutexGuard<()>,
 }
 
 impl PartitionOwner {
-    pub(crate) fn new(partition: PartitionReplica, context: OwnerContext, services: OwnerServices) -> Arc<Self> {
+    pub(crate) fn new(
+        partition: PartitionReplica,
+        context: OwnerContext,
+        services: OwnerServices,
+    ) -> Arc<Self> {
         let notice = context.handovers.lock().remove(&partition.id());
         Arc::new(Self {
             partition,
@@ -98,7 +105,8 @@ impl PartitionOwner {
         })
     }
 
-    /// Owns the partition whenever this replica leads it, until the node drops the replica or stops.
+    /// Owns the partition whenever this replica leads it, until the node drops the replica or
+    /// stops.
     pub(crate) async fn run_until_retired(self: Arc<Self>) {
         let tasks = self.context.tasks.clone();
         let gone = self.gone.clone();
@@ -127,8 +135,8 @@ impl PartitionOwner {
                     continue;
                 }
             }
-            // A claim and a hand-over exclude each other. A hand-over that comes during a claim waits until the epoch
-            // has begun, because only then are there turns that it can drain.
+            // A claim and a hand-over exclude each other. A hand-over that comes during a claim
+            // waits until the epoch has begun, because only then are there turns that it can drain.
             let claiming = self.claim_lock.clone().lock_owned().await;
             if !*leading.borrow() {
                 continue;
@@ -148,22 +156,32 @@ impl PartitionOwner {
         }
     }
 
-    /// Claims the next epoch. A split that is due comes first, so no epoch runs while the partition splits.
+    /// Claims the next epoch. A split that is due comes first, so no epoch runs while the partition
+    /// splits.
     async fn claim(&self) -> Result<OwnerLease, ProposeError> {
         if let Some(split) = self.due_split() {
             if let Some(notice) = self.handover.lock().clone().filter(|_| split.forks) {
                 let [_, child] = self.range().halves();
-                self.context.handovers.lock().insert(child.partition, notice);
+                self.context
+                    .handovers
+                    .lock()
+                    .insert(child.partition, notice);
             }
             self.partition.split(split).await?;
         }
-        self.partition.claim(rand::random(), clock::wall(), self.context.max_clock_offset).await
+        self.partition
+            .claim(rand::random(), clock::wall(), self.context.max_clock_offset)
+            .await
     }
 
-    /// A damaged copy could not make the child. It goes on with the whole partition until a sound one leads.
+    /// A damaged copy could not make the child. It goes on with the whole partition until a sound
+    /// one leads.
     fn due_split(&self) -> Option<SplitCommand> {
         let split = self.context.meta.state().due_split(self.range())?;
-        let split = SplitCommand { recovery_generation: self.context.recovery_generation, ..split };
+        let split = SplitCommand {
+            recovery_generation: self.context.recovery_generation,
+            ..split
+        };
         (!split.forks || !self.partition.is_damaged()).then_some(split)
     }
 
@@ -199,7 +217,10 @@ impl PartitionOwner {
             async move { lease.ended().await }
         };
         tokio::pin!(ended);
-        let takeover = EpochTakeover { partition: &self.partition, context: &self.context };
+        let takeover = EpochTakeover {
+            partition: &self.partition,
+            context: &self.context,
+        };
         let state = tokio::select! {
             biased;
             () = &mut ended => return self.stop_owning(epoch, OwnershipChange::Unplanned),
@@ -225,12 +246,19 @@ impl PartitionOwner {
         *self.state.write() = None;
         state.end();
         let is_handed_over = state.scheduler.table().phase == HandoverPhase::HandedOver;
-        self.stop_owning(epoch, if is_handed_over { OwnershipChange::Planned } else { OwnershipChange::Unplanned });
+        self.stop_owning(
+            epoch,
+            if is_handed_over {
+                OwnershipChange::Planned
+            } else {
+                OwnershipChange::Unplanned
+            },
+        );
     }
 
-    /// Seals the partition at this node's own host. Activations in the own app have no lease that could expire, so the
-    /// host must be told that the epoch is over. After a planned change it removes them only if the next owner does not
-    /// take them over in time.
+    /// Seals the partition at this node's own host. Activations in the own app have no lease that
+    /// could expire, so the host must be told that the epoch is over. After a planned change it
+    /// removes them only if the next owner does not take them over in time.
     fn stop_owning(&self, epoch: Epoch, change: OwnershipChange) {
         self.context.hosts.local().seal(&EpochSeal {
             partition: self.id(),
@@ -241,7 +269,8 @@ impl PartitionOwner {
         });
     }
 
-    /// Says whether a sound copy on another node can take the partition. While one can, a damaged copy claims nothing.
+    /// Says whether a sound copy on another node can take the partition. While one can, a damaged
+    /// copy claims nothing.
     pub fn set_sound_copy(&self, has_sound_copy: bool) {
         self.has_sound_copy.store(has_sound_copy, Ordering::Release);
     }
@@ -251,23 +280,27 @@ impl PartitionOwner {
         *self.handover.lock() = Some(notice);
     }
 
-    /// Ends this node's epoch in order, for a next owner that needs no notice from it, such as this node itself.
+    /// Ends this node's epoch in order, for a next owner that needs no notice from it, such as this
+    /// node itself.
     pub(crate) async fn hand_over(&self, cause: DrainCause) -> EndedEpoch {
         let _no_jobs = self.finish_jobs(cause).await;
         self.end_epoch(cause).await
     }
 
-    /// The first step of a hand-over, in which calls go on. No job begins until the result is dropped.
+    /// The first step of a hand-over, in which calls go on. No job begins until the result is
+    /// dropped.
     pub(crate) async fn finish_jobs(&self, cause: DrainCause) -> Option<JobPause> {
         Some(self.serving_state().ok()?.drain.finish_jobs(cause).await)
     }
 
     /// The second step. Running turns go on, and waiting calls return to the router.
     ///
-    /// This node claims no further epoch until the result is dropped. Meanwhile the caller sends the notice to the next owner,
-    /// and makes that node the leader. If it does not, this node follows itself, and inherits its own turns.
+    /// This node claims no further epoch until the result is dropped. Meanwhile the caller sends
+    /// the notice to the next owner, and makes that node the leader. If it does not, this node
+    /// follows itself, and inherits its own turns.
     pub(crate) async fn end_epoch(&self, cause: DrainCause) -> EndedEpoch {
-        // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the transfer would fence its turns.
+        // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the
+        // transfer would fence its turns.
         let claiming = self.claim_lock.clone().lock_owned().await;
         let by = match cause {
             DrainCause::OwnerMove => clock::monotonic().saturating_add(MAX_DRAIN),
@@ -282,11 +315,15 @@ impl PartitionOwner {
         }
 
         // Between two epochs, this passes on the notice that was meant for this node's own claim.
-        EndedEpoch { notice: self.handover.lock().clone(), _claiming: claiming }
+        EndedEpoch {
+            notice: self.handover.lock().clone(),
+            _claiming: claiming,
+        }
     }
 
-    /// Claims the partition again if the clock of this node was set back, because only a claim lowers the clock of the
-    /// log. Until then, writes of locks and of other values with a time to live wait.
+    /// Claims the partition again if the clock of this node was set back, because only a claim
+    /// lowers the clock of the log. Until then, writes of locks and of other values with a time to
+    /// live wait.
     pub async fn lower_log_clock(&self) {
         let logged = self.partition.reader().clock().unwrap_or_default();
         let lead = LogClockLead::of(logged, clock::wall(), self.context.max_clock_offset);
@@ -300,20 +337,24 @@ impl PartitionOwner {
         self.gone.cancel();
     }
 
-    /// Answers a host's ping: whether this node owns the partition at the moment. A yes extends the host's lease.
+    /// Answers a host's ping: whether this node owns the partition at the moment. A yes extends the
+    /// host's lease.
     pub(crate) fn confirm(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
-        let Ok(state) = self.serving_state() else { return false };
+        let Ok(state) = self.serving_state() else {
+            return false;
+        };
         let mut table = state.scheduler.table();
-        // Recorded before the answer is sent, so that the host's lease never outlasts what this owner remembers. A hand-over
-        // lists the hosts without a lease under the same lock, and the check below fails from then on.
+        // Recorded before the answer is sent, so that the host's lease never outlasts what this
+        // owner remembers. A hand-over lists the hosts without a lease under the same lock, and the
+        // check below fails from then on.
         table.host_leases.answering(clock::monotonic(), host);
         table.lease_ends.insert(host, lease_end);
         drop(table);
         state.lease.check().is_ok()
     }
 
-    /// Whether this node is handing the partition over in order. The next owner then says which activations
-    /// continue.
+    /// Whether this node is handing the partition over in order. The next owner then says which
+    /// activations continue.
     pub fn hands_over(&self) -> bool {
         clock::monotonic() < *self.hands_over_until.lock()
     }
@@ -333,18 +374,22 @@ impl PartitionOwner {
     ///
     /// [`Error::NotServing`] if it does not: another node leads, or the epoch has not begun yet.
     pub fn serving_state(&self) -> Result<Arc<OwnerState>, Error> {
-        self.state.read().clone().ok_or(Error::NotServing(self.id()))
+        self.state
+            .read()
+            .clone()
+            .ok_or(Error::NotServing(self.id()))
     }
 
-    /// Like [`serving_state`](Self::serving_state), for a request about all keys of `range`. After a split, the answer
-    /// would lack half of them.
+    /// Like [`serving_state`](Self::serving_state), for a request about all keys of `range`. After
+    /// a split, the answer would lack half of them.
     pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, Error> {
-        self.serving_state().and_then(|state| state.requests.expect_range(range).map(|()| state))
+        self.serving_state()
+            .and_then(|state| state.requests.expect_range(range).map(|()| state))
     }
 
-    /// Like [`serving_state`](Self::serving_state), but if this node leads the partition and has not begun its epoch
-    /// yet, it waits for that, for [`BEGIN_LIMIT`] at most. Without the wait, many calls would retry in a loop and slow
-    /// the claim down.
+    /// Like [`serving_state`](Self::serving_state), but if this node leads the partition and has
+    /// not begun its epoch yet, it waits for that, for [`BEGIN_LIMIT`] at most. Without the wait,
+    /// many calls would retry in a loop and slow the claim down.
     pub(crate) async fn wait_until_serving(&self) -> Result<Arc<OwnerState>, Error> {
         if let Ok(state) = self.serving_state() {
             return Ok(state);
@@ -390,7 +435,8 @@ impl PartitionOwner {
         }
     }
 
-    /// The epoch of the last hand-over that this node knows of. `None` while the node owns the partition itself.
+    /// The epoch of the last hand-over that this node knows of. `None` while the node owns the
+    /// partition itself.
     pub(crate) fn handed_over(&self) -> Option<Epoch> {
         if self.serving_state().is_ok() {
             return None;
@@ -401,7 +447,9 @@ impl PartitionOwner {
     /// How many calls wait for the actors of each type, where this node owns the partition.
     pub fn waiting_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let state = self.serving_state().ok();
-        state.map(|state| state.scheduler.table().mailboxes.waiting_by_type()).unwrap_or_default()
+        state
+            .map(|state| state.scheduler.table().mailboxes.waiting_by_type())
+            .unwrap_or_default()
     }
 
     pub(crate) fn waiting_reminders(&self) -> BTreeMap<String, u64> {
@@ -410,6 +458,8 @@ impl PartitionOwner {
 
     /// Totals of the mailboxes. `None` while this node does not own the partition.
     pub fn counts(&self) -> Option<MailboxCounts> {
-        self.serving_state().ok().map(|state| state.scheduler.table().mailboxes.counts())
+        self.serving_state()
+            .ok()
+            .map(|state| state.scheduler.table().mailboxes.counts())
     }
 }

@@ -1,27 +1,35 @@
-//! Linearizable reads of stored rows. They need no round trip to other replicas, unless `--reads index` is set.
+//! Linearizable reads of stored rows. They need no round trip to other replicas, unless
+//! `--reads index` is set.
 //!
-//! A write is acknowledged only after this replica has applied it, so the replica has the latest data as long as it
-//! owns the partition. The owner checks its lease before and after the read; the second check catches a process that
-//! was paused in between. The lease relies on clocks that run about equally fast. `--reads index` does not: there a
-//! quorum confirms for each read that this replica still leads.
+//! A write is acknowledged only after this replica has applied it, so the replica has the latest
+//! data as long as it owns the partition. The owner checks its lease before and after the read; the
+//! second check catches a process that was paused in between. The lease relies on clocks that run
+//! about equally fast. `--reads index` does not: there a quorum confirms for each read that this
+//! replica still leads.
 //!
-//! Both ways are described in Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 6.4 and 6.4.1.
+//! Both ways are described in Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 6.4
+//! and 6.4.1.
 
 use std::time::Duration;
 
 use callboard_actors_core::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
 use callboard_base::clock;
 use callboard_config::ReadMode;
-use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
+use callboard_machine::partition::{
+    CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder,
+};
 use callboard_raft::{
-    ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, RowLimit, StateRow,
+    ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, RowLimit,
+    StateRow,
 };
 use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::{ActorKey, Timestamp};
 
 use crate::protocol::owner_error::Error;
 pub use crate::protocol::scan::ScanPosition;
-use crate::protocol::scan::{self, ListedRow, PAGE_BYTES, PartitionScan, ReminderRow, RowList, ScanPage, ScanRows};
+use crate::protocol::scan::{
+    self, ListedRow, PAGE_BYTES, PartitionScan, ReminderRow, RowList, ScanPage, ScanRows,
+};
 
 /// How long to wait for the quorum. Without its answer, this node does not count as the owner.
 const CONFIRM: Duration = Duration::from_secs(1);
@@ -41,7 +49,12 @@ pub(crate) struct OwnerReads {
 
 impl OwnerReads {
     pub fn new(partition: PartitionReplica, lease: OwnerLease, mode: ReadMode) -> Self {
-        Self { reader: partition.reader(), partition, lease, mode }
+        Self {
+            reader: partition.reader(),
+            partition,
+            lease,
+            mode,
+        }
     }
 
     /// The value of one state key. `None` if there is none, or it has expired.
@@ -50,12 +63,20 @@ impl OwnerReads {
             let (actor, key) = (actor.clone(), key.to_owned());
             move |reader: &PartitionReader| reader.state(&actor, &key, clock::wall())
         };
-        self.get(move |reader| reader.cached_state(actor, key, clock::wall()), from_disk).await
+        self.get(
+            move |reader| reader.cached_state(actor, key, clock::wall()),
+            from_disk,
+        )
+        .await
     }
 
-    /// All values of an actor. `None` if it is not small, or if the store would need long to find that out.
+    /// All values of an actor. `None` if it is not small, or if the store would need long to find
+    /// that out.
     pub async fn small_state(&self, actor: &ActorKey) -> Result<Option<Vec<StateRow>>, Error> {
-        const LIMIT: RowLimit = RowLimit { rows: MAX_CARRIED_KEYS, bytes: MAX_CARRIED_BYTES };
+        const LIMIT: RowLimit = RowLimit {
+            rows: MAX_CARRIED_KEYS,
+            bytes: MAX_CARRIED_BYTES,
+        };
         let from_disk = move || {
             let actor = actor.clone();
             move |reader: &PartitionReader| match reader.try_actor_state(
@@ -68,19 +89,33 @@ impl OwnerReads {
                 CacheLookup::Miss => Ok(None),
             }
         };
-        self.get(move |reader| reader.try_actor_state(actor, LIMIT, ScanReach::Memory, clock::wall()), from_disk).await
+        self.get(
+            move |reader| reader.try_actor_state(actor, LIMIT, ScanReach::Memory, clock::wall()),
+            from_disk,
+        )
+        .await
     }
 
-    pub async fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
+    pub async fn reminder(
+        &self,
+        actor: &ActorKey,
+        name: &str,
+    ) -> Result<Option<StoredReminder>, Error> {
         let from_disk = move || {
             let (actor, name) = (actor.clone(), name.to_owned());
             move |reader: &PartitionReader| reader.reminder(&actor, &name)
         };
-        self.get(move |reader| reader.cached_reminder(actor, name), from_disk).await
+        self.get(move |reader| reader.cached_reminder(actor, name), from_disk)
+            .await
     }
 
-    /// The first `limit` reminders of one actor, ordered by name, or an error if they are too large for one answer.
-    pub async fn reminders_of(&self, actor: &ActorKey, limit: usize) -> Result<Vec<(String, StoredReminder)>, Error> {
+    /// The first `limit` reminders of one actor, ordered by name, or an error if they are too large
+    /// for one answer.
+    pub async fn reminders_of(
+        &self,
+        actor: &ActorKey,
+        limit: usize,
+    ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let of = actor.clone();
         let read = move |reader: &PartitionReader| {
             let read = |last: Option<&ReminderRow>, step| {
@@ -91,32 +126,46 @@ impl OwnerReads {
         };
         let (rows, more) = self.scan(read).await?;
         if more {
-            let why = format!("the actor's reminders are too much for one answer, which holds {PAGE_BYTES} bytes");
+            let why = format!(
+                "the actor's reminders are too much for one answer, which holds {PAGE_BYTES} bytes"
+            );
             return Err(Error::TooLarge(why));
         }
-        Ok(rows.into_iter().map(|(_, name, reminder)| (name, reminder)).collect())
+        Ok(rows
+            .into_iter()
+            .map(|(_, name, reminder)| (name, reminder))
+            .collect())
     }
 
     /// How many reminders an actor has. Stops counting at `most`.
     pub async fn count_reminders(&self, actor: &ActorKey, most: usize) -> Result<usize, Error> {
         let of = actor.clone();
-        self.scan(move |reader| reader.count_reminders(&of, most)).await
+        self.scan(move |reader| reader.count_reminders(&of, most))
+            .await
     }
 
     /// One page of a list that covers all actors of the partition. No actor is activated.
     pub async fn list(&self, scan: &PartitionScan) -> Result<ScanPage, Error> {
-        if matches!(&scan.list, RowList::State { of: Some(actor), .. } if self.partition.hold().covers(actor)) {
+        if matches!(&scan.list, RowList::State { of: Some(actor), .. } if self.partition.hold().covers(actor))
+        {
             return Err(CommandRejection::Restoring.into());
         }
         let scan = scan.clone();
-        self.scan(move |reader| page(reader, &scan, clock::wall())).await
+        self.scan(move |reader| page(reader, &scan, clock::wall()))
+            .await
     }
 
-    /// Proves that this node owns the partition and that the log commits: the lease is valid, and a command that
-    /// changes nothing has been applied.
+    /// Proves that this node owns the partition and that the log commits: the lease is valid, and a
+    /// command that changes nothing has been applied.
     pub async fn prove(&self) -> Result<(), Error> {
         self.lease.check()?;
-        match self.partition.propose(PartitionCommand::Noop { epoch: self.lease.epoch() }).await {
+        match self
+            .partition
+            .propose(PartitionCommand::Noop {
+                epoch: self.lease.epoch(),
+            })
+            .await
+        {
             Ok(PartitionResponse::Done) => Ok(self.lease.check()?),
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {
                 Err(Error::NotServing(self.partition.id()))
@@ -124,14 +173,18 @@ impl OwnerReads {
             Ok(PartitionResponse::Claimed { .. } | PartitionResponse::Rejected(_)) => {
                 Err(Error::Unknown("the log answered another command".into()))
             }
-            Err(ProposeError::Unknown) => Err(Error::Unknown("no answer from the partition's log".into())),
-            Err(ProposeError::Stopped(_)) => Err(Error::Unknown("the partition's log has stopped".into())),
+            Err(ProposeError::Unknown) => {
+                Err(Error::Unknown("no answer from the partition's log".into()))
+            }
+            Err(ProposeError::Stopped(_)) => {
+                Err(Error::Unknown("the partition's log has stopped".into()))
+            }
             Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
         }
     }
 
-    /// Reads from the store's memory. After a miss, `from_disk` makes the read for a blocking thread, so that other
-    /// calls do not wait for the disk.
+    /// Reads from the store's memory. After a miss, `from_disk` makes the read for a blocking
+    /// thread, so that other calls do not wait for the disk.
     async fn get<R, F>(
         &self,
         cached: impl FnOnce(&PartitionReader) -> Result<CacheLookup<R>, callboard_storage::Error>,
@@ -163,14 +216,17 @@ impl OwnerReads {
         &self.reader
     }
 
-    /// Reads on a blocking thread, and then checks the lease. The caller has asked [`may_read`](Self::may_read).
+    /// Reads on a blocking thread, and then checks the lease. The caller has asked
+    /// [`may_read`](Self::may_read).
     async fn read_from_disk<R: Send + 'static>(
         &self,
         read: impl FnOnce(&PartitionReader) -> Result<R, callboard_storage::Error> + Send + 'static,
     ) -> Result<R, Error> {
         let reader = self.reader.clone();
         let rows = tokio::task::spawn_blocking(move || read(&reader)).await;
-        let rows = rows.map_err(|error| Error::Storage(error.to_string()))?.map_err(storage)?;
+        let rows = rows
+            .map_err(|error| Error::Storage(error.to_string()))?
+            .map_err(storage)?;
         self.lease.check()?;
         Ok(rows)
     }
@@ -180,11 +236,13 @@ impl OwnerReads {
         self.lease.check()?;
         match self.mode {
             ReadMode::Lease => Ok(()),
-            ReadMode::Index => match tokio::time::timeout(CONFIRM, self.partition.confirm()).await {
-                Ok(Ok(())) => Ok(()),
-                Ok(Err(_unconfirmed)) => Err(Error::NotServing(self.partition.id())),
-                Err(_elapsed) => Err(Error::NotServing(self.partition.id())),
-            },
+            ReadMode::Index => {
+                match tokio::time::timeout(CONFIRM, self.partition.confirm()).await {
+                    Ok(Ok(())) => Ok(()),
+                    Ok(Err(_unconfirmed)) => Err(Error::NotServing(self.partition.id())),
+                    Err(_elapsed) => Err(Error::NotServing(self.partition.id())),
+                }
+            }
         }
     }
 }
@@ -193,7 +251,11 @@ fn storage(error: callboard_storage::Error) -> Error {
     Error::Storage(error.to_string())
 }
 
-fn page(reader: &PartitionReader, scan: &PartitionScan, now: Timestamp) -> Result<ScanPage, callboard_storage::Error> {
+fn page(
+    reader: &PartitionReader,
+    scan: &PartitionScan,
+    now: Timestamp,
+) -> Result<ScanPage, callboard_storage::Error> {
     let limit = scan.limit;
     let (rows, more) = match &scan.list {
         RowList::State { of, after } => {
@@ -240,9 +302,9 @@ fn page(reader: &PartitionReader, scan: &PartitionScan, now: Timestamp) -> Resul
     Ok(ScanPage { rows, more })
 }
 
-/// Fills a page: calls `read` with the last row until there are `limit` rows, no more rows, or [`PAGE_BYTES`]. Returns
-/// the rows, and whether there are more that the page has no room for. `read` may return fewer rows than asked for;
-/// none: there are no more.
+/// Fills a page: calls `read` with the last row until there are `limit` rows, no more rows, or
+/// [`PAGE_BYTES`]. Returns the rows, and whether there are more that the page has no room for.
+/// `read` may return fewer rows than asked for; none: there are no more.
 fn filled<R, E>(
     limit: usize,
     read: impl Fn(Option<&R>, usize) -> Result<Vec<R>, E>,
@@ -270,8 +332,8 @@ fn filled<R, E>(
 mod tests {
     use super::*;
 
-    /// Fills a page from rows of the given sizes, and returns their indices. As a reader does, it returns only the rows
-    /// that reach a limit of bytes.
+    /// Fills a page from rows of the given sizes, and returns their indices. As a reader does, it
+    /// returns only the rows that reach a limit of bytes.
     fn page_of(sizes: &[usize], after: usize, limit: usize) -> (Vec<usize>, bool) {
         let all: Vec<_> = sizes.iter().copied().enumerate().collect();
         let read = |last: Option<&(usize, usize)>, step: usize| {
@@ -282,7 +344,14 @@ mod tests {
                 bytes += size;
                 fits
             };
-            Ok::<_, ()>(all[from..].iter().copied().take(step).take_while(fits).collect())
+            Ok::<_, ()>(
+                all[from..]
+                    .iter()
+                    .copied()
+                    .take(step)
+                    .take_while(fits)
+                    .collect(),
+            )
         };
         let (rows, more) = filled(limit, read, |(_, size)| *size).unwrap();
         (rows.into_iter().map(|(at, _)| at).collect(), more)
@@ -292,7 +361,10 @@ mod tests {
     fn a_page_ends_at_its_limit_or_with_the_last_row() {
         let sizes = [1; STEP * 2 + 5];
         assert_eq!(page_of(&sizes, 0, STEP + 1), ((0..=STEP).collect(), false));
-        assert_eq!(page_of(&sizes, 0, 1_000), ((0..sizes.len()).collect(), false));
+        assert_eq!(
+            page_of(&sizes, 0, 1_000),
+            ((0..sizes.len()).collect(), false)
+        );
         assert_eq!(page_of(&sizes, 0, 0), (vec![], false));
         assert_eq!(page_of(&[], 0, 10), (vec![], false));
     }
@@ -302,8 +374,16 @@ mod tests {
         let (half, whole) = (PAGE_BYTES / 2, PAGE_BYTES);
         assert_eq!(page_of(&[half, half, 1], 0, 10), (vec![0, 1], true));
         assert_eq!(page_of(&[half, half, 1], 2, 10), (vec![2], false));
-        assert_eq!(page_of(&[half, 1, whole, 1], 0, 10), (vec![0, 1, 2], true), "the third one reaches the limit");
-        assert_eq!(page_of(&[whole * 3, 1], 0, 10), (vec![0], true), "a row that is larger than a page comes alone");
+        assert_eq!(
+            page_of(&[half, 1, whole, 1], 0, 10),
+            (vec![0, 1, 2], true),
+            "the third one reaches the limit"
+        );
+        assert_eq!(
+            page_of(&[whole * 3, 1], 0, 10),
+            (vec![0], true),
+            "a row that is larger than a page comes alone"
+        );
         assert_eq!(page_of(&[whole * 3, 1], 1, 10), (vec![1], false));
         assert_eq!(page_of(&[whole * 3], 0, 1), (vec![0], false));
     }

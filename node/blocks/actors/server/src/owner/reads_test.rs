@@ -9,13 +9,22 @@ use super::stage_test::{Stage, answered, cat};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_read_after_the_owner_lease_has_ended() {
     let stage = Stage::open().await;
-    assert!(matches!(stage.owner.reads.state(&cat("felix"), "food").await, Ok(None)));
-    assert!(matches!(stage.owner.reads.reminder(&cat("felix"), "nap").await, Ok(None)));
+    assert!(matches!(
+        stage.owner.reads.state(&cat("felix"), "food").await,
+        Ok(None)
+    ));
+    assert!(matches!(
+        stage.owner.reads.reminder(&cat("felix"), "nap").await,
+        Ok(None)
+    ));
     stage.owner.lease.resign();
     let state = stage.owner.reads.state(&cat("felix"), "food").await;
     assert!(matches!(state, Err(Error::NotServing(_))), "{state:?}");
     let reminder = stage.owner.reads.reminder(&cat("felix"), "nap").await;
-    assert!(matches!(reminder, Err(Error::NotServing(_))), "{reminder:?}");
+    assert!(
+        matches!(reminder, Err(Error::NotServing(_))),
+        "{reminder:?}"
+    );
     let read = Arc::new(AtomicBool::new(false));
     let scan = {
         let read = read.clone();

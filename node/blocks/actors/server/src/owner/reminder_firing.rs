@@ -1,14 +1,16 @@
-//! Fires one due occurrence of a reminder: runs a turn of the actor, and commits the outcome to the log.
+//! Fires one due occurrence of a reminder: runs a turn of the actor, and commits the outcome to the
+//! log.
 //!
-//! The owner fires the occurrence until the log says that the app has answered it or that it was dropped. So it fires
-//! at least once, never early, and is never skipped silently. An attempt of the failure policy is used up only if the
-//! app was asked and answered with an error or not at all. A missing host, a quarantine, a full mailbox or a change of
-//! owner uses up no attempt.
+//! The owner fires the occurrence until the log says that the app has answered it or that it was
+//! dropped. So it fires at least once, never early, and is never skipped silently. An attempt of
+//! the failure policy is used up only if the app was asked and answered with an error or not at
+//! all. A missing host, a quarantine, a full mailbox or a change of owner uses up no attempt.
 //!
-//! A reminder may choose to leave out missed firings. One step then covers several firings, and one commit ends them.
+//! A reminder may choose to leave out missed firings. One step then covers several firings, and one
+//! commit ends them.
 //!
-//! An app's jobs are reminders, too. They have no turn: any instance of the app runs them. The reminders of workflows go
-//! to their service.
+//! An app's jobs are reminders, too. They have no turn: any instance of the app runs them. The
+//! reminders of workflows go to their service.
 //!
 //! The callback is "Invoke reminder" in Dapr's "Actors API reference".
 
@@ -56,15 +58,17 @@ const JOB_MISSED: HeaderName = HeaderName::from_static("callboard-job-missed");
 
 /// The pause before a try that uses up no attempt.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// How long a firing counts against `reminder_turns`. If its actor is busy or its handler slow, it then counts against
-/// `late_reminder_turns`, as soon as that has room. So slow firings do not delay the others.
+/// How long a firing counts against `reminder_turns`. If its actor is busy or its handler slow, it
+/// then counts against `late_reminder_turns`, as soon as that has room. So slow firings do not
+/// delay the others.
 pub(super) const BEGINS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The result of one try to fire an occurrence.
 enum FiringResult {
     /// A hand-over waits until this response is dropped.
     Answered(Response<Bytes>),
-    /// The app answered with an error, or did not answer. This uses up an attempt of the failure policy.
+    /// The app answered with an error, or did not answer. This uses up an attempt of the failure
+    /// policy.
     Failed(String),
     /// The app says that it will never handle this reminder.
     Permanent(String),
@@ -90,7 +94,8 @@ pub(super) struct ReminderRunner {
 }
 
 impl ReminderRunner {
-    /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the due table has it again.
+    /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the due table has
+    /// it again.
     pub async fn fire(self: Arc<Self>, firing: ReminderFiring) {
         if firing.id.actor.is_of_service() {
             return self.fire_at_service(&firing).await;
@@ -98,19 +103,28 @@ impl ReminderRunner {
         if !self.context.hosts.catalog().any() {
             return self.park(&firing);
         }
-        // Take the permit before the turn. A firing that held the actor's turn while it waits for a permit could wait
-        // for another firing that waits for that turn.
+        // Take the permit before the turn. A firing that held the actor's turn while it waits for a
+        // permit could wait for another firing that waits for that turn.
         let share = self.context.reminder_shares.of(&firing.id.actor.actor_type);
         let common = &self.context.reminder_turns;
-        let Some(permit) = share.permit(common, &firing.id.actor.actor_type).await else { return };
-        let Some(reminder) = self.row_of(&firing).await else { return };
+        let Some(permit) = share.permit(common, &firing.id.actor.actor_type).await else {
+            return;
+        };
+        let Some(reminder) = self.row_of(&firing).await else {
+            return;
+        };
         let step = self.step_of(&firing, &reminder);
         if !step.is_delivered {
-            let why = format!("missed firings: {}. The choice for them is `none`", step.missed);
+            let why = format!(
+                "missed firings: {}. The choice for them is `none`",
+                step.missed
+            );
             return self.conclude(&firing, &reminder, step, Some(why)).await;
         }
         match self.ask_app(&firing, &reminder, step, permit).await {
-            FiringResult::Answered(_response) => self.conclude(&firing, &reminder, step, None).await,
+            FiringResult::Answered(_response) => {
+                self.conclude(&firing, &reminder, step, None).await
+            }
             FiringResult::Again => self.again(&firing),
             FiringResult::Unwanted => self.resolved(&firing),
             FiringResult::NoHost => self.park(&firing),
@@ -129,13 +143,30 @@ impl ReminderRunner {
         if self.row_of(firing).await.is_none() {
             return;
         }
-        match self.services.fire(&ServiceFiring { actor: firing.id.actor.clone(), due: firing.due }).await {
+        match self
+            .services
+            .fire(&ServiceFiring {
+                actor: firing.id.actor.clone(),
+                due: firing.due,
+            })
+            .await
+        {
             FiringOutcome::Done if self.row_of(firing).await.is_some() => {
-                let ReminderFiring { reminder_version, occurrence, .. } = *firing;
+                let ReminderFiring {
+                    reminder_version,
+                    occurrence,
+                    ..
+                } = *firing;
                 let name = firing.id.name.to_string();
                 self.commit(
                     firing,
-                    ActorOp::ReminderFired { name, reminder_version, occurrence, next: None, skipped: 0 },
+                    ActorOp::ReminderFired {
+                        name,
+                        reminder_version,
+                        occurrence,
+                        next: None,
+                        skipped: 0,
+                    },
                 )
                 .await;
             }
@@ -153,15 +184,21 @@ impl ReminderRunner {
         let hold = self.partition.hold();
         if hold.covers(&firing.id.actor) {
             if hold.scope == HoldScope::Whole {
-                // The permit makes the other firings wait, so that they do not slow the restore down.
+                // The permit makes the other firings wait, so that they do not slow the restore
+                // down.
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
             self.again(firing);
             return None;
         }
-        match self.partition.reader().reminder(&firing.id.actor, &firing.id.name) {
+        match self
+            .partition
+            .reader()
+            .reminder(&firing.id.actor, &firing.id.name)
+        {
             Ok(Some(reminder))
-                if reminder.reminder_version == firing.reminder_version && reminder.occurrence == firing.occurrence =>
+                if reminder.reminder_version == firing.reminder_version
+                    && reminder.occurrence == firing.occurrence =>
             {
                 return Some(reminder);
             }
@@ -174,26 +211,52 @@ impl ReminderRunner {
         None
     }
 
-    /// Which firing of the schedule this try is for. Each try decides again, because more firings may be due by then.
+    /// Which firing of the schedule this try is for. Each try decides again, because more firings
+    /// may be due by then.
     fn step_of(&self, firing: &ReminderFiring, reminder: &StoredReminder) -> FiringStep {
         let (ReminderId { actor, name }, due, number) = (&firing.id, firing.due, reminder.number());
-        let choice = self.context.hosts.catalog().missed_firings(&self.context.missed_firings, actor, name);
-        let schedule = (choice != MissedFirings::All).then(|| schedule_of(actor, reminder)).flatten();
-        let overdue = OverdueFiring { due, number, registered: reminder.registered, attempt: firing.attempt };
+        let choice =
+            self.context
+                .hosts
+                .catalog()
+                .missed_firings(&self.context.missed_firings, actor, name);
+        let schedule = (choice != MissedFirings::All)
+            .then(|| schedule_of(actor, reminder))
+            .flatten();
+        let overdue = OverdueFiring {
+            due,
+            number,
+            registered: reminder.registered,
+            attempt: firing.attempt,
+        };
         match schedule {
             Some(schedule) => choice.step(&schedule, overdue, clock::wall()),
-            None => FiringStep { due, number, missed: 0, is_delivered: true },
+            None => FiringStep {
+                due,
+                number,
+                missed: 0,
+                is_delivered: true,
+            },
         }
     }
 
-    async fn failed(&self, firing: &ReminderFiring, reminder: &StoredReminder, step: FiringStep, why: String) {
+    async fn failed(
+        &self,
+        firing: &ReminderFiring,
+        reminder: &StoredReminder,
+        step: FiringStep,
+        why: String,
+    ) {
         match after_failure(reminder.spec.policy, firing.attempt) {
             AfterFailure::Retry { after } => {
                 tracing::debug!(
                     actor = %firing.id.actor, attempt = firing.attempt, why,
                     "the app failed a reminder; trying again"
                 );
-                self.scheduler.table().due.retry_at(firing, clock::wall().saturating_add(after));
+                self.scheduler
+                    .table()
+                    .due
+                    .retry_at(firing, clock::wall().saturating_add(after));
                 self.scheduler.maintenance_wake.notify_one();
             }
             AfterFailure::GiveUp => {
@@ -214,14 +277,20 @@ impl ReminderRunner {
         permit: OwnedSemaphorePermit,
     ) -> FiringResult {
         let mut trace = HeaderMap::new();
-        let mut span = Span::root(&mut trace, || format!("Reminder/{}", firing.id.actor.actor_type));
+        let mut span = Span::root(&mut trace, || {
+            format!("Reminder/{}", firing.id.actor.actor_type)
+        });
         let (stats, actor) = (self.context.hosts.local().stats(), &firing.id.actor);
         let is_job = job::app_of(&actor.actor_type).is_some();
         let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
         let mut turn = pin!(async {
             match job::app_of(&firing.id.actor.actor_type) {
                 Some(app_id) => self.run_job(firing, reminder, step, app_id).await,
-                None => self.turns.run(Arc::new(self.turn_of(firing, reminder, step, trace))).await,
+                None => {
+                    self.turns
+                        .run(Arc::new(self.turn_of(firing, reminder, step, trace)))
+                        .await
+                }
             }
         });
         let late = async {
@@ -246,7 +315,10 @@ impl ReminderRunner {
         match answer {
             Ok(response) if response.status().is_success() => FiringResult::Answered(response),
             Ok(response) => {
-                let text: String = String::from_utf8_lossy(response.body()).chars().take(256).collect();
+                let text: String = String::from_utf8_lossy(response.body())
+                    .chars()
+                    .take(256)
+                    .collect();
                 let why = format!("({}) {text}", response.status().as_u16());
                 if response.headers().contains_key(&PERMANENT) {
                     FiringResult::Permanent(why)
@@ -258,9 +330,9 @@ impl ReminderRunner {
             Err(Error::Unwanted) => FiringResult::Unwanted,
             // The app or its node has ended.
             Err(Error::App(AppError::Lost(_))) => FiringResult::Again,
-            Err(Error::App(error @ (AppError::Silent(_) | AppError::TimedOut(_) | AppError::TooLarge { .. }))) => {
-                FiringResult::Failed(error.to_string())
-            }
+            Err(Error::App(
+                error @ (AppError::Silent(_) | AppError::TimedOut(_) | AppError::TooLarge { .. }),
+            )) => FiringResult::Failed(error.to_string()),
             Err(error) => match error.class() {
                 ErrorClass::Rejected => FiringResult::Failed(error.to_string()),
                 ErrorClass::Redirected
@@ -273,16 +345,33 @@ impl ReminderRunner {
     }
 
     /// The turn in which the actor handles the reminder.
-    fn turn_of(&self, firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, trace: HeaderMap) -> ActorTurn {
-        let mut call = callback(&firing.id.actor, &firing.id.name, row.spec.data.as_deref(), Some(step));
+    fn turn_of(
+        &self,
+        firing: &ReminderFiring,
+        row: &StoredReminder,
+        step: FiringStep,
+        trace: HeaderMap,
+    ) -> ActorTurn {
+        let mut call = callback(
+            &firing.id.actor,
+            &firing.id.name,
+            row.spec.data.as_deref(),
+            Some(step),
+        );
         call.headers.extend(trace);
         let (scheduler, current) = (self.scheduler.clone(), firing.clone());
         ActorTurn {
             cause: None,
             wanted: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
             fired: Some(Box::new(conclusion(firing, row, step, None))),
-            // The firing keeps its position in the mailbox. Otherwise a busy actor might never handle it.
-            ..ActorTurn::of(RequestKind::Reminder, firing.id.actor.clone(), call, Instant::MAX)
+            // The firing keeps its position in the mailbox. Otherwise a busy actor might never
+            // handle it.
+            ..ActorTurn::of(
+                RequestKind::Reminder,
+                firing.id.actor.clone(),
+                call,
+                Instant::MAX,
+            )
         }
     }
 
@@ -295,7 +384,10 @@ impl ReminderRunner {
         app_id: &str,
     ) -> Result<Response<Bytes>, Error> {
         let hosts = &self.context.hosts;
-        let host = hosts.catalog().instance_of(&firing.id.actor.namespace, app_id).ok_or(Error::NoHost)?;
+        let host = hosts
+            .catalog()
+            .instance_of(&firing.id.actor.namespace, app_id)
+            .ok_or(Error::NoHost)?;
         self.lease.check()?;
         if !self.scheduler.table().due.is_current(firing) {
             return Err(Error::Unwanted);
@@ -315,20 +407,37 @@ impl ReminderRunner {
     }
 
     /// Commits the outcome of the occurrence. `dropped` says why it was dropped, if it was.
-    async fn conclude(&self, firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) {
+    async fn conclude(
+        &self,
+        firing: &ReminderFiring,
+        row: &StoredReminder,
+        step: FiringStep,
+        dropped: Option<String>,
+    ) {
         // A firing that was not delivered is left out by the user's own choice.
         if dropped.is_some() && step.is_delivered {
-            self.context.tasks.problems().record(reminders_dropped(&firing.id.actor), 1);
+            self.context
+                .tasks
+                .problems()
+                .record(reminders_dropped(&firing.id.actor), 1);
         }
-        self.commit(firing, conclusion(firing, row, step, dropped)).await;
+        self.commit(firing, conclusion(firing, row, step, dropped))
+            .await;
     }
 
-    /// Returns when the log has the outcome, or when the epoch is over; the next owner then fires the occurrence again.
+    /// Returns when the log has the outcome, or when the epoch is over; the next owner then fires
+    /// the occurrence again.
     async fn commit(&self, firing: &ReminderFiring, op: ActorOp) {
         loop {
-            let write = StateWrite { author: None, ops: vec![op.clone()], now: clock::wall() };
+            let write = StateWrite {
+                author: None,
+                ops: vec![op.clone()],
+                now: clock::wall(),
+            };
             match self.writes.commit(&firing.id.actor, write).await {
-                Ok(()) | Err(Error::Rejected(_) | Error::TooLarge(_)) => return self.resolved(firing),
+                Ok(()) | Err(Error::Rejected(_) | Error::TooLarge(_)) => {
+                    return self.resolved(firing);
+                }
                 Err(_) if self.scheduler.is_over() || self.context.tasks.is_stopping() => return,
                 // The command affects only this occurrence, so it may be proposed again.
                 Err(error) => {
@@ -357,20 +466,46 @@ impl ReminderRunner {
     }
 
     fn again(&self, firing: &ReminderFiring) {
-        self.scheduler.table().due.again_at(firing, clock::wall().saturating_add(AGAIN_AFTER));
+        self.scheduler
+            .table()
+            .due
+            .again_at(firing, clock::wall().saturating_add(AGAIN_AFTER));
         self.scheduler.maintenance_wake.notify_one();
     }
 }
 
 /// The operation that ends the occurrence. `dropped` says why it was dropped, if it was.
-fn conclusion(firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) -> ActorOp {
-    let next = schedule_of(&firing.id.actor, row).and_then(|schedule| schedule.next(step.due, step.number));
+fn conclusion(
+    firing: &ReminderFiring,
+    row: &StoredReminder,
+    step: FiringStep,
+    dropped: Option<String>,
+) -> ActorOp {
+    let next = schedule_of(&firing.id.actor, row)
+        .and_then(|schedule| schedule.next(step.due, step.number));
     let skipped = step.number.saturating_sub(firing.occurrence);
     let name = firing.id.name.to_string();
-    let ReminderFiring { reminder_version, occurrence, .. } = *firing;
+    let ReminderFiring {
+        reminder_version,
+        occurrence,
+        ..
+    } = *firing;
     match dropped {
-        None => ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped },
-        Some(reason) => ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason },
+        None => ActorOp::ReminderFired {
+            name,
+            reminder_version,
+            occurrence,
+            next,
+            skipped,
+        },
+        Some(reason) => ActorOp::ReminderDropped {
+            name,
+            reminder_version,
+            occurrence,
+            next,
+            skipped,
+            reason,
+        },
     }
 }
 
@@ -387,11 +522,18 @@ fn schedule_of(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSche
     }
 }
 
-/// The request for a reminder. Without a step, the firing is not one of the schedule, and has no number.
-pub(crate) fn callback(actor: &ActorKey, name: &str, data: Option<&[u8]>, step: Option<FiringStep>) -> AppCall {
+/// The request for a reminder. Without a step, the firing is not one of the schedule, and has no
+/// number.
+pub(crate) fn callback(
+    actor: &ActorKey,
+    name: &str,
+    data: Option<&[u8]>,
+    step: Option<FiringStep>,
+) -> AppCall {
     let mut call = AppCall::callback(path::reminder(actor, name), callback_body(data));
     if let Some(step) = step {
-        call.headers.extend(step_headers(step, [OCCURRENCE, DUE, MISSED]));
+        call.headers
+            .extend(step_headers(step, [OCCURRENCE, DUE, MISSED]));
     }
     call
 }
@@ -414,8 +556,12 @@ pub(crate) fn job_error(error: HostError) -> Error {
     }
 }
 
-/// Headers of these names that tell the app the number of the firing, when it was due, and how many it has missed.
-fn step_headers(step: FiringStep, [number_name, due_name, missed_name]: [HeaderName; 3]) -> HeaderMap {
+/// Headers of these names that tell the app the number of the firing, when it was due, and how many
+/// it has missed.
+fn step_headers(
+    step: FiringStep,
+    [number_name, due_name, missed_name]: [HeaderName; 3],
+) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(number_name, HeaderValue::from(step.number));
     if step.missed > 0 {

@@ -1,8 +1,8 @@
 //! Waits for the permits of reminder turns, and shows which actor types wait.
 //!
-//! All types share the permits of [`NodeLimits::reminder_turns`](callboard_config::NodeLimits). If the
-//! handlers of one type hang, its turns can hold them all until they time out. The other types then use their reserved
-//! permits ([`PermitShares`]).
+//! All types share the permits of [`NodeLimits::reminder_turns`](callboard_config::NodeLimits). If
+//! the handlers of one type hang, its turns can hold them all until they time out. The other types
+//! then use their reserved permits ([`PermitShares`]).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -50,14 +50,20 @@ impl ReminderShares {
     /// How many due reminders wait, by their type.
     pub(super) fn waiting(&self) -> BTreeMap<String, u64> {
         let types = self.types.lock();
-        let waiting = types.iter().map(|(name, share)| (name.to_string(), share.waiting.count() as u64));
+        let waiting = types
+            .iter()
+            .map(|(name, share)| (name.to_string(), share.waiting.count() as u64));
         waiting.filter(|(_, count)| *count > 0).collect()
     }
 }
 
 impl TypeShare {
     /// Waits for a shared permit or a reserved one. `None`: the node stops.
-    pub async fn permit(&self, permits: &PermitShares, actor_type: &str) -> Option<OwnedSemaphorePermit> {
+    pub async fn permit(
+        &self,
+        permits: &PermitShares,
+        actor_type: &str,
+    ) -> Option<OwnedSemaphorePermit> {
         if let Some(permit) = permits.try_permit(actor_type) {
             return Some(permit);
         }
@@ -67,12 +73,16 @@ impl TypeShare {
     }
 
     fn warn(&self, actor_type: &str) {
-        let (now, warned) = (clock::monotonic(), Instant(self.warned.load(Ordering::Relaxed)));
+        let (now, warned) = (
+            clock::monotonic(),
+            Instant(self.warned.load(Ordering::Relaxed)),
+        );
         if warned == Instant::ZERO || now.saturating_since(warned) >= WARN_EVERY {
             self.warned.store(now.0, Ordering::Relaxed);
             tracing::warn!(
                 actor_type,
-                "reminders of this type wait: as many reminder turns run on this node as it allows; do handlers hang?"
+                "reminders of this type wait: as many reminder turns run on this node as it \
+                 allows; do handlers hang?"
             );
         }
     }
@@ -88,17 +98,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_type_whose_turns_hang_leaves_permits_to_the_others() {
-        let (shares, common) = (ReminderShares::default(), PermitShares::reserving(2, OWN_PERMITS));
+        let (shares, common) = (
+            ReminderShares::default(),
+            PermitShares::reserving(2, OWN_PERMITS),
+        );
         let (hangs, works) = (shares.of(&"Hangs".into()), shares.of(&"Works".into()));
         let mut held = Vec::new();
         for _ in 0..2 + OWN_PERMITS {
             held.push(hangs.permit(&common, "Hangs").await.expect("a permit"));
         }
         let mut next = std::pin::pin!(hangs.permit(&common, "Hangs"));
-        let waits = std::future::poll_fn(|cx| Poll::Ready(next.as_mut().poll(cx).is_pending())).await;
+        let waits =
+            std::future::poll_fn(|cx| Poll::Ready(next.as_mut().poll(cx).is_pending())).await;
         assert!(waits);
         assert_eq!(shares.waiting(), BTreeMap::from([("Hangs".to_owned(), 1)]));
-        let own = tokio::time::timeout(Duration::from_secs(5), works.permit(&common, "Works")).await;
+        let own =
+            tokio::time::timeout(Duration::from_secs(5), works.permit(&common, "Works")).await;
         drop(own.expect("it does not wait").expect("a permit of its own"));
         held.pop();
         assert!(next.await.is_some());

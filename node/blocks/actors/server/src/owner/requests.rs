@@ -1,5 +1,5 @@
-//! Answers an [`ActorRequest`] at the owner of the actor. Requests from this node and from other nodes are handled in
-//! the same way.
+//! Answers an [`ActorRequest`] at the owner of the actor. Requests from this node and from other
+//! nodes are handled in the same way.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::protocol::load::{BatchOutcome, PartitionLoad};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorRequest, ActorResponse};
 
-/// How long a last save waits for the end of the actor's activation. The app has already answered its `DELETE`.
+/// How long a last save waits for the end of the actor's activation. The app has already answered
+/// its `DELETE`.
 const ENDS_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -65,7 +66,11 @@ impl OwnerRequests {
     }
 
     /// Rare requests are boxed: otherwise each call would copy a future that has room for them.
-    pub async fn answer(&self, actor: &ActorKey, request: &ActorRequest) -> Result<ActorResponse, Error> {
+    pub async fn answer(
+        &self,
+        actor: &ActorKey,
+        request: &ActorRequest,
+    ) -> Result<ActorResponse, Error> {
         // The rule "only its owner serves a key". The router may not know of a split yet.
         if let ActorRequest::Service(request) = request {
             self.expect_range(request.range)?;
@@ -76,48 +81,94 @@ impl OwnerRequests {
             return Err(CommandRejection::Restoring.into());
         }
         match request {
-            ActorRequest::Turn(turn) => self.turns.run(turn.clone()).await.map(ActorResponse::Response),
+            ActorRequest::Turn(turn) => self
+                .turns
+                .run(turn.clone())
+                .await
+                .map(ActorResponse::Response),
             ActorRequest::Commit { author, ops, now } => {
-                self.commit_ops(actor, StateWrite { author: *author, ops: ops.clone(), now: *now }).await
+                self.commit_ops(
+                    actor,
+                    StateWrite {
+                        author: *author,
+                        ops: ops.clone(),
+                        now: *now,
+                    },
+                )
+                .await
             }
             ActorRequest::LastSave { ops, now } => {
                 Box::pin(self.has_ended_everywhere(actor)).await?;
-                Box::pin(self.commit_last_save(actor, StateWrite { author: None, ops: ops.clone(), now: *now })).await
+                Box::pin(self.commit_last_save(
+                    actor,
+                    StateWrite {
+                        author: None,
+                        ops: ops.clone(),
+                        now: *now,
+                    },
+                ))
+                .await
             }
             ActorRequest::State { key, app } => match self.turns.commits.reads_of(actor, *app) {
                 Some(held) => Box::pin(held.state(key)).await,
                 None => Ok(ActorResponse::State(self.reads.state(actor, key).await?)),
             },
-            ActorRequest::Reminder { name, app } => match self.turns.commits.reads_of(actor, *app) {
-                Some(held) => Box::pin(held.reminder(name)).await,
-                None => Ok(ActorResponse::Reminder(self.reads.reminder(actor, name).await?)),
-            },
-            ActorRequest::Reminders { limit, app } => match self.turns.commits.reads_of(actor, *app) {
-                Some(held) => Box::pin(held.reminders(*limit)).await,
-                None => Ok(ActorResponse::Reminders(Box::pin(self.reads.reminders_of(actor, *limit)).await?)),
-            },
+            ActorRequest::Reminder { name, app } => {
+                match self.turns.commits.reads_of(actor, *app) {
+                    Some(held) => Box::pin(held.reminder(name)).await,
+                    None => Ok(ActorResponse::Reminder(
+                        self.reads.reminder(actor, name).await?,
+                    )),
+                }
+            }
+            ActorRequest::Reminders { limit, app } => {
+                match self.turns.commits.reads_of(actor, *app) {
+                    Some(held) => Box::pin(held.reminders(*limit)).await,
+                    None => Ok(ActorResponse::Reminders(
+                        Box::pin(self.reads.reminders_of(actor, *limit)).await?,
+                    )),
+                }
+            }
             ActorRequest::Delete { begins_by } => {
-                let write = || StateWrite { author: None, ops: vec![ActorOp::DeleteActor], now: clock::wall() };
+                let write = || StateWrite {
+                    author: None,
+                    ops: vec![ActorOp::DeleteActor],
+                    now: clock::wall(),
+                };
                 Box::pin(self.turns.exclusive(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
             ActorRequest::Edit { ops, begins_by } => {
                 self.writes.check_disk(ops)?;
                 let ops = ops.clone();
-                let write = move || StateWrite { author: None, ops, now: clock::wall() };
+                let write = move || StateWrite {
+                    author: None,
+                    ops,
+                    now: clock::wall(),
+                };
                 Box::pin(self.turns.exclusive(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
-            ActorRequest::Import { ops, terms, begins_by } => {
-                Ok(ActorResponse::Imported(Box::pin(self.import().run(actor, ops, *terms, *begins_by)).await?))
-            }
-            ActorRequest::Service(request) => Box::pin(self.services.answer(request)).await.map(ActorResponse::Service),
+            ActorRequest::Import {
+                ops,
+                terms,
+                begins_by,
+            } => Ok(ActorResponse::Imported(
+                Box::pin(self.import().run(actor, ops, *terms, *begins_by)).await?,
+            )),
+            ActorRequest::Service(request) => Box::pin(self.services.answer(request))
+                .await
+                .map(ActorResponse::Service),
         }
     }
 
     /// Refuses a request about all keys of `range`, unless the partition has exactly those.
     pub fn expect_range(&self, range: HashRange) -> Result<(), Error> {
-        if range == self.range { Ok(()) } else { Err(Error::NotServing(range.partition)) }
+        if range == self.range {
+            Ok(())
+        } else {
+            Err(Error::NotServing(range.partition))
+        }
     }
 
     /// Whether a restore keeps the request from its actor. The log checks each write again.
@@ -127,7 +178,9 @@ impl OwnerRequests {
             ActorRequest::Commit { ops, .. } => hold.refuses(actor, ops),
             ActorRequest::Import { terms, .. } => !hold.admits(terms.run, actor),
             // A node that starts reads its consumer groups.
-            ActorRequest::State { .. } => hold.covers(actor) && &*actor.namespace != SHARDS_NAMESPACE,
+            ActorRequest::State { .. } => {
+                hold.covers(actor) && &*actor.namespace != SHARDS_NAMESPACE
+            }
             ActorRequest::Turn(_)
             | ActorRequest::LastSave { .. }
             | ActorRequest::Reminder { .. }
@@ -153,16 +206,27 @@ impl OwnerRequests {
         }
     }
 
-    async fn commit_ops(&self, actor: &ActorKey, write: StateWrite) -> Result<ActorResponse, Error> {
+    async fn commit_ops(
+        &self,
+        actor: &ActorKey,
+        write: StateWrite,
+    ) -> Result<ActorResponse, Error> {
         let write = self.prepared(actor, write).await?;
         if let Some(gate) = self.scheduler.gates.of(actor) {
-            return Box::pin(self.turns.commits.write(gate, write)).await.map(|()| ActorResponse::Done);
+            return Box::pin(self.turns.commits.write(gate, write))
+                .await
+                .map(|()| ActorResponse::Done);
         }
         answer_in_time(self.writes.commit(actor, write)).await
     }
 
-    /// An app may begin to host the actor during the commit. Its first turn must not begin with the state before it.
-    async fn commit_last_save(&self, actor: &ActorKey, write: StateWrite) -> Result<ActorResponse, Error> {
+    /// An app may begin to host the actor during the commit. Its first turn must not begin with the
+    /// state before it.
+    async fn commit_last_save(
+        &self,
+        actor: &ActorKey,
+        write: StateWrite,
+    ) -> Result<ActorResponse, Error> {
         let write = self.prepared(actor, write).await?;
         answer_in_time(self.writes.commit_inactive(actor, write)).await
     }
@@ -171,17 +235,41 @@ impl OwnerRequests {
     async fn prepared(&self, actor: &ActorKey, write: StateWrite) -> Result<StateWrite, Error> {
         self.writes.check_disk(&write.ops)?;
         self.check_reminder_limit(actor, &write.ops).await?;
-        let expires = write.ops.iter().any(|op| matches!(op, ActorOp::Upsert { expires_at: Some(_), .. }));
-        let lead = if expires { self.writes.log_clock_lead(self.max_clock_offset).await? } else { Duration::ZERO };
-        // A conditional write uses the owner's clock. A key that a read has shown as expired must be expired for the
-        // condition, too, and a lock must not end early because the clock of its holder's node is behind.
-        let is_conditional = write.ops.iter().any(|op| matches!(op, ActorOp::Expect { .. }));
-        let most = if is_conditional { Duration::ZERO } else { self.max_clock_offset };
-        Ok(expiring_later(stamped(actor, write, clock::wall(), most), lead))
+        let expires = write.ops.iter().any(|op| {
+            matches!(
+                op,
+                ActorOp::Upsert {
+                    expires_at: Some(_),
+                    ..
+                }
+            )
+        });
+        let lead = if expires {
+            self.writes.log_clock_lead(self.max_clock_offset).await?
+        } else {
+            Duration::ZERO
+        };
+        // A conditional write uses the owner's clock. A key that a read has shown as expired must
+        // be expired for the condition, too, and a lock must not end early because the clock of its
+        // holder's node is behind.
+        let is_conditional = write
+            .ops
+            .iter()
+            .any(|op| matches!(op, ActorOp::Expect { .. }));
+        let most = if is_conditional {
+            Duration::ZERO
+        } else {
+            self.max_clock_offset
+        };
+        Ok(expiring_later(
+            stamped(actor, write, clock::wall(), most),
+            lead,
+        ))
     }
 
-    /// Waits until the actor's activation has ended, for [`ENDS_WITHIN`] at most. Refuses if another app hosts the
-    /// type: the actor may have been active there since, and this save must not replace newer state.
+    /// Waits until the actor's activation has ended, for [`ENDS_WITHIN`] at most. Refuses if
+    /// another app hosts the type: the actor may have been active there since, and this save must
+    /// not replace newer state.
     async fn has_ended_everywhere(&self, actor: &ActorKey) -> Result<(), Error> {
         let ended = async {
             while self.scheduler.has_activation(actor) {
@@ -189,13 +277,19 @@ impl OwnerRequests {
             }
         };
         let has_ended = tokio::time::timeout(ENDS_WITHIN, ended).await.is_ok();
-        if !has_ended || self.may_be_hosted(actor) { Err(Error::Fenced) } else { Ok(()) }
+        if !has_ended || self.may_be_hosted(actor) {
+            Err(Error::Fenced)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Whether an app may activate the actor: the app of another node, or this node's own app unless the node stops.
+    /// Whether an app may activate the actor: the app of another node, or this node's own app
+    /// unless the node stops.
     fn may_be_hosted(&self, actor: &ActorKey) -> bool {
         let hosts = &self.catalog;
-        hosts.hosted_elsewhere(actor) || (hosts.hosts(self.node, actor) && !self.scheduler.table().closing)
+        hosts.hosted_elsewhere(actor)
+            || (hosts.hosts(self.node, actor) && !self.scheduler.table().closing)
     }
 
     /// Refuses a new reminder if the actor already has as many as it may.
@@ -213,36 +307,65 @@ impl OwnerRequests {
     }
 }
 
-/// Waits for a commit, for [`COMMITTED_WITHIN`] at most. After that, the write goes on without its caller.
-async fn answer_in_time(committed: impl Future<Output = Result<(), Error>>) -> Result<ActorResponse, Error> {
+/// Waits for a commit, for [`COMMITTED_WITHIN`] at most. After that, the write goes on without its
+/// caller.
+async fn answer_in_time(
+    committed: impl Future<Output = Result<(), Error>>,
+) -> Result<ActorResponse, Error> {
     let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
     answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))?;
     Ok(ActorResponse::Done)
 }
 
-/// Replaces the times of a write if the clock of the node where it came in is off by more than `most`. They are then
-/// relative to the owner's clock, which is checked: a node whose clock is off owns nothing. A wrong time in the log
-/// would make keys expire too early or too late.
+/// Replaces the times of a write if the clock of the node where it came in is off by more than
+/// `most`. They are then relative to the owner's clock, which is checked: a node whose clock is off
+/// owns nothing. A wrong time in the log would make keys expire too early or too late.
 fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration) -> StateWrite {
     let then = write.now;
     if wall.saturating_since(then).max(then.saturating_since(wall)) <= most {
         return write;
     }
     let ops = write.ops.into_iter().map(|op| match op {
-        ActorOp::Upsert { key, value, expires_at } => {
+        ActorOp::Upsert {
+            key,
+            value,
+            expires_at,
+        } => {
             let expires_at = expires_at.map(|at| wall.saturating_add(at.saturating_since(then)));
-            ActorOp::Upsert { key, value, expires_at }
+            ActorOp::Upsert {
+                key,
+                value,
+                expires_at,
+            }
         }
-        ActorOp::PutReminder { name, spec, due, overwrite } => {
+        ActorOp::PutReminder {
+            name,
+            spec,
+            due,
+            overwrite,
+        } => {
             let texts = (&*spec.due_time, &*spec.period, &*spec.ttl);
             match StoredSchedule::read(&actor.actor_type, texts, spec.repeats, wall) {
                 Ok(schedule) => {
-                    let ReminderPlan { due, expires_at, .. } = schedule.plan();
+                    let ReminderPlan {
+                        due, expires_at, ..
+                    } = schedule.plan();
                     let spec = ReminderSpec { expires_at, ..spec };
-                    ActorOp::PutReminder { name, spec, due, overwrite }
+                    ActorOp::PutReminder {
+                        name,
+                        spec,
+                        due,
+                        overwrite,
+                    }
                 }
-                // By the owner's clock the schedule has no occurrence. By the other clock it had one, so keep that.
-                Err(_) => ActorOp::PutReminder { name, spec, due, overwrite },
+                // By the owner's clock the schedule has no occurrence. By the other clock it had
+                // one, so keep that.
+                Err(_) => ActorOp::PutReminder {
+                    name,
+                    spec,
+                    due,
+                    overwrite,
+                },
             }
         }
         op @ (ActorOp::Delete { .. }
@@ -256,13 +379,22 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
         | ActorOp::Key(_)
         | ActorOp::Topic { .. }) => op,
     });
-    StateWrite { author: write.author, ops: ops.collect(), now: wall }
+    StateWrite {
+        author: write.author,
+        ops: ops.collect(),
+        now: wall,
+    }
 }
 
-/// Adds the lead of the log's clock to each expiry. Values expire by that clock, so they would lose this much time.
+/// Adds the lead of the log's clock to each expiry. Values expire by that clock, so they would lose
+/// this much time.
 fn expiring_later(mut write: StateWrite, lead: Duration) -> StateWrite {
     for op in &mut write.ops {
-        if let ActorOp::Upsert { expires_at: Some(end), .. } = op {
+        if let ActorOp::Upsert {
+            expires_at: Some(end),
+            ..
+        } = op
+        {
             *end = end.saturating_add(lead);
         }
     }
@@ -289,8 +421,8 @@ mod tests {
         }
     }
 
-    /// Stamps a write with a key that expires after a minute and a reminder. Returns the times of the write, the expiry
-    /// and the reminder.
+    /// Stamps a write with a key that expires after a minute and a reminder. Returns the times of
+    /// the write, the expiry and the reminder.
     fn stamped_by(
         then: Timestamp,
         wall: Timestamp,
@@ -299,15 +431,36 @@ mod tests {
     ) -> (Timestamp, Timestamp, Timestamp) {
         let expires_at = Some(then.saturating_add(60 * SECOND));
         let ops = vec![
-            ActorOp::Upsert { key: "k".into(), value: "v".into(), expires_at },
-            ActorOp::PutReminder { name: "r".into(), spec: spec(due_time), due, overwrite: true },
+            ActorOp::Upsert {
+                key: "k".into(),
+                value: "v".into(),
+                expires_at,
+            },
+            ActorOp::PutReminder {
+                name: "r".into(),
+                spec: spec(due_time),
+                due,
+                overwrite: true,
+            },
         ];
-        let write =
-            stamped(&ActorKey::new("default", "Cat", "a"), StateWrite { author: None, ops, now: then }, wall, SECOND);
+        let write = stamped(
+            &ActorKey::new("default", "Cat", "a"),
+            StateWrite {
+                author: None,
+                ops,
+                now: then,
+            },
+            wall,
+            SECOND,
+        );
         match &write.ops[..] {
-            [ActorOp::Upsert { expires_at: Some(expires_at), .. }, ActorOp::PutReminder { due, .. }] => {
-                (write.now, *expires_at, *due)
-            }
+            [
+                ActorOp::Upsert {
+                    expires_at: Some(expires_at),
+                    ..
+                },
+                ActorOp::PutReminder { due, .. },
+            ] => (write.now, *expires_at, *due),
             other => panic!("{other:?}"),
         }
     }
@@ -319,7 +472,10 @@ mod tests {
         for then in [after(0), Timestamp::from_secs(1_700_007_200)] {
             let wall = after(100);
             let due = then.saturating_add(20 * SECOND);
-            assert_eq!(stamped_by(then, wall, "20s", due), (wall, after(160), after(120)));
+            assert_eq!(
+                stamped_by(then, wall, "20s", due),
+                (wall, after(160), after(120))
+            );
             let instant = after(400);
             assert_eq!(
                 stamped_by(then, wall, "2023-11-14T22:20:00Z", instant).2,
@@ -329,6 +485,9 @@ mod tests {
         }
         // The clocks agree, and the write was on its way for a second.
         let due = after(20);
-        assert_eq!(stamped_by(noon, after(1), "20s", due), (noon, after(60), due));
+        assert_eq!(
+            stamped_by(noon, after(1), "20s", due),
+            (noon, after(60), due)
+        );
     }
 }

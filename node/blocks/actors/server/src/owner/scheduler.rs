@@ -1,12 +1,13 @@
 //! Says whose turn it is, and ends activations.
 //!
-//! A call asks the actor's mailbox for a turn. It gets the turn at once, waits in the queue, or is refused. A caller
-//! that leaves while it waits is removed from the queue, and the order of the other calls stays the same. A
-//! deactivation is a turn, too, so no call overlaps it. This is the "turn-based access" of Dapr's "Actor runtime
-//! features".
+//! A call asks the actor's mailbox for a turn. It gets the turn at once, waits in the queue, or is
+//! refused. A caller that leaves while it waits is removed from the queue, and the order of the
+//! other calls stays the same. A deactivation is a turn, too, so no call overlaps it. This is the
+//! "turn-based access" of Dapr's "Actor runtime features".
 //!
-//! The mailboxes are pure code: they decide under the table's lock, and return effects. The scheduler carries these out
-//! after it has released the lock. It knows neither the lease nor the log.
+//! The mailboxes are pure code: they decide under the table's lock, and return effects. The
+//! scheduler carries these out after it has released the lock. It knows neither the lease nor the
+//! log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use bytes::Bytes;
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::deadlock::LiveCallId;
 use callboard_actors_core::mailbox::{
-    CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnStart,
+    CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal,
+    TurnStart,
 };
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
@@ -69,7 +71,12 @@ pub(crate) struct TurnScheduler {
 impl TurnScheduler {
     pub(super) fn new(context: &OwnerContext, partition: PartitionId, table: OwnerTable) -> Self {
         let epoch = table.mailboxes.token(Activation(0)).epoch.0;
-        let ids = LiveCallId { owner: context.node.0, partition: partition.0, epoch, ..LiveCallId::default() };
+        let ids = LiveCallId {
+            owner: context.node.0,
+            partition: partition.0,
+            epoch,
+            ..LiveCallId::default()
+        };
         Self {
             partition,
             calls: Arc::new(CallTracker::new(ids, context.hosts.catalog().clone())),
@@ -89,7 +96,8 @@ impl TurnScheduler {
         self.partition
     }
 
-    /// Locks the table. The guard must be dropped before an `await`, and before [`Self::carry_out`].
+    /// Locks the table. The guard must be dropped before an `await`, and before
+    /// [`Self::carry_out`].
     pub(super) fn table(&self) -> MutexGuard<'_, OwnerTable> {
         self.table.lock()
     }
@@ -103,11 +111,18 @@ impl TurnScheduler {
         let (admission, call, granted) = self.table.lock().admit(turn, config, self.max_turns);
         match admission {
             TurnAdmission::Start(start) => Ok((call, start)),
-            TurnAdmission::Refused(TurnRefusal::EpochOver) => Err(Error::NotServing(self.partition)),
+            TurnAdmission::Refused(TurnRefusal::EpochOver) => {
+                Err(Error::NotServing(self.partition))
+            }
             TurnAdmission::Refused(refusal) => Err(refusal.into()),
             TurnAdmission::Queued { .. } => {
                 let granted = granted.ok_or(Error::NotServing(self.partition))?;
-                let mut queued = QueuedTurn { scheduler: self, actor: &turn.actor, call, left: false };
+                let mut queued = QueuedTurn {
+                    scheduler: self,
+                    actor: &turn.actor,
+                    call,
+                    left: false,
+                };
                 let timeout = turn.begins_by.saturating_since(clock::monotonic());
                 match tokio::time::timeout(timeout, granted).await {
                     Ok(Ok(start)) => {
@@ -127,32 +142,48 @@ impl TurnScheduler {
 
     /// Takes charge of a turn that has begun, so that it ends in any case.
     pub(super) fn started(self: &Arc<Self>, turn: TurnId) -> StartedTurn {
-        StartedTurn { scheduler: self.clone(), turn: Some(turn) }
+        StartedTurn {
+            scheduler: self.clone(),
+            turn: Some(turn),
+        }
     }
 
-    /// Asks for another turn for the same call, under a new activation and ahead of all waiting calls.
+    /// Asks for another turn for the same call, under a new activation and ahead of all waiting
+    /// calls.
     pub(super) async fn reopen(
         self: &Arc<Self>,
         turn: &Arc<ActorTurn>,
         call: CallId,
         mut started: StartedTurn,
     ) -> Result<TurnStart, Error> {
-        let Some(before) = started.turn.take() else { return Err(Error::NotServing(self.partition)) };
+        let Some(before) = started.turn.take() else {
+            return Err(Error::NotServing(self.partition));
+        };
         let (sender, granted) = oneshot::channel();
         let (admission, effects) = {
             let mut table = self.table.lock();
             table.handed.remove(&before);
             let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), before);
             if matches!(admission, TurnAdmission::Queued { .. }) {
-                table.grants.insert(call, TurnGrant { turn: turn.clone(), sender });
+                table.grants.insert(
+                    call,
+                    TurnGrant {
+                        turn: turn.clone(),
+                        sender,
+                    },
+                );
             }
             (admission, effects)
         };
         self.carry_out(effects);
         match admission {
             TurnAdmission::Start(start) => Ok(start),
-            TurnAdmission::Queued { .. } => granted.await.map_err(|_dropped| Error::NotServing(self.partition)),
-            TurnAdmission::Refused(TurnRefusal::EpochOver) => Err(Error::NotServing(self.partition)),
+            TurnAdmission::Queued { .. } => granted
+                .await
+                .map_err(|_dropped| Error::NotServing(self.partition)),
+            TurnAdmission::Refused(TurnRefusal::EpochOver) => {
+                Err(Error::NotServing(self.partition))
+            }
             TurnAdmission::Refused(refusal) => Err(refusal.into()),
         }
     }
@@ -185,9 +216,14 @@ impl TurnScheduler {
     pub(super) fn begin_selected(self: &Arc<Self>, selects: impl Fn(CallId, &ActorTurn) -> bool) {
         let now = clock::monotonic();
         let mut table = self.table.lock();
-        let OwnerTable { grants, mailboxes, .. } = &mut *table;
+        let OwnerTable {
+            grants, mailboxes, ..
+        } = &mut *table;
 
-        let mut selected: Vec<_> = grants.iter().filter(|(call, grant)| selects(**call, &grant.turn)).collect();
+        let mut selected: Vec<_> = grants
+            .iter()
+            .filter(|(call, grant)| selects(**call, &grant.turn))
+            .collect();
         selected.sort_by_key(|(call, _)| call.0);
         let effects: Vec<_> = selected
             .into_iter()
@@ -198,19 +234,22 @@ impl TurnScheduler {
         self.carry_out(effects);
     }
 
-    /// Carries out the effects that the mailboxes returned. The caller must not hold the table's lock.
+    /// Carries out the effects that the mailboxes returned. The caller must not hold the table's
+    /// lock.
     pub(super) fn carry_out(self: &Arc<Self>, effects: impl IntoIterator<Item = MailboxEffect>) {
         for effect in effects {
             match effect {
                 MailboxEffect::Start { call, start } => self.grant(call, start),
-                MailboxEffect::Deactivate(deactivation) => self.spawn_deactivation(deactivation, None),
+                MailboxEffect::Deactivate(deactivation) => {
+                    self.spawn_deactivation(deactivation, None)
+                }
                 MailboxEffect::Drained => self.drained.notify_waiters(),
             }
         }
     }
 
-    /// Starts the turn of a waiting call. If the call has left in the meantime, the next call in the queue gets its
-    /// turn.
+    /// Starts the turn of a waiting call. If the call has left in the meantime, the next call in
+    /// the queue gets its turn.
     fn grant(self: &Arc<Self>, call: CallId, start: TurnStart) {
         let turn = start.turn;
         let grant = self.table.lock().grants.remove(&call);
@@ -229,7 +268,11 @@ impl TurnScheduler {
                 table.handed.remove(&turn);
             }
             let effects = table.mailboxes.finish(clock::monotonic(), turn, end);
-            if table.mailboxes.next_idle_deadline().is_some_and(|deadline| deadline < table.next_wakes.idle) {
+            if table
+                .mailboxes
+                .next_idle_deadline()
+                .is_some_and(|deadline| deadline < table.next_wakes.idle)
+            {
                 self.maintenance_wake.notify_one();
             }
             effects
@@ -239,8 +282,8 @@ impl TurnScheduler {
         }
     }
 
-    /// Ends an activation: first its instance in the app, then its entry in the mailbox. `permit` is one of the node's
-    /// permits for deactivations, and is released at the end.
+    /// Ends an activation: first its instance in the app, then its entry in the mailbox. `permit`
+    /// is one of the node's permits for deactivations, and is released at the end.
     pub(super) fn spawn_deactivation(
         self: &Arc<Self>,
         deactivation: DeactivationTurn,
@@ -248,14 +291,26 @@ impl TurnScheduler {
     ) {
         let scheduler = self.clone();
         self.tasks.spawn(TaskKind::Work, "deactivate", async move {
-            let DeactivationTurn { actor, turn, activation, host, reason } = deactivation;
+            let DeactivationTurn {
+                actor,
+                turn,
+                activation,
+                host,
+                reason,
+            } = deactivation;
             let started = scheduler.started(turn);
-            let tracked = scheduler.calls.track(&actor, TurnKind::Deactivate, None, clock::both());
+            let tracked = scheduler
+                .calls
+                .track(&actor, TurnKind::Deactivate, None, clock::both());
             tracked.runs(host);
             let token = scheduler.table.lock().mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");
             if let Some(host) = host {
-                let ongoing = if reason.is_move() { OngoingTurns::Cut } else { OngoingTurns::Finish };
+                let ongoing = if reason.is_move() {
+                    OngoingTurns::Cut
+                } else {
+                    OngoingTurns::Finish
+                };
                 scheduler.close_at(host, &actor, token, ongoing).await;
             }
             started.finish(TurnEnd::Done);
@@ -264,24 +319,35 @@ impl TurnScheduler {
         });
     }
 
-    /// Ends an activation at its host. If the host does not answer, this waits until the host's lease has expired. The
-    /// host then runs no more turns of this owner, and removes the instance before it uses the actor again. The
-    /// activation is remembered as left behind, so that the next owner does not take it over.
-    pub(super) async fn close_at(&self, host: NodeId, actor: &ActorKey, token: FencingToken, ongoing: OngoingTurns) {
+    /// Ends an activation at its host. If the host does not answer, this waits until the host's
+    /// lease has expired. The host then runs no more turns of this owner, and removes the instance
+    /// before it uses the actor again. The activation is remembered as left behind, so that the
+    /// next owner does not take it over.
+    pub(super) async fn close_at(
+        &self,
+        host: NodeId,
+        actor: &ActorKey,
+        token: FencingToken,
+        ongoing: OngoingTurns,
+    ) {
         self.gates.retire(actor).await;
         while self.hosts.deactivate(host, actor, token, ongoing).await == CloseOutcome::Silent {
             let expires_at = self.table.lock().host_leases.lease_expires_at(host);
             let wait = expires_at.saturating_since(clock::monotonic());
             if wait.is_zero() || self.is_over() {
-                self.table.lock().host_leases.leave_behind(host, token.activation);
+                self.table
+                    .lock()
+                    .host_leases
+                    .leave_behind(host, token.activation);
                 return;
             }
             tokio::time::sleep(wait.min(CLOSE_AGAIN)).await;
         }
     }
 
-    /// Ends the activations that `selects` returns true for, within the node's limit for deactivations. An activation
-    /// with a running turn ends after the turn. Each actor type goes on at its own pace.
+    /// Ends the activations that `selects` returns true for, within the node's limit for
+    /// deactivations. An activation with a running turn ends after the turn. Each actor type goes
+    /// on at its own pace.
     pub async fn end_activations(
         self: &Arc<Self>,
         reason: EndReason,
@@ -291,7 +357,11 @@ impl TurnScheduler {
         let mut rest = Some(0);
         while let Some(from) = rest {
             let selected;
-            (selected, rest) = self.table.lock().mailboxes.selected((from, SLOTS_PER_LOCK), &selects);
+            (selected, rest) = self
+                .table
+                .lock()
+                .mailboxes
+                .selected((from, SLOTS_PER_LOCK), &selects);
             for (actor_type, slot) in selected {
                 by_type.entry(actor_type).or_default().push(slot);
             }
@@ -315,13 +385,19 @@ impl TurnScheduler {
         selects: &impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) {
         for slot in slots {
-            // Wait before the deactivation begins, because the actor gets no turn until it has ended.
+            // Wait before the deactivation begins, because the actor gets no turn until it has
+            // ended.
             let permit = tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
                 permit = self.deactivations.permit(&actor_type) => permit,
             };
-            let (begun, _rest) = self.table.lock().mailboxes.end_next(clock::monotonic(), reason, (slot, 1), selects);
+            let (begun, _rest) = self.table.lock().mailboxes.end_next(
+                clock::monotonic(),
+                reason,
+                (slot, 1),
+                selects,
+            );
             match begun {
                 Some(deactivation) => self.spawn_deactivation(deactivation, permit),
                 None => tokio::task::coop::consume_budget().await,
@@ -338,10 +414,15 @@ impl TurnScheduler {
         }
     }
 
-    /// Ends idle activations on a crowded host: two for each new one, until the host is no longer crowded.
+    /// Ends idle activations on a crowded host: two for each new one, until the host is no longer
+    /// crowded.
     pub(super) fn make_room(self: &Arc<Self>, host: NodeId) {
         for _ in 0..2 {
-            let begun = self.table.lock().mailboxes.make_room(clock::monotonic(), host);
+            let begun = self
+                .table
+                .lock()
+                .mailboxes
+                .make_room(clock::monotonic(), host);
             if let Some(deactivation) = begun {
                 self.spawn_deactivation(deactivation, None);
             }
@@ -350,7 +431,11 @@ impl TurnScheduler {
 
     /// Whether calls, reminders or timers have a turn. Deactivations do not count.
     pub fn runs_calls(&self) -> bool {
-        self.table.lock().mailboxes.running().any(|entry| entry.call.is_some())
+        self.table
+            .lock()
+            .mailboxes
+            .running()
+            .any(|entry| entry.call.is_some())
     }
 
     /// Whether the actor has an activation on any host. One that is being deleted counts, too.
@@ -363,8 +448,8 @@ impl TurnScheduler {
         self.table.lock().mailboxes.is_ended()
     }
 
-    /// Ends the epoch. Waiting calls return to the router, which looks for the next owner. What running turns still do
-    /// has no effect, unless they were handed over.
+    /// Ends the epoch. Waiting calls return to the router, which looks for the next owner. What
+    /// running turns still do has no effect, unless they were handed over.
     pub(super) fn end(&self) {
         let mut table = self.table.lock();
         table.mailboxes.end_all();
@@ -376,7 +461,8 @@ impl TurnScheduler {
     }
 }
 
-/// A call in the mailbox's queue. Dropping it removes the call from the queue, unless the call has left it already.
+/// A call in the mailbox's queue. Dropping it removes the call from the queue, unless the call has
+/// left it already.
 struct QueuedTurn<'a> {
     scheduler: &'a Arc<TurnScheduler>,
     actor: &'a ActorKey,
@@ -390,15 +476,17 @@ impl Drop for QueuedTurn<'_> {
             let effects = {
                 let mut table = self.scheduler.table.lock();
                 table.grants.remove(&self.call);
-                table.mailboxes.cancel(clock::monotonic(), self.actor, self.call)
+                table
+                    .mailboxes
+                    .cancel(clock::monotonic(), self.actor, self.call)
             };
             self.scheduler.carry_out(effects);
         }
     }
 }
 
-/// A turn that has started. If a panic drops it before [`StartedTurn::finish`], the turn ends as lost, so that the
-/// actor's next call does not wait for ever.
+/// A turn that has started. If a panic drops it before [`StartedTurn::finish`], the turn ends as
+/// lost, so that the actor's next call does not wait for ever.
 pub(super) struct StartedTurn {
     scheduler: Arc<TurnScheduler>,
     turn: Option<TurnId>,
@@ -414,7 +502,8 @@ pub(super) enum TurnEnding {
     EpochOver,
 }
 
-/// A write, or the end of a turn, that takes several steps. A hand-over waits until this is dropped.
+/// A write, or the end of a turn, that takes several steps. A hand-over waits until this is
+/// dropped.
 pub(super) struct PendingCommit(Arc<TurnScheduler>);
 
 impl PendingCommit {

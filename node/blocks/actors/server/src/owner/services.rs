@@ -1,10 +1,13 @@
-//! Work other than turns that another crate does wherever this node owns a partition, for the length of the epoch.
+//! Work other than turns that another crate does wherever this node owns a partition, for the
+//! length of the epoch.
 //!
-//! A crate adds an [`OwnerService`] to the node. For each epoch, the service gets an [`OwnedEpoch`] and makes an
-//! [`EpochService`]. That reads rows and proposes commands under the owner's lease, hears of applied entries, and
-//! answers the requests that the router brings to the partition. The owner does not know what any of this means.
+//! A crate adds an [`OwnerService`] to the node. For each epoch, the service gets an [`OwnedEpoch`]
+//! and makes an [`EpochService`]. That reads rows and proposes commands under the owner's lease,
+//! hears of applied entries, and answers the requests that the router brings to the partition. The
+//! owner does not know what any of this means.
 //!
-//! A service has no task or timer of its own here: the owner's task polls it, and drops it at the end of the epoch.
+//! A service has no task or timer of its own here: the owner's task polls it, and drops it at the
+//! end of the epoch.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,33 +32,37 @@ use crate::protocol::owner_error::Error;
 /// How often a service that waits during a hand-over checks whether it may go on.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a crate adds to all owners of a node, with [`Actors::add_service`](crate::Actors::add_service).
+/// What a crate adds to all owners of a node, with
+/// [`Actors::add_service`](crate::Actors::add_service).
 pub trait OwnerService: Send + Sync {
-    /// Called once for each epoch of each partition. It must not wait, and should read nothing: the service hears of
-    /// applied entries only after this has returned.
+    /// Called once for each epoch of each partition. It must not wait, and should read nothing: the
+    /// service hears of applied entries only after this has returned.
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService>;
 }
 
 /// One service in one epoch of one partition.
 pub trait EpochService: Send + Sync {
-    /// The work without a caller. It is dropped at the end of the epoch. No entry is missed between the rows that it
-    /// reads and [`Self::applied`], but an entry may show in both.
+    /// The work without a caller. It is dropped at the end of the epoch. No entry is missed between
+    /// the rows that it reads and [`Self::applied`], but an entry may show in both.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
-    /// Receives the effects of each entry that has some. The log calls this while it applies, so it must never wait.
+    /// Receives the effects of each entry that has some. The log calls this while it applies, so it
+    /// must never wait.
     fn applied(&self, effects: &[PartitionEffect]);
 
-    /// Answers a [`ServiceRequest`]. The future is dropped if the caller leaves. After [`Error::NotServing`] the router
-    /// tries again, so that error must mean that nothing has happened.
+    /// Answers a [`ServiceRequest`]. The future is dropped if the caller leaves. After
+    /// [`Error::NotServing`] the router tries again, so that error must mean that nothing has
+    /// happened.
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// Handles a due reminder of a [key of a service](ActorKey::is_of_service). `None`: it is not of this service. Such
-    /// a reminder fires once, takes no permit, and is never given up.
+    /// Handles a due reminder of a [key of a service](ActorKey::is_of_service). `None`: it is not
+    /// of this service. Such a reminder fires once, takes no permit, and is never given up.
     fn fire(self: Arc<Self>, _firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
         None
     }
 
-    /// A restore or an import may have written the rows of this key, so a copy in memory is out of date. It must not wait.
+    /// A restore or an import may have written the rows of this key, so a copy in memory is out of
+    /// date. It must not wait.
     fn imported(&self, _actor: &ActorKey) {}
 }
 
@@ -73,16 +80,18 @@ pub struct ServiceFiring {
 pub enum FiringOutcome {
     /// The reminder ends. That takes a commit, unless the service has deleted or replaced it.
     Done,
-    /// The service has the work in memory. The reminder stays due, so the next owner fires it at once. This owner may
-    /// fire it again, and does so after [`OwnedEpoch::refire`].
+    /// The service has the work in memory. The reminder stays due, so the next owner fires it at
+    /// once. This owner may fire it again, and does so after [`OwnedEpoch::refire`].
     Held,
-    /// No reminder of this type can be handled until [`OwnedEpoch::refire`]. They take no memory meanwhile.
+    /// No reminder of this type can be handled until [`OwnedEpoch::refire`]. They take no memory
+    /// meanwhile.
     NoHost,
     /// It fires again after a short pause.
     Again,
 }
 
-/// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after the epoch.
+/// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after
+/// the epoch.
 #[derive(Clone)]
 pub struct OwnedEpoch {
     pub(super) range: HashRange,
@@ -113,12 +122,14 @@ impl OwnedEpoch {
     ///
     /// # Errors
     ///
-    /// [`Error::NotServing`] if this node may not act as the owner at this moment. The lease may still be renewed.
+    /// [`Error::NotServing`] if this node may not act as the owner at this moment. The lease may
+    /// still be renewed.
     pub fn check(&self) -> Result<(), Error> {
         Ok(self.lease.check()?)
     }
 
-    /// The wall clock, to decide what is due. `None`: it was set forward a moment ago, and may be wrong.
+    /// The wall clock, to decide what is due. `None`: it was set forward a moment ago, and may be
+    /// wrong.
     pub fn trusted_time(&self) -> Option<Timestamp> {
         let (now, wall) = clock::both();
         self.clock.tells_due(now, wall).then_some(wall)
@@ -136,24 +147,27 @@ impl OwnedEpoch {
         self.reads.scan(read).await
     }
 
-    /// For rows that never change, and on a worker only for lookups that do not block. It does not check the lease.
+    /// For rows that never change, and on a worker only for lookups that do not block. It does not
+    /// check the lease.
     pub fn reader(&self) -> &PartitionReader {
         self.reads.reader()
     }
 
-    /// Proposes one command, and waits until it has been applied. It waits for no mailbox and no other command, and is
-    /// taken although the disk is nearly full. Only a full disk refuses one that adds rows. If the caller stops waiting,
-    /// it may still be applied.
+    /// Proposes one command, and waits until it has been applied. It waits for no mailbox and no
+    /// other command, and is taken although the disk is nearly full. Only a full disk refuses one
+    /// that adds rows. If the caller stops waiting, it may still be applied.
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if the command may be in the log. After any other error, nothing was written.
+    /// [`Error::Unknown`] if the command may be in the log. After any other error, nothing was
+    /// written.
     pub async fn commit(&self, key: ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
         self.commit_with(key, ops, Vec::new()).await
     }
 
-    /// As [`Self::commit`]. The same entry changes [companions](callboard_types::companion_place) of `key`, unless `ops`
-    /// are rejected. The operations of the companions must have no conditions.
+    /// As [`Self::commit`]. The same entry changes [companions](callboard_types::companion_place)
+    /// of `key`, unless `ops` are rejected. The operations of the companions must have no
+    /// conditions.
     ///
     /// # Errors
     ///
@@ -165,7 +179,17 @@ impl OwnedEpoch {
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
         self.writes.check_copies(&ops)?;
-        self.writes.propose_with(key, StateWrite { author: None, ops, now: clock::wall() }, companions).await
+        self.writes
+            .propose_with(
+                key,
+                StateWrite {
+                    author: None,
+                    ops,
+                    now: clock::wall(),
+                },
+                companions,
+            )
+            .await
     }
 
     /// Call it before a commit that takes new work from an app.
@@ -183,15 +207,23 @@ impl OwnedEpoch {
     ///
     /// [`Error::Rejected`] if a restore holds the key, which may have only a part of its rows.
     pub fn check_not_held(&self, key: &ActorKey) -> Result<(), Error> {
-        if self.writes.hold().covers(key) { Err(CommandRejection::Restoring.into()) } else { Ok(()) }
+        if self.writes.hold().covers(key) {
+            Err(CommandRejection::Restoring.into())
+        } else {
+            Ok(())
+        }
     }
 
-    /// Ends [`FiringOutcome::Held`] for all reminders, and [`FiringOutcome::NoHost`] for the actor types that `has_host`
-    /// accepts. Call it after each change of its answers. `has_host` runs under the lock of the owner's table.
+    /// Ends [`FiringOutcome::Held`] for all reminders, and [`FiringOutcome::NoHost`] for the actor
+    /// types that `has_host` accepts. Call it after each change of its answers. `has_host` runs
+    /// under the lock of the owner's table.
     ///
     /// It takes a scan of the due reminders, and no commit. After a long scan, the next one waits.
     pub fn refire(&self, has_host: impl Fn(&str) -> bool) {
-        self.scheduler.table().due.refire(|_, actor_type| has_host(actor_type));
+        self.scheduler
+            .table()
+            .due
+            .refire(|_, actor_type| has_host(actor_type));
         self.scheduler.maintenance_wake.notify_one();
     }
 
@@ -199,8 +231,8 @@ impl OwnedEpoch {
     ///
     /// # Errors
     ///
-    /// [`Error::NotServing`] if the node stops or hands the partition over, or if a restore holds all data.
-    /// [`Self::takes_work`] waits for the end of that.
+    /// [`Error::NotServing`] if the node stops or hands the partition over, or if a restore holds
+    /// all data. [`Self::takes_work`] waits for the end of that.
     pub fn begin_work(&self) -> Result<RunningJob, Error> {
         if self.writes.hold().scope == HoldScope::Whole {
             return Err(Error::NotServing(self.partition()));
@@ -208,7 +240,8 @@ impl OwnedEpoch {
         RunningJob::begin(&self.scheduler)
     }
 
-    /// Waits for the next check of the disks after which a copy of the partition needs the room of retained events.
+    /// Waits for the next check of the disks after which a copy of the partition needs the room of
+    /// retained events.
     pub async fn eviction_due(&self) {
         self.writes.eviction_due().await;
     }
@@ -223,13 +256,15 @@ impl OwnedEpoch {
 
 type NamedServices = Vec<(&'static str, Weak<dyn OwnerService>)>;
 
-/// The services of one node. Clones share them. They are held weakly, because a service holds the actor runtime.
+/// The services of one node. Clones share them. They are held weakly, because a service holds the
+/// actor runtime.
 #[derive(Clone, Default)]
 pub struct OwnerServices(watch::Sender<NamedServices>);
 
 impl OwnerServices {
     pub(crate) fn add(&self, name: &'static str, service: Weak<dyn OwnerService>) {
-        self.0.send_modify(|services| services.push((name, service)));
+        self.0
+            .send_modify(|services| services.push((name, service)));
     }
 }
 
@@ -241,14 +276,24 @@ pub(super) struct EpochServices {
 
 impl EpochServices {
     pub fn new(epoch: OwnedEpoch) -> Self {
-        Self { epoch, begun: RwLock::default() }
+        Self {
+            epoch,
+            begun: RwLock::default(),
+        }
     }
 
-    /// Runs the services of the node, also those that are added later, until this is dropped at the end of the epoch.
+    /// Runs the services of the node, also those that are added later, until this is dropped at the
+    /// end of the epoch.
     pub async fn run(&self, services: &OwnerServices) {
-        let (mut added, mut running, mut known) = (services.0.subscribe(), FuturesUnordered::new(), 0);
+        let (mut added, mut running, mut known) =
+            (services.0.subscribe(), FuturesUnordered::new(), 0);
         loop {
-            let later: NamedServices = added.borrow_and_update().iter().skip(known).cloned().collect();
+            let later: NamedServices = added
+                .borrow_and_update()
+                .iter()
+                .skip(known)
+                .cloned()
+                .collect();
             known += later.len();
             for (name, service) in later {
                 if let Some(service) = service.upgrade() {
@@ -274,12 +319,19 @@ impl EpochServices {
 
     pub fn imported(&self, actor: &ActorKey) {
         if actor.is_instance() {
-            self.begun.read().iter().for_each(|(_, service)| service.imported(actor));
+            self.begun
+                .read()
+                .iter()
+                .for_each(|(_, service)| service.imported(actor));
         }
     }
 
     pub async fn fire(&self, firing: &ServiceFiring) -> FiringOutcome {
-        let taken = self.begun.read().iter().find_map(|(_, service)| service.clone().fire(firing));
+        let taken = self
+            .begun
+            .read()
+            .iter()
+            .find_map(|(_, service)| service.clone().fire(firing));
         match taken {
             Some(outcome) => outcome.await,
             // The node may still start.
@@ -289,8 +341,16 @@ impl EpochServices {
 
     /// The router tries again if the service has not begun: the node may still start.
     pub async fn answer(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
-        let found = self.begun.read().iter().find(|(name, _)| *name == request.service).map(|(_, one)| one.clone());
-        found.ok_or(Error::NotServing(self.epoch.partition()))?.answer(request.body.clone()).await
+        let found = self
+            .begun
+            .read()
+            .iter()
+            .find(|(name, _)| *name == request.service)
+            .map(|(_, one)| one.clone());
+        found
+            .ok_or(Error::NotServing(self.epoch.partition()))?
+            .answer(request.body.clone())
+            .await
     }
 
     /// Drops the services, because the epoch has ended.

@@ -1,4 +1,5 @@
-//! Services of an owner: they begin with an epoch or later, hear of entries, hold a hand-over, and end with the epoch.
+//! Services of an owner: they begin with an epoch or later, hear of entries, hold a hand-over, and
+//! end with the epoch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +16,9 @@ use tokio::sync::mpsc;
 
 use super::reminder_firing_test::{take_of, with_reminder};
 use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
-use super::{EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
+use super::{
+    EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
+};
 use crate::protocol::{ActorRequest, LoadTerms, ServiceRequest};
 
 /// Gives each epoch to the test, counts effects, and answers a request with its body.
@@ -56,8 +59,19 @@ impl EpochService for MirrorService {
 }
 
 async fn ask(stage: &Stage) -> Result<Bytes, Error> {
-    let (service, range) = ("mirror".into(), HashRange { partition: PartitionId(0), modulus: 1 });
-    let request = ServiceRequest { service, range, body: "ping".into(), is_idempotent: true };
+    let (service, range) = (
+        "mirror".into(),
+        HashRange {
+            partition: PartitionId(0),
+            modulus: 1,
+        },
+    );
+    let request = ServiceRequest {
+        service,
+        range,
+        body: "ping".into(),
+        is_idempotent: true,
+    };
     let request = ActorRequest::Service(Box::new(request));
     Bytes::try_from(answered(stage.owner.requests.answer(&cat("any"), &request)).await?)
 }
@@ -91,15 +105,22 @@ async fn a_service_answers_hears_and_commits_only_during_its_epoch() {
     assert!(matches!(ask(&stage).await, Err(Error::NotServing(_))));
     let (service, epoch) = added(&stage).await;
     assert_eq!(ask(&stage).await.expect("an answer"), "ping");
-    stage.partition.applied(&[PartitionEffect::ClockLowered { by_micros: 1 }]);
+    stage
+        .partition
+        .applied(&[PartitionEffect::ClockLowered { by_micros: 1 }]);
     assert_eq!(service.effects.load(Ordering::Relaxed), 1);
-    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")])).await.expect("a commit");
+    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
+        .await
+        .expect("a commit");
     assert!(stage.stored("felix", "food").is_some());
 
     stage.owner.lease.resign();
     stage.owner.end();
     let late = answered(epoch.commit(cat("tom"), vec![upsert("food", "fish")])).await;
-    assert!(matches!(late, Err(Error::NotServing(_))) && epoch.begin_work().is_err(), "{late:?}");
+    assert!(
+        matches!(late, Err(Error::NotServing(_))) && epoch.begin_work().is_err(),
+        "{late:?}"
+    );
     assert!(matches!(ask(&stage).await, Err(Error::NotServing(_))));
     assert_eq!(Arc::strong_count(&service), 1);
     drop(epoch);
@@ -111,11 +132,17 @@ async fn a_hand_over_waits_for_the_work_of_a_service_and_lets_none_begin() {
     let mut stage = Stage::open().await;
     let (_service, epoch) = added(&stage).await;
     let work = epoch.begin_work().expect("the epoch is open");
-    let (drain, by) = (stage.owner.drain.clone(), clock::monotonic().saturating_add(TIMEOUT));
-    let mut quiesced = Box::pin(async move { drop(drain.finish_jobs(DrainCause::Shutdown { by }).await) });
+    let (drain, by) = (
+        stage.owner.drain.clone(),
+        clock::monotonic().saturating_add(TIMEOUT),
+    );
+    let mut quiesced =
+        Box::pin(async move { drop(drain.finish_jobs(DrainCause::Shutdown { by }).await) });
     stage.not_asked_by(&mut quiesced).await;
     assert!(epoch.begin_work().is_err());
-    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")])).await.expect("the work may still commit");
+    answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")]))
+        .await
+        .expect("the work may still commit");
     drop(work);
     answered(quiesced).await;
     stage.owner.scheduler.begin_waiting();
@@ -130,7 +157,8 @@ async fn turns_go_on_while_a_move_waits_for_the_work_of_a_service() {
     let (_service, epoch) = added(&stage).await;
     let work = epoch.begin_work().expect("the epoch is open");
     let drain = stage.owner.drain.clone();
-    let mut quiesced = Box::pin(async move { drop(drain.finish_jobs(DrainCause::OwnerMove).await) });
+    let mut quiesced =
+        Box::pin(async move { drop(drain.finish_jobs(DrainCause::OwnerMove).await) });
     stage.not_asked_by(&mut quiesced).await;
     let mut call = stage.call("felix");
     stage.asked_by(&mut call).await.answer();
@@ -150,15 +178,42 @@ fn instance() -> ActorKey {
 async fn the_reminder_of_a_service_stays_until_it_is_done() {
     let (stage, nap) = with_reminder().await;
     let (service, epoch) = added(&stage).await;
-    let id = ReminderId { actor: companion_place(&instance(), "wake", ""), name: "work".into() };
-    let put = ActorOp::PutReminder { name: "work".to_owned(), spec: nap.spec, due: nap.due, overwrite: true };
-    answered(epoch.commit_with(instance(), Vec::new(), vec![(id.actor.clone(), put)])).await.expect("a commit");
-    assert_eq!(epoch.reader().list_due(None, 9).expect("a list").len(), 1, "operators see only that of the cat");
-    let stored = || epoch.reader().reminder(&id.actor, &id.name).expect("a read");
-    for outcome in [FiringOutcome::Held, FiringOutcome::NoHost, FiringOutcome::Again, FiringOutcome::Done] {
+    let id = ReminderId {
+        actor: companion_place(&instance(), "wake", ""),
+        name: "work".into(),
+    };
+    let put = ActorOp::PutReminder {
+        name: "work".to_owned(),
+        spec: nap.spec,
+        due: nap.due,
+        overwrite: true,
+    };
+    answered(epoch.commit_with(instance(), Vec::new(), vec![(id.actor.clone(), put)]))
+        .await
+        .expect("a commit");
+    assert_eq!(
+        epoch.reader().list_due(None, 9).expect("a list").len(),
+        1,
+        "operators see only that of the cat"
+    );
+    let stored = || {
+        epoch
+            .reader()
+            .reminder(&id.actor, &id.name)
+            .expect("a read")
+    };
+    for outcome in [
+        FiringOutcome::Held,
+        FiringOutcome::NoHost,
+        FiringOutcome::Again,
+        FiringOutcome::Done,
+    ] {
         *service.outcome.lock() = outcome;
         answered(stage.fire(take_of(&stage, id.clone(), &stored().expect("it stays")))).await;
-        assert_eq!(stage.owner.scheduler.table().due.pending(), usize::from(outcome == FiringOutcome::Again));
+        assert_eq!(
+            stage.owner.scheduler.table().due.pending(),
+            usize::from(outcome == FiringOutcome::Again)
+        );
         epoch.refire(|_| true);
     }
     assert_eq!(stored(), None);
@@ -170,13 +225,35 @@ async fn the_reminder_of_a_service_stays_until_it_is_done() {
 async fn an_import_keeps_or_replaces_all_rows_of_an_instance_and_tells_the_service() {
     let stage = Stage::open().await;
     let (service, epoch) = added(&stage).await;
-    for (key, overwrite, stored, told) in [("a", false, "a", 1), ("b", false, "a", 1), ("c", true, "c", 2)] {
+    for (key, overwrite, stored, told) in [
+        ("a", false, "a", 1),
+        ("b", false, "a", 1),
+        ("c", true, "c", 2),
+    ] {
         let rows = [ActorOp::DeleteActor, upsert(key, "v")];
-        let terms = LoadTerms { overwrite, run: None };
-        let imported = answered(stage.owner.requests.import().run(&instance(), &rows, terms, clock::monotonic())).await;
-        assert_eq!(imported.expect("an import").state.kept, u64::from(key != stored));
-        let rows = epoch.reader().scan_state(Some(&instance()), None, 9, clock::wall()).expect("a read");
-        assert_eq!(Vec::from_iter(rows.into_iter().map(|row| row.key)), [stored]);
+        let terms = LoadTerms {
+            overwrite,
+            run: None,
+        };
+        let imported = answered(stage.owner.requests.import().run(
+            &instance(),
+            &rows,
+            terms,
+            clock::monotonic(),
+        ))
+        .await;
+        assert_eq!(
+            imported.expect("an import").state.kept,
+            u64::from(key != stored)
+        );
+        let rows = epoch
+            .reader()
+            .scan_state(Some(&instance()), None, 9, clock::wall())
+            .expect("a read");
+        assert_eq!(
+            Vec::from_iter(rows.into_iter().map(|row| row.key)),
+            [stored]
+        );
         assert_eq!(*service.imported.lock(), vec![instance(); told]);
     }
     drop(epoch);

@@ -1,5 +1,5 @@
-//! The fixture for tests of the owner: a partition with a real log in memory, and an app behind a real socket that
-//! answers when the test tells it to.
+//! The fixture for tests of the owner: a partition with a real log in memory, and an app behind a
+//! real socket that answers when the test tells it to.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -49,7 +49,8 @@ const CLUSTER: ClusterId = ClusterId(9);
 const P: PartitionId = PartitionId(0);
 /// How long a test waits for something that must happen.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a test checks that something does not happen. If it did happen, it would take one or two milliseconds.
+/// How long a test checks that something does not happen. If it did happen, it would take one or
+/// two milliseconds.
 const A_WHILE: Duration = Duration::from_millis(150);
 
 pub type Call = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Error>> + Send>>;
@@ -98,7 +99,13 @@ impl ApplyObserver for IgnoreEffects {
 struct NoOtherNodes;
 
 impl NodeClient for NoOtherNodes {
-    fn send(&self, to: NodeId, _: Kind, _: Bytes, _: Duration) -> BoxFuture<'_, Result<Bytes, LinkError>> {
+    fn send(
+        &self,
+        to: NodeId,
+        _: Kind,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move { Err(LinkError::NotSent(format!("there is no way to node {to}"))) })
     }
 }
@@ -108,7 +115,11 @@ pub fn cat(id: &str) -> ActorKey {
 }
 
 pub fn upsert(key: &str, value: &'static str) -> ActorOp {
-    ActorOp::Upsert { key: key.to_owned(), value: Bytes::from_static(value.as_bytes()), expires_at: None }
+    ActorOp::Upsert {
+        key: key.to_owned(),
+        value: Bytes::from_static(value.as_bytes()),
+        expires_at: None,
+    }
 }
 
 impl Stage {
@@ -123,7 +134,11 @@ impl Stage {
 
     /// Opens a stage whose app handles one request at a time.
     pub async fn open_narrow() -> Self {
-        Self::open_with("", |config| AppConfig { max_concurrency: Some(1), ..config }).await
+        Self::open_with("", |config| AppConfig {
+            max_concurrency: Some(1),
+            ..config
+        })
+        .await
     }
 
     /// Opens a stage whose app has health checks.
@@ -134,7 +149,11 @@ impl Stage {
             threshold: 1,
             ..HealthCheck::default()
         };
-        Self::open_with("", |config| AppConfig { health: Some(health), ..config }).await
+        Self::open_with("", |config| AppConfig {
+            health: Some(health),
+            ..config
+        })
+        .await
     }
 
     /// Opens a stage whose cats commit at the end of a turn.
@@ -146,7 +165,11 @@ impl Stage {
         Self::build(journal, Vec::new(), change).await
     }
 
-    async fn build(journal: &str, committing: Vec<String>, change: impl FnOnce(AppConfig) -> AppConfig) -> Self {
+    async fn build(
+        journal: &str,
+        committing: Vec<String>,
+        change: impl FnOnce(AppConfig) -> AppConfig,
+    ) -> Self {
         let (tasks, memory) = (Tasks::new(), MemoryDisk::new());
         let folder = tempfile::tempdir().expect("a folder");
         drop(left_in(folder.path()));
@@ -155,30 +178,58 @@ impl Stage {
         let app = App::hosting(&["Cat"]).await;
         app.on("/actors/", move |call| {
             let (answer, answered) = oneshot::channel();
-            let recorded = record.send(Asked { line: format!("{} {}", call.method, call.path), answer });
+            let recorded = record.send(Asked {
+                line: format!("{} {}", call.method, call.path),
+                answer,
+            });
             async move {
                 if recorded.is_err() {
                     return Reply::hang_up();
                 }
-                answered.await.map_or_else(|_| Reply::hang_up(), |status| Reply::status(status).body("purr"))
+                answered.await.map_or_else(
+                    |_| Reply::hang_up(),
+                    |status| Reply::status(status).body("purr"),
+                )
             }
         });
         let groups = groups(&memory).await;
-        let context = context(change(AppConfig::new(app.port())), committing, folder.path(), &groups, &tasks).await;
+        let context = context(
+            change(AppConfig::new(app.port())),
+            committing,
+            folder.path(),
+            &groups,
+            &tasks,
+        )
+        .await;
         let replica = groups.partition(P).expect("the partition is here");
-        let partition = PartitionOwner::new(replica.clone(), context.clone(), OwnerServices::default());
+        let partition =
+            PartitionOwner::new(replica.clone(), context.clone(), OwnerServices::default());
         // The loop of the owner is dropped when it serves, so only the test can end the epoch.
         tokio::select! {
             () = partition.clone().run_until_retired() => panic!("the owner stops"),
             () = partition.served() => {}
         }
         let owner = partition.serving_state().expect("it owns the partition");
-        Self { memory, owner, partition, context, replica, groups, tasks, asked, app, folder }
+        Self {
+            memory,
+            owner,
+            partition,
+            context,
+            replica,
+            groups,
+            tasks,
+            asked,
+            app,
+            folder,
+        }
     }
 
-    /// Ends the epoch in order. `Self::owner` then is the next one, which has inherited the running turns.
+    /// Ends the epoch in order. `Self::owner` then is the next one, which has inherited the running
+    /// turns.
     pub async fn hand_over(&mut self) -> Arc<OwnerState> {
-        let notice = answered(self.partition.hand_over(DrainCause::OwnerMove)).await.notice;
+        let notice = answered(self.partition.hand_over(DrainCause::OwnerMove))
+            .await
+            .notice;
         assert!(notice.is_some(), "the epoch ends in order");
         self.claim_again().await
     }
@@ -210,9 +261,20 @@ impl Stage {
 
     /// Like [`Self::call`]. With a mark, the turn handles that event.
     pub fn turn(&self, id: &str, event: Option<EventMark>) -> Call {
-        let uri = format!("/actors/Cat/{id}/method/stroke").parse().expect("a path");
-        let call = AppCall { uri, headers: HeaderMap::new(), body: Bytes::new() };
-        let mut turn = ActorTurn::of(RequestKind::Call, cat(id), call, clock::monotonic().saturating_add(TIMEOUT));
+        let uri = format!("/actors/Cat/{id}/method/stroke")
+            .parse()
+            .expect("a path");
+        let call = AppCall {
+            uri,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        };
+        let mut turn = ActorTurn::of(
+            RequestKind::Call,
+            cat(id),
+            call,
+            clock::monotonic().saturating_add(TIMEOUT),
+        );
         turn.event = event.map(Box::new);
         let turns = self.owner.maintenance.reminders.turns.clone();
         Box::pin(async move { turns.run(Arc::new(turn)).await })
@@ -224,7 +286,10 @@ impl Stage {
     }
 
     /// Polls the call until the app receives its next request, and returns that request.
-    pub async fn asked_by<T: Debug>(&mut self, call: &mut (impl Future<Output = T> + Unpin)) -> Asked {
+    pub async fn asked_by<T: Debug>(
+        &mut self,
+        call: &mut (impl Future<Output = T> + Unpin),
+    ) -> Asked {
         tokio::select! {
             biased;
             asked = self.asked.recv() => asked.expect("the app runs"),
@@ -233,7 +298,8 @@ impl Stage {
         }
     }
 
-    /// Answers all requests of the app until no turn runs, and returns them. Deactivations are turns, too.
+    /// Answers all requests of the app until no turn runs, and returns them. Deactivations are
+    /// turns, too.
     pub async fn answer_until_quiet(&mut self) -> Vec<String> {
         let (mut lines, scheduler) = (Vec::new(), self.owner.scheduler.clone());
         let answering = async {
@@ -269,21 +335,43 @@ impl Stage {
         }
     }
 
-    /// Fails the app's health checks, so that only the app of another node hosts cats. Their drain time is zero.
+    /// Fails the app's health checks, so that only the app of another node hosts cats. Their drain
+    /// time is zero.
     pub async fn host_elsewhere(&self) {
         let hosts = &self.context.hosts;
-        let config = ActorTypeConfig { drain_timeout: Some(Duration::ZERO), ..ActorTypeConfig::default() };
+        let config = ActorTypeConfig {
+            drain_timeout: Some(Duration::ZERO),
+            ..ActorTypeConfig::default()
+        };
         let selector = HostSelector::new([(OTHER, 0)], 1);
-        let cats = TypeHosts { config, hosts: vec![OTHER], committing: vec![], selector, steady_from: Instant::MAX };
+        let cats = TypeHosts {
+            config,
+            hosts: vec![OTHER],
+            committing: vec![],
+            selector,
+            steady_from: Instant::MAX,
+        };
         let types = HashMap::from([(("default".into(), "Cat".into()), cats)]);
-        hosts.set_directory(HostDirectory { types, heard: HeardNodes::All, ..HostDirectory::default() });
+        hosts.set_directory(HostDirectory {
+            types,
+            heard: HeardNodes::All,
+            ..HostDirectory::default()
+        });
         self.app.answers("/healthz", 503, "");
-        hosts.local().app().wait_for(|view| view.hosted.is_none()).await.expect("the app is watched");
+        hosts
+            .local()
+            .app()
+            .wait_for(|view| view.hosted.is_none())
+            .await
+            .expect("the app is watched");
     }
 
     /// The stored value, read without a check of the owner lease.
     pub fn stored(&self, id: &str, key: &str) -> Option<StateValue> {
-        self.replica.reader().state(&cat(id), key, clock::wall()).expect("the store is read")
+        self.replica
+            .reader()
+            .state(&cat(id), key, clock::wall())
+            .expect("the store is read")
     }
 
     /// The content of the activation journal.
@@ -292,7 +380,12 @@ impl Stage {
     }
 
     pub async fn end(self) {
-        let Self { groups, tasks, owner, .. } = self;
+        let Self {
+            groups,
+            tasks,
+            owner,
+            ..
+        } = self;
         drop(owner);
         tasks.join().await;
         groups.shutdown().await;
@@ -301,7 +394,9 @@ impl Stage {
 
 /// Waits for an answer, for [`TIMEOUT`] at most.
 pub async fn answered<T>(answer: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, answer).await.expect("an answer in time")
+    tokio::time::timeout(TIMEOUT, answer)
+        .await
+        .expect("an answer in time")
 }
 
 /// A cluster of one with one partition.
@@ -341,34 +436,85 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         operator_secret: None,
         wants_name_owners: false,
     };
-    let groups =
-        Groups::open(config, memory.open(), Arc::new(IgnoreEffects), Arc::new(NoPeers)).await.expect("the groups open");
-    groups.bootstrap(settings, record, clock::wall()).await.expect("the cluster forms");
+    let groups = Groups::open(
+        config,
+        memory.open(),
+        Arc::new(IgnoreEffects),
+        Arc::new(NoPeers),
+    )
+    .await
+    .expect("the groups open");
+    groups
+        .bootstrap(settings, record, clock::wall())
+        .await
+        .expect("the cluster forms");
     groups
 }
 
 fn left_in(folder: &Path) -> LeftActors {
-    LeftActors::read(folder, FolderAge::New, None, FenceLimits { activations: 100 }).expect("the files are read")
+    LeftActors::read(
+        folder,
+        FolderAge::New,
+        None,
+        FenceLimits { activations: 100 },
+    )
+    .expect("the files are read")
 }
 
 /// The owner's context. Waits until the app is reached.
-async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Groups, tasks: &Tasks) -> OwnerContext {
-    let limits = ChannelLimits { head: 4_096, metadata: 1 << 20, body: 1 << 20, message: 1 << 20, answer: TIMEOUT };
+async fn context(
+    app: AppConfig,
+    held: Vec<String>,
+    folder: &Path,
+    groups: &Groups,
+    tasks: &Tasks,
+) -> OwnerContext {
+    let limits = ChannelLimits {
+        head: 4_096,
+        metadata: 1 << 20,
+        body: 1 << 20,
+        message: 1 << 20,
+        answer: TIMEOUT,
+    };
     let channel = AppChannel::start(Some(app), "own", None, tasks, limits, AppCalls::default());
     let channel = channel.with_commit_at_turn_end(held);
-    let limits = HostLimits { timers: 100, turn: 6 * TIMEOUT, orphan_timeout: 6 * TIMEOUT };
-    let host = ActorHost::start(channel.clone(), left_in(folder), NODE, limits, tasks.clone());
-    channel.watch().wait_for(|view| view.hosted.is_some()).await.expect("the app is reached");
+    let limits = HostLimits {
+        timers: 100,
+        turn: 6 * TIMEOUT,
+        orphan_timeout: 6 * TIMEOUT,
+    };
+    let host = ActorHost::start(
+        channel.clone(),
+        left_in(folder),
+        NODE,
+        limits,
+        tasks.clone(),
+    );
+    channel
+        .watch()
+        .wait_for(|view| view.hosted.is_some())
+        .await
+        .expect("the app is reached");
     OwnerContext {
         meta: groups.meta(),
-        partitions: crate::known_partitions::KnownPartitions::new(groups.meta().state().partition_map()),
+        partitions: crate::known_partitions::KnownPartitions::new(
+            groups.meta().state().partition_map(),
+        ),
         cluster: CLUSTER,
         node: NODE,
         recovery_generation: 0,
         max_clock_offset: Duration::from_secs(1),
         clock: OwnClock::default(),
         session: SessionConfig::default(),
-        hosts: HostClient::new(NODE, CLUSTER, "default", host, Arc::new(NoOtherNodes), groups.meta(), HashMap::new()),
+        hosts: HostClient::new(
+            NODE,
+            CLUSTER,
+            "default",
+            host,
+            Arc::new(NoOtherNodes),
+            groups.meta(),
+            HashMap::new(),
+        ),
         handovers: Arc::default(),
         handed_turns: HandedTurns::default(),
         limits: Arc::new(NodeLimits::default()),

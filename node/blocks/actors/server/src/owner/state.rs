@@ -1,4 +1,5 @@
-//! One epoch of an owner: the types that do its jobs, all under the same lease and around the same table.
+//! One epoch of an owner: the types that do its jobs, all under the same lease and around the same
+//! table.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ use super::turn_commits::TurnCommits;
 use super::writes::OwnerWrites;
 use crate::protocol::handover::TypeKey;
 
-/// The state of one epoch. It is never used again after the epoch: a node that leads again claims the next one.
+/// The state of one epoch. It is never used again after the epoch: a node that leads again claims
+/// the next one.
 pub struct OwnerState {
     pub(super) lease: OwnerLease,
     pub(crate) scheduler: Arc<TurnScheduler>,
@@ -53,12 +55,31 @@ impl OwnerState {
         let table = OwnerTable::new(context, partition.id(), lease.epoch(), host_leases);
         let scheduler = Arc::new(TurnScheduler::new(context, partition.id(), table));
         let reads = OwnerReads::new(partition.clone(), lease.clone(), context.reads);
-        let writes = Arc::new(OwnerWrites::new(context, partition.clone(), lease.clone(), scheduler.clone()));
+        let writes = Arc::new(OwnerWrites::new(
+            context,
+            partition.clone(),
+            lease.clone(),
+            scheduler.clone(),
+        ));
         let drain = Arc::new(OwnerDrain::new(context, scheduler.clone()));
         let moves = HostMoves::new(context, scheduler.clone());
-        let commits = TurnCommits::new(context, lease.clone(), scheduler.clone(), writes.clone(), reads.clone(), range);
+        let commits = TurnCommits::new(
+            context,
+            lease.clone(),
+            scheduler.clone(),
+            writes.clone(),
+            reads.clone(),
+            range,
+        );
         let intents = commits.intents.clone();
-        let turns = TurnRunner::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), commits);
+        let turns = TurnRunner::new(
+            context,
+            lease.clone(),
+            scheduler.clone(),
+            drain.clone(),
+            writes.clone(),
+            commits,
+        );
         let turns = Arc::new(turns);
         let services = Arc::new(EpochServices::new(OwnedEpoch {
             range,
@@ -69,7 +90,13 @@ impl OwnerState {
             writes: writes.clone(),
         }));
         let handover = EpochHandover::new(context, lease.clone(), scheduler.clone());
-        let inherited = InheritedTurns::new(context, lease.clone(), scheduler.clone(), turns.clone(), writes.clone());
+        let inherited = InheritedTurns::new(
+            context,
+            lease.clone(),
+            scheduler.clone(),
+            turns.clone(),
+            writes.clone(),
+        );
         let inherited = Arc::new(inherited);
         let reminders = Arc::new(ReminderRunner {
             partition: partition.clone(),
@@ -81,8 +108,13 @@ impl OwnerState {
             services: services.clone(),
             context: context.clone(),
         });
-        let maintenance =
-            OwnerMaintenance::new(context, partition.clone(), lease.clone(), scheduler.clone(), reminders);
+        let maintenance = OwnerMaintenance::new(
+            context,
+            partition.clone(),
+            lease.clone(),
+            scheduler.clone(),
+            reminders,
+        );
         let requests = OwnerRequests::new(
             context,
             range,
@@ -143,7 +175,10 @@ impl OwnerState {
         slots: (usize, usize),
         wanted: impl Fn(&ActorKey) -> bool,
     ) -> (Vec<(usize, ActivationSummary)>, Option<usize>) {
-        self.scheduler.table().mailboxes.activations_from(slots, wanted)
+        self.scheduler
+            .table()
+            .mailboxes
+            .activations_from(slots, wanted)
     }
 
     /// Whether a turn, a commit or a job runs.
@@ -156,8 +191,8 @@ impl OwnerState {
         self.drain.stop_firing();
     }
 
-    /// Waits for a moment in which none of these partitions has a running turn. From that moment on, none
-    /// begins. Returns false if there is no such moment until `by`.
+    /// Waits for a moment in which none of these partitions has a running turn. From that moment
+    /// on, none begins. Returns false if there is no such moment until `by`.
     pub async fn at_rest(partitions: &[Arc<Self>], next_owner: NextOwner, by: Instant) -> bool {
         let drains: Vec<_> = partitions.iter().map(|state| &*state.drain).collect();
         OwnerDrain::at_rest(&drains, next_owner, by).await

@@ -1,14 +1,16 @@
 //! Reads the state of a small actor for a turn whose host is on another node.
 //!
-//! [`callboard_actors_core::carried_state`] says why the host may answer reads from these rows. A turn without rows
-//! is always correct, so no error leaves this module.
+//! [`callboard_actors_core::carried_state`] says why the host may answer reads from these rows. A
+//! turn without rows is always correct, so no error leaves this module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors_core::carried_state::{CarriedState, CarriedValue, CarryPlan, MAX_CARRIED_KEYS};
+use callboard_actors_core::carried_state::{
+    CarriedState, CarriedValue, CarryPlan, MAX_CARRIED_KEYS,
+};
 use callboard_actors_core::mailbox::TurnStart;
 use callboard_base::clock;
 use callboard_config::ReadMode;
@@ -28,18 +30,30 @@ pub(super) struct StateCarrier {
     scheduler: Arc<TurnScheduler>,
     reads: OwnerReads,
     mode: ReadMode,
-    /// How far the clock of the log may advance before rows end. Another node's write may set it ahead.
+    /// How far the clock of the log may advance before rows end. Another node's write may set it
+    /// ahead.
     lasts_for: Duration,
 }
 
 impl StateCarrier {
     pub fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>, reads: OwnerReads) -> Self {
         let lasts_for = context.max_clock_offset + 2 * context.session.host_lease;
-        Self { scheduler, reads, mode: context.reads, lasts_for }
+        Self {
+            scheduler,
+            reads,
+            mode: context.reads,
+            lasts_for,
+        }
     }
 
-    /// The rows that travel with the turn, if any. The caller has the actor's turn, and has entered its gate.
-    pub async fn rows_for(&self, turn: &ActorTurn, start: &TurnStart, host: NodeId) -> Option<DispatchRows> {
+    /// The rows that travel with the turn, if any. The caller has the actor's turn, and has entered
+    /// its gate.
+    pub async fn rows_for(
+        &self,
+        turn: &ActorTurn,
+        start: &TurnStart,
+        host: NodeId,
+    ) -> Option<DispatchRows> {
         // Another call of the chain may write while these rows are on their way.
         let may_be_nested = turn.chain.is_some() && start.chain.is_some();
         if may_be_nested || self.mode == ReadMode::Index {
@@ -52,16 +66,27 @@ impl StateCarrier {
             }
             *table.lease_ends.get(&host)?
         };
-        let state = self.visible_rows(&turn.actor).await.map(|rows| CarriedState { rows, until: lease.at });
+        let state = self
+            .visible_rows(&turn.actor)
+            .await
+            .map(|rows| CarriedState {
+                rows,
+                until: lease.at,
+            });
         let now = clock::wall().max(self.reads.reader().clock().ok()?);
-        let Some(state) = state.filter(|state| state.is_fit(now.saturating_add(self.lasts_for))) else {
+        let Some(state) = state.filter(|state| state.is_fit(now.saturating_add(self.lasts_for)))
+        else {
             self.change_plan(start, CarryPlan::note_unfit);
             return None;
         };
-        Some(DispatchRows { session: lease.session, state })
+        Some(DispatchRows {
+            session: lease.session,
+            state,
+        })
     }
 
-    /// Learns from the host's answer whether the next turns need rows. Returns the answer without that mark.
+    /// Learns from the host's answer whether the next turns need rows. Returns the answer without
+    /// that mark.
     pub fn note_answer(&self, start: &TurnStart, mut answer: Response<Bytes>) -> Response<Bytes> {
         if answer.extensions_mut().remove::<StateWasRead>().is_some() {
             self.change_plan(start, CarryPlan::note_read);
@@ -75,11 +100,15 @@ impl StateCarrier {
         }
     }
 
-    /// All that the turn can read. The gate is asked before the store: a commit may move a row from one to the other.
+    /// All that the turn can read. The gate is asked before the store: a commit may move a row from
+    /// one to the other.
     async fn visible_rows(&self, actor: &ActorKey) -> Option<BTreeMap<String, CarriedValue>> {
         let held = self.held_values(actor)?;
         let stored = self.reads.small_state(actor).await.ok()??;
-        let mut rows: BTreeMap<_, _> = stored.into_iter().map(|row| (row.key, carried(row.value))).collect();
+        let mut rows: BTreeMap<_, _> = stored
+            .into_iter()
+            .map(|row| (row.key, carried(row.value)))
+            .collect();
         for (key, value) in held {
             match value {
                 Some(value) => rows.insert(key, carried(value)),
@@ -89,11 +118,13 @@ impl StateCarrier {
         Some(rows)
     }
 
-    /// What earlier turns have written and is not durable yet, by key. `None` if that is too much, or if a commit has
-    /// failed: its outcome may be unknown.
+    /// What earlier turns have written and is not durable yet, by key. `None` if that is too much,
+    /// or if a commit has failed: its outcome may be unknown.
     fn held_values(&self, actor: &ActorKey) -> Option<BTreeMap<String, Option<StateValue>>> {
         let mut values = BTreeMap::new();
-        let Some(gate) = self.scheduler.gates.of(actor) else { return Some(values) };
+        let Some(gate) = self.scheduler.gates.of(actor) else {
+            return Some(values);
+        };
         let held = gate.held();
         for one in held.values() {
             if let ActorOp::Upsert { key, .. } | ActorOp::Delete { key } = &one.op {
@@ -107,6 +138,16 @@ impl StateCarrier {
     }
 }
 
-fn carried(StateValue { value, expires_at, revision }: StateValue) -> CarriedValue {
-    CarriedValue { value, expires_at, revision }
+fn carried(
+    StateValue {
+        value,
+        expires_at,
+        revision,
+    }: StateValue,
+) -> CarriedValue {
+    CarriedValue {
+        value,
+        expires_at,
+        revision,
+    }
 }

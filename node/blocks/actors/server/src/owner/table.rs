@@ -1,7 +1,7 @@
 //! All that changes during one epoch.
 //!
-//! It is one value behind one lock, because decisions span its parts: a hand-over takes the running turns at a moment
-//! without a commit, and a job begins only while the mailboxes are open.
+//! It is one value behind one lock, because decisions span its parts: a hand-over takes the running
+//! turns at a moment without a commit, and a job begins only while the mailboxes are open.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use callboard_actors_core::due::{self, DueTable, ReminderFiring, ReminderId};
 use callboard_actors_core::fence::HostLeases;
 use callboard_actors_core::mailbox::{
-    self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes, TurnAdmission, TurnId,
-    TurnRefusal, TurnRequest, TurnStart,
+    self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes,
+    TurnAdmission, TurnId, TurnRefusal, TurnRequest, TurnStart,
 };
 use callboard_base::clock;
 use callboard_dapr::actor_config::ActorTypeConfig;
@@ -27,11 +27,12 @@ use crate::protocol::{ActorTurn, HostLeaseEnd};
 /// The table of one epoch. [`TurnScheduler`](super::scheduler::TurnScheduler) has its lock.
 pub(super) struct OwnerTable {
     pub mailboxes: Mailboxes,
-    /// Tells each waiting call that its turn begins. The senders are dropped at the end of the epoch, which wakes the
-    /// calls.
+    /// Tells each waiting call that its turn begins. The senders are dropped at the end of the
+    /// epoch, which wakes the calls.
     pub grants: HashMap<CallId, TurnGrant>,
     pub due: DueTable,
-    /// One due reminder of each type of an app that `due` has parked. It proves that the type still has work.
+    /// One due reminder of each type of an app that `due` has parked. It proves that the type still
+    /// has work.
     pub parked: BTreeMap<TypeKey, ReminderId>,
     last_call: u64,
     pub next_wakes: MaintenanceWakes,
@@ -52,7 +53,8 @@ pub(super) struct OwnerTable {
     pub inherited: HashMap<TurnId, TurnOrigin>,
     /// The actors with an inherited turn whose host has not confirmed the new token.
     pub unrenewed: HashSet<ActorKey>,
-    /// After a hand-over: the entries that were dispatched under this epoch, and that the next owner ends.
+    /// After a hand-over: the entries that were dispatched under this epoch, and that the next
+    /// owner ends.
     pub handed: HashMap<TurnId, HandedRequest>,
 }
 
@@ -81,9 +83,18 @@ pub(super) struct MaintenanceWakes {
 
 impl OwnerTable {
     /// An empty table, whose activations get tokens of `epoch`.
-    pub fn new(context: &OwnerContext, partition: PartitionId, epoch: Epoch, host_leases: HostLeases) -> Self {
-        let base =
-            EpochToken { cluster: context.cluster, recovery_generation: context.recovery_generation, partition, epoch };
+    pub fn new(
+        context: &OwnerContext,
+        partition: PartitionId,
+        epoch: Epoch,
+        host_leases: HostLeases,
+    ) -> Self {
+        let base = EpochToken {
+            cluster: context.cluster,
+            recovery_generation: context.recovery_generation,
+            partition,
+            epoch,
+        };
         let limits = MailboxLimits {
             activations: context.limits.activations,
             mailbox: context.limits.mailbox,
@@ -95,7 +106,10 @@ impl OwnerTable {
             due: DueTable::new(due::DueLimits::default()),
             parked: BTreeMap::new(),
             last_call: 0,
-            next_wakes: MaintenanceWakes { idle: Instant(0), due: Timestamp::MIN },
+            next_wakes: MaintenanceWakes {
+                idle: Instant(0),
+                due: Timestamp::MIN,
+            },
             host_leases,
             lease_ends: HashMap::new(),
             closing: false,
@@ -109,7 +123,8 @@ impl OwnerTable {
         }
     }
 
-    /// Parks the type of a firing that has no host. Returns false as [`DueTable::park`] does, and if the reminder has changed.
+    /// Parks the type of a firing that has no host. Returns false as [`DueTable::park`] does, and
+    /// if the reminder has changed.
     pub fn park(&mut self, firing: &ReminderFiring) -> bool {
         let actor = &firing.id.actor;
         if actor.is_of_service() {
@@ -118,21 +133,29 @@ impl OwnerTable {
 
         let is_parked = self.due.is_current(firing) && self.due.park(firing);
         if is_parked {
-            self.parked.insert((actor.namespace.clone(), actor.actor_type.clone()), firing.id.clone());
+            self.parked.insert(
+                (actor.namespace.clone(), actor.actor_type.clone()),
+                firing.id.clone(),
+            );
         }
         is_parked
     }
 
-    /// A reminder was replaced or deleted. If it was the proof for a parked type, the due table looks for another one.
+    /// A reminder was replaced or deleted. If it was the proof for a parked type, the due table
+    /// looks for another one.
     pub fn recheck_parked(&mut self, changed: &ReminderId) {
         if self.parked.is_empty() {
             return;
         }
 
-        let key = (changed.actor.namespace.clone(), changed.actor.actor_type.clone());
+        let key = (
+            changed.actor.namespace.clone(),
+            changed.actor.actor_type.clone(),
+        );
         if self.parked.get(&key) == Some(changed) {
             self.parked.remove(&key);
-            self.due.refire(|namespace, actor_type| (namespace, actor_type) == (&*key.0, &*key.1));
+            self.due
+                .refire(|namespace, actor_type| (namespace, actor_type) == (&*key.0, &*key.1));
         }
     }
 
@@ -144,7 +167,8 @@ impl OwnerTable {
 
     /// Asks the mailbox for a turn. If the call has to wait, the receiver gets its turn later.
     ///
-    /// If `turns` turns are running, only calls from inside a turn are admitted: running turns may need them to end.
+    /// If `turns` turns are running, only calls from inside a turn are admitted: running turns may
+    /// need them to end.
     pub fn admit(
         &mut self,
         turn: &Arc<ActorTurn>,
@@ -153,14 +177,32 @@ impl OwnerTable {
     ) -> (TurnAdmission, CallId, Option<oneshot::Receiver<TurnStart>>) {
         let call = self.next_call();
         if turn.chain.is_none() && self.mailboxes.counts().running >= turns {
-            return (TurnAdmission::Refused(TurnRefusal::TooManyWaiting), call, None);
+            return (
+                TurnAdmission::Refused(TurnRefusal::TooManyWaiting),
+                call,
+                None,
+            );
         }
         let config = mailbox_config(config);
-        let request = TurnRequest { actor: &turn.actor, call, kind: turn.kind, chain: turn.chain.as_ref(), config };
-        let admission = self.mailboxes.admit(clock::monotonic(), request, fresh_chain);
+        let request = TurnRequest {
+            actor: &turn.actor,
+            call,
+            kind: turn.kind,
+            chain: turn.chain.as_ref(),
+            config,
+        };
+        let admission = self
+            .mailboxes
+            .admit(clock::monotonic(), request, fresh_chain);
         let granted = matches!(admission, TurnAdmission::Queued { .. }).then(|| {
             let (sender, granted) = oneshot::channel();
-            self.grants.insert(call, TurnGrant { turn: turn.clone(), sender });
+            self.grants.insert(
+                call,
+                TurnGrant {
+                    turn: turn.clone(),
+                    sender,
+                },
+            );
             granted
         });
         (admission, call, granted)
@@ -172,7 +214,10 @@ pub(super) fn mailbox_config(config: ActorTypeConfig) -> MailboxConfig {
     let reentrancy = config.reentrancy;
     MailboxConfig {
         idle_timeout: config.idle_timeout,
-        reentrancy: mailbox::ReentrancyPolicy { enabled: reentrancy.enabled, max_depth: reentrancy.max_stack_depth },
+        reentrancy: mailbox::ReentrancyPolicy {
+            enabled: reentrancy.enabled,
+            max_depth: reentrancy.max_stack_depth,
+        },
     }
 }
 

@@ -1,12 +1,13 @@
 //! What a node does between its claim of an epoch and the first turn.
 //!
-//! 1. It seals the partition at every host: from then on hosts refuse tokens of older epochs. If a host does not
-//!    answer, the node waits until its lease from any earlier owner must have expired. A server of leases recovers in
-//!    the same way (Gray and Cheriton, "Leases", 1989, section 2).
-//! 2. After a planned move, it inherits the running turns and the activations that hosts have reported. It gives them
-//!    tokens of its own epoch, so that they continue.
-//! 3. If another turn of an older epoch still runs in an app, its actor waits for the end of that turn, for a short time at
-//!    most.
+//! 1. It seals the partition at every host: from then on hosts refuse tokens of older epochs. If a
+//!    host does not answer, the node waits until its lease from any earlier owner must have
+//!    expired. A server of leases recovers in the same way (Gray and Cheriton, "Leases", 1989,
+//!    section 2).
+//! 2. After a planned move, it inherits the running turns and the activations that hosts have
+//!    reported. It gives them tokens of its own epoch, so that they continue.
+//! 3. If another turn of an older epoch still runs in an app, its actor waits for the end of that
+//!    turn, for a short time at most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,15 +48,26 @@ pub(super) struct EpochTakeover<'a> {
 }
 
 impl EpochTakeover<'_> {
-    /// Begins an epoch: seals the partition at every host, takes over what was handed over, and holds
-    /// actors whose old turns still run. `handover` has the last notice of a former owner, which this takes.
-    pub async fn begin_epoch(&self, lease: OwnerLease, handover: &Mutex<Option<HandoverNotice>>) -> Arc<OwnerState> {
+    /// Begins an epoch: seals the partition at every host, takes over what was handed over, and
+    /// holds actors whose old turns still run. `handover` has the last notice of a former owner,
+    /// which this takes.
+    pub async fn begin_epoch(
+        &self,
+        lease: OwnerLease,
+        handover: &Mutex<Option<HandoverNotice>>,
+    ) -> Arc<OwnerState> {
         let epoch = lease.epoch();
         let host_leases = HostLeases::new(self.context.session, clock::monotonic());
         // A notice counts only if it comes from the epoch right before this one.
-        let notice = handover.lock().take().filter(|notice| notice.epoch.next() == epoch);
+        let notice = handover
+            .lock()
+            .take()
+            .filter(|notice| notice.epoch.next() == epoch);
         let change = OwnershipChange::to(epoch, notice.as_ref().map(|notice| notice.epoch));
-        let expired = notice.as_ref().map(|notice| notice.expired.clone()).unwrap_or_default();
+        let expired = notice
+            .as_ref()
+            .map(|notice| notice.expired.clone())
+            .unwrap_or_default();
         let seal = EpochSeal {
             partition: self.partition.id(),
             recovery_generation: self.context.recovery_generation,
@@ -67,16 +79,27 @@ impl EpochTakeover<'_> {
         // Tokens from before a split do not say in which half their actors are.
         let range = self.partition.range(self.context.partitions.map());
         for (_, report) in &mut sealed {
-            report.activations.retain(|activation| range.contains(&activation.actor));
+            report
+                .activations
+                .retain(|activation| range.contains(&activation.actor));
             report.running.retain(|turn| range.contains(&turn.actor));
         }
 
-        let state = Arc::new(OwnerState::new(self.context, self.partition, lease, host_leases));
+        let state = Arc::new(OwnerState::new(
+            self.context,
+            self.partition,
+            lease,
+            host_leases,
+        ));
         if let Some(mut notice) = notice {
             notice.turns.retain(|turn| range.contains(&turn.actor));
             for (host, report) in &mut sealed {
-                let handed: BTreeSet<_> =
-                    notice.turns.iter().filter(|turn| turn.host == *host).map(|turn| &turn.actor).collect();
+                let handed: BTreeSet<_> = notice
+                    .turns
+                    .iter()
+                    .filter(|turn| turn.host == *host)
+                    .map(|turn| &turn.actor)
+                    .collect();
                 report.running.retain(|turn| !handed.contains(&turn.actor));
             }
             self.inherit(&state, &sealed, notice).await;
@@ -85,56 +108,92 @@ impl EpochTakeover<'_> {
         state
     }
 
-    /// Seals the partition at every node. Each node is asked until it answers, or until its lease from any earlier
-    /// owner must have expired.
-    async fn seal(&self, seal: &EpochSeal, host_leases: &HostLeases, expired: &ExpiredHosts) -> SealReports {
+    /// Seals the partition at every node. Each node is asked until it answers, or until its lease
+    /// from any earlier owner must have expired.
+    async fn seal(
+        &self,
+        seal: &EpochSeal,
+        host_leases: &HostLeases,
+        expired: &ExpiredHosts,
+    ) -> SealReports {
         let hosts = &self.context.hosts;
-        let (without_lease, others): (Vec<_>, Vec<_>) =
-            hosts.others().into_iter().partition(|host| expired.hosts.contains(host));
-        // The former owner says that these hosts hold no lease, so there is no need to wait for them. They still get
-        // the seal, because it tells them at once where to forward calls.
+        let (without_lease, others): (Vec<_>, Vec<_>) = hosts
+            .others()
+            .into_iter()
+            .partition(|host| expired.hosts.contains(host));
+        // The former owner says that these hosts hold no lease, so there is no need to wait for
+        // them. They still get the seal, because it tells them at once where to forward calls.
         for host in without_lease {
             let (hosts, seal) = (hosts.clone(), seal.clone());
-            self.context.tasks.spawn(TaskKind::Work, "seal", async move { drop(hosts.seal(host, &seal).await) });
+            self.context
+                .tasks
+                .spawn(TaskKind::Work, "seal", async move {
+                    drop(hosts.seal(host, &seal).await)
+                });
         }
         // The former owner may have given leases to hosts that this node does not know.
         let at_least = usize::from(!hosts.is_only_node());
-        let leases_end = seal.change.leases_end(clock::monotonic(), host_leases, others.len().max(at_least));
-        let seals = std::iter::once(self.context.node).chain(others).map(|host| async move {
-            let timeout = host_leases.lease_expires_at(host).saturating_since(clock::monotonic());
-            let answered = async {
-                loop {
-                    match hosts.seal(host, seal).await {
-                        Some(report) => return report,
-                        None => tokio::time::sleep(SEAL_AGAIN).await,
+        let leases_end =
+            seal.change
+                .leases_end(clock::monotonic(), host_leases, others.len().max(at_least));
+        let seals = std::iter::once(self.context.node)
+            .chain(others)
+            .map(|host| async move {
+                let timeout = host_leases
+                    .lease_expires_at(host)
+                    .saturating_since(clock::monotonic());
+                let answered = async {
+                    loop {
+                        match hosts.seal(host, seal).await {
+                            Some(report) => return report,
+                            None => tokio::time::sleep(SEAL_AGAIN).await,
+                        }
                     }
-                }
-            };
-            tokio::time::timeout(timeout, answered).await.ok().map(|report| (host, report))
-        });
+                };
+                tokio::time::timeout(timeout, answered)
+                    .await
+                    .ok()
+                    .map(|report| (host, report))
+            });
         let sealed = join_all(seals).await.into_iter().flatten().collect();
         tokio::time::sleep(leases_end.saturating_since(clock::monotonic())).await;
         sealed
     }
 
-    /// Takes over the turns and the activations that the former owner handed over: they get tokens of this epoch.
+    /// Takes over the turns and the activations that the former owner handed over: they get tokens
+    /// of this epoch.
     async fn inherit(&self, state: &OwnerState, sealed: &SealReports, notice: HandoverNotice) {
-        let HandoverNotice { epoch, expired, mut turns } = notice;
-        // A deactivation gives way to a request of the same actor that is in the app, and follows it.
+        let HandoverNotice {
+            epoch,
+            expired,
+            mut turns,
+        } = notice;
+        // A deactivation gives way to a request of the same actor that is in the app, and follows
+        // it.
         turns.sort_by_key(|turn| turn.origin.is_none());
-        let turns: Vec<_> = turns.into_iter().filter_map(|turn| state.inherited.inherit(turn)).collect();
+        let turns: Vec<_> = turns
+            .into_iter()
+            .filter_map(|turn| state.inherited.inherit(turn))
+            .collect();
 
         let mut by_host: BTreeMap<NodeId, TokenRenewals> = BTreeMap::new();
         for turn in &turns {
-            by_host.entry(turn.host).or_default().push((turn.actor.clone(), turn.renewal));
+            by_host
+                .entry(turn.host)
+                .or_default()
+                .push((turn.actor.clone(), turn.renewal));
         }
         for (host, activations) in lease_wait::heirs(sealed, epoch, &expired) {
-            let adopted = activations.into_iter().filter_map(|one| self.adopt(&state.scheduler, host, one));
+            let adopted = activations
+                .into_iter()
+                .filter_map(|one| self.adopt(&state.scheduler, host, one));
             by_host.entry(host).or_default().extend(adopted);
         }
 
-        let renewed =
-            by_host.into_iter().filter(|(_, renewals)| !renewals.is_empty()).map(|(host, renewals)| async move {
+        let renewed = by_host
+            .into_iter()
+            .filter(|(_, renewals)| !renewals.is_empty())
+            .map(|(host, renewals)| async move {
                 let has_answered = sealed.iter().any(|(answered, _)| *answered == host);
                 if !(has_answered && self.context.hosts.retoken(host, &renewals).await) {
                     self.renew_later(&state.scheduler, host, renewals);
@@ -156,16 +215,28 @@ impl EpochTakeover<'_> {
     ) -> Option<(ActorKey, TokenRenewal)> {
         let config = self.context.hosts.catalog().last_config(&one.actor)?;
         let mut table = scheduler.table();
-        let number = table.mailboxes.adopt(&one.actor, host, mailbox_config(config), one.idle_deadline).ok()?;
+        let number = table
+            .mailboxes
+            .adopt(&one.actor, host, mailbox_config(config), one.idle_deadline)
+            .ok()?;
         Some((
             one.actor.clone(),
-            TokenRenewal { from: one.token, to: table.mailboxes.token(number), is_in_turn: false },
+            TokenRenewal {
+                from: one.token,
+                to: table.mailboxes.token(number),
+                is_in_turn: false,
+            },
         ))
     }
 
-    /// Gives the turns on a slow host their tokens in the background, so that the other actors need not wait for that host.
-    /// The writes of these turns wait meanwhile.
-    fn renew_later(&self, scheduler: &Arc<TurnScheduler>, host: NodeId, mut renewals: TokenRenewals) {
+    /// Gives the turns on a slow host their tokens in the background, so that the other actors need
+    /// not wait for that host. The writes of these turns wait meanwhile.
+    fn renew_later(
+        &self,
+        scheduler: &Arc<TurnScheduler>,
+        host: NodeId,
+        mut renewals: TokenRenewals,
+    ) {
         renewals.retain(|(_, renewal)| renewal.is_in_turn);
         if renewals.is_empty() {
             return;
@@ -174,38 +245,57 @@ impl EpochTakeover<'_> {
         let mut table = scheduler.table();
         for (actor, renewal) in &renewals {
             table.unrenewed.insert(actor.clone());
-            // The token may arrive after the end of its activation. No later owner may take that instance for a current one.
+            // The token may arrive after the end of its activation. No later owner may take that
+            // instance for a current one.
             table.host_leases.leave_behind(host, renewal.to.activation);
         }
         drop(table);
 
         let scheduler = scheduler.clone();
         let hosts = self.context.hosts.clone();
-        self.context.tasks.spawn(TaskKind::Work, "retoken", async move {
-            let gives_up_at = clock::monotonic().saturating_add(ADOPTED_WITHIN);
-            while !hosts.retoken(host, &renewals).await && !scheduler.is_over() && clock::monotonic() < gives_up_at {
-                tokio::time::sleep(SEAL_AGAIN).await;
-            }
-            let mut table = scheduler.table();
-            for (actor, _) in &renewals {
-                table.unrenewed.remove(actor);
-            }
-        });
+        self.context
+            .tasks
+            .spawn(TaskKind::Work, "retoken", async move {
+                let gives_up_at = clock::monotonic().saturating_add(ADOPTED_WITHIN);
+                while !hosts.retoken(host, &renewals).await
+                    && !scheduler.is_over()
+                    && clock::monotonic() < gives_up_at
+                {
+                    tokio::time::sleep(SEAL_AGAIN).await;
+                }
+                let mut table = scheduler.table();
+                for (actor, _) in &renewals {
+                    table.unrenewed.remove(actor);
+                }
+            });
     }
 
-    /// Holds the actors whose turns of older epochs still run: they get no turn until the old one has ended.
+    /// Holds the actors whose turns of older epochs still run: they get no turn until the old one
+    /// has ended.
     fn hold_busy_actors(&self, scheduler: &Arc<TurnScheduler>, sealed: &SealReports) {
-        // An actor may have such turns on several hosts: one owner after the other has lost the connection to a host.
+        // An actor may have such turns on several hosts: one owner after the other has lost the
+        // connection to a host.
         let mut busy: BTreeMap<&ActorKey, Vec<NodeId>> = BTreeMap::new();
-        for (host, turn) in
-            sealed.iter().flat_map(|(host, report)| report.running.iter().map(move |turn| (*host, turn)))
+        for (host, turn) in sealed
+            .iter()
+            .flat_map(|(host, report)| report.running.iter().map(move |turn| (*host, turn)))
         {
-            if scheduler.table().mailboxes.hold(&turn.actor, turn.chain.clone()).is_ok() {
+            if scheduler
+                .table()
+                .mailboxes
+                .hold(&turn.actor, turn.chain.clone())
+                .is_ok()
+            {
                 busy.entry(&turn.actor).or_default().push(host);
             }
         }
         for (actor, hosts) in busy {
-            let release = release_when_quiet(scheduler.clone(), self.context.hosts.clone(), hosts, actor.clone());
+            let release = release_when_quiet(
+                scheduler.clone(),
+                self.context.hosts.clone(),
+                hosts,
+                actor.clone(),
+            );
             self.context.tasks.spawn(TaskKind::Work, "hold", release);
         }
     }
@@ -213,16 +303,29 @@ impl EpochTakeover<'_> {
 
 /// Waits for the actor's old turn, for [`failover_drain_time`] at most, then releases the actor.
 ///
-/// A turn that takes longer is cut off if the actor continues in another app. If it continues in the same app, the
-/// next turn waits for the end of the old one, because the node could not tell the writes of the two turns apart.
-async fn release_when_quiet(scheduler: Arc<TurnScheduler>, hosts: HostClient, busy: Vec<NodeId>, actor: ActorKey) {
+/// A turn that takes longer is cut off if the actor continues in another app. If it continues in
+/// the same app, the next turn waits for the end of the old one, because the node could not tell
+/// the writes of the two turns apart.
+async fn release_when_quiet(
+    scheduler: Arc<TurnScheduler>,
+    hosts: HostClient,
+    busy: Vec<NodeId>,
+    actor: ActorKey,
+) {
     let timeout = failover_drain_time(&hosts.catalog().last_config(&actor).unwrap_or_default());
     let next = hosts.catalog().choose(&actor);
     let settled = busy.into_iter().map(|host| {
-        let ongoing = if next == Some(host) { OngoingTurns::Finish } else { OngoingTurns::Cut };
+        let ongoing = if next == Some(host) {
+            OngoingTurns::Finish
+        } else {
+            OngoingTurns::Cut
+        };
         hosts.settle_within(host, &actor, timeout, ongoing)
     });
     join_all(settled).await;
-    let effects = scheduler.table().mailboxes.release(clock::monotonic(), &actor);
+    let effects = scheduler
+        .table()
+        .mailboxes
+        .release(clock::monotonic(), &actor);
     scheduler.carry_out(effects);
 }

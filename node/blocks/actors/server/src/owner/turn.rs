@@ -1,18 +1,20 @@
 //! One turn of an actor: admission, dispatch, end.
 //!
-//! A turn that has started goes on if its caller leaves. It ends when the app has answered or is gone; only then can
-//! the actor's next turn begin.
+//! A turn that has started goes on if its caller leaves. It ends when the app has answered or is
+//! gone; only then can the actor's next turn begin.
 //!
-//! The lease is checked three times: before the dispatch, before the first byte goes to this node's app, and before the
-//! answer is released. If the partition is handed over meanwhile, the next owner ends the turn and makes the last check
-//! ([`TurnRunner::end_turn`]).
+//! The lease is checked three times: before the dispatch, before the first byte goes to this node's
+//! app, and before the answer is released. If the partition is handed over meanwhile, the next
+//! owner ends the turn and makes the last check ([`TurnRunner::end_turn`]).
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors_core::mailbox::{CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart};
+use callboard_actors_core::mailbox::{
+    CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart,
+};
 use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
@@ -48,8 +50,8 @@ use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
 
 /// A write does not name its turn, so a gate cannot hold the writes of turns that overlap.
-const REENTRANT_EVENT: &str = "a reentrant actor type cannot commit an event together with its turn: \
-    switch reentrancy off, or give the subscription the metadata `transactional: false`";
+const REENTRANT_EVENT: &str = "a reentrant actor type cannot commit an event together with its \
+     turn: switch reentrancy off, or give the subscription the metadata `transactional: false`";
 
 /// Runs the turns of one epoch.
 pub(super) struct TurnRunner {
@@ -93,8 +95,11 @@ impl TurnRunner {
     pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
         let (config, permit) = self.accept(&turn)?;
         self.writes.expect_write();
-        let mut record = TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
-        let (call, start) = record.wait(pin!(self.scheduler.admitted(&turn, config))).await?;
+        let mut record =
+            TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
+        let (call, start) = record
+            .wait(pin!(self.scheduler.admitted(&turn, config)))
+            .await?;
         let gate = self.gate_for(&turn, config);
         // The turn goes on if the caller leaves.
         let mut caller = WaitingCaller(Some(&turn));
@@ -117,7 +122,8 @@ impl TurnRunner {
             }
             () = self.drain.stopped() => Err(Error::Cut),
             Some(limit) = elapsed(turn.answer_within) => {
-                // This must not count as a failed attempt. The event could be parked, and have its effect again later.
+                // This must not count as a failed attempt. The event could be parked, and have its
+                // effect again later.
                 if turn.event.is_some() && gate.is_committing() {
                     return Err(Error::Unknown("the time-out has ended during the commit".into()));
                 }
@@ -126,11 +132,15 @@ impl TurnRunner {
         }
     }
 
-    /// The checks before the mailbox. Returns the configuration of the actor's type, and the call's permit.
+    /// The checks before the mailbox. Returns the configuration of the actor's type, and the call's
+    /// permit.
     fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPermit>), Error> {
         let hosts = self.hosts.catalog();
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
-        let config = hosts.type_config(&turn.actor).or_else(last_config).ok_or(Error::NoHost)?;
+        let config = hosts
+            .type_config(&turn.actor)
+            .or_else(last_config)
+            .ok_or(Error::NoHost)?;
         if turn.key.is_some() && config.reentrancy.enabled {
             return Err(turn_keys::refused(KeyRefusal::Reentrant));
         }
@@ -139,7 +149,11 @@ impl TurnRunner {
         }
         self.moves.leave_if_withdrawn(&turn.actor);
         // A call from inside a turn needs no permit: the running turn may need it to end.
-        let take = || self.permits.take(&turn.actor.actor_type).ok_or(Error::Refused(TurnRefusal::TooManyWaiting));
+        let take = || {
+            self.permits
+                .take(&turn.actor.actor_type)
+                .ok_or(Error::Refused(TurnRefusal::TooManyWaiting))
+        };
         let permit = turn.chain.is_none().then(take).transpose()?;
         Ok((config, permit))
     }
@@ -153,11 +167,15 @@ impl TurnRunner {
             || self.hosts.catalog().has_flag_elsewhere(&turn.actor)
             || turn.needs_gate()
             || self.scheduler.gates.of(&turn.actor).is_some();
-        if has_gate { TurnGate::of_call() } else { TurnGate::Absent }
+        if has_gate {
+            TurnGate::of_call()
+        } else {
+            TurnGate::Absent
+        }
     }
 
-    /// Dispatches the turn until the app has answered or the turn has failed. Ends the turn before it returns the
-    /// answer, so that the caller's next call does not find the actor busy.
+    /// Dispatches the turn until the app has answered or the turn has failed. Ends the turn before
+    /// it returns the answer, so that the caller's next call does not find the actor busy.
     async fn run_turn(
         &self,
         turn: &Arc<ActorTurn>,
@@ -181,7 +199,14 @@ impl TurnRunner {
                 gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
-                    return Box::pin(self.end_turn(turn, started, Some(repeat), TurnEnd::NotDispatched, done)).await;
+                    return Box::pin(self.end_turn(
+                        turn,
+                        started,
+                        Some(repeat),
+                        TurnEnd::NotDispatched,
+                        done,
+                    ))
+                    .await;
                 }
                 gate.set_committing(false);
             }
@@ -203,12 +228,24 @@ impl TurnRunner {
                 return self.end_turn(turn, started, gated, end, answer).await;
             }
 
-            // The host has refused the activation. It does so with all that come after the next owner's seal.
+            // The host has refused the activation. It does so with all that come after the next
+            // owner's seal.
             if self.scheduler.is_over() {
                 let answer = Err(Error::NotServing(self.scheduler.partition()));
-                return Box::pin(self.end_turn(turn, started, gated, TurnEnd::NotDispatched, answer)).await;
+                return Box::pin(self.end_turn(
+                    turn,
+                    started,
+                    gated,
+                    TurnEnd::NotDispatched,
+                    answer,
+                ))
+                .await;
             }
-            avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
+            avoided.extend(
+                start
+                    .host
+                    .filter(|_| matches!(answer, Err(Error::Quarantined))),
+            );
             if let Some(gated) = gated {
                 Box::pin(gated.abandon()).await;
             }
@@ -217,7 +254,8 @@ impl TurnRunner {
         }
     }
 
-    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns what the caller gets.
+    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns what the
+    /// caller gets.
     async fn end_turn(
         &self,
         turn: &ActorTurn,
@@ -226,7 +264,10 @@ impl TurnRunner {
         end: TurnEnd,
         answer: Result<Response<Bytes>, Error>,
     ) -> Result<Response<Bytes>, Error> {
-        let ungated = TurnOutcome { has_response: answer.is_ok(), ..TurnOutcome::unanswered(end) };
+        let ungated = TurnOutcome {
+            has_response: answer.is_ok(),
+            ..TurnOutcome::unanswered(end)
+        };
         let (mut answer, mut outcome) = match &mut gated {
             Some(gated) => gated.conclude(end, answer),
             None => (answer, ungated),
@@ -236,20 +277,26 @@ impl TurnRunner {
         let verdict = match started.begin_end() {
             TurnEnding::Here(pending) => {
                 let finished = self.finish(started, gated, outcome).await;
-                // A hand-over must wait until the firing is committed, or the next owner would repeat it.
+                // A hand-over must wait until the firing is committed, or the next owner would
+                // repeat it.
                 if let (Ok(response), Some(_)) = (&mut answer, &turn.fired) {
                     response.extensions_mut().insert(Arc::new(pending));
                 }
                 finished
             }
             TurnEnding::HandedOver(request) => {
-                outcome.after_turn = turn.fired.clone().filter(|_| answer.as_ref().is_ok_and(is_success));
+                outcome.after_turn = turn
+                    .fired
+                    .clone()
+                    .filter(|_| answer.as_ref().is_ok_and(is_success));
                 Box::pin(request.end(outcome)).await
             }
             TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
                 Err(Error::NotServing(self.scheduler.partition()))
             }
-            TurnEnding::EpochOver => Err(Error::Unknown("another node may own the partition by now".into())),
+            TurnEnding::EpochOver => Err(Error::Unknown(
+                "another node may own the partition by now".into(),
+            )),
         };
         if has_response {
             verdict?;
@@ -257,8 +304,8 @@ impl TurnRunner {
         answer
     }
 
-    /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may decide that, because a later
-    /// owner may have run turns that this one does not know of.
+    /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may
+    /// decide that, because a later owner may have run turns that this one does not know of.
     ///
     /// The caller holds a [`PendingCommit`](super::scheduler::PendingCommit).
     pub async fn finish(
@@ -271,27 +318,39 @@ impl TurnRunner {
             return Box::pin(gated.finish(started, outcome)).await;
         }
 
-        let is_withheld = outcome.has_response && self.lease.confirmed(CONFIRMED_WITHIN).await.is_err();
+        let is_withheld =
+            outcome.has_response && self.lease.confirmed(CONFIRMED_WITHIN).await.is_err();
         started.finish(outcome.end);
         if is_withheld {
-            return Err(Error::Unknown("another node may own the partition by now".into()));
+            return Err(Error::Unknown(
+                "another node may own the partition by now".into(),
+            ));
         }
         if outcome.has_response && outcome.held_writes.is_some() {
             // An inherited turn whose gate had failed before the hand-over.
-            return Err(Error::Unknown("the commit of the actor's last turns has failed".into()));
+            return Err(Error::Unknown(
+                "the commit of the actor's last turns has failed".into(),
+            ));
         }
         Ok(())
     }
 
     /// Reminders, timers and events are not listed as a problem: they come again.
     fn report_cut(&self, turn: &ActorTurn) {
-        tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, or the stop of its app or a node");
+        tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, \
+             or the stop of its app or a node");
         if turn.kind == RequestKind::Call && turn.event.is_none() {
             let actor_type = &*turn.actor.actor_type;
-            let what = format!("turns of {actor_type} were cut off, so their calls may have taken effect only in part");
-            let advice =
-                "let apps and nodes that stop wait longer, and check drainOngoingCallTimeout and drainRebalancedActors";
-            self.tasks.problems().record(Problem::new(ProblemKind::TurnsCut, what, advice).about(actor_type), 1);
+            let what = format!(
+                "turns of {actor_type} were cut off, so their calls may have taken effect only \
+                 in part"
+            );
+            let advice = "let apps and nodes that stop wait longer, and check \
+                          drainOngoingCallTimeout and drainRebalancedActors";
+            self.tasks.problems().record(
+                Problem::new(ProblemKind::TurnsCut, what, advice).about(actor_type),
+                1,
+            );
         }
     }
 
@@ -304,7 +363,10 @@ impl TurnRunner {
         gated: Option<&GatedTurn>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
         // This may wait for the disk, so it comes before the checks.
-        let rows = match start.host.filter(|host| !self.hosts.catalog().is_local(*host)) {
+        let rows = match start
+            .host
+            .filter(|host| !self.hosts.catalog().is_local(*host))
+        {
             Some(host) => Box::pin(self.carrier.rows_for(turn, start, host)).await,
             None => None,
         };
@@ -319,9 +381,14 @@ impl TurnRunner {
         if let Err(over) = self.lease.check() {
             return (Err(over.into()), not_dispatched);
         }
-        let Some(host) = start.host else { return (Err(Error::NoHost), not_dispatched) };
+        let Some(host) = start.host else {
+            return (Err(Error::NoHost), not_dispatched);
+        };
         let Some(token) = self.scheduler.table().mailboxes.dispatch(start.turn) else {
-            return (Err(Error::NotServing(self.scheduler.partition())), not_dispatched);
+            return (
+                Err(Error::NotServing(self.scheduler.partition())),
+                not_dispatched,
+            );
         };
         let mut dispatch = TurnDispatch {
             token,
@@ -332,13 +399,19 @@ impl TurnRunner {
             tick: turn.tick.clone(),
             is_gated: gated.is_some(),
             state: None,
-            // Pass the chain's id on even if this type is not reentrant: the chain may call an earlier actor again.
-            call: turn.call.within(start.chain.as_ref().or(turn.chain.as_ref())),
+            // Pass the chain's id on even if this type is not reentrant: the chain may call an
+            // earlier actor again.
+            call: turn
+                .call
+                .within(start.chain.as_ref().or(turn.chain.as_ref())),
         };
         record.dispatches(turn, start, host, &mut dispatch.call.headers);
         let answer = if self.hosts.catalog().is_local(host) {
             let lease = self.lease.clone();
-            self.hosts.local().dispatch(&turn.actor, dispatch, move || lease.check().is_ok()).await
+            self.hosts
+                .local()
+                .dispatch(&turn.actor, dispatch, move || lease.check().is_ok())
+                .await
         } else {
             let answer = Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch, rows)).await;
             answer.map(|response| self.carrier.note_answer(start, response))
@@ -362,13 +435,18 @@ impl TurnRunner {
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         match answer {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),
-            Err(HostError::NotActive | HostError::Fenced) => (Err(Error::Fenced), DispatchEnd::HostRefused),
+            Err(HostError::NotActive | HostError::Fenced) => {
+                (Err(Error::Fenced), DispatchEnd::HostRefused)
+            }
             Err(HostError::Quarantined) => (Err(Error::Quarantined), DispatchEnd::HostRefused),
             Err(HostError::Unwanted) => (Err(Error::Unwanted), not_dispatched),
             Err(HostError::Callback(refusal)) => (Err(Error::Callback(refusal)), not_dispatched),
             Err(HostError::Lapsed) => {
                 let not_sent = |()| Error::App(AppError::NotSent(HostError::Lapsed.to_string()));
-                (Err(self.lease.check().map_or_else(Error::from, not_sent)), not_dispatched)
+                (
+                    Err(self.lease.check().map_or_else(Error::from, not_sent)),
+                    not_dispatched,
+                )
             }
             Err(HostError::Full) => (Err(TurnRefusal::TooManyActivations.into()), not_dispatched),
             Err(HostError::Cut) => (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Lost)),
@@ -382,7 +460,9 @@ impl TurnRunner {
                     | AppError::NotSent(_)
                     | AppError::Forbidden
                     | AppError::Invalid(_) => TurnEnd::NotDispatched,
-                    AppError::Lost(_) | AppError::Silent(_) | AppError::TimedOut(_) => TurnEnd::Lost,
+                    AppError::Lost(_) | AppError::Silent(_) | AppError::TimedOut(_) => {
+                        TurnEnd::Lost
+                    }
                     AppError::TooLarge { .. } => TurnEnd::Done,
                 };
                 (Err(Error::App(error)), DispatchEnd::Ended(end))
@@ -391,18 +471,31 @@ impl TurnRunner {
     }
 
     /// The host of the turn's activation. Chooses one for a new activation.
-    fn choose_host(&self, turn: &ActorTurn, start: &TurnStart, avoided: &[NodeId]) -> Option<NodeId> {
+    fn choose_host(
+        &self,
+        turn: &ActorTurn,
+        start: &TurnStart,
+        avoided: &[NodeId],
+    ) -> Option<NodeId> {
         if let Some(host) = start.host {
             return Some(host);
         }
         let last_host = turn.last_host.filter(|host| !avoided.contains(host));
-        let host = self.hosts.catalog().choose_except(&turn.actor, avoided).or(last_host)?;
-        self.scheduler.table().mailboxes.assign_host(start.turn, host);
+        let host = self
+            .hosts
+            .catalog()
+            .choose_except(&turn.actor, avoided)
+            .or(last_host)?;
+        self.scheduler
+            .table()
+            .mailboxes
+            .assign_host(start.turn, host);
         Some(host)
     }
 
-    /// Commits a write that comes from outside the app in a turn of its own, after the actor's instance has been
-    /// removed from the app. `write` is called in that turn. The write goes on if the caller leaves.
+    /// Commits a write that comes from outside the app in a turn of its own, after the actor's
+    /// instance has been removed from the app. `write` is called in that turn. The write goes on if
+    /// the caller leaves.
     pub async fn exclusive(
         &self,
         actor: &ActorKey,
@@ -412,11 +505,12 @@ impl TurnRunner {
         let writes = self.writes.clone();
         let written = actor.clone();
         let commit = async move { writes.commit(&written, write()).await };
-        self.exclusive_as(RequestKind::Exclusive, actor, deadline, commit).await
+        self.exclusive_as(RequestKind::Exclusive, actor, deadline, commit)
+            .await
     }
 
-    /// A turn for a write from outside the app, if the actor has no activation and gets the turn at once. No activation
-    /// begins until the turn is finished or dropped.
+    /// A turn for a write from outside the app, if the actor has no activation and gets the turn at
+    /// once. No activation begins until the turn is finished or dropped.
     pub async fn turn_of_inactive(&self, actor: &ActorKey) -> Option<StartedTurn> {
         if self.scheduler.has_activation(actor) {
             return None;
@@ -450,35 +544,48 @@ impl TurnRunner {
         let actor = actor.clone();
         self.tasks.spawn(TaskKind::Work, "exclusive", async move {
             let started = scheduler.started(start.turn);
-            let tracked = scheduler.calls.track(&actor, TurnKind::Exclusive, None, clock::both());
+            let tracked = scheduler
+                .calls
+                .track(&actor, TurnKind::Exclusive, None, clock::both());
             tracked.runs(start.host);
             if let (false, Some(host)) = (start.opens, start.host) {
                 let token = scheduler.table().mailboxes.token(start.activation);
-                scheduler.close_at(host, &actor, token, OngoingTurns::Finish).await;
+                scheduler
+                    .close_at(host, &actor, token, OngoingTurns::Finish)
+                    .await;
                 writes.end_writes(&actor, start.activation).await;
             }
             let result = commit.await;
             started.finish(TurnEnd::Done);
             let _ = reply.send(result);
         });
-        answer.await.unwrap_or(Err(Error::Unknown("the turn's task has ended".into())))
+        answer
+            .await
+            .unwrap_or(Err(Error::Unknown("the turn's task has ended".into())))
     }
 }
 
 /// A turn that sends nothing to the app.
 fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> Arc<ActorTurn> {
-    let call = AppCall { uri: Uri::default(), headers: HeaderMap::new(), body: Bytes::new() };
+    let call = AppCall {
+        uri: Uri::default(),
+        headers: HeaderMap::new(),
+        body: Bytes::new(),
+    };
     Arc::new(ActorTurn::of(kind, actor.clone(), call, deadline))
 }
 
-/// Exists while a caller waits. After the caller has left, the body still counts as held memory until the turn ends.
-/// Otherwise callers that leave at once could use up all memory.
+/// Exists while a caller waits. After the caller has left, the body still counts as held memory
+/// until the turn ends. Otherwise callers that leave at once could use up all memory.
 struct WaitingCaller<'a>(Option<&'a ActorTurn>);
 
 impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
         if let Some(turn) = self.0 {
-            let _ = turn.left_behind.0.set(HeldMemory::without_limit(turn.call.body.len() as u64));
+            let _ = turn
+                .left_behind
+                .0
+                .set(HeldMemory::without_limit(turn.call.body.len() as u64));
         }
     }
 }

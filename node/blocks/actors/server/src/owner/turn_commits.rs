@@ -1,13 +1,17 @@
-//! Commits at the end of a turn, for the types that `--commit-at-turn-end` names, and for turns that handle an event.
+//! Commits at the end of a turn, for the types that `--commit-at-turn-end` names, and for turns
+//! that handle an event.
 //!
-//! The writes of a turn wait in the gate of its activation. When the app has answered with success, the turn ends and
-//! the next one starts. The answer waits until all that the turn has written or could read is durable.
+//! The writes of a turn wait in the gate of its activation. When the app has answered with success,
+//! the turn ends and the next one starts. The answer waits until all that the turn has written or
+//! could read is durable.
 //!
-//! SDKs keep state in memory. So if held writes are lost, because their turn or their commit has failed, the activation
-//! ends and may not write any more: its `DELETE` handler could save them after all.
+//! SDKs keep state in memory. So if held writes are lost, because their turn or their commit has
+//! failed, the activation ends and may not write any more: its `DELETE` handler could save them
+//! after all.
 //!
-//! The mark of an event joins the writes of its turn, if the turn succeeds. So the event has its effect exactly once,
-//! however often it is delivered. The idempotency key of a call joins them in the same way, with the answer.
+//! The mark of an event joins the writes of its turn, if the turn succeeds. So the event has its
+//! effect exactly once, however often it is delivered. The idempotency key of a call joins them in
+//! the same way, with the answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +20,9 @@ use bytes::Bytes;
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::mailbox::{RequestKind, TurnEnd, TurnRefusal, TurnStart};
-use callboard_actors_core::output_gate::{CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite};
+use callboard_actors_core::output_gate::{
+    CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite,
+};
 use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
@@ -76,15 +82,31 @@ impl TurnCommits {
         let catalog = context.hosts.catalog().clone();
         let max_reminders = context.limits.reminders_per_actor;
         let problems = context.tasks.problems().clone();
-        let intents = Arc::new(ReminderIntents::new(lease.epoch(), range, reads.clone(), writes.clone(), problems));
-        Self { lease, scheduler, writes, reads, intents, catalog, max_reminders, tasks: context.tasks.clone() }
+        let intents = Arc::new(ReminderIntents::new(
+            lease.epoch(),
+            range,
+            reads.clone(),
+            writes.clone(),
+            problems,
+        ));
+        Self {
+            lease,
+            scheduler,
+            writes,
+            reads,
+            intents,
+            catalog,
+            max_reminders,
+            tasks: context.tasks.clone(),
+        }
     }
 
-    /// Begins the turn in the gate of its activation, when that has room. `None`: the turn has no host, or it is an
-    /// ordinary turn and its host does not have the flag. A gate for all turns stays, whatever is known about the host
-    /// later.
+    /// Begins the turn in the gate of its activation, when that has room. `None`: the turn has no
+    /// host, or it is an ordinary turn and its host does not have the flag. A gate for all turns
+    /// stays, whatever is known about the host later.
     ///
-    /// The error means that the activation must end. The turn has had no effect, so it may be tried again.
+    /// The error means that the activation must end. The turn has had no effect, so it may be tried
+    /// again.
     pub async fn enter(
         self: &Arc<Self>,
         turn: &ActorTurn,
@@ -92,28 +114,43 @@ impl TurnCommits {
         began: Instant,
     ) -> Result<Option<Box<GatedTurn>>, Error> {
         let (actor, gates) = (&turn.actor, &self.scheduler.gates);
-        let answers_by = turn.answer_within.map(|limit| (began.saturating_add(limit), limit));
-        let gate = match gates.of(actor).filter(|gate| gate.token.activation == start.activation) {
+        let answers_by = turn
+            .answer_within
+            .map(|limit| (began.saturating_add(limit), limit));
+        let gate = match gates
+            .of(actor)
+            .filter(|gate| gate.token.activation == start.activation)
+        {
             Some(gate) if gate.scope == GateScope::AllTurns || turn.needs_gate() => gate,
             former => {
                 gates.retire(actor).await;
                 // The instance may have writes in its memory whose commit has failed.
-                if former.is_some_and(|gate| gate.held().known_answer(None) == Some(Err(GateRefusal::Closed))) {
+                if former.is_some_and(|gate| {
+                    gate.held().known_answer(None) == Some(Err(GateRefusal::Closed))
+                }) {
                     return Err(Error::NotServing(self.scheduler.partition()));
                 }
-                let Some(host) = start.host else { return Ok(None) };
-                let Some(scope) = self.scope_for(turn, host) else { return Ok(None) };
+                let Some(host) = start.host else {
+                    return Ok(None);
+                };
+                let Some(scope) = self.scope_for(turn, host) else {
+                    return Ok(None);
+                };
                 let token = self.scheduler.table().mailboxes.token(start.activation);
                 gates.open(actor, token, host, scope)
             }
         };
         if turn.event.is_some() || turn.key.is_some() {
-            // Reading the mark or the key needs the lease, and a failure would cost the actor its activation.
+            // Reading the mark or the key needs the lease, and a failure would cost the actor its
+            // activation.
             self.lease.confirmed(CONFIRMED_WITHIN).await?;
         }
         let event = match &turn.event {
             None => HandledEvent::None,
-            Some(mark) if turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems()).await? => {
+            Some(mark)
+                if turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems())
+                    .await? =>
+            {
                 HandledEvent::Repeat
             }
             Some(mark) => HandledEvent::First(mark.clone()),
@@ -122,18 +159,30 @@ impl TurnCommits {
             Some(key) => Some(turn_keys::look_up(&gate, &self.reads, &self.writes, key).await?),
             None => None,
         };
-        // An earlier turn may have deleted the reminder, and the due table learns that only from the log.
+        // An earlier turn may have deleted the reminder, and the due table learns that only from
+        // the log.
         let is_reminder = turn.kind == RequestKind::Reminder;
         let begin = move |held: &mut HeldOps| {
             let begun = (!is_reminder || held.is_settled()).then(|| held.begin_turn());
             begun.filter(|begun| *begun != Err(GateRefusal::Full))
         };
-        gate.until(begin).await.map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
+        gate.until(begin)
+            .await
+            .map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
         let (commits, opens) = (self.clone(), start.opens);
-        Ok(Some(Box::new(GatedTurn { commits, gate, opens, answers_by, event, keyed, is_running: true })))
+        Ok(Some(Box::new(GatedTurn {
+            commits,
+            gate,
+            opens,
+            answers_by,
+            event,
+            keyed,
+            is_running: true,
+        })))
     }
 
-    /// Opens the gate of a turn that the former owner has handed over, with the writes that it has held there.
+    /// Opens the gate of a turn that the former owner has handed over, with the writes that it has
+    /// held there.
     pub fn inherit(
         self: &Arc<Self>,
         actor: &ActorKey,
@@ -142,20 +191,43 @@ impl TurnCommits {
         start: &TurnStart,
         handed: HandedGate,
     ) -> Box<GatedTurn> {
-        let scope = if handed.is_of_all_turns { GateScope::AllTurns } else { GateScope::EventTurns };
+        let scope = if handed.is_of_all_turns {
+            GateScope::AllTurns
+        } else {
+            GateScope::EventTurns
+        };
         let gate = self.scheduler.gates.open(actor, token, host, scope);
 
         let mut batch = GateBatch::default();
         for HandedWrite { op, now, origin } in handed.writes {
-            let Some(row) = gate.row_of(&op) else { continue };
-            let intent = if let HeldRow::Intent(id) = row { Some(self.intents.inherit(id)) } else { None };
+            let Some(row) = gate.row_of(&op) else {
+                continue;
+            };
+            let intent = if let HeldRow::Intent(id) = row {
+                Some(self.intents.inherit(id))
+            } else {
+                None
+            };
             let bytes = partition::check_op(&op).unwrap_or(0);
-            batch.put(row, HeldOp { now, origin, ..of_owner(op, bytes, intent) }, bytes);
+            batch.put(
+                row,
+                HeldOp {
+                    now,
+                    origin,
+                    ..of_owner(op, bytes, intent)
+                },
+                bytes,
+            );
         }
 
-        // The former owner's gate had the same limits. If this one refuses all the same, the turn must not commit.
+        // The former owner's gate had the same limits. If this one refuses all the same, the turn
+        // must not commit.
         let mut held = gate.held();
-        if held.begin_turn().and_then(|()| held.hold(None, batch)).is_err() {
+        if held
+            .begin_turn()
+            .and_then(|()| held.hold(None, batch))
+            .is_err()
+        {
             held.fail();
         }
         drop(held);
@@ -173,22 +245,42 @@ impl TurnCommits {
 
     /// The gate that the turn needs at this host, if it needs one.
     fn scope_for(&self, turn: &ActorTurn, host: NodeId) -> Option<GateScope> {
-        // The directory does not list a host that stops, but the last configuration of the type is known.
-        let had_flag = || self.catalog.last_config(&turn.actor).is_some_and(|config| config.commit_at_turn_end);
-        if self.catalog.has_flag(host, &turn.actor) || (turn.last_host == Some(host) && had_flag()) {
+        // The directory does not list a host that stops, but the last configuration of the type is
+        // known.
+        let had_flag = || {
+            self.catalog
+                .last_config(&turn.actor)
+                .is_some_and(|config| config.commit_at_turn_end)
+        };
+        if self.catalog.has_flag(host, &turn.actor) || (turn.last_host == Some(host) && had_flag())
+        {
             return Some(GateScope::AllTurns);
         }
         turn.needs_gate().then_some(GateScope::EventTurns)
     }
 
-    /// The way of a read through the actor's gate, if it has one and the read comes from the app that hosts it.
+    /// The way of a read through the actor's gate, if it has one and the read comes from the app
+    /// that hosts it.
     pub fn reads_of(&self, actor: &ActorKey, app: Option<NodeId>) -> Option<HeldReads<'_>> {
-        let gate = self.scheduler.gates.of(actor).filter(|gate| app == Some(gate.host))?;
-        Some(HeldReads { gate, reads: &self.reads, lease: &self.lease })
+        let gate = self
+            .scheduler
+            .gates
+            .of(actor)
+            .filter(|gate| app == Some(gate.host))?;
+        Some(HeldReads {
+            gate,
+            reads: &self.reads,
+            lease: &self.lease,
+        })
     }
 
-    /// Takes a write of an actor that has a gate. In a turn, `Ok` means that it is held. Otherwise it is on disk.
-    pub async fn write(self: &Arc<Self>, gate: Arc<ActivationGate>, mut write: StateWrite) -> Result<(), Error> {
+    /// Takes a write of an actor that has a gate. In a turn, `Ok` means that it is held. Otherwise
+    /// it is on disk.
+    pub async fn write(
+        self: &Arc<Self>,
+        gate: Arc<ActivationGate>,
+        mut write: StateWrite,
+    ) -> Result<(), Error> {
         let Some(author) = write.author.filter(|author| author.token == gate.token) else {
             if write.author.is_none() {
                 supersede_held(&gate, &mut write.ops).await?;
@@ -205,7 +297,11 @@ impl TurnCommits {
         {
             intents = in_time(self.intents.begin(&gate.actor, &write.ops)).await?;
             for intent in &intents {
-                batch.put(HeldRow::Intent(intent.id), of_owner(intent.resolution(), 0, Some(intent.clone())), 0);
+                batch.put(
+                    HeldRow::Intent(intent.id),
+                    of_owner(intent.resolution(), 0, Some(intent.clone())),
+                    0,
+                );
             }
         }
         let (taken, is_repeat) = {
@@ -231,22 +327,37 @@ impl TurnCommits {
             Err(GateRefusal::TooLarge) => Err(too_large()),
             Err(GateRefusal::Stale(last)) => {
                 let given = author.number.map_or(0, |number| number.0);
-                Err(CommandRejection::StaleWrite { given, last: last.0 }.into())
+                Err(CommandRejection::StaleWrite {
+                    given,
+                    last: last.0,
+                }
+                .into())
             }
         }
     }
 
-    /// Checks the write as the log would, because a later refusal would fail all turns of its commit.
-    async fn batch_of(&self, gate: &ActivationGate, write: &StateWrite) -> Result<GateBatch<HeldRow, HeldOp>, Error> {
+    /// Checks the write as the log would, because a later refusal would fail all turns of its
+    /// commit.
+    async fn batch_of(
+        &self,
+        gate: &ActivationGate,
+        write: &StateWrite,
+    ) -> Result<GateBatch<HeldRow, HeldOp>, Error> {
         let (now, number) = (write.now, write.author.and_then(|author| author.number));
-        let origin = write.author.map_or(WriteOrigin::Unknown, |author| author.origin);
+        let origin = write
+            .author
+            .map_or(WriteOrigin::Unknown, |author| author.origin);
         let mut batch = GateBatch::default();
         for op in &write.ops {
             let (bytes, mut op) = (partition::check_op(op)?, op.clone());
             let row = match &mut op {
-                ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => HeldRow::State(key.clone()),
+                ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
+                    HeldRow::State(key.clone())
+                }
                 ActorOp::DeleteReminder { name } => HeldRow::Reminder(name.clone()),
-                ActorOp::PutReminder { name, overwrite, .. } => {
+                ActorOp::PutReminder {
+                    name, overwrite, ..
+                } => {
                     self.check_reminder(gate, name, overwrite).await?;
                     HeldRow::Reminder(name.clone())
                 }
@@ -254,7 +365,10 @@ impl TurnCommits {
                     self.check_revision(gate, key, *revision).await?;
                     continue;
                 }
-                ActorOp::Topic { shard, op: TopicOp::Publish { events, limit } } => {
+                ActorOp::Topic {
+                    shard,
+                    op: TopicOp::Publish { events, limit },
+                } => {
                     turn_events::admit_events(&self.reads, shard, events, limit).await?;
                     gate.next_published()
                 }
@@ -265,53 +379,96 @@ impl TurnCommits {
                 | ActorOp::DeleteActor
                 | ActorOp::Key(_)
                 | ActorOp::Topic { .. } => {
-                    return Err(Error::Storage("an app's write has an operation of the owner".into()));
+                    return Err(Error::Storage(
+                        "an app's write has an operation of the owner".into(),
+                    ));
                 }
             };
-            let memory = HeldMemory::of_body((bytes + OP_OVERHEAD) as u64)
-                .map_err(|full| Error::TooLarge(format!("cannot hold the write until its commit: {full}")))?;
-            batch.put(row, HeldOp { op, now, number, origin, _memory: memory, _intent: None }, bytes);
+            let memory = HeldMemory::of_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
+                Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
+            })?;
+            batch.put(
+                row,
+                HeldOp {
+                    op,
+                    now,
+                    number,
+                    origin,
+                    _memory: memory,
+                    _intent: None,
+                },
+                bytes,
+            );
         }
         Ok(batch)
     }
 
-    /// Checks an ETag. The commit need not check it again, because only the activation writes the state while it lasts.
-    async fn check_revision(&self, gate: &ActivationGate, key: &str, expected: Option<u64>) -> Result<(), Error> {
-        let held = gate.held().get(&HeldRow::State(key.to_owned())).map(value_after);
+    /// Checks an ETag. The commit need not check it again, because only the activation writes the
+    /// state while it lasts.
+    async fn check_revision(
+        &self,
+        gate: &ActivationGate,
+        key: &str,
+        expected: Option<u64>,
+    ) -> Result<(), Error> {
+        let held = gate
+            .held()
+            .get(&HeldRow::State(key.to_owned()))
+            .map(value_after);
         let value = match held {
             Some(value) => value,
             None => self.reads.state(&gate.actor, key).await?,
         };
         let revision = value.map(|value| value.revision);
         if revision != expected {
-            return Err(CommandRejection::Unexpected { key: key.to_owned(), revision }.into());
+            return Err(CommandRejection::Unexpected {
+                key: key.to_owned(),
+                revision,
+            }
+            .into());
         }
         Ok(())
     }
 
-    /// Refuses a reminder that may not replace an existing one, or that is one too many together with the held ones.
-    /// Sets `overwrite` if the reminder replaces a held deletion, because the log may never see that deletion.
-    async fn check_reminder(&self, gate: &ActivationGate, name: &str, overwrite: &mut bool) -> Result<(), Error> {
+    /// Refuses a reminder that may not replace an existing one, or that is one too many together
+    /// with the held ones. Sets `overwrite` if the reminder replaces a held deletion, because the
+    /// log may never see that deletion.
+    async fn check_reminder(
+        &self,
+        gate: &ActivationGate,
+        name: &str,
+        overwrite: &mut bool,
+    ) -> Result<(), Error> {
         let held = held_reminders(&gate.held());
         let exists = match held.get(name) {
             Some(reminder) => reminder.is_some(),
             None => self.reads.reminder(&gate.actor, name).await?.is_some(),
         };
         if exists && !*overwrite {
-            return Err(CommandRejection::ReminderExists { name: name.to_owned() }.into());
+            return Err(CommandRejection::ReminderExists {
+                name: name.to_owned(),
+            }
+            .into());
         }
         *overwrite |= held.contains_key(name);
         let (added, limit) = (held.values().flatten().count(), self.max_reminders);
-        if !exists && added > 0 && self.reads.count_reminders(&gate.actor, limit).await? + added >= limit {
+        if !exists
+            && added > 0
+            && self.reads.count_reminders(&gate.actor, limit).await? + added >= limit
+        {
             return Err(Error::TooManyReminders(limit));
         }
         Ok(())
     }
 
-    /// Starts a task that commits the waiting batches one after the other, unless a commit is in flight.
+    /// Starts a task that commits the waiting batches one after the other, unless a commit is in
+    /// flight.
     fn commit_waiting(self: &Arc<Self>, gate: &Arc<ActivationGate>) {
-        let Some(first) = next_commit(gate) else { return };
-        let (commits, gate, pending) = (self.clone(), gate.clone(), self.scheduler.continue_commit());
+        let Some(first) = next_commit(gate) else {
+            return;
+        };
+        let (commits, gate, pending) =
+            (self.clone(), gate.clone(), self.scheduler.continue_commit());
         self.tasks.spawn(TaskKind::Work, "turn-commit", async move {
             let (_pending, mut next) = (pending, Some(first));
             while let Some(write) = next {
@@ -328,8 +485,8 @@ impl TurnCommits {
         });
     }
 
-    /// Commits one batch of the gate. If the owner lease has only lapsed, this waits for it, as a write without a gate does in
-    /// the router. Giving up would fail all turns of the batch.
+    /// Commits one batch of the gate. If the owner lease has only lapsed, this waits for it, as a
+    /// write without a gate does in the router. Giving up would fail all turns of the batch.
     async fn commit(&self, gate: &ActivationGate, write: StateWrite) -> Result<(), Error> {
         self.lease.confirmed(CONFIRMED_WITHIN).await?;
         self.writes.propose(gate.actor.clone(), write).await
@@ -341,7 +498,10 @@ impl TurnCommits {
         let mut table = self.scheduler.table();
         if table.mailboxes.is_current(actor, activation) {
             table.mailboxes.close_writes(actor, activation);
-            let effects = table.mailboxes.deactivate(clock::monotonic(), actor, EndReason::WriteUnknown);
+            let effects =
+                table
+                    .mailboxes
+                    .deactivate(clock::monotonic(), actor, EndReason::WriteUnknown);
             drop(table);
             self.scheduler.carry_out(effects);
         }
@@ -371,14 +531,15 @@ pub(super) struct GatedTurn {
 }
 
 impl GatedTurn {
-    /// Whether an earlier turn has handled the event of this one, or its key decides its answer. The app is not called
-    /// then, and [`Self::finish`] waits for the commit of the earlier turn.
+    /// Whether an earlier turn has handled the event of this one, or its key decides its answer.
+    /// The app is not called then, and [`Self::finish`] waits for the commit of the earlier turn.
     pub fn is_repeat(&self) -> bool {
-        matches!(self.event, HandledEvent::Repeat) || matches!(self.keyed, Some(KeyedCall::Answered(_)))
+        matches!(self.event, HandledEvent::Repeat)
+            || matches!(self.keyed, Some(KeyedCall::Answered(_)))
     }
 
-    /// Decides what the caller gets, and what becomes of the turn's writes. It changes nothing: the owner that has the turn's
-    /// lock by now does that, in [`Self::finish`].
+    /// Decides what the caller gets, and what becomes of the turn's writes. It changes nothing: the
+    /// owner that has the turn's lock by now does that, in [`Self::finish`].
     pub fn conclude(
         &mut self,
         end: TurnEnd,
@@ -390,8 +551,8 @@ impl GatedTurn {
             first_time.push(turn_events::seen_op(mark));
         }
 
-        // After a failed event or call with a key, an SDK may keep changes in memory that it has not saved. The next
-        // attempt would save them together with its own.
+        // After a failed event or call with a key, an SDK may keep changes in memory that it has
+        // not saved. The next attempt would save them together with its own.
         let is_first = !first_time.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
         let held_writes = match (&answer, end) {
             (Ok(response), _) if is_success(response) => {
@@ -405,8 +566,12 @@ impl GatedTurn {
             (_, TurnEnd::Done) if is_first => HeldWrites::Discard,
             (_, TurnEnd::Done | TurnEnd::NotDispatched) => HeldWrites::DiscardIfAny,
         };
-        let outcome =
-            TurnOutcome { end, has_response: answer.is_ok(), held_writes: Some(held_writes), after_turn: None };
+        let outcome = TurnOutcome {
+            end,
+            has_response: answer.is_ok(),
+            held_writes: Some(held_writes),
+            after_turn: None,
+        };
 
         // A refusal waits like a response: it may say that the first attempt has taken effect.
         match self.keyed.take() {
@@ -415,9 +580,14 @@ impl GatedTurn {
         }
     }
 
-    /// Ends the turn, so that the next one starts. If it has a response, this then waits until all that the turn built on is
-    /// durable, and for the owner lease. The caller holds a [`PendingCommit`](super::scheduler::PendingCommit).
-    pub async fn finish(mut self: Box<Self>, started: StartedTurn, outcome: TurnOutcome) -> Result<(), Error> {
+    /// Ends the turn, so that the next one starts. If it has a response, this then waits until all
+    /// that the turn built on is durable, and for the owner lease. The caller holds a
+    /// [`PendingCommit`](super::scheduler::PendingCommit).
+    pub async fn finish(
+        mut self: Box<Self>,
+        started: StartedTurn,
+        outcome: TurnOutcome,
+    ) -> Result<(), Error> {
         let (commits, gate) = (self.commits.clone(), self.gate.clone());
         let kept = match outcome.held_writes {
             Some(HeldWrites::Commit(ops)) => self.hold(ops).map(|()| Some(gate.held().keep_turn())),
@@ -427,7 +597,12 @@ impl GatedTurn {
             }
             Some(HeldWrites::Discard) | None => Ok(None),
         };
-        let commit = kept.as_ref().ok().copied().flatten().unwrap_or_else(|| self.discard());
+        let commit = kept
+            .as_ref()
+            .ok()
+            .copied()
+            .flatten()
+            .unwrap_or_else(|| self.discard());
         self.is_running = false;
 
         commits.commit_waiting(&gate);
@@ -446,7 +621,8 @@ impl GatedTurn {
         owns.map_err(|_over| Error::Unknown("another node may own the partition by now".into()))
     }
 
-    /// Ends a turn whose call runs again under another activation. Returns when the earlier commits have ended.
+    /// Ends a turn whose call runs again under another activation. Returns when the earlier commits
+    /// have ended.
     pub async fn abandon(mut self: Box<Self>) {
         self.discard();
         self.commits.scheduler.gates.retire(&self.gate.actor).await;
@@ -455,7 +631,9 @@ impl GatedTurn {
     /// The response, unless the caller has been told that the turn has timed out.
     fn if_awaited(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
         match self.answers_by.filter(|(by, _)| *by <= clock::monotonic()) {
-            Some((_, limit)) => Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string()))),
+            Some((_, limit)) => Err(Error::App(AppError::TimedOut(
+                CallTimeout(limit).to_string(),
+            ))),
             None => Ok(response),
         }
     }
@@ -468,7 +646,10 @@ impl GatedTurn {
 
         let mut batch = GateBatch::default();
         for op in ops {
-            let row = self.gate.row_of(&op).ok_or_else(|| Error::Storage("no gate holds such an operation".into()))?;
+            let row = self
+                .gate
+                .row_of(&op)
+                .ok_or_else(|| Error::Storage("no gate holds such an operation".into()))?;
             let bytes = partition::check_op(&op)?;
             batch.put(row, of_owner(op, bytes, None), bytes);
         }
@@ -476,9 +657,14 @@ impl GatedTurn {
         match taken {
             Ok(_in_turn) => Ok(()),
             Err(GateRefusal::TooLarge) => Err(too_large()),
-            Err(GateRefusal::Closed | GateRefusal::Retired | GateRefusal::Full | GateRefusal::Stale(_)) => {
-                Err(Error::Unknown("the commit of the actor's last turns has failed".into()))
-            }
+            Err(
+                GateRefusal::Closed
+                | GateRefusal::Retired
+                | GateRefusal::Full
+                | GateRefusal::Stale(_),
+            ) => Err(Error::Unknown(
+                "the commit of the actor's last turns has failed".into(),
+            )),
         }
     }
 
@@ -500,16 +686,26 @@ impl Drop for GatedTurn {
 /// An operation that the owner adds to a turn.
 fn of_owner(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
     let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
-    HeldOp { op, now: clock::wall(), number: None, origin: WriteOrigin::Turn, _memory: memory, _intent: intent }
+    HeldOp {
+        op,
+        now: clock::wall(),
+        number: None,
+        origin: WriteOrigin::Turn,
+        _memory: memory,
+        _intent: intent,
+    }
 }
 
-/// Prepares a change of a reminder that commits by itself. A held change of the same reminder was acknowledged earlier,
-/// so it must not commit later: those of ended turns commit first, and the running turn gives its change up. The caller
-/// proposes `ops` at once, because nothing puts that change back.
+/// Prepares a change of a reminder that commits by itself. A held change of the same reminder was
+/// acknowledged earlier, so it must not commit later: those of ended turns commit first, and the
+/// running turn gives its change up. The caller proposes `ops` at once, because nothing puts that
+/// change back.
 async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<(), Error> {
     partition::check_ops(ops)?;
     let [op] = ops else { return Ok(()) };
-    let Some(name) = op.changed_reminder() else { return Ok(()) };
+    let Some(name) = op.changed_reminder() else {
+        return Ok(());
+    };
     let row = HeldRow::Reminder(name.to_owned());
     if gate.held().get(&row).is_none() {
         return Ok(());
@@ -518,7 +714,13 @@ async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<()
     {
         let mut held = gate.held();
         if held.is_settled() {
-            if let (Some(earlier), ActorOp::PutReminder { name, overwrite, .. }) = (held.get(&row), op) {
+            if let (
+                Some(earlier),
+                ActorOp::PutReminder {
+                    name, overwrite, ..
+                },
+            ) = (held.get(&row), op)
+            {
                 if !*overwrite && matches!(earlier.op, ActorOp::PutReminder { .. }) {
                     return Err(CommandRejection::ReminderExists { name: name.clone() }.into());
                 }
@@ -529,19 +731,25 @@ async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<()
             return Ok(());
         }
     }
-    // The running turn has ended meanwhile. Later turns overlap this request, so their order does not matter.
+    // The running turn has ended meanwhile. Later turns overlap this request, so their order does
+    // not matter.
     ended_turns_committed(gate).await
 }
 
 /// Waits until the commits of all turns that have ended by now are durable or have failed.
 async fn ended_turns_committed(gate: &ActivationGate) -> Result<(), Error> {
     let latest = gate.held().latest();
-    in_time(gate.until(move |held| held.fate(latest)).map(|_fate| Ok(()))).await
+    in_time(
+        gate.until(move |held| held.fate(latest))
+            .map(|_fate| Ok(())),
+    )
+    .await
 }
 
 fn too_large() -> Error {
     Error::TooLarge(format!(
-        "the writes of one turn are too large: the limit is {MAX_OPS} keys and {MAX_COMMAND_BYTES} bytes"
+        "the writes of one turn are too large: the limit is {MAX_OPS} keys and \
+         {MAX_COMMAND_BYTES} bytes"
     ))
 }
 
@@ -550,23 +758,39 @@ pub fn is_success(response: &Response<Bytes>) -> bool {
     response.status().is_success() && !response.headers().contains_key(ACTOR_ERROR)
 }
 
-/// The next batch as one write. It has the number of its last write, so that the log knows a late repetition, too.
+/// The next batch as one write. It has the number of its last write, so that the log knows a late
+/// repetition, too.
 fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     let mut held = gate.held();
     let batch = held.begin_commit()?;
     let number: Option<WriteNumber> = batch.values().filter_map(|one| one.number).max();
     // The schedule of a reminder counts from the time of its command.
-    let reminders = batch.values().filter(|one| matches!(one.op, ActorOp::PutReminder { .. }));
-    let now = reminders.map(|one| one.now).max().unwrap_or_else(clock::wall);
+    let reminders = batch
+        .values()
+        .filter(|one| matches!(one.op, ActorOp::PutReminder { .. }));
+    let now = reminders
+        .map(|one| one.now)
+        .max()
+        .unwrap_or_else(clock::wall);
     let ops = batch.values().map(|one| one.op.clone()).collect();
-    Some(StateWrite { author: Some(WriteAuthor { token: gate.token, number, origin: WriteOrigin::Turn }), ops, now })
+    Some(StateWrite {
+        author: Some(WriteAuthor {
+            token: gate.token,
+            number,
+            origin: WriteOrigin::Turn,
+        }),
+        ops,
+        now,
+    })
 }
 
 async fn durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {
     let outcome = async {
         match gate.until(move |held| held.fate(commit)).await {
             CommitFate::Durable => Ok(()),
-            CommitFate::Failed => Err(Error::Unknown("the commit of the actor's last turns has failed".into())),
+            CommitFate::Failed => Err(Error::Unknown(
+                "the commit of the actor's last turns has failed".into(),
+            )),
         }
     };
     in_time(outcome).await

@@ -1,4 +1,5 @@
-//! Commits at the end of a turn: what a turn sees, when its answer leaves, and what a failure leaves behind.
+//! Commits at the end of a turn: what a turn sees, when its answer leaves, and what a failure
+//! leaves behind.
 
 use bytes::Bytes;
 use callboard_actors_core::handlers::WriteOrigin;
@@ -17,22 +18,62 @@ use crate::protocol::{ActorRequest, WriteAuthor};
 
 /// A write of the first activation of felix.
 fn write(stage: &Stage, op: ActorOp) -> impl Future<Output = Result<(), Error>> + use<> {
-    let (owner, token) = (stage.owner.clone(), stage.owner.scheduler.table().mailboxes.token(Activation(1)));
-    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Unknown });
-    let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
-    async move { answered(owner.requests.answer(&cat("felix"), &request)).await.map(drop) }
+    let (owner, token) = (
+        stage.owner.clone(),
+        stage.owner.scheduler.table().mailboxes.token(Activation(1)),
+    );
+    let author = Some(WriteAuthor {
+        token,
+        number: None,
+        origin: WriteOrigin::Unknown,
+    });
+    let request = ActorRequest::Commit {
+        author,
+        ops: vec![op],
+        now: clock::wall(),
+    };
+    async move {
+        answered(owner.requests.answer(&cat("felix"), &request))
+            .await
+            .map(drop)
+    }
 }
 
 async fn food(stage: &Stage, app: Option<NodeId>) -> Option<Bytes> {
-    let request = ActorRequest::State { key: "food".into(), app };
-    let answer = answered(stage.owner.requests.answer(&cat("felix"), &request)).await.expect("it is read");
-    <Option<StateValue>>::try_from(answer).expect("a value").map(|value| value.value)
+    let request = ActorRequest::State {
+        key: "food".into(),
+        app,
+    };
+    let answer = answered(stage.owner.requests.answer(&cat("felix"), &request))
+        .await
+        .expect("it is read");
+    <Option<StateValue>>::try_from(answer)
+        .expect("a value")
+        .map(|value| value.value)
 }
 
 fn reminder(overwrite: bool) -> ActorOp {
-    let (due_time, period, ttl, policy) = ("1h".to_owned(), String::new(), String::new(), FailurePolicy::default());
-    let spec = ReminderSpec { data: None, due_time, period, ttl, repeats: None, expires_at: None, policy };
-    ActorOp::PutReminder { name: "nap".into(), spec, due: clock::wall().saturating_add(360 * TIMEOUT), overwrite }
+    let (due_time, period, ttl, policy) = (
+        "1h".to_owned(),
+        String::new(),
+        String::new(),
+        FailurePolicy::default(),
+    );
+    let spec = ReminderSpec {
+        data: None,
+        due_time,
+        period,
+        ttl,
+        repeats: None,
+        expires_at: None,
+        policy,
+    };
+    ActorOp::PutReminder {
+        name: "nap".into(),
+        spec,
+        due: clock::wall().saturating_add(360 * TIMEOUT),
+        overwrite,
+    }
 }
 
 /// A running turn of felix that has written fish.
@@ -40,7 +81,9 @@ async fn in_turn() -> (Stage, Call, Asked) {
     let mut stage = Stage::open_committing().await;
     let mut call = stage.call("felix");
     let asked = stage.asked_by(&mut call).await;
-    write(&stage, upsert("food", "fish")).await.expect("it is held");
+    write(&stage, upsert("food", "fish"))
+        .await
+        .expect("it is held");
     (stage, call, asked)
 }
 
@@ -61,15 +104,40 @@ async fn only_the_turn_sees_its_writes_until_it_has_ended() {
     let (stage, call, asked) = in_turn().await;
     let own = Some(stage.context.node);
     assert_eq!(food(&stage, own).await, Some("fish".into()));
-    assert_eq!((food(&stage, None).await, food(&stage, Some(NodeId(99))).await), (None, None));
-    let unexpected = write(&stage, ActorOp::Expect { key: "food".into(), revision: None }).await;
-    assert!(matches!(unexpected, Err(Error::Rejected(CommandRejection::Unexpected { .. }))), "{unexpected:?}");
-    let expired = ActorOp::Upsert { key: "food".into(), value: "old".into(), expires_at: Some(Timestamp(1)) };
+    assert_eq!(
+        (
+            food(&stage, None).await,
+            food(&stage, Some(NodeId(99))).await
+        ),
+        (None, None)
+    );
+    let unexpected = write(
+        &stage,
+        ActorOp::Expect {
+            key: "food".into(),
+            revision: None,
+        },
+    )
+    .await;
+    assert!(
+        matches!(
+            unexpected,
+            Err(Error::Rejected(CommandRejection::Unexpected { .. }))
+        ),
+        "{unexpected:?}"
+    );
+    let expired = ActorOp::Upsert {
+        key: "food".into(),
+        value: "old".into(),
+        expires_at: Some(Timestamp(1)),
+    };
     for op in [expired, ActorOp::Delete { key: "food".into() }] {
         write(&stage, op).await.expect("it is held");
         assert_eq!(food(&stage, own).await, None);
     }
-    write(&stage, upsert("food", "milk")).await.expect("it is held");
+    write(&stage, upsert("food", "milk"))
+        .await
+        .expect("it is held");
     asked.answer();
     answered(call).await.expect("an answer");
     assert_eq!(food(&stage, None).await, Some("milk".into()));
@@ -81,13 +149,19 @@ async fn the_next_turn_starts_at_once_and_even_its_failure_waits_for_the_commit(
     let (mut stage, first) = committing().await;
     let mut second = stage.call("felix");
     let asked = stage.asked_by(&mut second).await;
-    assert_eq!(food(&stage, Some(stage.context.node)).await, Some("fish".into()));
+    assert_eq!(
+        food(&stage, Some(stage.context.node)).await,
+        Some("fish".into())
+    );
     asked.answer_with(500);
     stage.not_asked_by(&mut second).await;
     stage.memory.release_commits();
     assert_eq!(answered(first).await.expect("an answer").status(), 200);
     assert_eq!(answered(second).await.expect("an answer").status(), 500);
-    assert!(stage.stored("felix", "food").is_some() && stage.owner.scheduler.has_activation(&cat("felix")));
+    assert!(
+        stage.stored("felix", "food").is_some()
+            && stage.owner.scheduler.has_activation(&cat("felix"))
+    );
     stage.end().await;
 }
 
@@ -108,7 +182,11 @@ async fn a_failed_turn_leaves_nothing_and_its_instance_saves_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_turn_that_was_cut_off_leaves_nothing() {
     let (mut stage, call, asked) = in_turn().await;
-    stage.owner.scheduler.cut_activations.cancel([Activation(1)]);
+    stage
+        .owner
+        .scheduler
+        .cut_activations
+        .cancel([Activation(1)]);
     assert!(matches!(answered(call).await, Err(Error::Cut)));
     let saved = write(&stage, upsert("food", "fish")).await;
     assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
@@ -122,12 +200,21 @@ async fn a_turn_that_was_cut_off_leaves_nothing() {
 async fn a_failed_commit_fails_its_turn_and_ends_the_activation() {
     let (mut stage, call, asked) = in_turn().await;
     write(&stage, reminder(false)).await.expect("it is held");
-    let past_the_gate = StateWrite { author: None, ops: vec![reminder(true)], now: clock::wall() };
-    answered(stage.owner.writes.propose(cat("felix"), past_the_gate)).await.expect("it commits");
+    let past_the_gate = StateWrite {
+        author: None,
+        ops: vec![reminder(true)],
+        now: clock::wall(),
+    };
+    answered(stage.owner.writes.propose(cat("felix"), past_the_gate))
+        .await
+        .expect("it commits");
     asked.answer();
     let answer = answered(call).await;
     assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
-    stage.asked_by(&mut std::future::pending::<()>()).await.answer();
+    stage
+        .asked_by(&mut std::future::pending::<()>())
+        .await
+        .answer();
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -135,12 +222,29 @@ async fn a_failed_commit_fails_its_turn_and_ends_the_activation() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reminders_are_held_with_their_turn() {
     let (stage, call, asked) = in_turn().await;
-    let is_stored = || stage.replica.reader().reminder(&cat("felix"), "nap").expect("it is read").is_some();
+    let is_stored = || {
+        stage
+            .replica
+            .reader()
+            .reminder(&cat("felix"), "nap")
+            .expect("it is read")
+            .is_some()
+    };
     write(&stage, reminder(false)).await.expect("it is held");
     let again = write(&stage, reminder(false)).await;
-    assert!(matches!(again, Err(Error::Rejected(CommandRejection::ReminderExists { .. }))), "{again:?}");
-    write(&stage, ActorOp::DeleteReminder { name: "nap".into() }).await.expect("it is held");
-    write(&stage, reminder(false)).await.expect("the name is free");
+    assert!(
+        matches!(
+            again,
+            Err(Error::Rejected(CommandRejection::ReminderExists { .. }))
+        ),
+        "{again:?}"
+    );
+    write(&stage, ActorOp::DeleteReminder { name: "nap".into() })
+        .await
+        .expect("it is held");
+    write(&stage, reminder(false))
+        .await
+        .expect("the name is free");
     assert!(!is_stored());
     asked.answer();
     answered(call).await.expect("an answer");
@@ -163,8 +267,14 @@ async fn a_write_outside_a_turn_is_durable_at_its_answer_and_follows_the_held_on
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edit_waits_for_the_commit() {
     let (mut stage, call) = committing().await;
-    let (owner, begins_by) = (stage.owner.clone(), clock::monotonic().saturating_add(TIMEOUT));
-    let request = ActorRequest::Edit { ops: vec![upsert("food", "milk")], begins_by };
+    let (owner, begins_by) = (
+        stage.owner.clone(),
+        clock::monotonic().saturating_add(TIMEOUT),
+    );
+    let request = ActorRequest::Edit {
+        ops: vec![upsert("food", "milk")],
+        begins_by,
+    };
     let mut edit = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
     stage.not_asked_by(&mut edit).await;
     stage.memory.release_commits();
@@ -178,7 +288,10 @@ async fn an_edit_waits_for_the_commit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hand_over_waits_for_the_commit_and_its_answer() {
     let (mut stage, call) = committing().await;
-    let (owner, by) = (stage.owner.clone(), clock::monotonic().saturating_add(TIMEOUT));
+    let (owner, by) = (
+        stage.owner.clone(),
+        clock::monotonic().saturating_add(TIMEOUT),
+    );
     let mut drained = Box::pin(async move { owner.handover.end_epoch(by).await });
     stage.not_asked_by(&mut drained).await;
     stage.memory.release_commits();
@@ -212,18 +325,38 @@ async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
         call: AppCall::callback(path::timer(&cat("felix"), "nap"), Vec::new()),
     };
     let host = stage.context.hosts.local().clone();
-    let answer = stage.answered_unasked(host.dispatch(&cat("felix"), turn, || true)).await;
-    assert!(matches!(answer, Err(HostError::App(AppError::NotSent(_)))), "{answer:?}");
+    let answer = stage
+        .answered_unasked(host.dispatch(&cat("felix"), turn, || true))
+        .await;
+    assert!(
+        matches!(answer, Err(HostError::App(AppError::NotSent(_)))),
+        "{answer:?}"
+    );
     stage.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_held_reminder_without_a_context_has_an_intent_until_its_turn_commits() {
     let (stage, call, asked) = in_turn().await;
-    let all = IntentId { epoch: Epoch::NONE, number: 0 }..IntentId { epoch: Epoch(u64::MAX), number: 0 };
-    let intents = || stage.replica.reader().intents(all.clone()).expect("they are read").len();
+    let all = IntentId {
+        epoch: Epoch::NONE,
+        number: 0,
+    }..IntentId {
+        epoch: Epoch(u64::MAX),
+        number: 0,
+    };
+    let intents = || {
+        stage
+            .replica
+            .reader()
+            .intents(all.clone())
+            .expect("they are read")
+            .len()
+    };
     write(&stage, reminder(false)).await.expect("it is held");
-    write(&stage, ActorOp::DeleteReminder { name: "nap".into() }).await.expect("it is held");
+    write(&stage, ActorOp::DeleteReminder { name: "nap".into() })
+        .await
+        .expect("it is held");
     assert_eq!(intents(), 2);
     asked.answer();
     answered(call).await.expect("an answer");
@@ -241,11 +374,28 @@ async fn a_held_change_of_a_reminder_never_replaces_a_later_one_that_has_committ
     ] {
         let (stage, call, asked) = in_turn().await;
         write(&stage, held).await.expect("it is held");
-        let outside = ActorRequest::Commit { author: None, ops: vec![later], now: clock::wall() };
-        assert_eq!(answered(stage.owner.requests.answer(&cat("felix"), &outside)).await.is_err(), is_refused);
+        let outside = ActorRequest::Commit {
+            author: None,
+            ops: vec![later],
+            now: clock::wall(),
+        };
+        assert_eq!(
+            answered(stage.owner.requests.answer(&cat("felix"), &outside))
+                .await
+                .is_err(),
+            is_refused
+        );
         asked.answer();
         answered(call).await.expect("an answer");
-        assert_eq!(stage.replica.reader().reminder(&cat("felix"), "nap").expect("it is read").is_some(), exists);
+        assert_eq!(
+            stage
+                .replica
+                .reader()
+                .reminder(&cat("felix"), "nap")
+                .expect("it is read")
+                .is_some(),
+            exists
+        );
         assert!(stage.stored("felix", "food").is_some());
         stage.end().await;
     }

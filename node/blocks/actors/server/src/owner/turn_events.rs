@@ -1,4 +1,5 @@
-//! What the output gate checks about events: the one that a turn handles, and those that it publishes.
+//! What the output gate checks about events: the one that a turn handles, and those that it
+//! publishes.
 //!
 //! The log checks both, too. But there a refusal fails all turns that share the commit.
 
@@ -14,19 +15,27 @@ use super::reads::OwnerReads;
 use crate::protocol::EventMark;
 use crate::protocol::owner_error::Error;
 
-/// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be on its way, so the
-/// gate is asked before the store.
+/// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be
+/// on its way, so the gate is asked before the store.
 ///
-/// Another subscription begins without marks. If the actor may have had the event under a similar one, this
-/// is listed as a problem. The turn runs all the same, because the older mark does not prove it.
+/// Another subscription begins without marks. If the actor may have had the event under a similar
+/// one, this is listed as a problem. The turn runs all the same, because the older mark does not
+/// prove it.
 pub(super) async fn has_seen(
     gate: &ActivationGate,
     reads: &OwnerReads,
     mark: &EventMark,
     problems: &NodeProblems,
 ) -> Result<bool, Error> {
-    let stamp = EventStamp { revision: mark.revision, position: mark.position };
-    if let Some(highest) = gate.held().get(&seen_row(mark)).and_then(|held| seen_stamp(&held.op)) {
+    let stamp = EventStamp {
+        revision: mark.revision,
+        position: mark.position,
+    };
+    if let Some(highest) = gate
+        .held()
+        .get(&seen_row(mark))
+        .and_then(|held| seen_stamp(&held.op))
+    {
         return Ok(stamp <= highest);
     }
     let mut others = held_marks(gate, &mark.shard);
@@ -34,11 +43,21 @@ pub(super) async fn has_seen(
     let EventMark { shard, group, .. } = mark.clone();
     let read = reads.scan(move |reader| {
         let own = reader.seen(&actor, &shard, &group)?;
-        Ok((own, if own.is_none() { reader.marks(&actor, &shard)? } else { Vec::new() }))
+        Ok((
+            own,
+            if own.is_none() {
+                reader.marks(&actor, &shard)?
+            } else {
+                Vec::new()
+            },
+        ))
     });
     let (highest, stored) = read.await?;
     others.extend(stored);
-    if others.iter().any(|(name, highest)| stamp <= *highest && is_similar(name, &mark.group)) {
+    if others
+        .iter()
+        .any(|(name, highest)| stamp <= *highest && is_similar(name, &mark.group))
+    {
         problems.record(repeated_events(&gate.actor, &mark.shard), 1);
     }
     Ok(highest.is_some_and(|highest| stamp <= highest))
@@ -47,24 +66,44 @@ pub(super) async fn has_seen(
 /// The marks of a shard that wait in the gate, by name.
 fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)> {
     let named = |op: &ActorOp| {
-        let ActorOp::Topic { shard, op: TopicOp::Seen { group, .. } } = op else { return None };
-        seen_stamp(op).filter(|_| shard == of).map(|stamp| (group.clone(), stamp))
+        let ActorOp::Topic {
+            shard,
+            op: TopicOp::Seen { group, .. },
+        } = op
+        else {
+            return None;
+        };
+        seen_stamp(op)
+            .filter(|_| shard == of)
+            .map(|stamp| (group.clone(), stamp))
     };
-    gate.held().values().filter_map(|held| named(&held.op)).collect()
+    gate.held()
+        .values()
+        .filter_map(|held| named(&held.op))
+        .collect()
 }
 
-/// Whether two marks have the same group or the same expression. The name of a mark is its group, a NUL, and the hash
-/// of the subscription's `actorId`. A further NUL in `other` says that the broker has begun new marks on purpose.
+/// Whether two marks have the same group or the same expression. The name of a mark is its group, a
+/// NUL, and the hash of the subscription's `actorId`. A further NUL in `other` says that the broker
+/// has begun new marks on purpose.
 fn is_similar(one: &str, other: &str) -> bool {
-    let parts = one.rsplit_once('\0').zip(other.rsplit_once('\0').filter(|(group, _)| !group.contains('\0')));
+    let parts = one.rsplit_once('\0').zip(
+        other
+            .rsplit_once('\0')
+            .filter(|(group, _)| !group.contains('\0')),
+    );
     parts.is_some_and(|(one, other)| one.0 == other.0 || one.1 == other.1)
 }
 
 fn repeated_events(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
     let kind = &actor.actor_type;
-    let what = format!("actors of the type {kind} have got events of the topic {topic} under two subscriptions");
-    let advice = "if both call the same method, check the state of the actors, and keep one consumerID and one actorId";
-    Problem::new(ProblemKind::EventsRepeated, what, advice).about(format!("{}/{topic}/{kind}", topic.namespace))
+    let what = format!(
+        "actors of the type {kind} have got events of the topic {topic} under two subscriptions"
+    );
+    let advice = "if both call the same method, check the state of the actors, and keep one \
+                  consumerID and one actorId";
+    Problem::new(ProblemKind::EventsRepeated, what, advice)
+        .about(format!("{}/{topic}/{kind}", topic.namespace))
 }
 
 /// A later mark of the same shard and group replaces an earlier one.
@@ -74,17 +113,36 @@ fn seen_row(mark: &EventMark) -> HeldRow {
 
 /// The operation that commits the mark.
 pub(super) fn seen_op(mark: &EventMark) -> ActorOp {
-    let op = TopicOp::Seen { group: mark.group.clone(), position: mark.position, revision: mark.revision };
-    ActorOp::Topic { shard: mark.shard.clone(), op }
+    let op = TopicOp::Seen {
+        group: mark.group.clone(),
+        position: mark.position,
+        revision: mark.revision,
+    };
+    ActorOp::Topic {
+        shard: mark.shard.clone(),
+        op,
+    }
 }
 
 fn seen_stamp(op: &ActorOp) -> Option<EventStamp> {
-    let ActorOp::Topic { op: TopicOp::Seen { position, revision, .. }, .. } = op else { return None };
-    Some(EventStamp { revision: *revision, position: *position })
+    let ActorOp::Topic {
+        op: TopicOp::Seen {
+            position, revision, ..
+        },
+        ..
+    } = op
+    else {
+        return None;
+    };
+    Some(EventStamp {
+        revision: *revision,
+        position: *position,
+    })
 }
 
-/// Refuses events for which the shard has no room now. Otherwise it lifts a limit that refuses, so that the commit
-/// cannot fail by it. The shard may then exceed its limit by the events that gates hold at this moment.
+/// Refuses events for which the shard has no room now. Otherwise it lifts a limit that refuses, so
+/// that the commit cannot fail by it. The shard may then exceed its limit by the events that gates
+/// hold at this moment.
 pub(super) async fn admit_events(
     reads: &OwnerReads,
     shard: &ShardKey,
@@ -98,7 +156,8 @@ pub(super) async fn admit_events(
     let has_room = reads.scan(move |reader| {
         let ShardProgress { head, groups } = reader.shard(&of)?;
         let fits_beside = |kept: u64, kept_bytes: u64| {
-            kept + head.pinned() + count <= given.events && kept_bytes + head.pinned_bytes() + bytes <= given.bytes
+            kept + head.pinned() + count <= given.events
+                && kept_bytes + head.pinned_bytes() + bytes <= given.bytes
         };
         if given.overflow == BacklogOverflow::DropOldest {
             return Ok(fits_beside(0, 0));
@@ -107,9 +166,17 @@ pub(super) async fn admit_events(
             return Ok(true);
         }
         // The head does not know of the latest deliveries.
-        let Some(slowest) = groups.values().map(|group| group.cursor).min() else { return Ok(false) };
-        let offset = reader.events(&of, slowest, 1)?.first().map_or(head.next_offset, |stored| stored.offset);
-        Ok(fits_beside(head.next.saturating_sub(slowest), head.next_offset.saturating_sub(offset)))
+        let Some(slowest) = groups.values().map(|group| group.cursor).min() else {
+            return Ok(false);
+        };
+        let offset = reader
+            .events(&of, slowest, 1)?
+            .first()
+            .map_or(head.next_offset, |stored| stored.offset);
+        Ok(fits_beside(
+            head.next.saturating_sub(slowest),
+            head.next_offset.saturating_sub(offset),
+        ))
     });
     if !has_room.await? {
         let topic = shard.topic.name.to_string();

@@ -3,7 +3,9 @@
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
-use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
+use callboard_machine::partition::topic::{
+    BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection,
+};
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ShardKey, TopicKey};
 
@@ -16,7 +18,15 @@ fn shard(topic: &str) -> ShardKey {
 }
 
 fn event(stage: &Stage, position: u64) -> Call {
-    stage.turn("felix", Some(EventMark { shard: shard("meals"), group: "cats".to_owned(), position, revision: 1 }))
+    stage.turn(
+        "felix",
+        Some(EventMark {
+            shard: shard("meals"),
+            group: "cats".to_owned(),
+            position,
+            revision: 1,
+        }),
+    )
 }
 
 /// The highest position that is on disk for felix.
@@ -33,23 +43,52 @@ fn seen(stage: &Stage) -> Option<u64> {
 pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
     let token = {
         let table = stage.owner.scheduler.table();
-        let activation = table.mailboxes.running().next().expect("a turn runs").activation;
+        let activation = table
+            .mailboxes
+            .running()
+            .next()
+            .expect("a turn runs")
+            .activation;
         table.mailboxes.token(activation)
     };
-    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Unknown });
-    let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
-    answered(stage.owner.requests.answer(&cat("felix"), &request)).await.map(drop)
+    let author = Some(WriteAuthor {
+        token,
+        number: None,
+        origin: WriteOrigin::Unknown,
+    });
+    let request = ActorRequest::Commit {
+        author,
+        ops: vec![op],
+        now: clock::wall(),
+    };
+    answered(stage.owner.requests.answer(&cat("felix"), &request))
+        .await
+        .map(drop)
 }
 
 /// Publishes into a shard that has room for two events.
 fn publish(data: &'static str) -> ActorOp {
-    let events = vec![EventRecord { data: data.into(), ..EventRecord::default() }];
-    let limit = BacklogLimit { events: 2, bytes: u64::MAX, overflow: BacklogOverflow::Refuse };
-    ActorOp::Topic { shard: shard("purrs"), op: TopicOp::Publish { events, limit } }
+    let events = vec![EventRecord {
+        data: data.into(),
+        ..EventRecord::default()
+    }];
+    let limit = BacklogLimit {
+        events: 2,
+        bytes: u64::MAX,
+        overflow: BacklogOverflow::Refuse,
+    };
+    ActorOp::Topic {
+        shard: shard("purrs"),
+        op: TopicOp::Publish { events, limit },
+    }
 }
 
 fn published(stage: &Stage) -> Vec<bytes::Bytes> {
-    let events = stage.replica.reader().events(&shard("purrs"), 0, 10).expect("the store is read");
+    let events = stage
+        .replica
+        .reader()
+        .events(&shard("purrs"), 0, 10)
+        .expect("the store is read");
     events.into_iter().map(|stored| stored.event.data).collect()
 }
 
@@ -61,7 +100,11 @@ async fn in_event() -> (Stage, Call, Asked) {
     for op in [upsert("food", "fish"), publish("purr")] {
         write(&stage, op).await.expect("it is held");
     }
-    assert!(stage.stored("felix", "food").is_none() && published(&stage).is_empty() && seen(&stage).is_none());
+    assert!(
+        stage.stored("felix", "food").is_none()
+            && published(&stage).is_empty()
+            && seen(&stage).is_none()
+    );
     (stage, call, asked)
 }
 
@@ -71,19 +114,34 @@ async fn an_event_commits_with_its_turn_and_gets_no_second_turn() {
     stage.memory.hold_commits();
     asked.answer();
     stage.not_asked_by(&mut call).await;
-    // The mark is only in the gate. The repeat must not be acknowledged before the first turn is on disk.
+    // The mark is only in the gate. The repeat must not be acknowledged before the first turn is on
+    // disk.
     let mut repeat = event(&stage, 3);
     stage.not_asked_by(&mut repeat).await;
     stage.memory.release_commits();
     for call in [call, repeat] {
-        assert_eq!(stage.answered_unasked(call).await.expect("an answer").status(), 200);
+        assert_eq!(
+            stage
+                .answered_unasked(call)
+                .await
+                .expect("an answer")
+                .status(),
+            200
+        );
     }
     assert!(stage.stored("felix", "food").is_some());
     assert_eq!(published(&stage), ["purr"]);
     assert_eq!(seen(&stage), Some(3));
     for position in [3, 2] {
         let repeat = event(&stage, position);
-        assert_eq!(stage.answered_unasked(repeat).await.expect("an answer").status(), 200);
+        assert_eq!(
+            stage
+                .answered_unasked(repeat)
+                .await
+                .expect("an answer")
+                .status(),
+            200
+        );
     }
     let mut next = event(&stage, 4);
     stage.asked_by(&mut next).await.answer();
@@ -97,13 +155,23 @@ async fn a_failed_event_leaves_nothing_and_runs_again_in_another_instance() {
     let (mut stage, call, asked) = in_event().await;
     asked.answer_with(500);
     assert_eq!(answered(call).await.expect("an answer").status(), 500);
-    assert_eq!(stage.answer_until_quiet().await, ["DELETE /actors/Cat/felix"]);
+    assert_eq!(
+        stage.answer_until_quiet().await,
+        ["DELETE /actors/Cat/felix"]
+    );
     // This attempt saves nothing, but its instance may have changes in memory.
     let mut again = event(&stage, 3);
     stage.asked_by(&mut again).await.answer_with(500);
     assert_eq!(answered(again).await.expect("an answer").status(), 500);
-    assert_eq!(stage.answer_until_quiet().await, ["DELETE /actors/Cat/felix"]);
-    assert!(stage.stored("felix", "food").is_none() && published(&stage).is_empty() && seen(&stage).is_none());
+    assert_eq!(
+        stage.answer_until_quiet().await,
+        ["DELETE /actors/Cat/felix"]
+    );
+    assert!(
+        stage.stored("felix", "food").is_none()
+            && published(&stage).is_empty()
+            && seen(&stage).is_none()
+    );
     stage.end().await;
 }
 
@@ -118,7 +186,9 @@ async fn an_ordinary_turn_waits_for_the_commit_of_an_event_and_then_writes_at_on
     stage.memory.release_commits();
     answered(call).await.expect("an answer");
     let asked = stage.asked_by(&mut ordinary).await;
-    write(&stage, upsert("mood", "good")).await.expect("it is written");
+    write(&stage, upsert("mood", "good"))
+        .await
+        .expect("it is written");
     assert!(stage.stored("felix", "mood").is_some());
     asked.answer();
     answered(ordinary).await.expect("an answer");
@@ -129,7 +199,9 @@ async fn an_ordinary_turn_waits_for_the_commit_of_an_event_and_then_writes_at_on
 async fn a_full_backlog_refuses_a_publish_of_a_turn_but_never_fails_its_commit() {
     let (mut stage, call, asked) = in_event().await;
     for data in ["hiss", "mew"] {
-        write(&stage, publish(data)).await.expect("the shard has room now");
+        write(&stage, publish(data))
+            .await
+            .expect("the shard has room now");
     }
     asked.answer();
     answered(call).await.expect("an answer");
@@ -138,7 +210,12 @@ async fn a_full_backlog_refuses_a_publish_of_a_turn_but_never_fails_its_commit()
     let mut next = event(&stage, 4);
     let asked = stage.asked_by(&mut next).await;
     let refused = write(&stage, publish("yowl")).await;
-    let is_full = matches!(refused, Err(Error::Rejected(CommandRejection::Topic(TopicRejection::BacklogFull { .. }))));
+    let is_full = matches!(
+        refused,
+        Err(Error::Rejected(CommandRejection::Topic(
+            TopicRejection::BacklogFull { .. }
+        )))
+    );
     assert!(is_full, "{refused:?}");
     asked.answer();
     answered(next).await.expect("an answer");
@@ -151,13 +228,24 @@ async fn an_event_that_comes_again_under_another_group_or_expression_is_a_proble
     for (name, is_listed) in [("dogs\0a", true), ("cats\0b", true), ("dogs\0b", false)] {
         let mut stage = Stage::open().await;
         for name in ["cats\0a", name] {
-            let mark = EventMark { shard: shard("meals"), group: name.to_owned(), position: 3, revision: 1 };
+            let mark = EventMark {
+                shard: shard("meals"),
+                group: name.to_owned(),
+                position: 3,
+                revision: 1,
+            };
             let mut call = stage.turn("felix", Some(mark));
             stage.asked_by(&mut call).await.answer();
             answered(call).await.expect("an answer");
         }
         let problems = stage.context.tasks.problems().list();
-        assert_eq!(problems.iter().any(|one| one.kind == ProblemKind::EventsRepeated), is_listed, "{name:?}");
+        assert_eq!(
+            problems
+                .iter()
+                .any(|one| one.kind == ProblemKind::EventsRepeated),
+            is_listed,
+            "{name:?}"
+        );
         stage.end().await;
     }
 }

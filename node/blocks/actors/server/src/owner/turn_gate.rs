@@ -1,6 +1,8 @@
-//! Whether a turn runs behind an output gate, and whether its writes may be on their way to the log.
+//! Whether a turn runs behind an output gate, and whether its writes may be on their way to the
+//! log.
 //!
-//! The turn and its caller share this. A caller that stops waiting must not report a failure while a commit is possible.
+//! The turn and its caller share this. A caller that stops waiting must not report a failure while
+//! a commit is possible.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +19,17 @@ pub(super) enum TurnGate {
 impl TurnGate {
     /// The gate of a call, a reminder or a timer.
     pub fn of_call() -> Self {
-        Self::Present { is_committing: Arc::new(AtomicBool::new(false)) }
+        Self::Present {
+            is_committing: Arc::new(AtomicBool::new(false)),
+        }
     }
 
-    /// An earlier turn of the same event may still commit. So this gate counts as committing until the turn has found
-    /// that the actor has no mark of the event.
+    /// An earlier turn of the same event may still commit. So this gate counts as committing until
+    /// the turn has found that the actor has no mark of the event.
     pub fn of_event() -> Self {
-        Self::Present { is_committing: Arc::new(AtomicBool::new(true)) }
+        Self::Present {
+            is_committing: Arc::new(AtomicBool::new(true)),
+        }
     }
 
     pub const fn is_present(&self) -> bool {
@@ -35,7 +41,10 @@ impl TurnGate {
     }
 
     pub fn set_committing(&self, commits: bool) {
-        debug_assert!(self.is_present(), "only a turn with a gate commits at its end");
+        debug_assert!(
+            self.is_present(),
+            "only a turn with a gate commits at its end"
+        );
         if let Self::Present { is_committing } = self {
             is_committing.store(commits, Ordering::SeqCst);
         }

@@ -19,8 +19,20 @@ use crate::protocol::{ActorRequest, ActorTurn};
 
 fn keyed(stage: &Stage, id: &str, fingerprint: &str) -> Call {
     let uri = "/actors/Cat/felix/method/stroke".parse().expect("a path");
-    let mut turn = ActorTurn::call(cat("felix"), AppCall { uri, headers: HeaderMap::new(), body: Bytes::new() }, None);
-    let key = IdempotencyKey { id: id.to_owned(), fingerprint: fingerprint.to_owned(), window_micros: 3_600_000_000 };
+    let mut turn = ActorTurn::call(
+        cat("felix"),
+        AppCall {
+            uri,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        },
+        None,
+    );
+    let key = IdempotencyKey {
+        id: id.to_owned(),
+        fingerprint: fingerprint.to_owned(),
+        window_micros: 3_600_000_000,
+    };
     turn.key = Some(Box::new(key));
     let turns = stage.owner.maintenance.reminders.turns.clone();
     Box::pin(async move { turns.run(Arc::new(turn)).await })
@@ -41,7 +53,9 @@ async fn a_repetition_gets_the_first_answer_only_when_that_is_durable_with_its_w
     let mut stage = Stage::open().await;
     let mut call = keyed(&stage, "a", "x");
     let asked = stage.asked_by(&mut call).await;
-    write(&stage, upsert("food", "fish")).await.expect("it is held");
+    write(&stage, upsert("food", "fish"))
+        .await
+        .expect("it is held");
     assert!(stage.stored("felix", "food").is_none());
     stage.memory.hold_commits();
     asked.answer_with(201);
@@ -51,9 +65,19 @@ async fn a_repetition_gets_the_first_answer_only_when_that_is_durable_with_its_w
     let mut other = keyed(&stage, "a", "y");
     stage.not_asked_by(&mut other).await;
     stage.memory.release_commits();
-    stage.answered_unasked(other).await.expect_err("the key is in use");
+    stage
+        .answered_unasked(other)
+        .await
+        .expect_err("the key is in use");
     for call in [call, repeat] {
-        assert_eq!(stage.answered_unasked(call).await.expect("an answer").status(), 201);
+        assert_eq!(
+            stage
+                .answered_unasked(call)
+                .await
+                .expect("an answer")
+                .status(),
+            201
+        );
     }
     assert!(stage.stored("felix", "food").is_some());
     assert_eq!(unasked(&mut stage, "a", "y").await, Err(KeyRefusal::Reused));
@@ -68,7 +92,10 @@ async fn a_failed_call_leaves_its_key_free_and_runs_again_in_another_instance() 
         let mut call = keyed(&stage, "a", "x");
         stage.asked_by(&mut call).await.answer_with(500);
         assert_eq!(answered(call).await.expect("an answer").status(), 500);
-        assert_eq!(stage.answer_until_quiet().await, ["DELETE /actors/Cat/felix"]);
+        assert_eq!(
+            stage.answer_until_quiet().await,
+            ["DELETE /actors/Cat/felix"]
+        );
     }
     stage.end().await;
 }
@@ -81,9 +108,24 @@ async fn an_actor_at_its_limit_refuses_further_keys_and_answers_the_kept_ones() 
     answered(call).await.expect("an answer");
     for usage in [(MAX_KEYS, 0), (1, MAX_KEPT_ANSWER_BYTES)] {
         let value = vec![(Timestamp::from_micros(i64::MAX), usage)].to_row();
-        let ops = vec![ActorOp::Upsert { key: USAGE_KEY.to_owned(), value, expires_at: None }];
-        let fill = ActorRequest::Commit { author: None, ops, now: clock::wall() };
-        answered(stage.owner.requests.answer(&keys_place(&cat("felix")), &fill)).await.expect("it is written");
+        let ops = vec![ActorOp::Upsert {
+            key: USAGE_KEY.to_owned(),
+            value,
+            expires_at: None,
+        }];
+        let fill = ActorRequest::Commit {
+            author: None,
+            ops,
+            now: clock::wall(),
+        };
+        answered(
+            stage
+                .owner
+                .requests
+                .answer(&keys_place(&cat("felix")), &fill),
+        )
+        .await
+        .expect("it is written");
         assert_eq!(unasked(&mut stage, "b", "x").await, Err(KeyRefusal::Full));
         assert_eq!(unasked(&mut stage, "a", "x").await, Ok(200));
     }

@@ -1,5 +1,5 @@
-//! The record of one call at its owner. A turn reports each of its moments here, once. The record passes them on to the
-//! call tracker, the statistics and the trace.
+//! The record of one call at its owner. A turn reports each of its moments here, once. The record
+//! passes them on to the call tracker, the statistics and the trace.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use super::call_tracker::{CallTracker, TrackedCall};
 use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error;
 
-/// A call from its arrival at the mailbox to the end of its turn. Dropping it ends the call everywhere.
+/// A call from its arrival at the mailbox to the end of its turn. Dropping it ends the call
+/// everywhere.
 pub(super) struct TurnRecord {
     watch: MailboxWatch,
     tracked: TrackedCall,
@@ -26,14 +27,23 @@ pub(super) struct TurnRecord {
 }
 
 impl TurnRecord {
-    /// The call arrives at the mailbox. If its trace is recorded, `turn` becomes a copy whose headers name the new span.
+    /// The call arrives at the mailbox. If its trace is recorded, `turn` becomes a copy whose
+    /// headers name the new span.
     pub fn begin(turn: &mut Arc<ActorTurn>, tracker: &Arc<CallTracker>, stats: &CallStats) -> Self {
         let span = begin_span(turn);
-        let context = if span.is_recorded() { SpanContext::of(&turn.call.headers) } else { turn.cause };
+        let context = if span.is_recorded() {
+            SpanContext::of(&turn.call.headers)
+        } else {
+            turn.cause
+        };
         let arrived = clock::both();
         let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
         let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived.0);
-        Self { watch, tracked, span }
+        Self {
+            watch,
+            tracked,
+            span,
+        }
     }
 
     /// Waits for the call's first turn, or until the call is refused as the victim of a deadlock.
@@ -51,8 +61,15 @@ impl TurnRecord {
         self.watch.waited_until()
     }
 
-    /// The turn goes to its host. `headers` get the mark by which the turn's own calls and writes are recognised.
-    pub fn dispatches(&self, turn: &ActorTurn, start: &TurnStart, host: NodeId, headers: &mut HeaderMap) {
+    /// The turn goes to its host. `headers` get the mark by which the turn's own calls and writes
+    /// are recognised.
+    pub fn dispatches(
+        &self,
+        turn: &ActorTurn,
+        start: &TurnStart,
+        host: NodeId,
+        headers: &mut HeaderMap,
+    ) {
         self.tracked.dispatches(turn, start, host, headers);
     }
 

@@ -1,4 +1,5 @@
-//! Turns of an actor: what the owner sends to the app, which answers it releases, and callers that leave.
+//! Turns of an actor: what the owner sends to the app, which answers it releases, and callers that
+//! leave.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +28,14 @@ async fn an_edit_is_written_only_after_the_app_has_dropped_its_instance() {
     let mut call = stage.call("felix");
     stage.asked_by(&mut call).await.answer();
     answered(call).await.expect("an answer");
-    let (owner, begins_by) = (stage.owner.clone(), clock::monotonic().saturating_add(TIMEOUT));
-    let request = ActorRequest::Edit { ops: vec![upsert("food", "1")], begins_by };
+    let (owner, begins_by) = (
+        stage.owner.clone(),
+        clock::monotonic().saturating_add(TIMEOUT),
+    );
+    let request = ActorRequest::Edit {
+        ops: vec![upsert("food", "1")],
+        begins_by,
+    };
     let mut edit = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
     let asked = stage.asked_by(&mut edit).await;
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");
@@ -76,7 +83,8 @@ async fn an_answer_is_not_released_after_the_owner_lease_has_ended() {
     stage.end().await;
 }
 
-/// Otherwise the store would stay open until the app has answered, and no other process could open it.
+/// Otherwise the store would stay open until the app has answered, and no other process could open
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
     let mut stage = Stage::open().await;
@@ -109,7 +117,12 @@ async fn a_turn_lasts_until_the_app_has_answered_even_if_its_caller_has_left() {
 fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
     let uri = "/actors/Cat/felix/method/stroke".parse().expect("a path");
     TurnDispatch {
-        token: stage.owner.scheduler.table().mailboxes.token(Activation(activation)),
+        token: stage
+            .owner
+            .scheduler
+            .table()
+            .mailboxes
+            .token(Activation(activation)),
         opens: true,
         chain: None,
         idle_deadline: Instant::MAX,
@@ -117,7 +130,11 @@ fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
         tick: None,
         is_gated: false,
         state: None,
-        call: AppCall { uri, headers: HeaderMap::new(), body: Bytes::new() },
+        call: AppCall {
+            uri,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        },
     }
 }
 
@@ -134,7 +151,10 @@ async fn a_request_waits_only_for_a_limited_time_for_the_handler_of_a_previous_i
     tokio::time::advance(TURN_WAIT).await;
     tokio::time::resume();
     let answer = stage.answered_unasked(new).await;
-    assert!(matches!(answer, Err(HostError::App(AppError::NotSent(_)))), "{answer:?}");
+    assert!(
+        matches!(answer, Err(HostError::App(AppError::NotSent(_)))),
+        "{answer:?}"
+    );
     running.answer();
     drop(old);
     stage.end().await;
@@ -193,7 +213,13 @@ async fn an_actor_is_in_the_journal_before_the_app_gets_its_first_request() {
     let mut stage = Stage::open().await;
     let mut call = stage.call("felix");
     let asked = stage.asked_by(&mut call).await;
-    assert!(stage.journal().starts_with("+[\"default\",\"Cat\",\"felix\"] "), "{}", stage.journal());
+    assert!(
+        stage
+            .journal()
+            .starts_with("+[\"default\",\"Cat\",\"felix\"] "),
+        "{}",
+        stage.journal()
+    );
     asked.answer();
     answered(call).await.expect("an answer");
     stage.end().await;
@@ -211,7 +237,10 @@ async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_
         super::NextOwner::StartsAtOnce,
         clock::monotonic().saturating_add(TIMEOUT),
     ));
-    assert!(futures_util::poll!(&mut drained).is_pending(), "a turn runs");
+    assert!(
+        futures_util::poll!(&mut drained).is_pending(),
+        "a turn runs"
+    );
     let mut other = stage.call("tom");
     stage.not_asked_by(&mut other).await;
     let asked = tokio::select! {
@@ -242,7 +271,10 @@ async fn no_turn_starts_on_a_host_that_has_given_the_type_up() {
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");
     asked.answer();
     let answer = stage.answered_unasked(again).await;
-    assert!(matches!(answer, Err(Error::App(AppError::NotSent(_)))), "the other host is not there: {answer:?}");
+    assert!(
+        matches!(answer, Err(Error::App(AppError::NotSent(_)))),
+        "the other host is not there: {answer:?}"
+    );
     stage.end().await;
 }
 
@@ -253,7 +285,11 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
     let stage = Stage::open().await;
     let (hosts, restarts, crashes) = (&stage.context.hosts, NodeId(20), NodeId(21));
     let restarting = [("default".into(), "Cat".into())].into();
-    hosts.set_directory(HostDirectory { heard: HeardNodes::All, restarting, ..HostDirectory::default() });
+    hosts.set_directory(HostDirectory {
+        heard: HeardNodes::All,
+        restarting,
+        ..HostDirectory::default()
+    });
     for (presences, stopped, crashed) in [
         ([Up, Up], [false, false], [false, false]),
         ([Leaving, Up], [true, false], [false, false]),
@@ -261,11 +297,22 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
         ([Up, Down], [false, false], [false, true]),
         ([Down, Down], [false, false], [true, true]),
     ] {
-        let reports = [report(restarts, presences[0]), report(crashes, presences[1])];
+        let reports = [
+            report(restarts, presences[0]),
+            report(crashes, presences[1]),
+        ];
         hosts.set_view(Arc::new(ClusterView::new(0, 1, reports)));
         let moves = &stage.owner.moves;
-        assert_eq!([restarts, crashes].map(|host| moves.has_stopped(host, &cat("felix"))), stopped, "{presences:?}");
-        assert_eq!([restarts, crashes].map(|host| moves.has_crashed(host)), crashed, "{presences:?}");
+        assert_eq!(
+            [restarts, crashes].map(|host| moves.has_stopped(host, &cat("felix"))),
+            stopped,
+            "{presences:?}"
+        );
+        assert_eq!(
+            [restarts, crashes].map(|host| moves.has_crashed(host)),
+            crashed,
+            "{presences:?}"
+        );
     }
     stage.end().await;
 }
@@ -276,7 +323,11 @@ async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
     let mut stage = Stage::open_checked().await;
     let mut call = stage.call("felix");
     let asked = stage.asked_by(&mut call).await;
-    stage.context.hosts.set_view(Arc::new(ClusterView::new(0, 1, [report(NODE, NodePresence::Down)])));
+    stage.context.hosts.set_view(Arc::new(ClusterView::new(
+        0,
+        1,
+        [report(NODE, NodePresence::Down)],
+    )));
     stage.host_elsewhere().await;
     let moves = stage.owner.moves.clone();
     tokio::select! {
@@ -284,7 +335,9 @@ async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
         () = stage.not_asked_by(&mut call) => {}
     }
     asked.answer();
-    answered(call).await.expect("the answer of the first attempt");
+    answered(call)
+        .await
+        .expect("the answer of the first attempt");
     stage.answer_until_quiet().await;
     stage.end().await;
 }
@@ -327,14 +380,20 @@ async fn actors_at_rest_make_room_for_others() {
             let asked = stage.asked_by(&mut call).await;
             lines.push(asked.line.clone());
             asked.answer();
-            if lines.last().is_some_and(|line| line.ends_with("/method/stroke")) {
+            if lines
+                .last()
+                .is_some_and(|line| line.ends_with("/method/stroke"))
+            {
                 break;
             }
         }
         answered(call).await.expect("an answer");
         lines.extend(stage.answer_until_quiet().await);
     }
-    let ended = lines.iter().filter(|line| line.starts_with("DELETE")).count();
+    let ended = lines
+        .iter()
+        .filter(|line| line.starts_with("DELETE"))
+        .count();
     assert!((30..70).contains(&ended), "{ended} of 130 have made room");
     stage.end().await;
 }
@@ -342,14 +401,28 @@ async fn actors_at_rest_make_room_for_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_call_that_waits_fails_as_the_victim_of_a_cycle_and_the_app_never_gets_it() {
     let mut stage = Stage::open().await;
-    let (mut running, mut victim, mut next) = (stage.call("felix"), stage.call("felix"), stage.call("felix"));
+    let (mut running, mut victim, mut next) = (
+        stage.call("felix"),
+        stage.call("felix"),
+        stage.call("felix"),
+    );
     let asked = stage.asked_by(&mut running).await;
     stage.not_asked_by(&mut victim).await;
     stage.not_asked_by(&mut next).await;
     let tracker = stage.owner.scheduler.calls.clone();
     let calls = tracker.calls_of(&cat("felix"));
-    let seen: Vec<_> = calls.iter().map(|call| (call.method.as_str(), call.waits, call.mark.is_some())).collect();
-    assert_eq!(seen, [("stroke", false, true), ("stroke", true, false), ("stroke", true, false)]);
+    let seen: Vec<_> = calls
+        .iter()
+        .map(|call| (call.method.as_str(), call.waits, call.mark.is_some()))
+        .collect();
+    assert_eq!(
+        seen,
+        [
+            ("stroke", false, true),
+            ("stroke", true, false),
+            ("stroke", true, false)
+        ]
+    );
 
     let mut of_another_epoch = calls[2].clone();
     of_another_epoch.id.epoch += 1;
@@ -357,13 +430,19 @@ async fn only_a_call_that_waits_fails_as_the_victim_of_a_cycle_and_the_app_never
         tracker.refuse(call, "the cycle");
     }
     let answer = stage.answered_unasked(victim).await;
-    assert!(matches!(&answer, Err(Error::Deadlock(cycle)) if cycle == "the cycle"), "{answer:?}");
+    assert!(
+        matches!(&answer, Err(Error::Deadlock(cycle)) if cycle == "the cycle"),
+        "{answer:?}"
+    );
     stage.not_asked_by(&mut next).await;
     asked.answer();
     answered(running).await.expect("the turn goes on");
     stage.asked_by(&mut next).await.answer();
     answered(next).await.expect("the next call has its turn");
-    assert!(tracker.ages().is_empty(), "calls that have ended are forgotten");
+    assert!(
+        tracker.ages().is_empty(),
+        "calls that have ended are forgotten"
+    );
     stage.end().await;
 }
 

@@ -1,5 +1,5 @@
-//! Writes of one actor: the owner proposes a command under its epoch, and answers when the command has been applied. A
-//! write goes on if its caller leaves.
+//! Writes of one actor: the owner proposes a command under its epoch, and answers when the command
+//! has been applied. A write goes on if its caller leaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,11 +29,11 @@ use crate::protocol::owner_error::Error;
 const PROPOSE_AGAIN: Duration = Duration::from_millis(20);
 /// A claim lowers the clock of the log within this time after the wall clock was set back.
 const LOWERED_WITHIN: Duration = DOUBT.saturating_mul(2);
-/// How long a write waits for the log. A leader that has just lost its majority still takes commands, and answers them
-/// only when the majority is back.
+/// How long a write waits for the log. A leader that has just lost its majority still takes
+/// commands, and answers them only when the majority is back.
 pub(super) const COMMITTED_WITHIN: Duration = Duration::from_secs(40);
-/// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In an overloaded cluster
-/// the renewal can take seconds.
+/// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In
+/// an overloaded cluster the renewal can take seconds.
 pub(super) const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
 /// The most companions in one entry. Their keys add less than 1 MiB to it.
 const MAX_COMPANIONS: usize = 160;
@@ -67,8 +67,20 @@ impl OwnerWrites {
         lease: OwnerLease,
         scheduler: Arc<TurnScheduler>,
     ) -> Self {
-        let (retry_for, disk, tasks) = (context.limits.retry_for, context.disk.clone(), context.tasks.clone());
-        Self { partition, lease, scheduler, settled: Notify::new(), retry_for, disk, tasks }
+        let (retry_for, disk, tasks) = (
+            context.limits.retry_for,
+            context.disk.clone(),
+            context.tasks.clone(),
+        );
+        Self {
+            partition,
+            lease,
+            scheduler,
+            settled: Notify::new(),
+            retry_for,
+            disk,
+            tasks,
+        }
     }
 
     /// Wakes a partition that has rested, so that the write of a turn need not wait for that.
@@ -76,13 +88,17 @@ impl OwnerWrites {
         self.partition.expect_write();
     }
 
-    /// Refuses to store more while the disk is nearly full, and events while the topics are over their budget.
+    /// Refuses to store more while the disk is nearly full, and events while the topics are over
+    /// their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
         if added_bytes(ops) > 0 {
             self.check_room()?;
         }
         for op in ops {
-            if let ActorOp::Topic { shard, op: TopicOp::Publish { .. } } = op
+            if let ActorOp::Topic {
+                shard,
+                op: TopicOp::Publish { .. },
+            } = op
                 && !self.takes_events(shard)?
             {
                 return Err(Error::TopicBudgetFull(shard.topic.name.to_string()));
@@ -92,43 +108,68 @@ impl OwnerWrites {
     }
 
     pub fn check_room(&self) -> Result<(), Error> {
-        if self.disk.is_short_for(GroupId::Partition(self.partition.id())) { Err(Error::DiskFull) } else { Ok(()) }
+        if self
+            .disk
+            .is_short_for(GroupId::Partition(self.partition.id()))
+        {
+            Err(Error::DiskFull)
+        } else {
+            Ok(())
+        }
     }
 
     fn takes_events(&self, shard: &ShardKey) -> Result<bool, Error> {
-        match self.disk.topic_pressure_for(GroupId::Partition(self.partition.id())) {
+        match self
+            .disk
+            .topic_pressure_for(GroupId::Partition(self.partition.id()))
+        {
             TopicPressure::WithinBudget => Ok(true),
             TopicPressure::OverBudget => {
-                let head = self.partition.reader().head(shard).map_err(|error| Error::Storage(error.to_string()))?;
+                let head = self
+                    .partition
+                    .reader()
+                    .head(shard)
+                    .map_err(|error| Error::Storage(error.to_string()))?;
                 Ok(head.backlog_bytes() <= TopicPressure::BACKLOG_BYTES)
             }
             TopicPressure::AtLimit => Ok(false),
         }
     }
 
-    /// Waits for the next check of the disks after which a copy of the partition needs the room of retained events.
+    /// Waits for the next check of the disks after which a copy of the partition needs the room of
+    /// retained events.
     pub async fn eviction_due(&self) {
         loop {
             clock::next_beat(self.disk.check_interval()).await;
-            if self.disk.evicts_events_of(GroupId::Partition(self.partition.id())) {
+            if self
+                .disk
+                .evicts_events_of(GroupId::Partition(self.partition.id()))
+            {
                 return;
             }
         }
     }
 
-    /// Refuses to copy stored events while the disk is full. Until then they may use the reserve, because a trim follows.
+    /// Refuses to copy stored events while the disk is full. Until then they may use the reserve,
+    /// because a trim follows.
     pub fn check_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
         let copies = |op: &ActorOp| {
             op.added_bytes() > 0
                 || matches!(
                     op,
                     ActorOp::Topic {
-                        op: TopicOp::Park { .. } | TopicOp::Redeliver { .. } | TopicOp::SendBack { .. },
+                        op: TopicOp::Park { .. }
+                            | TopicOp::Redeliver { .. }
+                            | TopicOp::SendBack { .. },
                         ..
                     }
                 )
         };
-        if self.disk.is_full() && ops.iter().any(copies) { Err(Error::DiskFull) } else { Ok(()) }
+        if self.disk.is_full() && ops.iter().any(copies) {
+            Err(Error::DiskFull)
+        } else {
+            Ok(())
+        }
     }
 
     /// What the latest restore holds.
@@ -136,11 +177,12 @@ impl OwnerWrites {
         self.partition.hold()
     }
 
-    /// Waits until values that expire can be written, and returns how far the clock of the log is then ahead of the
-    /// wall clock. After the wall clock was set back, they would have expired as soon as they are written.
+    /// Waits until values that expire can be written, and returns how far the clock of the log is
+    /// then ahead of the wall clock. After the wall clock was set back, they would have expired as
+    /// soon as they are written.
     ///
-    /// `most` is the difference between two clocks that the cluster allows. The error lets the router try again, which
-    /// is mostly in the epoch whose claim has lowered the clock of the log.
+    /// `most` is the difference between two clocks that the cluster allows. The error lets the
+    /// router try again, which is mostly in the epoch whose claim has lowered the clock of the log.
     pub async fn log_clock_lead(&self, most: Duration) -> Result<Duration, Error> {
         let deadline = clock::monotonic().saturating_add(LOWERED_WITHIN);
         loop {
@@ -154,15 +196,26 @@ impl OwnerWrites {
         }
     }
 
-    /// Commits a write. The data is on disk when this returns `Ok`. A write with an author is valid only in the
-    /// author's epoch, and the actor gets no other turn until the outcome is known.
-    pub async fn commit(self: &Arc<Self>, actor: &ActorKey, write: StateWrite) -> Result<(), Error> {
-        let announced = write.author.map(|author| self.announce(actor, author.token)).transpose()?;
+    /// Commits a write. The data is on disk when this returns `Ok`. A write with an author is valid
+    /// only in the author's epoch, and the actor gets no other turn until the outcome is known.
+    pub async fn commit(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        write: StateWrite,
+    ) -> Result<(), Error> {
+        let announced = write
+            .author
+            .map(|author| self.announce(actor, author.token))
+            .transpose()?;
         self.commit_announced(actor, write, announced).await
     }
 
     /// Tells the mailbox of a write under this token, if the token may write.
-    fn announce(self: &Arc<Self>, actor: &ActorKey, token: FencingToken) -> Result<AnnouncedWrite, Error> {
+    fn announce(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        token: FencingToken,
+    ) -> Result<AnnouncedWrite, Error> {
         let mut table = self.scheduler.table();
         if table.phase != HandoverPhase::Serving {
             return Err(Error::NotServing(self.partition.id()));
@@ -170,13 +223,21 @@ impl OwnerWrites {
         if token.epoch != self.lease.epoch() {
             // After `Fenced`, the host sends the write again only if it has the new token already.
             let awaits_token = table.unrenewed.contains(actor);
-            return Err(if awaits_token { Error::NotServing(self.partition.id()) } else { Error::Fenced });
+            return Err(if awaits_token {
+                Error::NotServing(self.partition.id())
+            } else {
+                Error::Fenced
+            });
         }
         if !table.mailboxes.may_write(actor, token.activation) {
             return Err(Error::Fenced);
         }
         table.mailboxes.write_started(actor)?;
-        Ok(AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false })
+        Ok(AnnouncedWrite {
+            writes: self.clone(),
+            actor: actor.clone(),
+            resolved: false,
+        })
     }
 
     /// Commits `op` if `turn` succeeds. The actor's next turn begins only after that.
@@ -187,18 +248,36 @@ impl OwnerWrites {
         op: ActorOp,
     ) -> Result<(), Error> {
         self.scheduler.table().mailboxes.write_started(actor)?;
-        let announced = AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false };
+        let announced = AnnouncedWrite {
+            writes: self.clone(),
+            actor: actor.clone(),
+            resolved: false,
+        };
         let mut result = turn.await;
         if result.is_ok() {
-            result = self.propose(actor.clone(), StateWrite { author: None, ops: vec![op], now: clock::wall() }).await;
+            result = self
+                .propose(
+                    actor.clone(),
+                    StateWrite {
+                        author: None,
+                        ops: vec![op],
+                        now: clock::wall(),
+                    },
+                )
+                .await;
         }
         // The operation changes nothing that an instance may have in its memory.
         announced.resolve(WriteOutcome::Definite);
         result
     }
 
-    /// Commits a write of an actor that has no activation. No turn begins until the outcome is known.
-    pub async fn commit_inactive(self: &Arc<Self>, actor: &ActorKey, write: StateWrite) -> Result<(), Error> {
+    /// Commits a write of an actor that has no activation. No turn begins until the outcome is
+    /// known.
+    pub async fn commit_inactive(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        write: StateWrite,
+    ) -> Result<(), Error> {
         {
             let mut table = self.scheduler.table();
             if table.phase != HandoverPhase::Serving {
@@ -209,7 +288,11 @@ impl OwnerWrites {
             }
             table.mailboxes.write_started(actor)?;
         }
-        let announced = AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false };
+        let announced = AnnouncedWrite {
+            writes: self.clone(),
+            actor: actor.clone(),
+            resolved: false,
+        };
         self.commit_announced(actor, write, Some(announced)).await
     }
 
@@ -230,8 +313,13 @@ impl OwnerWrites {
         self.tasks.carry("commit", command).await
     }
 
-    /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns of the actor.
-    pub fn propose(&self, actor: ActorKey, write: StateWrite) -> impl Future<Output = Result<(), Error>> {
+    /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns
+    /// of the actor.
+    pub fn propose(
+        &self,
+        actor: ActorKey,
+        write: StateWrite,
+    ) -> impl Future<Output = Result<(), Error>> {
         self.propose_with(actor, write, Vec::new())
     }
 
@@ -244,7 +332,13 @@ impl OwnerWrites {
     ) -> Result<(), Error> {
         let write = author.and_then(|author| Some((author.token.activation, author.number?)));
         let _pending = self.disk.expect(added_bytes(&ops));
-        let command = ActorCommand { epoch: self.lease.epoch(), actor, write, now, ops };
+        let command = ActorCommand {
+            epoch: self.lease.epoch(),
+            actor,
+            write,
+            now,
+            ops,
+        };
         partition::check(&command)?;
         let command = Arc::new(with_companions(command, companions)?);
         let deadline = clock::monotonic().saturating_add(self.retry_for);
@@ -252,7 +346,8 @@ impl OwnerWrites {
             self.lease.check()?;
             match self.partition.propose(command.clone()).await {
                 Ok(PartitionResponse::Done) => return Ok(()),
-                // A write without an author is also valid in the next epoch, so the router may retry it.
+                // A write without an author is also valid in the next epoch, so the router may
+                // retry it.
                 Ok(PartitionResponse::Fenced { .. }) if author.is_none() => {
                     return Err(Error::NotServing(self.partition.id()));
                 }
@@ -264,27 +359,58 @@ impl OwnerWrites {
                 Err(ProposeError::NotReady { .. }) if clock::monotonic() < deadline => {
                     tokio::time::sleep(PROPOSE_AGAIN).await;
                 }
-                Err(ProposeError::NotReady { .. }) => return Err(Error::NotServing(self.partition.id())),
-                Err(ProposeError::Unknown) => return Err(Error::Unknown("no answer from the partition's log".into())),
-                Err(ProposeError::Stopped(_)) => return Err(Error::Unknown("the partition's log has stopped".into())),
+                Err(ProposeError::NotReady { .. }) => {
+                    return Err(Error::NotServing(self.partition.id()));
+                }
+                Err(ProposeError::Unknown) => {
+                    return Err(Error::Unknown("no answer from the partition's log".into()));
+                }
+                Err(ProposeError::Stopped(_)) => {
+                    return Err(Error::Unknown("the partition's log has stopped".into()));
+                }
                 Err(ProposeError::Damaged(why)) => return Err(Error::Storage(why)),
             }
         }
     }
 
-    /// Commits a load as one entry. The error is `Rejected` if any of its writes has not taken effect. `turns` end when
-    /// the outcome is known, even if the caller has left.
-    pub async fn commit_batch(&self, load: PartitionLoad, turns: Vec<StartedTurn>) -> Result<(), Error> {
-        let PartitionLoad { revision_floor, hold, terms, actors } = load;
+    /// Commits a load as one entry. The error is `Rejected` if any of its writes has not taken
+    /// effect. `turns` end when the outcome is known, even if the caller has left.
+    pub async fn commit_batch(
+        &self,
+        load: PartitionLoad,
+        turns: Vec<StartedTurn>,
+    ) -> Result<(), Error> {
+        let PartitionLoad {
+            revision_floor,
+            hold,
+            terms,
+            actors,
+        } = load;
         self.lease.check()?;
-        let _pending = self.disk.expect(actors.iter().map(|one| added_bytes(&one.ops)).sum());
+        let _pending = self
+            .disk
+            .expect(actors.iter().map(|one| added_bytes(&one.ops)).sum());
         let (epoch, now, partition) = (self.lease.epoch(), clock::wall(), self.partition.clone());
-        let command = |LoadedActor { actor, ops }| ActorCommand { epoch, actor, write: None, now, ops };
+        let command = |LoadedActor { actor, ops }| ActorCommand {
+            epoch,
+            actor,
+            write: None,
+            now,
+            ops,
+        };
         let commands = actors.into_iter().map(command).collect();
-        let batch = BatchCommand { epoch, revision_floor, hold, run: terms.run, commands };
+        let batch = BatchCommand {
+            epoch,
+            revision_floor,
+            hold,
+            run: terms.run,
+            commands,
+        };
         let commit = async move {
             let response = partition.propose(PartitionCommand::Batch(batch)).await;
-            turns.into_iter().for_each(|turn| turn.finish(TurnEnd::Done));
+            turns
+                .into_iter()
+                .for_each(|turn| turn.finish(TurnEnd::Done));
             response
         };
         match self.tasks.carry("batch", commit).await {
@@ -294,22 +420,30 @@ impl OwnerWrites {
                 Err(Error::NotServing(self.partition.id()))
             }
             Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
-            Ok(PartitionResponse::Claimed { .. }) | Err(ProposeError::Unknown | ProposeError::Stopped(_)) => {
+            Ok(PartitionResponse::Claimed { .. })
+            | Err(ProposeError::Unknown | ProposeError::Stopped(_)) => {
                 Err(Error::Unknown("no answer from the partition's log".into()))
             }
         }
     }
 
     fn write_resolved(&self, actor: &ActorKey, outcome: WriteOutcome) {
-        let effects = self.scheduler.table().mailboxes.write_resolved(clock::monotonic(), actor, outcome);
+        let effects =
+            self.scheduler
+                .table()
+                .mailboxes
+                .write_resolved(clock::monotonic(), actor, outcome);
         self.scheduler.carry_out(effects);
         self.settled.notify_waiters();
     }
 
-    /// Refuses more writes of an activation whose instance is gone, and waits for those that are under way. Otherwise
-    /// such a write could be applied after the next write of the turn.
+    /// Refuses more writes of an activation whose instance is gone, and waits for those that are
+    /// under way. Otherwise such a write could be applied after the next write of the turn.
     pub async fn end_writes(&self, actor: &ActorKey, activation: Activation) {
-        self.scheduler.table().mailboxes.close_writes(actor, activation);
+        self.scheduler
+            .table()
+            .mailboxes
+            .close_writes(actor, activation);
         loop {
             let settled = self.settled.notified();
             tokio::pin!(settled);
@@ -344,26 +478,44 @@ impl AnnouncedWrite {
 impl Drop for AnnouncedWrite {
     fn drop(&mut self) {
         if !self.resolved {
-            self.writes.write_resolved(&self.actor, WriteOutcome::Unknown);
+            self.writes
+                .write_resolved(&self.actor, WriteOutcome::Unknown);
         }
     }
 }
 
-fn with_companions(primary: ActorCommand, companions: Vec<(ActorKey, ActorOp)>) -> Result<PartitionCommand, Error> {
+fn with_companions(
+    primary: ActorCommand,
+    companions: Vec<(ActorKey, ActorOp)>,
+) -> Result<PartitionCommand, Error> {
     if companions.is_empty() {
         return Ok(PartitionCommand::Actor(primary));
     }
     if companions.len() > MAX_COMPANIONS {
-        return Err(Error::TooLarge(format!("one step changes more than {MAX_COMPANIONS} index entries and wake-ups")));
+        return Err(Error::TooLarge(format!(
+            "one step changes more than {MAX_COMPANIONS} index entries and wake-ups"
+        )));
     }
     let ActorCommand { epoch, now, .. } = primary;
     let mut commands = vec![primary];
     for (actor, op) in companions {
-        let command = ActorCommand { epoch, actor, write: None, now, ops: vec![op] };
+        let command = ActorCommand {
+            epoch,
+            actor,
+            write: None,
+            now,
+            ops: vec![op],
+        };
         partition::check(&command)?;
         commands.push(command);
     }
-    Ok(PartitionCommand::Batch(BatchCommand { epoch, revision_floor: 0, hold: None, run: None, commands }))
+    Ok(PartitionCommand::Batch(BatchCommand {
+        epoch,
+        revision_floor: 0,
+        hold: None,
+        run: None,
+        commands,
+    }))
 }
 
 fn added_bytes(ops: &[ActorOp]) -> u64 {
@@ -372,7 +524,9 @@ fn added_bytes(ops: &[ActorOp]) -> u64 {
 
 fn outcome(result: &Result<(), Error>) -> WriteOutcome {
     match result {
-        Ok(()) | Err(Error::Rejected(_) | Error::NotServing(_) | Error::TooLarge(_)) => WriteOutcome::Definite,
+        Ok(()) | Err(Error::Rejected(_) | Error::NotServing(_) | Error::TooLarge(_)) => {
+            WriteOutcome::Definite
+        }
         Err(Error::Fenced) => WriteOutcome::Fenced,
         Err(
             Error::Unknown(_)

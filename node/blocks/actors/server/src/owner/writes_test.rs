@@ -14,8 +14,16 @@ use crate::protocol::{ActorRequest, WriteAuthor};
 
 /// A write of the cat felix, with or without an activation as its author.
 fn write(author: Option<FencingToken>) -> StateWrite {
-    let author = author.map(|token| WriteAuthor { token, number: Some(WriteNumber(1)), origin: WriteOrigin::Unknown });
-    StateWrite { author, ops: vec![upsert("food", "fish")], now: clock::wall() }
+    let author = author.map(|token| WriteAuthor {
+        token,
+        number: Some(WriteNumber(1)),
+        origin: WriteOrigin::Unknown,
+    });
+    StateWrite {
+        author,
+        ops: vec![upsert("food", "fish")],
+        now: clock::wall(),
+    }
 }
 
 /// A stage where felix is active, and the token of his activation.
@@ -48,9 +56,18 @@ async fn nothing_is_proposed_after_the_owner_lease_has_ended() {
 async fn only_the_current_activation_of_this_epoch_may_write() {
     let (stage, felix) = with_felix().await;
     let stale = [
-        FencingToken { epoch: Epoch(felix.epoch.0 - 1), ..felix },
-        FencingToken { epoch: felix.epoch.next(), ..felix },
-        FencingToken { activation: Activation(2), ..felix },
+        FencingToken {
+            epoch: Epoch(felix.epoch.0 - 1),
+            ..felix
+        },
+        FencingToken {
+            epoch: felix.epoch.next(),
+            ..felix
+        },
+        FencingToken {
+            activation: Activation(2),
+            ..felix
+        },
     ];
     for token in stale {
         let outcome = commit(&stage, Some(token)).await;
@@ -67,7 +84,12 @@ async fn the_save_of_an_inactive_actor_never_overlaps_an_activation() {
     let mut stage = Stage::open().await;
     stage.memory.hold_commits();
     let owner = stage.owner.clone();
-    let mut save = Box::pin(async move { owner.writes.commit_inactive(&cat("felix"), write(None)).await });
+    let mut save = Box::pin(async move {
+        owner
+            .writes
+            .commit_inactive(&cat("felix"), write(None))
+            .await
+    });
     assert!(futures_util::poll!(&mut save).is_pending());
     let mut call = stage.call("felix");
     stage.not_asked_by(&mut call).await;
@@ -75,7 +97,13 @@ async fn the_save_of_an_inactive_actor_never_overlaps_an_activation() {
     answered(save).await.expect("it is saved");
     stage.asked_by(&mut call).await.answer();
     answered(call).await.expect("an answer");
-    let late = answered(stage.owner.writes.commit_inactive(&cat("felix"), write(None))).await;
+    let late = answered(
+        stage
+            .owner
+            .writes
+            .commit_inactive(&cat("felix"), write(None)),
+    )
+    .await;
     assert!(matches!(late, Err(Error::Fenced)), "{late:?}");
     stage.end().await;
 }
@@ -86,7 +114,8 @@ async fn the_next_turn_waits_for_a_write_even_if_its_caller_has_left() {
     stage.memory.hold_commits();
     {
         let owner = stage.owner.clone();
-        let mut commit = Box::pin(async move { owner.writes.commit(&cat("felix"), write(Some(felix))).await });
+        let mut commit =
+            Box::pin(async move { owner.writes.commit(&cat("felix"), write(Some(felix))).await });
         assert!(futures_util::poll!(&mut commit).is_pending());
     }
     let mut call = stage.call("felix");
@@ -102,11 +131,20 @@ async fn the_next_turn_waits_for_a_write_even_if_its_caller_has_left() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_the_clock_was_set_back_a_new_claim_lowers_the_clock_of_the_log() {
     let stage = Stage::open().await;
-    let before = StateWrite { now: clock::wall().saturating_add(Duration::from_secs(3_600)), ..write(None) };
-    answered(stage.owner.writes.commit(&cat("felix"), before)).await.expect("it commits");
+    let before = StateWrite {
+        now: clock::wall().saturating_add(Duration::from_secs(3_600)),
+        ..write(None)
+    };
+    answered(stage.owner.writes.commit(&cat("felix"), before))
+        .await
+        .expect("it commits");
     answered(stage.partition.lower_log_clock()).await;
     let claimed = async {
-        while stage.partition.serving_state().is_ok_and(|state| state.epoch() == stage.owner.epoch()) {
+        while stage
+            .partition
+            .serving_state()
+            .is_ok_and(|state| state.epoch() == stage.owner.epoch())
+        {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -119,14 +157,31 @@ async fn after_the_clock_was_set_back_a_new_claim_lowers_the_clock_of_the_log() 
     stage.end().await;
 }
 
-/// A stage whose wall clock was set back by this many seconds, and the request for a value that lives for `ttl`.
+/// A stage whose wall clock was set back by this many seconds, and the request for a value that
+/// lives for `ttl`.
 async fn set_back(seconds: u64, ttl: Duration) -> (Stage, ActorRequest) {
     let stage = Stage::open().await;
-    let before = StateWrite { now: clock::wall().saturating_add(Duration::from_secs(seconds)), ..write(None) };
-    answered(stage.owner.writes.commit(&cat("felix"), before)).await.expect("it commits");
+    let before = StateWrite {
+        now: clock::wall().saturating_add(Duration::from_secs(seconds)),
+        ..write(None)
+    };
+    answered(stage.owner.writes.commit(&cat("felix"), before))
+        .await
+        .expect("it commits");
     let now = clock::wall();
-    let value = ActorOp::Upsert { key: "lock".into(), value: "ann".into(), expires_at: Some(now.saturating_add(ttl)) };
-    (stage, ActorRequest::Commit { author: None, ops: vec![value], now })
+    let value = ActorOp::Upsert {
+        key: "lock".into(),
+        value: "ann".into(),
+        expires_at: Some(now.saturating_add(ttl)),
+    };
+    (
+        stage,
+        ActorRequest::Commit {
+            author: None,
+            ops: vec![value],
+            now,
+        },
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,8 +190,14 @@ async fn a_value_that_expires_waits_while_the_clock_of_the_log_is_far_ahead() {
     let (owner, felix) = (stage.owner.clone(), cat("felix"));
     let mut waiting = Box::pin(owner.requests.answer(&felix, &request));
     stage.not_asked_by(&mut waiting).await;
-    let lasting = ActorRequest::Commit { author: None, ops: vec![upsert("toy", "ball")], now: clock::wall() };
-    answered(owner.requests.answer(&felix, &lasting)).await.expect("other values are written");
+    let lasting = ActorRequest::Commit {
+        author: None,
+        ops: vec![upsert("toy", "ball")],
+        now: clock::wall(),
+    };
+    answered(owner.requests.answer(&felix, &lasting))
+        .await
+        .expect("other values are written");
     answered(stage.partition.lower_log_clock()).await;
     let outcome = answered(waiting).await;
     assert!(matches!(outcome, Err(Error::NotServing(_))), "{outcome:?}");
@@ -147,7 +208,9 @@ async fn a_value_that_expires_waits_while_the_clock_of_the_log_is_far_ahead() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_keeps_its_time_to_live_while_the_clock_of_the_log_is_a_little_ahead() {
     let (stage, request) = set_back(5, Duration::from_secs(3)).await;
-    answered(stage.owner.requests.answer(&cat("felix"), &request)).await.expect("it commits");
+    answered(stage.owner.requests.answer(&cat("felix"), &request))
+        .await
+        .expect("it commits");
     assert!(stage.stored("felix", "lock").is_some());
     stage.end().await;
 }

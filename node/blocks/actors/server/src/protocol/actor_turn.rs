@@ -1,4 +1,5 @@
-//! The request for one turn. It is made once, and the router, the owner and its mailbox all share it.
+//! The request for one turn. It is made once, and the router, the owner and its mailbox all share
+//! it.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +17,8 @@ use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_types::{ActorKey, NodeId, ReentrancyId, ShardKey};
 use callboard_util::Instant;
 
-/// How long a call waits for its turn. Shorter than the time-outs of the SDKs, so that their clients get the reason.
+/// How long a call waits for its turn. Shorter than the time-outs of the SDKs, so that their
+/// clients get the reason.
 pub(crate) const TURN_WAIT: Duration = Duration::from_secs(55);
 /// No call waits for longer, whatever its caller allows.
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(5 * 60);
@@ -30,31 +32,32 @@ pub struct ActorTurn {
     pub actor: ActorKey,
     /// The reentrancy id that came with the call. `None`: the call comes from outside any turn.
     pub chain: Option<ReentrancyId>,
-    /// How long the caller waits for the answer after the turn has begun. `None`: without a limit. The turn itself
-    /// lasts until the app has answered.
+    /// How long the caller waits for the answer after the turn has begun. `None`: without a limit.
+    /// The turn itself lasts until the app has answered.
     pub answer_within: Option<Duration>,
-    /// The event that the call brings. The turn's writes then commit together with its mark, and the app is not called
-    /// if the actor has that mark already.
+    /// The event that the call brings. The turn's writes then commit together with its mark, and
+    /// the app is not called if the actor has that mark already.
     pub event: Option<Box<EventMark>>,
-    /// The idempotency key of the call. The turn's writes then commit together with the key and the answer, and the
-    /// app is not called if the key is in use.
+    /// The idempotency key of the call. The turn's writes then commit together with the key and the
+    /// answer, and the app is not called if the key is in use.
     pub key: Option<Box<IdempotencyKey>>,
     pub(crate) kind: RequestKind,
     /// The request that the app gets.
     pub(crate) call: AppCall,
-    /// The span that came with the call. Its mark names the turn that has caused the call, if one has.
+    /// The span that came with the call. Its mark names the turn that has caused the call, if one
+    /// has.
     pub(crate) cause: Option<SpanContext>,
     /// When the caller gives up, if it has said so. The router does not retry after that.
     pub(crate) caller_deadline: Option<Instant>,
     /// Until when the call may wait for its turn. Retries keep it, unless its turn had begun.
     pub(crate) begins_by: Instant,
-    /// The node that the call comes from, if it stops and its app is the only host of the actor's type. A turn that
-    /// runs there may need this call to end.
+    /// The node that the call comes from, if it stops and its app is the only host of the actor's
+    /// type. A turn that runs there may need this call to end.
     pub(crate) last_host: Option<NodeId>,
     /// Called right before the dispatch, because a reminder may be deleted while its turn waits.
     pub(crate) wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
-    /// The operation that ends the firing of a reminder. If the turn is handed over and succeeds, the next owner commits
-    /// it, so that it does not fire the reminder again.
+    /// The operation that ends the firing of a reminder. If the turn is handed over and succeeds,
+    /// the next owner commits it, so that it does not fire the reminder again.
     pub(crate) fired: Option<Box<ActorOp>>,
     /// The tick of a timer that asks for this turn.
     pub(crate) tick: Option<TickRef>,
@@ -64,10 +67,18 @@ pub struct ActorTurn {
 impl ActorTurn {
     /// The call of a method. `deadline`: when the caller gives up, if it has said so.
     pub fn call(actor: ActorKey, call: AppCall, deadline: Option<Instant>) -> Self {
-        Self { caller_deadline: deadline, ..Self::of(RequestKind::Call, actor, call, begins_by(deadline)) }
+        Self {
+            caller_deadline: deadline,
+            ..Self::of(RequestKind::Call, actor, call, begins_by(deadline))
+        }
     }
 
-    pub(crate) fn of(kind: RequestKind, actor: ActorKey, call: AppCall, begins_by: Instant) -> Self {
+    pub(crate) fn of(
+        kind: RequestKind,
+        actor: ActorKey,
+        call: AppCall,
+        begins_by: Instant,
+    ) -> Self {
         Self {
             actor,
             chain: None,
@@ -92,13 +103,21 @@ impl ActorTurn {
         self.event.is_some() || self.key.is_some()
     }
 
-    /// The last part of `/actors/{type}/{id}/method/{method}`, shortened for reports. Empty for an exclusive write.
+    /// The last part of `/actors/{type}/{id}/method/{method}`, shortened for reports. Empty for an
+    /// exclusive write.
     pub(crate) fn method(&self) -> &str {
-        let method = self.call.uri.path().splitn(6, '/').nth(5).unwrap_or_default();
+        let method = self
+            .call
+            .uri
+            .path()
+            .splitn(6, '/')
+            .nth(5)
+            .unwrap_or_default();
         &method[..method.floor_char_boundary(METHOD_BYTES)]
     }
 
-    /// Whether a node that stops still serves this request. No turn waits for a reminder or a timer.
+    /// Whether a node that stops still serves this request. No turn waits for a reminder or a
+    /// timer.
     pub(crate) fn is_among(&self, needed: &NeededCalls) -> bool {
         let call = PendingCall {
             actor_type: &self.actor.actor_type,
@@ -112,26 +131,37 @@ impl ActorTurn {
     /// The same request for another turn. Its wait for the turn begins now.
     #[must_use]
     pub fn again(&self) -> Self {
-        Self { begins_by: begins_by(self.caller_deadline), ..self.clone() }
+        Self {
+            begins_by: begins_by(self.caller_deadline),
+            ..self.clone()
+        }
     }
 }
 
 impl fmt::Debug for ActorTurn {
     /// Headers and body must not appear in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ActorTurn").field("actor", &self.actor).field("kind", &self.kind).finish_non_exhaustive()
+        f.debug_struct("ActorTurn")
+            .field("actor", &self.actor)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
     }
 }
 
 /// The part of a span that names a turn.
 pub(crate) fn turn_mark(span: SpanContext) -> TurnMark {
-    TurnMark { trace: span.trace, mark: span.mark() }
+    TurnMark {
+        trace: span.trace,
+        mark: span.mark(),
+    }
 }
 
 /// When a call that arrives now stops waiting for its turn.
 fn begins_by(deadline: Option<Instant>) -> Instant {
     let now = clock::monotonic();
-    deadline.unwrap_or(now.saturating_add(TURN_WAIT)).min(now.saturating_add(LONGEST_WAIT))
+    deadline
+        .unwrap_or(now.saturating_add(TURN_WAIT))
+        .min(now.saturating_add(LONGEST_WAIT))
 }
 
 /// The memory of a turn's body, once its caller has left. A copy of a turn has a caller again.
@@ -144,8 +174,8 @@ impl Clone for LeftBehind {
     }
 }
 
-/// Names one event of a topic, for one consumer group. An actor keeps only the highest stamp of each shard and
-/// group, so it must get those events in their order.
+/// Names one event of a topic, for one consumer group. An actor keeps only the highest stamp of
+/// each shard and group, so it must get those events in their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventMark {
     /// The shard that has the event.
@@ -158,8 +188,8 @@ pub struct EventMark {
     pub revision: u64,
 }
 
-/// Identifies one tick of a timer. The node that keeps the timer does not deliver the tick if the timer no longer
-/// exists.
+/// Identifies one tick of a timer. The node that keeps the timer does not deliver the tick if the
+/// timer no longer exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TickRef {
     /// The node that keeps the timer.

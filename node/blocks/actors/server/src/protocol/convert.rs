@@ -1,7 +1,7 @@
 //! Converts between the messages of `calls.proto` and the program's types.
 //!
-//! Encoding cannot fail. Decoding checks what the program relies on: actor keys are complete, numbers are in range, and
-//! headers and URIs are valid in HTTP.
+//! Encoding cannot fail. Decoding checks what the program relies on: actor keys are complete,
+//! numbers are in range, and headers and URIs are valid in HTTP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +20,16 @@ use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredRemi
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
 use callboard_types::{
-    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FencingToken, HashRange, NodeId, PartitionId, ReentrancyId,
-    Timestamp, TopicKey, WriteNumber,
+    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FencingToken, HashRange, NodeId,
+    PartitionId, ReentrancyId, Timestamp, TopicKey, WriteNumber,
 };
 use callboard_util::Instant;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
 
 use super::handover::EpochSeal;
 use super::{
-    ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows, LoadTerms,
-    ServiceRequest, StateWasRead, TickRef, WriteAuthor,
+    ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows,
+    LoadTerms, ServiceRequest, StateWasRead, TickRef, WriteAuthor,
 };
 
 /// Why a message cannot be decoded.
@@ -56,16 +56,24 @@ pub(super) fn need<T>(what: &'static str, field: Option<T>) -> Result<T, Invalid
 }
 
 pub(super) fn malformed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> InvalidMessage {
-    move |error| InvalidMessage::Malformed { what, why: error.to_string() }
+    move |error| InvalidMessage::Malformed {
+        what,
+        why: error.to_string(),
+    }
 }
 
-/// Milliseconds, rounded up so that a short wait does not become zero. `u64::MAX` stands for "no limit".
+/// Milliseconds, rounded up so that a short wait does not become zero. `u64::MAX` stands for "no
+/// limit".
 pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn span(millis: u64) -> Duration {
-    if millis == u64::MAX { Duration::MAX } else { Duration::from_millis(millis) }
+    if millis == u64::MAX {
+        Duration::MAX
+    } else {
+        Duration::from_millis(millis)
+    }
 }
 
 pub(crate) fn encode_actor(actor: &ActorKey) -> wire::ActorKey {
@@ -81,7 +89,11 @@ pub(crate) fn decode_actor(actor: Option<wire::ActorKey>) -> Result<ActorKey, In
     if actor.actor_type.is_empty() || actor.actor_id.is_empty() {
         return Err(InvalidMessage::Missing("actor type or id"));
     }
-    Ok(ActorKey::new(actor.namespace, actor.actor_type, actor.actor_id))
+    Ok(ActorKey::new(
+        actor.namespace,
+        actor.actor_type,
+        actor.actor_id,
+    ))
 }
 
 pub(crate) fn encode_token(token: &FencingToken) -> wire::Token {
@@ -94,7 +106,10 @@ pub(crate) fn encode_token(token: &FencingToken) -> wire::Token {
 }
 
 /// The message does not name the cluster, because only nodes of the same cluster can connect.
-pub(crate) fn decode_token(cluster: ClusterId, token: Option<wire::Token>) -> Result<FencingToken, InvalidMessage> {
+pub(crate) fn decode_token(
+    cluster: ClusterId,
+    token: Option<wire::Token>,
+) -> Result<FencingToken, InvalidMessage> {
     let token = need("token", token)?;
     Ok(FencingToken {
         cluster,
@@ -124,8 +139,10 @@ pub(crate) fn encode_headers(headers: &HeaderMap) -> Vec<wire::Header> {
 pub(crate) fn decode_headers(headers: Vec<wire::Header>) -> Result<HeaderMap, InvalidMessage> {
     let mut map = HeaderMap::try_with_capacity(headers.len()).map_err(malformed("headers"))?;
     for header in headers {
-        let name = HeaderName::from_bytes(header.name.as_bytes()).map_err(malformed("header name"))?;
-        let value = HeaderValue::from_maybe_shared(header.value).map_err(malformed("header value"))?;
+        let name =
+            HeaderName::from_bytes(header.name.as_bytes()).map_err(malformed("header name"))?;
+        let value =
+            HeaderValue::from_maybe_shared(header.value).map_err(malformed("header value"))?;
         map.try_append(name, value).map_err(malformed("headers"))?;
     }
     Ok(map)
@@ -133,7 +150,11 @@ pub(crate) fn decode_headers(headers: Vec<wire::Header>) -> Result<HeaderMap, In
 
 pub(crate) fn encode_request(call: &AppCall) -> wire::AppRequest {
     wire::AppRequest {
-        path_and_query: call.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned(),
+        path_and_query: call
+            .uri
+            .path_and_query()
+            .map_or("/", |path| path.as_str())
+            .to_owned(),
         headers: encode_headers(&call.headers),
         body: call.body.clone(),
     }
@@ -142,7 +163,11 @@ pub(crate) fn encode_request(call: &AppCall) -> wire::AppRequest {
 pub(crate) fn decode_request(request: Option<wire::AppRequest>) -> Result<AppCall, InvalidMessage> {
     let request = need("request", request)?;
     let uri = Uri::try_from(request.path_and_query).map_err(malformed("path"))?;
-    Ok(AppCall { uri, headers: decode_headers(request.headers)?, body: request.body })
+    Ok(AppCall {
+        uri,
+        headers: decode_headers(request.headers)?,
+        body: request.body,
+    })
 }
 
 pub(crate) fn encode_response(response: Response<Bytes>) -> wire::AppResponse {
@@ -150,10 +175,18 @@ pub(crate) fn encode_response(response: Response<Bytes>) -> wire::AppResponse {
     let crowded = head.extensions.get::<CrowdedHost>().is_some();
     let state_was_read = head.extensions.get::<StateWasRead>().is_some();
     let status = u32::from(head.status.as_u16());
-    wire::AppResponse { status, headers: encode_headers(&head.headers), body, crowded, state_was_read }
+    wire::AppResponse {
+        status,
+        headers: encode_headers(&head.headers),
+        body,
+        crowded,
+        state_was_read,
+    }
 }
 
-pub(crate) fn decode_response(response: wire::AppResponse) -> Result<Response<Bytes>, InvalidMessage> {
+pub(crate) fn decode_response(
+    response: wire::AppResponse,
+) -> Result<Response<Bytes>, InvalidMessage> {
     let status = u16::try_from(response.status).map_err(|_| InvalidMessage::Range("status"))?;
     let mut answer = Response::new(response.body);
     *answer.status_mut() = StatusCode::from_u16(status).map_err(malformed("status"))?;
@@ -168,28 +201,63 @@ pub(crate) fn decode_response(response: wire::AppResponse) -> Result<Response<By
 }
 
 pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {
-    let row = |(key, CarriedValue { value, expires_at, revision })| wire::CarriedRow {
+    let row = |(
+        key,
+        CarriedValue {
+            value,
+            expires_at,
+            revision,
+        },
+    )| wire::CarriedRow {
         key,
         value,
         expires_at: expires_at.map(Timestamp::as_micros),
         revision,
     };
-    wire::CarriedState { rows: state.rows.into_iter().map(row).collect(), until: state.until.0 }
+    wire::CarriedState {
+        rows: state.rows.into_iter().map(row).collect(),
+        until: state.until.0,
+    }
 }
 
 pub(crate) fn decode_carried(state: wire::CarriedState) -> CarriedState {
-    let row = |wire::CarriedRow { key, value, expires_at, revision }| {
-        (key, CarriedValue { value, expires_at: expires_at.map(Timestamp::from_micros), revision })
+    let row = |wire::CarriedRow {
+                   key,
+                   value,
+                   expires_at,
+                   revision,
+               }| {
+        (
+            key,
+            CarriedValue {
+                value,
+                expires_at: expires_at.map(Timestamp::from_micros),
+                revision,
+            },
+        )
     };
-    CarriedState { rows: state.rows.into_iter().map(row).collect(), until: Instant(state.until) }
+    CarriedState {
+        rows: state.rows.into_iter().map(row).collect(),
+        until: Instant(state.until),
+    }
 }
 
 pub(crate) fn encode_tick(tick: &TickRef) -> wire::Tick {
-    wire::Tick { node: tick.node.0, name: tick.name.clone(), instance: tick.instance, occurrence: tick.occurrence }
+    wire::Tick {
+        node: tick.node.0,
+        name: tick.name.clone(),
+        instance: tick.instance,
+        occurrence: tick.occurrence,
+    }
 }
 
 pub(crate) fn decode_tick(tick: wire::Tick) -> TickRef {
-    TickRef { node: NodeId(tick.node), name: tick.name, instance: tick.instance, occurrence: tick.occurrence }
+    TickRef {
+        node: NodeId(tick.node),
+        name: tick.name,
+        instance: tick.instance,
+        occurrence: tick.occurrence,
+    }
 }
 
 fn encode_mark(mark: &EventMark) -> wire::TurnEvent {
@@ -207,18 +275,38 @@ fn encode_mark(mark: &EventMark) -> wire::TurnEvent {
 
 fn decode_mark(event: wire::TurnEvent) -> EventMark {
     let shard = TopicKey::new(event.namespace, event.pubsub, event.topic).shard(event.shard);
-    EventMark { shard, group: event.group, position: event.position, revision: event.revision }
+    EventMark {
+        shard,
+        group: event.group,
+        position: event.position,
+        revision: event.revision,
+    }
 }
 
 fn encode_key(key: &IdempotencyKey) -> wire::TurnKey {
-    wire::TurnKey { id: key.id.clone(), fingerprint: key.fingerprint.clone(), window_micros: key.window_micros }
+    wire::TurnKey {
+        id: key.id.clone(),
+        fingerprint: key.fingerprint.clone(),
+        window_micros: key.window_micros,
+    }
 }
 
-fn decode_key(wire::TurnKey { id, fingerprint, window_micros }: wire::TurnKey) -> IdempotencyKey {
-    IdempotencyKey { id, fingerprint, window_micros }
+fn decode_key(
+    wire::TurnKey {
+        id,
+        fingerprint,
+        window_micros,
+    }: wire::TurnKey,
+) -> IdempotencyKey {
+    IdempotencyKey {
+        id,
+        fingerprint,
+        window_micros,
+    }
 }
 
-/// The time left until `begins_by`. An instant of this machine's clock means nothing on another machine.
+/// The time left until `begins_by`. An instant of this machine's clock means nothing on another
+/// machine.
 fn timeout(begins_by: Instant) -> u64 {
     millis(begins_by.saturating_since(clock::monotonic()))
 }
@@ -232,7 +320,12 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     use wire::actor_request::Request as WireRequest;
     let asked = match request {
         ActorRequest::Turn(turn) => WireRequest::Turn(wire::Turn {
-            kind: if turn.tick.is_some() { wire::turn::Kind::Timer } else { wire::turn::Kind::Call }.into(),
+            kind: if turn.tick.is_some() {
+                wire::turn::Kind::Timer
+            } else {
+                wire::turn::Kind::Call
+            }
+            .into(),
             chain: encode_chain(turn.chain.as_ref()),
             request: Some(encode_request(&turn.call)),
             timeout_ms: timeout(turn.begins_by),
@@ -244,22 +337,31 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
         }),
         ActorRequest::Commit { author, ops, now } => WireRequest::Commit(wire::Commit {
             token: author.map(|author| encode_token(&author.token)),
-            number: author.and_then(|author| author.number).map_or(0, |number| number.0),
+            number: author
+                .and_then(|author| author.number)
+                .map_or(0, |number| number.0),
             command: encode_ops(actor, *now, ops),
             origin: author.map_or(0, |author| encode_origin(author.origin).into()),
         }),
-        ActorRequest::LastSave { ops, now } => {
-            WireRequest::LastSave(wire::Commit { command: encode_ops(actor, *now, ops), ..wire::Commit::default() })
-        }
+        ActorRequest::LastSave { ops, now } => WireRequest::LastSave(wire::Commit {
+            command: encode_ops(actor, *now, ops),
+            ..wire::Commit::default()
+        }),
         ActorRequest::State { key, .. } => WireRequest::State(key.clone()),
         ActorRequest::Reminder { name, .. } => WireRequest::Reminder(name.clone()),
         ActorRequest::Reminders { limit, .. } => WireRequest::Reminders(*limit as u64),
-        ActorRequest::Delete { begins_by } => WireRequest::Delete(wire::Delete { timeout_ms: timeout(*begins_by) }),
+        ActorRequest::Delete { begins_by } => WireRequest::Delete(wire::Delete {
+            timeout_ms: timeout(*begins_by),
+        }),
         ActorRequest::Edit { ops, begins_by } => WireRequest::Edit(wire::Edit {
             timeout_ms: timeout(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
         }),
-        ActorRequest::Import { ops, terms, begins_by } => WireRequest::Import(wire::Import {
+        ActorRequest::Import {
+            ops,
+            terms,
+            begins_by,
+        } => WireRequest::Import(wire::Import {
             timeout_ms: timeout(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
             overwrite: terms.overwrite,
@@ -280,25 +382,41 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     } else {
         None
     };
-    wire::ActorRequest { actor: Some(encode_actor(actor)), request: Some(asked), app_node }
+    wire::ActorRequest {
+        actor: Some(encode_actor(actor)),
+        request: Some(asked),
+        app_node,
+    }
 }
 
 /// Encodes operations as a stored command.
 pub fn encode_ops(actor: &ActorKey, now: Timestamp, ops: &[ActorOp]) -> Bytes {
     // The record needs an epoch. The owner replaces it by its own.
-    ActorCommand { epoch: Epoch::NONE, actor: actor.clone(), write: None, now, ops: ops.to_vec() }.encode()
+    ActorCommand {
+        epoch: Epoch::NONE,
+        actor: actor.clone(),
+        write: None,
+        now,
+        ops: ops.to_vec(),
+    }
+    .encode()
 }
 
 pub(super) fn decode_ops(actor: &ActorKey, record: &Bytes) -> Result<ActorCommand, InvalidMessage> {
     let command = ActorCommand::decode(record).map_err(malformed("command"))?;
-    if command.actor == *actor { Ok(command) } else { Err(InvalidMessage::Missing("the actor of the command")) }
+    if command.actor == *actor {
+        Ok(command)
+    } else {
+        Err(InvalidMessage::Missing("the actor of the command"))
+    }
 }
 
 /// The actor, and what is asked of its owner. A deadline counts from now.
 ///
 /// # Errors
 ///
-/// A required field is missing, a URI or header is not valid in HTTP, or the command is damaged or names another actor.
+/// A required field is missing, a URI or header is not valid in HTTP, or the command is damaged or
+/// names another actor.
 pub fn decode_actor_request(
     cluster: ClusterId,
     message: wire::ActorRequest,
@@ -321,38 +439,67 @@ pub fn decode_actor_request(
                 tick: turn.tick.map(decode_tick),
                 event: turn.event.map(|event| Box::new(decode_mark(*event))),
                 key: turn.key.map(|key| Box::new(decode_key(*key))),
-                ..ActorTurn::of(kind, actor.clone(), decode_request(turn.request)?, begins_by(turn.timeout_ms))
+                ..ActorTurn::of(
+                    kind,
+                    actor.clone(),
+                    decode_request(turn.request)?,
+                    begins_by(turn.timeout_ms),
+                )
             }))
         }
         WireRequest::Commit(commit) => {
             let origin = decode_origin(commit.origin());
             let number = (commit.number > 0).then_some(WriteNumber(commit.number));
-            let token = commit.token.map(|token| decode_token(cluster, Some(token))).transpose()?;
-            let author = token.map(|token| WriteAuthor { token, number, origin });
+            let token = commit
+                .token
+                .map(|token| decode_token(cluster, Some(token)))
+                .transpose()?;
+            let author = token.map(|token| WriteAuthor {
+                token,
+                number,
+                origin,
+            });
             let command = decode_ops(&actor, &commit.command)?;
-            ActorRequest::Commit { author, ops: command.ops, now: command.now }
+            ActorRequest::Commit {
+                author,
+                ops: command.ops,
+                now: command.now,
+            }
         }
         WireRequest::LastSave(commit) => {
             let command = decode_ops(&actor, &commit.command)?;
-            ActorRequest::LastSave { ops: command.ops, now: command.now }
+            ActorRequest::LastSave {
+                ops: command.ops,
+                now: command.now,
+            }
         }
         WireRequest::State(key) => ActorRequest::State { key, app },
         WireRequest::Reminder(name) => ActorRequest::Reminder { name, app },
-        WireRequest::Reminders(limit) => {
-            ActorRequest::Reminders { limit: usize::try_from(limit).unwrap_or(usize::MAX), app }
-        }
-        WireRequest::Delete(delete) => ActorRequest::Delete { begins_by: begins_by(delete.timeout_ms) },
-        WireRequest::Edit(edit) => {
-            ActorRequest::Edit { ops: decode_ops(&actor, &edit.command)?.ops, begins_by: begins_by(edit.timeout_ms) }
-        }
+        WireRequest::Reminders(limit) => ActorRequest::Reminders {
+            limit: usize::try_from(limit).unwrap_or(usize::MAX),
+            app,
+        },
+        WireRequest::Delete(delete) => ActorRequest::Delete {
+            begins_by: begins_by(delete.timeout_ms),
+        },
+        WireRequest::Edit(edit) => ActorRequest::Edit {
+            ops: decode_ops(&actor, &edit.command)?.ops,
+            begins_by: begins_by(edit.timeout_ms),
+        },
         WireRequest::Import(import) => ActorRequest::Import {
             ops: decode_ops(&actor, &import.command)?.ops,
-            terms: LoadTerms { overwrite: import.overwrite, run: import.run },
+            terms: LoadTerms {
+                overwrite: import.overwrite,
+                run: import.run,
+            },
             begins_by: begins_by(import.timeout_ms),
         },
         WireRequest::Service(call) => ActorRequest::Service(Box::new(ServiceRequest {
             service: call.service.into(),
-            range: HashRange { partition: PartitionId(call.partition), modulus: call.modulus },
+            range: HashRange {
+                partition: PartitionId(call.partition),
+                modulus: call.modulus,
+            },
             body: call.body,
             // Only the node that has sent the request repeats it.
             is_idempotent: false,
@@ -368,9 +515,15 @@ pub fn encode_actor_response(answer: ActorResponse) -> wire::ActorResponse {
         ActorResponse::Response(response) => WireOutcome::Response(encode_response(response)),
         ActorResponse::Done => WireOutcome::Done(wire::Nothing {}),
         ActorResponse::State(value) => WireOutcome::State(match value {
-            Some(StateValue { value, expires_at, revision }) => {
-                wire::State { value: Some(value), expires_at: expires_at.map(Timestamp::as_micros), revision }
-            }
+            Some(StateValue {
+                value,
+                expires_at,
+                revision,
+            }) => wire::State {
+                value: Some(value),
+                expires_at: expires_at.map(Timestamp::as_micros),
+                revision,
+            },
             None => wire::State::default(),
         }),
         ActorResponse::Reminder(reminder) => {
@@ -379,35 +532,57 @@ pub fn encode_actor_response(answer: ActorResponse) -> wire::ActorResponse {
         ActorResponse::Reminders(reminders) => WireOutcome::Reminders(wire::Reminders {
             reminders: reminders
                 .into_iter()
-                .map(|(name, reminder)| wire::NamedReminder { name, reminder: reminder.encode() })
+                .map(|(name, reminder)| wire::NamedReminder {
+                    name,
+                    reminder: reminder.encode(),
+                })
                 .collect(),
         }),
         ActorResponse::Imported(rows) => WireOutcome::Imported(encode_imported(rows)),
         ActorResponse::Service(body) => WireOutcome::Service(body),
     };
-    wire::ActorResponse { outcome: Some(answered) }
+    wire::ActorResponse {
+        outcome: Some(answered),
+    }
 }
 
 /// The answer of an owner on another node.
 ///
 /// # Errors
 ///
-/// A required field is missing, a status or header is not valid in HTTP, or a stored reminder is damaged.
-pub fn decode_actor_response(message: wire::ActorResponse) -> Result<ActorResponse, InvalidMessage> {
+/// A required field is missing, a status or header is not valid in HTTP, or a stored reminder is
+/// damaged.
+pub fn decode_actor_response(
+    message: wire::ActorResponse,
+) -> Result<ActorResponse, InvalidMessage> {
     use wire::actor_response::Outcome as WireOutcome;
     let reminder = |record: &Bytes| StoredReminder::decode(record).map_err(malformed("reminder"));
     Ok(match need("outcome", message.outcome)? {
         WireOutcome::Response(response) => ActorResponse::Response(decode_response(response)?),
         WireOutcome::Done(wire::Nothing {}) => ActorResponse::Done,
-        WireOutcome::State(wire::State { value, expires_at, revision }) => ActorResponse::State(value.map(|value| {
+        WireOutcome::State(wire::State {
+            value,
+            expires_at,
+            revision,
+        }) => ActorResponse::State(value.map(|value| {
             let expires_at = expires_at.map(Timestamp::from_micros);
-            StateValue { value, expires_at, revision }
+            StateValue {
+                value,
+                expires_at,
+                revision,
+            }
         })),
         WireOutcome::Reminder(record) if record.is_empty() => ActorResponse::Reminder(None),
         WireOutcome::Reminder(record) => ActorResponse::Reminder(Some(reminder(&record)?)),
         WireOutcome::Reminders(reminders) => {
             let named = |named: wire::NamedReminder| Ok((named.name, reminder(&named.reminder)?));
-            ActorResponse::Reminders(reminders.reminders.into_iter().map(named).collect::<Result<_, InvalidMessage>>()?)
+            ActorResponse::Reminders(
+                reminders
+                    .reminders
+                    .into_iter()
+                    .map(named)
+                    .collect::<Result<_, InvalidMessage>>()?,
+            )
         }
         WireOutcome::Imported(imported) => ActorResponse::Imported(decode_imported(imported)?),
         WireOutcome::Service(body) => ActorResponse::Service(body),
@@ -415,23 +590,58 @@ pub fn decode_actor_response(message: wire::ActorResponse) -> Result<ActorRespon
 }
 
 pub(super) fn encode_imported(ImportedRows { state, reminders }: ImportedRows) -> wire::Imported {
-    let fates = |ImportCounts { written, kept, same }| Some(wire::Fates { written, kept, same });
-    wire::Imported { state: fates(state), reminders: fates(reminders) }
+    let fates = |ImportCounts {
+                     written,
+                     kept,
+                     same,
+                 }| {
+        Some(wire::Fates {
+            written,
+            kept,
+            same,
+        })
+    };
+    wire::Imported {
+        state: fates(state),
+        reminders: fates(reminders),
+    }
 }
 
 pub(super) fn decode_imported(imported: wire::Imported) -> Result<ImportedRows, InvalidMessage> {
-    let fates =
-        |fates| need("fates", fates).map(|wire::Fates { written, kept, same }| ImportCounts { written, kept, same });
-    Ok(ImportedRows { state: fates(imported.state)?, reminders: fates(imported.reminders)? })
+    let fates = |fates| {
+        need("fates", fates).map(
+            |wire::Fates {
+                 written,
+                 kept,
+                 same,
+             }| ImportCounts {
+                written,
+                kept,
+                same,
+            },
+        )
+    };
+    Ok(ImportedRows {
+        state: fates(imported.state)?,
+        reminders: fates(imported.reminders)?,
+    })
 }
 
 /// An instant is sent as the time that is left until it.
 pub(crate) fn encode_instant(at: Instant, now: Instant) -> u64 {
-    if at == Instant::MAX { u64::MAX } else { millis(at.saturating_since(now)) }
+    if at == Instant::MAX {
+        u64::MAX
+    } else {
+        millis(at.saturating_since(now))
+    }
 }
 
 pub(crate) fn decode_instant(millis: u64, now: Instant) -> Instant {
-    if millis == u64::MAX { Instant::MAX } else { now.saturating_add(span(millis)) }
+    if millis == u64::MAX {
+        Instant::MAX
+    } else {
+        now.saturating_add(span(millis))
+    }
 }
 
 /// A seal for a host on another node.
@@ -461,7 +671,11 @@ pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
         partition: PartitionId(seal.partition),
         recovery_generation: seal.generation,
         epoch: Epoch(seal.epoch),
-        change: if seal.planned { OwnershipChange::Planned } else { OwnershipChange::Unplanned },
+        change: if seal.planned {
+            OwnershipChange::Planned
+        } else {
+            OwnershipChange::Unplanned
+        },
         ancestors: seal.ancestors.into_iter().map(ancestor).collect(),
     }
 }
@@ -478,14 +692,19 @@ pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wi
         actor: Some(encode_actor(&turn.actor)),
         chain: encode_chain(turn.chain.as_ref()),
     });
-    wire::SealReport { activations: activations.collect(), running: running.collect(), session }
+    wire::SealReport {
+        activations: activations.collect(),
+        running: running.collect(),
+        session,
+    }
 }
 
 /// What a host has of a partition. Idle deadlines count from `now`.
 ///
 /// # Errors
 ///
-/// [`InvalidMessage::Missing`] if an entry has no complete actor key, or an activation has no token.
+/// [`InvalidMessage::Missing`] if an entry has no complete actor key, or an activation has no
+/// token.
 pub fn decode_seal_report(
     cluster: ClusterId,
     report: wire::SealReport,
@@ -494,24 +713,50 @@ pub fn decode_seal_report(
     let activation = |one: wire::Activation| {
         let token = decode_token(cluster, one.token)?;
         let idle_deadline = decode_instant(one.idle_ms, now);
-        Ok(SealedActivation { actor: decode_actor(one.actor)?, token, idle_deadline })
+        Ok(SealedActivation {
+            actor: decode_actor(one.actor)?,
+            token,
+            idle_deadline,
+        })
     };
-    let turn =
-        |turn: wire::RunningTurn| Ok(SealedTurn { actor: decode_actor(turn.actor)?, chain: decode_chain(turn.chain) });
+    let turn = |turn: wire::RunningTurn| {
+        Ok(SealedTurn {
+            actor: decode_actor(turn.actor)?,
+            chain: decode_chain(turn.chain),
+        })
+    };
     Ok(SealReport {
-        activations: report.activations.into_iter().map(activation).collect::<Result<_, InvalidMessage>>()?,
-        running: report.running.into_iter().map(turn).collect::<Result<_, InvalidMessage>>()?,
+        activations: report
+            .activations
+            .into_iter()
+            .map(activation)
+            .collect::<Result<_, InvalidMessage>>()?,
+        running: report
+            .running
+            .into_iter()
+            .map(turn)
+            .collect::<Result<_, InvalidMessage>>()?,
     })
 }
 
-/// The types of an app, with their configuration. A time too long for 64 bits of nanoseconds means "no limit".
+/// The types of an app, with their configuration. A time too long for 64 bits of nanoseconds means
+/// "no limit".
 pub fn encode_hosted(hosted: &HostedTypes) -> wire::Hosted {
-    wire::Hosted { types: hosted.types.iter().map(|(name, config)| encode_type(name, config)).collect() }
+    wire::Hosted {
+        types: hosted
+            .types
+            .iter()
+            .map(|(name, config)| encode_type(name, config))
+            .collect(),
+    }
 }
 
 /// The types of another node's app. A stack depth of 0 becomes 1.
 pub fn decode_hosted(hosted: wire::Hosted) -> HostedTypes {
-    HostedTypes::new(hosted.types.into_iter().map(decode_type).collect(), Vec::new())
+    HostedTypes::new(
+        hosted.types.into_iter().map(decode_type).collect(),
+        Vec::new(),
+    )
 }
 
 pub(super) fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedType {
@@ -519,7 +764,9 @@ pub(super) fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedT
     wire::HostedType {
         name: name.into(),
         idle_ns: nanos(config.idle_timeout),
-        drain_ns: config.drain_timeout.map(|timeout| nanos(timeout).unwrap_or(u64::MAX)),
+        drain_ns: config
+            .drain_timeout
+            .map(|timeout| nanos(timeout).unwrap_or(u64::MAX)),
         drain_rebalanced: config.drain_rebalanced,
         reentrant: config.reentrancy.enabled,
         max_stack_depth: config.reentrancy.max_stack_depth,
@@ -532,7 +779,10 @@ pub(super) fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) 
         idle_timeout: one.idle_ns.map_or(Duration::MAX, Duration::from_nanos),
         drain_timeout: one.drain_ns.map(Duration::from_nanos),
         drain_rebalanced: one.drain_rebalanced,
-        reentrancy: ReentrancyConfig { enabled: one.reentrant, max_stack_depth: one.max_stack_depth.max(1) },
+        reentrancy: ReentrancyConfig {
+            enabled: one.reentrant,
+            max_stack_depth: one.max_stack_depth.max(1),
+        },
         commit_at_turn_end: one.commit_at_turn_end,
     };
     (one.name.into(), config)

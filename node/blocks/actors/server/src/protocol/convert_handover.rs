@@ -1,5 +1,5 @@
-//! Converts the messages that one owner of a partition exchanges with the next, as [`convert`](super::convert) does for all
-//! others.
+//! Converts the messages that one owner of a partition exchanges with the next, as
+//! [`convert`](super::convert) does for all others.
 
 use bytes::Bytes;
 use callboard_actors_core::fence::ExpiredHosts;
@@ -11,7 +11,8 @@ use callboard_types::{Activation, ActorKey, ClusterId, Epoch, NodeId, PartitionI
 
 use super::convert::{self, InvalidMessage, need};
 use super::handover::{
-    HandedGate, HandedTurn, HandedWrite, HandoverNotice, HeldWrites, StoreHandover, TurnOrigin, TurnOutcome,
+    HandedGate, HandedTurn, HandedWrite, HandoverNotice, HeldWrites, StoreHandover, TurnOrigin,
+    TurnOutcome,
 };
 
 /// The notice for the next owner of the partition.
@@ -21,7 +22,12 @@ pub fn encode_notice(partition: PartitionId, notice: &HandoverNotice) -> wire::H
         partition: partition.0,
         epoch: notice.epoch.0,
         silent: notice.expired.hosts.iter().map(|host| host.0).collect(),
-        left_behind: left_behind.map(|(host, last)| wire::LeftBehind { node: host.0, activation: last.0 }).collect(),
+        left_behind: left_behind
+            .map(|(host, last)| wire::LeftBehind {
+                node: host.0,
+                activation: last.0,
+            })
+            .collect(),
         turns: notice.turns.iter().map(encode_turn).collect(),
     }
 }
@@ -35,7 +41,9 @@ pub fn decode_notice(
     cluster: ClusterId,
     mut message: wire::HandoverNotice,
 ) -> Result<(PartitionId, HandoverNotice), InvalidMessage> {
-    let turns = std::mem::take(&mut message.turns).into_iter().map(|turn| decode_turn(cluster, turn));
+    let turns = std::mem::take(&mut message.turns)
+        .into_iter()
+        .map(|turn| decode_turn(cluster, turn));
     let turns = turns.collect::<Result<_, _>>()?;
     let (partition, notice) = decode_notice_at_rest(message);
     Ok((partition, HandoverNotice { turns, ..notice }))
@@ -44,19 +52,39 @@ pub fn decode_notice(
 fn decode_notice_at_rest(message: wire::HandoverNotice) -> (PartitionId, HandoverNotice) {
     let expired = ExpiredHosts {
         hosts: message.silent.into_iter().map(NodeId).collect(),
-        left_behind: message.left_behind.iter().map(|one| (NodeId(one.node), Activation(one.activation))).collect(),
+        left_behind: message
+            .left_behind
+            .iter()
+            .map(|one| (NodeId(one.node), Activation(one.activation)))
+            .collect(),
     };
-    (PartitionId(message.partition), HandoverNotice { epoch: Epoch(message.epoch), expired, turns: Vec::new() })
+    (
+        PartitionId(message.partition),
+        HandoverNotice {
+            epoch: Epoch(message.epoch),
+            expired,
+            turns: Vec::new(),
+        },
+    )
 }
 
 /// The record that a process leaves in the folder of the shared store. Its notices have no turns.
 pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
-    let partitions = handover.partitions.iter().map(|(partition, notice)| encode_notice(*partition, notice));
-    let types = handover.types.iter().map(|((namespace, name), config)| wire::ConfiguredType {
-        namespace: namespace.as_ref().into(),
-        r#type: Some(convert::encode_type(name, config)),
-    });
-    wire::StoreHandover { partitions: partitions.collect(), types: types.collect() }
+    let partitions = handover
+        .partitions
+        .iter()
+        .map(|(partition, notice)| encode_notice(*partition, notice));
+    let types = handover
+        .types
+        .iter()
+        .map(|((namespace, name), config)| wire::ConfiguredType {
+            namespace: namespace.as_ref().into(),
+            r#type: Some(convert::encode_type(name, config)),
+        });
+    wire::StoreHandover {
+        partitions: partitions.collect(),
+        types: types.collect(),
+    }
 }
 
 /// Reads that record. An entry without a type is left out.
@@ -66,7 +94,10 @@ pub fn decode_store_handover(message: wire::StoreHandover) -> StoreHandover {
         Some(((one.namespace.into(), name), config))
     });
     let partitions = message.partitions.into_iter().map(decode_notice_at_rest);
-    StoreHandover { partitions: partitions.collect(), types: types.collect() }
+    StoreHandover {
+        partitions: partitions.collect(),
+        types: types.collect(),
+    }
 }
 
 fn encode_turn(turn: &HandedTurn) -> wire::HandedTurn {
@@ -85,8 +116,14 @@ fn encode_turn(turn: &HandedTurn) -> wire::HandedTurn {
         opened: turn.status.is_opened,
         ending: turn.status.is_ending,
         closed: turn.status.is_closed,
-        origin: turn.origin.map(|origin| wire::TurnOrigin { node: origin.node.0, number: origin.number }),
-        gate: turn.gate.as_ref().map(|gate| encode_gate(&turn.actor, gate)),
+        origin: turn.origin.map(|origin| wire::TurnOrigin {
+            node: origin.node.0,
+            number: origin.number,
+        }),
+        gate: turn
+            .gate
+            .as_ref()
+            .map(|gate| encode_gate(&turn.actor, gate)),
         description: turn
             .description
             .as_ref()
@@ -103,7 +140,11 @@ fn decode_turn(cluster: ClusterId, turn: wire::HandedTurn) -> Result<HandedTurn,
         handed_turn::Kind::Timer => TurnKind::Timer,
         handed_turn::Kind::Deactivation => TurnKind::Deactivate,
     };
-    let origin = if kind == TurnKind::Deactivate { None } else { Some(need("origin", turn.origin)?) };
+    let origin = if kind == TurnKind::Deactivate {
+        None
+    } else {
+        Some(need("origin", turn.origin)?)
+    };
     let actor = convert::decode_actor(turn.actor)?;
 
     Ok(HandedTurn {
@@ -111,9 +152,19 @@ fn decode_turn(cluster: ClusterId, turn: wire::HandedTurn) -> Result<HandedTurn,
         chain: convert::decode_chain(turn.chain),
         host: NodeId(turn.host),
         token: convert::decode_token(cluster, turn.token)?,
-        status: ActivationStatus { is_opened: turn.opened, is_ending: turn.ending, is_closed: turn.closed },
-        origin: origin.map(|origin| TurnOrigin { node: NodeId(origin.node), number: origin.number }),
-        gate: turn.gate.map(|gate| decode_gate(&actor, gate)).transpose()?,
+        status: ActivationStatus {
+            is_opened: turn.opened,
+            is_ending: turn.ending,
+            is_closed: turn.closed,
+        },
+        origin: origin.map(|origin| TurnOrigin {
+            node: NodeId(origin.node),
+            number: origin.number,
+        }),
+        gate: turn
+            .gate
+            .map(|gate| decode_gate(&actor, gate))
+            .transpose()?,
         description: serde_json::from_slice(&turn.description).ok(),
         actor,
     })
@@ -125,7 +176,10 @@ fn encode_gate(actor: &ActorKey, gate: &HandedGate) -> wire::HandedGate {
         origin: convert::encode_origin(write.origin).into(),
         ..wire::Commit::default()
     });
-    wire::HandedGate { of_all_turns: gate.is_of_all_turns, writes: writes.collect() }
+    wire::HandedGate {
+        of_all_turns: gate.is_of_all_turns,
+        writes: writes.collect(),
+    }
 }
 
 fn decode_gate(actor: &ActorKey, gate: wire::HandedGate) -> Result<HandedGate, InvalidMessage> {
@@ -135,7 +189,10 @@ fn decode_gate(actor: &ActorKey, gate: wire::HandedGate) -> Result<HandedGate, I
         let ActorCommand { ops, now, .. } = convert::decode_ops(actor, &write.command)?;
         writes.extend(ops.into_iter().map(|op| HandedWrite { op, now, origin }));
     }
-    Ok(HandedGate { is_of_all_turns: gate.of_all_turns, writes })
+    Ok(HandedGate {
+        is_of_all_turns: gate.of_all_turns,
+        writes,
+    })
 }
 
 pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::TurnOutcome {
@@ -148,10 +205,16 @@ pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::T
     let (held_writes, joining) = match &outcome.held_writes {
         None => (None, [].as_slice()),
         Some(HeldWrites::Commit(ops)) => (Some(turn_outcome::HeldWrites::Commit), ops.as_slice()),
-        Some(HeldWrites::DiscardIfAny) => (Some(turn_outcome::HeldWrites::DiscardIfAny), [].as_slice()),
+        Some(HeldWrites::DiscardIfAny) => {
+            (Some(turn_outcome::HeldWrites::DiscardIfAny), [].as_slice())
+        }
         Some(HeldWrites::Discard) => (Some(turn_outcome::HeldWrites::Discard), [].as_slice()),
     };
-    let after_turn = outcome.after_turn.as_deref().map(std::slice::from_ref).unwrap_or_default();
+    let after_turn = outcome
+        .after_turn
+        .as_deref()
+        .map(std::slice::from_ref)
+        .unwrap_or_default();
 
     // The owner gives these operations its own time.
     let encode = |ops: &[ActorOp]| convert::encode_ops(actor, Timestamp::from_secs(0), ops);
@@ -164,7 +227,10 @@ pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::T
     }
 }
 
-pub(crate) fn decode_outcome(actor: &ActorKey, outcome: &wire::TurnOutcome) -> Result<TurnOutcome, InvalidMessage> {
+pub(crate) fn decode_outcome(
+    actor: &ActorKey,
+    outcome: &wire::TurnOutcome,
+) -> Result<TurnOutcome, InvalidMessage> {
     let decode = |record: &Bytes| convert::decode_ops(actor, record).map(|command| command.ops);
     let end = match outcome.end() {
         turn_outcome::End::Done => TurnEnd::Done,
@@ -174,12 +240,19 @@ pub(crate) fn decode_outcome(actor: &ActorKey, outcome: &wire::TurnOutcome) -> R
     };
     let held_writes = match outcome.held_writes.map(|_| outcome.held_writes()) {
         None => None,
-        Some(turn_outcome::HeldWrites::Commit) => Some(HeldWrites::Commit(decode(&outcome.with_held_writes)?)),
+        Some(turn_outcome::HeldWrites::Commit) => {
+            Some(HeldWrites::Commit(decode(&outcome.with_held_writes)?))
+        }
         Some(turn_outcome::HeldWrites::DiscardIfAny) => Some(HeldWrites::DiscardIfAny),
         Some(turn_outcome::HeldWrites::Discard) => Some(HeldWrites::Discard),
     };
     let after_turn = decode(&outcome.after_turn)?.pop().map(Box::new);
-    Ok(TurnOutcome { end, has_response: outcome.has_response, held_writes, after_turn })
+    Ok(TurnOutcome {
+        end,
+        has_response: outcome.has_response,
+        held_writes,
+        after_turn,
+    })
 }
 
 #[cfg(test)]
@@ -190,45 +263,94 @@ mod tests {
     use super::*;
 
     fn delete(key: &str) -> ActorOp {
-        ActorOp::Delete { key: key.to_owned() }
+        ActorOp::Delete {
+            key: key.to_owned(),
+        }
     }
 
     #[test]
     fn a_notice_arrives_with_all_of_its_turns() {
         let (cluster, partition, epoch) = (ClusterId(1), PartitionId(2), Epoch(3));
-        let write = HandedWrite { op: delete("food"), now: Timestamp(5), origin: WriteOrigin::OtherTrace };
+        let write = HandedWrite {
+            op: delete("food"),
+            now: Timestamp(5),
+            origin: WriteOrigin::OtherTrace,
+        };
         let call = HandedTurn {
             actor: ActorKey::new("default", "Cat", "felix"),
             kind: TurnKind::Call,
             chain: Some("chain".into()),
             host: NodeId(4),
-            token: FencingToken { cluster, recovery_generation: 6, partition, epoch, activation: Activation(7) },
-            status: ActivationStatus { is_opened: true, is_ending: false, is_closed: true },
-            origin: Some(TurnOrigin { node: NodeId(8), number: 9 }),
-            gate: Some(HandedGate { is_of_all_turns: true, writes: vec![write] }),
+            token: FencingToken {
+                cluster,
+                recovery_generation: 6,
+                partition,
+                epoch,
+                activation: Activation(7),
+            },
+            status: ActivationStatus {
+                is_opened: true,
+                is_ending: false,
+                is_closed: true,
+            },
+            origin: Some(TurnOrigin {
+                node: NodeId(8),
+                number: 9,
+            }),
+            gate: Some(HandedGate {
+                is_of_all_turns: true,
+                writes: vec![write],
+            }),
             description: Some(Box::default()),
         };
-        let deactivation = HandedTurn { kind: TurnKind::Deactivate, origin: None, gate: None, ..call.clone() };
-        let notice = HandoverNotice { epoch, expired: ExpiredHosts::default(), turns: vec![call, deactivation] };
+        let deactivation = HandedTurn {
+            kind: TurnKind::Deactivate,
+            origin: None,
+            gate: None,
+            ..call.clone()
+        };
+        let notice = HandoverNotice {
+            epoch,
+            expired: ExpiredHosts::default(),
+            turns: vec![call, deactivation],
+        };
 
         let mut message = encode_notice(partition, &notice);
-        assert_eq!(decode_notice(cluster, message.clone()).unwrap(), (partition, notice));
+        assert_eq!(
+            decode_notice(cluster, message.clone()).unwrap(),
+            (partition, notice)
+        );
 
         message.turns[0].origin = None;
-        assert!(matches!(decode_notice(cluster, message), Err(InvalidMessage::Missing("origin"))));
+        assert!(matches!(
+            decode_notice(cluster, message),
+            Err(InvalidMessage::Missing("origin"))
+        ));
     }
 
     #[test]
     fn an_outcome_arrives_as_it_was_sent() {
         let actor = ActorKey::new("default", "Cat", "felix");
         for (end, held_writes, after_turn) in [
-            (TurnEnd::Done, Some(HeldWrites::Commit(vec![delete("a")])), Some(Box::new(delete("b")))),
+            (
+                TurnEnd::Done,
+                Some(HeldWrites::Commit(vec![delete("a")])),
+                Some(Box::new(delete("b"))),
+            ),
             (TurnEnd::NotDispatched, Some(HeldWrites::DiscardIfAny), None),
             (TurnEnd::Lost, Some(HeldWrites::Discard), None),
             (TurnEnd::Cut, None, None),
         ] {
-            let outcome = TurnOutcome { end, has_response: end == TurnEnd::Done, held_writes, after_turn };
-            assert_eq!(decode_outcome(&actor, &encode_outcome(&actor, &outcome)).unwrap(), outcome);
+            let outcome = TurnOutcome {
+                end,
+                has_response: end == TurnEnd::Done,
+                held_writes,
+                after_turn,
+            };
+            assert_eq!(
+                decode_outcome(&actor, &encode_outcome(&actor, &outcome)).unwrap(),
+                outcome
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Sends errors between nodes. The other node decodes the same error, so a client gets the same text wherever the owner
-//! is.
+//! Sends errors between nodes. The other node decodes the same error, so a client gets the same
+//! text wherever the owner is.
 
 use std::time::Duration;
 
@@ -21,7 +21,9 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
     let owner = owner.map_or(0, |owner| owner.0);
     let plain = |code| (code, String::new(), 0, 0);
     let (code, text, number, other) = match error {
-        Error::NotServing(partition) => (Code::NotServing, String::new(), u64::from(partition.0), 0),
+        Error::NotServing(partition) => {
+            (Code::NotServing, String::new(), u64::from(partition.0), 0)
+        }
         Error::Cut => plain(Code::Cut),
         Error::NoHost => plain(Code::NoHost),
         Error::Quarantined => plain(Code::Quarantined),
@@ -36,18 +38,30 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         }),
         Error::NoTurn(waited, obstacle) => (Code::NoTurn, obstacle.clone(), millis(*waited), 0),
         Error::Deadlock(cycle) => (Code::Deadlock, cycle.clone(), 0, 0),
-        Error::App(error) => return ActorError { owner, ..encode_app_error(error) },
+        Error::App(error) => {
+            return ActorError {
+                owner,
+                ..encode_app_error(error)
+            };
+        }
         Error::Unknown(why) => (Code::OutcomeUnknown, why.to_string(), 0, 0),
         Error::Fenced => plain(Code::Fenced),
         Error::Rejected(CommandRejection::Restoring) => plain(Code::Restoring),
-        Error::Rejected(CommandRejection::ReminderExists { name }) => (Code::ReminderExists, name.clone(), 0, 0),
+        Error::Rejected(CommandRejection::ReminderExists { name }) => {
+            (Code::ReminderExists, name.clone(), 0, 0)
+        }
         Error::Rejected(CommandRejection::StaleWrite { given, last }) => {
             (Code::StaleWrite, String::new(), *given, *last)
         }
-        Error::Rejected(CommandRejection::Unexpected { key, revision }) => {
-            (Code::Unexpected, key.clone(), revision.unwrap_or_default(), u64::from(revision.is_some()))
+        Error::Rejected(CommandRejection::Unexpected { key, revision }) => (
+            Code::Unexpected,
+            key.clone(),
+            revision.unwrap_or_default(),
+            u64::from(revision.is_some()),
+        ),
+        Error::Rejected(CommandRejection::Key(refusal)) => {
+            (Code::KeyRefused, String::new(), *refusal as u64, 0)
         }
-        Error::Rejected(CommandRejection::Key(refusal)) => (Code::KeyRefused, String::new(), *refusal as u64, 0),
         Error::Rejected(CommandRejection::Topic(rejection)) => match rejection {
             TopicRejection::BacklogFull { topic } => (Code::BacklogFull, topic.clone(), 0, 0),
             TopicRejection::AlreadySeen => plain(Code::AlreadySeen),
@@ -62,11 +76,17 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::DiskFull => plain(Code::DiskFull),
         Error::Storage(text) => (Code::Storage, text.clone(), 0, 0),
     };
-    ActorError { code: code.into(), text, number, other, owner }
+    ActorError {
+        code: code.into(),
+        text,
+        number,
+        other,
+        owner,
+    }
 }
 
-/// Returns the error, and the partition's owner if the other node has named it. A code that only a later version knows
-/// counts as an unknown outcome, so that the request is not retried.
+/// Returns the error, and the partition's owner if the other node has named it. A code that only a
+/// later version knows counts as an unknown outcome, so that the request is not retried.
 pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
     let owner = (error.owner != 0).then_some(NodeId(error.owner));
     let (code, text, number) = (error.code(), error.text, error.number);
@@ -95,34 +115,51 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::Fenced => Error::Fenced,
         Code::Restoring => Error::Rejected(CommandRejection::Restoring),
         Code::ReminderExists => Error::Rejected(CommandRejection::ReminderExists { name: text }),
-        Code::StaleWrite => Error::Rejected(CommandRejection::StaleWrite { given: number, last: error.other }),
-        Code::Unexpected => {
-            Error::Rejected(CommandRejection::Unexpected { key: text, revision: (error.other != 0).then_some(number) })
-        }
+        Code::StaleWrite => Error::Rejected(CommandRejection::StaleWrite {
+            given: number,
+            last: error.other,
+        }),
+        Code::Unexpected => Error::Rejected(CommandRejection::Unexpected {
+            key: text,
+            revision: (error.other != 0).then_some(number),
+        }),
         Code::KeyRefused => match KeyRefusal::from_number(number) {
             Some(refusal) => Error::Rejected(CommandRejection::Key(refusal)),
             None => Error::Unknown("the owner has refused the idempotency key".into()),
         },
-        Code::BacklogFull => Error::Rejected(CommandRejection::Topic(TopicRejection::BacklogFull { topic: text })),
+        Code::BacklogFull => {
+            Error::Rejected(CommandRejection::Topic(TopicRejection::BacklogFull {
+                topic: text,
+            }))
+        }
         Code::AlreadySeen => Error::Rejected(CommandRejection::Topic(TopicRejection::AlreadySeen)),
-        Code::TooManyGroups => Error::Rejected(CommandRejection::Topic(TopicRejection::TooManyGroups)),
+        Code::TooManyGroups => {
+            Error::Rejected(CommandRejection::Topic(TopicRejection::TooManyGroups))
+        }
         Code::Unwanted => Error::Unwanted,
         Code::CallbackClosed => Error::Callback(CallbackRefusal::Closed),
         Code::CallbackUnlisted => Error::Callback(CallbackRefusal::Unlisted),
         Code::TopicBudgetFull => Error::TopicBudgetFull(text),
-        Code::TooManyReminders => Error::TooManyReminders(usize::try_from(number).unwrap_or(usize::MAX)),
+        Code::TooManyReminders => {
+            Error::TooManyReminders(usize::try_from(number).unwrap_or(usize::MAX))
+        }
         Code::TooLarge => Error::TooLarge(text),
         Code::DiskFull => Error::DiskFull,
         Code::Storage => Error::Storage(text),
         // `NotActive` and `Lapsed` are errors of a host. An owner does not send them.
-        Code::OutcomeUnknown | Code::Unspecified | Code::NotActive | Code::Lapsed => Error::Unknown(text.into()),
+        Code::OutcomeUnknown | Code::Unspecified | Code::NotActive | Code::Lapsed => {
+            Error::Unknown(text.into())
+        }
     };
     (error, owner)
 }
 
 /// Encodes the error of a host for an owner on another node.
 pub fn encode_host_error(error: &HostError) -> ActorError {
-    let plain = |code: Code| ActorError { code: code.into(), ..ActorError::default() };
+    let plain = |code: Code| ActorError {
+        code: code.into(),
+        ..ActorError::default()
+    };
     match error {
         HostError::NotActive => plain(Code::NotActive),
         HostError::Fenced => plain(Code::Fenced),
@@ -154,7 +191,9 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::AppSilent => HostError::App(AppError::Silent(error.text)),
         Code::AppTimedOut => HostError::App(AppError::TimedOut(error.text)),
         Code::AppInvalid => HostError::App(AppError::Invalid(error.text)),
-        Code::AppTooLarge => HostError::App(AppError::TooLarge { limit: error.number }),
+        Code::AppTooLarge => HostError::App(AppError::TooLarge {
+            limit: error.number,
+        }),
         // A host does not send the other codes, so the outcome is not known.
         Code::AppLost
         | Code::Unspecified
@@ -196,5 +235,10 @@ fn encode_app_error(error: &AppError) -> ActorError {
         AppError::Invalid(text) => (Code::AppInvalid, text.clone(), 0),
         AppError::TooLarge { limit } => (Code::AppTooLarge, String::new(), *limit),
     };
-    ActorError { code: code.into(), text, number, ..ActorError::default() }
+    ActorError {
+        code: code.into(),
+        text,
+        number,
+        ..ActorError::default()
+    }
 }

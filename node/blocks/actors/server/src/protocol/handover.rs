@@ -1,4 +1,5 @@
-//! What an owner that ends in order tells the next one, so that activations and running turns can continue there.
+//! What an owner that ends in order tells the next one, so that activations and running turns can
+//! continue there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -11,7 +12,9 @@ use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::{ActivationStatus, TurnEnd, TurnKind};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::ActorOp;
-use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, ReentrancyId, Timestamp};
+use callboard_types::{
+    ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, ReentrancyId, Timestamp,
+};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
@@ -42,7 +45,8 @@ pub struct HandedTurn {
     pub token: FencingToken,
     /// How far the activation has come.
     pub status: ActivationStatus,
-    /// `None` for a deactivation: it has no caller, and the next owner sends its own request to the host.
+    /// `None` for a deactivation: it has no caller, and the next owner sends its own request to the
+    /// host.
     pub origin: Option<TurnOrigin>,
     /// `None`: each write of the turn commits by itself.
     pub gate: Option<HandedGate>,
@@ -50,7 +54,8 @@ pub struct HandedTurn {
     pub description: Option<Box<LiveCall>>,
 }
 
-/// The node that has dispatched a turn. It gets the app's response, and has the connection to the caller.
+/// The node that has dispatched a turn. It gets the app's response, and has the connection to the
+/// caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TurnOrigin {
     /// It stays the same through all further hand-overs.
@@ -94,14 +99,20 @@ pub(crate) struct TurnOutcome {
 impl TurnOutcome {
     /// A request that has ended without a response. Held writes are discarded.
     pub const fn unanswered(end: TurnEnd) -> Self {
-        Self { end, has_response: false, held_writes: None, after_turn: None }
+        Self {
+            end,
+            has_response: false,
+            held_writes: None,
+            after_turn: None,
+        }
     }
 }
 
 /// What becomes of the writes that a gate holds for a turn.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum HeldWrites {
-    /// The turn has succeeded. These operations join the commit: the mark of its event, or its idempotency key.
+    /// The turn has succeeded. These operations join the commit: the mark of its event, or its
+    /// idempotency key.
     Commit(Vec<ActorOp>),
     /// The turn has failed. If it has written nothing, its activation goes on.
     DiscardIfAny,
@@ -120,15 +131,18 @@ pub struct EpochSeal {
     pub epoch: Epoch,
     /// Whether activations may continue.
     pub change: OwnershipChange,
-    /// The partitions that had its actors before a split. Hosts refuse their tokens from before that, too.
+    /// The partitions that had its actors before a split. Hosts refuse their tokens from before
+    /// that, too.
     pub ancestors: Vec<AncestorEpoch>,
 }
 
-/// What a process that held the shared store leaves for the process that opens the same directory next.
+/// What a process that held the shared store leaves for the process that opens the same directory
+/// next.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoreHandover {
     /// One notice for each partition that the process owned.
     pub partitions: BTreeMap<PartitionId, HandoverNotice>,
-    /// The last known configuration of each actor type. The next owner needs it until it has heard from the apps.
+    /// The last known configuration of each actor type. The next owner needs it until it has heard
+    /// from the apps.
     pub types: HashMap<TypeKey, ActorTypeConfig>,
 }

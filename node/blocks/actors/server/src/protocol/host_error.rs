@@ -1,4 +1,5 @@
-//! The errors of a host. An owner gets the same error from the host on its own node and from one on another node.
+//! The errors of a host. An owner gets the same error from the host on its own node and from one on
+//! another node.
 
 use std::fmt::Debug;
 
@@ -7,7 +8,8 @@ use callboard_app::{CallbackRefusal, Error as AppError};
 /// Why a request of a turn has no answer from the app.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The host does not have this activation. Nothing reached the app; the owner opens another activation.
+    /// The host does not have this activation. Nothing reached the app; the owner opens another
+    /// activation.
     #[error("the host does not have this activation")]
     NotActive,
     /// The host has seen a newer epoch or activation.

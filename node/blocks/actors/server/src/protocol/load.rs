@@ -1,4 +1,5 @@
-//! Rows of many actors in one request: from a command to a node, and from there to the owner of each partition.
+//! Rows of many actors in one request: from a command to a node, and from there to the owner of
+//! each partition.
 
 use bytes::Bytes;
 use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
@@ -8,7 +9,9 @@ use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp, bucket};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::convert::{InvalidMessage, decode_imported, encode_imported, encode_ops, malformed, need};
+use super::convert::{
+    InvalidMessage, decode_imported, encode_imported, encode_ops, malformed, need,
+};
 use super::{ImportedRows, LoadTerms};
 
 /// Rows of one actor or bucket. They are committed together.
@@ -16,7 +19,8 @@ use super::{ImportedRows, LoadTerms};
 pub struct LoadedActor {
     /// The actor, or the place of the bucket.
     pub actor: ActorKey,
-    /// `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that the actor has.
+    /// `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that
+    /// the actor has.
     pub ops: Vec<ActorOp>,
 }
 
@@ -33,14 +37,20 @@ impl LoadedActor {
     ///
     /// The bytes are damaged, the actor has no type or id, or an operation writes no row.
     pub fn decode(record: &[u8]) -> Result<Self, InvalidMessage> {
-        let ActorCommand { actor, ops, .. } = ActorCommand::decode(record).map_err(malformed("command"))?;
+        let ActorCommand { actor, ops, .. } =
+            ActorCommand::decode(record).map_err(malformed("command"))?;
         if actor.actor_type.is_empty() || actor.actor_id.is_empty() {
             return Err(InvalidMessage::Missing("actor type or id"));
         }
-        let mut rows = ops.iter().skip(usize::from(ops.first() == Some(&ActorOp::DeleteActor)));
+        let mut rows = ops
+            .iter()
+            .skip(usize::from(ops.first() == Some(&ActorOp::DeleteActor)));
         if !rows.all(|op| matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. })) {
             let why = "an import may only write state and reminders".to_owned();
-            return Err(InvalidMessage::Malformed { what: "command", why });
+            return Err(InvalidMessage::Malformed {
+                what: "command",
+                why,
+            });
         }
         Ok(Self { actor, ops })
     }
@@ -49,7 +59,12 @@ impl LoadedActor {
 /// The body of a request with these actors.
 pub fn encode_actors(actors: &[LoadedActor]) -> Bytes {
     let commands = actors.iter().map(LoadedActor::encode).collect();
-    wire::Load { commands, ..wire::Load::default() }.encode_to_vec().into()
+    wire::Load {
+        commands,
+        ..wire::Load::default()
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// The inverse of [`encode_actors`].
@@ -58,7 +73,11 @@ pub fn encode_actors(actors: &[LoadedActor]) -> Bytes {
 ///
 /// The bytes are damaged, or as for [`LoadedActor::decode`].
 pub fn decode_actors(body: Bytes) -> Result<Vec<LoadedActor>, InvalidMessage> {
-    Ok(decode_load(wire::Load::decode(body).map_err(malformed("load"))?)?.1.actors)
+    Ok(
+        decode_load(wire::Load::decode(body).map_err(malformed("load"))?)?
+            .1
+            .actors,
+    )
 }
 
 /// What has become of the actors of one request.
@@ -76,7 +95,10 @@ pub struct BatchOutcome {
 impl BatchOutcome {
     /// All of `actors` actors are left.
     pub fn leaving(actors: usize) -> Self {
-        Self { left: (0..actors).collect(), ..Self::default() }
+        Self {
+            left: (0..actors).collect(),
+            ..Self::default()
+        }
     }
 
     /// Counts the rows of an actor or bucket. Users know nothing of companions.
@@ -108,22 +130,61 @@ pub(crate) fn encode_load(range: HashRange, load: &PartitionLoad) -> wire::Load 
     let LoadTerms { overwrite, run } = load.terms;
     let hold = load.hold.as_ref().map(RestoreHold::encode);
     let (partition, modulus) = (range.partition.0, range.modulus);
-    wire::Load { partition, modulus, revision_floor: load.revision_floor, overwrite, run, hold, commands }
+    wire::Load {
+        partition,
+        modulus,
+        revision_floor: load.revision_floor,
+        overwrite,
+        run,
+        hold,
+        commands,
+    }
 }
 
-pub(crate) fn decode_load(message: wire::Load) -> Result<(HashRange, PartitionLoad), InvalidMessage> {
-    let wire::Load { partition, modulus, revision_floor, overwrite, run, hold, commands } = message;
-    let hold = hold.map(|record| RestoreHold::decode(&record)).transpose().map_err(malformed("hold"))?;
-    let actors = commands.iter().map(|record| LoadedActor::decode(record)).collect::<Result<_, _>>()?;
-    let range = HashRange { partition: PartitionId(partition), modulus };
-    Ok((range, PartitionLoad { revision_floor, hold, terms: LoadTerms { overwrite, run }, actors }))
+pub(crate) fn decode_load(
+    message: wire::Load,
+) -> Result<(HashRange, PartitionLoad), InvalidMessage> {
+    let wire::Load {
+        partition,
+        modulus,
+        revision_floor,
+        overwrite,
+        run,
+        hold,
+        commands,
+    } = message;
+    let hold = hold
+        .map(|record| RestoreHold::decode(&record))
+        .transpose()
+        .map_err(malformed("hold"))?;
+    let actors = commands
+        .iter()
+        .map(|record| LoadedActor::decode(record))
+        .collect::<Result<_, _>>()?;
+    let range = HashRange {
+        partition: PartitionId(partition),
+        modulus,
+    };
+    Ok((
+        range,
+        PartitionLoad {
+            revision_floor,
+            hold,
+            terms: LoadTerms { overwrite, run },
+            actors,
+        },
+    ))
 }
 
 pub(crate) fn encode_outcome(outcome: BatchOutcome) -> wire::Loaded {
     wire::Loaded {
         of_actors: Some(encode_imported(outcome.of_actors)),
         of_stores: Some(encode_imported(outcome.of_stores)),
-        left: outcome.left.into_iter().map(|at| u32::try_from(at).unwrap_or(u32::MAX)).collect(),
+        left: outcome
+            .left
+            .into_iter()
+            .map(|at| u32::try_from(at).unwrap_or(u32::MAX))
+            .collect(),
     }
 }
 
@@ -141,7 +202,11 @@ mod tests {
 
     #[test]
     fn a_request_may_only_write_rows_or_replace_the_actor() {
-        let put = || ActorOp::Upsert { key: "k".into(), value: "v".into(), expires_at: None };
+        let put = || ActorOp::Upsert {
+            key: "k".into(),
+            value: "v".into(),
+            expires_at: None,
+        };
         for (id, ops, is_valid) in [
             ("a", vec![put()], true),
             ("a", vec![ActorOp::DeleteActor, put()], true),
@@ -149,8 +214,14 @@ mod tests {
             ("a", vec![ActorOp::Delete { key: "k".into() }], false),
             ("", vec![put()], false),
         ] {
-            let actors = vec![LoadedActor { actor: ActorKey::new("default", "Cat", id), ops }];
-            assert_eq!(decode_actors(encode_actors(&actors)).ok(), is_valid.then_some(actors));
+            let actors = vec![LoadedActor {
+                actor: ActorKey::new("default", "Cat", id),
+                ops,
+            }];
+            assert_eq!(
+                decode_actors(encode_actors(&actors)).ok(),
+                is_valid.then_some(actors)
+            );
         }
     }
 }

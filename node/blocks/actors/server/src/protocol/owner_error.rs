@@ -1,4 +1,5 @@
-//! The errors of an owner. A caller gets the same error from an owner on this node and from one on another node.
+//! The errors of an owner. A caller gets the same error from an owner on this node and from one on
+//! another node.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -17,34 +18,45 @@ pub enum Error {
     /// This node does not own the partition at the moment. Nothing happened.
     #[error("this node does not own partition {0} at the moment")]
     NotServing(PartitionId),
-    /// A planned change could not wait any longer for the turn. What it has done so far stays; what it still does has no
-    /// effect.
-    #[error("the outcome is not known: the turn was cut off, because its app or a node has stopped before its end")]
+    /// A planned change could not wait any longer for the turn. What it has done so far stays; what
+    /// it still does has no effect.
+    #[error(
+        "the outcome is not known: the turn was cut off, because its app or a node has stopped \
+         before its end"
+    )]
     Cut,
     /// No app of the node hosts the type. Nothing happened.
     #[error("the actor type is not hosted")]
     NoHost,
     /// Each host of the type has quarantined the actor. Nothing happened.
-    #[error("each app that hosts the actor may still run a handler of it that was cut off; see --orphan-timeout")]
+    #[error(
+        "each app that hosts the actor may still run a handler of it that was cut off; see \
+         --orphan-timeout"
+    )]
     Quarantined,
     /// The mailbox has no room for the call, or its chain is too deep. Nothing happened.
     #[error(transparent)]
     Refused(#[from] TurnRefusal),
-    /// The call waited for its turn until its deadline. Nothing happened. The text is empty, or ". " and what the
-    /// actor does.
+    /// The call waited for its turn until its deadline. Nothing happened. The text is empty, or ".
+    /// " and what the actor does.
     #[error("the actor is busy: the call has waited {0:.0?} for its turn{1}")]
     NoTurn(Duration, String),
-    /// The call closed a cycle of calls that wait for each other; the field names them. Nothing happened.
-    #[error("deadlock: {0}. Each of these calls waits for the next one, so the last one was refused and has not run")]
+    /// The call closed a cycle of calls that wait for each other; the field names them. Nothing
+    /// happened.
+    #[error(
+        "deadlock: {0}. Each of these calls waits for the next one, so the last one was refused \
+         and has not run"
+    )]
     Deadlock(String),
     /// The app has not answered. The error's class says whether it may have got the request.
     #[error(transparent)]
     App(AppError),
-    /// The request may have had an effect: its answer was lost, or this node lost the partition before it could release
-    /// it.
+    /// The request may have had an effect: its answer was lost, or this node lost the partition
+    /// before it could release it.
     #[error("the outcome is not known: {0}")]
     Unknown(Cow<'static, str>),
-    /// Another activation of the actor has replaced the one that the token belongs to. Nothing was written.
+    /// Another activation of the actor has replaced the one that the token belongs to. Nothing was
+    /// written.
     #[error("superseded: the actor's activation is over")]
     Fenced,
     /// The state machine refused the command. Nothing was written.
@@ -59,8 +71,12 @@ pub enum Error {
     /// The call comes from the ingress, and its method is not open. Nothing reached the app.
     #[error(transparent)]
     Callback(CallbackRefusal),
-    /// All topics together have used their share of a disk; the field names the refused one. Nothing was written.
-    #[error("topic {0} takes no events: the topics have used their share of the disk. See `callboard topics`")]
+    /// All topics together have used their share of a disk; the field names the refused one.
+    /// Nothing was written.
+    #[error(
+        "topic {0} takes no events: the topics have used their share of the disk. See `callboard \
+         topics`"
+    )]
     TopicBudgetFull(String),
     /// The actor has as many reminders as it may; the field is the limit. Nothing was written.
     #[error("an actor has at most {0} reminders")]
@@ -78,7 +94,9 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::NotServing(_) => ErrorClass::Redirected,
-            Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => ErrorClass::Busy,
+            Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => {
+                ErrorClass::Busy
+            }
             Error::Quarantined | Error::Callback(CallbackRefusal::Unlisted) => ErrorClass::Busy,
             Error::Callback(CallbackRefusal::Closed) => ErrorClass::Rejected,
             Error::Rejected(CommandRejection::Restoring) => ErrorClass::Busy,
@@ -87,7 +105,9 @@ impl Error {
             Error::TopicBudgetFull(_) => ErrorClass::Busy,
             Error::Unknown(_) | Error::Cut => ErrorClass::Unknown,
             Error::Fenced => ErrorClass::Fenced,
-            Error::Rejected(_) | Error::TooLarge(_) | Error::Unwanted | Error::Deadlock(_) => ErrorClass::Rejected,
+            Error::Rejected(_) | Error::TooLarge(_) | Error::Unwanted | Error::Deadlock(_) => {
+                ErrorClass::Rejected
+            }
             Error::Storage(_) => ErrorClass::Fatal,
         }
     }

@@ -1,8 +1,8 @@
 //! Scans: lists of rows of one partition, read by its owner.
 //!
-//! An answer is one page, limited in rows and in bytes, so that it fits in a message. If a page says
-//! [`ScanPage::more`], the caller asks again from its last row. Owners on this node answer with the same pages, so a
-//! list does not depend on where the owners are.
+//! An answer is one page, limited in rows and in bytes, so that it fits in a message. If a page
+//! says [`ScanPage::more`], the caller asks again from its last row. Owners on this node answer
+//! with the same pages, so a list does not depend on where the owners are.
 
 use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
@@ -49,7 +49,8 @@ pub enum RowList {
         /// The list begins behind this reminder. `None`: at the first one.
         after: Option<ScanPosition>,
     },
-    /// Reminders without their data, ordered by their next firing. They come from the due-time index.
+    /// Reminders without their data, ordered by their next firing. They come from the due-time
+    /// index.
     Due {
         /// The list begins behind this reminder. `None`: at the first one.
         after: Option<DueCursor>,
@@ -74,7 +75,11 @@ pub type ReminderRow = (ActorKey, String, StoredReminder);
 
 /// The position of a reminder in the due-time index.
 pub fn due_cursor((actor, name, reminder): &ReminderRow) -> DueCursor {
-    DueCursor { due: reminder.due, actor: actor.clone(), name: name.clone() }
+    DueCursor {
+        due: reminder.due,
+        actor: actor.clone(),
+        name: name.clone(),
+    }
 }
 
 /// One page of a scan.
@@ -118,15 +123,23 @@ fn actor_size(actor: &ActorKey) -> usize {
 
 impl ListedRow for StateRow {
     fn take(rows: ScanRows) -> Option<Vec<Self>> {
-        if let ScanRows::State(rows) = rows { Some(rows) } else { None }
+        if let ScanRows::State(rows) = rows {
+            Some(rows)
+        } else {
+            None
+        }
     }
 
     fn list_behind(&self, list: &RowList) -> RowList {
         match list {
-            RowList::State { of, .. } => {
-                RowList::State { of: of.clone(), after: Some((self.actor.clone(), self.key.clone())) }
-            }
-            RowList::Actors { .. } | RowList::Reminders { .. } | RowList::Due { .. } | RowList::Dropped => list.clone(),
+            RowList::State { of, .. } => RowList::State {
+                of: of.clone(),
+                after: Some((self.actor.clone(), self.key.clone())),
+            },
+            RowList::Actors { .. }
+            | RowList::Reminders { .. }
+            | RowList::Due { .. }
+            | RowList::Dropped => list.clone(),
         }
     }
 
@@ -137,15 +150,23 @@ impl ListedRow for StateRow {
 
 impl ListedRow for ActorRow {
     fn take(rows: ScanRows) -> Option<Vec<Self>> {
-        if let ScanRows::Actors(rows) = rows { Some(rows) } else { None }
+        if let ScanRows::Actors(rows) = rows {
+            Some(rows)
+        } else {
+            None
+        }
     }
 
     fn list_behind(&self, list: &RowList) -> RowList {
         match list {
-            RowList::Actors { wanted, .. } => {
-                RowList::Actors { wanted: wanted.clone(), after: Some(self.actor.clone()) }
-            }
-            RowList::State { .. } | RowList::Reminders { .. } | RowList::Due { .. } | RowList::Dropped => list.clone(),
+            RowList::Actors { wanted, .. } => RowList::Actors {
+                wanted: wanted.clone(),
+                after: Some(self.actor.clone()),
+            },
+            RowList::State { .. }
+            | RowList::Reminders { .. }
+            | RowList::Due { .. }
+            | RowList::Dropped => list.clone(),
         }
     }
 
@@ -156,14 +177,22 @@ impl ListedRow for ActorRow {
 
 impl ListedRow for ReminderRow {
     fn take(rows: ScanRows) -> Option<Vec<Self>> {
-        if let ScanRows::Reminders(rows) = rows { Some(rows) } else { None }
+        if let ScanRows::Reminders(rows) = rows {
+            Some(rows)
+        } else {
+            None
+        }
     }
 
     fn list_behind(&self, list: &RowList) -> RowList {
         if matches!(list, RowList::Due { .. }) {
-            return RowList::Due { after: Some(due_cursor(self)) };
+            return RowList::Due {
+                after: Some(due_cursor(self)),
+            };
         }
-        RowList::Reminders { after: Some((self.0.clone(), self.1.clone())) }
+        RowList::Reminders {
+            after: Some((self.0.clone(), self.1.clone())),
+        }
     }
 
     fn size(&self) -> usize {
@@ -174,14 +203,19 @@ impl ListedRow for ReminderRow {
 
 impl ListedRow for DroppedFiring {
     fn take(rows: ScanRows) -> Option<Vec<Self>> {
-        if let ScanRows::Dropped(rows) = rows { Some(rows) } else { None }
+        if let ScanRows::Dropped(rows) = rows {
+            Some(rows)
+        } else {
+            None
+        }
     }
 
     fn list_behind(&self, _list: &RowList) -> RowList {
         RowList::Dropped
     }
 
-    /// A partition keeps only a few of them, and their texts are short. So their number is limit enough.
+    /// A partition keeps only a few of them, and their texts are short. So their number is limit
+    /// enough.
     fn size(&self) -> usize {
         0
     }
@@ -198,16 +232,35 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
             (Asked::State(nothing), after.as_ref().map(encode_position))
         }
         RowList::Actors { wanted, after } => {
-            let ActorFilter { namespace, actor_type, id_prefix } = wanted.clone();
-            let after =
-                after.as_ref().map(|actor| wire::ScanPosition { actor: Some(encode_actor(actor)), key: String::new() });
-            (Asked::Actors(wire::ListActors { namespace, actor_type, id_prefix }), after)
+            let ActorFilter {
+                namespace,
+                actor_type,
+                id_prefix,
+            } = wanted.clone();
+            let after = after.as_ref().map(|actor| wire::ScanPosition {
+                actor: Some(encode_actor(actor)),
+                key: String::new(),
+            });
+            (
+                Asked::Actors(wire::ListActors {
+                    namespace,
+                    actor_type,
+                    id_prefix,
+                }),
+                after,
+            )
         }
-        RowList::Reminders { after } => (Asked::Reminders(nothing), after.as_ref().map(encode_position)),
+        RowList::Reminders { after } => (
+            Asked::Reminders(nothing),
+            after.as_ref().map(encode_position),
+        ),
         RowList::Due { after: None } => (Asked::Due(0), None),
-        RowList::Due { after: Some(DueCursor { due, actor, name }) } => {
-            (Asked::Due(due.as_micros()), Some(encode_position(&(actor.clone(), name.clone()))))
-        }
+        RowList::Due {
+            after: Some(DueCursor { due, actor, name }),
+        } => (
+            Asked::Due(due.as_micros()),
+            Some(encode_position(&(actor.clone(), name.clone()))),
+        ),
         RowList::Dropped => (Asked::Dropped(nothing), None),
     };
     wire::Scan {
@@ -229,39 +282,66 @@ pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), In
     use wire::scan::List as Asked;
     let after = message.after.map(decode_position).transpose()?;
     let list = match need("list", message.list)? {
-        Asked::State(wire::Nothing {}) => {
-            RowList::State { of: message.of.map(|of| decode_actor(Some(of))).transpose()?, after }
-        }
-        Asked::Actors(wire::ListActors { namespace, actor_type, id_prefix }) => RowList::Actors {
-            wanted: ActorFilter { namespace, actor_type, id_prefix },
+        Asked::State(wire::Nothing {}) => RowList::State {
+            of: message.of.map(|of| decode_actor(Some(of))).transpose()?,
+            after,
+        },
+        Asked::Actors(wire::ListActors {
+            namespace,
+            actor_type,
+            id_prefix,
+        }) => RowList::Actors {
+            wanted: ActorFilter {
+                namespace,
+                actor_type,
+                id_prefix,
+            },
             after: after.map(|(actor, _)| actor),
         },
         Asked::Reminders(wire::Nothing {}) => RowList::Reminders { after },
         Asked::Due(due) => RowList::Due {
-            after: after.map(|(actor, name)| DueCursor { due: Timestamp::from_micros(due), actor, name }),
+            after: after.map(|(actor, name)| DueCursor {
+                due: Timestamp::from_micros(due),
+                actor,
+                name,
+            }),
         },
         Asked::Dropped(wire::Nothing {}) => RowList::Dropped,
     };
-    let limit = usize::try_from(message.limit).unwrap_or(MAX_SCAN).min(MAX_SCAN);
+    let limit = usize::try_from(message.limit)
+        .unwrap_or(MAX_SCAN)
+        .min(MAX_SCAN);
     Ok((
-        HashRange { partition: PartitionId(message.partition), modulus: message.modulus },
+        HashRange {
+            partition: PartitionId(message.partition),
+            modulus: message.modulus,
+        },
         PartitionScan { list, limit },
     ))
 }
 
 fn encode_position((actor, key): &ScanPosition) -> wire::ScanPosition {
-    wire::ScanPosition { actor: Some(encode_actor(actor)), key: key.clone() }
+    wire::ScanPosition {
+        actor: Some(encode_actor(actor)),
+        key: key.clone(),
+    }
 }
 
 /// The actor key may be incomplete: a scan may start before the first actor of a type.
 fn decode_position(place: wire::ScanPosition) -> Result<ScanPosition, InvalidMessage> {
     let actor = need("actor", place.actor)?;
-    Ok((ActorKey::new(actor.namespace, actor.actor_type, actor.actor_id), place.key))
+    Ok((
+        ActorKey::new(actor.namespace, actor.actor_type, actor.actor_id),
+        place.key,
+    ))
 }
 
 /// The owner's answer to a scan.
 pub fn encode_page(page: ScanPage) -> wire::Scanned {
-    let mut message = wire::Scanned { more: page.more, ..wire::Scanned::default() };
+    let mut message = wire::Scanned {
+        more: page.more,
+        ..wire::Scanned::default()
+    };
     match page.rows {
         ScanRows::State(rows) => {
             let row = |row: StateRow| wire::ScannedState {
@@ -308,10 +388,20 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
                 Ok(StateRow {
                     actor: decode_actor(row.actor)?,
                     key: row.key,
-                    value: StateValue { value: row.value, expires_at, revision: row.revision },
+                    value: StateValue {
+                        value: row.value,
+                        expires_at,
+                        revision: row.revision,
+                    },
                 })
             };
-            ScanRows::State(message.state.into_iter().map(row).collect::<Result<_, InvalidMessage>>()?)
+            ScanRows::State(
+                message
+                    .state
+                    .into_iter()
+                    .map(row)
+                    .collect::<Result<_, InvalidMessage>>()?,
+            )
         }
         RowList::Actors { .. } => {
             let row = |row: wire::ScannedActor| {
@@ -322,20 +412,42 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
                     reminders: usize::try_from(row.reminders).unwrap_or(usize::MAX),
                 })
             };
-            ScanRows::Actors(message.actors.into_iter().map(row).collect::<Result<_, InvalidMessage>>()?)
+            ScanRows::Actors(
+                message
+                    .actors
+                    .into_iter()
+                    .map(row)
+                    .collect::<Result<_, InvalidMessage>>()?,
+            )
         }
         RowList::Reminders { .. } | RowList::Due { .. } => {
             let row = |row: wire::ScannedReminder| {
-                Ok((decode_actor(row.actor)?, row.name, stored("reminder", &row.reminder)?))
+                Ok((
+                    decode_actor(row.actor)?,
+                    row.name,
+                    stored("reminder", &row.reminder)?,
+                ))
             };
-            ScanRows::Reminders(message.reminders.into_iter().map(row).collect::<Result<_, InvalidMessage>>()?)
+            ScanRows::Reminders(
+                message
+                    .reminders
+                    .into_iter()
+                    .map(row)
+                    .collect::<Result<_, InvalidMessage>>()?,
+            )
         }
         RowList::Dropped => {
-            let rows = message.dropped.iter().map(|record| stored("dropped firing", record));
+            let rows = message
+                .dropped
+                .iter()
+                .map(|record| stored("dropped firing", record));
             ScanRows::Dropped(rows.collect::<Result<_, InvalidMessage>>()?)
         }
     };
-    Ok(ScanPage { rows, more: message.more })
+    Ok(ScanPage {
+        rows,
+        more: message.more,
+    })
 }
 
 fn stored<T: Storable>(what: &'static str, record: &Bytes) -> Result<T, InvalidMessage> {
@@ -354,7 +466,10 @@ mod tests {
         ActorKey::new("ns", "Cat", "felix")
     }
 
-    const RANGE: HashRange = HashRange { partition: PartitionId(7), modulus: 8 };
+    const RANGE: HashRange = HashRange {
+        partition: PartitionId(7),
+        modulus: 8,
+    };
 
     fn crossed(scan: &PartitionScan) -> (HashRange, PartitionScan) {
         let bytes = encode_scan(RANGE, scan).encode_to_vec();
@@ -363,18 +478,51 @@ mod tests {
 
     #[test]
     fn every_scan_arrives_as_it_was_sent() {
-        let wanted = ActorFilter { namespace: "ns".into(), actor_type: Some("Cat".into()), id_prefix: "f".into() };
+        let wanted = ActorFilter {
+            namespace: "ns".into(),
+            actor_type: Some("Cat".into()),
+            id_prefix: "f".into(),
+        };
         let start = (ActorKey::new("ns", "", ""), String::new());
         for list in [
-            RowList::State { of: None, after: None },
-            RowList::State { of: None, after: Some((actor(), "k".into())) },
-            RowList::State { of: Some(actor()), after: Some((actor(), "k".into())) },
-            RowList::State { of: None, after: Some(start) },
-            RowList::Actors { wanted: wanted.clone(), after: None },
-            RowList::Actors { wanted: ActorFilter { actor_type: None, ..wanted }, after: Some(actor()) },
-            RowList::Reminders { after: Some((actor(), "r".into())) },
+            RowList::State {
+                of: None,
+                after: None,
+            },
+            RowList::State {
+                of: None,
+                after: Some((actor(), "k".into())),
+            },
+            RowList::State {
+                of: Some(actor()),
+                after: Some((actor(), "k".into())),
+            },
+            RowList::State {
+                of: None,
+                after: Some(start),
+            },
+            RowList::Actors {
+                wanted: wanted.clone(),
+                after: None,
+            },
+            RowList::Actors {
+                wanted: ActorFilter {
+                    actor_type: None,
+                    ..wanted
+                },
+                after: Some(actor()),
+            },
+            RowList::Reminders {
+                after: Some((actor(), "r".into())),
+            },
             RowList::Due { after: None },
-            RowList::Due { after: Some(DueCursor { due: Timestamp::from_secs(9), actor: actor(), name: "r".into() }) },
+            RowList::Due {
+                after: Some(DueCursor {
+                    due: Timestamp::from_secs(9),
+                    actor: actor(),
+                    name: "r".into(),
+                }),
+            },
             RowList::Dropped,
         ] {
             let scan = PartitionScan { list, limit: 100 };
@@ -384,7 +532,10 @@ mod tests {
 
     #[test]
     fn a_limit_above_the_maximum_is_lowered() {
-        let scan = PartitionScan { list: RowList::Dropped, limit: usize::MAX };
+        let scan = PartitionScan {
+            list: RowList::Dropped,
+            limit: usize::MAX,
+        };
         assert_eq!(crossed(&scan).1.limit, MAX_SCAN);
     }
 
@@ -393,7 +544,11 @@ mod tests {
         let state = |expires_at| StateRow {
             actor: actor(),
             key: "k".into(),
-            value: StateValue { value: Bytes::from_static(b"{}"), expires_at, revision: 7 },
+            value: StateValue {
+                value: Bytes::from_static(b"{}"),
+                expires_at,
+                revision: 7,
+            },
         };
         let reminder = StoredReminder {
             spec: ReminderSpec {
@@ -422,19 +577,43 @@ mod tests {
             reason: "500".into(),
             data: Some(Bytes::new()),
         };
-        let wanted = ActorFilter { namespace: "ns".into(), actor_type: None, id_prefix: String::new() };
-        let listed = ActorRow { actor: actor(), keys: vec!["a".into(), "b".into()], more_keys: true, reminders: 5 };
+        let wanted = ActorFilter {
+            namespace: "ns".into(),
+            actor_type: None,
+            id_prefix: String::new(),
+        };
+        let listed = ActorRow {
+            actor: actor(),
+            keys: vec!["a".into(), "b".into()],
+            more_keys: true,
+            reminders: 5,
+        };
         for (list, rows) in [
             (
-                RowList::State { of: None, after: None },
+                RowList::State {
+                    of: None,
+                    after: None,
+                },
                 ScanRows::State(vec![state(None), state(Some(Timestamp::from_secs(8)))]),
             ),
-            (RowList::Actors { wanted, after: None }, ScanRows::Actors(vec![listed])),
-            (RowList::Reminders { after: None }, ScanRows::Reminders(vec![(actor(), "r".into(), reminder)])),
+            (
+                RowList::Actors {
+                    wanted,
+                    after: None,
+                },
+                ScanRows::Actors(vec![listed]),
+            ),
+            (
+                RowList::Reminders { after: None },
+                ScanRows::Reminders(vec![(actor(), "r".into(), reminder)]),
+            ),
             (RowList::Dropped, ScanRows::Dropped(vec![firing])),
         ] {
             for more in [false, true] {
-                let page = ScanPage { rows: rows.clone(), more };
+                let page = ScanPage {
+                    rows: rows.clone(),
+                    more,
+                };
                 let bytes = encode_page(page.clone()).encode_to_vec();
                 let message = wire::Scanned::decode(&*bytes).expect("a message");
                 assert_eq!(decode_page(&list, message).expect("it is valid"), page);
@@ -444,9 +623,27 @@ mod tests {
 
     #[test]
     fn a_page_with_a_row_that_lacks_its_actor_is_refused() {
-        let row = wire::ScannedState { key: "k".into(), ..wire::ScannedState::default() };
-        let message = wire::Scanned { state: vec![row], ..wire::Scanned::default() };
-        assert!(decode_page(&RowList::State { of: None, after: None }, message).is_err());
-        assert!(decode_scan(wire::Scan::default()).is_err(), "a scan without a list is refused, too");
+        let row = wire::ScannedState {
+            key: "k".into(),
+            ..wire::ScannedState::default()
+        };
+        let message = wire::Scanned {
+            state: vec![row],
+            ..wire::Scanned::default()
+        };
+        assert!(
+            decode_page(
+                &RowList::State {
+                    of: None,
+                    after: None
+                },
+                message
+            )
+            .is_err()
+        );
+        assert!(
+            decode_scan(wire::Scan::default()).is_err(),
+            "a scan without a list is refused, too"
+        );
     }
 }

@@ -72,12 +72,16 @@ pub struct BundleFiles {
 impl BundleFiles {
     /// A bundle without files.
     pub fn new(kind: BundleKind) -> Self {
-        Self { kind, files: BTreeMap::new() }
+        Self {
+            kind,
+            files: BTreeMap::new(),
+        }
     }
 
     /// # Errors
     ///
-    /// It is no zip of a bundle, it has a symbolic link or a path twice, or it is too large when unpacked.
+    /// It is no zip of a bundle, it has a symbolic link or a path twice, or it is too large when
+    /// unpacked.
     pub fn from_zip(bytes: &[u8]) -> Result<Self, BundleError> {
         let mut archive = ZipArchive::new(Cursor::new(bytes))?;
         if archive.len() > MAX_FILES {
@@ -100,7 +104,9 @@ impl BundleFiles {
             // The declared size may be false, so what is read counts.
             let read = entry.take(left + 1).read_to_end(&mut content);
             read.map_err(|error| BundleError::Read(path.clone(), error))?;
-            left = left.checked_sub(content.len() as u64).ok_or(BundleError::TooLarge)?;
+            left = left
+                .checked_sub(content.len() as u64)
+                .ok_or(BundleError::TooLarge)?;
             unpacked.push((path, Bytes::from(content)));
         }
         Self::from_paths(unpacked)
@@ -110,23 +116,36 @@ impl BundleFiles {
     ///
     /// # Errors
     ///
-    /// None is in a bundle's top folder, a path leaves it, or two different files have the same path.
-    pub fn from_paths(given: impl IntoIterator<Item = (String, Bytes)>) -> Result<Self, BundleError> {
+    /// None is in a bundle's top folder, a path leaves it, or two different files have the same
+    /// path.
+    pub fn from_paths(
+        given: impl IntoIterator<Item = (String, Bytes)>,
+    ) -> Result<Self, BundleError> {
         let mut bundle: Option<Self> = None;
         for (path, content) in given {
             let path = path.trim_start_matches("./");
-            if path.len() > MAX_PATH || path.starts_with('/') || path.split('/').any(|part| part == "..") {
+            if path.len() > MAX_PATH
+                || path.starts_with('/')
+                || path.split('/').any(|part| part == "..")
+            {
                 return Err(BundleError::Path(path.to_owned()));
             }
             // macOS adds a file with the attributes of each file.
-            if path.starts_with("__MACOSX/") || path.rsplit('/').next().is_some_and(|name| name.starts_with("._")) {
+            if path.starts_with("__MACOSX/")
+                || path
+                    .rsplit('/')
+                    .next()
+                    .is_some_and(|name| name.starts_with("._"))
+            {
                 continue;
             }
             let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
             // Some tools put the top folder into another folder, which has the name of the bundle.
             let found = kinds.into_iter().find_map(|kind| {
                 let top = format!("{}/", kind.folder());
-                let below = path.strip_prefix(&top).or_else(|| path.split_once('/')?.1.strip_prefix(&top));
+                let below = path
+                    .strip_prefix(&top)
+                    .or_else(|| path.split_once('/')?.1.strip_prefix(&top));
                 Some((kind, below?.to_owned()))
             });
             let Some((kind, below)) = found else { continue };
@@ -134,7 +153,11 @@ impl BundleFiles {
             if bundle.kind != kind {
                 continue;
             }
-            if bundle.files.get(&below).is_some_and(|known| *known != content) {
+            if bundle
+                .files
+                .get(&below)
+                .is_some_and(|known| *known != content)
+            {
                 return Err(BundleError::SamePath(below));
             }
             bundle.files.insert(below, content);
@@ -152,12 +175,15 @@ impl BundleFiles {
         let options = SimpleFileOptions::default().compression_method(CompressionMethod::Deflated);
         for (path, content) in &self.files {
             writer.start_file(format!("{}/{path}", self.kind.folder()), options)?;
-            writer.write_all(content).map_err(|error| BundleError::Read(path.clone(), error))?;
+            writer
+                .write_all(content)
+                .map_err(|error| BundleError::Read(path.clone(), error))?;
         }
         Ok(writer.finish()?.into_inner())
     }
 
-    /// The XML files directly in `folder`, by path. An empty `folder` means the top folder of the bundle.
+    /// The XML files directly in `folder`, by path. An empty `folder` means the top folder of the
+    /// bundle.
     pub fn documents<'a>(&'a self, folder: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
         self.files.iter().filter_map(move |(path, content)| {
             let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -173,7 +199,9 @@ mod tests {
     fn zip(files: &[(&str, &[u8])]) -> Vec<u8> {
         let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
         for (path, content) in files {
-            writer.start_file(*path, SimpleFileOptions::default()).unwrap();
+            writer
+                .start_file(*path, SimpleFileOptions::default())
+                .unwrap();
             writer.write_all(content).unwrap();
         }
         writer.finish().unwrap().into_inner()
@@ -189,19 +217,46 @@ mod tests {
         ]))
         .unwrap();
         assert_eq!(bundle.kind, BundleKind::Proxy);
-        assert_eq!(bundle.documents("").map(|(path, _)| path).collect::<Vec<_>>(), ["a.xml"]);
-        assert_eq!(bundle.documents("policies").map(|(path, _)| path).collect::<Vec<_>>(), ["policies/p.xml"]);
-        assert_eq!(BundleFiles::from_zip(&bundle.to_zip().unwrap()).unwrap(), bundle);
+        assert_eq!(
+            bundle
+                .documents("")
+                .map(|(path, _)| path)
+                .collect::<Vec<_>>(),
+            ["a.xml"]
+        );
+        assert_eq!(
+            bundle
+                .documents("policies")
+                .map(|(path, _)| path)
+                .collect::<Vec<_>>(),
+            ["policies/p.xml"]
+        );
+        assert_eq!(
+            BundleFiles::from_zip(&bundle.to_zip().unwrap()).unwrap(),
+            bundle
+        );
     }
 
     #[test]
     fn a_zip_with_a_symbolic_link_is_refused() {
-        for link in ["apiproxy/policies/p.xml", "apiproxy/policies", "apiproxy/policies/", "README.md"] {
+        for link in [
+            "apiproxy/policies/p.xml",
+            "apiproxy/policies",
+            "apiproxy/policies/",
+            "README.md",
+        ] {
             let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
-            writer.start_file("apiproxy/a.xml", SimpleFileOptions::default()).unwrap();
-            writer.add_symlink(link, "/etc", SimpleFileOptions::default()).unwrap();
+            writer
+                .start_file("apiproxy/a.xml", SimpleFileOptions::default())
+                .unwrap();
+            writer
+                .add_symlink(link, "/etc", SimpleFileOptions::default())
+                .unwrap();
             let read = BundleFiles::from_zip(&writer.finish().unwrap().into_inner());
-            assert!(matches!(read, Err(BundleError::Link(_))), "{link}: {read:?}");
+            assert!(
+                matches!(read, Err(BundleError::Link(_))),
+                "{link}: {read:?}"
+            );
         }
     }
 
@@ -209,24 +264,42 @@ mod tests {
     fn a_zip_with_two_files_for_one_path_is_refused() {
         for second in ["./apiproxy/a.xml", "apiproxy\\a.xml", "old/apiproxy/a.xml"] {
             let read = BundleFiles::from_zip(&zip(&[("apiproxy/a.xml", b"1"), (second, b"2")]));
-            assert!(matches!(read, Err(BundleError::SamePath(_) | BundleError::SameName)), "{second}: {read:?}");
+            assert!(
+                matches!(read, Err(BundleError::SamePath(_) | BundleError::SameName)),
+                "{second}: {read:?}"
+            );
         }
         // The writer refuses a name that it has written, so the test changes the bytes.
         let mut bytes = zip(&[("apiproxy/a.xml", b"1"), ("apiproxy/b.xml", b"2")]);
         while let Some(at) = bytes.windows(5).position(|part| part == b"b.xml") {
             bytes[at] = b'a';
         }
-        assert!(matches!(BundleFiles::from_zip(&bytes), Err(BundleError::SameName)));
+        assert!(matches!(
+            BundleFiles::from_zip(&bytes),
+            Err(BundleError::SameName)
+        ));
     }
 
     #[test]
     fn hostile_zips_are_refused() {
-        assert!(matches!(BundleFiles::from_zip(b"PK no zip"), Err(BundleError::Zip(_))));
-        assert!(matches!(BundleFiles::from_zip(&zip(&[("a.xml", b"")])), Err(BundleError::NoBundle)));
+        assert!(matches!(
+            BundleFiles::from_zip(b"PK no zip"),
+            Err(BundleError::Zip(_))
+        ));
+        assert!(matches!(
+            BundleFiles::from_zip(&zip(&[("a.xml", b"")])),
+            Err(BundleError::NoBundle)
+        ));
         let outside = zip(&[("apiproxy/../../etc/passwd", b"")]);
-        assert!(matches!(BundleFiles::from_zip(&outside), Err(BundleError::Path(_))));
+        assert!(matches!(
+            BundleFiles::from_zip(&outside),
+            Err(BundleError::Path(_))
+        ));
         let bomb = zip(&[("apiproxy/a.xml", &vec![0; MAX_UNPACKED as usize + 1])]);
         assert!(bomb.len() < 1 << 20);
-        assert!(matches!(BundleFiles::from_zip(&bomb), Err(BundleError::TooLarge)));
+        assert!(matches!(
+            BundleFiles::from_zip(&bomb),
+            Err(BundleError::TooLarge)
+        ));
     }
 }

@@ -1,14 +1,22 @@
 //! Moves misplaced elements to their place, with a warning, if they can mean only one thing.
 //!
-//! A move never replaces an element that has content, never guesses an order or a direction, and never gives a step a
-//! condition. So the proxy loses no check. `unread` reports what stays misplaced.
+//! A move never replaces an element that has content, never guesses an order or a direction, and
+//! never gives a step a condition. So the proxy loses no check. `unread` reports what stays
+//! misplaced.
 
 use super::problems::ProblemList;
 use super::unread::{ReadChildren, first_step, is_step};
 use super::xml::XmlElement;
 
 /// The children of an endpoint that have steps. It has each of them once.
-const SECTIONS: [&str; 6] = ["PreFlow", "Flows", "PostFlow", "PostClientFlow", "FaultRules", "DefaultFaultRule"];
+const SECTIONS: [&str; 6] = [
+    "PreFlow",
+    "Flows",
+    "PostFlow",
+    "PostClientFlow",
+    "FaultRules",
+    "DefaultFaultRule",
+];
 /// The lists of an endpoint, each with the name of its items.
 const LISTS: [(&str, &str); 2] = [("Flows", "Flow"), ("FaultRules", "FaultRule")];
 
@@ -22,7 +30,8 @@ pub(crate) fn correct_flows(root: &mut XmlElement, problems: &mut ProblemList) {
     drop_empty_copies(root, problems);
 }
 
-/// Corrects a policy: a header or parameter that stands directly in `Set` or `Remove` gets its list.
+/// Corrects a policy: a header or parameter that stands directly in `Set` or `Remove` gets its
+/// list.
 pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemList) {
     let is_change = matches!(&*element.name, "Set" | "Remove");
     for child in &mut element.children {
@@ -30,7 +39,12 @@ pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemLis
         if is_change && is_pair && child.attribute("name").is_some() {
             let name = format!("{}s", child.name);
             warn_of_move(child, &name, problems);
-            *child = XmlElement { name, line: child.line, children: vec![child.clone()], ..XmlElement::default() };
+            *child = XmlElement {
+                name,
+                line: child.line,
+                children: vec![child.clone()],
+                ..XmlElement::default()
+            };
         } else {
             correct_policy(child, problems);
         }
@@ -39,12 +53,25 @@ pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemLis
 
 /// `<Postflow>` is `<PostFlow>` if it has steps.
 fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
-    let Some(read) = ReadChildren::of(element) else { return };
-    for child in element.children.iter_mut().filter(|child| first_step(child).is_some()) {
+    let Some(read) = ReadChildren::of(element) else {
+        return;
+    };
+    for child in element
+        .children
+        .iter_mut()
+        .filter(|child| first_step(child).is_some())
+    {
         // Only the first matching flow or fault rule runs, so a further one could hide another.
         let is_safe = |name: &&str| LISTS.iter().all(|(_, item)| item != name);
-        if let Some(name) = read.spelling(&child.name).filter(|name| *name != child.name).filter(is_safe) {
-            problems.warn(format!("line {}: <{}> is read as <{name}>", child.line, child.name));
+        if let Some(name) = read
+            .spelling(&child.name)
+            .filter(|name| *name != child.name)
+            .filter(is_safe)
+        {
+            problems.warn(format!(
+                "line {}: <{}> is read as <{name}>",
+                child.line, child.name
+            ));
             name.clone_into(&mut child.name);
         }
         correct_case(child, problems);
@@ -54,8 +81,14 @@ fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
 /// A section inside a list, such as `DefaultFaultRule` in `FaultRules`, belongs to the endpoint.
 fn lift_sections(root: &mut XmlElement, problems: &mut ProblemList) {
     let mut lifted = Vec::new();
-    for list in root.children.iter_mut().filter(|child| LISTS.iter().any(|(list, _)| *list == child.name)) {
-        lifted.extend(list.children.extract_if(.., |child| SECTIONS.contains(&&*child.name) && has_content(child)));
+    for list in root
+        .children
+        .iter_mut()
+        .filter(|child| LISTS.iter().any(|(list, _)| *list == child.name))
+    {
+        lifted.extend(list.children.extract_if(.., |child| {
+            SECTIONS.contains(&&*child.name) && has_content(child)
+        }));
     }
     for section in lifted {
         warn_of_move(&section, &root.name, problems);
@@ -68,19 +101,36 @@ fn wrap_items(root: &mut XmlElement, list: &str, item: &str, problems: &mut Prob
     if root.all(list).any(has_content) || !root.all(item).any(has_content) {
         return;
     }
-    let children: Vec<_> = root.children.extract_if(.., |child| child.name == item).collect();
+    let children: Vec<_> = root
+        .children
+        .extract_if(.., |child| child.name == item)
+        .collect();
     for child in &children {
         warn_of_move(child, list, problems);
     }
-    root.children.push(XmlElement { name: list.to_owned(), line: root.line, children, ..XmlElement::default() });
+    root.children.push(XmlElement {
+        name: list.to_owned(),
+        line: root.line,
+        children,
+        ..XmlElement::default()
+    });
 }
 
 /// Editors write an empty `<Request/>`, and authors add their own behind it.
 fn drop_empty_copies(element: &mut XmlElement, problems: &mut ProblemList) {
-    for name in SECTIONS.into_iter().chain(["Request", "Response", "Properties"]) {
+    for name in SECTIONS
+        .into_iter()
+        .chain(["Request", "Response", "Properties"])
+    {
         if element.all(name).any(has_content) {
-            for empty in element.children.extract_if(.., |child| child.name == name && !has_content(child)) {
-                problems.warn(format!("line {}: this <{name}> is empty, so the other one counts", empty.line));
+            for empty in element
+                .children
+                .extract_if(.., |child| child.name == name && !has_content(child))
+            {
+                problems.warn(format!(
+                    "line {}: this <{name}> is empty, so the other one counts",
+                    empty.line
+                ));
             }
         }
     }
@@ -91,10 +141,17 @@ fn drop_empty_copies(element: &mut XmlElement, problems: &mut ProblemList) {
 
 /// Any element in a `Request` or a `Response` may be meant as a step.
 fn has_content(element: &XmlElement) -> bool {
-    let has_steps = matches!(&*element.name, "Request" | "Response") && !element.children.is_empty();
-    has_steps || is_step(element) || !element.trimmed().is_empty() || element.children.iter().any(has_content)
+    let has_steps =
+        matches!(&*element.name, "Request" | "Response") && !element.children.is_empty();
+    has_steps
+        || is_step(element)
+        || !element.trimmed().is_empty()
+        || element.children.iter().any(has_content)
 }
 
 fn warn_of_move(element: &XmlElement, parent: &str, problems: &mut ProblemList) {
-    problems.warn(format!("line {}: <{}> belongs directly in <{parent}>, and is read so", element.line, element.name));
+    problems.warn(format!(
+        "line {}: <{}> belongs directly in <{parent}>, and is read so",
+        element.line, element.name
+    ));
 }

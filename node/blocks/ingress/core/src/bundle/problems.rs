@@ -1,4 +1,5 @@
-//! The problems of a bundle. The compiler collects all of them, so that the user gets them together.
+//! The problems of a bundle. The compiler collects all of them, so that the user gets them
+//! together.
 
 use std::fmt;
 
@@ -26,7 +27,8 @@ impl fmt::Display for BundleProblem {
     }
 }
 
-/// Up to 200 errors and as many warnings, without duplicates. It is shown as its errors, one on each line.
+/// Up to 200 errors and as many warnings, without duplicates. It is shown as its errors, one on
+/// each line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProblemList {
     /// The bundle cannot be deployed because of these.
@@ -58,14 +60,22 @@ impl ProblemList {
     }
 
     fn add_error(&mut self, code: Option<&'static str>, message: String) {
-        let problem = BundleProblem { file: self.file.clone(), code, message };
+        let problem = BundleProblem {
+            file: self.file.clone(),
+            code,
+            message,
+        };
         if self.errors.len() < MAX_PROBLEMS && !self.errors.contains(&problem) {
             self.errors.push(problem);
         }
     }
 
     pub(crate) fn warn(&mut self, message: impl Into<String>) {
-        let problem = BundleProblem { file: self.file.clone(), code: None, message: message.into() };
+        let problem = BundleProblem {
+            file: self.file.clone(),
+            code: None,
+            message: message.into(),
+        };
         if self.warnings.len() < MAX_PROBLEMS && !self.warnings.contains(&problem) {
             self.warnings.push(problem);
         }

@@ -1,4 +1,5 @@
-//! Finds the places of a template that a build has not filled. Such a bundle would deploy, and lack its checks.
+//! Finds the places of a template that a build has not filled. Such a bundle would deploy, and lack
+//! its checks.
 
 use std::sync::LazyLock;
 
@@ -7,15 +8,20 @@ use regex::Regex;
 use super::problems::ProblemList;
 use super::xml::XmlElement;
 
-/// `#name#`, `@name@`, `{{ name }}` or `${NAME}`. In `${name}`, a flow variable may follow a dollar sign.
+/// `#name#`, `@name@`, `{{ name }}` or `${NAME}`. In `${name}`, a flow variable may follow a dollar
+/// sign.
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?-u)# ?[\w.-]+ ?#|@[\w.-]+@|\{\{ *[\w.-]+ *\}\}|\$\{[A-Z][A-Z0-9_]*\}").expect("a constant pattern")
+    Regex::new(r"(?-u)# ?[\w.-]+ ?#|@[\w.-]+@|\{\{ *[\w.-]+ *\}\}|\$\{[A-Z][A-Z0-9_]*\}")
+        .expect("a constant pattern")
 });
-/// A text with fewer letters and digits is a typing mistake, such as a second `>`. But `%s`, `$1` and `{0}` are not.
+/// A text with fewer letters and digits is a typing mistake, such as a second `>`. But `%s`, `$1`
+/// and `{0}` are not.
 const SHORTEST_WORD: usize = 3;
-/// The elements of policies that check or remove nothing if they have a text in place of their children.
-const POLICY_LISTS: &str = "IPRules MatchRule NameLimits StructureLimits ValueLimits AdditionalClaims AdditionalHeaders \
-    JSONPayload XMLPayload Options CacheKey Set Remove Headers QueryParams FormParams";
+/// The elements of policies that check or remove nothing if they have a text in place of their
+/// children.
+const POLICY_LISTS: &str = "IPRules MatchRule NameLimits StructureLimits ValueLimits \
+                            AdditionalClaims AdditionalHeaders JSONPayload XMLPayload Options \
+                            CacheKey Set Remove Headers QueryParams FormParams";
 
 /// Checks the text of an element of an endpoint, of a shared flow or of a connection.
 pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
@@ -24,11 +30,17 @@ pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
     let placeholder = match &**name {
         "BasePath" | "URL" | "Path" => PLACEHOLDER.find(text),
         // A condition may compare with any text in quotes.
-        "Condition" => text.split('"').step_by(2).find_map(|part| PLACEHOLDER.find(part)),
+        "Condition" => text
+            .split('"')
+            .step_by(2)
+            .find_map(|part| PLACEHOLDER.find(part)),
         _ => None,
     };
     if let Some(found) = placeholder {
-        problems.error(format!("line {line}: <{name}> has the unfilled placeholder {:.40}", found.as_str()));
+        problems.error(format!(
+            "line {line}: <{name}> has the unfilled placeholder {:.40}",
+            found.as_str()
+        ));
     }
 }
 
@@ -36,15 +48,24 @@ pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
 pub(super) fn check_container(element: &XmlElement, problems: &mut ProblemList) {
     let XmlElement { line, name, .. } = element;
     let text = element.trimmed();
-    let has_word = text.chars().filter(|letter| letter.is_alphanumeric()).count() >= SHORTEST_WORD;
-    // Real bundles have comments of other languages, and stray words in connections. Neither stands for a step.
-    let is_comment = ["# ", "## ", "//", "/*"].iter().any(|mark| text.starts_with(mark));
+    let has_word = text
+        .chars()
+        .filter(|letter| letter.is_alphanumeric())
+        .count()
+        >= SHORTEST_WORD;
+    // Real bundles have comments of other languages, and stray words in connections. Neither stands
+    // for a step.
+    let is_comment = ["# ", "## ", "//", "/*"]
+        .iter()
+        .any(|mark| text.starts_with(mark));
     let is_typo = !has_word && !text.contains(['%', '$', '{']);
     let is_harmless = is_typo || is_comment || name.ends_with("Connection") || name == "SSLInfo";
     if PLACEHOLDER.is_match(text) || !is_harmless {
         refuse_text(element, problems);
     } else if !text.is_empty() {
-        problems.warn(format!("line {line}: the text `{text:.40}` has no effect in <{name}>"));
+        problems.warn(format!(
+            "line {line}: the text `{text:.40}` has no effect in <{name}>"
+        ));
     }
 }
 
@@ -53,7 +74,10 @@ pub(crate) fn check_placeholders(policy: &XmlElement, problems: &mut ProblemList
     if PLACEHOLDER.is_match(policy.trimmed()) {
         refuse_text(policy, problems);
     }
-    for list in POLICY_LISTS.split_whitespace().flat_map(|name| policy.all(name)) {
+    for list in POLICY_LISTS
+        .split_whitespace()
+        .flat_map(|name| policy.all(name))
+    {
         check_placeholders(list, problems);
     }
 }
@@ -61,5 +85,7 @@ pub(crate) fn check_placeholders(policy: &XmlElement, problems: &mut ProblemList
 fn refuse_text(element: &XmlElement, problems: &mut ProblemList) {
     let XmlElement { line, name, .. } = element;
     let text = element.trimmed();
-    problems.error(format!("line {line}: <{name}> needs elements, not `{text:.40}`; is it an unfilled template?"));
+    problems.error(format!(
+        "line {line}: <{name}> needs elements, not `{text:.40}`; is it an unfilled template?"
+    ));
 }

@@ -1,8 +1,9 @@
 //! Finds the parts of a document that the compiler does not read, or cannot understand.
 //!
-//! Real bundles have many elements without a meaning, so such an element is only a warning. It is an error if the proxy
-//! would check less without it: it has a step, it may be a condition, or it is another spelling or a second copy of an
-//! element that is read. The tables below follow `flow/compile_endpoint.rs` and `target/connection.rs`.
+//! Real bundles have many elements without a meaning, so such an element is only a warning. It is
+//! an error if the proxy would check less without it: it has a step, it may be a condition, or it
+//! is another spelling or a second copy of an element that is read. The tables below follow
+//! `flow/compile_endpoint.rs` and `target/connection.rs`.
 
 use super::problems::ProblemList;
 use super::unfilled;
@@ -11,20 +12,26 @@ use super::xml::{XmlElement, boolean};
 /// Elements that editors write at many places, without content.
 const OF_EDITORS: &str = "FaultRules Properties Request";
 /// Attributes that are `true` or `false`.
-const FLAG_ATTRIBUTES: &str = "enabled continueOnError createNew clearPayload ignoreCase override includeComment \
-    includeElement includeProcessingInstruction includeText";
-/// Elements that are `true` or `false`. Those of `SSLInfo` may have variables, and are checked where they are read.
-const FLAG_ELEMENTS: &str = "AllowCredentials ExcludeErrorResponse GeneratePreflightResponse UseAcceptHeader \
-    UseResponseCacheHeaders AlwaysEnforce CountOnly Distributed EnforceOnly IgnoreUnresolvedVariables IsEnabled \
-    Cascade ExternalAuthorization IgnoreAccessTokenStatus ReuseRefreshToken RFCCompliantRequestResponse StoreToken \
-    IsFallback IsSSL PurgeChildEntries RetryEnabled ShortFaultReason UseEffectiveCount FailOnEmptyXml";
+const FLAG_ATTRIBUTES: &str = "enabled continueOnError createNew clearPayload ignoreCase \
+     override includeComment includeElement includeProcessingInstruction includeText";
+/// Elements that are `true` or `false`. Those of `SSLInfo` may have variables, and are checked
+/// where they are read.
+const FLAG_ELEMENTS: &str = "AllowCredentials ExcludeErrorResponse GeneratePreflightResponse \
+                             UseAcceptHeader UseResponseCacheHeaders AlwaysEnforce CountOnly \
+                             Distributed EnforceOnly IgnoreUnresolvedVariables IsEnabled Cascade \
+                             ExternalAuthorization IgnoreAccessTokenStatus ReuseRefreshToken \
+                             RFCCompliantRequestResponse StoreToken IsFallback IsSSL \
+                             PurgeChildEntries RetryEnabled ShortFaultReason UseEffectiveCount \
+                             FailOnEmptyXml";
 
-/// The children that the compiler reads of an element. The names in a list have spaces between them.
+/// The children that the compiler reads of an element. The names in a list have spaces between
+/// them.
 pub(super) struct ReadChildren {
     /// Only the first child with such a name is read.
     once: &'static str,
     many: &'static str,
-    /// Any other child that has content is an error, because it may be a condition or a check with a wrong name.
+    /// Any other child that has content is an error, because it may be a condition or a check with
+    /// a wrong name.
     is_closed: bool,
 }
 
@@ -34,14 +41,16 @@ impl ReadChildren {
         const STEPS: &str = "Step Policy";
         let (once, many, is_closed) = match &*element.name {
             "ProxyEndpoint" => (
-                "PreFlow Flows PostFlow PostClientFlow FaultRules DefaultFaultRule HTTPProxyConnection",
+                "PreFlow Flows PostFlow PostClientFlow FaultRules DefaultFaultRule \
+                 HTTPProxyConnection",
                 "RouteRule",
                 false,
             ),
             // In a route, it is only the name of a target.
             "TargetEndpoint" if element.children.is_empty() => return None,
             "TargetEndpoint" => (
-                "PreFlow Flows PostFlow FaultRules DefaultFaultRule HTTPTargetConnection LocalTargetConnection",
+                "PreFlow Flows PostFlow FaultRules DefaultFaultRule HTTPTargetConnection \
+                 LocalTargetConnection",
                 "",
                 false,
             ),
@@ -55,55 +64,95 @@ impl ReadChildren {
             "FaultRule" | "DefaultFaultRule" => ("Condition AlwaysEnforce", STEPS, true),
             "Step" | "Policy" => ("Name Condition", "", true),
             "Condition" => ("", "", true),
-            "RouteRule" if element.child("URL").is_some() && element.text_of("TargetEndpoint").is_none() => {
-                ("Condition URL LoadBalancer Path SSLInfo Properties HealthMonitor Authentication", "", true)
+            "RouteRule"
+                if element.child("URL").is_some()
+                    && element.text_of("TargetEndpoint").is_none() =>
+            {
+                (
+                    "Condition URL LoadBalancer Path SSLInfo Properties HealthMonitor \
+                     Authentication",
+                    "",
+                    true,
+                )
             }
             "RouteRule" => ("Condition TargetEndpoint IntegrationEndpoint", "", true),
             "HTTPProxyConnection" => ("BasePath Properties", "VirtualHost VirtualHosts", false),
-            "HTTPTargetConnection" => {
-                ("URL LoadBalancer Path SSLInfo Properties HealthMonitor Authentication", "", false)
-            }
+            "HTTPTargetConnection" => (
+                "URL LoadBalancer Path SSLInfo Properties HealthMonitor Authentication",
+                "",
+                false,
+            ),
             "SSLInfo" => (
-                "Enabled Enforce ClientAuthEnabled KeyStore KeyAlias TrustStore CommonName IgnoreValidationErrors \
-                 Ciphers Protocols CRLStore",
+                "Enabled Enforce ClientAuthEnabled KeyStore KeyAlias TrustStore CommonName \
+                 IgnoreValidationErrors Ciphers Protocols CRLStore",
                 "",
                 true,
             ),
             _ => return None,
         };
-        Some(Self { once, many, is_closed })
+        Some(Self {
+            once,
+            many,
+            is_closed,
+        })
     }
 
-    /// How the compiler spells a child whose name may have another case. `None`: it reads no such child.
+    /// How the compiler spells a child whose name may have another case. `None`: it reads no such
+    /// child.
     pub fn spelling(&self, name: &str) -> Option<&'static str> {
-        self.once.split_whitespace().chain(self.many.split_whitespace()).find(|known| known.eq_ignore_ascii_case(name))
+        self.once
+            .split_whitespace()
+            .chain(self.many.split_whitespace())
+            .find(|known| known.eq_ignore_ascii_case(name))
     }
 }
 
 /// Reports what is not read of an endpoint, a shared flow or a connection.
 pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
     unfilled::check_text(element, problems);
-    let Some(read) = ReadChildren::of(element) else { return refuse_steps(element, problems) };
+    let Some(read) = ReadChildren::of(element) else {
+        return refuse_steps(element, problems);
+    };
     let is_name = matches!(&*element.name, "Step" | "Policy") && element.text_of("Name").is_none();
     if !is_name && element.name != "Condition" {
         unfilled::check_container(element, problems);
     }
-    if element.attributes.iter().any(|(name, _)| name.eq_ignore_ascii_case("condition")) {
+    if element
+        .attributes
+        .iter()
+        .any(|(name, _)| name.eq_ignore_ascii_case("condition"))
+    {
         let XmlElement { line, name, .. } = element;
-        problems.error(format!("line {line}: the condition of <{name}> must be an element <Condition>"));
+        problems.error(format!(
+            "line {line}: the condition of <{name}> must be an element <Condition>"
+        ));
     }
     for child in &element.children {
         let XmlElement { line, name, .. } = child;
-        let is_first = || element.child(name).is_some_and(|first| std::ptr::eq(first, child));
+        let is_first = || {
+            element
+                .child(name)
+                .is_some_and(|first| std::ptr::eq(first, child))
+        };
         if has(read.many, name) || (has(read.once, name) && is_first()) {
             check_elements(child, problems);
             continue;
         }
-        let which = if has(read.once, name) { "a second " } else { "" };
-        let text = format!("line {line}: {which}<{name}> has no effect in <{}>", element.name);
+        let which = if has(read.once, name) {
+            "a second "
+        } else {
+            ""
+        };
+        let text = format!(
+            "line {line}: {which}<{name}> has no effect in <{}>",
+            element.name
+        );
         let may_matter = read.is_closed || read.spelling(name).is_some();
         match first_step(child) {
-            Some(step) => problems.error(format!("{text}, so the step in line {} would never run", step.line)),
+            Some(step) => problems.error(format!(
+                "{text}, so the step in line {} would never run",
+                step.line
+            )),
             None if has(OF_EDITORS, name) && !child.has_text() => {}
             None if name == "Description" || name == "DisplayName" => {}
             // Real bundles have a second `Properties`.
@@ -115,9 +164,16 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
 
 /// Reports the properties of an element that reads none.
 pub(crate) fn warn_of_properties(element: &XmlElement, problems: &mut ProblemList) {
-    for property in element.all("Properties").flat_map(|all| &all.children).filter(|one| one.has_text()) {
+    for property in element
+        .all("Properties")
+        .flat_map(|all| &all.children)
+        .filter(|one| one.has_text())
+    {
         let name = property.attribute("name").unwrap_or_default();
-        problems.warn(format!("line {}: the property {name} has no effect in <{}>", property.line, element.name));
+        problems.warn(format!(
+            "line {}: the property {name} has no effect in <{}>",
+            property.line, element.name
+        ));
     }
 }
 
@@ -125,17 +181,29 @@ pub(crate) fn warn_of_properties(element: &XmlElement, problems: &mut ProblemLis
 pub(crate) fn refuse_steps(element: &XmlElement, problems: &mut ProblemList) {
     if let Some(step) = first_step(element) {
         let XmlElement { line, name, .. } = element;
-        problems.error(format!("line {line}: the step in line {} would never run in this <{name}>", step.line));
+        problems.error(format!(
+            "line {line}: the step in line {} would never run in this <{name}>",
+            step.line
+        ));
     }
 }
 
 /// Reports switches that are neither `true` nor `false`, in the element and below it.
 pub(crate) fn check_flags(element: &XmlElement, problems: &mut ProblemList) {
-    let attributes = element.attributes.iter().filter(|(name, _)| has(FLAG_ATTRIBUTES, name));
+    let attributes = element
+        .attributes
+        .iter()
+        .filter(|(name, _)| has(FLAG_ATTRIBUTES, name));
     let own = has(FLAG_ELEMENTS, &element.name).then_some((&element.name, element.trimmed()));
-    for (name, value) in attributes.map(|(name, value)| (name, value.trim())).chain(own) {
+    for (name, value) in attributes
+        .map(|(name, value)| (name, value.trim()))
+        .chain(own)
+    {
         if !value.is_empty() && boolean(value).is_none() {
-            problems.error(format!("line {}: {name} must be true or false, not {value:?}", element.line));
+            problems.error(format!(
+                "line {}: {name} must be true or false, not {value:?}",
+                element.line
+            ));
         }
     }
     for child in &element.children {

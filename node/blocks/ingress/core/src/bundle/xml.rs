@@ -1,6 +1,7 @@
 //! XML documents of bundles, as small trees.
 //!
-//! Documents with a DTD are refused, since a DTD can define entities that grow without limit or read other files.
+//! Documents with a DTD are refused, since a DTD can define entities that grow without limit or
+//! read other files.
 
 use callboard_util::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use uppsala::{Document, NodeId, NodeKind, Parser};
@@ -17,7 +18,8 @@ const LITERAL: &str = "Payload";
 pub struct XmlElement {
     pub(crate) name: String,
     pub(crate) attributes: Vec<(String, String)>,
-    /// The namespaces that the element declares: prefix and URI. The default namespace has an empty prefix.
+    /// The namespaces that the element declares: prefix and URI. The default namespace has an empty
+    /// prefix.
     pub(crate) namespaces: Vec<(String, String)>,
     pub(crate) children: Vec<XmlElement>,
     /// The text directly in the element.
@@ -42,20 +44,38 @@ impl XmlElement {
     }
 
     /// As [`XmlElement::parse`], within a budget. Keep the memory as long as the tree.
-    pub(crate) fn of_message(text: &str, budget: &WorkBudget) -> Result<(Self, [WorkMemory; 2]), String> {
+    pub(crate) fn of_message(
+        text: &str,
+        budget: &WorkBudget,
+    ) -> Result<(Self, [WorkMemory; 2]), String> {
         Self::parse_with(text, None, budget)
     }
 
-    fn parse_with(text: &str, literal: Option<&str>, budget: &WorkBudget) -> Result<(Self, [WorkMemory; 2]), String> {
+    fn parse_with(
+        text: &str,
+        literal: Option<&str>,
+        budget: &WorkBudget,
+    ) -> Result<(Self, [WorkMemory; 2]), String> {
         let text = without_late_prolog(text);
-        let (shape, of_parser) = XmlShape::paid(&text, budget).map_err(|error| error.to_string())?;
+        let (shape, of_parser) =
+            XmlShape::paid(&text, budget).map_err(|error| error.to_string())?;
         let paid = budget.spend(4 * NODE_STEPS * shape.nodes);
-        let of_tree = paid.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
+        let of_tree =
+            paid.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
         let memory = [of_parser, of_tree.map_err(|error| error.to_string())?];
-        let parser = Parser::with_namespace_aware(false).with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
-        let document = parser.parse(shape.text).map_err(|error| error.to_string())?;
-        let root = document.document_element().ok_or("the document has no element")?;
-        Ok((read(&document, root, literal, &mut LineCounter::default()), memory))
+        let parser = Parser::with_namespace_aware(false)
+            .with_max_depth(MAX_DEPTH)
+            .with_forbid_dtd(true);
+        let document = parser
+            .parse(shape.text)
+            .map_err(|error| error.to_string())?;
+        let root = document
+            .document_element()
+            .ok_or("the document has no element")?;
+        Ok((
+            read(&document, root, literal, &mut LineCounter::default()),
+            memory,
+        ))
     }
 
     /// The first child with this name.
@@ -69,7 +89,10 @@ impl XmlElement {
 
     /// The value without white space around it.
     pub fn attribute(&self, name: &str) -> Option<&str> {
-        self.attributes.iter().find(|(known, _)| known == name).map(|(_, value)| value.trim())
+        self.attributes
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.trim())
     }
 
     /// The text without white space around it.
@@ -79,7 +102,9 @@ impl XmlElement {
 
     /// The text of a child. `None`: there is no such child, or it is empty.
     pub fn text_of(&self, name: &str) -> Option<&str> {
-        self.child(name).map(Self::trimmed).filter(|text| !text.is_empty())
+        self.child(name)
+            .map(Self::trimmed)
+            .filter(|text| !text.is_empty())
     }
 
     /// The value of a child that is `true` or `false`.
@@ -117,19 +142,24 @@ fn without_late_prolog(text: &str) -> String {
     let text = text.trim_start_matches('\u{feff}').trim_start();
     let mut rest = text;
     while let Some(comment) = rest.strip_prefix("<!--") {
-        rest = comment.split_once("-->").map_or("", |(_, behind)| behind.trim_start());
+        rest = comment
+            .split_once("-->")
+            .map_or("", |(_, behind)| behind.trim_start());
     }
     let begin = text.len() - rest.len();
     if begin == 0 || !rest.starts_with("<?xml ") {
         return text.to_owned();
     }
-    let end = rest.find("?>").map_or(text.len(), |length| begin + length + 2);
+    let end = rest
+        .find("?>")
+        .map_or(text.len(), |length| begin + length + 2);
     // Empty lines keep the line numbers of what follows.
     let lines = text[begin..end].matches('\n').count();
     format!("{}{}{}", &text[..begin], "\n".repeat(lines), &text[end..])
 }
 
-/// Finds the lines of elements in the order of the document. The library would count from the start for each one.
+/// Finds the lines of elements in the order of the document. The library would count from the start
+/// for each one.
 #[derive(Default)]
 struct LineCounter {
     position: usize,
@@ -138,21 +168,40 @@ struct LineCounter {
 
 impl LineCounter {
     fn line_of(&mut self, document: &Document<'_>, id: NodeId) -> usize {
-        let start = document.node_range(id).map_or(self.position, |range| range.start);
-        self.breaks += document.input_text().get(self.position..start).unwrap_or_default().matches('\n').count();
+        let start = document
+            .node_range(id)
+            .map_or(self.position, |range| range.start);
+        self.breaks += document
+            .input_text()
+            .get(self.position..start)
+            .unwrap_or_default()
+            .matches('\n')
+            .count();
         self.position = start;
         self.breaks + 1
     }
 }
 
-fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>, lines: &mut LineCounter) -> XmlElement {
-    let Some(element) = document.element(id) else { return XmlElement::default() };
+fn read(
+    document: &Document<'_>,
+    id: NodeId,
+    literal: Option<&str>,
+    lines: &mut LineCounter,
+) -> XmlElement {
+    let Some(element) = document.element(id) else {
+        return XmlElement::default();
+    };
     let mut read_element = XmlElement {
         name: element.name.prefixed_name().into_owned(),
         attributes: element
             .attributes
             .iter()
-            .map(|attribute| (attribute.name.prefixed_name().into_owned(), attribute.value.clone().into_owned()))
+            .map(|attribute| {
+                (
+                    attribute.name.prefixed_name().into_owned(),
+                    attribute.value.clone().into_owned(),
+                )
+            })
             .collect(),
         namespaces: element
             .namespace_declarations
@@ -165,13 +214,20 @@ fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>, lines: &mut 
     let children = document.children(id);
     let is_element = |child: &NodeId| document.element(*child).is_some();
     if Some(&*read_element.name) == literal && children.iter().any(is_element) {
-        read_element.text = children.iter().map(|child| document.node_to_xml(*child)).collect();
+        read_element.text = children
+            .iter()
+            .map(|child| document.node_to_xml(*child))
+            .collect();
         return read_element;
     }
-    read_element.children.reserve_exact(children.iter().copied().filter(is_element).count());
+    read_element
+        .children
+        .reserve_exact(children.iter().copied().filter(is_element).count());
     for child in children {
         match document.node_kind(child) {
-            Some(NodeKind::Element(_)) => read_element.children.push(read(document, child, literal, lines)),
+            Some(NodeKind::Element(_)) => read_element
+                .children
+                .push(read(document, child, literal, lines)),
             Some(NodeKind::Text(text) | NodeKind::CData(text)) => read_element.text.push_str(text),
             Some(
                 NodeKind::Document
@@ -193,37 +249,63 @@ mod tests {
     fn documents_become_trees() {
         let text = "<!-- licence -->\n<?xml version=\"1.0\"?>\n<A x=\"1\"> a <B>b &amp;&amp; c</B> z<C><![CDATA[<d>]]></C></A>";
         let root = XmlElement::parse(text).unwrap();
-        assert_eq!((&*root.name, root.attribute("x"), root.text_of("B")), ("A", Some("1"), Some("b && c")));
+        assert_eq!(
+            (&*root.name, root.attribute("x"), root.text_of("B")),
+            ("A", Some("1"), Some("b && c"))
+        );
         assert_eq!((root.text_of("C"), root.trimmed()), (Some("<d>"), "a  z"));
     }
 
     #[test]
     fn elements_know_their_lines() {
         let root = XmlElement::parse("<a>\n<b\n><c/></b>\n\n<d/></a>").unwrap();
-        let [b, d] = &*root.children else { panic!("{root:?}") };
-        assert_eq!([root.line, b.line, b.children[0].line, d.line], [1, 2, 3, 5]);
+        let [b, d] = &*root.children else {
+            panic!("{root:?}")
+        };
+        assert_eq!(
+            [root.line, b.line, b.children[0].line, d.line],
+            [1, 2, 3, 5]
+        );
     }
 
     #[test]
     fn no_line_is_counted_twice() {
         let text = "\n\n<a>\n<b/></a>";
         let document = Parser::new().parse(text).unwrap();
-        // A count from the start would find the first two breaks, and cost the square of a document's size.
-        let mut lines = LineCounter { position: 2, breaks: 0 };
-        let root = read(&document, document.document_element().unwrap(), None, &mut lines);
+        // A count from the start would find the first two breaks, and cost the square of a
+        // document's size.
+        let mut lines = LineCounter {
+            position: 2,
+            breaks: 0,
+        };
+        let root = read(
+            &document,
+            document.document_element().unwrap(),
+            None,
+            &mut lines,
+        );
         assert_eq!([root.line, root.children[0].line], [1, 2]);
         assert_eq!(&text[lines.position..], "<b/></a>");
     }
 
     #[test]
     fn a_payload_may_be_xml() {
-        let root =
-            XmlElement::of_bundle("<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>").unwrap();
+        let root = XmlElement::of_bundle(
+            "<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>",
+        )
+        .unwrap();
         assert_eq!(root.text_of("Payload"), Some("<a b=\"1\">{x}</a>"));
         let soap = "<?xml version=\"1.0\"?><a/>";
-        for before in ["", "<!-- <?xml ?> -->\n", "<?xml version='1.0'?>", "<!-- a --><?xml version='1.0'?>"] {
-            let root =
-                XmlElement::of_bundle(&format!("{before}<Set><Payload><![CDATA[{soap}]]></Payload></Set>")).unwrap();
+        for before in [
+            "",
+            "<!-- <?xml ?> -->\n",
+            "<?xml version='1.0'?>",
+            "<!-- a --><?xml version='1.0'?>",
+        ] {
+            let root = XmlElement::of_bundle(&format!(
+                "{before}<Set><Payload><![CDATA[{soap}]]></Payload></Set>"
+            ))
+            .unwrap();
             assert_eq!(root.text_of("Payload"), Some(soap), "{before}");
         }
     }
@@ -239,7 +321,11 @@ mod tests {
             "no xml",
             &"<a>".repeat(100_000),
         ] {
-            assert!(XmlElement::parse(text).is_err(), "{}", &text[..text.len().min(60)]);
+            assert!(
+                XmlElement::parse(text).is_err(),
+                "{}",
+                &text[..text.len().min(60)]
+            );
         }
     }
 }

@@ -58,10 +58,14 @@ impl EncodedCacheValue {
             FlowValue::Integer(number) => CacheValueRecord::Integer(number),
             FlowValue::Float(number) => CacheValueRecord::FloatBits(number.to_bits()),
             FlowValue::Boolean(truth) => CacheValueRecord::Boolean(truth),
-            FlowValue::Message(message) => CacheValueRecord::Message(Box::new(CacheMessageRecord::of(*message))),
+            FlowValue::Message(message) => {
+                CacheValueRecord::Message(Box::new(CacheMessageRecord::of(*message)))
+            }
         };
         let encoded = to_raw_value(&record).ok().map(Self);
-        encoded.filter(|encoded| encoded.size() <= LARGEST_VALUE).ok_or(CacheError::TooLarge)
+        encoded
+            .filter(|encoded| encoded.size() <= LARGEST_VALUE)
+            .ok_or(CacheError::TooLarge)
     }
 
     /// `None`: [`encode`](Self::encode) has not made this.
@@ -71,7 +75,9 @@ impl EncodedCacheValue {
             CacheValueRecord::Integer(number) => FlowValue::Integer(number),
             CacheValueRecord::FloatBits(bits) => FlowValue::Float(f64::from_bits(bits)),
             CacheValueRecord::Boolean(truth) => FlowValue::Boolean(truth),
-            CacheValueRecord::Message(record) => FlowValue::Message(Box::new(record.into_message()?)),
+            CacheValueRecord::Message(record) => {
+                FlowValue::Message(Box::new(record.into_message()?))
+            }
         })
     }
 
@@ -84,24 +90,77 @@ impl EncodedCacheValue {
 impl CacheMessageRecord {
     fn of(message: HttpMessage) -> Self {
         let body = message.bytes().map(|bytes| STANDARD.encode(bytes));
-        let HttpMessage { kind, verb, path, suffix, version, query, own_query, headers, status, reason, .. } = message;
-        let headers = headers.iter().map(|(name, value)| (name.to_string(), STANDARD.encode(value))).collect();
-        Self { kind, verb, path, suffix, version, query, own_query, headers, status: status.as_u16(), reason, body }
+        let HttpMessage {
+            kind,
+            verb,
+            path,
+            suffix,
+            version,
+            query,
+            own_query,
+            headers,
+            status,
+            reason,
+            ..
+        } = message;
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.to_string(), STANDARD.encode(value)))
+            .collect();
+        Self {
+            kind,
+            verb,
+            path,
+            suffix,
+            version,
+            query,
+            own_query,
+            headers,
+            status: status.as_u16(),
+            reason,
+            body,
+        }
     }
 
     fn into_message(self) -> Option<HttpMessage> {
-        let Self { kind, verb, path, suffix, version, query, own_query, headers: pairs, status, reason, body } = self;
+        let Self {
+            kind,
+            verb,
+            path,
+            suffix,
+            version,
+            query,
+            own_query,
+            headers: pairs,
+            status,
+            reason,
+            body,
+        } = self;
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             let value = HeaderValue::try_from(STANDARD.decode(value).ok()?).ok()?;
-            headers.try_append(HeaderName::try_from(name).ok()?, value).ok()?;
+            headers
+                .try_append(HeaderName::try_from(name).ok()?, value)
+                .ok()?;
         }
         let content = match body {
             Some(body) => MessageContent::Whole(STANDARD.decode(body).ok()?.into()),
             None => MessageContent::Absent,
         };
         let status = StatusCode::from_u16(status).ok()?;
-        Some(HttpMessage { kind, verb, path, suffix, version, query, own_query, headers, status, reason, content })
+        Some(HttpMessage {
+            kind,
+            verb,
+            path,
+            suffix,
+            version,
+            query,
+            own_query,
+            headers,
+            status,
+            reason,
+            content,
+        })
     }
 }
 
@@ -114,7 +173,9 @@ mod tests {
         let mut message = HttpMessage::response(StatusCode::CREATED);
         message.content = MessageContent::Whole(vec![0, 255].into());
         for value in [b"\xff", b"b"] {
-            message.headers.append("a", HeaderValue::from_bytes(value).unwrap());
+            message
+                .headers
+                .append("a", HeaderValue::from_bytes(value).unwrap());
         }
         let of_message = concat!(
             r#"{"Message":{"kind":"Response","verb":"","path":"","suffix":"None","version":"1.1","query":"","#,
@@ -123,7 +184,10 @@ mod tests {
         for (value, golden) in [
             (FlowValue::Text("1".to_owned()), r#"{"Text":"1"}"#),
             (FlowValue::Integer(-1), r#"{"Integer":-1}"#),
-            (FlowValue::Float(f64::INFINITY), r#"{"FloatBits":9218868437227405312}"#),
+            (
+                FlowValue::Float(f64::INFINITY),
+                r#"{"FloatBits":9218868437227405312}"#,
+            ),
             (FlowValue::Boolean(true), r#"{"Boolean":true}"#),
             (FlowValue::Message(Box::new(message)), of_message),
         ] {
@@ -135,6 +199,9 @@ mod tests {
     #[test]
     fn a_value_that_its_escapes_make_too_large_is_refused() {
         let value = FlowValue::Text("\0".repeat(LARGEST_VALUE / 4));
-        assert_eq!(EncodedCacheValue::encode(value).err(), Some(CacheError::TooLarge));
+        assert_eq!(
+            EncodedCacheValue::encode(value).err(),
+            Some(CacheError::TooLarge)
+        );
     }
 }

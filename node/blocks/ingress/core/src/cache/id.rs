@@ -1,7 +1,8 @@
 //! The names under which entries are stored.
 //!
-//! A key is often a secret, such as the id of a session, and may have any length. So an id consists of hashes: one for
-//! the scope, and one for each fragment. The id of a child begins with that of its parent, so a purge reads one range.
+//! A key is often a secret, such as the id of a session, and may have any length. So an id consists
+//! of hashes: one for the scope, and one for each fragment. The id of a child begins with that of
+//! its parent, so a purge reads one range.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -39,9 +40,11 @@ impl CacheEntryId {
             URL_SAFE_NO_PAD.encode_string(&hasher.clone().finalize()[..HASH_BYTES], &mut id);
         };
         append(format!("{store}\0{scope}\0").as_bytes());
-        // Two underscores follow a fragment. If it ends with a third one, its key must split as those of its children do.
+        // Two underscores follow a fragment. If it ends with a third one, its key must split as
+        // those of its children do.
         let key = key.as_bytes();
-        let separators = (0..key.len()).filter(|at| matches!(key[*at..], [b'_', b'_', ..] | [b'_']));
+        let separators =
+            (0..key.len()).filter(|at| matches!(key[*at..], [b'_', b'_', ..] | [b'_']));
         let mut start = 0;
         for end in separators.take(MAX_PARENTS).chain([key.len()]) {
             append(&key[start..end]);
@@ -50,7 +53,8 @@ impl CacheEntryId {
         Self(id)
     }
 
-    /// The parent of all entries in the scope of this one. No key has this id, not even the empty one.
+    /// The parent of all entries in the scope of this one. No key has this id, not even the empty
+    /// one.
     #[must_use]
     pub fn scope(&self) -> Self {
         Self(self.0.chars().take(HASH_CHARS).collect())
@@ -58,7 +62,9 @@ impl CacheEntryId {
 
     /// The ids whose purge ends this entry: those of its parents, and its own.
     pub fn prefixes(&self) -> impl Iterator<Item = &str> {
-        (0..=self.0.len()).step_by(HASH_CHARS).filter_map(|end| self.0.get(..end))
+        (0..=self.0.len())
+            .step_by(HASH_CHARS)
+            .filter_map(|end| self.0.get(..end))
     }
 }
 
@@ -96,13 +102,23 @@ mod tests {
         ] {
             let purge = CacheRemoval::WithChildren(id(parent));
             assert_eq!(purge.covers(&id(key)), is_purged, "{parent} {key}");
-            assert_eq!(id(key).prefixes().any(|prefix| prefix == id(parent).0), is_purged, "{parent} {key}");
+            assert_eq!(
+                id(key).prefixes().any(|prefix| prefix == id(parent).0),
+                is_purged,
+                "{parent} {key}"
+            );
         }
     }
 
     #[test]
     fn ids_are_short_and_match_the_golden_vector() {
-        assert_eq!(id("a__b").0, "OeaHJaOywE8cwF27TLP3qVcFTlwwZTtmBQfxQQgIf-we_56DhmC9VIg_KKrdf91TYq1WFW59");
-        assert_eq!(id(&"_".repeat(10_000)).0.len(), (MAX_PARENTS + 2) * HASH_CHARS);
+        assert_eq!(
+            id("a__b").0,
+            "OeaHJaOywE8cwF27TLP3qVcFTlwwZTtmBQfxQQgIf-we_56DhmC9VIg_KKrdf91TYq1WFW59"
+        );
+        assert_eq!(
+            id(&"_".repeat(10_000)).0.len(),
+            (MAX_PARENTS + 2) * HASH_CHARS
+        );
     }
 }

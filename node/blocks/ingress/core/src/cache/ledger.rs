@@ -1,10 +1,12 @@
-//! Counts what each proxy keeps in the cache. An entry counts for the proxy that has written it last.
+//! Counts what each proxy keeps in the cache. An entry counts for the proxy that has written it
+//! last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CacheEntryId, CacheError};
 
-/// What an entry costs beside its id and its value. With it, a budget also limits the number of entries.
+/// What an entry costs beside its id and its value. With it, a budget also limits the number of
+/// entries.
 const ENTRY_OVERHEAD: usize = 512;
 
 /// What one entry takes of a budget.
@@ -33,12 +35,23 @@ impl CacheLedger {
     /// # Errors
     ///
     /// [`CacheError::Full`] if the proxy would grow beyond its budget. No other entry makes room.
-    pub fn admit(&mut self, id: CacheEntryId, charge: CacheCharge, budget: u64, now: i64) -> Result<(), CacheError> {
-        while let Some((_, expired)) = self.by_expiry.first().filter(|(at, _)| *at <= now).cloned() {
+    pub fn admit(
+        &mut self,
+        id: CacheEntryId,
+        charge: CacheCharge,
+        budget: u64,
+        now: i64,
+    ) -> Result<(), CacheError> {
+        while let Some((_, expired)) = self.by_expiry.first().filter(|(at, _)| *at <= now).cloned()
+        {
             self.release(&expired);
         }
         let used = self.used.get(&charge.proxy).copied().unwrap_or(0);
-        let replaced = self.charges.get(&id).filter(|old| old.proxy == charge.proxy).map_or(0, |old| old.cost(&id));
+        let replaced = self
+            .charges
+            .get(&id)
+            .filter(|old| old.proxy == charge.proxy)
+            .map_or(0, |old| old.cost(&id));
         if used - replaced + charge.cost(&id) > budget.max(used) {
             return Err(CacheError::Full);
         }
@@ -56,7 +69,9 @@ impl CacheLedger {
 
     /// Gives the room of an entry back to its proxy.
     pub fn release(&mut self, id: &CacheEntryId) {
-        let Some((id, charge)) = self.charges.remove_entry(id) else { return };
+        let Some((id, charge)) = self.charges.remove_entry(id) else {
+            return;
+        };
         if let Some(used) = self.used.get_mut(&charge.proxy) {
             *used -= charge.cost(&id);
         }
@@ -90,8 +105,18 @@ mod tests {
             (11, "q", "c", true, "q takes the entry over"),
             (11, "p", "d", true, "c counts for q"),
         ] {
-            let charge = CacheCharge { proxy: proxy.to_owned(), value_bytes: 487, expires_at: now + 10 };
-            assert_eq!(ledger.admit(CacheEntryId(id.to_owned()), charge, 2_000, now).is_ok(), is_admitted, "{why}");
+            let charge = CacheCharge {
+                proxy: proxy.to_owned(),
+                value_bytes: 487,
+                expires_at: now + 10,
+            };
+            assert_eq!(
+                ledger
+                    .admit(CacheEntryId(id.to_owned()), charge, 2_000, now)
+                    .is_ok(),
+                is_admitted,
+                "{why}"
+            );
         }
     }
 }

@@ -31,7 +31,10 @@ pub trait CacheStore: Send + Sync {
     /// # Errors
     ///
     /// The cluster does not answer.
-    fn invalidate(&self, removal: CacheRemoval) -> impl Future<Output = Result<(), CacheError>> + Send;
+    fn invalidate(
+        &self,
+        removal: CacheRemoval,
+    ) -> impl Future<Output = Result<(), CacheError>> + Send;
 }
 
 /// What is stored under an id. It is part of the disk format.
@@ -64,6 +67,10 @@ impl CacheRow {
 
     /// What the row takes of its proxy's budget. `expires_at`: in milliseconds since 1970.
     pub fn charge(&self, expires_at: i64) -> CacheCharge {
-        CacheCharge { proxy: self.proxy.clone(), value_bytes: self.value.size(), expires_at }
+        CacheCharge {
+            proxy: self.proxy.clone(),
+            value_bytes: self.value.size(),
+            expires_at,
+        }
     }
 }

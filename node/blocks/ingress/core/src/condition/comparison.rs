@@ -23,7 +23,8 @@ pub(crate) struct ValueComparison {
 /// A comparison as a rule about the text on one of its sides.
 struct TextRule<'a> {
     comparison: &'a ValueComparison,
-    /// `Equal` in the place of `NotEqual`, because any spelling of the text may be the one that is equal.
+    /// `Equal` in the place of `NotEqual`, because any spelling of the text may be the one that is
+    /// equal.
     operator: CompareOperator,
     is_left: bool,
     other: &'a FlowValue,
@@ -34,14 +35,27 @@ impl ValueComparison {
     /// # Errors
     ///
     /// The right side is no pattern for this operator.
-    pub fn new(left: ConditionOperand, operator: CompareOperator, right: ConditionOperand) -> Result<Self, String> {
-        let mut comparison = Self { left, operator, right, matcher: None, folded_matcher: None };
+    pub fn new(
+        left: ConditionOperand,
+        operator: CompareOperator,
+        right: ConditionOperand,
+    ) -> Result<Self, String> {
+        let mut comparison = Self {
+            left,
+            operator,
+            right,
+            matcher: None,
+            folded_matcher: None,
+        };
         if let ConditionOperand::Literal(Some(pattern)) = &comparison.right
             && has_pattern(operator)
         {
             let pattern = pattern.to_text();
             comparison.matcher = Some(ValueMatcher::new(operator, &pattern)?);
-            comparison.folded_matcher = Some(ValueMatcher::new(operator, &folded_pattern(operator, &pattern))?);
+            comparison.folded_matcher = Some(ValueMatcher::new(
+                operator,
+                &folded_pattern(operator, &pattern),
+            )?);
         }
         Ok(comparison)
     }
@@ -55,38 +69,63 @@ impl ValueComparison {
     ///
     /// # Errors
     ///
-    /// The result depends on escapes in the client's path, the request names too many verbs, or a regular expression
-    /// reaches its limit.
+    /// The result depends on escapes in the client's path, the request names too many verbs, or a
+    /// regular expression reaches its limit.
     pub fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
         let left = self.left.read(state);
         let right = self.right.read(state);
         let is_negated = self.operator == CompareOperator::NotEqual;
-        let operator = if is_negated { CompareOperator::Equal } else { self.operator };
+        let operator = if is_negated {
+            CompareOperator::Equal
+        } else {
+            self.operator
+        };
         // After a fault or after the answer, no step guards a server.
         let guards = !state.facts.is_error && state.facts.sent_at == 0 && !is_order(operator);
         let mut of_name = None;
-        for (is_left, operand, value, other) in [(true, &self.left, &left, &right), (false, &self.right, &right, &left)]
-        {
-            let (Some((variable, text)), Some(other)) = (operand.variable_text(value.as_ref()), other) else {
+        for (is_left, operand, value, other) in [
+            (true, &self.left, &left, &right),
+            (false, &self.right, &right, &left),
+        ] {
+            let (Some((variable, text)), Some(other)) =
+                (operand.variable_text(value.as_ref()), other)
+            else {
                 continue;
             };
-            let rule = TextRule { comparison: self, operator, is_left, other, budget: &state.budget };
+            let rule = TextRule {
+                comparison: self,
+                operator,
+                is_left,
+                other,
+                budget: &state.budget,
+            };
             if let Some(path) = &state.facts.unclear_path {
                 path.check(text, |text| rule.holds(text) == Ok(true))?;
             }
-            for name in RequestName::ALL.into_iter().filter(|name| guards && name.is(variable, text, state)) {
+            for name in RequestName::ALL
+                .into_iter()
+                .filter(|name| guards && name.is(variable, text, state))
+            {
                 let found = rule.readings(name, text, state)?;
                 let known = of_name.unwrap_or(found);
                 // Each reading counts that changes the result.
-                of_name = Some(if found.has_sent() { known & found } else { known | found });
+                of_name = Some(if found.has_sent() {
+                    known & found
+                } else {
+                    known | found
+                });
             }
         }
         Ok(match of_name {
             Some(readings) if is_negated => !readings,
             Some(readings) => readings,
-            None => {
-                RequestReadings::ALL.when(compare(self.operator, left, right, self.matcher.as_ref(), &state.budget)?)
-            }
+            None => RequestReadings::ALL.when(compare(
+                self.operator,
+                left,
+                right,
+                self.matcher.as_ref(),
+                &state.budget,
+            )?),
         })
     }
 }
@@ -103,38 +142,58 @@ impl TextRule<'_> {
             RequestName::Host => Ok(self.of_host(text)?),
             RequestName::HostCopy => {
                 let as_host = self.of_host(text)?;
-                Ok(RequestReadings::ALL.when(as_host.has_sent()) | (as_host & RequestReadings::ANY_PORT))
+                Ok(RequestReadings::ALL.when(as_host.has_sent())
+                    | (as_host & RequestReadings::ANY_PORT))
             }
             RequestName::Path => {
                 let readings = self.of_path(text, state)?;
                 if let Some(path) = &state.facts.unclear_path {
-                    path.check(text, |text| self.of_path(text, state) != Ok(RequestReadings::NONE))?;
+                    path.check(text, |text| {
+                        self.of_path(text, state) != Ok(RequestReadings::NONE)
+                    })?;
                 }
                 Ok(readings)
             }
         }
     }
 
-    fn of_verb(&self, verb: &str, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
+    fn of_verb(
+        &self,
+        verb: &str,
+        state: &FlowState,
+    ) -> Result<RequestReadings, UndecidedCondition> {
         let as_sent = self.holds(verb)?;
         // Steps for the answer to GET expect a body. They could put an empty one into a cache.
-        let is_like_get = verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
+        let is_like_get =
+            verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let as_get = as_sent || (is_like_get && self.holds("GET")?);
-        let mut readings = RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
+        let mut readings =
+            RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
         let mut others = state.other_verbs().into_iter();
         for of_other in RequestReadings::OTHER_VERBS {
-            readings = readings | of_other.when(others.next().map_or(Ok(as_sent), |other| self.holds(&other))?);
+            readings = readings
+                | of_other.when(
+                    others
+                        .next()
+                        .map_or(Ok(as_sent), |other| self.holds(&other))?,
+                );
         }
-        if others.next().is_some() { Err(UndecidedCondition::Readings) } else { Ok(readings) }
+        if others.next().is_some() {
+            Err(UndecidedCondition::Readings)
+        } else {
+            Ok(readings)
+        }
     }
 
     fn of_host(&self, host: &str) -> Result<RequestReadings, OverBudget> {
         let name = host_name(host);
-        // The client chooses the port in its header, so it may have left out the one that the rule names.
+        // The client chooses the port in its header, so it may have left out the one that the rule
+        // names.
         let rule = self.other.to_text();
         let with_port_of_rule = format!("{name}{}", &rule[host_name(&rule).len()..]);
         Ok(RequestReadings::ALL.when(self.holds(host)?)
-            | RequestReadings::WITHOUT_PORT.when(self.holds_in_any_case(name)? || self.holds_in_any_case(host)?)
+            | RequestReadings::WITHOUT_PORT
+                .when(self.holds_in_any_case(name)? || self.holds_in_any_case(host)?)
             | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
     }
 
@@ -146,18 +205,28 @@ impl TextRule<'_> {
         let as_sent = by_case(text)?;
         let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
         let bare = path.trim_end_matches('/');
-        let mut any_slash = if bare == path { as_sent } else { by_case(&format!("{bare}{query}"))? };
-        if bare.is_empty() || self.names_final_slash() || (bare == path && self.guards_parent(state)) {
+        let mut any_slash = if bare == path {
+            as_sent
+        } else {
+            by_case(&format!("{bare}{query}"))?
+        };
+        if bare.is_empty()
+            || self.names_final_slash()
+            || (bare == path && self.guards_parent(state))
+        {
             any_slash = any_slash | by_case(&format!("{bare}/{query}"))?;
         }
-        Ok((as_sent & !RequestReadings::ANY_FINAL_SLASH) | (any_slash & RequestReadings::ANY_FINAL_SLASH))
+        Ok((as_sent & !RequestReadings::ANY_FINAL_SLASH)
+            | (any_slash & RequestReadings::ANY_FINAL_SLASH))
     }
 
-    /// A rule for all below `/admin/` holds for `/admin/`, and so it guards `/admin`. It does not if the proxy has a rule
-    /// for `/admin` itself: then its author tells the two apart.
+    /// A rule for all below `/admin/` holds for `/admin/`, and so it guards `/admin`. It does not
+    /// if the proxy has a rule for `/admin` itself: then its author tells the two apart.
     fn guards_parent(&self, state: &FlowState) -> bool {
         use CompareOperator as Is;
-        let FlowValue::Text(rule) = self.other else { return false };
+        let FlowValue::Text(rule) = self.other else {
+            return false;
+        };
         let endings = [
             (Is::MatchesPath, "/**"),
             (Is::Matches, "/*"),
@@ -165,17 +234,25 @@ impl TextRule<'_> {
             (Is::JavaRegex, "/.*"),
             (Is::StartsWith, "/"),
         ];
-        let mut endings = endings.into_iter().filter(|(operator, _)| *operator == self.operator);
-        let parent = endings.find_map(|(_, ending)| rule.trim_matches(['^', '$']).strip_suffix(ending));
+        let mut endings = endings
+            .into_iter()
+            .filter(|(operator, _)| *operator == self.operator);
+        let parent =
+            endings.find_map(|(_, ending)| rule.trim_matches(['^', '$']).strip_suffix(ending));
         parent.is_some_and(|parent| {
-            parent.ends_with(char::is_alphanumeric) && !state.names().compared_texts.contains(parent)
+            parent.ends_with(char::is_alphanumeric)
+                && !state.names().compared_texts.contains(parent)
         })
     }
 
     /// A rule for `/admin/` is one for `/admin`, too. One for each final slash is not.
     fn names_final_slash(&self) -> bool {
-        let FlowValue::Text(rule) = self.other else { return false };
-        let Some(before) = rule.trim_end_matches('$').strip_suffix('/') else { return false };
+        let FlowValue::Text(rule) = self.other else {
+            return false;
+        };
+        let Some(before) = rule.trim_end_matches('$').strip_suffix('/') else {
+            return false;
+        };
         let names_path = before.contains(char::is_alphanumeric);
         names_path && self.operator != CompareOperator::StartsWith
     }
@@ -194,30 +271,55 @@ impl TextRule<'_> {
         let small = folded(text);
         // The classes of a regular expression may ask for capital letters.
         let keeps_case = self.operator == CompareOperator::JavaRegex && small != text;
-        Ok((keeps_case && self.compare_with(text, other.clone(), matcher)?)
-            || self.compare_with(&small, other, matcher)?)
+        Ok(
+            (keeps_case && self.compare_with(text, other.clone(), matcher)?)
+                || self.compare_with(&small, other, matcher)?,
+        )
     }
 
-    fn compare_with(&self, text: &str, other: FlowValue, matcher: Option<&ValueMatcher>) -> Result<bool, OverBudget> {
+    fn compare_with(
+        &self,
+        text: &str,
+        other: FlowValue,
+        matcher: Option<&ValueMatcher>,
+    ) -> Result<bool, OverBudget> {
         if self.is_left {
-            compare(self.operator, Some(text.into()), Some(other), matcher, self.budget)
+            compare(
+                self.operator,
+                Some(text.into()),
+                Some(other),
+                matcher,
+                self.budget,
+            )
         } else {
-            compare(self.operator, Some(other), Some(text.into()), matcher, self.budget)
+            compare(
+                self.operator,
+                Some(other),
+                Some(text.into()),
+                matcher,
+                self.budget,
+            )
         }
     }
 }
 
 fn has_pattern(operator: CompareOperator) -> bool {
-    matches!(operator, CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath)
+    matches!(
+        operator,
+        CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath
+    )
 }
 
 fn is_order(operator: CompareOperator) -> bool {
     use CompareOperator as Is;
-    matches!(operator, Is::Greater | Is::GreaterOrEqual | Is::Less | Is::LessOrEqual)
+    matches!(
+        operator,
+        Is::Greater | Is::GreaterOrEqual | Is::Less | Is::LessOrEqual
+    )
 }
 
-/// The right side of a comparison for a server that ignores case. The classes of a regular expression stay as they are:
-/// `[A-Z]` is about the case itself.
+/// The right side of a comparison for a server that ignores case. The classes of a regular
+/// expression stay as they are: `[A-Z]` is about the case itself.
 fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
     if operator != CompareOperator::JavaRegex {
         return folded(pattern).into_owned();
@@ -260,10 +362,18 @@ fn compare(
         (Some(left), Some(right)) => (left, right),
         // The vendor's published rules for null. By these rules `null > 1` is true.
         (None, None) => {
-            return Ok(matches!(operator, Is::Equal | Is::EqualIgnoringCase | Is::GreaterOrEqual | Is::LessOrEqual));
+            return Ok(matches!(
+                operator,
+                Is::Equal | Is::EqualIgnoringCase | Is::GreaterOrEqual | Is::LessOrEqual
+            ));
         }
         (None, Some(_)) => return Ok(matches!(operator, Is::NotEqual | Is::Greater | Is::Less)),
-        (Some(_), None) => return Ok(matches!(operator, Is::NotEqual | Is::GreaterOrEqual | Is::LessOrEqual)),
+        (Some(_), None) => {
+            return Ok(matches!(
+                operator,
+                Is::NotEqual | Is::GreaterOrEqual | Is::LessOrEqual
+            ));
+        }
     };
     Ok(match operator {
         Is::Equal => is_equal(&left, &right),
@@ -292,9 +402,12 @@ fn compare(
 
 /// A text equals a number if it is that number.
 fn is_equal(left: &FlowValue, right: &FlowValue) -> bool {
-    let is_number = |value: &FlowValue| matches!(value, FlowValue::Integer(_) | FlowValue::Float(_));
+    let is_number =
+        |value: &FlowValue| matches!(value, FlowValue::Integer(_) | FlowValue::Float(_));
     match (left.to_number(), right.to_number()) {
-        (Some(left_number), Some(right_number)) if is_number(left) || is_number(right) => left_number == right_number,
+        (Some(left_number), Some(right_number)) if is_number(left) || is_number(right) => {
+            left_number == right_number
+        }
         _ => left.to_text() == right.to_text(),
     }
 }

@@ -22,9 +22,15 @@ const SIGNS: [(&str, ConditionToken); 18] = [
     ("||", ConditionToken::Or),
     ("==", ConditionToken::Operator(CompareOperator::Equal)),
     ("=|", ConditionToken::Operator(CompareOperator::StartsWith)),
-    (":=", ConditionToken::Operator(CompareOperator::EqualIgnoringCase)),
+    (
+        ":=",
+        ConditionToken::Operator(CompareOperator::EqualIgnoringCase),
+    ),
     ("!=", ConditionToken::Operator(CompareOperator::NotEqual)),
-    (">=", ConditionToken::Operator(CompareOperator::GreaterOrEqual)),
+    (
+        ">=",
+        ConditionToken::Operator(CompareOperator::GreaterOrEqual),
+    ),
     ("<=", ConditionToken::Operator(CompareOperator::LessOrEqual)),
     ("~~", ConditionToken::Operator(CompareOperator::JavaRegex)),
     ("~/", ConditionToken::Operator(CompareOperator::MatchesPath)),
@@ -84,7 +90,8 @@ pub fn tokens(text: &str) -> Result<Vec<ConditionToken>, String> {
                 end + 1
             }
             first if first.is_ascii_alphabetic() || first == '_' => {
-                let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+                let is_inner =
+                    |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
                 let end = rest.find(|letter| !is_inner(letter)).unwrap_or(rest.len());
                 found.push(word(&rest[..end]));
                 end
@@ -92,7 +99,9 @@ pub fn tokens(text: &str) -> Result<Vec<ConditionToken>, String> {
             first if first.is_ascii_digit() || first == '-' => {
                 let end = rest[1..].find(|letter: char| !letter.is_ascii_digit() && letter != '.');
                 let end = end.map_or(rest.len(), |end| end + 1);
-                let number = rest[..end].parse().map_err(|_| format!("{} is no number", &rest[..end]))?;
+                let number = rest[..end]
+                    .parse()
+                    .map_err(|_| format!("{} is no number", &rest[..end]))?;
                 found.push(ConditionToken::Number(number));
                 // Java's suffixes for number types, as in `5L`.
                 end + usize::from(rest[end..].starts_with(['f', 'F', 'd', 'D', 'l', 'L']))
@@ -118,5 +127,8 @@ fn unquoted_text(text: &str) -> Option<&str> {
 
 /// The position of the closing quote. The text begins with the opening one.
 fn end_of_quote(text: &str, quote: char) -> Option<usize> {
-    text.char_indices().skip(1).find(|(_, letter)| *letter == quote).map(|(at, _)| at)
+    text.char_indices()
+        .skip(1)
+        .find(|(_, letter)| *letter == quote)
+        .map(|(at, _)| at)
 }

@@ -23,7 +23,9 @@ impl ValueMatcher {
         match operator {
             CompareOperator::JavaRegex => {
                 let whole = JavaRegex::new(&format!("^(?:{pattern})$"));
-                whole.map(Self::Regex).map_err(|error| format!("{pattern}: {error}"))
+                whole
+                    .map(Self::Regex)
+                    .map_err(|error| format!("{pattern}: {error}"))
             }
             CompareOperator::MatchesPath => {
                 // A condition does not use the values that braces capture.
@@ -52,20 +54,25 @@ impl ValueMatcher {
         match self {
             Self::Glob(parts) => Ok(matches_glob(parts, text)),
             Self::Regex(regex) => regex.is_match(text, budget),
-            Self::Path(path) => {
-                budget.spend((path.segments() * text.len()) as u64).map(|()| path.captures(text).is_some())
-            }
+            Self::Path(path) => budget
+                .spend((path.segments() * text.len()) as u64)
+                .map(|()| path.captures(text).is_some()),
         }
     }
 }
 
 /// The plain texts between the stars. `%*` is a star itself, and `%%` a percent sign.
 fn plain_parts(pattern: &str) -> Vec<String> {
-    let (mut parts, mut part, mut letters) = (Vec::new(), String::new(), pattern.chars().peekable());
+    let (mut parts, mut part, mut letters) =
+        (Vec::new(), String::new(), pattern.chars().peekable());
     while let Some(letter) = letters.next() {
         match letter {
             '*' => parts.push(std::mem::take(&mut part)),
-            '%' => part.push(letters.next_if(|next| ['*', '%'].contains(next)).unwrap_or('%')),
+            '%' => part.push(
+                letters
+                    .next_if(|next| ['*', '%'].contains(next))
+                    .unwrap_or('%'),
+            ),
             letter => part.push(letter),
         }
     }
@@ -74,8 +81,12 @@ fn plain_parts(pattern: &str) -> Vec<String> {
 }
 
 fn matches_glob(parts: &[String], text: &str) -> bool {
-    let [first, middle @ .., last] = parts else { return parts.first().is_some_and(|only| only == text) };
-    let Some(mut rest) = text.strip_prefix(&**first) else { return false };
+    let [first, middle @ .., last] = parts else {
+        return parts.first().is_some_and(|only| only == text);
+    };
+    let Some(mut rest) = text.strip_prefix(&**first) else {
+        return false;
+    };
     for part in middle {
         match rest.find(&**part) {
             Some(at) => rest = &rest[at + part.len()..],

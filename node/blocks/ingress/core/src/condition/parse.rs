@@ -45,10 +45,21 @@ pub fn parse(
     names: &mut VariableNames,
 ) -> Result<ParsedCondition, String> {
     let tokens = tokens(text)?.into_iter().peekable();
-    let mut parser = ConditionParser { tokens, names, precedence, depth: 0, is_mixed: false, variables: Vec::new() };
+    let mut parser = ConditionParser {
+        tokens,
+        names,
+        precedence,
+        depth: 0,
+        is_mixed: false,
+        variables: Vec::new(),
+    };
     let condition = parser.expression()?;
     match parser.tokens.next() {
-        None => Ok(ParsedCondition { condition, is_mixed: parser.is_mixed, variables: parser.variables }),
+        None => Ok(ParsedCondition {
+            condition,
+            is_mixed: parser.is_mixed,
+            variables: parser.variables,
+        }),
         Some(token) => Err(format!("{token:?} is not expected here")),
     }
 }
@@ -72,7 +83,10 @@ impl ConditionParser<'_> {
         }
         self.is_mixed |= has_inner && groups.len() > 1;
         self.depth -= 1;
-        Ok(join(groups.into_iter().map(|(group, _)| group).collect(), &outer))
+        Ok(join(
+            groups.into_iter().map(|(group, _)| group).collect(),
+            &outer,
+        ))
     }
 
     /// Reads terms that are joined by this word. Also returns whether there are several.
@@ -118,13 +132,17 @@ impl ConditionParser<'_> {
     }
 
     fn comparison(&mut self, left: ConditionOperand) -> Result<FlowCondition, String> {
-        let is_operator = |token: &ConditionToken| matches!(token, ConditionToken::Operator(_) | ConditionToken::Not);
+        let is_operator = |token: &ConditionToken| {
+            matches!(token, ConditionToken::Operator(_) | ConditionToken::Not)
+        };
         let mut is_negated = false;
         let operator = loop {
             match self.tokens.next_if(is_operator) {
                 Some(ConditionToken::Not) => is_negated = !is_negated,
                 Some(ConditionToken::Operator(operator)) => break operator,
-                Some(_) | None if is_negated => return Err("a comparison is missing behind `not`".to_owned()),
+                Some(_) | None if is_negated => {
+                    return Err("a comparison is missing behind `not`".to_owned());
+                }
                 Some(_) | None => return Ok(FlowCondition::Holds(left)),
             }
         };
@@ -144,7 +162,11 @@ impl ConditionParser<'_> {
         let comparison = ValueComparison::new(left, operator, right)?;
         self.names.is_costly |= comparison.is_costly();
         let compared = FlowCondition::Compare(Box::new(comparison));
-        Ok(if is_negated { FlowCondition::Not(Box::new(compared)) } else { compared })
+        Ok(if is_negated {
+            FlowCondition::Not(Box::new(compared))
+        } else {
+            compared
+        })
     }
 
     fn operand(&mut self, token: ConditionToken) -> Result<ConditionOperand, String> {
@@ -153,7 +175,9 @@ impl ConditionParser<'_> {
                 self.names.compared_texts.insert(text.clone());
                 ConditionOperand::Literal(Some(text.into()))
             }
-            ConditionToken::Number(number) => ConditionOperand::Literal(Some(FlowValue::Float(number))),
+            ConditionToken::Number(number) => {
+                ConditionOperand::Literal(Some(FlowValue::Float(number)))
+            }
             ConditionToken::Word(word) => match word.to_ascii_lowercase().as_str() {
                 "null" => ConditionOperand::Literal(None),
                 "true" => ConditionOperand::Literal(Some(true.into())),
@@ -168,7 +192,9 @@ impl ConditionParser<'_> {
             | ConditionToken::And
             | ConditionToken::Or
             | ConditionToken::Not
-            | ConditionToken::Operator(_) => return Err(format!("a value is expected instead of {token:?}")),
+            | ConditionToken::Operator(_) => {
+                return Err(format!("a value is expected instead of {token:?}"));
+            }
         })
     }
 }

@@ -1,12 +1,13 @@
 //! The ways in which a server may read the verb, the host and the path that a condition compares.
 //!
-//! A condition has one result for each reading of the request. A request must not skip a step that one of its readings
-//! would run. There are two kinds of readings:
+//! A condition has one result for each reading of the request. A request must not skip a step that
+//! one of its readings would run. There are two kinds of readings:
 //!
-//! - **Usual** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the host without its port.
-//!   Honest clients rely on them, so their steps run.
-//! - The others are those of some servers: the path in another case or without its final slash, another verb that the
-//!   request names. Their steps may grant something, too, and so they do not run. The request is refused instead.
+//! - **Usual** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the host
+//!   without its port. Honest clients rely on them, so their steps run.
+//! - The others are those of some servers: the path in another case or without its final slash,
+//!   another verb that the request names. Their steps may grant something, too, and so they do not
+//!   run. The request is refused instead.
 //!
 //! Escapes in a path are checked apart from this: see `UnclearPath`.
 
@@ -17,7 +18,8 @@ use callboard_policy::verb_readings::MAX_OTHER_VERBS;
 use crate::variable::part::MessagePart;
 use crate::variable::{FlowState, VariableId};
 
-/// A set of readings, one in each bit. A reading is one choice for the verb, one for the host, and one for the path.
+/// A set of readings, one in each bit. A reading is one choice for the verb, one for the host, and
+/// one for the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RequestReadings(u64);
 
@@ -80,7 +82,8 @@ impl Not for RequestReadings {
 pub(crate) enum RequestName {
     Verb,
     Host,
-    /// A text that equals the host. A client can make its host equal a claim, so no other reading of it is usual.
+    /// A text that equals the host. A client can make its host equal a claim, so no other reading
+    /// of it is usual.
     HostCopy,
     /// The path, some of its names, or a text that contains it.
     Path,
@@ -89,16 +92,22 @@ pub(crate) enum RequestName {
 impl RequestName {
     pub const ALL: [Self; 4] = [Self::Verb, Self::Host, Self::HostCopy, Self::Path];
 
-    /// Whether a variable with this value is this part. Policies copy and cut the parts, so the variables of policies are
-    /// known by their text. Such a variable may look like several parts.
+    /// Whether a variable with this value is this part. Policies copy and cut the parts, so the
+    /// variables of policies are known by their text. Such a variable may look like several parts.
     pub fn is(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
         let entry = state.names().entry(variable);
-        let part = entry.part.as_ref().filter(|(message, _)| state.message(*message).is_some()).map(|(_, part)| part);
+        let part = entry
+            .part
+            .as_ref()
+            .filter(|(message, _)| state.message(*message).is_some())
+            .map(|(_, part)| part);
         let is_of_policy = part.is_none() && entry.context.is_none() && entry.constant.is_none();
         match self {
             Self::Verb => {
                 (is_of_policy || part == Some(&MessagePart::Verb))
-                    && state.message(VariableId::REQUEST).is_some_and(|request| request.verb == value)
+                    && state
+                        .message(VariableId::REQUEST)
+                        .is_some_and(|request| request.verb == value)
             }
             Self::Host => {
                 matches!(part, Some(MessagePart::Header(name, _)) if name == "host" || name == "x-forwarded-host")
@@ -107,7 +116,13 @@ impl RequestName {
             Self::HostCopy => is_of_policy && !value.is_empty() && value == state.facts.client.host,
             Self::Path => {
                 matches!(part, Some(MessagePart::Path | MessagePart::Uri))
-                    || ["proxy.pathsuffix", "proxy.url", "request.url", "ingress.actor.method"].contains(&&*entry.name)
+                    || [
+                        "proxy.pathsuffix",
+                        "proxy.url",
+                        "request.url",
+                        "ingress.actor.method",
+                    ]
+                    .contains(&&*entry.name)
                     || (is_of_policy && is_of_path(value, &state.facts.path_suffix))
             }
         }

@@ -23,10 +23,22 @@ impl FlowClock for NoClock {
 
 fn holds_with(text: &str, precedence: ConditionPrecedence, values: &[(&str, FlowValue)]) -> bool {
     let mut names = VariableNames::default();
-    let parsed = parse(text, precedence, &mut names).unwrap_or_else(|error| panic!("{text}: {error}"));
-    let values: Vec<_> = values.iter().map(|(name, value)| (names.id(name), value.clone())).collect();
-    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(NoClock), budget(), false);
-    values.into_iter().for_each(|(variable, value)| state.set(variable, value));
+    let parsed =
+        parse(text, precedence, &mut names).unwrap_or_else(|error| panic!("{text}: {error}"));
+    let values: Vec<_> = values
+        .iter()
+        .map(|(name, value)| (names.id(name), value.clone()))
+        .collect();
+    let mut state = FlowState::new(
+        Arc::new(names),
+        FlowFacts::default(),
+        Arc::new(NoClock),
+        budget(),
+        false,
+    );
+    values
+        .into_iter()
+        .for_each(|(variable, value)| state.set(variable, value));
     parsed.condition.holds(&state).unwrap()
 }
 
@@ -88,7 +100,9 @@ fn operators_have_signs_and_words() {
 
 #[test]
 fn a_star_also_matches_no_text_and_can_be_escaped() {
-    let with = |text: &str, value: &str| holds_with(text, ConditionPrecedence::OrFirst, &[("p", value.into())]);
+    let with = |text: &str, value: &str| {
+        holds_with(text, ConditionPrecedence::OrFirst, &[("p", value.into())])
+    };
     for (text, value, expected) in [
         (r#"p MatchesPath """#, "", true),
         (r#"p MatchesPath """#, "/", true),
@@ -118,28 +132,75 @@ fn null_compares_as_published() {
         ("~~", false, false, false),
         ("~/", false, false, false),
     ] {
-        assert_eq!(holds(&format!("missing {sign} other")), both, "null {sign} null");
-        assert_eq!(holds(&format!("missing {sign} verb")), left, "null {sign} verb");
-        assert_eq!(holds(&format!("verb {sign} missing")), right, "verb {sign} null");
+        assert_eq!(
+            holds(&format!("missing {sign} other")),
+            both,
+            "null {sign} null"
+        );
+        assert_eq!(
+            holds(&format!("missing {sign} verb")),
+            left,
+            "null {sign} verb"
+        );
+        assert_eq!(
+            holds(&format!("verb {sign} missing")),
+            right,
+            "verb {sign} null"
+        );
     }
 }
 
 #[test]
 fn or_binds_more_tightly_unless_java_is_chosen() {
     let text = "no and yes or yes";
-    assert!(!holds_with(text, ConditionPrecedence::OrFirst, &[("yes", true.into())]));
-    assert!(holds_with(text, ConditionPrecedence::Java, &[("yes", true.into())]));
-    let is_mixed = |text| parse(text, ConditionPrecedence::OrFirst, &mut VariableNames::default()).unwrap().is_mixed;
+    assert!(!holds_with(
+        text,
+        ConditionPrecedence::OrFirst,
+        &[("yes", true.into())]
+    ));
+    assert!(holds_with(
+        text,
+        ConditionPrecedence::Java,
+        &[("yes", true.into())]
+    ));
+    let is_mixed = |text| {
+        parse(
+            text,
+            ConditionPrecedence::OrFirst,
+            &mut VariableNames::default(),
+        )
+        .unwrap()
+        .is_mixed
+    };
     assert!(is_mixed(text) && is_mixed("a or b and c"));
     assert!(!is_mixed("a and (b or c)") && !is_mixed("a or b or c"));
 }
 
 #[test]
 fn what_is_no_condition_is_refused() {
-    for text in
-        ["", "a =", "= 1", "(a b", "a)", "a b", "a && ", "a ~~ \"(\"", "\"open", "a # b", "a not", &"(".repeat(9_999)]
-    {
-        assert!(parse(text, ConditionPrecedence::Java, &mut VariableNames::default()).is_err(), "{text}");
+    for text in [
+        "",
+        "a =",
+        "= 1",
+        "(a b",
+        "a)",
+        "a b",
+        "a && ",
+        "a ~~ \"(\"",
+        "\"open",
+        "a # b",
+        "a not",
+        &"(".repeat(9_999),
+    ] {
+        assert!(
+            parse(
+                text,
+                ConditionPrecedence::Java,
+                &mut VariableNames::default()
+            )
+            .is_err(),
+            "{text}"
+        );
     }
 }
 

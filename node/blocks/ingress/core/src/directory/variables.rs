@@ -48,7 +48,13 @@ impl ClientVariables<'_> {
 
     fn set_times(&mut self, start: &str, created: i64, modified: i64) {
         let (created, modified) = (created.to_string(), modified.to_string());
-        self.set(start, &[("created_at", created.as_str()), ("last_modified_at", modified.as_str())]);
+        self.set(
+            start,
+            &[
+                ("created_at", created.as_str()),
+                ("last_modified_at", modified.as_str()),
+            ],
+        );
     }
 }
 
@@ -61,31 +67,59 @@ impl KnownClient<'_> {
     /// Tells the proxy what a step sets that finds a client.
     pub(crate) fn declare_variables(step: &str, names: &mut VariableNames) {
         names.sources.write_family(format!("verifyapikey.{step}."));
-        IDENTITY.into_iter().chain([PRODUCT]).for_each(|name| names.sources.write(name));
+        IDENTITY
+            .into_iter()
+            .chain([PRODUCT])
+            .for_each(|name| names.sources.write(name));
     }
 
     /// Sets `apigee.client_id` and `apigee.developer.*`.
     pub(crate) fn set_identity(&self, state: &mut FlowState) {
-        let values = [self.id, &self.app.name, &self.app.app_id, &self.developer_id(state), &self.developer.email];
+        let values = [
+            self.id,
+            &self.app.name,
+            &self.app.app_id,
+            &self.developer_id(state),
+            &self.developer.email,
+        ];
         for (name, value) in IDENTITY.into_iter().zip(values) {
             state.set_named(name, value);
         }
     }
 
     fn developer_id(&self, state: &FlowState) -> String {
-        format!("{}@@@{}", state.facts.proxy.organization, self.developer.developer_id)
+        format!(
+            "{}@@@{}",
+            state.facts.proxy.organization, self.developer.developer_id
+        )
     }
 
-    /// Sets `client_id`, `app.*`, `developer.*` and `apiproduct.*`, also below `verifyapikey.<step>.`.
-    pub(crate) fn set_variables(&self, step: &str, grant: Option<&ProductGrant<'_>>, state: &mut FlowState) {
+    /// Sets `client_id`, `app.*`, `developer.*` and `apiproduct.*`, also below
+    /// `verifyapikey.<step>.`.
+    pub(crate) fn set_variables(
+        &self,
+        step: &str,
+        grant: Option<&ProductGrant<'_>>,
+        state: &mut FlowState,
+    ) {
         let (app, developer) = (self.app, self.developer);
         let developer_id = self.developer_id(state);
         self.set_identity(state);
         let name = format!("verifyapikey.{step}.");
-        let mut out = ClientVariables { state, prefix: name.len(), name };
+        let mut out = ClientVariables {
+            state,
+            prefix: name.len(),
+            name,
+        };
         out.set_own("", "DisplayName", step);
-        // Developers may choose attributes. So these come first, and cannot pose as a fact of the product.
-        for one in app.attributes.0.iter().filter(|one| !one.name.starts_with("apiproduct.")) {
+        // Developers may choose attributes. So these come first, and cannot pose as a fact of the
+        // product.
+        for one in app
+            .attributes
+            .0
+            .iter()
+            .filter(|one| !one.name.starts_with("apiproduct."))
+        {
             out.set_own("", &one.name, &one.value);
         }
         out.set_attributes("app.", &app.attributes);
@@ -98,7 +132,12 @@ impl KnownClient<'_> {
         let of_app = [
             ("name", app.name.as_str()),
             ("id", app.app_id.as_str()),
-            ("DisplayName", app.attributes.get("DisplayName").unwrap_or(app.name.as_str())),
+            (
+                "DisplayName",
+                app.attributes
+                    .get("DisplayName")
+                    .unwrap_or(app.name.as_str()),
+            ),
             ("callbackUrl", app.callback_url.as_str()),
             ("status", app.status.name()),
             ("apiproducts", products.as_str()),
@@ -109,8 +148,17 @@ impl KnownClient<'_> {
         ];
         out.set("app.", &of_app);
         out.set_times("app.", app.created_at, app.last_modified_at);
-        let apps = list(self.directory.apps_of(developer).into_iter().map(|app| app.name.as_str()));
-        let status = if developer.status == DeveloperStatus::Active { "active" } else { "inactive" };
+        let apps = list(
+            self.directory
+                .apps_of(developer)
+                .into_iter()
+                .map(|app| app.name.as_str()),
+        );
+        let status = if developer.status == DeveloperStatus::Active {
+            "active"
+        } else {
+            "inactive"
+        };
         out.set("app.", &[("appParentStatus", status)]);
         let of_developer = [
             ("id", developer_id.as_str()),
@@ -124,7 +172,11 @@ impl KnownClient<'_> {
             ("app.id", app.app_id.as_str()),
         ];
         out.set("developer.", &of_developer);
-        out.set_times("developer.", developer.created_at, developer.last_modified_at);
+        out.set_times(
+            "developer.",
+            developer.created_at,
+            developer.last_modified_at,
+        );
         if let Some(grant) = grant {
             set_product(grant, &app.app_id, &mut out);
         }
@@ -136,14 +188,31 @@ fn set_product(grant: &ProductGrant<'_>, app_id: &str, out: &mut ClientVariables
     out.state.set_named(PRODUCT, product.name.as_str());
     out.set_attributes("apiproduct.", &product.attributes);
     out.set("apiproduct.", &[("name", product.name.as_str())]);
-    let mut quota = [&product.quota, &product.quota_interval, &product.quota_time_unit];
+    let mut quota = [
+        &product.quota,
+        &product.quota_interval,
+        &product.quota_time_unit,
+    ];
     let mut counter = format!("{app_id} {}", product.name);
     if let Some((at, group)) = grant.group {
         out.set_attributes("apiproduct.operation.attributes.", &group.attributes);
-        let methods = grant.operation.map(|operation| operation.methods.join(",")).unwrap_or_default();
-        out.set("apiproduct.operation.", &[("resource", grant.resource()), ("methods", methods.as_str())]);
+        let methods = grant
+            .operation
+            .map(|operation| operation.methods.join(","))
+            .unwrap_or_default();
+        out.set(
+            "apiproduct.operation.",
+            &[
+                ("resource", grant.resource()),
+                ("methods", methods.as_str()),
+            ],
+        );
         if !group.quota.limit.is_empty() {
-            quota = [&group.quota.limit, &group.quota.interval, &group.quota.time_unit];
+            quota = [
+                &group.quota.limit,
+                &group.quota.interval,
+                &group.quota.time_unit,
+            ];
             counter = format!("{counter} {at}");
         }
     }

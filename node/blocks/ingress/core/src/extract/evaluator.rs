@@ -11,8 +11,11 @@ use super::{limited, xslt};
 
 /// What the child process does with a request. The request is an evaluation as JSON, and its input.
 pub fn evaluate(request: &[&str]) -> Vec<String> {
-    let [evaluation, input] = request else { return Vec::new() };
-    let evaluation = serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(DocumentError::invalid);
+    let [evaluation, input] = request else {
+        return Vec::new();
+    };
+    let evaluation =
+        serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(DocumentError::invalid);
     match evaluation.and_then(|evaluation| results_of(evaluation, input)) {
         Ok(results) => std::iter::once(FOUND.to_owned()).chain(results).collect(),
         Err(DocumentError::Invalid(why)) => vec![INVALID.to_owned(), why],
@@ -23,18 +26,29 @@ pub fn evaluate(request: &[&str]) -> Vec<String> {
 fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>, DocumentError> {
     let budget = WorkBudget::default();
     let results = match evaluation {
-        IsolatedEvaluation::Xslt { sheet, parameters } => vec![xslt::transform_here(&sheet, input, parameters)?],
-        IsolatedEvaluation::XPath { expression, namespaces, wanted } => {
-            XmlQuery::parse(&expression, &namespaces)?.find_here(&xml::parse(input, &budget)?, wanted)?
+        IsolatedEvaluation::Xslt { sheet, parameters } => {
+            vec![xslt::transform_here(&sheet, input, parameters)?]
         }
+        IsolatedEvaluation::XPath {
+            expression,
+            namespaces,
+            wanted,
+        } => XmlQuery::parse(&expression, &namespaces)?
+            .find_here(&xml::parse(input, &budget)?, wanted)?,
         IsolatedEvaluation::JsonPath { path, wanted } => {
             let document = serde_json::from_str(input).map_err(DocumentError::invalid)?;
             JsonQuery::parse(&path)?.find_here(&document, wanted, &budget)?
         }
-        IsolatedEvaluation::Search { pattern } => {
-            Vec::from_iter(JavaRegex::cached(&pattern)?.is_match_here(input)?.then(String::new))
-        }
-        IsolatedEvaluation::Replace { pattern, count, with } => {
+        IsolatedEvaluation::Search { pattern } => Vec::from_iter(
+            JavaRegex::cached(&pattern)?
+                .is_match_here(input)?
+                .then(String::new),
+        ),
+        IsolatedEvaluation::Replace {
+            pattern,
+            count,
+            with,
+        } => {
             vec![JavaRegex::cached(&pattern)?.replace_here(input, count, &with)?]
         }
     };

@@ -1,8 +1,8 @@
 //! Regular expressions of bundles, which are written for Java.
 //!
-//! Most of them run in linear time. Look-around and back-references need backtracking. A client chooses the text, so
-//! the length of the text and the number of steps have limits. Linear time also grows with the size of the expression,
-//! so a long text is searched in a child process.
+//! Most of them run in linear time. Look-around and back-references need backtracking. A client
+//! chooses the text, so the length of the text and the number of steps have limits. Linear time
+//! also grows with the size of the expression, so a long text is searched in a child process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +24,11 @@ const MAX_INSTRUCTIONS: usize = 10_000;
 const MAX_CACHED: usize = 16;
 /// The steps of a budget for each byte that a search reads.
 const BYTE_STEPS: usize = 16;
-/// A longer text is searched in a child process. A message that stays on a worker is shorter, also after decoding.
+/// A longer text is searched in a child process. A message that stays on a worker is shorter, also
+/// after decoding.
 const SMALL_SEARCH: usize = 4 * INLINE_BYTES;
-/// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for each byte.
+/// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for
+/// each byte.
 const SMALL_EXPRESSION: usize = 128;
 /// A replacement whose worst case reads and writes more bytes runs in a child process.
 const SMALL_REPLACEMENT: usize = 1 << 20;
@@ -45,12 +47,21 @@ impl JavaRegex {
     ///
     /// The text is no regular expression, or a very large one.
     pub fn new(pattern: &str) -> Result<Self, String> {
-        if let Ok(linear) = regex::RegexBuilder::new(pattern).size_limit(REGEX_BYTES).build() {
+        if let Ok(linear) = regex::RegexBuilder::new(pattern)
+            .size_limit(REGEX_BYTES)
+            .build()
+        {
             return Ok(Self::Linear(linear));
         }
         let mut builder = fancy_regex::RegexBuilder::new(pattern);
-        builder.backtrack_limit(MAX_STEPS).delegate_size_limit(REGEX_BYTES).max_prog_size(MAX_INSTRUCTIONS);
-        builder.build().map(|built| Self::Backtracking(Arc::new(built))).map_err(|error| error.to_string())
+        builder
+            .backtrack_limit(MAX_STEPS)
+            .delegate_size_limit(REGEX_BYTES)
+            .max_prog_size(MAX_INSTRUCTIONS);
+        builder
+            .build()
+            .map(|built| Self::Backtracking(Arc::new(built)))
+            .map_err(|error| error.to_string())
     }
 
     /// As [`JavaRegex::new`]. Requests reuse a few patterns, so the compiled ones are kept.
@@ -80,8 +91,13 @@ impl JavaRegex {
     /// Whether a part of the text matches. The caller must not take an error for "no match".
     pub fn is_match(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
         if text.len() > SMALL_SEARCH && !self.backtracks() {
-            let found = IsolatedEvaluation::Search { pattern: self.pattern() }.run(text, budget);
-            return found.map(|found| !found.is_empty()).map_err(|_| budget.fail(OverBudget::Steps));
+            let found = IsolatedEvaluation::Search {
+                pattern: self.pattern(),
+            }
+            .run(text, budget);
+            return found
+                .map(|found| !found.is_empty())
+                .map_err(|_| budget.fail(OverBudget::Steps));
         }
         budget.spend((BYTE_STEPS * (1 + text.len() + self.extra_work(text))) as u64)?;
         self.is_match_here(text).map_err(|error| budget.fail(error))
@@ -90,28 +106,48 @@ impl JavaRegex {
     pub(super) fn is_match_here(&self, text: &str) -> Result<bool, OverBudget> {
         match self {
             Self::Linear(regex) => Ok(regex.is_match(text)),
-            Self::Backtracking(regex) => regex.is_match(short(text)?).map_err(|_| OverBudget::Steps),
+            Self::Backtracking(regex) => {
+                regex.is_match(short(text)?).map_err(|_| OverBudget::Steps)
+            }
         }
     }
 
     /// Replaces the first `count` matches, or all if it is 0. `with` names groups as `${1}`.
-    pub fn replace(&self, text: &str, count: usize, with: &str, budget: &WorkBudget) -> Result<String, OverBudget> {
+    pub fn replace(
+        &self,
+        text: &str,
+        count: usize,
+        with: &str,
+        budget: &WorkBudget,
+    ) -> Result<String, OverBudget> {
         // Each position can have a match, whose search reads the rest of the text.
         let worst = (text.len() + 1).saturating_mul(text.len() + with.len());
         if worst > SMALL_REPLACEMENT || self.backtracks() {
-            let evaluation = IsolatedEvaluation::Replace { pattern: self.pattern(), count, with: with.to_owned() };
-            return evaluation.run(text, budget).map(String::from_iter).map_err(|_| budget.fail(OverBudget::Steps));
+            let evaluation = IsolatedEvaluation::Replace {
+                pattern: self.pattern(),
+                count,
+                with: with.to_owned(),
+            };
+            return evaluation
+                .run(text, budget)
+                .map(String::from_iter)
+                .map_err(|_| budget.fail(OverBudget::Steps));
         }
         budget.spend(worst as u64)?;
         self.replace_here(text, count, with)
     }
 
-    pub(super) fn replace_here(&self, text: &str, count: usize, with: &str) -> Result<String, OverBudget> {
+    pub(super) fn replace_here(
+        &self,
+        text: &str,
+        count: usize,
+        with: &str,
+    ) -> Result<String, OverBudget> {
         let replaced = match self {
             Self::Linear(regex) => regex.replacen(text, count, with),
-            Self::Backtracking(regex) => {
-                regex.try_replacen(short(text)?, count, with).map_err(|_| OverBudget::Steps)?
-            }
+            Self::Backtracking(regex) => regex
+                .try_replacen(short(text)?, count, with)
+                .map_err(|_| OverBudget::Steps)?,
         };
         Ok(replaced.into_owned())
     }
@@ -142,20 +178,38 @@ impl JavaRegex {
 
 /// Pays for an expression that a request has chosen, before it is compiled.
 pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBudget> {
-    budget.at_most(pattern.len() as u64, LONGEST_TEXT as u64, "bytes in an expression")?;
+    budget.at_most(
+        pattern.len() as u64,
+        LONGEST_TEXT as u64,
+        "bytes in an expression",
+    )?;
     budget.spend(COMPILE_STEPS)
 }
 
 /// An upper bound for the bytes of a pattern in which repetitions such as `{2,50}` are written out.
 fn expanded_length(pattern: &str) -> usize {
-    let bounds = pattern.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-    let counts =
-        bounds.filter_map(|bounds| bounds.split(',').filter_map(|count| count.trim().parse::<usize>().ok()).max());
-    counts.fold(pattern.len(), |length, count| length.saturating_mul(count.max(1)))
+    let bounds = pattern
+        .split('{')
+        .skip(1)
+        .filter_map(|rest| Some(rest.split_once('}')?.0));
+    let counts = bounds.filter_map(|bounds| {
+        bounds
+            .split(',')
+            .filter_map(|count| count.trim().parse::<usize>().ok())
+            .max()
+    });
+    counts.fold(pattern.len(), |length, count| {
+        length.saturating_mul(count.max(1))
+    })
 }
 
 fn short(text: &str) -> Result<&str, OverBudget> {
-    OverBudget::at_most(text.len() as u64, LONGEST_TEXT as u64, "bytes for a pattern that backtracks").map(|()| text)
+    OverBudget::at_most(
+        text.len() as u64,
+        LONGEST_TEXT as u64,
+        "bytes for a pattern that backtracks",
+    )
+    .map(|()| text)
 }
 
 #[cfg(test)]
@@ -167,8 +221,16 @@ mod tests {
     fn look_around_works_within_its_limits() {
         let regex = |pattern: &str| JavaRegex::new(pattern).unwrap();
         let is_public = |path: &str| regex("^/(?!admin).*$").is_match(path, &budget()).ok();
-        assert_eq!(["/shop", "/admin", &"/".repeat(LONGEST_TEXT + 1)].map(is_public), [Some(true), Some(false), None]);
-        assert_eq!(regex(r"(\d)(?=\d{2})").replace("12345", 0, "${1}.", &budget()).as_deref(), Ok("1.2.3.45"));
+        assert_eq!(
+            ["/shop", "/admin", &"/".repeat(LONGEST_TEXT + 1)].map(is_public),
+            [Some(true), Some(false), None]
+        );
+        assert_eq!(
+            regex(r"(\d)(?=\d{2})")
+                .replace("12345", 0, "${1}.", &budget())
+                .as_deref(),
+            Ok("1.2.3.45")
+        );
         assert!(JavaRegex::new("(").is_err());
     }
 
@@ -177,15 +239,26 @@ mod tests {
         let regex = JavaRegex::new("(?i)B$").unwrap();
         for length in [1, SMALL_SEARCH] {
             let text = |end: &str| "a".repeat(length) + end;
-            assert_eq!(["b", "c"].map(|end| regex.is_match(&text(end), &budget())), [Ok(true), Ok(false)]);
+            assert_eq!(
+                ["b", "c"].map(|end| regex.is_match(&text(end), &budget())),
+                [Ok(true), Ok(false)]
+            );
             assert_eq!(regex.replace(&text("b"), 0, "c", &budget()), Ok(text("c")));
         }
     }
 
     #[test]
     fn long_repetitions_are_costly_without_backtracking() {
-        for (pattern, is_costly) in [(r"/v\d{1,2}/.*", false), ("a.{0,200}c", true), ("a{0}(.{9}){9,}", true)] {
-            assert_eq!(JavaRegex::new(pattern).unwrap().is_costly(), is_costly, "{pattern}");
+        for (pattern, is_costly) in [
+            (r"/v\d{1,2}/.*", false),
+            ("a.{0,200}c", true),
+            ("a{0}(.{9}){9,}", true),
+        ] {
+            assert_eq!(
+                JavaRegex::new(pattern).unwrap().is_costly(),
+                is_costly,
+                "{pattern}"
+            );
         }
     }
 }

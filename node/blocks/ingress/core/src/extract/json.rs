@@ -26,7 +26,12 @@ impl<'a> JsonDocument<'a> {
     pub fn parse(text: &'a str, budget: &WorkBudget) -> Result<Self, DocumentError> {
         let memory = budget.hold_json(text.as_bytes())?;
         let root = serde_json::from_str(text).map_err(DocumentError::invalid)?;
-        Ok(Self { root, text, budget: budget.clone(), _memory: memory })
+        Ok(Self {
+            root,
+            text,
+            budget: budget.clone(),
+            _memory: memory,
+        })
     }
 }
 
@@ -46,8 +51,8 @@ pub struct JsonQuery {
     object_filter: Option<Box<ObjectFilter>>,
 }
 
-/// The vendor's filter tests an object itself, where that of the standard tests its members. So the object is put into
-/// a list.
+/// The vendor's filter tests an object itself, where that of the standard tests its members. So the
+/// object is put into a list.
 #[derive(Debug, Clone)]
 struct ObjectFilter {
     /// The path before the first filter.
@@ -67,13 +72,24 @@ impl ObjectFilter {
             return None;
         }
         let is_definite = is_single(&rest[end_of_bracket(rest)..]);
-        let (object, rest) = (JsonPath::parse(before).ok()?, JsonPath::parse(&format!("${rest}")).ok()?);
-        Some(Self { object, rest, is_definite })
+        let (object, rest) = (
+            JsonPath::parse(before).ok()?,
+            JsonPath::parse(&format!("${rest}")).ok()?,
+        );
+        Some(Self {
+            object,
+            rest,
+            is_definite,
+        })
     }
 
     /// The list with the object. `None`: the value is no object, or the path finds nothing in it.
     fn list_in(&self, document: &Value) -> Option<Value> {
-        let object = self.object.query(document).first().filter(|value| value.is_object())?;
+        let object = self
+            .object
+            .query(document)
+            .first()
+            .filter(|value| value.is_object())?;
         let list = Value::Array(vec![object.clone()]);
         let is_found = self.rest.query(&list).first().is_some();
         is_found.then_some(list)
@@ -96,12 +112,14 @@ impl JsonQuery {
         let path = standard(text);
         if path.len() > LONGEST_PATH || nesting(&path) > MAX_NESTING {
             return Err(format!(
-                "{text:.40}: a path has at most {LONGEST_PATH} bytes and {MAX_NESTING} levels of brackets"
+                "{text:.40}: a path has at most {LONGEST_PATH} bytes and {MAX_NESTING} levels of \
+                 brackets"
             ));
         }
         let is_definite = is_single(&path);
         let is_isolated = path.contains(['?', ',']) || path.matches("..").count() > 1;
-        let parsed = JsonPath::parse(&path).map_err(|error| format!("{text}: {}", error.message()))?;
+        let parsed =
+            JsonPath::parse(&path).map_err(|error| format!("{text}: {}", error.message()))?;
         Ok(Self {
             text: written,
             path: parsed,
@@ -118,12 +136,26 @@ impl JsonQuery {
         self.find(document, wanted).ok()?.pop()
     }
 
-    pub fn find(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Result<Vec<String>, DocumentError> {
-        let JsonDocument { root, text, budget, .. } = document;
+    pub fn find(
+        &self,
+        document: &JsonDocument<'_>,
+        wanted: JsonResult,
+    ) -> Result<Vec<String>, DocumentError> {
+        let JsonDocument {
+            root, text, budget, ..
+        } = document;
         if self.is_isolated {
-            return IsolatedEvaluation::JsonPath { path: self.text.clone(), wanted }.run(text, budget);
+            return IsolatedEvaluation::JsonPath {
+                path: self.text.clone(),
+                wanted,
+            }
+            .run(text, budget);
         }
-        budget.spend(if self.is_definite { 0 } else { 4 * text.len() as u64 })?;
+        budget.spend(if self.is_definite {
+            0
+        } else {
+            4 * text.len() as u64
+        })?;
         Ok(self.find_here(root, wanted, budget)?)
     }
 
@@ -133,7 +165,8 @@ impl JsonQuery {
         wanted: JsonResult,
         budget: &WorkBudget,
     ) -> Result<Vec<String>, OverBudget> {
-        // `..` returns a nested value once for each level above it, so the result can be very large.
+        // `..` returns a nested value once for each level above it, so the result can be very
+        // large.
         self.with_found(root, |all, is_definite| match wanted {
             JsonResult::Each => limited::collect(all.iter().copied().filter_map(text_of), budget),
             JsonResult::All if !is_definite && !self.counts && !all.is_empty() => {
@@ -175,13 +208,16 @@ fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => Some(value.to_string()),
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+            Some(value.to_string())
+        }
     }
 }
 
 /// Whether the path can find one value at most.
 fn is_single(path: &str) -> bool {
-    !path.contains("..") && !unquoted(path).any(|(_, letter)| ['*', '?', ',', ':'].contains(&letter))
+    !path.contains("..")
+        && !unquoted(path).any(|(_, letter)| ['*', '?', ',', ':'].contains(&letter))
 }
 
 /// The characters outside of string literals, with their positions.
@@ -236,8 +272,13 @@ fn standard(text: &str) -> String {
         match name {
             "" => {}
             "*" => path.push_str(if dots > 1 { "*" } else { ".*" }),
-            name if is_plain(name) => path.push_str(&format!("{}{name}", if dots > 1 { "" } else { "." })),
-            name => path.push_str(&format!("['{}']", name.replace('\\', "\\\\").replace('\'', "\\'"))),
+            name if is_plain(name) => {
+                path.push_str(&format!("{}{name}", if dots > 1 { "" } else { "." }))
+            }
+            name => path.push_str(&format!(
+                "['{}']",
+                name.replace('\\', "\\\\").replace('\'', "\\'")
+            )),
         }
         if name.is_empty() && dots == 0 {
             break;
@@ -248,7 +289,10 @@ fn standard(text: &str) -> String {
 
 fn is_plain(name: &str) -> bool {
     let begins = |letter: char| letter.is_ascii_alphabetic() || letter == '_' || !letter.is_ascii();
-    name.starts_with(begins) && name.chars().all(|letter| begins(letter) || letter.is_ascii_digit())
+    name.starts_with(begins)
+        && name
+            .chars()
+            .all(|letter| begins(letter) || letter.is_ascii_digit())
 }
 
 /// The position after the closing bracket. The text begins with the opening one.
@@ -274,13 +318,14 @@ mod tests {
     fn text_in(path: &str, document: &Value) -> Option<String> {
         let text = document.to_string();
         let document = JsonDocument::parse(&text, &crate::testing::work::budget()).unwrap();
-        JsonQuery::parse(path).unwrap().text_in(&document, JsonResult::All)
+        JsonQuery::parse(path)
+            .unwrap()
+            .text_in(&document, JsonResult::All)
     }
 
     #[test]
     fn the_spellings_of_bundles_are_understood() {
-        let document =
-            json!({"a": "x", "n": [1, 2], "list": [{"d": 7, "e-f": true}], "z": null, "o": {"p": {"q": 1.5}}});
+        let document = json!({"a": "x", "n": [1, 2], "list": [{"d": 7, "e-f": true}], "z": null, "o": {"p": {"q": 1.5}}});
         for (path, found) in [
             ("$.a", Some("x")),
             ("$.n", Some("[1,2]")),
@@ -306,9 +351,18 @@ mod tests {
         ] {
             assert_eq!(text_in(path, &document).as_deref(), found, "{path}");
         }
-        assert_eq!(text_in("$.[0].lat", &json!([{"lat": "1.2"}])).as_deref(), Some("1.2"));
+        assert_eq!(
+            text_in("$.[0].lat", &json!([{"lat": "1.2"}])).as_deref(),
+            Some("1.2")
+        );
         assert_eq!(text_in("$", &json!([1])).as_deref(), Some("[1]"));
-        for path in ["$.a[", "$[?]", "$.a[x y]", "$.n.sum()", r"$[?@.a=='\'' && (((((((@.b)))))))]"] {
+        for path in [
+            "$.a[",
+            "$[?]",
+            "$.a[x y]",
+            "$.n.sum()",
+            r"$[?@.a=='\'' && (((((((@.b)))))))]",
+        ] {
             assert!(JsonQuery::parse(path).is_err(), "{path}");
         }
     }

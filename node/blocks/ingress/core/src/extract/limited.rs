@@ -1,4 +1,5 @@
-//! Texts that are made from the body of a message. Without a limit, they could be many times larger than the body.
+//! Texts that are made from the body of a message. Without a limit, they could be many times larger
+//! than the body.
 
 use std::io;
 
@@ -19,7 +20,12 @@ pub struct ResultMeter<'a> {
 
 impl<'a> ResultMeter<'a> {
     pub fn new(budget: &'a WorkBudget) -> Self {
-        Self { budget, bytes: 0, paid: INLINE_BYTES as u64, memory: Vec::new() }
+        Self {
+            budget,
+            bytes: 0,
+            paid: INLINE_BYTES as u64,
+            memory: Vec::new(),
+        }
     }
 
     pub fn check_size(bytes: u64, budget: &WorkBudget) -> Result<(), OverBudget> {
@@ -39,9 +45,15 @@ impl<'a> ResultMeter<'a> {
 }
 
 /// Collects texts that have the limit of one result together.
-pub fn collect(texts: impl IntoIterator<Item = String>, budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+pub fn collect(
+    texts: impl IntoIterator<Item = String>,
+    budget: &WorkBudget,
+) -> Result<Vec<String>, OverBudget> {
     let mut meter = ResultMeter::new(budget);
-    texts.into_iter().map(|text| meter.add(size_of::<String>() + text.len()).map(|()| text)).collect()
+    texts
+        .into_iter()
+        .map(|text| meter.add(size_of::<String>() + text.len()).map(|()| text))
+        .collect()
 }
 
 /// A text that does not grow over its limit.
@@ -53,10 +65,16 @@ pub struct LimitedText<'a> {
 
 impl<'a> LimitedText<'a> {
     pub fn new(budget: &'a WorkBudget) -> Self {
-        Self { text: Vec::new(), meter: ResultMeter::new(budget) }
+        Self {
+            text: Vec::new(),
+            meter: ResultMeter::new(budget),
+        }
     }
 
-    pub fn of_json(value: &impl serde::Serialize, budget: &'a WorkBudget) -> Result<String, OverBudget> {
+    pub fn of_json(
+        value: &impl serde::Serialize,
+        budget: &'a WorkBudget,
+    ) -> Result<String, OverBudget> {
         let mut text = Self::new(budget);
         // Only the budget can refuse a JSON value, and it keeps its error.
         let _ = serde_json::to_writer(&mut text, value);
@@ -77,7 +95,9 @@ impl<'a> LimitedText<'a> {
 
 impl io::Write for LimitedText<'_> {
     fn write(&mut self, more: &[u8]) -> io::Result<usize> {
-        self.push(more).map(|()| more.len()).map_err(io::Error::other)
+        self.push(more)
+            .map(|()| more.len())
+            .map_err(io::Error::other)
     }
 
     fn flush(&mut self) -> io::Result<()> {

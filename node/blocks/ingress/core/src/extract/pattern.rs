@@ -55,20 +55,28 @@ impl TextPattern {
         } else {
             PatternShape::Text(parts_of(text, &mut variable)?)
         };
-        Ok(Self { shape, ignores_case })
+        Ok(Self {
+            shape,
+            ignores_case,
+        })
     }
 
     pub fn has_capture(&self) -> bool {
-        let captures = |parts: &Vec<PatternPart>| parts.iter().any(|part| matches!(part, PatternPart::Capture(_)));
+        let captures = |parts: &Vec<PatternPart>| {
+            parts
+                .iter()
+                .any(|part| matches!(part, PatternPart::Capture(_)))
+        };
         match &self.shape {
             PatternShape::Text(parts) => captures(parts),
-            PatternShape::Path(segments) => {
-                segments.iter().any(|segment| matches!(segment, PathSegment::One(parts) if captures(parts)))
-            }
+            PatternShape::Path(segments) => segments
+                .iter()
+                .any(|segment| matches!(segment, PathSegment::One(parts) if captures(parts))),
         }
     }
 
-    /// The number of path segments. Of several patterns that match, the one with most segments is used.
+    /// The number of path segments. Of several patterns that match, the one with most segments is
+    /// used.
     pub fn segments(&self) -> usize {
         match &self.shape {
             PatternShape::Text(_) => 0,
@@ -82,7 +90,11 @@ impl TextPattern {
             PatternShape::Text(parts) => self.captures_of(parts, text, 0),
             PatternShape::Path(segments) => {
                 // An empty path is treated as `/`.
-                let given: Vec<&str> = if text.is_empty() { vec!["", ""] } else { text.split('/').collect() };
+                let given: Vec<&str> = if text.is_empty() {
+                    vec!["", ""]
+                } else {
+                    text.split('/').collect()
+                };
                 self.captures_of_path(segments, &given)
             }
         }
@@ -90,18 +102,26 @@ impl TextPattern {
 
     /// The variables for a server that ignores the case of a path, and its final slash.
     pub fn loose_captures(&self, path: &str) -> Option<Captures> {
-        let loose = Self { ignores_case: true, ..self.clone() };
+        let loose = Self {
+            ignores_case: true,
+            ..self.clone()
+        };
         let bare = path.trim_end_matches('/');
-        let names_slash =
-            matches!(&self.shape, PatternShape::Path(all) if all.last() == Some(&PathSegment::One(Vec::new())));
-        let other = if names_slash { &format!("{bare}/") } else { bare };
+        let names_slash = matches!(&self.shape, PatternShape::Path(all) if all.last() == Some(&PathSegment::One(Vec::new())));
+        let other = if names_slash {
+            &format!("{bare}/")
+        } else {
+            bare
+        };
         loose.captures(path).or_else(|| loose.captures(other))
     }
 
-    /// Compares the segments from left to right. After a mismatch, the last `**` takes one more segment.
+    /// Compares the segments from left to right. After a mismatch, the last `**` takes one more
+    /// segment.
     fn captures_of_path(&self, segments: &[PathSegment], given: &[&str]) -> Option<Captures> {
         let (mut at, mut next, mut found) = (0, 0, Captures::new());
-        // Where to go on after a mismatch: positions in pattern and path, and how many variables to keep.
+        // Where to go on after a mismatch: positions in pattern and path, and how many variables to
+        // keep.
         let mut retry: Option<(usize, usize, usize)> = None;
         while next < given.len() || at < segments.len() {
             let taken = match segments.get(at) {
@@ -132,7 +152,8 @@ impl TextPattern {
         Some(found)
     }
 
-    /// Each part takes as little text as possible, except the last one. `shortest`: the minimum for `*`.
+    /// Each part takes as little text as possible, except the last one. `shortest`: the minimum for
+    /// `*`.
     fn captures_of(&self, parts: &[PatternPart], text: &str, shortest: usize) -> Option<Captures> {
         let (mut found, mut left) = (Captures::new(), text);
         for (at, part) in parts.iter().enumerate() {
@@ -158,7 +179,8 @@ impl TextPattern {
             [PatternPart::Text(plain)] => text.len().checked_sub(plain.len())?,
             [PatternPart::Text(plain), ..] => {
                 let ends = (shortest..=text.len()).filter(|end| text.is_char_boundary(*end));
-                ends.into_iter().find(|end| self.strip(&text[*end..], plain).is_some())?
+                ends.into_iter()
+                    .find(|end| self.strip(&text[*end..], plain).is_some())?
             }
             [PatternPart::Capture(_) | PatternPart::Any, ..] | [] => text.len(),
         };
@@ -170,11 +192,16 @@ impl TextPattern {
             return text.strip_prefix(plain);
         }
         let begin = text.get(..plain.len())?;
-        begin.eq_ignore_ascii_case(plain).then(|| &text[plain.len()..])
+        begin
+            .eq_ignore_ascii_case(plain)
+            .then(|| &text[plain.len()..])
     }
 }
 
-fn parts_of(text: &str, variable: &mut impl FnMut(&str) -> VariableId) -> Result<Vec<PatternPart>, String> {
+fn parts_of(
+    text: &str,
+    variable: &mut impl FnMut(&str) -> VariableId,
+) -> Result<Vec<PatternPart>, String> {
     let (mut parts, mut plain) = (Vec::new(), String::new());
     let mut letters = text.chars().peekable();
     let end = |plain: &mut String, parts: &mut Vec<PatternPart>| {
@@ -192,7 +219,10 @@ fn parts_of(text: &str, variable: &mut impl FnMut(&str) -> VariableId) -> Result
             }
             '{' => {
                 end(&mut plain, &mut parts);
-                let name: String = letters.by_ref().take_while(|letter| *letter != '}').collect();
+                let name: String = letters
+                    .by_ref()
+                    .take_while(|letter| *letter != '}')
+                    .collect();
                 if name.trim().is_empty() || name.contains('{') {
                     return Err(format!("{text}: write {{name}}"));
                 }
@@ -214,7 +244,12 @@ mod tests {
         let mut names = VariableNames::default();
         let pattern = TextPattern::parse(pattern, is_path, false, |name| names.id(name)).unwrap();
         let found = pattern.captures(text)?;
-        Some(found.into_iter().map(|(variable, value)| format!("{}={value}", names.name(variable))).collect())
+        Some(
+            found
+                .into_iter()
+                .map(|(variable, value)| format!("{}={value}", names.name(variable)))
+                .collect(),
+        )
     }
 
     #[test]
@@ -222,20 +257,35 @@ mod tests {
         assert_eq!(find("/a/{x}", true, "/a/1/2"), None);
         assert_eq!(find("/a/{x}/{y}", true, "/a/1/2").unwrap(), ["x=1", "y=2"]);
         assert_eq!(find("/a/**", true, "/a/1/2").unwrap(), Vec::<String>::new());
-        assert_eq!(find("/a/*/c", true, "/a/b/c").unwrap(), Vec::<String>::new());
+        assert_eq!(
+            find("/a/*/c", true, "/a/b/c").unwrap(),
+            Vec::<String>::new()
+        );
         assert_eq!(find("/a/**/{z}", true, "/a/1/2").unwrap(), ["z=2"]);
         assert_eq!(find("/a/**/{z}", true, "/a/1/2/3").unwrap(), ["z=3"]);
-        assert_eq!(find("/**/b/{y}/**/c", true, "/b/b/1/2/3/c").unwrap(), ["y=1"]);
+        assert_eq!(
+            find("/**/b/{y}/**/c", true, "/b/b/1/2/3/c").unwrap(),
+            ["y=1"]
+        );
         assert_eq!(find("/a/**", true, "/a"), None);
-        assert_eq!(find("/a/*.txt", true, "/a/b.txt").unwrap(), Vec::<String>::new());
+        assert_eq!(
+            find("/a/*.txt", true, "/a/b.txt").unwrap(),
+            Vec::<String>::new()
+        );
         assert_eq!(find("/a/{x}", true, "/a/"), None);
         assert_eq!(find("/", true, "").unwrap(), Vec::<String>::new());
     }
 
     #[test]
     fn other_texts_match_as_a_whole() {
-        assert_eq!(find("Bearer {token}", false, "Bearer a b/c").unwrap(), ["token=a b/c"]);
-        assert_eq!(find("{user}@{host}.com", false, "me@a.b.com").unwrap(), ["user=me", "host=a.b"]);
+        assert_eq!(
+            find("Bearer {token}", false, "Bearer a b/c").unwrap(),
+            ["token=a b/c"]
+        );
+        assert_eq!(
+            find("{user}@{host}.com", false, "me@a.b.com").unwrap(),
+            ["user=me", "host=a.b"]
+        );
         assert_eq!(find("%{x%}{y}", false, "{x}1").unwrap(), ["y=1"]);
         assert_eq!(find("a{x}", false, "b1"), None);
         assert_eq!(find("ü{x}ü", false, "üäü").unwrap(), ["x=ä"]);

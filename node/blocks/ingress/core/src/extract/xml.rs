@@ -11,10 +11,12 @@ use super::isolated::{IsolatedEvaluation, XpathType};
 use super::limited;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
-/// In bytes. The evaluator recurses for each operator, and a request may choose a part of the expression.
+/// In bytes. The evaluator recurses for each operator, and a request may choose a part of the
+/// expression.
 const LONGEST_EXPRESSION: usize = 4 << 10;
 
-/// A path that only goes down. Its predicates are positions, or compare a child or a name with a literal.
+/// A path that only goes down. Its predicates are positions, or compare a child or a name with a
+/// literal.
 static PLAIN_PATH: LazyLock<Regex> = LazyLock::new(|| {
     let name = r"(@?([A-Za-z_][\w.-]*:)?([A-Za-z_][\w.-]*|\*)|(text|name|local-name|last)\(\)|\.)";
     let step = format!(r#"{name}(\[(\d+|{name}( *= *((?u:'[^']*'|"[^"]*")|\d+))?)\])*"#);
@@ -54,20 +56,25 @@ impl XmlQuery {
     pub fn parse(expression: &str, namespaces: &[(String, String)]) -> Result<Self, String> {
         let expression = expression.trim();
         if expression.len() > LONGEST_EXPRESSION {
-            return Err(format!("{expression:.40}: an XPath has at most {LONGEST_EXPRESSION} bytes"));
+            return Err(format!(
+                "{expression:.40}: an XPath has at most {LONGEST_EXPRESSION} bytes"
+            ));
         }
         let mut evaluator = XPathEvaluator::new();
         for (prefix, uri) in namespaces {
             evaluator.add_namespace(prefix, uri);
         }
         // The library checks an expression only when it evaluates it.
-        let probe = parse("<a/>", &WorkBudget::default()).map_err(|error| error.to_string())?.tree;
+        let probe = parse("<a/>", &WorkBudget::default())
+            .map_err(|error| error.to_string())?
+            .tree;
         let found = evaluator.evaluate(&probe, probe.root(), expression);
         let found = found.map_err(|error| format!("{expression}: {error}"))?;
         Ok(Self {
             expression: expression.to_owned(),
             namespaces: namespaces.to_vec(),
-            // The budget replaces the library's limit, whose error looks like that of a wrong expression.
+            // The budget replaces the library's limit, whose error looks like that of a wrong
+            // expression.
             evaluator: Arc::new(evaluator.with_max_node_visits(usize::MAX)),
             finds_nodes: matches!(found, XPathValue::NodeSet(_)),
             is_costly: expression.matches("//").count() > 1 || !PLAIN_PATH.is_match(expression),
@@ -79,14 +86,29 @@ impl XmlQuery {
         self.find(document, wanted).ok()?.pop()
     }
 
-    pub fn find(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, DocumentError> {
+    pub fn find(
+        &self,
+        document: &XmlDocument<'_>,
+        wanted: XpathType,
+    ) -> Result<Vec<String>, DocumentError> {
         if self.is_costly {
-            let Self { expression, namespaces, .. } = self.clone();
-            let evaluation = IsolatedEvaluation::XPath { expression, namespaces, wanted };
+            let Self {
+                expression,
+                namespaces,
+                ..
+            } = self.clone();
+            let evaluation = IsolatedEvaluation::XPath {
+                expression,
+                namespaces,
+                wanted,
+            };
             return evaluation.run(document.shape.text, &document.budget);
         }
-        let passes = 1 + self.expression.matches('[').count() + self.expression.matches("/.").count();
-        document.budget.spend(passes as u64 * (document.shape.text_steps + 8 * document.shape.nodes))?;
+        let passes =
+            1 + self.expression.matches('[').count() + self.expression.matches("/.").count();
+        document
+            .budget
+            .spend(passes as u64 * (document.shape.text_steps + 8 * document.shape.nodes))?;
         self.find_here(document, wanted)
     }
 
@@ -96,14 +118,22 @@ impl XmlQuery {
         wanted: XpathType,
     ) -> Result<Vec<String>, DocumentError> {
         let tree = &document.tree;
-        let found = self.evaluator.evaluate(tree, tree.root(), &self.expression).map_err(DocumentError::invalid)?;
+        let found = self
+            .evaluator
+            .evaluate(tree, tree.root(), &self.expression)
+            .map_err(DocumentError::invalid)?;
         if let XPathValue::NodeSet(nodes) = &found {
             if wanted == XpathType::EachText || nodes.is_empty() {
-                let texts = nodes.iter().map(|node| XPathValue::NodeSet(vec![*node]).to_string_value(tree));
+                let texts = nodes
+                    .iter()
+                    .map(|node| XPathValue::NodeSet(vec![*node]).to_string_value(tree));
                 return Ok(limited::collect(texts, &document.budget)?);
             }
             if wanted == XpathType::Nodes && tree.element(nodes[0]).is_some() {
-                return Ok(limited::collect([tree.node_to_xml(nodes[0])], &document.budget)?);
+                return Ok(limited::collect(
+                    [tree.node_to_xml(nodes[0])],
+                    &document.budget,
+                )?);
             }
         }
         Ok(vec![match wanted {
@@ -121,10 +151,17 @@ impl XmlQuery {
 /// The text is no XML document, has a DTD, or is over the budget.
 pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, DocumentError> {
     let (shape, memory) = XmlShape::paid(text.trim_start(), budget)?;
-    let parser = Parser::new().with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
+    let parser = Parser::new()
+        .with_max_depth(MAX_DEPTH)
+        .with_forbid_dtd(true);
     let mut tree = parser.parse(shape.text).map_err(DocumentError::invalid)?;
     tree.prepare_xpath();
-    Ok(XmlDocument { tree, shape, budget: budget.clone(), _memory: memory })
+    Ok(XmlDocument {
+        tree,
+        shape,
+        budget: budget.clone(),
+        _memory: memory,
+    })
 }
 
 #[cfg(test)]
@@ -135,19 +172,33 @@ mod tests {
     #[test]
     fn only_a_path_that_goes_down_has_a_known_cost() {
         let is_costly = |expression: &str| XmlQuery::parse(expression, &[]).unwrap().is_costly;
-        for plain in ["/s:a/b[@id='ü']/text()", "//b[2]/@c", "/*[local-name() = \"a\"]//b[last()]"] {
+        for plain in [
+            "/s:a/b[@id='ü']/text()",
+            "//b[2]/@c",
+            "/*[local-name() = \"a\"]//b[last()]",
+        ] {
             assert!(!is_costly(plain), "{plain}");
         }
-        for costly in
-            ["//a//a", "//a[b=c]", "//a[..='x']", "//a[/r='x']", "//a/following::a", "concat(/a,/a)", "//a/.."]
-        {
+        for costly in [
+            "//a//a",
+            "//a[b=c]",
+            "//a[..='x']",
+            "//a[/r='x']",
+            "//a/following::a",
+            "concat(/a,/a)",
+            "//a/..",
+        ] {
             assert!(is_costly(costly), "{costly}");
         }
     }
 
     #[test]
     fn expressions_find_texts_numbers_and_elements() {
-        let document = parse("<s:a xmlns:s='urn:s'><b id='1'>x</b><b id='2'>3</b></s:a>", &budget()).unwrap();
+        let document = parse(
+            "<s:a xmlns:s='urn:s'><b id='1'>x</b><b id='2'>3</b></s:a>",
+            &budget(),
+        )
+        .unwrap();
         let namespaces = [("p".to_owned(), "urn:s".to_owned())];
         for (expression, wanted, found) in [
             ("/p:a/b[@id='2']/text()", XpathType::Text, Some("3")),
@@ -158,7 +209,11 @@ mod tests {
             ("//c", XpathType::Text, None),
         ] {
             let query = XmlQuery::parse(expression, &namespaces).unwrap();
-            assert_eq!(query.text_in(&document, wanted).as_deref(), found, "{expression}");
+            assert_eq!(
+                query.text_in(&document, wanted).as_deref(),
+                found,
+                "{expression}"
+            );
         }
         for broken in ["", "//b[", "/a/b("] {
             assert!(XmlQuery::parse(broken, &[]).is_err(), "{broken}");

@@ -21,13 +21,16 @@ const MAX_TREE_BYTES: usize = 16 << 20;
 /// The deepest nesting of templates. It is enough to copy the deepest document.
 const MAX_DEPTH: u32 = 104;
 /// The elements that the engine runs. It would skip some others without an error.
-const ELEMENTS: &str = "stylesheet transform output strip-space template param variable with-param apply-templates \
-    call-template value-of text if choose when otherwise for-each copy copy-of element attribute comment \
-    processing-instruction";
+const ELEMENTS: &str = "stylesheet transform output strip-space template param variable \
+                        with-param apply-templates call-template value-of text if choose when \
+                        otherwise for-each copy copy-of element attribute comment \
+                        processing-instruction";
 /// The functions that the engine has, and the other words that may stand before a parenthesis.
-const FUNCTIONS: &str = "last position current lang count local-name namespace-uri name string concat starts-with \
-    contains substring substring-before substring-after string-length normalize-space translate not true false \
-    boolean number sum floor ceiling round id text comment processing-instruction node and or div mod";
+const FUNCTIONS: &str = "last position current lang count local-name namespace-uri name string \
+                         concat starts-with contains substring substring-before substring-after \
+                         string-length normalize-space translate not true false boolean number \
+                         sum floor ceiling round id text comment processing-instruction node and \
+                         or div mod";
 
 /// The text of a stylesheet that the engine can run.
 #[derive(Debug, Clone)]
@@ -48,7 +51,10 @@ impl XsltSheet {
         budget.at_most(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
         let nodes = XmlShape::paid(input.trim_start(), budget)?.0.nodes;
         budget.at_most(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
-        let evaluation = IsolatedEvaluation::Xslt { sheet: self.0.to_string(), parameters };
+        let evaluation = IsolatedEvaluation::Xslt {
+            sheet: self.0.to_string(),
+            parameters,
+        };
         Ok(evaluation.run(input, budget)?.pop().unwrap_or_default())
     }
 }
@@ -65,9 +71,14 @@ pub(super) fn transform_here(
         Some(known) => last.insert(known),
         None => last.insert((sheet.to_owned(), compile(sheet)?)),
     };
-    let values: Vec<_> = parameters.into_iter().map(|(name, value)| (name, ParameterValue::String(value))).collect();
+    let values: Vec<_> = parameters
+        .into_iter()
+        .map(|(name, value)| (name, ParameterValue::String(value)))
+        .collect();
     let document = xml::parse(input, &WorkBudget::default())?;
-    compiled.transform_with_params(&document.tree, &values).map_err(DocumentError::invalid)
+    compiled
+        .transform_with_params(&document.tree, &values)
+        .map_err(DocumentError::invalid)
 }
 
 fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
@@ -78,12 +89,17 @@ fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
         }
     }
     let sheet = Stylesheet::compile(&document).map_err(DocumentError::invalid)?;
-    Ok(sheet.set_max_depth(MAX_DEPTH).set_max_output_bytes(MAX_OUTPUT_BYTES).set_max_result_tree_bytes(MAX_TREE_BYTES))
+    Ok(sheet
+        .set_max_depth(MAX_DEPTH)
+        .set_max_output_bytes(MAX_OUTPUT_BYTES)
+        .set_max_result_tree_bytes(MAX_TREE_BYTES))
 }
 
 /// Names a part of this node that the engine would skip, or would refuse only during a request.
 fn unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
-    let element = document.element(node).filter(|it| it.name.namespace_uri.as_deref() == Some(XSLT_NAMESPACE))?;
+    let element = document
+        .element(node)
+        .filter(|it| it.name.namespace_uri.as_deref() == Some(XSLT_NAMESPACE))?;
     let name: &str = &element.name.local_name;
     if !has(ELEMENTS, name) {
         return Some(format!("xsl:{name}"));
@@ -91,13 +107,25 @@ fn unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
     element.attributes.iter().find_map(|attribute| {
         let (key, value): (&str, &str) = (&attribute.name.local_name, &attribute.value);
         match (name, key) {
-            (_, "mode" | "use-attribute-sets" | "separator" | "xpath-default-namespace" | "use-when" | "tunnel")
+            (
+                _,
+                "mode"
+                | "use-attribute-sets"
+                | "separator"
+                | "xpath-default-namespace"
+                | "use-when"
+                | "tunnel",
+            )
             | ("element", "namespace")
             | ("attribute" | "comment" | "processing-instruction" | "copy", "select") => {
                 Some(format!("{key} of xsl:{name}"))
             }
-            ("strip-space", "elements") if value != "*" => Some("xsl:strip-space with names".to_owned()),
-            (_, "select" | "test" | "match") => unknown_function(value).map(|name| format!("the function {name}")),
+            ("strip-space", "elements") if value != "*" => {
+                Some("xsl:strip-space with names".to_owned())
+            }
+            (_, "select" | "test" | "match") => {
+                unknown_function(value).map(|name| format!("the function {name}"))
+            }
             (_, _) => None,
         }
     })
@@ -113,7 +141,10 @@ fn unknown_function(expression: &str) -> Option<&str> {
             quote = Some(letter);
         } else if quote.is_none() && letter == '(' {
             let before = expression[..at].trim_end();
-            let word = before.rsplit(|it: char| !it.is_alphanumeric() && it != '-').next().unwrap_or_default();
+            let word = before
+                .rsplit(|it: char| !it.is_alphanumeric() && it != '-')
+                .next()
+                .unwrap_or_default();
             // The word may begin with a subtraction, as in `1-count(a)`.
             let name = word.trim_start_matches(|it: char| !it.is_alphabetic());
             if !name.is_empty() && !name.ends_with('-') && !has(FUNCTIONS, name) {

@@ -9,37 +9,70 @@ use crate::testing::{TestBundle, TestIngress, usual_answer};
 const TARGET: &str = "<HTTPTargetConnection><URL>http://stub:81/t</URL></HTTPTargetConnection>";
 
 fn header<'a>(answer: &'a HttpMessage, name: &str) -> &'a str {
-    answer.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    answer
+        .headers
+        .get(name)
+        .map_or("", |value| value.to_str().unwrap())
 }
 
 #[test]
 fn an_empty_payload_and_status_204_mean_no_body() {
-    for set in ["<Payload contentType='text/plain'/>", "<StatusCode>204</StatusCode>"] {
-        let raise = format!("<RaiseFault name='R'><FaultResponse><Set>{set}</Set></FaultResponse></RaiseFault>");
+    for set in [
+        "<Payload contentType='text/plain'/>",
+        "<StatusCode>204</StatusCode>",
+    ] {
+        let raise = format!(
+            "<RaiseFault name='R'><FaultResponse><Set>{set}</Set></FaultResponse></RaiseFault>"
+        );
         let answer = TestIngress::default().get(&TestBundle::of(&[&raise]).compile(), "/p", &[]);
         assert_eq!(answer.content, MessageContent::Absent, "{set}");
     }
     for kind in ["AssignMessage", "HTTPModifier"] {
-        let (empties, ingress) = (format!("<{kind} name='A'><Set><Payload/></Set></{kind}>"), TestIngress::default());
-        ingress.send(&TestBundle::of(&[&empties]).with_target(TARGET).compile(), "POST", "/p", &[], Some("old"));
+        let (empties, ingress) = (
+            format!("<{kind} name='A'><Set><Payload/></Set></{kind}>"),
+            TestIngress::default(),
+        );
+        ingress.send(
+            &TestBundle::of(&[&empties]).with_target(TARGET).compile(),
+            "POST",
+            "/p",
+            &[],
+            Some("old"),
+        );
         assert_eq!(ingress.last().message.content, MessageContent::Absent);
     }
 }
 
 #[test]
 fn the_fault_rules_of_a_target_read_its_response() {
-    let shows = "<AssignMessage name='A'><Set><Headers><Header name='x'>{response.header.x-s} {fault.cause}</Header>\
-        </Headers></Set></AssignMessage>";
+    let shows = "<AssignMessage name='A'><Set><Headers><Header name='x'>{response.header.x-s} \
+                 {fault.cause}</Header></Headers></Set></AssignMessage>";
     let rules = "<FaultRules><FaultRule name='f'><Condition>response.status.code = 404</Condition>\
         <Step><Name>A</Name></Step></FaultRule></FaultRules>";
-    let proxy = TestBundle::of(&[]).with_policies(&[shows]).with_target(TARGET).with_target(rules).compile();
-    let ingress = TestIngress::new(|_| Ok(HttpMessage { status: StatusCode::NOT_FOUND, ..usual_answer() }));
-    assert_eq!(header(&ingress.get(&proxy, "/p", &[]), "x"), "one The target has answered 404");
+    let proxy = TestBundle::of(&[])
+        .with_policies(&[shows])
+        .with_target(TARGET)
+        .with_target(rules)
+        .compile();
+    let ingress = TestIngress::new(|_| {
+        Ok(HttpMessage {
+            status: StatusCode::NOT_FOUND,
+            ..usual_answer()
+        })
+    });
+    assert_eq!(
+        header(&ingress.get(&proxy, "/p", &[]), "x"),
+        "one The target has answered 404"
+    );
 }
 
 #[test]
 fn a_route_without_a_target_echoes_all_headers_but_credentials() {
-    let sent = [("x-a", "1"), ("authorization", "Bearer t"), ("cookie", "s=1")];
+    let sent = [
+        ("x-a", "1"),
+        ("authorization", "Bearer t"),
+        ("cookie", "s=1"),
+    ];
     let answer = TestIngress::default().get(&TestBundle::of(&[]).compile(), "/p", &sent);
     assert_eq!(sent.map(|(name, _)| header(&answer, name)), ["1", "", ""]);
 }
@@ -68,19 +101,34 @@ fn a_route_without_a_target_echoes_what_a_script_writes_into_the_message() {
 
 #[test]
 fn the_length_of_an_answer_the_url_and_the_virtual_host_are_variables() {
-    let callout = format!("<ServiceCallout name='S'><Response>r</Response>{TARGET}</ServiceCallout>");
+    let callout =
+        format!("<ServiceCallout name='S'><Response>r</Response>{TARGET}</ServiceCallout>");
     let names = ["r.header.Content-Length", "request.url", "virtualhost.name"];
-    let proxy = TestBundle::of(&[&callout]).with_target(TARGET).dump(&names).compile();
+    let proxy = TestBundle::of(&[&callout])
+        .with_target(TARGET)
+        .dump(&names)
+        .compile();
     let answer = TestIngress::default().get(&proxy, "/p/s?q=1", &[]);
-    assert_eq!(["d-0", "d-1", "d-2"].map(|name| header(&answer, name)), ["19", "http://stub/t/s?q=1", "default"]);
+    assert_eq!(
+        ["d-0", "d-1", "d-2"].map(|name| header(&answer, name)),
+        ["19", "http://stub/t/s?q=1", "default"]
+    );
 }
 
 #[test]
 fn a_local_connection_may_have_a_proxy_and_a_path() {
-    let target = "<LocalTargetConnection><APIProxy>data</APIProxy><Path>/x</Path></LocalTargetConnection>";
+    let target =
+        "<LocalTargetConnection><APIProxy>data</APIProxy><Path>/x</Path></LocalTargetConnection>";
     let ingress = TestIngress::default();
-    ingress.get(&TestBundle::of(&[]).with_target(target).compile(), "/p/s", &[]);
-    let choice = ProxyChoice::Within { proxy: "data".to_owned(), endpoint: String::new() };
+    ingress.get(
+        &TestBundle::of(&[]).with_target(target).compile(),
+        "/p/s",
+        &[],
+    );
+    let choice = ProxyChoice::Within {
+        proxy: "data".to_owned(),
+        endpoint: String::new(),
+    };
     assert_eq!(ingress.last().destination, CallDestination::Proxy(choice));
     assert_eq!(ingress.lines(), ["GET /x/s"]);
 }
@@ -88,9 +136,16 @@ fn a_local_connection_may_have_a_proxy_and_a_path() {
 #[test]
 fn a_step_may_name_the_file_of_its_policy() {
     for name in ["000", "000.xml"] {
-        let flow = format!("<PostFlow><Request><Step><Name>{name}</Name></Step></Request></PostFlow>");
-        let proxy = TestBundle::of(&[]).with_policies(&["<RaiseFault name='R'/>"]).with_endpoint(&flow).compile();
-        assert_eq!(TestIngress::default().get(&proxy, "/p", &[]).status, StatusCode::INTERNAL_SERVER_ERROR);
+        let flow =
+            format!("<PostFlow><Request><Step><Name>{name}</Name></Step></Request></PostFlow>");
+        let proxy = TestBundle::of(&[])
+            .with_policies(&["<RaiseFault name='R'/>"])
+            .with_endpoint(&flow)
+            .compile();
+        assert_eq!(
+            TestIngress::default().get(&proxy, "/p", &[]).status,
+            StatusCode::INTERNAL_SERVER_ERROR
+        );
     }
 }
 
@@ -100,7 +155,18 @@ fn a_condition_that_needs_too_many_steps_fails_the_request() {
         </Request></PostFlow>";
     let raise = "<RaiseFault name='R'><FaultResponse><Set><StatusCode>403</StatusCode></Set>\
         </FaultResponse></RaiseFault>";
-    let proxy = TestBundle::of(&[]).with_policies(&[raise]).with_endpoint(flow).compile();
-    let status = |value: &str| TestIngress::default().get(&proxy, "/p", &[("x", value)]).status.as_u16();
-    assert_eq!([status("ok"), status("no"), status(&"n".repeat(20_000))], [200, 403, 413]);
+    let proxy = TestBundle::of(&[])
+        .with_policies(&[raise])
+        .with_endpoint(flow)
+        .compile();
+    let status = |value: &str| {
+        TestIngress::default()
+            .get(&proxy, "/p", &[("x", value)])
+            .status
+            .as_u16()
+    };
+    assert_eq!(
+        [status("ok"), status("no"), status(&"n".repeat(20_000))],
+        [200, 403, 413]
+    );
 }

@@ -27,11 +27,19 @@ fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
         ("{jsonPath('$.a',request.content)}", 10_000, 503),
         ("{jsonPath('$..a',request.content)}", 100, 503),
         ("{jsonPath('$..a..b',request.content)}", 100, 503),
-        ("{jsonPath(request.queryparam.path,request.content)}", 100, 503),
+        (
+            "{jsonPath(request.queryparam.path,request.content)}",
+            100,
+            503,
+        ),
         ("{xpath('//a[b=c]',request.content)}", 100, 503),
         ("{replaceAll(request.content,'a','b')}", 100, 503),
     ] {
-        let answer = post(&ingress, &TestBundle::of(&[&assign(template)]), &" ".repeat(bytes));
+        let answer = post(
+            &ingress,
+            &TestBundle::of(&[&assign(template)]),
+            &" ".repeat(bytes),
+        );
         assert_eq!(answer.status, status, "{template} with {bytes} bytes");
     }
 }
@@ -47,20 +55,32 @@ fn even_a_small_message_leaves_the_worker_to_become_xml() {
 #[test]
 fn no_policy_hides_the_end_of_the_budget() {
     let ingress = TestIngress::default();
-    let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);
+    let bundle =
+        TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);
     let answer = post(&ingress, &bundle, &"[".repeat(200));
     assert_eq!(answer.status, 413);
-    assert!(answer.text().unwrap().contains("more than 127 levels of nesting"));
+    assert!(
+        answer
+            .text()
+            .unwrap()
+            .contains("more than 127 levels of nesting")
+    );
     assert!(ingress.lines().is_empty());
 }
 
 #[test]
 fn fault_rules_run_after_the_end_of_the_budget() {
-    let own = "<AssignMessage name='Own'><Set><Payload>{fault.name}</Payload></Set></AssignMessage>";
+    let own =
+        "<AssignMessage name='Own'><Set><Payload>{fault.name}</Payload></Set></AssignMessage>";
     let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")])
         .with_policies(&[own])
         .with_endpoint("<DefaultFaultRule><Step><Name>Own</Name></Step></DefaultFaultRule>");
-    assert_eq!(post(&TestIngress::default(), &bundle, &"[".repeat(200)).text().unwrap(), "OverBudget");
+    assert_eq!(
+        post(&TestIngress::default(), &bundle, &"[".repeat(200))
+            .text()
+            .unwrap(),
+        "OverBudget"
+    );
 }
 
 #[test]
@@ -70,7 +90,9 @@ fn an_answer_over_the_budget_is_a_fault_of_the_target() {
         answer.set_content("[".repeat(200));
         Ok(answer)
     });
-    let bundle = TestBundle::of(&[]).with_target(TARGET).dump(&["jsonPath('$.a',response.content)"]);
+    let bundle = TestBundle::of(&[])
+        .with_target(TARGET)
+        .dump(&["jsonPath('$.a',response.content)"]);
     assert_eq!(post(&ingress, &bundle, "").status, 502);
 }
 
@@ -80,9 +102,14 @@ fn continue_on_error_does_not_skip_the_limit_of_a_map() {
         "<Put><Key><Parameter>k</Parameter></Key><Value ref='request.content'/></Put>",
         "<Get assignTo='v'><Key><Parameter ref='request.content'/></Key></Get>",
     ] {
-        let policy =
-            format!("<KeyValueMapOperations name='M' continueOnError='true'>{operation}</KeyValueMapOperations>");
-        let answer = post(&TestIngress::default(), &TestBundle::of(&[&policy]), &"a".repeat(2 << 20));
+        let policy = format!(
+            "<KeyValueMapOperations name='M' continueOnError='true'>{operation}</KeyValueMapOperations>"
+        );
+        let answer = post(
+            &TestIngress::default(),
+            &TestBundle::of(&[&policy]),
+            &"a".repeat(2 << 20),
+        );
         assert_eq!(answer.status, 413, "{operation}");
     }
 }
@@ -93,7 +120,9 @@ fn a_flow_leaves_the_worker_when_its_cheap_work_has_added_up() {
     ingress.pool = TestPool::Busy;
     let body = format!("[{}0]", "0,".repeat(500));
     for (queries, status) in [(1, 200), (10, 503)] {
-        let bundle = TestBundle::of(&[&assign(&"{jsonPath('$.a',request.content)}".repeat(queries))]);
+        let bundle = TestBundle::of(&[&assign(
+            &"{jsonPath('$.a',request.content)}".repeat(queries),
+        )]);
         assert_eq!(post(&ingress, &bundle, &body).status, status, "{queries}");
     }
 }

@@ -34,7 +34,8 @@ pub struct ProxySource<'a> {
     pub place: &'a str,
 }
 
-/// A proxy that is ready to take requests. They share it, with its load balancers and circuit breakers.
+/// A proxy that is ready to take requests. They share it, with its load balancers and circuit
+/// breakers.
 #[derive(Debug)]
 pub struct CompiledProxy {
     /// From [`ProxySource::name`].
@@ -58,7 +59,8 @@ struct PolicyEntry {
     action: Option<(Option<StepAction>, MessageUse)>,
 }
 
-/// Compiles flows. The policies are those of the proxy, or of the shared flow that is being compiled.
+/// Compiles flows. The policies are those of the proxy, or of the shared flow that is being
+/// compiled.
 pub(super) struct FlowCompiler<'a> {
     pub base: BundleCompiler<'a>,
     pub source: ProxySource<'a>,
@@ -80,7 +82,14 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
         owner: format!("{}/", source.name),
     };
     let (policies, shared, calls) = (HashMap::new(), HashMap::new(), Vec::new());
-    let mut compiler = FlowCompiler { base, source, policies, shared, calls, monitored: Vec::new() };
+    let mut compiler = FlowCompiler {
+        base,
+        source,
+        policies,
+        shared,
+        calls,
+        monitored: Vec::new(),
+    };
     compiler.base.names.sources.has_unknown_steps = source.files.kind == BundleKind::SharedFlow;
     compiler.read_policies("");
     let endpoints = compiler.endpoints();
@@ -88,7 +97,13 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
     compiler.warn_of_unused();
     compiler.base.warn_of_unset();
     compiler.base.set_properties();
-    let FlowCompiler { base: BundleCompiler { names, problems, .. }, monitored, .. } = compiler;
+    let FlowCompiler {
+        base: BundleCompiler {
+            names, problems, ..
+        },
+        monitored,
+        ..
+    } = compiler;
     let names = Arc::new(names);
     let is_valid = problems.errors.is_empty();
     is_valid.then(|| CompiledProxy {
@@ -103,7 +118,12 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
 
 impl FlowCompiler<'_> {
     /// The documents of a folder with the wanted root element. Other documents are reported.
-    pub fn documents(&mut self, prefix: &str, folder: &str, root: Option<&str>) -> Vec<(String, XmlElement)> {
+    pub fn documents(
+        &mut self,
+        prefix: &str,
+        folder: &str,
+        root: Option<&str>,
+    ) -> Vec<(String, XmlElement)> {
         let files = self.base.files.clone();
         let mut documents = Vec::new();
         for (path, content) in files.documents(folder) {
@@ -119,7 +139,9 @@ impl FlowCompiler<'_> {
                     documents.push((path, element));
                 }
                 Ok(element) => {
-                    self.base.problems.warn(format!("<{}> is not expected here", element.name));
+                    self.base
+                        .problems
+                        .warn(format!("<{}> is not expected here", element.name));
                     refuse_steps(&element, self.base.problems);
                 }
                 Err(error) => self.base.problems.error(error),
@@ -136,11 +158,19 @@ impl FlowCompiler<'_> {
             let name = element.attribute("name").unwrap_or_default().to_owned();
             let is_inner = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
             if name.is_empty() || name.len() > 255 || !name.chars().all(is_inner) {
-                self.base.problems.error(format!("the policy needs a name, and {name:?} is none"));
+                self.base
+                    .problems
+                    .error(format!("the policy needs a name, and {name:?} is none"));
             }
-            let entry = PolicyEntry { file, element, action: None };
+            let entry = PolicyEntry {
+                file,
+                element,
+                action: None,
+            };
             if let Some(other) = self.policies.insert(name.clone(), entry) {
-                self.base.problems.error(format!("{} has a policy {name:?}, too", other.file));
+                self.base
+                    .problems
+                    .error(format!("{} has a policy {name:?}, too", other.file));
             }
         }
     }
@@ -154,10 +184,15 @@ impl FlowCompiler<'_> {
             let condition = self.base.condition(step);
             let name = step.text_of("Name").unwrap_or_else(|| step.trimmed());
             if name.is_empty() {
-                self.base.problems.error(format!("line {}: the <{}> names no policy", step.line, step.name));
+                self.base.problems.error(format!(
+                    "line {}: the <{}> names no policy",
+                    step.line, step.name
+                ));
                 continue;
             }
-            let Some(name) = self.policy_name(name, step.line) else { continue };
+            let Some(name) = self.policy_name(name, step.line) else {
+                continue;
+            };
             let is_readable = self.base.problems.errors.len() == had_errors;
             if let Some(action) = self.action(&name).filter(|_| is_readable) {
                 steps.push(FlowStep { condition, action });
@@ -171,11 +206,24 @@ impl FlowCompiler<'_> {
         if self.policies.contains_key(given) {
             return Some(given.to_owned());
         }
-        let file = format!("policies/{}.xml", given.strip_suffix(".xml").unwrap_or(given));
-        let found = self.policies.iter().filter(|(_, entry)| entry.file.ends_with(&file)).map(|(name, _)| name).min();
+        let file = format!(
+            "policies/{}.xml",
+            given.strip_suffix(".xml").unwrap_or(given)
+        );
+        let found = self
+            .policies
+            .iter()
+            .filter(|(_, entry)| entry.file.ends_with(&file))
+            .map(|(name, _)| name)
+            .min();
         match found {
-            Some(name) => self.base.problems.warn(format!("line {line}: {given:?} is the file of the policy {name:?}")),
-            None => self.base.problems.error(format!("line {line}: there is no policy {given:?}")),
+            Some(name) => self.base.problems.warn(format!(
+                "line {line}: {given:?} is the file of the policy {name:?}"
+            )),
+            None => self
+                .base
+                .problems
+                .error(format!("line {line}: there is no policy {given:?}")),
         }
         found.cloned()
     }
@@ -198,8 +246,11 @@ impl FlowCompiler<'_> {
         }
         let used_before = std::mem::take(&mut self.base.names.of_message);
         let action = match &*element.name {
-            "FlowCallout" => self.shared_flow(&element).map(|call| StepAction::SharedFlow(Arc::new(call))),
-            _ => CompiledPolicy::parse(&element, &mut self.base).map(|policy| StepAction::Policy(Arc::new(policy))),
+            "FlowCallout" => self
+                .shared_flow(&element)
+                .map(|call| StepAction::SharedFlow(Arc::new(call))),
+            _ => CompiledPolicy::parse(&element, &mut self.base)
+                .map(|policy| StepAction::Policy(Arc::new(policy))),
         };
         if let Some(StepAction::Policy(policy)) = &action
             && let PolicyAction::ServiceCallout(callout) = &policy.action
@@ -216,18 +267,31 @@ impl FlowCompiler<'_> {
 
     fn shared_flow(&mut self, element: &XmlElement) -> Option<SharedFlowCall> {
         let Some(bundle) = element.text_of("SharedFlowBundle").map(str::to_owned) else {
-            self.base.problems.error("a FlowCallout needs a SharedFlowBundle");
+            self.base
+                .problems
+                .error("a FlowCallout needs a SharedFlowBundle");
             return None;
         };
         let name = self.base.step.clone();
         let mut parameters = Vec::new();
-        for parameter in element.child("Parameters").into_iter().flat_map(|all| all.all("Parameter")) {
-            let variable = self.base.output(parameter.attribute("name").unwrap_or_default());
+        for parameter in element
+            .child("Parameters")
+            .into_iter()
+            .flat_map(|all| all.all("Parameter"))
+        {
+            let variable = self
+                .base
+                .output(parameter.attribute("name").unwrap_or_default());
             let value = match (parameter.attribute("value"), parameter.attribute("ref")) {
-                (None, None) => SharedFlowParameter::Template(self.base.template(parameter.trimmed())),
+                (None, None) => {
+                    SharedFlowParameter::Template(self.base.template(parameter.trimmed()))
+                }
                 (value, _) => {
                     let text = value.unwrap_or_default().to_owned();
-                    let given = XmlElement { text, ..parameter.clone() };
+                    let given = XmlElement {
+                        text,
+                        ..parameter.clone()
+                    };
                     SharedFlowParameter::Given(GivenText::parse(&given, &mut self.base))
                 }
             };
@@ -255,15 +319,27 @@ impl FlowCompiler<'_> {
                 continues_on_error: hook.continue_on_error,
                 parameters: Vec::new(),
                 steps: self.shared_steps(&hook.shared_flow),
-                failed: self.base.variable(&format!("flowcallout.{}.failed", point.name())),
+                failed: self
+                    .base
+                    .variable(&format!("flowcallout.{}.failed", point.name())),
             };
             self.base.names.end_flow(match point {
                 HookPoint::PreProxy | HookPoint::PreTarget => VariableId::REQUEST,
                 HookPoint::PostTarget | HookPoint::PostProxy => VariableId::RESPONSE,
             });
             // A request that is certain to fail must do so before its target acts.
-            let point = if call.steps.is_none() { HookPoint::PreProxy } else { point };
-            hooks.add(point, FlowStep { condition: None, action: StepAction::SharedFlow(Arc::new(call)) });
+            let point = if call.steps.is_none() {
+                HookPoint::PreProxy
+            } else {
+                point
+            };
+            hooks.add(
+                point,
+                FlowStep {
+                    condition: None,
+                    action: StepAction::SharedFlow(Arc::new(call)),
+                },
+            );
         }
         hooks
     }
@@ -275,11 +351,15 @@ impl FlowCompiler<'_> {
             return Some(steps.clone());
         }
         if self.calls.iter().any(|call| call == bundle) {
-            self.base.problems.error(format!("the shared flow {bundle} calls itself"));
+            self.base
+                .problems
+                .error(format!("the shared flow {bundle} calls itself"));
             return None;
         }
         let Some(files) = self.source.shared_flows.get(bundle) else {
-            self.base.problems.warn(format!("no shared flow {bundle} is deployed, so the step will fail"));
+            self.base.problems.warn(format!(
+                "no shared flow {bundle} is deployed, so the step will fail"
+            ));
             self.base.names.sources.has_unknown_steps = true;
             return None;
         };
@@ -291,7 +371,10 @@ impl FlowCompiler<'_> {
         let prefix = format!("{bundle}: ");
         self.read_policies(&prefix);
         let flows = self.documents(&prefix, "sharedflows", Some("SharedFlow"));
-        let entry = flows.iter().find(|(_, flow)| flow.attribute("name") == Some("default")).or(flows.first());
+        let entry = flows
+            .iter()
+            .find(|(_, flow)| flow.attribute("name") == Some("default"))
+            .or(flows.first());
         let steps: Arc<[FlowStep]> = match entry {
             Some((file, flow)) => {
                 for (other, unused) in flows.iter().filter(|(other, _)| other != file) {
@@ -302,7 +385,9 @@ impl FlowCompiler<'_> {
             }
             None => {
                 self.base.problems.enter(&format!("{prefix}sharedflows"));
-                self.base.problems.error("this folder has no XML file with a <SharedFlow>");
+                self.base
+                    .problems
+                    .error("this folder has no XML file with a <SharedFlow>");
                 Arc::default()
             }
         };
@@ -317,7 +402,11 @@ impl FlowCompiler<'_> {
     }
 
     fn warn_of_unused(&mut self) {
-        let mut unused: Vec<_> = self.policies.values().filter(|entry| entry.action.is_none()).collect();
+        let mut unused: Vec<_> = self
+            .policies
+            .values()
+            .filter(|entry| entry.action.is_none())
+            .collect();
         unused.sort_by(|one, other| one.file.cmp(&other.file));
         for PolicyEntry { file, element, .. } in unused {
             self.base.problems.enter(file);

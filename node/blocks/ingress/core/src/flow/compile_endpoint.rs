@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::compile::FlowCompiler;
-use super::endpoint::{BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
+use super::endpoint::{
+    BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint,
+};
 use super::faults::{FaultRule, FaultRules};
 use super::segment::{ConditionalFlow, FlowSegment};
 use super::steps::step_elements;
@@ -30,7 +32,10 @@ impl FlowCompiler<'_> {
             let target = self.target(&file, &name, &element).map(Arc::new);
             if targets.insert(name.clone(), target).is_some() {
                 self.base.problems.enter(&file);
-                let text = format!("line {}: another <TargetEndpoint> has the name {name:?}, too", element.line);
+                let text = format!(
+                    "line {}: another <TargetEndpoint> has the name {name:?}, too",
+                    element.line
+                );
                 self.base.problems.error(text);
             }
         }
@@ -39,34 +44,54 @@ impl FlowCompiler<'_> {
             self.base.problems.enter("proxies");
             self.base.problems.error("the bundle has no proxy endpoint");
         }
-        documents.iter().filter_map(|(file, element)| self.endpoint(file, element, &targets)).collect()
+        documents
+            .iter()
+            .filter_map(|(file, element)| self.endpoint(file, element, &targets))
+            .collect()
     }
 
-    fn endpoint(&mut self, file: &str, element: &XmlElement, targets: &KnownTargets) -> Option<ProxyEndpoint> {
+    fn endpoint(
+        &mut self,
+        file: &str,
+        element: &XmlElement,
+        targets: &KnownTargets,
+    ) -> Option<ProxyEndpoint> {
         let flows = self.flows(file, element, true);
-        let after = element.child("PostClientFlow").map(|flow| flow.child("Response").unwrap_or(flow));
+        let after = element
+            .child("PostClientFlow")
+            .map(|flow| flow.child("Response").unwrap_or(flow));
         let post_client = self.steps(file, after);
         self.base.names.end_flow(VariableId::RESPONSE);
-        let routes = element.all("RouteRule").filter_map(|route| self.route(file, route, targets)).collect();
+        let routes = element
+            .all("RouteRule")
+            .filter_map(|route| self.route(file, route, targets))
+            .collect();
         self.base.names.end_flow(VariableId::REQUEST);
         self.base.problems.enter(file);
         let connection = element.child("HTTPProxyConnection");
         let path = connection.and_then(|connection| connection.text_of("BasePath"));
         if path.is_none() {
-            self.base.problems.warn("the endpoint has no BasePath, so it gets every path that no other proxy has");
+            self.base.problems.warn(
+                "the endpoint has no BasePath, so it gets every path that no other proxy has",
+            );
         }
         let path = path.unwrap_or("/").to_owned();
         let base_path = match BasePath::parse(&path) {
             Ok(parsed) => parsed,
             Err(why) => {
-                self.base.problems.error(format!("the base path {path:?} is not valid: {why}"));
+                self.base
+                    .problems
+                    .error(format!("the base path {path:?} is not valid: {why}"));
                 return None;
             }
         };
         let (mut timeout, mut request_bytes) = (None, None);
         let properties = connection.and_then(|connection| connection.child("Properties"));
         for property in properties.into_iter().flat_map(|all| &all.children) {
-            let (name, value) = (property.attribute("name").unwrap_or_default(), property.trimmed());
+            let (name, value) = (
+                property.attribute("name").unwrap_or_default(),
+                property.trimmed(),
+            );
             let is_read = match name {
                 "api.timeout" => {
                     timeout = value.parse().ok().filter(|time| *time > 0);
@@ -75,7 +100,10 @@ impl FlowCompiler<'_> {
                 "request.payload.parse.limit" => {
                     request_bytes = parse_limit(value);
                     if request_bytes.is_none() {
-                        let text = format!("line {}: the property {name} cannot be {value:?}", property.line);
+                        let text = format!(
+                            "line {}: the property {name} cannot be {value:?}",
+                            property.line
+                        );
                         self.base.problems.error(text);
                     }
                     true
@@ -83,7 +111,10 @@ impl FlowCompiler<'_> {
                 _ => false,
             };
             if !is_read {
-                self.base.problems.warn(format!("line {}: the property {name} has no effect", property.line));
+                self.base.problems.warn(format!(
+                    "line {}: the property {name} has no effect",
+                    property.line
+                ));
             }
         }
         let identity = ProxyIdentity {
@@ -118,10 +149,20 @@ impl FlowCompiler<'_> {
         self.base.names.end_flow(VariableId::REQUEST);
         let connection = connection?;
         self.monitored.extend(connection.monitored());
-        Some(TargetEndpoint { name: name.to_owned(), flows, connection, cap: None })
+        Some(TargetEndpoint {
+            name: name.to_owned(),
+            flows,
+            connection,
+            cap: None,
+        })
     }
 
-    fn route(&mut self, file: &str, element: &XmlElement, targets: &KnownTargets) -> Option<RouteRule> {
+    fn route(
+        &mut self,
+        file: &str,
+        element: &XmlElement,
+        targets: &KnownTargets,
+    ) -> Option<RouteRule> {
         self.base.problems.enter(file);
         let had_errors = self.base.problems.errors.len();
         let condition = self.base.condition(element);
@@ -130,24 +171,42 @@ impl FlowCompiler<'_> {
             match targets.get(target) {
                 Some(known) => RouteDestination::Endpoint(known.clone()?),
                 None => {
-                    self.base.problems.error(format!("line {}: there is no target {target:?}", element.line));
+                    self.base.problems.error(format!(
+                        "line {}: there is no target {target:?}",
+                        element.line
+                    ));
                     return None;
                 }
             }
         } else if element.child("URL").is_some() {
             format!("RouteRule {name}").clone_into(&mut self.base.step);
-            let connection = TargetConnection::Http(Box::new(HttpConnection::parse(element, &mut self.base)?));
+            let connection =
+                TargetConnection::Http(Box::new(HttpConnection::parse(element, &mut self.base)?));
             self.monitored.extend(connection.monitored());
-            let target = TargetEndpoint { name: name.clone(), flows: EndpointFlows::default(), connection, cap: None };
+            let target = TargetEndpoint {
+                name: name.clone(),
+                flows: EndpointFlows::default(),
+                connection,
+                cap: None,
+            };
             RouteDestination::Endpoint(Arc::new(target))
         } else if element.child("IntegrationEndpoint").is_some() {
-            self.base.problems.error(format!("line {}: there are no integration endpoints here", element.line));
+            self.base.problems.error(format!(
+                "line {}: there are no integration endpoints here",
+                element.line
+            ));
             return None;
         } else {
-            RouteDestination::None { echoes: self.base.environment.choices.null_route_echoes }
+            RouteDestination::None {
+                echoes: self.base.environment.choices.null_route_echoes,
+            }
         };
         // A route whose condition cannot be read must not take all requests.
-        (self.base.problems.errors.len() == had_errors).then_some(RouteRule { name, condition, target })
+        (self.base.problems.errors.len() == had_errors).then_some(RouteRule {
+            name,
+            condition,
+            target,
+        })
     }
 
     fn flows(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> EndpointFlows {
@@ -159,21 +218,32 @@ impl FlowCompiler<'_> {
     }
 
     /// `message`: what the variable of this name means in this direction.
-    fn segment(&mut self, file: &str, element: &XmlElement, (direction, message): (&str, VariableId)) -> FlowSegment {
+    fn segment(
+        &mut self,
+        file: &str,
+        element: &XmlElement,
+        (direction, message): (&str, VariableId),
+    ) -> FlowSegment {
         let mut fixed = |name: &str| {
             let steps = element.child(name).and_then(|flow| flow.child(direction));
             self.steps(file, steps)
         };
         let (pre, post) = (fixed("PreFlow"), fixed("PostFlow"));
         let mut flows = Vec::new();
-        let elements: Vec<&XmlElement> =
-            element.child("Flows").into_iter().flat_map(|flows| flows.all("Flow")).collect();
+        let elements: Vec<&XmlElement> = element
+            .child("Flows")
+            .into_iter()
+            .flat_map(|flows| flows.all("Flow"))
+            .collect();
         for (at, flow) in elements.iter().enumerate() {
             self.base.problems.enter(file);
             let condition = self.base.condition(flow);
             if condition.is_none() && at + 1 < elements.len() {
                 let name = flow.attribute("name").unwrap_or_default();
-                self.base.problems.warn(format!("line {}: the flows behind {name:?} never run", flow.line));
+                self.base.problems.warn(format!(
+                    "line {}: the flows behind {name:?} never run",
+                    flow.line
+                ));
             }
             let steps = self.steps(file, flow.child(direction));
             flows.push(ConditionalFlow {
@@ -189,7 +259,10 @@ impl FlowCompiler<'_> {
     }
 
     fn faults(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> FaultRules {
-        let given = element.child("FaultRules").into_iter().flat_map(|rules| rules.all("FaultRule"));
+        let given = element
+            .child("FaultRules")
+            .into_iter()
+            .flat_map(|rules| rules.all("FaultRule"));
         let mut rules: Vec<FaultRule> = given.map(|rule| self.fault_rule(file, rule)).collect();
         if is_proxy {
             // A proxy endpoint tries the last rule of the file first.
@@ -219,16 +292,30 @@ fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
     for direction in ["Request", "Response"] {
         for step in flow.child(direction).into_iter().flat_map(step_elements) {
             let name = step.text_of("Name").unwrap_or(step.trimmed());
-            written.insert([direction, name, step.text_of("Condition").unwrap_or_default()].map(str::to_owned));
+            written.insert(
+                [
+                    direction,
+                    name,
+                    step.text_of("Condition").unwrap_or_default(),
+                ]
+                .map(str::to_owned),
+            );
         }
     }
     written
 }
 
-/// Apigee's virtual host `default` speaks plain HTTP, and `secure` TLS. Any other one may have been secure as well.
+/// Apigee's virtual host `default` speaks plain HTTP, and `secure` TLS. Any other one may have been
+/// secure as well.
 fn needs_tls(connection: &XmlElement) -> bool {
-    let listed = connection.all("VirtualHosts").flat_map(|list| list.all("VirtualHost"));
-    let hosts: Vec<&str> =
-        connection.all("VirtualHost").chain(listed).map(XmlElement::trimmed).filter(|name| !name.is_empty()).collect();
+    let listed = connection
+        .all("VirtualHosts")
+        .flat_map(|list| list.all("VirtualHost"));
+    let hosts: Vec<&str> = connection
+        .all("VirtualHost")
+        .chain(listed)
+        .map(XmlElement::trimmed)
+        .filter(|name| !name.is_empty())
+        .collect();
     !hosts.is_empty() && !hosts.contains(&"default")
 }

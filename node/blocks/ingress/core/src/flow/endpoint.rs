@@ -30,7 +30,9 @@ impl BasePath {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let rest = text.strip_prefix('/').ok_or("it must begin with a slash")?;
         let parts = rest.split('/').filter(|part| !part.is_empty());
-        let segments: Vec<_> = parts.map(|part| (part != "*").then(|| part.to_owned())).collect();
+        let segments: Vec<_> = parts
+            .map(|part| (part != "*").then(|| part.to_owned()))
+            .collect();
         if segments.first() == Some(&None) {
             return Err("the first part cannot be *");
         }
@@ -40,22 +42,32 @@ impl BasePath {
         Ok(Self { segments })
     }
 
-    /// The rest of the path behind the base path. `None`: the path does not begin with the base path.
+    /// The rest of the path behind the base path. `None`: the path does not begin with the base
+    /// path.
     pub fn suffix_of<'a>(&self, path: &'a str) -> Option<&'a str> {
         self.suffix_if(path, |segment, part| segment == part)
     }
 
     /// Whether the path begins with the base path for a server that ignores case.
     pub fn covers_in_any_case(&self, path: &str) -> bool {
-        self.suffix_if(path, |segment, part| folded(segment) == folded(part)).is_some()
+        self.suffix_if(path, |segment, part| folded(segment) == folded(part))
+            .is_some()
     }
 
-    fn suffix_if<'a>(&self, path: &'a str, is_same: impl Fn(&str, &str) -> bool) -> Option<&'a str> {
+    fn suffix_if<'a>(
+        &self,
+        path: &'a str,
+        is_same: impl Fn(&str, &str) -> bool,
+    ) -> Option<&'a str> {
         let mut rest = path;
         for segment in &self.segments {
             let inner = rest.strip_prefix('/')?;
             let (part, behind) = inner.split_at(inner.find('/').unwrap_or(inner.len()));
-            if part.is_empty() || segment.as_ref().is_some_and(|segment| !is_same(segment, part)) {
+            if part.is_empty()
+                || segment
+                    .as_ref()
+                    .is_some_and(|segment| !is_same(segment, part))
+            {
                 return None;
             }
             rest = behind;
@@ -92,7 +104,8 @@ pub struct ProxyEndpoint {
     pub(crate) timeout: Option<Duration>,
     /// The largest body that policies read. `None`: the node's own limit.
     pub request_bytes: Option<u64>,
-    /// The bundle names virtual hosts, and not the one for plain HTTP. No request may cross a network unencrypted.
+    /// The bundle names virtual hosts, and not the one for plain HTTP. No request may cross a
+    /// network unencrypted.
     pub needs_tls: bool,
     /// The node compresses its answers for clients that accept this.
     pub compresses: bool,
@@ -104,10 +117,15 @@ pub struct ProxyEndpoint {
 impl ProxyEndpoint {
     /// A fault that comes before the flow, in the form that the clients of this endpoint expect.
     pub fn refusal(&self, fault: FlowFault) -> FlowFault {
-        if self.flows.faults.is_plain { fault.in_plain_words() } else { fault }
+        if self.flows.faults.is_plain {
+            fault.in_plain_words()
+        } else {
+            fault
+        }
     }
 
-    /// Whether a load balancer may send the request to a second server. For this, the node must keep the body.
+    /// Whether a load balancer may send the request to a second server. For this, the node must
+    /// keep the body.
     pub fn may_repeat(&self) -> bool {
         self.routes.iter().any(|route| match &route.target {
             RouteDestination::None { .. } => false,
@@ -124,14 +142,24 @@ pub struct RouteRule {
 }
 
 impl RouteRule {
-    /// The first rule that applies. If `HEAD` or the port of the host leads to a further one, that with checks is taken.
+    /// The first rule that applies. If `HEAD` or the port of the host leads to a further one, that
+    /// with checks is taken.
     ///
     /// # Errors
     ///
-    /// Another reading of the request leads to checks that the chosen rule lacks, or a condition cannot decide.
-    pub(crate) fn choose<'a>(rules: &'a [Self], state: &FlowState) -> Result<Option<&'a Self>, UndecidedCondition> {
+    /// Another reading of the request leads to checks that the chosen rule lacks, or a condition
+    /// cannot decide.
+    pub(crate) fn choose<'a>(
+        rules: &'a [Self],
+        state: &FlowState,
+    ) -> Result<Option<&'a Self>, UndecidedCondition> {
         let found = first_applying(rules, |rule| rule.condition.as_ref(), state)?;
-        let usual = || found.iter().filter(|(_, readings)| readings.has_usual()).map(|(rule, _)| *rule);
+        let usual = || {
+            found
+                .iter()
+                .filter(|(_, readings)| readings.has_usual())
+                .map(|(rule, _)| *rule)
+        };
         let covers_all = |rule: &&Self| found.iter().all(|(other, _)| rule.covers(other));
         match usual().find(covers_all) {
             None if usual().next().is_some() => Err(UndecidedCondition::Readings),
@@ -139,15 +167,16 @@ impl RouteRule {
         }
     }
 
-    /// Whether a request that takes this rule skips no check of the other one. A rule without a target keeps requests
-    /// from all servers, and another proxy may have any check.
+    /// Whether a request that takes this rule skips no check of the other one. A rule without a
+    /// target keeps requests from all servers, and another proxy may have any check.
     fn covers(&self, other: &Self) -> bool {
         match (&self.target, &other.target) {
             (RouteDestination::None { .. }, _) => true,
             (RouteDestination::Endpoint(_), RouteDestination::None { .. }) => false,
             (RouteDestination::Endpoint(own), RouteDestination::Endpoint(other)) => {
                 let has_steps = other.flows.request.has_steps() || other.flows.response.has_steps();
-                Arc::ptr_eq(own, other) || (!has_steps && matches!(other.connection, TargetConnection::Http(_)))
+                Arc::ptr_eq(own, other)
+                    || (!has_steps && matches!(other.connection, TargetConnection::Http(_)))
             }
         }
     }
@@ -185,7 +214,11 @@ mod tests {
             ("/team/*/members", "/team/members", None),
             ("/p/", "/p//a", Some("//a")),
         ] {
-            assert_eq!(BasePath::parse(base).unwrap().suffix_of(path), suffix, "{base} {path}");
+            assert_eq!(
+                BasePath::parse(base).unwrap().suffix_of(path),
+                suffix,
+                "{base} {path}"
+            );
         }
         for wrong in ["", "p", "/*/a", "/a/**"] {
             assert!(BasePath::parse(wrong).is_err(), "{wrong}");

@@ -50,7 +50,8 @@ impl FaultRules {
         trace: &mut FlowTrace,
     ) -> HttpMessage {
         let fault = of_budget(state).unwrap_or(fault);
-        // Fault rules have their own budget and no time limit, because those of the request may have ended already.
+        // Fault rules have their own budget and no time limit, because those of the request may
+        // have ended already.
         state.budget = state.budget.renewed(REQUEST_STEPS);
         state.facts.deadline = None;
         if let Some(variable) = state.names().flow.error_state {
@@ -59,7 +60,14 @@ impl FaultRules {
         state.facts.is_error = true;
         state.set_ambient(VariableId::ERROR);
         state.facts.shortcut = None;
-        enter(if self.is_plain { plain(fault, state) } else { fault }, state);
+        enter(
+            if self.is_plain {
+                plain(fault, state)
+            } else {
+                fault
+            },
+            state,
+        );
         if !self.rules.is_empty() || self.default.is_some() {
             self.apply(state, outside, trace).await;
         }
@@ -72,24 +80,40 @@ impl FaultRules {
     }
 
     async fn apply(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) {
-        let Ok(_) = state.checkpoint().await else { return };
-        // The request has failed already, so a rule that depends on the reading of its path is left out.
-        let holds = |rule: &&FaultRule, state: &FlowState| applies(rule.condition.as_ref(), state) == Ok(true);
+        let Ok(_) = state.checkpoint().await else {
+            return;
+        };
+        // The request has failed already, so a rule that depends on the reading of its path is left
+        // out.
+        let holds = |rule: &&FaultRule, state: &FlowState| {
+            applies(rule.condition.as_ref(), state) == Ok(true)
+        };
         let chosen = self.rules.iter().find(|rule| holds(rule, state));
         let ended = match chosen {
             Some(rule) => rule.run(state, outside, trace).await,
             None => RuleEnd::Done,
         };
-        let Ok(_) = state.checkpoint().await else { return };
+        let Ok(_) = state.checkpoint().await else {
+            return;
+        };
         let runs_default = chosen.is_none() || (self.always_runs_default && ended == RuleEnd::Done);
-        if let Some(rule) = self.default.as_ref().filter(|rule| runs_default && holds(rule, state)) {
+        if let Some(rule) = self
+            .default
+            .as_ref()
+            .filter(|rule| runs_default && holds(rule, state))
+        {
             rule.run(state, outside, trace).await;
         }
     }
 }
 
 impl FaultRule {
-    async fn run(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) -> RuleEnd {
+    async fn run(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+        trace: &mut FlowTrace,
+    ) -> RuleEnd {
         match run_steps(&self.steps, state, outside, trace).await {
             Ok(()) => RuleEnd::Done,
             Err(fault) if fault.answer.is_some() => {
@@ -102,20 +126,33 @@ impl FaultRule {
     }
 }
 
-/// If the budget has ended, this is the fault. In a response flow the client is not its cause, and must not be told to
-/// try again: the target has acted.
+/// If the budget has ended, this is the fault. In a response flow the client is not its cause, and
+/// must not be told to try again: the target has acted.
 fn of_budget(state: &FlowState) -> Option<FlowFault> {
     let fault = FlowFault::from(state.budget.check().err()?);
-    let has_answer = state.facts.target.is_some() && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE;
-    Some(if has_answer { FlowFault { status: StatusCode::BAD_GATEWAY, answer: None, ..fault } } else { fault })
+    let has_answer =
+        state.facts.target.is_some() && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE;
+    Some(if has_answer {
+        FlowFault {
+            status: StatusCode::BAD_GATEWAY,
+            answer: None,
+            ..fault
+        }
+    } else {
+        fault
+    })
 }
 
-/// The fault of a route. If a limit has caused it, it says after how many seconds the client may try again.
+/// The fault of a route. If a limit has caused it, it says after how many seconds the client may
+/// try again.
 fn plain(fault: FlowFault, state: &FlowState) -> FlowFault {
     let seconds = match fault.name() {
         "QuotaViolation" => {
-            let end = state.text_named("ratelimit.rateLimit.expiry.time").and_then(|end| end.parse::<i64>().ok());
-            let left = u64::try_from(end.unwrap_or(0).saturating_sub(state.clock.now())).unwrap_or(0);
+            let end = state
+                .text_named("ratelimit.rateLimit.expiry.time")
+                .and_then(|end| end.parse::<i64>().ok());
+            let left =
+                u64::try_from(end.unwrap_or(0).saturating_sub(state.clock.now())).unwrap_or(0);
             Some(left.div_ceil(1_000).max(1))
         }
         "TooManyCalls" => Some(1),
@@ -123,7 +160,9 @@ fn plain(fault: FlowFault, state: &FlowState) -> FlowFault {
     };
     let mut fault = fault.in_plain_words();
     if let (Some(answer), Some(seconds)) = (&mut fault.answer, seconds) {
-        answer.headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        answer
+            .headers
+            .insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     fault
 }
@@ -134,7 +173,9 @@ fn enter(mut fault: FlowFault, state: &mut FlowState) {
     for secret in &state.names().secrets {
         fault.text = fault.text.replace(secret.as_str(), MASK);
     }
-    fault.text.truncate(fault.text.floor_char_boundary(LONGEST_TEXT));
+    fault
+        .text
+        .truncate(fault.text.floor_char_boundary(LONGEST_TEXT));
     let category = fault.code.split('.').next().unwrap_or_default();
     let is_step = category == "steps";
     let known = state.names().flow;
@@ -143,7 +184,10 @@ fn enter(mut fault: FlowFault, state: &mut FlowState) {
         (known.fault_reason, &fault.text),
         (known.fault_cause, &fault.text),
         (known.fault_type, &fault.code),
-        (known.fault_category, if is_step { "Step" } else { "Messaging" }),
+        (
+            known.fault_category,
+            if is_step { "Step" } else { "Messaging" },
+        ),
         (known.fault_subcategory, category),
         (known.error_message, &fault.text),
     ] {

@@ -14,7 +14,11 @@ fn append(name: &str) -> String {
 }
 
 fn header(answer: &HttpMessage, name: &str) -> String {
-    answer.headers.get(name).map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default()
+    answer
+        .headers
+        .get(name)
+        .map(|value| value.to_str().unwrap().to_owned())
+        .unwrap_or_default()
 }
 
 fn step(name: &str) -> String {
@@ -49,8 +53,7 @@ fn flows_run_in_the_documented_order() {
         step("g"),
         step("f")
     );
-    let shown =
-        "<AssignMessage name='SHOW'><Set><Headers><Header name='t'>{t}</Header></Headers></Set></AssignMessage>";
+    let shown = "<AssignMessage name='SHOW'><Set><Headers><Header name='t'>{t}</Header></Headers></Set></AssignMessage>";
     let bundle = TestBundle::of(&[&append("b").replace("name='b'", "name='first'")])
         .with_policies(&texts)
         .with_policies(&[shown])
@@ -68,8 +71,7 @@ fn flows_run_in_the_documented_order() {
 
 #[test]
 fn only_one_matching_fault_rule_acts() {
-    let raise =
-        "<RaiseFault name='R'><FaultResponse><Set><StatusCode>418</StatusCode></Set></FaultResponse></RaiseFault>";
+    let raise = "<RaiseFault name='R'><FaultResponse><Set><StatusCode>418</StatusCode></Set></FaultResponse></RaiseFault>";
     let mark = |name: &str| {
         format!(
             "<AssignMessage name='{name}'><Set><Headers><Header name='by'>{name}</Header></Headers></Set></AssignMessage>"
@@ -79,52 +81,103 @@ fn only_one_matching_fault_rule_acts() {
         <FaultRule name='2'><Step><Name>F2</Name></Step></FaultRule></FaultRules>";
     let policies = [mark("F1"), mark("F2"), mark("D")];
     let policies: Vec<&str> = policies.iter().map(String::as_str).collect();
-    let proxy = TestBundle::of(&[raise]).with_policies(&policies).with_endpoint(rules);
+    let proxy = TestBundle::of(&[raise])
+        .with_policies(&policies)
+        .with_endpoint(rules);
     let answer = TestIngress::default().get(&proxy.compile(), "/p", &[]);
-    assert_eq!((answer.status.as_u16(), header(&answer, "by")), (418, "F2".to_owned()));
-    let in_target = format!("<PreFlow><Request><Step><Name>R</Name></Step></Request></PreFlow>{rules}{STUB}");
+    assert_eq!(
+        (answer.status.as_u16(), header(&answer, "by")),
+        (418, "F2".to_owned())
+    );
+    let in_target =
+        format!("<PreFlow><Request><Step><Name>R</Name></Step></Request></PreFlow>{rules}{STUB}");
     let mut loose = policies.clone();
     loose.push(raise);
-    let target = TestBundle::of(&[]).with_policies(&loose).with_target(&in_target);
-    assert_eq!(header(&TestIngress::default().get(&target.compile(), "/p", &[]), "by"), "F1");
-    let default =
-        "<DefaultFaultRule name='d'><AlwaysEnforce>false</AlwaysEnforce><Step><Name>D</Name></Step></DefaultFaultRule>";
-    let only_default = TestBundle::of(&[raise]).with_policies(&policies).with_endpoint(default);
-    assert_eq!(header(&TestIngress::default().get(&only_default.compile(), "/p", &[]), "by"), "D");
+    let target = TestBundle::of(&[])
+        .with_policies(&loose)
+        .with_target(&in_target);
+    assert_eq!(
+        header(
+            &TestIngress::default().get(&target.compile(), "/p", &[]),
+            "by"
+        ),
+        "F1"
+    );
+    let default = "<DefaultFaultRule name='d'><AlwaysEnforce>false</AlwaysEnforce><Step><Name>D</Name></Step></DefaultFaultRule>";
+    let only_default = TestBundle::of(&[raise])
+        .with_policies(&policies)
+        .with_endpoint(default);
+    assert_eq!(
+        header(
+            &TestIngress::default().get(&only_default.compile(), "/p", &[]),
+            "by"
+        ),
+        "D"
+    );
 }
 
 #[test]
 fn a_fault_rule_of_a_target_may_take_another_answer() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://second/</URL>\
         </HTTPTargetConnection></ServiceCallout>";
-    let copy = "<AssignMessage name='C'><AssignTo createNew='false' type='response'>error</AssignTo><Copy source='r'/></AssignMessage>";
+    let copy = "<AssignMessage name='C'><AssignTo createNew='false' \
+                type='response'>error</AssignTo><Copy source='r'/></AssignMessage>";
     let rules = format!(
-        "<FaultRules><FaultRule><Condition>error.status.code = 429 Or error.status.code GreaterThan 399</Condition>\
-        <Step><Name>SC</Name></Step><Step><Name>C</Name></Step></FaultRule></FaultRules>{STUB}"
+        "<FaultRules><FaultRule><Condition>error.status.code = 429 Or error.status.code \
+         GreaterThan \
+         399</Condition><Step><Name>SC</Name></Step><Step><Name>C</Name></Step></FaultRule></FaultRules>{STUB}"
     );
-    let bundle = TestBundle::of(&[]).with_policies(&[callout, copy]).with_target(&rules);
+    let bundle = TestBundle::of(&[])
+        .with_policies(&[callout, copy])
+        .with_target(&rules);
     let ingress = TestIngress::new(|call| {
         let is_first = crate::testing::is_for(call, "stub");
-        let status = if is_first { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::CREATED };
-        Ok(HttpMessage { status, ..usual_answer() })
+        let status = if is_first {
+            StatusCode::TOO_MANY_REQUESTS
+        } else {
+            StatusCode::CREATED
+        };
+        Ok(HttpMessage {
+            status,
+            ..usual_answer()
+        })
     });
     let answer = ingress.get(&bundle.compile(), "/p", &[]);
-    assert_eq!((answer.status.as_u16(), header(&answer, "x-s")), (201, "one".to_owned()));
+    assert_eq!(
+        (answer.status.as_u16(), header(&answer, "x-s")),
+        (201, "one".to_owned())
+    );
     // Without a rule the client gets the target's own answer.
     let plain = ingress.get(&TestBundle::of(&[]).with_target(STUB).compile(), "/p", &[]);
-    assert_eq!((plain.status.as_u16(), plain.text()), (429, usual_answer().text()));
+    assert_eq!(
+        (plain.status.as_u16(), plain.text()),
+        (429, usual_answer().text())
+    );
 }
 
 #[test]
 fn a_proxy_without_a_target_answers_by_itself() {
     let early = r#"<RaiseFault name='R'><FaultResponse><Set><StatusCode>200</StatusCode><Payload contentType="application/json">{"ok":true}</Payload></Set></FaultResponse></RaiseFault>"#;
     let ingress = TestIngress::new(|_| panic!("no call"));
-    let answer = ingress.get(&TestBundle::of(&[early]).with_target(STUB).compile(), "/p", &[]);
-    assert_eq!((answer.status.as_u16(), answer.text().unwrap()), (200, r#"{"ok":true}"#.to_owned()));
-    let nowhere = TestBundle::of(&[])
-        .with_endpoint("<RouteRule name='r'><Condition>request.verb = \"PUT\"</Condition></RouteRule>");
+    let answer = ingress.get(
+        &TestBundle::of(&[early]).with_target(STUB).compile(),
+        "/p",
+        &[],
+    );
+    assert_eq!(
+        (answer.status.as_u16(), answer.text().unwrap()),
+        (200, r#"{"ok":true}"#.to_owned())
+    );
+    let nowhere = TestBundle::of(&[]).with_endpoint(
+        "<RouteRule name='r'><Condition>request.verb = \"PUT\"</Condition></RouteRule>",
+    );
     let answer = ingress.get(&nowhere.compile(), "/p", &[]);
-    assert!(answer.text().unwrap().contains("messaging.runtime.RouteFailed"));
+    assert!(
+        answer
+            .text()
+            .unwrap()
+            .contains("messaging.runtime.RouteFailed")
+    );
     assert_eq!(answer.status.as_u16(), 500);
 }
 
@@ -133,11 +186,21 @@ fn a_target_gets_the_clients_path_query_and_body() {
     let ingress = TestIngress::default();
     let target = STUB.replace("stub/", "stub/base?x=0");
     let proxy = TestBundle::of(&[]).with_target(&target).compile();
-    ingress.send(&proxy, "PUT", "/p/a%20b/c?q=%7e", &[("x-in", "1"), ("connection", "close")], Some("body"));
+    ingress.send(
+        &proxy,
+        "PUT",
+        "/p/a%20b/c?q=%7e",
+        &[("x-in", "1"), ("connection", "close")],
+        Some("body"),
+    );
     let sent = ingress.last().message;
     assert_eq!(ingress.lines(), ["PUT /base/a%20b/c?x=0&q=%7e"]);
     assert_eq!(
-        (sent.text().as_deref(), header(&sent, "x-in"), header(&sent, "connection")),
+        (
+            sent.text().as_deref(),
+            header(&sent, "x-in"),
+            header(&sent, "connection")
+        ),
         (Some("body"), "1".to_owned(), String::new())
     );
 }
@@ -146,55 +209,110 @@ fn a_target_gets_the_clients_path_query_and_body() {
 fn extract_variables_finds_values_in_the_parts_of_a_message() {
     let extract = |inner: &str| format!("<ExtractVariables name='EV'>{inner}</ExtractVariables>");
     let patterns = extract(
-        "<URIPath><Pattern>/a/{x}</Pattern><Pattern>/a/{x}/{y}</Pattern></URIPath>\
-        <QueryParam name='q'><Pattern>v{z}</Pattern></QueryParam><Header name='Authorization'><Pattern>Bearer {token}</Pattern></Header>",
+        "<URIPath><Pattern>/a/{x}</Pattern><Pattern>/a/{x}/{y}</Pattern></URIPath><QueryParam \
+         name='q'><Pattern>v{z}</Pattern></QueryParam><Header \
+         name='Authorization'><Pattern>Bearer {token}</Pattern></Header>",
     );
-    let proxy = TestBundle::of(&[&patterns]).dump(&["x", "y", "z", "token"]).compile();
-    let answer = TestIngress::default().get(&proxy, "/p/a/1/2?q=v7", &[("authorization", "Bearer abc")]);
-    assert_eq!([0, 1, 2, 3].map(|at| header(&answer, &format!("d-{at}"))), ["1", "2", "7", "abc"]);
+    let proxy = TestBundle::of(&[&patterns])
+        .dump(&["x", "y", "z", "token"])
+        .compile();
+    let answer =
+        TestIngress::default().get(&proxy, "/p/a/1/2?q=v7", &[("authorization", "Bearer abc")]);
+    assert_eq!(
+        [0, 1, 2, 3].map(|at| header(&answer, &format!("d-{at}"))),
+        ["1", "2", "7", "abc"]
+    );
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
     let json = extract(
         "<Source>r</Source><VariablePrefix>geo</VariablePrefix><JSONPayload><Variable name='a'><JSONPath>$.a</JSONPath></Variable>\
         <Variable name='n'><JSONPath>$.n[*]</JSONPath></Variable></JSONPayload>",
     );
-    let answer =
-        TestIngress::default().get(&TestBundle::of(&[callout, &json]).dump(&["geo.a", "geo.n"]).compile(), "/p", &[]);
-    assert_eq!([0, 1].map(|at| header(&answer, &format!("d-{at}"))), ["x", "[1,2]"]);
-    let empty = TestIngress::new(|_| Ok(HttpMessage { content: MessageContent::Absent, ..usual_answer() }));
-    let ignoring = json.replace("<Source>", "<IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables><Source>");
+    let answer = TestIngress::default().get(
+        &TestBundle::of(&[callout, &json])
+            .dump(&["geo.a", "geo.n"])
+            .compile(),
+        "/p",
+        &[],
+    );
+    assert_eq!(
+        [0, 1].map(|at| header(&answer, &format!("d-{at}"))),
+        ["x", "[1,2]"]
+    );
+    let empty = TestIngress::new(|_| {
+        Ok(HttpMessage {
+            content: MessageContent::Absent,
+            ..usual_answer()
+        })
+    });
+    let ignoring = json.replace(
+        "<Source>",
+        "<IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables><Source>",
+    );
     let answer = empty.get(&TestBundle::of(&[callout, &ignoring]).compile(), "/p", &[]);
-    assert!(answer.text().unwrap().contains("steps.extractvariables.ExecutionFailed"));
+    assert!(
+        answer
+            .text()
+            .unwrap()
+            .contains("steps.extractvariables.ExecutionFailed")
+    );
     let missing = json.replace(">r<", ">nosuch<");
     let answer = empty.get(&TestBundle::of(&[&missing]).compile(), "/p", &[]);
-    assert!(answer.text().unwrap().contains("nosuch message is not available for ExtractVariable: EV"));
+    assert!(
+        answer
+            .text()
+            .unwrap()
+            .contains("nosuch message is not available for ExtractVariable: EV")
+    );
 }
 
 #[test]
 fn every_problem_of_a_bundle_is_named() {
-    let callout = |connection: &str| format!("<ServiceCallout name='SC'>{connection}</ServiceCallout>");
+    let callout =
+        |connection: &str| format!("<ServiceCallout name='SC'>{connection}</ServiceCallout>");
     for (text, code) in [
         (callout(""), "ConnectionInfoMissing"),
-        (callout("<HTTPTargetConnection><URL/></HTTPTargetConnection>"), "URLMissing"),
         (
-            callout("<Timeout>0</Timeout><HTTPTargetConnection><URL>http://a</URL></HTTPTargetConnection>"),
+            callout("<HTTPTargetConnection><URL/></HTTPTargetConnection>"),
+            "URLMissing",
+        ),
+        (
+            callout(
+                "<Timeout>0</Timeout><HTTPTargetConnection><URL>http://a</URL></HTTPTargetConnection>",
+            ),
             "InvalidTimeoutValue",
         ),
         (
-            callout("<Timeout>abc</Timeout><HTTPTargetConnection><URL>http://a</URL></HTTPTargetConnection>"),
+            callout(
+                "<Timeout>abc</Timeout><HTTPTargetConnection><URL>http://a</URL></HTTPTargetConnection>",
+            ),
             "InvalidTimeoutValue",
         ),
     ] {
         let (proxy, problems) = TestBundle::of(&[&text]).try_compile();
         assert!(proxy.is_none());
-        let [problem] = &*problems.errors else { panic!("{problems:?}") };
-        assert_eq!((problem.code, &*problem.file), (Some(code), "policies/000.xml"));
+        let [problem] = &*problems.errors else {
+            panic!("{problems:?}")
+        };
+        assert_eq!(
+            (problem.code, &*problem.file),
+            (Some(code), "policies/000.xml")
+        );
         assert!(problem.message.contains("SC"));
     }
     let path = "<ExtractVariables name='EV'><JSONPayload><Variable name='a'><JSONPath>$[</JSONPath></Variable></JSONPayload></ExtractVariables>";
-    let endpoint = "<PostFlow><Request><Step><Name>nobody</Name></Step><Step><Name>EV</Name><Condition>a = (</Condition></Step></Request></PostFlow>\
-        <RouteRule name='r'><TargetEndpoint>nowhere</TargetEndpoint></RouteRule>";
-    let (_, problems) = TestBundle::of(&[path, "<Magic name='M'/>"]).with_endpoint(endpoint).try_compile();
-    for part in ["\"nobody\"", "\"nowhere\"", "a = (", "JSONPathCompilationFailed", "policies of the type Magic"] {
+    let endpoint = "<PostFlow><Request><Step><Name>nobody</Name></Step><Step><Name>EV</Name><Condition>a \
+                    = (</Condition></Step></Request></PostFlow><RouteRule \
+                    name='r'><TargetEndpoint>nowhere</TargetEndpoint></RouteRule>";
+    let (_, problems) = TestBundle::of(&[path, "<Magic name='M'/>"])
+        .with_endpoint(endpoint)
+        .try_compile();
+    for part in [
+        "\"nobody\"",
+        "\"nowhere\"",
+        "a = (",
+        "JSONPathCompilationFailed",
+        "policies of the type Magic",
+    ] {
         assert!(problems.to_string().contains(part), "{part}: {problems}");
     }
 }
@@ -202,22 +320,39 @@ fn every_problem_of_a_bundle_is_named() {
 #[test]
 fn the_policies_around_a_callout_work_together_in_one_proxy() {
     let verify = "<VerifyAPIKey name='V'><APIKey ref='request.queryparam.key'/></VerifyAPIKey>";
-    let quota = "<Quota name='Q'><Allow count='2'/><Interval>1</Interval><TimeUnit>minute</TimeUnit><Identifier ref='verifyapikey.V.client_id'/></Quota>";
-    let put = "<KeyValueMapOperations name='K' mapIdentifier='m'><Put><Key><Parameter>k</Parameter></Key><Value>v1,v2</Value></Put>\
-        <Get assignTo='second' index='2'><Key><Parameter>k</Parameter></Key></Get></KeyValueMapOperations>";
-    let basic = "<BasicAuthentication name='B'><Operation>Encode</Operation><User ref='second'/><Password ref='second'/><AssignTo>auth</AssignTo></BasicAuthentication>";
-    let look =
-        "<LookupCache name='L'><CacheKey><KeyFragment ref='second'/></CacheKey><AssignTo>kept</AssignTo></LookupCache>";
+    let quota = "<Quota name='Q'><Allow \
+                 count='2'/><Interval>1</Interval><TimeUnit>minute</TimeUnit><Identifier \
+                 ref='verifyapikey.V.client_id'/></Quota>";
+    let put = "<KeyValueMapOperations name='K' \
+               mapIdentifier='m'><Put><Key><Parameter>k</Parameter></Key><Value>v1,v2</Value></Put><Get \
+               assignTo='second' \
+               index='2'><Key><Parameter>k</Parameter></Key></Get></KeyValueMapOperations>";
+    let basic = "<BasicAuthentication name='B'><Operation>Encode</Operation><User \
+                 ref='second'/><Password \
+                 ref='second'/><AssignTo>auth</AssignTo></BasicAuthentication>";
+    let look = "<LookupCache name='L'><CacheKey><KeyFragment ref='second'/></CacheKey><AssignTo>kept</AssignTo></LookupCache>";
     let fill = "<PopulateCache name='F'><CacheKey><KeyFragment ref='second'/></CacheKey><Source>second</Source></PopulateCache>";
     let fill = fill.replace("<CacheKey>", "<Scope>Exclusive</Scope><CacheKey>");
     let proxy = TestBundle::of(&[verify, quota, put, basic, look, &fill])
-        .dump(&["second", "auth", "lookupcache.L.cachehit", "kept", "ratelimit.Q.used.count"])
+        .dump(&[
+            "second",
+            "auth",
+            "lookupcache.L.cachehit",
+            "kept",
+            "ratelimit.Q.used.count",
+        ])
         .in_environment("apiKeys: [{key: abc, app: shop}]")
         .compile();
     let ingress = TestIngress::default();
     let shown = |answer: &HttpMessage| [0, 1, 2, 3, 4].map(|at| header(answer, &format!("d-{at}")));
-    assert_eq!(shown(&ingress.get(&proxy, "/p?key=abc", &[])), ["v2", "Basic djI6djI=", "false", "", "1"]);
-    assert_eq!(shown(&ingress.get(&proxy, "/p?key=abc", &[])), ["v2", "Basic djI6djI=", "true", "v2", "2"]);
+    assert_eq!(
+        shown(&ingress.get(&proxy, "/p?key=abc", &[])),
+        ["v2", "Basic djI6djI=", "false", "", "1"]
+    );
+    assert_eq!(
+        shown(&ingress.get(&proxy, "/p?key=abc", &[])),
+        ["v2", "Basic djI6djI=", "true", "v2", "2"]
+    );
     assert_eq!(ingress.get(&proxy, "/p?key=abc", &[]).status.as_u16(), 429);
     assert_eq!(ingress.get(&proxy, "/p?key=no", &[]).status.as_u16(), 401);
     assert_eq!(ingress.get(&proxy, "/p", &[]).status.as_u16(), 401);
@@ -227,16 +362,28 @@ fn the_policies_around_a_callout_work_together_in_one_proxy() {
 fn a_shared_flow_runs_on_the_same_variables() {
     let mut shared = BundleFiles::new(BundleKind::SharedFlow);
     let flow = "<SharedFlow name='default'><Step><Name>A</Name></Step></SharedFlow>";
-    shared.files.insert("sharedflows/default.xml".to_owned(), flow.into());
-    shared.files.insert("policies/A.xml".to_owned(), append("A").into());
+    shared
+        .files
+        .insert("sharedflows/default.xml".to_owned(), flow.into());
+    shared
+        .files
+        .insert("policies/A.xml".to_owned(), append("A").into());
     let call = |bundle: &str| {
         format!(
             "<FlowCallout name='C'><Parameters><Parameter name='t'>begin-</Parameter></Parameters><SharedFlowBundle>{bundle}</SharedFlowBundle></FlowCallout>"
         )
     };
     let mut bundle = TestBundle::of(&[&call("common")]).dump(&["t"]);
-    bundle.shared_flows.insert("common".to_owned(), shared.into());
-    assert_eq!(header(&TestIngress::default().get(&bundle.compile(), "/p", &[]), "d-0"), "begin-A");
+    bundle
+        .shared_flows
+        .insert("common".to_owned(), shared.into());
+    assert_eq!(
+        header(
+            &TestIngress::default().get(&bundle.compile(), "/p", &[]),
+            "d-0"
+        ),
+        "begin-A"
+    );
     let missing = TestBundle::of(&[&call("nobody")]);
     let answer = TestIngress::default().get(&missing.compile(), "/p", &[]);
     assert!(answer.text().unwrap().contains("flow.SharedFlowNotFound"));
@@ -244,7 +391,8 @@ fn a_shared_flow_runs_on_the_same_variables() {
 
 #[test]
 fn json_and_xml_become_each_other() {
-    let to_xml = "<JSONToXML name='X'><Source>r</Source><OutputVariable>xml</OutputVariable></JSONToXML>";
+    let to_xml =
+        "<JSONToXML name='X'><Source>r</Source><OutputVariable>xml</OutputVariable></JSONToXML>";
     let to_json = "<XMLToJSON name='J'><Options><RecognizeNumber>true</RecognizeNumber></Options><Source>xml</Source><OutputVariable>json</OutputVariable></XMLToJSON>";
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection></ServiceCallout>";
     let bundle = TestBundle::of(&[callout, to_xml, to_json]).dump(&["xml", "json"]);
@@ -256,12 +404,18 @@ fn json_and_xml_become_each_other() {
     let proxy = bundle.compile();
     let answer = ingress.get(&proxy, "/p", &[]);
     let declaration = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
-    assert_eq!(header(&answer, "d-0"), format!("{declaration}<Root><a>x</a><n>1</n><n>2</n></Root>"));
+    assert_eq!(
+        header(&answer, "d-0"),
+        format!("{declaration}<Root><a>x</a><n>1</n><n>2</n></Root>")
+    );
     assert_eq!(header(&answer, "d-1"), r#"{"Root":{"a":"x","n":[1,2]}}"#);
     let untyped = TestIngress::new(|_| {
         let mut answer = usual_answer();
         answer.headers.remove("content-type");
         Ok(answer)
     });
-    assert_eq!(header(&untyped.get(&proxy, "/p", &[]), "d-1"), r#"{"Root":{"a":"x","n":[1,2]}}"#);
+    assert_eq!(
+        header(&untyped.get(&proxy, "/p", &[]), "d-1"),
+        r#"{"Root":{"a":"x","n":[1,2]}}"#
+    );
 }

@@ -1,4 +1,5 @@
-//! No reading of a verb, a host or a path leads around a key, wherever the bundle has its condition.
+//! No reading of a verb, a host or a path leads around a key, wherever the bundle has its
+//! condition.
 
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -8,29 +9,41 @@ use crate::testing::{TestBundle, TestIngress};
 
 const VERIFY: &str = "<VerifyAPIKey name='V'><APIKey ref='request.queryparam.key'/></VerifyAPIKey>";
 const KEY: &str = "<Request><Step><Name>V</Name></Step></Request>";
-const EXTRACT: &str =
-    "<ExtractVariables name='E'><URIPath><Pattern>/users/{user}</Pattern></URIPath></ExtractVariables>";
+const EXTRACT: &str = "<ExtractVariables name='E'><URIPath><Pattern>/users/{user}</Pattern></URIPath></ExtractVariables>";
 
 /// `request`: the verb and the target, then names and values of headers.
 fn status(bundle: &TestBundle, request: &str) -> u16 {
     let words: Vec<&str> = request.split(' ').collect();
-    let headers: Vec<_> = words[2..].chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    TestIngress::default().send(&bundle.compile(), words[0], words[1], &headers, None).status.as_u16()
+    let headers: Vec<_> = words[2..]
+        .chunks(2)
+        .map(|pair| (pair[0], pair[1]))
+        .collect();
+    TestIngress::default()
+        .send(&bundle.compile(), words[0], words[1], &headers, None)
+        .status
+        .as_u16()
 }
 
 fn with_endpoint(elements: &str) -> TestBundle {
-    TestBundle::of(&[EXTRACT]).with_policies(&[VERIFY]).with_endpoint(elements).in_environment("apiKeys: [{key: k}]")
+    TestBundle::of(&[EXTRACT])
+        .with_policies(&[VERIFY])
+        .with_endpoint(elements)
+        .in_environment("apiKeys: [{key: k}]")
 }
 
 /// Checks a key that depends on the condition of a step, of a flow, and of a route rule.
 fn check(condition: &str, requests: &[(&str, u16)]) {
     let when = format!("<Condition>{}</Condition>", condition.replace('\'', "\""));
-    let step = with_endpoint(&format!("<PostFlow><Request><Step><Name>V</Name>{when}</Step></Request></PostFlow>"));
+    let step = with_endpoint(&format!(
+        "<PostFlow><Request><Step><Name>V</Name>{when}</Step></Request></PostFlow>"
+    ));
     let flow = with_endpoint(&format!("<Flows><Flow>{when}{KEY}</Flow><Flow/></Flows>"));
     let url = "<URL>http://a</URL>";
-    let rules =
-        format!("<RouteRule>{when}<TargetEndpoint>default</TargetEndpoint></RouteRule><RouteRule>{url}</RouteRule>");
-    let target = format!("<PreFlow>{KEY}</PreFlow><HTTPTargetConnection>{url}</HTTPTargetConnection>");
+    let rules = format!(
+        "<RouteRule>{when}<TargetEndpoint>default</TargetEndpoint></RouteRule><RouteRule>{url}</RouteRule>"
+    );
+    let target =
+        format!("<PreFlow>{KEY}</PreFlow><HTTPTargetConnection>{url}</HTTPTargetConnection>");
     let route = with_endpoint(&rules).with_target(&target);
     for (request, expected) in requests {
         let found = [&step, &flow, &route].map(|bundle| status(bundle, request));
@@ -47,59 +60,134 @@ fn a_key_on_a_path_holds_in_any_case_and_with_a_final_slash() {
         "request.uri Matches '*/myAdmin'",
         "proxy.pathsuffix JavaRegex '/myAdmi[a-z]'",
     ] {
-        check(condition, &[("GET /p/myAdmin", 401), ("GET /p/Other/", 200), ("GET /p", 200)]);
-        let others = ["GET /p/myadmin", "GET /p/myAdmin/", "GET /p/MYADMIN/", "GET /p/MYADMIN%2F", "GET /p/MYADMIN;x"];
+        check(
+            condition,
+            &[
+                ("GET /p/myAdmin", 401),
+                ("GET /p/Other/", 200),
+                ("GET /p", 200),
+            ],
+        );
+        let others = [
+            "GET /p/myadmin",
+            "GET /p/myAdmin/",
+            "GET /p/MYADMIN/",
+            "GET /p/MYADMIN%2F",
+            "GET /p/MYADMIN;x",
+        ];
         check(condition, &others.map(|request| (request, 400)));
     }
-    check("proxy.pathsuffix ~/ '/admin/'", &[("GET /p/admin/", 401), ("GET /p/admin", 400)]);
+    check(
+        "proxy.pathsuffix ~/ '/admin/'",
+        &[("GET /p/admin/", 401), ("GET /p/admin", 400)],
+    );
     check(
         "not (proxy.pathsuffix ~/ '/pets/*')",
-        &[("GET /p/pets/Tom", 200), ("GET /p/pets/", 400), ("GET /p/PETS/1", 401)],
+        &[
+            ("GET /p/pets/Tom", 200),
+            ("GET /p/pets/", 400),
+            ("GET /p/PETS/1", 401),
+        ],
     );
-    check("not (proxy.pathsuffix ~~ '/(?!admin).*')", &[("GET /p/Shop", 200), ("GET /p/Admin", 400)]);
-    check("user = 'root'", &[("GET /p/users/root", 401), ("GET /p/users/Root", 400), ("GET /p/users/Ann", 200)]);
-    check("user != null", &[("GET /p/users/ann", 401), ("GET /p/USERS/ann", 400), ("GET /p/users/ann/", 400)]);
+    check(
+        "not (proxy.pathsuffix ~~ '/(?!admin).*')",
+        &[("GET /p/Shop", 200), ("GET /p/Admin", 400)],
+    );
+    check(
+        "user = 'root'",
+        &[
+            ("GET /p/users/root", 401),
+            ("GET /p/users/Root", 400),
+            ("GET /p/users/Ann", 200),
+        ],
+    );
+    check(
+        "user != null",
+        &[
+            ("GET /p/users/ann", 401),
+            ("GET /p/USERS/ann", 400),
+            ("GET /p/users/ann/", 400),
+        ],
+    );
 }
 
 #[test]
 fn a_key_on_all_below_a_path_guards_that_path_unless_it_has_its_own_rule() {
-    for rule in ["~/ '/admin/**'", "~ '/admin/*'", "~~ '^/admin/.*$'", "=| '/admin/'"] {
-        let requests = [("GET /p/admin/", 401), ("GET /p/admin", 400), ("GET /p/ADMIN", 400), ("GET /p/admins", 200)];
+    for rule in [
+        "~/ '/admin/**'",
+        "~ '/admin/*'",
+        "~~ '^/admin/.*$'",
+        "=| '/admin/'",
+    ] {
+        let requests = [
+            ("GET /p/admin/", 401),
+            ("GET /p/admin", 400),
+            ("GET /p/ADMIN", 400),
+            ("GET /p/admins", 200),
+        ];
         check(&format!("proxy.pathsuffix {rule}"), &requests);
     }
     let when = |path: &str| format!("<Condition>proxy.pathsuffix ~/ \"{path}\"</Condition>");
-    let flows = format!("<Flows><Flow>{}{KEY}</Flow><Flow>{}</Flow></Flows>", when("/pets/**"), when("/pets"));
+    let flows = format!(
+        "<Flows><Flow>{}{KEY}</Flow><Flow>{}</Flow></Flows>",
+        when("/pets/**"),
+        when("/pets")
+    );
     assert_eq!(status(&with_endpoint(&flows), "GET /p/pets"), 200);
 }
 
 #[test]
 fn a_spelling_may_miss_a_variable_on_which_no_check_depends() {
-    check("request.header.x = 'a'", &[("GET /p/users/7/", 200), ("GET /p/USERS/7", 200)]);
+    check(
+        "request.header.x = 'a'",
+        &[("GET /p/users/7/", 200), ("GET /p/USERS/7", 200)],
+    );
     let copy = "<AssignMessage name='A'><AssignVariable><Name>copy</Name><Template>{user}</Template></AssignVariable>\
                 <IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables></AssignMessage>";
     for (variable, expected) in [("request.verb", 200), ("copy", 400)] {
-        let flows = format!("<Flows><Flow><Condition>{variable} = \"boss\"</Condition>{KEY}</Flow></Flows>");
+        let flows = format!(
+            "<Flows><Flow><Condition>{variable} = \"boss\"</Condition>{KEY}</Flow></Flows>"
+        );
         let bundle = TestBundle::of(&[EXTRACT, copy])
             .with_policies(&[VERIFY])
             .with_endpoint(&flows)
             .in_environment("apiKeys: [{key: k}]");
-        assert_eq!(status(&bundle, "GET /p/users/boss/"), expected, "{variable}");
+        assert_eq!(
+            status(&bundle, "GET /p/users/boss/"),
+            expected,
+            "{variable}"
+        );
     }
 }
 
 #[test]
 fn a_key_on_a_verb_holds_for_the_verb_in_a_form() {
-    let flows = format!("<Flows><Flow><Condition>request.verb = \"DELETE\"</Condition>{KEY}</Flow></Flows>");
+    let flows = format!(
+        "<Flows><Flow><Condition>request.verb = \"DELETE\"</Condition>{KEY}</Flow></Flows>"
+    );
     let proxy = with_endpoint(&flows).compile();
-    assert!(proxy.names.reads_request(&HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(FORM))])));
+    assert!(proxy.names.reads_request(&HeaderMap::from_iter([(
+        CONTENT_TYPE,
+        HeaderValue::from_static(FORM)
+    )])));
     for (kind, body, expected) in [
         (FORM, "a=1&%5Fmethod=delete", 400),
         (FORM, "_method=A&_method=B&_method=C&_method=DELETE", 400),
-        ("application/x-www-form-urlencoded; x=é", "_method=DELETE", 400),
+        (
+            "application/x-www-form-urlencoded; x=é",
+            "_method=DELETE",
+            400,
+        ),
         (FORM, "_method=PUT", 200),
         ("text/plain", "_method=DELETE", 200),
     ] {
-        let answer = TestIngress::default().send(&proxy, "POST", "/p", &[("content-type", kind)], Some(body));
+        let answer = TestIngress::default().send(
+            &proxy,
+            "POST",
+            "/p",
+            &[("content-type", kind)],
+            Some(body),
+        );
         assert_eq!(answer.status.as_u16(), expected, "{body}");
     }
 }
@@ -112,26 +200,58 @@ fn continue_on_error_lets_no_reading_around_a_key() {
         .with_policies(&[VERIFY])
         .with_endpoint(key)
         .in_environment("apiKeys: [{key: k}]");
-    for (path, expected) in
-        [("users/ann", 401), ("USERS/ann", 400), ("users/ann/", 400), ("users%2Fann", 400), ("pets", 200)]
-    {
-        assert_eq!(status(&bundle, &format!("GET /p/{path}")), expected, "{path}");
+    for (path, expected) in [
+        ("users/ann", 401),
+        ("USERS/ann", 400),
+        ("users/ann/", 400),
+        ("users%2Fann", 400),
+        ("pets", 200),
+    ] {
+        assert_eq!(
+            status(&bundle, &format!("GET /p/{path}")),
+            expected,
+            "{path}"
+        );
     }
 }
 
 #[test]
 fn a_request_that_skips_no_step_in_any_reading_is_served() {
     check("proxy.pathsuffix ~/ '/pets/*'", &[("GET /p/pets", 200)]);
-    check("proxy.pathsuffix ~/ '/pets/**'", &[("GET /p/petshop", 200), ("GET /p/pets/Tom/?key=k", 200)]);
-    check("proxy.pathsuffix ~~ '(?i)/admin/?'", &[("GET /p/ADMIN/", 401), ("GET /p/ADMIN/?key=k", 200)]);
-    check("proxy.pathsuffix ~~ '.*[A-Z].*' or proxy.pathsuffix ~ '*/'", &[("GET /p/a", 200), ("GET /p/A", 401)]);
+    check(
+        "proxy.pathsuffix ~/ '/pets/**'",
+        &[("GET /p/petshop", 200), ("GET /p/pets/Tom/?key=k", 200)],
+    );
+    check(
+        "proxy.pathsuffix ~~ '(?i)/admin/?'",
+        &[("GET /p/ADMIN/", 401), ("GET /p/ADMIN/?key=k", 200)],
+    );
+    check(
+        "proxy.pathsuffix ~~ '.*[A-Z].*' or proxy.pathsuffix ~ '*/'",
+        &[("GET /p/a", 200), ("GET /p/A", 401)],
+    );
     check("request.header.x = 'a'", &[("GET /p/A x A", 200)]);
 }
 
 #[test]
 fn a_key_on_a_verb_holds_for_head_and_for_overrides() {
-    check("request.verb = 'GET'", &[("HEAD /p", 401), ("HEAD /p?key=k", 200), ("get /p", 400), ("POST /p", 200)]);
-    check("request.verb != 'GET'", &[("HEAD /p", 401), ("GET /p", 200), ("GET /p x-http-method PUT", 400)]);
+    check(
+        "request.verb = 'GET'",
+        &[
+            ("HEAD /p", 401),
+            ("HEAD /p?key=k", 200),
+            ("get /p", 400),
+            ("POST /p", 200),
+        ],
+    );
+    check(
+        "request.verb != 'GET'",
+        &[
+            ("HEAD /p", 401),
+            ("GET /p", 200),
+            ("GET /p x-http-method PUT", 400),
+        ],
+    );
     check("request.verb != 'HEAD'", &[("HEAD /p", 200)]);
     check(
         "request.verb = DELETE and proxy.pathsuffix = '/a'",
@@ -147,10 +267,20 @@ fn a_key_on_a_verb_holds_for_head_and_for_overrides() {
 
 #[test]
 fn a_key_on_a_host_holds_for_all_ports() {
-    check("request.header.host = 'Admin'", &[("GET /p host admin:1", 401), ("GET /p?key=k host admin:1", 200)]);
+    check(
+        "request.header.host = 'Admin'",
+        &[
+            ("GET /p host admin:1", 401),
+            ("GET /p?key=k host admin:1", 200),
+        ],
+    );
     check(
         "client.host = 'admin:1'",
-        &[("GET /p host admin:1", 401), ("GET /p host admin", 400), ("GET /p host a", 200)],
+        &[
+            ("GET /p host admin:1", 401),
+            ("GET /p host admin", 400),
+            ("GET /p host a", 200),
+        ],
     );
 }
 
@@ -158,7 +288,9 @@ fn a_key_on_a_host_holds_for_all_ports() {
 fn a_request_that_would_skip_a_step_of_the_response_reaches_no_target() {
     let flow = "<Flows><Flow><Condition>proxy.pathsuffix = \"/a\"</Condition>\
                 <Response><Step><Name>V</Name></Step></Response></Flow></Flows>";
-    let proxy = with_endpoint(flow).with_endpoint("<RouteRule><URL>http://a</URL></RouteRule>").compile();
+    let proxy = with_endpoint(flow)
+        .with_endpoint("<RouteRule><URL>http://a</URL></RouteRule>")
+        .compile();
     let ingress = TestIngress::default();
     assert_eq!(ingress.get(&proxy, "/p/a/", &[]).status, 400);
     assert!(ingress.lines().is_empty());
@@ -168,8 +300,13 @@ fn a_request_that_would_skip_a_step_of_the_response_reaches_no_target() {
 fn a_claim_stays_one_name_in_the_path_of_a_target() {
     let claim = "<AssignMessage name='A'><AssignVariable><Name>jwt.J.claim.subject</Name><Value>%61nn;/x</Value>\
                  </AssignVariable></AssignMessage>";
-    let route = "<RouteRule><URL>callboard://app/shop/users/{jwt.J.claim.subject}</URL></RouteRule>";
+    let route =
+        "<RouteRule><URL>callboard://app/shop/users/{jwt.J.claim.subject}</URL></RouteRule>";
     let ingress = TestIngress::default();
-    ingress.get(&TestBundle::of(&[claim]).with_endpoint(route).compile(), "/p", &[]);
+    ingress.get(
+        &TestBundle::of(&[claim]).with_endpoint(route).compile(),
+        "/p",
+        &[],
+    );
     assert_eq!(ingress.lines(), ["GET /users/%2561nn%3B%2Fx"]);
 }

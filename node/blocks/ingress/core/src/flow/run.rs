@@ -22,7 +22,9 @@ use crate::policy::cors;
 use crate::target::TargetUrl;
 use crate::target::connection::SuccessCodes;
 use crate::target::exchange::{CallOutcome, ClientCopies, PrepareError};
-use crate::variable::context::{ClientFacts, FlowClock, FlowFacts, FlowShortcut, TargetFacts, uuid};
+use crate::variable::context::{
+    ClientFacts, FlowClock, FlowFacts, FlowShortcut, TargetFacts, uuid,
+};
 use crate::variable::{FlowState, VariableId};
 
 /// How long the target may take for a body that streams, and for the head of its answer.
@@ -77,7 +79,9 @@ pub async fn run(
         client_uri: uri,
         message_id: uuid(&*clock),
         received_at: now,
-        deadline: entry.timeout.map(|time| now.saturating_add(time.as_millis() as i64)),
+        deadline: entry
+            .timeout
+            .map(|time| now.saturating_add(time.as_millis() as i64)),
         ..FlowFacts::default()
     };
     let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
@@ -87,34 +91,60 @@ pub async fn run(
         Ok(response) => response,
         Err(fault) => {
             state.unset(VariableId::RESPONSE);
-            entry.flows.faults.answer(fault, &mut state, outside, &mut trace).await
+            entry
+                .flows
+                .faults
+                .answer(fault, &mut state, outside, &mut trace)
+                .await
         }
     };
     if let Some(redirects) = &entry.redirects
         && let Some(request) = state.message(VariableId::REQUEST)
     {
-        redirects.rewrite(&mut response.headers, request, &entry.identity.base_path, &state.facts.path_suffix);
+        redirects.rewrite(
+            &mut response.headers,
+            request,
+            &entry.identity.base_path,
+            &state.facts.path_suffix,
+        );
     }
     if proxy.hooks.has(HookPoint::PostProxy) {
         // After a fault, this is the variable `error`.
         let ambient = state.resolve(VariableId::MESSAGE);
         state.set_message(ambient, response);
-        response = match proxy.hooks.run(HookPoint::PostProxy, &mut state, outside, &mut trace).await {
-            Ok(()) => {
-                state.take_message(ambient).unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
+        response = match proxy
+            .hooks
+            .run(HookPoint::PostProxy, &mut state, outside, &mut trace)
+            .await
+        {
+            Ok(()) => state
+                .take_message(ambient)
+                .unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR)),
+            Err(fault) => {
+                entry
+                    .flows
+                    .faults
+                    .answer(fault, &mut state, outside, &mut trace)
+                    .await
             }
-            Err(fault) => entry.flows.faults.answer(fault, &mut state, outside, &mut trace).await,
         };
     }
     if let Some(headers) = state.facts.cors.take() {
         cors::add_headers(*headers, &mut response);
     }
-    // These have no body (RFC 9110, section 6.4.1). With HTTP/2, a client would take one for an error.
+    // These have no body (RFC 9110, section 6.4.1). With HTTP/2, a client would take one for an
+    // error.
     if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status) {
         response.content = MessageContent::Absent;
     }
     trace.hide_secrets(&state);
-    FinishedFlow { response, trace, state, endpoint, proxy: proxy.clone() }
+    FinishedFlow {
+        response,
+        trace,
+        state,
+        endpoint,
+        proxy: proxy.clone(),
+    }
 }
 
 /// Returns a fault of the proxy's own steps. The target's fault rules handle a fault of the target.
@@ -128,10 +158,16 @@ async fn to_answer(
     // A condition that compares a missing header with the missing secret would be true.
     if state.names().lacks_secret {
         let text = "The node lacks a secret that this proxy needs";
-        return Err(FlowFault::new(StatusCode::SERVICE_UNAVAILABLE, "messaging.runtime.MissingSecret", text));
+        return Err(FlowFault::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "messaging.runtime.MissingSecret",
+            text,
+        ));
     }
     check_form(state).await?;
-    hooks.run(HookPoint::PreProxy, state, outside, trace).await?;
+    hooks
+        .run(HookPoint::PreProxy, state, outside, trace)
+        .await?;
     entry.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
     state.checkpoint().await?;
@@ -141,7 +177,11 @@ async fn to_answer(
         None | Some((_, RouteDestination::None { .. })) if has_response => {}
         None => {
             let text = "Unable to route the message to a TargetEndpoint";
-            return Err(FlowFault::new(StatusCode::INTERNAL_SERVER_ERROR, "messaging.runtime.RouteFailed", text));
+            return Err(FlowFault::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "messaging.runtime.RouteFailed",
+                text,
+            ));
         }
         Some((name, RouteDestination::None { echoes })) => {
             state.facts.route = Some((name.clone(), String::new()));
@@ -162,28 +202,45 @@ async fn to_answer(
             state.facts.route = Some((name.clone(), target.name.clone()));
             state.facts.is_at_target = true;
             if let Err(fault) = at_target(target, hooks, state, outside, trace).await {
-                return Ok(target.flows.faults.answer(fault, state, outside, trace).await);
+                return Ok(target
+                    .flows
+                    .faults
+                    .answer(fault, state, outside, trace)
+                    .await);
             }
             state.facts.is_at_target = false;
         }
     }
     state.set_ambient(VariableId::RESPONSE);
-    state.facts.shortcut.take_if(|shortcut| *shortcut == FlowShortcut::ToResponse);
-    // If the flow does not have the step at which a shortcut ends, it runs whole: a step may hide a part of the answer.
+    state
+        .facts
+        .shortcut
+        .take_if(|shortcut| *shortcut == FlowShortcut::ToResponse);
+    // If the flow does not have the step at which a shortcut ends, it runs whole: a step may hide a
+    // part of the answer.
     loop {
         entry.flows.response.run(state, outside, trace).await?;
         if hooks.ends_shortcut(state) || state.facts.shortcut.take().is_none() {
             break;
         }
     }
-    Ok(state.take_message(VariableId::RESPONSE).unwrap_or_else(|| HttpMessage::response(StatusCode::OK)))
+    Ok(state
+        .take_message(VariableId::RESPONSE)
+        .unwrap_or_else(|| HttpMessage::response(StatusCode::OK)))
 }
 
 /// Policies make lists of the parameters of a form, which are many times larger than the form.
 async fn check_form(state: &FlowState) -> Result<(), OverBudget> {
     state.checkpoint().await?;
-    let form = state.message(VariableId::REQUEST).and_then(HttpMessage::form).unwrap_or_default();
-    OverBudget::at_most(form.split('&').count() as u64, MAX_FORM_PARAMETERS, "form parameters")
+    let form = state
+        .message(VariableId::REQUEST)
+        .and_then(HttpMessage::form)
+        .unwrap_or_default();
+    OverBudget::at_most(
+        form.split('&').count() as u64,
+        MAX_FORM_PARAMETERS,
+        "form parameters",
+    )
 }
 
 fn end_request_flow(state: &mut FlowState) {
@@ -203,19 +260,25 @@ async fn at_target(
         // Only the flows of the target may set another URL, so an earlier value is dropped.
         state.unset(url);
     }
-    state.facts.target = Some(TargetFacts { name: target.name.clone(), ..TargetFacts::default() });
+    state.facts.target = Some(TargetFacts {
+        name: target.name.clone(),
+        ..TargetFacts::default()
+    });
     if state.names().flow.has_target {
         let url = target.connection.known_url(state);
         show_target(state, url.as_ref());
     }
-    hooks.run(HookPoint::PreTarget, state, outside, trace).await?;
+    hooks
+        .run(HookPoint::PreTarget, state, outside, trace)
+        .await?;
     target.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
     if state.facts.shortcut.is_none() {
         match call_target(target, state, outside, trace).await {
             Ok(answer) => state.set_message(VariableId::RESPONSE, answer),
             Err(fault) => {
-                // The fault rules of the target can read an answer with an error status as `response`, too.
+                // The fault rules of the target can read an answer with an error status as
+                // `response`, too.
                 match fault.answer.as_deref() {
                     Some(answer) => state.set_message(VariableId::RESPONSE, answer.clone()),
                     None => state.unset(VariableId::RESPONSE),
@@ -226,7 +289,9 @@ async fn at_target(
     }
     state.set_ambient(VariableId::RESPONSE);
     target.flows.response.run(state, outside, trace).await?;
-    hooks.run(HookPoint::PostTarget, state, outside, trace).await
+    hooks
+        .run(HookPoint::PostTarget, state, outside, trace)
+        .await
 }
 
 async fn call_target(
@@ -238,17 +303,31 @@ async fn call_target(
     state.checkpoint().await?;
     if let Some(cap) = &target.cap {
         let text = "Too many requests are in progress";
-        let full = || FlowFault::new(StatusCode::SERVICE_UNAVAILABLE, "ingress.TooManyCalls", text);
+        let full = || {
+            FlowFault::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "ingress.TooManyCalls",
+                text,
+            )
+        };
         state.facts.place = Some(Arc::new(cap.take().ok_or_else(full)?));
     }
-    let message = state.message(VariableId::REQUEST).cloned().unwrap_or_else(HttpMessage::request);
+    let message = state
+        .message(VariableId::REQUEST)
+        .cloned()
+        .unwrap_or_else(HttpMessage::request);
     let known = state.names().flow;
     let text = |variable: Option<VariableId>| variable.and_then(|variable| state.text(variable));
     let is_copied = |variable| text(variable).is_none_or(|value| value != "false");
-    let own_url = known.target_url.and_then(|url| state.written(url)).filter(|url| !url.is_empty());
+    let own_url = known
+        .target_url
+        .and_then(|url| state.written(url))
+        .filter(|url| !url.is_empty());
     let properties = target.connection.properties();
     let copies_path = properties.copies_path && own_url.is_none();
-    let prepared = target.connection.prepare(message, own_url.clone(), false, state);
+    let prepared = target
+        .connection
+        .prepare(message, own_url.clone(), false, state);
     state.budget.check()?;
     let mut call = prepared.map_err(|error| of_preparation(&error))?;
     call.copies = ClientCopies {
@@ -265,7 +344,8 @@ async fn call_target(
         call.message.headers.remove(ACCEPT_ENCODING);
     }
     if call.message.content == MessageContent::Streamed {
-        // A large body may need long. Its pauses, and the wait for the answer after it, have a limit of their own.
+        // A large body may need long. Its pauses, and the wait for the answer after it, have a
+        // limit of their own.
         call.timeout = LONGEST_UPLOAD;
     }
     let now = state.clock.now();
@@ -282,7 +362,12 @@ async fn call_target(
         None => call.request_uri(),
     });
     state.note("(answer)", || outcome.summary());
-    let CallOutcome { answer, balancing, balanced, .. } = outcome;
+    let CallOutcome {
+        answer,
+        balancing,
+        balanced,
+        ..
+    } = outcome;
     note_target(state, url.as_ref().or(balanced.as_deref()), now);
     if let Some(facts) = state.facts.target.as_mut().filter(|_| known.has_target) {
         facts.request_uri = call.request_uri();
@@ -293,13 +378,24 @@ async fn call_target(
     let answer = match answer {
         Ok(failure) if reads_failures && !properties.success.contains(failure.status.as_u16()) => {
             let left = u64::try_from(until.saturating_sub(clock.now())).unwrap_or(0);
-            outside.read_answer(failure, properties.answer_bytes, Duration::from_millis(left)).await
+            outside
+                .read_answer(
+                    failure,
+                    properties.answer_bytes,
+                    Duration::from_millis(left),
+                )
+                .await
         }
         answer => answer,
     };
     let judged = match answer {
         Ok(answer) => judge(answer, &properties.success),
-        Err(_) if state.facts.deadline.is_some_and(|deadline| state.clock.now() >= deadline) => {
+        Err(_)
+            if state
+                .facts
+                .deadline
+                .is_some_and(|deadline| state.clock.now() >= deadline) =>
+        {
             Err(FlowFault::timed_out())
         }
         Err(error) => Err(of_call(&error)),
@@ -316,7 +412,10 @@ fn judge(answer: HttpMessage, success: &SuccessCodes) -> Result<HttpMessage, Flo
     }
     let text = format!("The target has answered {}", status.as_u16());
     let fault = FlowFault::unavailable("ErrorResponseCode", status, &text, None);
-    Err(FlowFault { answer: Some(Box::new(answer)), ..fault })
+    Err(FlowFault {
+        answer: Some(Box::new(answer)),
+        ..fault
+    })
 }
 
 fn note_target(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i64) {
@@ -328,11 +427,16 @@ fn note_target(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i64) {
 }
 
 fn show_target(state: &mut FlowState, url: Option<&TargetUrl>) {
-    let (Some(target), Some(url)) = (&mut state.facts.target, url) else { return };
+    let (Some(target), Some(url)) = (&mut state.facts.target, url) else {
+        return;
+    };
     url.text.clone_into(&mut target.url);
     target.is_trusted = url.is_trusted;
     url.path.clone_into(&mut target.base_path);
-    if let CallDestination::Http { is_tls, host, port, .. } = &url.destination {
+    if let CallDestination::Http {
+        is_tls, host, port, ..
+    } = &url.destination
+    {
         target.scheme = if *is_tls { "https" } else { "http" }.to_owned();
         (target.host, target.port) = (host.clone(), *port);
     }
@@ -343,36 +447,60 @@ fn of_preparation(error: &PrepareError) -> FlowFault {
         PrepareError::Unresolved(variable) => format!("unable to resolve variable {variable}"),
         PrepareError::Invalid(why) => why.clone(),
     };
-    FlowFault::new(StatusCode::INTERNAL_SERVER_ERROR, "messaging.runtime.TargetMissing", text)
+    FlowFault::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "messaging.runtime.TargetMissing",
+        text,
+    )
 }
 
 fn of_call(error: &CallError) -> FlowFault {
     const AWAY: &str = "The Service is temporarily unavailable";
-    let unavailable = |code, reason| FlowFault::unavailable(code, StatusCode::SERVICE_UNAVAILABLE, AWAY, reason);
+    let unavailable =
+        |code, reason| FlowFault::unavailable(code, StatusCode::SERVICE_UNAVAILABLE, AWAY, reason);
     match error {
-        CallError::Unreachable(_) => unavailable("ServiceUnavailable", Some("TARGET_CONNECT_TIMEOUT")),
-        CallError::Handshake { .. } => FlowFault { text: error.to_string(), ..unavailable("SslHandshakeFailed", None) },
-        CallError::TooLarge => {
-            FlowFault::new(StatusCode::BAD_GATEWAY, "protocol.http.TooBigBody", "Body buffer overflow")
+        CallError::Unreachable(_) => {
+            unavailable("ServiceUnavailable", Some("TARGET_CONNECT_TIMEOUT"))
         }
+        CallError::Handshake { .. } => FlowFault {
+            text: error.to_string(),
+            ..unavailable("SslHandshakeFailed", None)
+        },
+        CallError::TooLarge => FlowFault::new(
+            StatusCode::BAD_GATEWAY,
+            "protocol.http.TooBigBody",
+            "Body buffer overflow",
+        ),
         CallError::Timeout => {
             let reason = Some("TARGET_READ_TIMEOUT");
-            FlowFault::unavailable("GatewayTimeout", StatusCode::GATEWAY_TIMEOUT, "Gateway Timeout", reason)
+            FlowFault::unavailable(
+                "GatewayTimeout",
+                StatusCode::GATEWAY_TIMEOUT,
+                "Gateway Timeout",
+                reason,
+            )
         }
-        CallError::Broken(_) => {
-            FlowFault::unavailable("UnexpectedEOFAtTarget", StatusCode::BAD_GATEWAY, "Unexpected EOF at target", None)
-        }
+        CallError::Broken(_) => FlowFault::unavailable(
+            "UnexpectedEOFAtTarget",
+            StatusCode::BAD_GATEWAY,
+            "Unexpected EOF at target",
+            None,
+        ),
         CallError::Path(ambiguous) => (*ambiguous).into(),
         CallError::NoServer => unavailable("NoActiveTargets", None),
         CallError::OpenBreaker => unavailable("ServiceUnavailable", None),
-        CallError::Refused(why) => {
-            FlowFault::unavailable("ServiceUnavailable", StatusCode::SERVICE_UNAVAILABLE, why, None)
-        }
+        CallError::Refused(why) => FlowFault::unavailable(
+            "ServiceUnavailable",
+            StatusCode::SERVICE_UNAVAILABLE,
+            why,
+            None,
+        ),
     }
 }
 
 impl FinishedFlow {
-    /// The place of the call, if the target has a cap. The node keeps it until the body of the answer has ended.
+    /// The place of the call, if the target has a cap. The node keeps it until the body of the
+    /// answer has ended.
     pub fn place(&self) -> Option<Arc<CallPlace>> {
         self.state.facts.place.clone()
     }
@@ -399,7 +527,11 @@ impl FinishedFlow {
         self.state.facts.sent_at = self.state.clock.now();
         self.state.facts.deadline = None;
         "PostClientFlow".clone_into(&mut self.state.facts.flow_name);
-        let ambient = if self.state.facts.is_error { VariableId::ERROR } else { VariableId::RESPONSE };
+        let ambient = if self.state.facts.is_error {
+            VariableId::ERROR
+        } else {
+            VariableId::RESPONSE
+        };
         self.state.set_message(ambient, response);
         self.state.set_ambient(ambient);
         let mut trace = self.trace;

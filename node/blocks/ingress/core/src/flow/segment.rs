@@ -15,8 +15,8 @@ pub struct ConditionalFlow {
     pub description: String,
     pub condition: Option<FlowCondition>,
     pub steps: Vec<FlowStep>,
-    /// The direction, name and condition of each step, as the bundle has them. With those of the response, so that a
-    /// request is refused before it has an effect.
+    /// The direction, name and condition of each step, as the bundle has them. With those of the
+    /// response, so that a request is refused before it has an effect.
     pub written_steps: BTreeSet<[String; 3]>,
 }
 
@@ -42,7 +42,8 @@ impl FlowSegment {
         }
         for flow in self.enter(state)? {
             flow.name.clone_into(&mut state.facts.flow_name);
-            flow.description.clone_into(&mut state.facts.flow_description);
+            flow.description
+                .clone_into(&mut state.facts.flow_description);
             run_steps(&flow.steps, state, outside, trace).await?;
             state.facts.flow_description.clear();
         }
@@ -51,21 +52,31 @@ impl FlowSegment {
     }
 
     pub fn has_steps(&self) -> bool {
-        !self.pre.is_empty() || !self.post.is_empty() || self.flows.iter().any(|flow| !flow.steps.is_empty())
+        !self.pre.is_empty()
+            || !self.post.is_empty()
+            || self.flows.iter().any(|flow| !flow.steps.is_empty())
     }
 
-    /// The conditional flows that run. Each direction chooses its own, unless a step has replaced the request: then
-    /// the conditions cannot see the client's verb and parameters, so the response takes the flow of its request.
+    /// The conditional flows that run. Each direction chooses its own, unless a step has replaced
+    /// the request: then the conditions cannot see the client's verb and parameters, so the
+    /// response takes the flow of its request.
     fn enter(&self, state: &mut FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
         let endpoint = usize::from(state.facts.is_at_target);
         if state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             let chosen = self.choose(state)?;
-            let place = |flow: &&ConditionalFlow| self.flows.iter().position(|known| std::ptr::eq(known, *flow));
+            let place = |flow: &&ConditionalFlow| {
+                self.flows
+                    .iter()
+                    .position(|known| std::ptr::eq(known, *flow))
+            };
             state.facts.chosen_flows[endpoint] = chosen.iter().filter_map(place).collect();
             return Ok(chosen);
         }
         if state.facts.is_request_replaced {
-            let kept: Vec<_> = state.facts.chosen_flows[endpoint].iter().filter_map(|at| self.flows.get(*at)).collect();
+            let kept: Vec<_> = state.facts.chosen_flows[endpoint]
+                .iter()
+                .filter_map(|at| self.flows.get(*at))
+                .collect();
             // Otherwise a condition about the response may still apply.
             if kept.iter().any(|flow| flow.condition.is_some()) {
                 return Ok(kept);
@@ -74,14 +85,18 @@ impl FlowSegment {
         self.choose(state)
     }
 
-    /// The first flow that applies. If `HEAD` or the port of the host leads to a flow with further steps, that runs, too.
-    /// If an unusual reading does, the request is refused.
+    /// The first flow that applies. If `HEAD` or the port of the host leads to a flow with further
+    /// steps, that runs, too. If an unusual reading does, the request is refused.
     fn choose(&self, state: &FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
         let mut found = first_applying(&self.flows, |flow| flow.condition.as_ref(), state)?;
         found.sort_by_key(|(_, readings)| !readings.has_usual());
         let mut chosen: Vec<&ConditionalFlow> = Vec::new();
         for (flow, readings) in found {
-            let is_run = |step| chosen.iter().any(|chosen| chosen.written_steps.contains(step));
+            let is_run = |step| {
+                chosen
+                    .iter()
+                    .any(|chosen| chosen.written_steps.contains(step))
+            };
             if !readings.has_sent() && flow.written_steps.iter().all(is_run) {
                 continue;
             }

@@ -61,15 +61,19 @@ impl StepAction {
     pub fn contains(&self, name: &str) -> bool {
         match self {
             Self::Policy(policy) => policy.name == name,
-            Self::SharedFlow(call) => {
-                call.steps.as_deref().unwrap_or_default().iter().any(|step| step.action.contains(name))
-            }
+            Self::SharedFlow(call) => call
+                .steps
+                .as_deref()
+                .unwrap_or_default()
+                .iter()
+                .any(|step| step.action.contains(name)),
         }
     }
 
     /// Ends the step in the budget. `before`: the bytes of the variables before it.
     ///
-    /// An error ends the flow even with `continueOnError`: a check that was cut short must not count as passed.
+    /// An error ends the flow even with `continueOnError`: a check that was cut short must not
+    /// count as passed.
     fn settle(&self, before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
         // Callouts, scripts and the steps of a shared flow count what they write.
         if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_) | PolicyAction::Javascript(_)))
@@ -98,7 +102,8 @@ impl FlowStep {
             None | Some(FlowShortcut::AfterRequestFlow) => return false,
             Some(FlowShortcut::ToResponse) => false,
             Some(FlowShortcut::BehindStep(name)) => {
-                state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE && self.action.contains(name)
+                state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE
+                    && self.action.contains(name)
             }
         };
         match &self.action {
@@ -114,10 +119,16 @@ impl FlowStep {
 
     /// The callout of this step, if it belongs to `group`. `None`: to any group.
     fn grouped(&self, group: Option<&str>) -> Option<(&CompiledPolicy, &ServiceCallout)> {
-        let StepAction::Policy(policy) = &self.action else { return None };
-        let PolicyAction::ServiceCallout(callout) = &policy.action else { return None };
+        let StepAction::Policy(policy) = &self.action else {
+            return None;
+        };
+        let PolicyAction::ServiceCallout(callout) = &policy.action else {
+            return None;
+        };
         let own = callout.group()?;
-        group.is_none_or(|group| group == own).then_some((&**policy, &**callout))
+        group
+            .is_none_or(|group| group == own)
+            .then_some((&**policy, &**callout))
     }
 }
 
@@ -131,7 +142,11 @@ pub async fn run_steps(
     let mut at = 0;
     while let Some(step) = steps.get(at) {
         at += 1;
-        if state.facts.deadline.is_some_and(|deadline| state.clock.now() >= deadline) {
+        if state
+            .facts
+            .deadline
+            .is_some_and(|deadline| state.clock.now() >= deadline)
+        {
             return Err(FlowFault::timed_out());
         }
         let size = state.checkpoint().await?;
@@ -141,8 +156,14 @@ pub async fn run_steps(
         }
         if let Some((_, callout)) = step.grouped(None) {
             let group = callout.group();
-            let together = steps[at - 1..].iter().take_while(|step| step.grouped(group).is_some()).count();
-            in_time(run_group(&steps[at - 1..at - 1 + together], state, outside, trace).await, state)?;
+            let together = steps[at - 1..]
+                .iter()
+                .take_while(|step| step.grouped(group).is_some())
+                .count();
+            in_time(
+                run_group(&steps[at - 1..at - 1 + together], state, outside, trace).await,
+                state,
+            )?;
             state.budget.check()?;
             at += together - 1;
             continue;
@@ -153,17 +174,31 @@ pub async fn run_steps(
             // Boxed, because a shared flow may call another one.
             StepAction::SharedFlow(call) => Box::pin(call.run(state, outside, trace)).await,
         };
-        let ended = step.action.settle(size, state).map_err(FlowFault::from).and(ended);
+        let ended = step
+            .action
+            .settle(size, state)
+            .map_err(FlowFault::from)
+            .and(ended);
         trace.ended(step.action.name(), begun, ended.as_ref().err(), state);
         in_time(ended, state)?;
     }
     Ok(())
 }
 
-/// If the time limit of the request has passed, this is the fault, and not the failure of the policy.
+/// If the time limit of the request has passed, this is the fault, and not the failure of the
+/// policy.
 fn in_time(ended: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFault> {
-    let is_over = state.facts.deadline.is_some_and(|deadline| state.clock.now() >= deadline);
-    ended.map_err(|fault| if is_over { FlowFault::timed_out() } else { fault })
+    let is_over = state
+        .facts
+        .deadline
+        .is_some_and(|deadline| state.clock.now() >= deadline);
+    ended.map_err(|fault| {
+        if is_over {
+            FlowFault::timed_out()
+        } else {
+            fault
+        }
+    })
 }
 
 /// Sends several callouts together. Their answers are taken in the order of the steps.
@@ -178,14 +213,18 @@ async fn run_group(
     let mut first_fault = None;
     for step in steps {
         let runs = step.runs(state)?;
-        let Some((policy, callout)) = step.grouped(None).filter(|_| runs) else { continue };
+        let Some((policy, callout)) = step.grouped(None).filter(|_| runs) else {
+            continue;
+        };
         match callout.prepare(&policy.name, state) {
             Ok(call) => prepared.push((policy, callout, call)),
             Err(fault) => first_fault = first_fault.or(policy.end(Err(fault), state).err()),
         }
     }
     let clock = state.clock.clone();
-    let sent = prepared.iter().map(|(_, callout, call)| callout.send(call, &*clock, outside));
+    let sent = prepared
+        .iter()
+        .map(|(_, callout, call)| callout.send(call, &*clock, outside));
     let outcomes = join_all(sent).await;
     for ((policy, callout, _), outcome) in prepared.into_iter().zip(outcomes) {
         let finished = callout.finish(&policy.name, outcome, state);
@@ -197,11 +236,18 @@ async fn run_group(
 }
 
 impl SharedFlowCall {
-    async fn run(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) -> Result<(), FlowFault> {
+    async fn run(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+        trace: &mut FlowTrace,
+    ) -> Result<(), FlowFault> {
         for (variable, value) in &self.parameters {
             let value = match value {
                 SharedFlowParameter::Given(given) => given.read(state),
-                SharedFlowParameter::Template(template) => template.render(state, true).unwrap_or_default(),
+                SharedFlowParameter::Template(template) => {
+                    template.render(state, true).unwrap_or_default()
+                }
             };
             state.set(*variable, value);
         }
@@ -209,7 +255,11 @@ impl SharedFlowCall {
             Some(steps) => run_steps(steps, state, outside, trace).await,
             None => {
                 let text = format!("Shared flow of {} is not found", self.name);
-                Err(FlowFault::new(StatusCode::INTERNAL_SERVER_ERROR, "flow.SharedFlowNotFound", text))
+                Err(FlowFault::new(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "flow.SharedFlowNotFound",
+                    text,
+                ))
             }
         };
         state.set(self.failed, ended.is_err());
@@ -222,5 +272,8 @@ impl SharedFlowCall {
 
 /// The `Step` elements below an element; older bundles call them `Policy`.
 pub fn step_elements(element: &XmlElement) -> impl Iterator<Item = &XmlElement> {
-    element.children.iter().filter(|child| child.name == "Step" || child.name == "Policy")
+    element
+        .children
+        .iter()
+        .filter(|child| child.name == "Step" || child.name == "Policy")
 }

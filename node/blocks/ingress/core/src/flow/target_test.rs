@@ -1,4 +1,5 @@
-//! How flows call their targets: URLs that they read and write, and which failures count against a server.
+//! How flows call their targets: URLs that they read and write, and which failures count against a
+//! server.
 
 use std::sync::Arc;
 
@@ -27,7 +28,10 @@ fn balanced(settings: &str) -> Arc<CompiledProxy> {
         "<HTTPTargetConnection><LoadBalancer>{settings}<Server name='A'/><Server name='B'/></LoadBalancer>\
          <Path>/get</Path></HTTPTargetConnection>"
     );
-    TestBundle::of(&[]).with_target(&target).in_environment(SERVERS).compile()
+    TestBundle::of(&[])
+        .with_target(&target)
+        .in_environment(SERVERS)
+        .compile()
 }
 
 #[test]
@@ -35,12 +39,26 @@ fn the_url_of_a_local_target_chooses_a_path_below_its_own() {
     let target = "<PreFlow><Request><Step><Name>U</Name></Step></Request></PreFlow>\
         <LocalTargetConnection><Path>/mock</Path></LocalTargetConnection>";
     let policy = assign("U", "target.url", "https://any{request.header.to}");
-    let proxy = TestBundle::of(&[]).with_policies(&[&policy]).with_target(target).compile();
-    for (to, line) in [("/mock/b?r=2", "GET /mock/b?r=2"), ("/mock", "GET /mock"), ("/mocks", ""), ("/admin", "")] {
+    let proxy = TestBundle::of(&[])
+        .with_policies(&[&policy])
+        .with_target(target)
+        .compile();
+    for (to, line) in [
+        ("/mock/b?r=2", "GET /mock/b?r=2"),
+        ("/mock", "GET /mock"),
+        ("/mocks", ""),
+        ("/admin", ""),
+    ] {
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/p/a?q=1", &[("to", to)]);
         assert_eq!(ingress.lines().concat(), line);
-        assert!(ingress.calls.lock().iter().all(|call| matches!(call.destination, CallDestination::Proxy(_))));
+        assert!(
+            ingress
+                .calls
+                .lock()
+                .iter()
+                .all(|call| matches!(call.destination, CallDestination::Proxy(_)))
+        );
     }
 }
 
@@ -49,43 +67,109 @@ fn a_flow_that_reads_the_url_of_its_target_changes_nothing() {
     let flow = "<PreFlow><Request><Step><Name>U</Name></Step></Request></PreFlow>";
     let called = |connection: &str, policy: &str| {
         let target = format!("{flow}<HTTPTargetConnection>{connection}</HTTPTargetConnection>");
-        let bundle = TestBundle::of(&[]).with_policies(&[policy]).with_target(&target).in_environment(SERVERS);
+        let bundle = TestBundle::of(&[])
+            .with_policies(&[policy])
+            .with_target(&target)
+            .in_environment(SERVERS);
         let ingress = TestIngress::default();
         ingress.get(&bundle.compile(), "/p/a?q=1", &[]);
         (ingress.lines().concat(), ingress.last().is_trusted)
     };
-    let (url, balanced) = ("<URL>http://inner/base</URL>", "<LoadBalancer><Server name='A'/></LoadBalancer>");
+    let (url, balanced) = (
+        "<URL>http://inner/base</URL>",
+        "<LoadBalancer><Server name='A'/></LoadBalancer>",
+    );
     for (connection, variable, template, line, is_trusted) in [
         (url, "seen", "{target.url}", "GET /base/a?q=1", true),
-        // A URL that the flow sets gets no path of the client. It may have the host that the bundle names.
+        // A URL that the flow sets gets no path of the client. It may have the host that the bundle
+        // names.
         (url, "target.url", "{target.url}/x", "GET /base/x", true),
-        (url, "target.url", "http://inner:8{request.queryparam.q}/x", "GET /x", false),
-        (url, "target.url", "http://{request.queryparam.q}/x", "GET /x", false),
-        (balanced, "target.url", "http://a:{request.queryparam.q}/x", "GET /x", true),
-        (balanced, "target.url", "http://b:{request.queryparam.q}/x", "GET /x", false),
+        (
+            url,
+            "target.url",
+            "http://inner:8{request.queryparam.q}/x",
+            "GET /x",
+            false,
+        ),
+        (
+            url,
+            "target.url",
+            "http://{request.queryparam.q}/x",
+            "GET /x",
+            false,
+        ),
+        (
+            balanced,
+            "target.url",
+            "http://a:{request.queryparam.q}/x",
+            "GET /x",
+            true,
+        ),
+        (
+            balanced,
+            "target.url",
+            "http://b:{request.queryparam.q}/x",
+            "GET /x",
+            false,
+        ),
         // The bundle itself names the host.
-        (url, "target.url", "http://other/{request.queryparam.q}", "GET /1", true),
+        (
+            url,
+            "target.url",
+            "http://other/{request.queryparam.q}",
+            "GET /1",
+            true,
+        ),
         // The id is not escaped here, so it could choose the method.
-        (url, "target.url", "callboard://actor/Cart/{request.queryparam.q}/x", "GET /x", false),
-        (url, "target.url", "callboard://actor/Cart/alice/x", "GET /x", true),
+        (
+            url,
+            "target.url",
+            "callboard://actor/Cart/{request.queryparam.q}/x",
+            "GET /x",
+            false,
+        ),
+        (
+            url,
+            "target.url",
+            "callboard://actor/Cart/alice/x",
+            "GET /x",
+            true,
+        ),
     ] {
         let policy = assign("U", variable, template);
-        assert_eq!(called(connection, &policy), (line.to_owned(), is_trusted), "{variable} {template}");
+        assert_eq!(
+            called(connection, &policy),
+            (line.to_owned(), is_trusted),
+            "{variable} {template}"
+        );
     }
     let chosen = "<URL>http://{request.queryparam.q}/base</URL>";
-    assert!(!called(chosen, &assign("U", "target.url", "{target.url}/x")).1, "the client has chosen the host");
+    assert!(
+        !called(chosen, &assign("U", "target.url", "{target.url}/x")).1,
+        "the client has chosen the host"
+    );
 }
 
 #[test]
 fn a_callout_may_call_every_host_that_its_bundle_names() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL>\
         </HTTPTargetConnection></ServiceCallout>";
-    for (url, is_trusted) in [("http://orders.internal/x", true), ("http://{request.queryparam.h}/x", false)] {
+    for (url, is_trusted) in [
+        ("http://orders.internal/x", true),
+        ("http://{request.queryparam.h}/x", false),
+    ] {
         let ingress = TestIngress::default();
         let policies = [&*assign("U", "servicecallout.SC.target.url", url), callout];
-        ingress.get(&TestBundle::of(&policies).compile(), "/p?h=orders.internal", &[]);
+        ingress.get(
+            &TestBundle::of(&policies).compile(),
+            "/p?h=orders.internal",
+            &[],
+        );
         assert_eq!(
-            (ingress.last().is_trusted, is_for(&ingress.last(), "orders.internal")),
+            (
+                ingress.last().is_trusted,
+                is_for(&ingress.last(), "orders.internal")
+            ),
             (is_trusted, true),
             "{url}"
         );
@@ -98,7 +182,10 @@ fn a_client_does_not_see_the_url_that_it_has_made_invalid() {
         <URL>http://{request.queryparam.h}/s3cret</URL></HTTPTargetConnection></ServiceCallout>";
     let answer = TestIngress::default().get(&TestBundle::of(&[callout]).compile(), "/p?h=a,b", &[]);
     let text = answer.text().unwrap();
-    assert!(text.contains("it has no host") && !text.contains("s3cret"), "{text}");
+    assert!(
+        text.contains("it has no host") && !text.contains("s3cret"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -115,17 +202,41 @@ fn what_policies_set_reaches_the_target_also_without_the_query_of_the_client() {
     let set = [&*query("a", "1"), &*query("b", "2")];
     for (variable, value, flow, line) in [
         ("other", "1", "", "GET /base/s?q=1&a=1&b=2"),
-        ("target.copy.queryparams", "false", "", "GET /base/s?a=1&b=2"),
-        ("target.url", "http://stub/own?c=3", flow, "GET /own?c=3&a=1&b=2"),
+        (
+            "target.copy.queryparams",
+            "false",
+            "",
+            "GET /base/s?a=1&b=2",
+        ),
+        (
+            "target.url",
+            "http://stub/own?c=3",
+            flow,
+            "GET /own?c=3&a=1&b=2",
+        ),
         // The flows of the proxy endpoint cannot set the URL.
-        ("target.url", "http://stub/own", "", "GET /base/s?q=1&a=1&b=2"),
+        (
+            "target.url",
+            "http://stub/own",
+            "",
+            "GET /base/s?q=1&a=1&b=2",
+        ),
     ] {
         let changed = assign("U", variable, value);
-        let steps =
-            if flow.is_empty() { "<PostFlow><Request><Step><Name>U</Name></Step></Request></PostFlow>" } else { "" };
-        let bundle = TestBundle::of(&set).with_policies(&[&changed]).with_endpoint(steps);
+        let steps = if flow.is_empty() {
+            "<PostFlow><Request><Step><Name>U</Name></Step></Request></PostFlow>"
+        } else {
+            ""
+        };
+        let bundle = TestBundle::of(&set)
+            .with_policies(&[&changed])
+            .with_endpoint(steps);
         let ingress = TestIngress::default();
-        ingress.get(&bundle.with_target(&format!("{flow}{target}")).compile(), "/p/s?a=1&q=1", &[]);
+        ingress.get(
+            &bundle.with_target(&format!("{flow}{target}")).compile(),
+            "/p/s?a=1&q=1",
+            &[],
+        );
         assert_eq!(ingress.lines(), [line], "{variable} {value}");
     }
 }
@@ -140,12 +251,20 @@ fn only_failures_of_a_server_count_against_it() {
     ] {
         let proxy = balanced("<MaxFailures>2</MaxFailures><RetryEnabled>false</RetryEnabled>");
         let shown = error.to_string();
-        let failing =
-            TestIngress::new(move |call| if is_for(call, "a") { Err(error.clone()) } else { Ok(usual_answer()) });
+        let failing = TestIngress::new(move |call| {
+            if is_for(call, "a") {
+                Err(error.clone())
+            } else {
+                Ok(usual_answer())
+            }
+        });
         (0..4).for_each(|_| drop(failing.get(&proxy, "/p", &[])));
         let well = TestIngress::default();
         (0..4).for_each(|_| drop(well.get(&proxy, "/p", &[])));
-        let asked = ["a", "b"].iter().filter(|host| well.calls.lock().iter().any(|call| is_for(call, host))).count();
+        let asked = ["a", "b"]
+            .iter()
+            .filter(|host| well.calls.lock().iter().any(|call| is_for(call, host)))
+            .count();
         assert_eq!(asked, servers, "{shown}");
     }
 }
@@ -154,7 +273,9 @@ fn only_failures_of_a_server_count_against_it() {
 fn refused_calls_open_no_circuit_breaker() {
     let callout = "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection><URL>http://stub/</URL>\
         </HTTPTargetConnection></ServiceCallout>";
-    let proxy = TestBundle::of(&[callout]).in_environment("callouts: {P/SC: {breakerFailures: 2}}").compile();
+    let proxy = TestBundle::of(&[callout])
+        .in_environment("callouts: {P/SC: {breakerFailures: 2}}")
+        .compile();
     let ingress = TestIngress::new(|_| Err(CallError::Refused(String::new())));
     (0..5).for_each(|_| drop(ingress.get(&proxy, "/p", &[])));
     assert_eq!(ingress.lines().len(), 5);
@@ -172,12 +293,19 @@ fn a_server_that_a_late_call_does_not_reach_keeps_its_turn() {
         false => Ok(usual_answer()),
     });
     ingress.clock = clock;
-    let servers =
-        "targetServers: [{name: A, host: a, port: 1}, {name: B, host: b, port: 2}, {name: C, host: c, port: 3}]";
-    let target = "<HTTPTargetConnection><LoadBalancer><Algorithm>LeastConnections</Algorithm><Server name='A'/>\
-        <Server name='B'/><Server name='C'/></LoadBalancer></HTTPTargetConnection>";
-    let proxy = TestBundle::of(&[]).with_target(target).in_environment(servers).compile();
-    assert_eq!(ingress.get(&proxy, "/p", &[]).status, StatusCode::GATEWAY_TIMEOUT);
+    let servers = "targetServers: [{name: A, host: a, port: 1}, {name: B, host: b, port: 2}, \
+                   {name: C, host: c, port: 3}]";
+    let target = "<HTTPTargetConnection><LoadBalancer><Algorithm>LeastConnections</Algorithm><Server \
+                  name='A'/><Server name='B'/><Server \
+                  name='C'/></LoadBalancer></HTTPTargetConnection>";
+    let proxy = TestBundle::of(&[])
+        .with_target(target)
+        .in_environment(servers)
+        .compile();
+    assert_eq!(
+        ingress.get(&proxy, "/p", &[]).status,
+        StatusCode::GATEWAY_TIMEOUT
+    );
     let down = TestIngress::new(|call| match is_for(call, "a") {
         true => Err(CallError::Unreachable(String::new())),
         false => Ok(usual_answer()),
@@ -189,7 +317,9 @@ fn a_server_that_a_late_call_does_not_reach_keeps_its_turn() {
 #[test]
 fn a_proxy_says_which_bodies_the_node_keeps() {
     let repeating = balanced("");
-    assert!(repeating.endpoints[0].may_repeat() && !repeating.names.reads_request(&HeaderMap::new()));
+    assert!(
+        repeating.endpoints[0].may_repeat() && !repeating.names.reads_request(&HeaderMap::new())
+    );
     assert!(!balanced("<RetryEnabled>false</RetryEnabled>").endpoints[0].may_repeat());
     let mut bundle = TestBundle::of(&[]);
     bundle.properties =
@@ -197,32 +327,63 @@ fn a_proxy_says_which_bodies_the_node_keeps() {
         </Properties>"
             .to_owned();
     let (proxy, problems) = bundle.try_compile();
-    assert_eq!((proxy.unwrap().endpoints[0].request_bytes, problems.warnings.len()), (Some(15 << 20), 1));
+    assert_eq!(
+        (
+            proxy.unwrap().endpoints[0].request_bytes,
+            problems.warnings.len()
+        ),
+        (Some(15 << 20), 1)
+    );
     for (change, reads) in [
-        ("<Add><FormParams><FormParam name='b'>2</FormParam></FormParams></Add>", true),
-        ("<Set><FormParams><FormParam name='b'>2</FormParam></FormParams></Set>", true),
-        ("<Remove><FormParams><FormParam name='password'/></FormParams></Remove>", true),
-        ("<Remove><Headers/><QueryParams/></Remove><Set><FormParams/></Set>", false),
+        (
+            "<Add><FormParams><FormParam name='b'>2</FormParam></FormParams></Add>",
+            true,
+        ),
+        (
+            "<Set><FormParams><FormParam name='b'>2</FormParam></FormParams></Set>",
+            true,
+        ),
+        (
+            "<Remove><FormParams><FormParam name='password'/></FormParams></Remove>",
+            true,
+        ),
+        (
+            "<Remove><Headers/><QueryParams/></Remove><Set><FormParams/></Set>",
+            false,
+        ),
     ] {
         let policy = format!("<AssignMessage name='F'>{change}</AssignMessage>");
         let names = TestBundle::of(&[&policy]).compile().names.clone();
         let form = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(FORM))]);
-        assert_eq!((names.reads_request(&form), names.reads_response()), (reads, false), "{change}");
+        assert_eq!(
+            (names.reads_request(&form), names.reads_response()),
+            (reads, false),
+            "{change}"
+        );
         assert!(!names.reads_request(&HeaderMap::new()), "{change}");
     }
 }
 
-/// Otherwise a proxy that looks into requests would hold up events of its target, and could not open websockets.
+/// Otherwise a proxy that looks into requests would hold up events of its target, and could not
+/// open websockets.
 #[test]
 fn a_step_reads_only_the_message_of_its_own_flow() {
     let read = "<ExtractVariables name='R'><JSONPayload><Variable name='a'><JSONPath>$.a</JSONPath></Variable>\
         </JSONPayload></ExtractVariables>";
-    let call =
-        |name: &str| format!("<FlowCallout name='{name}'><SharedFlowBundle>shared</SharedFlowBundle></FlowCallout>");
+    let call = |name: &str| {
+        format!(
+            "<FlowCallout name='{name}'><SharedFlowBundle>shared</SharedFlowBundle></FlowCallout>"
+        )
+    };
     let step = |name: &str| format!("<Step><Name>{name}</Name></Step>");
     let mut shared = BundleFiles::new(BundleKind::SharedFlow);
-    shared.files.insert("policies/R.xml".to_owned(), read.into());
-    shared.files.insert("sharedflows/default.xml".to_owned(), format!("<SharedFlow>{}</SharedFlow>", step("R")).into());
+    shared
+        .files
+        .insert("policies/R.xml".to_owned(), read.into());
+    shared.files.insert(
+        "sharedflows/default.xml".to_owned(),
+        format!("<SharedFlow>{}</SharedFlow>", step("R")).into(),
+    );
     let shared = Arc::new(shared);
     let flow = |request: &str, response: &str| {
         format!("<PostFlow><Request>{request}</Request><Response>{response}</Response></PostFlow>")
@@ -236,14 +397,28 @@ fn a_step_reads_only_the_message_of_its_own_flow() {
         (flow(&step("C"), &none), [true, false, false]),
         (flow(&step("C"), &step("D")), [true, true, false]),
         (flow(&step("N"), condition), [false, true, false]),
-        (format!("<FaultRules><FaultRule name='f'>{own}</FaultRule></FaultRules>"), [false, false, true]),
-        (format!("<PostClientFlow><Response>{own}</Response></PostClientFlow>"), [false, true, false]),
+        (
+            format!("<FaultRules><FaultRule name='f'>{own}</FaultRule></FaultRules>"),
+            [false, false, true],
+        ),
+        (
+            format!("<PostClientFlow><Response>{own}</Response></PostClientFlow>"),
+            [false, true, false],
+        ),
     ] {
         let policies = [read, &call("C"), &call("D"), &assign("N", "n", "1")];
-        let mut bundle = TestBundle::of(&[]).with_policies(&policies).with_endpoint(&flows);
-        bundle.shared_flows.insert("shared".to_owned(), shared.clone());
+        let mut bundle = TestBundle::of(&[])
+            .with_policies(&policies)
+            .with_endpoint(&flows);
+        bundle
+            .shared_flows
+            .insert("shared".to_owned(), shared.clone());
         let names = bundle.compile().names.clone();
-        let kept = [names.reads_request(&HeaderMap::new()), names.reads_response(), names.reads_only_failures()];
+        let kept = [
+            names.reads_request(&HeaderMap::new()),
+            names.reads_response(),
+            names.reads_only_failures(),
+        ];
         assert_eq!(kept, expected, "{flows}");
     }
 }
@@ -254,35 +429,71 @@ fn fault_rules_do_not_hold_up_good_answers() {
         </AssignMessage>";
     let target = "<FaultRules><FaultRule name='f'><Step><Name>S</Name></Step></FaultRule></FaultRules>\
         <HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
-    let proxy = TestBundle::of(&[]).with_policies(&[show]).with_target(target).compile();
-    for (status, seen) in [(StatusCode::OK, None), (StatusCode::TOO_MANY_REQUESTS, Some(STREAMED))] {
+    let proxy = TestBundle::of(&[])
+        .with_policies(&[show])
+        .with_target(target)
+        .compile();
+    for (status, seen) in [
+        (StatusCode::OK, None),
+        (StatusCode::TOO_MANY_REQUESTS, Some(STREAMED)),
+    ] {
         let ingress = TestIngress::new(move |_| {
-            Ok(HttpMessage { content: MessageContent::Streamed, ..HttpMessage::response(status) })
+            Ok(HttpMessage {
+                content: MessageContent::Streamed,
+                ..HttpMessage::response(status)
+            })
         });
         let answer = ingress.get(&proxy, "/p", &[("accept-encoding", "br")]);
-        let found = answer.headers.get("seen").map(|value| value.to_str().unwrap());
-        assert_eq!((answer.status, found, answer.text().as_deref()), (status, seen, seen));
+        let found = answer
+            .headers
+            .get("seen")
+            .map(|value| value.to_str().unwrap());
+        assert_eq!(
+            (answer.status, found, answer.text().as_deref()),
+            (status, seen, seen)
+        );
         let call = ingress.last();
-        assert_eq!((call.answer, call.message.headers.contains_key("accept-encoding")), (AnswerUse::Streamed, false));
+        assert_eq!(
+            (
+                call.answer,
+                call.message.headers.contains_key("accept-encoding")
+            ),
+            (AnswerUse::Streamed, false)
+        );
     }
 }
 
 #[test]
 fn connections_that_are_risky_are_named() {
     for (connection, warning) in [
-        ("<URL>http://api.shop.com/</URL>", "calls to api.shop.com are not encrypted"),
+        (
+            "<URL>http://api.shop.com/</URL>",
+            "calls to api.shop.com are not encrypted",
+        ),
         ("<URL>https://api.shop.com/</URL>", ""),
         ("<URL>http://10.0.0.1/</URL>", ""),
         ("<URL>http://stub/</URL>", ""),
         ("<URL>http://orders.prod.internal/</URL>", ""),
-        ("<LoadBalancer><Server name='A'/><Server name='B'/></LoadBalancer>", "without MaxFailures"),
-        ("<LoadBalancer><MaxFailures>1</MaxFailures><Server name='A'/><Server name='B'/></LoadBalancer>", ""),
+        (
+            "<LoadBalancer><Server name='A'/><Server name='B'/></LoadBalancer>",
+            "without MaxFailures",
+        ),
+        (
+            "<LoadBalancer><MaxFailures>1</MaxFailures><Server name='A'/><Server name='B'/></LoadBalancer>",
+            "",
+        ),
         ("<LoadBalancer><Server name='A'/></LoadBalancer>", ""),
     ] {
         let target = format!("<HTTPTargetConnection>{connection}</HTTPTargetConnection>");
-        let (_, problems) = TestBundle::of(&[]).with_target(&target).in_environment(SERVERS).try_compile();
+        let (_, problems) = TestBundle::of(&[])
+            .with_target(&target)
+            .in_environment(SERVERS)
+            .try_compile();
         let warnings: Vec<_> = problems.warnings.iter().map(ToString::to_string).collect();
-        assert!(warnings.concat().contains(warning) && warnings.is_empty() == warning.is_empty(), "{warnings:?}");
+        assert!(
+            warnings.concat().contains(warning) && warnings.is_empty() == warning.is_empty(),
+            "{warnings:?}"
+        );
     }
 }
 
@@ -294,12 +505,28 @@ fn only_the_time_of_the_whole_request_ends_a_body_that_goes_on() {
         let mut bundle = TestBundle::of(&[]).with_target(target);
         properties.clone_into(&mut bundle.properties);
         let (proxy, ingress) = (bundle.compile(), TestIngress::default());
-        let message = HttpMessage { verb: "PUT".to_owned(), content, ..HttpMessage::request() };
+        let message = HttpMessage {
+            verb: "PUT".to_owned(),
+            content,
+            ..HttpMessage::request()
+        };
         let client = ClientFacts::default();
-        let request = ClientRequest { message, client, path_suffix: String::new(), is_traced: false };
-        run(&proxy, 0, request, ingress.clock.clone(), Default::default(), &ingress)
-            .now_or_never()
-            .expect("nothing waits in tests");
+        let request = ClientRequest {
+            message,
+            client,
+            path_suffix: String::new(),
+            is_traced: false,
+        };
+        run(
+            &proxy,
+            0,
+            request,
+            ingress.clock.clone(),
+            Default::default(),
+            &ingress,
+        )
+        .now_or_never()
+        .expect("nothing waits in tests");
         ingress.last().timeout.as_secs()
     };
     let limited = "<Properties><Property name='api.timeout'>9000</Property></Properties>";
@@ -326,7 +553,9 @@ fn a_destination_is_trusted_unless_a_variable_changes_it() {
         ("callboard://app/shop{request.queryparam.q}", false),
     ] {
         // Editors write these empty elements beside a URL.
-        let callout = callout_with(&format!("<URL>{url}</URL><LoadBalancer/><SSLInfo/><Properties/>"));
+        let callout = callout_with(&format!(
+            "<URL>{url}</URL><LoadBalancer/><SSLInfo/><Properties/>"
+        ));
         let ingress = TestIngress::default();
         ingress.get(&TestBundle::of(&[&callout]).compile(), "/p/x?q=2", &[]);
         assert_eq!(ingress.last().is_trusted, is_trusted, "{url}");
@@ -337,29 +566,59 @@ fn a_destination_is_trusted_unless_a_variable_changes_it() {
 fn the_tls_settings_of_a_bundle_and_of_its_target_server_complete_each_other() {
     let secured = "{name: A, host: a, port: 1, tls: {trustStore: theirs, keyStore: ours}}";
     for (server, info, trust_store, key_store) in [
-        ("{name: A, host: a, port: 1}", "<Enabled>true</Enabled><TrustStore>t</TrustStore>", "t", None),
+        (
+            "{name: A, host: a, port: 1}",
+            "<Enabled>true</Enabled><TrustStore>t</TrustStore>",
+            "t",
+            None,
+        ),
         (secured, "", "theirs", Some("ours")),
         (secured, "<TrustStore>t</TrustStore>", "t", Some("ours")),
-        (secured, "<ClientAuthEnabled>true</ClientAuthEnabled><KeyStore>k</KeyStore>", "theirs", Some("k")),
+        (
+            secured,
+            "<ClientAuthEnabled>true</ClientAuthEnabled><KeyStore>k</KeyStore>",
+            "theirs",
+            Some("k"),
+        ),
     ] {
         let callout = callout_with(&format!(
             "<SSLInfo>{info}</SSLInfo><LoadBalancer><Server name='A'/></LoadBalancer>\
              <HealthMonitor><IsEnabled>true</IsEnabled><TCPMonitor/></HealthMonitor>"
         ));
-        let proxy = TestBundle::of(&[&callout]).in_environment(&format!("targetServers: [{server}]")).compile();
+        let proxy = TestBundle::of(&[&callout])
+            .in_environment(&format!("targetServers: [{server}]"))
+            .compile();
         let ingress = TestIngress::default();
         ingress.get(&proxy, "/p", &[]);
-        let CallDestination::Http { is_tls: true, tls: Some(tls), .. } = ingress.last().destination else {
+        let CallDestination::Http {
+            is_tls: true,
+            tls: Some(tls),
+            ..
+        } = ingress.last().destination
+        else {
             panic!("{info}: the call has no TLS")
         };
-        assert_eq!((tls.trust_store.as_deref(), tls.key_store.as_deref()), (Some(trust_store), key_store), "{info}");
-        assert_eq!(proxy.monitored[0].0.servers[0].tls, Some(*tls), "probes have the same settings");
+        assert_eq!(
+            (tls.trust_store.as_deref(), tls.key_store.as_deref()),
+            (Some(trust_store), key_store),
+            "{info}"
+        );
+        assert_eq!(
+            proxy.monitored[0].0.servers[0].tls,
+            Some(*tls),
+            "probes have the same settings"
+        );
     }
 }
 
 #[test]
 fn a_flow_can_read_the_name_that_a_callout_expects_in_the_certificate() {
     let callout = callout_with("<URL>https://a</URL><SSLInfo><CommonName>b</CommonName></SSLInfo>");
-    let proxy = TestBundle::of(&[&callout]).dump(&["servicecallout.SC.expectedcn"]).compile();
-    assert_eq!(TestIngress::default().get(&proxy, "/p", &[]).headers["d-0"], "b");
+    let proxy = TestBundle::of(&[&callout])
+        .dump(&["servicecallout.SC.expectedcn"])
+        .compile();
+    assert_eq!(
+        TestIngress::default().get(&proxy, "/p", &[]).headers["d-0"],
+        "b"
+    );
 }

@@ -40,7 +40,9 @@ impl TracedStep {
     /// The texts that may contain a secret.
     fn texts(&mut self) -> impl Iterator<Item = &mut String> {
         let variables = self.read.iter_mut().chain(&mut self.written);
-        variables.filter_map(|variable| variable.value.as_mut()).chain(&mut self.fault)
+        variables
+            .filter_map(|variable| variable.value.as_mut())
+            .chain(&mut self.fault)
     }
 }
 
@@ -64,7 +66,11 @@ pub struct FlowTrace {
 impl FlowTrace {
     /// The time at which a step begins.
     pub(crate) fn begin(&self, state: &FlowState) -> i64 {
-        if state.is_traced() { state.clock.now() } else { 0 }
+        if state.is_traced() {
+            state.clock.now()
+        } else {
+            0
+        }
     }
 
     pub(crate) fn skipped(&mut self, step: &str, state: &FlowState) {
@@ -73,13 +79,20 @@ impl FlowTrace {
         }
     }
 
-    pub(crate) fn ended(&mut self, step: &str, begun: i64, fault: Option<&FlowFault>, state: &FlowState) {
+    pub(crate) fn ended(
+        &mut self,
+        step: &str,
+        begun: i64,
+        fault: Option<&FlowFault>,
+        state: &FlowState,
+    ) {
         if state.is_traced() {
             self.add(step, begun, fault, false, state);
         }
     }
 
-    /// Hides the secrets in all values. Only the last step may show that a text in the first one is a secret.
+    /// Hides the secrets in all values. Only the last step may show that a text in the first one is
+    /// a secret.
     pub(crate) fn hide_secrets(&mut self, state: &FlowState) {
         let secrets = state.secrets();
         let hide = |text: &mut String| {
@@ -89,17 +102,32 @@ impl FlowTrace {
                 }
             }
         };
-        self.steps.iter_mut().flat_map(TracedStep::texts).for_each(hide);
+        self.steps
+            .iter_mut()
+            .flat_map(TracedStep::texts)
+            .for_each(hide);
     }
 
-    fn add(&mut self, step: &str, begun: i64, fault: Option<&FlowFault>, skipped: bool, state: &FlowState) {
+    fn add(
+        &mut self,
+        step: &str,
+        begun: i64,
+        fault: Option<&FlowFault>,
+        skipped: bool,
+        state: &FlowState,
+    ) {
         let accesses = state.take_accesses();
         if self.steps.len() >= MAX_STEPS {
             return;
         }
         let of_kind = |is_write: bool| {
             let chosen = accesses.iter().filter(|access| access.is_write == is_write);
-            chosen.map(|access| TracedVariable { name: access.name.clone(), value: access.value.clone() }).collect()
+            chosen
+                .map(|access| TracedVariable {
+                    name: access.name.clone(),
+                    value: access.value.clone(),
+                })
+                .collect()
         };
         self.steps.push(TracedStep {
             flow: state.facts.flow_name.clone(),

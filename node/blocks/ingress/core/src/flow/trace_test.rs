@@ -36,39 +36,55 @@ fn trace(policies: &[String], target: &str, headers: &[(&str, &str)]) -> String 
     });
     let policies: Vec<&str> = policies.iter().map(String::as_str).collect();
     let traced = ingress.trace(&TestBundle::of(&policies).compile(), target, headers);
-    assert!(traced.steps.iter().all(|step| step.fault.is_none()), "{traced:?}");
+    assert!(
+        traced.steps.iter().all(|step| step.fault.is_none()),
+        "{traced:?}"
+    );
     serde_json::to_string(&traced.steps).unwrap()
 }
 
 #[test]
 fn a_secret_is_hidden_also_where_it_was_read_before() {
-    let query =
-        "<Request><Set><QueryParams><QueryParam name='k'>{private.key}</QueryParam></QueryParams></Set></Request>";
+    let query = "<Request><Set><QueryParams><QueryParam name='k'>{private.key}</QueryParam></QueryParams></Set></Request>";
     let policies = [
         callout("Login", ""),
-        // The first of these steps reads the whole answer, and only the second one shows that it has a secret.
+        // The first of these steps reads the whole answer, and only the second one shows that it
+        // has a secret.
         extract("Scope", "scope", "$.scope"),
         extract("Key", "private.key", "$.key"),
-        assign("Copy", "copied", "({private.key}) {escapeJSON(private.key)}"),
+        assign(
+            "Copy",
+            "copied",
+            "({private.key}) {escapeJSON(private.key)}",
+        ),
         callout("Use", query),
     ];
     let traced = trace(&policies, "/p", &[]);
     assert!(!traced.contains("s3cr3t"), "{traced}");
-    assert!(traced.contains("scope") && traced.contains("/*****?k=*****"), "{traced}");
+    assert!(
+        traced.contains("scope") && traced.contains("/*****?k=*****"),
+        "{traced}"
+    );
 }
 
 #[test]
 fn credentials_of_a_client_are_hidden_under_every_name() {
     let policies = [
         assign("All", "seen", "{request.header.authorization}"),
-        "<ExtractVariables name='Take'><Header name='Authorization'><Pattern>{scheme} {given}</Pattern></Header>\
-         </ExtractVariables>"
+        "<ExtractVariables name='Take'><Header name='Authorization'><Pattern>{scheme} \
+         {given}</Pattern></Header></ExtractVariables>"
             .to_owned(),
         assign("Query", "query", "{request.querystring}"),
     ];
     for credentials in ["Bearer s3cr3t", "Basic czNjcjN0OnMzY3IzdA=="] {
-        let traced = trace(&policies, "/p?apikey=s3cr3t&a=open", &[("authorization", credentials)]);
-        let is_shown = ["s3cr3t", "czNjcjN0"].iter().any(|secret| traced.contains(secret));
+        let traced = trace(
+            &policies,
+            "/p?apikey=s3cr3t&a=open",
+            &[("authorization", credentials)],
+        );
+        let is_shown = ["s3cr3t", "czNjcjN0"]
+            .iter()
+            .any(|secret| traced.contains(secret));
         assert!(!is_shown && traced.contains("a=open"), "{traced}");
     }
 }

@@ -1,9 +1,13 @@
 //! Values of the header `Authorization`.
 
-/// What follows the scheme, such as `Bearer`. The whole value may stand in quotes, as the vendor allows.
+/// What follows the scheme, such as `Bearer`. The whole value may stand in quotes, as the vendor
+/// allows.
 pub(crate) fn after_scheme<'a>(value: &'a str, scheme: &str) -> Option<&'a str> {
     let value = value.trim();
-    let value = value.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(value);
+    let value = value
+        .strip_prefix('"')
+        .and_then(|inner| inner.strip_suffix('"'))
+        .unwrap_or(value);
     let (word, rest) = value.split_once(' ')?;
     word.eq_ignore_ascii_case(scheme).then(|| rest.trim())
 }

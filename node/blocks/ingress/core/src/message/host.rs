@@ -4,8 +4,8 @@
 
 use std::net::Ipv6Addr;
 
-/// `name` or `name:port`: in small letters, and without a dot at the end of the name. A request may have no host.
-/// `None`: servers may find different names in it, as in `a@b`, `a,b` or `a:x`.
+/// `name` or `name:port`: in small letters, and without a dot at the end of the name. A request may
+/// have no host. `None`: servers may find different names in it, as in `a@b`, `a,b` or `a:x`.
 pub fn normalized_host(host: &[u8]) -> Option<String> {
     let host = std::str::from_utf8(host).ok()?;
     if host.is_empty() {
@@ -18,7 +18,9 @@ pub fn normalized_host(host: &[u8]) -> Option<String> {
         let name = name.strip_suffix('.').unwrap_or(name);
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_letter);
-        name.split('.').all(is_label).then(|| name.to_ascii_lowercase())?
+        name.split('.')
+            .all(is_label)
+            .then(|| name.to_ascii_lowercase())?
     };
     match port.trim_start_matches(':') {
         "" => Some(name),
@@ -28,7 +30,9 @@ pub fn normalized_host(host: &[u8]) -> Option<String> {
 
 /// The host without its port.
 pub(crate) fn host_name(host: &str) -> &str {
-    let with_port = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+    let with_port = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
     with_port.map_or(host, |(name, _)| name)
 }
 
@@ -38,10 +42,18 @@ mod tests {
 
     #[test]
     fn a_host_has_one_spelling_or_is_refused() {
-        for (host, normal) in [("A.Example.", "a.example"), ("a.:080", "a:80"), ("a:", "a"), ("[0::1]:1", "[::1]:1")] {
+        for (host, normal) in [
+            ("A.Example.", "a.example"),
+            ("a.:080", "a:80"),
+            ("a:", "a"),
+            ("[0::1]:1", "[::1]:1"),
+        ] {
             assert_eq!(normalized_host(host.as_bytes()).as_deref(), Some(normal));
         }
-        for host in ["x@a", "a,b", "a b", "a:x", "a:99999", "a:1:2", "a:+1", "a..", "%61", "a/x", "ä", "[a]", ":1"] {
+        for host in [
+            "x@a", "a,b", "a b", "a:x", "a:99999", "a:1:2", "a:+1", "a..", "%61", "a/x", "ä",
+            "[a]", ":1",
+        ] {
             assert_eq!(normalized_host(host.as_bytes()), None, "{host}");
         }
     }

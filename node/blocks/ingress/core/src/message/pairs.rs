@@ -5,9 +5,14 @@
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything else is escaped.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 /// Characters that are escaped in a value if a template inserts it into a query, or as a whole URL.
-pub(crate) const QUERY_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'#').add(b'"').add(b'<').add(b'>');
+pub(crate) const QUERY_VALUE: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'#').add(b'"').add(b'<').add(b'>');
 /// Characters that are escaped in a value if a template inserts it into a path.
 pub(crate) const PATH_VALUE: &AsciiSet = &QUERY_VALUE.add(b'?').add(b'`');
 
@@ -65,7 +70,11 @@ pub(crate) fn set(text: &mut String, name: &str, value: &str) {
 pub(crate) fn set_nth(text: &mut String, name: &str, nth: usize, value: &str) {
     let pair = format!("{}={}", encode(name), encode(value));
     let mut all: Vec<&str> = parts(text).collect();
-    match all.iter_mut().filter(|part| is_named(part, name)).nth(nth - 1) {
+    match all
+        .iter_mut()
+        .filter(|part| is_named(part, name))
+        .nth(nth - 1)
+    {
         Some(old) => *old = &pair,
         None => all.push(&pair),
     }

@@ -1,7 +1,8 @@
-//! A client's path that servers may read in several ways, and the values of variables that come from it.
+//! A client's path that servers may read in several ways, and the values of variables that come
+//! from it.
 //!
-//! Policies copy the path and cut it into pieces. So a value counts as a part of the path if its text shows that, and
-//! not by the name of its variable.
+//! Policies copy the path and cut it into pieces. So a value counts as a part of the path if its
+//! text shows that, and not by the name of its variable.
 
 use callboard_policy::path_readings::{self, AmbiguousPath};
 
@@ -16,8 +17,10 @@ pub(crate) struct UnclearPath {
 impl UnclearPath {
     /// `None`: all servers read the path as it is written.
     pub fn of(path: &str, suffix: &str) -> Option<Self> {
-        (!path_readings::is_plain(path))
-            .then(|| Self { whole: path.to_ascii_lowercase(), suffix: suffix.to_ascii_lowercase() })
+        (!path_readings::is_plain(path)).then(|| Self {
+            whole: path.to_ascii_lowercase(),
+            suffix: suffix.to_ascii_lowercase(),
+        })
     }
 
     /// Checks a rule about a value that may contain the path, or be a piece of it.
@@ -27,14 +30,20 @@ impl UnclearPath {
     /// The rule has different results for the readings of the path.
     pub fn check(&self, value: &str, rule: impl Fn(&str) -> bool) -> Result<(), AmbiguousPath> {
         let small = value.to_ascii_lowercase();
-        let mut paths = [&self.whole, &self.suffix].into_iter().filter(|path| !path_readings::is_plain(path));
-        if let Some((at, length)) = paths.find_map(|path| Some((small.find(&**path)?, path.len()))) {
-            let (before, path, after) = (&value[..at], &value[at..at + length], &value[at + length..]);
+        let mut paths = [&self.whole, &self.suffix]
+            .into_iter()
+            .filter(|path| !path_readings::is_plain(path));
+        if let Some((at, length)) = paths.find_map(|path| Some((small.find(&**path)?, path.len())))
+        {
+            let (before, path, after) =
+                (&value[..at], &value[at..at + length], &value[at + length..]);
             path_readings::agreed(path, |reading| rule(&format!("{before}{reading}{after}")))?;
         } else if self.whole.contains(&small) {
             // If the value is one name, a server may see several in its place.
             let is_name = !value.contains('/');
-            path_readings::agreed(value, |reading| rule(reading) || (is_name && reading.split('/').any(&rule)))?;
+            path_readings::agreed(value, |reading| {
+                rule(reading) || (is_name && reading.split('/').any(&rule))
+            })?;
         }
         Ok(())
     }

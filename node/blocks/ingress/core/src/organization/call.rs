@@ -40,7 +40,8 @@ pub struct OrganizationAnswer {
     pub status: StatusCode,
     /// In the shape of the vendor's API.
     pub body: Value,
-    /// Keys of [`OrganizationCall::written`] that the node must remove. Otherwise they would hide the change.
+    /// Keys of [`OrganizationCall::written`] that the node must remove. Otherwise they would hide
+    /// the change.
     pub replaced: Vec<String>,
 }
 
@@ -51,14 +52,22 @@ pub struct OrganizationError(pub StatusCode, pub String);
 pub(super) type Answered = Result<OrganizationAnswer, OrganizationError>;
 
 impl OrganizationCall<'_> {
-    /// The environment under which servers and maps are stored. Empty: they are for all environments. A file without a
-    /// name serves all environments as one, so two of them cannot have different servers with the same name.
+    /// The environment under which servers and maps are stored. Empty: they are for all
+    /// environments. A file without a name serves all environments as one, so two of them cannot
+    /// have different servers with the same name.
     pub(super) fn place<'p>(&self, environment: &'p str) -> &'p str {
-        if self.file.name.is_empty() { "" } else { environment }
+        if self.file.name.is_empty() {
+            ""
+        } else {
+            environment
+        }
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
-        self.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.query
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     pub(super) fn given(&self) -> Result<Value, OrganizationError> {
@@ -67,11 +76,19 @@ impl OrganizationCall<'_> {
 
     /// The text does not show the path, which may have a key.
     pub(super) fn unknown(&self) -> OrganizationError {
-        OrganizationError(StatusCode::NOT_FOUND, format!("the API has no {} for this path", self.verb))
+        OrganizationError(
+            StatusCode::NOT_FOUND,
+            format!("the API has no {} for this path", self.verb),
+        )
     }
 
     /// The names of entities, or with `expand=true` the entities themselves in the field `title`.
-    pub(super) fn listed(&self, title: &str, name: &str, all: impl Iterator<Item = Value>) -> Answered {
+    pub(super) fn listed(
+        &self,
+        title: &str,
+        name: &str,
+        all: impl Iterator<Item = Value>,
+    ) -> Answered {
         if self.parameter("expand") == Some("true") {
             return ok(json!({ title: all.collect::<Vec<_>>() }));
         }
@@ -80,7 +97,9 @@ impl OrganizationCall<'_> {
 
     /// Answers below the `attributes` of a product, a developer or an app.
     pub(super) fn of_attributes(&self, all: &mut EntityAttributes, rest: &[&str]) -> Answered {
-        let place = rest.first().and_then(|name| all.0.iter().position(|one| one.name == *name));
+        let place = rest
+            .first()
+            .and_then(|name| all.0.iter().position(|one| one.name == *name));
         match (self.verb, rest, place) {
             ("GET", [], _) => ok(json!({ "attribute": all })),
             ("POST" | "PUT", [], _) => {
@@ -88,7 +107,10 @@ impl OrganizationCall<'_> {
                 ok(json!({ "attribute": all }))
             }
             ("POST" | "PUT", [name], _) => {
-                let one = EntityAttribute { name: (*name).to_owned(), value: field(&self.given()?, "value")? };
+                let one = EntityAttribute {
+                    name: (*name).to_owned(),
+                    value: field(&self.given()?, "value")?,
+                };
                 all.0.retain(|known| known.name != one.name);
                 all.0.push(one.clone());
                 ok(json!(one))
@@ -102,8 +124,13 @@ impl OrganizationCall<'_> {
 }
 
 /// A field of a body, or its default if the body lacks it.
-pub(super) fn field<T: DeserializeOwned + Default>(given: &Value, name: &str) -> Result<T, OrganizationError> {
-    let Some(value) = given.get(name) else { return Ok(T::default()) };
+pub(super) fn field<T: DeserializeOwned + Default>(
+    given: &Value,
+    name: &str,
+) -> Result<T, OrganizationError> {
+    let Some(value) = given.get(name) else {
+        return Ok(T::default());
+    };
     T::deserialize(value).map_err(|error| invalid(format!("{name}: {error}")))
 }
 
@@ -111,22 +138,34 @@ pub(super) fn field<T: DeserializeOwned + Default>(given: &Value, name: &str) ->
 pub(super) fn name_in(given: &Value, name: &str) -> Result<String, OrganizationError> {
     let text: String = field(given, name)?;
     if text.is_empty() || text.len() > 255 || text.contains(char::is_control) {
-        return Err(invalid(format!("{name} needs 1 to 255 printable characters")));
+        return Err(invalid(format!(
+            "{name} needs 1 to 255 printable characters"
+        )));
     }
     Ok(text)
 }
 
 pub(super) fn switch(given: &Value, name: &str, default: bool) -> Result<bool, OrganizationError> {
-    let Some(text) = field::<Option<String>>(given, name)? else { return Ok(default) };
+    let Some(text) = field::<Option<String>>(given, name)? else {
+        return Ok(default);
+    };
     boolean(&text).ok_or_else(|| invalid(format!("{name} must be true or false")))
 }
 
 pub(super) fn ok(body: Value) -> Answered {
-    Ok(OrganizationAnswer { status: StatusCode::OK, body, replaced: Vec::new() })
+    Ok(OrganizationAnswer {
+        status: StatusCode::OK,
+        body,
+        replaced: Vec::new(),
+    })
 }
 
 pub(super) fn created(body: Value) -> Answered {
-    Ok(OrganizationAnswer { status: StatusCode::CREATED, body, replaced: Vec::new() })
+    Ok(OrganizationAnswer {
+        status: StatusCode::CREATED,
+        body,
+        replaced: Vec::new(),
+    })
 }
 
 pub(super) fn invalid(why: impl Into<String>) -> OrganizationError {
@@ -138,5 +177,8 @@ pub(super) fn missing(kind: &str, name: &str) -> OrganizationError {
 }
 
 pub(super) fn taken(kind: &str, name: &str) -> OrganizationError {
-    OrganizationError(StatusCode::CONFLICT, format!("the {kind} {name} already exists"))
+    OrganizationError(
+        StatusCode::CONFLICT,
+        format!("the {kind} {name} already exists"),
+    )
 }

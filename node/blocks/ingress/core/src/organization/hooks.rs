@@ -16,7 +16,9 @@ pub(super) fn answer(
         (_, [name]) => *name,
         _ => return Err(call.unknown()),
     };
-    let point = HookPoint::ALL.into_iter().find(|point| point.name() == name);
+    let point = HookPoint::ALL
+        .into_iter()
+        .find(|point| point.name() == name);
     let point = point.ok_or_else(|| missing("flow hook", name))?;
     let is_asked = |one: &AttachedHook| one.environment == environment && one.point == point;
     match call.verb {
@@ -30,11 +32,18 @@ pub(super) fn answer(
                 description: field(&given, "description")?,
             };
             all.retain(|one| !is_asked(one));
-            all.push(AttachedHook { environment: environment.to_owned(), point, hook });
+            all.push(AttachedHook {
+                environment: environment.to_owned(),
+                point,
+                hook,
+            });
         }
         _ => return Err(call.unknown()),
     }
-    let mut shown = all.iter().find(|one| is_asked(one)).map_or_else(|| json!({}), |one| json!(one.hook));
+    let mut shown = all
+        .iter()
+        .find(|one| is_asked(one))
+        .map_or_else(|| json!({}), |one| json!(one.hook));
     shown["flowHookPoint"] = name.into();
     ok(shown)
 }

@@ -1,7 +1,8 @@
 //! The API below `keyvaluemaps`.
 //!
-//! Operators put passwords into maps. So their values are in the organization, which readers cannot see, and not in the
-//! state of the cluster, where flows write. Of these two values of a key, the later one counts.
+//! Operators put passwords into maps. So their values are in the organization, which readers cannot
+//! see, and not in the state of the cluster, where flows write. Of these two values of a key, the
+//! later one counts.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{
-    Answered, OrganizationAnswer, OrganizationCall, OrganizationError, created, field, missing, name_in, ok, taken,
+    Answered, OrganizationAnswer, OrganizationCall, OrganizationError, created, field, missing,
+    name_in, ok, taken,
 };
 use super::{Organization, OrganizationPart, part_of};
 use crate::entity::{EntityAttribute, EntityAttributes};
@@ -32,26 +34,51 @@ pub(super) fn scope_of(proxy: Option<&str>) -> String {
 }
 
 impl Organization {
-    /// The value that an operator has put into a map. That of the environment has priority over the organization's.
+    /// The value that an operator has put into a map. That of the environment has priority over the
+    /// organization's.
     pub fn map_value(&self, environment: &str, key: &ScopedKey) -> Option<&str> {
         let in_place = |place: &str| {
-            let is_it = |map: &&ManagedMap| map.place == place && map.scope == key.scope && map.name == key.store;
-            self.maps.iter().find(is_it)?.entries.get(&key.key).map(String::as_str)
+            let is_it = |map: &&ManagedMap| {
+                map.place == place && map.scope == key.scope && map.name == key.store
+            };
+            self.maps
+                .iter()
+                .find(is_it)?
+                .entries
+                .get(&key.key)
+                .map(String::as_str)
         };
         in_place(environment).or_else(|| in_place(""))
     }
 }
 
 impl OrganizationCall<'_> {
-    /// The map that the request is about: the environment in which flows write into it, and an empty key of it.
+    /// The map that the request is about: the environment in which flows write into it, and an
+    /// empty key of it.
     pub fn map(&self) -> Option<(String, ScopedKey)> {
-        let OrganizationPart::Maps { environment, proxy, rest } = part_of(self.path)? else { return None };
+        let OrganizationPart::Maps {
+            environment,
+            proxy,
+            rest,
+        } = part_of(self.path)?
+        else {
+            return None;
+        };
         let store = match rest.first() {
             Some(name) => (*name).to_owned(),
             None => name_in(&self.given().ok()?, "name").ok()?,
         };
-        let place = Some(self.place(environment)).filter(|place| !place.is_empty()).unwrap_or(self.file.name.as_str());
-        Some((place.to_owned(), ScopedKey { store, scope: scope_of(proxy), key: String::new() }))
+        let place = Some(self.place(environment))
+            .filter(|place| !place.is_empty())
+            .unwrap_or(self.file.name.as_str());
+        Some((
+            place.to_owned(),
+            ScopedKey {
+                store,
+                scope: scope_of(proxy),
+                key: String::new(),
+            },
+        ))
     }
 }
 
@@ -65,17 +92,30 @@ pub(super) fn answer(
     let find = |name: &str| all.iter().position(|map| is_here(map) && map.name == name);
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
-            "GET" => ok(Value::Array(all.iter().filter(|map| is_here(map)).map(|map| json!(map.name)).collect())),
+            "GET" => ok(Value::Array(
+                all.iter()
+                    .filter(|map| is_here(map))
+                    .map(|map| json!(map.name))
+                    .collect(),
+            )),
             "POST" => {
                 let name = name_in(&call.given()?, "name")?;
                 if find(&name).is_some() {
                     return Err(taken(KIND, &name));
                 }
                 let (place, scope) = (place.to_owned(), scope.to_owned());
-                let mut map = ManagedMap { place, scope, name, entries: BTreeMap::new() };
+                let mut map = ManagedMap {
+                    place,
+                    scope,
+                    name,
+                    entries: BTreeMap::new(),
+                };
                 let answer = map.put_all(call)?;
                 all.push(map);
-                Ok(OrganizationAnswer { status: http::StatusCode::CREATED, ..answer })
+                Ok(OrganizationAnswer {
+                    status: http::StatusCode::CREATED,
+                    ..answer
+                })
             }
             _ => Err(call.unknown()),
         };
@@ -91,7 +131,9 @@ pub(super) fn answer(
             replacing(ok(shown(name, &current)), call, |_| true)
         }
         ("GET", ["keys"]) => ok(json!(current.keys().collect::<Vec<_>>())),
-        ("GET", ["entries"]) => ok(json!({ "keyValueEntries": listed(&current), "nextPageToken": "" })),
+        ("GET", ["entries"]) => {
+            ok(json!({ "keyValueEntries": listed(&current), "nextPageToken": "" }))
+        }
         ("POST", ["entries"]) => {
             let given = call.given()?;
             let (key, value) = (name_in(&given, "name")?, field::<String>(&given, "value")?);
@@ -109,7 +151,9 @@ pub(super) fn answer(
         }
         ("DELETE", ["entries", key]) => {
             all[at].entries.remove(*key);
-            replacing(ok(entry(key, value_of(key)?)), call, |written| written == *key)
+            replacing(ok(entry(key, value_of(key)?)), call, |written| {
+                written == *key
+            })
         }
         _ => Err(call.unknown()),
     }
@@ -129,17 +173,37 @@ impl ManagedMap {
     }
 
     /// Adds or replaces the entries of the body.
-    fn put_all(&mut self, call: &OrganizationCall<'_>) -> Result<OrganizationAnswer, OrganizationError> {
+    fn put_all(
+        &mut self,
+        call: &OrganizationCall<'_>,
+    ) -> Result<OrganizationAnswer, OrganizationError> {
         let EntityAttributes(given) = field(&call.given()?, "entry")?;
-        let given: BTreeMap<_, _> = given.into_iter().map(|EntityAttribute { name, value }| (name, value)).collect();
+        let given: BTreeMap<_, _> = given
+            .into_iter()
+            .map(|EntityAttribute { name, value }| (name, value))
+            .collect();
         self.entries.extend(given.clone());
-        replacing(ok(shown(&self.name, &self.entries)), call, |written| given.contains_key(written))
+        replacing(ok(shown(&self.name, &self.entries)), call, |written| {
+            given.contains_key(written)
+        })
     }
 }
 
-fn replacing(answer: Answered, call: &OrganizationCall<'_>, is_replaced: impl Fn(&str) -> bool) -> Answered {
-    let replaced = call.written.keys().filter(|key| is_replaced(key)).cloned().collect();
-    Ok(OrganizationAnswer { replaced, ..answer? })
+fn replacing(
+    answer: Answered,
+    call: &OrganizationCall<'_>,
+    is_replaced: impl Fn(&str) -> bool,
+) -> Answered {
+    let replaced = call
+        .written
+        .keys()
+        .filter(|key| is_replaced(key))
+        .cloned()
+        .collect();
+    Ok(OrganizationAnswer {
+        replaced,
+        ..answer?
+    })
 }
 
 fn entry(key: &str, value: &str) -> Value {
@@ -147,7 +211,10 @@ fn entry(key: &str, value: &str) -> Value {
 }
 
 fn listed(entries: &BTreeMap<String, String>) -> Vec<Value> {
-    entries.iter().map(|(key, value)| entry(key, value)).collect()
+    entries
+        .iter()
+        .map(|(key, value)| entry(key, value))
+        .collect()
 }
 
 fn shown(name: &str, entries: &BTreeMap<String, String>) -> Value {

@@ -4,7 +4,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Organization;
-use super::call::{Answered, OrganizationCall, OrganizationError, created, invalid, missing, name_in, ok, taken};
+use super::call::{
+    Answered, OrganizationCall, OrganizationError, created, invalid, missing, name_in, ok, taken,
+};
 use crate::entity::ApiProduct;
 
 const KIND: &str = "API product";
@@ -21,15 +23,27 @@ const IGNORED: [&str; 9] = [
     "llmQuotaTimeUnit",
 ];
 
-pub(super) fn answer(organization: &mut Organization, call: &OrganizationCall<'_>, path: &[&str]) -> Answered {
+pub(super) fn answer(
+    organization: &mut Organization,
+    call: &OrganizationCall<'_>,
+    path: &[&str],
+) -> Answered {
     let products = &mut organization.api_products;
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
-            "GET" => call.listed("apiProduct", "name", products.iter().map(|product| json!(product))),
+            "GET" => call.listed(
+                "apiProduct",
+                "name",
+                products.iter().map(|product| json!(product)),
+            ),
             "POST" => {
                 let given = call.given()?;
                 let product = product_of(name_in(&given, "name")?, given, call.clock.now())?;
-                if products.iter().chain(&call.file.api_products).any(|known| known.name == product.name) {
+                if products
+                    .iter()
+                    .chain(&call.file.api_products)
+                    .any(|known| known.name == product.name)
+                {
                     return Err(taken(KIND, &product.name));
                 }
                 products.push(product.clone());
@@ -38,19 +52,30 @@ pub(super) fn answer(organization: &mut Organization, call: &OrganizationCall<'_
             _ => Err(call.unknown()),
         };
     };
-    let at = products.iter().position(|product| product.name == *name).ok_or_else(|| missing(KIND, name))?;
+    let at = products
+        .iter()
+        .position(|product| product.name == *name)
+        .ok_or_else(|| missing(KIND, name))?;
     match (call.verb, rest) {
         ("GET", []) => ok(json!(products[at])),
         ("PUT" | "POST", []) => {
             let next = product_of((*name).to_owned(), call.given()?, call.clock.now())?;
-            products[at] = ApiProduct { created_at: products[at].created_at, ..next };
+            products[at] = ApiProduct {
+                created_at: products[at].created_at,
+                ..next
+            };
             ok(json!(products[at]))
         }
         ("DELETE", []) => {
             // Otherwise a later product with this name would be open to the old keys.
             let keys = organization.apps.iter().flat_map(|app| &app.credentials);
-            if keys.flat_map(|key| &key.api_products).any(|one| one.apiproduct == *name) {
-                return Err(invalid(format!("keys of apps still have the {KIND} {name}")));
+            if keys
+                .flat_map(|key| &key.api_products)
+                .any(|one| one.apiproduct == *name)
+            {
+                return Err(invalid(format!(
+                    "keys of apps still have the {KIND} {name}"
+                )));
             }
             ok(json!(products.remove(at)))
         }
@@ -65,7 +90,12 @@ fn product_of(name: String, mut given: Value, now: i64) -> Result<ApiProduct, Or
         fields.retain(|field, _| !IGNORED.contains(&field.as_str()));
     }
     let product = ApiProduct::deserialize(&given).map_err(|error| invalid(error.to_string()))?;
-    let product = ApiProduct { name, created_at: now, last_modified_at: now, ..product };
+    let product = ApiProduct {
+        name,
+        created_at: now,
+        last_modified_at: now,
+        ..product
+    };
     product.check().map_err(invalid)?;
     Ok(product)
 }

@@ -37,7 +37,8 @@ pub struct SyslogServer {
     pub transport: SyslogTransport,
 }
 
-/// The node's part of `MessageLogging`. Neither method waits or fails: a line that cannot be delivered is dropped.
+/// The node's part of `MessageLogging`. Neither method waits or fails: a line that cannot be
+/// delivered is dropped.
 pub trait MessageLog {
     /// Writes a text into the log of the node.
     fn log_message(&self, proxy: &str, policy: &str, severity: LoggedSeverity, text: &str);

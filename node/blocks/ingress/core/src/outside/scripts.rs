@@ -9,7 +9,9 @@ use super::{CallError, OutboundCall};
 use crate::message::HttpMessage;
 
 /// Runs a script in a realm, on the thread that has that realm.
-pub type ScriptWork = Box<dyn FnOnce(&mut dyn ScriptEngine, Rc<dyn ScriptRunner>) -> Result<(), ScriptFailure> + Send>;
+pub type ScriptWork = Box<
+    dyn FnOnce(&mut dyn ScriptEngine, Rc<dyn ScriptRunner>) -> Result<(), ScriptFailure> + Send,
+>;
 
 /// One run of a `Javascript` policy.
 pub struct ScriptStep {
@@ -24,7 +26,8 @@ pub trait ScriptRunner {
     /// Whether the script has passed a limit, or the client has left.
     fn must_end(&self) -> bool;
 
-    /// Begins a call, and returns its number. `None`: the scripts of this request have made too many calls.
+    /// Begins a call, and returns its number. `None`: the scripts of this request have made too
+    /// many calls.
     fn begin_call(&self, call: OutboundCall) -> Option<u32>;
 
     /// Counts what the step has written so far as body memory, until the request ends.
@@ -34,16 +37,21 @@ pub trait ScriptRunner {
     /// There is no room. The script must end.
     fn hold_written(&self, bytes: u64) -> Result<(), ScriptFailure>;
 
-    /// Blocks until a call of this request ends. `None`: the time has passed, or the script must end.
+    /// Blocks until a call of this request ends. `None`: the time has passed, or the script must
+    /// end.
     fn next_answer(&self, longest: Duration) -> Option<(u32, Result<HttpMessage, CallError>)>;
 }
 
 /// Runs the scripts of one request.
 pub trait ScriptOutside {
-    /// Runs a step in a realm that no other request has used. While that realm keeps objects, the next steps get it.
+    /// Runs a step in a realm that no other request has used. While that realm keeps objects, the
+    /// next steps get it.
     ///
     /// # Errors
     ///
     /// The script fails, its time limit passes, or the node has no room for it.
-    fn run_script(&self, step: ScriptStep) -> impl Future<Output = Result<(), ScriptFailure>> + Send;
+    fn run_script(
+        &self,
+        step: ScriptStep,
+    ) -> impl Future<Output = Result<(), ScriptFailure>> + Send;
 }

@@ -1,6 +1,7 @@
 //! Where OAuth tokens are kept: values with a time to live, which all nodes share.
 //!
-//! Every write names the revision that it replaces. So of two requests that use the same code, only one succeeds.
+//! Every write names the revision that it replaces. So of two requests that use the same code, only
+//! one succeeds.
 
 use bytes::Bytes;
 
@@ -18,7 +19,8 @@ pub struct StoredToken {
 pub enum TokenFreshness {
     /// It includes every write that was acknowledged before.
     Latest,
-    /// A value may be less than a second old. An absent key is as with `Latest`, so a new token is valid at once.
+    /// A value may be less than a second old. An absent key is as with `Latest`, so a new token is
+    /// valid at once.
     RecentIfPresent,
     /// A value, and also its absence, may be less than a second old.
     Recent,
@@ -48,7 +50,8 @@ pub trait TokenStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// The cluster does not answer. An older value is never returned instead, because it may be revoked.
+    /// The cluster does not answer. An older value is never returned instead, because it may be
+    /// revoked.
     fn read_token(
         &self,
         key: &str,
@@ -60,5 +63,8 @@ pub trait TokenStore: Send + Sync {
     /// # Errors
     ///
     /// The cluster does not answer.
-    fn write_token(&self, write: TokenWrite) -> impl Future<Output = Result<bool, TokenStoreUnavailable>> + Send;
+    fn write_token(
+        &self,
+        write: TokenWrite,
+    ) -> impl Future<Output = Result<bool, TokenStoreUnavailable>> + Send;
 }

@@ -1,6 +1,7 @@
 //! `AccessEntity`: gives a flow the profile of an app, a key, a developer or an API product.
 //!
-//! Source: Apigee, "AccessEntity policy". It has no faults: if no entity matches, its variable has no value.
+//! Source: Apigee, "AccessEntity policy". It has no faults: if no entity matches, its variable has
+//! no value.
 
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -48,22 +49,38 @@ pub struct AccessEntity {
 impl AccessEntity {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let given = element.child("EntityType").map(|kind| kind.attribute("value").unwrap_or(kind.trimmed()));
+        let given = element
+            .child("EntityType")
+            .map(|kind| kind.attribute("value").unwrap_or(kind.trimmed()));
         let (kind, usual) = match given.unwrap_or_default().to_ascii_lowercase().as_str() {
             "apiproduct" => (EntityKind::Product, "apiproductname"),
             "app" => (EntityKind::App, "appid"),
             "consumerkey" => (EntityKind::Key, "consumerkey"),
             "developer" => (EntityKind::Developer, "developeremail"),
             other => {
-                let text = format!("line {}: there are no entities of the type {other:?} here", element.line);
+                let text = format!(
+                    "line {}: there are no entities of the type {other:?} here",
+                    element.line
+                );
                 compiler.problems.named("InvalidEntityType", text);
                 return None;
             }
         };
-        let secondary = element.all("SecondaryIdentifiers").flat_map(|list| list.all("SecondaryIdentifier"));
+        let secondary = element
+            .all("SecondaryIdentifiers")
+            .flat_map(|list| list.all("SecondaryIdentifier"));
         let mut identifiers = Vec::new();
-        for one in element.all("EntityIdentifier").chain(element.all("SecondaryIdentifier")).chain(secondary) {
-            let lookup = match one.attribute("type").unwrap_or(usual).to_ascii_lowercase().as_str() {
+        for one in element
+            .all("EntityIdentifier")
+            .chain(element.all("SecondaryIdentifier"))
+            .chain(secondary)
+        {
+            let lookup = match one
+                .attribute("type")
+                .unwrap_or(usual)
+                .to_ascii_lowercase()
+                .as_str()
+            {
                 "apiproductname" => EntityLookup::ProductName,
                 "apiresource" => EntityLookup::Resource,
                 "appid" => EntityLookup::AppId,
@@ -71,42 +88,78 @@ impl AccessEntity {
                 "consumerkey" => EntityLookup::Key,
                 "developeremail" | "developerid" => EntityLookup::Developer,
                 other => {
-                    compiler.problems.error(format!("line {}: no entity is found by {other:?} here", one.line));
+                    compiler.problems.error(format!(
+                        "line {}: no entity is found by {other:?} here",
+                        one.line
+                    ));
                     return None;
                 }
             };
             identifiers.push((lookup, GivenText::parse(one, compiler)));
         }
         if element.child("EntityIdentifier").is_none() {
-            compiler.problems.error(format!("line {}: it needs an EntityIdentifier", element.line));
+            compiler.problems.error(format!(
+                "line {}: it needs an EntityIdentifier",
+                element.line
+            ));
             return None;
         }
-        let is_json = element.text_of("OutputFormat").is_some_and(|format| format.eq_ignore_ascii_case("json"));
+        let is_json = element
+            .text_of("OutputFormat")
+            .is_some_and(|format| format.eq_ignore_ascii_case("json"));
         let target = format!("AccessEntity.{}", compiler.step);
-        Some(Self { kind, identifiers, is_json, target: compiler.output(&target) })
+        Some(Self {
+            kind,
+            identifiers,
+            is_json,
+            target: compiler.output(&target),
+        })
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState, directory: &ClientDirectory) {
-        let given = EntityQuery(self.identifiers.iter().map(|(lookup, text)| (*lookup, text.read(state))).collect());
+        let given = EntityQuery(
+            self.identifiers
+                .iter()
+                .map(|(lookup, text)| (*lookup, text.read(state)))
+                .collect(),
+        );
         let Some((root, entity)) = given.find(self.kind, directory) else {
             state.unset(self.target);
             return;
         };
-        for key in entity["credentials"].as_array().into_iter().flatten().chain([&entity]) {
-            for secret in ["consumerKey", "consumerSecret"].into_iter().filter_map(|name| key[name].as_str()) {
+        for key in entity["credentials"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain([&entity])
+        {
+            for secret in ["consumerKey", "consumerSecret"]
+                .into_iter()
+                .filter_map(|name| key[name].as_str())
+            {
                 state.hide(secret);
             }
         }
         let mut element = to_xml(root, &entity);
-        element.attributes.extend(entity["name"].as_str().map(|name| ("name".to_owned(), name.to_owned())));
-        set_children(&format!("AccessEntity.ChildNodes.{step}.{root}"), &element, state);
+        element.attributes.extend(
+            entity["name"]
+                .as_str()
+                .map(|name| ("name".to_owned(), name.to_owned())),
+        );
+        set_children(
+            &format!("AccessEntity.ChildNodes.{step}.{root}"),
+            &element,
+            state,
+        );
         let (content_type, text) = match self.is_json {
             true => ("application/json", entity.to_string()),
             false => ("application/xml", written(&element)),
         };
         let mut message = HttpMessage::response(StatusCode::OK);
         message.set_content(text);
-        message.headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        message
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         state.set_message(self.target, message);
     }
 }
@@ -116,40 +169,61 @@ struct EntityQuery(Vec<(EntityLookup, String)>);
 
 impl EntityQuery {
     fn get(&self, wanted: EntityLookup) -> Option<&str> {
-        self.0.iter().find(|(lookup, _)| *lookup == wanted).map(|(_, text)| text.as_str())
+        self.0
+            .iter()
+            .find(|(lookup, _)| *lookup == wanted)
+            .map(|(_, text)| text.as_str())
     }
 
     /// The entity, and the name of its element.
     fn find(&self, kind: EntityKind, directory: &ClientDirectory) -> Option<(&'static str, Value)> {
-        let is_by = |wanted: EntityLookup| self.0.first().is_some_and(|(lookup, _)| *lookup == wanted);
+        let is_by =
+            |wanted: EntityLookup| self.0.first().is_some_and(|(lookup, _)| *lookup == wanted);
         Some(match kind {
             EntityKind::App => ("App", app_json(self.app(directory)?, directory)),
-            EntityKind::Key => ("Credential", json!(directory.find(self.get(EntityLookup::Key)?)?.credential)),
+            EntityKind::Key => (
+                "Credential",
+                json!(directory.find(self.get(EntityLookup::Key)?)?.credential),
+            ),
             EntityKind::Developer => {
                 let name = match is_by(EntityLookup::Developer) {
                     true => self.get(EntityLookup::Developer)?,
                     false => self.app(directory)?.developer.as_str(),
                 };
-                ("Developer", developer_json(directory.developer(name)?, directory))
+                (
+                    "Developer",
+                    developer_json(directory.developer(name)?, directory),
+                )
             }
-            EntityKind::Product if is_by(EntityLookup::ProductName) => {
-                ("ApiProduct", json!(directory.product(self.get(EntityLookup::ProductName)?)?))
-            }
+            EntityKind::Product if is_by(EntityLookup::ProductName) => (
+                "ApiProduct",
+                json!(directory.product(self.get(EntityLookup::ProductName)?)?),
+            ),
             EntityKind::Product => {
-                let (key, resource) = (self.get(EntityLookup::Key), self.get(EntityLookup::Resource));
-                let is_meant = |one: &&AppCredential| key.is_none() || one.consumer_key.text() == key;
+                let (key, resource) = (
+                    self.get(EntityLookup::Key),
+                    self.get(EntityLookup::Resource),
+                );
+                let is_meant =
+                    |one: &&AppCredential| key.is_none() || one.consumer_key.text() == key;
                 let keys = self.app(directory)?.credentials.iter().filter(is_meant);
                 let product = keys
                     .flat_map(|one| &one.api_products)
                     .filter_map(|one| directory.product(&one.apiproduct))
-                    .find(|one| resource.is_none_or(|wanted| one.api_resources.iter().any(|own| own == wanted)))?;
+                    .find(|one| {
+                        resource
+                            .is_none_or(|wanted| one.api_resources.iter().any(|own| own == wanted))
+                    })?;
                 ("ApiProduct", json!(product))
             }
         })
     }
 
     fn app<'a>(&self, directory: &'a ClientDirectory) -> Option<&'a DeveloperApp> {
-        let (id, name) = (self.get(EntityLookup::AppId), self.get(EntityLookup::AppName));
+        let (id, name) = (
+            self.get(EntityLookup::AppId),
+            self.get(EntityLookup::AppName),
+        );
         let apps = match self.get(EntityLookup::Key) {
             Some(key) => std::slice::from_ref(directory.find(key)?.app),
             None if id.is_some() || name.is_some() => directory.apps(),
@@ -174,9 +248,22 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
     }
     let mut siblings = 0;
     for (at, child) in element.children.iter().enumerate() {
-        let is_like = |other: usize| element.children.get(other).is_some_and(|other| other.name == child.name);
-        siblings = if at > 0 && is_like(at - 1) { siblings + 1 } else { 0 };
-        let number = if siblings > 0 || is_like(at + 1) { format!(".{siblings}") } else { String::new() };
+        let is_like = |other: usize| {
+            element
+                .children
+                .get(other)
+                .is_some_and(|other| other.name == child.name)
+        };
+        siblings = if at > 0 && is_like(at - 1) {
+            siblings + 1
+        } else {
+            0
+        };
+        let number = if siblings > 0 || is_like(at + 1) {
+            format!(".{siblings}")
+        } else {
+            String::new()
+        };
         set_children(&format!("{name}.{}{number}", child.name), child, state);
     }
 }
@@ -185,5 +272,9 @@ fn written(element: &XmlElement) -> String {
     let attribute = |(name, value): &(String, String)| format!(" {name}=\"{}\"", escape_xml(value));
     let attributes: String = element.attributes.iter().map(attribute).collect();
     let children: String = element.children.iter().map(written).collect();
-    format!("<{0}{attributes}>{1}{children}</{0}>", element.name, escape_xml(&element.text))
+    format!(
+        "<{0}{attributes}>{1}{children}</{0}>",
+        element.name,
+        escape_xml(&element.text)
+    )
 }

@@ -25,13 +25,16 @@ pub struct AssignedMessage {
 pub struct AssignMessage {
     target: AssignedMessage,
     changes: MessageChanges,
-    /// Holds a new message until it replaces a message of the flow. `None`: the policy replaces none of them.
+    /// Holds a new message until it replaces a message of the flow. `None`: the policy replaces
+    /// none of them.
     draft: Option<VariableId>,
 }
 
 impl AssignedMessage {
     fn parse(element: Option<&XmlElement>, compiler: &mut BundleCompiler<'_>) -> Self {
-        let name = element.map(XmlElement::trimmed).filter(|name| !name.is_empty());
+        let name = element
+            .map(XmlElement::trimmed)
+            .filter(|name| !name.is_empty());
         let kind = match element.and_then(|element| element.attribute("type")) {
             Some(kind) if kind.eq_ignore_ascii_case("response") => Some(MessageKind::Response),
             Some(_) => Some(MessageKind::Request),
@@ -45,29 +48,38 @@ impl AssignedMessage {
         }
     }
 
-    /// Without a name, `AssignTo` means the current message. But a new response never replaces the request.
+    /// Without a name, `AssignTo` means the current message. But a new response never replaces the
+    /// request.
     fn variable(&self, state: &FlowState) -> VariableId {
         let makes_response = self.is_new == Some(true) && self.kind == Some(MessageKind::Response);
         match state.resolve(self.variable) {
-            VariableId::REQUEST if makes_response && self.variable == VariableId::MESSAGE => VariableId::RESPONSE,
+            VariableId::REQUEST if makes_response && self.variable == VariableId::MESSAGE => {
+                VariableId::RESPONSE
+            }
             variable => variable,
         }
     }
 
     /// Creates the message if necessary. Otherwise checks that it exists.
-    fn prepare(&self, variable: VariableId, state: &mut FlowState) -> Result<(), MessageChangeError> {
+    fn prepare(
+        &self,
+        variable: VariableId,
+        state: &mut FlowState,
+    ) -> Result<(), MessageChangeError> {
         let held = state.held(variable);
         let is_made = match self.is_new {
             // Fault rules may change a response that does not exist yet.
-            Some(is_new) => is_new || (held == HeldKind::Nothing && variable == VariableId::RESPONSE),
+            Some(is_new) => {
+                is_new || (held == HeldKind::Nothing && variable == VariableId::RESPONSE)
+            }
             None => held == HeldKind::Nothing,
         };
         if !is_made {
             return match held {
                 HeldKind::Message => Ok(()),
-                HeldKind::Scalar | HeldKind::Nothing => {
-                    Err(MessageChangeError::NoMessage(state.names().name(variable).to_owned()))
-                }
+                HeldKind::Scalar | HeldKind::Nothing => Err(MessageChangeError::NoMessage(
+                    state.names().name(variable).to_owned(),
+                )),
             };
         }
         state.set_message(variable, self.new_message(variable, state));
@@ -80,7 +92,11 @@ impl AssignedMessage {
             // Editors write `type="request"` into every policy.
             VariableId::RESPONSE | VariableId::ERROR => MessageKind::Response,
             VariableId::REQUEST => MessageKind::Request,
-            _ => self.kind.unwrap_or(if is_in_response { MessageKind::Response } else { MessageKind::Request }),
+            _ => self.kind.unwrap_or(if is_in_response {
+                MessageKind::Response
+            } else {
+                MessageKind::Request
+            }),
         });
         if variable == VariableId::REQUEST {
             // A new request also goes to the client's path.
@@ -98,24 +114,38 @@ impl AssignMessage {
             compiler.names.read_form(target.variable);
         }
         let replaces = target.is_new == Some(true) && target.variable.is_of_flow();
-        Self { target, changes, draft: replaces.then(|| compiler.own_variable(KIND.0, "message")) }
+        Self {
+            target,
+            changes,
+            draft: replaces.then(|| compiler.own_variable(KIND.0, "message")),
+        }
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let target = self.target.variable(state);
-        state.facts.echoes_body |= target == VariableId::REQUEST && self.target.kind == Some(MessageKind::Response);
+        state.facts.echoes_body |=
+            target == VariableId::REQUEST && self.target.kind == Some(MessageKind::Response);
         let changed = match self.draft {
             Some(draft) => self.replace(target, draft, state),
             None if self.changes.only_assigns() && self.target.is_new != Some(true) => {
                 self.changes.apply(target, state)
             }
-            None => self.target.prepare(target, state).and_then(|()| self.changes.apply(target, state)),
+            None => self
+                .target
+                .prepare(target, state)
+                .and_then(|()| self.changes.apply(target, state)),
         };
         changed.map_err(|error| error.into_fault(KIND, step))
     }
 
-    /// The old message is dropped also if a change fails, because the policy may be there to hide it.
-    fn replace(&self, target: VariableId, draft: VariableId, state: &mut FlowState) -> Result<(), MessageChangeError> {
+    /// The old message is dropped also if a change fails, because the policy may be there to hide
+    /// it.
+    fn replace(
+        &self,
+        target: VariableId,
+        draft: VariableId,
+        state: &mut FlowState,
+    ) -> Result<(), MessageChangeError> {
         state.set_message(draft, self.target.new_message(target, state));
         let changed = self.changes.apply_as(draft, target, state);
         if let Some(message) = state.take_message(draft) {

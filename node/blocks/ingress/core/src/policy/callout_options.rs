@@ -1,7 +1,7 @@
 //! Options that the environment adds to a callout: retries, a cache, a cap and a circuit breaker.
 //!
-//! The backoff, the retry budget and the breaker are those of [`callboard_policy::resiliency`]. This module says
-//! which answers of a callout count as failures.
+//! The backoff, the retry budget and the breaker are those of [`callboard_policy::resiliency`].
+//! This module says which answers of a callout count as failures.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_policy::resiliency::breaker::{
-    BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker, TripCondition,
+    BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker,
+    TripCondition,
 };
 use callboard_policy::resiliency::retry::{
     FailureKind, RetryAttempts, RetryBudget, RetryMatcher, RetryPause, RetryPolicy,
@@ -35,8 +36,10 @@ const MAX_FLIGHTS: usize = 1_000;
 /// How many servers have a circuit breaker at a time.
 const MAX_BREAKERS: usize = 1_000;
 /// The pauses between the attempts of a callout.
-const BACKOFF: RetryPause =
-    RetryPause::FullJitter { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+const BACKOFF: RetryPause = RetryPause::FullJitter {
+    first: Duration::from_millis(50),
+    longest: Duration::from_secs(1),
+};
 
 /// Sends the calls of one `ServiceCallout` policy under its options. All requests share it.
 #[derive(Debug)]
@@ -55,19 +58,40 @@ pub struct CalloutGuard {
 
 impl CalloutGuard {
     pub fn new(name: String, options: CalloutOptions) -> Self {
-        // `is_repeatable` decides which failures are retried, because that depends on the request, too.
-        let retry = RetryPolicy { pause: BACKOFF, most: Some(options.retries), matching: RetryMatcher::default() };
+        // `is_repeatable` decides which failures are retried, because that depends on the request,
+        // too.
+        let retry = RetryPolicy {
+            pause: BACKOFF,
+            most: Some(options.retries),
+            matching: RetryMatcher::default(),
+        };
         let breakers = ServerBreakers::of(&options);
         let cap = options.max_concurrent.map(ConcurrencyCap::new);
-        Self { name, options, retry, budget: Mutex::default(), breakers, cap, flights: Mutex::default() }
+        Self {
+            name,
+            options,
+            retry,
+            budget: Mutex::default(),
+            breakers,
+            cap,
+            flights: Mutex::default(),
+        }
     }
 
-    pub async fn send(&self, call: &PreparedCall<'_>, clock: &dyn FlowClock, outside: &impl Outside) -> CallOutcome {
+    pub async fn send(
+        &self,
+        call: &PreparedCall<'_>,
+        clock: &dyn FlowClock,
+        outside: &impl Outside,
+    ) -> CallOutcome {
         let until = call.ends_at(clock);
-        let Some(key) = self.cache_key(call) else { return self.send_guarded(call, clock, outside, until).await };
+        let Some(key) = self.cache_key(call) else {
+            return self.send_guarded(call, clock, outside, until).await;
+        };
         let flight = self.flight(&key);
-        // One request asks the server, and the others take its answer from the cache. If the answer is not kept, all of
-        // them ask at the same time. Otherwise each would wait for those before it.
+        // One request asks the server, and the others take its answer from the cache. If the answer
+        // is not kept, all of them ask at the same time. Otherwise each would wait for those before
+        // it.
         let first = flight.try_lock();
         if first.is_none() {
             // The request before this one may have more time left.
@@ -75,14 +99,19 @@ impl CalloutGuard {
             drop(select(pin!(flight.lock()), pin!(end)).await);
         }
         if let Some(FlowValue::Message(answer)) = outside.cached(&key) {
-            return CallOutcome { is_cached: true, ..CallOutcome::new(Ok(*answer)) };
+            return CallOutcome {
+                is_cached: true,
+                ..CallOutcome::new(Ok(*answer))
+            };
         }
         // The time that this call has waited counts against its time limit.
         let outcome = self.send_guarded(call, clock, outside, until).await;
         if let Ok(answer) = outcome.answer.as_ref()
             && answer.status == StatusCode::OK
             && !answer.headers.contains_key(SET_COOKIE)
-            && !answer.header_values(&CACHE_CONTROL).any(|rule| rule.eq_ignore_ascii_case("no-store"))
+            && !answer
+                .header_values(&CACHE_CONTROL)
+                .any(|rule| rule.eq_ignore_ascii_case("no-store"))
         {
             let time = Duration::from_secs(self.options.cache_seconds);
             outside.cache(key, FlowValue::Message(Box::new(answer.clone())), time);
@@ -93,18 +122,33 @@ impl CalloutGuard {
     /// `None`: the answer is not kept.
     fn cache_key(&self, call: &PreparedCall<'_>) -> Option<ScopedKey> {
         // The body is not part of the key.
-        let is_plain_get = call.message.verb == "GET" && call.message.content == MessageContent::Absent;
+        let is_plain_get =
+            call.message.verb == "GET" && call.message.content == MessageContent::Absent;
         if self.options.cache_seconds == 0 || !is_plain_get {
             return None;
         }
-        let is_chosen = |name: &str| self.options.cache_headers.iter().any(|chosen| chosen.eq_ignore_ascii_case(name));
+        let is_chosen = |name: &str| {
+            self.options
+                .cache_headers
+                .iter()
+                .any(|chosen| chosen.eq_ignore_ascii_case(name))
+        };
         // One caller must never get the answer to the credentials of another.
-        let headers = call.message.headers.iter().filter(|(name, _)| is_chosen(name.as_str()) || may_identify(name));
-        let mut headers: Vec<_> =
-            headers.map(|(name, value)| (name.as_str(), value.as_bytes().escape_ascii().to_string())).collect();
+        let headers = call
+            .message
+            .headers
+            .iter()
+            .filter(|(name, _)| is_chosen(name.as_str()) || may_identify(name));
+        let mut headers: Vec<_> = headers
+            .map(|(name, value)| (name.as_str(), value.as_bytes().escape_ascii().to_string()))
+            .collect();
         headers.sort_by_key(|(name, _)| *name);
         let key = format!("{} {} {headers:?}", server_of(call), call.request_uri());
-        Some(ScopedKey { store: "callouts".to_owned(), scope: self.name.clone(), key })
+        Some(ScopedKey {
+            store: "callouts".to_owned(),
+            scope: self.name.clone(),
+            key,
+        })
     }
 
     fn flight(&self, key: &ScopedKey) -> Arc<AsyncMutex<()>> {
@@ -130,9 +174,14 @@ impl CalloutGuard {
     ) -> CallOutcome {
         let place = self.cap.as_ref().map(ConcurrencyCap::take);
         if matches!(place, Some(None)) {
-            return CallOutcome::new(Err(CallError::Refused("too many calls are in progress".to_owned())));
+            return CallOutcome::new(Err(CallError::Refused(
+                "too many calls are in progress".to_owned(),
+            )));
         }
-        let admitted = self.breakers.as_ref().map(|breakers| breakers.admit(server_of(call), clock));
+        let admitted = self
+            .breakers
+            .as_ref()
+            .map(|breakers| breakers.admit(server_of(call), clock));
         let Ok(admitted) = admitted.transpose() else {
             return CallOutcome::new(Err(CallError::OpenBreaker));
         };
@@ -143,7 +192,8 @@ impl CalloutGuard {
         outcome
     }
 
-    /// Repeats a call that has reached no server. After a 503 or a lost connection, only an idempotent call.
+    /// Repeats a call that has reached no server. After a 503 or a lost connection, only an
+    /// idempotent call.
     async fn send_with_retries(
         &self,
         call: &PreparedCall<'_>,
@@ -158,8 +208,14 @@ impl CalloutGuard {
             if !is_repeatable(&call.message, &outcome.answer) {
                 return outcome;
             }
-            let (left, wanted) = (time_until(until, clock.now()), retry_after(&outcome.answer, clock.now()));
-            let (now, random) = (clock.instant(), f64::from(clock.random() as u32) / f64::from(u32::MAX));
+            let (left, wanted) = (
+                time_until(until, clock.now()),
+                retry_after(&outcome.answer, clock.now()),
+            );
+            let (now, random) = (
+                clock.instant(),
+                f64::from(clock.random() as u32) / f64::from(u32::MAX),
+            );
             match attempts.next_within(left, FailureKind::NoAnswer, now, random) {
                 Some(pause) if wanted < left && self.budget.lock().withdraw(now) => {
                     outside.pause(pause.max(wanted)).await
@@ -174,7 +230,8 @@ impl CalloutGuard {
 #[derive(Debug)]
 struct ServerBreakers {
     settings: BreakerSettings,
-    /// Only servers whose last call has failed are kept. Any other server has a breaker that is as good as new.
+    /// Only servers whose last call has failed are kept. Any other server has a breaker that is as
+    /// good as new.
     failing: Mutex<HashMap<String, FailingServer>>,
 }
 
@@ -186,10 +243,19 @@ struct FailingServer {
 }
 
 impl FailingServer {
-    /// A trial may hang for much longer than the pause. So after each pause another call joins it, under the same pass.
-    fn admit(&mut self, settings: &BreakerSettings, now: Instant) -> Result<BreakerPass, BreakerRefusal> {
+    /// A trial may hang for much longer than the pause. So after each pause another call joins it,
+    /// under the same pass.
+    fn admit(
+        &mut self,
+        settings: &BreakerSettings,
+        now: Instant,
+    ) -> Result<BreakerPass, BreakerRefusal> {
         let pass = match (self.breaker.admit(settings, now), self.admitted) {
-            (Err(BreakerRefusal::HalfOpen), Some((trial, at))) if now.saturating_since(at) >= settings.pause => trial,
+            (Err(BreakerRefusal::HalfOpen), Some((trial, at)))
+                if now.saturating_since(at) >= settings.pause =>
+            {
+                trial
+            }
             (verdict, _) => verdict?,
         };
         self.admitted = Some((pass, now));
@@ -204,16 +270,29 @@ impl ServerBreakers {
             trip: TripCondition::consecutive_failures(options.breaker_failures),
             ..BreakerSettings::default()
         };
-        (options.breaker_failures > 0).then(|| Self { settings, failing: Mutex::default() })
+        (options.breaker_failures > 0).then(|| Self {
+            settings,
+            failing: Mutex::default(),
+        })
     }
 
-    fn admit<'a>(&'a self, server: String, clock: &'a dyn FlowClock) -> Result<AdmittedCallout<'a>, BreakerRefusal> {
+    fn admit<'a>(
+        &'a self,
+        server: String,
+        clock: &'a dyn FlowClock,
+    ) -> Result<AdmittedCallout<'a>, BreakerRefusal> {
         let (settings, now) = (&self.settings, clock.instant());
         let pass = match self.failing.lock().get_mut(&server) {
             Some(failing) => failing.admit(settings, now),
             None => CircuitBreaker::new(settings, now).admit(settings, now),
         }?;
-        Ok(AdmittedCallout { breakers: self, clock, server, pass, end: CallEnd::Left })
+        Ok(AdmittedCallout {
+            breakers: self,
+            clock,
+            server,
+            pass,
+            end: CallEnd::Left,
+        })
     }
 
     fn ended(&self, server: &str, pass: BreakerPass, end: CallEnd, now: Instant) {
@@ -223,9 +302,17 @@ impl ServerBreakers {
                 failing.clear();
             }
             let breaker = CircuitBreaker::new(&self.settings, now);
-            failing.insert(server.to_owned(), FailingServer { breaker, admitted: None });
+            failing.insert(
+                server.to_owned(),
+                FailingServer {
+                    breaker,
+                    admitted: None,
+                },
+            );
         }
-        let Some(FailingServer { breaker, .. }) = failing.get_mut(server) else { return };
+        let Some(FailingServer { breaker, .. }) = failing.get_mut(server) else {
+            return;
+        };
         breaker.ended(&self.settings, pass, end, now);
         if end == CallEnd::Succeeded && breaker.last() == BreakerState::Closed {
             failing.remove(server);
@@ -244,7 +331,8 @@ struct AdmittedCallout<'a> {
 
 impl Drop for AdmittedCallout<'_> {
     fn drop(&mut self) {
-        self.breakers.ended(&self.server, self.pass, self.end, self.clock.instant());
+        self.breakers
+            .ended(&self.server, self.pass, self.end, self.clock.instant());
     }
 }
 
@@ -261,7 +349,8 @@ fn end_of(answer: &Result<HttpMessage, CallError>) -> CallEnd {
     }
 }
 
-/// Whether a server may learn from this header who asks. Any header may, except those that are known to have another job.
+/// Whether a server may learn from this header who asks. Any header may, except those that are
+/// known to have another job.
 fn may_identify(name: &HeaderName) -> bool {
     const OTHERS: [&str; 17] = [
         "accept",
@@ -282,12 +371,16 @@ fn may_identify(name: &HeaderName) -> bool {
         "x-forwarded-proto",
         "x-request-id",
     ];
-    !OTHERS.iter().any(|beginning| name.as_str().starts_with(beginning))
+    !OTHERS
+        .iter()
+        .any(|beginning| name.as_str().starts_with(beginning))
 }
 
 /// The server, app or proxy that is called. Empty: a load balancer chooses the server.
 fn server_of(call: &PreparedCall<'_>) -> String {
-    call.url().map(|url| format!("{:?}", url.destination)).unwrap_or_default()
+    call.url()
+        .map(|url| format!("{:?}", url.destination))
+        .unwrap_or_default()
 }
 
 /// Both in milliseconds since 1970. Zero if `end` has passed.
@@ -297,17 +390,21 @@ fn time_until(end: i64, now: i64) -> Duration {
 
 /// How long a busy server asks clients to wait, by `Retry-After` (RFC 9110, section 10.2.3).
 fn retry_after(answer: &Result<HttpMessage, CallError>, now: i64) -> Duration {
-    let header = answer.as_ref().ok().and_then(|answer| answer.headers.get(RETRY_AFTER)?.to_str().ok());
+    let header = answer
+        .as_ref()
+        .ok()
+        .and_then(|answer| answer.headers.get(RETRY_AFTER)?.to_str().ok());
     let text = header.unwrap_or_default().trim();
     match text.parse::<u32>() {
         Ok(seconds) => Duration::from_secs(seconds.into()),
-        Err(_) => {
-            DateTime::parse_from_rfc2822(text).map_or(Duration::ZERO, |date| time_until(date.timestamp_millis(), now))
-        }
+        Err(_) => DateTime::parse_from_rfc2822(text).map_or(Duration::ZERO, |date| {
+            time_until(date.timestamp_millis(), now)
+        }),
     }
 }
 
-/// Whether a second attempt is safe, and may succeed. The methods are idempotent by RFC 9110, section 9.2.2.
+/// Whether a second attempt is safe, and may succeed. The methods are idempotent by RFC 9110,
+/// section 9.2.2.
 fn is_repeatable(request: &HttpMessage, answer: &Result<HttpMessage, CallError>) -> bool {
     let is_idempotent = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE"].contains(&&*request.verb);
     match answer {
@@ -337,25 +434,50 @@ mod tests {
 
     #[test]
     fn a_callout_waits_for_the_answer_to_another_one_only_until_its_own_end() {
-        let options = CalloutOptions { cache_seconds: 9, ..CalloutOptions::default() };
-        let (guard, ingress) = (CalloutGuard::new("P/SC".to_owned(), options), TestIngress::default());
-        let message = HttpMessage { verb: "GET".to_owned(), ..HttpMessage::request() };
+        let options = CalloutOptions {
+            cache_seconds: 9,
+            ..CalloutOptions::default()
+        };
+        let (guard, ingress) = (
+            CalloutGuard::new("P/SC".to_owned(), options),
+            TestIngress::default(),
+        );
+        let message = HttpMessage {
+            verb: "GET".to_owned(),
+            ..HttpMessage::request()
+        };
         let url = TargetUrl::parse("http://stub/", true, None).unwrap();
         let call = PreparedCall::of_url(url, message, AnswerUse::Whole(100));
         let flight = guard.flight(&guard.cache_key(&call).unwrap());
         let _other = flight.try_lock().unwrap();
-        let outcome = guard.send(&call, &*ingress.clock, &ingress).now_or_never().expect("it ends");
+        let outcome = guard
+            .send(&call, &*ingress.clock, &ingress)
+            .now_or_never()
+            .expect("it ends");
         assert_eq!(outcome.answer, Err(CallError::Timeout));
         assert!(ingress.lines().is_empty());
     }
 
     #[test]
     fn a_call_over_the_cap_is_not_sent() {
-        let options = CalloutOptions { max_concurrent: std::num::NonZeroU32::new(1), ..CalloutOptions::default() };
-        let (guard, ingress) = (CalloutGuard::new("P/SC".to_owned(), options), TestIngress::default());
+        let options = CalloutOptions {
+            max_concurrent: std::num::NonZeroU32::new(1),
+            ..CalloutOptions::default()
+        };
+        let (guard, ingress) = (
+            CalloutGuard::new("P/SC".to_owned(), options),
+            TestIngress::default(),
+        );
         let url = TargetUrl::parse("http://stub/", true, None).unwrap();
         let call = PreparedCall::of_url(url, HttpMessage::request(), AnswerUse::Whole(100));
-        let is_sent = || guard.send(&call, &*ingress.clock, &ingress).now_or_never().expect("it ends").answer.is_ok();
+        let is_sent = || {
+            guard
+                .send(&call, &*ingress.clock, &ingress)
+                .now_or_never()
+                .expect("it ends")
+                .answer
+                .is_ok()
+        };
         let other = guard.cap.as_ref().unwrap().take();
         assert!(!is_sent());
         drop(other);
@@ -364,7 +486,11 @@ mod tests {
 
     #[test]
     fn a_trial_that_hangs_delays_the_next_one_by_one_pause_only() {
-        let options = CalloutOptions { breaker_failures: 1, breaker_seconds: 5, ..CalloutOptions::default() };
+        let options = CalloutOptions {
+            breaker_failures: 1,
+            breaker_seconds: 5,
+            ..CalloutOptions::default()
+        };
         let (breakers, clock) = (ServerBreakers::of(&options).unwrap(), TestClock::default());
         let admit = || breakers.admit("a".to_owned(), &clock);
         admit().unwrap().end = CallEnd::Failed;
@@ -382,11 +508,17 @@ mod tests {
 
     #[test]
     fn a_cancelled_trial_lets_another_call_try_and_a_server_that_recovers_is_forgotten() {
-        let options = CalloutOptions { breaker_failures: 2, breaker_seconds: 5, ..CalloutOptions::default() };
+        let options = CalloutOptions {
+            breaker_failures: 2,
+            breaker_seconds: 5,
+            ..CalloutOptions::default()
+        };
         let (breakers, clock) = (ServerBreakers::of(&options).unwrap(), TestClock::default());
         let admit = |server: &str| breakers.admit(server.to_owned(), &clock);
         let mut concurrent = [admit("a").unwrap(), admit("a").unwrap()];
-        concurrent.iter_mut().for_each(|call| call.end = CallEnd::Failed);
+        concurrent
+            .iter_mut()
+            .for_each(|call| call.end = CallEnd::Failed);
         drop(concurrent);
         assert!(admit("a").is_err() && admit("b").is_ok());
         clock.advance(5_000);

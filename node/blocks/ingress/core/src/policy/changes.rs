@@ -1,4 +1,5 @@
-//! Changes of a message: `Copy`, `Remove`, `Add`, `Set` and `AssignVariable`, in the order of the document.
+//! Changes of a message: `Copy`, `Remove`, `Add`, `Set` and `AssignVariable`, in the order of the
+//! document.
 //!
 //! AssignMessage, RaiseFault and ServiceCallout share them.
 
@@ -79,30 +80,50 @@ impl MessageChangeError {
                 FlowFault::of_step(kind, "UnresolvedVariable", text)
             }
             Self::NoMessage(variable) => {
-                let text = format!("{title}[{step}]: value of variable {variable} is not of type Message");
+                let text =
+                    format!("{title}[{step}]: value of variable {variable} is not of type Message");
                 FlowFault::of_step(kind, "VariableOfNonMsgType", text)
             }
-            Self::Invalid(error) => FlowFault::of_step(kind, "ExecutionFailed", format!("{title}[{step}]: {error}")),
+            Self::Invalid(error) => {
+                FlowFault::of_step(kind, "ExecutionFailed", format!("{title}[{step}]: {error}"))
+            }
         }
     }
 }
 
 impl MessageChanges {
-    /// Reads the changes from the children of `element`. `ignores_unresolved`: the default for this setting.
-    pub fn parse(element: &XmlElement, ignores_unresolved: bool, compiler: &mut BundleCompiler<'_>) -> Self {
+    /// Reads the changes from the children of `element`. `ignores_unresolved`: the default for this
+    /// setting.
+    pub fn parse(
+        element: &XmlElement,
+        ignores_unresolved: bool,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Self {
         let mut changes = Vec::new();
         for child in &element.children {
             match &*child.name {
                 "Copy" => {
                     let parts = selected(child, compiler);
                     let source = child.attribute("source").unwrap_or("message");
-                    let is_of_body = |part: &ChangedPart| matches!(part, ChangedPart::Payload | ChangedPart::Form(..));
-                    let needs_body = parts.as_ref().is_none_or(|parts| parts.iter().any(is_of_body));
-                    let source = if needs_body { compiler.message(source) } else { compiler.variable(source) };
+                    let is_of_body = |part: &ChangedPart| {
+                        matches!(part, ChangedPart::Payload | ChangedPart::Form(..))
+                    };
+                    let needs_body = parts
+                        .as_ref()
+                        .is_none_or(|parts| parts.iter().any(is_of_body));
+                    let source = if needs_body {
+                        compiler.message(source)
+                    } else {
+                        compiler.variable(source)
+                    };
                     changes.push(MessageChange::Copy { source, parts });
                 }
                 "Remove" => changes.push(MessageChange::Remove(selected(child, compiler))),
-                "Add" => changes.push(MessageChange::Add(written(child, compiler, &mut Vec::new()))),
+                "Add" => changes.push(MessageChange::Add(written(
+                    child,
+                    compiler,
+                    &mut Vec::new(),
+                ))),
                 "Set" => {
                     if child.child("Payload").is_some_and(XmlElement::is_blank) {
                         changes.push(MessageChange::Remove(Some(vec![ChangedPart::Payload])));
@@ -112,43 +133,68 @@ impl MessageChanges {
                     changes.extend(types.into_iter().map(MessageChange::ContentType));
                 }
                 // Some editors write an empty one into every RaiseFault.
-                "AssignVariable" if element.name == "FaultResponse" && child.text_of("Name").is_none() => {
-                    let text = format!("line {}: an AssignVariable without a Name has no effect", child.line);
+                "AssignVariable"
+                    if element.name == "FaultResponse" && child.text_of("Name").is_none() =>
+                {
+                    let text = format!(
+                        "line {}: an AssignVariable without a Name has no effect",
+                        child.line
+                    );
                     compiler.problems.warn(text);
                 }
                 "AssignVariable" => changes.extend(assignment(child, compiler)),
-                other if other.eq_ignore_ascii_case("remove") || other.eq_ignore_ascii_case("set") => {
-                    compiler.problems.error(format!("line {}: write <Remove> or <Set>, not <{other}>", child.line));
+                other
+                    if other.eq_ignore_ascii_case("remove")
+                        || other.eq_ignore_ascii_case("set") =>
+                {
+                    compiler.problems.error(format!(
+                        "line {}: write <Remove> or <Set>, not <{other}>",
+                        child.line
+                    ));
                 }
                 _ => {}
             }
         }
         let ignores_unresolved = element.flag_of("IgnoreUnresolvedVariables", ignores_unresolved);
-        Self { changes, ignores_unresolved }
+        Self {
+            changes,
+            ignores_unresolved,
+        }
     }
 
-    /// Whether it changes parameters of a form. The body is then read first, because the others stay.
+    /// Whether it changes parameters of a form. The body is then read first, because the others
+    /// stay.
     pub fn changes_forms(&self) -> bool {
         let is_form = |part: &ChangedPart| matches!(part, ChangedPart::Form(..));
         self.changes.iter().any(|change| match change {
-            MessageChange::Copy { parts, .. } | MessageChange::Remove(parts) => parts.iter().flatten().any(is_form),
-            MessageChange::Add(parts) | MessageChange::Set(parts) => parts.iter().any(|(part, _)| is_form(part)),
+            MessageChange::Copy { parts, .. } | MessageChange::Remove(parts) => {
+                parts.iter().flatten().any(is_form)
+            }
+            MessageChange::Add(parts) | MessageChange::Set(parts) => {
+                parts.iter().any(|(part, _)| is_form(part))
+            }
             MessageChange::ContentType(_) | MessageChange::Assign { .. } => false,
         })
     }
 
     /// Whether it only sets variables. Then no message has to exist.
     pub fn only_assigns(&self) -> bool {
-        self.changes.iter().all(|change| matches!(change, MessageChange::Assign { .. }))
+        self.changes
+            .iter()
+            .all(|change| matches!(change, MessageChange::Assign { .. }))
     }
 
     /// Changes the message `target`, which must exist.
-    pub fn apply(&self, target: VariableId, state: &mut FlowState) -> Result<(), MessageChangeError> {
+    pub fn apply(
+        &self,
+        target: VariableId,
+        state: &mut FlowState,
+    ) -> Result<(), MessageChangeError> {
         self.apply_as(target, target, state)
     }
 
-    /// Changes the message `target`, which is to take the place of `replaced`. The changes read the old message under
-    /// that name, and write into the new one.
+    /// Changes the message `target`, which is to take the place of `replaced`. The changes read the
+    /// old message under that name, and write into the new one.
     pub fn apply_as(
         &self,
         target: VariableId,
@@ -157,7 +203,9 @@ impl MessageChanges {
     ) -> Result<(), MessageChangeError> {
         for change in &self.changes {
             match change {
-                MessageChange::Copy { source, parts } => copy(*source, target, parts.as_deref(), state)?,
+                MessageChange::Copy { source, parts } => {
+                    copy(*source, target, parts.as_deref(), state)?
+                }
                 MessageChange::Remove(parts) => {
                     if let Some(message) = state.message_mut(target) {
                         remove(message, parts.as_deref());
@@ -203,20 +251,30 @@ impl MessageChanges {
         Ok(())
     }
 
-    fn value(&self, value: &AssignedValue, state: &FlowState) -> Result<Option<FlowValue>, MessageChangeError> {
+    fn value(
+        &self,
+        value: &AssignedValue,
+        state: &FlowState,
+    ) -> Result<Option<FlowValue>, MessageChangeError> {
         match value {
-            AssignedValue::Template(template) => Ok(Some(template.render(state, self.ignores_unresolved)?.into())),
+            AssignedValue::Template(template) => Ok(Some(
+                template.render(state, self.ignores_unresolved)?.into(),
+            )),
             AssignedValue::TemplateIn(source) => match state.text(*source) {
                 Some(text) => {
                     let template = MessageTemplate::parse_late(&text, state);
-                    Ok(Some(template.render(state, self.ignores_unresolved)?.into()))
+                    Ok(Some(
+                        template.render(state, self.ignores_unresolved)?.into(),
+                    ))
                 }
                 None if self.ignores_unresolved => Ok(None),
-                None => Err(MessageChangeError::Unresolved(state.names().name(*source).to_owned())),
+                None => Err(MessageChangeError::Unresolved(
+                    state.names().name(*source).to_owned(),
+                )),
             },
-            AssignedValue::Copy(source, default) => {
-                Ok(state.read(*source).or_else(|| default.as_deref().map(FlowValue::from)))
-            }
+            AssignedValue::Copy(source, default) => Ok(state
+                .read(*source)
+                .or_else(|| default.as_deref().map(FlowValue::from))),
             AssignedValue::Text(text) => Ok(Some(text.as_str().into())),
         }
     }
@@ -233,10 +291,16 @@ fn copy(
     }
     let from = match state.held(source) {
         HeldKind::Nothing => return Ok(()),
-        HeldKind::Scalar => return Err(MessageChangeError::NoMessage(state.names().name(source).to_owned())),
+        HeldKind::Scalar => {
+            return Err(MessageChangeError::NoMessage(
+                state.names().name(source).to_owned(),
+            ));
+        }
         HeldKind::Message => state.message(source).cloned(),
     };
-    let (Some(from), Some(to)) = (from, state.message_mut(target)) else { return Ok(()) };
+    let (Some(from), Some(to)) = (from, state.message_mut(target)) else {
+        return Ok(());
+    };
     match parts {
         None => copy_whole(from, to),
         Some(parts) => parts.iter().for_each(|part| copy_part(&from, to, part)),

@@ -1,7 +1,8 @@
-//! Policies that decide whether a message may pass, and those that make the signatures which others check.
+//! Policies that decide whether a message may pass, and those that make the signatures which others
+//! check.
 //!
-//! Invariant: a check that cannot decide fails. An element that a check does not know may be a misspelled rule, so the
-//! bundle is refused.
+//! Invariant: a check that cannot decide fails. An element that a check does not know may be a
+//! misspelled rule, so the bundle is refused.
 
 mod addresses;
 mod claims;
@@ -75,7 +76,12 @@ impl CheckPolicy {
         })
     }
 
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         match self {
             Self::Addresses(rules) => rules.run(state),
             Self::Decode(decode) => decode.run(state),

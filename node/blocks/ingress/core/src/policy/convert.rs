@@ -49,9 +49,17 @@ struct ConvertOptions {
 /// The options of a named format.
 fn options_of(format: &str) -> &'static [(&'static str, &'static str)] {
     match format {
-        "xml.com" => &[("RecognizeNull", "true"), ("TextNodeName", "#text"), ("AttributePrefix", "@")],
+        "xml.com" => &[
+            ("RecognizeNull", "true"),
+            ("TextNodeName", "#text"),
+            ("AttributePrefix", "@"),
+        ],
         "yahoo" => &[("RecognizeNumber", "true"), ("TextNodeName", "content")],
-        "google" => &[("TextNodeName", "$t"), ("TextAlwaysAsProperty", "true"), ("NamespaceSeparator", "$")],
+        "google" => &[
+            ("TextNodeName", "$t"),
+            ("TextAlwaysAsProperty", "true"),
+            ("NamespaceSeparator", "$"),
+        ],
         "badgerFish" => &[
             ("TextNodeName", "$"),
             ("TextAlwaysAsProperty", "true"),
@@ -76,7 +84,10 @@ struct ArrayPath {
 impl ArrayPath {
     fn parse(element: &XmlElement) -> Self {
         let names = element.trimmed().split('/').filter(|name| !name.is_empty());
-        Self { names: names.map(|name| local(name).to_owned()).collect(), unwraps: element.flag("unwrap", false) }
+        Self {
+            names: names.map(|name| local(name).to_owned()).collect(),
+            unwraps: element.flag("unwrap", false),
+        }
     }
 }
 
@@ -86,7 +97,12 @@ impl ConvertPolicy {
         let options = element.child("Options").unwrap_or(&empty);
         let format = options_of(element.text_of("Format").unwrap_or_default());
         let given = |name: &str| {
-            let of_format = || format.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+            let of_format = || {
+                format
+                    .iter()
+                    .find(|(known, _)| *known == name)
+                    .map(|(_, value)| *value)
+            };
             options.text_of(name).or_else(of_format)
         };
         let text = |name: &str, usual: &str| given(name).unwrap_or(usual).to_owned();
@@ -95,7 +111,9 @@ impl ConvertPolicy {
         // XML repeats the name of a list for each item, so 8 KiB can become 16 MiB.
         compiler.names.is_costly |= to_xml;
         let source = compiler.message(element.text_of("Source").unwrap_or("message"));
-        let output = element.text_of("OutputVariable").map(|name| compiler.output_message(name));
+        let output = element
+            .text_of("OutputVariable")
+            .map(|name| compiler.output_message(name));
         Self {
             to_xml,
             source,
@@ -114,7 +132,9 @@ impl ConvertPolicy {
                 recognizes_numbers: flag("RecognizeNumber"),
                 recognizes_booleans: flag("RecognizeBoolean"),
                 recognizes_null: flag("RecognizeNull"),
-                stripped_levels: given("StripLevels").and_then(|levels| levels.parse().ok()).unwrap_or(0),
+                stripped_levels: given("StripLevels")
+                    .and_then(|levels| levels.parse().ok())
+                    .unwrap_or(0),
                 arrays: options
                     .child("TreatAsArray")
                     .map(|arrays| arrays.all("Path").map(ArrayPath::parse).collect())
@@ -124,20 +144,38 @@ impl ConvertPolicy {
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        let (kind, wanted) = if self.to_xml { ("jsontoxml", "json") } else { ("xmltojson", "xml") };
-        if state.message(self.source).is_some_and(|message| message.has_other_type(wanted)) {
+        let (kind, wanted) = if self.to_xml {
+            ("jsontoxml", "json")
+        } else {
+            ("xmltojson", "xml")
+        };
+        if state
+            .message(self.source)
+            .is_some_and(|message| message.has_other_type(wanted))
+        {
             // A message of another type stays as it is.
             return Ok(());
         }
-        let fault = |code: &str, why: String| Err(FlowFault::of_step(kind, code, format!("{step}: {why}")));
+        let fault =
+            |code: &str, why: String| Err(FlowFault::of_step(kind, code, format!("{step}: {why}")));
         let Some(text) = state.text(self.source) else {
-            return fault("SourceUnavailable", format!("source {} is not available", state.names().name(self.source)));
+            return fault(
+                "SourceUnavailable",
+                format!(
+                    "source {} is not available",
+                    state.names().name(self.source)
+                ),
+            );
         };
         let converted = match self.convert(&text, &state.budget) {
             Ok(converted) => converted,
             Err(error) => return fault("ExecutionFailed", error.to_string()),
         };
-        let content_type = if self.to_xml { "text/xml;charset=UTF-8" } else { "application/json" };
+        let content_type = if self.to_xml {
+            "text/xml;charset=UTF-8"
+        } else {
+            "application/json"
+        };
         match state.held(self.output) {
             HeldKind::Message => {
                 if let Some(message) = state.message_mut(self.output) {
@@ -153,7 +191,9 @@ impl ConvertPolicy {
 
     fn convert(&self, text: &str, budget: &WorkBudget) -> Result<String, DocumentError> {
         if self.to_xml {
-            return Ok(self.options.to_xml(&JsonDocument::parse(text, budget)?.root, budget)?);
+            return Ok(self
+                .options
+                .to_xml(&JsonDocument::parse(text, budget)?.root, budget)?);
         }
         let (root, _memory) = XmlElement::of_message(text, budget)?;
         Ok(LimitedText::of_json(&self.options.to_json(&root), budget)?)
@@ -167,38 +207,61 @@ impl ConvertOptions {
         if !self.omits_declaration {
             xml.push(XML_DECLARATION)?;
         }
-        let root = if value.is_array() { &self.array_root } else { &self.object_root };
+        let root = if value.is_array() {
+            &self.array_root
+        } else {
+            &self.object_root
+        };
         self.element(root, value, &mut xml)?;
         Ok(xml.into_text())
     }
 
-    fn element<'a>(&self, name: &str, value: &'a Value, xml: &mut LimitedText<'_>) -> Result<(), OverBudget> {
+    fn element<'a>(
+        &self,
+        name: &str,
+        value: &'a Value,
+        xml: &mut LimitedText<'_>,
+    ) -> Result<(), OverBudget> {
         let name = element_name(name);
         xml.push("<")?;
         xml.push(&name)?;
-        let attribute_of =
-            |member: &'a str| member.strip_prefix(&*self.attribute_prefix).filter(|name| !name.is_empty());
+        let attribute_of = |member: &'a str| {
+            member
+                .strip_prefix(&*self.attribute_prefix)
+                .filter(|name| !name.is_empty())
+        };
         for (member, value) in value.as_object().into_iter().flatten() {
             if let Some(attribute) = attribute_of(member) {
-                xml.push(format!(" {}=\"{}\"", element_name(attribute), escaped(value)))?;
+                xml.push(format!(
+                    " {}=\"{}\"",
+                    element_name(attribute),
+                    escaped(value)
+                ))?;
             }
         }
         xml.push(">")?;
         match value {
             Value::Null => {}
             Value::Object(members) => {
-                for (member, value) in members.iter().filter(|(member, _)| attribute_of(member).is_none()) {
+                for (member, value) in members
+                    .iter()
+                    .filter(|(member, _)| attribute_of(member).is_none())
+                {
                     if *member == self.text_name {
                         xml.push(escaped(value))?;
                     } else if let Value::Array(items) = value {
-                        items.iter().try_for_each(|item| self.element(member, item, xml))?;
+                        items
+                            .iter()
+                            .try_for_each(|item| self.element(member, item, xml))?;
                     } else {
                         self.element(member, value, xml)?;
                     }
                 }
             }
             Value::Array(items) => {
-                items.iter().try_for_each(|item| self.element(&self.array_item, item, xml))?;
+                items
+                    .iter()
+                    .try_for_each(|item| self.element(&self.array_item, item, xml))?;
             }
             Value::String(_) | Value::Number(_) | Value::Bool(_) => xml.push(escaped(value))?,
         }
@@ -216,7 +279,11 @@ impl ConvertOptions {
             path.push(local(&inner.name));
         }
         let value = self.content(element, &mut path);
-        if self.stripped_levels > 0 { value } else { Value::Object(Map::from_iter([(self.member(&root.name), value)])) }
+        if self.stripped_levels > 0 {
+            value
+        } else {
+            Value::Object(Map::from_iter([(self.member(&root.name), value)]))
+        }
     }
 
     /// The name of an element or an attribute, as JSON has it.
@@ -232,10 +299,28 @@ impl ConvertOptions {
         let text = element.trimmed();
         // Members of the same name become an array.
         let mut groups: IndexMap<String, (Vec<Value>, Option<&ArrayPath>)> = IndexMap::new();
-        if let Some(block) = self.namespace_block.as_ref().filter(|_| !element.namespaces.is_empty()) {
-            let name = |prefix: &String| if prefix.is_empty() { &self.default_namespace } else { prefix }.clone();
-            let namespaces = element.namespaces.iter().map(|(prefix, uri)| (name(prefix), uri.as_str().into()));
-            groups.entry(block.clone()).or_default().0.push(Value::Object(namespaces.collect()));
+        if let Some(block) = self
+            .namespace_block
+            .as_ref()
+            .filter(|_| !element.namespaces.is_empty())
+        {
+            let name = |prefix: &String| {
+                if prefix.is_empty() {
+                    &self.default_namespace
+                } else {
+                    prefix
+                }
+                .clone()
+            };
+            let namespaces = element
+                .namespaces
+                .iter()
+                .map(|(prefix, uri)| (name(prefix), uri.as_str().into()));
+            groups
+                .entry(block.clone())
+                .or_default()
+                .0
+                .push(Value::Object(namespaces.collect()));
         }
         for (name, value) in &element.attributes {
             let name = format!("{}{}", self.attribute_prefix, self.member(name));
@@ -251,7 +336,9 @@ impl ConvertOptions {
         for child in &element.children {
             path.push(local(&child.name));
             let array = || self.arrays.iter().find(|array| array.names == *path);
-            let group = groups.entry(self.member(&child.name)).or_insert_with(|| (Vec::new(), array()));
+            let group = groups
+                .entry(self.member(&child.name))
+                .or_insert_with(|| (Vec::new(), array()));
             group.0.push(self.content(child, path));
             path.pop();
         }
@@ -293,7 +380,10 @@ fn local(name: &str) -> &str {
 /// Characters that a name of an element cannot have become `_`.
 fn element_name(name: &str) -> String {
     let is_inner = |letter: char| letter.is_alphanumeric() || "-_.:".contains(letter);
-    let name: String = name.chars().map(|letter| if is_inner(letter) { letter } else { '_' }).collect();
+    let name: String = name
+        .chars()
+        .map(|letter| if is_inner(letter) { letter } else { '_' })
+        .collect();
     let begins = name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
     if begins { name } else { format!("_{name}") }
 }
@@ -301,7 +391,9 @@ fn element_name(name: &str) -> String {
 fn escaped(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+            value.to_string()
+        }
     };
     crate::template::escape_xml(&text)
 }
@@ -321,63 +413,139 @@ mod tests {
         let proxy = TestBundle::of(&[policy]).compile();
         let status = |items: usize| {
             let body = json!({ "n".repeat(20_000): vec![1; items] }).to_string();
-            TestIngress::default().send(&proxy, "POST", "/p", &JSON, Some(&body)).status
+            TestIngress::default()
+                .send(&proxy, "POST", "/p", &JSON, Some(&body))
+                .status
         };
-        assert_eq!([status(10), status(5_000)], [StatusCode::OK, StatusCode::PAYLOAD_TOO_LARGE]);
+        assert_eq!(
+            [status(10), status(5_000)],
+            [StatusCode::OK, StatusCode::PAYLOAD_TOO_LARGE]
+        );
     }
 
     #[test]
     fn options_and_formats_say_how_xml_becomes_json() {
-        let soap = "<s:Envelope xmlns:s='urn:s' xmlns='urn:d'><s:Body id='1'><a>7</a><b></b></s:Body></s:Envelope>";
+        let soap = "<s:Envelope xmlns:s='urn:s' xmlns='urn:d'><s:Body \
+                    id='1'><a>7</a><b></b></s:Body></s:Envelope>";
         let converted = |options: &str, xml: &str| {
             let policy = format!(
                 "<XMLToJSON name='J'>{options}<Source>request</Source><OutputVariable>json</OutputVariable></XMLToJSON>"
             );
             let proxy = TestBundle::of(&[&policy]).dump(&["json"]).compile();
-            let answer = TestIngress::default().send(&proxy, "POST", "/p", &[("content-type", "text/xml")], Some(xml));
+            let answer = TestIngress::default().send(
+                &proxy,
+                "POST",
+                "/p",
+                &[("content-type", "text/xml")],
+                Some(xml),
+            );
             serde_json::from_str::<Value>(answer.headers["d-0"].to_str().unwrap()).unwrap()
         };
         let format = |name: &str| converted(&format!("<Format>{name}</Format>"), soap);
-        assert_eq!(converted("<Options/>", soap), json!({"Envelope": {"Body": {"id": "1", "a": "7", "b": {}}}}));
-        assert_eq!(format("yahoo"), json!({"Envelope": {"Body": {"id": 1, "a": 7, "b": {}}}}));
-        assert_eq!(format("xml.com"), json!({"Envelope": {"Body": {"@id": "1", "a": "7", "b": null}}}));
+        assert_eq!(
+            converted("<Options/>", soap),
+            json!({"Envelope": {"Body": {"id": "1", "a": "7", "b": {}}}})
+        );
+        assert_eq!(
+            format("yahoo"),
+            json!({"Envelope": {"Body": {"id": 1, "a": 7, "b": {}}}})
+        );
+        assert_eq!(
+            format("xml.com"),
+            json!({"Envelope": {"Body": {"@id": "1", "a": "7", "b": null}}})
+        );
         let body = json!({"id": "1", "a": {"$t": "7"}, "b": {}});
         assert_eq!(format("google"), json!({"s$Envelope": {"s$Body": body}}));
         let body = json!({"@id": "1", "a": {"$": "7"}, "b": {}});
         let namespaces = json!({"s": "urn:s", "$": "urn:d"});
-        assert_eq!(format("badgerFish"), json!({"s:Envelope": {"@xmlns": namespaces, "s:Body": body}}));
-        let stripped =
-            |levels: usize| converted(&format!("<Options><StripLevels>{levels}</StripLevels></Options>"), soap);
-        assert_eq!([stripped(2), stripped(5)], [0, 1].map(|_| json!({"id": "1", "a": "7", "b": {}})));
-        assert_eq!(converted("", "<a b='1'><b>2</b>x</a>"), json!({"a": {"b": ["1", "2"], "#text": "x"}}));
+        assert_eq!(
+            format("badgerFish"),
+            json!({"s:Envelope": {"@xmlns": namespaces, "s:Body": body}})
+        );
+        let stripped = |levels: usize| {
+            converted(
+                &format!("<Options><StripLevels>{levels}</StripLevels></Options>"),
+                soap,
+            )
+        };
+        assert_eq!(
+            [stripped(2), stripped(5)],
+            [0, 1].map(|_| json!({"id": "1", "a": "7", "b": {}}))
+        );
+        assert_eq!(
+            converted("", "<a b='1'><b>2</b>x</a>"),
+            json!({"a": {"b": ["1", "2"], "#text": "x"}})
+        );
     }
 
     #[test]
     fn messages_of_another_type_stay_as_they_are() {
-        let both =
-            ["JSONToXML", "XMLToJSON"].map(|kind| format!("<{kind} name='{kind}'><Source>request</Source></{kind}>"));
+        let both = ["JSONToXML", "XMLToJSON"]
+            .map(|kind| format!("<{kind} name='{kind}'><Source>request</Source></{kind}>"));
         let sent = |policy: &str, kind: &str, body: Option<&str>| {
             let target = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
-            let (proxy, ingress) = (TestBundle::of(&[policy]).with_target(target).compile(), TestIngress::default());
+            let (proxy, ingress) = (
+                TestBundle::of(&[policy]).with_target(target).compile(),
+                TestIngress::default(),
+            );
             let headers = [("content-type", kind)];
-            let answer = ingress.send(&proxy, "POST", "/p", if kind.is_empty() { &[] } else { &headers }, body);
+            let answer = ingress.send(
+                &proxy,
+                "POST",
+                "/p",
+                if kind.is_empty() { &[] } else { &headers },
+                body,
+            );
             assert_eq!(answer.status, StatusCode::OK, "{policy} {kind}");
             let message = ingress.last().message;
-            (message.content_type().to_owned(), message.text().unwrap_or_default())
+            (
+                message.content_type().to_owned(),
+                message.text().unwrap_or_default(),
+            )
         };
         let declared = |xml: &str| format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>{xml}");
         for (policy, kind, body, to_kind, to_body) in [
             (&both[0], "", None, "", String::new()),
             (&both[1], "", None, "", String::new()),
-            (&both[0], "text/plain", Some("a"), "text/plain", "a".to_owned()),
-            (&both[1], "application/json", Some("{}"), "application/json", "{}".to_owned()),
-            (&both[1], "application/soap+xml", Some("<a/>"), "application/json", r#"{"a":{}}"#.to_owned()),
-            (&both[0], JSON[0].1, Some(r#"{"a":1}"#), "text/xml;charset=UTF-8", declared("<Root><a>1</a></Root>")),
+            (
+                &both[0],
+                "text/plain",
+                Some("a"),
+                "text/plain",
+                "a".to_owned(),
+            ),
+            (
+                &both[1],
+                "application/json",
+                Some("{}"),
+                "application/json",
+                "{}".to_owned(),
+            ),
+            (
+                &both[1],
+                "application/soap+xml",
+                Some("<a/>"),
+                "application/json",
+                r#"{"a":{}}"#.to_owned(),
+            ),
+            (
+                &both[0],
+                JSON[0].1,
+                Some(r#"{"a":1}"#),
+                "text/xml;charset=UTF-8",
+                declared("<Root><a>1</a></Root>"),
+            ),
         ] {
-            assert_eq!(sent(policy, kind, body), (to_kind.to_owned(), to_body), "{policy} {kind}");
+            assert_eq!(
+                sent(policy, kind, body),
+                (to_kind.to_owned(), to_body),
+                "{policy} {kind}"
+            );
         }
-        let bare =
-            both[0].replace("<Source>", "<Options><OmitXmlDeclaration>true</OmitXmlDeclaration></Options><Source>");
+        let bare = both[0].replace(
+            "<Source>",
+            "<Options><OmitXmlDeclaration>true</OmitXmlDeclaration></Options><Source>",
+        );
         assert_eq!(sent(&bare, JSON[0].1, Some("[]")).1, "<Array></Array>");
     }
 }

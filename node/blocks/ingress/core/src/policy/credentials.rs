@@ -22,38 +22,73 @@ pub struct VerifyApiKey {
 
 impl VerifyApiKey {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let given = element.child("APIKey").and_then(|key| key.attribute("ref")).unwrap_or("request.queryparam.apikey");
+        let given = element
+            .child("APIKey")
+            .and_then(|key| key.attribute("ref"))
+            .unwrap_or("request.queryparam.apikey");
         KnownClient::declare_variables(&compiler.step, &mut compiler.names);
         let mut keys = BTreeMap::new();
-        for ApiKey { key, app, proxies, attributes } in compiler.environment.api_keys.clone() {
+        for ApiKey {
+            key,
+            app,
+            proxies,
+            attributes,
+        } in compiler.environment.api_keys.clone()
+        {
             // A key that this node lacks never matches.
-            let Some(key) = key.text().map(str::to_owned) else { continue };
+            let Some(key) = key.text().map(str::to_owned) else {
+                continue;
+            };
             let proxy = compiler.owner.strip_suffix('/').unwrap_or_default();
             if proxies.is_some_and(|names| !names.iter().any(|name| name == proxy)) {
                 continue;
             }
-            let own = [("client_id", key.clone()), ("app.name", app.clone()), ("developer.app.name", app)];
-            let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
-            let of_owner = |name: &str| name.starts_with("apiproduct.") || name.starts_with("developer.");
+            let own = [
+                ("client_id", key.clone()),
+                ("app.name", app.clone()),
+                ("developer.app.name", app),
+            ];
+            let own = own
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value));
+            let of_owner =
+                |name: &str| name.starts_with("apiproduct.") || name.starts_with("developer.");
             let variables: Vec<(String, String)> = own.chain(attributes).collect();
-            let short = variables.iter().filter(|(name, _)| name == "client_id" || of_owner(name.as_str()));
+            let short = variables
+                .iter()
+                .filter(|(name, _)| name == "client_id" || of_owner(name.as_str()));
             // Quotas and logs of bundles use the short names.
-            let short = short.flat_map(|(name, value)| [(name.clone(), value), (format!("apigee.{name}"), value)]);
-            let short: Vec<_> = short.map(|(name, value)| (compiler.output(&name), value.clone())).collect();
+            let short = short.flat_map(|(name, value)| {
+                [(name.clone(), value), (format!("apigee.{name}"), value)]
+            });
+            let short: Vec<_> = short
+                .map(|(name, value)| (compiler.output(&name), value.clone()))
+                .collect();
             let variables = variables.into_iter();
-            let variables = variables.map(|(name, value)| (compiler.own_variable("verifyapikey", &name), value));
+            let variables = variables
+                .map(|(name, value)| (compiler.own_variable("verifyapikey", &name), value));
             keys.insert(key, variables.chain(short).collect());
         }
-        Self { given: compiler.variable(given), keys }
+        Self {
+            given: compiler.variable(given),
+            keys,
+        }
     }
 
-    pub fn run(&self, step: &str, state: &mut FlowState, directory: &ClientDirectory) -> Result<(), FlowFault> {
+    pub fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        directory: &ClientDirectory,
+    ) -> Result<(), FlowFault> {
         let Some(key) = state.text(self.given).filter(|key| !key.is_empty()) else {
             let name = state.names().name(self.given);
             let text = format!("Failed to resolve API Key variable {name}");
             return Err(unauthorized("steps.oauth.v2.FailedToResolveAPIKey", &text));
         };
-        let Some(variables) = self.keys.get(&key) else { return verify_of_app(&key, step, state, directory) };
+        let Some(variables) = self.keys.get(&key) else {
+            return verify_of_app(&key, step, state, directory);
+        };
         for (variable, value) in variables {
             state.set(*variable, value.as_str());
         }
@@ -61,22 +96,38 @@ impl VerifyApiKey {
     }
 }
 
-fn verify_of_app(key: &str, step: &str, state: &mut FlowState, directory: &ClientDirectory) -> Result<(), FlowFault> {
-    let client = directory.client(key, state.clock.now()).map_err(|refusal| match refusal {
-        ClientRefusal::UnknownKey => unauthorized("oauth.v2.InvalidApiKey", "Invalid ApiKey"),
-        ClientRefusal::AppNotApproved => {
-            unauthorized("keymanagement.service.invalid_client-app_not_approved", "App is not approved")
-        }
-        ClientRefusal::DeveloperNotActive => {
-            unauthorized("keymanagement.service.DeveloperStatusNotActive", "Developer Status is not Active")
-        }
-    })?;
+fn verify_of_app(
+    key: &str,
+    step: &str,
+    state: &mut FlowState,
+    directory: &ClientDirectory,
+) -> Result<(), FlowFault> {
+    let client = directory
+        .client(key, state.clock.now())
+        .map_err(|refusal| match refusal {
+            ClientRefusal::UnknownKey => unauthorized("oauth.v2.InvalidApiKey", "Invalid ApiKey"),
+            ClientRefusal::AppNotApproved => unauthorized(
+                "keymanagement.service.invalid_client-app_not_approved",
+                "App is not approved",
+            ),
+            ClientRefusal::DeveloperNotActive => unauthorized(
+                "keymanagement.service.DeveloperStatusNotActive",
+                "Developer Status is not Active",
+            ),
+        })?;
     if client.credential.api_products.is_empty() {
         let code = "keymanagement.service.consumer_key_missing_api_product_association";
-        return Err(FlowFault::new(StatusCode::BAD_REQUEST, code, "The key has no API product"));
+        return Err(FlowFault::new(
+            StatusCode::BAD_REQUEST,
+            code,
+            "The key has no API product",
+        ));
     }
     let Some(grant) = client.grant(state, |_| true)? else {
-        return Err(unauthorized("oauth.v2.InvalidApiKeyForGivenResource", "Invalid ApiKey for given resource"));
+        return Err(unauthorized(
+            "oauth.v2.InvalidApiKeyForGivenResource",
+            "Invalid ApiKey for given resource",
+        ));
     };
     client.set_variables(step, Some(&grant), state);
     Ok(())
@@ -98,10 +149,20 @@ pub struct BasicAuthentication {
 
 impl BasicAuthentication {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let encodes = !element.text_of("Operation").is_some_and(|operation| operation.eq_ignore_ascii_case("decode"));
+        let encodes = !element
+            .text_of("Operation")
+            .is_some_and(|operation| operation.eq_ignore_ascii_case("decode"));
         let mut referred = |name: &str| {
-            let reference = element.child(name).and_then(|child| child.attribute("ref")).unwrap_or_default().to_owned();
-            if encodes { compiler.variable(&reference) } else { compiler.output(&reference) }
+            let reference = element
+                .child(name)
+                .and_then(|child| child.attribute("ref"))
+                .unwrap_or_default()
+                .to_owned();
+            if encodes {
+                compiler.variable(&reference)
+            } else {
+                compiler.output(&reference)
+            }
         };
         let (user, password) = (referred("User"), referred("Password"));
         let header = element.text_of(if encodes { "AssignTo" } else { "Source" });
@@ -110,13 +171,18 @@ impl BasicAuthentication {
             encodes,
             user,
             password,
-            header: if encodes { compiler.output(header) } else { compiler.variable(header) },
+            header: if encodes {
+                compiler.output(header)
+            } else {
+                compiler.variable(header)
+            },
             ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false),
         }
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        let fault = |code: &str, text: String| Err(FlowFault::of_step("basicauthentication", code, text));
+        let fault =
+            |code: &str, text: String| Err(FlowFault::of_step("basicauthentication", code, text));
         if self.encodes {
             let mut parts = Vec::new();
             for variable in [self.user, self.password] {
@@ -130,16 +196,23 @@ impl BasicAuthentication {
                     }
                 }
             }
-            state.set(self.header, format!("Basic {}", BASE64_STANDARD.encode(parts.join(":"))));
+            state.set(
+                self.header,
+                format!("Basic {}", BASE64_STANDARD.encode(parts.join(":"))),
+            );
             return Ok(());
         }
         let header = state.text(self.header).unwrap_or_default();
-        let encoded = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
+        let encoded = header
+            .split_once(' ')
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
         let decoded = encoded.and_then(|(_, encoded)| BASE64_STANDARD.decode(encoded.trim()).ok());
         let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-        let Some((user, password)) = decoded.as_deref().and_then(|text| text.split_once(':')) else {
+        let Some((user, password)) = decoded.as_deref().and_then(|text| text.split_once(':'))
+        else {
             let name = state.names().name(self.header);
-            let text = format!("BasicAuthentication[{step}]: source {name} has no user and password");
+            let text =
+                format!("BasicAuthentication[{step}]: source {name} has no user and password");
             return fault("InvalidBasicAuthenticationSource", text);
         };
         state.set(self.user, user);

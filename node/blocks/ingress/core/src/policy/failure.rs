@@ -31,18 +31,29 @@ impl FailureVariables {
         use FaultDetail::{Cause, Name, Occurred, QualifiedName};
         let kind = policy.name.to_ascii_lowercase();
         let root = vendor_root(&policy.name).unwrap_or(&kind);
-        let mut failed = vec![compiler.own_variable(&kind, "failed"), compiler.own_variable(root, "failed")];
+        let mut failed = vec![
+            compiler.own_variable(&kind, "failed"),
+            compiler.own_variable(root, "failed"),
+        ];
         failed.dedup();
-        let verifies = policy.text_of("Operation").unwrap_or(&policy.name).starts_with("Verify");
+        let verifies = policy
+            .text_of("Operation")
+            .unwrap_or(&policy.name)
+            .starts_with("Verify");
         let own: &[_] = match root {
             "oauthV2" if verifies => &[("fault.name", QualifiedName), ("fault.cause", Cause)],
             "oauthV2" | "OASValidation" => &[("fault.name", Name), ("fault.cause", Cause)],
             "jwt" => &[("error", Name)],
             _ => &[],
         };
-        let mut details: Vec<_> =
-            own.iter().map(|(name, detail)| (compiler.own_variable(root, name), *detail)).collect();
-        let of_type = compiler.output(&format!("{}.failed", if root == "jwt" { "JWT" } else { root }));
+        let mut details: Vec<_> = own
+            .iter()
+            .map(|(name, detail)| (compiler.own_variable(root, name), *detail))
+            .collect();
+        let of_type = compiler.output(&format!(
+            "{}.failed",
+            if root == "jwt" { "JWT" } else { root }
+        ));
         if super::checks::KINDS.contains(&policy.name.as_str()) {
             failed.push(of_type);
         } else {
@@ -61,7 +72,9 @@ impl FailureVariables {
             match detail {
                 FaultDetail::Occurred => state.set(*variable, true),
                 FaultDetail::Name => state.set(*variable, fault.name()),
-                FaultDetail::QualifiedName => state.set(*variable, fault.code.trim_start_matches("steps.")),
+                FaultDetail::QualifiedName => {
+                    state.set(*variable, fault.code.trim_start_matches("steps."))
+                }
                 FaultDetail::Cause => state.set(*variable, fault.text.as_str()),
             }
         }

@@ -1,7 +1,7 @@
 //! `Javascript`: runs scripts of the bundle on the variables of the flow.
 //!
-//! The node serves a script on another thread. The flow lends its variables to that thread, and takes them back when the
-//! script has ended.
+//! The node serves a script on another thread. The flow lends its variables to that thread, and
+//! takes them back when the script has ended.
 
 mod host;
 
@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_ingress_script::{ScriptEngine, ScriptFailure, ScriptFile, ScriptProgram, ScriptSurvey};
+use callboard_ingress_script::{
+    ScriptEngine, ScriptFailure, ScriptFile, ScriptProgram, ScriptSurvey,
+};
 use http::StatusCode;
 use parking_lot::Mutex;
 
@@ -27,7 +29,8 @@ use crate::variable::{FlowState, VariableId};
 /// The time limit of a policy whose `timeLimit` is missing or 0.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(30);
 const LONGEST_TIME_LIMIT: Duration = Duration::from_secs(300);
-/// How many literals of a policy become variables of the proxy. Scripts find other variables by their names.
+/// How many literals of a policy become variables of the proxy. Scripts find other variables by
+/// their names.
 const MAX_LISTED: usize = 1_000;
 
 #[derive(Debug, Clone)]
@@ -41,35 +44,72 @@ impl JavascriptPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let mut survey = ScriptSurvey::default();
         let mut files = Vec::new();
-        for url in element.all("IncludeURL").map(XmlElement::trimmed).filter(|url| !url.is_empty()) {
+        for url in element
+            .all("IncludeURL")
+            .map(XmlElement::trimmed)
+            .filter(|url| !url.is_empty())
+        {
             files.push(resource(url, &mut survey, compiler));
         }
         let source = element.child("Source").filter(|source| source.has_text());
         files.push(match (element.text_of("ResourceURL"), source) {
             (Some(url), _) => resource(url, &mut survey, compiler),
-            (None, Some(source)) => checked(&format!("{}.js", compiler.step), &source.text, &mut survey, compiler),
+            (None, Some(source)) => checked(
+                &format!("{}.js", compiler.step),
+                &source.text,
+                &mut survey,
+                compiler,
+            ),
             (None, None) => {
-                compiler.problems.named("InvalidResourceUrlFormat", "the policy needs a ResourceURL or a Source");
+                compiler.problems.named(
+                    "InvalidResourceUrlFormat",
+                    "the policy needs a ResourceURL or a Source",
+                );
                 None
             }
         });
         if element.child("SSLInfo").is_some_and(has_own_tls) {
-            compiler.problems.error("the <SSLInfo> of a script can only turn on TLS; use a ServiceCallout for more");
+            compiler.problems.error(
+                "the <SSLInfo> of a script can only turn on TLS; use a ServiceCallout for more",
+            );
         }
-        let given = element.all("Properties").flat_map(|all| all.all("Property"));
-        let properties: Vec<(String, String)> =
-            given.filter_map(|one| Some((one.attribute("name")?.to_owned(), one.trimmed().to_owned()))).collect();
-        survey.literals.extend(properties.iter().map(|(_, value)| value.clone()));
-        survey.addresses.extend(properties.iter().map(|(_, value)| value.clone()));
+        let given = element
+            .all("Properties")
+            .flat_map(|all| all.all("Property"));
+        let properties: Vec<(String, String)> = given
+            .filter_map(|one| Some((one.attribute("name")?.to_owned(), one.trimmed().to_owned())))
+            .collect();
+        survey
+            .literals
+            .extend(properties.iter().map(|(_, value)| value.clone()));
+        survey
+            .addresses
+            .extend(properties.iter().map(|(_, value)| value.clone()));
         announce(&survey, compiler);
         let time_limit = time_limit(element, compiler)?;
-        let program = Arc::new(ScriptProgram { files: files.into_iter().collect::<Option<Vec<_>>>()?, properties });
-        Some(Self { program, time_limit })
+        let program = Arc::new(ScriptProgram {
+            files: files.into_iter().collect::<Option<Vec<_>>>()?,
+            properties,
+        });
+        Some(Self {
+            program,
+            time_limit,
+        })
     }
 
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
-        let left = state.facts.deadline.map(|deadline| deadline.saturating_sub(state.clock.now()).max(0) as u64);
-        let time_limit = left.map_or(self.time_limit, |left| self.time_limit.min(Duration::from_millis(left)));
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
+        let left = state
+            .facts
+            .deadline
+            .map(|deadline| deadline.saturating_sub(state.clock.now()).max(0) as u64);
+        let time_limit = left.map_or(self.time_limit, |left| {
+            self.time_limit.min(Duration::from_millis(left))
+        });
         let empty = FlowState::new(
             state.shared_names(),
             FlowFacts::default(),
@@ -79,9 +119,11 @@ impl JavascriptPolicy {
         );
         let lent = Arc::new(Mutex::new(std::mem::replace(state, empty)));
         let (program, variables) = (self.program.clone(), lent.clone());
-        let work = Box::new(move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
-            realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
-        });
+        let work = Box::new(
+            move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
+                realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
+            },
+        );
         let ended = outside.run_script(ScriptStep { time_limit, work }).await;
         std::mem::swap(state, &mut *lent.lock());
         ended.map_err(|failure| {
@@ -96,39 +138,77 @@ impl JavascriptPolicy {
 }
 
 /// The file that `jsc://name` means. `None`: it is missing or invalid. This is reported.
-fn resource(url: &str, survey: &mut ScriptSurvey, compiler: &mut BundleCompiler<'_>) -> Option<ScriptFile> {
+fn resource(
+    url: &str,
+    survey: &mut ScriptSurvey,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<ScriptFile> {
     let Some(name) = url.strip_prefix("jsc://").filter(|name| !name.is_empty()) else {
-        let code = if url.contains("://") { "WrongResourceType" } else { "InvalidResourceUrlFormat" };
-        compiler.problems.named(code, format!("{url} must have the form jsc://FILE"));
+        let code = if url.contains("://") {
+            "WrongResourceType"
+        } else {
+            "InvalidResourceUrlFormat"
+        };
+        compiler
+            .problems
+            .named(code, format!("{url} must have the form jsc://FILE"));
         return None;
     };
-    let Some(bytes) = compiler.files.files.get(&format!("resources/jsc/{name}")).cloned() else {
-        compiler.problems.named("InvalidResourceUrlReference", format!("the bundle has no file resources/jsc/{name}"));
+    let Some(bytes) = compiler
+        .files
+        .files
+        .get(&format!("resources/jsc/{name}"))
+        .cloned()
+    else {
+        compiler.problems.named(
+            "InvalidResourceUrlReference",
+            format!("the bundle has no file resources/jsc/{name}"),
+        );
         return None;
     };
     checked(name, &String::from_utf8_lossy(&bytes), survey, compiler)
 }
 
-fn checked(name: &str, text: &str, survey: &mut ScriptSurvey, compiler: &mut BundleCompiler<'_>) -> Option<ScriptFile> {
-    ScriptFile::new(name, text, survey).map_err(|error| compiler.problems.error(error)).ok()
+fn checked(
+    name: &str,
+    text: &str,
+    survey: &mut ScriptSurvey,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<ScriptFile> {
+    ScriptFile::new(name, text, survey)
+        .map_err(|error| compiler.problems.error(error))
+        .ok()
 }
 
-/// Whether the settings ask for more than a check of the server's certificate by the usual authorities.
+/// Whether the settings ask for more than a check of the server's certificate by the usual
+/// authorities.
 fn has_own_tls(settings: &XmlElement) -> bool {
     let is_usual = |child: &XmlElement| {
-        ["Enabled", "Enforce"].contains(&child.name.as_str()) || child.trimmed().eq_ignore_ascii_case("false")
+        ["Enabled", "Enforce"].contains(&child.name.as_str())
+            || child.trimmed().eq_ignore_ascii_case("false")
     };
-    settings.children.iter().any(|child| child.has_text() && !is_usual(child))
+    settings
+        .children
+        .iter()
+        .any(|child| child.has_text() && !is_usual(child))
 }
 
 /// Older bundles call the attribute `timeout`. `None`: it is invalid. This is reported.
 fn time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
-    let text = ["timeLimit", "timelimit", "timeout"].into_iter().find_map(|name| element.attribute(name));
-    match text.filter(|text| !text.is_empty()).map_or(Ok(0), str::parse::<u64>) {
+    let text = ["timeLimit", "timelimit", "timeout"]
+        .into_iter()
+        .find_map(|name| element.attribute(name));
+    match text
+        .filter(|text| !text.is_empty())
+        .map_or(Ok(0), str::parse::<u64>)
+    {
         Ok(0) => Some(DEFAULT_TIME_LIMIT),
         Ok(milliseconds) => Some(Duration::from_millis(milliseconds).min(LONGEST_TIME_LIMIT)),
         Err(_) => {
-            compiler.problems.error(format!("line {}: timeLimit must be a number of milliseconds", element.line));
+            compiler.problems.error(format!(
+                "line {}: timeLimit must be a number of milliseconds",
+                element.line
+            ));
             None
         }
     }
@@ -141,7 +221,11 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
         text.len() < 256 && text.contains('.') && text.chars().all(is_inner)
     };
     // A script may keep a name in a variable of its own.
-    let held = survey.literals.iter().filter(is_name).filter(|_| !survey.prefixes.is_empty());
+    let held = survey
+        .literals
+        .iter()
+        .filter(is_name)
+        .filter(|_| !survey.prefixes.is_empty());
     for name in held.take(MAX_LISTED) {
         compiler.names.id(name);
         if survey.written_prefixes.contains("") && !survey.variables.contains(name) {
@@ -155,7 +239,11 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
             compiler.variable(name)
         };
     }
-    for prefix in survey.written_prefixes.iter().filter(|prefix| !prefix.is_empty()) {
+    for prefix in survey
+        .written_prefixes
+        .iter()
+        .filter(|prefix| !prefix.is_empty())
+    {
         compiler.names.sources.write_family(prefix);
     }
     if !survey.prefixes.is_empty() {
@@ -164,7 +252,11 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
             compiler.names.id(name);
         }
     }
-    if survey.prefixes.iter().any(|prefix| may_name_content(prefix)) {
+    if survey
+        .prefixes
+        .iter()
+        .any(|prefix| may_name_content(prefix))
+    {
         compiler.expect_any_variable();
     }
     if survey.uses_request {
@@ -178,16 +270,31 @@ fn announce(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
         compiler.names.read_body(VariableId::REQUEST);
     }
     // `callboard://actor/Cart/` is no URL until the script adds an id.
-    let urls = survey.addresses.iter().map(|text| text.trim_end_matches('/'));
-    let urls = urls.filter(|text| TargetUrl::parse(text, true, None).is_ok()).take(MAX_LISTED);
+    let urls = survey
+        .addresses
+        .iter()
+        .map(|text| text.trim_end_matches('/'));
+    let urls = urls
+        .filter(|text| TargetUrl::parse(text, true, None).is_ok())
+        .take(MAX_LISTED);
     compiler.names.own_urls.extend(urls.map(str::to_owned));
 }
 
-/// Whether a name that begins so may be that of a body or of a property. The node must prepare both.
+/// Whether a name that begins so may be that of a body or of a property. The node must prepare
+/// both.
 fn may_name_content(prefix: &str) -> bool {
     let is_in_head = prefix.contains(".header.") || prefix.contains(".queryparam.");
-    let owners = ["request.", "response.", "message.", "error.", "propertyset."];
-    !is_in_head && owners.iter().any(|owner| owner.starts_with(prefix) || prefix.starts_with(*owner))
+    let owners = [
+        "request.",
+        "response.",
+        "message.",
+        "error.",
+        "propertyset.",
+    ];
+    !is_in_head
+        && owners
+            .iter()
+            .any(|owner| owner.starts_with(prefix) || prefix.starts_with(*owner))
 }
 
 #[cfg(test)]

@@ -19,13 +19,19 @@ use crate::variable::{FlowState, VariableId};
 
 /// How many clients a SpikeArrest counts separately at a time.
 const MAX_IDENTIFIERS: usize = 10_000;
-/// Longer identifiers are counted by their hash. Clients choose them, so long ones could use up the memory of the node.
+/// Longer identifiers are counted by their hash. Clients choose them, so long ones could use up the
+/// memory of the node.
 const LONGEST_IDENTIFIER: usize = 100;
 /// The vendor's default of `count`.
 const USUAL_COUNT: u64 = 2_000;
 /// The default `StartTime` of calendar windows. A year and a week begin on this day.
 const USUAL_START: &str = "2001-01-01 00:00:00";
-const COUNTS: [&str; 4] = ["allowed.count", "used.count", "available.count", "exceed.count"];
+const COUNTS: [&str; 4] = [
+    "allowed.count",
+    "used.count",
+    "available.count",
+    "exceed.count",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuotaMode {
@@ -58,7 +64,8 @@ pub struct QuotaPolicy {
     is_distributed: bool,
     /// Interval and unit are those of the client's API product.
     is_of_product: bool,
-    /// Names the app and its product. Without an identifier, each such pair has a counter of its own.
+    /// Names the app and its product. Without an identifier, each such pair has a counter of its
+    /// own.
     product_counter: Option<VariableId>,
     variables: QuotaVariables,
 }
@@ -76,12 +83,27 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// `product`: the variable with the quota of the client's API product. It is used if the policy names no other one.
-    fn parse(allow: Option<&XmlElement>, product: Option<&str>, compiler: &mut BundleCompiler<'_>) -> Self {
+    /// `product`: the variable with the quota of the client's API product. It is used if the policy
+    /// names no other one.
+    fn parse(
+        allow: Option<&XmlElement>,
+        product: Option<&str>,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Self {
         let empty = XmlElement::default();
         let allow = allow.unwrap_or(&empty);
-        let count = |element: &XmlElement| element.attribute("count").unwrap_or(element.trimmed()).trim().parse().ok();
-        let count_in = allow.attribute("countRef").or_else(|| allow.attribute("ref")).filter(|name| !name.is_empty());
+        let count = |element: &XmlElement| {
+            element
+                .attribute("count")
+                .unwrap_or(element.trimmed())
+                .trim()
+                .parse()
+                .ok()
+        };
+        let count_in = allow
+            .attribute("countRef")
+            .or_else(|| allow.attribute("ref"))
+            .filter(|name| !name.is_empty());
         let otherwise = match (count_in, product) {
             (Some(_), _) => USUAL_COUNT,
             // A product without a quota has no limit.
@@ -90,10 +112,20 @@ impl Allowance {
         };
         let count_in = count_in.or(product);
         let classes = allow.child("Class").and_then(|class| {
-            let of_each = class.all("Allow").filter_map(|one| Some((one.attribute("class")?.to_owned(), count(one)?)));
-            Some((compiler.variable(class.attribute("ref")?), of_each.collect()))
+            let of_each = class
+                .all("Allow")
+                .filter_map(|one| Some((one.attribute("class")?.to_owned(), count(one)?)));
+            Some((
+                compiler.variable(class.attribute("ref")?),
+                of_each.collect(),
+            ))
         });
-        Self { count: count(allow), count_in: count_in.map(|name| compiler.variable(name)), otherwise, classes }
+        Self {
+            count: count(allow),
+            count_in: count_in.map(|name| compiler.variable(name)),
+            otherwise,
+            classes,
+        }
     }
 
     /// Without a `count`, an unlisted class means no requests.
@@ -102,7 +134,9 @@ impl Allowance {
             let class = state.text(*variable).unwrap_or_default();
             return classes.get(&class).copied().or(self.count).unwrap_or(0);
         }
-        let given = self.count_in.and_then(|variable| state.text(variable)?.trim().parse().ok());
+        let given = self
+            .count_in
+            .and_then(|variable| state.text(variable)?.trim().parse().ok());
         given.or(self.count).unwrap_or(self.otherwise)
     }
 }
@@ -110,26 +144,45 @@ impl Allowance {
 impl QuotaPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         for (name, attribute) in [("Allow", "count"), ("Interval", "")] {
-            let Some(given) = element.child(name) else { continue };
+            let Some(given) = element.child(name) else {
+                continue;
+            };
             let text = given.attribute(attribute).unwrap_or(given.trimmed()).trim();
             if !text.is_empty() && text.parse::<u64>().is_err() {
-                compiler.problems.error(format!("line {}: {name} needs a number, not {text:?}", given.line));
+                compiler.problems.error(format!(
+                    "line {}: {name} needs a number, not {text:?}",
+                    given.line
+                ));
             }
         }
-        if let Some(unit) = element.child("TimeUnit").filter(|unit| seconds_of(unit.trimmed()).is_none()) {
+        if let Some(unit) = element
+            .child("TimeUnit")
+            .filter(|unit| seconds_of(unit.trimmed()).is_none())
+        {
             let text = unit.trimmed();
             if !text.is_empty() {
-                compiler.problems.error(format!("line {}: there is no time unit {text:?}", unit.line));
+                compiler.problems.error(format!(
+                    "line {}: there is no time unit {text:?}",
+                    unit.line
+                ));
             }
         }
         let time = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").ok();
-        let start = element.text_of("StartTime").and_then(time).or_else(|| time(USUAL_START));
+        let start = element
+            .text_of("StartTime")
+            .and_then(time)
+            .or_else(|| time(USUAL_START));
         let kind = match element.attribute("type").unwrap_or("calendar") {
             "rollingwindow" => QuotaKind::Rolling,
             "flexi" => QuotaKind::Flexible,
-            _ => QuotaKind::Calendar { start: start.map_or(0, |start| start.and_utc().timestamp_millis()) },
+            _ => QuotaKind::Calendar {
+                start: start.map_or(0, |start| start.and_utc().timestamp_millis()),
+            },
         };
-        let mode = match (element.flag_of("CountOnly", false), element.flag_of("EnforceOnly", false)) {
+        let mode = match (
+            element.flag_of("CountOnly", false),
+            element.flag_of("EnforceOnly", false),
+        ) {
             (true, _) => QuotaMode::CountOnly,
             (false, true) => QuotaMode::EnforceOnly,
             (false, false) => QuotaMode::Both,
@@ -137,13 +190,20 @@ impl QuotaPolicy {
         let of_product = element.child("UseQuotaConfigInAPIProduct");
         let step = of_product.and_then(|config| config.attribute("stepName"));
         let of_product = of_product.and_then(|config| config.child("DefaultConfig"));
-        let product = |name: &str| step.map(|step| format!("verifyapikey.{step}.apiproduct.developer.quota.{name}"));
+        let product = |name: &str| {
+            step.map(|step| format!("verifyapikey.{step}.apiproduct.developer.quota.{name}"))
+        };
         let setting = |name: &str| element.child(name).or_else(|| of_product?.child(name));
         let or_of_product = |name: &str, variable: &str| {
-            let one = || XmlElement { text: "1".to_owned(), ..XmlElement::default() };
+            let one = || XmlElement {
+                text: "1".to_owned(),
+                ..XmlElement::default()
+            };
             let mut given = setting(name).cloned().unwrap_or_else(one);
             if given.attribute("ref").is_none() {
-                given.attributes.extend(product(variable).map(|variable| ("ref".to_owned(), variable)));
+                given
+                    .attributes
+                    .extend(product(variable).map(|variable| ("ref".to_owned(), variable)));
             }
             given
         };
@@ -153,13 +213,18 @@ impl QuotaPolicy {
         compiler.names.sources.write(&identifier);
         let mut own = |name: &str| compiler.own_variable("ratelimit", name);
         let variables = QuotaVariables {
-            counts: prefixes.map(|prefix| COUNTS.map(|name| own(&format!("{prefix}{name}")))).collect(),
+            counts: prefixes
+                .map(|prefix| COUNTS.map(|name| own(&format!("{prefix}{name}"))))
+                .collect(),
             identifier,
             class: own("class"),
             expiry: own("expiry.time"),
         };
         Self {
-            name: element.text_of("SharedName").unwrap_or(&compiler.step).to_owned(),
+            name: element
+                .text_of("SharedName")
+                .unwrap_or(&compiler.step)
+                .to_owned(),
             allowance,
             interval: GivenText::parse(&or_of_product("Interval", "interval"), compiler),
             unit: GivenText::parse(&or_of_product("TimeUnit", "timeunit"), compiler),
@@ -174,25 +239,57 @@ impl QuotaPolicy {
         }
     }
 
-    pub async fn run(&self, owner: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
-        let number = |text: &GivenText, usual: u64| text.read(state).trim().parse().unwrap_or(usual);
+    pub async fn run(
+        &self,
+        owner: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
+        let number =
+            |text: &GivenText, usual: u64| text.read(state).trim().parse().unwrap_or(usual);
         let (allowed, interval) = (self.allowance.read(state), number(&self.interval, 1).max(1));
-        let (kind, window) = window(self.kind, interval, &self.unit.read(state), state.clock.now());
+        let (kind, window) = window(
+            self.kind,
+            interval,
+            &self.unit.read(state),
+            state.clock.now(),
+        );
         let weight = self.weight.as_ref().map_or(1, |weight| number(weight, 1));
-        let identifier = self.identifier.as_ref().map(|text| text.read(state)).filter(|text| !text.is_empty());
+        let identifier = self
+            .identifier
+            .as_ref()
+            .map(|text| text.read(state))
+            .filter(|text| !text.is_empty());
         let identifier = identifier.or_else(|| state.text(self.product_counter?));
         let identifier = identifier.unwrap_or_else(|| "_default".to_owned());
-        // Clients of different products may share an identifier, although their windows have different lengths.
+        // Clients of different products may share an identifier, although their windows have
+        // different lengths.
         let counter = counted_as(&identifier);
-        let counter = if self.is_of_product { format!("{counter} {window}") } else { counter };
-        let key = ScopedKey { store: self.name.clone(), scope: owner.to_owned(), key: counter };
+        let counter = if self.is_of_product {
+            format!("{counter} {window}")
+        } else {
+            counter
+        };
+        let key = ScopedKey {
+            store: self.name.clone(),
+            scope: owner.to_owned(),
+            key: counter,
+        };
         let answer = outside
             .count(QuotaRequest {
                 key,
-                allowed: if self.mode == QuotaMode::CountOnly { u64::MAX } else { allowed },
+                allowed: if self.mode == QuotaMode::CountOnly {
+                    u64::MAX
+                } else {
+                    allowed
+                },
                 window,
                 kind,
-                weight: if self.mode == QuotaMode::EnforceOnly { 0 } else { weight },
+                weight: if self.mode == QuotaMode::EnforceOnly {
+                    0
+                } else {
+                    weight
+                },
                 is_distributed: self.is_distributed,
             })
             .await;
@@ -201,22 +298,43 @@ impl QuotaPolicy {
             QuotaMode::EnforceOnly => answer.used >= allowed,
             QuotaMode::Both => !answer.is_allowed,
         };
-        // A refused request is not counted. But fault rules check this variable, so it must be above 0.
+        // A refused request is not counted. But fault rules check this variable, so it must be
+        // above 0.
         let exceeded = answer.used.saturating_sub(allowed).max(u64::from(is_over));
-        let counts = [allowed, answer.used.min(allowed), allowed.saturating_sub(answer.used), exceeded];
+        let counts = [
+            allowed,
+            answer.used.min(allowed),
+            allowed.saturating_sub(answer.used),
+            exceeded,
+        ];
         let variables = &self.variables;
-        for (variable, count) in variables.counts.iter().flat_map(|all| all.iter().zip(counts)) {
+        for (variable, count) in variables
+            .counts
+            .iter()
+            .flat_map(|all| all.iter().zip(counts))
+        {
             state.set(*variable, i64::try_from(count).unwrap_or(i64::MAX));
         }
-        if let Some(class) = self.allowance.classes.as_ref().and_then(|(variable, _)| state.text(*variable)) {
+        if let Some(class) = self
+            .allowance
+            .classes
+            .as_ref()
+            .and_then(|(variable, _)| state.text(*variable))
+        {
             state.set(variables.class, class);
         }
         state.set_named(&variables.identifier, identifier.as_str());
         state.set(variables.expiry, answer.expires_at);
         match is_over {
             true => {
-                let text = format!("Rate limit quota violation. Quota limit  exceeded. Identifier : {identifier}");
-                Err(FlowFault::new(StatusCode::TOO_MANY_REQUESTS, "policies.ratelimit.QuotaViolation", text))
+                let text = format!(
+                    "Rate limit quota violation. Quota limit  exceeded. Identifier : {identifier}"
+                );
+                Err(FlowFault::new(
+                    StatusCode::TOO_MANY_REQUESTS,
+                    "policies.ratelimit.QuotaViolation",
+                    text,
+                ))
             }
             false => Ok(()),
         }
@@ -239,15 +357,27 @@ fn window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (QuotaKind, u
     {
         return (QuotaKind::Calendar { start }, end.abs_diff(start));
     }
-    (kind, interval.saturating_mul(seconds_of(unit).unwrap_or(60)).saturating_mul(1_000))
+    (
+        kind,
+        interval
+            .saturating_mul(seconds_of(unit).unwrap_or(60))
+            .saturating_mul(1_000),
+    )
 }
 
 /// When the window around `now` begins and ends. A window has `interval` months.
 fn months(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
-    let (first, today) = (DateTime::from_timestamp_millis(start)?, DateTime::from_timestamp_millis(now)?);
+    let (first, today) = (
+        DateTime::from_timestamp_millis(start)?,
+        DateTime::from_timestamp_millis(now)?,
+    );
     let after = |count: i64| {
         let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
-        let date = if count < 0 { first.checked_sub_months(months) } else { first.checked_add_months(months) };
+        let date = if count < 0 {
+            first.checked_sub_months(months)
+        } else {
+            first.checked_add_months(months)
+        };
         date.map(|date| date.timestamp_millis())
     };
     let month = |date: DateTime<Utc>| i64::from(date.year()) * 12 + i64::from(date.month0());
@@ -278,31 +408,62 @@ impl SpikeArrest {
         let empty = XmlElement::default();
         let rate = element.child("Rate").unwrap_or(&empty);
         if rate.attribute("ref").is_none() && pause(rate.trimmed()).is_none() {
-            compiler
-                .problems
-                .named("InvalidAllowedRate", format!("line {}: write for example 100ps or 30pm", rate.line));
+            compiler.problems.named(
+                "InvalidAllowedRate",
+                format!("line {}: write for example 100ps or 30pm", rate.line),
+            );
         }
         Self {
             rate: GivenText::parse(rate, compiler),
             identifier: GivenText::of_child(element, "Identifier", compiler),
             weight: GivenText::of_child(element, "MessageWeight", compiler),
-            counted: element.flag_of("UseEffectiveCount", false).then(Arc::default),
+            counted: element
+                .flag_of("UseEffectiveCount", false)
+                .then(Arc::default),
             next: Arc::default(),
         }
     }
 
     pub fn run(&self, state: &FlowState) -> Result<(), FlowFault> {
         let rate = self.rate.read(state);
-        let fault = |status, code: &str, text| Err(FlowFault::new(status, format!("policies.ratelimit.{code}"), text));
+        let fault = |status, code: &str, text| {
+            Err(FlowFault::new(
+                status,
+                format!("policies.ratelimit.{code}"),
+                text,
+            ))
+        };
         let Some(pause) = pause(&rate) else {
             let text = format!("Invalid spike arrest rate : {rate}");
-            return fault(StatusCode::INTERNAL_SERVER_ERROR, "InvalidAllowedRate", text);
+            return fault(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "InvalidAllowedRate",
+                text,
+            );
         };
-        let weight = self.weight.as_ref().and_then(|weight| weight.read(state).trim().parse().ok()).unwrap_or(1);
-        let identifier = self.identifier.as_ref().map(|text| counted_as(&text.read(state))).unwrap_or_default();
+        let weight = self
+            .weight
+            .as_ref()
+            .and_then(|weight| weight.read(state).trim().parse().ok())
+            .unwrap_or(1);
+        let identifier = self
+            .identifier
+            .as_ref()
+            .map(|text| counted_as(&text.read(state)))
+            .unwrap_or_default();
         let passes = match &self.counted {
-            Some(counted) => is_counted(&mut counted.lock(), identifier, &rate, (pause, weight), state.clock.steady()),
-            None => self.is_spread(identifier, pause.saturating_mul(weight), state.clock.steady()),
+            Some(counted) => is_counted(
+                &mut counted.lock(),
+                identifier,
+                &rate,
+                (pause, weight),
+                state.clock.steady(),
+            ),
+            None => self.is_spread(
+                identifier,
+                pause.saturating_mul(weight),
+                state.clock.steady(),
+            ),
         };
         match passes {
             true => Ok(()),
@@ -313,7 +474,8 @@ impl SpikeArrest {
         }
     }
 
-    /// Lets a request pass if the pause after the last one is over. `pause`: in microseconds, before the next one.
+    /// Lets a request pass if the pause after the last one is over. `pause`: in microseconds,
+    /// before the next one.
     fn is_spread(&self, identifier: String, pause: i64, now: i64) -> bool {
         let now = now.saturating_mul(1_000);
         // The clock has only milliseconds. Requests that are due within the current one may pass.
@@ -333,11 +495,26 @@ impl SpikeArrest {
     }
 }
 
-/// Counts a client's request in the last second or minute. `pause`: the microseconds for each request of `weight` 1.
-fn is_counted(book: &mut QuotaBook, key: String, rate: &str, (pause, weight): (i64, i64), now: i64) -> bool {
-    let window: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") { 60_000 } else { 1_000 };
+/// Counts a client's request in the last second or minute. `pause`: the microseconds for each
+/// request of `weight` 1.
+fn is_counted(
+    book: &mut QuotaBook,
+    key: String,
+    rate: &str,
+    (pause, weight): (i64, i64),
+    now: i64,
+) -> bool {
+    let window: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {
+        60_000
+    } else {
+        1_000
+    };
     let request = QuotaRequest {
-        key: ScopedKey { store: String::new(), scope: String::new(), key },
+        key: ScopedKey {
+            store: String::new(),
+            scope: String::new(),
+            key,
+        },
         allowed: window * 1_000 / u64::try_from(pause).unwrap_or(1).max(1),
         window,
         kind: QuotaKind::Rolling,
@@ -355,7 +532,12 @@ fn pause(rate: &str) -> Option<i64> {
         (None, Some(number)) => (number, 60_000_000),
         (None, None) => return None,
     };
-    number.trim().parse::<i64>().ok().filter(|number| *number > 0).map(|number| unit / number)
+    number
+        .trim()
+        .parse::<i64>()
+        .ok()
+        .filter(|number| *number > 0)
+        .map(|number| unit / number)
 }
 
 #[cfg(test)]
@@ -363,20 +545,26 @@ mod tests {
     use super::*;
     use crate::testing::{TestBundle, TestIngress};
 
-    /// How many of two requests pass in each of these hours. The first hour is 4 o'clock on Wednesday, 10 May.
+    /// How many of two requests pass in each of these hours. The first hour is 4 o'clock on
+    /// Wednesday, 10 May.
     fn passed(quota: &str, hours: &[i64]) -> Vec<usize> {
         let verify = "<VerifyAPIKey name='V'><APIKey ref='request.queryparam.key'/></VerifyAPIKey>";
         let product = "apiproduct.developer.quota";
         let environment = format!(
-            "apiKeys: [{{key: a, attributes: {{{product}.limit: '1', {product}.interval: '2', {product}.timeunit: day}}}}]"
+            "apiKeys: [{{key: a, attributes: {{{product}.limit: '1', {product}.interval: '2', \
+             {product}.timeunit: day}}}}]"
         );
-        let proxy = TestBundle::of(&[verify, quota]).in_environment(&environment).compile();
+        let proxy = TestBundle::of(&[verify, quota])
+            .in_environment(&environment)
+            .compile();
         let ingress = TestIngress::default();
         let mut at = 0;
         let mut count = |hour: i64| {
             ingress.clock.advance((hour - at) * 3_600_000);
             at = hour;
-            (0..2).filter(|_| ingress.get(&proxy, "/p?key=a", &[]).status == StatusCode::OK).count()
+            (0..2)
+                .filter(|_| ingress.get(&proxy, "/p?key=a", &[]).status == StatusCode::OK)
+                .count()
         };
         hours.iter().map(|hour| count(*hour)).collect()
     }
@@ -384,17 +572,28 @@ mod tests {
     #[test]
     fn a_quota_ends_with_its_product_its_week_or_its_month() {
         let of_unit = |unit: &str, more: &str| {
-            format!("<Quota name='Q'><Allow count='1'/><Interval>1</Interval><TimeUnit>{unit}</TimeUnit>{more}</Quota>")
+            format!(
+                "<Quota name='Q'><Allow count='1'/><Interval>1</Interval><TimeUnit>{unit}</TimeUnit>{more}</Quota>"
+            )
         };
         let of_product = "<Quota name='Q'><UseQuotaConfigInAPIProduct stepName='V'><DefaultConfig><Allow>9</Allow>\
             <Interval>1</Interval><TimeUnit>minute</TimeUnit></DefaultConfig></UseQuotaConfigInAPIProduct></Quota>";
         assert_eq!(passed(of_product, &[0, 1, 48, 49]), [1, 0, 1, 0]);
         // Sunday and Monday.
-        assert_eq!(passed(&of_unit("week", ""), &[0, 5 * 24 - 5, 5 * 24 - 4]), [1, 0, 1]);
+        assert_eq!(
+            passed(&of_unit("week", ""), &[0, 5 * 24 - 5, 5 * 24 - 4]),
+            [1, 0, 1]
+        );
         // The last of May and the first of June.
-        assert_eq!(passed(&of_unit("month", ""), &[0, 22 * 24 - 5, 22 * 24 - 4]), [1, 0, 1]);
+        assert_eq!(
+            passed(&of_unit("month", ""), &[0, 22 * 24 - 5, 22 * 24 - 4]),
+            [1, 0, 1]
+        );
         let from_15 = of_unit("month", "<StartTime>2017-02-15 00:00:00</StartTime>");
-        assert_eq!(passed(&from_15, &[0, 5 * 24 - 5, 5 * 24 - 4, 30 * 24]), [1, 0, 1, 0]);
+        assert_eq!(
+            passed(&from_15, &[0, 5 * 24 - 5, 5 * 24 - 4, 30 * 24]),
+            [1, 0, 1, 0]
+        );
     }
 
     #[test]
@@ -429,12 +628,40 @@ mod tests {
     fn windows_of_months_begin_on_the_same_day() {
         let time = |text: &str| text.parse::<DateTime<Utc>>().unwrap().timestamp_millis();
         for (start, interval, now, begun, ends) in [
-            ("2001-01-01T00:00:00Z", 1, "2024-02-29T23:59:59Z", "2024-02-01T00:00:00Z", "2024-03-01T00:00:00Z"),
-            ("2001-01-01T00:00:00Z", 3, "2024-05-01T00:00:00Z", "2024-04-01T00:00:00Z", "2024-07-01T00:00:00Z"),
-            ("2024-01-31T05:00:00Z", 1, "2024-03-01T00:00:00Z", "2024-02-29T05:00:00Z", "2024-03-31T05:00:00Z"),
-            ("2030-06-10T00:00:00Z", 2, "2024-06-09T00:00:00Z", "2024-04-10T00:00:00Z", "2024-06-10T00:00:00Z"),
+            (
+                "2001-01-01T00:00:00Z",
+                1,
+                "2024-02-29T23:59:59Z",
+                "2024-02-01T00:00:00Z",
+                "2024-03-01T00:00:00Z",
+            ),
+            (
+                "2001-01-01T00:00:00Z",
+                3,
+                "2024-05-01T00:00:00Z",
+                "2024-04-01T00:00:00Z",
+                "2024-07-01T00:00:00Z",
+            ),
+            (
+                "2024-01-31T05:00:00Z",
+                1,
+                "2024-03-01T00:00:00Z",
+                "2024-02-29T05:00:00Z",
+                "2024-03-31T05:00:00Z",
+            ),
+            (
+                "2030-06-10T00:00:00Z",
+                2,
+                "2024-06-09T00:00:00Z",
+                "2024-04-10T00:00:00Z",
+                "2024-06-10T00:00:00Z",
+            ),
         ] {
-            assert_eq!(months(time(start), interval, time(now)), Some((time(begun), time(ends))), "{start} {now}");
+            assert_eq!(
+                months(time(start), interval, time(now)),
+                Some((time(begun), time(ends))),
+                "{start} {now}"
+            );
         }
         assert_eq!(months(0, u64::MAX, 0), None);
     }

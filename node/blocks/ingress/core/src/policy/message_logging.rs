@@ -1,7 +1,7 @@
 //! `MessageLogging`: sends a line to a syslog server, or writes it into the log of the node.
 //!
-//! `<File>` and `<CloudLogging>` go to the log of the node: a bundle may not write files, and the node has no account
-//! in a cloud. The policy never fails a request.
+//! `<File>` and `<CloudLogging>` go to the log of the node: a bundle may not write files, and the
+//! node has no account in a cloud. The policy never fails a request.
 //!
 //! Sources: Apigee's reference, "MessageLogging policy"; RFC 5424.
 
@@ -29,7 +29,8 @@ pub struct MessageLogging {
 #[derive(Debug, Clone)]
 struct SyslogSettings {
     server: SyslogServer,
-    /// `FormatMessage` without `PayloadOnly`: a line begins with its priority, its time and its sender.
+    /// `FormatMessage` without `PayloadOnly`: a line begins with its priority, its time and its
+    /// sender.
     has_header: bool,
     /// In Java's letters.
     date_format: Option<String>,
@@ -38,18 +39,43 @@ struct SyslogSettings {
 impl MessageLogging {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let mut messages = Vec::new();
-        for place in ["Syslog", "File", "CloudLogging"].into_iter().flat_map(|name| element.all(name)) {
-            let Some(message) = place.child("Message") else { continue };
-            let mark = |name: &str, usual: &str| message.attribute(name).unwrap_or(usual).to_owned();
+        for place in ["Syslog", "File", "CloudLogging"]
+            .into_iter()
+            .flat_map(|name| element.all(name))
+        {
+            let Some(message) = place.child("Message") else {
+                continue;
+            };
+            let mark =
+                |name: &str, usual: &str| message.attribute(name).unwrap_or(usual).to_owned();
             let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
-            let template = compiler.template_with(message.trimmed(), &TemplateSyntax { prefix, suffix, is_url: false });
-            let syslog = if place.name == "Syslog" { SyslogSettings::parse(place, compiler) } else { None };
+            let template = compiler.template_with(
+                message.trimmed(),
+                &TemplateSyntax {
+                    prefix,
+                    suffix,
+                    is_url: false,
+                },
+            );
+            let syslog = if place.name == "Syslog" {
+                SyslogSettings::parse(place, compiler)
+            } else {
+                None
+            };
             messages.push((template, syslog));
         }
         if messages.is_empty() {
-            compiler.problems.warn(format!("line {}: <MessageLogging> records nothing: no Message", element.line));
+            compiler.problems.warn(format!(
+                "line {}: <MessageLogging> records nothing: no Message",
+                element.line
+            ));
         }
-        let severity = match element.text_of("logLevel").unwrap_or_default().to_ascii_uppercase().as_str() {
+        let severity = match element
+            .text_of("logLevel")
+            .unwrap_or_default()
+            .to_ascii_uppercase()
+            .as_str()
+        {
             "ALERT" => LoggedSeverity::Alert,
             "ERROR" => LoggedSeverity::Error,
             "WARN" | "WARNING" => LoggedSeverity::Warning,
@@ -63,11 +89,20 @@ impl MessageLogging {
             let text = message.render(state, true).unwrap_or_default();
             match syslog {
                 // The server may need a secret in the line, such as the token of an account.
-                Some(syslog) => log.send_syslog(&syslog.server, syslog.header(self.severity, state) + &one_line(&text)),
+                Some(syslog) => log.send_syslog(
+                    &syslog.server,
+                    syslog.header(self.severity, state) + &one_line(&text),
+                ),
                 None => {
                     let secrets = state.names().secrets.iter();
-                    let text = secrets.fold(text, |text, secret| text.replace(secret.as_str(), MASK));
-                    log.log_message(&state.facts.proxy.proxy, step, self.severity, &one_line(&text));
+                    let text =
+                        secrets.fold(text, |text, secret| text.replace(secret.as_str(), MASK));
+                    log.log_message(
+                        &state.facts.proxy.proxy,
+                        step,
+                        self.severity,
+                        &one_line(&text),
+                    );
                 }
             }
         }
@@ -84,22 +119,35 @@ impl SyslogSettings {
     fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = element.line;
         let Some(host) = element.text_of("Host").filter(|host| !host.contains('{')) else {
-            compiler.problems.warn(format!("line {line}: without a fixed Host, messages go to the log of the node"));
+            compiler.problems.warn(format!(
+                "line {line}: without a fixed Host, messages go to the log of the node"
+            ));
             return None;
         };
-        let port = element.text_of("Port").map_or(Some(SYSLOG_PORT), |port| port.parse().ok().filter(|port| *port > 0));
+        let port = element.text_of("Port").map_or(Some(SYSLOG_PORT), |port| {
+            port.parse().ok().filter(|port| *port > 0)
+        });
         let Some(port) = port else {
-            compiler.problems.named("InvalidPort", format!("line {line}: the Port is no number from 1 to 65535"));
+            compiler.problems.named(
+                "InvalidPort",
+                format!("line {line}: the Port is no number from 1 to 65535"),
+            );
             return None;
         };
         let tls = element.child("SSLInfo").map(|info| {
             check_elements(info, compiler.problems);
             TlsSettings::parse(info, compiler)
         });
-        if let Some(why) = tls.as_ref().and_then(|tls| tls.refusal(tls.is_enabled, Some(host))) {
+        if let Some(why) = tls
+            .as_ref()
+            .and_then(|tls| tls.refusal(tls.is_enabled, Some(host)))
+        {
             compiler.problems.error(format!("line {line}: {why}"));
         }
-        let protocol = element.text_of("Protocol").unwrap_or("UDP").to_ascii_uppercase();
+        let protocol = element
+            .text_of("Protocol")
+            .unwrap_or("UDP")
+            .to_ascii_uppercase();
         let transport = match (protocol.as_str(), tls.filter(|tls| tls.is_enabled)) {
             ("UDP", None) => SyslogTransport::Udp,
             ("TCP", None) => SyslogTransport::Tcp,
@@ -111,8 +159,13 @@ impl SyslogSettings {
             }
         };
         Some(Self {
-            server: SyslogServer { host: host.to_ascii_lowercase(), port, transport },
-            has_header: element.flag_of("FormatMessage", false) && !element.flag_of("PayloadOnly", false),
+            server: SyslogServer {
+                host: host.to_ascii_lowercase(),
+                port,
+                transport,
+            },
+            has_header: element.flag_of("FormatMessage", false)
+                && !element.flag_of("PayloadOnly", false),
             date_format: element.text_of("DateFormat").map(str::to_owned),
         })
     }
@@ -129,8 +182,17 @@ impl SyslogSettings {
             LoggedSeverity::Info => 14,
         };
         let now = state.clock.now();
-        let usual = || DateTime::from_timestamp_millis(now).unwrap_or_default().format("%FT%T%.3fZ").to_string();
-        let time = self.date_format.as_deref().and_then(|format| java_time::format(format, now)).unwrap_or_else(usual);
+        let usual = || {
+            DateTime::from_timestamp_millis(now)
+                .unwrap_or_default()
+                .format("%FT%T%.3fZ")
+                .to_string()
+        };
+        let time = self
+            .date_format
+            .as_deref()
+            .and_then(|format| java_time::format(format, now))
+            .unwrap_or_else(usual);
         format!("<{priority}>1 {time} - callboard - - - ")
     }
 }
@@ -145,11 +207,17 @@ mod tests {
         let formatted = "<Host>logs</Host><Port>6514</Port><FormatMessage>true</FormatMessage>";
         for (place, settings, line) in [
             ("Syslog", "<Host>Logs</Host>", "logs:514 q=a b"),
-            ("Syslog", formatted, "logs:6514 <14>1 2017-05-10T04:24:26.000Z - callboard - - - q=a b"),
+            (
+                "Syslog",
+                formatted,
+                "logs:6514 <14>1 2017-05-10T04:24:26.000Z - callboard - - - q=a b",
+            ),
             ("CloudLogging", "<LogName>x</LogName>", "node q=a b"),
             ("File", "<FileName>x</FileName>", "node q=a b"),
         ] {
-            let policy = format!("<MessageLogging name='L'><{place}>{message}{settings}</{place}></MessageLogging>");
+            let policy = format!(
+                "<MessageLogging name='L'><{place}>{message}{settings}</{place}></MessageLogging>"
+            );
             let ingress = TestIngress::default();
             ingress.get(&TestBundle::of(&[&policy]).compile(), "/p?q=a%0Ab", &[]);
             assert_eq!(*ingress.logged.lock(), [line]);
@@ -161,6 +229,9 @@ mod tests {
         let syslog = "<Syslog><Message>m</Message><Host>h</Host><SSLInfo><Enabled>true</Enabled></SSLInfo></Syslog>";
         let policy = format!("<MessageLogging name='L'>{syslog}</MessageLogging>");
         let (_, problems) = TestBundle::of(&[&policy]).try_compile();
-        assert!(problems.to_string().contains("InvalidProtocol"), "{problems}");
+        assert!(
+            problems.to_string().contains("InvalidProtocol"),
+            "{problems}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! OAuth 2.0: `OAuthV2`, `GetOAuthV2Info`, `SetOAuthV2Info`, `DeleteOAuthV2Info` and `RevokeOAuthV2`.
+//! OAuth 2.0: `OAuthV2`, `GetOAuthV2Info`, `SetOAuthV2Info`, `DeleteOAuthV2Info` and
+//! `RevokeOAuthV2`.
 //!
 //! ```text
 //!   records   what is stored of a token, and when it counts as revoked
@@ -35,11 +36,14 @@ use crate::outside::Outside;
 use crate::variable::FlowState;
 
 /// The elements of `OAuthV2`, with spaces between them.
-const ELEMENTS: &str = "AccessToken AccessTokenPrefix Algorithm AppEndUser Attributes CacheExpiryInSeconds ClientId \
-    Code Description DisplayName ExpiresIn ExternalAccessToken ExternalAuthorization ExternalAuthorizationCode \
-    ExternalRefreshToken FaultRules GenerateErrorResponse GenerateResponse GrantType Operation PassWord PrivateKey \
-    Properties PublicKey RedirectUri RefreshToken RefreshTokenExpiresIn ResponseType ReuseRefreshToken \
-    RFCCompliantRequestResponse Scope SecretKey State StoreToken SupportedGrantTypes Tokens UserName";
+const ELEMENTS: &str = "AccessToken AccessTokenPrefix Algorithm AppEndUser Attributes \
+                        CacheExpiryInSeconds ClientId Code Description DisplayName ExpiresIn \
+                        ExternalAccessToken ExternalAuthorization ExternalAuthorizationCode \
+                        ExternalRefreshToken FaultRules GenerateErrorResponse GenerateResponse \
+                        GrantType Operation PassWord PrivateKey Properties PublicKey RedirectUri \
+                        RefreshToken RefreshTokenExpiresIn ResponseType ReuseRefreshToken \
+                        RFCCompliantRequestResponse Scope SecretKey State StoreToken \
+                        SupportedGrantTypes Tokens UserName";
 
 #[derive(Debug, Clone)]
 pub enum OAuthPolicy {
@@ -51,17 +55,32 @@ pub enum OAuthPolicy {
 impl OAuthPolicy {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        for root in ["oauthv2accesstoken", "oauthv2refreshtoken", "oauthv2authcode", "oauthv2client"] {
-            compiler.names.sources.write_family(format!("{root}.{}.", compiler.step));
+        for root in [
+            "oauthv2accesstoken",
+            "oauthv2refreshtoken",
+            "oauthv2authcode",
+            "oauthv2client",
+        ] {
+            compiler
+                .names
+                .sources
+                .write_family(format!("{root}.{}.", compiler.step));
         }
         match &*element.name {
             "OAuthV2" => operation(element, compiler),
-            "RevokeOAuthV2" => Some(Self::Manage(TokenManagement::parse_revoke(element, compiler))),
+            "RevokeOAuthV2" => Some(Self::Manage(TokenManagement::parse_revoke(
+                element, compiler,
+            ))),
             _ => TokenManagement::parse_info(element, compiler).map(Self::Manage),
         }
     }
 
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         // Boxed, so that the future of every other policy stays small.
         match self {
             Self::Issue(issuer) => Box::pin(issuer.run(step, state, outside)).await,
@@ -76,24 +95,44 @@ fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<
     KnownClient::declare_variables(&compiler.step, &mut compiler.names);
     compiler.names.sources.write("apigee.access_token");
     let name = element.text_of("Operation").unwrap_or_default();
-    let key = if name.contains("JWT") { Some(AccessTokenKey::parse(element, name, compiler)?) } else { None };
+    let key = if name.contains("JWT") {
+        Some(AccessTokenKey::parse(element, name, compiler)?)
+    } else {
+        None
+    };
     let operation = match name {
         "GenerateAccessToken" | "GenerateJWTAccessToken" => IssueOperation::Token,
         "RefreshAccessToken" | "RefreshJWTAccessToken" => IssueOperation::Refresh,
-        "GenerateAccessTokenImplicitGrant" | "GenerateJWTAccessTokenImplicitGrant" => IssueOperation::Implicit,
+        "GenerateAccessTokenImplicitGrant" | "GenerateJWTAccessTokenImplicitGrant" => {
+            IssueOperation::Implicit
+        }
         "GenerateAuthorizationCode" => IssueOperation::Code,
         "VerifyAccessToken" | "VerifyJWTAccessToken" => {
-            return Some(OAuthPolicy::Verify(TokenVerifier::parse(element, key, compiler)));
+            return Some(OAuthPolicy::Verify(TokenVerifier::parse(
+                element, key, compiler,
+            )));
         }
         "InvalidateToken" => {
-            return Some(OAuthPolicy::Manage(TokenManagement::Invalidate(ListedToken::parse_all(element, compiler))));
+            return Some(OAuthPolicy::Manage(TokenManagement::Invalidate(
+                ListedToken::parse_all(element, compiler),
+            )));
         }
         "ValidateToken" => {
-            return Some(OAuthPolicy::Manage(TokenManagement::Validate(ListedToken::parse_all(element, compiler))));
+            return Some(OAuthPolicy::Manage(TokenManagement::Validate(
+                ListedToken::parse_all(element, compiler),
+            )));
         }
-        "" if element.child("SupportedGrantTypes").is_some_and(XmlElement::has_text) => IssueOperation::ByRequest,
+        "" if element
+            .child("SupportedGrantTypes")
+            .is_some_and(XmlElement::has_text) =>
+        {
+            IssueOperation::ByRequest
+        }
         "" => {
-            compiler.problems.named("OperationRequired", format!("line {}: it needs an <Operation>", element.line));
+            compiler.problems.named(
+                "OperationRequired",
+                format!("line {}: it needs an <Operation>", element.line),
+            );
             return None;
         }
         _ => {
@@ -103,17 +142,29 @@ fn operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<
         }
     };
     let settings = IssueSettings::parse(element, compiler);
-    Some(OAuthPolicy::Issue(Box::new(TokenIssuer { operation, settings, key })))
+    Some(OAuthPolicy::Issue(Box::new(TokenIssuer {
+        operation,
+        settings,
+        key,
+    })))
 }
 
-/// An element without an effect is an error if it may be a scope: without it, the proxy would accept more tokens.
+/// An element without an effect is an error if it may be a scope: without it, the proxy would
+/// accept more tokens.
 fn report_unread(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     for child in &element.children {
-        let is_first = element.child(&child.name).is_some_and(|first| std::ptr::eq(first, child));
-        if child.is_blank() || (is_first && ELEMENTS.split_whitespace().any(|known| known == child.name)) {
+        let is_first = element
+            .child(&child.name)
+            .is_some_and(|first| std::ptr::eq(first, child));
+        if child.is_blank()
+            || (is_first && ELEMENTS.split_whitespace().any(|known| known == child.name))
+        {
             continue;
         }
-        let text = format!("line {}: this <{}> has no effect in <OAuthV2>", child.line, child.name);
+        let text = format!(
+            "line {}: this <{}> has no effect in <OAuthV2>",
+            child.line, child.name
+        );
         if child.name.to_ascii_lowercase().contains("scope") {
             compiler.problems.error(text);
         } else {

@@ -29,24 +29,47 @@ impl RaiseFault {
         let ignores = element.flag_of("IgnoreUnresolvedVariables", true);
         let answer = MessageChanges::parse(response, ignores, compiler);
         let has_short_reason = element.flag_of("ShortFaultReason", false);
-        let has_payload = response.all("Set").any(|set| set.child("Payload").is_some());
-        Self { answer, scratch: compiler.own_variable(KIND.0, "answer"), has_short_reason, has_payload }
+        let has_payload = response
+            .all("Set")
+            .any(|set| set.child("Payload").is_some());
+        Self {
+            answer,
+            scratch: compiler.own_variable(KIND.0, "answer"),
+            has_short_reason,
+            has_payload,
+        }
     }
 
     /// Always returns a fault.
     pub fn run(&self, step: &str, state: &mut FlowState) -> FlowFault {
         let long = || format!("Raising fault. Fault name : {step}");
-        let reason = if self.has_short_reason { step.to_owned() } else { long() };
+        let reason = if self.has_short_reason {
+            step.to_owned()
+        } else {
+            long()
+        };
         let usual = FlowFault::of_step(KIND.0, KIND.1, reason);
-        state.set_message(self.scratch, HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR));
+        state.set_message(
+            self.scratch,
+            HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR),
+        );
         if let Err(error) = self.answer.apply(self.scratch, state) {
             return error.into_fault(KIND, step);
         }
-        let Some(mut answer) = state.take_message(self.scratch) else { return usual };
+        let Some(mut answer) = state.take_message(self.scratch) else {
+            return usual;
+        };
         if answer.content == MessageContent::Absent && !self.has_payload {
             answer.content = usual.message().content;
-            answer.headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+            answer
+                .headers
+                .entry(CONTENT_TYPE)
+                .or_insert(HeaderValue::from_static("application/json"));
         }
-        FlowFault { status: answer.status, answer: Some(Box::new(answer)), ..usual }
+        FlowFault {
+            status: answer.status,
+            answer: Some(Box::new(answer)),
+            ..usual
+        }
     }
 }

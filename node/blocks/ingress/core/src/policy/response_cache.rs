@@ -1,7 +1,8 @@
 //! `ResponseCache`: answers a request with the response to an earlier one.
 //!
-//! A bundle has the policy twice. In a request flow it looks for an entry, and in a response flow it stores one. After
-//! a hit, the flow goes on behind the second place, because the steps before it have already changed the entry.
+//! A bundle has the policy twice. In a request flow it looks for an entry, and in a response flow
+//! it stores one. After a hit, the flow goes on behind the second place, because the steps before
+//! it have already changed the entry.
 //!
 //! Sources: Apigee's reference, "ResponseCache policy" and "Support for HTTP response headers".
 
@@ -10,8 +11,8 @@ use std::time::Duration;
 use chrono::DateTime;
 use http::StatusCode;
 use http::header::{
-    ACCEPT, ACCEPT_CHARSET, ACCEPT_ENCODING, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES,
-    IF_NONE_MATCH, SET_COOKIE,
+    ACCEPT, ACCEPT_CHARSET, ACCEPT_ENCODING, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_TYPE, ETAG,
+    EXPIRES, IF_NONE_MATCH, SET_COOKIE,
 };
 
 use super::caches::{CacheExpiry, CacheKey, usual_time};
@@ -52,15 +53,31 @@ impl ResponseCache {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         compiler.names.read_body(VariableId::RESPONSE);
         let settings = element.child("ExpirySettings");
-        let seconds = settings.and_then(|all| all.text_of("TimeoutInSec").or_else(|| all.text_of("TimeoutInSeconds")));
+        let seconds = settings.and_then(|all| {
+            all.text_of("TimeoutInSec")
+                .or_else(|| all.text_of("TimeoutInSeconds"))
+        });
         if seconds.is_some_and(|seconds| seconds.starts_with('-')) {
-            compiler.problems.named("InvalidTimeout", format!("line {}: the timeout is negative", element.line));
+            compiler.problems.named(
+                "InvalidTimeout",
+                format!("line {}: the timeout is negative", element.line),
+            );
         }
         let mut condition = |name: &str| {
-            let given = XmlElement { name: "Condition".to_owned(), ..element.child(name)?.clone() };
-            compiler.condition(&XmlElement { line: given.line, children: vec![given], ..XmlElement::default() })
+            let given = XmlElement {
+                name: "Condition".to_owned(),
+                ..element.child(name)?.clone()
+            };
+            compiler.condition(&XmlElement {
+                line: given.line,
+                children: vec![given],
+                ..XmlElement::default()
+            })
         };
-        let (skips_lookup, skips_population) = (condition("SkipCacheLookup"), condition("SkipCachePopulation"));
+        let (skips_lookup, skips_population) = (
+            condition("SkipCacheLookup"),
+            condition("SkipCachePopulation"),
+        );
         Self {
             key: CacheKey::parse(element, compiler),
             expiry: settings.and_then(|settings| CacheExpiry::parse(settings, compiler)),
@@ -79,20 +96,37 @@ impl ResponseCache {
         }
     }
 
-    pub fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let is_request = state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
-        let skips = if is_request { &self.skips_lookup } else { &self.skips_population };
+        let skips = if is_request {
+            &self.skips_lookup
+        } else {
+            &self.skips_population
+        };
         let is_skipped = match skips {
             Some(condition) => condition.may_hold(state)?,
             None => false,
         };
         let key = self.key_of(state);
         if is_request {
-            let found = if is_skipped { None } else { outside.cached(&key) };
+            let found = if is_skipped {
+                None
+            } else {
+                outside.cached(&key)
+            };
             self.look_up(step, key, found, state);
         } else if !is_skipped && let Some((entry, time)) = self.entry(state) {
             let scope = state.written(self.first_scope).unwrap_or(key.scope);
-            let key = ScopedKey { key: state.written(self.first_key).unwrap_or(key.key), scope, ..key };
+            let key = ScopedKey {
+                key: state.written(self.first_key).unwrap_or(key.key),
+                scope,
+                ..key
+            };
             outside.cache(key, FlowValue::Message(Box::new(entry)), time);
         }
         Ok(())
@@ -100,25 +134,35 @@ impl ResponseCache {
 
     fn key_of(&self, state: &FlowState) -> ScopedKey {
         let mut key = self.key.read(state);
-        if let Some(request) = state.message(VariableId::REQUEST).filter(|_| self.uses_accept) {
+        if let Some(request) = state
+            .message(VariableId::REQUEST)
+            .filter(|_| self.uses_accept)
+        {
             for name in [ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, ACCEPT_CHARSET] {
                 key.key.push_str("__");
-                key.key.push_str(&request.header_values(&name).collect::<Vec<_>>().join(","));
+                key.key
+                    .push_str(&request.header_values(&name).collect::<Vec<_>>().join(","));
             }
         }
         key
     }
 
-    /// For whom an entry is. It is kept in the `path` of the entry, which a response does not use. So the key stays one
-    /// that `InvalidateCache` can name.
+    /// For whom an entry is. It is kept in the `path` of the entry, which a response does not use.
+    /// So the key stays one that `InvalidateCache` can name.
     fn owner(&self, state: &FlowState) -> String {
         let proxy = &state.facts.proxy;
-        if self.key.is_of_endpoint() { format!("{} {}", proxy.revision, proxy.endpoint) } else { String::new() }
+        if self.key.is_of_endpoint() {
+            format!("{} {}", proxy.revision, proxy.endpoint)
+        } else {
+            String::new()
+        }
     }
 
     fn look_up(&self, step: &str, key: ScopedKey, found: Option<FlowValue>, state: &mut FlowState) {
         let (entry, is_invalid) = match found {
-            Some(FlowValue::Message(entry)) if entry.kind == MessageKind::Response => (Some(*entry), false),
+            Some(FlowValue::Message(entry)) if entry.kind == MessageKind::Response => {
+                (Some(*entry), false)
+            }
             other => (None, other.is_some()),
         };
         let entry = entry.filter(|entry| entry.path == self.owner(state));
@@ -130,7 +174,10 @@ impl ResponseCache {
         state.set(self.first_scope, key.scope);
         let Some(mut entry) = entry else { return };
         entry.path.clear();
-        if state.message(VariableId::REQUEST).is_some_and(|request| has_already(request, &entry)) {
+        if state
+            .message(VariableId::REQUEST)
+            .is_some_and(|request| has_already(request, &entry))
+        {
             entry.status = StatusCode::NOT_MODIFIED;
             entry.reason.clear();
         }
@@ -140,24 +187,48 @@ impl ResponseCache {
 
     /// What is stored of the response, and for how long. `None`: nothing.
     fn entry(&self, state: &FlowState) -> Option<(HttpMessage, Duration)> {
-        let (request, response) = (state.message(VariableId::REQUEST)?, state.message(VariableId::MESSAGE)?);
+        let (request, response) = (
+            state.message(VariableId::REQUEST)?,
+            state.message(VariableId::MESSAGE)?,
+        );
         let status = response.status.as_u16();
         // These lack a part of what the next client asks for.
         let is_partial = request.verb == "HEAD" || [206, 304].contains(&status);
         let is_large = response.content == MessageContent::Streamed
-            || response.bytes().is_some_and(|body| body.len() > LARGEST_BODY);
+            || response
+                .bytes()
+                .is_some_and(|body| body.len() > LARGEST_BODY);
         let is_hit = state.written(self.has_hit).is_some_and(|hit| hit == "true");
-        if is_partial || is_large || is_hit || (self.excludes_errors && !(200..=205).contains(&status)) {
+        if is_partial
+            || is_large
+            || is_hit
+            || (self.excludes_errors && !(200..=205).contains(&status))
+        {
             return None;
         }
         let own = self.expiry.as_ref().and_then(|expiry| expiry.read(state));
-        let allowed = self.uses_cache_headers.then(|| allowed_time(response, state.clock.now())).flatten();
-        let time = own.into_iter().chain(allowed).min().unwrap_or(self.usual_time);
-        let mut entry = HttpMessage { path: self.owner(state), ..response.clone() };
-        // Other clients must get neither the session of this one, nor the headers that a route without a target echoes.
+        let allowed = self
+            .uses_cache_headers
+            .then(|| allowed_time(response, state.clock.now()))
+            .flatten();
+        let time = own
+            .into_iter()
+            .chain(allowed)
+            .min()
+            .unwrap_or(self.usual_time);
+        let mut entry = HttpMessage {
+            path: self.owner(state),
+            ..response.clone()
+        };
+        // Other clients must get neither the session of this one, nor the headers that a route
+        // without a target echoes.
         entry.headers.remove(SET_COOKIE);
         if state.facts.target.is_none() {
-            for (name, value) in request.headers.iter().filter(|(name, _)| **name != CONTENT_TYPE) {
+            for (name, value) in request
+                .headers
+                .iter()
+                .filter(|(name, _)| **name != CONTENT_TYPE)
+            {
                 if entry.headers.get(name) == Some(value) {
                     entry.headers.remove(name);
                 }
@@ -169,22 +240,37 @@ impl ResponseCache {
 
 /// Whether the client says that it has this version of the response (RFC 9110, section 13.1.2).
 fn has_already(request: &HttpMessage, response: &HttpMessage) -> bool {
-    let Some(tag) = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else { return false };
+    let Some(tag) = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else {
+        return false;
+    };
     let is_same = |known: String| known.trim_start_matches("W/") == tag.trim_start_matches("W/");
     request.verb == "GET" && request.header_values(&IF_NONE_MATCH).any(is_same)
 }
 
-/// How long the server lets a shared cache keep the response (RFC 9111, section 4.2.1). `None`: it does not say.
+/// How long the server lets a shared cache keep the response (RFC 9111, section 4.2.1). `None`: it
+/// does not say.
 fn allowed_time(response: &HttpMessage, now: i64) -> Option<Duration> {
-    let rules: Vec<String> = response.header_values(&CACHE_CONTROL).map(|rule| rule.to_ascii_lowercase()).collect();
-    if rules.iter().any(|rule| ["no-store", "no-cache", "private"].iter().any(|name| rule.starts_with(*name))) {
+    let rules: Vec<String> = response
+        .header_values(&CACHE_CONTROL)
+        .map(|rule| rule.to_ascii_lowercase())
+        .collect();
+    if rules.iter().any(|rule| {
+        ["no-store", "no-cache", "private"]
+            .iter()
+            .any(|name| rule.starts_with(*name))
+    }) {
         return Some(Duration::ZERO);
     }
-    let seconds = |name: &str| rules.iter().find_map(|rule| rule.strip_prefix(name)?.parse::<u32>().ok());
+    let seconds = |name: &str| {
+        rules
+            .iter()
+            .find_map(|rule| rule.strip_prefix(name)?.parse::<u32>().ok())
+    };
     if let Some(seconds) = seconds("s-maxage=").or_else(|| seconds("max-age=")) {
         return Some(Duration::from_secs(seconds.into()));
     }
-    let expires = DateTime::parse_from_rfc2822(response.headers.get(EXPIRES)?.to_str().unwrap_or_default());
+    let expires =
+        DateTime::parse_from_rfc2822(response.headers.get(EXPIRES)?.to_str().unwrap_or_default());
     let left = expires.map_or(0, |time| time.timestamp_millis().saturating_sub(now));
     Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
 }
@@ -205,25 +291,50 @@ mod tests {
             let header = format!("<Headers><Header name='x-steps'>{name}</Header></Headers>");
             format!("<AssignMessage name='{name}'><Add>{header}</Add></AssignMessage>")
         };
-        let steps: String = steps.iter().map(|name| format!("<Step><Name>{name}</Name></Step>")).collect();
-        TestBundle::of(&[&format!("<ResponseCache name='RC'>{key}{settings}</ResponseCache>")])
-            .with_policies(&[&adds("A"), &adds("B")])
-            .with_endpoint(&format!("<PostFlow><Response>{steps}</Response></PostFlow>"))
+        let steps: String = steps
+            .iter()
+            .map(|name| format!("<Step><Name>{name}</Name></Step>"))
+            .collect();
+        TestBundle::of(&[&format!(
+            "<ResponseCache name='RC'>{key}{settings}</ResponseCache>"
+        )])
+        .with_policies(&[&adds("A"), &adds("B")])
+        .with_endpoint(&format!(
+            "<PostFlow><Response>{steps}</Response></PostFlow>"
+        ))
     }
 
     fn steps_of(answer: &HttpMessage) -> String {
-        answer.headers.get_all("x-steps").iter().map(|value| value.to_str().unwrap()).collect()
+        answer
+            .headers
+            .get_all("x-steps")
+            .iter()
+            .map(|value| value.to_str().unwrap())
+            .collect()
     }
 
     #[test]
     fn after_a_hit_the_flow_goes_on_behind_the_step_that_has_stored_the_response() {
-        let (proxy, ingress) = (bundle("", &["A", "RC", "B"]).with_target(TARGET).compile(), TestIngress::default());
+        let (proxy, ingress) = (
+            bundle("", &["A", "RC", "B"]).with_target(TARGET).compile(),
+            TestIngress::default(),
+        );
         for path in ["/p/a", "/p/a", "/p/b"] {
             let answer = ingress.get(&proxy, path, &[]);
-            assert_eq!((steps_of(&answer), answer.text()), ("AB".to_owned(), usual_answer().text()));
+            assert_eq!(
+                (steps_of(&answer), answer.text()),
+                ("AB".to_owned(), usual_answer().text())
+            );
         }
         // This one never stores, so all of its steps run.
-        assert_eq!(steps_of(&ingress.get(&bundle("", &["B"]).with_target(TARGET).compile(), "/p/a", &[])), "AB");
+        assert_eq!(
+            steps_of(&ingress.get(
+                &bundle("", &["B"]).with_target(TARGET).compile(),
+                "/p/a",
+                &[]
+            )),
+            "AB"
+        );
         assert_eq!(ingress.lines(), ["GET /a", "GET /b"]);
     }
 
@@ -234,22 +345,49 @@ mod tests {
             ("", "GET", 200, "private", 1),
             ("", "HEAD", 200, "", 2),
             ("", "GET", 302, "", 2),
-            ("<ExcludeErrorResponse>false</ExcludeErrorResponse>", "GET", 302, "", 1),
-            ("<SkipCacheLookup>request.header.accept = \"b\"</SkipCacheLookup>", "GET", 200, "", 2),
-            ("<SkipCachePopulation>response.status.code = 201</SkipCachePopulation>", "GET", 201, "", 2),
+            (
+                "<ExcludeErrorResponse>false</ExcludeErrorResponse>",
+                "GET",
+                302,
+                "",
+                1,
+            ),
+            (
+                "<SkipCacheLookup>request.header.accept = \"b\"</SkipCacheLookup>",
+                "GET",
+                200,
+                "",
+                2,
+            ),
+            (
+                "<SkipCachePopulation>response.status.code = 201</SkipCachePopulation>",
+                "GET",
+                201,
+                "",
+                2,
+            ),
             ("<UseAcceptHeader>true</UseAcceptHeader>", "GET", 200, "", 2),
             (of_headers, "GET", 200, "private", 2),
             (of_headers, "GET", 200, "max-age=0, s-maxage=9", 1),
         ] {
             let ingress = TestIngress::new(move |_| {
-                let mut answer = HttpMessage { status: StatusCode::from_u16(status).unwrap(), ..usual_answer() };
-                answer.headers.insert(CACHE_CONTROL, HeaderValue::from_static(control));
+                let mut answer = HttpMessage {
+                    status: StatusCode::from_u16(status).unwrap(),
+                    ..usual_answer()
+                };
+                answer
+                    .headers
+                    .insert(CACHE_CONTROL, HeaderValue::from_static(control));
                 Ok(answer)
             });
             let proxy = bundle(settings, &["RC"]).with_target(TARGET).compile();
             ingress.send(&proxy, verb, "/p", &[("accept", "a")], None);
             ingress.get(&proxy, "/p", &[("accept", "b")]);
-            assert_eq!(ingress.lines().len(), calls, "{settings} {verb} {status} {control}");
+            assert_eq!(
+                ingress.lines().len(),
+                calls,
+                "{settings} {verb} {status} {control}"
+            );
         }
     }
 
@@ -257,12 +395,19 @@ mod tests {
     fn a_client_gets_neither_the_cookie_nor_the_key_of_another() {
         let ingress = TestIngress::new(|_| {
             let mut answer = usual_answer();
-            answer.headers.insert(SET_COOKIE, HeaderValue::from_static("session=1"));
+            answer
+                .headers
+                .insert(SET_COOKIE, HeaderValue::from_static("session=1"));
             Ok(answer)
         });
         for (target, path, header) in [(TARGET, "/p/a", "set-cookie"), ("", "/p/b", "x-key")] {
             let proxy = bundle("", &["RC"]).with_target(target).compile();
-            assert!(ingress.get(&proxy, path, &[("x-key", "mine")]).headers.contains_key(header));
+            assert!(
+                ingress
+                    .get(&proxy, path, &[("x-key", "mine")])
+                    .headers
+                    .contains_key(header)
+            );
             assert!(!ingress.get(&proxy, path, &[]).headers.contains_key(header));
         }
     }

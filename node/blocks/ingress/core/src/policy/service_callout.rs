@@ -1,7 +1,8 @@
 //! `ServiceCallout`: calls another service in the middle of a flow.
 //!
-//! A callout has three steps: the flow prepares the request, the node sends it, and the flow takes the answer. Sending
-//! does not use the flow's variables, so several callouts can run at the same time.
+//! A callout has three steps: the flow prepares the request, the node sends it, and the flow takes
+//! the answer. Sending does not use the flow's variables, so several callouts can run at the same
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ pub const KIND: &str = "servicecallout";
 const TITLE: (&str, &str) = (KIND, "ServiceCallout");
 /// The time limit of a callout without `<Timeout>`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(55);
-/// The body of the latest answer. The vendor's samples read this variable, although its reference lacks it.
+/// The body of the latest answer. The vendor's samples read this variable, although its reference
+/// lacks it.
 const LATEST_BODY: &str = "ServiceCallout.response";
 
 /// Variables that a callout reads and writes.
@@ -61,17 +63,27 @@ impl ServiceCallout {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let empty = XmlElement::default();
         let request = element.child("Request").unwrap_or(&empty);
-        let variable = request.attribute("variable").filter(|name| !name.is_empty());
+        let variable = request
+            .attribute("variable")
+            .filter(|name| !name.is_empty());
         let response = element.text_of("Response");
         for (given, main) in [(variable, "response"), (response, "request")] {
             if given == Some(main) {
-                compiler.problems.warn(format!("line {}: it uses the main {main} as its own message", element.line));
+                compiler.problems.warn(format!(
+                    "line {}: it uses the main {main} as its own message",
+                    element.line
+                ));
             }
         }
         let timeout = timeout(element, compiler);
         let connection = TargetConnection::parse(element, compiler);
         let step = format!("{}{}", compiler.owner, compiler.step);
-        let options = compiler.environment.callouts.get(&step).cloned().unwrap_or_default();
+        let options = compiler
+            .environment
+            .callouts
+            .get(&step)
+            .cloned()
+            .unwrap_or_default();
         let scratch = compiler.output("servicecallout.request");
         compiler.names.sources.write(LATEST_BODY);
         Some(Self {
@@ -112,7 +124,11 @@ impl ServiceCallout {
     }
 
     /// Builds the request from the flow's variables.
-    pub fn prepare(&self, step: &str, state: &mut FlowState) -> Result<PreparedCall<'_>, FlowFault> {
+    pub fn prepare(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+    ) -> Result<PreparedCall<'_>, FlowFault> {
         self.prepared(step, state).map_err(|mut fault| {
             if fault.name() == "UnresolvedVariable" {
                 fault.code = format!("steps.{KIND}.{}", self.choices.unresolved_code);
@@ -123,14 +139,24 @@ impl ServiceCallout {
 
     fn prepared(&self, step: &str, state: &mut FlowState) -> Result<PreparedCall<'_>, FlowFault> {
         let variable = self.request_variable(step, state)?;
-        self.changes.apply(variable, state).map_err(|error| error.into_fault(TITLE, step))?;
-        let message = state.message(variable).cloned().unwrap_or_else(HttpMessage::request);
+        self.changes
+            .apply(variable, state)
+            .map_err(|error| error.into_fault(TITLE, step))?;
+        let message = state
+            .message(variable)
+            .cloned()
+            .unwrap_or_else(HttpMessage::request);
         let is_own = |url: &String| {
-            state.callout_urls.iter().any(|(variable, own)| *variable == self.variables.url && own == url)
+            state
+                .callout_urls
+                .iter()
+                .any(|(variable, own)| *variable == self.variables.url && own == url)
         };
         let given = state.text(self.variables.url).filter(|url| !is_own(url));
         let is_of_flow = given.is_some();
-        let prepared = self.connection.prepare(message, given, self.changes.ignores_unresolved, state);
+        let prepared =
+            self.connection
+                .prepare(message, given, self.changes.ignores_unresolved, state);
         let mut call = prepared.map_err(|error| match error {
             PrepareError::Unresolved(variable) => {
                 let text = format!("ServiceCallout[{step}]: unable to resolve variable {variable}");
@@ -139,16 +165,23 @@ impl ServiceCallout {
             PrepareError::Invalid(why) => failed(step, &why),
         })?;
         state.budget.check()?;
-        let is_copied = |variable| state.read(variable).is_none_or(|value| value.to_text() != "false");
-        call.copies =
-            ClientCopies { path: is_copied(self.variables.copies_path), query: is_copied(self.variables.copies_query) };
+        let is_copied = |variable| {
+            state
+                .read(variable)
+                .is_none_or(|value| value.to_text() != "false")
+        };
+        call.copies = ClientCopies {
+            path: is_copied(self.variables.copies_path),
+            query: is_copied(self.variables.copies_query),
+        };
         call.copies.path &= self.connection.properties().copies_path;
         if !self.choices.set_path_always_counts && !call.copies.path {
             call.message.suffix = PathSuffix::None;
         }
         if call.message.verb.is_empty() {
             // Set before the call is sent, because repeats and the cache depend on it.
-            let is_post = self.choices.payload_means_post && call.message.content != MessageContent::Absent;
+            let is_post =
+                self.choices.payload_means_post && call.message.content != MessageContent::Absent;
             call.message.verb = if is_post { "POST" } else { "GET" }.to_owned();
         }
         call.host = state.text(self.variables.host);
@@ -175,8 +208,8 @@ impl ServiceCallout {
         Ok(call)
     }
 
-    /// Writes the URL of the callout into its variable. The next run must not take it for one that the flow has set.
-    /// `None`: a load balancer has not chosen the server.
+    /// Writes the URL of the callout into its variable. The next run must not take it for one that
+    /// the flow has set. `None`: a load balancer has not chosen the server.
     fn show_url(&self, url: Option<String>, is_of_flow: bool, state: &mut FlowState) {
         let variable = self.variables.url;
         state.callout_urls.retain(|(known, _)| *known != variable);
@@ -199,13 +232,17 @@ impl ServiceCallout {
         };
         let name = state.names().name(variable);
         let refused = |code: &str, kind: &str| {
-            let text = format!("ServiceCallout[{step}]: request variable {name} value is not of type {kind}");
+            let text = format!(
+                "ServiceCallout[{step}]: request variable {name} value is not of type {kind}"
+            );
             Err(FlowFault::of_step(KIND, code, text))
         };
         match state.held(variable) {
             HeldKind::Scalar => refused("RequestVariableNotMessageType", "Message"),
             HeldKind::Message => match state.message(variable).map(|message| message.kind) {
-                Some(MessageKind::Response) => refused("RequestVariableNotRequestMessageType", "Request Message"),
+                Some(MessageKind::Response) => {
+                    refused("RequestVariableNotRequestMessageType", "Request Message")
+                }
                 Some(MessageKind::Request) | None => Ok(variable),
             },
             HeldKind::Nothing => {
@@ -215,12 +252,22 @@ impl ServiceCallout {
         }
     }
 
-    pub async fn send(&self, call: &PreparedCall<'_>, clock: &dyn FlowClock, outside: &impl Outside) -> CallOutcome {
+    pub async fn send(
+        &self,
+        call: &PreparedCall<'_>,
+        clock: &dyn FlowClock,
+        outside: &impl Outside,
+    ) -> CallOutcome {
         self.guard.send(call, clock, outside).await
     }
 
     /// Stores the answer in the flow's variables, and decides whether the callout has failed.
-    pub fn finish(&self, step: &str, outcome: CallOutcome, state: &mut FlowState) -> Result<(), FlowFault> {
+    pub fn finish(
+        &self,
+        step: &str,
+        outcome: CallOutcome,
+        state: &mut FlowState,
+    ) -> Result<(), FlowFault> {
         state.note("(answer)", || outcome.summary());
         if outcome.balancing.is_some() {
             state.facts.balancing = outcome.balancing;
@@ -239,7 +286,10 @@ impl ServiceCallout {
         }
         if self.guard.options.breaker_failures > 0 {
             let is_open = matches!(&outcome.answer, Err(CallError::OpenBreaker));
-            state.set(self.variables.breaker, if is_open { "open" } else { "closed" });
+            state.set(
+                self.variables.breaker,
+                if is_open { "open" } else { "closed" },
+            );
         }
         match outcome.answer {
             Err(CallError::Path(ambiguous)) => Err(ambiguous.into()),
@@ -249,12 +299,18 @@ impl ServiceCallout {
             Ok(answer) => {
                 let status = answer.status.as_u16();
                 let is_good = self.connection.properties().success.contains(status);
-                if let Some(response) = self.response.filter(|_| is_good || self.choices.keeps_failed_answer) {
+                if let Some(response) = self
+                    .response
+                    .filter(|_| is_good || self.choices.keeps_failed_answer)
+                {
                     state.set_message(response, answer);
                 }
                 match is_good {
                     true => Ok(()),
-                    false => Err(failed(step, &format!("ResponseCode {status} is treated as error"))),
+                    false => Err(failed(
+                        step,
+                        &format!("ResponseCode {status} is treated as error"),
+                    )),
                 }
             }
         }
@@ -262,7 +318,11 @@ impl ServiceCallout {
 }
 
 fn failed(step: &str, why: &str) -> FlowFault {
-    FlowFault::of_step(KIND, "ExecutionFailed", format!("Execution of ServiceCallout {step} failed. Reason: {why}"))
+    FlowFault::of_step(
+        KIND,
+        "ExecutionFailed",
+        format!("Execution of ServiceCallout {step} failed. Reason: {why}"),
+    )
 }
 
 fn reason(error: &CallError, step: &str) -> String {
@@ -281,11 +341,20 @@ fn reason(error: &CallError, step: &str) -> String {
 
 /// `None`: the time is invalid. This is reported.
 fn timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
-    let Some(text) = element.text_of("Timeout") else { return Some(DEFAULT_TIMEOUT) };
-    let timeout = text.parse().ok().filter(|time| *time > 0).map(Duration::from_millis);
+    let Some(text) = element.text_of("Timeout") else {
+        return Some(DEFAULT_TIMEOUT);
+    };
+    let timeout = text
+        .parse()
+        .ok()
+        .filter(|time| *time > 0)
+        .map(Duration::from_millis);
     if timeout.is_none() {
         let step = compiler.step.clone();
-        compiler.problems.named("InvalidTimeoutValue", format!("Invalid timeout value in Step {step}"));
+        compiler.problems.named(
+            "InvalidTimeoutValue",
+            format!("Invalid timeout value in Step {step}"),
+        );
     }
     timeout
 }

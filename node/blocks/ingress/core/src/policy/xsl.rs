@@ -30,12 +30,16 @@ impl XslPolicy {
         let sheet = resource(element, compiler)?;
         compiler.names.is_costly = true;
         let source = compiler.message(element.text_of("Source").unwrap_or("message"));
-        let output = element.text_of("OutputVariable").map_or(source, |name| compiler.output_message(name));
+        let output = element
+            .text_of("OutputVariable")
+            .map_or(source, |name| compiler.output_message(name));
         let given = element.child("Parameters");
         let mut parameters = Vec::new();
         for parameter in given.into_iter().flat_map(|all| all.all("Parameter")) {
             let Some(name) = parameter.attribute("name").filter(|name| !name.is_empty()) else {
-                compiler.problems.error(format!("line {}: <Parameter> needs a name", parameter.line));
+                compiler
+                    .problems
+                    .error(format!("line {}: <Parameter> needs a name", parameter.line));
                 return None;
             };
             let variable = parameter.attribute("ref").filter(|name| !name.is_empty());
@@ -45,26 +49,53 @@ impl XslPolicy {
                 value: parameter.attribute("value").map(str::to_owned),
             });
         }
-        let ignores_unresolved = given.is_some_and(|all| all.flag("ignoreUnresolvedVariables", false));
-        Some(Self { sheet, source, output, parameters, ignores_unresolved })
+        let ignores_unresolved =
+            given.is_some_and(|all| all.flag("ignoreUnresolvedVariables", false));
+        Some(Self {
+            sheet,
+            source,
+            output,
+            parameters,
+            ignores_unresolved,
+        })
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
-        if state.message(self.source).is_some_and(|message| message.has_other_type("xml")) {
+        if state
+            .message(self.source)
+            .is_some_and(|message| message.has_other_type("xml"))
+        {
             // A message of another type stays as it is.
             return Ok(());
         }
-        let fault = |code: &str, why: String| FlowFault::of_step("xsl", code, format!("{step}: {why}"));
+        let fault =
+            |code: &str, why: String| FlowFault::of_step("xsl", code, format!("{step}: {why}"));
         let Some(text) = state.text(self.source) else {
-            let why = format!("source {} is not available", state.names().name(self.source));
+            let why = format!(
+                "source {} is not available",
+                state.names().name(self.source)
+            );
             return Err(fault("XSLSourceMessageNotAvailable", why));
         };
         let mut values = Vec::new();
-        for XslParameter { name, variable, value } in &self.parameters {
-            match variable.and_then(|variable| state.text(variable)).or_else(|| value.clone()) {
+        for XslParameter {
+            name,
+            variable,
+            value,
+        } in &self.parameters
+        {
+            match variable
+                .and_then(|variable| state.text(variable))
+                .or_else(|| value.clone())
+            {
                 Some(value) => values.push((name.clone(), value)),
                 None if self.ignores_unresolved || variable.is_none() => {}
-                None => return Err(fault("XSLVariableResolutionFailed", format!("the parameter {name} has no value"))),
+                None => {
+                    return Err(fault(
+                        "XSLVariableResolutionFailed",
+                        format!("the parameter {name} has no value"),
+                    ));
+                }
             }
         }
         let result = self.sheet.transform(&text, values, &state.budget);
@@ -84,19 +115,28 @@ impl XslPolicy {
 /// The stylesheet that `xsl://name` means. `None`: it is missing or cannot run. This is reported.
 fn resource(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<XsltSheet> {
     let Some(url) = element.text_of("ResourceURL") else {
-        compiler.problems.named("XSLEmptyResourceUrl", "the policy needs a ResourceURL");
+        compiler
+            .problems
+            .named("XSLEmptyResourceUrl", "the policy needs a ResourceURL");
         return None;
     };
     let Some(name) = url.strip_prefix("xsl://") else {
-        compiler.problems.named("XSLInvalidResourceType", format!("{url} must have the form xsl://FILE"));
+        compiler.problems.named(
+            "XSLInvalidResourceType",
+            format!("{url} must have the form xsl://FILE"),
+        );
         return None;
     };
     let path = format!("resources/xsl/{name}");
     let sheet = match compiler.files.files.get(&path) {
-        Some(bytes) => XsltSheet::parse(&String::from_utf8_lossy(bytes)).map_err(|why| why.to_string()),
+        Some(bytes) => {
+            XsltSheet::parse(&String::from_utf8_lossy(bytes)).map_err(|why| why.to_string())
+        }
         None => Err("the bundle has no such file".to_owned()),
     };
-    sheet.map_err(|why| compiler.problems.error(format!("{path}: {why}"))).ok()
+    sheet
+        .map_err(|why| compiler.problems.error(format!("{path}: {why}")))
+        .ok()
 }
 
 #[cfg(test)]
@@ -119,22 +159,47 @@ mod tests {
 
     #[test]
     fn a_sheet_transforms_a_message_with_its_parameters() {
-        let policy = "<XSL name='X'><ResourceURL>xsl://a.xsl</ResourceURL><OutputVariable>out</OutputVariable>\
-            <Parameters><Parameter name='n' ref='request.queryparam.n'/></Parameters></XSL>";
-        let (bundle, mut problems) = (TestBundle::of(&[policy]).dump(&["out"]), ProblemList::default());
+        let policy = "<XSL \
+                      name='X'><ResourceURL>xsl://a.xsl</ResourceURL><OutputVariable>out</OutputVariable><Parameters><Parameter \
+                      name='n' ref='request.queryparam.n'/></Parameters></XSL>";
+        let (bundle, mut problems) = (
+            TestBundle::of(&[policy]).dump(&["out"]),
+            ProblemList::default(),
+        );
         let mut files = bundle.files();
-        files.files.insert("resources/xsl/a.xsl".to_owned(), sheet("<xsl:value-of select='count(a/b) + $n'/>").into());
-        let (files, environment, shared_flows) = (Arc::new(files), &bundle.environment, &bundle.shared_flows);
-        let source = ProxySource { name: "P", revision: 1, files: &files, shared_flows, environment, place: "test" };
+        files.files.insert(
+            "resources/xsl/a.xsl".to_owned(),
+            sheet("<xsl:value-of select='count(a/b) + $n'/>").into(),
+        );
+        let (files, environment, shared_flows) =
+            (Arc::new(files), &bundle.environment, &bundle.shared_flows);
+        let source = ProxySource {
+            name: "P",
+            revision: 1,
+            files: &files,
+            shared_flows,
+            environment,
+            place: "test",
+        };
         let proxy = Arc::new(compile(source, &mut problems).unwrap());
         let ask = |target: &str, body: &str| {
-            TestIngress::default().send(&proxy, "POST", target, &[("content-type", "text/xml")], Some(body))
+            TestIngress::default().send(
+                &proxy,
+                "POST",
+                target,
+                &[("content-type", "text/xml")],
+                Some(body),
+            )
         };
         assert_eq!(ask("/p?n=5", "<a><b/><b/></a>").headers["d-0"], "7");
         let large = format!("<a>{}</a>", "x".repeat(1 << 20));
         for (target, body, code) in [
             ("/p", "<a/>", "steps.xsl.XSLVariableResolutionFailed"),
-            ("/p?n=5", "<!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>", "steps.xsl.XSLEvaluationFailed"),
+            (
+                "/p?n=5",
+                "<!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>",
+                "steps.xsl.XSLEvaluationFailed",
+            ),
             ("/p?n=5", large.as_str(), "ingress.OverBudget"),
         ] {
             assert!(ask(target, body).text().unwrap().contains(code), "{code}");
@@ -144,11 +209,17 @@ mod tests {
     #[test]
     fn a_sheet_that_cannot_run_is_refused_by_name() {
         for (body, part) in [
-            ("<xsl:for-each select='a'><xsl:sort/></xsl:for-each>", "xsl:sort"),
+            (
+                "<xsl:for-each select='a'><xsl:sort/></xsl:for-each>",
+                "xsl:sort",
+            ),
             ("<xsl:apply-templates mode='m'/>", "mode"),
             ("<xsl:value-of select='generate-id(.)'/>", "generate-id"),
         ] {
-            assert!(XsltSheet::parse(&sheet(body)).is_err_and(|why| why.to_string().contains(part)), "{part}");
+            assert!(
+                XsltSheet::parse(&sheet(body)).is_err_and(|why| why.to_string().contains(part)),
+                "{part}"
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `<Authentication>` of a connection: the call carries a bearer token of the environment file, or it is not made.
+//! `<Authentication>` of a connection: the call carries a bearer token of the environment file, or
+//! it is not made.
 //!
-//! The vendor makes a token for the scopes or the audience. Here the operator provides one for each host. The token is
-//! added when the call leaves, so no variable has it.
+//! The vendor makes a token for the scopes or the audience. Here the operator provides one for each
+//! host. The token is added when the call leaves, so no variable has it.
 
 use std::collections::BTreeMap;
 
@@ -26,14 +27,24 @@ pub struct CallAuthentication {
 impl CallAuthentication {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let given = &compiler.environment.tokens;
-        let tokens = given.iter().map(|(host, token)| (host.to_ascii_lowercase(), token.clone())).collect();
+        let tokens = given
+            .iter()
+            .map(|(host, token)| (host.to_ascii_lowercase(), token.clone()))
+            .collect();
         if given.is_empty() {
             let line = element.line;
-            compiler.problems.warn(format!("line {line}: calls fail until the environment file has `tokens`"));
+            compiler.problems.warn(format!(
+                "line {line}: calls fail until the environment file has `tokens`"
+            ));
         }
-        let reference = element.child("HeaderName").and_then(|name| name.attribute("ref"));
+        let reference = element
+            .child("HeaderName")
+            .and_then(|name| name.attribute("ref"));
         Self {
-            header: element.text_of("HeaderName").unwrap_or("Authorization").to_owned(),
+            header: element
+                .text_of("HeaderName")
+                .unwrap_or("Authorization")
+                .to_owned(),
             header_variable: reference.map(|name| compiler.variable(name)),
             tokens,
         }
@@ -41,10 +52,13 @@ impl CallAuthentication {
 
     /// The name of the header that gets the token.
     pub fn header(&self, state: &FlowState) -> String {
-        self.header_variable.and_then(|variable| state.text(variable)).unwrap_or_else(|| self.header.clone())
+        self.header_variable
+            .and_then(|variable| state.text(variable))
+            .unwrap_or_else(|| self.header.clone())
     }
 
-    /// Replaces the header, so that the server never takes the client's token for that of the proxy.
+    /// Replaces the header, so that the server never takes the client's token for that of the
+    /// proxy.
     ///
     /// # Errors
     ///
@@ -53,18 +67,30 @@ impl CallAuthentication {
         let token = self.token_for(call).and_then(EnvironmentValue::text);
         let value = token.and_then(|token| header_value(&format!("Bearer {}", token.trim())).ok());
         let (Ok(name), Some(mut value)) = (HeaderName::from_bytes(header.as_bytes()), value) else {
-            return Err(CallError::Refused("the environment has no token for this call".to_owned()));
+            return Err(CallError::Refused(
+                "the environment has no token for this call".to_owned(),
+            ));
         };
         value.set_sensitive(true);
         call.message.headers.insert(name, value);
         Ok(())
     }
 
-    /// A client may have chosen the host of a call that is not trusted. Such a call needs TLS, and an entry of its own.
+    /// A client may have chosen the host of a call that is not trusted. Such a call needs TLS, and
+    /// an entry of its own.
     fn token_for(&self, call: &OutboundCall) -> Option<&EnvironmentValue> {
         let of_all = self.tokens.get("*").filter(|_| call.is_trusted);
-        let CallDestination::Http { is_tls, host, .. } = &call.destination else { return of_all };
-        let of_domain = || host.match_indices('.').find_map(|(dot, _)| self.tokens.get(&format!("*{}", &host[dot..])));
-        self.tokens.get(host).or_else(of_domain).or(of_all).filter(|_| *is_tls || call.is_trusted)
+        let CallDestination::Http { is_tls, host, .. } = &call.destination else {
+            return of_all;
+        };
+        let of_domain = || {
+            host.match_indices('.')
+                .find_map(|(dot, _)| self.tokens.get(&format!("*{}", &host[dot..])))
+        };
+        self.tokens
+            .get(host)
+            .or_else(of_domain)
+            .or(of_all)
+            .filter(|_| *is_tls || call.is_trusted)
     }
 }

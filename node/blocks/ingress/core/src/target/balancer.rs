@@ -1,7 +1,7 @@
 //! Chooses one of several servers, and ejects those that have failed.
 //!
-//! Each load balancer of a bundle has its own counters, and each node as well. The settings are those of Apigee's manual,
-//! "Load balancing across backend servers".
+//! Each load balancer of a bundle has its own counters, and each node as well. The settings are
+//! those of Apigee's manual, "Load balancing across backend servers".
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +13,11 @@ use parking_lot::Mutex;
 use crate::outside::TlsChoice;
 
 /// For a bundle without `MaxFailures` and `TargetDisableSecs`.
-const DEFAULT_EJECTION: EjectionPolicy =
-    EjectionPolicy { max_failures: 0, duration: Duration::from_secs(300), keeps_failures: false };
+const DEFAULT_EJECTION: EjectionPolicy = EjectionPolicy {
+    max_failures: 0,
+    duration: Duration::from_secs(300),
+    keeps_failures: false,
+};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum BalancerAlgorithm {
@@ -47,7 +50,8 @@ pub struct LoadBalancer {
     /// The enabled ones, in the order of the bundle. Methods name a server by its index.
     pub servers: Vec<BalancedServer>,
     pub(crate) algorithm: BalancerAlgorithm,
-    /// From `MaxFailures` and `TargetDisableSecs`. With a health monitor, an ejection lasts until a probe succeeds.
+    /// From `MaxFailures` and `TargetDisableSecs`. With a health monitor, an ejection lasts until a
+    /// probe succeeds.
     pub(crate) ejection: EjectionPolicy,
     /// A failed call is sent again to another server.
     pub(crate) retries: bool,
@@ -73,7 +77,10 @@ struct ServerState {
 
 impl LoadBalancer {
     pub(crate) fn new(servers: Vec<BalancedServer>, algorithm: BalancerAlgorithm) -> Self {
-        let states = BalancerState { next: 0, servers: servers.iter().map(|_| ServerState::default()).collect() };
+        let states = BalancerState {
+            next: 0,
+            servers: servers.iter().map(|_| ServerState::default()).collect(),
+        };
         Self {
             servers,
             algorithm,
@@ -84,19 +91,26 @@ impl LoadBalancer {
         }
     }
 
-    /// Chooses the server for a call, and counts the call as running there. `tried`: servers that have failed for this
-    /// call. `None`: no server is left.
+    /// Chooses the server for a call, and counts the call as running there. `tried`: servers that
+    /// have failed for this call. `None`: no server is left.
     pub(crate) fn begin(&self, now: Instant, tried: &[usize]) -> Option<usize> {
         let mut states = self.states.lock();
-        let is_free =
-            |states: &BalancerState, at: usize| !states.servers[at].outlier.is_ejected(|| now) && !tried.contains(&at);
-        let usual: Vec<usize> =
-            (0..self.servers.len()).filter(|at| !self.servers[*at].is_fallback && is_free(&states, *at)).collect();
+        let is_free = |states: &BalancerState, at: usize| {
+            !states.servers[at].outlier.is_ejected(|| now) && !tried.contains(&at)
+        };
+        let usual: Vec<usize> = (0..self.servers.len())
+            .filter(|at| !self.servers[*at].is_fallback && is_free(&states, *at))
+            .collect();
         let chosen = match (&*usual, self.algorithm) {
-            ([], _) => (0..self.servers.len()).find(|at| self.servers[*at].is_fallback && is_free(&states, *at))?,
+            ([], _) => (0..self.servers.len())
+                .find(|at| self.servers[*at].is_fallback && is_free(&states, *at))?,
             (_, BalancerAlgorithm::RoundRobin) => {
                 let next = states.next;
-                let chosen = usual.iter().copied().find(|at| *at >= next).unwrap_or(usual[0]);
+                let chosen = usual
+                    .iter()
+                    .copied()
+                    .find(|at| *at >= next)
+                    .unwrap_or(usual[0]);
                 // A retry does not move the turn to the next server.
                 if tried.is_empty() {
                     states.next = chosen + 1;
@@ -104,16 +118,18 @@ impl LoadBalancer {
                 chosen
             }
             (_, BalancerAlgorithm::Weighted) => self.weighted(&mut states, &usual),
-            (_, BalancerAlgorithm::LeastConnections) => {
-                usual.iter().copied().min_by_key(|at| states.servers[*at].running).unwrap_or(usual[0])
-            }
+            (_, BalancerAlgorithm::LeastConnections) => usual
+                .iter()
+                .copied()
+                .min_by_key(|at| states.servers[*at].running)
+                .unwrap_or(usual[0]),
         };
         states.servers[chosen].running += 1;
         Some(chosen)
     }
 
-    /// Chooses the server with the most credit. Credit grows by weight, so the turns of a heavy server are spread.
-    /// This is the smooth weighted round-robin of nginx.
+    /// Chooses the server with the most credit. Credit grows by weight, so the turns of a heavy
+    /// server are spread. This is the smooth weighted round-robin of nginx.
     fn weighted(&self, states: &mut BalancerState, usual: &[usize]) -> usize {
         let weight = |at: usize| i64::from(self.servers[at].weight.max(1));
         let mut chosen = usual[0];
@@ -127,7 +143,8 @@ impl LoadBalancer {
         chosen
     }
 
-    /// A call has ended. `has_failed`: `None` if the result is unknown, because the call was cancelled or refused.
+    /// A call has ended. `has_failed`: `None` if the result is unknown, because the call was
+    /// cancelled or refused.
     pub(crate) fn end(&self, server: usize, has_failed: Option<bool>, now: Instant) {
         let mut states = self.states.lock();
         let state = &mut states.servers[server];
@@ -139,13 +156,20 @@ impl LoadBalancer {
         }
     }
 
-    /// Counts a probe of the health monitor. A good one ends the ejection of the server; a bad one counts as a failure.
+    /// Counts a probe of the health monitor. A good one ends the ejection of the server; a bad one
+    /// counts as a failure.
     pub fn probed(&self, server: usize, is_healthy: bool) {
         let outlier = &self.states.lock().servers[server].outlier;
         match is_healthy {
             true => outlier.readmit(),
             // Only a probe ends this ejection, so its start does not matter.
-            false => outlier.failed(&EjectionPolicy { duration: Duration::MAX, ..self.ejection }, Instant::ZERO),
+            false => outlier.failed(
+                &EjectionPolicy {
+                    duration: Duration::MAX,
+                    ..self.ejection
+                },
+                Instant::ZERO,
+            ),
         }
     }
 }
@@ -194,10 +218,17 @@ mod tests {
         let weighted = balancer(BalancerAlgorithm::Weighted, &[1, 2]);
         for _ in 0..5 {
             let three = calls(&weighted, 3, 0);
-            assert_eq!(three.iter().filter(|chosen| **chosen == Some(1)).count(), 2, "{three:?}");
+            assert_eq!(
+                three.iter().filter(|chosen| **chosen == Some(1)).count(),
+                2,
+                "{three:?}"
+            );
         }
         let least = balancer(BalancerAlgorithm::LeastConnections, &[1, 1]);
-        assert_eq!([least.begin(at(0), &[]), least.begin(at(0), &[])], [Some(0), Some(1)]);
+        assert_eq!(
+            [least.begin(at(0), &[]), least.begin(at(0), &[])],
+            [Some(0), Some(1)]
+        );
         least.end(1, None, at(0));
         assert_eq!(least.begin(at(0), &[]), Some(1));
     }
@@ -205,7 +236,8 @@ mod tests {
     #[test]
     fn a_server_that_fails_often_is_ejected_for_a_time() {
         let mut balancer = balancer(BalancerAlgorithm::RoundRobin, &[1, 1]);
-        (balancer.ejection.max_failures, balancer.ejection.duration) = (2, Duration::from_millis(100));
+        (balancer.ejection.max_failures, balancer.ejection.duration) =
+            (2, Duration::from_millis(100));
         for _ in 0..2 {
             let chosen = balancer.begin(at(0), &[1]).unwrap();
             balancer.end(chosen, Some(true), at(0));

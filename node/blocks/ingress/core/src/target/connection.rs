@@ -40,9 +40,16 @@ impl Default for SuccessCodes {
 impl SuccessCodes {
     /// `2xx, 404`. `None`: a part is no status.
     fn parse(text: &str) -> Option<Self> {
-        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        let parts = text
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty());
         let range = |part: &str| match part.to_ascii_lowercase().strip_suffix("xx") {
-            Some(hundred) => hundred.parse::<u16>().ok().filter(|one| *one < 10).map(|one| one * 100..=one * 100 + 99),
+            Some(hundred) => hundred
+                .parse::<u16>()
+                .ok()
+                .filter(|one| *one < 10)
+                .map(|one| one * 100..=one * 100 + 99),
             None => part.parse().ok().map(|code| code..=code),
         };
         parts.map(range).collect::<Option<_>>().map(Self)
@@ -86,7 +93,10 @@ impl Default for ConnectionProperties {
 #[derive(Debug, Clone)]
 pub enum ConnectionAddress {
     Url(Box<UrlTemplate>),
-    Balanced { balancer: Arc<LoadBalancer>, path: MessageTemplate },
+    Balanced {
+        balancer: Arc<LoadBalancer>,
+        path: MessageTemplate,
+    },
 }
 
 /// How the servers of a load balancer are probed.
@@ -136,35 +146,61 @@ pub struct HttpConnection {
 impl HttpConnection {
     /// A connection without settings.
     pub fn to(url: &str) -> Self {
-        let address = ConnectionAddress::Url(Box::new(UrlTemplate::new(MessageTemplate::plain(url))));
-        Self { address, properties: ConnectionProperties::default(), monitor: None, tls: None, authentication: None }
+        let address =
+            ConnectionAddress::Url(Box::new(UrlTemplate::new(MessageTemplate::plain(url))));
+        Self {
+            address,
+            properties: ConnectionProperties::default(),
+            monitor: None,
+            tls: None,
+            authentication: None,
+        }
     }
 
     /// `None`: the connection is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         check_elements(element, compiler.problems);
         let properties = properties(element, compiler);
-        let authentication = element.child("Authentication").filter(|given| !given.is_blank());
+        let authentication = element
+            .child("Authentication")
+            .filter(|given| !given.is_blank());
         let authentication = authentication.map(|given| CallAuthentication::parse(given, compiler));
-        let tls = element.child("SSLInfo").map(|info| TlsSettings::parse(info, compiler));
-        let balancer = element.child("LoadBalancer").filter(|balancer| !balancer.is_blank());
+        let tls = element
+            .child("SSLInfo")
+            .map(|info| TlsSettings::parse(info, compiler));
+        let balancer = element
+            .child("LoadBalancer")
+            .filter(|balancer| !balancer.is_blank());
         let address = match (element.text_of("URL"), balancer) {
             (Some(_), Some(_)) => {
                 let step = compiler.step.clone();
-                compiler.problems.error(format!("{step} has both a URL and a LoadBalancer"));
+                compiler
+                    .problems
+                    .error(format!("{step} has both a URL and a LoadBalancer"));
                 return None;
             }
             (Some(url), None) => address_of(url, compiler),
             (None, Some(balancer)) => balanced(balancer, element, tls.as_ref(), compiler)?,
             (None, None) => {
                 let step = compiler.step.clone();
-                compiler.problems.named("URLMissing", format!("URL is missing in Step {step}"));
+                compiler
+                    .problems
+                    .named("URLMissing", format!("URL is missing in Step {step}"));
                 return None;
             }
         };
         let monitor = element.child("HealthMonitor").and_then(monitor);
-        let connection = Self { address, properties, monitor, tls, authentication };
-        if let Some(why) = element.text_of("URL").and_then(|url| connection.refusal_of_text(url)) {
+        let connection = Self {
+            address,
+            properties,
+            monitor,
+            tls,
+            authentication,
+        };
+        if let Some(why) = element
+            .text_of("URL")
+            .and_then(|url| connection.refusal_of_text(url))
+        {
             let line = element.child("URL").map_or(element.line, |url| url.line);
             compiler.problems.error(format!("line {line}: {why}"));
         }
@@ -173,7 +209,9 @@ impl HttpConnection {
 
     /// Why the TLS settings forbid a call of this URL.
     pub fn refusal(&self, url: &TargetUrl) -> Option<&'static str> {
-        let CallDestination::Http { is_tls, host, .. } = &url.destination else { return None };
+        let CallDestination::Http { is_tls, host, .. } = &url.destination else {
+            return None;
+        };
         self.tls.as_ref()?.refusal(*is_tls, Some(host.as_str()))
     }
 
@@ -181,14 +219,18 @@ impl HttpConnection {
     fn refusal_of_text(&self, url: &str) -> Option<&'static str> {
         match TargetUrl::parse(url, true, None) {
             Ok(url) => self.refusal(&url),
-            Err(_) if url.to_ascii_lowercase().starts_with("http://") => self.tls.as_ref()?.refusal(false, None),
+            Err(_) if url.to_ascii_lowercase().starts_with("http://") => {
+                self.tls.as_ref()?.refusal(false, None)
+            }
             Err(_) => None,
         }
     }
 
     /// The load balancer, if its servers are probed.
     pub fn monitored(&self) -> Option<MonitoredServers> {
-        let ConnectionAddress::Balanced { balancer, .. } = &self.address else { return None };
+        let ConnectionAddress::Balanced { balancer, .. } = &self.address else {
+            return None;
+        };
         Some((balancer.clone(), self.monitor.clone()?))
     }
 
@@ -200,10 +242,13 @@ impl HttpConnection {
     }
 }
 
-/// Reads a property `*.payload.parse.limit` such as `15M` or `512K`: the largest body that policies read, in bytes. A
-/// number alone means MiB.
+/// Reads a property `*.payload.parse.limit` such as `15M` or `512K`: the largest body that policies
+/// read, in bytes. A number alone means MiB.
 pub fn parse_limit(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
+    let (number, unit) = text.split_at(
+        text.find(|letter: char| !letter.is_ascii_digit())
+            .unwrap_or(text.len()),
+    );
     let unit: u64 = match &*unit.trim().to_ascii_lowercase() {
         "" | "m" | "mb" => 1 << 20,
         "k" | "kb" => 1 << 10,
@@ -215,16 +260,31 @@ pub fn parse_limit(text: &str) -> Option<u64> {
 
 /// Reads a property that is true unless it says otherwise. `None`: it is neither true nor false.
 fn is_on(value: &str) -> Option<bool> {
-    if value.is_empty() { Some(true) } else { boolean(value) }
+    if value.is_empty() {
+        Some(true)
+    } else {
+        boolean(value)
+    }
 }
 
 fn address_of(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
     let url = compiler.template_with(url, &TemplateSyntax::url());
-    match url.as_plain().map(|plain| TargetUrl::parse(plain, true, None)) {
-        Some(Ok(TargetUrl { destination: CallDestination::Http { is_tls: false, host, .. }, .. }))
-            if is_public(&host) =>
-        {
-            compiler.problems.warn(format!("calls to {host} are not encrypted"));
+    match url
+        .as_plain()
+        .map(|plain| TargetUrl::parse(plain, true, None))
+    {
+        Some(Ok(TargetUrl {
+            destination:
+                CallDestination::Http {
+                    is_tls: false,
+                    host,
+                    ..
+                },
+            ..
+        })) if is_public(&host) => {
+            compiler
+                .problems
+                .warn(format!("calls to {host} are not encrypted"));
         }
         Some(Err(error)) => compiler.problems.error(error.to_string()),
         Some(Ok(_)) | None => {}
@@ -234,16 +294,38 @@ fn address_of(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress
 
 /// Whether the name looks like a public one.
 fn is_public(host: &str) -> bool {
-    let is_inner = |end: &str| ["local", "internal", "localhost", "test", "example", "invalid"].contains(&end);
+    let is_inner = |end: &str| {
+        [
+            "local",
+            "internal",
+            "localhost",
+            "test",
+            "example",
+            "invalid",
+        ]
+        .contains(&end)
+    };
     host.rsplit_once('.').is_some_and(|(_, end)| !is_inner(end)) && host.parse::<IpAddr>().is_err()
 }
 
 fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> ConnectionProperties {
     let mut properties = ConnectionProperties::default();
-    let given = element.child("Properties").map(|given| given.children.as_slice()).unwrap_or_default();
+    let given = element
+        .child("Properties")
+        .map(|given| given.children.as_slice())
+        .unwrap_or_default();
     for property in given {
-        let (name, value) = (property.attribute("name").unwrap_or_default(), property.trimmed());
-        let milliseconds = || value.parse().ok().filter(|time| *time > 0).map(Duration::from_millis);
+        let (name, value) = (
+            property.attribute("name").unwrap_or_default(),
+            property.trimmed(),
+        );
+        let milliseconds = || {
+            value
+                .parse()
+                .ok()
+                .filter(|time| *time > 0)
+                .map(Duration::from_millis)
+        };
         let retain = |retained: &mut RetainedNames| {
             if name.ends_with(".enabled") {
                 retained.set_enabled(is_on(value)?);
@@ -254,22 +336,38 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
         };
         let is_read = match name {
             "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
-            "connect.timeout.millis" => milliseconds().map(|time| properties.connect_timeout = time),
+            "connect.timeout.millis" => {
+                milliseconds().map(|time| properties.connect_timeout = time)
+            }
             "io.timeout.millis" => milliseconds().map(|time| properties.idle_timeout = time),
-            "response.payload.parse.limit" => parse_limit(value).map(|limit| properties.answer_bytes = limit),
+            "response.payload.parse.limit" => {
+                parse_limit(value).map(|limit| properties.answer_bytes = limit)
+            }
             "target.copy.pathsuffix" => is_on(value).map(|copies| properties.copies_path = copies),
-            "request.retain.headers" | "request.retain.headers.enabled" => retain(&mut properties.request_headers),
-            "response.retain.headers" | "response.retain.headers.enabled" => retain(&mut properties.answer_headers),
+            "request.retain.headers" | "request.retain.headers.enabled" => {
+                retain(&mut properties.request_headers)
+            }
+            "response.retain.headers" | "response.retain.headers.enabled" => {
+                retain(&mut properties.answer_headers)
+            }
             "retain.queryparams" | "retain.queryparams.enabled" => retain(&mut properties.query),
-            "open.callbacks" => OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open),
+            "open.callbacks" => {
+                OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open)
+            }
             "" => None,
             _ => {
-                compiler.problems.warn(format!("line {}: the property {name} has no effect", property.line));
+                compiler.problems.warn(format!(
+                    "line {}: the property {name} has no effect",
+                    property.line
+                ));
                 Some(())
             }
         };
         if is_read.is_none() {
-            compiler.problems.error(format!("line {}: the property {name} cannot be {value:?}", property.line));
+            compiler.problems.error(format!(
+                "line {}: the property {name} cannot be {value:?}",
+                property.line
+            ));
         }
     }
     for (name, retained) in [
@@ -278,8 +376,12 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
         ("retain.queryparams", &properties.query),
     ] {
         if retained.overrides_switch() {
-            let text = format!("only the names of {name} are passed on, although {name}.enabled is not false");
-            compiler.problems.warn(format!("line {}: {text}", element.line));
+            let text = format!(
+                "only the names of {name} are passed on, although {name}.enabled is not false"
+            );
+            compiler
+                .problems
+                .warn(format!("line {}: {text}", element.line));
         }
     }
     properties
@@ -295,18 +397,29 @@ fn balanced(
     for server in balancer.all("Server") {
         let name = server.attribute("name").unwrap_or_default();
         let Some(known) = compiler.environment.target_server(name) else {
-            compiler.problems.error(format!("line {}: the environment has no target server {name:?}", server.line));
+            compiler.problems.error(format!(
+                "line {}: the environment has no target server {name:?}",
+                server.line
+            ));
             continue;
         };
         if known.is_enabled && server.flag_of("IsEnabled", true) {
             let is_tls = known.tls.is_on() || tls.is_some_and(|tls| tls.is_enabled);
             if let Some(why) = tls.and_then(|tls| tls.refusal(is_tls, Some(known.host.as_str()))) {
-                compiler.problems.error(format!("line {}: <Server> {name}: {why}", server.line));
+                compiler
+                    .problems
+                    .error(format!("line {}: <Server> {name}: {why}", server.line));
             }
-            let choice = TlsChoice::merged(tls.map(TlsSettings::literal).as_ref(), known.tls.choice());
-            if choice.as_ref().is_some_and(|choice| choice.excluded.is_all()) {
+            let choice =
+                TlsChoice::merged(tls.map(TlsSettings::literal).as_ref(), known.tls.choice());
+            if choice
+                .as_ref()
+                .is_some_and(|choice| choice.excluded.is_all())
+            {
                 let why = format!("the protocols and ciphers allow no call: {SUPPORTED}");
-                compiler.problems.error(format!("line {}: <Server> {name}: {why}", server.line));
+                compiler
+                    .problems
+                    .error(format!("line {}: <Server> {name}: {why}", server.line));
             }
             servers.push(BalancedServer {
                 name: name.to_owned(),
@@ -314,13 +427,19 @@ fn balanced(
                 port: known.port,
                 is_tls,
                 tls: choice,
-                weight: server.text_of("Weight").and_then(|weight| weight.parse().ok()).unwrap_or(1),
+                weight: server
+                    .text_of("Weight")
+                    .and_then(|weight| weight.parse().ok())
+                    .unwrap_or(1),
                 is_fallback: server.flag_of("IsFallback", false),
             });
         }
     }
     if balancer.child("Server").is_none() {
-        compiler.problems.error(format!("line {}: a LoadBalancer needs a Server", balancer.line));
+        compiler.problems.error(format!(
+            "line {}: a LoadBalancer needs a Server",
+            balancer.line
+        ));
         return None;
     }
     let algorithm = match balancer.text_of("Algorithm").unwrap_or("RoundRobin") {
@@ -328,58 +447,99 @@ fn balanced(
         "Weighted" => BalancerAlgorithm::Weighted,
         "LeastConnections" => BalancerAlgorithm::LeastConnections,
         other => {
-            compiler.problems.error(format!("line {}: there is no algorithm {other:?}", balancer.line));
+            compiler.problems.error(format!(
+                "line {}: there is no algorithm {other:?}",
+                balancer.line
+            ));
             return None;
         }
     };
     let mut made = LoadBalancer::new(servers, algorithm);
-    let number = |name: &str| balancer.text_of(name).and_then(|text| text.parse::<u32>().ok());
+    let number = |name: &str| {
+        balancer
+            .text_of(name)
+            .and_then(|text| text.parse::<u32>().ok())
+    };
     made.ejection.max_failures = number("MaxFailures").unwrap_or(0);
     if made.ejection.max_failures == 0 && made.servers.len() > 1 {
-        compiler.problems.warn(format!("line {}: without MaxFailures a server that fails stays in use", balancer.line));
+        compiler.problems.warn(format!(
+            "line {}: without MaxFailures a server that fails stays in use",
+            balancer.line
+        ));
     }
     made.retries = balancer.flag_of("RetryEnabled", true);
     if let Some(unhealthy) = balancer.child("ServerUnhealthyResponse") {
-        made.unhealthy_codes = unhealthy.all("ResponseCode").filter_map(|code| code.trimmed().parse().ok()).collect();
+        made.unhealthy_codes = unhealthy
+            .all("ResponseCode")
+            .filter_map(|code| code.trimmed().parse().ok())
+            .collect();
     }
     made.ejection.duration = match connection.child("HealthMonitor").and_then(monitor) {
         Some(_) => Duration::MAX,
-        None => {
-            number("TargetDisableSecs").map_or(made.ejection.duration, |seconds| Duration::from_secs(seconds.into()))
-        }
+        None => number("TargetDisableSecs").map_or(made.ejection.duration, |seconds| {
+            Duration::from_secs(seconds.into())
+        }),
     };
-    let path = compiler.template_with(connection.text_of("Path").unwrap_or_default(), &TemplateSyntax::url());
-    Some(ConnectionAddress::Balanced { balancer: Arc::new(made), path })
+    let path = compiler.template_with(
+        connection.text_of("Path").unwrap_or_default(),
+        &TemplateSyntax::url(),
+    );
+    Some(ConnectionAddress::Balanced {
+        balancer: Arc::new(made),
+        path,
+    })
 }
 
 fn monitor(element: &XmlElement) -> Option<HealthMonitor> {
     let seconds = |element: &XmlElement, name: &str, usual: u64| {
-        let given = element.text_of(name).and_then(|text| text.parse().ok()).filter(|time| *time > 0);
+        let given = element
+            .text_of(name)
+            .and_then(|text| text.parse().ok())
+            .filter(|time| *time > 0);
         Duration::from_secs(given.unwrap_or(usual))
     };
     if !element.flag_of("IsEnabled", false) {
         return None;
     }
     let every = seconds(element, "IntervalInSec", 5);
-    let port =
-        |element: &XmlElement| element.text_of("Port").and_then(|port| port.parse().ok()).filter(|port| *port > 0);
+    let port = |element: &XmlElement| {
+        element
+            .text_of("Port")
+            .and_then(|port| port.parse().ok())
+            .filter(|port| *port > 0)
+    };
     if let Some(tcp) = element.child("TCPMonitor") {
         let timeout = seconds(tcp, "ConnectTimeoutInSec", 10);
-        return Some(HealthMonitor { every, timeout, port: port(tcp), request: None });
+        return Some(HealthMonitor {
+            every,
+            timeout,
+            port: port(tcp),
+            request: None,
+        });
     }
     let http = element.child("HTTPMonitor")?;
     let empty = XmlElement::default();
-    let (request, success) = (http.child("Request").unwrap_or(&empty), http.child("SuccessResponse").unwrap_or(&empty));
+    let (request, success) = (
+        http.child("Request").unwrap_or(&empty),
+        http.child("SuccessResponse").unwrap_or(&empty),
+    );
     let headers_of = |element: &XmlElement| -> Vec<(String, String)> {
         let pair = |header: &XmlElement| {
-            (header.attribute("name").unwrap_or_default().to_owned(), header.trimmed().to_owned())
+            (
+                header.attribute("name").unwrap_or_default().to_owned(),
+                header.trimmed().to_owned(),
+            )
         };
         element.all("Header").map(pair).collect()
     };
     let has_id = request.flag_of("IncludeHealthCheckIdHeader", false);
-    let headers =
-        headers_of(request).into_iter().chain(has_id.then(|| (HEALTH_CHECK_ID.to_owned(), "callboard".to_owned())));
-    let codes: Vec<u16> = success.all("ResponseCode").filter_map(|code| code.trimmed().parse().ok()).collect();
+    let headers = headers_of(request)
+        .into_iter()
+        .chain(has_id.then(|| (HEALTH_CHECK_ID.to_owned(), "callboard".to_owned())));
+    let codes: Vec<u16> = success
+        .all("ResponseCode")
+        .filter_map(|code| code.trimmed().parse().ok())
+        .collect();
     Some(HealthMonitor {
         every,
         timeout: seconds(request, "SocketReadTimeoutInSec", 30),
@@ -389,7 +549,9 @@ fn monitor(element: &XmlElement) -> Option<HealthMonitor> {
             path: request.text_of("Path").unwrap_or("/").to_owned(),
             headers: headers.collect(),
             payload: request.text_of("Payload").unwrap_or_default().to_owned(),
-            is_tls: request.child("IsSSL").map(|_| request.flag_of("IsSSL", false)),
+            is_tls: request
+                .child("IsSSL")
+                .map(|_| request.flag_of("IsSSL", false)),
             success: if codes.is_empty() { vec![200] } else { codes },
             success_headers: headers_of(success),
         }),

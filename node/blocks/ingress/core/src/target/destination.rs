@@ -34,28 +34,44 @@ impl TargetConnection {
         if let Some(local) = element.child("LocalTargetConnection") {
             warn_of_properties(local, compiler.problems);
         }
-        match (element.child("HTTPTargetConnection"), element.child("LocalTargetConnection")) {
-            (Some(http), None) => HttpConnection::parse(http, compiler).map(|http| Self::Http(Box::new(http))),
+        match (
+            element.child("HTTPTargetConnection"),
+            element.child("LocalTargetConnection"),
+        ) {
+            (Some(http), None) => {
+                HttpConnection::parse(http, compiler).map(|http| Self::Http(Box::new(http)))
+            }
             (None, Some(local)) => match (local.text_of("APIProxy"), local.text_of("Path")) {
                 (Some(proxy), path) => Some(Self::Named {
                     proxy: compiler.template(proxy),
                     endpoint: compiler.template(local.text_of("ProxyEndpoint").unwrap_or_default()),
                     path: path.map(|path| compiler.template_with(path, &TemplateSyntax::url())),
                 }),
-                (None, Some(path)) => Some(Self::ByPath(compiler.template_with(path, &TemplateSyntax::url()))),
+                (None, Some(path)) => Some(Self::ByPath(
+                    compiler.template_with(path, &TemplateSyntax::url()),
+                )),
                 (None, None) => {
-                    let text = format!("{step}: a LocalTargetConnection needs either an APIProxy or a Path");
+                    let text = format!(
+                        "{step}: a LocalTargetConnection needs either an APIProxy or a Path"
+                    );
                     compiler.problems.error(text);
                     None
                 }
             },
             (Some(_), Some(_)) => {
-                let text = format!("{step} has both an HTTPTargetConnection and a LocalTargetConnection");
+                let text =
+                    format!("{step} has both an HTTPTargetConnection and a LocalTargetConnection");
                 compiler.problems.error(text);
                 None
             }
-            (None, None) if element.child("ScriptTarget").or(element.child("HostedTarget")).is_some() => {
-                let text = "a ScriptTarget or HostedTarget does not run here; start it as an app, and name its URL";
+            (None, None)
+                if element
+                    .child("ScriptTarget")
+                    .or(element.child("HostedTarget"))
+                    .is_some() =>
+            {
+                let text = "a ScriptTarget or HostedTarget does not run here; start it as an \
+                            app, and name its URL";
                 compiler.problems.error(format!("{step}: {text}"));
                 None
             }
@@ -67,7 +83,8 @@ impl TargetConnection {
         }
     }
 
-    /// `url`: a URL that the flow has set in a variable. It replaces the URL of a server, or extends a local path.
+    /// `url`: a URL that the flow has set in a variable. It replaces the URL of a server, or
+    /// extends a local path.
     ///
     /// # Errors
     ///
@@ -80,15 +97,22 @@ impl TargetConnection {
         state: &FlowState,
     ) -> Result<PreparedCall<'_>, PrepareError> {
         let (choice, path) = match self {
-            Self::Http(connection) => return connection.prepare(message, url, ignores_unresolved, state),
-            Self::Named { proxy, endpoint, path } => {
+            Self::Http(connection) => {
+                return connection.prepare(message, url, ignores_unresolved, state);
+            }
+            Self::Named {
+                proxy,
+                endpoint,
+                path,
+            } => {
                 let proxy = proxy.render(state, ignores_unresolved)?;
                 let endpoint = endpoint.render(state, ignores_unresolved)?;
                 match path {
                     None => (ProxyChoice::Named { proxy, endpoint }, String::new()),
-                    Some(path) => {
-                        (ProxyChoice::Within { proxy, endpoint }, path.render_url(state, ignores_unresolved)?)
-                    }
+                    Some(path) => (
+                        ProxyChoice::Within { proxy, endpoint },
+                        path.render_url(state, ignores_unresolved)?,
+                    ),
                 }
             }
             Self::ByPath(path) => {
@@ -100,17 +124,25 @@ impl TargetConnection {
             }
         };
         let answer = AnswerUse::Whole(self.properties().answer_bytes);
-        Ok(PreparedCall::of_url(TargetUrl::of_proxy(choice, &path), message, answer))
+        Ok(PreparedCall::of_url(
+            TargetUrl::of_proxy(choice, &path),
+            message,
+            answer,
+        ))
     }
 
-    /// The URL before a request is prepared. `None`: it is unknown, or a load balancer chooses the server.
+    /// The URL before a request is prepared. `None`: it is unknown, or a load balancer chooses the
+    /// server.
     pub fn known_url(&self, state: &FlowState) -> Option<TargetUrl> {
-        let Self::Http(connection) = self else { return None };
+        let Self::Http(connection) = self else {
+            return None;
+        };
         connection.own_url(state)
     }
 
     pub fn properties(&self) -> &ConnectionProperties {
-        static OF_PROXIES: LazyLock<ConnectionProperties> = LazyLock::new(ConnectionProperties::default);
+        static OF_PROXIES: LazyLock<ConnectionProperties> =
+            LazyLock::new(ConnectionProperties::default);
         match self {
             Self::Http(connection) => &connection.properties,
             Self::Named { .. } | Self::ByPath(_) => &OF_PROXIES,
@@ -121,7 +153,9 @@ impl TargetConnection {
     pub fn may_repeat(&self) -> bool {
         match self {
             Self::Http(connection) => match &connection.address {
-                ConnectionAddress::Balanced { balancer, .. } => balancer.retries && balancer.servers.len() > 1,
+                ConnectionAddress::Balanced { balancer, .. } => {
+                    balancer.retries && balancer.servers.len() > 1
+                }
                 ConnectionAddress::Url(_) => false,
             },
             Self::Named { .. } | Self::ByPath(_) => false,
@@ -137,14 +171,17 @@ impl TargetConnection {
     }
 }
 
-/// The path and query of `url`. A client may have chosen them, and the called proxy sees a local caller. So they must
-/// stay below the path that the bundle names.
+/// The path and query of `url`. A client may have chosen them, and the called proxy sees a local
+/// caller. So they must stay below the path that the bundle names.
 fn path_below(base: &str, url: &str) -> Result<String, PrepareError> {
-    let url = TargetUrl::parse(url, false, None).map_err(|error| PrepareError::Invalid(error.1.to_owned()))?;
+    let url = TargetUrl::parse(url, false, None)
+        .map_err(|error| PrepareError::Invalid(error.1.to_owned()))?;
     let rest = url.path.strip_prefix(base.trim_end_matches('/'));
     if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
         Ok(format!("{}?{}", url.path, url.query))
     } else {
-        Err(PrepareError::Invalid("the URL is not below the Path of the LocalTargetConnection".to_owned()))
+        Err(PrepareError::Invalid(
+            "the URL is not below the Path of the LocalTargetConnection".to_owned(),
+        ))
     }
 }

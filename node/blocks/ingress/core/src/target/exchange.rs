@@ -49,7 +49,10 @@ pub struct PreparedCall<'a> {
 
 enum PreparedAddress<'a> {
     Url(Box<TargetUrl>),
-    Balanced { balancer: &'a LoadBalancer, path: String },
+    Balanced {
+        balancer: &'a LoadBalancer,
+        path: String,
+    },
 }
 
 /// Why a request could not be prepared.
@@ -87,7 +90,12 @@ pub struct CallOutcome {
 
 impl CallOutcome {
     pub fn new(answer: Result<HttpMessage, CallError>) -> Self {
-        Self { answer, balancing: None, balanced: None, is_cached: false }
+        Self {
+            answer,
+            balancing: None,
+            balanced: None,
+            is_cached: false,
+        }
     }
 
     /// One line for a trace.
@@ -99,8 +107,19 @@ impl CallOutcome {
             }
             Err(error) => error.to_string(),
         };
-        let server = self.balancing.as_ref().map(|facts| format!(" from {}", facts.server)).unwrap_or_default();
-        format!("{result}{server}{}", if self.is_cached { ", kept from an earlier call" } else { "" })
+        let server = self
+            .balancing
+            .as_ref()
+            .map(|facts| format!(" from {}", facts.server))
+            .unwrap_or_default();
+        format!(
+            "{result}{server}{}",
+            if self.is_cached {
+                ", kept from an earlier call"
+            } else {
+                ""
+            }
+        )
     }
 }
 
@@ -124,24 +143,32 @@ impl HttpConnection {
                 let is_trusted = self.names(&url.destination, state);
                 PreparedAddress::Url(Box::new(TargetUrl { is_trusted, ..url }))
             }
-            (ConnectionAddress::Url(url), None) => {
-                PreparedAddress::Url(Box::new(url.render(state, ignores_unresolved, tls.as_ref())?))
-            }
-            (ConnectionAddress::Balanced { balancer, path }, None) => {
-                PreparedAddress::Balanced { balancer, path: path.render_url(state, ignores_unresolved)? }
-            }
+            (ConnectionAddress::Url(url), None) => PreparedAddress::Url(Box::new(url.render(
+                state,
+                ignores_unresolved,
+                tls.as_ref(),
+            )?)),
+            (ConnectionAddress::Balanced { balancer, path }, None) => PreparedAddress::Balanced {
+                balancer,
+                path: path.render_url(state, ignores_unresolved)?,
+            },
         };
         if let PreparedAddress::Url(url) = &address
             && let Some(why) = self.refusal(url)
         {
             return Err(PrepareError::Invalid(why.to_owned()));
         }
-        self.properties.request_headers.filter_headers(&mut message.headers);
+        self.properties
+            .request_headers
+            .filter_headers(&mut message.headers);
         message.change_query(|query| self.properties.query.filter_query(query));
         Ok(PreparedCall {
             address,
             message,
-            copies: ClientCopies { path: true, query: true },
+            copies: ClientCopies {
+                path: true,
+                query: true,
+            },
             host: None,
             tls,
             connect_timeout: self.properties.connect_timeout,
@@ -150,39 +177,57 @@ impl HttpConnection {
             answer: AnswerUse::Whole(self.properties.answer_bytes),
             answer_headers: self.properties.answer_headers.clone(),
             open_callbacks: Some(&self.properties.open_callbacks),
-            authentication: self.authentication.as_ref().map(|tokens| (tokens, tokens.header(state))),
+            authentication: self
+                .authentication
+                .as_ref()
+                .map(|tokens| (tokens, tokens.header(state))),
         })
     }
 
-    /// The URL of the bundle. Variables without a value are left out. `None`: this is no URL, or a load balancer
-    /// chooses the server.
+    /// The URL of the bundle. Variables without a value are left out. `None`: this is no URL, or a
+    /// load balancer chooses the server.
     pub fn own_url(&self, state: &FlowState) -> Option<TargetUrl> {
-        let ConnectionAddress::Url(url) = &self.address else { return None };
+        let ConnectionAddress::Url(url) = &self.address else {
+            return None;
+        };
         url.render(state, true, None).ok()
     }
 
-    /// Whether the bundle or the environment names this destination. Then a flow may set a URL to it.
+    /// Whether the bundle or the environment names this destination. Then a flow may set a URL to
+    /// it.
     fn names(&self, destination: &CallDestination, state: &FlowState) -> bool {
-        let is_there = |url: TargetUrl| url.is_trusted && url.destination.is_same_place(destination);
+        let is_there =
+            |url: TargetUrl| url.is_trusted && url.destination.is_same_place(destination);
         let is_called = match &self.address {
             ConnectionAddress::Url(_) => self.own_url(state).is_some_and(is_there),
-            ConnectionAddress::Balanced { balancer, .. } => {
-                balancer.servers.iter().any(|server| is_there(on_server(server, "", None)))
-            }
+            ConnectionAddress::Balanced { balancer, .. } => balancer
+                .servers
+                .iter()
+                .any(|server| is_there(on_server(server, "", None))),
         };
         let written = &state.names().own_urls;
-        is_called || written.iter().any(|url| TargetUrl::parse(url, true, None).is_ok_and(is_there))
+        is_called
+            || written
+                .iter()
+                .any(|url| TargetUrl::parse(url, true, None).is_ok_and(is_there))
     }
 }
 
 impl PreparedCall<'_> {
     /// A call that needs no settings of a connection.
     pub fn of_url(url: TargetUrl, message: HttpMessage, answer: AnswerUse) -> Self {
-        let ConnectionProperties { connect_timeout, idle_timeout, .. } = ConnectionProperties::default();
+        let ConnectionProperties {
+            connect_timeout,
+            idle_timeout,
+            ..
+        } = ConnectionProperties::default();
         Self {
             address: PreparedAddress::Url(Box::new(url)),
             message,
-            copies: ClientCopies { path: true, query: true },
+            copies: ClientCopies {
+                path: true,
+                query: true,
+            },
             host: None,
             tls: None,
             connect_timeout,
@@ -205,7 +250,11 @@ impl PreparedCall<'_> {
         let tls = self.tls.get_or_insert_default();
         tls.expected_name = Some(name);
         if let PreparedAddress::Url(url) = &mut self.address
-            && let CallDestination::Http { is_tls: true, tls: of_url, .. } = &mut url.destination
+            && let CallDestination::Http {
+                is_tls: true,
+                tls: of_url,
+                ..
+            } = &mut url.destination
         {
             *of_url = Some(Box::new(tls.clone()));
         }
@@ -213,7 +262,9 @@ impl PreparedCall<'_> {
 
     /// Limits the call to the time that is left for the whole request. `false`: no time is left.
     pub fn ends_by(&mut self, deadline: Option<i64>, now: i64) -> bool {
-        let Some(deadline) = deadline else { return true };
+        let Some(deadline) = deadline else {
+            return true;
+        };
         let left = u64::try_from(deadline.saturating_sub(now)).unwrap_or(0);
         self.timeout = self.timeout.min(Duration::from_millis(left));
         left > 0
@@ -227,17 +278,29 @@ impl PreparedCall<'_> {
         }
     }
 
-    /// The path and query of the request line. If the server is not chosen yet, those for the first server.
+    /// The path and query of the request line. If the server is not chosen yet, those for the first
+    /// server.
     pub fn request_uri(&self) -> String {
-        let ClientCopies { path: copies_path, query: copies_query } = self.copies;
+        let ClientCopies {
+            path: copies_path,
+            query: copies_query,
+        } = self.copies;
         let (path, query) = match &self.address {
             PreparedAddress::Url(url) => url.request_line(&self.message, copies_path, copies_query),
             PreparedAddress::Balanced { balancer, path } => match balancer.servers.first() {
-                Some(server) => on_server(server, path, None).request_line(&self.message, copies_path, copies_query),
+                Some(server) => on_server(server, path, None).request_line(
+                    &self.message,
+                    copies_path,
+                    copies_query,
+                ),
                 None => (path.clone(), String::new()),
             },
         };
-        if query.is_empty() { path } else { format!("{path}?{query}") }
+        if query.is_empty() {
+            path
+        } else {
+            format!("{path}?{query}")
+        }
     }
 
     /// When the call times out if it begins now, in milliseconds since 1970.
@@ -246,17 +309,24 @@ impl PreparedCall<'_> {
     }
 
     /// Sends the request, and waits for the answer until `until` at most.
-    pub async fn send(&self, outside: &impl Outside, clock: &dyn FlowClock, until: i64) -> CallOutcome {
+    pub async fn send(
+        &self,
+        outside: &impl Outside,
+        clock: &dyn FlowClock,
+        until: i64,
+    ) -> CallOutcome {
         let left = u64::try_from(until.saturating_sub(clock.now())).unwrap_or(0);
         if left == 0 {
             return CallOutcome::new(Err(CallError::Timeout));
         }
         let mut outcome = match &self.address {
-            PreparedAddress::Url(url) => {
-                CallOutcome::new(self.send_to(url, Duration::from_millis(left), outside).await)
-            }
+            PreparedAddress::Url(url) => CallOutcome::new(
+                self.send_to(url, Duration::from_millis(left), outside)
+                    .await,
+            ),
             PreparedAddress::Balanced { balancer, path } => {
-                self.send_balanced(balancer, path, until, outside, clock).await
+                self.send_balanced(balancer, path, until, outside, clock)
+                    .await
             }
         };
         if let Ok(answer) = &mut outcome.answer {
@@ -279,14 +349,32 @@ impl PreparedCall<'_> {
         loop {
             let left = until.saturating_sub(clock.now());
             let is_in_time = left > 0 || tried.is_empty();
-            let Some(server) = is_in_time.then(|| balancer.begin(clock.instant(), &tried)).flatten() else {
-                return CallOutcome { balancing: Some(facts), balanced, ..CallOutcome::new(last) };
+            let Some(server) = is_in_time
+                .then(|| balancer.begin(clock.instant(), &tried))
+                .flatten()
+            else {
+                return CallOutcome {
+                    balancing: Some(facts),
+                    balanced,
+                    ..CallOutcome::new(last)
+                };
             };
-            let mut running = RunningCall { balancer, server, clock, has_failed: None };
+            let mut running = RunningCall {
+                balancer,
+                server,
+                clock,
+                has_failed: None,
+            };
             let chosen = &balancer.servers[server];
             (facts.server, facts.is_fallback) = (chosen.name.clone(), chosen.is_fallback);
-            let url = on_server(chosen, path, TlsChoice::merged(self.tls.as_ref(), chosen.tls.clone()));
-            last = self.send_to(&url, Duration::from_millis(left.max(1) as u64), outside).await;
+            let url = on_server(
+                chosen,
+                path,
+                TlsChoice::merged(self.tls.as_ref(), chosen.tls.clone()),
+            );
+            last = self
+                .send_to(&url, Duration::from_millis(left.max(1) as u64), outside)
+                .await;
             running.has_failed = match &last {
                 Ok(answer) => Some(balancer.unhealthy_codes.contains(&answer.status.as_u16())),
                 Err(error) => error.is_of_server(),
@@ -294,8 +382,13 @@ impl PreparedCall<'_> {
             let has_failed = running.has_failed == Some(true);
             drop(running);
             balanced = Some(Box::new(url));
-            if !has_failed || !balancer.retries || self.message.content == MessageContent::Streamed {
-                return CallOutcome { balancing: Some(facts), balanced, ..CallOutcome::new(last) };
+            if !has_failed || !balancer.retries || self.message.content == MessageContent::Streamed
+            {
+                return CallOutcome {
+                    balancing: Some(facts),
+                    balanced,
+                    ..CallOutcome::new(last)
+                };
             }
             facts.failed.push(chosen.name.clone());
             tried.push(server);
@@ -311,7 +404,8 @@ impl PreparedCall<'_> {
         outside.send(self.outbound(url, timeout)?).await
     }
 
-    /// Every call of a flow is made here. Its path has values of the client, which must not lead out of the URL's path.
+    /// Every call of a flow is made here. Its path has values of the client, which must not lead
+    /// out of the URL's path.
     ///
     /// # Errors
     ///
@@ -326,7 +420,9 @@ impl PreparedCall<'_> {
         {
             (*id, call.message.path) = id_and_method(call.message.path.trim_start_matches('/'))
                 .unwrap_or_else(|| (String::new(), "/".to_owned()));
-            call.opens_callback = self.open_callbacks.is_some_and(|open| open.contains(&call.message));
+            call.opens_callback = self
+                .open_callbacks
+                .is_some_and(|open| open.contains(&call.message));
         }
         if let Some((tokens, header)) = &self.authentication {
             tokens.add(header, &mut call)?;
@@ -350,13 +446,19 @@ impl PreparedCall<'_> {
             // The node reads this answer, so the server need not compress it.
             message.headers.remove(ACCEPT_ENCODING);
         }
-        if let Some(host) = self.host.as_deref().and_then(|host| HeaderValue::from_str(host).ok()) {
+        if let Some(host) = self
+            .host
+            .as_deref()
+            .and_then(|host| HeaderValue::from_str(host).ok())
+        {
             message.headers.insert(HOST, host);
         }
         OutboundCall {
             destination: url.destination.clone(),
             is_trusted: url.is_trusted,
-            opens_callback: self.open_callbacks.is_some_and(|open| open.contains(&message)),
+            opens_callback: self
+                .open_callbacks
+                .is_some_and(|open| open.contains(&message)),
             message,
             connect_timeout: self.connect_timeout,
             timeout,
@@ -368,7 +470,9 @@ impl PreparedCall<'_> {
 
 /// The URL of a path on a server that the environment names.
 fn on_server(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> TargetUrl {
-    let BalancedServer { is_tls, host, port, .. } = server;
+    let BalancedServer {
+        is_tls, host, port, ..
+    } = server;
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let scheme = if *is_tls { "https" } else { "http" };
     TargetUrl {
@@ -395,6 +499,7 @@ struct RunningCall<'a> {
 
 impl Drop for RunningCall<'_> {
     fn drop(&mut self) {
-        self.balancer.end(self.server, self.has_failed, self.clock.instant());
+        self.balancer
+            .end(self.server, self.has_failed, self.clock.instant());
     }
 }

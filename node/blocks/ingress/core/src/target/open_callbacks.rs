@@ -1,4 +1,5 @@
-//! The callbacks of an app that a route or a connection opens by name. The node of the app refuses all others.
+//! The callbacks of an app that a route or a connection opens by name. The node of the app refuses
+//! all others.
 
 use callboard_policy::path_readings;
 
@@ -22,17 +23,28 @@ struct NamedCallback {
 impl OpenCallbacks {
     /// Reads entries such as `/paid` or `GET /orders`. `None`: one has another form.
     pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Option<Self> {
-        entries.into_iter().map(NamedCallback::parse).collect::<Option<_>>().map(Self)
+        entries
+            .into_iter()
+            .map(NamedCallback::parse)
+            .collect::<Option<_>>()
+            .map(Self)
     }
 
     /// Opens a method of actors for all verbs.
     pub fn add_actor_method(&mut self, name: &str) {
-        self.0.push(NamedCallback { verb: None, path: format!("/{name}") });
+        self.0.push(NamedCallback {
+            verb: None,
+            path: format!("/{name}"),
+        });
     }
 
     /// Whether the path of the request is open for each verb that a server may read in it.
     pub fn contains(&self, request: &HttpMessage) -> bool {
-        let is_open = |verb: &String| self.0.iter().any(|named| named.has_path(&request.path) && named.has_verb(verb));
+        let is_open = |verb: &String| {
+            self.0
+                .iter()
+                .any(|named| named.has_path(&request.path) && named.has_verb(verb))
+        };
         is_open(&request.verb) && request.other_verbs().iter().all(is_open)
     }
 }
@@ -42,14 +54,20 @@ impl NamedCallback {
         let (verb, path) = entry.trim().rsplit_once(' ').unwrap_or(("", entry.trim()));
         let is_path = path == ALL_JOBS || (path.starts_with('/') && !path.contains(['*', '?']));
         let is_valid = is_path && verb.bytes().all(|letter| letter.is_ascii_uppercase());
-        is_valid.then(|| Self { verb: (!verb.is_empty()).then(|| verb.to_owned()), path: path.to_owned() })
+        is_valid.then(|| Self {
+            verb: (!verb.is_empty()).then(|| verb.to_owned()),
+            path: path.to_owned(),
+        })
     }
 
     fn has_path(&self, path: &str) -> bool {
-        self.path == path || (self.path == ALL_JOBS && path.starts_with("/job/") && path_readings::is_plain(path))
+        self.path == path
+            || (self.path == ALL_JOBS && path.starts_with("/job/") && path_readings::is_plain(path))
     }
 
     fn has_verb(&self, verb: &str) -> bool {
-        self.verb.as_deref().is_none_or(|own| own == verb || (own == "GET" && verb == "HEAD"))
+        self.verb
+            .as_deref()
+            .is_none_or(|own| own == verb || (own == "GET" && verb == "HEAD"))
     }
 }

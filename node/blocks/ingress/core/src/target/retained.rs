@@ -18,7 +18,12 @@ impl RetainedNames {
 
     /// `list` has commas between its names.
     pub(super) fn add(&mut self, list: &str) {
-        self.names.extend(list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned));
+        self.names.extend(
+            list.split(',')
+                .map(str::trim)
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned),
+        );
     }
 
     /// Whether the list leaves names out although the switch retains all.
@@ -31,7 +36,9 @@ impl RetainedNames {
         if self.keeps_all() {
             return;
         }
-        let left_out = headers.keys().filter(|name| !name.as_str().starts_with("content-") && !self.has(name.as_str()));
+        let left_out = headers
+            .keys()
+            .filter(|name| !name.as_str().starts_with("content-") && !self.has(name.as_str()));
         for name in left_out.cloned().collect::<Vec<_>>() {
             headers.remove(name);
         }
@@ -39,7 +46,9 @@ impl RetainedNames {
 
     pub fn filter_query(&self, query: &mut String) {
         if !self.keeps_all() {
-            let kept = query.split('&').filter(|pair| pairs(pair).any(|(name, _)| self.has(&name)));
+            let kept = query
+                .split('&')
+                .filter(|pair| pairs(pair).any(|(name, _)| self.has(&name)));
             *query = kept.collect::<Vec<_>>().join("&");
         }
     }
@@ -49,6 +58,8 @@ impl RetainedNames {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.names.iter().any(|known| name.eq_ignore_ascii_case(known))
+        self.names
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known))
     }
 }

@@ -1,7 +1,7 @@
 //! `SSLInfo`: the TLS settings of a connection.
 //!
-//! A connection whose settings ask for TLS never sends plain text. A server that is known when the proxy is deployed is
-//! checked then, and any other one before each call.
+//! A connection whose settings ask for TLS never sends plain text. A server that is known when the
+//! proxy is deployed is checked then, and any other one before each call.
 
 use crate::bundle::XmlElement;
 use crate::bundle::xml::boolean;
@@ -21,7 +21,8 @@ pub struct TlsSettings {
     key_alias: Option<MessageTemplate>,
     trust_store: Option<MessageTemplate>,
     expected_name: Option<String>,
-    /// A `CommonName` with a star, in lower case. The certificate must be valid for the host, so the host must match.
+    /// A `CommonName` with a star, in lower case. The certificate must be valid for the host, so
+    /// the host must match.
     host_pattern: Option<String>,
     ignores_errors: bool,
     excluded: ExcludedSuites,
@@ -30,7 +31,10 @@ pub struct TlsSettings {
 impl TlsSettings {
     /// The settings of a route, which can only name a trust store.
     pub fn trusting(store: &str) -> Self {
-        Self { trust_store: Some(MessageTemplate::plain(store)), ..Self::default() }
+        Self {
+            trust_store: Some(MessageTemplate::plain(store)),
+            ..Self::default()
+        }
     }
 
     pub fn parse(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
@@ -48,35 +52,57 @@ impl TlsSettings {
             key_alias: template("KeyAlias").filter(|_| is_client),
             trust_store: template("TrustStore"),
             expected_name: name.filter(|name| !name.contains('*')).map(str::to_owned),
-            host_pattern: name.filter(|name| name.contains('*')).map(str::to_ascii_lowercase),
-            ignores_errors: is_unverified && !is_enforced && compiler.environment.allows_unverified_tls,
+            host_pattern: name
+                .filter(|name| name.contains('*'))
+                .map(str::to_ascii_lowercase),
+            ignores_errors: is_unverified
+                && !is_enforced
+                && compiler.environment.allows_unverified_tls,
             excluded: excluded_suites(info, compiler),
         };
         for (given, known) in [
-            (&settings.key_store, compiler.environment.key_stores.keys().collect::<Vec<_>>()),
-            (&settings.trust_store, compiler.environment.trust_stores.keys().collect()),
+            (
+                &settings.key_store,
+                compiler.environment.key_stores.keys().collect::<Vec<_>>(),
+            ),
+            (
+                &settings.trust_store,
+                compiler.environment.trust_stores.keys().collect(),
+            ),
         ] {
             if let Some(name) = given.as_ref().and_then(MessageTemplate::as_plain) {
                 let store = compiler.environment.store_name(name);
                 if !known.iter().any(|known| *known == store) {
-                    compiler.problems.warn(format!("the environment has no store {store:?}, so calls will fail"));
+                    compiler.problems.warn(format!(
+                        "the environment has no store {store:?}, so calls will fail"
+                    ));
                 }
             }
         }
         if is_unverified && !settings.ignores_errors {
-            let why = if is_enforced { "<Enforce> is true" } else { "the environment does not allow it" };
-            compiler.problems.warn(format!("IgnoreValidationErrors has no effect: {why}"));
+            let why = if is_enforced {
+                "<Enforce> is true"
+            } else {
+                "the environment does not allow it"
+            };
+            compiler
+                .problems
+                .warn(format!("IgnoreValidationErrors has no effect: {why}"));
         }
         if let Some(store) = info.child("CRLStore").filter(|store| store.has_text()) {
             let why = "the node does not check lists of revoked certificates";
-            compiler.problems.error(format!("line {}: <CRLStore> has no effect: {why}", store.line));
+            compiler.problems.error(format!(
+                "line {}: <CRLStore> has no effect: {why}",
+                store.line
+            ));
         }
         settings
     }
 
     /// The settings that have no variables. Probes have only these, because they belong to no flow.
     pub fn literal(&self) -> TlsChoice {
-        let literal = |template: &Option<MessageTemplate>| Some(template.as_ref()?.as_plain()?.to_owned());
+        let literal =
+            |template: &Option<MessageTemplate>| Some(template.as_ref()?.as_plain()?.to_owned());
         TlsChoice {
             key_store: literal(&self.key_store),
             key_alias: literal(&self.key_alias),
@@ -92,7 +118,10 @@ impl TlsSettings {
     /// A variable has no value.
     pub fn render(&self, state: &FlowState) -> Result<TlsChoice, UnresolvedVariable> {
         let render = |template: &Option<MessageTemplate>| {
-            template.as_ref().map(|template| template.render(state, false)).transpose()
+            template
+                .as_ref()
+                .map(|template| template.render(state, false))
+                .transpose()
         };
         Ok(TlsChoice {
             key_store: render(&self.key_store)?,
@@ -107,23 +136,38 @@ impl TlsSettings {
     /// Why these settings forbid a call of a server. `host`: `None` if it is not known yet.
     pub fn refusal(&self, is_tls: bool, host: Option<&str>) -> Option<&'static str> {
         if !is_tls {
-            return self.is_required.then_some("<SSLInfo> asks for TLS, but the call would be plain text");
+            return self
+                .is_required
+                .then_some("<SSLInfo> asks for TLS, but the call would be plain text");
         }
         let (before, behind) = self.host_pattern.as_deref()?.split_once('*')?;
-        let is_matched = host?.to_ascii_lowercase().strip_prefix(before).is_some_and(|rest| rest.ends_with(behind));
+        let is_matched = host?
+            .to_ascii_lowercase()
+            .strip_prefix(before)
+            .is_some_and(|rest| rest.ends_with(behind));
         (!is_matched).then_some("the host does not match the <CommonName> of <SSLInfo>")
     }
 }
 
-/// The value of a child that is `true` or `false`. A text with a variable counts as `safe`. `None`: it is not given.
-fn switch(info: &XmlElement, name: &str, safe: bool, compiler: &mut BundleCompiler<'_>) -> Option<bool> {
+/// The value of a child that is `true` or `false`. A text with a variable counts as `safe`. `None`:
+/// it is not given.
+fn switch(
+    info: &XmlElement,
+    name: &str,
+    safe: bool,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<bool> {
     let child = info.child(name).filter(|child| !child.is_blank())?;
     let (line, text) = (child.line, child.trimmed());
     let value = boolean(text);
     if value.is_none() && text.contains('{') {
-        compiler.problems.warn(format!("line {line}: <{name}> has a variable, so it always counts as {safe}"));
+        compiler.problems.warn(format!(
+            "line {line}: <{name}> has a variable, so it always counts as {safe}"
+        ));
     } else if value.is_none() {
-        compiler.problems.error(format!("line {line}: <{name}> must be true or false, not {text:?}"));
+        compiler.problems.error(format!(
+            "line {line}: <{name}> must be true or false, not {text:?}"
+        ));
     }
     Some(value.unwrap_or(safe))
 }
@@ -132,15 +176,31 @@ fn switch(info: &XmlElement, name: &str, safe: bool, compiler: &mut BundleCompil
 fn excluded_suites(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> ExcludedSuites {
     let mut excluded = ExcludedSuites::default();
     for list in info.all("Protocols").chain(info.all("Ciphers")) {
-        let texts = list.children.iter().chain([list]).flat_map(|one| one.text.split(','));
-        let names: Vec<&str> = texts.map(str::trim).filter(|name| !name.is_empty()).collect();
-        for name in names.iter().filter(|name| ExcludedSuites::by_list(&[name]).is_all()) {
-            compiler.problems.warn(format!("line {}: {name} is never used: {SUPPORTED}", list.line));
+        let texts = list
+            .children
+            .iter()
+            .chain([list])
+            .flat_map(|one| one.text.split(','));
+        let names: Vec<&str> = texts
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .collect();
+        for name in names
+            .iter()
+            .filter(|name| ExcludedSuites::by_list(&[name]).is_all())
+        {
+            compiler.problems.warn(format!(
+                "line {}: {name} is never used: {SUPPORTED}",
+                list.line
+            ));
         }
         excluded = excluded.union(ExcludedSuites::by_list(&names));
     }
     if excluded.is_all() {
-        compiler.problems.error(format!("line {}: <Protocols> and <Ciphers> allow no call: {SUPPORTED}", info.line));
+        compiler.problems.error(format!(
+            "line {}: <Protocols> and <Ciphers> allow no call: {SUPPORTED}",
+            info.line
+        ));
     }
     excluded
 }

@@ -29,7 +29,11 @@ impl TargetUrl {
     /// # Errors
     ///
     /// The text is no URL with `http`, `https` or `callboard`.
-    pub fn parse(text: &str, is_trusted: bool, tls: Option<&TlsChoice>) -> Result<Self, InvalidTarget> {
+    pub fn parse(
+        text: &str,
+        is_trusted: bool,
+        tls: Option<&TlsChoice>,
+    ) -> Result<Self, InvalidTarget> {
         let invalid = |why| InvalidTarget(text.to_owned(), why);
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").ok_or(invalid("it has no scheme"))?;
@@ -41,27 +45,49 @@ impl TargetUrl {
         };
         let authority = authority.rsplit('@').next().unwrap_or(authority);
         let (destination, path) = match scheme.to_ascii_lowercase().as_str() {
-            "callboard" => of_cluster(authority, path).ok_or(invalid("write app, service or actor, and its name"))?,
+            "callboard" => of_cluster(authority, path)
+                .ok_or(invalid("write app, service or actor, and its name"))?,
             "http" | "https" => {
                 let is_tls = scheme.eq_ignore_ascii_case("https");
-                let (host, port) = host_and_port(authority, is_tls).ok_or(invalid("it has no host"))?;
+                let (host, port) =
+                    host_and_port(authority, is_tls).ok_or(invalid("it has no host"))?;
                 let tls = tls.filter(|_| is_tls).cloned().map(Box::new);
-                (CallDestination::Http { is_tls, host, port, tls }, path.to_owned())
+                (
+                    CallDestination::Http {
+                        is_tls,
+                        host,
+                        port,
+                        tls,
+                    },
+                    path.to_owned(),
+                )
             }
             _ => return Err(invalid("its scheme is neither http nor https")),
         };
-        Ok(Self { destination, is_trusted, path, query: query.to_owned(), text: text.to_owned() })
+        Ok(Self {
+            destination,
+            is_trusted,
+            path,
+            query: query.to_owned(),
+            text: text.to_owned(),
+        })
     }
 
     /// Another proxy of this node.
     pub fn of_proxy(choice: ProxyChoice, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (path, query, text) = (path.to_owned(), query.to_owned(), format!("local:{target}"));
-        Self { destination: CallDestination::Proxy(choice), is_trusted: true, path, query, text }
+        Self {
+            destination: CallDestination::Proxy(choice),
+            is_trusted: true,
+            path,
+            query,
+            text,
+        }
     }
 
-    /// The path and query of the request line. `copies_suffix` and `copies_query` add the client's path and query.
-    /// Parts that policies have set are always added.
+    /// The path and query of the request line. `copies_suffix` and `copies_query` add the client's
+    /// path and query. Parts that policies have set are always added.
     pub(crate) fn request_line(
         &self,
         message: &HttpMessage,
@@ -74,8 +100,15 @@ impl TargetUrl {
             PathSuffix::OfClient(_) | PathSuffix::None => "",
         };
         let (suffix, of_path) = suffix.split_once('?').unwrap_or((suffix, ""));
-        let query = if copies_query { &message.query } else { &message.own_query };
-        let queries: Vec<&str> = [&*self.query, of_path, query].into_iter().filter(|query| !query.is_empty()).collect();
+        let query = if copies_query {
+            &message.query
+        } else {
+            &message.own_query
+        };
+        let queries: Vec<&str> = [&*self.query, of_path, query]
+            .into_iter()
+            .filter(|query| !query.is_empty())
+            .collect();
         (join(&self.path, suffix), queries.join("&"))
     }
 }
@@ -84,9 +117,17 @@ impl TargetUrl {
 fn join(path: &str, suffix: &str) -> String {
     let joined = match (path, suffix) {
         (path, "") => path.to_owned(),
-        (path, suffix) => format!("{}/{}", path.trim_end_matches('/'), suffix.trim_start_matches('/')),
+        (path, suffix) => format!(
+            "{}/{}",
+            path.trim_end_matches('/'),
+            suffix.trim_start_matches('/')
+        ),
     };
-    if joined.starts_with('/') { joined } else { format!("/{joined}") }
+    if joined.starts_with('/') {
+        joined
+    } else {
+        format!("/{joined}")
+    }
 }
 
 fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
@@ -103,11 +144,14 @@ fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
     };
     let is_host = |letter: char| letter.is_ascii_alphanumeric() || "-._:%".contains(letter);
     let is_valid = !host.is_empty() && host.chars().all(is_host);
-    let port = port.filter(|port| !port.is_empty()).map_or(Some(usual), |port| port.parse().ok())?;
+    let port = port
+        .filter(|port| !port.is_empty())
+        .map_or(Some(usual), |port| port.parse().ok())?;
     is_valid.then(|| (host.to_ascii_lowercase(), port))
 }
 
-/// `app/shop/path`, `service/stock/path`, `actor/Cart/alice/add`, or `actor/Cart` for all actors of a type.
+/// `app/shop/path`, `service/stock/path`, `actor/Cart/alice/add`, or `actor/Cart` for all actors of
+/// a type.
 fn of_cluster(kind: &str, path: &str) -> Option<(CallDestination, String)> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let name = parts.next().filter(|name| !name.is_empty())?.to_owned();
@@ -116,8 +160,15 @@ fn of_cluster(kind: &str, path: &str) -> Option<(CallDestination, String)> {
     match kind {
         "app" => Some((CallDestination::App(name), format!("/{rest}"))),
         "service" => Some((CallDestination::Service(name), format!("/{rest}"))),
-        "actor" if given.is_none() => Some((CallDestination::Actor { kind: name, id: String::new() }, String::new())),
-        "actor" => id_and_method(rest).map(|(id, method)| (CallDestination::Actor { kind: name, id }, method)),
+        "actor" if given.is_none() => Some((
+            CallDestination::Actor {
+                kind: name,
+                id: String::new(),
+            },
+            String::new(),
+        )),
+        "actor" => id_and_method(rest)
+            .map(|(id, method)| (CallDestination::Actor { kind: name, id }, method)),
         _ => None,
     }
 }
@@ -127,7 +178,9 @@ mod tests {
     use super::*;
 
     fn line(url: &str, message: &HttpMessage, copies: bool) -> String {
-        let (path, query) = TargetUrl::parse(url, true, None).unwrap().request_line(message, copies, copies);
+        let (path, query) = TargetUrl::parse(url, true, None)
+            .unwrap()
+            .request_line(message, copies, copies);
         format!("{path}?{query}")
     }
 
@@ -136,11 +189,17 @@ mod tests {
         let mut message = HttpMessage::request();
         assert_eq!(line("http://stub", &message, true), "/?");
         message.change_query(|query| "x=2&y=3".clone_into(query));
-        assert_eq!(line("http://stub/a?fixed=1", &message, true), "/a?fixed=1&x=2&y=3");
+        assert_eq!(
+            line("http://stub/a?fixed=1", &message, true),
+            "/a?fixed=1&x=2&y=3"
+        );
         message.set_path("/delay".to_owned());
         assert_eq!(line("http://stub2/z/", &message, false), "/z/delay?x=2&y=3");
         message.set_path("/search?q=x".to_owned());
-        assert_eq!(line("http://stub/a?b=1", &message, true), "/a/search?b=1&q=x&x=2&y=3");
+        assert_eq!(
+            line("http://stub/a?b=1", &message, true),
+            "/a/search?b=1&q=x&x=2&y=3"
+        );
         message.suffix = PathSuffix::OfClient("/s".to_owned());
         message.query = "q=1&x=2&y=3".to_owned();
         assert_eq!(line("http://stub/a", &message, true), "/a/s?q=1&x=2&y=3");
@@ -149,16 +208,43 @@ mod tests {
 
     #[test]
     fn urls_name_a_server_or_something_in_the_cluster() {
-        let parse = |text| TargetUrl::parse(text, true, None).map(|url| (url.destination, url.path));
-        let http = |is_tls, host: &str, port| CallDestination::Http { is_tls, host: host.to_owned(), port, tls: None };
-        assert_eq!(parse("HTTPS://me:pw@Host/a#b").unwrap(), (http(true, "host", 443), "/a".to_owned()));
-        assert_eq!(parse("http://[::1]:81").unwrap(), (http(false, "::1", 81), String::new()));
-        let actor = CallDestination::Actor { kind: "Cart".to_owned(), id: "alice".to_owned() };
-        assert_eq!(parse("callboard://actor/Cart/alice/add").unwrap(), (actor, "/add".to_owned()));
-        let any = CallDestination::Actor { kind: "Cart".to_owned(), id: String::new() };
-        assert_eq!(parse("callboard://actor/Cart").unwrap(), (any, String::new()));
+        let parse =
+            |text| TargetUrl::parse(text, true, None).map(|url| (url.destination, url.path));
+        let http = |is_tls, host: &str, port| CallDestination::Http {
+            is_tls,
+            host: host.to_owned(),
+            port,
+            tls: None,
+        };
+        assert_eq!(
+            parse("HTTPS://me:pw@Host/a#b").unwrap(),
+            (http(true, "host", 443), "/a".to_owned())
+        );
+        assert_eq!(
+            parse("http://[::1]:81").unwrap(),
+            (http(false, "::1", 81), String::new())
+        );
+        let actor = CallDestination::Actor {
+            kind: "Cart".to_owned(),
+            id: "alice".to_owned(),
+        };
+        assert_eq!(
+            parse("callboard://actor/Cart/alice/add").unwrap(),
+            (actor, "/add".to_owned())
+        );
+        let any = CallDestination::Actor {
+            kind: "Cart".to_owned(),
+            id: String::new(),
+        };
+        assert_eq!(
+            parse("callboard://actor/Cart").unwrap(),
+            (any, String::new())
+        );
         let app = CallDestination::App("shop".to_owned());
-        assert_eq!(parse("callboard://app/shop").unwrap(), (app, "/".to_owned()));
+        assert_eq!(
+            parse("callboard://app/shop").unwrap(),
+            (app, "/".to_owned())
+        );
         for wrong in [
             "",
             "a",

@@ -1,4 +1,5 @@
-//! The URL that a bundle gives for a server. It may have variables, so a client may be able to choose the host.
+//! The URL that a bundle gives for a server. It may have variables, so a client may be able to
+//! choose the host.
 
 use super::TargetUrl;
 use super::url::InvalidTarget;
@@ -27,11 +28,17 @@ impl UrlTemplate {
         let text = template.first_text();
         let names_host = match text.split_once("://") {
             // Both the kind and the name must be plain text.
-            Some((scheme, rest)) if scheme.trim().eq_ignore_ascii_case("callboard") => rest.matches('/').count() >= 2,
+            Some((scheme, rest)) if scheme.trim().eq_ignore_ascii_case("callboard") => {
+                rest.matches('/').count() >= 2
+            }
             Some((_, rest)) => rest.contains(['/', '?']),
             None => false,
         };
-        Self { literal: TargetUrl::parse(text, true, None).ok(), names_host, template }
+        Self {
+            literal: TargetUrl::parse(text, true, None).ok(),
+            names_host,
+            template,
+        }
     }
 
     /// The URL of one call. It is trusted if no variable has changed its destination.
@@ -48,7 +55,10 @@ impl UrlTemplate {
         if let (Some(_), Some(url), None) = (self.template.as_plain(), &self.literal, tls) {
             return Ok(url.clone());
         }
-        let text = self.template.render_url(state, ignores_unresolved).map_err(UrlError::Unresolved)?;
+        let text = self
+            .template
+            .render_url(state, ignores_unresolved)
+            .map_err(UrlError::Unresolved)?;
         let url = TargetUrl::parse(&text, false, tls).map_err(UrlError::Invalid)?;
         let is_literal = |literal: &TargetUrl| literal.destination.is_same_place(&url.destination);
         let is_trusted = self.names_host || self.literal.as_ref().is_some_and(is_literal);

@@ -1,7 +1,7 @@
 //! Functions that need a compiled expression: a regular expression, a JSONPath or an XPath.
 //!
-//! If the template itself has the expression, it is compiled when the proxy is deployed. Otherwise, each request
-//! compiles it.
+//! If the template itself has the expression, it is compiled when the proxy is deployed. Otherwise,
+//! each request compiles it.
 
 use rand::SeedableRng;
 use rand::distr::Distribution;
@@ -67,9 +67,12 @@ impl ExpressionKind {
         Ok(match self {
             Self::Replace { all } => {
                 let pattern = argument(1).ok_or("the pattern has no value")?;
-                let compiled =
-                    JavaRegex::cached(pattern).map_err(|_| format!("the pattern {pattern} does not run here"))?;
-                FunctionExpression::Replace { pattern: compiled, all }
+                let compiled = JavaRegex::cached(pattern)
+                    .map_err(|_| format!("the pattern {pattern} does not run here"))?;
+                FunctionExpression::Replace {
+                    pattern: compiled,
+                    all,
+                }
             }
             Self::RandomText => FunctionExpression::RandomText(random_texts(first)?),
             Self::XPath => xpath(first, arguments.get(2..).unwrap_or_default())?,
@@ -94,9 +97,14 @@ impl FunctionExpression {
         let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
         match self {
             Self::Replace { pattern, all } => {
-                let (text, with) = (argument(0).unwrap_or_default(), argument(2).unwrap_or_default());
+                let (text, with) = (
+                    argument(0).unwrap_or_default(),
+                    argument(2).unwrap_or_default(),
+                );
                 let with = java_replacement(with, pattern.groups());
-                pattern.replace(text, if *all { 0 } else { 1 }, &with, &state.budget).ok()
+                pattern
+                    .replace(text, if *all { 0 } else { 1 }, &with, &state.budget)
+                    .ok()
             }
             Self::RandomText(texts) => {
                 let mut random = StdRng::seed_from_u64(state.clock.random() as u64);
@@ -108,8 +116,16 @@ impl FunctionExpression {
             }
             Self::JsonPath(query) => {
                 let document = JsonDocument::parse(argument(1)?, &state.budget).ok()?;
-                let wants_list = argument(2).is_some_and(|text| !text.is_empty() && text != "false");
-                query.text_in(&document, if wants_list { JsonResult::All } else { JsonResult::First })
+                let wants_list =
+                    argument(2).is_some_and(|text| !text.is_empty() && text != "false");
+                query.text_in(
+                    &document,
+                    if wants_list {
+                        JsonResult::All
+                    } else {
+                        JsonResult::First
+                    },
+                )
             }
         }
     }
@@ -120,15 +136,25 @@ fn random_texts(pattern: &str) -> Result<rand_regex::Regex, String> {
     let too_long = || format!("the texts of {pattern:.40} can be too long");
     // This parser limits the product of the repetitions that have a count.
     regex::Regex::new(pattern).map_err(|error| error.to_string())?;
-    if pattern.matches(['*', '+']).chain(pattern.matches(",}")).count() > MAX_OPEN_REPEATS {
+    if pattern
+        .matches(['*', '+'])
+        .chain(pattern.matches(",}"))
+        .count()
+        > MAX_OPEN_REPEATS
+    {
         return Err(too_long());
     }
-    let texts = rand_regex::Regex::compile(pattern, RANDOM_REPEATS).map_err(|error| error.to_string())?;
-    if texts.capacity() <= LONGEST_RANDOM { Ok(texts) } else { Err(too_long()) }
+    let texts =
+        rand_regex::Regex::compile(pattern, RANDOM_REPEATS).map_err(|error| error.to_string())?;
+    if texts.capacity() <= LONGEST_RANDOM {
+        Ok(texts)
+    } else {
+        Err(too_long())
+    }
 }
 
-/// Translates a replacement from Java's syntax to Rust's. `$12` is group 1 and the digit 2 if there is no group 12. A
-/// backslash escapes the next character.
+/// Translates a replacement from Java's syntax to Rust's. `$12` is group 1 and the digit 2 if there
+/// is no group 12. A backslash escapes the next character.
 fn java_replacement(text: &str, groups: usize) -> String {
     let mut translated = String::with_capacity(text.len());
     let mut rest = text.chars();
@@ -165,14 +191,23 @@ fn java_replacement(text: &str, groups: usize) -> String {
 /// `options`: namespaces as `prefix:uri`, and the type of the result.
 fn xpath(expression: &str, options: &[Option<String>]) -> Result<FunctionExpression, String> {
     let (mut namespaces, mut wanted) = (Vec::new(), XpathType::Text);
-    for option in options.iter().flatten().flat_map(|option| option.split(',')) {
+    for option in options
+        .iter()
+        .flatten()
+        .flat_map(|option| option.split(','))
+    {
         match (option.split_once([':', '=']), option.trim()) {
-            (Some((prefix, uri)), _) => namespaces.push((prefix.trim().to_owned(), uri.trim().to_owned())),
+            (Some((prefix, uri)), _) => {
+                namespaces.push((prefix.trim().to_owned(), uri.trim().to_owned()))
+            }
             (None, "nodeset" | "node") => wanted = XpathType::Nodes,
             (None, "number") => wanted = XpathType::Number,
             (None, "boolean") => wanted = XpathType::Boolean,
             (None, _) => {}
         }
     }
-    Ok(FunctionExpression::XPath { query: XmlQuery::parse(expression, &namespaces)?, wanted })
+    Ok(FunctionExpression::XPath {
+        query: XmlQuery::parse(expression, &namespaces)?,
+        wanted,
+    })
 }

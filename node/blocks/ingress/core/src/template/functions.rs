@@ -69,8 +69,12 @@ impl TemplateFunction {
             "escapeJSON" => Self::Escape(TextEscape::Json),
             "escapeXML" | "escapeXML11" => Self::Escape(TextEscape::Xml),
             "encodeHTML" => Self::Escape(TextEscape::Html),
-            "timeFormat" | "timeFormatUTC" => Self::Time { is_milliseconds: false },
-            "timeFormatMs" | "timeFormatUTCMs" => Self::Time { is_milliseconds: true },
+            "timeFormat" | "timeFormatUTC" => Self::Time {
+                is_milliseconds: false,
+            },
+            "timeFormatMs" | "timeFormatUTCMs" => Self::Time {
+                is_milliseconds: true,
+            },
             "createUuid" => Self::Uuid,
             "randomLong" => Self::Random,
             "xeger" => Self::Expression(ExpressionKind::RandomText),
@@ -105,11 +109,18 @@ impl TemplateFunction {
     }
 
     /// Pays for a call, and holds the memory for its longest result.
-    fn pay<'a>(self, arguments: impl Iterator<Item = &'a str>, budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+    fn pay<'a>(
+        self,
+        arguments: impl Iterator<Item = &'a str>,
+        budget: &WorkBudget,
+    ) -> Result<WorkMemory, OverBudget> {
         let weight = |text: &str| match self {
             // An escape has up to six bytes.
             Self::Escape(_) => {
-                text.len() + 5 * text.matches(|letter| letter < ' ' || "\"'&<>\\".contains(letter)).count()
+                text.len()
+                    + 5 * text
+                        .matches(|letter| letter < ' ' || "\"'&<>\\".contains(letter))
+                        .count()
             }
             // Each letter of a pattern can be a field.
             Self::Time { .. } => 128 * text.len(),
@@ -137,11 +148,20 @@ impl TemplateFunction {
         let clock = &*state.clock;
         let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
-        let _result = self.pay(arguments.iter().flatten().map(String::as_str), &state.budget).ok()?;
+        let _result = self
+            .pay(
+                arguments.iter().flatten().map(String::as_str),
+                &state.budget,
+            )
+            .ok()?;
         match self {
             Self::Hash { kind, is_hex } => {
                 let digest = kind.digest(first.as_bytes());
-                Some(if is_hex { hex::encode(digest) } else { BASE64_STANDARD.encode(digest) })
+                Some(if is_hex {
+                    hex::encode(digest)
+                } else {
+                    BASE64_STANDARD.encode(digest)
+                })
             }
             Self::Hmac(kind) => hmac(kind, first, argument(1)?, argument(2), argument(3)),
             Self::EncodeBase64 => Some(BASE64_STANDARD.encode(first)),
@@ -155,7 +175,14 @@ impl TemplateFunction {
             Self::Escape(kind) => Some(kind.apply(first)),
             Self::Time { is_milliseconds } => {
                 let time: i64 = argument(1)?.trim().parse::<f64>().ok()? as i64;
-                java_time::format(first, if is_milliseconds { time } else { time.checked_mul(1_000)? })
+                java_time::format(
+                    first,
+                    if is_milliseconds {
+                        time
+                    } else {
+                        time.checked_mul(1_000)?
+                    },
+                )
             }
             Self::Uuid => Some(uuid(clock)),
             Self::Random => random(argument(0), argument(1), clock),
@@ -205,7 +232,13 @@ impl HashKind {
     }
 }
 
-fn hmac(kind: HashKind, key: &str, text: &str, key_encoding: Option<&str>, form: Option<&str>) -> Option<String> {
+fn hmac(
+    kind: HashKind,
+    key: &str,
+    text: &str,
+    key_encoding: Option<&str>,
+    form: Option<&str>,
+) -> Option<String> {
     let key = match key_encoding {
         Some("hex" | "base16") => hex::decode(key).ok()?,
         Some("base64") => BASE64_STANDARD.decode(key).ok()?,
@@ -223,10 +256,18 @@ fn substring(text: &str, start: &str, end: Option<&str>) -> String {
     let length = text.chars().count() as i64;
     let place = |given: &str| {
         let at: i64 = given.trim().parse().unwrap_or(0);
-        (if at < 0 { length.saturating_add(at) } else { at }).clamp(0, length) as usize
+        (if at < 0 {
+            length.saturating_add(at)
+        } else {
+            at
+        })
+        .clamp(0, length) as usize
     };
     let (start, end) = (place(start), end.map_or(length as usize, place));
-    text.chars().skip(start).take(end.saturating_sub(start)).collect()
+    text.chars()
+        .skip(start)
+        .take(end.saturating_sub(start))
+        .collect()
 }
 
 /// A random number from `from` up to `to`, which is excluded. Without `to` there is no upper limit.

@@ -26,7 +26,10 @@ pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
 
 fn field(letter: char, count: usize, time: DateTime<Utc>) -> Option<String> {
     let number = |value: u32| format!("{value:0count$}", count = count.min(20));
-    let name = |short: &str, long: &str| time.format(if count < 4 { short } else { long }).to_string();
+    let name = |short: &str, long: &str| {
+        time.format(if count < 4 { short } else { long })
+            .to_string()
+    };
     Some(match letter {
         'y' | 'Y' if count == 2 => format!("{:02}", time.year() % 100),
         'y' | 'Y' => format!("{:0count$}", time.year(), count = count.min(20)),
@@ -65,7 +68,11 @@ mod tests {
             ("EEE, d MMM yy h:mm a", "Wed, 10 May 17 4:24 AM"),
             ("EEEE MMMM ''X", "Wednesday May 'Z"),
         ] {
-            assert_eq!(format(pattern, 1_494_390_266_007).as_deref(), Some(text), "{pattern}");
+            assert_eq!(
+                format(pattern, 1_494_390_266_007).as_deref(),
+                Some(text),
+                "{pattern}"
+            );
         }
         assert_eq!(format("b", 0), None);
     }

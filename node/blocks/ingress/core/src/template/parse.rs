@@ -15,14 +15,21 @@ pub struct TemplateSyntax {
 
 impl Default for TemplateSyntax {
     fn default() -> Self {
-        Self { prefix: "{".to_owned(), suffix: "}".to_owned(), is_url: false }
+        Self {
+            prefix: "{".to_owned(),
+            suffix: "}".to_owned(),
+            is_url: false,
+        }
     }
 }
 
 impl TemplateSyntax {
     /// The syntax for the URL of a target: braces, and a `$` before them is dropped.
     pub fn url() -> Self {
-        Self { is_url: true, ..Self::default() }
+        Self {
+            is_url: true,
+            ..Self::default()
+        }
     }
 
     fn has_braces(&self) -> bool {
@@ -54,19 +61,31 @@ pub fn parse(
     compiles: ExpressionTime,
     find: FindVariable<'_>,
 ) -> (MessageTemplate, Vec<String>) {
-    let mut parser = TemplateParser { parts: Vec::new(), plain: String::new(), problems: Vec::new(), compiles, find };
+    let mut parser = TemplateParser {
+        parts: Vec::new(),
+        plain: String::new(),
+        problems: Vec::new(),
+        compiles,
+        find,
+    };
     match syntax.has_braces() {
         true => parser.braces(text, syntax.is_url),
         false => parser.marks(text, &syntax.prefix, &syntax.suffix),
     }
     parser.end_plain();
-    (MessageTemplate { parts: parser.parts }, parser.problems)
+    (
+        MessageTemplate {
+            parts: parser.parts,
+        },
+        parser.problems,
+    )
 }
 
 impl TemplateParser<'_> {
     fn end_plain(&mut self) {
         if !self.plain.is_empty() {
-            self.parts.push(TemplatePart::Text(std::mem::take(&mut self.plain)));
+            self.parts
+                .push(TemplatePart::Text(std::mem::take(&mut self.plain)));
         }
     }
 
@@ -92,8 +111,8 @@ impl TemplateParser<'_> {
         self.plain.push_str(rest);
     }
 
-    /// Parses the expression at the beginning of the text, and returns its length with the closing brace. `None`: there
-    /// is no expression, so the brace before it is plain text.
+    /// Parses the expression at the beginning of the text, and returns its length with the closing
+    /// brace. `None`: there is no expression, so the brace before it is plain text.
     fn expression(&mut self, text: &str, is_url: bool) -> Option<usize> {
         let begins = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
         if !text.starts_with(begins) {
@@ -114,7 +133,8 @@ impl TemplateParser<'_> {
             }
             Err(problem) => {
                 let shown: String = text.chars().take(40).collect();
-                self.problems.push(format!("{{{shown}: {problem}, so it stays as it is"));
+                self.problems
+                    .push(format!("{{{shown}: {problem}, so it stays as it is"));
                 None
             }
         }
@@ -130,15 +150,22 @@ impl TemplateParser<'_> {
         if let Some(default) = rest.strip_prefix(':') {
             return Ok(self.variable(name, Some(default.to_owned())));
         }
-        let arguments = rest.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        let arguments = rest
+            .strip_prefix('(')
+            .and_then(|rest| rest.strip_suffix(')'));
         let arguments = arguments.ok_or("it is neither a variable nor a function")?;
-        let function = TemplateFunction::named(name).ok_or_else(|| format!("there is no function {name}"))?;
+        let function =
+            TemplateFunction::named(name).ok_or_else(|| format!("there is no function {name}"))?;
         let arguments = self.arguments(arguments)?;
         if !function.accepts(arguments.len()) {
             return Err(format!("{name} has another number of arguments"));
         }
         let expression = self.compiled(name, function, &arguments);
-        Ok(TemplatePart::Function { function, arguments, expression })
+        Ok(TemplatePart::Function {
+            function,
+            arguments,
+            expression,
+        })
     }
 
     /// Compiles the expression of a function, if no variable is a part of it.
@@ -148,24 +175,34 @@ impl TemplateParser<'_> {
         function: TemplateFunction,
         arguments: &[FunctionArgument],
     ) -> Option<FunctionExpression> {
-        let TemplateFunction::Expression(kind) = function else { return None };
-        let literals: Vec<Option<String>> = arguments.iter().map(FunctionArgument::literal).collect();
+        let TemplateFunction::Expression(kind) = function else {
+            return None;
+        };
+        let literals: Vec<Option<String>> =
+            arguments.iter().map(FunctionArgument::literal).collect();
         if self.compiles == ExpressionTime::WhenUsed
-            || literals.iter().enumerate().any(|(at, literal)| literal.is_none() && kind.has(at))
+            || literals
+                .iter()
+                .enumerate()
+                .any(|(at, literal)| literal.is_none() && kind.has(at))
         {
             return None;
         }
         match kind.compile(&literals) {
             Ok(compiled) => Some(compiled),
             Err(why) => {
-                self.problems.push(format!("{name}: {why}, so the result is empty"));
+                self.problems
+                    .push(format!("{name}: {why}, so the result is empty"));
                 None
             }
         }
     }
 
     fn variable(&mut self, name: &str, default: Option<String>) -> TemplatePart {
-        TemplatePart::Variable { variable: (self.find)(name), default }
+        TemplatePart::Variable {
+            variable: (self.find)(name),
+            default,
+        }
     }
 
     fn arguments(&mut self, text: &str) -> Result<Vec<FunctionArgument>, String> {
@@ -207,7 +244,10 @@ impl TemplateParser<'_> {
     /// Variables between marks that the author has chosen, such as `@name#`.
     fn marks(&mut self, text: &str, prefix: &str, suffix: &str) {
         let mut rest = text;
-        while let Some(at) = rest.find(prefix).filter(|_| !prefix.is_empty() && !suffix.is_empty()) {
+        while let Some(at) = rest
+            .find(prefix)
+            .filter(|_| !prefix.is_empty() && !suffix.is_empty())
+        {
             let behind = &rest[at + prefix.len()..];
             self.plain.push_str(&rest[..at]);
             let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
@@ -232,7 +272,9 @@ impl TemplateParser<'_> {
 /// The position of the closing brace. Braces in quoted arguments do not count.
 fn end_of_expression(text: &str) -> Option<usize> {
     let mut is_quoted = false;
-    let has_arguments = text.find(['(', '}', ':']).is_some_and(|at| text[at..].starts_with('('));
+    let has_arguments = text
+        .find(['(', '}', ':'])
+        .is_some_and(|at| text[at..].starts_with('('));
     for (at, letter) in text.char_indices() {
         match letter {
             '\'' if has_arguments => is_quoted = !is_quoted,

@@ -32,12 +32,27 @@ const KNOWN: [(&str, &str); 8] = [
     ("xml", "<a xmlns='urn:x'><b xmlns='urn:y'>5</b></a>"),
 ];
 
-fn render_as(text: &str, syntax: &TemplateSyntax, ignores: bool) -> (Result<String, UnresolvedVariable>, usize) {
+fn render_as(
+    text: &str,
+    syntax: &TemplateSyntax,
+    ignores: bool,
+) -> (Result<String, UnresolvedVariable>, usize) {
     let mut names = VariableNames::default();
     let (template, problems) = MessageTemplate::parse(text, syntax, &mut names);
-    let known: Vec<_> = KNOWN.iter().map(|(name, value)| (names.id(name), *value)).collect();
-    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(FixedClock), budget(), false);
-    known.into_iter().for_each(|(variable, value)| state.set(variable, FlowValue::from(value)));
+    let known: Vec<_> = KNOWN
+        .iter()
+        .map(|(name, value)| (names.id(name), *value))
+        .collect();
+    let mut state = FlowState::new(
+        Arc::new(names),
+        FlowFacts::default(),
+        Arc::new(FixedClock),
+        budget(),
+        false,
+    );
+    known
+        .into_iter()
+        .for_each(|(variable, value)| state.set(variable, FlowValue::from(value)));
     (template.render(&state, ignores), problems.len())
 }
 
@@ -54,7 +69,10 @@ fn braces_are_variables_only_where_a_name_follows() {
         ("{{a}}", "{1}"),
         ("{{a}", "{1"),
         ("{}", "{}"),
-        (r#"{ "o": "{a}", "x": {"e": "{a.b}" } }"#, r#"{ "o": "1", "x": {"e": "2" } }"#),
+        (
+            r#"{ "o": "{a}", "x": {"e": "{a.b}" } }"#,
+            r#"{ "o": "1", "x": {"e": "2" } }"#,
+        ),
         (r#"{"list":[{"z":{a}}]}"#, r#"{"list":[{"z":1}]}"#),
         (r"\{x}", "{x}"),
         ("{ createUuid() }", "{ createUuid() }"),
@@ -85,19 +103,33 @@ fn what_is_written_wrongly_stays_and_is_named() {
 
 #[test]
 fn an_expression_that_cannot_run_is_named() {
-    for text in ["{jsonPath('$[',doc)}", "{xpath('//b[',xml)}", "{replaceAll(a,'(','')}", "{xeger('(')}"] {
+    for text in [
+        "{jsonPath('$[',doc)}",
+        "{xpath('//b[',xml)}",
+        "{replaceAll(a,'(','')}",
+        "{xeger('(')}",
+    ] {
         let (rendered, problems) = render_as(text, &TemplateSyntax::default(), true);
         assert_eq!((rendered.unwrap(), problems), (String::new(), 1), "{text}");
     }
     // The expression comes with the request.
-    assert_eq!(render_as("{jsonPath(path,doc)}", &TemplateSyntax::default(), true), (Ok("x".to_owned()), 0));
+    assert_eq!(
+        render_as("{jsonPath(path,doc)}", &TemplateSyntax::default(), true),
+        (Ok("x".to_owned()), 0)
+    );
 }
 
 #[test]
 fn functions_have_the_published_results() {
     for (text, rendered) in [
-        ("{sha256Hex('abc')}", "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
-        ("{sha256Base64('abc')}", "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0="),
+        (
+            "{sha256Hex('abc')}",
+            "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad",
+        ),
+        (
+            "{sha256Base64('abc')}",
+            "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=",
+        ),
         ("{substring(v,22)}", "WXYZ"),
         ("{substring(v,-8,-4)}", "STUV"),
         ("{substring(v,0,10)}", "ABCDEFGHIJ"),
@@ -109,7 +141,10 @@ fn functions_have_the_published_results() {
         ("{jsonPath('$.q.[*].n',doc)}", "x"),
         ("{jsonPath('$.q.[*].n',doc,true)}", r#"["x","y"]"#),
         ("{replaceAll(v,'[B-Z]+','')}", "A"),
-        ("{replaceFirst(v, '[B-Z]+' , ' ')}{substring(v, 25 )}", "A Z"),
+        (
+            "{replaceFirst(v, '[B-Z]+' , ' ')}{substring(v, 25 )}",
+            "A Z",
+        ),
         ("{replaceAll('aab','a(?!b)','-')}", "-ab"),
         ("{replaceAll('ab','(a)','$1c_$1_')}", "ac_a_b"),
         ("{replaceFirst('a1','([a-z])','$10')}", "a01"),
@@ -123,7 +158,10 @@ fn functions_have_the_published_results() {
         ("{toUpperCase('x')}{toLowerCase('Y')}", "Xy"),
         ("{xpath('/a/b','<a><b>c</b></a>')}", "c"),
         ("{xpath('/x:a/y:b',xml,'x:urn:x','y:urn:y')}", "5"),
-        ("{xpath('/x:a/y:b > 4',xml,'x:urn:x','y:urn:y','z:urn:z','boolean')}", "true"),
+        (
+            "{xpath('/x:a/y:b > 4',xml,'x:urn:x','y:urn:y','z:urn:z','boolean')}",
+            "true",
+        ),
         ("{createUuid()}", "00000000-0000-4000-8000-000000000007"),
         ("{randomLong(10,12)}", "11"),
     ] {
@@ -134,10 +172,19 @@ fn functions_have_the_published_results() {
 
 #[test]
 fn authors_can_choose_other_marks() {
-    let marks = TemplateSyntax { prefix: "@".to_owned(), suffix: "#".to_owned(), is_url: false };
+    let marks = TemplateSyntax {
+        prefix: "@".to_owned(),
+        suffix: "#".to_owned(),
+        is_url: false,
+    };
     let rendered = render_as(r##"{"u":"@a#","x":"{a}","m":"a@b.c"}"##, &marks, true).0;
     assert_eq!(rendered.unwrap(), r#"{"u":"1","x":"{a}","m":"a@b.c"}"#);
-    assert_eq!(render_as("http://h/${a}?w=${a.b}$", &TemplateSyntax::url(), true).0.unwrap(), "http://h/1?w=2$");
+    assert_eq!(
+        render_as("http://h/${a}?w=${a.b}$", &TemplateSyntax::url(), true)
+            .0
+            .unwrap(),
+        "http://h/1?w=2$"
+    );
 }
 
 #[test]

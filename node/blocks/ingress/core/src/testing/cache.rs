@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::TestIngress;
-use crate::cache::{CacheEntryId, CacheError, CacheRemoval, CacheStore, CacheWrite, EncodedCacheValue};
+use crate::cache::{
+    CacheEntryId, CacheError, CacheRemoval, CacheStore, CacheWrite, EncodedCacheValue,
+};
 
 /// What a [`TestIngress`] has in the shared cache. Nothing expires.
 #[derive(Debug, Default)]
@@ -17,9 +19,15 @@ pub struct MemoryCache {
 }
 
 impl CacheStore for TestIngress {
-    async fn look_up(&self, id: &CacheEntryId, _: Duration) -> Result<Option<EncodedCacheValue>, CacheError> {
+    async fn look_up(
+        &self,
+        id: &CacheEntryId,
+        _: Duration,
+    ) -> Result<Option<EncodedCacheValue>, CacheError> {
         let cache = self.shared_cache.lock();
-        cache.failure.map_or_else(|| Ok(cache.values.get(id).cloned()), Err)
+        cache
+            .failure
+            .map_or_else(|| Ok(cache.values.get(id).cloned()), Err)
     }
 
     async fn populate(&self, write: CacheWrite) -> Result<(), CacheError> {
@@ -34,7 +42,9 @@ impl CacheStore for TestIngress {
         let mut cache = self.shared_cache.lock();
         cache.failure.map_or(Ok(()), Err)?;
         cache.values.retain(|id, _| !removal.covers(id));
-        self.cache.lock().retain(|key, _| !removal.covers(&key.cache_id()));
+        self.cache
+            .lock()
+            .retain(|key, _| !removal.covers(&key.cache_id()));
         Ok(())
     }
 }

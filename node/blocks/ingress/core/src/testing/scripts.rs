@@ -1,4 +1,5 @@
-//! Runs scripts on the thread of the test. Each step has a realm of its own, and each call is answered at once.
+//! Runs scripts on the thread of the test. Each step has a realm of its own, and each call is
+//! answered at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -30,7 +31,9 @@ impl ScriptRunner for TestScriptRunner {
 
     fn begin_call(&self, call: OutboundCall) -> Option<u32> {
         let number = self.calls.borrow().len() as u32;
-        self.answers.borrow_mut().push_back((number, (self.server)(&call)));
+        self.answers
+            .borrow_mut()
+            .push_back((number, (self.server)(&call)));
         self.calls.borrow_mut().push(call);
         Some(number)
     }
@@ -47,10 +50,19 @@ impl ScriptRunner for TestScriptRunner {
 impl TestIngress {
     fn run_at_once(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
         let (questions, calls, answers) = (Cell::new(0), RefCell::default(), RefCell::default());
-        let runner = Rc::new(TestScriptRunner { server: self.server.clone(), questions, calls, answers });
+        let runner = Rc::new(TestScriptRunner {
+            server: self.server.clone(),
+            questions,
+            calls,
+            answers,
+        });
         let ended = (step.work)(&mut ScriptRealm::new()?, runner.clone());
         self.calls.lock().extend(runner.calls.take());
-        if ended == Err(ScriptFailure::Interrupted) { Err(ScriptFailure::TimeLimit(step.time_limit)) } else { ended }
+        if ended == Err(ScriptFailure::Interrupted) {
+            Err(ScriptFailure::TimeLimit(step.time_limit))
+        } else {
+            ended
+        }
     }
 }
 

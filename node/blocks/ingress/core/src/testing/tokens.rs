@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::TestIngress;
-use crate::outside::tokens::{StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite};
+use crate::outside::tokens::{
+    StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite,
+};
 
 /// What a [`TestIngress`] has stored of tokens. It forgets nothing.
 #[derive(Debug, Default)]
@@ -17,9 +19,17 @@ pub struct MemoryTokens {
 }
 
 impl TokenStore for TestIngress {
-    async fn read_token(&self, key: &str, _: TokenFreshness) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
+    async fn read_token(
+        &self,
+        key: &str,
+        _: TokenFreshness,
+    ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
         let tokens = self.tokens.lock();
-        if tokens.is_down { Err(TokenStoreUnavailable) } else { Ok(tokens.values.get(key).cloned()) }
+        if tokens.is_down {
+            Err(TokenStoreUnavailable)
+        } else {
+            Ok(tokens.values.get(key).cloned())
+        }
     }
 
     async fn write_token(&self, write: TokenWrite) -> Result<bool, TokenStoreUnavailable> {
@@ -27,9 +37,18 @@ impl TokenStore for TestIngress {
         if tokens.is_down {
             return Err(TokenStoreUnavailable);
         }
-        let revision = tokens.values.get(&write.key).map(|known| known.revision + u64::from(tokens.is_contested));
+        let revision = tokens
+            .values
+            .get(&write.key)
+            .map(|known| known.revision + u64::from(tokens.is_contested));
         if revision == write.replaces {
-            tokens.values.insert(write.key, StoredToken { value: write.value, revision: revision.unwrap_or(0) + 1 });
+            tokens.values.insert(
+                write.key,
+                StoredToken {
+                    value: write.value,
+                    revision: revision.unwrap_or(0) + 1,
+                },
+            );
         }
         Ok(revision == write.replaces)
     }

@@ -11,7 +11,8 @@ use crate::message::{HttpMessage, MessageKind, pairs};
 pub const MASK: &str = "*****";
 /// Shorter secrets are not looked for in other values.
 const SHORTEST_SECRET: usize = 4;
-/// A script may use variables in a loop. A step records no more after so many accesses, or bytes of them.
+/// A script may use variables in a loop. A step records no more after so many accesses, or bytes of
+/// them.
 const MAX_RECENT: (usize, usize) = (1_000, 16 << 20);
 
 /// A variable that a policy has read or written, for traces.
@@ -34,7 +35,10 @@ pub struct RecordedAccesses {
 impl RecordedAccesses {
     /// `secrets`: texts that are hidden in variables of any name, from [`spellings`].
     pub fn hiding(secrets: Vec<String>) -> Self {
-        Self { recent: Vec::new(), secrets }
+        Self {
+            recent: Vec::new(),
+            secrets,
+        }
     }
 
     pub fn add(&mut self, name: &str, value: Option<String>, is_write: bool) {
@@ -50,28 +54,52 @@ impl RecordedAccesses {
             credentials.iter().for_each(|secret| self.keep(secret));
             MASK.to_owned()
         });
-        let bytes = |access: &VariableAccess| access.name.len() + access.value.as_ref().map_or(0, String::len);
-        if self.recent.len() < MAX_RECENT.0 && self.recent.iter().map(bytes).sum::<usize>() < MAX_RECENT.1 {
-            self.recent.push(VariableAccess { name: name.to_owned(), value, is_write });
+        let bytes = |access: &VariableAccess| {
+            access.name.len() + access.value.as_ref().map_or(0, String::len)
+        };
+        if self.recent.len() < MAX_RECENT.0
+            && self.recent.iter().map(bytes).sum::<usize>() < MAX_RECENT.1
+        {
+            self.recent.push(VariableAccess {
+                name: name.to_owned(),
+                value,
+                is_write,
+            });
         }
     }
 
-    /// Records a new message. Policies may read its body or its query as a whole, with the secrets in them.
+    /// Records a new message. Policies may read its body or its query as a whole, with the secrets
+    /// in them.
     pub fn add_message(&mut self, name: &str, message: &HttpMessage) {
-        for (_, value) in message.headers.iter().filter(|(name, _)| is_secret(name.as_str())) {
+        for (_, value) in message
+            .headers
+            .iter()
+            .filter(|(name, _)| is_secret(name.as_str()))
+        {
             let value = String::from_utf8_lossy(value.as_bytes());
             self.keep(&value);
-            credentials(&value).iter().for_each(|secret| self.keep(secret));
+            credentials(&value)
+                .iter()
+                .for_each(|secret| self.keep(secret));
         }
         let form = message.form().unwrap_or_default();
-        for (_, value) in pairs::pairs(&message.query).chain(pairs::pairs(form)).filter(|(name, _)| is_secret(name)) {
+        for (_, value) in pairs::pairs(&message.query)
+            .chain(pairs::pairs(form))
+            .filter(|(name, _)| is_secret(name))
+        {
             self.keep(&value);
         }
         let summary = match message.kind {
             MessageKind::Request => format!("{} {}", message.verb, message.path),
-            MessageKind::Response => format!("{} {}", message.status.as_u16(), message.reason_phrase()),
+            MessageKind::Response => {
+                format!("{} {}", message.status.as_u16(), message.reason_phrase())
+            }
         };
-        self.recent.push(VariableAccess { name: name.to_owned(), value: Some(summary), is_write: true });
+        self.recent.push(VariableAccess {
+            name: name.to_owned(),
+            value: Some(summary),
+            is_write: true,
+        });
     }
 
     pub fn keep(&mut self, secret: &str) {
@@ -94,7 +122,8 @@ impl RecordedAccesses {
         }
     }
 
-    /// All texts that a trace must not show. The longest ones are first, because they may contain others.
+    /// All texts that a trace must not show. The longest ones are first, because they may contain
+    /// others.
     pub fn secrets(&self) -> Vec<String> {
         let mut secrets = self.secrets.clone();
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
@@ -102,7 +131,8 @@ impl RecordedAccesses {
     }
 }
 
-/// The texts by which these secrets can be recognized. A `Get` of a map can also read one part of a list.
+/// The texts by which these secrets can be recognized. A `Get` of a map can also read one part of a
+/// list.
 pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut known = RecordedAccesses::default();
     for secret in secrets {
@@ -116,22 +146,38 @@ pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     is_private(&name)
-        || ["authorization", "cookie", "apikey", "api-key", "client_id", "secret", "password", "token"]
-            .iter()
-            .any(|part| name.contains(part))
+        || [
+            "authorization",
+            "cookie",
+            "apikey",
+            "api-key",
+            "client_id",
+            "secret",
+            "password",
+            "token",
+        ]
+        .iter()
+        .any(|part| name.contains(part))
 }
 
 fn is_private(name: &str) -> bool {
-    name.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("private."))
+    name.get(..8)
+        .is_some_and(|start| start.eq_ignore_ascii_case("private."))
 }
 
-/// The secrets in a value of the header `Authorization`, which a variable of any name may have. Empty: it is none.
+/// The secrets in a value of the header `Authorization`, which a variable of any name may have.
+/// Empty: it is none.
 fn credentials(value: &str) -> Vec<String> {
     if let Some(token) = after_scheme(value, "Bearer").filter(|token| !token.contains(' ')) {
         return vec![token.to_owned()];
     }
-    let Some(given) = after_scheme(value, "Basic") else { return Vec::new() };
-    let decoded = BASE64_STANDARD.decode(given).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let Some(given) = after_scheme(value, "Basic") else {
+        return Vec::new();
+    };
+    let decoded = BASE64_STANDARD
+        .decode(given)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
     match decoded.as_deref().and_then(|text| text.split_once(':')) {
         Some((_, password)) => vec![given.to_owned(), password.to_owned()],
         None => Vec::new(),

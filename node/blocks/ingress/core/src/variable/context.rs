@@ -16,14 +16,19 @@ use crate::message::unclear_path::UnclearPath;
 pub trait FlowClock: Send + Sync {
     /// Milliseconds since 1970.
     fn now(&self) -> i64;
-    /// Milliseconds of a clock that is never set. It measures what outlasts a request, such as the pause of a server
-    /// that has failed. By the other clock, the pause would take an hour longer if that is set back by an hour.
+    /// Milliseconds of a clock that is never set. It measures what outlasts a request, such as the
+    /// pause of a server that has failed. By the other clock, the pause would take an hour longer
+    /// if that is set back by an hour.
     fn steady(&self) -> i64 {
         self.now()
     }
     /// [`steady`](Self::steady), for circuit breakers, retries and ejections.
     fn instant(&self) -> Instant {
-        Instant(u64::try_from(self.steady()).unwrap_or(0).saturating_mul(1_000))
+        Instant(
+            u64::try_from(self.steady())
+                .unwrap_or(0)
+                .saturating_mul(1_000),
+        )
     }
     /// Uniformly random bits, for ids and for the jitter of retries.
     fn random(&self) -> u128;
@@ -57,7 +62,8 @@ pub struct ClientFacts {
     pub scheme: String,
     /// The `Host` of the client's request.
     pub host: String,
-    /// What limits take for one client, also behind a trusted proxy: its address, or its network with IPv6.
+    /// What limits take for one client, also behind a trusted proxy: its address, or its network
+    /// with IPv6.
     pub network: Option<IpAddr>,
 }
 
@@ -72,7 +78,8 @@ pub(crate) struct TargetFacts {
     pub port: u16,
     pub base_path: String,
     pub(crate) sent_at: i64,
-    /// The path and query that the target has got. Empty: it was not called, or the proxy does not ask for them.
+    /// The path and query that the target has got. Empty: it was not called, or the proxy does not
+    /// ask for them.
     pub(crate) request_uri: String,
     pub(crate) received_at: i64,
 }
@@ -85,12 +92,14 @@ pub(crate) struct BalancingFacts {
     pub(crate) is_fallback: bool,
 }
 
-/// A policy has made the response while the flow handled the request. No target is called, and steps are skipped.
+/// A policy has made the response while the flow handled the request. No target is called, and
+/// steps are skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FlowShortcut {
     /// The flow goes on with the response flow of the proxy endpoint.
     ToResponse,
-    /// The same, but the request flow that is running ends first. So its later checks can still refuse the request.
+    /// The same, but the request flow that is running ends first. So its later checks can still
+    /// refuse the request.
     AfterRequestFlow,
     /// The flow goes on behind the step of the response flow that has this name.
     BehindStep(String),
@@ -121,9 +130,11 @@ pub(crate) struct FlowFacts {
     /// The flows of a target endpoint run.
     pub(crate) is_at_target: bool,
     pub(crate) shortcut: Option<FlowShortcut>,
-    /// A step has changed the request as a `response` or a `message`. A route without a target then echoes its body.
+    /// A step has changed the request as a `response` or a `message`. A route without a target then
+    /// echoes its body.
     pub(crate) echoes_body: bool,
-    /// The places of the conditional flows that the request has taken, in the proxy endpoint and in the target.
+    /// The places of the conditional flows that the request has taken, in the proxy endpoint and in
+    /// the target.
     pub(crate) chosen_flows: [Vec<usize>; 2],
     /// A step has put a new message in the place of the request.
     pub(crate) is_request_replaced: bool,
@@ -159,16 +170,28 @@ fn part(clock: &dyn FlowClock, part: impl FnOnce(DateTime<Utc>) -> u32) -> Optio
 pub(crate) fn uuid(clock: &dyn FlowClock) -> String {
     let bits = (clock.random() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    [
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..],
+    ]
+    .join("-")
 }
 
 /// How a variable of the node is read. `None`: the node knows no such variable.
 pub(crate) fn reader(name: &str) -> Option<ContextReader> {
-    of_time(name).or_else(|| of_target(name)).or_else(|| of_client(name))
+    of_time(name)
+        .or_else(|| of_target(name))
+        .or_else(|| of_client(name))
 }
 
 fn client_url(facts: &FlowFacts) -> String {
-    format!("{}://{}{}", facts.client.scheme, facts.client.host, facts.client_uri)
+    format!(
+        "{}://{}{}",
+        facts.client.scheme, facts.client.host, facts.client_uri
+    )
 }
 
 fn of_client(name: &str) -> Option<ContextReader> {
@@ -180,17 +203,30 @@ fn of_client(name: &str) -> Option<ContextReader> {
         "proxy.url" => |facts, _| Some(client_url(facts).into()),
         // The vendor leaves the port of the target out.
         "request.url" => |facts, _| match &facts.target {
-            Some(TargetFacts { scheme, host, request_uri, .. }) if !host.is_empty() && !request_uri.is_empty() => {
+            Some(TargetFacts {
+                scheme,
+                host,
+                request_uri,
+                ..
+            }) if !host.is_empty() && !request_uri.is_empty() => {
                 Some(format!("{scheme}://{host}{request_uri}").into())
             }
             Some(_) | None => Some(client_url(facts).into()),
         },
-        "virtualhost.name" => |facts, _| text(if facts.client.scheme == "https" { "secure" } else { "default" }),
+        "virtualhost.name" => |facts, _| {
+            text(if facts.client.scheme == "https" {
+                "secure"
+            } else {
+                "default"
+            })
+        },
         "proxy.client.ip" | "client.ip" => |facts, _| text(&facts.client.ip),
         "client.port" => |facts, _| Some(i64::from(facts.client.port).into()),
         "client.host" => |facts, _| text(&facts.client.host),
         "client.scheme" => |facts, _| text(&facts.client.scheme),
-        "client.ssl.enabled" | "virtualhost.ssl.enabled" => |facts, _| Some((facts.client.scheme == "https").into()),
+        "client.ssl.enabled" | "virtualhost.ssl.enabled" => {
+            |facts, _| Some((facts.client.scheme == "https").into())
+        }
         "client.received.start.timestamp" | "client.received.end.timestamp" => {
             |facts, _| Some(facts.received_at.into())
         }
@@ -211,10 +247,28 @@ fn of_client(name: &str) -> Option<ContextReader> {
 
 fn of_target(name: &str) -> Option<ContextReader> {
     Some(match name {
-        // For routes without a bundle. The actor is read from the path in the same way as when it is called.
-        "ingress.client" => |facts, _| facts.client.network.map(|network| network.to_string().into()),
-        "ingress.actor.id" => |facts, _| Some(id_and_method(facts.path_suffix.trim_start_matches('/'))?.0.into()),
-        "ingress.actor.method" => |facts, _| Some(id_and_method(facts.path_suffix.trim_start_matches('/'))?.1.into()),
+        // For routes without a bundle. The actor is read from the path in the same way as when it
+        // is called.
+        "ingress.client" => |facts, _| {
+            facts
+                .client
+                .network
+                .map(|network| network.to_string().into())
+        },
+        "ingress.actor.id" => |facts, _| {
+            Some(
+                id_and_method(facts.path_suffix.trim_start_matches('/'))?
+                    .0
+                    .into(),
+            )
+        },
+        "ingress.actor.method" => |facts, _| {
+            Some(
+                id_and_method(facts.path_suffix.trim_start_matches('/'))?
+                    .1
+                    .into(),
+            )
+        },
         "route.name" => |facts, _| facts.route.as_ref().and_then(|(name, _)| text(name)),
         "route.target" => |facts, _| facts.route.as_ref().and_then(|(_, target)| text(target)),
         "target.name" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.name)),
@@ -225,22 +279,58 @@ fn of_target(name: &str) -> Option<ContextReader> {
             let host = &facts.target.as_ref()?.host;
             text(host).filter(|_| host.parse::<IpAddr>().is_ok())
         },
-        "target.port" => |facts, _| facts.target.as_ref().map(|target| i64::from(target.port).into()),
-        "target.scheme" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.scheme)),
-        "target.ssl.enabled" => |facts, _| facts.target.as_ref().map(|target| (target.scheme == "https").into()),
+        "target.port" => |facts, _| {
+            facts
+                .target
+                .as_ref()
+                .map(|target| i64::from(target.port).into())
+        },
+        "target.scheme" => |facts, _| {
+            facts
+                .target
+                .as_ref()
+                .and_then(|target| text(&target.scheme))
+        },
+        "target.ssl.enabled" => |facts, _| {
+            facts
+                .target
+                .as_ref()
+                .map(|target| (target.scheme == "https").into())
+        },
         "target.copy.pathsuffix" | "target.copy.queryparams" => |_, _| Some(true.into()),
-        "target.basepath" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.base_path)),
+        "target.basepath" => |facts, _| {
+            facts
+                .target
+                .as_ref()
+                .and_then(|target| text(&target.base_path))
+        },
         "target.sent.start.timestamp" | "target.sent.end.timestamp" => {
             |facts, _| facts.target.as_ref().map(|target| target.sent_at.into())
         }
-        "target.received.start.timestamp" | "target.received.end.timestamp" => {
-            |facts, _| facts.target.as_ref().map(|target| target.received_at.into())
-        }
-        "loadbalancing.targetserver" => |facts, _| facts.balancing.as_ref().and_then(|choice| text(&choice.server)),
-        "loadbalancing.failedservers" => {
-            |facts, _| facts.balancing.as_ref().and_then(|choice| text(&format!("[{}]", choice.failed.join(", "))))
-        }
-        "loadbalancing.isfallback" => |facts, _| facts.balancing.as_ref().map(|choice| choice.is_fallback.into()),
+        "target.received.start.timestamp" | "target.received.end.timestamp" => |facts, _| {
+            facts
+                .target
+                .as_ref()
+                .map(|target| target.received_at.into())
+        },
+        "loadbalancing.targetserver" => |facts, _| {
+            facts
+                .balancing
+                .as_ref()
+                .and_then(|choice| text(&choice.server))
+        },
+        "loadbalancing.failedservers" => |facts, _| {
+            facts
+                .balancing
+                .as_ref()
+                .and_then(|choice| text(&format!("[{}]", choice.failed.join(", "))))
+        },
+        "loadbalancing.isfallback" => |facts, _| {
+            facts
+                .balancing
+                .as_ref()
+                .map(|choice| choice.is_fallback.into())
+        },
         _ => return None,
     })
 }
@@ -249,9 +339,13 @@ fn of_time(name: &str) -> Option<ContextReader> {
     Some(match name {
         "system.timestamp" => |_, clock| Some(clock.now().into()),
         "system.uuid" => |_, clock| Some(uuid(clock).into()),
-        "client.received.start.time" | "client.received.end.time" => |facts, _| date(facts.received_at),
+        "client.received.start.time" | "client.received.end.time" => {
+            |facts, _| date(facts.received_at)
+        }
         "client.sent.start.time" | "client.sent.end.time" => |facts, _| date(facts.sent_at),
-        "target.sent.start.time" | "target.sent.end.time" => |facts, _| date(facts.target.as_ref()?.sent_at),
+        "target.sent.start.time" | "target.sent.end.time" => {
+            |facts, _| date(facts.target.as_ref()?.sent_at)
+        }
         "target.received.start.time" | "target.received.end.time" => {
             |facts, _| date(facts.target.as_ref()?.received_at)
         }
@@ -259,7 +353,9 @@ fn of_time(name: &str) -> Option<ContextReader> {
         "system.time.year" => |_, clock| Some(i64::from(time(clock).year()).into()),
         "system.time.month" => |_, clock| part(clock, |time| time.month()),
         "system.time.day" => |_, clock| part(clock, |time| time.day()),
-        "system.time.dayofweek" => |_, clock| part(clock, |time| time.weekday().num_days_from_sunday() + 1),
+        "system.time.dayofweek" => {
+            |_, clock| part(clock, |time| time.weekday().num_days_from_sunday() + 1)
+        }
         "system.time.hour" => |_, clock| part(clock, |time| time.hour()),
         "system.time.minute" => |_, clock| part(clock, |time| time.minute()),
         "system.time.second" => |_, clock| part(clock, |time| time.second()),
@@ -287,9 +383,18 @@ mod tests {
 
     #[test]
     fn the_node_knows_the_time_and_the_client() {
-        let client = ClientFacts { host: "shop".to_owned(), scheme: "https".to_owned(), ..ClientFacts::default() };
-        let facts = FlowFacts { client, client_uri: "/a?b=1".to_owned(), ..FlowFacts::default() };
-        let read = |name: &str| reader(name).unwrap()(&facts, &TestClock).map(|value| value.to_text());
+        let client = ClientFacts {
+            host: "shop".to_owned(),
+            scheme: "https".to_owned(),
+            ..ClientFacts::default()
+        };
+        let facts = FlowFacts {
+            client,
+            client_uri: "/a?b=1".to_owned(),
+            ..FlowFacts::default()
+        };
+        let read =
+            |name: &str| reader(name).unwrap()(&facts, &TestClock).map(|value| value.to_text());
         for (name, value) in [
             ("system.time", "Wed, 10 May 2017 04:24:26 UTC"),
             ("system.time.dayofweek", "4"),
@@ -302,9 +407,22 @@ mod tests {
             assert_eq!(read(name).as_deref(), Some(value), "{name}");
         }
         assert_eq!(read("target.name"), None);
-        for (host, ip) in [("10.0.0.1", Some("10.0.0.1")), ("::1", Some("::1")), ("stub", None)] {
-            let target = Some(TargetFacts { host: host.to_owned(), ..TargetFacts::default() });
-            let found = reader("target.ip").unwrap()(&FlowFacts { target, ..FlowFacts::default() }, &TestClock);
+        for (host, ip) in [
+            ("10.0.0.1", Some("10.0.0.1")),
+            ("::1", Some("::1")),
+            ("stub", None),
+        ] {
+            let target = Some(TargetFacts {
+                host: host.to_owned(),
+                ..TargetFacts::default()
+            });
+            let found = reader("target.ip").unwrap()(
+                &FlowFacts {
+                    target,
+                    ..FlowFacts::default()
+                },
+                &TestClock,
+            );
             assert_eq!(found.map(|value| value.to_text()).as_deref(), ip);
         }
         assert!(reader("mine").is_none());

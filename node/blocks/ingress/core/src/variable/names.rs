@@ -11,8 +11,9 @@ use super::sources::VariableSources;
 use crate::message::is_form;
 
 /// The variables that the flow itself reads or writes only if the proxy mentions them.
-pub(crate) const OF_FLOW: &str = "target.url target.copy.pathsuffix target.copy.queryparams target.header.host \
-    fault.name fault.reason fault.cause fault.type fault.category fault.subcategory error.message error.state";
+pub(crate) const OF_FLOW: &str = "target.url target.copy.pathsuffix target.copy.queryparams \
+     target.header.host fault.name fault.reason fault.cause fault.type fault.category \
+     fault.subcategory error.message error.state";
 
 /// A variable of one proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -79,7 +80,8 @@ impl MessageUse {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FlowVariables {
     pub(crate) target_url: Option<VariableId>,
-    /// The proxy uses the URL of the target, or a part of it. It may do so before the target is called.
+    /// The proxy uses the URL of the target, or a part of it. It may do so before the target is
+    /// called.
     pub(crate) has_target: bool,
     /// `target.copy.pathsuffix` and `target.copy.queryparams`
     pub(crate) copies_path: Option<VariableId>,
@@ -127,8 +129,8 @@ impl FlowVariables {
     }
 }
 
-/// Numbers the variables of a proxy while it is compiled, so that requests find them by index. It also notes which
-/// bodies the steps read: the node streams all others.
+/// Numbers the variables of a proxy while it is compiled, so that requests find them by index. It
+/// also notes which bodies the steps read: the node streams all others.
 #[derive(Debug, Clone)]
 pub struct VariableNames {
     ids: HashMap<Box<str>, VariableId>,
@@ -142,16 +144,18 @@ pub struct VariableNames {
     reads_failures: bool,
     /// What the steps that are being compiled read of `message`. See [`VariableNames::end_flow`].
     pub(crate) of_message: MessageUse,
-    /// URLs that the bundle itself writes into `target.url` or `servicecallout.<policy>.target.url`. Their paths may
-    /// have variables.
+    /// URLs that the bundle itself writes into `target.url` or
+    /// `servicecallout.<policy>.target.url`. Their paths may have variables.
     pub(crate) own_urls: Vec<String>,
-    /// The named secrets of the environment, in all spellings and the longest first. Traces and faults hide them.
+    /// The named secrets of the environment, in all spellings and the longest first. Traces and
+    /// faults hide them.
     pub(crate) secrets: Vec<String>,
     /// The proxy uses a property that is a named secret, and this node does not have it.
     pub(crate) lacks_secret: bool,
     /// A script computes names of variables, so it may read one that the proxy does not mention.
     pub(crate) computes_names: bool,
-    /// A step or a condition can take long even for a small request. The flow then always leaves the workers.
+    /// A step or a condition can take long even for a small request. The flow then always leaves
+    /// the workers.
     pub(crate) is_costly: bool,
     /// What the policy that is being compiled does with the variables that it names.
     pub(crate) current_use: VariableUse,
@@ -207,11 +211,14 @@ impl VariableNames {
         self.id(name)
     }
 
-    /// The variables of the vendor that a step reads and that never have a value, each with a file that reads it.
+    /// The variables of the vendor that a step reads and that never have a value, each with a file
+    /// that reads it.
     pub(crate) fn never_set(&self) -> impl Iterator<Item = (&str, &str)> {
         self.sources.readers().filter(|(name, _)| {
-            let is_of_node = context::reader(name).is_some() || OF_FLOW.split_whitespace().any(|own| own == *name);
-            let is_of_message = MessagePart::split(name).is_some_and(|(message, _)| self.sources.is_written(message));
+            let is_of_node = context::reader(name).is_some()
+                || OF_FLOW.split_whitespace().any(|own| own == *name);
+            let is_of_message = MessagePart::split(name)
+                .is_some_and(|(message, _)| self.sources.is_written(message));
             !is_of_node && !is_of_message && !self.sources.is_written(name)
         })
     }
@@ -223,7 +230,10 @@ impl VariableNames {
         if matches!(self.entry(id).part, Some((_, MessagePart::Verb))) {
             // A form can name another verb.
             self.read_form(VariableId::REQUEST);
-        } else if self.entry(id).context.is_none() && !name.starts_with("fault.") && !name.starts_with("response.") {
+        } else if self.entry(id).context.is_none()
+            && !name.starts_with("fault.")
+            && !name.starts_with("response.")
+        {
             self.checks_copies = true;
         }
         id
@@ -243,8 +253,13 @@ impl VariableNames {
         let id = self.find(name).unwrap_or_else(|| self.add(name));
         let entry = &mut self.entries[id.index()];
         entry.strongest_use = entry.strongest_use.max(used);
-        // Also if the name is known: another flow may use it, for which `message` is another message.
-        let of_body = self.entry(id).part.as_ref().filter(|(_, part)| part.needs_body());
+        // Also if the name is known: another flow may use it, for which `message` is another
+        // message.
+        let of_body = self
+            .entry(id)
+            .part
+            .as_ref()
+            .filter(|(_, part)| part.needs_body());
         if let Some(message) = of_body.map(|(message, _)| *message) {
             self.read_body(message);
         }
@@ -280,7 +295,10 @@ impl VariableNames {
 
     /// All names that begin with `prefix`.
     pub(crate) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-        self.entries.iter().map(|entry| &*entry.name).filter(move |name| name.starts_with(prefix))
+        self.entries
+            .iter()
+            .map(|entry| &*entry.name)
+            .filter(move |name| name.starts_with(prefix))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -294,7 +312,8 @@ impl VariableNames {
         }
     }
 
-    /// A policy uses the body of this message. If it comes from a client or a target, the node must read it whole.
+    /// A policy uses the body of this message. If it comes from a client or a target, the node must
+    /// read it whole.
     pub(crate) fn read_body(&mut self, message: VariableId) {
         match message {
             VariableId::REQUEST => self.of_request.body = true,
@@ -314,8 +333,8 @@ impl VariableNames {
         }
     }
 
-    /// The steps and conditions that were compiled since the last call belong to a flow in which `message` means this
-    /// message. So a step of the request's flow does not hold up the answer.
+    /// The steps and conditions that were compiled since the last call belong to a flow in which
+    /// `message` means this message. So a step of the request's flow does not hold up the answer.
     pub(crate) fn end_flow(&mut self, message: VariableId) {
         let used = std::mem::take(&mut self.of_message);
         if used.body {
@@ -336,7 +355,8 @@ impl VariableNames {
         self.reads_response
     }
 
-    /// Whether the body of the answer is read only if the answer is a failure. Fault rules need no other ones.
+    /// Whether the body of the answer is read only if the answer is a failure. Fault rules need no
+    /// other ones.
     pub(crate) fn reads_only_failures(&self) -> bool {
         self.reads_failures && !self.reads_response
     }

@@ -1,4 +1,5 @@
-//! The parts of a message that variables name, as in `request.header.accept` or `answer.status.code`.
+//! The parts of a message that variables name, as in `request.header.accept` or
+//! `answer.status.code`.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
@@ -7,7 +8,9 @@ use http::header::{CONTENT_LENGTH, HeaderName};
 use indexmap::IndexSet;
 
 use super::FlowValue;
-use crate::message::{HttpMessage, InvalidHeader, MessageContent, MessageKind, header_value, pairs};
+use crate::message::{
+    HttpMessage, InvalidHeader, MessageContent, MessageKind, header_value, pairs,
+};
 
 /// A script cannot add a header to a message that has so many. `HeaderMap` panics at 24,576.
 pub(crate) const MAX_HEADERS: usize = 1_000;
@@ -48,10 +51,14 @@ pub enum MessagePart {
 }
 
 impl MessagePart {
-    /// Splits the name of a variable into the name of a message and its part. `None`: it names no part.
+    /// Splits the name of a variable into the name of a message and its part. `None`: it names no
+    /// part.
     pub(crate) fn split(name: &str) -> Option<(&str, Self)> {
-        let dots = name.char_indices().filter(|(at, letter)| *letter == '.' && *at > 0);
-        dots.into_iter().find_map(|(dot, _)| Some((&name[..dot], Self::parse(&name[dot + 1..])?)))
+        let dots = name
+            .char_indices()
+            .filter(|(at, letter)| *letter == '.' && *at > 0);
+        dots.into_iter()
+            .find_map(|(dot, _)| Some((&name[..dot], Self::parse(&name[dot + 1..])?)))
     }
 
     fn parse(rest: &str) -> Option<Self> {
@@ -87,7 +94,10 @@ impl MessagePart {
         match kind {
             "queryparam" => Some(Self::Query(name.to_owned(), pick)),
             "formparam" => Some(Self::Form(name.to_owned(), pick)),
-            "header" => Some(Self::Header(HeaderName::from_bytes(name.as_bytes()).ok()?, pick)),
+            "header" => Some(Self::Header(
+                HeaderName::from_bytes(name.as_bytes()).ok()?,
+                pick,
+            )),
             _ => None,
         }
     }
@@ -120,8 +130,11 @@ impl MessagePart {
 
 /// Splits what follows the name of a header or parameter: `X-A.2`, `X-A.values.count`.
 fn pick_of(name: &str) -> (&str, ValuePick) {
-    let endings =
-        [(".values.count", ValuePick::Count), (".values.string", ValuePick::Joined), (".values", ValuePick::All)];
+    let endings = [
+        (".values.count", ValuePick::Count),
+        (".values.string", ValuePick::Joined),
+        (".values", ValuePick::All),
+    ];
     for (ending, pick) in endings {
         if let Some(name) = name.strip_suffix(ending).filter(|name| !name.is_empty()) {
             return (name, pick);
@@ -139,7 +152,9 @@ fn picked(mut values: impl Iterator<Item = String>, pick: ValuePick) -> Option<F
     match pick {
         ValuePick::First => values.next().map(FlowValue::Text),
         ValuePick::Nth(nth) => values.nth(nth - 1).map(FlowValue::Text),
-        ValuePick::All => Some(values.collect::<Vec<_>>()).filter(|values| !values.is_empty()).map(list),
+        ValuePick::All => Some(values.collect::<Vec<_>>())
+            .filter(|values| !values.is_empty())
+            .map(list),
         ValuePick::Count => Some(FlowValue::Integer(values.count() as i64)),
         ValuePick::Joined => Some(values.collect::<Vec<_>>())
             .filter(|values| !values.is_empty())
@@ -163,8 +178,13 @@ impl HttpMessage {
         match part {
             MessagePart::Content => self.text().map(FlowValue::Text),
             MessagePart::ContentBase64 { url_safe } => {
-                let engine = if *url_safe { BASE64_URL_SAFE } else { BASE64_STANDARD };
-                self.bytes().map(|bytes| FlowValue::Text(engine.encode(bytes)))
+                let engine = if *url_safe {
+                    BASE64_URL_SAFE
+                } else {
+                    BASE64_STANDARD
+                };
+                self.bytes()
+                    .map(|bytes| FlowValue::Text(engine.encode(bytes)))
             }
             MessagePart::Verb => text(&self.verb).filter(|_| is_request),
             MessagePart::Path => text(&self.path).filter(|_| is_request),
@@ -173,25 +193,43 @@ impl HttpMessage {
             MessagePart::Uri => Some(FlowValue::Text(format!("{}?{}", self.path, self.query))),
             MessagePart::QueryString => Some(FlowValue::Text(self.query.clone())),
             MessagePart::Query(name, pick) => picked(pairs::values(&self.query, name), *pick),
-            MessagePart::QueryNames(pick) => Some(names(*pick, pairs::pairs(&self.query).map(|(name, _)| name))),
-            MessagePart::QueryCount => Some(FlowValue::Integer(pairs::pairs(&self.query).count() as i64)),
+            MessagePart::QueryNames(pick) => Some(names(
+                *pick,
+                pairs::pairs(&self.query).map(|(name, _)| name),
+            )),
+            MessagePart::QueryCount => {
+                Some(FlowValue::Integer(pairs::pairs(&self.query).count() as i64))
+            }
             MessagePart::FormString => self.form().map(|form| FlowValue::Text(form.to_owned())),
             MessagePart::Form(name, pick) => picked(pairs::values(self.form()?, name), *pick),
-            MessagePart::FormNames(pick) => Some(names(*pick, pairs::pairs(self.form()?).map(|(name, _)| name))),
-            MessagePart::FormCount => Some(FlowValue::Integer(pairs::pairs(self.form()?).count() as i64)),
+            MessagePart::FormNames(pick) => Some(names(
+                *pick,
+                pairs::pairs(self.form()?).map(|(name, _)| name),
+            )),
+            MessagePart::FormCount => {
+                Some(FlowValue::Integer(pairs::pairs(self.form()?).count() as i64))
+            }
             // The node removes this header from answers, because policies may change the body.
             MessagePart::Header(name, pick) if *name == CONTENT_LENGTH && !is_request => {
                 let length = match &self.content {
                     MessageContent::Whole(bytes) => Some(bytes.len().to_string()),
-                    MessageContent::Absent => Some(self.header_values(name).next().unwrap_or_else(|| "0".to_owned())),
+                    MessageContent::Absent => Some(
+                        self.header_values(name)
+                            .next()
+                            .unwrap_or_else(|| "0".to_owned()),
+                    ),
                     MessageContent::Streamed => None,
                 };
                 picked(length.into_iter(), *pick)
             }
             MessagePart::Header(name, pick) => picked(self.header_values(name), *pick),
-            MessagePart::HeaderNames(pick) => Some(names(*pick, self.headers.keys().map(ToString::to_string))),
+            MessagePart::HeaderNames(pick) => {
+                Some(names(*pick, self.headers.keys().map(ToString::to_string)))
+            }
             MessagePart::HeaderCount => Some(FlowValue::Integer(self.headers.keys_len() as i64)),
-            MessagePart::Status => (!is_request).then(|| FlowValue::Integer(self.status.as_u16().into())),
+            MessagePart::Status => {
+                (!is_request).then(|| FlowValue::Integer(self.status.as_u16().into()))
+            }
             MessagePart::Reason => text(self.reason_phrase()).filter(|_| !is_request),
         }
     }
@@ -215,14 +253,23 @@ impl HttpMessage {
             MessagePart::Form(name, ValuePick::Nth(nth)) => {
                 self.change_form(|form| pairs::set_nth(form, name, *nth, value))
             }
-            MessagePart::Header(name, ValuePick::Nth(nth)) => self.set_nth_header(name, *nth, value)?,
-            MessagePart::Query(name, _) => self.change_query(|query| pairs::set(query, name, value)),
+            MessagePart::Header(name, ValuePick::Nth(nth)) => {
+                self.set_nth_header(name, *nth, value)?
+            }
+            MessagePart::Query(name, _) => {
+                self.change_query(|query| pairs::set(query, name, value))
+            }
             MessagePart::Form(name, _) => self.change_form(|form| pairs::set(form, name, value)),
             MessagePart::Header(name, _) => {
                 self.headers.insert(name.clone(), header_value(value)?);
             }
             MessagePart::Status => {
-                if let Some(status) = value.trim().parse().ok().and_then(|code| StatusCode::from_u16(code).ok()) {
+                if let Some(status) = value
+                    .trim()
+                    .parse()
+                    .ok()
+                    .and_then(|code| StatusCode::from_u16(code).ok())
+                {
                     self.status = status;
                 }
             }
@@ -239,8 +286,14 @@ impl HttpMessage {
         Ok(())
     }
 
-    /// Replaces one value of a header, from 1, or adds it if there are fewer. The other values stay in their lines.
-    fn set_nth_header(&mut self, name: &HeaderName, mut nth: usize, value: &str) -> Result<(), InvalidHeader> {
+    /// Replaces one value of a header, from 1, or adds it if there are fewer. The other values stay
+    /// in their lines.
+    fn set_nth_header(
+        &mut self,
+        name: &HeaderName,
+        mut nth: usize,
+        value: &str,
+    ) -> Result<(), InvalidHeader> {
         for (_, line) in self.headers.iter_mut().filter(|(known, _)| *known == name) {
             let text = String::from_utf8_lossy(line.as_bytes());
             let mut values: Vec<&str> = text.split(',').collect();
@@ -276,9 +329,20 @@ mod tests {
             ("request.queryparam.a.b", "request"),
             ("answer.header.x.values.count", "answer"),
         ] {
-            assert_eq!(MessagePart::split(name).map(|(message, _)| message), Some(message), "{name}");
+            assert_eq!(
+                MessagePart::split(name).map(|(message, _)| message),
+                Some(message),
+                "{name}"
+            );
         }
-        for name in ["request", "system.time", "request.header.", "a.headers", "proxy.pathsuffix", ".content"] {
+        for name in [
+            "request",
+            "system.time",
+            "request.header.",
+            "a.headers",
+            "proxy.pathsuffix",
+            ".content",
+        ] {
             assert_eq!(MessagePart::split(name), None, "{name}");
         }
     }
@@ -286,7 +350,9 @@ mod tests {
     #[test]
     fn a_list_with_commas_has_several_values() {
         let mut response = HttpMessage::response(StatusCode::NOT_FOUND);
-        response.headers.append("x-l", header_value("a, b").unwrap());
+        response
+            .headers
+            .append("x-l", header_value("a, b").unwrap());
         response.headers.append("x-l", header_value("c").unwrap());
         for (rest, value) in [
             ("header.X-L", "a"),
@@ -315,13 +381,23 @@ mod tests {
         write(&mut request, "formparam.b", "&").unwrap();
         assert_eq!(read(&request, "content").as_deref(), Some("a=1%202&b=%26"));
         assert_eq!(read(&request, "formparam.b").as_deref(), Some("&"));
-        assert_eq!(read(&request, "formparams.names").as_deref(), Some("[a, b]"));
-        assert_eq!(write(&mut request, "header.x", "a\r\nEvil: 1"), Err(InvalidHeader));
+        assert_eq!(
+            read(&request, "formparams.names").as_deref(),
+            Some("[a, b]")
+        );
+        assert_eq!(
+            write(&mut request, "header.x", "a\r\nEvil: 1"),
+            Err(InvalidHeader)
+        );
         write(&mut request, "uri", "/x?y=1").unwrap();
         assert_eq!(read(&request, "queryparam.y").as_deref(), Some("1"));
         // A body can have a million names.
         let many: Vec<String> = (0..100_000).map(|name| format!("{name}&{name}")).collect();
         write(&mut request, "content", &many.join("&")).unwrap();
-        assert!(read(&request, "formparams.names").unwrap().starts_with("[0, 1, 2, "));
+        assert!(
+            read(&request, "formparams.names")
+                .unwrap()
+                .starts_with("[0, 1, 2, ")
+        );
     }
 }

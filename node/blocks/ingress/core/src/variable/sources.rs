@@ -1,21 +1,25 @@
 //! Finds the variables of the vendor that a proxy reads, and that have no source here.
 //!
-//! A name is the vendor's if its first word is. So a variable that the vendor adds later is found, too. Other names
-//! belong to the author, who may leave them unset on purpose.
+//! A name is the vendor's if its first word is. So a variable that the vendor adds later is found,
+//! too. Other names belong to the author, who may leave them unset on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first words of the variables that policies set.
-const POLICY_ROOTS: &str = "acl apigee assertcondition assignmessage basicauthentication cross_origin_resource_sharing \
-    extractvariables hmac invalidatecache javascript jsonattack jsontoxml jwt keyvaluemapoperations lookupcache \
-    messagelogging oasvalidation oauthv2 oauthv2accesstoken oauthv2authcode oauthv2client oauthv2refreshtoken \
-    populatecache raisefault ratelimit regularexpressionprotection responsecache servicecallout verifyapikey xmlattack \
-    xmltojson";
+const POLICY_ROOTS: &str = "acl apigee assertcondition assignmessage basicauthentication \
+                            cross_origin_resource_sharing extractvariables hmac invalidatecache \
+                            javascript jsonattack jsontoxml jwt keyvaluemapoperations \
+                            lookupcache messagelogging oasvalidation oauthv2 oauthv2accesstoken \
+                            oauthv2authcode oauthv2client oauthv2refreshtoken populatecache \
+                            raisefault ratelimit regularexpressionprotection responsecache \
+                            servicecallout verifyapikey xmlattack xmltojson";
 /// The other first words in the vendor's references.
-const OTHER_ROOTS: &str = "apiproxy appgroup application client company current environment error fault graphql is jws \
-    loadbalancing message mint organization proxy publishmessage request response route router system target tls \
-    variable virtualhost";
-/// Clients and tokens have attributes of any name. Among these, the vendor has facts that the node does not keep.
+const OTHER_ROOTS: &str = "apiproxy appgroup application client company current environment \
+                           error fault graphql is jws loadbalancing message mint organization \
+                           proxy publishmessage request response route router system target tls \
+                           variable virtualhost";
+/// Clients and tokens have attributes of any name. Among these, the vendor has facts that the node
+/// does not keep.
 const MISSING_FACTS: [&str; 8] = [
     "app.accessType",
     "app.created_by",
@@ -40,7 +44,8 @@ pub(crate) struct VariableSources {
     written: BTreeSet<String>,
     /// A step may write any name that begins with one of these.
     families: BTreeSet<String>,
-    /// A shared flow is checked without its caller, or the reverse. The missing part may have any policy.
+    /// A shared flow is checked without its caller, or the reverse. The missing part may have any
+    /// policy.
     pub(crate) has_unknown_steps: bool,
 }
 
@@ -69,24 +74,45 @@ impl VariableSources {
     }
 
     pub(crate) fn is_written(&self, name: &str) -> bool {
-        let is_in_family = name.char_indices().any(|(end, _)| self.families.contains(&name[..end]));
-        let may_be_written = is_in_family || (self.has_unknown_steps && has_root(name, POLICY_ROOTS));
+        let is_in_family = name
+            .char_indices()
+            .any(|(end, _)| self.families.contains(&name[..end]));
+        let may_be_written =
+            is_in_family || (self.has_unknown_steps && has_root(name, POLICY_ROOTS));
         self.written.contains(name) || (may_be_written && !is_missing_fact(name))
     }
 
     /// The variables of the vendor that are read, each with a file.
     pub(crate) fn readers(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.readers.iter().map(|(name, file)| (name.as_str(), file.as_str()))
+        self.readers
+            .iter()
+            .map(|(name, file)| (name.as_str(), file.as_str()))
     }
 }
 
 fn has_root(name: &str, roots: &str) -> bool {
-    name.split_once('.').is_some_and(|(root, _)| roots.split_whitespace().any(|known| known.eq_ignore_ascii_case(root)))
+    name.split_once('.').is_some_and(|(root, _)| {
+        roots
+            .split_whitespace()
+            .any(|known| known.eq_ignore_ascii_case(root))
+    })
 }
 
 fn is_missing_fact(name: &str) -> bool {
-    let ends_with = |fact: &&str| name.strip_suffix(fact).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    let is_missing = MISSING_FACTS.iter().any(ends_with) || MISSING_FAMILIES.iter().any(|family| name.contains(family));
+    let ends_with = |fact: &&str| {
+        name.strip_suffix(fact)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    let is_missing = MISSING_FACTS.iter().any(ends_with)
+        || MISSING_FAMILIES.iter().any(|family| name.contains(family));
     is_missing
-        && ["verifyapikey.", "oauthv2", "app.", "apiproduct.", "developer."].iter().any(|start| name.starts_with(start))
+        && [
+            "verifyapikey.",
+            "oauthv2",
+            "app.",
+            "apiproduct.",
+            "developer.",
+        ]
+        .iter()
+        .any(|start| name.starts_with(start))
 }

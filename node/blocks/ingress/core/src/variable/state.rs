@@ -33,7 +33,8 @@ pub struct FlowState {
     pub budget: WorkBudget,
     /// For the large values that policies have made.
     memory: Vec<WorkMemory>,
-    /// URLs that callouts themselves have written into their variables. A different value comes from the flow.
+    /// URLs that callouts themselves have written into their variables. A different value comes
+    /// from the flow.
     pub callout_urls: Vec<(VariableId, String)>,
     /// The client's form is searched only once, because it may be large.
     verbs_in_form: OnceLock<BTreeSet<String>>,
@@ -50,7 +51,8 @@ impl FlowState {
         is_traced: bool,
     ) -> Self {
         let values = vec![None; names.len()];
-        let accesses = is_traced.then(|| Mutex::new(RecordedAccesses::hiding(names.secrets.clone())));
+        let accesses =
+            is_traced.then(|| Mutex::new(RecordedAccesses::hiding(names.secrets.clone())));
         let (unlisted, callout_urls) = (BTreeMap::new(), Vec::new());
         Self {
             names,
@@ -67,8 +69,8 @@ impl FlowState {
         }
     }
 
-    /// Comes before each step and condition. Unless they are certainly cheap, they then run in the compute pool.
-    /// So do cheap ones when they have added up. Returns the [`size`](Self::size).
+    /// Comes before each step and condition. Unless they are certainly cheap, they then run in the
+    /// compute pool. So do cheap ones when they have added up. Returns the [`size`](Self::size).
     pub async fn checkpoint(&self) -> Result<usize, OverBudget> {
         let size = self.size();
         if size > INLINE_BYTES || self.names.is_costly || self.budget.steps_spent() > INLINE_STEPS {
@@ -88,12 +90,19 @@ impl FlowState {
 
     /// The bytes of all variables and messages.
     fn size(&self) -> usize {
-        self.values.iter().flatten().chain(self.unlisted.values()).map(FlowValue::size).sum()
+        self.values
+            .iter()
+            .flatten()
+            .chain(self.unlisted.values())
+            .map(FlowValue::size)
+            .sum()
     }
 
     /// The verbs that a server may read in the client's request and in its form, besides its own.
     pub fn other_verbs(&self) -> BTreeSet<String> {
-        let Some(request) = self.message(VariableId::REQUEST) else { return BTreeSet::new() };
+        let Some(request) = self.message(VariableId::REQUEST) else {
+            return BTreeSet::new();
+        };
         &request.other_verbs() | self.verbs_in_form.get_or_init(|| request.verbs_in_form())
     }
 
@@ -124,14 +133,22 @@ impl FlowState {
 
     /// Replaces `message` by the message that it means at the moment.
     pub fn resolve(&self, id: VariableId) -> VariableId {
-        if id == VariableId::MESSAGE { self.ambient } else { id }
+        if id == VariableId::MESSAGE {
+            self.ambient
+        } else {
+            id
+        }
     }
 
     /// The value of a variable. The value of a message is its body.
     pub fn read(&self, id: VariableId) -> Option<FlowValue> {
         let value = self.find(id);
         if let Some(accesses) = &self.accesses {
-            accesses.lock().add(self.names.name(id), value.as_ref().map(FlowValue::to_text), false);
+            accesses.lock().add(
+                self.names.name(id),
+                value.as_ref().map(FlowValue::to_text),
+                false,
+            );
         }
         value
     }
@@ -139,9 +156,10 @@ impl FlowState {
     pub fn text(&self, id: VariableId) -> Option<String> {
         match self.read(id)? {
             FlowValue::Text(text) => Some(text),
-            value @ (FlowValue::Integer(_) | FlowValue::Float(_) | FlowValue::Boolean(_) | FlowValue::Message(_)) => {
-                Some(value.to_text())
-            }
+            value @ (FlowValue::Integer(_)
+            | FlowValue::Float(_)
+            | FlowValue::Boolean(_)
+            | FlowValue::Message(_)) => Some(value.to_text()),
         }
     }
 
@@ -163,7 +181,9 @@ impl FlowState {
             .or_else(|| self.unlisted.get(name).cloned())
             .or_else(|| context::reader(name)?(&self.facts, &*self.clock));
         if let Some(accesses) = &self.accesses {
-            accesses.lock().add(name, value.as_ref().map(FlowValue::to_text), false);
+            accesses
+                .lock()
+                .add(name, value.as_ref().map(FlowValue::to_text), false);
         }
         value
     }
@@ -172,13 +192,20 @@ impl FlowState {
     ///
     /// # Errors
     ///
-    /// The variable is a header, and the text is not valid in a header or the message has too many headers.
-    pub fn write_named(&mut self, name: &str, value: Option<FlowValue>) -> Result<(), InvalidHeader> {
+    /// The variable is a header, and the text is not valid in a header or the message has too many
+    /// headers.
+    pub fn write_named(
+        &mut self,
+        name: &str,
+        value: Option<FlowValue>,
+    ) -> Result<(), InvalidHeader> {
         if let Some(id) = self.names.find(name) {
             return self.write(id, value);
         }
         if let Some(accesses) = &self.accesses {
-            accesses.lock().add(name, value.as_ref().map(FlowValue::to_text), true);
+            accesses
+                .lock()
+                .add(name, value.as_ref().map(FlowValue::to_text), true);
         }
         if let Some((message, part)) = MessagePart::split(name)
             && let Some(id) = self.names.find(message)
@@ -189,8 +216,13 @@ impl FlowState {
                     message.headers.remove(name);
                     Ok(())
                 }
-                (MessagePart::Header(..), Some(_)) if message.headers.len() >= MAX_HEADERS => Err(InvalidHeader),
-                (_, value) => message.write(&part, &value.map(|value| value.to_text()).unwrap_or_default()),
+                (MessagePart::Header(..), Some(_)) if message.headers.len() >= MAX_HEADERS => {
+                    Err(InvalidHeader)
+                }
+                (_, value) => message.write(
+                    &part,
+                    &value.map(|value| value.to_text()).unwrap_or_default(),
+                ),
             };
         }
         match value {
@@ -220,7 +252,10 @@ impl FlowState {
         match &self.values[id.index()] {
             Some(FlowValue::Message(message)) => message.text().map(FlowValue::Text),
             Some(value) => Some(value.clone()),
-            None => entry.context.and_then(|read| read(&self.facts, &*self.clock)).or_else(|| entry.constant.clone()),
+            None => entry
+                .context
+                .and_then(|read| read(&self.facts, &*self.clock))
+                .or_else(|| entry.constant.clone()),
         }
     }
 
@@ -231,7 +266,11 @@ impl FlowState {
     /// The variable is a header, and the text is not valid in a header.
     pub fn write(&mut self, id: VariableId, value: Option<FlowValue>) -> Result<(), InvalidHeader> {
         if let Some(accesses) = &self.accesses {
-            accesses.lock().add(self.names.name(id), value.as_ref().map(FlowValue::to_text), true);
+            accesses.lock().add(
+                self.names.name(id),
+                value.as_ref().map(FlowValue::to_text),
+                true,
+            );
         }
         let (id, names) = (self.resolve(id), self.names.clone());
         if let Some((message, part)) = &names.entry(id).part
@@ -241,7 +280,10 @@ impl FlowState {
                 message.headers.remove(name);
                 return Ok(());
             }
-            return message.write(part, &value.map(|value| value.to_text()).unwrap_or_default());
+            return message.write(
+                part,
+                &value.map(|value| value.to_text()).unwrap_or_default(),
+            );
         }
         self.values[id.index()] = value;
         Ok(())
@@ -253,9 +295,12 @@ impl FlowState {
         let _ = self.write(id, Some(value.into()));
     }
 
-    /// The text that a policy has written into a variable. `None`: it has only the value that the node knows, or none.
+    /// The text that a policy has written into a variable. `None`: it has only the value that the
+    /// node knows, or none.
     pub fn written(&self, id: VariableId) -> Option<String> {
-        self.values[self.resolve(id).index()].as_ref().map(FlowValue::to_text)
+        self.values[self.resolve(id).index()]
+            .as_ref()
+            .map(FlowValue::to_text)
     }
 
     pub fn held(&self, id: VariableId) -> HeldKind {
@@ -269,9 +314,13 @@ impl FlowState {
     pub fn message(&self, id: VariableId) -> Option<&HttpMessage> {
         match &self.values[self.resolve(id).index()] {
             Some(FlowValue::Message(message)) => Some(message),
-            Some(FlowValue::Text(_) | FlowValue::Integer(_) | FlowValue::Float(_) | FlowValue::Boolean(_)) | None => {
-                None
-            }
+            Some(
+                FlowValue::Text(_)
+                | FlowValue::Integer(_)
+                | FlowValue::Float(_)
+                | FlowValue::Boolean(_),
+            )
+            | None => None,
         }
     }
 
@@ -279,9 +328,13 @@ impl FlowState {
         let id = self.resolve(id);
         match &mut self.values[id.index()] {
             Some(FlowValue::Message(message)) => Some(message),
-            Some(FlowValue::Text(_) | FlowValue::Integer(_) | FlowValue::Float(_) | FlowValue::Boolean(_)) | None => {
-                None
-            }
+            Some(
+                FlowValue::Text(_)
+                | FlowValue::Integer(_)
+                | FlowValue::Float(_)
+                | FlowValue::Boolean(_),
+            )
+            | None => None,
         }
     }
 
@@ -332,12 +385,18 @@ impl FlowState {
 
     /// What was read and written since the last call.
     pub fn take_accesses(&self) -> Vec<VariableAccess> {
-        self.accesses.as_ref().map(|accesses| std::mem::take(&mut accesses.lock().recent)).unwrap_or_default()
+        self.accesses
+            .as_ref()
+            .map(|accesses| std::mem::take(&mut accesses.lock().recent))
+            .unwrap_or_default()
     }
 
     /// All texts that a trace must not show.
     pub fn secrets(&self) -> Vec<String> {
-        self.accesses.as_ref().map(|accesses| accesses.lock().secrets()).unwrap_or_default()
+        self.accesses
+            .as_ref()
+            .map(|accesses| accesses.lock().secrets())
+            .unwrap_or_default()
     }
 
     pub fn is_traced(&self) -> bool {

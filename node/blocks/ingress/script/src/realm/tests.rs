@@ -27,7 +27,11 @@ impl ScriptHost for VariablesOnly {
     }
 
     fn variable(&self, name: &str) -> ScriptValue {
-        self.variables.borrow().get(name).cloned().unwrap_or(ScriptValue::Null)
+        self.variables
+            .borrow()
+            .get(name)
+            .cloned()
+            .unwrap_or(ScriptValue::Null)
     }
 
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String> {
@@ -59,16 +63,32 @@ impl ScriptHost for VariablesOnly {
 }
 
 fn host(limit: u32) -> Rc<VariablesOnly> {
-    Rc::new(VariablesOnly { variables: RefCell::default(), asked: Cell::new(0), limit })
+    Rc::new(VariablesOnly {
+        variables: RefCell::default(),
+        asked: Cell::new(0),
+        limit,
+    })
 }
 
-fn run(realm: &mut impl ScriptEngine, host: &Rc<VariablesOnly>, text: &str) -> Result<(), ScriptFailure> {
+fn run(
+    realm: &mut impl ScriptEngine,
+    host: &Rc<VariablesOnly>,
+    text: &str,
+) -> Result<(), ScriptFailure> {
     let file = ScriptFile::new("a.js", text, &mut ScriptSurvey::default()).unwrap();
-    realm.run(&ScriptProgram { files: vec![file], properties: Vec::new() }, host.clone())
+    realm.run(
+        &ScriptProgram {
+            files: vec![file],
+            properties: Vec::new(),
+        },
+        host.clone(),
+    )
 }
 
 fn failure_of(text: &str) -> String {
-    run(&mut ScriptRealm::new().unwrap(), &host(1_000), text).unwrap_err().to_string()
+    run(&mut ScriptRealm::new().unwrap(), &host(1_000), text)
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]
@@ -81,16 +101,28 @@ fn a_host_interrupts_simple_loops() {
         "Promise.resolve().then(() => { for (;;) {} })",
         "throw { toString() { for (;;) {} } }",
     ] {
-        assert_eq!(run(&mut ScriptRealm::new().unwrap(), &host(10), text), Err(ScriptFailure::Interrupted), "{text}");
+        assert_eq!(
+            run(&mut ScriptRealm::new().unwrap(), &host(10), text),
+            Err(ScriptFailure::Interrupted),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn memory_and_stack_have_limits() {
-    let hoard = failure_of("var all = []; for (var at = 0; at < 100; at++) all.push(new ArrayBuffer(1 << 20));");
+    let hoard = failure_of(
+        "var all = []; for (var at = 0; at < 100; at++) all.push(new ArrayBuffer(1 << 20));",
+    );
     assert!(hoard.contains("out of memory"), "{hoard}");
-    for text in ["(function again() { return again() + 1; })()", "JSON.parse('['.repeat(1e6))"] {
-        assert!(failure_of(text).starts_with("Javascript runtime error"), "{text}");
+    for text in [
+        "(function again() { return again() + 1; })()",
+        "JSON.parse('['.repeat(1e6))",
+    ] {
+        assert!(
+            failure_of(text).starts_with("Javascript runtime error"),
+            "{text}"
+        );
     }
 }
 
@@ -108,9 +140,17 @@ fn values_and_failures_cross_to_a_remote_realm_unchanged() {
     run(&mut realm, &host, echo).unwrap();
     assert!(realm.keeps_objects());
     host.set_variable("a", ScriptValue::Null).unwrap();
-    run(&mut realm, &host, "if (context.getVariable('a')) throw 'a value of the last step'").unwrap();
+    run(
+        &mut realm,
+        &host,
+        "if (context.getVariable('a')) throw 'a value of the last step'",
+    )
+    .unwrap();
     for text in ["throw 'no'", "missing()", "httpClient.get('http://a')"] {
-        assert_eq!(run(&mut realm, &host, text).unwrap_err().to_string(), failure_of(text));
+        assert_eq!(
+            run(&mut realm, &host, text).unwrap_err().to_string(),
+            failure_of(text)
+        );
     }
     realm.renew().unwrap();
     run(&mut realm, &host, "if (context.session.n) throw 'kept'").unwrap();
@@ -121,9 +161,15 @@ fn values_and_failures_cross_to_a_remote_realm_unchanged() {
 #[test]
 fn a_failure_names_its_place() {
     for (text, wanted) in [
-        ("\nthrow new Error('no');", "Exception thrown from JavaScript : Error: no (a_js#2)"),
+        (
+            "\nthrow new Error('no');",
+            "Exception thrown from JavaScript : Error: no (a_js#2)",
+        ),
         ("throw 'no';", "Exception thrown from JavaScript : no"),
-        ("missing();", "Javascript runtime error: \"ReferenceError: missing is not defined. (a.js:1)\""),
+        (
+            "missing();",
+            "Javascript runtime error: \"ReferenceError: missing is not defined. (a.js:1)\"",
+        ),
     ] {
         assert_eq!(failure_of(text), wanted);
     }
@@ -131,8 +177,8 @@ fn a_failure_names_its_place() {
 
 #[test]
 fn a_script_has_no_way_to_the_machine() {
-    let text = "context.setVariable('found', ['std', 'os', 'require', 'fetch', 'setTimeout', 'host', 'shared']\
-        .filter((name) => name in globalThis).join())";
+    let text = "context.setVariable('found', ['std', 'os', 'require', 'fetch', 'setTimeout', \
+                'host', 'shared'].filter((name) => name in globalThis).join())";
     let host = host(1_000);
     run(&mut ScriptRealm::new().unwrap(), &host, text).unwrap();
     assert_eq!(host.variable("found"), ScriptValue::Text(String::new()));
@@ -141,14 +187,26 @@ fn a_script_has_no_way_to_the_machine() {
 #[test]
 fn steps_share_only_the_objects_that_they_store() {
     let (mut realm, host) = (ScriptRealm::new().unwrap(), host(1_000));
-    run(&mut realm, &host, "var mine = 1; Object.prototype.changed = 1; context.setVariable('plain', 'a');").unwrap();
+    run(
+        &mut realm,
+        &host,
+        "var mine = 1; Object.prototype.changed = 1; context.setVariable('plain', 'a');",
+    )
+    .unwrap();
     assert!(!realm.keeps_objects());
-    let store = "context.setVariable('lib', { twice: (n) => 2 * n, n: 1 }); context.session.n = 21;";
+    let store =
+        "context.setVariable('lib', { twice: (n) => 2 * n, n: 1 }); context.session.n = 21;";
     run(&mut realm, &host, store).unwrap();
     assert!(realm.keeps_objects());
-    assert_eq!(host.variable("lib"), ScriptValue::Text(r#"{"n":1}"#.to_owned()));
-    let read = "context.setVariable('seen', \
-        [typeof mine, typeof {}.changed, context.getVariable('lib').twice(context.session.n)].join())";
+    assert_eq!(
+        host.variable("lib"),
+        ScriptValue::Text(r#"{"n":1}"#.to_owned())
+    );
+    let read = "context.setVariable('seen', [typeof mine, typeof {}.changed, \
+                context.getVariable('lib').twice(context.session.n)].join())";
     run(&mut realm, &host, read).unwrap();
-    assert_eq!(host.variable("seen"), ScriptValue::Text("undefined,undefined,42".to_owned()));
+    assert_eq!(
+        host.variable("seen"),
+        ScriptValue::Text("undefined,undefined,42".to_owned())
+    );
 }

@@ -1,4 +1,5 @@
-//! The cache at the owner of its partition: answers the requests of all nodes, and queues their changes.
+//! The cache at the owner of its partition: answers the requests of all nodes, and queues their
+//! changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +69,11 @@ impl OwnerService for CacheService {
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
         let (queue, changes) = mpsc::channel(QUEUED_CHANGES);
         Arc::new(CacheOwner {
-            writer: Mutex::new(Some(CacheWriter::new(self.actors.clone(), epoch.clone(), changes))),
+            writer: Mutex::new(Some(CacheWriter::new(
+                self.actors.clone(),
+                epoch.clone(),
+                changes,
+            ))),
             epoch,
             queue,
             queue_bytes: Arc::new(Semaphore::new(QUEUED_BYTES as usize)),
@@ -92,10 +97,13 @@ impl EpochService for CacheOwner {
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let malformed = |_| Error::Unknown("a message about the cache is malformed".into());
-            let (bucket, request): (CacheBucket, _) = serde_json::from_slice(&body).map_err(malformed)?;
+            let (bucket, request): (CacheBucket, _) =
+                serde_json::from_slice(&body).map_err(malformed)?;
             self.epoch.check()?;
             let answer = match request {
-                CacheRequest::Change(change) => serde_json::to_vec(&self.change(&bucket, change, body.len()).await?),
+                CacheRequest::Change(change) => {
+                    serde_json::to_vec(&self.change(&bucket, change, body.len()).await?)
+                }
                 CacheRequest::Removals { max_age } => {
                     serde_json::to_vec(&self.removals.lock().latest(max_age, clock::monotonic()))
                 }
@@ -112,15 +120,31 @@ impl CacheOwner {
         change: CacheChange,
         bytes: usize,
     ) -> Result<Result<(), CacheError>, Error> {
-        let Ok(bytes @ ..=QUEUED_BYTES) = u32::try_from(bytes) else { return Ok(Err(CacheError::TooLarge)) };
+        let Ok(bytes @ ..=QUEUED_BYTES) = u32::try_from(bytes) else {
+            return Ok(Err(CacheError::TooLarge));
+        };
         if let CacheChange::Remove(removal) = &change {
-            self.removals.lock().push(removal.clone(), clock::monotonic());
+            self.removals
+                .lock()
+                .push(removal.clone(), clock::monotonic());
         }
         let ended = || Error::NotServing(self.epoch.partition());
-        let room = self.queue_bytes.clone().acquire_many_owned(bytes).await.map_err(|_| ended())?;
+        let room = self
+            .queue_bytes
+            .clone()
+            .acquire_many_owned(bytes)
+            .await
+            .map_err(|_| ended())?;
         let (caller, answer) = oneshot::channel();
-        let queued = QueuedCacheChange { bucket: bucket.place(), change, caller, _room: room };
+        let queued = QueuedCacheChange {
+            bucket: bucket.place(),
+            change,
+            caller,
+            _room: room,
+        };
         self.queue.send(queued).await.map_err(|_| ended())?;
-        answer.await.map_err(|_| Error::Unknown("the cache has moved to another node".into()))
+        answer
+            .await
+            .map_err(|_| Error::Unknown("the cache has moved to another node".into()))
     }
 }

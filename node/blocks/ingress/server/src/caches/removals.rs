@@ -1,7 +1,7 @@
 //! The latest removals, for the nodes that keep responses in their memory.
 //!
-//! The list is not stored. What it does not know, from before its epoch or beyond its limit, it reports as a removal
-//! of everything. It reports ages, so the clocks of the nodes need not agree.
+//! The list is not stored. What it does not know, from before its epoch or beyond its limit, it
+//! reports as a removal of everything. It reports ages, so the clocks of the nodes need not agree.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,8 +32,13 @@ impl RecentRemovals {
     }
 
     pub fn latest(&self, max_age: Duration, now: Instant) -> AgedRemovals {
-        let aged = self.0.iter().map(|(removal, at)| (removal, now.saturating_since(*at)));
-        aged.filter(|(_, age)| *age <= max_age).map(|(removal, age)| (removal.clone(), age)).collect()
+        let aged = self
+            .0
+            .iter()
+            .map(|(removal, at)| (removal, now.saturating_since(*at)));
+        aged.filter(|(_, age)| *age <= max_age)
+            .map(|(removal, age)| (removal.clone(), age))
+            .collect()
     }
 }
 
@@ -52,6 +57,9 @@ mod tests {
         for _ in 1..MAX_REMOVALS {
             removals.push(one.clone(), Instant(6));
         }
-        assert_eq!(removals.latest(age(8), Instant(9))[..2], [(EVERYTHING, age(4)), (one, age(3))]);
+        assert_eq!(
+            removals.latest(age(8), Instant(9))[..2],
+            [(EVERYTHING, age(4)), (one, age(3))]
+        );
     }
 }

@@ -1,8 +1,10 @@
-//! Commits the changes of the cache in their order. Changes that come during a commit share the next one.
+//! Commits the changes of the cache in their order. Changes that come during a commit share the
+//! next one.
 //!
-//! There is one writer for a bucket, so its ledger needs no lock and no row. The ledger is counted from the store when
-//! it is first needed, and again after a commit has failed. A restore or an import writes past it, so an old ledger
-//! is also counted again after it has refused an entry. All changes wait for a count.
+//! There is one writer for a bucket, so its ledger needs no lock and no row. The ledger is counted
+//! from the store when it is first needed, and again after a commit has failed. A restore or an
+//! import writes past it, so an old ledger is also counted again after it has refused an entry. All
+//! changes wait for a count.
 //!
 //! Only budgets depend on the ledger: a purge reads the store.
 
@@ -23,7 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// How long the refusals of a ledger are trusted.
 const RECOUNT_AFTER: Duration = Duration::from_secs(600);
-/// The pause after a failure. Without it, a store that refuses all writes would be counted all the time.
+/// The pause after a failure. Without it, a store that refuses all writes would be counted all the
+/// time.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// How many rows are read at a time.
 const PAGE_ROWS: usize = 1_000;
@@ -50,8 +53,17 @@ pub struct CacheWriter {
 }
 
 impl CacheWriter {
-    pub fn new(actors: Actors, epoch: OwnedEpoch, queue: mpsc::Receiver<QueuedCacheChange>) -> Self {
-        Self { actors, epoch, queue, ledgers: HashMap::new() }
+    pub fn new(
+        actors: Actors,
+        epoch: OwnedEpoch,
+        queue: mpsc::Receiver<QueuedCacheChange>,
+    ) -> Self {
+        Self {
+            actors,
+            epoch,
+            queue,
+            ledgers: HashMap::new(),
+        }
     }
 
     pub async fn run(mut self) {
@@ -59,7 +71,9 @@ impl CacheWriter {
         let limit = self.queue.max_capacity();
         while self.queue.recv_many(&mut waiting, limit).await > 0 {
             while let Some(bucket) = waiting.first().map(|queued| queued.bucket.clone()) {
-                let batch = waiting.extract_if(.., |queued| queued.bucket == bucket).collect();
+                let batch = waiting
+                    .extract_if(.., |queued| queued.bucket == bucket)
+                    .collect();
                 // Boxed, because most partitions never have a change.
                 Box::pin(self.answer(&bucket, batch)).await;
             }
@@ -94,7 +108,9 @@ impl CacheWriter {
         let mut outcomes = vec![Ok(()); batch.len()];
         for (queued, outcome) in batch.iter().zip(&mut outcomes) {
             match &queued.change {
-                CacheChange::Write(write) => *outcome = upsert(&mut ledger, write).map(|op| ops.push(op)),
+                CacheChange::Write(write) => {
+                    *outcome = upsert(&mut ledger, write).map(|op| ops.push(op))
+                }
                 CacheChange::Remove(CacheRemoval::Entry(id)) => ops.push(delete(&mut ledger, id)),
                 CacheChange::Remove(CacheRemoval::WithChildren(parent)) => {
                     ops.push(delete(&mut ledger, parent));
@@ -116,19 +132,31 @@ impl CacheWriter {
         let mut after = CacheEntryId::ROOT;
         loop {
             let page = self.children(bucket, CacheEntryId::ROOT, after).await?;
-            let Some((last, _)) = page.last() else { return Ok(ledger) };
+            let Some((last, _)) = page.last() else {
+                return Ok(ledger);
+            };
             after = last.clone();
-            for (id, charge) in page.into_iter().filter_map(|(id, charge)| Some((id, charge?))) {
+            for (id, charge) in page
+                .into_iter()
+                .filter_map(|(id, charge)| Some((id, charge?)))
+            {
                 ledger.record(id, charge);
             }
         }
     }
 
-    async fn purge(&self, bucket: &ActorKey, parent: &CacheEntryId, ledger: &mut CacheLedger) -> Result<(), Error> {
+    async fn purge(
+        &self,
+        bucket: &ActorKey,
+        parent: &CacheEntryId,
+        ledger: &mut CacheLedger,
+    ) -> Result<(), Error> {
         let mut after = parent.clone();
         loop {
             let page = self.children(bucket, parent.clone(), after).await?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
+            let Some((last, _)) = page.last() else {
+                return Ok(());
+            };
             after = last.clone();
             let ops = page.iter().map(|(id, _)| delete(ledger, id)).collect();
             self.commit(bucket, ops).await?;
@@ -145,10 +173,16 @@ impl CacheWriter {
         let after = (bucket.clone(), after.0);
         let page = self.epoch.read(move |reader| {
             let rows = reader.scan_state(Some(&after.0), Some(&after), PAGE_ROWS, clock::wall())?;
-            let entries = rows.into_iter().take_while(|row| row.key.starts_with(&parent.0)).map(|row| {
-                let expires_at = row.value.expires_at.map_or(i64::MAX, millis);
-                (CacheEntryId(row.key), CacheRow::decode(&row.value.value).map(|row| row.charge(expires_at)))
-            });
+            let entries = rows
+                .into_iter()
+                .take_while(|row| row.key.starts_with(&parent.0))
+                .map(|row| {
+                    let expires_at = row.value.expires_at.map_or(i64::MAX, millis);
+                    (
+                        CacheEntryId(row.key),
+                        CacheRow::decode(&row.value.value).map(|row| row.charge(expires_at)),
+                    )
+                });
             Ok(entries.collect())
         });
         Ok(page.await?)
@@ -167,8 +201,17 @@ fn upsert(ledger: &mut CacheLedger, write: &CacheWrite) -> Result<ActorOp, Cache
     let now = clock::wall();
     let expires_at = now.saturating_add(write.time_to_live);
     let value = serde_json::to_vec(&write.row).map_err(|_| CacheError::Unavailable)?;
-    ledger.admit(write.id.clone(), write.row.charge(millis(expires_at)), write.budget, millis(now))?;
-    Ok(ActorOp::Upsert { key: write.id.0.clone(), value: value.into(), expires_at: Some(expires_at) })
+    ledger.admit(
+        write.id.clone(),
+        write.row.charge(millis(expires_at)),
+        write.budget,
+        millis(now),
+    )?;
+    Ok(ActorOp::Upsert {
+        key: write.id.0.clone(),
+        value: value.into(),
+        expires_at: Some(expires_at),
+    })
 }
 
 fn delete(ledger: &mut CacheLedger, id: &CacheEntryId) -> ActorOp {

@@ -1,6 +1,8 @@
-//! Answers the management API for products, developers, apps, target servers, flow hooks and key value maps.
+//! Answers the management API for products, developers, apps, target servers, flow hooks and key
+//! value maps.
 //!
-//! A change reads the organization, changes a copy, and stores it only if no other change has come between.
+//! A change reads the organization, changes a copy, and stores it only if no other change has come
+//! between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,10 +48,12 @@ pub(crate) async fn answer(
         }
     };
     let answered = tokio::time::timeout(ANSWERED_WITHIN, attempts).await;
-    let (answer, revision) = answered.map_err(|_| unavailable("the cluster does not answer in time"))??;
+    let (answer, revision) =
+        answered.map_err(|_| unavailable("the cluster does not answer in time"))??;
     if api.deployments.is_serving() {
         let mut changes = api.deployments.changes();
-        let is_served = changes.wait_for(|_| api.deployments.served().organization.content.revision >= revision);
+        let is_served = changes
+            .wait_for(|_| api.deployments.served().organization.content.revision >= revision);
         // The change is in the log, so it will be served, even if this takes longer.
         let _ = tokio::time::timeout(SERVED_WITHIN, is_served).await;
     }
@@ -59,16 +63,26 @@ pub(crate) async fn answer(
     Ok(response)
 }
 
-/// The answer, and the revision that has it. `None`: another change has come between, and nothing was stored.
+/// The answer, and the revision that has it. `None`: another change has come between, and nothing
+/// was stored.
 async fn attempt(
     api: &ManagementApi<'_>,
     call: &ManagementCall<'_>,
 ) -> Result<Option<(OrganizationAnswer, u64)>, ManagementError> {
     let deployments = api.known_deployments().await?;
-    let Some(stored) = api.deployments.organization_for(&deployments).await else { return Ok(None) };
-    let environment = api.deployments.environment_for(deployments.environment.as_ref()).await;
-    let environment = environment.ok_or_else(|| unavailable("this node cannot read the environment file"))?;
-    let (file, mut written) = (environment.with_managed(&Organization::default()), WrittenEntries::new());
+    let Some(stored) = api.deployments.organization_for(&deployments).await else {
+        return Ok(None);
+    };
+    let environment = api
+        .deployments
+        .environment_for(deployments.environment.as_ref())
+        .await;
+    let environment =
+        environment.ok_or_else(|| unavailable("this node cannot read the environment file"))?;
+    let (file, mut written) = (
+        environment.with_managed(&Organization::default()),
+        WrittenEntries::new(),
+    );
     let map = asked(call, &file, &written).map();
     if let Some((place, key)) = &map {
         written = api.maps.written(place, key).await.map_err(unavailable)?;
@@ -79,10 +93,22 @@ async fn attempt(
     if *call.verb == Method::GET {
         return Ok(Some((answer, 0)));
     }
-    check_change(api, &deployments, file.with_managed(&stored.content), file.with_managed(&changed)).await?;
+    check_change(
+        api,
+        &deployments,
+        file.with_managed(&stored.content),
+        file.with_managed(&changed),
+    )
+    .await?;
     let document = ClusterOrganization::document(&changed);
-    let document = document.map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let request = replace_request(ORGANIZATION, &stored.summary.digest, document, clock::wall().as_secs());
+    let document = document
+        .map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let request = replace_request(
+        ORGANIZATION,
+        &stored.summary.digest,
+        document,
+        clock::wall().as_secs(),
+    );
     match api.commit(request).await {
         Ok(_) => {}
         Err(ManagementError(StatusCode::PRECONDITION_FAILED, _)) => return Ok(None),
@@ -90,7 +116,17 @@ async fn attempt(
     }
     if let Some((place, map)) = &map {
         for key in &answer.replaced {
-            api.maps.write(place, ScopedKey { key: key.clone(), ..map.clone() }, None).await.map_err(unavailable)?;
+            api.maps
+                .write(
+                    place,
+                    ScopedKey {
+                        key: key.clone(),
+                        ..map.clone()
+                    },
+                    None,
+                )
+                .await
+                .map_err(unavailable)?;
         }
     }
     Ok(Some((answer, changed.revision)))
@@ -120,21 +156,32 @@ async fn check_change(
     after: Arc<LoadedEnvironment>,
 ) -> Result<(), ManagementError> {
     let settings = &after.settings;
-    let attached = settings.attached_hooks.iter().find(|hook| !before.settings.attached_hooks.contains(hook));
-    let keeps_servers = before.settings.target_servers.iter().all(|server| settings.target_servers.contains(server));
+    let attached = settings
+        .attached_hooks
+        .iter()
+        .find(|hook| !before.settings.attached_hooks.contains(hook));
+    let keeps_servers = before
+        .settings
+        .target_servers
+        .iter()
+        .all(|server| settings.target_servers.contains(server));
     if keeps_servers && attached.is_none() {
         return Ok(());
     }
     let place = attached.map_or(&settings.name, |attached| &attached.environment);
     let bundles = api.bundles_in(deployments, place).await;
     if let Some(name) = attached.map(|attached| &attached.hook.shared_flow) {
-        let mut flows = bundles.iter().filter(|bundle| bundle.kind == BundleKind::SharedFlow);
+        let mut flows = bundles
+            .iter()
+            .filter(|bundle| bundle.kind == BundleKind::SharedFlow);
         if !flows.any(|flow| flow.name == *name && flow.place(settings) == place) {
             let why = format!("no shared flow {name} is deployed in {place}");
             return Err(ManagementError(StatusCode::BAD_REQUEST, why));
         }
     }
-    let checked = tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
-    let checked = checked.map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let checked =
+        tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
+    let checked = checked
+        .map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     checked.map_err(|why| ManagementError(StatusCode::BAD_REQUEST, why))
 }

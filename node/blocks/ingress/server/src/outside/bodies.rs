@@ -1,4 +1,5 @@
-//! Bodies that flows read. They count against the memory for all bodies of the node until their flow has ended.
+//! Bodies that flows read. They count against the memory for all bodies of the node until their
+//! flow has ended.
 
 use std::sync::Arc;
 
@@ -48,11 +49,19 @@ impl RequestOutside {
         // A request can be sent to another server only if the node still has its body.
         let is_kept = || entry.may_repeat() && length.is_some_and(|length| length <= limit);
         if routed.proxy.names.reads_request(headers) {
-            return self.read(body, headers, limit).await.map(MessageContent::Whole).map_err(of_client);
+            return self
+                .read(body, headers, limit)
+                .await
+                .map(MessageContent::Whole)
+                .map_err(of_client);
         }
         if is_kept() {
             // It stays as it is, because no policy reads it.
-            return self.read(body, &mut HeaderMap::new(), limit).await.map(MessageContent::Whole).map_err(of_client);
+            return self
+                .read(body, &mut HeaderMap::new(), limit)
+                .await
+                .map(MessageContent::Whole)
+                .map_err(of_client);
         }
         *self.request_body.lock() = Some(body);
         Ok(MessageContent::Streamed)
@@ -63,14 +72,21 @@ impl RequestOutside {
     /// # Errors
     ///
     /// As for [`RequestOutside::read`].
-    pub async fn whole_answer(&self, mut answer: HttpMessage, limit: u64) -> Result<HttpMessage, CallError> {
+    pub async fn whole_answer(
+        &self,
+        mut answer: HttpMessage,
+        limit: u64,
+    ) -> Result<HttpMessage, CallError> {
         let body = match std::mem::take(&mut answer.content) {
             MessageContent::Absent => return Ok(answer),
             // The server may have compressed it.
             MessageContent::Whole(bytes) => Body::full(bytes),
             MessageContent::Streamed => self.answer_body.lock().take().unwrap_or_default(),
         };
-        let body = self.read(body, &mut answer.headers, limit).await.map_err(of_answer)?;
+        let body = self
+            .read(body, &mut answer.headers, limit)
+            .await
+            .map_err(of_answer)?;
         if !body.is_empty() {
             answer.content = MessageContent::Whole(body);
         }
@@ -81,29 +97,49 @@ impl RequestOutside {
     ///
     /// # Errors
     ///
-    /// It is larger than `limit`, ends too early, cannot be unpacked, or the node has no memory for it.
-    pub async fn read(&self, body: Body, headers: &mut HeaderMap, limit: u64) -> Result<Bytes, UnreadBody> {
+    /// It is larger than `limit`, ends too early, cannot be unpacked, or the node has no memory for
+    /// it.
+    pub async fn read(
+        &self,
+        body: Body,
+        headers: &mut HeaderMap,
+        limit: u64,
+    ) -> Result<Bytes, UnreadBody> {
         let memory = Arc::new(HeldMemory::with_headroom());
         let whole = body.counted(memory.clone()).collect(limit).await?;
-        memory.grow_to(whole.len() as u64).map_err(body::Error::from)?;
+        memory
+            .grow_to(whole.len() as u64)
+            .map_err(body::Error::from)?;
         self.memory.lock().push(memory);
-        if headers.contains_key(CONTENT_ENCODING) { self.unpack(whole, headers, limit).await } else { Ok(whole) }
+        if headers.contains_key(CONTENT_ENCODING) {
+            self.unpack(whole, headers, limit).await
+        } else {
+            Ok(whole)
+        }
     }
 
-    /// A small body can be a thousand times larger when it is unpacked, so this always leaves the workers.
-    async fn unpack(&self, packed: Bytes, headers: &mut HeaderMap, limit: u64) -> Result<Bytes, UnreadBody> {
+    /// A small body can be a thousand times larger when it is unpacked, so this always leaves the
+    /// workers.
+    async fn unpack(
+        &self,
+        packed: Bytes,
+        headers: &mut HeaderMap,
+        limit: u64,
+    ) -> Result<Bytes, UnreadBody> {
         let mut plain_headers = headers.clone();
-        let unpacking = self.compute().run(&self.user, REQUEST_STEPS, move |budget| {
-            let mut counted = packed.len() as u64;
-            let mut memory = Vec::new();
-            let plain = compression::decode(&mut plain_headers, packed, limit, |bytes| {
-                // The first pieces take over the memory of the packed body.
-                memory.push(budget.hold(bytes.saturating_sub(counted))?);
-                counted = counted.saturating_sub(bytes);
-                Ok(())
-            })?;
-            Ok::<_, UnreadBody>((plain, plain_headers, memory))
-        });
+        let unpacking = self
+            .compute()
+            .run(&self.user, REQUEST_STEPS, move |budget| {
+                let mut counted = packed.len() as u64;
+                let mut memory = Vec::new();
+                let plain = compression::decode(&mut plain_headers, packed, limit, |bytes| {
+                    // The first pieces take over the memory of the packed body.
+                    memory.push(budget.hold(bytes.saturating_sub(counted))?);
+                    counted = counted.saturating_sub(bytes);
+                    Ok(())
+                })?;
+                Ok::<_, UnreadBody>((plain, plain_headers, memory))
+            });
         let (plain, plain_headers, memory) = unpacking.await??;
         *headers = plain_headers;
         self.unpacked.lock().extend(memory);
@@ -113,10 +149,16 @@ impl RequestOutside {
 
 /// The client gets this answer.
 fn of_client(error: UnreadBody) -> FlowFault {
-    let refused = |status, code: &str| FlowFault::new(status, format!("protocol.http.{code}"), error.to_string());
+    let refused = |status, code: &str| {
+        FlowFault::new(status, format!("protocol.http.{code}"), error.to_string())
+    };
     let error = match error {
-        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => return error.into(),
-        UnreadBody::Coding(DecodeError::Damaged) => return refused(StatusCode::BAD_REQUEST, "DecompressionFailure"),
+        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => {
+            return error.into();
+        }
+        UnreadBody::Coding(DecodeError::Damaged) => {
+            return refused(StatusCode::BAD_REQUEST, "DecompressionFailure");
+        }
         UnreadBody::Coding(DecodeError::Unsupported) => {
             return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding");
         }
@@ -128,9 +170,19 @@ fn of_client(error: UnreadBody) -> FlowFault {
             let (status, text) = (StatusCode::PAYLOAD_TOO_LARGE, "Body buffer overflow");
             FlowFault::new(status, "protocol.http.TooBigBody", text)
         }
-        body::Error::Silent | body::Error::Slow | body::Error::Read(_) | body::Error::Aborted(_) => {
-            let (status, text) = (StatusCode::BAD_REQUEST, format!("The body of the request cannot be read: {error}"));
-            FlowFault::new(status, "messaging.adaptors.http.flow.UnexpectedEOFAtClient", text)
+        body::Error::Silent
+        | body::Error::Slow
+        | body::Error::Read(_)
+        | body::Error::Aborted(_) => {
+            let (status, text) = (
+                StatusCode::BAD_REQUEST,
+                format!("The body of the request cannot be read: {error}"),
+            );
+            FlowFault::new(
+                status,
+                "messaging.adaptors.http.flow.UnexpectedEOFAtClient",
+                text,
+            )
         }
         body::Error::NoMemory(full) => FlowFault::overloaded(&full.to_string()),
     }
@@ -149,7 +201,9 @@ pub fn of_answer(error: UnreadBody) -> CallError {
     match error {
         body::Error::TooLarge => CallError::TooLarge,
         body::Error::Silent | body::Error::Slow => CallError::Timeout,
-        error @ (body::Error::Read(_) | body::Error::Aborted(_)) => CallError::Broken(error.to_string()),
+        error @ (body::Error::Read(_) | body::Error::Aborted(_)) => {
+            CallError::Broken(error.to_string())
+        }
         body::Error::NoMemory(full) => CallError::Refused(full.to_string()),
     }
 }

@@ -9,15 +9,28 @@ use callboard_ingress_core::cache::{
 use super::RequestOutside;
 
 impl CacheStore for RequestOutside {
-    async fn look_up(&self, id: &CacheEntryId, within: Duration) -> Result<Option<EncodedCacheValue>, CacheError> {
-        self.ingress.caches.look_up(&self.served.environment.settings.name, id, within).await
+    async fn look_up(
+        &self,
+        id: &CacheEntryId,
+        within: Duration,
+    ) -> Result<Option<EncodedCacheValue>, CacheError> {
+        self.ingress
+            .caches
+            .look_up(&self.served.environment.settings.name, id, within)
+            .await
     }
 
     async fn populate(&self, write: CacheWrite) -> Result<(), CacheError> {
-        self.ingress.caches.populate(&self.served.environment.settings.name, write).await
+        self.ingress
+            .caches
+            .populate(&self.served.environment.settings.name, write)
+            .await
     }
 
     async fn invalidate(&self, removal: CacheRemoval) -> Result<(), CacheError> {
-        self.ingress.caches.invalidate(&self.served.environment.settings.name, removal).await
+        self.ingress
+            .caches
+            .invalidate(&self.served.environment.settings.name, removal)
+            .await
     }
 }

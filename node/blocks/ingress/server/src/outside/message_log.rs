@@ -19,7 +19,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 impl MessageLog for RequestOutside {
     fn log_message(&self, proxy: &str, policy: &str, severity: LoggedSeverity, text: &str) {
         match severity {
-            LoggedSeverity::Alert | LoggedSeverity::Error => tracing::error!(target: "proxy", proxy, policy, "{text}"),
+            LoggedSeverity::Alert | LoggedSeverity::Error => {
+                tracing::error!(target: "proxy", proxy, policy, "{text}")
+            }
             LoggedSeverity::Warning => tracing::warn!(target: "proxy", proxy, policy, "{text}"),
             LoggedSeverity::Info => tracing::info!(target: "proxy", proxy, policy, "{text}"),
         }
@@ -34,7 +36,10 @@ impl MessageLog for RequestOutside {
             queues.insert(server.clone(), queue);
             self.start_delivery(server.clone(), lines);
         }
-        if queues.get(server).is_none_or(|queue| queue.try_send(line).is_err()) {
+        if queues
+            .get(server)
+            .is_none_or(|queue| queue.try_send(line).is_err())
+        {
             syslog.left_out.inc();
         }
     }

@@ -30,7 +30,12 @@ impl ScriptOutside for RequestOutside {
                 return Some((processor.await.ok()?, self.script.lock().take()?));
             }
             let places = self.ingress.scripts.places(&user).await?;
-            Some((processor.await.ok()?, self.ingress.scripts.lease(Arc::new(self.without_bodies()), places)?))
+            Some((
+                processor.await.ok()?,
+                self.ingress
+                    .scripts
+                    .lease(Arc::new(self.without_bodies()), places)?,
+            ))
         };
         let admitted = tokio::time::timeout(LONGEST_WAIT, admission).await;
         let (processor, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
@@ -39,8 +44,18 @@ impl ScriptOutside for RequestOutside {
         let client_left = CancellationToken::new();
         let _client = client_left.clone().drop_guard();
         let (done, result) = oneshot::channel();
-        let step = AdmittedScript { user, work, time_limit, processor, client_left, written };
-        lease.0.try_send(QueuedScript { step, done }).map_err(|_no_process| ScriptFailure::Busy)?;
+        let step = AdmittedScript {
+            user,
+            work,
+            time_limit,
+            processor,
+            client_left,
+            written,
+        };
+        lease
+            .0
+            .try_send(QueuedScript { step, done })
+            .map_err(|_no_process| ScriptFailure::Busy)?;
         // The thread keeps the time limit, which does not include the start of a process.
         let (result, is_kept) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
         if is_kept {
@@ -55,8 +70,14 @@ impl ScriptedRequest for RequestOutside {
         &self.ingress.context.tasks
     }
 
-    fn begin_call(self: Arc<Self>, call: OutboundCall) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>> {
-        let slot = self.ingress.detached.begin(&format!("{:?}", call.destination))?;
+    fn begin_call(
+        self: Arc<Self>,
+        call: OutboundCall,
+    ) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>> {
+        let slot = self
+            .ingress
+            .detached
+            .begin(&format!("{:?}", call.destination))?;
         Some(Box::pin(async move {
             let answer = Outside::send(&*self, call).await;
             drop(slot);

@@ -1,6 +1,8 @@
-//! The child process in which scripts run: this binary with the argument [`SUBCOMMAND`], and a socket as its input.
+//! The child process in which scripts run: this binary with the argument [`SUBCOMMAND`], and a
+//! socket as its input.
 //!
-//! The kernel kills it when the thread that has started it ends, so it does not outlive a crash of the node.
+//! The kernel kills it when the thread that has started it ends, so it does not outlive a crash of
+//! the node.
 
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
@@ -36,7 +38,10 @@ pub(super) struct ScriptProcess {
 impl ScriptProcess {
     /// Starts a process with the priority of this thread, and waits for its first realm.
     pub fn start() -> io::Result<Self> {
-        let mut process = Self { child: ComputeChild::start(SUBCOMMAND)?, at_start: 0 };
+        let mut process = Self {
+            child: ComputeChild::start(SUBCOMMAND)?,
+            at_start: 0,
+        };
         process.renew()?;
         process.at_start = process.child.resident()?;
         Ok(process)
@@ -49,7 +54,10 @@ impl ScriptProcess {
     }
 
     /// The current realm. For `must_end` see [`ComputeChild::socket`].
-    pub fn realm<'a>(&'a self, must_end: &'a dyn Fn() -> bool) -> RemoteRealm<impl Read + Write + 'a> {
+    pub fn realm<'a>(
+        &'a self,
+        must_end: &'a dyn Fn() -> bool,
+    ) -> RemoteRealm<impl Read + Write + 'a> {
         RemoteRealm::new(self.child.socket(must_end))
     }
 

@@ -1,4 +1,5 @@
-//! One step of a script, on the thread that watches its process: its time, processor, memory and calls.
+//! One step of a script, on the thread that watches its process: its time, processor, memory and
+//! calls.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -24,7 +25,8 @@ use super::process::ScriptProcess;
 
 /// Calls that the scripts in one realm may make.
 const MAX_CALLS: u32 = 100;
-/// After so long, a script lets the work go first that waits for its permit. A time limit can be minutes.
+/// After so long, a script lets the work go first that waits for its permit. A time limit can be
+/// minutes.
 const TIME_SLICE: Duration = Duration::from_millis(250);
 
 /// A call's number, and how it has ended.
@@ -35,8 +37,12 @@ pub trait ScriptedRequest: Send + Sync {
     /// Runs their calls, and has the compute pool.
     fn tasks(&self) -> &Tasks;
 
-    /// Admits a call, which the future then sends. `None`: too many calls to its server are in progress.
-    fn begin_call(self: Arc<Self>, call: OutboundCall) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>>;
+    /// Admits a call, which the future then sends. `None`: too many calls to its server are in
+    /// progress.
+    fn begin_call(
+        self: Arc<Self>,
+        call: OutboundCall,
+    ) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>>;
 }
 
 /// A step that has its permit.
@@ -67,7 +73,11 @@ pub struct RequestRealm {
 }
 
 impl RequestRealm {
-    pub(super) fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptedRequest>, runtime: Handle) -> Rc<Self> {
+    pub(super) fn new(
+        process: Rc<ScriptProcess>,
+        outside: Arc<dyn ScriptedRequest>,
+        runtime: Handle,
+    ) -> Rc<Self> {
         let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
@@ -81,10 +91,17 @@ impl RequestRealm {
         })
     }
 
-    /// Returns the result of the step, and whether the realm waits for further steps. If the script has not reached
-    /// its end, its process has been killed.
+    /// Returns the result of the step, and whether the realm waits for further steps. If the script
+    /// has not reached its end, its process has been killed.
     pub fn run(self: &Rc<Self>, step: AdmittedScript) -> (Result<(), ScriptFailure>, bool) {
-        let AdmittedScript { user, work, time_limit, processor, client_left, written } = step;
+        let AdmittedScript {
+            user,
+            work,
+            time_limit,
+            processor,
+            client_left,
+            written,
+        } = step;
         self.processor.replace(Some(processor));
         let began = clock::runtime();
         let running = Rc::new(RunningScript {
@@ -114,8 +131,13 @@ impl RequestRealm {
     }
 
     fn count_memory(&self) -> Result<(), ScriptFailure> {
-        let bytes = self.process.memory().map_err(|_ended| ScriptFailure::Interrupted)?;
-        self.memory.resize(bytes).map_err(|_full| ScriptFailure::NoMemory)
+        let bytes = self
+            .process
+            .memory()
+            .map_err(|_ended| ScriptFailure::Interrupted)?;
+        self.memory
+            .resize(bytes)
+            .map_err(|_full| ScriptFailure::NoMemory)
     }
 }
 
@@ -137,7 +159,9 @@ struct RunningScript {
 impl RunningScript {
     /// Ends the script if `result` is an error.
     fn or_end<T>(&self, result: Result<T, ScriptFailure>) -> Option<T> {
-        result.map_err(|failure| self.failure.get_or_init(|| failure)).ok()
+        result
+            .map_err(|failure| self.failure.get_or_init(|| failure))
+            .ok()
     }
 
     fn supervise(&self) -> Result<(), ScriptFailure> {
@@ -149,7 +173,11 @@ impl RunningScript {
             return Err(ScriptFailure::TimeLimit(self.time_limit));
         }
         if now >= self.admitted.get() + TIME_SLICE {
-            return self.realm.process.child.paused(|| self.wait_for(std::future::ready(())));
+            return self
+                .realm
+                .process
+                .child
+                .paused(|| self.wait_for(std::future::ready(())));
         }
         if now >= self.measured.get() + CHECK_EVERY {
             self.measured.set(now);
@@ -158,7 +186,8 @@ impl RunningScript {
         Ok(())
     }
 
-    /// The permits limit the memory that is not counted yet. So a realm is measured before it gives its permit back.
+    /// The permits limit the memory that is not counted yet. So a realm is measured before it gives
+    /// its permit back.
     fn leave_processor(&self) -> Result<(), ScriptFailure> {
         self.realm.count_memory()?;
         drop(self.realm.processor.take());
@@ -171,10 +200,16 @@ impl RunningScript {
         let pool = self.realm.outside.tasks().compute();
         let waiting = async { (event.await, pool.admit(&self.user).await) };
         let limited = async { tokio::time::timeout_at(self.deadline, waiting).await };
-        let waited = self.realm.runtime.block_on(self.client_left.run_until_cancelled(limited));
-        let (output, permit) =
-            waited.ok_or(ScriptFailure::Interrupted)?.map_err(|_late| ScriptFailure::TimeLimit(self.time_limit))?;
-        self.realm.processor.replace(Some(permit.map_err(|_busy| ScriptFailure::Busy)?));
+        let waited = self
+            .realm
+            .runtime
+            .block_on(self.client_left.run_until_cancelled(limited));
+        let (output, permit) = waited
+            .ok_or(ScriptFailure::Interrupted)?
+            .map_err(|_late| ScriptFailure::TimeLimit(self.time_limit))?;
+        self.realm
+            .processor
+            .replace(Some(permit.map_err(|_busy| ScriptFailure::Busy)?));
         self.admitted.set(clock::runtime());
         Ok(output)
     }
@@ -186,12 +221,22 @@ impl ScriptRunner for RunningScript {
     }
 
     fn begin_call(&self, call: OutboundCall) -> Option<u32> {
-        let RequestRealm { outside, runtime, calls, sender, .. } = &*self.realm;
+        let RequestRealm {
+            outside,
+            runtime,
+            calls,
+            sender,
+            ..
+        } = &*self.realm;
         let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
         calls.set(number + 1);
         let Some(answer) = outside.clone().begin_call(call) else {
-            let refused = CallError::Refused("too many calls to this server are in progress".to_owned());
-            return sender.try_send((number, Err(refused))).ok().map(|()| number);
+            let refused =
+                CallError::Refused("too many calls to this server are in progress".to_owned());
+            return sender
+                .try_send((number, Err(refused)))
+                .ok()
+                .map(|()| number);
         };
         let sender = sender.clone();
         let task = async move {
@@ -205,7 +250,9 @@ impl ScriptRunner for RunningScript {
     }
 
     fn hold_written(&self, bytes: u64) -> Result<(), ScriptFailure> {
-        self.written.grow_to(bytes).map_err(|_full| self.failure.get_or_init(|| ScriptFailure::NoMemory).clone())
+        self.written
+            .grow_to(bytes)
+            .map_err(|_full| self.failure.get_or_init(|| ScriptFailure::NoMemory).clone())
     }
 
     fn next_answer(&self, longest: Duration) -> Option<EndedScriptCall> {
@@ -214,6 +261,11 @@ impl ScriptRunner for RunningScript {
         if ready.is_some() || longest.is_zero() {
             return ready;
         }
-        self.or_end(self.wait_for(async { tokio::time::timeout(longest, answers.recv()).await.ok().flatten() }))?
+        self.or_end(self.wait_for(async {
+            tokio::time::timeout(longest, answers.recv())
+                .await
+                .ok()
+                .flatten()
+        }))?
     }
 }

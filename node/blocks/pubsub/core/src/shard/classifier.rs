@@ -1,7 +1,8 @@
-//! What each stored event is to one consumer group: whether the group wants it, and which events it must wait for.
+//! What each stored event is to one consumer group: whether the group wants it, and which events it
+//! must wait for.
 //!
-//! This runs the group's expression for the id of the actor, which can take long. So it is apart from the window, has no
-//! state that changes, and may run on any thread.
+//! This runs the group's expression for the id of the actor, which can take long. So it is apart
+//! from the window, has no state that changes, and may run on any thread.
 
 use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression, EventScope};
 use callboard_dapr::pubsub::received::ReceivedEvent;
@@ -20,7 +21,8 @@ const COMMON_LANE: u64 = 0;
 pub struct EventClassifier {
     /// With its stored name.
     pub topic: TopicKey,
-    /// The offer that says which events wait for each other. Instances that disagree with it get nothing.
+    /// The offer that says which events wait for each other. Instances that disagree with it get
+    /// nothing.
     pub terms: SubscriberOffer,
     /// `terms.actor_id`. `None` also if this node cannot compile it.
     pub actor_id: Option<EventExpression>,
@@ -37,7 +39,8 @@ pub enum EventClass {
     Unwanted,
     /// The group must get it.
     Wanted {
-        /// Hashes of its key and of its actor. A collision only makes two events wait for each other.
+        /// Hashes of its key and of its actor. A collision only makes two events wait for each
+        /// other.
         lanes: [Option<u64>; 2],
         /// In bytes.
         size: usize,
@@ -52,11 +55,17 @@ pub type ClassifiedEvents = Vec<(u64, EventClass)>;
 impl EventClassifier {
     /// Classifies all events if that is little work.
     pub fn classify_inline(&self, events: &[StoredEvent]) -> Option<ClassifiedEvents> {
-        WorkBudget::try_inline(|budget| events.iter().map(|one| (one.position, self.class_of(one, budget))).collect())
+        WorkBudget::try_inline(|budget| {
+            events
+                .iter()
+                .map(|one| (one.position, self.class_of(one, budget)))
+                .collect()
+        })
     }
 
-    /// Classifies the first events, each with [`EVENT_STEPS`] of its own. It ends when they have used the steps of
-    /// `turn`, and before an event for which the node has no memory at the moment.
+    /// Classifies the first events, each with [`EVENT_STEPS`] of its own. It ends when they have
+    /// used the steps of `turn`, and before an event for which the node has no memory at the
+    /// moment.
     pub fn classify(&self, events: &[StoredEvent], turn: &WorkBudget) -> ClassifiedEvents {
         let mut classes = Vec::new();
         for stored in events {
@@ -81,17 +90,37 @@ impl EventClassifier {
             return EventClass::Unwanted;
         }
         // The routing key of a dead letter was meant for its first topic.
-        let is_letter = stored.origin.as_ref().is_some_and(|origin| origin.letter.is_some());
-        if stored.only_group.is_none() && !is_letter && !self.terms.is_bound_to(&stored.event.metadata) {
+        let is_letter = stored
+            .origin
+            .as_ref()
+            .is_some_and(|origin| origin.letter.is_some());
+        if stored.only_group.is_none()
+            && !is_letter
+            && !self.terms.is_bound_to(&stored.event.metadata)
+        {
             return EventClass::Unwanted;
         }
-        let of_key = stored.event.key.as_ref().map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
+        let of_key = stored
+            .event
+            .key
+            .as_ref()
+            .map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
         let of_actor = match &self.actor_id {
-            Some(expression) => self.actor_of(expression, stored, budget).map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
+            Some(expression) => self
+                .actor_of(expression, stored, budget)
+                .map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
             None => self.terms.actor_id.as_ref().map(|_| COMMON_LANE),
         };
-        let lanes = [of_key.or(self.terms.is_ordered.then_some(COMMON_LANE)), of_actor];
-        budget.check().map_or_else(EventClass::OverBudget, |()| EventClass::Wanted { lanes, size: stored.event.size() })
+        let lanes = [
+            of_key.or(self.terms.is_ordered.then_some(COMMON_LANE)),
+            of_actor,
+        ];
+        budget
+            .check()
+            .map_or_else(EventClass::OverBudget, |()| EventClass::Wanted {
+                lanes,
+                size: stored.event.size(),
+            })
     }
 
     fn is_meant(&self, stored: &StoredEvent) -> bool {
@@ -99,20 +128,38 @@ impl EventClassifier {
         match &stored.only_group {
             Some(_) if history.replays_original(stored.position, stored.origin.as_deref()) => false,
             Some(group) => *group == self.terms.group || history.had_name(group, stored.position),
-            None => stored.event.expires_at.zip(self.stored.terms.skips_expired_by).is_none_or(|(end, by)| end > by),
+            None => stored
+                .event
+                .expires_at
+                .zip(self.stored.terms.skips_expired_by)
+                .is_none_or(|(end, by)| end > by),
         }
     }
 
     /// `None`: the budget has ended, or the subscriber's node finds no actor for this event either.
-    fn actor_of(&self, expression: &EventExpression, stored: &StoredEvent, budget: &WorkBudget) -> Option<String> {
+    fn actor_of(
+        &self,
+        expression: &EventExpression,
+        stored: &StoredEvent,
+        budget: &WorkBudget,
+    ) -> Option<String> {
         let record = &stored.event;
         budget
-            .spend(ReceivedEvent::steps(&record.data, record.metadata.iter().map(|(name, value)| (name, value))))
+            .spend(ReceivedEvent::steps(
+                &record.data,
+                record.metadata.iter().map(|(name, value)| (name, value)),
+            ))
             .ok()?;
         let event = if self.terms.is_raw {
             let TopicKey { pubsub, name, .. } = &self.topic;
             let metadata = record.metadata.iter().cloned().collect();
-            ReceivedEvent::wrap_raw(&record.data, &stored.position.to_string(), pubsub, name, &metadata)
+            ReceivedEvent::wrap_raw(
+                &record.data,
+                &stored.position.to_string(),
+                pubsub,
+                name,
+                &metadata,
+            )
         } else {
             ReceivedEvent::read(record.data.clone()).ok()?
         };

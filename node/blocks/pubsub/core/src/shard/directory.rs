@@ -1,6 +1,7 @@
 //! Which nodes have a healthy subscriber of which consumer group.
 //!
-//! Gossip brings the offers, so they are only hints. A node without the subscriber gives the events back.
+//! Gossip brings the offers, so they are only hints. A node without the subscriber gives the events
+//! back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::registration::GroupSettings;
 
-/// The most binding keys that a group keeps of its former instances. Each event is compared with them.
+/// The most binding keys that a group keeps of its former instances. Each event is compared with
+/// them.
 const MAX_KEPT_BINDINGS: usize = 1_024;
 
 /// What a node says about one subscription whose app or stream takes events.
@@ -34,7 +36,8 @@ pub struct SubscriberOffer {
     pub batch: u32,
     /// How long a request that is not full may wait for more events, while another one is at work.
     pub linger: Duration,
-    /// `concurrency: 1`: events without a key go one at a time and in order, as if they had the same key.
+    /// `concurrency: 1`: events without a key go one at a time and in order, as if they had the
+    /// same key.
     pub is_ordered: bool,
     /// `singleActiveConsumer`: one instance of the group gets all events.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -67,7 +70,9 @@ impl SubscriberOffer {
         if self.bindings.is_empty() {
             return true;
         }
-        let found = metadata.iter().find(|(name, _)| name.eq_ignore_ascii_case(ROUTING_KEY));
+        let found = metadata
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(ROUTING_KEY));
         let key = found.map_or("", |(_, key)| key.as_str());
         self.bindings.iter().any(|binding| binding.matches(key))
     }
@@ -102,8 +107,8 @@ impl SubscriberOffer {
 /// The instances of one group, by node.
 pub type GroupOffers = BTreeMap<NodeId, SubscriberOffer>;
 
-/// Keeps the instances that may get events which were classified under `terms`. All owners choose the same single
-/// active consumer: the one with the lowest node id.
+/// Keeps the instances that may get events which were classified under `terms`. All owners choose
+/// the same single active consumer: the one with the lowest node id.
 pub(super) fn keep_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
     offers.retain(|_, offer| offer.orders_like(terms) && offer.bindings == terms.bindings);
     if offers.values().any(|offer| offer.is_single_active) {
@@ -111,11 +116,20 @@ pub(super) fn keep_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
     }
 }
 
-/// Gives each instance the bindings of all. Otherwise one of them would skip events that another one wants.
+/// Gives each instance the bindings of all. Otherwise one of them would skip events that another
+/// one wants.
 fn share_bindings(offers: &mut GroupOffers) {
-    let Some(mut all) = offers.values().find(|offer| !offer.bindings.is_empty()).cloned() else { return };
+    let Some(mut all) = offers
+        .values()
+        .find(|offer| !offer.bindings.is_empty())
+        .cloned()
+    else {
+        return;
+    };
     offers.values().for_each(|offer| all.add_bindings(offer));
-    offers.values_mut().for_each(|offer| offer.bindings.clone_from(&all.bindings));
+    offers
+        .values_mut()
+        .for_each(|offer| offer.bindings.clone_from(&all.bindings));
 }
 
 /// The namespace, the component, the topic and the group of an offer.
@@ -140,20 +154,29 @@ impl SubscriberDirectory {
     pub fn new(offers: impl IntoIterator<Item = (NodeId, SubscriberOffer)>) -> Self {
         let mut offers: Vec<_> = offers.into_iter().collect();
         offers.sort_by_key(|(node, _)| *node);
-        Self { offers, kept_bindings: BTreeMap::new() }
+        Self {
+            offers,
+            kept_bindings: BTreeMap::new(),
+        }
     }
 
-    /// The rule "a queue keeps its bindings until its last consumer leaves", as in `RabbitMQ`. Otherwise a group would
-    /// skip the events of an instance that restarts.
+    /// The rule "a queue keeps its bindings until its last consumer leaves", as in `RabbitMQ`.
+    /// Otherwise a group would skip the events of an instance that restarts.
     pub fn keep_bindings_of(&mut self, before: &Self) {
         let queues = self.bindings();
         let mut kept_bindings = BTreeMap::<QueueName, BTreeSet<BindingKey>>::new();
         for (queue, former) in before.bindings() {
-            let Some(current) = queues.get(&queue) else { continue };
+            let Some(current) = queues.get(&queue) else {
+                continue;
+            };
             if former.iter().any(|instance| current.contains(instance)) {
                 let earlier = before.kept_bindings.get(&queue).into_iter().flatten();
                 let left = former.difference(current).flat_map(|(_, keys)| keys.iter());
-                let kept = left.chain(earlier).take(MAX_KEPT_BINDINGS).cloned().collect();
+                let kept = left
+                    .chain(earlier)
+                    .take(MAX_KEPT_BINDINGS)
+                    .cloned()
+                    .collect();
                 kept_bindings.insert(queue, kept);
             }
         }
@@ -163,8 +186,15 @@ impl SubscriberDirectory {
 
     fn bindings(&self) -> BTreeMap<QueueName, BoundInstances<'_>> {
         let mut queues = BTreeMap::<QueueName, BoundInstances<'_>>::new();
-        for (node, offer) in self.offers.iter().filter(|(_, offer)| !offer.bindings.is_empty()) {
-            queues.entry(queue_of(offer)).or_default().insert((*node, &offer.bindings));
+        for (node, offer) in self
+            .offers
+            .iter()
+            .filter(|(_, offer)| !offer.bindings.is_empty())
+        {
+            queues
+                .entry(queue_of(offer))
+                .or_default()
+                .insert((*node, &offer.bindings));
         }
         queues
     }
@@ -179,14 +209,20 @@ impl SubscriberDirectory {
         offer
     }
 
-    /// The groups that have a subscriber of the topic. If a node has several offers for a group, the one with the exact
-    /// name counts.
+    /// The groups that have a subscriber of the topic. If a node has several offers for a group,
+    /// the one with the exact name counts.
     pub fn groups_of(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
         let mut groups: BTreeMap<String, GroupOffers> = BTreeMap::new();
         for (node, offer) in &self.offers {
-            if *offer.namespace == *topic.namespace && *offer.pubsub == *topic.pubsub && offer.covers(&topic.name) {
+            if *offer.namespace == *topic.namespace
+                && *offer.pubsub == *topic.pubsub
+                && offer.covers(&topic.name)
+            {
                 let offers = groups.entry(offer.group.clone()).or_default();
-                if offers.get(node).is_none_or(|known| *known.topic != *topic.name) {
+                if offers
+                    .get(node)
+                    .is_none_or(|known| *known.topic != *topic.name)
+                {
                     offers.insert(*node, self.with_kept_bindings(offer));
                 }
             }
@@ -208,10 +244,15 @@ mod tests {
             bindings: [BindingKey::Exact(key.to_owned())].into(),
             ..SubscriberOffer::default()
         };
-        let directory = SubscriberDirectory::new([(NodeId(2), offer("b")), (NodeId(1), offer("a"))]);
-        let mut offers = directory.groups_of(&TopicKey::new("", "", "t")).remove("").unwrap();
+        let directory =
+            SubscriberDirectory::new([(NodeId(2), offer("b")), (NodeId(1), offer("a"))]);
+        let mut offers = directory
+            .groups_of(&TopicKey::new("", "", "t"))
+            .remove("")
+            .unwrap();
         let terms = offers[&NodeId(1)].clone();
-        let wanted = ["a", "b", "c"].map(|key| terms.is_bound_to(&[(ROUTING_KEY.to_owned(), key.to_owned())]));
+        let wanted = ["a", "b", "c"]
+            .map(|key| terms.is_bound_to(&[(ROUTING_KEY.to_owned(), key.to_owned())]));
         assert_eq!(wanted, [true, true, false]);
         keep_active(&mut offers, &terms);
         assert_eq!(offers.keys().collect::<Vec<_>>(), [&NodeId(1)]);
@@ -222,8 +263,18 @@ mod tests {
     #[test]
     fn a_topic_has_the_offers_of_its_namespace_and_component_that_cover_its_name() {
         let offer = |node: u64, [namespace, pubsub, topic, group]: [&str; 4]| {
-            let [namespace, pubsub, topic, group] = [namespace, pubsub, topic, group].map(str::to_owned);
-            (NodeId(node), SubscriberOffer { namespace, pubsub, topic, group, ..SubscriberOffer::default() })
+            let [namespace, pubsub, topic, group] =
+                [namespace, pubsub, topic, group].map(str::to_owned);
+            (
+                NodeId(node),
+                SubscriberOffer {
+                    namespace,
+                    pubsub,
+                    topic,
+                    group,
+                    ..SubscriberOffer::default()
+                },
+            )
         };
         let directory = SubscriberDirectory::new([
             offer(2, ["prod", "p", "ord*", "a"]),
@@ -235,24 +286,40 @@ mod tests {
         ]);
         let groups = directory.groups_of(&TopicKey::new("prod", "p", "orders"));
         assert_eq!(groups.keys().collect::<Vec<_>>(), ["a"]);
-        assert_eq!(groups["a"].values().map(|offer| offer.topic.as_str()).collect::<Vec<_>>(), ["orders", "ord*"]);
+        assert_eq!(
+            groups["a"]
+                .values()
+                .map(|offer| offer.topic.as_str())
+                .collect::<Vec<_>>(),
+            ["orders", "ord*"]
+        );
     }
 
     #[test]
     fn a_group_keeps_the_keys_of_a_stopped_instance_while_another_one_stays() {
         let mut before = SubscriberDirectory::default();
         // Each letter is an instance with that key.
-        for (running, bound) in [("ab", "ab"), ("a", "ab"), ("a", "ab"), ("ac", "abc"), ("d", "d")] {
+        for (running, bound) in [
+            ("ab", "ab"),
+            ("a", "ab"),
+            ("a", "ab"),
+            ("ac", "abc"),
+            ("d", "d"),
+        ] {
             let key = |letter: char| BindingKey::Exact(letter.to_string());
             let offer = |letter| SubscriberOffer {
                 topic: "t".to_owned(),
                 bindings: [key(letter)].into(),
                 ..SubscriberOffer::default()
             };
-            let mut directory = SubscriberDirectory::new((1..).map(NodeId).zip(running.chars().map(offer)));
+            let mut directory =
+                SubscriberDirectory::new((1..).map(NodeId).zip(running.chars().map(offer)));
             directory.keep_bindings_of(&before);
             let groups = directory.groups_of(&TopicKey::new("", "", "t"));
-            assert_eq!(groups[""][&NodeId(1)].bindings, bound.chars().map(key).collect::<BTreeSet<_>>());
+            assert_eq!(
+                groups[""][&NodeId(1)].bindings,
+                bound.chars().map(key).collect::<BTreeSet<_>>()
+            );
             before = directory;
         }
     }

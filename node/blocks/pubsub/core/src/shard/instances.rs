@@ -1,11 +1,12 @@
 //! Chooses the instance of a consumer group that gets the next delivery of a shard.
 //!
-//! The instance with the fewest deliveries at work gets it. Among equals the owner's own node comes first, because that
-//! saves a round trip; the others take turns. So one busy shard uses all instances, and a slow instance gets less.
+//! The instance with the fewest deliveries at work gets it. Among equals the owner's own node comes
+//! first, because that saves a round trip; the others take turns. So one busy shard uses all
+//! instances, and a slow instance gets less.
 //!
-//! An instance that fails at once always has the fewest deliveries at work. So it is ejected, unless all are. After its
-//! ejection it gets one first attempt at a time until one succeeds. A retry waits for an instance that is not failing,
-//! and among those for another one than its last.
+//! An instance that fails at once always has the fewest deliveries at work. So it is ejected,
+//! unless all are. After its ejection it gets one first attempt at a time until one succeeds. A
+//! retry waits for an instance that is not failing, and among those for another one than its last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const MAX_WINDOW: u32 = 1_024;
 /// A retry stops waiting for an instance that has handled no event of the shard for this long.
 const RETRY_WAITS_FOR: Duration = Duration::from_secs(60);
-/// The same, if that instance is busy and the retry would go to a failing one. All shards queue at a slow instance, so
-/// one of them may see no answer for minutes.
+/// The same, if that instance is busy and the retry would go to a failing one. All shards queue at
+/// a slow instance, so one of them may see no answer for minutes.
 const RETRY_WAITS_FOR_BUSY: Duration = Duration::from_secs(1_800);
 
 /// What decides which instances may get an event.
@@ -71,20 +72,32 @@ impl GroupInstances {
     }
 
     pub fn set_offers(&mut self, offers: GroupOffers) {
-        self.paused_until.retain(|node, _| offers.contains_key(node));
-        self.succeeded_at.retain(|node, _| offers.contains_key(node));
+        self.paused_until
+            .retain(|node, _| offers.contains_key(node));
+        self.succeeded_at
+            .retain(|node, _| offers.contains_key(node));
         self.offers = offers;
     }
 
     pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
-        self.outliers = self.offers.keys().map(|node| (*node, detector_of(*node))).collect();
+        self.outliers = self
+            .offers
+            .keys()
+            .map(|node| (*node, detector_of(*node)))
+            .collect();
     }
 
     /// `None`: no instance that may get the attempt has room.
     pub fn choose(&self, attempt: NextAttempt, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
         self.with_room(now)
             .filter(|(node, _)| self.may_get(*node, attempt, now))
-            .min_by_key(|(node, _)| (self.load(*node), *node != self.own, Some(*node) <= self.last))
+            .min_by_key(|(node, _)| {
+                (
+                    self.load(*node),
+                    *node != self.own,
+                    Some(*node) <= self.last,
+                )
+            })
     }
 
     pub fn has_room(&self, now: Instant) -> bool {
@@ -95,32 +108,49 @@ impl GroupInstances {
     pub fn may_get(&self, node: NodeId, attempt: NextAttempt, now: Instant) -> bool {
         let mut all = self.offers.keys().copied();
         match attempt {
-            NextAttempt::First if self.is_ejected(node, now) => all.all(|other| self.is_ejected(other, now)),
+            NextAttempt::First if self.is_ejected(node, now) => {
+                all.all(|other| self.is_ejected(other, now))
+            }
             NextAttempt::First => {
-                !self.is_failing(node) || self.load(node) == 0 || all.all(|other| self.is_failing(other))
+                !self.is_failing(node)
+                    || self.load(node) == 0
+                    || all.all(|other| self.is_failing(other))
             }
             NextAttempt::Retry { due, failed_at } => {
                 let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
                 let is_awaited = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
                     let is_only_slow = self.is_failing(node) && self.load(other) > 0;
-                    now.saturating_since(since) < if is_only_slow { RETRY_WAITS_FOR_BUSY } else { RETRY_WAITS_FOR }
+                    now.saturating_since(since)
+                        < if is_only_slow {
+                            RETRY_WAITS_FOR_BUSY
+                        } else {
+                            RETRY_WAITS_FOR
+                        }
                 };
                 !all.any(|other| risk(other) < risk(node) && is_awaited(other))
             }
         }
     }
 
-    /// Tells the instance's detector how a delivery has ended. One handled event makes a batch a success.
+    /// Tells the instance's detector how a delivery has ended. One handled event makes a batch a
+    /// success.
     pub fn observe(&mut self, node: NodeId, outcomes: &[DeliveryOutcome], now: Instant) {
-        let Some(outlier) = self.outliers.get(&node) else { return };
-        if outcomes.iter().any(|one| matches!(one, DeliveryOutcome::Done)) {
+        let Some(outlier) = self.outliers.get(&node) else {
+            return;
+        };
+        if outcomes
+            .iter()
+            .any(|one| matches!(one, DeliveryOutcome::Done))
+        {
             outlier.succeeded();
             self.succeeded_at.insert(node, now);
-        } else if outcomes
-            .iter()
-            .any(|one| matches!(one, DeliveryOutcome::Retry { .. } | DeliveryOutcome::Failed { .. }))
-        {
+        } else if outcomes.iter().any(|one| {
+            matches!(
+                one,
+                DeliveryOutcome::Retry { .. } | DeliveryOutcome::Failed { .. }
+            )
+        }) {
             outlier.failed(&CALLEE_EJECTION, now);
         }
     }
@@ -131,7 +161,10 @@ impl GroupInstances {
     }
 
     pub fn end(&mut self, node: NodeId) {
-        debug_assert!(self.at_work.contains_key(&node), "a delivery ends once, at the instance where it began");
+        debug_assert!(
+            self.at_work.contains_key(&node),
+            "a delivery ends once, at the instance where it began"
+        );
         if let Some(load) = self.at_work.remove(&node).filter(|load| *load > 1) {
             self.at_work.insert(node, load - 1);
         }
@@ -143,7 +176,11 @@ impl GroupInstances {
 
     /// When the next pause ends.
     pub fn resumes_at(&self, now: Instant) -> Option<Instant> {
-        self.paused_until.values().copied().filter(|until| now < *until).min()
+        self.paused_until
+            .values()
+            .copied()
+            .filter(|until| now < *until)
+            .min()
     }
 
     pub fn is_idle(&self) -> bool {
@@ -151,10 +188,16 @@ impl GroupInstances {
     }
 
     fn with_room(&self, now: Instant) -> impl Iterator<Item = (NodeId, &SubscriberOffer)> {
-        self.offers.iter().map(|(node, offer)| (*node, offer)).filter(move |(node, offer)| {
-            let is_paused = self.paused_until.get(node).is_some_and(|until| now < *until);
-            self.load(*node) < offer.window.clamp(1, MAX_WINDOW) && !is_paused
-        })
+        self.offers
+            .iter()
+            .map(|(node, offer)| (*node, offer))
+            .filter(move |(node, offer)| {
+                let is_paused = self
+                    .paused_until
+                    .get(node)
+                    .is_some_and(|until| now < *until);
+                self.load(*node) < offer.window.clamp(1, MAX_WINDOW) && !is_paused
+            })
     }
 
     fn load(&self, node: NodeId) -> u32 {
@@ -162,11 +205,15 @@ impl GroupInstances {
     }
 
     fn is_ejected(&self, node: NodeId, now: Instant) -> bool {
-        self.outliers.get(&node).is_some_and(|outlier| outlier.is_ejected(|| now))
+        self.outliers
+            .get(&node)
+            .is_some_and(|outlier| outlier.is_ejected(|| now))
     }
 
     fn is_failing(&self, node: NodeId) -> bool {
-        self.outliers.get(&node).is_some_and(|outlier| outlier.is_failing(&CALLEE_EJECTION))
+        self.outliers
+            .get(&node)
+            .is_some_and(|outlier| outlier.is_failing(&CALLEE_EJECTION))
     }
 }
 
@@ -176,7 +223,10 @@ mod tests {
 
     fn three(own: u64) -> GroupInstances {
         let mut instances = GroupInstances::new(NodeId(own));
-        let offer = SubscriberOffer { window: 2, ..SubscriberOffer::default() };
+        let offer = SubscriberOffer {
+            window: 2,
+            ..SubscriberOffer::default()
+        };
         instances.set_offers([1, 2, 3].map(|node| (NodeId(node), offer.clone())).into());
         instances
     }
@@ -195,7 +245,10 @@ mod tests {
     }
 
     fn eject(instances: &mut GroupInstances, node: u64) {
-        let failure = [DeliveryOutcome::Retry { after: Duration::ZERO, reason: String::new() }];
+        let failure = [DeliveryOutcome::Retry {
+            after: Duration::ZERO,
+            reason: String::new(),
+        }];
         for _ in 0..CALLEE_EJECTION.max_failures {
             instances.observe(NodeId(node), &failure, Instant::ZERO);
         }
@@ -211,8 +264,20 @@ mod tests {
         let chosen: Vec<_> = std::iter::from_fn(|| begin(&mut second, Instant::ZERO)).collect();
         assert_eq!(chosen, [2, 3, 2, 3]);
         let later = Instant::ZERO.saturating_add(CALLEE_EJECTION.duration);
-        assert_eq!(second.choose(NextAttempt::Retry { due: later, failed_at: Some(NodeId(2)) }, later), None);
-        assert_eq!([begin(&mut second, later), begin(&mut second, later)], [Some(1), None]);
+        assert_eq!(
+            second.choose(
+                NextAttempt::Retry {
+                    due: later,
+                    failed_at: Some(NodeId(2))
+                },
+                later
+            ),
+            None
+        );
+        assert_eq!(
+            [begin(&mut second, later), begin(&mut second, later)],
+            [Some(1), None]
+        );
         first.observe(NodeId(1), &[DeliveryOutcome::Done], later);
         assert_eq!(begin(&mut second, later), Some(1));
     }
@@ -222,9 +287,18 @@ mod tests {
         let mut instances = three(1);
         instances.set_outliers(|_| Arc::default());
         (1..=3).for_each(|node| eject(&mut instances, node));
-        let retry = NextAttempt::Retry { due: Instant::ZERO, failed_at: Some(NodeId(1)) };
-        assert_eq!(instances.choose(retry, Instant::ZERO).map(|(node, _)| node), Some(NodeId(2)));
-        assert_eq!(std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(), 6);
+        let retry = NextAttempt::Retry {
+            due: Instant::ZERO,
+            failed_at: Some(NodeId(1)),
+        };
+        assert_eq!(
+            instances.choose(retry, Instant::ZERO).map(|(node, _)| node),
+            Some(NodeId(2))
+        );
+        assert_eq!(
+            std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(),
+            6
+        );
     }
 
     #[test]
@@ -246,9 +320,22 @@ mod tests {
         let mut instances = three(1);
         instances.set_outliers(|_| Arc::default());
         eject(&mut instances, 1);
-        assert_eq!(std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(), 4);
-        let retry = NextAttempt::Retry { due: Instant::ZERO, failed_at: Some(NodeId(1)) };
-        let chosen = |wait| instances.choose(retry, Instant::ZERO.saturating_add(wait)).map(|(node, _)| node);
-        assert_eq!([RETRY_WAITS_FOR, RETRY_WAITS_FOR_BUSY].map(chosen), [None, Some(NodeId(1))]);
+        assert_eq!(
+            std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(),
+            4
+        );
+        let retry = NextAttempt::Retry {
+            due: Instant::ZERO,
+            failed_at: Some(NodeId(1)),
+        };
+        let chosen = |wait| {
+            instances
+                .choose(retry, Instant::ZERO.saturating_add(wait))
+                .map(|(node, _)| node)
+        };
+        assert_eq!(
+            [RETRY_WAITS_FOR, RETRY_WAITS_FOR_BUSY].map(chosen),
+            [None, Some(NodeId(1))]
+        );
     }
 }

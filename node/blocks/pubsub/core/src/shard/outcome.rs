@@ -1,7 +1,7 @@
 //! What the owner of a shard sends to a subscriber's node, and what that node answers.
 //!
-//! The subscriber's node has the retry policy, so it decides whether another attempt follows. The owner counts the
-//! attempts, and keeps their number in the log.
+//! The subscriber's node has the retry policy, so it decides whether another attempt follows. The
+//! owner counts the attempts, and keeps their number in the log.
 
 use std::time::Duration;
 
@@ -16,19 +16,22 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// Without a policy: the number of attempts.
 const ATTEMPTS: u32 = 10;
 
-/// Events of one shard for one instance of a group. No two of them have the same key or the same actor.
+/// Events of one shard for one instance of a group. No two of them have the same key or the same
+/// actor.
 #[derive(Debug, Clone)]
 pub struct DeliveryRequest {
     /// Its topic has the stored name.
     pub shard: ShardKey,
     /// The name of the consumer group.
     pub group: String,
-    /// What stands for the group in the name of the actor's mark. `None`: the events do not go to actors.
+    /// What stands for the group in the name of the actor's mark. `None`: the events do not go to
+    /// actors.
     pub marks: Option<String>,
-    /// The expression by which the owner keeps the events of each actor in order. A subscription with another one
-    /// must give the events back.
+    /// The expression by which the owner keeps the events of each actor in order. A subscription
+    /// with another one must give the events back.
     pub actor_id: Option<String>,
-    /// The only event was at work when an app crashed. The app gets no other event at the same time.
+    /// The only event was at work when an app crashed. The app gets no other event at the same
+    /// time.
     pub is_isolated: bool,
     /// By position. At most [`SubscriberOffer::batch`](super::directory::SubscriberOffer::batch).
     pub events: Vec<DeliveredEvent>,
@@ -52,9 +55,11 @@ pub struct DeliveredEvent {
 pub enum DeliveryOutcome {
     /// The app has handled it.
     Done,
-    /// The app has not got it, or stops. This is no attempt, and any instance may get the event next.
+    /// The app has not got it, or stops. This is no attempt, and any instance may get the event
+    /// next.
     GivenBack,
-    /// The app has crashed, and another event may be the cause. This is no attempt, and the event is tried alone next.
+    /// The app has crashed, and another event may be the cause. This is no attempt, and the event
+    /// is tried alone next.
     Interrupted,
     /// The attempt has failed, and another one follows.
     Retry {
@@ -79,14 +84,24 @@ pub enum DeliveryOutcome {
     },
 }
 
-/// The pause that a Resiliency policy makes after the failed attempt with this number, from 1. `None`: it was the last
-/// one. `random` is from 0 to 1.
-pub fn retry_pause(policy: &RetryPolicy, attempt: u32, failure: FailureKind, random: f64) -> Option<Duration> {
+/// The pause that a Resiliency policy makes after the failed attempt with this number, from 1.
+/// `None`: it was the last one. `random` is from 0 to 1.
+pub fn retry_pause(
+    policy: &RetryPolicy,
+    attempt: u32,
+    failure: FailureKind,
+    random: f64,
+) -> Option<Duration> {
     policy.pause_after(attempt.saturating_sub(1), failure, Duration::MAX, random)
 }
 
-/// Like [`retry_pause`], without a policy. The component may set the first pause (1 s) and the number of attempts (10).
-pub fn default_pause(first: Option<Duration>, max_attempts: Option<u32>, attempt: u32) -> Option<Duration> {
+/// Like [`retry_pause`], without a policy. The component may set the first pause (1 s) and the
+/// number of attempts (10).
+pub fn default_pause(
+    first: Option<Duration>,
+    max_attempts: Option<u32>,
+    attempt: u32,
+) -> Option<Duration> {
     let first = first.unwrap_or(FIRST_PAUSE);
     let pause = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
     (attempt < max_attempts.unwrap_or(ATTEMPTS)).then_some(pause.min(LONGEST_PAUSE.max(first)))
@@ -99,7 +114,10 @@ mod tests {
     #[test]
     fn without_a_policy_the_pause_doubles_up_to_a_minute_for_ten_attempts() {
         let pauses = (1..=20).map_while(|attempt| default_pause(None, None, attempt));
-        assert_eq!(pauses.map(|pause| pause.as_secs()).collect::<Vec<_>>(), [1, 2, 4, 8, 16, 32, 60, 60, 60]);
+        assert_eq!(
+            pauses.map(|pause| pause.as_secs()).collect::<Vec<_>>(),
+            [1, 2, 4, 8, 16, 32, 60, 60, 60]
+        );
         let hour = Some(Duration::from_secs(3600));
         assert_eq!(default_pause(hour, Some(u32::MAX), 1_000), hour);
         assert_eq!(default_pause(hour, Some(1), 1), None);
@@ -109,7 +127,8 @@ mod tests {
     fn a_policy_counts_the_retries_after_the_first_attempt_and_has_no_limit_of_time() {
         let hour = Duration::from_secs(3600);
         let policy = RetryPolicy::constant(2, hour);
-        let pauses = [1, 2, 3].map(|attempt| retry_pause(&policy, attempt, FailureKind::NoAnswer, 0.5));
+        let pauses =
+            [1, 2, 3].map(|attempt| retry_pause(&policy, attempt, FailureKind::NoAnswer, 0.5));
         assert_eq!(pauses, [Some(hour), Some(hour), None]);
     }
 }

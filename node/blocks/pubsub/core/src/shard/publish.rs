@@ -7,17 +7,23 @@ use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRe
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The number of shards over which the keys of a topic are spread. It does not depend on the partitions, so a key stays
-/// in its shard after a restore. This number and the hash are part of the disk format.
+/// The number of shards over which the keys of a topic are spread. It does not depend on the
+/// partitions, so a key stays in its shard after a restore. This number and the hash are part of
+/// the disk format.
 pub const SHARDS: u32 = 16;
 /// The most events of one shard, unless the component sets `maxEvents`.
 pub const MAX_EVENTS: u64 = 10_000_000;
 /// The most bytes of one shard, unless the component sets `maxBytes`.
 pub const MAX_BYTES: u64 = 4 << 30;
 
-/// The number of the shard for an event with this key. Without a key it is the topic's home shard, or with
-/// `order: none` the one that `random` chooses.
-pub fn shard_of(topic: &TopicKey, key: Option<&str>, settings: &BrokerSettings, random: u64) -> u32 {
+/// The number of the shard for an event with this key. Without a key it is the topic's home shard,
+/// or with `order: none` the one that `random` chooses.
+pub fn shard_of(
+    topic: &TopicKey,
+    key: Option<&str>,
+    settings: &BrokerSettings,
+    random: u64,
+) -> u32 {
     let hash = match key {
         Some(key) => xxh3_64(key.as_bytes()),
         None if settings.is_spread => random,
@@ -31,12 +37,16 @@ pub fn backlog_limit(settings: &BrokerSettings) -> BacklogLimit {
     BacklogLimit {
         events: settings.max_events.unwrap_or(MAX_EVENTS),
         bytes: settings.max_bytes.unwrap_or(MAX_BYTES),
-        overflow: if settings.drops_oldest { BacklogOverflow::DropOldest } else { BacklogOverflow::Refuse },
+        overflow: if settings.drops_oldest {
+            BacklogOverflow::DropOldest
+        } else {
+            BacklogOverflow::Refuse
+        },
     }
 }
 
-/// An event as the log stores it. It expires by its TTL or by the component's `maxAge`, whichever ends first.
-/// The age of a delayed event counts from its due time.
+/// An event as the log stores it. It expires by its TTL or by the component's `maxAge`, whichever
+/// ends first. The age of a delayed event counts from its due time.
 pub fn record_of(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp) -> EventRecord {
     let begins_at = event.due_at.map_or(now, |due_at| due_at.max(now));
     let kept_until = settings.max_age.map(|age| begins_at.saturating_add(age));
@@ -50,15 +60,41 @@ pub fn record_of(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp
 }
 
 /// The operation that appends the events in this order.
-pub fn publish_op(shard: ShardKey, settings: &BrokerSettings, events: Vec<OutgoingEvent>, now: Timestamp) -> ActorOp {
-    let events = events.into_iter().map(|event| record_of(event, settings, now)).collect();
-    ActorOp::Topic { shard, op: TopicOp::Publish { events, limit: backlog_limit(settings) } }
+pub fn publish_op(
+    shard: ShardKey,
+    settings: &BrokerSettings,
+    events: Vec<OutgoingEvent>,
+    now: Timestamp,
+) -> ActorOp {
+    let events = events
+        .into_iter()
+        .map(|event| record_of(event, settings, now))
+        .collect();
+    ActorOp::Topic {
+        shard,
+        op: TopicOp::Publish {
+            events,
+            limit: backlog_limit(settings),
+        },
+    }
 }
 
 /// A stored event as a subscriber gets it.
 pub fn outgoing(record: EventRecord) -> OutgoingEvent {
-    let EventRecord { data, key, metadata, expires_at, due_at } = record;
-    OutgoingEvent { payload: data, metadata: metadata.into_iter().collect(), key, expires_at, due_at }
+    let EventRecord {
+        data,
+        key,
+        metadata,
+        expires_at,
+        due_at,
+    } = record;
+    OutgoingEvent {
+        payload: data,
+        metadata: metadata.into_iter().collect(),
+        key,
+        expires_at,
+        due_at,
+    }
 }
 
 #[cfg(test)]
@@ -70,32 +106,75 @@ mod tests {
 
     #[test]
     fn a_key_has_one_shard_and_events_without_one_are_spread_only_on_request() {
-        let (topic, plain) = (TopicKey::new("prod", "p", "orders"), BrokerSettings::default());
-        let spread = BrokerSettings { is_spread: true, ..BrokerSettings::default() };
-        let count = |key: Option<&str>, settings: &BrokerSettings| {
-            (0..100).map(|random| shard_of(&topic, key, settings, random)).collect::<BTreeSet<_>>().len()
+        let (topic, plain) = (
+            TopicKey::new("prod", "p", "orders"),
+            BrokerSettings::default(),
+        );
+        let spread = BrokerSettings {
+            is_spread: true,
+            ..BrokerSettings::default()
         };
-        assert_eq!([count(None, &plain), count(Some("a"), &spread), count(None, &spread)], [1, 1, 16]);
+        let count = |key: Option<&str>, settings: &BrokerSettings| {
+            (0..100)
+                .map(|random| shard_of(&topic, key, settings, random))
+                .collect::<BTreeSet<_>>()
+                .len()
+        };
+        assert_eq!(
+            [
+                count(None, &plain),
+                count(Some("a"), &spread),
+                count(None, &spread)
+            ],
+            [1, 1, 16]
+        );
         // The published XXH3 of the empty text is 0x2D06800538D394C2.
         assert_eq!(shard_of(&topic, Some(""), &plain, 0), 2);
     }
 
     #[test]
     fn an_event_does_not_age_while_it_is_delayed() {
-        let settings = BrokerSettings { max_age: Some(Duration::from_micros(10)), ..BrokerSettings::default() };
+        let settings = BrokerSettings {
+            max_age: Some(Duration::from_micros(10)),
+            ..BrokerSettings::default()
+        };
         for (due_at, end) in [(50, 110), (500, 510)] {
-            let event = outgoing(EventRecord { due_at: Some(Timestamp(due_at)), ..EventRecord::default() });
-            assert_eq!(record_of(event, &settings, Timestamp(100)).expires_at, Some(Timestamp(end)));
+            let event = outgoing(EventRecord {
+                due_at: Some(Timestamp(due_at)),
+                ..EventRecord::default()
+            });
+            assert_eq!(
+                record_of(event, &settings, Timestamp(100)).expires_at,
+                Some(Timestamp(end))
+            );
         }
     }
 
     #[test]
     fn an_event_expires_by_its_ttl_or_by_the_age_of_its_component() {
-        let settings = BrokerSettings { max_age: Some(Duration::from_micros(10)), ..BrokerSettings::default() };
-        let events = [None, Some(105), Some(200)]
-            .map(|end| outgoing(EventRecord { expires_at: end.map(Timestamp), ..EventRecord::default() }));
-        let op = publish_op(TopicKey::new("prod", "p", "t").shard(0), &settings, events.into(), Timestamp(100));
-        let ActorOp::Topic { op: TopicOp::Publish { events, .. }, .. } = op else { panic!("no publish") };
+        let settings = BrokerSettings {
+            max_age: Some(Duration::from_micros(10)),
+            ..BrokerSettings::default()
+        };
+        let events = [None, Some(105), Some(200)].map(|end| {
+            outgoing(EventRecord {
+                expires_at: end.map(Timestamp),
+                ..EventRecord::default()
+            })
+        });
+        let op = publish_op(
+            TopicKey::new("prod", "p", "t").shard(0),
+            &settings,
+            events.into(),
+            Timestamp(100),
+        );
+        let ActorOp::Topic {
+            op: TopicOp::Publish { events, .. },
+            ..
+        } = op
+        else {
+            panic!("no publish")
+        };
         let ends: Vec<_> = events.iter().map(|event| event.expires_at).collect();
         assert_eq!(ends, [110, 105, 110].map(|end| Some(Timestamp(end))));
     }

@@ -1,11 +1,13 @@
 //! Which events of a shard may be deleted, and which consumer groups are forgotten.
 //!
-//! An event waits until every group has passed it. Then it is retained, until it is older than the retention time or
-//! its room is needed. In a topic without a group all new events wait, up to its limit. An
-//! expired event goes earlier if only absent groups still need it; a group that runs gets it, for its dead letters.
+//! An event waits until every group has passed it. Then it is retained, until it is older than the
+//! retention time or its room is needed. In a topic without a group all new events wait, up to its
+//! limit. An expired event goes earlier if only absent groups still need it; a group that runs gets
+//! it, for its dead letters.
 //!
-//! The shell reads the cursors first and the registry of groups afterwards. So every group that was registered before
-//! the others had passed an event is known here, and gets a cursor in the same command as the trim.
+//! The shell reads the cursors first and the registry of groups afterwards. So every group that was
+//! registered before the others had passed an event is known here, and gets a cursor in the same
+//! command as the trim.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,10 +19,11 @@ use callboard_types::Timestamp;
 
 /// A group that has not registered for this long is forgotten.
 pub const GROUP_LIFE: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// The owner forgets no group before it has watched the shard for this long. After a long stop of the cluster or a
-/// restore, the subscribers need time to register again.
+/// The owner forgets no group before it has watched the shard for this long. After a long stop of
+/// the cluster or a restore, the subscribers need time to register again.
 pub const WATCHED_FOR: Duration = Duration::from_secs(3_600);
-/// An expired event stays this much longer, so that a subscriber that restarts still makes its dead letter.
+/// An expired event stays this much longer, so that a subscriber that restarts still makes its dead
+/// letter.
 const EXPIRED_FOR: Duration = Duration::from_secs(60);
 /// The retention time, unless the component sets `retention`.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
@@ -57,37 +60,55 @@ pub struct RetentionPlan {
     pub ops: Vec<TopicOp>,
     /// Groups to remove from the registry. Each shard then removes their cursors.
     pub forgotten: Vec<GroupRecord>,
-    /// For each durable group whose cursor `ops` removes: the number of its waiting and parked events.
+    /// For each durable group whose cursor `ops` removes: the number of its waiting and parked
+    /// events.
     pub lost: Vec<(String, u64)>,
 }
 
 /// The position after the expired events at the start of `events`, if there are any.
 pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
     let has_expired = |end: Timestamp| end.saturating_add(EXPIRED_FOR) <= now;
-    let expired = events.iter().take_while(|stored| stored.event.expires_at.is_some_and(has_expired));
-    expired.last().map(|stored| stored.position.saturating_add(1))
+    let expired = events
+        .iter()
+        .take_while(|stored| stored.event.expires_at.is_some_and(has_expired));
+    expired
+        .last()
+        .map(|stored| stored.position.saturating_add(1))
 }
 
-/// The longest retention time among the groups of a topic. Without a group, it is the last one of the shard.
+/// The longest retention time among the groups of a topic. Without a group, it is the last one of
+/// the shard.
 pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) -> Duration {
     let covering = registry.iter().filter(|record| record.covers(topic));
-    let longest = covering.map(|record| record.terms.retention.unwrap_or(RETENTION)).max();
+    let longest = covering
+        .map(|record| record.terms.retention.unwrap_or(RETENTION))
+        .max();
     longest.or(head.retained.time).unwrap_or(RETENTION)
 }
 
 /// When a shard needs its next trim, if this is its oldest event and no group needs it.
 pub fn trim_due(oldest: &StoredEvent, retention: Duration) -> Timestamp {
-    let aged = oldest.published_at.saturating_add(retention).saturating_add(TRIM_TOGETHER.min(retention / 16));
-    oldest.event.expires_at.map_or(aged, |end| aged.min(end.saturating_add(EXPIRED_FOR)))
+    let aged = oldest
+        .published_at
+        .saturating_add(retention)
+        .saturating_add(TRIM_TOGETHER.min(retention / 16));
+    oldest
+        .event
+        .expires_at
+        .map_or(aged, |end| aged.min(end.saturating_add(EXPIRED_FOR)))
 }
 
-/// One step that makes room on a disk: it deletes the oldest quarter of the retained events. `None`: there are none.
+/// One step that makes room on a disk: it deletes the oldest quarter of the retained events.
+/// `None`: there are none.
 pub fn eviction(head: ShardHead) -> Option<TopicOp> {
     let count = head.retained.events.div_ceil(4);
-    (count > 0).then_some(TopicOp::Trim { before: head.first.saturating_add(count) })
+    (count > 0).then_some(TopicOp::Trim {
+        before: head.first.saturating_add(count),
+    })
 }
 
-/// Whether the mark that an actor may have for this event can have expired. A day covers the difference of clocks.
+/// Whether the mark that an actor may have for this event can have expired. A day covers the
+/// difference of clocks.
 pub fn outlives_marks(stored: &StoredEvent, now: Timestamp) -> bool {
     now.saturating_since(stored.published_at) >= MARK_LIFE - Duration::from_secs(24 * 3_600)
 }
@@ -96,24 +117,50 @@ impl RetentionFacts<'_> {
     /// What follows from the facts. The plan is empty if nothing has to change.
     pub fn plan(&self) -> RetentionPlan {
         let ShardProgress { head, groups } = self.progress;
-        let covering: Vec<&GroupRecord> = self.registry.iter().filter(|record| record.covers(self.topic)).collect();
-        let may_forget = |group: &String| self.watched_for >= WATCHED_FOR && !self.running.contains(group);
-        let wanted: BTreeSet<&String> = covering.iter().map(|record| &record.group).chain(self.running).collect();
+        let covering: Vec<&GroupRecord> = self
+            .registry
+            .iter()
+            .filter(|record| record.covers(self.topic))
+            .collect();
+        let may_forget =
+            |group: &String| self.watched_for >= WATCHED_FOR && !self.running.contains(group);
+        let wanted: BTreeSet<&String> = covering
+            .iter()
+            .map(|record| &record.group)
+            .chain(self.running)
+            .collect();
 
-        let joining = wanted.iter().copied().filter(|group| !groups.contains_key(*group));
+        let joining = wanted
+            .iter()
+            .copied()
+            .filter(|group| !groups.contains_key(*group));
         let joining = joining.cloned().collect();
 
         let mut ops = Vec::new();
-        let slowest = groups.values().map(|progress| progress.cursor).min().unwrap_or(head.first_waiting());
-        let trimmed = slowest.min(self.aged_before.max(self.expired_before)).max(head.first);
+        let slowest = groups
+            .values()
+            .map(|progress| progress.cursor)
+            .min()
+            .unwrap_or(head.first_waiting());
+        let trimmed = slowest
+            .min(self.aged_before.max(self.expired_before))
+            .max(head.first);
         if trimmed > head.first {
             ops.push(TopicOp::Trim { before: trimmed });
         }
         let time = retention_time(self.registry, self.topic, *head);
-        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time)) {
-            ops.push(TopicOp::Retain { before: slowest, time });
+        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time))
+        {
+            ops.push(TopicOp::Retain {
+                before: slowest,
+                time,
+            });
         }
-        let cursors = self.running.iter().map(|group| groups.get(group).map_or(head.first, |progress| progress.cursor));
+        let cursors = self.running.iter().map(|group| {
+            groups
+                .get(group)
+                .map_or(head.first, |progress| progress.cursor)
+        });
         let before = cursors.fold(self.expired_before, u64::min);
         if before > slowest {
             ops.push(TopicOp::Purge { before });
@@ -121,18 +168,37 @@ impl RetentionFacts<'_> {
 
         // Last, because a shard without a cursor does not know which events were delivered.
         let mut lost = Vec::new();
-        let may_leave = |group: &String, left: &GroupProgress| left.terms.is_ephemeral || may_forget(group);
-        for (group, left) in groups.iter().filter(|(group, left)| !wanted.contains(group) && may_leave(group, left)) {
-            debug_assert!(!self.running.contains(group), "a running group keeps its cursor");
-            ops.push(TopicOp::Leave { group: group.clone() });
+        let may_leave =
+            |group: &String, left: &GroupProgress| left.terms.is_ephemeral || may_forget(group);
+        for (group, left) in groups
+            .iter()
+            .filter(|(group, left)| !wanted.contains(group) && may_leave(group, left))
+        {
+            debug_assert!(
+                !self.running.contains(group),
+                "a running group keeps its cursor"
+            );
+            ops.push(TopicOp::Leave {
+                group: group.clone(),
+            });
             if !left.terms.is_ephemeral {
                 lost.push((group.clone(), left.lost_by_leaving(head.next) + left.parked));
             }
         }
 
-        let is_old = |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_LIFE;
-        let forgotten = covering.iter().copied().filter(is_old).filter(|record| may_forget(&record.group));
-        RetentionPlan { joining, ops, forgotten: forgotten.cloned().collect(), lost }
+        let is_old =
+            |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_LIFE;
+        let forgotten = covering
+            .iter()
+            .copied()
+            .filter(is_old)
+            .filter(|record| may_forget(&record.group));
+        RetentionPlan {
+            joining,
+            ops,
+            forgotten: forgotten.cloned().collect(),
+            lost,
+        }
     }
 }
 
@@ -143,13 +209,36 @@ mod tests {
     use super::*;
 
     /// The groups of `registered` were last seen long ago.
-    fn plan(cursors: &[(&str, u64)], registered: &[&str], running: &[&str], expired: u64, hours: u64) -> RetentionPlan {
+    fn plan(
+        cursors: &[(&str, u64)],
+        registered: &[&str],
+        running: &[&str],
+        expired: u64,
+        hours: u64,
+    ) -> RetentionPlan {
         let at = |group: &str, cursor: u64| {
-            let terms = CursorTerms { is_ephemeral: group == "uuid", ..CursorTerms::default() };
-            GroupProgress { cursor, terms, ..GroupProgress::default() }
+            let terms = CursorTerms {
+                is_ephemeral: group == "uuid",
+                ..CursorTerms::default()
+            };
+            GroupProgress {
+                cursor,
+                terms,
+                ..GroupProgress::default()
+            }
         };
-        let groups = cursors.iter().map(|(group, cursor)| (group.to_string(), at(group, *cursor))).collect();
-        let progress = ShardProgress { head: ShardHead { first: 2, next: 20, ..ShardHead::default() }, groups };
+        let groups = cursors
+            .iter()
+            .map(|(group, cursor)| (group.to_string(), at(group, *cursor)))
+            .collect();
+        let progress = ShardProgress {
+            head: ShardHead {
+                first: 2,
+                next: 20,
+                ..ShardHead::default()
+            },
+            groups,
+        };
         let registry: Vec<_> = registered.iter().map(|group| record(group)).collect();
         let facts = RetentionFacts {
             topic: "orders",
@@ -165,13 +254,20 @@ mod tests {
     }
 
     fn record(group: &str) -> GroupRecord {
-        GroupRecord { topic: "ord*".into(), group: group.into(), ..GroupRecord::default() }
+        GroupRecord {
+            topic: "ord*".into(),
+            group: group.into(),
+            ..GroupRecord::default()
+        }
     }
 
     #[test]
     fn a_registered_group_gets_its_cursor_before_the_trim() {
         assert_eq!(plan(&[], &[], &[], 0, 0), RetentionPlan::default());
-        assert_eq!(plan(&[("a", 9), ("b", 5)], &["a", "b"], &[], 0, 0).ops, [TopicOp::Trim { before: 5 }]);
+        assert_eq!(
+            plan(&[("a", 9), ("b", 5)], &["a", "b"], &[], 0, 0).ops,
+            [TopicOp::Trim { before: 5 }]
+        );
         let RetentionPlan { joining, ops, .. } = plan(&[("a", 9)], &["a", "late"], &["a"], 0, 0);
         assert_eq!(joining, ["late"]);
         assert_eq!(ops, [TopicOp::Trim { before: 9 }]);
@@ -181,30 +277,71 @@ mod tests {
     fn delivered_events_are_retained_until_they_are_old_or_have_expired() {
         for (expired, before) in [(0, 10), (12, 12)] {
             let ops = plan(&[("a", 15)], &["a"], &["a"], expired, 0).ops;
-            assert_eq!(ops, [TopicOp::Trim { before }, TopicOp::Retain { before: 15, time: RETENTION }]);
+            assert_eq!(
+                ops,
+                [
+                    TopicOp::Trim { before },
+                    TopicOp::Retain {
+                        before: 15,
+                        time: RETENTION
+                    }
+                ]
+            );
         }
     }
 
     #[test]
     fn an_ephemeral_cursor_ends_with_its_registration_and_loses_nothing() {
-        assert_eq!(plan(&[("uuid", 2)], &["uuid"], &[], 0, 0), RetentionPlan::default());
-        assert_eq!(plan(&[("uuid", 2)], &[], &["uuid"], 0, 0), RetentionPlan::default());
-        let ops = vec![TopicOp::Leave { group: "uuid".into() }];
-        assert_eq!(plan(&[("uuid", 2)], &[], &[], 0, 0), RetentionPlan { ops, ..RetentionPlan::default() });
+        assert_eq!(
+            plan(&[("uuid", 2)], &["uuid"], &[], 0, 0),
+            RetentionPlan::default()
+        );
+        assert_eq!(
+            plan(&[("uuid", 2)], &[], &["uuid"], 0, 0),
+            RetentionPlan::default()
+        );
+        let ops = vec![TopicOp::Leave {
+            group: "uuid".into(),
+        }];
+        assert_eq!(
+            plan(&[("uuid", 2)], &[], &[], 0, 0),
+            RetentionPlan {
+                ops,
+                ..RetentionPlan::default()
+            }
+        );
     }
 
     #[test]
     fn expired_events_stay_for_a_group_that_runs() {
         let cursors = [("away", 2), ("here", 7)];
-        assert_eq!(plan(&cursors, &[], &["here"], 10, 0).ops, [TopicOp::Purge { before: 7 }]);
-        assert_eq!(plan(&cursors, &[], &[], 10, 0).ops, [TopicOp::Purge { before: 10 }]);
+        assert_eq!(
+            plan(&cursors, &[], &["here"], 10, 0).ops,
+            [TopicOp::Purge { before: 7 }]
+        );
+        assert_eq!(
+            plan(&cursors, &[], &[], 10, 0).ops,
+            [TopicOp::Purge { before: 10 }]
+        );
         assert!(plan(&cursors, &[], &["away"], 10, 0).ops.is_empty());
 
         let stored = |position: u64, end: Option<i64>| {
-            let event = EventRecord { expires_at: end.map(Timestamp::from_secs), ..EventRecord::default() };
-            StoredEvent { position, event, ..StoredEvent::default() }
+            let event = EventRecord {
+                expires_at: end.map(Timestamp::from_secs),
+                ..EventRecord::default()
+            };
+            StoredEvent {
+                position,
+                event,
+                ..StoredEvent::default()
+            }
         };
-        let events = [stored(3, Some(0)), stored(4, Some(10)), stored(5, None), stored(6, Some(0))];
+        let events = [
+            stored(3, Some(0)),
+            stored(4, Some(10)),
+            stored(5, None),
+            stored(6, Some(0)),
+        ];
         let found = [59, 60, 1_000].map(|now| expired_before(&events, Timestamp::from_secs(now)));
         assert_eq!(found, [None, Some(4), Some(5)]);
     }
@@ -212,9 +349,17 @@ mod tests {
     #[test]
     fn a_group_is_forgotten_only_if_it_stays_away_while_the_owner_watches() {
         let cursors = [("old", 2), ("unknown", 2)];
-        assert_eq!(plan(&cursors, &["old"], &[], 0, 0), RetentionPlan::default());
-        assert_eq!(plan(&cursors, &["old"], &["old", "unknown"], 0, 1), RetentionPlan::default());
-        let ops = vec![TopicOp::Leave { group: "unknown".into() }];
+        assert_eq!(
+            plan(&cursors, &["old"], &[], 0, 0),
+            RetentionPlan::default()
+        );
+        assert_eq!(
+            plan(&cursors, &["old"], &["old", "unknown"], 0, 1),
+            RetentionPlan::default()
+        );
+        let ops = vec![TopicOp::Leave {
+            group: "unknown".into(),
+        }];
         assert_eq!(
             plan(&cursors, &["old"], &[], 0, 1),
             RetentionPlan {

@@ -1,8 +1,10 @@
-//! The open events of one consumer group in one shard: which may go out next, and what the log must record of each.
+//! The open events of one consumer group in one shard: which may go out next, and what the log must
+//! record of each.
 //!
-//! An event is open from when the owner has read it until the group is done with it. The window has only its position,
-//! size and lanes; the shell reads the content for each delivery. A lane is a key, or the actor that gets the event. An
-//! event goes out only if it is the first open one in each of its lanes.
+//! An event is open from when the owner has read it until the group is done with it. The window has
+//! only its position, size and lanes; the shell reads the content for each delivery. A lane is a
+//! key, or the actor that gets the event. An event goes out only if it is the first open one in
+//! each of its lanes.
 //!
 //! ```text
 //!   read -> blocked -> (resting) -> ready -> at work -+- Done -> closed; its acknowledgement is gathered
@@ -13,13 +15,16 @@
 //! # Invariants
 //!
 //! - An event is acknowledged only after its outcome, or if it is not meant for the group.
-//! - Events are read without a gap, so no event overtakes an earlier one of its lane, not even after a crash.
-//! - A failed event holds its lanes until the log has the failure. Otherwise a later event could raise the mark of its
-//!   actor, and after a crash the failed one would count as seen.
-//! - An event over its budget is parked without an attempt. Its actor is not known, so it holds all lanes until the log
-//!   has that: the next owner may have the memory to find its actor.
-//! - An event that a crash of the app has interrupted keeps its attempts, and has a delivery of its own from then on.
-//! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the shard wait, too.
+//! - Events are read without a gap, so no event overtakes an earlier one of its lane, not even
+//!   after a crash.
+//! - A failed event holds its lanes until the log has the failure. Otherwise a later event could
+//!   raise the mark of its actor, and after a crash the failed one would count as seen.
+//! - An event over its budget is parked without an attempt. Its actor is not known, so it holds all
+//!   lanes until the log has that: the next owner may have the memory to find its actor.
+//! - An event that a crash of the app has interrupted keeps its attempts, and has a delivery of its
+//!   own from then on.
+//! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the
+//!   shard wait, too.
 //!
 //! Deliberately absent: a time limit for an event at work. Only its outcome ends an attempt.
 
@@ -39,7 +44,8 @@ use super::instances::{GroupInstances, NextAttempt};
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
 
-/// The most open events of one group in one shard. The same number limits the outcomes that wait for the log.
+/// The most open events of one group in one shard. The same number limits the outcomes that wait
+/// for the log.
 pub const MAX_OPEN: usize = 4_096;
 /// The most events of one read.
 pub const READ_AT_ONCE: usize = 256;
@@ -47,7 +53,8 @@ pub const READ_AT_ONCE: usize = 256;
 const MAX_BATCH: usize = 1_024;
 /// No further event goes out while this many bytes are at work.
 const MAX_BYTES_AT_WORK: usize = 4 << 20;
-/// How often events that wait for an instance look again. Other shards eject instances, too, and waits end.
+/// How often events that wait for an instance look again. Other shards eject instances, too, and
+/// waits end.
 const CHOOSE_EVERY: Duration = Duration::from_millis(500);
 
 /// Both clocks at one moment. Pauses use the monotonic one, and the log has the wall clock.
@@ -65,7 +72,8 @@ pub struct GroupWindow {
     /// Lane and position of every open event.
     lanes: BTreeSet<(u64, u64)>,
     ready: BTreeSet<u64>,
-    /// How many of the ready events are retries that wait for another instance. Later events pass them.
+    /// How many of the ready events are retries that wait for another instance. Later events pass
+    /// them.
     passed_over: usize,
     resting: BTreeSet<(Instant, u64)>,
     instances: GroupInstances,
@@ -96,7 +104,10 @@ struct OpenEvent {
 impl OpenEvent {
     fn next_attempt(&self) -> NextAttempt {
         let due = self.due.filter(|_| self.failed > 0);
-        due.map_or(NextAttempt::First, |due| NextAttempt::Retry { due, failed_at: self.failed_at })
+        due.map_or(NextAttempt::First, |due| NextAttempt::Retry {
+            due,
+            failed_at: self.failed_at,
+        })
     }
 }
 
@@ -113,10 +124,12 @@ pub struct PlannedDelivery {
     pub actor_id: Option<String>,
 }
 
-/// What the log has to record for one group. [`GroupWindow::recorded`] gets it back when all of it is committed.
+/// What the log has to record for one group. [`GroupWindow::recorded`] gets it back when all of it
+/// is committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
-    /// That of the group when its window was opened. The log ignores the outcomes after a later seek.
+    /// That of the group when its window was opened. The log ignores the outcomes after a later
+    /// seek.
     pub generation: u64,
     /// The positions that the group is done with.
     pub acknowledged: Vec<u64>,
@@ -146,7 +159,8 @@ pub enum EventFate {
     Retry(Timestamp),
     /// The event waits for an operator.
     Park,
-    /// The event goes to the topic with this stored name. If that is at this limit, the event is parked.
+    /// The event goes to the topic with this stored name. If that is at this limit, the event is
+    /// parked.
     DeadLetter(String, BacklogLimit),
 }
 
@@ -156,20 +170,39 @@ impl GroupOutcomes {
         self.acknowledged.len() + self.dropped.len() + self.failures.len()
     }
 
-    /// The operations for everything but dead letters, which need commands of their own. A repeat changes nothing.
+    /// The operations for everything but dead letters, which need commands of their own. A repeat
+    /// changes nothing.
     pub fn ops(&self, group: &str) -> Vec<TopicOp> {
-        let acknowledge = || TopicOp::Acknowledge { group: group.to_owned(), positions: self.acknowledged.clone() };
-        let failures = self.failures.iter().filter_map(|failure| match failure.fate {
-            EventFate::Retry(next_at) => {
-                let (position, attempts) = (failure.position, failure.attempts);
-                Some(TopicOp::Attempt { group: group.to_owned(), position, attempts, next_at })
-            }
-            EventFate::Park => Some(failure.park(group)),
-            EventFate::DeadLetter(..) => None,
+        let acknowledge = || TopicOp::Acknowledge {
+            group: group.to_owned(),
+            positions: self.acknowledged.clone(),
+        };
+        let failures = self
+            .failures
+            .iter()
+            .filter_map(|failure| match failure.fate {
+                EventFate::Retry(next_at) => {
+                    let (position, attempts) = (failure.position, failure.attempts);
+                    Some(TopicOp::Attempt {
+                        group: group.to_owned(),
+                        position,
+                        attempts,
+                        next_at,
+                    })
+                }
+                EventFate::Park => Some(failure.park(group)),
+                EventFate::DeadLetter(..) => None,
+            });
+        let dropped = (!self.dropped.is_empty()).then(|| TopicOp::Drop {
+            group: group.to_owned(),
+            positions: self.dropped.clone(),
         });
-        let dropped = (!self.dropped.is_empty())
-            .then(|| TopicOp::Drop { group: group.to_owned(), positions: self.dropped.clone() });
-        (!self.acknowledged.is_empty()).then(acknowledge).into_iter().chain(dropped).chain(failures).collect()
+        (!self.acknowledged.is_empty())
+            .then(acknowledge)
+            .into_iter()
+            .chain(dropped)
+            .chain(failures)
+            .collect()
     }
 }
 
@@ -177,7 +210,12 @@ impl EventFailure {
     /// The operation that parks the event.
     pub fn park(&self, group: &str) -> TopicOp {
         let (position, attempts) = (self.position, self.attempts);
-        TopicOp::Park { group: group.to_owned(), position, attempts, reason: self.reason.clone() }
+        TopicOp::Park {
+            group: group.to_owned(),
+            position,
+            attempts,
+            reason: self.reason.clone(),
+        }
     }
 }
 
@@ -216,30 +254,40 @@ impl GroupWindow {
         self.instances.set_offers(offers);
     }
 
-    /// After [`Self::set_offers`]: takes the outlier detector of each instance. Events for actors need none, because an
-    /// instance only passes them on.
+    /// After [`Self::set_offers`]: takes the outlier detector of each instance. Events for actors
+    /// need none, because an instance only passes them on.
     pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
         if self.classifier.terms.actor_id.is_none() {
             self.instances.set_outliers(detector_of);
         }
     }
 
-    /// A seek has moved the group, so no further event goes out. The window is over when its deliveries have ended.
+    /// A seek has moved the group, so no further event goes out. The window is over when its
+    /// deliveries have ended.
     pub fn retire(&mut self) {
         self.is_retired = true;
         self.set_offers(GroupOffers::new());
     }
 
-    /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has all outcomes.
+    /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has
+    /// all outcomes.
     pub fn is_over(&self) -> bool {
         self.instances.offers().is_empty() && self.instances.is_idle() && self.unrecorded == 0
     }
 
-    /// The position from which to read for [`Self::admit`], if the window needs events. `next` ends the shard.
+    /// The position from which to read for [`Self::admit`], if the window needs events. `next` ends
+    /// the shard.
     pub fn wanted_from(&self, next: u64) -> Option<u64> {
-        let batch = self.instances.offers().values().map(batch_of).max().unwrap_or(0);
+        let batch = self
+            .instances
+            .offers()
+            .values()
+            .map(batch_of)
+            .max()
+            .unwrap_or(0);
         let has_room = self.open.len() + READ_AT_ONCE <= MAX_OPEN && self.unrecorded < MAX_OPEN;
-        (self.read_to < next && self.ready.len() < batch + self.passed_over && has_room).then_some(self.read_to)
+        (self.read_to < next && self.ready.len() < batch + self.passed_over && has_room)
+            .then_some(self.read_to)
     }
 
     /// Takes the kept events from [`Self::wanted_from`] on, in order, and at most [`READ_AT_ONCE`].
@@ -252,31 +300,47 @@ impl GroupWindow {
             match class {
                 EventClass::Acknowledged => {}
                 EventClass::Unwanted => self.acknowledge(position),
-                EventClass::Wanted { lanes, size } => self.open_event(position, lanes, size, clocks),
+                EventClass::Wanted { lanes, size } => {
+                    self.open_event(position, lanes, size, clocks)
+                }
                 EventClass::OverBudget(over) => {
                     let reason = format!("the expression of actorId is over its budget: {over}");
                     self.unrecorded += 1;
                     self.over_budget.insert(position);
-                    self.gathered.failures.push(EventFailure { position, attempts: 1, reason, fate: EventFate::Park });
+                    self.gathered.failures.push(EventFailure {
+                        position,
+                        attempts: 1,
+                        reason,
+                        fate: EventFate::Park,
+                    });
                 }
             }
         }
         self.assert_counts();
     }
 
-    /// The events before `first` are deleted. Those that are open rest no longer: the shell does not find them, and
-    /// settles them as done.
+    /// The events before `first` are deleted. Those that are open rest no longer: the shell does
+    /// not find them, and settles them as done.
     pub fn skip_to(&mut self, first: u64) {
         self.read_to = self.read_to.max(first);
-        self.open.range_mut(..first).for_each(|(_, event)| event.due = None);
-        self.ready.extend(self.resting.iter().map(|(_, position)| *position).filter(|position| *position < first));
+        self.open
+            .range_mut(..first)
+            .for_each(|(_, event)| event.due = None);
+        self.ready.extend(
+            self.resting
+                .iter()
+                .map(|(_, position)| *position)
+                .filter(|position| *position < first),
+        );
         self.resting.retain(|(_, position)| *position >= first);
         self.assert_counts();
     }
 
-    /// The node that should get a delivery at this moment, from [`Self::begin`]. `next` ends the shard.
+    /// The node that should get a delivery at this moment, from [`Self::begin`]. `next` ends the
+    /// shard.
     pub fn choose(&mut self, now: Instant, next: u64) -> Option<NodeId> {
-        while let Some((_, position)) = self.resting.first().copied().filter(|(due, _)| *due <= now) {
+        while let Some((_, position)) = self.resting.first().copied().filter(|(due, _)| *due <= now)
+        {
             self.resting.pop_first();
             self.ready.insert(position);
         }
@@ -287,10 +351,14 @@ impl GroupWindow {
         }
         let (position, node) = self.first_with_instance(now)?;
         let offer = self.instances.offers().get(&node)?;
-        if self.ready.len() >= batch_of(offer) + self.passed_over || self.open.get(&position)?.is_isolated {
+        if self.ready.len() >= batch_of(offer) + self.passed_over
+            || self.open.get(&position)?.is_isolated
+        {
             return Some(node);
         }
-        let until = *self.lingers_until.get_or_insert(now.saturating_add(offer.linger));
+        let until = *self
+            .lingers_until
+            .get_or_insert(now.saturating_add(offer.linger));
         let may_fill = self.wanted_from(next).is_some() || !self.instances.is_idle();
         (!may_fill || until <= now).then_some(node)
     }
@@ -301,9 +369,14 @@ impl GroupWindow {
         let mut events = Vec::new();
         let mut is_isolated = false;
         for position in self.ready.iter().skip(self.passed_over) {
-            let Some(event) = self.open.get(position) else { continue };
-            // The node was chosen for the first event. That holds even if another shard has just ejected the node.
-            if events.is_empty() || (!event.is_isolated && self.instances.may_get(node, event.next_attempt(), now)) {
+            let Some(event) = self.open.get(position) else {
+                continue;
+            };
+            // The node was chosen for the first event. That holds even if another shard has just
+            // ejected the node.
+            if events.is_empty()
+                || (!event.is_isolated && self.instances.may_get(node, event.next_attempt(), now))
+            {
                 self.bytes_at_work += event.size;
                 events.push((*position, event.failed.saturating_add(1)));
                 is_isolated = event.is_isolated;
@@ -319,21 +392,42 @@ impl GroupWindow {
         self.lingers_until = None;
         self.instances.begin(node);
         debug_assert!(
-            !events.iter().any(|(position, _)| self.has_earlier_in_lane(*position)),
+            !events
+                .iter()
+                .any(|(position, _)| self.has_earlier_in_lane(*position)),
             "no event overtakes an earlier one of its key or its actor"
         );
-        PlannedDelivery { node, events, is_isolated, actor_id: self.classifier.terms.actor_id.clone() }
+        PlannedDelivery {
+            node,
+            events,
+            is_isolated,
+            actor_id: self.classifier.terms.actor_id.clone(),
+        }
     }
 
-    /// Ends a delivery. `outcomes` are in the order of its events; an event without one is given back.
-    pub fn settle(&mut self, delivery: PlannedDelivery, outcomes: Vec<DeliveryOutcome>, (now, wall): BothClocks) {
+    /// Ends a delivery. `outcomes` are in the order of its events; an event without one is given
+    /// back.
+    pub fn settle(
+        &mut self,
+        delivery: PlannedDelivery,
+        outcomes: Vec<DeliveryOutcome>,
+        (now, wall): BothClocks,
+    ) {
         self.instances.end(delivery.node);
         self.instances.observe(delivery.node, &outcomes, now);
         let mut outcomes = outcomes.into_iter();
         for (position, mut attempts) in delivery.events {
-            debug_assert!(self.open.contains_key(&position), "an event stays open until it has an outcome");
-            debug_assert!(!self.ready.contains(&position), "an event at work cannot go out a second time");
-            let Some(event) = self.open.get_mut(&position) else { continue };
+            debug_assert!(
+                self.open.contains_key(&position),
+                "an event stays open until it has an outcome"
+            );
+            debug_assert!(
+                !self.ready.contains(&position),
+                "an event at work cannot go out a second time"
+            );
+            let Some(event) = self.open.get_mut(&position) else {
+                continue;
+            };
             let (reason, fate) = match outcomes.next().unwrap_or(DeliveryOutcome::GivenBack) {
                 DeliveryOutcome::Done => {
                     self.bytes_at_work -= event.size;
@@ -341,7 +435,9 @@ impl GroupWindow {
                     self.close(position);
                     continue;
                 }
-                DeliveryOutcome::Dropped { dead_letter: None, .. } => {
+                DeliveryOutcome::Dropped {
+                    dead_letter: None, ..
+                } => {
                     self.bytes_at_work -= event.size;
                     self.unrecorded += 1;
                     self.gathered.dropped.push(position);
@@ -365,12 +461,26 @@ impl GroupWindow {
                     event.due = Some(now.saturating_add(after));
                     (reason, EventFate::Retry(wall.saturating_add(after)))
                 }
-                DeliveryOutcome::Failed { reason, dead_letter: None } => (reason, EventFate::Park),
-                DeliveryOutcome::Failed { reason, dead_letter: Some(topic) }
-                | DeliveryOutcome::Dropped { reason, dead_letter: Some(topic) } => (reason, self.dead_letter(topic)),
+                DeliveryOutcome::Failed {
+                    reason,
+                    dead_letter: None,
+                } => (reason, EventFate::Park),
+                DeliveryOutcome::Failed {
+                    reason,
+                    dead_letter: Some(topic),
+                }
+                | DeliveryOutcome::Dropped {
+                    reason,
+                    dead_letter: Some(topic),
+                } => (reason, self.dead_letter(topic)),
             };
             self.unrecorded += 1;
-            self.gathered.failures.push(EventFailure { position, attempts, reason, fate });
+            self.gathered.failures.push(EventFailure {
+                position,
+                attempts,
+                reason,
+                fate,
+            });
         }
         self.assert_counts();
     }
@@ -382,7 +492,10 @@ impl GroupWindow {
 
     /// The outcomes since the last call. The shell commits them in the order of these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
-        GroupOutcomes { generation: self.classifier.stored.history.generation, ..std::mem::take(&mut self.gathered) }
+        GroupOutcomes {
+            generation: self.classifier.stored.history.generation,
+            ..std::mem::take(&mut self.gathered)
+        }
     }
 
     /// The log has these outcomes, so the failed events may go on.
@@ -399,9 +512,14 @@ impl GroupWindow {
         self.assert_counts();
     }
 
-    /// The next time after `now` at which [`Self::choose`] may have another answer, although nothing else happens.
+    /// The next time after `now` at which [`Self::choose`] may have another answer, although
+    /// nothing else happens.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
-        let times = [self.resting.first().map(|(due, _)| *due), self.lingers_until, self.instances.resumes_at(now)];
+        let times = [
+            self.resting.first().map(|(due, _)| *due),
+            self.lingers_until,
+            self.instances.resumes_at(now),
+        ];
         let has_choice = !self.ready.is_empty() && self.instances.offers().len() > 1;
         times
             .into_iter()
@@ -427,23 +545,64 @@ impl GroupWindow {
         None
     }
 
-    fn open_event(&mut self, position: u64, lanes: [Option<u64>; 2], size: usize, (now, wall): BothClocks) {
-        debug_assert!(self.open.range(position..).next().is_none(), "events open in the order of their positions");
+    fn open_event(
+        &mut self,
+        position: u64,
+        lanes: [Option<u64>; 2],
+        size: usize,
+        (now, wall): BothClocks,
+    ) {
+        debug_assert!(
+            self.open.range(position..).next().is_none(),
+            "events open in the order of their positions"
+        );
         let before = self.classifier.stored.attempts.get(&position);
         let failed = before.map_or(0, |before| before.attempts);
         let due = before.map(|before| now.saturating_add(before.next_at.saturating_since(wall)));
-        self.lanes.extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
-        let is_isolated = before.is_some_and(|before| before.next_at == FailedAttempts::INTERRUPTED);
-        self.open.insert(position, OpenEvent { lanes, size, failed, due, failed_at: None, is_isolated });
+        self.lanes
+            .extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
+        let is_isolated =
+            before.is_some_and(|before| before.next_at == FailedAttempts::INTERRUPTED);
+        self.open.insert(
+            position,
+            OpenEvent {
+                lanes,
+                size,
+                failed,
+                due,
+                failed_at: None,
+                is_isolated,
+            },
+        );
         self.unblock(position);
     }
 
-    /// A dead letter that the same subscription would get again is parked, because it could go round without end.
+    /// A dead letter that the same subscription would get again is parked, because it could go
+    /// round without end.
     fn dead_letter(&self, topic: String) -> EventFate {
-        let offer = self.instances.offers().values().next().unwrap_or(&self.classifier.terms);
-        let SubscriberOffer { max_events, max_bytes, drops_oldest, .. } = *offer;
-        let limit = backlog_limit(&BrokerSettings { max_events, max_bytes, drops_oldest, ..BrokerSettings::default() });
-        if topic.is_empty() || offer.covers(&topic) { EventFate::Park } else { EventFate::DeadLetter(topic, limit) }
+        let offer = self
+            .instances
+            .offers()
+            .values()
+            .next()
+            .unwrap_or(&self.classifier.terms);
+        let SubscriberOffer {
+            max_events,
+            max_bytes,
+            drops_oldest,
+            ..
+        } = *offer;
+        let limit = backlog_limit(&BrokerSettings {
+            max_events,
+            max_bytes,
+            drops_oldest,
+            ..BrokerSettings::default()
+        });
+        if topic.is_empty() || offer.covers(&topic) {
+            EventFate::Park
+        } else {
+            EventFate::DeadLetter(topic, limit)
+        }
     }
 
     fn acknowledge(&mut self, position: u64) {
@@ -452,7 +611,9 @@ impl GroupWindow {
     }
 
     fn close(&mut self, position: u64) {
-        let Some(event) = self.open.remove(&position) else { return };
+        let Some(event) = self.open.remove(&position) else {
+            return;
+        };
         for lane in event.lanes.into_iter().flatten() {
             if self.lanes.remove(&(lane, position))
                 && let Some(following) = self.first_in(lane)
@@ -464,8 +625,15 @@ impl GroupWindow {
 
     /// The rule "an event waits for all earlier ones of its key and of its actor".
     fn unblock(&mut self, position: u64) {
-        let Some(event) = self.open.get(&position) else { return };
-        if event.lanes.into_iter().flatten().all(|lane| self.first_in(lane) == Some(position)) {
+        let Some(event) = self.open.get(&position) else {
+            return;
+        };
+        if event
+            .lanes
+            .into_iter()
+            .flatten()
+            .all(|lane| self.first_in(lane) == Some(position))
+        {
             match event.due {
                 Some(due) => self.resting.insert((due, position)),
                 None => self.ready.insert(position),
@@ -474,24 +642,48 @@ impl GroupWindow {
     }
 
     fn first_in(&self, lane: u64) -> Option<u64> {
-        self.lanes.range((lane, 0)..=(lane, u64::MAX)).next().map(|(_, position)| *position)
+        self.lanes
+            .range((lane, 0)..=(lane, u64::MAX))
+            .next()
+            .map(|(_, position)| *position)
     }
 
     fn has_earlier_in_lane(&self, position: u64) -> bool {
-        let Some(event) = self.open.get(&position) else { return false };
-        event.lanes.into_iter().flatten().any(|lane| self.first_in(lane).is_some_and(|first| first < position))
+        let Some(event) = self.open.get(&position) else {
+            return false;
+        };
+        event
+            .lanes
+            .into_iter()
+            .flatten()
+            .any(|lane| self.first_in(lane).is_some_and(|first| first < position))
     }
 
     /// In a debug build, checks that the counters and the sizes of the sets agree.
     fn assert_counts(&self) {
         let open = self.open.len();
-        debug_assert!(open <= MAX_OPEN, "the window reads only events for which it has room");
-        debug_assert!(self.ready.len() + self.resting.len() <= open, "only open events are ready or rest");
+        debug_assert!(
+            open <= MAX_OPEN,
+            "the window reads only events for which it has room"
+        );
+        debug_assert!(
+            self.ready.len() + self.resting.len() <= open,
+            "only open events are ready or rest"
+        );
         debug_assert!(self.lanes.len() <= 2 * open, "a closed event holds no lane");
-        debug_assert!(self.gathered.count() <= self.unrecorded, "each gathered outcome counts as unrecorded");
-        debug_assert!(self.over_budget.len() <= self.unrecorded, "an event over its budget waits only for the log");
+        debug_assert!(
+            self.gathered.count() <= self.unrecorded,
+            "each gathered outcome counts as unrecorded"
+        );
+        debug_assert!(
+            self.over_budget.len() <= self.unrecorded,
+            "an event over its budget waits only for the log"
+        );
         let is_busy = !self.instances.is_idle() || self.unrecorded > 0;
-        debug_assert!(is_busy || self.bytes_at_work == 0, "an idle window has no bytes at work");
+        debug_assert!(
+            is_busy || self.bytes_at_work == 0,
+            "an idle window has no bytes at work"
+        );
     }
 }
 

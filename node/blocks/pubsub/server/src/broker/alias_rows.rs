@@ -1,4 +1,5 @@
-//! The row that has the [`AliasTable`] of a namespace, and the list of topics under all their names.
+//! The row that has the [`AliasTable`] of a namespace, and the list of topics under all their
+//! names.
 //!
 //! A change is a compare-and-set, so nodes that start together agree.
 
@@ -31,9 +32,14 @@ impl AliasRows<'_> {
     /// The table, and the revision of its row. The read is linearizable.
     pub(crate) async fn read(&self, namespace: &str) -> Result<(AliasTable, Option<u64>), Error> {
         let place = place_of(namespace);
-        let Some(row) = self.0.actors.state(&place, ALIASES_KEY).boxed().await? else { return Ok(Default::default()) };
-        let table = serde_json::from_slice(&row.value)
-            .map_err(|_| Error::Invalid(format!("cannot read the pub/sub names of the namespace {namespace}")))?;
+        let Some(row) = self.0.actors.state(&place, ALIASES_KEY).boxed().await? else {
+            return Ok(Default::default());
+        };
+        let table = serde_json::from_slice(&row.value).map_err(|_| {
+            Error::Invalid(format!(
+                "cannot read the pub/sub names of the namespace {namespace}"
+            ))
+        })?;
         Ok((table, Some(row.revision)))
     }
 
@@ -48,8 +54,11 @@ impl AliasRows<'_> {
             let (before, revision) = self.read(namespace).await?;
             let mut used = UsedNames::new();
             for name in before.names_to_inspect(components) {
-                let filter =
-                    TopicFilter { namespace: Some(namespace.to_owned()), pubsub: Some(name), ..TopicFilter::default() };
+                let filter = TopicFilter {
+                    namespace: Some(namespace.to_owned()),
+                    pubsub: Some(name),
+                    ..TopicFilter::default()
+                };
                 for line in self.stored_topics(filter).await?.topics {
                     add_use(&mut used, line);
                 }
@@ -89,8 +98,17 @@ impl AliasRows<'_> {
 
     /// Lists topics with their aliases. The filter may have any name of a broker.
     pub(super) async fn topics(&self, filter: TopicFilter) -> Result<TopicList, Error> {
-        let all = self.stored_topics(TopicFilter { pubsub: None, ..filter.clone() }).await?;
-        let mut namespaces: BTreeSet<String> = all.topics.iter().map(|line| line.namespace.clone()).collect();
+        let all = self
+            .stored_topics(TopicFilter {
+                pubsub: None,
+                ..filter.clone()
+            })
+            .await?;
+        let mut namespaces: BTreeSet<String> = all
+            .topics
+            .iter()
+            .map(|line| line.namespace.clone())
+            .collect();
         if all.is_partial && filter.pubsub.is_some() {
             let named = self.stored_topics(filter.clone()).await?;
             namespaces.extend(named.topics.into_iter().map(|line| line.namespace));
@@ -98,16 +116,34 @@ impl AliasRows<'_> {
         let mut list = TopicList::default();
         for namespace in namespaces {
             let (table, _) = self.read(&namespace).await?;
-            let pubsub = filter.pubsub.as_deref().map(|name| table.stored_name(name).to_owned());
-            let exact = TopicFilter { namespace: Some(namespace), pubsub, ..filter.clone() };
+            let pubsub = filter
+                .pubsub
+                .as_deref()
+                .map(|name| table.stored_name(name).to_owned());
+            let exact = TopicFilter {
+                namespace: Some(namespace),
+                pubsub,
+                ..filter.clone()
+            };
             let is_cut_off = all.is_partial && exact.pubsub.is_some();
-            let narrow = if is_cut_off { Some(self.stored_topics(exact.clone()).await?) } else { None };
+            let narrow = if is_cut_off {
+                Some(self.stored_topics(exact.clone()).await?)
+            } else {
+                None
+            };
             let found = narrow.as_ref().unwrap_or(&all);
             list.is_partial |= found.is_partial;
-            for line in found.topics.iter().filter(|line| exact.has(&line.namespace, &line.pubsub, &line.topic)) {
+            for line in found
+                .topics
+                .iter()
+                .filter(|line| exact.has(&line.namespace, &line.pubsub, &line.topic))
+            {
                 // A restore can leave groups under a name that is an alias in the backup.
                 if table.stored_name(&line.pubsub) == line.pubsub {
-                    list.topics.push(TopicLine { aliases: table.aliases(&line.pubsub), ..line.clone() });
+                    list.topics.push(TopicLine {
+                        aliases: table.aliases(&line.pubsub),
+                        ..line.clone()
+                    });
                 }
             }
         }
@@ -119,7 +155,12 @@ impl AliasRows<'_> {
     }
 
     /// False: the row no longer has this revision.
-    async fn replace(&self, namespace: &str, revision: Option<u64>, table: &AliasTable) -> Result<bool, Error> {
+    async fn replace(
+        &self,
+        namespace: &str,
+        revision: Option<u64>,
+        table: &AliasTable,
+    ) -> Result<bool, Error> {
         let value = serde_json::to_vec(table).map_err(|error| Error::Invalid(error.to_string()))?;
         if value.len() > MAX_TABLE_BYTES {
             return Err(Error::Invalid(format!(
@@ -127,13 +168,28 @@ impl AliasRows<'_> {
             )));
         }
         let ops = vec![
-            ActorOp::Expect { key: ALIASES_KEY.to_owned(), revision },
-            ActorOp::Upsert { key: ALIASES_KEY.to_owned(), value: value.into(), expires_at: None },
+            ActorOp::Expect {
+                key: ALIASES_KEY.to_owned(),
+                revision,
+            },
+            ActorOp::Upsert {
+                key: ALIASES_KEY.to_owned(),
+                value: value.into(),
+                expires_at: None,
+            },
         ];
         let place = place_of(namespace);
-        match self.0.actors.write(&place, ops, clock::wall()).boxed().await {
+        match self
+            .0
+            .actors
+            .write(&place, ops, clock::wall())
+            .boxed()
+            .await
+        {
             Ok(()) => Ok(true),
-            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => Ok(false),
+            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     }
@@ -145,8 +201,11 @@ fn place_of(namespace: &str) -> ActorKey {
 }
 
 fn add_use(used: &mut UsedNames, line: TopicLine) {
-    let has_events = line.events + line.delayed > 0 || line.groups.iter().any(|group| group.parked > 0);
-    used.entry(line.pubsub).or_default().extend(has_events.then_some(line.topic));
+    let has_events =
+        line.events + line.delayed > 0 || line.groups.iter().any(|group| group.parked > 0);
+    used.entry(line.pubsub)
+        .or_default()
+        .extend(has_events.then_some(line.topic));
 }
 
 fn contended() -> Error {

@@ -1,10 +1,12 @@
 //! Group commit of publishes: those that come while their shard commits share its next command.
 //!
-//! A command costs more than the event in it: a request to the owner, an entry of the log, and a write of the head. So
-//! a node has one command of small publishes under way for each shard, and collects the next one meanwhile. A publish
-//! that comes alone never waits. One that is large, or finds the batch full, gets a command of its own at once.
+//! A command costs more than the event in it: a request to the owner, an entry of the log, and a
+//! write of the head. So a node has one command of small publishes under way for each shard, and
+//! collects the next one meanwhile. A publish that comes alone never waits. One that is large, or
+//! finds the batch full, gets a command of its own at once.
 //!
-//! Invariants: a publish is answered only after the command with its events; it waits for at most one other command.
+//! Invariants: a publish is answered only after the command with its events; it waits for at most
+//! one other command.
 //!
 //! Source: Kafka's producer does the same for each partition, with `linger.ms=0`.
 
@@ -27,8 +29,8 @@ use tokio::sync::oneshot;
 const SMALL: usize = 16 << 10;
 /// The most bytes that wait for one shard.
 const MAX_BATCH_BYTES: usize = 256 << 10;
-/// No publish waits for a command that is older. An owner without a majority holds a command for a long time, and the
-/// next one may already reach its successor.
+/// No publish waits for a command that is older. An owner without a majority holds a command for a
+/// long time, and the next one may already reach its successor.
 const STALE_AFTER: Duration = Duration::from_millis(50);
 
 /// All publishers of a batch get the same error.
@@ -37,12 +39,24 @@ type PublishOutcome = Result<(), Arc<Error>>;
 /// The way to the owners of shards.
 pub(super) trait ShardWriter: Send + Sync + 'static {
     /// Commits the operation as one command.
-    fn commit(&self, shard: &ShardKey, op: TopicOp) -> impl Future<Output = Result<(), Error>> + Send;
+    fn commit(
+        &self,
+        shard: &ShardKey,
+        op: TopicOp,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl ShardWriter for Actors {
     async fn commit(&self, shard: &ShardKey, op: TopicOp) -> Result<(), Error> {
-        self.write(&shard.place(), vec![ActorOp::Topic { shard: shard.clone(), op }], clock::wall()).await
+        self.write(
+            &shard.place(),
+            vec![ActorOp::Topic {
+                shard: shard.clone(),
+                op,
+            }],
+            clock::wall(),
+        )
+        .await
     }
 }
 
@@ -64,7 +78,8 @@ struct PublishBatch {
     publishers: Vec<oneshot::Sender<PublishOutcome>>,
 }
 
-/// The command that the batch of a shard waits for. Its drop begins that batch, also if its publisher has left.
+/// The command that the batch of a shard waits for. Its drop begins that batch, also if its
+/// publisher has left.
 struct RunningBatch<W: ShardWriter> {
     batcher: Arc<PublishBatcher<W>>,
     shard: ShardKey,
@@ -79,10 +94,15 @@ enum PublishWay<W: ShardWriter> {
 
 impl<W: ShardWriter> PublishBatcher<W> {
     pub fn new(writer: W, tasks: Tasks) -> Arc<Self> {
-        Arc::new(Self { writer, tasks, waiting: Mutex::default() })
+        Arc::new(Self {
+            writer,
+            tasks,
+            waiting: Mutex::default(),
+        })
     }
 
-    /// Appends the events, all or none, and in this order. If the caller stops waiting, they may still be appended.
+    /// Appends the events, all or none, and in this order. If the caller stops waiting, they may
+    /// still be appended.
     pub async fn publish(
         self: &Arc<Self>,
         shard: &ShardKey,
@@ -93,16 +113,26 @@ impl<W: ShardWriter> PublishBatcher<W> {
             PublishWay::Alone => None,
             PublishWay::First(running) => Some(running),
             PublishWay::Batched(outcome) => match outcome.await {
-                // Nothing of the batch is written. These events alone may still fit into the backlog.
+                // Nothing of the batch is written. These events alone may still fit into the
+                // backlog.
                 Ok(Err(error)) if error.class() == ErrorClass::Rejected => None,
                 Ok(outcome) => return outcome,
-                Err(_ended) => return Err(Arc::new(OwnerError::Unknown("the node has stopped".into()).into())),
+                Err(_ended) => {
+                    return Err(Arc::new(
+                        OwnerError::Unknown("the node has stopped".into()).into(),
+                    ));
+                }
             },
         };
         self.commit(shard, events, limit).await
     }
 
-    fn enter(self: &Arc<Self>, shard: &ShardKey, events: &[EventRecord], limit: BacklogLimit) -> PublishWay<W> {
+    fn enter(
+        self: &Arc<Self>,
+        shard: &ShardKey,
+        events: &[EventRecord],
+        limit: BacklogLimit,
+    ) -> PublishWay<W> {
         let bytes: usize = events.iter().map(EventRecord::size).sum();
         if bytes > SMALL {
             return PublishWay::Alone;
@@ -110,7 +140,10 @@ impl<W: ShardWriter> PublishBatcher<W> {
         let mut waiting = self.waiting.lock();
         let Some(batch) = waiting.get_mut(shard) else {
             waiting.insert(shard.clone(), PublishBatch::new(limit));
-            return PublishWay::First(RunningBatch { batcher: self.clone(), shard: shard.clone() });
+            return PublishWay::First(RunningBatch {
+                batcher: self.clone(),
+                shard: shard.clone(),
+            });
         };
         if batch.publishers.is_empty() {
             batch.limit = limit;
@@ -126,7 +159,8 @@ impl<W: ShardWriter> PublishBatcher<W> {
         PublishWay::Batched(outcome)
     }
 
-    /// The batch that waits for a shard. Without one, the shard has no command under way from now on.
+    /// The batch that waits for a shard. Without one, the shard has no command under way from now
+    /// on.
     fn take(&self, shard: &ShardKey) -> Option<PublishBatch> {
         let mut waiting = self.waiting.lock();
         let batch = waiting.get_mut(shard)?;
@@ -138,21 +172,48 @@ impl<W: ShardWriter> PublishBatcher<W> {
     }
 
     /// The future is boxed: it is large, and most publishes only wait.
-    async fn commit(&self, shard: &ShardKey, events: Vec<EventRecord>, limit: BacklogLimit) -> PublishOutcome {
-        Box::pin(self.writer.commit(shard, TopicOp::Publish { events, limit })).await.map_err(Arc::new)
+    async fn commit(
+        &self,
+        shard: &ShardKey,
+        events: Vec<EventRecord>,
+        limit: BacklogLimit,
+    ) -> PublishOutcome {
+        Box::pin(
+            self.writer
+                .commit(shard, TopicOp::Publish { events, limit }),
+        )
+        .await
+        .map_err(Arc::new)
     }
 }
 
 impl PublishBatch {
     fn new(limit: BacklogLimit) -> Self {
-        Self { since: clock::monotonic(), limit, events: Vec::new(), bytes: 0, publishers: Vec::new() }
+        Self {
+            since: clock::monotonic(),
+            limit,
+            events: Vec::new(),
+            bytes: 0,
+            publishers: Vec::new(),
+        }
     }
 }
 
 impl<W: ShardWriter> Drop for RunningBatch<W> {
     fn drop(&mut self) {
-        let Some(PublishBatch { limit, events, mut publishers, .. }) = self.batcher.take(&self.shard) else { return };
-        let next = Self { batcher: self.batcher.clone(), shard: self.shard.clone() };
+        let Some(PublishBatch {
+            limit,
+            events,
+            mut publishers,
+            ..
+        }) = self.batcher.take(&self.shard)
+        else {
+            return;
+        };
+        let next = Self {
+            batcher: self.batcher.clone(),
+            shard: self.shard.clone(),
+        };
         let commit = async move {
             let all_left = async {
                 for publisher in &mut publishers {

@@ -42,7 +42,8 @@ pub(super) struct BrokerContext {
     /// Changes when a seek has moved a group in a shard of this node.
     pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
-    /// Of each shard that has a task. The task of an earlier epoch may end after that of the next one has begun.
+    /// Of each shard that has a task. The task of an earlier epoch may end after that of the next
+    /// one has begun.
     pub figures: Mutex<BTreeMap<(ShardKey, Epoch), ShardFigures>>,
 }
 
@@ -50,9 +51,16 @@ impl BrokerContext {
     /// The groups of all topics of this topic's component. The read is linearizable.
     pub async fn registry(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
         let place = registry_of(topic).place();
-        let Some(row) = Box::pin(self.actors.state(&place, GROUPS_KEY)).await? else { return Ok(Vec::new()) };
+        let Some(row) = Box::pin(self.actors.state(&place, GROUPS_KEY)).await? else {
+            return Ok(Vec::new());
+        };
         let records = Vec::<GroupRecord>::from_row(&row.value);
-        records.ok_or_else(|| Error::Invalid(format!("cannot read the consumer groups of {}", topic.pubsub)))
+        records.ok_or_else(|| {
+            Error::Invalid(format!(
+                "cannot read the consumer groups of {}",
+                topic.pubsub
+            ))
+        })
     }
 
     /// Commits a `Register` or an `Unregister` for this topic's component.
@@ -61,9 +69,19 @@ impl BrokerContext {
     }
 
     /// Commits several such operations as one command.
-    pub async fn change_registry_together(&self, topic: &TopicKey, ops: Vec<TopicOp>) -> Result<(), Error> {
+    pub async fn change_registry_together(
+        &self,
+        topic: &TopicKey,
+        ops: Vec<TopicOp>,
+    ) -> Result<(), Error> {
         let shard = registry_of(topic);
-        let ops: Vec<ActorOp> = ops.into_iter().map(|op| ActorOp::Topic { shard: shard.clone(), op }).collect();
+        let ops: Vec<ActorOp> = ops
+            .into_iter()
+            .map(|op| ActorOp::Topic {
+                shard: shard.clone(),
+                op,
+            })
+            .collect();
         Box::pin(self.actors.write(&shard.place(), ops, clock::wall())).await
     }
 }

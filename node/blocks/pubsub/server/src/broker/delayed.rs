@@ -20,11 +20,16 @@ pub struct DelayedAddress {
 }
 
 impl DelayedAddress {
-    /// Reads [`EventLine::event`]: the shard, the sequence number and the due time in microseconds, with `-` between.
+    /// Reads [`EventLine::event`]: the shard, the sequence number and the due time in microseconds,
+    /// with `-` between.
     pub fn parse(text: &str) -> Option<Self> {
         let (shard, rest) = text.split_once('-')?;
         let (sequence, due) = rest.split_once('-')?;
-        Some(Self { due_micros: due.parse().ok()?, sequence: sequence.parse().ok()?, shard: shard.parse().ok()? })
+        Some(Self {
+            due_micros: due.parse().ok()?,
+            sequence: sequence.parse().ok()?,
+            shard: shard.parse().ok()?,
+        })
     }
 
     fn text(self) -> String {
@@ -32,16 +37,24 @@ impl DelayedAddress {
     }
 
     fn id(self) -> DelayedId {
-        DelayedId { due_at: Timestamp::from_micros(self.due_micros), sequence: self.sequence }
+        DelayedId {
+            due_at: Timestamp::from_micros(self.due_micros),
+            sequence: self.sequence,
+        }
     }
 
     /// The lowest id of this shard that follows in a list.
     fn successor_in(self, shard: &ShardKey) -> DelayedId {
-        if shard.number > self.shard { self.id() } else { self.id().successor() }
+        if shard.number > self.shard {
+            self.id()
+        } else {
+            self.id().successor()
+        }
     }
 }
 
-/// The first events of the shard that follow `after`. The list may end early because they are large.
+/// The first events of the shard that follow `after`. The list may end early because they are
+/// large.
 pub(super) fn lines(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -51,10 +64,18 @@ pub(super) fn lines(
     let from = after.map_or(DelayedId::MIN, |after| after.successor_in(shard));
     let listed = |record: &DelayedRecord| {
         let DelayedId { due_at, sequence } = record.id;
-        let address = DelayedAddress { due_micros: due_at.as_micros(), sequence, shard: shard.number };
+        let address = DelayedAddress {
+            due_micros: due_at.as_micros(),
+            sequence,
+            shard: shard.number,
+        };
         (address, line_of(address, record))
     };
-    Ok(reader.delayed(shard, from, limit)?.iter().map(listed).collect())
+    Ok(reader
+        .delayed(shard, from, limit)?
+        .iter()
+        .map(listed)
+        .collect())
 }
 
 /// `None`: there is no such event, or it has been released.
@@ -64,7 +85,9 @@ pub(super) fn find(
     address: DelayedAddress,
 ) -> Result<Option<(EventRecord, EventLine)>, StoreError> {
     let found = reader.delayed(shard, address.id(), 1)?.pop();
-    let Some(record) = found.filter(|record| record.id == address.id()) else { return Ok(None) };
+    let Some(record) = found.filter(|record| record.id == address.id()) else {
+        return Ok(None);
+    };
     let line = line_of(address, &record);
     Ok(Some((record.event, line)))
 }
@@ -78,7 +101,14 @@ pub(super) async fn purge(log: &ShardLog) -> Result<u64, OwnerError> {
     Ok(events)
 }
 
-fn line_of(address: DelayedAddress, DelayedRecord { id, accepted_at, event }: &DelayedRecord) -> EventLine {
+fn line_of(
+    address: DelayedAddress,
+    DelayedRecord {
+        id,
+        accepted_at,
+        event,
+    }: &DelayedRecord,
+) -> EventLine {
     EventLine {
         event: address.text(),
         published_at: rfc3339(*accepted_at),

@@ -1,4 +1,5 @@
-//! The way of a delivery from the owner of a shard to the node of a subscriber, which may be the same node.
+//! The way of a delivery from the owner of a shard to the node of a subscriber, which may be the
+//! same node.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -15,22 +16,28 @@ use futures_util::future::BoxFuture;
 
 /// The broker has no clock for a handler, but a call between nodes needs a limit.
 const ANSWER_LIMIT: Duration = Duration::from_secs(24 * 24 * 3_600);
-/// The most deliveries of one node at work. A link takes twice as many calls, so actors always have room.
+/// The most deliveries of one node at work. A link takes twice as many calls, so actors always have
+/// room.
 const MAX_AT_WORK: usize = 8_192;
-/// Each subscription may have so many more. One that hangs in all its shards can hold all the others.
+/// Each subscription may have so many more. One that hangs in all its shards can hold all the
+/// others.
 const RESERVED_AT_WORK: usize = 64;
 /// The longest reason that is taken from another node, in bytes.
 const MAX_REASON: usize = 1_024;
 
 /// The subscriber's side of a delivery.
 pub trait EventReceiver: Send + Sync {
-    /// Gives the events to the app or a stream, and returns one outcome for each, in their order. Requests of one
-    /// owner begin in the order in which it has sent them. The call and the first poll must not block. The future is
-    /// dropped if the owner leaves.
-    fn receive(self: Arc<Self>, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>>;
+    /// Gives the events to the app or a stream, and returns one outcome for each, in their order.
+    /// Requests of one owner begin in the order in which it has sent them. The call and the first
+    /// poll must not block. The future is dropped if the owner leaves.
+    fn receive(
+        self: Arc<Self>,
+        request: DeliveryRequest,
+    ) -> BoxFuture<'static, Vec<DeliveryOutcome>>;
 }
 
-/// The subscriber holds the broker. A strong reference would make a cycle, which keeps the store open after a stop.
+/// The subscriber holds the broker. A strong reference would make a cycle, which keeps the store
+/// open after a stop.
 type ReceiverSlot = Arc<OnceLock<Weak<dyn EventReceiver>>>;
 
 /// Both ends of this node's deliveries.
@@ -42,7 +49,11 @@ pub(super) struct DeliveryLinks {
 
 impl DeliveryLinks {
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
-        Self { links, room: PermitShares::reserving(MAX_AT_WORK, RESERVED_AT_WORK), receiver: Arc::default() }
+        Self {
+            links,
+            room: PermitShares::reserving(MAX_AT_WORK, RESERVED_AT_WORK),
+            receiver: Arc::default(),
+        }
     }
 
     pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
@@ -53,14 +64,18 @@ impl DeliveryLinks {
         handlers.serve(&self.receiver, answer)
     }
 
-    /// Sends the request if `may_send` still agrees when there is room. Without an answer there are no outcomes.
+    /// Sends the request if `may_send` still agrees when there is room. Without an answer there are
+    /// no outcomes.
     pub async fn send(
         &self,
         to: NodeId,
         request: DeliveryRequest,
         may_send: impl Fn() -> bool,
     ) -> Vec<DeliveryOutcome> {
-        let _room = self.room.permit(&format!("{}/{}", request.group, request.shard.topic.name)).await;
+        let _room = self
+            .room
+            .permit(&format!("{}/{}", request.group, request.shard.topic.name))
+            .await;
         if !may_send() {
             return Vec::new();
         }
@@ -75,24 +90,47 @@ impl DeliveryLinks {
     }
 }
 
-async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<wire::EventOutcomes, PeerFailure> {
-    let receiver =
-        receiver.get().and_then(Weak::upgrade).ok_or_else(|| PeerFailure::busy("this node has no subscriber"))?;
+async fn answer(
+    receiver: ReceiverSlot,
+    request: wire::DeliverEvents,
+) -> Result<wire::EventOutcomes, PeerFailure> {
+    let receiver = receiver
+        .get()
+        .and_then(Weak::upgrade)
+        .ok_or_else(|| PeerFailure::busy("this node has no subscriber"))?;
     let outcomes = receiver.receive(decode_request(request)).await;
-    Ok(wire::EventOutcomes { outcomes: outcomes.into_iter().map(encode_outcome).collect() })
+    Ok(wire::EventOutcomes {
+        outcomes: outcomes.into_iter().map(encode_outcome).collect(),
+    })
 }
 
 fn encode_request(
-    DeliveryRequest { shard, group, marks, actor_id, is_isolated, events }: DeliveryRequest,
+    DeliveryRequest {
+        shard,
+        group,
+        marks,
+        actor_id,
+        is_isolated,
+        events,
+    }: DeliveryRequest,
 ) -> wire::DeliverEvents {
-    let encode = |DeliveredEvent { position, revision, attempt, event }: DeliveredEvent| wire::EventAttempt {
+    let encode = |DeliveredEvent {
+                      position,
+                      revision,
+                      attempt,
+                      event,
+                  }: DeliveredEvent| wire::EventAttempt {
         position,
         revision,
         attempt,
         payload: event.payload,
         key: event.key,
         expires_at: event.expires_at.map(Timestamp::as_micros),
-        metadata: event.metadata.into_iter().map(|(name, value)| wire::MetadataEntry { name, value }).collect(),
+        metadata: event
+            .metadata
+            .into_iter()
+            .map(|(name, value)| wire::MetadataEntry { name, value })
+            .collect(),
     };
     wire::DeliverEvents {
         namespace: shard.topic.namespace.to_string(),
@@ -108,19 +146,35 @@ fn encode_request(
 }
 
 fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
-    let decode =
-        |wire::EventAttempt { position, revision, attempt, payload, key, expires_at, metadata }: wire::EventAttempt| {
-            let metadata = metadata.into_iter().map(|entry| (entry.name, entry.value)).collect();
-            let event = OutgoingEvent {
-                payload,
-                metadata,
-                key,
-                expires_at: expires_at.map(Timestamp::from_micros),
-                due_at: None,
-            };
-            DeliveredEvent { position, revision, attempt, event }
+    let decode = |wire::EventAttempt {
+                      position,
+                      revision,
+                      attempt,
+                      payload,
+                      key,
+                      expires_at,
+                      metadata,
+                  }: wire::EventAttempt| {
+        let metadata = metadata
+            .into_iter()
+            .map(|entry| (entry.name, entry.value))
+            .collect();
+        let event = OutgoingEvent {
+            payload,
+            metadata,
+            key,
+            expires_at: expires_at.map(Timestamp::from_micros),
+            due_at: None,
         };
-    let shard = TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
+        DeliveredEvent {
+            position,
+            revision,
+            attempt,
+            event,
+        }
+    };
+    let shard =
+        TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
     let events = request.events.into_iter().map(decode).collect();
     DeliveryRequest {
         shard,
@@ -138,25 +192,50 @@ fn encode_outcome(outcome: DeliveryOutcome) -> wire::EventOutcome {
         DeliveryOutcome::Interrupted => (Kind::Interrupted, Duration::ZERO, String::new(), None),
         DeliveryOutcome::Done => (Kind::Done, Duration::ZERO, String::new(), None),
         DeliveryOutcome::Retry { after, reason } => (Kind::Retry, after, reason, None),
-        DeliveryOutcome::Failed { reason, dead_letter } => (Kind::Failed, Duration::ZERO, reason, dead_letter),
-        DeliveryOutcome::Dropped { reason, dead_letter } => (Kind::Dropped, Duration::ZERO, reason, dead_letter),
+        DeliveryOutcome::Failed {
+            reason,
+            dead_letter,
+        } => (Kind::Failed, Duration::ZERO, reason, dead_letter),
+        DeliveryOutcome::Dropped {
+            reason,
+            dead_letter,
+        } => (Kind::Dropped, Duration::ZERO, reason, dead_letter),
     };
     let after_micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-    wire::EventOutcome { kind: kind.into(), after_micros, reason, dead_letter }
+    wire::EventOutcome {
+        kind: kind.into(),
+        after_micros,
+        reason,
+        dead_letter,
+    }
 }
 
 /// An unknown kind counts as given back.
 fn decode_outcome(outcome: wire::EventOutcome) -> DeliveryOutcome {
     let kind = outcome.kind();
-    let wire::EventOutcome { after_micros, mut reason, dead_letter, .. } = outcome;
+    let wire::EventOutcome {
+        after_micros,
+        mut reason,
+        dead_letter,
+        ..
+    } = outcome;
     reason.truncate(reason.floor_char_boundary(MAX_REASON));
     match kind {
         Kind::GivenBack => DeliveryOutcome::GivenBack,
         Kind::Interrupted => DeliveryOutcome::Interrupted,
         Kind::Done => DeliveryOutcome::Done,
-        Kind::Retry => DeliveryOutcome::Retry { after: Duration::from_micros(after_micros), reason },
-        Kind::Failed => DeliveryOutcome::Failed { reason, dead_letter },
-        Kind::Dropped => DeliveryOutcome::Dropped { reason, dead_letter },
+        Kind::Retry => DeliveryOutcome::Retry {
+            after: Duration::from_micros(after_micros),
+            reason,
+        },
+        Kind::Failed => DeliveryOutcome::Failed {
+            reason,
+            dead_letter,
+        },
+        Kind::Dropped => DeliveryOutcome::Dropped {
+            reason,
+            dead_letter,
+        },
     }
 }
 
@@ -168,9 +247,20 @@ mod tests {
     fn a_request_is_decoded_as_it_was_encoded() {
         let metadata = [("a".to_owned(), "b".to_owned())].into();
         let (key, expires_at) = (Some(String::new()), Some(Timestamp(5)));
-        let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at, due_at: None };
+        let event = OutgoingEvent {
+            payload: "data".into(),
+            metadata,
+            key,
+            expires_at,
+            due_at: None,
+        };
         let shard = TopicKey::new("prod", "p", "t").shard(3);
-        let events = vec![DeliveredEvent { position: 7, revision: 9, attempt: 2, event: event.clone() }];
+        let events = vec![DeliveredEvent {
+            position: 7,
+            revision: 9,
+            attempt: 2,
+            event: event.clone(),
+        }];
         let request = DeliveryRequest {
             shard: shard.clone(),
             group: "g".into(),
@@ -180,8 +270,18 @@ mod tests {
             events,
         };
         let found = decode_request(encode_request(request));
-        assert_eq!((found.shard, found.group.as_str(), found.actor_id.as_deref()), (shard, "g", Some("id")));
-        assert_eq!((found.events[0].position, found.events[0].attempt, &found.events[0].event), (7, 2, &event));
+        assert_eq!(
+            (found.shard, found.group.as_str(), found.actor_id.as_deref()),
+            (shard, "g", Some("id"))
+        );
+        assert_eq!(
+            (
+                found.events[0].position,
+                found.events[0].attempt,
+                &found.events[0].event
+            ),
+            (7, 2, &event)
+        );
         assert_eq!(found.events[0].revision, 9);
         assert!(found.is_isolated);
         assert_eq!(found.marks.as_deref(), Some("m"));
@@ -193,13 +293,25 @@ mod tests {
             DeliveryOutcome::GivenBack,
             DeliveryOutcome::Interrupted,
             DeliveryOutcome::Done,
-            DeliveryOutcome::Retry { after: Duration::from_millis(1_500), reason: "503".into() },
-            DeliveryOutcome::Failed { reason: "500".into(), dead_letter: None },
-            DeliveryOutcome::Dropped { reason: "404".into(), dead_letter: Some("dead".into()) },
+            DeliveryOutcome::Retry {
+                after: Duration::from_millis(1_500),
+                reason: "503".into(),
+            },
+            DeliveryOutcome::Failed {
+                reason: "500".into(),
+                dead_letter: None,
+            },
+            DeliveryOutcome::Dropped {
+                reason: "404".into(),
+                dead_letter: Some("dead".into()),
+            },
         ] {
             assert_eq!(decode_outcome(encode_outcome(outcome.clone())), outcome);
         }
-        let unknown = wire::EventOutcome { kind: 99, ..wire::EventOutcome::default() };
+        let unknown = wire::EventOutcome {
+            kind: 99,
+            ..wire::EventOutcome::default()
+        };
         assert_eq!(decode_outcome(unknown), DeliveryOutcome::GivenBack);
     }
 }

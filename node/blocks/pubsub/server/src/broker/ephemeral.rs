@@ -1,7 +1,8 @@
 //! Ends the consumer groups with `{uuid}` in their name, whose node will never use that name again.
 //!
-//! A node that stops removes its own records. After a crash, the owner of the registry removes them. The upkeep of each
-//! shard then removes the cursor. If the node was only cut off, its subscriber gets new cursors when it is back.
+//! A node that stops removes its own records. After a crash, the owner of the registry removes
+//! them. The upkeep of each shard then removes the cursor. If the node was only cut off, its
+//! subscriber gets new cursors when it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -35,20 +36,29 @@ pub(super) async fn end_own(context: &BrokerContext, offers: &[SubscriberOffer])
     let mut removals = Vec::new();
     for offer in offers {
         if offer.group_settings.is_ephemeral {
-            let topic = TopicKey::new(offer.namespace.as_str(), offer.pubsub.as_str(), offer.topic.as_str());
+            let topic = TopicKey::new(
+                offer.namespace.as_str(),
+                offer.pubsub.as_str(),
+                offer.topic.as_str(),
+            );
             removals.push(unregister(context, topic, offer.group.clone()));
         }
     }
     let _ = tokio::time::timeout(ENDS_WITHIN, join_all(removals)).await;
 }
 
-/// Removes the records of nodes that are gone, until it is dropped. `epoch` is one of the partition of the registry.
+/// Removes the records of nodes that are gone, until it is dropped. `epoch` is one of the partition
+/// of the registry.
 pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoch) {
-    let Some(mut nodes) = context.upgrade().map(|context| context.nodes.subscribe()) else { return };
+    let Some(mut nodes) = context.upgrade().map(|context| context.nodes.subscribe()) else {
+        return;
+    };
     let mut down = DownNodes::new();
     loop {
         tokio::time::sleep(LOOK_AGAIN).await;
-        let Some(context) = context.upgrade() else { return };
+        let Some(context) = context.upgrade() else {
+            return;
+        };
         let is_done = end_due(&context, epoch, &mut down).await.is_ok() && down.is_empty();
         drop(context);
         if is_done {
@@ -57,27 +67,46 @@ pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoc
     }
 }
 
-async fn end_due(context: &BrokerContext, epoch: &OwnedEpoch, down: &mut DownNodes) -> Result<(), Error> {
+async fn end_due(
+    context: &BrokerContext,
+    epoch: &OwnedEpoch,
+    down: &mut DownNodes,
+) -> Result<(), Error> {
     let records = epoch.read(|reader| reader.all_groups()).await?;
     let up = context.nodes.borrow().clone();
-    let runs: BTreeSet<NodeRun> = records.iter().filter_map(|(_, record)| record.terms.ends_with).collect();
+    let runs: BTreeSet<NodeRun> = records
+        .iter()
+        .filter_map(|(_, record)| record.terms.ends_with)
+        .collect();
     let ended = ended_runs(&runs, &up, down, clock::monotonic());
     for (topic, record) in records {
-        if record.terms.ends_with.is_some_and(|run| ended.contains(&run)) {
+        if record
+            .terms
+            .ends_with
+            .is_some_and(|run| ended.contains(&run))
+        {
             unregister(context, topic, record.group).await?;
         }
     }
     Ok(())
 }
 
-/// Those of `runs` whose node has started again, or has been down for too long. This brings `down` up to date.
-fn ended_runs(runs: &BTreeSet<NodeRun>, up: &BTreeSet<NodeRun>, down: &mut DownNodes, now: Instant) -> Vec<NodeRun> {
+/// Those of `runs` whose node has started again, or has been down for too long. This brings `down`
+/// up to date.
+fn ended_runs(
+    runs: &BTreeSet<NodeRun>,
+    up: &BTreeSet<NodeRun>,
+    down: &mut DownNodes,
+    now: Instant,
+) -> Vec<NodeRun> {
     let before = std::mem::take(down);
     let mut ended = Vec::new();
     for &run in runs.difference(up) {
         let since = before.get(&run).copied().unwrap_or(now);
         down.insert(run, since);
-        let has_restarted = up.iter().any(|other| other.node == run.node && other.node_start > run.node_start);
+        let has_restarted = up
+            .iter()
+            .any(|other| other.node == run.node && other.node_start > run.node_start);
         if has_restarted || now.saturating_since(since) >= DOWN_FOR {
             ended.push(run);
         }
@@ -86,7 +115,15 @@ fn ended_runs(runs: &BTreeSet<NodeRun>, up: &BTreeSet<NodeRun>, down: &mut DownN
 }
 
 async fn unregister(context: &BrokerContext, topic: TopicKey, group: String) -> Result<(), Error> {
-    context.change_registry(&topic, TopicOp::Unregister { topic: topic.name.to_string(), group }).await
+    context
+        .change_registry(
+            &topic,
+            TopicOp::Unregister {
+                topic: topic.name.to_string(),
+                group,
+            },
+        )
+        .await
 }
 
 #[cfg(test)]
@@ -97,16 +134,27 @@ mod tests {
 
     #[test]
     fn a_run_ends_when_its_node_stays_down_or_starts_again() {
-        let run = |node_start: u64| NodeRun { node: NodeId(1), node_start };
+        let run = |node_start: u64| NodeRun {
+            node: NodeId(1),
+            node_start,
+        };
         let began = clock::monotonic();
         let mut down = DownNodes::new();
         let mut has_ended = |seconds: u64, up: Option<NodeRun>| {
             let now = began.saturating_add(Duration::from_secs(seconds));
-            ended_runs(&BTreeSet::from([run(2)]), &up.into_iter().collect(), &mut down, now) == [run(2)]
+            ended_runs(
+                &BTreeSet::from([run(2)]),
+                &up.into_iter().collect(),
+                &mut down,
+                now,
+            ) == [run(2)]
         };
         assert!(!has_ended(0, Some(run(1))), "gossip is behind the log");
         assert!(!has_ended(29, Some(run(2))));
-        assert_eq!([30, 59, 60].map(|seconds| has_ended(seconds, None)), [false, false, true]);
+        assert_eq!(
+            [30, 59, 60].map(|seconds| has_ended(seconds, None)),
+            [false, false, true]
+        );
         assert!(!has_ended(61, Some(run(2))));
         assert!(has_ended(62, Some(run(3))));
     }

@@ -60,7 +60,8 @@ impl OwnerService for BrokerContext {
 }
 
 impl Broker {
-    /// Delivers the events of all partitions that `node` owns, from now on. `links` must reach this node, too.
+    /// Delivers the events of all partitions that `node` owns, from now on. `links` must reach this
+    /// node, too.
     pub fn start(node: NodeId, actors: Actors, links: Arc<dyn NodeClient>, tasks: Tasks) -> Self {
         let context = Arc::new(BrokerContext {
             node,
@@ -84,7 +85,8 @@ impl Broker {
         self.0.deliveries.serve(handlers)
     }
 
-    /// Names what takes the deliveries to this node. Until then they are given back. Only the first call counts.
+    /// Names what takes the deliveries to this node. Until then they are given back. Only the first
+    /// call counts.
     pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
         self.0.deliveries.set_receiver(receiver);
     }
@@ -108,33 +110,56 @@ impl Broker {
     /// Replaces what this node knows of the nodes that are up.
     pub fn set_nodes(&self, view: &ClusterView) {
         let up = view.nodes().filter(|report| view.is_up(report.node));
-        let nodes = up.map(|report| NodeRun { node: report.node, node_start: report.node_start }).collect();
-        self.0.nodes.send_if_modified(|known| std::mem::replace(known, nodes) != *known);
+        let nodes = up
+            .map(|report| NodeRun {
+                node: report.node,
+                node_start: report.node_start,
+            })
+            .collect();
+        self.0
+            .nodes
+            .send_if_modified(|known| std::mem::replace(known, nodes) != *known);
     }
 
-    /// Commits the events, those of one shard together and in their order. If the result is empty, a majority has
-    /// synced all of them.
+    /// Commits the events, those of one shard together and in their order. If the result is empty,
+    /// a majority has synced all of them.
     pub async fn publish(
         &self,
         topic: &TopicKey,
         settings: &BrokerSettings,
         events: Vec<OutgoingEvent>,
     ) -> Vec<FailedPublish> {
-        let random: u64 = if settings.is_spread { rand::random() } else { 0 };
-        let (now, mut shards) = (clock::wall(), BTreeMap::<u32, (Vec<usize>, Vec<EventRecord>)>::new());
+        let random: u64 = if settings.is_spread {
+            rand::random()
+        } else {
+            0
+        };
+        let (now, mut shards) = (
+            clock::wall(),
+            BTreeMap::<u32, (Vec<usize>, Vec<EventRecord>)>::new(),
+        );
         for (index, event) in events.into_iter().enumerate() {
-            let (indexes, events) = shards.entry(shard_of(topic, event.key.as_deref(), settings, random)).or_default();
+            let (indexes, events) = shards
+                .entry(shard_of(topic, event.key.as_deref(), settings, random))
+                .or_default();
             indexes.push(index);
             events.push(record_of(event, settings, now));
         }
-        let commits = shards.into_iter().map(|(number, (indexes, events))| async move {
-            let outcome = self.0.publishes.publish(&topic.shard(number), events, backlog_limit(settings)).await;
-            outcome.err().map(|error| FailedPublish { indexes, error })
-        });
+        let commits = shards
+            .into_iter()
+            .map(|(number, (indexes, events))| async move {
+                let outcome = self
+                    .0
+                    .publishes
+                    .publish(&topic.shard(number), events, backlog_limit(settings))
+                    .await;
+                outcome.err().map(|error| FailedPublish { indexes, error })
+            });
         join_all(commits).await.into_iter().flatten().collect()
     }
 
-    /// As [`Self::publish`], but a repetition with the same key stores only the events that are missing.
+    /// As [`Self::publish`], but a repetition with the same key stores only the events that are
+    /// missing.
     pub async fn publish_once(
         &self,
         topic: &TopicKey,
@@ -143,16 +168,19 @@ impl Broker {
         key: &IdempotencyKey,
     ) -> Vec<FailedPublish> {
         let failures = keyed::publish(&self.0.actors, topic, settings, events, key).await;
-        failures.into_iter().map(|(indexes, error)| FailedPublish { indexes, error }).collect()
+        failures
+            .into_iter()
+            .map(|(indexes, error)| FailedPublish { indexes, error })
+            .collect()
     }
 
-    /// Records that a consumer group runs. From then on, the topic keeps its events for the group. `run` is that of
-    /// this node. The name of the topic may end with `*`.
+    /// Records that a consumer group runs. From then on, the topic keeps its events for the group.
+    /// `run` is that of this node. The name of the topic may end with `*`.
     ///
     /// # Errors
     ///
-    /// The component has too many groups, or the owner of the first partition has not committed the record. A repeat is
-    /// harmless.
+    /// The component has too many groups, or the owner of the first partition has not committed the
+    /// record. A repeat is harmless.
     pub async fn register(
         &self,
         topic: &TopicKey,
@@ -162,22 +190,31 @@ impl Broker {
     ) -> Result<(), Error> {
         let mut ops = vec![settings.register_op(&topic.name, group, run, clock::wall())];
         if let Some(target) = settings.actor_target.filter(|_| !settings.is_ephemeral) {
-            ops.push(TopicOp::ShareStart { topic: topic.name.to_string(), group: group.to_owned(), target });
+            ops.push(TopicOp::ShareStart {
+                topic: topic.name.to_string(),
+                group: group.to_owned(),
+                target,
+            });
         }
         self.0.change_registry_together(topic, ops).await
     }
 
-    /// Undoes [`Self::register`]. Each shard removes the group's cursor later, unless the group runs by then.
+    /// Undoes [`Self::register`]. Each shard removes the group's cursor later, unless the group
+    /// runs by then.
     ///
     /// # Errors
     ///
     /// The owner of the first partition has not committed the change. A repeat is harmless.
     pub async fn unregister(&self, topic: &TopicKey, group: &str) -> Result<(), Error> {
-        let op = TopicOp::Unregister { topic: topic.name.to_string(), group: group.to_owned() };
+        let op = TopicOp::Unregister {
+            topic: topic.name.to_string(),
+            group: group.to_owned(),
+        };
         self.0.change_registry(topic, op).await
     }
 
-    /// Ends the ephemeral groups of these offers, because this node stops. It takes a second at most.
+    /// Ends the ephemeral groups of these offers, because this node stops. It takes a second at
+    /// most.
     pub async fn end_ephemeral_groups(&self, offers: &[SubscriberOffer]) {
         ephemeral::end_own(&self.0, offers).await;
     }
@@ -237,7 +274,11 @@ impl Broker {
     /// # Errors
     ///
     /// Its owner does not answer.
-    pub async fn delayed_event(&self, topic: &TopicKey, event: DelayedAddress) -> Result<Option<EventContent>, Error> {
+    pub async fn delayed_event(
+        &self,
+        topic: &TopicKey,
+        event: DelayedAddress,
+    ) -> Result<Option<EventContent>, Error> {
         operators::delayed_event(&self.0, topic, event).await
     }
 
@@ -259,7 +300,8 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if a group cannot be removed. Otherwise an owner has failed, and some shards may be changed.
+    /// [`Error::Invalid`] if a group cannot be removed. Otherwise an owner has failed, and some
+    /// shards may be changed.
     pub async fn change(&self, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, Error> {
         operators::change(&self.0, topic, edit).await
     }
@@ -273,15 +315,23 @@ impl Broker {
         operators::seek(&self.0, topic, seek).await
     }
 
-    /// The figures of the shards that this node owns, about a second old. A shard that has been empty for a minute is
-    /// left out. After 500 topics, the others of a component count as its topic `_`.
+    /// The figures of the shards that this node owns, about a second old. A shard that has been
+    /// empty for a minute is left out. After 500 topics, the others of a component count as its
+    /// topic `_`.
     pub fn owned_topics(&self) -> TopicList {
-        let lines: Vec<_> = self.0.figures.lock().values().map(|shard| shard.line.clone()).collect();
+        let lines: Vec<_> = self
+            .0
+            .figures
+            .lock()
+            .values()
+            .map(|shard| shard.line.clone())
+            .collect();
         let directory = self.0.directory.borrow().clone();
         figures::bounded(lines, &directory, NAMED_TOPICS)
     }
 
-    /// The groups without a subscriber whose events have waited for long in the shards that this node owns.
+    /// The groups without a subscriber whose events have waited for long in the shards that this
+    /// node owns.
     pub fn absent_groups(&self) -> Vec<Problem> {
         let shards: Vec<_> = self.0.figures.lock().values().cloned().collect();
         let directory = self.0.directory.borrow().clone();

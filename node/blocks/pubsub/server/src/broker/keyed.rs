@@ -1,10 +1,13 @@
-//! A publish with an idempotency key: each of its events is stored once, however often the request comes.
+//! A publish with an idempotency key: each of its events is stored once, however often the request
+//! comes.
 //!
-//! The events of one request may go to shards in several partitions, and no commit covers them all. So each shard
-//! commits its events together with a key of its own, and a repetition adds only the parts that are missing.
+//! The events of one request may go to shards in several partitions, and no commit covers them all.
+//! So each shard commits its events together with a key of its own, and a repetition adds only the
+//! parts that are missing.
 //!
-//! Another request with the same key may have other shards. So the topic's home shard commits first, even if it gets no
-//! event: it binds the key to one request before any other shard stores something.
+//! Another request with the same key may have other shards. So the topic's home shard commits
+//! first, even if it gets no event: it binds the key to one request before any other shard stores
+//! something.
 //!
 //! These commands pass no batcher, because one used key would reject the whole batch.
 
@@ -31,12 +34,15 @@ pub(super) async fn publish(
     events: Vec<OutgoingEvent>,
     key: &IdempotencyKey,
 ) -> Vec<(Vec<usize>, Arc<Error>)> {
-    // A repetition must choose the same shards, so neither chance nor the component's settings count.
+    // A repetition must choose the same shards, so neither chance nor the component's settings
+    // count.
     let unspread = BrokerSettings::default();
     let count = events.len();
     let mut shards = BTreeMap::<u32, (Vec<usize>, Vec<OutgoingEvent>)>::new();
     for (index, event) in events.into_iter().enumerate() {
-        let (indexes, events) = shards.entry(shard_of(topic, event.key.as_deref(), &unspread, 0)).or_default();
+        let (indexes, events) = shards
+            .entry(shard_of(topic, event.key.as_deref(), &unspread, 0))
+            .or_default();
         indexes.push(index);
         events.push(event);
     }
@@ -45,12 +51,19 @@ pub(super) async fn publish(
     if let Err(error) = commit_once(actors, topic.shard(home), settings, at_home, key).await {
         return vec![((0..count).collect(), Arc::new(error))];
     }
-    // These keys outlast that of the home shard. They must not refuse the next request that it accepts.
-    let key = &IdempotencyKey { id: format!("{}{}", key.id, key.fingerprint), fingerprint: String::new(), ..*key };
-    let commits = shards.into_iter().map(|(number, (indexes, events))| async move {
-        let outcome = commit_once(actors, topic.shard(number), settings, events, key).await;
-        outcome.err().map(|error| (indexes, Arc::new(error)))
-    });
+    // These keys outlast that of the home shard. They must not refuse the next request that it
+    // accepts.
+    let key = &IdempotencyKey {
+        id: format!("{}{}", key.id, key.fingerprint),
+        fingerprint: String::new(),
+        ..*key
+    };
+    let commits = shards
+        .into_iter()
+        .map(|(number, (indexes, events))| async move {
+            let outcome = commit_once(actors, topic.shard(number), settings, events, key).await;
+            outcome.err().map(|error| (indexes, Arc::new(error)))
+        });
     join_all(commits).await.into_iter().flatten().collect()
 }
 
@@ -64,12 +77,18 @@ async fn commit_once(
     let now = clock::wall();
     let place = shard.place();
     // The key comes first, so that a repetition succeeds even if the backlog is full by now.
-    let mut ops = vec![ActorOp::Key(KeyOp::Use { key: Box::new(key.clone()), answer: None, max_keys: MAX_KEYS })];
+    let mut ops = vec![ActorOp::Key(KeyOp::Use {
+        key: Box::new(key.clone()),
+        answer: None,
+        max_keys: MAX_KEYS,
+    })];
     if !events.is_empty() {
         ops.push(publish_op(shard, settings, events, now));
     }
     match Box::pin(actors.write(&place, ops, now)).await {
-        Err(Error::Owner(OwnerError::Rejected(CommandRejection::Key(KeyRefusal::Repeated)))) => Ok(()),
+        Err(Error::Owner(OwnerError::Rejected(CommandRejection::Key(KeyRefusal::Repeated)))) => {
+            Ok(())
+        }
         outcome => outcome,
     }
 }

@@ -1,6 +1,8 @@
-//! What operators ask and do. Their node sends the same request to the owner of each partition, and joins the answers.
+//! What operators ask and do. Their node sends the same request to the owner of each partition, and
+//! joins the answers.
 //!
-//! Requests and answers travel as JSON. An owner reads its rows, not the windows, so all owners agree with the log.
+//! Requests and answers travel as JSON. An owner reads its rows, not the windows, so all owners
+//! agree with the log.
 
 use std::sync::Arc;
 
@@ -8,7 +10,9 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_actors::protocol::ServiceRequest;
-use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine, TopicList};
+use callboard_admin::topics::{
+    EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine, TopicList,
+};
 use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
 use callboard_pubsub_core::shard::publish::SHARDS;
 use callboard_raft::PartitionReader;
@@ -94,13 +98,29 @@ enum OwnerQuestion {
     /// The answer is a [`ListPart`].
     List(TopicFilter),
     /// The answer is a [`PagePart`].
-    DelayedPage { topic: [String; 3], after: Option<DelayedAddress>, limit: usize },
+    DelayedPage {
+        topic: [String; 3],
+        after: Option<DelayedAddress>,
+        limit: usize,
+    },
     /// The answer is an [`EventContent`] or `null`.
-    DelayedEvent { topic: [String; 3], event: DelayedAddress },
+    DelayedEvent {
+        topic: [String; 3],
+        event: DelayedAddress,
+    },
     /// The answer is a [`PagePart`].
-    Page { topic: [String; 3], parked_of: Option<String>, after: Option<EventAddress>, limit: usize },
+    Page {
+        topic: [String; 3],
+        parked_of: Option<String>,
+        after: Option<EventAddress>,
+        limit: usize,
+    },
     /// The answer is an [`EventContent`] or `null`.
-    Event { topic: [String; 3], parked_of: Option<String>, event: EventAddress },
+    Event {
+        topic: [String; 3],
+        parked_of: Option<String>,
+        event: EventAddress,
+    },
     /// The answer is a list of [`SeekCounts`]: one for each shard.
     Seek { topic: [String; 3], seek: GroupSeek },
     /// The answer is the number of events.
@@ -128,7 +148,10 @@ impl EventAddress {
     /// Reads [`EventLine::event`]: the shard, `-`, and the position.
     pub fn parse(text: &str) -> Option<Self> {
         let (shard, position) = text.split_once('-')?;
-        Some(Self { shard: shard.parse().ok()?, position: position.parse().ok()? })
+        Some(Self {
+            shard: shard.parse().ok()?,
+            position: position.parse().ok()?,
+        })
     }
 
     fn text(self) -> String {
@@ -138,17 +161,32 @@ impl EventAddress {
 
 impl TopicFilter {
     pub(super) fn has(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
-        let parts = [(&self.namespace, namespace), (&self.pubsub, pubsub), (&self.topic, topic)];
-        parts.into_iter().all(|(wanted, found)| wanted.as_deref().is_none_or(|wanted| wanted == found))
-            && self.pattern.as_deref().is_none_or(|pattern| covers(pattern, topic))
+        let parts = [
+            (&self.namespace, namespace),
+            (&self.pubsub, pubsub),
+            (&self.topic, topic),
+        ];
+        parts
+            .into_iter()
+            .all(|(wanted, found)| wanted.as_deref().is_none_or(|wanted| wanted == found))
+            && self
+                .pattern
+                .as_deref()
+                .is_none_or(|pattern| covers(pattern, topic))
     }
 }
 
-pub(super) async fn topics(context: &BrokerContext, filter: TopicFilter) -> Result<TopicList, Error> {
+pub(super) async fn topics(
+    context: &BrokerContext,
+    filter: TopicFilter,
+) -> Result<TopicList, Error> {
     let parts: Vec<ListPart> = ask_all(context, &OwnerQuestion::List(filter)).await?;
     let directory = context.directory.borrow().clone();
     let is_partial = parts.iter().any(|part| part.is_cut);
-    Ok(TopicList { is_partial, ..figures::summed(parts.into_iter().flat_map(|part| part.lines), &directory) })
+    Ok(TopicList {
+        is_partial,
+        ..figures::summed(parts.into_iter().flat_map(|part| part.lines), &directory)
+    })
 }
 
 pub(super) async fn events(
@@ -159,8 +197,16 @@ pub(super) async fn events(
     limit: usize,
 ) -> Result<EventPage, Error> {
     let (parked_of, limit) = (parked_of.map(str::to_owned), limit.clamp(1, MAX_PAGE));
-    let question = OwnerQuestion::Page { topic: names_of(topic), parked_of, after, limit };
-    Ok(joined_page::<EventAddress>(ask_all(context, &question).await?, limit))
+    let question = OwnerQuestion::Page {
+        topic: names_of(topic),
+        parked_of,
+        after,
+        limit,
+    };
+    Ok(joined_page::<EventAddress>(
+        ask_all(context, &question).await?,
+        limit,
+    ))
 }
 
 pub(super) async fn delayed_events(
@@ -170,8 +216,15 @@ pub(super) async fn delayed_events(
     limit: usize,
 ) -> Result<EventPage, Error> {
     let limit = limit.clamp(1, MAX_PAGE);
-    let question = OwnerQuestion::DelayedPage { topic: names_of(topic), after, limit };
-    Ok(joined_page::<DelayedAddress>(ask_all(context, &question).await?, limit))
+    let question = OwnerQuestion::DelayedPage {
+        topic: names_of(topic),
+        after,
+        limit,
+    };
+    Ok(joined_page::<DelayedAddress>(
+        ask_all(context, &question).await?,
+        limit,
+    ))
 }
 
 pub(super) async fn delayed_event(
@@ -179,8 +232,14 @@ pub(super) async fn delayed_event(
     topic: &TopicKey,
     event: DelayedAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let question = OwnerQuestion::DelayedEvent { topic: names_of(topic), event };
-    Ok(ask(context, Some(event.shard), &question).await?.pop().flatten())
+    let question = OwnerQuestion::DelayedEvent {
+        topic: names_of(topic),
+        event,
+    };
+    Ok(ask(context, Some(event.shard), &question)
+        .await?
+        .pop()
+        .flatten())
 }
 
 pub(super) async fn event(
@@ -189,16 +248,34 @@ pub(super) async fn event(
     parked_of: Option<&str>,
     event: EventAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let question = OwnerQuestion::Event { topic: names_of(topic), parked_of: parked_of.map(str::to_owned), event };
-    Ok(ask(context, Some(event.shard), &question).await?.pop().flatten())
+    let question = OwnerQuestion::Event {
+        topic: names_of(topic),
+        parked_of: parked_of.map(str::to_owned),
+        event,
+    };
+    Ok(ask(context, Some(event.shard), &question)
+        .await?
+        .pop()
+        .flatten())
 }
 
-pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, Error> {
+pub(super) async fn change(
+    context: &BrokerContext,
+    topic: &TopicKey,
+    edit: TopicEdit,
+) -> Result<TopicChange, Error> {
     if let TopicEdit::RemoveGroup { group } = &edit {
         unregister(context, topic, group).await?;
     }
     let is_of_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
-    let counts: Vec<u64> = ask_all(context, &OwnerQuestion::Change { topic: names_of(topic), edit }).await?;
+    let counts: Vec<u64> = ask_all(
+        context,
+        &OwnerQuestion::Change {
+            topic: names_of(topic),
+            edit,
+        },
+    )
+    .await?;
     let done = counts.into_iter().sum();
     // This comes last, because an app may also publish to a name that looks like a wildcard.
     if is_of_events && done == 0 {
@@ -207,21 +284,34 @@ pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: Topi
     Ok(TopicChange { done })
 }
 
-/// Events lie in the topics that a wildcard covers. An operator would read a count of 0 as "there are none".
+/// Events lie in the topics that a wildcard covers. An operator would read a count of 0 as "there
+/// are none".
 async fn refuse_wildcard(context: &BrokerContext, topic: &TopicKey) -> Result<(), Error> {
     match covered_topics(context, topic).await?.first() {
-        Some([_, _, name]) => {
-            Err(Error::Invalid(format!("{} is a wildcard: name one of its topics, such as {name}", topic.name)))
-        }
+        Some([_, _, name]) => Err(Error::Invalid(format!(
+            "{} is a wildcard: name one of its topics, such as {name}",
+            topic.name
+        ))),
         None => Ok(()),
     }
 }
 
 /// If `topic` is a pattern, the group moves in each topic that it covers.
-pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
+pub(super) async fn seek(
+    context: &BrokerContext,
+    topic: &TopicKey,
+    seek: GroupSeek,
+) -> Result<SeekCounts, Error> {
     let mut counts: Vec<Vec<SeekCounts>> = Vec::new();
-    for topic in covered_topics(context, topic).await?.into_iter().chain([names_of(topic)]) {
-        let question = OwnerQuestion::Seek { topic, seek: seek.clone() };
+    for topic in covered_topics(context, topic)
+        .await?
+        .into_iter()
+        .chain([names_of(topic)])
+    {
+        let question = OwnerQuestion::Seek {
+            topic,
+            seek: seek.clone(),
+        };
         counts.extend(ask_all::<Vec<SeekCounts>>(context, &question).await?);
     }
     let mut sum = SeekCounts::default();
@@ -234,14 +324,29 @@ pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupS
 }
 
 /// The names of the other topics that `pattern` covers.
-async fn covered_topics(context: &BrokerContext, pattern: &TopicKey) -> Result<Vec<[String; 3]>, Error> {
+async fn covered_topics(
+    context: &BrokerContext,
+    pattern: &TopicKey,
+) -> Result<Vec<[String; 3]>, Error> {
     let [namespace, pubsub, name] = names_of(pattern);
-    let filter = TopicFilter { namespace: Some(namespace), pubsub: Some(pubsub), topic: None, pattern: Some(name) };
+    let filter = TopicFilter {
+        namespace: Some(namespace),
+        pubsub: Some(pubsub),
+        topic: None,
+        pattern: Some(name),
+    };
     let list = topics(context, filter).await?;
-    let others = list.topics.into_iter().filter(|line| *line.topic != *pattern.name);
-    let covered: Vec<[String; 3]> = others.map(|line| [line.namespace, line.pubsub, line.topic]).collect();
+    let others = list
+        .topics
+        .into_iter()
+        .filter(|line| *line.topic != *pattern.name);
+    let covered: Vec<[String; 3]> = others
+        .map(|line| [line.namespace, line.pubsub, line.topic])
+        .collect();
     if list.is_partial && !covered.is_empty() {
-        return Err(Error::Invalid("the wildcard covers too many topics: name each topic".to_owned()));
+        return Err(Error::Invalid(
+            "the wildcard covers too many topics: name each topic".to_owned(),
+        ));
     }
     Ok(covered)
 }
@@ -250,35 +355,63 @@ async fn covered_topics(context: &BrokerContext, pattern: &TopicKey) -> Result<V
 async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> Result<(), Error> {
     let directory = context.directory.borrow().clone();
     if directory.groups_of(topic).contains_key(group) {
-        return Err(Error::Invalid(format!("group {group} has a subscriber: stop it first")));
+        return Err(Error::Invalid(format!(
+            "group {group} has a subscriber: stop it first"
+        )));
     }
     for record in context.registry(topic).await? {
         if record.group == group && *record.topic != *topic.name && record.covers(&topic.name) {
-            return Err(Error::Invalid(format!("group {group} subscribes to {}: remove it there first", record.topic)));
+            return Err(Error::Invalid(format!(
+                "group {group} subscribes to {}: remove it there first",
+                record.topic
+            )));
         }
     }
-    context.change_registry(topic, TopicOp::Unregister { topic: topic.name.to_string(), group: group.to_owned() }).await
+    context
+        .change_registry(
+            topic,
+            TopicOp::Unregister {
+                topic: topic.name.to_string(),
+                group: group.to_owned(),
+            },
+        )
+        .await
 }
 
 /// The page ends where the first part was cut: later events of other parts would leave a gap.
 fn joined<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
-    let cuts = parts.iter().filter(|part| part.is_cut).filter_map(|part| part.events.last());
+    let cuts = parts
+        .iter()
+        .filter(|part| part.is_cut)
+        .filter_map(|part| part.events.last());
     let cut = cuts.map(|(address, _)| *address).min();
     let mut events: Vec<_> = parts.into_iter().flat_map(|part| part.events).collect();
     events.retain(|(address, _)| cut.is_none_or(|cut| *address <= cut));
     events.sort_by_key(|(address, _)| *address);
     let has_more = cut.is_some() || events.len() > limit;
     events.truncate(limit);
-    PagePart { events, is_cut: has_more }
+    PagePart {
+        events,
+        is_cut: has_more,
+    }
 }
 
 fn joined_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
     let PagePart { events, is_cut } = joined(parts, limit);
-    let next = events.last().filter(|_| is_cut).map(|(_, line)| line.event.clone());
-    EventPage { events: events.into_iter().map(|(_, line)| line).collect(), next }
+    let next = events
+        .last()
+        .filter(|_| is_cut)
+        .map(|(_, line)| line.event.clone());
+    EventPage {
+        events: events.into_iter().map(|(_, line)| line).collect(),
+        next,
+    }
 }
 
-async fn ask_all<A: DeserializeOwned>(context: &BrokerContext, question: &OwnerQuestion) -> Result<Vec<A>, Error> {
+async fn ask_all<A: DeserializeOwned>(
+    context: &BrokerContext,
+    question: &OwnerQuestion,
+) -> Result<Vec<A>, Error> {
     ask(context, None, question).await
 }
 
@@ -289,13 +422,29 @@ async fn ask<A: DeserializeOwned>(
     question: &OwnerQuestion,
 ) -> Result<Vec<A>, Error> {
     // A repeated purge would delete later events, too.
-    let is_idempotent = !matches!(question, OwnerQuestion::Change { .. } | OwnerQuestion::Seek { .. });
+    let is_idempotent = !matches!(
+        question,
+        OwnerQuestion::Change { .. } | OwnerQuestion::Seek { .. }
+    );
     let body = json(question);
-    let request = |range| ServiceRequest { service: SERVICE.into(), range, body: body.clone(), is_idempotent };
-    let answers =
-        context.actors.ask_services(|range| shard.is_none_or(|shard| range.has_shard(shard)), request).await?;
+    let request = |range| ServiceRequest {
+        service: SERVICE.into(),
+        range,
+        body: body.clone(),
+        is_idempotent,
+    };
+    let answers = context
+        .actors
+        .ask_services(
+            |range| shard.is_none_or(|shard| range.has_shard(shard)),
+            request,
+        )
+        .await?;
     let unreadable = |_| OwnerError::Unknown("the owner's answer cannot be read".into()).into();
-    answers.iter().map(|answer| serde_json::from_slice(answer).map_err(unreadable)).collect()
+    answers
+        .iter()
+        .map(|answer| serde_json::from_slice(answer).map_err(unreadable))
+        .collect()
 }
 
 fn json(value: &impl Serialize) -> Bytes {
@@ -307,49 +456,106 @@ fn names_of(topic: &TopicKey) -> [String; 3] {
 }
 
 /// Answers at the owner.
-pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body: Bytes) -> Result<Bytes, OwnerError> {
-    let question: OwnerQuestion =
-        serde_json::from_slice(&body).map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
+pub(super) async fn answer(
+    context: Arc<BrokerContext>,
+    epoch: OwnedEpoch,
+    body: Bytes,
+) -> Result<Bytes, OwnerError> {
+    let question: OwnerQuestion = serde_json::from_slice(&body)
+        .map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
     let range = epoch.range();
-    // A shard has the number of a key's hash, or that of the actor or bucket that has published beside its state.
+    // A shard has the number of a key's hash, or that of the actor or bucket that has published
+    // beside its state.
     let shards_of = move |[namespace, pubsub, name]: [String; 3]| -> Vec<ShardKey> {
         let topic = TopicKey::new(namespace, pubsub, name);
-        (0..MAX_PARTITIONS).filter(|number| range.has_shard(*number)).map(|number| topic.shard(number)).collect()
+        (0..MAX_PARTITIONS)
+            .filter(|number| range.has_shard(*number))
+            .map(|number| topic.shard(number))
+            .collect()
     };
     match question {
-        OwnerQuestion::List(filter) => Ok(json(&epoch.read(move |reader| list(reader, range, &filter)).await?)),
-        OwnerQuestion::DelayedPage { topic, after, limit } => {
+        OwnerQuestion::List(filter) => Ok(json(
+            &epoch
+                .read(move |reader| list(reader, range, &filter))
+                .await?,
+        )),
+        OwnerQuestion::DelayedPage {
+            topic,
+            after,
+            limit,
+        } => {
             let shards = shards_of(topic);
-            Ok(json(&epoch.read(move |reader| delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))).await?))
+            Ok(json(
+                &epoch
+                    .read(move |reader| {
+                        delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))
+                    })
+                    .await?,
+            ))
         }
-        OwnerQuestion::DelayedEvent { topic: [namespace, pubsub, name], event } => {
+        OwnerQuestion::DelayedEvent {
+            topic: [namespace, pubsub, name],
+            event,
+        } => {
             let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
-            let found = epoch.read(move |reader| delayed::find(reader, &shard, event)).await?;
+            let found = epoch
+                .read(move |reader| delayed::find(reader, &shard, event))
+                .await?;
             Ok(json(&found.map(|(record, line)| content_of(record, line))))
         }
-        OwnerQuestion::Page { topic, parked_of, after, limit } => {
+        OwnerQuestion::Page {
+            topic,
+            parked_of,
+            after,
+            limit,
+        } => {
             let (shards, limit) = (shards_of(topic), limit.clamp(1, MAX_PAGE));
-            Ok(json(&epoch.read(move |reader| page(reader, &shards, parked_of.as_deref(), after, limit)).await?))
+            Ok(json(
+                &epoch
+                    .read(move |reader| page(reader, &shards, parked_of.as_deref(), after, limit))
+                    .await?,
+            ))
         }
-        OwnerQuestion::Event { topic: [namespace, pubsub, name], parked_of, event } => {
+        OwnerQuestion::Event {
+            topic: [namespace, pubsub, name],
+            parked_of,
+            event,
+        } => {
             let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
-            let found =
-                epoch.read(move |reader| lines(reader, &shard, parked_of.as_deref(), event.position, 1)).await?;
-            let found = found.into_iter().find(|(stored, _)| stored.position == event.position);
-            Ok(json(&found.map(|(stored, line)| content_of(stored.event, line))))
+            let found = epoch
+                .read(move |reader| lines(reader, &shard, parked_of.as_deref(), event.position, 1))
+                .await?;
+            let found = found
+                .into_iter()
+                .find(|(stored, _)| stored.position == event.position);
+            Ok(json(
+                &found.map(|(stored, line)| content_of(stored.event, line)),
+            ))
         }
         OwnerQuestion::Seek { topic, seek } => {
             let mut counts = Vec::new();
             for shard in shards_of(topic) {
-                counts.push(seek.run(&ShardLog { shard, epoch: epoch.clone(), context: context.clone() }).await?);
+                counts.push(
+                    seek.run(&ShardLog {
+                        shard,
+                        epoch: epoch.clone(),
+                        context: context.clone(),
+                    })
+                    .await?,
+                );
             }
             Ok(json(&counts))
         }
         OwnerQuestion::Change { topic, edit } => {
             let mut done = 0_u64;
             for shard in shards_of(topic) {
-                let log = ShardLog { shard, epoch: epoch.clone(), context: context.clone() };
-                // Delayed events go first. Otherwise one could be released between the two steps, and stay.
+                let log = ShardLog {
+                    shard,
+                    epoch: epoch.clone(),
+                    context: context.clone(),
+                };
+                // Delayed events go first. Otherwise one could be released between the two steps,
+                // and stay.
                 if matches!(edit, TopicEdit::Purge) {
                     done += delayed::purge(&log).await?;
                 }
@@ -360,25 +566,45 @@ pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body:
     }
 }
 
-fn list(reader: &PartitionReader, range: HashRange, filter: &TopicFilter) -> Result<ListPart, StoreError> {
+fn list(
+    reader: &PartitionReader,
+    range: HashRange,
+    filter: &TopicFilter,
+) -> Result<ListPart, StoreError> {
     let most = MAX_LISTED * SHARDS.div_ceil(range.modulus) as usize;
     let (mut found, mut after) = (Vec::new(), None::<ShardKey>);
     while found.len() < most {
         let shards = reader.shards(after.as_ref(), MAX_PAGE)?;
-        let Some((last, _)) = shards.last() else { break };
+        let Some((last, _)) = shards.last() else {
+            break;
+        };
         after = Some(last.clone());
         for (shard, _) in shards {
-            if found.len() < most && filter.has(&shard.topic.namespace, &shard.topic.pubsub, &shard.topic.name) {
+            if found.len() < most
+                && filter.has(
+                    &shard.topic.namespace,
+                    &shard.topic.pubsub,
+                    &shard.topic.name,
+                )
+            {
                 found.push(figures::shard_line(reader, &shard, &reader.shard(&shard)?)?);
             }
         }
     }
     if range.partition == PartitionId(0) {
         let groups = reader.all_groups()?.into_iter();
-        let groups = groups.filter(|(of, record)| filter.has(&of.namespace, &of.pubsub, &record.topic));
-        found.extend(groups.take(most).map(|(of, record)| figures::registered_line(&of, record)));
+        let groups =
+            groups.filter(|(of, record)| filter.has(&of.namespace, &of.pubsub, &record.topic));
+        found.extend(
+            groups
+                .take(most)
+                .map(|(of, record)| figures::registered_line(&of, record)),
+        );
     }
-    Ok(ListPart { is_cut: found.len() >= most, lines: found })
+    Ok(ListPart {
+        is_cut: found.len() >= most,
+        lines: found,
+    })
 }
 
 fn page(
@@ -388,10 +614,18 @@ fn page(
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<PagePart, StoreError> {
-    let mut part = PagePart { events: Vec::new(), is_cut: false };
+    let mut part = PagePart {
+        events: Vec::new(),
+        is_cut: false,
+    };
     let mut bytes = 0;
-    for shard in shards.iter().filter(|shard| after.is_none_or(|after| after.shard <= shard.number)) {
-        let mut last = after.filter(|after| after.shard == shard.number).map(|after| after.position);
+    for shard in shards
+        .iter()
+        .filter(|shard| after.is_none_or(|after| after.shard <= shard.number))
+    {
+        let mut last = after
+            .filter(|after| after.shard == shard.number)
+            .map(|after| after.position);
         loop {
             part.is_cut = part.events.len() >= limit || bytes >= PAGE_BYTES;
             if part.is_cut {
@@ -404,7 +638,13 @@ fn page(
             }
             for (stored, line) in found {
                 (last, bytes) = (Some(stored.position), bytes + stored.event.size() as u64);
-                part.events.push((EventAddress { shard: shard.number, position: stored.position }, line));
+                part.events.push((
+                    EventAddress {
+                        shard: shard.number,
+                        position: stored.position,
+                    },
+                    line,
+                ));
             }
         }
     }
@@ -420,7 +660,9 @@ fn delayed_page(
     let mut parts = Vec::new();
     for shard in shards {
         let events = delayed::lines(reader, shard, after, limit)?;
-        let Some(&(last, _)) = events.last() else { continue };
+        let Some(&(last, _)) = events.last() else {
+            continue;
+        };
         let is_cut = !delayed::lines(reader, shard, Some(last), 1)?.is_empty();
         parts.push(PagePart { events, is_cut });
     }
@@ -437,7 +679,11 @@ fn lines(
 ) -> Result<Vec<(StoredEvent, EventLine)>, StoreError> {
     let kept = |stored: StoredEvent| {
         let line = EventLine {
-            event: EventAddress { shard: shard.number, position: stored.position }.text(),
+            event: EventAddress {
+                shard: shard.number,
+                position: stored.position,
+            }
+            .text(),
             published_at: rfc3339(stored.published_at),
             key: stored.event.key.clone(),
             size: stored.event.data.len() as u64,
@@ -446,13 +692,34 @@ fn lines(
         };
         (stored, line)
     };
-    let parked = |ParkedRecord { stored, attempts, parked_at, reason }: ParkedRecord| {
+    let parked = |ParkedRecord {
+                      stored,
+                      attempts,
+                      parked_at,
+                      reason,
+                  }: ParkedRecord| {
         let (stored, line) = kept(stored);
-        (stored, EventLine { parked_at: Some(rfc3339(parked_at)), attempts, reason, ..line })
+        (
+            stored,
+            EventLine {
+                parked_at: Some(rfc3339(parked_at)),
+                attempts,
+                reason,
+                ..line
+            },
+        )
     };
     Ok(match parked_of {
-        Some(group) => reader.parked(shard, group, from, limit)?.into_iter().map(parked).collect(),
-        None => reader.events(shard, from, limit)?.into_iter().map(kept).collect(),
+        Some(group) => reader
+            .parked(shard, group, from, limit)?
+            .into_iter()
+            .map(parked)
+            .collect(),
+        None => reader
+            .events(shard, from, limit)?
+            .into_iter()
+            .map(kept)
+            .collect(),
     })
 }
 
@@ -460,28 +727,62 @@ fn content_of(event: EventRecord, line: EventLine) -> EventContent {
     let data = &event.data;
     let content = String::from_utf8_lossy(&data[..data.len().min(MAX_CONTENT)]).into_owned();
     let is_partial = content.as_bytes() != &data[..];
-    EventContent { line, metadata: event.metadata.into_iter().collect(), content, is_partial }
+    EventContent {
+        line,
+        metadata: event.metadata.into_iter().collect(),
+        content,
+        is_partial,
+    }
 }
 
 /// Returns how many events were deleted, or wait for a delivery again.
 async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerError> {
     let progress = log.progress().await?;
-    let (head, parked) = (progress.head, |group: &String| progress.groups.get(group).map(|group| group.parked));
+    let (head, parked) = (progress.head, |group: &String| {
+        progress.groups.get(group).map(|group| group.parked)
+    });
     let (op, done) = match edit {
-        TopicEdit::Purge => (TopicOp::Purge { before: head.next }, (head.events() > 0).then(|| head.events())),
-        TopicEdit::RemoveGroup { group } => (TopicOp::Leave { group: group.clone() }, parked(group)),
-        TopicEdit::Discard { group, event: None } => {
-            (TopicOp::Discard { group: group.clone(), position: None }, parked(group).filter(|parked| *parked > 0))
+        TopicEdit::Purge => (
+            TopicOp::Purge { before: head.next },
+            (head.events() > 0).then(|| head.events()),
+        ),
+        TopicEdit::RemoveGroup { group } => (
+            TopicOp::Leave {
+                group: group.clone(),
+            },
+            parked(group),
+        ),
+        TopicEdit::Discard { group, event: None } => (
+            TopicOp::Discard {
+                group: group.clone(),
+                position: None,
+            },
+            parked(group).filter(|parked| *parked > 0),
+        ),
+        TopicEdit::Discard {
+            group,
+            event: Some(event),
+        } => {
+            let is_parked = !parked_positions(log, group, Some(*event), 0)
+                .await?
+                .is_empty();
+            (
+                TopicOp::Discard {
+                    group: group.clone(),
+                    position: Some(event.position),
+                },
+                is_parked.then_some(1),
+            )
         }
-        TopicEdit::Discard { group, event: Some(event) } => {
-            let is_parked = !parked_positions(log, group, Some(*event), 0).await?.is_empty();
-            (TopicOp::Discard { group: group.clone(), position: Some(event.position) }, is_parked.then_some(1))
+        TopicEdit::Redeliver { group, event } => {
+            return redeliver(log, group, *event, head.next).await;
         }
-        TopicEdit::Redeliver { group, event } => return redeliver(log, group, *event, head.next).await,
         TopicEdit::SendBack { group, event } => {
             let positions = match event {
                 None => head.first..head.next,
-                Some(event) if event.shard == log.shard.number => event.position..event.position.saturating_add(1),
+                Some(event) if event.shard == log.shard.number => {
+                    event.position..event.position.saturating_add(1)
+                }
                 Some(_) => return Ok(0),
             };
             return letters::send_back(log, positions, group.as_deref()).await;
@@ -493,20 +794,31 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
 }
 
 /// An event that is parked once more has a position from `next` on, so this ends.
-async fn redeliver(log: &ShardLog, group: &str, event: Option<EventAddress>, next: u64) -> Result<u64, OwnerError> {
+async fn redeliver(
+    log: &ShardLog,
+    group: &str,
+    event: Option<EventAddress>,
+    next: u64,
+) -> Result<u64, OwnerError> {
     let (mut done, mut from) = (0, 0);
     loop {
         let mut positions = parked_positions(log, group, event, from).await?;
         positions.retain(|position| (from..next).contains(position));
-        let Some(last) = positions.last() else { return Ok(done) };
+        let Some(last) = positions.last() else {
+            return Ok(done);
+        };
         (done, from) = (done + positions.len() as u64, last + 1);
-        let again = |position: u64| TopicOp::Redeliver { group: group.to_owned(), position };
+        let again = |position: u64| TopicOp::Redeliver {
+            group: group.to_owned(),
+            position,
+        };
         let ops: Vec<TopicOp> = positions.into_iter().map(again).collect();
         log.commit(ops).await?;
     }
 }
 
-/// The position of the event `only`, if it is parked in this shard. Without it, those of the first ones from `from` on.
+/// The position of the event `only`, if it is parked in this shard. Without it, those of the first
+/// ones from `from` on.
 async fn parked_positions(
     log: &ShardLog,
     group: &str,
@@ -515,9 +827,13 @@ async fn parked_positions(
 ) -> Result<Vec<u64>, OwnerError> {
     let (shard, group, number) = (log.shard.clone(), group.to_owned(), log.shard.number);
     let (from, limit) = only.map_or((from, MAX_PAGE), |only| (only.position, 1));
-    let parked = log.epoch.read(move |reader| reader.parked(&shard, &group, from, limit)).await?;
+    let parked = log
+        .epoch
+        .read(move |reader| reader.parked(&shard, &group, from, limit))
+        .await?;
     let positions = parked.into_iter().map(|parked| parked.stored.position);
-    let is_meant = |position: &u64| only.is_none_or(|only| (only.shard, only.position) == (number, *position));
+    let is_meant =
+        |position: &u64| only.is_none_or(|only| (only.shard, only.position) == (number, *position));
     Ok(positions.filter(is_meant).collect())
 }
 
@@ -526,8 +842,14 @@ mod tests {
     use super::*;
 
     fn part(events: &[&str], is_cut: bool) -> PagePart {
-        let line = |text: &str| EventLine { event: text.to_owned(), ..EventLine::default() };
-        let events = events.iter().map(|text| (EventAddress::parse(text).unwrap(), line(text))).collect();
+        let line = |text: &str| EventLine {
+            event: text.to_owned(),
+            ..EventLine::default()
+        };
+        let events = events
+            .iter()
+            .map(|text| (EventAddress::parse(text).unwrap(), line(text)))
+            .collect();
         PagePart { events, is_cut }
     }
 
@@ -539,13 +861,20 @@ mod tests {
 
     #[test]
     fn topics_outside_a_pattern_take_no_room_in_its_list() {
-        let filter = TopicFilter { pattern: Some("orders.*".to_owned()), ..TopicFilter::default() };
-        assert_eq!(["audit", "orders.new"].map(|topic| filter.has("default", "pubsub", topic)), [false, true]);
+        let filter = TopicFilter {
+            pattern: Some("orders.*".to_owned()),
+            ..TopicFilter::default()
+        };
+        assert_eq!(
+            ["audit", "orders.new"].map(|topic| filter.has("default", "pubsub", topic)),
+            [false, true]
+        );
     }
 
     #[test]
     fn a_page_is_in_order_and_leaves_no_gap_behind_a_part_that_was_cut() {
-        let parts = |is_cut: bool| vec![part(&["1-9", "1-10"], is_cut), part(&["0-5", "2-0"], false)];
+        let parts =
+            |is_cut: bool| vec![part(&["1-9", "1-10"], is_cut), part(&["0-5", "2-0"], false)];
         assert_eq!(shown(parts(false), 4), "0-5 1-9 1-10 2-0 > ");
         assert_eq!(shown(parts(false), 2), "0-5 1-9 > 1-9");
         assert_eq!(shown(parts(true), 4), "0-5 1-9 1-10 > 1-10");

@@ -1,5 +1,5 @@
-//! The outlier detectors of subscribers. All shards of a topic on this node share them, so that an instance that fails
-//! in one shard is ejected in all.
+//! The outlier detectors of subscribers. All shards of a topic on this node share them, so that an
+//! instance that fails in one shard is ejected in all.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,5 @@
-//! The broker in one epoch of one partition: it starts a task for each shard that has events, and tells it of changes.
+//! The broker in one epoch of one partition: it starts a task for each shard that has events, and
+//! tells it of changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -43,7 +44,12 @@ struct ActiveShards {
 
 impl PartitionBroker {
     pub fn new(epoch: OwnedEpoch, context: Weak<BrokerContext>) -> Self {
-        Self { epoch, context, shards: Mutex::default(), has_waiting: Notify::new() }
+        Self {
+            epoch,
+            context,
+            shards: Mutex::default(),
+            has_waiting: Notify::new(),
+        }
     }
 
     /// Finds the shards that earlier epochs have left with events.
@@ -51,11 +57,17 @@ impl PartitionBroker {
         let mut after: Option<ShardKey> = None;
         loop {
             let from = after.clone();
-            let Ok(found) = self.epoch.read(move |reader| shards_after(reader, from.as_ref())).await else {
+            let Ok(found) = self
+                .epoch
+                .read(move |reader| shards_after(reader, from.as_ref()))
+                .await
+            else {
                 tokio::time::sleep(AGAIN_AFTER).await;
                 continue;
             };
-            let Some((last, ..)) = found.last() else { return };
+            let Some((last, ..)) = found.last() else {
+                return;
+            };
             after = Some(last.clone());
             let mut shards = self.shards.lock();
             for (shard, head, needs_task) in found {
@@ -67,7 +79,8 @@ impl PartitionBroker {
         }
     }
 
-    /// Starts the tasks of shards, and evicts their retained events. Without a shard, no timer runs.
+    /// Starts the tasks of shards, and evicts their retained events. Without a shard, no timer
+    /// runs.
     async fn serve_shards(self: &Arc<Self>, ended: &CancellationToken) {
         loop {
             self.start_waiting(ended);
@@ -93,17 +106,27 @@ impl PartitionBroker {
         for some in trims.chunks(OPS_AT_ONCE) {
             // A restore may be replacing the shards.
             drop(self.epoch.begin_work()?);
-            let ops = some.iter().cloned().map(|(shard, op)| ActorOp::Topic { shard, op }).collect();
+            let ops = some
+                .iter()
+                .cloned()
+                .map(|(shard, op)| ActorOp::Topic { shard, op })
+                .collect();
             self.epoch.commit(some[0].0.place(), ops).await?;
         }
         Ok(())
     }
 
     fn start_waiting(self: &Arc<Self>, ended: &CancellationToken) {
-        let Some(context) = self.context.upgrade() else { return };
+        let Some(context) = self.context.upgrade() else {
+            return;
+        };
         let waiting = std::mem::take(&mut self.shards.lock().waiting);
         for (shard, heads) in waiting {
-            let log = Arc::new(ShardLog { shard, epoch: self.epoch.clone(), context: context.clone() });
+            let log = Arc::new(ShardLog {
+                shard,
+                epoch: self.epoch.clone(),
+                context: context.clone(),
+            });
             let (partition, ended) = (self.clone(), ended.clone());
             context.tasks.spawn(TaskKind::Work, "shard", async move {
                 tokio::select! {
@@ -138,13 +161,21 @@ impl PartitionBroker {
         {
             context.counts.lock().dropped += count;
             if after.next > before.next {
-                dropped::record(context.tasks.problems(), &shard.topic, DropCause::Overflow, count);
+                dropped::record(
+                    context.tasks.problems(),
+                    &shard.topic,
+                    DropCause::Overflow,
+                    count,
+                );
             }
         }
     }
 
     fn forget_figures(&self, log: &ShardLog) {
-        log.context.figures.lock().remove(&(log.shard.clone(), self.epoch.epoch()));
+        log.context
+            .figures
+            .lock()
+            .remove(&(log.shard.clone(), self.epoch.epoch()));
     }
 }
 
@@ -155,8 +186,12 @@ fn shards_after(
 ) -> Result<Vec<(ShardKey, ShardHead, bool)>, callboard_storage::Error> {
     let mut found = Vec::new();
     for (shard, head) in reader.shards(after, SHARDS_AT_ONCE)? {
-        let needs_task =
-            head.all_bytes() > 0 || reader.shard(&shard)?.groups.values().any(|group| group.terms.is_ephemeral);
+        let needs_task = head.all_bytes() > 0
+            || reader
+                .shard(&shard)?
+                .groups
+                .values()
+                .any(|group| group.terms.is_ephemeral);
         found.push((shard, head, needs_task));
     }
     Ok(found)
@@ -204,7 +239,10 @@ impl EpochService for PartitionBroker {
 
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
-            let context = self.context.upgrade().ok_or(Error::NotServing(self.epoch.partition()))?;
+            let context = self
+                .context
+                .upgrade()
+                .ok_or(Error::NotServing(self.epoch.partition()))?;
             operators::answer(context, self.epoch.clone(), body).await
         })
     }

@@ -1,10 +1,13 @@
-//! The task of one shard: it moves events through the [`GroupWindow`] of each group that has a subscriber.
+//! The task of one shard: it moves events through the [`GroupWindow`] of each group that has a
+//! subscriber.
 //!
-//! The task owns all windows, so there is no lock. Reads, deliveries and commits run side by side as its steps. Only
-//! one commit of outcomes runs at a time, and the next one takes all that have come meanwhile.
+//! The task owns all windows, so there is no lock. Reads, deliveries and commits run side by side
+//! as its steps. Only one commit of outcomes runs at a time, and the next one takes all that have
+//! come meanwhile.
 //!
-//! A delivery to an app is a job of the epoch until the log has its outcome, so a planned move repeats no event. A
-//! delivery to an actor is none: the actor's mark makes a repeat safe, and its turn has a drain of its own.
+//! A delivery to an app is a job of the epoch until the log has its outcome, so a planned move
+//! repeats no event. A delivery to an actor is none: the actor's mark makes a repeat safe, and its
+//! turn has a drain of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +50,12 @@ enum ShardStep {
     Read(String, ClassifiedEvents),
     /// Of the windows whose groups a seek has moved.
     Moved(Vec<Arc<EventClassifier>>),
-    Delivered(String, PlannedDelivery, Vec<DeliveryOutcome>, Option<RunningJob>),
+    Delivered(
+        String,
+        PlannedDelivery,
+        Vec<DeliveryOutcome>,
+        Option<RunningJob>,
+    ),
     /// With the windows whose failures the log may have ignored, as in `Moved`.
     Recorded(Vec<(String, GroupOutcomes)>, Vec<Arc<EventClassifier>>),
     Released,
@@ -103,7 +111,10 @@ impl ShardRunner {
             jobs: Vec::new(),
             began: now,
             kept_up_at: Some(now),
-            next_upkeep: NextUpkeep { after: UPKEEP_EVERY, has_ephemeral_group: false },
+            next_upkeep: NextUpkeep {
+                after: UPKEEP_EVERY,
+                has_ephemeral_group: false,
+            },
             changed_at: Some(now),
         }
     }
@@ -118,8 +129,12 @@ impl ShardRunner {
             if self.has_ended(now) {
                 return RunnerEnd::Empty;
             }
-            let pause = self.begin_steps(now).saturating_since(now).min(UPKEEP_EVERY);
-            // Without a window, a change matters only for the upkeep. Once that is planned, publishes wake no task.
+            let pause = self
+                .begin_steps(now)
+                .saturating_since(now)
+                .min(UPKEEP_EVERY);
+            // Without a window, a change matters only for the upkeep. Once that is planned,
+            // publishes wake no task.
             let follows_head = !self.windows.is_empty() || self.changed_at.is_none();
             let end = tokio::select! {
                 biased;
@@ -142,25 +157,36 @@ impl ShardRunner {
     }
 
     fn has_ended(&self, now: Instant) -> bool {
-        let is_quiet = self.changed_at.is_none() && self.upkeep_at() <= now && !self.next_upkeep.has_ephemeral_group;
+        let is_quiet = self.changed_at.is_none()
+            && self.upkeep_at() <= now
+            && !self.next_upkeep.has_ephemeral_group;
         let is_idle = self.steps.is_empty() && matches!(self.recording, RecordPhase::Idle);
         is_quiet && is_idle && self.head.events() == 0 && self.head.pinned() == 0
     }
 
     fn on_directory(&mut self, directory: &mut watch::Receiver<Arc<SubscriberDirectory>>) {
-        let offers = directory.borrow_and_update().groups_of(&self.log.shard.topic);
-        // If the wall clock jumps ahead, a group that has just left must not look as if it had been away for days.
+        let offers = directory
+            .borrow_and_update()
+            .groups_of(&self.log.shard.topic);
+        // If the wall clock jumps ahead, a group that has just left must not look as if it had been
+        // away for days.
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
             self.began = clock::monotonic();
         }
         if self.offers != offers {
             self.changed_at.get_or_insert_with(clock::monotonic);
         }
-        self.standby.retain(|group| offers.get(group) == self.offers.get(group));
+        self.standby
+            .retain(|group| offers.get(group) == self.offers.get(group));
         self.offers = offers;
         for (group, window) in &mut self.windows {
             window.set_offers(self.offers.get(group).cloned().unwrap_or_default());
-            window.set_outliers(|node| self.log.context.outliers.detector(&self.log.shard.topic, group, node));
+            window.set_outliers(|node| {
+                self.log
+                    .context
+                    .outliers
+                    .detector(&self.log.shard.topic, group, node)
+            });
         }
     }
 
@@ -171,21 +197,35 @@ impl ShardRunner {
             return Some(RunnerEnd::Outdated);
         }
         if head.first > before.first {
-            self.windows.values_mut().for_each(|window| window.skip_to(head.first));
+            self.windows
+                .values_mut()
+                .for_each(|window| window.skip_to(head.first));
         }
         self.changed_at.get_or_insert_with(clock::monotonic);
         None
     }
 
-    fn on_step(&mut self, step: ShardStep, heads: &mut watch::Receiver<ShardHead>) -> Option<RunnerEnd> {
+    fn on_step(
+        &mut self,
+        step: ShardStep,
+        heads: &mut watch::Receiver<ShardHead>,
+    ) -> Option<RunnerEnd> {
         match step {
             ShardStep::Opened(group, window) => {
                 self.reading.remove(&group);
-                if window.as_ref().is_some_and(|window| self.serves_target(&window.classifier().terms)) {
+                if window
+                    .as_ref()
+                    .is_some_and(|window| self.serves_target(&window.classifier().terms))
+                {
                     self.standby.insert(group);
                 } else if let Some(mut window) = window {
                     window.set_offers(self.offers.get(&group).cloned().unwrap_or_default());
-                    window.set_outliers(|node| self.log.context.outliers.detector(&self.log.shard.topic, &group, node));
+                    window.set_outliers(|node| {
+                        self.log
+                            .context
+                            .outliers
+                            .detector(&self.log.shard.topic, &group, node)
+                    });
                     window.skip_to(self.head.first);
                     self.windows.insert(group, *window);
                 }
@@ -222,40 +262,60 @@ impl ShardRunner {
             }
         }
         // Steps may be ready all the time, and must not hide a change of the shard.
-        if heads.has_changed().unwrap_or(false) { self.on_head(heads) } else { None }
+        if heads.has_changed().unwrap_or(false) {
+            self.on_head(heads)
+        } else {
+            None
+        }
     }
 
     /// Begins all that can begin. Returns when to look again, if nothing happens before.
     fn begin_steps(&mut self, now: Instant) -> Instant {
         let opened = self.windows.len();
-        self.windows.retain(|group, window| !window.is_over() || self.reading.contains(group));
+        self.windows
+            .retain(|group, window| !window.is_over() || self.reading.contains(group));
         if self.windows.len() < opened {
             self.changed_at.get_or_insert(now);
         }
         self.begin_opening();
         let deliver_at = self.begin_deliveries(now);
         self.begin_reads();
-        deliver_at.min(self.begin_release(now)).min(self.begin_record(now)).min(self.begin_upkeep(now))
+        deliver_at
+            .min(self.begin_release(now))
+            .min(self.begin_record(now))
+            .min(self.begin_upkeep(now))
     }
 
-    /// Whether a window gives the events to the same actors and method. A second one would park a failed event twice.
+    /// Whether a window gives the events to the same actors and method. A second one would park a
+    /// failed event twice.
     fn serves_target(&self, terms: &SubscriberOffer) -> bool {
-        let mut targets = self.windows.values().map(|window| window.classifier().terms.actor_target());
+        let mut targets = self
+            .windows
+            .values()
+            .map(|window| window.classifier().terms.actor_target());
         terms.actor_target().is_some() && targets.any(|target| target == terms.actor_target())
     }
 
     fn look_for_seeks(&mut self) {
-        let opened: Vec<_> = self.windows.values().map(|window| window.classifier().clone()).collect();
+        let opened: Vec<_> = self
+            .windows
+            .values()
+            .map(|window| window.classifier().clone())
+            .collect();
         if !opened.is_empty() {
             let log = self.log.clone();
-            self.steps.push(Box::pin(async move { ShardStep::Moved(seek::moved(&log, opened).await) }));
+            self.steps.push(Box::pin(async move {
+                ShardStep::Moved(seek::moved(&log, opened).await)
+            }));
         }
     }
 
     fn retire(&mut self, moved: &[Arc<EventClassifier>]) {
         for classifier in moved {
             let window = self.windows.get_mut(&classifier.terms.group);
-            if let Some(window) = window.filter(|window| Arc::ptr_eq(window.classifier(), classifier)) {
+            if let Some(window) =
+                window.filter(|window| Arc::ptr_eq(window.classifier(), classifier))
+            {
                 window.retire();
             }
         }
@@ -266,7 +326,9 @@ impl ShardRunner {
             if self.windows.contains_key(group) || self.reading.contains(group) {
                 continue;
             }
-            let Some(terms) = offers.values().next().cloned() else { continue };
+            let Some(terms) = offers.values().next().cloned() else {
+                continue;
+            };
             if self.standby.contains(group) && self.serves_target(&terms) {
                 continue;
             }
@@ -289,12 +351,18 @@ impl ShardRunner {
         let mut wakes_at = Instant::MAX;
         for (group, window) in &mut self.windows {
             while let Some(node) = window.choose(now, self.head.next) {
-                let Ok(job) = self.log.epoch.begin_work() else { return now.saturating_add(LOOK_FOR_WORK) };
-                let (log, group, planned) = (self.log.clone(), group.clone(), window.begin(node, now));
+                let Ok(job) = self.log.epoch.begin_work() else {
+                    return now.saturating_add(LOOK_FOR_WORK);
+                };
+                let (log, group, planned) =
+                    (self.log.clone(), group.clone(), window.begin(node, now));
                 let job = planned.actor_id.is_none().then_some(job);
                 // A delivery to an actor has one event.
                 let history = &window.classifier().stored.history;
-                let marks = planned.events.first().and_then(|(position, _)| history.marks_at(*position));
+                let marks = planned
+                    .events
+                    .first()
+                    .and_then(|(position, _)| history.marks_at(*position));
                 self.steps.push(Box::pin(async move {
                     let outcomes = log.deliver(group.clone(), marks, &planned).await;
                     ShardStep::Delivered(group, planned, outcomes, job)
@@ -308,12 +376,20 @@ impl ShardRunner {
     fn begin_reads(&mut self) {
         let next = self.head.next;
         for (group, window) in &self.windows {
-            let Some(from) = window.wanted_from(next).filter(|_| !self.reading.contains(group)) else { continue };
+            let Some(from) = window
+                .wanted_from(next)
+                .filter(|_| !self.reading.contains(group))
+            else {
+                continue;
+            };
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
             let classifier = window.classifier().clone();
             self.steps.push(Box::pin(async move {
-                let events = log.classified(classifier, from, next).await.unwrap_or_default();
+                let events = log
+                    .classified(classifier, from, next)
+                    .await
+                    .unwrap_or_default();
                 if events.is_empty() {
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }
@@ -322,14 +398,21 @@ impl ShardRunner {
         }
     }
 
-    /// The head names the delayed event that is due first, so the task keeps none of them in memory.
+    /// The head names the delayed event that is due first, so the task keeps none of them in
+    /// memory.
     fn begin_release(&mut self, now: Instant) -> Instant {
-        let Some(first) = self.head.delayed.first.filter(|_| !self.is_releasing) else { return Instant::MAX };
-        let Some(until) = self.log.epoch.trusted_time() else { return now.saturating_add(AGAIN_AFTER) };
+        let Some(first) = self.head.delayed.first.filter(|_| !self.is_releasing) else {
+            return Instant::MAX;
+        };
+        let Some(until) = self.log.epoch.trusted_time() else {
+            return now.saturating_add(AGAIN_AFTER);
+        };
         if until < first.due_at {
             return now.saturating_add(first.due_at.saturating_since(until));
         }
-        let Ok(job) = self.log.epoch.begin_work() else { return now.saturating_add(AGAIN_AFTER) };
+        let Ok(job) = self.log.epoch.begin_work() else {
+            return now.saturating_add(AGAIN_AFTER);
+        };
         let log = self.log.clone();
         self.is_releasing = true;
         self.steps.push(Box::pin(async move {
@@ -355,18 +438,31 @@ impl ShardRunner {
             self.recording = RecordPhase::Gathering { until };
             return until;
         }
-        let windows = self.windows.iter_mut().filter(|(_, window)| window.gathered() > 0);
-        let outcomes: Vec<_> = windows.map(|(group, window)| (group.clone(), window.take_outcomes())).collect();
-        // After a seek the log ignores a failure. The next event must not raise the actor's mark over the failed one.
-        let failed = outcomes.iter().filter(|(_, outcomes)| !outcomes.failures.is_empty());
-        let failed: Vec<_> =
-            failed.filter_map(|(group, _)| Some(self.windows.get(group)?.classifier().clone())).collect();
+        let windows = self
+            .windows
+            .iter_mut()
+            .filter(|(_, window)| window.gathered() > 0);
+        let outcomes: Vec<_> = windows
+            .map(|(group, window)| (group.clone(), window.take_outcomes()))
+            .collect();
+        // After a seek the log ignores a failure. The next event must not raise the actor's mark
+        // over the failed one.
+        let failed = outcomes
+            .iter()
+            .filter(|(_, outcomes)| !outcomes.failures.is_empty());
+        let failed: Vec<_> = failed
+            .filter_map(|(group, _)| Some(self.windows.get(group)?.classifier().clone()))
+            .collect();
         let (log, jobs) = (self.log.clone(), std::mem::take(&mut self.jobs));
         self.recording = RecordPhase::Committing;
         self.steps.push(Box::pin(async move {
             log.record(&outcomes).await;
             drop(jobs);
-            let moved = if failed.is_empty() { Vec::new() } else { seek::moved(&log, failed).await };
+            let moved = if failed.is_empty() {
+                Vec::new()
+            } else {
+                seek::moved(&log, failed).await
+            };
             ShardStep::Recorded(outcomes, moved)
         }));
         Instant::MAX
@@ -385,11 +481,16 @@ impl ShardRunner {
             return self.upkeep_at();
         }
         (self.kept_up_at, self.changed_at) = (None, None);
-        // A seek may have come while a window was opened, or may have committed after its request had failed.
+        // A seek may have come while a window was opened, or may have committed after its request
+        // had failed.
         self.look_for_seeks();
         let opened: BTreeSet<String> = self.windows.keys().cloned().collect();
         let running = opened.iter().chain(self.offers.keys()).cloned().collect();
-        let upkeep = ShardUpkeep { opened, running, watched_for: now.saturating_since(self.began) };
+        let upkeep = ShardUpkeep {
+            opened,
+            running,
+            watched_for: now.saturating_since(self.began),
+        };
         let log = self.log.clone();
         self.steps.push(Box::pin(async move {
             let end = upkeep.run(&log).await;

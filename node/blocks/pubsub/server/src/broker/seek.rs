@@ -1,7 +1,8 @@
 //! Moves a consumer group to a time, at the owner of a shard.
 //!
-//! The log decides: it moves the cursor, and ignores the outcomes of the window that was open. The task of the shard
-//! then lets the deliveries of that window end, and opens a new one. So no two events of a key are at work together.
+//! The log decides: it moves the cursor, and ignores the outcomes of the window that was open. The
+//! task of the shard then lets the deliveries of that window end, and opens a new one. So no two
+//! events of a key are at work together.
 
 use std::sync::Arc;
 
@@ -41,17 +42,17 @@ pub enum SeekTime {
 }
 
 impl SeekTime {
-    /// Reads `oldest`, `now`, a time in RFC 3339, or a duration before `now` such as `90m`. `None`: the text is none of
-    /// these, or is in the future.
+    /// Reads `oldest`, `now`, a time in RFC 3339, or a duration before `now` such as `90m`. `None`:
+    /// the text is none of these, or is in the future.
     pub fn parse(text: &str, now: Timestamp) -> Option<Self> {
         match (text, parse_when(text)) {
             ("oldest", _) => Some(Self::Oldest),
             ("now", _) => Some(Self::Now),
             // Other brokers mean the oldest event by this. As a duration it would skip all events.
             ("0", _) => None,
-            (_, Ok(Some(DueTime::At(time)))) => {
-                (time.saturating_since(now).as_secs() <= MAX_AHEAD_SECS).then_some(Self::At(time.as_micros()))
-            }
+            (_, Ok(Some(DueTime::At(time)))) => (time.saturating_since(now).as_secs()
+                <= MAX_AHEAD_SECS)
+                .then_some(Self::At(time.as_micros())),
             (_, _) => {
                 let ago = i64::try_from(parse_go_duration(text).ok()?.as_micros()).ok()?;
                 Some(Self::At(now.as_micros().saturating_sub(ago)))
@@ -63,7 +64,11 @@ impl SeekTime {
 impl GroupSeek {
     /// Moves the group in one shard. The counts are those of the moment before the commit.
     pub(super) async fn run(&self, log: &ShardLog) -> Result<SeekCounts, Error> {
-        let Self { group, to, applies_again } = self.clone();
+        let Self {
+            group,
+            to,
+            applies_again,
+        } = self.clone();
         let mut progress = log.progress().await?;
         let head = progress.head;
         if head.events() == 0 {
@@ -74,7 +79,11 @@ impl GroupSeek {
             SeekTime::Now => head.next,
             SeekTime::At(micros) => {
                 let shard = log.shard.clone();
-                log.epoch.read(move |reader| reader.position_at(&shard, head, Timestamp::from_micros(micros))).await?
+                log.epoch
+                    .read(move |reader| {
+                        reader.position_at(&shard, head, Timestamp::from_micros(micros))
+                    })
+                    .await?
             }
         };
         if !progress.groups.contains_key(&group) {
@@ -85,24 +94,49 @@ impl GroupSeek {
             progress = log.progress().await?;
         }
         let mut before = progress.groups.remove(&group).unwrap_or_default();
-        log.commit(vec![TopicOp::Seek { group, position, applies_again }]).await?;
+        log.commit(vec![TopicOp::Seek {
+            group,
+            position,
+            applies_again,
+        }])
+        .await?;
         log.context.seeks.send_replace(());
 
         let waiting = before.lag(head.next);
         before.skip_to(position);
         let still_waiting = before.lag(head.next);
         let skipped = waiting.saturating_sub(still_waiting);
-        let passed = head.next.saturating_sub(position).saturating_sub(still_waiting);
-        let replayed = if applies_again || before.history.actors.is_none() { passed } else { 0 };
-        Ok(SeekCounts { replayed, skipped, withheld: passed - replayed })
+        let passed = head
+            .next
+            .saturating_sub(position)
+            .saturating_sub(still_waiting);
+        let replayed = if applies_again || before.history.actors.is_none() {
+            passed
+        } else {
+            0
+        };
+        Ok(SeekCounts {
+            replayed,
+            skipped,
+            withheld: passed - replayed,
+        })
     }
 }
 
-/// Those of the open windows whose groups have moved, or have other names. After a failed read, the upkeep finds them.
-pub(super) async fn moved(log: &ShardLog, mut opened: Vec<Arc<EventClassifier>>) -> Vec<Arc<EventClassifier>> {
-    let Ok(progress) = log.progress().await else { return Vec::new() };
+/// Those of the open windows whose groups have moved, or have other names. After a failed read, the
+/// upkeep finds them.
+pub(super) async fn moved(
+    log: &ShardLog,
+    mut opened: Vec<Arc<EventClassifier>>,
+) -> Vec<Arc<EventClassifier>> {
+    let Ok(progress) = log.progress().await else {
+        return Vec::new();
+    };
     opened.retain(|window| {
-        progress.groups.get(&window.terms.group).is_some_and(|now| now.history != window.stored.history)
+        progress
+            .groups
+            .get(&window.terms.group)
+            .is_some_and(|now| now.history != window.stored.history)
     });
     opened
 }
@@ -114,8 +148,17 @@ mod tests {
     #[test]
     fn a_time_is_a_word_an_instant_or_a_duration_ago_and_is_not_in_the_future() {
         let parse = |text: &str| SeekTime::parse(text, Timestamp::from_secs(100));
-        assert_eq!(["oldest", "now"].map(parse), [Some(SeekTime::Oldest), Some(SeekTime::Now)]);
-        assert_eq!(["1m30s", "1970-01-01T01:00:10+01:00"].map(parse), [Some(SeekTime::At(10_000_000)); 2]);
-        assert_eq!(["", "0", "17", "-1h", "yesterday", "2099-01-01T00:00:00Z"].map(parse), [None; 6]);
+        assert_eq!(
+            ["oldest", "now"].map(parse),
+            [Some(SeekTime::Oldest), Some(SeekTime::Now)]
+        );
+        assert_eq!(
+            ["1m30s", "1970-01-01T01:00:10+01:00"].map(parse),
+            [Some(SeekTime::At(10_000_000)); 2]
+        );
+        assert_eq!(
+            ["", "0", "17", "-1h", "yesterday", "2099-01-01T00:00:00Z"].map(parse),
+            [None; 6]
+        );
     }
 }

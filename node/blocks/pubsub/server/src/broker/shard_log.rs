@@ -8,8 +8,8 @@ use callboard_base::clock;
 use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression};
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{
-    BacklogLimit, CursorTerms, DeadLetterRecord, EventBatch, EventRecord, GroupRecord, ShardHead, ShardProgress,
-    StoredEvent, TopicOp,
+    BacklogLimit, CursorTerms, DeadLetterRecord, EventBatch, EventRecord, GroupRecord, ShardHead,
+    ShardProgress, StoredEvent, TopicOp,
 };
 use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::registration::CursorStart;
@@ -30,13 +30,15 @@ use super::context::BrokerContext;
 
 /// The pause after a read or a commit has failed.
 pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// This many events at the end of a shard are looked up in the store's memory. That saves a change of thread.
+/// This many events at the end of a shard are looked up in the store's memory. That saves a change
+/// of thread.
 const FRESH_EVENTS: u64 = 8;
 /// The most operations in one command. With the largest acknowledgements they stay below its limit.
 pub(super) const OPS_AT_ONCE: usize = 200;
 /// How many dead letters of one shard are committed at a time.
 const DEAD_LETTERS_AT_ONCE: usize = 16;
-const TOO_OLD: &str = "the event is older than 29 days, so its actor may have forgotten that it has handled it";
+const TOO_OLD: &str =
+    "the event is older than 29 days, so its actor may have forgotten that it has handled it";
 
 /// One shard in one epoch.
 pub(super) struct ShardLog {
@@ -53,55 +55,117 @@ impl ShardLog {
 
     /// Commits these operations as one command.
     pub async fn commit(&self, ops: Vec<TopicOp>) -> Result<(), Error> {
-        let ops: Vec<ActorOp> = ops.into_iter().map(|op| ActorOp::Topic { shard: self.shard.clone(), op }).collect();
+        let ops: Vec<ActorOp> = ops
+            .into_iter()
+            .map(|op| ActorOp::Topic {
+                shard: self.shard.clone(),
+                op,
+            })
+            .collect();
         self.epoch.commit(self.shard.place(), ops).await
     }
 
     /// Gives the group of `terms` a cursor if it has none, and opens its window there.
-    pub async fn open(&self, terms: SubscriberOffer) -> Result<Option<GroupWindow>, callboard_actors::Error> {
+    pub async fn open(
+        &self,
+        terms: SubscriberOffer,
+    ) -> Result<Option<GroupWindow>, callboard_actors::Error> {
         let (topic, group) = (&self.shard.topic, terms.group.clone());
         let mut actor_id = None;
         if let Some(text) = terms.actor_id.clone() {
             let user = terms.compute_user();
             let pool = self.context.tasks.compute();
-            let compiled = pool.run(&user, REQUEST_STEPS, move |budget| EventExpression::compile(&text, budget));
-            let Ok(compiled) = compiled.await else { return Ok(None) };
+            let compiled = pool.run(&user, REQUEST_STEPS, move |budget| {
+                EventExpression::compile(&text, budget)
+            });
+            let Ok(compiled) = compiled.await else {
+                return Ok(None);
+            };
             actor_id = compiled.ok();
         }
         let mut progress = self.progress().await?;
         if !progress.groups.contains_key(&group) {
             let registry = self.context.registry(topic).await?;
-            let join = self.join_op(&registry, group.clone(), progress.head).await?;
+            let join = self
+                .join_op(&registry, group.clone(), progress.head)
+                .await?;
             self.commit(vec![join]).await?;
             progress = self.progress().await?;
         }
-        if progress.groups.get(&group).is_some_and(|stored| stored.history.target() != terms.actor_target()) {
-            self.commit(vec![TopicOp::Bind { group: group.clone(), target: terms.actor_target() }]).await?;
+        if progress
+            .groups
+            .get(&group)
+            .is_some_and(|stored| stored.history.target() != terms.actor_target())
+        {
+            self.commit(vec![TopicOp::Bind {
+                group: group.clone(),
+                target: terms.actor_target(),
+            }])
+            .await?;
             progress = self.progress().await?;
         }
-        let Some(stored) = progress.groups.remove(&group) else { return Ok(None) };
-        let classifier = EventClassifier { topic: topic.clone(), terms, actor_id, stored };
+        let Some(stored) = progress.groups.remove(&group) else {
+            return Ok(None);
+        };
+        let classifier = EventClassifier {
+            topic: topic.clone(),
+            terms,
+            actor_id,
+            stored,
+        };
         Ok(Some(GroupWindow::new(self.context.node, classifier)))
     }
 
     /// The operation that gives a group its cursor, at the place where the group begins.
-    pub async fn join_op(&self, registry: &[GroupRecord], group: String, head: ShardHead) -> Result<TopicOp, Error> {
+    pub async fn join_op(
+        &self,
+        registry: &[GroupRecord],
+        group: String,
+        head: ShardHead,
+    ) -> Result<TopicOp, Error> {
         let shard = self.shard.clone();
-        let Some(CursorStart { since, terms }) = CursorStart::of(registry, &shard.topic.name, &group, head) else {
-            // A restore or a long silence of its node has removed the record of a group that runs. It gets what waits.
-            let offers = self.context.directory.borrow().groups_of(&shard.topic).remove(&group).unwrap_or_default();
-            let is_ephemeral = offers.values().all(|offer| offer.group_settings.is_ephemeral);
-            let terms = CursorTerms { is_ephemeral, skips_expired_by: None };
-            return Ok(TopicOp::Join { group, position: head.first_waiting(), terms });
+        let Some(CursorStart { since, terms }) =
+            CursorStart::of(registry, &shard.topic.name, &group, head)
+        else {
+            // A restore or a long silence of its node has removed the record of a group that runs.
+            // It gets what waits.
+            let offers = self
+                .context
+                .directory
+                .borrow()
+                .groups_of(&shard.topic)
+                .remove(&group)
+                .unwrap_or_default();
+            let is_ephemeral = offers
+                .values()
+                .all(|offer| offer.group_settings.is_ephemeral);
+            let terms = CursorTerms {
+                is_ephemeral,
+                skips_expired_by: None,
+            };
+            return Ok(TopicOp::Join {
+                group,
+                position: head.first_waiting(),
+                terms,
+            });
         };
         let position = match since {
-            Some(time) => self.epoch.read(move |reader| reader.position_at(&shard, head, time)).await?,
+            Some(time) => {
+                self.epoch
+                    .read(move |reader| reader.position_at(&shard, head, time))
+                    .await?
+            }
             None => head.first,
         };
-        Ok(TopicOp::Join { group, position, terms })
+        Ok(TopicOp::Join {
+            group,
+            position,
+            terms,
+        })
     }
 
-    /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do it at the moment.
+    /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do
+    /// it at the moment.
     pub async fn classified(
         self: &Arc<Self>,
         classifier: Arc<EventClassifier>,
@@ -117,10 +181,14 @@ impl ShardLog {
         drop(events);
         let log = self.clone();
         let user = classifier.terms.compute_user();
-        let classes = self.context.tasks.compute().run(&user, EVENT_STEPS, move |turn| {
-            let events = log.epoch.reader().events(&log.shard, from, count).ok()?;
-            Some(classifier.classify(&events, turn))
-        });
+        let classes = self
+            .context
+            .tasks
+            .compute()
+            .run(&user, EVENT_STEPS, move |turn| {
+                let events = log.epoch.reader().events(&log.shard, from, count).ok()?;
+                Some(classifier.classify(&events, turn))
+            });
         classes.await.ok()?
     }
 
@@ -128,16 +196,21 @@ impl ShardLog {
     pub async fn events(&self, from: u64, next: u64) -> Result<Vec<StoredEvent>, Error> {
         if next.saturating_sub(from) <= FRESH_EVENTS {
             let mut batch = EventBatch::default();
-            let cached: Vec<StoredEvent> = (from..next).map_while(|at| self.cached(at, &mut batch)).collect();
+            let cached: Vec<StoredEvent> = (from..next)
+                .map_while(|at| self.cached(at, &mut batch))
+                .collect();
             if !cached.is_empty() {
                 return Ok(cached);
             }
         }
         let shard = self.shard.clone();
-        self.epoch.read(move |reader| reader.events(&shard, from, READ_AT_ONCE)).await
+        self.epoch
+            .read(move |reader| reader.events(&shard, from, READ_AT_ONCE))
+            .await
     }
 
-    /// Sends a delivery, and returns its outcomes. An event that has been deleted meanwhile is done.
+    /// Sends a delivery, and returns its outcomes. An event that has been deleted meanwhile is
+    /// done.
     pub async fn deliver(
         &self,
         group: String,
@@ -146,28 +219,69 @@ impl ShardLog {
     ) -> Vec<DeliveryOutcome> {
         let (mut events, mut is_kept, mut batch) = (Vec::new(), Vec::new(), EventBatch::default());
         for &(position, attempt) in &planned.events {
-            let Ok(record) = self.event(position, &mut batch).await else { return Vec::new() };
+            let Ok(record) = self.event(position, &mut batch).await else {
+                return Vec::new();
+            };
             // A delivery to an actor has one event.
             let is_for_actor = planned.actor_id.is_some() && is_kept.is_empty();
-            if is_for_actor && record.as_ref().is_some_and(|stored| outlives_marks(stored, clock::wall())) {
-                return vec![DeliveryOutcome::Failed { reason: TOO_OLD.to_owned(), dead_letter: None }];
+            if is_for_actor
+                && record
+                    .as_ref()
+                    .is_some_and(|stored| outlives_marks(stored, clock::wall()))
+            {
+                return vec![DeliveryOutcome::Failed {
+                    reason: TOO_OLD.to_owned(),
+                    dead_letter: None,
+                }];
             }
             is_kept.push(record.is_some());
-            events.extend(record.map(|StoredEvent { revision, event, origin, .. }| {
-                let mut event = outgoing(event);
-                dead_letter::label(&mut event.metadata, origin.and_then(|origin| origin.letter).as_ref());
-                DeliveredEvent { position, revision, attempt, event }
-            }));
+            events.extend(record.map(
+                |StoredEvent {
+                     revision,
+                     event,
+                     origin,
+                     ..
+                 }| {
+                    let mut event = outgoing(event);
+                    dead_letter::label(
+                        &mut event.metadata,
+                        origin.and_then(|origin| origin.letter).as_ref(),
+                    );
+                    DeliveredEvent {
+                        position,
+                        revision,
+                        attempt,
+                        event,
+                    }
+                },
+            ));
         }
         drop(batch);
         let mut answers = Vec::new();
         if !events.is_empty() {
             let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
-            let request = DeliveryRequest { shard, group, marks, actor_id, is_isolated: planned.is_isolated, events };
-            answers = self.context.deliveries.send(planned.node, request, || self.epoch.check().is_ok()).await;
+            let request = DeliveryRequest {
+                shard,
+                group,
+                marks,
+                actor_id,
+                is_isolated: planned.is_isolated,
+                events,
+            };
+            answers = self
+                .context
+                .deliveries
+                .send(planned.node, request, || self.epoch.check().is_ok())
+                .await;
         }
         let mut answers = answers.into_iter();
-        let outcome = |is_kept: bool| if is_kept { answers.next() } else { Some(DeliveryOutcome::Done) };
+        let outcome = |is_kept: bool| {
+            if is_kept {
+                answers.next()
+            } else {
+                Some(DeliveryOutcome::Done)
+            }
+        };
         is_kept.into_iter().map_while(outcome).collect()
     }
 
@@ -176,7 +290,11 @@ impl ShardLog {
         let (mut ops, mut dead_letters) = (Vec::new(), Vec::new());
         for (group, outcomes) in outcomes {
             let generation = outcomes.generation;
-            ops.push(TopicOp::Guard { group: group.clone(), generation, position: None });
+            ops.push(TopicOp::Guard {
+                group: group.clone(),
+                generation,
+                position: None,
+            });
             ops.extend(outcomes.ops(group));
             for failure in &outcomes.failures {
                 if let EventFate::DeadLetter(topic, limit) = &failure.fate {
@@ -199,20 +317,27 @@ impl ShardLog {
         for some in ops.chunks(OPS_AT_ONCE) {
             // A guard ends with its command, so the next command repeats it.
             let command: Vec<TopicOp> = guard.into_iter().chain(some).cloned().collect();
-            guard = some.iter().rfind(|op| matches!(op, TopicOp::Guard { .. })).or(guard);
+            guard = some
+                .iter()
+                .rfind(|op| matches!(op, TopicOp::Guard { .. }))
+                .or(guard);
             while let Err(error) = self.commit(command.clone()).await {
                 tracing::debug!(shard = %self.shard, %error, "cannot commit the outcomes of events yet; trying again");
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
         }
-        let parked = ops.iter().filter(|op| matches!(op, TopicOp::Park { .. })).count();
+        let parked = ops
+            .iter()
+            .filter(|op| matches!(op, TopicOp::Park { .. }))
+            .count();
         if parked > 0 {
             self.context.counts.lock().parked += parked as u64;
             tracing::warn!(shard = %self.shard, parked, "events are parked: see `callboard topics`");
         }
     }
 
-    /// Moves an event to the dead letter topic, in one command. If that topic refuses it, this returns what parks it.
+    /// Moves an event to the dead letter topic, in one command. If that topic refuses it, this
+    /// returns what parks it.
     async fn dead_letter(
         &self,
         group: &str,
@@ -221,11 +346,21 @@ impl ShardLog {
         to: &str,
         limit: BacklogLimit,
     ) -> Vec<TopicOp> {
-        let guard = TopicOp::Guard { group: group.to_owned(), generation, position: Some(failure.position) };
+        let guard = TopicOp::Guard {
+            group: group.to_owned(),
+            generation,
+            position: Some(failure.position),
+        };
         // The shard with the same number is in the same partition.
-        let dead = TopicKey { name: to.into(), ..self.shard.topic.clone() }.shard(self.shard.number);
+        let dead = TopicKey {
+            name: to.into(),
+            ..self.shard.topic.clone()
+        }
+        .shard(self.shard.number);
         loop {
-            let Err(error) = self.move_event(group, &guard, failure, &dead, limit).await else { return Vec::new() };
+            let Err(error) = self.move_event(group, &guard, failure, &dead, limit).await else {
+                return Vec::new();
+            };
             if error.class() == ErrorClass::Rejected {
                 tracing::warn!(shard = %self.shard, group, %error, "a dead letter is refused; the event is parked");
                 return vec![guard, failure.park(group)];
@@ -243,9 +378,20 @@ impl ShardLog {
         limit: BacklogLimit,
     ) -> Result<(), Error> {
         let position = failure.position;
-        let Some(record) = self.event(position, &mut EventBatch::default()).await? else { return Ok(()) };
-        let acknowledge = TopicOp::Acknowledge { group: group.to_owned(), positions: vec![position] };
-        let publish = TopicOp::Publish { events: vec![EventRecord { expires_at: None, ..record.event }], limit };
+        let Some(record) = self.event(position, &mut EventBatch::default()).await? else {
+            return Ok(());
+        };
+        let acknowledge = TopicOp::Acknowledge {
+            group: group.to_owned(),
+            positions: vec![position],
+        };
+        let publish = TopicOp::Publish {
+            events: vec![EventRecord {
+                expires_at: None,
+                ..record.event
+            }],
+            limit,
+        };
         let letter = DeadLetterRecord {
             topic: self.shard.topic.name.to_string(),
             group: group.to_owned(),
@@ -254,10 +400,22 @@ impl ShardLog {
             reason: failure.reason.clone(),
         };
         let ops = vec![
-            ActorOp::Topic { shard: self.shard.clone(), op: guard.clone() },
-            ActorOp::Topic { shard: self.shard.clone(), op: acknowledge },
-            ActorOp::Topic { shard: to.clone(), op: publish },
-            ActorOp::Topic { shard: to.clone(), op: TopicOp::Label(Box::new(letter)) },
+            ActorOp::Topic {
+                shard: self.shard.clone(),
+                op: guard.clone(),
+            },
+            ActorOp::Topic {
+                shard: self.shard.clone(),
+                op: acknowledge,
+            },
+            ActorOp::Topic {
+                shard: to.clone(),
+                op: publish,
+            },
+            ActorOp::Topic {
+                shard: to.clone(),
+                op: TopicOp::Label(Box::new(letter)),
+            },
         ];
         self.epoch.commit(self.shard.place(), ops).await?;
         self.context.counts.lock().dead_letters += 1;
@@ -265,19 +423,29 @@ impl ShardLog {
     }
 
     /// `None`: the event is not kept any more.
-    async fn event(&self, position: u64, batch: &mut EventBatch) -> Result<Option<StoredEvent>, Error> {
+    async fn event(
+        &self,
+        position: u64,
+        batch: &mut EventBatch,
+    ) -> Result<Option<StoredEvent>, Error> {
         if let Some(stored) = self.cached(position, batch) {
             return Ok(Some(stored));
         }
         let shard = self.shard.clone();
-        let found = self.epoch.read(move |reader| reader.events(&shard, position, 1)).await?;
+        let found = self
+            .epoch
+            .read(move |reader| reader.events(&shard, position, 1))
+            .await?;
         Ok(EventBatch(found).take(position))
     }
 
-    /// What a subscriber gets of an event never changes, so this needs no lease. `batch` keeps the rest of its row.
+    /// What a subscriber gets of an event never changes, so this needs no lease. `batch` keeps the
+    /// rest of its row.
     fn cached(&self, position: u64, batch: &mut EventBatch) -> Option<StoredEvent> {
         batch.take(position).or_else(|| {
-            let Ok(CacheLookup::Hit(found)) = self.epoch.reader().cached_batch(&self.shard, position) else {
+            let Ok(CacheLookup::Hit(found)) =
+                self.epoch.reader().cached_batch(&self.shard, position)
+            else {
                 return None;
             };
             *batch = found;

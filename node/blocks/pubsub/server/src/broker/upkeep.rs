@@ -1,4 +1,5 @@
-//! One round of a shard's upkeep: refreshes its figures, and retains or deletes what no group needs any more.
+//! One round of a shard's upkeep: refreshes its figures, and retains or deletes what no group needs
+//! any more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use super::figures;
 use super::shard_log::ShardLog;
 use crate::dropped::{self, DropCause};
 
-/// The most reads of expired events in one round. Their purge changes the shard, so the next round follows soon.
+/// The most reads of expired events in one round. Their purge changes the shard, so the next round
+/// follows soon.
 const EXPIRED_READS: usize = 64;
 /// A round follows a change after this time.
 pub(super) const UPKEEP_AFTER: Duration = Duration::from_secs(1);
@@ -53,20 +55,29 @@ pub(super) enum UpkeepEnd {
 
 impl ShardUpkeep {
     pub async fn run(self, log: &ShardLog) -> Result<UpkeepEnd, Error> {
-        // During a restore, cursors and groups may still be missing. A plan from such rows would delete needed events.
+        // During a restore, cursors and groups may still be missing. A plan from such rows would
+        // delete needed events.
         let may_delete = log.epoch.begin_work().map(drop);
         let shard = log.shard.clone();
         let read = log.epoch.read(move |reader| {
             let progress = reader.shard(&shard)?;
             let line = figures::shard_line(reader, &shard, &progress)?;
-            Ok((expired_before(reader, &shard, progress.head)?, line, progress))
+            Ok((
+                expired_before(reader, &shard, progress.head)?,
+                line,
+                progress,
+            ))
         });
         let (expired_before, line, progress) = read.await?;
-        log.context
-            .figures
-            .lock()
-            .insert((log.shard.clone(), log.epoch.epoch()), figures::ShardFigures::new(line, &progress));
-        if !self.opened.iter().all(|group| progress.groups.contains_key(group)) {
+        log.context.figures.lock().insert(
+            (log.shard.clone(), log.epoch.epoch()),
+            figures::ShardFigures::new(line, &progress),
+        );
+        if !self
+            .opened
+            .iter()
+            .all(|group| progress.groups.contains_key(group))
+        {
             return Ok(UpkeepEnd::CursorGone);
         }
         may_delete?;
@@ -75,7 +86,10 @@ impl ShardUpkeep {
         let head = progress.head;
         let time = retention::retention_time(&registry, &topic.name, head);
         let shard = log.shard.clone();
-        let (aged_before, trim_due) = log.epoch.read(move |reader| aged(reader, &shard, head, time)).await?;
+        let (aged_before, trim_due) = log
+            .epoch
+            .read(move |reader| aged(reader, &shard, head, time))
+            .await?;
         let facts = RetentionFacts {
             topic: &topic.name,
             progress: &progress,
@@ -98,26 +112,49 @@ impl ShardUpkeep {
             log.commit(ops).await?;
         }
         for (group, count) in plan.lost {
-            dropped::record(log.context.tasks.problems(), topic, DropCause::GroupRemoved(&group), count);
+            dropped::record(
+                log.context.tasks.problems(),
+                topic,
+                DropCause::GroupRemoved(&group),
+                count,
+            );
         }
-        for GroupRecord { topic: name, group, .. } in plan.forgotten {
+        for GroupRecord {
+            topic: name, group, ..
+        } in plan.forgotten
+        {
             tracing::warn!(
                 %topic, %group,
                 "a consumer group has not run for 7 days; its waiting and parked events are deleted"
             );
-            log.context.change_registry(topic, TopicOp::Unregister { topic: name, group }).await?;
+            log.context
+                .change_registry(topic, TopicOp::Unregister { topic: name, group })
+                .await?;
         }
         Ok(UpkeepEnd::Done(self.next_round(&progress, trim_due)))
     }
 
     fn next_round(&self, progress: &ShardProgress, trim_due: Timestamp) -> NextUpkeep {
         let head = progress.head;
-        let mut next = NextUpkeep { after: UPKEEP_EVERY, has_ephemeral_group: false };
+        let mut next = NextUpkeep {
+            after: UPKEEP_EVERY,
+            has_ephemeral_group: false,
+        };
         if head.retained.events > 0 {
-            let longest = if head.backlog_bytes() == 0 { IF_ALL_RETAINED } else { UPKEEP_EVERY };
-            next.after = trim_due.saturating_since(clock::wall()).clamp(UPKEEP_AFTER, longest);
+            let longest = if head.backlog_bytes() == 0 {
+                IF_ALL_RETAINED
+            } else {
+                UPKEEP_EVERY
+            };
+            next.after = trim_due
+                .saturating_since(clock::wall())
+                .clamp(UPKEEP_AFTER, longest);
         }
-        for (group, _) in progress.groups.iter().filter(|(_, cursor)| cursor.terms.is_ephemeral) {
+        for (group, _) in progress
+            .groups
+            .iter()
+            .filter(|(_, cursor)| cursor.terms.is_ephemeral)
+        {
             next.has_ephemeral_group = true;
             if !self.running.contains(group) {
                 next.after = next.after.min(IF_GROUP_ENDS);
@@ -127,8 +164,8 @@ impl ShardUpkeep {
     }
 }
 
-/// The position before which events are older than the retention `time`, and when the oldest event needs its trim.
-/// Until then this reads only that event.
+/// The position before which events are older than the retention `time`, and when the oldest event
+/// needs its trim. Until then this reads only that event.
 fn aged(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -144,15 +181,27 @@ fn aged(
     if now < due {
         return Ok((head.first, due));
     }
-    let kept_from = now.as_micros().saturating_sub(i64::try_from(time.as_micros()).unwrap_or(i64::MAX));
-    Ok((reader.position_at(shard, head, Timestamp::from_micros(kept_from))?, due))
+    let kept_from = now
+        .as_micros()
+        .saturating_sub(i64::try_from(time.as_micros()).unwrap_or(i64::MAX));
+    Ok((
+        reader.position_at(shard, head, Timestamp::from_micros(kept_from))?,
+        due,
+    ))
 }
 
 /// The first position that has not expired, as far as one round reads. Mostly that takes one event.
-fn expired_before(reader: &PartitionReader, shard: &ShardKey, head: ShardHead) -> Result<u64, StoreError> {
+fn expired_before(
+    reader: &PartitionReader,
+    shard: &ShardKey,
+    head: ShardHead,
+) -> Result<u64, StoreError> {
     let (mut before, now) = (head.first, clock::wall());
     for limit in std::iter::once(1).chain([READ_AT_ONCE; EXPIRED_READS]) {
-        let Some(later) = retention::expired_before(&reader.events(shard, before, limit)?, now) else { break };
+        let Some(later) = retention::expired_before(&reader.events(shard, before, limit)?, now)
+        else {
+            break;
+        };
         before = later;
     }
     Ok(before)

@@ -1,10 +1,13 @@
-//! Asks the app for its subscriptions: each of its processes as soon as that is healthy, and again later.
+//! Asks the app for its subscriptions: each of its processes as soon as that is healthy, and again
+//! later.
 //!
-//! The answer also says which routes are closed to the ingress. If the app keeps failing, the routes last known count.
+//! The answer also says which routes are closed to the ingress. If the app keeps failing, the
+//! routes last known count.
 //!
-//! A server that reloads its code keeps its port open, so the node sees no new process. It asks again if an event finds no
-//! handler. An app that has given a list is also asked after a broken connection, and regularly: the reload of an idle
-//! app leaves no sign. A later list replaces the subscriptions, but opens no route.
+//! A server that reloads its code keeps its port open, so the node sees no new process. It asks
+//! again if an event finds no handler. An app that has given a list is also asked after a broken
+//! connection, and regularly: the reload of an idle app leaves no sign. A later list replaces the
+//! subscriptions, but opens no route.
 
 use std::time::Duration;
 
@@ -16,7 +19,8 @@ use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_dapr::pubsub::subscription::{
-    BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
+    BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription,
+    read_list,
 };
 use callboard_proto::dapr::runtime as wire;
 use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
@@ -29,7 +33,8 @@ const KEPT_ROUTES: usize = 10_000;
 /// The pause after a request without an answer. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// An app keeps failing if it has given no list for this time. With quick errors, that is its third one.
+/// An app keeps failing if it has given no list for this time. With quick errors, that is its third
+/// one.
 const FAILING_AFTER: Duration = Duration::from_millis(2_500);
 /// The shortest pause before a missing handler or a broken connection makes the node ask again.
 pub const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -46,9 +51,11 @@ enum SubscribeAnswer {
     List(ListedEntries),
     /// The same list as last time.
     Unchanged,
-    /// It does not know the question, so it has no subscriptions. It may still have the handlers of earlier ones.
+    /// It does not know the question, so it has no subscriptions. It may still have the handlers of
+    /// earlier ones.
     Absent,
-    /// Something else, as many apps without subscriptions answer for each unknown path. The text is for the log.
+    /// Something else, as many apps without subscriptions answer for each unknown path. The text is
+    /// for the log.
     Unreadable(String),
 }
 
@@ -67,7 +74,8 @@ impl ListRequests {
         self.made.send_modify(|made| *made += 1);
         let number = *self.made.borrow();
         let mut served = self.served.subscribe();
-        let _ = tokio::time::timeout(RELISTED_WITHIN, served.wait_for(|served| *served >= number)).await;
+        let _ = tokio::time::timeout(RELISTED_WITHIN, served.wait_for(|served| *served >= number))
+            .await;
     }
 
     async fn wait_for_request(&self) {
@@ -76,12 +84,19 @@ impl ListRequests {
     }
 }
 
-/// Calls `take` with each new list, and with `None` each time a process fails to give its first one. It never ends,
-/// because `app` keeps its own view open.
-pub async fn follow(app: &AppChannel, tasks: &Tasks, requests: &ListRequests, take: impl Fn(Option<ListedEntries>)) {
+/// Calls `take` with each new list, and with `None` each time a process fails to give its first
+/// one. It never ends, because `app` keeps its own view open.
+pub async fn follow(
+    app: &AppChannel,
+    tasks: &Tasks,
+    requests: &ListRequests,
+    take: impl Fn(Option<ListedEntries>),
+) {
     let mut views = app.watch();
     loop {
-        let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else { return };
+        let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else {
+            return;
+        };
         let asking = async {
             let mut last = None;
             ask_process(app, process, tasks, &mut last, &take).await;
@@ -116,7 +131,10 @@ async fn ask_process(
             Err(why) => why,
         };
         if pause == FIRST_PAUSE {
-            tracing::info!(why, "the app has not named its subscriptions: the node asks again");
+            tracing::info!(
+                why,
+                "the app has not named its subscriptions: the node asks again"
+            );
         }
         if clock::monotonic().saturating_since(begun) >= FAILING_AFTER {
             tasks.problems().raise(keeps_failing());
@@ -140,7 +158,9 @@ async fn ask_process(
         }
     };
     routes.settle(process);
-    tasks.problems().clear(ProblemKind::SubscriptionsUnknown, "");
+    tasks
+        .problems()
+        .clear(ProblemKind::SubscriptionsUnknown, "");
     take(list);
 }
 
@@ -173,8 +193,16 @@ async fn follow_reloads(
         }
         let made = *requests.made.borrow();
         if let Ok(SubscribeAnswer::List(list)) = ask(app, tasks, &mut last).await {
-            let known = Some(routes.listed().borrow().clone()).filter(|known| known.len() <= KEPT_ROUTES);
-            routes.set_listed(known.as_ref().unwrap_or(&first).iter().chain(&routes_in(&list)).map(String::as_str));
+            let known =
+                Some(routes.listed().borrow().clone()).filter(|known| known.len() <= KEPT_ROUTES);
+            routes.set_listed(
+                known
+                    .as_ref()
+                    .unwrap_or(&first)
+                    .iter()
+                    .chain(&routes_in(&list))
+                    .map(String::as_str),
+            );
             take(Some(list));
         }
         requests.served.send_replace(made);
@@ -183,17 +211,32 @@ async fn follow_reloads(
 
 /// The app also has handlers for the entries that the node refuses.
 fn routes_in(list: &ListedEntries) -> Vec<String> {
-    list.iter().flat_map(|entry| entry.as_ref().map_or_else(|refused| refused.paths.clone(), routes_of)).collect()
+    list.iter()
+        .flat_map(|entry| {
+            entry
+                .as_ref()
+                .map_or_else(|refused| refused.paths.clone(), routes_of)
+        })
+        .collect()
 }
 
-/// `last` has the bytes of the last list, so that the same one is not compiled again. The error is a text for the log.
-async fn ask(app: &AppChannel, tasks: &Tasks, last: &mut Option<Bytes>) -> Result<SubscribeAnswer, String> {
+/// `last` has the bytes of the last list, so that the same one is not compiled again. The error is
+/// a text for the log.
+async fn ask(
+    app: &AppChannel,
+    tasks: &Tasks,
+    last: &mut Option<Bytes>,
+) -> Result<SubscribeAnswer, String> {
     let listed = tokio::time::timeout(ANSWERS_WITHIN, app.list_subscriptions()).await;
-    let listed = listed.map_err(|_elapsed| "no answer in time")?.map_err(|error| error.to_string())?;
+    let listed = listed
+        .map_err(|_elapsed| "no answer in time")?
+        .map_err(|error| error.to_string())?;
     let bytes = match &listed {
         ListedSubscriptions::Json(body) => Some(Bytes::copy_from_slice(body)),
         ListedSubscriptions::Grpc(list) => Some(Bytes::from(list.encode_to_vec())),
-        ListedSubscriptions::Absent | ListedSubscriptions::Refused(_) | ListedSubscriptions::Failed(_) => None,
+        ListedSubscriptions::Absent
+        | ListedSubscriptions::Refused(_)
+        | ListedSubscriptions::Failed(_) => None,
     };
     if bytes.is_some() && bytes == *last {
         return Ok(SubscribeAnswer::Unchanged);
@@ -206,19 +249,31 @@ async fn ask(app: &AppChannel, tasks: &Tasks, last: &mut Option<Bytes>) -> Resul
 }
 
 /// An unreadable answer is a failure only if the app has had routes before.
-async fn read_answer(app: &AppChannel, tasks: &Tasks, listed: ListedSubscriptions) -> Result<SubscribeAnswer, String> {
+async fn read_answer(
+    app: &AppChannel,
+    tasks: &Tasks,
+    listed: ListedSubscriptions,
+) -> Result<SubscribeAnswer, String> {
     let why = match listed {
         ListedSubscriptions::Absent => return Ok(SubscribeAnswer::Absent),
         ListedSubscriptions::Grpc(list) => {
             let entries = list.subscriptions.into_iter();
             return compile(tasks, |budget| {
-                Ok(SubscribeAnswer::List(entries.map(|entry| of_grpc(entry, budget)).collect()))
+                Ok(SubscribeAnswer::List(
+                    entries.map(|entry| of_grpc(entry, budget)).collect(),
+                ))
             })
             .await;
         }
         ListedSubscriptions::Json(body) => {
             let is_array = body.trim_ascii().starts_with(b"[");
-            match compile(tasks, move |budget| budget.hold_json(&body).map(|_memory| read_list(&body, budget))).await? {
+            match compile(tasks, move |budget| {
+                budget
+                    .hold_json(&body)
+                    .map(|_memory| read_list(&body, budget))
+            })
+            .await?
+            {
                 Ok(list) => return Ok(SubscribeAnswer::List(list)),
                 Err(error) if is_array => return Err(error.to_string()),
                 Err(error) => error.to_string(),
@@ -238,19 +293,28 @@ async fn compile<T: Send + 'static>(
     tasks: &Tasks,
     read: impl FnOnce(&WorkBudget) -> Result<T, OverBudget> + Send + 'static,
 ) -> Result<T, String> {
-    tasks.compute().run("subscriptions", REQUEST_STEPS, read).await.flatten().map_err(|over| over.to_string())
+    tasks
+        .compute()
+        .run("subscriptions", REQUEST_STEPS, read)
+        .await
+        .flatten()
+        .map_err(|over| over.to_string())
 }
 
 fn keeps_failing() -> Problem {
     Problem::new(
         ProblemKind::SubscriptionsUnknown,
-        "the app keeps failing to name its subscriptions, so only the routes last known are closed to the ingress",
-        "let it answer GET /dapr/subscribe with a list or with 404; if it has no subscriptions in its code, start its \
-         node with --disable-init-endpoints subscribe",
+        "the app keeps failing to name its subscriptions, so only the routes last known are \
+         closed to the ingress",
+        "let it answer GET /dapr/subscribe with a list or with 404; if it has no subscriptions \
+         in its code, start its node with --disable-init-endpoints subscribe",
     )
 }
 
-fn of_grpc(entry: wire::TopicSubscription, budget: &WorkBudget) -> Result<TopicSubscription, RefusedSubscription> {
+fn of_grpc(
+    entry: wire::TopicSubscription,
+    budget: &WorkBudget,
+) -> Result<TopicSubscription, RefusedSubscription> {
     let routes = entry.routes.unwrap_or_default();
     let bulk = entry.bulk_subscribe.filter(|bulk| bulk.enabled);
     // An app without routes finds its handler by the topic, and gets an empty path.
@@ -258,17 +322,27 @@ fn of_grpc(entry: wire::TopicSubscription, budget: &WorkBudget) -> Result<TopicS
     let spec = SubscriptionSpec {
         pubsub: entry.pubsub_name.clone(),
         topic: entry.topic.clone(),
-        rules: routes.rules.into_iter().map(|rule| (rule.r#match, rule.path)).collect(),
+        rules: routes
+            .rules
+            .into_iter()
+            .map(|rule| (rule.r#match, rule.path))
+            .collect(),
         default_path: has_default.then_some(routes.default),
         metadata: entry.metadata.into_iter().collect(),
         dead_letter_topic: entry.dead_letter_topic,
-        bulk: bulk.map(|bulk| BulkWindow::new(bulk.max_messages_count.into(), bulk.max_await_duration_ms.into())),
+        bulk: bulk.map(|bulk| {
+            BulkWindow::new(
+                bulk.max_messages_count.into(),
+                bulk.max_await_duration_ms.into(),
+            )
+        }),
     };
     let (pubsub, topic) = (entry.pubsub_name, entry.topic);
-    spec.compile(SubscriptionKind::Programmatic, budget).map_err(|why| RefusedSubscription {
-        pubsub,
-        topic,
-        paths: Vec::new(),
-        why,
-    })
+    spec.compile(SubscriptionKind::Programmatic, budget)
+        .map_err(|why| RefusedSubscription {
+            pubsub,
+            topic,
+            paths: Vec::new(),
+            why,
+        })
 }

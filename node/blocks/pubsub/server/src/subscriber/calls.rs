@@ -20,8 +20,8 @@ use callboard_policy::resiliency::retry::FailureKind;
 use callboard_proto::dapr::runtime::topic_event_bulk_request_entry::Event;
 use callboard_proto::dapr::runtime::topic_event_response::TopicEventResponseStatus;
 use callboard_proto::dapr::runtime::{
-    TopicEventBulkRequest, TopicEventBulkRequestEntry, TopicEventBulkResponse, TopicEventCeRequest, TopicEventRequest,
-    TopicEventResponse,
+    TopicEventBulkRequest, TopicEventBulkRequestEntry, TopicEventBulkResponse, TopicEventCeRequest,
+    TopicEventRequest, TopicEventResponse,
 };
 use callboard_pubsub_core::delivery;
 use callboard_pubsub_core::delivery::{AppVerdict, BULK_TYPE, BatchEntry, DropReason};
@@ -104,8 +104,11 @@ impl RepeatableCall for EventCall<'_> {
 
     async fn attempt(&mut self) -> Vec<AppVerdict> {
         let events = self.events;
-        let Some(first) = events.first() else { return Vec::new() };
-        let (mut traces, mut spans): (Vec<HeaderMap>, Vec<Span>) = events.iter().map(begin_span).unzip();
+        let Some(first) = events.first() else {
+            return Vec::new();
+        };
+        let (mut traces, mut spans): (Vec<HeaderMap>, Vec<Span>) =
+            events.iter().map(begin_span).unzip();
         let watches = self.begin_watches(&traces);
         let trace = traces.swap_remove(0);
         let of_policy = self.executor.and_then(|executor| executor.rule.timeout);
@@ -113,16 +116,22 @@ impl RepeatableCall for EventCall<'_> {
         let answer = match (&self.subscription.actor, limit) {
             (Some(target), _) => Ok(vec![self.call_actor(target, first, trace, limit).await]),
             (None, None) => self.send(first, trace).await,
-            (None, Some(limit)) => tokio::time::timeout(limit, self.send(first, trace)).await.unwrap_or_else(|_| {
-                if let Some(executor) = self.executor.filter(|_| of_policy.is_some()) {
-                    executor.was_late();
-                }
-                Err(AppVerdict::failure(CallTimeout(limit).to_string()))
-            }),
+            (None, Some(limit)) => tokio::time::timeout(limit, self.send(first, trace))
+                .await
+                .unwrap_or_else(|_| {
+                    if let Some(executor) = self.executor.filter(|_| of_policy.is_some()) {
+                        executor.was_late();
+                    }
+                    Err(AppVerdict::failure(CallTimeout(limit).to_string()))
+                }),
         };
         let verdicts = answer.unwrap_or_else(|verdict| vec![verdict; events.len()]);
         for (watch, verdict) in watches.into_iter().zip(&verdicts) {
-            if *verdict == AppVerdict::Away { watch.discard() } else { watch.end(verdict.error()) }
+            if *verdict == AppVerdict::Away {
+                watch.discard()
+            } else {
+                watch.end(verdict.error())
+            }
         }
         for (span, verdict) in spans.iter_mut().zip(&verdicts) {
             if let Some(reason) = verdict.error() {
@@ -158,25 +167,48 @@ impl EventCall<'_> {
         // Not the topic of the event: behind a wildcard, publishers choose that.
         let topic = &self.subscription.topic;
         let watches = self.events.iter().zip(traces).map(|(event, trace)| {
-            stats.delivery(DeliveryKind::Event, topic, stats.publisher(topic, &self.source(event)), trace)
+            stats.delivery(
+                DeliveryKind::Event,
+                topic,
+                stats.publisher(topic, &self.source(event)),
+                trace,
+            )
         });
         watches.collect()
     }
 
     /// Empty if it is not known. The envelope of a raw subscription is the node's own.
     fn source(&self, event: &RoutedEvent<'_>) -> String {
-        event.envelope.text("source").filter(|_| !self.subscription.is_raw).unwrap_or_default()
+        event
+            .envelope
+            .text("source")
+            .filter(|_| !self.subscription.is_raw)
+            .unwrap_or_default()
     }
 
     /// An error is the verdict for all events.
-    async fn send(&self, first: &RoutedEvent<'_>, trace: HeaderMap) -> Result<Vec<AppVerdict>, AppVerdict> {
+    async fn send(
+        &self,
+        first: &RoutedEvent<'_>,
+        trace: HeaderMap,
+    ) -> Result<Vec<AppVerdict>, AppVerdict> {
         if let Some(stream) = self.stream {
-            return Ok(vec![stream.deliver(self.message(first)?, first.pending.is_isolated).await]);
+            return Ok(vec![
+                stream
+                    .deliver(self.message(first)?, first.pending.is_isolated)
+                    .await,
+            ]);
         }
         match (self.app.speaks_grpc(), self.subscription.bulk.is_some()) {
-            (false, false) => self.post_event(first, trace).await.map(|verdict| vec![verdict]),
+            (false, false) => self
+                .post_event(first, trace)
+                .await
+                .map(|verdict| vec![verdict]),
             (false, true) => self.post_batch(first).await,
-            (true, false) => self.call_with_event(first, trace).await.map(|verdict| vec![verdict]),
+            (true, false) => self
+                .call_with_event(first, trace)
+                .await
+                .map(|verdict| vec![verdict]),
             (true, true) => self.call_with_batch(first).await,
         }
     }
@@ -197,12 +229,29 @@ impl EventCall<'_> {
             revision: event.pending.revision,
         });
         let body = event.envelope.json().clone();
-        let actor = self.actors.key(target.actor_type.as_str().into(), event.target.as_str().into());
+        let actor = self.actors.key(
+            target.actor_type.as_str().into(),
+            event.target.as_str().into(),
+        );
         let source = self.source(event);
-        let publisher = self.app.stats().publisher(&self.subscription.topic, &source);
-        let watch = self.app.stats().actor_event(publisher, &actor, &target.method, &mut trace);
+        let publisher = self
+            .app
+            .stats()
+            .publisher(&self.subscription.topic, &source);
+        let watch = self
+            .app
+            .stats()
+            .actor_event(publisher, &actor, &target.method, &mut trace);
         // Boxed, because the future of a turn is large.
-        let turn = Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit));
+        let turn = Box::pin(actor_turns::deliver(
+            self.actors,
+            target,
+            &event.target,
+            mark,
+            trace,
+            body,
+            limit,
+        ));
         let verdict = match turn.await {
             ActorTurnOutcome::Done => AppVerdict::Success,
             ActorTurnOutcome::NotSent(why) => {
@@ -222,24 +271,39 @@ impl EventCall<'_> {
         verdict
     }
 
-    async fn post_event(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> Result<AppVerdict, AppVerdict> {
+    async fn post_event(
+        &self,
+        event: &RoutedEvent<'_>,
+        trace: HeaderMap,
+    ) -> Result<AppVerdict, AppVerdict> {
         let mut headers = self.headers(event, trace);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(CLOUD_EVENT));
-        let answer = self.app.post_event(&event.target, headers, event.envelope.json().clone()).await;
+        let answer = self
+            .app
+            .post_event(&event.target, headers, event.envelope.json().clone())
+            .await;
         let answer = answer.map_err(|error| self.unanswered(&error))?;
         self.read_answer(answer, AppVerdict::of_http).await
     }
 
     async fn post_batch(&self, first: &RoutedEvent<'_>) -> Result<Vec<AppVerdict>, AppVerdict> {
         let ids = self.entry_ids();
-        let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+        let mut headers =
+            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         if let Ok(pubsub) = HeaderValue::from_str(&self.subscription.pubsub) {
             headers.insert("pubsubname", pubsub);
         }
-        let answer = self.app.post_event(&first.target, headers, self.batch_body(first, &ids)).await;
+        let answer = self
+            .app
+            .post_event(&first.target, headers, self.batch_body(first, &ids))
+            .await;
         let answer = answer.map_err(|error| self.unanswered(&error))?;
         let read = move |status, body: &[u8]| {
-            AppVerdict::of_http_batch(status, body, &ids.iter().map(String::as_str).collect::<Vec<_>>())
+            AppVerdict::of_http_batch(
+                status,
+                body,
+                &ids.iter().map(String::as_str).collect::<Vec<_>>(),
+            )
         };
         self.read_answer(answer, read).await
     }
@@ -270,20 +334,44 @@ impl EventCall<'_> {
         });
         let entries = self.events.iter().zip(ids).map(|(routed, id)| {
             let event = &routed.pending.event;
-            let payload = if self.subscription.is_raw { &event.payload } else { routed.envelope.json() };
-            BatchEntry { id, payload, metadata: &event.metadata }
+            let payload = if self.subscription.is_raw {
+                &event.payload
+            } else {
+                routed.envelope.json()
+            };
+            BatchEntry {
+                id,
+                payload,
+                metadata: &event.metadata,
+            }
         });
-        delivery::batch_body(&head, &entries.collect::<Vec<_>>(), delivery::entry_type(self.subscription))
+        delivery::batch_body(
+            &head,
+            &entries.collect::<Vec<_>>(),
+            delivery::entry_type(self.subscription),
+        )
     }
 
-    async fn call_with_event(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> Result<AppVerdict, AppVerdict> {
+    async fn call_with_event(
+        &self,
+        event: &RoutedEvent<'_>,
+        trace: HeaderMap,
+    ) -> Result<AppVerdict, AppVerdict> {
         let (message, mut metadata) = (self.message(event)?, self.headers(event, trace));
         headers::write_trace(&mut metadata);
-        let answer = self.app.callback(TOPICS_USER, ON_EVENT, &message, metadata).await;
-        Ok(verdict_of(self.decoded::<TopicEventResponse>(answer)?.status))
+        let answer = self
+            .app
+            .callback(TOPICS_USER, ON_EVENT, &message, metadata)
+            .await;
+        Ok(verdict_of(
+            self.decoded::<TopicEventResponse>(answer)?.status,
+        ))
     }
 
-    async fn call_with_batch(&self, first: &RoutedEvent<'_>) -> Result<Vec<AppVerdict>, AppVerdict> {
+    async fn call_with_batch(
+        &self,
+        first: &RoutedEvent<'_>,
+    ) -> Result<Vec<AppVerdict>, AppVerdict> {
         let ids = self.entry_ids();
         let (mut entries, mut unusable) = (Vec::new(), Vec::new());
         for (event, id) in self.events.iter().zip(&ids) {
@@ -302,27 +390,58 @@ impl EventCall<'_> {
             r#type: BULK_TYPE.to_owned(),
             path: first.target.clone(),
         };
-        let mut answer = self.app.callback(TOPICS_USER, ON_BULK, &message, HeaderMap::new()).await;
+        let mut answer = self
+            .app
+            .callback(TOPICS_USER, ON_BULK, &message, HeaderMap::new())
+            .await;
         if matches!(&answer, Ok(Err(status)) if status.code == Code::Unimplemented) {
-            answer = self.app.callback(TOPICS_USER, ON_BULK_ALPHA, &message, HeaderMap::new()).await;
+            answer = self
+                .app
+                .callback(TOPICS_USER, ON_BULK_ALPHA, &message, HeaderMap::new())
+                .await;
         }
         let statuses = self.decoded::<TopicEventBulkResponse>(answer)?.statuses;
-        let given = statuses.iter().map(|entry| (entry.entry_id.as_str(), verdict_of(entry.status)));
+        let given = statuses
+            .iter()
+            .map(|entry| (entry.entry_id.as_str(), verdict_of(entry.status)));
         let names: Vec<&str> = ids.iter().map(String::as_str).collect();
         Ok(AppVerdict::of_entries(given.chain(unusable), &names))
     }
 
     fn entry_ids(&self) -> Vec<String> {
-        self.events.iter().map(|event| event.pending.position.to_string()).collect()
+        self.events
+            .iter()
+            .map(|event| event.pending.position.to_string())
+            .collect()
     }
 
-    fn entry(&self, routed: &RoutedEvent<'_>, id: &str) -> Result<TopicEventBulkRequestEntry, AppVerdict> {
+    fn entry(
+        &self,
+        routed: &RoutedEvent<'_>,
+        id: &str,
+    ) -> Result<TopicEventBulkRequestEntry, AppVerdict> {
         let event = if self.subscription.is_raw {
             Event::Bytes(routed.pending.event.payload.clone())
         } else {
-            let TopicEventRequest { id, source, r#type, spec_version, data_content_type, data, extensions, .. } =
-                self.message(routed)?;
-            let fields = TopicEventCeRequest { id, source, r#type, spec_version, data_content_type, data, extensions };
+            let TopicEventRequest {
+                id,
+                source,
+                r#type,
+                spec_version,
+                data_content_type,
+                data,
+                extensions,
+                ..
+            } = self.message(routed)?;
+            let fields = TopicEventCeRequest {
+                id,
+                source,
+                r#type,
+                spec_version,
+                data_content_type,
+                data,
+                extensions,
+            };
             Event::CloudEvent(fields)
         };
         Ok(TopicEventBulkRequestEntry {
@@ -335,34 +454,50 @@ impl EventCall<'_> {
 
     fn message(&self, event: &RoutedEvent<'_>) -> Result<TopicEventRequest, AppVerdict> {
         let text = |name: &str| event.envelope.text(name).unwrap_or_default();
-        let data = event.envelope.data().map_err(AppVerdict::unusable)?.unwrap_or_else(|| {
-            tracing::warn!(topic = event.topic, "a gRPC app gets an event without data: its content type is not known");
-            Bytes::new()
-        });
+        let data = event
+            .envelope
+            .data()
+            .map_err(AppVerdict::unusable)?
+            .unwrap_or_else(|| {
+                tracing::warn!(
+                    topic = event.topic,
+                    "a gRPC app gets an event without data: its content type is not known"
+                );
+                Bytes::new()
+            });
         Ok(TopicEventRequest {
             id: text("id"),
             source: text("source"),
             r#type: text("type"),
             spec_version: text("specversion"),
             data_content_type: text("datacontenttype"),
-            // SDKs find the handler by this name, also if it ends with `*`. The extensions have the event's topic.
+            // SDKs find the handler by this name, also if it ends with `*`. The extensions have the
+            // event's topic.
             topic: self.subscription.topic.clone(),
             data,
             pubsub_name: self.subscription.pubsub.clone(),
             path: event.target.clone(),
-            extensions: Some(struct_of(event.envelope.extensions().map_err(AppVerdict::unusable)?)),
+            extensions: Some(struct_of(
+                event.envelope.extensions().map_err(AppVerdict::unusable)?,
+            )),
         })
     }
 
     /// The metadata of the event, the name of its component, and its trace.
     fn headers(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        let own = [("pubsubname".to_owned(), self.subscription.pubsub.as_str()), ("traceparent".to_owned(), NO_TRACE)];
+        let own = [
+            ("pubsubname".to_owned(), self.subscription.pubsub.as_str()),
+            ("traceparent".to_owned(), NO_TRACE),
+        ];
         for (name, value) in delivery::passed_metadata(&event.pending.event.metadata).chain(own) {
             // A server of gRPC refuses the whole call for other characters.
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
             if (!self.app.speaks_grpc() || value.is_ascii() && name.bytes().all(is_plain))
-                && let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+                && let (Ok(name), Ok(value)) = (
+                    HeaderName::from_bytes(name.as_bytes()),
+                    HeaderValue::from_str(value),
+                )
             {
                 headers.insert(name, value);
             }
@@ -379,11 +514,19 @@ impl EventCall<'_> {
             Ok(message) => frame::decode(message)
                 .map(|(answer, _memory)| answer)
                 .map_err(|error| AppVerdict::failure(error.to_string())),
-            Err(status) if status.code == Code::Unimplemented => Err(AppVerdict::Drop(DropReason::NoHandler)),
+            Err(status) if status.code == Code::Unimplemented => {
+                Err(AppVerdict::Drop(DropReason::NoHandler))
+            }
             Err(status) => {
                 let message = human::shortened(&status.message, MAX_APP_MESSAGE);
-                let reason = format!("the app has answered with the gRPC status {:?}: {message:?}", status.code);
-                Err(AppVerdict::Failure(FailureKind::Grpc(status.code as i32), reason))
+                let reason = format!(
+                    "the app has answered with the gRPC status {:?}: {message:?}",
+                    status.code
+                );
+                Err(AppVerdict::Failure(
+                    FailureKind::Grpc(status.code as i32),
+                    reason,
+                ))
             }
         }
     }
@@ -391,7 +534,9 @@ impl EventCall<'_> {
     /// The rule "a crash counts only for an event that was tried alone".
     fn lost(&self, reason: String) -> AppVerdict {
         if self.events.iter().all(|event| event.pending.is_isolated) {
-            return AppVerdict::failure(format!("the app has ended the connection at this event: {reason}"));
+            return AppVerdict::failure(format!(
+                "the app has ended the connection at this event: {reason}"
+            ));
         }
         if !self.draining.is_cancelled() && self.waiting.note().is_some() {
             tracing::warn!(
@@ -419,22 +564,35 @@ impl EventCall<'_> {
 
 /// The verdict for the number of a `TopicEventResponseStatus`.
 pub fn verdict_of(status: i32) -> AppVerdict {
-    AppVerdict::named(TopicEventResponseStatus::try_from(status).map_or("", |status| status.as_str_name()))
+    AppVerdict::named(
+        TopicEventResponseStatus::try_from(status).map_or("", |status| status.as_str_name()),
+    )
 }
 
 fn batch_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// Continues the trace of the event's publisher. The headers are empty if the event has no valid trace.
+/// Continues the trace of the event's publisher. The headers are empty if the event has no valid
+/// trace.
 fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
     let mut headers = HeaderMap::new();
     // The trace of a CloudEvent that was published with `rawPayload` may be in its metadata only.
     let given = |name: &str| metadata_value(&event.pending.event.metadata, name).map(str::to_owned);
-    let parent = event.envelope.traceparent().or_else(|| given("traceparent")).or_else(|| given("traceid"));
-    let state = event.envelope.text("tracestate").or_else(|| given("tracestate"));
+    let parent = event
+        .envelope
+        .traceparent()
+        .or_else(|| given("traceparent"))
+        .or_else(|| given("traceid"));
+    let state = event
+        .envelope
+        .text("tracestate")
+        .or_else(|| given("tracestate"));
     for (name, text) in [(TRACEPARENT, parent), (TRACESTATE, state)] {
-        if let Some(Ok(value)) = text.filter(|text| !text.is_empty() && text.is_ascii()).map(HeaderValue::try_from) {
+        if let Some(Ok(value)) = text
+            .filter(|text| !text.is_empty() && text.is_ascii())
+            .map(HeaderValue::try_from)
+        {
             headers.insert(name, value);
         }
     }

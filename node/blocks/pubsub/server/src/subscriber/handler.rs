@@ -1,7 +1,7 @@
 //! One subscription that the node serves, and one attempt to deliver its events.
 //!
-//! The handler never repeats an attempt. It says what must follow, and the owner of the shard stores that. So the
-//! user's retry policy and the broker's redelivery are one mechanism.
+//! The handler never repeats an attempt. It says what must follow, and the owner of the shard
+//! stores that. So the user's retry policy and the broker's redelivery are one mechanism.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +48,8 @@ const CONCURRENCY: u32 = 10;
 /// The same for events that go to actors. Those may be spread over many apps.
 const CONCURRENCY_OF_ACTORS: u32 = 64;
 const MAX_CONCURRENCY: u32 = 10_000;
-/// A process that crashes closes all its connections within this time. Until then it may still accept a request.
+/// A process that crashes closes all its connections within this time. Until then it may still
+/// accept a request.
 const CRASH_ENDS_WITHIN: Duration = Duration::from_millis(250);
 
 /// What all handlers of a node share.
@@ -67,14 +68,19 @@ pub struct SubscriberParts {
     pub isolation: Arc<IsolationGate>,
     /// `None`: the node does not ask its app for subscriptions.
     pub list_requests: Option<ListRequests>,
-    /// The events of `pubsub.in-memory` that are gone although their subscription has not handled them.
+    /// The events of `pubsub.in-memory` that are gone although their subscription has not handled
+    /// them.
     pub dropped_in_memory: AtomicU64,
 }
 
 impl SubscriberParts {
     /// The key of a topic that the app names.
     pub fn topic(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
-        TopicKey::new(self.namespace.as_str(), component.stored_name(), component.stored_topic(topic))
+        TopicKey::new(
+            self.namespace.as_str(),
+            component.stored_name(),
+            component.stored_topic(topic),
+        )
     }
 }
 
@@ -82,12 +88,14 @@ pub struct TopicHandler {
     pub subscription: Arc<TopicSubscription>,
     pub component: Arc<PubsubComponent>,
     pub offer: SubscriberOffer,
-    /// Cancelled when the subscription has ended or the node stops. Events at work are still finished.
+    /// Cancelled when the subscription has ended or the node stops. Events at work are still
+    /// finished.
     pub closed: CancellationToken,
     stream: Option<Arc<TopicStream>>,
     slots: Arc<Semaphore>,
     isolation: Arc<IsolationGate>,
-    /// When the app was last asked for its subscriptions because it had no handler for an event of this one.
+    /// When the app was last asked for its subscriptions because it had no handler for an event of
+    /// this one.
     checked_at: Mutex<Option<Instant>>,
     waiting: RepeatedLine,
     parts: Arc<SubscriberParts>,
@@ -108,38 +116,77 @@ impl TopicHandler {
         stream: Option<Arc<TopicStream>>,
     ) -> Self {
         let settings = &component.settings;
-        let usual = if subscription.actor.is_some() { CONCURRENCY_OF_ACTORS } else { CONCURRENCY };
-        let window = settings.concurrency.unwrap_or(usual).min(terms.most_calls).clamp(1, MAX_CONCURRENCY);
+        let usual = if subscription.actor.is_some() {
+            CONCURRENCY_OF_ACTORS
+        } else {
+            CONCURRENCY
+        };
+        let window = settings
+            .concurrency
+            .unwrap_or(usual)
+            .min(terms.most_calls)
+            .clamp(1, MAX_CONCURRENCY);
         // Other instances work at the same time, and a failed event holds no others back.
-        let is_serial = component.rules.is_serial && settings.concurrency.is_none() && subscription.actor.is_none();
+        let is_serial = component.rules.is_serial
+            && settings.concurrency.is_none()
+            && subscription.actor.is_none();
         let is_ordered = window == 1 || terms.is_ordered;
         let window = if is_serial { 1 } else { window };
         let own_group = terms.group.as_ref();
-        let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| group.contains(UUID_PLACEHOLDER));
-        let start = settings.start.unwrap_or(GroupStart::usual(BrokerKind::of(&component.kind), is_ephemeral));
-        let actor_target = subscription.actor.as_ref().map(|target| target.fingerprint());
+        let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| {
+            group.contains(UUID_PLACEHOLDER)
+        });
+        let start = settings.start.unwrap_or(GroupStart::usual(
+            BrokerKind::of(&component.kind),
+            is_ephemeral,
+        ));
+        let actor_target = subscription
+            .actor
+            .as_ref()
+            .map(|target| target.fingerprint());
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
             app_id: parts.app_id.clone(),
             pubsub: component.stored_name().to_owned(),
             topic: component.stored_topic(&terms.pattern),
-            group: own_group.unwrap_or(&component.group).replace(UUID_PLACEHOLDER, &parts.resources.now().uuid),
+            group: own_group
+                .unwrap_or(&component.group)
+                .replace(UUID_PLACEHOLDER, &parts.resources.now().uuid),
             window,
-            batch: subscription.bulk.map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
-            linger: subscription.bulk.map_or(Duration::ZERO, |bulk| bulk.max_wait),
+            batch: subscription
+                .bulk
+                .map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
+            linger: subscription
+                .bulk
+                .map_or(Duration::ZERO, |bulk| bulk.max_wait),
             is_ordered,
             is_single_active: terms.is_single_active,
             bindings: terms.bindings,
-            actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
+            actor_id: subscription
+                .actor
+                .as_ref()
+                .map(|target| target.id.as_str().to_owned()),
             is_raw: subscription.is_raw,
-            group_settings: GroupSettings { start, retention: settings.retention, is_ephemeral, actor_target },
+            group_settings: GroupSettings {
+                start,
+                retention: settings.retention,
+                is_ephemeral,
+                actor_target,
+            },
             max_events: settings.max_events,
             max_bytes: settings.max_bytes,
             drops_oldest: settings.drops_oldest,
         };
-        let (closed, slots) = (parts.draining.child_token(), Arc::new(Semaphore::new(window as usize)));
+        let (closed, slots) = (
+            parts.draining.child_token(),
+            Arc::new(Semaphore::new(window as usize)),
+        );
         // Actors may be in other apps, so the events of this app do not wait for them.
-        let isolation = if subscription.actor.is_some() { Arc::default() } else { parts.isolation.clone() };
+        let isolation = if subscription.actor.is_some() {
+            Arc::default()
+        } else {
+            parts.isolation.clone()
+        };
         Self {
             subscription,
             component,
@@ -175,7 +222,9 @@ impl TopicHandler {
 
     /// Counts dropped events of `pubsub.in-memory`. The owner of a shard counts all others.
     pub fn count_dropped(&self, events: usize) {
-        self.parts.dropped_in_memory.fetch_add(events as u64, Ordering::Relaxed);
+        self.parts
+            .dropped_in_memory
+            .fetch_add(events as u64, Ordering::Relaxed);
     }
 
     pub fn free_slots(&self) -> usize {
@@ -184,13 +233,25 @@ impl TopicHandler {
 
     /// Waits for a slot, first in, first out. `None`: the handler is closed.
     pub async fn slot(&self) -> Option<DeliverySlot> {
-        let permit = self.closed.run_until_cancelled(self.slots.clone().acquire_owned()).await?.ok()?;
+        let permit = self
+            .closed
+            .run_until_cancelled(self.slots.clone().acquire_owned())
+            .await?
+            .ok()?;
         // The stop of the actors waits for their turns.
-        let count = if self.subscription.actor.is_none() { self.parts.at_work.take() } else { None };
-        (!self.closed.is_cancelled()).then_some(DeliverySlot { _permit: permit, _count: count })
+        let count = if self.subscription.actor.is_none() {
+            self.parts.at_work.take()
+        } else {
+            None
+        };
+        (!self.closed.is_cancelled()).then_some(DeliverySlot {
+            _permit: permit,
+            _count: count,
+        })
     }
 
-    /// Makes one attempt for each event, and returns the outcomes in the same order. The caller holds a slot.
+    /// Makes one attempt for each event, and returns the outcomes in the same order. The caller
+    /// holds a slot.
     pub async fn attempt(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         if events.iter().any(|event| event.is_isolated) {
             // Boxed, because it is rare.
@@ -200,7 +261,11 @@ impl TopicHandler {
     }
 
     async fn attempt_among_others(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
-        match self.closed.run_until_cancelled(self.isolation.enter()).await {
+        match self
+            .closed
+            .run_until_cancelled(self.isolation.enter())
+            .await
+        {
             Some(_at_work) => self.attempt_now(events).await,
             None => vec![DeliveryOutcome::GivenBack; events.len()],
         }
@@ -215,7 +280,10 @@ impl TopicHandler {
                 outcomes.extend(alone);
                 continue;
             }
-            let event = [PendingEvent { is_isolated: role == CrashRole::Cause, ..event.clone() }];
+            let event = [PendingEvent {
+                is_isolated: role == CrashRole::Cause,
+                ..event.clone()
+            }];
             outcomes.extend(Box::pin(self.attempt_among_others(&event)).await);
             if outcomes.last() == Some(&DeliveryOutcome::Interrupted) {
                 self.isolation.lift_budget();
@@ -241,7 +309,10 @@ impl TopicHandler {
 
     async fn attempt_now(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         let resources = self.parts.resources.now();
-        let executor = resources.executors.as_ref().and_then(|all| all.inbound.of_pubsub(&self.component.name));
+        let executor = resources
+            .executors
+            .as_ref()
+            .and_then(|all| all.inbound.of_pubsub(&self.component.name));
         let mut verdicts = vec![AppVerdict::Away; events.len()];
         for batch in self.batches(events, &mut verdicts).await {
             if self.closed.is_cancelled() {
@@ -277,13 +348,19 @@ impl TopicHandler {
                 .for_each(|verdict| *verdict = AppVerdict::Away);
         }
         let retry = executor.and_then(|executor| executor.rule.retry.as_ref());
-        events.iter().zip(verdicts).map(|(event, verdict)| self.outcome(event, verdict, retry)).collect()
+        events
+            .iter()
+            .zip(verdicts)
+            .map(|(event, verdict)| self.outcome(event, verdict, retry))
+            .collect()
     }
 
     /// Asks the app whether it still has this subscription, unless it has just said so.
     async fn is_outdated(&self) -> bool {
-        let is_checked =
-            self.checked_at.lock().is_some_and(|at| clock::monotonic().saturating_since(at) < ASK_AGAIN_AFTER);
+        let is_checked = self
+            .checked_at
+            .lock()
+            .is_some_and(|at| clock::monotonic().saturating_since(at) < ASK_AGAIN_AFTER);
         if !is_checked && let Some(requests) = &self.parts.list_requests {
             self.closed.run_until_cancelled(requests.ask_again()).await;
             *self.checked_at.lock() = Some(clock::monotonic());
@@ -291,9 +368,13 @@ impl TopicHandler {
         self.closed.is_cancelled()
     }
 
-    /// The events of each call: one, or with bulk delivery all of one route. An event that cannot be sent gets its
-    /// verdict here.
-    async fn batches<'a>(&self, events: &'a [PendingEvent], verdicts: &mut [AppVerdict]) -> Vec<Vec<RoutedEvent<'a>>> {
+    /// The events of each call: one, or with bulk delivery all of one route. An event that cannot
+    /// be sent gets its verdict here.
+    async fn batches<'a>(
+        &self,
+        events: &'a [PendingEvent],
+        verdicts: &mut [AppVerdict],
+    ) -> Vec<Vec<RoutedEvent<'a>>> {
         let mut batches: Vec<Vec<RoutedEvent<'a>>> = Vec::new();
         let mut inline_steps = 0;
         for (index, pending) in events.iter().enumerate() {
@@ -304,9 +385,14 @@ impl TopicHandler {
             match self.route(index, pending, &mut inline_steps).await {
                 Ok(event) => {
                     let shares = |first: &RoutedEvent<'_>| {
-                        self.subscription.bulk.is_some() && first.target == event.target && first.topic == event.topic
+                        self.subscription.bulk.is_some()
+                            && first.target == event.target
+                            && first.topic == event.topic
                     };
-                    match batches.iter().position(|batch| batch.first().is_some_and(shares)) {
+                    match batches
+                        .iter()
+                        .position(|batch| batch.first().is_some_and(shares))
+                    {
                         Some(at) => batches[at].push(event),
                         None => batches.push(vec![event]),
                     }
@@ -328,8 +414,14 @@ impl TopicHandler {
         inline_steps: &mut u64,
     ) -> Result<RoutedEvent<'a>, AppVerdict> {
         let stored = &*pending.shard.topic.name;
-        let topic = stored.strip_prefix(self.component.stored_topic("").as_str()).unwrap_or(stored);
-        if pending.event.expires_at.is_some_and(|end| end <= clock::wall()) {
+        let topic = stored
+            .strip_prefix(self.component.stored_topic("").as_str())
+            .unwrap_or(stored);
+        if pending
+            .event
+            .expires_at
+            .is_some_and(|end| end <= clock::wall())
+        {
             return Err(AppVerdict::Drop(DropReason::Expired));
         }
         let inline = WorkBudget::try_inline(|budget| {
@@ -342,10 +434,17 @@ impl TopicHandler {
             // Boxed, because it is rare.
             None => Box::pin(self.find_target_in_pool(pending.clone(), topic.to_owned())).await?,
         };
-        Ok(RoutedEvent { index, pending, topic, envelope, target })
+        Ok(RoutedEvent {
+            index,
+            pending,
+            topic,
+            envelope,
+            target,
+        })
     }
 
-    /// If the node has no thread or no memory at the moment, the event is given back, and that is no attempt.
+    /// If the node has no thread or no memory at the moment, the event is given back, and that is
+    /// no attempt.
     async fn find_target_in_pool(
         &self,
         pending: PendingEvent,
@@ -353,15 +452,30 @@ impl TopicHandler {
     ) -> Result<(ReceivedEvent, String), AppVerdict> {
         let subscription = self.subscription.clone();
         let user = self.offer.compute_user();
-        let found = self.parts.tasks.compute().run(&user, EVENT_STEPS, move |budget| {
-            let found = find_target(&subscription, &pending, &topic, budget);
-            if budget.check().is_err_and(OverBudget::is_transient) { Err(AppVerdict::Away) } else { found }
-        });
-        self.closed.run_until_cancelled(found).await.and_then(Result::ok).unwrap_or(Err(AppVerdict::Away))
+        let found = self
+            .parts
+            .tasks
+            .compute()
+            .run(&user, EVENT_STEPS, move |budget| {
+                let found = find_target(&subscription, &pending, &topic, budget);
+                if budget.check().is_err_and(OverBudget::is_transient) {
+                    Err(AppVerdict::Away)
+                } else {
+                    found
+                }
+            });
+        self.closed
+            .run_until_cancelled(found)
+            .await
+            .and_then(Result::ok)
+            .unwrap_or(Err(AppVerdict::Away))
     }
 
     fn count(&self, verdicts: &[AppVerdict], took: Duration) {
-        let names = (self.subscription.pubsub.as_str(), self.subscription.topic.as_str());
+        let names = (
+            self.subscription.pubsub.as_str(),
+            self.subscription.topic.as_str(),
+        );
         let labels = verdicts.iter().filter_map(AppVerdict::labels);
         if self.subscription.bulk.is_some() {
             let statuses: Vec<&str> = labels.map(|(process_status, _)| process_status).collect();
@@ -372,7 +486,12 @@ impl TopicHandler {
     }
 
     /// What follows from the verdict. The log names each event that is given up.
-    fn outcome(&self, pending: &PendingEvent, verdict: AppVerdict, retry: Option<&RetryPolicy>) -> DeliveryOutcome {
+    fn outcome(
+        &self,
+        pending: &PendingEvent,
+        verdict: AppVerdict,
+        retry: Option<&RetryPolicy>,
+    ) -> DeliveryOutcome {
         let (shard, position, attempt) = (&pending.shard, pending.position, pending.attempt);
         let reason = match verdict {
             AppVerdict::Success => return DeliveryOutcome::Done,
@@ -384,22 +503,38 @@ impl TopicHandler {
                 if is_letter && dead_letter.is_none() {
                     let reason = format!("{why}, and the dead letter topic cannot take the event");
                     tracing::warn!(%shard, position, "an event is given up: {reason}");
-                    return DeliveryOutcome::Failed { reason, dead_letter };
+                    return DeliveryOutcome::Failed {
+                        reason,
+                        dead_letter,
+                    };
                 }
                 if why.is_parked() {
                     tracing::warn!(%shard, position, "an event is given up: {why}");
-                    return DeliveryOutcome::Failed { reason: why.to_string(), dead_letter };
+                    return DeliveryOutcome::Failed {
+                        reason: why.to_string(),
+                        dead_letter,
+                    };
                 }
                 if !is_letter && why == DropReason::NoRoute {
-                    dropped::record(&self.parts.problems, &shard.topic, DropCause::NoRoute(&self.offer.group), 1);
+                    dropped::record(
+                        &self.parts.problems,
+                        &shard.topic,
+                        DropCause::NoRoute(&self.offer.group),
+                        1,
+                    );
                 }
                 tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {why}");
-                return DeliveryOutcome::Dropped { reason: why.to_string(), dead_letter };
+                return DeliveryOutcome::Dropped {
+                    reason: why.to_string(),
+                    dead_letter,
+                };
             }
             AppVerdict::Unusable(reason) => reason,
             AppVerdict::Failure(kind, reason) => {
                 let settings = &self.component.settings;
-                let max_attempts = settings.max_attempts.or(self.component.is_local.then_some(1));
+                let max_attempts = settings
+                    .max_attempts
+                    .or(self.component.is_local.then_some(1));
                 let pause = match retry {
                     Some(policy) => retry_pause(policy, attempt, kind, rand::random()),
                     None => default_pause(settings.first_retry, max_attempts, attempt)
@@ -416,19 +551,30 @@ impl TopicHandler {
         };
         let dead_letter = self.dead_letter(pending);
         tracing::warn!(%shard, position, attempt, ?dead_letter, "the last attempt for an event has failed: {reason}");
-        DeliveryOutcome::Failed { reason, dead_letter }
+        DeliveryOutcome::Failed {
+            reason,
+            dead_letter,
+        }
     }
 
-    /// The stored name of the dead letter topic, if the app may publish there. An event of that topic has none: it
-    /// would come back without end.
+    /// The stored name of the dead letter topic, if the app may publish there. An event of that
+    /// topic has none: it would come back without end.
     fn dead_letter(&self, pending: &PendingEvent) -> Option<String> {
-        let topic = self.subscription.dead_letter_topic.as_deref().filter(|topic| self.component.may_publish(topic))?;
-        Some(self.component.stored_topic(topic)).filter(|stored| **stored != *pending.shard.topic.name)
+        let topic = self
+            .subscription
+            .dead_letter_topic
+            .as_deref()
+            .filter(|topic| self.component.may_publish(topic))?;
+        Some(self.component.stored_topic(topic))
+            .filter(|stored| **stored != *pending.shard.topic.name)
     }
 }
 
 fn lacks_handler(verdict: &AppVerdict) -> bool {
-    matches!(verdict, AppVerdict::Drop(DropReason::NotFound | DropReason::NoHandler))
+    matches!(
+        verdict,
+        AppVerdict::Drop(DropReason::NotFound | DropReason::NoHandler)
+    )
 }
 
 /// The envelope of an event, and its path or the id of its actor.
@@ -439,10 +585,18 @@ fn find_target(
     budget: &WorkBudget,
 ) -> Result<(ReceivedEvent, String), AppVerdict> {
     let event = &pending.event;
-    budget.spend(ReceivedEvent::steps(&event.payload, event.metadata.iter())).map_err(AppVerdict::unusable)?;
+    budget
+        .spend(ReceivedEvent::steps(&event.payload, event.metadata.iter()))
+        .map_err(AppVerdict::unusable)?;
     let envelope = if subscription.is_raw {
         let id = format!("{}@{}", pending.shard, pending.position);
-        ReceivedEvent::wrap_raw(&event.payload, &id, &subscription.pubsub, topic, &event.metadata)
+        ReceivedEvent::wrap_raw(
+            &event.payload,
+            &id,
+            &subscription.pubsub,
+            topic,
+            &event.metadata,
+        )
     } else if subscription.actor.is_none()
         && let Some(envelope) = ReceivedEvent::of_binary_mode(&event.payload, &event.metadata)
     {
@@ -454,8 +608,11 @@ fn find_target(
     let target = match &subscription.actor {
         Some(actors) => actors.id(&envelope, budget).map_err(AppVerdict::unusable)?,
         None => {
-            let path = subscription.route(&envelope, budget).map_err(AppVerdict::unusable)?;
-            path.ok_or(AppVerdict::Drop(DropReason::NoRoute))?.to_owned()
+            let path = subscription
+                .route(&envelope, budget)
+                .map_err(AppVerdict::unusable)?;
+            path.ok_or(AppVerdict::Drop(DropReason::NoRoute))?
+                .to_owned()
         }
     };
     Ok((envelope, target))

@@ -1,10 +1,13 @@
-//! After a crash of the app, each event that was at work is tried alone. If the app crashes again, that event is the cause.
+//! After a crash of the app, each event that was at work is tried alone. If the app crashes again,
+//! that event is the cause.
 //!
-//! The owners of the shards remember which events these are. Only the subscriber's node sees the events of all shards
-//! and topics, so it keeps them apart. Both waits have a limit, so that a handler that hangs does not stop all others.
+//! The owners of the shards remember which events these are. Only the subscriber's node sees the
+//! events of all shards and topics, so it keeps them apart. Both waits have a limit, so that a
+//! handler that hangs does not stop all others.
 //!
-//! A plain restart may interrupt thousands of events, and none of them is the cause. So isolation has a time budget.
-//! The events beyond it go together, and a crash takes none of their attempts. Such a crash lifts the budget.
+//! A plain restart may interrupt thousands of events, and none of them is the cause. So isolation
+//! has a time budget. The events beyond it go together, and a crash takes none of their attempts.
+//! Such a crash lifts the budget.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,12 +57,18 @@ impl IsolationBudget {
     }
 
     fn spend(&mut self, began: Instant, now: Instant) {
-        self.spent = self.spent_by(began).saturating_add(now.saturating_since(began));
+        self.spent = self
+            .spent_by(began)
+            .saturating_add(now.saturating_since(began));
         self.spent_at = now;
     }
 
     fn spent_by(&self, now: Instant) -> Duration {
-        if now.saturating_since(self.spent_at) < REFILLED_AFTER { self.spent } else { Duration::ZERO }
+        if now.saturating_since(self.spent_at) < REFILLED_AFTER {
+            self.spent
+        } else {
+            Duration::ZERO
+        }
     }
 }
 
@@ -74,18 +83,23 @@ pub struct IsolationGate {
 
 impl Default for IsolationGate {
     fn default() -> Self {
-        Self { at_work: RwLock::new(OpenCounter::new(usize::MAX)), budget: Mutex::default(), causes: Mutex::default() }
+        Self {
+            at_work: RwLock::new(OpenCounter::new(usize::MAX)),
+            budget: Mutex::default(),
+            causes: Mutex::default(),
+        }
     }
 }
 
 impl IsolationGate {
-    /// Waits until no isolated attempt is ahead. The caller holds the result during its own attempt.
+    /// Waits until no isolated attempt is ahead. The caller holds the result during its own
+    /// attempt.
     pub async fn enter(&self) -> Option<OpenCount> {
         self.at_work.read().await.take()
     }
 
-    /// Runs an attempt while no other one runs. `None`: it has not begun, because the budget is spent or `closed` was
-    /// cancelled.
+    /// Runs an attempt while no other one runs. `None`: it has not begun, because the budget is
+    /// spent or `closed` was cancelled.
     pub async fn alone<T>(
         &self,
         closed: &CancellationToken,
@@ -97,7 +111,9 @@ impl IsolationGate {
         if !self.budget.lock().allows(role, began) {
             return None;
         }
-        let _ = closed.run_until_cancelled(tokio::time::timeout(OTHERS_END_WITHIN, at_work.ended())).await?;
+        let _ = closed
+            .run_until_cancelled(tokio::time::timeout(OTHERS_END_WITHIN, at_work.ended()))
+            .await?;
         // The next isolated attempt does not wait for the same slow handlers again.
         *at_work = OpenCounter::new(usize::MAX);
         let mut attempt = std::pin::pin!(attempt);
@@ -116,8 +132,16 @@ impl IsolationGate {
     }
 
     pub fn role_of(&self, shard: &ShardKey, position: u64) -> CrashRole {
-        let is_cause = self.causes.lock().iter().any(|(known, at)| *at == position && known == shard);
-        if is_cause { CrashRole::Cause } else { CrashRole::Suspect }
+        let is_cause = self
+            .causes
+            .lock()
+            .iter()
+            .any(|(known, at)| *at == position && known == shard);
+        if is_cause {
+            CrashRole::Cause
+        } else {
+            CrashRole::Suspect
+        }
     }
 
     pub fn note_cause(&self, shard: &ShardKey, position: u64) {
@@ -138,8 +162,11 @@ mod tests {
         let gate = IsolationGate::default();
         let closed = CancellationToken::new();
         let earlier = gate.enter().await;
-        let mut isolated =
-            gate.alone(&closed, CrashRole::Suspect, async { gate.enter().now_or_never().is_none() }).boxed();
+        let mut isolated = gate
+            .alone(&closed, CrashRole::Suspect, async {
+                gate.enter().now_or_never().is_none()
+            })
+            .boxed();
         assert_eq!((&mut isolated).now_or_never(), None);
         drop(earlier);
         assert_eq!(isolated.await, Some(true));
@@ -152,10 +179,19 @@ mod tests {
         let closed = CancellationToken::new();
         let now = clock::monotonic();
         gate.budget.lock().spend(now, now.saturating_add(BUDGET));
-        assert_eq!(gate.alone(&closed, CrashRole::Suspect, async {}).await, None);
+        assert_eq!(
+            gate.alone(&closed, CrashRole::Suspect, async {}).await,
+            None
+        );
         gate.lift_budget();
         assert_eq!(gate.alone(&closed, CrashRole::Cause, async {}).await, None);
-        assert!(gate.budget.lock().allows(CrashRole::Cause, now.saturating_add(BUDGET + REFILLED_AFTER)));
-        assert_eq!(gate.alone(&closed, CrashRole::Suspect, async {}).await, Some(()));
+        assert!(gate.budget.lock().allows(
+            CrashRole::Cause,
+            now.saturating_add(BUDGET + REFILLED_AFTER)
+        ));
+        assert_eq!(
+            gate.alone(&closed, CrashRole::Suspect, async {}).await,
+            Some(())
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! `pubsub.in-memory`: each subscription has a queue on its own node, and gets one event or one batch at a time.
+//! `pubsub.in-memory`: each subscription has a queue on its own node, and gets one event or one
+//! batch at a time.
 //!
-//! The queue takes the place of the broker, so it also waits between attempts. If a subscription changes, its
-//! events go to the queue of its new form. If it ends, they are dropped.
+//! The queue takes the place of the broker, so it also waits between attempts. If a subscription
+//! changes, its events go to the queue of its new form. If it ends, they are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,29 +43,51 @@ impl LocalQueue {
     pub fn new() -> (Self, QueuedEvents) {
         let (events, queued) = mpsc::channel((QUEUE_BYTES / EVENT_BYTES) as usize);
         (
-            Self { events, room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)) },
-            QueuedEvents { queued, open: Vec::new() },
+            Self {
+                events,
+                room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)),
+            },
+            QueuedEvents {
+                queued,
+                open: Vec::new(),
+            },
         )
     }
 
     /// Returns false if there is no room: at once, or after ten seconds if the publisher `waits`.
     pub async fn push(&self, pending: PendingEvent, waits: bool) -> bool {
-        let metadata: usize = pending.event.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let metadata: usize = pending
+            .event
+            .metadata
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
         let content = u32::try_from(pending.event.payload.len() + metadata).unwrap_or(u32::MAX);
-        let room = self.room.clone().acquire_many_owned(content.saturating_add(EVENT_BYTES).min(QUEUE_BYTES));
+        let room = self
+            .room
+            .clone()
+            .acquire_many_owned(content.saturating_add(EVENT_BYTES).min(QUEUE_BYTES));
         let limit = if waits { ROOM_WITHIN } else { Duration::ZERO };
-        let Ok(Ok(room)) = tokio::time::timeout(limit, room).await else { return false };
-        // The channel has a place for each event that has room. It fails only if the subscription has ended.
+        let Ok(Ok(room)) = tokio::time::timeout(limit, room).await else {
+            return false;
+        };
+        // The channel has a place for each event that has room. It fails only if the subscription
+        // has ended.
         let _ = self.events.try_send((pending, room));
         true
     }
 }
 
 impl QueuedEvents {
-    /// Delivers the next event or batch, with all its attempts, and returns its dead letters. `None`: the subscription
-    /// has ended.
+    /// Delivers the next event or batch, with all its attempts, and returns its dead letters.
+    /// `None`: the subscription has ended.
     pub async fn deliver_next(&mut self, handler: &TopicHandler) -> Option<Vec<OutgoingEvent>> {
-        let mut batch = vec![handler.closed.run_until_cancelled(self.queued.recv()).await??];
+        let mut batch = vec![
+            handler
+                .closed
+                .run_until_cancelled(self.queued.recv())
+                .await??,
+        ];
         if let Some(bulk) = handler.subscription.bulk {
             let fill = async {
                 while batch.len() < bulk.max_events
@@ -75,7 +98,8 @@ impl QueuedEvents {
             };
             let _ = tokio::time::timeout(bulk.max_wait, fill).await;
         }
-        let (open, _room): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) = batch.into_iter().unzip();
+        let (open, _room): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
+            batch.into_iter().unzip();
         self.open.extend(open);
         let mut letters = Vec::new();
         while let Some(slot) = handler.slot().await {
@@ -89,13 +113,25 @@ impl QueuedEvents {
                         pause = pause.max(AWAY_PAUSE);
                         self.open.push(pending);
                     }
-                    DeliveryOutcome::Interrupted => self.open.push(PendingEvent { is_isolated: true, ..pending }),
+                    DeliveryOutcome::Interrupted => self.open.push(PendingEvent {
+                        is_isolated: true,
+                        ..pending
+                    }),
                     DeliveryOutcome::Retry { after, .. } => {
                         pause = pause.max(after);
-                        self.open.push(PendingEvent { attempt: pending.attempt.saturating_add(1), ..pending });
+                        self.open.push(PendingEvent {
+                            attempt: pending.attempt.saturating_add(1),
+                            ..pending
+                        });
                     }
-                    DeliveryOutcome::Failed { dead_letter, reason }
-                    | DeliveryOutcome::Dropped { dead_letter, reason } => {
+                    DeliveryOutcome::Failed {
+                        dead_letter,
+                        reason,
+                    }
+                    | DeliveryOutcome::Dropped {
+                        dead_letter,
+                        reason,
+                    } => {
                         if dead_letter.is_some() {
                             letters.push(letter_of(pending, &handler.offer.group, reason));
                         } else {
@@ -107,18 +143,24 @@ impl QueuedEvents {
             if self.open.is_empty() {
                 break;
             }
-            handler.closed.run_until_cancelled(tokio::time::sleep(pause)).await;
+            handler
+                .closed
+                .run_until_cancelled(tokio::time::sleep(pause))
+                .await;
         }
         Some(letters)
     }
 
-    /// Gives the remaining events of a subscription that has `ended` to its next queue, or counts them as dropped.
+    /// Gives the remaining events of a subscription that has `ended` to its next queue, or counts
+    /// them as dropped.
     pub async fn hand_over(mut self, ended: &TopicHandler, next: Option<LocalQueue>) {
         self.queued.close();
         while let Ok((pending, _room)) = self.queued.try_recv() {
             self.open.push(pending);
         }
-        let Some(next) = next else { return ended.count_dropped(self.open.len()) };
+        let Some(next) = next else {
+            return ended.count_dropped(self.open.len());
+        };
         for pending in self.open {
             if !next.push(pending, false).await {
                 ended.count_dropped(1);
@@ -128,8 +170,26 @@ impl QueuedEvents {
 }
 
 fn letter_of(pending: PendingEvent, group: &str, reason: String) -> OutgoingEvent {
-    let PendingEvent { shard, position, attempt: attempts, mut event, .. } = pending;
+    let PendingEvent {
+        shard,
+        position,
+        attempt: attempts,
+        mut event,
+        ..
+    } = pending;
     let topic = shard.topic.name.to_string();
-    label(&mut event.metadata, Some(&DeadLetterRecord { topic, group: group.to_owned(), position, attempts, reason }));
-    OutgoingEvent { expires_at: None, ..event }
+    label(
+        &mut event.metadata,
+        Some(&DeadLetterRecord {
+            topic,
+            group: group.to_owned(),
+            position,
+            attempts,
+            reason,
+        }),
+    );
+    OutgoingEvent {
+        expires_at: None,
+        ..event
+    }
 }

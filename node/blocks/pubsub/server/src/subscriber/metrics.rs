@@ -16,23 +16,46 @@ pub struct DeliveryCounts {
 }
 
 impl DeliveryCounts {
-    /// Empty metrics for the components of `namespace`. The page shows them after [`DeliveryCounts::register`].
+    /// Empty metrics for the components of `namespace`. The page shows them after
+    /// [`DeliveryCounts::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
-        let labels = ["component", "namespace", "topic", "process_status", "status"];
-        let of_batches = Opts::new("dapr_component_pubsub_ingress_bulk_event_count", "Events delivered in batches.");
+        let labels = [
+            "component",
+            "namespace",
+            "topic",
+            "process_status",
+            "status",
+        ];
+        let of_batches = Opts::new(
+            "dapr_component_pubsub_ingress_bulk_event_count",
+            "Events delivered in batches.",
+        );
         Self {
             namespace: namespace.to_owned(),
             events: latencies(spec, "dapr_component_pubsub_ingress_latencies", &labels),
-            batches: latencies(spec, "dapr_component_pubsub_ingress_bulk_latencies", &labels[..4]),
-            events_of_batches: IntCounterVec::new(of_batches, &labels[..4]).expect("the names are valid"),
+            batches: latencies(
+                spec,
+                "dapr_component_pubsub_ingress_bulk_latencies",
+                &labels[..4],
+            ),
+            events_of_batches: IntCounterVec::new(of_batches, &labels[..4])
+                .expect("the names are valid"),
         }
     }
 
     /// Adds them to the page.
     pub fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
-            (&self.events, "dapr_component_pubsub_ingress_count", "Deliveries of single events."),
-            (&self.batches, "dapr_component_pubsub_ingress_bulk_count", "Deliveries of batches of events."),
+            (
+                &self.events,
+                "dapr_component_pubsub_ingress_count",
+                "Deliveries of single events.",
+            ),
+            (
+                &self.batches,
+                "dapr_component_pubsub_ingress_bulk_count",
+                "Deliveries of batches of events.",
+            ),
         ] {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
@@ -40,20 +63,35 @@ impl DeliveryCounts {
         metrics.register(Ok(self.events_of_batches.clone()));
     }
 
-    /// Counts one attempt for a single event. `topic` is that of a subscription, so publishers cannot add labels.
-    pub fn event(&self, (component, topic): (&str, &str), (process_status, status): (&str, &str), took: Duration) {
+    /// Counts one attempt for a single event. `topic` is that of a subscription, so publishers
+    /// cannot add labels.
+    pub fn event(
+        &self,
+        (component, topic): (&str, &str),
+        (process_status, status): (&str, &str),
+        took: Duration,
+    ) {
         let labels = [component, &*self.namespace, topic, process_status, status];
-        self.events.with_label_values(&labels).observe(milliseconds(took));
+        self.events
+            .with_label_values(&labels)
+            .observe(milliseconds(took));
     }
 
-    /// Counts one attempt for a batch, by the `process_status` of each of its events. The batch itself counts as
-    /// `retry` if one of them does.
+    /// Counts one attempt for a batch, by the `process_status` of each of its events. The batch
+    /// itself counts as `retry` if one of them does.
     pub fn batch(&self, (component, topic): (&str, &str), statuses: &[&str], took: Duration) {
         for status in statuses {
-            self.events_of_batches.with_label_values(&[component, &*self.namespace, topic, *status]).inc();
+            self.events_of_batches
+                .with_label_values(&[component, &*self.namespace, topic, *status])
+                .inc();
         }
-        if let Some(status) = ["retry", "success", "drop"].into_iter().find(|status| statuses.contains(status)) {
-            self.batches.with_label_values(&[component, &*self.namespace, topic, status]).observe(milliseconds(took));
+        if let Some(status) = ["retry", "success", "drop"]
+            .into_iter()
+            .find(|status| statuses.contains(status))
+        {
+            self.batches
+                .with_label_values(&[component, &*self.namespace, topic, status])
+                .observe(milliseconds(took));
         }
     }
 }

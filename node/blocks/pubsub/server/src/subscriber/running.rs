@@ -1,7 +1,8 @@
 //! The deliveries at work on this node.
 //!
-//! The next owner of a shard does not know what the former one has sent, so it sends those events again. Such a
-//! delivery waits for the outcome of the first one, and the app does not get the event while its handler works.
+//! The next owner of a shard does not know what the former one has sent, so it sends those events
+//! again. Such a delivery waits for the outcome of the first one, and the app does not get the
+//! event while its handler works.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,14 @@ impl RunningDeliveries {
         }
         let (outcome, awaited) = watch::channel(None);
         running.insert(key.clone(), AwaitedOutcome(awaited.clone()));
-        (Some(DeliveryClaim { running: self.clone(), key, outcome }), AwaitedOutcome(awaited))
+        (
+            Some(DeliveryClaim {
+                running: self.clone(),
+                key,
+                outcome,
+            }),
+            AwaitedOutcome(awaited),
+        )
     }
 }
 
@@ -65,7 +73,12 @@ impl Drop for DeliveryClaim {
 
 impl AwaitedOutcome {
     pub async fn wait(mut self) -> DeliveryOutcome {
-        let outcome = self.0.wait_for(Option::is_some).await.ok().and_then(|outcome| (*outcome).clone());
+        let outcome = self
+            .0
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|outcome| (*outcome).clone());
         outcome.unwrap_or(DeliveryOutcome::GivenBack)
     }
 }
@@ -79,17 +92,26 @@ mod tests {
 
     #[test]
     fn an_event_at_work_is_not_delivered_a_second_time() {
-        let (running, shard) = (Arc::<RunningDeliveries>::default(), TopicKey::new("n", "p", "t").shard(0));
+        let (running, shard) = (
+            Arc::<RunningDeliveries>::default(),
+            TopicKey::new("n", "p", "t").shard(0),
+        );
         let (first, _) = running.claim(&shard, "g", 7);
         let (second, awaited) = running.claim(&shard, "g", 7);
         assert!(second.is_none());
-        assert!(running.claim(&shard, "other", 7).0.is_some() && running.claim(&shard, "g", 8).0.is_some());
+        assert!(
+            running.claim(&shard, "other", 7).0.is_some()
+                && running.claim(&shard, "g", 8).0.is_some()
+        );
         assert_eq!(awaited.clone().wait().now_or_never(), None);
         first.expect("the first claim").end(DeliveryOutcome::Done);
         assert_eq!(awaited.wait().now_or_never(), Some(DeliveryOutcome::Done));
 
         let (later, awaited) = running.claim(&shard, "g", 7);
         drop(later.expect("the event is not at work"));
-        assert_eq!(awaited.wait().now_or_never(), Some(DeliveryOutcome::GivenBack));
+        assert_eq!(
+            awaited.wait().now_or_never(),
+            Some(DeliveryOutcome::GivenBack)
+        );
     }
 }

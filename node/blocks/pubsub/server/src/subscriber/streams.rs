@@ -1,7 +1,7 @@
 //! The node's end of a streaming subscription.
 //!
-//! An app answers with the id of the CloudEvent. Publishers may give two events the same id, so an answer belongs to
-//! the oldest open event with its id.
+//! An app answers with the id of the CloudEvent. Publishers may give two events the same id, so an
+//! answer belongs to the oldest open event with its id.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -46,13 +46,24 @@ pub struct TopicStream {
 }
 
 impl TopicStream {
-    pub fn new(ended: CancellationToken, ends: Arc<StreamEnds>) -> (Arc<Self>, mpsc::Receiver<TopicEventRequest>) {
+    pub fn new(
+        ended: CancellationToken,
+        ends: Arc<StreamEnds>,
+    ) -> (Arc<Self>, mpsc::Receiver<TopicEventRequest>) {
         let (events, unsent) = mpsc::channel(UNSENT);
-        (Arc::new(Self { events, open: Mutex::default(), ends, ended }), unsent)
+        (
+            Arc::new(Self {
+                events,
+                open: Mutex::default(),
+                ends,
+                ended,
+            }),
+            unsent,
+        )
     }
 
-    /// Sends an event, and waits for its answer. If the stream ends first, the attempt does not count: SDKs read ahead,
-    /// so the handler may never have seen the event.
+    /// Sends an event, and waits for its answer. If the stream ends first, the attempt does not
+    /// count: SDKs read ahead, so the handler may never have seen the event.
     pub async fn deliver(&self, event: TopicEventRequest, is_isolated: bool) -> AppVerdict {
         let (id, size) = (event.id.clone(), event.data.len());
         let exchange = async {
@@ -74,14 +85,17 @@ impl TopicStream {
         }
     }
 
-    /// An event at which streams end again and again probably crashes its handler, and must run out of attempts.
-    /// Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
+    /// An event at which streams end again and again probably crashes its handler, and must run out
+    /// of attempts. Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
     fn unanswered(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
         let ends = self.ends.note(id);
-        // The earlier end was not in this process. A node that exits with its app would never count enough ends.
+        // The earlier end was not in this process. A node that exits with its app would never count
+        // enough ends.
         let is_new_here = ends == 1;
         if is_isolated && (is_new_here || ends > FREE_ENDS) {
-            return AppVerdict::failure(format!("several streams have ended at this event of {size} bytes"));
+            return AppVerdict::failure(format!(
+                "several streams have ended at this event of {size} bytes"
+            ));
         }
         AppVerdict::Interrupted
     }
@@ -104,12 +118,24 @@ mod tests {
     #[tokio::test]
     async fn each_answer_ends_one_event_and_the_end_of_the_stream_gives_the_others_back() {
         let (stream, _unsent) = TopicStream::new(CancellationToken::new(), Arc::default());
-        let event = || TopicEventRequest { id: "same".to_owned(), ..TopicEventRequest::default() };
-        let (mut first, mut second) = (stream.deliver(event(), false).boxed(), stream.deliver(event(), false).boxed());
-        assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
+        let event = || TopicEventRequest {
+            id: "same".to_owned(),
+            ..TopicEventRequest::default()
+        };
+        let (mut first, mut second) = (
+            stream.deliver(event(), false).boxed(),
+            stream.deliver(event(), false).boxed(),
+        );
+        assert_eq!(
+            ((&mut first).now_or_never(), (&mut second).now_or_never()),
+            (None, None)
+        );
         stream.answered("other", AppVerdict::failure("not of this stream"));
         stream.answered("same", AppVerdict::Success);
-        assert_eq!((first.await, (&mut second).now_or_never()), (AppVerdict::Success, None));
+        assert_eq!(
+            (first.await, (&mut second).now_or_never()),
+            (AppVerdict::Success, None)
+        );
         stream.ended.cancel();
         assert_eq!(second.await, AppVerdict::Interrupted);
     }
@@ -117,20 +143,34 @@ mod tests {
     #[test]
     fn an_isolated_event_fails_at_once_on_a_node_that_has_restarted() {
         let (stream, _unsent) = TopicStream::new(CancellationToken::new(), Arc::default());
-        assert!(matches!(stream.unanswered("a", 0, true), AppVerdict::Failure(..)));
+        assert!(matches!(
+            stream.unanswered("a", 0, true),
+            AppVerdict::Failure(..)
+        ));
     }
 
     #[tokio::test]
     async fn only_an_isolated_event_fails_and_only_after_several_streams_have_ended_at_it() {
         let ends = Arc::<StreamEnds>::default();
-        let event = |id: &str| TopicEventRequest { id: id.to_owned(), ..TopicEventRequest::default() };
+        let event = |id: &str| TopicEventRequest {
+            id: id.to_owned(),
+            ..TopicEventRequest::default()
+        };
         for end in 1..=FREE_ENDS + 2 {
             let (stream, _unsent) = TopicStream::new(CancellationToken::new(), ends.clone());
-            let (mut first, mut second) =
-                (stream.deliver(event("a"), end > 1).boxed(), stream.deliver(event("b"), false).boxed());
-            assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
+            let (mut first, mut second) = (
+                stream.deliver(event("a"), end > 1).boxed(),
+                stream.deliver(event("b"), false).boxed(),
+            );
+            assert_eq!(
+                ((&mut first).now_or_never(), (&mut second).now_or_never()),
+                (None, None)
+            );
             stream.ended.cancel();
-            assert_eq!(matches!(first.await, AppVerdict::Failure(..)), end > FREE_ENDS);
+            assert_eq!(
+                matches!(first.await, AppVerdict::Failure(..)),
+                end > FREE_ENDS
+            );
             assert_eq!(second.await, AppVerdict::Interrupted);
         }
     }

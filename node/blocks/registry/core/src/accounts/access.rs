@@ -17,13 +17,23 @@ use crate::request::RegistryRequest;
 use crate::settings::AccountSettings;
 
 /// The tables that decide what a token or the port of an engine allows.
-pub const ACCESS_TABLES: [RegistryTable; 4] =
-    [RegistryTable::Account, RegistryTable::Role, RegistryTable::TokenSecret, RegistryTable::Engine];
+pub const ACCESS_TABLES: [RegistryTable; 4] = [
+    RegistryTable::Account,
+    RegistryTable::Role,
+    RegistryTable::TokenSecret,
+    RegistryTable::Engine,
+];
 
 /// Runs before every handler. A call that the caller may not make is refused.
 pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Failure> {
-    let settings = call.settings.accounts.as_ref().filter(|_| !call.request.is_internal);
-    let Some(settings) = settings else { return Ok(CallerAccess::default()) };
+    let settings = call
+        .settings
+        .accounts
+        .as_ref()
+        .filter(|_| !call.request.is_internal);
+    let Some(settings) = settings else {
+        return Ok(CallerAccess::default());
+    };
     let (resource, verb, reach) = match AccessScope::of(call.request) {
         AccessScope::Open => return Ok(CallerAccess::default()),
         AccessScope::AnyAccount => {
@@ -34,7 +44,11 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
                 namespace: None,
             });
         }
-        AccessScope::Permission { resource, verb, reach } => (resource, verb, reach),
+        AccessScope::Permission {
+            resource,
+            verb,
+            reach,
+        } => (resource, verb, reach),
     };
     let caller = caller(call.request, settings, draft)?;
     let permissions = permissions(&caller.roles, draft)?;
@@ -45,25 +59,51 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
         namespace: None,
     };
     let check = |verb: &str, grant: &ServiceGrant, services: Vec<ServiceLabels>| {
-        services.into_iter().find(|service| !grant.covers(service)).map_or(Ok(()), |service| {
-            let ServiceLabels { environment, app_id, service_name } = service;
-            let labels = format!("appId:{app_id} environment:{environment} serviceName:{service_name}");
-            Err(refusal(resource, verb, &format!(" for labels [{labels}]")))
-        })
+        services
+            .into_iter()
+            .find(|service| !grant.covers(service))
+            .map_or(Ok(()), |service| {
+                let ServiceLabels {
+                    environment,
+                    app_id,
+                    service_name,
+                } = service;
+                let labels =
+                    format!("appId:{app_id} environment:{environment} serviceName:{service_name}");
+                Err(refusal(resource, verb, &format!(" for labels [{labels}]")))
+            })
     };
     needed_domain(call).map_or(Ok(()), |domain| access.check_domain(domain))?;
     match (&access.grant, reach) {
         (ServiceGrant::Nothing, _) => return Err(refusal(resource, verb, "")),
         (_, ScopeReach::Registration(find)) => {
             check(verb, &access.grant, find(call, draft)?)?;
-            check("update", &grant_of(&permissions, resource, &["update"]), find(call, draft)?)?;
+            check(
+                "update",
+                &grant_of(&permissions, resource, &["update"]),
+                find(call, draft)?,
+            )?;
         }
         (ServiceGrant::Everything, _) | (ServiceGrant::Matching(_), ScopeReach::Listed) => {}
-        (ServiceGrant::Matching(_), ScopeReach::Whole) => return Err(refusal(resource, verb, " for all services")),
-        (ServiceGrant::Matching(_), ScopeReach::Services(find)) => check(verb, &access.grant, find(call, draft)?)?,
-        (ServiceGrant::Matching(_), ScopeReach::Dependencies { consumers, providers }) => {
+        (ServiceGrant::Matching(_), ScopeReach::Whole) => {
+            return Err(refusal(resource, verb, " for all services"));
+        }
+        (ServiceGrant::Matching(_), ScopeReach::Services(find)) => {
+            check(verb, &access.grant, find(call, draft)?)?
+        }
+        (
+            ServiceGrant::Matching(_),
+            ScopeReach::Dependencies {
+                consumers,
+                providers,
+            },
+        ) => {
             check(verb, &access.grant, consumers(call, draft)?)?;
-            check("get", &grant_of(&permissions, resource, &["get"]), providers(call, draft)?)?;
+            check(
+                "get",
+                &grant_of(&permissions, resource, &["get"]),
+                providers(call, draft)?,
+            )?;
         }
     }
     Ok(access)
@@ -71,25 +111,43 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
 
 /// For a handler that creates or replaces: the caller needs `update` for the whole resource, too.
 pub fn check_update(call: &Call<'_>, resource: &str, draft: &Draft<'_>) -> Result<(), Failure> {
-    let Some(caller) = &call.access.caller else { return Ok(()) };
+    let Some(caller) = &call.access.caller else {
+        return Ok(());
+    };
     let grant = grant_of(&permissions(&caller.roles, draft)?, resource, &["update"]);
-    if grant == ServiceGrant::Everything { Ok(()) } else { Err(refusal(resource, "update", "")) }
+    if grant == ServiceGrant::Everything {
+        Ok(())
+    } else {
+        Err(refusal(resource, "update", ""))
+    }
 }
 
 /// Whether the row is in one of the [`ACCESS_TABLES`].
 pub fn decides_access(key: &[u8]) -> bool {
-    ACCESS_TABLES.iter().any(|table| key.first() == Some(&(*table as u8)))
+    ACCESS_TABLES
+        .iter()
+        .any(|table| key.first() == Some(&(*table as u8)))
 }
 
 fn refusal(resource: &str, verb: &str, more: &str) -> Failure {
-    RegistryError::new(ErrorCode::NoPermission, format!("role has no permissions[{resource}:{verb}]{more}")).into()
+    RegistryError::new(
+        ErrorCode::NoPermission,
+        format!("role has no permissions[{resource}:{verb}]{more}"),
+    )
+    .into()
 }
 
 /// On which resources of this type the permissions allow one of the verbs.
 fn grant_of(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> ServiceGrant {
-    let with_verb =
-        permissions.iter().filter(|allowed| allowed.verbs.iter().any(|verb| verb == "*" || verbs.contains(&&**verb)));
-    let resources = with_verb.flat_map(|allowed| &allowed.resources).filter(|allowed| allowed.kind == resource);
+    let with_verb = permissions.iter().filter(|allowed| {
+        allowed
+            .verbs
+            .iter()
+            .any(|verb| verb == "*" || verbs.contains(&&**verb))
+    });
+    let resources = with_verb
+        .flat_map(|allowed| &allowed.resources)
+        .filter(|allowed| allowed.kind == resource);
     let labels: Vec<_> = resources.map(|allowed| allowed.labels.clone()).collect();
     if labels.is_empty() {
         ServiceGrant::Nothing
@@ -101,8 +159,13 @@ fn grant_of(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> S
 }
 
 /// The account whose token or signature the request has.
-fn caller(request: &RegistryRequest, settings: &AccountSettings, draft: &Draft<'_>) -> Result<CallerAccount, Failure> {
-    let may_sign = request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
+fn caller(
+    request: &RegistryRequest,
+    settings: &AccountSettings,
+    draft: &Draft<'_>,
+) -> Result<CallerAccount, Failure> {
+    let may_sign =
+        request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
     let account = if may_sign && let Some(signature) = RequestSignature::of(request)? {
         signer(&signature, draft)?
     } else {
@@ -110,7 +173,11 @@ fn caller(request: &RegistryRequest, settings: &AccountSettings, draft: &Draft<'
     };
     check_active(&account)?;
     let domains = domains_of(&account);
-    Ok(CallerAccount { name: account.name, roles: account.roles, domains })
+    Ok(CallerAccount {
+        name: account.name,
+        roles: account.roles,
+        domains,
+    })
 }
 
 fn token_owner(
@@ -119,30 +186,49 @@ fn token_owner(
     draft: &Draft<'_>,
 ) -> Result<AccountRecord, Failure> {
     let claims = settings.tokens.check(token_of(request)?, request.now)?;
-    let account = draft.peek(&account_key(&claims.account))?.filter(|account| account.id == claims.id);
+    let account = draft
+        .peek(&account_key(&claims.account))?
+        .filter(|account| account.id == claims.id);
     let Some(account) = account else {
         let detail = format!("account [{}] is deleted", claims.account);
         return Err(RegistryError::new(ErrorCode::OwnerDeleted, detail).into());
     };
     if account.token_stamp != claims.stamp {
-        return Err(RegistryError::new(ErrorCode::TokenExpired, "the account has another password").into());
+        return Err(RegistryError::new(
+            ErrorCode::TokenExpired,
+            "the account has another password",
+        )
+        .into());
     }
     Ok(account)
 }
 
-/// Clients of the engine API and of the catalogue send the token without a scheme, perhaps beside a signature.
+/// Clients of the engine API and of the catalogue send the token without a scheme, perhaps beside a
+/// signature.
 fn bare_token(request: &RegistryRequest) -> Option<&str> {
-    request.header("x-auth-token").or_else(|| request.header("x-acs-bearer-token"))
+    request
+        .header("x-auth-token")
+        .or_else(|| request.header("x-acs-bearer-token"))
 }
 
 fn token_of(request: &RegistryRequest) -> Result<&str, RegistryError> {
     if let Some(token) = bare_token(request) {
         return Ok(token);
     }
-    let with_scheme = request.header("authorization").or_else(|| request.header("x-authorization"));
+    let with_scheme = request
+        .header("authorization")
+        .or_else(|| request.header("x-authorization"));
     let header = with_scheme.ok_or_else(|| RegistryError::new(ErrorCode::NoAuthorization, ""))?;
-    let invalid = || RegistryError::new(ErrorCode::Unauthorized, "the header is not of the form 'Bearer <token>'");
-    header.split_once(' ').map(|(_scheme, token)| token).ok_or_else(invalid)
+    let invalid = || {
+        RegistryError::new(
+            ErrorCode::Unauthorized,
+            "the header is not of the form 'Bearer <token>'",
+        )
+    };
+    header
+        .split_once(' ')
+        .map(|(_scheme, token)| token)
+        .ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -152,9 +238,15 @@ mod tests {
     use crate::v4::watch::is_seen;
 
     fn permission(kind: &str, labels: &[(&str, &str)], verb: &str) -> RolePermission {
-        let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
+        let labels = labels
+            .iter()
+            .map(|(label, value)| ((*label).to_owned(), (*value).to_owned()))
+            .collect();
         RolePermission {
-            resources: vec![PermittedResource { kind: kind.to_owned(), labels }],
+            resources: vec![PermittedResource {
+                kind: kind.to_owned(),
+                labels,
+            }],
             verbs: vec![verb.to_owned()],
         }
     }
@@ -165,7 +257,10 @@ mod tests {
         let bank = permission("service", &[("appId", "bank"), ("serviceName", "m*")], "*");
         let all = permission("service", &[], "update");
         let both = [shop, bank, all];
-        assert_eq!(grant_of(&both, "service", &["update"]), ServiceGrant::Everything);
+        assert_eq!(
+            grant_of(&both, "service", &["update"]),
+            ServiceGrant::Everything
+        );
         assert_eq!(grant_of(&both, "account", &["get"]), ServiceGrant::Nothing);
         let covers = |verb: &str, app_id: &str, service_name: &str| {
             let service = ServiceLabels {
@@ -182,11 +277,23 @@ mod tests {
     #[test]
     fn a_watcher_is_told_only_of_services_that_its_account_sees() {
         let labels = BTreeMap::from([("appId".to_owned(), "shop".to_owned())]);
-        let limited = CallerAccess { grant: ServiceGrant::Matching(vec![labels]), ..CallerAccess::default() };
+        let limited = CallerAccess {
+            grant: ServiceGrant::Matching(vec![labels]),
+            ..CallerAccess::default()
+        };
         let all = CallerAccess::default();
-        for (access, app_id, seen) in [(&limited, "shop", true), (&limited, "bank", false), (&all, "bank", true)] {
-            let frame = serde_json::json!({"action": "CREATE", "key": {"appId": app_id}, "instance": {}});
-            assert_eq!(is_seen(frame.to_string().as_bytes(), access), seen, "{app_id}");
+        for (access, app_id, seen) in [
+            (&limited, "shop", true),
+            (&limited, "bank", false),
+            (&all, "bank", true),
+        ] {
+            let frame =
+                serde_json::json!({"action": "CREATE", "key": {"appId": app_id}, "instance": {}});
+            assert_eq!(
+                is_seen(frame.to_string().as_bytes(), access),
+                seen,
+                "{app_id}"
+            );
         }
     }
 }

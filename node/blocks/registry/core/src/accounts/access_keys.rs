@@ -1,7 +1,8 @@
-//! Access keys, with which the SDKs of Alibaba Cloud sign their requests to the catalogue. They open no other API.
+//! Access keys, with which the SDKs of Alibaba Cloud sign their requests to the catalogue. They
+//! open no other API.
 //!
-//! The keys are in the row of their account. So they are deleted with it, and backups treat them as secrets. The id of
-//! a key is the name of the account, a dot and a random part.
+//! The keys are in the row of their account. So they are deleted with it, and backups treat them as
+//! secrets. The id of a key is the name of the account, a dot and a random part.
 
 use serde_json::{Value, json};
 
@@ -27,9 +28,14 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
     }
     let id = format!("{}.{}", account.name, draft.new_id());
-    // The id is public, and shows the seed of this request. So the secret must not come from the seed alone.
+    // The id is public, and shows the seed of this request. So the secret must not come from the
+    // seed alone.
     let secret = settings.tokens.derive_secret(&id);
-    let key = AccountAccessKey { id, secret, create_time: call.request.now.to_string() };
+    let key = AccountAccessKey {
+        id,
+        secret,
+        create_time: call.request.now.to_string(),
+    };
     let answer = json!({"accessKeyId": key.id, "accessKeySecret": key.secret, "createTime": key.create_time});
     account.access_keys.push(key);
     draft.put(&account_key(&account.name), &account);
@@ -39,16 +45,25 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET /v4/accounts/{name}/access-keys`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let keys = managed_account(call, draft)?.access_keys;
-    let data: Vec<Value> =
-        keys.iter().map(|key| json!({"accessKeyId": key.id, "createTime": key.create_time})).collect();
-    Ok(RegistryAnswer::json(&json!({"total": data.len(), "data": data})))
+    let data: Vec<Value> = keys
+        .iter()
+        .map(|key| json!({"accessKeyId": key.id, "createTime": key.create_time}))
+        .collect();
+    Ok(RegistryAnswer::json(
+        &json!({"total": data.len(), "data": data}),
+    ))
 }
 
 /// `DELETE /v4/accounts/{name}/access-keys/{id}`
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut account = managed_account(call, draft)?;
-    let at = account.access_keys.iter().position(|key| key.id == call.parameter(3));
-    account.access_keys.remove(at.ok_or_else(|| RegistryError::invalid("the account has no such access key"))?);
+    let at = account
+        .access_keys
+        .iter()
+        .position(|key| key.id == call.parameter(3));
+    account
+        .access_keys
+        .remove(at.ok_or_else(|| RegistryError::invalid("the account has no such access key"))?);
     draft.put(&account_key(&account.name), &account);
     Ok(RegistryAnswer::empty())
 }
@@ -57,7 +72,9 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let name = call.parameter(1);
     let caller = call.access.caller.as_ref();
-    if !caller.is_some_and(|caller| caller.name == name || caller.roles.iter().any(|role| role == ADMIN)) {
+    if !caller
+        .is_some_and(|caller| caller.name == name || caller.roles.iter().any(|role| role == ADMIN))
+    {
         let detail = "only an administrator can manage the access keys of another account";
         return Err(RegistryError::new(ErrorCode::Forbidden, detail).into());
     }
@@ -65,11 +82,18 @@ fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountReco
 }
 
 /// The account whose key has made this signature.
-pub fn signer(signature: &RequestSignature<'_>, draft: &Draft<'_>) -> Result<AccountRecord, Failure> {
+pub fn signer(
+    signature: &RequestSignature<'_>,
+    draft: &Draft<'_>,
+) -> Result<AccountRecord, Failure> {
     let unknown = || RegistryError::new(ErrorCode::Unauthorized, "there is no such access key");
     let (name, _random) = signature.key_id.rsplit_once('.').ok_or_else(unknown)?;
     let account = draft.peek(&account_key(name))?.ok_or_else(unknown)?;
-    let key = account.access_keys.iter().find(|key| key.id == signature.key_id).ok_or_else(unknown)?;
+    let key = account
+        .access_keys
+        .iter()
+        .find(|key| key.id == signature.key_id)
+        .ok_or_else(unknown)?;
     signature.verify(&key.secret)?;
     Ok(account)
 }

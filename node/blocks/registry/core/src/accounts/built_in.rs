@@ -1,6 +1,8 @@
 //! The account and the roles that every registry with accounts has.
 
-use super::model::{AccountRecord, PermittedResource, RolePermission, RoleRecord, account_key, role_key};
+use super::model::{
+    AccountRecord, PermittedResource, RolePermission, RoleRecord, account_key, role_key,
+};
 use super::password;
 use crate::answer::Failure;
 use crate::caller::ALL_DOMAINS;
@@ -13,7 +15,8 @@ pub const ADMIN: &str = "admin";
 /// The role that has every permission but those on accounts and roles.
 pub const DEVELOPER: &str = "developer";
 
-/// Writes the built-in roles and the root account, unless they are there. The leader runs it before it takes requests.
+/// Writes the built-in roles and the root account, unless they are there. The leader runs it before
+/// it takes requests.
 ///
 /// # Errors
 ///
@@ -25,10 +28,22 @@ pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<()
             continue;
         }
         let kinds = resources.iter().chain(&DEVELOPED);
-        let resources = kinds.map(|kind| PermittedResource { kind: (*kind).to_owned(), ..Default::default() });
-        let perms = vec![RolePermission { resources: resources.collect(), verbs: vec!["*".to_owned()] }];
+        let resources = kinds.map(|kind| PermittedResource {
+            kind: (*kind).to_owned(),
+            ..Default::default()
+        });
+        let perms = vec![RolePermission {
+            resources: resources.collect(),
+            verbs: vec!["*".to_owned()],
+        }];
         let (id, name) = (draft.new_id(), name.to_owned());
-        let role = RoleRecord { id, name, perms, create_time: now.to_string(), update_time: now.to_string() };
+        let role = RoleRecord {
+            id,
+            name,
+            perms,
+            create_time: now.to_string(),
+            update_time: now.to_string(),
+        };
         draft.put(&role_key(&role.name), &role);
     }
     if draft.get(&account_key(ROOT))?.is_none() {

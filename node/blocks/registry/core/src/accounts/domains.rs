@@ -1,4 +1,5 @@
-//! The domains that an account may use. Its roles apply in every project of these domains, and in no other domain.
+//! The domains that an account may use. Its roles apply in every project of these domains, and in
+//! no other domain.
 //!
 //! An administrator has every domain, because it could create an account for any of them.
 
@@ -14,20 +15,31 @@ const MAX_DOMAINS: usize = 100;
 
 /// The domains that the account may use.
 pub(super) fn domains_of(account: &AccountRecord) -> Vec<String> {
-    if is_admin(account) { vec![ALL_DOMAINS.to_owned()] } else { account.domains.clone() }
+    if is_admin(account) {
+        vec![ALL_DOMAINS.to_owned()]
+    } else {
+        account.domains.clone()
+    }
 }
 
-/// Gives the account the domains that a request names. If the request names none, the account keeps its domains.
+/// Gives the account the domains that a request names. If the request names none, the account keeps
+/// its domains.
 pub(super) fn bind(account: &mut AccountRecord, domains: Vec<String>) -> Result<(), RegistryError> {
     if domains.is_empty() {
         return Ok(());
     }
     if domains.len() > MAX_DOMAINS {
-        return Err(RegistryError::invalid(format!("an account has at most {MAX_DOMAINS} domains")));
+        return Err(RegistryError::invalid(format!(
+            "an account has at most {MAX_DOMAINS} domains"
+        )));
     }
-    domains.iter().try_for_each(|domain| validate::within("domains", domain, MAX_TENANT_NAME))?;
+    domains
+        .iter()
+        .try_for_each(|domain| validate::within("domains", domain, MAX_TENANT_NAME))?;
     if is_admin(account) && domains != [ALL_DOMAINS] {
-        return Err(RegistryError::invalid("an account with the role admin has every domain"));
+        return Err(RegistryError::invalid(
+            "an account with the role admin has every domain",
+        ));
     }
     account.domains = domains;
     Ok(())

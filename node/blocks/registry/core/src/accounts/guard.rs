@@ -1,9 +1,10 @@
 //! Locks out clients that guess passwords.
 //!
-//! The leader of the registry's group keeps one [`LoginGuard`] in memory. So a client has three more guesses after a
-//! change of the leader. For each request, the leader calls [`LoginGuard::add_locks`] before the handler runs, and
-//! [`LoginGuard::record`] with the [`LoginResult`] afterwards. So no lock is held while passwords are hashed. Guesses
-//! that run at the same time are counted when they end.
+//! The leader of the registry's group keeps one [`LoginGuard`] in memory. So a client has three
+//! more guesses after a change of the leader. For each request, the leader calls
+//! [`LoginGuard::add_locks`] before the handler runs, and [`LoginGuard::record`] with the
+//! [`LoginResult`] afterwards. So no lock is held while passwords are hashed. Guesses that run at
+//! the same time are counted when they end.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -41,7 +42,12 @@ impl FailedLogin {
     }
 
     fn ends_at(self) -> i64 {
-        self.last + if self.is_locked() { LOCK_TIME } else { MEMORY_TIME }
+        self.last
+            + if self.is_locked() {
+                LOCK_TIME
+            } else {
+                MEMORY_TIME
+            }
     }
 }
 
@@ -51,9 +57,16 @@ impl LoginGuard {
         if !reads_locks(request) {
             return;
         }
-        let locked = self.failed.iter().filter(|(_, failed)| failed.is_locked() && request.now < failed.ends_at());
-        request.locks =
-            locked.map(|(key, failed)| LoginLock { key: key.clone(), release_at: failed.ends_at() }).collect();
+        let locked = self
+            .failed
+            .iter()
+            .filter(|(_, failed)| failed.is_locked() && request.now < failed.ends_at());
+        request.locks = locked
+            .map(|(key, failed)| LoginLock {
+                key: key.clone(),
+                release_at: failed.ends_at(),
+            })
+            .collect();
     }
 
     /// `now`: in seconds since the Unix epoch.
@@ -69,19 +82,32 @@ impl LoginGuard {
     }
 
     fn count_failure(&mut self, key: String, now: i64) {
-        let known = self.failed.remove(&key).filter(|failed| now < failed.ends_at());
+        let known = self
+            .failed
+            .remove(&key)
+            .filter(|failed| now < failed.ends_at());
         if self.failed.len() >= MAX_LOGINS {
             self.make_room(now);
         }
         let failures = known.map_or(0, |failed| failed.failures).saturating_add(1);
-        self.failed.insert(key, FailedLogin { failures, last: now });
+        self.failed.insert(
+            key,
+            FailedLogin {
+                failures,
+                last: now,
+            },
+        );
     }
 
-    /// Forgets what has expired. If this is not enough, it forgets the oldest login, and locked ones last.
+    /// Forgets what has expired. If this is not enough, it forgets the oldest login, and locked
+    /// ones last.
     fn make_room(&mut self, now: i64) {
         self.failed.retain(|_, failed| now < failed.ends_at());
         if self.failed.len() >= MAX_LOGINS {
-            let oldest = self.failed.iter().min_by_key(|(_, failed)| (failed.is_locked(), failed.last));
+            let oldest = self
+                .failed
+                .iter()
+                .min_by_key(|(_, failed)| (failed.is_locked(), failed.last));
             let oldest = oldest.map(|(key, _)| key.clone());
             oldest.and_then(|key| self.failed.remove(&key));
         }
@@ -90,13 +116,20 @@ impl LoginGuard {
 
 /// The address by which [`RegistryRequest::client`] names a client.
 ///
-/// `proxies`: how many trusted proxies are in front of the node. Each adds the address of its client to
-/// `X-Forwarded-For`. Addresses before these come from the client, and may be false. For IPv6 the result is the
-/// network, because a client can choose any address in it.
+/// `proxies`: how many trusted proxies are in front of the node. Each adds the address of its
+/// client to `X-Forwarded-For`. Addresses before these come from the client, and may be false. For
+/// IPv6 the result is the network, because a client can choose any address in it.
 pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> String {
-    let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
+    let forwarded = headers
+        .get_all("x-forwarded-for")
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     let added: Vec<&str> = forwarded.flat_map(|value| value.split(',')).collect();
-    let client = added.len().checked_sub(proxies).and_then(|at| added.get(at)?.trim().parse().ok()).unwrap_or(peer);
+    let client = added
+        .len()
+        .checked_sub(proxies)
+        .and_then(|at| added.get(at)?.trim().parse().ok())
+        .unwrap_or(peer);
     match client.to_canonical() {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (!0 << 64)).to_string(),
@@ -105,7 +138,11 @@ pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> Stri
 
 /// Whether the handler reads [`RegistryRequest::locks`].
 fn reads_locks(request: &RegistryRequest) -> bool {
-    hashes_passwords(request) || request.path.get(1).is_some_and(|name| name == "account-locks")
+    hashes_passwords(request)
+        || request
+            .path
+            .get(1)
+            .is_some_and(|name| name == "account-locks")
 }
 
 #[cfg(test)]
@@ -120,7 +157,14 @@ mod tests {
 
     fn locked(guard: &LoginGuard, now: i64) -> Vec<String> {
         let uri = Uri::from_static("/v4/token");
-        let mut request = RegistryRequest::new(&Method::POST, &uri, HeaderMap::new(), Default::default(), now, 0);
+        let mut request = RegistryRequest::new(
+            &Method::POST,
+            &uri,
+            HeaderMap::new(),
+            Default::default(),
+            now,
+            0,
+        );
         guard.add_locks(&mut request);
         request.locks.into_iter().map(|lock| lock.key).collect()
     }
@@ -136,7 +180,10 @@ mod tests {
         assert_eq!(locked(&guard, 2 + LOCK_TIME - 1), ["a::1"]);
         assert!(locked(&guard, 2 + LOCK_TIME).is_empty());
         guard.record(wrong("a::1"), 2 + LOCK_TIME);
-        assert!(locked(&guard, 2 + LOCK_TIME).is_empty(), "counting begins again");
+        assert!(
+            locked(&guard, 2 + LOCK_TIME).is_empty(),
+            "counting begins again"
+        );
     }
 
     #[test]
@@ -163,13 +210,27 @@ mod tests {
     #[test]
     fn a_client_cannot_choose_its_address() {
         let mut headers = HeaderMap::new();
-        headers.append("x-forwarded-for", HeaderValue::from_static("9.9.9.9, 1.1.1.1"));
+        headers.append(
+            "x-forwarded-for",
+            HeaderValue::from_static("9.9.9.9, 1.1.1.1"),
+        );
         headers.append("x-forwarded-for", HeaderValue::from_static("2.2.2.2"));
         let peer = "10.0.0.1".parse().unwrap();
-        for (proxies, client) in [(0, "10.0.0.1"), (1, "2.2.2.2"), (2, "1.1.1.1"), (4, "10.0.0.1")] {
+        for (proxies, client) in [
+            (0, "10.0.0.1"),
+            (1, "2.2.2.2"),
+            (2, "1.1.1.1"),
+            (4, "10.0.0.1"),
+        ] {
             assert_eq!(client_address(peer, &headers, proxies), client, "{proxies}");
         }
-        assert_eq!(client_address("2001:db8::1".parse().unwrap(), &headers, 0), "2001:db8::");
-        assert_eq!(client_address("::ffff:10.0.0.1".parse().unwrap(), &headers, 0), "10.0.0.1");
+        assert_eq!(
+            client_address("2001:db8::1".parse().unwrap(), &headers, 0),
+            "2001:db8::"
+        );
+        assert_eq!(
+            client_address("::ffff:10.0.0.1".parse().unwrap(), &headers, 0),
+            "10.0.0.1"
+        );
     }
 }

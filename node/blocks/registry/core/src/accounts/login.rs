@@ -39,8 +39,23 @@ pub fn sign_in(
     };
     let account = check_password(call, name, password, ErrorCode::WrongCredentials, draft)?;
     check_active(&account)?;
-    let AccountRecord { name, roles, id, token_stamp: stamp, .. } = account;
-    Ok(settings.tokens.sign(TokenClaims { account: name, roles, id, stamp }, life, call.request.now))
+    let AccountRecord {
+        name,
+        roles,
+        id,
+        token_stamp: stamp,
+        ..
+    } = account;
+    Ok(settings.tokens.sign(
+        TokenClaims {
+            account: name,
+            roles,
+            id,
+            stamp,
+        },
+        life,
+        call.request.now,
+    ))
 }
 
 /// The account, if this is its password.
@@ -54,22 +69,39 @@ fn check_password(
     let key = login_key(name, &call.request.client);
     if let Some(lock) = call.request.locks.iter().find(|lock| lock.key == key) {
         let wait = lock.release_at - call.request.now;
-        return Err(RegistryError::new(ErrorCode::AccountBlocked, format!("try again in {wait} seconds")).into());
+        return Err(RegistryError::new(
+            ErrorCode::AccountBlocked,
+            format!("try again in {wait} seconds"),
+        )
+        .into());
     }
     if name.len() > model::MAX_NAME {
         return Err(RegistryError::new(wrong, "").into());
     }
     let account = draft.get(&account_key(name))?;
-    let right = password::matches(account.as_ref().map(|account| &*account.password_hash), password);
-    draft.report_login(if right { LoginResult::Right(key) } else { LoginResult::Wrong(key) });
-    Ok(account.filter(|_| right).ok_or_else(|| RegistryError::new(wrong, ""))?)
+    let right = password::matches(
+        account.as_ref().map(|account| &*account.password_hash),
+        password,
+    );
+    draft.report_login(if right {
+        LoginResult::Right(key)
+    } else {
+        LoginResult::Wrong(key)
+    });
+    Ok(account
+        .filter(|_| right)
+        .ok_or_else(|| RegistryError::new(wrong, ""))?)
 }
 
-/// `POST /v4/accounts/{name}/password`: for the caller's own account. An administrator may change every password.
-/// The tokens of the account end.
+/// `POST /v4/accounts/{name}/password`: for the caller's own account. An administrator may change
+/// every password. The tokens of the account end.
 pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let name = call.parameter(1);
-    let AccountBody { current_password, password, .. } = model::body(call)?;
+    let AccountBody {
+        current_password,
+        password,
+        ..
+    } = model::body(call)?;
     password::check_new(name, &password)?;
     let caller = call.access.caller.as_ref();
     let mut account = if caller.is_some_and(|caller| caller.name == name) {
@@ -80,7 +112,13 @@ pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             let detail = "the new password is the current one";
             return Err(RegistryError::new(ErrorCode::BadNewPassword, detail).into());
         }
-        check_password(call, name, &current_password, ErrorCode::WrongPassword, draft)?
+        check_password(
+            call,
+            name,
+            &current_password,
+            ErrorCode::WrongPassword,
+            draft,
+        )?
     } else if caller.is_some_and(|caller| caller.roles.iter().any(|role| role == ADMIN)) {
         model::required_account(name, draft)?
     } else {
@@ -109,7 +147,15 @@ struct LockItem<'a> {
 /// `GET /v4/account-locks`
 pub fn list_locks(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
     let locks = call.request.locks.iter();
-    let data: Vec<_> =
-        locks.map(|lock| LockItem { key: &lock.key, status: "banned", release_at: lock.release_at }).collect();
-    Ok(RegistryAnswer::json(&LockList { total: data.len(), data }))
+    let data: Vec<_> = locks
+        .map(|lock| LockItem {
+            key: &lock.key,
+            status: "banned",
+            release_at: lock.release_at,
+        })
+        .collect();
+    Ok(RegistryAnswer::json(&LockList {
+        total: data.len(),
+        data,
+    }))
 }

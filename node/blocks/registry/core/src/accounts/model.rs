@@ -40,7 +40,10 @@ const NAMES: [&str; 14] = [
 pub fn body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryError> {
     let body = &call.request.body;
     if body.len() > MAX_BODY {
-        return Err(RegistryError::invalid(format!("the body has {} bytes, the limit is {MAX_BODY}", body.len())));
+        return Err(RegistryError::invalid(format!(
+            "the body has {} bytes, the limit is {MAX_BODY}",
+            body.len()
+        )));
     }
     json::read(body, &NAMES).map_err(RegistryError::invalid)
 }
@@ -54,7 +57,8 @@ pub struct AccountRecord {
     /// Empty: the account cannot log in. Answers leave it out.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password_hash: String,
-    /// Random, and drawn with each password. A token is valid only if it has the same stamp. Answers leave it out.
+    /// Random, and drawn with each password. A token is valid only if it has the same stamp.
+    /// Answers leave it out.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_stamp: String,
     /// Answers leave them out.
@@ -156,7 +160,12 @@ pub fn role_key(name: &str) -> RowKey<RoleRecord> {
 pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let account = draft.get(&account_key(name))?;
     let shown = || name.chars().take(MAX_NAME).collect::<String>();
-    let unknown = || RegistryError::new(ErrorCode::AccountNotExists, format!("there is no account [{}]", shown()));
+    let unknown = || {
+        RegistryError::new(
+            ErrorCode::AccountNotExists,
+            format!("there is no account [{}]", shown()),
+        )
+    };
     Ok(account.ok_or_else(unknown)?)
 }
 
@@ -164,13 +173,27 @@ pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountReco
 pub fn permissions(roles: &[String], draft: &Draft<'_>) -> Result<Vec<RolePermission>, Failure> {
     let mut permissions = Vec::new();
     for role in roles {
-        permissions.extend(draft.peek(&role_key(role))?.map(|role| role.perms).unwrap_or_default());
+        permissions.extend(
+            draft
+                .peek(&role_key(role))?
+                .map(|role| role.perms)
+                .unwrap_or_default(),
+        );
     }
     Ok(permissions)
 }
 
 /// Refuses an inactive account with error 403201.
 pub fn check_active(account: &AccountRecord) -> Result<(), RegistryError> {
-    let blocked = || RegistryError::new(ErrorCode::AccountBlocked, format!("account [{}] is inactive", account.name));
-    if account.is_active() { Ok(()) } else { Err(blocked()) }
+    let blocked = || {
+        RegistryError::new(
+            ErrorCode::AccountBlocked,
+            format!("account [{}] is inactive", account.name),
+        )
+    };
+    if account.is_active() {
+        Ok(())
+    } else {
+        Err(blocked())
+    }
 }

@@ -1,7 +1,8 @@
 //! Which passwords are valid, and how they are stored.
 //!
-//! A hash takes about 20 ms and 19 MiB on purpose, so that a stolen table of hashes is of little use. It is Argon2id
-//! (RFC 9106) with 19 MiB, two passes and one lane, as OWASP's "Password Storage Cheat Sheet" recommends.
+//! A hash takes about 20 ms and 19 MiB on purpose, so that a stolen table of hashes is of little
+//! use. It is Argon2id (RFC 9106) with 19 MiB, two passes and one lane, as OWASP's "Password
+//! Storage Cheat Sheet" recommends.
 
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Argon2, Params};
@@ -13,9 +14,10 @@ use crate::request::{RegistryRequest, Verb};
 const MAX_LENGTH: usize = 32;
 
 /// A hash that matches no password. It costs as much as the others.
-const NO_PASSWORD: &str =
-    "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-const _: () = assert!(Params::DEFAULT_M_COST == 19_456 && Params::DEFAULT_T_COST == 2 && Params::DEFAULT_P_COST == 1);
+const NO_PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+const _: () = assert!(
+    Params::DEFAULT_M_COST == 19_456 && Params::DEFAULT_T_COST == 2 && Params::DEFAULT_P_COST == 1
+);
 
 /// Whether the account may have the password.
 ///
@@ -31,12 +33,14 @@ pub fn check_new(name: &str, password: &str) -> Result<(), RegistryError> {
         && has(char::is_ascii_digit)
         && has(char::is_ascii_punctuation);
     if !valid {
-        let rule = "a password has 8 to 32 ASCII characters, \
-                    with an upper case letter, a lower case letter, a digit and a special character";
+        let rule = "a password has 8 to 32 ASCII characters, with an upper case letter, a lower \
+                    case letter, a digit and a special character";
         return Err(RegistryError::invalid(rule));
     }
     if password == name || password.chars().eq(name.chars().rev()) {
-        return Err(RegistryError::invalid("the password is the name of the account, or its reverse"));
+        return Err(RegistryError::invalid(
+            "the password is the name of the account, or its reverse",
+        ));
     }
     Ok(())
 }
@@ -48,18 +52,23 @@ pub(crate) fn hash(password: &str, salt: &str) -> String {
     hash.expect("the parameters are the defaults").to_string()
 }
 
-/// Whether the hash belongs to this password. This takes the same time if the account has no password or does not
-/// exist, so that clients cannot find out which names exist.
+/// Whether the hash belongs to this password. This takes the same time if the account has no
+/// password or does not exist, so that clients cannot find out which names exist.
 pub(crate) fn matches(hash: Option<&str>, password: &str) -> bool {
     if password.len() > MAX_LENGTH {
         return false;
     }
     let hash = hash.filter(|hash| !hash.is_empty()).unwrap_or(NO_PASSWORD);
-    let verify = |hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
+    let verify = |hash| {
+        Argon2::default()
+            .verify_password(password.as_bytes(), &hash)
+            .is_ok()
+    };
     PasswordHash::new(hash).is_ok_and(verify)
 }
 
-/// Whether the handler hashes passwords. One takes about 20 ms, so the handler runs on a thread for slow work.
+/// Whether the handler hashes passwords. One takes about 20 ms, so the handler runs on a thread for
+/// slow work.
 pub fn hashes_passwords(request: &RegistryRequest) -> bool {
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     let is_post = request.verb == Some(Verb::Post);
@@ -74,7 +83,8 @@ pub fn hashes_passwords(request: &RegistryRequest) -> bool {
                 | ["v4", "accounts", _, "password"]
                 | ["v3", "auth", "tokens"]
         )
-        || request.verb == Some(Verb::Put) && matches!(&*path, ["internal", "accounts" | "root-password"])
+        || request.verb == Some(Verb::Put)
+            && matches!(&*path, ["internal", "accounts" | "root-password"])
 }
 
 pub(crate) fn is_nacos_login(path: &[&str]) -> bool {
@@ -96,8 +106,18 @@ mod tests {
             assert!(check_new("root", good).is_ok(), "{good}");
         }
         let long = format!("aA1!{}", "x".repeat(29));
-        for bad in ["", "1", "weak", "aA1!aA1", "PWD0000_1", "pwd0000_1", "Pwdxxxx_x", "Pwd000001", "Pwd 0000_1", &long]
-        {
+        for bad in [
+            "",
+            "1",
+            "weak",
+            "aA1!aA1",
+            "PWD0000_1",
+            "pwd0000_1",
+            "Pwdxxxx_x",
+            "Pwd000001",
+            "Pwd 0000_1",
+            &long,
+        ] {
             assert!(check_new("root", bad).is_err(), "{bad}");
         }
         for name in ["Pwd0000_1", "1_0000dwP"] {
@@ -110,7 +130,10 @@ mod tests {
         let hash = hash("Pwd0000_1", "0123456789abcdef0123456789abcdef");
         assert!(matches(Some(&hash), "Pwd0000_1"));
         assert!(!matches(Some(&hash), "Pwd0000_2"));
-        assert!(PasswordHash::new(NO_PASSWORD).is_ok(), "it is really computed");
+        assert!(
+            PasswordHash::new(NO_PASSWORD).is_ok(),
+            "it is really computed"
+        );
         assert!(!matches(None, "") && !matches(Some(""), ""));
     }
 }

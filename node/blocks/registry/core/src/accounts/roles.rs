@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::built_in::{ADMIN, DEVELOPER};
-use super::model::{self, MAX_NAME, RolePermission, RoleRecord, all_accounts, all_roles, permissions, role_key};
+use super::model::{
+    self, MAX_NAME, RolePermission, RoleRecord, all_accounts, all_roles, permissions, role_key,
+};
 use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::Draft;
@@ -23,14 +25,26 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     validate::within("name", &name, MAX_NAME)?;
     validate::name("name", &name, MAX_NAME)?;
     if draft.get(&role_key(&name))?.is_some() {
-        return Err(RegistryError::new(ErrorCode::RoleExists, format!("role [{name}] exists")).into());
+        return Err(
+            RegistryError::new(ErrorCode::RoleExists, format!("role [{name}] exists")).into(),
+        );
     }
     let quota = call.settings.quotas.roles;
     if draft.count(&all_roles()) >= quota {
-        return Err(RegistryError::new(ErrorCode::RoleQuota, format!("there are at most {quota} roles")).into());
+        return Err(RegistryError::new(
+            ErrorCode::RoleQuota,
+            format!("there are at most {quota} roles"),
+        )
+        .into());
     }
     let now = call.request.now.to_string();
-    let role = RoleRecord { id: draft.new_id(), name, perms, create_time: now.clone(), update_time: now };
+    let role = RoleRecord {
+        id: draft.new_id(),
+        name,
+        perms,
+        create_time: now.clone(),
+        update_time: now,
+    };
     draft.put(&role_key(&role.name), &role);
     Ok(RegistryAnswer::empty())
 }
@@ -40,7 +54,9 @@ pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = all_roles();
     let roles: Vec<&[u8]> = draft.texts_below(&key).collect();
     let total = format!("{{\"total\":{},\"data\":[", roles.len());
-    Ok(RegistryAnswer::json_text([total.as_bytes(), &roles.join(&b","[..]), b"]}"].concat()))
+    Ok(RegistryAnswer::json_text(
+        [total.as_bytes(), &roles.join(&b","[..]), b"]}"].concat(),
+    ))
 }
 
 fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
@@ -66,7 +82,11 @@ fn changeable(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Fail
 pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let RoleBody { perms, .. } = model::body(call)?;
     let role = changeable(call, draft)?;
-    let role = RoleRecord { perms, update_time: call.request.now.to_string(), ..role };
+    let role = RoleRecord {
+        perms,
+        update_time: call.request.now.to_string(),
+        ..role
+    };
     draft.put(&role_key(&role.name), &role);
     Ok(RegistryAnswer::empty())
 }
@@ -90,6 +110,12 @@ struct PermissionList {
 
 /// `GET /v4/self-perms`: what the caller may do.
 pub fn own_permissions(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let roles = call.access.caller.as_ref().map_or(&[][..], |caller| &caller.roles);
-    Ok(RegistryAnswer::json(&PermissionList { perms: permissions(roles, draft)? }))
+    let roles = call
+        .access
+        .caller
+        .as_ref()
+        .map_or(&[][..], |caller| &caller.roles);
+    Ok(RegistryAnswer::json(&PermissionList {
+        perms: permissions(roles, draft)?,
+    }))
 }

@@ -21,8 +21,8 @@ pub enum RootPasswordError {
     Weak(String),
     /// Accounts have never been on, so `root` does not exist. Nothing has changed.
     NoRoot,
-    /// The registry has not confirmed the reset, and has given this answer. The password may have changed. The operator
-    /// can repeat the reset.
+    /// The registry has not confirmed the reset, and has given this answer. The password may have
+    /// changed. The operator can repeat the reset.
     Unavailable(String),
 }
 
@@ -30,8 +30,12 @@ impl std::fmt::Display for RootPasswordError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Weak(rule) => f.write_str(rule),
-            Self::NoRoot => f.write_str("the registry has no account root: start a node with --registry-accounts"),
-            Self::Unavailable(answer) => write!(f, "the registry has not confirmed the password: {answer}"),
+            Self::NoRoot => f.write_str(
+                "the registry has no account root: start a node with --registry-accounts",
+            ),
+            Self::Unavailable(answer) => {
+                write!(f, "the registry has not confirmed the password: {answer}")
+            }
         }
     }
 }
@@ -45,7 +49,13 @@ impl std::error::Error for RootPasswordError {}
 /// [`RootPasswordError::Weak`]: `root` may not have this password.
 pub fn reset_request(password: &str, now: i64) -> Result<RegistryRequest, RootPasswordError> {
     password::check_new(ROOT, password).map_err(|error| RootPasswordError::Weak(error.detail))?;
-    Ok(RegistryRequest::internal(Verb::Put, &["internal", "root-password"], "", password.to_owned(), now))
+    Ok(RegistryRequest::internal(
+        Verb::Put,
+        &["internal", "root-password"],
+        "",
+        password.to_owned(),
+        now,
+    ))
 }
 
 /// Reads the answer to [`reset_request`].
@@ -58,14 +68,20 @@ pub fn reset_result(answer: &RegistryAnswer) -> Result<(), RootPasswordError> {
         StatusCode::OK => Ok(()),
         // The handler refuses a request only if the account is missing.
         StatusCode::BAD_REQUEST => Err(RootPasswordError::NoRoot),
-        _ => Err(RootPasswordError::Unavailable(String::from_utf8_lossy(&answer.body).into_owned())),
+        _ => Err(RootPasswordError::Unavailable(
+            String::from_utf8_lossy(&answer.body).into_owned(),
+        )),
     }
 }
 
 /// The body is the password, which [`reset_request`] has checked.
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut root = required_account(ROOT, draft)?;
-    root.set_password(&String::from_utf8_lossy(&call.request.body), call.request.now, draft);
+    root.set_password(
+        &String::from_utf8_lossy(&call.request.body),
+        call.request.now,
+        draft,
+    );
     draft.put(&account_key(ROOT), &root);
     draft.report_login(LoginResult::Reset(root.name));
     Ok(RegistryAnswer::empty())

@@ -14,12 +14,23 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
         ["account-locks"] => &[(Get, Leader, login::list_locks)],
         ["accounts"] => &[(Get, AnyNode, users::list), (Post, Leader, users::create)],
         ["accounts", "batch-create"] => &[(Post, Leader, users::create_many)],
-        ["accounts", _] => &[(Get, AnyNode, users::get), (Put, Leader, users::update), (Delete, Leader, users::delete)],
+        ["accounts", _] => &[
+            (Get, AnyNode, users::get),
+            (Put, Leader, users::update),
+            (Delete, Leader, users::delete),
+        ],
         ["accounts", _, "password"] => &[(Post, Leader, login::change_password)],
-        ["accounts", _, "access-keys"] => &[(Get, AnyNode, access_keys::list), (Post, Leader, access_keys::create)],
+        ["accounts", _, "access-keys"] => &[
+            (Get, AnyNode, access_keys::list),
+            (Post, Leader, access_keys::create),
+        ],
         ["accounts", _, "access-keys", _] => &[(Delete, Leader, access_keys::delete)],
         ["roles"] => &[(Get, AnyNode, roles::list), (Post, Leader, roles::create)],
-        ["roles", _] => &[(Get, AnyNode, roles::get), (Put, Leader, roles::update), (Delete, Leader, roles::delete)],
+        ["roles", _] => &[
+            (Get, AnyNode, roles::get),
+            (Put, Leader, roles::update),
+            (Delete, Leader, roles::delete),
+        ],
         _ => return None,
     })
 }

@@ -1,10 +1,11 @@
-//! Which permission a request needs, by its path. So permissions are checked in one place, before any handler.
+//! Which permission a request needs, by its path. So permissions are checked in one place, before
+//! any handler.
 //!
-//! Endpoints that are not listed here need a permission for the whole resource type. So an account that may use only
-//! some services cannot use a new endpoint until it is listed here.
+//! Endpoints that are not listed here need a permission for the whole resource type. So an account
+//! that may use only some services cannot use a new endpoint until it is listed here.
 //!
-//! A request that stores a name is read by the function that its handler uses. So the check sees what will be stored,
-//! with all defaults.
+//! A request that stores a name is read by the function that its handler uses. So the check sees
+//! what will be stored, with all defaults.
 
 use serde::Deserialize;
 
@@ -45,7 +46,8 @@ pub enum ScopeReach {
     /// The handler leaves out the services that the caller does not see.
     Listed,
     Services(FindServices),
-    /// The caller needs `update`, too: the request replaces instances, and stands for their heartbeats.
+    /// The caller needs `update`, too: the request replaces instances, and stands for their
+    /// heartbeats.
     Registration(FindServices),
     /// The caller needs the verb for the consumers, and `get` for the providers.
     Dependencies {
@@ -63,17 +65,25 @@ impl AccessScope {
         {
             return match rest {
                 ["token"] => AccessScope::Open,
-                ["self-perms"] | ["accounts", _, "password" | "access-keys", ..] => AccessScope::AnyAccount,
+                ["self-perms"] | ["accounts", _, "password" | "access-keys", ..] => {
+                    AccessScope::AnyAccount
+                }
                 ["roles", ..] => whole("role", verb),
                 _ => whole("account", verb),
             };
         }
         match &*path {
-            ["v4", _, "registry", rest @ ..] | ["registry", "v3", rest @ ..] => registry(verb, rest),
-            ["v4", _, "govern", "microservices" | "apps"] | ["pop", ..] => service(verb, ScopeReach::Listed),
+            ["v4", _, "registry", rest @ ..] | ["registry", "v3", rest @ ..] => {
+                registry(verb, rest)
+            }
+            ["v4", _, "govern", "microservices" | "apps"] | ["pop", ..] => {
+                service(verb, ScopeReach::Listed)
+            }
             ["v4", _, "govern", "microservices", _] => service(verb, ScopeReach::Services(in_path)),
             ["v4", _, "govern", ..] => whole("service", verb),
-            ["version" | "health"] | ["v1", "health"] | ["v1", "syncer", "health"] => AccessScope::Open,
+            ["version" | "health"] | ["v1", "health"] | ["v1", "syncer", "health"] => {
+                AccessScope::Open
+            }
             ["v3", "auth", "tokens"] | ["nacos", ..] => AccessScope::Open,
             [NACOS_CALL, "services", _] => service(verb, ScopeReach::Listed),
             [NACOS_CALL, "services", ..] if verb == Verb::Post => {
@@ -87,7 +97,8 @@ impl AccessScope {
     }
 }
 
-/// The domain that the account must have. `None`: the handler finds the domain in the rows, and checks it.
+/// The domain that the account must have. `None`: the handler finds the domain in the rows, and
+/// checks it.
 pub fn needed_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
     let path: Vec<&str> = call.request.path.iter().map(String::as_str).collect();
     match &*path {
@@ -99,11 +110,19 @@ pub fn needed_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
 }
 
 fn whole(resource: &'static str, verb: Verb) -> AccessScope {
-    AccessScope::Permission { resource, verb: verb_name(verb), reach: ScopeReach::Whole }
+    AccessScope::Permission {
+        resource,
+        verb: verb_name(verb),
+        reach: ScopeReach::Whole,
+    }
 }
 
 fn service(verb: Verb, reach: ScopeReach) -> AccessScope {
-    AccessScope::Permission { resource: "service", verb: verb_name(verb), reach }
+    AccessScope::Permission {
+        resource: "service",
+        verb: verb_name(verb),
+        reach,
+    }
 }
 
 /// The name of the verb in permissions.
@@ -127,21 +146,41 @@ fn registry(verb: Verb, path: &[&str]) -> AccessScope {
         (Verb::Get, ["microservices", _, "instances", _, "heartbeat"]) => {
             ("service", "update", ScopeReach::Services(in_path))
         }
-        (_, ["microservices", _, "schemas", ..]) => ("service/schema", name, ScopeReach::Services(in_path)),
+        (_, ["microservices", _, "schemas", ..]) => {
+            ("service/schema", name, ScopeReach::Services(in_path))
+        }
         (_, ["microservices", _, ..]) => ("service", name, ScopeReach::Services(in_path)),
         (Verb::Get, ["existence"]) => ("service", name, ScopeReach::Services(asked)),
         (Verb::Get, ["instances"]) => ("service", name, ScopeReach::Services(found)),
-        (Verb::Post, ["instances", "action"]) => ("service", "get", ScopeReach::Services(found_together)),
+        (Verb::Post, ["instances", "action"]) => {
+            ("service", "get", ScopeReach::Services(found_together))
+        }
         (Verb::Put, ["heartbeats"]) => ("service", name, ScopeReach::Services(alive)),
-        (_, ["dependencies"]) => ("service", name, ScopeReach::Dependencies { consumers, providers }),
+        (_, ["dependencies"]) => (
+            "service",
+            name,
+            ScopeReach::Dependencies {
+                consumers,
+                providers,
+            },
+        ),
         _ => ("service", name, ScopeReach::Whole),
     };
-    AccessScope::Permission { resource, verb, reach }
+    AccessScope::Permission {
+        resource,
+        verb,
+        reach,
+    }
 }
 
 fn by_id(call: &Call<'_>, service_id: &str, draft: &Draft<'_>) -> Result<ServiceLabels, Failure> {
     let service = draft.peek(&call.tenant.service(service_id))?;
-    let unknown = || RegistryError::new(ErrorCode::Unauthorized, format!("there is no service {service_id}"));
+    let unknown = || {
+        RegistryError::new(
+            ErrorCode::Unauthorized,
+            format!("there is no service {service_id}"),
+        )
+    };
     Ok(ServiceLabels::of(&service.ok_or_else(unknown)?))
 }
 
@@ -149,17 +188,35 @@ fn in_path(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Fai
     Ok(vec![by_id(call, call.parameter(1), draft)?])
 }
 
-/// The services that a search for this name finds: those with the name or, if there are none, with this alias.
-fn by_name(call: &Call<'_>, key: ServiceKey, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let ServiceKey { environment, app_id, service_name, .. } = key;
-    if draft.has_below(&call.tenant.versions_of_name(&environment, &app_id, &service_name)) {
-        return Ok(vec![ServiceLabels { environment, app_id, service_name }]);
+/// The services that a search for this name finds: those with the name or, if there are none, with
+/// this alias.
+fn by_name(
+    call: &Call<'_>,
+    key: ServiceKey,
+    draft: &Draft<'_>,
+) -> Result<Vec<ServiceLabels>, Failure> {
+    let ServiceKey {
+        environment,
+        app_id,
+        service_name,
+        ..
+    } = key;
+    if draft.has_below(
+        &call
+            .tenant
+            .versions_of_name(&environment, &app_id, &service_name),
+    ) {
+        return Ok(vec![ServiceLabels {
+            environment,
+            app_id,
+            service_name,
+        }]);
     }
     by_alias(call, [&environment, &app_id, &service_name], draft)
 }
 
-/// The services of all versions with this alias. If there are none, returns the service that clients mean by the alias:
-/// `shop:stock` is the service `stock` of the application `shop`.
+/// The services of all versions with this alias. If there are none, returns the service that
+/// clients mean by the alias: `shop:stock` is the service `stock` of the application `shop`.
 fn by_alias(
     call: &Call<'_>,
     [environment, app_id, alias]: [&str; 3],
@@ -167,14 +224,21 @@ fn by_alias(
 ) -> Result<Vec<ServiceLabels>, Failure> {
     let ids = draft.below(&call.tenant.versions_of_alias(environment, app_id, alias))?;
     if !ids.is_empty() {
-        return ids.iter().map(|service_id| by_id(call, service_id, draft)).collect();
+        return ids
+            .iter()
+            .map(|service_id| by_id(call, service_id, draft))
+            .collect();
     }
     let (app_id, name) = alias.split_once(':').unwrap_or((app_id, alias));
     Ok(vec![labels([environment, app_id, name].map(str::to_owned))])
 }
 
 fn labels([environment, app_id, service_name]: [String; 3]) -> ServiceLabels {
-    ServiceLabels { environment, app_id, service_name }
+    ServiceLabels {
+        environment,
+        app_id,
+        service_name,
+    }
 }
 
 fn asked(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
@@ -182,8 +246,18 @@ fn asked(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failu
     if query("type") == "schema" {
         return Ok(vec![by_id(call, query("serviceId"), draft)?]);
     }
-    let [environment, app_id, service_name] = [query("env"), query("appId"), query("serviceName")].map(str::to_owned);
-    by_name(call, ServiceKey { environment, app_id, service_name, ..Default::default() }, draft)
+    let [environment, app_id, service_name] =
+        [query("env"), query("appId"), query("serviceName")].map(str::to_owned);
+    by_name(
+        call,
+        ServiceKey {
+            environment,
+            app_id,
+            service_name,
+            ..Default::default()
+        },
+        draft,
+    )
 }
 
 /// A search always uses the environment of the consumer, even if the request names another one.
@@ -198,8 +272,15 @@ fn found(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failu
     by_name(call, with_environment(call, key, draft)?, draft)
 }
 
-fn with_environment(call: &Call<'_>, key: ServiceKey, draft: &Draft<'_>) -> Result<ServiceKey, Failure> {
-    let consumer = call.consumer().map(|service_id| draft.peek(&call.tenant.service(service_id))).transpose()?;
+fn with_environment(
+    call: &Call<'_>,
+    key: ServiceKey,
+    draft: &Draft<'_>,
+) -> Result<ServiceKey, Failure> {
+    let consumer = call
+        .consumer()
+        .map(|service_id| draft.peek(&call.tenant.service(service_id)))
+        .transpose()?;
     Ok(match consumer.flatten() {
         Some(MicroService { environment, .. }) => ServiceKey { environment, ..key },
         None => key,
@@ -213,7 +294,11 @@ fn created(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Fai
 /// A registration also creates the service.
 fn named_by_nacos(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let [app_id, service_name] = [1, 2].map(|at| call.parameter(at).to_owned());
-    let service = MicroService { app_id, service_name, ..MicroService::default() };
+    let service = MicroService {
+        app_id,
+        service_name,
+        ..MicroService::default()
+    };
     match call.request.verb == Some(Verb::Post) {
         true => touched_by_creation(call, service, draft),
         false => Ok(vec![ServiceLabels::of(&service)]),
@@ -228,7 +313,10 @@ fn touched_by_creation(
 ) -> Result<Vec<ServiceLabels>, Failure> {
     let mut touched = vec![ServiceLabels::of(&service)];
     // A service that exists keeps its id and its alias.
-    if draft.revision(&call.tenant.service_name(VersionKey::of(&service))).is_some() {
+    if draft
+        .revision(&call.tenant.service_name(VersionKey::of(&service)))
+        .is_some()
+    {
         return Ok(touched);
     }
     if services::has_id_of_another(&call.tenant, &service) {
@@ -236,18 +324,36 @@ fn touched_by_creation(
         return Err(RegistryError::new(ErrorCode::NoPermission, detail).into());
     }
     let is_shared = is_shared(call.settings, &call.tenant, &service);
-    let MicroService { environment, app_id, service_name, alias, .. } = service;
+    let MicroService {
+        environment,
+        app_id,
+        service_name,
+        alias,
+        ..
+    } = service;
     if !alias.is_empty() {
         touched.extend(by_alias(call, [&environment, &app_id, &alias], draft)?);
     }
     // A name hides the same alias of another service.
-    touched.extend(by_name(call, ServiceKey { environment, app_id, service_name, ..Default::default() }, draft)?);
+    touched.extend(by_name(
+        call,
+        ServiceKey {
+            environment,
+            app_id,
+            service_name,
+            ..Default::default()
+        },
+        draft,
+    )?);
     if !is_shared {
         return Ok(touched);
     }
     // Consumers of every environment find a shared service.
     let everywhere = |service: ServiceLabels| {
-        ENVIRONMENTS.map(|environment| ServiceLabels { environment: environment.to_owned(), ..service.clone() })
+        ENVIRONMENTS.map(|environment| ServiceLabels {
+            environment: environment.to_owned(),
+            ..service.clone()
+        })
     };
     Ok(touched.into_iter().flat_map(everywhere).collect())
 }
@@ -260,7 +366,10 @@ struct DeletedBody {
 
 fn deleted(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let DeletedBody { service_ids } = input::body(call, MAX_BODY)?;
-    service_ids.iter().map(|service_id| by_id(call, service_id, draft)).collect()
+    service_ids
+        .iter()
+        .map(|service_id| by_id(call, service_id, draft))
+        .collect()
 }
 
 #[derive(Default, Deserialize)]
@@ -271,7 +380,10 @@ struct AliveBody {
 
 fn alive(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let AliveBody { instances } = input::body(call, MAX_BODY)?;
-    instances.iter().map(|instance| by_id(call, &instance.service_id, draft)).collect()
+    instances
+        .iter()
+        .map(|instance| by_id(call, &instance.service_id, draft))
+        .collect()
 }
 
 #[derive(Default, Deserialize)]
@@ -289,10 +401,17 @@ struct FoundItem {
 }
 
 fn found_together(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let FoundBody { services, instances } = input::body(call, MAX_BODY)?;
+    let FoundBody {
+        services,
+        instances,
+    } = input::body(call, MAX_BODY)?;
     let mut found = Vec::new();
     for FoundItem { service, .. } in services {
-        found.extend(by_name(call, with_environment(call, service, draft)?, draft)?);
+        found.extend(by_name(
+            call,
+            with_environment(call, service, draft)?,
+            draft,
+        )?);
     }
     for FoundItem { instance, .. } in instances {
         found.push(by_id(call, &instance.service_id, draft)?);
@@ -302,9 +421,15 @@ fn found_together(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabel
 
 fn consumers(call: &Call<'_>, _: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let declared = dependencies::read_declared(call)?.into_iter();
-    Ok(declared.map(|(key, _)| labels([key.environment, key.app_id, key.service_name])).collect())
+    Ok(declared
+        .map(|(key, _)| labels([key.environment, key.app_id, key.service_name]))
+        .collect())
 }
 
 fn providers(call: &Call<'_>, _: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    Ok(dependencies::read_declared(call)?.into_iter().flat_map(|(_, providers)| providers).map(labels).collect())
+    Ok(dependencies::read_declared(call)?
+        .into_iter()
+        .flat_map(|(_, providers)| providers)
+        .map(labels)
+        .collect())
 }

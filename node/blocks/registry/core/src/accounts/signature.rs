@@ -1,7 +1,8 @@
-//! The signatures of Alibaba Cloud's SDKs: "Request syntax and signature method V3", and V2 for ROA APIs.
+//! The signatures of Alibaba Cloud's SDKs: "Request syntax and signature method V3", and V2 for ROA
+//! APIs.
 //!
-//! Nonces are not remembered, so a request can be repeated until its date is too old. Signed requests only read, and
-//! have no body.
+//! Nonces are not remembered, so a request can be repeated until its date is too old. Signed
+//! requests only read, and have no body.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::DateTime;
@@ -17,7 +18,11 @@ const MAX_SKEW: u64 = 15 * 60;
 const V3_ALGORITHM: &str = "ACS3-HMAC-SHA256";
 const V3_DATE: &str = "x-acs-date";
 /// All but the unreserved characters of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
 
 /// The signature in the header `Authorization`. It is not verified yet.
 pub struct RequestSignature<'r> {
@@ -36,42 +41,67 @@ enum SignatureVersion<'r> {
 impl<'r> RequestSignature<'r> {
     /// `None`: the request has no signature.
     pub fn of(request: &'r RegistryRequest) -> Result<Option<Self>, RegistryError> {
-        let signature = match request.header("authorization").and_then(|header| header.split_once(' ')) {
+        let signature = match request
+            .header("authorization")
+            .and_then(|header| header.split_once(' '))
+        {
             Some(("acs", credentials)) => Self::read_v2(request, credentials),
             Some((V3_ALGORITHM, credentials)) => Self::read_v3(request, credentials),
             Some((algorithm, _)) if algorithm.starts_with("ACS") => None,
             Some(_) | None => return Ok(None),
         };
-        signature.map(Some).ok_or_else(|| RegistryError::new(ErrorCode::WrongSignature, ""))
+        signature
+            .map(Some)
+            .ok_or_else(|| RegistryError::new(ErrorCode::WrongSignature, ""))
     }
 
     fn read_v2(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
         let (key_id, tag) = credentials.split_once(':')?;
-        Some(Self { key_id, request, version: SignatureVersion::V2, tag: BASE64_STANDARD.decode(tag).ok()? })
+        Some(Self {
+            key_id,
+            request,
+            version: SignatureVersion::V2,
+            tag: BASE64_STANDARD.decode(tag).ok()?,
+        })
     }
 
     fn read_v3(request: &'r RegistryRequest, credentials: &'r str) -> Option<Self> {
-        let field = |prefix: &str| credentials.split(',').find_map(|field| field.trim().strip_prefix(prefix));
+        let field = |prefix: &str| {
+            credentials
+                .split(',')
+                .find_map(|field| field.trim().strip_prefix(prefix))
+        };
         let names = field("SignedHeaders=")?;
         let signed: Vec<&str> = names.split(';').collect();
         // Each header counts once, so the signed text is not much longer than the request.
-        let is_canonical = !names.contains(char::is_uppercase) && signed.is_sorted_by(|one, next| one < next);
+        let is_canonical =
+            !names.contains(char::is_uppercase) && signed.is_sorted_by(|one, next| one < next);
         if !is_canonical || !signed.contains(&V3_DATE) {
             return None;
         }
         let tag = hex::decode(field("Signature=")?).ok()?;
-        Some(Self { key_id: field("Credential=")?, request, version: SignatureVersion::V3(signed), tag })
+        Some(Self {
+            key_id: field("Credential=")?,
+            request,
+            version: SignatureVersion::V3(signed),
+            tag,
+        })
     }
 
     /// Checks that this secret has made the signature, and that the request is recent.
     pub fn verify(&self, secret: &str) -> Result<(), RegistryError> {
         let (algorithm, texts) = match &self.version {
             // The SDKs write an empty parameter in two ways.
-            SignatureVersion::V2 => (hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, vec![self.v2_text(""), self.v2_text("=")]),
+            SignatureVersion::V2 => (
+                hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+                vec![self.v2_text(""), self.v2_text("=")],
+            ),
             SignatureVersion::V3(signed) => (hmac::HMAC_SHA256, vec![self.v3_text(signed)]),
         };
         let key = hmac::Key::new(algorithm, secret.as_bytes());
-        let is_signed = texts.iter().any(|text| hmac::verify(&key, text.as_bytes(), &self.tag).is_ok());
+        let is_signed = texts
+            .iter()
+            .any(|text| hmac::verify(&key, text.as_bytes(), &self.tag).is_ok());
         if !is_signed || !self.request.body.is_empty() {
             return Err(RegistryError::new(ErrorCode::WrongSignature, ""));
         }
@@ -79,26 +109,47 @@ impl<'r> RequestSignature<'r> {
             SignatureVersion::V2 => DateTime::parse_from_rfc2822(self.header("date")),
             SignatureVersion::V3(_) => DateTime::parse_from_rfc3339(self.header(V3_DATE)),
         };
-        let is_recent = date.is_ok_and(|date| date.timestamp().abs_diff(self.request.now) <= MAX_SKEW);
-        if is_recent { Ok(()) } else { Err(RegistryError::new(ErrorCode::SignatureExpired, "")) }
+        let is_recent =
+            date.is_ok_and(|date| date.timestamp().abs_diff(self.request.now) <= MAX_SKEW);
+        if is_recent {
+            Ok(())
+        } else {
+            Err(RegistryError::new(ErrorCode::SignatureExpired, ""))
+        }
     }
 
     /// `empty`: what follows the name of a parameter without a value.
     fn v2_text(&self, empty: &str) -> String {
-        let standard = ["accept", "content-md5", "content-type", "date"].map(|name| self.header(name)).join("\n");
+        let standard = ["accept", "content-md5", "content-type", "date"]
+            .map(|name| self.header(name))
+            .join("\n");
         let names = self.request.headers.keys().map(|name| name.as_str());
         let mut signed: Vec<&str> = names.filter(|name| name.starts_with("x-acs-")).collect();
         signed.sort_unstable();
-        let query = self.query(|name, value| [name, if value.is_empty() { empty } else { "=" }, value].concat());
+        let query = self.query(|name, value| {
+            [name, if value.is_empty() { empty } else { "=" }, value].concat()
+        });
         let mark = if query.is_empty() { "" } else { "?" };
-        format!("{}\n{standard}\n{}{}{mark}{query}", self.verb(), self.header_lines(&signed), self.path())
+        format!(
+            "{}\n{standard}\n{}{}{mark}{query}",
+            self.verb(),
+            self.header_lines(&signed),
+            self.path()
+        )
     }
 
     fn v3_text(&self, signed: &[&str]) -> String {
         let escaped = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
         let digest = |text: &str| hex::encode(Sha256::digest(text));
         let query = self.query(|name, value| format!("{}={}", escaped(name), escaped(value)));
-        let canonical = [self.verb(), &self.path(), &query, &self.header_lines(signed), &signed.join(";"), &digest("")];
+        let canonical = [
+            self.verb(),
+            &self.path(),
+            &query,
+            &self.header_lines(signed),
+            &signed.join(";"),
+            &digest(""),
+        ];
         format!("{V3_ALGORITHM}\n{}", digest(&canonical.join("\n")))
     }
 
@@ -114,7 +165,11 @@ impl<'r> RequestSignature<'r> {
     fn query(&self, write: impl Fn(&str, &str) -> String) -> String {
         let mut pairs: Vec<&(String, String)> = self.request.query.iter().collect();
         pairs.sort_by(|(one, _), (other, _)| one.cmp(other));
-        pairs.iter().map(|(name, value)| write(name, value)).collect::<Vec<_>>().join("&")
+        pairs
+            .iter()
+            .map(|(name, value)| write(name, value))
+            .collect::<Vec<_>>()
+            .join("&")
     }
 
     fn header(&self, name: &str) -> &str {
@@ -122,6 +177,9 @@ impl<'r> RequestSignature<'r> {
     }
 
     fn header_lines(&self, names: &[&str]) -> String {
-        names.iter().flat_map(|name| [*name, ":", self.header(name), "\n"]).collect()
+        names
+            .iter()
+            .flat_map(|name| [*name, ":", self.header(name), "\n"])
+            .collect()
     }
 }

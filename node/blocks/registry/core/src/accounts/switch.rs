@@ -1,4 +1,5 @@
-//! Switches accounts on and off. They are on as long as the cluster has a secret for signing tokens.
+//! Switches accounts on and off. They are on as long as the cluster has a secret for signing
+//! tokens.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,10 @@ use crate::token::TokenSigner;
 
 const PATH: [&str; 2] = ["internal", "accounts"];
 /// The methods of `/internal/accounts`, which only nodes call.
-pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, put), (Verb::Delete, RunsAt::Leader, delete)];
+pub(crate) const ROUTES: &[Route] = &[
+    (Verb::Put, RunsAt::Leader, put),
+    (Verb::Delete, RunsAt::Leader, delete),
+];
 
 #[derive(Serialize, Deserialize)]
 struct SwitchBody {
@@ -23,9 +27,13 @@ struct SwitchBody {
     secret: String,
 }
 
-/// The request that switches accounts on, unless they are on. `secret`: at least 32 random characters.
+/// The request that switches accounts on, unless they are on. `secret`: at least 32 random
+/// characters.
 pub fn on_request(password: &str, secret: &str, now: i64) -> RegistryRequest {
-    let body = SwitchBody { password: password.to_owned(), secret: secret.to_owned() };
+    let body = SwitchBody {
+        password: password.to_owned(),
+        secret: secret.to_owned(),
+    };
     // Two texts, which JSON can always hold.
     let body = serde_json::to_vec(&body).expect("a switch is JSON");
     RegistryRequest::internal(Verb::Put, &PATH, "", body, now)
@@ -37,8 +45,8 @@ pub fn off_request(now: i64) -> RegistryRequest {
 }
 
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: SwitchBody =
-        serde_json::from_slice(&call.request.body).map_err(|error| RegistryError::invalid(error.to_string()))?;
+    let body: SwitchBody = serde_json::from_slice(&call.request.body)
+        .map_err(|error| RegistryError::invalid(error.to_string()))?;
     if draft.get(&secret_key())?.is_none() {
         draft.put(&secret_key(), &body.secret);
     }
@@ -64,8 +72,11 @@ pub fn is_switch(key: &[u8]) -> bool {
 
 /// `None`: accounts are off.
 pub fn settings_of(rows: &RowStore) -> Option<AccountSettings> {
-    let secret: Result<Option<String>, Failure> = Draft::new(rows, &|_| None, 0).peek(&secret_key());
-    Some(AccountSettings { tokens: TokenSigner::new(secret.ok()??.as_bytes()) })
+    let secret: Result<Option<String>, Failure> =
+        Draft::new(rows, &|_| None, 0).peek(&secret_key());
+    Some(AccountSettings {
+        tokens: TokenSigner::new(secret.ok()??.as_bytes()),
+    })
 }
 
 #[cfg(test)]
@@ -78,11 +89,20 @@ mod tests {
         let mut registry = MemoryRegistry::default();
         let mut run = |request: &RegistryRequest| {
             let (answer, _) = registry.run(request);
-            (answer.status.as_u16(), settings_of(&registry.store).is_some())
+            (
+                answer.status.as_u16(),
+                settings_of(&registry.store).is_some(),
+            )
         };
         assert_eq!(run(&on_request("weak", &"s".repeat(64), 1)), (400, false));
-        assert_eq!(run(&on_request("Strong_pwd_1", &"s".repeat(64), 1)), (200, true));
-        assert_eq!(run(&on_request("Other_pwd_1", &"t".repeat(64), 1)), (200, true));
+        assert_eq!(
+            run(&on_request("Strong_pwd_1", &"s".repeat(64), 1)),
+            (200, true)
+        );
+        assert_eq!(
+            run(&on_request("Other_pwd_1", &"t".repeat(64), 1)),
+            (200, true)
+        );
         assert_eq!(run(&off_request(1)), (200, false));
         assert_eq!(run(&off_request(1)), (200, false));
     }

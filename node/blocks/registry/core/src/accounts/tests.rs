@@ -35,7 +35,12 @@ impl AccountClient {
     /// With root's token.
     fn root() -> Self {
         let registry = MemoryRegistry::default().with_root(PASSWORD, 0);
-        let mut client = Self { registry, token: String::new(), address: "1", now: 0 };
+        let mut client = Self {
+            registry,
+            token: String::new(),
+            address: "1",
+            now: 0,
+        };
         client.log_in("root");
         client
     }
@@ -44,11 +49,24 @@ impl AccountClient {
         let (method, uri) = line.split_once(' ').expect("a method and a path");
         let token = HeaderValue::from_str(&format!("Bearer {}", self.token)).expect("a token");
         let headers = HeaderMap::from_iter([(AUTHORIZATION, token)]);
-        let (method, uri): (Method, Uri) = (method.parse().expect("a method"), uri.parse().expect("a path"));
+        let (method, uri): (Method, Uri) = (
+            method.parse().expect("a method"),
+            uri.parse().expect("a path"),
+        );
         // Each request needs another seed, so that it draws other ids.
         let seed = self.registry.store.index();
-        let request = RegistryRequest::new(&method, &uri, headers, body.to_string().into(), self.now, seed);
-        RegistryRequest { client: self.address.to_owned(), ..request }
+        let request = RegistryRequest::new(
+            &method,
+            &uri,
+            headers,
+            body.to_string().into(),
+            self.now,
+            seed,
+        );
+        RegistryRequest {
+            client: self.address.to_owned(),
+            ..request
+        }
     }
 
     fn call(&mut self, line: &str, body: Value) -> Value {
@@ -58,28 +76,49 @@ impl AccountClient {
 
     /// The error code, or an empty text.
     fn code(&mut self, line: &str, body: Value) -> String {
-        self.call(line, body)["errorCode"].as_str().unwrap_or_default().to_owned()
+        self.call(line, body)["errorCode"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     fn log_in(&mut self, name: &str) {
-        let answer = self.call("POST /v4/token", json!({"name": name, "password": PASSWORD}));
+        let answer = self.call(
+            "POST /v4/token",
+            json!({"name": name, "password": PASSWORD}),
+        );
         self.token = answer["token"].as_str().expect("a token").to_owned();
     }
 
     fn create_account(&mut self, name: &str, role: &str) {
-        assert_eq!(self.code("POST /v4/accounts", json!({"name": name, "password": PASSWORD, "roles": [role]})), "");
+        assert_eq!(
+            self.code(
+                "POST /v4/accounts",
+                json!({"name": name, "password": PASSWORD, "roles": [role]})
+            ),
+            ""
+        );
     }
 
     fn create_service(&mut self, service: Value) -> String {
-        let answer = self.call("POST /v4/default/registry/microservices", json!({"service": service}));
+        let answer = self.call(
+            "POST /v4/default/registry/microservices",
+            json!({"service": service}),
+        );
         answer["serviceId"].as_str().expect("a service").to_owned()
     }
 
     /// What the check before the handler says: the error code, or an empty text.
     fn checked(&self, line: &str, body: &Value, consumer: &str) -> String {
         let mut request = self.request(line, body);
-        request.headers.insert("x-consumerid", HeaderValue::from_str(consumer).expect("an id"));
-        let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+        request.headers.insert(
+            "x-consumerid",
+            HeaderValue::from_str(consumer).expect("an id"),
+        );
+        let tenant = Tenant {
+            domain: "default".to_owned(),
+            project: "default".to_owned(),
+        };
         let path = request.path.iter().skip(3).map(String::as_str).collect();
         let call = Call {
             request: &request,
@@ -105,10 +144,18 @@ fn no_large_rows(_: &Bytes) -> Option<LargeRow> {
 
 #[test]
 fn without_accounts_there_is_no_token_and_no_check() {
-    let mut client = AccountClient { registry: MemoryRegistry::default(), token: String::new(), address: "1", now: 0 };
+    let mut client = AccountClient {
+        registry: MemoryRegistry::default(),
+        token: String::new(),
+        address: "1",
+        now: 0,
+    };
     let request = client.request("POST /v4/token", &json!({}));
     assert_eq!(client.registry.run(&request).0.status, 404);
-    assert_eq!(client.call("GET /v4/default/registry/microservices", Value::Null), json!({}));
+    assert_eq!(
+        client.call("GET /v4/default/registry/microservices", Value::Null),
+        json!({})
+    );
 }
 
 #[test]
@@ -120,9 +167,14 @@ fn guessing_locks_the_name_for_the_client_alone() {
         assert_eq!(client.code("POST /v4/token", wrong.clone()), code);
     }
     let change = json!({"currentPassword": "Pwd0000_2", "password": "Pwd0000_3"});
-    assert_eq!(client.code(&format!("POST /v4/accounts/{ROOT}/password"), change), "401207", "it counts, too");
+    assert_eq!(
+        client.code(&format!("POST /v4/accounts/{ROOT}/password"), change),
+        "401207",
+        "it counts, too"
+    );
     assert_eq!(client.code("POST /v4/token", right.clone()), "403201");
-    let locks = json!({"total": 1, "data": [{"key": "root::1", "status": "banned", "releaseAt": 900}]});
+    let locks =
+        json!({"total": 1, "data": [{"key": "root::1", "status": "banned", "releaseAt": 900}]});
     assert_eq!(client.call("GET /v4/account-locks", Value::Null), locks);
     client.address = "2";
     assert_eq!(client.code("POST /v4/token", right.clone()), "");
@@ -144,10 +196,16 @@ fn a_token_ends_with_its_time_and_its_account() {
     client.now = 0;
 
     client.token.clone_from(&root);
-    assert_eq!(client.code("PUT /v4/accounts/a", json!({"status": "inactive"})), "");
+    assert_eq!(
+        client.code("PUT /v4/accounts/a", json!({"status": "inactive"})),
+        ""
+    );
     client.token.clone_from(&own);
     assert_eq!(client.code(list, Value::Null), "403201");
-    assert_eq!(client.code("POST /v4/token", json!({"name": "a", "password": PASSWORD})), "403201");
+    assert_eq!(
+        client.code("POST /v4/token", json!({"name": "a", "password": PASSWORD})),
+        "403201"
+    );
 
     client.token = root;
     assert_eq!(client.code("DELETE /v4/accounts/a", Value::Null), "");
@@ -156,7 +214,11 @@ fn a_token_ends_with_its_time_and_its_account() {
     client.token = root;
     client.create_account("a", "developer");
     client.token = own;
-    assert_eq!(client.code(list, Value::Null), "401206", "the account is another one");
+    assert_eq!(
+        client.code(list, Value::Null),
+        "401206",
+        "the account is another one"
+    );
 }
 
 #[test]
@@ -174,22 +236,48 @@ fn built_in_and_own_accounts_stay() {
         assert_eq!(client.code(line, Value::Null), code, "{line}");
     }
     for (body, code) in [
-        (json!({"name": "a", "password": PASSWORD, "roles": ["admin"]}), "409200"),
-        (json!({"name": "b", "password": PASSWORD, "roles": ["nothing"]}), "400202"),
+        (
+            json!({"name": "a", "password": PASSWORD, "roles": ["admin"]}),
+            "409200",
+        ),
+        (
+            json!({"name": "b", "password": PASSWORD, "roles": ["nothing"]}),
+            "400202",
+        ),
         (json!({"name": "b", "password": PASSWORD}), "400001"),
-        (json!({"name": "b*", "password": PASSWORD, "roles": ["admin"]}), "400001"),
+        (
+            json!({"name": "b*", "password": PASSWORD, "roles": ["admin"]}),
+            "400001",
+        ),
     ] {
-        assert_eq!(client.code("POST /v4/accounts", body.clone()), code, "{body}");
+        assert_eq!(
+            client.code("POST /v4/accounts", body.clone()),
+            code,
+            "{body}"
+        );
     }
     client.log_in("root");
-    assert_eq!(client.code("DELETE /v4/accounts/a", Value::Null), "", "another one may delete it");
+    assert_eq!(
+        client.code("DELETE /v4/accounts/a", Value::Null),
+        "",
+        "another one may delete it"
+    );
     client.create_account("a", "admin");
     client.registry.settings.quotas.accounts = 2;
     assert_eq!(
-        client.code("POST /v4/accounts", json!({"name": "b", "password": PASSWORD, "roles": ["admin"]})),
+        client.code(
+            "POST /v4/accounts",
+            json!({"name": "b", "password": PASSWORD, "roles": ["admin"]})
+        ),
         "400203"
     );
-    assert!(!client.call("GET /v4/accounts", Value::Null).to_string().contains("argon2"), "hashes stay inside");
+    assert!(
+        !client
+            .call("GET /v4/accounts", Value::Null)
+            .to_string()
+            .contains("argon2"),
+        "hashes stay inside"
+    );
 }
 
 #[test]
@@ -204,7 +292,12 @@ fn a_role_is_not_deleted_while_an_account_gets_it() {
 
     client.create_account("a", "r");
     let (checks, writes) = (transaction.checks, transaction.writes);
-    let command = RegistryCommand { id: 99, checks, writes, answer: Bytes::new() };
+    let command = RegistryCommand {
+        id: 99,
+        checks,
+        writes,
+        answer: Bytes::new(),
+    };
     let Ok((response, _)) = registry::apply(&mut client.registry.rows, 99, &command);
     assert!(!matches!(response, RegistryResponse::Done { .. }));
     assert_eq!(client.code("DELETE /v4/roles/r", Value::Null), "400205");
@@ -217,7 +310,8 @@ fn labels_limit_every_way_to_name_a_service() {
     let shop = client.create_service(json!({"serviceName": "stock", "appId": "shop"}));
     let live = json!({"serviceName": "stock", "appId": "shop", "environment": "production"});
     let live = client.create_service(live);
-    let bank = client.create_service(json!({"serviceName": "money", "appId": "bank", "alias": "cash"}));
+    let bank =
+        client.create_service(json!({"serviceName": "money", "appId": "bank", "alias": "cash"}));
     let labels = json!({"appId": "shop", "environment": ""});
     let resources = json!([{"type": "service", "labels": labels}, {"type": "service/schema", "labels": labels}]);
     let role = json!({"name": "r", "perms": [{"resources": resources, "verbs": ["*"]}]});
@@ -225,25 +319,86 @@ fn labels_limit_every_way_to_name_a_service() {
     client.create_account("a", "r");
     client.log_in("a");
 
-    let key = |app_id: &str, name: &str| json!({"appId": app_id, "serviceName": name, "version": "1"});
+    let key =
+        |app_id: &str, name: &str| json!({"appId": app_id, "serviceName": name, "version": "1"});
     let root = "/v4/default/registry";
     let cases = [
-        (format!("GET {root}/microservices/{shop}/instances"), json!({}), ""),
-        (format!("GET {root}/microservices/{bank}/instances"), json!({}), "403205"),
-        (format!("PUT {root}/microservices/{live}/schemas/a"), json!({}), "403205"),
-        (format!("GET {root}/microservices/unknown"), json!({}), "401201"),
-        (format!("GET {root}/instances?appId=shop&serviceName=stock"), json!({}), ""),
-        (format!("GET {root}/instances?appId=bank&serviceName=cash"), json!({}), "403205"),
-        (format!("GET {root}/existence?type=schema&serviceId={bank}&appId=shop"), json!({}), "403205"),
-        (format!("GET {root}/existence?type=microservice&serviceId={shop}&appId=bank"), json!({}), "403205"),
-        (format!("DELETE {root}/microservices"), json!({"serviceIds": [shop, bank]}), "403205"),
-        (format!("POST {root}/microservices"), json!({"service": key("shop", "new")}), ""),
-        (format!("POST {root}/microservices"), json!({"service": key("", "new")}), "403205"),
+        (
+            format!("GET {root}/microservices/{shop}/instances"),
+            json!({}),
+            "",
+        ),
+        (
+            format!("GET {root}/microservices/{bank}/instances"),
+            json!({}),
+            "403205",
+        ),
+        (
+            format!("PUT {root}/microservices/{live}/schemas/a"),
+            json!({}),
+            "403205",
+        ),
+        (
+            format!("GET {root}/microservices/unknown"),
+            json!({}),
+            "401201",
+        ),
+        (
+            format!("GET {root}/instances?appId=shop&serviceName=stock"),
+            json!({}),
+            "",
+        ),
+        (
+            format!("GET {root}/instances?appId=bank&serviceName=cash"),
+            json!({}),
+            "403205",
+        ),
+        (
+            format!("GET {root}/existence?type=schema&serviceId={bank}&appId=shop"),
+            json!({}),
+            "403205",
+        ),
+        (
+            format!("GET {root}/existence?type=microservice&serviceId={shop}&appId=bank"),
+            json!({}),
+            "403205",
+        ),
+        (
+            format!("DELETE {root}/microservices"),
+            json!({"serviceIds": [shop, bank]}),
+            "403205",
+        ),
+        (
+            format!("POST {root}/microservices"),
+            json!({"service": key("shop", "new")}),
+            "",
+        ),
+        (
+            format!("POST {root}/microservices"),
+            json!({"service": key("", "new")}),
+            "403205",
+        ),
         (format!("POST {root}/microservices"), json!({}), "400001"),
-        (format!("PUT {root}/heartbeats"), json!({"instances": [{"serviceId": bank}]}), "403205"),
-        (format!("POST {root}/instances/action"), json!({"services": [{"service": key("bank", "money")}]}), "403205"),
-        (format!("POST {root}/instances/action"), json!({"instances": [{"instance": {"serviceId": shop}}]}), ""),
-        (format!("PUT {root}/dependencies"), json!({"dependencies": [{"consumer": key("bank", "money")}]}), "403205"),
+        (
+            format!("PUT {root}/heartbeats"),
+            json!({"instances": [{"serviceId": bank}]}),
+            "403205",
+        ),
+        (
+            format!("POST {root}/instances/action"),
+            json!({"services": [{"service": key("bank", "money")}]}),
+            "403205",
+        ),
+        (
+            format!("POST {root}/instances/action"),
+            json!({"instances": [{"instance": {"serviceId": shop}}]}),
+            "",
+        ),
+        (
+            format!("PUT {root}/dependencies"),
+            json!({"dependencies": [{"consumer": key("bank", "money")}]}),
+            "403205",
+        ),
         (format!("PUT {root}/instances/status"), json!({}), "403205"),
         ("GET /v1/default/kie/kv".to_owned(), json!({}), "403205"),
     ];
@@ -251,39 +406,76 @@ fn labels_limit_every_way_to_name_a_service() {
         assert_eq!(client.checked(&line, &body, ""), code, "{line} {body}");
     }
     let find = format!("GET {root}/instances?appId=shop&serviceName=stock");
-    assert_eq!(client.checked(&find, &json!({}), &live), "403205", "it searches the consumer's environment");
+    assert_eq!(
+        client.checked(&find, &json!({}), &live),
+        "403205",
+        "it searches the consumer's environment"
+    );
     let seen = client.call(&format!("GET {root}/microservices"), Value::Null);
     assert_eq!(seen["services"].as_array().map(Vec::len), Some(1));
     assert_eq!(seen["services"][0]["serviceId"], json!(shop));
-    assert_eq!(client.call("GET /v4/default/govern/apps", Value::Null), json!({"appIds": ["shop"]}));
-    let details = client.call("GET /v4/default/govern/microservices?options=all", Value::Null);
-    assert_eq!(details["allServicesDetail"].as_array().map(Vec::len), Some(1));
+    assert_eq!(
+        client.call("GET /v4/default/govern/apps", Value::Null),
+        json!({"appIds": ["shop"]})
+    );
+    let details = client.call(
+        "GET /v4/default/govern/microservices?options=all",
+        Value::Null,
+    );
+    assert_eq!(
+        details["allServicesDetail"].as_array().map(Vec::len),
+        Some(1)
+    );
     assert_eq!(details["statistics"], Value::Null);
 }
 
 #[test]
 fn a26_lists_show_only_services_that_have_the_labels_of_a_permission() {
     let mut client = AccountClient::root();
-    for (app_id, name) in [("shop", "TestA"), ("shop", "DevA"), ("bank", "TestA"), ("bank", "Test")] {
+    for (app_id, name) in [
+        ("shop", "TestA"),
+        ("shop", "DevA"),
+        ("bank", "TestA"),
+        ("bank", "Test"),
+    ] {
         client.create_service(json!({"appId": app_id, "serviceName": name}));
     }
     let admin = client.token.clone();
     for (role, labels, expected) in [
-        ("name", json!({"serviceName": "TestA"}), &["bank TestA", "shop TestA"][..]),
-        ("both", json!({"serviceName": "TestA", "appId": "shop"}), &["shop TestA"]),
-        ("begin", json!({"serviceName": "Test*"}), &["bank Test", "bank TestA", "shop TestA"]),
+        (
+            "name",
+            json!({"serviceName": "TestA"}),
+            &["bank TestA", "shop TestA"][..],
+        ),
+        (
+            "both",
+            json!({"serviceName": "TestA", "appId": "shop"}),
+            &["shop TestA"],
+        ),
+        (
+            "begin",
+            json!({"serviceName": "Test*"}),
+            &["bank Test", "bank TestA", "shop TestA"],
+        ),
         ("none", json!({"serviceName": "Other"}), &[]),
     ] {
         client.token.clone_from(&admin);
-        let perms = json!([{"resources": [{"type": "service", "labels": labels}], "verbs": ["get"]}]);
-        assert_eq!(client.code("POST /v4/roles", json!({"name": role, "perms": perms})), "");
+        let perms =
+            json!([{"resources": [{"type": "service", "labels": labels}], "verbs": ["get"]}]);
+        assert_eq!(
+            client.code("POST /v4/roles", json!({"name": role, "perms": perms})),
+            ""
+        );
         client.create_account(role, role);
         client.log_in(role);
         let list = client.call("GET /v4/default/registry/microservices", Value::Null);
         let services = list["services"].as_array().map_or(&[][..], Vec::as_slice);
-        let text = |service: &Value, field: &str| service[field].as_str().unwrap_or_default().to_owned();
-        let mut names: Vec<_> =
-            services.iter().map(|one| text(one, "appId") + " " + &text(one, "serviceName")).collect();
+        let text =
+            |service: &Value, field: &str| service[field].as_str().unwrap_or_default().to_owned();
+        let mut names: Vec<_> = services
+            .iter()
+            .map(|one| text(one, "appId") + " " + &text(one, "serviceName"))
+            .collect();
         names.sort();
         assert_eq!(names, expected, "{labels}");
     }
@@ -295,7 +487,10 @@ fn nodes_need_no_account() {
     client.token.clear();
     let request = client.request("GET /v4/default/registry/microservices", &Value::Null);
     assert_eq!(client.registry.run(&request).0.status, 401);
-    let request = RegistryRequest { is_internal: true, ..request };
+    let request = RegistryRequest {
+        is_internal: true,
+        ..request
+    };
     assert_eq!(client.registry.run(&request).0.status, 200);
 }
 
@@ -306,10 +501,19 @@ fn a05_a12_a13_accounts_are_shown_without_passwords() {
     assert_eq!(client.code("POST /v4/accounts", account.clone()), "");
     assert_eq!(client.code("POST /v4/accounts", account), "409200");
     let shown = client.call("GET /v4/accounts/a", Value::Null);
-    assert_eq!((&shown["id"], &shown["name"], &shown["roles"]), (&json!("my-id"), &json!("a"), &json!(["developer"])));
+    assert_eq!(
+        (&shown["id"], &shown["name"], &shown["roles"]),
+        (&json!("my-id"), &json!("a"), &json!(["developer"]))
+    );
     assert_eq!(client.call("GET /v4/accounts", Value::Null)["total"], 2);
     for path in ["/v4/accounts", "/v4/accounts/a"] {
-        assert!(!client.call(&format!("GET {path}"), Value::Null).to_string().contains("password"), "{path}");
+        assert!(
+            !client
+                .call(&format!("GET {path}"), Value::Null)
+                .to_string()
+                .contains("password"),
+            "{path}"
+        );
     }
     assert_eq!(client.code("GET /v4/accounts/b", Value::Null), "400200");
     assert_eq!(client.code("PUT /v4/accounts/a", json!({})), "400001");
@@ -319,12 +523,24 @@ fn a05_a12_a13_accounts_are_shown_without_passwords() {
 fn a04_a09_a10_a_developer_has_no_part_in_accounts() {
     let mut client = AccountClient::root();
     client.create_account("a", "developer");
-    let all =
-        |client: &mut AccountClient| client.call("GET /v4/self-perms", Value::Null)["perms"][0]["verbs"][0].take();
-    assert_eq!((all(&mut client), client.code("GET /v4/account-locks", Value::Null)), (json!("*"), String::new()));
+    let all = |client: &mut AccountClient| {
+        client.call("GET /v4/self-perms", Value::Null)["perms"][0]["verbs"][0].take()
+    };
+    assert_eq!(
+        (
+            all(&mut client),
+            client.code("GET /v4/account-locks", Value::Null)
+        ),
+        (json!("*"), String::new())
+    );
     client.log_in("a");
     assert_eq!(all(&mut client), "*");
-    for line in ["GET /v4/account-locks", "GET /v4/accounts", "DELETE /v4/accounts/a", "GET /v4/roles"] {
+    for line in [
+        "GET /v4/account-locks",
+        "GET /v4/accounts",
+        "DELETE /v4/accounts/a",
+        "GET /v4/roles",
+    ] {
         assert_eq!(client.code(line, Value::Null), "403205", "{line}");
     }
     client.token.clear();
@@ -347,9 +563,16 @@ fn a15_a16_roles_change_until_they_are_bound() {
     ] {
         assert_eq!(client.code(line, body), code, "{line}");
     }
-    assert_eq!(client.call("GET /v4/roles/r", Value::Null)["perms"], two["perms"]);
+    assert_eq!(
+        client.call("GET /v4/roles/r", Value::Null)["perms"],
+        two["perms"]
+    );
     client.create_account("a", "r");
-    for (line, code) in [("DELETE /v4/roles/r", "400205"), ("DELETE /v4/accounts/a", ""), ("DELETE /v4/roles/r", "")] {
+    for (line, code) in [
+        ("DELETE /v4/roles/r", "400205"),
+        ("DELETE /v4/accounts/a", ""),
+        ("DELETE /v4/roles/r", ""),
+    ] {
         assert_eq!(client.code(line, Value::Null), code, "{line}");
     }
 }
@@ -360,19 +583,47 @@ fn a18_passwords_are_changed_by_their_owner_or_an_administrator() {
     client.create_account("a", "developer");
     client.create_account("b", "developer");
     let new = "Pwd0000_2";
-    assert_eq!(client.code("POST /v4/accounts/b/password", json!({"password": PASSWORD})), "");
+    assert_eq!(
+        client.code(
+            "POST /v4/accounts/b/password",
+            json!({"password": PASSWORD})
+        ),
+        ""
+    );
     client.log_in("a");
     for (name, body, code) in [
         ("b", json!({"password": new}), "403001"),
         ("a", json!({"password": new}), "400001"),
-        ("a", json!({"currentPassword": new, "password": new}), "400206"),
-        ("a", json!({"currentPassword": PASSWORD, "password": "weak"}), "400001"),
-        ("a", json!({"currentPassword": PASSWORD, "password": new}), ""),
+        (
+            "a",
+            json!({"currentPassword": new, "password": new}),
+            "400206",
+        ),
+        (
+            "a",
+            json!({"currentPassword": PASSWORD, "password": "weak"}),
+            "400001",
+        ),
+        (
+            "a",
+            json!({"currentPassword": PASSWORD, "password": new}),
+            "",
+        ),
     ] {
-        assert_eq!(client.code(&format!("POST /v4/accounts/{name}/password"), body.clone()), code, "{name} {body}");
+        assert_eq!(
+            client.code(&format!("POST /v4/accounts/{name}/password"), body.clone()),
+            code,
+            "{name} {body}"
+        );
     }
-    assert_eq!(client.code("POST /v4/token", json!({"name": "a", "password": PASSWORD})), "401202");
-    assert_eq!(client.code("POST /v4/token", json!({"name": "a", "password": new})), "");
+    assert_eq!(
+        client.code("POST /v4/token", json!({"name": "a", "password": PASSWORD})),
+        "401202"
+    );
+    assert_eq!(
+        client.code("POST /v4/token", json!({"name": "a", "password": new})),
+        ""
+    );
 }
 
 #[test]
@@ -380,9 +631,18 @@ fn a01_a19_a29_a_token_names_account_roles_and_end() {
     let mut client = AccountClient::root();
     let token = client.token.clone();
     let claims = SignedToken::parse(&token).unwrap().claims;
-    assert_eq!((&claims["account"], &claims["roles"]), (&json!("root"), &json!(["admin"])));
+    assert_eq!(
+        (&claims["account"], &claims["roles"]),
+        (&json!("root"), &json!(["admin"]))
+    );
     assert_eq!(claims["exp"], json!(12 * 3600));
-    assert_eq!(client.code("POST /v4/token", json!({"name": "unknown", "password": PASSWORD})), "401202");
+    assert_eq!(
+        client.code(
+            "POST /v4/token",
+            json!({"name": "unknown", "password": PASSWORD})
+        ),
+        "401202"
+    );
     for (header, code) in [
         (None, "401204"),
         (Some("word".to_owned()), "401201"),
@@ -392,10 +652,16 @@ fn a01_a19_a29_a_token_names_account_roles_and_end() {
         let mut request = client.request("GET /v4/default/registry/microservices", &Value::Null);
         request.headers.clear();
         if let Some(header) = &header {
-            request.headers.insert(AUTHORIZATION, header.parse().unwrap());
+            request
+                .headers
+                .insert(AUTHORIZATION, header.parse().unwrap());
         }
         let answer: Value = serde_json::from_slice(&client.registry.run(&request).0.body).unwrap();
-        assert_eq!(answer["errorCode"].as_str().unwrap_or_default(), code, "{header:?}");
+        assert_eq!(
+            answer["errorCode"].as_str().unwrap_or_default(),
+            code,
+            "{header:?}"
+        );
     }
 }
 
@@ -410,16 +676,35 @@ fn a21_a24_a_request_needs_the_permission_of_its_type_and_verb() {
         ("GET /v4/roles", "role", "get"),
         ("GET /v4/default/govern/relations", "service", "get"),
         ("PUT /v4/default/registry/heartbeats", "service", "update"),
-        ("POST /v4/default/registry/instances/action", "service", "get"),
-        ("GET /v4/default/registry/microservices/a/instances/b/heartbeat", "service", "update"),
-        ("POST /v4/default/registry/microservices/a/schemas", "service/schema", "create"),
+        (
+            "POST /v4/default/registry/instances/action",
+            "service",
+            "get",
+        ),
+        (
+            "GET /v4/default/registry/microservices/a/instances/b/heartbeat",
+            "service",
+            "update",
+        ),
+        (
+            "POST /v4/default/registry/microservices/a/schemas",
+            "service/schema",
+            "create",
+        ),
         ("POST /v1/default/gov/retry", "governance", "create"),
         ("DELETE /v1/default/kie/kv/a", "config", "delete"),
         ("GET /v4/default/admin/dump", "ops", "get"),
         ("GET /v2/p/enginemgr/engines", "ops", "get"),
     ] {
         let scope = AccessScope::of(&client.request(line, &Value::Null));
-        let AccessScope::Permission { resource, verb: needed, .. } = scope else { panic!("{line}: {scope:?}") };
+        let AccessScope::Permission {
+            resource,
+            verb: needed,
+            ..
+        } = scope
+        else {
+            panic!("{line}: {scope:?}")
+        };
         assert_eq!((resource, needed), (kind, verb), "{line}");
     }
 }

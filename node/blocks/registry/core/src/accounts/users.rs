@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::built_in::ROOT;
-use super::model::{self, AccountBody, AccountRecord, MAX_NAME, account_key, all_accounts, required_account, role_key};
+use super::model::{
+    self, AccountBody, AccountRecord, MAX_NAME, account_key, all_accounts, required_account,
+    role_key,
+};
 use super::{domains, password};
 use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
@@ -65,19 +68,29 @@ struct CreatedItem<'a> {
     error: Option<ErrorBody<'a>>,
 }
 
-/// `POST /v4/accounts/batch-create`: several at once. The answer has the result of each. An account without a password
-/// cannot log in until an administrator gives it one.
+/// `POST /v4/accounts/batch-create`: several at once. The answer has the result of each. An account
+/// without a password cannot log in until an administrator gives it one.
 pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let CreateManyBody { accounts } = model::body(call)?;
     if !(1..=MAX_CREATED).contains(&accounts.len()) {
-        return Err(RegistryError::invalid(format!("1 to {MAX_CREATED} accounts can be created at once")).into());
+        return Err(RegistryError::invalid(format!(
+            "1 to {MAX_CREATED} accounts can be created at once"
+        ))
+        .into());
     }
     let mut existing = draft.count(&all_accounts());
     let mut results = Vec::new();
     for body in accounts {
         let name = body.name.clone();
-        let good = if body.password.is_empty() { Ok(()) } else { password::check_new(&name, &body.password) };
-        match good.map_err(NotCreated::from).and_then(|()| put_new(call, body, existing, draft)) {
+        let good = if body.password.is_empty() {
+            Ok(())
+        } else {
+            password::check_new(&name, &body.password)
+        };
+        match good
+            .map_err(NotCreated::from)
+            .and_then(|()| put_new(call, body, existing, draft))
+        {
             Ok(()) => {
                 existing += 1;
                 results.push((name, None));
@@ -86,25 +99,50 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             Err(NotCreated::Failed(failure)) => return Err(failure),
         }
     }
-    let accounts =
-        results.iter().map(|(name, error)| CreatedItem { name, error: error.as_ref().map(RegistryError::body) });
-    Ok(RegistryAnswer::json(&CreatedList { accounts: accounts.collect() }))
+    let accounts = results.iter().map(|(name, error)| CreatedItem {
+        name,
+        error: error.as_ref().map(RegistryError::body),
+    });
+    Ok(RegistryAnswer::json(&CreatedList {
+        accounts: accounts.collect(),
+    }))
 }
 
 /// `existing`: how many accounts there are.
-fn put_new(call: &Call<'_>, body: AccountBody, existing: usize, draft: &mut Draft<'_>) -> Result<(), NotCreated> {
-    let AccountBody { id, name, password, roles, domains, status, .. } = body;
+fn put_new(
+    call: &Call<'_>,
+    body: AccountBody,
+    existing: usize,
+    draft: &mut Draft<'_>,
+) -> Result<(), NotCreated> {
+    let AccountBody {
+        id,
+        name,
+        password,
+        roles,
+        domains,
+        status,
+        ..
+    } = body;
     validate::within("name", &name, MAX_NAME)?;
     validate::name("name", &name, MAX_NAME)?;
     validate::visible("id", &id, 64)?;
     check_status(&status)?;
     check_roles(&roles, draft)?;
     if draft.get(&account_key(&name))?.is_some() {
-        return Err(RegistryError::new(ErrorCode::AccountExists, format!("account [{name}] exists")).into());
+        return Err(RegistryError::new(
+            ErrorCode::AccountExists,
+            format!("account [{name}] exists"),
+        )
+        .into());
     }
     let quota = call.settings.quotas.accounts;
     if existing >= quota {
-        return Err(RegistryError::new(ErrorCode::AccountQuota, format!("there are at most {quota} accounts")).into());
+        return Err(RegistryError::new(
+            ErrorCode::AccountQuota,
+            format!("there are at most {quota} accounts"),
+        )
+        .into());
     }
     let now = call.request.now.to_string();
     let mut account = AccountRecord {
@@ -113,10 +151,15 @@ fn put_new(call: &Call<'_>, body: AccountBody, existing: usize, draft: &mut Draf
         roles,
         // The clients of ServiceComb name no domains.
         domains: vec![call.tenant.domain.clone()],
-        status: if status.is_empty() { "active".to_owned() } else { status },
+        status: if status.is_empty() {
+            "active".to_owned()
+        } else {
+            status
+        },
         create_time: now.clone(),
         update_time: now,
-        // An account without a password needs a stamp, too: a deleted account may have had the same name and id.
+        // An account without a password needs a stamp, too: a deleted account may have had the same
+        // name and id.
         token_stamp: draft.new_id(),
         password_hash: String::new(),
         access_keys: Vec::new(),
@@ -136,14 +179,21 @@ fn check_status(status: &str) -> Result<(), RegistryError> {
 /// Checks the roles that an account will get.
 fn check_roles(roles: &[String], draft: &mut Draft<'_>) -> Result<(), Failure> {
     if !(1..=MAX_ROLES).contains(&roles.len()) {
-        return Err(RegistryError::invalid(format!("an account has 1 to {MAX_ROLES} roles")).into());
+        return Err(
+            RegistryError::invalid(format!("an account has 1 to {MAX_ROLES} roles")).into(),
+        );
     }
     for name in roles {
         let Some(role) = draft.get(&role_key(name))? else {
             let name: String = name.chars().take(MAX_NAME).collect();
-            return Err(RegistryError::new(ErrorCode::InvalidRoles, format!("there is no role [{name}]")).into());
+            return Err(RegistryError::new(
+                ErrorCode::InvalidRoles,
+                format!("there is no role [{name}]"),
+            )
+            .into());
         };
-        // Gives the role a new revision. So a concurrent deletion of the role runs again and sees the account.
+        // Gives the role a new revision. So a concurrent deletion of the role runs again and sees
+        // the account.
         draft.put(&role_key(name), &role);
     }
     Ok(())
@@ -171,21 +221,36 @@ fn shown(account: AccountRecord) -> AccountRecord {
 pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let accounts = draft.below(&all_accounts())?.into_iter();
     let data: Vec<_> = accounts.map(shown).collect();
-    Ok(RegistryAnswer::json(&AccountList { total: data.len(), data }))
+    Ok(RegistryAnswer::json(&AccountList {
+        total: data.len(),
+        data,
+    }))
 }
 
 /// `GET /v4/accounts/{name}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&shown(required_account(call.parameter(1), draft)?)))
+    Ok(RegistryAnswer::json(&shown(required_account(
+        call.parameter(1),
+        draft,
+    )?)))
 }
 
 /// The account of the path, if the caller may change or delete it.
 fn changeable(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let name = call.parameter(1);
     if name == ROOT {
-        return Err(RegistryError::new(ErrorCode::BuiltInAccount, "root cannot be changed or deleted").into());
+        return Err(RegistryError::new(
+            ErrorCode::BuiltInAccount,
+            "root cannot be changed or deleted",
+        )
+        .into());
     }
-    if call.access.caller.as_ref().is_some_and(|caller| caller.name == name) {
+    if call
+        .access
+        .caller
+        .as_ref()
+        .is_some_and(|caller| caller.name == name)
+    {
         return Err(RegistryError::new(ErrorCode::OwnAccount, "").into());
     }
     required_account(name, draft)
@@ -193,10 +258,17 @@ fn changeable(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, F
 
 /// `PUT /v4/accounts/{name}`: other roles, other domains, or another status.
 pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let AccountBody { roles, domains, status, .. } = model::body(call)?;
+    let AccountBody {
+        roles,
+        domains,
+        status,
+        ..
+    } = model::body(call)?;
     let mut account = changeable(call, draft)?;
     if roles.is_empty() && domains.is_empty() && status.is_empty() {
-        return Err(RegistryError::invalid("the body has no roles, no domains and no status").into());
+        return Err(
+            RegistryError::invalid("the body has no roles, no domains and no status").into(),
+        );
     }
     if !roles.is_empty() {
         check_roles(&roles, draft)?;

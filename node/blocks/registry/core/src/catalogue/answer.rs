@@ -43,7 +43,8 @@ struct Success<D> {
     success: bool,
 }
 
-/// It has the error fields of the original service and those of its gateway, because clients read either.
+/// It has the error fields of the original service and those of its gateway, because clients read
+/// either.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ErrorAnswer<'a> {
@@ -57,12 +58,28 @@ struct ErrorAnswer<'a> {
 }
 
 /// `operation`: names the root element of XML.
-pub fn answer<D: Serialize>(request: &RegistryRequest, operation: &str, result: Result<D, Refused>) -> Handled {
+pub fn answer<D: Serialize>(
+    request: &RegistryRequest,
+    operation: &str,
+    result: Result<D, Refused>,
+) -> Handled {
     match result {
         Ok(data) => {
             let (request_id, trace_id) = ids(request);
-            let body = Success { request_id, message: "success", trace_id, data, code: "200", success: true };
-            Ok(write(request, StatusCode::OK, &format!("{operation}Response"), &body))
+            let body = Success {
+                request_id,
+                message: "success",
+                trace_id,
+                data,
+                code: "200",
+                success: true,
+            };
+            Ok(write(
+                request,
+                StatusCode::OK,
+                &format!("{operation}Response"),
+                &body,
+            ))
         }
         Err(Refused::Error(error)) => Err(Failure::Answer(Box::new(refuse(request, &error)))),
         Err(Refused::Failure(failure)) => Err(failure),
@@ -85,12 +102,19 @@ pub fn refuse(request: &RegistryRequest, error: &CatalogueError) -> RegistryAnsw
     write(request, error.status(), "Error", &body)
 }
 
-/// Converts errors from before the handler to this API: unknown path or method, no token, no permission.
+/// Converts errors from before the handler to this API: unknown path or method, no token, no
+/// permission.
 pub fn reword(request: &RegistryRequest, failure: Failure) -> Failure {
-    let Failure::Answer(answer) = failure else { return failure };
+    let Failure::Answer(answer) = failure else {
+        return failure;
+    };
     let error = match answer.status {
-        StatusCode::UNAUTHORIZED if ErrorCode::WrongSignature.is_in(&answer) => CatalogueError::WrongSignature,
-        StatusCode::UNAUTHORIZED if ErrorCode::SignatureExpired.is_in(&answer) => CatalogueError::SignatureExpired,
+        StatusCode::UNAUTHORIZED if ErrorCode::WrongSignature.is_in(&answer) => {
+            CatalogueError::WrongSignature
+        }
+        StatusCode::UNAUTHORIZED if ErrorCode::SignatureExpired.is_in(&answer) => {
+            CatalogueError::SignatureExpired
+        }
         StatusCode::UNAUTHORIZED => CatalogueError::UnknownAccessKey,
         StatusCode::FORBIDDEN => CatalogueError::NoPermission,
         StatusCode::NOT_FOUND => CatalogueError::ApiNotFound,
@@ -99,11 +123,21 @@ pub fn reword(request: &RegistryRequest, failure: Failure) -> Failure {
         _ => return Failure::Answer(answer),
     };
     let mut reworded = refuse(request, &error);
-    reworded.headers.extend(answer.headers.get(ALLOW).map(|allowed| (ALLOW, allowed.clone())));
+    reworded.headers.extend(
+        answer
+            .headers
+            .get(ALLOW)
+            .map(|allowed| (ALLOW, allowed.clone())),
+    );
     Failure::Answer(Box::new(reworded))
 }
 
-fn write(request: &RegistryRequest, status: StatusCode, root: &str, body: &impl Serialize) -> RegistryAnswer {
+fn write(
+    request: &RegistryRequest,
+    status: StatusCode,
+    root: &str,
+    body: &impl Serialize,
+) -> RegistryAnswer {
     if !wants_xml(request) {
         return RegistryAnswer::json_with(status, body);
     }
@@ -116,13 +150,23 @@ fn write(request: &RegistryRequest, status: StatusCode, root: &str, body: &impl 
 fn wants_xml(request: &RegistryRequest) -> bool {
     let accepted = request.header("accept").unwrap_or_default();
     let first = accepted.split([',', ';']).next().unwrap_or_default().trim();
-    ["application/xml", "text/xml"].iter().any(|xml| first.eq_ignore_ascii_case(xml))
+    ["application/xml", "text/xml"]
+        .iter()
+        .any(|xml| first.eq_ignore_ascii_case(xml))
 }
 
 /// The ids of a request and its trace: unique, because the seed of each request is random.
 fn ids(request: &RegistryRequest) -> (String, String) {
-    let id = |of: &str| Uuid::new_v5(&Uuid::NAMESPACE_OID, format!("{of} {}", request.seed).as_bytes());
-    (id("request").hyphenated().to_string().to_uppercase(), id("trace").simple().to_string())
+    let id = |of: &str| {
+        Uuid::new_v5(
+            &Uuid::NAMESPACE_OID,
+            format!("{of} {}", request.seed).as_bytes(),
+        )
+    };
+    (
+        id("request").hyphenated().to_string().to_uppercase(),
+        id("trace").simple().to_string(),
+    )
 }
 
 /// The answer while no node can run the request.

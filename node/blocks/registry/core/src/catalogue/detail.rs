@@ -64,12 +64,17 @@ struct ParameterDefinition {
 }
 
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(call.request, "DescribeAppServiceDetail", describe(call, draft))
+    answer(
+        call.request,
+        "DescribeAppServiceDetail",
+        describe(call, draft),
+    )
 }
 
 fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Refused> {
     let app_id = query::required(call, "AppId")?;
-    let service_type = query::optional(call, "ServiceType").map(|value| query::one_of(value, &[DUBBO, SPRING_CLOUD]));
+    let service_type = query::optional(call, "ServiceType")
+        .map(|value| query::one_of(value, &[DUBBO, SPRING_CLOUD]));
     let service_type = service_type.transpose()?;
     let application = query::application(call, app_id, draft)?;
     let [name, group, version] =
@@ -97,7 +102,9 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Ref
     if names.len() > 1 {
         return Err(CatalogueError::EmptyParameter("ServiceName").into());
     }
-    let best = found.into_iter().max_by_key(|(entry, deployment)| (entry.rank(deployment), age_key(entry)));
+    let best = found
+        .into_iter()
+        .max_by_key(|(entry, deployment)| (entry.rank(deployment), age_key(entry)));
     let unknown = || CatalogueError::MetadataNotFound(name.unwrap_or(&application.name).to_owned());
     let (entry, deployment) = best.ok_or_else(unknown)?;
     let methods = methods::of_entry(&entry, &deployment, draft)?.ok_or_else(unknown)?;
@@ -106,8 +113,16 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Ref
 
 /// Orders services by version, then by registration.
 fn age_key(entry: &CatalogueEntry) -> (Vec<u64>, i64, String) {
-    let version = entry.version().split('.').map(|part| part.parse().unwrap_or(0)).collect();
-    (version, seconds(&entry.service.timestamp), entry.service.service_id.clone())
+    let version = entry
+        .version()
+        .split('.')
+        .map(|part| part.parse().unwrap_or(0))
+        .collect();
+    (
+        version,
+        seconds(&entry.service.timestamp),
+        entry.service.service_id.clone(),
+    )
 }
 
 fn detail(
@@ -118,7 +133,9 @@ fn detail(
     draft: &Draft<'_>,
 ) -> Result<ServiceDetail, Failure> {
     methods.sort_by(|one, other| place(one).cmp(&place(other)));
-    let tags = draft.peek(&entry.application.tenant().tags(&entry.service.service_id))?.unwrap_or_default();
+    let tags = draft
+        .peek(&entry.application.tenant().tags(&entry.service.service_id))?
+        .unwrap_or_default();
     let is_dubbo = entry.service_type() == DUBBO;
     let service_name = entry.name();
     let mut properties = entry.properties(deployment);
@@ -136,31 +153,58 @@ fn detail(
         service_type: entry.service_type().to_owned(),
         service_protocol: deployment.protocol(),
         service_ports: deployment.port_numbers(),
-        service_tags: tags.iter().map(|(key, value)| format!("{key}={value}")).collect(),
+        service_tags: tags
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect(),
         edas_app_name: entry.application.name.clone(),
         metadata: metadata::nest(&properties),
         spring_application_name: (!is_dubbo).then(|| service_name.to_owned()),
         dubbo_application_name: is_dubbo.then(|| entry.dubbo_application().to_owned()),
-        methods: methods.into_iter().map(|method| shown(method, call.settings.methods_double_encoded)).collect(),
+        methods: methods
+            .into_iter()
+            .map(|method| shown(method, call.settings.methods_double_encoded))
+            .collect(),
         warnings,
     })
 }
 
 /// Methods are listed by controller, path and verb.
 fn place(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
-    let verb = VERBS.iter().position(|(_, verb)| method.verbs.first().is_some_and(|first| first == verb));
+    let verb = VERBS
+        .iter()
+        .position(|(_, verb)| method.verbs.first().is_some_and(|first| first == verb));
     (&method.controller, &method.paths, verb)
 }
 
-/// `double_encoded`: types and paths are lists with one text, which is a JSON list, as in the original's manual.
+/// `double_encoded`: types and paths are lists with one text, which is a JSON list, as in the
+/// original's manual.
 fn shown(method: ServiceMethod, double_encoded: bool) -> MethodDetail {
-    let encoded = |texts: Vec<String>| if double_encoded { vec![Value::from(texts).to_string()] } else { texts };
-    let of_parameters = |text: fn(&MethodParameter) -> &String| method.parameters.iter().map(text).cloned().collect();
-    let (types, details) =
-        (of_parameters(|parameter| &parameter.java_type), of_parameters(|parameter| &parameter.detail));
+    let encoded = |texts: Vec<String>| {
+        if double_encoded {
+            vec![Value::from(texts).to_string()]
+        } else {
+            texts
+        }
+    };
+    let of_parameters = |text: fn(&MethodParameter) -> &String| {
+        method.parameters.iter().map(text).cloned().collect()
+    };
+    let (types, details) = (
+        of_parameters(|parameter| &parameter.java_type),
+        of_parameters(|parameter| &parameter.detail),
+    );
     let definition = |parameter: MethodParameter| {
-        let MethodParameter { name, java_type, detail } = parameter;
-        ParameterDefinition { r#type: java_type, description: detail, name }
+        let MethodParameter {
+            name,
+            java_type,
+            detail,
+        } = parameter;
+        ParameterDefinition {
+            r#type: java_type,
+            description: detail,
+            name,
+        }
     };
     MethodDetail {
         method_controller: method.controller,

@@ -1,9 +1,9 @@
 //! Dubbo providers that register with Nacos.
 //!
-//! A provider registers each interface as `providers:interface:version:group`, or its application under its name, or
-//! both. It publishes the definition of each interface as the configuration
-//! `interface:version:group:provider:application`. The catalogue shows an interface once: with the instances of the
-//! first form if there are any, and otherwise with those of the application.
+//! A provider registers each interface as `providers:interface:version:group`, or its application
+//! under its name, or both. It publishes the definition of each interface as the configuration
+//! `interface:version:group:provider:application`. The catalogue shows an interface once: with the
+//! instances of the first form if there are any, and otherwise with those of the application.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -23,8 +23,9 @@ pub const CONSUMERS: &str = "consumers:";
 const PROVIDERS: &str = "providers:";
 /// Dubbo adds interfaces of these packages to an application.
 const BUILT_IN: [&str; 2] = ["org.apache.dubbo.metadata.", "org.apache.dubbo.metrics."];
-const LACKS_DEFINITION: &str = "the provider has published no types in this namespace: it needs the line \
-    dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must not be false";
+const LACKS_DEFINITION: &str = "the provider has published no types in this namespace: it needs \
+     the line dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must not be \
+     false";
 
 /// One interface that a service of Nacos stands for.
 pub struct PublishedInterface {
@@ -40,14 +41,23 @@ impl PublishedInterface {
         let interface = parts.next();
         let version = Some(parts.next().unwrap_or_default());
         let group = parts.next().filter(|group| !group.is_empty());
-        Self { service: DubboService { interface, application: application.cloned(), group, version }, definition }
+        Self {
+            service: DubboService {
+                interface,
+                application: application.cloned(),
+                group,
+                version,
+            },
+            definition,
+        }
     }
 }
 
 /// The definitions of a tenant, without their texts.
 #[derive(Default)]
 struct DefinitionIndex {
-    /// By application, and then by the key of the interface: a value for each group of Nacos that has one.
+    /// By application, and then by the key of the interface: a value for each group of Nacos that
+    /// has one.
     values: BTreeMap<String, BTreeMap<String, Vec<ConfigRow>>>,
     /// By the key of an interface: the application that has published it last.
     publishers: BTreeMap<String, String>,
@@ -63,7 +73,9 @@ impl DefinitionIndex {
             if let Some((key, application)) = row.shown.key.rsplit_once(":provider:")
                 && !BUILT_IN.iter().any(|package| key.starts_with(package))
             {
-                index.publishers.insert(key.to_owned(), application.to_owned());
+                index
+                    .publishers
+                    .insert(key.to_owned(), application.to_owned());
                 let interfaces = index.values.entry(application.to_owned()).or_default();
                 interfaces.entry(key.to_owned()).or_default().push(row);
             }
@@ -71,14 +83,32 @@ impl DefinitionIndex {
         Ok(index)
     }
 
-    /// A provider publishes in the group of its service, in `dubbo`, or in a group that only its settings name.
-    fn interface(&self, key: &str, application: Option<&String>, service: &MicroService) -> PublishedInterface {
+    /// A provider publishes in the group of its service, in `dubbo`, or in a group that only its
+    /// settings name.
+    fn interface(
+        &self,
+        key: &str,
+        application: Option<&String>,
+        service: &MicroService,
+    ) -> PublishedInterface {
         let rank = |row: &&ConfigRow| {
-            let group = row.shown.labels.get("group").map_or("default", String::as_str);
-            (group == service.app_id, group == "dubbo", row.shown.update_revision)
+            let group = row
+                .shown
+                .labels
+                .get("group")
+                .map_or("default", String::as_str);
+            (
+                group == service.app_id,
+                group == "dubbo",
+                row.shown.update_revision,
+            )
         };
         let rows = application.and_then(|application| self.values.get(application)?.get(key));
-        let definition = rows.into_iter().flatten().max_by_key(rank).map(|row| row.shown.id.clone());
+        let definition = rows
+            .into_iter()
+            .flatten()
+            .max_by_key(rank)
+            .map(|row| row.shown.id.clone());
         PublishedInterface::new(key, application, definition)
     }
 }
@@ -93,71 +123,112 @@ pub struct InterfaceFinder<'f> {
 
 impl<'f> InterfaceFinder<'f> {
     pub fn new(tenant: Tenant, access: &'f CallerAccess, draft: &'f Draft<'f>) -> Self {
-        Self { tenant, access, draft, index: OnceCell::new() }
+        Self {
+            tenant,
+            access,
+            draft,
+            index: OnceCell::new(),
+        }
     }
 
-    /// The interfaces that are shown with the instances of this service. `None`: it is no Dubbo provider.
-    /// `instances`: those of Dubbo, the newest one first.
+    /// The interfaces that are shown with the instances of this service. `None`: it is no Dubbo
+    /// provider. `instances`: those of Dubbo, the newest one first.
     pub fn of(
         &self,
         service: &MicroService,
         instances: &[MicroServiceInstance],
     ) -> Result<Option<Vec<PublishedInterface>>, Failure> {
-        let index = self.index.get_or_init(|| DefinitionIndex::read(&self.tenant, self.draft));
+        let index = self
+            .index
+            .get_or_init(|| DefinitionIndex::read(&self.tenant, self.draft));
         let index = index.as_ref().map_err(Failure::clone)?;
         let name = &service.service_name;
         let mut found = Vec::new();
         if let Some(key) = name.strip_prefix(PROVIDERS) {
-            let running = instances.first().and_then(|instance| instance.properties.get("application"));
+            let running = instances
+                .first()
+                .and_then(|instance| instance.properties.get("application"));
             let application = running.or_else(|| index.publishers.get(key));
-            if !instances.is_empty() || self.sibling(service, application.map_or("", String::as_str))?.is_none() {
+            if !instances.is_empty()
+                || self
+                    .sibling(service, application.map_or("", String::as_str))?
+                    .is_none()
+            {
                 found.push(index.interface(key, application, service));
             }
         } else if let Some(defined) = index.values.get(name) {
             for key in defined.keys() {
                 let own = self.sibling(service, &format!("{PROVIDERS}{key}"))?;
-                if !own.is_some_and(|own| self.draft.has_below(&self.tenant.instances(&own.service_id))) {
+                if !own.is_some_and(|own| {
+                    self.draft
+                        .has_below(&self.tenant.instances(&own.service_id))
+                }) {
                     found.push(index.interface(key, Some(name), service));
                 }
             }
         } else if instances.is_empty() {
             return Ok(None);
         } else {
-            let service = DubboService { application: Some(name.clone()), ..DubboService::default() };
-            found.push(PublishedInterface { service, definition: None });
+            let service = DubboService {
+                application: Some(name.clone()),
+                ..DubboService::default()
+            };
+            found.push(PublishedInterface {
+                service,
+                definition: None,
+            });
         }
         Ok(Some(found))
     }
 
     /// The service with this name in the same group, if the caller sees it.
     fn sibling(&self, service: &MicroService, name: &str) -> Result<Option<MicroService>, Failure> {
-        let key = self.tenant.service_name(VersionKey { name, ..VersionKey::of(service) });
-        let Some(service_id) = self.draft.peek(&key)? else { return Ok(None) };
+        let key = self.tenant.service_name(VersionKey {
+            name,
+            ..VersionKey::of(service)
+        });
+        let Some(service_id) = self.draft.peek(&key)? else {
+            return Ok(None);
+        };
         let sibling = self.draft.peek(&self.tenant.service(&service_id))?;
         Ok(sibling.filter(|sibling| sibling.is_of_nacos() && self.access.sees(sibling)))
     }
 }
 
-/// Whether Dubbo has registered the instance. Spring Cloud may register the same program under the same name.
+/// Whether Dubbo has registered the instance. Spring Cloud may register the same program under the
+/// same name.
 pub fn is_of_dubbo(service: &MicroService, instance: &MicroServiceInstance) -> bool {
-    service.service_name.starts_with(PROVIDERS) || instance.properties.contains_key("dubbo.metadata.storage-type")
+    service.service_name.starts_with(PROVIDERS)
+        || instance
+            .properties
+            .contains_key("dubbo.metadata.storage-type")
 }
 
-/// The methods in the definition with this id. Without one, the metadata of the instance may have their names.
+/// The methods in the definition with this id. Without one, the metadata of the instance may have
+/// their names.
 pub fn methods(
     definition: Option<&str>,
     instance: Option<&MicroServiceInstance>,
     tenant: &Tenant,
     draft: &mut Draft<'_>,
 ) -> Result<ContractMethods, Failure> {
-    let stored = definition.map(|id| draft.peek(&tenant.key_value(id))).transpose()?.flatten();
+    let stored = definition
+        .map(|id| draft.peek(&tenant.key_value(id)))
+        .transpose()?
+        .flatten();
     let value = configs::contents(stored, tenant, draft)?.pop();
     // The caller may lack the right to read configurations, so nothing of another text is shown.
     let derived = value.map(|value| contract::derive(&value.value, draft.budget()));
-    Ok(derived.filter(|derived| derived.dubbo.is_some()).unwrap_or_else(|| {
-        let named = instance.and_then(|instance| contract::of_dubbo_metadata(&instance.properties));
-        ContractMethods { warnings: vec![LACKS_DEFINITION.to_owned()], ..named.unwrap_or_default() }
-    }))
+    Ok(derived
+        .filter(|derived| derived.dubbo.is_some())
+        .unwrap_or_else(|| {
+            let named =
+                instance.and_then(|instance| contract::of_dubbo_metadata(&instance.properties));
+            ContractMethods {
+                warnings: vec![LACKS_DEFINITION.to_owned()],
+                ..named.unwrap_or_default()
+            }
+        }))
 }
 
 #[cfg(test)]

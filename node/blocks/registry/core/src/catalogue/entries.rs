@@ -31,7 +31,8 @@ pub struct CatalogueEntry {
     dubbo: Option<DubboService>,
 }
 
-/// The services of an application that the caller sees, in the order of environment, name and version.
+/// The services of an application that the caller sees, in the order of environment, name and
+/// version.
 pub fn of_application<'d>(
     application: &Application,
     call: &'d Call<'_>,
@@ -44,7 +45,8 @@ pub fn of_application<'d>(
     read_all(application.tenant(), ids, call, draft)
 }
 
-/// The services of a tenant that the caller sees, in the order of environment, application, name and version.
+/// The services of a tenant that the caller sees, in the order of environment, application, name
+/// and version.
 pub fn of_tenant<'d>(
     tenant: Tenant,
     call: &'d Call<'_>,
@@ -54,8 +56,9 @@ pub fn of_tenant<'d>(
     read_all(tenant, ids, call, draft)
 }
 
-/// Refuses a domain that the caller lacks. Leaves out the registry's own service, which belongs to no application of a
-/// user. `Environment` in the query is not in the original: it leaves out the services of other environments.
+/// Refuses a domain that the caller lacks. Leaves out the registry's own service, which belongs to
+/// no application of a user. `Environment` in the query is not in the original: it leaves out the
+/// services of other environments.
 fn read_all<'d>(
     tenant: Tenant,
     ids: Vec<String>,
@@ -74,7 +77,9 @@ fn read_all<'d>(
                 && !service.service_name.starts_with(CONSUMERS)
         };
         let service = draft.peek(&tenant.service(&service_id))?.filter(is_shown);
-        service.map_or(Ok(Vec::new()), |service| CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft))
+        service.map_or(Ok(Vec::new()), |service| {
+            CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft)
+        })
     };
     Ok(ids.into_iter().map(read).flat_map(|entries| match entries {
         Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
@@ -107,19 +112,34 @@ impl CatalogueEntry {
                 (None, _) => others.push(contract),
                 (Some(dubbo), None) => entries.push(entry(vec![contract], Some(dubbo))),
                 // Without their names, interfaces cannot be told apart.
-                (Some(DubboService { interface: None, .. }), Some(at)) => entries[at].contracts.push(contract),
+                (
+                    Some(DubboService {
+                        interface: None, ..
+                    }),
+                    Some(at),
+                ) => entries[at].contracts.push(contract),
                 // The provider serves the same interface with another protocol.
                 (Some(_), Some(_)) => {}
             }
         }
         let mut has_plain_entry = entries.is_empty();
         if service.is_of_nacos() && entries.is_empty() {
-            let instances = Deployment::of(draft.below(&tenant.instances(&service.service_id))?).instances;
-            let (of_dubbo, plain): (Vec<_>, Vec<_>) = instances.into_iter().partition(|one| is_of_dubbo(service, one));
+            let instances =
+                Deployment::of(draft.below(&tenant.instances(&service.service_id))?).instances;
+            let (of_dubbo, plain): (Vec<_>, Vec<_>) = instances
+                .into_iter()
+                .partition(|one| is_of_dubbo(service, one));
             let interfaces = finder.of(service, &of_dubbo)?;
             has_plain_entry = interfaces.is_none() || !plain.is_empty();
-            for PublishedInterface { service, definition } in interfaces.into_iter().flatten() {
-                entries.push(Self { definition, ..entry(Vec::new(), Some(service)) });
+            for PublishedInterface {
+                service,
+                definition,
+            } in interfaces.into_iter().flatten()
+            {
+                entries.push(Self {
+                    definition,
+                    ..entry(Vec::new(), Some(service))
+                });
             }
         }
         if has_plain_entry || !others.is_empty() {
@@ -130,7 +150,10 @@ impl CatalogueEntry {
 
     /// The name of the Dubbo interface, or else of the service.
     pub fn name(&self) -> &str {
-        self.dubbo.as_ref().and_then(|dubbo| dubbo.interface.as_ref()).unwrap_or(&self.service.service_name)
+        self.dubbo
+            .as_ref()
+            .and_then(|dubbo| dubbo.interface.as_ref())
+            .unwrap_or(&self.service.service_name)
     }
 
     /// Whether Dubbo has registered this entry in Nacos.
@@ -140,70 +163,123 @@ impl CatalogueEntry {
 
     /// Whether this is the name of the entry, of its service, or of its Dubbo application.
     pub fn answers_to(&self, name: &str) -> bool {
-        let application = self.dubbo.as_ref().and_then(|dubbo| dubbo.application.as_deref());
+        let application = self
+            .dubbo
+            .as_ref()
+            .and_then(|dubbo| dubbo.application.as_deref());
         name == self.name() || name == self.service.service_name || Some(name) == application
     }
 
     pub fn service_type(&self) -> &str {
-        let is_of_dubbo = self.service.framework.as_ref().is_some_and(|one| one.name.eq_ignore_ascii_case(DUBBO));
-        let default = if self.dubbo.is_some() || is_of_dubbo { DUBBO } else { SPRING_CLOUD };
-        self.service.properties.get("serviceType").map_or(default, String::as_str)
+        let is_of_dubbo = self
+            .service
+            .framework
+            .as_ref()
+            .is_some_and(|one| one.name.eq_ignore_ascii_case(DUBBO));
+        let default = if self.dubbo.is_some() || is_of_dubbo {
+            DUBBO
+        } else {
+            SPRING_CLOUD
+        };
+        self.service
+            .properties
+            .get("serviceType")
+            .map_or(default, String::as_str)
     }
 
     pub fn group<'e>(&'e self, deployment: &'e Deployment) -> &'e str {
         let defined = self.dubbo.as_ref().and_then(|dubbo| dubbo.group.as_ref());
         let of_instance = || deployment.instances.first()?.properties.get("group");
-        let group = defined.or_else(of_instance).or_else(|| self.service.properties.get("group"));
-        let default = if self.service_type() == DUBBO { "DEFAULT_GROUP" } else { SPRING_CLOUD };
+        let group = defined
+            .or_else(of_instance)
+            .or_else(|| self.service.properties.get("group"));
+        let default = if self.service_type() == DUBBO {
+            "DEFAULT_GROUP"
+        } else {
+            SPRING_CLOUD
+        };
         group.map_or(default, String::as_str)
     }
 
     pub fn version(&self) -> &str {
-        self.dubbo.as_ref().and_then(|dubbo| dubbo.version.as_ref()).unwrap_or(&self.service.version)
+        self.dubbo
+            .as_ref()
+            .and_then(|dubbo| dubbo.version.as_ref())
+            .unwrap_or(&self.service.version)
     }
 
     pub fn dubbo_application(&self) -> &str {
-        let defined = self.dubbo.as_ref().and_then(|dubbo| dubbo.application.as_ref());
+        let defined = self
+            .dubbo
+            .as_ref()
+            .and_then(|dubbo| dubbo.application.as_ref());
         defined.unwrap_or(&self.application.name)
     }
 
-    /// Of several entries with the same name, the catalogue shows the one with the highest rank: one that runs, and
-    /// then the one nearest to production.
+    /// Of several entries with the same name, the catalogue shows the one with the highest rank:
+    /// one that runs, and then the one nearest to production.
     pub fn rank(&self, deployment: &Deployment) -> (bool, bool, Option<usize>) {
-        let environment = ENVIRONMENTS.iter().position(|name| *name == self.service.environment);
-        let is_running = deployment.instances.iter().any(|instance| instance.status == "UP");
+        let environment = ENVIRONMENTS
+            .iter()
+            .position(|name| *name == self.service.environment);
+        let is_running = deployment
+            .instances
+            .iter()
+            .any(|instance| instance.status == "UP");
         (is_running, !deployment.instances.is_empty(), environment)
     }
 
     pub fn deployment(&self, draft: &Draft<'_>) -> Result<Deployment, Failure> {
-        let mut instances = draft.below(&self.application.tenant().instances(&self.service.service_id))?;
+        let mut instances = draft.below(
+            &self
+                .application
+                .tenant()
+                .instances(&self.service.service_id),
+        )?;
         if self.service.is_of_nacos() {
-            instances.retain(|instance| is_of_dubbo(&self.service, instance) == self.dubbo.is_some());
+            instances
+                .retain(|instance| is_of_dubbo(&self.service, instance) == self.dubbo.is_some());
         }
         Ok(Deployment::of(instances))
     }
 
-    /// The properties of the service and of its newest instance. Where instances differ, the newest one counts.
+    /// The properties of the service and of its newest instance. Where instances differ, the newest
+    /// one counts.
     pub fn properties(&self, deployment: &Deployment) -> BTreeMap<String, String> {
         let newest = deployment.instances.first();
         let mut properties = self.properties_with(newest);
         // The original shows these two for every instance.
         if newest.is_some() {
-            properties.entry("side".to_owned()).or_insert_with(|| "provider".to_owned());
+            properties
+                .entry("side".to_owned())
+                .or_insert_with(|| "provider".to_owned());
         }
         if let Some(endpoint) = deployment.endpoint() {
-            properties.entry("port".to_owned()).or_insert_with(|| endpoint.port.to_string());
+            properties
+                .entry("port".to_owned())
+                .or_insert_with(|| endpoint.port.to_string());
         }
         properties
     }
 
     /// The properties of the service, and over them those of the instance.
-    pub fn properties_with(&self, instance: Option<&MicroServiceInstance>) -> BTreeMap<String, String> {
+    pub fn properties_with(
+        &self,
+        instance: Option<&MicroServiceInstance>,
+    ) -> BTreeMap<String, String> {
         // A client of Nacos gives its service no properties.
-        let of_service = self.service.properties.iter().filter(|_| !self.service.is_of_nacos());
-        let of_instance = instance.into_iter().flat_map(|instance| &instance.properties);
-        let all = of_service.chain(of_instance.filter(|(name, _)| !name.starts_with(OWN_PROPERTIES)));
-        all.map(|(name, value)| (name.clone(), value.clone())).collect()
+        let of_service = self
+            .service
+            .properties
+            .iter()
+            .filter(|_| !self.service.is_of_nacos());
+        let of_instance = instance
+            .into_iter()
+            .flat_map(|instance| &instance.properties);
+        let all =
+            of_service.chain(of_instance.filter(|(name, _)| !name.starts_with(OWN_PROPERTIES)));
+        all.map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
     }
 }
 
@@ -218,16 +294,26 @@ pub struct Deployment {
 
 impl Deployment {
     fn of(mut instances: Vec<MicroServiceInstance>) -> Self {
-        instances.sort_by_cached_key(|instance| Reverse((seconds(&instance.timestamp), instance.instance_id.clone())));
+        instances.sort_by_cached_key(|instance| {
+            Reverse((seconds(&instance.timestamp), instance.instance_id.clone()))
+        });
         let endpoints = instances.iter().flat_map(|instance| &instance.endpoints);
-        let ports =
-            endpoints.filter_map(|text| Endpoint::read(text)).map(|endpoint| (endpoint.port, endpoint.protocol()));
-        Self { ports: ports.collect(), instances }
+        let ports = endpoints
+            .filter_map(|text| Endpoint::read(text))
+            .map(|endpoint| (endpoint.port, endpoint.protocol()));
+        Self {
+            ports: ports.collect(),
+            instances,
+        }
     }
 
     /// Of the newest instance.
     fn endpoint(&self) -> Option<Endpoint<'_>> {
-        self.instances.first()?.endpoints.iter().find_map(|text| Endpoint::read(text))
+        self.instances
+            .first()?
+            .endpoints
+            .iter()
+            .find_map(|text| Endpoint::read(text))
     }
 
     /// Of the newest instance.
@@ -254,12 +340,24 @@ pub struct Endpoint<'e> {
 impl<'e> Endpoint<'e> {
     pub fn read(text: &'e str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
-        let (host, port) = rest.trim_start_matches('/').split(['/', '?']).next()?.rsplit_once(':')?;
-        Some(Self { scheme, host: host.trim_matches(['[', ']']), port: port.parse().ok()? })
+        let (host, port) = rest
+            .trim_start_matches('/')
+            .split(['/', '?'])
+            .next()?
+            .rsplit_once(':')?;
+        Some(Self {
+            scheme,
+            host: host.trim_matches(['[', ']']),
+            port: port.parse().ok()?,
+        })
     }
 
     fn protocol(self) -> String {
-        if self.scheme == "rest" { "HTTP".to_owned() } else { self.scheme.to_uppercase() }
+        if self.scheme == "rest" {
+            "HTTP".to_owned()
+        } else {
+            self.scheme.to_uppercase()
+        }
     }
 }
 
@@ -270,7 +368,10 @@ pub fn seconds(timestamp: &str) -> i64 {
 
 /// The ids of all services of a tenant.
 fn services_of_tenant(tenant: &Tenant) -> RowKey<String> {
-    RowKey::new(RegistryTable::ServiceName, &[&tenant.domain, &tenant.project])
+    RowKey::new(
+        RegistryTable::ServiceName,
+        &[&tenant.domain, &tenant.project],
+    )
 }
 
 #[cfg(test)]
@@ -279,13 +380,26 @@ mod tests {
 
     #[test]
     fn endpoints_are_split_into_their_parts() {
-        let read = |text| Endpoint::read(text).map(|endpoint| (endpoint.protocol(), endpoint.host, endpoint.port));
+        let read = |text| {
+            Endpoint::read(text).map(|endpoint| (endpoint.protocol(), endpoint.host, endpoint.port))
+        };
         let http = |host, port| Some(("HTTP".to_owned(), host, port));
         assert_eq!(read("rest:127.0.0.1:8080"), http("127.0.0.1", 8080));
-        assert_eq!(read("rest://127.0.0.1:8080/?sslEnabled=true&x=a:1"), http("127.0.0.1", 8080));
+        assert_eq!(
+            read("rest://127.0.0.1:8080/?sslEnabled=true&x=a:1"),
+            http("127.0.0.1", 8080)
+        );
         assert_eq!(read("rest://[::1]:80"), http("::1", 80));
         assert_eq!(read("highway://a:1"), Some(("HIGHWAY".to_owned(), "a", 1)));
-        for invalid in ["", "a", "127.0.0.1:8080", "rest://a", "rest://a:", "rest://a:70000", "rest://[::1]"] {
+        for invalid in [
+            "",
+            "a",
+            "127.0.0.1:8080",
+            "rest://a",
+            "rest://a:",
+            "rest://a:70000",
+            "rest://[::1]",
+        ] {
             assert_eq!(read(invalid), None, "{invalid}");
         }
     }

@@ -77,7 +77,9 @@ impl CatalogueError {
             Self::MetadataNotFound(name) => {
                 return format!("The micro service metadata not found {{{}}}.", shown(name));
             }
-            Self::InvalidValue(value) => return format!("The specified parameter is invalid {{{}}}.", shown(value)),
+            Self::InvalidValue(value) => {
+                return format!("The specified parameter is invalid {{{}}}.", shown(value));
+            }
             Self::EmptyParameter(name) => return format!("You must specify the parameter {name}."),
             Self::MissingParameter(name) => return format!("{name} is mandatory for this action."),
             Self::InvalidParameter { name, reason } => {
@@ -91,7 +93,8 @@ impl CatalogueError {
             Self::UnknownAccessKey => "Specified access key is not found.",
             Self::WrongSignature => {
                 // The older SDKs split this text at a colon, and fail without one.
-                "Specified signature does not match our calculation. Algorithms: ACS3-HMAC-SHA256, HMAC-SHA1."
+                "Specified signature does not match our calculation. Algorithms: \
+                 ACS3-HMAC-SHA256, HMAC-SHA1."
             }
             Self::SignatureExpired => "Specified time stamp or date value is expired.",
             Self::NoPermission => "You are not authorized to perform this operation.",

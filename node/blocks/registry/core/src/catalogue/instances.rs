@@ -53,13 +53,20 @@ struct ShownInstance {
 }
 
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(call.request, "DescribeApplicationInstances", instance_page(call, draft))
+    answer(
+        call.request,
+        "DescribeApplicationInstances",
+        instance_page(call, draft),
+    )
 }
 
-/// A group of instances is a version of a service, or all versions in one environment: `GroupId` is the service's id or
-/// name.
+/// A group of instances is a version of a service, or all versions in one environment: `GroupId` is
+/// the service's id or name.
 fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Refused> {
-    let (app_id, group) = (query::required(call, "AppId")?, query::required(call, "GroupId")?);
+    let (app_id, group) = (
+        query::required(call, "AppId")?,
+        query::required(call, "GroupId")?,
+    );
     let page = Page::read(call, "CurrentPage", 1..=999_999_999)?;
     let reverse = query::boolean(call, "Reverse")?;
     let wanted = query::optional(call, "InstanceId");
@@ -67,19 +74,44 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Ref
     let mut services = BTreeMap::new();
     for entry in entries::of_application(&application, call, draft)? {
         let entry = entry?;
-        if [&*entry.service.service_id, &*entry.service.service_name, entry.name()].contains(&group) {
+        if [
+            &*entry.service.service_id,
+            &*entry.service.service_name,
+            entry.name(),
+        ]
+        .contains(&group)
+        {
             let rank = entry.rank(&entry.deployment(draft)?);
-            services.insert(entry.service.service_id.clone(), (rank, entry.service.environment.clone()));
+            services.insert(
+                entry.service.service_id.clone(),
+                (rank, entry.service.environment.clone()),
+            );
         }
     }
-    let (_, chosen) = services.values().max().ok_or_else(|| CatalogueError::InvalidValue(group.to_owned()))?;
+    let (_, chosen) = services
+        .values()
+        .max()
+        .ok_or_else(|| CatalogueError::InvalidValue(group.to_owned()))?;
     let (tenant, mut found) = (application.tenant(), Vec::new());
-    for (service_id, _) in services.iter().filter(|(_, (_, environment))| environment == chosen) {
-        found.extend(draft.below(&tenant.instances(service_id))?.into_iter().map(shown));
+    for (service_id, _) in services
+        .iter()
+        .filter(|(_, (_, environment))| environment == chosen)
+    {
+        found.extend(
+            draft
+                .below(&tenant.instances(service_id))?
+                .into_iter()
+                .map(shown),
+        );
     }
     found.retain(|instance| wanted.is_none_or(|wanted| wanted == instance.instance_id));
     found.sort_by(|one, other| {
-        let key = |instance: &ShownInstance| (instance.instance_container_status, instance.instance_id.clone());
+        let key = |instance: &ShownInstance| {
+            (
+                instance.instance_container_status,
+                instance.instance_id.clone(),
+            )
+        };
         key(one).cmp(&key(other))
     });
     if reverse {
@@ -87,18 +119,30 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Ref
     }
     let total_size = found.len();
     let instances = page.cut(found.into_iter()).collect();
-    Ok(InstancePage { current_page: page.number, page_size: page.size, total_size, instances })
+    Ok(InstancePage {
+        current_page: page.number,
+        page_size: page.size,
+        total_size,
+        instances,
+    })
 }
 
 fn shown(instance: MicroServiceInstance) -> ShownInstance {
     let (status, health) = match &*instance.status {
         "UP" | "TESTING" => (ContainerStatus::Running, InstanceHealth::Healthy),
-        "STARTING" => (ContainerStatus::PodInitializing, InstanceHealth::NotCheckedYet),
+        "STARTING" => (
+            ContainerStatus::PodInitializing,
+            InstanceHealth::NotCheckedYet,
+        ),
         "DOWN" => (ContainerStatus::Error, InstanceHealth::Unhealthy),
         "OUTOFSERVICE" => (ContainerStatus::Running, InstanceHealth::ReadinessUnhealthy),
         _ => (ContainerStatus::Unknown, InstanceHealth::Unhealthy),
     };
-    let host = instance.endpoints.iter().find_map(|text| Endpoint::read(text)).map(|endpoint| endpoint.host);
+    let host = instance
+        .endpoints
+        .iter()
+        .find_map(|text| Endpoint::read(text))
+        .map(|endpoint| endpoint.host);
     ShownInstance {
         instance_container_ip: host.unwrap_or(&instance.host_name).to_owned(),
         instance_id: instance.instance_id,

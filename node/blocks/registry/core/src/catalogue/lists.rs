@@ -44,39 +44,61 @@ struct ListedService {
 }
 
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    answer(call.request, "ListAppServices", listed_services(call, draft))
+    answer(
+        call.request,
+        "ListAppServices",
+        listed_services(call, draft),
+    )
 }
 
 fn listed_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ListedService>, Refused> {
     let owners = ["AppId", "NamespaceId", "VpcId"].map(|name| query::optional(call, name));
-    let service_type =
-        query::optional(call, "ServiceType").map(|value| query::one_of(value, &SERVICE_TYPES)).transpose()?;
-    let registry_type = query::one_of(query::optional(call, "RegistryType").unwrap_or(THIS_REGISTRY), &REGISTRY_TYPES)?;
+    let service_type = query::optional(call, "ServiceType")
+        .map(|value| query::one_of(value, &SERVICE_TYPES))
+        .transpose()?;
+    let registry_type = query::one_of(
+        query::optional(call, "RegistryType").unwrap_or(THIS_REGISTRY),
+        &REGISTRY_TYPES,
+    )?;
     if registry_type == NACOS {
         query::required(call, "NacosInstanceId")?;
         query::required(call, "NacosNamespaceId")?;
     }
     let page = Page::read(call, "PageNumber", 1..=9999)?;
     let is_wanted = |entry: &CatalogueEntry| {
-        let is_in_registry = registry_type == THIS_REGISTRY || (registry_type == NACOS && entry.service.is_of_nacos());
+        let is_in_registry = registry_type == THIS_REGISTRY
+            || (registry_type == NACOS && entry.service.is_of_nacos());
         is_in_registry && service_type.is_none_or(|wanted| wanted == entry.service_type())
     };
     let entries: Vec<CatalogueEntry> = match owners {
         [Some(app_id), None, None] => {
             let application = query::application(call, app_id, draft)?;
-            chosen(entries::of_application(&application, call, draft)?, is_wanted, page)?
+            chosen(
+                entries::of_application(&application, call, draft)?,
+                is_wanted,
+                page,
+            )?
         }
-        [None, Some(namespace), None] => {
-            chosen(entries::of_tenant(tenant_of(namespace, call), call, draft)?, is_wanted, page)?
-        }
+        [None, Some(namespace), None] => chosen(
+            entries::of_tenant(tenant_of(namespace, call), call, draft)?,
+            is_wanted,
+            page,
+        )?,
         // The registry knows no virtual networks.
         [None, None, Some(_)] => Vec::new(),
         _ => {
             let reason = "exactly one of AppId, NamespaceId and VpcId must be specified";
-            return Err(CatalogueError::InvalidParameter { name: "AppId", reason }.into());
+            return Err(CatalogueError::InvalidParameter {
+                name: "AppId",
+                reason,
+            }
+            .into());
         }
     };
-    Ok(entries.iter().map(|entry| listed(entry, registry_type, draft)).collect::<Result<_, _>>()?)
+    Ok(entries
+        .iter()
+        .map(|entry| listed(entry, registry_type, draft))
+        .collect::<Result<_, _>>()?)
 }
 
 fn chosen(
@@ -84,18 +106,30 @@ fn chosen(
     is_wanted: impl Fn(&CatalogueEntry) -> bool,
     page: Page,
 ) -> Result<Vec<CatalogueEntry>, Failure> {
-    page.cut(entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted))).collect()
+    page.cut(entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted)))
+        .collect()
 }
 
 /// A namespace is a tenant: `domain:project`, or `domain` for its project `default`.
 fn tenant_of(namespace: &str, call: &Call<'_>) -> Tenant {
     let (domain, project) = namespace.split_once(':').unwrap_or((namespace, "default"));
-    Tenant { domain: call.access.domain_named(domain).to_owned(), project: project.to_owned() }
+    Tenant {
+        domain: call.access.domain_named(domain).to_owned(),
+        project: project.to_owned(),
+    }
 }
 
-fn listed(entry: &CatalogueEntry, registry_type: &str, draft: &Draft<'_>) -> Result<ListedService, Failure> {
+fn listed(
+    entry: &CatalogueEntry,
+    registry_type: &str,
+    draft: &Draft<'_>,
+) -> Result<ListedService, Failure> {
     let deployment = entry.deployment(draft)?;
-    let Application { domain, project, name } = &entry.application;
+    let Application {
+        domain,
+        project,
+        name,
+    } = &entry.application;
     Ok(ListedService {
         app_id: entry.application.app_id(),
         app_name: name.clone(),
@@ -141,7 +175,11 @@ struct PagedService {
 
 pub fn page(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     // The original has a list here, of one page.
-    answer(call.request, "ListAppServicesPage", service_page(call, draft).map(|page| [page]))
+    answer(
+        call.request,
+        "ListAppServicesPage",
+        service_page(call, draft).map(|page| [page]),
+    )
 }
 
 fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refused> {
@@ -149,9 +187,15 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refus
     let service_type = query::one_of(query::required(call, "ServiceType")?, &SERVICE_TYPES)?;
     let page = Page::read(call, "PageNumber", 0..=9999)?;
     let application = query::application(call, app_id, draft)?;
-    let all = Page { number: 1, size: u32::MAX };
-    let entries =
-        chosen(entries::of_application(&application, call, draft)?, |entry| entry.service_type() == service_type, all)?;
+    let all = Page {
+        number: 1,
+        size: u32::MAX,
+    };
+    let entries = chosen(
+        entries::of_application(&application, call, draft)?,
+        |entry| entry.service_type() == service_type,
+        all,
+    )?;
     let shown = |entry: &CatalogueEntry| {
         let deployment = entry.deployment(draft)?;
         Ok(PagedService {
@@ -169,6 +213,9 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refus
         page_number: page.number.to_string(),
         page_size: page.size.to_string(),
         total_size: entries.len().to_string(),
-        result: page.cut(entries.iter()).map(shown).collect::<Result<_, Failure>>()?,
+        result: page
+            .cut(entries.iter())
+            .map(shown)
+            .collect::<Result<_, Failure>>()?,
     })
 }

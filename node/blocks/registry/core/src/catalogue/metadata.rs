@@ -1,5 +1,5 @@
-//! Shows the properties of a service as nested objects: `preserved.register.source` becomes `source` in `register` in
-//! `preserved`.
+//! Shows the properties of a service as nested objects: `preserved.register.source` becomes
+//! `source` in `register` in `preserved`.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,10 @@ fn place<'m>(nested: &'m mut Map<String, Value>, parts: &[&str]) -> Option<&'m m
     let (last, parents) = parts.split_last()?;
     let mut objects = nested;
     for parent in parents {
-        objects = objects.entry(*parent).or_insert_with(|| Value::Object(Map::new())).as_object_mut()?;
+        objects = objects
+            .entry(*parent)
+            .or_insert_with(|| Value::Object(Map::new()))
+            .as_object_mut()?;
     }
     Some(objects.entry(*last).or_insert(Value::Null))
 }
@@ -49,10 +52,22 @@ mod tests {
                 json!({"preserved.register.source": "SPRING_CLOUD", "side": "provider"}),
                 json!({"preserved": {"register": {"source": "SPRING_CLOUD"}}, "side": "provider"}),
             ),
-            (json!({"a": "1", "a.b": "2", "a.b.c": "3"}), json!({"a": "1", "a.b": "2", "a.b.c": "3"})),
-            (json!({"a.b": "1", "a.b.c": "2", "a.d": "3"}), json!({"a": {"b": "1", "d": "3"}, "a.b.c": "2"})),
-            (json!({"a-b": "1", "a.b": "2"}), json!({"a": {"b": "2"}, "a-b": "1"})),
-            (json!({".": "1", "a.": "2", "": "3", "a..b": "4"}), json!({"": "3", ".": "1", "a.": "2", "a..b": "4"})),
+            (
+                json!({"a": "1", "a.b": "2", "a.b.c": "3"}),
+                json!({"a": "1", "a.b": "2", "a.b.c": "3"}),
+            ),
+            (
+                json!({"a.b": "1", "a.b.c": "2", "a.d": "3"}),
+                json!({"a": {"b": "1", "d": "3"}, "a.b.c": "2"}),
+            ),
+            (
+                json!({"a-b": "1", "a.b": "2"}),
+                json!({"a": {"b": "2"}, "a-b": "1"}),
+            ),
+            (
+                json!({".": "1", "a.": "2", "": "3", "a..b": "4"}),
+                json!({"": "3", ".": "1", "a.": "2", "a..b": "4"}),
+            ),
             (json!({(&*long): "1"}), json!({(&*long): "1"})),
         ];
         for (properties, expected) in cases {

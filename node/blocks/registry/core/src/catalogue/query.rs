@@ -1,5 +1,5 @@
-//! Reads the query parameters of requests. Parameters that an operation does not use are ignored, because clients add
-//! some to sign their requests.
+//! Reads the query parameters of requests. Parameters that an operation does not use are ignored,
+//! because clients add some to sign their requests.
 
 use std::ops::RangeInclusive;
 
@@ -24,7 +24,11 @@ pub fn required<'c>(call: &'c Call<'_>, name: &'static str) -> Result<&'c str, C
 }
 
 /// The application that this `AppId` names: by its id, by its name, or as a group of Nacos.
-pub fn application(call: &Call<'_>, app_id: &str, draft: &Draft<'_>) -> Result<Application, Refused> {
+pub fn application(
+    call: &Call<'_>,
+    app_id: &str,
+    draft: &Draft<'_>,
+) -> Result<Application, Refused> {
     let namespace = optional(call, "NacosNamespaceId").unwrap_or_default();
     let domain = call.access.domain_named(domain_of(namespace));
     // An application of ServiceComb may have the name `DEFAULT_GROUP` itself.
@@ -38,7 +42,11 @@ pub fn application(call: &Call<'_>, app_id: &str, draft: &Draft<'_>) -> Result<A
 
 /// Refuses a value that is none of these.
 pub fn one_of<'c>(value: &'c str, values: &[&str]) -> Result<&'c str, CatalogueError> {
-    if values.contains(&value) { Ok(value) } else { Err(CatalogueError::InvalidValue(value.to_owned())) }
+    if values.contains(&value) {
+        Ok(value)
+    } else {
+        Err(CatalogueError::InvalidValue(value.to_owned()))
+    }
 }
 
 pub fn boolean(call: &Call<'_>, name: &str) -> Result<bool, CatalogueError> {
@@ -49,10 +57,19 @@ pub fn boolean(call: &Call<'_>, name: &str) -> Result<bool, CatalogueError> {
     }
 }
 
-fn number(call: &Call<'_>, name: &str, default: u32, valid: RangeInclusive<u32>) -> Result<u32, CatalogueError> {
-    let Some(text) = optional(call, name) else { return Ok(default) };
+fn number(
+    call: &Call<'_>,
+    name: &str,
+    default: u32,
+    valid: RangeInclusive<u32>,
+) -> Result<u32, CatalogueError> {
+    let Some(text) = optional(call, name) else {
+        return Ok(default);
+    };
     let number: i64 = text.parse().map_err(|_| CatalogueError::InvalidFormat)?;
-    let number = u32::try_from(number).ok().filter(|number| valid.contains(number));
+    let number = u32::try_from(number)
+        .ok()
+        .filter(|number| valid.contains(number));
     number.ok_or_else(|| CatalogueError::InvalidValue(text.to_owned()))
 }
 
@@ -66,9 +83,16 @@ pub struct Page {
 
 impl Page {
     /// `number`: the name of the parameter for it.
-    pub fn read(call: &Call<'_>, number_name: &str, sizes: RangeInclusive<u32>) -> Result<Self, CatalogueError> {
+    pub fn read(
+        call: &Call<'_>,
+        number_name: &str,
+        sizes: RangeInclusive<u32>,
+    ) -> Result<Self, CatalogueError> {
         let page = number(call, number_name, 1, 1..=u32::MAX)?;
-        Ok(Self { number: page, size: number(call, "PageSize", 10, sizes)? })
+        Ok(Self {
+            number: page,
+            size: number(call, "PageSize", 10, sizes)?,
+        })
     }
 
     pub fn cut<T>(self, items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {

@@ -1,4 +1,5 @@
-//! Whole requests: services and contracts come in by the registry API, and the catalogue shows them.
+//! Whole requests: services and contracts come in by the registry API, and the catalogue shows
+//! them.
 
 use http::HeaderValue;
 use http::header::{ACCEPT, ALLOW};
@@ -37,12 +38,20 @@ impl TestClient {
     }
 
     pub fn add_contract(&mut self, service_id: &str, schema_id: &str, contract: &Value) {
-        let text = contract.as_str().map_or_else(|| contract.to_string(), str::to_owned);
-        self.done(&format!("PUT microservices/{service_id}/schemas/{schema_id}"), &json!({"schema": text}));
+        let text = contract
+            .as_str()
+            .map_or_else(|| contract.to_string(), str::to_owned);
+        self.done(
+            &format!("PUT microservices/{service_id}/schemas/{schema_id}"),
+            &json!({"schema": text}),
+        );
     }
 
     pub fn add_instance(&mut self, service_id: &str, instance: Value) {
-        self.done(&format!("POST microservices/{service_id}/instances"), &json!({"instance": instance}));
+        self.done(
+            &format!("POST microservices/{service_id}/instances"),
+            &json!({"instance": instance}),
+        );
     }
 
     /// The `Data` of a successful answer.
@@ -53,23 +62,47 @@ impl TestClient {
             (200, &json!("200"), &json!(true)),
             "{path}: {answer}"
         );
-        assert_eq!((&answer["Message"], answer.get("ErrorCode")), (&json!("success"), None));
+        assert_eq!(
+            (&answer["Message"], answer.get("ErrorCode")),
+            (&json!("success"), None)
+        );
         answer["Data"].take()
     }
 
     /// Status, code and message of a request that is refused.
     pub fn error(&mut self, line: &str) -> (u16, String, String) {
         let (status, answer) = self.send(line, &Value::Null);
-        assert_eq!((&answer["Success"], answer.get("Data")), (&json!(false), None), "{line}: {answer}");
+        assert_eq!(
+            (&answer["Success"], answer.get("Data")),
+            (&json!(false), None),
+            "{line}: {answer}"
+        );
         assert_eq!(answer["Code"], answer["ErrorCode"]);
-        let text = |name: &str| answer[name].as_str().unwrap_or_else(|| panic!("{name} in {answer}")).to_owned();
-        assert_eq!((text("RequestId").len(), text("TraceId").len(), text("HostId")), (36, 32, String::new()));
+        let text = |name: &str| {
+            answer[name]
+                .as_str()
+                .unwrap_or_else(|| panic!("{name} in {answer}"))
+                .to_owned()
+        };
+        assert_eq!(
+            (
+                text("RequestId").len(),
+                text("TraceId").len(),
+                text("HostId")
+            ),
+            (36, 32, String::new())
+        );
         (status, text("Code"), text("Message"))
     }
 
     pub fn rows_of(&self, table: RegistryTable) -> usize {
         let table = RowKey::<()>::new(table, &[]);
-        self.registry.rows.rows.keys().filter(|key| key.starts_with(table.bytes())).count()
+        self.registry
+            .rows
+            .rows
+            .keys()
+            .filter(|key| key.starts_with(table.bytes()))
+            .count()
     }
 }
 
@@ -101,9 +134,15 @@ fn a_service_is_shown_with_its_methods() {
         "Methods": [method],
     });
     let mut client = with_echo();
-    let query = format!("{DETAIL}?AppId=shop&ServiceName=echo&ServiceType=springCloud&Signature=x&Timestamp=y");
+    let query = format!(
+        "{DETAIL}?AppId=shop&ServiceName=echo&ServiceType=springCloud&Signature=x&Timestamp=y"
+    );
     assert_eq!(client.data(&query), expected);
-    assert_eq!(client.data(&format!("{DETAIL}?AppId=shop")), expected, "the only service needs no name");
+    assert_eq!(
+        client.data(&format!("{DETAIL}?AppId=shop")),
+        expected,
+        "the only service needs no name"
+    );
     client.registry.settings.methods_double_encoded = true;
     let method = &client.data(&query)["Methods"][0];
     assert_eq!(method["Paths"], json!(["[\"/echo/{str}\"]"]));
@@ -116,17 +155,30 @@ fn xml_for_clients_that_ask_for_it() {
     let mut client = with_echo();
     let service_id = client.add_service("echo", "1.0.0", json!({}));
     client.add_contract(&service_id, "other", &echo_contract());
-    client.headers.insert(ACCEPT, HeaderValue::from_static("application/xml"));
+    client
+        .headers
+        .insert(ACCEPT, HeaderValue::from_static("application/xml"));
     let mut body = |path: &str| {
         client.send(&format!("GET /pop/v1/sam/{path}"), &Value::Null);
         String::from_utf8(client.last.take().unwrap().body.to_vec()).unwrap()
     };
     let detail = body(&format!("{DETAIL}?AppId=shop"));
-    assert!(detail.contains("?><DescribeAppServiceDetailResponse><RequestId>"), "{detail}");
-    assert_eq!(detail.matches("<Methods><MethodController>com.x.EchoController</MethodController>").count(), 2);
+    assert!(
+        detail.contains("?><DescribeAppServiceDetailResponse><RequestId>"),
+        "{detail}"
+    );
+    assert_eq!(
+        detail
+            .matches("<Methods><MethodController>com.x.EchoController</MethodController>")
+            .count(),
+        2
+    );
     assert!(detail.contains("<Paths>/echo/{str}</Paths>"), "{detail}");
     let error = body(DETAIL);
-    assert!(error.contains("?><Error><RequestId>") && error.contains("<Code>MissingAppId</Code>"), "{error}");
+    assert!(
+        error.contains("?><Error><RequestId>") && error.contains("<Code>MissingAppId</Code>"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -135,7 +187,11 @@ fn errors_have_the_codes_of_the_original() {
     client.add_service("bare", "1.0.0", json!({}));
     let list = "service/listAppServices";
     let cases = [
-        (DETAIL, "MissingAppId", "AppId is mandatory for this action."),
+        (
+            DETAIL,
+            "MissingAppId",
+            "AppId is mandatory for this action.",
+        ),
         (
             "service/describeAppServiceDetail?AppId=",
             "InvalidParameter.NotEmpty",
@@ -174,7 +230,8 @@ fn errors_have_the_codes_of_the_original() {
         (
             "service/listAppServices?AppId=shop&NamespaceId=default",
             "InvalidParameter.WithMessage",
-            "The parameter is invalid {AppId}: exactly one of AppId, NamespaceId and VpcId must be specified",
+            "The parameter is invalid {AppId}: exactly one of AppId, NamespaceId and VpcId must \
+             be specified",
         ),
         (
             "service/listAppServices?AppId=shop&PageNumber=x",
@@ -191,12 +248,24 @@ fn errors_have_the_codes_of_the_original() {
             "MissingNacosInstanceId",
             "NacosInstanceId is mandatory for this action.",
         ),
-        ("service/listAppServicesPage?AppId=shop", "MissingServiceType", "ServiceType is mandatory for this action."),
-        ("app/describeApplicationInstances?AppId=shop", "MissingGroupId", "GroupId is mandatory for this action."),
+        (
+            "service/listAppServicesPage?AppId=shop",
+            "MissingServiceType",
+            "ServiceType is mandatory for this action.",
+        ),
+        (
+            "app/describeApplicationInstances?AppId=shop",
+            "MissingGroupId",
+            "GroupId is mandatory for this action.",
+        ),
     ];
     for (path, code, message) in cases {
         let expected = (400, code.to_owned(), message.to_owned());
-        assert_eq!(client.error(&format!("GET /pop/v1/sam/{path}")), expected, "{path}");
+        assert_eq!(
+            client.error(&format!("GET /pop/v1/sam/{path}")),
+            expected,
+            "{path}"
+        );
     }
     for path in ["/pop/v1/sam/service/DescribeAppServiceDetail", "/pop"] {
         let (status, code, _) = client.error(&format!("GET {path}"));
@@ -216,10 +285,20 @@ fn the_highest_version_that_fits_is_shown() {
         let service_id = client.add_service("echo", version, json!({"group": group}));
         client.add_contract(&service_id, "provider", &echo_contract());
     }
-    for (filter, version) in [("", "1.10.0"), ("&ServiceGroup=blue", "1.9.0"), ("&ServiceVersion=1.2.0", "1.2.0")] {
-        assert_eq!(client.data(&format!("{DETAIL}?AppId=shop{filter}"))["Version"], version, "{filter}");
+    for (filter, version) in [
+        ("", "1.10.0"),
+        ("&ServiceGroup=blue", "1.9.0"),
+        ("&ServiceVersion=1.2.0", "1.2.0"),
+    ] {
+        assert_eq!(
+            client.data(&format!("{DETAIL}?AppId=shop{filter}"))["Version"],
+            version,
+            "{filter}"
+        );
     }
-    let (_, code, _) = client.error(&format!("GET /pop/v1/sam/{DETAIL}?AppId=shop&ServiceGroup=red"));
+    let (_, code, _) = client.error(&format!(
+        "GET /pop/v1/sam/{DETAIL}?AppId=shop&ServiceGroup=red"
+    ));
     assert_eq!(code, "Micro.Service.MetaData.NotFound");
 }
 
@@ -228,10 +307,19 @@ fn instances_add_ports_and_metadata() {
     let mut client = with_echo();
     let properties = json!({"preserved.register.source": "SPRING_CLOUD", "zone": "a"});
     let service_id = client.add_service("echo", "1.0.0", json!({}));
-    client.done(&format!("PUT microservices/{service_id}/properties"), &json!({"properties": properties}));
-    client.done(&format!("POST microservices/{service_id}/tags"), &json!({"tags": {"team": "red"}}));
+    client.done(
+        &format!("PUT microservices/{service_id}/properties"),
+        &json!({"properties": properties}),
+    );
+    client.done(
+        &format!("POST microservices/{service_id}/tags"),
+        &json!({"tags": {"team": "red"}}),
+    );
     for (host, port, zone) in [("10.0.0.1", 8080, "b"), ("10.0.0.2", 7070, "c")] {
-        let endpoints = [format!("rest://{host}:{port}"), format!("highway://{host}:7070")];
+        let endpoints = [
+            format!("rest://{host}:{port}"),
+            format!("highway://{host}:7070"),
+        ];
         client.now += 1;
         client.add_instance(
             &service_id,
@@ -244,8 +332,14 @@ fn instances_add_ports_and_metadata() {
         "side": "provider", "zone": "c",
     });
     assert_eq!(detail["Metadata"].to_string(), metadata.to_string());
-    assert_eq!((&detail["ServiceProtocol"], &detail["ServicePorts"]), (&json!("HTTP"), &json!([7070, 8080])));
-    assert_eq!((&detail["ServiceTags"], &detail["Group"]), (&json!(["team=red"]), &json!("blue")));
+    assert_eq!(
+        (&detail["ServiceProtocol"], &detail["ServicePorts"]),
+        (&json!("HTTP"), &json!([7070, 8080]))
+    );
+    assert_eq!(
+        (&detail["ServiceTags"], &detail["Group"]),
+        (&json!(["team=red"]), &json!("blue"))
+    );
 }
 
 #[test]
@@ -259,20 +353,43 @@ fn a_dubbo_definition_makes_a_dubbo_service() {
         "methods": [method(json!(["java.lang.String"])), method(json!(["java.lang.String", "int"]))],
     });
     client.add_contract(&service_id, "com.x.HelloService", &definition);
-    let detail = client.data(&format!("{DETAIL}?AppId=shop&ServiceType=dubbo&ServiceVersion=2.0.0&ServiceGroup=blue"));
-    assert_eq!((&detail["ServiceType"], &detail["DubboApplicationName"]), (&json!("dubbo"), &json!("hello-provider")));
+    let detail = client.data(&format!(
+        "{DETAIL}?AppId=shop&ServiceType=dubbo&ServiceVersion=2.0.0&ServiceGroup=blue"
+    ));
+    assert_eq!(
+        (&detail["ServiceType"], &detail["DubboApplicationName"]),
+        (&json!("dubbo"), &json!("hello-provider"))
+    );
     assert_eq!(detail.get("SpringApplicationName"), None);
     let methods = detail["Methods"].as_array().unwrap();
-    let types: Vec<&Value> = methods.iter().map(|method| &method["ParameterTypes"]).collect();
-    assert_eq!(types, [&json!(["java.lang.String"]), &json!(["java.lang.String", "int"])]);
+    let types: Vec<&Value> = methods
+        .iter()
+        .map(|method| &method["ParameterTypes"])
+        .collect();
+    assert_eq!(
+        types,
+        [
+            &json!(["java.lang.String"]),
+            &json!(["java.lang.String", "int"])
+        ]
+    );
     for method in methods {
         assert_eq!(
             (&method["Name"], &method["Paths"], &method["RequestMethods"]),
             (&json!("sayHello"), &json!([]), &json!([]))
         );
     }
-    client.done(&format!("DELETE microservices/{service_id}/schemas/com.x.HelloService"), &Value::Null);
-    assert_eq!((client.rows_of(RegistryTable::DubboService), client.rows_of(RegistryTable::ContractMethods)), (0, 0));
+    client.done(
+        &format!("DELETE microservices/{service_id}/schemas/com.x.HelloService"),
+        &Value::Null,
+    );
+    assert_eq!(
+        (
+            client.rows_of(RegistryTable::DubboService),
+            client.rows_of(RegistryTable::ContractMethods)
+        ),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -281,13 +398,19 @@ fn methods_of_all_contracts_are_in_one_order() {
     let service_id = client.add_service("echo", "1.0.0", json!({}));
     let [get_b, post_b, put_a, trace_a, get_c] =
         ["getB", "postB", "putA", "traceA", "getC"].map(|name| json!({"operationId": name}));
-    let paths = json!({"/b": {"post": post_b, "get": get_b}, "/a": {"trace": trace_a, "put": put_a}});
+    let paths =
+        json!({"/b": {"post": post_b, "get": get_b}, "/a": {"trace": trace_a, "put": put_a}});
     client.add_contract(&service_id, "y", &json!({"paths": paths}));
     client.add_contract(&service_id, "x", &json!({"paths": {"/c": {"get": get_c}}}));
     let detail = client.data(&format!("{DETAIL}?AppId=shop"));
-    let names =
-        detail["Methods"].as_array().unwrap().iter().map(|method| (&method["MethodController"], &method["Name"]));
-    let names: Vec<String> = names.map(|(class, name)| format!("{class}.{name}").replace('"', "")).collect();
+    let names = detail["Methods"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|method| (&method["MethodController"], &method["Name"]));
+    let names: Vec<String> = names
+        .map(|(class, name)| format!("{class}.{name}").replace('"', ""))
+        .collect();
     assert_eq!(names, ["x.getC", "y.putA", "y.traceA", "y.getB", "y.postB"]);
 }
 
@@ -298,15 +421,32 @@ fn every_node_gives_the_same_answer() {
     let path = format!("{DETAIL}?AppId=shop");
     let expected = client.data(&path);
     assert_eq!(client.data(&path), expected);
-    let MemoryRegistry { store, settings, rows, .. } = &client.registry;
+    let MemoryRegistry {
+        store,
+        settings,
+        rows,
+        ..
+    } = &client.registry;
     let uri = format!("/pop/v1/sam/{path}").parse().unwrap();
-    let request = RegistryRequest::new(&http::Method::GET, &uri, Default::default(), Default::default(), 0, 1);
-    let Err(Failure::NeedsRows(keys)) = handle(&request, settings, &mut Draft::new(store, &|_| None, 1)) else {
+    let request = RegistryRequest::new(
+        &http::Method::GET,
+        &uri,
+        Default::default(),
+        Default::default(),
+        0,
+        1,
+    );
+    let Err(Failure::NeedsRows(keys)) =
+        handle(&request, settings, &mut Draft::new(store, &|_| None, 1))
+    else {
         panic!("the methods are large rows");
     };
     let fetch = |key: &bytes::Bytes| {
         let (revision, value) = keys.contains(key).then(|| rows.rows.get(key)).flatten()?;
-        Some(LargeRow::Found { revision: *revision, value: value.clone() })
+        Some(LargeRow::Found {
+            revision: *revision,
+            value: value.clone(),
+        })
     };
     let answer = handle(&request, settings, &mut Draft::new(store, &fetch, 1)).unwrap();
     let answer: Value = serde_json::from_slice(&answer.body).unwrap();
@@ -328,7 +468,10 @@ fn hostile_contracts_are_kept_and_have_no_methods() {
         let detail = client.data(&format!("{DETAIL}?AppId=shop"));
         assert_eq!(detail["Methods"], json!([]));
         let warning = detail["Warnings"][0].as_str().unwrap();
-        assert!(warning.starts_with("bomb: the contract ") && warning.len() < 300, "{warning}");
+        assert!(
+            warning.starts_with("bomb: the contract ") && warning.len() < 300,
+            "{warning}"
+        );
         assert_eq!(client.rows_of(RegistryTable::ContractMethods), 1);
     }
 }
@@ -338,24 +481,55 @@ fn each_interface_of_a_dubbo_provider_is_a_service() {
     let mut client = TestClient::default();
     let service_id = client.add_service("prices", "3.0.0", json!({}));
     for (schema_id, url) in [
-        ("a", "dubbo://prices:8082/demo.Price?group=g&version=1.0&methods=price,items"),
-        ("b", "rest://prices:8083/web/demo.Price?group=g&interface=demo.Price&version=1.0&methods=price%2Citems"),
-        ("c", "dubbo://prices:8082/demo.Price?group=h&version=1.0&methods=price"),
-        ("d", "dubbo://prices:8082/demo.Tax?group=g&version=2.0&methods=rate"),
+        (
+            "a",
+            "dubbo://prices:8082/demo.Price?group=g&version=1.0&methods=price,items",
+        ),
+        (
+            "b",
+            "rest://prices:8083/web/demo.Price?group=g&interface=demo.Price&version=1.0&methods=price%2Citems",
+        ),
+        (
+            "c",
+            "dubbo://prices:8082/demo.Price?group=h&version=1.0&methods=price",
+        ),
+        (
+            "d",
+            "dubbo://prices:8082/demo.Tax?group=g&version=2.0&methods=rate",
+        ),
     ] {
         client.add_contract(&service_id, schema_id, &json!(url));
     }
     let texts = |list: &Value, fields: &[&str]| -> Vec<String> {
-        let line = |one: &Value| fields.iter().map(|field| one[*field].as_str().unwrap()).collect::<Vec<_>>().join(" ");
+        let line = |one: &Value| {
+            fields
+                .iter()
+                .map(|field| one[*field].as_str().unwrap())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         list.as_array().unwrap().iter().map(line).collect()
     };
     let listed = client.data("service/listAppServices?AppId=shop&ServiceType=dubbo");
     let expected = ["demo.Price g 1.0", "demo.Price h 1.0", "demo.Tax g 2.0"];
-    assert_eq!(texts(&listed, &["ServiceName", "ServiceGroup", "ServiceVersion"]), expected);
-    let detail = client.data(&format!("{DETAIL}?AppId=shop&ServiceName=demo.Price&ServiceGroup=g"));
-    assert_eq!(texts(&detail["Methods"], &["MethodController", "Name"]), ["demo.Price items", "demo.Price price"]);
-    let (_, code, _) = client.error(&format!("GET /pop/v1/sam/{DETAIL}?AppId=shop&ServiceName=prices"));
-    assert_eq!(code, "InvalidParameter.NotEmpty", "the provider has several interfaces");
+    assert_eq!(
+        texts(&listed, &["ServiceName", "ServiceGroup", "ServiceVersion"]),
+        expected
+    );
+    let detail = client.data(&format!(
+        "{DETAIL}?AppId=shop&ServiceName=demo.Price&ServiceGroup=g"
+    ));
+    assert_eq!(
+        texts(&detail["Methods"], &["MethodController", "Name"]),
+        ["demo.Price items", "demo.Price price"]
+    );
+    let (_, code, _) = client.error(&format!(
+        "GET /pop/v1/sam/{DETAIL}?AppId=shop&ServiceName=prices"
+    ));
+    assert_eq!(
+        code, "InvalidParameter.NotEmpty",
+        "the provider has several interfaces"
+    );
 }
 
 #[test]
@@ -371,9 +545,18 @@ fn a_service_that_runs_comes_first_and_then_the_one_nearest_to_production() {
         });
     for (starts, expected) in [(&development, "development"), (&production, "production")] {
         client.add_instance(starts, json!({"hostName": "h"}));
-        assert_eq!(client.data(&format!("{DETAIL}?AppId=shop"))["Environment"], expected);
+        assert_eq!(
+            client.data(&format!("{DETAIL}?AppId=shop"))["Environment"],
+            expected
+        );
         let page = client.data("app/describeApplicationInstances?AppId=shop&GroupId=echo");
-        assert_eq!((&page["TotalSize"], &page["Instances"][0]["GroupId"]), (&json!(1), &json!(starts)));
+        assert_eq!(
+            (&page["TotalSize"], &page["Instances"][0]["GroupId"]),
+            (&json!(1), &json!(starts))
+        );
     }
-    assert_eq!(client.data(&format!("{DETAIL}?AppId=shop&Environment=development"))["Version"], "2.0.0");
+    assert_eq!(
+        client.data(&format!("{DETAIL}?AppId=shop&Environment=development"))["Version"],
+        "2.0.0"
+    );
 }

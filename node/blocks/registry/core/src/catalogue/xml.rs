@@ -16,7 +16,11 @@ fn write(writer: &mut XmlWriter, name: &str, value: &Value) {
     match value {
         Value::Array(values) => values.iter().for_each(|value| write(writer, name, value)),
         Value::Object(fields) => {
-            element(writer, name, |writer| fields.iter().for_each(|(name, value)| write(writer, name, value)));
+            element(writer, name, |writer| {
+                fields
+                    .iter()
+                    .for_each(|(name, value)| write(writer, name, value))
+            });
         }
         Value::String(text) => element(writer, name, |writer| writer.raw(&escaped(text))),
         Value::Null | Value::Bool(_) | Value::Number(_) => {
@@ -34,14 +38,21 @@ fn element(writer: &mut XmlWriter, name: &str, content: impl FnOnce(&mut XmlWrit
 
 /// Properties can have any name, but elements cannot: `_` replaces invalid characters.
 fn element_name(name: &str) -> String {
-    let plain = |letter: char| if letter.is_ascii_alphanumeric() || "_.-".contains(letter) { letter } else { '_' };
+    let plain = |letter: char| {
+        if letter.is_ascii_alphanumeric() || "_.-".contains(letter) {
+            letter
+        } else {
+            '_'
+        }
+    };
     let begins = name.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
     let prefix = if begins { "" } else { "_" };
     prefix.chars().chain(name.chars().map(plain)).collect()
 }
 
-/// The text with all five predefined entities (XML 1.0, section 4.6), as this API has always sent it.
-/// [`XmlWriter::text`] would leave quotes as they are. U+FFFD replaces characters that XML cannot hold (section 2.2).
+/// The text with all five predefined entities (XML 1.0, section 4.6), as this API has always sent
+/// it. [`XmlWriter::text`] would leave quotes as they are. U+FFFD replaces characters that XML
+/// cannot hold (section 2.2).
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -79,6 +90,9 @@ mod tests {
     #[test]
     fn quotes_are_escaped_and_line_ends_are_not() {
         let written = String::from_utf8(document("a.b-c", &json!("'\"\r\n"))).unwrap();
-        assert!(written.ends_with("?><a.b-c>&apos;&quot;\r\n</a.b-c>"), "{written}");
+        assert!(
+            written.ends_with("?><a.b-c>&apos;&quot;\r\n</a.b-c>"),
+            "{written}"
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Writes the contract of an app as Java Chassis 3 needs it to call the app.
 //!
-//! The chassis (version 3.3.0) refuses a whole contract for one operation that it cannot read. It needs OpenAPI 3.0, a
-//! unique `operationId`, an `x-name` on each body, numbers as status codes, and parameters without references. It has
-//! no types for composed schemas and for most formats. So this writes only what decides how a request is sent.
+//! The chassis (version 3.3.0) refuses a whole contract for one operation that it cannot read. It
+//! needs OpenAPI 3.0, a unique `operationId`, an `x-name` on each body, numbers as status codes,
+//! and parameters without references. It has no types for composed schemas and for most formats. So
+//! this writes only what decides how a request is sent.
 
 use std::collections::BTreeSet;
 
@@ -27,9 +28,17 @@ impl<'a> ContractReader<'a> {
         'paths: for (path, item) in listed.filter(|(path, _)| path.starts_with('/')) {
             let item = self.resolve(item).unwrap_or(item);
             for (verb, _) in VERBS {
-                let Some(operation) = item.get(verb).filter(|operation| operation.is_object()) else { continue };
+                let Some(operation) = item.get(verb).filter(|operation| operation.is_object())
+                else {
+                    continue;
+                };
                 let name = name_of(operation, path);
-                let mut id = if name.is_empty() || name.starts_with('/') { verb } else { name }.to_owned();
+                let mut id = if name.is_empty() || name.starts_with('/') {
+                    verb
+                } else {
+                    name
+                }
+                .to_owned();
                 while !ids.insert(id.clone()) {
                     id = format!("{id}_{}", ids.len());
                 }
@@ -38,7 +47,9 @@ impl<'a> ContractReader<'a> {
                 if self.spend(&written).is_err() {
                     break 'paths;
                 }
-                paths.entry(without_patterns(path)).or_insert_with(|| json!({}))[verb] = written;
+                paths
+                    .entry(without_patterns(path))
+                    .or_insert_with(|| json!({}))[verb] = written;
             }
         }
         let base = base_path(root);
@@ -52,14 +63,18 @@ impl<'a> ContractReader<'a> {
     fn chassis_operation(&mut self, item: &'a Value, operation: &'a Value) -> Value {
         let (mut written, mut parameters, mut form) = (json!({}), Vec::new(), Map::new());
         for parameter in self.declared_parameters(item, operation) {
-            let Some(name) = short_text(parameter, "name") else { continue };
+            let Some(name) = short_text(parameter, "name") else {
+                continue;
+            };
             // In Swagger 2 the type is in the parameter itself, except for the body.
             let schema = parameter.get("schema").unwrap_or(parameter);
             match text(parameter, "in").unwrap_or_default() {
                 "body" if written.get("requestBody").is_none() => {
                     written["requestBody"] = self.chassis_body(name, JSON, schema);
                 }
-                "formData" => drop(form.insert(name.to_owned(), self.plain_schema(schema, MAX_LISTS))),
+                "formData" => {
+                    drop(form.insert(name.to_owned(), self.plain_schema(schema, MAX_LISTS)))
+                }
                 place @ ("path" | "query" | "header" | "cookie") => {
                     let schema = self.plain_schema(schema, MAX_LISTS);
                     let mut plain = json!({"name": name, "in": place, "required": place == "path", "schema": schema});
@@ -74,12 +89,27 @@ impl<'a> ContractReader<'a> {
         }
         if !form.is_empty() {
             let [with_files, plain] = FORMS;
-            let media = if form.values().any(|field| field["format"] == "binary") { with_files } else { plain };
-            written["requestBody"] = json!({"content": {media: {"schema": {"type": "object", "properties": form}}}});
+            let media = if form.values().any(|field| field["format"] == "binary") {
+                with_files
+            } else {
+                plain
+            };
+            written["requestBody"] =
+                json!({"content": {media: {"schema": {"type": "object", "properties": form}}}});
         }
-        if let Some(body) = operation.get("requestBody").and_then(|body| self.resolve(body)) {
-            let (media, schema) = body.get("content").and_then(main_content).unwrap_or((JSON, &Value::Null));
-            let media = if media == TEXT || FORMS.contains(&media) { media } else { JSON };
+        if let Some(body) = operation
+            .get("requestBody")
+            .and_then(|body| self.resolve(body))
+        {
+            let (media, schema) = body
+                .get("content")
+                .and_then(main_content)
+                .unwrap_or((JSON, &Value::Null));
+            let media = if media == TEXT || FORMS.contains(&media) {
+                media
+            } else {
+                JSON
+            };
             let name = short_text(body, "x-name").unwrap_or(UNNAMED_BODY);
             written["requestBody"] = self.chassis_body(name, media, schema);
         }
@@ -92,8 +122,13 @@ impl<'a> ContractReader<'a> {
     fn chassis_body(&mut self, name: &str, media: &str, schema: &'a Value) -> Value {
         let mut plain = self.plain_schema(schema, MAX_LISTS);
         if plain["type"] == "object" || FORMS.contains(&media) {
-            let fields = self.fields(without_null(schema)).into_iter().flatten().take(MAX_PARAMETERS);
-            let fields = fields.map(|(name, field)| (name.clone(), self.plain_schema(field, MAX_LISTS)));
+            let fields = self
+                .fields(without_null(schema))
+                .into_iter()
+                .flatten()
+                .take(MAX_PARAMETERS);
+            let fields =
+                fields.map(|(name, field)| (name.clone(), self.plain_schema(field, MAX_LISTS)));
             plain["properties"] = Value::Object(fields.collect());
         }
         json!({"x-name": name, "content": {media: {"schema": plain}}})
@@ -105,7 +140,11 @@ impl<'a> ContractReader<'a> {
         if let Some((media, schema)) = self.success(operation).and_then(answer_content) {
             let schema = self.plain_schema(schema, MAX_LISTS);
             // Spring sends a string without quotes.
-            let media = if media == TEXT || (media == "*/*" && schema["type"] == "string") { TEXT } else { JSON };
+            let media = if media == TEXT || (media == "*/*" && schema["type"] == "string") {
+                TEXT
+            } else {
+                JSON
+            };
             response["content"] = json!({media: {"schema": schema}});
         }
         response
@@ -114,7 +153,10 @@ impl<'a> ContractReader<'a> {
     /// A schema for which the chassis has a Java type.
     fn plain_schema(&mut self, schema: &'a Value, lists: usize) -> Value {
         let schema = self.resolve(without_null(schema)).unwrap_or(&Value::Null);
-        match (type_name(schema), text(schema, "format").unwrap_or_default()) {
+        match (
+            type_name(schema),
+            text(schema, "format").unwrap_or_default(),
+        ) {
             ("array", _) if lists > 0 => {
                 let items = self.plain_schema(&schema["items"], lists - 1);
                 json!({"type": "array", "items": items})
@@ -122,7 +164,9 @@ impl<'a> ContractReader<'a> {
             ("file", _) => json!({"type": "string", "format": "binary"}),
             (name @ "integer", format @ ("int32" | "int64"))
             | (name @ "number", format @ ("float" | "double"))
-            | (name @ "string", format @ ("byte" | "binary")) => json!({"type": name, "format": format}),
+            | (name @ "string", format @ ("byte" | "binary")) => {
+                json!({"type": name, "format": format})
+            }
             (name @ ("integer" | "number" | "string" | "boolean"), _) => json!({"type": name}),
             _ => match short_text(schema, "x-java-class") {
                 Some(class) => json!({"type": "object", "x-java-class": class}),
@@ -137,8 +181,10 @@ fn short_text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
     text(value, field).filter(|text| text.len() <= MAX_NAME)
 }
 
-/// Whether a list in the query is written as `a=1,2`. This is the default of Swagger 2, but not of OpenAPI 3.
+/// Whether a list in the query is written as `a=1,2`. This is the default of Swagger 2, but not of
+/// OpenAPI 3.
 fn has_commas(parameter: &Value) -> bool {
-    let of_swagger = type_name(parameter) == "array" && text(parameter, "collectionFormat") != Some("multi");
+    let of_swagger =
+        type_name(parameter) == "array" && text(parameter, "collectionFormat") != Some("multi");
     of_swagger || parameter["explode"].as_bool() == Some(false)
 }

@@ -7,8 +7,9 @@ use super::methods::ContractMethods;
 use super::reader::ContractReader;
 use crate::document;
 
-/// The methods of a contract. The same text always gives the same methods. A text that cannot be read has none, and a
-/// warning says why. The result is complete only if [`WorkBudget::check`] passes afterwards.
+/// The methods of a contract. The same text always gives the same methods. A text that cannot be
+/// read has none, and a warning says why. The result is complete only if [`WorkBudget::check`]
+/// passes afterwards.
 pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
     if let Some(provided) = dubbo::of_url(text) {
         return provided;
@@ -17,12 +18,19 @@ pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
         Ok(tree) => tree,
         Err(reason) => {
             let warnings = vec![format!("the contract is not read: {reason}")];
-            return ContractMethods { warnings, ..ContractMethods::default() };
+            return ContractMethods {
+                warnings,
+                ..ContractMethods::default()
+            };
         }
     };
     let mut reader = ContractReader::new(&tree.root, text.len());
     let dubbo = dubbo::service(&tree.root);
-    let methods = if dubbo.is_some() { reader.dubbo_methods() } else { reader.operation_methods() };
+    let methods = if dubbo.is_some() {
+        reader.dubbo_methods()
+    } else {
+        reader.operation_methods()
+    };
     reader.pay(budget);
     reader.finish(methods, dubbo)
 }

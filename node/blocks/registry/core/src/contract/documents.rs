@@ -1,7 +1,8 @@
 //! The documents in which frameworks describe their apps, and where an instance serves them.
 //!
-//! The properties of an instance can move the documents, with the names that Spring Cloud Alibaba and Spring Boot Admin
-//! use. A client chooses these properties. So they change neither the host nor the end of a path.
+//! The properties of an instance can move the documents, with the names that Spring Cloud Alibaba
+//! and Spring Boot Admin use. A client chooses these properties. So they change neither the host
+//! nor the end of a path.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,12 @@ pub enum ContractDocument {
 
 impl ContractDocument {
     /// In the order in which a node asks, until one describes the methods.
-    pub const ALL: [Self; 4] = [Self::SpringMappings, Self::SpringDoc, Self::OpenApi, Self::ChassisSchemas];
+    pub const ALL: [Self; 4] = [
+        Self::SpringMappings,
+        Self::SpringDoc,
+        Self::OpenApi,
+        Self::ChassisSchemas,
+    ];
 
     /// Verb and usual path of the request for it, which has no body.
     pub const fn request(self) -> (Method, &'static str) {
@@ -53,21 +59,40 @@ pub struct DocumentPlaces {
 }
 
 impl DocumentPlaces {
-    /// The places of the instance at this URL, whose path is the default context path. `None`: it is no URL.
+    /// The places of the instance at this URL, whose path is the default context path. `None`: it
+    /// is no URL.
     pub fn of(url: &str, properties: &BTreeMap<String, String>) -> Option<Self> {
         let url: Uri = url.parse().ok()?;
         let scheme = url.scheme_str()?;
         let host = url.host()?;
-        let context_path = context_path(properties).unwrap_or_else(|| url.path().trim_end_matches('/').to_owned());
-        let port = properties.get("management.port").and_then(|port| port.parse::<u16>().ok());
-        let management =
-            port.filter(|port| Some(*port) != url.port_u16()).map(|port| format!("{scheme}://{host}:{port}"));
-        let usual_root = if management.is_some() { "" } else { &context_path };
-        let root = path_in(properties, "management.context-path").unwrap_or_else(|| usual_root.to_owned());
-        let base = path_in(properties, "management.endpoints.web.base-path").unwrap_or_else(|| "/actuator".to_owned());
+        let context_path =
+            context_path(properties).unwrap_or_else(|| url.path().trim_end_matches('/').to_owned());
+        let port = properties
+            .get("management.port")
+            .and_then(|port| port.parse::<u16>().ok());
+        let management = port
+            .filter(|port| Some(*port) != url.port_u16())
+            .map(|port| format!("{scheme}://{host}:{port}"));
+        let usual_root = if management.is_some() {
+            ""
+        } else {
+            &context_path
+        };
+        let root =
+            path_in(properties, "management.context-path").unwrap_or_else(|| usual_root.to_owned());
+        let base = path_in(properties, "management.endpoints.web.base-path")
+            .unwrap_or_else(|| "/actuator".to_owned());
         // For Spring Boot Admin, the root includes the base path.
-        let mappings_path = format!("{}{base}/mappings", root.strip_suffix(&base).unwrap_or(&root));
-        Some(Self { origin: format!("{scheme}://{}", url.authority()?), context_path, management, mappings_path })
+        let mappings_path = format!(
+            "{}{base}/mappings",
+            root.strip_suffix(&base).unwrap_or(&root)
+        );
+        Some(Self {
+            origin: format!("{scheme}://{}", url.authority()?),
+            context_path,
+            management,
+            mappings_path,
+        })
     }
 
     /// Whether the document is at another port than the app.
@@ -86,21 +111,34 @@ impl DocumentPlaces {
 
     /// The URL of the document.
     pub fn url(&self, kind: ContractDocument) -> String {
-        let management = self.management.as_ref().filter(|_| self.is_at_management_port(kind));
+        let management = self
+            .management
+            .as_ref()
+            .filter(|_| self.is_at_management_port(kind));
         format!("{}{}", management.unwrap_or(&self.origin), self.path(kind))
     }
 }
 
 /// The path below which an instance with these properties serves everything.
 pub fn context_path(properties: &BTreeMap<String, String>) -> Option<String> {
-    CONTEXT_PATHS.iter().find_map(|name| path_in(properties, name))
+    CONTEXT_PATHS
+        .iter()
+        .find_map(|name| path_in(properties, name))
 }
 
-/// The path in a property, with one slash before each segment. `None`: it could cut off what is appended to it.
+/// The path in a property, with one slash before each segment. `None`: it could cut off what is
+/// appended to it.
 fn path_in(properties: &BTreeMap<String, String>, name: &str) -> Option<String> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/-_.~".contains(letter);
-    let path = properties.get(name).filter(|path| path.len() <= MAX_PATH && path.chars().all(is_plain))?;
-    Some(path.split('/').filter(|segment| !segment.is_empty()).flat_map(|segment| ["/", segment]).collect())
+    let path = properties
+        .get(name)
+        .filter(|path| path.len() <= MAX_PATH && path.chars().all(is_plain))?;
+    Some(
+        path.split('/')
+            .filter(|segment| !segment.is_empty())
+            .flat_map(|segment| ["/", segment])
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -113,18 +151,59 @@ mod tests {
             ("", "", "1/actuator", ""),
             ("/api", "", "1/api/actuator", "/api"),
             ("", "contextPath=shop/", "1/shop/actuator", "/shop"),
-            ("/shop", "context-path=/shop management.port=1", "1/shop/actuator", "/shop"),
-            ("", "context-path=/shop management.port=2", "2/actuator", "/shop"),
-            ("", "management.port=2 management.context-path=/m management.endpoints.web.base-path=/", "2/m", ""),
-            ("", "management.context-path=/shop/actuator", "1/shop/actuator", ""),
-            ("", "context-path=/stop? management.context-path=/stop; management.port=2@other", "1/actuator", ""),
-            ("", "context-path=@other management.endpoints.web.base-path=/stop#", "1/actuator", ""),
+            (
+                "/shop",
+                "context-path=/shop management.port=1",
+                "1/shop/actuator",
+                "/shop",
+            ),
+            (
+                "",
+                "context-path=/shop management.port=2",
+                "2/actuator",
+                "/shop",
+            ),
+            (
+                "",
+                "management.port=2 management.context-path=/m management.endpoints.web.base-path=/",
+                "2/m",
+                "",
+            ),
+            (
+                "",
+                "management.context-path=/shop/actuator",
+                "1/shop/actuator",
+                "",
+            ),
+            (
+                "",
+                "context-path=/stop? management.context-path=/stop; management.port=2@other",
+                "1/actuator",
+                "",
+            ),
+            (
+                "",
+                "context-path=@other management.endpoints.web.base-path=/stop#",
+                "1/actuator",
+                "",
+            ),
         ] {
-            let pairs = properties.split(' ').filter_map(|pair| pair.split_once('='));
-            let properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-            let places = DocumentPlaces::of(&format!("http://[::1]:1{prefix}"), &properties).unwrap();
-            assert_eq!(places.url(ContractDocument::SpringMappings), format!("http://[::1]:{mappings}/mappings"));
-            assert_eq!(places.url(ContractDocument::SpringDoc), format!("http://[::1]:1{context}/v3/api-docs"));
+            let pairs = properties
+                .split(' ')
+                .filter_map(|pair| pair.split_once('='));
+            let properties = pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect();
+            let places =
+                DocumentPlaces::of(&format!("http://[::1]:1{prefix}"), &properties).unwrap();
+            assert_eq!(
+                places.url(ContractDocument::SpringMappings),
+                format!("http://[::1]:{mappings}/mappings")
+            );
+            assert_eq!(
+                places.url(ContractDocument::SpringDoc),
+                format!("http://[::1]:1{context}/v3/api-docs")
+            );
         }
     }
 }

@@ -16,7 +16,11 @@ const MAX_LABEL: usize = 256;
 pub fn service(root: &Value) -> Option<DubboService> {
     let interface = text(root, "canonicalName")?;
     let parameters = root.get("parameters").unwrap_or(&Value::Null);
-    let parameter = |name| text(parameters, name).filter(|value| value.len() <= MAX_LABEL).map(str::to_owned);
+    let parameter = |name| {
+        text(parameters, name)
+            .filter(|value| value.len() <= MAX_LABEL)
+            .map(str::to_owned)
+    };
     Some(DubboService {
         interface: (interface.len() <= MAX_LABEL).then(|| interface.to_owned()),
         application: parameter("application"),
@@ -25,8 +29,9 @@ pub fn service(root: &Value) -> Option<DubboService> {
     })
 }
 
-/// Reads the URL of a provider, such as `dubbo://host:8082/demo.Price?group=g&version=1.0&methods=price,items`. The
-/// scheme is its protocol. `None`: the text is no such URL.
+/// Reads the URL of a provider, such as
+/// `dubbo://host:8082/demo.Price?group=g&version=1.0&methods=price,items`. The scheme is its
+/// protocol. `None`: the text is no such URL.
 pub fn of_url(url: &str) -> Option<ContractMethods> {
     let (scheme, rest) = url.trim().split_once("://")?;
     if !scheme.bytes().all(|letter| letter.is_ascii_alphanumeric()) || rest.contains('\n') {
@@ -34,7 +39,10 @@ pub fn of_url(url: &str) -> Option<ContractMethods> {
     }
     let (address, query) = rest.split_once('?')?;
     let parameter = |name: &str| {
-        let (_, value) = query.split('&').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name)?;
+        let (_, value) = query
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .find(|(key, _)| *key == name)?;
         Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
     };
     of_parameters(parameter, address, url.len())
@@ -42,48 +50,91 @@ pub fn of_url(url: &str) -> Option<ContractMethods> {
 
 /// Reads the metadata of an instance in Nacos, which has the parameters of the provider's URL.
 pub fn of_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<ContractMethods> {
-    of_parameters(|name| metadata.get(name).cloned(), "", metadata.values().map(String::len).sum())
+    of_parameters(
+        |name| metadata.get(name).cloned(),
+        "",
+        metadata.values().map(String::len).sum(),
+    )
 }
 
 /// `length`: of the URL, in bytes.
-fn of_parameters(parameter: impl Fn(&str) -> Option<String>, address: &str, length: usize) -> Option<ContractMethods> {
+fn of_parameters(
+    parameter: impl Fn(&str) -> Option<String>,
+    address: &str,
+    length: usize,
+) -> Option<ContractMethods> {
     let is_label = |value: &String| (1..=MAX_LABEL).contains(&value.len());
     let label = |name: &str| parameter(name).filter(is_label);
-    let of_path = || address.rsplit_once('/').map(|(_, last)| last.to_owned()).filter(is_label);
+    let of_path = || {
+        address
+            .rsplit_once('/')
+            .map(|(_, last)| last.to_owned())
+            .filter(is_label)
+    };
     let interface = label("interface").or_else(of_path)?;
     let names = parameter("methods").or_else(|| parameter("interface").map(|_| String::new()))?;
     let no_document = Value::Null;
     let mut reader = ContractReader::new(&no_document, length);
     reader.warn("the URL of a Dubbo provider names no parameters and no types".to_owned());
-    let method =
-        |name: &str| ServiceMethod { controller: interface.clone(), name: name.to_owned(), ..ServiceMethod::default() };
+    let method = |name: &str| ServiceMethod {
+        controller: interface.clone(),
+        name: name.to_owned(),
+        ..ServiceMethod::default()
+    };
     // A generic service has the method `*`.
-    let named = names.split(',').filter(|name| !["", "*"].contains(name)).map(method);
-    let mut methods: Vec<ServiceMethod> = named.take_while(|method| reader.spend(method).is_ok()).collect();
+    let named = names
+        .split(',')
+        .filter(|name| !["", "*"].contains(name))
+        .map(method);
+    let mut methods: Vec<ServiceMethod> = named
+        .take_while(|method| reader.spend(method).is_ok())
+        .collect();
     methods.sort_by(|one, other| one.name.cmp(&other.name));
     let [application, group, version] = ["application", "group", "version"].map(label);
-    Some(reader.finish(methods, Some(DubboService { interface: Some(interface), application, group, version })))
+    Some(reader.finish(
+        methods,
+        Some(DubboService {
+            interface: Some(interface),
+            application,
+            group,
+            version,
+        }),
+    ))
 }
 
 impl ContractReader<'_> {
     pub fn dubbo_methods(&mut self) -> Vec<ServiceMethod> {
-        let defined = self.root.get("methods").and_then(Value::as_array).into_iter().flatten();
+        let defined = self
+            .root
+            .get("methods")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         let mut methods = Vec::new();
         for definition in defined.filter(|definition| definition.is_object()) {
-            let Ok(method) = self.dubbo_method(definition) else { break };
+            let Ok(method) = self.dubbo_method(definition) else {
+                break;
+            };
             methods.push(method);
         }
         methods
     }
 
     fn dubbo_method(&mut self, definition: &Value) -> Result<ServiceMethod, MethodsTooLarge> {
-        let types = definition.get("parameterTypes").and_then(Value::as_array).into_iter().flatten();
+        let types = definition
+            .get("parameterTypes")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         let types = types.map(|name| name.as_str().unwrap_or("java.lang.Object"));
-        let parameters = types.take(MAX_PARAMETERS).enumerate().map(|(at, name)| MethodParameter {
-            name: format!("arg{at}"),
-            java_type: without_spaces(name),
-            detail: String::new(),
-        });
+        let parameters = types
+            .take(MAX_PARAMETERS)
+            .enumerate()
+            .map(|(at, name)| MethodParameter {
+                name: format!("arg{at}"),
+                java_type: without_spaces(name),
+                detail: String::new(),
+            });
         let method = ServiceMethod {
             controller: text_or_empty(self.root, "canonicalName"),
             name: text_or_empty(definition, "name"),
@@ -124,17 +175,36 @@ mod tests {
         });
         let derived = derive(&definition.to_string(), &WorkBudget::default());
         let named = |name: &str| Some(name.to_owned());
-        let [interface, application, group, version] = ["com.x.HelloService", "hello", "blue", "1.0.0"].map(named);
-        let dubbo = DubboService { interface, application, group, version };
+        let [interface, application, group, version] =
+            ["com.x.HelloService", "hello", "blue", "1.0.0"].map(named);
+        let dubbo = DubboService {
+            interface,
+            application,
+            group,
+            version,
+        };
         assert_eq!(derived.dubbo, Some(dubbo));
-        let long = json!({"canonicalName": "a", "parameters": {"group": "x".repeat(257), "version": 1}});
-        let without_labels = DubboService { interface: named("a"), ..DubboService::default() };
-        assert_eq!(derive(&long.to_string(), &WorkBudget::default()).dubbo, Some(without_labels));
+        let long =
+            json!({"canonicalName": "a", "parameters": {"group": "x".repeat(257), "version": 1}});
+        let without_labels = DubboService {
+            interface: named("a"),
+            ..DubboService::default()
+        };
+        assert_eq!(
+            derive(&long.to_string(), &WorkBudget::default()).dubbo,
+            Some(without_labels)
+        );
         let shown = derived.methods.iter().map(|method| {
-            let parameters = method.parameters.iter().map(|p| format!("{} {}", p.java_type, p.name));
+            let parameters = method
+                .parameters
+                .iter()
+                .map(|p| format!("{} {}", p.java_type, p.name));
             let parameters = parameters.collect::<Vec<_>>().join(", ");
             assert!(method.paths.is_empty() && method.verbs.is_empty());
-            format!("{} {}.{}({parameters})", method.return_type, method.controller, method.name)
+            format!(
+                "{} {}.{}({parameters})",
+                method.return_type, method.controller, method.name
+            )
         });
         let expected = [
             "java.lang.String com.x.HelloService.sayHello(java.lang.String arg0)",

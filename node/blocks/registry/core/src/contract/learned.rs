@@ -1,8 +1,8 @@
 //! The contract that a running instance tells when a node asks for it.
 //!
-//! It is never stored in the registry. The catalogue reads it like a large row, whose key says which instances to ask
-//! ([`ContractQuestion`]). The node then asks them for the documents of usual frameworks ([`ContractDocument`]), and
-//! reads the answers ([`LearnedContract`]).
+//! It is never stored in the registry. The catalogue reads it like a large row, whose key says
+//! which instances to ask ([`ContractQuestion`]). The node then asks them for the documents of
+//! usual frameworks ([`ContractDocument`]), and reads the answers ([`LearnedContract`]).
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,8 @@ pub const MAX_LEARNED: usize = 4 * MAX_DOCUMENT;
 /// Further contracts of one instance are left out.
 const MAX_CONTRACTS: usize = 200;
 
-/// Which instances of a service a node asks for their contract. The first one that has methods counts.
+/// Which instances of a service a node asks for their contract. The first one that has methods
+/// counts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContractQuestion {
     /// Domain, project, environment, application and name.
@@ -50,7 +51,10 @@ pub enum ContractSource {
 
 impl ContractQuestion {
     pub(crate) fn key(&self) -> RowKey<LearnedMethods> {
-        RowKey::new(RegistryTable::LearnedMethods, &[&String::from_utf8_lossy(&encode(self))])
+        RowKey::new(
+            RegistryTable::LearnedMethods,
+            &[&String::from_utf8_lossy(&encode(self))],
+        )
     }
 
     /// The question in the key of a large row. `None`: replicas store the row with this key.
@@ -83,17 +87,29 @@ pub struct LearnedContract {
 }
 
 impl LearnedContract {
-    /// Reads the body of a successful answer. One that is no such document is ignored: some apps answer every path.
+    /// Reads the body of a successful answer. One that is no such document is ignored: some apps
+    /// answer every path.
     pub fn read(&mut self, kind: ContractDocument, body: Bytes, budget: &WorkBudget) {
-        let Ok(text) = std::str::from_utf8(&body) else { return };
+        let Ok(text) = std::str::from_utf8(&body) else {
+            return;
+        };
         match kind {
             ContractDocument::SpringMappings => return self.read_mappings(text, budget),
-            ContractDocument::SpringDoc | ContractDocument::OpenApi => self.read_contract(kind, text, budget),
+            ContractDocument::SpringDoc | ContractDocument::OpenApi => {
+                self.read_contract(kind, text, budget)
+            }
             ContractDocument::ChassisSchemas => {
-                let Ok(_memory) = budget.hold_json(&body) else { return };
-                let contracts: BTreeMap<String, String> = serde_json::from_str(text).unwrap_or_default();
+                let Ok(_memory) = budget.hold_json(&body) else {
+                    return;
+                };
+                let contracts: BTreeMap<String, String> =
+                    serde_json::from_str(text).unwrap_or_default();
                 // The chassis adds contracts of its own to those of the app.
-                for (_, text) in contracts.iter().filter(|(id, _)| !id.starts_with("scb-")).take(MAX_CONTRACTS) {
+                for (_, text) in contracts
+                    .iter()
+                    .filter(|(id, _)| !id.starts_with("scb-"))
+                    .take(MAX_CONTRACTS)
+                {
                     self.read_contract(kind, text, budget);
                 }
             }
@@ -104,20 +120,26 @@ impl LearnedContract {
     }
 
     fn read_mappings(&mut self, text: &str, budget: &WorkBudget) {
-        let Ok(tree) = document::read(text, budget) else { return };
+        let Ok(tree) = document::read(text, budget) else {
+            return;
+        };
         let mut reader = ContractReader::new(&tree.root, text.len());
         self.handlers = reader.spring_methods();
         self.warnings.extend(reader.warnings);
     }
 
     fn read_contract(&mut self, kind: ContractDocument, text: &str, budget: &WorkBudget) {
-        let ContractMethods { methods, warnings, .. } = derive(text, budget);
+        let ContractMethods {
+            methods, warnings, ..
+        } = derive(text, budget);
         if methods.is_empty() {
             return;
         }
         self.warnings.extend(warnings);
         if kind == ContractDocument::SpringDoc && self.handlers.is_empty() {
-            self.warnings.push("the classes are unknown: the app does not expose /actuator/mappings".to_owned());
+            self.warnings.push(
+                "the classes are unknown: the app does not expose /actuator/mappings".to_owned(),
+            );
         }
         for mut method in methods {
             forget_false_names(&mut method);
@@ -137,8 +159,9 @@ impl LearnedContract {
         self.description.is_some()
     }
 
-    /// The answer to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the app has no OpenAPI
-    /// document. Spring's mappings do not say where a request has its parameters.
+    /// The answer to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the
+    /// app has no OpenAPI document. Spring's mappings do not say where a request has its
+    /// parameters.
     pub fn for_chassis(&self, name: &str, budget: &WorkBudget) -> Option<Bytes> {
         let (kind, body) = self.description.as_ref()?;
         if *kind == ContractDocument::ChassisSchemas {
@@ -149,15 +172,26 @@ impl LearnedContract {
         Some(encode(&BTreeMap::from([(name, contract.to_string())])))
     }
 
-    /// The value of the row that answers a [`ContractQuestion`]. `None`: the instance has told no method.
+    /// The value of the row that answers a [`ContractQuestion`]. `None`: the instance has told no
+    /// method.
     pub fn into_row(self) -> Option<Bytes> {
-        let PairedMethods { paired: mut handlers, only_named, only_described: mut described } =
-            with_true_names(self.described, self.handlers);
+        let PairedMethods {
+            paired: mut handlers,
+            only_named,
+            only_described: mut described,
+        } = with_true_names(self.described, self.handlers);
         handlers.extend(only_named);
-        // Spring lists all its handlers. So a further method without a class is one of them under another path.
+        // Spring lists all its handlers. So a further method without a class is one of them under
+        // another path.
         described.retain(|method| handlers.is_empty() || !method.controller.is_empty());
         let has_methods = !handlers.is_empty() || !described.is_empty();
-        has_methods.then(|| encode(&LearnedMethods { handlers, described, warnings: self.warnings }))
+        has_methods.then(|| {
+            encode(&LearnedMethods {
+                handlers,
+                described,
+                warnings: self.warnings,
+            })
+        })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Tells true names of classes and methods from those that a generator of contracts has made up, and replaces the
-//! latter. A name that is not known stays empty.
+//! Tells true names of classes and methods from those that a generator of contracts has made up,
+//! and replaces the latter. A name that is not known stays empty.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +14,11 @@ const MAX_AT_PATH: usize = 16;
 /// How many segments a context path may have.
 const MAX_CONTEXT_DEPTH: usize = 4;
 
-/// Removes names that are not those of the program. Returns whether the method lacks a name because of its contract.
+/// Removes names that are not those of the program. Returns whether the method lacks a name because
+/// of its contract.
 ///
-/// Spring Cloud Huawei writes the path in place of the method's name. springdoc writes the tag `stock-controller` in
-/// place of the class, and numbers methods of the same name.
+/// Spring Cloud Huawei writes the path in place of the method's name. springdoc writes the tag
+/// `stock-controller` in place of the class, and numbers methods of the same name.
 pub fn forget_false_names(method: &mut ServiceMethod) -> bool {
     if method.name.is_empty() || method.name.starts_with('/') {
         method.name.clear();
@@ -48,20 +49,33 @@ pub struct PairedMethods {
     pub only_described: Vec<ServiceMethod>,
 }
 
-/// Finds the true names for methods of a contract. Texts are moved, so the result is not larger than the two lists.
+/// Finds the true names for methods of a contract. Texts are moved, so the result is not larger
+/// than the two lists.
 pub fn with_true_names(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
     let mut by_path: BTreeMap<String, Vec<(ServiceMethod, bool)>> = BTreeMap::new();
     let context = context_in(&described, &named).to_owned();
     for method in described {
         let path = first_path(&method);
-        by_path.entry(path.strip_prefix(&context).unwrap_or(path).to_owned()).or_default().push((method, false));
+        by_path
+            .entry(path.strip_prefix(&context).unwrap_or(path).to_owned())
+            .or_default()
+            .push((method, false));
     }
     let mut result = PairedMethods::default();
     for mut method in named {
         let mut is_paired = false;
         for path in method.paths.clone() {
-            for (other, is_used) in by_path.get_mut(&path).into_iter().flatten().take(MAX_AT_PATH) {
-                if other.verbs.iter().any(|verb| verb == ANY_VERB || accepts(&method, verb)) {
+            for (other, is_used) in by_path
+                .get_mut(&path)
+                .into_iter()
+                .flatten()
+                .take(MAX_AT_PATH)
+            {
+                if other
+                    .verbs
+                    .iter()
+                    .any(|verb| verb == ANY_VERB || accepts(&method, verb))
+                {
                     if !is_paired && !*is_used {
                         take_descriptions(&mut method, other);
                     }
@@ -70,24 +84,46 @@ pub fn with_true_names(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>)
                 }
             }
         }
-        let list = if is_paired { &mut result.paired } else { &mut result.only_named };
+        let list = if is_paired {
+            &mut result.paired
+        } else {
+            &mut result.only_named
+        };
         list.push(method);
     }
-    result.only_described = by_path.into_values().flatten().filter(|(_, used)| !used).map(|(one, _)| one).collect();
+    result.only_described = by_path
+        .into_values()
+        .flatten()
+        .filter(|(_, used)| !used)
+        .map(|(one, _)| one)
+        .collect();
     result
 }
 
-/// The context path, which contracts have and the mappings of Spring lack: the common beginning of all described paths
-/// without which most of them have a counterpart.
+/// The context path, which contracts have and the mappings of Spring lack: the common beginning of
+/// all described paths without which most of them have a counterpart.
 fn context_in<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod]) -> &'d str {
-    let known: BTreeSet<&str> = named.iter().flat_map(|method| &method.paths).map(String::as_str).collect();
+    let known: BTreeSet<&str> = named
+        .iter()
+        .flat_map(|method| &method.paths)
+        .map(String::as_str)
+        .collect();
     let counterparts = |context: &str| -> Option<usize> {
-        let rests = described.iter().map(|method| first_path(method).strip_prefix(context));
-        rests.map(|rest| Some(usize::from(known.contains(rest?)))).sum()
+        let rests = described
+            .iter()
+            .map(|method| first_path(method).strip_prefix(context));
+        rests
+            .map(|rest| Some(usize::from(known.contains(rest?))))
+            .sum()
     };
     let first = described.first().map_or("", first_path);
-    let beginnings = first.match_indices('/').take(MAX_CONTEXT_DEPTH + 1).filter_map(|(at, _)| first.get(..at));
-    beginnings.min_by_key(|context| Reverse(counterparts(context))).unwrap_or_default()
+    let beginnings = first
+        .match_indices('/')
+        .take(MAX_CONTEXT_DEPTH + 1)
+        .filter_map(|(at, _)| first.get(..at));
+    beginnings
+        .min_by_key(|context| Reverse(counterparts(context)))
+        .unwrap_or_default()
 }
 
 fn first_path(method: &ServiceMethod) -> &str {
@@ -95,11 +131,14 @@ fn first_path(method: &ServiceMethod) -> &str {
 }
 
 fn accepts(method: &ServiceMethod, verb: &str) -> bool {
-    method.verbs.iter().any(|own| own == verb || own == ANY_VERB)
+    method
+        .verbs
+        .iter()
+        .any(|own| own == verb || own == ANY_VERB)
 }
 
-/// A contract leaves out some parameters, and lists the body last. So a parameter gets a name only if both lists have
-/// equally many of its type, and the body is none of them.
+/// A contract leaves out some parameters, and lists the body last. So a parameter gets a name only
+/// if both lists have equally many of its type, and the body is none of them.
 fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) {
     if method.detail.is_empty() {
         method.detail = take(&mut described.detail);
@@ -135,7 +174,8 @@ fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) 
 
 /// Whether this is `arg0`, `arg1` and so on.
 fn is_numbered(name: &str) -> bool {
-    name.strip_prefix("arg").is_some_and(|number| number.parse::<u8>().is_ok())
+    name.strip_prefix("arg")
+        .is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
 /// Groups parameters by the simple name of their type. A primitive type counts as its class.
@@ -143,8 +183,19 @@ fn by_type(parameters: &mut [MethodParameter]) -> BTreeMap<String, Vec<&mut Meth
     let mut groups: BTreeMap<String, Vec<&mut MethodParameter>> = BTreeMap::new();
     for parameter in parameters {
         let class = parameter.java_type.split('<').next().unwrap_or_default();
-        let simple = class.rsplit(['.', '$']).next().unwrap_or_default().to_lowercase();
-        groups.entry(if simple == "int" { "integer".to_owned() } else { simple }).or_default().push(parameter);
+        let simple = class
+            .rsplit(['.', '$'])
+            .next()
+            .unwrap_or_default()
+            .to_lowercase();
+        groups
+            .entry(if simple == "int" {
+                "integer".to_owned()
+            } else {
+                simple
+            })
+            .or_default()
+            .push(parameter);
     }
     groups
 }

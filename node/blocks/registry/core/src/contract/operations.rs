@@ -25,23 +25,35 @@ const MAX_RESPONSES: usize = 100;
 impl<'a> ContractReader<'a> {
     pub fn operation_methods(&mut self) -> Vec<ServiceMethod> {
         let Some(paths) = self.root.get("paths").and_then(Value::as_object) else {
-            self.warn("the contract has no paths: it is no Swagger, OpenAPI or Dubbo definition".to_owned());
+            self.warn(
+                "the contract has no paths: it is no Swagger, OpenAPI or Dubbo definition"
+                    .to_owned(),
+            );
             return Vec::new();
         };
         let base = base_path(self.root);
         let mut methods = Vec::new();
         for (path, item) in paths.iter().filter(|(path, _)| !path.starts_with("x-")) {
-            let Ok(of_path) = self.path_methods(&base, path, item) else { break };
+            let Ok(of_path) = self.path_methods(&base, path, item) else {
+                break;
+            };
             methods.extend(of_path);
         }
         methods
     }
 
-    fn path_methods(&mut self, base: &str, path: &str, item: &'a Value) -> Result<Vec<ServiceMethod>, MethodsTooLarge> {
+    fn path_methods(
+        &mut self,
+        base: &str,
+        path: &str,
+        item: &'a Value,
+    ) -> Result<Vec<ServiceMethod>, MethodsTooLarge> {
         let item = self.resolve(item).unwrap_or(item);
         let mut methods = Vec::new();
         for (field, verb) in VERBS {
-            let Some(operation) = item.get(field).filter(|operation| operation.is_object()) else { continue };
+            let Some(operation) = item.get(field).filter(|operation| operation.is_object()) else {
+                continue;
+            };
             let (return_type, return_detail) = self.returned(operation);
             let mut method = ServiceMethod {
                 controller: controller(self.root, item, operation).to_owned(),
@@ -51,7 +63,10 @@ impl<'a> ContractReader<'a> {
                 parameters: Vec::new(),
                 return_type,
                 return_detail,
-                paths: vec![format!("{base}/{}", without_patterns(path.trim_start_matches('/')))],
+                paths: vec![format!(
+                    "{base}/{}",
+                    without_patterns(path.trim_start_matches('/'))
+                )],
                 verbs: vec![verb.to_owned()],
             };
             self.spend(&method)?;
@@ -67,19 +82,29 @@ impl<'a> ContractReader<'a> {
         let schema = response.and_then(answer_content).map(|(_, schema)| schema);
         let java_type = schema.map(|schema| self.java_type(schema));
         let detail = response.map(|response| text_or_empty(response, "description"));
-        (java_type.unwrap_or_else(|| "void".to_owned()), detail.unwrap_or_default())
+        (
+            java_type.unwrap_or_else(|| "void".to_owned()),
+            detail.unwrap_or_default(),
+        )
     }
 
     /// The response to a successful call.
     pub fn success(&mut self, operation: &'a Value) -> Option<&'a Value> {
-        let responses = operation.get("responses").and_then(Value::as_object).into_iter().flatten().take(MAX_RESPONSES);
+        let responses = operation
+            .get("responses")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+            .take(MAX_RESPONSES);
         let rank = |code: &str| match code.as_bytes() {
             [b'2', b'0'..=b'9', b'0'..=b'9'] => code.parse().ok(),
             [b'2', b'X' | b'x', b'X' | b'x'] => Some(300),
             b"default" => Some(301),
             _ => None,
         };
-        let best = responses.filter_map(|(code, response)| Some((rank(code)?, response))).min_by_key(|(rank, _)| *rank);
+        let best = responses
+            .filter_map(|(code, response)| Some((rank(code)?, response)))
+            .min_by_key(|(rank, _)| *rank);
         best.and_then(|(_, response)| self.resolve(response))
     }
 }
@@ -97,13 +122,19 @@ pub fn answer_content(response: &Value) -> Option<(&str, &Value)> {
 pub fn base_path(root: &Value) -> String {
     let server = || text(root.get("servers")?.get(0)?, "url");
     let base = match text(root, "basePath").or_else(server).unwrap_or_default() {
-        url if url.contains("://") => {
-            url.split("://").nth(1).and_then(|rest| rest.split_once('/')).map_or("", |(_, path)| path)
-        }
+        url if url.contains("://") => url
+            .split("://")
+            .nth(1)
+            .and_then(|rest| rest.split_once('/'))
+            .map_or("", |(_, path)| path),
         path => path,
     };
     let base = base.trim_matches('/');
-    if base.is_empty() { String::new() } else { format!("/{base}") }
+    if base.is_empty() {
+        String::new()
+    } else {
+        format!("/{base}")
+    }
 }
 
 /// The class that declares the method. Empty: the contract does not say.
@@ -112,26 +143,40 @@ fn controller<'v>(root: &'v Value, item: &'v Value, operation: &'v Value) -> &'v
         .into_iter()
         .find_map(|owner| text(owner, "x-java-class").or_else(|| text(owner, "x-java-interface")));
     let info = root.get("info").unwrap_or(&Value::Null);
-    let title = || text(info, "title")?.strip_prefix("swagger definition for ").filter(|class| !class.is_empty());
+    let title = || {
+        text(info, "title")?
+            .strip_prefix("swagger definition for ")
+            .filter(|class| !class.is_empty())
+    };
     let tag = || operation.get("tags")?.get(0)?.as_str();
-    let found = declared.or_else(title).or_else(|| text(info, "x-java-interface").map(plain_class)).or_else(tag);
+    let found = declared
+        .or_else(title)
+        .or_else(|| text(info, "x-java-interface").map(plain_class))
+        .or_else(tag);
     found.unwrap_or_default()
 }
 
-/// The registry client of ServiceComb generates interfaces `cse.gen.<app>.<service>.<schema>.<Class>Intf`, which exist
-/// nowhere else.
+/// The registry client of ServiceComb generates interfaces
+/// `cse.gen.<app>.<service>.<schema>.<Class>Intf`, which exist nowhere else.
 fn plain_class(interface: &str) -> &str {
-    let generated = interface.strip_prefix("cse.gen.").and_then(|name| name.strip_suffix("Intf"));
-    generated.and_then(|name| name.rsplit('.').next()).unwrap_or(interface)
+    let generated = interface
+        .strip_prefix("cse.gen.")
+        .and_then(|name| name.strip_suffix("Intf"));
+    generated
+        .and_then(|name| name.rsplit('.').next())
+        .unwrap_or(interface)
 }
 
 /// The name of the method. Empty: the operation has none.
 ///
-/// FastAPI appends path and verb to the name of the function: `read_items__id__get` is `read` at `GET /items/{id}`.
+/// FastAPI appends path and verb to the name of the function: `read_items__id__get` is `read` at
+/// `GET /items/{id}`.
 pub fn name_of<'v>(operation: &'v Value, path: &str) -> &'v str {
     let id = text(operation, "operationId").unwrap_or_default();
     let function = || {
-        let (rest, _) = id.rsplit_once('_').filter(|(_, verb)| VERBS.iter().any(|(field, _)| field == verb))?;
+        let (rest, _) = id
+            .rsplit_once('_')
+            .filter(|(_, verb)| VERBS.iter().any(|(field, _)| field == verb))?;
         rest.strip_suffix(&*path.replace(|letter: char| !letter.is_alphanumeric(), "_"))
     };
     function().filter(|name| !name.is_empty()).unwrap_or(id)
@@ -139,7 +184,8 @@ pub fn name_of<'v>(operation: &'v Value, path: &str) -> &'v str {
 
 /// `/a/{id}` for `/a/{id:[0-9]{3}}`.
 pub fn without_patterns(path: &str) -> String {
-    let (mut plain, mut depth, mut in_pattern) = (String::with_capacity(path.len()), 0_usize, false);
+    let (mut plain, mut depth, mut in_pattern) =
+        (String::with_capacity(path.len()), 0_usize, false);
     for letter in path.chars() {
         match letter {
             '{' => depth += 1,
@@ -155,31 +201,58 @@ pub fn without_patterns(path: &str) -> String {
     plain
 }
 
-/// Frameworks describe a mapping without a verb as one operation for each verb. This merges them into one method.
+/// Frameworks describe a mapping without a verb as one operation for each verb. This merges them
+/// into one method.
 fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     // The mappings of the frameworks do not include TRACE.
     let verbs = VERBS.len() - 1;
-    let Some(first) = methods.first().filter(|_| methods.len() >= verbs).cloned() else { return methods };
+    let Some(first) = methods.first().filter(|_| methods.len() >= verbs).cloned() else {
+        return methods;
+    };
     let stem = name_stem(&first.name);
-    let types = |method: &ServiceMethod| method.parameters.iter().map(|p| p.java_type.clone()).collect::<Vec<_>>();
+    let types = |method: &ServiceMethod| {
+        method
+            .parameters
+            .iter()
+            .map(|p| p.java_type.clone())
+            .collect::<Vec<_>>()
+    };
     let same = |method: &ServiceMethod| {
         name_stem(&method.name) == stem
             && method.controller == first.controller
             && method.return_type == first.return_type
             && types(method) == types(&first)
     };
-    if methods.iter().filter(|method| same(method) && method.verbs != ["TRACE"]).count() == verbs {
+    if methods
+        .iter()
+        .filter(|method| same(method) && method.verbs != ["TRACE"])
+        .count()
+        == verbs
+    {
         methods.retain(|method| !same(method));
-        methods.insert(0, ServiceMethod { name: stem.to_owned(), verbs: vec![ANY_VERB.to_owned()], ..first.clone() });
+        methods.insert(
+            0,
+            ServiceMethod {
+                name: stem.to_owned(),
+                verbs: vec![ANY_VERB.to_owned()],
+                ..first.clone()
+            },
+        );
     }
     methods
 }
 
-/// Names of such operations differ at their ends: `echo`, `echo_1`, or `echoUsingGET`, `echoUsingPOST_1`.
+/// Names of such operations differ at their ends: `echo`, `echo_1`, or `echoUsingGET`,
+/// `echoUsingPOST_1`.
 pub fn name_stem(name: &str) -> &str {
     let plain = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let name = plain.strip_suffix('_').filter(|_| plain.len() < name.len()).unwrap_or(name);
-    let using = name.rsplit_once("Using").filter(|(_, end)| VERBS.iter().any(|(_, verb)| verb == end));
+    let name = plain
+        .strip_suffix('_')
+        .filter(|_| plain.len() < name.len())
+        .unwrap_or(name);
+    let using = name
+        .rsplit_once("Using")
+        .filter(|(_, end)| VERBS.iter().any(|(_, verb)| verb == end));
     using.map_or(name, |(stem, _)| stem)
 }
 

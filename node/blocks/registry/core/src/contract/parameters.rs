@@ -24,7 +24,9 @@ impl<'a> ContractReader<'a> {
         let mut parameters = Vec::new();
         for parameter in self.declared_parameters(path, operation) {
             let name = text(parameter, "name").unwrap_or_default();
-            if let Some(schema) = parameter.get("schema").filter(|schema| is_wrapper(operation, name, schema))
+            if let Some(schema) = parameter
+                .get("schema")
+                .filter(|schema| is_wrapper(operation, name, schema))
                 && let Some(fields) = self.fields(schema)
             {
                 self.add_fields(fields, Self::argument_type, &mut parameters)?;
@@ -39,13 +41,22 @@ impl<'a> ContractReader<'a> {
         Ok(parameters)
     }
 
-    /// The parameters of the path and then those of the operation, which replace the former if they have the same name
-    /// and place.
+    /// The parameters of the path and then those of the operation, which replace the former if they
+    /// have the same name and place.
     pub fn declared_parameters(&mut self, path: &'a Value, operation: &'a Value) -> Vec<&'a Value> {
-        let listed = |owner: &'a Value| owner.get("parameters").and_then(Value::as_array).into_iter().flatten();
+        let listed = |owner: &'a Value| {
+            owner
+                .get("parameters")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+        };
         let mut chosen: Vec<&'a Value> = Vec::new();
         let mut places = BTreeMap::new();
-        for parameter in listed(path).take(MAX_PARAMETERS).chain(listed(operation).take(MAX_PARAMETERS)) {
+        for parameter in listed(path)
+            .take(MAX_PARAMETERS)
+            .chain(listed(operation).take(MAX_PARAMETERS))
+        {
             // A broken reference is a parameter, too: of unknown name and type.
             let parameter = self.resolve(parameter).unwrap_or(parameter);
             if !parameter.is_object() {
@@ -80,11 +91,16 @@ impl<'a> ContractReader<'a> {
         Ok(())
     }
 
-    /// The type of a field of a wrapper. The chassis describes `int` and `Integer` alike, and the former is usual.
+    /// The type of a field of a wrapper. The chassis describes `int` and `Integer` alike, and the
+    /// former is usual.
     fn argument_type(&mut self, field: &'a Value) -> String {
         let class = self.java_type(field);
-        let is_class = field["nullable"] == true || !field["type"].is_string() || field.get("x-java-class").is_some();
-        primitive(&class).filter(|_| !is_class).map_or(class, str::to_owned)
+        let is_class = field["nullable"] == true
+            || !field["type"].is_string()
+            || field.get("x-java-class").is_some();
+        primitive(&class)
+            .filter(|_| !is_class)
+            .map_or(class, str::to_owned)
     }
 
     fn add_parameter(
@@ -95,11 +111,21 @@ impl<'a> ContractReader<'a> {
         parameters: &mut Vec<MethodParameter>,
     ) -> Result<(), MethodsTooLarge> {
         if parameters.len() == MAX_PARAMETERS {
-            self.warn(format!("a method has more than {MAX_PARAMETERS} parameters: the others are left out"));
+            self.warn(format!(
+                "a method has more than {MAX_PARAMETERS} parameters: the others are left out"
+            ));
             return Ok(());
         }
-        let name = if name.is_empty() { format!("arg{}", parameters.len()) } else { name.to_owned() };
-        let parameter = MethodParameter { name, java_type, detail: text_or_empty(described, "description") };
+        let name = if name.is_empty() {
+            format!("arg{}", parameters.len())
+        } else {
+            name.to_owned()
+        };
+        let parameter = MethodParameter {
+            name,
+            java_type,
+            detail: text_or_empty(described, "description"),
+        };
         self.spend(&parameter)?;
         parameters.push(parameter);
         Ok(())
@@ -107,8 +133,14 @@ impl<'a> ContractReader<'a> {
 
     /// In Swagger 2 the type is in the parameter itself, except for the body.
     fn parameter_type(&mut self, parameter: &'a Value) -> String {
-        let content = parameter.get("content").and_then(main_content).map(|(_, schema)| schema);
-        let schema = parameter.get("schema").or(content).filter(|schema| schema.is_object());
+        let content = parameter
+            .get("content")
+            .and_then(main_content)
+            .map(|(_, schema)| schema);
+        let schema = parameter
+            .get("schema")
+            .or(content)
+            .filter(|schema| schema.is_object());
         let schema = schema.filter(|_| text(parameter, "x-java-class").is_none());
         self.java_type(schema.unwrap_or(parameter))
     }
@@ -121,9 +153,14 @@ impl<'a> ContractReader<'a> {
         parameters: &mut Vec<MethodParameter>,
     ) -> Result<(), MethodsTooLarge> {
         let body = self.resolve(body).unwrap_or(body);
-        let (media, schema) = body.get("content").and_then(main_content).unwrap_or(("", &Value::Null));
+        let (media, schema) = body
+            .get("content")
+            .and_then(main_content)
+            .unwrap_or(("", &Value::Null));
         let generated = "x-codegen-request-body-name";
-        let name = text(body, "x-name").or_else(|| text(body, generated)).or_else(|| text(operation, generated));
+        let name = text(body, "x-name")
+            .or_else(|| text(body, generated))
+            .or_else(|| text(operation, generated));
         if (FORMS.contains(&media) || is_wrapper(operation, name.unwrap_or_default(), schema))
             && let Some(fields) = self.fields(schema)
         {
@@ -132,22 +169,30 @@ impl<'a> ContractReader<'a> {
                 false => self.add_fields(fields, Self::argument_type, parameters),
             };
         }
-        let java_type =
-            if text(body, "x-java-class").is_some() { self.java_type(body) } else { self.java_type(schema) };
+        let java_type = if text(body, "x-java-class").is_some() {
+            self.java_type(body)
+        } else {
+            self.java_type(schema)
+        };
         self.add_parameter(name.unwrap_or(UNNAMED_BODY), java_type, body, parameters)
     }
 }
 
-/// Java Chassis sends the arguments of `add(a, b)` as one body. This body and its schema have the name `addBody`.
+/// Java Chassis sends the arguments of `add(a, b)` as one body. This body and its schema have the
+/// name `addBody`.
 fn is_wrapper(operation: &Value, name: &str, schema: &Value) -> bool {
     let definition = || text(schema, "$ref").and_then(|reference| reference.rsplit('/').next());
-    name.strip_suffix("Body").is_some_and(|method| text(operation, "operationId") == Some(method))
+    name.strip_suffix("Body")
+        .is_some_and(|method| text(operation, "operationId") == Some(method))
         && definition() == Some(name)
 }
 
-/// The media type and the schema that count in a `content` of OpenAPI 3: those of JSON, or else the first ones.
+/// The media type and the schema that count in a `content` of OpenAPI 3: those of JSON, or else the
+/// first ones.
 pub fn main_content(content: &Value) -> Option<(&str, &Value)> {
     let content = content.as_object()?;
-    let (media, described) = content.get_key_value("application/json").or_else(|| content.iter().next())?;
+    let (media, described) = content
+        .get_key_value("application/json")
+        .or_else(|| content.iter().next())?;
     Some((media, described.get("schema")?))
 }

@@ -1,5 +1,5 @@
-//! What all formats of contracts share: the limit of memory, warnings, and references within the document (JSON
-//! Pointer, RFC 6901, section 6).
+//! What all formats of contracts share: the limit of memory, warnings, and references within the
+//! document (JSON Pointer, RFC 6901, section 6).
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ const MAX_WARNINGS: usize = 10;
 pub const MAX_NAME: usize = 1024;
 /// How many references are followed in a row. A longer chain counts as a cycle.
 const MAX_STEPS: usize = 8;
-/// The limit for one contract. Further references count as broken, because many methods can share a long list.
+/// The limit for one contract. Further references count as broken, because many methods can share a
+/// long list.
 const MAX_REFERENCES: usize = 100_000;
 /// The steps to follow a reference of any length.
 const REFERENCE_STEPS: u64 = 4 * MAX_NAME as u64;
@@ -39,18 +40,34 @@ pub struct ContractReader<'a> {
 impl<'a> ContractReader<'a> {
     /// `length`: of the contract's text, in bytes.
     pub fn new(root: &'a Value, length: usize) -> Self {
-        Self { root, limit: 32 * 1024 + 3 * length, spent: 0, followed: 0, warnings: BTreeSet::new() }
+        Self {
+            root,
+            limit: 32 * 1024 + 3 * length,
+            spent: 0,
+            followed: 0,
+            warnings: BTreeSet::new(),
+        }
     }
 
-    /// Pays for the references that were followed. The budget keeps its error, so no further contract is read.
+    /// Pays for the references that were followed. The budget keeps its error, so no further
+    /// contract is read.
     pub fn pay(&self, budget: &WorkBudget) {
         let _ = budget.spend(self.followed.min(MAX_REFERENCES) as u64 * REFERENCE_STEPS);
     }
 
     /// The result, with the warnings that were collected.
-    pub fn finish(self, methods: Vec<ServiceMethod>, dubbo: Option<DubboService>) -> ContractMethods {
+    pub fn finish(
+        self,
+        methods: Vec<ServiceMethod>,
+        dubbo: Option<DubboService>,
+    ) -> ContractMethods {
         let warnings = self.warnings.into_iter().take(MAX_WARNINGS).collect();
-        ContractMethods { methods, dubbo, warnings, size: self.spent }
+        ContractMethods {
+            methods,
+            dubbo,
+            warnings,
+            size: self.spent,
+        }
     }
 
     /// Adds a part to the size of the methods.
@@ -58,7 +75,10 @@ impl<'a> ContractReader<'a> {
         // The parts are structs of texts, which JSON can always hold.
         let size = serde_json::to_vec(part).expect("methods are JSON").len();
         if size > self.limit - self.spent {
-            self.warn(format!("methods are left out: together they take more than {} bytes", self.limit));
+            self.warn(format!(
+                "methods are left out: together they take more than {} bytes",
+                self.limit
+            ));
             return Err(MethodsTooLarge);
         }
         self.spent += size;
@@ -71,14 +91,19 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// The value itself or, if it is a reference, what it refers to. `None`: the reference is broken.
+    /// The value itself or, if it is a reference, what it refers to. `None`: the reference is
+    /// broken.
     pub fn resolve(&mut self, value: &'a Value) -> Option<&'a Value> {
         let mut found = value;
         for _ in 0..MAX_STEPS {
-            let Some(reference) = text(found, "$ref") else { return Some(found) };
+            let Some(reference) = text(found, "$ref") else {
+                return Some(found);
+            };
             self.followed += 1;
             if self.followed > MAX_REFERENCES {
-                self.warn(format!("references are not followed any more: there are more than {MAX_REFERENCES}"));
+                self.warn(format!(
+                    "references are not followed any more: there are more than {MAX_REFERENCES}"
+                ));
                 return None;
             }
             match self.target(reference) {
@@ -86,14 +111,23 @@ impl<'a> ContractReader<'a> {
                 None => break,
             }
         }
-        let reference: String = text(value, "$ref").unwrap_or_default().chars().take(100).collect();
-        self.warn(format!("the reference '{reference}' leads to nothing in this contract"));
+        let reference: String = text(value, "$ref")
+            .unwrap_or_default()
+            .chars()
+            .take(100)
+            .collect();
+        self.warn(format!(
+            "the reference '{reference}' leads to nothing in this contract"
+        ));
         None
     }
 
     pub fn target(&self, reference: &str) -> Option<&'a Value> {
-        let pointer = reference.strip_prefix('#').filter(|pointer| pointer.len() <= MAX_NAME)?;
-        self.root.pointer(&percent_decode_str(pointer).decode_utf8_lossy())
+        let pointer = reference
+            .strip_prefix('#')
+            .filter(|pointer| pointer.len() <= MAX_NAME)?;
+        self.root
+            .pointer(&percent_decode_str(pointer).decode_utf8_lossy())
     }
 }
 

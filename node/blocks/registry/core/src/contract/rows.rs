@@ -11,9 +11,16 @@ use crate::keys::{RegistryTable, RowKey};
 /// The rows that belong to the text of a contract.
 pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWrite> {
     let derived = derive(text, budget);
-    let dubbo = derived.dubbo.as_ref().map(|dubbo| (dubbo_key(digest).bytes().clone(), encode(dubbo)));
+    let dubbo = derived
+        .dubbo
+        .as_ref()
+        .map(|dubbo| (dubbo_key(digest).bytes().clone(), encode(dubbo)));
     let methods = (methods_key(digest).bytes().clone(), encode(&derived));
-    dubbo.into_iter().chain([methods]).map(|(key, value)| RowWrite::Put { key, value }).collect()
+    dubbo
+        .into_iter()
+        .chain([methods])
+        .map(|(key, value)| RowWrite::Put { key, value })
+        .collect()
 }
 
 /// Call this whenever the text of a contract is deleted.

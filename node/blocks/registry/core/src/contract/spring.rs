@@ -1,5 +1,6 @@
-//! Methods of a Spring Boot app, from its answer to `GET /actuator/mappings` (Spring Boot Actuator REST API,
-//! "Mappings"). It has the true classes, methods and types, without type arguments and without names of parameters.
+//! Methods of a Spring Boot app, from its answer to `GET /actuator/mappings` (Spring Boot Actuator
+//! REST API, "Mappings"). It has the true classes, methods and types, without type arguments and
+//! without names of parameters.
 
 use serde_json::Value;
 
@@ -27,27 +28,49 @@ impl ContractReader<'_> {
             values(&mappings["dispatcherServlets"]).chain(values(&mappings["dispatcherHandlers"]))
         });
         let mappings = dispatchers.filter_map(Value::as_array).flatten();
-        mappings.filter_map(handler).take_while(|method| self.spend(method).is_ok()).collect()
+        mappings
+            .filter_map(handler)
+            .take_while(|method| self.spend(method).is_ok())
+            .collect()
     }
 }
 
 fn values(object: &Value) -> impl Iterator<Item = &Value> {
-    object.as_object().into_iter().flat_map(|fields| fields.values())
+    object
+        .as_object()
+        .into_iter()
+        .flat_map(|fields| fields.values())
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 /// `None`: no method of the app's own controllers handles this mapping.
 fn handler(mapping: &Value) -> Option<ServiceMethod> {
-    let (method, conditions) = (&mapping["details"]["handlerMethod"], &mapping["details"]["requestMappingConditions"]);
-    let class = text(method, "className").filter(|class| !LIBRARIES.iter().any(|name| class.starts_with(name)))?;
-    let (mut arguments, mut result) = text(method, "descriptor")?.strip_prefix('(')?.split_once(')')?;
+    let (method, conditions) = (
+        &mapping["details"]["handlerMethod"],
+        &mapping["details"]["requestMappingConditions"],
+    );
+    let class = text(method, "className")
+        .filter(|class| !LIBRARIES.iter().any(|name| class.starts_with(name)))?;
+    let (mut arguments, mut result) = text(method, "descriptor")?
+        .strip_prefix('(')?
+        .split_once(')')?;
     let mut parameters = Vec::new();
     while !arguments.is_empty() && parameters.len() < MAX_PARAMETERS {
-        let (name, java_type) = (format!("arg{}", parameters.len()), take_type(&mut arguments)?);
-        parameters.push(MethodParameter { name, java_type, detail: String::new() });
+        let (name, java_type) = (
+            format!("arg{}", parameters.len()),
+            take_type(&mut arguments)?,
+        );
+        parameters.push(MethodParameter {
+            name,
+            java_type,
+            detail: String::new(),
+        });
     }
     let verbs: Vec<String> = texts(&conditions["methods"]).map(str::to_owned).collect();
     Some(ServiceMethod {
@@ -55,8 +78,14 @@ fn handler(mapping: &Value) -> Option<ServiceMethod> {
         name: text(method, "name")?.to_owned(),
         parameters,
         return_type: take_type(&mut result)?,
-        paths: texts(&conditions["patterns"]).map(without_patterns).collect(),
-        verbs: if verbs.is_empty() { vec![ANY_VERB.to_owned()] } else { verbs },
+        paths: texts(&conditions["patterns"])
+            .map(without_patterns)
+            .collect(),
+        verbs: if verbs.is_empty() {
+            vec![ANY_VERB.to_owned()]
+        } else {
+            verbs
+        },
         ..ServiceMethod::default()
     })
 }

@@ -9,9 +9,13 @@ use crate::document::MAX_DOCUMENT;
 
 /// A contract in which many paths share one long list of parameters.
 fn shared_parameters() -> String {
-    let parameters: Vec<Value> = (0..300).map(|at| json!({"name": format!("p{at}"), "in": "query"})).collect();
+    let parameters: Vec<Value> = (0..300)
+        .map(|at| json!({"name": format!("p{at}"), "in": "query"}))
+        .collect();
     let item = json!({"parameters": parameters, "get": {}, "put": {}, "post": {}, "delete": {}, "patch": {}});
-    let paths: Map<String, Value> = (0..20_000).map(|at| (format!("/{at}"), json!({"$ref": "#/x"}))).collect();
+    let paths: Map<String, Value> = (0..20_000)
+        .map(|at| (format!("/{at}"), json!({"$ref": "#/x"})))
+        .collect();
     json!({"x": item, "paths": paths}).to_string()
 }
 
@@ -19,43 +23,103 @@ fn shared_parameters() -> String {
 fn shared_references() -> String {
     let parameters: Vec<Value> = (0..255).map(|_| json!({"$ref": "#/a"})).collect();
     let item = json!({"parameters": parameters, "get": {}, "put": {}, "post": {}, "delete": {}, "patch": {}});
-    let paths: Map<String, Value> = (0..20_000).map(|at| (format!("/{at}"), json!({"$ref": "#/x"}))).collect();
+    let paths: Map<String, Value> = (0..20_000)
+        .map(|at| (format!("/{at}"), json!({"$ref": "#/x"})))
+        .collect();
     json!({"x": item, "a": {"$ref": "#/b"}, "b": {"$ref": "#/c"}, "c": {"name": "c"}, "paths": paths}).to_string()
 }
 
 /// Every method returns a type with a name of 300 kB.
 fn shared_name(field: &str) -> String {
     let operation = json!({"responses": {"200": {"schema": {"$ref": "#/x"}}}});
-    let paths: Map<String, Value> = (0..8_000).map(|at| (format!("/{at}"), json!({"get": operation}))).collect();
+    let paths: Map<String, Value> = (0..8_000)
+        .map(|at| (format!("/{at}"), json!({"get": operation})))
+        .collect();
     json!({"x": {field: "x".repeat(300_000)}, "paths": paths}).to_string()
 }
 
 #[test]
 fn hostile_contracts_have_few_methods_and_a_warning() {
     let operation = |schema: Value| json!({"paths": {"/": {"get": {"responses": {"200": {"schema": schema}}}}}});
-    let nested = |times| (0..times).fold(json!({}), |inner, _| json!({"type": "array", "items": inner}));
+    let nested = |times| {
+        (0..times).fold(
+            json!({}),
+            |inner, _| json!({"type": "array", "items": inner}),
+        )
+    };
     let cases = [
-        ("too long", format!("{{\"paths\":{{}},\"x\":\"{}\"}}", "x".repeat(2 << 20)), 0, "the limit is 1048576"),
-        ("too deep", operation(nested(100)).to_string(), 0, "nested more than 64 times"),
-        ("deep JSON", "[".repeat(MAX_DOCUMENT), 0, "cannot be read as YAML"),
+        (
+            "too long",
+            format!("{{\"paths\":{{}},\"x\":\"{}\"}}", "x".repeat(2 << 20)),
+            0,
+            "the limit is 1048576",
+        ),
+        (
+            "too deep",
+            operation(nested(100)).to_string(),
+            0,
+            "nested more than 64 times",
+        ),
+        (
+            "deep JSON",
+            "[".repeat(MAX_DOCUMENT),
+            0,
+            "cannot be read as YAML",
+        ),
         ("no contract", "null".to_owned(), 0, "no paths"),
-        ("paths of null", "{\"paths\": null}".to_owned(), 0, "no paths"),
+        (
+            "paths of null",
+            "{\"paths\": null}".to_owned(),
+            0,
+            "no paths",
+        ),
         (
             "circle of schemas",
             operation(json!({"$ref": "#/paths/~1/get/responses/200/schema"})).to_string(),
             1,
             "leads to",
         ),
-        ("circle of paths", json!({"paths": {"/": {"$ref": "#/paths/~1"}}}).to_string(), 0, "leads to nothing"),
-        ("shared parameters", shared_parameters(), 400, "methods are left out"),
-        ("shared references", shared_references(), 300, "references are not followed"),
-        ("long class", shared_name("x-java-class"), 10, "methods are left out"),
+        (
+            "circle of paths",
+            json!({"paths": {"/": {"$ref": "#/paths/~1"}}}).to_string(),
+            0,
+            "leads to nothing",
+        ),
+        (
+            "shared parameters",
+            shared_parameters(),
+            400,
+            "methods are left out",
+        ),
+        (
+            "shared references",
+            shared_references(),
+            300,
+            "references are not followed",
+        ),
+        (
+            "long class",
+            shared_name("x-java-class"),
+            10,
+            "methods are left out",
+        ),
     ];
     for (name, text, most_methods, warning) in cases {
         let derived = derive(&text, &WorkBudget::default());
-        assert!(derived.methods.len() <= most_methods, "{name}: {} methods", derived.methods.len());
-        assert!(derived.warnings.iter().any(|found| found.contains(warning)), "{name}: {:?}", derived.warnings);
-        assert!(serde_json::to_vec(&derived).unwrap().len() <= 64 * 1024 + 4 * text.len(), "{name}");
+        assert!(
+            derived.methods.len() <= most_methods,
+            "{name}: {} methods",
+            derived.methods.len()
+        );
+        assert!(
+            derived.warnings.iter().any(|found| found.contains(warning)),
+            "{name}: {:?}",
+            derived.warnings
+        );
+        assert!(
+            serde_json::to_vec(&derived).unwrap().len() <= 64 * 1024 + 4 * text.len(),
+            "{name}"
+        );
     }
     assert_eq!(
         derive(&shared_name("title"), &WorkBudget::default()).methods[0].return_type,
@@ -97,7 +161,20 @@ fn any_value() -> impl Strategy<Value = Value> {
         "parameterTypes",
         "x-java-class",
     ];
-    let texts = ["", "array", "object", "string", "#", "#/", "#/paths", "#/paths/~1a~1{b}/get", "%", "://", "{", "a:}"];
+    let texts = [
+        "",
+        "array",
+        "object",
+        "string",
+        "#",
+        "#/",
+        "#/paths",
+        "#/paths/~1a~1{b}/get",
+        "%",
+        "://",
+        "{",
+        "a:}",
+    ];
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -108,7 +185,10 @@ fn any_value() -> impl Strategy<Value = Value> {
         prop_oneof![
             proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
             proptest::collection::vec((proptest::sample::select(names.to_vec()), inner), 0..6)
-                .prop_map(|fields| fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()),
+                .prop_map(|fields| fields
+                    .into_iter()
+                    .map(|(name, value)| (name.to_owned(), value))
+                    .collect()),
         ]
     })
 }

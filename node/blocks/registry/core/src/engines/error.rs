@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::answer::{Failure, RegistryAnswer};
 
-/// Errors that have a code of their own at Huawei. Clients decide by it, for example that an engine is gone. All other
-/// errors have the codes of the registry API.
+/// Errors that have a code of their own at Huawei. Clients decide by it, for example that an engine
+/// is gone. All other errors have the codes of the registry API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineErrorCode {
     NameTaken,
@@ -37,7 +37,10 @@ pub struct EngineError {
 
 impl EngineError {
     pub fn new(code: EngineErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self {
+            code,
+            message: message.into(),
+        }
     }
 }
 
@@ -62,11 +65,24 @@ struct RegistryErrorBody {
     detail: String,
 }
 
-/// Converts an error of the registry API to this API. So handlers can use the registry's checks as they are.
+/// Converts an error of the registry API to this API. So handlers can use the registry's checks as
+/// they are.
 pub fn reword(error: Failure) -> Failure {
-    let Failure::Answer(answer) = &error else { return error };
-    let Ok(body) = serde_json::from_slice(&answer.body) else { return error };
-    let RegistryErrorBody { error_code, error_message, detail } = body;
-    let message = if detail.is_empty() { error_message } else { format!("{error_message}: {detail}") };
+    let Failure::Answer(answer) = &error else {
+        return error;
+    };
+    let Ok(body) = serde_json::from_slice(&answer.body) else {
+        return error;
+    };
+    let RegistryErrorBody {
+        error_code,
+        error_message,
+        detail,
+    } = body;
+    let message = if detail.is_empty() {
+        error_message
+    } else {
+        format!("{error_message}: {detail}")
+    };
     failure(answer.status, &error_code, &message)
 }

@@ -12,7 +12,12 @@ use crate::error::RegistryError;
 use crate::v4::input::{self, MAX_BODY};
 
 /// Stores the next job of the engine, and the engine with it. The answer names the job.
-pub fn finish(kind: &str, mut engine: EngineRow, call: &Call<'_>, draft: &mut Draft<'_>) -> RegistryAnswer {
+pub fn finish(
+    kind: &str,
+    mut engine: EngineRow,
+    call: &Call<'_>,
+    draft: &mut Draft<'_>,
+) -> RegistryAnswer {
     engine.last_job += 1;
     let (id, time) = (engine.id(), call.request.now * 1000);
     let job = json!({
@@ -35,7 +40,10 @@ pub fn finish(kind: &str, mut engine: EngineRow, call: &Call<'_>, draft: &mut Dr
 
 /// The account that calls.
 pub fn caller_name(call: &Call<'_>) -> Option<String> {
-    call.access.caller.as_ref().map(|caller| caller.name.clone())
+    call.access
+        .caller
+        .as_ref()
+        .map(|caller| caller.name.clone())
 }
 
 fn last(engine: &EngineRow) -> RegistryAnswer {
@@ -46,7 +54,9 @@ fn last(engine: &EngineRow) -> RegistryAnswer {
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required_or_deleted(call, draft)?;
     let jobs: Vec<Value> = draft.below(&rows::jobs_of(&engine.id()))?;
-    Ok(RegistryAnswer::json(&json!({"total": jobs.len(), "data": jobs})))
+    Ok(RegistryAnswer::json(
+        &json!({"total": jobs.len(), "data": jobs}),
+    ))
 }
 
 /// `GET engines/{id}/jobs/{number}`
@@ -56,7 +66,12 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         Ok(number) => draft.get(&rows::job_key(&engine.id(), number))?,
         Err(_) => None,
     };
-    let unknown = || EngineError::new(EngineErrorCode::UnknownJob, format!("engine {} has no such job", engine.name));
+    let unknown = || {
+        EngineError::new(
+            EngineErrorCode::UnknownJob,
+            format!("engine {} has no such job", engine.name),
+        )
+    };
     Ok(RegistryAnswer::json(&job.ok_or_else(unknown)?))
 }
 
@@ -66,7 +81,8 @@ struct ActionBody {
     action: String,
 }
 
-/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the answer names the last one.
+/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the answer names
+/// the last one.
 pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
     let ActionBody { action } = input::body(call, MAX_BODY)?;
@@ -74,7 +90,11 @@ pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::invalid("the only action is Retry").into());
     }
     if engine.last_job == 0 {
-        return Err(EngineError::new(EngineErrorCode::UnknownJob, format!("engine {} had no job", engine.name)).into());
+        return Err(EngineError::new(
+            EngineErrorCode::UnknownJob,
+            format!("engine {} had no job", engine.name),
+        )
+        .into());
     }
     Ok(last(&engine))
 }

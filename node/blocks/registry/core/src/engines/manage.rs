@@ -39,14 +39,26 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     call.access.check_domain(&body.name)?;
     let key = rows::engine_key(&rows::id_of(&body.name));
     let former: Option<EngineRow> = draft.get(&key)?;
-    if body.name == DEFAULT_ENGINE || former.as_ref().is_some_and(|former| former.deleted.is_none()) {
-        return Err(EngineError::new(EngineErrorCode::NameTaken, format!("engine {} exists", body.name)).into());
+    if body.name == DEFAULT_ENGINE
+        || former
+            .as_ref()
+            .is_some_and(|former| former.deleted.is_none())
+    {
+        return Err(EngineError::new(
+            EngineErrorCode::NameTaken,
+            format!("engine {} exists", body.name),
+        )
+        .into());
     }
     make_room(call, draft)?;
     let engine = EngineRow {
         name: body.name,
         description: body.description,
-        flavor: if body.flavor.is_empty() { FLAVOR.to_owned() } else { body.flavor },
+        flavor: if body.flavor.is_empty() {
+            FLAVOR.to_owned()
+        } else {
+            body.flavor
+        },
         creator: jobs::caller_name(call),
         created: Some(call.request.now),
         deleted: None,
@@ -62,36 +74,54 @@ fn check(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
     let valid = (3..=26).contains(&name.len())
         && name.starts_with(|letter: char| letter.is_ascii_alphabetic())
         && name.ends_with(|letter: char| letter.is_ascii_alphanumeric())
-        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
+        && name
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
     if !valid {
-        let rule = "the name has 3 to 26 letters, digits and '-', begins with a letter and does not end with '-'";
+        let rule = "the name has 3 to 26 letters, digits and '-', begins with a letter and does \
+                    not end with '-'";
         return Err(RegistryError::invalid(rule));
     }
     validate::at_most("description", &body.description, 255)?;
     validate::letters("flavor", &body.flavor, "._-", 64)?;
     if !["", SPEC_TYPE].contains(&&*body.spec_type) {
-        return Err(RegistryError::invalid(format!("the only specType is {SPEC_TYPE}")));
+        return Err(RegistryError::invalid(format!(
+            "the only specType is {SPEC_TYPE}"
+        )));
     }
     let auth_type = show::auth_type(call);
     if !["", auth_type].contains(&&*body.auth_type) {
-        return Err(RegistryError::invalid(format!("authType is {auth_type} for all engines, by the node's settings")));
+        return Err(RegistryError::invalid(format!(
+            "authType is {auth_type} for all engines, by the node's settings"
+        )));
     }
-    if body.root_password.as_ref().is_some_and(|root| !root.pwd.is_empty()) {
-        return Err(RegistryError::invalid("engines share the account root: leave out auth_cred"));
+    if body
+        .root_password
+        .as_ref()
+        .is_some_and(|root| !root.pwd.is_empty())
+    {
+        return Err(RegistryError::invalid(
+            "engines share the account root: leave out auth_cred",
+        ));
     }
     Ok(())
 }
 
-/// Refuses more engines than the quota allows. Removes the rows of deleted engines: of those whose jobs can no longer
-/// be read, or of all if there are too many rows.
+/// Refuses more engines than the quota allows. Removes the rows of deleted engines: of those whose
+/// jobs can no longer be read, or of all if there are too many rows.
 fn make_room(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let quota = call.settings.quotas.engines;
     let rows = draft.below(&rows::all_engines())?;
-    let existing = 1 + rows.iter().filter(|engine| engine.deleted.is_none()).count();
+    let existing = 1 + rows
+        .iter()
+        .filter(|engine| engine.deleted.is_none())
+        .count();
     if existing >= quota {
-        return Err(
-            EngineError::new(EngineErrorCode::NotEnoughQuota, format!("there are at most {quota} engines")).into()
-        );
+        return Err(EngineError::new(
+            EngineErrorCode::NotEnoughQuota,
+            format!("there are at most {quota} engines"),
+        )
+        .into());
     }
     let full = 1 + rows.len() >= quota;
     for engine in rows.iter().filter(|engine| engine.deleted.is_some()) {
@@ -109,7 +139,12 @@ fn make_room(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
 /// `DELETE engines/{id}`: with all that is registered in its domain.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
-    let refuse = |why: &str| EngineError::new(EngineErrorCode::NotDeletable, format!("engine {} {why}", engine.name));
+    let refuse = |why: &str| {
+        EngineError::new(
+            EngineErrorCode::NotDeletable,
+            format!("engine {} {why}", engine.name),
+        )
+    };
     if engine.name == DEFAULT_ENGINE {
         return Err(refuse("always exists").into());
     }
@@ -118,7 +153,15 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
     draft.expect_none_below(&engine.instances());
     rows::clear_domain(&engine.name, draft)?;
-    Ok(jobs::finish("Delete", EngineRow { deleted: Some(call.request.now), ..engine }, call, draft))
+    Ok(jobs::finish(
+        "Delete",
+        EngineRow {
+            deleted: Some(call.request.now),
+            ..engine
+        },
+        call,
+        draft,
+    ))
 }
 
 /// `PUT engines/{id}/resize`
@@ -132,12 +175,20 @@ pub fn resize(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `PUT engines/{id}/upgrade`
 pub fn upgrade(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    refuse_change(call, draft, "engines have the version of the nodes: upgrade these")
+    refuse_change(
+        call,
+        draft,
+        "engines have the version of the nodes: upgrade these",
+    )
 }
 
 /// `PUT engines/{id}/config`
 pub fn configure(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    refuse_change(call, draft, "authType is the same for all engines: change it in the settings of the nodes")
+    refuse_change(
+        call,
+        draft,
+        "authType is the same for all engines: change it in the settings of the nodes",
+    )
 }
 
 fn refuse_change(call: &Call<'_>, draft: &mut Draft<'_>, why: &str) -> Handled {

@@ -12,7 +12,10 @@ pub const SPEC_TYPE: &str = "CSE2";
 
 /// `GET flavors?spec_type=`. Older clients call the parameter `specType`.
 pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
-    let spec_type = call.request.query("spec_type").or_else(|| call.request.query("specType"));
+    let spec_type = call
+        .request
+        .query("spec_type")
+        .or_else(|| call.request.query("specType"));
     let flavors = match spec_type {
         None | Some("" | SPEC_TYPE) => vec![json!({
             "flavor": FLAVOR,
@@ -21,11 +24,15 @@ pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
         })],
         Some(_) => Vec::new(),
     };
-    Ok(RegistryAnswer::json(&json!({"total": flavors.len(), "data": flavors})))
+    Ok(RegistryAnswer::json(
+        &json!({"total": flavors.len(), "data": flavors}),
+    ))
 }
 
 /// `GET quotas`
 pub fn quotas(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (used, quota) = (rows::existing(draft)?.len(), call.settings.quotas.engines);
-    Ok(RegistryAnswer::json(&json!({"quotas": {"resources": [{"type": "Engine", "used": used, "quota": quota}]}})))
+    Ok(RegistryAnswer::json(
+        &json!({"quotas": {"resources": [{"type": "Engine", "used": used, "quota": quota}]}}),
+    ))
 }

@@ -1,8 +1,9 @@
 //! Each engine has a port, at which the domain `default` means the engine's own.
 //!
-//! Nothing else in a URL can name an engine: Go's clients keep only its host and its port. The port is the same at every
-//! node, so a load balancer can forward it, and clients can change nodes. Ports are given out in turn, so the clients of
-//! a deleted engine reach nothing until all other ports have been used.
+//! Nothing else in a URL can name an engine: Go's clients keep only its host and its port. The port
+//! is the same at every node, so a load balancer can forward it, and clients can change nodes.
+//! Ports are given out in turn, so the clients of a deleted engine reach nothing until all other
+//! ports have been used.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -56,11 +57,23 @@ impl EnginePortPlan {
     /// It is empty if the row of an engine cannot be read.
     pub fn of(stored: &RowStore) -> Self {
         let engines = rows::existing(&Draft::new(stored, &|_| None, 0)).unwrap_or_default();
-        let is_unique = |port: &u16| engines.iter().filter(|engine| engine.port == Some(*port)).count() == 1;
+        let is_unique = |port: &u16| {
+            engines
+                .iter()
+                .filter(|engine| engine.port == Some(*port))
+                .count()
+                == 1
+        };
         let mut plan = Self::default();
-        for engine in engines.iter().filter(|engine| engine.name != DEFAULT_ENGINE) {
+        for engine in engines
+            .iter()
+            .filter(|engine| engine.name != DEFAULT_ENGINE)
+        {
             if let Some(number) = engine.port.filter(is_unique) {
-                plan.ports.insert(EnginePort { engine: engine.name.clone(), number });
+                plan.ports.insert(EnginePort {
+                    engine: engine.name.clone(),
+                    number,
+                });
             } else {
                 plan.lacking.push(engine.name.clone());
             }
@@ -70,7 +83,10 @@ impl EnginePortPlan {
 
     /// Changes whenever the plan does, and is much cheaper to read.
     pub fn revision(stored: &RowStore) -> Option<u64> {
-        stored.below(rows::all_engines().bytes()).map(StoredRow::revision).max()
+        stored
+            .below(rows::all_engines().bytes())
+            .map(StoredRow::revision)
+            .max()
     }
 }
 
@@ -79,15 +95,24 @@ pub fn repair_request(now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Put, &["internal", "engine-ports"], "", "", now)
 }
 
-/// If two engines have one port, both get another. Otherwise the clients of one would reach the other.
+/// If two engines have one port, both get another. Otherwise the clients of one would reach the
+/// other.
 fn repair(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut taken = taken_ports(draft)?;
     for name in EnginePortPlan::of(draft.stored()).lacking {
         let key = rows::engine_key(&rows::id_of(&name));
-        let Some(engine) = draft.get(&key)? else { continue };
+        let Some(engine) = draft.get(&key)? else {
+            continue;
+        };
         let port = take_other_than(&taken, call, draft)?;
         taken.insert(port);
-        draft.put(&key, &EngineRow { port: Some(port), ..engine });
+        draft.put(
+            &key,
+            &EngineRow {
+                port: Some(port),
+                ..engine
+            },
+        );
     }
     Ok(RegistryAnswer::empty())
 }
@@ -98,11 +123,18 @@ pub(super) fn take_next(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<u16, F
 }
 
 fn taken_ports(draft: &Draft<'_>) -> Result<BTreeSet<u16>, Failure> {
-    Ok(rows::existing(draft)?.iter().filter_map(|engine| engine.port).collect())
+    Ok(rows::existing(draft)?
+        .iter()
+        .filter_map(|engine| engine.port)
+        .collect())
 }
 
 /// Concurrent requests change the same row, so they get different ports.
-fn take_other_than(taken: &BTreeSet<u16>, call: &Call<'_>, draft: &mut Draft<'_>) -> Result<u16, Failure> {
+fn take_other_than(
+    taken: &BTreeSet<u16>,
+    call: &Call<'_>,
+    draft: &mut Draft<'_>,
+) -> Result<u16, Failure> {
     let last_key = RowKey::<u16>::new(RegistryTable::EnginePort, &["last"]);
     let all = call.settings.engine_ports.clone().unwrap_or(USUAL_PORTS);
     let free: Vec<u16> = all.filter(|port| !taken.contains(port)).collect();
@@ -111,8 +143,11 @@ fn take_other_than(taken: &BTreeSet<u16>, call: &Call<'_>, draft: &mut Draft<'_>
         return Err(EngineError::new(EngineErrorCode::NotEnoughQuota, why).into());
     }
     // The first port is random, because two clusters may share a machine.
-    let next =
-        draft.get(&last_key)?.map_or(call.request.seed as usize, |last| free.partition_point(|port| *port <= last));
+    let next = draft
+        .get(&last_key)?
+        .map_or(call.request.seed as usize, |last| {
+            free.partition_point(|port| *port <= last)
+        });
     let port = free[next % free.len()];
     draft.put(&last_key, &port);
     Ok(port)
@@ -124,37 +159,63 @@ pub(crate) fn within_engine(
     access: CallerAccess,
     draft: &Draft<'_>,
 ) -> Result<CallerAccess, Failure> {
-    let Some(port) = request.engine_port() else { return Ok(access) };
+    let Some(port) = request.engine_port() else {
+        return Ok(access);
+    };
     let [domain, of_v3] = DOMAIN_HEADERS.map(|header| request.header(header).unwrap_or_default());
     let engine = draft.peek(&rows::engine_key(&rows::id_of(domain)))?;
-    if domain != of_v3 || !engine.is_some_and(|engine| engine.deleted.is_none() && engine.port == Some(port)) {
-        let why = "the engine of this port is deleted, or the request names another domain than default";
+    if domain != of_v3
+        || !engine.is_some_and(|engine| engine.deleted.is_none() && engine.port == Some(port))
+    {
+        let why =
+            "the engine of this port is deleted, or the request names another domain than default";
         return Err(RegistryError::new(ErrorCode::Forbidden, why).into());
     }
-    Ok(CallerAccess { namespace: Some(domain.to_owned()), ..access })
+    Ok(CallerAccess {
+        namespace: Some(domain.to_owned()),
+        ..access
+    })
 }
 
-/// The URL of this port at a node with `--registry-port`: on the host of this node, if there is one.
+/// The URL of this port at a node with `--registry-port`: on the host of this node, if there is
+/// one.
 pub(super) fn url_of(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Option<String> {
-    let own: Uri = call.settings.cluster.registry_url.parse().unwrap_or_default();
-    let is_open = |node: &Uri| node.host() != own.host() || !call.settings.closed_engine_ports.contains(&port);
+    let own: Uri = call
+        .settings
+        .cluster
+        .registry_url
+        .parse()
+        .unwrap_or_default();
+    let is_open = |node: &Uri| {
+        node.host() != own.host() || !call.settings.closed_engine_ports.contains(&port)
+    };
     let nodes = serving_nodes(draft).map(|(_, node)| node);
-    let node = nodes.filter(is_open).min_by_key(|node| node.host() != own.host())?;
-    let scheme = if node.query() == Some("sslEnabled=true") { "https" } else { "http" };
+    let node = nodes
+        .filter(is_open)
+        .min_by_key(|node| node.host() != own.host())?;
+    let scheme = if node.query() == Some("sslEnabled=true") {
+        "https"
+    } else {
+        "http"
+    };
     Some(format!("{scheme}://{}:{port}", node.host()?))
 }
 
-/// Whether another node serves the registry on the host of this one. Only one of them can have the port of an engine.
+/// Whether another node serves the registry on the host of this one. Only one of them can have the
+/// port of an engine.
 pub fn shares_host(stored: &RowStore, own_instance_id: &str) -> bool {
     let (own, others): (Vec<_>, Vec<_>) =
         serving_nodes(&Draft::new(stored, &|_| None, 0)).partition(|(id, _)| id == own_instance_id);
-    own.iter().any(|(_, own)| others.iter().any(|(_, other)| other.host() == own.host()))
+    own.iter()
+        .any(|(_, own)| others.iter().any(|(_, other)| other.host() == own.host()))
 }
 
 /// The instance id and the endpoint of each node with `--registry-port`.
 fn serving_nodes(draft: &Draft<'_>) -> impl Iterator<Item = (String, Uri)> + use<> {
     let nodes = center_instances(None, draft).unwrap_or_default();
-    nodes.into_iter().filter_map(|node| Some((node.instance_id, node.endpoints.first()?.parse().ok()?)))
+    nodes
+        .into_iter()
+        .filter_map(|node| Some((node.instance_id, node.endpoints.first()?.parse().ok()?)))
 }
 
 #[cfg(test)]

@@ -10,7 +10,10 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use Verb::{Delete, Get, Post, Put};
     Some(match path {
         ["engines"] => &[(Get, AnyNode, show::list), (Post, Leader, manage::create)],
-        ["engines", _] => &[(Get, AnyNode, show::detail), (Delete, Leader, manage::delete)],
+        ["engines", _] => &[
+            (Get, AnyNode, show::detail),
+            (Delete, Leader, manage::delete),
+        ],
         ["engines", _, "jobs"] => &[(Get, AnyNode, jobs::list)],
         ["engines", _, "jobs", _] => &[(Get, AnyNode, jobs::get)],
         ["engines", _, "actions"] => &[(Put, AnyNode, jobs::retry)],

@@ -17,8 +17,8 @@ use crate::v4::schemas;
 pub const FLAVOR: &str = "cse.shared";
 /// The engine that always exists. It has no row.
 pub const DEFAULT_ENGINE: &str = "default";
-/// How many seconds the jobs of a deleted engine can be read. Then they are unknown, too: Huawei's Terraform provider
-/// waits for this, at most 20 minutes, before it treats a deletion as finished.
+/// How many seconds the jobs of a deleted engine can be read. Then they are unknown, too: Huawei's
+/// Terraform provider waits for this, at most 20 minutes, before it treats a deletion as finished.
 const JOBS_AFTER_DELETION: i64 = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,8 @@ pub struct EngineRow {
     pub deleted: Option<i64>,
     /// The number of its last job. 0: it had none.
     pub last_job: u32,
-    /// `None`: the default engine, which has the ports of the registry, or one from a backup without ports.
+    /// `None`: the default engine, which has the ports of the registry, or one from a backup
+    /// without ports.
     pub port: Option<u16>,
 }
 
@@ -58,7 +59,8 @@ impl EngineRow {
 
     /// Nothing of the engine can be read anymore.
     pub fn is_forgotten(&self, now: i64) -> bool {
-        self.deleted.is_some_and(|deleted| now >= deleted + JOBS_AFTER_DELETION)
+        self.deleted
+            .is_some_and(|deleted| now >= deleted + JOBS_AFTER_DELETION)
     }
 
     /// Every instance in the engine's domain.
@@ -67,7 +69,8 @@ impl EngineRow {
     }
 }
 
-/// An engine's id is computed from its name. So concurrent requests cannot create two engines with the same name.
+/// An engine's id is computed from its name. So concurrent requests cannot create two engines with
+/// the same name.
 pub fn id_of(name: &str) -> String {
     Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string()
 }
@@ -84,22 +87,36 @@ pub fn existing(draft: &Draft<'_>) -> Result<Vec<EngineRow>, Failure> {
 /// The engine of the path.
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let engine = required_or_deleted(call, draft)?;
-    if engine.deleted.is_some() { Err(unknown(call)) } else { Ok(engine) }
+    if engine.deleted.is_some() {
+        Err(unknown(call))
+    } else {
+        Ok(engine)
+    }
 }
 
-/// The engine of the path, also if it was deleted and its jobs can still be read. The caller must have its domain.
+/// The engine of the path, also if it was deleted and its jobs can still be read. The caller must
+/// have its domain.
 pub fn required_or_deleted(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let id = call.parameter(1);
-    let engine =
-        if id == id_of(DEFAULT_ENGINE) { Some(EngineRow::of_default()) } else { draft.get(&engine_key(id))? };
-    let engine = engine.filter(|engine| !engine.is_forgotten(call.request.now)).ok_or_else(|| unknown(call))?;
+    let engine = if id == id_of(DEFAULT_ENGINE) {
+        Some(EngineRow::of_default())
+    } else {
+        draft.get(&engine_key(id))?
+    };
+    let engine = engine
+        .filter(|engine| !engine.is_forgotten(call.request.now))
+        .ok_or_else(|| unknown(call))?;
     call.access.check_domain(&engine.name)?;
     Ok(engine)
 }
 
 fn unknown(call: &Call<'_>) -> Failure {
     let shown: String = call.parameter(1).chars().take(64).collect();
-    EngineError::new(EngineErrorCode::UnknownEngine, format!("there is no engine with id '{shown}'")).into()
+    EngineError::new(
+        EngineErrorCode::UnknownEngine,
+        format!("there is no engine with id '{shown}'"),
+    )
+    .into()
 }
 
 /// Deletes all that clients have stored in the domain.
@@ -126,5 +143,8 @@ pub fn jobs_of(engine_id: &str) -> RowKey<Value> {
 }
 
 pub fn job_key(engine_id: &str, number: u32) -> RowKey<Value> {
-    RowKey::new(RegistryTable::EngineJob, &[engine_id, &format!("{number:010}")])
+    RowKey::new(
+        RegistryTable::EngineJob,
+        &[engine_id, &format!("{number:010}")],
+    )
 }

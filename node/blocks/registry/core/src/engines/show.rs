@@ -1,4 +1,5 @@
-//! How engines look to clients: all fields of Huawei's API. What exists only in its cloud is `null` or empty.
+//! How engines look to clients: all fields of Huawei's API. What exists only in its cloud is `null`
+//! or empty.
 
 use std::collections::BTreeSet;
 
@@ -16,22 +17,36 @@ use crate::error::RegistryError;
 
 /// `GET engines?offset=&limit=&type=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (offset, limit) = (number(call, "offset", 0)?, number(call, "limit", usize::MAX)?);
+    let (offset, limit) = (
+        number(call, "offset", 0)?,
+        number(call, "limit", usize::MAX)?,
+    );
     let wanted = call.request.query("type").unwrap_or_default();
     let mut engines = rows::existing(draft)?;
     engines.retain(|engine| call.access.has_domain(&engine.name));
-    if !["", "ALL", "CSE"].iter().any(|kind| kind.eq_ignore_ascii_case(wanted)) {
+    if !["", "ALL", "CSE"]
+        .iter()
+        .any(|kind| kind.eq_ignore_ascii_case(wanted))
+    {
         engines.clear();
     }
-    let page: Vec<Value> =
-        engines.iter().skip(offset).take(limit).map(|engine| list_item(engine, call, draft)).collect();
-    Ok(RegistryAnswer::json(&json!({"total": engines.len(), "data": page})))
+    let page: Vec<Value> = engines
+        .iter()
+        .skip(offset)
+        .take(limit)
+        .map(|engine| list_item(engine, call, draft))
+        .collect();
+    Ok(RegistryAnswer::json(
+        &json!({"total": engines.len(), "data": page}),
+    ))
 }
 
 fn number(call: &Call<'_>, name: &str, default: usize) -> Result<usize, RegistryError> {
     match call.request.query(name) {
         None | Some("") => Ok(default),
-        Some(text) => text.parse().map_err(|_| RegistryError::invalid(format!("{name} is not a number from 0"))),
+        Some(text) => text
+            .parse()
+            .map_err(|_| RegistryError::invalid(format!("{name} is not a number from 0"))),
     }
 }
 
@@ -85,7 +100,12 @@ pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// What the list and the details have in common.
 fn common(engine: &EngineRow, call: &Call<'_>) -> Value {
     let settings = call.settings;
-    let zones: BTreeSet<&str> = settings.cluster.nodes.iter().map(|node| &*node.zone).collect();
+    let zones: BTreeSet<&str> = settings
+        .cluster
+        .nodes
+        .iter()
+        .map(|node| &*node.zone)
+        .collect();
     json!({
         "id": engine.id(),
         "name": engine.name,
@@ -119,13 +139,22 @@ fn common(engine: &EngineRow, call: &Call<'_>) -> Value {
     })
 }
 
-/// Where clients reach the engine. Its port serves both APIs. The URLs are `null` if no node has that port.
+/// Where clients reach the engine. Its port serves both APIs. The URLs are `null` if no node has
+/// that port.
 fn entrypoint(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     let cluster = &call.settings.cluster;
-    let own = engine.port.and_then(|port| ports::url_of(port, call, draft));
-    let [registry_url, kie_url] = [&cluster.registry_url, &cluster.kie_url]
-        .map(|of_default| if engine.name == DEFAULT_ENGINE { Some(of_default.as_str()) } else { own.as_deref() });
-    let address = registry_url.and_then(|url| Some(bare_host(url.parse::<Uri>().ok()?.host()?).to_owned()));
+    let own = engine
+        .port
+        .and_then(|port| ports::url_of(port, call, draft));
+    let [registry_url, kie_url] = [&cluster.registry_url, &cluster.kie_url].map(|of_default| {
+        if engine.name == DEFAULT_ENGINE {
+            Some(of_default.as_str())
+        } else {
+            own.as_deref()
+        }
+    });
+    let address =
+        registry_url.and_then(|url| Some(bare_host(url.parse::<Uri>().ok()?.host()?).to_owned()));
     let entry = |url: Option<&str>| {
         json!({
             "masterEntrypoint": url,
@@ -157,12 +186,20 @@ fn bare_host(of_url: &str) -> &str {
 }
 
 const fn status(available: bool) -> &'static str {
-    if available { "Available" } else { "Unavailable" }
+    if available {
+        "Available"
+    } else {
+        "Unavailable"
+    }
 }
 
 /// Whether clients need an account: `RBAC` or `NONE`.
 pub fn auth_type(call: &Call<'_>) -> &'static str {
-    if call.settings.accounts.is_some() { "RBAC" } else { "NONE" }
+    if call.settings.accounts.is_some() {
+        "RBAC"
+    } else {
+        "NONE"
+    }
 }
 
 fn extend(object: &mut Value, more: Value) {

@@ -1,4 +1,5 @@
-//! `POST /v3/auth/tokens`: gives a token to a name and its password, as the identity service of Huawei's cloud does.
+//! `POST /v3/auth/tokens`: gives a token to a name and its password, as the identity service of
+//! Huawei's cloud does.
 
 use chrono::{DateTime, Duration};
 use http::StatusCode;
@@ -19,17 +20,27 @@ pub const ROUTES: &[Route] = &[(Verb::Post, RunsAt::Leader, issue)];
 const SUBJECT_TOKEN: HeaderName = HeaderName::from_static("x-subject-token");
 const LIFE: Duration = Duration::hours(24);
 
-/// The token is in a header, and its details are in the body. Without accounts every name gets a token, and tokens are
-/// not checked.
+/// The token is in a header, and its details are in the body. Without accounts every name gets a
+/// token, and tokens are not checked.
 fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: Value = input::body(call, MAX_BODY)?;
-    let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    let text = |pointer: &str| {
+        body.pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
     let name = text("/auth/identity/password/user/name");
     if name.is_empty() {
         return Err(RegistryError::invalid("auth.identity.password.user.name is missing").into());
     }
     let token = if call.settings.accounts.is_some() {
-        sign_in(call, name, text("/auth/identity/password/user/password"), LIFE, draft)?
+        sign_in(
+            call,
+            name,
+            text("/auth/identity/password/user/password"),
+            LIFE,
+            draft,
+        )?
     } else {
         draft.new_id()
     };
@@ -47,5 +58,8 @@ fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 fn utc(seconds: i64) -> String {
-    DateTime::from_timestamp(seconds, 0).unwrap_or_default().format("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    DateTime::from_timestamp(seconds, 0)
+        .unwrap_or_default()
+        .format("%Y-%m-%dT%H:%M:%S.%6fZ")
+        .to_string()
 }

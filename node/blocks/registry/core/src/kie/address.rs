@@ -5,14 +5,25 @@ use crate::tenant::Tenant;
 
 /// The tenant of a request. The project is that of the path.
 pub fn tenant_of(request: &RegistryRequest, project: &str) -> Tenant {
-    let or_default = |name: &str| if name.is_empty() { "default".to_owned() } else { name.to_owned() };
+    let or_default = |name: &str| {
+        if name.is_empty() {
+            "default".to_owned()
+        } else {
+            name.to_owned()
+        }
+    };
     let domain = request.header("x-domain-name").unwrap_or_default();
-    Tenant { domain: or_default(domain), project: or_default(project) }
+    Tenant {
+        domain: or_default(domain),
+        project: or_default(project),
+    }
 }
 
 /// Tenant and endpoint of `GET /v1/{project}/kie/{endpoint}`.
 pub fn read_of(request: &RegistryRequest) -> Option<(Tenant, &str)> {
-    let [version, project, api, endpoint] = &*request.path else { return None };
+    let [version, project, api, endpoint] = &*request.path else {
+        return None;
+    };
     let matches = request.verb == Some(Verb::Get) && version == "v1" && api == "kie";
     matches.then(|| (tenant_of(request, project), &**endpoint))
 }
@@ -22,11 +33,16 @@ pub fn is_for_values(request: &RegistryRequest) -> bool {
     matches!(&*request.path, [version, _, api, endpoint, ..] if version == "v1" && api == "kie" && endpoint == "kv")
 }
 
-/// Whether a request only reads values of the domain `default`. The operator may allow this without an account.
-/// If names have owners, that domain is the namespace of the app that asks.
+/// Whether a request only reads values of the domain `default`. The operator may allow this without
+/// an account. If names have owners, that domain is the namespace of the app that asks.
 pub fn reads_default_values(request: &RegistryRequest) -> bool {
-    let open_domain = request.app.as_ref().map_or("default", |app| app.namespace.as_str());
-    request.verb == Some(Verb::Get) && is_for_values(request) && tenant_of(request, "").domain == open_domain
+    let open_domain = request
+        .app
+        .as_ref()
+        .map_or("default", |app| app.namespace.as_str());
+    request.verb == Some(Verb::Get)
+        && is_for_values(request)
+        && tenant_of(request, "").domain == open_domain
 }
 
 #[cfg(test)]
@@ -37,8 +53,12 @@ mod tests {
     #[test]
     fn the_default_domain_of_an_app_is_its_namespace() {
         for (domain, is_open) in [("prod", true), ("default", false)] {
-            let mut request = RegistryRequest::internal(Verb::Get, &["v1", "shop", "kie", "kv"], domain, "", 0);
-            request.app = Some(SidecarCaller { namespace: "prod".to_owned(), app_id: "shop".to_owned() });
+            let mut request =
+                RegistryRequest::internal(Verb::Get, &["v1", "shop", "kie", "kv"], domain, "", 0);
+            request.app = Some(SidecarCaller {
+                namespace: "prod".to_owned(),
+                app_id: "shop".to_owned(),
+            });
             assert_eq!(reads_default_values(&request), is_open, "{domain}");
         }
     }
@@ -53,8 +73,18 @@ mod tests {
             (Verb::Get, "v1/shop/kie/revision/id", "", false),
             (Verb::Get, "internal/shop/kie/kv", "", false),
         ] {
-            let request = RegistryRequest::internal(verb, &path.split('/').collect::<Vec<_>>(), domain, "", 0);
-            assert_eq!(reads_default_values(&request), is_open, "{verb:?} {path} {domain}");
+            let request = RegistryRequest::internal(
+                verb,
+                &path.split('/').collect::<Vec<_>>(),
+                domain,
+                "",
+                0,
+            );
+            assert_eq!(
+                reads_default_values(&request),
+                is_open,
+                "{verb:?} {path} {domain}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Changes the values of a domain. Each change has the next revision, and adds a text to the history of its value.
+//! Changes the values of a domain. Each change has the next revision, and adds a text to the
+//! history of its value.
 
 use std::collections::BTreeSet;
 
@@ -40,12 +41,22 @@ pub fn edit<T>(
 ) -> Result<T, Failure> {
     let tenant = &call.tenant;
     if tenant.domain.len().max(tenant.project.len()) > MAX_TENANT_NAME {
-        return Err(KieError::invalid(format!("domain and project have at most {MAX_TENANT_NAME} bytes")).into());
+        return Err(KieError::invalid(format!(
+            "domain and project have at most {MAX_TENANT_NAME} bytes"
+        ))
+        .into());
     }
     let before = raised_summary(call, &tenant.domain_summary(), draft)?;
     let quota = call.settings.quotas.key_values;
     let writer = call.request.app.as_ref().map(|app| app.app_id.clone());
-    let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, writer, summary: before };
+    let mut editor = DomainEditor {
+        draft,
+        tenant,
+        now: call.request.now,
+        quota,
+        writer,
+        summary: before,
+    };
     let result = work(&mut editor)?;
     let after = editor.summary;
     if after != before {
@@ -54,17 +65,35 @@ pub fn edit<T>(
     Ok(result)
 }
 
-/// Writes the counters of a domain whose values a restore has stored. Its revision is then one that no client knows.
-pub(crate) fn count_restored(call: &Call<'_>, domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+/// Writes the counters of a domain whose values a restore has stored. Its revision is then one that
+/// no client knows.
+pub(crate) fn count_restored(
+    call: &Call<'_>,
+    domain: &str,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let key = RowKey::<DomainSummary>::new(RegistryTable::ConfigurationChange, &[domain]);
     let before = raised_summary(call, &key, draft)?;
-    let values = draft.below(&RowKey::<IgnoredAny>::new(RegistryTable::Configuration, &[domain]))?.len();
-    draft.put(&key, &DomainSummary { changes: before.changes + 1, values, ..before });
+    let values = draft
+        .below(&RowKey::<IgnoredAny>::new(
+            RegistryTable::Configuration,
+            &[domain],
+        ))?
+        .len();
+    draft.put(
+        &key,
+        &DomainSummary {
+            changes: before.changes + 1,
+            values,
+            ..before
+        },
+    );
     Ok(())
 }
 
-/// The counters from which the next change goes on. Clients may know higher revisions than the log does. So each leader
-/// skips those, as the claim of a partition does, and so does each restore: see [`callboard_machine::revision`].
+/// The counters from which the next change goes on. Clients may know higher revisions than the log
+/// does. So each leader skips those, as the claim of a partition does, and so does each restore:
+/// see [`callboard_machine::revision`].
 fn raised_summary(
     call: &Call<'_>,
     key: &RowKey<DomainSummary>,
@@ -75,13 +104,21 @@ fn raised_summary(
     let of_leader = if stored.leader_since == leads_since.as_micros() {
         stored.changes
     } else {
-        revision_floor(stored.changes, Timestamp::from_micros(stored.changed_at), leads_since)
+        revision_floor(
+            stored.changes,
+            Timestamp::from_micros(stored.changed_at),
+            leads_since,
+        )
     };
     let of_restore = draft.peek(&revision_floor_key())?.unwrap_or_default();
     Ok(DomainSummary {
         changes: of_leader.max(of_restore),
         values: stored.values,
-        changed_at: call.request.now.saturating_mul(1_000_000).max(leads_since.as_micros()),
+        changed_at: call
+            .request
+            .now
+            .saturating_mul(1_000_000)
+            .max(leads_since.as_micros()),
         leader_since: leads_since.as_micros(),
     })
 }
@@ -107,7 +144,14 @@ impl DomainEditor<'_, '_> {
 
     pub fn create(&mut self, new: NewConfigValue) -> ConfigValue {
         let id = new.id(self.tenant);
-        let NewConfigValue { key, value, value_type, status, labels, priority } = new;
+        let NewConfigValue {
+            key,
+            value,
+            value_type,
+            status,
+            labels,
+            priority,
+        } = new;
         self.summary.values += 1;
         let created = ConfigValue {
             id,
@@ -126,7 +170,9 @@ impl DomainEditor<'_, '_> {
 
     /// Gives a value the content of `new`, even if its text is empty.
     pub fn replace(&mut self, stored: ConfigRow, new: NewConfigValue) -> ConfigValue {
-        let ConfigRow { mut shown, texts, .. } = stored;
+        let ConfigRow {
+            mut shown, texts, ..
+        } = stored;
         shown.value = new.value;
         shown.value_type = or(new.value_type, &shown.value_type);
         shown.status = or(new.status, &shown.status);
@@ -135,7 +181,12 @@ impl DomainEditor<'_, '_> {
     }
 
     /// Gives a value another text and status. Empty ones stay as they are.
-    pub fn change(&mut self, stored: ConfigRow, text: String, status: String) -> Result<ConfigValue, Failure> {
+    pub fn change(
+        &mut self,
+        stored: ConfigRow,
+        text: String,
+        status: String,
+    ) -> Result<ConfigValue, Failure> {
         let mut changed = stored.shown.clone();
         if text.is_empty() && stored.is_long() {
             let mut long = LongTexts::new(self.draft, self.tenant);
@@ -166,12 +217,20 @@ impl DomainEditor<'_, '_> {
         self.summary.changes += 1;
         value.update_revision = self.summary.revision();
         value.update_time = self.now;
-        self.draft.put(&self.tenant.past_value(&value.id, value.update_revision), &value);
+        self.draft.put(
+            &self.tenant.past_value(&value.id, value.update_revision),
+            &value,
+        );
         texts.push((value.update_revision, value.value.len()));
         for (revision, _) in texts.drain(..surplus(&texts)) {
-            self.draft.delete(&self.tenant.past_value(&value.id, revision));
+            self.draft
+                .delete(&self.tenant.past_value(&value.id, revision));
         }
-        let mut stored = ConfigRow { shown: value, texts, writer: self.writer.clone() };
+        let mut stored = ConfigRow {
+            shown: value,
+            texts,
+            writer: self.writer.clone(),
+        };
         let key = self.tenant.key_value(&stored.shown.id);
         if stored.shown.value.len() <= SHORT_TEXT {
             self.draft.put(&key, &stored);
@@ -179,21 +238,32 @@ impl DomainEditor<'_, '_> {
         }
         let text = std::mem::take(&mut stored.shown.value);
         self.draft.put(&key, &stored);
-        ConfigValue { value: text, ..stored.shown }
+        ConfigValue {
+            value: text,
+            ..stored.shown
+        }
     }
 }
 
 fn or(text: String, otherwise: &str) -> String {
-    if text.is_empty() { otherwise.to_owned() } else { text }
+    if text.is_empty() {
+        otherwise.to_owned()
+    } else {
+        text
+    }
 }
 
 /// How many of the oldest texts are too many.
 fn surplus(texts: &[(u64, usize)]) -> usize {
     let mut bytes = 0;
-    let kept = texts.iter().rev().take(HISTORY_LENGTH).take_while(|(_, length)| {
-        bytes += length;
-        bytes <= HISTORY_BYTES
-    });
+    let kept = texts
+        .iter()
+        .rev()
+        .take(HISTORY_LENGTH)
+        .take_while(|(_, length)| {
+            bytes += length;
+            bytes <= HISTORY_BYTES
+        });
     texts.len() - kept.count().max(1)
 }
 
@@ -203,7 +273,11 @@ mod tests {
 
     #[test]
     fn a_history_is_short_in_number_and_in_bytes() {
-        let of = |count: u64, length| (0..count).map(|revision| (revision, length)).collect::<Vec<_>>();
+        let of = |count: u64, length| {
+            (0..count)
+                .map(|revision| (revision, length))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(surplus(&of(100, 10)), 0);
         assert_eq!(surplus(&of(101, 10)), 1);
         assert_eq!(surplus(&of(4, 131_072)), 0);

@@ -1,5 +1,5 @@
-//! The errors of the configuration API. They have each field twice: in the spelling of the open source server, and in
-//! that of the hosted one.
+//! The errors of the configuration API. They have each field twice: in the spelling of the open
+//! source server, and in that of the hosted one.
 
 use http::StatusCode;
 use serde_json::json;
@@ -43,7 +43,10 @@ pub struct KieError {
 
 impl KieError {
     pub fn new(code: KieErrorCode, detail: impl Into<String>) -> Self {
-        Self { code, detail: detail.into() }
+        Self {
+            code,
+            detail: detail.into(),
+        }
     }
 
     /// An error that needs no further detail.
@@ -61,7 +64,8 @@ impl KieError {
 
     pub fn into_answer(self) -> RegistryAnswer {
         let number = self.code as u32;
-        let status = StatusCode::from_u16((number / 1000) as u16).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let status = StatusCode::from_u16((number / 1000) as u16)
+            .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let (code, message) = (number.to_string(), self.code.message());
         let body = json!({
             "errorCode": code, "errorMessage": message, "detail": self.detail,

@@ -32,7 +32,9 @@ impl DuplicateRule {
             Some("skip") => Ok(Self::Skip),
             Some("abort") => Ok(Self::Stop),
             // An import must not replace values because a parameter was forgotten.
-            None | Some(_) => Err(KieError::invalid("the parameter override is needed: force, skip or abort")),
+            None | Some(_) => Err(KieError::invalid(
+                "the parameter override is needed: force, skip or abort",
+            )),
         }
     }
 }
@@ -59,12 +61,17 @@ struct RefusedValue {
 
 impl RefusedValue {
     fn new(value: NewConfigValue, error: KieError) -> Self {
-        Self { key: value.key, labels: value.labels, error_code: error.code as u32, error_message: error.detail }
+        Self {
+            key: value.key,
+            labels: value.labels,
+            error_code: error.code as u32,
+            error_message: error.detail,
+        }
     }
 }
 
-/// `POST file?override=&label=`. The body is the file, or a form that has it as `upload_file`. Labels of the query
-/// replace those in the file.
+/// `POST file?override=&label=`. The body is the file, or a form that has it as `upload_file`.
+/// Labels of the query replace those in the file.
 pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rule = DuplicateRule::of(call.request.query("override"))?;
     if rule == DuplicateRule::Replace {
@@ -115,17 +122,31 @@ fn import_value(
 
 fn imported_file(call: &Call<'_>) -> Result<ImportedFile, Failure> {
     let content = call.request.header("content-type").unwrap_or_default();
-    let Some((_, boundary)) = content.split_once("boundary=") else { return json_body(call) };
-    let boundary = boundary.split(';').next().unwrap_or_default().trim().trim_matches('"');
+    let Some((_, boundary)) = content.split_once("boundary=") else {
+        return json_body(call);
+    };
+    let boundary = boundary
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .trim_matches('"');
     let file = uploaded_file(&call.request.body, boundary);
-    Ok(read(file.ok_or_else(|| KieError::invalid("the form has no upload_file"))?)?)
+    Ok(read(file.ok_or_else(|| {
+        KieError::invalid("the form has no upload_file")
+    })?)?)
 }
 
 /// The part `upload_file` of a form.
 fn uploaded_file<'a>(form: &'a [u8], boundary: &str) -> Option<&'a [u8]> {
     let delimiter = format!("--{boundary}");
-    let parts = std::str::from_utf8(form).ok()?.split(&delimiter).filter_map(|part| part.split_once("\r\n\r\n"));
-    let (_, file) = parts.into_iter().find(|(headers, _)| headers.contains("upload_file"))?;
+    let parts = std::str::from_utf8(form)
+        .ok()?
+        .split(&delimiter)
+        .filter_map(|part| part.split_once("\r\n\r\n"));
+    let (_, file) = parts
+        .into_iter()
+        .find(|(headers, _)| headers.contains("upload_file"))?;
     Some(file.as_bytes())
 }
 
@@ -141,21 +162,30 @@ struct FileMetadata {
     annotations: BTreeMap<String, String>,
 }
 
-/// `POST download?label=&match=`: the values with these ids, or all if there are none. [`import`] reads the answer.
+/// `POST download?label=&match=`: the values with these ids, or all if there are none. [`import`]
+/// reads the answer.
 pub fn export(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let labels = LabelFilter::of(call.request)?;
-    let IdList { ids } = if call.request.body.is_empty() { IdList::default() } else { json_body(call)? };
+    let IdList { ids } = if call.request.body.is_empty() {
+        IdList::default()
+    } else {
+        json_body(call)?
+    };
     check_items(ids.len())?;
     let mut found: Vec<ConfigRow> = if ids.is_empty() {
         draft.below(&call.tenant.key_values())?
     } else {
         let rows = ids.iter().map(|id| draft.peek(&call.tenant.key_value(id)));
-        rows.filter_map(Result::transpose).collect::<Result<_, _>>()?
+        rows.filter_map(Result::transpose)
+            .collect::<Result<_, _>>()?
     };
     found.retain(|stored| labels.accepts(&stored.shown.labels));
     found.sort_by_key(|stored| in_list(&stored.shown));
     let data = with_texts(found, &call.tenant, draft)?;
-    let metadata = FileMetadata { version: "1", annotations: BTreeMap::new() };
+    let metadata = FileMetadata {
+        version: "1",
+        annotations: BTreeMap::new(),
+    };
     Ok(RegistryAnswer::json(&ExportedFile { data, metadata }))
 }
 
@@ -168,7 +198,10 @@ mod tests {
         let form = "--b\r\nContent-Disposition: form-data; name=\"other\"\r\n\r\nx\r\n\
             --b\r\nContent-Disposition: form-data; name=\"upload_file\"\r\n\r\n{}\r\n--b--\r\n";
         assert_eq!(uploaded_file(form.as_bytes(), "b"), Some(&b"{}\r\n"[..]));
-        assert_eq!(uploaded_file(b"--b\r\nname=\"other\"\r\n\r\nx\r\n--b--", "b"), None);
+        assert_eq!(
+            uploaded_file(b"--b\r\nname=\"other\"\r\n\r\nx\r\n--b--", "b"),
+            None
+        );
         assert_eq!(uploaded_file(b"", ""), None);
     }
 }

@@ -21,14 +21,38 @@ const MAX_LABELS: usize = 6;
 const MAX_LABEL_NAME: usize = 32;
 const MAX_LABEL_VALUE: usize = 160;
 
-const NAMES: [&str; 8] = ["key", "value", "value_type", "status", "labels", "priority", "ids", "data"];
-pub const TEXT_TYPES: [&str; 8] = ["", "text", "string", "ini", "json", "yaml", "properties", "xml"];
+const NAMES: [&str; 8] = [
+    "key",
+    "value",
+    "value_type",
+    "status",
+    "labels",
+    "priority",
+    "ids",
+    "data",
+];
+pub const TEXT_TYPES: [&str; 8] = [
+    "",
+    "text",
+    "string",
+    "ini",
+    "json",
+    "yaml",
+    "properties",
+    "xml",
+];
 
 /// Reads a JSON body.
 pub fn json_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, Failure> {
-    let content = call.request.header("content-type").unwrap_or("application/json");
+    let content = call
+        .request
+        .header("content-type")
+        .unwrap_or("application/json");
     if !content.to_ascii_lowercase().contains("json") {
-        let answer = RegistryAnswer::text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "415: Unsupported Media Type");
+        let answer = RegistryAnswer::text(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "415: Unsupported Media Type",
+        );
         return Err(Failure::Answer(Box::new(answer)));
     }
     Ok(read(&call.request.body)?)
@@ -41,7 +65,10 @@ pub fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, KieError> {
 /// Reads a `T`, whose fields have these names. Names that are not among them stay as they are.
 pub fn read_names<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, KieError> {
     if text.len() > MAX_BODY {
-        return Err(KieError::invalid(format!("the body has {} bytes, the limit is {MAX_BODY}", text.len())));
+        return Err(KieError::invalid(format!(
+            "the body has {} bytes, the limit is {MAX_BODY}",
+            text.len()
+        )));
     }
     json::read(text, names).map_err(KieError::invalid)
 }
@@ -49,23 +76,42 @@ pub fn read_names<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T,
 /// Refuses a longer list.
 pub fn check_items(count: usize) -> Result<(), KieError> {
     if count > MAX_ITEMS {
-        return Err(KieError::invalid(format!("the list has {count} elements, the limit is {MAX_ITEMS}")));
+        return Err(KieError::invalid(format!(
+            "the list has {count} elements, the limit is {MAX_ITEMS}"
+        )));
     }
     Ok(())
 }
 
 fn require(valid: bool, field: &str, rule: &str) -> Result<(), KieError> {
-    if valid { Ok(()) } else { Err(KieError::invalid(format!("{field} is not valid: {rule}"))) }
+    if valid {
+        Ok(())
+    } else {
+        Err(KieError::invalid(format!("{field} is not valid: {rule}")))
+    }
 }
 
 fn is_made_of(text: &str, marks: &str) -> bool {
-    text.chars().all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
+    text.chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
 }
 
 pub fn check_value(new: &NewConfigValue) -> Result<(), KieError> {
-    require((1..=MAX_KEY).contains(&new.key.len()), "key", "1 to 2048 characters")?;
-    require(is_made_of(&new.key, "._:-"), "key", "letters, digits and '._:-'")?;
-    require(TEXT_TYPES.contains(&&*new.value_type), "value_type", "text, string, ini, json, yaml, properties or xml")?;
+    require(
+        (1..=MAX_KEY).contains(&new.key.len()),
+        "key",
+        "1 to 2048 characters",
+    )?;
+    require(
+        is_made_of(&new.key, "._:-"),
+        "key",
+        "letters, digits and '._:-'",
+    )?;
+    require(
+        TEXT_TYPES.contains(&&*new.value_type),
+        "value_type",
+        "text, string, ini, json, yaml, properties or xml",
+    )?;
     check_text(&new.value)?;
     check_status(&new.status)?;
     check_labels(&new.labels, MAX_LABELS)
@@ -77,16 +123,28 @@ pub fn check_text(text: &str) -> Result<(), KieError> {
 
 /// The status may be missing.
 pub fn check_status(status: &str) -> Result<(), KieError> {
-    require(["", "enabled", "disabled"].contains(&status), "status", "enabled or disabled")
+    require(
+        ["", "enabled", "disabled"].contains(&status),
+        "status",
+        "enabled or disabled",
+    )
 }
 
 pub fn check_labels(labels: &BTreeMap<String, String>, max: usize) -> Result<(), KieError> {
     require(labels.len() <= max, "labels", &format!("at most {max}"))?;
     for (name, value) in labels {
         let valid = (1..=MAX_LABEL_NAME).contains(&name.len()) && is_made_of(name, "._-");
-        require(valid, "the name of a label", "1 to 32 letters, digits and '._-'")?;
+        require(
+            valid,
+            "the name of a label",
+            "1 to 32 letters, digits and '._-'",
+        )?;
         let valid = value.len() <= MAX_LABEL_VALUE && is_made_of(value, "._-");
-        require(valid, "the value of a label", "at most 160 letters, digits and '._-'")?;
+        require(
+            valid,
+            "the value of a label",
+            "at most 160 letters, digits and '._-'",
+        )?;
     }
     Ok(())
 }
@@ -96,13 +154,18 @@ mod tests {
     use super::*;
 
     fn check(change: impl FnOnce(&mut NewConfigValue)) -> bool {
-        let mut new = NewConfigValue { key: "a".to_owned(), ..NewConfigValue::default() };
+        let mut new = NewConfigValue {
+            key: "a".to_owned(),
+            ..NewConfigValue::default()
+        };
         change(&mut new);
         check_value(&new).is_ok()
     }
 
     fn labels(count: usize, name: &str, value: &str) -> BTreeMap<String, String> {
-        (0..count).map(|number| (format!("{name}{number}"), value.to_owned())).collect()
+        (0..count)
+            .map(|number| (format!("{name}{number}"), value.to_owned()))
+            .collect()
     }
 
     #[test]

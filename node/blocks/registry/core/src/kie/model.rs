@@ -57,7 +57,11 @@ impl NewConfigValue {
     /// The id that the original server gives such a value.
     pub fn id(&self, tenant: &Tenant) -> String {
         let Tenant { domain, project } = tenant;
-        let path = format!("{domain}/{project}/{}/{}", self.key, label_format(&self.labels));
+        let path = format!(
+            "{domain}/{project}/{}/{}",
+            self.key,
+            label_format(&self.labels)
+        );
         hex::encode(Sha256::digest(path))
     }
 }
@@ -66,7 +70,11 @@ pub fn label_format(labels: &BTreeMap<String, String>) -> String {
     if labels.is_empty() {
         return "none".to_owned();
     }
-    labels.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("::")
+    labels
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect::<Vec<_>>()
+        .join("::")
 }
 
 /// The row of a value.
@@ -76,7 +84,8 @@ pub struct ConfigRow {
     pub shown: ConfigValue,
     /// Revision and length in bytes of each text in the history. The last one is the present text.
     pub texts: Vec<(u64, usize)>,
-    /// The app that has written the value last, if names had owners then. The value counts for its limits.
+    /// The app that has written the value last, if names had owners then. The value counts for its
+    /// limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<String>,
 }
@@ -84,8 +93,16 @@ pub struct ConfigRow {
 impl ConfigRow {
     /// The size of the history in bytes. Each entry has the key, the labels and a text.
     pub fn history_bytes(&self) -> usize {
-        let labels: usize = self.shown.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
-        self.texts.iter().map(|(_, length)| self.shown.key.len() + labels + length).sum()
+        let labels: usize = self
+            .shown
+            .labels
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
+        self.texts
+            .iter()
+            .map(|(_, length)| self.shown.key.len() + labels + length)
+            .sum()
     }
 
     /// How long the present text is, in bytes.
@@ -126,12 +143,26 @@ mod tests {
 
     #[test]
     fn the_order_of_labels_does_not_change_an_id() {
-        let tenant = Tenant { domain: "default".to_owned(), project: "p".to_owned() };
-        let labels = |pairs: [(&str, &str); 2]| pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let new = |labels| NewConfigValue { key: "k".to_owned(), labels, ..NewConfigValue::default() };
+        let tenant = Tenant {
+            domain: "default".to_owned(),
+            project: "p".to_owned(),
+        };
+        let labels = |pairs: [(&str, &str); 2]| {
+            pairs
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into()
+        };
+        let new = |labels| NewConfigValue {
+            key: "k".to_owned(),
+            labels,
+            ..NewConfigValue::default()
+        };
         let one = new(labels([("b", "2"), ("a", "1")]));
         assert_eq!(label_format(&one.labels), "a=1::b=2");
-        assert_eq!(one.id(&tenant), new(labels([("a", "1"), ("b", "2")])).id(&tenant));
+        assert_eq!(
+            one.id(&tenant),
+            new(labels([("a", "1"), ("b", "2")])).id(&tenant)
+        );
         assert_ne!(one.id(&tenant), new(BTreeMap::new()).id(&tenant));
         assert_eq!(label_format(&BTreeMap::new()), "none");
     }

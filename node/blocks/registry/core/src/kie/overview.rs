@@ -61,10 +61,14 @@ impl KieListing<'_> {
         let key_of = |texts: &[&str]| RowKey::<ConfigRow>::new(RegistryTable::Configuration, texts);
         let after: Vec<&str> = self.after.iter().flatten().map(String::as_str).collect();
         let (wanted, first) = (key_of(self.domain.as_slice()), key_of(&after));
-        let rows = store.below_from(wanted.bytes(), first.bytes()).filter(|row| row.key() != first.bytes());
+        let rows = store
+            .below_from(wanted.bytes(), first.bytes())
+            .filter(|row| row.key() != first.bytes());
         let mut found = Vec::new();
         for (visited, row) in rows.enumerate() {
-            let Ok(place) = KieCursor::try_from(keys::texts(row.key())) else { continue };
+            let Ok(place) = KieCursor::try_from(keys::texts(row.key())) else {
+                continue;
+            };
             if self.project.is_none_or(|project| project == place[1]) {
                 let value = overview(&place, read(row.value())?);
                 found.extend(self.key.is_none_or(|key| key == value.key).then_some(value));
@@ -79,7 +83,12 @@ impl KieListing<'_> {
 
 /// The id of the value with this key and these labels.
 pub fn value_id(tenant: &Tenant, key: &str, labels: &BTreeMap<String, String>) -> String {
-    NewConfigValue { key: key.to_owned(), labels: labels.clone(), ..NewConfigValue::default() }.id(tenant)
+    NewConfigValue {
+        key: key.to_owned(),
+        labels: labels.clone(),
+        ..NewConfigValue::default()
+    }
+    .id(tenant)
 }
 
 fn overview(place: &KieCursor, row: ConfigRow) -> KieOverview {
@@ -108,15 +117,46 @@ mod tests {
     #[test]
     fn pages_have_the_values_of_all_tenants_once() {
         let mut registry = MemoryRegistry::default();
-        let id = create(&mut registry, &json!({ "key": "a", "value": "1", "labels": { "app": "shop" } }));
-        create(&mut registry, &json!({ "key": "b", "value": "x".repeat(2_000) }));
-        send(&mut registry, "POST /v1/other/kie/kv", &json!({ "key": "a", "value": "2" }));
+        let id = create(
+            &mut registry,
+            &json!({ "key": "a", "value": "1", "labels": { "app": "shop" } }),
+        );
+        create(
+            &mut registry,
+            &json!({ "key": "b", "value": "x".repeat(2_000) }),
+        );
+        send(
+            &mut registry,
+            "POST /v1/other/kie/kv",
+            &json!({ "key": "a", "value": "2" }),
+        );
         let page = |listing: KieListing<'_>| listing.page(&registry.store).unwrap();
-        let (first, after) = page(KieListing { limit: 2, ..KieListing::default() });
-        let (rest, end) = page(KieListing { limit: 2, after, ..KieListing::default() });
+        let (first, after) = page(KieListing {
+            limit: 2,
+            ..KieListing::default()
+        });
+        let (rest, end) = page(KieListing {
+            limit: 2,
+            after,
+            ..KieListing::default()
+        });
         assert_eq!((first.len(), rest.len(), end), (2, 1, None));
-        assert!(first.iter().any(|value| value.text.is_none() && value.size == 2_000));
-        let (one, _) = page(KieListing { project: Some("default"), key: Some("a"), limit: 9, ..KieListing::default() });
-        assert_eq!(one.iter().map(|value| value_id(&value.tenant, "a", &value.labels)).collect::<Vec<_>>(), [id]);
+        assert!(
+            first
+                .iter()
+                .any(|value| value.text.is_none() && value.size == 2_000)
+        );
+        let (one, _) = page(KieListing {
+            project: Some("default"),
+            key: Some("a"),
+            limit: 9,
+            ..KieListing::default()
+        });
+        assert_eq!(
+            one.iter()
+                .map(|value| value_id(&value.tenant, "a", &value.labels))
+                .collect::<Vec<_>>(),
+            [id]
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Governance policies: how clients retry, limit and balance their calls.
 //!
-//! Each is a configuration value, because clients read them from there. So a policy that was written as a value is
-//! shown here, too. The text of the value is YAML. This API writes it as JSON, which is YAML that all clients read
-//! alike: without quotes, a text such as `yes` is a boolean to some of them.
+//! Each is a configuration value, because clients read them from there. So a policy that was
+//! written as a value is shown here, too. The text of the value is YAML. This API writes it as
+//! JSON, which is YAML that all clients read alike: without quotes, a text such as `yes` is a
+//! boolean to some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +56,9 @@ impl GovernancePolicy {
 
 fn specification(text: &str, draft: &mut Draft<'_>) -> Option<Map<String, Value>> {
     let tree = document::read(text, draft.budget()).ok()?;
-    let Value::Object(specification) = tree.root else { return None };
+    let Value::Object(specification) = tree.root else {
+        return None;
+    };
     draft.keep(tree.memory);
     Some(specification)
 }
@@ -77,7 +80,16 @@ fn policy_text(kind: &PolicyKind, name: &str, mut spec: Map<String, Value>) -> S
 
 /// `POST {kind}`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (kind, GovernancePolicy { mut name, spec, selector, status, .. }) = policy_body(call)?;
+    let (
+        kind,
+        GovernancePolicy {
+            mut name,
+            spec,
+            selector,
+            status,
+            ..
+        },
+    ) = policy_body(call)?;
     if name.is_empty() && kind.name == MATCH_GROUP {
         name = format!("scene-{}", &draft.new_id()[..8]);
     }
@@ -87,7 +99,11 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let new = NewConfigValue {
         key: kind.key_of(&name),
         value: policy_text(kind, &name, spec),
-        status: if status.is_empty() { "enabled".to_owned() } else { status },
+        status: if status.is_empty() {
+            "enabled".to_owned()
+        } else {
+            status
+        },
         labels: selector,
         ..NewConfigValue::default()
     };
@@ -102,10 +118,14 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn required_policy(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<GovernancePolicy, Failure> {
     let kind = PolicyKind::of(call.parameter(1))?;
-    Ok(GovernancePolicy::of(required(call, draft)?, kind, draft).ok_or_else(KieError::not_found)?)
+    Ok(
+        GovernancePolicy::of(required(call, draft)?, kind, draft)
+            .ok_or_else(KieError::not_found)?,
+    )
 }
 
-/// `PUT {kind}/{id}`: another specification and status. Name and selector stay, because the id depends on them.
+/// `PUT {kind}/{id}`: another specification and status. Name and selector stay, because the id
+/// depends on them.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (kind, GovernancePolicy { spec, status, .. }) = policy_body(call)?;
     let name = required_policy(call, draft)?.name;
@@ -119,10 +139,15 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut ids = BTreeSet::from([policy.id.clone()]);
     if policy.kind == MATCH_GROUP {
         let stored = draft.below(&call.tenant.key_values())?;
-        let others = stored.into_iter().map(|stored| stored.shown).filter(|value| {
-            let mut names = POLICY_KINDS.iter().filter_map(|kind| kind.policy_name(&value.key));
-            value.labels == policy.selector && names.any(|name| name == policy.name)
-        });
+        let others = stored
+            .into_iter()
+            .map(|stored| stored.shown)
+            .filter(|value| {
+                let mut names = POLICY_KINDS
+                    .iter()
+                    .filter_map(|kind| kind.policy_name(&value.key));
+                value.labels == policy.selector && names.any(|name| name == policy.name)
+            });
         ids.extend(others.map(|value| value.id));
     }
     edit(call, draft, |editor| editor.delete(&ids))?;
@@ -130,9 +155,18 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 /// The policies of a kind that are for the application and the environment of the query.
-fn policies_of(call: &Call<'_>, kind: &PolicyKind, draft: &mut Draft<'_>) -> Result<Vec<GovernancePolicy>, Failure> {
+fn policies_of(
+    call: &Call<'_>,
+    kind: &PolicyKind,
+    draft: &mut Draft<'_>,
+) -> Result<Vec<GovernancePolicy>, Failure> {
     let wanted = ["app", "environment"].map(|name| {
-        (name, call.request.query(name).filter(|value| !value.is_empty() && (name, *value) != ("environment", "all")))
+        (
+            name,
+            call.request
+                .query(name)
+                .filter(|value| !value.is_empty() && (name, *value) != ("environment", "all")),
+        )
     });
     let mut found = draft.below(&call.tenant.key_values())?;
     found.retain(|ConfigRow { shown, .. }| {
@@ -145,8 +179,11 @@ fn policies_of(call: &Call<'_>, kind: &PolicyKind, draft: &mut Draft<'_>) -> Res
     let values = with_texts(found, &call.tenant, draft)?;
     let mut policies = Vec::new();
     for value in values {
-        let Some(policy) = GovernancePolicy::of(value, kind, draft) else { continue };
-        // With aliases, a policy is much larger in the answer than its text. The answer doubles while it grows.
+        let Some(policy) = GovernancePolicy::of(value, kind, draft) else {
+            continue;
+        };
+        // With aliases, a policy is much larger in the answer than its text. The answer doubles
+        // while it grows.
         let in_answer = 2 * encode(&policy).len() as u64;
         draft.budget().spend(in_answer)?;
         draft.keep([draft.budget().hold(in_answer)?]);
@@ -158,7 +195,11 @@ fn policies_of(call: &Call<'_>, kind: &PolicyKind, draft: &mut Draft<'_>) -> Res
 
 /// `GET {kind}?app=&environment=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&policies_of(call, PolicyKind::of(call.parameter(1))?, draft)?))
+    Ok(RegistryAnswer::json(&policies_of(
+        call,
+        PolicyKind::of(call.parameter(1))?,
+        draft,
+    )?))
 }
 
 #[derive(Serialize)]
@@ -173,12 +214,21 @@ pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (mut groups, mut others) = (Vec::new(), Vec::new());
     for kind in &POLICY_KINDS {
         let found = policies_of(call, kind, draft)?;
-        if kind.name == MATCH_GROUP { groups.extend(found) } else { others.extend(found) }
+        if kind.name == MATCH_GROUP {
+            groups.extend(found)
+        } else {
+            others.extend(found)
+        }
     }
     draft.budget().spend((groups.len() * others.len()) as u64)?;
     let shown = groups.into_iter().map(|group| {
-        let same = |policy: &&GovernancePolicy| policy.name == group.name && policy.selector == group.selector;
-        GroupPolicies { policies: others.iter().filter(same).cloned().collect(), match_group: group }
+        let same = |policy: &&GovernancePolicy| {
+            policy.name == group.name && policy.selector == group.selector
+        };
+        GroupPolicies {
+            policies: others.iter().filter(same).cloned().collect(),
+            match_group: group,
+        }
     });
     Ok(RegistryAnswer::json(&shown.collect::<Vec<_>>()))
 }

@@ -30,13 +30,43 @@ enum FieldForm {
 pub const MATCH_GROUP: &str = "match-group";
 
 pub const POLICY_KINDS: [PolicyKind; 8] = [
-    kind(MATCH_GROUP, "matchGroup", "matches", &[("alias", FieldForm::Text), ("matches", FieldForm::Matches)]),
-    kind("retry", "retry", "maxAttempts", &[("retryOnSame", FieldForm::Whole)]),
+    kind(
+        MATCH_GROUP,
+        "matchGroup",
+        "matches",
+        &[("alias", FieldForm::Text), ("matches", FieldForm::Matches)],
+    ),
+    kind(
+        "retry",
+        "retry",
+        "maxAttempts",
+        &[("retryOnSame", FieldForm::Whole)],
+    ),
     kind("rate-limiting", "rateLimiting", "rate", &[]),
-    kind("loadbalance", "loadbalance", "rule", &[("rule", FieldForm::Text)]),
-    kind("circuit-breaker", "circuitBreaker", "minimumNumberOfCalls", &[("minimumNumberOfCalls", FieldForm::Whole)]),
-    kind("instance-isolation", "instanceIsolation", "minimumNumberOfCalls", &[]),
-    kind("fault-injection", "faultInjection", "percentage", &[("percentage", FieldForm::Positive)]),
+    kind(
+        "loadbalance",
+        "loadbalance",
+        "rule",
+        &[("rule", FieldForm::Text)],
+    ),
+    kind(
+        "circuit-breaker",
+        "circuitBreaker",
+        "minimumNumberOfCalls",
+        &[("minimumNumberOfCalls", FieldForm::Whole)],
+    ),
+    kind(
+        "instance-isolation",
+        "instanceIsolation",
+        "minimumNumberOfCalls",
+        &[],
+    ),
+    kind(
+        "fault-injection",
+        "faultInjection",
+        "percentage",
+        &[("percentage", FieldForm::Positive)],
+    ),
     kind("bulkhead", "bulkhead", "maxConcurrentCalls", &[]),
 ];
 
@@ -46,7 +76,12 @@ const fn kind(
     required: &'static str,
     forms: &'static [(&'static str, FieldForm)],
 ) -> PolicyKind {
-    PolicyKind { name, key, required, forms }
+    PolicyKind {
+        name,
+        key,
+        required,
+        forms,
+    }
 }
 
 impl PolicyKind {
@@ -65,13 +100,17 @@ impl PolicyKind {
 
     /// The name of the policy that a value with this key holds, if it is of this kind.
     pub fn policy_name<'k>(&self, key: &'k str) -> Option<&'k str> {
-        key.strip_prefix("servicecomb.")?.strip_prefix(self.key)?.strip_prefix('.')
+        key.strip_prefix("servicecomb.")?
+            .strip_prefix(self.key)?
+            .strip_prefix('.')
     }
 
     pub fn check(&self, spec: &Map<String, Value>) -> Result<(), KieError> {
         let refuse = |field: &str, rule: &str| {
             let kind = self.name;
-            Err(KieError::invalid(format!("illegal policy[{kind}] spec, msg: {kind}.{field} in body {rule}")))
+            Err(KieError::invalid(format!(
+                "illegal policy[{kind}] spec, msg: {kind}.{field} in body {rule}"
+            )))
         };
         if !spec.contains_key(self.required) {
             return refuse(self.required, "is required");
@@ -90,13 +129,15 @@ impl FieldForm {
     fn violation(self, value: &Value) -> Option<&'static str> {
         let (valid, rule) = match self {
             FieldForm::Whole => (value.is_u64(), "must be a whole number, not below 0"),
-            FieldForm::Positive => {
-                (value.as_f64().is_some_and(|number| number >= 0.0), "must be a number, not below 0")
-            }
+            FieldForm::Positive => (
+                value.as_f64().is_some_and(|number| number >= 0.0),
+                "must be a number, not below 0",
+            ),
             FieldForm::Text => (is_text(value), "must be a text that is not empty"),
             FieldForm::Matches => (
                 is_list_of(value, is_request_match),
-                "must be a list, each with a name, and if they are there: apiPath, headers, a list of HTTP methods",
+                "must be a list, each with a name, and if they are there: apiPath, headers, a \
+                 list of HTTP methods",
             ),
         };
         (!valid).then_some(rule)
@@ -108,15 +149,26 @@ fn is_text(value: &Value) -> bool {
 }
 
 fn is_list_of(value: &Value, valid: fn(&Value) -> bool) -> bool {
-    value.as_array().is_some_and(|list| !list.is_empty() && list.iter().all(valid))
+    value
+        .as_array()
+        .is_some_and(|list| !list.is_empty() && list.iter().all(valid))
 }
 
 fn is_request_match(value: &Value) -> bool {
-    let is_method = |value: &Value| matches!(value.as_str(), Some("GET" | "POST" | "DELETE" | "PUT" | "PATCH"));
+    let is_method = |value: &Value| {
+        matches!(
+            value.as_str(),
+            Some("GET" | "POST" | "DELETE" | "PUT" | "PATCH")
+        )
+    };
     value.get("name").is_some_and(is_text)
-        && value.get("apiPath").is_none_or(|path| path.as_object().is_some_and(|path| !path.is_empty()))
+        && value
+            .get("apiPath")
+            .is_none_or(|path| path.as_object().is_some_and(|path| !path.is_empty()))
         && value.get("headers").is_none_or(Value::is_object)
-        && value.get("method").is_none_or(|methods| is_list_of(methods, is_method))
+        && value
+            .get("method")
+            .is_none_or(|methods| is_list_of(methods, is_method))
 }
 
 #[cfg(test)]
@@ -134,16 +186,38 @@ mod tests {
             ("retry", json!({"retryOnSame": 1}), false),
             ("loadbalance", json!({"rule": "Random"}), true),
             ("loadbalance", json!({"rule": ""}), false),
-            ("circuit-breaker", json!({"minimumNumberOfCalls": 1.5}), false),
+            (
+                "circuit-breaker",
+                json!({"minimumNumberOfCalls": 1.5}),
+                false,
+            ),
             ("fault-injection", json!({"percentage": 1.5}), true),
             ("fault-injection", json!({"percentage": "1"}), false),
-            ("match-group", matches(json!({"name": "a", "apiPath": {"exact": "/a"}, "method": ["GET"]})), true),
-            ("match-group", matches(json!({"name": "a", "apiPath": {}})), false),
-            ("match-group", matches(json!({"name": "a", "method": ["HEAD"]})), false),
-            ("match-group", matches(json!({"apiPath": {"exact": "/a"}})), false),
+            (
+                "match-group",
+                matches(json!({"name": "a", "apiPath": {"exact": "/a"}, "method": ["GET"]})),
+                true,
+            ),
+            (
+                "match-group",
+                matches(json!({"name": "a", "apiPath": {}})),
+                false,
+            ),
+            (
+                "match-group",
+                matches(json!({"name": "a", "method": ["HEAD"]})),
+                false,
+            ),
+            (
+                "match-group",
+                matches(json!({"apiPath": {"exact": "/a"}})),
+                false,
+            ),
             ("match-group", json!({"matches": []}), false),
         ] {
-            let checked = PolicyKind::of(kind).unwrap().check(spec.as_object().unwrap());
+            let checked = PolicyKind::of(kind)
+                .unwrap()
+                .check(spec.as_object().unwrap());
             assert_eq!(checked.is_ok(), valid, "{kind} {spec}");
         }
         assert!(PolicyKind::of("display").is_err());
@@ -153,7 +227,10 @@ mod tests {
     fn a_key_names_kind_and_policy() {
         let kind = PolicyKind::of("rate-limiting").unwrap();
         assert_eq!(kind.key_of("a.b"), "servicecomb.rateLimiting.a.b");
-        assert_eq!(kind.policy_name("servicecomb.rateLimiting.a.b"), Some("a.b"));
+        assert_eq!(
+            kind.policy_name("servicecomb.rateLimiting.a.b"),
+            Some("a.b")
+        );
         assert_eq!(kind.policy_name("servicecomb.retry.a"), None);
         assert_eq!(kind.policy_name("servicecomb.rateLimiting"), None);
     }

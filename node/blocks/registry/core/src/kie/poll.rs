@@ -1,4 +1,5 @@
-//! Long polls: `GET kv?wait=20s` is answered when a value with the wanted labels changes, or when the time is over.
+//! Long polls: `GET kv?wait=20s` is answered when a value with the wanted labels changes, or when
+//! the time is over.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::store::{RowChange, RowStore, StoredRow};
 
-/// The node waits until a change [`ends`](PollWait::ends) it, at most for `at_most`. Then it runs the handler with
-/// `then`.
+/// The node waits until a change [`ends`](PollWait::ends) it, at most for `at_most`. Then it runs
+/// the handler with `then`.
 #[derive(Debug)]
 pub struct PollWait {
     /// Only changes of rows whose key begins with it matter.
@@ -24,20 +25,30 @@ pub struct PollWait {
     labels: LabelFilter,
 }
 
-/// How the node waits before it answers the request. `None`: it answers now. The node must see every change that comes
-/// after `stored`, so it subscribes to changes before it calls this function.
+/// How the node waits before it answers the request. `None`: it answers now. The node must see
+/// every change that comes after `stored`, so it subscribes to changes before it calls this
+/// function.
 pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWait> {
     let (tenant, _) = read_of(request).filter(|(_, endpoint)| *endpoint == "kv")?;
     // The handler reports what is wrong with a query.
     let query = ValueQuery::of(request).ok()?;
     let no_large_rows = |_: &Bytes| None;
     let draft = Draft::new(stored, &no_large_rows, request.seed);
-    let summary = draft.peek(&tenant.domain_summary()).ok()?.unwrap_or_default();
+    let summary = draft
+        .peek(&tenant.domain_summary())
+        .ok()?
+        .unwrap_or_default();
     let at_most = query.wait.filter(|_| query.is_up_to_date(summary))?;
     let mut then = request.clone();
     then.query.retain(|(name, _)| name != "revision");
-    then.query.push(("revision".to_owned(), summary.revision().to_string()));
-    Some(PollWait { below: tenant.key_values().bytes().clone(), at_most, then, labels: query.labels })
+    then.query
+        .push(("revision".to_owned(), summary.revision().to_string()));
+    Some(PollWait {
+        below: tenant.key_values().bytes().clone(),
+        at_most,
+        then,
+        labels: query.labels,
+    })
 }
 
 impl PollWait {
@@ -47,7 +58,12 @@ impl PollWait {
             let stored = serde_json::from_slice::<ConfigRow>(row.value());
             stored.is_ok_and(|stored| self.labels.accepts(&stored.shown.labels))
         };
-        change.key.starts_with(&self.below) && change.after.as_ref().or(change.before.as_ref()).is_some_and(has_labels)
+        change.key.starts_with(&self.below)
+            && change
+                .after
+                .as_ref()
+                .or(change.before.as_ref())
+                .is_some_and(has_labels)
     }
 }
 

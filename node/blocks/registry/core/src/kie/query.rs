@@ -35,20 +35,32 @@ impl LabelFilter {
     /// From `label=name:value`, which can be repeated, and `match=exact`.
     pub fn of(request: &RegistryRequest) -> Result<Self, KieError> {
         let labels = labels_of(request)?;
-        Ok(Self { exact: request.query("match") == Some("exact"), labels })
+        Ok(Self {
+            exact: request.query("match") == Some("exact"),
+            labels,
+        })
     }
 
     pub fn accepts(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.labels.iter().all(|(name, value)| labels.get(name) == Some(value))
+        self.labels
+            .iter()
+            .all(|(name, value)| labels.get(name) == Some(value))
             && (!self.exact || labels.len() == self.labels.len())
     }
 }
 
 pub fn labels_of(request: &RegistryRequest) -> Result<BTreeMap<String, String>, KieError> {
-    let texts = request.query.iter().filter(|(name, value)| name == "label" && !value.is_empty());
-    let pairs = texts.map(|(_, text)| text.split_once(':').ok_or_else(|| KieError::invalid("a label is name:value")));
-    let labels =
-        pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned()))).collect::<Result<_, _>>()?;
+    let texts = request
+        .query
+        .iter()
+        .filter(|(name, value)| name == "label" && !value.is_empty());
+    let pairs = texts.map(|(_, text)| {
+        text.split_once(':')
+            .ok_or_else(|| KieError::invalid("a label is name:value"))
+    });
+    let labels = pairs
+        .map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned())))
+        .collect::<Result<_, _>>()?;
     check_labels(&labels, MAX_LABELS)?;
     Ok(labels)
 }
@@ -72,19 +84,32 @@ pub struct ValueQuery {
 impl ValueQuery {
     pub fn of(request: &RegistryRequest) -> Result<Self, KieError> {
         let given = |name| request.query(name).filter(|value| !value.is_empty());
-        let (status, text) = (given("status").unwrap_or_default(), given("value").unwrap_or_default());
+        let (status, text) = (
+            given("status").unwrap_or_default(),
+            given("value").unwrap_or_default(),
+        );
         check_status(status)?;
         let query = Self {
             labels: LabelFilter::of(request)?,
             key: given("key").map(KeyPattern::of),
             status: status.to_owned(),
             text: text.to_owned(),
-            offset: given("offset").map(|text| number(text, "offset")).transpose()?.unwrap_or(0),
-            limit: given("limit").map(|text| number(text, "limit")).transpose()?,
-            revision: given("revision").map(|text| number(text, "revision")).transpose()?,
+            offset: given("offset")
+                .map(|text| number(text, "offset"))
+                .transpose()?
+                .unwrap_or(0),
+            limit: given("limit")
+                .map(|text| number(text, "limit"))
+                .transpose()?,
+            revision: given("revision")
+                .map(|text| number(text, "revision"))
+                .transpose()?,
             wait: given("wait").map(wait).transpose()?,
         };
-        if query.limit.is_some_and(|limit| !(1..=MAX_PAGE).contains(&limit)) {
+        if query
+            .limit
+            .is_some_and(|limit| !(1..=MAX_PAGE).contains(&limit))
+        {
             return Err(KieError::invalid(format!("limit is 1 to {MAX_PAGE}")));
         }
         if query.wait.is_some() && query.key.is_some() {
@@ -93,7 +118,8 @@ impl ValueQuery {
         Ok(query)
     }
 
-    /// Whether there is nothing new for the client. Then it waits for a change, or is told that there is none.
+    /// Whether there is nothing new for the client. Then it waits for a change, or is told that
+    /// there is none.
     pub fn is_up_to_date(&self, summary: DomainSummary) -> bool {
         match self.revision {
             Some(revision) => u64::try_from(revision) == Ok(summary.revision()),
@@ -102,10 +128,20 @@ impl ValueQuery {
     }
 
     /// The number of all values that match, and the values of the page, in the order of lists.
-    pub fn find(&self, tenant: &Tenant, draft: &mut Draft<'_>) -> Result<(usize, Vec<ConfigValue>), Failure> {
+    pub fn find(
+        &self,
+        tenant: &Tenant,
+        draft: &mut Draft<'_>,
+    ) -> Result<(usize, Vec<ConfigValue>), Failure> {
         let mut found = draft.below(&tenant.key_values())?;
-        let wildcard = if let Some(KeyPattern::Wildcard(pattern)) = &self.key { pattern.len() } else { 0 };
-        draft.budget().spend((found.len() * (wildcard + self.text.len()) * SEARCH_STEPS) as u64)?;
+        let wildcard = if let Some(KeyPattern::Wildcard(pattern)) = &self.key {
+            pattern.len()
+        } else {
+            0
+        };
+        draft
+            .budget()
+            .spend((found.len() * (wildcard + self.text.len()) * SEARCH_STEPS) as u64)?;
         found.retain(|stored: &ConfigRow| self.accepts(&stored.shown));
         found.sort_by_key(|stored| in_list(&stored.shown));
         if self.text.is_empty() {
@@ -120,11 +156,18 @@ impl ValueQuery {
     fn accepts(&self, value: &ConfigValue) -> bool {
         self.labels.accepts(&value.labels)
             && (self.status.is_empty() || self.status == value.status)
-            && self.key.as_ref().is_none_or(|pattern| pattern.accepts(&value.key))
+            && self
+                .key
+                .as_ref()
+                .is_none_or(|pattern| pattern.accepts(&value.key))
     }
 
     fn page<T>(&self, found: Vec<T>) -> Vec<T> {
-        found.into_iter().skip(self.offset).take(self.limit.unwrap_or(usize::MAX)).collect()
+        found
+            .into_iter()
+            .skip(self.offset)
+            .take(self.limit.unwrap_or(usize::MAX))
+            .collect()
     }
 }
 
@@ -134,13 +177,18 @@ pub fn in_list(value: &ConfigValue) -> Reverse<(i64, u64)> {
 }
 
 fn number<T: std::str::FromStr>(text: &str, name: &str) -> Result<T, KieError> {
-    text.parse().map_err(|_| KieError::invalid(format!("{name} is not a valid number")))
+    text.parse()
+        .map_err(|_| KieError::invalid(format!("{name} is not a valid number")))
 }
 
 fn wait(text: &str) -> Result<Duration, KieError> {
-    let wait = parse_go_duration(text).map_err(|error| KieError::invalid(format!("wait: {error}")))?;
+    let wait =
+        parse_go_duration(text).map_err(|error| KieError::invalid(format!("wait: {error}")))?;
     if wait > MAX_WAIT {
-        return Err(KieError::new(KieErrorCode::CannotWait, "wait is at most 5m"));
+        return Err(KieError::new(
+            KieErrorCode::CannotWait,
+            "wait is at most 5m",
+        ));
     }
     Ok(wait)
 }
@@ -157,8 +205,11 @@ enum KeyPattern {
 
 impl KeyPattern {
     fn of(text: &str) -> Self {
-        let inner =
-            |form| text.strip_prefix(form).and_then(|rest: &str| rest.strip_suffix(')')).map(str::to_ascii_lowercase);
+        let inner = |form| {
+            text.strip_prefix(form)
+                .and_then(|rest: &str| rest.strip_suffix(')'))
+                .map(str::to_ascii_lowercase)
+        };
         let beginning = inner("beginWith(").map(Self::Beginning);
         beginning
             .or_else(|| inner("wildcard(").map(Self::Wildcard))

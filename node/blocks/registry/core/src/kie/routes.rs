@@ -9,21 +9,30 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};
     Some(match path {
-        ["kie", "kv"] => {
-            &[(Get, AnyNode, values::list), (Post, Leader, values::create), (Delete, Leader, values::delete_many)]
-        }
-        ["kie", "kv", _] => {
-            &[(Get, AnyNode, values::get), (Put, Leader, values::change), (Delete, Leader, values::delete)]
-        }
+        ["kie", "kv"] => &[
+            (Get, AnyNode, values::list),
+            (Post, Leader, values::create),
+            (Delete, Leader, values::delete_many),
+        ],
+        ["kie", "kv", _] => &[
+            (Get, AnyNode, values::get),
+            (Put, Leader, values::change),
+            (Delete, Leader, values::delete),
+        ],
         ["kie", "revision", _] => &[(Get, AnyNode, values::history)],
         ["kie", "track"] => &[(Get, AnyNode, track::list)],
         ["kie", "file"] => &[(Post, Leader, files::import)],
         ["kie", "download"] => &[(Post, AnyNode, files::export)],
         ["gov", "display"] => &[(Get, AnyNode, policies::display)],
-        ["gov", _] => &[(Get, AnyNode, policies::list), (Post, Leader, policies::create)],
-        ["gov", _, _] => {
-            &[(Get, AnyNode, policies::get), (Put, Leader, policies::change), (Delete, Leader, policies::delete)]
-        }
+        ["gov", _] => &[
+            (Get, AnyNode, policies::list),
+            (Post, Leader, policies::create),
+        ],
+        ["gov", _, _] => &[
+            (Get, AnyNode, policies::get),
+            (Put, Leader, policies::change),
+            (Delete, Leader, policies::delete),
+        ],
         _ => return None,
     })
 }

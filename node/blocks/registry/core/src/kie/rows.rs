@@ -11,7 +11,10 @@ impl Tenant {
     }
 
     pub(crate) fn key_value(&self, id: &str) -> RowKey<ConfigRow> {
-        RowKey::new(RegistryTable::Configuration, &[&self.domain, &self.project, id])
+        RowKey::new(
+            RegistryTable::Configuration,
+            &[&self.domain, &self.project, id],
+        )
     }
 
     /// A value as it was at one revision.
@@ -22,7 +25,10 @@ impl Tenant {
 
     /// A value at all its revisions.
     pub(crate) fn past_values(&self, id: &str) -> RowKey<ConfigValue> {
-        RowKey::new(RegistryTable::ConfigurationHistory, &[&self.domain, &self.project, id])
+        RowKey::new(
+            RegistryTable::ConfigurationHistory,
+            &[&self.domain, &self.project, id],
+        )
     }
 
     pub(crate) fn domain_summary(&self) -> RowKey<DomainSummary> {

@@ -1,4 +1,5 @@
-//! Reads values with their texts: short ones are in the row of a value, long ones only in its history.
+//! Reads values with their texts: short ones are in the row of a value, long ones only in its
+//! history.
 
 use bytes::Bytes;
 
@@ -11,7 +12,8 @@ use crate::tenant::Tenant;
 /// The maximum size of all texts in one answer, in bytes.
 pub const MAX_ANSWER_BYTES: usize = 16_777_216;
 
-/// Reads long texts. It collects the texts that this node lacks, so that the node fetches them together.
+/// Reads long texts. It collects the texts that this node lacks, so that the node fetches them
+/// together.
 pub struct LongTexts<'l, 'd> {
     draft: &'l mut Draft<'d>,
     tenant: &'l Tenant,
@@ -20,10 +22,15 @@ pub struct LongTexts<'l, 'd> {
 
 impl<'l, 'd> LongTexts<'l, 'd> {
     pub fn new(draft: &'l mut Draft<'d>, tenant: &'l Tenant) -> Self {
-        Self { draft, tenant, missing: Vec::new() }
+        Self {
+            draft,
+            tenant,
+            missing: Vec::new(),
+        }
     }
 
-    /// The present value with its text. `None`: it has been deleted meanwhile, or it is not on this node.
+    /// The present value with its text. `None`: it has been deleted meanwhile, or it is not on this
+    /// node.
     pub fn read(&mut self, stored: &ConfigRow) -> Result<Option<ConfigValue>, Failure> {
         self.read_past(&stored.shown.id, stored.shown.update_revision)
     }
@@ -41,15 +48,25 @@ impl<'l, 'd> LongTexts<'l, 'd> {
 
     /// Returns `read`, unless this node lacks a text.
     pub fn finish<T>(self, read: T) -> Result<T, Failure> {
-        if self.missing.is_empty() { Ok(read) } else { Err(Failure::NeedsRows(self.missing)) }
+        if self.missing.is_empty() {
+            Ok(read)
+        } else {
+            Err(Failure::NeedsRows(self.missing))
+        }
     }
 }
 
 /// The values with their texts.
-pub fn with_texts(found: Vec<ConfigRow>, tenant: &Tenant, draft: &mut Draft<'_>) -> Result<Vec<ConfigValue>, Failure> {
+pub fn with_texts(
+    found: Vec<ConfigRow>,
+    tenant: &Tenant,
+    draft: &mut Draft<'_>,
+) -> Result<Vec<ConfigValue>, Failure> {
     let bytes: usize = found.iter().map(ConfigRow::text_length).sum();
     if bytes > MAX_ANSWER_BYTES {
-        let detail = format!("the values have {bytes} bytes, the limit is {MAX_ANSWER_BYTES}: ask for fewer by limit");
+        let detail = format!(
+            "the values have {bytes} bytes, the limit is {MAX_ANSWER_BYTES}: ask for fewer by limit"
+        );
         return Err(KieError::invalid(detail + " and offset, by labels or by key").into());
     }
     let mut long = LongTexts::new(draft, tenant);
@@ -72,14 +89,22 @@ mod tests {
     #[test]
     fn an_answer_is_bounded() {
         let rows = RowStore::default();
-        let tenant = Tenant { domain: "d".to_owned(), project: "p".to_owned() };
+        let tenant = Tenant {
+            domain: "d".to_owned(),
+            project: "p".to_owned(),
+        };
         let not_here = |_: &Bytes| None;
         let read = |length| {
-            let stored = ConfigRow { texts: vec![(1, length), (2, length)], ..ConfigRow::default() };
+            let stored = ConfigRow {
+                texts: vec![(1, length), (2, length)],
+                ..ConfigRow::default()
+            };
             let mut draft = Draft::new(&rows, &not_here, 0);
             with_texts(vec![stored.clone(), stored], &tenant, &mut draft).unwrap_err()
         };
         assert!(matches!(read(MAX_ANSWER_BYTES / 2), Failure::NeedsRows(keys) if keys.len() == 2));
-        assert!(matches!(read(MAX_ANSWER_BYTES / 2 + 1), Failure::Answer(answer) if answer.status == 400));
+        assert!(
+            matches!(read(MAX_ANSWER_BYTES / 2 + 1), Failure::Answer(answer) if answer.status == 400)
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Which clients have polled configuration values, and what they got. Only polls with a session id are kept.
+//! Which clients have polled configuration values, and what they got. Only polls with a session id
+//! are kept.
 //!
-//! Polls are not stored as rows, because each poll would then be a write. The leader answers such polls and keeps them
-//! in a [`PollLog`]. A new leader begins with an empty log.
+//! Polls are not stored as rows, because each poll would then be a write. The leader answers such
+//! polls and keeps them in a [`PollLog`]. A new leader begins with an empty log.
 
 use std::collections::VecDeque;
 
@@ -69,9 +70,16 @@ fn poll_list(polls: &[Value]) -> RegistryAnswer {
 }
 
 impl PollLog {
-    /// The node calls this with each answer before it sends it. The log records polls, and answers `GET track`.
-    pub fn complete(&mut self, request: &RegistryRequest, answer: RegistryAnswer) -> RegistryAnswer {
-        let Some((tenant, endpoint)) = read_of(request) else { return answer };
+    /// The node calls this with each answer before it sends it. The log records polls, and answers
+    /// `GET track`.
+    pub fn complete(
+        &mut self,
+        request: &RegistryRequest,
+        answer: RegistryAnswer,
+    ) -> RegistryAnswer {
+        let Some((tenant, endpoint)) = read_of(request) else {
+            return answer;
+        };
         match (endpoint, answer.status) {
             ("track", StatusCode::OK) => self.show(&tenant, request),
             ("kv", StatusCode::OK | StatusCode::NOT_MODIFIED) => {
@@ -86,9 +94,15 @@ impl PollLog {
 
     fn keep(&mut self, mut poll: TrackedPoll) {
         let same = |kept: &TrackedPoll| {
-            (&kept.tenant, &kept.session, &kept.labels) == (&poll.tenant, &poll.session, &poll.labels)
+            (&kept.tenant, &kept.session, &kept.labels)
+                == (&poll.tenant, &poll.session, &poll.labels)
         };
-        if let Some(before) = self.polls.iter().position(same).and_then(|at| self.polls.remove(at)) {
+        if let Some(before) = self
+            .polls
+            .iter()
+            .position(same)
+            .and_then(|at| self.polls.remove(at))
+        {
             self.bytes -= before.size();
             if poll.status == StatusCode::NOT_MODIFIED {
                 (poll.revision, poll.body) = (before.revision, before.body);
@@ -97,25 +111,56 @@ impl PollLog {
         self.bytes += poll.size();
         self.polls.push_back(poll);
         while self.polls.len() > MAX_POLLS || self.bytes > MAX_BYTES {
-            self.bytes -= self.polls.pop_front().map_or(self.bytes, |oldest| oldest.size());
+            self.bytes -= self
+                .polls
+                .pop_front()
+                .map_or(self.bytes, |oldest| oldest.size());
         }
     }
 
     fn show(&self, tenant: &Tenant, request: &RegistryRequest) -> RegistryAnswer {
         let wanted = |poll: &&TrackedPoll| {
-            let texts = [("sessionId", &poll.session), ("ip", &poll.client), ("userAgent", &poll.user_agent)];
+            let texts = [
+                ("sessionId", &poll.session),
+                ("ip", &poll.client),
+                ("userAgent", &poll.user_agent),
+            ];
             let asked = |name| request.query(name).filter(|value| !value.is_empty());
-            poll.tenant == *tenant && texts.iter().all(|(name, text)| asked(name).is_none_or(|asked| asked == *text))
+            poll.tenant == *tenant
+                && texts
+                    .iter()
+                    .all(|(name, text)| asked(name).is_none_or(|asked| asked == *text))
         };
-        poll_list(&self.polls.iter().rev().filter(wanted).map(TrackedPoll::shown).collect::<Vec<_>>())
+        poll_list(
+            &self
+                .polls
+                .iter()
+                .rev()
+                .filter(wanted)
+                .map(TrackedPoll::shown)
+                .collect::<Vec<_>>(),
+        )
     }
 }
 
-fn poll_of(tenant: Tenant, session: &str, request: &RegistryRequest, answer: &RegistryAnswer) -> TrackedPoll {
+fn poll_of(
+    tenant: Tenant,
+    session: &str,
+    request: &RegistryRequest,
+    answer: &RegistryAnswer,
+) -> TrackedPoll {
     let asked = |name| request.query(name).unwrap_or_default().to_owned();
-    let labels: Vec<&str> =
-        request.query.iter().filter(|(name, _)| name == "label").map(|(_, value)| &**value).collect();
-    let revision = answer.headers.get(REVISION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let labels: Vec<&str> = request
+        .query
+        .iter()
+        .filter(|(name, _)| name == "label")
+        .map(|(_, value)| &**value)
+        .collect();
+    let revision = answer
+        .headers
+        .get(REVISION)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     TrackedPoll {
         tenant,
         session: session.to_owned(),
@@ -125,7 +170,11 @@ fn poll_of(tenant: Tenant, session: &str, request: &RegistryRequest, answer: &Re
         user_agent: request.header("user-agent").unwrap_or_default().to_owned(),
         path: format!("GET /{}", request.path.join("/")),
         revision: revision.to_owned(),
-        body: if answer.body.len() <= MAX_ANSWER { answer.body.clone() } else { Bytes::new() },
+        body: if answer.body.len() <= MAX_ANSWER {
+            answer.body.clone()
+        } else {
+            Bytes::new()
+        },
         status: answer.status,
         at: request.now,
     }
@@ -139,7 +188,14 @@ struct PolledValues<'a> {
 
 impl TrackedPoll {
     fn size(&self) -> usize {
-        let texts = [&self.session, &self.labels, &self.client, &self.user_agent, &self.path, &self.asked[0]];
+        let texts = [
+            &self.session,
+            &self.labels,
+            &self.client,
+            &self.user_agent,
+            &self.path,
+            &self.asked[0],
+        ];
         texts.iter().map(|text| text.len()).sum::<usize>() + self.asked[1].len() + self.body.len()
     }
 

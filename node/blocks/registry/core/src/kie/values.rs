@@ -27,11 +27,19 @@ struct ValueList {
 
 /// `POST kv`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&create_value(call, json_body(call)?, draft)?))
+    Ok(RegistryAnswer::json(&create_value(
+        call,
+        json_body(call)?,
+        draft,
+    )?))
 }
 
 /// Creates a value, unless there is one with its key and labels.
-pub fn create_value(call: &Call<'_>, new: NewConfigValue, draft: &mut Draft<'_>) -> Result<ConfigValue, Failure> {
+pub fn create_value(
+    call: &Call<'_>,
+    new: NewConfigValue,
+    draft: &mut Draft<'_>,
+) -> Result<ConfigValue, Failure> {
     check_value(&new)?;
     edit(call, draft, |editor| {
         if editor.find_same(&new)?.is_some() {
@@ -67,7 +75,9 @@ struct ChangeBody {
 /// `PUT kv/{id}`: another text or status. Empty ones stay as they are.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let ChangeBody { value, status } = json_body(call)?;
-    Ok(RegistryAnswer::json(&change_value(call, value, status, draft)?))
+    Ok(RegistryAnswer::json(&change_value(
+        call, value, status, draft,
+    )?))
 }
 
 /// Changes the value of the path.
@@ -80,7 +90,9 @@ pub fn change_value(
     check_text(&text)?;
     check_status(&status)?;
     edit(call, draft, |editor| {
-        let stored = editor.find(call.parameter(2))?.ok_or_else(KieError::not_found)?;
+        let stored = editor
+            .find(call.parameter(2))?
+            .ok_or_else(KieError::not_found)?;
         editor.change(stored, text, status)
     })
 }
@@ -112,12 +124,15 @@ pub fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET kv`. It never waits: [`plan_poll`](super::poll::plan_poll) does that before.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let query = ValueQuery::of(call.request)?;
-    let summary = draft.peek(&call.tenant.domain_summary())?.unwrap_or_default();
+    let summary = draft
+        .peek(&call.tenant.domain_summary())?
+        .unwrap_or_default();
     if query.is_up_to_date(summary) {
         return Ok(RegistryAnswer::text(StatusCode::NOT_MODIFIED, ""));
     }
     let (total, data) = query.find(&call.tenant, draft)?;
-    Ok(RegistryAnswer::json(&ValueList { total, data }).header(REVISION, &summary.revision().to_string()))
+    Ok(RegistryAnswer::json(&ValueList { total, data })
+        .header(REVISION, &summary.revision().to_string()))
 }
 
 /// `GET revision/{id}`: the value at all revisions that are kept, the newest first.
@@ -125,7 +140,9 @@ pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let id = call.parameter(2);
     // The original server has this error, and no 404.
     let unknown = || KieError::plain(KieErrorCode::Internal);
-    let stored = draft.peek(&call.tenant.key_value(id))?.ok_or_else(unknown)?;
+    let stored = draft
+        .peek(&call.tenant.key_value(id))?
+        .ok_or_else(unknown)?;
     let mut long = LongTexts::new(draft, &call.tenant);
     let mut data = Vec::with_capacity(stored.texts.len());
     for (revision, _) in stored.texts.iter().rev() {
@@ -137,7 +154,10 @@ pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         value.domain.clone_from(&call.tenant.domain);
         value.project.clone_from(&call.tenant.project);
     }
-    Ok(RegistryAnswer::json(&ValueList { total: data.len(), data }))
+    Ok(RegistryAnswer::json(&ValueList {
+        total: data.len(),
+        data,
+    }))
 }
 
 #[derive(Serialize)]
@@ -150,7 +170,9 @@ struct Health<'a> {
 
 /// `GET /v1/health`
 pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let summary = draft.peek(&call.tenant.domain_summary())?.unwrap_or_default();
+    let summary = draft
+        .peek(&call.tenant.domain_summary())?
+        .unwrap_or_default();
     Ok(RegistryAnswer::json(&Health {
         version: &call.settings.version,
         revision: summary.revision().to_string(),

@@ -1,4 +1,5 @@
-//! The handlers for configurations, which are values of kie. For Nacos, a disabled value does not exist.
+//! The handlers for configurations, which are values of kie. For Nacos, a disabled value does not
+//! exist.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,9 @@ struct PublicationBody {
 /// `GET configs/{group}/{data id}`
 pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let stored = draft.peek(&call.tenant.key_value(&id_in_path(call)))?;
-    let value = contents(stored, &call.tenant, draft)?.pop().ok_or_else(KieError::not_found)?;
+    let value = contents(stored, &call.tenant, draft)?
+        .pop()
+        .ok_or_else(KieError::not_found)?;
     Ok(RegistryAnswer::json(&json!({
         "content": value.value, "contentType": value.value_type, "md5": md5_of(&value),
         "lastModified": value.update_time.saturating_mul(1_000),
@@ -67,24 +70,40 @@ pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         stored.extend(draft.peek(&call.tenant.key_value(&id(config)))?);
     }
     let values = contents(stored, &call.tenant, draft)?;
-    let digests: BTreeMap<_, _> = values.iter().map(|value| (&value.id, md5_of(value))).collect();
+    let digests: BTreeMap<_, _> = values
+        .iter()
+        .map(|value| (&value.id, md5_of(value)))
+        .collect();
     let mut changed = body.config_listen_contexts;
     changed.retain(|config| digests.get(&id(config)).map_or("", String::as_str) != config.md5);
     Ok(RegistryAnswer::json(&json!({ "changedConfigs": changed })))
 }
 
-/// `POST configs/{group}/{data id}`. With `casMd5`, it replaces only the content that has this digest.
+/// `POST configs/{group}/{data id}`. With `casMd5`, it replaces only the content that has this
+/// digest.
 pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: PublicationBody = json::read(&call.request.body, &[]).map_err(KieError::invalid)?;
-    let option = |name: &str| body.addition_map.get(name).filter(|value| !value.is_empty());
+    let option = |name: &str| {
+        body.addition_map
+            .get(name)
+            .filter(|value| !value.is_empty())
+    };
     // All clients would get what is meant for a few, or a text that they cannot decrypt.
-    if let Some(name) = ["betaIps", "tag", "grayName", "encryptedDataKey"].iter().find(|name| option(name).is_some()) {
-        return Err(KieError::invalid(format!("a configuration with {name} is not supported")).into());
+    if let Some(name) = ["betaIps", "tag", "grayName", "encryptedDataKey"]
+        .iter()
+        .find(|name| option(name).is_some())
+    {
+        return Err(
+            KieError::invalid(format!("a configuration with {name} is not supported")).into(),
+        );
     }
     let mut new = NewConfigValue {
         key: call.parameter(2).to_owned(),
         value: body.content,
-        value_type: option("type").filter(|kind| TEXT_TYPES.contains(&kind.as_str())).cloned().unwrap_or_default(),
+        value_type: option("type")
+            .filter(|kind| TEXT_TYPES.contains(&kind.as_str()))
+            .cloned()
+            .unwrap_or_default(),
         status: ENABLED.to_owned(),
         ..NewConfigValue::default()
     };
@@ -95,11 +114,15 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         check_update(call, "config", draft)?;
     }
     if !body.cas_md5.is_empty()
-        && contents(stored.clone(), &call.tenant, draft)?.iter().any(|value| md5_of(value) != body.cas_md5)
+        && contents(stored.clone(), &call.tenant, draft)?
+            .iter()
+            .any(|value| md5_of(value) != body.cas_md5)
     {
-        return Err(
-            KieError::new(KieErrorCode::RecordExists, "the content has changed: casMd5 is not its digest").into()
-        );
+        return Err(KieError::new(
+            KieErrorCode::RecordExists,
+            "the content has changed: casMd5 is not its digest",
+        )
+        .into());
     }
     edit(call, draft, |editor| match stored {
         Some(stored) => {
@@ -113,7 +136,9 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `DELETE configs/{group}/{data id}`
 pub(super) fn remove(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    edit(call, draft, |editor| editor.delete(&[id_in_path(call)].into()))?;
+    edit(call, draft, |editor| {
+        editor.delete(&[id_in_path(call)].into())
+    })?;
     Ok(RegistryAnswer::json_text("{}"))
 }
 
@@ -123,12 +148,19 @@ pub(crate) fn contents(
     tenant: &Tenant,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<ConfigValue>, Failure> {
-    let enabled: Vec<ConfigRow> = stored.into_iter().filter(|row| row.shown.status == ENABLED).collect();
+    let enabled: Vec<ConfigRow> = stored
+        .into_iter()
+        .filter(|row| row.shown.status == ENABLED)
+        .collect();
     let count = enabled.len();
     let values = with_texts(enabled, tenant, draft)?;
     // A client would take the value for deleted, and drop its own copy.
     if values.len() < count {
-        return Err(KieError::new(KieErrorCode::Internal, "the configuration has just changed: ask again").into());
+        return Err(KieError::new(
+            KieErrorCode::Internal,
+            "the configuration has just changed: ask again",
+        )
+        .into());
     }
     Ok(values)
 }
@@ -143,7 +175,11 @@ fn id_in_path(call: &Call<'_>) -> String {
 }
 
 fn labels_of(group: &str) -> BTreeMap<String, String> {
-    if matches!(group, "" | DEFAULT_GROUP) { BTreeMap::new() } else { [("group".to_owned(), group.to_owned())].into() }
+    if matches!(group, "" | DEFAULT_GROUP) {
+        BTreeMap::new()
+    } else {
+        [("group".to_owned(), group.to_owned())].into()
+    }
 }
 
 fn md5_of(value: &ConfigValue) -> String {

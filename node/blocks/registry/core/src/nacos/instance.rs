@@ -54,26 +54,51 @@ impl Default for NacosInstance {
 }
 
 impl NacosInstance {
-    /// The id comes from the address. So a client that connects again takes over its row, and subscribers see no gap.
+    /// The id comes from the address. So a client that connects again takes over its row, and
+    /// subscribers see no gap.
     pub fn into_row(self, connection: &str) -> Result<MicroServiceInstance, RegistryError> {
         if !self.ephemeral {
-            return Err(RegistryError::invalid("persistent instances are not supported: set ephemeral to true"));
+            return Err(RegistryError::invalid(
+                "persistent instances are not supported: set ephemeral to true",
+            ));
         }
         if !(0.0..=MAX_WEIGHT).contains(&self.weight) {
-            return Err(RegistryError::invalid(format!("a weight is a number from 0 to {MAX_WEIGHT}")));
+            return Err(RegistryError::invalid(format!(
+                "a weight is a number from 0 to {MAX_WEIGHT}"
+            )));
         }
         validate::letters("clusterName", &self.cluster_name, "_-.", 64)?;
-        let cluster = if self.cluster_name.is_empty() { DEFAULT_CLUSTER } else { &self.cluster_name };
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let mut properties: BTreeMap<_, _> =
-            self.metadata.iter().map(|(name, value)| (name.clone(), text(value))).collect();
-        if properties.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_METADATA {
+        let cluster = if self.cluster_name.is_empty() {
+            DEFAULT_CLUSTER
+        } else {
+            &self.cluster_name
+        };
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
+        let mut properties: BTreeMap<_, _> = self
+            .metadata
+            .iter()
+            .map(|(name, value)| (name.clone(), text(value)))
+            .collect();
+        if properties
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum::<usize>()
+            > MAX_METADATA
+        {
             return Err(RegistryError::invalid(format!(
                 "the metadata of an instance has {MAX_METADATA} bytes at most"
             )));
         }
         let endpoint = self.endpoint(&properties)?;
-        let own = [(CONNECTION, connection), (CLUSTER, cluster), (WEIGHT, &self.weight.to_string())];
+        let own = [
+            (CONNECTION, connection),
+            (CLUSTER, cluster),
+            (WEIGHT, &self.weight.to_string()),
+        ];
         properties.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
         Ok(MicroServiceInstance {
             instance_id: hex::encode(Sha1::digest(format!("{}#{}#{cluster}", self.ip, self.port))),
@@ -82,25 +107,53 @@ impl NacosInstance {
             host_name: self.ip,
             properties,
             // A lease of 40 seconds. The Python client takes up to 30 to register at its next node.
-            health_check: Some(HealthCheck { mode: "push".to_owned(), interval: 10, times: 3, ..Default::default() }),
+            health_check: Some(HealthCheck {
+                mode: "push".to_owned(),
+                interval: 10,
+                times: 3,
+                ..Default::default()
+            }),
             ..MicroServiceInstance::default()
         })
     }
 
-    /// `service`: `group@@name`. `None`: the instance is disabled, or is one of ServiceComb that speaks no HTTP.
+    /// `service`: `group@@name`. `None`: the instance is disabled, or is one of ServiceComb that
+    /// speaks no HTTP.
     pub fn of_row(row: MicroServiceInstance, service: &str) -> Option<Self> {
-        let MicroServiceInstance { endpoints, host_name, status, mut properties, .. } = row;
+        let MicroServiceInstance {
+            endpoints,
+            host_name,
+            status,
+            mut properties,
+            ..
+        } = row;
         let (ip, port) = if properties.contains_key(CONNECTION) {
-            (host_name, endpoints.first()?.parse::<Uri>().ok()?.port_u16()?)
+            (
+                host_name,
+                endpoints.first()?.parse::<Uri>().ok()?.port_u16()?,
+            )
         } else {
-            let url: Uri = endpoints.iter().find_map(|endpoint| url_of(endpoint))?.parse().ok()?;
+            let url: Uri = endpoints
+                .iter()
+                .find_map(|endpoint| url_of(endpoint))?
+                .parse()
+                .ok()?;
             let is_secure = url.scheme_str() == Some("https");
             properties.extend(is_secure.then(|| ("secure".to_owned(), "true".to_owned())));
-            (url.host()?.to_owned(), url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }))
+            (
+                url.host()?.to_owned(),
+                url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }),
+            )
         };
-        let cluster_name = properties.remove(CLUSTER).unwrap_or_else(|| DEFAULT_CLUSTER.to_owned());
-        let weight = properties.get(WEIGHT).and_then(|weight| weight.parse().ok());
-        let weight = weight.filter(|weight| (0.0..=MAX_WEIGHT).contains(weight)).unwrap_or(1.0);
+        let cluster_name = properties
+            .remove(CLUSTER)
+            .unwrap_or_else(|| DEFAULT_CLUSTER.to_owned());
+        let weight = properties
+            .get(WEIGHT)
+            .and_then(|weight| weight.parse().ok());
+        let weight = weight
+            .filter(|weight| (0.0..=MAX_WEIGHT).contains(weight))
+            .unwrap_or(1.0);
         properties.retain(|name, _| !name.starts_with(OWN_PROPERTIES));
         (status != "OUTOFSERVICE").then(|| Self {
             instance_id: format!("{ip}#{port}#{cluster_name}#{service}"),
@@ -110,7 +163,10 @@ impl NacosInstance {
             weight,
             healthy: status == "UP" || status == "TESTING" && weight == 0.0,
             cluster_name,
-            metadata: properties.into_iter().map(|(name, value)| (name, value.into())).collect(),
+            metadata: properties
+                .into_iter()
+                .map(|(name, value)| (name, value.into()))
+                .collect(),
             ..Self::default()
         })
     }
@@ -135,13 +191,25 @@ impl NacosInstance {
             }
         };
         let protocol = protocol_at(self.port, metadata).unwrap_or_else(|| "rest".to_owned());
-        let is_secure = protocol == "https" || metadata.get("secure").is_some_and(|secure| secure == "true");
-        let scheme = if matches!(&*protocol, "http" | "https") { "rest" } else { &protocol };
-        Ok(format!("{scheme}://{host}:{}{}", self.port, if is_secure { "?sslEnabled=true" } else { "" }))
+        let is_secure = protocol == "https"
+            || metadata
+                .get("secure")
+                .is_some_and(|secure| secure == "true");
+        let scheme = if matches!(&*protocol, "http" | "https") {
+            "rest"
+        } else {
+            &protocol
+        };
+        Ok(format!(
+            "{scheme}://{host}:{}{}",
+            self.port,
+            if is_secure { "?sslEnabled=true" } else { "" }
+        ))
     }
 }
 
-/// Dubbo names the protocol in `protocol` if it registers an interface, and in `dubbo.endpoints` for an application.
+/// Dubbo names the protocol in `protocol` if it registers an interface, and in `dubbo.endpoints`
+/// for an application.
 fn protocol_at(port: u16, metadata: &BTreeMap<String, String>) -> Option<String> {
     #[derive(Deserialize)]
     struct DubboPort {
@@ -150,9 +218,17 @@ fn protocol_at(port: u16, metadata: &BTreeMap<String, String>) -> Option<String>
     }
     let of_application = || {
         let ports: Vec<DubboPort> = serde_json::from_str(metadata.get("dubbo.endpoints")?).ok()?;
-        ports.into_iter().find(|known| known.port == i64::from(port)).map(|known| known.protocol)
+        ports
+            .into_iter()
+            .find(|known| known.port == i64::from(port))
+            .map(|known| known.protocol)
     };
-    let protocol = metadata.get("protocol").cloned().or_else(of_application)?.to_ascii_lowercase();
-    ((1..=32).contains(&protocol.len()) && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric()))
-        .then_some(protocol)
+    let protocol = metadata
+        .get("protocol")
+        .cloned()
+        .or_else(of_application)?
+        .to_ascii_lowercase();
+    ((1..=32).contains(&protocol.len())
+        && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    .then_some(protocol)
 }

@@ -30,7 +30,10 @@ const RESPONSES: [(&str, &str); 12] = [
     ("ConfigQueryRequest", "ConfigQueryResponse"),
     ("ConfigPublishRequest", "ConfigPublishResponse"),
     ("ConfigRemoveRequest", "ConfigRemoveResponse"),
-    ("ConfigBatchListenRequest", "ConfigChangeBatchListenResponse"),
+    (
+        "ConfigBatchListenRequest",
+        "ConfigChangeBatchListenResponse",
+    ),
 ];
 
 /// A request, a response or a push.
@@ -49,7 +52,8 @@ pub enum NacosRequest {
     ServerCheck,
     /// The first message of its stream.
     Setup {
-        /// The client waits for [`NacosMessage::setup_ack`]. Older clients do not know that message.
+        /// The client waits for [`NacosMessage::setup_ack`]. Older clients do not know that
+        /// message.
         wants_ack: bool,
     },
     /// An idle client sends one every five seconds.
@@ -98,21 +102,42 @@ impl NacosMessage {
 
         let _tree = document::hold_body(&self.body, budget)?;
         let fields: RequestFields = json::read(&self.body, &[]).map_err(RegistryError::invalid)?;
-        let RequestFields { clusters, healthy_only, .. } = fields;
+        let RequestFields {
+            clusters,
+            healthy_only,
+            ..
+        } = fields;
         validate::letters("clusters", &clusters, "_-.,", 256)?;
         let service = || NacosName::new(fields.namespace, fields.group_name, fields.service_name);
         let config = || NacosName::new(fields.tenant, fields.group, fields.data_id);
-        let subscription = if fields.subscribe { Subscribe } else { Unsubscribe };
+        let subscription = if fields.subscribe {
+            Subscribe
+        } else {
+            Unsubscribe
+        };
         Ok(match (&*self.kind, &*fields.r#type) {
             ("ServerCheckRequest", _) => NacosRequest::ServerCheck,
-            ("ConnectionSetupRequest", _) => NacosRequest::Setup { wants_ack: fields.ability_table.is_some() },
+            ("ConnectionSetupRequest", _) => NacosRequest::Setup {
+                wants_ack: fields.ability_table.is_some(),
+            },
             ("HealthCheckRequest", _) => NacosRequest::HealthCheck,
-            ("InstanceRequest", "registerInstance") | ("BatchInstanceRequest", "batchRegisterInstance") => {
-                Run(Register, service()?)
-            }
+            ("InstanceRequest", "registerInstance")
+            | ("BatchInstanceRequest", "batchRegisterInstance") => Run(Register, service()?),
             ("InstanceRequest", "deregisterInstance") => Run(Deregister, service()?),
-            ("ServiceQueryRequest", _) => Run(Find { clusters, healthy_only }, service()?),
-            ("ServiceListRequest", _) => Run(List { page: fields.page_no, size: fields.page_size }, service()?),
+            ("ServiceQueryRequest", _) => Run(
+                Find {
+                    clusters,
+                    healthy_only,
+                },
+                service()?,
+            ),
+            ("ServiceListRequest", _) => Run(
+                List {
+                    page: fields.page_no,
+                    size: fields.page_size,
+                },
+                service()?,
+            ),
             ("SubscribeServiceRequest", _) => {
                 let interest = NacosInterest::Service(service()?, clusters);
                 let (find, name) = interest.read();
@@ -124,23 +149,42 @@ impl NacosMessage {
             ("ConfigBatchListenRequest", _) => {
                 let names = listened(fields.config_listen_contexts)?;
                 let first = names.first().cloned().map_or_else(config, Ok)?;
-                subscription(Compare, first, names.into_iter().map(NacosInterest::Config).collect())
+                subscription(
+                    Compare,
+                    first,
+                    names.into_iter().map(NacosInterest::Config).collect(),
+                )
             }
             (kind, _) => {
-                let message = format!("Callboard does not support this {kind:.64}: see `callboard help nacos`");
-                return Err(NacosRefusal { code: NacosRefusal::NO_HANDLER, message });
+                let message = format!(
+                    "Callboard does not support this {kind:.64}: see `callboard help nacos`"
+                );
+                return Err(NacosRefusal {
+                    code: NacosRefusal::NO_HANDLER,
+                    message,
+                });
             }
         })
     }
 
     /// The response to this request. `result` has its fields, as a JSON object.
     pub fn response(&self, result: Result<Bytes, NacosRefusal>) -> Self {
-        let known = RESPONSES.iter().find(|(request, _)| *request == self.kind).map(|(_, response)| *response);
-        // Clients look for the code of a missing session only in an `ErrorResponse`, and for other codes only elsewhere.
-        let lacks_session = result.as_ref().is_err_and(|refusal| refusal.code == NacosRefusal::NO_SESSION);
+        let known = RESPONSES
+            .iter()
+            .find(|(request, _)| *request == self.kind)
+            .map(|(_, response)| *response);
+        // Clients look for the code of a missing session only in an `ErrorResponse`, and for other
+        // codes only elsewhere.
+        let lacks_session = result
+            .as_ref()
+            .is_err_and(|refusal| refusal.code == NacosRefusal::NO_SESSION);
         let kind = known.filter(|_| !lacks_session).unwrap_or("ErrorResponse");
         match result {
-            Ok(fields) => Self::new(kind, &json!({ "resultCode": 200, "errorCode": 0, "success": true }), &fields),
+            Ok(fields) => Self::new(
+                kind,
+                &json!({ "resultCode": 200, "errorCode": 0, "success": true }),
+                &fields,
+            ),
             Err(NacosRefusal { code, message }) => Self::new(
                 kind,
                 &json!({ "resultCode": 500, "errorCode": code, "success": false, "message": message }),
@@ -149,21 +193,33 @@ impl NacosMessage {
         }
     }
 
-    /// Tells a client that its connection is set up, and that the node has none of the optional abilities.
+    /// Tells a client that its connection is set up, and that the node has none of the optional
+    /// abilities.
     pub fn setup_ack() -> Self {
-        let abilities =
-            json!({ "supportPersistentInstanceByGrpc": false, "fuzzyWatch": false, "lock": false, "mcp": false });
-        Self::new("SetupAckRequest", &json!({ "requestId": "0", "abilityTable": abilities }), b"{}")
+        let abilities = json!({ "supportPersistentInstanceByGrpc": false, "fuzzyWatch": false, "lock": false, "mcp": false });
+        Self::new(
+            "SetupAckRequest",
+            &json!({ "requestId": "0", "abilityTable": abilities }),
+            b"{}",
+        )
     }
 
     /// Asks a silent client for a sign of life.
     pub fn client_detection() -> Self {
-        Self::new("ClientDetectionRequest", &json!({ "requestId": "0" }), b"{}")
+        Self::new(
+            "ClientDetectionRequest",
+            &json!({ "requestId": "0" }),
+            b"{}",
+        )
     }
 
     /// Gives a subscriber the instances of a service. `fields`: of [`NacosOperation::Find`].
     pub fn service_changed(name: &NacosName, fields: &[u8]) -> Self {
-        let NacosName { namespace, group, name } = name;
+        let NacosName {
+            namespace,
+            group,
+            name,
+        } = name;
         let head = json!({ "requestId": "0", "namespace": namespace, "groupName": group, "serviceName": name });
         Self::new("NotifySubscriberRequest", &head, fields)
     }
@@ -174,7 +230,8 @@ impl NacosMessage {
         Self::new("ConfigChangeNotifyRequest", &head, b"{}")
     }
 
-    /// A message with the fields of two objects. The second one can be large, so it is not parsed again.
+    /// A message with the fields of two objects. The second one can be large, so it is not parsed
+    /// again.
     fn new(kind: &str, head: &Value, more: &[u8]) -> Self {
         let mut body = head.to_string().into_bytes();
         if let [b'{', fields @ ..] = more
@@ -184,13 +241,18 @@ impl NacosMessage {
             body.push(b',');
             body.extend_from_slice(fields);
         }
-        Self { kind: kind.to_owned(), body: body.into() }
+        Self {
+            kind: kind.to_owned(),
+            body: body.into(),
+        }
     }
 }
 
 /// The permission is checked for one domain, so all names must have the same.
 fn listened(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, RegistryError> {
-    let names = configs.into_iter().map(|config| NacosName::new(config.tenant, config.group, config.data_id));
+    let names = configs
+        .into_iter()
+        .map(|config| NacosName::new(config.tenant, config.group, config.data_id));
     let names = names.collect::<Result<Vec<_>, _>>()?;
     if names.len() > MAX_LISTENED || names.iter().any(|name| name.domain() != names[0].domain()) {
         return Err(RegistryError::invalid(format!(
@@ -220,7 +282,10 @@ impl NacosRefusal {
 
     /// The connection has no open stream. The client then connects again.
     pub fn no_session() -> Self {
-        Self { code: Self::NO_SESSION, message: "the connection is not set up".to_owned() }
+        Self {
+            code: Self::NO_SESSION,
+            message: "the connection is not set up".to_owned(),
+        }
     }
 
     /// Whether the same request can succeed later.
@@ -230,7 +295,10 @@ impl NacosRefusal {
 
     /// The client or the node has reached a limit.
     pub fn over_limit(message: impl Into<String>) -> Self {
-        Self { code: Self::OVER_LIMIT, message: message.into() }
+        Self {
+            code: Self::OVER_LIMIT,
+            message: message.into(),
+        }
     }
 }
 
@@ -238,11 +306,20 @@ impl NacosRefusal {
 impl From<RegistryAnswer> for NacosRefusal {
     fn from(answer: RegistryAnswer) -> Self {
         let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        let texts: Vec<&str> = ["errorMessage", "detail"].iter().filter_map(|name| body[name].as_str()).collect();
+        let texts: Vec<&str> = ["errorMessage", "detail"]
+            .iter()
+            .filter_map(|name| body[name].as_str())
+            .collect();
         let message = texts.join(": ");
         match answer.status.as_u16() {
-            401 => Self { code: Self::NO_RIGHT, message: format!("{message}; check username and password") },
-            404 => Self { code: Self::NO_CONFIG, message },
+            401 => Self {
+                code: Self::NO_RIGHT,
+                message: format!("{message}; check username and password"),
+            },
+            404 => Self {
+                code: Self::NO_CONFIG,
+                message,
+            },
             code => Self { code, message },
         }
     }
@@ -256,6 +333,13 @@ impl From<RegistryError> for NacosRefusal {
 
 impl From<OverBudget> for NacosRefusal {
     fn from(over: OverBudget) -> Self {
-        Self { code: if over.is_transient() { Self::OVER_LIMIT } else { Self::INVALID }, message: over.to_string() }
+        Self {
+            code: if over.is_transient() {
+                Self::OVER_LIMIT
+            } else {
+                Self::INVALID
+            },
+            message: over.to_string(),
+        }
     }
 }

@@ -9,7 +9,8 @@ const DEFAULT: &str = "default";
 /// In bytes, as in Nacos.
 const MAX_NAME: usize = 512;
 
-/// Names a service or a configuration. It keeps the spelling of the client, which finds its listeners by it.
+/// Names a service or a configuration. It keeps the spelling of the client, which finds its
+/// listeners by it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NacosName {
     pub(super) namespace: String,
@@ -19,13 +20,27 @@ pub struct NacosName {
 }
 
 impl NacosName {
-    pub(super) fn new(namespace: String, group: String, name: String) -> Result<Self, RegistryError> {
+    pub(super) fn new(
+        namespace: String,
+        group: String,
+        name: String,
+    ) -> Result<Self, RegistryError> {
         validate::letters("namespace", &namespace, "_-.", 128)?;
         validate::letters("group", &group, "_-.:", 128)?;
         if name.len() > MAX_NAME {
-            return Err(RegistryError::invalid(format!("a service name or a data id has {MAX_NAME} bytes at most")));
+            return Err(RegistryError::invalid(format!(
+                "a service name or a data id has {MAX_NAME} bytes at most"
+            )));
         }
-        Ok(Self { namespace, group: if group.is_empty() { DEFAULT_GROUP.to_owned() } else { group }, name })
+        Ok(Self {
+            namespace,
+            group: if group.is_empty() {
+                DEFAULT_GROUP.to_owned()
+            } else {
+                group
+            },
+            name,
+        })
     }
 
     pub(super) fn domain(&self) -> &str {
@@ -38,17 +53,32 @@ impl NacosName {
 }
 
 pub fn domain_of(namespace: &str) -> &str {
-    if matches!(namespace, "" | "public") { DEFAULT } else { namespace }
+    if matches!(namespace, "" | "public") {
+        DEFAULT
+    } else {
+        namespace
+    }
 }
 
 pub fn application_of(group: &str) -> &str {
-    if group == DEFAULT_GROUP { DEFAULT } else { group }
+    if group == DEFAULT_GROUP {
+        DEFAULT
+    } else {
+        group
+    }
 }
 
 pub fn group_of(application: &str) -> &str {
-    if application == DEFAULT { DEFAULT_GROUP } else { application }
+    if application == DEFAULT {
+        DEFAULT_GROUP
+    } else {
+        application
+    }
 }
 
 pub fn tenant_in(domain: &str) -> Tenant {
-    Tenant { domain: domain.to_owned(), project: DEFAULT.to_owned() }
+    Tenant {
+        domain: domain.to_owned(),
+        project: DEFAULT.to_owned(),
+    }
 }

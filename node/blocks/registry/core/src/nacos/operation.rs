@@ -1,4 +1,5 @@
-//! What a client wants of the registry: as a request for a handler, and as the fields of the response.
+//! What a client wants of the registry: as a request for a handler, and as the fields of the
+//! response.
 
 use bytes::Bytes;
 use callboard_types::Timestamp;
@@ -50,20 +51,39 @@ pub enum NacosOperation {
 
 impl NacosOperation {
     /// The request, without a body. Its handler expects the body of the client's message.
-    pub fn request(&self, name: &NacosName, connection: &str, login: &NacosLogin) -> RegistryRequest {
-        let service = [NACOS_CALL, "services", name.application(), &name.name, connection];
+    pub fn request(
+        &self,
+        name: &NacosName,
+        connection: &str,
+        login: &NacosLogin,
+    ) -> RegistryRequest {
+        let service = [
+            NACOS_CALL,
+            "services",
+            name.application(),
+            &name.name,
+            connection,
+        ];
         let config = [NACOS_CALL, "configs", &name.group, &name.name];
         let (verb, path, query) = match self {
             Self::Register => (Verb::Post, &service[..], vec![]),
             Self::Deregister => (Verb::Delete, &service[..], vec![]),
-            Self::Find { clusters, healthy_only } => (
+            Self::Find {
+                clusters,
+                healthy_only,
+            } => (
                 Verb::Get,
                 &service[..4],
-                vec![("clusters", clusters.clone()), ("healthyOnly", healthy_only.to_string())],
+                vec![
+                    ("clusters", clusters.clone()),
+                    ("healthyOnly", healthy_only.to_string()),
+                ],
             ),
-            Self::List { page, size } => {
-                (Verb::Get, &service[..3], vec![("page", page.to_string()), ("size", size.to_string())])
-            }
+            Self::List { page, size } => (
+                Verb::Get,
+                &service[..3],
+                vec![("page", page.to_string()), ("size", size.to_string())],
+            ),
             Self::Get => (Verb::Get, &config[..], vec![]),
             Self::Publish => (Verb::Post, &config[..], vec![]),
             Self::Remove => (Verb::Delete, &config[..], vec![]),
@@ -73,12 +93,19 @@ impl NacosOperation {
         if let Some(token) = &login.token {
             request.headers.insert("x-auth-token", token.clone());
         }
-        let query = query.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        RegistryRequest { query, is_internal: false, ..request }
+        let query = query
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
+        RegistryRequest {
+            query,
+            is_internal: false,
+            ..request
+        }
     }
 
-    /// The fields of the response, as a JSON object. `answer`: of the handler. A list of instances has the time
-    /// `now`, and a client ignores one that is older than its own.
+    /// The fields of the response, as a JSON object. `answer`: of the handler. A list of instances
+    /// has the time `now`, and a client ignores one that is older than its own.
     pub fn fields(&self, name: &NacosName, answer: Bytes, now: Timestamp) -> Bytes {
         match self {
             Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
@@ -88,7 +115,15 @@ impl NacosOperation {
                     "cacheMillis": 10_000, "checksum": "", "allIPs": false, "reachProtectionThreshold": false,
                 });
                 let rest = rest.to_string();
-                [br#"{"serviceInfo":{"hosts":"#, &answer[..], b",", &rest.as_bytes()[1..], b"}"].concat().into()
+                [
+                    br#"{"serviceInfo":{"hosts":"#,
+                    &answer[..],
+                    b",",
+                    &rest.as_bytes()[1..],
+                    b"}",
+                ]
+                .concat()
+                .into()
             }
             Self::List { .. } | Self::Get | Self::Publish | Self::Remove | Self::Compare => answer,
         }

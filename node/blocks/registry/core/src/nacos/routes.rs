@@ -12,12 +12,17 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         ["services", _] => &[(Get, AnyNode, services::list)],
         ["services", _, _] => &[(Get, AnyNode, services::find)],
-        ["services", _, _, _] => &[(Post, Leader, services::register), (Delete, Leader, services::deregister)],
+        ["services", _, _, _] => &[
+            (Post, Leader, services::register),
+            (Delete, Leader, services::deregister),
+        ],
         ["leases"] => &[(Put, Leader, services::renew)],
         ["configs"] => &[(Get, AnyNode, configs::compare)],
-        ["configs", _, _] => {
-            &[(Get, AnyNode, configs::get), (Post, Leader, configs::publish), (Delete, Leader, configs::remove)]
-        }
+        ["configs", _, _] => &[
+            (Get, AnyNode, configs::get),
+            (Post, Leader, configs::publish),
+            (Delete, Leader, configs::remove),
+        ],
         _ => return None,
     })
 }

@@ -1,7 +1,7 @@
 //! The handlers for services and their instances.
 //!
-//! An instance belongs to the connection that has registered it last. Only that connection removes it. The node of the
-//! connection renews its lease, so the instance also ends with that node.
+//! An instance belongs to the connection that has registered it last. Only that connection removes
+//! it. The node of the connection renews its lease, so the instance also ends with that node.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,9 @@ use crate::draft::{Draft, encode, read};
 use crate::error::RegistryError;
 use crate::json;
 use crate::keys::{RegistryTable, RowKey};
-use crate::model::{CONNECTION, MicroService, MicroServiceInstance, NACOS_FRAMEWORK, ServiceFramework};
+use crate::model::{
+    CONNECTION, MicroService, MicroServiceInstance, NACOS_FRAMEWORK, ServiceFramework,
+};
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
 use crate::v4::center::is_center;
 use crate::v4::rows::VersionKey;
@@ -39,26 +41,46 @@ struct RegistrationBody {
     instances: Vec<NacosInstance>,
 }
 
-/// `POST services/{application}/{name}/{connection}`: replaces the instances that the connection has in this service.
-/// Answers with their [`LeaseName`]s.
+/// `POST services/{application}/{name}/{connection}`: replaces the instances that the connection
+/// has in this service. Answers with their [`LeaseName`]s.
 pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let body: RegistrationBody = json::read(&call.request.body, &[]).map_err(RegistryError::invalid)?;
+    let body: RegistrationBody =
+        json::read(&call.request.body, &[]).map_err(RegistryError::invalid)?;
     if body.instances.len() > MAX_BATCH {
-        return Err(RegistryError::invalid(format!("a batch has {MAX_BATCH} instances at most")).into());
+        return Err(
+            RegistryError::invalid(format!("a batch has {MAX_BATCH} instances at most")).into(),
+        );
     }
-    let rows = body.instance.into_iter().chain(body.instances).map(|instance| instance.into_row(call.parameter(3)));
+    let rows = body
+        .instance
+        .into_iter()
+        .chain(body.instances)
+        .map(|instance| instance.into_row(call.parameter(3)));
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
     let mut service = new_service(call)?;
     service.service_id = services::put_new(call, service.clone(), draft)?;
-    let ids = BTreeSet::from_iter(instances::put_all(call, &service, rows, |_, _| true, draft)?);
+    let ids = BTreeSet::from_iter(instances::put_all(
+        call,
+        &service,
+        rows,
+        |_, _| true,
+        draft,
+    )?);
     remove_others(call, &service.service_id, &ids, draft)?;
-    let leases = ids.into_iter().map(|id| [call.tenant.domain.clone(), service.service_id.clone(), id]);
+    let leases = ids
+        .into_iter()
+        .map(|id| [call.tenant.domain.clone(), service.service_id.clone(), id]);
     Ok(RegistryAnswer::json(&leases.collect::<Vec<LeaseName>>()))
 }
 
 /// `DELETE services/{application}/{name}/{connection}`. Answers as [`register`] does.
 pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let name = VersionKey { environment: "", app_id: call.parameter(1), name: call.parameter(2), version: VERSION };
+    let name = VersionKey {
+        environment: "",
+        app_id: call.parameter(1),
+        name: call.parameter(2),
+        version: VERSION,
+    };
     if let Some(service_id) = draft.peek(&call.tenant.service_name(name))? {
         remove_others(call, &service_id, &BTreeSet::new(), draft)?;
     }
@@ -68,20 +90,27 @@ pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
     let name = call.parameter(2);
     if name.is_empty() || name.contains("@@") || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(RegistryError::invalid("a service name is made of visible ASCII characters, without '@@'"));
+        return Err(RegistryError::invalid(
+            "a service name is made of visible ASCII characters, without '@@'",
+        ));
     }
     let service = MicroService {
         app_id: call.parameter(1).to_owned(),
         service_name: name.to_owned(),
         version: VERSION.to_owned(),
         register_by: "SDK".to_owned(),
-        framework: Some(ServiceFramework { name: NACOS_FRAMEWORK.to_owned(), version: String::new() }),
+        framework: Some(ServiceFramework {
+            name: NACOS_FRAMEWORK.to_owned(),
+            version: String::new(),
+        }),
         // In Nacos, a client uses the services of all groups.
         properties: [("allowCrossApp".to_owned(), "true".to_owned())].into(),
         ..MicroService::default()
     };
     if is_center(&call.tenant, &service) {
-        return Err(RegistryError::invalid("this name belongs to the registry itself"));
+        return Err(RegistryError::invalid(
+            "this name belongs to the registry itself",
+        ));
     }
     Ok(services::with_defaults(service, call.request.now))
 }
@@ -94,14 +123,27 @@ fn remove_others(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let connection = call.parameter(3);
-    for row in draft.stored().below(call.tenant.instances(service_id).bytes()) {
+    for row in draft
+        .stored()
+        .below(call.tenant.instances(service_id).bytes())
+    {
         // A service may have thousands of instances, and a search is much faster than a parser.
-        draft.budget().spend((row.value().len() / BYTES_PER_STEP) as u64)?;
+        draft
+            .budget()
+            .spend((row.value().len() / BYTES_PER_STEP) as u64)?;
         if !str::from_utf8(row.value()).is_ok_and(|text| text.contains(connection)) {
             continue;
         }
-        let MicroServiceInstance { instance_id, properties, .. } = read(row.value())?;
-        if properties.get(CONNECTION).is_some_and(|owner| owner == connection) && !kept.contains(&instance_id) {
+        let MicroServiceInstance {
+            instance_id,
+            properties,
+            ..
+        } = read(row.value())?;
+        if properties
+            .get(CONNECTION)
+            .is_some_and(|owner| owner == connection)
+            && !kept.contains(&instance_id)
+        {
             let key = call.tenant.instance(service_id, &instance_id);
             // The commit is refused if another connection takes the instance over before it.
             draft.get(&key)?;
@@ -112,7 +154,8 @@ fn remove_others(
     Ok(())
 }
 
-/// The request that renews these leases. Its answer is a JSON list of those whose instances are gone.
+/// The request that renews these leases. Its answer is a JSON list of those whose instances are
+/// gone.
 pub fn renewal(leases: &[LeaseName]) -> RegistryRequest {
     RegistryRequest::internal(Verb::Put, &[NACOS_CALL, "leases"], "", encode(&leases), 0)
 }
@@ -126,30 +169,42 @@ pub fn renew(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::json(&leases))
 }
 
-/// `GET services/{application}/{name}?clusters=&healthyOnly=`: a JSON list of the instances of all versions.
+/// `GET services/{application}/{name}?clusters=&healthyOnly=`: a JSON list of the instances of all
+/// versions.
 pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let [application, name] = [1, 2].map(|at| call.parameter(at));
     validate::within("serviceName", name, usize::MAX)?;
     let clusters = call.request.query("clusters").unwrap_or_default();
     let takes_unhealthy = call.request.query("healthyOnly") != Some("true");
     let is_wanted = |instance: &NacosInstance| {
-        let is_in_cluster = clusters.is_empty() || clusters.split(',').any(|wanted| wanted == instance.cluster_name);
+        let is_in_cluster = clusters.is_empty()
+            || clusters
+                .split(',')
+                .any(|wanted| wanted == instance.cluster_name);
         is_in_cluster && (instance.healthy || takes_unhealthy)
     };
     let service = format!("{}@@{name}", group_of(application));
     let mut hosts = Vec::new();
     for service_id in draft.below(&call.tenant.versions_of_name("", application, name))? {
-        let rows = draft.below(&call.tenant.instances(&service_id))?.into_iter();
-        hosts.extend(rows.filter_map(|row| NacosInstance::of_row(row, &service)).filter(is_wanted));
+        let rows = draft
+            .below(&call.tenant.instances(&service_id))?
+            .into_iter();
+        hosts.extend(
+            rows.filter_map(|row| NacosInstance::of_row(row, &service))
+                .filter(is_wanted),
+        );
     }
     Ok(RegistryAnswer::json(&hosts))
 }
 
-/// `GET services/{application}?page=&size=`: the names of the services that have instances. The first page is 1.
+/// `GET services/{application}?page=&size=`: the names of the services that have instances. The
+/// first page is 1.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let tenant = &call.tenant;
-    let all =
-        RowKey::<String>::new(RegistryTable::ServiceName, &[&tenant.domain, &tenant.project, "", call.parameter(1)]);
+    let all = RowKey::<String>::new(
+        RegistryTable::ServiceName,
+        &[&tenant.domain, &tenant.project, "", call.parameter(1)],
+    );
     let mut names = BTreeSet::new();
     for service_id in draft.below(&all)? {
         if draft.has_below(&tenant.instances(&service_id))
@@ -160,8 +215,17 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             names.insert(service.service_name);
         }
     }
-    let number = |name| call.request.query(name).and_then(|text| text.parse::<usize>().ok()).unwrap_or_default();
-    let skipped = number("page").saturating_sub(1).saturating_mul(number("size"));
+    let number = |name| {
+        call.request
+            .query(name)
+            .and_then(|text| text.parse::<usize>().ok())
+            .unwrap_or_default()
+    };
+    let skipped = number("page")
+        .saturating_sub(1)
+        .saturating_mul(number("size"));
     let page: Vec<_> = names.iter().skip(skipped).take(number("size")).collect();
-    Ok(RegistryAnswer::json(&json!({ "count": names.len(), "serviceNames": page })))
+    Ok(RegistryAnswer::json(
+        &json!({ "count": names.len(), "serviceNames": page }),
+    ))
 }

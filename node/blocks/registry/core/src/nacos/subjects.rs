@@ -22,21 +22,31 @@ impl NacosInterest {
     /// The read that the client must be allowed to make.
     pub fn read(&self) -> (NacosOperation, &NacosName) {
         match self {
-            Self::Service(name, clusters) => {
-                (NacosOperation::Find { clusters: clusters.clone(), healthy_only: false }, name)
-            }
+            Self::Service(name, clusters) => (
+                NacosOperation::Find {
+                    clusters: clusters.clone(),
+                    healthy_only: false,
+                },
+                name,
+            ),
             Self::Config(name) => (NacosOperation::Get, name),
         }
     }
 
-    /// `domain`: that of the admitted request. For an app with a namespace, it differs from the one in the name.
+    /// `domain`: that of the admitted request. For an app with a namespace, it differs from the one
+    /// in the name.
     pub fn subject(&self, domain: &str) -> NacosSubject {
         let tenant = tenant_in(domain);
         match self {
-            Self::Service(name, _) => NacosSubject::service(&tenant, ["", name.application(), &name.name]),
-            Self::Config(name) => {
-                NacosSubject(tenant.key_value(&id_of(&tenant, &name.group, &name.name)).bytes()[..].into())
+            Self::Service(name, _) => {
+                NacosSubject::service(&tenant, ["", name.application(), &name.name])
             }
+            Self::Config(name) => NacosSubject(
+                tenant
+                    .key_value(&id_of(&tenant, &name.group, &name.name))
+                    .bytes()[..]
+                    .into(),
+            ),
         }
     }
 }
@@ -57,13 +67,24 @@ impl NacosSubject {
         }
         let [domain, project, service_id] = texts(&change.key).try_into().ok()?;
         let tenant = Tenant { domain, project };
-        let former = change.before.as_ref().filter(|_| is_in(RegistryTable::Service));
+        let former = change
+            .before
+            .as_ref()
+            .filter(|_| is_in(RegistryTable::Service));
         let row = former.or_else(|| rows.get(tenant.service(&service_id).bytes()))?;
         let service: MicroService = read(row.value()).ok()?;
-        Some(Self::service(&tenant, [&service.environment, &service.app_id, &service.service_name]))
+        Some(Self::service(
+            &tenant,
+            [&service.environment, &service.app_id, &service.service_name],
+        ))
     }
 
     fn service(tenant: &Tenant, [environment, application, name]: [&str; 3]) -> Self {
-        Self(tenant.versions_of_name(environment, application, name).bytes()[..].into())
+        Self(
+            tenant
+                .versions_of_name(environment, application, name)
+                .bytes()[..]
+                .into(),
+        )
     }
 }

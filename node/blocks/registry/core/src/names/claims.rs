@@ -1,13 +1,13 @@
 //! Decides whether an app may use a name, and gives it a name that is free.
 //!
-//! A node first decides on its own rows ([`preview`]). It asks the leader only if that would write a row. So an app
-//! keeps its names while the registry has no leader.
+//! A node first decides on its own rows ([`preview`]). It asks the leader only if that would write
+//! a row. So an app keeps its names while the registry has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{
-    ClaimVerdict, FormerOwners, MAX_NAMES, NameClaim, NameOwners, NameRefusal, OwnedKind, OwnedName, OwnedPeriod,
-    OwnerReason, PATH, app_key,
+    ClaimVerdict, FormerOwners, MAX_NAMES, NameClaim, NameOwners, NameRefusal, OwnedKind,
+    OwnedName, OwnedPeriod, OwnerReason, PATH, app_key,
 };
 use super::services;
 use crate::answer::{Failure, Handled, RegistryAnswer};
@@ -18,8 +18,8 @@ use crate::request::{RegistryRequest, SidecarCaller, Verb};
 use crate::store::RowStore;
 
 const DAY: i64 = 24 * 3_600;
-/// A consumer group that was not used for so many seconds makes room for others. The broker forgets it after seven
-/// days. Some apps have another group at each start.
+/// A consumer group that was not used for so many seconds makes room for others. The broker forgets
+/// it after seven days. Some apps have another group at each start.
 const GROUP_UNUSED: i64 = 9 * DAY;
 
 /// The answers to claims, by the rows of one node.
@@ -44,17 +44,31 @@ pub fn preview(
 ) -> Result<ClaimPreview, Failure> {
     let mut draft = Draft::new(rows, &|_| None, 0);
     let verdicts = NameClaimant::new(app, now).claim_all(claims, &mut draft)?;
-    Ok(ClaimPreview { verdicts, is_stored: draft.writes().is_empty() })
+    Ok(ClaimPreview {
+        verdicts,
+        is_stored: draft.writes().is_empty(),
+    })
 }
 
 /// The request that stores the app's id, and gives the app those of the names that are free.
-pub fn claim_request(app: &SidecarCaller, claims: &BTreeSet<NameClaim>, now: i64) -> RegistryRequest {
-    RegistryRequest::internal(Verb::Post, &PATH, "", encode(&(&app.namespace, &app.app_id, claims)), now)
+pub fn claim_request(
+    app: &SidecarCaller,
+    claims: &BTreeSet<NameClaim>,
+    now: i64,
+) -> RegistryRequest {
+    RegistryRequest::internal(
+        Verb::Post,
+        &PATH,
+        "",
+        encode(&(&app.namespace, &app.app_id, claims)),
+        now,
+    )
 }
 
 pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (namespace, app_id, claims) = read(&call.request.body)?;
-    NameClaimant::new(&SidecarCaller { namespace, app_id }, call.request.now).claim_all(&claims, draft)?;
+    NameClaimant::new(&SidecarCaller { namespace, app_id }, call.request.now)
+        .claim_all(&claims, draft)?;
     Ok(RegistryAnswer::empty())
 }
 
@@ -64,18 +78,27 @@ pub fn names_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeS
 }
 
 /// The stored names of one kind that an app has, or has lost to their present owners.
-pub fn periods_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
-    select(rows, &app.namespace, kind, |owners| owners.period_of(&app.app_id))
+pub fn periods_of(
+    rows: &RowStore,
+    app: &SidecarCaller,
+    kind: OwnedKind,
+) -> BTreeMap<String, OwnedPeriod> {
+    select(rows, &app.namespace, kind, |owners| {
+        owners.period_of(&app.app_id)
+    })
 }
 
-/// Whether a name such as `shop.prod` is the id and the namespace of a known app. A service may have such a name, but
-/// must not get the calls of that app while it is stopped.
+/// Whether a name such as `shop.prod` is the id and the namespace of a known app. A service may
+/// have such a name, but must not get the calls of that app while it is stopped.
 pub fn is_app_with_namespace(rows: &RowStore, name: &str) -> bool {
-    name.split_once('.').is_some_and(|(app_id, namespace)| rows.get(app_key(namespace, app_id).bytes()).is_some())
+    name.split_once('.')
+        .is_some_and(|(app_id, namespace)| rows.get(app_key(namespace, app_id).bytes()).is_some())
 }
 
 fn rows_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, NameOwners> {
-    select(rows, &app.namespace, kind, |owners| owners.apps.contains(&app.app_id).then_some(owners))
+    select(rows, &app.namespace, kind, |owners| {
+        owners.apps.contains(&app.app_id).then_some(owners)
+    })
 }
 
 /// The stored names of one kind for whose owners `pick` has a result.
@@ -86,10 +109,14 @@ fn select<T>(
     pick: impl Fn(NameOwners) -> Option<T>,
 ) -> BTreeMap<String, T> {
     let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[namespace, kind.word()]);
-    let all = rows
-        .below(prefix.bytes())
-        .filter_map(|row| Some((texts(row.key()).pop()?, read::<NameOwners>(row.value()).ok()?)));
-    all.filter_map(|(text, owners)| Some((text, pick(owners)?))).collect()
+    let all = rows.below(prefix.bytes()).filter_map(|row| {
+        Some((
+            texts(row.key()).pop()?,
+            read::<NameOwners>(row.value()).ok()?,
+        ))
+    });
+    all.filter_map(|(text, owners)| Some((text, pick(owners)?)))
+        .collect()
 }
 
 /// The owners of a name, also if it has no row yet. `None`: it is free.
@@ -100,16 +127,25 @@ pub fn owners_of(
     draft: &mut Draft<'_>,
 ) -> Result<Option<NameOwners>, Failure> {
     let stored = draft.get(&name.key(namespace))?;
-    if stored.as_ref().is_none_or(NameOwners::is_by_use) && draft.get(&app_key(namespace, &name.text))?.is_some() {
+    if stored.as_ref().is_none_or(NameOwners::is_by_use)
+        && draft.get(&app_key(namespace, &name.text))?.is_some()
+    {
         return Ok(Some(NameOwners::only(&name.text, OwnerReason::AppId, now)));
     }
     if stored.is_some() {
         return Ok(stored);
     }
     if name.kind == OwnedKind::Service && services::exists(draft.stored(), namespace, &name.text)? {
-        return Ok(Some(NameOwners::new(BTreeSet::new(), OwnerReason::FirstUse, now)));
+        return Ok(Some(NameOwners::new(
+            BTreeSet::new(),
+            OwnerReason::FirstUse,
+            now,
+        )));
     }
-    Ok(name.first_host.as_ref().map(|app_id| NameOwners::only(app_id, OwnerReason::FirstUse, now)))
+    Ok(name
+        .first_host
+        .as_ref()
+        .map(|app_id| NameOwners::only(app_id, OwnerReason::FirstUse, now)))
 }
 
 /// Gives a name to other owners.
@@ -121,16 +157,28 @@ pub fn replace_owners(
 ) -> Result<(), Failure> {
     let key = name.key(namespace);
     let before = draft.get(&key)?;
-    let losers: BTreeSet<String> = before.as_ref().map(|before| &before.apps - &owners.apps).unwrap_or_default();
+    let losers: BTreeSet<String> = before
+        .as_ref()
+        .map(|before| &before.apps - &owners.apps)
+        .unwrap_or_default();
     if !losers.is_empty() && name.kind == OwnedKind::Service {
         services::delete_all(namespace, &name.text, draft)?;
     }
     let former = if losers.is_empty() {
         before.and_then(|before| before.former)
     } else {
-        Some(FormerOwners { apps: losers, until: owners.written_at.saturating_add(1) })
+        Some(FormerOwners {
+            apps: losers,
+            until: owners.written_at.saturating_add(1),
+        })
     };
-    draft.put(&key, &NameOwners { former, ..owners.clone() });
+    draft.put(
+        &key,
+        &NameOwners {
+            former,
+            ..owners.clone()
+        },
+    );
     Ok(())
 }
 
@@ -144,7 +192,11 @@ pub struct NameClaimant<'a> {
 
 impl<'a> NameClaimant<'a> {
     pub fn new(app: &'a SidecarCaller, now: i64) -> Self {
-        Self { app, now, room: BTreeMap::new() }
+        Self {
+            app,
+            now,
+            room: BTreeMap::new(),
+        }
     }
 
     fn claim_all(
@@ -153,7 +205,10 @@ impl<'a> NameClaimant<'a> {
         draft: &mut Draft<'_>,
     ) -> Result<BTreeMap<NameClaim, ClaimVerdict>, Failure> {
         self.claim_id(draft)?;
-        claims.iter().map(|claim| Ok((claim.clone(), self.claim(claim, draft)?))).collect()
+        claims
+            .iter()
+            .map(|claim| Ok((claim.clone(), self.claim(claim, draft)?)))
+            .collect()
     }
 
     /// Stores the app's id, and takes that name from apps that have only used it first.
@@ -163,15 +218,30 @@ impl<'a> NameClaimant<'a> {
             self.write_app(draft)?;
         }
         for name in OwnedKind::ALL.map(|kind| OwnedName::new(kind, app_id)) {
-            if draft.get(&name.key(namespace))?.is_some_and(|owners| owners.is_by_use()) {
-                replace_owners(namespace, &name, &NameOwners::only(app_id, OwnerReason::AppId, self.now), draft)?;
+            if draft
+                .get(&name.key(namespace))?
+                .is_some_and(|owners| owners.is_by_use())
+            {
+                replace_owners(
+                    namespace,
+                    &name,
+                    &NameOwners::only(app_id, OwnerReason::AppId, self.now),
+                    draft,
+                )?;
             }
         }
         Ok(())
     }
 
-    pub fn claim(&mut self, claim: &NameClaim, draft: &mut Draft<'_>) -> Result<ClaimVerdict, Failure> {
-        let NameClaim { name, is_of_component } = claim;
+    pub fn claim(
+        &mut self,
+        claim: &NameClaim,
+        draft: &mut Draft<'_>,
+    ) -> Result<ClaimVerdict, Failure> {
+        let NameClaim {
+            name,
+            is_of_component,
+        } = claim;
         let Some(owners) = owners_of(&self.app.namespace, name, self.now, draft)? else {
             return self.take(claim, BTreeSet::new(), draft);
         };
@@ -185,12 +255,25 @@ impl<'a> NameClaimant<'a> {
         }
     }
 
-    /// Grants a name that the app has. Writes its row if that is missing, or must show that a group is still used.
-    fn keep(&self, name: &OwnedName, owners: NameOwners, draft: &mut Draft<'_>) -> Result<ClaimVerdict, Failure> {
+    /// Grants a name that the app has. Writes its row if that is missing, or must show that a group
+    /// is still used.
+    fn keep(
+        &self,
+        name: &OwnedName,
+        owners: NameOwners,
+        draft: &mut Draft<'_>,
+    ) -> Result<ClaimVerdict, Failure> {
         let key = name.key(&self.app.namespace);
-        let is_due = name.kind == OwnedKind::ConsumerGroup && self.now.saturating_sub(owners.written_at) >= DAY;
+        let is_due = name.kind == OwnedKind::ConsumerGroup
+            && self.now.saturating_sub(owners.written_at) >= DAY;
         if is_due || draft.peek(&key)?.is_none() {
-            draft.put(&key, &NameOwners { written_at: self.now, ..owners });
+            draft.put(
+                &key,
+                &NameOwners {
+                    written_at: self.now,
+                    ..owners
+                },
+            );
         }
         Ok(ClaimVerdict::Granted)
     }
@@ -215,20 +298,35 @@ impl<'a> NameClaimant<'a> {
             return Ok(ClaimVerdict::Refused(NameRefusal::TooMany));
         }
         apps.insert(self.app.app_id.clone());
-        let reason = if claim.is_of_component { OwnerReason::Component } else { OwnerReason::FirstUse };
-        replace_owners(&self.app.namespace, &claim.name, &NameOwners::new(apps, reason, self.now), draft)?;
+        let reason = if claim.is_of_component {
+            OwnerReason::Component
+        } else {
+            OwnerReason::FirstUse
+        };
+        replace_owners(
+            &self.app.namespace,
+            &claim.name,
+            &NameOwners::new(apps, reason, self.now),
+            draft,
+        )?;
         self.write_app(draft)?;
         Ok(ClaimVerdict::Pending)
     }
 
-    /// How many more names the app can take. At its limit, it loses the groups that it has not used for long.
+    /// How many more names the app can take. At its limit, it loses the groups that it has not used
+    /// for long.
     fn make_room(&self, kind: OwnedKind, draft: &mut Draft<'_>) -> Result<usize, Failure> {
         let mut taken = rows_of(draft.stored(), self.app, kind);
         taken.retain(|_, owners| owners.is_by_use());
         let mut count = taken.len();
         if count >= MAX_NAMES && kind == OwnedKind::ConsumerGroup {
-            for key in taken.keys().map(|text| OwnedName::new(kind, text).key(&self.app.namespace)) {
-                if draft.get(&key)?.is_some_and(|owners| self.now.saturating_sub(owners.written_at) >= GROUP_UNUSED) {
+            for key in taken
+                .keys()
+                .map(|text| OwnedName::new(kind, text).key(&self.app.namespace))
+            {
+                if draft.get(&key)?.is_some_and(|owners| {
+                    self.now.saturating_sub(owners.written_at) >= GROUP_UNUSED
+                }) {
                     draft.delete(&key);
                     count -= 1;
                 }
@@ -237,7 +335,8 @@ impl<'a> NameClaimant<'a> {
         Ok(MAX_NAMES.saturating_sub(count))
     }
 
-    /// Writes the app's row. Two requests that do this conflict, so they cannot pass a limit together.
+    /// Writes the app's row. Two requests that do this conflict, so they cannot pass a limit
+    /// together.
     pub fn write_app(&self, draft: &mut Draft<'_>) -> Result<(), Failure> {
         let key = app_key(&self.app.namespace, &self.app.app_id);
         draft.get(&key)?;

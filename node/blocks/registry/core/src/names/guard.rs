@@ -1,8 +1,8 @@
 //! What an app may see and change in the registry, through its sidecar.
 //!
-//! It sees one domain, which has the name of its namespace. There it changes only services whose names it owns. The
-//! guard looks at the rows that a handler has written, and not at the path. So it covers every endpoint, also those
-//! that change many services at once.
+//! It sees one domain, which has the name of its namespace. There it changes only services whose
+//! names it owns. The guard looks at the rows that a handler has written, and not at the path. So
+//! it covers every endpoint, also those that change many services at once.
 
 use std::collections::BTreeSet;
 
@@ -27,34 +27,56 @@ use crate::request::{DOMAIN_HEADERS, RegistryRequest, SidecarCaller, Verb};
 use crate::v4::center;
 use crate::v4::services::{has_id_of_another, read_creation};
 
-/// In an answer: the name of the service that the app may not use. Its node lists that as a problem.
+/// In an answer: the name of the service that the app may not use. Its node lists that as a
+/// problem.
 const REFUSED_NAME: HeaderName = HeaderName::from_static("callboard-refused-name");
 /// Beside it: `true` if that name is reserved. The settings of the leader decide this.
 const IS_RESERVED: HeaderName = HeaderName::from_static("callboard-name-is-reserved");
 /// In an answer: the limit that the app has reached, such as `256 services`.
 pub const LIMIT_REACHED: HeaderName = HeaderName::from_static("callboard-limit-reached");
 
-/// Marks a request as one of this app. The domain `default` then means the app's namespace, so clients need no setting.
-/// So does every domain in a request that the node makes for the app.
+/// Marks a request as one of this app. The domain `default` then means the app's namespace, so
+/// clients need no setting. So does every domain in a request that the node makes for the app.
 pub fn through_sidecar(mut request: RegistryRequest, app: &SidecarCaller) -> RegistryRequest {
     request.replace_default_domain(&app.namespace);
-    RegistryRequest { app: Some(app.clone()), ..request }
+    RegistryRequest {
+        app: Some(app.clone()),
+        ..request
+    }
 }
 
 /// Limits the access of an app to its namespace, and refuses a request for another domain.
-pub fn within_namespace(request: &RegistryRequest, access: CallerAccess) -> Result<CallerAccess, Failure> {
-    let Some(SidecarCaller { namespace, .. }) = &request.app else { return Ok(access) };
-    if DOMAIN_HEADERS.iter().any(|header| request.header(header) != Some(namespace)) {
-        return Err(forbidden(&format!("an app has only the domain of its namespace, which is {namespace}")));
+pub fn within_namespace(
+    request: &RegistryRequest,
+    access: CallerAccess,
+) -> Result<CallerAccess, Failure> {
+    let Some(SidecarCaller { namespace, .. }) = &request.app else {
+        return Ok(access);
+    };
+    if DOMAIN_HEADERS
+        .iter()
+        .any(|header| request.header(header) != Some(namespace))
+    {
+        return Err(forbidden(&format!(
+            "an app has only the domain of its namespace, which is {namespace}"
+        )));
     }
-    Ok(CallerAccess { namespace: Some(namespace.clone()), ..access })
+    Ok(CallerAccess {
+        namespace: Some(namespace.clone()),
+        ..access
+    })
 }
 
 /// Runs a handler. If an app calls, it must own each service that the handler changes.
 pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>) -> Handled {
-    let Some(app) = &call.request.app else { return handler(call, draft) };
+    let Some(app) = &call.request.app else {
+        return handler(call, draft);
+    };
     // The deletion of an engine deletes its whole domain.
-    if engines::has_path(call.request) && !call.path.is_empty() && call.request.verb != Some(Verb::Get) {
+    if engines::has_path(call.request)
+        && !call.path.is_empty()
+        && call.request.verb != Some(Verb::Get)
+    {
         return Err(forbidden("an app cannot change engines"));
     }
     let handled = handler(call, draft);
@@ -69,7 +91,9 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     check_usage(call, app, draft)?;
     check_values(call, app, draft)?;
 
-    renewed.into_iter().for_each(|key| draft.renew_lease(&RowKey::<()>::of_bytes(key)));
+    renewed
+        .into_iter()
+        .for_each(|key| draft.renew_lease(&RowKey::<()>::of_bytes(key)));
     if let Some(consumer) = found.first().map(|dependency| &dependency.consumer_id)
         && owns(call, app, consumer, draft)?
     {
@@ -81,21 +105,41 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
 /// The service for whose name this answer refuses an app, if it does.
 pub fn refused_service(answer: &RegistryAnswer) -> Option<OwnedName> {
     let text = answer.headers.get(REFUSED_NAME)?.to_str().ok()?;
-    let is_reserved = answer.headers.get(IS_RESERVED).is_some_and(|value| value == "true");
-    Some(OwnedName { is_reserved, ..OwnedName::new(OwnedKind::Service, text) })
+    let is_reserved = answer
+        .headers
+        .get(IS_RESERVED)
+        .is_some_and(|value| value == "true");
+    Some(OwnedName {
+        is_reserved,
+        ..OwnedName::new(OwnedKind::Service, text)
+    })
 }
 
 /// The names of the services whose rows or leases the handler has changed.
-fn changed_names(call: &Call<'_>, renewed: &[Bytes], draft: &Draft<'_>) -> Result<BTreeSet<String>, Failure> {
+fn changed_names(
+    call: &Call<'_>,
+    renewed: &[Bytes],
+    draft: &Draft<'_>,
+) -> Result<BTreeSet<String>, Failure> {
     let written = draft.writes().iter().map(|write| match write {
-        RowWrite::Put { key, .. } | RowWrite::Delete { key } | RowWrite::DeleteBelow { prefix: key } => key,
+        RowWrite::Put { key, .. }
+        | RowWrite::Delete { key }
+        | RowWrite::DeleteBelow { prefix: key } => key,
     });
     // The dependencies of other services on a deleted one are deleted with it.
-    let is_cleanup = |key: &[u8]| call.request.verb == Some(Verb::Delete) && is_in(key, RegistryTable::Provider);
-    let parts = written.chain(renewed).filter(|key| is_part(key) && !is_cleanup(key));
-    let service_ids: BTreeSet<String> = parts.filter_map(|key| texts(key).into_iter().nth(2)).collect();
+    let is_cleanup =
+        |key: &[u8]| call.request.verb == Some(Verb::Delete) && is_in(key, RegistryTable::Provider);
+    let parts = written
+        .chain(renewed)
+        .filter(|key| is_part(key) && !is_cleanup(key));
+    let service_ids: BTreeSet<String> = parts
+        .filter_map(|key| texts(key).into_iter().nth(2))
+        .collect();
     let mut names = BTreeSet::new();
-    for key in service_ids.iter().map(|service_id| call.tenant.service(service_id)) {
+    for key in service_ids
+        .iter()
+        .map(|service_id| call.tenant.service(service_id))
+    {
         let service: Option<MicroService> = match draft.stored().get(key.bytes()) {
             Some(stored) => Some(read(stored.value())?),
             None => draft.peek(&key)?,
@@ -105,45 +149,65 @@ fn changed_names(call: &Call<'_>, renewed: &[Bytes], draft: &Draft<'_>) -> Resul
     Ok(names)
 }
 
-/// The names in a request that creates a service. It writes no row if the service exists, but must be refused, too.
+/// The names in a request that creates a service. It writes no row if the service exists, but must
+/// be refused, too.
 fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
     if call.request.verb != Some(Verb::Post) || call.path != ["microservices"] {
         return Ok(Vec::new());
     }
     let (service, _) = read_creation(call)?;
     if has_id_of_another(&call.tenant, &service) {
-        return Err(forbidden("the registry may give this serviceId to another service: leave it out"));
+        return Err(forbidden(
+            "the registry may give this serviceId to another service: leave it out",
+        ));
     }
     Ok(names_in(&service).collect())
 }
 
-fn claim(call: &Call<'_>, app: &SidecarCaller, names: &BTreeSet<String>, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn claim(
+    call: &Call<'_>,
+    app: &SidecarCaller,
+    names: &BTreeSet<String>,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     if names.contains(center::NAME) {
         return Err(forbidden("this name belongs to the registry itself"));
     }
     let mut claimant = NameClaimant::new(app, call.request.now);
     for text in names {
-        let is_shared = call.settings.shared_services.iter().any(|shared| without_application(shared) == text.as_str());
+        let is_shared = call
+            .settings
+            .shared_services
+            .iter()
+            .any(|shared| without_application(shared) == text.as_str());
         let is_reserved = is_shared && app.namespace == center::registry_tenant().domain;
-        let name = OwnedName { is_reserved, ..OwnedName::new(OwnedKind::Service, text) };
+        let name = OwnedName {
+            is_reserved,
+            ..OwnedName::new(OwnedKind::Service, text)
+        };
         if let ClaimVerdict::Refused(refusal) = claimant.claim(&name.clone().into(), draft)? {
             let (what, advice) = refusal.explain(app, &name);
-            let answer = RegistryError::new(ErrorCode::NoPermission, format!("{what}: {advice}")).into_answer();
-            let answer = answer.header(REFUSED_NAME, text).header(IS_RESERVED, &is_reserved.to_string());
+            let answer = RegistryError::new(ErrorCode::NoPermission, format!("{what}: {advice}"))
+                .into_answer();
+            let answer = answer
+                .header(REFUSED_NAME, text)
+                .header(IS_RESERVED, &is_reserved.to_string());
             return Err(Failure::Answer(Box::new(answer)));
         }
     }
     Ok(())
 }
 
-/// Refuses a request that adds to the services of an app beyond its limits. The node's own registration always passes.
+/// Refuses a request that adds to the services of an app beyond its limits. The node's own
+/// registration always passes.
 fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let rows = draft.stored();
     let mut grown = Vec::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
             && is_part(key)
-            && (rows.is_enlarged_by(write) || contract_growth(key, value, rows.get(key).map(|row| row.value())) > 0)
+            && (rows.is_enlarged_by(write)
+                || contract_growth(key, value, rows.get(key).map(|row| row.value())) > 0)
         {
             grown.push((key, value));
         }
@@ -151,26 +215,49 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     if grown.is_empty() || call.request.is_internal {
         return Ok(());
     }
-    let mut usage = ServiceUsage::of(rows, &app.namespace, &names_of(rows, app, OwnedKind::Service))?;
+    let mut usage = ServiceUsage::of(
+        rows,
+        &app.namespace,
+        &names_of(rows, app, OwnedKind::Service),
+    )?;
     for (key, value) in grown {
         usage.add(key, value, rows.get(key).map(|row| row.value()));
     }
     if let Some(limit) = usage.exceeded() {
-        let error = RegistryError::new(ErrorCode::NotEnoughQuota, format!("one app has at most {limit}"));
-        return Err(Failure::Answer(Box::new(error.into_answer().header(LIMIT_REACHED, &limit))));
+        let error = RegistryError::new(
+            ErrorCode::NotEnoughQuota,
+            format!("one app has at most {limit}"),
+        );
+        return Err(Failure::Answer(Box::new(
+            error.into_answer().header(LIMIT_REACHED, &limit),
+        )));
     }
     NameClaimant::new(app, call.request.now).write_app(draft)
 }
 
 /// Refuses a request that adds to the values of an app beyond its limits.
 fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Result<(), Failure> {
-    let Some(limit) = values::exceeded(app, call.settings.quotas.key_values, draft)? else { return Ok(()) };
-    let error = KieError::new(KieErrorCode::NotEnoughQuota, format!("one app has at most {limit}"));
-    Err(Failure::Answer(Box::new(error.into_answer().header(LIMIT_REACHED, &limit))))
+    let Some(limit) = values::exceeded(app, call.settings.quotas.key_values, draft)? else {
+        return Ok(());
+    };
+    let error = KieError::new(
+        KieErrorCode::NotEnoughQuota,
+        format!("one app has at most {limit}"),
+    );
+    Err(Failure::Answer(Box::new(
+        error.into_answer().header(LIMIT_REACHED, &limit),
+    )))
 }
 
-fn owns(call: &Call<'_>, app: &SidecarCaller, service_id: &str, draft: &mut Draft<'_>) -> Result<bool, Failure> {
-    let Some(service) = draft.peek(&call.tenant.service(service_id))? else { return Ok(false) };
+fn owns(
+    call: &Call<'_>,
+    app: &SidecarCaller,
+    service_id: &str,
+    draft: &mut Draft<'_>,
+) -> Result<bool, Failure> {
+    let Some(service) = draft.peek(&call.tenant.service(service_id))? else {
+        return Ok(false);
+    };
     let name = OwnedName::new(OwnedKind::Service, &service.service_name);
     Ok(owners_of(&app.namespace, &name, call.request.now, draft)?
         .is_some_and(|owners| owners.apps.contains(&app.app_id)))

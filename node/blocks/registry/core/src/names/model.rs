@@ -1,4 +1,5 @@
-//! Names, their owners, and the answers to a claim. The JSON of [`NameOwners`] is a part of the disk format.
+//! Names, their owners, and the answers to a claim. The JSON of [`NameOwners`] is a part of the
+//! disk format.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +23,8 @@ pub enum OwnedKind {
     ActorType,
     /// Its owners get the group's events, of all topics and Components.
     ConsumerGroup,
-    /// Its owners create and change the services with this name or alias, in all projects and applications.
+    /// Its owners create and change the services with this name or alias, in all projects and
+    /// applications.
     Service,
 }
 
@@ -52,7 +54,8 @@ pub struct OwnedName {
     pub kind: OwnedKind,
     /// Letter case counts.
     pub text: String,
-    /// The app that has hosted an actor type first, by the meta group. That may have been before names had owners.
+    /// The app that has hosted an actor type first, by the meta group. That may have been before
+    /// names had owners.
     pub first_host: Option<String>,
     /// It is a service that all namespaces find. No app gets such a name by using it first.
     pub is_reserved: bool,
@@ -61,11 +64,19 @@ pub struct OwnedName {
 impl OwnedName {
     /// A name that has no first host, and is not reserved.
     pub fn new(kind: OwnedKind, text: &str) -> Self {
-        Self { kind, text: text.to_owned(), first_host: None, is_reserved: false }
+        Self {
+            kind,
+            text: text.to_owned(),
+            first_host: None,
+            is_reserved: false,
+        }
     }
 
     pub(super) fn key(&self, namespace: &str) -> RowKey<NameOwners> {
-        RowKey::new(RegistryTable::NameOwner, &[namespace, self.kind.word(), &self.text])
+        RowKey::new(
+            RegistryTable::NameOwner,
+            &[namespace, self.kind.word(), &self.text],
+        )
     }
 }
 
@@ -80,7 +91,10 @@ pub struct NameClaim {
 
 impl From<OwnedName> for NameClaim {
     fn from(name: OwnedName) -> Self {
-        Self { name, is_of_component: false }
+        Self {
+            name,
+            is_of_component: false,
+        }
     }
 }
 
@@ -105,7 +119,8 @@ pub struct NameOwners {
     /// Empty: a client without a sidecar has registered the service.
     pub apps: BTreeSet<String>,
     pub reason: OwnerReason,
-    /// When the row was written, in seconds since the Unix epoch. That happens daily for a consumer group in use.
+    /// When the row was written, in seconds since the Unix epoch. That happens daily for a consumer
+    /// group in use.
     pub written_at: i64,
     /// The apps that have lost the name last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,12 +135,18 @@ pub struct FormerOwners {
     pub until: i64,
 }
 
-/// When an app has had a name, in seconds since the Unix epoch. It ends at `i64::MAX` if the app still has the name.
+/// When an app has had a name, in seconds since the Unix epoch. It ends at `i64::MAX` if the app
+/// still has the name.
 pub type OwnedPeriod = Range<i64>;
 
 impl NameOwners {
     pub fn new(apps: BTreeSet<String>, reason: OwnerReason, now: i64) -> Self {
-        Self { apps, reason, written_at: now, former: None }
+        Self {
+            apps,
+            reason,
+            written_at: now,
+            former: None,
+        }
     }
 
     pub fn only(app_id: &str, reason: OwnerReason, now: i64) -> Self {
@@ -135,9 +156,16 @@ impl NameOwners {
     /// `None`: the app is neither an owner nor a former one.
     pub fn period_of(&self, app_id: &str) -> Option<OwnedPeriod> {
         let changed_at = self.former.as_ref().map_or(i64::MIN, |former| former.until);
-        let was_owner = self.former.as_ref().is_some_and(|former| former.apps.contains(app_id));
+        let was_owner = self
+            .former
+            .as_ref()
+            .is_some_and(|former| former.apps.contains(app_id));
         let start = if was_owner { i64::MIN } else { changed_at };
-        let end = if self.apps.contains(app_id) { i64::MAX } else { changed_at };
+        let end = if self.apps.contains(app_id) {
+            i64::MAX
+        } else {
+            changed_at
+        };
         (start < end).then_some(start..end)
     }
 
@@ -176,27 +204,46 @@ impl NameRefusal {
     pub fn explain(&self, app: &SidecarCaller, name: &OwnedName) -> (String, String) {
         let why = match self {
             Self::OwnedBy(apps) if apps.is_empty() => "another client has registered it".to_owned(),
-            Self::OwnedBy(apps) => format!("it belongs to {}", Vec::from_iter(apps.iter().cloned()).join(", ")),
+            Self::OwnedBy(apps) => format!(
+                "it belongs to {}",
+                Vec::from_iter(apps.iter().cloned()).join(", ")
+            ),
             Self::OfComponent => "it belongs to the apps whose Component names it".to_owned(),
             Self::Reserved => "all namespaces find this service".to_owned(),
             Self::TooMany => format!("the app has {MAX_NAMES} such names"),
         };
         let kind = name.kind.word();
-        let what =
-            format!("the app {} may not use the {} {:?}, because {why}", app.app_id, kind.replace('-', " "), name.text);
-        let [namespace, app_id, text] = [&app.namespace, &app.app_id, &name.text].map(|word| shell_word(word));
-        let end_of_flags = if name.text.starts_with('-') { "-- " } else { "" };
-        let command =
-            format!("callboard names share --namespace {namespace} --with {app_id} {kind} {end_of_flags}{text}");
-        (what, format!("if the app should have it, run `{command}`, or use `callboard names move`"))
+        let what = format!(
+            "the app {} may not use the {} {:?}, because {why}",
+            app.app_id,
+            kind.replace('-', " "),
+            name.text
+        );
+        let [namespace, app_id, text] =
+            [&app.namespace, &app.app_id, &name.text].map(|word| shell_word(word));
+        let end_of_flags = if name.text.starts_with('-') {
+            "-- "
+        } else {
+            ""
+        };
+        let command = format!(
+            "callboard names share --namespace {namespace} --with {app_id} {kind} \
+             {end_of_flags}{text}"
+        );
+        (
+            what,
+            format!("if the app should have it, run `{command}`, or use `callboard names move`"),
+        )
     }
 }
 
-/// Whether this can change the answer to a claim. The row of an app is written often, but only its existence counts.
+/// Whether this can change the answer to a claim. The row of an app is written often, but only its
+/// existence counts.
 pub fn decides_owners(change: &RowChange) -> bool {
     let table = change.key.first().copied();
     let comes_or_goes = change.before.is_none() || change.after.is_none();
-    table == Some(RegistryTable::NameOwner as u8) || (table == Some(RegistryTable::KnownApp as u8) && comes_or_goes)
+    table == Some(RegistryTable::NameOwner as u8)
+        || (table == Some(RegistryTable::KnownApp as u8) && comes_or_goes)
 }
 
 pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
@@ -205,6 +252,12 @@ pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
 
 /// An app chooses its names, and an operator copies the command into a shell.
 fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.:".contains(letter));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = text
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "-_.:".contains(letter));
+    if is_plain {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }

@@ -59,19 +59,34 @@ pub struct OwnerChange {
 }
 
 impl OwnerChange {
-    /// The answer is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the Unix epoch.
+    /// The answer is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the
+    /// Unix epoch.
     pub fn request(&self, now: i64) -> RegistryRequest {
         RegistryRequest::internal(Verb::Put, &PATH, "", encode(self), now)
     }
 }
 
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let OwnerChange { namespace, name, app_id, edit } = read(&call.request.body)?;
-    if [&namespace, &name.text, &app_id].iter().any(|text| text.len() > MAX_TEXT) {
-        return Err(refuse(StatusCode::BAD_REQUEST, &format!("a name has at most {MAX_TEXT} bytes")));
+    let OwnerChange {
+        namespace,
+        name,
+        app_id,
+        edit,
+    } = read(&call.request.body)?;
+    if [&namespace, &name.text, &app_id]
+        .iter()
+        .any(|text| text.len() > MAX_TEXT)
+    {
+        return Err(refuse(
+            StatusCode::BAD_REQUEST,
+            &format!("a name has at most {MAX_TEXT} bytes"),
+        ));
     }
     if app_id.contains(['.', '/']) {
-        return Err(refuse(StatusCode::BAD_REQUEST, "an app id has no dots and no slashes"));
+        return Err(refuse(
+            StatusCode::BAD_REQUEST,
+            "an app id has no dots and no slashes",
+        ));
     }
     let mut owners = NameOwners::only(&app_id, OwnerReason::Operator, call.request.now);
     if edit == OwnerEdit::Share
@@ -80,14 +95,21 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         owners.apps.extend(present.apps);
     }
     if owners.apps.len() > MAX_APPS {
-        return Err(refuse(StatusCode::BAD_REQUEST, &format!("at most {MAX_APPS} apps share a name")));
+        return Err(refuse(
+            StatusCode::BAD_REQUEST,
+            &format!("at most {MAX_APPS} apps share a name"),
+        ));
     }
     replace_owners(&namespace, &name, &owners, draft)?;
-    Ok(RegistryAnswer::json(&line([namespace, name.kind.word().to_owned(), name.text], owners)))
+    Ok(RegistryAnswer::json(&line(
+        [namespace, name.kind.word().to_owned(), name.text],
+        owners,
+    )))
 }
 
-/// The request that forgets the owners of a name. The answer is its last [`OwnedNameLine`], or a text with status 404
-/// (it is not stored) or 409 (a service has it). `now`: in seconds since the Unix epoch.
+/// The request that forgets the owners of a name. The answer is its last [`OwnedNameLine`], or a
+/// text with status 404 (it is not stored) or 409 (a service has it). `now`: in seconds since the
+/// Unix epoch.
 pub fn free_request(namespace: &str, name: &OwnedName, now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Delete, &PATH, "", encode(&(namespace, name)), now)
 }
@@ -96,13 +118,23 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (namespace, name): (String, OwnedName) = read(&call.request.body)?;
     let key = name.key(&namespace);
     let Some(owners) = draft.get(&key)? else {
-        return Err(refuse(StatusCode::NOT_FOUND, &format!("the namespace {namespace} has no such name")));
+        return Err(refuse(
+            StatusCode::NOT_FOUND,
+            &format!("the namespace {namespace} has no such name"),
+        ));
     };
-    if name.kind == OwnedKind::Service && services::exists(draft.stored(), &namespace, &name.text)? {
-        return Err(refuse(StatusCode::CONFLICT, "a service has this name: delete the service first"));
+    if name.kind == OwnedKind::Service && services::exists(draft.stored(), &namespace, &name.text)?
+    {
+        return Err(refuse(
+            StatusCode::CONFLICT,
+            "a service has this name: delete the service first",
+        ));
     }
     draft.delete(&key);
-    Ok(RegistryAnswer::json(&line([namespace, name.kind.word().to_owned(), name.text], owners)))
+    Ok(RegistryAnswer::json(&line(
+        [namespace, name.kind.word().to_owned(), name.text],
+        owners,
+    )))
 }
 
 /// Up to `limit` names of one namespace or of all, behind the namespace, kind and name in `after`.
@@ -116,11 +148,24 @@ pub fn list(
     after: Option<[String; 3]>,
     limit: usize,
 ) -> Result<Vec<OwnedNameLine>, Failure> {
-    let key = |texts: &[&str]| RowKey::<()>::new(RegistryTable::NameOwner, texts).bytes().clone();
+    let key = |texts: &[&str]| {
+        RowKey::<()>::new(RegistryTable::NameOwner, texts)
+            .bytes()
+            .clone()
+    };
     let prefix = key(namespace.as_slice());
-    let after = key(&after.iter().flatten().map(String::as_str).collect::<Vec<_>>()).max(prefix.clone());
+    let after = key(&after
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .collect::<Vec<_>>())
+    .max(prefix.clone());
     let mut lines = Vec::new();
-    for row in rows.below_from(&prefix, &after).filter(|row| *row.key() != *after).take(limit) {
+    for row in rows
+        .below_from(&prefix, &after)
+        .filter(|row| *row.key() != *after)
+        .take(limit)
+    {
         if let Ok(texts) = texts(row.key()).try_into() {
             lines.push(line(texts, read(row.value())?));
         }
@@ -129,5 +174,11 @@ pub fn list(
 }
 
 fn line([namespace, kind, name]: [String; 3], owners: NameOwners) -> OwnedNameLine {
-    OwnedNameLine { namespace, kind, name, apps: owners.apps, reason: owners.reason }
+    OwnedNameLine {
+        namespace,
+        kind,
+        name,
+        apps: owners.apps,
+        reason: owners.reason,
+    }
 }

@@ -44,7 +44,8 @@ impl ServiceUsage {
         for (tenant, service_id) in find(rows, namespace, |name| names.contains(name))? {
             for table in PARTS {
                 let prefix = RowKey::<()>::new(table, &[namespace, &tenant.project, &service_id]);
-                rows.below(prefix.bytes()).for_each(|row| usage.add(row.key(), row.value(), None));
+                rows.below(prefix.bytes())
+                    .for_each(|row| usage.add(row.key(), row.value(), None));
             }
         }
         Ok(usage)
@@ -68,13 +69,21 @@ impl ServiceUsage {
             (self.services, MAX_SERVICES, "services"),
             (self.instances, MAX_INSTANCES, "instances"),
             (self.bytes.div_ceil(1 << 20), MAX_MEBIBYTES, "MiB"),
-            (self.contract_bytes.div_ceil(1 << 20), MAX_CONTRACT_MEBIBYTES, "MiB of contracts"),
+            (
+                self.contract_bytes.div_ceil(1 << 20),
+                MAX_CONTRACT_MEBIBYTES,
+                "MiB of contracts",
+            ),
         ];
-        limits.into_iter().find(|(used, limit, _)| used > limit).map(|(_, limit, unit)| format!("{limit} {unit}"))
+        limits
+            .into_iter()
+            .find(|(used, limit, _)| used > limit)
+            .map(|(_, limit, unit)| format!("{limit} {unit}"))
     }
 }
 
-/// By how many bytes a row makes the text of a contract longer. `replaced`: the former value of the row.
+/// By how many bytes a row makes the text of a contract longer. `replaced`: the former value of the
+/// row.
 pub fn contract_growth(key: &[u8], value: &[u8], replaced: Option<&[u8]>) -> usize {
     if !is_in(key, RegistryTable::Schema) {
         return 0;
@@ -100,7 +109,8 @@ pub fn exists(rows: &RowStore, namespace: &str, name: &str) -> Result<bool, Fail
     Ok(!find(rows, namespace, |found| found == name)?.is_empty())
 }
 
-/// Deletes the services of a name that an app has lost. Otherwise its instances would still get the calls.
+/// Deletes the services of a name that an app has lost. Otherwise its instances would still get the
+/// calls.
 pub fn delete_all(namespace: &str, name: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     for (tenant, service_id) in find(draft.stored(), namespace, |found| found == name)? {
         if let Some(service) = draft.get(&tenant.service(&service_id))? {
@@ -120,7 +130,11 @@ fn find(
     for table in [RegistryTable::ServiceName, RegistryTable::ServiceAlias] {
         for row in rows.below(RowKey::<()>::new(table, &[namespace]).bytes()) {
             if let Ok([domain, project, _, _, name, _]) = <[String; 6]>::try_from(texts(row.key()))
-                && is_wanted(if table == RegistryTable::ServiceAlias { without_application(&name) } else { &name })
+                && is_wanted(if table == RegistryTable::ServiceAlias {
+                    without_application(&name)
+                } else {
+                    &name
+                })
             {
                 found.insert((Tenant { domain, project }, read(row.value())?));
             }

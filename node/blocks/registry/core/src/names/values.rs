@@ -1,6 +1,8 @@
-//! How much of kie one app may use. Values have no owners, so each counts for the app that has written it last.
+//! How much of kie one app may use. Values have no owners, so each counts for the app that has
+//! written it last.
 //!
-//! All changes of a domain are in conflict with each other. So two requests cannot pass a limit together.
+//! All changes of a domain are in conflict with each other. So two requests cannot pass a limit
+//! together.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +20,13 @@ const SHARES: usize = 4;
 /// The values of one app with their histories.
 const MAX_MEBIBYTES: usize = 64;
 
-/// The limit beyond which this draft adds to the values of the app, such as `2500 values of kie`. `quota`: of a domain.
-pub fn exceeded(app: &SidecarCaller, quota: usize, draft: &Draft<'_>) -> Result<Option<String>, Failure> {
+/// The limit beyond which this draft adds to the values of the app, such as `2500 values of kie`.
+/// `quota`: of a domain.
+pub fn exceeded(
+    app: &SidecarCaller,
+    quota: usize,
+    draft: &Draft<'_>,
+) -> Result<Option<String>, Failure> {
     let mut written = BTreeMap::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
@@ -40,15 +47,19 @@ pub fn exceeded(app: &SidecarCaller, quota: usize, draft: &Draft<'_>) -> Result<
         }
     }
     let mut before = ValueUsage::default();
-    for row in draft.below(&RowKey::<ConfigRow>::new(RegistryTable::Configuration, &[&app.namespace]))? {
+    for row in draft.below(&RowKey::<ConfigRow>::new(
+        RegistryTable::Configuration,
+        &[&app.namespace],
+    ))? {
         before.count(app, &row);
     }
     let max_values = quota.div_ceil(SHARES);
-    if added.values > replaced.values && before.values + added.values - replaced.values > max_values {
+    if added.values > replaced.values && before.values + added.values - replaced.values > max_values
+    {
         return Ok(Some(format!("{max_values} values of kie")));
     }
-    let is_too_large =
-        added.bytes > replaced.bytes && before.bytes + added.bytes - replaced.bytes > (MAX_MEBIBYTES << 20);
+    let is_too_large = added.bytes > replaced.bytes
+        && before.bytes + added.bytes - replaced.bytes > (MAX_MEBIBYTES << 20);
     Ok(is_too_large.then(|| format!("{MAX_MEBIBYTES} MiB in kie")))
 }
 

@@ -14,19 +14,47 @@ const FLOOR: u64 = 1 << 50;
 
 fn run(registry: &mut MemoryRegistry, request: &RegistryRequest) -> Value {
     let (answer, _) = registry.run(request);
-    assert_eq!(answer.status, StatusCode::OK, "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(
+        answer.status,
+        StatusCode::OK,
+        "{}",
+        String::from_utf8_lossy(&answer.body)
+    );
     serde_json::from_slice(&answer.body).unwrap_or_default()
 }
 
 fn of_client(method: Method, path: &str, body: &Value) -> RegistryRequest {
     let uri: Uri = path.parse().unwrap();
-    RegistryRequest::new(&method, &uri, HeaderMap::new(), body.to_string().into(), NOW, 7)
+    RegistryRequest::new(
+        &method,
+        &uri,
+        HeaderMap::new(),
+        body.to_string().into(),
+        NOW,
+        7,
+    )
 }
 
 /// Returns the number of the run.
 fn begin(registry: &mut MemoryRegistry) -> u64 {
-    let number = run(registry, &mark_request(&MarkChange::Begin(Box::default()), NOW))["run"].as_u64().unwrap();
-    run(registry, &mark_request(&MarkChange::Of(number, RunStep::Accept { keeps_topics: false }), NOW));
+    let number = run(
+        registry,
+        &mark_request(&MarkChange::Begin(Box::default()), NOW),
+    )["run"]
+        .as_u64()
+        .unwrap();
+    run(
+        registry,
+        &mark_request(
+            &MarkChange::Of(
+                number,
+                RunStep::Accept {
+                    keeps_topics: false,
+                },
+            ),
+            NOW,
+        ),
+    );
     number
 }
 
@@ -35,7 +63,12 @@ fn restore(from: &MemoryRegistry, into: &mut MemoryRegistry) {
     let number = begin(into);
     run(into, &floor_request(FLOOR, NOW));
     for is_first in [true, false] {
-        for (key, (_, value)) in from.rows.rows.iter().filter(|(key, _)| is_stored_first(key) == is_first) {
+        for (key, (_, value)) in from
+            .rows
+            .rows
+            .iter()
+            .filter(|(key, _)| is_stored_first(key) == is_first)
+        {
             let mut body = Vec::new();
             append_row(&mut body, key, value);
             run(into, &rows_request(number, body.into(), NOW));
@@ -44,7 +77,10 @@ fn restore(from: &MemoryRegistry, into: &mut MemoryRegistry) {
     for step in [RunStep::Complete, RunStep::Close] {
         run(into, &mark_request(&MarkChange::Of(number, step), NOW));
     }
-    assert_eq!(into.run(&rows_request(number, Bytes::new(), NOW)).0.status, StatusCode::BAD_REQUEST);
+    assert_eq!(
+        into.run(&rows_request(number, Bytes::new(), NOW)).0.status,
+        StatusCode::BAD_REQUEST
+    );
 }
 
 /// A node registers itself and its app `shop`. Returns the id of that service.
@@ -56,7 +92,13 @@ fn start_node(registry: &mut MemoryRegistry, name: &str, seed: u64) -> Value {
         endpoints: vec![format!("rest://{name}:30100/")],
         version: "0.4.0".to_owned(),
     };
-    run(registry, &RegistryRequest { seed, ..self_registration(&node, NOW) });
+    run(
+        registry,
+        &RegistryRequest {
+            seed,
+            ..self_registration(&node, NOW)
+        },
+    );
     let app = SidecarApp {
         properties: [].into(),
         tenant: registry_tenant(),
@@ -67,7 +109,10 @@ fn start_node(registry: &mut MemoryRegistry, name: &str, seed: u64) -> Value {
         host_name,
         endpoint: None,
     };
-    let mut registration = RegistryRequest { seed: seed + 1, ..app.registration(RegisteredStatus::Up, NOW) };
+    let mut registration = RegistryRequest {
+        seed: seed + 1,
+        ..app.registration(RegisteredStatus::Up, NOW)
+    };
     let mut body: Value = serde_json::from_slice(&registration.body).unwrap();
     body["service"]["serviceId"] = json!(format!("shop-of-{name}"));
     registration.body = body.to_string().into();
@@ -84,21 +129,42 @@ fn a_restored_service_keeps_its_id_and_has_the_nodes_of_the_cluster_that_runs() 
         restore(&old, &mut new);
         let rows = |table: RegistryTable| -> Vec<Value> {
             let prefix = [table as u8];
-            new.store.below(&prefix).map(|row| read(row.value()).unwrap()).collect()
+            new.store
+                .below(&prefix)
+                .map(|row| read(row.value()).unwrap())
+                .collect()
         };
         let instances = rows(RegistryTable::Instance);
-        assert_eq!(instances.iter().map(|one| one["hostName"].clone()).collect::<Vec<_>>(), ["alive", "alive"]);
+        assert_eq!(
+            instances
+                .iter()
+                .map(|one| one["hostName"].clone())
+                .collect::<Vec<_>>(),
+            ["alive", "alive"]
+        );
         assert!(instances.iter().any(|one| one["serviceId"] == id));
         assert!(rows(RegistryTable::ServiceName).contains(&id));
-        assert_eq!([rows(RegistryTable::Service).len(), rows(RegistryTable::ServiceName).len()], [2, 2]);
+        assert_eq!(
+            [
+                rows(RegistryTable::Service).len(),
+                rows(RegistryTable::ServiceName).len()
+            ],
+            [2, 2]
+        );
     }
 }
 
 #[test]
 fn no_revision_of_configuration_values_is_given_out_again() {
     let create = |registry: &mut MemoryRegistry, domain: &'static str, key: &str| {
-        let mut request = of_client(Method::POST, "/v1/default/kie/kv", &json!({"key": key, "value": "v"}));
-        request.headers.insert("x-domain-name", http::HeaderValue::from_static(domain));
+        let mut request = of_client(
+            Method::POST,
+            "/v1/default/kie/kv",
+            &json!({"key": key, "value": "v"}),
+        );
+        request
+            .headers
+            .insert("x-domain-name", http::HeaderValue::from_static(domain));
         run(registry, &request)["update_revision"].as_u64().unwrap()
     };
     let (mut old, mut new) = (MemoryRegistry::default(), MemoryRegistry::default());
@@ -106,9 +172,18 @@ fn no_revision_of_configuration_values_is_given_out_again() {
     create(&mut new, "default", "own");
     assert_eq!(stored_by_users(&new.store), Some("configuration values"));
     restore(&old, &mut new);
-    let summary = new.store.below(&[RegistryTable::ConfigurationChange as u8]).next().unwrap().value().to_vec();
+    let summary = new
+        .store
+        .below(&[RegistryTable::ConfigurationChange as u8])
+        .next()
+        .unwrap()
+        .value()
+        .to_vec();
     let summary: Value = read(&summary).unwrap();
-    assert_eq!([&summary["changes"], &summary["values"]], [&json!(FLOOR + 1), &json!(2)]);
+    assert_eq!(
+        [&summary["changes"], &summary["values"]],
+        [&json!(FLOOR + 1), &json!(2)]
+    );
     assert!(create(&mut new, "default", "later") > FLOOR);
     assert!(create(&mut new, "unknown-to-the-backup", "later") > FLOOR);
 }
@@ -121,13 +196,37 @@ fn each_leader_skips_the_revisions_that_a_lost_end_of_the_log_may_have_had() {
         // A domain's revision is one more than its count of changes.
         ("a new domain", NOW, NOW, NOW * 1_000_000 + 2),
         ("the same leader", NOW, NOW + 5, NOW * 1_000_000 + 3),
-        ("the next leader", NOW + 9, NOW + 9, (NOW + 9) * 1_000_000 + 2),
-        ("a clock that is ahead", NOW + HOUR, NOW + 10, (NOW + HOUR) * 1_000_000 + 3),
-        ("the right clock again", NOW + 20, NOW + 20, (NOW + 2 * HOUR - 20) * 1_000_000 + 4),
-        ("still ahead of the clock", NOW + 30, NOW + 30, (NOW + 2 * HOUR - 10) * 1_000_000 + 5),
+        (
+            "the next leader",
+            NOW + 9,
+            NOW + 9,
+            (NOW + 9) * 1_000_000 + 2,
+        ),
+        (
+            "a clock that is ahead",
+            NOW + HOUR,
+            NOW + 10,
+            (NOW + HOUR) * 1_000_000 + 3,
+        ),
+        (
+            "the right clock again",
+            NOW + 20,
+            NOW + 20,
+            (NOW + 2 * HOUR - 20) * 1_000_000 + 4,
+        ),
+        (
+            "still ahead of the clock",
+            NOW + 30,
+            NOW + 30,
+            (NOW + 2 * HOUR - 10) * 1_000_000 + 5,
+        ),
     ] {
         registry.settings.leads_since = callboard_types::Timestamp::from_secs(leads_since);
-        let request = of_client(Method::POST, "/v1/default/kie/kv", &json!({"key": now.to_string(), "value": "v"}));
+        let request = of_client(
+            Method::POST,
+            "/v1/default/kie/kv",
+            &json!({"key": now.to_string(), "value": "v"}),
+        );
         let created = run(&mut registry, &RegistryRequest { now, ..request });
         assert_eq!(created["update_revision"], json!(revision), "{key}");
     }
@@ -153,7 +252,10 @@ fn only_a_restore_that_was_loading_is_open_after_the_restore_of_its_backup() {
         let number = begin(&mut old);
         run(&mut old, &mark_request(&MarkChange::Of(number, step), NOW));
         restore(&old, &mut new);
-        assert_eq!(mark(&new.store).open.map(|open| open.steps), is_inherited.then_some(0));
+        assert_eq!(
+            mark(&new.store).open.map(|open| open.steps),
+            is_inherited.then_some(0)
+        );
         assert_eq!(holds_all(&new.store), is_inherited);
     }
 }
@@ -165,11 +267,26 @@ fn clients_wait_for_a_restore_and_nodes_do_not() {
     start_node(&mut registry, "a", 1);
     for request in [
         of_client(Method::GET, "/v1/default/kie/kv", &json!({})),
-        of_client(Method::POST, "/v4/default/registry/microservices", &json!({})),
+        of_client(
+            Method::POST,
+            "/v4/default/registry/microservices",
+            &json!({}),
+        ),
         RegistryRequest::internal(Verb::Post, &["v1", "default", "kie", "kv"], "", "{}", NOW),
-        request(Verb::Post, &["bundles", "apis", "shop"], &[], Bytes::new(), NOW),
+        request(
+            Verb::Post,
+            &["bundles", "apis", "shop"],
+            &[],
+            Bytes::new(),
+            NOW,
+        ),
     ] {
-        assert_eq!(registry.run(&request).0.status, StatusCode::SERVICE_UNAVAILABLE, "{:?}", request.path);
+        assert_eq!(
+            registry.run(&request).0.status,
+            StatusCode::SERVICE_UNAVAILABLE,
+            "{:?}",
+            request.path
+        );
     }
 }
 
@@ -182,18 +299,35 @@ fn a_client_cannot_restore_and_an_incomplete_row_is_refused() {
     append_row(&mut body, b"\x14root\0", b"{}");
     let number = begin(&mut registry);
     for length in 1..body.len() {
-        let (answer, changes) = registry.run(&rows_request(number, body[..length].to_vec().into(), NOW));
-        assert_eq!((answer.status, changes.len()), (StatusCode::BAD_REQUEST, 0), "{length} bytes");
+        let (answer, changes) =
+            registry.run(&rows_request(number, body[..length].to_vec().into(), NOW));
+        assert_eq!(
+            (answer.status, changes.len()),
+            (StatusCode::BAD_REQUEST, 0),
+            "{length} bytes"
+        );
     }
 }
 
 #[test]
 fn the_instances_of_connections_are_not_restored() {
     let [mut old, mut new] = [(); 2].map(|()| MemoryRegistry::default());
-    let instances = json!([{"hostName": "plain"}, {"hostName": "of-nacos", "properties": {CONNECTION: "1"}}]);
+    let instances =
+        json!([{"hostName": "plain"}, {"hostName": "of-nacos", "properties": {CONNECTION: "1"}}]);
     let body = json!({"service": {"serviceName": "stock"}, "instances": instances});
-    run(&mut old, &of_client(Method::POST, "/v4/default/registry/microservices", &body));
+    run(
+        &mut old,
+        &of_client(Method::POST, "/v4/default/registry/microservices", &body),
+    );
     restore(&old, &mut new);
-    let restored = Draft::new(&new.store, &|_| None, 0).below(&registry_tenant().all_instances()).unwrap();
-    assert_eq!(restored.iter().map(|instance| &instance.host_name).collect::<Vec<_>>(), ["plain"]);
+    let restored = Draft::new(&new.store, &|_| None, 0)
+        .below(&registry_tenant().all_instances())
+        .unwrap();
+    assert_eq!(
+        restored
+            .iter()
+            .map(|instance| &instance.host_name)
+            .collect::<Vec<_>>(),
+        ["plain"]
+    );
 }

@@ -1,7 +1,7 @@
 //! One row in memory.
 //!
-//! A node may have several 100,000 rows. So key, value and revision share one allocation, and a tree holds only the pointer
-//! to it.
+//! A node may have several 100,000 rows. So key, value and revision share one allocation, and a
+//! tree holds only the pointer to it.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -17,8 +17,13 @@ pub struct StoredRow(Box<[u8]>);
 impl StoredRow {
     /// Copies key and value. `revision`: the log index of the entry that wrote the row.
     pub fn new(key: &[u8], revision: u64, value: &[u8]) -> Self {
-        let length = u32::try_from(key.len()).expect("a key is part of a message, which has less than 4 GiB");
-        Self([&length.to_le_bytes(), key, value, &revision.to_le_bytes()].concat().into())
+        let length = u32::try_from(key.len())
+            .expect("a key is part of a message, which has less than 4 GiB");
+        Self(
+            [&length.to_le_bytes(), key, value, &revision.to_le_bytes()]
+                .concat()
+                .into(),
+        )
     }
 
     /// Its first byte is the number of the table.
@@ -42,13 +47,21 @@ impl StoredRow {
     }
 
     fn key_end(&self) -> usize {
-        LENGTH_BYTES + u32::from_le_bytes(*self.0.first_chunk().expect("a row begins with a length")) as usize
+        LENGTH_BYTES
+            + u32::from_le_bytes(*self.0.first_chunk().expect("a row begins with a length"))
+                as usize
     }
 }
 
 impl fmt::Debug for StoredRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} = {} (revision {})", self.key().escape_ascii(), self.value().escape_ascii(), self.revision())
+        write!(
+            f,
+            "{} = {} (revision {})",
+            self.key().escape_ascii(),
+            self.value().escape_ascii(),
+            self.revision()
+        )
     }
 }
 

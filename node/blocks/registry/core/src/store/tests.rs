@@ -22,7 +22,10 @@ fn all_rows(store: &RowStore) -> Vec<StoredRow> {
 #[test]
 fn a_row_of_an_older_copy_or_change_does_not_replace_a_newer_one() {
     let key = Bytes::from_static(b"\x04a");
-    let put = |value| RowWrite::Put { key: key.clone(), value: Bytes::from_static(value) };
+    let put = |value| RowWrite::Put {
+        key: key.clone(),
+        value: Bytes::from_static(value),
+    };
     let mut store = RowStore::default();
     store.apply(7, [&put(b"new")]);
     let before = all_rows(&store);
@@ -30,13 +33,19 @@ fn a_row_of_an_older_copy_or_change_does_not_replace_a_newer_one() {
     assert_eq!(store.put(copied()), None);
     assert_eq!(store.replace_range(6, (b"", None), vec![copied()]), []);
     assert_eq!(store.replace_range(6, (b"", None), Vec::new()), []);
-    assert_eq!(store.apply(6, [&put(b"old"), &RowWrite::Delete { key: key.clone() }]), []);
+    assert_eq!(
+        store.apply(6, [&put(b"old"), &RowWrite::Delete { key: key.clone() }]),
+        []
+    );
     assert_eq!((all_rows(&store), store.index), (before, 7));
 }
 
 #[test]
 fn a_row_grows_by_more_than_a_status() {
-    let put = |key: &'static [u8], size| RowWrite::Put { key: Bytes::from_static(key), value: vec![b'x'; size].into() };
+    let put = |key: &'static [u8], size| RowWrite::Put {
+        key: Bytes::from_static(key),
+        value: vec![b'x'; size].into(),
+    };
     let mut store = RowStore::default();
     store.apply(1, [&put(b"\x04a", 100)]);
     for (write, grows) in [
@@ -44,7 +53,12 @@ fn a_row_grows_by_more_than_a_status() {
         (put(b"\x04a", 110), false),
         (put(b"\x04a", 200), true),
         (put(b"\x04b", 1), true),
-        (RowWrite::Delete { key: Bytes::from_static(b"\x04a") }, false),
+        (
+            RowWrite::Delete {
+                key: Bytes::from_static(b"\x04a"),
+            },
+            false,
+        ),
     ] {
         assert_eq!(store.is_enlarged_by(&write), grows, "{write:?}");
     }

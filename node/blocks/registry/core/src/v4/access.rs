@@ -1,4 +1,5 @@
-//! Whether a consumer may use a provider: by environment, by application, and by the provider's black or white rules.
+//! Whether a consumer may use a provider: by environment, by application, and by the provider's
+//! black or white rules.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +18,32 @@ use crate::tenant::Tenant;
 const MAX_PATTERN: usize = 32 * 1024;
 /// A state of a compiled pattern has at least so many bytes.
 const STATE_BYTES: usize = 32;
-/// The steps to compile any pattern, and each of its states. A match takes two for each state and byte.
+/// The steps to compile any pattern, and each of its states. A match takes two for each state and
+/// byte.
 const PATTERN_STEPS: usize = 512;
 const STATE_STEPS: usize = 16;
 
-/// The service that calls. `None`: the request names none, so it may use every service of its tenant.
-pub fn calling_service(call: &Call<'_>, draft: &Draft<'_>) -> Result<Option<MicroService>, Failure> {
-    let Some(consumer_id) = call.consumer() else { return Ok(None) };
+/// The service that calls. `None`: the request names none, so it may use every service of its
+/// tenant.
+pub fn calling_service(
+    call: &Call<'_>,
+    draft: &Draft<'_>,
+) -> Result<Option<MicroService>, Failure> {
+    let Some(consumer_id) = call.consumer() else {
+        return Ok(None);
+    };
     validate::service_id(consumer_id)?;
-    let unknown =
-        || RegistryError::new(ErrorCode::ServiceNotExists, format!("Consumer[{consumer_id}] does not exist."));
-    Ok(Some(draft.peek(&call.tenant.service(consumer_id))?.ok_or_else(unknown)?))
+    let unknown = || {
+        RegistryError::new(
+            ErrorCode::ServiceNotExists,
+            format!("Consumer[{consumer_id}] does not exist."),
+        )
+    };
+    Ok(Some(
+        draft
+            .peek(&call.tenant.service(consumer_id))?
+            .ok_or_else(unknown)?,
+    ))
 }
 
 /// Whether the consumer may use a provider of its tenant.
@@ -37,8 +53,14 @@ pub fn is_admitted(
     provider: &MicroService,
     draft: &Draft<'_>,
 ) -> Result<bool, Failure> {
-    let open = || provider.properties.get("allowCrossApp").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if consumer.environment != provider.environment || consumer.app_id != provider.app_id && !open() {
+    let open = || {
+        provider
+            .properties
+            .get("allowCrossApp")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    };
+    if consumer.environment != provider.environment || consumer.app_id != provider.app_id && !open()
+    {
         return Ok(false);
     }
     let prefix = tenant.rules(&provider.service_id);
@@ -47,7 +69,9 @@ pub fn is_admitted(
     }
     draft.budget().check()?;
     let rules = draft.below(&prefix)?;
-    let tags = draft.peek(&tenant.tags(&consumer.service_id))?.unwrap_or_default();
+    let tags = draft
+        .peek(&tenant.tags(&consumer.service_id))?
+        .unwrap_or_default();
     Ok(rules_admit(&rules, consumer, &tags, draft.budget())?)
 }
 
@@ -61,7 +85,9 @@ fn rules_admit(
     let white = rules.iter().any(|rule| rule.rule_type == "WHITE");
     budget.spend((rules.len() * PATTERN_STEPS) as u64)?;
     for rule in rules {
-        let Some(value) = attribute(consumer, tags, &rule.attribute) else { continue };
+        let Some(value) = attribute(consumer, tags, &rule.attribute) else {
+            continue;
+        };
         budget.spend((most_states(&rule.pattern) * (STATE_STEPS + 2 * value.len())) as u64)?;
         if is_match(&rule.pattern, value) {
             return Ok(white);
@@ -72,10 +98,18 @@ fn rules_admit(
 
 /// Only a counted repetition makes a pattern much larger than its text.
 fn most_states(pattern: &str) -> usize {
-    if pattern.contains('{') { MAX_PATTERN / STATE_BYTES } else { 2 * pattern.len() }
+    if pattern.contains('{') {
+        MAX_PATTERN / STATE_BYTES
+    } else {
+        2 * pattern.len()
+    }
 }
 
-fn attribute<'a>(consumer: &'a MicroService, tags: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+fn attribute<'a>(
+    consumer: &'a MicroService,
+    tags: &'a BTreeMap<String, String>,
+    name: &str,
+) -> Option<&'a str> {
     if let Some(tag) = name.strip_prefix("tag_") {
         return tags.get(tag).map(String::as_str);
     }
@@ -88,7 +122,10 @@ fn attribute<'a>(consumer: &'a MicroService, tags: &'a BTreeMap<String, String>,
         ("Level", &consumer.level),
         ("Status", &consumer.status),
     ];
-    values.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+    values
+        .iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.as_str())
 }
 
 /// Whether a part of the value matches. A pattern that does not compile matches nothing.

@@ -16,7 +16,8 @@ use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{self, RegistryTable, RowKey};
 use crate::model::MicroServiceInstance;
 
-/// The bytes of services and instances in one answer. It must also fit into a message between nodes.
+/// The bytes of services and instances in one answer. It must also fit into a message between
+/// nodes.
 const MAX_DUMP: usize = 32 << 20;
 
 #[derive(Serialize)]
@@ -36,7 +37,14 @@ impl<'a> VersionInfo<'a> {
         let is_v4 = call.request.path.first().is_some_and(|root| root == "v4");
         let version = &*call.settings.version;
         let api_version = if is_v4 { "4.0.0" } else { "3.0.0" };
-        Self { version, build_tag: version, go_version: "", os: OS, arch: ARCH, api_version }
+        Self {
+            version,
+            build_tag: version,
+            go_version: "",
+            os: OS,
+            arch: ARCH,
+            api_version,
+        }
     }
 }
 
@@ -78,9 +86,15 @@ impl DumpedRows {
     fn read(access: &CallerAccess, draft: &Draft<'_>) -> Result<Self, Failure> {
         let tables = [RegistryTable::Service, RegistryTable::Instance];
         let every = tables.map(|table| RowKey::<()>::new(table, &[]));
-        let size: usize = every.iter().flat_map(|rows| draft.texts_below(rows)).map(<[u8]>::len).sum();
+        let size: usize = every
+            .iter()
+            .flat_map(|rows| draft.texts_below(rows))
+            .map(<[u8]>::len)
+            .sum();
         if size > MAX_DUMP {
-            let detail = format!("services and instances have {size} bytes, and one answer has at most {MAX_DUMP}");
+            let detail = format!(
+                "services and instances have {size} bytes, and one answer has at most {MAX_DUMP}"
+            );
             return Err(RegistryError::invalid(detail).into());
         }
         let [services, instances] = &every;
@@ -93,13 +107,31 @@ impl DumpedRows {
 
 impl DumpedRow {
     /// The rows of all domains that the caller has. `place`: what their keys begin with.
-    fn all(place: &str, every: &RowKey<()>, access: &CallerAccess, draft: &Draft<'_>) -> Result<Vec<Self>, Failure> {
+    fn all(
+        place: &str,
+        every: &RowKey<()>,
+        access: &CallerAccess,
+        draft: &Draft<'_>,
+    ) -> Result<Vec<Self>, Failure> {
         let row = |(key, revision, value): (&[u8], u64, &[u8])| {
             let key = format!("{place}/{}", keys::texts(key).join("/"));
-            Ok(Self { key, rev: revision, cluster: "default", value: read(value)? })
+            Ok(Self {
+                key,
+                rev: revision,
+                cluster: "default",
+                value: read(value)?,
+            })
         };
-        let is_shown = |key: &[u8]| keys::texts(key).first().is_some_and(|domain| access.has_domain(domain));
-        draft.revised_below(every).filter(|(key, ..)| is_shown(key)).map(row).collect()
+        let is_shown = |key: &[u8]| {
+            keys::texts(key)
+                .first()
+                .is_some_and(|domain| access.has_domain(domain))
+        };
+        draft
+            .revised_below(every)
+            .filter(|(key, ..)| is_shown(key))
+            .map(row)
+            .collect()
     }
 }
 
@@ -112,16 +144,24 @@ pub fn version(call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
 pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let instances = center_instances(call.request.engine_port(), draft)?;
     if instances.is_empty() {
-        return Err(RegistryError::new(ErrorCode::ServiceNotExists, "no node of the registry is registered").into());
+        return Err(RegistryError::new(
+            ErrorCode::ServiceNotExists,
+            "no node of the registry is registered",
+        )
+        .into());
     }
     Ok(RegistryAnswer::json(&CenterInstances { instances }))
 }
 
-/// `GET health/readiness`: 503 while the node cannot store anything, because most replicas are out of reach.
+/// `GET health/readiness`: 503 while the node cannot store anything, because most replicas are out
+/// of reach.
 pub fn readiness(call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     match call.settings.cluster.writable {
         true => Ok(RegistryAnswer::empty()),
-        false => Ok(RegistryAnswer::text(StatusCode::SERVICE_UNAVAILABLE, "the registry has no quorum")),
+        false => Ok(RegistryAnswer::text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the registry has no quorum",
+        )),
     }
 }
 
@@ -131,7 +171,9 @@ pub fn clusters(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .into_iter()
         .flat_map(|instance| instance.endpoints)
         .collect();
-    Ok(RegistryAnswer::json(&ClusterList { clusters: BTreeMap::from([("default", endpoints)]) }))
+    Ok(RegistryAnswer::json(&ClusterList {
+        clusters: BTreeMap::from([("default", endpoints)]),
+    }))
 }
 
 /// `GET admin/alarms`: there are none. Metrics and logs tell what is wrong.
@@ -144,16 +186,25 @@ pub fn clear_alarms(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::empty())
 }
 
-/// `GET admin/dump?options=`: `info` for the version, `cache` for services and instances of the caller's domains,
-/// or `all`.
+/// `GET admin/dump?options=`: `info` for the version, `cache` for services and instances of the
+/// caller's domains, or `all`.
 pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if call.tenant != registry_tenant() {
         return Err(RegistryError::new(ErrorCode::Forbidden, "Required admin permission").into());
     }
     let options = call.request.query("options").unwrap_or_default();
-    let is_wanted = |part| options.split(',').any(|option| option == part || option == "all");
-    let cache = is_wanted("cache").then(|| DumpedRows::read(&call.access, draft)).transpose()?;
-    Ok(RegistryAnswer::json(&RegistryDump { info: is_wanted("info").then(|| VersionInfo::of(call)), cache }))
+    let is_wanted = |part| {
+        options
+            .split(',')
+            .any(|option| option == part || option == "all")
+    };
+    let cache = is_wanted("cache")
+        .then(|| DumpedRows::read(&call.access, draft))
+        .transpose()?;
+    Ok(RegistryAnswer::json(&RegistryDump {
+        info: is_wanted("info").then(|| VersionInfo::of(call)),
+        cache,
+    }))
 }
 
 /// `GET /v1/syncer/health`: no other registry is copied to this one.

@@ -13,7 +13,8 @@ use crate::error::RegistryError;
 use crate::model::ServiceKey;
 
 const MAX_ITEMS: usize = 1_000;
-/// The largest answer, in bytes. A small request could ask for the same large service a thousand times.
+/// The largest answer, in bytes. A small request could ask for the same large service a thousand
+/// times.
 const MAX_ANSWER: usize = 64 << 20;
 
 #[derive(Debug, Default, Deserialize)]
@@ -67,12 +68,18 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if action != "query" {
         return Err(RegistryError::invalid(format!("Invalid action: {action}")).into());
     }
-    let BatchBody { services, instances } = input::body(call, MAX_BODY)?;
+    let BatchBody {
+        services,
+        instances,
+    } = input::body(call, MAX_BODY)?;
     match services.len() + instances.len() {
         0 => return Err(RegistryError::invalid("Required services or instances").into()),
         1..=MAX_ITEMS => {}
         count => {
-            return Err(RegistryError::invalid(format!("there are {count} items, the limit is {MAX_ITEMS}")).into());
+            return Err(RegistryError::invalid(format!(
+                "there are {count} items, the limit is {MAX_ITEMS}"
+            ))
+            .into());
         }
     }
     // Unless the consumer exists, every item fails.
@@ -99,7 +106,9 @@ fn find_services(
         match seeker.and_then(|seeker| find_providers(call, seeker, query, draft)) {
             Ok(found) => {
                 let revision = found.revision(&call.settings.history, draft);
-                results.add(index, &item.rev, &revision, |body| found.write_instances(body, draft))?;
+                results.add(index, &item.rev, &revision, |body| {
+                    found.write_instances(body, draft)
+                })?;
             }
             Err(failure) => results.fail(index, failure)?,
         }
@@ -108,8 +117,17 @@ fn find_services(
 }
 
 fn query_of(item: &ServiceItem) -> Result<ProviderQuery<'_>, RegistryError> {
-    let service = item.service.as_ref().ok_or_else(|| RegistryError::invalid("an item has no service"))?;
-    let ServiceKey { environment, app_id, service_name, version, .. } = service;
+    let service = item
+        .service
+        .as_ref()
+        .ok_or_else(|| RegistryError::invalid("an item has no service"))?;
+    let ServiceKey {
+        environment,
+        app_id,
+        service_name,
+        version,
+        ..
+    } = service;
     ProviderQuery::new([environment, app_id, service_name, version], Vec::new())
 }
 
@@ -126,7 +144,9 @@ fn find_instances(
         match seeker.and_then(|seeker| find_instance(call, seeker, key, &[], draft)) {
             Ok((provider, instance)) => {
                 let revision = provider.revision(&call.settings.history, draft);
-                results.add(index, &item.rev, &revision, |body| write_list(body, "instances", &[&instance]))?;
+                results.add(index, &item.rev, &revision, |body| {
+                    write_list(body, "instances", &[&instance])
+                })?;
             }
             Err(failure) => results.fail(index, failure)?,
         }
@@ -135,7 +155,10 @@ fn find_instances(
 }
 
 fn key_of(item: &InstanceItem) -> Result<[&str; 2], RegistryError> {
-    let instance = item.instance.as_ref().ok_or_else(|| RegistryError::invalid("an item has no instance"))?;
+    let instance = item
+        .instance
+        .as_ref()
+        .ok_or_else(|| RegistryError::invalid("an item has no instance"))?;
     validate::service_id(&instance.service_id)?;
     validate::instance_id(&instance.instance_id)?;
     Ok([&instance.service_id, &instance.instance_id])
@@ -159,7 +182,9 @@ impl BatchResults {
         self.size += item.len();
         self.updated.push(item);
         if self.size > MAX_ANSWER {
-            let detail = format!("the answer has more than {MAX_ANSWER} bytes: ask for fewer services at once");
+            let detail = format!(
+                "the answer has more than {MAX_ANSWER} bytes: ask for fewer services at once"
+            );
             return Err(RegistryError::invalid(detail));
         }
         Ok(())
@@ -167,18 +192,32 @@ impl BatchResults {
 
     /// A failure without an answer fails the whole request.
     fn fail(&mut self, index: usize, failure: Failure) -> Result<(), Failure> {
-        let Failure::Answer(answer) = failure else { return Err(failure) };
+        let Failure::Answer(answer) = failure else {
+            return Err(failure);
+        };
         let error: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        match self.failed.iter_mut().find(|failed| failed.error["errorCode"] == error["errorCode"]) {
+        match self
+            .failed
+            .iter_mut()
+            .find(|failed| failed.error["errorCode"] == error["errorCode"])
+        {
             Some(failed) => failed.indexes.push(index),
-            None => self.failed.push(FailedItems { indexes: vec![index], error }),
+            None => self.failed.push(FailedItems {
+                indexes: vec![index],
+                error,
+            }),
         }
         Ok(())
     }
 
     /// Adds the results to the JSON object of the answer. Without results it adds nothing.
     fn write(&self, name: &str, body: &mut Vec<u8>) {
-        let Self { failed, not_modified, updated, .. } = self;
+        let Self {
+            failed,
+            not_modified,
+            updated,
+            ..
+        } = self;
         if failed.is_empty() && not_modified.is_empty() && updated.is_empty() {
             return;
         }
@@ -186,7 +225,10 @@ impl BatchResults {
             body.push(b',');
         }
         body.extend(format!("\"{name}\":{{").into_bytes());
-        let failed: Vec<String> = failed.iter().map(|items| json!(items).to_string()).collect();
+        let failed: Vec<String> = failed
+            .iter()
+            .map(|items| json!(items).to_string())
+            .collect();
         write_list(body, "failed", &texts(&failed));
         write_list(body, "notModified", &texts(not_modified));
         write_list(body, "updated", &texts(updated));

@@ -19,7 +19,8 @@ pub type ServiceName<'a> = [&'a str; 3];
 pub struct CallableInstance {
     /// Unique within its version of the service.
     pub instance_id: String,
-    /// `http://host:port` or `https://host:port`, with the path prefix of the instance if it has one.
+    /// `http://host:port` or `https://host:port`, with the path prefix of the instance if it has
+    /// one.
     pub url: String,
 }
 
@@ -28,7 +29,8 @@ pub struct CallableInstance {
 pub enum CallableService {
     /// There is no such service.
     Unknown,
-    /// It is the app of nodes. No other version and no other instance gets its calls, also while no node runs.
+    /// It is the app of nodes. No other version and no other instance gets its calls, also while no
+    /// node runs.
     OfNodes,
     /// Its access rules do not admit the caller.
     Refused,
@@ -51,14 +53,21 @@ pub fn find_callable(
     let (mut is_known, mut is_admitted_to_any) = (false, false);
     let caller = service_of_app(tenant, [environment, caller_app, caller], draft)?;
     for (_, service_id) in versions_of(tenant, [environment, app_id, name], draft)? {
-        let Some(service) = draft.peek(&tenant.service(&service_id))? else { continue };
+        let Some(service) = draft.peek(&tenant.service(&service_id))? else {
+            continue;
+        };
         if service.is_of_nodes() {
             return Ok(CallableService::OfNodes);
         }
         is_known = true;
         if is_admitted(tenant, &caller, &service, draft)? {
             is_admitted_to_any = true;
-            instances.extend(draft.below(&tenant.instances(&service_id))?.into_iter().filter_map(callable));
+            instances.extend(
+                draft
+                    .below(&tenant.instances(&service_id))?
+                    .into_iter()
+                    .filter_map(callable),
+            );
         }
     }
     Ok(match (is_known, is_admitted_to_any) {
@@ -68,8 +77,8 @@ pub fn find_callable(
     })
 }
 
-/// A number that changes whenever the result of [`find_callable`] may change. It is computed without reading instances,
-/// because there may be thousands.
+/// A number that changes whenever the result of [`find_callable`] may change. It is computed
+/// without reading instances, because there may be thousands.
 ///
 /// # Errors
 ///
@@ -83,24 +92,36 @@ pub fn callable_revision(
     let [environment, ..] = service;
     let callers = versions_of(tenant, [environment, caller_app, caller], draft)?;
     let mut hash = Xxh3::new();
-    for (_, service_id) in callers.iter().take(1).chain(&versions_of(tenant, service, draft)?) {
+    for (_, service_id) in callers
+        .iter()
+        .take(1)
+        .chain(&versions_of(tenant, service, draft)?)
+    {
         hash.update(service_id.as_bytes());
         // The second one also changes with rules and tags.
-        let changed =
-            [draft.revision(&tenant.service(service_id)), draft.revision(&tenant.instance_change(service_id))];
-        changed.iter().for_each(|revision| hash.update(&revision.unwrap_or_default().to_be_bytes()));
+        let changed = [
+            draft.revision(&tenant.service(service_id)),
+            draft.revision(&tenant.instance_change(service_id)),
+        ];
+        changed
+            .iter()
+            .for_each(|revision| hash.update(&revision.unwrap_or_default().to_be_bytes()));
     }
     Ok(hash.digest())
 }
 
-/// The service as which an app is registered. If it is not, a service with what is known of the app.
+/// The service as which an app is registered. If it is not, a service with what is known of the
+/// app.
 fn service_of_app(
     tenant: &Tenant,
     [environment, app_id, name]: ServiceName<'_>,
     draft: &Draft<'_>,
 ) -> Result<MicroService, Failure> {
     let versions = versions_of(tenant, [environment, app_id, name], draft)?;
-    let registered = versions.first().map(|(_, service_id)| draft.peek(&tenant.service(service_id))).transpose()?;
+    let registered = versions
+        .first()
+        .map(|(_, service_id)| draft.peek(&tenant.service(service_id)))
+        .transpose()?;
     Ok(registered.flatten().unwrap_or_else(|| MicroService {
         environment: environment.to_owned(),
         app_id: app_id.to_owned(),
@@ -111,21 +132,43 @@ fn service_of_app(
 
 /// `None`: the instance is not up, or has no `rest` endpoint.
 fn callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
-    let url = instance.endpoints.iter().find_map(|endpoint| url_of(endpoint))?;
-    (instance.status == "UP").then_some(CallableInstance { instance_id: instance.instance_id, url })
+    let url = instance
+        .endpoints
+        .iter()
+        .find_map(|endpoint| url_of(endpoint))?;
+    (instance.status == "UP").then_some(CallableInstance {
+        instance_id: instance.instance_id,
+        url,
+    })
 }
 
-/// The URL of an endpoint such as `rest://10.0.0.1:8080?sslEnabled=true&urlPrefix=/api`. The slashes may be missing.
+/// The URL of an endpoint such as `rest://10.0.0.1:8080?sslEnabled=true&urlPrefix=/api`. The
+/// slashes may be missing.
 pub(crate) fn url_of(endpoint: &str) -> Option<String> {
     let rest = endpoint.strip_prefix("rest:")?;
-    let uri: Uri = format!("rest://{}", rest.trim_start_matches('/')).parse().ok()?;
+    let uri: Uri = format!("rest://{}", rest.trim_start_matches('/'))
+        .parse()
+        .ok()?;
     let authority = uri.authority()?;
     let parameter = |name| {
-        let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-        pairs.into_iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+        let pairs = uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter_map(|pair| pair.split_once('='));
+        pairs
+            .into_iter()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
     };
-    let scheme = if parameter("sslEnabled") == Some("true") { "https" } else { "http" };
-    let prefix = percent_decode_str(parameter("urlPrefix").unwrap_or_default()).decode_utf8().ok()?;
+    let scheme = if parameter("sslEnabled") == Some("true") {
+        "https"
+    } else {
+        "http"
+    };
+    let prefix = percent_decode_str(parameter("urlPrefix").unwrap_or_default())
+        .decode_utf8()
+        .ok()?;
     let prefix = prefix.trim_matches('/');
     let slash = if prefix.is_empty() { "" } else { "/" };
     Some(format!("{scheme}://{authority}{slash}{prefix}"))
@@ -144,9 +187,15 @@ mod tests {
         for (endpoint, url) in [
             ("rest://10.0.0.1:8080", Some("http://10.0.0.1:8080")),
             ("rest:127.0.0.1:8080", Some("http://127.0.0.1:8080")),
-            ("rest://10.0.0.1:8080?urlPrefix=%2Fapi%2Fv1", Some("http://10.0.0.1:8080/api/v1")),
+            (
+                "rest://10.0.0.1:8080?urlPrefix=%2Fapi%2Fv1",
+                Some("http://10.0.0.1:8080/api/v1"),
+            ),
             ("rest://[::1]:8080/", Some("http://[::1]:8080")),
-            ("rest://a:1?sslEnabled=true&urlPrefix=/api/", Some("https://a:1/api")),
+            (
+                "rest://a:1?sslEnabled=true&urlPrefix=/api/",
+                Some("https://a:1/api"),
+            ),
             ("highway://10.0.0.1:7070", None),
             ("10.0.0.1", None),
         ] {
@@ -164,19 +213,38 @@ mod tests {
                 { "hostName": "b", "instanceId": "b", "endpoints": ["rest://b:1"], "status": "DOWN" },
             ],
         });
-        let service_id = client.done("POST /v4/default/registry/microservices", &body)["serviceId"].clone();
+        let service_id =
+            client.done("POST /v4/default/registry/microservices", &body)["serviceId"].clone();
         let find = |client: &TestClient, name, caller| {
             let draft = Draft::new(&client.registry.store, &|_| None, 0);
-            find_callable(&registry_tenant(), ["", "shop", name], ("shop", caller), &draft).unwrap()
+            find_callable(
+                &registry_tenant(),
+                ["", "shop", name],
+                ("shop", caller),
+                &draft,
+            )
+            .unwrap()
         };
-        let a = CallableInstance { instance_id: "a".to_owned(), url: "http://a:1".to_owned() };
-        assert_eq!(find(&client, "stock", "web"), CallableService::Found(vec![a]));
+        let a = CallableInstance {
+            instance_id: "a".to_owned(),
+            url: "http://a:1".to_owned(),
+        };
+        assert_eq!(
+            find(&client, "stock", "web"),
+            CallableService::Found(vec![a])
+        );
         assert_eq!(find(&client, "unknown", "web"), CallableService::Unknown);
         let rule = json!({ "rules": [{ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "web" }] });
-        let rules = format!("POST /v4/default/registry/microservices/{}/rules", service_id.as_str().unwrap());
+        let rules = format!(
+            "POST /v4/default/registry/microservices/{}/rules",
+            service_id.as_str().unwrap()
+        );
         assert_ne!(client.done(&rules, &rule), Value::Null);
         assert_eq!(find(&client, "stock", "web"), CallableService::Refused);
-        assert!(matches!(find(&client, "stock", "other"), CallableService::Found(_)));
+        assert!(matches!(
+            find(&client, "stock", "other"),
+            CallableService::Found(_)
+        ));
     }
 
     #[test]
@@ -185,22 +253,36 @@ mod tests {
         let ids = ["stock", "web", "other"].map(|name| client.create(name, "1.0.0"));
         let [stock, web, other] = ids.each_ref().map(|id| format!("microservices/{id}"));
         let instance = json!({ "instance": { "hostName": "a", "instanceId": "a", "endpoints": ["rest://a:1"] } });
-        let rule = json!({ "rules": [{ "ruleType": "BLACK", "attribute": "tag_zone", "pattern": "x" }] });
+        let rule =
+            json!({ "rules": [{ "ruleType": "BLACK", "attribute": "tag_zone", "pattern": "x" }] });
         let tags = json!({ "tags": { "zone": "x" } });
         let mut last = 0;
         for (line, body, matters) in [
             (format!("POST {stock}/instances"), &instance, true),
-            (format!("PUT {stock}/instances/a/status?value=DOWN"), &Value::Null, true),
+            (
+                format!("PUT {stock}/instances/a/status?value=DOWN"),
+                &Value::Null,
+                true,
+            ),
             (format!("POST {stock}/rules"), &rule, true),
             (format!("POST {web}/tags"), &tags, true),
-            (format!("PUT {stock}/properties"), &json!({ "properties": { "allowCrossApp": "true" } }), true),
+            (
+                format!("PUT {stock}/properties"),
+                &json!({ "properties": { "allowCrossApp": "true" } }),
+                true,
+            ),
             (format!("POST {other}/instances"), &instance, false),
             (format!("POST {other}/tags"), &tags, false),
             (format!("DELETE {stock}?force=true"), &Value::Null, true),
         ] {
             client.done(&line, body);
             let draft = Draft::new(&client.registry.store, &|_| None, 0);
-            let now = callable_revision(&registry_tenant(), ["", "default", "stock"], ("default", "web"), &draft);
+            let now = callable_revision(
+                &registry_tenant(),
+                ["", "default", "stock"],
+                ("default", "web"),
+                &draft,
+            );
             let now = now.unwrap();
             assert_eq!(now != last, matters, "{line}");
             last = now;

@@ -1,5 +1,5 @@
-//! Services that every tenant finds. The registry itself is one: `SERVICECENTER`. So clients find the registry's nodes
-//! as they find other instances.
+//! Services that every tenant finds. The registry itself is one: `SERVICECENTER`. So clients find
+//! the registry's nodes as they find other instances.
 
 use http::Uri;
 use serde_json::json;
@@ -30,9 +30,15 @@ pub struct RegistryNode {
     pub version: String,
 }
 
-/// The request by which a node registers itself. The node repeats it within two minutes, as its heartbeat.
+/// The request by which a node registers itself. The node repeats it within two minutes, as its
+/// heartbeat.
 pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
-    let RegistryNode { instance_id, host_name, endpoints, version } = node;
+    let RegistryNode {
+        instance_id,
+        host_name,
+        endpoints,
+        version,
+    } = node;
     let body = json!({
         "service": {
             "appId": APP, "serviceName": NAME, "alias": NAME, "version": version, "environment": ENVIRONMENT,
@@ -52,7 +58,10 @@ pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
 
 /// The tenant to which the registry's own service belongs.
 pub fn registry_tenant() -> Tenant {
-    Tenant { domain: "default".to_owned(), project: "default".to_owned() }
+    Tenant {
+        domain: "default".to_owned(),
+        project: "default".to_owned(),
+    }
 }
 
 /// Whether this is the registry's own service. It has no quota, and cannot be deleted.
@@ -60,10 +69,19 @@ pub(crate) fn is_center(tenant: &Tenant, service: &MicroService) -> bool {
     (&*service.app_id, &*service.service_name) == (APP, NAME) && *tenant == registry_tenant()
 }
 
-/// Whether every consumer of every tenant may use the service: the registry's own, and those of the settings. Lists of
-/// services leave it out.
-pub(crate) fn is_shared(settings: &RegistrySettings, tenant: &Tenant, service: &MicroService) -> bool {
-    let MicroService { app_id, service_name, alias, .. } = service;
+/// Whether every consumer of every tenant may use the service: the registry's own, and those of the
+/// settings. Lists of services leave it out.
+pub(crate) fn is_shared(
+    settings: &RegistrySettings,
+    tenant: &Tenant,
+    service: &MicroService,
+) -> bool {
+    let MicroService {
+        app_id,
+        service_name,
+        alias,
+        ..
+    } = service;
     let is_named = |name: &String| name == NAME || settings.shared_services.contains(name);
     app_id == APP && (is_named(service_name) || is_named(alias)) && *tenant == registry_tenant()
 }
@@ -98,9 +116,18 @@ pub(crate) fn shared_rows(
 ) -> Result<Vec<Vec<u8>>, Failure> {
     let mut rows = Vec::new();
     if *tenant == registry_tenant() {
-        for name in settings.shared_services.iter().map(String::as_str).chain([NAME]) {
+        for name in settings
+            .shared_services
+            .iter()
+            .map(String::as_str)
+            .chain([NAME])
+        {
             for (_, service_id) in versions_anywhere(name, draft)? {
-                rows.extend(draft.texts_below(&tenant.service(&service_id)).map(<[u8]>::to_vec));
+                rows.extend(
+                    draft
+                        .texts_below(&tenant.service(&service_id))
+                        .map(<[u8]>::to_vec),
+                );
             }
         }
     }
@@ -111,7 +138,11 @@ pub(crate) fn shared_rows(
 fn versions_anywhere(name: &str, draft: &Draft<'_>) -> Result<Vec<(String, String)>, Failure> {
     let mut versions = Vec::new();
     for environment in ENVIRONMENTS {
-        versions.extend(versions_of(&registry_tenant(), [environment, APP, name], draft)?);
+        versions.extend(versions_of(
+            &registry_tenant(),
+            [environment, APP, name],
+            draft,
+        )?);
     }
     Ok(versions)
 }
@@ -126,17 +157,31 @@ pub(crate) fn center_instances(
     for (_, service_id) in versions_anywhere(NAME, draft)? {
         instances.extend(draft.below(&tenant.instances(&service_id))?);
     }
-    let Some(port) = engine_port else { return Ok(instances) };
-    Ok(instances.into_iter().map(|node| at_port(node, port)).collect())
+    let Some(port) = engine_port else {
+        return Ok(instances);
+    };
+    Ok(instances
+        .into_iter()
+        .map(|node| at_port(node, port))
+        .collect())
 }
 
-/// A node, for the clients of the engine with this port. They may replace their addresses by those that they find.
+/// A node, for the clients of the engine with this port. They may replace their addresses by those
+/// that they find.
 pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInstance {
     let moved = |endpoint: &String| {
         let url: Uri = endpoint.parse().ok()?;
-        Some(format!("{}://{}:{port}{}", url.scheme()?, url.host()?, url.path_and_query()?))
+        Some(format!(
+            "{}://{}:{port}{}",
+            url.scheme()?,
+            url.host()?,
+            url.path_and_query()?
+        ))
     };
-    MicroServiceInstance { endpoints: node.endpoints.iter().filter_map(moved).collect(), ..node }
+    MicroServiceInstance {
+        endpoints: node.endpoints.iter().filter_map(moved).collect(),
+        ..node
+    }
 }
 
 #[cfg(test)]
@@ -152,11 +197,14 @@ mod tests {
     fn a_shared_service_is_found_if_it_names_no_environment() {
         let mut client = TestClient::default();
         client.registry.settings.shared_services = BTreeSet::from(["config".to_owned()]);
-        let finds = ["default", "other"]
-            .map(|project| format!("GET /v4/{project}/registry/instances?appId=default&serviceName=config"));
+        let finds = ["default", "other"].map(|project| {
+            format!("GET /v4/{project}/registry/instances?appId=default&serviceName=config")
+        });
         assert_eq!(client.refused(&finds[0], &Value::Null), "400012");
         client.create("config", "1.0.0");
-        finds.iter().for_each(|find| assert_eq!(client.done(find, &Value::Null), json!({})));
+        finds
+            .iter()
+            .for_each(|find| assert_eq!(client.done(find, &Value::Null), json!({})));
     }
 
     #[test]
@@ -172,8 +220,17 @@ mod tests {
         let (answer, changes) = client.registry.run(&self_registration(&node, 1));
         assert_eq!(answer.status, 200);
         assert!(!changes.is_empty());
-        assert_eq!(client.done("GET /v4/default/govern/microservices", &Value::Null), json!({}));
-        let shared = client.done("GET /v4/default/govern/microservices?withShared=true", &Value::Null);
-        assert_eq!(shared["allServicesDetail"][0]["microService"]["alias"], NAME);
+        assert_eq!(
+            client.done("GET /v4/default/govern/microservices", &Value::Null),
+            json!({})
+        );
+        let shared = client.done(
+            "GET /v4/default/govern/microservices?withShared=true",
+            &Value::Null,
+        );
+        assert_eq!(
+            shared["allServicesDetail"][0]["microService"]["alias"],
+            NAME
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! The texts of contracts. All schemas with equal texts, of all services, share one row.
 //!
-//! A text is stored as long as a schema has it. Each of these schemas has a row that says so, and the request that
-//! deletes the last of these rows deletes the text. [`contract_change`] makes this safe among concurrent requests:
-//! every request that adds or removes such a row writes it, but only removals depend on its revision. So a removal runs
-//! again when another request came first, and many services can upload the same text at the same time without
-//! conflicts.
+//! A text is stored as long as a schema has it. Each of these schemas has a row that says so, and
+//! the request that deletes the last of these rows deletes the text. [`contract_change`] makes this
+//! safe among concurrent requests: every request that adds or removes such a row writes it, but
+//! only removals depend on its revision. So a removal runs again when another request came first,
+//! and many services can upload the same text at the same time without conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,12 +33,18 @@ pub struct SchemaKey<'a> {
 
 impl SchemaKey<'_> {
     fn user_of(self, digest: &str) -> RowKey<()> {
-        self.tenant.contract_user(digest, self.service_id, self.schema_id)
+        self.tenant
+            .contract_user(digest, self.service_id, self.schema_id)
     }
 }
 
 /// The schema has this text from the commit on.
-pub fn add_user(schema: SchemaKey<'_>, digest: &str, text: &String, draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub fn add_user(
+    schema: SchemaKey<'_>,
+    digest: &str,
+    text: &String,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let row = contract(digest);
     if !draft.keeps_below(&contract_users(digest)) {
         draft.put(&row, text);
@@ -80,8 +86,9 @@ pub fn remove_users<'s>(
 ///
 /// # Errors
 ///
-/// [`Failure::NeedsRows`] names all texts that are not on this node. It also names a text that is gone: then the other
-/// rows of this node are older than the text's deletion, and the handler must run again on newer ones.
+/// [`Failure::NeedsRows`] names all texts that are not on this node. It also names a text that is
+/// gone: then the other rows of this node are older than the text's deletion, and the handler must
+/// run again on newer ones.
 pub fn read_texts<'r>(
     records: impl IntoIterator<Item = &'r SchemaRecord>,
     draft: &mut Draft<'_>,
@@ -97,5 +104,9 @@ pub fn read_texts<'r>(
             Err(failure @ (Failure::Answer(_) | Failure::Corrupt(_))) => return Err(failure),
         }
     }
-    if missing.is_empty() { Ok(texts) } else { Err(Failure::NeedsRows(missing)) }
+    if missing.is_empty() {
+        Ok(texts)
+    } else {
+        Err(Failure::NeedsRows(missing))
+    }
 }

@@ -1,7 +1,7 @@
 //! Which consumer uses which provider.
 //!
-//! A consumer depends on a name: on every version of the provider. Each dependency has two rows. One is found by the
-//! consumer, the other by the provider.
+//! A consumer depends on a name: on every version of the provider. Each dependency has two rows.
+//! One is found by the consumer, the other by the provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +26,16 @@ const MAX_ITEMS: usize = 100;
 
 /// Stores dependencies that finds have shown. A consumer that is gone meanwhile has none.
 pub(crate) fn record(dependencies: &[NewDependency], draft: &mut Draft<'_>) {
-    for NewDependency { tenant, consumer_id, provider } in dependencies {
+    for NewDependency {
+        tenant,
+        consumer_id,
+        provider,
+    } in dependencies
+    {
         let consumer = tenant.service(consumer_id);
-        let stored = draft.revision(&tenant.provider(consumer_id, texts(provider))).is_some();
+        let stored = draft
+            .revision(&tenant.provider(consumer_id, texts(provider)))
+            .is_some();
         if !stored && draft.revision(&consumer).is_some() {
             draft.expect_present(&consumer);
             put_pair(tenant, consumer_id, provider, draft);
@@ -36,7 +43,8 @@ pub(crate) fn record(dependencies: &[NewDependency], draft: &mut Draft<'_>) {
     }
 }
 
-/// The request by which a node has the leader store what finds have shown. `now`: in seconds since the Unix epoch.
+/// The request by which a node has the leader store what finds have shown. `now`: in seconds since
+/// the Unix epoch.
 pub fn found_request(found: &[NewDependency], now: i64) -> RegistryRequest {
     // A list of texts, which JSON can always hold.
     let body = serde_json::to_vec(found).expect("dependencies are JSON");
@@ -45,8 +53,8 @@ pub fn found_request(found: &[NewDependency], now: i64) -> RegistryRequest {
 
 /// `PUT /internal/dependencies`
 pub(crate) fn store_found(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let found: Vec<NewDependency> =
-        serde_json::from_slice(&call.request.body).map_err(|error| RegistryError::invalid(error.to_string()))?;
+    let found: Vec<NewDependency> = serde_json::from_slice(&call.request.body)
+        .map_err(|error| RegistryError::invalid(error.to_string()))?;
     record(&found, draft);
     Ok(RegistryAnswer::empty())
 }
@@ -66,14 +74,26 @@ pub(crate) fn texts(name: &ProviderName) -> [&str; 3] {
 }
 
 /// The names on which the consumer depends.
-fn names_of(tenant: &Tenant, consumer_id: &str, draft: &Draft<'_>) -> Result<Vec<ProviderName>, Failure> {
+fn names_of(
+    tenant: &Tenant,
+    consumer_id: &str,
+    draft: &Draft<'_>,
+) -> Result<Vec<ProviderName>, Failure> {
     let rows = draft.keyed_below(&tenant.providers(consumer_id))?;
-    let provider = |(texts, ())| <[String; 6]>::try_from(texts).ok().map(|[_, _, _, a, b, c]| [a, b, c]);
+    let provider = |(texts, ())| {
+        <[String; 6]>::try_from(texts)
+            .ok()
+            .map(|[_, _, _, a, b, c]| [a, b, c])
+    };
     Ok(rows.into_iter().filter_map(provider).collect())
 }
 
 /// The ids of the services on which the consumer depends: all versions of each name.
-pub(crate) fn providers_of(tenant: &Tenant, consumer_id: &str, draft: &Draft<'_>) -> Result<Vec<String>, Failure> {
+pub(crate) fn providers_of(
+    tenant: &Tenant,
+    consumer_id: &str,
+    draft: &Draft<'_>,
+) -> Result<Vec<String>, Failure> {
     let mut service_ids = Vec::new();
     for [environment, app_id, name] in names_of(tenant, consumer_id, draft)? {
         service_ids.extend(draft.below(&tenant.versions_of_name(&environment, &app_id, &name))?);
@@ -87,8 +107,14 @@ pub(crate) fn services_of(
     service_ids: &[String],
     draft: &Draft<'_>,
 ) -> Result<Vec<MicroService>, Failure> {
-    let services = service_ids.iter().map(|service_id| draft.peek(&tenant.service(service_id)));
-    Ok(services.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+    let services = service_ids
+        .iter()
+        .map(|service_id| draft.peek(&tenant.service(service_id)));
+    Ok(services
+        .collect::<Result<Vec<_>, _>>()?
+        .into_iter()
+        .flatten()
+        .collect())
 }
 
 /// The services with these ids, without those that the account does not see.
@@ -109,7 +135,10 @@ pub(crate) fn consumers_of(
     draft: &Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
     let rows = draft.keyed_below(&tenant.consumers(texts(&name_of(provider))))?;
-    Ok(rows.into_iter().filter_map(|(mut texts, ())| texts.pop()).collect())
+    Ok(rows
+        .into_iter()
+        .filter_map(|(mut texts, ())| texts.pop())
+        .collect())
 }
 
 /// `GET microservices/{id}/providers?noSelf=`
@@ -156,7 +185,9 @@ pub(crate) fn add(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         if providers.is_empty() {
             return Err(RegistryError::invalid("a consumer has no providers").into());
         }
-        providers.iter().for_each(|provider| put_pair(&call.tenant, &consumer_id, provider, draft));
+        providers
+            .iter()
+            .for_each(|provider| put_pair(&call.tenant, &consumer_id, provider, draft));
     }
     Ok(deprecated())
 }
@@ -174,7 +205,9 @@ pub(crate) fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 draft.delete(&tenant.consumer(texts(&stored), &consumer_id));
             }
         }
-        providers.iter().for_each(|provider| put_pair(tenant, &consumer_id, provider, draft));
+        providers
+            .iter()
+            .for_each(|provider| put_pair(tenant, &consumer_id, provider, draft));
     }
     Ok(deprecated())
 }
@@ -184,22 +217,35 @@ fn deprecated() -> RegistryAnswer {
 }
 
 /// The providers in the body, by the id of their consumer.
-fn read_body(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<BTreeMap<String, BTreeSet<ProviderName>>, Failure> {
+fn read_body(
+    call: &Call<'_>,
+    draft: &mut Draft<'_>,
+) -> Result<BTreeMap<String, BTreeSet<ProviderName>>, Failure> {
     let mut all: BTreeMap<String, BTreeSet<ProviderName>> = BTreeMap::new();
     for (consumer, names) in read_declared(call)? {
-        all.entry(consumer_id(call, &consumer, draft)?).or_default().extend(names);
+        all.entry(consumer_id(call, &consumer, draft)?)
+            .or_default()
+            .extend(names);
     }
     Ok(all)
 }
 
 /// Each consumer in the body and its providers, with their defaults.
-pub(crate) fn read_declared(call: &Call<'_>) -> Result<Vec<(ServiceKey, BTreeSet<ProviderName>)>, RegistryError> {
+pub(crate) fn read_declared(
+    call: &Call<'_>,
+) -> Result<Vec<(ServiceKey, BTreeSet<ProviderName>)>, RegistryError> {
     let DependenciesBody { dependencies } = input::body(call, MAX_BODY)?;
     if !(1..=MAX_ITEMS).contains(&dependencies.len()) {
-        let detail = format!("there are {} dependencies, 1 to {MAX_ITEMS} are allowed", dependencies.len());
+        let detail = format!(
+            "there are {} dependencies, 1 to {MAX_ITEMS} are allowed",
+            dependencies.len()
+        );
         return Err(RegistryError::invalid(detail));
     }
-    let declared = |DependencyItem { mut consumer, providers }| {
+    let declared = |DependencyItem {
+                        mut consumer,
+                        providers,
+                    }| {
         if consumer.app_id.is_empty() {
             "default".clone_into(&mut consumer.app_id);
         }
@@ -208,12 +254,27 @@ pub(crate) fn read_declared(call: &Call<'_>) -> Result<Vec<(ServiceKey, BTreeSet
     dependencies.into_iter().map(declared).collect()
 }
 
-fn consumer_id(call: &Call<'_>, consumer: &ServiceKey, draft: &mut Draft<'_>) -> Result<String, Failure> {
-    let ServiceKey { environment, app_id, service_name: name, version, .. } = consumer;
+fn consumer_id(
+    call: &Call<'_>,
+    consumer: &ServiceKey,
+    draft: &mut Draft<'_>,
+) -> Result<String, Failure> {
+    let ServiceKey {
+        environment,
+        app_id,
+        service_name: name,
+        version,
+        ..
+    } = consumer;
     check_name(app_id, name)?;
     validate::environment(environment)?;
     validate::version("version", version)?;
-    let stored = draft.get(&call.tenant.service_name(VersionKey { environment, app_id, name, version }))?;
+    let stored = draft.get(&call.tenant.service_name(VersionKey {
+        environment,
+        app_id,
+        name,
+        version,
+    }))?;
     let unknown = || {
         let detail = format!("Consumer {environment}/{app_id}/{name}/{version} does not exist.");
         RegistryError::new(ErrorCode::ServiceNotExists, detail)
@@ -221,21 +282,42 @@ fn consumer_id(call: &Call<'_>, consumer: &ServiceKey, draft: &mut Draft<'_>) ->
     Ok(stored.ok_or_else(unknown)?)
 }
 
-/// The names of providers. Environment and application are the consumer's, unless a provider has another application.
-fn provider_names(consumer: &ServiceKey, providers: &[ServiceKey]) -> Result<BTreeSet<ProviderName>, RegistryError> {
+/// The names of providers. Environment and application are the consumer's, unless a provider has
+/// another application.
+fn provider_names(
+    consumer: &ServiceKey,
+    providers: &[ServiceKey],
+) -> Result<BTreeSet<ProviderName>, RegistryError> {
     if providers.len() > MAX_ITEMS {
-        let detail = format!("a consumer has {} providers, the limit is {MAX_ITEMS}", providers.len());
+        let detail = format!(
+            "a consumer has {} providers, the limit is {MAX_ITEMS}",
+            providers.len()
+        );
         return Err(RegistryError::invalid(detail));
     }
     let mut names = BTreeSet::new();
-    for ServiceKey { app_id, service_name, version, .. } in providers {
-        let app_id = if app_id.is_empty() { &consumer.app_id } else { app_id };
+    for ServiceKey {
+        app_id,
+        service_name,
+        version,
+        ..
+    } in providers
+    {
+        let app_id = if app_id.is_empty() {
+            &consumer.app_id
+        } else {
+            app_id
+        };
         check_name(app_id, service_name)?;
         if !version.is_empty() && VersionRule::parse(version).is_none() {
-            return Err(RegistryError::invalid("the version of a provider is no version rule"));
+            return Err(RegistryError::invalid(
+                "the version of a provider is no version rule",
+            ));
         }
         if !names.insert([&consumer.environment, app_id, service_name].map(String::clone)) {
-            return Err(RegistryError::invalid(format!("provider {app_id}/{service_name} is there twice")));
+            return Err(RegistryError::invalid(format!(
+                "provider {app_id}/{service_name} is there twice"
+            )));
         }
     }
     Ok(names)

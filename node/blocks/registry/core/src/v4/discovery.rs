@@ -1,7 +1,7 @@
 //! Finds the instances of providers.
 //!
-//! A find checks only services: their versions, tags and access rules. It copies the stored instances of the matching
-//! services into the answer, without parsing them.
+//! A find checks only services: their versions, tags and access rules. It copies the stored
+//! instances of the matching services into the answer, without parsing them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,12 +44,21 @@ pub struct ProviderQuery<'a> {
 
 impl<'a> ProviderQuery<'a> {
     /// An invalid version rule means every version, because the Go client depends on this.
-    pub fn new([environment, app_id, name, version]: [&'a str; 4], tags: Vec<&'a str>) -> Result<Self, RegistryError> {
+    pub fn new(
+        [environment, app_id, name, version]: [&'a str; 4],
+        tags: Vec<&'a str>,
+    ) -> Result<Self, RegistryError> {
         validate::within("appId", app_id, 160)?;
         validate::name("appId", app_id, 160)?;
         validate::name_or_alias("serviceName", name, 289)?;
         let version = VersionRule::parse(version).unwrap_or(VersionRule::EVERY);
-        Ok(Self { environment, app_id, name, version, tags })
+        Ok(Self {
+            environment,
+            app_id,
+            name,
+            version,
+            tags,
+        })
     }
 }
 
@@ -58,15 +67,18 @@ impl<'a> ProviderQuery<'a> {
 pub struct Seeker {
     /// `None`: the request names no service, so it may use every provider.
     pub consumer: Option<MicroService>,
-    /// Known results of access checks. One request can ask for the same provider a thousand times, and each provider
-    /// has up to a hundred access rules.
+    /// Known results of access checks. One request can ask for the same provider a thousand times,
+    /// and each provider has up to a hundred access rules.
     admitted: RefCell<BTreeMap<(Tenant, String), bool>>,
 }
 
 impl Seeker {
     /// The service that sends the request.
     pub fn of(call: &Call<'_>, draft: &Draft<'_>) -> Result<Self, Failure> {
-        Ok(Self { consumer: calling_service(call, draft)?, ..Self::default() })
+        Ok(Self {
+            consumer: calling_service(call, draft)?,
+            ..Self::default()
+        })
     }
 
     /// Whether the seeker may use the provider. An unknown provider is error 400012.
@@ -82,8 +94,12 @@ impl Seeker {
             return Ok(*known);
         }
         let provider = draft.peek(&tenant.service(provider_id))?;
-        let unknown =
-            || RegistryError::new(ErrorCode::ServiceNotExists, format!("Provider[{provider_id}] does not exist."));
+        let unknown = || {
+            RegistryError::new(
+                ErrorCode::ServiceNotExists,
+                format!("Provider[{provider_id}] does not exist."),
+            )
+        };
         let provider = provider.ok_or_else(unknown)?;
         let admitted = match &self.consumer {
             Some(consumer) if !is_shared(settings, tenant, &provider) => {
@@ -102,27 +118,44 @@ pub struct FoundProviders {
     pub tenant: Tenant,
     /// The newest version first.
     pub service_ids: Vec<String>,
-    /// The providers are the nodes of the registry, and the client has asked at this port of an engine.
+    /// The providers are the nodes of the registry, and the client has asked at this port of an
+    /// engine.
     pub engine_port: Option<u16>,
 }
 
 impl FoundProviders {
     fn one(tenant: &Tenant, service_id: &str) -> Self {
-        Self { tenant: tenant.clone(), service_ids: vec![service_id.to_owned()], engine_port: None }
+        Self {
+            tenant: tenant.clone(),
+            service_ids: vec![service_id.to_owned()],
+            engine_port: None,
+        }
     }
 
     /// Adds `"instances":[...]` to a JSON text, or nothing if there are none.
     pub fn write_instances(&self, body: &mut Vec<u8>, draft: &Draft<'_>) {
-        let keys: Vec<_> = self.service_ids.iter().map(|service_id| self.tenant.instances(service_id)).collect();
+        let keys: Vec<_> = self
+            .service_ids
+            .iter()
+            .map(|service_id| self.tenant.instances(service_id))
+            .collect();
         let instances: Vec<&[u8]> = keys.iter().flat_map(|key| draft.texts_below(key)).collect();
-        let Some(port) = self.engine_port else { return write_list(body, "instances", &instances) };
+        let Some(port) = self.engine_port else {
+            return write_list(body, "instances", &instances);
+        };
         let nodes = instances.into_iter().filter_map(|text| read(text).ok());
-        let nodes: Vec<_> = nodes.map(|node| encode(&center::at_port(node, port))).collect();
-        write_list(body, "instances", &nodes.iter().map(|text| &**text).collect::<Vec<_>>());
+        let nodes: Vec<_> = nodes
+            .map(|node| encode(&center::at_port(node, port)))
+            .collect();
+        write_list(
+            body,
+            "instances",
+            &nodes.iter().map(|text| &**text).collect::<Vec<_>>(),
+        );
     }
 
-    /// The revision of the answer. It changes when an instance changes, and when the find returns other services. It is
-    /// the same on every node.
+    /// The revision of the answer. It changes when an instance changes, and when the find returns
+    /// other services. It is the same on every node.
     pub fn revision(&self, history: &str, draft: &Draft<'_>) -> String {
         let mut hash = Xxh3::new();
         hash.update(history.as_bytes());
@@ -149,11 +182,23 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
     let (tags, seeker) = (tags_of(call.request)?, Seeker::of(call, draft)?);
-    if !is_visible(call.settings, &call.tenant, &seeker, service_id, &tags, draft)? {
-        let detail = format!("The consumer may not use provider[{service_id}], or it has other tags.");
+    if !is_visible(
+        call.settings,
+        &call.tenant,
+        &seeker,
+        service_id,
+        &tags,
+        draft,
+    )? {
+        let detail =
+            format!("The consumer may not use provider[{service_id}], or it has other tags.");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
-    Ok(answer(call, &FoundProviders::one(&call.tenant, service_id), draft))
+    Ok(answer(
+        call,
+        &FoundProviders::one(&call.tenant, service_id),
+        draft,
+    ))
 }
 
 /// `GET microservices/{id}/instances/{id}?tags=&rev=`. Its revision is that of the list.
@@ -161,7 +206,9 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (tags, seeker) = (tags_of(call.request)?, Seeker::of(call, draft)?);
     let key = [call.parameter(1), call.parameter(3)];
     let (found, instance) = find_instance(call, &seeker, key, &tags, draft)?;
-    Ok(unless_known(call, &found, draft, || [b"{\"instance\":", &*instance, b"}"].concat()))
+    Ok(unless_known(call, &found, draft, || {
+        [b"{\"instance\":", &*instance, b"}"].concat()
+    }))
 }
 
 /// One instance as it is stored, and its provider. An unknown one is error 400017.
@@ -178,14 +225,16 @@ pub fn find_instance(
     let visible = is_visible(call.settings, tenant, seeker, service_id, tags, draft)?;
     let key = tenant.instance(service_id, instance_id);
     let Some(instance) = draft.texts_below(&key).next().filter(|_| visible) else {
-        let detail = format!("provider[{service_id}] has no instance[{instance_id}] for this consumer");
+        let detail =
+            format!("provider[{service_id}] has no instance[{instance_id}] for this consumer");
         return Err(RegistryError::new(ErrorCode::InstanceNotExists, detail).into());
     };
     Ok((FoundProviders::one(tenant, service_id), instance.to_vec()))
 }
 
-/// The services that match the query and that the consumer may use. No service of this name is error 400012. The
-/// consumer depends on them from now on, unless they are shared or the account may not change the consumer.
+/// The services that match the query and that the consumer may use. No service of this name is
+/// error 400012. The consumer depends on them from now on, unless they are shared or the account
+/// may not change the consumer.
 pub fn find_providers(
     call: &Call<'_>,
     seeker: &Seeker,
@@ -196,37 +245,67 @@ pub fn find_providers(
     if let Some(versions) = shared_versions(call.settings, [app_id, name], draft)? {
         let found = choose(call, registry_tenant(), seeker, query, versions, draft)?;
         let engine_port = call.request.engine_port().filter(|_| *name == center::NAME);
-        return Ok(FoundProviders { engine_port, ..found });
+        return Ok(FoundProviders {
+            engine_port,
+            ..found
+        });
     }
-    let environment = seeker.consumer.as_ref().map_or(query.environment, |consumer| &consumer.environment);
+    let environment = seeker
+        .consumer
+        .as_ref()
+        .map_or(query.environment, |consumer| &consumer.environment);
     let versions = versions_of(&call.tenant, [environment, app_id, name], draft)?;
     let found = choose(call, call.tenant.clone(), seeker, query, versions, draft)?;
-    if let Some(consumer) = seeker.consumer.as_ref().filter(|consumer| call.access.may_change(consumer)) {
+    if let Some(consumer) = seeker
+        .consumer
+        .as_ref()
+        .filter(|consumer| call.access.may_change(consumer))
+    {
         draft.note_found(new_dependencies(consumer, query, &found, draft)?);
     }
     Ok(found)
 }
 
-/// The dependencies that a find shows and that are not stored yet. A find runs on any node, so it cannot write them. It
-/// returns them in its transaction, and the leader stores them afterwards.
+/// The dependencies that a find shows and that are not stored yet. A find runs on any node, so it
+/// cannot write them. It returns them in its transaction, and the leader stores them afterwards.
 fn new_dependencies(
     consumer: &MicroService,
     query: &ProviderQuery<'_>,
     found: &FoundProviders,
     draft: &Draft<'_>,
 ) -> Result<Vec<NewDependency>, Failure> {
-    let (FoundProviders { tenant, service_ids, .. }, consumer_id) = (found, &consumer.service_id);
-    let is_stored = |name: [&str; 3]| draft.revision(&tenant.provider(consumer_id, name)).is_some();
+    let (
+        FoundProviders {
+            tenant,
+            service_ids,
+            ..
+        },
+        consumer_id,
+    ) = (found, &consumer.service_id);
+    let is_stored = |name: [&str; 3]| {
+        draft
+            .revision(&tenant.provider(consumer_id, name))
+            .is_some()
+    };
     if is_stored([&consumer.environment, query.app_id, query.name]) {
         return Ok(Vec::new());
     }
     let mut names = BTreeSet::new();
     for service_id in service_ids {
-        names.extend(draft.peek(&tenant.service(service_id))?.as_ref().map(name_of));
+        names.extend(
+            draft
+                .peek(&tenant.service(service_id))?
+                .as_ref()
+                .map(name_of),
+        );
     }
     let new = names.into_iter().filter(|name| !is_stored(texts(name)));
     Ok(new
-        .map(|provider| NewDependency { tenant: tenant.clone(), consumer_id: consumer_id.clone(), provider })
+        .map(|provider| NewDependency {
+            tenant: tenant.clone(),
+            consumer_id: consumer_id.clone(),
+            provider,
+        })
         .collect())
 }
 
@@ -239,11 +318,18 @@ fn choose(
     versions: Vec<(String, String)>,
     draft: &Draft<'_>,
 ) -> Result<FoundProviders, Failure> {
-    let ProviderQuery { app_id, name, version, tags, .. } = query;
+    let ProviderQuery {
+        app_id,
+        name,
+        version,
+        tags,
+        ..
+    } = query;
     let unknown = versions.is_empty();
     let mut service_ids = version.choose(versions);
     if unknown || service_ids.is_empty() && matches!(version, VersionRule::Exact(_)) {
-        let detail = format!("provider[{app_id}/{name}] does not exist in this environment and version");
+        let detail =
+            format!("provider[{app_id}/{name}] does not exist in this environment and version");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
     if seeker.consumer.is_some() || !tags.is_empty() {
@@ -255,10 +341,15 @@ fn choose(
         }
         service_ids = visible;
     }
-    Ok(FoundProviders { tenant, service_ids, engine_port: None })
+    Ok(FoundProviders {
+        tenant,
+        service_ids,
+        engine_port: None,
+    })
 }
 
-/// Whether the seeker may use the provider, and the provider has the tags. An unknown provider is error 400012.
+/// Whether the seeker may use the provider, and the provider has the tags. An unknown provider is
+/// error 400012.
 fn is_visible(
     settings: &RegistrySettings,
     tenant: &Tenant,
@@ -276,9 +367,16 @@ fn is_visible(
 
 /// The tags that the request asks for.
 pub fn tags_of(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
-    let tags: Vec<&str> = request.query("tags").unwrap_or_default().split_terminator(',').collect();
+    let tags: Vec<&str> = request
+        .query("tags")
+        .unwrap_or_default()
+        .split_terminator(',')
+        .collect();
     if tags.len() > MAX_TAGS {
-        return Err(RegistryError::invalid(format!("there are {} tags, the limit is {MAX_TAGS}", tags.len())));
+        return Err(RegistryError::invalid(format!(
+            "there are {} tags, the limit is {MAX_TAGS}",
+            tags.len()
+        )));
     }
     tags.iter().try_for_each(|tag| validate::tag(tag))?;
     Ok(tags)
@@ -287,7 +385,9 @@ pub fn tags_of(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
 /// The revision that the client has, unless it asks for a full answer.
 fn known_revision(request: &RegistryRequest) -> Option<&str> {
     let is_set = |name| matches!(request.query(name), Some("1" | "true"));
-    request.query("rev").filter(|_| !is_set("noCache") && !is_set("cacheOnly"))
+    request
+        .query("rev")
+        .filter(|_| !is_set("noCache") && !is_set("cacheOnly"))
 }
 
 /// The instances of these providers, or 304 if the client has them already.

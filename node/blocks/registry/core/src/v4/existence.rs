@@ -24,28 +24,40 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     match call.request.query("type") {
         Some("microservice") => service(call, draft),
         Some("schema") => schema(call, draft),
-        _ => Err(RegistryError::invalid("Only micro-service and schema can be used as type.").into()),
+        _ => {
+            Err(RegistryError::invalid("Only micro-service and schema can be used as type.").into())
+        }
     }
 }
 
-/// `type=microservice&env=&appId=&serviceName=&version=`: the newest service that the version rule allows.
+/// `type=microservice&env=&appId=&serviceName=&version=`: the newest service that the version rule
+/// allows.
 fn service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     let parameter = |name| call.request.query(name).unwrap_or_default();
-    let [environment, app_id, name, version] = ["env", "appId", "serviceName", "version"].map(parameter);
+    let [environment, app_id, name, version] =
+        ["env", "appId", "serviceName", "version"].map(parameter);
     validate::environment(environment)?;
     validate::within("appId", app_id, 160)?;
     validate::name("appId", app_id, 160)?;
     validate::name_or_alias("serviceName", name, 289)?;
-    let rule = VersionRule::parse(version).ok_or_else(|| RegistryError::invalid("version is no version like 1.0.0"))?;
+    let rule = VersionRule::parse(version)
+        .ok_or_else(|| RegistryError::invalid("version is no version like 1.0.0"))?;
     let versions = versions_of(&call.tenant, [environment, app_id, name], draft)?;
     let missing = |code, why| -> Failure {
-        RegistryError::new(code, format!("{environment}/{app_id}/{name}/{version} {why}.")).into()
+        RegistryError::new(
+            code,
+            format!("{environment}/{app_id}/{name}/{version} {why}."),
+        )
+        .into()
     };
     if versions.is_empty() {
         return Err(missing(ErrorCode::ServiceNotExists, "does not exist"));
     }
     match rule.choose(versions).first() {
-        Some(service_id) => Ok(RegistryAnswer::json(&Existence { service_id, schema_id: "" })),
+        Some(service_id) => Ok(RegistryAnswer::json(&Existence {
+            service_id,
+            schema_id: "",
+        })),
         None => Err(missing(ErrorCode::VersionNotExists, "version mismatch")),
     }
 }
@@ -58,11 +70,17 @@ fn schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     validate::within("schemaId", schema_id, 160)?;
     validate::name("schemaId", schema_id, 160)?;
     if draft.revision(&call.tenant.service(service_id)).is_none() {
-        return Err(RegistryError::new(ErrorCode::ServiceNotExists, "service does not exist.").into());
+        return Err(
+            RegistryError::new(ErrorCode::ServiceNotExists, "service does not exist.").into(),
+        );
     }
     let schema = draft.peek(&call.tenant.schema(service_id, schema_id))?;
-    let schema = schema.ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?;
-    let answer = RegistryAnswer::json(&Existence { service_id, schema_id });
+    let schema = schema
+        .ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?;
+    let answer = RegistryAnswer::json(&Existence {
+        service_id,
+        schema_id,
+    });
     Ok(answer.header(SUMMARY, &schema.summary))
 }
 
@@ -78,7 +96,9 @@ mod tests {
     fn a_service_is_found_by_name_or_alias_and_version() {
         let mut client = TestClient::default();
         let [old, new] = ["1.0.9", "1.0.10"].map(|version| {
-            client.create_with(json!({ "serviceName": "stock", "version": version, "alias": "shop:stock" }))
+            client.create_with(
+                json!({ "serviceName": "stock", "version": version, "alias": "shop:stock" }),
+            )
         });
         let long = "x".repeat(290);
         for (name, version, found) in [
@@ -97,12 +117,18 @@ mod tests {
             ("", "1.0.9", "400001"),
             (&long, "1.0.9", "400001"),
         ] {
-            let line = format!("GET existence?type=microservice&appId=default&serviceName={name}&version={version}");
+            let line = format!(
+                "GET existence?type=microservice&appId=default&serviceName={name}&version={version}"
+            );
             let (_, answer) = client.send(&line, &Value::Null);
             let result = answer.get("serviceId").or(answer.get("errorCode"));
             assert_eq!(result, Some(&json!(found)), "{line}");
         }
-        for line in ["GET existence", "GET existence?type=none", "GET existence?type=microservice&serviceName=stock"] {
+        for line in [
+            "GET existence",
+            "GET existence?type=none",
+            "GET existence?type=microservice&serviceName=stock",
+        ] {
             assert_eq!(client.refused(line, &Value::Null), "400001");
         }
     }
@@ -111,16 +137,37 @@ mod tests {
     fn a_contract_is_found_with_its_summary() {
         let mut client = TestClient::default();
         let service_id = client.create("stock", "1.0.0");
-        let record = SchemaRecord { summary: "sum".to_owned(), ..SchemaRecord::default() };
-        client.registry.write(|draft| draft.put(&tenant().schema(&service_id, "hello"), &record));
-        let line =
-            |service_id, schema_id| format!("GET existence?type=schema&serviceId={service_id}&schemaId={schema_id}");
+        let record = SchemaRecord {
+            summary: "sum".to_owned(),
+            ..SchemaRecord::default()
+        };
+        client
+            .registry
+            .write(|draft| draft.put(&tenant().schema(&service_id, "hello"), &record));
+        let line = |service_id, schema_id| {
+            format!("GET existence?type=schema&serviceId={service_id}&schemaId={schema_id}")
+        };
         let found = client.done(&line(&*service_id, "hello"), &Value::Null);
-        assert_eq!(found, json!({ "serviceId": service_id, "schemaId": "hello" }));
-        assert_eq!(client.last.as_ref().unwrap().headers["x-schema-summary"], "sum");
-        assert_eq!(client.refused(&line(&service_id, "other"), &Value::Null), "400016");
-        assert_eq!(client.refused(&line("unknown", "hello"), &Value::Null), "400012");
+        assert_eq!(
+            found,
+            json!({ "serviceId": service_id, "schemaId": "hello" })
+        );
+        assert_eq!(
+            client.last.as_ref().unwrap().headers["x-schema-summary"],
+            "sum"
+        );
+        assert_eq!(
+            client.refused(&line(&service_id, "other"), &Value::Null),
+            "400016"
+        );
+        assert_eq!(
+            client.refused(&line("unknown", "hello"), &Value::Null),
+            "400012"
+        );
         assert_eq!(client.refused(&line("", "hello"), &Value::Null), "400001");
-        assert_eq!(client.refused(&line(&service_id, ""), &Value::Null), "400001");
+        assert_eq!(
+            client.refused(&line(&service_id, ""), &Value::Null),
+            "400001"
+        );
     }
 }

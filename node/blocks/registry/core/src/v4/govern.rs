@@ -32,10 +32,17 @@ struct DetailList {
 /// `GET govern/microservices/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (service, tenant) = (required(call, draft)?, &call.tenant);
-    let MicroService { service_id, environment, app_id, service_name, .. } = &service;
+    let MicroService {
+        service_id,
+        environment,
+        app_id,
+        service_name,
+        ..
+    } = &service;
     let stored = schemas::stored_schemas(tenant, service_id, draft)?;
     let texts = texts_of(tenant, std::slice::from_ref(&service), draft)?;
-    let versions = draft.keyed_below(&tenant.versions_of_name(environment, app_id, service_name))?;
+    let versions =
+        draft.keyed_below(&tenant.versions_of_name(environment, app_id, service_name))?;
     let detail = ServiceDetail {
         instances: draft.below(&tenant.instances(service_id))?,
         schema_infos: schemas::schema_infos(&service, &stored, &texts),
@@ -43,7 +50,10 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         providers: seen_services(call, &providers_of(tenant, service_id, draft)?, draft)?,
         consumers: seen_services(call, &consumers_of(tenant, &service, draft)?, draft)?,
         tags: draft.peek(&tenant.tags(service_id))?.unwrap_or_default(),
-        micro_service_versions: versions.into_iter().filter_map(|(mut texts, _)| texts.pop()).collect(),
+        micro_service_versions: versions
+            .into_iter()
+            .filter_map(|(mut texts, _)| texts.pop())
+            .collect(),
         micro_service: service,
         statics: None,
     };
@@ -67,12 +77,25 @@ impl DetailParts<'_> {
 
 /// `GET govern/microservices?options=`: services with the parts that the options name.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let options = call.request.query("options").unwrap_or_default().split(',').collect();
+    let options = call
+        .request
+        .query("options")
+        .unwrap_or_default()
+        .split(',')
+        .collect();
     let count_only = call.request.query("countOnly") == Some("1");
-    let mut parts = DetailParts { options, count_only, texts: BTreeMap::new() };
+    let mut parts = DetailParts {
+        options,
+        count_only,
+        texts: BTreeMap::new(),
+    };
     // The numbers include all services, so only callers that see all services get them.
     let with_statistics = parts.has("statistics") && !call.access.is_limited();
-    let statistics = if with_statistics { Some(statistics::count_all(call, draft)?) } else { None };
+    let statistics = if with_statistics {
+        Some(statistics::count_all(call, draft)?)
+    } else {
+        None
+    };
     let mut all_services_detail = Vec::new();
     if parts.options != ["statistics"] {
         let services = chosen_services(call, draft)?;
@@ -83,17 +106,31 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             all_services_detail.push(detail_of(call, service, &parts, draft)?);
         }
     }
-    Ok(RegistryAnswer::json(&DetailList { all_services_detail, statistics }))
+    Ok(RegistryAnswer::json(&DetailList {
+        all_services_detail,
+        statistics,
+    }))
 }
 
 /// The services that the other parameters select.
 fn chosen_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
-    let matches = |name: &str, value: &str| call.request.query(name).is_none_or(|wanted| [value, ""].contains(&wanted));
+    let matches = |name: &str, value: &str| {
+        call.request
+            .query(name)
+            .is_none_or(|wanted| [value, ""].contains(&wanted))
+    };
     let with_shared = matches!(call.request.query("withShared"), Some("true" | "1"));
     let mut properties = Vec::new();
-    for (_, property) in call.request.query.iter().filter(|(name, _)| name == "property") {
+    for (_, property) in call
+        .request
+        .query
+        .iter()
+        .filter(|(name, _)| name == "property")
+    {
         let split = property.split_once(':');
-        properties.push(split.ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?);
+        properties.push(
+            split.ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?,
+        );
     }
     let mut services = draft.below(&call.tenant.services())?;
     services.retain(|service| {
@@ -101,7 +138,12 @@ fn chosen_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
             && matches("appId", &service.app_id)
             && matches("serviceName", &service.service_name)
             && call.access.sees(service)
-            && properties.iter().all(|(name, value)| service.properties.get(*name).is_some_and(|own| own == value))
+            && properties.iter().all(|(name, value)| {
+                service
+                    .properties
+                    .get(*name)
+                    .is_some_and(|own| own == value)
+            })
             && (with_shared || !is_shared(call.settings, &call.tenant, service))
     });
     Ok(services)
@@ -118,10 +160,15 @@ fn texts_of(
         records.extend(draft.below(&tenant.schemas(&service.service_id))?);
     }
     let size: usize = records.iter().map(|record| record.size).sum();
-    if size > schemas::MAX_TEXTS { Ok(BTreeMap::new()) } else { contracts::read_texts(&records, draft) }
+    if size > schemas::MAX_TEXTS {
+        Ok(BTreeMap::new())
+    } else {
+        contracts::read_texts(&records, draft)
+    }
 }
 
-/// The service as lists have it: without the ids of its schemas and the properties of its instances.
+/// The service as lists have it: without the ids of its schemas and the properties of its
+/// instances.
 fn detail_of(
     call: &Call<'_>,
     mut service: MicroService,
@@ -146,16 +193,30 @@ fn detail_of(
             ids.retain(|id| id != service_id);
             ids
         };
-        detail.providers = seen_services(call, &others(providers_of(tenant, service_id, draft)?), draft)?;
-        detail.consumers = seen_services(call, &others(consumers_of(tenant, &service, draft)?), draft)?;
+        detail.providers = seen_services(
+            call,
+            &others(providers_of(tenant, service_id, draft)?),
+            draft,
+        )?;
+        detail.consumers =
+            seen_services(call, &others(consumers_of(tenant, &service, draft)?), draft)?;
     }
     if parts.has("instances") && parts.count_only {
         let count = draft.texts_below(&tenant.instances(service_id)).count();
-        let instances = Some(InstanceCount { count, count_by_domain: 0 });
-        detail.statics = Some(RegistryStatistics { instances, ..RegistryStatistics::default() });
+        let instances = Some(InstanceCount {
+            count,
+            count_by_domain: 0,
+        });
+        detail.statics = Some(RegistryStatistics {
+            instances,
+            ..RegistryStatistics::default()
+        });
     } else if parts.has("instances") {
         detail.instances = draft.below(&tenant.instances(service_id))?;
-        detail.instances.iter_mut().for_each(|instance| instance.properties.clear());
+        detail
+            .instances
+            .iter_mut()
+            .for_each(|instance| instance.properties.clear());
     }
     service.schemas.clear();
     detail.micro_service = service;

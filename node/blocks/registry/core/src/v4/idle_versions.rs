@@ -1,6 +1,6 @@
-//! Finds old versions of services that have no instance, so that the leader can remove them. A service registers a new
-//! version with each of its releases, and these would fill the registry. So would the services of Nacos: Dubbo has the
-//! version in their names, and no client deletes them.
+//! Finds old versions of services that have no instance, so that the leader can remove them. A
+//! service registers a new version with each of its releases, and these would fill the registry. So
+//! would the services of Nacos: Dubbo has the version in their names, and no client deletes them.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -34,51 +34,88 @@ struct IdleVersion {
 }
 
 impl IdleVersions {
-    /// Returns the versions to remove. The newest `kept` versions of each service stay, with instances or without.
+    /// Returns the versions to remove. The newest `kept` versions of each service stay, with
+    /// instances or without.
     ///
     /// `now`: the time of a monotonic clock.
     pub fn look(&mut self, store: &RowStore, kept: usize, now: Duration) -> Vec<ServiceVersion> {
         let idle = idle_versions(store, kept).map(|(version, change)| {
             let seen = self.seen.get(&version).filter(|seen| seen.change == change);
-            (version, IdleVersion { since: seen.map_or(now, |seen| seen.since), change })
+            (
+                version,
+                IdleVersion {
+                    since: seen.map_or(now, |seen| seen.since),
+                    change,
+                },
+            )
         });
         self.seen = idle.collect();
         let is_over = |idle: &IdleVersion| now.saturating_sub(idle.since) >= IDLE_TIME;
-        let over = self.seen.iter().filter(|(_, idle)| is_over(idle)).map(|(version, _)| version.clone());
+        let over = self
+            .seen
+            .iter()
+            .filter(|(_, idle)| is_over(idle))
+            .map(|(version, _)| version.clone());
         over.take(MAX_REMOVED).collect()
     }
 }
 
 /// Old versions without instances, and the last change of their instances.
-fn idle_versions(store: &RowStore, kept: usize) -> impl Iterator<Item = (ServiceVersion, Option<u64>)> {
+fn idle_versions(
+    store: &RowStore,
+    kept: usize,
+) -> impl Iterator<Item = (ServiceVersion, Option<u64>)> {
     let mut versions_of: HashMap<[String; 5], Vec<(String, String)>> = HashMap::new();
     for row in store.below(&[RegistryTable::ServiceName as u8]) {
-        if let (Ok([domain, project, environment, application, name, version]), Ok(service_id)) =
-            (<[String; 6]>::try_from(keys::texts(row.key())), read(row.value()))
-        {
+        if let (Ok([domain, project, environment, application, name, version]), Ok(service_id)) = (
+            <[String; 6]>::try_from(keys::texts(row.key())),
+            read(row.value()),
+        ) {
             let service = [domain, project, environment, application, name];
-            versions_of.entry(service).or_default().push((version, service_id));
+            versions_of
+                .entry(service)
+                .or_default()
+                .push((version, service_id));
         }
     }
-    let all = versions_of.into_iter().flat_map(move |([domain, project, ..], versions)| {
-        let tenant = Tenant { domain, project };
-        VersionRule::EVERY.choose(versions).into_iter().enumerate().map(move |(newer, id)| (newer, tenant.clone(), id))
-    });
+    let all = versions_of
+        .into_iter()
+        .flat_map(move |([domain, project, ..], versions)| {
+            let tenant = Tenant { domain, project };
+            VersionRule::EVERY
+                .choose(versions)
+                .into_iter()
+                .enumerate()
+                .map(move |(newer, id)| (newer, tenant.clone(), id))
+        });
     all.filter_map(move |(newer, tenant, service_id)| {
-        let has_instances = store.below(tenant.instances(&service_id).bytes()).next().is_some();
-        let change = store.get(tenant.instance_change(&service_id).bytes()).map(StoredRow::revision);
-        let is_idle = !has_instances && (newer >= kept || is_only_a_name(store, &tenant, &service_id));
+        let has_instances = store
+            .below(tenant.instances(&service_id).bytes())
+            .next()
+            .is_some();
+        let change = store
+            .get(tenant.instance_change(&service_id).bytes())
+            .map(StoredRow::revision);
+        let is_idle =
+            !has_instances && (newer >= kept || is_only_a_name(store, &tenant, &service_id));
         is_idle.then_some(((tenant, service_id), change))
     })
 }
 
 /// Whether a client of Nacos has created the service, and no user has added to it.
 fn is_only_a_name(store: &RowStore, tenant: &Tenant, id: &str) -> bool {
-    let service = store.get(tenant.service(id).bytes()).and_then(|row| read::<MicroService>(row.value()).ok());
-    service.is_some_and(|service| service.is_of_nacos() && service.mod_timestamp == service.timestamp)
-        && [tenant.schemas(id).bytes(), tenant.rules(id).bytes(), tenant.tags(id).bytes()]
-            .iter()
-            .all(|parts| store.below(parts).next().is_none())
+    let service = store
+        .get(tenant.service(id).bytes())
+        .and_then(|row| read::<MicroService>(row.value()).ok());
+    service
+        .is_some_and(|service| service.is_of_nacos() && service.mod_timestamp == service.timestamp)
+        && [
+            tenant.schemas(id).bytes(),
+            tenant.rules(id).bytes(),
+            tenant.tags(id).bytes(),
+        ]
+        .iter()
+        .all(|parts| store.below(parts).next().is_none())
 }
 
 #[cfg(test)]
@@ -95,13 +132,17 @@ mod tests {
     fn old_versions_without_instances_go_after_a_day() {
         let mut client = TestClient::default();
         // By their numbers, 10 is the newest one.
-        let ids = ["1.0", "2.0", "3.0", "10.0", "4.0"].map(|version| client.create("shop", version));
+        let ids =
+            ["1.0", "2.0", "3.0", "10.0", "4.0"].map(|version| client.create("shop", version));
         let only = client.create("bank", "1.0");
         client.put_instance(&ids[1], "a", "host");
         let mut idle = IdleVersions::default();
         let mut look = |client: &TestClient, hour| {
             let found = idle.look(&client.registry.store, 2, HOUR * hour);
-            found.into_iter().map(|(_, id)| id).collect::<std::collections::BTreeSet<_>>()
+            found
+                .into_iter()
+                .map(|(_, id)| id)
+                .collect::<std::collections::BTreeSet<_>>()
         };
         assert!(look(&client, 0).is_empty());
         // A new instance restarts the time, even if it is removed again.
@@ -112,10 +153,18 @@ mod tests {
         assert_eq!(look(&client, 47), [ids[0].clone(), ids[2].clone()].into());
 
         let gone = [&ids[0], &ids[1]].map(|id| (crate::v4::test_shop::tenant(), id.clone()));
-        client.registry.write(|draft| remove_idle(&gone, draft).unwrap());
-        assert_eq!(client.refused(&format!("GET microservices/{}", ids[0]), &Value::Null), "400012");
+        client
+            .registry
+            .write(|draft| remove_idle(&gone, draft).unwrap());
+        assert_eq!(
+            client.refused(&format!("GET microservices/{}", ids[0]), &Value::Null),
+            "400012"
+        );
         for id in [&ids[1], &only] {
-            assert_ne!(client.done(&format!("GET microservices/{id}"), &Value::Null), json!({}));
+            assert_ne!(
+                client.done(&format!("GET microservices/{id}"), &Value::Null),
+                json!({})
+            );
         }
     }
 }

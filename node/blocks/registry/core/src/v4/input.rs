@@ -91,7 +91,10 @@ pub struct PropertiesBody {
 pub fn body<T: DeserializeOwned>(call: &Call<'_>, limit: usize) -> Result<T, RegistryError> {
     let body = &call.request.body;
     if body.len() > limit {
-        return Err(RegistryError::invalid(format!("the body has {} bytes, the limit is {limit}", body.len())));
+        return Err(RegistryError::invalid(format!(
+            "the body has {} bytes, the limit is {limit}",
+            body.len()
+        )));
     }
     json::read(body, &NAMES).map_err(RegistryError::invalid)
 }

@@ -1,7 +1,8 @@
 //! Instances of services: register, change, remove, and their heartbeats.
 //!
-//! Every change of an instance also writes `Tenant::instance_change`, because the revision of a discovery answer
-//! comes from it. A heartbeat writes nothing: it renews a lease of the [`LeaseTable`](super::leases::LeaseTable).
+//! Every change of an instance also writes `Tenant::instance_change`, because the revision of a
+//! discovery answer comes from it. A heartbeat writes nothing: it renews a lease of the
+//! [`LeaseTable`](super::leases::LeaseTable).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,9 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{self, RowKey};
-use crate::model::{CALLBOARD, MicroService, MicroServiceInstance, OWN_PROPERTIES, SIDECAR, ServiceFramework};
+use crate::model::{
+    CALLBOARD, MicroService, MicroServiceInstance, OWN_PROPERTIES, SIDECAR, ServiceFramework,
+};
 use crate::tenant::Tenant;
 
 const STATUSES: [&str; 5] = ["UP", "DOWN", "STARTING", "TESTING", "OUTOFSERVICE"];
@@ -38,7 +41,8 @@ struct RegisteredInstance<'a> {
 
 fn check_count(instances: usize) -> Result<(), RegistryError> {
     if instances > MAX_CHANGED {
-        let detail = format!("the request is for {instances} instances, the limit is {MAX_CHANGED}");
+        let detail =
+            format!("the request is for {instances} instances, the limit is {MAX_CHANGED}");
         return Err(RegistryError::invalid(detail));
     }
     Ok(())
@@ -56,29 +60,40 @@ pub(crate) fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let instance = instance.ok_or_else(|| RegistryError::invalid("the body has no instance"))?;
     let service = draft
         .peek(&call.tenant.service(service_id))?
-        .ok_or_else(|| RegistryError::new(ErrorCode::ServiceNotExists, "Invalid 'serviceID' in request body."))?;
+        .ok_or_else(|| {
+            RegistryError::new(
+                ErrorCode::ServiceNotExists,
+                "Invalid 'serviceID' in request body.",
+            )
+        })?;
     let added = add(call, &service, vec![instance], draft)?;
-    Ok(RegistryAnswer::json(&RegisteredInstance { instance_id: added.first().map_or("", String::as_str) }))
+    Ok(RegistryAnswer::json(&RegisteredInstance {
+        instance_id: added.first().map_or("", String::as_str),
+    }))
 }
 
-/// Adds instances to a service, and returns their ids. For an instance that exists, this is only a heartbeat.
+/// Adds instances to a service, and returns their ids. For an instance that exists, this is only a
+/// heartbeat.
 pub(crate) fn add(
     call: &Call<'_>,
     service: &MicroService,
     instances: Vec<MicroServiceInstance>,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
-    // After a restart, a node may have the same id and other ports or properties. Only then the row is replaced.
+    // After a restart, a node may have the same id and other ports or properties. Only then the row
+    // is replaced.
     let replaces = |known: &MicroServiceInstance, instance: &MicroServiceInstance| {
         let has_properties = instance.properties.iter().all(|(name, value)| {
-            known.properties.get(name) == Some(value) || call.settings.instance_properties.contains_key(name)
+            known.properties.get(name) == Some(value)
+                || call.settings.instance_properties.contains_key(name)
         });
         call.request.is_internal && (known.endpoints != instance.endpoints || !has_properties)
     };
     put_all(call, service, instances, replaces, draft)
 }
 
-/// As [`add`]. `replaces` gets a stored instance and the new one with its id, and says whether the row changes.
+/// As [`add`]. `replaces` gets a stored instance and the new one with its id, and says whether the
+/// row changes.
 pub(crate) fn put_all(
     call: &Call<'_>,
     service: &MicroService,
@@ -121,24 +136,45 @@ pub(crate) fn put_all(
     Ok(ids)
 }
 
-/// A client's service without instances becomes that of the nodes when a node registers its app under this name. It
-/// stays theirs until it is deleted, because an app has no instance while its node restarts.
+/// A client's service without instances becomes that of the nodes when a node registers its app
+/// under this name. It stays theirs until it is deleted, because an app has no instance while its
+/// node restarts.
 fn pass_to_nodes(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let (key, instances) = (tenant.service(service_id), tenant.instances(service_id));
-    if draft.has_below(&instances) || draft.peek(&key)?.is_none_or(|service| service.is_of_nodes()) {
+    if draft.has_below(&instances)
+        || draft
+            .peek(&key)?
+            .is_none_or(|service| service.is_of_nodes())
+    {
         return Ok(());
     }
     draft.expect_none_below(&instances);
     if let Some(service) = draft.get(&key)? {
-        let framework = Some(ServiceFramework { name: CALLBOARD.to_owned(), ..ServiceFramework::default() });
-        draft.put(&key, &MicroService { register_by: SIDECAR.to_owned(), framework, ..service });
+        let framework = Some(ServiceFramework {
+            name: CALLBOARD.to_owned(),
+            ..ServiceFramework::default()
+        });
+        draft.put(
+            &key,
+            &MicroService {
+                register_by: SIDECAR.to_owned(),
+                framework,
+                ..service
+            },
+        );
     }
     Ok(())
 }
 
-fn with_defaults(mut instance: MicroServiceInstance, service: &MicroService, call: &Call<'_>) -> MicroServiceInstance {
+fn with_defaults(
+    mut instance: MicroServiceInstance,
+    service: &MicroService,
+    call: &Call<'_>,
+) -> MicroServiceInstance {
     let now = call.request.now;
-    instance.properties.extend(call.settings.instance_properties.clone());
+    instance
+        .properties
+        .extend(call.settings.instance_properties.clone());
     if instance.status.is_empty() {
         "UP".clone_into(&mut instance.status);
     }
@@ -189,7 +225,9 @@ fn key_of(call: &Call<'_>) -> Result<RowKey<MicroServiceInstance>, RegistryError
 /// `DELETE microservices/{id}/instances/{id}`
 pub(crate) fn unregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = key_of(call)?;
-    draft.get(&key)?.ok_or_else(|| missing("Instance's leaseId not exist."))?;
+    draft
+        .get(&key)?
+        .ok_or_else(|| missing("Instance's leaseId not exist."))?;
     draft.delete(&key);
     draft.put(&call.tenant.instance_change(call.parameter(1)), &());
     Ok(RegistryAnswer::empty())
@@ -203,7 +241,9 @@ pub(crate) fn unregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failure> {
     let mut services = BTreeSet::new();
     for row in rows {
-        let Ok([domain, project, service_id, instance_id]) = <[String; 4]>::try_from(keys::texts(row)) else {
+        let Ok([domain, project, service_id, instance_id]) =
+            <[String; 4]>::try_from(keys::texts(row))
+        else {
             continue;
         };
         let tenant = Tenant { domain, project };
@@ -223,7 +263,9 @@ pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failu
 pub(crate) fn put_status(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let status = call.request.query("value").unwrap_or_default();
     validate::one_of("status", status, &STATUSES)?;
-    change(call, draft, |instance| status.clone_into(&mut instance.status))
+    change(call, draft, |instance| {
+        status.clone_into(&mut instance.status)
+    })
 }
 
 /// `PUT microservices/{id}/instances/{id}/properties`: replaces all properties but those of nodes.
@@ -231,15 +273,23 @@ pub(crate) fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled 
     let PropertiesBody { mut properties } = input::body(call, MAX_PROPERTIES)?;
     properties.extend(call.settings.instance_properties.clone());
     change(call, draft, |instance| {
-        instance.properties.retain(|name, _| name.starts_with(OWN_PROPERTIES));
+        instance
+            .properties
+            .retain(|name, _| name.starts_with(OWN_PROPERTIES));
         instance.properties.extend(properties);
     })
 }
 
 /// Changes the instance in the path.
-fn change(call: &Call<'_>, draft: &mut Draft<'_>, change: impl FnOnce(&mut MicroServiceInstance)) -> Handled {
+fn change(
+    call: &Call<'_>,
+    draft: &mut Draft<'_>,
+    change: impl FnOnce(&mut MicroServiceInstance),
+) -> Handled {
     let key = key_of(call)?;
-    let instance = draft.get(&key)?.ok_or_else(|| missing("Service instance does not exist."))?;
+    let instance = draft
+        .get(&key)?
+        .ok_or_else(|| missing("Service instance does not exist."))?;
     change_row(call, instance, draft, change);
     Ok(RegistryAnswer::empty())
 }
@@ -255,7 +305,12 @@ fn change_row(
     change(&mut instance);
     if instance != before {
         instance.mod_timestamp = call.request.now.to_string();
-        draft.put(&call.tenant.instance(&before.service_id, &before.instance_id), &instance);
+        draft.put(
+            &call
+                .tenant
+                .instance(&before.service_id, &before.instance_id),
+            &instance,
+        );
         draft.put(&call.tenant.instance_change(&before.service_id), &());
     }
 }
@@ -269,17 +324,31 @@ struct StatusBody {
 
 /// `PUT instances/status`: of all instances that have these properties.
 pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let StatusBody { matches: PropertiesBody { properties: wanted }, status } = input::body(call, MAX_BODY)?;
+    let StatusBody {
+        matches: PropertiesBody { properties: wanted },
+        status,
+    } = input::body(call, MAX_BODY)?;
     validate::one_of("status", &status, &STATUSES)?;
     if wanted.is_empty() {
         return Err(RegistryError::invalid("matches has no properties").into());
     }
     let mut found = draft.below(&call.tenant.all_instances())?;
-    found.retain(|instance| wanted.iter().all(|(name, value)| instance.properties.get(name) == Some(value)));
+    found.retain(|instance| {
+        wanted
+            .iter()
+            .all(|(name, value)| instance.properties.get(name) == Some(value))
+    });
     check_count(found.len())?;
-    for MicroServiceInstance { service_id, instance_id, .. } in found {
+    for MicroServiceInstance {
+        service_id,
+        instance_id,
+        ..
+    } in found
+    {
         if let Some(instance) = draft.get(&call.tenant.instance(&service_id, &instance_id))? {
-            change_row(call, instance, draft, |instance| instance.status.clone_from(&status));
+            change_row(call, instance, draft, |instance| {
+                instance.status.clone_from(&status)
+            });
         }
     }
     Ok(RegistryAnswer::empty())
@@ -291,7 +360,10 @@ pub(crate) fn heartbeat(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::empty())
 }
 
-pub(crate) fn renew(key: &RowKey<MicroServiceInstance>, draft: &mut Draft<'_>) -> Result<(), RegistryError> {
+pub(crate) fn renew(
+    key: &RowKey<MicroServiceInstance>,
+    draft: &mut Draft<'_>,
+) -> Result<(), RegistryError> {
     if draft.revision(key).is_none() {
         return Err(missing("leaseId not exist, instance not exist"));
     }
@@ -322,12 +394,21 @@ pub(crate) fn heartbeats(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::invalid("Request format invalid.").into());
     }
     let beat = |mut item: HeartbeatItem| {
-        let renewed = renew(&call.tenant.instance(&item.service_id, &item.instance_id), draft);
-        item.err_message = renewed.err().map(|error| error.to_string()).unwrap_or_default();
+        let renewed = renew(
+            &call.tenant.instance(&item.service_id, &item.instance_id),
+            draft,
+        );
+        item.err_message = renewed
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default();
         item
     };
     let results: Vec<HeartbeatItem> = instances.into_iter().map(beat).collect();
-    Ok(RegistryAnswer::json(&BTreeMap::from([("instances", results)])))
+    Ok(RegistryAnswer::json(&BTreeMap::from([(
+        "instances",
+        results,
+    )])))
 }
 
 #[cfg(test)]

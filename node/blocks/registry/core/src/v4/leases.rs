@@ -1,25 +1,30 @@
 //! When instances expire.
 //!
-//! An instance stays in the registry as long as its app sends heartbeats. The log does not hold them: the node that
-//! leads the registry's group keeps the time of each instance in a [`LeaseTable`]. This node
+//! An instance stays in the registry as long as its app sends heartbeats. The log does not hold
+//! them: the node that leads the registry's group keeps the time of each instance in a
+//! [`LeaseTable`]. This node
 //!
-//! - makes the table with [`LeaseTable::of`] when it becomes the leader, and drops it when it no longer is;
-//! - calls [`LeaseTable::follow`] with every row change, and [`LeaseTable::renew`] with every key in
-//!   [`Transaction::renewed`](crate::Transaction::renewed);
+//! - makes the table with [`LeaseTable::of`] when it becomes the leader, and drops it when it no
+//!   longer is;
+//! - calls [`LeaseTable::follow`] with every row change, and [`LeaseTable::renew`] with every key
+//!   in [`Transaction::renewed`](crate::Transaction::renewed);
 //! - asks once a second for the [`LeaseTable::expired`] instances, and commits what
 //!   [`remove_expired`](super::instances::remove_expired) writes;
-//! - checks the [`LeaseTable::pulled`] instances, which send no heartbeats, and renews the leases of those that answer;
-//! - calls [`LeaseTable::restart`] after it was paused, or cut off from the clients: their heartbeats could not arrive.
+//! - checks the [`LeaseTable::pulled`] instances, which send no heartbeats, and renews the leases
+//!   of those that answer;
+//! - calls [`LeaseTable::restart`] after it was paused, or cut off from the clients: their
+//!   heartbeats could not arrive.
 //!
 //! Every `now` is the time of a monotonic clock.
 //!
-//! If most instances stop sending heartbeats at the same time, the cause is probably the network. Then an old list is
-//! better for clients than an empty one. So if at least 80 % of all instances are silent, expired ones stay for another
-//! lifetime. An instance that unregisters is removed at once.
+//! If most instances stop sending heartbeats at the same time, the cause is probably the network.
+//! Then an old list is better for clients than an empty one. So if at least 80 % of all instances
+//! are silent, expired ones stay for another lifetime. An instance that unregisters is removed at
+//! once.
 //!
-//! An instance is silent when half of its lifetime has passed without a heartbeat. The end of its lease would be too
-//! late: heartbeats are spread over their interval, so the first instances would be removed before the leases of the
-//! others end.
+//! An instance is silent when half of its lifetime has passed without a heartbeat. The end of its
+//! lease would be too late: heartbeats are spread over their interval, so the first instances would
+//! be removed before the leases of the others end.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -45,25 +50,46 @@ const MAX_LOOKS: usize = 20_000;
 
 /// The health check that an instance gets if it asks for `wanted`.
 pub(crate) fn effective_check(wanted: Option<HealthCheck>) -> HealthCheck {
-    let usual = HealthCheck { mode: "push".to_owned(), interval: 30, times: 3, ..HealthCheck::default() };
+    let usual = HealthCheck {
+        mode: "push".to_owned(),
+        interval: 30,
+        times: 3,
+        ..HealthCheck::default()
+    };
     match wanted {
         None => usual,
-        Some(pull) if pull.mode == "pull" => HealthCheck { interval: usual.interval, times: usual.times, ..pull },
-        Some(push) => HealthCheck { interval: push.interval.max(5), times: push.times.max(3), ..push },
+        Some(pull) if pull.mode == "pull" => HealthCheck {
+            interval: usual.interval,
+            times: usual.times,
+            ..pull
+        },
+        Some(push) => HealthCheck {
+            interval: push.interval.max(5),
+            times: push.times.max(3),
+            ..push
+        },
     }
 }
 
 /// How long an instance stays after a heartbeat.
 pub(crate) fn time_to_live(check: Option<HealthCheck>) -> Duration {
-    let HealthCheck { interval, times, .. } = effective_check(check);
-    Duration::from_secs(interval.saturating_mul(times.saturating_add(1)).unsigned_abs())
+    let HealthCheck {
+        interval, times, ..
+    } = effective_check(check);
+    Duration::from_secs(
+        interval
+            .saturating_mul(times.saturating_add(1))
+            .unsigned_abs(),
+    )
 }
 
-/// When each instance expires, by the key of its row. There may be many, so each key is in memory once.
+/// When each instance expires, by the key of its row. There may be many, so each key is in memory
+/// once.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseTable {
     leases: HashMap<Arc<[u8]>, InstanceLease>,
-    /// When to look at each lease again. A heartbeat only changes the lease: its timer then finds a later end.
+    /// When to look at each lease again. A heartbeat only changes the lease: its timer then finds a
+    /// later end.
     timers: BTreeSet<(Duration, Arc<[u8]>)>,
     /// Leases that are not in [`LeasePhase::Live`].
     silent: usize,
@@ -135,13 +161,25 @@ impl LeaseTable {
         self.pulled.iter().cloned().collect()
     }
 
-    /// Gives the instance with this row key a lease that begins at `now`, the time of a monotonic clock.
+    /// Gives the instance with this row key a lease that begins at `now`, the time of a monotonic
+    /// clock.
     pub fn begin(&mut self, key: &[u8], time_to_live: Duration, now: Duration) {
         self.end(key);
         let key: Arc<[u8]> = key.into();
-        let (timer, ends) = (now.saturating_add(time_to_live / 2), now.saturating_add(time_to_live));
+        let (timer, ends) = (
+            now.saturating_add(time_to_live / 2),
+            now.saturating_add(time_to_live),
+        );
         self.timers.insert((timer, key.clone()));
-        self.leases.insert(key, InstanceLease { time_to_live, ends, timer, phase: LeasePhase::Live });
+        self.leases.insert(
+            key,
+            InstanceLease {
+                time_to_live,
+                ends,
+                timer,
+                phase: LeasePhase::Live,
+            },
+        );
     }
 
     /// Renews the lease of an instance. If it has none, the instance is gone, and nothing happens.
@@ -166,26 +204,37 @@ impl LeaseTable {
         self.silent = 0;
     }
 
-    /// The instances to remove, at most `MAX_EXPIRED`. One that is not removed is returned again after two seconds,
-    /// unless a heartbeat comes.
+    /// The instances to remove, at most `MAX_EXPIRED`. One that is not removed is returned again
+    /// after two seconds, unless a heartbeat comes.
     pub fn expired(&mut self, now: Duration) -> Vec<Bytes> {
         let mut expired = Vec::new();
         for _ in 0..MAX_LOOKS {
             if expired.len() == MAX_EXPIRED || self.timers.first().is_none_or(|(at, _)| *at > now) {
                 break;
             }
-            let Some((at, key)) = self.timers.pop_first() else { break };
-            let many_silent = self.leases.len() >= MIN_PROTECTED && self.silent * 5 >= self.leases.len() * 4;
-            let Some(lease) = self.leases.get_mut(&key) else { continue };
+            let Some((at, key)) = self.timers.pop_first() else {
+                break;
+            };
+            let many_silent =
+                self.leases.len() >= MIN_PROTECTED && self.silent * 5 >= self.leases.len() * 4;
+            let Some(lease) = self.leases.get_mut(&key) else {
+                continue;
+            };
             (lease.phase, lease.timer) = match lease.phase {
-                LeasePhase::Live if lease.silent_from() > at => (LeasePhase::Live, lease.silent_from()),
+                LeasePhase::Live if lease.silent_from() > at => {
+                    (LeasePhase::Live, lease.silent_from())
+                }
                 LeasePhase::Live => {
                     self.silent += 1;
-                    (LeasePhase::Silent, lease.ends.saturating_add(SILENCE_WINDOW))
+                    (
+                        LeasePhase::Silent,
+                        lease.ends.saturating_add(SILENCE_WINDOW),
+                    )
                 }
-                LeasePhase::Silent if many_silent => {
-                    (LeasePhase::Ending, lease.ends.saturating_add(lease.time_to_live.min(MAX_HOLD)))
-                }
+                LeasePhase::Silent if many_silent => (
+                    LeasePhase::Ending,
+                    lease.ends.saturating_add(lease.time_to_live.min(MAX_HOLD)),
+                ),
                 LeasePhase::Silent | LeasePhase::Ending => {
                     expired.push(Bytes::copy_from_slice(&key));
                     (LeasePhase::Ending, now.saturating_add(SILENCE_WINDOW))

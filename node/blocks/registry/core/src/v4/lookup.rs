@@ -13,7 +13,9 @@ pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroService, 
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
     let service = draft.get(&call.tenant.service(service_id))?;
-    Ok(service.ok_or_else(|| RegistryError::new(ErrorCode::ServiceNotExists, "Service does not exist."))?)
+    Ok(service.ok_or_else(|| {
+        RegistryError::new(ErrorCode::ServiceNotExists, "Service does not exist.")
+    })?)
 }
 
 /// Version and id of each service with this environment, application, and name or else alias.
@@ -26,5 +28,8 @@ pub fn versions_of(
     if rows.is_empty() {
         rows = draft.keyed_below(&tenant.versions_of_alias(environment, app_id, name))?;
     }
-    Ok(rows.into_iter().map(|(mut texts, service_id)| (texts.pop().unwrap_or_default(), service_id)).collect())
+    Ok(rows
+        .into_iter()
+        .map(|(mut texts, service_id)| (texts.pop().unwrap_or_default(), service_id))
+        .collect())
 }

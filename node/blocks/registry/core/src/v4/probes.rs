@@ -1,7 +1,7 @@
 //! Where the registry itself calls an instance: to check its health, and to ask for its contract.
 //!
-//! The client that registers an instance chooses these addresses. So a check goes only to the host of the instance, and
-//! a request for a contract only to the path of a known document.
+//! The client that registers an instance chooses these addresses. So a check goes only to the host
+//! of the instance, and a request for a contract only to the path of a known document.
 
 use bytes::Bytes;
 use http::Uri;
@@ -26,14 +26,24 @@ impl InstanceProbe {
         Self::of(&read::<MicroServiceInstance>(store.get(key)?.value()).ok()?)
     }
 
-    /// The host is that of the first endpoint, or else the host name. Of `healthCheck.url`, only path and query count.
+    /// The host is that of the first endpoint, or else the host name. Of `healthCheck.url`, only
+    /// path and query count.
     fn of(instance: &MicroServiceInstance) -> Option<Self> {
         let check = instance.health_check.as_ref()?;
-        let of_any_protocol = |endpoint: &String| url_of(&format!("rest:{}", endpoint.split_once(':')?.1));
+        let of_any_protocol =
+            |endpoint: &String| url_of(&format!("rest:{}", endpoint.split_once(':')?.1));
         let endpoints = || instance.endpoints.iter();
-        let url = endpoints().find_map(|endpoint| url_of(endpoint)).or_else(|| endpoints().find_map(of_any_protocol));
-        let url: Uri = url.unwrap_or_else(|| format!("http://{}", instance.host_name)).parse().ok()?;
-        let port = u16::try_from(check.port).ok().filter(|port| *port > 0).or(url.port_u16())?;
+        let url = endpoints()
+            .find_map(|endpoint| url_of(endpoint))
+            .or_else(|| endpoints().find_map(of_any_protocol));
+        let url: Uri = url
+            .unwrap_or_else(|| format!("http://{}", instance.host_name))
+            .parse()
+            .ok()?;
+        let port = u16::try_from(check.port)
+            .ok()
+            .filter(|port| *port > 0)
+            .or(url.port_u16())?;
         let origin = format!("{}://{}:{port}", url.scheme_str()?, url.host()?);
         let path = match check.url.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
@@ -44,9 +54,13 @@ impl InstanceProbe {
     }
 }
 
-/// The URL to which the path of a document is appended. A prefix with `?` or `#` would cut that path off.
+/// The URL to which the path of a document is appended. A prefix with `?` or `#` would cut that
+/// path off.
 pub(crate) fn base_url(instance: &MicroServiceInstance) -> Option<String> {
-    let url = instance.endpoints.iter().find_map(|endpoint| url_of(endpoint));
+    let url = instance
+        .endpoints
+        .iter()
+        .find_map(|endpoint| url_of(endpoint));
     url.filter(|url| !url.contains(['?', '#', ';']))
 }
 
@@ -62,9 +76,24 @@ mod tests {
         let get = |url: &str| Some(InstanceProbe::Get(url.to_owned()));
         let connect = |url: &str| Some(InstanceProbe::Connect(url.to_owned()));
         for (endpoints, port, url, expected) in [
-            (json!(["highway://a:1", "rest://b:2"]), 0, "/health?all", get("http://b:2/health?all")),
-            (json!(["rest://b:2?sslEnabled=true"]), 9, "http://other:7/up", get("https://b:9/up")),
-            (json!(["rest://[::1]:2"]), 0, "@other", get("http://[::1]:2/@other")),
+            (
+                json!(["highway://a:1", "rest://b:2"]),
+                0,
+                "/health?all",
+                get("http://b:2/health?all"),
+            ),
+            (
+                json!(["rest://b:2?sslEnabled=true"]),
+                9,
+                "http://other:7/up",
+                get("https://b:9/up"),
+            ),
+            (
+                json!(["rest://[::1]:2"]),
+                0,
+                "@other",
+                get("http://[::1]:2/@other"),
+            ),
             (json!(["mysql://a:3306"]), 0, "", connect("http://a:3306")),
             (json!([]), 9, "", connect("http://host:9")),
             (json!([]), 0, "/health", None),
@@ -72,14 +101,18 @@ mod tests {
             let mut client = TestClient::default();
             let instances = format!("microservices/{}/instances", client.create("a", "1.0.0"));
             for mode in ["push", "pull"] {
-                let check = json!({"mode": mode, "port": port, "url": url, "interval": 30, "times": 3});
-                let instance =
-                    json!({"instanceId": mode, "hostName": "host", "endpoints": endpoints, "healthCheck": check});
+                let check =
+                    json!({"mode": mode, "port": port, "url": url, "interval": 30, "times": 3});
+                let instance = json!({"instanceId": mode, "hostName": "host", "endpoints": endpoints, "healthCheck": check});
                 client.done(&format!("POST {instances}"), &json!({"instance": instance}));
             }
             let pulled = client.registry.leases.pulled();
             assert_eq!(pulled.len(), 1);
-            assert_eq!(InstanceProbe::of_row(&client.registry.store, &pulled[0]), expected, "{endpoints} {url}");
+            assert_eq!(
+                InstanceProbe::of_row(&client.registry.store, &pulled[0]),
+                expected,
+                "{endpoints} {url}"
+            );
             client.done(&format!("DELETE {instances}/pull"), &Value::Null);
             assert!(client.registry.leases.pulled().is_empty());
         }
@@ -89,9 +122,15 @@ mod tests {
     fn an_endpoint_cannot_replace_the_path_of_a_document() {
         let url = |prefix: &str| {
             let endpoints = vec![format!("rest://a:1?urlPrefix={prefix}")];
-            base_url(&MicroServiceInstance { endpoints, ..MicroServiceInstance::default() })
+            base_url(&MicroServiceInstance {
+                endpoints,
+                ..MicroServiceInstance::default()
+            })
         };
         assert_eq!(url("/api").as_deref(), Some("http://a:1/api"));
-        assert_eq!([url("/shutdown%3F"), url("/shutdown%23"), url("/shutdown;")], [None, None, None]);
+        assert_eq!(
+            [url("/shutdown%3F"), url("/shutdown%23"), url("/shutdown;")],
+            [None, None, None]
+        );
     }
 }

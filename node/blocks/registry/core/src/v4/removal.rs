@@ -32,7 +32,9 @@ fn is_forced(call: &Call<'_>) -> Result<bool, RegistryError> {
     match call.request.query("force") {
         None | Some("" | "false" | "0") => Ok(false),
         Some("true" | "1") => Ok(true),
-        Some(_) => Err(RegistryError::invalid("parameter force must be false or true")),
+        Some(_) => Err(RegistryError::invalid(
+            "parameter force must be false or true",
+        )),
     }
 }
 
@@ -57,16 +59,26 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let DeleteBody { service_ids, force } = input::body(call, MAX_BODY)?;
     let force = force.unwrap_or(is_forced(call)?);
     if !(1..=MAX_DELETED).contains(&service_ids.len()) {
-        let detail = format!("there are {} serviceIds, 1 to {MAX_DELETED} are allowed", service_ids.len());
+        let detail = format!(
+            "there are {} serviceIds, 1 to {MAX_DELETED} are allowed",
+            service_ids.len()
+        );
         return Err(RegistryError::invalid(detail).into());
     }
-    service_ids.iter().try_for_each(|service_id| validate::service_id(service_id))?;
+    service_ids
+        .iter()
+        .try_for_each(|service_id| validate::service_id(service_id))?;
     let mut results = Vec::new();
     for service_id in service_ids {
         let refused = remove(&call.tenant, &service_id, force, draft)?.err();
-        results.push(DeleteResult { service_id, err_message: refused.map(|error| error.to_string()) });
+        results.push(DeleteResult {
+            service_id,
+            err_message: refused.map(|error| error.to_string()),
+        });
     }
-    Ok(RegistryAnswer::json(&BTreeMap::from([("services", results)])))
+    Ok(RegistryAnswer::json(&BTreeMap::from([(
+        "services", results,
+    )])))
 }
 
 /// Deletes a service. The inner error says why this service may not be deleted.
@@ -81,14 +93,23 @@ fn remove(
         return refuse(ErrorCode::ServiceNotExists, "Service does not exist.");
     };
     if is_center(tenant, &service) {
-        return refuse(ErrorCode::InvalidParameters, "not allow to delete service center");
+        return refuse(
+            ErrorCode::InvalidParameters,
+            "not allow to delete service center",
+        );
     }
     if !force {
         if has_consumers(tenant, &service, draft)? {
-            return refuse(ErrorCode::HasConsumers, "Can not delete this service, other service rely it.");
+            return refuse(
+                ErrorCode::HasConsumers,
+                "Can not delete this service, other service rely it.",
+            );
         }
         if draft.has_below(&tenant.instances(service_id)) {
-            return refuse(ErrorCode::DeployedInstances, "Can not delete the service deployed instance(s).");
+            return refuse(
+                ErrorCode::DeployedInstances,
+                "Can not delete the service deployed instance(s).",
+            );
         }
         draft.expect_none_below(&tenant.instances(service_id));
     }
@@ -96,8 +117,8 @@ fn remove(
     Ok(Ok(()))
 }
 
-/// Deletes these versions of services. They had no instance when the leader looked. A version stays if an instance was
-/// registered since then.
+/// Deletes these versions of services. They had no instance when the leader looked. A version stays
+/// if an instance was registered since then.
 ///
 /// # Errors
 ///
@@ -116,13 +137,21 @@ pub fn remove_idle(versions: &[ServiceVersion], draft: &mut Draft<'_>) -> Result
     Ok(())
 }
 
-/// Stores a service of a backup. An app may have registered the same name and version since, under another id. That
-/// service is deleted, and this one gets its instances. The registry's own service is not restored.
-pub(crate) fn restore_service(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
+/// Stores a service of a backup. An app may have registered the same name and version since, under
+/// another id. That service is deleted, and this one gets its instances. The registry's own service
+/// is not restored.
+pub(crate) fn restore_service(
+    tenant: &Tenant,
+    service: &MicroService,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     if is_center(tenant, service) {
         return Ok(());
     }
-    let (id, name) = (&service.service_id, tenant.service_name(VersionKey::of(service)));
+    let (id, name) = (
+        &service.service_id,
+        tenant.service_name(VersionKey::of(service)),
+    );
     if let Some(other) = draft.get(&name)?.filter(|other| other != id)
         && let Some(replaced) = draft.get(&tenant.service(&other))?
     {
@@ -139,7 +168,11 @@ pub(crate) fn restore_service(tenant: &Tenant, service: &MicroService, draft: &m
     Ok(())
 }
 
-pub(crate) fn delete_service(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub(crate) fn delete_service(
+    tenant: &Tenant,
+    service: &MicroService,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     delete_dependencies(tenant, service, draft)?;
     schemas::delete_all(tenant, &service.service_id, draft)?;
     delete_rows(tenant, service, draft);
@@ -165,7 +198,11 @@ fn provider_name(service: &MicroService) -> [&str; 3] {
 }
 
 /// Whether another service depends on this one.
-fn has_consumers(tenant: &Tenant, service: &MicroService, draft: &Draft<'_>) -> Result<bool, Failure> {
+fn has_consumers(
+    tenant: &Tenant,
+    service: &MicroService,
+    draft: &Draft<'_>,
+) -> Result<bool, Failure> {
     for (texts, ()) in draft.keyed_below(&tenant.consumers(provider_name(service)))? {
         let consumer = texts.last().filter(|id| **id != service.service_id);
         if let Some(consumer) = consumer
@@ -177,8 +214,13 @@ fn has_consumers(tenant: &Tenant, service: &MicroService, draft: &Draft<'_>) -> 
     Ok(false)
 }
 
-/// Deletes the dependencies of the service. Also those of other services on it, unless it has another version.
-fn delete_dependencies(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
+/// Deletes the dependencies of the service. Also those of other services on it, unless it has
+/// another version.
+fn delete_dependencies(
+    tenant: &Tenant,
+    service: &MicroService,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
     let (service_id, name) = (&service.service_id, provider_name(service));
     for (texts, ()) in draft.keyed_below(&tenant.providers(service_id))? {
         if let [.., environment, app_id, name] = &*texts {

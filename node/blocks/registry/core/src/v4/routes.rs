@@ -1,8 +1,8 @@
 //! The endpoints of this API, and the node at which each handler runs.
 
 use super::{
-    admin, batch_find, dependencies, discovery, existence, govern, instances, removal, rules, schemas, services,
-    statistics, tags, watch,
+    admin, batch_find, dependencies, discovery, existence, govern, instances, removal, rules,
+    schemas, services, statistics, tags, watch,
 };
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;
@@ -12,37 +12,63 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};
     Some(match path {
-        ["microservices"] => {
-            &[(Get, AnyNode, services::list), (Post, Leader, services::create), (Delete, Leader, removal::delete_many)]
-        }
-        ["microservices", _] => &[(Get, AnyNode, services::get), (Delete, Leader, removal::delete)],
+        ["microservices"] => &[
+            (Get, AnyNode, services::list),
+            (Post, Leader, services::create),
+            (Delete, Leader, removal::delete_many),
+        ],
+        ["microservices", _] => &[
+            (Get, AnyNode, services::get),
+            (Delete, Leader, removal::delete),
+        ],
         ["microservices", _, "properties"] => &[(Put, Leader, services::put_properties)],
-        ["microservices", _, "instances"] => &[(Get, AnyNode, discovery::list), (Post, Leader, instances::register)],
-        ["microservices", _, "instances", _] => {
-            &[(Get, AnyNode, discovery::get), (Delete, Leader, instances::unregister)]
-        }
+        ["microservices", _, "instances"] => &[
+            (Get, AnyNode, discovery::list),
+            (Post, Leader, instances::register),
+        ],
+        ["microservices", _, "instances", _] => &[
+            (Get, AnyNode, discovery::get),
+            (Delete, Leader, instances::unregister),
+        ],
         ["microservices", _, "instances", _, "status"] => &[(Put, Leader, instances::put_status)],
-        ["microservices", _, "instances", _, "properties"] => &[(Put, Leader, instances::put_properties)],
-        ["microservices", _, "instances", _, "heartbeat"] => {
-            &[(Get, AnyNode, watch::without_upgrade), (Put, Leader, instances::heartbeat)]
+        ["microservices", _, "instances", _, "properties"] => {
+            &[(Put, Leader, instances::put_properties)]
         }
+        ["microservices", _, "instances", _, "heartbeat"] => &[
+            (Get, AnyNode, watch::without_upgrade),
+            (Put, Leader, instances::heartbeat),
+        ],
         ["microservices", _, "providers"] => &[(Get, AnyNode, dependencies::list_providers)],
         ["microservices", _, "consumers"] => &[(Get, AnyNode, dependencies::list_consumers)],
         ["microservices", _, "watcher"] => &[(Get, AnyNode, watch::without_upgrade)],
-        ["microservices", _, "schemas"] => &[(Get, AnyNode, schemas::list), (Post, Leader, schemas::replace)],
-        ["microservices", _, "schemas", _] => {
-            &[(Get, AnyNode, schemas::get), (Put, Leader, schemas::put), (Delete, Leader, schemas::delete)]
-        }
+        ["microservices", _, "schemas"] => &[
+            (Get, AnyNode, schemas::list),
+            (Post, Leader, schemas::replace),
+        ],
+        ["microservices", _, "schemas", _] => &[
+            (Get, AnyNode, schemas::get),
+            (Put, Leader, schemas::put),
+            (Delete, Leader, schemas::delete),
+        ],
         ["microservices", _, "tags"] => &[(Get, AnyNode, tags::get), (Post, Leader, tags::post)],
-        ["microservices", _, "tags", _] => &[(Put, Leader, tags::put), (Delete, Leader, tags::delete)],
-        ["microservices", _, "rules"] => &[(Get, AnyNode, rules::list), (Post, Leader, rules::post)],
-        ["microservices", _, "rules", _] => &[(Put, Leader, rules::put), (Delete, Leader, rules::delete)],
+        ["microservices", _, "tags", _] => {
+            &[(Put, Leader, tags::put), (Delete, Leader, tags::delete)]
+        }
+        ["microservices", _, "rules"] => {
+            &[(Get, AnyNode, rules::list), (Post, Leader, rules::post)]
+        }
+        ["microservices", _, "rules", _] => {
+            &[(Put, Leader, rules::put), (Delete, Leader, rules::delete)]
+        }
         ["heartbeats"] => &[(Put, Leader, instances::heartbeats)],
         ["existence"] => &[(Get, AnyNode, existence::get)],
         ["instances"] => &[(Get, AnyNode, discovery::find)],
         ["instances", "status"] => &[(Put, Leader, instances::put_status_of_matching)],
         ["instances", "action"] => &[(Post, AnyNode, batch_find::query)],
-        ["dependencies"] => &[(Post, Leader, dependencies::add), (Put, Leader, dependencies::replace)],
+        ["dependencies"] => &[
+            (Post, Leader, dependencies::add),
+            (Put, Leader, dependencies::replace),
+        ],
         ["version"] => &[(Get, AnyNode, admin::version)],
         ["health"] => &[(Get, AnyNode, admin::health)],
         ["health", "readiness"] => &[(Get, AnyNode, admin::readiness)],
@@ -71,7 +97,10 @@ pub fn admin_routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         ["dump"] => &[(Get, AnyNode, admin::dump)],
         ["clusters"] => &[(Get, AnyNode, admin::clusters)],
-        ["alarms"] => &[(Get, AnyNode, admin::alarms), (Delete, AnyNode, admin::clear_alarms)],
+        ["alarms"] => &[
+            (Get, AnyNode, admin::alarms),
+            (Delete, AnyNode, admin::clear_alarms),
+        ],
         _ => return None,
     })
 }

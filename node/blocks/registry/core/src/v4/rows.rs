@@ -18,19 +18,36 @@ pub struct VersionKey<'a> {
 
 impl<'a> VersionKey<'a> {
     pub(crate) fn of(service: &'a MicroService) -> Self {
-        let MicroService { environment, app_id, service_name, version, .. } = service;
-        Self { environment, app_id, name: service_name, version }
+        let MicroService {
+            environment,
+            app_id,
+            service_name,
+            version,
+            ..
+        } = service;
+        Self {
+            environment,
+            app_id,
+            name: service_name,
+            version,
+        }
     }
 
     /// The same with the alias, if the service has one.
     pub(crate) fn alias_of(service: &'a MicroService) -> Option<Self> {
-        (!service.alias.is_empty()).then(|| Self { name: &service.alias, ..Self::of(service) })
+        (!service.alias.is_empty()).then(|| Self {
+            name: &service.alias,
+            ..Self::of(service)
+        })
     }
 }
 
 impl Tenant {
     fn key<T>(&self, table: RegistryTable, texts: &[&str]) -> RowKey<T> {
-        let all: Vec<&str> = [&*self.domain, &*self.project].into_iter().chain(texts.iter().copied()).collect();
+        let all: Vec<&str> = [&*self.domain, &*self.project]
+            .into_iter()
+            .chain(texts.iter().copied())
+            .collect();
         RowKey::new(table, &all)
     }
 
@@ -45,21 +62,37 @@ impl Tenant {
 
     /// The id of the service with this name.
     pub(crate) fn service_name(&self, key: VersionKey<'_>) -> RowKey<String> {
-        self.key(RegistryTable::ServiceName, &[key.environment, key.app_id, key.name, key.version])
+        self.key(
+            RegistryTable::ServiceName,
+            &[key.environment, key.app_id, key.name, key.version],
+        )
     }
 
     /// The id of the service with this alias.
     pub(crate) fn service_alias(&self, key: VersionKey<'_>) -> RowKey<String> {
-        self.key(RegistryTable::ServiceAlias, &[key.environment, key.app_id, key.name, key.version])
+        self.key(
+            RegistryTable::ServiceAlias,
+            &[key.environment, key.app_id, key.name, key.version],
+        )
     }
 
     /// The ids of all versions of a name.
-    pub(crate) fn versions_of_name(&self, environment: &str, app_id: &str, name: &str) -> RowKey<String> {
+    pub(crate) fn versions_of_name(
+        &self,
+        environment: &str,
+        app_id: &str,
+        name: &str,
+    ) -> RowKey<String> {
         self.key(RegistryTable::ServiceName, &[environment, app_id, name])
     }
 
     /// The ids of all versions of an alias.
-    pub(crate) fn versions_of_alias(&self, environment: &str, app_id: &str, alias: &str) -> RowKey<String> {
+    pub(crate) fn versions_of_alias(
+        &self,
+        environment: &str,
+        app_id: &str,
+        alias: &str,
+    ) -> RowKey<String> {
         self.key(RegistryTable::ServiceAlias, &[environment, app_id, alias])
     }
 
@@ -73,7 +106,11 @@ impl Tenant {
         self.key(RegistryTable::Instance, &[service_id])
     }
 
-    pub(crate) fn instance(&self, service_id: &str, instance_id: &str) -> RowKey<MicroServiceInstance> {
+    pub(crate) fn instance(
+        &self,
+        service_id: &str,
+        instance_id: &str,
+    ) -> RowKey<MicroServiceInstance> {
         self.key(RegistryTable::Instance, &[service_id, instance_id])
     }
 
@@ -97,8 +134,16 @@ impl Tenant {
     }
 
     /// The schema has the text with this digest.
-    pub(crate) fn contract_user(&self, digest: &str, service_id: &str, schema_id: &str) -> RowKey<()> {
-        RowKey::new(RegistryTable::ContractUser, &[digest, &self.domain, &self.project, service_id, schema_id])
+    pub(crate) fn contract_user(
+        &self,
+        digest: &str,
+        service_id: &str,
+        schema_id: &str,
+    ) -> RowKey<()> {
+        RowKey::new(
+            RegistryTable::ContractUser,
+            &[digest, &self.domain, &self.project, service_id, schema_id],
+        )
     }
 
     pub(crate) fn tags(&self, service_id: &str) -> RowKey<BTreeMap<String, String>> {
@@ -114,13 +159,21 @@ impl Tenant {
         self.key(RegistryTable::Rule, &[service_id, rule_id])
     }
 
-    /// The providers of a consumer. The texts after its id: environment, application and name of each.
+    /// The providers of a consumer. The texts after its id: environment, application and name of
+    /// each.
     pub(crate) fn providers(&self, consumer_id: &str) -> RowKey<()> {
         self.key(RegistryTable::Provider, &[consumer_id])
     }
 
-    pub(crate) fn provider(&self, consumer_id: &str, [environment, app_id, name]: [&str; 3]) -> RowKey<()> {
-        self.key(RegistryTable::Provider, &[consumer_id, environment, app_id, name])
+    pub(crate) fn provider(
+        &self,
+        consumer_id: &str,
+        [environment, app_id, name]: [&str; 3],
+    ) -> RowKey<()> {
+        self.key(
+            RegistryTable::Provider,
+            &[consumer_id, environment, app_id, name],
+        )
     }
 
     /// The consumers of a provider. The last text of each key is the consumer's id.
@@ -128,8 +181,15 @@ impl Tenant {
         self.key(RegistryTable::Consumer, &[environment, app_id, name])
     }
 
-    pub(crate) fn consumer(&self, [environment, app_id, name]: [&str; 3], consumer_id: &str) -> RowKey<()> {
-        self.key(RegistryTable::Consumer, &[environment, app_id, name, consumer_id])
+    pub(crate) fn consumer(
+        &self,
+        [environment, app_id, name]: [&str; 3],
+        consumer_id: &str,
+    ) -> RowKey<()> {
+        self.key(
+            RegistryTable::Consumer,
+            &[environment, app_id, name, consumer_id],
+        )
     }
 }
 

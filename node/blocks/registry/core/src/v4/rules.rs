@@ -1,7 +1,8 @@
 //! Which consumers may use a service: black and white rules.
 //!
-//! All rules of a service have one type. [`Tenant::instance_change`] is read and written with every change of a
-//! service's rules: so concurrent changes are in conflict, and cached finds become out of date.
+//! All rules of a service have one type. [`Tenant::instance_change`] is read and written with every
+//! change of a service's rules: so concurrent changes are in conflict, and cached finds become out
+//! of date.
 //!
 //! [`Tenant::instance_change`]: crate::Tenant::instance_change
 
@@ -20,7 +21,15 @@ use crate::error::{ErrorCode, RegistryError};
 use crate::model::AccessRule;
 
 /// The attributes that a rule can check besides tags. Upper and lower case are equal.
-const ATTRIBUTES: [&str; 7] = ["ServiceId", "AppId", "ServiceName", "Version", "Description", "Level", "Status"];
+const ATTRIBUTES: [&str; 7] = [
+    "ServiceId",
+    "AppId",
+    "ServiceName",
+    "Version",
+    "Description",
+    "Level",
+    "Status",
+];
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,7 +47,9 @@ struct AddedRules {
 /// `GET microservices/{id}/rules`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service = required(call, draft)?;
-    Ok(RegistryAnswer::json(&RuleList { rules: draft.below(&call.tenant.rules(&service.service_id))? }))
+    Ok(RegistryAnswer::json(&RuleList {
+        rules: draft.below(&call.tenant.rules(&service.service_id))?,
+    }))
 }
 
 /// `POST microservices/{id}/rules`
@@ -48,11 +59,16 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::invalid("the body has no rules").into());
     }
     validate::service_id(call.parameter(1))?;
-    if draft.get(&call.tenant.service(call.parameter(1)))?.is_none() {
+    if draft
+        .get(&call.tenant.service(call.parameter(1)))?
+        .is_none()
+    {
         // All other endpoints answer with error 400012.
         return Err(RegistryError::invalid("Service does not exist.").into());
     }
-    Ok(RegistryAnswer::json(&AddedRules { rule_ids: add(call, call.parameter(1), rules, draft)? }))
+    Ok(RegistryAnswer::json(&AddedRules {
+        rule_ids: add(call, call.parameter(1), rules, draft)?,
+    }))
 }
 
 /// Adds rules to a service, and returns the ids of those that it did not have.
@@ -100,8 +116,12 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     check(&rule)?;
     let service_id = required(call, draft)?.service_id;
     let all = draft.below(&call.tenant.rules(&service_id))?;
-    let (mut stored, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|other| other.rule_id == call.parameter(3));
-    let Some(stored) = stored.pop() else { return Err(missing(call.parameter(3)).into()) };
+    let (mut stored, others): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|other| other.rule_id == call.parameter(3));
+    let Some(stored) = stored.pop() else {
+        return Err(missing(call.parameter(3)).into());
+    };
     if stored.rule_type != rule.rule_type {
         let detail = format!("the rule's type is {}", stored.rule_type);
         return Err(RegistryError::new(ErrorCode::RuleTypeFixed, detail).into());
@@ -110,14 +130,22 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = "another rule of the service has this attribute and pattern";
         return Err(RegistryError::new(ErrorCode::RuleExists, detail).into());
     }
-    let AccessRule { rule_id, timestamp, .. } = stored;
-    let rule = AccessRule { rule_id, timestamp, mod_timestamp: call.request.now.to_string(), ..rule };
+    let AccessRule {
+        rule_id, timestamp, ..
+    } = stored;
+    let rule = AccessRule {
+        rule_id,
+        timestamp,
+        mod_timestamp: call.request.now.to_string(),
+        ..rule
+    };
     draft.put(&call.tenant.rule(&service_id, &rule.rule_id), &rule);
     note_change(call, &service_id, draft)?;
     Ok(RegistryAnswer::empty())
 }
 
-/// `DELETE microservices/{id}/rules/{ruleId},{ruleId}`: all of them, or none if the service lacks one.
+/// `DELETE microservices/{id}/rules/{ruleId},{ruleId}`: all of them, or none if the service lacks
+/// one.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rule_ids: BTreeSet<&str> = call.parameter(3).split(',').collect();
     let quota = call.settings.quotas.rules;
@@ -134,7 +162,8 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::empty())
 }
 
-/// Makes cached finds out of date. The commit is refused if another request changes the rules meanwhile.
+/// Makes cached finds out of date. The commit is refused if another request changes the rules
+/// meanwhile.
 fn note_change(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let change = call.tenant.instance_change(service_id);
     draft.get(&change)?;
@@ -143,7 +172,10 @@ fn note_change(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Resu
 }
 
 fn missing(rule_id: &str) -> RegistryError {
-    RegistryError::new(ErrorCode::RuleNotExists, format!("the service has no rule '{rule_id}'"))
+    RegistryError::new(
+        ErrorCode::RuleNotExists,
+        format!("the service has no rule '{rule_id}'"),
+    )
 }
 
 /// Whether two rules have the same attribute and pattern.
@@ -152,17 +184,28 @@ fn is_same(one: &AccessRule, other: &AccessRule) -> bool {
 }
 
 fn check(rule: &AccessRule) -> Result<(), RegistryError> {
-    let AccessRule { rule_type, attribute, pattern, description, .. } = rule;
+    let AccessRule {
+        rule_type,
+        attribute,
+        pattern,
+        description,
+        ..
+    } = rule;
     validate::one_of("ruleType", rule_type, &["WHITE", "BLACK"])?;
     if let Some(tag) = attribute.strip_prefix("tag_") {
         validate::within("attribute", tag, 64)?;
         validate::letters("attribute", tag, "_-.", 64)?;
-    } else if !ATTRIBUTES.iter().any(|known| known.eq_ignore_ascii_case(attribute)) {
+    } else if !ATTRIBUTES
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(attribute))
+    {
         validate::one_of("attribute", attribute, &ATTRIBUTES)?;
     }
     validate::within("pattern", pattern, 64)?;
     if let Err(error) = compile_pattern(pattern) {
-        return Err(RegistryError::invalid(format!("pattern '{pattern}' is no regular expression: {error}")));
+        return Err(RegistryError::invalid(format!(
+            "pattern '{pattern}' is no regular expression: {error}"
+        )));
     }
     validate::at_most("description", description, 256)
 }

@@ -1,9 +1,9 @@
 //! The contracts of a service. The API calls them schemas.
 //!
-//! The service lists the ids of its schemas; a schema gets its text and summary later. If the operator turns
-//! [`RegistrySettings::schemas_editable`] off, both are final in production, so that consumers can rely on them.
-//! Every change writes the service's row, too. So concurrent changes of one service's schemas, and its deletion, are in
-//! conflict.
+//! The service lists the ids of its schemas; a schema gets its text and summary later. If the
+//! operator turns [`RegistrySettings::schemas_editable`] off, both are final in production, so that
+//! consumers can rely on them. Every change writes the service's row, too. So concurrent changes of
+//! one service's schemas, and its deletion, are in conflict.
 //!
 //! [`RegistrySettings::schemas_editable`]: crate::RegistrySettings::schemas_editable
 
@@ -45,18 +45,28 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let with_texts = match call.request.query("withSchema") {
         None | Some("" | "0") => false,
         Some("1") => true,
-        Some(_) => return Err(RegistryError::invalid("parameter withSchema must be 1 or 0").into()),
+        Some(_) => {
+            return Err(RegistryError::invalid("parameter withSchema must be 1 or 0").into());
+        }
     };
     let service = required(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let size: usize = stored.values().map(|record| record.size).sum();
     if with_texts && size > MAX_TEXTS {
-        let detail =
-            format!("the schemas have {size} bytes, and one answer has at most {MAX_TEXTS}: read them one by one");
+        let detail = format!(
+            "the schemas have {size} bytes, and one answer has at most {MAX_TEXTS}: read them \
+             one by one"
+        );
         return Err(RegistryError::invalid(detail).into());
     }
-    let texts = if with_texts { contracts::read_texts(stored.values(), draft)? } else { BTreeMap::new() };
-    Ok(RegistryAnswer::json(&SchemaList { schemas: schema_infos(&service, &stored, &texts) }))
+    let texts = if with_texts {
+        contracts::read_texts(stored.values(), draft)?
+    } else {
+        BTreeMap::new()
+    };
+    Ok(RegistryAnswer::json(&SchemaList {
+        schemas: schema_infos(&service, &stored, &texts),
+    }))
 }
 
 /// All schemas that the service lists, with what is `stored` of them. `texts`: by digest.
@@ -66,8 +76,14 @@ pub fn schema_infos(
     texts: &BTreeMap<String, String>,
 ) -> Vec<SchemaInfo> {
     let info = |schema_id: &String| {
-        let SchemaRecord { summary, digest, .. } = stored.get(schema_id).cloned().unwrap_or_default();
-        SchemaInfo { schema_id: schema_id.clone(), summary, schema: texts.get(&digest).cloned().unwrap_or_default() }
+        let SchemaRecord {
+            summary, digest, ..
+        } = stored.get(schema_id).cloned().unwrap_or_default();
+        SchemaInfo {
+            schema_id: schema_id.clone(),
+            summary,
+            schema: texts.get(&digest).cloned().unwrap_or_default(),
+        }
     };
     service.schemas.iter().map(info).collect()
 }
@@ -79,14 +95,19 @@ pub fn stored_schemas(
     draft: &Draft<'_>,
 ) -> Result<BTreeMap<String, SchemaRecord>, Failure> {
     let stored = draft.keyed_below(&tenant.schemas(service_id))?;
-    Ok(stored.into_iter().filter_map(|(mut texts, record)| Some((texts.pop()?, record))).collect())
+    Ok(stored
+        .into_iter()
+        .filter_map(|(mut texts, record)| Some((texts.pop()?, record)))
+        .collect())
 }
 
 /// `GET microservices/{id}/schemas/{schemaId}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     required(call, draft)?;
     let record = required_schema(call, draft)?;
-    let schema = contracts::read_texts([&record], draft)?.remove(&record.digest).unwrap_or_default();
+    let schema = contracts::read_texts([&record], draft)?
+        .remove(&record.digest)
+        .unwrap_or_default();
     Ok(RegistryAnswer::json(&SchemaText { schema }).header(SUMMARY, &record.summary))
 }
 
@@ -94,7 +115,8 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 fn required_schema(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<SchemaRecord, Failure> {
     check_id(call.parameter(3))?;
     let record = draft.get(&call.tenant.schema(call.parameter(1), call.parameter(3)))?;
-    Ok(record.ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?)
+    Ok(record
+        .ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?)
 }
 
 /// `PUT microservices/{id}/schemas/{schemaId}`: adds or changes one schema.
@@ -110,12 +132,19 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         refuse_unlisted(&service, &[&schema])?;
         // An equal text is no change: all instances of a new version upload the same contract.
         if record.is_some_and(|record| is_final(record) && *record != record_of(&schema)) {
-            let detail = format!("schema '{}' of a service in production cannot be changed", schema.schema_id);
+            let detail = format!(
+                "schema '{}' of a service in production cannot be changed",
+                schema.schema_id
+            );
             return Err(RegistryError::new(ErrorCode::SchemaLocked, detail).into());
         }
     }
     let quota = call.settings.quotas.schemas;
-    let count = if listed { stored.len() } else { service.schemas.len() };
+    let count = if listed {
+        stored.len()
+    } else {
+        service.schemas.len()
+    };
     if record.is_none() && count >= quota {
         let detail = format!("a service has at most {quota} schemas");
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
@@ -129,8 +158,8 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::empty())
 }
 
-/// `POST microservices/{id}/schemas`: the service has these schemas and no others. In production, the request only adds
-/// what is missing.
+/// `POST microservices/{id}/schemas`: the service has these schemas and no others. In production,
+/// the request only adds what is missing.
 pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let SchemaList { schemas } = input::body(call, MAX_BODY)?;
     let wanted = check_all(&schemas, call.settings.quotas.schemas)?;
@@ -141,7 +170,10 @@ pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if protected {
         refuse_unlisted(&service, &schemas.iter().collect::<Vec<_>>())?;
     } else {
-        for (schema_id, record) in stored.iter().filter(|(schema_id, _)| !wanted.contains_key(schema_id.as_str())) {
+        for (schema_id, record) in stored
+            .iter()
+            .filter(|(schema_id, _)| !wanted.contains_key(schema_id.as_str()))
+        {
             remove(&call.tenant, &service, (schema_id, record), draft)?;
             changed = true;
         }
@@ -175,7 +207,16 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// Deletes all schemas of a service. The same draft must delete the service.
 pub fn delete_all(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let stored = stored_schemas(tenant, service_id, draft)?;
-    let users = stored.iter().map(|(schema_id, record)| (SchemaKey { tenant, service_id, schema_id }, &*record.digest));
+    let users = stored.iter().map(|(schema_id, record)| {
+        (
+            SchemaKey {
+                tenant,
+                service_id,
+                schema_id,
+            },
+            &*record.digest,
+        )
+    });
     contracts::remove_users(users, draft)?;
     draft.delete_below(&tenant.schemas(service_id));
     Ok(())
@@ -195,7 +236,16 @@ pub fn delete_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure>
     }
     let users = schemas
         .iter()
-        .map(|(tenant, service_id, schema_id, digest)| (SchemaKey { tenant, service_id, schema_id }, &**digest));
+        .map(|(tenant, service_id, schema_id, digest)| {
+            (
+                SchemaKey {
+                    tenant,
+                    service_id,
+                    schema_id,
+                },
+                &**digest,
+            )
+        });
     contracts::remove_users(users, draft)?;
     draft.delete_below(&all);
     Ok(())
@@ -209,16 +259,27 @@ fn check_id(schema_id: &str) -> Result<(), RegistryError> {
 fn check(schema: &SchemaInfo) -> Result<(), RegistryError> {
     check_id(&schema.schema_id)?;
     if schema.schema.is_empty() {
-        return Err(RegistryError::invalid(format!("schema '{}' has no text", schema.schema_id)));
+        return Err(RegistryError::invalid(format!(
+            "schema '{}' has no text",
+            schema.schema_id
+        )));
     }
     validate::letters("summary", &schema.summary, "", 128)
 }
 
 /// Checks the list of a request, and returns it by id.
-fn check_all(schemas: &[SchemaInfo], quota: usize) -> Result<BTreeMap<&str, &SchemaInfo>, RegistryError> {
-    let by_id: BTreeMap<&str, &SchemaInfo> = schemas.iter().map(|schema| (&*schema.schema_id, schema)).collect();
+fn check_all(
+    schemas: &[SchemaInfo],
+    quota: usize,
+) -> Result<BTreeMap<&str, &SchemaInfo>, RegistryError> {
+    let by_id: BTreeMap<&str, &SchemaInfo> = schemas
+        .iter()
+        .map(|schema| (&*schema.schema_id, schema))
+        .collect();
     if schemas.is_empty() || schemas.len() > quota || by_id.len() < schemas.len() {
-        return Err(RegistryError::invalid(format!("a service has 1 to {quota} schemas with different ids")));
+        return Err(RegistryError::invalid(format!(
+            "a service has 1 to {quota} schemas with different ids"
+        )));
     }
     for schema in schemas {
         check(schema)?;
@@ -227,8 +288,8 @@ fn check_all(schemas: &[SchemaInfo], quota: usize) -> Result<BTreeMap<&str, &Sch
     Ok(by_id)
 }
 
-/// Whether schemas of this service are final once they have a text and a summary. Apps of nodes always have the same
-/// version, so their nodes replace the schemas.
+/// Whether schemas of this service are final once they have a text and a summary. Apps of nodes
+/// always have the same version, so their nodes replace the schemas.
 fn is_protected(call: &Call<'_>, service: &MicroService) -> bool {
     let is_own = call.request.is_internal && service.is_of_nodes();
     service.environment == "production" && !call.settings.schemas_editable && !is_own
@@ -238,12 +299,18 @@ fn is_final(record: &SchemaRecord) -> bool {
     !record.summary.is_empty()
 }
 
-/// A service in production lists its schemas when it is created, or else with the first ones that it gets.
+/// A service in production lists its schemas when it is created, or else with the first ones that
+/// it gets.
 fn refuse_unlisted(service: &MicroService, schemas: &[&SchemaInfo]) -> Result<(), RegistryError> {
-    let unlisted = schemas.iter().find(|schema| !service.schemas.contains(&schema.schema_id));
+    let unlisted = schemas
+        .iter()
+        .find(|schema| !service.schemas.contains(&schema.schema_id));
     match unlisted {
         Some(schema) if !service.schemas.is_empty() => {
-            let detail = format!("a service in production gets no further schemas: '{}'", schema.schema_id);
+            let detail = format!(
+                "a service in production gets no further schemas: '{}'",
+                schema.schema_id
+            );
             Err(RegistryError::new(ErrorCode::UndefinedSchema, detail))
         }
         Some(_) | None => Ok(()),
@@ -251,8 +318,16 @@ fn refuse_unlisted(service: &MicroService, schemas: &[&SchemaInfo]) -> Result<()
 }
 
 fn record_of(schema: &SchemaInfo) -> SchemaRecord {
-    let SchemaInfo { summary, schema: text, .. } = schema;
-    SchemaRecord { summary: summary.clone(), digest: contracts::text_digest(text), size: text.len() }
+    let SchemaInfo {
+        summary,
+        schema: text,
+        ..
+    } = schema;
+    SchemaRecord {
+        summary: summary.clone(),
+        digest: contracts::text_digest(text),
+        size: text.len(),
+    }
 }
 
 /// Stores a schema in place of the one that is `stored`. Returns whether they differ.
@@ -263,12 +338,20 @@ fn store(
     stored: Option<&SchemaRecord>,
     draft: &mut Draft<'_>,
 ) -> Result<bool, Failure> {
-    let SchemaInfo { schema_id, schema: text, .. } = schema;
+    let SchemaInfo {
+        schema_id,
+        schema: text,
+        ..
+    } = schema;
     let record = record_of(schema);
     if stored == Some(&record) {
         return Ok(false);
     }
-    let key = SchemaKey { tenant, service_id: &service.service_id, schema_id };
+    let key = SchemaKey {
+        tenant,
+        service_id: &service.service_id,
+        schema_id,
+    };
     if stored.is_none_or(|stored| stored.digest != record.digest) {
         contracts::add_user(key, &record.digest, text, draft)?;
         if let Some(stored) = stored {
@@ -286,7 +369,11 @@ fn remove(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     draft.delete(&tenant.schema(&service.service_id, schema_id));
-    let key = SchemaKey { tenant, service_id: &service.service_id, schema_id };
+    let key = SchemaKey {
+        tenant,
+        service_id: &service.service_id,
+        schema_id,
+    };
     contracts::remove_users([(key, &*record.digest)], draft)
 }
 

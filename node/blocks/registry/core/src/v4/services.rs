@@ -47,10 +47,18 @@ struct SomeServices {
     services: Vec<MicroService>,
 }
 
-/// `POST microservices`: a service, with tags, rules and instances if they are in the body. A service that exists keeps
-/// its content.
+/// `POST microservices`: a service, with tags, rules and instances if they are in the body. A
+/// service that exists keeps its content.
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (mut service, CreateBody { rules, tags, instances, .. }) = read_creation(call)?;
+    let (
+        mut service,
+        CreateBody {
+            rules,
+            tags,
+            instances,
+            ..
+        },
+    ) = read_creation(call)?;
     check(&service, call.settings.quotas.schemas.max(DECLARED_SCHEMAS))?;
     service.service_id = put_new(call, service.clone(), draft)?;
     let service_id = &service.service_id;
@@ -69,12 +77,19 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// The service of `POST microservices` with its defaults, and the rest of the body.
 pub fn read_creation(call: &Call<'_>) -> Result<(MicroService, CreateBody), RegistryError> {
     let mut body: CreateBody = input::body(call, MAX_BODY)?;
-    let service = body.service.take().ok_or_else(|| RegistryError::invalid("the body has no service"))?;
+    let service = body
+        .service
+        .take()
+        .ok_or_else(|| RegistryError::invalid("the body has no service"))?;
     Ok((with_defaults(service, call.request.now), body))
 }
 
 /// Stores the service, unless one with its name or alias exists. Returns the id of the stored one.
-pub fn put_new(call: &Call<'_>, mut service: MicroService, draft: &mut Draft<'_>) -> Result<String, Failure> {
+pub fn put_new(
+    call: &Call<'_>,
+    mut service: MicroService,
+    draft: &mut Draft<'_>,
+) -> Result<String, Failure> {
     let tenant = &call.tenant;
     let conflict = || {
         let detail = "ServiceID conflict or found the same service with different id.";
@@ -87,7 +102,11 @@ pub fn put_new(call: &Call<'_>, mut service: MicroService, draft: &mut Draft<'_>
     };
     if let Some(stored) = by_name.or(by_alias) {
         let same = service.service_id.is_empty() || service.service_id == stored;
-        return if same { Ok(stored) } else { Err(conflict().into()) };
+        return if same {
+            Ok(stored)
+        } else {
+            Err(conflict().into())
+        };
     }
     if !is_center(tenant, &service) {
         let count = draft.count(&tenant.service(&service.service_id));
@@ -100,7 +119,10 @@ pub fn put_new(call: &Call<'_>, mut service: MicroService, draft: &mut Draft<'_>
     if draft.get(&key)?.is_some() {
         return Err(conflict().into());
     }
-    draft.put(&tenant.service_name(VersionKey::of(&service)), &service.service_id);
+    draft.put(
+        &tenant.service_name(VersionKey::of(&service)),
+        &service.service_id,
+    );
     if let Some(alias) = VersionKey::alias_of(&service) {
         draft.put(&tenant.service_alias(alias), &service.service_id);
     }
@@ -111,17 +133,25 @@ pub fn put_new(call: &Call<'_>, mut service: MicroService, draft: &mut Draft<'_>
 
 /// The id that the original registry gives such a service: clients rely on getting it again.
 pub fn id_of(tenant: &Tenant, key: VersionKey<'_>) -> String {
-    let VersionKey { environment, app_id, name, version } = key;
+    let VersionKey {
+        environment,
+        app_id,
+        name,
+        version,
+    } = key;
     let (domain, project) = (&tenant.domain, &tenant.project);
-    let path = format!("/cse-sr/ms/indexes/{domain}/{project}/{environment}/{app_id}/{name}/{version}");
+    let path =
+        format!("/cse-sr/ms/indexes/{domain}/{project}/{environment}/{app_id}/{name}/{version}");
     hex::encode(Sha1::digest(path))
 }
 
-/// Whether the service asks for an id that [`id_of`] could give to another service. That service could then not
-/// register, and clients that know its id would find this one.
+/// Whether the service asks for an id that [`id_of`] could give to another service. That service
+/// could then not register, and clients that know its id would find this one.
 pub fn has_id_of_another(tenant: &Tenant, service: &MicroService) -> bool {
     let (asked, own) = (&service.service_id, id_of(tenant, VersionKey::of(service)));
-    *asked != own && asked.len() == own.len() && asked.bytes().all(|digit| digit.is_ascii_hexdigit())
+    *asked != own
+        && asked.len() == own.len()
+        && asked.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 pub fn with_defaults(mut service: MicroService, now: i64) -> MicroService {
@@ -150,9 +180,15 @@ fn check(service: &MicroService, max_schemas: usize) -> Result<(), RegistryError
     validate::one_of("level", &service.level, &["FRONT", "MIDDLE", "BACK"])?;
     validate::one_of("status", &service.status, &["UP", "DOWN"])?;
     validate::letters("alias", &service.alias, "_-.:", 128)?;
-    validate::one_of("registerBy", &service.register_by, &["", "SDK", "SIDECAR", "PLATFORM", "UNKNOWN"])?;
+    validate::one_of(
+        "registerBy",
+        &service.register_by,
+        &["", "SDK", "SIDECAR", "PLATFORM", "UNKNOWN"],
+    )?;
     if service.schemas.len() > max_schemas {
-        return Err(RegistryError::invalid(format!("a service has at most {max_schemas} schemas")));
+        return Err(RegistryError::invalid(format!(
+            "a service has at most {max_schemas} schemas"
+        )));
     }
     for schema in &service.schemas {
         validate::within("schemas", schema, 160)?;
@@ -171,15 +207,28 @@ fn check(service: &MicroService, max_schemas: usize) -> Result<(), RegistryError
 /// `GET microservices?withShared=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let with_shared = matches!(call.request.query("withShared"), Some("true" | "1"));
-    let Call { settings, tenant, access, .. } = call;
+    let Call {
+        settings,
+        tenant,
+        access,
+        ..
+    } = call;
     if access.is_limited() {
         let mut services = draft.below(&tenant.services())?;
-        services.retain(|service| access.sees(service) && (with_shared || !is_shared(settings, tenant, service)));
+        services.retain(|service| {
+            access.sees(service) && (with_shared || !is_shared(settings, tenant, service))
+        });
         return Ok(RegistryAnswer::json(&SomeServices { services }));
     }
-    let hidden = if with_shared { Vec::new() } else { shared_rows(settings, tenant, draft)? };
+    let hidden = if with_shared {
+        Vec::new()
+    } else {
+        shared_rows(settings, tenant, draft)?
+    };
     let all = tenant.services();
-    let shown = draft.texts_below(&all).filter(|service| !hidden.iter().any(|row| row == service));
+    let shown = draft
+        .texts_below(&all)
+        .filter(|service| !hidden.iter().any(|row| row == service));
     let mut body = b"{".to_vec();
     write_list(&mut body, "services", &shown.collect::<Vec<_>>());
     body.push(b'}');
@@ -188,7 +237,9 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `GET microservices/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&OneService { service: required(call, draft)? }))
+    Ok(RegistryAnswer::json(&OneService {
+        service: required(call, draft)?,
+    }))
 }
 
 /// `PUT microservices/{id}/properties`: replaces all properties.

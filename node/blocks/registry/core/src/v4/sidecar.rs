@@ -67,7 +67,8 @@ impl SidecarApp {
         }
     }
 
-    /// The request that registers the app. It is also the app's heartbeat. `now`: in seconds since the Unix epoch.
+    /// The request that registers the app. It is also the app's heartbeat. `now`: in seconds since
+    /// the Unix epoch.
     pub fn registration(&self, status: RegisteredStatus, now: i64) -> RegistryRequest {
         let body = json!({
             "service": {
@@ -81,7 +82,13 @@ impl SidecarApp {
             }],
         });
         let path = ["v4", &self.tenant.project, "registry", "microservices"];
-        RegistryRequest::internal(Verb::Post, &path, &self.tenant.domain, body.to_string(), now)
+        RegistryRequest::internal(
+            Verb::Post,
+            &path,
+            &self.tenant.domain,
+            body.to_string(),
+            now,
+        )
     }
 }
 
@@ -96,26 +103,48 @@ pub struct SidecarContract {
 impl SidecarContract {
     /// `name`: of the app. The summary is the digest of `text`.
     pub fn new(name: &str, text: String) -> Self {
-        Self { name: name.to_owned(), summary: text_digest(&text), text }
+        Self {
+            name: name.to_owned(),
+            summary: text_digest(&text),
+            text,
+        }
     }
 
     /// Asks for the service's contract of this name.
     pub fn search(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
         let path = ["v4", &tenant.project, "registry", "existence"];
         let mut request = RegistryRequest::internal(Verb::Get, &path, &tenant.domain, "", now);
-        let query = [("type", "schema"), ("serviceId", service), ("schemaId", &self.name)];
-        request.query = query.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let query = [
+            ("type", "schema"),
+            ("serviceId", service),
+            ("schemaId", &self.name),
+        ];
+        request.query = query
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
         request
     }
 
     /// Whether the answer to [`SidecarContract::search`] shows this text.
     pub fn is_shown_by(&self, answer: &RegistryAnswer) -> bool {
-        answer.status.is_success() && answer.headers.get(SUMMARY).is_some_and(|summary| summary == &*self.summary)
+        answer.status.is_success()
+            && answer
+                .headers
+                .get(SUMMARY)
+                .is_some_and(|summary| summary == &*self.summary)
     }
 
     /// Gives the service this contract.
     pub fn upload(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
-        let path = ["v4", &tenant.project, "registry", "microservices", service, "schemas", &self.name];
+        let path = [
+            "v4",
+            &tenant.project,
+            "registry",
+            "microservices",
+            service,
+            "schemas",
+            &self.name,
+        ];
         let body = json!({ "schema": self.text, "summary": self.summary });
         RegistryRequest::internal(Verb::Put, &path, &tenant.domain, body.to_string(), now)
     }
@@ -128,15 +157,34 @@ pub fn change_status(
     status: RegisteredStatus,
     now: i64,
 ) -> RegistryRequest {
-    let path = ["v4", &tenant.project, "registry", "microservices", service, "instances", instance, "status"];
+    let path = [
+        "v4",
+        &tenant.project,
+        "registry",
+        "microservices",
+        service,
+        "instances",
+        instance,
+        "status",
+    ];
     let mut request = RegistryRequest::internal(Verb::Put, &path, &tenant.domain, "", now);
-    request.query.push(("value".to_owned(), status.as_str().to_owned()));
+    request
+        .query
+        .push(("value".to_owned(), status.as_str().to_owned()));
     request
 }
 
 /// The request that removes an instance. Its service stays. `now`: in seconds since the Unix epoch.
 pub fn unregister(tenant: &Tenant, [service, instance]: [&str; 2], now: i64) -> RegistryRequest {
-    let path = ["v4", &tenant.project, "registry", "microservices", service, "instances", instance];
+    let path = [
+        "v4",
+        &tenant.project,
+        "registry",
+        "microservices",
+        service,
+        "instances",
+        instance,
+    ];
     RegistryRequest::internal(Verb::Delete, &path, &tenant.domain, "", now)
 }
 
@@ -175,56 +223,111 @@ mod tests {
         let app = app(Some("rest://10.0.0.1:8080"));
         let service_id = register(&mut client, &app, RegisteredStatus::Down);
         let names = [&*service_id, "n1-8080"];
-        let (_, changes) = client.registry.run(&app.registration(RegisteredStatus::Down, 2));
+        let (_, changes) = client
+            .registry
+            .run(&app.registration(RegisteredStatus::Down, 2));
         assert!(changes.is_empty(), "it is a heartbeat");
         let statuses = |client: &mut TestClient| {
-            let found =
-                client.done("GET /v4/default/registry/instances?appId=default&serviceName=cats&version=0+", &json!({}));
-            found["instances"].as_array().map(|all| all.iter().map(|one| one["status"].clone()).collect::<Vec<_>>())
+            let found = client.done(
+                "GET /v4/default/registry/instances?appId=default&serviceName=cats&version=0+",
+                &json!({}),
+            );
+            found["instances"].as_array().map(|all| {
+                all.iter()
+                    .map(|one| one["status"].clone())
+                    .collect::<Vec<_>>()
+            })
         };
         assert_eq!(statuses(&mut client), Some(vec!["DOWN".into()]));
-        for (status, shown) in [(app.status(true), "UP"), (RegisteredStatus::OutOfService, "OUTOFSERVICE")] {
-            client.registry.run(&change_status(&app.tenant, names, status, 3));
+        for (status, shown) in [
+            (app.status(true), "UP"),
+            (RegisteredStatus::OutOfService, "OUTOFSERVICE"),
+        ] {
+            client
+                .registry
+                .run(&change_status(&app.tenant, names, status, 3));
             assert_eq!(statuses(&mut client), Some(vec![shown.into()]));
         }
         let contract = SidecarContract::new("cats", "openapi: 3.0.0".to_owned());
         let is_shown = |client: &mut TestClient| {
-            contract.is_shown_by(&client.registry.run(&contract.search(&app.tenant, names[0], 3)).0)
+            contract.is_shown_by(
+                &client
+                    .registry
+                    .run(&contract.search(&app.tenant, names[0], 3))
+                    .0,
+            )
         };
         assert!(!is_shown(&mut client));
-        client.registry.run(&contract.upload(&app.tenant, names[0], 3));
+        client
+            .registry
+            .run(&contract.upload(&app.tenant, names[0], 3));
         assert!(is_shown(&mut client));
-        let schemas = client.done(&format!("GET /v4/default/registry/microservices/{}/schemas", names[0]), &json!({}));
+        let schemas = client.done(
+            &format!(
+                "GET /v4/default/registry/microservices/{}/schemas",
+                names[0]
+            ),
+            &json!({}),
+        );
         assert_eq!(schemas["schemas"][0]["schemaId"], "cats");
         client.registry.run(&unregister(&app.tenant, names, 4));
-        assert_eq!(statuses(&mut client).unwrap_or_default(), Vec::<serde_json::Value>::new());
-        client.done(&format!("DELETE microservices/{}?force=1", names[0]), &json!({}));
-        client.registry.run(&app.registration(RegisteredStatus::Up, 5));
-        assert!(!is_shown(&mut client), "the contract is gone with the former service of the same id");
+        assert_eq!(
+            statuses(&mut client).unwrap_or_default(),
+            Vec::<serde_json::Value>::new()
+        );
+        client.done(
+            &format!("DELETE microservices/{}?force=1", names[0]),
+            &json!({}),
+        );
+        client
+            .registry
+            .run(&app.registration(RegisteredStatus::Up, 5));
+        assert!(
+            !is_shown(&mut client),
+            "the contract is gone with the former service of the same id"
+        );
     }
 
     #[test]
     fn the_app_of_a_node_with_a_long_name_is_registered() {
-        let app = SidecarApp { host_name: "ñ".repeat(128), ..app(None) };
+        let app = SidecarApp {
+            host_name: "ñ".repeat(128),
+            ..app(None)
+        };
         register(&mut TestClient::default(), &app, RegisteredStatus::Up);
     }
 
     #[test]
     fn an_app_in_production_can_get_a_new_contract() {
         let mut client = TestClient::default();
-        let app = SidecarApp { environment: "production".to_owned(), ..app(None) };
+        let app = SidecarApp {
+            environment: "production".to_owned(),
+            ..app(None)
+        };
         let service_id = register(&mut client, &app, RegisteredStatus::Up);
         for text in ["openapi: 3.0.0", "openapi: 3.1.0"] {
             let contract = SidecarContract::new("cats", text.to_owned());
-            client.registry.run(&contract.upload(&app.tenant, &service_id, 2));
-            assert!(contract.is_shown_by(&client.registry.run(&contract.search(&app.tenant, &service_id, 2)).0));
+            client
+                .registry
+                .run(&contract.upload(&app.tenant, &service_id, 2));
+            assert!(
+                contract.is_shown_by(
+                    &client
+                        .registry
+                        .run(&contract.search(&app.tenant, &service_id, 2))
+                        .0
+                )
+            );
         }
     }
 
     #[test]
     fn an_app_that_clients_cannot_call_is_never_up() {
         let statuses = [true, false].map(|is_healthy| app(None).status(is_healthy));
-        assert_eq!(statuses, [RegisteredStatus::OutOfService, RegisteredStatus::Down]);
+        assert_eq!(
+            statuses,
+            [RegisteredStatus::OutOfService, RegisteredStatus::Down]
+        );
     }
 
     #[test]
@@ -236,21 +339,47 @@ mod tests {
         let other = json!({ "instance": { "instanceId": "b", "hostName": "b", "endpoints": ["rest://b:1"] } });
         let called = |client: &TestClient| {
             let draft = Draft::new(&client.registry.store, &|_| None, 0);
-            find_callable(&app.tenant, ["", "default", "cats"], ("default", "web"), &draft).unwrap()
+            find_callable(
+                &app.tenant,
+                ["", "default", "cats"],
+                ("default", "web"),
+                &draft,
+            )
+            .unwrap()
         };
         client.done(&format!("POST {instances}"), &other);
-        client.registry.run(&unregister(&app.tenant, [&service_id, "n1-8080"], 2));
-        assert_eq!(called(&client), CallableService::OfNodes, "only nodes serve the app");
+        client
+            .registry
+            .run(&unregister(&app.tenant, [&service_id, "n1-8080"], 2));
+        assert_eq!(
+            called(&client),
+            CallableService::OfNodes,
+            "only nodes serve the app"
+        );
         client.done(&format!("DELETE {instances}/b"), &json!(null));
         client.done(&format!("POST {instances}"), &other);
-        assert_eq!(called(&client), CallableService::OfNodes, "also when the app has had no instance");
+        assert_eq!(
+            called(&client),
+            CallableService::OfNodes,
+            "also when the app has had no instance"
+        );
         let versions = ["0.9.0", "2.0.0"].map(|version| client.create("cats", version));
         for id in &versions {
             client.done(&format!("POST microservices/{id}/instances"), &other);
         }
-        assert_eq!(called(&client), CallableService::OfNodes, "no other version takes its place");
-        client.done(&format!("DELETE microservices/{service_id}?force=true"), &json!(null));
-        assert!(matches!(called(&client), CallableService::Found(_)), "the name is free");
+        assert_eq!(
+            called(&client),
+            CallableService::OfNodes,
+            "no other version takes its place"
+        );
+        client.done(
+            &format!("DELETE microservices/{service_id}?force=true"),
+            &json!(null),
+        );
+        assert!(
+            matches!(called(&client), CallableService::Found(_)),
+            "the name is free"
+        );
     }
 
     #[test]
@@ -260,7 +389,12 @@ mod tests {
         let app = app(None);
         register(&mut client, &app, RegisteredStatus::Up);
         let draft = Draft::new(&client.registry.store, &|_| None, 0);
-        let called = find_callable(&app.tenant, ["", "default", "cats"], ("default", "web"), &draft);
+        let called = find_callable(
+            &app.tenant,
+            ["", "default", "cats"],
+            ("default", "web"),
+            &draft,
+        );
         assert_eq!(called.unwrap(), CallableService::OfNodes);
     }
 
@@ -268,7 +402,10 @@ mod tests {
     fn other_metadata_replaces_the_instance_and_the_same_is_a_heartbeat() {
         let mut registry = MemoryRegistry::default();
         for (path, is_written) in [("/a", true), ("/a", false), ("/b", true)] {
-            let app = SidecarApp { properties: [("context-path".to_owned(), path.to_owned())].into(), ..app(None) };
+            let app = SidecarApp {
+                properties: [("context-path".to_owned(), path.to_owned())].into(),
+                ..app(None)
+            };
             let (_, changes) = registry.run(&app.registration(RegisteredStatus::Up, 0));
             assert_eq!(!changes.is_empty(), is_written, "{path}");
         }

@@ -63,23 +63,38 @@ fn own_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>,
 
 /// `GET govern/statistics`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&TenantStatistics { statistics: count_all(call, draft)? }))
+    Ok(RegistryAnswer::json(&TenantStatistics {
+        statistics: count_all(call, draft)?,
+    }))
 }
 
 pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistics, Failure> {
     let (services, tenant) = (own_services(call, draft)?, &call.tenant);
     let mut instances_of = BTreeMap::new();
     for service in &services {
-        let MicroService { service_id, environment, app_id, service_name, .. } = service;
-        *instances_of.entry([environment, app_id, service_name]).or_default() +=
-            draft.texts_below(&tenant.instances(service_id)).count();
+        let MicroService {
+            service_id,
+            environment,
+            app_id,
+            service_name,
+            ..
+        } = service;
+        *instances_of
+            .entry([environment, app_id, service_name])
+            .or_default() += draft.texts_below(&tenant.instances(service_id)).count();
     }
     let online_count = instances_of.values().filter(|count| **count > 0).count();
     let count_by_domain = draft.texts_below(&tenant.domain_instances()).count();
     let apps: BTreeSet<&String> = services.iter().map(|service| &service.app_id).collect();
     Ok(RegistryStatistics {
-        services: Some(ServiceCount { count: instances_of.len(), online_count }),
-        instances: Some(InstanceCount { count: instances_of.values().sum(), count_by_domain }),
+        services: Some(ServiceCount {
+            count: instances_of.len(),
+            online_count,
+        }),
+        instances: Some(InstanceCount {
+            count: instances_of.values().sum(),
+            count_by_domain,
+        }),
         apps: Some(AppCount { count: apps.len() }),
     })
 }
@@ -89,8 +104,12 @@ pub fn apps(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let wanted = call.request.query("env").unwrap_or_default();
     validate::environment(wanted)?;
     let services = own_services(call, draft)?.into_iter();
-    let chosen = services.filter(|service| ["", &*service.environment].contains(&wanted) && call.access.sees(service));
-    Ok(RegistryAnswer::json(&AppList { app_ids: chosen.map(|service| service.app_id).collect() }))
+    let chosen = services.filter(|service| {
+        ["", &*service.environment].contains(&wanted) && call.access.sees(service)
+    });
+    Ok(RegistryAnswer::json(&AppList {
+        app_ids: chosen.map(|service| service.app_id).collect(),
+    }))
 }
 
 /// `GET govern/relations`
@@ -99,14 +118,40 @@ pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     for service in own_services(call, draft)? {
         let provider_ids = providers_of(&call.tenant, &service.service_id, draft)?;
         let providers = services_of(&call.tenant, &provider_ids, draft)?;
-        let MicroService { service_id: id, service_name: name, app_id, version, .. } = service;
-        let from = RelationNode { id, name, app_id, version, ..RelationNode::default() };
+        let MicroService {
+            service_id: id,
+            service_name: name,
+            app_id,
+            version,
+            ..
+        } = service;
+        let from = RelationNode {
+            id,
+            name,
+            app_id,
+            version,
+            ..RelationNode::default()
+        };
         lines.extend(providers.into_iter().map(|provider| {
             let (id, name) = (provider.service_id, provider.service_name);
-            let to = RelationNode { id, name, ..RelationNode::default() };
-            RelationLine { from: from.clone(), to, r#type: "", color: "", descriptor: "" }
+            let to = RelationNode {
+                id,
+                name,
+                ..RelationNode::default()
+            };
+            RelationLine {
+                from: from.clone(),
+                to,
+                r#type: "",
+                color: "",
+                descriptor: "",
+            }
         }));
         nodes.push(from);
     }
-    Ok(RegistryAnswer::json(&RelationGraph { nodes, lines, circles: None }))
+    Ok(RegistryAnswer::json(&RelationGraph {
+        nodes,
+        lines,
+        circles: None,
+    }))
 }

@@ -1,4 +1,5 @@
-//! The tags of a service. Finds can ask for services that have a tag, and access rules can name tags of consumers.
+//! The tags of a service. Finds can ask for services that have a tag, and access rules can name
+//! tags of consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,9 @@ struct TagMap {
 /// `GET microservices/{id}/tags`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service = required(call, draft)?;
-    let tags = draft.peek(&call.tenant.tags(&service.service_id))?.unwrap_or_default();
+    let tags = draft
+        .peek(&call.tenant.tags(&service.service_id))?
+        .unwrap_or_default();
     Ok(RegistryAnswer::json(&TagMap { tags }))
 }
 
@@ -36,11 +39,16 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `PUT microservices/{id}/tags/{key}?value=`: changes a tag that the service has.
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (key, value) = (call.parameter(3), call.request.query("value").unwrap_or_default());
+    let (key, value) = (
+        call.parameter(3),
+        call.request.query("value").unwrap_or_default(),
+    );
     validate::tag(key)?;
     validate::tag(value)?;
     let service = required(call, draft)?;
-    let mut tags = draft.get(&call.tenant.tags(&service.service_id))?.unwrap_or_default();
+    let mut tags = draft
+        .get(&call.tenant.tags(&service.service_id))?
+        .unwrap_or_default();
     value.clone_into(tags.get_mut(key).ok_or_else(|| missing(key))?);
     replace(call, &service.service_id, &tags, draft)?;
     Ok(RegistryAnswer::empty())
@@ -51,7 +59,9 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let keys: BTreeSet<&str> = call.parameter(3).split(',').collect();
     keys.iter().try_for_each(|key| validate::tag(key))?;
     let service = required(call, draft)?;
-    let mut tags = draft.get(&call.tenant.tags(&service.service_id))?.unwrap_or_default();
+    let mut tags = draft
+        .get(&call.tenant.tags(&service.service_id))?
+        .unwrap_or_default();
     for key in keys {
         tags.remove(key).ok_or_else(|| missing(key))?;
     }
@@ -60,7 +70,10 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 fn missing(key: &str) -> RegistryError {
-    RegistryError::new(ErrorCode::TagNotExists, format!("the service has no tag '{key}'"))
+    RegistryError::new(
+        ErrorCode::TagNotExists,
+        format!("the service has no tag '{key}'"),
+    )
 }
 
 /// Makes these the tags of a service.

@@ -24,19 +24,38 @@ pub struct TestClient {
 }
 
 impl TestClient {
-    /// Sends a request such as `GET microservices`, and returns status and body. `body`: null for none.
+    /// Sends a request such as `GET microservices`, and returns status and body. `body`: null for
+    /// none.
     pub fn send(&mut self, line: &str, body: &Value) -> (u16, Value) {
-        self.send_text(line, &if body.is_null() { String::new() } else { body.to_string() })
+        self.send_text(
+            line,
+            &if body.is_null() {
+                String::new()
+            } else {
+                body.to_string()
+            },
+        )
     }
 
     /// As [`TestClient::send`], with any text as body.
     pub fn send_text(&mut self, line: &str, body: &str) -> (u16, Value) {
         let (method, path) = line.split_once(' ').unwrap();
-        let path = if path.starts_with('/') { path.to_owned() } else { format!("/v4/default/registry/{path}") };
+        let path = if path.starts_with('/') {
+            path.to_owned()
+        } else {
+            format!("/v4/default/registry/{path}")
+        };
         self.sent += 1;
         let (method, uri) = (method.parse().unwrap(), path.parse().unwrap());
         let body = body.to_owned().into();
-        let request = RegistryRequest::new(&method, &uri, self.headers.clone(), body, self.now, self.sent);
+        let request = RegistryRequest::new(
+            &method,
+            &uri,
+            self.headers.clone(),
+            body,
+            self.now,
+            self.sent,
+        );
         let request = self.app.iter().fold(request, through_sidecar);
         let (answer, changes) = self.registry.run(&request);
         self.changes = changes;
@@ -56,12 +75,18 @@ impl TestClient {
     /// The error code of a request that is refused.
     pub fn refused(&mut self, line: &str, body: &Value) -> String {
         let (_, answer) = self.send(line, body);
-        answer["errorCode"].as_str().unwrap_or_else(|| panic!("{line} succeeds: {answer}")).to_owned()
+        answer["errorCode"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{line} succeeds: {answer}"))
+            .to_owned()
     }
 
     /// Creates a service with this name and version, and returns its id.
     pub fn create(&mut self, name: &str, version: &str) -> String {
         let body = serde_json::json!({ "service": { "serviceName": name, "version": version } });
-        self.done("POST microservices", &body)["serviceId"].as_str().unwrap().to_owned()
+        self.done("POST microservices", &body)["serviceId"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     }
 }

@@ -8,7 +8,10 @@ use crate::model::MicroServiceInstance;
 use crate::tenant::Tenant;
 
 pub fn tenant() -> Tenant {
-    Tenant { domain: "default".to_owned(), project: "default".to_owned() }
+    Tenant {
+        domain: "default".to_owned(),
+        project: "default".to_owned(),
+    }
 }
 
 impl TestClient {
@@ -20,10 +23,19 @@ impl TestClient {
 
     /// Writes an instance whose host has this name.
     pub fn put_instance(&mut self, service_id: &str, instance_id: &str, host_name: &str) {
-        let [service_id, instance_id, host_name] = [service_id, instance_id, host_name].map(str::to_owned);
-        let instance = MicroServiceInstance { service_id, instance_id, host_name, ..MicroServiceInstance::default() };
+        let [service_id, instance_id, host_name] =
+            [service_id, instance_id, host_name].map(str::to_owned);
+        let instance = MicroServiceInstance {
+            service_id,
+            instance_id,
+            host_name,
+            ..MicroServiceInstance::default()
+        };
         self.changes = self.registry.write(|draft| {
-            draft.put(&tenant().instance(&instance.service_id, &instance.instance_id), &instance);
+            draft.put(
+                &tenant().instance(&instance.service_id, &instance.instance_id),
+                &instance,
+            );
             draft.put(&tenant().instance_change(&instance.service_id), &());
         });
     }
@@ -37,7 +49,8 @@ impl TestClient {
 
     /// Sends the next requests in the name of this service; of none, if the id is empty.
     pub fn call_as(&mut self, consumer_id: &str) {
-        self.headers.insert("x-consumerid", HeaderValue::from_str(consumer_id).unwrap());
+        self.headers
+            .insert("x-consumerid", HeaderValue::from_str(consumer_id).unwrap());
     }
 
     /// The ids of the instances in the answer, in their order.
@@ -47,11 +60,19 @@ impl TestClient {
 
     /// The revision of the last answer.
     pub fn revision(&self) -> String {
-        self.last.as_ref().unwrap().headers["x-resource-revision"].to_str().unwrap().to_owned()
+        self.last.as_ref().unwrap().headers["x-resource-revision"]
+            .to_str()
+            .unwrap()
+            .to_owned()
     }
 }
 
 pub fn instance_ids(answer: &Value) -> Vec<String> {
-    let instances = answer["instances"].as_array().map_or(&[][..], Vec::as_slice);
-    instances.iter().map(|instance| instance["instanceId"].as_str().unwrap().to_owned()).collect()
+    let instances = answer["instances"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    instances
+        .iter()
+        .map(|instance| instance["instanceId"].as_str().unwrap().to_owned())
+        .collect()
 }

@@ -1,5 +1,5 @@
-//! The tests of the original registry, as requests to this one. A test's name begins with the numbers of its lines in
-//! `tests/REGISTRY.md`.
+//! The tests of the original registry, as requests to this one. A test's name begins with the
+//! numbers of its lines in `tests/REGISTRY.md`.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,9 @@ fn x(count: usize) -> String {
 
 /// The first object, with the fields of the second one.
 fn with(mut object: Value, fields: Value) -> Value {
-    let (Value::Object(all), Value::Object(fields)) = (&mut object, fields) else { panic!("both are objects") };
+    let (Value::Object(all), Value::Object(fields)) = (&mut object, fields) else {
+        panic!("both are objects")
+    };
     all.extend(fields);
     object
 }
@@ -31,13 +33,20 @@ impl TestClient {
         for (line, body, code) in cases {
             let (status, answer) = self.send(line, &body);
             let found = answer["errorCode"].as_str().unwrap_or_default();
-            assert_eq!((found, status), (code, if code.is_empty() { 200 } else { 400 }), "{line} {body}: {answer}");
+            assert_eq!(
+                (found, status),
+                (code, if code.is_empty() { 200 } else { 400 }),
+                "{line} {body}: {answer}"
+            );
         }
     }
 
     /// Registers an instance with this id.
     fn register(&mut self, service_id: &str, instance_id: &str) {
         let instance = json!({ "instanceId": instance_id, "hostName": "host", "endpoints": ["rest://10.0.0.1:8080"] });
-        self.done(&format!("POST microservices/{service_id}/instances"), &json!({ "instance": instance }));
+        self.done(
+            &format!("POST microservices/{service_id}/instances"),
+            &json!({ "instance": instance }),
+        );
     }
 }

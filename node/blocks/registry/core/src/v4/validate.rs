@@ -11,12 +11,21 @@ fn refuse(field: &str, value: &str, rule: &str) -> RegistryError {
 }
 
 fn check(valid: bool, field: &str, value: &str, rule: &str) -> Checked {
-    if valid { Ok(()) } else { Err(refuse(field, value, rule)) }
+    if valid {
+        Ok(())
+    } else {
+        Err(refuse(field, value, rule))
+    }
 }
 
 /// At most `max` characters.
 pub(crate) fn at_most(field: &str, value: &str, max: usize) -> Checked {
-    check(value.chars().count() <= max, field, value, &format!("at most {max} characters"))
+    check(
+        value.chars().count() <= max,
+        field,
+        value,
+        &format!("at most {max} characters"),
+    )
 }
 
 /// 1 to `max` characters.
@@ -26,48 +35,85 @@ pub(crate) fn within(field: &str, value: &str, max: usize) -> Checked {
 }
 
 pub(crate) fn one_of(field: &str, value: &str, values: &[&str]) -> Checked {
-    check(values.contains(&value), field, value, &format!("one of {}", values.join(", ")))
+    check(
+        values.contains(&value),
+        field,
+        value,
+        &format!("one of {}", values.join(", ")),
+    )
 }
 
-/// Letters, digits and `inner`, beginning and ending with a letter or digit. An empty text is valid.
+/// Letters, digits and `inner`, beginning and ending with a letter or digit. An empty text is
+/// valid.
 fn is_name(value: &str, inner: &str) -> bool {
     let plain = |letter: char| letter.is_ascii_alphanumeric();
-    value.chars().all(|letter| plain(letter) || inner.contains(letter))
+    value
+        .chars()
+        .all(|letter| plain(letter) || inner.contains(letter))
         && value.chars().next().is_none_or(plain)
         && value.chars().next_back().is_none_or(plain)
 }
 
 /// A name of at most `max` characters: of an application, a service, a framework. It may be empty.
 pub(crate) fn name(field: &str, value: &str, max: usize) -> Checked {
-    check(is_name(value, "_-."), field, value, "letters, digits and '_-.' between them")?;
+    check(
+        is_name(value, "_-."),
+        field,
+        value,
+        "letters, digits and '_-.' between them",
+    )?;
     at_most(field, value, max)
 }
 
 /// The name of a service with its alias, as requests look for it.
 pub(crate) fn name_or_alias(field: &str, value: &str, max: usize) -> Checked {
-    check(is_name(value, "_-.:"), field, value, "letters, digits and '_-.:' between them")?;
+    check(
+        is_name(value, "_-.:"),
+        field,
+        value,
+        "letters, digits and '_-.:' between them",
+    )?;
     within(field, value, max)
 }
 
 /// Characters other than white space, at most `max` of them. It may be empty.
 pub(crate) fn visible(field: &str, value: &str, max: usize) -> Checked {
-    check(!value.contains(char::is_whitespace), field, value, "no white space")?;
+    check(
+        !value.contains(char::is_whitespace),
+        field,
+        value,
+        "no white space",
+    )?;
     at_most(field, value, max)
 }
 
 /// `inner` and letters and digits, in any order.
 pub(crate) fn letters(field: &str, value: &str, inner: &str, max: usize) -> Checked {
-    let valid = value.chars().all(|letter| letter.is_ascii_alphanumeric() || inner.contains(letter));
-    check(valid, field, value, &format!("letters, digits and '{inner}'"))?;
+    let valid = value
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || inner.contains(letter));
+    check(
+        valid,
+        field,
+        value,
+        &format!("letters, digits and '{inner}'"),
+    )?;
     at_most(field, value, max)
 }
 
 /// One to four numbers up to 32767, with dots between them.
 pub(crate) fn version(field: &str, value: &str) -> Checked {
-    let part =
-        |part: &str| part.bytes().all(|byte| byte.is_ascii_digit()) && part.parse().is_ok_and(|n: u32| n <= 32_767);
+    let part = |part: &str| {
+        part.bytes().all(|byte| byte.is_ascii_digit())
+            && part.parse().is_ok_and(|n: u32| n <= 32_767)
+    };
     let valid = (1..=4).contains(&value.split('.').count()) && value.split('.').all(part);
-    check(valid && value.len() <= 64, field, value, "one to four numbers up to 32767, with dots between them")
+    check(
+        valid && value.len() <= 64,
+        field,
+        value,
+        "one to four numbers up to 32767, with dots between them",
+    )
 }
 
 /// The id of a service in a path.
@@ -90,7 +136,12 @@ pub(crate) fn not_blank(field: &str, value: &str, max: usize) -> Checked {
 
 /// A number from `min` to `max`.
 pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> Checked {
-    check((min..=max).contains(&value), field, &value.to_string(), &format!("{min} to {max}"))
+    check(
+        (min..=max).contains(&value),
+        field,
+        &value.to_string(),
+        &format!("{min} to {max}"),
+    )
 }
 
 /// Refuses `more` rows of a kind where `count` exist, if `max` are allowed.
@@ -98,7 +149,9 @@ pub(crate) fn quota(kind: &str, max: usize, count: usize, more: usize) -> Checke
     if count.saturating_add(more) <= max {
         return Ok(());
     }
-    let detail = format!("no quota to create {kind}, max num is {max}, curNum is {count}, apply num is {more}");
+    let detail = format!(
+        "no quota to create {kind}, max num is {max}, curNum is {count}, apply num is {more}"
+    );
     Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail))
 }
 
@@ -150,7 +203,20 @@ mod tests {
         for valid in ["1", "1.4", "1.4.0.0", "1.32767", "0.0.1"] {
             assert!(version("f", valid).is_ok(), "{valid}");
         }
-        for invalid in ["", "latest", "1-2", "1+", "a", "60000", ".", "1.", ".1", "1.1.1.1.1", "1.32768.0", "1.a.0"] {
+        for invalid in [
+            "",
+            "latest",
+            "1-2",
+            "1+",
+            "a",
+            "60000",
+            ".",
+            "1.",
+            ".1",
+            "1.1.1.1.1",
+            "1.32768.0",
+            "1.a.0",
+        ] {
             assert!(version("f", invalid).is_err(), "{invalid}");
         }
     }

@@ -6,7 +6,8 @@ const MAX_PARTS: usize = 4;
 const MAX_PART: u64 = 32_767;
 const MAX_RULE: usize = 129;
 
-/// The version as a number that sorts as versions do. `None`: the text is no version; it sorts before all others.
+/// The version as a number that sorts as versions do. `None`: the text is no version; it sorts
+/// before all others.
 pub fn version_number(version: &str) -> Option<u64> {
     let mut parts = version.split('.');
     let mut number = 0;
@@ -18,7 +19,9 @@ pub fn version_number(version: &str) -> Option<u64> {
 
 fn part_number(part: &str) -> Option<u64> {
     let digits = part.bytes().all(|byte| byte.is_ascii_digit());
-    part.parse().ok().filter(|number| digits && *number <= MAX_PART)
+    part.parse()
+        .ok()
+        .filter(|number| digits && *number <= MAX_PART)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +42,12 @@ impl<'a> VersionRule<'a> {
         if text.len() > MAX_RULE {
             return None;
         }
-        // In a query, an unescaped `+` arrives as a space. The Go client escapes it twice, so it arrives as `%2B`.
-        if let Some(lowest) = ["+", " ", "%2B"].iter().find_map(|plus| text.strip_suffix(plus)) {
+        // In a query, an unescaped `+` arrives as a space. The Go client escapes it twice, so it
+        // arrives as `%2B`.
+        if let Some(lowest) = ["+", " ", "%2B"]
+            .iter()
+            .find_map(|plus| text.strip_suffix(plus))
+        {
             return version_number(lowest).map(VersionRule::From);
         }
         if let Some((one, other)) = text.split_once('-') {
@@ -68,7 +75,11 @@ impl<'a> VersionRule<'a> {
                 VersionRule::Between(lowest, end) => (lowest..end).contains(&number),
             }
         };
-        versions.into_iter().filter(|(version, _)| fits(version)).map(|(_, value)| value).collect()
+        versions
+            .into_iter()
+            .filter(|(version, _)| fits(version))
+            .map(|(_, value)| value)
+            .collect()
     }
 }
 
@@ -78,14 +89,43 @@ mod tests {
 
     #[test]
     fn versions_sort_by_their_numbers() {
-        let ascending = ["no version", "0", "0.0.0.1", "1.0", "1.0.1", "1.0.1.32767", "1.0.9", "1.0.10", "1.10", "4"];
+        let ascending = [
+            "no version",
+            "0",
+            "0.0.0.1",
+            "1.0",
+            "1.0.1",
+            "1.0.1.32767",
+            "1.0.9",
+            "1.0.10",
+            "1.10",
+            "4",
+        ];
         for pair in ascending.windows(2) {
-            assert!(version_number(pair[0]) < version_number(pair[1]), "{pair:?}");
+            assert!(
+                version_number(pair[0]) < version_number(pair[1]),
+                "{pair:?}"
+            );
         }
         assert_eq!(version_number("1.0.1"), version_number("1.0.1.0"));
-        assert!(version_number("1.4").is_some_and(|number| version_number("1.4.0.0") == Some(number)));
-        for invalid in ["", ".", "1.", ".1", "+1", "1+", "1-2", "latest", "60000", "1.32768", "1.0.0.0.0", "1.a", " 1"]
-        {
+        assert!(
+            version_number("1.4").is_some_and(|number| version_number("1.4.0.0") == Some(number))
+        );
+        for invalid in [
+            "",
+            ".",
+            "1.",
+            ".1",
+            "+1",
+            "1+",
+            "1-2",
+            "latest",
+            "60000",
+            "1.32768",
+            "1.0.0.0.0",
+            "1.a",
+            " 1",
+        ] {
             assert_eq!(version_number(invalid), None, "{invalid}");
         }
     }
@@ -93,10 +133,13 @@ mod tests {
     #[test]
     fn rules_choose_versions() {
         let chosen = |rule: &str| {
-            let versions = (1..=10).map(|minor| (format!("1.{minor}"), minor)).collect();
+            let versions = (1..=10)
+                .map(|minor| (format!("1.{minor}"), minor))
+                .collect();
             VersionRule::parse(rule).map(|rule| rule.choose(versions))
         };
-        let down_from = |newest: i32, oldest: i32| Some((oldest..=newest).rev().collect::<Vec<_>>());
+        let down_from =
+            |newest: i32, oldest: i32| Some((oldest..=newest).rev().collect::<Vec<_>>());
         assert_eq!(chosen("latest"), down_from(10, 10));
         assert_eq!(chosen("1.4"), down_from(4, 4));
         assert_eq!(chosen("1.4.0"), Some(vec![]));
@@ -108,7 +151,17 @@ mod tests {
         for every in ["0+", "0.0.0+", "0.0.0 ", "0%2B", "1+"] {
             assert_eq!(chosen(every), down_from(10, 1), "{every}");
         }
-        for invalid in ["", " ", "+", "-", "1.32768.0", "1.0.0-1.32768.0", "1-2-3", "newest", &"1".repeat(130)] {
+        for invalid in [
+            "",
+            " ",
+            "+",
+            "-",
+            "1.32768.0",
+            "1.0.0-1.32768.0",
+            "1-2-3",
+            "newest",
+            &"1".repeat(130),
+        ] {
             assert_eq!(chosen(invalid), None, "{invalid}");
         }
     }
@@ -117,6 +170,10 @@ mod tests {
     fn every_version_includes_one_that_is_not_valid() {
         let versions = vec![("next".to_owned(), 0), ("0".to_owned(), 1)];
         assert_eq!(VersionRule::EVERY.choose(versions), [1, 0]);
-        assert!(VersionRule::EVERY.choose(Vec::<(String, i32)>::new()).is_empty());
+        assert!(
+            VersionRule::EVERY
+                .choose(Vec::<(String, i32)>::new())
+                .is_empty()
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The frames for watchers. `GET microservices/{id}/watcher` is a websocket that reports new, changed and removed
-//! instances of the service's providers.
+//! The frames for watchers. `GET microservices/{id}/watcher` is a websocket that reports new,
+//! changed and removed instances of the service's providers.
 //!
 //! A consumer is told of a provider on which it has a stored dependency. A frame is a JSON text:
 //!
@@ -26,7 +26,8 @@ use crate::model::{MicroService, ServiceKey};
 use crate::store::{RowChange, RowStore, StoredRow};
 use crate::tenant::Tenant;
 
-/// The only frame for the watcher of a service that does not exist. The connection is closed after it.
+/// The only frame for the watcher of a service that does not exist. The connection is closed after
+/// it.
 pub const UNKNOWN_SERVICE: &str = "service does not exist";
 /// How many frames of existing instances are made at once.
 const MAX_PIECE: usize = 1_000;
@@ -45,8 +46,8 @@ pub struct WatchFrame {
     pub text: Bytes,
 }
 
-/// `GET microservices/{id}/watcher` and `GET microservices/{id}/instances/{id}/heartbeat` are websockets. This is the
-/// answer to requests that do not ask for one.
+/// `GET microservices/{id}/watcher` and `GET microservices/{id}/instances/{id}/heartbeat` are
+/// websockets. This is the answer to requests that do not ask for one.
 pub(crate) fn without_upgrade(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::text(StatusCode::BAD_REQUEST, "Bad Request"))
 }
@@ -56,14 +57,27 @@ struct ProviderFrame {
     key: ServiceKey,
 }
 
-/// Whether the account that watches sees the provider in this frame. Otherwise it could read here what a find refuses.
+/// Whether the account that watches sees the provider in this frame. Otherwise it could read here
+/// what a find refuses.
 pub fn is_seen(frame: &[u8], access: &CallerAccess) -> bool {
     if !access.is_limited() {
         return true;
     }
-    let Ok(ProviderFrame { key }) = serde_json::from_slice(frame) else { return false };
-    let ServiceKey { environment, app_id, service_name, .. } = key;
-    access.sees(&MicroService { environment, app_id, service_name, ..MicroService::default() })
+    let Ok(ProviderFrame { key }) = serde_json::from_slice(frame) else {
+        return false;
+    };
+    let ServiceKey {
+        environment,
+        app_id,
+        service_name,
+        ..
+    } = key;
+    access.sees(&MicroService {
+        environment,
+        app_id,
+        service_name,
+        ..MicroService::default()
+    })
 }
 
 /// Frames of existing instances, in the order of their rows.
@@ -75,8 +89,8 @@ pub struct PresentFrames {
     pub next: Option<Box<[u8]>>,
 }
 
-/// The frames for a new watcher: the instances that its service may use, piece by piece. `from`: `next` of the piece
-/// before, or empty for the first one. `None`: there is no such service.
+/// The frames for a new watcher: the instances that its service may use, piece by piece. `from`:
+/// `next` of the piece before, or empty for the first one. `None`: there is no such service.
 ///
 /// # Errors
 ///
@@ -97,7 +111,9 @@ fn present_frames(
     rows: &Draft<'_>,
     is_wanted: impl Fn(&MicroService) -> bool,
 ) -> Result<Option<PresentFrames>, Failure> {
-    let Some(consumer) = rows.peek(&tenant.service(consumer_id))? else { return Ok(None) };
+    let Some(consumer) = rows.peek(&tenant.service(consumer_id))? else {
+        return Ok(None);
+    };
     let mut piece = PresentFrames::default();
     let mut providers = services_of(tenant, &providers_of(tenant, consumer_id, rows)?, rows)?;
     providers.sort_by(|one, other| one.service_id.cmp(&other.service_id));
@@ -109,7 +125,9 @@ fn present_frames(
         }
         let admitted = admission(tenant, &consumer, &provider, rows)?;
         if admitted.is_none() {
-            piece.frames.push(frame_text("EXPIRE", tenant, &provider, b"{}"));
+            piece
+                .frames
+                .push(frame_text("EXPIRE", tenant, &provider, b"{}"));
         }
         if admitted != Some(true) {
             continue;
@@ -119,7 +137,9 @@ fn present_frames(
                 piece.next = Some(key.into());
                 return Ok(Some(piece));
             }
-            piece.frames.push(frame_text("UPDATE", tenant, &provider, instance));
+            piece
+                .frames
+                .push(frame_text("UPDATE", tenant, &provider, instance));
         }
     }
     Ok(Some(piece))
@@ -139,33 +159,61 @@ pub fn frames_of(
     let removed = Draft::new(&removed, &no_large_rows, 0);
     let mut frames = Vec::new();
     let with_service = instances_with_service(changes, rows);
-    for (provider, changes) in by_service(RegistryTable::Instance, changes.iter().chain(&with_service)) {
-        let Some(audience) = Audience::of(&provider, &[rows, &removed], is_watched)? else { continue };
+    for (provider, changes) in
+        by_service(RegistryTable::Instance, changes.iter().chain(&with_service))
+    {
+        let Some(audience) = Audience::of(&provider, &[rows, &removed], is_watched)? else {
+            continue;
+        };
         let (audience, expiry) = audience.only_admitted(rows)?;
         frames.extend(expiry);
-        frames.extend(changes.into_iter().filter_map(|change| audience.instance_frame(change)));
+        frames.extend(
+            changes
+                .into_iter()
+                .filter_map(|change| audience.instance_frame(change)),
+        );
     }
-    // A dependency is stored shortly after a find has shown it. The consumer may have missed a change since then.
+    // A dependency is stored shortly after a find has shown it. The consumer may have missed a
+    // change since then.
     for ((tenant, consumer_id), changes) in by_service(RegistryTable::Provider, changes) {
-        let new: BTreeSet<_> =
-            changes.iter().filter(|change| change.before.is_none()).map(|change| keys::texts(&change.key)).collect();
+        let new: BTreeSet<_> = changes
+            .iter()
+            .filter(|change| change.before.is_none())
+            .map(|change| keys::texts(&change.key))
+            .collect();
         if !new.is_empty() && is_watched(&tenant, &consumer_id) {
-            let is_new = |provider: &MicroService| new.iter().any(|key| key.get(3..) == Some(&name_of(provider)));
-            let piece = present_frames(&tenant, &consumer_id, b"", rows, is_new)?.unwrap_or_default();
-            let frame = |text| WatchFrame { tenant: tenant.clone(), consumer_ids: vec![consumer_id.clone()], text };
+            let is_new = |provider: &MicroService| {
+                new.iter()
+                    .any(|key| key.get(3..) == Some(&name_of(provider)))
+            };
+            let piece =
+                present_frames(&tenant, &consumer_id, b"", rows, is_new)?.unwrap_or_default();
+            let frame = |text| WatchFrame {
+                tenant: tenant.clone(),
+                consumer_ids: vec![consumer_id.clone()],
+                text,
+            };
             frames.extend(piece.frames.into_iter().map(frame));
             if piece.next.is_some() {
                 frames.extend(expiries(&tenant, &consumer_id, rows, is_new)?);
             }
         }
     }
-    let (rules, tags) = (by_service(RegistryTable::Rule, changes), by_service(RegistryTable::Tags, changes));
+    let (rules, tags) = (
+        by_service(RegistryTable::Rule, changes),
+        by_service(RegistryTable::Tags, changes),
+    );
     for provider in rules.keys().chain(tags.keys()).collect::<BTreeSet<_>>() {
-        frames
-            .extend(Audience::of(provider, &[rows], is_watched)?.and_then(|audience| audience.frame("EXPIRE", b"{}")));
+        frames.extend(
+            Audience::of(provider, &[rows], is_watched)?
+                .and_then(|audience| audience.frame("EXPIRE", b"{}")),
+        );
     }
     // Access rules of providers look at the tags of their consumers.
-    for (tenant, consumer_id) in tags.into_keys().filter(|(tenant, consumer_id)| is_watched(tenant, consumer_id)) {
+    for (tenant, consumer_id) in tags
+        .into_keys()
+        .filter(|(tenant, consumer_id)| is_watched(tenant, consumer_id))
+    {
         frames.extend(expiries(&tenant, &consumer_id, rows, |_provider| true)?);
     }
     Ok(frames)
@@ -173,30 +221,44 @@ pub fn frames_of(
 
 /// The unchanged instances of services that have come or gone, as if they had come or gone, too.
 ///
-/// Only a node that copies the rows has such instances: it gets a service and its instances in different pieces.
-/// Changes of instances have no frames while their service is missing, since a frame names the service.
+/// Only a node that copies the rows has such instances: it gets a service and its instances in
+/// different pieces. Changes of instances have no frames while their service is missing, since a
+/// frame names the service.
 fn instances_with_service(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowChange> {
-    let changed: BTreeSet<&[u8]> =
-        changes.iter().filter(|change| has_new_value(change)).map(|change| &*change.key).collect();
+    let changed: BTreeSet<&[u8]> = changes
+        .iter()
+        .filter(|change| has_new_value(change))
+        .map(|change| &*change.key)
+        .collect();
     let mut instances = Vec::new();
     for ((tenant, service_id), changes) in by_service(RegistryTable::Service, changes) {
-        let was_there = changes.first().is_some_and(|change| change.before.is_some());
+        let was_there = changes
+            .first()
+            .is_some_and(|change| change.before.is_some());
         let is_there = changes.last().is_some_and(|change| change.after.is_some());
         if was_there == is_there {
             continue;
         }
         let prefix = tenant.instances(&service_id);
-        for (key, revision, value) in rows.revised_below(&prefix).filter(|(key, ..)| !changed.contains(key)) {
+        for (key, revision, value) in rows
+            .revised_below(&prefix)
+            .filter(|(key, ..)| !changed.contains(key))
+        {
             let row = Some(StoredRow::new(key, revision, value));
             let (before, after) = if is_there { (None, row) } else { (row, None) };
-            instances.push(RowChange { key: key.into(), before, after });
+            instances.push(RowChange {
+                key: key.into(),
+                before,
+                after,
+            });
         }
     }
     instances
 }
 
-/// Whether the consumer may use the provider. `None`: the rules are over the budget, so the consumer must find the
-/// provider again. That request has a larger budget, and does not run on a worker.
+/// Whether the consumer may use the provider. `None`: the rules are over the budget, so the
+/// consumer must find the provider again. That request has a larger budget, and does not run on a
+/// worker.
 fn admission(
     tenant: &Tenant,
     consumer: &MicroService,
@@ -218,10 +280,18 @@ fn expiries(
 ) -> Result<Vec<WatchFrame>, Failure> {
     let providers = services_of(tenant, &providers_of(tenant, consumer_id, rows)?, rows)?;
     let expiry = |provider| {
-        let audience = Audience { tenant: tenant.clone(), provider, consumer_ids: vec![consumer_id.to_owned()] };
+        let audience = Audience {
+            tenant: tenant.clone(),
+            provider,
+            consumer_ids: vec![consumer_id.to_owned()],
+        };
         audience.frame("EXPIRE", b"{}")
     };
-    Ok(providers.into_iter().filter(is_wanted).filter_map(expiry).collect())
+    Ok(providers
+        .into_iter()
+        .filter(is_wanted)
+        .filter_map(expiry)
+        .collect())
 }
 
 /// Tenant and id of a service.
@@ -233,10 +303,19 @@ fn by_service<'a>(
     changes: impl IntoIterator<Item = &'a RowChange>,
 ) -> BTreeMap<ServiceRef, Vec<&'a RowChange>> {
     let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for change in changes.into_iter().filter(|change| is_in(table, change) && has_new_value(change)) {
+    for change in changes
+        .into_iter()
+        .filter(|change| is_in(table, change) && has_new_value(change))
+    {
         if let [domain, project, service_id, ..] = &*keys::texts(&change.key) {
-            let tenant = Tenant { domain: domain.clone(), project: project.clone() };
-            services.entry((tenant, service_id.clone())).or_default().push(change);
+            let tenant = Tenant {
+                domain: domain.clone(),
+                project: project.clone(),
+            };
+            services
+                .entry((tenant, service_id.clone()))
+                .or_default()
+                .push(change);
         }
     }
     services
@@ -250,12 +329,13 @@ fn is_in(table: RegistryTable, change: &RowChange) -> bool {
     change.key.first() == Some(&(table as u8))
 }
 
-/// Deleted services and dependencies. A service is deleted together with its instances, and its consumers must still be
-/// told about these instances.
+/// Deleted services and dependencies. A service is deleted together with its instances, and its
+/// consumers must still be told about these instances.
 fn removed_rows(changes: &[RowChange]) -> RowStore {
     let mut removed = RowStore::default();
     for change in changes.iter().filter(|change| change.after.is_none()) {
-        let is_needed = is_in(RegistryTable::Service, change) || is_in(RegistryTable::Consumer, change);
+        let is_needed =
+            is_in(RegistryTable::Service, change) || is_in(RegistryTable::Consumer, change);
         if let Some(row) = change.before.as_ref().filter(|_| is_needed) {
             removed.put(row.clone());
         }
@@ -281,20 +361,32 @@ impl Audience {
         for rows in places {
             provider = provider.or(rows.peek(&tenant.service(provider_id))?);
         }
-        let Some(provider) = provider else { return Ok(None) };
+        let Some(provider) = provider else {
+            return Ok(None);
+        };
         let mut consumer_ids = BTreeSet::new();
         for rows in places {
             consumer_ids.extend(consumers_of(tenant, &provider, rows)?);
         }
-        let consumer_ids = consumer_ids.into_iter().filter(|consumer_id| is_watched(tenant, consumer_id)).collect();
-        Ok(Some(Self { tenant: tenant.clone(), provider, consumer_ids }))
+        let consumer_ids = consumer_ids
+            .into_iter()
+            .filter(|consumer_id| is_watched(tenant, consumer_id))
+            .collect();
+        Ok(Some(Self {
+            tenant: tenant.clone(),
+            provider,
+            consumer_ids,
+        }))
     }
 
-    /// Only the consumers that may use the provider. The frame is for those whose [`admission`] is not known.
+    /// Only the consumers that may use the provider. The frame is for those whose [`admission`] is
+    /// not known.
     fn only_admitted(mut self, rows: &Draft<'_>) -> Result<(Self, Option<WatchFrame>), Failure> {
         let mut admitted = Vec::new();
         for consumer_id in std::mem::take(&mut self.consumer_ids) {
-            let Some(consumer) = rows.peek(&self.tenant.service(&consumer_id))? else { continue };
+            let Some(consumer) = rows.peek(&self.tenant.service(&consumer_id))? else {
+                continue;
+            };
             match admission(&self.tenant, &consumer, &self.provider, rows)? {
                 Some(true) => admitted.push(consumer_id),
                 Some(false) => {}
@@ -302,7 +394,13 @@ impl Audience {
             }
         }
         let expiry = self.frame("EXPIRE", b"{}");
-        Ok((Self { consumer_ids: admitted, ..self }, expiry))
+        Ok((
+            Self {
+                consumer_ids: admitted,
+                ..self
+            },
+            expiry,
+        ))
     }
 
     fn instance_frame(&self, change: &RowChange) -> Option<WatchFrame> {
@@ -316,7 +414,11 @@ impl Audience {
 
     /// `None`: there is no consumer to tell.
     fn frame(&self, action: &str, instance: &[u8]) -> Option<WatchFrame> {
-        let Self { tenant, provider, consumer_ids } = self;
+        let Self {
+            tenant,
+            provider,
+            consumer_ids,
+        } = self;
         (!consumer_ids.is_empty()).then(|| WatchFrame {
             tenant: tenant.clone(),
             consumer_ids: consumer_ids.clone(),
@@ -327,8 +429,22 @@ impl Audience {
 
 /// Clients read the field `instance` of every frame, so it is there even if it is empty.
 fn frame_text(action: &str, tenant: &Tenant, provider: &MicroService, instance: &[u8]) -> Bytes {
-    let MicroService { environment, app_id, service_name, alias, version, .. } = provider.clone();
-    let key = json!(ServiceKey { tenant: tenant.name(), environment, app_id, service_name, alias, version });
+    let MicroService {
+        environment,
+        app_id,
+        service_name,
+        alias,
+        version,
+        ..
+    } = provider.clone();
+    let key = json!(ServiceKey {
+        tenant: tenant.name(),
+        environment,
+        app_id,
+        service_name,
+        alias,
+        version
+    });
     let begin = format!("{{\"action\":\"{action}\",\"key\":{key},\"instance\":");
     [begin.as_bytes(), instance, b"}"].concat().into()
 }

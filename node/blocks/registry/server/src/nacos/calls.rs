@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_registry_core::nacos::{NacosInterest, NacosLogin, NacosMessage, NacosRefusal, NacosRequest};
+use callboard_registry_core::nacos::{
+    NacosInterest, NacosLogin, NacosMessage, NacosRefusal, NacosRequest,
+};
 use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use serde_json::json;
 use tokio::sync::watch;
@@ -16,7 +18,8 @@ use super::sessions::NacosSessions;
 use super::stream::COMPUTE_USER;
 use crate::context::RegistryAudience;
 
-/// Older clients do not wait until their stream is set up. So their first request waits for this long.
+/// Older clients do not wait until their stream is set up. So their first request waits for this
+/// long.
 const SETUP_WAIT: Duration = Duration::from_secs(1);
 
 /// One TCP connection of a client of Nacos.
@@ -29,24 +32,44 @@ pub struct NacosConnection {
 
 impl NacosConnection {
     pub(crate) fn new(sessions: Arc<NacosSessions>, audience: RegistryAudience) -> Self {
-        Self { sessions, audience, session: watch::Sender::default() }
+        Self {
+            sessions,
+            audience,
+            session: watch::Sender::default(),
+        }
     }
 
     /// The fields of the response.
-    pub(super) async fn answer(&self, message: &NacosMessage, login: &NacosLogin) -> Result<Bytes, NacosRefusal> {
+    pub(super) async fn answer(
+        &self,
+        message: &NacosMessage,
+        login: &NacosLogin,
+    ) -> Result<Bytes, NacosRefusal> {
         let run = async |session: &NacosSession, operation, name| {
-            let answer = session.run(&operation, &name, login, message.body.clone()).await?;
+            let answer = session
+                .run(&operation, &name, login, message.body.clone())
+                .await?;
             Ok(operation.fields(&name, answer, clock::wall()))
         };
         match self.read(message).await? {
             NacosRequest::ServerCheck => {
                 // Clients use the id only in their logs.
-                let id = format!("{}_{}", self.sessions.parts.context.node, rand::random::<u32>());
-                Ok(json!({ "connectionId": id, "supportAbilityNegotiation": true }).to_string().into())
+                let id = format!(
+                    "{}_{}",
+                    self.sessions.parts.context.node,
+                    rand::random::<u32>()
+                );
+                Ok(
+                    json!({ "connectionId": id, "supportAbilityNegotiation": true })
+                        .to_string()
+                        .into(),
+                )
             }
             NacosRequest::Setup { .. } => Err(NacosRefusal::no_session()),
             NacosRequest::HealthCheck => self.session().await.map(|_| Bytes::from_static(b"{}")),
-            NacosRequest::Run(operation, name) => run(&*self.session().await?, operation, name).await,
+            NacosRequest::Run(operation, name) => {
+                run(&*self.session().await?, operation, name).await
+            }
             NacosRequest::Subscribe(operation, name, interests) => {
                 let session = self.session().await?;
                 // First the subscription and then the read, so that no change falls between them.
@@ -73,15 +96,23 @@ impl NacosConnection {
         }
         let message = message.clone();
         let pool = self.sessions.parts.context.tasks.compute();
-        pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| message.read(budget)).await?
+        pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| {
+            message.read(budget)
+        })
+        .await?
     }
 
     /// The open session. The request is a sign of life.
     async fn session(&self) -> Result<Arc<NacosSession>, NacosRefusal> {
-        let _ = tokio::time::timeout(SETUP_WAIT, self.session.subscribe().wait_for(Option::is_some)).await;
+        let _ = tokio::time::timeout(
+            SETUP_WAIT,
+            self.session.subscribe().wait_for(Option::is_some),
+        )
+        .await;
         let session = self.session.borrow().as_ref().and_then(Weak::upgrade);
-        let session =
-            session.filter(|session| !session.dismissed.is_cancelled()).ok_or_else(NacosRefusal::no_session)?;
+        let session = session
+            .filter(|session| !session.dismissed.is_cancelled())
+            .ok_or_else(NacosRefusal::no_session)?;
         session.silence.store(0, Ordering::Relaxed);
         Ok(session)
     }

@@ -1,4 +1,5 @@
-//! The message `Payload`, which holds every request, response and push (`nacos_grpc_service.proto` of Nacos).
+//! The message `Payload`, which holds every request, response and push (`nacos_grpc_service.proto`
+//! of Nacos).
 
 use std::collections::BTreeMap;
 
@@ -45,18 +46,35 @@ impl NacosEnvelope {
     /// The metadata is too large or malformed.
     pub fn open(self) -> Result<(NacosMessage, Option<HeaderValue>), GrpcStatus> {
         if self.metadata.len() > MAX_METADATA {
-            return Err(GrpcStatus::new(Code::ResourceExhausted, format!("headers have {MAX_METADATA} bytes at most")));
+            return Err(GrpcStatus::new(
+                Code::ResourceExhausted,
+                format!("headers have {MAX_METADATA} bytes at most"),
+            ));
         }
-        let EnvelopeMetadata { kind, headers } = EnvelopeMetadata::decode(self.metadata).map_err(frame::Error::from)?;
-        let token = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("accessToken"));
+        let EnvelopeMetadata { kind, headers } =
+            EnvelopeMetadata::decode(self.metadata).map_err(frame::Error::from)?;
+        let token = headers
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("accessToken"));
         let body = self.body.unwrap_or_default().value.into();
-        Ok((NacosMessage { kind, body }, token.and_then(|(_, token)| token.parse().ok())))
+        Ok((
+            NacosMessage { kind, body },
+            token.and_then(|(_, token)| token.parse().ok()),
+        ))
     }
 
     /// The frame of gRPC for a message. It counts as memory until it is sent.
     pub(super) fn frame(message: NacosMessage) -> Result<Bytes, GrpcStatus> {
-        let metadata = EnvelopeMetadata { kind: message.kind, headers: BTreeMap::new() }.encode_to_vec().into();
-        let body = Some(Any { type_url: String::new(), value: message.body.into() });
+        let metadata = EnvelopeMetadata {
+            kind: message.kind,
+            headers: BTreeMap::new(),
+        }
+        .encode_to_vec()
+        .into();
+        let body = Some(Any {
+            type_url: String::new(),
+            value: message.body.into(),
+        });
         HeldAnswer::within_limit(frame::put(&Self { metadata, body }))
             .map_err(|full| GrpcStatus::new(Code::ResourceExhausted, full.to_string()))
     }

@@ -31,17 +31,24 @@ const MAX_STREAMED: u64 = 32 << 10;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl NacosConnection {
-    /// Answers a call of gRPC. `client`: see [`ServiceRegistry::client_of`](crate::ServiceRegistry::client_of). The
-    /// body needs no limit, because each message has one.
+    /// Answers a call of gRPC. `client`: see
+    /// [`ServiceRegistry::client_of`](crate::ServiceRegistry::client_of). The body needs no limit,
+    /// because each message has one.
     pub async fn handle(&self, client: String, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         if !head.headers.get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "this port speaks gRPC with clients of Nacos\n");
+            return text(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "this port speaks gRPC with clients of Nacos\n",
+            );
         }
         let answered = match head.uri.path() {
             "/Request/request" => self.call(body).await,
             "/BiRequestStream/requestBiStream" => self.open_stream(client, body).await,
-            _ => Err(GrpcStatus::new(Code::Unimplemented, "this port serves only clients of Nacos")),
+            _ => Err(GrpcStatus::new(
+                Code::Unimplemented,
+                "this port serves only clients of Nacos",
+            )),
         };
         answered.map_or_else(GrpcStatus::into_response, |body| {
             let mut response = Response::new(body);
@@ -53,27 +60,63 @@ impl NacosConnection {
     async fn call(&self, body: Body) -> Result<Body, GrpcStatus> {
         let request = frame::one(body, MAX_REQUEST).await;
         if let Err(frame::Error::TooLarge { .. }) = request {
-            return Err(GrpcStatus::new(Code::ResourceExhausted, format!("a request has {MAX_REQUEST} bytes at most")));
+            return Err(GrpcStatus::new(
+                Code::ResourceExhausted,
+                format!("a request has {MAX_REQUEST} bytes at most"),
+            ));
         }
         let (envelope, _memory) = frame::decode::<NacosEnvelope>(request?)?;
         let (message, token) = envelope.open()?;
-        let result = self.answer(&message, &NacosLogin { token, at: clock::wall().as_secs() }).await;
-        Ok(Body::ending(NacosEnvelope::frame(message.response(result))?, trailers(Code::Ok, "")))
+        let result = self
+            .answer(
+                &message,
+                &NacosLogin {
+                    token,
+                    at: clock::wall().as_secs(),
+                },
+            )
+            .await;
+        Ok(Body::ending(
+            NacosEnvelope::frame(message.response(result))?,
+            trailers(Code::Ok, ""),
+        ))
     }
 
     async fn open_stream(&self, client: String, body: Body) -> Result<Body, GrpcStatus> {
         let parts = &self.sessions.parts;
         let mut messages = GrpcMessages::new(body, MAX_STREAMED);
         let setup = tokio::time::timeout(SETUP_TIMEOUT, self.read_first(&mut messages));
-        let Some(Ok(Some(NacosRequest::Setup { wants_ack }))) = parts.context.stops.run_until_cancelled(setup).await
+        let Some(Ok(Some(NacosRequest::Setup { wants_ack }))) =
+            parts.context.stops.run_until_cancelled(setup).await
         else {
-            return Err(GrpcStatus::new(Code::InvalidArgument, "the stream must begin with a ConnectionSetupRequest"));
+            return Err(GrpcStatus::new(
+                Code::InvalidArgument,
+                "the stream must begin with a ConnectionSetupRequest",
+            ));
         };
-        let ack = wants_ack.then(|| NacosEnvelope::frame(NacosMessage::setup_ack())).transpose()?;
-        parts.router.readiness.wait(false).await.map_err(|why| GrpcStatus::new(Code::Unavailable, why))?;
-        let too_many = || GrpcStatus::new(Code::ResourceExhausted, "this address has too many connections");
-        let session = self.sessions.open(client, self.audience).ok_or_else(too_many)?;
-        if let Some(former) = self.session.send_replace(Some(Arc::downgrade(&session))).and_then(|weak| weak.upgrade())
+        let ack = wants_ack
+            .then(|| NacosEnvelope::frame(NacosMessage::setup_ack()))
+            .transpose()?;
+        parts
+            .router
+            .readiness
+            .wait(false)
+            .await
+            .map_err(|why| GrpcStatus::new(Code::Unavailable, why))?;
+        let too_many = || {
+            GrpcStatus::new(
+                Code::ResourceExhausted,
+                "this address has too many connections",
+            )
+        };
+        let session = self
+            .sessions
+            .open(client, self.audience)
+            .ok_or_else(too_many)?;
+        if let Some(former) = self
+            .session
+            .send_replace(Some(Arc::downgrade(&session)))
+            .and_then(|weak| weak.upgrade())
         {
             former.dismissed.cancel();
         }
@@ -88,14 +131,26 @@ impl NacosConnection {
                 sessions.parts.context.stops.run_until_cancelled(session.withdraw()).await;
             }
         });
-        let frames = stream::iter(ack).chain(stream::poll_fn(move |cx| pushed.poll_recv(cx))).map(Frame::data);
-        let end = Frame::trailers(trailers(Code::Unavailable, "the session has ended: connect again"));
-        Ok(Body::stream(StreamBody::new(frames.chain(stream::iter([end])).map(Ok))))
+        let frames = stream::iter(ack)
+            .chain(stream::poll_fn(move |cx| pushed.poll_recv(cx)))
+            .map(Frame::data);
+        let end = Frame::trailers(trailers(
+            Code::Unavailable,
+            "the session has ended: connect again",
+        ));
+        Ok(Body::stream(StreamBody::new(
+            frames.chain(stream::iter([end])).map(Ok),
+        )))
     }
 
     async fn read_first(&self, messages: &mut GrpcMessages) -> Option<NacosRequest> {
         let pool = self.sessions.parts.context.tasks.compute();
-        let (message, _) = messages.next::<NacosEnvelope>(pool, COMPUTE_USER).await.ok()??.open().ok()?;
+        let (message, _) = messages
+            .next::<NacosEnvelope>(pool, COMPUTE_USER)
+            .await
+            .ok()??
+            .open()
+            .ok()?;
         self.read(&message).await.ok()
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use bytes::Bytes;
-use callboard_registry_core::nacos::{LeaseName, NacosInterest, NacosLogin, NacosName, NacosOperation, NacosRefusal};
+use callboard_registry_core::nacos::{
+    LeaseName, NacosInterest, NacosLogin, NacosName, NacosOperation, NacosRefusal,
+};
 use callboard_registry_core::{Draft, RegistryRequest, admit};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -44,7 +46,8 @@ pub struct NacosSession {
     pub pending: Arc<PendingPushes>,
     /// How many checks have passed since the last message of the client.
     pub silence: AtomicU32,
-    /// Ends the stream. The instances stay until their leases end, so that the client can take them over.
+    /// Ends the stream. The instances stay until their leases end, so that the client can take them
+    /// over.
     pub dismissed: CancellationToken,
     /// Registrations run one at a time, so that `holdings` has the result of the last one.
     registering: tokio::sync::Mutex<()>,
@@ -53,7 +56,8 @@ pub struct NacosSession {
 
 #[derive(Default)]
 struct SessionHoldings {
-    /// Of the last registration or subscription. Like a websocket, a session outlives the time limit of this token.
+    /// Of the last registration or subscription. Like a websocket, a session outlives the time
+    /// limit of this token.
     login: NacosLogin,
     instances: HashMap<NacosName, Vec<LeaseName>>,
     subscriptions: HashMap<Arc<NacosInterest>, NacosSubscription>,
@@ -82,18 +86,28 @@ impl NacosSession {
         login: &NacosLogin,
         body: Bytes,
     ) -> Result<Bytes, NacosRefusal> {
-        let request = RegistryRequest { body, ..self.request(operation, name, login) };
-        if !matches!(operation, NacosOperation::Register | NacosOperation::Deregister) {
+        let request = RegistryRequest {
+            body,
+            ..self.request(operation, name, login)
+        };
+        if !matches!(
+            operation,
+            NacosOperation::Register | NacosOperation::Deregister
+        ) {
             return self.answer(request).await;
         }
         let _alone = self.registering.lock().await;
         if self.dismissed.is_cancelled() {
             return Err(NacosRefusal::no_session());
         }
-        if *operation == NacosOperation::Register && self.instances_beside(name) >= MAX_PER_SESSION {
-            return Err(NacosRefusal::over_limit(format!("the connection has {MAX_PER_SESSION} instances already")));
+        if *operation == NacosOperation::Register && self.instances_beside(name) >= MAX_PER_SESSION
+        {
+            return Err(NacosRefusal::over_limit(format!(
+                "the connection has {MAX_PER_SESSION} instances already"
+            )));
         }
-        // After an error, the request may still have been committed. No node renews those instances, so they end.
+        // After an error, the request may still have been committed. No node renews those
+        // instances, so they end.
         let answer = self.answer(request).await?;
         let leases: Vec<LeaseName> = serde_json::from_slice(&answer).unwrap_or_default();
         let mut holdings = self.holdings.lock();
@@ -106,8 +120,14 @@ impl NacosSession {
     }
 
     /// Adds subscriptions, if the client may read the first one. The others need the same right.
-    pub fn subscribe(&self, interests: &[NacosInterest], login: &NacosLogin) -> Result<(), NacosRefusal> {
-        let Some((read, name)) = interests.first().map(NacosInterest::read) else { return Ok(()) };
+    pub fn subscribe(
+        &self,
+        interests: &[NacosInterest],
+        login: &NacosLogin,
+    ) -> Result<(), NacosRefusal> {
+        let Some((read, name)) = interests.first().map(NacosInterest::read) else {
+            return Ok(());
+        };
         let domain = self.admit(&read, name, login)?;
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
@@ -118,9 +138,18 @@ impl NacosSession {
             let subject = interest.subject(&domain);
             let interest = Arc::new(interest.clone());
             let subscription = (self.parts.subscribers)
-                .subscribe(&self.client, subject, interest.clone(), self.pending.clone())
+                .subscribe(
+                    &self.client,
+                    subject,
+                    interest.clone(),
+                    self.pending.clone(),
+                )
                 .filter(|_| holdings.subscriptions.len() < MAX_PER_SESSION)
-                .ok_or_else(|| NacosRefusal::over_limit("the connection or its address has too many subscriptions"))?;
+                .ok_or_else(|| {
+                    NacosRefusal::over_limit(
+                        "the connection or its address has too many subscriptions",
+                    )
+                })?;
             holdings.subscriptions.insert(interest, subscription);
         }
         Ok(())
@@ -153,7 +182,11 @@ impl NacosSession {
     ) -> Result<String, NacosRefusal> {
         let request = self.request(operation, name, login);
         let settings = self.parts.router.settings.get();
-        match admit(&request, &settings, &Draft::new(&self.parts.rows.read(), &|_| None, 0)) {
+        match admit(
+            &request,
+            &settings,
+            &Draft::new(&self.parts.rows.read(), &|_| None, 0),
+        ) {
             Ok((call, _)) => Ok(call.tenant.domain),
             Err(failure) => Err(answer_of(&request, failure).into()),
         }
@@ -170,31 +203,69 @@ impl NacosSession {
     }
 
     pub fn leases(&self) -> Vec<LeaseName> {
-        self.holdings.lock().instances.values().flatten().cloned().collect()
+        self.holdings
+            .lock()
+            .instances
+            .values()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
-    /// Whether the client believes that it has one of these instances. A running registration may have replaced them.
+    /// Whether the client believes that it has one of these instances. A running registration may
+    /// have replaced them.
     pub fn relies_on(&self, gone: &HashSet<LeaseName>) -> bool {
-        let Ok(_alone) = self.registering.try_lock() else { return false };
-        self.holdings.lock().instances.values().flatten().any(|lease| gone.contains(lease))
+        let Ok(_alone) = self.registering.try_lock() else {
+            return false;
+        };
+        self.holdings
+            .lock()
+            .instances
+            .values()
+            .flatten()
+            .any(|lease| gone.contains(lease))
     }
 
-    /// Removes the instances of a client that has left. Those that cannot be removed now end with their leases.
+    /// Removes the instances of a client that has left. Those that cannot be removed now end with
+    /// their leases.
     pub async fn withdraw(&self) {
         let _alone = self.registering.lock().await;
         let remove = |name: NacosName| async move {
             let request = self.request(&NacosOperation::Deregister, &name, &NacosLogin::default());
-            self.parts.router.answer(RegistryRequest { is_internal: true, app: None, ..request }).await;
+            self.parts
+                .router
+                .answer(RegistryRequest {
+                    is_internal: true,
+                    app: None,
+                    ..request
+                })
+                .await;
         };
-        stream::iter(self.services()).for_each_concurrent(REMOVALS_AT_A_TIME, remove).await;
+        stream::iter(self.services())
+            .for_each_concurrent(REMOVALS_AT_A_TIME, remove)
+            .await;
     }
 
     fn instances_beside(&self, name: &NacosName) -> usize {
-        self.holdings.lock().instances.iter().filter(|(other, _)| *other != name).map(|(_, leases)| leases.len()).sum()
+        self.holdings
+            .lock()
+            .instances
+            .iter()
+            .filter(|(other, _)| *other != name)
+            .map(|(_, leases)| leases.len())
+            .sum()
     }
 
-    fn request(&self, operation: &NacosOperation, name: &NacosName, login: &NacosLogin) -> RegistryRequest {
-        let request = RegistryRequest { client: self.client.clone(), ..operation.request(name, &self.id, login) };
+    fn request(
+        &self,
+        operation: &NacosOperation,
+        name: &NacosName,
+        login: &NacosLogin,
+    ) -> RegistryRequest {
+        let request = RegistryRequest {
+            client: self.client.clone(),
+            ..operation.request(name, &self.id, login)
+        };
         match self.audience {
             RegistryAudience::OwnApp => self.parts.names.of_app(request),
             RegistryAudience::Clients => request,
@@ -205,6 +276,10 @@ impl NacosSession {
         // Boxed, because the task of each stream has this future.
         let answer = Box::pin(self.parts.router.answer(request)).await;
         self.parts.names.on_answer(&answer);
-        if answer.status.is_success() { Ok(answer.body) } else { Err(answer.into()) }
+        if answer.status.is_success() {
+            Ok(answer.body)
+        } else {
+            Err(answer.into())
+        }
     }
 }

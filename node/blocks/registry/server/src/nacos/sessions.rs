@@ -1,4 +1,5 @@
-//! The sessions of this node. It renews the leases of their instances together, and that writes nothing to the log.
+//! The sessions of this node. It renews the leases of their instances together, and that writes
+//! nothing to the log.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,23 +28,42 @@ pub struct NacosSessions {
 impl NacosSessions {
     pub fn new(parts: SessionParts) -> Arc<Self> {
         let places = FairShares::new(descriptors::budget().registry_sockets);
-        Arc::new(Self { parts: Arc::new(parts), open: Mutex::default(), places })
+        Arc::new(Self {
+            parts: Arc::new(parts),
+            open: Mutex::default(),
+            places,
+        })
     }
 
     /// `None`: this address has its share of the sessions.
-    pub(super) fn open(&self, client: String, audience: RegistryAudience) -> Option<Arc<NacosSession>> {
-        let place = self.places.take(&client).or_else(|| self.take_unused_place(&client))?;
+    pub(super) fn open(
+        &self,
+        client: String,
+        audience: RegistryAudience,
+    ) -> Option<Arc<NacosSession>> {
+        let place = self
+            .places
+            .take(&client)
+            .or_else(|| self.take_unused_place(&client))?;
         let session = Arc::new(NacosSession::new(self.parts.clone(), client, audience));
-        self.open.lock().insert(session.id.clone(), (session.clone(), place));
+        self.open
+            .lock()
+            .insert(session.id.clone(), (session.clone(), place));
         Some(session)
     }
 
-    /// A stranger needs no account to open sessions. So a session that holds nothing gives way, first one of this address.
+    /// A stranger needs no account to open sessions. So a session that holds nothing gives way,
+    /// first one of this address.
     fn take_unused_place(&self, client: &str) -> Option<FairPermit> {
         let unused = {
             let open = self.open.lock();
-            let unused = open.values().map(|(session, _)| session).filter(|session| session.holds_nothing());
-            unused.max_by_key(|session| session.client == client)?.clone()
+            let unused = open
+                .values()
+                .map(|(session, _)| session)
+                .filter(|session| session.holds_nothing());
+            unused
+                .max_by_key(|session| session.client == client)?
+                .clone()
         };
         self.close(&unused);
         self.places.take(client)
@@ -61,22 +81,38 @@ impl NacosSessions {
         let mut failures = 0;
         loop {
             rounds.tick().await;
-            let sessions: Vec<_> = self.open.lock().values().map(|(session, _)| session.clone()).collect();
-            failures = if sessions.is_empty() || self.renew(&sessions).await { 0 } else { failures + 1 };
+            let sessions: Vec<_> = self
+                .open
+                .lock()
+                .values()
+                .map(|(session, _)| session.clone())
+                .collect();
+            failures = if sessions.is_empty() || self.renew(&sessions).await {
+                0
+            } else {
+                failures + 1
+            };
             if failures == MAX_FAILURES {
                 tracing::warn!(
-                    "the registry has no leader that can be reached: clients of Nacos must try another node"
+                    "the registry has no leader that can be reached: clients of Nacos must try \
+                     another node"
                 );
-                sessions.iter().for_each(|session| session.dismissed.cancel());
+                sessions
+                    .iter()
+                    .for_each(|session| session.dismissed.cancel());
                 failures = 0;
             }
         }
     }
 
-    /// Returns whether the leader has answered. A client that has lost an instance must register it again.
+    /// Returns whether the leader has answered. A client that has lost an instance must register it
+    /// again.
     async fn renew(&self, sessions: &[Arc<NacosSession>]) -> bool {
         // Several sessions may have the same instance.
-        let leases: HashSet<LeaseName> = sessions.iter().flat_map(|session| session.leases()).collect();
+        let leases: HashSet<LeaseName> = sessions
+            .iter()
+            .flat_map(|session| session.leases())
+            .collect();
         if leases.is_empty() {
             return self.parts.router.leader.catch_up().await;
         }

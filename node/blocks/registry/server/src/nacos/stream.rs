@@ -16,7 +16,8 @@ use crate::subscribers::SharedHosts;
 
 /// Whose share of the compute pool large messages take.
 pub const COMPUTE_USER: &str = "registry";
-/// A push waits for this long. So it has several changes, and arrives after the response to its subscription.
+/// A push waits for this long. So it has several changes, and arrives after the response to its
+/// subscription.
 const PUSH_DELAY: Duration = Duration::from_millis(100);
 /// How long a client may take to receive a push.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +55,8 @@ impl SessionStream<'_> {
         }
     }
 
-    /// A client only acknowledges pushes here. The node repeats none: a stream that loses one has ended.
+    /// A client only acknowledges pushes here. The node repeats none: a stream that loses one has
+    /// ended.
     async fn read_all(&self, mut messages: GrpcMessages) {
         let pool = self.session.parts.context.tasks.compute();
         while let Ok(Some(_)) = messages.next::<NacosEnvelope>(pool, COMPUTE_USER).await {
@@ -85,7 +87,10 @@ impl SessionStream<'_> {
         let had_owners = session.parts.names.is_on();
         while changes.changed().await.is_ok() && session.parts.names.is_on() == had_owners {
             for name in session.services() {
-                if session.admit(&NacosOperation::Register, &name, &session.login()).is_err() {
+                if session
+                    .admit(&NacosOperation::Register, &name, &session.login())
+                    .is_err()
+                {
                     return;
                 }
                 tokio::task::consume_budget().await;
@@ -108,12 +113,20 @@ impl SessionStream<'_> {
     async fn push(&self, interest: &NacosInterest, hosts: SharedHosts) -> Result<(), SessionEnd> {
         let (read, name) = interest.read();
         let login = self.session.login();
-        self.session.admit(&read, name, &login).map_err(|_| SessionEnd::Dismissed)?;
+        self.session
+            .admit(&read, name, &login)
+            .map_err(|_| SessionEnd::Dismissed)?;
         let message = match interest {
             NacosInterest::Config(_) => NacosMessage::config_changed(name),
             NacosInterest::Service(..) => {
-                match hosts.get_or_try_init(|| self.session.run(&read, name, &login, Bytes::new())).await {
-                    Ok(hosts) => NacosMessage::service_changed(name, &read.fields(name, hosts.clone(), clock::wall())),
+                match hosts
+                    .get_or_try_init(|| self.session.run(&read, name, &login, Bytes::new()))
+                    .await
+                {
+                    Ok(hosts) => NacosMessage::service_changed(
+                        name,
+                        &read.fields(name, hosts.clone(), clock::wall()),
+                    ),
                     Err(refusal) if refusal.is_transient() => {
                         tokio::time::sleep(RETRY_PAUSE).await;
                         self.session.push_again(interest);
@@ -129,6 +142,9 @@ impl SessionStream<'_> {
 
     async fn send(&self, message: NacosMessage) -> Result<(), SessionEnd> {
         let frame = NacosEnvelope::frame(message).map_err(|_| SessionEnd::Dismissed)?;
-        self.frames.send_timeout(frame, SEND_TIMEOUT).await.map_err(|_| SessionEnd::Left)
+        self.frames
+            .send_timeout(frame, SEND_TIMEOUT)
+            .await
+            .map_err(|_| SessionEnd::Left)
     }
 }

@@ -1,10 +1,12 @@
 //! The limits of an app for concurrent turns and activities, kept by Lamport's bakery algorithm.
 //!
-//! An item draws a ticket at the node of its worker. It may begin when fewer items than the limit run, or wait with an
-//! earlier ticket, at all nodes of the app together. A node that has counted for a ticket draws only later ones. So of
-//! all items that run, the one with the latest ticket has counted all others.
+//! An item draws a ticket at the node of its worker. It may begin when fewer items than the limit
+//! run, or wait with an earlier ticket, at all nodes of the app together. A node that has counted
+//! for a ticket draws only later ones. So of all items that run, the one with the latest ticket has
+//! counted all others.
 //!
-//! The counts are where the work runs. No owner has any, so a move or a crash of an owner changes nothing.
+//! The counts are where the work runs. No owner has any, so a move or a crash of an owner changes
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +32,14 @@ pub enum LimitScope {
 }
 
 impl LimitClass {
-    /// The limits of an item. The narrowest comes first, so that an item that waits takes no place from other ones.
+    /// The limits of an item. The narrowest comes first, so that an item that waits takes no place
+    /// from other ones.
     pub fn of(settings: &WorkflowSettings, kind: WorkKind, name: &str) -> Vec<(Self, usize)> {
         let limits = kind.limits(settings);
-        let named = limits.by_name.get(name).map(|limit| (LimitScope::Name(name.to_owned()), *limit));
+        let named = limits
+            .by_name
+            .get(name)
+            .map(|limit| (LimitScope::Name(name.to_owned()), *limit));
         let of_node = limits.per_node.map(|limit| (LimitScope::Node, limit));
         let of_app = limits.global.map(|limit| (LimitScope::App, limit));
         [named, of_node, of_app]
@@ -75,8 +81,15 @@ impl ConcurrencyLedger {
     /// Adds a waiting item of this node.
     pub fn draw(&mut self, class: &LimitClass, node: NodeId) -> LimitTicket {
         self.latest += 1;
-        let ticket = LimitTicket { number: self.latest, node: node.0 };
-        self.classes.entry(class.clone()).or_default().waiting.insert(ticket);
+        let ticket = LimitTicket {
+            number: self.latest,
+            node: node.0,
+        };
+        self.classes
+            .entry(class.clone())
+            .or_default()
+            .waiting
+            .insert(ticket);
         ticket
     }
 
@@ -84,7 +97,9 @@ impl ConcurrencyLedger {
     pub fn ahead_of(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
         // No number from outside makes the next ones overflow.
         self.latest = self.latest.max(ticket.number.min(u64::MAX / 2));
-        self.classes.get(class).map_or(0, |tickets| tickets.running + tickets.waiting.range(..ticket).count())
+        self.classes.get(class).map_or(0, |tickets| {
+            tickets.running + tickets.waiting.range(..ticket).count()
+        })
     }
 
     /// Lets a waiting item run.
@@ -96,7 +111,9 @@ impl ConcurrencyLedger {
 
     /// Removes an item that runs or waits.
     pub fn leave(&mut self, class: &LimitClass, ticket: LimitTicket) {
-        let Some(tickets) = self.classes.get_mut(class) else { return };
+        let Some(tickets) = self.classes.get_mut(class) else {
+            return;
+        };
         tickets.running -= usize::from(!tickets.waiting.remove(&ticket));
         if tickets.running == 0 && tickets.waiting.is_empty() {
             self.classes.remove(class);

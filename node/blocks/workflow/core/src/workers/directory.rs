@@ -42,7 +42,8 @@ pub struct WorkerAddress {
     pub stream: u64,
 }
 
-/// Changes whenever the workers of one app or their offers change, and never comes back while the app has workers.
+/// Changes whenever the workers of one app or their offers change, and never comes back while the
+/// app has workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WorkersVersion(u64);
 
@@ -66,29 +67,52 @@ impl WorkerDirectory {
     #[must_use]
     pub fn next(&self, offers: BTreeMap<NodeId, (u64, WorkerOffer)>, now: Timestamp) -> Self {
         let remembered = self.apps.keys().filter(|_| self.apps.len() <= MAX_APPS);
-        let mut apps: BTreeMap<_, _> = remembered.map(|app| (app.clone(), AppWorkers::default())).collect();
+        let mut apps: BTreeMap<_, _> = remembered
+            .map(|app| (app.clone(), AppWorkers::default()))
+            .collect();
         for (&node, &(node_start, ref offer)) in &offers {
-            let workers = apps.entry(WorkflowApp::new(&*offer.namespace, &*offer.app)).or_default();
-            workers.streams.extend(offer.streams.keys().map(|&stream| WorkerAddress { node, node_start, stream }));
+            let workers = apps
+                .entry(WorkflowApp::new(&*offer.namespace, &*offer.app))
+                .or_default();
+            workers
+                .streams
+                .extend(offer.streams.keys().map(|&stream| WorkerAddress {
+                    node,
+                    node_start,
+                    stream,
+                }));
         }
-        for (app, workers) in apps.iter_mut().filter(|(_, workers)| workers.streams.is_empty()) {
-            workers.absent_since = self.apps.get(app).and_then(|before| before.absent_since).or(Some(now));
-        }
-        let changes = self.changes + u64::from(offers != self.offers);
-        let has_same_offer = |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
-        for (app, workers) in &mut apps {
-            let same = self
+        for (app, workers) in apps
+            .iter_mut()
+            .filter(|(_, workers)| workers.streams.is_empty())
+        {
+            workers.absent_since = self
                 .apps
                 .get(app)
-                .filter(|before| before.streams == workers.streams && before.streams.iter().all(has_same_offer));
+                .and_then(|before| before.absent_since)
+                .or(Some(now));
+        }
+        let changes = self.changes + u64::from(offers != self.offers);
+        let has_same_offer =
+            |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
+        for (app, workers) in &mut apps {
+            let same = self.apps.get(app).filter(|before| {
+                before.streams == workers.streams && before.streams.iter().all(has_same_offer)
+            });
             workers.version = same.map_or(WorkersVersion(changes), |before| before.version);
         }
-        Self { offers, apps, changes }
+        Self {
+            offers,
+            apps,
+            changes,
+        }
     }
 
     /// Work that the app's workers cannot do is worth another attempt when this has changed.
     pub fn version(&self, namespace: &str, app: &str) -> WorkersVersion {
-        self.of(namespace, app).map(|workers| workers.version).unwrap_or_default()
+        self.of(namespace, app)
+            .map(|workers| workers.version)
+            .unwrap_or_default()
     }
 
     /// Whether a stream of the app takes work.
@@ -103,13 +127,18 @@ impl WorkerDirectory {
 
     /// The retention of an app with workers.
     pub fn retention(&self, namespace: &str, app: &str) -> Option<WorkflowRetention> {
-        self.workers(namespace, app).next().map(|(_, offer)| offer.settings.retention)
+        self.workers(namespace, app)
+            .next()
+            .map(|(_, offer)| offer.settings.retention)
     }
 
     /// The lowest concurrency limit that an app with workers has for an activity.
     pub fn activity_limit(&self, namespace: &str, app: &str, name: &str) -> Option<usize> {
         let (_, offer) = self.workers(namespace, app).next()?;
-        LimitClass::of(&offer.settings, WorkKind::Activity, name).into_iter().map(|(_, limit)| limit).min()
+        LimitClass::of(&offer.settings, WorkKind::Activity, name)
+            .into_iter()
+            .map(|(_, limit)| limit)
+            .min()
     }
 
     /// The streams of an app, each with the offer of its node.
@@ -118,16 +147,21 @@ impl WorkerDirectory {
         namespace: &str,
         app: &str,
     ) -> impl Iterator<Item = (WorkerAddress, &'a WorkerOffer)> + use<'a> {
-        self.streams(namespace, app).iter().filter_map(|worker| Some((*worker, &self.offers.get(&worker.node)?.1)))
+        self.streams(namespace, app)
+            .iter()
+            .filter_map(|worker| Some((*worker, &self.offers.get(&worker.node)?.1)))
     }
 
     /// Changes when activities that ran at the node may have ended without a result.
     pub fn loss_mark(&self, node: NodeId) -> Option<(u64, u64)> {
-        self.offers.get(&node).map(|(node_start, offer)| (*node_start, offer.losses))
+        self.offers
+            .get(&node)
+            .map(|(node_start, offer)| (*node_start, offer.losses))
     }
 
     fn streams(&self, namespace: &str, app: &str) -> &[WorkerAddress] {
-        self.of(namespace, app).map_or(&[], |workers| &workers.streams)
+        self.of(namespace, app)
+            .map_or(&[], |workers| &workers.streams)
     }
 
     fn of(&self, namespace: &str, app: &str) -> Option<&AppWorkers> {
@@ -136,8 +170,12 @@ impl WorkerDirectory {
 }
 
 impl WorkerAddress {
-    /// The rendezvous hash: the stream with the lowest rank gets the turns of an instance, and so keeps its history.
+    /// The rendezvous hash: the stream with the lowest rank gets the turns of an instance, and so
+    /// keeps its history.
     pub fn rank(self, instance: &str) -> u64 {
-        xxh3_64_with_seed(instance.as_bytes(), xxh3_64_with_seed(&self.stream.to_le_bytes(), self.node.0))
+        xxh3_64_with_seed(
+            instance.as_bytes(),
+            xxh3_64_with_seed(&self.stream.to_le_bytes(), self.node.0),
+        )
     }
 }

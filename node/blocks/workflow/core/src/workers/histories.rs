@@ -1,7 +1,9 @@
-//! Which stream has how many past events of an instance. The owner leaves those out, so they cross no link either.
+//! Which stream has how many past events of an instance. The owner leaves those out, so they cross
+//! no link either.
 //!
-//! A worker that has dropped a history asks for it. But it cannot notice a history that was replaced by another one of
-//! the same length, so the owner compares the execution and the last event that it has sent.
+//! A worker that has dropped a history asks for it. But it cannot notice a history that was
+//! replaced by another one of the same length, so the owner compares the execution and the last
+//! event that it has sent.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use super::directory::WorkerAddress;
 /// So many instances are remembered at least, and twice as many at most.
 const REMEMBERED: usize = 8_192;
 
-/// The past events that streams have got with the latest turns, by a digest of instance and execution.
+/// The past events that streams have got with the latest turns, by a digest of instance and
+/// execution.
 #[derive(Debug, Default)]
 pub struct WarmHistories {
     recent: BTreeMap<u64, SentHistory>,
@@ -42,8 +45,10 @@ impl WarmHistories {
         if self.recent.len() >= REMEMBERED {
             self.older = std::mem::take(&mut self.recent);
         }
-        self.recent
-            .extend(SentHistory::of(worker, request, request.past_events.len()).map(|sent| (digest(request), sent)));
+        self.recent.extend(
+            SentHistory::of(worker, request, request.past_events.len())
+                .map(|sent| (digest(request), sent)),
+        );
     }
 
     /// The request without its first `known` events.
@@ -55,18 +60,27 @@ impl WarmHistories {
             new_events: request.new_events.clone(),
             router: request.router.clone(),
             propagated_history: request.propagated_history.clone(),
-            cached_history: (known > 0).then_some(CachedHistory { event_count: known as i32 }),
+            cached_history: (known > 0).then_some(CachedHistory {
+                event_count: known as i32,
+            }),
         }
     }
 }
 
 impl SentHistory {
     fn of(worker: WorkerAddress, request: &WorkflowRequest, events: usize) -> Option<Self> {
-        Some(Self { worker, events, last_time: request.past_events.get(..events)?.last()?.timestamp })
+        Some(Self {
+            worker,
+            events,
+            last_time: request.past_events.get(..events)?.last()?.timestamp,
+        })
     }
 }
 
 fn digest(request: &WorkflowRequest) -> u64 {
     let execution = request.execution_id.as_deref().unwrap_or_default();
-    xxh3_64_with_seed(request.instance_id.as_bytes(), xxh3_64(execution.as_bytes()))
+    xxh3_64_with_seed(
+        request.instance_id.as_bytes(),
+        xxh3_64(execution.as_bytes()),
+    )
 }

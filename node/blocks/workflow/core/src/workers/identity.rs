@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use callboard_policy::workflow::{InvocationLimits, WorkflowSettings};
-use callboard_proto::taskhub::{ActivityRequest, GetWorkItemsRequest, WorkerCapability, WorkflowRequest};
+use callboard_proto::taskhub::{
+    ActivityRequest, GetWorkItemsRequest, WorkerCapability, WorkflowRequest,
+};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};
@@ -28,7 +30,8 @@ impl WorkKind {
     }
 }
 
-/// All that an answer without a token says about its item. Items of two apps or two executions may share it.
+/// All that an answer without a token says about its item. Items of two apps or two executions may
+/// share it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AnswerKey {
     /// The id of the activity's task. `None` for a turn.
@@ -40,21 +43,32 @@ pub struct AnswerKey {
 impl AnswerKey {
     /// Reads the key from the first bytes of an answer that is too large to be decoded.
     pub fn of_head(kind: WorkKind, mut head: &[u8]) -> Option<Self> {
-        decode_key(&mut head).ok().filter(|field| *field == (1, WireType::LengthDelimited))?;
+        decode_key(&mut head)
+            .ok()
+            .filter(|field| *field == (1, WireType::LengthDelimited))?;
         let length = usize::try_from(decode_varint(&mut head).ok()?).ok()?;
         let (instance, mut rest) = head.split_at_checked(length)?;
         let task = match (kind, decode_key(&mut rest)) {
             (WorkKind::Turn, _) => None,
-            (WorkKind::Activity, Ok((2, WireType::Varint))) => Some(decode_varint(&mut rest).ok()? as i32),
+            (WorkKind::Activity, Ok((2, WireType::Varint))) => {
+                Some(decode_varint(&mut rest).ok()? as i32)
+            }
             // Protobuf leaves a zero out.
             (WorkKind::Activity, _) => Some(0),
         };
-        Some(Self { task, instance: str::from_utf8(instance).ok()?.to_owned() })
+        Some(Self {
+            task,
+            instance: str::from_utf8(instance).ok()?.to_owned(),
+        })
     }
 
     /// The kind of its item.
     pub const fn kind(&self) -> WorkKind {
-        if self.task.is_some() { WorkKind::Activity } else { WorkKind::Turn }
+        if self.task.is_some() {
+            WorkKind::Activity
+        } else {
+            WorkKind::Turn
+        }
     }
 }
 
@@ -73,20 +87,42 @@ impl WorkId {
     /// The id of an activity that an instance of `app` has scheduled.
     pub fn of_activity(app: &str, request: &ActivityRequest) -> Self {
         let instance = request.workflow_instance.clone().unwrap_or_default();
-        let key = AnswerKey { task: Some(request.task_id), instance: instance.instance_id };
-        Self { key, app: app.to_owned(), execution: instance.execution_id.unwrap_or_default() }
+        let key = AnswerKey {
+            task: Some(request.task_id),
+            instance: instance.instance_id,
+        };
+        Self {
+            key,
+            app: app.to_owned(),
+            execution: instance.execution_id.unwrap_or_default(),
+        }
     }
 
     /// The id of a turn. Its new events include the time of its start.
     pub fn of_turn(app: &str, request: &WorkflowRequest) -> Self {
-        let digest = request.new_events.iter().fold(0, |seed, event| xxh3_64_with_seed(&event.encode_to_vec(), seed));
-        let key = AnswerKey { task: None, instance: request.instance_id.clone() };
-        Self { key, app: app.to_owned(), execution: digest.to_string() }
+        let digest = request.new_events.iter().fold(0, |seed, event| {
+            xxh3_64_with_seed(&event.encode_to_vec(), seed)
+        });
+        let key = AnswerKey {
+            task: None,
+            instance: request.instance_id.clone(),
+        };
+        Self {
+            key,
+            app: app.to_owned(),
+            execution: digest.to_string(),
+        }
     }
 
-    /// The completion token of one dispatch. It describes the task, so a node can take the result after its restart.
+    /// The completion token of one dispatch. It describes the task, so a node can take the result
+    /// after its restart.
     pub fn token(&self, nonce: u64) -> String {
-        format!("{nonce:x}:{}:{}{}", self.app.len(), self.app, self.execution)
+        format!(
+            "{nonce:x}:{}:{}{}",
+            self.app.len(),
+            self.app,
+            self.execution
+        )
     }
 
     /// The inverse of [`token`](Self::token).
@@ -94,7 +130,11 @@ impl WorkId {
         let (_nonce, rest) = token.split_once(':')?;
         let (length, names) = rest.split_once(':')?;
         let (app, execution) = names.split_at_checked(length.parse().ok()?)?;
-        Some(Self { key, app: app.to_owned(), execution: execution.to_owned() })
+        Some(Self {
+            key,
+            app: app.to_owned(),
+            execution: execution.to_owned(),
+        })
     }
 }
 
@@ -113,23 +153,35 @@ pub struct WorkerTraits {
 
 impl WorkerTraits {
     /// `client` is the remote address of the stream's connection.
-    pub fn new(request: &GetWorkItemsRequest, user_agent: &str, client: Option<SocketAddr>) -> Self {
+    pub fn new(
+        request: &GetWorkItemsRequest,
+        user_agent: &str,
+        client: Option<SocketAddr>,
+    ) -> Self {
         let has = |capability| request.capabilities().any(|offered| offered == capability);
         let keeps_histories = has(WorkerCapability::StatefulHistory);
         let takes_pings = has(WorkerCapability::HealthPing);
         let is_javascript = user_agent.contains("dapr-js-sdk");
-        Self { keeps_histories, takes_pings, returns_tokens: keeps_histories || takes_pings, client, is_javascript }
+        Self {
+            keeps_histories,
+            takes_pings,
+            returns_tokens: keeps_histories || takes_pings,
+            client,
+            is_javascript,
+        }
     }
 
     /// Most unanswered items of a kind.
     ///
-    /// The JavaScript SDK runs 10 items of any kind, queues 100, and drops the rest. So one of its 10 places stays free
-    /// for turns. Its queue survives a reconnect, so the items of two streams must fit into it.
+    /// The JavaScript SDK runs 10 items of any kind, queues 100, and drops the rest. So one of its
+    /// 10 places stays free for turns. Its queue survives a reconnect, so the items of two streams
+    /// must fit into it.
     pub(super) const fn capacity(&self, kind: WorkKind) -> usize {
         match (self.is_javascript, kind) {
             (true, WorkKind::Turn) => 40,
             (true, WorkKind::Activity) => 9,
-            // Fewer than an owner sends at a time, so that a worker that hangs leaves turns for the others.
+            // Fewer than an owner sends at a time, so that a worker that hangs leaves turns for the
+            // others.
             (false, WorkKind::Turn) => 100,
             (false, WorkKind::Activity) => 8_192,
         }

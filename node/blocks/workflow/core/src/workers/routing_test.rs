@@ -6,20 +6,38 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn next(before: &WorkerDirectory, node_start: u64, streams: &[u64], micros: i64) -> WorkerDirectory {
+fn next(
+    before: &WorkerDirectory,
+    node_start: u64,
+    streams: &[u64],
+    micros: i64,
+) -> WorkerDirectory {
     let streams = streams.iter().map(|stream| (*stream, true)).collect();
-    let offer = WorkerOffer { namespace: "default".into(), app: "shop".into(), streams, ..WorkerOffer::default() };
-    before.next([(NodeId(1), (node_start, offer))].into(), Timestamp::from_micros(micros))
+    let offer = WorkerOffer {
+        namespace: "default".into(),
+        app: "shop".into(),
+        streams,
+        ..WorkerOffer::default()
+    };
+    before.next(
+        [(NodeId(1), (node_start, offer))].into(),
+        Timestamp::from_micros(micros),
+    )
 }
 
 #[test]
 fn each_new_stream_is_noticed_also_that_of_a_restarted_node() {
     let first = next(&WorkerDirectory::default(), 1, &[1, 2], 0);
     assert!(first.has_workers("default", "shop") && !first.has_workers("other", "shop"));
-    for (node_start, streams, is_same) in [(1, [1, 2], true), (1, [1, 3], false), (2, [1, 2], false)] {
+    for (node_start, streams, is_same) in
+        [(1, [1, 2], true), (1, [1, 3], false), (2, [1, 2], false)]
+    {
         let second = next(&first, node_start, &streams, 0);
         assert_eq!(second == first, is_same);
-        assert_eq!(second.loss_mark(NodeId(1)) == first.loss_mark(NodeId(1)), node_start == 1);
+        assert_eq!(
+            second.loss_mark(NodeId(1)) == first.loss_mark(NodeId(1)),
+            node_start == 1
+        );
     }
 }
 
@@ -27,18 +45,37 @@ fn each_new_stream_is_noticed_also_that_of_a_restarted_node() {
 fn an_app_is_absent_since_its_last_stream_has_ended() {
     let present = next(&WorkerDirectory::default(), 1, &[1], 0);
     let absent = next(&present, 1, &[], 5).next([].into(), Timestamp::from_micros(9));
-    assert_eq!(absent.absent_since("default", "shop"), Some(Timestamp::from_micros(5)));
-    assert_eq!(next(&absent, 2, &[1], 10).absent_since("default", "shop"), None);
+    assert_eq!(
+        absent.absent_since("default", "shop"),
+        Some(Timestamp::from_micros(5))
+    );
+    assert_eq!(
+        next(&absent, 2, &[1], 10).absent_since("default", "shop"),
+        None
+    );
 }
 
 #[test]
 fn only_the_stream_that_has_the_same_history_gets_a_delta() {
-    let worker = |node_start, stream| WorkerAddress { node: NodeId(1), node_start, stream };
+    let worker = |node_start, stream| WorkerAddress {
+        node: NodeId(1),
+        node_start,
+        stream,
+    };
     let turn = |execution: &str, times: &[i64]| {
         let at = |seconds| Some(callboard_proto::Timestamp { seconds, nanos: 0 });
-        let past_events =
-            times.iter().map(|time| HistoryEvent { timestamp: at(*time), ..Default::default() }).collect();
-        WorkflowRequest { execution_id: Some(execution.into()), past_events, ..Default::default() }
+        let past_events = times
+            .iter()
+            .map(|time| HistoryEvent {
+                timestamp: at(*time),
+                ..Default::default()
+            })
+            .collect();
+        WorkflowRequest {
+            execution_id: Some(execution.into()),
+            past_events,
+            ..Default::default()
+        }
     };
     for (to, request, known) in [
         (worker(1, 1), turn("a", &[1, 2, 3]), 2),
@@ -52,7 +89,10 @@ fn only_the_stream_that_has_the_same_history_gets_a_delta() {
         let mut histories = WarmHistories::default();
         histories.record(worker(1, 1), &turn("a", &[1, 2]));
         assert_eq!(histories.known(to, &request), known);
-        assert_eq!(WarmHistories::delta(&request, known).past_events, request.past_events[known..]);
+        assert_eq!(
+            WarmHistories::delta(&request, known).past_events,
+            request.past_events[known..]
+        );
     }
 }
 

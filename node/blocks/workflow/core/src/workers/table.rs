@@ -1,8 +1,9 @@
 //! The items that the workers of one node have got, and have not answered.
 //!
-//! Some SDKs return no completion token. Their answers name only an [`AnswerKey`], so the connection of such a worker
-//! never has two different items with one key. An item that is given up, after a timeout or with its stream, may still
-//! be answered. It therefore stays here for a while as *abandoned*, and takes that late answer.
+//! Some SDKs return no completion token. Their answers name only an [`AnswerKey`], so the
+//! connection of such a worker never has two different items with one key. An item that is given
+//! up, after a timeout or with its stream, may still be answered. It therefore stays here for a
+//! while as *abandoned*, and takes that late answer.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +15,8 @@ use super::identity::{AnswerKey, WorkId, WorkKind, WorkerTraits};
 
 /// A turn without an answer is given out again after this time. An activity may take days.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an abandoned item waits for its late answer. It outlasts the timeout of the next attempt, which renews it.
+/// How long an abandoned item waits for its late answer. It outlasts the timeout of the next
+/// attempt, which renews it.
 const LATE_ANSWER: Duration = Duration::from_secs(65);
 /// The same for a turn whose stream has ended. A replay is quick, and its instance waits meanwhile.
 const LAST_REPLAY: Duration = Duration::from_secs(2);
@@ -63,14 +65,24 @@ pub enum AnswerMatch<T> {
 
 impl<T> Default for WorkTable<T> {
     fn default() -> Self {
-        Self { streams: BTreeMap::new(), items: BTreeMap::new() }
+        Self {
+            streams: BTreeMap::new(),
+            items: BTreeMap::new(),
+        }
     }
 }
 
 impl<T> WorkTable<T> {
     /// Adds a stream.
     pub fn open(&mut self, stream: u64, traits: WorkerTraits) {
-        self.streams.insert(stream, StreamLoad { traits, unanswered: [0; 2], all_activities: 0 });
+        self.streams.insert(
+            stream,
+            StreamLoad {
+                traits,
+                unanswered: [0; 2],
+                all_activities: 0,
+            },
+        );
     }
 
     /// Removes a stream, and returns its open items.
@@ -92,43 +104,83 @@ impl<T> WorkTable<T> {
     /// Of the `candidates` that can take the item now, the one with the least work.
     pub fn choose(&self, id: &WorkId, candidates: impl Iterator<Item = u64>) -> Option<u64> {
         let kind = id.key.kind();
-        let rivals = || self.items.get(&id.key).into_iter().flatten().filter(|item| item.id != *id);
+        let rivals = || {
+            self.items
+                .get(&id.key)
+                .into_iter()
+                .flatten()
+                .filter(|item| item.id != *id)
+        };
         candidates
             .filter_map(|stream| Some((stream, self.streams.get(&stream)?)))
             .filter(|(_, load)| load.unanswered[kind as usize] < load.traits.capacity(kind))
-            .filter(|(_, load)| load.traits.returns_tokens || rivals().all(|item| item.client != load.traits.client))
+            .filter(|(_, load)| {
+                load.traits.returns_tokens || rivals().all(|item| item.client != load.traits.client)
+            })
             .min_by_key(|(_, load)| (load.unanswered[kind as usize], load.all_activities))
             .map(|(stream, _)| stream)
     }
 
     /// Records that a stream from [`choose`](Self::choose) has got the item.
     pub fn hand_out(&mut self, stream: u64, id: WorkId, token: String, kept: T, now: Instant) {
-        let Some(load) = self.streams.get_mut(&stream) else { return };
+        let Some(load) = self.streams.get_mut(&stream) else {
+            return;
+        };
         let kind = id.key.kind();
         load.unanswered[kind as usize] += 1;
         load.all_activities += u64::from(kind == WorkKind::Activity);
-        let deadline = if kind == WorkKind::Turn { now.saturating_add(TURN_TIMEOUT) } else { Instant::MAX };
+        let deadline = if kind == WorkKind::Turn {
+            now.saturating_add(TURN_TIMEOUT)
+        } else {
+            Instant::MAX
+        };
         let items = self.items.entry(id.key.clone()).or_default();
-        items.push(HandedItem { id, token, stream, client: load.traits.client, deadline, open: Some(kept) });
+        items.push(HandedItem {
+            id,
+            token,
+            stream,
+            client: load.traits.client,
+            deadline,
+            open: Some(kept),
+        });
     }
 
     /// Takes the item of an answer that has come from `client`.
-    pub fn answer(&mut self, key: AnswerKey, token: &str, client: Option<SocketAddr>) -> AnswerMatch<T> {
+    pub fn answer(
+        &mut self,
+        key: AnswerKey,
+        token: &str,
+        client: Option<SocketAddr>,
+    ) -> AnswerMatch<T> {
         let mut items = self.items.remove(&key).unwrap_or_default();
         let position = match token {
             "" => position_without_token(&items, client),
             token => items.iter().position(|item| item.token == token),
         };
         let item = position.map(|position| items.remove(position));
-        if let Some(load) = item.as_ref().and_then(|item| self.streams.get_mut(&item.stream)) {
+        if let Some(load) = item
+            .as_ref()
+            .and_then(|item| self.streams.get_mut(&item.stream))
+        {
             load.traits.returns_tokens |= !token.is_empty();
         }
         let late = |id: WorkId| {
-            let is_open_again = items.iter().any(|item| item.id == id && item.open.is_some());
-            if is_open_again { AnswerMatch::Ignored } else { AnswerMatch::Late(id) }
+            let is_open_again = items
+                .iter()
+                .any(|item| item.id == id && item.open.is_some());
+            if is_open_again {
+                AnswerMatch::Ignored
+            } else {
+                AnswerMatch::Late(id)
+            }
         };
         let found = match item {
-            Some(HandedItem { id, stream, open: Some(kept), .. }) => AnswerMatch::Open(id, stream, kept),
+            Some(HandedItem {
+                id,
+                stream,
+                open: Some(kept),
+                ..
+            }) => AnswerMatch::Open(id, stream, kept),
             Some(HandedItem { id, open: None, .. }) => late(id),
             None => WorkId::of_token(key.clone(), token).map_or(AnswerMatch::Ignored, late),
         };
@@ -140,15 +192,28 @@ impl<T> WorkTable<T> {
 
     /// The instance for which `client` runs this task, if there is exactly one.
     pub fn only_instance(&self, task: i32, client: Option<SocketAddr>) -> Option<String> {
-        let first = AnswerKey { task: Some(task), instance: String::new() };
-        let of_task = self.items.range(first..).take_while(|(key, _)| key.task == Some(task));
+        let first = AnswerKey {
+            task: Some(task),
+            instance: String::new(),
+        };
+        let of_task = self
+            .items
+            .range(first..)
+            .take_while(|(key, _)| key.task == Some(task));
         let mut found = of_task.filter(|(_, items)| items.iter().any(|item| item.client == client));
-        found.next().filter(|_| found.next().is_none()).map(|(key, _)| key.instance.clone())
+        found
+            .next()
+            .filter(|_| found.next().is_none())
+            .map(|(key, _)| key.instance.clone())
     }
 
     /// The streams on the connection of `client`.
     pub fn streams_of(&self, client: Option<SocketAddr>) -> Vec<u64> {
-        self.streams.iter().filter(|(_, load)| load.traits.client == client).map(|(stream, _)| *stream).collect()
+        self.streams
+            .iter()
+            .filter(|(_, load)| load.traits.client == client)
+            .map(|(stream, _)| *stream)
+            .collect()
     }
 
     /// Frees the place of an answered item.
@@ -164,7 +229,11 @@ impl<T> WorkTable<T> {
     }
 
     /// Abandons each open item for which `wait` says how long its answer may still come.
-    fn abandon(&mut self, now: Instant, wait: impl Fn(&HandedItem<T>) -> Option<Duration>) -> Vec<T> {
+    fn abandon(
+        &mut self,
+        now: Instant,
+        wait: impl Fn(&HandedItem<T>) -> Option<Duration>,
+    ) -> Vec<T> {
         let is_full = self.items.len() > MAX_KEYS;
         let mut abandoned = Vec::new();
         self.items.retain(|key, items| {
@@ -182,16 +251,21 @@ impl<T> WorkTable<T> {
             items.retain(|item| item.open.is_some() || (has_room && item.deadline > now));
             !items.is_empty()
         });
-        abandoned.iter().for_each(|(stream, kind, _)| self.release(*stream, *kind));
+        abandoned
+            .iter()
+            .for_each(|(stream, kind, _)| self.release(*stream, *kind));
         abandoned.into_iter().map(|(_, _, kept)| kept).collect()
     }
 }
 
-/// The item of the answer's connection. A worker may also answer over another connection: then the oldest one.
+/// The item of the answer's connection. A worker may also answer over another connection: then the
+/// oldest one.
 fn position_without_token<T>(items: &[HandedItem<T>], client: Option<SocketAddr>) -> Option<usize> {
     let is_known = items.iter().any(|item| item.client == client);
     let is_candidate = |item: &HandedItem<T>| !is_known || item.client == client;
     let oldest = items.iter().position(is_candidate)?;
-    let open = items.iter().position(|item| is_candidate(item) && item.id == items[oldest].id && item.open.is_some());
+    let open = items
+        .iter()
+        .position(|item| is_candidate(item) && item.id == items[oldest].id && item.open.is_some());
     open.or(Some(oldest))
 }

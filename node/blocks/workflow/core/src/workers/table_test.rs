@@ -22,13 +22,23 @@ fn client(port: u16) -> Option<SocketAddr> {
 fn table(user_agent: &str, ports: &[u16]) -> WorkTable<()> {
     let mut table = WorkTable::default();
     for (stream, port) in (1..).zip(ports) {
-        table.open(stream, WorkerTraits::new(&GetWorkItemsRequest::default(), user_agent, client(*port)));
+        table.open(
+            stream,
+            WorkerTraits::new(&GetWorkItemsRequest::default(), user_agent, client(*port)),
+        );
     }
     table
 }
 
 fn work(app: &str, execution: &str, task: Option<i32>) -> WorkId {
-    WorkId { key: AnswerKey { task, instance: "order".into() }, app: app.into(), execution: execution.into() }
+    WorkId {
+        key: AnswerKey {
+            task,
+            instance: "order".into(),
+        },
+        app: app.into(),
+        execution: execution.into(),
+    }
 }
 
 /// The nonce of the token is the number of the stream.
@@ -46,8 +56,14 @@ fn a_connection_without_tokens_never_has_two_tasks_that_its_answers_would_confus
         assert_eq!(give(&mut table, &first), Some(1));
         assert_eq!(give(&mut table, &other), Some(3));
         assert_eq!(give(&mut table, &work("shop", "c", Some(0))), None);
-        assert_eq!(table.answer(first.key.clone(), "", client(2)), Open(other, 3, ()));
-        assert_eq!(table.answer(first.key.clone(), "", client(7)), Open(first.clone(), 1, ()));
+        assert_eq!(
+            table.answer(first.key.clone(), "", client(2)),
+            Open(other, 3, ())
+        );
+        assert_eq!(
+            table.answer(first.key.clone(), "", client(7)),
+            Open(first.clone(), 1, ())
+        );
         assert_eq!(table.answer(first.key.clone(), "", client(1)), Ignored);
     }
 }
@@ -58,8 +74,14 @@ fn a_worker_that_has_returned_a_token_gets_such_tasks_side_by_side() {
     let [proof, first, other] = ["a", "b", "c"].map(|execution| work("shop", execution, Some(0)));
     give(&mut table, &proof);
     table.answer(proof.key.clone(), &proof.token(1), client(1));
-    assert_eq!([give(&mut table, &first), give(&mut table, &other)], [Some(1); 2]);
-    assert_eq!(table.answer(other.key.clone(), &other.token(1), client(1)), Open(other, 1, ()));
+    assert_eq!(
+        [give(&mut table, &first), give(&mut table, &other)],
+        [Some(1); 2]
+    );
+    assert_eq!(
+        table.answer(other.key.clone(), &other.token(1), client(1)),
+        Open(other, 1, ())
+    );
 }
 
 #[test]
@@ -67,10 +89,19 @@ fn the_late_answer_to_a_turn_is_not_taken_for_the_next_turn() {
     let mut table = table("", &[1]);
     let [slow, next] = ["a", "b"].map(|events| work("shop", events, None));
     give(&mut table, &slow);
-    assert_eq!([table.expire(second(59)).len(), table.expire(second(60)).len()], [0, 1]);
+    assert_eq!(
+        [
+            table.expire(second(59)).len(),
+            table.expire(second(60)).len()
+        ],
+        [0, 1]
+    );
     assert!(table.is_idle());
     assert_eq!(give(&mut table, &slow), Some(1));
-    assert_eq!(table.answer(slow.key.clone(), "", client(1)), Open(slow.clone(), 1, ()));
+    assert_eq!(
+        table.answer(slow.key.clone(), "", client(1)),
+        Open(slow.clone(), 1, ())
+    );
     assert_eq!(give(&mut table, &next), None);
     assert_eq!(table.answer(slow.key.clone(), "", client(1)), Late(slow));
     assert_eq!(give(&mut table, &next), Some(1));
@@ -91,23 +122,39 @@ fn an_answer_that_never_comes_holds_nothing_up_for_ever() {
 fn another_token_leaves_a_dispatch_open_and_counts_only_if_there_is_none() {
     let mut table = table("", &[1, 2]);
     let id = work("sh:op", "a:b", Some(3));
-    assert_eq!(table.answer(id.key.clone(), &id.token(9), None), Late(id.clone()));
+    assert_eq!(
+        table.answer(id.key.clone(), &id.token(9), None),
+        Late(id.clone())
+    );
     give(&mut table, &id);
     table.close(1, second(0));
     give(&mut table, &id);
     for token in [id.token(1), "nonsense".to_owned()] {
         assert_eq!(table.answer(id.key.clone(), &token, client(2)), Ignored);
     }
-    assert!(table.expire(second(1_000_000)).is_empty(), "an activity has no timeout");
-    assert_eq!(table.answer(id.key.clone(), &id.token(2), client(2)), Open(id, 2, ()));
+    assert!(
+        table.expire(second(1_000_000)).is_empty(),
+        "an activity has no timeout"
+    );
+    assert_eq!(
+        table.answer(id.key.clone(), &id.token(2), client(2)),
+        Open(id, 2, ())
+    );
 }
 
 #[test]
 fn activities_leave_room_for_turns_and_never_overflow_the_queue_of_javascript() {
-    for (user_agent, expected) in [("dapr-js-sdk/workflow grpc-node-js/1.14", [9, 40]), ("grpc-go/1.80", [200, 100])] {
+    for (user_agent, expected) in [
+        ("dapr-js-sdk/workflow grpc-node-js/1.14", [9, 40]),
+        ("grpc-go/1.80", [200, 100]),
+    ] {
         let mut table = table(user_agent, &[1]);
-        let activities = (0..200).filter_map(|task| give(&mut table, &work("shop", "a", Some(task)))).count();
-        let turns = (0..200).filter_map(|_| give(&mut table, &work("shop", "a", None))).count();
+        let activities = (0..200)
+            .filter_map(|task| give(&mut table, &work("shop", "a", Some(task))))
+            .count();
+        let turns = (0..200)
+            .filter_map(|_| give(&mut table, &work("shop", "a", None)))
+            .count();
         assert_eq!([activities, turns], expected);
     }
 }

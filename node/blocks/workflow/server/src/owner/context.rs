@@ -15,8 +15,9 @@ use crate::suspects::SuspectsByEpoch;
 use crate::telemetry::{InstanceTelemetry, NoteForwarder};
 use crate::workers::Workers;
 
-/// Messages that the instances of one app have on their way, in each lane. A turn can send thousands, and each of those
-/// can cause a turn. Without this limit, the calls of all other apps would wait behind them.
+/// Messages that the instances of one app have on their way, in each lane. A turn can send
+/// thousands, and each of those can cause a turn. Without this limit, the calls of all other apps
+/// would wait behind them.
 const MESSAGES_OF_APP: usize = 64;
 
 /// The starts of children wait for terminations. Results and events must not wait with them.

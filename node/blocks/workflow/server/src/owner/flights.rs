@@ -1,6 +1,8 @@
-//! The turn, the activities and the messages that one instance has sent, until their outcomes are known.
+//! The turn, the activities and the messages that one instance has sent, until their outcomes are
+//! known.
 //!
-//! All of this may be dropped at any time: the rows say what is open, and their wake-ups send it again.
+//! All of this may be dropped at any time: the rows say what is open, and their wake-ups send it
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +41,10 @@ const MAX_ACTIVITY_BYTES: usize = 32 << 20;
 
 /// An outcome. The result of an activity is none: it comes as a request, maybe to a later owner.
 pub(super) enum FlightEnd {
-    Turn(Result<Box<WorkflowResponse>, DispatchError>, Arc<WorkerDirectory>),
+    Turn(
+        Result<Box<WorkflowResponse>, DispatchError>,
+        Arc<WorkerDirectory>,
+    ),
     Activity {
         id: i32,
         app: String,
@@ -78,13 +83,26 @@ struct ExecutionFlights {
 
 impl InstanceFlights {
     /// For an instance that has just been loaded.
-    pub fn new(context: Arc<WorkflowContext>, key: InstanceKey, execution: Option<&Execution>) -> Self {
+    pub fn new(
+        context: Arc<WorkflowContext>,
+        key: InstanceKey,
+        execution: Option<&Execution>,
+    ) -> Self {
         let work = ExecutionFlights {
             execution_id: execution.map_or("", Execution::id).to_owned(),
-            may_run: execution.into_iter().flat_map(Execution::open_activities).map(|(id, _)| id).collect(),
+            may_run: execution
+                .into_iter()
+                .flat_map(Execution::open_activities)
+                .map(|(id, _)| id)
+                .collect(),
             ..ExecutionFlights::default()
         };
-        Self { context, key, work, messages: FuturesUnordered::new() }
+        Self {
+            context,
+            key,
+            work,
+            messages: FuturesUnordered::new(),
+        }
     }
 
     pub fn has_turn(&self) -> bool {
@@ -110,11 +128,18 @@ impl InstanceFlights {
     pub fn follow(&mut self, execution: Option<&Execution>) {
         let execution_id = execution.map_or("", Execution::id);
         if self.work.execution_id != execution_id {
-            self.work = ExecutionFlights { execution_id: execution_id.to_owned(), ..ExecutionFlights::default() };
+            self.work = ExecutionFlights {
+                execution_id: execution_id.to_owned(),
+                ..ExecutionFlights::default()
+            };
         }
         let Some(execution) = execution else { return };
         self.work.turn.take_if(|_| !execution.awaits_answer());
-        for (id, (activity, _)) in self.work.running.extract_if(.., |id, _| !execution.is_open(*id)) {
+        for (id, (activity, _)) in self
+            .work
+            .running
+            .extract_if(.., |id, _| !execution.is_open(*id))
+        {
             self.work.may_run.remove(&id);
             activity.abort();
         }
@@ -124,8 +149,12 @@ impl InstanceFlights {
         if self.has_turn() || !self.can_send(WorkerJob::Turn, &self.key.app, workers) {
             return;
         }
-        let Some(request) = instance.begin_turn(clock::wall()) else { return };
-        let Some(execution) = instance.execution() else { return };
+        let Some(request) = instance.begin_turn(clock::wall()) else {
+            return;
+        };
+        let Some(execution) = instance.execution() else {
+            return;
+        };
         let name = execution.name().to_owned();
         let fits = execution.version_check();
         let context = self.context.clone();
@@ -143,19 +172,36 @@ impl InstanceFlights {
             if memory > MAX_ACTIVITY_BYTES {
                 return;
             }
-            if self.work.running.contains_key(&id) || !self.can_send(WorkerJob::Activity(id), app, workers) {
+            if self.work.running.contains_key(&id)
+                || !self.can_send(WorkerJob::Activity(id), app, workers)
+            {
                 continue;
             }
-            let Some(request) = execution.activity_request(id) else { continue };
+            let Some(request) = execution.activity_request(id) else {
+                continue;
+            };
             let bytes = ACTIVITY_BYTES + request.encoded_len();
-            let start = if self.work.may_run.insert(id) { ActivityStart::Fresh } else { ActivityStart::MayRun };
+            let start = if self.work.may_run.insert(id) {
+                ActivityStart::Fresh
+            } else {
+                ActivityStart::MayRun
+            };
             let context = self.context.clone();
             let key = self.key.clone();
             let app = app.to_owned();
             let workers = workers.clone();
             let activity = async move {
-                let denial = context.workers.run_activity(&key, &app, &request, start).await.map(Box::new);
-                FlightEnd::Activity { id, app, denial, workers }
+                let denial = context
+                    .workers
+                    .run_activity(&key, &app, &request, start)
+                    .await
+                    .map(Box::new);
+                FlightEnd::Activity {
+                    id,
+                    app,
+                    denial,
+                    workers,
+                }
             };
             let (activity, handle) = abortable(activity.boxed());
             self.work.activities.push(activity);
@@ -164,7 +210,8 @@ impl InstanceFlights {
         }
     }
 
-    /// Gives up the messages that are on their way, so that the starts of children leave with their terminations.
+    /// Gives up the messages that are on their way, so that the starts of children leave with their
+    /// terminations.
     pub fn restart_messages(&mut self, instance: &mut WorkflowInstance) {
         self.messages.clear();
         instance.restart_messages();
@@ -193,7 +240,11 @@ impl InstanceFlights {
 
     /// Waits for the next outcome, which the caller must give to [`Self::apply`].
     pub async fn next(&mut self) -> FlightEnd {
-        let mut activities = self.work.activities.by_ref().filter_map(|end| std::future::ready(end.ok()));
+        let mut activities = self
+            .work
+            .activities
+            .by_ref()
+            .filter_map(|end| std::future::ready(end.ok()));
         tokio::select! {
             biased;
             Some(end) = activities.next() => end,
@@ -212,19 +263,33 @@ impl InstanceFlights {
                     Err(error) => self.on_refusal(WorkerJob::Turn, &error, workers, instance),
                 }
             }
-            FlightEnd::Activity { id, app, denial, workers } => {
+            FlightEnd::Activity {
+                id,
+                app,
+                denial,
+                workers,
+            } => {
                 self.work.running.remove(&id);
                 match denial {
                     Ok(why) => {
                         let execution_id = self.work.execution_id.clone();
-                        let result =
-                            TaskResult { execution_id, task_id: id, app, failure: Some(*why), ..Default::default() };
+                        let result = TaskResult {
+                            execution_id,
+                            task_id: id,
+                            app,
+                            failure: Some(*why),
+                            ..Default::default()
+                        };
                         instance.finish_task(result, clock::wall());
                     }
-                    Err(error) => self.on_refusal(WorkerJob::Activity(id), &error, workers, instance),
+                    Err(error) => {
+                        self.on_refusal(WorkerJob::Activity(id), &error, workers, instance)
+                    }
                 }
             }
-            FlightEnd::Message(message, outcome) => instance.finish_message(*message, outcome, clock::wall()),
+            FlightEnd::Message(message, outcome) => {
+                instance.finish_message(*message, outcome, clock::wall())
+            }
         }
     }
 
@@ -235,7 +300,10 @@ impl InstanceFlights {
         instance: &mut WorkflowInstance,
     ) {
         instance.finish_turn(response, clock::wall());
-        if instance.execution().is_some_and(|execution| execution.status() == OrchestrationStatus::Stalled) {
+        if instance
+            .execution()
+            .is_some_and(|execution| execution.status() == OrchestrationStatus::Stalled)
+        {
             self.work.refused.insert(WorkerJob::Turn, workers);
         } else {
             // The turn has ended a stall, so an activity that is too large must show it again.
@@ -253,7 +321,8 @@ impl InstanceFlights {
         self.work.refused.insert(job, workers);
         match error {
             DispatchError::NoWorker => {}
-            // Dapr's protocol has no stall reason for a malformed answer. The description names the cause.
+            // Dapr's protocol has no stall reason for a malformed answer. The description names the
+            // cause.
             DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
                 instance.stall_for_size(&error.to_string(), clock::wall())
             }
@@ -262,7 +331,11 @@ impl InstanceFlights {
 
     fn can_send(&self, job: WorkerJob, app: &str, workers: &Arc<WorkerDirectory>) -> bool {
         let version = workers.version(&self.key.namespace, app);
-        let is_refused = self.work.refused.get(&job).is_some_and(|by| by.version(&self.key.namespace, app) == version);
+        let is_refused = self
+            .work
+            .refused
+            .get(&job)
+            .is_some_and(|by| by.version(&self.key.namespace, app) == version);
         !is_refused && workers.has_workers(&self.key.namespace, app)
     }
 }
@@ -273,10 +346,20 @@ async fn deliver(
     message: &InstanceMessage,
 ) -> Result<MessageOutcome, Error> {
     let InstanceMessage { target, mut change } = message.clone();
-    let target = InstanceKey::new(source.namespace.clone(), target.app.as_str(), target.id.as_str());
+    let target = InstanceKey::new(
+        source.namespace.clone(),
+        target.app.as_str(),
+        target.id.as_str(),
+    );
     if MessageLane::of(&change) == MessageLane::ChildStart {
         // Terminations go first, so that no tree grows faster than it ends.
-        context.message_lanes.give_way((source.workflow_app(), MessageLane::Termination), START_PAUSE).await;
+        context
+            .message_lanes
+            .give_way(
+                (source.workflow_app(), MessageLane::Termination),
+                START_PAUSE,
+            )
+            .await;
     }
     if let Some(operation) = needed_permission(&change).filter(|_| target.app != source.app) {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {
@@ -290,27 +373,50 @@ async fn deliver(
                 .name
         };
         if let Some(operation) = change.termination.as_deref().and_then(needed_permission)
-            && context.access.check(&source.app, &target, operation, &name).await.is_err()
+            && context
+                .access
+                .check(&source.app, &target, operation, &name)
+                .await
+                .is_err()
         {
             change.termination = None;
         }
-        match context.access.check(&source.app, &target, operation, &name).await {
+        match context
+            .access
+            .check(&source.app, &target, operation, &name)
+            .await
+        {
             Ok(()) => change.precondition = Some(InstancePrecondition::named(name)),
-            Err(denied @ AccessRefusal::Denied) => return Err(InstanceRefusalKind::Denied.because(denied).into()),
-            Err(AccessRefusal::NoNode { app }) if context.workers.has_workers(&target.namespace, &app) => {
+            Err(denied @ AccessRefusal::Denied) => {
+                return Err(InstanceRefusalKind::Denied.because(denied).into());
+            }
+            Err(AccessRefusal::NoNode { app })
+                if context.workers.has_workers(&target.namespace, &app) =>
+            {
                 return Ok(MessageOutcome::Failed);
             }
             Err(AccessRefusal::NoNode { .. }) => return Ok(MessageOutcome::AppAbsent),
         }
     }
-    context.client.change(&target, change).await.map(|()| MessageOutcome::Delivered)
+    context
+        .client
+        .change(&target, change)
+        .await
+        .map(|()| MessageOutcome::Delivered)
 }
 
 fn outcome_of(error: Error) -> MessageOutcome {
     // A damaged target may be restored, and then needs the message.
-    let may_succeed_later = |kind| matches!(kind, InstanceRefusalKind::Busy | InstanceRefusalKind::Damaged);
+    let may_succeed_later = |kind| {
+        matches!(
+            kind,
+            InstanceRefusalKind::Busy | InstanceRefusalKind::Damaged
+        )
+    };
     match error {
-        Error::Refused(refusal) if !may_succeed_later(refusal.kind()) => MessageOutcome::Refused(refusal),
+        Error::Refused(refusal) if !may_succeed_later(refusal.kind()) => {
+            MessageOutcome::Refused(refusal)
+        }
         Error::Refused(_) | Error::Actors(_) => MessageOutcome::Failed,
     }
 }

@@ -1,9 +1,10 @@
 //! The instances of one partition in one epoch.
 //!
-//! A wake-up stays due for as long as its work is open. While the instance is in memory, the wake-up is held. An instance
-//! leaves memory with open work for two reasons, and each fires the wake-ups again when it ends: the workers cannot do
-//! the work, or the work is postponed for lack of room or after an error. The wake-ups and the alarm of a damaged instance
-//! are held until an import writes it.
+//! A wake-up stays due for as long as its work is open. While the instance is in memory, the
+//! wake-up is held. An instance leaves memory with open work for two reasons, and each fires the
+//! wake-ups again when it ends: the workers cannot do the work, or the work is postponed for lack
+//! of room or after an error. The wake-ups and the alarm of a damaged instance are held until an
+//! import writes it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,7 +12,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors::owner::{EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring};
+use callboard_actors::owner::{
+    EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring,
+};
 use callboard_base::clock;
 use callboard_base::held::HeldAnswer;
 use callboard_base::tasks::TaskKind;
@@ -69,7 +72,11 @@ impl OwnerService for WorkflowContext {
         let store = InstanceStore::new(epoch, suspects);
         Arc::new(PartitionWorkflows {
             context: Arc::downgrade(&self),
-            shared: EpochInstances { store, waiters: StatusWaiters::new(), postponed: watch::Sender::default() },
+            shared: EpochInstances {
+                store,
+                waiters: StatusWaiters::new(),
+                postponed: watch::Sender::default(),
+            },
             residents: Mutex::default(),
             stalls: Mutex::default(),
             ended: self.tasks.stop_token(),
@@ -82,17 +89,20 @@ impl OwnerService for WorkflowContext {
 impl EpochService for PartitionWorkflows {
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         let ends = self.ended.clone().drop_guard();
-        let workers = self.context.upgrade().map(|context| context.workers.directory());
+        let workers = self
+            .context
+            .upgrade()
+            .map(|context| context.workers.directory());
         Box::pin(async move {
             let _ends = ends;
             let Some(mut workers) = workers else { return };
             loop {
                 let directory = workers.borrow_and_update().clone();
-                let has_workers = |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
-                self.shared
-                    .store
-                    .epoch
-                    .refire(|actor_type| WorkflowApp::of_wake_type(actor_type).is_some_and(has_workers));
+                let has_workers =
+                    |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
+                self.shared.store.epoch.refire(|actor_type| {
+                    WorkflowApp::of_wake_type(actor_type).is_some_and(has_workers)
+                });
                 tokio::select! {
                     biased;
                     Ok(()) = workers.changed() => {}
@@ -106,21 +116,32 @@ impl EpochService for PartitionWorkflows {
 
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
-            let InstanceCall { namespace, app, id, ask } = InstanceCall::decode(body).unwrap_or_default();
+            let InstanceCall {
+                namespace,
+                app,
+                id,
+                ask,
+            } = InstanceCall::decode(body).unwrap_or_default();
             let key = InstanceKey::new(namespace, app, id);
-            let outcome = match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
-                Some(InstanceAsk::Change(change)) => self.change(key.clone(), change).await.map_err(Into::into),
-                Some(InstanceAsk::State(read)) => self.state(&key, read).await,
-                Some(InstanceAsk::Rows(())) => self.rows(&key).await,
-                None => Ok(InstanceRefusalKind::Invalid.because("the owner cannot read the request").into()),
-            };
+            let outcome =
+                match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
+                    Some(InstanceAsk::Change(change)) => {
+                        self.change(key.clone(), change).await.map_err(Into::into)
+                    }
+                    Some(InstanceAsk::State(read)) => self.state(&key, read).await,
+                    Some(InstanceAsk::Rows(())) => self.rows(&key).await,
+                    None => Ok(InstanceRefusalKind::Invalid
+                        .because("the owner cannot read the request")
+                        .into()),
+                };
 
             let reply = match outcome {
                 Ok(reply) => reply,
                 Err(InstanceFailure::Damaged(_)) => InstanceRefusal::damaged(&key).into(),
                 Err(InstanceFailure::Owner(error)) => return Err(error),
             };
-            Ok(HeldAnswer::within_limit(reply.encode_to_vec().into()).unwrap_or_else(|_| busy().encode_to_vec().into()))
+            Ok(HeldAnswer::within_limit(reply.encode_to_vec().into())
+                .unwrap_or_else(|_| busy().encode_to_vec().into()))
         })
     }
 
@@ -133,29 +154,40 @@ impl EpochService for PartitionWorkflows {
     }
 
     fn imported(&self, actor: &ActorKey) {
-        let Some(key) = InstanceKey::at(actor) else { return };
+        let Some(key) = InstanceKey::at(actor) else {
+            return;
+        };
         let residents = self.residents.lock();
         self.stalls.lock().forget(&key);
         if let Some(resident) = residents.get(&key) {
             resident.evicted.cancel();
         }
 
-        // The import leaves a wake-up as it is if that has not changed. It may be held for the former rows.
+        // The import leaves a wake-up as it is if that has not changed. It may be held for the
+        // former rows.
         self.shared.postpone(key.workflow_app());
     }
 }
 
 impl PartitionWorkflows {
-    async fn change(self: Arc<Self>, key: InstanceKey, change: Box<InstanceChange>) -> Result<InstanceReply, Error> {
+    async fn change(
+        self: Arc<Self>,
+        key: InstanceKey,
+        change: Box<InstanceChange>,
+    ) -> Result<InstanceReply, Error> {
         // A nearly full disk takes no new work, but lets instances end.
-        if let Some(InstanceOperation::Start(_) | InstanceOperation::Rerun(_) | InstanceOperation::Raise(_)) =
-            change.operation
+        if let Some(
+            InstanceOperation::Start(_) | InstanceOperation::Rerun(_) | InstanceOperation::Raise(_),
+        ) = change.operation
             && !change.ends_tree()
         {
             self.shared.store.epoch.check_room()?;
         }
         let is_purge = matches!(change.operation, Some(InstanceOperation::Purge(_)));
-        if is_purge && change.insistence() == Insistence::Forced && Box::pin(self.delete_if_damaged(&key)).await? {
+        if is_purge
+            && change.insistence() == Insistence::Forced
+            && Box::pin(self.delete_if_damaged(&key)).await?
+        {
             return Ok(InstanceReply::default());
         }
         let (sender, reply) = oneshot::channel();
@@ -167,11 +199,21 @@ impl PartitionWorkflows {
 
     /// Deletes rows that no task can load. Searches and firings then delete their other companions.
     async fn delete_if_damaged(&self, key: &InstanceKey) -> Result<bool, Error> {
-        let InstanceLoad { instance, revision, .. } = self.shared.store.load(key).await?;
+        let InstanceLoad {
+            instance, revision, ..
+        } = self.shared.store.load(key).await?;
         let is_damaged = instance.is_err();
         if is_damaged {
             let mark = DamageMark::delete(key);
-            self.shared.store.commit(&key.actor(), revision, vec![ActorOp::DeleteActor], vec![mark]).await?;
+            self.shared
+                .store
+                .commit(
+                    &key.actor(),
+                    revision,
+                    vec![ActorOp::DeleteActor],
+                    vec![mark],
+                )
+                .await?;
             self.shared.waiters.announce(key, || None);
         }
         Ok(is_damaged)
@@ -180,22 +222,34 @@ impl PartitionWorkflows {
     async fn rows(&self, key: &InstanceKey) -> Result<InstanceReply, InstanceFailure> {
         let InstanceLoad { rows, instance, .. } = self.shared.store.load(key).await?;
         instance?;
-        Ok(InstanceReply { rows, ..InstanceReply::default() })
+        Ok(InstanceReply {
+            rows,
+            ..InstanceReply::default()
+        })
     }
 
-    async fn state(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<InstanceReply, InstanceFailure> {
+    async fn state(
+        &self,
+        key: &InstanceKey,
+        mut read: WorkflowStateRead,
+    ) -> Result<InstanceReply, InstanceFailure> {
         let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
         let mut state = self.shared.store.state(key).await?.map(Box::new);
         if let Some(mut waiter) = waiter {
             let deadline = clock::runtime() + LONG_POLL;
-            while !state.as_ref().is_some_and(|state| read.awaited().is_reached(state.workflow_status())) {
+            while !state
+                .as_ref()
+                .is_some_and(|state| read.awaited().is_reached(state.workflow_status()))
+            {
                 if state.is_none() && read.has_existed {
                     return Ok(InstanceRefusal::not_found().into());
                 }
                 read.has_existed = true;
                 // The caller needs only the status of a state that does not end its wait.
                 state.as_deref_mut().into_iter().for_each(drop_payloads);
-                let Some(waiter) = &mut waiter else { return Ok(busy()) };
+                let Some(waiter) = &mut waiter else {
+                    return Ok(busy());
+                };
                 tokio::select! {
                     biased;
                     () = self.ended.cancelled() => return Err(self.shared.store.try_again().into()),
@@ -204,10 +258,16 @@ impl PartitionWorkflows {
                 }
             }
         }
-        if let Some(state) = state.as_mut().filter(|_| read.payloads() == Payloads::Without) {
+        if let Some(state) = state
+            .as_mut()
+            .filter(|_| read.payloads() == Payloads::Without)
+        {
             drop_payloads(state);
         }
-        Ok(InstanceReply { state, ..InstanceReply::default() })
+        Ok(InstanceReply {
+            state,
+            ..InstanceReply::default()
+        })
     }
 
     async fn ring(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
@@ -219,25 +279,38 @@ impl PartitionWorkflows {
         match reply.await {
             Ok(Ok(InstanceReply { refusal: None, .. })) => FiringOutcome::Done,
             // Only a damaged instance refuses its alarm.
-            Ok(Ok(InstanceReply { refusal: Some(_), .. })) => FiringOutcome::Held,
+            Ok(Ok(InstanceReply {
+                refusal: Some(_), ..
+            })) => FiringOutcome::Held,
             Ok(Err(_)) | Err(_) => FiringOutcome::Again,
         }
     }
 
     async fn wake(self: Arc<Self>, key: InstanceKey, worker_app: WorkflowApp) -> FiringOutcome {
         let context = self.context.upgrade();
-        let Some(context) = context.filter(|node| node.workers.has_workers(&worker_app.namespace, &worker_app.app))
-        else {
+        let Some(context) = context.filter(|node| {
+            node.workers
+                .has_workers(&worker_app.namespace, &worker_app.app)
+        }) else {
             return FiringOutcome::NoHost;
         };
         let app = key.workflow_app();
-        let workers = context.workers.directory().borrow().version(&app.namespace, &app.app);
+        let workers = context
+            .workers
+            .directory()
+            .borrow()
+            .version(&app.namespace, &app.app);
         if app == worker_app && self.stalls.lock().has_tried(&key, workers) {
             return FiringOutcome::Held;
         }
-        let has_room = self.residents.lock().contains_key(&key) || context.room.allows(&app, RoomPurpose::BeginWork);
+        let has_room = self.residents.lock().contains_key(&key)
+            || context.room.allows(&app, RoomPurpose::BeginWork);
         if !has_room && let Some(left_out) = self.shortages.note() {
-            tracing::warn!(app = &*app.app, left_out, "workflows wait until others of their app have left memory");
+            tracing::warn!(
+                app = &*app.app,
+                left_out,
+                "workflows wait until others of their app have left memory"
+            );
         }
         // An app without room must not park the wake-ups of another one.
         let parks = !has_room && app == worker_app;
@@ -249,36 +322,53 @@ impl PartitionWorkflows {
             return outcome;
         }
         self.shared.postpone(app);
-        if parks { FiringOutcome::NoHost } else { FiringOutcome::Held }
+        if parks {
+            FiringOutcome::NoHost
+        } else {
+            FiringOutcome::Held
+        }
     }
 
     /// Waits until an app with postponed work has room.
     async fn room_for_postponed(&self) {
         let has_room = |app: &WorkflowApp| {
-            self.context.upgrade().is_some_and(|node| node.room.allows(app, RoomPurpose::BeginWork))
+            self.context
+                .upgrade()
+                .is_some_and(|node| node.room.allows(app, RoomPurpose::BeginWork))
         };
         let mut postponed = self.shared.postponed.subscribe();
         while postponed.wait_for(|apps| !apps.is_empty()).await.is_ok() {
             tokio::time::sleep(POSTPONED_FOR).await;
-            if self.shared.postponed.send_if_modified(|apps| apps.extract_if(.., has_room).count() > 0) {
+            if self
+                .shared
+                .postponed
+                .send_if_modified(|apps| apps.extract_if(.., has_room).count() > 0)
+            {
                 return;
             }
         }
     }
 
-    /// Gives mail to the task of an instance, and starts that if needed. Returns whether there is room for both.
+    /// Gives mail to the task of an instance, and starts that if needed. Returns whether there is
+    /// room for both.
     fn post(self: &Arc<Self>, key: InstanceKey, mail: InstanceMail) -> bool {
         match self.residents.lock().entry(key) {
             Entry::Occupied(resident) if !resident.get().mailbox.is_closed() => {
                 resident.get().mailbox.try_send(mail).is_ok()
             }
             entry @ (Entry::Occupied(_) | Entry::Vacant(_)) => {
-                let Some(context) = self.context.upgrade() else { return false };
-                let Some(charge) = context.room.enter(entry.key().workflow_app()) else { return false };
+                let Some(context) = self.context.upgrade() else {
+                    return false;
+                };
+                let Some(charge) = context.room.enter(entry.key().workflow_app()) else {
+                    return false;
+                };
                 let (mailbox, mails) = mpsc::channel(MAILBOX);
                 let is_sent = mailbox.try_send(mail).is_ok();
                 let evicted = self.ended.child_token();
-                let task = self.clone().reside(entry.key().clone(), mails, charge, evicted.clone());
+                let task = self
+                    .clone()
+                    .reside(entry.key().clone(), mails, charge, evicted.clone());
                 context.tasks.spawn(TaskKind::Work, "workflow", task);
                 entry.insert_entry(ResidentInstance { mailbox, evicted });
                 is_sent
@@ -294,10 +384,15 @@ impl PartitionWorkflows {
         evicted: CancellationToken,
     ) {
         let store = &self.shared.store;
-        let failure = match evicted.run_until_cancelled(Box::pin(self.run_until_idle(&key, &mut mails, charge))).await {
+        let failure = match evicted
+            .run_until_cancelled(Box::pin(self.run_until_idle(&key, &mut mails, charge)))
+            .await
+        {
             Some(Ok(())) => return,
             None | Some(Err(InstanceFailure::Owner(Error::Unknown(_)))) => {
-                self.ended.run_until_cancelled(Box::pin(store.settle(&key.actor()))).await;
+                self.ended
+                    .run_until_cancelled(Box::pin(store.settle(&key.actor())))
+                    .await;
                 store.try_again().into()
             }
             Some(Err(failure)) => failure,
@@ -328,7 +423,10 @@ impl PartitionWorkflows {
         mails: &mut mpsc::Receiver<InstanceMail>,
         charge: RoomCharge,
     ) -> Result<(), InstanceFailure> {
-        let context = self.context.upgrade().ok_or_else(|| self.shared.store.try_again())?;
+        let context = self
+            .context
+            .upgrade()
+            .ok_or_else(|| self.shared.store.try_again())?;
         self.stalls.lock().forget(key);
         let mut runner = InstanceRunner::load(context, &self.shared, key.clone(), charge).await?;
         loop {
@@ -336,7 +434,9 @@ impl PartitionWorkflows {
             // Mail is posted under this lock, so none is lost.
             let mut residents = self.residents.lock();
             if mails.is_empty() {
-                let is_current = residents.remove(key).is_some_and(|resident| !resident.evicted.is_cancelled());
+                let is_current = residents
+                    .remove(key)
+                    .is_some_and(|resident| !resident.evicted.is_cancelled());
                 if let Some(tried) = runner.stalled_with().filter(|_| is_current) {
                     self.stalls.lock().remember(key, tried);
                 }
@@ -346,7 +446,8 @@ impl PartitionWorkflows {
     }
 }
 
-/// Empties the mailbox of an instance that cannot be loaded. Nothing is tried again, because it would fail again.
+/// Empties the mailbox of an instance that cannot be loaded. Nothing is tried again, because it
+/// would fail again.
 fn refuse_as_damaged(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>) {
     while let Ok(mail) = mails.try_recv() {
         match mail {
@@ -361,7 +462,9 @@ fn refuse_as_damaged(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>
 }
 
 fn busy() -> InstanceReply {
-    InstanceRefusalKind::Busy.because("the owner of the workflow has too many requests in memory").into()
+    InstanceRefusalKind::Busy
+        .because("the owner of the workflow has too many requests in memory")
+        .into()
 }
 
 fn drop_payloads(state: &mut WorkflowState) {

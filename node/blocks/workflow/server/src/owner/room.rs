@@ -1,7 +1,8 @@
-//! The memory of all instances of a node. An app may use a multiple of what is free, so it always leaves room for others.
+//! The memory of all instances of a node. An app may use a multiple of what is free, so it always
+//! leaves room for others.
 //!
-//! An app loses its rights one after another. First its instances begin no work, and wait as rows. Then those that grow
-//! leave memory. Only a flood of requests is refused.
+//! An app loses its rights one after another. First its instances begin no work, and wait as rows.
+//! Then those that grow leave memory. Only a flood of requests is refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ const ROOM_BYTES: usize = 256 << 20;
 /// The task and the mailbox of an instance. This limits their number, too.
 const INSTANCE_BYTES: usize = 16 << 10;
 
-/// What an instance needs memory for. The number is how many times the free memory its app may have.
+/// What an instance needs memory for. The number is how many times the free memory its app may
+/// have.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum RoomPurpose {
     BeginWork = 1,
@@ -40,19 +42,29 @@ pub(super) struct RoomCharge {
 impl InstanceRoom {
     pub(super) fn allows(&self, app: &WorkflowApp, purpose: RoomPurpose) -> bool {
         let used = self.0.lock();
-        used.by_app.get(app).copied().unwrap_or(0) < purpose as usize * ROOM_BYTES.saturating_sub(used.total)
+        used.by_app.get(app).copied().unwrap_or(0)
+            < purpose as usize * ROOM_BYTES.saturating_sub(used.total)
     }
 
-    /// The apps that can begin no work, or hardly any: an app with a backlog is often just below its limit.
+    /// The apps that can begin no work, or hardly any: an app with a backlog is often just below
+    /// its limit.
     pub fn full_apps(&self) -> Vec<WorkflowApp> {
         let used = self.0.lock();
         let nearly_all = ROOM_BYTES.saturating_sub(used.total) / 4 * 3;
-        used.by_app.iter().filter(|(_, bytes)| **bytes >= nearly_all).map(|(app, _)| app.clone()).collect()
+        used.by_app
+            .iter()
+            .filter(|(_, bytes)| **bytes >= nearly_all)
+            .map(|(app, _)| app.clone())
+            .collect()
     }
 
     pub(super) fn enter(self: &Arc<Self>, app: WorkflowApp) -> Option<RoomCharge> {
         self.allows(&app, RoomPurpose::TakeRequest).then(|| {
-            let mut charge = RoomCharge { room: self.clone(), app, bytes: 0 };
+            let mut charge = RoomCharge {
+                room: self.clone(),
+                app,
+                bytes: 0,
+            };
             charge.set(INSTANCE_BYTES);
             charge
         })

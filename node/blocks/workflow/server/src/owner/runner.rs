@@ -1,8 +1,8 @@
 //! The task of one instance, for as long as it has work in flight.
 //!
-//! A start, a result or an event is not stored first. A worker replays with it at once, and one commit has the event and
-//! all that follows from it. If the replay is slow, the event is stored alone: a worker that waits for our answer to
-//! its result may have no slot for the replay.
+//! A start, a result or an event is not stored first. A worker replays with it at once, and one
+//! commit has the event and all that follows from it. If the replay is slow, the event is stored
+//! alone: a worker that waits for our answer to its result may have no slot for the replay.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ const FOLD_WITHIN: Duration = Duration::from_millis(50);
 pub(super) struct EpochInstances {
     pub store: InstanceStore,
     pub waiters: StatusWaiters,
-    /// Apps with instances that have left their work undone. Their wake-ups fire again when the app has room.
+    /// Apps with instances that have left their work undone. Their wake-ups fire again when the app
+    /// has room.
     pub postponed: watch::Sender<BTreeSet<WorkflowApp>>,
 }
 
@@ -86,7 +87,9 @@ impl<'a> InstanceRunner<'a> {
         key: InstanceKey,
         charge: RoomCharge,
     ) -> Result<Self, InstanceFailure> {
-        let InstanceLoad { instance, revision, .. } = shared.store.load(&key).await?;
+        let InstanceLoad {
+            instance, revision, ..
+        } = shared.store.load(&key).await?;
         let instance = instance?;
         let actor = key.actor();
 
@@ -108,11 +111,14 @@ impl<'a> InstanceRunner<'a> {
         })
     }
 
-    /// Works until all is committed and nothing is in flight. After an error, the runner must be dropped.
+    /// Works until all is committed and nothing is in flight. After an error, the runner must be
+    /// dropped.
     pub async fn work(&mut self, mailbox: &mut mpsc::Receiver<InstanceMail>) -> Result<(), Error> {
         loop {
             let waiting = mailbox.len();
-            std::iter::from_fn(|| mailbox.try_recv().ok()).take(waiting).for_each(|mail| self.on_mail(mail));
+            std::iter::from_fn(|| mailbox.try_recv().ok())
+                .take(waiting)
+                .for_each(|mail| self.on_mail(mail));
             self.end_stall();
             self.act()?;
             if self.is_commit_due() {
@@ -131,9 +137,11 @@ impl<'a> InstanceRunner<'a> {
         }
     }
 
-    /// After [`Self::work`]: the workers of its own app that the instance has tried in vain, if it is stalled.
+    /// After [`Self::work`]: the workers of its own app that the instance has tried in vain, if it
+    /// is stalled.
     pub fn stalled_with(&self) -> Option<WorkersVersion> {
-        (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled)).then_some(self.tried)
+        (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled))
+            .then_some(self.tried)
     }
 
     fn on_mail(&mut self, mail: InstanceMail) {
@@ -142,9 +150,10 @@ impl<'a> InstanceRunner<'a> {
                 self.refresh_retention();
                 let ends_tree = change.ends_tree();
                 let reply = match self.instance.change(*change, clock::wall()) {
-                    Ok(answer) => {
-                        InstanceReply { check_children: answer == ChangeAnswer::CheckChildren, ..Default::default() }
-                    }
+                    Ok(answer) => InstanceReply {
+                        check_children: answer == ChangeAnswer::CheckChildren,
+                        ..Default::default()
+                    },
                     Err(refusal) => refusal.into(),
                 };
                 if ends_tree && self.instance.uncommitted() == Uncommitted::Step {
@@ -153,12 +162,21 @@ impl<'a> InstanceRunner<'a> {
                 self.replies.push((sender, reply));
             }
             InstanceMail::Alarm(due, sender) => {
-                self.instance.on_alarm(self.shared.store.epoch.trusted_time().map_or(due, |now| now.max(due)));
+                self.instance.on_alarm(
+                    self.shared
+                        .store
+                        .epoch
+                        .trusted_time()
+                        .map_or(due, |now| now.max(due)),
+                );
                 self.replies.push((sender, InstanceReply::default()));
             }
             InstanceMail::WakeUp(app, sender) => {
-                let _ =
-                    sender.send(if self.instance.on_wake_up(&app) { FiringOutcome::Held } else { FiringOutcome::Done });
+                let _ = sender.send(if self.instance.on_wake_up(&app) {
+                    FiringOutcome::Held
+                } else {
+                    FiringOutcome::Done
+                });
             }
         }
     }
@@ -167,7 +185,8 @@ impl<'a> InstanceRunner<'a> {
         let is_turn = matches!(end, FlightEnd::Turn(..));
         self.refresh_retention();
         self.flights.apply(end, &mut self.instance);
-        // Workers keep the past events of a turn, so these must be durable. After a continue-as-new there are none.
+        // Workers keep the past events of a turn, so these must be durable. After a continue-as-new
+        // there are none.
         if is_turn
             && self.instance.uncommitted() == Uncommitted::Step
             && self.instance.execution().is_some_and(Execution::has_past)
@@ -181,18 +200,25 @@ impl<'a> InstanceRunner<'a> {
     fn end_stall(&mut self) {
         let workers = self.workers.borrow().clone();
         let namespace = &self.key.namespace;
-        self.instance
-            .end_stall(|app, bytes| workers.workers(namespace, app).any(|(_, offer)| bytes <= offer.max_bytes));
+        self.instance.end_stall(|app, bytes| {
+            workers
+                .workers(namespace, app)
+                .any(|(_, offer)| bytes <= offer.max_bytes)
+        });
     }
 
     fn refresh_retention(&mut self) {
-        if let Some(retention) = self.workers.borrow().retention(&self.key.namespace, &self.key.app) {
+        if let Some(retention) = self
+            .workers
+            .borrow()
+            .retention(&self.key.namespace, &self.key.app)
+        {
             self.instance.set_retention(retention.into());
         }
     }
 
-    /// Sends what the instance has to send. The rule "act only after the commit" stands here: before it, only a replay
-    /// may begin.
+    /// Sends what the instance has to send. The rule "act only after the commit" stands here:
+    /// before it, only a replay may begin.
     fn act(&mut self) -> Result<(), Error> {
         self.shared.store.epoch.check()?;
         self.flights.follow(self.instance.execution());
@@ -217,8 +243,15 @@ impl<'a> InstanceRunner<'a> {
     }
 
     fn check_room(&mut self) {
-        let may_begin = self.is_admitted || self.context.room.allows(&self.key.workflow_app(), RoomPurpose::BeginWork);
-        self.is_admitted = self.charge.resize(self.instance.memory() + self.flights.memory()) && may_begin;
+        let may_begin = self.is_admitted
+            || self
+                .context
+                .room
+                .allows(&self.key.workflow_app(), RoomPurpose::BeginWork);
+        self.is_admitted = self
+            .charge
+            .resize(self.instance.memory() + self.flights.memory())
+            && may_begin;
         if !self.is_admitted {
             self.flights.drop_work();
             self.shared.postpone(self.key.workflow_app());
@@ -237,9 +270,15 @@ impl<'a> InstanceRunner<'a> {
 
     async fn commit(&mut self) -> Result<(), Error> {
         let EpochInstances { store, waiters, .. } = self.shared;
-        let InstanceCommit { ops, companions, notes } = self.instance.commit(clock::wall());
+        let InstanceCommit {
+            ops,
+            companions,
+            notes,
+        } = self.instance.commit(clock::wall());
         self.commit_by = None;
-        if let Err(error) = Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await {
+        if let Err(error) =
+            Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await
+        {
             for (sender, _) in self.replies.drain(..) {
                 let _ = sender.send(Err(copy_of(&error)));
             }

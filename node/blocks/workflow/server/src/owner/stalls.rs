@@ -1,4 +1,5 @@
-//! Stalled instances that have left memory, each with the workers that it has tried. Only others are worth a replay.
+//! Stalled instances that have left memory, each with the workers that it has tried. Only others
+//! are worth a replay.
 
 use std::collections::BTreeMap;
 
@@ -45,11 +46,22 @@ mod tests {
     fn a_stall_counts_until_the_instance_or_the_workers_of_its_own_app_change() {
         let offer = |app: &str, stream| {
             let streams = [(stream, true)].into();
-            (1, WorkerOffer { namespace: "default".into(), app: app.into(), streams, ..WorkerOffer::default() })
+            (
+                1,
+                WorkerOffer {
+                    namespace: "default".into(),
+                    app: app.into(),
+                    streams,
+                    ..WorkerOffer::default()
+                },
+            )
         };
         let mut directory = WorkerDirectory::default();
         let mut with_streams = |shop, bank| {
-            let offers = [(NodeId(1), offer("shop", shop)), (NodeId(2), offer("bank", bank))];
+            let offers = [
+                (NodeId(1), offer("shop", shop)),
+                (NodeId(2), offer("bank", bank)),
+            ];
             directory = directory.next(offers.into(), Timestamp(0));
             directory.version("default", "shop")
         };
@@ -60,7 +72,10 @@ mod tests {
         assert!(!stalls.has_tried(&other, first));
         assert!(stalls.has_tried(&key, with_streams(1, 2)));
         assert!(!stalls.has_tried(&key, with_streams(2, 2)));
-        assert!(!stalls.has_tried(&key, with_streams(1, 2)), "a worker that was cut off may not have been asked");
+        assert!(
+            !stalls.has_tried(&key, with_streams(1, 2)),
+            "a worker that was cut off may not have been asked"
+        );
         stalls.forget(&key);
         assert!(!stalls.has_tried(&key, first));
     }

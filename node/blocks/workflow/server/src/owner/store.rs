@@ -1,4 +1,5 @@
-//! Reads and commits the rows of instances, under the lease of one epoch. What the store has in memory is read at once.
+//! Reads and commits the rows of instances, under the lease of one epoch. What the store has in
+//! memory is read at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,10 @@ use crate::load::InstanceLoad;
 use crate::suspects::DamageSuspects;
 
 /// An instance up to this size is read without a blocking thread, if the store has it in memory.
-const SMALL: RowLimit = RowLimit { rows: 64, bytes: 64 << 10 };
+const SMALL: RowLimit = RowLimit {
+    rows: 64,
+    bytes: 64 << 10,
+};
 /// Loads on blocking threads at one time.
 const BLOCKING_LOADS: usize = 2;
 /// The pause before the log is asked again after an unknown outcome.
@@ -44,7 +48,11 @@ pub(super) struct InstanceStore {
 
 impl InstanceStore {
     pub fn new(epoch: OwnedEpoch, suspects: Arc<DamageSuspects>) -> Self {
-        Self { epoch, suspects, blocking_loads: Semaphore::new(BLOCKING_LOADS) }
+        Self {
+            epoch,
+            suspects,
+            blocking_loads: Semaphore::new(BLOCKING_LOADS),
+        }
     }
 
     /// Nothing has happened, and the router tries again.
@@ -52,17 +60,25 @@ impl InstanceStore {
         Error::NotServing(self.epoch.partition())
     }
 
-    /// Reads and decodes all rows of an instance at one moment. A damaged one becomes a listed problem.
+    /// Reads and decodes all rows of an instance at one moment. A damaged one becomes a listed
+    /// problem.
     pub async fn load(&self, key: &InstanceKey) -> Result<InstanceLoad, Error> {
         let actor = key.actor();
         self.epoch.check_not_held(&actor)?;
 
-        let load = match self.epoch.reader().try_actor_state(&actor, SMALL, ScanReach::Memory, clock::wall()) {
+        let load = match self.epoch.reader().try_actor_state(
+            &actor,
+            SMALL,
+            ScanReach::Memory,
+            clock::wall(),
+        ) {
             Ok(CacheLookup::Hit(Some(rows))) => InstanceLoad::from_rows(key, rows),
             Ok(CacheLookup::Hit(None) | CacheLookup::Miss) | Err(_) => {
                 let _permit = self.blocking_loads.acquire().await;
                 let key = key.clone();
-                self.epoch.read(move |reader| InstanceLoad::read(reader, &key)).await?
+                self.epoch
+                    .read(move |reader| InstanceLoad::read(reader, &key))
+                    .await?
             }
         };
         self.epoch.check()?;
@@ -83,21 +99,30 @@ impl InstanceStore {
         {
             let mut rows = Vec::new();
             for row_key in meta.state_keys() {
-                rows.push(self.row(&actor, row_key).await?.map(|row| row.value).unwrap_or_default());
+                rows.push(
+                    self.row(&actor, row_key)
+                        .await?
+                        .map(|row| row.value)
+                        .unwrap_or_default(),
+                );
             }
             if let Some(state) = meta.state_from(&rows) {
                 return Ok(Some(state));
             }
         }
 
-        // The instance does not exist, a commit has replaced its rows between two reads, or they are damaged.
+        // The instance does not exist, a commit has replaced its rows between two reads, or they
+        // are damaged.
         let instance = Box::pin(self.load(key)).await?.instance?;
         Ok(instance.execution().map(Execution::state))
     }
 
     /// The revision of the meta row.
     pub async fn revision(&self, actor: &ActorKey) -> Result<Option<u64>, Error> {
-        Ok(self.row(actor, META_KEY.to_owned()).await?.map(|row| row.revision))
+        Ok(self
+            .row(actor, META_KEY.to_owned())
+            .await?
+            .map(|row| row.revision))
     }
 
     /// Commits one step, if the meta row still has the revision that the step was made from.
@@ -111,21 +136,37 @@ impl InstanceStore {
         if self.epoch.check_room().is_err() {
             // A purge then leaves no receipts. It only deletes, so a full disk takes it.
             for op in &mut ops {
-                if let ActorOp::Upsert { key, expires_at: Some(_), .. } = op {
-                    *op = ActorOp::Delete { key: std::mem::take(key) };
+                if let ActorOp::Upsert {
+                    key,
+                    expires_at: Some(_),
+                    ..
+                } = op
+                {
+                    *op = ActorOp::Delete {
+                        key: std::mem::take(key),
+                    };
                 }
             }
         }
-        ops.insert(0, ActorOp::Expect { key: META_KEY.to_owned(), revision });
+        ops.insert(
+            0,
+            ActorOp::Expect {
+                key: META_KEY.to_owned(),
+                revision,
+            },
+        );
         match self.epoch.commit_with(actor.clone(), ops, companions).await {
             Err(Error::Rejected(CommandRejection::Unexpected { .. })) => Err(self.try_again()),
             outcome => outcome,
         }
     }
 
-    /// Waits until a commit with an unknown outcome cannot be applied any more. Rows that are read earlier may lack it.
+    /// Waits until a commit with an unknown outcome cannot be applied any more. Rows that are read
+    /// earlier may lack it.
     pub async fn settle(&self, actor: &ActorKey) {
-        while let Err(Error::Unknown(_) | Error::NotServing(_)) = self.epoch.commit(actor.clone(), Vec::new()).await {
+        while let Err(Error::Unknown(_) | Error::NotServing(_)) =
+            self.epoch.commit(actor.clone(), Vec::new()).await
+        {
             tokio::time::sleep(SETTLE_AGAIN).await;
         }
     }
@@ -136,6 +177,8 @@ impl InstanceStore {
             return self.epoch.check().map(|()| row);
         }
         let actor = actor.clone();
-        self.epoch.read(move |rows| rows.state(&actor, &key, now)).await
+        self.epoch
+            .read(move |rows| rows.state(&actor, &key, now))
+            .await
     }
 }

@@ -27,14 +27,29 @@ pub(super) struct StatusWaiter<'a> {
 
 impl StatusWaiters {
     pub fn new() -> Self {
-        Self { by_instance: Mutex::default(), permits: FairShares::new(MAX_WAITERS) }
+        Self {
+            by_instance: Mutex::default(),
+            permits: FairShares::new(MAX_WAITERS),
+        }
     }
 
-    /// Call it before the first read, so that no change is missed. `None`: the app has too many waiters.
+    /// Call it before the first read, so that no change is missed. `None`: the app has too many
+    /// waiters.
     pub fn join<'a>(&'a self, key: &'a InstanceKey) -> Option<StatusWaiter<'a>> {
         let _permit = self.permits.take(key.workflow_app())?;
-        let states = Some(self.by_instance.lock().entry(key.clone()).or_default().subscribe());
-        Some(StatusWaiter { all: self, key, states, _permit })
+        let states = Some(
+            self.by_instance
+                .lock()
+                .entry(key.clone())
+                .or_default()
+                .subscribe(),
+        );
+        Some(StatusWaiter {
+            all: self,
+            key,
+            states,
+            _permit,
+        })
     }
 
     /// Announces a committed change of the status. `None`: the instance is purged.
@@ -57,7 +72,10 @@ impl Drop for StatusWaiter<'_> {
     fn drop(&mut self) {
         let mut by_instance = self.all.by_instance.lock();
         self.states = None;
-        if by_instance.get(self.key).is_some_and(watch::Sender::is_closed) {
+        if by_instance
+            .get(self.key)
+            .is_some_and(watch::Sender::is_closed)
+        {
             by_instance.remove(self.key);
         }
     }

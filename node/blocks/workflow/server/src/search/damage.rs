@@ -29,11 +29,20 @@ pub(super) struct CheckedRange {
 
 /// Returns the first instances of the partition that have a mark.
 ///
-/// It loads those that are not `known` to be damaged. A mark may come from a backup, or from another replica's rows.
-pub(super) fn marked(scan: &mut InstanceScan<'_>, known: &MarkedInstances) -> Result<MarkedInstances, Error> {
+/// It loads those that are not `known` to be damaged. A mark may come from a backup, or from
+/// another replica's rows.
+pub(super) fn marked(
+    scan: &mut InstanceScan<'_>,
+    known: &MarkedInstances,
+) -> Result<MarkedInstances, Error> {
     let mut marked = MarkedInstances::new();
-    for place in scan.reader.actors_of_state(&groups(DAMAGE_MARKS), LISTED_MARKS)? {
-        let Some(key) = InstanceKey::at(&place) else { continue };
+    for place in scan
+        .reader
+        .actors_of_state(&groups(DAMAGE_MARKS), LISTED_MARKS)?
+    {
+        let Some(key) = InstanceKey::at(&place) else {
+            continue;
+        };
         let mark = match known.get(&key) {
             Some(Some(mark)) => Some(*mark),
             Some(None) | None => check(scan, &key)?.0,
@@ -44,7 +53,10 @@ pub(super) fn marked(scan: &mut InstanceScan<'_>, known: &MarkedInstances) -> Re
 }
 
 /// Checks the first instances of a range.
-pub(super) fn check_range(scan: &mut InstanceScan<'_>, range: Range<ActorKey>) -> Result<CheckedRange, Error> {
+pub(super) fn check_range(
+    scan: &mut InstanceScan<'_>,
+    range: Range<ActorKey>,
+) -> Result<CheckedRange, Error> {
     let mut unchecked = range;
     let mut has_damage = false;
     let mut bytes = 0;
@@ -68,17 +80,29 @@ pub(super) fn check_range(scan: &mut InstanceScan<'_>, range: Range<ActorKey>) -
             break;
         }
     }
-    Ok(CheckedRange { unchecked, has_damage })
+    Ok(CheckedRange {
+        unchecked,
+        has_damage,
+    })
 }
 
-/// Loads an instance, and adds or deletes its mark. Returns the mark if it is damaged, and the bytes that were read.
-fn check(scan: &mut InstanceScan<'_>, key: &InstanceKey) -> Result<(Option<DamageMark>, usize), Error> {
+/// Loads an instance, and adds or deletes its mark. Returns the mark if it is damaged, and the
+/// bytes that were read.
+fn check(
+    scan: &mut InstanceScan<'_>,
+    key: &InstanceKey,
+) -> Result<(Option<DamageMark>, usize), Error> {
     // The mark is read first, so that a purge between the two reads does not bring it back.
-    let row = scan.reader.state(&DamageMark::place(key), MARK_KEY, Timestamp::default())?;
+    let row = scan
+        .reader
+        .state(&DamageMark::place(key), MARK_KEY, Timestamp::default())?;
     let stored = row.map(|row| DamageMark::decode(row.value).unwrap_or_default());
     let load = InstanceLoad::read(scan.reader, key)?;
 
-    let wanted = load.instance.is_err().then(|| stored.unwrap_or_else(|| DamageMark::new(clock::wall())));
+    let wanted = load
+        .instance
+        .is_err()
+        .then(|| stored.unwrap_or_else(|| DamageMark::new(clock::wall())));
     if wanted != stored {
         let change = wanted.map_or_else(|| DamageMark::delete(key), |mark| mark.put(key));
         scan.repair(key, load.revision, change);

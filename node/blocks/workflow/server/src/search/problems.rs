@@ -1,7 +1,7 @@
 //! Lists damaged and stalled instances, and work without a worker or without memory, as problems.
 //!
-//! All but the last are read from the rows, so they outlive a restart and follow their partition. A partition without open
-//! work is read once in its epoch.
+//! All but the last are read from the rows, so they outlive a restart and follow their partition. A
+//! partition without open work is read once in its epoch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,13 @@ impl Drop for WatchedEpoch<'_> {
 
 impl WorkflowProblems {
     pub fn new(workers: Workers, room: Arc<InstanceRoom>, list: NodeProblems) -> Self {
-        Self { workers, room, list, found: Mutex::default(), failures: RepeatedLine::new() }
+        Self {
+            workers,
+            room,
+            list,
+            found: Mutex::default(),
+            failures: RepeatedLine::new(),
+        }
     }
 
     /// Keeps the problems of a partition current, until it is dropped.
@@ -65,20 +71,36 @@ impl WorkflowProblems {
         loop {
             clock::next_beat(CHECK_EVERY).await;
             let known = marked.clone();
-            let found =
-                scanner.scan(move |scan| Ok((damage::marked(scan, &known)?, scan.stalled()?, scan.awaited()?))).await;
+            let found = scanner
+                .scan(move |scan| {
+                    Ok((
+                        damage::marked(scan, &known)?,
+                        scan.stalled()?,
+                        scan.awaited()?,
+                    ))
+                })
+                .await;
             // The other errors say that the partition moves, or is being restored.
             if let Err(Error::Storage(error)) = &found
                 && let Some(left_out) = self.failures.note()
             {
                 tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
             }
-            let Ok((now_marked, stalled, awaited)) = found else { continue };
+            let Ok((now_marked, stalled, awaited)) = found else {
+                continue;
+            };
             marked = now_marked;
 
-            let mut problems: Vec<_> = marked.iter().filter_map(|(key, mark)| Some(damaged(key, (*mark)?))).collect();
+            let mut problems: Vec<_> = marked
+                .iter()
+                .filter_map(|(key, mark)| Some(damaged(key, (*mark)?)))
+                .collect();
             problems.extend(stalled.iter().map(|(app, since)| stall(app).since(*since)));
-            problems.extend(awaited.iter().filter_map(|(app, since)| self.without_worker(app, *since)));
+            problems.extend(
+                awaited
+                    .iter()
+                    .filter_map(|(app, since)| self.without_worker(app, *since)),
+            );
             if !awaited.is_empty() {
                 problems.extend(self.room.full_apps().iter().map(without_memory));
             }
@@ -90,15 +112,22 @@ impl WorkflowProblems {
         }
     }
 
-    fn without_worker(&self, WorkflowApp { namespace, app }: &WorkflowApp, work_since: Timestamp) -> Option<Problem> {
+    fn without_worker(
+        &self,
+        WorkflowApp { namespace, app }: &WorkflowApp,
+        work_since: Timestamp,
+    ) -> Option<Problem> {
         let directory = self.workers.directory().borrow().clone();
         let since = work_since.max(directory.absent_since(namespace, app).unwrap_or_default());
-        if directory.has_workers(namespace, app) || clock::wall().saturating_since(since) < ABSENT_FOR {
+        if directory.has_workers(namespace, app)
+            || clock::wall().saturating_since(since) < ABSENT_FOR
+        {
             return None;
         }
-        let what = format!("workflows wait for a worker of the app {app} in the namespace {namespace}");
-        let advice =
-            "start the app with its workflow runtime, or terminate or purge them; `callboard workflows` lists them";
+        let what =
+            format!("workflows wait for a worker of the app {app} in the namespace {namespace}");
+        let advice = "start the app with its workflow runtime, or terminate or purge them; \
+                      `callboard workflows` lists them";
         Some(
             Problem::new(ProblemKind::WorkflowsWithoutWorker, what, advice)
                 .about(format!("{namespace}/{app}"))
@@ -111,7 +140,11 @@ impl WorkflowProblems {
         found.insert((epoch.partition(), epoch.epoch()), problems);
         found.retain(|_, problems| !problems.is_empty());
         for kind in KINDS {
-            let mut all: Vec<_> = found.values().flatten().filter(|problem| problem.kind == kind).collect();
+            let mut all: Vec<_> = found
+                .values()
+                .flatten()
+                .filter(|problem| problem.kind == kind)
+                .collect();
             all.sort_by_key(|problem| (&problem.subject, problem.since));
             all.dedup_by_key(|problem| &problem.subject);
             self.list.set(kind, all.into_iter().cloned());
@@ -120,10 +153,14 @@ impl WorkflowProblems {
 }
 
 fn damaged(InstanceKey { namespace, app, id }: &InstanceKey, mark: DamageMark) -> Problem {
-    let what =
-        format!("the workflow {id:?} of the app {app} in the namespace {namespace} is damaged, and cannot go on");
-    let purge = format!("callboard workflows purge ID --app-id {app} --namespace {namespace} --force");
-    let advice = format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
+    let what = format!(
+        "the workflow {id:?} of the app {app} in the namespace {namespace} is damaged, and \
+         cannot go on"
+    );
+    let purge =
+        format!("callboard workflows purge ID --app-id {app} --namespace {namespace} --force");
+    let advice =
+        format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
 
     Problem::new(ProblemKind::WorkflowDamaged, what, advice)
         .about(format!("{namespace}/{app}/{id}"))
@@ -132,14 +169,18 @@ fn damaged(InstanceKey { namespace, app, id }: &InstanceKey, mark: DamageMark) -
 
 fn stall(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
     let what = format!("workflows of the app {app} in the namespace {namespace} are stalled");
-    let advice =
-        "`callboard workflows list --filter-status STALLED` lists them, and `callboard workflows show` says why";
+    let advice = "`callboard workflows list --filter-status STALLED` lists them, and `callboard \
+                  workflows show` says why";
     Problem::new(ProblemKind::WorkflowsStalled, what, advice).about(format!("{namespace}/{app}"))
 }
 
 fn without_memory(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
-    let what = format!("workflows of the app {app} in the namespace {namespace} fill its memory, so further ones wait");
-    let advice =
-        "add workers or raise the app's concurrency limits: a workflow that waits for a limit keeps its memory";
-    Problem::new(ProblemKind::WorkflowsWithoutMemory, what, advice).about(format!("{namespace}/{app}"))
+    let what = format!(
+        "workflows of the app {app} in the namespace {namespace} fill its memory, so further \
+         ones wait"
+    );
+    let advice = "add workers or raise the app's concurrency limits: a workflow that waits for a \
+                  limit keeps its memory";
+    Problem::new(ProblemKind::WorkflowsWithoutMemory, what, advice)
+        .about(format!("{namespace}/{app}"))
 }

@@ -31,7 +31,10 @@ pub const STEP: usize = 128;
 /// How many companions one scan repairs.
 const MAX_REPAIRS: usize = 256;
 /// An instance with more rows or bytes keeps an outdated wake-up until that fires.
-const CHECKED_SIZE: RowLimit = RowLimit { rows: 256, bytes: 256 << 10 };
+const CHECKED_SIZE: RowLimit = RowLimit {
+    rows: 256,
+    bytes: 256 << 10,
+};
 const STALLED: i32 = OrchestrationStatus::Stalled as i32;
 
 /// The best matches so far, by position.
@@ -58,7 +61,8 @@ struct CompanionRepair {
 }
 
 impl PartitionScanner {
-    /// Runs `read` on a blocking thread, and then commits the repairs. The next scan repeats a repair that fails.
+    /// Runs `read` on a blocking thread, and then commits the repairs. The next scan repeats a
+    /// repair that fails.
     pub async fn scan<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
@@ -87,7 +91,11 @@ impl PartitionScanner {
 
         let suspects = self.suspects.clone();
         let read = move |reader: &PartitionReader| {
-            let mut scan = InstanceScan { reader, suspects: &suspects, repairs: Vec::new() };
+            let mut scan = InstanceScan {
+                reader,
+                suspects: &suspects,
+                repairs: Vec::new(),
+            };
             Ok((read(&mut scan)?, scan.repairs))
         };
         self.epoch.read(read).await
@@ -95,10 +103,24 @@ impl PartitionScanner {
 
     /// Tries all repairs, and returns the first error.
     async fn commit(&self, repairs: Vec<CompanionRepair>) -> Result<(), OwnerError> {
-        let commit = |CompanionRepair { instance, revision, change }| {
-            self.epoch.commit_with(instance, vec![ActorOp::Expect { key: META_KEY.to_owned(), revision }], vec![change])
+        let commit = |CompanionRepair {
+                          instance,
+                          revision,
+                          change,
+                      }| {
+            self.epoch.commit_with(
+                instance,
+                vec![ActorOp::Expect {
+                    key: META_KEY.to_owned(),
+                    revision,
+                }],
+                vec![change],
+            )
         };
-        join_all(Vec::from_iter(repairs.into_iter().map(commit))).await.into_iter().collect()
+        join_all(Vec::from_iter(repairs.into_iter().map(commit)))
+            .await
+            .into_iter()
+            .collect()
     }
 }
 
@@ -110,14 +132,32 @@ impl InstanceScan<'_> {
             match search.listing() {
                 Listing::Instances => self.find(search, &app, &mut best)?,
                 Listing::Ids => {
-                    for key in self.instances(&app, &search.id_prefix, &search.from, limit_of(search))? {
-                        keep(search, WorkflowMatch { position: key.id.to_string(), ..Default::default() }, &mut best);
+                    for key in
+                        self.instances(&app, &search.id_prefix, &search.from, limit_of(search))?
+                    {
+                        keep(
+                            search,
+                            WorkflowMatch {
+                                position: key.id.to_string(),
+                                ..Default::default()
+                            },
+                            &mut best,
+                        );
                     }
                 }
                 Listing::Apps => {
                     let [namespace, app] = [&*app.namespace, &*app.app].map(str::to_owned);
                     let position = format!("{namespace}\0{app}");
-                    keep(search, WorkflowMatch { position, namespace, app, ..Default::default() }, &mut best);
+                    keep(
+                        search,
+                        WorkflowMatch {
+                            position,
+                            namespace,
+                            app,
+                            ..Default::default()
+                        },
+                        &mut best,
+                    );
                 }
             }
         }
@@ -126,28 +166,47 @@ impl InstanceScan<'_> {
 
     /// The apps with stalled instances, and since when they have some.
     pub fn stalled(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
-        let search = WorkflowSearch { statuses: vec![STALLED], limit: STEP as u32, ..Default::default() };
+        let search = WorkflowSearch {
+            statuses: vec![STALLED],
+            limit: STEP as u32,
+            ..Default::default()
+        };
         let mut stalled = Vec::new();
         for app in self.apps(&search)? {
             let mut best = BestMatches::new();
             self.find(&search, &app, &mut best)?;
-            stalled.extend(best.values().map(|found| found.updated).min().map(|at| (app, Timestamp::from_micros(at))));
+            stalled.extend(
+                best.values()
+                    .map(|found| found.updated)
+                    .min()
+                    .map(|at| (app, Timestamp::from_micros(at))),
+            );
         }
         Ok(stalled)
     }
 
-    /// The apps for whose workers there is work, and since when. Terminated and purged instances do not count.
+    /// The apps for whose workers there is work, and since when. Terminated and purged instances do
+    /// not count.
     pub fn awaited(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let mut awaited = Vec::new();
         let mut left = groups(WAKE_TYPES);
         while let Some(first) = self.reader.actors_of_reminders(&left, 1)?.pop() {
             left.start = behind_type(&first);
-            let Some(app) = WorkflowApp::of_wake_type(&first.actor_type) else { continue };
+            let Some(app) = WorkflowApp::of_wake_type(&first.actor_type) else {
+                continue;
+            };
             let mut since = Timestamp::MAX;
-            for place in self.reader.actors_of_reminders(&(first..left.start.clone()), STEP)? {
-                let Some(key) = InstanceKey::at(&place) else { continue };
+            for place in self
+                .reader
+                .actors_of_reminders(&(first..left.start.clone()), STEP)?
+            {
+                let Some(key) = InstanceKey::at(&place) else {
+                    continue;
+                };
                 let (meta, revision) = self.meta(&key)?;
-                let Some(wake_up) = self.reader.reminder(&place, WAKE_UP)? else { continue };
+                let Some(wake_up) = self.reader.reminder(&place, WAKE_UP)? else {
+                    continue;
+                };
                 let status = meta.map(|meta| meta.status());
                 if status.is_none_or(is_terminal) && self.has_no_work(&key, &app.app)? {
                     self.repair(&key, revision, key.delete_wake_up(&app.app));
@@ -160,12 +219,18 @@ impl InstanceScan<'_> {
         Ok(awaited)
     }
 
-    /// Whether the rows show that an instance has no work for an app. Messages and activities may outlive its end.
+    /// Whether the rows show that an instance has no work for an app. Messages and activities may
+    /// outlive its end.
     fn has_no_work(&self, key: &InstanceKey, app: &str) -> Result<bool, Error> {
-        let Some(rows) = self.reader.actor_state(&key.actor(), CHECKED_SIZE, Timestamp::default())? else {
+        let Some(rows) =
+            self.reader
+                .actor_state(&key.actor(), CHECKED_SIZE, Timestamp::default())?
+        else {
             return Ok(false);
         };
-        Ok(InstanceLoad::from_rows(key, rows).instance.is_ok_and(|instance| !instance.wake_ups().contains(app)))
+        Ok(InstanceLoad::from_rows(key, rows)
+            .instance
+            .is_ok_and(|instance| !instance.wake_ups().contains(app)))
     }
 
     /// The apps that may have matches.
@@ -178,9 +243,15 @@ impl InstanceScan<'_> {
             let mut left = groups(&groups_of_status(status));
             while let Some(first) = self.reader.actors_of_state(&left, 1)?.pop() {
                 left.start = behind_type(&first);
-                let Some(app) = InstanceKey::at(&first).map(|key| key.workflow_app()) else { continue };
-                left.start = left.start.max(groups(&groups_of_app(status, &app, None)).end);
-                if allows(search.namespace.as_deref(), &app.namespace) && allows(search.app.as_deref(), &app.app) {
+                let Some(app) = InstanceKey::at(&first).map(|key| key.workflow_app()) else {
+                    continue;
+                };
+                left.start = left
+                    .start
+                    .max(groups(&groups_of_app(status, &app, None)).end);
+                if allows(search.namespace.as_deref(), &app.namespace)
+                    && allows(search.app.as_deref(), &app.app)
+                {
                     apps.insert(app);
                 }
             }
@@ -188,10 +259,20 @@ impl InstanceScan<'_> {
         Ok(apps)
     }
 
-    /// The first instances whose ids begin with `prefix`, from the id `from` on. Each takes one seek.
-    fn instances(&self, app: &WorkflowApp, prefix: &str, from: &str, limit: usize) -> Result<Vec<InstanceKey>, Error> {
+    /// The first instances whose ids begin with `prefix`, from the id `from` on. Each takes one
+    /// seek.
+    fn instances(
+        &self,
+        app: &WorkflowApp,
+        prefix: &str,
+        from: &str,
+        limit: usize,
+    ) -> Result<Vec<InstanceKey>, Error> {
         let start = app.instance(prefix.max(from)).actor();
-        let mut left = Range { end: behind_type(&start), start };
+        let mut left = Range {
+            end: behind_type(&start),
+            start,
+        };
         let mut found = Vec::new();
         while found.len() < limit
             && let Some(actor) = self.reader.actors_of_state(&left, 1)?.pop()
@@ -199,25 +280,39 @@ impl InstanceScan<'_> {
         {
             left.start = behind_id(&actor);
             // A purged instance may keep a row for a while.
-            if self.reader.state(&actor, META_KEY, Timestamp::default())?.is_some() {
+            if self
+                .reader
+                .state(&actor, META_KEY, Timestamp::default())?
+                .is_some()
+            {
                 found.push(app.instance(actor.actor_id));
             }
         }
         Ok(found)
     }
 
-    fn find(&mut self, search: &WorkflowSearch, app: &WorkflowApp, best: &mut BestMatches) -> Result<(), Error> {
+    fn find(
+        &mut self,
+        search: &WorkflowSearch,
+        app: &WorkflowApp,
+        best: &mut BestMatches,
+    ) -> Result<(), Error> {
         if !search.id_prefix.is_empty() {
             let named = self.instances(app, &search.id_prefix, "", FEW_IDS)?;
             if named.len() < FEW_IDS {
-                return named.iter().try_for_each(|key| self.consider(search, key, None, best));
+                return named
+                    .iter()
+                    .try_for_each(|key| self.consider(search, key, None, best));
             }
         }
         for status in statuses_of(search) {
             let mut left = groups(&groups_of_app(status, app, search.name.as_deref()));
             while let Some(first) = self.reader.actors_of_state(&left, 1)?.pop() {
                 left.start = behind_type(&first);
-                let start = ActorKey { actor_id: search.from.as_str().max(&first.actor_id).into(), ..first };
+                let start = ActorKey {
+                    actor_id: search.from.as_str().max(&first.actor_id).into(),
+                    ..first
+                };
                 self.find_in_group(search, start..left.start.clone(), best)?;
             }
         }
@@ -233,8 +328,14 @@ impl InstanceScan<'_> {
         loop {
             let entries = self.reader.actors_of_state(&left, STEP)?;
             for entry in &entries {
-                let last = best.keys().next_back().filter(|_| best.len() >= limit_of(search));
-                if last.or(search.until.as_ref()).is_some_and(|end| *entry.actor_id >= **end) {
+                let last = best
+                    .keys()
+                    .next_back()
+                    .filter(|_| best.len() >= limit_of(search));
+                if last
+                    .or(search.until.as_ref())
+                    .is_some_and(|end| *entry.actor_id >= **end)
+                {
                     return Ok(());
                 }
                 let [_, _, id] = entry.primary();
@@ -244,7 +345,9 @@ impl InstanceScan<'_> {
                     self.consider(search, &key, Some(entry), best)?;
                 }
             }
-            let Some(last) = entries.get(STEP - 1) else { return Ok(()) };
+            let Some(last) = entries.get(STEP - 1) else {
+                return Ok(());
+            };
             left.start = behind_id(last);
         }
     }
@@ -260,43 +363,103 @@ impl InstanceScan<'_> {
         let (meta, revision) = self.meta(key)?;
         let place = meta.as_ref().map(|meta| meta.index_entry().place(key));
         if let Some(entry) = entry.filter(|entry| place.as_ref() != Some(entry))
-            && self.reader.state(entry, ENTRY_KEY, Timestamp::default())?.is_some()
+            && self
+                .reader
+                .state(entry, ENTRY_KEY, Timestamp::default())?
+                .is_some()
         {
-            self.repair(key, revision, (entry.clone(), ActorOp::Delete { key: ENTRY_KEY.to_owned() }));
+            self.repair(
+                key,
+                revision,
+                (
+                    entry.clone(),
+                    ActorOp::Delete {
+                        key: ENTRY_KEY.to_owned(),
+                    },
+                ),
+            );
         }
-        let Some((InstanceMeta { name, status, created, updated, .. }, place)) = meta.zip(place) else { return Ok(()) };
-        if allows(search.name.as_deref(), &name) && statuses_of(search).any(|wanted| wanted == status) {
+        let Some((
+            InstanceMeta {
+                name,
+                status,
+                created,
+                updated,
+                ..
+            },
+            place,
+        )) = meta.zip(place)
+        else {
+            return Ok(());
+        };
+        if allows(search.name.as_deref(), &name)
+            && statuses_of(search).any(|wanted| wanted == status)
+        {
             let [position, namespace, app, id] =
                 [&*place.actor_id, &key.namespace, &key.app, &key.id].map(str::to_owned);
-            keep(search, WorkflowMatch { position, namespace, app, id, name, status, created, updated }, best);
+            keep(
+                search,
+                WorkflowMatch {
+                    position,
+                    namespace,
+                    app,
+                    id,
+                    name,
+                    status,
+                    created,
+                    updated,
+                },
+                best,
+            );
         }
         Ok(())
     }
 
-    /// The `meta` row and its revision. One that cannot be decoded must not hide the other instances.
+    /// The `meta` row and its revision. One that cannot be decoded must not hide the other
+    /// instances.
     fn meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
-        let Some(row) = self.reader.state(&key.actor(), META_KEY, Timestamp::default())? else {
+        let Some(row) = self
+            .reader
+            .state(&key.actor(), META_KEY, Timestamp::default())?
+        else {
             return Ok((None, None));
         };
 
         // An empty row decodes, too.
-        let meta = InstanceMeta::decode(row.value).ok().filter(|meta| !meta.execution_id.is_empty());
+        let meta = InstanceMeta::decode(row.value)
+            .ok()
+            .filter(|meta| !meta.execution_id.is_empty());
         if meta.is_none() {
             self.suspects.add(&key.actor());
         }
         Ok((meta, Some(row.revision)))
     }
 
-    /// Changes a companion after the scan, unless the `meta` row of its instance has another revision by then.
-    pub fn repair(&mut self, key: &InstanceKey, revision: Option<u64>, change: (ActorKey, ActorOp)) {
+    /// Changes a companion after the scan, unless the `meta` row of its instance has another
+    /// revision by then.
+    pub fn repair(
+        &mut self,
+        key: &InstanceKey,
+        revision: Option<u64>,
+        change: (ActorKey, ActorOp),
+    ) {
         if self.repairs.len() < MAX_REPAIRS {
-            self.repairs.push(CompanionRepair { instance: key.actor(), revision, change });
+            self.repairs.push(CompanionRepair {
+                instance: key.actor(),
+                revision,
+                change,
+            });
         }
     }
 }
 
 fn keep(search: &WorkflowSearch, found: WorkflowMatch, best: &mut BestMatches) {
-    if search.from <= found.position && search.until.as_ref().is_none_or(|until| found.position < *until) {
+    if search.from <= found.position
+        && search
+            .until
+            .as_ref()
+            .is_none_or(|until| found.position < *until)
+    {
         best.insert(found.position.clone(), found);
     }
     if best.len() > limit_of(search) {
@@ -310,9 +473,15 @@ fn limit_of(search: &WorkflowSearch) -> usize {
 
 /// In the order of an instance's life, so that a scan misses none that starts or ends meanwhile.
 fn statuses_of(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
-    use OrchestrationStatus::{Canceled, Completed, Failed, Pending, Running, Stalled, Suspended, Terminated};
-    let all = [Pending, Running, Suspended, Stalled, Completed, Failed, Terminated, Canceled].map(i32::from);
-    all.into_iter().filter(|status| search.statuses.is_empty() || search.statuses.contains(status))
+    use OrchestrationStatus::{
+        Canceled, Completed, Failed, Pending, Running, Stalled, Suspended, Terminated,
+    };
+    let all = [
+        Pending, Running, Suspended, Stalled, Completed, Failed, Terminated, Canceled,
+    ]
+    .map(i32::from);
+    all.into_iter()
+        .filter(|status| search.statuses.is_empty() || search.statuses.contains(status))
 }
 
 fn allows(only: Option<&str>, name: &str) -> bool {

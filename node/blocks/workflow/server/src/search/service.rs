@@ -18,7 +18,8 @@ use super::problems::WorkflowProblems;
 use super::scan::PartitionScanner;
 use crate::suspects::SuspectsByEpoch;
 
-/// How long suspects wait for their check. It gathers those of an import, and is the backoff after an error.
+/// How long suspects wait for their check. It gathers those of an import, and is the backoff after
+/// an error.
 const CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// What the partitions of a node share.
@@ -39,14 +40,21 @@ struct PartitionSearch {
 
 impl SearchService {
     pub fn new(problems: WorkflowProblems, suspects: Arc<SuspectsByEpoch>) -> Self {
-        Self { problems: Arc::new(problems), suspects, checks: Arc::new(Semaphore::new(1)) }
+        Self {
+            problems: Arc::new(problems),
+            suspects,
+            checks: Arc::new(Semaphore::new(1)),
+        }
     }
 }
 
 impl OwnerService for SearchService {
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
         Arc::new(PartitionSearch {
-            scanner: PartitionScanner { suspects: self.suspects.get(&epoch), epoch },
+            scanner: PartitionScanner {
+                suspects: self.suspects.get(&epoch),
+                epoch,
+            },
             problems: self.problems.clone(),
             new_work: Notify::new(),
             checks: self.checks.clone(),
@@ -70,12 +78,16 @@ impl PartitionSearch {
         }
     }
 
-    /// Returns the rest of the range if a step fails, for example during a restore or on a full disk.
+    /// Returns the rest of the range if a step fails, for example during a restore or on a full
+    /// disk.
     async fn check_range(&self, mut range: Range<ActorKey>) -> Result<(), Range<ActorKey>> {
         while !range.is_empty() {
             let _permit = self.checks.acquire().await;
             let step = range.clone();
-            let checked = self.scanner.repair(|scan| damage::check_range(scan, step)).await;
+            let checked = self
+                .scanner
+                .repair(|scan| damage::check_range(scan, step))
+                .await;
             let CheckedRange { unchecked, has_damage } = checked.map_err(|error| {
                 tracing::debug!(%error, "the check for damaged workflows has failed, and will be retried");
                 range
@@ -93,7 +105,10 @@ impl PartitionSearch {
 impl EpochService for PartitionSearch {
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::join!(self.problems.watch(&self.scanner, &self.new_work), self.check_suspects());
+            tokio::join!(
+                self.problems.watch(&self.scanner, &self.new_work),
+                self.check_suspects()
+            );
         })
     }
 
@@ -112,7 +127,8 @@ impl EpochService for PartitionSearch {
 
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
-            let search = WorkflowSearch::decode(body).map_err(|error| Error::Storage(error.to_string()))?;
+            let search =
+                WorkflowSearch::decode(body).map_err(|error| Error::Storage(error.to_string()))?;
             let matches = self.scanner.scan(move |scan| scan.answer(&search)).await?;
             Ok(WorkflowMatches { matches }.encode_to_vec().into())
         })

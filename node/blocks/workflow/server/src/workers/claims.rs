@@ -1,4 +1,5 @@
-//! The activities that this node has: from the owner's call until their results are stored. None of them begins twice.
+//! The activities that this node has: from the owner's call until their results are stored. None of
+//! them begins twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,17 +44,27 @@ impl ActivityClaims {
             return None;
         }
         claims.insert(id.clone(), ActivityPresence::Waiting);
-        Some(ActivityClaim { claims: self.clone(), id: id.clone() })
+        Some(ActivityClaim {
+            claims: self.clone(),
+            id: id.clone(),
+        })
     }
 
     pub fn find(&self, id: &WorkId) -> ActivityPresence {
-        self.0.lock().get(id).copied().unwrap_or(ActivityPresence::Absent)
+        self.0
+            .lock()
+            .get(id)
+            .copied()
+            .unwrap_or(ActivityPresence::Absent)
     }
 }
 
 impl ActivityClaim {
     pub fn begin(&self) {
-        self.claims.0.lock().insert(self.id.clone(), ActivityPresence::Running);
+        self.claims
+            .0
+            .lock()
+            .insert(self.id.clone(), ActivityPresence::Running);
     }
 }
 

@@ -37,7 +37,11 @@ impl WorkersContext {
     /// Lists what a worker of this node has done wrong.
     pub(super) fn report(&self, what: &str, advice: &str) {
         let app = &self.config.app_id;
-        let problem = Problem::new(ProblemKind::WorkerFailing, format!("a worker of `{app}` {what}"), advice);
+        let problem = Problem::new(
+            ProblemKind::WorkerFailing,
+            format!("a worker of `{app}` {what}"),
+            advice,
+        );
         self.tasks.problems().record(problem.about(app), 1);
     }
 }

@@ -9,7 +9,9 @@ use callboard_network::node_client::LinkError;
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::work_item::Request;
-use callboard_proto::taskhub::{ActivityRequest, TaskFailureDetails, WorkItem, WorkflowRequest, WorkflowResponse};
+use callboard_proto::taskhub::{
+    ActivityRequest, TaskFailureDetails, WorkItem, WorkflowRequest, WorkflowResponse,
+};
 use callboard_types::NodeId;
 use callboard_workflow_core::events::access_denied;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
@@ -27,14 +29,16 @@ use super::claims::{ActivityPresence, FindActivity};
 use super::intake::{WorkIntake, outcome};
 use crate::lanes::KeyedLanes;
 
-/// The bytes of the calls that one lane has under way. Each call counts as a 128th of this at least.
+/// The bytes of the calls that one lane has under way. Each call counts as a 128th of this at
+/// least.
 const LANE_BYTES: usize = 8 << 20;
 const LANE_CALLS: usize = 128;
 /// So many workers are asked for room before the item waits at the first of them.
 const PROBED: usize = 3;
 /// The shortest time of a round without room. A node that is gone refuses at once.
 const ROUND: Duration = Duration::from_millis(100);
-/// The pause after the loss of an item doubles up to this, since the item may be what ends its workers.
+/// The pause after the loss of an item doubles up to this, since the item may be what ends its
+/// workers.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// How often the owner asks for a running activity, in case gossip does not tell of its loss.
 const CHECK_EVERY: Duration = Duration::from_secs(30);
@@ -57,7 +61,8 @@ pub enum DispatchError {
     NoWorker,
     /// The item, or the answer to a turn, is larger than the nodes of the app allow.
     #[error(
-        "payload size {bytes} bytes exceeds the limit of {limit} bytes; increase daprd --max-body-size and restart to resume"
+        "payload size {bytes} bytes exceeds the limit of {limit} bytes; increase daprd \
+         --max-body-size and restart to resume"
     )]
     TooLarge {
         /// Its size.
@@ -108,7 +113,13 @@ impl WorkDispatcher {
         request: &WorkflowRequest,
         fits: impl Fn(&WorkflowResponse) -> bool,
     ) -> Result<WorkflowResponse, DispatchError> {
-        let item = PendingItem { key, app: &key.app, name, kind: WorkKind::Turn, bytes: request.encoded_len() };
+        let item = PendingItem {
+            key,
+            app: &key.app,
+            name,
+            kind: WorkKind::Turn,
+            bytes: request.encoded_len(),
+        };
         let pool = self.intake.context.tasks.compute();
         let user = format!("workflows/{}/{}", key.namespace, key.app);
         let mut unfit = Vec::new();
@@ -166,8 +177,13 @@ impl WorkDispatcher {
         request: &ActivityRequest,
         start: ActivityStart,
     ) -> Result<TaskFailureDetails, DispatchError> {
-        let item =
-            PendingItem { key, app, name: &request.name, kind: WorkKind::Activity, bytes: request.encoded_len() };
+        let item = PendingItem {
+            key,
+            app,
+            name: &request.name,
+            kind: WorkKind::Activity,
+            bytes: request.encoded_len(),
+        };
         let question = FindActivity(WorkId::of_activity(&key.app, request));
         if start == ActivityStart::MayRun {
             item.workers(&self.directory.borrow())?;
@@ -175,7 +191,8 @@ impl WorkDispatcher {
             self.until_absent(&item, &question, nodes).await;
         }
         // The tasks of one instance go to the workers in turn.
-        let mut first = usize::from((xxh3_64(key.id.as_bytes()) as u16).wrapping_add(request.task_id as u16));
+        let mut first =
+            usize::from((xxh3_64(key.id.as_bytes()) as u16).wrapping_add(request.task_id as u16));
         let mut losses = 0;
         loop {
             let lane = self.enter_lane(&item).await;
@@ -193,12 +210,14 @@ impl WorkDispatcher {
                 Code::Taken => self.until_doubt(worker.node, &directory).await,
                 Code::Lost | Code::TooLarge => {}
             }
-            self.until_absent(&item, &question, [worker.node].into()).await;
+            self.until_absent(&item, &question, [worker.node].into())
+                .await;
             pause_after_loss(&mut losses).await;
         }
     }
 
-    /// One round: offers the item to a few workers from the `first` one on, and then waits at that one.
+    /// One round: offers the item to a few workers from the `first` one on, and then waits at that
+    /// one.
     async fn place<'a>(
         &self,
         item: &PendingItem<'_>,
@@ -208,7 +227,11 @@ impl WorkDispatcher {
     ) -> (WorkerChoice<'a>, WorkOutcome) {
         let round = sleep(ROUND);
         let nth = |offset: usize| workers[(first + offset) % workers.len()];
-        let probed = if workers.len() == 1 { 0 } else { workers.len().min(PROBED) };
+        let probed = if workers.len() == 1 {
+            0
+        } else {
+            workers.len().min(PROBED)
+        };
         for attempt in 0..=probed {
             let waits = attempt == probed;
             let choice @ (worker, _) = nth(if waits { 0 } else { attempt });
@@ -217,7 +240,12 @@ impl WorkDispatcher {
                 source_app: item.key.app.to_string(),
                 target_app: item.app.to_owned(),
                 name: item.name.to_owned(),
-                item: WorkItem { request: Some(request_for(worker)), ..WorkItem::default() }.encode_to_vec().into(),
+                item: WorkItem {
+                    request: Some(request_for(worker)),
+                    ..WorkItem::default()
+                }
+                .encode_to_vec()
+                .into(),
                 stream: worker.stream,
                 waits,
                 full_bytes: item.bytes as u64,
@@ -235,14 +263,24 @@ impl WorkDispatcher {
         if node == self.intake.context.node {
             return self.intake.take(work).await;
         }
-        self.intake.context.links.ask(node, work, CALL_LIMIT).await.unwrap_or_else(|error| match error {
-            LinkError::NotSent(_) => outcome(Code::Busy),
-            LinkError::Lost(_) | LinkError::Refused { .. } => outcome(Code::Lost),
-        })
+        self.intake
+            .context
+            .links
+            .ask(node, work, CALL_LIMIT)
+            .await
+            .unwrap_or_else(|error| match error {
+                LinkError::NotSent(_) => outcome(Code::Busy),
+                LinkError::Lost(_) | LinkError::Refused { .. } => outcome(Code::Lost),
+            })
     }
 
     /// Waits until each of the nodes has said that it does not have the activity, or is down.
-    async fn until_absent(&self, item: &PendingItem<'_>, question: &FindActivity, mut nodes: BTreeSet<NodeId>) {
+    async fn until_absent(
+        &self,
+        item: &PendingItem<'_>,
+        question: &FindActivity,
+        mut nodes: BTreeSet<NodeId>,
+    ) {
         let questions = self.intake.context.questions.wait().await;
         loop {
             let lane = self.enter_lane(item).await;
@@ -270,34 +308,69 @@ impl WorkDispatcher {
     /// Waits until the node may have lost an activity that it had after the directory `before`.
     async fn until_doubt(&self, node: NodeId, before: &WorkerDirectory) {
         let mut directory = self.directory.subscribe();
-        let _ = timeout(CHECK_EVERY, directory.wait_for(|now| now.loss_mark(node) != before.loss_mark(node))).await;
+        let _ = timeout(
+            CHECK_EVERY,
+            directory.wait_for(|now| now.loss_mark(node) != before.loss_mark(node)),
+        )
+        .await;
     }
 
-    /// All nodes that may have workers of the item's app, also those whose offers have not arrived yet.
+    /// All nodes that may have workers of the item's app, also those whose offers have not arrived
+    /// yet.
     async fn nodes_of(&self, item: &PendingItem<'_>) -> BTreeSet<NodeId> {
-        self.intake.context.questions.wait().await.nodes_of(&item.key.namespace, item.app)
+        self.intake
+            .context
+            .questions
+            .wait()
+            .await
+            .nodes_of(&item.key.namespace, item.app)
     }
 
     async fn enter_lane(&self, item: &PendingItem<'_>) -> Option<OwnedSemaphorePermit> {
-        let has_limit =
-            |(_, offer): WorkerChoice<'_>| item.kind.limits(&offer.settings).by_name.contains_key(item.name);
-        let name =
-            self.directory.borrow().workers(&item.key.namespace, item.app).any(has_limit).then(|| item.name.to_owned());
-        let lane = self.lanes.of((WorkflowApp::new(item.key.namespace.clone(), item.app), item.kind, name));
+        let has_limit = |(_, offer): WorkerChoice<'_>| {
+            item.kind
+                .limits(&offer.settings)
+                .by_name
+                .contains_key(item.name)
+        };
+        let name = self
+            .directory
+            .borrow()
+            .workers(&item.key.namespace, item.app)
+            .any(has_limit)
+            .then(|| item.name.to_owned());
+        let lane = self.lanes.of((
+            WorkflowApp::new(item.key.namespace.clone(), item.app),
+            item.kind,
+            name,
+        ));
         // No single item takes the whole lane.
-        lane.acquire_many_owned(item.bytes.clamp(LANE_BYTES / LANE_CALLS, LANE_BYTES / 4) as u32).await.ok()
+        lane.acquire_many_owned(item.bytes.clamp(LANE_BYTES / LANE_CALLS, LANE_BYTES / 4) as u32)
+            .await
+            .ok()
     }
 }
 
 impl PendingItem<'_> {
     /// The workers whose nodes take an item of this size; at least one.
-    fn workers<'a>(&self, directory: &'a WorkerDirectory) -> Result<Vec<WorkerChoice<'a>>, DispatchError> {
+    fn workers<'a>(
+        &self,
+        directory: &'a WorkerDirectory,
+    ) -> Result<Vec<WorkerChoice<'a>>, DispatchError> {
         let all = || directory.workers(&self.key.namespace, self.app);
-        let limit = all().map(|(_, offer)| offer.max_bytes).max().ok_or(DispatchError::NoWorker)?;
+        let limit = all()
+            .map(|(_, offer)| offer.max_bytes)
+            .max()
+            .ok_or(DispatchError::NoWorker)?;
         if self.bytes > limit {
-            return Err(DispatchError::TooLarge { bytes: self.bytes, limit });
+            return Err(DispatchError::TooLarge {
+                bytes: self.bytes,
+                limit,
+            });
         }
-        Ok(all().filter(|(_, offer)| self.bytes <= offer.max_bytes).collect())
+        Ok(all()
+            .filter(|(_, offer)| self.bytes <= offer.max_bytes)
+            .collect())
     }
 }
 

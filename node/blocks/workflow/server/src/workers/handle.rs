@@ -12,11 +12,14 @@ use callboard_network::questions::{NodeQuestions, QuestionHandlers};
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::{
-    ActivityRequest, ActivityResponse, GetWorkItemsRequest, TaskFailureDetails, WorkflowRequest, WorkflowResponse,
+    ActivityRequest, ActivityResponse, GetWorkItemsRequest, TaskFailureDetails, WorkflowRequest,
+    WorkflowResponse,
 };
 use callboard_telemetry::metrics::Metrics;
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_core::workers::{AnswerKey, AnswerMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits};
+use callboard_workflow_core::workers::{
+    AnswerKey, AnswerMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits,
+};
 use prost::{DecodeError, Message};
 use tokio::sync::watch;
 
@@ -42,7 +45,8 @@ pub struct ActivityResult {
     pub key: InstanceKey,
     /// The execution that has scheduled the activity.
     pub execution_id: String,
-    /// The app of the worker. A worker can make up a token, so the owner checks that the task was meant for this app.
+    /// The app of the worker. A worker can make up a token, so the owner checks that the task was
+    /// meant for this app.
     pub sender_app: String,
     /// What the worker has sent.
     pub response: ActivityResponse,
@@ -61,7 +65,10 @@ impl Workers {
     /// It knows no worker until [`start`](Self::start).
     pub fn new(context: WorkersContext) -> Self {
         let intake = WorkIntake::new(context);
-        Self { dispatcher: WorkDispatcher::new(intake.clone()), intake }
+        Self {
+            dispatcher: WorkDispatcher::new(intake.clone()),
+            intake,
+        }
     }
 
     /// Adds the handler for the work that other owners send.
@@ -87,14 +94,17 @@ impl Workers {
     pub fn start(&self, gossip: GossipHandle, questions: NodeQuestions) {
         let Self { intake, dispatcher } = self.clone();
         let _ = intake.context.questions.set(questions);
-        self.intake.context.tasks.spawn(TaskKind::Service, "workers", async move {
-            tokio::select! {
-                biased;
-                () = intake.context.tasks.stopping() => {}
-                () = intake.streams.watch() => {}
-                () = offers::follow(&intake, &gossip, &dispatcher.directory) => {}
-            }
-        });
+        self.intake
+            .context
+            .tasks
+            .spawn(TaskKind::Service, "workers", async move {
+                tokio::select! {
+                    biased;
+                    () = intake.context.tasks.stopping() => {}
+                    () = intake.streams.watch() => {}
+                    () = offers::follow(&intake, &gossip, &dispatcher.directory) => {}
+                }
+            });
     }
 
     /// Adds the metrics of activities to the page.
@@ -102,9 +112,13 @@ impl Workers {
         self.intake.metrics.register(metrics);
     }
 
-    /// Gives this node's workers nothing more, and waits at most for `grace` until they have answered.
+    /// Gives this node's workers nothing more, and waits at most for `grace` until they have
+    /// answered.
     pub async fn drain(&self, grace: Duration) {
-        if tokio::time::timeout(grace, self.intake.streams.drain()).await.is_err() {
+        if tokio::time::timeout(grace, self.intake.streams.drain())
+            .await
+            .is_err()
+        {
             tracing::warn!("workers are still at work; what they do not finish will run again");
         }
     }
@@ -121,13 +135,16 @@ impl Workers {
 
     /// Whether the app has a worker at any node.
     pub fn has_workers(&self, namespace: &str, app: &str) -> bool {
-        self.dispatcher.directory.borrow().has_workers(namespace, app)
+        self.dispatcher
+            .directory
+            .borrow()
+            .has_workers(namespace, app)
     }
 
     /// Lets a worker of the instance's app answer a turn. `request` has the whole history.
     ///
-    /// Workers may run different versions of the app. An answer that `fits` refuses is returned only if no worker has
-    /// a better one.
+    /// Workers may run different versions of the app. An answer that `fits` refuses is returned
+    /// only if no worker has a better one.
     ///
     /// # Errors
     ///
@@ -139,10 +156,13 @@ impl Workers {
         request: &WorkflowRequest,
         fits: impl Fn(&WorkflowResponse) -> bool,
     ) -> Result<WorkflowResponse, DispatchError> {
-        self.dispatcher.run_turn(key, workflow_name, request, fits).await
+        self.dispatcher
+            .run_turn(key, workflow_name, request, fits)
+            .await
     }
 
-    /// Keeps an activity running at one worker of `target_app`. Returns a failure if the access policy refuses it.
+    /// Keeps an activity running at one worker of `target_app`. Returns a failure if the access
+    /// policy refuses it.
     ///
     /// The result takes another way. The owner drops this future before it acknowledges the result.
     ///
@@ -156,7 +176,9 @@ impl Workers {
         request: &ActivityRequest,
         start: ActivityStart,
     ) -> Result<TaskFailureDetails, DispatchError> {
-        self.dispatcher.run_activity(key, target_app, request, start).await
+        self.dispatcher
+            .run_activity(key, target_app, request, start)
+            .await
     }
 
     /// Opens the stream of a worker. `client` is the remote address of its connection.
@@ -170,10 +192,13 @@ impl Workers {
         user_agent: &str,
         client: Option<SocketAddr>,
     ) -> Result<WorkItems, TooManyWorkers> {
-        self.intake.streams.open(WorkerTraits::new(request, user_agent, client))
+        self.intake
+            .streams
+            .open(WorkerTraits::new(request, user_agent, client))
     }
 
-    /// Ends the streams of a connection, so that their items are given out again. For an answer that was lost unread.
+    /// Ends the streams of a connection, so that their items are given out again. For an answer
+    /// that was lost unread.
     pub fn disconnect(&self, client: Option<SocketAddr>) {
         self.intake.streams.disconnect(client);
     }
@@ -183,19 +208,35 @@ impl Workers {
         self.intake.streams.count()
     }
 
-    /// Takes an encoded [`WorkflowResponse`], which only the owner decodes. One without an open turn is ignored.
+    /// Takes an encoded [`WorkflowResponse`], which only the owner decodes. One without an open
+    /// turn is ignored.
     ///
     /// # Errors
     ///
     /// It is no protobuf message.
-    pub fn complete_turn(&self, response: Bytes, client: Option<SocketAddr>) -> Result<(), DecodeError> {
-        let AnsweredTurn { instance_id, completion_token } = AnsweredTurn::decode(&*response)?;
-        self.end_turn(instance_id, &completion_token, client, WorkOutcome { response, ..outcome(Code::Taken) });
+    pub fn complete_turn(
+        &self,
+        response: Bytes,
+        client: Option<SocketAddr>,
+    ) -> Result<(), DecodeError> {
+        let AnsweredTurn {
+            instance_id,
+            completion_token,
+        } = AnsweredTurn::decode(&*response)?;
+        self.end_turn(
+            instance_id,
+            &completion_token,
+            client,
+            WorkOutcome {
+                response,
+                ..outcome(Code::Taken)
+            },
+        );
         Ok(())
     }
 
-    /// Takes the result of an activity, and lets `store` bring it to the instance. If that fails or is cut off, the
-    /// activity runs again.
+    /// Takes the result of an activity, and lets `store` bring it to the instance. If that fails or
+    /// is cut off, the activity runs again.
     pub(crate) async fn complete_activity<E, F: Future<Output = Result<(), E>>>(
         &self,
         response: ActivityResponse,
@@ -203,16 +244,25 @@ impl Workers {
         store: impl FnOnce(ActivityResult) -> F,
     ) -> Result<(), E> {
         let streams = &*self.intake.streams;
-        let key = AnswerKey { task: Some(response.task_id), instance: response.instance_id.clone() };
+        let key = AnswerKey {
+            task: Some(response.task_id),
+            instance: response.instance_id.clone(),
+        };
         let (id, stream, work) = match streams.answer(key, &response.completion_token, client) {
             AnswerMatch::Open(id, stream, work) => (id, stream, work),
             AnswerMatch::Late(id) => return store(self.result(id, response)).await,
             AnswerMatch::Ignored => return Ok(()),
         };
         // It is declared before the claim, and so dropped after it.
-        let mut place = AnsweredActivity { streams, stream, is_stored: false };
+        let mut place = AnsweredActivity {
+            streams,
+            stream,
+            is_stored: false,
+        };
         drop(work.permits);
-        let AnswerWaiter::Activity(_claim, mut meter) = work.waiter else { return Ok(()) };
+        let AnswerWaiter::Activity(_claim, mut meter) = work.waiter else {
+            return Ok(());
+        };
         meter.answered(response.failure_details.as_ref());
         let stored = store(self.result(id, response)).await;
         meter.stored(&stored);
@@ -220,7 +270,8 @@ impl Workers {
         stored
     }
 
-    /// Takes the `head` of an answer that is over the limit. A turn stalls. For an activity, returns its failure.
+    /// Takes the `head` of an answer that is over the limit. A turn stalls. For an activity,
+    /// returns its failure.
     pub(crate) fn refuse_answer(
         &self,
         kind: WorkKind,
@@ -229,10 +280,21 @@ impl Workers {
         client: Option<SocketAddr>,
     ) -> Option<ActivityResponse> {
         let what = format!("has sent an answer of {bytes} bytes, which is over the limit");
-        self.intake.context.report(&what, "raise --max-body-size, or pass references instead of large values");
+        self.intake.context.report(
+            &what,
+            "raise --max-body-size, or pass references instead of large values",
+        );
         let AnswerKey { task, instance } = AnswerKey::of_head(kind, head)?;
         let Some(task_id) = task else {
-            self.end_turn(instance, "", client, WorkOutcome { refused_bytes: bytes as u64, ..outcome(Code::TooLarge) });
+            self.end_turn(
+                instance,
+                "",
+                client,
+                WorkOutcome {
+                    refused_bytes: bytes as u64,
+                    ..outcome(Code::TooLarge)
+                },
+            );
             return None;
         };
         let failure_details = Some(TaskFailureDetails {
@@ -241,12 +303,38 @@ impl Workers {
             is_non_retriable: true,
             ..TaskFailureDetails::default()
         });
-        Some(ActivityResponse { instance_id: instance, task_id, failure_details, ..ActivityResponse::default() })
+        Some(ActivityResponse {
+            instance_id: instance,
+            task_id,
+            failure_details,
+            ..ActivityResponse::default()
+        })
     }
 
-    fn end_turn(&self, instance: String, token: &str, client: Option<SocketAddr>, answer: WorkOutcome) {
-        let found = self.intake.streams.answer(AnswerKey { task: None, instance }, token, client);
-        if let AnswerMatch::Open(_, stream, OpenWork { waiter: AnswerWaiter::Turn(reply), .. }) = found {
+    fn end_turn(
+        &self,
+        instance: String,
+        token: &str,
+        client: Option<SocketAddr>,
+        answer: WorkOutcome,
+    ) {
+        let found = self.intake.streams.answer(
+            AnswerKey {
+                task: None,
+                instance,
+            },
+            token,
+            client,
+        );
+        if let AnswerMatch::Open(
+            _,
+            stream,
+            OpenWork {
+                waiter: AnswerWaiter::Turn(reply),
+                ..
+            },
+        ) = found
+        {
             self.intake.streams.release(stream, WorkKind::Turn);
             // The owner may have left.
             let _ = reply.send(answer);
@@ -256,7 +344,12 @@ impl Workers {
     fn result(&self, id: WorkId, response: ActivityResponse) -> ActivityResult {
         let config = &self.intake.context.config;
         let key = InstanceKey::new(&*config.namespace, id.app, id.key.instance);
-        ActivityResult { key, execution_id: id.execution, sender_app: config.app_id.clone(), response }
+        ActivityResult {
+            key,
+            execution_id: id.execution,
+            sender_app: config.app_id.clone(),
+            response,
+        }
     }
 }
 

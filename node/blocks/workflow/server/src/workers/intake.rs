@@ -1,7 +1,7 @@
 //! Takes the work that owners send to this node.
 //!
-//! An item waits for room only within its owner's call. So the node has no backlog: a worker that joins elsewhere gets
-//! its share, and the items of a terminated instance never begin.
+//! An item waits for room only within its owner's call. So the node has no backlog: a worker that
+//! joins elsewhere gets its share, and the items of a terminated instance never begin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,54 +52,106 @@ impl WorkIntake {
         if work.namespace != config.namespace || work.target_app != config.app_id {
             return outcome(Code::Busy);
         }
-        let deadline = clock::runtime() + if work.waits { ROOM_WAIT } else { Duration::ZERO };
+        let deadline = clock::runtime()
+            + if work.waits {
+                ROOM_WAIT
+            } else {
+                Duration::ZERO
+            };
         let taken = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
-            Ok(Some(Request::WorkflowRequest(request))) => self.run_turn(work, request, deadline).await,
-            Ok(Some(Request::ActivityRequest(request))) => {
-                self.begin_activity(work, request, deadline).await.map(outcome)
+            Ok(Some(Request::WorkflowRequest(request))) => {
+                self.run_turn(work, request, deadline).await
             }
+            Ok(Some(Request::ActivityRequest(request))) => self
+                .begin_activity(work, request, deadline)
+                .await
+                .map(outcome),
             Ok(Some(Request::HealthPing(_)) | None) | Err(_) => {
-                self.context
-                    .report(&format!("cannot get an unreadable item of `{}`", work.name), "terminate its instance");
+                self.context.report(
+                    &format!("cannot get an unreadable item of `{}`", work.name),
+                    "terminate its instance",
+                );
                 Some(outcome(Code::Lost))
             }
         };
         taken.unwrap_or_else(|| outcome(Code::Busy))
     }
 
-    async fn run_turn(&self, work: &AssignWork, request: WorkflowRequest, deadline: Instant) -> Option<WorkOutcome> {
+    async fn run_turn(
+        &self,
+        work: &AssignWork,
+        request: WorkflowRequest,
+        deadline: Instant,
+    ) -> Option<WorkOutcome> {
         let id = WorkId::of_turn(&work.source_app, &request);
-        let permits = self.limiter.acquire(WorkKind::Turn, &work.name, deadline).await?;
+        let permits = self
+            .limiter
+            .acquire(WorkKind::Turn, &work.name, deadline)
+            .await?;
         let (reply, answer) = oneshot::channel();
-        let open = OpenWork { permits, bytes: work.item.len(), waiter: AnswerWaiter::Turn(reply) };
-        self.streams.hand_out(id, Some(work.stream), deadline, || (Request::WorkflowRequest(request), open)).await?;
-        self.metrics.record_size(WorkKind::Turn, &work.name, work.full_bytes);
+        let open = OpenWork {
+            permits,
+            bytes: work.item.len(),
+            waiter: AnswerWaiter::Turn(reply),
+        };
+        self.streams
+            .hand_out(id, Some(work.stream), deadline, || {
+                (Request::WorkflowRequest(request), open)
+            })
+            .await?;
+        self.metrics
+            .record_size(WorkKind::Turn, &work.name, work.full_bytes);
         Some(answer.await.unwrap_or_else(|_| outcome(Code::Lost)))
     }
 
-    async fn begin_activity(&self, work: &AssignWork, mut request: ActivityRequest, deadline: Instant) -> Option<Code> {
+    async fn begin_activity(
+        &self,
+        work: &AssignWork,
+        mut request: ActivityRequest,
+        deadline: Instant,
+    ) -> Option<Code> {
         if !self.context.resources.now().workflow_access.allows(
             &work.source_app,
             WorkflowOperation::Activity,
             &request.name,
         ) {
-            tracing::warn!(caller = work.source_app, activity = request.name, "the access policy denies an activity");
+            tracing::warn!(
+                caller = work.source_app,
+                activity = request.name,
+                "the access policy denies an activity"
+            );
             return Some(Code::Denied);
         }
         let id = WorkId::of_activity(&work.source_app, &request);
-        let Some(claim) = self.claims.claim(&id) else { return Some(Code::Lost) };
-        let permits = self.limiter.acquire(WorkKind::Activity, &work.name, deadline).await?;
+        let Some(claim) = self.claims.claim(&id) else {
+            return Some(Code::Lost);
+        };
+        let permits = self
+            .limiter
+            .acquire(WorkKind::Activity, &work.name, deadline)
+            .await?;
         let begin = || {
             claim.begin();
             let waiter = AnswerWaiter::Activity(claim, self.metrics.begin(&mut request));
-            (Request::ActivityRequest(request), OpenWork { permits, bytes: work.item.len(), waiter })
+            (
+                Request::ActivityRequest(request),
+                OpenWork {
+                    permits,
+                    bytes: work.item.len(),
+                    waiter,
+                },
+            )
         };
         self.streams.hand_out(id, None, deadline, begin).await?;
-        self.metrics.record_size(WorkKind::Activity, &work.name, work.full_bytes);
+        self.metrics
+            .record_size(WorkKind::Activity, &work.name, work.full_bytes);
         Some(Code::Taken)
     }
 }
 
 pub fn outcome(code: Code) -> WorkOutcome {
-    WorkOutcome { code: code.into(), ..WorkOutcome::default() }
+    WorkOutcome {
+        code: code.into(),
+        ..WorkOutcome::default()
+    }
 }

@@ -1,6 +1,7 @@
 //! Waits until the app's limits let an item begin. [`ConcurrencyLedger`] has the rule.
 //!
-//! The node asks every other node of the app. While one of them is silent and not yet known to be down, nothing begins.
+//! The node asks every other node of the app. While one of them is silent and not yet known to be
+//! down, nothing begins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_network::questions::{NodeQuestion, NodeQuestions};
 use callboard_types::NodeId;
-use callboard_workflow_core::workers::{ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind};
+use callboard_workflow_core::workers::{
+    ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind,
+};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -51,16 +54,33 @@ pub struct LimitPermit {
 
 impl ConcurrencyLimiter {
     pub fn new(context: WorkersContext) -> Arc<Self> {
-        Arc::new(Self { context, ledger: Mutex::default(), freed: Notify::new() })
+        Arc::new(Self {
+            context,
+            ledger: Mutex::default(),
+            freed: Notify::new(),
+        })
     }
 
     /// The permits of all limits of an item. `None`: there was no room by the deadline.
-    pub async fn acquire(self: &Arc<Self>, kind: WorkKind, name: &str, deadline: Instant) -> Option<Vec<LimitPermit>> {
-        let limits = LimitClass::of(&self.context.resources.now().configuration.workflow, kind, name);
+    pub async fn acquire(
+        self: &Arc<Self>,
+        kind: WorkKind,
+        name: &str,
+        deadline: Instant,
+    ) -> Option<Vec<LimitPermit>> {
+        let limits = LimitClass::of(
+            &self.context.resources.now().configuration.workflow,
+            kind,
+            name,
+        );
         let mut permits = Vec::new();
         for (class, limit) in limits {
             let ticket = self.ledger.lock().draw(&class, self.context.node);
-            let permit = LimitPermit { limiter: self.clone(), class, ticket };
+            let permit = LimitPermit {
+                limiter: self.clone(),
+                class,
+                ticket,
+            };
             self.wait_for_room(&permit, limit, deadline).await?;
             permits.push(permit);
         }
@@ -72,14 +92,26 @@ impl ConcurrencyLimiter {
         if question.namespace != config.namespace || question.app != config.app_id {
             return Some(0);
         }
-        let is_known = self.other_nodes(&question.class).contains(&question.ticket.node());
-        is_known.then(|| self.ledger.lock().ahead_of(&question.class, question.ticket))
+        let is_known = self
+            .other_nodes(&question.class)
+            .contains(&question.ticket.node());
+        is_known.then(|| {
+            self.ledger
+                .lock()
+                .ahead_of(&question.class, question.ticket)
+        })
     }
 
-    async fn wait_for_room(&self, permit: &LimitPermit, limit: usize, deadline: Instant) -> Option<()> {
+    async fn wait_for_room(
+        &self,
+        permit: &LimitPermit,
+        limit: usize,
+        deadline: Instant,
+    ) -> Option<()> {
         loop {
             let freed = self.freed.notified();
-            let room = limit.saturating_sub(self.ledger.lock().ahead_of(&permit.class, permit.ticket));
+            let room =
+                limit.saturating_sub(self.ledger.lock().ahead_of(&permit.class, permit.ticket));
             if room > 0 && self.try_begin(permit, room).await {
                 return Some(());
             }
@@ -103,7 +135,10 @@ impl ConcurrencyLimiter {
         };
         let asked = self.other_nodes(&permit.class);
         let counts = join_all(asked.iter().map(|node| questions.ask(*node, &question))).await;
-        let ahead = counts.into_iter().map(|count| count.flatten().unwrap_or(room)).fold(0, usize::saturating_add);
+        let ahead = counts
+            .into_iter()
+            .map(|count| count.flatten().unwrap_or(room))
+            .fold(0, usize::saturating_add);
         let mut ledger = self.ledger.lock();
         // A node that has joined meanwhile may have drawn an earlier ticket.
         let may_begin = ahead < room && self.other_nodes(&permit.class).is_subset(&asked);
@@ -115,9 +150,19 @@ impl ConcurrencyLimiter {
 
     /// The other nodes whose items count for a limit.
     fn other_nodes(&self, LimitClass(_, scope): &LimitClass) -> BTreeSet<NodeId> {
-        let WorkersContext { node, config, questions, .. } = &self.context;
-        let of_app = |questions: &NodeQuestions| questions.nodes_of(&config.namespace, &config.app_id);
-        let mut nodes = questions.get().filter(|_| *scope != LimitScope::Node).map(of_app).unwrap_or_default();
+        let WorkersContext {
+            node,
+            config,
+            questions,
+            ..
+        } = &self.context;
+        let of_app =
+            |questions: &NodeQuestions| questions.nodes_of(&config.namespace, &config.app_id);
+        let mut nodes = questions
+            .get()
+            .filter(|_| *scope != LimitScope::Node)
+            .map(of_app)
+            .unwrap_or_default();
         nodes.remove(node);
         nodes
     }

@@ -31,7 +31,8 @@ pub struct WorkerMetrics {
     activity_sizes: HistogramVec,
 }
 
-/// Measures one run of an activity. If it is dropped without an answer, the run counts as `recoverable`.
+/// Measures one run of an activity. If it is dropped without an answer, the run counts as
+/// `recoverable`.
 pub struct ActivityMeter {
     metrics: Arc<WorkerMetrics>,
     name: String,
@@ -42,29 +43,61 @@ pub struct ActivityMeter {
 
 impl WorkerMetrics {
     pub fn new(config: Arc<Config>) -> Arc<Self> {
-        let times = |name| latencies(&config.metrics, name, &["namespace", "activity_name", "status"]);
+        let times = |name| {
+            latencies(
+                &config.metrics,
+                name,
+                &["namespace", "activity_name", "status"],
+            )
+        };
         let sizes = |name: &str, label| {
-            let options = HistogramOpts::new(name, "Sizes of work items, as a share of --max-body-size.");
-            HistogramVec::new(options.buckets(RATIOS.into()), &["namespace", label]).expect("the names are valid")
+            let options =
+                HistogramOpts::new(name, "Sizes of work items, as a share of --max-body-size.");
+            HistogramVec::new(options.buckets(RATIOS.into()), &["namespace", label])
+                .expect("the names are valid")
         };
         Arc::new(Self {
-            workflow_names: BoundedLabel::new(&config.metrics, "dapr_runtime_workflow", "workflow_name"),
-            activity_names: BoundedLabel::new(&config.metrics, "dapr_runtime_workflow", "activity_name"),
+            workflow_names: BoundedLabel::new(
+                &config.metrics,
+                "dapr_runtime_workflow",
+                "workflow_name",
+            ),
+            activity_names: BoundedLabel::new(
+                &config.metrics,
+                "dapr_runtime_workflow",
+                "activity_name",
+            ),
             executions: times("dapr_runtime_workflow_activity_execution_latency"),
             operations: times("dapr_runtime_workflow_activity_operation_latency"),
             turn_sizes: sizes("dapr_runtime_workflow_payload_size_ratio", "workflow_name"),
-            activity_sizes: sizes("dapr_runtime_workflow_activity_payload_size_ratio", "activity_name"),
+            activity_sizes: sizes(
+                "dapr_runtime_workflow_activity_payload_size_ratio",
+                "activity_name",
+            ),
             config,
         })
     }
 
     pub fn register(&self, metrics: &Metrics) {
-        for histogram in [&self.executions, &self.operations, &self.turn_sizes, &self.activity_sizes] {
+        for histogram in [
+            &self.executions,
+            &self.operations,
+            &self.turn_sizes,
+            &self.activity_sizes,
+        ] {
             metrics.register(Ok(histogram.clone()));
         }
         for (latency, count, help) in [
-            (&self.executions, "dapr_runtime_workflow_activity_execution_count", "Runs of activities."),
-            (&self.operations, "dapr_runtime_workflow_activity_operation_count", "Results sent to their instances."),
+            (
+                &self.executions,
+                "dapr_runtime_workflow_activity_execution_count",
+                "Runs of activities.",
+            ),
+            (
+                &self.operations,
+                "dapr_runtime_workflow_activity_operation_count",
+                "Results sent to their instances.",
+            ),
         ] {
             register_counts(metrics, latency, &[(count, help)]);
         }
@@ -72,32 +105,55 @@ impl WorkerMetrics {
 
     pub fn record_size(&self, kind: WorkKind, name: &str, bytes: u64) {
         let (sizes, name) = match kind {
-            WorkKind::Turn => (&self.turn_sizes, self.workflow_names.bound(name.into(), LabelEvidence::Unconfirmed)),
-            WorkKind::Activity => {
-                (&self.activity_sizes, self.activity_names.bound(name.into(), LabelEvidence::Confirmed))
-            }
+            WorkKind::Turn => (
+                &self.turn_sizes,
+                self.workflow_names
+                    .bound(name.into(), LabelEvidence::Unconfirmed),
+            ),
+            WorkKind::Activity => (
+                &self.activity_sizes,
+                self.activity_names
+                    .bound(name.into(), LabelEvidence::Confirmed),
+            ),
         };
         let ratio = bytes as f64 / self.config.http.max_body as f64;
-        sizes.with_label_values(&[&*self.config.namespace, &name]).observe(ratio);
+        sizes
+            .with_label_values(&[&*self.config.namespace, &name])
+            .observe(ratio);
     }
 
-    /// Begins the span of an activity, and names it in the request as the parent of the app's own spans.
+    /// Begins the span of an activity, and names it in the request as the parent of the app's own
+    /// spans.
     pub fn begin(self: &Arc<Self>, request: &mut ActivityRequest) -> ActivityMeter {
         let mut span = Span::none();
         if let Some(context) = &mut request.parent_trace_context
             && let Ok(parent) = HeaderValue::from_str(&context.trace_parent)
         {
             let mut headers = HeaderMap::from_iter([(TRACEPARENT, parent)]);
-            span = Span::child(&mut headers, SpanKind::Server, || format!("activity||{}", request.name));
-            context.trace_parent = String::from_utf8_lossy(headers[TRACEPARENT].as_bytes()).into_owned();
+            span = Span::child(&mut headers, SpanKind::Server, || {
+                format!("activity||{}", request.name)
+            });
+            context.trace_parent =
+                String::from_utf8_lossy(headers[TRACEPARENT].as_bytes()).into_owned();
         }
-        let instance = request.workflow_instance.as_ref().map_or("", |instance| &instance.instance_id);
+        let instance = request
+            .workflow_instance
+            .as_ref()
+            .map_or("", |instance| &instance.instance_id);
         span.set_attribute("durabletask.type", "activity");
         span.set_attribute("durabletask.task.name", &request.name);
         span.set_attribute("durabletask.task.task_id", request.task_id);
         span.set_attribute("durabletask.task.instance_id", instance);
-        let name = self.activity_names.bound(request.name.as_str().into(), LabelEvidence::Confirmed).into_owned();
-        ActivityMeter { metrics: self.clone(), name, began: clock::monotonic(), span: Some(span) }
+        let name = self
+            .activity_names
+            .bound(request.name.as_str().into(), LabelEvidence::Confirmed)
+            .into_owned();
+        ActivityMeter {
+            metrics: self.clone(),
+            name,
+            began: clock::monotonic(),
+            span: Some(span),
+        }
     }
 }
 
@@ -106,17 +162,29 @@ impl ActivityMeter {
         if let Some((mut span, failure)) = self.span.take().zip(failure) {
             span.set_error(&shortened(&failure.error_message, ERROR_CHARS));
         }
-        self.observe(&self.metrics.executions, if failure.is_some() { "failed" } else { "success" });
+        self.observe(
+            &self.metrics.executions,
+            if failure.is_some() {
+                "failed"
+            } else {
+                "success"
+            },
+        );
         self.began = clock::monotonic();
     }
 
     pub fn stored<E>(&self, outcome: &Result<(), E>) {
-        self.observe(&self.metrics.operations, if outcome.is_ok() { "success" } else { "failed" });
+        self.observe(
+            &self.metrics.operations,
+            if outcome.is_ok() { "success" } else { "failed" },
+        );
     }
 
     fn observe(&self, times: &HistogramVec, status: &str) {
         let took = milliseconds(clock::monotonic().saturating_since(self.began));
-        times.with_label_values(&[&*self.metrics.config.namespace, &*self.name, status]).observe(took);
+        times
+            .with_label_values(&[&*self.metrics.config.namespace, &*self.name, status])
+            .observe(took);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tells the cluster of this node's workers, and follows those of all nodes. Gossip carries only a digest of an offer.
+//! Tells the cluster of this node's workers, and follows those of all nodes. Gossip carries only a
+//! digest of an offer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +41,11 @@ pub fn own(intake: &WorkIntake) -> Option<WorkerOffer> {
 }
 
 /// Keeps the digest of this node and the directory current, for ever.
-pub async fn follow(intake: &WorkIntake, gossip: &GossipHandle, directory: &watch::Sender<Arc<WorkerDirectory>>) {
+pub async fn follow(
+    intake: &WorkIntake,
+    gossip: &GossipHandle,
+    directory: &watch::Sender<Arc<WorkerDirectory>>,
+) {
     let me = intake.context.node;
     let questions = intake.context.questions.wait().await;
     let mut views = gossip.view();
@@ -55,14 +60,20 @@ pub async fn follow(intake: &WorkIntake, gossip: &GossipHandle, directory: &watc
         let view = views.borrow_and_update().clone();
         let digests: BTreeMap<NodeId, u64> = view
             .nodes()
-            .filter(|report| report.workers != 0 && report.node != me && report.presence != NodePresence::Down)
+            .filter(|report| {
+                report.workers != 0 && report.node != me && report.presence != NodePresence::Down
+            })
             .map(|report| (report.node, report.workers))
             .collect();
         known.retain(|node| digests.contains_key(&node));
         known.update(digests, |node| ask(questions.clone(), node));
-        let others =
-            known.iter().filter_map(|(node, offer)| Some((node, (view.node(node)?.node_start, offer.clone()))));
-        let next = directory.borrow().next(others.chain(own.map(|own| (me, (0, own)))).collect(), clock::wall());
+        let others = known
+            .iter()
+            .filter_map(|(node, offer)| Some((node, (view.node(node)?.node_start, offer.clone()))));
+        let next = directory.borrow().next(
+            others.chain(own.map(|own| (me, (0, own)))).collect(),
+            clock::wall(),
+        );
         if next != **directory.borrow() {
             directory.send_replace(Arc::new(next));
         }
@@ -77,7 +88,12 @@ pub async fn follow(intake: &WorkIntake, gossip: &GossipHandle, directory: &watc
 }
 
 fn ask(questions: NodeQuestions, node: NodeId) -> BoxFuture<'static, DigestAnswer<WorkerOffer>> {
-    Box::pin(async move { questions.ask(node, &WorkersQuestion).await?.map(|offer| (digest(&offer), offer)) })
+    Box::pin(async move {
+        questions
+            .ask(node, &WorkersQuestion)
+            .await?
+            .map(|offer| (digest(&offer), offer))
+    })
 }
 
 fn digest(offer: &WorkerOffer) -> u64 {

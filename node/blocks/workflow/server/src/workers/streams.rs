@@ -1,7 +1,7 @@
 //! The streams of this node's workers. [`WorkTable`] has the rules for their items.
 //!
-//! A stream always ends with the status OK, because the JavaScript SDK does not reconnect after any other. The HTTP
-//! server finds a connection that is half dead by its pings, and drops its streams.
+//! A stream always ends with the status OK, because the JavaScript SDK does not reconnect after any
+//! other. The HTTP server finds a connection that is half dead by its pings, and drops its streams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -39,7 +39,8 @@ const SLOW_READER: Duration = Duration::from_secs(10);
 /// A quiet stream gets a health ping, so that no proxy closes it.
 const PING_AFTER: Duration = Duration::from_secs(15);
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// How long a stream lasts that is opened at the very end of the node. The Java SDK reopens without a pause.
+/// How long a stream lasts that is opened at the very end of the node. The Java SDK reopens without
+/// a pause.
 const LAST_STREAM: Duration = Duration::from_millis(250);
 /// By default, a gRPC client cancels its stream when it gets a larger message.
 const CLIENT_LIMIT: usize = 4 << 20;
@@ -94,7 +95,12 @@ struct UnreadItems {
 
 impl WorkerStreams {
     pub fn new(context: WorkersContext) -> Arc<Self> {
-        Arc::new(Self { context, state: Mutex::default(), room: Notify::new(), offer: watch::Sender::default() })
+        Arc::new(Self {
+            context,
+            state: Mutex::default(),
+            room: Notify::new(),
+            offer: watch::Sender::default(),
+        })
     }
 
     pub fn open(self: &Arc<Self>, traits: WorkerTraits) -> Result<WorkItems, TooManyWorkers> {
@@ -107,15 +113,24 @@ impl WorkerStreams {
         }
         state.latest += 1;
         let stream = state.latest;
-        let queue = UnreadItems { moved: clock::monotonic(), takes_pings: traits.takes_pings, ..Default::default() };
+        let queue = UnreadItems {
+            moved: clock::monotonic(),
+            takes_pings: traits.takes_pings,
+            ..Default::default()
+        };
         state.queues.insert(stream, queue);
         state.table.open(stream, traits);
         if !state.is_draining {
-            self.offer.send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
+            self.offer
+                .send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
         }
         self.room.notify_waiters();
         tracing::info!(stream, "a worker of workflows has connected");
-        Ok(ItemReader { streams: self.clone(), stream }.boxed())
+        Ok(ItemReader {
+            streams: self.clone(),
+            stream,
+        }
+        .boxed())
     }
 
     pub fn count(&self) -> usize {
@@ -126,7 +141,8 @@ impl WorkerStreams {
         self.offer.subscribe()
     }
 
-    /// Gives what `begin` makes to the `wanted` stream, or to any. `None`: there was no room by the deadline.
+    /// Gives what `begin` makes to the `wanted` stream, or to any. `None`: there was no room by the
+    /// deadline.
     pub async fn hand_out(
         &self,
         id: WorkId,
@@ -138,17 +154,27 @@ impl WorkerStreams {
             let room = self.room.notified();
             {
                 let state = &mut *self.state.lock();
-                let fitting = state.queues.iter().filter(|(stream, _)| wanted.is_none_or(|wanted| wanted == **stream));
+                let fitting = state
+                    .queues
+                    .iter()
+                    .filter(|(stream, _)| wanted.is_none_or(|wanted| wanted == **stream));
                 if state.is_draining || fitting.clone().next().is_none() {
                     return None;
                 }
-                let reading = fitting.filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES).map(|(stream, _)| *stream);
+                let reading = fitting
+                    .filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES)
+                    .map(|(stream, _)| *stream);
                 if let Some(stream) = state.table.choose(&id, reading) {
                     let (request, work) = begin();
                     let token = id.token(rand::random());
-                    let item = WorkItem { request: Some(request), completion_token: token.clone() };
+                    let item = WorkItem {
+                        request: Some(request),
+                        completion_token: token.clone(),
+                    };
                     state.queues.get_mut(&stream)?.push(item, work.bytes);
-                    state.table.hand_out(stream, id, token, work, clock::monotonic());
+                    state
+                        .table
+                        .hand_out(stream, id, token, work, clock::monotonic());
                     return Some(());
                 }
             }
@@ -156,8 +182,14 @@ impl WorkerStreams {
         }
     }
 
-    /// Takes the item of an answer. The caller must [`release`](Self::release) the place of an open one.
-    pub fn answer(&self, mut key: AnswerKey, token: &str, client: Option<SocketAddr>) -> AnswerMatch<OpenWork> {
+    /// Takes the item of an answer. The caller must [`release`](Self::release) the place of an open
+    /// one.
+    pub fn answer(
+        &self,
+        mut key: AnswerKey,
+        token: &str,
+        client: Option<SocketAddr>,
+    ) -> AnswerMatch<OpenWork> {
         let mut state = self.state.lock();
         // Older JavaScript SDKs name no instance when an activity fails.
         if let Some(task) = key.task.filter(|_| key.instance.is_empty()) {
@@ -181,7 +213,8 @@ impl WorkerStreams {
         self.room.notify_waiters();
     }
 
-    /// Makes the owners ask which of their activities still run. The lost ones must have no claim any more.
+    /// Makes the owners ask which of their activities still run. The lost ones must have no claim
+    /// any more.
     pub fn announce_loss(&self) {
         self.offer.send_modify(|offer| offer.losses += 1);
     }
@@ -203,7 +236,10 @@ impl WorkerStreams {
     pub fn disconnect(&self, client: Option<SocketAddr>) {
         let mut state = self.state.lock();
         for stream in state.table.streams_of(client) {
-            tracing::warn!(stream, "a result of a worker could not be read, so its activities run again");
+            tracing::warn!(
+                stream,
+                "a result of a worker could not be read, so its activities run again"
+            );
             self.close(&mut state, stream);
         }
     }
@@ -219,7 +255,11 @@ impl WorkerStreams {
     /// Looks at the times of streams and turns for ever. Without a stream, no timer runs.
     pub async fn watch(&self) {
         let mut offer = self.offer();
-        while offer.wait_for(|offer| !offer.streams.is_empty()).await.is_ok() {
+        while offer
+            .wait_for(|offer| !offer.streams.is_empty())
+            .await
+            .is_ok()
+        {
             self.sweep(clock::monotonic());
             clock::next_beat(SWEEP_EVERY).await;
         }
@@ -228,8 +268,10 @@ impl WorkerStreams {
     pub(super) fn sweep(&self, now: Instant) {
         let mut state = self.state.lock();
         if !state.table.expire(now).is_empty() {
-            let advice = "see the log of the app, and move code that waits from the workflow into an activity";
-            self.context.report("has not answered a turn within a minute", advice);
+            let advice = "see the log of the app, and move code that waits from the workflow \
+                          into an activity";
+            self.context
+                .report("has not answered a turn within a minute", advice);
         }
         let mut slow = Vec::new();
         for (stream, queue) in &mut state.queues {
@@ -237,26 +279,41 @@ impl WorkerStreams {
             if !queue.items.is_empty() && quiet >= SLOW_READER {
                 slow.push(*stream);
             } else if queue.takes_pings && quiet >= PING_AFTER {
-                let ping = WorkItem { request: Some(Request::HealthPing(HealthPing {})), ..WorkItem::default() };
+                let ping = WorkItem {
+                    request: Some(Request::HealthPing(HealthPing {})),
+                    ..WorkItem::default()
+                };
                 let bytes = ping.encoded_len();
                 queue.push(ping, bytes);
             }
         }
         for stream in slow {
-            self.context.report("has stopped reading, so its stream was ended", "see whether the app hangs");
+            self.context.report(
+                "has stopped reading, so its stream was ended",
+                "see whether the app hangs",
+            );
             self.close(&mut state, stream);
         }
         self.room.notify_waiters();
     }
 
     fn close(&self, state: &mut WorkerStreamsState, stream: u64) {
-        let Some(queue) = state.queues.remove(&stream) else { return };
+        let Some(queue) = state.queues.remove(&stream) else {
+            return;
+        };
         queue.reader.wake();
         let unanswered = state.table.close(stream, clock::monotonic());
-        tracing::info!(stream, unanswered = unanswered.len(), "the stream of a worker has ended");
+        tracing::info!(
+            stream,
+            unanswered = unanswered.len(),
+            "the stream of a worker has ended"
+        );
         if unanswered.iter().any(|work| work.bytes > CLIENT_LIMIT) {
             let advice = "let the gRPC client of the SDK receive messages of --max-body-size";
-            self.context.report("has left without answering an item of more than 4 MiB", advice);
+            self.context.report(
+                "has left without answering an item of more than 4 MiB",
+                advice,
+            );
         }
         drop(unanswered);
         self.offer.send_modify(|offer| {
@@ -288,7 +345,9 @@ impl Stream for ItemReader {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WorkItem>> {
         let mut state = self.streams.state.lock();
-        let Some(queue) = state.queues.get_mut(&self.stream) else { return Poll::Ready(None) };
+        let Some(queue) = state.queues.get_mut(&self.stream) else {
+            return Poll::Ready(None);
+        };
         let Some((item, bytes)) = queue.items.pop_front() else {
             queue.reader.register(context.waker());
             return Poll::Pending;
@@ -304,6 +363,7 @@ impl Stream for ItemReader {
 
 impl Drop for ItemReader {
     fn drop(&mut self) {
-        self.streams.close(&mut self.streams.state.lock(), self.stream);
+        self.streams
+            .close(&mut self.streams.state.lock(), self.stream);
     }
 }

@@ -27,7 +27,13 @@ use super::*;
 struct WithoutLinks;
 
 impl NodeClient for WithoutLinks {
-    fn send(&self, _: NodeId, _: Kind, _: Bytes, _: Duration) -> BoxFuture<'_, Result<Bytes, LinkError>> {
+    fn send(
+        &self,
+        _: NodeId,
+        _: Kind,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         panic!("a worker of the owner's node needs no link")
     }
 }
@@ -44,9 +50,19 @@ fn node() -> Workers {
 }
 
 fn connect(workers: &Workers, capability: WorkerCapability) -> WorkItems {
-    let items = workers.open(&GetWorkItemsRequest { capabilities: vec![capability.into()] }, "", None).unwrap();
+    let items = workers
+        .open(
+            &GetWorkItemsRequest {
+                capabilities: vec![capability.into()],
+            },
+            "",
+            None,
+        )
+        .unwrap();
     let offers = [(NodeId(1), (0, offers::own(&workers.intake).unwrap()))];
-    workers.dispatcher.directory.send_replace(Arc::new(WorkerDirectory::default().next(offers.into(), clock::wall())));
+    workers.dispatcher.directory.send_replace(Arc::new(
+        WorkerDirectory::default().next(offers.into(), clock::wall()),
+    ));
     items
 }
 
@@ -57,17 +73,37 @@ fn key() -> InstanceKey {
 /// Returns the custom status of the answer. The status `old` does not fit.
 fn turn(workers: &Workers) -> BoxFuture<'_, String> {
     Box::pin(async {
-        let request = WorkflowRequest { instance_id: "order".into(), ..Default::default() };
+        let request = WorkflowRequest {
+            instance_id: "order".into(),
+            ..Default::default()
+        };
         let fits = |answer: &WorkflowResponse| answer.custom_status.as_deref() != Some("old");
-        workers.run_turn(&key(), "buy", &request, fits).await.unwrap().custom_status.unwrap()
+        workers
+            .run_turn(&key(), "buy", &request, fits)
+            .await
+            .unwrap()
+            .custom_status
+            .unwrap()
     })
 }
 
-fn answer(workers: &Workers, WorkItem { completion_token, .. }: WorkItem, status: &str) {
+fn answer(
+    workers: &Workers,
+    WorkItem {
+        completion_token, ..
+    }: WorkItem,
+    status: &str,
+) {
     let custom_status = Some(status.to_owned());
-    let answer =
-        WorkflowResponse { instance_id: "order".into(), completion_token, custom_status, ..Default::default() };
-    workers.complete_turn(prost::Message::encode_to_vec(&answer).into(), None).unwrap();
+    let answer = WorkflowResponse {
+        instance_id: "order".into(),
+        completion_token,
+        custom_status,
+        ..Default::default()
+    };
+    workers
+        .complete_turn(prost::Message::encode_to_vec(&answer).into(), None)
+        .unwrap();
 }
 
 /// Lets the owner work until the stream has an item.
@@ -81,8 +117,18 @@ async fn next_item(owner: impl Future, items: &mut WorkItems) -> WorkItem {
 
 /// Looks at the streams as if this time had passed. Returns whether a problem is listed.
 fn fails_after(workers: &Workers, seconds: u64) -> bool {
-    workers.intake.streams.sweep(clock::monotonic().saturating_add(Duration::from_secs(seconds)));
-    workers.intake.context.tasks.problems().list().iter().any(|problem| problem.kind == ProblemKind::WorkerFailing)
+    workers
+        .intake
+        .streams
+        .sweep(clock::monotonic().saturating_add(Duration::from_secs(seconds)));
+    workers
+        .intake
+        .context
+        .tasks
+        .problems()
+        .list()
+        .iter()
+        .any(|problem| problem.kind == ProblemKind::WorkerFailing)
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,12 +161,23 @@ async fn a_worker_that_does_not_read_loses_its_stream_and_its_turn() {
 async fn a_large_answer_needs_a_thread_of_its_app_or_the_turn_is_given_out_again() {
     let workers = node();
     let mut running = Vec::new();
-    while let Ok(permit) = workers.intake.context.tasks.compute().admit("workflows/default/shop").await {
+    while let Ok(permit) = workers
+        .intake
+        .context
+        .tasks
+        .compute()
+        .admit("workflows/default/shop")
+        .await
+    {
         running.push(permit);
     }
     let mut items = connect(&workers, WorkerCapability::Unspecified);
     let mut turn = turn(&workers);
-    answer(&workers, next_item(&mut turn, &mut items).await, &"x".repeat(LARGE_BODY));
+    answer(
+        &workers,
+        next_item(&mut turn, &mut items).await,
+        &"x".repeat(LARGE_BODY),
+    );
     assert!(timeout(Duration::from_secs(10), &mut turn).await.is_err());
     answer(&workers, next_item(&mut turn, &mut items).await, "small");
     assert_eq!(turn.await, "small");
@@ -133,7 +190,10 @@ async fn only_a_worker_that_asks_for_pings_gets_them() {
     let mut pinged = connect(&workers, WorkerCapability::HealthPing);
     assert!(!fails_after(&workers, 15));
     assert_eq!(plain.next().now_or_never(), None);
-    assert_eq!(pinged.next().now_or_never().flatten().unwrap().request, Some(Request::HealthPing(HealthPing {})));
+    assert_eq!(
+        pinged.next().now_or_never().flatten().unwrap().request,
+        Some(Request::HealthPing(HealthPing {}))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,10 +215,23 @@ async fn after_a_malformed_answer_another_worker_gets_the_turn() {
     let streams = [(); 2].map(|()| connect(&workers, WorkerCapability::Unspecified));
     let mut items = futures_util::stream::select_all(streams).boxed();
     let mut turn = turn(&workers);
-    let WorkItem { completion_token, .. } = next_item(&mut turn, &mut items).await;
-    let head = WorkflowResponse { instance_id: "order".into(), completion_token, ..Default::default() };
+    let WorkItem {
+        completion_token, ..
+    } = next_item(&mut turn, &mut items).await;
+    let head = WorkflowResponse {
+        instance_id: "order".into(),
+        completion_token,
+        ..Default::default()
+    };
     let cut_action = vec![0x12, 1, 0xff];
-    workers.complete_turn([prost::Message::encode_to_vec(&head), cut_action].concat().into(), None).unwrap();
+    workers
+        .complete_turn(
+            [prost::Message::encode_to_vec(&head), cut_action]
+                .concat()
+                .into(),
+            None,
+        )
+        .unwrap();
     answer(&workers, next_item(&mut turn, &mut items).await, "done");
     assert_eq!(turn.await, "done");
 }
@@ -167,18 +240,39 @@ async fn after_a_malformed_answer_another_worker_gets_the_turn() {
 async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_that_fails() {
     let workers = node();
     let mut items = connect(&workers, WorkerCapability::Unspecified);
-    let instance = WorkflowInstance { instance_id: "order".into(), execution_id: Some("first".into()) };
-    let request = ActivityRequest { workflow_instance: Some(instance), ..Default::default() };
-    let presence = || workers.intake.claims.find(&WorkId::of_activity("shop", &request));
+    let instance = WorkflowInstance {
+        instance_id: "order".into(),
+        execution_id: Some("first".into()),
+    };
+    let request = ActivityRequest {
+        workflow_instance: Some(instance),
+        ..Default::default()
+    };
+    let presence = || {
+        workers
+            .intake
+            .claims
+            .find(&WorkId::of_activity("shop", &request))
+    };
     for (stored, losses) in [(Ok(()), 0), (Err(()), 1)] {
-        next_item(workers.run_activity(&key(), "shop", &request, ActivityStart::Fresh), &mut items).await;
+        next_item(
+            workers.run_activity(&key(), "shop", &request, ActivityStart::Fresh),
+            &mut items,
+        )
+        .await;
         let store = |result: ActivityResult| {
             assert_eq!((result.key, &*result.execution_id), (key(), "first"));
             assert!(matches!(presence(), ActivityPresence::Running));
             std::future::ready(stored)
         };
-        let response = ActivityResponse { instance_id: "order".into(), ..Default::default() };
-        assert_eq!(workers.complete_activity(response, None, store).await, stored);
+        let response = ActivityResponse {
+            instance_id: "order".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            workers.complete_activity(response, None, store).await,
+            stored
+        );
         assert!(matches!(presence(), ActivityPresence::Absent));
         assert_eq!(workers.intake.streams.offer().borrow().losses, losses);
     }

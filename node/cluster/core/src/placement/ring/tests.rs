@@ -59,7 +59,11 @@ const PARTITIONS: &[(u32, [u64; 5])] = &[
 #[test]
 fn golden_vectors_hold() {
     for &(id, number, position) in VNODE_VECTORS {
-        assert_eq!(vnode_position(id, number), position, "vnode {number} of {id:x}");
+        assert_eq!(
+            vnode_position(id, number),
+            position,
+            "vnode {number} of {id:x}"
+        );
     }
     let ring = ring(1..=5);
     for &(key, walk) in WALKS {
@@ -69,7 +73,10 @@ fn golden_vectors_hold() {
         let key = partition_key(PartitionId(partition));
         assert_eq!(ids_of(ring.order(&key)), walk, "p{partition}");
     }
-    assert_eq!((VNODE_VECTORS.len(), WALKS.len(), PARTITIONS.len()), (6, 8, 16));
+    assert_eq!(
+        (VNODE_VECTORS.len(), WALKS.len(), PARTITIONS.len()),
+        (6, 8, 16)
+    );
 }
 
 #[test]
@@ -82,29 +89,53 @@ fn an_empty_ring_has_no_member_for_a_key() {
 #[test]
 fn the_order_and_repeats_of_the_members_do_not_matter() {
     let a = Ring::new([(NodeId(3), 1), (NodeId(1), 2), (NodeId(2), 1)]);
-    let b = Ring::new([(NodeId(1), 1), (NodeId(2), 1), (NodeId(1), 2), (NodeId(3), 1), (NodeId(2), 1)]);
+    let b = Ring::new([
+        (NodeId(1), 1),
+        (NodeId(2), 1),
+        (NodeId(1), 2),
+        (NodeId(3), 1),
+        (NodeId(2), 1),
+    ]);
     assert_eq!(a, b);
-    assert_eq!(Ring::new([(NodeId(1), MAX_WEIGHT)]), Ring::new([(NodeId(1), u32::MAX)]));
+    assert_eq!(
+        Ring::new([(NodeId(1), MAX_WEIGHT)]),
+        Ring::new([(NodeId(1), u32::MAX)])
+    );
 }
 
 #[test]
 fn a_virtual_node_at_the_position_of_the_key_is_the_first() {
     let position = key_position(b"k");
-    let vnode = |position, node| VirtualNode { position, member: NodeId(node) };
+    let vnode = |position, node| VirtualNode {
+        position,
+        member: NodeId(node),
+    };
     let ring = Ring::of_vnodes(vec![vnode(position + 1, 1), vnode(position, 2)]);
-    assert_eq!((ring.get(b"k"), ring.order(b"k")), (Some(NodeId(2)), vec![NodeId(2), NodeId(1)]));
+    assert_eq!(
+        (ring.get(b"k"), ring.order(b"k")),
+        (Some(NodeId(2)), vec![NodeId(2), NodeId(1)])
+    );
 }
 
 #[test]
 fn equal_positions_are_ordered_by_id() {
-    let ring = Ring::of_vnodes([1, 2].map(|node| VirtualNode { position: 7, member: NodeId(node) }).to_vec());
+    let ring = Ring::of_vnodes(
+        [1, 2]
+            .map(|node| VirtualNode {
+                position: 7,
+                member: NodeId(node),
+            })
+            .to_vec(),
+    );
     assert_eq!(ring.order(b"any"), [NodeId(1), NodeId(2)]);
 }
 
 fn counts(ring: &Ring<NodeId>, keys: u32) -> BTreeMap<NodeId, u32> {
     let mut counts = BTreeMap::new();
     for key in 0..keys {
-        *counts.entry(ring.get(&key.to_be_bytes()).expect("not empty")).or_default() += 1;
+        *counts
+            .entry(ring.get(&key.to_be_bytes()).expect("not empty"))
+            .or_default() += 1;
     }
     counts
 }
@@ -113,15 +144,22 @@ fn counts(ring: &Ring<NodeId>, keys: u32) -> BTreeMap<NodeId, u32> {
 #[test]
 fn keys_spread_over_the_members() {
     const KEYS: u32 = 100_000;
-    for (nodes, most, least) in
-        [(3_u64, 1.12, 0.88), (5, 1.18, 0.84), (10, 1.25, 0.75), (30, 1.30, 0.72), (100, 1.35, 0.65)]
-    {
+    for (nodes, most, least) in [
+        (3_u64, 1.12, 0.88),
+        (5, 1.18, 0.84),
+        (10, 1.25, 0.75),
+        (30, 1.30, 0.72),
+        (100, 1.35, 0.65),
+    ] {
         let counts = counts(&ring(1..=nodes), KEYS);
         let mean = f64::from(KEYS) / nodes as f64;
         let max = f64::from(*counts.values().max().expect("some")) / mean;
         let min = f64::from(*counts.values().min().expect("some")) / mean;
         assert_eq!(counts.len() as u64, nodes);
-        assert!(max <= most && min >= least, "{nodes} nodes: {min:.2} to {max:.2} of the mean");
+        assert!(
+            max <= most && min >= least,
+            "{nodes} nodes: {min:.2} to {max:.2} of the mean"
+        );
     }
 }
 
@@ -135,8 +173,11 @@ fn a_member_gets_keys_in_proportion_to_its_weight() {
 
 /// Sorts all vnodes, and goes through them from the key on.
 fn model_order(members: &BTreeSet<u64>, key: &[u8]) -> Vec<u64> {
-    let vnodes = members.iter().flat_map(|id| (0..VNODES).map(|number| (vnode_position(*id, number), *id)));
-    let (before, after): (BTreeSet<_>, BTreeSet<_>) = vnodes.partition(|(vnode, _)| *vnode < key_position(key));
+    let vnodes = members
+        .iter()
+        .flat_map(|id| (0..VNODES).map(|number| (vnode_position(*id, number), *id)));
+    let (before, after): (BTreeSet<_>, BTreeSet<_>) =
+        vnodes.partition(|(vnode, _)| *vnode < key_position(key));
     let mut order = Vec::new();
     for (_, member) in after.into_iter().chain(before) {
         if !order.contains(&member) {

@@ -1,4 +1,5 @@
-//! An announcement is decoded as it was encoded. Unreadable values are ignored, and every value fits into a datagram.
+//! An announcement is decoded as it was encoded. Unreadable values are ignored, and every value
+//! fits into a datagram.
 
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -19,7 +20,11 @@ fn sample() -> NodeAnnouncement {
         cluster: Some(ClusterId(0xC1)),
         recovery: 2,
         peer: vec!["10.0.0.1:50002".into(), "[fd00::1]:50002".into()],
-        app: Some(ViewApp { id: "shop".into(), healthy: true, ready: true }),
+        app: Some(ViewApp {
+            id: "shop".into(),
+            healthy: true,
+            ready: true,
+        }),
         types: BTreeMap::from([("Cat".into(), 0x1F), ("Dog/Σ".into(), u64::MAX)]),
         owned: BTreeMap::from([(PartitionId(0), Epoch(7)), (PartitionId(12), Epoch(1))]),
         topics_over_budget: false,
@@ -37,11 +42,17 @@ fn sample() -> NodeAnnouncement {
 }
 
 fn decoded(keys: &GossipKeys) -> Option<NodeAnnouncement> {
-    NodeAnnouncement::decode(keys.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+    NodeAnnouncement::decode(
+        keys.iter()
+            .map(|(key, value)| (key.as_str(), value.as_str())),
+    )
 }
 
 fn keys(pairs: &[(&str, &str)]) -> GossipKeys {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    pairs
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 /// Nodes of different versions gossip with each other, so the encoding must not change.
@@ -53,9 +64,24 @@ fn the_encoding_does_not_change() {
         r#""peer":["10.0.0.1:50002","[fd00::1]:50002"],"#,
         r#""app":{"id":"shop","healthy":true}}"#,
     );
-    let written = keys(&[("me", me), ("own", "0=7 12=1"), ("t/Cat", "1f"), ("t/Dog/Σ", "ffffffffffffffff")]);
-    assert_eq!(sample().encode(), EncodedKeys { keys: written, left_out: 0 });
-    let short = NodeAnnouncement { disk_short: true, ..sample() }.encode();
+    let written = keys(&[
+        ("me", me),
+        ("own", "0=7 12=1"),
+        ("t/Cat", "1f"),
+        ("t/Dog/Σ", "ffffffffffffffff"),
+    ]);
+    assert_eq!(
+        sample().encode(),
+        EncodedKeys {
+            keys: written,
+            left_out: 0
+        }
+    );
+    let short = NodeAnnouncement {
+        disk_short: true,
+        ..sample()
+    }
+    .encode();
     assert!(short.keys["me"].ends_with(r#""healthy":true},"disk_short":true}"#));
 }
 
@@ -63,8 +89,12 @@ fn the_encoding_does_not_change() {
 fn additions_of_later_versions_are_ignored() {
     let me = r#"{"name":"a","role":"witness","phase":"sleeping","namespace":"","peer":[],"new":[1],"recovery":1}"#;
     let said = decoded(&keys(&[("me", me), ("other", "x"), ("t2/Cat", "1")])).unwrap();
-    let wanted =
-        NodeAnnouncement { name: "a".into(), phase: AnnouncedPhase::Other, recovery: 1, ..NodeAnnouncement::default() };
+    let wanted = NodeAnnouncement {
+        name: "a".into(),
+        phase: AnnouncedPhase::Other,
+        recovery: 1,
+        ..NodeAnnouncement::default()
+    };
     assert_eq!(said, wanted);
     assert_eq!(said.role, ViewRole::Gateway);
 }
@@ -95,7 +125,10 @@ fn a_node_without_a_readable_me_is_ignored() {
 fn an_unreadable_type_or_partition_does_not_affect_the_others() {
     let mut keys = sample().encode().keys;
     keys.insert("t/Bird".into(), "no digest".into());
-    keys.insert("own".into(), "0=7 x=1 3= =3 5 99999999999=1 4=-1  12=1".into());
+    keys.insert(
+        "own".into(),
+        "0=7 x=1 3= =3 5 99999999999=1 4=-1  12=1".into(),
+    );
     assert_eq!(decoded(&keys), Some(sample()));
 }
 
@@ -119,9 +152,18 @@ fn types_beyond_the_limit_are_left_out_and_counted() {
 fn a_reader_takes_no_more_types_and_partitions_than_the_limits() {
     let mut keys = sample().encode().keys;
     keys.extend((0..3 * MAX_TYPES).map(|n| (format!("t/{n}"), "1".to_owned())));
-    keys.insert("own".into(), (0..1_000).map(|n| format!("{n}=1")).collect::<Vec<_>>().join(" "));
+    keys.insert(
+        "own".into(),
+        (0..1_000)
+            .map(|n| format!("{n}=1"))
+            .collect::<Vec<_>>()
+            .join(" "),
+    );
     let found = decoded(&keys).unwrap();
-    assert_eq!((found.types.len(), found.owned.len()), (MAX_TYPES, MAX_PARTITIONS));
+    assert_eq!(
+        (found.types.len(), found.owned.len()),
+        (MAX_TYPES, MAX_PARTITIONS)
+    );
 }
 
 #[test]
@@ -131,14 +173,27 @@ fn every_value_fits_into_a_datagram() {
         name: worst.as_str().into(),
         zone: worst.as_str().into(),
         peer: vec![worst.as_str().into(); 20],
-        app: Some(ViewApp { id: worst.as_str().into(), healthy: true, ready: false }),
+        app: Some(ViewApp {
+            id: worst.as_str().into(),
+            healthy: true,
+            ready: false,
+        }),
         namespace: worst.as_str().into(),
-        owned: (0..1_000).map(|n| (PartitionId(u32::MAX - n), Epoch(u64::MAX))).collect(),
-        types: (0..40).map(|n| (format!("{n}{}", "x".repeat(MAX_TYPE - 2)).into(), u64::MAX)).collect(),
+        owned: (0..1_000)
+            .map(|n| (PartitionId(u32::MAX - n), Epoch(u64::MAX)))
+            .collect(),
+        types: (0..40)
+            .map(|n| (format!("{n}{}", "x".repeat(MAX_TYPE - 2)).into(), u64::MAX))
+            .collect(),
         ..sample()
     };
     for (key, value) in said.encode().keys {
-        assert!(key.len() + value.len() < FITS, "{} bytes under {}", value.len(), &key[..key.len().min(9)]);
+        assert!(
+            key.len() + value.len() < FITS,
+            "{} bytes under {}",
+            value.len(),
+            &key[..key.len().min(9)]
+        );
     }
     assert!(decoded(&said.encode().keys).is_some());
 }
@@ -148,18 +203,39 @@ fn only_the_text_of_an_id_is_a_node_name() {
     for id in [0, 1, u64::MAX] {
         assert_eq!(node_of(&node_text(NodeId(id))), Some(NodeId(id)));
     }
-    for text in ["", "1", "+000000000000001", "000000000000000G", "00000000000000AB", "00000000000000001"] {
+    for text in [
+        "",
+        "1",
+        "+000000000000001",
+        "000000000000000G",
+        "00000000000000AB",
+        "00000000000000001",
+    ] {
         assert_eq!(node_of(text), None, "{text}");
     }
 }
 
 fn text() -> impl Strategy<Value = Arc<str>> {
-    prop_oneof!["[a-z0-9:.-]{0,20}", "\\PC{0,40}", Just("\"\\\u{0}\n".to_owned())].prop_map(Arc::from)
+    prop_oneof![
+        "[a-z0-9:.-]{0,20}",
+        "\\PC{0,40}",
+        Just("\"\\\u{0}\n".to_owned())
+    ]
+    .prop_map(Arc::from)
 }
 
 fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
-    let app = (text(), any::<[bool; 2]>()).prop_map(|(id, [healthy, ready])| ViewApp { id, healthy, ready });
-    let who = (text(), text(), text(), prop_oneof![Just(ViewRole::Storage), Just(ViewRole::Gateway)]);
+    let app = (text(), any::<[bool; 2]>()).prop_map(|(id, [healthy, ready])| ViewApp {
+        id,
+        healthy,
+        ready,
+    });
+    let who = (
+        text(),
+        text(),
+        text(),
+        prop_oneof![Just(ViewRole::Storage), Just(ViewRole::Gateway)],
+    );
     let phase = prop_oneof![
         Just(AnnouncedPhase::Starting),
         Just(AnnouncedPhase::Serving),
@@ -167,33 +243,56 @@ fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
         Just(AnnouncedPhase::Leaving),
         Just(AnnouncedPhase::Other)
     ];
-    let what = (btree_map(text(), any::<u64>(), 0..20), btree_map(0u32..200, any::<u64>(), 0..20));
-    (who, phase, option::of(any::<u128>()), any::<u64>(), vec(text(), 0..5), option::of(app), what).prop_map(
-        |((name, zone, namespace, role), phase, cluster, recovery, peer, app, (types, owned))| NodeAnnouncement {
-            name,
-            zone,
-            role,
-            phase,
-            namespace,
-            cluster: cluster.map(ClusterId),
-            recovery,
-            peer,
-            app,
-            types,
-            owned: owned.into_iter().map(|(partition, epoch)| (PartitionId(partition), Epoch(epoch))).collect(),
-            topics_over_budget: recovery % 7 == 1,
-            topics_at_limit: recovery % 7 == 2,
-            evicts_events: recovery % 7 == 3,
-            disk_short: recovery % 2 == 1,
-            disk_slow: recovery % 3 == 1,
-            data_damaged: recovery % 3 == 1,
-            has_problems: recovery % 3 == 1,
-            missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
-            subscriptions: recovery % 3,
-            app_id: "shop".into(),
-            workers: recovery % 5,
-        },
+    let what = (
+        btree_map(text(), any::<u64>(), 0..20),
+        btree_map(0u32..200, any::<u64>(), 0..20),
+    );
+    (
+        who,
+        phase,
+        option::of(any::<u128>()),
+        any::<u64>(),
+        vec(text(), 0..5),
+        option::of(app),
+        what,
     )
+        .prop_map(
+            |(
+                (name, zone, namespace, role),
+                phase,
+                cluster,
+                recovery,
+                peer,
+                app,
+                (types, owned),
+            )| NodeAnnouncement {
+                name,
+                zone,
+                role,
+                phase,
+                namespace,
+                cluster: cluster.map(ClusterId),
+                recovery,
+                peer,
+                app,
+                types,
+                owned: owned
+                    .into_iter()
+                    .map(|(partition, epoch)| (PartitionId(partition), Epoch(epoch)))
+                    .collect(),
+                topics_over_budget: recovery % 7 == 1,
+                topics_at_limit: recovery % 7 == 2,
+                evicts_events: recovery % 7 == 3,
+                disk_short: recovery % 2 == 1,
+                disk_slow: recovery % 3 == 1,
+                data_damaged: recovery % 3 == 1,
+                has_problems: recovery % 3 == 1,
+                missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
+                subscriptions: recovery % 3,
+                app_id: "shop".into(),
+                workers: recovery % 5,
+            },
+        )
 }
 
 proptest! {

@@ -1,4 +1,5 @@
-//! Messages arrive completely or not at all, and only with the right key. Incomplete messages use limited memory.
+//! Messages arrive completely or not at all, and only with the right key. Incomplete messages use
+//! limited memory.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -21,20 +22,40 @@ fn message(length: usize) -> Vec<u8> {
 
 /// The messages that `assembler` completes with `datagrams`.
 fn assembled(assembler: &mut MessageAssembler, datagrams: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    datagrams.iter().filter_map(|datagram| assembler.take(from(1), datagram, NOW).unwrap()).collect()
+    datagrams
+        .iter()
+        .filter_map(|datagram| assembler.take(from(1), datagram, NOW).unwrap())
+        .collect()
 }
 
 #[test]
 fn a_message_arrives_once_in_any_order_of_its_parts() {
     for key in [ClusterKeys::of_cluster(ClusterId(1)), key(1)] {
-        for length in [1, 2, DATAGRAM - HEAD - SEAL, DATAGRAM - HEAD - SEAL + 1, 5_000, MAX_MESSAGE] {
+        for length in [
+            1,
+            2,
+            DATAGRAM - HEAD - SEAL,
+            DATAGRAM - HEAD - SEAL + 1,
+            5_000,
+            MAX_MESSAGE,
+        ] {
             let sent = message(length);
-            let mut datagrams = MessageSplitter::new(key.clone(), 9).cut(&sent, NOW).unwrap();
+            let mut datagrams = MessageSplitter::new(key.clone(), 9)
+                .cut(&sent, NOW)
+                .unwrap();
             assert!(datagrams.iter().all(|datagram| datagram.len() <= DATAGRAM));
-            assert_eq!(assembled(&mut MessageAssembler::new(key.clone()), &datagrams), [sent.as_slice()], "{length}");
+            assert_eq!(
+                assembled(&mut MessageAssembler::new(key.clone()), &datagrams),
+                [sent.as_slice()],
+                "{length}"
+            );
             datagrams.reverse();
             datagrams.extend(datagrams.last().cloned().filter(|_| datagrams.len() > 1));
-            assert_eq!(assembled(&mut MessageAssembler::new(key.clone()), &datagrams), [sent], "{length}");
+            assert_eq!(
+                assembled(&mut MessageAssembler::new(key.clone()), &datagrams),
+                [sent],
+                "{length}"
+            );
         }
     }
 }
@@ -48,11 +69,16 @@ fn empty_and_too_long_messages_are_not_sent() {
 
 #[test]
 fn a_message_without_one_of_its_parts_does_not_arrive() {
-    let datagrams = MessageSplitter::new(key(1), 1).cut(&message(10_000), NOW).unwrap();
+    let datagrams = MessageSplitter::new(key(1), 1)
+        .cut(&message(10_000), NOW)
+        .unwrap();
     for missing in 0..datagrams.len() {
         let mut some = datagrams.clone();
         some.remove(missing);
-        assert_eq!(assembled(&mut MessageAssembler::new(key(1)), &some), Vec::<Vec<u8>>::new());
+        assert_eq!(
+            assembled(&mut MessageAssembler::new(key(1)), &some),
+            Vec::<Vec<u8>>::new()
+        );
     }
 }
 
@@ -77,20 +103,37 @@ fn nodes_with_different_keys_drop_each_others_datagrams() {
     for sender in &kinds {
         for receiver in &kinds {
             let same = std::ptr::eq(sender, receiver);
-            let datagrams = MessageSplitter::new(sender.clone(), 1).cut(&message(50), NOW).unwrap();
+            let datagrams = MessageSplitter::new(sender.clone(), 1)
+                .cut(&message(50), NOW)
+                .unwrap();
             let answer = MessageAssembler::new(receiver.clone()).take(from(1), &datagrams[0], NOW);
-            assert_eq!(answer, if same { Ok(Some(message(50))) } else { Err(DatagramRefusal::Forged) });
+            assert_eq!(
+                answer,
+                if same {
+                    Ok(Some(message(50)))
+                } else {
+                    Err(DatagramRefusal::Forged)
+                }
+            );
         }
     }
 }
 
 #[test]
 fn a_sealed_datagram_with_any_bit_changed_is_refused() {
-    let datagram = MessageSplitter::new(key(1), 1).cut(&message(40), NOW).unwrap().remove(0);
+    let datagram = MessageSplitter::new(key(1), 1)
+        .cut(&message(40), NOW)
+        .unwrap()
+        .remove(0);
     for bit in 0..datagram.len() * 8 {
         let mut changed = datagram.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
-        assert!(MessageAssembler::new(key(1)).take(from(1), &changed, NOW).is_err(), "bit {bit}");
+        assert!(
+            MessageAssembler::new(key(1))
+                .take(from(1), &changed, NOW)
+                .is_err(),
+            "bit {bit}"
+        );
     }
 }
 
@@ -98,26 +141,46 @@ fn a_sealed_datagram_with_any_bit_changed_is_refused() {
 fn a_tag_of_any_known_key_is_accepted() {
     let ring = |bytes: &[u8]| ClusterKeys::new(bytes.iter().map(|byte| [*byte; 32]));
     let accepts = |by: &[u8], of: &[u8]| {
-        let datagrams = MessageSplitter::new(ring(of), 1).cut(&message(50), NOW).unwrap();
-        MessageAssembler::new(ring(by)).take(from(1), &datagrams[0], NOW).is_ok()
+        let datagrams = MessageSplitter::new(ring(of), 1)
+            .cut(&message(50), NOW)
+            .unwrap();
+        MessageAssembler::new(ring(by))
+            .take(from(1), &datagrams[0], NOW)
+            .is_ok()
     };
     assert!(accepts(&[2, 1], &[1]) && accepts(&[2, 1], &[2]) && !accepts(&[1], &[2, 1]));
     let keys = ClusterKeys::new([]);
     let mut splitter = MessageSplitter::new(keys.clone(), 1);
-    assert_eq!(splitter.cut(&message(50), NOW), None, "nothing is sent before there is a key");
+    assert_eq!(
+        splitter.cut(&message(50), NOW),
+        None,
+        "nothing is sent before there is a key"
+    );
     keys.replace([[1; 32]]);
     assert!(splitter.cut(&message(50), NOW).is_some());
 }
 
 #[test]
 fn a_datagram_with_a_time_too_far_from_now_is_dropped() {
-    let datagram = MessageSplitter::new(key(1), 1).cut(&message(40), NOW).unwrap().remove(0);
-    let taken = |now| MessageAssembler::new(key(1)).take(from(1), &datagram, now).map(|_| ());
+    let datagram = MessageSplitter::new(key(1), 1)
+        .cut(&message(40), NOW)
+        .unwrap()
+        .remove(0);
+    let taken = |now| {
+        MessageAssembler::new(key(1))
+            .take(from(1), &datagram, now)
+            .map(|_| ())
+    };
     let before = |span: Duration| Timestamp::from_micros(NOW.as_micros() - span.as_micros() as i64);
     for now in [NOW, NOW.saturating_add(STALE), before(STALE)] {
         assert_eq!(taken(now), Ok(()));
     }
-    for now in [NOW.saturating_add(STALE * 2), before(STALE * 2), Timestamp::MAX, Timestamp::MIN] {
+    for now in [
+        NOW.saturating_add(STALE * 2),
+        before(STALE * 2),
+        Timestamp::MAX,
+        Timestamp::MIN,
+    ] {
         assert_eq!(taken(now), Err(DatagramRefusal::Stale));
     }
 }
@@ -127,20 +190,35 @@ fn incomplete_messages_are_limited_in_number_and_size() {
     let mut assembler = MessageAssembler::new(key(1));
     let mut last = Vec::new();
     for number in 0..1_000 {
-        last = MessageSplitter::new(key(1), number).cut(&message(MAX_MESSAGE), NOW).unwrap();
+        last = MessageSplitter::new(key(1), number)
+            .cut(&message(MAX_MESSAGE), NOW)
+            .unwrap();
         for part in &last[1..] {
             assert_eq!(assembler.take(from(number as u16), part, NOW), Ok(None));
         }
         assert!(assembler.pending.len() <= MAX_PENDING && assembler.bytes <= MAX_PENDING_BYTES);
         assert_eq!(assembler.order.len(), assembler.pending.len());
     }
-    assert_eq!(assembler.take(from(999), &last[0], NOW), Ok(Some(message(MAX_MESSAGE))));
-    assert_eq!(assembler.bytes, assembler.pending.values().map(|pending| pending.bytes).sum::<usize>());
+    assert_eq!(
+        assembler.take(from(999), &last[0], NOW),
+        Ok(Some(message(MAX_MESSAGE)))
+    );
+    assert_eq!(
+        assembler.bytes,
+        assembler
+            .pending
+            .values()
+            .map(|pending| pending.bytes)
+            .sum::<usize>()
+    );
 }
 
 #[test]
 fn debug_output_does_not_show_the_key() {
-    assert_eq!(format!("{:?}", ClusterKeys::new([[7; 32]])), "ClusterKeys(..)");
+    assert_eq!(
+        format!("{:?}", ClusterKeys::new([[7; 32]])),
+        "ClusterKeys(..)"
+    );
 }
 
 proptest! {
@@ -183,8 +261,15 @@ fn a_question_names_its_cluster_to_a_node_without_the_keys() {
     for nodes in [1, 40] {
         let question = crate::gossip::admitted::tests::question(1..=nodes);
         let mut splitter = super::MessageSplitter::new(super::ClusterKeys::new([[9; 32]]), 0);
-        let datagrams = splitter.cut(&question, callboard_types::Timestamp::MIN).unwrap();
-        let naming = |name| datagrams.iter().filter(|datagram| super::names_cluster(datagram, name)).count();
+        let datagrams = splitter
+            .cut(&question, callboard_types::Timestamp::MIN)
+            .unwrap();
+        let naming = |name| {
+            datagrams
+                .iter()
+                .filter(|datagram| super::names_cluster(datagram, name))
+                .count()
+        };
         assert_eq!((naming("test"), naming("est"), naming("other")), (1, 0, 0));
         assert!((0..60).all(|length| !super::names_cluster(&datagrams[0][..length], "test")));
     }

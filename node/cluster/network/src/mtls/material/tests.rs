@@ -11,7 +11,11 @@ fn secret(byte: u8) -> ClusterSecret {
 }
 
 fn name(app_id: &str) -> SpiffeId {
-    SpiffeId { trust_domain: "public".into(), namespace: "default".into(), app_id: app_id.into() }
+    SpiffeId {
+        trust_domain: "public".into(),
+        namespace: "default".into(),
+        app_id: app_id.into(),
+    }
 }
 
 fn node(ring: &[u8]) -> TlsMaterial {
@@ -23,9 +27,14 @@ fn admitting(ring: &[u8], admits: usize) -> TlsMaterial {
     TlsMaterial::of_ring(&ring, admits, &name("shop"), NOW).unwrap()
 }
 
-fn judged(judge: &TlsMaterial, other: &TlsMaterial, after: i64) -> Result<Option<SpiffeId>, String> {
+fn judged(
+    judge: &TlsMaterial,
+    other: &TlsMaterial,
+    after: i64,
+) -> Result<Option<SpiffeId>, String> {
     let at = Timestamp::from_secs(NOW.as_micros() / 1_000_000 + after);
-    let ends = [ConnectionEnd::Dialling, ConnectionEnd::Dialled].map(|end| judge.judge(&other.shown.cert, end, at));
+    let ends = [ConnectionEnd::Dialling, ConnectionEnd::Dialled]
+        .map(|end| judge.judge(&other.shown.cert, end, at));
     assert_eq!(ends[0], ends[1]);
     ends[0].clone()
 }
@@ -35,8 +44,8 @@ fn two_nodes_trust_each_other_if_they_share_a_secret() {
     const TOKEN: u8 = 9;
     for (one, other, good) in [
         (&[1][..], &[1][..], true),
-        // The member has the current secret, the previous one and the join token. The other node is new, has missed one
-        // change of keys, or has missed two.
+        // The member has the current secret, the previous one and the join token. The other node is
+        // new, has missed one change of keys, or has missed two.
         (&[3, 2, TOKEN], &[TOKEN], true),
         (&[3, 2, TOKEN], &[2, 1, 8], true),
         (&[3, 2, TOKEN], &[1, 8], false),
@@ -60,9 +69,21 @@ fn two_nodes_trust_each_other_if_they_share_a_secret() {
 #[test]
 fn a_token_lets_a_returning_node_dial_members_and_not_the_reverse() {
     let (returning, other) = (admitting(&[1, 8, 9], 2), node(&[9]));
-    assert!(returning.judge(&other.shown.cert, ConnectionEnd::Dialled, NOW).is_ok());
-    assert!(other.judge(&returning.shown.cert, ConnectionEnd::Dialling, NOW).is_ok());
-    assert!(returning.judge(&other.shown.cert, ConnectionEnd::Dialling, NOW).is_err());
+    assert!(
+        returning
+            .judge(&other.shown.cert, ConnectionEnd::Dialled, NOW)
+            .is_ok()
+    );
+    assert!(
+        other
+            .judge(&returning.shown.cert, ConnectionEnd::Dialling, NOW)
+            .is_ok()
+    );
+    assert!(
+        returning
+            .judge(&other.shown.cert, ConnectionEnd::Dialling, NOW)
+            .is_err()
+    );
 }
 
 #[test]
@@ -75,16 +96,36 @@ fn a_certificate_is_valid_if_a_clock_is_a_day_off_and_it_expires() {
     assert!(ended.contains("expired 3 h ago"), "{ended}");
     let early = judged(&one, &other, -26 * HOUR).unwrap_err();
     assert!(early.contains("becomes valid in 2 h,"), "{early}");
-    assert_eq!(one.ends(NOW), Some(Timestamp::from_secs(1_800_000_000 + 72 * HOUR)));
+    assert_eq!(
+        one.ends(NOW),
+        Some(Timestamp::from_secs(1_800_000_000 + 72 * HOUR))
+    );
     assert_eq!(one.ends(Timestamp::from_secs(1_900_000_000)), None);
 }
 
 #[test]
 fn a_missing_or_incomplete_chain_is_refused() {
     let (member, joining) = (node(&[3, 9]), node(&[9]));
-    assert!(joining.judge(&[], ConnectionEnd::Dialled, NOW).unwrap_err().contains("no certificate"));
-    assert!(joining.judge(&member.shown.cert[..1], ConnectionEnd::Dialled, NOW).is_err());
-    assert!(joining.judge(&[CertificateDer::from(vec![1, 2, 3])], ConnectionEnd::Dialled, NOW).is_err());
+    assert!(
+        joining
+            .judge(&[], ConnectionEnd::Dialled, NOW)
+            .unwrap_err()
+            .contains("no certificate")
+    );
+    assert!(
+        joining
+            .judge(&member.shown.cert[..1], ConnectionEnd::Dialled, NOW)
+            .is_err()
+    );
+    assert!(
+        joining
+            .judge(
+                &[CertificateDer::from(vec![1, 2, 3])],
+                ConnectionEnd::Dialled,
+                NOW
+            )
+            .is_err()
+    );
 }
 
 #[test]

@@ -27,11 +27,17 @@ fn submit(calls: &mut Named, who: &'static str, length: usize) -> u64 {
 }
 
 fn answer(length: usize, sent: usize) -> Content {
-    Content::Response(Response { failure: None, length: length as u64, body: body(length).slice(..sent) })
+    Content::Response(Response {
+        failure: None,
+        length: length as u64,
+        body: body(length).slice(..sent),
+    })
 }
 
 fn sent(calls: &mut Named) -> Vec<Frame> {
-    std::iter::from_fn(|| calls.next_batch()).flat_map(|batch| batch.frames).collect()
+    std::iter::from_fn(|| calls.next_batch())
+        .flat_map(|batch| batch.frames)
+        .collect()
 }
 
 #[test]
@@ -39,8 +45,14 @@ fn each_answer_goes_to_its_own_call() {
     let mut calls = calls();
     let (first, second) = (submit(&mut calls, "a", 1), submit(&mut calls, "b", 1));
     sent(&mut calls);
-    assert_eq!(calls.on_frame(second, answer(2, 2)), Ok(Some(("b", Ok(body(2))))));
-    assert_eq!(calls.on_frame(first, answer(3, 3)), Ok(Some(("a", Ok(body(3))))));
+    assert_eq!(
+        calls.on_frame(second, answer(2, 2)),
+        Ok(Some(("b", Ok(body(2)))))
+    );
+    assert_eq!(
+        calls.on_frame(first, answer(3, 3)),
+        Ok(Some(("a", Ok(body(3)))))
+    );
     assert_eq!(calls.on_frame(first, answer(3, 3)), Ok(None));
     assert_eq!(calls.pending(), 0);
 }
@@ -50,10 +62,17 @@ fn an_answer_in_parts_is_assembled() {
     let mut calls = calls();
     let call = submit(&mut calls, "a", 1);
     sent(&mut calls);
-    let part = |range| Content::Part(Part { body: body(100_000).slice(range) });
+    let part = |range| {
+        Content::Part(Part {
+            body: body(100_000).slice(range),
+        })
+    };
     assert_eq!(calls.on_frame(call, answer(100_000, 60_000)), Ok(None));
     assert_eq!(calls.on_frame(call, part(60_000..80_000)), Ok(None));
-    assert_eq!(calls.on_frame(call, part(80_000..100_000)), Ok(Some(("a", Ok(body(100_000))))));
+    assert_eq!(
+        calls.on_frame(call, part(80_000..100_000)),
+        Ok(Some(("a", Ok(body(100_000)))))
+    );
 }
 
 #[test]
@@ -61,18 +80,38 @@ fn a_failure_is_a_refusal_with_its_detail() {
     let mut calls = calls();
     let call = submit(&mut calls, "a", 1);
     sent(&mut calls);
-    let failure = PeerFailure { class: ErrorClass::Redirected, code: 3, text: "there".to_owned(), detail: body(2) };
-    let content = Content::Response(Response { failure: Some(failure.to_wire()), length: 2, body: body(2) });
-    assert_eq!(calls.on_frame(call, content), Ok(Some(("a", Err(PeerError::Refused(failure))))));
+    let failure = PeerFailure {
+        class: ErrorClass::Redirected,
+        code: 3,
+        text: "there".to_owned(),
+        detail: body(2),
+    };
+    let content = Content::Response(Response {
+        failure: Some(failure.to_wire()),
+        length: 2,
+        body: body(2),
+    });
+    assert_eq!(
+        calls.on_frame(call, content),
+        Ok(Some(("a", Err(PeerError::Refused(failure)))))
+    );
 }
 
 #[test]
 fn the_outcome_is_unknown_when_the_answer_is_too_large() {
-    let mut calls = CallTable::new(LaneLimits { max_body: 10, ..limits() });
+    let mut calls = CallTable::new(LaneLimits {
+        max_body: 10,
+        ..limits()
+    });
     let call = submit(&mut calls, "a", 1);
     sent(&mut calls);
-    let Ok(Some(("a", Err(PeerError::Lost(_))))) = calls.on_frame(call, answer(11, 5)) else { panic!("not lost") };
-    assert_eq!(calls.on_frame(call, Content::Part(Part { body: body(6) })), Ok(None));
+    let Ok(Some(("a", Err(PeerError::Lost(_))))) = calls.on_frame(call, answer(11, 5)) else {
+        panic!("not lost")
+    };
+    assert_eq!(
+        calls.on_frame(call, Content::Part(Part { body: body(6) })),
+        Ok(None)
+    );
 }
 
 #[test]
@@ -96,13 +135,19 @@ fn a_call_is_unsent_until_its_first_byte_goes_to_the_stream() {
     );
     assert_eq!(calls.next_batch(), None);
     assert!(calls.has_sent_all());
-    assert_eq!(calls.submit(KIND, 1, &mut Bytes::new(), "late"), Err(NotTaken::Closed));
+    assert_eq!(
+        calls.submit(KIND, 1, &mut Bytes::new(), "late"),
+        Err(NotTaken::Closed)
+    );
 }
 
 #[test]
 fn a_call_is_taken_back_when_its_caller_leaves_before_it_is_sent() {
     let mut calls = calls();
-    let (first, second) = (submit(&mut calls, "a", 10), submit(&mut calls, "b", 200_000));
+    let (first, second) = (
+        submit(&mut calls, "a", 10),
+        submit(&mut calls, "b", 200_000),
+    );
     assert_eq!(calls.leave(first), Some(CallProgress::Unsent));
     assert_eq!(calls.leave(second), Some(CallProgress::Unsent));
     assert_eq!(sent(&mut calls), []);
@@ -115,7 +160,13 @@ fn the_peer_gets_a_cancel_when_the_caller_leaves_after_sending() {
     let call = submit(&mut calls, "a", 200_000);
     calls.next_batch().unwrap();
     assert_eq!(calls.leave(call), Some(CallProgress::Stream));
-    assert_eq!(sent(&mut calls), [Frame { call, content: Some(Content::Cancel(Cancel {})) }]);
+    assert_eq!(
+        sent(&mut calls),
+        [Frame {
+            call,
+            content: Some(Content::Cancel(Cancel {}))
+        }]
+    );
     assert_eq!(calls.leave(call), None);
     assert_eq!(calls.on_frame(call, answer(1, 1)), Ok(None));
 }
@@ -140,28 +191,50 @@ fn the_error_names_the_limit_that_is_reached() {
         submit(&mut calls, "b", 100);
         calls.submit(KIND, 1, &mut body(1), "c").map(|_| ())
     };
-    assert_eq!(few(|limits| limits.queued_calls = 2), Err(NotTaken::Full("calls in the queue")));
-    assert_eq!(few(|limits| limits.queued_bytes = 200), Err(NotTaken::Full("bytes in the queue")));
-    assert_eq!(few(|limits| limits.pending_calls = 2), Err(NotTaken::Full("calls in flight")));
+    assert_eq!(
+        few(|limits| limits.queued_calls = 2),
+        Err(NotTaken::Full("calls in the queue"))
+    );
+    assert_eq!(
+        few(|limits| limits.queued_bytes = 200),
+        Err(NotTaken::Full("bytes in the queue"))
+    );
+    assert_eq!(
+        few(|limits| limits.pending_calls = 2),
+        Err(NotTaken::Full("calls in flight"))
+    );
     assert_eq!(few(|limits| limits.queued_bytes = 201), Ok(()));
 }
 
 #[test]
 fn a_sent_call_counts_as_in_flight_but_not_as_queued() {
-    let mut calls = CallTable::new(LaneLimits { queued_calls: 1, pending_calls: 2, ..limits() });
+    let mut calls = CallTable::new(LaneLimits {
+        queued_calls: 1,
+        pending_calls: 2,
+        ..limits()
+    });
     submit(&mut calls, "a", 1);
     assert!(calls.submit(KIND, 1, &mut body(1), "b").is_err());
     sent(&mut calls);
     submit(&mut calls, "b", 1);
     sent(&mut calls);
-    assert_eq!(calls.submit(KIND, 1, &mut body(1), "c"), Err(NotTaken::Full("calls in flight")));
+    assert_eq!(
+        calls.submit(KIND, 1, &mut body(1), "c"),
+        Err(NotTaken::Full("calls in flight"))
+    );
 }
 
 #[test]
 fn an_empty_queue_takes_one_body_of_any_size() {
-    let mut calls = CallTable::new(LaneLimits { queued_bytes: 10, ..limits() });
+    let mut calls = CallTable::new(LaneLimits {
+        queued_bytes: 10,
+        ..limits()
+    });
     submit(&mut calls, "a", 1_000);
-    assert_eq!(calls.submit(KIND, 1, &mut body(1), "b"), Err(NotTaken::Full("bytes in the queue")));
+    assert_eq!(
+        calls.submit(KIND, 1, &mut body(1), "b"),
+        Err(NotTaken::Full("bytes in the queue"))
+    );
 }
 
 #[test]
@@ -169,11 +242,17 @@ fn a_retired_link_takes_no_new_calls_and_completes_those_it_has() {
     let mut calls = calls();
     let call = submit(&mut calls, "a", 1);
     calls.retire();
-    assert_eq!(calls.submit(KIND, 1, &mut body(1), "b"), Err(NotTaken::Closed));
+    assert_eq!(
+        calls.submit(KIND, 1, &mut body(1), "b"),
+        Err(NotTaken::Closed)
+    );
     assert!(!calls.has_sent_all());
     assert_eq!(sent(&mut calls).len(), 1);
     assert!(calls.has_sent_all());
-    assert_eq!(calls.on_frame(call, answer(1, 1)), Ok(Some(("a", Ok(body(1))))));
+    assert_eq!(
+        calls.on_frame(call, answer(1, 1)),
+        Ok(Some(("a", Ok(body(1)))))
+    );
 }
 
 #[test]

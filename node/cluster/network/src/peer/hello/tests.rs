@@ -22,7 +22,9 @@ fn said(by: &NodeIdentity, expects: Option<u64>) -> wire::Hello {
 }
 
 fn reason(own: &NodeIdentity, expected: Option<u64>, theirs: &wire::Hello) -> Option<Reason> {
-    check(own, expected.map(NodeId), theirs).err().map(|refusal| refusal.reason)
+    check(own, expected.map(NodeId), theirs)
+        .err()
+        .map(|refusal| refusal.reason)
 }
 
 #[test]
@@ -36,7 +38,14 @@ fn the_hello_of_a_member_is_accepted() {
         recovery_generation: 3,
         app: None,
     };
-    assert_eq!(known, PeerIntroduction { peer: expected, lane: PeerLane::Calls, wall: Timestamp(77) });
+    assert_eq!(
+        known,
+        PeerIntroduction {
+            peer: expected,
+            lane: PeerLane::Calls,
+            wall: Timestamp(77)
+        }
+    );
 }
 
 #[test]
@@ -55,17 +64,38 @@ fn each_difference_is_refused_with_its_own_reason() {
     for (hello, refused) in [
         (peer(|_| {}), None),
         (peer(|peer| peer.recovery_generation = 4), None),
-        (peer(|peer| peer.recovery_generation = 2), Some(Reason::Generation)),
-        (peer(|peer| peer.cluster = Some(ClusterId(5))), Some(Reason::ClusterId)),
+        (
+            peer(|peer| peer.recovery_generation = 2),
+            Some(Reason::Generation),
+        ),
+        (
+            peer(|peer| peer.cluster = Some(ClusterId(5))),
+            Some(Reason::ClusterId),
+        ),
         (peer(|peer| peer.cluster = None), None),
-        (peer(|peer| (peer.cluster, peer.recovery_generation) = (None, 0)), None),
-        (peer(|peer| peer.cluster_name = "other".to_owned()), Some(Reason::ClusterName)),
+        (
+            peer(|peer| (peer.cluster, peer.recovery_generation) = (None, 0)),
+            None,
+        ),
+        (
+            peer(|peer| peer.cluster_name = "other".to_owned()),
+            Some(Reason::ClusterName),
+        ),
         (peer(|peer| peer.node = NodeId(1)), Some(Reason::SameNode)),
         (peer(|peer| peer.node = NodeId(9)), Some(Reason::WrongNode)),
-        (peer(|peer| peer.node_name = "x".repeat(NAME + 1)), Some(Reason::Malformed)),
+        (
+            peer(|peer| peer.node_name = "x".repeat(NAME + 1)),
+            Some(Reason::Malformed),
+        ),
         (said_with(|hello| hello.version = 0), Some(Reason::Version)),
-        (said_with(|hello| hello.version = LATEST_PROTOCOL + 1), Some(Reason::Version)),
-        (said_with(|hello| hello.expects = Some(9)), Some(Reason::WrongNode)),
+        (
+            said_with(|hello| hello.version = LATEST_PROTOCOL + 1),
+            Some(Reason::Version),
+        ),
+        (
+            said_with(|hello| hello.expects = Some(9)),
+            Some(Reason::WrongNode),
+        ),
         (said_with(|hello| hello.expects = None), None),
         (said_with(|hello| hello.lane = 0), Some(Reason::Malformed)),
         (said_with(|hello| hello.lane = 99), Some(Reason::Malformed)),
@@ -90,9 +120,20 @@ fn nodes_talk_if_their_ranges_of_protocols_overlap() {
         (OLDEST_PROTOCOL, (1, 3), false),
         (OLDEST_PROTOCOL, (3, 3), false),
     ] {
-        let own = NodeIdentity { protocol, ..identity(1) };
-        let theirs = wire::Hello { version, latest_version, ..said(&identity(2), None) };
-        assert_eq!(reason(&own, None, &theirs), (!talk).then_some(Reason::Version), "{protocol}: {theirs:?}");
+        let own = NodeIdentity {
+            protocol,
+            ..identity(1)
+        };
+        let theirs = wire::Hello {
+            version,
+            latest_version,
+            ..said(&identity(2), None)
+        };
+        assert_eq!(
+            reason(&own, None, &theirs),
+            (!talk).then_some(Reason::Version),
+            "{protocol}: {theirs:?}"
+        );
         assert_eq!(said(&own, None).version, protocol);
     }
 }
@@ -104,7 +145,10 @@ fn a_node_without_a_cluster_passes_as_a_member_if_the_cluster_name_is_right() {
     own.recovery_generation = 0;
     assert_eq!(reason(&own, None, &said(&identity(2), None)), None);
     own.cluster_name = "other".to_owned();
-    assert_eq!(reason(&own, None, &said(&identity(2), None)), Some(Reason::ClusterName));
+    assert_eq!(
+        reason(&own, None, &said(&identity(2), None)),
+        Some(Reason::ClusterName)
+    );
 }
 
 #[test]
@@ -124,9 +168,16 @@ fn only_members_of_the_same_cluster_raise_the_generation_seen() {
 
 #[test]
 fn a_refusal_is_decoded_with_a_limited_text() {
-    let refusal = HelloRefusal { reason: Reason::ClusterId, text: "é".repeat(NAME), recovery_generation: 7 };
+    let refusal = HelloRefusal {
+        reason: Reason::ClusterId,
+        text: "é".repeat(NAME),
+        recovery_generation: 7,
+    };
     let back = HelloRefusal::from_wire(&refusal.to_wire());
-    assert_eq!((back.reason, back.recovery_generation, back.text.len()), (Reason::ClusterId, 7, NAME));
+    assert_eq!(
+        (back.reason, back.recovery_generation, back.text.len()),
+        (Reason::ClusterId, 7, NAME)
+    );
 }
 
 #[test]
@@ -148,7 +199,12 @@ fn a_hello_counts_if_another_cluster_of_this_name_expects_another_node_here() {
             node: NodeId(1),
             node_name: String::new(),
         };
-        let said = wire::Hello { cluster_name: name.to_owned(), cluster_low, expects, ..wire::Hello::default() };
+        let said = wire::Hello {
+            cluster_name: name.to_owned(),
+            cluster_low,
+            expects,
+            ..wire::Hello::default()
+        };
         assert_eq!(is_foreign(&own, &said), counts, "{own:?} {said:?}");
     }
 }

@@ -15,17 +15,25 @@ fn body(length: usize) -> Bytes {
 }
 
 fn cancel(call: u64) -> Frame {
-    Frame { call, content: Some(Content::Cancel(Cancel {})) }
+    Frame {
+        call,
+        content: Some(Content::Cancel(Cancel {})),
+    }
 }
 
 /// Calls of a message's frames, in order.
 fn calls(batch: Option<Frames>) -> Vec<u64> {
-    batch.map(|batch| batch.frames.iter().map(|frame| frame.call).collect()).unwrap_or_default()
+    batch
+        .map(|batch| batch.frames.iter().map(|frame| frame.call).collect())
+        .unwrap_or_default()
 }
 
 #[test]
 fn the_writer_lets_other_tasks_run_once_before_each_burst_of_calls() {
-    let (mut outbox, cx) = (FrameOutbox::default(), &mut Context::from_waker(std::task::Waker::noop()));
+    let (mut outbox, cx) = (
+        FrameOutbox::default(),
+        &mut Context::from_waker(std::task::Waker::noop()),
+    );
     for burst in [1, 3] {
         assert!(outbox.poll_gathered(cx).is_ready(), "no call waits");
         outbox.push(burst, SMALL, body(1));
@@ -44,7 +52,10 @@ fn all_waiting_frames_go_into_one_message_in_order() {
     }
     outbox.push_control(cancel(900));
     assert_eq!((outbox.calls(), outbox.bytes()), (100, 10_000));
-    assert_eq!(calls(outbox.next_batch()), std::iter::once(900).chain(1..=100).collect::<Vec<_>>());
+    assert_eq!(
+        calls(outbox.next_batch()),
+        std::iter::once(900).chain(1..=100).collect::<Vec<_>>()
+    );
     assert!(outbox.is_empty());
     assert_eq!(outbox.bytes(), 0);
     assert_eq!(outbox.next_batch(), None);
@@ -68,7 +79,9 @@ fn a_few_large_bodies_take_turns_and_further_ones_wait() {
     for call in 1..=6 {
         outbox.push(call, SMALL, body(2 * PART));
     }
-    let order: Vec<_> = std::iter::from_fn(|| outbox.next_batch()).flat_map(|batch| calls(Some(batch))).collect();
+    let order: Vec<_> = std::iter::from_fn(|| outbox.next_batch())
+        .flat_map(|batch| calls(Some(batch)))
+        .collect();
     assert_eq!(order, [1, 2, 3, 4, 1, 5, 2, 6, 3, 4, 5, 6]);
 }
 
@@ -103,7 +116,10 @@ fn an_unsent_call_can_be_taken_back() {
     assert_eq!((outbox.calls(), outbox.bytes()), (1, 1));
     outbox.drop_rest(5);
     outbox.drop_rest(5);
-    assert_eq!((outbox.calls(), outbox.bytes(), outbox.next_batch()), (0, 0, None));
+    assert_eq!(
+        (outbox.calls(), outbox.bytes(), outbox.next_batch()),
+        (0, 0, None)
+    );
 }
 
 #[test]
@@ -131,10 +147,21 @@ fn waiting_control_frames_are_limited() {
 #[test]
 fn the_detail_of_a_failure_is_sent_as_the_body() {
     let mut outbox = FrameOutbox::default();
-    let failure = Failure { class: 3, code: 7, text: "busy".to_owned() };
+    let failure = Failure {
+        class: 3,
+        code: 7,
+        text: "busy".to_owned(),
+    };
     outbox.push(1, FrameHead::Failure(failure.clone()), body(2));
-    let response = Response { failure: Some(failure), length: 2, body: body(2) };
-    let frames = vec![Frame { call: 1, content: Some(Content::Response(response)) }];
+    let response = Response {
+        failure: Some(failure),
+        length: 2,
+        body: body(2),
+    };
+    let frames = vec![Frame {
+        call: 1,
+        content: Some(Content::Response(response)),
+    }];
     assert_eq!(outbox.next_batch(), Some(Frames { frames }));
 }
 
@@ -160,7 +187,8 @@ fn step() -> impl Strategy<Value = OutboxStep> {
 }
 
 proptest! {
-    /// Compares the outbox with a simple model: the number of bytes that are still to be sent, by call.
+    /// Compares the outbox with a simple model: the number of bytes that are still to be sent, by
+    /// call.
     #[test]
     fn no_byte_is_lost_or_sent_twice_and_no_message_is_too_long(steps in prop::collection::vec(step(), 1..200)) {
         let mut outbox = FrameOutbox::default();

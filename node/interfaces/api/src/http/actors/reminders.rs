@@ -11,7 +11,11 @@ use super::api::reminders::view;
 use super::{read, source};
 use crate::context::NodeContext;
 
-pub async fn get(node: &NodeContext, actor: &ActorKey, name: &str) -> Result<Response<Body>, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    actor: &ActorKey,
+    name: &str,
+) -> Result<Response<Body>, ApiError> {
     let reminder = api::get(node, actor, name).await?;
     Ok(json(view(actor, &reminder).to_json()))
 }
@@ -27,7 +31,9 @@ pub async fn delete(
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
-    api::delete(node, actor, source, name).await.map(|()| no_content())
+    api::delete(node, actor, source, name)
+        .await
+        .map(|()| no_content())
 }
 
 /// `{"reminders":[{"name":…, …as in GET}]}`

@@ -12,7 +12,11 @@ use crate::context::NodeContext;
 use crate::headers::TTL_EXPIRES;
 use crate::operations::actors::transaction;
 
-pub async fn save(node: &NodeContext, actor: &ActorKey, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+pub async fn save(
+    node: &NodeContext,
+    actor: &ActorKey,
+    request: Request<Body>,
+) -> Result<Response<Body>, ApiError> {
     let source = source(&request);
     let body = read(node, request).await?;
     let now = clock::wall();
@@ -20,12 +24,21 @@ pub async fn save(node: &NodeContext, actor: &ActorKey, request: Request<Body>) 
         Err(error) if error.is_malformed() => return Err(ApiError::malformed(error)),
         ops => ops,
     };
-    api::state::save(node, actor, source, ops, now).await.map(|()| no_content())
+    api::state::save(node, actor, source, ops, now)
+        .await
+        .map(|()| no_content())
 }
 
-pub async fn get(node: &NodeContext, actor: &ActorKey, key: &str) -> Result<Response<Body>, ApiError> {
-    let Some(value) = api::state::get(node, actor, key).await? else { return Ok(no_content()) };
-    let expires = api::state::expiry(&value).and_then(|expires| HeaderValue::try_from(expires).ok());
+pub async fn get(
+    node: &NodeContext,
+    actor: &ActorKey,
+    key: &str,
+) -> Result<Response<Body>, ApiError> {
+    let Some(value) = api::state::get(node, actor, key).await? else {
+        return Ok(no_content());
+    };
+    let expires =
+        api::state::expiry(&value).and_then(|expires| HeaderValue::try_from(expires).ok());
     let mut response = json(value.value);
     if let Some(expires) = expires {
         response.headers_mut().insert(TTL_EXPIRES, expires);

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_admin::apps::{
-    AppComponentLine, AppDetails, AppRoster, AppRosterLine, AppSubscriptionLine, StoreValueLine, StoreValuePage,
+    AppComponentLine, AppDetails, AppRoster, AppRosterLine, AppSubscriptionLine, StoreValueLine,
+    StoreValuePage,
 };
 use callboard_admin::requests::{GetApp, ListApps, ListStoreValues};
 use callboard_http::error::{ApiCode, ApiError};
@@ -28,28 +29,60 @@ pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError
         }
     }
     Ok(AppRoster {
-        apps: apps.into_iter().map(|([id, namespace], nodes)| AppRosterLine { id, namespace, nodes }).collect(),
-        silent: gathered.silent.iter().map(|id| questions.name(*id)).collect(),
+        apps: apps
+            .into_iter()
+            .map(|([id, namespace], nodes)| AppRosterLine {
+                id,
+                namespace,
+                nodes,
+            })
+            .collect(),
+        silent: gathered
+            .silent
+            .iter()
+            .map(|id| questions.name(*id))
+            .collect(),
     })
 }
 
 pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, ApiError> {
     let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&AppInventoryQuestion(request.id.clone())).await;
+    let gathered = questions
+        .ask_all(&AppInventoryQuestion(request.id.clone()))
+        .await;
     // A shared store is no instance of the app in whose process it runs.
-    let answers = gathered.answers.into_iter().filter(|(id, _)| questions.process_of(*id) == *id);
-    let mut instances: Vec<(String, AppInventory)> =
-        answers.filter_map(|(id, answer)| answer.map(|inventory| (questions.name(id), inventory))).collect();
-    let namespaces: BTreeSet<String> = instances.iter().map(|(_, one)| one.namespace.clone()).collect();
-    let usual = namespaces.get(node.actors.namespace()).or(namespaces.first());
-    let namespace = request.namespace.as_ref().or(usual).cloned().unwrap_or_default();
+    let answers = gathered
+        .answers
+        .into_iter()
+        .filter(|(id, _)| questions.process_of(*id) == *id);
+    let mut instances: Vec<(String, AppInventory)> = answers
+        .filter_map(|(id, answer)| answer.map(|inventory| (questions.name(id), inventory)))
+        .collect();
+    let namespaces: BTreeSet<String> = instances
+        .iter()
+        .map(|(_, one)| one.namespace.clone())
+        .collect();
+    let usual = namespaces
+        .get(node.actors.namespace())
+        .or(namespaces.first());
+    let namespace = request
+        .namespace
+        .as_ref()
+        .or(usual)
+        .cloned()
+        .unwrap_or_default();
     instances.retain(|(_, one)| one.namespace == namespace);
     if instances.is_empty() {
-        return Err(ApiError::new(ApiCode::NotFound, format!("no node of the app {} answers", request.id)));
+        return Err(ApiError::new(
+            ApiCode::NotFound,
+            format!("no node of the app {} answers", request.id),
+        ));
     }
     instances.sort_by(|one, other| one.0.cmp(&other.0));
     let components = nodes_by_line(&instances, |one| one.components.as_slice()).into_iter();
-    let mut components: Vec<_> = components.map(|(line, nodes)| AppComponentLine { nodes, ..line }).collect();
+    let mut components: Vec<_> = components
+        .map(|(line, nodes)| AppComponentLine { nodes, ..line })
+        .collect();
     components.sort_by_key(|line| line.ignored.is_none());
     let subscriptions = nodes_by_line(&instances, |one| one.subscriptions.as_slice()).into_iter();
     Ok(AppDetails {
@@ -57,8 +90,14 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
         namespaces: namespaces.into_iter().collect(),
         nodes: instances.into_iter().map(|(name, _)| name).collect(),
         components,
-        subscriptions: subscriptions.map(|(line, nodes)| AppSubscriptionLine { nodes, ..line }).collect(),
-        silent: gathered.silent.iter().map(|id| questions.name(*id)).collect(),
+        subscriptions: subscriptions
+            .map(|(line, nodes)| AppSubscriptionLine { nodes, ..line })
+            .collect(),
+        silent: gathered
+            .silent
+            .iter()
+            .map(|id| questions.name(*id))
+            .collect(),
     })
 }
 
@@ -76,23 +115,45 @@ fn nodes_by_line<L: Ord + Clone>(
     nodes
 }
 
-pub async fn values(node: &NodeContext, request: ListStoreValues) -> Result<StoreValuePage, ApiError> {
-    let ListStoreValues { namespace, store, prefix, limit, after } = request;
+pub async fn values(
+    node: &NodeContext,
+    request: ListStoreValues,
+) -> Result<StoreValuePage, ApiError> {
+    let ListStoreValues {
+        namespace,
+        store,
+        prefix,
+        limit,
+        after,
+    } = request;
     // The node's own stores have tokens and keys, which a reader must not see.
     if store.starts_with(RESERVED_STORES) {
-        return Err(ApiError::bad_request("store is not the name of a Component"));
+        return Err(ApiError::bad_request(
+            "store is not the name of a Component",
+        ));
     }
     let namespace = choose_namespace(node, namespace.as_deref(), BTreeSet::new())?;
     let prefix = prefix.unwrap_or_default();
-    let filter = StoreValueRows(StateBucket { namespace, store, prefix, partition_key: String::new() });
+    let filter = StoreValueRows(StateBucket {
+        namespace,
+        store,
+        prefix,
+        partition_key: String::new(),
+    });
     let after = position_after(after.as_deref())?;
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
-    let FilteredRows { rows, more } =
-        walk(&filter, after, bounds(limit.0), position, read).await.map_err(unavailable)?;
+    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit.0), position, read)
+        .await
+        .map_err(unavailable)?;
     let values = rows.iter().map(|row| StoreValueLine {
         line: state_line(row),
-        partition_key: StateBucket::at(&row.actor).map(|bucket| bucket.partition_key).unwrap_or_default(),
+        partition_key: StateBucket::at(&row.actor)
+            .map(|bucket| bucket.partition_key)
+            .unwrap_or_default(),
     });
-    Ok(StoreValuePage { values: values.collect(), next: more.as_ref().map(cursor_at) })
+    Ok(StoreValuePage {
+        values: values.collect(),
+        next: more.as_ref().map(cursor_at),
+    })
 }

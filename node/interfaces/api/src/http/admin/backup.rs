@@ -1,4 +1,5 @@
-//! The calls of [`BackupSource`], for `callboard backup`. Requests and answers are its types as JSON.
+//! The calls of [`BackupSource`], for `callboard backup`. Requests and answers are its types as
+//! JSON.
 //!
 //! | status | error |
 //! |---|---|
@@ -19,18 +20,29 @@ pub async fn cut(node: &NodeContext, _: CutBackup) -> Result<RawJson, ApiError> 
     answer(node.backup_source.cut().await).await
 }
 
-pub async fn rows(node: &NodeContext, _: ReadBackupRows, body: RawJson) -> Result<RawJson, ApiError> {
+pub async fn rows(
+    node: &NodeContext,
+    _: ReadBackupRows,
+    body: RawJson,
+) -> Result<RawJson, ApiError> {
     let scan: BaseScan = body.parse().map_err(ApiError::bad_request)?;
     answer(node.backup_source.scan(&scan).await).await
 }
 
-pub async fn changes(node: &NodeContext, _: ReadBackupChanges, body: RawJson) -> Result<RawJson, ApiError> {
+pub async fn changes(
+    node: &NodeContext,
+    _: ReadBackupChanges,
+    body: RawJson,
+) -> Result<RawJson, ApiError> {
     let range: ChangeRange = body.parse().map_err(ApiError::bad_request)?;
     answer(node.backup_source.changes(&range).await).await
 }
 
-/// Encodes on a blocking thread. A page has thousands of rows, and calls of actors must not wait for them.
-async fn answer<T: Serialize + Send + 'static>(found: Result<T, SourceError>) -> Result<RawJson, ApiError> {
+/// Encodes on a blocking thread. A page has thousands of rows, and calls of actors must not wait
+/// for them.
+async fn answer<T: Serialize + Send + 'static>(
+    found: Result<T, SourceError>,
+) -> Result<RawJson, ApiError> {
     let found = found.map_err(api_error)?;
     let json = tokio::task::spawn_blocking(move || RawJson::of(&found)).await;
     json.map_err(try_later)?.map_err(unencodable)
@@ -39,7 +51,9 @@ async fn answer<T: Serialize + Send + 'static>(found: Result<T, SourceError>) ->
 fn api_error(error: SourceError) -> ApiError {
     match error {
         SourceError::Unavailable(why) => try_later(why),
-        SourceError::ChangesLost => ApiError::new(ApiCode::Conflict, SourceError::ChangesLost.to_string()),
+        SourceError::ChangesLost => {
+            ApiError::new(ApiCode::Conflict, SourceError::ChangesLost.to_string())
+        }
         SourceError::Refused(why) => ApiError::bad_request(why),
     }
 }

@@ -1,16 +1,18 @@
 //! What runs at this moment: turns, deliveries, waiting calls and active actors.
 //!
-//! The answers never have the span or the reentrancy id of a turn. With them, a reader could send calls that seem to
-//! come from that turn.
+//! The answers never have the span or the reentrancy id of a turn. With them, a reader could send
+//! calls that seem to come from that turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_actors::live_calls::{ActivationsQuestion, CallSurvey, LiveActivation, LiveActorQuestion};
+use callboard_actors::live_calls::{
+    ActivationsQuestion, CallSurvey, LiveActivation, LiveActorQuestion,
+};
 use callboard_actors_core::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_admin::calls::{
-    ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, DeliveryLine, LiveActor, LiveTimer,
-    RunningCalls, RunningTurn,
+    ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, DeliveryLine, LiveActor,
+    LiveTimer, RunningCalls, RunningTurn,
 };
 use callboard_admin::requests::{GetActivation, ListActivations, ListCalls};
 use callboard_http::error::ApiError;
@@ -31,32 +33,55 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     let actor_type = request.actor_type.as_deref();
     let questions = &node.cluster.questions;
     let question = DeliveriesQuestion { limit };
-    let (survey, mut apps) = join(CallSurvey::take(questions, Duration::ZERO), questions.ask_all(&question)).await;
+    let (survey, mut apps) = join(
+        CallSurvey::take(questions, Duration::ZERO),
+        questions.ask_all(&question),
+    )
+    .await;
     let delivering: usize = apps.answers.values().map(|app| app.running).sum();
-    apps.answers.retain(|_, app| actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace));
+    apps.answers.retain(|_, app| {
+        actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
+    });
     let (calls, in_cycles) = (&survey.calls, cycle_members(&survey));
     let is_wanted = |call: &LiveCall| {
-        namespace.is_none_or(|name| name == call.namespace) && actor_type.is_none_or(|name| name == call.actor_type)
+        namespace.is_none_or(|name| name == call.namespace)
+            && actor_type.is_none_or(|name| name == call.actor_type)
     };
     let mut queues = BTreeMap::<_, Vec<&LiveCall>>::new();
     for call in calls.iter().filter(|call| call.waits) {
         queues.entry(call.mailbox()).or_default().push(call);
     }
-    let turns = calls.iter().filter(|call| !call.waits && is_wanted(call)).take(limit).map(|call| {
-        let queue = queues.get(&call.mailbox()).map_or(&[][..], Vec::as_slice);
-        RunningTurn {
-            call: summary(call, &in_cycles),
-            host: call.host.map(|host| name(node, host)),
-            owner: name(node, call.id.owner),
-            waiting: queue.len(),
-            waiters: queue.iter().take(WAITERS).map(|call| summary(call, &in_cycles)).collect(),
-        }
-    });
-    let cycles = survey.cycles.iter().filter(|cycle| cycle.members.iter().any(|at| is_wanted(&calls[*at])));
+    let turns = calls
+        .iter()
+        .filter(|call| !call.waits && is_wanted(call))
+        .take(limit)
+        .map(|call| {
+            let queue = queues.get(&call.mailbox()).map_or(&[][..], Vec::as_slice);
+            RunningTurn {
+                call: summary(call, &in_cycles),
+                host: call.host.map(|host| name(node, host)),
+                owner: name(node, call.id.owner),
+                waiting: queue.len(),
+                waiters: queue
+                    .iter()
+                    .take(WAITERS)
+                    .map(|call| summary(call, &in_cycles))
+                    .collect(),
+            }
+        });
+    let cycles = survey
+        .cycles
+        .iter()
+        .filter(|cycle| cycle.members.iter().any(|at| is_wanted(&calls[*at])));
     let cycles = cycles.take(limit).map(|cycle| CallCycle {
         certainty: certainty(cycle),
         text: cycle.text(calls),
-        calls: cycle.members.iter().take(limit).map(|at| summary(&calls[*at], &in_cycles)).collect(),
+        calls: cycle
+            .members
+            .iter()
+            .take(limit)
+            .map(|at| summary(&calls[*at], &in_cycles))
+            .collect(),
         age_ms: millis(cycle.age),
     });
     Ok(RunningCalls {
@@ -76,7 +101,16 @@ fn longest_deliveries(
     limit: usize,
 ) -> Vec<DeliveryLine> {
     let mut lines = Vec::new();
-    for (id, ReportedDeliveries { namespace, app, oldest, .. }) in apps {
+    for (
+        id,
+        ReportedDeliveries {
+            namespace,
+            app,
+            oldest,
+            ..
+        },
+    ) in apps
+    {
         let host = name(node, id.0);
         lines.extend(oldest.into_iter().map(|delivery| DeliveryLine {
             namespace: namespace.clone(),
@@ -93,10 +127,16 @@ fn longest_deliveries(
     lines
 }
 
-pub async fn activations(node: &NodeContext, request: ListActivations) -> Result<ActivationPage, ApiError> {
+pub async fn activations(
+    node: &NodeContext,
+    request: ListActivations,
+) -> Result<ActivationPage, ApiError> {
     let limit = request.limit.0;
     let from = match cursor_parts::<2>(request.after.as_deref())? {
-        Some([partition, slot]) => partition.parse::<u32>().ok().zip(slot.parse::<usize>().ok()),
+        Some([partition, slot]) => partition
+            .parse::<u32>()
+            .ok()
+            .zip(slot.parse::<usize>().ok()),
         None => Some((0, 0)),
     };
     let from = from.ok_or_else(invalid_cursor)?;
@@ -108,39 +148,88 @@ pub async fn activations(node: &NodeContext, request: ListActivations) -> Result
         limit,
     };
     let gathered = node.cluster.questions.ask_all(&question).await;
-    // The page ends where the first node has stopped. That node may have more actors behind that position.
-    let stopped_at = gathered.answers.values().filter_map(|answer| answer.stopped_at).min();
+    // The page ends where the first node has stopped. That node may have more actors behind that
+    // position.
+    let stopped_at = gathered
+        .answers
+        .values()
+        .filter_map(|answer| answer.stopped_at)
+        .min();
     let (mut found, mut active) = (BTreeMap::new(), 0);
     for (owner, answer) in gathered.answers {
         active += answer.active;
-        found.extend(answer.actors.into_iter().map(|(position, actor)| (position, (owner, actor))));
+        found.extend(
+            answer
+                .actors
+                .into_iter()
+                .map(|(position, actor)| (position, (owner, actor))),
+        );
     }
-    let end = stopped_at.into_iter().chain(found.keys().nth(limit).copied()).min();
-    let page = found.into_iter().take_while(|(position, _)| end.is_none_or(|end| *position < end));
-    let mut actors: Vec<_> = page.map(|(_, (owner, actor))| active_actor(node, owner, actor)).collect();
-    actors.sort_by_key(|actor| std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms)));
-    let next = end.map(|(partition, slot)| cursor(&[partition.to_string().as_str(), slot.to_string().as_str()]));
-    Ok(ActivationPage { actors, next, active, silent: names(node, &gathered.silent) })
+    let end = stopped_at
+        .into_iter()
+        .chain(found.keys().nth(limit).copied())
+        .min();
+    let page = found
+        .into_iter()
+        .take_while(|(position, _)| end.is_none_or(|end| *position < end));
+    let mut actors: Vec<_> = page
+        .map(|(_, (owner, actor))| active_actor(node, owner, actor))
+        .collect();
+    actors.sort_by_key(|actor| {
+        std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms))
+    });
+    let next = end.map(|(partition, slot)| {
+        cursor(&[partition.to_string().as_str(), slot.to_string().as_str()])
+    });
+    Ok(ActivationPage {
+        actors,
+        next,
+        active,
+        silent: names(node, &gathered.silent),
+    })
 }
 
 pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<LiveActor, ApiError> {
-    let GetActivation { namespace, actor_type, id } = request;
+    let GetActivation {
+        namespace,
+        actor_type,
+        id,
+    } = request;
     let namespace = namespace.unwrap_or_else(|| node.actors.namespace().to_owned());
     let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&LiveActorQuestion([namespace, actor_type, id])).await;
-    let has_calls = gathered.answers.values().any(|answer| !answer.calls.is_empty());
-    let survey = if has_calls { CallSurvey::take(questions, Duration::ZERO).await } else { CallSurvey::default() };
+    let gathered = questions
+        .ask_all(&LiveActorQuestion([namespace, actor_type, id]))
+        .await;
+    let has_calls = gathered
+        .answers
+        .values()
+        .any(|answer| !answer.calls.is_empty());
+    let survey = if has_calls {
+        CallSurvey::take(questions, Duration::ZERO).await
+    } else {
+        CallSurvey::default()
+    };
     let in_cycles = cycle_members(&survey);
-    let mut actor = LiveActor { silent: names(node, &gathered.silent), ..LiveActor::default() };
+    let mut actor = LiveActor {
+        silent: names(node, &gathered.silent),
+        ..LiveActor::default()
+    };
     for (from, answer) in gathered.answers {
         actor.partition = answer.partition;
         for (timer, period, due_in) in answer.timers {
             let due_in_ms = due_in.map(millis);
-            actor.timers.push(LiveTimer { name: timer, node: name(node, from.0), period, due_in_ms });
+            actor.timers.push(LiveTimer {
+                name: timer,
+                node: name(node, from.0),
+                period,
+                due_in_ms,
+            });
         }
         if answer.owns {
             actor.owner = Some(name(node, from.0));
-            actor.activation = answer.activation.map(|activation| active_actor(node, from, activation));
+            actor.activation = answer
+                .activation
+                .map(|activation| active_actor(node, from, activation));
             let calls = answer.calls.iter().map(|call| summary(call, &in_cycles));
             (actor.waiting, actor.running) = calls.partition::<Vec<_>, _>(|call| call.waits);
         }
@@ -153,13 +242,22 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
 fn cycle_members(survey: &CallSurvey) -> BTreeMap<LiveCallId, CycleCertainty> {
     let mut members = BTreeMap::new();
     for cycle in survey.cycles.iter().rev() {
-        members.extend(cycle.members.iter().map(|at| (survey.calls[*at].id, certainty(cycle))));
+        members.extend(
+            cycle
+                .members
+                .iter()
+                .map(|at| (survey.calls[*at].id, certainty(cycle))),
+        );
     }
     members
 }
 
 const fn certainty(cycle: &WaitCycle) -> CycleCertainty {
-    if cycle.is_certain { CycleCertainty::Certain } else { CycleCertainty::Suspected }
+    if cycle.is_certain {
+        CycleCertainty::Certain
+    } else {
+        CycleCertainty::Suspected
+    }
 }
 
 fn summary(call: &LiveCall, in_cycles: &BTreeMap<LiveCallId, CycleCertainty>) -> CallSummary {
@@ -176,9 +274,24 @@ fn summary(call: &LiveCall, in_cycles: &BTreeMap<LiveCallId, CycleCertainty>) ->
 }
 
 fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -> ActiveActor {
-    let LiveActivation { actor: [namespace, actor_type, actor_id], host, method, last_turn, waiting } = activation;
+    let LiveActivation {
+        actor: [namespace, actor_type, actor_id],
+        host,
+        method,
+        last_turn,
+        waiting,
+    } = activation;
     let (host, owner) = (host.map(|host| name(node, host)), name(node, owner.0));
-    ActiveActor { namespace, actor_type, actor_id, host, owner, method, last_turn_ms: millis(last_turn), waiting }
+    ActiveActor {
+        namespace,
+        actor_type,
+        actor_id,
+        host,
+        owner,
+        method,
+        last_turn_ms: millis(last_turn),
+        waiting,
+    }
 }
 
 fn name(node: &NodeContext, id: u64) -> String {

@@ -18,16 +18,27 @@ pub fn unavailable(error: Error) -> ApiError {
             "the owner of partition {partition} does not answer, so the list would be incomplete"
         ));
     }
-    if let Error::Invalid(why) = error { ApiError::bad_request(why) } else { try_later(error) }
+    if let Error::Invalid(why) = error {
+        ApiError::bad_request(why)
+    } else {
+        try_later(error)
+    }
 }
 
 /// A write has failed. Dapr's API answers 500 to an invalid one, and this API answers 400.
 pub fn unwritten(endpoint: EndpointErrors, error: &Error) -> ApiError {
-    if let Error::Invalid(why) = error { ApiError::bad_request(why) } else { endpoint.answer(error) }
+    if let Error::Invalid(why) = error {
+        ApiError::bad_request(why)
+    } else {
+        endpoint.answer(error)
+    }
 }
 
 pub fn unencodable(error: InvalidBody) -> ApiError {
-    ApiError::new(ApiCode::Error, format!("the answer cannot be encoded: {error}"))
+    ApiError::new(
+        ApiCode::Error,
+        format!("the answer cannot be encoded: {error}"),
+    )
 }
 
 pub fn no_state() -> ApiError {

@@ -1,7 +1,7 @@
 //! Takes the rows that `callboard import` and `callboard restore` send.
 //!
-//! The rows of one actor, or of one bucket of the state API, are committed together. Existing rows are kept, unless the
-//! request has `overwrite=true`. The answer says how many rows were written.
+//! The rows of one actor, or of one bucket of the state API, are committed together. Existing rows
+//! are kept, unless the request has `overwrite=true`. The answer says how many rows were written.
 
 use bytes::Bytes;
 use callboard_actors::protocol::LoadTerms;
@@ -19,24 +19,55 @@ use super::errors::{try_later, unencodable, unwritten};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::IMPORT;
 
-pub async fn import(node: &NodeContext, request: ImportActor, body: Bytes) -> Result<RawJson, ApiError> {
+pub async fn import(
+    node: &NodeContext,
+    request: ImportActor,
+    body: Bytes,
+) -> Result<RawJson, ApiError> {
     let terms = terms_of(node, request.overwrite, request.run)?;
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
-    let imported = node.actors.import(&actor, ops, terms).await.map_err(|error| unwritten(IMPORT, &error))?;
+    let imported = node
+        .actors
+        .import(&actor, ops, terms)
+        .await
+        .map_err(|error| unwritten(IMPORT, &error))?;
     RawJson::of(&imported).map_err(unencodable)
 }
 
-pub async fn batch(node: &NodeContext, request: ImportActors, body: Bytes) -> Result<RawJson, ApiError> {
+pub async fn batch(
+    node: &NodeContext,
+    request: ImportActors,
+    body: Bytes,
+) -> Result<RawJson, ApiError> {
     let terms = terms_of(node, request.overwrite, request.run)?;
     let actors = decode_actors(body).map_err(ApiError::bad_request)?;
     let outcome = node.actors.load(actors, terms).await;
     RawJson::of(&outcome).map_err(unencodable)
 }
 
-pub async fn actor_type(node: &NodeContext, _: ImportActorType, body: ImportedType) -> Result<(), ApiError> {
-    let ImportedType { namespace, actor_type, app } = body;
-    let command = MetaCommand::RegisterTypes { namespace, app_id: app, types: vec![actor_type] };
-    match node.cluster.joined.meta.propose(command).await.map_err(try_later)? {
+pub async fn actor_type(
+    node: &NodeContext,
+    _: ImportActorType,
+    body: ImportedType,
+) -> Result<(), ApiError> {
+    let ImportedType {
+        namespace,
+        actor_type,
+        app,
+    } = body;
+    let command = MetaCommand::RegisterTypes {
+        namespace,
+        app_id: app,
+        types: vec![actor_type],
+    };
+    match node
+        .cluster
+        .joined
+        .meta
+        .propose(command)
+        .await
+        .map_err(try_later)?
+    {
         MetaResponse::Done => Ok(()),
         MetaResponse::Rejected(why) => Err(ApiError::bad_request(why)),
     }
@@ -44,14 +75,19 @@ pub async fn actor_type(node: &NodeContext, _: ImportActorType, body: ImportedTy
 
 pub async fn floor(node: &NodeContext, _: RaiseRevisions, highest: u64) -> Result<(), ApiError> {
     let floor = floor_above(highest)?;
-    node.actors.raise_revisions(floor).await.map_err(try_later)?;
+    node.actors
+        .raise_revisions(floor)
+        .await
+        .map_err(try_later)?;
     Ok(())
 }
 
 /// The floor after a source whose highest known revision is `known`.
 pub(super) fn floor_above(known: u64) -> Result<u64, ApiError> {
     if known > MAX_FLOOR {
-        return Err(ApiError::bad_request(format_args!("the source has the revision {known}, which is too high")));
+        return Err(ApiError::bad_request(format_args!(
+            "the source has the revision {known}, which is too high"
+        )));
     }
     Ok(floor_after(known, clock::wall()))
 }
@@ -63,14 +99,21 @@ fn terms_of(node: &NodeContext, overwrite: bool, run: Option<u64>) -> Result<Loa
     Ok(LoadTerms { overwrite, run })
 }
 
-/// The partitions or the mark refuse such a run, too. But after the answer of a partition the command would repeat its
-/// request for a minute.
+/// The partitions or the mark refuse such a run, too. But after the answer of a partition the
+/// command would repeat its request for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
     let mark = restore::mark(&node.registry.rows());
     // This node's copy of the mark may be behind.
     if run > mark.run {
         return Ok(());
     }
-    let generation = node.cluster.joined.local.peers.identity().recovery_generation;
-    mark.check_run(run, generation).map_err(ApiError::bad_request)
+    let generation = node
+        .cluster
+        .joined
+        .local
+        .peers
+        .identity()
+        .recovery_generation;
+    mark.check_run(run, generation)
+        .map_err(ApiError::bad_request)
 }

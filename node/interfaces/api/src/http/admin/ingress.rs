@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_admin::cluster::{DeployedProxyRow, ProxiesAnswer, ProxyTraceAnswer, ProxyTraceStep, ProxyTraceVariable};
+use callboard_admin::cluster::{
+    DeployedProxyRow, ProxiesAnswer, ProxyTraceAnswer, ProxyTraceStep, ProxyTraceVariable,
+};
 use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
 use callboard_cluster::operators::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
@@ -20,28 +22,46 @@ const USUAL_WAIT: u64 = 30;
 const LONGEST_WAIT: u64 = 300;
 
 fn ingress(node: &NodeContext) -> Result<&Arc<Ingress>, ApiError> {
-    node.ingress.get().ok_or_else(|| ApiError::new(ApiCode::NotFound, "the node is still starting"))
+    node.ingress
+        .get()
+        .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the node is still starting"))
 }
 
 pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer, ApiError> {
     let served = ingress(node)?.served();
     let deployed = served.deployed.iter().map(|bundle| {
-        let endpoints = served.table.proxy(&bundle.name).map(|proxy| &*proxy.endpoints).unwrap_or_default();
+        let endpoints = served
+            .table
+            .proxy(&bundle.name)
+            .map(|proxy| &*proxy.endpoints)
+            .unwrap_or_default();
         DeployedProxyRow {
             name: bundle.name.clone(),
             kind: bundle.kind_name().to_owned(),
             revision: bundle.revision,
             environment: bundle.environment.clone(),
-            paths: endpoints.iter().map(|endpoint| String::from(&*endpoint.identity.base_path)).collect(),
+            paths: endpoints
+                .iter()
+                .map(|endpoint| String::from(&*endpoint.identity.base_path))
+                .collect(),
             error: bundle.error.clone(),
         }
     });
     let environment = &served.environment.settings.name;
-    let environment = if environment.is_empty() { USUAL_ENVIRONMENT } else { environment };
-    Ok(ProxiesAnswer { port: node.ports.ingress, environment: environment.to_owned(), proxies: deployed.collect() })
+    let environment = if environment.is_empty() {
+        USUAL_ENVIRONMENT
+    } else {
+        environment
+    };
+    Ok(ProxiesAnswer {
+        port: node.ports.ingress,
+        environment: environment.to_owned(),
+        proxies: deployed.collect(),
+    })
 }
 
-/// A reader gets no values: any of them may come from a map, also through a cache, a script or an encoding.
+/// A reader gets no values: any of them may come from a map, also through a cache, a script or an
+/// encoding.
 pub async fn trace(
     node: &NodeContext,
     request: TraceProxy,
@@ -57,7 +77,8 @@ pub async fn trace(
     }
     let wait = request.wait.unwrap_or(USUAL_WAIT).min(LONGEST_WAIT);
     let next = ingress.traces.next(name);
-    let next = next.ok_or_else(|| ApiError::new(ApiCode::Overloaded, "too many callers wait for traces"))?;
+    let next =
+        next.ok_or_else(|| ApiError::new(ApiCode::Overloaded, "too many callers wait for traces"))?;
     match tokio::time::timeout(Duration::from_secs(wait), next).await {
         Ok(Ok(mut trace)) => {
             if role == Some(OperatorRole::Reader) {
@@ -74,10 +95,25 @@ pub async fn trace(
     }
 }
 
-fn trace_answer(RequestTrace { proxy, revision, request, status, took, steps }: RequestTrace) -> ProxyTraceAnswer {
+fn trace_answer(
+    RequestTrace {
+        proxy,
+        revision,
+        request,
+        status,
+        took,
+        steps,
+    }: RequestTrace,
+) -> ProxyTraceAnswer {
     let steps = steps.into_iter().map(|step| {
         let [read, written] = [step.read, step.written].map(|variables| {
-            variables.into_iter().map(|one| ProxyTraceVariable { name: one.name, value: one.value }).collect::<Vec<_>>()
+            variables
+                .into_iter()
+                .map(|one| ProxyTraceVariable {
+                    name: one.name,
+                    value: one.value,
+                })
+                .collect::<Vec<_>>()
         });
         ProxyTraceStep {
             flow: step.flow,
@@ -90,11 +126,23 @@ fn trace_answer(RequestTrace { proxy, revision, request, status, took, steps }: 
             written,
         }
     });
-    ProxyTraceAnswer { proxy, revision, request, status, took, steps: steps.collect() }
+    ProxyTraceAnswer {
+        proxy,
+        revision,
+        request,
+        status,
+        took,
+        steps: steps.collect(),
+    }
 }
 
 /// Its errors have the format of the management API.
-pub async fn set_environment(node: &NodeContext, _: SetEnvironment, text: Bytes) -> Result<(), ManagementError> {
-    let ingress = ingress(node).map_err(|error| ManagementError(error.status, error.message.into_owned()))?;
+pub async fn set_environment(
+    node: &NodeContext,
+    _: SetEnvironment,
+    text: Bytes,
+) -> Result<(), ManagementError> {
+    let ingress =
+        ingress(node).map_err(|error| ManagementError(error.status, error.message.into_owned()))?;
     ingress.set_environment(text).await
 }

@@ -1,7 +1,7 @@
 //! The configuration values of kie, for operators.
 //!
-//! The list comes from this node's rows. Everything else is a request of the node to kie's own API, so its checks,
-//! revisions and long polls apply.
+//! The list comes from this node's rows. Everything else is a request of the node to kie's own API,
+//! so its checks, revisions and long polls apply.
 
 use std::collections::BTreeMap;
 
@@ -39,24 +39,43 @@ impl NamedKieValue {
         pairs: Option<String>,
     ) -> Result<Self, ApiError> {
         let name = |given: Option<String>| given.unwrap_or_else(|| "default".to_owned());
-        let tenant = Tenant { domain: name(domain), project: name(project) };
+        let tenant = Tenant {
+            domain: name(domain),
+            project: name(project),
+        };
         // The domain travels in a header.
         if tenant.domain.contains(char::is_control) {
-            return Err(ApiError::bad_request("domain must not have control characters"));
+            return Err(ApiError::bad_request(
+                "domain must not have control characters",
+            ));
         }
         let mut labels = BTreeMap::new();
-        for label in pairs.unwrap_or_default().split(',').filter(|label| !label.is_empty()) {
+        for label in pairs
+            .unwrap_or_default()
+            .split(',')
+            .filter(|label| !label.is_empty())
+        {
             let pair = label.split_once('=');
-            let (name, value) = pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;
+            let (name, value) =
+                pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;
             labels.insert(name.trim().to_owned(), value.trim().to_owned());
         }
-        Ok(Self { id: value_id(&tenant, &key, &labels), tenant, key, labels })
+        Ok(Self {
+            id: value_id(&tenant, &key, &labels),
+            tenant,
+            key,
+            labels,
+        })
     }
 }
 
 pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<SettingPage, ApiError> {
     let key = request.key.as_deref();
-    let limit = if key.is_some() { request.limit.0.min(WHOLE_VALUES) } else { request.limit.0 };
+    let limit = if key.is_some() {
+        request.limit.0.min(WHOLE_VALUES)
+    } else {
+        request.limit.0
+    };
     let listing = KieListing {
         domain: request.domain.as_deref(),
         project: request.project.as_deref(),
@@ -65,46 +84,95 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
         limit,
     };
     let page = node.registry.read_rows(|rows| listing.page(rows)).await;
-    let page = page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?;
-    let (values, next) = page.map_err(|_| ApiError::new(ApiCode::Error, "a stored value of kie cannot be read"))?;
+    let page =
+        page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?;
+    let (values, next) =
+        page.map_err(|_| ApiError::new(ApiCode::Error, "a stored value of kie cannot be read"))?;
     let mut items = Vec::new();
     for mut value in values {
         if key.is_some() && value.text.is_none() {
-            let whole = ask(node, &value.tenant, Verb::Get, &["kv", value.id.as_str()], Value::Null).await?;
+            let whole = ask(
+                node,
+                &value.tenant,
+                Verb::Get,
+                &["kv", value.id.as_str()],
+                Value::Null,
+            )
+            .await?;
             value.text = whole["value"].as_str().map(str::to_owned);
         }
         items.push(line(value));
     }
-    Ok(SettingPage { items, next: next.map(cursor_of) })
+    Ok(SettingPage {
+        items,
+        next: next.map(cursor_of),
+    })
 }
 
-pub async fn history(node: &NodeContext, request: GetKieHistory) -> Result<SettingHistory, ApiError> {
+pub async fn history(
+    node: &NodeContext,
+    request: GetKieHistory,
+) -> Result<SettingHistory, ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     // For a value that does not exist, kie's history answers 500.
     ask(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
-    let history = ask(node, &tenant, Verb::Get, &["revision", id.as_str()], Value::Null).await?;
+    let history = ask(
+        node,
+        &tenant,
+        Verb::Get,
+        &["revision", id.as_str()],
+        Value::Null,
+    )
+    .await?;
     let version = |past: &Value| SettingVersion {
         value: past["value"].as_str().map(str::to_owned),
-        at: past["update_time"].as_i64().map(|seconds| rfc3339(Timestamp::from_secs(seconds))),
+        at: past["update_time"]
+            .as_i64()
+            .map(|seconds| rfc3339(Timestamp::from_secs(seconds))),
     };
-    let versions = history["data"].as_array().into_iter().flatten().map(version).collect();
+    let versions = history["data"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(version)
+        .collect();
     Ok(SettingHistory { versions })
 }
 
 pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Result<(), ApiError> {
-    let NamedKieValue { tenant, key, labels, id } =
-        NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
+    let NamedKieValue {
+        tenant,
+        key,
+        labels,
+        id,
+    } = NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     if text.is_empty() {
-        return Err(ApiError::bad_request("kie ignores an empty text: delete the value instead"));
+        return Err(ApiError::bad_request(
+            "kie ignores an empty text: delete the value instead",
+        ));
     }
-    if labels.len() == 1 && labels.get("group").is_some_and(|group| group == "DEFAULT_GROUP") {
+    if labels.len() == 1
+        && labels
+            .get("group")
+            .is_some_and(|group| group == "DEFAULT_GROUP")
+    {
         return Err(ApiError::bad_request(
             "leave out the label: for clients of Nacos, DEFAULT_GROUP is the group without one",
         ));
     }
-    let mut written = ask(node, &tenant, Verb::Put, &["kv", id.as_str()], json!({ "value": text })).await;
-    if written.as_ref().is_err_and(|error| error.code == ApiCode::NotFound) {
+    let mut written = ask(
+        node,
+        &tenant,
+        Verb::Put,
+        &["kv", id.as_str()],
+        json!({ "value": text }),
+    )
+    .await;
+    if written
+        .as_ref()
+        .is_err_and(|error| error.code == ApiCode::NotFound)
+    {
         let created = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
         written = ask(node, &tenant, Verb::Post, &["kv"], created).await;
     }
@@ -114,14 +182,33 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
 pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
-    ask(node, &tenant, Verb::Delete, &["kv", id.as_str()], Value::Null).await.map(drop)
+    ask(
+        node,
+        &tenant,
+        Verb::Delete,
+        &["kv", id.as_str()],
+        Value::Null,
+    )
+    .await
+    .map(drop)
 }
 
 /// Sends a request to an endpoint below `/v1/{project}/kie`, and returns the JSON of its answer.
-async fn ask(node: &NodeContext, tenant: &Tenant, verb: Verb, below: &[&str], body: Value) -> Result<Value, ApiError> {
+async fn ask(
+    node: &NodeContext,
+    tenant: &Tenant,
+    verb: Verb,
+    below: &[&str],
+    body: Value,
+) -> Result<Value, ApiError> {
     let path = [["v1", tenant.project.as_str(), "kie"].as_slice(), below].concat();
-    let body = if body.is_null() { String::new() } else { body.to_string() };
-    let request = RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let request =
+        RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
     let answered = Box::pin(node.registry.answer(request)).await;
     let body: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
     let code = match answered.status {
@@ -131,11 +218,21 @@ async fn ask(node: &NodeContext, tenant: &Tenant, verb: Verb, below: &[&str], bo
         status if status.is_client_error() => ApiCode::BadRequest,
         _other => ApiCode::Unavailable,
     };
-    Err(ApiError::new(code, format!("kie: {}", body["detail"].as_str().unwrap_or("the request has failed"))))
+    Err(ApiError::new(
+        code,
+        format!(
+            "kie: {}",
+            body["detail"].as_str().unwrap_or("the request has failed")
+        ),
+    ))
 }
 
 fn line(value: KieOverview) -> SettingLine {
-    let labels: Vec<_> = value.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let labels: Vec<_> = value
+        .labels
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
     SettingLine {
         domain: value.tenant.domain,
         project: value.tenant.project,

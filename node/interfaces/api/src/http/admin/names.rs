@@ -6,7 +6,9 @@ use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_pubsub_server::broker::TopicFilter;
 use callboard_registry_core::RegistryRequest;
-use callboard_registry_core::names::{self, OwnedKind, OwnedName, OwnedNameLine, OwnerChange, OwnerEdit, OwnerReason};
+use callboard_registry_core::names::{
+    self, OwnedKind, OwnedName, OwnedNameLine, OwnerChange, OwnerEdit, OwnerReason,
+};
 use http::StatusCode;
 
 use super::errors::{try_later, unavailable};
@@ -17,21 +19,38 @@ use crate::context::NodeContext;
 pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer, ApiError> {
     let limit = request.limit.0;
     let after = cursor_parts(request.after.as_deref())?;
-    let lines = read_rows(node, |rows| names::list(rows, request.namespace.as_deref(), after, limit)).await?;
+    let lines = read_rows(node, |rows| {
+        names::list(rows, request.namespace.as_deref(), after, limit)
+    })
+    .await?;
     let last = lines.last().filter(|_| lines.len() == limit);
     let next = last.map(|line| cursor(&[&line.namespace, &line.kind, &line.name]));
-    Ok(NamesAnswer { names: lines.into_iter().map(ownership).collect(), next, enforced: node.registry.names().is_on() })
+    Ok(NamesAnswer {
+        names: lines.into_iter().map(ownership).collect(),
+        next,
+        enforced: node.registry.names().is_on(),
+    })
 }
 
 pub async fn share(node: &NodeContext, request: ShareName) -> Result<NameOwnership, ApiError> {
     let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
-    let change = OwnerChange { namespace, name, app_id: request.app, edit: OwnerEdit::Share };
+    let change = OwnerChange {
+        namespace,
+        name,
+        app_id: request.app,
+        edit: OwnerEdit::Share,
+    };
     commit(node, change.request(clock::wall().as_secs())).await
 }
 
 pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwnership, ApiError> {
     let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
-    let change = OwnerChange { namespace, name, app_id: request.app, edit: OwnerEdit::Move };
+    let change = OwnerChange {
+        namespace,
+        name,
+        app_id: request.app,
+        edit: OwnerEdit::Move,
+    };
     commit(node, change.request(clock::wall().as_secs())).await
 }
 
@@ -39,14 +58,28 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
     let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
-        let filter = TopicFilter { namespace: Some(namespace.clone()), ..TopicFilter::default() };
+        let filter = TopicFilter {
+            namespace: Some(namespace.clone()),
+            ..TopicFilter::default()
+        };
         let listed = node.broker.topics(filter).await.map_err(unavailable)?;
-        if let Some(line) = listed.topics.iter().find(|line| line.groups.iter().any(|known| known.group == name.text)) {
-            let why = format!("the topic {:?} has this group: run `callboard topics remove-group` first", line.topic);
+        if let Some(line) = listed
+            .topics
+            .iter()
+            .find(|line| line.groups.iter().any(|known| known.group == name.text))
+        {
+            let why = format!(
+                "the topic {:?} has this group: run `callboard topics remove-group` first",
+                line.topic
+            );
             return Err(ApiError::new(ApiCode::Conflict, why));
         }
     }
-    commit(node, names::free_request(&namespace, &name, clock::wall().as_secs())).await
+    commit(
+        node,
+        names::free_request(&namespace, &name, clock::wall().as_secs()),
+    )
+    .await
 }
 
 /// The namespace and the name in a request.
@@ -57,29 +90,52 @@ fn name_of(
     name: &str,
 ) -> Result<(String, OwnedName), ApiError> {
     let kind = OwnedKind::of_word(kind);
-    let kind = kind.ok_or_else(|| ApiError::bad_request("kind is actor-type, consumer-group or service"))?;
+    let kind =
+        kind.ok_or_else(|| ApiError::bad_request("kind is actor-type, consumer-group or service"))?;
     let namespace = namespace.as_deref().unwrap_or(&node.config.namespace);
-    Ok((namespace.to_owned(), node.registry.names().name(namespace, kind, name)))
+    Ok((
+        namespace.to_owned(),
+        node.registry.names().name(namespace, kind, name),
+    ))
 }
 
-fn ownership(OwnedNameLine { namespace, kind, name, apps, reason }: OwnedNameLine) -> NameOwnership {
+fn ownership(
+    OwnedNameLine {
+        namespace,
+        kind,
+        name,
+        apps,
+        reason,
+    }: OwnedNameLine,
+) -> NameOwnership {
     let reason = match reason {
         OwnerReason::Operator => "operator",
         OwnerReason::AppId => "app-id",
         OwnerReason::Component => "component",
         OwnerReason::FirstUse => "first-use",
     };
-    NameOwnership { namespace, kind, name, apps: apps.into_iter().collect(), reason: reason.to_owned() }
+    NameOwnership {
+        namespace,
+        kind,
+        name,
+        apps: apps.into_iter().collect(),
+        reason: reason.to_owned(),
+    }
 }
 
 async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<NameOwnership, ApiError> {
     let answered = node.registry.answer(request).await;
     let text = String::from_utf8_lossy(&answered.body).into_owned();
     match answered.status {
-        StatusCode::OK => serde_json::from_str(&text).map(ownership).map_err(try_later),
+        StatusCode::OK => serde_json::from_str(&text)
+            .map(ownership)
+            .map_err(try_later),
         StatusCode::BAD_REQUEST => Err(ApiError::bad_request(text)),
         StatusCode::NOT_FOUND => Err(ApiError::new(ApiCode::NotFound, text)),
         StatusCode::CONFLICT => Err(ApiError::new(ApiCode::Conflict, text)),
-        _ => Err(ApiError::new(ApiCode::Unavailable, format!("the owners may not be changed yet: {text}"))),
+        _ => Err(ApiError::new(
+            ApiCode::Unavailable,
+            format!("the owners may not be changed yet: {text}"),
+        )),
     }
 }

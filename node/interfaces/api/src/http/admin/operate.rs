@@ -1,20 +1,23 @@
 //! Requests about the cluster itself: its nodes and partitions, and the removal of nodes.
 //!
-//! Each node can answer for the whole cluster. The answer names the nodes that are up but did not answer.
+//! Each node can answer for the whole cluster. The answer names the nodes that are up but did not
+//! answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_admin::cluster::{
-    BackupAge, DepartureAnswer, GroupLabel, KeysAnswer, ListedCopy, ListedGroup, ListedMove, ListedNode, ListedNodeApp,
-    ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedProblem, ListedTransfer, ListedTransferStage, MovedSeat,
-    MovesAnswer, NodeMention, NodeTally, NodesAnswer, PartitionTally, PartitionsAnswer, RecoveryAnswer, RecoveryNode,
-    ReplicasAnswer, StatusAnswer, SurvivingCopy,
+    BackupAge, DepartureAnswer, GroupLabel, KeysAnswer, ListedCopy, ListedGroup, ListedMove,
+    ListedNode, ListedNodeApp, ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedProblem,
+    ListedTransfer, ListedTransferStage, MovedSeat, MovesAnswer, NodeMention, NodeTally,
+    NodesAnswer, PartitionTally, PartitionsAnswer, RecoveryAnswer, RecoveryNode, ReplicasAnswer,
+    StatusAnswer, SurvivingCopy,
 };
 use callboard_admin::parameters::AcceptedLoss;
 use callboard_admin::requests::{
-    CheckReady, DrainNode, GetReplicas, GetStatus, LeaveCluster, ListMoves, ListNodes, ListPartitions, RecoverCluster,
-    RemoveNode, RotateKeys, RotateTokens, SetReplicas, SplitPartitions,
+    CheckReady, DrainNode, GetReplicas, GetStatus, LeaveCluster, ListMoves, ListNodes,
+    ListPartitions, RecoverCluster, RemoveNode, RotateKeys, RotateTokens, SetReplicas,
+    SplitPartitions,
 };
 use callboard_backup::continuous_backup::{self, BackupReport};
 use callboard_cluster::departure::{Error, RemainingData};
@@ -22,8 +25,8 @@ use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuestion};
 use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{
-    ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, TransferLine,
-    group_name,
+    ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine,
+    ReplicaSeat, TransferLine, group_name,
 };
 use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, partition_count, recovery};
 use callboard_http::error::{ApiCode, ApiError};
@@ -42,7 +45,10 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
     let backups = continuous_backup::reports(&node.cluster.questions);
     let (survey, backups) = futures_util::future::join(node.cluster.survey(), backups).await;
     let summary = survey.summary();
-    let backups: Vec<_> = continuous_backup::summarize(backups).into_iter().map(backup_age).collect();
+    let backups: Vec<_> = continuous_backup::summarize(backups)
+        .into_iter()
+        .map(backup_age)
+        .collect();
     let problems = problems(node, &survey).await;
     let settings = survey.state.settings.as_ref();
     Ok(StatusAnswer {
@@ -62,13 +68,20 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         },
         partitions: PartitionTally {
             total: summary.partitions,
-            splitting_to: Some(summary.target_partitions).filter(|target| *target > summary.partitions),
+            splitting_to: Some(summary.target_partitions)
+                .filter(|target| *target > summary.partitions),
             unowned: summary.unowned.iter().copied().map(group_label).collect(),
-            without_quorum: summary.without_quorum.iter().copied().map(group_label).collect(),
+            without_quorum: summary
+                .without_quorum
+                .iter()
+                .copied()
+                .map(group_label)
+                .collect(),
         },
         replicas: settings.map(|settings| settings.replicas),
         ephemeral: settings.is_some_and(|settings| settings.ephemeral),
-        shared_store: summary.storage == 1 && survey.nodes().iter().any(|line| line.has_shared_store),
+        shared_store: summary.storage == 1
+            && survey.nodes().iter().any(|line| line.has_shared_store),
         moves: summary.moves,
         transfers: transfers(&survey),
         may_fail: summary.may_fail,
@@ -91,46 +104,103 @@ async fn problems(node: &NodeContext, survey: &ClusterSurvey) -> Vec<ListedProbl
         since: problem.since.map(rfc3339).unwrap_or_default(),
         count: problem.count,
     };
-    node.cluster.problems(survey).await.into_iter().map(listed).collect()
+    node.cluster
+        .problems(survey)
+        .await
+        .into_iter()
+        .map(listed)
+        .collect()
 }
 
 fn backup_age(report: BackupReport) -> BackupAge {
     let age_seconds = report.age.map(|age| age.as_secs());
-    BackupAge { to: report.to, encrypted: report.is_encrypted, age_seconds, full_percent: report.base_percent }
+    BackupAge {
+        to: report.to,
+        encrypted: report.is_encrypted,
+        age_seconds,
+        full_percent: report.base_percent,
+    }
 }
 
 pub async fn nodes(node: &NodeContext, request: ListNodes) -> Result<NodesAnswer, ApiError> {
     let sizes = async {
-        if request.sizes { node.cluster.questions.ask_all(&DiskUsageQuestion).await.answers } else { BTreeMap::new() }
+        if request.sizes {
+            node.cluster
+                .questions
+                .ask_all(&DiskUsageQuestion)
+                .await
+                .answers
+        } else {
+            BTreeMap::new()
+        }
     };
     let (survey, sizes) = futures_util::future::join(node.cluster.survey(), sizes).await;
     let summary = survey.summary();
-    let lines: Vec<_> = survey.nodes().iter().map(|line| listed_node(&survey, line, &sizes)).collect();
+    let lines: Vec<_> = survey
+        .nodes()
+        .iter()
+        .map(|line| listed_node(&survey, line, &sizes))
+        .collect();
     let problems = problems(node, &survey).await;
-    Ok(NodesAnswer { nodes: lines, storage_nodes: summary.storage, may_fail: summary.may_fail, problems })
+    Ok(NodesAnswer {
+        nodes: lines,
+        storage_nodes: summary.storage,
+        may_fail: summary.may_fail,
+        problems,
+    })
 }
 
-pub async fn partitions(node: &NodeContext, _: ListPartitions) -> Result<PartitionsAnswer, ApiError> {
+pub async fn partitions(
+    node: &NodeContext,
+    _: ListPartitions,
+) -> Result<PartitionsAnswer, ApiError> {
     let survey = node.cluster.survey().await;
-    let lines: Vec<_> = survey.partitions().iter().map(|line| listed_group(&survey, line)).collect();
-    let silent: Vec<_> = survey.silent.iter().map(|node| named(&survey, *node)).collect();
+    let lines: Vec<_> = survey
+        .partitions()
+        .iter()
+        .map(|line| listed_group(&survey, line))
+        .collect();
+    let silent: Vec<_> = survey
+        .silent
+        .iter()
+        .map(|node| named(&survey, *node))
+        .collect();
     let meta = listed_group(&survey, &survey.meta());
     let registry = survey.registry().map(|line| listed_group(&survey, &line));
-    Ok(PartitionsAnswer { partitions: lines, meta, registry, silent })
+    Ok(PartitionsAnswer {
+        partitions: lines,
+        meta,
+        registry,
+        silent,
+    })
 }
 
-pub async fn split_partitions(node: &NodeContext, request: SplitPartitions) -> Result<(), ApiError> {
-    partition_count::set(&node.cluster.joined.meta, request.count).await.map_err(|error| match error {
-        partition_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
-        partition_count::Error::Fewer(_) => ApiError::new(ApiCode::Conflict, error.to_string()),
-        partition_count::Error::NoLeader(_) => ApiError::new(ApiCode::Unavailable, error.to_string()),
-    })
+pub async fn split_partitions(
+    node: &NodeContext,
+    request: SplitPartitions,
+) -> Result<(), ApiError> {
+    partition_count::set(&node.cluster.joined.meta, request.count)
+        .await
+        .map_err(|error| match error {
+            partition_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
+            partition_count::Error::Fewer(_) => ApiError::new(ApiCode::Conflict, error.to_string()),
+            partition_count::Error::NoLeader(_) => {
+                ApiError::new(ApiCode::Unavailable, error.to_string())
+            }
+        })
 }
 
 pub async fn moves(node: &NodeContext, _: ListMoves) -> Result<MovesAnswer, ApiError> {
     let survey = node.cluster.survey().await;
-    let lines: Vec<_> = survey.moves().iter().map(|line| listed_move(&survey, line)).collect();
-    Ok(MovesAnswer { moves: lines, transfers: transfers(&survey) })
+    let lines: Vec<_> = survey
+        .moves()
+        .iter()
+        .map(|line| listed_move(&survey, line))
+        .collect();
+    Ok(MovesAnswer {
+        moves: lines,
+        transfers: transfers(&survey),
+    })
 }
 
 pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
@@ -139,7 +209,8 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
         NodePhase::Draining => return Err(try_later("the node is stopping")),
         NodePhase::Outbound | NodePhase::Ready => {}
     }
-    // With the shared store, this node is a gateway, and the copies of this process belong to the store's node.
+    // With the shared store, this node is a gateway, and the copies of this process belong to the
+    // store's node.
     let unready = async {
         match &node.shared {
             Some(shared) => shared.why_unready(READY_TIMEOUT).await,
@@ -148,14 +219,19 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
     };
     let current_sync = || {
         let store = node.shared.as_ref().and_then(SharedStore::node);
-        store.as_ref().map_or(&node.cluster, |store| &store.member).joined.groups().current_sync()
+        store
+            .as_ref()
+            .map_or(&node.cluster, |store| &store.member)
+            .joined
+            .groups()
+            .current_sync()
     };
     match futures_util::future::join(unready, node.actors.prove(READY_TIMEOUT)).await {
         (Some(why), _) => Err(try_later(why)),
         (None, Ok(_)) => Ok(()),
-        (None, Err(error)) if current_sync() >= SLOW_SYNC => {
-            Err(try_later(format!("the disk of this node hangs or is slow: {error}")))
-        }
+        (None, Err(error)) if current_sync() >= SLOW_SYNC => Err(try_later(format!(
+            "the disk of this node hangs or is slow: {error}"
+        ))),
         (None, Err(error)) => Err(try_later(error)),
     }
 }
@@ -175,15 +251,32 @@ pub async fn drain(node: &NodeContext, request: DrainNode) -> Result<DepartureAn
 /// Only its own process can give up a shared store, so such a node is refused.
 async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, ApiError> {
     let survey = node.cluster.survey().await;
-    let line = survey.nodes().into_iter().find(|line| line.node.to_string() == id);
-    let line = line.ok_or_else(|| ApiError::new(ApiCode::NotFound, "the cluster has no node with this id"))?;
+    let line = survey
+        .nodes()
+        .into_iter()
+        .find(|line| line.node.to_string() == id);
+    let line = line
+        .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the cluster has no node with this id"))?;
     let is_shared = line.has_shared_store || line.name == SHARED_STORE;
     if is_shared || line.role != StoredRole::Storage || line.state == NodeState::Down {
-        let why = "only a storage node that is up and has a store of its own can be drained from another node";
+        let why = "only a storage node that is up and has a store of its own can be drained from \
+                   another node";
         return Err(ApiError::new(ApiCode::Conflict, why));
     }
-    node.cluster.begin_drain_of(line.node).await.map_err(refused)?;
-    Ok(progress(&RemainingData { held: line.holds, led: line.leads, placed: line.holds, turns: 0, left: false }, false))
+    node.cluster
+        .begin_drain_of(line.node)
+        .await
+        .map_err(refused)?;
+    Ok(progress(
+        &RemainingData {
+            held: line.holds,
+            led: line.leads,
+            placed: line.holds,
+            turns: 0,
+            left: false,
+        },
+        false,
+    ))
 }
 
 /// Hands the store that this machine's nodes share to another process.
@@ -196,13 +289,19 @@ async fn give_up_store(node: &NodeContext, wait: Duration) -> Result<(), ApiErro
 
 pub async fn leave(node: &NodeContext, request: LeaveCluster) -> Result<DepartureAnswer, ApiError> {
     let wait = Duration::from_secs(request.wait.0);
-    if request.node.is_some_and(|id| id.as_str() != node.cluster.joined.node().to_string()) {
-        let why =
-            "node is not the id of this node. Send leave to the node that is to leave; for a dead one, use remove";
+    if request
+        .node
+        .is_some_and(|id| id.as_str() != node.cluster.joined.node().to_string())
+    {
+        let why = "node is not the id of this node. Send leave to the node that is to leave; for \
+                   a dead one, use remove";
         return Err(ApiError::new(ApiCode::Conflict, why));
     }
     give_up_store(node, wait).await?;
-    node.cluster.begin_leave(node.shutdown().graceful.clone()).await.map_err(refused)?;
+    node.cluster
+        .begin_leave(node.shutdown().graceful.clone())
+        .await
+        .map_err(refused)?;
     let holding = node.cluster.drained(wait).await;
     Ok(progress(&holding, holding.left))
 }
@@ -210,42 +309,80 @@ pub async fn leave(node: &NodeContext, request: LeaveCluster) -> Result<Departur
 pub async fn remove(node: &NodeContext, request: RemoveNode) -> Result<DepartureAnswer, ApiError> {
     let wait = Duration::from_secs(request.wait.0);
     let id = request.node.as_str();
-    let dead = node.cluster.joined.meta.state().nodes.keys().copied().find(|known| known.to_string() == id);
+    let dead = node
+        .cluster
+        .joined
+        .meta
+        .state()
+        .nodes
+        .keys()
+        .copied()
+        .find(|known| known.to_string() == id);
     let unknown = || ApiError::new(ApiCode::NotFound, "the cluster has no node with this id");
     let holding = node.cluster.remove(dead.ok_or_else(unknown)?, wait).await;
-    let holding =
-        holding.map_err(|error| if matches!(error, Error::Unregistered) { unknown() } else { refused(error) })?;
+    let holding = holding.map_err(|error| {
+        if matches!(error, Error::Unregistered) {
+            unknown()
+        } else {
+            refused(error)
+        }
+    })?;
     Ok(progress(&holding, holding.left))
 }
 
 pub async fn replicas(node: &NodeContext, _: GetReplicas) -> Result<ReplicasAnswer, ApiError> {
-    let ReplicaProgress { wanted, possible, partitions, changing } =
-        ReplicaProgress::of(&node.cluster.joined.meta.state());
-    Ok(ReplicasAnswer { replicas: wanted, possible, partitions, changing })
+    let ReplicaProgress {
+        wanted,
+        possible,
+        partitions,
+        changing,
+    } = ReplicaProgress::of(&node.cluster.joined.meta.state());
+    Ok(ReplicasAnswer {
+        replicas: wanted,
+        possible,
+        partitions,
+        changing,
+    })
 }
 
-pub async fn set_replicas(node: &NodeContext, request: SetReplicas) -> Result<ReplicasAnswer, ApiError> {
+pub async fn set_replicas(
+    node: &NodeContext,
+    request: SetReplicas,
+) -> Result<ReplicasAnswer, ApiError> {
     let count = request.count;
     if count == 1 && request.accept.as_deref() != Some("one-copy") {
         return Err(ApiError::bad_request(
-            "with one copy, a lost disk loses data. If you want that, give --accept-one-copy, or accept=one-copy",
+            "with one copy, a lost disk loses data. If you want that, give --accept-one-copy, or \
+             accept=one-copy",
         ));
     }
-    replica_count::set(&node.cluster, count).await.map_err(|error| match error {
-        replica_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
-        replica_count::Error::NodesDown(_) => ApiError::new(ApiCode::Conflict, error.to_string()),
-        replica_count::Error::NoLeader(_) => ApiError::new(ApiCode::Unavailable, error.to_string()),
-    })?;
+    replica_count::set(&node.cluster, count)
+        .await
+        .map_err(|error| match error {
+            replica_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
+            replica_count::Error::NodesDown(_) => {
+                ApiError::new(ApiCode::Conflict, error.to_string())
+            }
+            replica_count::Error::NoLeader(_) => {
+                ApiError::new(ApiCode::Unavailable, error.to_string())
+            }
+        })?;
     replicas(node, GetReplicas {}).await
 }
 
-pub async fn recover(node: &NodeContext, request: RecoverCluster) -> Result<RecoveryAnswer, ApiError> {
+pub async fn recover(
+    node: &NodeContext,
+    request: RecoverCluster,
+) -> Result<RecoveryAnswer, ApiError> {
     let accepted = request.accept == Some(AcceptedLoss::DataLoss);
     let cluster = &node.cluster;
     let losses = if accepted {
         let member = cluster.clone();
-        // If the operator's command ends early, the nodes must not stop halfway: some would have begun, others not.
-        node.tasks().carry("recover", async move { member.recover().await }).await
+        // If the operator's command ends early, the nodes must not stop halfway: some would have
+        // begun, others not.
+        node.tasks()
+            .carry("recover", async move { member.recover().await })
+            .await
     } else {
         cluster.losses().await
     };
@@ -259,8 +396,10 @@ pub async fn recover(node: &NodeContext, request: RecoverCluster) -> Result<Reco
             address: record.map(|one| one.address.clone()),
         }
     };
-    let alone =
-        losses.alone.iter().map(|(group, (id, _))| SurvivingCopy { partition: group_label(*group), node: named(id) });
+    let alone = losses.alone.iter().map(|(group, (id, _))| SurvivingCopy {
+        partition: group_label(*group),
+        node: named(id),
+    });
     Ok(RecoveryAnswer {
         begun: accepted,
         generation: losses.recovery_generation,
@@ -275,27 +414,36 @@ pub async fn keys(node: &NodeContext, _: RotateKeys) -> Result<KeysAnswer, ApiEr
     let version = node.cluster.change_keys().await.map_err(|error| {
         let code = match error {
             keyring::Error::Open | keyring::Error::Rejected(_) => ApiCode::Conflict,
-            keyring::Error::Behind(_) | keyring::Error::NoLeader(_) | keyring::Error::Late => ApiCode::Unavailable,
+            keyring::Error::Behind(_) | keyring::Error::NoLeader(_) | keyring::Error::Late => {
+                ApiCode::Unavailable
+            }
         };
         ApiError::new(code, error.to_string())
     })?;
     Ok(KeysAnswer { version })
 }
 
-/// Replaces the tokens of operators. The answer does not have the new ones: they are in the files of storage nodes.
+/// Replaces the tokens of operators. The answer does not have the new ones: they are in the files
+/// of storage nodes.
 pub async fn tokens(node: &NodeContext, _: RotateTokens) -> Result<(), ApiError> {
-    node.cluster.operator_tokens.rotate().await.map_err(|error| {
-        let code = match error {
-            operators::Error::NotWanted => ApiCode::Conflict,
-            operators::Error::Unconfirmed(_) => ApiCode::Unavailable,
-        };
-        ApiError::new(code, error.to_string())
-    })
+    node.cluster
+        .operator_tokens
+        .rotate()
+        .await
+        .map_err(|error| {
+            let code = match error {
+                operators::Error::NotWanted => ApiCode::Conflict,
+                operators::Error::Unconfirmed(_) => ApiCode::Unavailable,
+            };
+            ApiError::new(code, error.to_string())
+        })
 }
 
 fn unrecovered(error: recovery::Error) -> ApiError {
     let code = match error {
-        recovery::Error::Unharmed | recovery::Error::Ephemeral | recovery::Error::NoRegistry(_) => ApiCode::Conflict,
+        recovery::Error::Unharmed | recovery::Error::Ephemeral | recovery::Error::NoRegistry(_) => {
+            ApiCode::Conflict
+        }
         recovery::Error::Silent(_)
         | recovery::Error::Begun
         | recovery::Error::Refused { .. }
@@ -305,37 +453,73 @@ fn unrecovered(error: recovery::Error) -> ApiError {
 }
 
 fn progress(holding: &RemainingData, done: bool) -> DepartureAnswer {
-    let RemainingData { held, led, placed, left, .. } = *holding;
-    DepartureAnswer { done, held, led, placed, left }
+    let RemainingData {
+        held,
+        led,
+        placed,
+        left,
+        ..
+    } = *holding;
+    DepartureAnswer {
+        done,
+        held,
+        led,
+        placed,
+        left,
+    }
 }
 
 fn refused(error: Error) -> ApiError {
     let code = match error {
-        Error::Last | Error::NoHeir | Error::Runs | Error::NoMajority | Error::Rejected(_) => ApiCode::Conflict,
-        Error::Unfit | Error::StillHeard | Error::Unregistered | Error::NoLeader(_) => ApiCode::Unavailable,
+        Error::Last | Error::NoHeir | Error::Runs | Error::NoMajority | Error::Rejected(_) => {
+            ApiCode::Conflict
+        }
+        Error::Unfit | Error::StillHeard | Error::Unregistered | Error::NoLeader(_) => {
+            ApiCode::Unavailable
+        }
     };
     ApiError::new(code, error.to_string())
 }
 
 fn named(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
-    NodeMention { id: survey.process_of(node).to_string(), name: survey.name(node) }
+    NodeMention {
+        id: survey.process_of(node).to_string(),
+        name: survey.name(node),
+    }
 }
 
 /// A partition is shown as its number.
 fn group_label(group: GroupId) -> GroupLabel {
     match group {
         GroupId::Meta => GroupLabel::Name(group_name(group)),
-        GroupId::Partition(partition) if !partition.holds_actors() => GroupLabel::Name(group_name(group)),
+        GroupId::Partition(partition) if !partition.holds_actors() => {
+            GroupLabel::Name(group_name(group))
+        }
         GroupId::Partition(partition) => GroupLabel::Number(partition.0),
     }
 }
 
 /// The disk with the replicas of a node. With a shared store, that is the disk of the store.
-fn disk(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId, DiskUsage>) -> Option<ListedNodeDisk> {
+fn disk(
+    survey: &ClusterSurvey,
+    line: &NodeLine,
+    sizes: &BTreeMap<NodeId, DiskUsage>,
+) -> Option<ListedNodeDisk> {
     let is_its_store = |node: &NodeId| *node != line.node && survey.process_of(*node) == line.node;
-    let store = if line.has_shared_store { survey.reports.keys().copied().find(is_its_store)? } else { line.node };
-    let sync = survey.reports.get(&store).filter(|_| line.role == StoredRole::Storage)?.slowest_sync;
-    let nearly_full = survey.view.node(store).is_some_and(|report| report.disk_short);
+    let store = if line.has_shared_store {
+        survey.reports.keys().copied().find(is_its_store)?
+    } else {
+        line.node
+    };
+    let sync = survey
+        .reports
+        .get(&store)
+        .filter(|_| line.role == StoredRole::Storage)?
+        .slowest_sync;
+    let nearly_full = survey
+        .view
+        .node(store)
+        .is_some_and(|report| report.disk_short);
     Some(ListedNodeDisk {
         nearly_full,
         slow: sync >= SLOW_SYNC,
@@ -345,7 +529,11 @@ fn disk(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId, DiskUs
     })
 }
 
-fn listed_node(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId, DiskUsage>) -> ListedNode {
+fn listed_node(
+    survey: &ClusterSurvey,
+    line: &NodeLine,
+    sizes: &BTreeMap<NodeId, DiskUsage>,
+) -> ListedNode {
     ListedNode {
         id: line.node.to_string(),
         name: survey.name(line.node),
@@ -362,7 +550,10 @@ fn listed_node(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId,
         },
         this: line.is_this,
         shared_store: line.has_shared_store,
-        app: line.app.as_ref().map(|app| ListedNodeApp { id: app.id.to_string(), healthy: app.healthy }),
+        app: line.app.as_ref().map(|app| ListedNodeApp {
+            id: app.id.to_string(),
+            healthy: app.healthy,
+        }),
         types: line.types.clone(),
         leads: line.leads,
         holds: line.holds,
@@ -401,20 +592,35 @@ fn listed_group(survey: &ClusterSurvey, line: &GroupLine) -> ListedGroup {
 fn listed_move(survey: &ClusterSurvey, line: &MoveLine) -> ListedMove {
     let moved = |(node, at): &(NodeId, ReplicaSeat)| {
         let NodeMention { id, name } = named(survey, *node);
-        MovedSeat { id, name, seat: seat(*at).to_owned() }
+        MovedSeat {
+            id,
+            name,
+            seat: seat(*at).to_owned(),
+        }
     };
     ListedMove {
         partition: group_label(line.group),
         version: line.version,
         settled: line.settled,
-        from: line.from.as_ref().map(|seats| seats.iter().map(moved).collect()),
-        to: line.to.as_ref().map(|seats| seats.iter().map(moved).collect()),
+        from: line
+            .from
+            .as_ref()
+            .map(|seats| seats.iter().map(moved).collect()),
+        to: line
+            .to
+            .as_ref()
+            .map(|seats| seats.iter().map(moved).collect()),
         since: line.since.map(rfc3339),
     }
 }
 
 fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
-    let listed = |TransferLine { group, from, to, progress }| ListedTransfer {
+    let listed = |TransferLine {
+                      group,
+                      from,
+                      to,
+                      progress,
+                  }| ListedTransfer {
         partition: group_label(group),
         from: named(survey, from),
         to: named(survey, to),
@@ -424,7 +630,9 @@ fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
         },
         done: progress.done,
         total: progress.total,
-        seconds_left: progress.time_left.map(|left| left.as_secs_f64().ceil() as u64),
+        seconds_left: progress
+            .time_left
+            .map(|left| left.as_secs_f64().ceil() as u64),
         restarts: progress.restarts.map_or(0, |(count, _)| count),
     };
     survey.transfers().into_iter().map(listed).collect()

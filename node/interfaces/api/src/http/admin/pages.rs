@@ -11,15 +11,21 @@ use callboard_types::bucket::{is_of_buckets, namespace_of, namespace_of_apps};
 
 use crate::filtered_scan::AnswerBounds;
 
-/// How many rows are read for one page. If the filter matches few of them, the page ends early with a cursor. So does a
-/// page whose rows are large: see [`PAGE_BYTES`].
+/// How many rows are read for one page. If the filter matches few of them, the page ends early with
+/// a cursor. So does a page whose rows are large: see [`PAGE_BYTES`].
 const MAX_VISITED: usize = 100_000;
 
 pub fn bounds(limit: usize) -> AnswerBounds {
-    AnswerBounds { limit, bytes: PAGE_BYTES, page: limit.max(PageLimit::default().0), visited: MAX_VISITED }
+    AnswerBounds {
+        limit,
+        bytes: PAGE_BYTES,
+        page: limit.max(PageLimit::default().0),
+        visited: MAX_VISITED,
+    }
 }
 
-/// Writes a position in a listing as a JSON array in base64url (RFC 4648, section 5), which a URL need not escape.
+/// Writes a position in a listing as a JSON array in base64url (RFC 4648, section 5), which a URL
+/// need not escape.
 pub fn cursor(parts: &[&str]) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::Value::from(parts).to_string())
 }
@@ -33,7 +39,9 @@ pub fn cursor_parts<const N: usize>(after: Option<&str>) -> Result<Option<[Strin
     let Some(text) = after else { return Ok(None) };
     let json = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;
     let parts: Vec<String> = serde_json::from_slice(&json).map_err(|_| invalid_cursor())?;
-    <[String; N]>::try_from(parts).map(Some).map_err(|_| invalid_cursor())
+    <[String; N]>::try_from(parts)
+        .map(Some)
+        .map_err(|_| invalid_cursor())
 }
 
 pub fn invalid_cursor() -> ApiError {
@@ -49,13 +57,29 @@ pub fn cursor_of<const N: usize>(parts: [String; N]) -> String {
 pub fn cursor_at((actor, key): &ScanPosition) -> String {
     let is_of_store = is_of_buckets(&actor.namespace) && !actor.is_companion();
     let kind = if is_of_store { "store" } else { "actor" };
-    let namespace = if is_of_store { namespace_of_apps(&actor.namespace) } else { &actor.namespace };
-    cursor(&[&*actor.actor_type, &*actor.actor_id, key.as_str(), kind, namespace])
+    let namespace = if is_of_store {
+        namespace_of_apps(&actor.namespace)
+    } else {
+        &actor.namespace
+    };
+    cursor(&[
+        &*actor.actor_type,
+        &*actor.actor_id,
+        key.as_str(),
+        kind,
+        namespace,
+    ])
 }
 
 /// The opposite of [`cursor_at`].
 pub fn position_after(after: Option<&str>) -> Result<Option<ScanPosition>, ApiError> {
-    let Some([actor_type, id, key, kind, namespace]) = cursor_parts::<5>(after)? else { return Ok(None) };
-    let namespace = if kind == "store" { namespace_of(&namespace) } else { namespace };
+    let Some([actor_type, id, key, kind, namespace]) = cursor_parts::<5>(after)? else {
+        return Ok(None);
+    };
+    let namespace = if kind == "store" {
+        namespace_of(&namespace)
+    } else {
+        namespace
+    };
     Ok(Some((ActorKey::new(namespace, actor_type, id), key)))
 }

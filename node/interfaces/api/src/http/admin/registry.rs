@@ -1,14 +1,19 @@
-//! Lists of the service registry, for all tenants. The node reads them from its own copy of the rows.
+//! Lists of the service registry, for all tenants. The node reads them from its own copy of the
+//! rows.
 
 use callboard_admin::cluster::{
-    CatalogueMethodRow, InstancesAnswer, MethodsAnswer, NewRootPassword, RegisteredService, SchemasAnswer,
-    ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
+    CatalogueMethodRow, InstancesAnswer, MethodsAnswer, NewRootPassword, RegisteredService,
+    SchemasAnswer, ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
 };
-use callboard_admin::requests::{ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword};
+use callboard_admin::requests::{
+    ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword,
+};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::answer::Failure;
 use callboard_registry_core::draft::LargeRow;
-use callboard_registry_core::listing::{ListingPage, RegistryListing, SchemaOverview, ServiceIdentity};
+use callboard_registry_core::listing::{
+    ListingPage, RegistryListing, SchemaOverview, ServiceIdentity,
+};
 use callboard_registry_core::store::RowStore;
 use callboard_registry_server::RootPasswordError;
 
@@ -19,9 +24,24 @@ use crate::context::NodeContext;
 /// A page of methods ends with the contract at which it has read this many bytes.
 const METHOD_BYTES: usize = 1 << 20;
 
-pub async fn services(node: &NodeContext, request: ListServices) -> Result<ServicesAnswer, ApiError> {
-    let ListServices { domain, project, service, limit, after } = request;
-    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+pub async fn services(
+    node: &NodeContext,
+    request: ListServices,
+) -> Result<ServicesAnswer, ApiError> {
+    let ListServices {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = request;
+    let listing = RegistryListing {
+        domain,
+        project,
+        service,
+        after: cursor_parts(after.as_deref())?,
+        limit: limit.0,
+    };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.services(rows)).await?;
     let rows = rows.into_iter().map(|row| RegisteredService {
         service: label(row.service),
@@ -30,12 +50,30 @@ pub async fn services(node: &NodeContext, request: ListServices) -> Result<Servi
         registered_by: row.registered_by,
         catalogue_app_id: row.catalogue_app_id,
     });
-    Ok(ServicesAnswer { services: rows.collect(), next: next.map(cursor_of) })
+    Ok(ServicesAnswer {
+        services: rows.collect(),
+        next: next.map(cursor_of),
+    })
 }
 
-pub async fn instances(node: &NodeContext, request: ListInstances) -> Result<InstancesAnswer, ApiError> {
-    let ListInstances { domain, project, service, limit, after } = request;
-    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+pub async fn instances(
+    node: &NodeContext,
+    request: ListInstances,
+) -> Result<InstancesAnswer, ApiError> {
+    let ListInstances {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = request;
+    let listing = RegistryListing {
+        domain,
+        project,
+        service,
+        after: cursor_parts(after.as_deref())?,
+        limit: limit.0,
+    };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.instances(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceInstanceRow {
         service: label(row.service),
@@ -44,12 +82,27 @@ pub async fn instances(node: &NodeContext, request: ListInstances) -> Result<Ins
         status: row.status,
         endpoints: row.endpoints,
     });
-    Ok(InstancesAnswer { instances: rows.collect(), next: next.map(cursor_of) })
+    Ok(InstancesAnswer {
+        instances: rows.collect(),
+        next: next.map(cursor_of),
+    })
 }
 
 pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<SchemasAnswer, ApiError> {
-    let ListSchemas { domain, project, service, limit, after } = request;
-    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListSchemas {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = request;
+    let listing = RegistryListing {
+        domain,
+        project,
+        service,
+        after: cursor_parts(after.as_deref())?,
+        limit: limit.0,
+    };
     let ListingPage { rows, next } = read_rows(node, |rows| listing.schemas(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceSchemaRow {
         service: label(row.service),
@@ -57,20 +110,41 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
         size: row.size,
         summary: row.summary,
     });
-    Ok(SchemasAnswer { schemas: rows.collect(), next: next.map(cursor_of) })
+    Ok(SchemasAnswer {
+        schemas: rows.collect(),
+        next: next.map(cursor_of),
+    })
 }
 
 pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<MethodsAnswer, ApiError> {
-    let ListMethods { domain, project, service, limit, after } = request;
-    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListMethods {
+        domain,
+        project,
+        service,
+        limit,
+        after,
+    } = request;
+    let listing = RegistryListing {
+        domain,
+        project,
+        service,
+        after: cursor_parts(after.as_deref())?,
+        limit: limit.0,
+    };
     let ListingPage { rows, mut next } = read_rows(node, |rows| listing.schemas(rows)).await?;
     let mut methods = Vec::new();
     let mut bytes = 0;
     for contract in &rows {
-        let Some(key) = contract.methods_key() else { continue };
+        let Some(key) = contract.methods_key() else {
+            continue;
+        };
         let row = node.registry.read_large(key).await;
-        let row = row.ok_or_else(|| ApiError::new(ApiCode::Unavailable, "no replica of the registry answers"))?;
-        let LargeRow::Found { value, .. } = row else { continue };
+        let row = row.ok_or_else(|| {
+            ApiError::new(ApiCode::Unavailable, "no replica of the registry answers")
+        })?;
+        let LargeRow::Found { value, .. } = row else {
+            continue;
+        };
         methods.extend(method_rows(contract, &value)?);
         bytes += value.len();
         if bytes >= METHOD_BYTES {
@@ -78,12 +152,31 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
             break;
         }
     }
-    Ok(MethodsAnswer { methods, next: next.map(cursor_of) })
+    Ok(MethodsAnswer {
+        methods,
+        next: next.map(cursor_of),
+    })
 }
 
 fn label(service: ServiceIdentity) -> ServiceLabel {
-    let ServiceIdentity { domain, project, environment, application, name, version, service_id } = service;
-    ServiceLabel { domain, project, environment, application, name, version, service_id }
+    let ServiceIdentity {
+        domain,
+        project,
+        environment,
+        application,
+        name,
+        version,
+        service_id,
+    } = service;
+    ServiceLabel {
+        domain,
+        project,
+        environment,
+        application,
+        name,
+        version,
+        service_id,
+    }
 }
 
 /// `row`: the row with the methods of the contract.
@@ -92,7 +185,11 @@ fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMet
     let rows = methods.into_iter().map(|method| CatalogueMethodRow {
         service_id: contract.service.service_id.clone(),
         schema: contract.schema.clone(),
-        parameters: method.parameters.iter().map(|one| format!("{}: {}", one.name, one.java_type)).collect(),
+        parameters: method
+            .parameters
+            .iter()
+            .map(|one| format!("{}: {}", one.name, one.java_type))
+            .collect(),
         name: method.name,
         detail: method.detail,
         verbs: method.verbs,
@@ -103,15 +200,22 @@ fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMet
 }
 
 /// Gives the account `root` a new password, without the old one.
-pub async fn root_password(node: &NodeContext, _: SetRootPassword, body: NewRootPassword) -> Result<(), ApiError> {
-    node.registry.reset_root_password(&body.password).await.map_err(|error| {
-        let code = match error {
-            RootPasswordError::Weak(_) => return ApiError::bad_request(error),
-            RootPasswordError::NoRoot => ApiCode::Conflict,
-            RootPasswordError::Unavailable(_) => ApiCode::Unavailable,
-        };
-        ApiError::new(code, error.to_string())
-    })
+pub async fn root_password(
+    node: &NodeContext,
+    _: SetRootPassword,
+    body: NewRootPassword,
+) -> Result<(), ApiError> {
+    node.registry
+        .reset_root_password(&body.password)
+        .await
+        .map_err(|error| {
+            let code = match error {
+                RootPasswordError::Weak(_) => return ApiError::bad_request(error),
+                RootPasswordError::NoRoot => ApiCode::Conflict,
+                RootPasswordError::Unavailable(_) => ApiCode::Unavailable,
+            };
+            ApiError::new(code, error.to_string())
+        })
 }
 
 /// What `read` finds in the rows of this node.
@@ -120,10 +224,14 @@ pub async fn read_rows<T>(
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,
 ) -> Result<T, ApiError> {
     let page = node.registry.read_rows(read).await;
-    page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?.map_err(unreadable)
+    page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?
+        .map_err(unreadable)
 }
 
 fn unreadable(failure: Failure) -> ApiError {
     tracing::error!(?failure, "a row of the registry cannot be read");
-    ApiError::new(ApiCode::Error, "a stored row of the registry cannot be read")
+    ApiError::new(
+        ApiCode::Error,
+        "a stored row of the registry cannot be read",
+    )
 }

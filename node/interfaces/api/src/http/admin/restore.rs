@@ -1,12 +1,14 @@
 //! Begins and ends a restore: changes its mark in the registry, and its hold in the partitions.
 //! [`callboard_registry_core::restore_mark`] has the order of the requests.
 //!
-//! A request that is cut off leaves the mark open, so the same request can finish its work, on any node.
+//! A request that is cut off leaves the mark open, so the same request can finish its work, on any
+//! node.
 
 use bytes::Bytes;
 use callboard_admin::body::RawJson;
 use callboard_admin::requests::{
-    AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget, RecordRestoreProgress, RestoreRegistryRows,
+    AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget, RecordRestoreProgress,
+    RestoreRegistryRows,
 };
 use callboard_base::clock;
 use callboard_dapr::reminder::job;
@@ -29,34 +31,64 @@ pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJs
     let cluster = state.cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = data_of(node).await?.map(str::to_owned);
     let open = restore::mark(&node.registry.rows()).open;
-    RawJson::of(&RestoreTarget { cluster, data, max_partitions: state.partition_map().most(), open })
-        .map_err(unencodable)
+    RawJson::of(&RestoreTarget {
+        cluster,
+        data,
+        max_partitions: state.partition_map().most(),
+        open,
+    })
+    .map_err(unencodable)
 }
 
-pub async fn begin(node: &NodeContext, _: BeginRestore, body: RawJson) -> Result<RawJson, ApiError> {
+pub async fn begin(
+    node: &NodeContext,
+    _: BeginRestore,
+    body: RawJson,
+) -> Result<RawJson, ApiError> {
     let asked: RestoreRequest = body.parse().map_err(ApiError::bad_request)?;
     let floor = floor_above(asked.highest)?;
     let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
         tracing::info!(run = mark.run, "the restore of {} begins", asked.plan);
-        node.actors.set_hold(RestoreHold { run: mark.run, scope: asked.plan.scope() }).await.map_err(try_later)?;
+        node.actors
+            .set_hold(RestoreHold {
+                run: mark.run,
+                scope: asked.plan.scope(),
+            })
+            .await
+            .map_err(try_later)?;
     }
     if phase == Some(RestorePhase::Checking) {
         mark = check_cluster(node, mark.run, &asked).await?;
     }
-    node.actors.raise_revisions(floor).await.map_err(try_later)?;
+    node.actors
+        .raise_revisions(floor)
+        .await
+        .map_err(try_later)?;
     ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
     RawJson::of(&mark).map_err(unencodable)
 }
 
-pub async fn registry_rows(node: &NodeContext, request: RestoreRegistryRows, body: Bytes) -> Result<(), ApiError> {
-    ask_registry(node, restore::rows_request(request.run, body, clock::wall().as_secs())).await?;
+pub async fn registry_rows(
+    node: &NodeContext,
+    request: RestoreRegistryRows,
+    body: Bytes,
+) -> Result<(), ApiError> {
+    ask_registry(
+        node,
+        restore::rows_request(request.run, body, clock::wall().as_secs()),
+    )
+    .await?;
     Ok(())
 }
 
 pub async fn progress(node: &NodeContext, request: RecordRestoreProgress) -> Result<(), ApiError> {
-    change_mark(node, MarkChange::Of(request.run, RunStep::Progress(request.steps))).await?;
+    change_mark(
+        node,
+        MarkChange::Of(request.run, RunStep::Progress(request.steps)),
+    )
+    .await?;
     Ok(())
 }
 
@@ -72,11 +104,20 @@ pub async fn abandon(node: &NodeContext, _: AbandonRestore) -> Result<RawJson, A
 
 /// Refuses a list of stored rows while it would show only a part of a backup.
 pub fn check_hold(node: &NodeContext) -> Result<(), ApiError> {
-    if restore::holds_all(&node.registry.rows()) { Err(try_later(CommandRejection::Restoring)) } else { Ok(()) }
+    if restore::holds_all(&node.registry.rows()) {
+        Err(try_later(CommandRejection::Restoring))
+    } else {
+        Ok(())
+    }
 }
 
-/// Looks at the cluster's data under the hold, so no write can come between this check and the first row.
-async fn check_cluster(node: &NodeContext, run: u64, asked: &RestoreRequest) -> Result<RestoreMark, ApiError> {
+/// Looks at the cluster's data under the hold, so no write can come between this check and the
+/// first row.
+async fn check_cluster(
+    node: &NodeContext,
+    run: u64,
+    asked: &RestoreRequest,
+) -> Result<RestoreMark, ApiError> {
     if let Err(refusal) = asked.check_data(data_of(node).await?) {
         end(node, MarkChange::Of(run, RunStep::Refuse)).await?;
         return Err(ApiError::bad_request(refusal));
@@ -86,17 +127,31 @@ async fn check_cluster(node: &NodeContext, run: u64, asked: &RestoreRequest) -> 
     change_mark(node, MarkChange::Of(run, RunStep::Accept { keeps_topics })).await
 }
 
-/// Ends the restore by this change, and lets the partitions serve. Returns the mark as it was before it was closed.
+/// Ends the restore by this change, and lets the partitions serve. Returns the mark as it was
+/// before it was closed.
 async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
     let mark = change_mark(node, change).await?;
-    let scope = mark.successor().map_or(HoldScope::Released, |next| next.plan.scope());
-    let releases_topics = scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
+    let scope = mark
+        .successor()
+        .map_or(HoldScope::Released, |next| next.plan.scope());
+    let releases_topics =
+        scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
     if releases_topics {
         node.subscriber.aliases().invalidate_all().await;
     }
-    node.actors.set_hold(RestoreHold { run: mark.run, scope }).await.map_err(try_later)?;
+    node.actors
+        .set_hold(RestoreHold {
+            run: mark.run,
+            scope,
+        })
+        .await
+        .map_err(try_later)?;
     if releases_topics {
-        node.subscriber.aliases().separate_restored().await.map_err(try_later)?;
+        node.subscriber
+            .aliases()
+            .separate_restored()
+            .await
+            .map_err(try_later)?;
     }
     change_mark(node, MarkChange::Of(mark.run, RunStep::Close)).await?;
     if let Some(open) = &mark.open {
@@ -122,12 +177,28 @@ async fn data_of(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
     })
 }
 
-/// The rows of shards do not count: an app registers its consumer groups when it starts, also in a new cluster.
+/// The rows of shards do not count: an app registers its consumer groups when it starts, also in a
+/// new cluster.
 async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut first = node.actors.scan_state(None, 1).await.map_err(try_later)?.rows.pop();
-    if first.as_ref().is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE) {
+    let mut first = node
+        .actors
+        .scan_state(None, 1)
+        .await
+        .map_err(try_later)?
+        .rows
+        .pop();
+    if first
+        .as_ref()
+        .is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE)
+    {
         let after = behind_namespace(SHARDS_NAMESPACE);
-        first = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop();
+        first = node
+            .actors
+            .scan_state(Some(after), 1)
+            .await
+            .map_err(try_later)?
+            .rows
+            .pop();
     }
     Ok(first.is_some())
 }
@@ -135,7 +206,14 @@ async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
 /// The jobs of cron bindings do not count: a node makes them when it starts, also in a new cluster.
 async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = None;
-    while let Some((actor, name, _)) = node.actors.scan_reminders(after, 1).await.map_err(try_later)?.rows.pop() {
+    while let Some((actor, name, _)) = node
+        .actors
+        .scan_reminders(after, 1)
+        .await
+        .map_err(try_later)?
+        .rows
+        .pop()
+    {
         if job::app_of(&actor.actor_type).is_none() || !job::is_of_ticks(&name) {
             return Ok(true);
         }
@@ -144,11 +222,19 @@ async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
     Ok(false)
 }
 
-/// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not written it yet.
+/// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not
+/// written it yet.
 async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = before(SHARDS_NAMESPACE, "", "");
     loop {
-        let Some(row) = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop() else {
+        let Some(row) = node
+            .actors
+            .scan_state(Some(after), 1)
+            .await
+            .map_err(try_later)?
+            .rows
+            .pop()
+        else {
             return Ok(false);
         };
         match ShardKey::at(&row.actor) {
@@ -160,7 +246,11 @@ async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
 }
 
 async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
-    let body = ask_registry(node, restore::mark_request(&change, clock::wall().as_secs())).await?;
+    let body = ask_registry(
+        node,
+        restore::mark_request(&change, clock::wall().as_secs()),
+    )
+    .await?;
     serde_json::from_slice(&body).map_err(try_later)
 }
 
@@ -171,6 +261,8 @@ async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<By
     match answer.status {
         status if status.is_success() => Ok(answer.body),
         status if status.is_client_error() => Err(ApiError::bad_request(text)),
-        status => Err(try_later(format_args!("the registry has answered {status}: {text}"))),
+        status => Err(try_later(format_args!(
+            "the registry has answered {status}: {text}"
+        ))),
     }
 }

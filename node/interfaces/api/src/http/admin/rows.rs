@@ -1,7 +1,8 @@
 //! Reads one stored value, or exports rows as JSON lines. It never activates an actor.
 //!
-//! The app id in a key is the one that registered the type first. Without a namespace, a single value is that of this
-//! node's namespace if there is one, else that of the only namespace that has one.
+//! The app id in a key is the one that registered the type first. Without a namespace, a single
+//! value is that of this node's namespace if there is one, else that of the only namespace that has
+//! one.
 
 use std::collections::BTreeSet;
 
@@ -29,30 +30,40 @@ use super::errors::{no_state, unavailable, unencodable};
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, ExportedRows, FilteredRows, NamespaceRows, PrefixRows, RowFilter, StateRowsByPrefix, before,
-    judge_from_start, walk,
+    ActorRows, ExportedRows, FilteredRows, NamespaceRows, PrefixRows, RowFilter, StateRowsByPrefix,
+    before, judge_from_start, walk,
 };
 use crate::http::state::embedded;
 
 /// The fourth part of a cursor that is among the reminders of a list of lines.
 const REMINDER_CURSOR: &str = "reminder";
 
-pub async fn state(node: &NodeContext, request: GetState, role: Option<OperatorRole>) -> Result<StateAnswer, ApiError> {
+pub async fn state(
+    node: &NodeContext,
+    request: GetState,
+    role: Option<OperatorRole>,
+) -> Result<StateAnswer, ApiError> {
     if let Some(prefix) = request.prefix.as_deref() {
         return state_lines(node, prefix, &request, role).await;
     }
-    let key = request.key.as_deref().ok_or_else(|| ApiError::bad_request("key or prefix is missing"))?;
+    let key = request
+        .key
+        .as_deref()
+        .ok_or_else(|| ApiError::bad_request("key or prefix is missing"))?;
     let (app, kind, id, key) = match (request.actor_type.as_deref(), request.id.as_deref()) {
         (Some(kind), Some(id)) => (None, kind, id, key),
         (None, None) => {
             let parts: Vec<&str> = key.split("||").collect();
             let &[app, kind, id, key] = parts.as_slice() else {
-                let why = "key is app||type||id||key; parts that contain || go into type=, id= and key=";
+                let why =
+                    "key is app||type||id||key; parts that contain || go into type=, id= and key=";
                 return Err(ApiError::bad_request(why));
             };
             (Some(app), kind, id, key)
         }
-        (Some(_), None) | (None, Some(_)) => return Err(ApiError::bad_request("type and id go together")),
+        (Some(_), None) | (None, Some(_)) => {
+            return Err(ApiError::bad_request("type and id go together"));
+        }
     };
     let meta = node.actors.meta().borrow().clone();
     let only = request.namespace.as_deref();
@@ -69,12 +80,18 @@ pub async fn state(node: &NodeContext, request: GetState, role: Option<OperatorR
     let mut found_in = Vec::new();
     let mut row = None;
     for namespace in namespaces {
-        let apps = TypeApps { meta: &meta, namespace, own: &node.config.app_id };
+        let apps = TypeApps {
+            meta: &meta,
+            namespace,
+            own: &node.config.app_id,
+        };
         if app.is_some_and(|app| apps.of(kind) != app) {
             continue;
         }
         let actor = ActorKey::new(namespace, kind, id);
-        let Some(value) = node.actors.state(&actor, key).await.map_err(unavailable)? else { continue };
+        let Some(value) = node.actors.state(&actor, key).await.map_err(unavailable)? else {
+            continue;
+        };
         found_in.push(namespace);
         row = Some(listing(&apps, &actor, key, &value, None, role));
         if namespace == own {
@@ -82,7 +99,10 @@ pub async fn state(node: &NodeContext, request: GetState, role: Option<OperatorR
         }
     }
     if found_in.len() > 1 {
-        let why = format!("the namespaces {} have that key; name one with --namespace", found_in.join(", "));
+        let why = format!(
+            "the namespaces {} have that key; name one with --namespace",
+            found_in.join(", ")
+        );
         return Err(ApiError::new(ApiCode::Conflict, why));
     }
     row.map(Box::new).map(StateAnswer::One).ok_or_else(no_state)
@@ -99,45 +119,100 @@ async fn state_lines(
     let meta = node.actors.meta().borrow().clone();
     let own = node.config.app_id.as_str();
     let after = position_after(request.after.as_deref())?;
-    if matches!(cursor_parts::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR) {
+    if matches!(cursor_parts::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR)
+    {
         return Box::pin(reminder_lines(node, prefix, request, after)).await;
     }
     let judge_in = |namespace: &str, actor: &ActorKey, key: &str| {
-        let apps = TypeApps { meta: &meta, namespace, own };
-        // No app registers the type of its workflows. `exported` checks whether they are of the app that the prefix names.
+        let apps = TypeApps {
+            meta: &meta,
+            namespace,
+            own,
+        };
+        // No app registers the type of its workflows. `exported` checks whether they are of the app
+        // that the prefix names.
         let asked = prefix.split('|').next().unwrap_or_default();
         let app_of = |kind: &str| {
-            if app_of(namespace, kind).is_some_and(|app| app.starts_with(asked)) { asked } else { apps.of(kind) }
+            if app_of(namespace, kind).is_some_and(|app| app.starts_with(asked)) {
+                asked
+            } else {
+                apps.of(kind)
+            }
         };
-        let named = PrefixRows { namespace, prefix, apps: apps.all().into_iter().chain([asked]).collect(), app_of };
+        let named = PrefixRows {
+            namespace,
+            prefix,
+            apps: apps.all().into_iter().chain([asked]).collect(),
+            app_of,
+        };
         judge_from_start(&StateRowsByPrefix(named), actor, key)
     };
-    let filter = exported(NamespaceRows { only: request.namespace.as_deref(), judge_in }, prefix, request);
+    let filter = exported(
+        NamespaceRows {
+            only: request.namespace.as_deref(),
+            judge_in,
+        },
+        prefix,
+        request,
+    );
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
-    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read).await.map_err(unavailable)?;
+    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
+        .await
+        .map_err(unavailable)?;
     let mut lines = JsonLines::default();
     for row in &rows {
-        let namespace =
-            if row.actor.is_companion() { &row.actor.namespace } else { namespace_of_apps(&row.actor.namespace) };
-        let apps = TypeApps { meta: &meta, namespace, own };
-        let line = listing(&apps, &row.actor, &row.key, &row.value, Some(cursor_at(&position(row))), role);
+        let namespace = if row.actor.is_companion() {
+            &row.actor.namespace
+        } else {
+            namespace_of_apps(&row.actor.namespace)
+        };
+        let apps = TypeApps {
+            meta: &meta,
+            namespace,
+            own,
+        };
+        let line = listing(
+            &apps,
+            &row.actor,
+            &row.key,
+            &row.value,
+            Some(cursor_at(&position(row))),
+            role,
+        );
         lines.push(&line).map_err(unencodable)?;
     }
-    // A full page continues at the cursor of its last line. A page that ended early needs an extra line.
-    let reminders = request.reminders.then(|| reminder_cursor(&before("", "", "")));
-    lines_answer(lines, more.as_ref().map(cursor_at).or(reminders).filter(|_| rows.len() < limit))
+    // A full page continues at the cursor of its last line. A page that ended early needs an extra
+    // line.
+    let reminders = request
+        .reminders
+        .then(|| reminder_cursor(&before("", "", "")));
+    lines_answer(
+        lines,
+        more.as_ref()
+            .map(cursor_at)
+            .or(reminders)
+            .filter(|_| rows.len() < limit),
+    )
 }
 
-/// An export has all rows of a workflow instance or none. An instance cannot go on without its reminders.
+/// An export has all rows of a workflow instance or none. An instance cannot go on without its
+/// reminders.
 fn exported(filter: impl RowFilter, prefix: &str, request: &GetState) -> impl RowFilter {
     let has_instance = move |place: &ActorKey| {
         InstanceKey::at(place).is_some_and(|key| {
-            request.namespace.as_deref().is_none_or(|only| *only == *key.namespace)
-                && format!("{}||{}||{}||", key.app, key.actor().actor_type, key.id).starts_with(prefix)
+            request
+                .namespace
+                .as_deref()
+                .is_none_or(|only| *only == *key.namespace)
+                && format!("{}||{}||{}||", key.app, key.actor().actor_type, key.id)
+                    .starts_with(prefix)
         })
     };
-    ExportedRows { filter, has_instance: request.reminders.then_some(has_instance) }
+    ExportedRows {
+        filter,
+        has_instance: request.reminders.then_some(has_instance),
+    }
 }
 
 /// A reminder or job as a backup has it, with its cursor.
@@ -148,7 +223,8 @@ struct ExportedSchedule {
     cursor: String,
 }
 
-/// Continues [`state_lines`] with the reminders and jobs whose `app||type||id||name` begins with the prefix.
+/// Continues [`state_lines`] with the reminders and jobs whose `app||type||id||name` begins with
+/// the prefix.
 async fn reminder_lines(
     node: &NodeContext,
     prefix: &str,
@@ -156,40 +232,79 @@ async fn reminder_lines(
     after: Option<ScanPosition>,
 ) -> Result<StateAnswer, ApiError> {
     let judge_in = |namespace: &str, actor: &ActorKey, name: &str| {
-        judge_from_start(&ActorRows { namespace, actor_type: None, id: None }, actor, name)
+        judge_from_start(
+            &ActorRows {
+                namespace,
+                actor_type: None,
+                id: None,
+            },
+            actor,
+            name,
+        )
     };
-    let filter = exported(NamespaceRows { only: request.namespace.as_deref(), judge_in }, prefix, request);
+    let filter = exported(
+        NamespaceRows {
+            only: request.namespace.as_deref(),
+            judge_in,
+        },
+        prefix,
+        request,
+    );
     let limit = request.limit.0;
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
-    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read).await.map_err(unavailable)?;
+    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
+        .await
+        .map_err(unavailable)?;
     let meta = node.actors.meta().borrow().clone();
     let mut lines = JsonLines::default();
     let mut count = 0;
     for (actor, name, reminder) in rows {
-        let apps = TypeApps { meta: &meta, namespace: &actor.namespace, own: &node.config.app_id };
+        let apps = TypeApps {
+            meta: &meta,
+            namespace: &actor.namespace,
+            own: &node.config.app_id,
+        };
         let app = job::app_of(&actor.actor_type).unwrap_or_else(|| apps.of(&actor.actor_type));
         if !actor.is_of_service()
-            && !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id).starts_with(prefix)
+            && !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id)
+                .starts_with(prefix)
         {
             continue;
         }
         let cursor = reminder_cursor(&(actor.clone(), name.clone()));
-        let record = BackupRecord::Reminder { actor, name, reminder };
-        lines.push(&ExportedSchedule { record, cursor }).map_err(unencodable)?;
+        let record = BackupRecord::Reminder {
+            actor,
+            name,
+            reminder,
+        };
+        lines
+            .push(&ExportedSchedule { record, cursor })
+            .map_err(unencodable)?;
         count += 1;
     }
-    lines_answer(lines, more.as_ref().map(reminder_cursor).filter(|_| count < limit))
+    lines_answer(
+        lines,
+        more.as_ref().map(reminder_cursor).filter(|_| count < limit),
+    )
 }
 
 fn reminder_cursor((actor, name): &ScanPosition) -> String {
-    cursor(&[&*actor.actor_type, &*actor.actor_id, name.as_str(), REMINDER_CURSOR, &*actor.namespace])
+    cursor(&[
+        &*actor.actor_type,
+        &*actor.actor_id,
+        name.as_str(),
+        REMINDER_CURSOR,
+        &*actor.namespace,
+    ])
 }
 
 /// `more` is the cursor of the next page, if this one has ended early.
 fn lines_answer(mut lines: JsonLines, more: Option<String>) -> Result<StateAnswer, ApiError> {
     if let Some(cursor) = more {
-        lines.push(&MoreLines { more: true, cursor }).map_err(unencodable)?;
+        lines
+            .push(&MoreLines { more: true, cursor })
+            .map_err(unencodable)?;
     }
     Ok(StateAnswer::Lines(lines))
 }
@@ -208,12 +323,20 @@ impl<'a> TypeApps<'a> {
     }
 
     fn all(&self) -> BTreeSet<&'a str> {
-        let registered = self.meta.types.iter().filter(|((namespace, _), _)| namespace == self.namespace);
-        registered.map(|(_, app)| app.as_str()).chain([self.own]).collect()
+        let registered = self
+            .meta
+            .types
+            .iter()
+            .filter(|((namespace, _), _)| namespace == self.namespace);
+        registered
+            .map(|(_, app)| app.as_str())
+            .chain([self.own])
+            .collect()
     }
 
     fn key(&self, actor: &ActorKey, key: &str) -> String {
-        let app = app_of(self.namespace, &actor.actor_type).unwrap_or_else(|| self.of(&actor.actor_type));
+        let app =
+            app_of(self.namespace, &actor.actor_type).unwrap_or_else(|| self.of(&actor.actor_type));
         format!("{app}||{}||{}||{key}", actor.actor_type, actor.actor_id)
     }
 }
@@ -236,11 +359,15 @@ fn listing(
     }
     let bucket = StateBucket::at(actor);
     StateListing {
-        key: bucket.as_ref().map_or_else(|| apps.key(actor, key), |bucket| bucket.outside(key)),
+        key: bucket
+            .as_ref()
+            .map_or_else(|| apps.key(actor, key), |bucket| bucket.outside(key)),
         actor_type: bucket.is_none().then(|| actor.actor_type.to_string()),
         id: bucket.is_none().then(|| actor.actor_id.to_string()),
         store: bucket.as_ref().map(|bucket| bucket.store.clone()),
-        partition_key: bucket.map(|bucket| bucket.partition_key).filter(|key| !key.is_empty()),
+        partition_key: bucket
+            .map(|bucket| bucket.partition_key)
+            .filter(|key| !key.is_empty()),
         namespace: apps.namespace.to_owned(),
         hidden,
         etag: stored.revision.to_string(),

@@ -1,6 +1,7 @@
 //! Reminders and jobs for operators: what fires next, what was dropped, fire and delete.
 //!
-//! A request that fires or deletes handles one page, so that it ends in time however many reminders a type has.
+//! A request that fires or deletes handles one page, so that it ends in time however many reminders
+//! a type has.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +9,13 @@ use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::{ReminderRow, due_cursor};
 use callboard_actors::{Error, ExtraFiring, GatheredRows, WriteSource};
 use callboard_actors_core::missed::FiringStep;
-use callboard_admin::data::{DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage};
+use callboard_admin::data::{
+    DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage,
+};
 use callboard_admin::parameters::PageLimit;
-use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
+use callboard_admin::requests::{
+    DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs,
+};
 use callboard_dapr::reminder::job;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{DroppedFiring, StoredReminder};
@@ -24,7 +29,8 @@ use super::namespaces::{choose_namespace, namespace_of_type};
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, invalid_cursor, position_after};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before, judge_from_start, walk,
+    ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before, judge_from_start,
+    walk,
 };
 use crate::operations::actors::reminders::delete_rows;
 
@@ -56,8 +62,8 @@ impl ScheduleFilter {
         self
     }
 
-    /// A missing parameter means "all". So a change refuses each parameter that it would ignore: the caller has meant
-    /// fewer reminders.
+    /// A missing parameter means "all". So a change refuses each parameter that it would ignore:
+    /// the caller has meant fewer reminders.
     fn for_change(self, app: Option<String>) -> Result<Self, ApiError> {
         if self.actor_type.is_some() && app.is_some() {
             return Err(ApiError::bad_request("give type or app, not both"));
@@ -66,39 +72,82 @@ impl ScheduleFilter {
     }
 
     fn of_deletion(request: &DeleteReminders) -> Result<Self, ApiError> {
-        let DeleteReminders { namespace, actor_type, app, id, name, .. } = request.clone();
-        Self { namespace, actor_type, id, name }.for_change(app)
+        let DeleteReminders {
+            namespace,
+            actor_type,
+            app,
+            id,
+            name,
+            ..
+        } = request.clone();
+        Self {
+            namespace,
+            actor_type,
+            id,
+            name,
+        }
+        .for_change(app)
     }
 
     fn of_firing(request: &FireReminders) -> Result<Self, ApiError> {
-        let FireReminders { namespace, actor_type, app, id, name, dropped, occurrence, .. } = request.clone();
+        let FireReminders {
+            namespace,
+            actor_type,
+            app,
+            id,
+            name,
+            dropped,
+            occurrence,
+            ..
+        } = request.clone();
         if occurrence.is_some() && !dropped {
             return Err(ApiError::bad_request("occurrence needs dropped=true"));
         }
-        Self { namespace, actor_type, id, name }.for_change(app)
+        Self {
+            namespace,
+            actor_type,
+            id,
+            name,
+        }
+        .for_change(app)
     }
 
     /// A change is about one type in one namespace.
     fn in_one_namespace(self, node: &NodeContext) -> Result<Self, ApiError> {
-        let actor_type = self.actor_type.as_deref().ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
+        let actor_type = self
+            .actor_type
+            .as_deref()
+            .ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
         let named = self.namespace.as_deref();
         let namespace = match job::app_of(actor_type) {
             Some(app_id) => {
                 let running = node.actors.namespaces_of_app(app_id);
-                choose_namespace(node, named, running.iter().map(String::as_str).collect::<BTreeSet<_>>())?
+                choose_namespace(
+                    node,
+                    named,
+                    running.iter().map(String::as_str).collect::<BTreeSet<_>>(),
+                )?
             }
             None => namespace_of_type(node, named, actor_type)?,
         };
-        Ok(Self { namespace: Some(namespace), ..self })
+        Ok(Self {
+            namespace: Some(namespace),
+            ..self
+        })
     }
 
     fn rows<'b>(&'b self, namespace: &'b str) -> ActorRows<'b> {
         let namespace = self.namespace.as_deref().unwrap_or(namespace);
-        ActorRows { namespace, actor_type: self.actor_type.as_deref(), id: self.id.as_deref() }
+        ActorRows {
+            namespace,
+            actor_type: self.actor_type.as_deref(),
+            id: self.id.as_deref(),
+        }
     }
 
     fn holds(&self, actor: &ActorKey, name: &str) -> bool {
-        self.rows(&actor.namespace).holds(actor) && self.name.as_deref().is_none_or(|only| only == name)
+        self.rows(&actor.namespace).holds(actor)
+            && self.name.as_deref().is_none_or(|only| only == name)
     }
 
     /// One page of the reminders of a change, ordered by actor and name.
@@ -109,28 +158,54 @@ impl ScheduleFilter {
         limit: usize,
     ) -> Result<FilteredRows<ReminderRow>, ApiError> {
         let rows = self.rows("");
-        if let (Some(actor_type), Some(id), Some(name)) = (rows.actor_type, rows.id, self.name.as_deref()) {
+        if let (Some(actor_type), Some(id), Some(name)) =
+            (rows.actor_type, rows.id, self.name.as_deref())
+        {
             let actor = ActorKey::new(rows.namespace, actor_type, id);
             return match node.actors.reminder(&actor, name).await {
-                Ok(reminder) => Ok(FilteredRows { rows: vec![(actor, name.to_owned(), reminder)], more: None }),
+                Ok(reminder) => Ok(FilteredRows {
+                    rows: vec![(actor, name.to_owned(), reminder)],
+                    more: None,
+                }),
                 Err(Error::ReminderNotFound(_)) => Err(not_found()),
                 Err(error) => Err(unavailable(error)),
             };
         }
         let mut found = find(node, after, &rows, limit).await?;
-        found.rows.retain(|(actor, name, _)| self.holds(actor, name));
+        found
+            .rows
+            .retain(|(actor, name, _)| self.holds(actor, name));
         Ok(found)
     }
 }
 
 /// Lists from the due-time index, so the number of stored reminders does not matter.
 pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<SchedulePage, ApiError> {
-    let ListFirings { namespace, actor_type, app, id, name, limit: PageLimit(limit), after } = request;
-    let filter = ScheduleFilter { namespace, actor_type, id, name }.with_app(app);
+    let ListFirings {
+        namespace,
+        actor_type,
+        app,
+        id,
+        name,
+        limit: PageLimit(limit),
+        after,
+    } = request;
+    let filter = ScheduleFilter {
+        namespace,
+        actor_type,
+        id,
+        name,
+    }
+    .with_app(app);
     let after = time_after(after.as_deref())?;
-    let is_filtered = filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
+    let is_filtered =
+        filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
     let visited = if is_filtered { FIRINGS_VISITED } else { limit };
-    let GatheredRows { rows, more } = node.actors.scan_due(after, visited).await.map_err(unavailable)?;
+    let GatheredRows { rows, more } = node
+        .actors
+        .scan_due(after, visited)
+        .await
+        .map_err(unavailable)?;
     let mut page = SchedulePage::default();
     for (at, row) in rows.iter().enumerate() {
         let (actor, name, reminder) = row;
@@ -149,13 +224,31 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
 pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage, ApiError> {
     let of_app = request.app.as_deref().map(job::type_of);
     let judge_in = |namespace: &str, actor: &ActorKey, name: &str| match of_app.as_deref() {
-        Some(kind) => judge_from_start(&ActorRows { namespace, actor_type: Some(kind), id: None }, actor, name),
+        Some(kind) => judge_from_start(
+            &ActorRows {
+                namespace,
+                actor_type: Some(kind),
+                id: None,
+            },
+            actor,
+            name,
+        ),
         None => judge_job(namespace, actor),
     };
-    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
-    let FilteredRows { rows, more } = find(node, request.after.as_deref(), &filter, request.limit.0).await?;
-    let rows = rows.iter().map(|(actor, name, job)| line(node, actor, name, job)).collect();
-    Ok(SchedulePage { rows, next: more.as_ref().map(cursor_at) })
+    let filter = NamespaceRows {
+        only: request.namespace.as_deref(),
+        judge_in,
+    };
+    let FilteredRows { rows, more } =
+        find(node, request.after.as_deref(), &filter, request.limit.0).await?;
+    let rows = rows
+        .iter()
+        .map(|(actor, name, job)| line(node, actor, name, job))
+        .collect();
+    Ok(SchedulePage {
+        rows,
+        next: more.as_ref().map(cursor_at),
+    })
 }
 
 /// The types of all jobs begin with the same text, so they follow each other.
@@ -168,20 +261,48 @@ fn judge_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
     }
 }
 
-pub async fn dropped(node: &NodeContext, request: ListDroppedFirings) -> Result<DroppedPage, ApiError> {
-    let ListDroppedFirings { namespace, actor_type, app, id, name, occurrence, limit, after } = request;
-    let filter = ScheduleFilter { namespace, actor_type, id, name }.with_app(app);
+pub async fn dropped(
+    node: &NodeContext,
+    request: ListDroppedFirings,
+) -> Result<DroppedPage, ApiError> {
+    let ListDroppedFirings {
+        namespace,
+        actor_type,
+        app,
+        id,
+        name,
+        occurrence,
+        limit,
+        after,
+    } = request;
+    let filter = ScheduleFilter {
+        namespace,
+        actor_type,
+        id,
+        name,
+    }
+    .with_app(app);
     let (rows, next) = dropped_page(node, after.as_deref(), &filter, occurrence, limit.0).await?;
-    Ok(DroppedPage { rows: rows.iter().map(dropped_line).collect(), next })
+    Ok(DroppedPage {
+        rows: rows.iter().map(dropped_line).collect(),
+        next,
+    })
 }
 
-pub async fn delete(node: &NodeContext, request: DeleteReminders) -> Result<ScheduleChanges, ApiError> {
+pub async fn delete(
+    node: &NodeContext,
+    request: DeleteReminders,
+) -> Result<ScheduleChanges, ApiError> {
     let filter = ScheduleFilter::of_deletion(&request)?.in_one_namespace(node)?;
     let FilteredRows { rows, more } = filter.page(node, request.after.as_deref(), DELETED).await?;
     Box::pin(delete_rows(node, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
-    Ok(ScheduleChanges { done: rows.len() as u64, failed: Vec::new(), next: more.as_ref().map(cursor_at) })
+    Ok(ScheduleChanges {
+        done: rows.len() as u64,
+        failed: Vec::new(),
+        next: more.as_ref().map(cursor_at),
+    })
 }
 
 pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
@@ -201,39 +322,85 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
         let FilteredRows { rows, more } = filter.page(node, after, FIRED).await?;
         let mut firings = Vec::new();
         for (actor, name, reminder) in rows {
-            firings.push(fire_one(node, ExtraFiring { actor, name, data: reminder.spec.data, step: None }));
+            firings.push(fire_one(
+                node,
+                ExtraFiring {
+                    actor,
+                    name,
+                    data: reminder.spec.data,
+                    step: None,
+                },
+            ));
         }
         (join_all(firings).await, more.as_ref().map(cursor_at))
     };
     let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
-    Ok(ScheduleChanges { done, failed: outcomes.into_iter().filter_map(Result::err).collect(), next })
+    Ok(ScheduleChanges {
+        done,
+        failed: outcomes.into_iter().filter_map(Result::err).collect(),
+        next,
+    })
 }
 
-/// Fires with the data that the firing had. If that was not kept, the same version of the reminder may still have it.
+/// Fires with the data that the firing had. If that was not kept, the same version of the reminder
+/// may still have it.
 async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), String> {
-    let DroppedFiring { actor, name, reminder_version, occurrence, due, data, .. } = firing;
+    let DroppedFiring {
+        actor,
+        name,
+        reminder_version,
+        occurrence,
+        due,
+        data,
+        ..
+    } = firing;
     let data = match data {
         Some(data) => Some(data).filter(|data| !data.is_empty()),
         None => match node.actors.reminder(&actor, &name).await {
             Ok(reminder) if reminder.reminder_version == reminder_version => reminder.spec.data,
             Ok(_) | Err(Error::ReminderNotFound(_)) => {
-                return Err(format!("{}: it has ended, and its data was not kept", described(&actor, &name)));
+                return Err(format!(
+                    "{}: it has ended, and its data was not kept",
+                    described(&actor, &name)
+                ));
             }
             Err(error) => return Err(format!("{}: {error}", described(&actor, &name))),
         },
     };
-    let step = Some(FiringStep { due, number: occurrence, missed: 0, is_delivered: true });
-    fire_one(node, ExtraFiring { actor, name, data, step }).await
+    let step = Some(FiringStep {
+        due,
+        number: occurrence,
+        missed: 0,
+        is_delivered: true,
+    });
+    fire_one(
+        node,
+        ExtraFiring {
+            actor,
+            name,
+            data,
+            step,
+        },
+    )
+    .await
 }
 
 async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String> {
     let which = described(&firing.actor, &firing.name);
-    let response = Box::pin(node.actors.fire(firing)).await.map_err(|error| format!("{which}: {error}"))?;
+    let response = Box::pin(node.actors.fire(firing))
+        .await
+        .map_err(|error| format!("{which}: {error}"))?;
     if response.status().is_success() {
         return Ok(());
     }
-    let text: String = String::from_utf8_lossy(response.body()).chars().take(REASON_CHARS).collect();
-    Err(format!("{which}: the app answered {} {text}", response.status().as_u16()))
+    let text: String = String::from_utf8_lossy(response.body())
+        .chars()
+        .take(REASON_CHARS)
+        .collect();
+    Err(format!(
+        "{which}: the app answered {} {text}",
+        response.status().as_u16()
+    ))
 }
 
 /// One page of reminders, ordered by actor and name.
@@ -245,7 +412,15 @@ async fn find(
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
     let position = |row: &ReminderRow| -> ScanPosition { (row.0.clone(), row.1.clone()) };
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
-    walk(filter, position_after(after)?, bounds(limit), position, read).await.map_err(unavailable)
+    walk(
+        filter,
+        position_after(after)?,
+        bounds(limit),
+        position,
+        read,
+    )
+    .await
+    .map_err(unavailable)
 }
 
 /// One page of dropped firings, the latest first, and the cursor of the next page.
@@ -261,32 +436,59 @@ async fn dropped_page(
         let place = (firing.dropped_at, &firing.actor, &firing.name);
         filter.holds(&firing.actor, &firing.name)
             && occurrence.is_none_or(|only| only == firing.occurrence)
-            && after.as_ref().is_none_or(|after| place < (after.due, &after.actor, &after.name))
+            && after
+                .as_ref()
+                .is_none_or(|after| place < (after.due, &after.actor, &after.name))
     };
-    let mut rows = node.actors.dropped(wanted, limit + 1).await.map_err(unavailable)?;
+    let mut rows = node
+        .actors
+        .dropped(wanted, limit + 1)
+        .await
+        .map_err(unavailable)?;
     // A reminder that was registered again may have dropped a firing of the same number before.
     let is_one = occurrence.is_some() && filter.id.is_some() && filter.name.is_some();
     let more = rows.len() > limit && !is_one;
     rows.truncate(if is_one { 1 } else { limit });
     let last = rows.last().filter(|_| more);
-    let last = last.map(|last| DueCursor { due: last.dropped_at, actor: last.actor.clone(), name: last.name.clone() });
+    let last = last.map(|last| DueCursor {
+        due: last.dropped_at,
+        actor: last.actor.clone(),
+        name: last.name.clone(),
+    });
     Ok((rows, last.as_ref().map(time_cursor)))
 }
 
 /// The cursor of a list that is ordered by a time, then by actor and name.
 fn time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
     let micros = due.as_micros().to_string();
-    cursor(&[micros.as_str(), &*actor.namespace, &*actor.actor_type, &*actor.actor_id, name.as_str()])
+    cursor(&[
+        micros.as_str(),
+        &*actor.namespace,
+        &*actor.actor_type,
+        &*actor.actor_id,
+        name.as_str(),
+    ])
 }
 
 fn time_after(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
-    let Some([micros, namespace, kind, id, name]) = cursor_parts::<5>(after)? else { return Ok(None) };
+    let Some([micros, namespace, kind, id, name]) = cursor_parts::<5>(after)? else {
+        return Ok(None);
+    };
     let micros = micros.parse().map_err(|_| invalid_cursor())?;
-    Ok(Some(DueCursor { due: Timestamp::from_micros(micros), actor: ActorKey::new(namespace, kind, id), name }))
+    Ok(Some(DueCursor {
+        due: Timestamp::from_micros(micros),
+        actor: ActorKey::new(namespace, kind, id),
+        name,
+    }))
 }
 
 /// A reminder or job without its data, which a reader's token does not show.
-pub fn line(node: &NodeContext, actor: &ActorKey, name: &str, reminder: &StoredReminder) -> ScheduleLine {
+pub fn line(
+    node: &NodeContext,
+    actor: &ActorKey,
+    name: &str,
+    reminder: &StoredReminder,
+) -> ScheduleLine {
     ScheduleLine {
         namespace: actor.namespace.to_string(),
         actor_type: actor.actor_type.to_string(),
@@ -326,7 +528,10 @@ fn described(actor: &ActorKey, name: &str) -> String {
 }
 
 fn not_found() -> ApiError {
-    ApiError::new(ApiCode::NotFound, "there is no such reminder, job or dropped firing")
+    ApiError::new(
+        ApiCode::NotFound,
+        "there is no such reminder, job or dropped firing",
+    )
 }
 
 #[cfg(test)]
@@ -348,10 +553,10 @@ mod tests {
             ("type=P&app=shop", false, false),
             ("type=P&occurrence=3", false, false),
         ] {
-            let deletes =
-                DeleteReminders::decode(&[], text).is_ok_and(|request| ScheduleFilter::of_deletion(&request).is_ok());
-            let fires =
-                FireReminders::decode(&[], text).is_ok_and(|request| ScheduleFilter::of_firing(&request).is_ok());
+            let deletes = DeleteReminders::decode(&[], text)
+                .is_ok_and(|request| ScheduleFilter::of_deletion(&request).is_ok());
+            let fires = FireReminders::decode(&[], text)
+                .is_ok_and(|request| ScheduleFilter::of_firing(&request).is_ok());
             assert_eq!((deletes, fires), (may_delete, may_fire), "{text}");
         }
     }

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_admin::parameters::NotableKind;
 use callboard_admin::requests::{GetStats, GetTrace, ListTraces, ListTurns};
 use callboard_admin::stats::{
-    AppStats, CallEdge, CallFigures, ClusterStats, HandlerStats, LastTurns, MethodStats, NodeStats, NotableCall,
-    NotableCalls, PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
+    AppStats, CallEdge, CallFigures, ClusterStats, HandlerStats, LastTurns, MethodStats, NodeStats,
+    NotableCall, NotableCalls, PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
-    CallCounts, CalleeKind, DeliveryKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW,
-    SeriesName, TURNS_OF_ACTOR, waterfall,
+    CallCounts, CalleeKind, DeliveryKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS,
+    SLOTS, SLOW, SeriesName, TURNS_OF_ACTOR, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
 use callboard_util::human::rfc3339;
@@ -26,13 +26,17 @@ use crate::statistics::{
 
 /// How many rows a list of statistics has at most.
 const ROWS: usize = 500;
-/// How many traces deep a waterfall follows calls that have a trace of their own, and how many steps it has at most.
+/// How many traces deep a waterfall follows calls that have a trace of their own, and how many
+/// steps it has at most.
 const LINKED_DEPTH: usize = 4;
 const STEPS: usize = 1_000;
 
 pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats, ApiError> {
     let seconds = request.seconds.0;
-    let filter = CalleeFilter { namespace: request.namespace, actor_type: request.actor_type };
+    let filter = CalleeFilter {
+        namespace: request.namespace,
+        actor_type: request.actor_type,
+    };
     let questions = &node.cluster.questions;
     let gathered = questions.ask_all(&CountsQuestion { filter, seconds }).await;
     let mut sums = StatsSums::default();
@@ -40,7 +44,11 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
         sums.add(questions.process_of(*id), counts, |name| app_of(node, name));
     }
     let stats = sums.into_stats(clock::wall(), |id| questions.name(id));
-    Ok(ClusterStats { seconds, silent: names(node, &gathered.silent), ..stats })
+    Ok(ClusterStats {
+        seconds,
+        silent: names(node, &gathered.silent),
+        ..stats
+    })
 }
 
 /// The namespace and the id of the app that has served the calls.
@@ -49,14 +57,30 @@ fn app_of(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
     let (namespace, callee) = (name.namespace.clone(), name.callee.clone());
     match name.kind {
         CalleeKind::Actor => {
-            let host = view.hosts(&namespace, &callee).first().and_then(|host| view.node(host.node)?.app.as_ref());
-            let registered = || node.cluster.joined.meta.state().types.get(&(namespace.clone(), callee)).cloned();
-            let app = host.map(|app| app.id.to_string()).or_else(registered).unwrap_or_default();
+            let host = view
+                .hosts(&namespace, &callee)
+                .first()
+                .and_then(|host| view.node(host.node)?.app.as_ref());
+            let registered = || {
+                node.cluster
+                    .joined
+                    .meta
+                    .state()
+                    .types
+                    .get(&(namespace.clone(), callee))
+                    .cloned()
+            };
+            let app = host
+                .map(|app| app.id.to_string())
+                .or_else(registered)
+                .unwrap_or_default();
             (namespace, app)
         }
         CalleeKind::Handler(_) => (namespace, callee),
         CalleeKind::App => match name.callee.split_once('.') {
-            Some((app, other)) if view.instances(other, app).is_some() => (other.to_owned(), app.to_owned()),
+            Some((app, other)) if view.instances(other, app).is_some() => {
+                (other.to_owned(), app.to_owned())
+            }
             Some(_) | None => (namespace, callee),
         },
     }
@@ -108,7 +132,12 @@ struct StatsSums {
 }
 
 impl StatsSums {
-    fn add(&mut self, node: NodeId, report: &ReportedCounts, app_of: impl Fn(&SeriesName<String>) -> (String, String)) {
+    fn add(
+        &mut self,
+        node: NodeId,
+        report: &ReportedCounts,
+        app_of: impl Fn(&SeriesName<String>) -> (String, String),
+    ) {
         for (sum, (counts, seconds)) in self.history.iter_mut().zip(&report.history) {
             sum.add(counts, *seconds);
         }
@@ -120,19 +149,37 @@ impl StatsSums {
             add(&mut self.total);
             add(&mut *of_node);
             if !app.is_empty() {
-                add(self.apps.entry([namespace.clone(), app.clone()]).or_default());
+                add(self
+                    .apps
+                    .entry([namespace.clone(), app.clone()])
+                    .or_default());
             }
             if let Some(kind) = &actor_type {
-                add(self.types.entry([namespace.clone(), kind.clone(), app.clone()]).or_default());
-                add(self.methods.entry([namespace.clone(), kind.clone(), name.method.clone()]).or_default());
+                add(self
+                    .types
+                    .entry([namespace.clone(), kind.clone(), app.clone()])
+                    .or_default());
+                add(self
+                    .methods
+                    .entry([namespace.clone(), kind.clone(), name.method.clone()])
+                    .or_default());
             }
             if let CalleeKind::Handler(kind) = name.kind {
-                let key = [namespace.clone(), app.clone(), kind.name().to_owned(), name.method.clone()];
+                let key = [
+                    namespace.clone(),
+                    app.clone(),
+                    kind.name().to_owned(),
+                    name.method.clone(),
+                ];
                 add(self.handlers.entry(key).or_default());
             }
             if !name.caller.is_empty() {
-                let topic = (name.kind == CalleeKind::Handler(DeliveryKind::Event)).then(|| name.method.clone());
-                add(self.edges.entry(([namespace, name.caller.clone(), app], actor_type, topic)).or_default());
+                let topic = (name.kind == CalleeKind::Handler(DeliveryKind::Event))
+                    .then(|| name.method.clone());
+                add(self
+                    .edges
+                    .entry(([namespace, name.caller.clone(), app], actor_type, topic))
+                    .or_default());
             }
         }
     }
@@ -140,41 +187,60 @@ impl StatsSums {
     fn into_stats(self, now: Timestamp, name: impl Fn(NodeId) -> String) -> ClusterStats {
         let slot = SLOT_SECONDS as i64;
         let point = |(age, sum): (usize, &CallSum)| StatsPoint {
-            at: rfc3339(Timestamp::from_secs((now.as_secs() / slot - age as i64) * slot)),
+            at: rfc3339(Timestamp::from_secs(
+                (now.as_secs() / slot - age as i64) * slot,
+            )),
             figures: sum.figures(),
         };
         ClusterStats {
             total: self.total.figures(),
             history: self.history.iter().enumerate().rev().map(point).collect(),
-            nodes: rows(self.nodes, |id, figures| NodeStats { node: name(id), id: id.to_string(), figures }),
-            apps: rows(self.apps, |[namespace, app], figures| AppStats { namespace, app, figures }),
-            types: rows(self.types, |[namespace, actor_type, app], figures| TypeStats {
-                namespace,
-                actor_type,
-                app,
+            nodes: rows(self.nodes, |id, figures| NodeStats {
+                node: name(id),
+                id: id.to_string(),
                 figures,
             }),
-            methods: rows(self.methods, |[namespace, actor_type, method], figures| MethodStats {
-                namespace,
-                actor_type,
-                method,
-                figures,
-            }),
-            handlers: rows(self.handlers, |[namespace, app, kind, name], figures| HandlerStats {
+            apps: rows(self.apps, |[namespace, app], figures| AppStats {
                 namespace,
                 app,
-                kind,
-                name,
                 figures,
             }),
-            edges: rows(self.edges, |([namespace, from, to], actor_type, topic), figures| CallEdge {
-                namespace,
-                from,
-                to,
-                actor_type,
-                topic,
-                figures,
+            types: rows(self.types, |[namespace, actor_type, app], figures| {
+                TypeStats {
+                    namespace,
+                    actor_type,
+                    app,
+                    figures,
+                }
             }),
+            methods: rows(self.methods, |[namespace, actor_type, method], figures| {
+                MethodStats {
+                    namespace,
+                    actor_type,
+                    method,
+                    figures,
+                }
+            }),
+            handlers: rows(self.handlers, |[namespace, app, kind, name], figures| {
+                HandlerStats {
+                    namespace,
+                    app,
+                    kind,
+                    name,
+                    figures,
+                }
+            }),
+            edges: rows(
+                self.edges,
+                |([namespace, from, to], actor_type, topic), figures| CallEdge {
+                    namespace,
+                    from,
+                    to,
+                    actor_type,
+                    topic,
+                    figures,
+                },
+            ),
             ..ClusterStats::default()
         }
     }
@@ -182,27 +248,53 @@ impl StatsSums {
 
 /// The rows with the most calls.
 fn rows<K, R>(sums: BTreeMap<K, CallSum>, row: impl Fn(K, CallFigures) -> R) -> Vec<R> {
-    let mut all: Vec<_> = sums.into_iter().map(|(key, sum)| (key, sum.figures())).collect();
+    let mut all: Vec<_> = sums
+        .into_iter()
+        .map(|(key, sum)| (key, sum.figures()))
+        .collect();
     all.sort_by_key(|(_, figures)| Reverse(figures.calls));
-    all.into_iter().take(ROWS).map(|(key, figures)| row(key, figures)).collect()
+    all.into_iter()
+        .take(ROWS)
+        .map(|(key, figures)| row(key, figures))
+        .collect()
 }
 
 pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, ApiError> {
-    let ListTurns { namespace, actor_type, id } = request;
+    let ListTurns {
+        namespace,
+        actor_type,
+        id,
+    } = request;
     let namespaces = namespace.map_or_else(|| namespaces_of(node, &actor_type), |only| vec![only]);
-    let question = LastTurnsQuestion { namespaces, actor_type, id };
+    let question = LastTurnsQuestion {
+        namespaces,
+        actor_type,
+        id,
+    };
     let gathered = node.cluster.questions.ask_all(&question).await;
     let mut turns: Vec<ReportedTurn> = gathered.answers.into_values().flatten().collect();
     turns.sort_by_key(|turn| Reverse(turn.arrived));
-    let turns = turns.into_iter().take(TURNS_OF_ACTOR).map(past_turn).collect();
-    Ok(LastTurns { turns, silent: names(node, &gathered.silent) })
+    let turns = turns
+        .into_iter()
+        .take(TURNS_OF_ACTOR)
+        .map(past_turn)
+        .collect();
+    Ok(LastTurns {
+        turns,
+        silent: names(node, &gathered.silent),
+    })
 }
 
 /// This node's namespace, and the others in which the type is registered.
 fn namespaces_of(node: &NodeContext, actor_type: &str) -> Vec<String> {
     let (meta, own) = (node.cluster.joined.meta.state(), node.actors.namespace());
-    let others = meta.types.keys().filter(|(namespace, kind)| kind == actor_type && namespace != own);
-    std::iter::once(own.to_owned()).chain(others.map(|(namespace, _)| namespace.clone())).collect()
+    let others = meta
+        .types
+        .keys()
+        .filter(|(namespace, kind)| kind == actor_type && namespace != own);
+    std::iter::once(own.to_owned())
+        .chain(others.map(|(namespace, _)| namespace.clone()))
+        .collect()
 }
 
 fn past_turn(turn: ReportedTurn) -> PastTurn {
@@ -224,17 +316,35 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         Some(NotableKind::Slow) => |call| u128::from(call.step.took) >= SLOW.as_micros(),
         Some(NotableKind::Failed) => |call| call.step.error.is_some(),
     };
-    let filter = CalleeFilter { namespace: request.namespace, actor_type: request.actor_type };
-    let gathered = node.cluster.questions.ask_all(&NotableQuestion { filter }).await;
+    let filter = CalleeFilter {
+        namespace: request.namespace,
+        actor_type: request.actor_type,
+    };
+    let gathered = node
+        .cluster
+        .questions
+        .ask_all(&NotableQuestion { filter })
+        .await;
     let mut calls: Vec<(NodeId, ReportedCall)> = Vec::new();
     for (id, listed) in gathered.answers {
         calls.extend(listed.into_iter().filter(wanted).map(|call| (id, call)));
     }
     // Several calls of one trace may be listed. The longest one has made the others.
-    calls.sort_by_key(|(_, call)| (call.step.trace, call.step.error.is_none(), Reverse(call.step.took)));
+    calls.sort_by_key(|(_, call)| {
+        (
+            call.step.trace,
+            call.step.error.is_none(),
+            Reverse(call.step.took),
+        )
+    });
     calls.dedup_by_key(|(_, call)| call.step.trace);
     calls.sort_by_key(|(_, call)| Reverse(call.step.began));
-    let row = |(id, ReportedCall { step, namespace, .. }): (NodeId, ReportedCall)| NotableCall {
+    let row = |(
+        id,
+        ReportedCall {
+            step, namespace, ..
+        },
+    ): (NodeId, ReportedCall)| NotableCall {
         trace: trace_id(step.trace),
         at: rfc3339(Timestamp::from_micros(step.began)),
         name: step.name,
@@ -244,7 +354,11 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         error: step.error,
     };
     let calls = calls.into_iter().take(limit).map(row).collect();
-    Ok(NotableCalls { calls, slow_ms: SLOW.as_millis() as u64, silent: names(node, &gathered.silent) })
+    Ok(NotableCalls {
+        calls,
+        slow_ms: SLOW.as_millis() as u64,
+        silent: names(node, &gathered.silent),
+    })
 }
 
 pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfall, ApiError> {
@@ -253,13 +367,19 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
     let (mut steps, mut silent, mut truncated) = (Vec::<NodeStep>::new(), BTreeSet::new(), false);
     let (mut traces, mut asked) = (vec![trace], BTreeSet::from([trace]));
     for _ in 0..LINKED_DEPTH {
-        let question = StepsQuestion { traces: std::mem::take(&mut traces) };
+        let question = StepsQuestion {
+            traces: std::mem::take(&mut traces),
+        };
         let gathered = node.cluster.questions.ask_all(&question).await;
         silent.extend(gathered.silent);
         for (id, found) in gathered.answers {
             truncated |= found.is_truncated;
             for step in found.steps {
-                traces.extend(step.link.map(|link| link.trace).filter(|linked| asked.insert(*linked)));
+                traces.extend(
+                    step.link
+                        .map(|link| link.trace)
+                        .filter(|linked| asked.insert(*linked)),
+                );
                 steps.push((id, step));
             }
         }
@@ -272,7 +392,10 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
     steps.truncate(STEPS);
     remove_originals(&mut steps);
     let Some(began) = steps.iter().map(|(_, step)| step.began).min() else {
-        return Err(ApiError::new(ApiCode::NotFound, "no node has a step of that trace any more"));
+        return Err(ApiError::new(
+            ApiCode::NotFound,
+            "no node has a step of that trace any more",
+        ));
     };
     let bar = |(at, depth): (usize, usize)| {
         let (id, step) = &steps[at];
@@ -288,12 +411,23 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         }
     };
     let steps: Vec<WaterfallStep> = waterfall::arrange(&steps).into_iter().map(bar).collect();
-    let took_ms = steps.iter().map(|step| step.start_ms + step.took_ms).fold(0.0, f64::max);
+    let took_ms = steps
+        .iter()
+        .map(|step| step.start_ms + step.took_ms)
+        .fold(0.0, f64::max);
     let (at, silent) = (rfc3339(Timestamp::from_micros(began)), names(node, &silent));
-    Ok(Waterfall { trace: trace_id(trace), at, took_ms, steps, truncated, silent })
+    Ok(Waterfall {
+        trace: trace_id(trace),
+        at,
+        took_ms,
+        steps,
+        truncated,
+        silent,
+    })
 }
 
-/// A call with a trace of its own is in that trace, and as a copy in that of its turn. Only the copy is drawn.
+/// A call with a trace of its own is in that trace, and as a copy in that of its turn. Only the
+/// copy is drawn.
 fn remove_originals(steps: &mut Vec<NodeStep>) {
     let copy = |(_, step): &NodeStep| Some((step.link?.trace, step.span, step.kind.name()));
     let copied: BTreeSet<_> = steps.iter().filter_map(copy).collect();
@@ -301,7 +435,10 @@ fn remove_originals(steps: &mut Vec<NodeStep>) {
 }
 
 fn names(node: &NodeContext, nodes: &BTreeSet<NodeId>) -> Vec<String> {
-    let names: BTreeSet<String> = nodes.iter().map(|id| node.cluster.questions.name(*id)).collect();
+    let names: BTreeSet<String> = nodes
+        .iter()
+        .map(|id| node.cluster.questions.name(*id))
+        .collect();
     names.into_iter().collect()
 }
 

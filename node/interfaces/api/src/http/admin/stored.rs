@@ -1,7 +1,7 @@
 //! One stored actor: an operator reads it, calls it, changes its state, or deletes it.
 //!
-//! SDKs keep the state of an active actor in memory. So the owner ends the activation before each change, and the next
-//! call reads the state again.
+//! SDKs keep the state of an active actor in memory. So the owner ends the activation before each
+//! change, and the next call reads the state again.
 
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use callboard_actors::owner::Error as OwnerError;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_admin::body::{InvalidBody, RawJson};
 use callboard_admin::data::{ActorStateLine, MethodAnswer, StoredActor};
-use callboard_admin::requests::{CallActor, DeleteActor, DeleteActorValue, GetActor, SetActorValue};
+use callboard_admin::requests::{
+    CallActor, DeleteActor, DeleteActorValue, GetActor, SetActorValue,
+};
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_invoke::method;
@@ -36,7 +38,8 @@ use crate::operations::actors::transaction::revision;
 use crate::operations::actors::{ActorCall, invoke};
 use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 
-/// How many reminders of an actor are shown, and how many if their data is too large for one answer.
+/// How many reminders of an actor are shown, and how many if their data is too large for one
+/// answer.
 const REMINDERS_SHOWN: usize = 100;
 const LARGE_REMINDERS_SHOWN: usize = 2;
 /// An owner refuses a change while a turn runs. The change is tried this often, with this pause.
@@ -46,17 +49,29 @@ const PAUSE: Duration = Duration::from_millis(30);
 const CALLER: &str = "callboard-operator";
 
 pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor, ApiError> {
-    let actor = actor_of(node, request.namespace.as_deref(), &request.actor_type, &request.id)?;
+    let actor = actor_of(
+        node,
+        request.namespace.as_deref(),
+        &request.actor_type,
+        &request.id,
+    )?;
     let limit = request.limit.0;
     let after = cursor_parts::<1>(request.after.as_deref())?;
     let after = after.as_ref().map(|[key]| key.as_str());
-    let (mut rows, more) = node.actors.state_page(&actor, after).await.map_err(unavailable)?;
+    let (mut rows, more) = node
+        .actors
+        .state_page(&actor, after)
+        .await
+        .map_err(unavailable)?;
     let more = more || rows.len() > limit;
     rows.truncate(limit);
     let (reminders, shown) = match node.actors.reminders(&actor, REMINDERS_SHOWN + 1).await {
-        Err(Error::Owner(OwnerError::TooLarge(_))) => {
-            (node.actors.reminders(&actor, LARGE_REMINDERS_SHOWN + 1).await, LARGE_REMINDERS_SHOWN)
-        }
+        Err(Error::Owner(OwnerError::TooLarge(_))) => (
+            node.actors
+                .reminders(&actor, LARGE_REMINDERS_SHOWN + 1)
+                .await,
+            LARGE_REMINDERS_SHOWN,
+        ),
         found => (found, REMINDERS_SHOWN),
     };
     let reminders = reminders.map_err(unavailable)?;
@@ -65,31 +80,55 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         actor_type: actor.actor_type.to_string(),
         id: actor.actor_id.to_string(),
         state: rows.iter().map(state_line).collect(),
-        next: rows.last().filter(|_| more).map(|row| cursor(&[row.key.as_str()])),
-        reminders: reminders.iter().take(shown).map(|(name, row)| schedules::line(node, &actor, name, row)).collect(),
+        next: rows
+            .last()
+            .filter(|_| more)
+            .map(|row| cursor(&[row.key.as_str()])),
+        reminders: reminders
+            .iter()
+            .take(shown)
+            .map(|(name, row)| schedules::line(node, &actor, name, row))
+            .collect(),
         more_reminders: reminders.len() > shown,
     })
 }
 
-/// The app's answer is sent as text inside JSON. Otherwise a browser could take it for a page of the node.
+/// The app's answer is sent as text inside JSON. Otherwise a browser could take it for a page of
+/// the node.
 pub async fn call(
     node: &NodeContext,
     request: CallActor,
     body: Bytes,
     given: &HeaderMap,
 ) -> Result<MethodAnswer, ApiError> {
-    let actor = actor_of(node, request.namespace.as_deref(), &request.actor_type, &request.id)?;
+    let actor = actor_of(
+        node,
+        request.namespace.as_deref(),
+        &request.actor_type,
+        &request.id,
+    )?;
     let method = method::normalize(&request.method).map_err(ApiError::bad_request)?;
     // The router would wait for a host of a misspelled type.
-    let has_host = !node.cluster.gossip.view().borrow().hosts(&actor.namespace, &actor.actor_type).is_empty();
+    let has_host = !node
+        .cluster
+        .gossip
+        .view()
+        .borrow()
+        .hosts(&actor.namespace, &actor.actor_type)
+        .is_empty();
     if !has_host && !node.actors.knows_type(&actor) {
-        return Err(ApiError::new(ApiCode::NotFound, format!("no app hosts the actor type {}", actor.actor_type)));
+        return Err(ApiError::new(
+            ApiCode::NotFound,
+            format!("no app hosts the actor type {}", actor.actor_type),
+        ));
     }
     // The other headers have the operator's credentials, which the app must not get.
     let mut headers = HeaderMap::new();
     for name in KEY_HEADERS {
         for value in given.get_all(&name) {
-            headers.try_append(&name, value.clone()).map_err(|_| invalid_key())?;
+            headers
+                .try_append(&name, value.clone())
+                .map_err(|_| invalid_key())?;
         }
     }
     // Some SDKs refuse an empty body that claims to be JSON.
@@ -97,33 +136,101 @@ pub async fn call(
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
     let begun = clock::monotonic();
-    let call = ActorCall { caller: CALLER, method: &method, query: None, headers, body, timeout: None };
-    let response = Box::pin(invoke(node, &actor, call)).await.map_err(|error| {
-        if error.code == ApiCode::ActorInvokeMethod { error.with_status(StatusCode::BAD_GATEWAY) } else { error }
-    })?;
+    let call = ActorCall {
+        caller: CALLER,
+        method: &method,
+        query: None,
+        headers,
+        body,
+        timeout: None,
+    };
+    let response = Box::pin(invoke(node, &actor, call))
+        .await
+        .map_err(|error| {
+            if error.code == ApiCode::ActorInvokeMethod {
+                error.with_status(StatusCode::BAD_GATEWAY)
+            } else {
+                error
+            }
+        })?;
     let duration_ms = clock::monotonic().saturating_since(begun).as_secs_f64() * 1e3;
     let (body, is_partial) = shown(response.body());
-    Ok(MethodAnswer { status: response.status().as_u16(), body, is_partial, duration_ms })
+    Ok(MethodAnswer {
+        status: response.status().as_u16(),
+        body,
+        is_partial,
+        duration_ms,
+    })
 }
 
-pub async fn set_value(node: &NodeContext, request: SetActorValue, body: RawJson) -> Result<(), ApiError> {
-    let actor = actor_of(node, request.namespace.as_deref(), &request.actor_type, &request.id)?;
+pub async fn set_value(
+    node: &NodeContext,
+    request: SetActorValue,
+    body: RawJson,
+) -> Result<(), ApiError> {
+    let actor = actor_of(
+        node,
+        request.namespace.as_deref(),
+        &request.actor_type,
+        &request.id,
+    )?;
     let key = request.key.as_str();
-    let not_json = |error: InvalidBody| ApiError::bad_request(format_args!("the value is not JSON: {error}"));
-    let value = Bytes::from(compact(body.parse::<&RawValue>().map_err(not_json)?.get()).into_owned());
-    let expires_at = node.actors.state(&actor, key).await.map_err(unavailable)?.and_then(|old| old.expires_at);
-    edit(node, request.etag.as_deref(), &actor, key, ActorOp::Upsert { key: key.to_owned(), value, expires_at }).await
+    let not_json =
+        |error: InvalidBody| ApiError::bad_request(format_args!("the value is not JSON: {error}"));
+    let value =
+        Bytes::from(compact(body.parse::<&RawValue>().map_err(not_json)?.get()).into_owned());
+    let expires_at = node
+        .actors
+        .state(&actor, key)
+        .await
+        .map_err(unavailable)?
+        .and_then(|old| old.expires_at);
+    edit(
+        node,
+        request.etag.as_deref(),
+        &actor,
+        key,
+        ActorOp::Upsert {
+            key: key.to_owned(),
+            value,
+            expires_at,
+        },
+    )
+    .await
 }
 
 pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Result<(), ApiError> {
-    let actor = actor_of(node, request.namespace.as_deref(), &request.actor_type, &request.id)?;
+    let actor = actor_of(
+        node,
+        request.namespace.as_deref(),
+        &request.actor_type,
+        &request.id,
+    )?;
     let key = request.key.as_str();
-    node.actors.state(&actor, key).await.map_err(unavailable)?.ok_or_else(no_state)?;
-    edit(node, request.etag.as_deref(), &actor, key, ActorOp::Delete { key: key.to_owned() }).await
+    node.actors
+        .state(&actor, key)
+        .await
+        .map_err(unavailable)?
+        .ok_or_else(no_state)?;
+    edit(
+        node,
+        request.etag.as_deref(),
+        &actor,
+        key,
+        ActorOp::Delete {
+            key: key.to_owned(),
+        },
+    )
+    .await
 }
 
 pub async fn delete(node: &NodeContext, request: DeleteActor) -> Result<(), ApiError> {
-    let actor = actor_of(node, request.namespace.as_deref(), &request.actor_type, &request.id)?;
+    let actor = actor_of(
+        node,
+        request.namespace.as_deref(),
+        &request.actor_type,
+        &request.id,
+    )?;
     between_turns(DELETE_ACTOR, || node.actors.delete(&actor)).await
 }
 
@@ -137,7 +244,10 @@ async fn edit(
     let mut ops = Vec::new();
     if let Some(etag) = etag {
         let revision = Some(revision(etag).map_err(ApiError::bad_request)?);
-        ops.push(ActorOp::Expect { key: key.to_owned(), revision });
+        ops.push(ActorOp::Expect {
+            key: key.to_owned(),
+            revision,
+        });
     }
     ops.push(change);
     between_turns(SAVE_STATE, || node.actors.edit(actor, ops.clone())).await
@@ -153,19 +263,34 @@ async fn between_turns<F: Future<Output = Result<(), Error>>>(
             Ok(()) => return Ok(()),
             Err(Error::Owner(OwnerError::Refused(TurnRefusal::TurnRunning))) => {}
             Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
-                return Err(ApiError::new(ApiCode::Conflict, "the value has changed since it was read: read it again"));
+                return Err(ApiError::new(
+                    ApiCode::Conflict,
+                    "the value has changed since it was read: read it again",
+                ));
             }
             Err(error) => return Err(unwritten(errors, &error)),
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Err(ApiError::new(ApiCode::Conflict, "the actor is busy with calls, so nothing was changed: try again"))
+    Err(ApiError::new(
+        ApiCode::Conflict,
+        "the actor is busy with calls, so nothing was changed: try again",
+    ))
 }
 
-fn actor_of(node: &NodeContext, namespace: Option<&str>, actor_type: &str, id: &str) -> Result<ActorKey, ApiError> {
+fn actor_of(
+    node: &NodeContext,
+    namespace: Option<&str>,
+    actor_type: &str,
+    id: &str,
+) -> Result<ActorKey, ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     names::check_id(id).map_err(ApiError::bad_request)?;
-    let actor = ActorKey::new(namespace_of_type(node, namespace, actor_type)?, actor_type, id);
+    let actor = ActorKey::new(
+        namespace_of_type(node, namespace, actor_type)?,
+        actor_type,
+        id,
+    );
     check_actor(&actor).map_err(ApiError::bad_request)?;
     Ok(actor)
 }

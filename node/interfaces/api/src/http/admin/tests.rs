@@ -42,8 +42,17 @@ fn the_bodies_of_a_backup_have_their_described_shapes() {
         cursor: Some("k".into()),
         has_secrets: true,
     });
-    assert_shape::<BasePageShape>(BasePage { records: Vec::new(), next: Some("k".into()) });
-    assert_shape::<ChangeRangeShape>(ChangeRange { history: history(), log: 1, after: 2, until: 3, has_secrets: true });
+    assert_shape::<BasePageShape>(BasePage {
+        records: Vec::new(),
+        next: Some("k".into()),
+    });
+    assert_shape::<ChangeRangeShape>(ChangeRange {
+        history: history(),
+        log: 1,
+        after: 2,
+        until: 3,
+        has_secrets: true,
+    });
     assert_shape::<ChangePageShape>(ChangePage::default());
 }
 
@@ -65,9 +74,18 @@ fn the_bodies_of_a_restore_and_an_import_have_their_described_shapes() {
         generation: 4,
         inherited: None,
     };
-    let open = Some(OpenRestore { inherited: Some(Box::new(earlier.clone())), ..earlier });
-    assert_shape::<RestoreRequestShape>(RestoreRequest { plan, ..RestoreRequest::default() });
-    assert_shape::<RestoreMarkShape>(RestoreMark { run: 5, open: open.clone() });
+    let open = Some(OpenRestore {
+        inherited: Some(Box::new(earlier.clone())),
+        ..earlier
+    });
+    assert_shape::<RestoreRequestShape>(RestoreRequest {
+        plan,
+        ..RestoreRequest::default()
+    });
+    assert_shape::<RestoreMarkShape>(RestoreMark {
+        run: 5,
+        open: open.clone(),
+    });
     assert_shape::<RestoreTargetShape>(RestoreTarget {
         cluster: "c".into(),
         data: Some("state".into()),
@@ -75,7 +93,10 @@ fn the_bodies_of_a_restore_and_an_import_have_their_described_shapes() {
         open,
     });
     assert_shape::<ImportedRowsShape>(ImportedRows::default());
-    assert_shape::<BatchOutcomeShape>(BatchOutcome { left: vec![6], ..BatchOutcome::default() });
+    assert_shape::<BatchOutcomeShape>(BatchOutcome {
+        left: vec![6],
+        ..BatchOutcome::default()
+    });
 }
 
 #[test]

@@ -15,13 +15,15 @@ pub async fn progress(node: &NodeContext, _: GetUpgrade) -> Result<UpgradeProgre
 pub async fn finish(node: &NodeContext, _: FinishUpgrade) -> Result<UpgradeProgress, ApiError> {
     let survey = node.cluster.survey().await;
     let answered = survey.reports.keys().copied().collect();
-    upgrade::finish(&node.cluster.joined.meta, &answered).await.map_err(|error| {
-        let code = match error {
-            Error::Older(_) | Error::Silent(_) | Error::Rejected(_) => ApiCode::Conflict,
-            Error::NoLeader(_) | Error::Late => ApiCode::Unavailable,
-        };
-        ApiError::new(code, error.to_string())
-    })?;
+    upgrade::finish(&node.cluster.joined.meta, &answered)
+        .await
+        .map_err(|error| {
+            let code = match error {
+                Error::Older(_) | Error::Silent(_) | Error::Rejected(_) => ApiCode::Conflict,
+                Error::NoLeader(_) | Error::Late => ApiCode::Unavailable,
+            };
+            ApiError::new(code, error.to_string())
+        })?;
     Ok(answer(node, &survey))
 }
 
@@ -34,5 +36,8 @@ fn answer(node: &NodeContext, survey: &ClusterSurvey) -> UpgradeProgress {
         version: survey.reports.get(id).map(|report| report.version.clone()),
         protocol: record.protocol,
     });
-    UpgradeProgress { protocol: state.protocol, nodes: nodes.collect() }
+    UpgradeProgress {
+        protocol: state.protocol,
+        nodes: nodes.collect(),
+    }
 }

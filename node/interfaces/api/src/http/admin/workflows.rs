@@ -1,11 +1,14 @@
-//! Workflows for operators. No access policy applies to an operator, who may also terminate a stalled instance.
+//! Workflows for operators. No access policy applies to an operator, who may also terminate a
+//! stalled instance.
 
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
-    GetWorkflow, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RerunWorkflow, ResumeWorkflow,
-    RunWorkflow, SuspendWorkflow, TerminateWorkflow,
+    GetWorkflow, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RerunWorkflow,
+    ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
 };
-use callboard_admin::workflows::{PurgedWorkflows, WorkflowAddress, WorkflowDetails, WorkflowPage, WorkflowPhase};
+use callboard_admin::workflows::{
+    PurgedWorkflows, WorkflowAddress, WorkflowDetails, WorkflowPage, WorkflowPhase,
+};
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::taskhub::{CreateInstanceRequest, RerunWorkflowFromEventRequest};
@@ -37,41 +40,105 @@ pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<Workflow
     let line = |found: FoundInstance| async move {
         timeline::found_line(&found, node.workflows.get(&found.key, Payloads::With).await)
     };
-    let lines: Vec<_> = stream::iter(items).map(line).buffered(AT_A_TIME).collect().await;
-    Ok(WorkflowPage { instances: lines.into_iter().flatten().collect(), next })
+    let lines: Vec<_> = stream::iter(items)
+        .map(line)
+        .buffered(AT_A_TIME)
+        .collect()
+        .await;
+    Ok(WorkflowPage {
+        instances: lines.into_iter().flatten().collect(),
+        next,
+    })
 }
 
-pub async fn purge_all(node: &NodeContext, request: PurgeWorkflows) -> Result<PurgedWorkflows, ApiError> {
-    let PurgeWorkflows { namespace, app, name, status, since, before, force, after } = request;
+pub async fn purge_all(
+    node: &NodeContext,
+    request: PurgeWorkflows,
+) -> Result<PurgedWorkflows, ApiError> {
+    let PurgeWorkflows {
+        namespace,
+        app,
+        name,
+        status,
+        since,
+        before,
+        force,
+        after,
+    } = request;
     let statuses = match status {
         Some(status) if force || status.has_ended() => vec![status],
-        Some(status) => return Err(ApiError::bad_request(format!("a purge of {} needs force", status.name()))),
-        None => WorkflowPhase::ALL.into_iter().filter(|status| status.has_ended()).collect(),
+        Some(status) => {
+            return Err(ApiError::bad_request(format!(
+                "a purge of {} needs force",
+                status.name()
+            )));
+        }
+        None => WorkflowPhase::ALL
+            .into_iter()
+            .filter(|status| status.has_ended())
+            .collect(),
     };
     let limit = PageLimit::default();
-    let filter =
-        ListWorkflows { namespace, app: Some(app), id_prefix: None, name, status, since, before, limit, after };
-    let SearchPage { items, next } = search(node, filter, statuses).await?;
-    let insistence = if force { Insistence::Forced } else { Insistence::Normal };
-    let purge = |found: FoundInstance| async move {
-        let workflows = node.workflows.for_operator().expecting(Some(found.precondition()));
-        (found.key.id.to_string(), workflows.purge(&found.key, TreeReach::Recursive, insistence).await)
+    let filter = ListWorkflows {
+        namespace,
+        app: Some(app),
+        id_prefix: None,
+        name,
+        status,
+        since,
+        before,
+        limit,
+        after,
     };
-    let mut page = PurgedWorkflows { next, ..PurgedWorkflows::default() };
-    for (id, outcome) in stream::iter(items).map(purge).buffered(AT_A_TIME).collect::<Vec<_>>().await {
+    let SearchPage { items, next } = search(node, filter, statuses).await?;
+    let insistence = if force {
+        Insistence::Forced
+    } else {
+        Insistence::Normal
+    };
+    let purge = |found: FoundInstance| async move {
+        let workflows = node
+            .workflows
+            .for_operator()
+            .expecting(Some(found.precondition()));
+        (
+            found.key.id.to_string(),
+            workflows
+                .purge(&found.key, TreeReach::Recursive, insistence)
+                .await,
+        )
+    };
+    let mut page = PurgedWorkflows {
+        next,
+        ..PurgedWorkflows::default()
+    };
+    for (id, outcome) in stream::iter(items)
+        .map(purge)
+        .buffered(AT_A_TIME)
+        .collect::<Vec<_>>()
+        .await
+    {
         match outcome {
             Ok(_) => page.purged.push(id),
             // The purge of its parent came first.
-            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => page.purged.push(id),
+            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
+                page.purged.push(id)
+            }
             Err(error) => page.failed.push(format!("{id}: {error}")),
         }
     }
     Ok(page)
 }
 
-pub async fn details(node: &NodeContext, request: GetWorkflow) -> Result<WorkflowDetails, ApiError> {
+pub async fn details(
+    node: &NodeContext,
+    request: GetWorkflow,
+) -> Result<WorkflowDetails, ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
-    let first: usize = request.after.map_or(Ok(0), |text| text.parse()).map_err(|_| invalid_cursor())?;
+    let first: usize = request
+        .after
+        .map_or(Ok(0), |text| text.parse())
+        .map_err(|_| invalid_cursor())?;
     let description = node.workflows.describe(&key).await.map_err(failed)?;
     let workers = node.workflows.workers().directory().borrow().clone();
     let absence = |app: &str, since| {
@@ -81,17 +148,30 @@ pub async fn details(node: &NodeContext, request: GetWorkflow) -> Result<Workflo
     let limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
     let sentence = waiting::sentence(&key.app, &description.waits, absence, limit, clock::wall());
     Ok(WorkflowDetails {
-        is_blocked: sentence.as_ref().is_some_and(|sentence| sentence.is_blocked),
+        is_blocked: sentence
+            .as_ref()
+            .is_some_and(|sentence| sentence.is_blocked),
         waiting: sentence.map(|sentence| sentence.text),
-        ..timeline::details(&key, &description, first..first.saturating_add(request.limit.0))
+        ..timeline::details(
+            &key,
+            &description,
+            first..first.saturating_add(request.limit.0),
+        )
     })
 }
 
-pub async fn run(node: &NodeContext, request: RunWorkflow, input: String) -> Result<WorkflowAddress, ApiError> {
+pub async fn run(
+    node: &NodeContext,
+    request: RunWorkflow,
+    input: String,
+) -> Result<WorkflowAddress, ApiError> {
     check_name(&request.name).map_err(|error| ApiError::bad_request(error.message))?;
     let id = request.id.unwrap_or_else(|| uuid(rand::random()));
     let key = instance(node, request.namespace, request.app.clone(), id.clone())?;
-    let at = request.at.map(|text| times::future("at", &text, clock::wall())).transpose()?;
+    let at = request
+        .at
+        .map(|text| times::future("at", &text, clock::wall()))
+        .transpose()?;
     let start = CreateInstanceRequest {
         name: request.name,
         input: payload(input)?,
@@ -99,29 +179,57 @@ pub async fn run(node: &NodeContext, request: RunWorkflow, input: String) -> Res
         ..Default::default()
     };
     node.workflows.start(&key, start).await.map_err(failed)?;
-    Ok(WorkflowAddress { app: request.app, id })
+    Ok(WorkflowAddress {
+        app: request.app,
+        id,
+    })
 }
 
-pub async fn raise(node: &NodeContext, request: RaiseWorkflowEvent, input: String) -> Result<(), ApiError> {
+pub async fn raise(
+    node: &NodeContext,
+    request: RaiseWorkflowEvent,
+    input: String,
+) -> Result<(), ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
     let input = payload(input)?;
     check_not_ended(node, &key).await?;
-    node.workflows.raise(&key, request.event, input).await.map_err(failed)
+    node.workflows
+        .raise(&key, request.event, input)
+        .await
+        .map_err(failed)
 }
 
-pub async fn suspend(node: &NodeContext, request: SuspendWorkflow, reason: String) -> Result<(), ApiError> {
+pub async fn suspend(
+    node: &NodeContext,
+    request: SuspendWorkflow,
+    reason: String,
+) -> Result<(), ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
     check_not_ended(node, &key).await?;
-    node.workflows.suspend(&key, given(reason)).await.map_err(failed)
+    node.workflows
+        .suspend(&key, given(reason))
+        .await
+        .map_err(failed)
 }
 
-pub async fn resume(node: &NodeContext, request: ResumeWorkflow, reason: String) -> Result<(), ApiError> {
+pub async fn resume(
+    node: &NodeContext,
+    request: ResumeWorkflow,
+    reason: String,
+) -> Result<(), ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
     check_not_ended(node, &key).await?;
-    node.workflows.resume(&key, given(reason)).await.map_err(failed)
+    node.workflows
+        .resume(&key, given(reason))
+        .await
+        .map_err(failed)
 }
 
-pub async fn terminate(node: &NodeContext, request: TerminateWorkflow, output: String) -> Result<(), ApiError> {
+pub async fn terminate(
+    node: &NodeContext,
+    request: TerminateWorkflow,
+    output: String,
+) -> Result<(), ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
     let output = payload(output)?;
     node.workflows
@@ -131,13 +239,18 @@ pub async fn terminate(node: &NodeContext, request: TerminateWorkflow, output: S
         .map_err(failed)
 }
 
-pub async fn rerun(node: &NodeContext, request: RerunWorkflow, input: String) -> Result<WorkflowAddress, ApiError> {
+pub async fn rerun(
+    node: &NodeContext,
+    request: RerunWorkflow,
+    input: String,
+) -> Result<WorkflowAddress, ApiError> {
     let key = instance(node, request.namespace, request.app.clone(), request.id)?;
     let input = payload(input)?;
     let event_id = match request.step {
         Some(step) => step,
         // Some SDKs count from 0, and some from 1.
-        None => timeline::first_step(&node.workflows.history(&key).await.map_err(failed)?).unwrap_or_default(),
+        None => timeline::first_step(&node.workflows.history(&key).await.map_err(failed)?)
+            .unwrap_or_default(),
     };
     let rerun = RerunWorkflowFromEventRequest {
         event_id,
@@ -146,13 +259,25 @@ pub async fn rerun(node: &NodeContext, request: RerunWorkflow, input: String) ->
         input,
         ..Default::default()
     };
-    Ok(WorkflowAddress { app: request.app, id: node.workflows.rerun(&key, rerun).await.map_err(failed)? })
+    Ok(WorkflowAddress {
+        app: request.app,
+        id: node.workflows.rerun(&key, rerun).await.map_err(failed)?,
+    })
 }
 
 pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), ApiError> {
     let key = instance(node, request.namespace, request.app, request.id)?;
-    let insistence = if request.force { Insistence::Forced } else { Insistence::Normal };
-    node.workflows.for_operator().purge(&key, TreeReach::Recursive, insistence).await.map(drop).map_err(failed)
+    let insistence = if request.force {
+        Insistence::Forced
+    } else {
+        Insistence::Normal
+    };
+    node.workflows
+        .for_operator()
+        .purge(&key, TreeReach::Recursive, insistence)
+        .await
+        .map(drop)
+        .map_err(failed)
 }
 
 /// `statuses` replaces the status of the filter. If it is empty, all match.
@@ -163,42 +288,79 @@ async fn search(
 ) -> Result<SearchPage<FoundInstance>, ApiError> {
     let now = clock::wall();
     // A search for an app finds what a purge with the same filter deletes.
-    let own = filter.app.is_some().then(|| node.actors.namespace().to_owned());
+    let own = filter
+        .app
+        .is_some()
+        .then(|| node.actors.namespace().to_owned());
     let query = InstanceQuery {
         namespace: filter.namespace.or(own),
         app: filter.app,
         name: filter.name,
-        statuses: statuses.into_iter().map(|status| timeline::wire_status(status).into()).collect(),
-        created_from: filter.since.map(|text| times::past("since", &text, now)).transpose()?,
-        created_before: filter.before.map(|text| times::past("before", &text, now)).transpose()?,
+        statuses: statuses
+            .into_iter()
+            .map(|status| timeline::wire_status(status).into())
+            .collect(),
+        created_from: filter
+            .since
+            .map(|text| times::past("since", &text, now))
+            .transpose()?,
+        created_before: filter
+            .before
+            .map(|text| times::past("before", &text, now))
+            .transpose()?,
         limit: filter.limit.0,
         cursor: filter.after,
         id_prefix: filter.id_prefix.unwrap_or_default(),
     };
-    node.workflows.search().find(&query).await.map_err(|error| match error {
-        SearchError::InvalidCursor => invalid_cursor(),
-        SearchError::Actors(error) => unavailable(error),
-    })
+    node.workflows
+        .search()
+        .find(&query)
+        .await
+        .map_err(|error| match error {
+            SearchError::InvalidCursor => invalid_cursor(),
+            SearchError::Actors(error) => unavailable(error),
+        })
 }
 
-fn instance(node: &NodeContext, namespace: Option<String>, app: String, id: String) -> Result<InstanceKey, ApiError> {
-    let key = InstanceKey::new(choose_namespace(node, namespace.as_deref(), [].into())?, app, id);
+fn instance(
+    node: &NodeContext,
+    namespace: Option<String>,
+    app: String,
+    id: String,
+) -> Result<InstanceKey, ApiError> {
+    let key = InstanceKey::new(
+        choose_namespace(node, namespace.as_deref(), [].into())?,
+        app,
+        id,
+    );
     key.check().map_err(ApiError::bad_request)?;
     Ok(key)
 }
 
 /// An ended instance ignores events. An operator must learn that.
 async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), ApiError> {
-    let state = node.workflows.get(key, Payloads::Without).await.map_err(failed)?;
-    match state.map(|state| timeline::phase(state.workflow_status())).filter(|status| status.has_ended()) {
-        Some(status) => Err(ApiError::new(ApiCode::Conflict, format!("the instance has ended as {}", status.name()))),
+    let state = node
+        .workflows
+        .get(key, Payloads::Without)
+        .await
+        .map_err(failed)?;
+    match state
+        .map(|state| timeline::phase(state.workflow_status()))
+        .filter(|status| status.has_ended())
+    {
+        Some(status) => Err(ApiError::new(
+            ApiCode::Conflict,
+            format!("the instance has ended as {}", status.name()),
+        )),
         None => Ok(()),
     }
 }
 
 /// An SDK fails the whole instance if a payload is no JSON, so a typing error stops here.
 fn payload(body: String) -> Result<Option<String>, ApiError> {
-    let Some(text) = given(body) else { return Ok(None) };
+    let Some(text) = given(body) else {
+        return Ok(None);
+    };
     let wrong = |error| ApiError::bad_request(format!("the payload is not JSON: {error}"));
     serde_json::from_str::<IgnoredAny>(&text).map_err(wrong)?;
     Ok(Some(text))
@@ -216,9 +378,12 @@ fn failed(error: Error) -> ApiError {
     };
     match refusal.kind() {
         Kind::NotFound | Kind::NoSuchEvent => ApiError::new(ApiCode::NotFound, refusal.message),
-        Kind::AlreadyExists | Kind::NotCompleted | Kind::Stalled | Kind::Denied | Kind::Replaced | Kind::Damaged => {
-            ApiError::new(ApiCode::Conflict, refusal.message)
-        }
+        Kind::AlreadyExists
+        | Kind::NotCompleted
+        | Kind::Stalled
+        | Kind::Denied
+        | Kind::Replaced
+        | Kind::Damaged => ApiError::new(ApiCode::Conflict, refusal.message),
         Kind::Invalid => ApiError::bad_request(refusal),
         Kind::Busy => try_later(refusal),
     }

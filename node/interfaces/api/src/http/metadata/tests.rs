@@ -14,13 +14,23 @@ use crate::context::NodePhase;
 use crate::operations::metadata::{EXTENDED_KEYS, MetadataSources, RUNTIME_VERSION};
 
 async fn shown(facts: &MetadataSources<'_>) -> Value {
-    let body = get(&metadata::get(facts)).into_body().collect(1 << 20).await.unwrap();
+    let body = get(&metadata::get(facts))
+        .into_body()
+        .collect(1 << 20)
+        .await
+        .unwrap();
     serde_json::from_slice(&body).unwrap()
 }
 
 fn hosting(body: &[u8]) -> AppView {
     let hosted = Some(Arc::new(actor_config::parse(body).unwrap()));
-    AppView { port_open: true, healthy: true, config_read: true, hosted, ..AppView::default() }
+    AppView {
+        port_open: true,
+        healthy: true,
+        config_read: true,
+        hosted,
+        ..AppView::default()
+    }
 }
 
 #[tokio::test]
@@ -59,7 +69,11 @@ async fn hosted_types_are_listed_with_and_without_activations() {
         timeout: Duration::from_millis(500),
         threshold: 3,
     };
-    config.app = Some(AppConfig { max_concurrency: Some(7), health: Some(health), ..AppConfig::new(3000) });
+    config.app = Some(AppConfig {
+        max_concurrency: Some(7),
+        health: Some(health),
+        ..AppConfig::new(3000)
+    });
     let extended = BTreeMap::from([("appCommand".to_owned(), "x".to_owned())]);
     let app = hosting(br#"{"entities":["dog","cat"]}"#);
     let active = vec![("cat".to_owned(), 2), ("gone".to_owned(), 1)];
@@ -74,8 +88,12 @@ async fn hosted_types_are_listed_with_and_without_activations() {
         extended: &extended,
     };
     let shown = shown(&facts).await;
-    let expected = json!([{"type": "cat", "count": 2}, {"type": "dog"}, {"type": "gone", "count": 1}]);
-    assert_eq!((&shown["actors"], &shown["actorRuntime"]["activeActors"]), (&expected, &expected));
+    let expected =
+        json!([{"type": "cat", "count": 2}, {"type": "dog"}, {"type": "gone", "count": 1}]);
+    assert_eq!(
+        (&shown["actors"], &shown["actorRuntime"]["activeActors"]),
+        (&expected, &expected)
+    );
     assert_eq!(shown["extended"]["appCommand"], "x");
     assert_eq!(
         shown["appConnectionProperties"],
@@ -90,14 +108,18 @@ async fn hosted_types_are_listed_with_and_without_activations() {
 
 #[tokio::test]
 async fn the_actor_runtime_initializes_until_the_apps_config_is_read() {
-    let (mut config, resources, extended) = (Config::new("own"), Resources::default(), BTreeMap::new());
+    let (mut config, resources, extended) =
+        (Config::new("own"), Resources::default(), BTreeMap::new());
     config.app = Some(AppConfig::new(3000));
     for (phase, config_read, status) in [
         (NodePhase::Starting, true, "INITIALIZING"),
         (NodePhase::Outbound, false, "INITIALIZING"),
         (NodePhase::Outbound, true, "RUNNING"),
     ] {
-        let app = AppView { config_read, ..AppView::default() };
+        let app = AppView {
+            config_read,
+            ..AppView::default()
+        };
         let facts = MetadataSources {
             config: &config,
             phase,
@@ -121,7 +143,10 @@ async fn a_request_whose_body_does_not_end_is_refused_and_changes_nothing() {
     let (sender, body) = Body::channel(1);
     sender.send(Ok("half".into())).await.unwrap();
     let answer = put(&extended, "k".into(), body, 100).await;
-    assert_eq!(answer.extensions().get::<ApiCode>(), Some(&ApiCode::RequestTimeout));
+    assert_eq!(
+        answer.extensions().get::<ApiCode>(),
+        Some(&ApiCode::RequestTimeout)
+    );
     assert_eq!(answer.status(), 408);
     assert!(extended.read().is_empty());
     drop(sender);
@@ -130,10 +155,25 @@ async fn a_request_whose_body_does_not_end_is_refused_and_changes_nothing() {
 #[tokio::test]
 async fn added_keys_are_shown_and_their_number_is_limited() {
     let extended = RwLock::default();
-    assert_eq!(put(&extended, "k".into(), Body::full("v"), 100).await.status(), 204);
-    assert_eq!(put(&extended, "k".into(), Body::full("w"), 100).await.status(), 204);
+    assert_eq!(
+        put(&extended, "k".into(), Body::full("v"), 100)
+            .await
+            .status(),
+        204
+    );
+    assert_eq!(
+        put(&extended, "k".into(), Body::full("w"), 100)
+            .await
+            .status(),
+        204
+    );
     assert_eq!(extended.read()["k"], "w");
-    assert_eq!(put(&extended, "k".into(), Body::full("v".repeat(101)), 100).await.status(), 400);
+    assert_eq!(
+        put(&extended, "k".into(), Body::full("v".repeat(101)), 100)
+            .await
+            .status(),
+        400
+    );
     for at in 0..EXTENDED_KEYS {
         put(&extended, format!("k{at}"), Body::full("v"), 100).await;
     }
@@ -141,7 +181,9 @@ async fn added_keys_are_shown_and_their_number_is_limited() {
     assert_eq!(full.status(), 429);
     assert!(full.headers().contains_key("retry-after"));
     assert_eq!(
-        put(&extended, "k".into(), Body::full("x"), 100).await.status(),
+        put(&extended, "k".into(), Body::full("x"), 100)
+            .await
+            .status(),
         204,
         "the value of an existing key may still change"
     );

@@ -3,12 +3,18 @@
 use super::*;
 
 fn actor(actor_type: &str, actor_id: &str) -> ActorPath {
-    ActorPath { actor_type: actor_type.into(), actor_id: actor_id.into() }
+    ActorPath {
+        actor_type: actor_type.into(),
+        actor_id: actor_id.into(),
+    }
 }
 
 fn unknown_admin(segments: &[&str]) -> ApiRoute {
     let segments = segments.iter().copied().map(str::to_owned).collect();
-    ApiRoute::Admin(AdminPath { route: Err(NoAdminRoute::Path), segments })
+    ApiRoute::Admin(AdminPath {
+        route: Err(NoAdminRoute::Path),
+        segments,
+    })
 }
 
 fn routed(verb: &str, path: &str) -> ApiRoute {
@@ -20,29 +26,98 @@ fn actor_routes_are_found_by_method_and_path() {
     let a = || actor("cat", "7");
     let name = || "n".to_owned();
     let table: Vec<(&[&str], &str, ActorRoute)> = vec![
-        (&["GET", "POST", "PUT", "DELETE"], "method/n", ActorRoute::Method { actor: a(), method: name() }),
-        (&["POST", "PUT"], "state", ActorRoute::SaveState { actor: a() }),
-        (&["GET"], "state/n", ActorRoute::GetState { actor: a(), key: name() }),
-        (&["POST", "PUT"], "reminders/n", ActorRoute::PutReminder { actor: a(), name: name() }),
-        (&["GET"], "reminders/n", ActorRoute::GetReminder { actor: a(), name: name() }),
-        (&["DELETE"], "reminders/n", ActorRoute::DeleteReminder { actor: a(), name: name() }),
-        (&["GET"], "reminders", ActorRoute::ListReminders { actor: a() }),
-        (&["POST", "PUT"], "timers/n", ActorRoute::PutTimer { actor: a(), name: name() }),
-        (&["DELETE"], "timers/n", ActorRoute::DeleteTimer { actor: a(), name: name() }),
+        (
+            &["GET", "POST", "PUT", "DELETE"],
+            "method/n",
+            ActorRoute::Method {
+                actor: a(),
+                method: name(),
+            },
+        ),
+        (
+            &["POST", "PUT"],
+            "state",
+            ActorRoute::SaveState { actor: a() },
+        ),
+        (
+            &["GET"],
+            "state/n",
+            ActorRoute::GetState {
+                actor: a(),
+                key: name(),
+            },
+        ),
+        (
+            &["POST", "PUT"],
+            "reminders/n",
+            ActorRoute::PutReminder {
+                actor: a(),
+                name: name(),
+            },
+        ),
+        (
+            &["GET"],
+            "reminders/n",
+            ActorRoute::GetReminder {
+                actor: a(),
+                name: name(),
+            },
+        ),
+        (
+            &["DELETE"],
+            "reminders/n",
+            ActorRoute::DeleteReminder {
+                actor: a(),
+                name: name(),
+            },
+        ),
+        (
+            &["GET"],
+            "reminders",
+            ActorRoute::ListReminders { actor: a() },
+        ),
+        (
+            &["POST", "PUT"],
+            "timers/n",
+            ActorRoute::PutTimer {
+                actor: a(),
+                name: name(),
+            },
+        ),
+        (
+            &["DELETE"],
+            "timers/n",
+            ActorRoute::DeleteTimer {
+                actor: a(),
+                name: name(),
+            },
+        ),
     ];
     for (verbs, rest, expected) in &table {
-        let others = table.iter().filter(|(_, other, _)| other == rest).flat_map(|(verbs, _, _)| verbs.iter());
+        let others = table
+            .iter()
+            .filter(|(_, other, _)| other == rest)
+            .flat_map(|(verbs, _, _)| verbs.iter());
         let known: Vec<_> = others.collect();
-        for verb in ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "BREW"] {
+        for verb in [
+            "GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "BREW",
+        ] {
             let path = format!("/v1.0/actors/cat/7/{rest}");
             if verbs.contains(&verb) {
-                assert_eq!(routed(verb, &path), ApiRoute::Actor(expected.clone()), "{verb} {path}");
+                assert_eq!(
+                    routed(verb, &path),
+                    ApiRoute::Actor(expected.clone()),
+                    "{verb} {path}"
+                );
             } else if !known.contains(&&verb) {
                 assert_eq!(routed(verb, &path), ApiRoute::Invoke, "{verb} {path}");
             }
         }
     }
-    assert_eq!(routed("DELETE", "/v1.0/actors/cat/7"), ApiRoute::Actor(ActorRoute::DeleteActor { actor: a() }));
+    assert_eq!(
+        routed("DELETE", "/v1.0/actors/cat/7"),
+        ApiRoute::Actor(ActorRoute::DeleteActor { actor: a() })
+    );
     assert_eq!(routed("GET", "/v1.0/actors/cat/7"), ApiRoute::Invoke);
 }
 
@@ -51,7 +126,13 @@ fn fixed_routes_accept_only_their_own_method() {
     for (verb, path, expected) in [
         ("GET", "/v1.0/metadata", ApiRoute::Metadata),
         ("POST", "/v1.0/metadata", ApiRoute::Invoke),
-        ("PUT", "/v1.0/metadata/a+b%2Fc", ApiRoute::MetadataKey { key: "a+b/c".into() }),
+        (
+            "PUT",
+            "/v1.0/metadata/a+b%2Fc",
+            ApiRoute::MetadataKey {
+                key: "a+b/c".into(),
+            },
+        ),
         ("GET", "/v1.0/metadata/a", ApiRoute::Invoke),
         ("GET", "/v1.0/healthz", ApiRoute::Healthz),
         ("HEAD", "/v1.0/healthz", ApiRoute::Invoke),
@@ -81,11 +162,21 @@ fn state_routes_have_a_store_and_a_key() {
         (&["POST", "PUT"], "/transaction", StateCall::Transact),
     ] {
         for verb in verbs {
-            let expected = ApiRoute::State(StateRoute { store: "my store".into(), call: call.clone() });
-            assert_eq!(routed(verb, &format!("/v1.0/state/my%20store{rest}")), expected, "{verb} {rest}");
+            let expected = ApiRoute::State(StateRoute {
+                store: "my store".into(),
+                call: call.clone(),
+            });
+            assert_eq!(
+                routed(verb, &format!("/v1.0/state/my%20store{rest}")),
+                expected,
+                "{verb} {rest}"
+            );
         }
     }
-    let query = ApiRoute::State(StateRoute { store: "s".into(), call: StateCall::Query });
+    let query = ApiRoute::State(StateRoute {
+        store: "s".into(),
+        call: StateCall::Query,
+    });
     assert_eq!(routed("POST", "/v1.0-alpha1/state/s/query"), query);
     for (verb, path) in [
         ("GET", "/v1.0/state/s"),
@@ -104,9 +195,18 @@ fn state_routes_have_a_store_and_a_key() {
 #[test]
 fn a_binding_is_called_by_post_or_put() {
     for verb in ["POST", "PUT"] {
-        assert_eq!(routed(verb, "/v1.0/bindings/my%20mail"), ApiRoute::Binding { name: "my mail".to_owned() });
+        assert_eq!(
+            routed(verb, "/v1.0/bindings/my%20mail"),
+            ApiRoute::Binding {
+                name: "my mail".to_owned()
+            }
+        );
     }
-    for (verb, path) in [("GET", "/v1.0/bindings/b"), ("POST", "/v1.0/bindings/"), ("POST", "/v1.0/bindings/b/c")] {
+    for (verb, path) in [
+        ("GET", "/v1.0/bindings/b"),
+        ("POST", "/v1.0/bindings/"),
+        ("POST", "/v1.0/bindings/b/c"),
+    ] {
         assert_eq!(routed(verb, path), ApiRoute::Invoke, "{verb} {path}");
     }
 }
@@ -120,8 +220,16 @@ fn a_topic_is_the_whole_rest_of_the_path() {
         ("/v1.0/publish/bulk/p/t", "p", "t", true),
         ("/v1.0-alpha1/publish/bulk/p/t", "p", "t", true),
     ] {
-        let expected = ApiRoute::Publish(PublishRoute { pubsub: pubsub.into(), topic: topic.into(), is_bulk });
-        assert_eq!((routed("POST", path), routed("PUT", path)), (expected.clone(), expected), "{path}");
+        let expected = ApiRoute::Publish(PublishRoute {
+            pubsub: pubsub.into(),
+            topic: topic.into(),
+            is_bulk,
+        });
+        assert_eq!(
+            (routed("POST", path), routed("PUT", path)),
+            (expected.clone(), expected),
+            "{path}"
+        );
         assert_eq!(routed("GET", path), ApiRoute::Invoke, "{path}");
     }
     assert_eq!(routed("POST", "/v1.0-alpha1/publish/p/t"), ApiRoute::Invoke);
@@ -131,13 +239,38 @@ fn a_topic_is_the_whole_rest_of_the_path() {
 fn workflows_have_their_routes_in_three_versions() {
     for (method, path, endpoint) in [
         ("GET", "/v1.0/workflows/dapr/a%2Fb/", WorkflowEndpoint::Get),
-        ("POST", "/v1.0-alpha1/workflows/any/a%2Fb/start", WorkflowEndpoint::Start),
-        ("POST", "/v1.0-beta1/workflows/dapr/a%2Fb/purge", WorkflowEndpoint::Control(WorkflowControl::Purge)),
-        ("POST", "/v1.0/workflows/dapr/a%2Fb/raiseEvent/c%20d", WorkflowEndpoint::Raise { event_name: "c d".into() }),
+        (
+            "POST",
+            "/v1.0-alpha1/workflows/any/a%2Fb/start",
+            WorkflowEndpoint::Start,
+        ),
+        (
+            "POST",
+            "/v1.0-beta1/workflows/dapr/a%2Fb/purge",
+            WorkflowEndpoint::Control(WorkflowControl::Purge),
+        ),
+        (
+            "POST",
+            "/v1.0/workflows/dapr/a%2Fb/raiseEvent/c%20d",
+            WorkflowEndpoint::Raise {
+                event_name: "c d".into(),
+            },
+        ),
     ] {
-        assert_eq!(routed(method, path), ApiRoute::Workflow(WorkflowRoute { name: "a/b".into(), endpoint }), "{path}");
+        assert_eq!(
+            routed(method, path),
+            ApiRoute::Workflow(WorkflowRoute {
+                name: "a/b".into(),
+                endpoint
+            }),
+            "{path}"
+        );
     }
-    for path in ["/v1.0/workflows/dapr/a/purge", "/v1.0/workflows/dapr", "/v1.0-alpha2/workflows/dapr/a"] {
+    for path in [
+        "/v1.0/workflows/dapr/a/purge",
+        "/v1.0/workflows/dapr",
+        "/v1.0-alpha2/workflows/dapr/a",
+    ] {
         assert_eq!(routed("GET", path), ApiRoute::Invoke, "{path}");
     }
 }
@@ -145,12 +278,24 @@ fn workflows_have_their_routes_in_three_versions() {
 #[test]
 fn missing_parts_of_the_api_are_recognised() {
     for (path, part) in [
-        ("/v1.0-alpha2/conversation/c/converse", UnsupportedApi::Conversation),
-        ("/v1.0-alpha1/crypto/c/encrypt", UnsupportedApi::Cryptography),
+        (
+            "/v1.0-alpha2/conversation/c/converse",
+            UnsupportedApi::Conversation,
+        ),
+        (
+            "/v1.0-alpha1/crypto/c/encrypt",
+            UnsupportedApi::Cryptography,
+        ),
     ] {
         assert_eq!(routed("POST", path), ApiRoute::Unsupported(part), "{path}");
     }
-    for path in ["/v1.0/publish", "/v1.0/others/publish/x", "/v1.0-gamma/publish/x", "/publish/x/y", "/v1.0publish/x"] {
+    for path in [
+        "/v1.0/publish",
+        "/v1.0/others/publish/x",
+        "/v1.0-gamma/publish/x",
+        "/publish/x/y",
+        "/v1.0publish/x",
+    ] {
         assert_eq!(routed("POST", path), ApiRoute::Invoke, "{path}");
     }
 }
@@ -173,12 +318,30 @@ fn the_path_is_cleaned_before_it_is_routed() {
 fn dots_and_slashes_in_a_key_never_name_another_key() {
     for key in ["a/../b", "./b", "a/./b", "a//b", "..", "b/."] {
         let (store, name) = ("s".to_owned(), key.to_owned());
-        let deleted = StateRoute { store: store.clone(), call: StateCall::Delete { key: name.clone() } };
-        assert_eq!(routed("DELETE", &format!("/v1.0/state/s/{key}")), ApiRoute::State(deleted));
-        let read = ActorRoute::GetState { actor: actor("t", "i"), key: name.clone() };
-        assert_eq!(routed("GET", &format!("/v1.0/actors/t/i/state/{key}")), ApiRoute::Actor(read));
-        let secret = SecretRoute { store, name: Some(name) };
-        assert_eq!(routed("GET", &format!("/v1.0/secrets/s/{key}")), ApiRoute::Secret(secret));
+        let deleted = StateRoute {
+            store: store.clone(),
+            call: StateCall::Delete { key: name.clone() },
+        };
+        assert_eq!(
+            routed("DELETE", &format!("/v1.0/state/s/{key}")),
+            ApiRoute::State(deleted)
+        );
+        let read = ActorRoute::GetState {
+            actor: actor("t", "i"),
+            key: name.clone(),
+        };
+        assert_eq!(
+            routed("GET", &format!("/v1.0/actors/t/i/state/{key}")),
+            ApiRoute::Actor(read)
+        );
+        let secret = SecretRoute {
+            store,
+            name: Some(name),
+        };
+        assert_eq!(
+            routed("GET", &format!("/v1.0/secrets/s/{key}")),
+            ApiRoute::Secret(secret)
+        );
     }
 }
 
@@ -186,7 +349,10 @@ fn dots_and_slashes_in_a_key_never_name_another_key() {
 fn encoded_dots_and_slashes_do_not_change_the_path() {
     assert_eq!(
         routed("PUT", "/v1.0/actors/t/i/method/%2E%2E%2F..%2Fsecret"),
-        ApiRoute::Actor(ActorRoute::Method { actor: actor("t", "i"), method: "../../secret".into() })
+        ApiRoute::Actor(ActorRoute::Method {
+            actor: actor("t", "i"),
+            method: "../../secret".into()
+        })
     );
 }
 
@@ -194,14 +360,22 @@ fn encoded_dots_and_slashes_do_not_change_the_path() {
 fn a_trailing_slash_is_dropped_only_if_the_path_matches_no_route() {
     assert_eq!(
         routed("GET", "/v1.0/actors/t/i/method/m/"),
-        ApiRoute::Actor(ActorRoute::Method { actor: actor("t", "i"), method: "m".into() })
+        ApiRoute::Actor(ActorRoute::Method {
+            actor: actor("t", "i"),
+            method: "m".into()
+        })
     );
     assert_eq!(
         routed("POST", "/v1.0/actors/t/i/state/"),
-        ApiRoute::Actor(ActorRoute::SaveState { actor: actor("t", "i") })
+        ApiRoute::Actor(ActorRoute::SaveState {
+            actor: actor("t", "i")
+        })
     );
     assert_eq!(routed("GET", "/v1.0/actors/t/i/state/"), ApiRoute::Invoke);
-    assert_eq!(routed("GET", "/cluster/v1/nodes/"), unknown_admin(&["nodes", ""]));
+    assert_eq!(
+        routed("GET", "/cluster/v1/nodes/"),
+        unknown_admin(&["nodes", ""])
+    );
 }
 
 #[test]
@@ -218,7 +392,10 @@ fn parameters_are_decoded_once_and_a_plus_stays_one() {
     ] {
         assert_eq!(
             routed("GET", &format!("/v1.0/actors/t/{segment}/state/k")),
-            ApiRoute::Actor(ActorRoute::GetState { actor: actor("t", decoded), key: "k".into() }),
+            ApiRoute::Actor(ActorRoute::GetState {
+                actor: actor("t", decoded),
+                key: "k".into()
+            }),
             "{segment}"
         );
     }
@@ -247,12 +424,20 @@ fn a_malformed_escape_names_the_parameter() {
         assert_eq!(route(&Method::GET, path).unwrap_err().to_string(), text);
     }
     // With another method there is no route, so the parameter is not decoded.
-    assert_eq!(routed("PATCH", "/v1.0/actors/t%zz/i/method/m"), ApiRoute::Invoke);
+    assert_eq!(
+        routed("PATCH", "/v1.0/actors/t%zz/i/method/m"),
+        ApiRoute::Invoke
+    );
 }
 
 #[test]
 fn extra_or_empty_segments_match_no_route() {
-    for path in ["/v1.0/actors/t/i/method/a/b", "/v1.0/actors/t/i/reminders/a/b", "/v1.0/actors/t", "/v1.0/actors/"] {
+    for path in [
+        "/v1.0/actors/t/i/method/a/b",
+        "/v1.0/actors/t/i/reminders/a/b",
+        "/v1.0/actors/t",
+        "/v1.0/actors/",
+    ] {
         assert_eq!(routed("GET", path), ApiRoute::Invoke, "{path}");
     }
 }
@@ -270,20 +455,33 @@ fn the_http_port_has_the_apis_of_the_registry_without_its_pages_about_itself() {
     ] {
         assert_eq!(routed("GET", path), ApiRoute::Registry, "{path}");
     }
-    for path in ["/health", "/version", "/metrics", "/v1/health", "/v1/syncer/health", "/pop/v1/other/service"] {
+    for path in [
+        "/health",
+        "/version",
+        "/metrics",
+        "/v1/health",
+        "/v1/syncer/health",
+        "/pop/v1/other/service",
+    ] {
         assert_eq!(routed("GET", path), ApiRoute::Invoke, "{path}");
     }
 }
 
 #[test]
 fn everything_below_cluster_belongs_to_the_cluster_api() {
-    assert_eq!(routed("BREW", "/cluster/v1/actors/a%7C%7Cb/x"), unknown_admin(&["actors", "a||b", "x"]));
+    assert_eq!(
+        routed("BREW", "/cluster/v1/actors/a%7C%7Cb/x"),
+        unknown_admin(&["actors", "a||b", "x"])
+    );
     assert_eq!(routed("GET", "/cluster/v2/actors"), ApiRoute::Invoke);
 }
 
 #[test]
 fn a_clean_path_is_not_copied() {
-    assert!(matches!(clean("/v1.0/actors/t/i/method/m"), Cow::Borrowed(_)));
+    assert!(matches!(
+        clean("/v1.0/actors/t/i/method/m"),
+        Cow::Borrowed(_)
+    ));
     for (path, cleaned) in [
         ("", "/"),
         ("/", "/"),

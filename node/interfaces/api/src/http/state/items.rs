@@ -28,8 +28,11 @@ pub struct StateTransaction {
 ///
 /// The body is not a JSON array of objects, or a field has a wrong type or value.
 pub fn items(body: &[u8]) -> Result<Vec<StateItem>, Error> {
-    let rows: Vec<&RawValue> = serde_json::from_slice(body).map_err(|error| Error::Syntax(error.to_string()))?;
-    rows.into_iter().map(|row| item(&JsonFields::parse(row.get().as_bytes())?)).collect()
+    let rows: Vec<&RawValue> =
+        serde_json::from_slice(body).map_err(|error| Error::Syntax(error.to_string()))?;
+    rows.into_iter()
+        .map(|row| item(&JsonFields::parse(row.get().as_bytes())?))
+        .collect()
 }
 
 /// Parses the body of `POST state/{store}/bulk`.
@@ -40,7 +43,11 @@ pub fn items(body: &[u8]) -> Result<Vec<StateItem>, Error> {
 pub fn bulk(body: &[u8]) -> Result<BulkGet, Error> {
     let fields = JsonFields::parse(body)?;
     let parallelism = fields.integer("parallelism")?.unwrap_or_default();
-    Ok(BulkGet { keys: fields.strings("keys")?, parallelism, metadata: metadata(&fields)? })
+    Ok(BulkGet {
+        keys: fields.strings("keys")?,
+        parallelism,
+        metadata: metadata(&fields)?,
+    })
 }
 
 /// Parses the body of `POST state/{store}/transaction`.
@@ -51,51 +58,93 @@ pub fn bulk(body: &[u8]) -> Result<BulkGet, Error> {
 pub fn transaction(body: &[u8]) -> Result<StateTransaction, Error> {
     let fields = JsonFields::parse(body)?;
     let operation = |operation: JsonFields<'_>| {
-        let request = operation.object("request")?.map(|request| item(&request)).transpose()?;
+        let request = operation
+            .object("request")?
+            .map(|request| item(&request))
+            .transpose()?;
         let operation_type = operation.string("operation")?.unwrap_or_default();
-        Ok(TransactionalStateOperation { operation_type, request })
+        Ok(TransactionalStateOperation {
+            operation_type,
+            request,
+        })
     };
-    let operations = fields.objects("operations")?.into_iter().map(operation).collect::<Result<_, Error>>()?;
-    Ok(StateTransaction { operations, metadata: metadata(&fields)? })
+    let operations = fields
+        .objects("operations")?
+        .into_iter()
+        .map(operation)
+        .collect::<Result<_, Error>>()?;
+    Ok(StateTransaction {
+        operations,
+        metadata: metadata(&fields)?,
+    })
 }
 
 fn item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
     let chosen = |chosen: JsonFields<'_>| {
-        options(chosen.string("concurrency")?.as_deref(), chosen.string("consistency")?.as_deref())
+        options(
+            chosen.string("concurrency")?.as_deref(),
+            chosen.string("consistency")?.as_deref(),
+        )
     };
     Ok(StateItem {
         key: fields.string("key")?.unwrap_or_default(),
         // A missing value is stored as null.
-        value: json::compact(fields.raw("value").unwrap_or("null")).into_owned().into(),
+        value: json::compact(fields.raw("value").unwrap_or("null"))
+            .into_owned()
+            .into(),
         etag: fields.string("etag")?.map(|value| Etag { value }),
         metadata: metadata(fields)?,
         options: fields.object("options")?.map(chosen).transpose()?,
     })
 }
 
-pub fn options(concurrency: Option<&str>, consistency: Option<&str>) -> Result<StateOptions, Error> {
+pub fn options(
+    concurrency: Option<&str>,
+    consistency: Option<&str>,
+) -> Result<StateOptions, Error> {
     let concurrency = match concurrency.unwrap_or_default() {
         "" => StateConcurrency::ConcurrencyUnspecified,
         "first-write" => StateConcurrency::ConcurrencyFirstWrite,
         "last-write" => StateConcurrency::ConcurrencyLastWrite,
-        _ => return Err(Error::Field { field: "concurrency", expected: "first-write or last-write" }),
+        _ => {
+            return Err(Error::Field {
+                field: "concurrency",
+                expected: "first-write or last-write",
+            });
+        }
     };
     let consistency = match consistency.unwrap_or_default() {
         "" => StateConsistency::ConsistencyUnspecified,
         "eventual" => StateConsistency::ConsistencyEventual,
         "strong" => StateConsistency::ConsistencyStrong,
-        _ => return Err(Error::Field { field: "consistency", expected: "strong or eventual" }),
+        _ => {
+            return Err(Error::Field {
+                field: "consistency",
+                expected: "strong or eventual",
+            });
+        }
     };
-    Ok(StateOptions { concurrency: concurrency.into(), consistency: consistency.into() })
+    Ok(StateOptions {
+        concurrency: concurrency.into(),
+        consistency: consistency.into(),
+    })
 }
 
 /// Parses an object of strings. Numbers and booleans become strings as they are written.
 fn metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
-    let wrong = || Error::Field { field: "metadata", expected: "an object of texts" };
-    let Some(text) = fields.given("metadata") else { return Ok(RequestMetadata::new()) };
+    let wrong = || Error::Field {
+        field: "metadata",
+        expected: "an object of texts",
+    };
+    let Some(text) = fields.given("metadata") else {
+        return Ok(RequestMetadata::new());
+    };
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
     let member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
-        [b'"', ..] => Ok((name, serde_json::from_str(value.get()).map_err(|_| wrong())?)),
+        [b'"', ..] => Ok((
+            name,
+            serde_json::from_str(value.get()).map_err(|_| wrong())?,
+        )),
         b"null" | [b'[' | b'{', ..] => Err(wrong()),
         _ => Ok((name, value.get().to_owned())),
     };
@@ -110,15 +159,36 @@ mod tests {
     fn an_item_is_read_with_all_its_fields() {
         let body = br#"[{"key":"k","value":{ "a" : 1.50 },"etag":"7","metadata":{"ttlInSeconds":"5","n":3},
                          "options":{"concurrency":"first-write","consistency":"strong"}}, {"Key":"plain"}]"#;
-        let [first, second] = &items(body).unwrap()[..] else { panic!("two items") };
-        assert_eq!((first.key.as_str(), &first.value[..]), ("k", &br#"{"a":1.50}"#[..]));
+        let [first, second] = &items(body).unwrap()[..] else {
+            panic!("two items")
+        };
+        assert_eq!(
+            (first.key.as_str(), &first.value[..]),
+            ("k", &br#"{"a":1.50}"#[..])
+        );
         assert_eq!(first.etag, Some(Etag { value: "7".into() }));
-        assert_eq!((first.metadata["ttlInSeconds"].as_str(), first.metadata["n"].as_str()), ("5", "3"));
+        assert_eq!(
+            (
+                first.metadata["ttlInSeconds"].as_str(),
+                first.metadata["n"].as_str()
+            ),
+            ("5", "3")
+        );
         let options = first.options.expect("options");
-        assert_eq!(options.concurrency(), StateConcurrency::ConcurrencyFirstWrite);
+        assert_eq!(
+            options.concurrency(),
+            StateConcurrency::ConcurrencyFirstWrite
+        );
         assert_eq!(options.consistency(), StateConsistency::ConsistencyStrong);
         let value = "null".into();
-        assert_eq!(*second, StateItem { key: "plain".into(), value, ..StateItem::default() });
+        assert_eq!(
+            *second,
+            StateItem {
+                key: "plain".into(),
+                value,
+                ..StateItem::default()
+            }
+        );
     }
 
     #[test]
@@ -144,14 +214,25 @@ mod tests {
     fn a_transaction_is_read_with_its_operations_and_metadata() {
         let body = br#"{"operations":[{"operation":"upsert","request":{"key":"a","value":1}},{"operation":"delete"}],
                         "metadata":{"partitionKey":"eu"}}"#;
-        let StateTransaction { operations, metadata } = transaction(body).unwrap();
+        let StateTransaction {
+            operations,
+            metadata,
+        } = transaction(body).unwrap();
         assert_eq!(metadata["partitionKey"], "eu");
         assert_eq!(
-            (operations[0].operation_type.as_str(), operations[1].operation_type.as_str()),
+            (
+                operations[0].operation_type.as_str(),
+                operations[1].operation_type.as_str()
+            ),
             ("upsert", "delete")
         );
-        assert_eq!(operations[0].request.as_ref().map(|item| &item.value[..]), Some(&b"1"[..]));
-        assert!(operations[1].request.is_none() && transaction(b"{}").unwrap().operations.is_empty());
+        assert_eq!(
+            operations[0].request.as_ref().map(|item| &item.value[..]),
+            Some(&b"1"[..])
+        );
+        assert!(
+            operations[1].request.is_none() && transaction(b"{}").unwrap().operations.is_empty()
+        );
         assert!(transaction(b"[]").is_err() && transaction(br#"{"operations":{}}"#).is_err());
     }
 }

@@ -48,15 +48,34 @@ pub struct ActorCall<'a> {
     pub timeout: Option<Duration>,
 }
 
-/// Calls the method, and returns the app's answer. An answer whose status is not 2xx becomes an error.
-pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -> Result<Response<Bytes>, ApiError> {
-    let ActorCall { caller, method, query, mut headers, body, timeout } = call;
+/// Calls the method, and returns the app's answer. An answer whose status is not 2xx becomes an
+/// error.
+pub async fn invoke(
+    node: &NodeContext,
+    actor: &ActorKey,
+    call: ActorCall<'_>,
+) -> Result<Response<Bytes>, ApiError> {
+    let ActorCall {
+        caller,
+        method,
+        query,
+        mut headers,
+        body,
+        timeout,
+    } = call;
     if callbacks::fires(method) && !Box::pin(node.actors.hosts_actor(actor)).await {
-        let message = format!("only an app that hosts the actor type {} may call {method}", actor.actor_type);
+        let message = format!(
+            "only an app that hosts the actor type {} may call {method}",
+            actor.actor_type
+        );
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
     let key = GivenKey::of_call(&headers)?.map(|given| {
-        let request = [method.as_bytes(), query.unwrap_or_default().as_bytes(), &body];
+        let request = [
+            method.as_bytes(),
+            query.unwrap_or_default().as_bytes(),
+            &body,
+        ];
         Box::new(given.for_call(caller, request, node.config.limits.idempotency_window))
     });
     let chain = headers.remove_rare(&REENTRANCY_ID);
@@ -67,24 +86,40 @@ pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -
     }
     headers.remove(CONTENT_LENGTH);
     headers.insert(API_CALL, HeaderValue::from_static("true"));
-    for (name, text) in [(CALLER_APP_ID, caller), (CALLER_NAMESPACE, &*node.config.namespace)] {
+    for (name, text) in [
+        (CALLER_APP_ID, caller),
+        (CALLER_NAMESPACE, &*node.config.namespace),
+    ] {
         if let Ok(value) = HeaderValue::from_str(text) {
             headers.insert(name, value);
         }
     }
-    let chain = chain.as_ref().and_then(|chain| chain.to_str().ok()).filter(|chain| !chain.is_empty());
+    let chain = chain
+        .as_ref()
+        .and_then(|chain| chain.to_str().ok())
+        .filter(|chain| !chain.is_empty());
     // A little earlier than the caller's own limit, so that the caller gets the reason.
     let deadline = timeout.map(|timeout| clock::monotonic().saturating_add(timeout / 10 * 9));
     let is_known = || node.actors.knows_type(actor);
-    let watch = node.app().stats().actor_call(caller, actor, method, chain, &mut headers).named_if(&is_known);
+    let watch = node
+        .app()
+        .stats()
+        .actor_call(caller, actor, method, chain, &mut headers)
+        .named_if(&is_known);
     let answer = match path::method(actor, method, query) {
-        Err(error) => Err(failed(&Error::Invalid(format!("the app cannot be asked for that method: {error}")))),
+        Err(error) => Err(failed(&Error::Invalid(format!(
+            "the app cannot be asked for that method: {error}"
+        )))),
         Ok(uri) => {
             let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
             turn.chain = chain.map(ReentrancyId::from);
             turn.key = key;
             match node.resources.with(ResourcePart::Resiliency) {
-                None => outcome(actor, method, node.actors.router().turn(&Arc::new(turn)).await),
+                None => outcome(
+                    actor,
+                    method,
+                    node.actors.router().turn(&Arc::new(turn)).await,
+                ),
                 Some(resources) => Box::pin(guarded(node, &resources, method, turn)).await,
             }
         }
@@ -104,8 +139,8 @@ fn outcome(
     }
 }
 
-/// Calls the method under the policies for the actor's type. A policy may retry a call even if the last turn may have
-/// had an effect.
+/// Calls the method under the policies for the actor's type. A policy may retry a call even if the
+/// last turn may have had an effect.
 async fn guarded(
     node: &NodeContext,
     resources: &Resources,
@@ -113,8 +148,13 @@ async fn guarded(
     mut turn: ActorTurn,
 ) -> Result<Response<Bytes>, CallFailure> {
     let (actor, executors) = (&turn.actor.clone(), resources.executors.as_ref());
-    let Some(executor) = executors.and_then(|executors| executors.actors.of(&actor.actor_type)) else {
-        return outcome(actor, method, node.actors.router().turn(&Arc::new(turn)).await);
+    let Some(executor) = executors.and_then(|executors| executors.actors.of(&actor.actor_type))
+    else {
+        return outcome(
+            actor,
+            method,
+            node.actors.router().turn(&Arc::new(turn)).await,
+        );
     };
     let part = match executor.rule.scope {
         BreakerScope::Type => actor.actor_type.to_string(),
@@ -122,7 +162,17 @@ async fn guarded(
     };
     // The time limit ends only the caller's wait. The turn itself lasts until the app has answered.
     turn.answer_within = executor.rule.timeout;
-    executor.run(&part, &mut GuardedCall { executor, node, method, turn }).await
+    executor
+        .run(
+            &part,
+            &mut GuardedCall {
+                executor,
+                node,
+                method,
+                turn,
+            },
+        )
+        .await
 }
 
 struct GuardedCall<'a> {
@@ -140,12 +190,21 @@ impl executor::RepeatableCall for GuardedCall<'_> {
     }
 
     async fn attempt(&mut self) -> Self::Answer {
-        let asked = self.node.actors.router().turn(&Arc::new(self.turn.again())).await;
-        let is_late = matches!(asked, Err(Error::Owner(OwnerError::App(AppError::TimedOut(_)))));
+        let asked = self
+            .node
+            .actors
+            .router()
+            .turn(&Arc::new(self.turn.again()))
+            .await;
+        let is_late = matches!(
+            asked,
+            Err(Error::Owner(OwnerError::App(AppError::TimedOut(_))))
+        );
         let mut answer = outcome(&self.turn.actor, self.method, asked);
         if is_late {
             self.executor.was_late();
-            // The turn still runs. A retry with the same reentrancy id would enter it instead of waiting for its end.
+            // The turn still runs. A retry with the same reentrancy id would enter it instead of
+            // waiting for its end.
             if let (Err(failure), Some(_)) = (&mut answer, &self.turn.chain) {
                 failure.outcome = AttemptOutcome::Refused;
             }
@@ -154,11 +213,16 @@ impl executor::RepeatableCall for GuardedCall<'_> {
     }
 
     fn outcome(answer: &Self::Answer) -> AttemptOutcome {
-        answer.as_ref().map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
+        answer
+            .as_ref()
+            .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
     }
 
     fn refused(&self, why: BreakerRefusal) -> Self::Answer {
-        Err(CallFailure::new(errors::INVOKE.failed(why), AttemptOutcome::Refused))
+        Err(CallFailure::new(
+            errors::INVOKE.failed(why),
+            AttemptOutcome::Refused,
+        ))
     }
 }
 
@@ -166,16 +230,20 @@ fn failed(error: &Error) -> CallFailure {
     let answer = match error {
         Error::NoHost(actor, waited_for) => errors::INVOKE
             .failed(format_args!(
-                "failed to lookup actor: api error: code = FailedPrecondition desc = did not find address for actor '{}/{}'{waited_for}",
+                "failed to lookup actor: api error: code = FailedPrecondition desc = did not \
+                 find address for actor '{}/{}'{waited_for}",
                 actor.actor_type, actor.actor_id
             ))
             .with_grpc(grpc::Code::FailedPrecondition),
-        Error::Owner(OwnerError::App(AppError::TimedOut(_))) => {
-            errors::INVOKE.answer(error).with_grpc(grpc::Code::DeadlineExceeded)
-        }
-        Error::Closed | Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Owner(_) | Error::Invalid(_) => {
-            errors::INVOKE.answer(error)
-        }
+        Error::Owner(OwnerError::App(AppError::TimedOut(_))) => errors::INVOKE
+            .answer(error)
+            .with_grpc(grpc::Code::DeadlineExceeded),
+        Error::Closed
+        | Error::NotActive
+        | Error::Orphan(_)
+        | Error::ReminderNotFound(_)
+        | Error::Owner(_)
+        | Error::Invalid(_) => errors::INVOKE.answer(error),
     };
     let outcome = match error.class() {
         ErrorClass::Rejected | ErrorClass::Fatal => AttemptOutcome::Refused,
@@ -186,20 +254,38 @@ fn failed(error: &Error) -> CallFailure {
     CallFailure::new(answer, outcome)
 }
 
-/// Any success of the app is an answer, with its status. Another answer becomes an error that contains it.
-fn answer(actor: &ActorKey, method: &str, mut response: Response<Bytes>) -> Result<Response<Bytes>, CallFailure> {
+/// Any success of the app is an answer, with its status. Another answer becomes an error that
+/// contains it.
+fn answer(
+    actor: &ActorKey,
+    method: &str,
+    mut response: Response<Bytes>,
+) -> Result<Response<Bytes>, CallFailure> {
     let outcome = AttemptOutcome::Failed(FailureKind::Http(response.status().as_u16()));
     let why = match response.status() {
-        status if status.is_success() && !response.headers().get_rare(&REMINDER_CANCEL).is_some_and(is_truthy) => {
+        status
+            if status.is_success()
+                && !response
+                    .headers()
+                    .get_rare(&REMINDER_CANCEL)
+                    .is_some_and(is_truthy) =>
+        {
             headers::towards_caller(response.headers_mut());
             return Ok(response);
         }
         status if status.is_success() => "reminder has been canceled".to_owned(),
         StatusCode::NOT_FOUND => {
-            format!("actor method not found: actors/{}/{}/method/{method}", actor.actor_type, actor.actor_id)
+            format!(
+                "actor method not found: actors/{}/{}/method/{method}",
+                actor.actor_type, actor.actor_id
+            )
         }
         status => {
-            format!("error from actor service: ({}) {}", status.as_u16(), String::from_utf8_lossy(response.body()))
+            format!(
+                "error from actor service: ({}) {}",
+                status.as_u16(),
+                String::from_utf8_lossy(response.body())
+            )
         }
     };
     Err(CallFailure::new(errors::INVOKE.failed(why), outcome))
@@ -217,16 +303,24 @@ mod tests {
     fn only_a_success_of_the_app_is_an_answer() {
         let actor = ActorKey::new("default", "T", "I");
         let answer = |status: u16, body: &'static str| {
-            let response = Response::builder().status(status).body(Bytes::from_static(body.as_bytes())).expect("valid");
+            let response = Response::builder()
+                .status(status)
+                .body(Bytes::from_static(body.as_bytes()))
+                .expect("valid");
             let answer = super::answer(&actor, "M", response);
-            answer.map(|ok| ok.status()).map_err(|failure| failure.error.message.into_owned())
+            answer
+                .map(|ok| ok.status())
+                .map_err(|failure| failure.error.message.into_owned())
         };
         assert_eq!(answer(200, "x"), Ok(StatusCode::OK));
         assert_eq!(
             answer(404, "x").unwrap_err(),
             "error invoke actor method: actor method not found: actors/T/I/method/M"
         );
-        assert_eq!([answer(201, "made"), answer(204, "")], [Ok(StatusCode::CREATED), Ok(StatusCode::NO_CONTENT)]);
+        assert_eq!(
+            [answer(201, "made"), answer(204, "")],
+            [Ok(StatusCode::CREATED), Ok(StatusCode::NO_CONTENT)]
+        );
         assert_eq!(
             answer(302, "there").unwrap_err(),
             "error invoke actor method: error from actor service: (302) there"

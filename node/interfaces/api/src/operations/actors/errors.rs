@@ -1,7 +1,8 @@
 //! The errors of the actors API.
 //!
-//! Exceeded limits, a missing owner and unknown outcomes have the same codes on all endpoints, because callers handle
-//! them in the same way. All other errors have the endpoint's own code and Dapr's text.
+//! Exceeded limits, a missing owner and unknown outcomes have the same codes on all endpoints,
+//! because callers handle them in the same way. All other errors have the endpoint's own code and
+//! Dapr's text.
 
 use std::fmt::Display;
 
@@ -23,24 +24,42 @@ pub struct EndpointErrors {
     prefix: &'static str,
 }
 
-pub const INVOKE: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorInvokeMethod, prefix: "error invoke actor method" };
-pub const SAVE_STATE: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorStateTransactionSave, prefix: "error saving actor transaction state" };
-pub const GET_STATE: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorStateGet, prefix: "error getting actor state" };
-pub const PUT_REMINDER: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorReminderCreate, prefix: "error creating actor reminder" };
-pub const GET_REMINDER: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorReminderGet, prefix: "error getting actor reminder" };
-pub const DELETE_REMINDER: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorReminderDelete, prefix: "error deleting actor reminder" };
-pub const PUT_TIMER: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorTimerCreate, prefix: "error creating actor timer" };
-pub const IMPORT: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorStateTransactionSave, prefix: "error importing state" };
-pub const DELETE_ACTOR: EndpointErrors =
-    EndpointErrors { code: ApiCode::ActorStateTransactionSave, prefix: "error deleting actor" };
+pub const INVOKE: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorInvokeMethod,
+    prefix: "error invoke actor method",
+};
+pub const SAVE_STATE: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorStateTransactionSave,
+    prefix: "error saving actor transaction state",
+};
+pub const GET_STATE: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorStateGet,
+    prefix: "error getting actor state",
+};
+pub const PUT_REMINDER: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorReminderCreate,
+    prefix: "error creating actor reminder",
+};
+pub const GET_REMINDER: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorReminderGet,
+    prefix: "error getting actor reminder",
+};
+pub const DELETE_REMINDER: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorReminderDelete,
+    prefix: "error deleting actor reminder",
+};
+pub const PUT_TIMER: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorTimerCreate,
+    prefix: "error creating actor timer",
+};
+pub const IMPORT: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorStateTransactionSave,
+    prefix: "error importing state",
+};
+pub const DELETE_ACTOR: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorStateTransactionSave,
+    prefix: "error deleting actor",
+};
 
 impl EndpointErrors {
     /// An error with the endpoint's own code.
@@ -57,8 +76,17 @@ impl EndpointErrors {
 /// The error if it is the same on all endpoints. `None` if each endpoint has its own.
 pub fn common(error: &Error) -> Option<ApiError> {
     let owner = match error {
-        Error::Closed => return Some(ApiError::new(ApiCode::ActorRuntimeClosed, error.to_string())),
-        Error::NoHost(..) | Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Invalid(_) => {
+        Error::Closed => {
+            return Some(ApiError::new(
+                ApiCode::ActorRuntimeClosed,
+                error.to_string(),
+            ));
+        }
+        Error::NoHost(..)
+        | Error::NotActive
+        | Error::Orphan(_)
+        | Error::ReminderNotFound(_)
+        | Error::Invalid(_) => {
             return None;
         }
         Error::Owner(owner) => owner,
@@ -108,11 +136,18 @@ mod tests {
             let full = endpoint.answer(&Error::Owner(OwnerError::TooManyReminders(7)));
             assert_eq!(
                 (full.code, full.retry_after, &*full.message),
-                (ApiCode::Overloaded, Some(SOON), "an actor has at most 7 reminders")
+                (
+                    ApiCode::Overloaded,
+                    Some(SOON),
+                    "an actor has at most 7 reminders"
+                )
             );
         }
         let own = GET_STATE.answer(&Error::Owner(OwnerError::Fenced));
         assert_eq!((own.code, own.retry_after), (ApiCode::ActorStateGet, None));
-        assert_eq!(own.message, "error getting actor state: superseded: the actor's activation is over");
+        assert_eq!(
+            own.message,
+            "error getting actor state: superseded: the actor's activation is over"
+        );
     }
 }

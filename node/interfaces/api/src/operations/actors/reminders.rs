@@ -1,4 +1,5 @@
-//! The operations on reminders. As in Dapr, they are possible only for types that this node's app hosts.
+//! The operations on reminders. As in Dapr, they are possible only for types that this node's app
+//! hosts.
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::owner::reads::ScanPosition;
@@ -38,40 +39,68 @@ pub async fn put(
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
     let now = clock::wall();
-    let plan = request.plan(now).map_err(|error| errors::PUT_REMINDER.failed(error))?;
-    match node.actors.put_reminder(actor, source, name, request, plan, now).await {
+    let plan = request
+        .plan(now)
+        .map_err(|error| errors::PUT_REMINDER.failed(error))?;
+    match node
+        .actors
+        .put_reminder(actor, source, name, request, plan, now)
+        .await
+    {
         Ok(()) => Ok(()),
-        Err(Error::Owner(OwnerError::Rejected(error @ CommandRejection::ReminderExists { .. }))) => {
-            Err(ApiError::new(ApiCode::ActorReminderAlreadyExists, error.to_string()))
-        }
+        Err(Error::Owner(OwnerError::Rejected(
+            error @ CommandRejection::ReminderExists { .. },
+        ))) => Err(ApiError::new(
+            ApiCode::ActorReminderAlreadyExists,
+            error.to_string(),
+        )),
         Err(error) => Err(errors::PUT_REMINDER.answer(&error)),
     }
 }
 
-pub async fn get(node: &NodeContext, actor: &ActorKey, name: &str) -> Result<StoredReminder, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    actor: &ActorKey,
+    name: &str,
+) -> Result<StoredReminder, ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
     match node.actors.app_reminder(actor, name).await {
         Ok(reminder) => Ok(reminder),
-        Err(error @ Error::ReminderNotFound(_)) => {
-            Err(ApiError::new(ApiCode::ActorReminderNotFound, error.to_string()))
-        }
+        Err(error @ Error::ReminderNotFound(_)) => Err(ApiError::new(
+            ApiCode::ActorReminderNotFound,
+            error.to_string(),
+        )),
         Err(error) => Err(errors::GET_REMINDER.answer(&error)),
     }
 }
 
 /// Succeeds even if there is no such reminder.
-pub async fn delete(node: &NodeContext, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), ApiError> {
+pub async fn delete(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+    name: &str,
+) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
-    node.actors.delete_reminder(actor, source, name).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))
+    node.actors
+        .delete_reminder(actor, source, name)
+        .await
+        .map_err(|error| errors::DELETE_REMINDER.answer(&error))
 }
 
 /// The reminders of one actor, ordered by name.
-pub async fn of_actor(node: &NodeContext, actor: &ActorKey) -> Result<Vec<(String, StoredReminder)>, ApiError> {
+pub async fn of_actor(
+    node: &NodeContext,
+    actor: &ActorKey,
+) -> Result<Vec<(String, StoredReminder)>, ApiError> {
     check_actor(node, actor).await?;
     let most = node.config.limits.reminders_per_actor;
-    node.actors.app_reminders(actor, most).await.map_err(|error| errors::GET_REMINDER.answer(&error))
+    node.actors
+        .app_reminders(actor, most)
+        .await
+        .map_err(|error| errors::GET_REMINDER.answer(&error))
 }
 
 /// The reminders of all actors of a type, or an error if there are too many for one answer.
@@ -81,8 +110,8 @@ pub async fn of_type(node: &NodeContext, actor_type: &str) -> Result<Vec<Reminde
     let found = found.map_err(|error| errors::GET_REMINDER.answer(&error))?;
     if found.more.is_some() {
         let why = format_args!(
-            "type {actor_type} has too many reminders for one answer, which holds {LISTED} or {ANSWER_BYTES} bytes: \
-             list those of one actor"
+            "type {actor_type} has too many reminders for one answer, which holds {LISTED} or \
+             {ANSWER_BYTES} bytes: list those of one actor"
         );
         return Err(errors::GET_REMINDER.failed(why));
     }
@@ -90,14 +119,21 @@ pub async fn of_type(node: &NodeContext, actor_type: &str) -> Result<Vec<Reminde
 }
 
 /// Deletes the reminders of all actors of a type.
-pub async fn delete_of_type(node: &NodeContext, actor_type: &str, source: WriteSource) -> Result<(), ApiError> {
+pub async fn delete_of_type(
+    node: &NodeContext,
+    actor_type: &str,
+    source: WriteSource,
+) -> Result<(), ApiError> {
     check_type(node, actor_type).await?;
-    // Go on behind the last page: the scan still shows a reminder whose deletion is held until the end of a turn.
+    // Go on behind the last page: the scan still shows a reminder whose deletion is held until the
+    // end of a turn.
     let mut after = None;
     loop {
         let found = page_of(node, actor_type, after, PAGE).await;
         let found = found.map_err(|error| errors::GET_REMINDER.answer(&error))?;
-        delete_rows(node, source, &found.rows).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))?;
+        delete_rows(node, source, &found.rows)
+            .await
+            .map_err(|error| errors::DELETE_REMINDER.answer(&error))?;
         after = found.more;
         if after.is_none() {
             return Ok(());
@@ -106,24 +142,42 @@ pub async fn delete_of_type(node: &NodeContext, actor_type: &str, source: WriteS
 }
 
 /// Deletes all reminders of one actor.
-pub async fn delete_of_actor(node: &NodeContext, actor: &ActorKey, source: WriteSource) -> Result<(), ApiError> {
+pub async fn delete_of_actor(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+) -> Result<(), ApiError> {
     check_actor(node, actor).await?;
     let deleted = async {
         loop {
             let found = node.actors.deletable_reminders(actor, source, SURE).await?;
-            try_join_all(found.iter().map(|(name, _)| node.actors.delete_reminder(actor, source, name))).await?;
+            try_join_all(
+                found
+                    .iter()
+                    .map(|(name, _)| node.actors.delete_reminder(actor, source, name)),
+            )
+            .await?;
             if found.len() < SURE {
                 return Ok(());
             }
         }
     };
-    deleted.await.map_err(|error| errors::DELETE_REMINDER.answer(&error))
+    deleted
+        .await
+        .map_err(|error| errors::DELETE_REMINDER.answer(&error))
 }
 
 /// Deletes several reminders at a time, so that they share the syncs of the log.
-pub async fn delete_rows(node: &NodeContext, source: WriteSource, rows: &[ReminderRow]) -> Result<(), Error> {
+pub async fn delete_rows(
+    node: &NodeContext,
+    source: WriteSource,
+    rows: &[ReminderRow],
+) -> Result<(), Error> {
     let rows = stream::iter(rows.iter().map(Ok));
-    rows.try_for_each_concurrent(DELETED, |(actor, name, _)| node.actors.delete_reminder(actor, source, name)).await
+    rows.try_for_each_concurrent(DELETED, |(actor, name, _)| {
+        node.actors.delete_reminder(actor, source, name)
+    })
+    .await
 }
 
 /// The next reminders of a type behind `after`: at most `limit`, and fewer if they are large.
@@ -133,8 +187,17 @@ pub async fn page_of(
     after: Option<ScanPosition>,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, Error> {
-    let filter = ActorRows { namespace: node.actors.namespace(), actor_type: Some(actor_type), id: None };
-    let bounds = AnswerBounds { limit, bytes: ANSWER_BYTES, page: PAGE, visited: usize::MAX };
+    let filter = ActorRows {
+        namespace: node.actors.namespace(),
+        actor_type: Some(actor_type),
+        id: None,
+    };
+    let bounds = AnswerBounds {
+        limit,
+        bytes: ANSWER_BYTES,
+        page: PAGE,
+        visited: usize::MAX,
+    };
     let position = |row: &ReminderRow| (row.0.clone(), row.1.clone());
     let read = |after, page| node.actors.scan_reminders(Some(after), page);
     walk(&filter, after, bounds, position, read).await
@@ -143,11 +206,19 @@ pub async fn page_of(
 async fn check_type(node: &NodeContext, actor_type: &str) -> Result<(), ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     check_reserved(actor_type)?;
-    if node.actors.hosts(actor_type).await { Ok(()) } else { Err(not_hosted()) }
+    if node.actors.hosts(actor_type).await {
+        Ok(())
+    } else {
+        Err(not_hosted())
+    }
 }
 
 async fn check_actor(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError> {
-    if node.actors.hosts_actor(actor).await { Ok(()) } else { Err(not_hosted()) }
+    if node.actors.hosts_actor(actor).await {
+        Ok(())
+    } else {
+        Err(not_hosted())
+    }
 }
 
 fn not_hosted() -> ApiError {

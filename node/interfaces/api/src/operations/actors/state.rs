@@ -10,8 +10,8 @@ use callboard_types::{ActorKey, Timestamp};
 use super::{check_host, errors};
 use crate::context::NodeContext;
 
-/// Commits a transaction for an actor that is active in this node's app. `ops` is an error if the request was
-/// malformed; as in Dapr, the error for an actor that is not active comes before that.
+/// Commits a transaction for an actor that is active in this node's app. `ops` is an error if the
+/// request was malformed; as in Dapr, the error for an actor that is not active comes before that.
 pub async fn save<E: Display>(
     node: &NodeContext,
     actor: &ActorKey,
@@ -32,9 +32,17 @@ pub async fn save<E: Display>(
 }
 
 /// Returns `None` if there is no value under the key.
-pub async fn get(node: &NodeContext, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    actor: &ActorKey,
+    key: &str,
+) -> Result<Option<StateValue>, ApiError> {
     check_host(node, actor).await?;
-    let value = node.actors.app_state(actor, key).await.map_err(|error| errors::GET_STATE.answer(&error))?;
+    let value = node
+        .actors
+        .app_state(actor, key)
+        .await
+        .map_err(|error| errors::GET_STATE.answer(&error))?;
     Ok(value.filter(|value| !value.value.is_empty()))
 }
 

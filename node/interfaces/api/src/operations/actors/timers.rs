@@ -1,4 +1,5 @@
-//! The operations on timers. As in Dapr, they are possible only for types that this node's app hosts.
+//! The operations on timers. As in Dapr, they are possible only for types that this node's app
+//! hosts.
 
 use callboard_actors::WriteSource;
 use callboard_actors_core::timer::TimerRequest;
@@ -19,16 +20,28 @@ pub async fn put(
     names::check_timer_name(name).map_err(ApiError::bad_request)?;
     if !node.actors.hosts_actor(actor).await {
         let (kind, id) = (&actor.actor_type, &actor.actor_id);
-        let why = format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
+        let why =
+            format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
         return Err(errors::PUT_TIMER.failed(why));
     }
-    node.actors.check_source(actor, source).map_err(|error| errors::PUT_TIMER.failed(error))?;
-    node.actors.put_timer(actor, name, request).map_err(|error| errors::PUT_TIMER.failed(error))
+    node.actors
+        .check_source(actor, source)
+        .map_err(|error| errors::PUT_TIMER.failed(error))?;
+    node.actors
+        .put_timer(actor, name, request)
+        .map_err(|error| errors::PUT_TIMER.failed(error))
 }
 
 /// A turn that was cut off may not delete the timer of a later one.
-pub fn delete(node: &NodeContext, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), ApiError> {
-    node.actors.check_source(actor, source).map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
+pub fn delete(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+    name: &str,
+) -> Result<(), ApiError> {
+    node.actors
+        .check_source(actor, source)
+        .map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
     node.actors.delete_timer(actor, name);
     Ok(())
 }

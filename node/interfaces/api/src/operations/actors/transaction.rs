@@ -47,7 +47,8 @@ impl Error {
     }
 }
 
-/// One row of a transaction, and the condition that must hold before the transaction changes anything.
+/// One row of a transaction, and the condition that must hold before the transaction changes
+/// anything.
 struct TransactionRow {
     condition: Option<ActorOp>,
     op: ActorOp,
@@ -82,8 +83,10 @@ fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     if operation.is_empty() {
         return Err(Error::NoOperation);
     }
-    let request =
-        fields.raw("request").filter(|request| *request != "null").map(|request| JsonFields::parse(request.as_bytes()));
+    let request = fields
+        .raw("request")
+        .filter(|request| *request != "null")
+        .map(|request| JsonFields::parse(request.as_bytes()));
     let request = request.transpose()?;
     let is_upsert = match operation.as_str() {
         "upsert" => true,
@@ -91,15 +94,25 @@ fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
         _unknown => return Err(Error::Unsupported(operation)),
     };
     let request = request.ok_or(Error::NoRequest)?;
-    let key = request.string("key")?.filter(|key| !key.is_empty()).ok_or(Error::NoKey)?;
+    let key = request
+        .string("key")?
+        .filter(|key| !key.is_empty())
+        .ok_or(Error::NoKey)?;
     let condition = match request.string("etag")?.filter(|etag| !etag.is_empty()) {
-        Some(etag) => Some(ActorOp::Expect { key: key.clone(), revision: Some(revision(&etag)?) }),
+        Some(etag) => Some(ActorOp::Expect {
+            key: key.clone(),
+            revision: Some(revision(&etag)?),
+        }),
         None => None,
     };
     let op = if is_upsert {
         // A missing value is stored as null. The Python SDK sends None in this way.
         let value = json::compact(request.raw("value").unwrap_or("null")).into_owned();
-        ActorOp::Upsert { key, value: value.into(), expires_at: expiry(&request, now)? }
+        ActorOp::Upsert {
+            key,
+            value: value.into(),
+            expires_at: expiry(&request, now)?,
+        }
     } else {
         ActorOp::Delete { key }
     };
@@ -108,19 +121,31 @@ fn operation(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
 
 /// The revision that an etag names. HTTP clients may put the etag in quotes.
 pub fn revision(etag: &str) -> Result<u64, Error> {
-    etag.trim_matches('"').parse().map_err(|_| Error::Etag(etag.chars().take(64).collect()))
+    etag.trim_matches('"')
+        .parse()
+        .map_err(|_| Error::Etag(etag.chars().take(64).collect()))
 }
 
-/// When the value expires, by `metadata.ttlInSeconds`: an integer, or a string with one. Zero and negative numbers mean
-/// never.
+/// When the value expires, by `metadata.ttlInSeconds`: an integer, or a string with one. Zero and
+/// negative numbers mean never.
 fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>, Error> {
-    let Some(metadata) = request.raw("metadata").filter(|metadata| *metadata != "null") else { return Ok(None) };
+    let Some(metadata) = request
+        .raw("metadata")
+        .filter(|metadata| *metadata != "null")
+    else {
+        return Ok(None);
+    };
     let metadata = JsonFields::parse(metadata.as_bytes())?;
-    let Some(ttl) = metadata.raw(TTL).filter(|ttl| *ttl != "null") else { return Ok(None) };
+    let Some(ttl) = metadata.raw(TTL).filter(|ttl| *ttl != "null") else {
+        return Ok(None);
+    };
     if ttl.starts_with('"') {
         return expiry_of(&metadata.string(TTL)?.unwrap_or_default(), now);
     }
-    let wrong = json::Error::Field { field: TTL, expected: "an integer or a string with one" };
+    let wrong = json::Error::Field {
+        field: TTL,
+        expected: "an integer or a string with one",
+    };
     Ok(ends(ttl.parse().map_err(|_| wrong)?, now))
 }
 
@@ -129,11 +154,18 @@ pub fn expiry_of(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, Error> 
     if ttl.is_empty() {
         return Ok(None);
     }
-    Ok(ends(ttl.parse().map_err(|_| Error::Ttl(ttl.chars().take(64).collect()))?, now))
+    Ok(ends(
+        ttl.parse()
+            .map_err(|_| Error::Ttl(ttl.chars().take(64).collect()))?,
+        now,
+    ))
 }
 
 fn ends(seconds: i64, now: Timestamp) -> Option<Timestamp> {
-    u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(|s| now.saturating_add(Duration::from_secs(s)))
+    u64::try_from(seconds)
+        .ok()
+        .filter(|seconds| *seconds > 0)
+        .map(|s| now.saturating_add(Duration::from_secs(s)))
 }
 
 #[cfg(test)]
@@ -142,21 +174,43 @@ mod tests {
 
     fn parse(text: &str) -> Result<ActorOp, String> {
         let raw = RawValue::from_string(text.to_owned()).expect("JSON");
-        operation(&raw, Timestamp::from_secs(100)).map(|row| row.op).map_err(|error| error.to_string())
+        operation(&raw, Timestamp::from_secs(100))
+            .map(|row| row.op)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
     fn an_upsert_keeps_the_value_as_compact_json() {
-        let op = parse(r#"{"operation":"upsert","request":{"key":"k","value":{ "a" : 1.50, "b":"\u00e9" }}}"#);
-        let ActorOp::Upsert { key, value, expires_at } = op.expect("an operation") else { panic!("an upsert") };
-        assert_eq!((key.as_str(), &value[..], expires_at), ("k", &br#"{"a":1.50,"b":"\u00e9"}"#[..], None));
+        let op = parse(
+            r#"{"operation":"upsert","request":{"key":"k","value":{ "a" : 1.50, "b":"\u00e9" }}}"#,
+        );
+        let ActorOp::Upsert {
+            key,
+            value,
+            expires_at,
+        } = op.expect("an operation")
+        else {
+            panic!("an upsert")
+        };
+        assert_eq!(
+            (key.as_str(), &value[..], expires_at),
+            ("k", &br#"{"a":1.50,"b":"\u00e9"}"#[..], None)
+        );
     }
 
     #[test]
     fn a_missing_value_is_null_and_the_value_of_a_delete_is_ignored() {
         let op = parse(r#"{"operation":"upsert","request":{"key":"k"}}"#).expect("an operation");
-        assert_eq!(op, ActorOp::Upsert { key: "k".into(), value: "null".into(), expires_at: None });
-        let op = parse(r#"{"operation":"delete","request":{"key":"k","value":{"old":1}}}"#).expect("an operation");
+        assert_eq!(
+            op,
+            ActorOp::Upsert {
+                key: "k".into(),
+                value: "null".into(),
+                expires_at: None
+            }
+        );
+        let op = parse(r#"{"operation":"delete","request":{"key":"k","value":{"old":1}}}"#)
+            .expect("an operation");
         assert_eq!(op, ActorOp::Delete { key: "k".into() });
     }
 
@@ -168,26 +222,42 @@ mod tests {
             ))
         };
         let expiry = |op: Result<ActorOp, String>| {
-            let ActorOp::Upsert { expires_at, .. } = op.expect("an operation") else { panic!("an upsert") };
+            let ActorOp::Upsert { expires_at, .. } = op.expect("an operation") else {
+                panic!("an upsert")
+            };
             expires_at
         };
         assert_eq!(expiry(with("\"5\"")), Some(Timestamp::from_secs(105)));
         assert_eq!(expiry(with("5")), Some(Timestamp::from_secs(105)));
         assert_eq!(expiry(with("\"0\"")), None);
         assert_eq!(expiry(with("\"-1\"")), None);
-        assert_eq!(expiry(with(&format!("\"{}\"", i64::MAX))), Some(Timestamp::MAX));
+        assert_eq!(
+            expiry(with(&format!("\"{}\"", i64::MAX))),
+            Some(Timestamp::MAX)
+        );
         assert!(with("\"soon\"").unwrap_err().contains("soon"));
     }
 
     #[test]
     fn a_ttl_that_is_neither_a_string_nor_an_integer_makes_the_request_malformed() {
-        for ttl in ["{}", "[]", "[5]", "true", "1.5", "1e2", "99999999999999999999"] {
+        for ttl in [
+            "{}",
+            "[]",
+            "[5]",
+            "true",
+            "1.5",
+            "1e2",
+            "99999999999999999999",
+        ] {
             let text = format!(
                 r#"{{"operation":"upsert","request":{{"key":"k","value":1,"metadata":{{"ttlInSeconds":{ttl}}}}}}}"#
             );
             let raw = RawValue::from_string(text).expect("JSON");
             let refused = operation(&raw, Timestamp::from_secs(100)).map(|row| row.op);
-            assert!(matches!(refused, Err(Error::Malformed(_))), "{ttl}: {refused:?}");
+            assert!(
+                matches!(refused, Err(Error::Malformed(_))),
+                "{ttl}: {refused:?}"
+            );
         }
     }
 
@@ -199,8 +269,14 @@ mod tests {
             );
             operations(body.as_bytes(), Timestamp::from_secs(100))
         };
-        let (a, b) = (ActorOp::Delete { key: "a".into() }, ActorOp::Delete { key: "b".into() });
-        let expected = ActorOp::Expect { key: "b".into(), revision: Some(7) };
+        let (a, b) = (
+            ActorOp::Delete { key: "a".into() },
+            ActorOp::Delete { key: "b".into() },
+        );
+        let expected = ActorOp::Expect {
+            key: "b".into(),
+            revision: Some(7),
+        };
         assert_eq!(rows("\"7\"").unwrap(), [expected, a.clone(), b.clone()]);
         for none in ["null", "\"\""] {
             assert_eq!(rows(none).unwrap(), [a.clone(), b.clone()]);
@@ -211,18 +287,40 @@ mod tests {
 
     #[test]
     fn the_error_names_what_is_missing() {
-        assert_eq!(parse(r#"{"request":{"key":"k"}}"#).unwrap_err(), "operation is empty");
-        assert_eq!(parse(r#"{"operation":"upsert"}"#).unwrap_err(), "request data is empty");
-        assert_eq!(parse(r#"{"operation":"upsert","request":{"value":1}}"#).unwrap_err(), "missing key");
-        assert_eq!(parse(r#"{"operation":"merge","request":{}}"#).unwrap_err(), "operation type merge not supported");
+        assert_eq!(
+            parse(r#"{"request":{"key":"k"}}"#).unwrap_err(),
+            "operation is empty"
+        );
+        assert_eq!(
+            parse(r#"{"operation":"upsert"}"#).unwrap_err(),
+            "request data is empty"
+        );
+        assert_eq!(
+            parse(r#"{"operation":"upsert","request":{"value":1}}"#).unwrap_err(),
+            "missing key"
+        );
+        assert_eq!(
+            parse(r#"{"operation":"merge","request":{}}"#).unwrap_err(),
+            "operation type merge not supported"
+        );
     }
 
     #[test]
     fn a_malformed_row_is_reported_before_a_row_that_lacks_something() {
-        let refused = |body: &str| operations(body.as_bytes(), Timestamp::from_secs(100)).unwrap_err();
-        let (lacks, malformed) = (r#"{"operation":"upsert","request":{}}"#, r#"{"operation":[]}"#);
-        assert!(matches!(refused(&format!("[{lacks},{malformed}]")), Error::Malformed(_)));
-        assert!(matches!(refused(&format!(r#"[{lacks},{{"operation":"merge"}}]"#)), Error::NoKey));
+        let refused =
+            |body: &str| operations(body.as_bytes(), Timestamp::from_secs(100)).unwrap_err();
+        let (lacks, malformed) = (
+            r#"{"operation":"upsert","request":{}}"#,
+            r#"{"operation":[]}"#,
+        );
+        assert!(matches!(
+            refused(&format!("[{lacks},{malformed}]")),
+            Error::Malformed(_)
+        ));
+        assert!(matches!(
+            refused(&format!(r#"[{lacks},{{"operation":"merge"}}]"#)),
+            Error::NoKey
+        ));
         assert!(refused("{}").is_malformed());
         assert!(!refused("[null]").is_malformed());
     }

@@ -36,15 +36,36 @@ impl StateChanges {
     /// # Errors
     ///
     /// The change is malformed.
-    pub fn add(&mut self, store: &StateComponent, change: StateChange, now: Timestamp) -> Result<(), Unfit> {
-        self.conditions.extend(condition(&change, store.is_redis())?);
+    pub fn add(
+        &mut self,
+        store: &StateComponent,
+        change: StateChange,
+        now: Timestamp,
+    ) -> Result<(), Unfit> {
+        self.conditions
+            .extend(condition(&change, store.is_redis())?);
         self.ops.push(match change {
-            StateChange::Set(StateItem { key, value, metadata, .. }) => {
-                let usual = store.time_to_live.map(|seconds| now.saturating_add(Duration::from_secs(seconds.into())));
-                let expires_at = metadata.get(TTL).map_or(Ok(usual), |ttl| expiry_of(ttl, now))?;
-                let value =
-                    store.encryption.as_ref().map_or(value.clone(), |encryption| encryption.seal(&value).into());
-                ActorOp::Upsert { key, value, expires_at }
+            StateChange::Set(StateItem {
+                key,
+                value,
+                metadata,
+                ..
+            }) => {
+                let usual = store
+                    .time_to_live
+                    .map(|seconds| now.saturating_add(Duration::from_secs(seconds.into())));
+                let expires_at = metadata
+                    .get(TTL)
+                    .map_or(Ok(usual), |ttl| expiry_of(ttl, now))?;
+                let value = store
+                    .encryption
+                    .as_ref()
+                    .map_or(value.clone(), |encryption| encryption.seal(&value).into());
+                ActorOp::Upsert {
+                    key,
+                    value,
+                    expires_at,
+                }
             }
             StateChange::Delete(item) => ActorOp::Delete { key: item.key },
         });
@@ -56,13 +77,16 @@ impl StateChanges {
     }
 }
 
-/// The condition of a change. If it has an etag, that must be the current one. With first-write concurrency and no
-/// etag, the key must not exist. With last-write concurrency, Dapr's store for Redis ignores the etag of a value.
+/// The condition of a change. If it has an etag, that must be the current one. With first-write
+/// concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's store for
+/// Redis ignores the etag of a value.
 fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Unfit> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());
     let wants = |concurrency| match change {
-        StateChange::Set(item) => item.options.is_some_and(|options| options.concurrency() == concurrency),
+        StateChange::Set(item) => item
+            .options
+            .is_some_and(|options| options.concurrency() == concurrency),
         StateChange::Delete(_) => false,
     };
     let is_first = wants(StateConcurrency::ConcurrencyFirstWrite);
@@ -74,7 +98,10 @@ fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Un
         "" => return Ok(None),
         etag => Some(revision(etag)?),
     };
-    Ok(Some(ActorOp::Expect { key: item.key.clone(), revision }))
+    Ok(Some(ActorOp::Expect {
+        key: item.key.clone(),
+        revision,
+    }))
 }
 
 #[cfg(test)]
@@ -87,7 +114,10 @@ mod tests {
         StateItem {
             key: "k".into(),
             etag: etag.map(|etag| Etag { value: etag.into() }),
-            options: Some(StateOptions { concurrency: concurrency.into(), consistency: 0 }),
+            options: Some(StateOptions {
+                concurrency: concurrency.into(),
+                consistency: 0,
+            }),
             ..StateItem::default()
         }
     }
@@ -95,9 +125,15 @@ mod tests {
     #[test]
     fn a_change_depends_on_its_etag_or_on_a_missing_key() {
         use StateConcurrency::{
-            ConcurrencyFirstWrite as First, ConcurrencyLastWrite as Last, ConcurrencyUnspecified as Any,
+            ConcurrencyFirstWrite as First, ConcurrencyLastWrite as Last,
+            ConcurrencyUnspecified as Any,
         };
-        let expect = |revision| Some(ActorOp::Expect { key: "k".into(), revision });
+        let expect = |revision| {
+            Some(ActorOp::Expect {
+                key: "k".into(),
+                revision,
+            })
+        };
         for (etag, concurrency, expected) in [
             (None, Any, None),
             (None, Last, None),
@@ -109,16 +145,27 @@ mod tests {
             (Some("\"7\""), Any, expect(Some(7))),
         ] {
             let change = StateChange::Set(item(etag, concurrency));
-            assert_eq!(condition(&change, false).unwrap(), expected, "{etag:?} {concurrency:?}");
+            assert_eq!(
+                condition(&change, false).unwrap(),
+                expected,
+                "{etag:?} {concurrency:?}"
+            );
             let of_redis = if concurrency == Last { None } else { expected };
-            assert_eq!(condition(&change, true).unwrap(), of_redis, "{etag:?} {concurrency:?}");
+            assert_eq!(
+                condition(&change, true).unwrap(),
+                of_redis,
+                "{etag:?} {concurrency:?}"
+            );
         }
         assert_eq!(
             condition(&StateChange::Delete(item(None, First)), true).unwrap(),
             None,
             "a delete ignores first-write concurrency"
         );
-        assert_eq!(condition(&StateChange::Delete(item(Some("7"), Any)), true).unwrap(), expect(Some(7)));
+        assert_eq!(
+            condition(&StateChange::Delete(item(Some("7"), Any)), true).unwrap(),
+            expect(Some(7))
+        );
         for wrong in ["x", "-1", "7.0", "*", "99999999999999999999"] {
             let error = condition(&StateChange::Set(item(Some(wrong), Any)), true).unwrap_err();
             assert_eq!(error.to_string(), format!("invalid etag value: {wrong}"));
@@ -127,33 +174,68 @@ mod tests {
 
     #[test]
     fn a_value_without_a_time_to_live_has_that_of_its_store() {
-        let store = StateComponent { time_to_live: Some(9), ..StateComponent::of_app("app") };
+        let store = StateComponent {
+            time_to_live: Some(9),
+            ..StateComponent::of_app("app")
+        };
         for (given, expected) in [(None, Some(10)), (Some("5"), Some(6)), (Some("-1"), None)] {
-            let metadata = given.map(|ttl| (TTL.to_owned(), ttl.to_owned())).into_iter().collect();
-            let change = StateItem { metadata, ..item(None, StateConcurrency::ConcurrencyUnspecified) };
+            let metadata = given
+                .map(|ttl| (TTL.to_owned(), ttl.to_owned()))
+                .into_iter()
+                .collect();
+            let change = StateItem {
+                metadata,
+                ..item(None, StateConcurrency::ConcurrencyUnspecified)
+            };
             let mut changes = StateChanges::default();
-            changes.add(&store, StateChange::Set(change), Timestamp::from_secs(1)).unwrap();
+            changes
+                .add(&store, StateChange::Set(change), Timestamp::from_secs(1))
+                .unwrap();
             let expires_at = expected.map(Timestamp::from_secs);
-            assert_eq!(changes.into_ops(), [ActorOp::Upsert { key: "k".into(), value: "".into(), expires_at }]);
+            assert_eq!(
+                changes.into_ops(),
+                [ActorOp::Upsert {
+                    key: "k".into(),
+                    value: "".into(),
+                    expires_at
+                }]
+            );
         }
     }
 
     #[test]
     fn conditions_come_before_changes() {
-        let store = StateComponent { name: "s".into(), ..StateComponent::of_app("app") };
+        let store = StateComponent {
+            name: "s".into(),
+            ..StateComponent::of_app("app")
+        };
         let mut changes = StateChanges::default();
         let (first, second) = (
             item(None, StateConcurrency::ConcurrencyUnspecified),
             item(Some("3"), StateConcurrency::ConcurrencyUnspecified),
         );
-        let ttl = StateItem { metadata: [(TTL.to_owned(), "5".to_owned())].into(), ..first };
-        changes.add(&store, StateChange::Set(ttl), Timestamp::from_secs(1)).unwrap();
-        changes.add(&store, StateChange::Delete(second), Timestamp::from_secs(1)).unwrap();
+        let ttl = StateItem {
+            metadata: [(TTL.to_owned(), "5".to_owned())].into(),
+            ..first
+        };
+        changes
+            .add(&store, StateChange::Set(ttl), Timestamp::from_secs(1))
+            .unwrap();
+        changes
+            .add(&store, StateChange::Delete(second), Timestamp::from_secs(1))
+            .unwrap();
         assert_eq!(
             changes.into_ops(),
             [
-                ActorOp::Expect { key: "k".into(), revision: Some(3) },
-                ActorOp::Upsert { key: "k".into(), value: "".into(), expires_at: Some(Timestamp::from_secs(6)) },
+                ActorOp::Expect {
+                    key: "k".into(),
+                    revision: Some(3)
+                },
+                ActorOp::Upsert {
+                    key: "k".into(),
+                    value: "".into(),
+                    expires_at: Some(Timestamp::from_secs(6))
+                },
                 ActorOp::Delete { key: "k".into() },
             ]
         );

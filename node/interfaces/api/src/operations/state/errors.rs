@@ -1,6 +1,7 @@
 //! The errors of the state API. They have Dapr's texts, and the details that clients look for.
 //!
-//! As for actors, exceeded limits, a missing owner and unknown outcomes have the same errors for all operations.
+//! As for actors, exceeded limits, a missing owner and unknown outcomes have the same errors for
+//! all operations.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -49,35 +50,50 @@ impl StoreOperation<'_> {
     pub fn failed(self, store: &StateComponent, why: impl Display) -> ApiError {
         let store = &store.name;
         let (code, message) = match self {
-            StoreOperation::Get(key) => {
-                (ApiCode::StateGet, format!("fail to get {key} from state store {store}: {why}"))
-            }
-            StoreOperation::GetBulk => {
-                (ApiCode::StateBulkGet, format!("fail to get keys from state store {store}: {why}"))
-            }
-            StoreOperation::Save => (ApiCode::StateSave, format!("failed saving state in state store {store}: {why}")),
-            StoreOperation::Delete(key) => {
-                (ApiCode::StateDelete, format!("failed deleting state with key {key}: {why}"))
-            }
-            StoreOperation::DeleteBulk => {
-                (ApiCode::StateBulkDelete, format!("failed deleting state in state store {store}: {why}"))
-            }
-            StoreOperation::Transact => {
-                (ApiCode::StateTransaction, format!("error while executing state transaction: {why}"))
-            }
+            StoreOperation::Get(key) => (
+                ApiCode::StateGet,
+                format!("fail to get {key} from state store {store}: {why}"),
+            ),
+            StoreOperation::GetBulk => (
+                ApiCode::StateBulkGet,
+                format!("fail to get keys from state store {store}: {why}"),
+            ),
+            StoreOperation::Save => (
+                ApiCode::StateSave,
+                format!("failed saving state in state store {store}: {why}"),
+            ),
+            StoreOperation::Delete(key) => (
+                ApiCode::StateDelete,
+                format!("failed deleting state with key {key}: {why}"),
+            ),
+            StoreOperation::DeleteBulk => (
+                ApiCode::StateBulkDelete,
+                format!("failed deleting state in state store {store}: {why}"),
+            ),
+            StoreOperation::Transact => (
+                ApiCode::StateTransaction,
+                format!("error while executing state transaction: {why}"),
+            ),
         };
         ApiError::new(code, message)
     }
 
     /// The error for a malformed request.
     pub fn unfit(self, store: &StateComponent, why: Unfit) -> ApiError {
-        self.failed(store, why).with_status(StatusCode::BAD_REQUEST).with_grpc(grpc::Code::InvalidArgument)
+        self.failed(store, why)
+            .with_status(StatusCode::BAD_REQUEST)
+            .with_grpc(grpc::Code::InvalidArgument)
     }
 
     /// The error for a failed operation.
     pub fn answer(self, store: &StateComponent, error: &Error) -> ApiError {
-        if let Error::Owner(OwnerError::Rejected(found @ CommandRejection::Unexpected { .. })) = error {
-            let mismatch = self.failed(store, format_args!("possible etag mismatch. error from state store: {found}"));
+        if let Error::Owner(OwnerError::Rejected(found @ CommandRejection::Unexpected { .. })) =
+            error
+        {
+            let mismatch = self.failed(
+                store,
+                format_args!("possible etag mismatch. error from state store: {found}"),
+            );
             // In Dapr, a transaction has the same status for all failures.
             return match self {
                 StoreOperation::Transact => mismatch,
@@ -85,9 +101,9 @@ impl StoreOperation<'_> {
                 | StoreOperation::GetBulk
                 | StoreOperation::Save
                 | StoreOperation::Delete(_)
-                | StoreOperation::DeleteBulk => {
-                    mismatch.with_status(StatusCode::CONFLICT).with_grpc(grpc::Code::Aborted)
-                }
+                | StoreOperation::DeleteBulk => mismatch
+                    .with_status(StatusCode::CONFLICT)
+                    .with_grpc(grpc::Code::Aborted),
             };
         }
         common(error).unwrap_or_else(|| self.failed(store, error))
@@ -99,7 +115,11 @@ pub fn store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiE
     let resources = node.resources.now();
     resources.store(name).cloned().ok_or_else(|| {
         let (code, reason, what) = if resources.stores.is_empty() {
-            (ApiCode::StateStoreNotConfigured, "DAPR_STATE_NOT_CONFIGURED", "configured")
+            (
+                ApiCode::StateStoreNotConfigured,
+                "DAPR_STATE_NOT_CONFIGURED",
+                "configured",
+            )
         } else {
             (ApiCode::StateStoreNotFound, "DAPR_STATE_NOT_FOUND", "found")
         };
@@ -110,38 +130,65 @@ pub fn store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiE
 
 pub fn check_key(store: &StateComponent, key: &str) -> Result<(), ApiError> {
     if key.is_empty() {
-        return Err(ApiError::new(ApiCode::MalformedRequest, "\"key\" is a required field"));
+        return Err(ApiError::new(
+            ApiCode::MalformedRequest,
+            "\"key\" is a required field",
+        ));
     }
     if !key.contains(SEPARATOR) {
         return Ok(());
     }
     let why = format!("input key/keyPrefix '{key}' can't contain '{SEPARATOR}'");
     let field = ErrorDetail::Field(key.to_owned(), why.clone());
-    let details = vec![ErrorDetail::Reason("DAPR_STATE_ILLEGAL_KEY", Vec::new()), of(store), field];
+    let details = vec![
+        ErrorDetail::Reason("DAPR_STATE_ILLEGAL_KEY", Vec::new()),
+        of(store),
+        field,
+    ];
     Err(ApiError::new(ApiCode::MalformedRequest, why).with_details(details))
 }
 
 pub fn too_many(store: &StateComponent, operations: usize) -> ApiError {
     let limit = limits::MAX_OPS;
     let message = format!(
-        "the transaction contains {operations} operations, which is more than what the state store supports: {limit}"
+        "the transaction contains {operations} operations, which is more than what the state \
+         store supports: {limit}"
     );
-    let facts = vec![("currentOpsTransaction", operations.to_string()), ("maxOpsPerTransaction", limit.to_string())];
-    let details = vec![ErrorDetail::Reason("DAPR_STATE_TOO_MANY_TRANSACTIONS", facts), of(store)];
+    let facts = vec![
+        ("currentOpsTransaction", operations.to_string()),
+        ("maxOpsPerTransaction", limit.to_string()),
+    ];
+    let details = vec![
+        ErrorDetail::Reason("DAPR_STATE_TOO_MANY_TRANSACTIONS", facts),
+        of(store),
+    ];
     ApiError::new(ApiCode::StateStoreTooManyTransactions, message).with_details(details)
 }
 
 pub fn no_query(store: &StateComponent) -> ApiError {
-    let details = vec![ErrorDetail::Reason("DAPR_STATE_QUERYING_NOT_SUPPORTED", Vec::new()), of(store)];
-    ApiError::new(ApiCode::StateStoreNotSupported, "state store does not support querying").with_details(details)
+    let details = vec![
+        ErrorDetail::Reason("DAPR_STATE_QUERYING_NOT_SUPPORTED", Vec::new()),
+        of(store),
+    ];
+    ApiError::new(
+        ApiCode::StateStoreNotSupported,
+        "state store does not support querying",
+    )
+    .with_details(details)
 }
 
-/// The app relies on the message of each transaction, so a transaction without one must not succeed.
+/// The app relies on the message of each transaction, so a transaction without one must not
+/// succeed.
 pub fn no_outbox(store: &StateComponent) -> ApiError {
     let name = &store.name;
-    let message =
-        format!("state store {name} refuses transactions: its outbox needs outboxPublishPubsub and outboxPublishTopic");
-    let details = vec![ErrorDetail::Reason("DAPR_STATE_TRANSACTIONS_NOT_SUPPORTED", Vec::new()), of(store)];
+    let message = format!(
+        "state store {name} refuses transactions: its outbox needs outboxPublishPubsub and \
+         outboxPublishTopic"
+    );
+    let details = vec![
+        ErrorDetail::Reason("DAPR_STATE_TRANSACTIONS_NOT_SUPPORTED", Vec::new()),
+        of(store),
+    ];
     ApiError::new(ApiCode::StateStoreNotSupported, message).with_details(details)
 }
 

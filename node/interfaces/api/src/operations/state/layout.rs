@@ -1,12 +1,17 @@
-//! The rule "`partitionBy` does not change on a store with values". With the other setting, no request would find them.
+//! The rule "`partitionBy` does not change on a store with values". With the other setting, no
+//! request would find them.
 //!
-//! The *common bucket* of a store and prefix, the one without a partition key, shows which setting has been used:
+//! The *common bucket* of a store and prefix, the one without a partition key, shows which setting
+//! has been used:
 //!
-//! - With `prefix`, it has the values. Each write there has the condition that the bucket has no mark.
-//! - With `key`, it has only the mark. A node writes that before its first value, and then checks that no value has come.
+//! - With `prefix`, it has the values. Each write there has the condition that the bucket has no
+//!   mark.
+//! - With `key`, it has only the mark. A node writes that before its first value, and then checks
+//!   that no value has come.
 //!
-//! So of two nodes with different settings, at most one gets a write through. A request that names a partition key has
-//! the same bucket with both settings, and needs no check. Neither does a read that finds its value.
+//! So of two nodes with different settings, at most one gets a write through. A request that names
+//! a partition key has the same bucket with both settings, and needs no check. Neither does a read
+//! that finds its value.
 
 use std::time::Duration;
 
@@ -29,17 +34,25 @@ use crate::store_layouts::{KnownLayout, StoredLayout};
 
 /// A common bucket is read again after this time. An import or an operator may have changed it.
 const READ_AGAIN: Duration = Duration::from_secs(5);
-/// If that takes longer, the last result stays. A spread store must not depend on this one partition.
+/// If that takes longer, the last result stays. A spread store must not depend on this one
+/// partition.
 const READ_AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Adds the condition to a write of the common bucket. For a command that is at a limit without it, reads the mark instead.
+/// Adds the condition to a write of the common bucket. For a command that is at a limit without it,
+/// reads the mark instead.
 pub async fn guard(
     node: &NodeContext,
     store: &StateComponent,
     operation: StoreOperation<'_>,
     ops: &mut Vec<ActorOp>,
 ) -> Result<(), ApiError> {
-    ops.insert(0, ActorOp::Expect { key: BY_KEY_MARK.to_owned(), revision: None });
+    ops.insert(
+        0,
+        ActorOp::Expect {
+            key: BY_KEY_MARK.to_owned(),
+            revision: None,
+        },
+    );
     if check_ops(ops).is_ok() {
         return Ok(());
     }
@@ -55,14 +68,23 @@ pub fn write_error(
     error: &Error,
 ) -> ApiError {
     let is_guard = matches!(error, Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { key, .. })) if key == BY_KEY_MARK);
-    if is_guard { refusal(node, store, operation) } else { operation.answer(store, error) }
+    if is_guard {
+        refusal(node, store, operation)
+    } else {
+        operation.answer(store, error)
+    }
 }
 
-/// Deletes the mark, for a user who goes back to [`PartitionBy::Prefix`]. Fails while a value lies in another bucket.
+/// Deletes the mark, for a user who goes back to [`PartitionBy::Prefix`]. Fails while a value lies
+/// in another bucket.
 pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(), ApiError> {
     let operation = StoreOperation::Delete(BY_KEY_MARK);
-    // All other buckets of the store and prefix sort behind the common one, and their ids begin with its id.
-    let (common, next) = (bucket_place(node, store, ""), bucket_place(node, store, "\0"));
+    // All other buckets of the store and prefix sort behind the common one, and their ids begin
+    // with its id.
+    let (common, next) = (
+        bucket_place(node, store, ""),
+        bucket_place(node, store, "\0"),
+    );
     let found = node
         .actors
         .scan_state(Some((next, String::new())), 1)
@@ -78,12 +100,16 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
             store.name, row.key
         )));
     }
-    unmark(node, store).await.map_err(|error| operation.answer(store, &error))
+    unmark(node, store)
+        .await
+        .map_err(|error| operation.answer(store, &error))
 }
 
 async fn unmark(node: &NodeContext, store: &StateComponent) -> Result<(), Error> {
     let (bucket, key) = (bucket_place(node, store, ""), BY_KEY_MARK.to_owned());
-    node.actors.write(&bucket, vec![ActorOp::Delete { key }], clock::wall()).await?;
+    node.actors
+        .write(&bucket, vec![ActorOp::Delete { key }], clock::wall())
+        .await?;
     node.store_layouts.lock().remove(&bucket);
     Ok(())
 }
@@ -112,8 +138,14 @@ pub async fn mark_by_key(
             found @ (StoredLayout::Same | StoredLayout::Other) => return Ok(found),
         }
         let (bucket, key) = (bucket_place(node, store, ""), BY_KEY_MARK.to_owned());
-        let mark = ActorOp::Upsert { key, value: Bytes::from_static(BY_KEY_VALUE), expires_at: None };
-        node.actors.write(&bucket, vec![mark], clock::wall()).await?;
+        let mark = ActorOp::Upsert {
+            key,
+            value: Bytes::from_static(BY_KEY_VALUE),
+            expires_at: None,
+        };
+        node.actors
+            .write(&bucket, vec![mark], clock::wall())
+            .await?;
         let found = read(node, store).await?;
         if found == StoredLayout::Other {
             // A node with the other setting was faster. The store is its own.
@@ -143,23 +175,33 @@ fn refusal(node: &NodeContext, store: &StateComponent, operation: StoreOperation
         PartitionBy::Key => ("prefix", "key"),
     };
     let what = format!(
-        "state store {} has partitionBy: {wanted}, but its values were saved with partitionBy: {stored}",
+        "state store {} has partitionBy: {wanted}, but its values were saved with partitionBy: \
+         {stored}",
         store.name
     );
-    let advice = "change the Component back, or use a store with another name. See `callboard help state-stores`";
+    let advice = "change the Component back, or use a store with another name. See `callboard \
+                  help state-stores`";
     let problem = Problem::new(ProblemKind::StoreRefused, what, advice).about(&store.name);
-    let error = operation.failed(store, &problem).with_grpc(grpc::Code::FailedPrecondition);
+    let error = operation
+        .failed(store, &problem)
+        .with_grpc(grpc::Code::FailedPrecondition);
     node.tasks().problems().record(problem, 1);
     error
 }
 
-/// The last result. If that is old, one request reads the bucket again, and the others go on meanwhile.
+/// The last result. If that is old, one request reads the bucket again, and the others go on
+/// meanwhile.
 async fn known(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
     let now = clock::monotonic();
     let last = {
         let mut all = node.store_layouts.lock();
-        match all.get_mut(&bucket_place(node, store, "")).filter(|known| known.setting == store.partition_by) {
-            Some(known) if now.saturating_since(known.read_at) < READ_AGAIN => return Ok(known.found),
+        match all
+            .get_mut(&bucket_place(node, store, ""))
+            .filter(|known| known.setting == store.partition_by)
+        {
+            Some(known) if now.saturating_since(known.read_at) < READ_AGAIN => {
+                return Ok(known.found);
+            }
             Some(known) => {
                 known.read_at = now;
                 Some(known.found)
@@ -167,8 +209,14 @@ async fn known(node: &NodeContext, store: &StateComponent) -> Result<StoredLayou
             None => None,
         }
     };
-    let Some(last) = last else { return read(node, store).await };
-    Ok(tokio::time::timeout(READ_AGAIN_WITHIN, read(node, store)).await.ok().and_then(Result::ok).unwrap_or(last))
+    let Some(last) = last else {
+        return read(node, store).await;
+    };
+    Ok(tokio::time::timeout(READ_AGAIN_WITHIN, read(node, store))
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or(last))
 }
 
 async fn read(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
@@ -179,11 +227,20 @@ async fn read(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout
             None => StoredLayout::Same,
         },
         PartitionBy::Key => match node.actors.state_page(&bucket, None).await? {
-            (rows, more) if more || rows.iter().any(|row| row.key != BY_KEY_MARK) => StoredLayout::Other,
+            (rows, more) if more || rows.iter().any(|row| row.key != BY_KEY_MARK) => {
+                StoredLayout::Other
+            }
             (rows, _) if rows.is_empty() => StoredLayout::Unmarked,
             _ => StoredLayout::Same,
         },
     };
-    node.store_layouts.lock().insert(bucket, KnownLayout { setting, found, read_at: clock::monotonic() });
+    node.store_layouts.lock().insert(
+        bucket,
+        KnownLayout {
+            setting,
+            found,
+            read_at: clock::monotonic(),
+        },
+    );
     Ok(found)
 }

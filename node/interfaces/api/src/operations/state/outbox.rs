@@ -1,7 +1,7 @@
 //! The outbox: each upsert of a transaction is also an event.
 //!
-//! The events are one more operation in the transaction's command, for a shard in the same partition. So state and
-//! events commit together or not at all, and no relay has to move them.
+//! The events are one more operation in the transaction's command, for a shard in the same
+//! partition. So state and events commit together or not at all, and no relay has to move them.
 //!
 //! Source: Dapr's page "How-To: Enable the transactional outbox pattern".
 
@@ -28,7 +28,8 @@ const CONTENT_TYPE: &str = "contentType";
 /// How the values of a transaction have arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StateValueForm {
-    /// As JSON, over HTTP. The event of a string has the text without its quotes, unless the event's data is JSON.
+    /// As JSON, over HTTP. The event of a string has the text without its quotes, unless the
+    /// event's data is JSON.
     Json,
     /// As bytes, over gRPC.
     Bytes,
@@ -45,26 +46,34 @@ impl<'a> OutboxEvents<'a> {
     ///
     /// # Errors
     ///
-    /// The outbox is not complete, the metadata cannot be obeyed, or the app may not publish to its topic.
-    /// Or the request has an idempotency key: its caller would repeat it, and so publish twice.
+    /// The outbox is not complete, the metadata cannot be obeyed, or the app may not publish to its
+    /// topic. Or the request has an idempotency key: its caller would repeat it, and so publish
+    /// twice.
     pub async fn of(
         node: &'a NodeContext,
         (store, outbox): (&StateComponent, &'a StateOutbox),
         (head, form): (&'a Parts, StateValueForm),
         operations: &[TransactionalStateOperation],
     ) -> Result<Self, ApiError> {
-        let StateOutbox::Topic { pubsub, topic } = outbox else { return Err(errors::no_outbox(store)) };
+        let StateOutbox::Topic { pubsub, topic } = outbox else {
+            return Err(errors::no_outbox(store));
+        };
         if has_idempotency_key(head, operations) {
-            return Err(ApiError::bad_request("a transaction with an outbox takes no idempotency key: use an ETag"));
+            return Err(ApiError::bad_request(
+                "a transaction with an outbox takes no idempotency key: use an ETag",
+            ));
         }
-        let call = PublishCall::new(node, head, pubsub, topic).await.map_err(refused)?;
+        let call = PublishCall::new(node, head, pubsub, topic)
+            .await
+            .map_err(refused)?;
         let events = call.outbox_events(contents(operations, form))?;
         Ok(Self { call, events })
     }
 
     /// The operation for the command of this bucket. `None`: there is nothing to store.
     pub fn op(&self, bucket: &ActorKey) -> Option<ActorOp> {
-        (!self.call.is_local() && !self.events.is_empty()).then(|| self.call.op_beside(bucket, self.events.clone()))
+        (!self.call.is_local() && !self.events.is_empty())
+            .then(|| self.call.op_beside(bucket, self.events.clone()))
     }
 
     /// `pubsub.in-memory` has no log, so it gets the events after the commit.
@@ -72,41 +81,62 @@ impl<'a> OutboxEvents<'a> {
         if self.call.is_local()
             && let Err(error) = self.call.send_local(self.events.clone()).await
         {
-            tracing::warn!("a transaction is committed, but the events of its outbox are lost: {}", error.message);
+            tracing::warn!(
+                "a transaction is committed, but the events of its outbox are lost: {}",
+                error.message
+            );
         }
     }
 }
 
-/// Whether the item of an upsert is not stored, but is the data of the event for another upsert of its key.
+/// Whether the item of an upsert is not stored, but is the data of the event for another upsert of
+/// its key.
 pub fn is_projection(item: &StateItem) -> bool {
-    item.metadata.get(PROJECTION).is_some_and(|value| is_truthy(value))
+    item.metadata
+        .get(PROJECTION)
+        .is_some_and(|value| is_truthy(value))
 }
 
 /// As for a publish, the key may be a header or an entry of metadata.
 fn has_idempotency_key(head: &Parts, operations: &[TransactionalStateOperation]) -> bool {
-    let items = operations.iter().filter_map(|operation| operation.request.as_ref());
+    let items = operations
+        .iter()
+        .filter_map(|operation| operation.request.as_ref());
     let mut names = items.flat_map(|item| item.metadata.keys());
     let key = IDEMPOTENCY_KEY;
     head.headers.contains_key(&key) || names.any(|name| name.eq_ignore_ascii_case(key.as_str()))
 }
 
 fn refused(error: ApiError) -> ApiError {
-    ApiError::new(ApiCode::PublishOutbox, format!("error while publishing outbox message: {}", error.message))
+    ApiError::new(
+        ApiCode::PublishOutbox,
+        format!("error while publishing outbox message: {}", error.message),
+    )
 }
 
 /// For each event: the key of the state, the data, and the metadata.
-fn contents(operations: &[TransactionalStateOperation], form: StateValueForm) -> Vec<(&str, Bytes, EventMetadata)> {
-    let upserts = operations.iter().filter(|operation| operation.operation_type == "upsert");
-    let (projections, stored): (Vec<&StateItem>, Vec<&StateItem>) =
-        upserts.filter_map(|operation| operation.request.as_ref()).partition(|item| is_projection(item));
+fn contents(
+    operations: &[TransactionalStateOperation],
+    form: StateValueForm,
+) -> Vec<(&str, Bytes, EventMetadata)> {
+    let upserts = operations
+        .iter()
+        .filter(|operation| operation.operation_type == "upsert");
+    let (projections, stored): (Vec<&StateItem>, Vec<&StateItem>) = upserts
+        .filter_map(|operation| operation.request.as_ref())
+        .partition(|item| is_projection(item));
     // A projection is used once. Otherwise a small request could make many large events.
-    let mut projections: BTreeMap<&str, &StateItem> =
-        projections.into_iter().map(|item| (item.key.as_str(), item)).collect();
-    let (projected, mut contents): (Vec<&str>, _) = (projections.keys().copied().collect(), Vec::new());
+    let mut projections: BTreeMap<&str, &StateItem> = projections
+        .into_iter()
+        .map(|item| (item.key.as_str(), item))
+        .collect();
+    let (projected, mut contents): (Vec<&str>, _) =
+        (projections.keys().copied().collect(), Vec::new());
     for item in stored.into_iter().rev() {
         let shown = match projections.remove(item.key.as_str()) {
             Some(projection) => projection,
-            // A later upsert has replaced this value, and the app does not want its values of this key published.
+            // A later upsert has replaced this value, and the app does not want its values of this
+            // key published.
             None if projected.binary_search(&item.key.as_str()).is_ok() => continue,
             None => item,
         };
@@ -114,9 +144,14 @@ fn contents(operations: &[TransactionalStateOperation], form: StateValueForm) ->
         if let Some(kind) = shown.metadata.get(CONTENT_TYPE) {
             metadata.insert(CONTENT_TYPE.to_owned(), kind.clone());
         }
-        let is_json = metadata.get(CONTENT_TYPE).is_some_and(|kind| ContentKind::of(kind) == ContentKind::Json);
-        let text = (form == StateValueForm::Json && !is_json).then(|| serde_json::from_slice::<String>(&shown.value));
-        let data = text.and_then(Result::ok).map_or_else(|| shown.value.clone(), Bytes::from);
+        let is_json = metadata
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| ContentKind::of(kind) == ContentKind::Json);
+        let text = (form == StateValueForm::Json && !is_json)
+            .then(|| serde_json::from_slice::<String>(&shown.value));
+        let data = text
+            .and_then(Result::ok)
+            .map_or_else(|| shown.value.clone(), Bytes::from);
         contents.push((item.key.as_str(), data, metadata));
     }
     contents.reverse();
@@ -127,10 +162,26 @@ fn contents(operations: &[TransactionalStateOperation], form: StateValueForm) ->
 mod tests {
     use super::*;
 
-    fn operation(kind: &str, key: &str, value: &'static str, metadata: &[(&str, &str)]) -> TransactionalStateOperation {
-        let metadata = metadata.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let item = StateItem { key: key.into(), value: value.into(), metadata, ..StateItem::default() };
-        TransactionalStateOperation { operation_type: kind.into(), request: Some(item) }
+    fn operation(
+        kind: &str,
+        key: &str,
+        value: &'static str,
+        metadata: &[(&str, &str)],
+    ) -> TransactionalStateOperation {
+        let metadata = metadata
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
+        let item = StateItem {
+            key: key.into(),
+            value: value.into(),
+            metadata,
+            ..StateItem::default()
+        };
+        TransactionalStateOperation {
+            operation_type: kind.into(),
+            request: Some(item),
+        }
     }
 
     #[test]
@@ -138,7 +189,12 @@ mod tests {
         let operations = [
             operation("upsert", "text", "\"2\"", &[]),
             operation("delete", "gone", "", &[]),
-            operation("upsert", "json", "\"2\"", &[(CONTENT_TYPE, "application/json")]),
+            operation(
+                "upsert",
+                "json",
+                "\"2\"",
+                &[(CONTENT_TYPE, "application/json")],
+            ),
             operation("upsert", "hidden", "\"old secret\"", &[]),
             operation("upsert", "hidden", "7", &[(PROJECTION, "true")]),
             operation("upsert", "hidden", "\"secret\"", &[]),
@@ -146,9 +202,17 @@ mod tests {
         ];
         let shown = |form| -> Vec<String> {
             let all = contents(&operations, form);
-            all.iter().map(|(key, data, _)| format!("{key}={}", String::from_utf8_lossy(data))).collect()
+            all.iter()
+                .map(|(key, data, _)| format!("{key}={}", String::from_utf8_lossy(data)))
+                .collect()
         };
-        assert_eq!(shown(StateValueForm::Json), ["text=2", "json=\"2\"", "hidden=7"]);
-        assert_eq!(shown(StateValueForm::Bytes), ["text=\"2\"", "json=\"2\"", "hidden=7"]);
+        assert_eq!(
+            shown(StateValueForm::Json),
+            ["text=2", "json=\"2\"", "hidden=7"]
+        );
+        assert_eq!(
+            shown(StateValueForm::Bytes),
+            ["text=\"2\"", "json=\"2\"", "hidden=7"]
+        );
     }
 }

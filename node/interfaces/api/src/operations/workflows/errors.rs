@@ -16,7 +16,8 @@ use crate::operations::actors::errors::common;
 pub enum WorkflowCallError {
     /// All endpoints have this error.
     Common(ApiError),
-    /// Each endpoint of the runtime API has its own code for it. The SDKs get this status and this text.
+    /// Each endpoint of the runtime API has its own code for it. The SDKs get this status and this
+    /// text.
     Refused(Code, String),
 }
 
@@ -38,7 +39,9 @@ impl From<WorkflowCallError> for ApiError {
     fn from(error: WorkflowCallError) -> Self {
         match error {
             WorkflowCallError::Common(error) => error,
-            WorkflowCallError::Refused(status, why) => ApiError::new(ApiCode::WorkflowRefused, why).with_grpc(status),
+            WorkflowCallError::Refused(status, why) => {
+                ApiError::new(ApiCode::WorkflowRefused, why).with_grpc(status)
+            }
         }
     }
 }
@@ -48,20 +51,25 @@ impl From<Error> for WorkflowCallError {
         let refusal = match error {
             Error::Refused(refusal) => refusal,
             Error::Actors(error) => {
-                return common(&error).map_or_else(|| Self::Refused(Code::Internal, error.to_string()), Self::Common);
+                return common(&error).map_or_else(
+                    || Self::Refused(Code::Internal, error.to_string()),
+                    Self::Common,
+                );
             }
         };
         let status = match refusal.kind() {
             InstanceRefusalKind::NotFound | InstanceRefusalKind::NoSuchEvent => Code::NotFound,
             InstanceRefusalKind::AlreadyExists => Code::AlreadyExists,
-            InstanceRefusalKind::NotCompleted | InstanceRefusalKind::Stalled | InstanceRefusalKind::Replaced => {
-                Code::FailedPrecondition
-            }
+            InstanceRefusalKind::NotCompleted
+            | InstanceRefusalKind::Stalled
+            | InstanceRefusalKind::Replaced => Code::FailedPrecondition,
             InstanceRefusalKind::Invalid => Code::InvalidArgument,
             InstanceRefusalKind::Denied => Code::PermissionDenied,
             InstanceRefusalKind::Damaged => Code::DataLoss,
             InstanceRefusalKind::Busy => {
-                return Self::Common(ApiError::new(ApiCode::TooManyRequests, refusal.message).retry_after(SOON));
+                return Self::Common(
+                    ApiError::new(ApiCode::TooManyRequests, refusal.message).retry_after(SOON),
+                );
             }
         };
         Self::Refused(status, refusal.message)
@@ -73,7 +81,9 @@ impl From<AccessRefusal> for WorkflowCallError {
         let why = refusal.to_string();
         match refusal {
             AccessRefusal::Denied => Self::Refused(Code::PermissionDenied, why),
-            AccessRefusal::NoNode { .. } => Self::Common(ApiError::new(ApiCode::Unavailable, why).retry_after(SOON)),
+            AccessRefusal::NoNode { .. } => {
+                Self::Common(ApiError::new(ApiCode::Unavailable, why).retry_after(SOON))
+            }
         }
     }
 }
@@ -81,7 +91,9 @@ impl From<AccessRefusal> for WorkflowCallError {
 impl From<SearchError> for WorkflowCallError {
     fn from(error: SearchError) -> Self {
         match error {
-            SearchError::InvalidCursor => Self::Common(ApiError::bad_request("the continuation token is not valid")),
+            SearchError::InvalidCursor => {
+                Self::Common(ApiError::bad_request("the continuation token is not valid"))
+            }
             SearchError::Actors(error) => Error::Actors(error).into(),
         }
     }

@@ -1,6 +1,7 @@
 //! The calls of this node's app to one instance.
 //!
-//! The namespace and the calling app are always those of the node. A request chooses only the target app and the id.
+//! The namespace and the calling app are always those of the node. A request chooses only the
+//! target app and the id.
 
 use std::time::Duration;
 
@@ -9,12 +10,15 @@ use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
 use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::taskhub::{
-    CreateInstanceRequest, HistoryEvent, RerunWorkflowFromEventRequest, TaskRouter, TraceContext, WorkflowState,
+    CreateInstanceRequest, HistoryEvent, RerunWorkflowFromEventRequest, TaskRouter, TraceContext,
+    WorkflowState,
 };
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use callboard_workflow_core::events::uuid;
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_core::requests::{AwaitedStatus, Insistence, InstancePrecondition, Payloads, TreeReach};
+use callboard_workflow_core::requests::{
+    AwaitedStatus, Insistence, InstancePrecondition, Payloads, TreeReach,
+};
 use callboard_workflow_server::search::FoundInstance;
 use callboard_workflow_server::{Error, Workflows};
 use futures_util::TryFutureExt;
@@ -43,7 +47,10 @@ impl<'a> CalledWorkflow<'a> {
         let own_app = node.config.app_id.as_str();
         let app = app.filter(|app| !app.is_empty()).unwrap_or(own_app);
         if id.is_empty() {
-            return Err(ApiError::new(ApiCode::InstanceIdMissing, "no instance ID was provided"));
+            return Err(ApiError::new(
+                ApiCode::InstanceIdMissing,
+                "no instance ID was provided",
+            ));
         }
         let key = InstanceKey::new(node.config.namespace.as_str(), app, id);
         key.check().map_err(ApiError::bad_request)?;
@@ -52,22 +59,38 @@ impl<'a> CalledWorkflow<'a> {
             let why = format!("workflow app ID '{app}' is invalid: {rule}");
             return Err(ApiError::new(ApiCode::WorkflowAppIdInvalid, why));
         }
-        Ok(Self { node, key, precondition: None })
+        Ok(Self {
+            node,
+            key,
+            precondition: None,
+        })
     }
 
     /// The execution that a search among the instances of the node's app has found.
     pub fn found(node: &'a NodeContext, found: FoundInstance) -> Self {
-        Self { node, precondition: Some(found.precondition()), key: found.key }
+        Self {
+            node,
+            precondition: Some(found.precondition()),
+            key: found.key,
+        }
     }
 
     /// The instance that a request of an SDK names.
-    pub fn routed(node: &'a NodeContext, router: Option<&TaskRouter>, id: &str) -> Result<Self, ApiError> {
+    pub fn routed(
+        node: &'a NodeContext,
+        router: Option<&TaskRouter>,
+        id: &str,
+    ) -> Result<Self, ApiError> {
         Self::of(node, other_app(node, router)?, id)
     }
 
     /// Whether a request for the instance waits for a worker to connect.
     pub fn is_staged(&self) -> bool {
-        !self.node.workflows.workers().has_workers(&self.key.namespace, &self.key.app)
+        !self
+            .node
+            .workflows
+            .workers()
+            .has_workers(&self.key.namespace, &self.key.app)
     }
 
     /// Returns when the start is durable. `headers` name the span of the call.
@@ -77,37 +100,67 @@ impl<'a> CalledWorkflow<'a> {
         headers: &HeaderMap,
     ) -> Result<(), WorkflowCallError> {
         check_name(&request.name).map_err(WorkflowCallError::Common)?;
-        self.authorize(WorkflowOperation::Schedule, &request.name).await?;
+        self.authorize(WorkflowOperation::Schedule, &request.name)
+            .await?;
         let mut span = begin_trace(&mut request, headers).unwrap_or_else(Span::none);
         span.set_attribute("durabletask.type", "orchestration");
         span.set_attribute("durabletask.task.name", &request.name);
         span.set_attribute("durabletask.task.instance_id", &self.key.id);
         // The right to start one workflow is no right to replace an ended instance of another.
         let is_at_other_app = *self.key.app != *self.node.config.app_id;
-        let precondition = is_at_other_app.then(|| InstancePrecondition::named(request.name.clone()));
-        self.counted("create_workflow", self.node.workflows.expecting(precondition).start(&self.key, request)).await
+        let precondition =
+            is_at_other_app.then(|| InstancePrecondition::named(request.name.clone()));
+        self.counted(
+            "create_workflow",
+            self.node
+                .workflows
+                .expecting(precondition)
+                .start(&self.key, request),
+        )
+        .await
     }
 
-    /// Waits for the first turn of an instance that the app has just started. The start is durable, so this never
-    /// fails: it returns early if there is no worker, if the instance is purged, or if the node stops.
+    /// Waits for the first turn of an instance that the app has just started. The start is durable,
+    /// so this never fails: it returns early if there is no worker, if the instance is purged, or
+    /// if the node stops.
     pub async fn first_turn(&self) {
         let mut first_turn = Box::pin(self.node.workflows.wait_for_first_turn(&self.key));
         while !self.is_staged() && *self.node.phase.borrow() != NodePhase::Draining {
-            if tokio::time::timeout(START_CHECK, &mut first_turn).await.is_ok() {
+            if tokio::time::timeout(START_CHECK, &mut first_turn)
+                .await
+                .is_ok()
+            {
                 return;
             }
         }
     }
 
-    pub async fn get(&self, payloads: Payloads) -> Result<Option<WorkflowState>, WorkflowCallError> {
-        let state = self.counted("get_workflow", self.node.workflows.get(&self.key, payloads)).await?;
-        self.authorize(WorkflowOperation::Get, state.as_ref().map_or("", |state| &state.name)).await?;
+    pub async fn get(
+        &self,
+        payloads: Payloads,
+    ) -> Result<Option<WorkflowState>, WorkflowCallError> {
+        let state = self
+            .counted("get_workflow", self.node.workflows.get(&self.key, payloads))
+            .await?;
+        self.authorize(
+            WorkflowOperation::Get,
+            state.as_ref().map_or("", |state| &state.name),
+        )
+        .await?;
         Ok(state)
     }
 
-    pub async fn wait(&self, status: AwaitedStatus, payloads: Payloads) -> Result<WorkflowState, WorkflowCallError> {
+    pub async fn wait(
+        &self,
+        status: AwaitedStatus,
+        payloads: Payloads,
+    ) -> Result<WorkflowState, WorkflowCallError> {
         self.authorize_stored(WorkflowOperation::Get).await?;
-        let state = self.node.workflows.wait(&self.key, status, payloads).await?;
+        let state = self
+            .node
+            .workflows
+            .wait(&self.key, status, payloads)
+            .await?;
         // Meanwhile the policy may have changed, and another workflow may have taken the id.
         self.authorize(WorkflowOperation::Get, &state.name).await?;
         Ok(state)
@@ -118,52 +171,94 @@ impl<'a> CalledWorkflow<'a> {
         Ok(self.node.workflows.history(&self.key).await?)
     }
 
-    pub async fn raise(&self, name: String, input: Option<String>) -> Result<(), WorkflowCallError> {
+    pub async fn raise(
+        &self,
+        name: String,
+        input: Option<String>,
+    ) -> Result<(), WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Raise).await?;
-        self.counted("add_event", allowed.raise(&self.key, name, input)).await
+        self.counted("add_event", allowed.raise(&self.key, name, input))
+            .await
     }
 
     pub async fn suspend(&self, reason: Option<String>) -> Result<(), WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Pause).await?;
-        self.counted("add_event", allowed.suspend(&self.key, reason)).await
+        self.counted("add_event", allowed.suspend(&self.key, reason))
+            .await
     }
 
     pub async fn resume(&self, reason: Option<String>) -> Result<(), WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Resume).await?;
-        self.counted("add_event", allowed.resume(&self.key, reason)).await
+        self.counted("add_event", allowed.resume(&self.key, reason))
+            .await
     }
 
-    pub async fn terminate(&self, output: Option<String>, reach: TreeReach) -> Result<(), WorkflowCallError> {
+    pub async fn terminate(
+        &self,
+        output: Option<String>,
+        reach: TreeReach,
+    ) -> Result<(), WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Terminate).await?;
-        self.counted("add_event", allowed.terminate(&self.key, output, reach, Insistence::Normal)).await
+        self.counted(
+            "add_event",
+            allowed.terminate(&self.key, output, reach, Insistence::Normal),
+        )
+        .await
     }
 
     /// Returns the number of deleted instances.
-    pub async fn purge(&self, reach: TreeReach, insistence: Insistence) -> Result<u32, WorkflowCallError> {
+    pub async fn purge(
+        &self,
+        reach: TreeReach,
+        insistence: Insistence,
+    ) -> Result<u32, WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Purge).await?;
-        self.counted("purge_workflow", allowed.purge(&self.key, reach, insistence)).await
+        self.counted(
+            "purge_workflow",
+            allowed.purge(&self.key, reach, insistence),
+        )
+        .await
     }
 
     /// Returns the id of the copy.
-    pub async fn rerun(&self, request: RerunWorkflowFromEventRequest) -> Result<String, WorkflowCallError> {
+    pub async fn rerun(
+        &self,
+        request: RerunWorkflowFromEventRequest,
+    ) -> Result<String, WorkflowCallError> {
         let allowed = self.authorize_stored(WorkflowOperation::Rerun).await?;
         Ok(allowed.rerun(&self.key, request).await?)
     }
 
-    /// Asks the policy about the workflow of the stored instance. As in Dapr, a missing instance has an empty name. So
-    /// a caller without rights does not learn which ids exist. The handle reaches no other workflow that takes the id.
-    async fn authorize_stored(&self, operation: WorkflowOperation) -> Result<Workflows, WorkflowCallError> {
+    /// Asks the policy about the workflow of the stored instance. As in Dapr, a missing instance
+    /// has an empty name. So a caller without rights does not learn which ids exist. The handle
+    /// reaches no other workflow that takes the id.
+    async fn authorize_stored(
+        &self,
+        operation: WorkflowOperation,
+    ) -> Result<Workflows, WorkflowCallError> {
         if *self.key.app == *self.node.config.app_id {
             return Ok(self.node.workflows.expecting(self.precondition.clone()));
         }
         let state = Box::pin(self.node.workflows.get(&self.key, Payloads::Without)).await?;
         let name = state.unwrap_or_default().name;
         self.authorize(operation, &name).await?;
-        Ok(self.node.workflows.expecting(Some(InstancePrecondition::named(name))))
+        Ok(self
+            .node
+            .workflows
+            .expecting(Some(InstancePrecondition::named(name))))
     }
 
-    async fn authorize(&self, operation: WorkflowOperation, name: &str) -> Result<(), WorkflowCallError> {
-        Ok(self.node.workflows.access().check(&self.node.config.app_id, &self.key, operation, name).await?)
+    async fn authorize(
+        &self,
+        operation: WorkflowOperation,
+        name: &str,
+    ) -> Result<(), WorkflowCallError> {
+        Ok(self
+            .node
+            .workflows
+            .access()
+            .check(&self.node.config.app_id, &self.key, operation, name)
+            .await?)
     }
 
     /// The work is boxed, because each layer above would hold another copy of it.
@@ -172,60 +267,92 @@ impl<'a> CalledWorkflow<'a> {
         operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, WorkflowCallError>> {
-        self.node.workflow_operations.count(operation, Box::pin(work)).err_into()
+        self.node
+            .workflow_operations
+            .count(operation, Box::pin(work))
+            .err_into()
     }
 }
 
 /// The app that a request of an SDK names, unless it is the node's own.
-pub fn other_app<'a>(node: &NodeContext, router: Option<&'a TaskRouter>) -> Result<Option<&'a str>, ApiError> {
-    let Some(router) = router else { return Ok(None) };
+pub fn other_app<'a>(
+    node: &NodeContext,
+    router: Option<&'a TaskRouter>,
+) -> Result<Option<&'a str>, ApiError> {
+    let Some(router) = router else {
+        return Ok(None);
+    };
     if !["", &node.config.namespace].contains(&router.target_app_namespace()) {
-        return Err(ApiError::new(ApiCode::PermissionDenied, "an app reaches only the workflows of its namespace"));
+        return Err(ApiError::new(
+            ApiCode::PermissionDenied,
+            "an app reaches only the workflows of its namespace",
+        ));
     }
     Ok(Some(router.target_app_id()).filter(|app| !app.is_empty() && *app != node.config.app_id))
 }
 
 /// The id of a start.
 pub fn given_or_random(id: &str) -> String {
-    if id.is_empty() { uuid(rand::random()) } else { id.to_owned() }
+    if id.is_empty() {
+        uuid(rand::random())
+    } else {
+        id.to_owned()
+    }
 }
 
 /// Dapr's rule for the ids of apps, and of instances that its runtime API starts.
 pub fn is_plain_name(name: &str) -> bool {
-    name.chars().all(|letter| letter.is_alphanumeric() || letter == '_' || letter == '-')
+    name.chars()
+        .all(|letter| letter.is_alphanumeric() || letter == '_' || letter == '-')
 }
 
 /// Checks the name of a workflow that is to start.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     if name.is_empty() {
-        return Err(ApiError::new(ApiCode::WorkflowNameMissing, "workflow name is not configured"));
+        return Err(ApiError::new(
+            ApiCode::WorkflowNameMissing,
+            "workflow name is not configured",
+        ));
     }
     if name.starts_with(BUILT_IN) {
-        let why = format!("this API is not implemented: this runtime has no MCP workflows ({BUILT_IN}*)");
+        let why =
+            format!("this API is not implemented: this runtime has no MCP workflows ({BUILT_IN}*)");
         return Err(ApiError::new(ApiCode::ApiUnimplemented, why));
     }
     Ok(())
 }
 
-/// Begins the span of a start below the span that the request names, or else its headers. The request then names the
-/// new span. As in Dapr, it names none if the trace is not sampled.
+/// Begins the span of a start below the span that the request names, or else its headers. The
+/// request then names the new span. As in Dapr, it names none if the trace is not sampled.
 fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Option<Span> {
     let of_request = request.parent_trace_context.take().and_then(|given| {
-        let parent = SpanContext::of(&HeaderMap::from_iter([(TRACEPARENT, given.trace_parent.parse().ok()?)]))?;
+        let parent = SpanContext::of(&HeaderMap::from_iter([(
+            TRACEPARENT,
+            given.trace_parent.parse().ok()?,
+        )]))?;
         Some((parent, given.trace_state))
     });
     let (parent, state) = of_request.or_else(|| {
-        let state = headers.get(TRACESTATE).and_then(|state| state.to_str().ok());
+        let state = headers
+            .get(TRACESTATE)
+            .and_then(|state| state.to_str().ok());
         Some((SpanContext::of(headers)?, state.map(str::to_owned)))
     })?;
-    // The span gets a mark of its own: an actor that starts an instance does not wait for its activities.
+    // The span gets a mark of its own: an actor that starts an instance does not wait for its
+    // activities.
     let context = parent.is_sampled.then(|| parent.turn(rand::random()))?;
     request.parent_trace_context = Some(TraceContext {
         trace_parent: context.to_header().to_str().ok()?.to_owned(),
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),
     });
     let name = || format!("create_orchestration||{}", request.name);
-    Some(Span::past(context, Some(parent.span), SpanKind::Client, clock::wall(), name))
+    Some(Span::past(
+        context,
+        Some(parent.span),
+        SpanKind::Client,
+        clock::wall(),
+        name,
+    ))
 }
 
 #[cfg(test)]
@@ -236,11 +363,23 @@ mod tests {
     fn the_trace_in_a_request_counts_before_that_in_its_headers() {
         let parent = |trace: u8, flags: u8| format!("00-{trace:032}-0000000000000001-{flags:02}");
         let headers = HeaderMap::from_iter([(TRACEPARENT, parent(1, 1).parse().unwrap())]);
-        for (trace_parent, expected) in [(parent(2, 1), Some(2)), ("\n".to_owned(), Some(1)), (parent(2, 0), None)] {
-            let parent_trace_context = Some(TraceContext { trace_parent, trace_state: None });
-            let mut request = CreateInstanceRequest { parent_trace_context, ..CreateInstanceRequest::default() };
+        for (trace_parent, expected) in [
+            (parent(2, 1), Some(2)),
+            ("\n".to_owned(), Some(1)),
+            (parent(2, 0), None),
+        ] {
+            let parent_trace_context = Some(TraceContext {
+                trace_parent,
+                trace_state: None,
+            });
+            let mut request = CreateInstanceRequest {
+                parent_trace_context,
+                ..CreateInstanceRequest::default()
+            };
             begin_trace(&mut request, &headers);
-            let trace = request.parent_trace_context.map(|stored| stored.trace_parent[3..35].parse::<u8>().unwrap());
+            let trace = request
+                .parent_trace_context
+                .map(|stored| stored.trace_parent[3..35].parse::<u8>().unwrap());
             assert_eq!(trace, expected);
         }
     }

@@ -9,11 +9,11 @@
 //! | `type\|\|id\|\|name` | how far such a reminder has come |
 //! | `dapr/jobs/...`, `dapr/counters/...` | a reminder or job of the scheduler; how far it has come |
 //!
-//! A reminder needs several keys, which come in any order. So [`DaprKeys::note`] sees all keys first.
-//! Nothing is guessed: a key with two readings is a mistake until a flag decides.
+//! A reminder needs several keys, which come in any order. So [`DaprKeys::note`] sees all keys
+//! first. Nothing is guessed: a key with two readings is a mistake until a flag decides.
 //!
-//! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt application state", and
-//! "How-to: Enable partitioning of actor reminders".
+//! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt
+//! application state", and "How-to: Enable partitioning of actor reminders".
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -147,9 +147,11 @@ pub struct DaprKeys {
     sets: HashMap<String, String>,
     /// The first app that has state of an actor type.
     apps: HashMap<String, String>,
-    /// For each store and prefix with values that have no partition key: its bucket, and where the import puts them.
+    /// For each store and prefix with values that have no partition key: its bucket, and where the
+    /// import puts them.
     layouts: BTreeMap<ActorKey, PartitionBy>,
-    /// With `--partition-by-key`: the digests of the values whose partition key is their key already.
+    /// With `--partition-by-key`: the digests of the values whose partition key is their key
+    /// already.
     self_placed: HashSet<u128>,
     /// The digests of the workflows that have ended.
     ended: HashSet<u128>,
@@ -160,7 +162,10 @@ pub struct DaprKeys {
 impl DaprKeys {
     pub fn new(options: DaprKeyOptions) -> anyhow::Result<Self> {
         ensure!(!options.namespace().is_empty(), "--namespace is empty");
-        ensure!(!options.store().is_empty() && !options.store().starts_with('@'), "--store is no name of a Component");
+        ensure!(
+            !options.store().is_empty() && !options.store().starts_with('@'),
+            "--store is no name of a Component"
+        );
         Ok(Self {
             options,
             progress: HashMap::new(),
@@ -181,16 +186,28 @@ impl DaprKeys {
     /// Remembers what this row says about other rows.
     pub fn note(&mut self, row: &DaprRow) -> anyhow::Result<()> {
         if let Some(row) = DaprWorkflowRow::of(row).filter(DaprWorkflowRow::is_end) {
-            ensure!(self.ended.len() < MAX_PROGRESS, "the source has more than {MAX_PROGRESS} workflows: purge some");
+            ensure!(
+                self.ended.len() < MAX_PROGRESS,
+                "the source has more than {MAX_PROGRESS} workflows: purge some"
+            );
             self.ended.insert(short(row.instance));
         }
         match kind_of(row) {
             DaprKeyKind::Progress(name, progress) => {
-                ensure!(self.progress.len() < MAX_PROGRESS, "the source has more than {MAX_PROGRESS} reminders");
+                ensure!(
+                    self.progress.len() < MAX_PROGRESS,
+                    "the source has more than {MAX_PROGRESS} reminders"
+                );
                 self.progress.insert(short(name), progress);
             }
-            DaprKeyKind::ListChoice { actor_type, set: Some(set) } => {
-                ensure!(self.sets.len() < MAX_TYPES, "the source has more than {MAX_TYPES} actor types");
+            DaprKeyKind::ListChoice {
+                actor_type,
+                set: Some(set),
+            } => {
+                ensure!(
+                    self.sets.len() < MAX_TYPES,
+                    "the source has more than {MAX_TYPES} actor types"
+                );
                 self.sets.insert(actor_type.to_owned(), set);
             }
             DaprKeyKind::ListChoice { set: None, .. }
@@ -214,8 +231,11 @@ impl DaprKeys {
         };
         let placement = dapr_row.as_ref().map_or(RowPlacement::Fixed, placement);
 
-        let with_key = |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key)) {
-            (SkippedRow::Mistake(error), Some(key)) => SkippedRow::Mistake(error.context(format!("{key:.200}"))),
+        let with_key = |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key))
+        {
+            (SkippedRow::Mistake(error), Some(key)) => {
+                SkippedRow::Mistake(error.context(format!("{key:.200}")))
+            }
             (skipped, _) => skipped,
         };
         let mut wanted = |record: BackupRecord| {
@@ -224,62 +244,109 @@ impl DaprKeys {
             }
 
             let record = checked(self.placed(record)?, now)?;
-            if self.earlier.iter().any(|import| import.covers(&record, placement)) {
+            if self
+                .earlier
+                .iter()
+                .any(|import| import.covers(&record, placement))
+            {
                 return Err(SkippedRow::Needless(IMPORTED_BEFORE));
             }
             Ok(record)
         };
-        rows.into_iter().map(|row| row.and_then(&mut wanted).map_err(with_key)).collect()
+        rows.into_iter()
+            .map(|row| row.and_then(&mut wanted).map_err(with_key))
+            .collect()
     }
 
     /// Puts a value of a state store where a node looks for it.
     fn placed(&mut self, mut record: BackupRecord) -> anyhow::Result<BackupRecord> {
-        let BackupRecord::State { actor, key, .. } = &mut record else { return Ok(record) };
-        let Some(bucket) = StateBucket::at(actor).filter(|bucket| !bucket.store.starts_with(RESERVED_STORES)) else {
+        let BackupRecord::State { actor, key, .. } = &mut record else {
             return Ok(record);
         };
-        let (is_mark, is_by_key) =
-            (key == BY_KEY_MARK, self.options.partition_by_key && bucket.store == self.options.store());
-        let own = StateBucket { partition_key: PartitionBy::Key.partition_key(key), ..bucket.clone() }.place();
+        let Some(bucket) =
+            StateBucket::at(actor).filter(|bucket| !bucket.store.starts_with(RESERVED_STORES))
+        else {
+            return Ok(record);
+        };
+        let (is_mark, is_by_key) = (
+            key == BY_KEY_MARK,
+            self.options.partition_by_key && bucket.store == self.options.store(),
+        );
+        let own = StateBucket {
+            partition_key: PartitionBy::Key.partition_key(key),
+            ..bucket.clone()
+        }
+        .place();
         let name = || short(&format!("{own:?}{key}"));
         if !bucket.partition_key.is_empty() {
             if is_by_key && own == *actor {
-                ensure!(self.self_placed.len() < MAX_PROGRESS, "too many values have their key as their partitionKey");
+                ensure!(
+                    self.self_placed.len() < MAX_PROGRESS,
+                    "too many values have their key as their partitionKey"
+                );
                 self.self_placed.insert(name());
             }
             return Ok(record);
         }
         let has_room = self.layouts.len() < MAX_TYPES || self.layouts.contains_key(actor);
         ensure!(has_room, "the source has more than {MAX_TYPES} prefixes");
-        self.layouts.insert(actor.clone(), if is_mark || is_by_key { PartitionBy::Key } else { PartitionBy::Prefix });
+        self.layouts.insert(
+            actor.clone(),
+            if is_mark || is_by_key {
+                PartitionBy::Key
+            } else {
+                PartitionBy::Prefix
+            },
+        );
         if is_by_key && !is_mark {
             let is_taken = self.may_collide() && self.self_placed.contains(&name());
-            ensure!(!is_taken, "{key:.200} has a second value, whose partitionKey is that key: remove one of the two");
+            ensure!(
+                !is_taken,
+                "{key:.200} has a second value, whose partitionKey is that key: remove one of \
+                 the two"
+            );
             *actor = own;
         }
         Ok(record)
     }
 
-    /// Whether a row that has passed [`DaprKeys::rows_of`] may have the place of a later one. A second pass finds that out.
+    /// Whether a row that has passed [`DaprKeys::rows_of`] may have the place of a later one. A
+    /// second pass finds that out.
     pub fn may_collide(&self) -> bool {
         !self.self_placed.is_empty()
     }
 
     /// The stores and prefixes that [`DaprKeys::rows_of`] has met, each with its layout.
     pub fn layouts(&self) -> Vec<SourceLayout> {
-        let layout = |(place, &partition_by)| Some(SourceLayout { bucket: StateBucket::at(place)?, partition_by });
+        let layout = |(place, &partition_by)| {
+            Some(SourceLayout {
+                bucket: StateBucket::at(place)?,
+                partition_by,
+            })
+        };
         self.layouts.iter().filter_map(layout).collect()
     }
 
     fn of_dapr(&mut self, row: &DaprRow) -> Vec<ImportRow> {
         match kind_of(row) {
             DaprKeyKind::State => vec![self.state(row)],
-            DaprKeyKind::Reminders { actor_type, set } => self.reminders(actor_type, set, &row.value),
-            DaprKeyKind::Job(name) if is_of_workflow(name) => vec![Err(SkippedRow::Needless(WORKFLOWS))],
-            DaprKeyKind::Job(name) => {
-                vec![unless_finished(reminders::of_scheduler(name, &row.value, self.progress.get(&short(name))))]
+            DaprKeyKind::Reminders { actor_type, set } => {
+                self.reminders(actor_type, set, &row.value)
             }
-            DaprKeyKind::BrokenCounter => vec![Err(anyhow!("the value is no counter of the scheduler").into())],
+            DaprKeyKind::Job(name) if is_of_workflow(name) => {
+                vec![Err(SkippedRow::Needless(WORKFLOWS))]
+            }
+            DaprKeyKind::Job(name) => {
+                vec![unless_finished(reminders::of_scheduler(
+                    name,
+                    &row.value,
+                    self.progress.get(&short(name)),
+                ))]
+            }
+            DaprKeyKind::BrokenCounter => vec![Err(anyhow!(
+                "the value is no counter of the scheduler"
+            )
+            .into())],
             DaprKeyKind::ListChoice { .. } | DaprKeyKind::Progress(..) => Vec::new(),
         }
     }
@@ -287,7 +354,9 @@ impl DaprKeys {
     fn reminders(&self, actor_type: &str, set: Option<&str>, value: &[u8]) -> Vec<ImportRow> {
         // Dapr leaves the old lists in the store when their number changes.
         if self.sets.get(actor_type).map(String::as_str) != set {
-            return vec![Err(SkippedRow::Needless("lists of reminders that Dapr has replaced"))];
+            return vec![Err(SkippedRow::Needless(
+                "lists of reminders that Dapr has replaced",
+            ))];
         }
         if actor_type.starts_with(RESERVED_TYPES) {
             return vec![Err(SkippedRow::Needless(WORKFLOWS))];
@@ -309,11 +378,17 @@ impl DaprKeys {
                 return Err(SkippedRow::Needless("keys of the apps of --skip-app"));
             }
             [key] => (self.bucket("")?, key.to_owned(), self.of_store(&row.value)?),
-            [prefix, key] => (self.bucket(prefix)?, key.to_owned(), self.of_store(&row.value)?),
+            [prefix, key] => (
+                self.bucket(prefix)?,
+                key.to_owned(),
+                self.of_store(&row.value)?,
+            ),
             [] | [_, _, _] => return Err(SkippedRow::Needless(OTHER_KEYS)),
             [_, actor_type, ..] if actor_type.starts_with(RESERVED_TYPES) => {
                 return Err(match DaprWorkflowRow::of(row) {
-                    Some(row) if row.is_metadata() && !self.ended.contains(&short(row.instance)) => {
+                    Some(row)
+                        if row.is_metadata() && !self.ended.contains(&short(row.instance)) =>
+                    {
                         SkippedRow::OpenWorkflow(format!("{:.200}: {:.200}", row.app, row.id))
                     }
                     Some(_) | None => SkippedRow::Needless(WORKFLOWS),
@@ -322,16 +397,35 @@ impl DaprKeys {
             [app, actor_type, ref rest @ ..] => {
                 let (id, key) = self.id_and_key(rest)?;
                 self.claim(actor_type, app)?;
-                (ActorKey::new(self.options.namespace(), actor_type, id), key, row.value.clone())
+                (
+                    ActorKey::new(self.options.namespace(), actor_type, id),
+                    key,
+                    row.value.clone(),
+                )
             }
         };
-        Ok(BackupRecord::State { actor, key, value: StateValue { value, expires_at: row.expires_at, revision: 0 } })
+        Ok(BackupRecord::State {
+            actor,
+            key,
+            value: StateValue {
+                value,
+                expires_at: row.expires_at,
+                revision: 0,
+            },
+        })
     }
 
     fn bucket(&self, prefix: &str) -> anyhow::Result<ActorKey> {
         ensure!(!prefix.contains('\0'), "the prefix has a NUL");
-        let [namespace, store, prefix] = [self.options.namespace(), self.options.store(), prefix].map(str::to_owned);
-        Ok(StateBucket { namespace, store, prefix, partition_key: String::new() }.place())
+        let [namespace, store, prefix] =
+            [self.options.namespace(), self.options.store(), prefix].map(str::to_owned);
+        Ok(StateBucket {
+            namespace,
+            store,
+            prefix,
+            partition_key: String::new(),
+        }
+        .place())
     }
 
     /// `rest` has at least two parts.
@@ -339,7 +433,10 @@ impl DaprKeys {
         let (id, key) = rest.split_at(match (rest.len(), self.options.separator_in) {
             (..=2, _) | (_, Some(ActorKeyPart::Key)) => 1,
             (parts, Some(ActorKeyPart::Id)) => parts - 1,
-            (_, None) => bail!("the actor's id or its key contains ||: give --separator-in id, or --separator-in key"),
+            (_, None) => bail!(
+                "the actor's id or its key contains ||: give --separator-in id, \
+                 or --separator-in key"
+            ),
         });
         Ok((id.join(SEPARATOR), key.join(SEPARATOR)))
     }
@@ -347,23 +444,37 @@ impl DaprKeys {
     /// Dapr keeps the actors of each app apart. Here the actors of two apps would be mixed.
     fn claim(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
         if let Some(first) = self.apps.get(actor_type) {
-            ensure!(first == app, "the app {first} has actors of this type, too: leave one app out with --skip-app");
+            ensure!(
+                first == app,
+                "the app {first} has actors of this type, too: leave one app out with --skip-app"
+            );
             return Ok(());
         }
         names::check_type(actor_type)?;
-        ensure!(self.apps.len() < MAX_TYPES, "the source has more than {MAX_TYPES} actor types");
+        ensure!(
+            self.apps.len() < MAX_TYPES,
+            "the source has more than {MAX_TYPES} actor types"
+        );
         self.apps.insert(actor_type.to_owned(), app.to_owned());
         Ok(())
     }
 
-    /// Dapr stores an encrypted value as `base64||name of the key`. The bytes are those that a node stores: nonce,
-    /// ciphertext and tag of AES-GCM. So the import needs no key.
+    /// Dapr stores an encrypted value as `base64||name of the key`. The bytes are those that a node
+    /// stores: nonce, ciphertext and tag of AES-GCM. So the import needs no key.
     fn of_store(&self, value: &Bytes) -> anyhow::Result<Bytes> {
-        let text = std::str::from_utf8(value).ok().and_then(|text| text.split_once(SEPARATOR));
-        let sealed = text.and_then(|(text, _)| STANDARD.decode(text).ok()).filter(|bytes| bytes.len() >= SEAL_BYTES);
+        let text = std::str::from_utf8(value)
+            .ok()
+            .and_then(|text| text.split_once(SEPARATOR));
+        let sealed = text
+            .and_then(|(text, _)| STANDARD.decode(text).ok())
+            .filter(|bytes| bytes.len() >= SEAL_BYTES);
         match (self.options.encrypted, sealed) {
-            (Some(true), sealed) => sealed.map(Bytes::from).context("the value is not encrypted"),
-            (None, Some(_)) => bail!("the value looks encrypted: give --encrypted true, or --encrypted false"),
+            (Some(true), sealed) => sealed
+                .map(Bytes::from)
+                .context("the value is not encrypted"),
+            (None, Some(_)) => {
+                bail!("the value looks encrypted: give --encrypted true, or --encrypted false")
+            }
             (Some(false), _) | (None, None) => Ok(value.clone()),
         }
     }
@@ -371,32 +482,56 @@ impl DaprKeys {
 
 fn placement(row: &DaprRow) -> RowPlacement<'_> {
     match kind_of(row) {
-        DaprKeyKind::State => RowPlacement::ByFlags { app: row.key.split_once(SEPARATOR).map(|(app, _)| app) },
-        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListChoice { .. } => RowPlacement::ByFlags { app: None },
-        DaprKeyKind::Job(_) | DaprKeyKind::Progress(..) | DaprKeyKind::BrokenCounter => RowPlacement::Fixed,
+        DaprKeyKind::State => RowPlacement::ByFlags {
+            app: row.key.split_once(SEPARATOR).map(|(app, _)| app),
+        },
+        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListChoice { .. } => {
+            RowPlacement::ByFlags { app: None }
+        }
+        DaprKeyKind::Job(_) | DaprKeyKind::Progress(..) | DaprKeyKind::BrokenCounter => {
+            RowPlacement::Fixed
+        }
     }
 }
 
 fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
     let of_scheduler = |folder: &str| {
-        row.key.strip_prefix(folder).filter(|name| name.starts_with("actorreminder||") || name.starts_with("app||"))
+        row.key
+            .strip_prefix(folder)
+            .filter(|name| name.starts_with("actorreminder||") || name.starts_with("app||"))
     };
     if let Some(name) = of_scheduler(JOBS) {
         return DaprKeyKind::Job(name);
     }
     if let Some(name) = of_scheduler(COUNTERS) {
         let counter = DaprProgress::of_counter(&row.value);
-        return counter.map_or(DaprKeyKind::BrokenCounter, |progress| DaprKeyKind::Progress(name, progress));
+        return counter.map_or(DaprKeyKind::BrokenCounter, |progress| {
+            DaprKeyKind::Progress(name, progress)
+        });
     }
     let parts: Vec<&str> = row.key.split(SEPARATOR).collect();
     match parts[..] {
         // An app may have the id `actors`, so the value decides.
-        ["actors", actor_type] if reminders::is_list(&row.value) => DaprKeyKind::Reminders { actor_type, set: None },
-        ["actors", actor_type, set, "reminders", _] => DaprKeyKind::Reminders { actor_type, set: Some(set) },
+        ["actors", actor_type] if reminders::is_list(&row.value) => DaprKeyKind::Reminders {
+            actor_type,
+            set: None,
+        },
+        ["actors", actor_type, set, "reminders", _] => DaprKeyKind::Reminders {
+            actor_type,
+            set: Some(set),
+        },
         ["actors", actor_type, "metadata"] => {
             let choice: Value = serde_json::from_slice(&row.value).unwrap_or_default();
-            let lists = choice["actorRemindersMetadata"]["partitionCount"].as_u64().unwrap_or(0);
-            DaprKeyKind::ListChoice { actor_type, set: choice["id"].as_str().filter(|_| lists > 0).map(str::to_owned) }
+            let lists = choice["actorRemindersMetadata"]["partitionCount"]
+                .as_u64()
+                .unwrap_or(0);
+            DaprKeyKind::ListChoice {
+                actor_type,
+                set: choice["id"]
+                    .as_str()
+                    .filter(|_| lists > 0)
+                    .map(str::to_owned),
+            }
         }
         [_, _, _, ..] => match DaprProgress::of_track(&row.value) {
             Some(progress) => DaprKeyKind::Progress(&row.key, progress),
@@ -408,7 +543,9 @@ fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
 
 /// `name` is `actorreminder||namespace||type||id||name`, or that of a job.
 fn is_of_workflow(name: &str) -> bool {
-    name.split(SEPARATOR).nth(2).is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPES))
+    name.split(SEPARATOR)
+        .nth(2)
+        .is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPES))
 }
 
 fn unless_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow {
@@ -417,27 +554,51 @@ fn unless_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow 
 
 /// Returns the first 128 bits of the SHA-256 of these bytes.
 pub fn short(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
-    digest(&SHA256, bytes.as_ref()).as_ref().first_chunk().map_or(0, |beginning| u128::from_be_bytes(*beginning))
+    digest(&SHA256, bytes.as_ref())
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |beginning| u128::from_be_bytes(*beginning))
 }
 
-/// Refuses here what the cluster would refuse in the middle of the import, and what no app could ever read.
+/// Refuses here what the cluster would refuse in the middle of the import, and what no app could
+/// ever read.
 fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
     let (actor, op) = match &mut record {
         BackupRecord::State { value, .. } if value.expires_at.is_some_and(|end| end <= now) => {
             return Err(SkippedRow::Needless("values that have expired"));
         }
-        BackupRecord::State { actor, key, value } => {
-            (actor.clone(), ActorOp::Upsert { key: key.clone(), value: value.value.clone(), expires_at: None })
-        }
-        BackupRecord::Reminder { actor, name, reminder } => {
+        BackupRecord::State { actor, key, value } => (
+            actor.clone(),
+            ActorOp::Upsert {
+                key: key.clone(),
+                value: value.value.clone(),
+                expires_at: None,
+            },
+        ),
+        BackupRecord::Reminder {
+            actor,
+            name,
+            reminder,
+        } => {
             if !actor.is_of_service() {
                 reminders::complete(actor, name, reminder)?;
             }
             let (name, spec) = (name.clone(), reminder.spec.clone());
-            (actor.clone(), ActorOp::PutReminder { name, spec, due: reminder.due, overwrite: false })
+            (
+                actor.clone(),
+                ActorOp::PutReminder {
+                    name,
+                    spec,
+                    due: reminder.due,
+                    overwrite: false,
+                },
+            )
         }
         BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => {
-            return Err(anyhow!("only state and reminders can be imported; `callboard restore` reads backups").into());
+            return Err(anyhow!(
+                "only state and reminders can be imported; `callboard restore` reads backups"
+            )
+            .into());
         }
     };
     check_row(&actor, &op)?;

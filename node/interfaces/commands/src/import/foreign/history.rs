@@ -1,9 +1,10 @@
 //! Which rows of a source the cluster has imported before.
 //!
-//! A second import of a row would bring back a value that an app has deleted, or a reminder that has fired. So each
-//! finished import leaves marks in the cluster: `<store> from <source><filters>`, in the namespace of the import. A
-//! later import of that source leaves out each row that the marked one has put in the same place. Actors do not depend
-//! on `--store`, and the lines of an export not even on `--namespace`.
+//! A second import of a row would bring back a value that an app has deleted, or a reminder that
+//! has fired. So each finished import leaves marks in the cluster:
+//! `<store> from <source><filters>`, in the namespace of the import. A later import of that source
+//! leaves out each row that the marked one has put in the same place. Actors do not depend on
+//! `--store`, and the lines of an export not even on `--namespace`.
 //!
 //! A source has several names, each with a mark, because one Redis has many addresses.
 
@@ -50,16 +51,28 @@ impl ImportScope {
             BackupRecord::State { actor, .. } | BackupRecord::Reminder { actor, .. } => actor,
             BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => return false,
         };
-        let RowPlacement::ByFlags { app } = placement else { return true };
+        let RowPlacement::ByFlags { app } = placement else {
+            return true;
+        };
 
-        let was_skipped = self.skipped_apps.iter().any(|skipped| Some(skipped.as_str()) == app);
-        let is_other_store = bucket::is_of_buckets(&actor.namespace) && *actor.actor_type != *self.store;
-        !was_skipped && !is_other_store && bucket::namespace_of_apps(&actor.namespace) == self.namespace
+        let was_skipped = self
+            .skipped_apps
+            .iter()
+            .any(|skipped| Some(skipped.as_str()) == app);
+        let is_other_store =
+            bucket::is_of_buckets(&actor.namespace) && *actor.actor_type != *self.store;
+        !was_skipped
+            && !is_other_store
+            && bucket::namespace_of_apps(&actor.namespace) == self.namespace
     }
 
     fn to_mark(&self, source: &str) -> String {
         let mut mark = import_mark::key(&self.store, source);
-        mark.extend(self.skipped_apps.iter().flat_map(|app| [SKIP_APP, app.as_str()]));
+        mark.extend(
+            self.skipped_apps
+                .iter()
+                .flat_map(|app| [SKIP_APP, app.as_str()]),
+        );
         if self.without_reminders {
             mark.push_str(WITHOUT_REMINDERS);
         }
@@ -71,7 +84,8 @@ impl ImportScope {
         let (store, filters) = mark.split_once(&import_mark::key("", source))?;
         let mut apps = filters.trim_end_matches(WITHOUT_REMINDERS).split(SKIP_APP);
 
-        // Text before the first flag belongs to a longer name, such as that of database 10 beside database 1.
+        // Text before the first flag belongs to a longer name, such as that of database 10 beside
+        // database 1.
         apps.next()?.is_empty().then(|| Self {
             namespace: namespace.to_owned(),
             store: store.to_owned(),
@@ -82,23 +96,38 @@ impl ImportScope {
 }
 
 /// Returns the finished imports of the source with any of these names, in all namespaces.
-pub async fn earlier_imports(client: &OperatorClient, names: &[String]) -> anyhow::Result<Vec<ImportScope>> {
+pub async fn earlier_imports(
+    client: &OperatorClient,
+    names: &[String],
+) -> anyhow::Result<Vec<ImportScope>> {
     let prefix = import_mark::bucket("").beginning();
-    let mut request = GetState { prefix: Some(prefix.clone()), ..Default::default() };
+    let mut request = GetState {
+        prefix: Some(prefix.clone()),
+        ..Default::default()
+    };
     let mut imports = Vec::new();
 
     loop {
         let page = state_lines(client, request.clone()).await?;
         let mut cursor = None;
         for line in page.lines() {
-            let line: ListingTail = serde_json::from_slice(line).context("the node's response cannot be read")?;
+            let line: ListingTail =
+                serde_json::from_slice(line).context("the node's response cannot be read")?;
             if line.store.as_deref() == Some(import_mark::STORE)
                 && let Some(namespace) = &line.namespace
-                && let Some(mark) = line.key.as_deref().and_then(|key| key.strip_prefix(&prefix))
-                && let Some(scope) = names.iter().find_map(|name| ImportScope::from_mark(namespace, mark, name))
+                && let Some(mark) = line
+                    .key
+                    .as_deref()
+                    .and_then(|key| key.strip_prefix(&prefix))
+                && let Some(scope) = names
+                    .iter()
+                    .find_map(|name| ImportScope::from_mark(namespace, mark, name))
                 && !imports.contains(&scope)
             {
-                ensure!(imports.len() < MAX_IMPORTS, "this source was imported more than {MAX_IMPORTS} times");
+                ensure!(
+                    imports.len() < MAX_IMPORTS,
+                    "this source was imported more than {MAX_IMPORTS} times"
+                );
                 imports.push(scope);
             }
             cursor = line.cursor;
@@ -112,12 +141,26 @@ pub async fn earlier_imports(client: &OperatorClient, names: &[String]) -> anyho
 }
 
 /// Marks an import of the source with these names as finished.
-pub async fn record(client: OperatorClient, names: &[String], scope: &ImportScope) -> anyhow::Result<()> {
+pub async fn record(
+    client: OperatorClient,
+    names: &[String],
+    scope: &ImportScope,
+) -> anyhow::Result<()> {
     let mut loader = RowLoader::new(client, LoadMode::Keep);
     for name in names {
         let actor = import_mark::bucket(&scope.namespace).place();
-        let value = StateValue { value: Bytes::from_static(b"true"), expires_at: None, revision: 0 };
-        loader.push(BackupRecord::State { actor, key: scope.to_mark(name), value }).await?;
+        let value = StateValue {
+            value: Bytes::from_static(b"true"),
+            expires_at: None,
+            revision: 0,
+        };
+        loader
+            .push(BackupRecord::State {
+                actor,
+                key: scope.to_mark(name),
+                value,
+            })
+            .await?;
     }
     loader.finish().await.map(drop)
 }
@@ -138,7 +181,13 @@ mod tests {
         };
 
         assert_eq!(scope.to_mark("redis://db:6379/10"), mark);
-        assert_eq!(ImportScope::from_mark("prod", mark, "redis://db:6379/10"), Some(scope));
-        assert_eq!(ImportScope::from_mark("prod", mark, "redis://db:6379/1"), None);
+        assert_eq!(
+            ImportScope::from_mark("prod", mark, "redis://db:6379/10"),
+            Some(scope)
+        );
+        assert_eq!(
+            ImportScope::from_mark("prod", mark, "redis://db:6379/1"),
+            None
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! One line of the input. It is a line of `state export`, or it has a key and a value as Dapr stores them.
+//! One line of the input. It is a line of `state export`, or it has a key and a value as Dapr
+//! stores them.
 
 use anyhow::{Context, bail};
 use base64::Engine as _;
@@ -16,7 +17,8 @@ use serde_json::value::RawValue;
 pub enum ImportLine {
     Own(Box<BackupRecord>),
     Dapr(DaprRow),
-    /// A key in Redis that is not of Dapr's state store, such as a stream of pub/sub. It is only counted.
+    /// A key in Redis that is not of Dapr's state store, such as a stream of pub/sub. It is only
+    /// counted.
     OtherKey,
     /// A line of `state export` whose value a reader may not see. It is only counted.
     Hidden,
@@ -74,15 +76,30 @@ impl ImportLine {
         if marks.other_key.is_some() {
             return Ok(Some(Self::OtherKey));
         }
-        let DaprLineFields { key, value, value_base64, expires_at } = serde_json::from_slice(line)?;
+        let DaprLineFields {
+            key,
+            value,
+            value_base64,
+            expires_at,
+        } = serde_json::from_slice(line)?;
         let value = match (value_base64, value) {
             // PostgreSQL breaks base64 into lines.
-            (Some(text), _) => STANDARD.decode(text.replace('\n', "")).context("valueBase64")?,
+            (Some(text), _) => STANDARD
+                .decode(text.replace('\n', ""))
+                .context("valueBase64")?,
             (None, Some(json)) => json.get().as_bytes().to_vec(),
             (None, None) => bail!("the line has neither value nor valueBase64"),
         };
-        let expires_at = expires_at.as_deref().map(instant).transpose().context("expiresAt")?;
-        Ok(Some(Self::Dapr(DaprRow { key, value: value.into(), expires_at })))
+        let expires_at = expires_at
+            .as_deref()
+            .map(instant)
+            .transpose()
+            .context("expiresAt")?;
+        Ok(Some(Self::Dapr(DaprRow {
+            key,
+            value: value.into(),
+            expires_at,
+        })))
     }
 
     /// The inverse of [`parse`](Self::parse), with a line break.
@@ -93,7 +110,11 @@ impl ImportLine {
                 record.write_line(&mut line);
                 return line;
             }
-            Self::Dapr(DaprRow { key, value, expires_at }) => {
+            Self::Dapr(DaprRow {
+                key,
+                value,
+                expires_at,
+            }) => {
                 json!({"key": key, "valueBase64": STANDARD.encode(value), "expiresAt": expires_at.map(time_text)})
             }
             Self::OtherKey => json!({"otherKey": true}),
@@ -105,6 +126,8 @@ impl ImportLine {
 
 /// Reads a time of RFC 3339.
 pub fn instant(text: &str) -> anyhow::Result<Timestamp> {
-    let at = DateTime::parse_from_rfc3339(text).ok().context("a time is not like 2026-01-31T12:00:00Z")?;
+    let at = DateTime::parse_from_rfc3339(text)
+        .ok()
+        .context("a time is not like 2026-01-31T12:00:00Z")?;
     Ok(Timestamp::from_micros(at.timestamp_micros()))
 }

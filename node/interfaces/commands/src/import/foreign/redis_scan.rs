@@ -1,12 +1,14 @@
 //! Reads all keys of Dapr's state store for Redis. It sends only commands that read.
 //!
-//! Dapr stores a value as a hash with the fields `data` and `version`. With the content type JSON it stores a document
-//! of RedisJSON with the same two fields. It also reads plain strings, which its first versions wrote.
+//! Dapr stores a value as a hash with the fields `data` and `version`. With the content type JSON
+//! it stores a document of RedisJSON with the same two fields. It also reads plain strings, which
+//! its first versions wrote.
 //!
-//! `SCAN` returns each key that exists during the whole scan, but it is no snapshot. In a Redis Cluster it covers only
-//! one node, so each master is scanned.
+//! `SCAN` returns each key that exists during the whole scan, but it is no snapshot. In a Redis
+//! Cluster it covers only one node, so each master is scanned.
 //!
-//! Sources: Dapr's page "Redis" of "Work with backend state stores"; the pages of Redis on `SCAN` and `CLUSTER NODES`.
+//! Sources: Dapr's page "Redis" of "Work with backend state stores"; the pages of Redis on `SCAN`
+//! and `CLUSTER NODES`.
 
 use std::time::Duration;
 
@@ -14,7 +16,10 @@ use anyhow::{Context, anyhow, ensure};
 use callboard_base::clock;
 use callboard_cluster::import_mark;
 use callboard_types::Timestamp;
-use redis::{Client, Connection, ConnectionAddr, ConnectionInfo, FromRedisValue, IntoConnectionInfo, Value, cmd, pipe};
+use redis::{
+    Client, Connection, ConnectionAddr, ConnectionInfo, FromRedisValue, IntoConnectionInfo, Value,
+    cmd, pipe,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -47,24 +52,37 @@ struct RedisJsonEntry {
 }
 
 impl RedisSource {
-    /// `password` counts if the URL has none. No error repeats the URL, because it may have a password.
+    /// `password` counts if the URL has none. No error repeats the URL, because it may have a
+    /// password.
     pub fn new(url: &str, password: Option<&str>) -> anyhow::Result<Self> {
         ensure!(
             url.starts_with("redis://") || url.starts_with("rediss://"),
-            "only URLs with redis:// or rediss:// can be imported. For PostgreSQL see `callboard help moving`"
+            "only URLs with redis:// or rediss:// can be imported. For PostgreSQL see `callboard \
+             help moving`"
         );
-        let wrong = |_| anyhow!("the URL is not like redis://user:password@host:6379/0. Give it in percent-encoding");
+        let wrong = |_| {
+            anyhow!(
+                "the URL is not like redis://user:password@host:6379/0. Give it in percent-encoding"
+            )
+        };
         let info = url.into_connection_info().map_err(wrong)?;
         let settings = info.redis_settings().clone();
-        Ok(Self(match password.filter(|_| settings.password().is_none()) {
-            Some(password) => info.set_redis_settings(settings.set_password(password)),
-            None => info,
-        }))
+        Ok(Self(
+            match password.filter(|_| settings.password().is_none()) {
+                Some(password) => info.set_redis_settings(settings.set_password(password)),
+                None => info,
+            },
+        ))
     }
 
     /// Host, port and database.
     pub fn name(&self) -> String {
-        format!("{}{}/{}", import_mark::REDIS, self.0.addr(), self.0.redis_settings().db())
+        format!(
+            "{}{}/{}",
+            import_mark::REDIS,
+            self.0.addr(),
+            self.0.redis_settings().db()
+        )
     }
 
     /// Returns a name that is the same at each address of this Redis, until it restarts.
@@ -73,15 +91,27 @@ impl RedisSource {
     pub fn run_name(&self) -> Option<String> {
         let mut run_ids = Vec::new();
         for server in self.servers().ok()? {
-            let info: String = cmd("INFO").arg("server").query(&mut connect(&server).ok()?).ok()?;
-            run_ids.push(info.lines().find_map(|line| line.strip_prefix("run_id:"))?.to_owned());
+            let info: String = cmd("INFO")
+                .arg("server")
+                .query(&mut connect(&server).ok()?)
+                .ok()?;
+            run_ids.push(
+                info.lines()
+                    .find_map(|line| line.strip_prefix("run_id:"))?
+                    .to_owned(),
+            );
         }
 
-        Some(format!("redis-run:{:.64}/{}", run_ids.iter().min()?, self.0.redis_settings().db()))
+        Some(format!(
+            "redis-run:{:.64}/{}",
+            run_ids.iter().min()?,
+            self.0.redis_settings().db()
+        ))
     }
 
     pub fn scan(&self, add: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
-        self.scan_servers(add).with_context(|| format!("read {}", self.name()))
+        self.scan_servers(add)
+            .with_context(|| format!("read {}", self.name()))
     }
 
     fn scan_servers(&self, add: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
@@ -94,8 +124,11 @@ impl RedisSource {
         for server in &servers {
             let (mut connection, mut cursor) = (connect(server)?, 0_u64);
             loop {
-                let (next, keys): (u64, Vec<Vec<u8>>) =
-                    cmd("SCAN").arg(cursor).arg("COUNT").arg(PAGE).query(&mut connection)?;
+                let (next, keys): (u64, Vec<Vec<u8>>) = cmd("SCAN")
+                    .arg(cursor)
+                    .arg("COUNT")
+                    .arg(PAGE)
+                    .query(&mut connection)?;
                 read_page(&mut connection, keys, &mut |line| add(line, total))?;
                 cursor = next;
                 if cursor == 0 {
@@ -119,26 +152,44 @@ impl RedisSource {
             if host.is_empty() {
                 return self.0.clone();
             }
-            self.0.clone().set_addr(if let ConnectionAddr::TcpTls { insecure, tls_params, .. } = self.0.addr() {
-                ConnectionAddr::TcpTls { host, port, insecure: *insecure, tls_params: tls_params.clone() }
-            } else {
-                ConnectionAddr::Tcp(host, port)
-            })
+            self.0.clone().set_addr(
+                if let ConnectionAddr::TcpTls {
+                    insecure,
+                    tls_params,
+                    ..
+                } = self.0.addr()
+                {
+                    ConnectionAddr::TcpTls {
+                        host,
+                        port,
+                        insecure: *insecure,
+                        tls_params: tls_params.clone(),
+                    }
+                } else {
+                    ConnectionAddr::Tcp(host, port)
+                },
+            )
         };
         Ok(masters(&nodes)?.into_iter().map(server).collect())
     }
 }
 
-/// Host and port of each node that has slots, from lines like `id ip:port@bus,name flags master 0 0 1 connected 0-99`.
+/// Host and port of each node that has slots, from lines like
+/// `id ip:port@bus,name flags master 0 0 1 connected 0-99`.
 pub fn masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
-    let with_slots = nodes.lines().filter(|line| line.split_whitespace().count() > 8);
+    let with_slots = nodes
+        .lines()
+        .filter(|line| line.split_whitespace().count() > 8);
     let master = |line: &str| {
         let mut parts = line.split_whitespace().nth(1)?.split(',');
         let (ip, port) = parts.next()?.split('@').next()?.rsplit_once(':')?;
         let host = parts.next().filter(|name| !name.is_empty()).unwrap_or(ip);
         Some((host.to_owned(), port.parse::<u16>().ok()?))
     };
-    with_slots.map(master).collect::<Option<Vec<_>>>().context("the answer to CLUSTER NODES cannot be read")
+    with_slots
+        .map(master)
+        .collect::<Option<Vec<_>>>()
+        .context("the answer to CLUSTER NODES cannot be read")
 }
 
 fn connect(server: &ConnectionInfo) -> anyhow::Result<Connection> {
@@ -165,11 +216,15 @@ fn read_page(
     let types: Vec<String> = questions.query(connection)?;
     let (mut questions, mut asked) = (pipe(), Vec::new());
     for (key, kind) in keys.into_iter().zip(types) {
-        let Some((key, kind)) = String::from_utf8(key).ok().and_then(|key| RedisKeyType::of(key, &kind)) else {
+        let Some((key, kind)) = String::from_utf8(key)
+            .ok()
+            .and_then(|key| RedisKeyType::of(key, &kind))
+        else {
             add(ImportLine::OtherKey)?;
             continue;
         };
-        // The expiry comes first. If it came later, a value that expires in between would seem to have none.
+        // The expiry comes first. If it came later, a value that expires in between would seem to
+        // have none.
         questions.cmd("PTTL").arg(&key).cmd("PEXPIRETIME").arg(&key);
         match kind {
             RedisKeyType::Hash => questions.cmd("HMGET").arg(&key).arg("data").arg("version"),
@@ -185,12 +240,24 @@ fn read_page(
     connection.send_packed_command(&questions.get_packed_pipeline())?;
     for (key, kind) in asked {
         let left: i64 = answer(connection)?;
-        let expires_at = u64::try_from(left).ok().map(|left| now.saturating_add(Duration::from_millis(left)));
+        let expires_at = u64::try_from(left)
+            .ok()
+            .map(|left| now.saturating_add(Duration::from_millis(left)));
         // Redis 7 and later tell the exact time, which is the same in each import.
-        let exact = if let Value::Int(millis @ 1..) = connection.recv_response()? { Some(millis) } else { None };
-        let expires_at = exact.map(|millis| Timestamp::from_micros(millis.saturating_mul(1_000))).or(expires_at);
+        let exact = if let Value::Int(millis @ 1..) = connection.recv_response()? {
+            Some(millis)
+        } else {
+            None
+        };
+        let expires_at = exact
+            .map(|millis| Timestamp::from_micros(millis.saturating_mul(1_000)))
+            .or(expires_at);
         add(match kind.value(connection)? {
-            Some(value) => ImportLine::Dapr(DaprRow { key, value: value.into(), expires_at }),
+            Some(value) => ImportLine::Dapr(DaprRow {
+                key,
+                value: value.into(),
+                expires_at,
+            }),
             None => ImportLine::OtherKey,
         })?;
     }
@@ -199,12 +266,14 @@ fn read_page(
 
 fn answer<T: FromRedisValue>(connection: &mut Connection) -> anyhow::Result<T> {
     // The error of the conversion would show the value.
-    redis::from_redis_value(connection.recv_response()?.extract_error()?).ok().context("an answer cannot be read")
+    redis::from_redis_value(connection.recv_response()?.extract_error()?)
+        .ok()
+        .context("an answer cannot be read")
 }
 
 impl RedisKeyType {
-    /// A plain string counts only under a key of Dapr's state: `app||key`, or `app||type||id||key`. Locks and items of
-    /// configuration are strings, too.
+    /// A plain string counts only under a key of Dapr's state: `app||key`, or `app||type||id||key`.
+    /// Locks and items of configuration are strings, too.
     fn of(key: String, kind: &str) -> Option<(String, Self)> {
         let kind = match kind {
             "hash" => Self::Hash,
@@ -225,7 +294,8 @@ impl RedisKeyType {
             Self::Text => answer(connection)?,
             Self::Json => {
                 let document: Option<Vec<u8>> = answer(connection)?;
-                let entry = document.and_then(|text| serde_json::from_slice::<RedisJsonEntry>(&text).ok());
+                let entry =
+                    document.and_then(|text| serde_json::from_slice::<RedisJsonEntry>(&text).ok());
                 entry.map(|entry| entry.data.get().as_bytes().to_vec())
             }
         })

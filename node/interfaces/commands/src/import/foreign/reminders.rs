@@ -1,12 +1,13 @@
-//! The two formats in which Dapr stores reminders. Both keep the request apart from its progress. The result is a
-//! reminder with only the firings that remain, so that none fires twice.
+//! The two formats in which Dapr stores reminders. Both keep the request apart from its progress.
+//! The result is a reminder with only the firings that remain, so that none fires twice.
 //!
-//! - Up to Dapr 1.14 the state store has lists of reminders, as JSON or as protobuf, and a *track* for each reminder
-//!   that has fired.
+//! - Up to Dapr 1.14 the state store has lists of reminders, as JSON or as protobuf, and a *track*
+//!   for each reminder that has fired.
 //! - Since Dapr 1.15 the etcd of the scheduler has a *job* for each reminder, and a *counter*.
 //!
-//! The field numbers are those of `dapr.proto.internals.v1.Reminder`, `dapr.proto.scheduler.v1.JobMetadata`, and of
-//! `stored.Job`, `stored.Counter` and `api.Job` of the library go-etcd-cron.
+//! The field numbers are those of `dapr.proto.internals.v1.Reminder`,
+//! `dapr.proto.scheduler.v1.JobMetadata`, and of `stored.Job`, `stored.Counter` and `api.Job` of
+//! the library go-etcd-cron.
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
@@ -34,9 +35,16 @@ const PROTOBUF: &[u8] = b"\0pb";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DaprProgress {
     /// `left` is `None` if the number of firings has no limit.
-    Track { last: Option<Timestamp>, left: Option<u64> },
+    Track {
+        last: Option<Timestamp>,
+        left: Option<u64>,
+    },
     /// `job` is the random id of the job that was counted.
-    Counter { last: Option<Timestamp>, fired: u64, job: u64 },
+    Counter {
+        last: Option<Timestamp>,
+        fired: u64,
+        job: u64,
+    },
 }
 
 #[derive(Deserialize)]
@@ -54,12 +62,23 @@ impl DaprProgress {
         let object = value.starts_with(b"{").then_some(value)?;
         let track: DaprTrackJson = serde_json::from_slice(object).ok()?;
         let last = time_of_text(Some(track.last_fired_time)).ok()?;
-        Some(Self::Track { last, left: u64::try_from(track.repetition_left).ok() })
+        Some(Self::Track {
+            last,
+            left: u64::try_from(track.repetition_left).ok(),
+        })
     }
 
     pub fn of_counter(value: &[u8]) -> Option<Self> {
-        let DaprCounterProto { job, count, last_trigger } = DaprCounterProto::decode(value).ok()?;
-        Some(Self::Counter { last: time_of_proto(last_trigger), fired: count.into(), job })
+        let DaprCounterProto {
+            job,
+            count,
+            last_trigger,
+        } = DaprCounterProto::decode(value).ok()?;
+        Some(Self::Counter {
+            last: time_of_proto(last_trigger),
+            fired: count.into(),
+            job,
+        })
     }
 }
 
@@ -92,7 +111,11 @@ struct DaprReminderJson {
 
 /// Whether the value is meant as a list of reminders, even if one of them cannot be read.
 pub fn is_list(value: &[u8]) -> bool {
-    let has_reminders = |list: Option<Vec<Value>>| list.iter().flatten().all(|one| one.get("actorType").is_some());
+    let has_reminders = |list: Option<Vec<Value>>| {
+        list.iter()
+            .flatten()
+            .all(|one| one.get("actorType").is_some())
+    };
     value.starts_with(PROTOBUF) || serde_json::from_slice(value).is_ok_and(has_reminders)
 }
 
@@ -107,7 +130,11 @@ pub fn list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
             first_due: time_of_proto(one.registered_time),
             expires_at: time_of_proto(one.expiration_time),
         };
-        return Ok(DaprListProto::decode(bytes)?.reminders.into_iter().map(listed).collect());
+        return Ok(DaprListProto::decode(bytes)?
+            .reminders
+            .into_iter()
+            .map(listed)
+            .collect());
     }
     let listed = |one: DaprReminderJson| -> anyhow::Result<ListedReminder> {
         Ok(ListedReminder {
@@ -120,7 +147,11 @@ pub fn list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
             expires_at: time_of_text(one.expiration_time)?,
         })
     };
-    serde_json::from_slice::<Option<Vec<DaprReminderJson>>>(value)?.into_iter().flatten().map(listed).collect()
+    serde_json::from_slice::<Option<Vec<DaprReminderJson>>>(value)?
+        .into_iter()
+        .flatten()
+        .map(listed)
+        .collect()
 }
 
 impl ListedReminder {
@@ -130,20 +161,32 @@ impl ListedReminder {
     }
 
     /// `None`: no firing remains.
-    pub fn record(self, namespace: &str, progress: Option<&DaprProgress>) -> anyhow::Result<Option<BackupRecord>> {
-        let first = self.first_due.with_context(|| format!("the reminder {} has no time", self.key()))?;
-        let period = parse_period(&self.period).with_context(|| format!("the reminder {}", self.key()))?;
-        let period = period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
-        // An earlier track is that of a reminder which this one has replaced. Tracks have whole seconds.
+    pub fn record(
+        self,
+        namespace: &str,
+        progress: Option<&DaprProgress>,
+    ) -> anyhow::Result<Option<BackupRecord>> {
+        let first = self
+            .first_due
+            .with_context(|| format!("the reminder {} has no time", self.key()))?;
+        let period =
+            parse_period(&self.period).with_context(|| format!("the reminder {}", self.key()))?;
+        let period =
+            period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
+        // An earlier track is that of a reminder which this one has replaced. Tracks have whole
+        // seconds.
         let fired = match progress {
-            Some(&DaprProgress::Track { last: Some(last), left }) if last.as_secs() >= first.as_secs() => {
-                Some((last, left))
-            }
+            Some(&DaprProgress::Track {
+                last: Some(last),
+                left,
+            }) if last.as_secs() >= first.as_secs() => Some((last, left)),
             Some(DaprProgress::Track { .. } | DaprProgress::Counter { .. }) | None => None,
         };
         let (due, left) = match (period, fired) {
             (period, None) => (Some(first), period.and_then(|period| period.repeats)),
-            (Some(period), Some((last, left))) => (period.interval.after(last), period.repeats.and(left)),
+            (Some(period), Some((last, left))) => {
+                (period.interval.after(last), period.repeats.and(left))
+            }
             (None, Some(_)) => (None, None),
         };
         let period = match (period, left, self.period.split_once('/')) {
@@ -153,54 +196,117 @@ impl ListedReminder {
         };
         let (expires_at, policy) = (self.expires_at, FailurePolicy::default());
         let (due_time, ttl) = (String::new(), String::new());
-        let spec = ReminderSpec { data: self.data, due_time, period, ttl, repeats: left, expires_at, policy };
-        Ok(remaining(ActorKey::new(namespace, self.actor_type, self.actor_id), self.name, spec, due))
+        let spec = ReminderSpec {
+            data: self.data,
+            due_time,
+            period,
+            ttl,
+            repeats: left,
+            expires_at,
+            policy,
+        };
+        Ok(remaining(
+            ActorKey::new(namespace, self.actor_type, self.actor_id),
+            self.name,
+            spec,
+            due,
+        ))
     }
 }
 
-/// The reminder or job that the scheduler has under `key`, which is without its folder. `None`: no firing remains.
-pub fn of_scheduler(key: &str, value: &[u8], progress: Option<&DaprProgress>) -> anyhow::Result<Option<BackupRecord>> {
+/// The reminder or job that the scheduler has under `key`, which is without its folder. `None`: no
+/// firing remains.
+pub fn of_scheduler(
+    key: &str,
+    value: &[u8],
+    progress: Option<&DaprProgress>,
+) -> anyhow::Result<Option<BackupRecord>> {
     let stored = DaprStoredJobProto::decode(value)?;
     let request = stored.request.context("the value has no job")?;
-    let DaprJobOwnerProto { app_id, namespace, target } =
-        DaprJobOwnerProto::decode(request.metadata.context("the job has no metadata")?.value.as_slice())?;
+    let DaprJobOwnerProto {
+        app_id,
+        namespace,
+        target,
+    } = DaprJobOwnerProto::decode(
+        request
+            .metadata
+            .context("the job has no metadata")?
+            .value
+            .as_slice(),
+    )?;
     // A counter with another id is that of a job which this one has replaced.
     let (last, fired) = match progress {
         Some(&DaprProgress::Counter { last, fired, job }) if job == stored.id => (last, fired),
         Some(DaprProgress::Counter { .. } | DaprProgress::Track { .. }) | None => (None, 0),
     };
     let schedule = request.schedule.unwrap_or_default();
-    let total = if schedule.is_empty() { Some(1) } else { request.repeats.map(u64::from) };
+    let total = if schedule.is_empty() {
+        Some(1)
+    } else {
+        request.repeats.map(u64::from)
+    };
     let repeats = total.map(|total| total.saturating_sub(fired));
     let due = match (last, time_of_proto(stored.due_time)) {
         _ if repeats == Some(0) => return Ok(None),
         (None, Some(due)) => due,
         (last, _) => {
-            let from = last.or(time_of_proto(stored.start)).context("the job has no time")?;
+            let from = last
+                .or(time_of_proto(stored.start))
+                .context("the job has no time")?;
             JobSchedule::new("", &schedule, None, "", from)?.plan().due
         }
     };
-    let name_after = |owner: String| key.strip_prefix(owner.as_str()).context("the key is not that of its job");
+    let name_after = |owner: String| {
+        key.strip_prefix(owner.as_str())
+            .context("the key is not that of its job")
+    };
     let (actor, name, period, data) = match target.and_then(|target| target.actor) {
         Some(DaprActorProto { id, actor_type }) => {
             let name = name_after(format!("actorreminder||{namespace}||{actor_type}||{id}||"))?;
-            let data = request.payload.map(reminder_data).transpose()?.filter(|data| !data.is_empty());
-            (ActorKey::new(namespace, actor_type, id), name, period_of(&schedule, repeats)?, data)
+            let data = request
+                .payload
+                .map(reminder_data)
+                .transpose()?
+                .filter(|data| !data.is_empty());
+            (
+                ActorKey::new(namespace, actor_type, id),
+                name,
+                period_of(&schedule, repeats)?,
+                data,
+            )
         }
         None => {
             let name = name_after(format!("app||{namespace}||{app_id}||"))?;
-            (job::key_of(&namespace, &app_id, name), name, schedule, request.payload.as_ref().map(jobs::store))
+            (
+                job::key_of(&namespace, &app_id, name),
+                name,
+                schedule,
+                request.payload.as_ref().map(jobs::store),
+            )
         }
     };
-    let (expires_at, policy) = (time_of_proto(stored.expiration), policy_of(request.failure_policy));
-    let spec = ReminderSpec { data, due_time: String::new(), period, ttl: String::new(), repeats, expires_at, policy };
+    let (expires_at, policy) = (
+        time_of_proto(stored.expiration),
+        policy_of(request.failure_policy),
+    );
+    let spec = ReminderSpec {
+        data,
+        due_time: String::new(),
+        period,
+        ttl: String::new(),
+        repeats,
+        expires_at,
+        policy,
+    };
     Ok(remaining(actor, name.to_owned(), spec, Some(due)))
 }
 
 /// The period of a reminder whose schedule is `@every 1m30s`.
 fn period_of(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
     let length = schedule.strip_prefix("@every ").unwrap_or(schedule);
-    let Some(repeats) = repeats.filter(|_| !length.is_empty()) else { return Ok(length.to_owned()) };
+    let Some(repeats) = repeats.filter(|_| !length.is_empty()) else {
+        return Ok(length.to_owned());
+    };
     let length = parse_go_duration(length)?;
     Ok(match length.subsec_micros() {
         0 => format!("R{repeats}/PT{}S", length.as_secs()),
@@ -210,61 +316,124 @@ fn period_of(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
 
 /// The JSON text of a reminder is in a `BytesValue`.
 fn reminder_data(payload: Any) -> anyhow::Result<Bytes> {
-    let is_bytes = payload.type_url.ends_with("/google.protobuf.BytesValue") || payload.value.is_empty();
-    ensure!(is_bytes, "the data of the reminder is a {}", payload.type_url);
+    let is_bytes =
+        payload.type_url.ends_with("/google.protobuf.BytesValue") || payload.value.is_empty();
+    ensure!(
+        is_bytes,
+        "the data of the reminder is a {}",
+        payload.type_url
+    );
     Ok(Vec::<u8>::decode(payload.value.as_slice())?.into())
 }
 
 fn policy_of(policy: Option<DaprPolicyProto>) -> FailurePolicy {
     match policy {
-        Some(DaprPolicyProto { constant: Some(DaprRetriesProto { interval, max_retries }), .. }) => {
+        Some(DaprPolicyProto {
+            constant:
+                Some(DaprRetriesProto {
+                    interval,
+                    max_retries,
+                }),
+            ..
+        }) => {
             let micros = interval.map_or(0, |interval| micros_of(interval.seconds, interval.nanos));
-            FailurePolicy::Constant { interval_micros: u64::try_from(micros).unwrap_or(0), max_retries }
+            FailurePolicy::Constant {
+                interval_micros: u64::try_from(micros).unwrap_or(0),
+                max_retries,
+            }
         }
-        Some(DaprPolicyProto { one_attempt: Some(_), .. }) => FailurePolicy::Drop,
+        Some(DaprPolicyProto {
+            one_attempt: Some(_),
+            ..
+        }) => FailurePolicy::Drop,
         Some(DaprPolicyProto { .. }) | None => FailurePolicy::default(),
     }
 }
 
 /// The record of a reminder whose next firing is at `due`. `None`: no firing remains.
-fn remaining(actor: ActorKey, name: String, spec: ReminderSpec, due: Option<Timestamp>) -> Option<BackupRecord> {
-    let due = due.filter(|due| spec.repeats != Some(0) && spec.expires_at.is_none_or(|end| *due <= end))?;
+fn remaining(
+    actor: ActorKey,
+    name: String,
+    spec: ReminderSpec,
+    due: Option<Timestamp>,
+) -> Option<BackupRecord> {
+    let due =
+        due.filter(|due| spec.repeats != Some(0) && spec.expires_at.is_none_or(|end| *due <= end))?;
     // A reminder that fires once may have no end.
-    let spec = ReminderSpec { expires_at: spec.expires_at.filter(|_| !spec.period.is_empty()), ..spec };
-    let reminder =
-        StoredReminder { spec, reminder_version: 0, occurrence: 1, due, registered: due, dropped: 0, skipped: 0 };
-    Some(BackupRecord::Reminder { actor, name, reminder })
+    let spec = ReminderSpec {
+        expires_at: spec.expires_at.filter(|_| !spec.period.is_empty()),
+        ..spec
+    };
+    let reminder = StoredReminder {
+        spec,
+        reminder_version: 0,
+        occurrence: 1,
+        due,
+        registered: due,
+        dropped: 0,
+        skipped: 0,
+    };
+    Some(BackupRecord::Reminder {
+        actor,
+        name,
+        reminder,
+    })
 }
 
 /// Checks that an owner can fire the reminder, and sets the number of its firings from its period.
 pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> anyhow::Result<()> {
-    ensure!(!bucket::is_of_buckets(&actor.namespace), "a state store has no reminders");
+    ensure!(
+        !bucket::is_of_buckets(&actor.namespace),
+        "a state store has no reminders"
+    );
     names::check_reminder_name(name)?;
     let spec = &mut reminder.spec;
-    ensure!(spec.ttl.is_empty() || spec.expires_at.is_some(), "give the end of the reminder as expiresAt");
+    ensure!(
+        spec.ttl.is_empty() || spec.expires_at.is_some(),
+        "give the end of the reminder as expiresAt"
+    );
     let is_json = |data: &Bytes| serde_json::from_slice::<IgnoredAny>(data).is_ok();
-    ensure!(spec.data.as_ref().is_none_or(is_json), "the data of the reminder {name} is not JSON");
-    let (due, end) = (time_text(reminder.due), spec.expires_at.map(time_text).unwrap_or_default());
+    ensure!(
+        spec.data.as_ref().is_none_or(is_json),
+        "the data of the reminder {name} is not JSON"
+    );
+    let (due, end) = (
+        time_text(reminder.due),
+        spec.expires_at.map(time_text).unwrap_or_default(),
+    );
     let texts = (due.as_str(), spec.period.as_str(), end.as_str());
     let schedule = StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.due);
-    let repeats = schedule.map_err(|why| anyhow!("the reminder {name}: {why}"))?.plan().repeats;
-    ensure!(spec.repeats.is_none() || spec.repeats == repeats, "give the number of firings in the period: R3/PT1H");
+    let repeats = schedule
+        .map_err(|why| anyhow!("the reminder {name}: {why}"))?
+        .plan()
+        .repeats;
+    ensure!(
+        spec.repeats.is_none() || spec.repeats == repeats,
+        "give the number of firings in the period: R3/PT1H"
+    );
     spec.repeats = repeats;
     Ok(())
 }
 
 /// Go writes a missing time as the year 1.
 fn time_of_text(text: Option<String>) -> anyhow::Result<Option<Timestamp>> {
-    let at = text.as_deref().filter(|text| !text.is_empty()).map(instant).transpose()?;
+    let at = text
+        .as_deref()
+        .filter(|text| !text.is_empty())
+        .map(instant)
+        .transpose()?;
     Ok(at.filter(|at| at.as_micros() >= 0))
 }
 
 fn time_of_proto(at: Option<prost_types::Timestamp>) -> Option<Timestamp> {
-    at.filter(|at| at.seconds >= 0).map(|at| Timestamp::from_micros(micros_of(at.seconds, at.nanos)))
+    at.filter(|at| at.seconds >= 0)
+        .map(|at| Timestamp::from_micros(micros_of(at.seconds, at.nanos)))
 }
 
 fn micros_of(seconds: i64, nanos: i32) -> i64 {
-    seconds.saturating_mul(1_000_000).saturating_add(i64::from(nanos / 1_000))
+    seconds
+        .saturating_mul(1_000_000)
+        .saturating_add(i64::from(nanos / 1_000))
 }
 
 #[derive(Message)]

@@ -1,4 +1,5 @@
-//! Counts the rows of a source by the place where they will be, so that a wrong store or namespace can be seen.
+//! Counts the rows of a source by the place where they will be, so that a wrong store or namespace
+//! can be seen.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -35,7 +36,11 @@ impl ImportSurvey {
             Ok(record) => {
                 let place = place_of(&record);
                 let is_shown = self.places.len() < PLACES || self.places.contains_key(&place);
-                let place = if is_shown { place } else { ["", "others", ""].map(str::to_owned) };
+                let place = if is_shown {
+                    place
+                } else {
+                    ["", "others", ""].map(str::to_owned)
+                };
                 *self.places.entry(place).or_default() += 1;
             }
             Err(SkippedRow::Needless(what)) => *self.needless.entry(what).or_default() += 1,
@@ -49,7 +54,8 @@ impl ImportSurvey {
             Err(SkippedRow::Mistake(error)) => {
                 self.mistakes += 1;
                 if self.first_mistakes.len() < MISTAKES {
-                    self.first_mistakes.push(table::printable(&format!("row {number}: {error:#}")));
+                    self.first_mistakes
+                        .push(table::printable(&format!("row {number}: {error:#}")));
                 }
             }
         }
@@ -69,21 +75,36 @@ impl ImportSurvey {
     }
 
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
-        let row = |(place, count): (&[String; 3], &u64)| [place.to_vec(), vec![count.to_string()]].concat();
-        table::print(out, &["NAMESPACE", "WHAT", "OF", "FOUND"], &self.places.iter().map(row).collect::<Vec<_>>())?;
+        let row = |(place, count): (&[String; 3], &u64)| {
+            [place.to_vec(), vec![count.to_string()]].concat()
+        };
+        table::print(
+            out,
+            &["NAMESPACE", "WHAT", "OF", "FOUND"],
+            &self.places.iter().map(row).collect::<Vec<_>>(),
+        )?;
         for (what, count) in &self.needless {
             writeln!(out, "Left out, {what}: {count}")?;
         }
         if self.open_workflows > 0 {
             let count = self.open_workflows;
-            writeln!(out, "Left behind, workflows that have not ended: {count}. Let them end under Dapr first.")?;
+            writeln!(
+                out,
+                "Left behind, workflows that have not ended: {count}. Let them end under Dapr \
+                 first."
+            )?;
             writeln!(out, "  {}", self.first_open_workflows.join("\n  "))?;
             if count > OPEN_WORKFLOWS {
                 writeln!(out, "  and {} more", count - OPEN_WORKFLOWS)?;
             }
         }
         if self.has_mistakes() {
-            writeln!(out, "Rows that cannot be read: {}\n  {}", self.mistakes, self.first_mistakes.join("\n  "))?;
+            writeln!(
+                out,
+                "Rows that cannot be read: {}\n  {}",
+                self.mistakes,
+                self.first_mistakes.join("\n  ")
+            )?;
         }
         writeln!(out)
     }
@@ -93,15 +114,29 @@ fn place_of(record: &BackupRecord) -> [String; 3] {
     let (actor, what) = match record {
         BackupRecord::State { actor, .. } => (actor, "keys of actors"),
         BackupRecord::Reminder { actor, .. } => (actor, "reminders"),
-        BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => return Default::default(),
+        BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => {
+            return Default::default();
+        }
     };
     if actor.is_of_service() {
         let [namespace, actor_type, _] = actor.primary();
         return [namespace, "rows of workflows", actor_type].map(str::to_owned);
     }
     match (StateBucket::at(actor), job::app_of(&actor.actor_type)) {
-        (Some(StateBucket { namespace, store, prefix, .. }), _) => {
-            let owner = if prefix.is_empty() { store } else { format!("{store}, prefix {prefix}") };
+        (
+            Some(StateBucket {
+                namespace,
+                store,
+                prefix,
+                ..
+            }),
+            _,
+        ) => {
+            let owner = if prefix.is_empty() {
+                store
+            } else {
+                format!("{store}, prefix {prefix}")
+            };
             [namespace, "keys of stores".to_owned(), owner]
         }
         (None, Some(app)) => [&*actor.namespace, "jobs", app].map(str::to_owned),

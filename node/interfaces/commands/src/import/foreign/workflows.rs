@@ -1,7 +1,7 @@
 //! Reads the rows of Dapr's workflows as far as needed to tell which instances have not ended.
 //!
-//! Each instance has one row `app||dapr.internal.NAMESPACE.APP.workflow||id||metadata`. It has ended if one of its rows
-//! `history-NNNNNN` is a `HistoryEvent` with `executionCompleted`.
+//! Each instance has one row `app||dapr.internal.NAMESPACE.APP.workflow||id||metadata`. It has
+//! ended if one of its rows `history-NNNNNN` is a `HistoryEvent` with `executionCompleted`.
 
 use prost::Message;
 
@@ -29,7 +29,13 @@ impl<'a> DaprWorkflowRow<'a> {
         let (instance, key) = row.key.rsplit_once("||")?;
         let (app, actor) = instance.split_once("||dapr.internal.")?;
         let (actor_type, id) = actor.split_once("||")?;
-        actor_type.ends_with(".workflow").then_some(Self { instance, app, id, key, value: &row.value })
+        actor_type.ends_with(".workflow").then_some(Self {
+            instance,
+            app,
+            id,
+            key,
+            value: &row.value,
+        })
     }
 
     pub fn is_metadata(&self) -> bool {
@@ -38,6 +44,7 @@ impl<'a> DaprWorkflowRow<'a> {
 
     pub fn is_end(&self) -> bool {
         self.key.starts_with("history-")
-            && DaprHistoryEvent::decode(self.value).is_ok_and(|event| event.execution_completed.is_some())
+            && DaprHistoryEvent::decode(self.value)
+                .is_ok_and(|event| event.execution_completed.is_some())
     }
 }

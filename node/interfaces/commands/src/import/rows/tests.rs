@@ -1,4 +1,5 @@
-//! Each row is in exactly one batch, and a reminder fires when it would have fired without the import.
+//! Each row is in exactly one batch, and a reminder fires when it would have fired without the
+//! import.
 
 use std::time::Duration;
 
@@ -17,14 +18,24 @@ fn actor(id: &str) -> ActorKey {
 }
 
 fn state(actor: &ActorKey, key: &str, size: usize) -> StateRow {
-    let value = StateValue { value: vec![b'1'; size].into(), expires_at: None, revision: 7 };
-    StateRow { actor: actor.clone(), key: key.to_owned(), value }
+    let value = StateValue {
+        value: vec![b'1'; size].into(),
+        expires_at: None,
+        revision: 7,
+    };
+    StateRow {
+        actor: actor.clone(),
+        key: key.to_owned(),
+        value,
+    }
 }
 
 /// A reminder as it is stored after `fired` firings.
 fn reminder(due_time: &str, period: &str, ttl: &str, fired: u64) -> (Schedule, StoredReminder) {
     let schedule = Schedule::reminder(due_time, period, ttl, REGISTERED).unwrap();
-    let due = (1..=fired).fold(schedule.first_due(), |due, occurrence| schedule.next(due, occurrence).unwrap());
+    let due = (1..=fired).fold(schedule.first_due(), |due, occurrence| {
+        schedule.next(due, occurrence).unwrap()
+    });
     let spec = ReminderSpec {
         data: Some("1".into()),
         due_time: due_time.to_owned(),
@@ -35,7 +46,18 @@ fn reminder(due_time: &str, period: &str, ttl: &str, fired: u64) -> (Schedule, S
         policy: FailurePolicy::Drop,
     };
     let (occurrence, registered) = (fired + 1, REGISTERED);
-    (schedule, StoredReminder { spec, reminder_version: 3, occurrence, due, registered, dropped: 0, skipped: 0 })
+    (
+        schedule,
+        StoredReminder {
+            spec,
+            reminder_version: 3,
+            occurrence,
+            due,
+            registered,
+            dropped: 0,
+            skipped: 0,
+        },
+    )
 }
 
 fn joined(state: Vec<StateRow>, reminders: Vec<ReminderRow>) -> Vec<(String, bool, usize)> {
@@ -49,7 +71,11 @@ fn joined(state: Vec<StateRow>, reminders: Vec<ReminderRow>) -> Vec<(String, boo
         let from = rows(last.map(|last| all_reminders.iter().position(|row| row == last).unwrap()));
         Ok::<_, ()>(all_reminders[from..].iter().take(2).cloned().collect())
     });
-    let batches = ImportBatches { state: state.peekable(), reminders: reminders.peekable(), last: None };
+    let batches = ImportBatches {
+        state: state.peekable(),
+        reminders: reminders.peekable(),
+        last: None,
+    };
     batches
         .map(|batch| batch.unwrap())
         .map(|one| (one.actor.actor_id.to_string(), one.is_first, one.ops.len()))
@@ -59,8 +85,15 @@ fn joined(state: Vec<StateRow>, reminders: Vec<ReminderRow>) -> Vec<(String, boo
 #[test]
 fn state_and_reminders_of_an_actor_are_in_one_batch() {
     let (a, b, c) = (actor("a"), actor("b"), actor("c"));
-    let keys = [state(&a, "1", 1), state(&a, "2", 1), state(&a, "3", 1), state(&c, "1", 1)];
-    let nap = |actor: &ActorKey, name: &str| (actor.clone(), name.to_owned(), reminder("1h", "", "", 0).1);
+    let keys = [
+        state(&a, "1", 1),
+        state(&a, "2", 1),
+        state(&a, "3", 1),
+        state(&c, "1", 1),
+    ];
+    let nap = |actor: &ActorKey, name: &str| {
+        (actor.clone(), name.to_owned(), reminder("1h", "", "", 0).1)
+    };
     let reminders = [nap(&a, "x"), nap(&b, "x"), nap(&b, "y")];
     let expected = [("a", 4), ("b", 2), ("c", 1)].map(|(id, ops)| (id.to_owned(), true, ops));
     assert_eq!(joined(keys.to_vec(), reminders.to_vec()), expected);
@@ -71,10 +104,23 @@ fn state_and_reminders_of_an_actor_are_in_one_batch() {
 fn too_many_rows_for_one_command_are_split() {
     let a = actor("a");
     let half = MAX_COMMAND_BYTES / 2;
-    let keys = vec![state(&a, "1", half), state(&a, "2", half), state(&a, "3", 1)];
-    assert_eq!(joined(keys, vec![]), [("a".to_owned(), true, 1), ("a".to_owned(), false, 2)]);
+    let keys = vec![
+        state(&a, "1", half),
+        state(&a, "2", half),
+        state(&a, "3", 1),
+    ];
+    assert_eq!(
+        joined(keys, vec![]),
+        [("a".to_owned(), true, 1), ("a".to_owned(), false, 2)]
+    );
     let [store, prefix] = ["statestore", "shop"].map(str::to_owned);
-    let bucket = StateBucket { namespace: "default".into(), store, prefix, partition_key: String::new() }.place();
+    let bucket = StateBucket {
+        namespace: "default".into(),
+        store,
+        prefix,
+        partition_key: String::new(),
+    }
+    .place();
     let keys = vec![state(&bucket, "1", 1 << 20), state(&bucket, "2", 1)];
     assert_eq!(joined(keys, vec![]).len(), 2);
 }
@@ -84,9 +130,16 @@ fn an_error_ends_the_rows() {
     let mut reads = 0;
     let mut rows = paged(|_last: Option<&u8>| {
         reads += 1;
-        if reads == 1 { Ok(vec![1, 2]) } else { Err("disk") }
+        if reads == 1 {
+            Ok(vec![1, 2])
+        } else {
+            Err("disk")
+        }
     });
-    assert_eq!([rows.next(), rows.next(), rows.next()], [Some(Ok(1)), Some(Err("disk")), None]);
+    assert_eq!(
+        [rows.next(), rows.next(), rows.next()],
+        [Some(Ok(1)), Some(Err("disk")), None]
+    );
 }
 
 #[test]
@@ -100,7 +153,9 @@ fn a_reminder_keeps_its_schedule() {
         ("", "R5/P1M", "P1Y"),
     ] {
         for fired in 0..3 {
-            let total = Schedule::reminder(due_time, period, ttl, REGISTERED).unwrap().repeats();
+            let total = Schedule::reminder(due_time, period, ttl, REGISTERED)
+                .unwrap()
+                .repeats();
             if total.is_some_and(|total| fired >= total) {
                 continue;
             }
@@ -108,8 +163,9 @@ fn a_reminder_keeps_its_schedule() {
             let (mut due, expires_at) = (stored.due, stored.spec.expires_at);
             // The import is right before the reminder is due.
             let now = Timestamp::from_micros(due.as_micros() - 1);
-            let ActorOp::PutReminder { spec, due: first, .. } =
-                remaining_reminder(&ActorKey::new("default", "Cat", "a"), "r".into(), stored)
+            let ActorOp::PutReminder {
+                spec, due: first, ..
+            } = remaining_reminder(&ActorKey::new("default", "Cat", "a"), "r".into(), stored)
             else {
                 panic!()
             };
@@ -122,7 +178,11 @@ fn a_reminder_keeps_its_schedule() {
             assert_eq!(after.repeats(), spec.repeats);
             for occurrence in 1..8 {
                 let next = before.next(due, fired + occurrence);
-                assert_eq!(after.next(due, occurrence), next, "{due_time} {period} {ttl}: {fired} + {occurrence}");
+                assert_eq!(
+                    after.next(due, occurrence),
+                    next,
+                    "{due_time} {period} {ttl}: {fired} + {occurrence}"
+                );
                 let Some(next) = next else { break };
                 due = next;
             }
@@ -141,5 +201,8 @@ fn occurrences_before_the_import_do_not_fire_later() {
     };
     let now = due.saturating_add(Duration::from_secs(3_630));
     let after = Schedule::reminder(&spec.due_time, &spec.period, &spec.ttl, now).unwrap();
-    assert_eq!(after.next(due, 1), Some(due.saturating_add(Duration::from_secs(3_660))));
+    assert_eq!(
+        after.next(due, 1),
+        Some(due.saturating_add(Duration::from_secs(3_660)))
+    );
 }

@@ -1,7 +1,8 @@
-//! Converts requests of turns into messages of an app's event stream, and the app's messages into responses. Pure code.
+//! Converts requests of turns into messages of an app's event stream, and the app's messages into
+//! responses. Pure code.
 //!
-//! The rest of the node calls every app with HTTP requests. Because this module translates them, owners and hosts need
-//! not know which kind of app they have.
+//! The rest of the node calls every app with HTTP requests. Because this module translates them,
+//! owners and hosts need not know which kind of app they have.
 
 use std::collections::HashMap;
 
@@ -70,14 +71,26 @@ struct StreamCallback {
 impl StreamRequest {
     /// Reads an HTTP request to an app. `None` if it is not about an actor.
     pub fn read(request: &Request<Bytes>) -> Option<Self> {
-        let mut parts = request.uri().path().strip_prefix("/actors/")?.splitn(3, '/');
-        let (actor_type, actor_id, rest) = (decoded(parts.next()?)?, decoded(parts.next()?)?, parts.next());
+        let mut parts = request
+            .uri()
+            .path()
+            .strip_prefix("/actors/")?
+            .splitn(3, '/');
+        let (actor_type, actor_id, rest) = (
+            decoded(parts.next()?)?,
+            decoded(parts.next()?)?,
+            parts.next(),
+        );
         let what = match rest {
             None if *request.method() == Method::DELETE => RequestSubject::End,
             None => return None,
             Some(rest) => RequestSubject::of(rest.strip_prefix("method/")?, request)?,
         };
-        Some(Self { actor_type, actor_id, what })
+        Some(Self {
+            actor_type,
+            actor_id,
+            what,
+        })
     }
 
     /// Whether the request ends the actor's instance.
@@ -87,22 +100,66 @@ impl StreamRequest {
 
     /// The message for the app. Its answer will have the same `id`.
     pub fn message(self, id: String) -> ToApp {
-        let Self { actor_type, actor_id, what } = self;
+        let Self {
+            actor_type,
+            actor_id,
+            what,
+        } = self;
         let response_type = Some(match what {
-            RequestSubject::Call { method, data, metadata } => {
-                ResponseType::InvokeRequest(Invoke { id, actor_type, actor_id, method, data, metadata })
-            }
+            RequestSubject::Call {
+                method,
+                data,
+                metadata,
+            } => ResponseType::InvokeRequest(Invoke {
+                id,
+                actor_type,
+                actor_id,
+                method,
+                data,
+                metadata,
+            }),
             RequestSubject::Reminder { name, body } => {
-                let StreamCallback { due_time, period, callback: _, data } = body;
+                let StreamCallback {
+                    due_time,
+                    period,
+                    callback: _,
+                    data,
+                } = body;
                 let data = data.map(|json| packed(&json));
-                ResponseType::ReminderRequest(Remind { id, actor_type, actor_id, name, due_time, period, data })
+                ResponseType::ReminderRequest(Remind {
+                    id,
+                    actor_type,
+                    actor_id,
+                    name,
+                    due_time,
+                    period,
+                    data,
+                })
             }
             RequestSubject::Timer { name, body } => {
-                let StreamCallback { due_time, period, callback, data } = body;
+                let StreamCallback {
+                    due_time,
+                    period,
+                    callback,
+                    data,
+                } = body;
                 let data = data.map(|json| packed(&json));
-                ResponseType::TimerRequest(Tick { id, actor_type, actor_id, name, due_time, period, callback, data })
+                ResponseType::TimerRequest(Tick {
+                    id,
+                    actor_type,
+                    actor_id,
+                    name,
+                    due_time,
+                    period,
+                    callback,
+                    data,
+                })
             }
-            RequestSubject::End => ResponseType::DeactivateRequest(Deactivate { id, actor_type, actor_id }),
+            RequestSubject::End => ResponseType::DeactivateRequest(Deactivate {
+                id,
+                actor_type,
+                actor_id,
+            }),
         });
         ToApp { response_type }
     }
@@ -111,8 +168,14 @@ impl StreamRequest {
 impl RequestSubject {
     /// `method`: what follows `method/` in the path.
     fn of(method: &str, request: &Request<Bytes>) -> Option<Self> {
-        let name = |kind: &str| method.strip_prefix(kind).filter(|name| !name.contains('/')).and_then(decoded);
-        // A method may have the same name as a reminder's or a timer's path. The body tells them apart.
+        let name = |kind: &str| {
+            method
+                .strip_prefix(kind)
+                .filter(|name| !name.contains('/'))
+                .and_then(decoded)
+        };
+        // A method may have the same name as a reminder's or a timer's path. The body tells them
+        // apart.
         if let Some((name, body)) = name("remind/").zip(StreamCallback::read(request.body())) {
             return Some(RequestSubject::Reminder { name, body });
         }
@@ -120,19 +183,27 @@ impl RequestSubject {
             return Some(RequestSubject::Timer { name, body });
         }
         let metadata = metadata(request.headers());
-        Some(RequestSubject::Call { method: decoded(method)?, data: request.body().clone(), metadata })
+        Some(RequestSubject::Call {
+            method: decoded(method)?,
+            data: request.body().clone(),
+            metadata,
+        })
     }
 }
 
 impl StreamCallback {
     fn read(body: &Bytes) -> Option<Self> {
-        let fields = JsonFields::parse(body).ok().filter(|fields| fields.raw("dueTime").is_some())?;
+        let fields = JsonFields::parse(body)
+            .ok()
+            .filter(|fields| fields.raw("dueTime").is_some())?;
         let text = |name| fields.string(name).ok().map(Option::unwrap_or_default);
         Some(Self {
             due_time: text("dueTime")?,
             period: text("period")?,
             callback: text("callback")?,
-            data: fields.raw("data").map(|json| Bytes::copy_from_slice(json.as_bytes())),
+            data: fields
+                .raw("data")
+                .map(|json| Bytes::copy_from_slice(json.as_bytes())),
         })
     }
 }
@@ -144,19 +215,30 @@ fn decoded(segment: &str) -> Option<String> {
 fn metadata(headers: &HeaderMap) -> HashMap<String, String> {
     let mut metadata = HashMap::with_capacity(headers.len());
     for name in headers.keys() {
-        let values: Vec<_> = headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect();
-        let name = if *name == REENTRANCY_ID { CHAIN } else { name.as_str() };
+        let values: Vec<_> = headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
+        let name = if *name == REENTRANCY_ID {
+            CHAIN
+        } else {
+            name.as_str()
+        };
         metadata.insert(name.to_owned(), values.join(", "));
     }
     metadata
 }
 
-/// The id of the request that the app has answered, and its response. `None` if the message is not an answer.
+/// The id of the request that the app has answered, and its response. `None` if the message is not
+/// an answer.
 pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
     let done = |cancel: bool| {
         let mut response = Response::new(Bytes::new());
         if cancel {
-            response.headers_mut().insert(REMINDER_CANCEL, HeaderValue::from_static("true"));
+            response
+                .headers_mut()
+                .insert(REMINDER_CANCEL, HeaderValue::from_static("true"));
         }
         response
     };
@@ -168,29 +250,39 @@ pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
                 Ok(headers) => *response.headers_mut() = headers,
                 Err(_) => {
                     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                    *response.body_mut() = Bytes::from_static(b"the app's answer has too much metadata");
+                    *response.body_mut() =
+                        Bytes::from_static(b"the app's answer has too much metadata");
                     return Some((answer.id, response));
                 }
             }
             for (name, value) in answer.metadata {
                 // Leave out what is not valid in a header.
-                if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+                if let (Ok(name), Ok(value)) =
+                    (HeaderName::try_from(name), HeaderValue::try_from(value))
+                {
                     response.headers_mut().append(name, value);
                 }
             }
             if answer.error {
-                response.headers_mut().insert(ACTOR_ERROR, HeaderValue::from_static("true"));
+                response
+                    .headers_mut()
+                    .insert(ACTOR_ERROR, HeaderValue::from_static("true"));
             }
             (answer.id, response)
         }
-        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => (answer.id, done(answer.cancel)),
+        RequestType::ReminderResponse(answer) | RequestType::TimerResponse(answer) => {
+            (answer.id, done(answer.cancel))
+        }
         RequestType::DeactivateResponse(answer) => (answer.id, done(false)),
         RequestType::RequestFailed(failed) => {
             let mut response = Response::new(Bytes::from(failed.message));
             // The app has no such type or method, so a retry would not help.
-            let permanent = i32::try_from(failed.code).is_ok_and(|code| Code::from_i32(code) == Code::NotFound);
+            let permanent =
+                i32::try_from(failed.code).is_ok_and(|code| Code::from_i32(code) == Code::NotFound);
             *response.status_mut() = if permanent {
-                response.headers_mut().insert(PERMANENT, HeaderValue::from_static("true"));
+                response
+                    .headers_mut()
+                    .insert(PERMANENT, HeaderValue::from_static("true"));
                 StatusCode::NOT_FOUND
             } else {
                 StatusCode::INTERNAL_SERVER_ERROR
@@ -204,7 +296,8 @@ pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
 mod tests {
     use callboard_dapr::reminder::callback_body;
     use callboard_proto::dapr::runtime::{
-        SubscribeActorEventsRequestFailedAlpha1 as Failed, SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
+        SubscribeActorEventsRequestFailedAlpha1 as Failed,
+        SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
     };
     use callboard_types::ActorKey;
 
@@ -213,7 +306,11 @@ mod tests {
     use crate::path;
 
     fn message(request: &Request<Bytes>) -> ResponseType {
-        StreamRequest::read(request).expect("about an actor").message("7".to_owned()).response_type.expect("a message")
+        StreamRequest::read(request)
+            .expect("about an actor")
+            .message("7".to_owned())
+            .response_type
+            .expect("a message")
     }
 
     fn cat() -> ActorKey {
@@ -227,32 +324,61 @@ mod tests {
             headers: HeaderMap::new(),
             body: Bytes::from_static(b"\xff"),
         };
-        call.headers.insert("content-type", HeaderValue::from_static("a/b"));
-        call.headers.insert(REENTRANCY_ID, HeaderValue::from_static("chain"));
-        let ResponseType::InvokeRequest(sent) = message(&call.into_request()) else { panic!("a call") };
+        call.headers
+            .insert("content-type", HeaderValue::from_static("a/b"));
+        call.headers
+            .insert(REENTRANCY_ID, HeaderValue::from_static("chain"));
+        let ResponseType::InvokeRequest(sent) = message(&call.into_request()) else {
+            panic!("a call")
+        };
         assert_eq!(
-            (sent.actor_type.as_str(), sent.actor_id.as_str(), sent.method.as_str()),
+            (
+                sent.actor_type.as_str(),
+                sent.actor_id.as_str(),
+                sent.method.as_str()
+            ),
             ("a cat", "x/ü%", "a/b c")
         );
         assert_eq!((sent.id.as_str(), &sent.data[..]), ("7", &b"\xff"[..]));
-        assert_eq!((sent.metadata["content-type"].as_str(), sent.metadata[CHAIN].as_str()), ("a/b", "chain"));
+        assert_eq!(
+            (
+                sent.metadata["content-type"].as_str(),
+                sent.metadata[CHAIN].as_str()
+            ),
+            ("a/b", "chain")
+        );
     }
 
     #[test]
     fn a_reminder_has_its_json_and_the_empty_strings_of_its_body() {
-        let call =
-            |data: Option<&[u8]>| AppCall::callback(path::reminder(&cat(), "r/1"), callback_body(data)).into_request();
-        let ResponseType::ReminderRequest(with) = message(&call(Some(b"{\"a\":1}"))) else { panic!("a reminder") };
-        assert_eq!((with.name.as_str(), with.due_time.as_str(), with.period.as_str()), ("r/1", "", ""));
+        let call = |data: Option<&[u8]>| {
+            AppCall::callback(path::reminder(&cat(), "r/1"), callback_body(data)).into_request()
+        };
+        let ResponseType::ReminderRequest(with) = message(&call(Some(b"{\"a\":1}"))) else {
+            panic!("a reminder")
+        };
+        assert_eq!(
+            (
+                with.name.as_str(),
+                with.due_time.as_str(),
+                with.period.as_str()
+            ),
+            ("r/1", "", "")
+        );
         assert_eq!(with.data, Some(packed(b"{\"a\":1}")));
-        let ResponseType::ReminderRequest(without) = message(&call(None)) else { panic!("a reminder") };
+        let ResponseType::ReminderRequest(without) = message(&call(None)) else {
+            panic!("a reminder")
+        };
         assert_eq!(without.data, None);
     }
 
     #[test]
     fn a_method_with_the_name_of_a_reminders_path_stays_a_method() {
-        let call = AppCall::callback(path::reminder(&cat(), "r"), b"not json".to_vec()).into_request();
-        let ResponseType::InvokeRequest(sent) = message(&call) else { panic!("a call") };
+        let call =
+            AppCall::callback(path::reminder(&cat(), "r"), b"not json".to_vec()).into_request();
+        let ResponseType::InvokeRequest(sent) = message(&call) else {
+            panic!("a call")
+        };
         assert_eq!(sent.method, "remind/r");
     }
 
@@ -261,23 +387,52 @@ mod tests {
         let mut request = Request::new(Bytes::new());
         *request.method_mut() = Method::DELETE;
         *request.uri_mut() = path::actor(&cat());
-        assert!(matches!(message(&request), ResponseType::DeactivateRequest(end) if end.actor_id == "x/ü%"));
+        assert!(
+            matches!(message(&request), ResponseType::DeactivateRequest(end) if end.actor_id == "x/ü%")
+        );
         *request.uri_mut() = "/dapr/config".parse().unwrap();
         assert!(StreamRequest::read(&request).is_none());
     }
 
     #[test]
     fn answers_become_the_responses_of_an_http_app() {
-        let answered = |kind| answer(FromApp { request_type: Some(kind) }).expect("an answer");
+        let answered = |kind| {
+            answer(FromApp {
+                request_type: Some(kind),
+            })
+            .expect("an answer")
+        };
         let metadata = HashMap::from([("content-type".to_owned(), "a/b".to_owned())]);
-        let invoked = Invoked { id: "1".to_owned(), data: Bytes::from_static(b"x"), metadata, error: true };
+        let invoked = Invoked {
+            id: "1".to_owned(),
+            data: Bytes::from_static(b"x"),
+            metadata,
+            error: true,
+        };
         let (id, response) = answered(RequestType::InvokeResponse(invoked));
-        assert_eq!((id.as_str(), response.status().as_u16(), &response.body()[..]), ("1", 200, &b"x"[..]));
-        assert!(response.headers().contains_key(ACTOR_ERROR) && response.headers()["content-type"] == "a/b");
+        assert_eq!(
+            (
+                id.as_str(),
+                response.status().as_u16(),
+                &response.body()[..]
+            ),
+            ("1", 200, &b"x"[..])
+        );
+        assert!(
+            response.headers().contains_key(ACTOR_ERROR)
+                && response.headers()["content-type"] == "a/b"
+        );
         for (code, status, is_permanent) in [(5, 404, true), (2, 500, false), (99, 500, false)] {
-            let failed = Failed { id: "2".to_owned(), code, message: "why".to_owned() };
+            let failed = Failed {
+                id: "2".to_owned(),
+                code,
+                message: "why".to_owned(),
+            };
             let (_, response) = answered(RequestType::RequestFailed(failed));
-            assert_eq!((response.status().as_u16(), &response.body()[..]), (status, &b"why"[..]));
+            assert_eq!(
+                (response.status().as_u16(), &response.body()[..]),
+                (status, &b"why"[..])
+            );
             assert_eq!(response.headers().contains_key(PERMANENT), is_permanent);
         }
     }

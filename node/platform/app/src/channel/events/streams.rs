@@ -1,8 +1,10 @@
-//! Which event stream serves which actor type, and at which stream each actor's instance lives. Pure code.
+//! Which event stream serves which actor type, and at which stream each actor's instance lives.
+//! Pure code.
 //!
-//! The newest stream that names a type serves it. When that stream ends, the newest of the others takes over. In both
-//! cases the host ends each instance of the type before it opens the actor again, so that no old instance is used.
-//! Until its instance has ended, an actor gets its requests over the stream where the instance lives.
+//! The newest stream that names a type serves it. When that stream ends, the newest of the others
+//! takes over. In both cases the host ends each instance of the type before it opens the actor
+//! again, so that no old instance is used. Until its instance has ended, an actor gets its requests
+//! over the stream where the instance lives.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -36,7 +38,10 @@ impl StreamTable {
         self.open.remove(&stream);
         let open = &self.open;
         let heir = |name: &Arc<str>| {
-            open.iter().rev().find(|(_, hosted)| hosted.types.contains_key(name)).map(|(heir, _)| *heir)
+            open.iter()
+                .rev()
+                .find(|(_, hosted)| hosted.types.contains_key(name))
+                .map(|(heir, _)| *heir)
         };
         Arc::make_mut(&mut self.serving).retain(|name, serves| {
             if *serves == stream {
@@ -65,13 +70,16 @@ impl StreamTable {
         Some(HostedTypes::new(configs.collect(), Vec::new()))
     }
 
-    /// The stream for requests to the actor, and whether its instance certainly lives there. If the instance's own
-    /// stream has ended, this is the stream that serves the type: the same process may have opened it, and may still
-    /// have the instance.
+    /// The stream for requests to the actor, and whether its instance certainly lives there. If the
+    /// instance's own stream has ended, this is the stream that serves the type: the same process
+    /// may have opened it, and may still have the instance.
     pub fn place(&self, actor: &ActorName) -> Option<(StreamId, InstancePlace)> {
         match self.instances.get(actor) {
             Some(stream) => Some((*stream, InstancePlace::Known)),
-            None => self.serving.get(actor.0.as_str()).map(|stream| (*stream, InstancePlace::Perhaps)),
+            None => self
+                .serving
+                .get(actor.0.as_str())
+                .map(|stream| (*stream, InstancePlace::Perhaps)),
         }
     }
 
@@ -102,11 +110,20 @@ mod tests {
     use super::*;
 
     fn types(names: &[&str]) -> HostedTypes {
-        HostedTypes::new(names.iter().map(|name| ((*name).into(), ActorTypeConfig::default())).collect(), Vec::new())
+        HostedTypes::new(
+            names
+                .iter()
+                .map(|name| ((*name).into(), ActorTypeConfig::default()))
+                .collect(),
+            Vec::new(),
+        )
     }
 
     fn names(table: &StreamTable) -> Vec<String> {
-        table.hosted().map(|hosted| hosted.types.keys().map(ToString::to_string).collect()).unwrap_or_default()
+        table
+            .hosted()
+            .map(|hosted| hosted.types.keys().map(ToString::to_string).collect())
+            .unwrap_or_default()
     }
 
     /// Sends a request to an actor, whose instance then lives at the returned stream.
@@ -124,18 +141,25 @@ mod tests {
         let first = table.open(types(&["cat", "dog"]));
         let second = table.open(types(&["dog", "cow"]));
         assert_eq!(names(&table), ["cat", "cow", "dog"]);
-        assert_eq!((turn(&mut table, "cat", "1"), turn(&mut table, "dog", "1")), (Some(first), Some(second)));
+        assert_eq!(
+            (turn(&mut table, "cat", "1"), turn(&mut table, "dog", "1")),
+            (Some(first), Some(second))
+        );
         assert_eq!(turn(&mut table, "pig", "1"), None);
     }
 
     #[test]
     fn a_type_goes_to_the_newest_of_the_streams_that_are_left() {
         let mut table = StreamTable::default();
-        let streams = [&["cat", "dog"][..], &["cat"], &["dog"], &["cat"]].map(|names| table.open(types(names)));
+        let streams = [&["cat", "dog"][..], &["cat"], &["dog"], &["cat"]]
+            .map(|names| table.open(types(names)));
         table.close(streams[3]);
         assert_eq!(turn(&mut table, "cat", "1"), Some(streams[1]));
         table.close(streams[1]);
-        assert_eq!((turn(&mut table, "cat", "1"), turn(&mut table, "dog", "1")), (Some(streams[0]), Some(streams[2])));
+        assert_eq!(
+            (turn(&mut table, "cat", "1"), turn(&mut table, "dog", "1")),
+            (Some(streams[0]), Some(streams[2]))
+        );
         table.close(streams[0]);
         assert_eq!(names(&table), ["dog"]);
     }
@@ -157,9 +181,15 @@ mod tests {
             "only the instance at the other stream has ended"
         );
         table.ended(&cat("1"), first);
-        assert_eq!(table.place(&cat("1")), Some((second, InstancePlace::Perhaps)));
+        assert_eq!(
+            table.place(&cat("1")),
+            Some((second, InstancePlace::Perhaps))
+        );
         table.close(first);
-        assert_eq!(table.place(&cat("2")), Some((second, InstancePlace::Perhaps)));
+        assert_eq!(
+            table.place(&cat("2")),
+            Some((second, InstancePlace::Perhaps))
+        );
         table.close(second);
         assert_eq!(table.place(&cat("2")), None);
     }

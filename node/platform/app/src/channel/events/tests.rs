@@ -1,5 +1,5 @@
-//! Event streams through the app channel: turns that are answered, turns that are lost, and types that change their
-//! stream.
+//! Event streams through the app channel: turns that are answered, turns that are lost, and types
+//! that change their stream.
 
 use std::time::Duration;
 
@@ -30,11 +30,21 @@ fn channel(tasks: &Tasks) -> AppChannel {
 }
 
 fn types(names: &[&str]) -> HostedTypes {
-    HostedTypes::new(names.iter().map(|name| ((*name).into(), ActorTypeConfig::default())).collect(), Vec::new())
+    HostedTypes::new(
+        names
+            .iter()
+            .map(|name| ((*name).into(), ActorTypeConfig::default()))
+            .collect(),
+        Vec::new(),
+    )
 }
 
 fn request(method: Method, path: &str) -> Request<Bytes> {
-    Request::builder().method(method).uri(path).body(Bytes::from_static(b"asked")).unwrap()
+    Request::builder()
+        .method(method)
+        .uri(path)
+        .body(Bytes::from_static(b"asked"))
+        .unwrap()
 }
 
 fn meow() -> Request<Bytes> {
@@ -42,7 +52,11 @@ fn meow() -> Request<Bytes> {
 }
 
 fn hosted(view: &AppView) -> Vec<String> {
-    view.hosted.iter().flat_map(|hosted| hosted.types.keys()).map(ToString::to_string).collect()
+    view.hosted
+        .iter()
+        .flat_map(|hosted| hosted.types.keys())
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Receives the next request of a stream, and answers it.
@@ -50,12 +64,20 @@ async fn answer(answers: &StreamAnswers, asked: &mut mpsc::Receiver<ToApp>, with
     let request_type = match asked.recv().await.and_then(|asked| asked.response_type) {
         Some(ResponseType::InvokeRequest(asked)) => {
             let data = Bytes::from_static(with.as_bytes());
-            RequestType::InvokeResponse(Invoked { id: asked.id, data, ..Invoked::default() })
+            RequestType::InvokeResponse(Invoked {
+                id: asked.id,
+                data,
+                ..Invoked::default()
+            })
         }
-        Some(ResponseType::DeactivateRequest(asked)) => RequestType::DeactivateResponse(Deactivated { id: asked.id }),
+        Some(ResponseType::DeactivateRequest(asked)) => {
+            RequestType::DeactivateResponse(Deactivated { id: asked.id })
+        }
         other => panic!("{other:?}"),
     };
-    answers.take(FromApp { request_type: Some(request_type) });
+    answers.take(FromApp {
+        request_type: Some(request_type),
+    });
 }
 
 #[tokio::test]
@@ -63,10 +85,18 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
     let tasks = Tasks::new();
     let app = channel(&tasks);
     assert!(!app.may_host());
-    assert!(matches!(app.call_if(meow(), OPEN).await, Err(Error::NotSent(_))));
+    assert!(matches!(
+        app.call_if(meow(), OPEN).await,
+        Err(Error::NotSent(_))
+    ));
     let (answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
-    assert!(app.may_host() && hosted(&app.watch().borrow()) == ["cat"] && app.watch().borrow().healthy);
-    let (answered, ()) = tokio::join!(app.call_if(meow(), OPEN), answer(&answers, &mut asked, "purr"));
+    assert!(
+        app.may_host() && hosted(&app.watch().borrow()) == ["cat"] && app.watch().borrow().healthy
+    );
+    let (answered, ()) = tokio::join!(
+        app.call_if(meow(), OPEN),
+        answer(&answers, &mut asked, "purr")
+    );
     assert_eq!(answered.unwrap().body(), "purr");
 
     let cut = async {
@@ -74,8 +104,14 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
         drop(answers);
     };
     let (lost, ()) = tokio::join!(app.call_if(meow(), OPEN), cut);
-    assert!(matches!(lost, Err(Error::Lost(_))), "the app may have run it");
-    assert!(asked.recv().await.is_none(), "the app sees the end of the stream");
+    assert!(
+        matches!(lost, Err(Error::Lost(_))),
+        "the app may have run it"
+    );
+    assert!(
+        asked.recv().await.is_none(),
+        "the app sees the end of the stream"
+    );
     assert!(app.watch().borrow().hosted.is_none());
     tasks.join().await;
 }
@@ -85,7 +121,10 @@ async fn nothing_is_sent_through_a_closed_gate() {
     let tasks = Tasks::new();
     let app = channel(&tasks);
     let (_answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
-    assert!(matches!(app.call_if(meow(), &|| false).await, Err(Error::Forbidden)));
+    assert!(matches!(
+        app.call_if(meow(), &|| false).await,
+        Err(Error::Forbidden)
+    ));
     assert!(asked.try_recv().is_err());
     tasks.join().await;
 }
@@ -95,7 +134,10 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
     let tasks = Tasks::new();
     let app = channel(&tasks);
     let (first, mut of_first) = app.host_over_stream(types(&["cat", "dog"])).unwrap();
-    let (answered, ()) = tokio::join!(app.call_if(meow(), OPEN), answer(&first, &mut of_first, "first"));
+    let (answered, ()) = tokio::join!(
+        app.call_if(meow(), OPEN),
+        answer(&first, &mut of_first, "first")
+    );
     assert_eq!(answered.unwrap().body(), "first");
     let before = app.watch().borrow().streams.clone();
 
@@ -105,13 +147,22 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
     let end = request(Method::DELETE, "/actors/cat/felix");
     let (ended, ()) = tokio::join!(app.call_regardless(end), answer(&first, &mut of_first, ""));
     assert!(ended.unwrap().status().is_success());
-    let (answered, ()) = tokio::join!(app.call_if(meow(), OPEN), answer(&second, &mut of_second, "second"));
+    let (answered, ()) = tokio::join!(
+        app.call_if(meow(), OPEN),
+        answer(&second, &mut of_second, "second")
+    );
     assert_eq!(answered.unwrap().body(), "second");
 
     drop(second);
     let again = app.watch().borrow().streams.clone();
-    assert!(again["cat"] == before["cat"], "the host sees the change, and ends its instances of the type");
-    let (answered, ()) = tokio::join!(app.call_if(meow(), OPEN), answer(&first, &mut of_first, "first again"));
+    assert!(
+        again["cat"] == before["cat"],
+        "the host sees the change, and ends its instances of the type"
+    );
+    let (answered, ()) = tokio::join!(
+        app.call_if(meow(), OPEN),
+        answer(&first, &mut of_first, "first again")
+    );
     assert_eq!(answered.unwrap().body(), "first again");
     tasks.join().await;
 }
@@ -122,8 +173,14 @@ async fn a_request_that_is_too_large_is_refused_and_the_stream_stays_open() {
     let app = channel(&tasks);
     let (answers, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     let large = meow().map(|_| Bytes::from(vec![0; 1 << 20]));
-    assert!(matches!(app.call_if(large, OPEN).await, Err(Error::Invalid(_))));
-    let (answered, ()) = tokio::join!(app.call_if(meow(), OPEN), answer(&answers, &mut asked, "purr"));
+    assert!(matches!(
+        app.call_if(large, OPEN).await,
+        Err(Error::Invalid(_))
+    ));
+    let (answered, ()) = tokio::join!(
+        app.call_if(meow(), OPEN),
+        answer(&answers, &mut asked, "purr")
+    );
     assert_eq!(answered.unwrap().body(), "purr");
     tasks.join().await;
 }
@@ -138,8 +195,14 @@ async fn an_app_that_is_called_over_http_cannot_open_a_stream() {
         message: 1 << 20,
         answer: Duration::from_secs(60),
     };
-    let app =
-        AppChannel::start(Some(callboard_config::AppConfig::new(1)), "own", None, &tasks, limits, AppCalls::default());
+    let app = AppChannel::start(
+        Some(callboard_config::AppConfig::new(1)),
+        "own",
+        None,
+        &tasks,
+        limits,
+        AppCalls::default(),
+    );
     assert!(app.host_over_stream(types(&["cat"])).is_err());
     tasks.join().await;
 }

@@ -30,7 +30,8 @@ const EXCHANGES: &[(&str, ExchangeKind)] = &[
 pub struct PubsubRules {
     /// `builtInBroker: true`.
     pub is_confirmed: bool,
-    /// Unless a setting gives a number, each instance gets one call at a time. That is Dapr's default for `JetStream`.
+    /// Unless a setting gives a number, each instance gets one call at a time. That is Dapr's
+    /// default for `JetStream`.
     pub is_serial: bool,
     pub(crate) group: Option<String>,
     pub(crate) dead_letter_topic: Option<String>,
@@ -59,11 +60,17 @@ pub(crate) fn is_setting(name: &str) -> bool {
 
 /// Whether the rules of this broker read the setting.
 pub(crate) fn is_setting_of(kind: BrokerKind, name: &str) -> bool {
-    SETTINGS.iter().any(|rule| rule.is_for(kind) && reads(rule, name))
+    SETTINGS
+        .iter()
+        .any(|rule| rule.is_for(kind) && reads(rule, name))
 }
 
 fn reads(rule: &BrokerRule<SettingEffect>, name: &str) -> bool {
-    rule.effect.is_some() && rule.names.iter().any(|known| known.eq_ignore_ascii_case(name.trim()))
+    rule.effect.is_some()
+        && rule
+            .names
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name.trim()))
 }
 
 impl PubsubRules {
@@ -97,7 +104,13 @@ impl PubsubRules {
         let group = (kind == BrokerKind::ServiceBusQueues).then(|| QUEUE_GROUP.to_owned());
         let common_key = (kind == BrokerKind::SnsSqs).then(|| app_id.to_owned());
         let is_serial = kind == BrokerKind::JetStream;
-        let mut rules = Self { kind, is_serial, group, common_key, ..Self::BUILT_IN };
+        let mut rules = Self {
+            kind,
+            is_serial,
+            group,
+            common_key,
+            ..Self::BUILT_IN
+        };
         for (effect, value) in given(SETTINGS, kind, find) {
             rules.take(effect, value)?;
         }
@@ -109,7 +122,9 @@ impl PubsubRules {
             SettingEffect::Confirms => self.is_confirmed = value.is_true()?,
             SettingEffect::Group => self.group = Some(value.text.to_owned()),
             SettingEffect::DeadLetterTopic => self.dead_letter_topic = Some(value.text.to_owned()),
-            SettingEffect::Exchange => self.exchange = value.choice(EXCHANGES, "fanout, direct, topic or headers")?,
+            SettingEffect::Exchange => {
+                self.exchange = value.choice(EXCHANGES, "fanout, direct, topic or headers")?
+            }
             SettingEffect::Ordering => self.is_ordered = value.is_true()?,
             SettingEffect::CommonKey => self.common_key = Some(value.text.to_owned()),
             SettingEffect::Concurrency => {
@@ -118,11 +133,15 @@ impl PubsubRules {
             }
             SettingEffect::ConcurrencyMode => {
                 self.is_serial = false;
-                self.limit_calls(value.choice(&[("single", Some(1)), ("parallel", None)], "single or parallel")?);
+                self.limit_calls(value.choice(
+                    &[("single", Some(1)), ("parallel", None)],
+                    "single or parallel",
+                )?);
             }
             SettingEffect::MostCalls => self.limit_calls(value.limit()?),
             SettingEffect::RateLimit => {
-                let expected = "left out: the built-in broker limits no rate, so limit the calls at once";
+                let expected =
+                    "left out: the built-in broker limits no rate, so limit the calls at once";
                 value.require(value.count::<u64>()?.is_none(), expected)?;
             }
             SettingEffect::Attempts => self.max_attempts = value.limit()?,

@@ -13,7 +13,8 @@ const MAX_ROUTING_KEY: usize = 255;
 /// In which order and when one event is delivered.
 pub(crate) struct PublishTerms {
     pub key: Option<String>,
-    /// Also a time in the past: the event must not overtake one with that time which still waits for its release.
+    /// Also a time in the past: the event must not overtake one with that time which still waits
+    /// for its release.
     pub due_at: Option<Timestamp>,
 }
 
@@ -24,28 +25,49 @@ impl PubsubRules {
         now: Timestamp,
         find: impl Fn(&'static str) -> Option<&'a str>,
     ) -> Result<PublishTerms, RuleError> {
-        let common_key = || self.common_key.as_ref().filter(|_| self.is_ordered).cloned();
+        let common_key = || {
+            self.common_key
+                .as_ref()
+                .filter(|_| self.is_ordered)
+                .cloned()
+        };
         // With `fifo`, an event cannot leave its message group.
-        let mut key = if self.kind == BrokerKind::SnsSqs { common_key() } else { None };
+        let mut key = if self.kind == BrokerKind::SnsSqs {
+            common_key()
+        } else {
+            None
+        };
         let mut due_at = None;
         for (effect, value) in given(PUBLISH, self.kind, &find) {
             match effect {
                 PublishEffect::Key => key = key.or_else(|| Some(value.text.to_owned())),
-                PublishEffect::Partition => key = Some(value.count::<u32>()?.unwrap_or(0).to_string()),
+                PublishEffect::Partition => {
+                    key = Some(value.count::<u32>()?.unwrap_or(0).to_string())
+                }
                 PublishEffect::Session => {
                     let agrees = find("partitionKey").is_none_or(|other| other == value.text);
                     value.require(agrees, "equal to partitionKey, if both are given")?;
                     key = Some(value.text.to_owned());
                 }
                 PublishEffect::DueAt => {
-                    value.require(self.kind != BrokerKind::InMemory, "left out: pubsub.in-memory keeps no events")?;
+                    value.require(
+                        self.kind != BrokerKind::InMemory,
+                        "left out: pubsub.in-memory keeps no events",
+                    )?;
                     due_at = due_at.or(Some(value.time()?));
                 }
-                PublishEffect::DueAfter => due_at = due_at.or(value.span()?.map(|span| now.saturating_add(span))),
-                PublishEffect::RoutingKey => value.require(value.text.len() <= MAX_ROUTING_KEY, "at most 255 bytes")?,
+                PublishEffect::DueAfter => {
+                    due_at = due_at.or(value.span()?.map(|span| now.saturating_add(span)))
+                }
+                PublishEffect::RoutingKey => {
+                    value.require(value.text.len() <= MAX_ROUTING_KEY, "at most 255 bytes")?
+                }
                 PublishEffect::Retain => value.refuse_retain()?,
             }
         }
-        Ok(PublishTerms { key: key.or_else(common_key), due_at })
+        Ok(PublishTerms {
+            key: key.or_else(common_key),
+            due_at,
+        })
     }
 }

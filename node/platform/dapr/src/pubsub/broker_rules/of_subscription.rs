@@ -1,4 +1,5 @@
-//! What the topic and the metadata of a subscription ask for: which events, in which group, and how many at once.
+//! What the topic and the metadata of a subscription ask for: which events, in which group, and how
+//! many at once.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::pubsub::broker_kind::BrokerKind;
 
 /// The most bytes of all binding keys of a subscription. Each event is compared with them.
 const MAX_BINDINGS: usize = 1_024;
-const MQTT_FILTER: &str = "a filter such as a/+/b/# or $share/group/a: a wildcard is a whole level, and # is the last";
+const MQTT_FILTER: &str =
+    "a filter such as a/+/b/# or $share/group/a: a wildcard is a whole level, and # is the last";
 const NATS_FILTER: &str = "a subject such as a.*.b.>, where > is the last level";
 
 /// A subscription as its broker understands it.
@@ -79,7 +81,8 @@ impl PubsubRules {
                 }
                 SubscribeEffect::SingleActive => terms.is_single_active = value.is_true()?,
                 SubscribeEffect::Priorities => {
-                    let expected = "left out: the built-in broker has no priorities, so give urgent events a topic";
+                    let expected = "left out: the built-in broker has no priorities, so give \
+                         urgent events a topic";
                     value.require(value.count::<u64>()?.is_none(), expected)?;
                 }
                 SubscribeEffect::Sessions => terms.is_ordered = value.is_true()?,
@@ -95,19 +98,30 @@ impl PubsubRules {
     /// The pattern of a subscription's topic, and the group that it names with `$share`.
     pub(crate) fn read_topic(&self, topic: &str) -> Result<(String, Option<String>), RuleError> {
         if self.kind == BrokerKind::JetStream {
-            let wrong = RuleError { name: "topic", expected: NATS_FILTER };
+            let wrong = RuleError {
+                name: "topic",
+                expected: NATS_FILTER,
+            };
             return Ok((WildcardSyntax::NATS.pattern(topic).ok_or(wrong)?, None));
         }
         if self.kind != BrokerKind::Mqtt {
             return Ok((topic.to_owned(), None));
         }
-        let wrong = RuleError { name: "topic", expected: MQTT_FILTER };
+        let wrong = RuleError {
+            name: "topic",
+            expected: MQTT_FILTER,
+        };
         let Some(shared) = topic.strip_prefix("$share/") else {
             return Ok((WildcardSyntax::MQTT.pattern(topic).ok_or(wrong)?, None));
         };
-        let parts = shared.split_once('/').filter(|(group, filter)| !group.is_empty() && !filter.is_empty());
+        let parts = shared
+            .split_once('/')
+            .filter(|(group, filter)| !group.is_empty() && !filter.is_empty());
         let (group, filter) = parts.ok_or(wrong)?;
-        Ok((WildcardSyntax::MQTT.pattern(filter).ok_or(wrong)?, Some(group.to_owned())))
+        Ok((
+            WildcardSyntax::MQTT.pattern(filter).ok_or(wrong)?,
+            Some(group.to_owned()),
+        ))
     }
 
     fn bindings(&self, list: &str) -> BTreeSet<BindingKey> {

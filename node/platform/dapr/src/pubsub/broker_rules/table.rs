@@ -31,7 +31,12 @@ const fn rule<E>(
     effect: Option<E>,
     meaning: &'static str,
 ) -> BrokerRule<E> {
-    BrokerRule { brokers, names, effect, meaning }
+    BrokerRule {
+        brokers,
+        names,
+        effect,
+        meaning,
+    }
 }
 
 const ALL: &[BrokerKind] = &[];
@@ -78,8 +83,18 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
         Some(SettingEffect::Confirms),
         "`true`: the built-in broker is meant, whatever the address is",
     ),
-    rule(ALL, &["consumerGroup", "consumerID"], None, "the consumer group; a queue of Service Bus has only one"),
-    rule(ALL, &["concurrency", "prefetchCount", "maxActiveMessages"], None, "calls at once"),
+    rule(
+        ALL,
+        &["consumerGroup", "consumerID"],
+        None,
+        "the consumer group; a queue of Service Bus has only one",
+    ),
+    rule(
+        ALL,
+        &["concurrency", "prefetchCount", "maxActiveMessages"],
+        None,
+        "calls at once",
+    ),
     rule(
         ALL,
         &["concurrencyMode"],
@@ -93,54 +108,199 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
         None,
         "the first pause, and the longest time of an attempt",
     ),
-    rule(REDIS, &["maxLenApprox", "streamTTL"], None, "the oldest events go at this length or age"),
-    rule(ALL, &["retention"], None, "how long delivered events are kept"),
+    rule(
+        REDIS,
+        &["maxLenApprox", "streamTTL"],
+        None,
+        "the oldest events go at this length or age",
+    ),
+    rule(
+        ALL,
+        &["retention"],
+        None,
+        "how long delivered events are kept",
+    ),
     rule(KAFKA, &["initialOffset"], None, "where a new group begins"),
-    rule(KAFKA, &["consumeRetryEnabled"], Some(SettingEffect::Retries), "`false`: one attempt"),
+    rule(
+        KAFKA,
+        &["consumeRetryEnabled"],
+        Some(SettingEffect::Retries),
+        "`false`: one attempt",
+    ),
     rule(
         RABBIT,
         &["exchangeKind"],
         Some(SettingEffect::Exchange),
         "`direct` and `topic` use `routingKey`; `fanout` and `headers` do not",
     ),
-    rule(RABBIT, &["requeueInFailure"], Some(SettingEffect::Retries), "`false`: one attempt"),
-    rule(RABBIT, &["autoAck"], Some(SettingEffect::AutoAck), "`true`: one attempt"),
-    rule(RABBIT, &["ttlInSeconds"], Some(SettingEffect::DefaultTtl), "the time to live of events that have none"),
-    rule(RABBIT, &["maxLen"], Some(SettingEffect::MaxEvents), "as `maxEvents` with `dropOldest`"),
-    rule(RABBIT, &["maxLenBytes"], Some(SettingEffect::MaxBytes), "as `maxBytes` with `dropOldest`"),
-    rule(RABBIT, &["enableDeadLetter"], None, "not needed: an event that is given up is parked"),
-    rule(BUS, &["maxConcurrentHandlers"], Some(SettingEffect::Concurrency), "calls at once"),
-    rule(BUS, &["handlerTimeoutInSec"], Some(SettingEffect::Timeout), "the longest time of an attempt"),
-    rule(BUS, &["defaultMessageTimeToLiveInSec"], Some(SettingEffect::MaxAge), "as `maxAge`"),
-    rule(MQTT, &["retain"], Some(SettingEffect::Retain), "`true` is refused"),
-    rule(NATS, &["queueGroupName", "durableName"], Some(SettingEffect::Group), "the consumer group"),
-    rule(NATS, &["deliverPolicy", "startTime", "startSequence"], None, "where a new group begins"),
-    rule(NATS, &["maxDeliver"], Some(SettingEffect::Attempts), "attempts; -1 means no limit"),
-    rule(NATS, &["ackPolicy"], Some(SettingEffect::AckPolicy), "`none`: one attempt; or `explicit`, `all`"),
+    rule(
+        RABBIT,
+        &["requeueInFailure"],
+        Some(SettingEffect::Retries),
+        "`false`: one attempt",
+    ),
+    rule(
+        RABBIT,
+        &["autoAck"],
+        Some(SettingEffect::AutoAck),
+        "`true`: one attempt",
+    ),
+    rule(
+        RABBIT,
+        &["ttlInSeconds"],
+        Some(SettingEffect::DefaultTtl),
+        "the time to live of events that have none",
+    ),
+    rule(
+        RABBIT,
+        &["maxLen"],
+        Some(SettingEffect::MaxEvents),
+        "as `maxEvents` with `dropOldest`",
+    ),
+    rule(
+        RABBIT,
+        &["maxLenBytes"],
+        Some(SettingEffect::MaxBytes),
+        "as `maxBytes` with `dropOldest`",
+    ),
+    rule(
+        RABBIT,
+        &["enableDeadLetter"],
+        None,
+        "not needed: an event that is given up is parked",
+    ),
+    rule(
+        BUS,
+        &["maxConcurrentHandlers"],
+        Some(SettingEffect::Concurrency),
+        "calls at once",
+    ),
+    rule(
+        BUS,
+        &["handlerTimeoutInSec"],
+        Some(SettingEffect::Timeout),
+        "the longest time of an attempt",
+    ),
+    rule(
+        BUS,
+        &["defaultMessageTimeToLiveInSec"],
+        Some(SettingEffect::MaxAge),
+        "as `maxAge`",
+    ),
+    rule(
+        MQTT,
+        &["retain"],
+        Some(SettingEffect::Retain),
+        "`true` is refused",
+    ),
+    rule(
+        NATS,
+        &["queueGroupName", "durableName"],
+        Some(SettingEffect::Group),
+        "the consumer group",
+    ),
+    rule(
+        NATS,
+        &["deliverPolicy", "startTime", "startSequence"],
+        None,
+        "where a new group begins",
+    ),
+    rule(
+        NATS,
+        &["maxDeliver"],
+        Some(SettingEffect::Attempts),
+        "attempts; -1 means no limit",
+    ),
+    rule(
+        NATS,
+        &["ackPolicy"],
+        Some(SettingEffect::AckPolicy),
+        "`none`: one attempt; or `explicit`, `all`",
+    ),
     rule(
         NATS,
         &["backOff", "ackWait"],
         Some(SettingEffect::Pauses),
         "the pauses between attempts; the last one repeats",
     ),
-    rule(NATS, &["maxAckPending"], Some(SettingEffect::MostCalls), "an upper limit for the calls at once"),
-    rule(NATS, &["rateLimit"], Some(SettingEffect::RateLimit), "a value above 0 is refused"),
-    rule(SQS, &["fifo"], Some(SettingEffect::Ordering), "`true`: all events of a publishing app have one order key"),
-    rule(SQS, &["fifoMessageGroupID"], Some(SettingEffect::CommonKey), "that key, which apps can share"),
-    rule(SQS, &["concurrencyLimit"], Some(SettingEffect::Concurrency), "calls at once"),
-    rule(SQS, &["messageReceiveLimit", "messageRetryLimit"], Some(SettingEffect::Attempts), "attempts"),
-    rule(SQS, &["messageVisibilityTimeout"], Some(SettingEffect::Pauses), "the pause between attempts, in seconds"),
-    rule(SQS, &["sqsDeadLettersQueueName"], None, "not needed: an event that is given up is parked"),
+    rule(
+        NATS,
+        &["maxAckPending"],
+        Some(SettingEffect::MostCalls),
+        "an upper limit for the calls at once",
+    ),
+    rule(
+        NATS,
+        &["rateLimit"],
+        Some(SettingEffect::RateLimit),
+        "a value above 0 is refused",
+    ),
+    rule(
+        SQS,
+        &["fifo"],
+        Some(SettingEffect::Ordering),
+        "`true`: all events of a publishing app have one order key",
+    ),
+    rule(
+        SQS,
+        &["fifoMessageGroupID"],
+        Some(SettingEffect::CommonKey),
+        "that key, which apps can share",
+    ),
+    rule(
+        SQS,
+        &["concurrencyLimit"],
+        Some(SettingEffect::Concurrency),
+        "calls at once",
+    ),
+    rule(
+        SQS,
+        &["messageReceiveLimit", "messageRetryLimit"],
+        Some(SettingEffect::Attempts),
+        "attempts",
+    ),
+    rule(
+        SQS,
+        &["messageVisibilityTimeout"],
+        Some(SettingEffect::Pauses),
+        "the pause between attempts, in seconds",
+    ),
+    rule(
+        SQS,
+        &["sqsDeadLettersQueueName"],
+        None,
+        "not needed: an event that is given up is parked",
+    ),
     rule(
         GOOGLE,
         &["enableMessageOrdering"],
         Some(SettingEffect::Ordering),
         "`true`: the Component's `orderingKey` counts",
     ),
-    rule(GOOGLE, &["orderingKey"], Some(SettingEffect::CommonKey), "the order key of events that have none"),
-    rule(GOOGLE, &["deadLetterTopic"], Some(SettingEffect::DeadLetterTopic), "for subscriptions that name none"),
-    rule(GOOGLE, &["maxDeliveryAttempts"], Some(SettingEffect::Attempts), "attempts"),
-    rule(GOOGLE, &["maxOutstandingMessages"], Some(SettingEffect::MostCalls), "an upper limit for the calls at once"),
+    rule(
+        GOOGLE,
+        &["orderingKey"],
+        Some(SettingEffect::CommonKey),
+        "the order key of events that have none",
+    ),
+    rule(
+        GOOGLE,
+        &["deadLetterTopic"],
+        Some(SettingEffect::DeadLetterTopic),
+        "for subscriptions that name none",
+    ),
+    rule(
+        GOOGLE,
+        &["maxDeliveryAttempts"],
+        Some(SettingEffect::Attempts),
+        "attempts",
+    ),
+    rule(
+        GOOGLE,
+        &["maxOutstandingMessages"],
+        Some(SettingEffect::MostCalls),
+        "an upper limit for the calls at once",
+    ),
 ];
 
 /// What metadata of a publish does. Its lines in [`PUBLISH`] explain it.
@@ -156,27 +316,72 @@ pub(super) enum PublishEffect {
 }
 
 pub(super) const PUBLISH: &[BrokerRule<PublishEffect>] = &[
-    rule(KAFKA, &["partitionNumber"], Some(PublishEffect::Partition), "the order key; a whole number from 0"),
-    rule(BUS, &["SessionId"], Some(PublishEffect::Session), "the order key; a different `partitionKey` is refused"),
-    rule(GOOGLE, &["orderingKey"], Some(PublishEffect::Key), "the order key"),
-    rule(ALL, &["partitionKey", "__key", "SessionId", "orderingKey"], Some(PublishEffect::Key), "the order key"),
+    rule(
+        KAFKA,
+        &["partitionNumber"],
+        Some(PublishEffect::Partition),
+        "the order key; a whole number from 0",
+    ),
+    rule(
+        BUS,
+        &["SessionId"],
+        Some(PublishEffect::Session),
+        "the order key; a different `partitionKey` is refused",
+    ),
+    rule(
+        GOOGLE,
+        &["orderingKey"],
+        Some(PublishEffect::Key),
+        "the order key",
+    ),
+    rule(
+        ALL,
+        &["partitionKey", "__key", "SessionId", "orderingKey"],
+        Some(PublishEffect::Key),
+        "the order key",
+    ),
     rule(
         ALL,
         &["ScheduledEnqueueTimeUtc"],
         Some(PublishEffect::DueAt),
         "the event is due at this time: an HTTP date, or RFC 3339",
     ),
-    rule(OTHER, &["deliverAt"], Some(PublishEffect::DueAt), "the event is due at this time"),
+    rule(
+        OTHER,
+        &["deliverAt"],
+        Some(PublishEffect::DueAt),
+        "the event is due at this time",
+    ),
     rule(
         OTHER,
         &["deliverAfter"],
         Some(PublishEffect::DueAfter),
         "the event is due after this duration, such as `90s`",
     ),
-    rule(ALL, &["ttl", "ttlInSeconds"], None, "the time to live; it begins when the event is due"),
-    rule(RABBIT, &[ROUTING_KEY], Some(PublishEffect::RoutingKey), "chooses the groups; at most 255 bytes"),
-    rule(RABBIT, &["priority"], None, "as in RabbitMQ, it needs `maxPriority`, and that is refused"),
-    rule(MQTT, &["retain"], Some(PublishEffect::Retain), "`true` is refused"),
+    rule(
+        ALL,
+        &["ttl", "ttlInSeconds"],
+        None,
+        "the time to live; it begins when the event is due",
+    ),
+    rule(
+        RABBIT,
+        &[ROUTING_KEY],
+        Some(PublishEffect::RoutingKey),
+        "chooses the groups; at most 255 bytes",
+    ),
+    rule(
+        RABBIT,
+        &["priority"],
+        None,
+        "as in RabbitMQ, it needs `maxPriority`, and that is refused",
+    ),
+    rule(
+        MQTT,
+        &["retain"],
+        Some(PublishEffect::Retain),
+        "`true` is refused",
+    ),
 ];
 
 /// What metadata of a subscription does. Its lines in [`SUBSCRIBE`] explain it.
@@ -191,8 +396,18 @@ pub(super) enum SubscribeEffect {
 }
 
 pub(super) const SUBSCRIBE: &[BrokerRule<SubscribeEffect>] = &[
-    rule(RABBIT, &["queueName"], Some(SubscribeEffect::Group), "the consumer group"),
-    rule(ALL, &["consumerID"], Some(SubscribeEffect::Group), "the consumer group; a queue of Service Bus has only one"),
+    rule(
+        RABBIT,
+        &["queueName"],
+        Some(SubscribeEffect::Group),
+        "the consumer group",
+    ),
+    rule(
+        ALL,
+        &["consumerID"],
+        Some(SubscribeEffect::Group),
+        "the consumer group; a queue of Service Bus has only one",
+    ),
     rule(
         RABBIT,
         &[ROUTING_KEY],
@@ -205,7 +420,12 @@ pub(super) const SUBSCRIBE: &[BrokerRule<SubscribeEffect>] = &[
         Some(SubscribeEffect::SingleActive),
         "`true`: one instance gets all events, and the others stand by",
     ),
-    rule(RABBIT, &["maxPriority"], Some(SubscribeEffect::Priorities), "a value above 0 is refused"),
+    rule(
+        RABBIT,
+        &["maxPriority"],
+        Some(SubscribeEffect::Priorities),
+        "a value above 0 is refused",
+    ),
     rule(
         BUS,
         &["requireSessions"],

@@ -10,7 +10,8 @@ use chrono::DateTime;
 use super::table::BrokerRule;
 use crate::pubsub::broker_kind::BrokerKind;
 
-/// A setting or metadata that the broker cannot obey. The text has no value, because that may come from a secret.
+/// A setting or metadata that the broker cannot obey. The text has no value, because that may come
+/// from a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{name} must be {expected}")]
 pub struct RuleError {
@@ -33,25 +34,51 @@ pub(super) fn given<'a, E: Copy>(
     kind: BrokerKind,
     find: impl Fn(&'static str) -> Option<&'a str>,
 ) -> impl Iterator<Item = (E, RuleValue<'a>)> {
-    rules.iter().filter(move |rule| rule.is_for(kind)).filter_map(move |rule| {
-        let effect = rule.effect?;
-        rule.names.iter().find_map(|&name| Some((effect, RuleValue { name, text: find(name)? })))
-    })
+    rules
+        .iter()
+        .filter(move |rule| rule.is_for(kind))
+        .filter_map(move |rule| {
+            let effect = rule.effect?;
+            rule.names.iter().find_map(|&name| {
+                Some((
+                    effect,
+                    RuleValue {
+                        name,
+                        text: find(name)?,
+                    },
+                ))
+            })
+        })
 }
 
 impl RuleValue<'_> {
     pub fn must_be(self, expected: &'static str) -> RuleError {
-        RuleError { name: self.name, expected }
+        RuleError {
+            name: self.name,
+            expected,
+        }
     }
 
     pub fn require(self, holds: bool, expected: &'static str) -> Result<(), RuleError> {
-        if holds { Ok(()) } else { Err(self.must_be(expected)) }
+        if holds {
+            Ok(())
+        } else {
+            Err(self.must_be(expected))
+        }
     }
 
     /// The meaning of the word that is given.
-    pub fn choice<T: Copy>(self, words: &[(&str, T)], expected: &'static str) -> Result<T, RuleError> {
-        let found = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(self.text));
-        found.map(|(_, meaning)| *meaning).ok_or(self.must_be(expected))
+    pub fn choice<T: Copy>(
+        self,
+        words: &[(&str, T)],
+        expected: &'static str,
+    ) -> Result<T, RuleError> {
+        let found = words
+            .iter()
+            .find(|(word, _)| word.eq_ignore_ascii_case(self.text));
+        found
+            .map(|(_, meaning)| *meaning)
+            .ok_or(self.must_be(expected))
     }
 
     pub fn is_true(self) -> Result<bool, RuleError> {
@@ -71,18 +98,29 @@ impl RuleValue<'_> {
 
     /// `None` for 0, which means "the default".
     pub fn count<T: FromStr + Default + PartialEq>(self) -> Result<Option<T>, RuleError> {
-        let count: T = self.text.parse().map_err(|_| self.must_be("a whole number"))?;
+        let count: T = self
+            .text
+            .parse()
+            .map_err(|_| self.must_be("a whole number"))?;
         Ok((count != T::default()).then_some(count))
     }
 
     /// A count for which -1 means "no limit".
     pub fn limit(self) -> Result<Option<u32>, RuleError> {
-        if self.text == "-1" { Ok(Some(u32::MAX)) } else { self.count() }
+        if self.text == "-1" {
+            Ok(Some(u32::MAX))
+        } else {
+            self.count()
+        }
     }
 
     /// Whole seconds, or a duration of Go. `None` for 0.
     pub fn span(self) -> Result<Option<Duration>, RuleError> {
-        let seconds = self.text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into()));
+        let seconds = self
+            .text
+            .parse::<u32>()
+            .ok()
+            .map(|seconds| Duration::from_secs(seconds.into()));
         let span = seconds.or_else(|| parse_go_duration(self.text).ok());
         let span = span.ok_or(self.must_be("a number of seconds, or a duration such as 30s"))?;
         Ok((!span.is_zero()).then_some(span))
@@ -90,14 +128,30 @@ impl RuleValue<'_> {
 
     /// Spans with commas between them.
     pub fn spans(self) -> Result<Vec<Duration>, RuleError> {
-        self.text.split(',').filter_map(|text| Self { text: text.trim(), ..self }.span().transpose()).collect()
+        self.text
+            .split(',')
+            .filter_map(|text| {
+                Self {
+                    text: text.trim(),
+                    ..self
+                }
+                .span()
+                .transpose()
+            })
+            .collect()
     }
 
     /// RFC 3339, or an HTTP date. As in Go, the day of the week need not fit the date.
     pub fn time(self) -> Result<Timestamp, RuleError> {
-        let date = self.text.split_once(", ").map_or(self.text, |(_, date)| date);
-        let time = DateTime::parse_from_rfc3339(self.text).or_else(|_| DateTime::parse_from_rfc2822(date));
+        let date = self
+            .text
+            .split_once(", ")
+            .map_or(self.text, |(_, date)| date);
+        let time =
+            DateTime::parse_from_rfc3339(self.text).or_else(|_| DateTime::parse_from_rfc2822(date));
         time.map(|time| Timestamp::from_micros(time.timestamp_micros()))
-            .map_err(|_| self.must_be("a time such as 2030-01-02T15:04:05Z or Wed, 02 Jan 2030 15:04:05 GMT"))
+            .map_err(|_| {
+                self.must_be("a time such as 2030-01-02T15:04:05Z or Wed, 02 Jan 2030 15:04:05 GMT")
+            })
     }
 }

@@ -29,7 +29,10 @@ fn dues(schedule: &Schedule, limit: usize) -> Vec<i64> {
 }
 
 fn secs(schedule: &Schedule, limit: usize) -> Vec<i64> {
-    dues(schedule, limit).into_iter().map(|micros| micros / SEC).collect()
+    dues(schedule, limit)
+        .into_iter()
+        .map(|micros| micros / SEC)
+        .collect()
 }
 
 #[test]
@@ -37,7 +40,10 @@ fn a_reminder_first_fires_at_its_due_time_else_one_period_after_registration() {
     assert_eq!(secs(&reminder("5s", "2s", ""), 3), [5, 7, 9]);
     assert_eq!(secs(&reminder("", "2s", ""), 3), [2, 4, 6]);
     assert_eq!(secs(&reminder("0s", "PT1M", ""), 2), [0, 60]);
-    assert_eq!(secs(&reminder("2023-11-14T22:13:30Z", "PT1M", ""), 2), [10, 70]);
+    assert_eq!(
+        secs(&reminder("2023-11-14T22:13:30Z", "PT1M", ""), 2),
+        [10, 70]
+    );
 }
 
 #[test]
@@ -82,7 +88,10 @@ fn the_ttl_of_a_reminder_is_inclusive() {
     assert_eq!(dues(&reminder("", "PT1S", "3s"), 99).len(), 3);
     assert_eq!(dues(&reminder("", "1s", "5s"), 99).len(), 5);
     assert_eq!(dues(&reminder("", "1ms", "10ms"), 99).len(), 10);
-    assert_eq!(secs(&reminder("", "1s", "2023-11-14T22:13:22Z"), 99), [1, 2]);
+    assert_eq!(
+        secs(&reminder("", "1s", "2023-11-14T22:13:22Z"), 99),
+        [1, 2]
+    );
     assert_eq!(secs(&reminder("2s", "1s", "0s"), 99), [2]);
 }
 
@@ -107,9 +116,15 @@ fn a_due_time_in_the_past_fires_at_once_and_then_follows_its_grid() {
     assert_eq!(secs(&reminder("-1s", "4s", ""), 3), [-1, 3, 7]);
     assert_eq!(secs(&reminder("-10s", "R3/PT4S", ""), 9), [-10, 2, 6]);
     let old = reminder("1970-01-01T00:00:00Z", "1s", "");
-    assert_eq!(old.next(old.first_due(), 1), Some(Timestamp::from_secs(1_700_000_001)));
+    assert_eq!(
+        old.next(old.first_due(), 1),
+        Some(Timestamp::from_secs(1_700_000_001))
+    );
     let monthly = reminder("2000-01-31T00:00:00Z", "P1M", "");
-    assert_eq!(monthly.next(monthly.first_due(), 1), instant_of("2023-11-30T00:00:00Z"));
+    assert_eq!(
+        monthly.next(monthly.first_due(), 1),
+        instant_of("2023-11-30T00:00:00Z")
+    );
 }
 
 fn instant_of(text: &str) -> Option<Timestamp> {
@@ -135,8 +150,14 @@ fn calendar_periods_return_to_their_day_after_short_months() {
 fn a_calendar_period_without_due_time_counts_from_the_registration() {
     let registered = instant_of("2024-01-31T10:00:00Z").unwrap();
     let schedule = Schedule::reminder("", "P1M", "", registered).unwrap();
-    assert_eq!(Some(schedule.first_due()), instant_of("2024-02-29T10:00:00Z"));
-    assert_eq!(schedule.next(schedule.first_due(), 1), instant_of("2024-03-31T10:00:00Z"));
+    assert_eq!(
+        Some(schedule.first_due()),
+        instant_of("2024-02-29T10:00:00Z")
+    );
+    assert_eq!(
+        schedule.next(schedule.first_due(), 1),
+        instant_of("2024-03-31T10:00:00Z")
+    );
 }
 
 #[test]
@@ -145,7 +166,10 @@ fn a_reminder_accepts_days_weeks_months_years_and_fractions() {
     assert_eq!(secs(&reminder("", "p1dt2h", ""), 1), [93_600]);
     assert_eq!(dues(&reminder("", "PT1.5S", ""), 2), [1_500_000, 3_000_000]);
     assert_eq!(secs(&reminder("", "R2/P1W", ""), 9), [604_800, 1_209_600]);
-    assert_eq!(reminder("", "P1Y", "").first_due(), Timestamp::from_secs(1_700_000_000 + 366 * 86_400));
+    assert_eq!(
+        reminder("", "P1Y", "").first_due(),
+        Timestamp::from_secs(1_700_000_000 + 366 * 86_400)
+    );
 }
 
 #[test]
@@ -158,7 +182,12 @@ fn a_period_below_a_microsecond_still_moves_forward() {
 fn refused_reminders_say_what_dapr_says() {
     let cases: &[(&str, &str, &str, &str)] = &[
         ("", "", "", "job must have either a due time or a schedule"),
-        ("", "", "3s", "job must have either a due time or a schedule"),
+        (
+            "",
+            "",
+            "3s",
+            "job must have either a due time or a schedule",
+        ),
         ("1s", "", "3s", "job must have a schedule to have a ttl"),
         ("", "1x", "", "unsupported period format: 1x"),
         ("", "R0/PT1S", "", "unsupported period format: R0/PT1S"),
@@ -171,7 +200,12 @@ fn refused_reminders_say_what_dapr_says() {
         ("", "1s", "later", "ttl format not recognized"),
         ("", "1s", "R3/PT1S", "ttl format not recognized"),
         ("", "1s", "P400000Y", "ttl format not recognized"),
-        ("2h", "1s", "2023-11-14T22:13:20Z", "ttl must be greater than due time"),
+        (
+            "2h",
+            "1s",
+            "2023-11-14T22:13:20Z",
+            "ttl must be greater than due time",
+        ),
         ("2s", "1s", "-1s", "ttl must be greater than due time"),
         ("", "10s", "5s", "ttl must be greater than due time"),
     ];
@@ -185,16 +219,66 @@ fn refused_reminders_say_what_dapr_says() {
 #[test]
 fn refused_timers_say_what_dapr_says() {
     let cases: &[(&str, &str, &str, &str)] = &[
-        ("soon", "", "", "error parsing timer due time: unsupported time/duration format: soon"),
-        ("R5/PT1S", "", "", "error parsing timer due time: repetitions are not allowed"),
-        ("", "1x", "", "invalid timer period: parse error: unsupported duration format: 1x"),
-        ("", "R0/PT1S", "", "invalid timer period: has zero repetitions"),
-        ("", "1s", "soon", "error parsing timer TTL: unsupported time/duration format: soon"),
-        ("", "1s", "R3/PT1S", "error parsing timer TTL: repetitions are not allowed"),
-        ("1s", "1s", "-2s", "timer T||I||N has already expired: dueTime: 1s TTL: -2s"),
-        ("1s", "", "0s", "timer T||I||N has already expired: dueTime: 1s TTL: 0s"),
-        ("-1h", "1s", "1m", "timer T||I||N has already expired: dueTime: -1h TTL: 1m"),
-        ("", "1s", "2023-11-14T22:13:20Z", "timer T||I||N has already expired: dueTime:  TTL: 2023-11-14T22:13:20Z"),
+        (
+            "soon",
+            "",
+            "",
+            "error parsing timer due time: unsupported time/duration format: soon",
+        ),
+        (
+            "R5/PT1S",
+            "",
+            "",
+            "error parsing timer due time: repetitions are not allowed",
+        ),
+        (
+            "",
+            "1x",
+            "",
+            "invalid timer period: parse error: unsupported duration format: 1x",
+        ),
+        (
+            "",
+            "R0/PT1S",
+            "",
+            "invalid timer period: has zero repetitions",
+        ),
+        (
+            "",
+            "1s",
+            "soon",
+            "error parsing timer TTL: unsupported time/duration format: soon",
+        ),
+        (
+            "",
+            "1s",
+            "R3/PT1S",
+            "error parsing timer TTL: repetitions are not allowed",
+        ),
+        (
+            "1s",
+            "1s",
+            "-2s",
+            "timer T||I||N has already expired: dueTime: 1s TTL: -2s",
+        ),
+        (
+            "1s",
+            "",
+            "0s",
+            "timer T||I||N has already expired: dueTime: 1s TTL: 0s",
+        ),
+        (
+            "-1h",
+            "1s",
+            "1m",
+            "timer T||I||N has already expired: dueTime: -1h TTL: 1m",
+        ),
+        (
+            "",
+            "1s",
+            "2023-11-14T22:13:20Z",
+            "timer T||I||N has already expired: dueTime:  TTL: 2023-11-14T22:13:20Z",
+        ),
     ];
     for &(due_time, period, ttl, text) in cases {
         let error = Schedule::timer("T||I||N", due_time, period, ttl, NOW).unwrap_err();
@@ -217,9 +301,15 @@ fn a_schedule_rebuilt_from_its_texts_continues_where_it_was() {
 fn a_due_instant_beyond_the_grid_still_moves_forward() {
     let schedule = reminder("", "2s", "");
     let far = Timestamp::from_secs(1_700_000_100);
-    assert_eq!(schedule.next(far, 1), Some(Timestamp::from_secs(1_700_000_102)));
+    assert_eq!(
+        schedule.next(far, 1),
+        Some(Timestamp::from_secs(1_700_000_102))
+    );
     assert_eq!(schedule.next(Timestamp::MAX, 1), None);
-    assert_eq!(schedule.next(NOW, u64::MAX), Some(Timestamp::from_secs(1_700_000_002)));
+    assert_eq!(
+        schedule.next(NOW, u64::MAX),
+        Some(Timestamp::from_secs(1_700_000_002))
+    );
 }
 
 fn intervals() -> impl Strategy<Value = String> {

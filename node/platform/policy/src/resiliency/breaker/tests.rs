@@ -9,11 +9,17 @@ fn at(millis: u64) -> Instant {
 }
 
 fn total_failures(count: u32) -> TripCondition {
-    TripCondition::new(&format!("totalFailures >= {count}"), move |counts| counts.total_failures >= count)
+    TripCondition::new(&format!("totalFailures >= {count}"), move |counts| {
+        counts.total_failures >= count
+    })
 }
 
 fn settings(trip: TripCondition) -> BreakerSettings {
-    BreakerSettings { pause: Duration::from_millis(100), trip, ..BreakerSettings::default() }
+    BreakerSettings {
+        pause: Duration::from_millis(100),
+        trip,
+        ..BreakerSettings::default()
+    }
 }
 
 fn call(
@@ -31,27 +37,49 @@ fn call(
 fn it_opens_by_its_condition_and_closes_when_a_try_succeeds() {
     let settings = settings(TripCondition::consecutive_failures(3));
     let mut breaker = CircuitBreaker::new(&settings, at(0));
-    for end in [CallEnd::Failed, CallEnd::Failed, CallEnd::Succeeded, CallEnd::Failed, CallEnd::Failed, CallEnd::Failed]
-    {
+    for end in [
+        CallEnd::Failed,
+        CallEnd::Failed,
+        CallEnd::Succeeded,
+        CallEnd::Failed,
+        CallEnd::Failed,
+        CallEnd::Failed,
+    ] {
         call(&mut breaker, &settings, end, at(1)).unwrap();
     }
-    assert_eq!(call(&mut breaker, &settings, CallEnd::Succeeded, at(100)), Err(BreakerRefusal::Open));
+    assert_eq!(
+        call(&mut breaker, &settings, CallEnd::Succeeded, at(100)),
+        Err(BreakerRefusal::Open)
+    );
     // One call may try, and its failure starts another pause.
     call(&mut breaker, &settings, CallEnd::Failed, at(101)).unwrap();
-    assert_eq!(call(&mut breaker, &settings, CallEnd::Succeeded, at(200)), Err(BreakerRefusal::Open));
+    assert_eq!(
+        call(&mut breaker, &settings, CallEnd::Succeeded, at(200)),
+        Err(BreakerRefusal::Open)
+    );
     let trying = breaker.admit(&settings, at(201)).unwrap();
-    assert_eq!(breaker.admit(&settings, at(201)), Err(BreakerRefusal::HalfOpen));
+    assert_eq!(
+        breaker.admit(&settings, at(201)),
+        Err(BreakerRefusal::HalfOpen)
+    );
     breaker.ended(&settings, trying, CallEnd::Succeeded, at(202));
     assert_eq!(breaker.state(&settings, at(202)), BreakerState::Closed);
     call(&mut breaker, &settings, CallEnd::Failed, at(203)).unwrap();
-    assert_eq!(breaker.state(&settings, at(203)), BreakerState::Closed, "earlier failures do not count");
+    assert_eq!(
+        breaker.state(&settings, at(203)),
+        BreakerState::Closed,
+        "earlier failures do not count"
+    );
 }
 
 #[test]
 fn the_end_of_a_call_of_an_earlier_state_changes_nothing() {
     let settings = settings(total_failures(1));
     let mut breaker = CircuitBreaker::new(&settings, at(0));
-    let (first, slow) = (breaker.admit(&settings, at(0)).unwrap(), breaker.admit(&settings, at(0)).unwrap());
+    let (first, slow) = (
+        breaker.admit(&settings, at(0)).unwrap(),
+        breaker.admit(&settings, at(0)).unwrap(),
+    );
     breaker.ended(&settings, first, CallEnd::Failed, at(1));
     let trying = breaker.admit(&settings, at(101)).unwrap();
     breaker.ended(&settings, slow, CallEnd::Failed, at(102));
@@ -74,7 +102,10 @@ fn when_a_caller_leaves_another_call_may_try() {
 
 #[test]
 fn counts_are_set_to_zero_after_their_interval() {
-    let settings = BreakerSettings { interval: Duration::from_millis(10), ..settings(total_failures(2)) };
+    let settings = BreakerSettings {
+        interval: Duration::from_millis(10),
+        ..settings(total_failures(2))
+    };
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     for now in [0, 10, 20] {
         call(&mut breaker, &settings, CallEnd::Failed, at(now)).unwrap();
@@ -103,8 +134,8 @@ fn steps() -> impl Strategy<Value = Vec<BreakerStep>> {
 }
 
 proptest! {
-    /// In every order of events an open breaker refuses all calls, a half-open one allows only a few, and a pause
-    /// always ends.
+    /// In every order of events an open breaker refuses all calls, a half-open one allows only a
+    /// few, and a pause always ends.
     #[test]
     fn no_order_of_events_allows_too_many_calls_or_keeps_the_breaker_open_for_ever(steps in steps(), tries in 1..4_u32) {
         let settings = BreakerSettings { tries, ..settings(TripCondition::consecutive_failures(2)) };

@@ -34,12 +34,20 @@ fn encoded(bytes: impl AsRef<[u8]>) -> String {
 }
 
 fn token(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
-    let message = format!("{}.{}", encoded(header.to_string()), encoded(claims.to_string()));
+    let message = format!(
+        "{}.{}",
+        encoded(header.to_string()),
+        encoded(claims.to_string())
+    );
     format!("{message}.{}", encoded(sign(message.as_bytes())))
 }
 
 fn is_accepted(token: &str, key: &Value) -> bool {
-    let check = BearerCheck::new(&settings(&[("issuerURL", "http://issuer"), ("clientID", "shop")])).unwrap();
+    let check = BearerCheck::new(&settings(&[
+        ("issuerURL", "http://issuer"),
+        ("clientID", "shop"),
+    ]))
+    .unwrap();
     let mut headers = HeaderMap::new();
     headers.insert(AUTHORIZATION, format!("bEARER {token}").parse().unwrap());
     let keys: [WebKey; 1] = [serde_json::from_value(key.clone()).unwrap()];
@@ -70,8 +78,15 @@ fn a_token_must_be_of_the_issuer_for_the_audience_and_for_this_time() {
         let token = token(&json!({"alg": "EdDSA", "kid": "k"}), &claims, sign);
         assert_eq!(is_accepted(&token, &key), is_good, "{claims}");
     }
-    for header in [json!({"alg": "EdDSA", "kid": "other"}), json!({"alg": "EdDSA", "kid": "k", "crit": ["b64"]})] {
-        let token = token(&header, &json!({"iss": "http://issuer", "aud": "shop"}), sign);
+    for header in [
+        json!({"alg": "EdDSA", "kid": "other"}),
+        json!({"alg": "EdDSA", "kid": "k", "crit": ["b64"]}),
+    ] {
+        let token = token(
+            &header,
+            &json!({"iss": "http://issuer", "aud": "shop"}),
+            sign,
+        );
         assert!(!is_accepted(&token, &key), "{header}");
     }
 }
@@ -85,23 +100,44 @@ fn only_the_private_key_makes_a_signature() {
     let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
     let ec = json!({"kid": "k", "kty": "EC", "crv": "P-256", "x": encoded(x), "y": encoded(y)});
     let header = |algorithm: &str| json!({"alg": algorithm, "kid": "k"});
-    let es256 = token(&header("ES256"), &claims, |message| pair.sign(&random, message).unwrap().as_ref().to_vec());
+    let es256 = token(&header("ES256"), &claims, |message| {
+        pair.sign(&random, message).unwrap().as_ref().to_vec()
+    });
     let rsa = json!({"kid": "k", "kty": "RSA", "n": MODULUS, "e": "AQAB"});
-    for (good, key, other_key) in [(RS256, &rsa, &ec), (PS256, &rsa, &ec), (es256.as_str(), &ec, &rsa)] {
-        assert!(is_accepted(good, key) && !is_accepted(good, other_key), "{good}");
+    for (good, key, other_key) in [
+        (RS256, &rsa, &ec),
+        (PS256, &rsa, &ec),
+        (es256.as_str(), &ec, &rsa),
+    ] {
+        assert!(
+            is_accepted(good, key) && !is_accepted(good, other_key),
+            "{good}"
+        );
         let parts: Vec<&str> = good.split('.').collect();
-        let changed = encoded(json!({"iss": "http://issuer", "aud": "shop", "sub": "root"}).to_string());
-        assert!(!is_accepted(&[parts[0], changed.as_str(), parts[2]].join("."), key), "{good}");
+        let changed =
+            encoded(json!({"iss": "http://issuer", "aud": "shop", "sub": "root"}).to_string());
+        assert!(
+            !is_accepted(&[parts[0], changed.as_str(), parts[2]].join("."), key),
+            "{good}"
+        );
     }
     for (field, value) in [("alg", "PS256"), ("use", "enc")] {
         let mut key = rsa.clone();
         key[field] = json!(value);
         assert!(!is_accepted(RS256, &key), "{field}");
     }
-    let public = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_URL_SAFE_NO_PAD.decode(MODULUS).unwrap());
-    let hs256 = token(&header("HS256"), &claims, |message| hmac::sign(&public, message).as_ref().to_vec());
+    let public = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        &BASE64_URL_SAFE_NO_PAD.decode(MODULUS).unwrap(),
+    );
+    let hs256 = token(&header("HS256"), &claims, |message| {
+        hmac::sign(&public, message).as_ref().to_vec()
+    });
     for forged in [hs256, token(&header("none"), &claims, |_| Vec::new())] {
         assert!(!is_accepted(&forged, &rsa), "{forged}");
-        assert!(!is_accepted(&forged, &json!({"kid": "k", "kty": "oct", "k": MODULUS})), "{forged}");
+        assert!(
+            !is_accepted(&forged, &json!({"kid": "k", "kty": "oct", "k": MODULUS})),
+            "{forged}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Changes of resource files. The tests read the files again themselves, so that they need not wait.
+//! Changes of resource files. The tests read the files again themselves, so that they need not
+//! wait.
 
 use callboard_policy::access::{CalledOperation, CallerIdentity};
 use tempfile::TempDir;
@@ -38,7 +39,12 @@ impl ReloadScene {
             secrets: SecretsConfig::default(),
         };
         let live = LiveResources::new(source.load().unwrap());
-        Self { home, source, live, problems: NodeProblems::default() }
+        Self {
+            home,
+            source,
+            live,
+            problems: NodeProblems::default(),
+        }
     }
 
     fn write(&self, name: &str, text: &str) -> Arc<Resources> {
@@ -63,7 +69,16 @@ fn endpoint(name: &str, url: &str) -> String {
 }
 
 fn most(resources: &Resources) -> Option<u32> {
-    resources.executors.as_ref()?.policies.apps.others.as_ref()?.retry.as_ref()?.most
+    resources
+        .executors
+        .as_ref()?
+        .policies
+        .apps
+        .others
+        .as_ref()?
+        .retry
+        .as_ref()?
+        .most
 }
 
 #[test]
@@ -80,12 +95,30 @@ fn resources_are_added_changed_and_removed() {
 
 #[test]
 fn a_broken_file_keeps_its_old_content_and_other_files_change() {
-    let scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "2")), ("b.yaml", &endpoint("b", "http://one"))]);
-    for broken in ["kind: [", &resiliency("a", "lots"), "kind: Resiliency\nmetadata: {name: a}\nspec: 7"] {
-        std::fs::write(scene.home.path().join("b.yaml"), endpoint("b", &format!("http://{}", broken.len()))).unwrap();
+    let scene = ReloadScene::of(&[
+        ("a.yaml", &resiliency("a", "2")),
+        ("b.yaml", &endpoint("b", "http://one")),
+    ]);
+    for broken in [
+        "kind: [",
+        &resiliency("a", "lots"),
+        "kind: Resiliency\nmetadata: {name: a}\nspec: 7",
+    ] {
+        std::fs::write(
+            scene.home.path().join("b.yaml"),
+            endpoint("b", &format!("http://{}", broken.len())),
+        )
+        .unwrap();
         let now = scene.write("a.yaml", broken);
-        assert_eq!((most(&now), now.resiliencies.len()), (Some(2), 1), "{broken}");
-        assert_eq!(now.endpoint("b").unwrap().base_url, format!("http://{}", broken.len()));
+        assert_eq!(
+            (most(&now), now.resiliencies.len()),
+            (Some(2), 1),
+            "{broken}"
+        );
+        assert_eq!(
+            now.endpoint("b").unwrap().base_url,
+            format!("http://{}", broken.len())
+        );
     }
     // A new file that is broken has no old content.
     let now = scene.write("c.yaml", "kind: [");
@@ -103,12 +136,20 @@ fn a_renamed_file_that_breaks_keeps_its_old_content() {
 
 #[test]
 fn a_deleted_file_of_a_list_is_removed_and_the_others_change() {
-    let mut scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "2")), ("b.yaml", &endpoint("b", "http://one"))]);
-    scene.source.folders = ["a.yaml", "b.yaml"].map(|name| scene.home.path().join(name)).into();
+    let mut scene = ReloadScene::of(&[
+        ("a.yaml", &resiliency("a", "2")),
+        ("b.yaml", &endpoint("b", "http://one")),
+    ]);
+    scene.source.folders = ["a.yaml", "b.yaml"]
+        .map(|name| scene.home.path().join(name))
+        .into();
     std::fs::remove_file(scene.home.path().join("a.yaml")).unwrap();
     for url in ["http://two", "http://three"] {
         let now = scene.write("b.yaml", &endpoint("b", url));
-        assert_eq!((most(&now), &*now.endpoint("b").unwrap().base_url), (None, url));
+        assert_eq!(
+            (most(&now), &*now.endpoint("b").unwrap().base_url),
+            (None, url)
+        );
     }
 }
 
@@ -127,7 +168,10 @@ fn a_file_that_was_broken_at_the_start_is_listed_without_its_content() {
     let scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "s3cret"))]);
     scene.look();
     let listed = format!("{:?}", scene.problems.list());
-    assert!(listed.contains("a.yaml") && !listed.contains("s3cret"), "{listed}");
+    assert!(
+        listed.contains("a.yaml") && !listed.contains("s3cret"),
+        "{listed}"
+    );
     scene.write("a.yaml", &resiliency("a", "2"));
     assert!(scene.problems.list().is_empty());
 }
@@ -140,7 +184,11 @@ fn vault(secrets: &str, more: &str) -> String {
 }
 
 fn stores(resources: &Resources) -> Vec<(&str, bool)> {
-    resources.stores.iter().map(|store| (store.name.as_str(), store.encryption.is_some())).collect()
+    resources
+        .stores
+        .iter()
+        .map(|store| (store.name.as_str(), store.encryption.is_some()))
+        .collect()
 }
 
 #[test]
@@ -153,20 +201,34 @@ fn an_encrypted_store_keeps_its_keys_and_is_never_replaced_by_an_unencrypted_one
         "kind: Component\nmetadata: {{name: file}}\nspec:\n  type: secretstores.local.file\n  metadata:\n  - {{name: secretsFile, value: {}}}",
         file.display()
     );
-    let scene = ReloadScene::of(&[("secrets.yaml", &secrets), ("vault.yaml", &vault("file", ""))]);
+    let scene = ReloadScene::of(&[
+        ("secrets.yaml", &secrets),
+        ("vault.yaml", &vault("file", "")),
+    ]);
     let encrypted = [("vault", true)];
     assert_eq!(stores(&scene.live.now()), encrypted);
     // The store may change although its secrets are in another file.
     let prefixed = vault("file", "  - {name: keyPrefix, value: none}");
     assert_eq!(scene.write("vault.yaml", &prefixed).stores[0].prefix, "");
     std::fs::remove_file(&file).unwrap();
-    assert_eq!(stores(&scene.write("other.yaml", &endpoint("b", "http://one"))), encrypted);
+    assert_eq!(
+        stores(&scene.write("other.yaml", &endpoint("b", "http://one"))),
+        encrypted
+    );
     for broken in ["", "kind: [ state.", &vault("none", "")] {
         let now = scene.write("vault.yaml", broken);
-        assert_eq!((stores(&now), &*now.stores[0].prefix), (encrypted.to_vec(), ""), "{broken:?}");
+        assert_eq!(
+            (stores(&now), &*now.stores[0].prefix),
+            (encrypted.to_vec(), ""),
+            "{broken:?}"
+        );
     }
     assert_eq!(
-        stores(&ReloadScene::of(&[("vault.yaml", "kind: [ state.")]).live.now()),
+        stores(
+            &ReloadScene::of(&[("vault.yaml", "kind: [ state.")])
+                .live
+                .now()
+        ),
         [],
         "it may have been meant to be encrypted"
     );
@@ -183,24 +245,38 @@ fn changed_secrets_take_effect_without_a_change_of_the_resources() {
     );
     let scene = ReloadScene::of(&[("secrets.yaml", &store)]);
     let reference: document::SecretKeyRef = serde_yaml_ng::from_str("name: key").unwrap();
-    let secret = |now: Arc<Resources>| now.secrets.find(Some("file"), &reference, |_| None).unwrap();
+    let secret = |now: Arc<Resources>| {
+        now.secrets
+            .find(Some("file"), &reference, |_| None)
+            .unwrap()
+    };
     let state = || scene.source.state(&scene.live.now());
     let before = state();
     std::fs::write(&file, "{\"key\": \"newer\"}").unwrap();
     assert_ne!(state(), before, "the node looks at this file, too");
     assert_eq!(secret(scene.look()), "newer");
     std::fs::write(&file, "{").unwrap();
-    assert_eq!(secret(scene.look()), "newer", "a file that cannot be read changes nothing");
+    assert_eq!(
+        secret(scene.look()),
+        "newer",
+        "a file that cannot be read changes nothing"
+    );
 }
 
 #[test]
 fn a_new_store_that_is_broken_does_not_remove_the_default_store() {
     let scene = ReloadScene::of(&[]);
     assert_eq!(stores(&scene.live.now()), [("statestore", false)]);
-    assert_eq!(stores(&scene.write("vault.yaml", &vault("none", ""))), [("statestore", false)]);
+    assert_eq!(
+        stores(&scene.write("vault.yaml", &vault("none", ""))),
+        [("statestore", false)]
+    );
     std::fs::remove_file(scene.home.path().join("vault.yaml")).unwrap();
     let open = "kind: Component\nmetadata: {name: orders}\nspec: {type: state.redis}";
-    assert_eq!(stores(&scene.write("orders.yaml", open)), [("orders", false)]);
+    assert_eq!(
+        stores(&scene.write("orders.yaml", open)),
+        [("orders", false)]
+    );
 }
 
 #[test]
@@ -218,28 +294,63 @@ fn circuit_breakers_keep_their_state_if_no_policy_changes() {
 fn a_broken_configuration_does_not_remove_access_rules() {
     let scene = ReloadScene::of(&[]);
     let allows = |resources: &Resources| {
-        let caller = CallerIdentity { trust_domain: "public".into(), namespace: "default".into(), app_id: "x".into() };
-        let operation = CalledOperation::Http { path: "foo", verb: "GET" };
-        resources.configuration.access.as_ref().is_none_or(|list| list.allows(Some(&caller), operation))
+        let caller = CallerIdentity {
+            trust_domain: "public".into(),
+            namespace: "default".into(),
+            app_id: "x".into(),
+        };
+        let operation = CalledOperation::Http {
+            path: "foo",
+            verb: "GET",
+        };
+        resources
+            .configuration
+            .access
+            .as_ref()
+            .is_none_or(|list| list.allows(Some(&caller), operation))
     };
-    let text = |access: &str| format!("kind: Configuration\nmetadata: {{name: c}}\nspec: {{accessControl: {access}}}");
+    let text = |access: &str| {
+        format!("kind: Configuration\nmetadata: {{name: c}}\nspec: {{accessControl: {access}}}")
+    };
     assert!(allows(&scene.live.now()));
-    assert!(!allows(&scene.write("configuration", &text("{defaultAction: deny}"))));
+    assert!(!allows(
+        &scene.write("configuration", &text("{defaultAction: deny}"))
+    ));
     for broken in ["{policies: [{appId: x}]}", "7", "{"] {
-        assert!(!allows(&scene.write("configuration", &text(broken))), "{broken}");
+        assert!(
+            !allows(&scene.write("configuration", &text(broken))),
+            "{broken}"
+        );
     }
     std::fs::remove_file(scene.home.path().join("configuration")).unwrap();
-    assert!(!allows(&scene.look()), "a file that cannot be read keeps its old content, too");
-    assert!(allows(&scene.write("configuration", &text("{defaultAction: allow}"))));
+    assert!(
+        !allows(&scene.look()),
+        "a file that cannot be read keeps its old content, too"
+    );
+    assert!(allows(
+        &scene.write("configuration", &text("{defaultAction: allow}"))
+    ));
 }
 
 #[test]
 fn the_default_store_stays_beside_those_of_files_that_the_user_has_not_named() {
     let mut scene = ReloadScene::of(&[]);
-    let store = |name: &str| format!("kind: Component\nmetadata: {{name: {name}}}\nspec: {{type: state.redis}}");
-    assert!(scene.write("a.yaml", &store("orders")).store("statestore").is_none());
+    let store = |name: &str| {
+        format!("kind: Component\nmetadata: {{name: {name}}}\nspec: {{type: state.redis}}")
+    };
+    assert!(
+        scene
+            .write("a.yaml", &store("orders"))
+            .store("statestore")
+            .is_none()
+    );
     scene.source.default_store = true;
-    assert!(scene.write("a.yaml", &store("carts")).store("statestore").is_some());
+    assert!(
+        scene
+            .write("a.yaml", &store("carts"))
+            .store("statestore")
+            .is_some()
+    );
     assert_eq!(scene.write("a.yaml", &store("statestore")).stores.len(), 1);
 }
 
@@ -249,20 +360,34 @@ fn middleware_keeps_its_state_and_cannot_be_taken_from_its_pipeline() {
     let scene = ReloadScene::of(&[("limit.yaml", limit)]);
     let before = scene.live.now().middleware["limit"].clone();
     assert!(scene.live.with(ResourcePart::ApiPipeline).is_none());
-    let pipeline = "spec: {httpPipeline: {handlers: [{name: limit, type: middleware.http.ratelimit}]}}";
-    assert!(Arc::ptr_eq(&before, &scene.write("configuration", pipeline).middleware["limit"]));
+    let pipeline =
+        "spec: {httpPipeline: {handlers: [{name: limit, type: middleware.http.ratelimit}]}}";
+    assert!(Arc::ptr_eq(
+        &before,
+        &scene.write("configuration", pipeline).middleware["limit"]
+    ));
     for changed in ["kind: [", "# nothing", &format!("{limit}\nscopes: [other]")] {
         scene.write("limit.yaml", changed);
-        assert!(scene.live.with(ResourcePart::ApiPipeline).is_some(), "{changed}");
+        assert!(
+            scene.live.with(ResourcePart::ApiPipeline).is_some(),
+            "{changed}"
+        );
     }
 }
 
 #[test]
 fn rules_in_a_resource_folder_stop_a_node_whose_user_names_no_configuration() {
-    let rules = "kind: Configuration\nmetadata: {name: c}\nspec: {accessControl: {defaultAction: deny}}";
+    let rules =
+        "kind: Configuration\nmetadata: {name: c}\nspec: {accessControl: {defaultAction: deny}}";
     let mut scene = ReloadScene::of(&[("c.yaml", rules)]);
     scene.source.names_configuration = false;
-    assert!(matches!(scene.source.load(), Err(Error::WithoutEffect(_))) && scene.source.check().is_err());
-    scene.write("c.yaml", "kind: Configuration\nmetadata: {name: c}\nspec: {tracing: {samplingRate: '1'}}");
+    assert!(
+        matches!(scene.source.load(), Err(Error::WithoutEffect(_)))
+            && scene.source.check().is_err()
+    );
+    scene.write(
+        "c.yaml",
+        "kind: Configuration\nmetadata: {name: c}\nspec: {tracing: {samplingRate: '1'}}",
+    );
     assert!(scene.source.load().is_ok());
 }

@@ -11,7 +11,11 @@ fn at(text: &str) -> Timestamp {
 }
 
 fn micros(text: &str) -> i64 {
-    parse_interval(text).unwrap().after(Timestamp(0)).unwrap().as_micros()
+    parse_interval(text)
+        .unwrap()
+        .after(Timestamp(0))
+        .unwrap()
+        .as_micros()
 }
 
 #[test]
@@ -76,11 +80,19 @@ fn a_text_that_go_refuses_is_refused_with_the_same_error() {
         "1\u{b5}",
         &long,
     ] {
-        let Err(Error::Duration(shown)) = parse_go(text) else { panic!("{text} parses") };
+        let Err(Error::Duration(shown)) = parse_go(text) else {
+            panic!("{text} parses")
+        };
         assert!(text.starts_with(shown.trim_end_matches("...")));
     }
-    assert_eq!(parse_go("1d").unwrap_err().to_string(), "unsupported duration format: 1d");
-    assert_eq!(parse_go_duration("-1s").unwrap_err().to_string(), "unsupported duration format: -1s");
+    assert_eq!(
+        parse_go("1d").unwrap_err().to_string(),
+        "unsupported duration format: 1d"
+    );
+    assert_eq!(
+        parse_go_duration("-1s").unwrap_err().to_string(),
+        "unsupported duration format: -1s"
+    );
     assert_eq!(parse_go_duration("60m"), Ok(Duration::from_secs(3_600)));
 }
 
@@ -138,7 +150,11 @@ fn iso_durations_take_every_unit_fractions_and_lower_case() {
     ];
     for &(text, expected) in cases {
         assert_eq!(micros(text), expected, "{text}");
-        assert_eq!(parse_when(text).unwrap(), Some(DueTime::In(parse_interval(text).unwrap())), "{text}");
+        assert_eq!(
+            parse_when(text).unwrap(),
+            Some(DueTime::In(parse_interval(text).unwrap())),
+            "{text}"
+        );
     }
 }
 
@@ -174,14 +190,25 @@ fn an_invalid_iso_duration_is_refused() {
         if text == "PT" {
             continue;
         }
-        assert_eq!(parse_interval(text), Err(Error::Duration(text.to_owned())), "{text}");
-        assert_eq!(parse_when(text), Err(Error::Time(text.to_owned())), "{text}");
+        assert_eq!(
+            parse_interval(text),
+            Err(Error::Duration(text.to_owned())),
+            "{text}"
+        );
+        assert_eq!(
+            parse_when(text),
+            Err(Error::Time(text.to_owned())),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn periods_take_repetitions_before_iso_or_alone() {
-    let five = CalendarInterval { months: 0, nanos: 5_000_000_000 };
+    let five = CalendarInterval {
+        months: 0,
+        nanos: 5_000_000_000,
+    };
     let cases: &[(&str, CalendarInterval, Option<u64>)] = &[
         ("5s", five, None),
         ("PT5S", five, None),
@@ -194,7 +221,11 @@ fn periods_take_repetitions_before_iso_or_alone() {
         ("R18446744073709551615/PT5S", five, Some(u64::MAX)),
     ];
     for &(text, interval, repeats) in cases {
-        assert_eq!(parse_period(text), Ok(Some(RepeatPeriod { interval, repeats })), "{text}");
+        assert_eq!(
+            parse_period(text),
+            Ok(Some(RepeatPeriod { interval, repeats })),
+            "{text}"
+        );
     }
     assert_eq!(parse_period(""), Ok(None));
     for text in ["R0", "R0/", "R0/PT5S", "r000/PT5S"] {
@@ -213,7 +244,11 @@ fn periods_take_repetitions_before_iso_or_alone() {
         "R18446744073709551616/PT5S",
         "2552-01-01T00:00:00Z",
     ] {
-        assert_eq!(parse_period(text), Err(Error::Duration(text.to_owned())), "{text}");
+        assert_eq!(
+            parse_period(text),
+            Err(Error::Duration(text.to_owned())),
+            "{text}"
+        );
     }
 }
 
@@ -230,15 +265,34 @@ fn due_times_and_ttls_take_instants_but_no_repetitions() {
         ("0001-01-01T00:00:00Z", -62_135_596_800 * SEC),
     ];
     for &(text, expected) in cases {
-        assert_eq!(parse_when(text), Ok(Some(DueTime::At(Timestamp(expected)))), "{text}");
+        assert_eq!(
+            parse_when(text),
+            Ok(Some(DueTime::At(Timestamp(expected)))),
+            "{text}"
+        );
     }
     for text in ["R3", "R3/PT1S", "R0/PT1S"] {
         assert_eq!(parse_when(text), Err(Error::Repetitions), "{text}");
     }
-    for text in ["2552-01-01", "2552-01-01T00:00:00", "2552-13-01T00:00:00Z", "tomorrow", "R", "null", "1"] {
-        assert_eq!(parse_when(text), Err(Error::Time(text.to_owned())), "{text}");
+    for text in [
+        "2552-01-01",
+        "2552-01-01T00:00:00",
+        "2552-13-01T00:00:00Z",
+        "tomorrow",
+        "R",
+        "null",
+        "1",
+    ] {
+        assert_eq!(
+            parse_when(text),
+            Err(Error::Time(text.to_owned())),
+            "{text}"
+        );
     }
-    assert_eq!(parse_when("x").unwrap_err().to_string(), "unsupported time/duration format: x");
+    assert_eq!(
+        parse_when("x").unwrap_err().to_string(),
+        "unsupported time/duration format: x"
+    );
 }
 
 #[test]
@@ -251,14 +305,23 @@ fn months_keep_the_day_or_take_the_last_of_a_shorter_month() {
         ("2024-12-15T23:59:59.5Z", "P1MT0.5S", "2025-01-16T00:00:00Z"),
     ];
     for (base, interval, expected) in cases {
-        assert_eq!(parse_interval(interval).unwrap().after(at(base)), Some(at(expected)), "{base} + {interval}");
+        assert_eq!(
+            parse_interval(interval).unwrap().after(at(base)),
+            Some(at(expected)),
+            "{base} + {interval}"
+        );
     }
 }
 
 #[test]
 fn a_length_beyond_the_calendar_gives_no_instant() {
     let now = Timestamp::from_secs(1_700_000_000);
-    for text in ["P300000Y", "P4294967295M", "P99999999999999999W", "PT18446744073709551615H"] {
+    for text in [
+        "P300000Y",
+        "P4294967295M",
+        "P99999999999999999W",
+        "PT18446744073709551615H",
+    ] {
         assert_eq!(parse_interval(text).unwrap().after(now), None, "{text}");
     }
     assert_eq!(parse_interval("P1M").unwrap().after(Timestamp::MAX), None);
@@ -268,17 +331,28 @@ fn a_length_beyond_the_calendar_gives_no_instant() {
 
 #[test]
 fn an_interval_prints_as_go_unless_it_has_months() {
-    let cases =
-        [("PT1M", Some("1m0s")), ("P1D", Some("24h0m0s")), ("0.5s", Some("500ms")), ("P1M", None), ("-1s", None)];
+    let cases = [
+        ("PT1M", Some("1m0s")),
+        ("P1D", Some("24h0m0s")),
+        ("0.5s", Some("500ms")),
+        ("P1M", None),
+        ("-1s", None),
+    ];
     for (text, go) in cases {
-        assert_eq!(parse_interval(text).unwrap().go_text().as_deref(), go, "{text}");
+        assert_eq!(
+            parse_interval(text).unwrap().go_text().as_deref(),
+            go,
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn a_refused_text_is_repeated_only_in_part() {
     let text = "é".repeat(100);
-    let Err(Error::Time(shown)) = parse_when(&text) else { panic!() };
+    let Err(Error::Time(shown)) = parse_when(&text) else {
+        panic!()
+    };
     assert_eq!(shown, format!("{}...", "é".repeat(64)));
 }
 

@@ -11,12 +11,19 @@ use crate::target::TargetUrl;
 use crate::template::{MessageTemplate, TemplateSyntax};
 
 /// The parts that `Copy` or `Remove` names. `None`: the whole message.
-pub fn selected(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Vec<ChangedPart>> {
+pub fn selected(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<Vec<ChangedPart>> {
     let mut parts = Vec::new();
     for child in &element.children {
         let simple = match &*child.name {
             "Headers" | "QueryParams" | "FormParams" => {
-                parts.extend(named(element, child, compiler).into_iter().map(|(part, _)| part));
+                parts.extend(
+                    named(element, child, compiler)
+                        .into_iter()
+                        .map(|(part, _)| part),
+                );
                 continue;
             }
             "Payload" => ChangedPart::Payload,
@@ -30,16 +37,21 @@ pub fn selected(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Opti
                 continue;
             }
         };
-        // An empty element means `true`, except `Payload` in `Remove`: editors write this one everywhere.
+        // An empty element means `true`, except `Payload` in `Remove`: editors write this one
+        // everywhere.
         let is_chosen = match (&*element.name, &simple) {
             ("Remove", ChangedPart::Payload) => {
                 let (line, text) = (child.line, child.trimmed());
                 if !text.is_empty() && boolean(text).is_none() {
-                    compiler.problems.error(format!("line {line}: <Payload> must be true or false, not {text:?}"));
+                    compiler.problems.error(format!(
+                        "line {line}: <Payload> must be true or false, not {text:?}"
+                    ));
                 }
                 boolean(text) == Some(true)
             }
-            ("Copy", _) if child.trimmed().is_empty() => compiler.environment.choices.empty_copy_counts,
+            ("Copy", _) if child.trimmed().is_empty() => {
+                compiler.environment.choices.empty_copy_counts
+            }
             _ => boolean(child.trimmed()) != Some(false),
         };
         if is_chosen {
@@ -49,12 +61,17 @@ pub fn selected(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Opti
     (!element.children.is_empty()).then_some(parts)
 }
 
-/// Reports an element of a change that names no part. It is an error if the message would keep what the client has sent
-/// although the bundle removes or replaces it.
+/// Reports an element of a change that names no part. It is an error if the message would keep what
+/// the client has sent although the bundle removes or replaces it.
 fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut BundleCompiler<'_>) {
-    let text = format!("line {}: <{}> has no effect at this place in <{}>", unread.line, unread.name, change.name);
+    let text = format!(
+        "line {}: <{}> has no effect at this place in <{}>",
+        unread.line, unread.name, change.name
+    );
     let name = unread.name.to_ascii_lowercase();
-    let is_pair = ["header", "queryparam", "formparam"].iter().any(|kind| name.starts_with(*kind));
+    let is_pair = ["header", "queryparam", "formparam"]
+        .iter()
+        .any(|kind| name.starts_with(*kind));
     let is_empty = unread.is_blank() && unread.attributes.is_empty();
     let is_error = match &*change.name {
         // Editors write an empty `<Header/>`. But an empty `<headers/>` is meant to remove all.
@@ -69,20 +86,28 @@ fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut Bundle
     }
 }
 
-/// The parts that the children of `Headers`, `QueryParams` or `FormParams` name. Without children: one for all.
+/// The parts that the children of `Headers`, `QueryParams` or `FormParams` name. Without children:
+/// one for all.
 fn named<'a>(
     change: &XmlElement,
     list: &'a XmlElement,
     compiler: &mut BundleCompiler<'_>,
 ) -> Vec<(ChangedPart, &'a XmlElement)> {
-    for nameless in list.children.iter().filter(|child| child.attribute("name").is_none()) {
+    for nameless in list
+        .children
+        .iter()
+        .filter(|child| child.attribute("name").is_none())
+    {
         report_unread(change, nameless, compiler);
     }
     let part = |name: Option<&str>, compiler: &mut BundleCompiler<'_>| {
         let (name, nth) = match name.and_then(|name| Some((name, name.rsplit_once('.')?))) {
             Some((whole, (name, nth))) => match nth.parse::<usize>() {
                 Ok(0) => {
-                    compiler.problems.named("InvalidIndex", format!("line {}: {whole}: numbers begin at 1", list.line));
+                    compiler.problems.named(
+                        "InvalidIndex",
+                        format!("line {}: {whole}: numbers begin at 1", list.line),
+                    );
                     (Some(name), None)
                 }
                 Ok(nth) => (Some(name), Some(nth)),
@@ -93,21 +118,35 @@ fn named<'a>(
         match &*list.name {
             "QueryParams" => Some(ChangedPart::Query(name.map(str::to_owned), nth)),
             "FormParams" => Some(ChangedPart::Form(name.map(str::to_owned), nth)),
-            _ => match name.map(|name| HeaderName::from_bytes(name.as_bytes())).transpose() {
+            _ => match name
+                .map(|name| HeaderName::from_bytes(name.as_bytes()))
+                .transpose()
+            {
                 Ok(name) => Some(ChangedPart::Header(name, nth)),
                 Err(_) => {
                     let name = name.unwrap_or_default();
-                    compiler.problems.error(format!("line {}: {name:?} is no name of a header", list.line));
+                    compiler.problems.error(format!(
+                        "line {}: {name:?} is no name of a header",
+                        list.line
+                    ));
                     None
                 }
             },
         }
     };
     if list.children.is_empty() {
-        return part(None, compiler).into_iter().map(|part| (part, list)).collect();
+        return part(None, compiler)
+            .into_iter()
+            .map(|part| (part, list))
+            .collect();
     }
-    let children = list.children.iter().filter(|child| child.attribute("name").is_some());
-    children.filter_map(|child| Some((part(child.attribute("name"), compiler)?, child))).collect()
+    let children = list
+        .children
+        .iter()
+        .filter(|child| child.attribute("name").is_some());
+    children
+        .filter_map(|child| Some((part(child.attribute("name"), compiler)?, child)))
+        .collect()
 }
 
 /// The parts of `Set` or `Add` with their texts. Content types of payloads go to `types`.
@@ -128,14 +167,26 @@ pub fn written(
                 continue;
             }
             "Payload" => {
-                types.extend(child.attribute("contentType").map(|text| compiler.template(text)));
+                types.extend(
+                    child
+                        .attribute("contentType")
+                        .map(|text| compiler.template(text)),
+                );
                 if child.trimmed().is_empty() {
                     continue;
                 }
-                let mark = |name: &str, usual: &str| child.attribute(name).unwrap_or(usual).to_owned();
+                let mark =
+                    |name: &str, usual: &str| child.attribute(name).unwrap_or(usual).to_owned();
                 let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
-                let syntax = TemplateSyntax { prefix, suffix, is_url: false };
-                parts.push((ChangedPart::Payload, compiler.template_with(&child.text, &syntax)));
+                let syntax = TemplateSyntax {
+                    prefix,
+                    suffix,
+                    is_url: false,
+                };
+                parts.push((
+                    ChangedPart::Payload,
+                    compiler.template_with(&child.text, &syntax),
+                ));
                 continue;
             }
             "Verb" => ChangedPart::Verb,
@@ -155,26 +206,44 @@ pub fn written(
     parts
 }
 
-pub fn assignment(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<MessageChange> {
-    let Some(name) = element.text_of("Name").filter(|name| !name.contains(char::is_whitespace)) else {
+pub fn assignment(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<MessageChange> {
+    let Some(name) = element
+        .text_of("Name")
+        .filter(|name| !name.contains(char::is_whitespace))
+    else {
         let text = format!("line {}: an AssignVariable needs a Name", element.line);
         compiler.problems.named("InvalidVariableName", text);
         return None;
     };
     let variable = compiler.output(name);
     if name.ends_with("target.url") {
-        let texts = ["Value", "Template"].into_iter().filter_map(|child| element.text_of(child));
-        let urls = texts.filter(|text| TargetUrl::parse(text, true, None).is_ok()).map(str::to_owned);
+        let texts = ["Value", "Template"]
+            .into_iter()
+            .filter_map(|child| element.text_of(child));
+        let urls = texts
+            .filter(|text| TargetUrl::parse(text, true, None).is_ok())
+            .map(str::to_owned);
         compiler.names.own_urls.extend(urls);
     }
     let template = element.child("Template");
     let value = if let Some(url) = element.text_of("ResourceURL") {
         let path = url.replacen("://", "/", 1);
-        match compiler.files.files.get(&format!("resources/{path}")).cloned() {
+        match compiler
+            .files
+            .files
+            .get(&format!("resources/{path}"))
+            .cloned()
+        {
             // The file is no template: an OpenAPI file has paths such as `/pets/{id}`.
             Some(file) => AssignedValue::Text(String::from_utf8_lossy(&file).into_owned()),
             None => {
-                compiler.problems.error(format!("line {}: the bundle has no resource {url}", element.line));
+                compiler.problems.error(format!(
+                    "line {}: the bundle has no resource {url}",
+                    element.line
+                ));
                 return None;
             }
         }
@@ -184,7 +253,10 @@ pub fn assignment(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Op
     } else if let Some(template) = template.filter(|template| !template.trimmed().is_empty()) {
         AssignedValue::Template(compiler.template(template.trimmed()))
     } else if let Some(reference) = element.text_of("Ref") {
-        AssignedValue::Copy(compiler.variable(reference), element.text_of("Value").map(str::to_owned))
+        AssignedValue::Copy(
+            compiler.variable(reference),
+            element.text_of("Value").map(str::to_owned),
+        )
     } else if let Some(text) = element.child("Value") {
         AssignedValue::Text(text.trimmed().to_owned())
     } else if let Some(property) = element.text_of("PropertySetRef") {

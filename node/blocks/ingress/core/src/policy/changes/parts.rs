@@ -52,9 +52,12 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
             if !values.is_empty() {
                 to.headers.remove(name);
             }
-            to.headers.extend(values.into_iter().map(|value| (name.clone(), value)));
+            to.headers
+                .extend(values.into_iter().map(|value| (name.clone(), value)));
         }
-        ChangedPart::Query(None, _) => (to.query, to.own_query) = (from.query.clone(), from.own_query.clone()),
+        ChangedPart::Query(None, _) => {
+            (to.query, to.own_query) = (from.query.clone(), from.own_query.clone())
+        }
         ChangedPart::Query(Some(name), nth) => {
             for value in pick(pairs::values(&from.query, name).collect(), *nth) {
                 to.change_query(|query| pairs::add(query, name, &value));
@@ -66,10 +69,17 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
             }
         }
         ChangedPart::Form(Some(name), nth) => {
-            let values = pick(pairs::values(from.form().unwrap_or_default(), name).collect(), *nth);
+            let values = pick(
+                pairs::values(from.form().unwrap_or_default(), name).collect(),
+                *nth,
+            );
             // In one change, because each change copies the form.
             if !values.is_empty() {
-                to.change_form(|form| values.iter().for_each(|value| pairs::add(form, name, value)));
+                to.change_form(|form| {
+                    values
+                        .iter()
+                        .for_each(|value| pairs::add(form, name, value))
+                });
             }
         }
         ChangedPart::Payload => {
@@ -83,7 +93,9 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
         }
         ChangedPart::Version => from.version.clone_into(&mut to.version),
         ChangedPart::Verb if are_requests => from.verb.clone_into(&mut to.verb),
-        ChangedPart::Path if are_requests => (to.path, to.suffix) = (from.path.clone(), from.suffix.clone()),
+        ChangedPart::Path if are_requests => {
+            (to.path, to.suffix) = (from.path.clone(), from.suffix.clone())
+        }
         ChangedPart::Status if are_responses => to.status = from.status,
         ChangedPart::Reason if are_responses => from.reason.clone_into(&mut to.reason),
         ChangedPart::Verb | ChangedPart::Path | ChangedPart::Status | ChangedPart::Reason => {}
@@ -93,7 +105,10 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
 pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
     let Some(parts) = parts else {
         let HttpMessage { kind, status, .. } = *message;
-        *message = HttpMessage { status, ..HttpMessage::new(kind) };
+        *message = HttpMessage {
+            status,
+            ..HttpMessage::new(kind)
+        };
         return;
     };
     for part in parts {
@@ -103,17 +118,27 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
                 message.headers.remove(name);
             }
             ChangedPart::Header(Some(name), Some(nth)) => {
-                let kept = message.header_values(name).enumerate().filter(|(at, _)| at + 1 != *nth);
+                let kept = message
+                    .header_values(name)
+                    .enumerate()
+                    .filter(|(at, _)| at + 1 != *nth);
                 let kept: Vec<String> = kept.map(|(_, value)| value).collect();
                 message.headers.remove(name);
-                message.headers.extend(kept.iter().filter_map(|value| Some((name.clone(), header_value(value).ok()?))));
+                message.headers.extend(
+                    kept.iter()
+                        .filter_map(|value| Some((name.clone(), header_value(value).ok()?))),
+                );
             }
             ChangedPart::Query(None, _) => message.change_query(String::clear),
-            ChangedPart::Query(Some(name), nth) => message.change_query(|query| pairs::remove(query, name, *nth)),
+            ChangedPart::Query(Some(name), nth) => {
+                message.change_query(|query| pairs::remove(query, name, *nth))
+            }
             // A body that is no form has no parameters.
             ChangedPart::Form(..) if message.form().is_none() => {}
             ChangedPart::Form(None, _) => message.clear_content(),
-            ChangedPart::Form(Some(name), nth) => message.change_form(|form| pairs::remove(form, name, *nth)),
+            ChangedPart::Form(Some(name), nth) => {
+                message.change_form(|form| pairs::remove(form, name, *nth))
+            }
             ChangedPart::Payload => message.clear_content(),
             ChangedPart::Verb => message.verb.clear(),
             ChangedPart::Version => "1.1".clone_into(&mut message.version),
@@ -128,7 +153,12 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
 }
 
 /// Parts that a message of this kind does not have are left out.
-pub fn write(message: &mut HttpMessage, part: &ChangedPart, text: String, adds: bool) -> Result<(), InvalidHeader> {
+pub fn write(
+    message: &mut HttpMessage,
+    part: &ChangedPart,
+    text: String,
+    adds: bool,
+) -> Result<(), InvalidHeader> {
     let is_request = message.kind == MessageKind::Request;
     let write = if adds { pairs::add } else { pairs::set };
     match part {
@@ -138,16 +168,23 @@ pub fn write(message: &mut HttpMessage, part: &ChangedPart, text: String, adds: 
         ChangedPart::Header(Some(name), _) => {
             message.headers.insert(name.clone(), header_value(&text)?);
         }
-        ChangedPart::Query(Some(name), _) => message.change_query(|query| write(query, name, &text)),
+        ChangedPart::Query(Some(name), _) => {
+            message.change_query(|query| write(query, name, &text))
+        }
         ChangedPart::Form(Some(name), _) => message.change_form(|form| write(form, name, &text)),
-        ChangedPart::Header(None, _) | ChangedPart::Query(None, _) | ChangedPart::Form(None, _) => {}
+        ChangedPart::Header(None, _) | ChangedPart::Query(None, _) | ChangedPart::Form(None, _) => {
+        }
         ChangedPart::Payload => message.set_content(text),
         ChangedPart::Verb if is_request => message.verb = text,
         ChangedPart::Path if is_request => message.set_path(text),
         ChangedPart::Version => message.version = text,
         ChangedPart::Status if !is_request => {
-            message.status =
-                text.trim().parse().ok().and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(message.status);
+            message.status = text
+                .trim()
+                .parse()
+                .ok()
+                .and_then(|code| StatusCode::from_u16(code).ok())
+                .unwrap_or(message.status);
         }
         ChangedPart::Reason if !is_request => message.reason = text,
         ChangedPart::Verb | ChangedPart::Path | ChangedPart::Status | ChangedPart::Reason => {}

@@ -12,53 +12,94 @@ use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
 /// Elements that editors write, and that have no effect at the vendor either.
-const WITHOUT_EFFECT: [&str; 5] = ["DisplayName", "Description", "Properties", "FaultRules", "CustomClaims"];
+const WITHOUT_EFFECT: [&str; 5] = [
+    "DisplayName",
+    "Description",
+    "Properties",
+    "FaultRules",
+    "CustomClaims",
+];
 
-/// Refuses the children that have content and are not read. The names in a list have spaces between them. Only the
-/// first child with a name of `once` is read.
-pub(super) fn refuse_others(element: &XmlElement, once: &str, many: &str, compiler: &mut BundleCompiler<'_>) {
+/// Refuses the children that have content and are not read. The names in a list have spaces between
+/// them. Only the first child with a name of `once` is read.
+pub(super) fn refuse_others(
+    element: &XmlElement,
+    once: &str,
+    many: &str,
+    compiler: &mut BundleCompiler<'_>,
+) {
     for child in &element.children {
         let XmlElement { line, name, .. } = child;
         let is_in = |list: &str| list.split_whitespace().any(|known| known == name);
-        let is_first = element.child(name).is_some_and(|first| std::ptr::eq(first, child));
+        let is_first = element
+            .child(name)
+            .is_some_and(|first| std::ptr::eq(first, child));
         let is_read = is_in(many) || (is_in(once) && is_first);
         let is_empty = child.is_blank() && child.attributes.is_empty();
         if !is_read && !is_empty && !WITHOUT_EFFECT.contains(&name.as_str()) {
             let which = if is_in(once) { "a second " } else { "" };
-            compiler.problems.error(format!("line {line}: {which}<{name}> has no effect in <{}>", element.name));
+            compiler.problems.error(format!(
+                "line {line}: {which}<{name}> has no effect in <{}>",
+                element.name
+            ));
         }
     }
 }
 
 /// A child with a text or a `ref`. `None`: there is no such child, or it has neither.
-pub(super) fn given(element: &XmlElement, name: &str, compiler: &mut BundleCompiler<'_>) -> Option<GivenText> {
-    let child = element.child(name).filter(|child| !child.trimmed().is_empty() || reference(child).is_some())?;
+pub(super) fn given(
+    element: &XmlElement,
+    name: &str,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<GivenText> {
+    let child = element
+        .child(name)
+        .filter(|child| !child.trimmed().is_empty() || reference(child).is_some())?;
     Some(GivenText::parse(child, compiler))
 }
 
-/// The highest value that a child allows. There is no limit without the child, or with a negative number.
-pub(super) fn limit_of(element: &XmlElement, name: &str, compiler: &mut BundleCompiler<'_>) -> usize {
+/// The highest value that a child allows. There is no limit without the child, or with a negative
+/// number.
+pub(super) fn limit_of(
+    element: &XmlElement,
+    name: &str,
+    compiler: &mut BundleCompiler<'_>,
+) -> usize {
     let number = element.text_of(name).unwrap_or("-1").parse::<i64>();
     if number.is_err() {
-        compiler.problems.error(format!("line {}: <{name}> must be a number", element.line));
+        compiler
+            .problems
+            .error(format!("line {}: <{name}> must be a number", element.line));
     }
-    number.ok().and_then(|number| usize::try_from(number).ok()).unwrap_or(usize::MAX)
+    number
+        .ok()
+        .and_then(|number| usize::try_from(number).ok())
+        .unwrap_or(usize::MAX)
 }
 
 pub(super) fn reference(element: &XmlElement) -> Option<&str> {
     element.attribute("ref").filter(|name| !name.is_empty())
 }
 
-/// The variable that has a secret. A bundle may not have the secret itself. `None`: this is reported.
-pub(super) fn secret_variable(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<VariableId> {
+/// The variable that has a secret. A bundle may not have the secret itself. `None`: this is
+/// reported.
+pub(super) fn secret_variable(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<VariableId> {
     let XmlElement { line, name, .. } = element;
     if !element.trimmed().is_empty() {
-        let text = format!("line {line}: <{name}> may not have the secret itself; name a variable with `ref`");
+        let text = format!(
+            "line {line}: <{name}> may not have the secret itself; name a variable with `ref`"
+        );
         compiler.problems.named("InvalidSecretInConfig", text);
         return None;
     }
     let Some(variable) = reference(element) else {
-        compiler.problems.named("EmptyElementForKeyConfiguration", format!("line {line}: <{name}> needs a `ref`"));
+        compiler.problems.named(
+            "EmptyElementForKeyConfiguration",
+            format!("line {line}: <{name}> needs a `ref`"),
+        );
         return None;
     };
     Some(compiler.variable(variable))
@@ -77,9 +118,16 @@ pub(super) fn source_message<'a>(
             let text = format!("Variable {name} does not resolve to a Message");
             return FlowFault::of_step(kind, "NonMessageVariable", text);
         }
-        let unavailable =
-            if kind.ends_with("threatprotection") { "SourceUnavailable" } else { "SourceMessageNotAvailable" };
-        FlowFault::of_step(kind, unavailable, format!("{name} message is not available for {step}"))
+        let unavailable = if kind.ends_with("threatprotection") {
+            "SourceUnavailable"
+        } else {
+            "SourceMessageNotAvailable"
+        };
+        FlowFault::of_step(
+            kind,
+            unavailable,
+            format!("{name} message is not available for {step}"),
+        )
     })
 }
 
@@ -95,7 +143,12 @@ pub(super) enum ByteSpelling {
 impl ByteSpelling {
     /// `usual` counts without the attribute. An unknown value is reported.
     pub(super) fn of(element: &XmlElement, usual: Self, compiler: &mut BundleCompiler<'_>) -> Self {
-        match &*element.attribute("encoding").unwrap_or_default().to_ascii_lowercase().replace('-', "") {
+        match &*element
+            .attribute("encoding")
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+            .replace('-', "")
+        {
             "" => usual,
             "utf8" => Self::Utf8,
             "hex" | "base16" => Self::Hex,
@@ -115,7 +168,11 @@ impl ByteSpelling {
             Self::Utf8 => Some(text.as_bytes().to_vec()),
             Self::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok(),
             Self::Base64 | Self::Base64Url => {
-                let standard = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
+                let standard = text
+                    .trim()
+                    .trim_end_matches('=')
+                    .replace('-', "+")
+                    .replace('_', "/");
                 BASE64_STANDARD_NO_PAD.decode(standard).ok()
             }
         }

@@ -4,7 +4,9 @@ use callboard_jwt::TokenFields;
 use chrono::{DateTime, NaiveDateTime};
 use serde_json::Value;
 
-use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list, milliseconds};
+use super::claims::{
+    GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list, milliseconds,
+};
 use super::elements::{given, refuse_others};
 use super::jwt_error::JwtError;
 use crate::bundle::XmlElement;
@@ -14,8 +16,9 @@ use crate::policy::GivenText;
 use crate::variable::context::uuid;
 use crate::variable::{FlowState, VariableId};
 
-const ELEMENTS: &str = "Type Algorithm SecretKey PrivateKey Subject Issuer Audience Id ExpiresIn NotBefore \
-    AdditionalClaims AdditionalHeaders CriticalHeaders OutputVariable IgnoreUnresolvedVariables";
+const ELEMENTS: &str = "Type Algorithm SecretKey PrivateKey Subject Issuer Audience Id ExpiresIn \
+                        NotBefore AdditionalClaims AdditionalHeaders CriticalHeaders \
+                        OutputVariable IgnoreUnresolvedVariables";
 
 #[derive(Debug, Clone)]
 pub struct GenerateJwt {
@@ -47,7 +50,10 @@ impl GenerateJwt {
         };
         refuse_others(element, ELEMENTS, "", compiler);
         let key = key_element(element, algorithm, "PrivateKey", compiler)?;
-        if let Some(text) = element.text_of("NotBefore").filter(|text| moment(text, 0).is_none()) {
+        if let Some(text) = element
+            .text_of("NotBefore")
+            .filter(|text| moment(text, 0).is_none())
+        {
             let text = format!("line {}: <NotBefore> cannot be {text:?}", element.line);
             compiler.problems.named("InvalidTimeFormat", text);
         }
@@ -74,7 +80,12 @@ impl GenerateJwt {
 
     pub fn run(&self, state: &mut FlowState) -> Result<(), FlowFault> {
         let key = self.key.read(&self.step, state)?;
-        let token = callboard_jwt::sign(self.algorithm, &key, self.header(state)?, &self.payload(state)?);
+        let token = callboard_jwt::sign(
+            self.algorithm,
+            &key,
+            self.header(state)?,
+            &self.payload(state)?,
+        );
         let token = token.map_err(|error| self.step.fault(error.into()))?;
         state.hide(&token);
         state.set(self.output, token);
@@ -96,41 +107,91 @@ impl GenerateJwt {
 
     fn payload(&self, state: &FlowState) -> Result<TokenFields, FlowFault> {
         let (step, now) = (&self.step, state.clock.now());
-        let audience = |text: String| if text.contains(',') { list(&text).collect() } else { Value::from(text) };
+        let audience = |text: String| {
+            if text.contains(',') {
+                list(&text).collect()
+            } else {
+                Value::from(text)
+            }
+        };
         let seconds = |time: i64| Value::from(time.div_euclid(1_000));
-        let lifetime = self.expires_in.as_ref().map(|given| step.duration(given, state)).transpose()?;
+        let lifetime = self
+            .expires_in
+            .as_ref()
+            .map(|given| step.duration(given, state))
+            .transpose()?;
         let begin = self.text(self.not_before.as_ref(), state)?;
-        let begin = begin.map(|text| moment(&text, now).ok_or(JwtError::InvalidConfiguration)).transpose();
-        let id = self.text(self.id.as_ref(), state)?.or_else(|| self.id.as_ref().map(|_| uuid(&*state.clock)));
+        let begin = begin
+            .map(|text| moment(&text, now).ok_or(JwtError::InvalidConfiguration))
+            .transpose();
+        let id = self
+            .text(self.id.as_ref(), state)?
+            .or_else(|| self.id.as_ref().map(|_| uuid(&*state.clock)));
         let registered = [
-            ("sub", self.text(self.subject.as_ref(), state)?.map(Value::from)),
-            ("iss", self.text(self.issuer.as_ref(), state)?.map(Value::from)),
-            ("aud", self.text(self.audience.as_ref(), state)?.map(audience)),
+            (
+                "sub",
+                self.text(self.subject.as_ref(), state)?.map(Value::from),
+            ),
+            (
+                "iss",
+                self.text(self.issuer.as_ref(), state)?.map(Value::from),
+            ),
+            (
+                "aud",
+                self.text(self.audience.as_ref(), state)?.map(audience),
+            ),
             ("iat", Some(seconds(now))),
-            ("nbf", begin.map_err(|error| step.fault(error))?.map(seconds)),
-            ("exp", lifetime.map(|lifetime| seconds(now.saturating_add(lifetime)))),
+            (
+                "nbf",
+                begin.map_err(|error| step.fault(error))?.map(seconds),
+            ),
+            (
+                "exp",
+                lifetime.map(|lifetime| seconds(now.saturating_add(lifetime))),
+            ),
             ("jti", id.map(Value::from)),
         ];
         let mut claims = self.claims.read(step, state)?;
-        claims.extend(registered.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        claims.extend(
+            registered
+                .into_iter()
+                .filter_map(|(name, value)| Some((name.to_owned(), value?))),
+        );
         Ok(claims)
     }
 
     /// `None`: there is no such element, or its value is empty.
-    fn text(&self, given: Option<&GivenText>, state: &FlowState) -> Result<Option<String>, FlowFault> {
-        Ok(given.map(|given| self.step.read(given, state)).transpose()?.filter(|text| !text.is_empty()))
+    fn text(
+        &self,
+        given: Option<&GivenText>,
+        state: &FlowState,
+    ) -> Result<Option<String>, FlowFault> {
+        Ok(given
+            .map(|given| self.step.read(given, state))
+            .transpose()?
+            .filter(|text| !text.is_empty()))
     }
 }
 
-/// Reads a time after `now`, or a date in one of the vendor's forms. Times are in milliseconds since 1970.
+/// Reads a time after `now`, or a date in one of the vendor's forms. Times are in milliseconds
+/// since 1970.
 fn moment(text: &str, now: i64) -> Option<i64> {
     let text = text.trim();
     let with_zone = DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S%.f%z")
         .or_else(|_| DateTime::parse_from_rfc3339(text))
         .or_else(|_| DateTime::parse_from_rfc2822(text))
         // RFC 850 differs from RFC 2822 by its long weekday and its hyphens.
-        .or_else(|_| DateTime::parse_from_rfc2822(&text.rsplit(", ").next().unwrap_or(text).replacen('-', " ", 2)));
+        .or_else(|_| {
+            DateTime::parse_from_rfc2822(
+                &text
+                    .rsplit(", ")
+                    .next()
+                    .unwrap_or(text)
+                    .replacen('-', " ", 2),
+            )
+        });
     let of_c = || NaiveDateTime::parse_from_str(text, "%a %b %e %H:%M:%S %Y").ok();
     let date = with_zone.ok().map(|date| date.timestamp_millis());
-    date.or_else(|| Some(of_c()?.and_utc().timestamp_millis())).or_else(|| now.checked_add(milliseconds(text)?))
+    date.or_else(|| Some(of_c()?.and_utc().timestamp_millis()))
+        .or_else(|| now.checked_add(milliseconds(text)?))
 }

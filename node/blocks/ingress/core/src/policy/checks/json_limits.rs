@@ -1,4 +1,5 @@
-//! `JSONThreatProtection`: limits the structure of a JSON body. The body is read once, and no tree is built.
+//! `JSONThreatProtection`: limits the structure of a JSON body. The body is read once, and no tree
+//! is built.
 
 use std::cell::Cell;
 use std::fmt;
@@ -12,8 +13,8 @@ use crate::fault::FlowFault;
 use crate::variable::{FlowState, VariableId};
 
 const KIND: &str = "jsonthreatprotection";
-const ELEMENTS: &str =
-    "Source ArrayElementCount ContainerDepth ObjectEntryCount ObjectEntryNameLength StringValueLength";
+const ELEMENTS: &str = "Source ArrayElementCount ContainerDepth ObjectEntryCount \
+                        ObjectEntryNameLength StringValueLength";
 
 /// The highest value that is allowed, and its name in a fault.
 type JsonLimit = (usize, &'static str);
@@ -47,17 +48,30 @@ impl JsonLimits {
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
         let is_json = message.content_type().to_ascii_lowercase().contains("json");
-        let Some(text) = message.text().filter(|text| is_json && !text.is_empty()) else { return Ok(()) };
+        let Some(text) = message.text().filter(|text| is_json && !text.is_empty()) else {
+            return Ok(());
+        };
         let (exceeded, mut reader) = (Cell::new(None), serde_json::Deserializer::from_str(&text));
-        let top = LimitedJson { limits: self, depth: 0, length: self.text_length, exceeded: &exceeded };
-        top.deserialize(&mut reader).and_then(|()| reader.end()).map_err(|error| {
-            let reason = match exceeded.get() {
-                Some(what) => format!("JSONThreatProtection[{step}]: Exceeded {what} at line {}", error.line()),
-                None => error.to_string(),
-            };
-            let text = format!("JSONThreatProtection[{step}]: Execution failed. reason: {reason}");
-            FlowFault::of_step(KIND, "ExecutionFailed", text)
-        })
+        let top = LimitedJson {
+            limits: self,
+            depth: 0,
+            length: self.text_length,
+            exceeded: &exceeded,
+        };
+        top.deserialize(&mut reader)
+            .and_then(|()| reader.end())
+            .map_err(|error| {
+                let reason = match exceeded.get() {
+                    Some(what) => format!(
+                        "JSONThreatProtection[{step}]: Exceeded {what} at line {}",
+                        error.line()
+                    ),
+                    None => error.to_string(),
+                };
+                let text =
+                    format!("JSONThreatProtection[{step}]: Execution failed. reason: {reason}");
+                FlowFault::of_step(KIND, "ExecutionFailed", text)
+            })
     }
 }
 
@@ -84,7 +98,10 @@ impl LimitedJson<'_> {
     /// The reader for the values in an array or an object.
     fn inner<E: de::Error>(self) -> Result<Self, E> {
         self.check::<E>(self.depth + 1, self.limits.depth)?;
-        Ok(Self { depth: self.depth + 1, ..self })
+        Ok(Self {
+            depth: self.depth + 1,
+            ..self
+        })
     }
 }
 
@@ -138,7 +155,13 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         let (inner, mut count) = (self.inner::<A::Error>()?, 0);
-        while entries.next_key_seed(Self { length: self.limits.name_length, ..inner })?.is_some() {
+        while entries
+            .next_key_seed(Self {
+                length: self.limits.name_length,
+                ..inner
+            })?
+            .is_some()
+        {
             count += 1;
             self.check::<A::Error>(count, self.limits.entries)?;
             entries.next_value_seed(inner)?;

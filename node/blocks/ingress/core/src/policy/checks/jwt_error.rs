@@ -2,7 +2,8 @@
 
 use callboard_jwt::TokenError;
 
-/// Why a token is not made or not accepted. The name of a variant is the vendor's name of the fault.
+/// Why a token is not made or not accepted. The name of a variant is the vendor's name of the
+/// fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     #[error("Failed to Decode Token")]
@@ -52,7 +53,9 @@ pub enum JwtError {
 impl From<TokenError> for JwtError {
     fn from(error: TokenError) -> Self {
         match error {
-            TokenError::Structure | TokenError::Encoding | TokenError::ContentType(_) => Self::FailedToDecode,
+            TokenError::Structure | TokenError::Encoding | TokenError::ContentType(_) => {
+                Self::FailedToDecode
+            }
             TokenError::Header(_) | TokenError::Claims(_) => Self::InvalidJsonFormat,
             TokenError::NoAlgorithm => Self::NoAlgorithmFoundInHeader,
             TokenError::OtherAlgorithm { .. } => Self::AlgorithmMismatch,

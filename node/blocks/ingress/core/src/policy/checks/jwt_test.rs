@@ -15,9 +15,11 @@ use crate::testing::{TestBundle, TestIngress, usual_answer};
 /// The time of the test clock, in seconds.
 const NOW: i64 = 1_494_390_266;
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-const WITH_SECRET: &str = "<Algorithm>HS256</Algorithm><SecretKey><Value ref='propertyset.k.secret'/></SecretKey>";
+const WITH_SECRET: &str =
+    "<Algorithm>HS256</Algorithm><SecretKey><Value ref='propertyset.k.secret'/></SecretKey>";
 // Python has made this token. OpenSSL has made the keys, only for these tests.
-const OF_PYTHON: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.oXgO8QuXJbN8wPn7kSrx5AOcdGI8kDZGnGeb3CZe5bM";
+const OF_PYTHON: &str =
+    "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.oXgO8QuXJbN8wPn7kSrx5AOcdGI8kDZGnGeb3CZe5bM";
 const RSA_PRIVATE: &str = "\
 -----BEGIN PRIVATE KEY-----
 MIIEvgIBADANBgkqhkiG9w0BAQEFAASCBKgwggSkAgEAAoIBAQDYqkNdCK/CHnya
@@ -85,12 +87,21 @@ fn verifying(elements: &str) -> TestBundle {
 }
 
 fn signed(algorithm: &str, key: &str, header: &Value, claims: &Value) -> String {
-    callboard_jwt::sign(algorithm, key.as_bytes(), header.as_object().unwrap().clone(), claims.as_object().unwrap())
-        .unwrap()
+    callboard_jwt::sign(
+        algorithm,
+        key.as_bytes(),
+        header.as_object().unwrap().clone(),
+        claims.as_object().unwrap(),
+    )
+    .unwrap()
 }
 
 fn shown(ingress: &TestIngress, proxy: &Arc<CompiledProxy>, token: &str) -> String {
-    outcome(&ingress.get(proxy, "/p", &[("authorization", format!("Bearer {token}").as_str())]))
+    outcome(&ingress.get(
+        proxy,
+        "/p",
+        &[("authorization", format!("Bearer {token}").as_str())],
+    ))
 }
 
 #[test]
@@ -102,16 +113,32 @@ fn keys_are_read_as_openssl_writes_them() {
         ("HS256", SECRET, SECRET),
     ];
     for (algorithm, private, public) in pairs {
-        let text = signed(algorithm, &private.replace('\n', "\\n"), &json!({}), &json!({"sub": "ann"}));
-        let verify =
-            |text: &str| SignedToken::parse(text).unwrap().verify(algorithm, public.as_bytes()).map_err(JwtError::from);
+        let text = signed(
+            algorithm,
+            &private.replace('\n', "\\n"),
+            &json!({}),
+            &json!({"sub": "ann"}),
+        );
+        let verify = |text: &str| {
+            SignedToken::parse(text)
+                .unwrap()
+                .verify(algorithm, public.as_bytes())
+                .map_err(JwtError::from)
+        };
         assert_eq!(verify(&text), Ok(()), "{algorithm}");
         let parts: Vec<&str> = text.split('.').collect();
-        assert_eq!(verify(&[parts[0], "e30", parts[2]].join(".")), Err(JwtError::InvalidToken), "{algorithm}");
+        assert_eq!(
+            verify(&[parts[0], "e30", parts[2]].join(".")),
+            Err(JwtError::InvalidToken),
+            "{algorithm}"
+        );
     }
     let token = SignedToken::parse(OF_PYTHON).unwrap();
     assert_eq!(token.verify("HS256", SECRET.as_bytes()), Ok(()));
-    assert_eq!(token.verify("HS256", b"short").map_err(JwtError::from), Err(JwtError::InsufficientKeyLength));
+    assert_eq!(
+        token.verify("HS256", b"short").map_err(JwtError::from),
+        Err(JwtError::InsufficientKeyLength)
+    );
 }
 
 #[test]
@@ -119,23 +146,40 @@ fn a_token_cannot_choose_its_algorithm() {
     let part = |text: &str| BASE64_URL_SAFE_NO_PAD.encode(text);
     let message = format!("{}.e30", part(r#"{"alg":"HS256"}"#));
     let public = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, RSA_PUBLIC.as_bytes());
-    let forged = format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&public, message.as_bytes())));
-    let proxy = verifying("<Algorithm>RS256</Algorithm><PublicKey><Value ref='propertyset.k.public'/></PublicKey>");
+    let forged = format!(
+        "{message}.{}",
+        BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&public, message.as_bytes()))
+    );
+    let proxy = verifying(
+        "<Algorithm>RS256</Algorithm><PublicKey><Value ref='propertyset.k.public'/></PublicKey>",
+    );
     let (ingress, proxy) = (TestIngress::default(), proxy.compile());
     let good = signed("RS256", RSA_PRIVATE, &json!({}), &json!({}));
     for (token, expected) in [
         (good.clone(), "200"),
         (forged.clone(), "401 AlgorithmMismatch"),
-        (format!("{}.e30.", part(r#"{"alg":"none"}"#)), "401 AlgorithmMismatch"),
-        (signed("PS256", RSA_PRIVATE, &json!({}), &json!({})), "401 AlgorithmMismatch"),
-        (signed("RS256", RSA_PRIVATE, &json!({"crit": ["b64"]}), &json!({})), "401 UnhandledCriticalHeader"),
+        (
+            format!("{}.e30.", part(r#"{"alg":"none"}"#)),
+            "401 AlgorithmMismatch",
+        ),
+        (
+            signed("PS256", RSA_PRIVATE, &json!({}), &json!({})),
+            "401 AlgorithmMismatch",
+        ),
+        (
+            signed("RS256", RSA_PRIVATE, &json!({"crit": ["b64"]}), &json!({})),
+            "401 UnhandledCriticalHeader",
+        ),
         ("e30.e30.".to_owned(), "401 NoAlgorithmFoundInHeader"),
         (format!("{good}, Bearer other"), "401 InvalidToken"),
         ("word".to_owned(), "401 InvalidToken"),
     ] {
         assert_eq!(shown(&ingress, &proxy, &token), expected, "{token}");
     }
-    assert_eq!(outcome(&ingress.get(&proxy, "/p", &[])), "401 FailedToResolveVariable");
+    assert_eq!(
+        outcome(&ingress.get(&proxy, "/p", &[])),
+        "401 FailedToResolveVariable"
+    );
     let mistaken = verifying(&WITH_SECRET.replace("k.secret", "k.public")).compile();
     assert_eq!(shown(&ingress, &mistaken, &forged), "401 WrongKeyType");
 }
@@ -162,19 +206,25 @@ fn a_token_needs_its_time_and_its_claims() {
         let mut claims = json!({"iss": "us", "aud": "shop", "sub": "ann", "level": 3, "iat": NOW, "exp": NOW + 60});
         claims[claim] = value;
         let token = signed("HS256", SECRET, &json!({}), &claims);
-        assert_eq!(shown(&TestIngress::default(), &proxy, &token), expected, "{claims}");
+        assert_eq!(
+            shown(&TestIngress::default(), &proxy, &token),
+            expected,
+            "{claims}"
+        );
     }
 }
 
 #[test]
 fn a_generated_token_becomes_variables_and_stays_out_of_traces() {
     let generate = format!(
-        "<GenerateJWT name='G'>{WITH_SECRET}<Subject ref='request.queryparam.u'/><Audience>a, b</Audience><Id/>\
-         <ExpiresIn>90m</ExpiresIn><NotBefore>Wed, 10 May 2017 04:00:00 GMT</NotBefore><AdditionalClaims>\
-         <Claim name='n' type='number' array='true'>1,2</Claim><Claim name='issuer'>x</Claim></AdditionalClaims>\
-         </GenerateJWT>"
+        "<GenerateJWT name='G'>{WITH_SECRET}<Subject ref='request.queryparam.u'/><Audience>a, \
+         b</Audience><Id/><ExpiresIn>90m</ExpiresIn><NotBefore>Wed, 10 May 2017 04:00:00 \
+         GMT</NotBefore><AdditionalClaims><Claim name='n' type='number' \
+         array='true'>1,2</Claim><Claim name='issuer'>x</Claim></AdditionalClaims></GenerateJWT>"
     );
-    let verify = format!("<VerifyJWT name='V'>{WITH_SECRET}<Source>jwt.G.generated_jwt</Source></VerifyJWT>");
+    let verify = format!(
+        "<VerifyJWT name='V'>{WITH_SECRET}<Source>jwt.G.generated_jwt</Source></VerifyJWT>"
+    );
     let expected = [
         ("jwt.V.valid", "true"),
         ("jwt.V.claim.subject", "ann"),
@@ -186,16 +236,24 @@ fn a_generated_token_becomes_variables_and_stays_out_of_traces() {
         ("jwt.V.time_remaining_formatted", "01:30:00.000"),
         ("JWT.failed", "false"),
     ];
-    let proxy = bundle(&[&generate, &verify]).dump(&expected.map(|(name, _)| name)).compile();
+    let proxy = bundle(&[&generate, &verify])
+        .dump(&expected.map(|(name, _)| name))
+        .compile();
     let ingress = TestIngress::default();
     let answer = ingress.get(&proxy, "/p?u=ann", &[]);
     for (at, (name, value)) in expected.into_iter().enumerate() {
-        let found = answer.headers.get(format!("d-{at}")).map_or("", |found| found.to_str().unwrap());
+        let found = answer
+            .headers
+            .get(format!("d-{at}"))
+            .map_or("", |found| found.to_str().unwrap());
         assert_eq!(found, value, "{name}");
     }
     let trace = format!("{:?}", ingress.trace(&proxy, "/p?u=ann", &[]));
     assert!(!trace.contains(SECRET) && !trace.contains("eyJ"), "{trace}");
-    assert_eq!(outcome(&ingress.get(&proxy, "/p", &[])), "401 FailedToResolveVariable");
+    assert_eq!(
+        outcome(&ingress.get(&proxy, "/p", &[])),
+        "401 FailedToResolveVariable"
+    );
 }
 
 fn curve_key(id: &str) -> Value {
@@ -211,8 +269,13 @@ fn a_token_needs_a_key_id_only_if_the_set_has_several_keys() {
     let keys = ["a", "b"].map(curve_key);
     for (count, expected) in [(1, "200"), (2, "401 KeyIdMissing")] {
         let set = json!({"keys": keys[..count]});
-        let proxy = verifying(&format!("<Algorithm>ES256</Algorithm><PublicKey><JWKS>{set}</JWKS></PublicKey>"));
-        assert_eq!(shown(&TestIngress::default(), &proxy.compile(), &token), expected);
+        let proxy = verifying(&format!(
+            "<Algorithm>ES256</Algorithm><PublicKey><JWKS>{set}</JWKS></PublicKey>"
+        ));
+        assert_eq!(
+            shown(&TestIngress::default(), &proxy.compile(), &token),
+            expected
+        );
     }
 }
 
@@ -224,7 +287,11 @@ fn published_keys_are_fetched_seldom_and_do_not_count_for_ever() {
         answer.set_content(set.clone());
         Ok(answer)
     });
-    let from = |place: &str| verifying(&format!("<Algorithm>ES256</Algorithm><PublicKey><JWKS {place}/></PublicKey>"));
+    let from = |place: &str| {
+        verifying(&format!(
+            "<Algorithm>ES256</Algorithm><PublicKey><JWKS {place}/></PublicKey>"
+        ))
+    };
     let token = |id: &str| signed("ES256", CURVE_PRIVATE, &json!({"kid": id}), &json!({}));
     let proxy = from("uri='http://issuer/keys'").compile();
     for (pause, id, expected, fetches) in [
@@ -235,32 +302,66 @@ fn published_keys_are_fetched_seldom_and_do_not_count_for_ever() {
         (300_001, "a", "200", 3),
     ] {
         ingress.clock.advance(pause);
-        assert_eq!((&*shown(&ingress, &proxy, &token(id)), ingress.calls.lock().len()), (expected, fetches));
+        assert_eq!(
+            (
+                &*shown(&ingress, &proxy, &token(id)),
+                ingress.calls.lock().len()
+            ),
+            (expected, fetches)
+        );
     }
     let without_keys = TestIngress::default();
-    for (pause, expected) in [(3_600_000, "200"), (3_600_000, "401 InvalidKeyConfiguration")] {
+    for (pause, expected) in [
+        (3_600_000, "200"),
+        (3_600_000, "401 InvalidKeyConfiguration"),
+    ] {
         without_keys.clock.advance(pause);
         assert_eq!(shown(&without_keys, &proxy, &token("a")), expected);
     }
     assert!(ingress.last().is_trusted);
     let good = token("a");
-    let headers = [("authorization", good.as_str()), ("keys", "http://inner/keys")];
-    ingress.get(&from("uriRef='request.header.keys'").compile(), "/p", &headers);
+    let headers = [
+        ("authorization", good.as_str()),
+        ("keys", "http://inner/keys"),
+    ];
+    ingress.get(
+        &from("uriRef='request.header.keys'").compile(),
+        "/p",
+        &headers,
+    );
     assert!(!ingress.last().is_trusted, "a client has chosen this URL");
 }
 
 #[test]
 fn a_rule_that_would_not_count_is_refused() {
     for (elements, part) in [
-        (format!("{WITH_SECRET}<Audiance>shop</Audiance>"), "<Audiance>"),
-        (format!("{WITH_SECRET}<Issuer>a</Issuer><Issuer>b</Issuer>"), "a second <Issuer>"),
+        (
+            format!("{WITH_SECRET}<Audiance>shop</Audiance>"),
+            "<Audiance>",
+        ),
+        (
+            format!("{WITH_SECRET}<Issuer>a</Issuer><Issuer>b</Issuer>"),
+            "a second <Issuer>",
+        ),
         (WITH_SECRET.replace("HS256", "none"), "algorithm none"),
-        (WITH_SECRET.replace("HS256", "HS256,RS256"), "InvalidFamiliesForAlgorithm"),
+        (
+            WITH_SECRET.replace("HS256", "HS256,RS256"),
+            "InvalidFamiliesForAlgorithm",
+        ),
         (WITH_SECRET.replace("HS256", "RS256"), "<PublicKey>"),
-        ("<Algorithm>HS256</Algorithm><SecretKey><Value>abc</Value></SecretKey>".to_owned(), "InvalidSecretInConfig"),
-        ("<Algorithms><Key>dir</Key></Algorithms>".to_owned(), "encrypted"),
+        (
+            "<Algorithm>HS256</Algorithm><SecretKey><Value>abc</Value></SecretKey>".to_owned(),
+            "InvalidSecretInConfig",
+        ),
+        (
+            "<Algorithms><Key>dir</Key></Algorithms>".to_owned(),
+            "encrypted",
+        ),
     ] {
         let (proxy, problems) = verifying(&elements).try_compile();
-        assert!(proxy.is_none() && problems.to_string().contains(part), "{part}: {problems}");
+        assert!(
+            proxy.is_none() && problems.to_string().contains(part),
+            "{part}: {problems}"
+        );
     }
 }

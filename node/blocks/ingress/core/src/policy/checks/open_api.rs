@@ -1,6 +1,7 @@
 //! `OASValidation`: checks a request or an answer against an OpenAPI 3 document of the bundle.
 //!
-//! The paths of the document are those behind the proxy's base path; its `servers` and `security` do not count.
+//! The paths of the document are those behind the proxy's base path; its `servers` and `security`
+//! do not count.
 
 use std::sync::Arc;
 
@@ -22,9 +23,10 @@ use crate::message::{HttpMessage, MessageContent, MessageKind, PathSuffix, pairs
 use crate::variable::{FlowState, VariableId};
 
 const KIND: &str = "oasvalidation";
-/// Headers that OpenAPI does not list as parameters, or that HTTP and the ingress add. These are their beginnings.
-const USUAL_HEADERS: &str = "accept authorization content- cookie host transfer-encoding user-agent traceparent \
-    tracestate x-forwarded-";
+/// Headers that OpenAPI does not list as parameters, or that HTTP and the ingress add. These are
+/// their beginnings.
+const USUAL_HEADERS: &str = "accept authorization content- cookie host transfer-encoding \
+                             user-agent traceparent tracestate x-forwarded-";
 
 /// The parameters of a message in one place, such as its query: names and values.
 type PlacedValues = (&'static str, Vec<(String, String)>);
@@ -41,20 +43,37 @@ struct ApiPath {
 impl ApiPath {
     fn parse(key: &str) -> Result<Self, String> {
         let mut pieces = key.trim_end_matches('/').split('{');
-        let (mut pattern, mut names) = (regex::escape(pieces.next().unwrap_or_default()), Vec::new());
+        let (mut pattern, mut names) =
+            (regex::escape(pieces.next().unwrap_or_default()), Vec::new());
         for piece in pieces {
-            let (name, plain) = piece.split_once('}').ok_or_else(|| format!("the path {key} lacks a brace"))?;
+            let (name, plain) = piece
+                .split_once('}')
+                .ok_or_else(|| format!("the path {key} lacks a brace"))?;
             names.push(name.to_owned());
             pattern = format!("{pattern}([^/]+){}", regex::escape(plain));
         }
         let pattern = Regex::new(&format!("^{pattern}/?$")).map_err(|error| error.to_string())?;
-        Ok(Self { key: key.to_owned(), pattern, names })
+        Ok(Self {
+            key: key.to_owned(),
+            pattern,
+            names,
+        })
     }
 
     fn values(&self, path: &str) -> Vec<(String, String)> {
-        let Some(groups) = self.pattern.captures(path) else { return Vec::new() };
-        let values = groups.iter().skip(1).flatten().map(|value| percent_decode_str(value.as_str()));
-        self.names.iter().cloned().zip(values.map(|value| value.decode_utf8_lossy().into_owned())).collect()
+        let Some(groups) = self.pattern.captures(path) else {
+            return Vec::new();
+        };
+        let values = groups
+            .iter()
+            .skip(1)
+            .flatten()
+            .map(|value| percent_decode_str(value.as_str()));
+        self.names
+            .iter()
+            .cloned()
+            .zip(values.map(|value| value.decode_utf8_lossy().into_owned()))
+            .collect()
     }
 }
 
@@ -75,38 +94,67 @@ impl OpenApiCheck {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let (line, empty) = (element.line, XmlElement::default());
         let options = element.child("Options").unwrap_or(&empty);
-        let unspecified = options.child("AllowUnspecifiedParameters").unwrap_or(&empty);
+        let unspecified = options
+            .child("AllowUnspecifiedParameters")
+            .unwrap_or(&empty);
         refuse_others(element, "OASResource Source Options", "", compiler);
-        refuse_others(options, "ValidateMessageBody AllowUnspecifiedParameters", "", compiler);
+        refuse_others(
+            options,
+            "ValidateMessageBody AllowUnspecifiedParameters",
+            "",
+            compiler,
+        );
         refuse_others(unspecified, "Header Query Cookie", "", compiler);
         let resource = element.text_of("OASResource").unwrap_or_default();
-        let file = resource.strip_prefix("oas://").map(|name| format!("resources/oas/{name}"));
+        let file = resource
+            .strip_prefix("oas://")
+            .map(|name| format!("resources/oas/{name}"));
         let Some(file) = file.and_then(|path| compiler.files.files.get(&path).cloned()) else {
-            compiler.problems.named("ResourceDoesNotExist", format!("line {line}: the bundle has no {resource:?}"));
+            compiler.problems.named(
+                "ResourceDoesNotExist",
+                format!("line {line}: the bundle has no {resource:?}"),
+            );
             return None;
         };
         let (document, paths) = match read_document(&String::from_utf8_lossy(&file)) {
             Ok(read) => read,
             Err(why) => {
-                compiler.problems.named("ResourceCompileFailed", format!("line {line}: {resource}: {why}"));
+                compiler.problems.named(
+                    "ResourceCompileFailed",
+                    format!("line {line}: {resource}: {why}"),
+                );
                 return None;
             }
         };
         // A value that is neither true nor false has the stricter meaning.
-        let checks_body =
-            options.text_of("ValidateMessageBody").is_some() && options.flag_of("ValidateMessageBody", true);
-        let is_closed = |name: &str| unspecified.text_of(name).is_some() && !unspecified.flag_of(name, false);
-        let places = [("Header", "header"), ("Query", "query"), ("Cookie", "cookie")];
-        // Schemas that contain themselves, and patterns that backtrack, can take long for a small message.
+        let checks_body = options.text_of("ValidateMessageBody").is_some()
+            && options.flag_of("ValidateMessageBody", true);
+        let is_closed =
+            |name: &str| unspecified.text_of(name).is_some() && !unspecified.flag_of(name, false);
+        let places = [
+            ("Header", "header"),
+            ("Query", "query"),
+            ("Cookie", "cookie"),
+        ];
+        // Schemas that contain themselves, and patterns that backtrack, can take long for a small
+        // message.
         compiler.names.is_costly = true;
         let source = element.text_of("Source").unwrap_or("request");
         Some(Self {
-            source: if checks_body { compiler.message(source) } else { compiler.variable(source) },
+            source: if checks_body {
+                compiler.message(source)
+            } else {
+                compiler.variable(source)
+            },
             resource: resource.to_owned(),
             document: Arc::new(document),
             paths: paths.into(),
             checks_body,
-            closed: places.into_iter().filter(|(name, _)| is_closed(name)).map(|(_, place)| place).collect(),
+            closed: places
+                .into_iter()
+                .filter(|(name, _)| is_closed(name))
+                .map(|(_, place)| place)
+                .collect(),
         })
     }
 
@@ -128,12 +176,22 @@ impl OpenApiCheck {
         let check = |found| {
             self.check(found, path, &request.verb, message, &state.budget)?;
             let others = &request.other_verbs() | &request.verbs_in_form();
-            others.iter().try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
+            others
+                .iter()
+                .try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
         };
-        let Err(why) = found.and_then(check) else { return Ok(()) };
+        let Err(why) = found.and_then(check) else {
+            return Ok(());
+        };
         let (resource, reason) = (&self.resource, format!("[ERROR - {why}.: []]"));
-        let text = format!("OASValidation {step} with resource \"{resource}\": failed with reason: \"{reason}\"");
-        Err(FlowFault::new(StatusCode::BAD_REQUEST, "steps.oasvalidation.Failed", text))
+        let text = format!(
+            "OASValidation {step} with resource \"{resource}\": failed with reason: \"{reason}\""
+        );
+        Err(FlowFault::new(
+            StatusCode::BAD_REQUEST,
+            "steps.oasvalidation.Failed",
+            text,
+        ))
     }
 
     fn check(
@@ -146,17 +204,29 @@ impl OpenApiCheck {
     ) -> Result<(), String> {
         let document = &*self.document;
         let item = document.resolved(&document.root["paths"][&found.key]);
-        let operation = item.get(verb.to_ascii_lowercase()).filter(|operation| operation.is_object());
-        let operation = operation.ok_or_else(|| format!("{verb} operation not allowed on path '{}'", found.key))?;
+        let operation = item
+            .get(verb.to_ascii_lowercase())
+            .filter(|operation| operation.is_object());
+        let operation = operation
+            .ok_or_else(|| format!("{verb} operation not allowed on path '{}'", found.key))?;
         let check = SchemaCheck::new(document, message.kind, budget);
         if message.kind == MessageKind::Response {
             return self.check_answer(&operation["responses"], message, &check);
         }
         // Those of the operation are first, because they replace those of the path.
-        let listed = items(&operation["parameters"]).iter().chain(items(&item["parameters"]));
-        let parameters: Vec<&Value> = listed.map(|parameter| document.resolved(parameter)).collect();
+        let listed = items(&operation["parameters"])
+            .iter()
+            .chain(items(&item["parameters"]));
+        let parameters: Vec<&Value> = listed
+            .map(|parameter| document.resolved(parameter))
+            .collect();
         let query: Vec<(String, String)> = pairs::pairs(&message.query).collect();
-        for placed in [("path", found.values(path)), ("query", query), headers(message), cookies(message)] {
+        for placed in [
+            ("path", found.values(path)),
+            ("query", query),
+            headers(message),
+            cookies(message),
+        ] {
             self.check_place(&parameters, &placed, &check)?;
         }
         let body = document.resolved(&operation["requestBody"]);
@@ -167,15 +237,28 @@ impl OpenApiCheck {
         }
     }
 
-    fn check_place(&self, parameters: &[&Value], placed: &PlacedValues, check: &SchemaCheck<'_>) -> Result<(), String> {
+    fn check_place(
+        &self,
+        parameters: &[&Value],
+        placed: &PlacedValues,
+        check: &SchemaCheck<'_>,
+    ) -> Result<(), String> {
         let (place, values) = (placed.0, &placed.1);
         let name_of = |parameter: &Value| {
-            let name = parameter["name"].as_str().filter(|_| parameter["in"] == place)?;
-            Some(if place == "header" { name.to_ascii_lowercase() } else { name.to_owned() })
+            let name = parameter["name"]
+                .as_str()
+                .filter(|_| parameter["in"] == place)?;
+            Some(if place == "header" {
+                name.to_ascii_lowercase()
+            } else {
+                name.to_owned()
+            })
         };
         let mut known: Vec<String> = Vec::new();
         for parameter in parameters {
-            let Some(name) = name_of(parameter).filter(|name| !known.contains(name)) else { continue };
+            let Some(name) = name_of(parameter).filter(|name| !known.contains(name)) else {
+                continue;
+            };
             known.extend(check_parameter(parameter, &name, placed, check)?);
         }
         if !self.closed.contains(&place) {
@@ -183,49 +266,104 @@ impl OpenApiCheck {
         }
         let schemes = entries(&self.document.root["components"]["securitySchemes"]);
         known.extend(schemes.filter_map(|(_, scheme)| name_of(scheme)));
-        let is_usual = |name: &str| place == "header" && USUAL_HEADERS.split(' ').any(|usual| name.starts_with(usual));
-        match values.iter().find(|(name, _)| !known.contains(name) && !is_usual(name)) {
+        let is_usual = |name: &str| {
+            place == "header"
+                && USUAL_HEADERS
+                    .split(' ')
+                    .any(|usual| name.starts_with(usual))
+        };
+        match values
+            .iter()
+            .find(|(name, _)| !known.contains(name) && !is_usual(name))
+        {
             Some((name, _)) => Err(format!("The {place} parameter '{name:.100}' is unexpected")),
             None => Ok(()),
         }
     }
 
-    fn check_answer(&self, answers: &Value, message: &HttpMessage, check: &SchemaCheck<'_>) -> Result<(), String> {
+    fn check_answer(
+        &self,
+        answers: &Value,
+        message: &HttpMessage,
+        check: &SchemaCheck<'_>,
+    ) -> Result<(), String> {
         let status = message.status.as_u16();
-        let keys = [status.to_string(), format!("{}XX", status / 100), "default".to_owned()];
+        let keys = [
+            status.to_string(),
+            format!("{}XX", status / 100),
+            "default".to_owned(),
+        ];
         let answer = keys.iter().find_map(|key| answers.get(key));
-        let answer = self.document.resolved(answer.ok_or_else(|| format!("Response status {status} not defined"))?);
+        let answer = self
+            .document
+            .resolved(answer.ok_or_else(|| format!("Response status {status} not defined"))?);
         let placed = headers(message);
         for (name, header) in entries(&answer["headers"]) {
-            check_parameter(self.document.resolved(header), &name.to_ascii_lowercase(), &placed, check)?;
+            check_parameter(
+                self.document.resolved(header),
+                &name.to_ascii_lowercase(),
+                &placed,
+                check,
+            )?;
         }
-        if has_body(message) { self.check_body(&answer["content"], message, check) } else { Ok(()) }
+        if has_body(message) {
+            self.check_body(&answer["content"], message, check)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Only JSON is checked against its schema. So a client may not choose a type that the document does not have.
-    fn check_body(&self, content: &Value, message: &HttpMessage, check: &SchemaCheck<'_>) -> Result<(), String> {
+    /// Only JSON is checked against its schema. So a client may not choose a type that the document
+    /// does not have.
+    fn check_body(
+        &self,
+        content: &Value,
+        message: &HttpMessage,
+        check: &SchemaCheck<'_>,
+    ) -> Result<(), String> {
         if !self.checks_body || entries(content).next().is_none() {
             return Ok(());
         }
-        let bare = |kind: &str| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-        let kind = bare(if message.content_type().is_empty() { "application/json" } else { message.content_type() });
-        let wanted = [kind.clone(), format!("{}/*", kind.split('/').next().unwrap_or_default()), "*/*".to_owned()];
-        let found = wanted.iter().find_map(|wanted| entries(content).find(|(known, _)| bare(known) == *wanted));
-        let (_, media) = found.ok_or_else(|| format!("Content-Type '{kind}' does not match any allowed types"))?;
+        let bare = |kind: &str| {
+            kind.split(';')
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .to_ascii_lowercase()
+        };
+        let kind = bare(if message.content_type().is_empty() {
+            "application/json"
+        } else {
+            message.content_type()
+        });
+        let wanted = [
+            kind.clone(),
+            format!("{}/*", kind.split('/').next().unwrap_or_default()),
+            "*/*".to_owned(),
+        ];
+        let found = wanted
+            .iter()
+            .find_map(|wanted| entries(content).find(|(known, _)| bare(known) == *wanted));
+        let (_, media) = found
+            .ok_or_else(|| format!("Content-Type '{kind}' does not match any allowed types"))?;
         if !kind.ends_with("json") {
             return Ok(());
         }
         let text = message.text().unwrap_or_default();
         let body = strict_json::parse(&text, check.budget);
         let body = body.map_err(|error| format!("Unable to parse JSON - {error}"))?;
-        check.check(&media["schema"], &body.root).map_err(|why| format!("The body is not valid: {why}"))
+        check
+            .check(&media["schema"], &body.root)
+            .map_err(|why| format!("The body is not valid: {why}"))
     }
 }
 
 fn read_document(text: &str) -> Result<(ApiDocument, Vec<ApiPath>), String> {
     let document = ApiDocument::parse(text)?;
     let keys = entries(&document.root["paths"]).filter(|(key, _)| key.starts_with('/'));
-    let mut paths = keys.map(|(key, _)| ApiPath::parse(key)).collect::<Result<Vec<_>, _>>()?;
+    let mut paths = keys
+        .map(|(key, _)| ApiPath::parse(key))
+        .collect::<Result<Vec<_>, _>>()?;
     // `/{name}:run` is before `/{name}`.
     paths.sort_by_key(|path| (path.names.len(), path.key.ends_with('}')));
     Ok((document, paths))
@@ -238,16 +376,30 @@ fn check_parameter(
     (place, values): &PlacedValues,
     check: &SchemaCheck<'_>,
 ) -> Result<Vec<String>, String> {
-    let (document, style) = (check.document, parameter["style"].as_str().unwrap_or_default());
-    let of_content = entries(&parameter["content"]).next().map(|(_, media)| &media["schema"]);
+    let (document, style) = (
+        check.document,
+        parameter["style"].as_str().unwrap_or_default(),
+    );
+    let of_content = entries(&parameter["content"])
+        .next()
+        .map(|(_, media)| &media["schema"]);
     let schema = document.resolved(of_content.unwrap_or(&parameter["schema"]));
     let named = |name: &str| -> Vec<&str> {
-        values.iter().filter(|(known, _)| known == name).map(|(_, value)| value.as_str()).collect()
+        values
+            .iter()
+            .filter(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
+            .collect()
     };
-    let is_exploded = parameter["explode"].as_bool().unwrap_or(*place == "query" && ["", "form"].contains(&style));
+    let is_exploded = parameter["explode"]
+        .as_bool()
+        .unwrap_or(*place == "query" && ["", "form"].contains(&style));
     let (mut names, texts) = (vec![name.to_owned()], named(name));
     let found: Vec<Value> = if of_content.is_some() {
-        texts.iter().map(|text| parse_json(text.as_bytes()).unwrap_or_else(|_| Value::from(*text))).collect()
+        texts
+            .iter()
+            .map(|text| parse_json(text.as_bytes()).unwrap_or_else(|_| Value::from(*text)))
+            .collect()
     } else if has_type(schema, "array") && !texts.is_empty() {
         let separator = match style {
             "spaceDelimited" => ' ',
@@ -255,39 +407,79 @@ fn check_parameter(
             _ => ',',
         };
         let is_split = !is_exploded || *place != "query";
-        let parts = texts.iter().flat_map(|text| text.split(move |letter: char| is_split && letter == separator));
-        vec![parts.map(|part| typed(part.trim(), &schema["items"], check)).collect()]
+        let parts = texts
+            .iter()
+            .flat_map(|text| text.split(move |letter: char| is_split && letter == separator));
+        vec![
+            parts
+                .map(|part| typed(part.trim(), &schema["items"], check))
+                .collect(),
+        ]
     } else if has_type(schema, "object") && *place == "query" && texts.is_empty() {
         let mut fields = serde_json::Map::new();
         for (field, of_field) in entries(&schema["properties"]) {
-            let key = if style == "deepObject" { format!("{name}[{field}]") } else { field.clone() };
+            let key = if style == "deepObject" {
+                format!("{name}[{field}]")
+            } else {
+                field.clone()
+            };
             if named(&key).len() > 1 {
-                return Err(format!("The {place} parameter '{key}' is given more than once"));
+                return Err(format!(
+                    "The {place} parameter '{key}' is given more than once"
+                ));
             }
-            fields.extend(named(&key).first().map(|text| (field.clone(), typed(text, of_field, check))));
+            fields.extend(
+                named(&key)
+                    .first()
+                    .map(|text| (field.clone(), typed(text, of_field, check))),
+            );
             names.push(key);
         }
-        if fields.is_empty() { Vec::new() } else { vec![Value::Object(fields)] }
+        if fields.is_empty() {
+            Vec::new()
+        } else {
+            vec![Value::Object(fields)]
+        }
     } else {
-        texts.iter().map(|text| typed(text, schema, check)).collect()
+        texts
+            .iter()
+            .map(|text| typed(text, schema, check))
+            .collect()
     };
     if found.is_empty() && parameter["required"] == true && *place != "path" {
-        return Err(format!("The {place} parameter '{name}' is required but not found"));
+        return Err(format!(
+            "The {place} parameter '{name}' is required but not found"
+        ));
     }
-    let checked = found.iter().try_for_each(|value| check.check(schema, value));
-    checked.map(|()| names).map_err(|why| format!("The {place} parameter '{name}' is not valid: {why}"))
+    let checked = found
+        .iter()
+        .try_for_each(|value| check.check(schema, value));
+    checked
+        .map(|()| names)
+        .map_err(|why| format!("The {place} parameter '{name}' is not valid: {why}"))
 }
 
 /// A parameter is a text. It stands for a number or a boolean if its schema takes no such text.
 fn typed(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
     let plain = Value::from(text);
-    let scalar = parse_json::<Value>(text.as_bytes()).ok().filter(|value| value.is_number() || value.is_boolean());
-    scalar.filter(|_| check.check(schema, &plain).is_err()).unwrap_or(plain)
+    let scalar = parse_json::<Value>(text.as_bytes())
+        .ok()
+        .filter(|value| value.is_number() || value.is_boolean());
+    scalar
+        .filter(|_| check.check(schema, &plain).is_err())
+        .unwrap_or(plain)
 }
 
 fn headers(message: &HttpMessage) -> PlacedValues {
-    let all = message.headers.iter().map(|(name, value)| (name, String::from_utf8_lossy(value.as_bytes())));
-    ("header", all.map(|(name, value)| (name.to_string(), value.into_owned())).collect())
+    let all = message
+        .headers
+        .iter()
+        .map(|(name, value)| (name, String::from_utf8_lossy(value.as_bytes())));
+    (
+        "header",
+        all.map(|(name, value)| (name.to_string(), value.into_owned()))
+            .collect(),
+    )
 }
 
 fn cookies(message: &HttpMessage) -> PlacedValues {
@@ -301,5 +493,6 @@ fn cookies(message: &HttpMessage) -> PlacedValues {
 }
 
 fn has_body(message: &HttpMessage) -> bool {
-    message.content == MessageContent::Streamed || message.bytes().is_some_and(|bytes| !bytes.is_empty())
+    message.content == MessageContent::Streamed
+        || message.bytes().is_some_and(|bytes| !bytes.is_empty())
 }

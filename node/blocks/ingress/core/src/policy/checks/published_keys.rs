@@ -1,4 +1,5 @@
-//! The key sets that a `VerifyJWT` fetches from URLs. They are calls of the flow, under the same guard as callouts.
+//! The key sets that a `VerifyJWT` fetches from URLs. They are calls of the flow, under the same
+//! guard as callouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,14 +38,22 @@ impl PublishedKeys {
         outside: &impl Outside,
     ) -> Option<Arc<[WebKey]>> {
         let set = self.set_of(&url.text);
-        let now = move || Instant(u64::try_from(clock.steady()).unwrap_or(0).saturating_mul(1_000));
-        set.current(id, now, move || fetch(url, clock, outside)).await
+        let now = move || {
+            Instant(
+                u64::try_from(clock.steady())
+                    .unwrap_or(0)
+                    .saturating_mul(1_000),
+            )
+        };
+        set.current(id, now, move || fetch(url, clock, outside))
+            .await
     }
 
     fn set_of(&self, url: &str) -> Arc<KeyCache> {
         let mut sets = self.0.lock();
-        let (url, set) =
-            sets.shift_remove_entry(url).unwrap_or_else(|| (url.to_owned(), Arc::new(KeyCache::new(FRESH))));
+        let (url, set) = sets
+            .shift_remove_entry(url)
+            .unwrap_or_else(|| (url.to_owned(), Arc::new(KeyCache::new(FRESH))));
         if sets.len() >= MAX_SETS {
             sets.shift_remove_index(0);
         }
@@ -53,10 +62,19 @@ impl PublishedKeys {
     }
 }
 
-async fn fetch(url: TargetUrl, clock: &dyn FlowClock, outside: &impl Outside) -> Option<Vec<WebKey>> {
-    let mut call = PreparedCall::of_url(url, HttpMessage::request(), AnswerUse::Whole(MAX_DOCUMENT));
+async fn fetch(
+    url: TargetUrl,
+    clock: &dyn FlowClock,
+    outside: &impl Outside,
+) -> Option<Vec<WebKey>> {
+    let mut call =
+        PreparedCall::of_url(url, HttpMessage::request(), AnswerUse::Whole(MAX_DOCUMENT));
     call.timeout = TIMEOUT;
-    let answer = call.send(outside, clock, call.ends_at(clock)).await.answer.ok()?;
+    let answer = call
+        .send(outside, clock, call.ends_at(clock))
+        .await
+        .answer
+        .ok()?;
     keys_in(answer.bytes().filter(|_| answer.status.is_success())?)
 }
 

@@ -1,8 +1,9 @@
 //! An OpenAPI document, and the check of a value against one of its schemas.
 //!
-//! The keywords are those of OpenAPI 3.0.3, section 4.7.24, with `const`, lists of types and numbers as exclusive
-//! limits from 3.1. A document with another keyword that restricts values is refused. The libraries for JSON Schema
-//! know neither `nullable` nor `readOnly`, and do not limit their steps.
+//! The keywords are those of OpenAPI 3.0.3, section 4.7.24, with `const`, lists of types and
+//! numbers as exclusive limits from 3.1. A document with another keyword that restricts values is
+//! refused. The libraries for JSON Schema know neither `nullable` nor `readOnly`, and do not limit
+//! their steps.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,9 @@ use super::elements::ByteSpelling;
 use crate::extract::java_regex::JavaRegex;
 use crate::message::MessageKind;
 
-const UNKNOWN_KEYWORDS: &str = "if contains prefixItems patternProperties propertyNames dependencies dependentRequired \
-    dependentSchemas unevaluatedItems unevaluatedProperties $dynamicRef";
+const UNKNOWN_KEYWORDS: &str = "if contains prefixItems patternProperties propertyNames \
+     dependencies dependentRequired dependentSchemas unevaluatedItems unevaluatedProperties \
+     $dynamicRef";
 const COMBINATIONS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 /// How many references may lead from one to the next.
 const MAX_REFERENCES: usize = 16;
@@ -42,7 +44,8 @@ impl ApiDocument {
         let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true };
         let root: Value = match serde_json::from_str(text) {
             Ok(root) => root,
-            Err(_) => serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?,
+            Err(_) => serde_saphyr::from_str_with_options(text, options)
+                .map_err(|error| error.to_string())?,
         };
         let version = root["openapi"].to_string();
         if !version.trim_start_matches('"').starts_with('3') || !root["paths"].is_object() {
@@ -55,7 +58,9 @@ impl ApiDocument {
     /// The value, or what its `$ref` names. A reference that leads nowhere gives null.
     pub fn resolved<'a>(&'a self, mut value: &'a Value) -> &'a Value {
         for _ in 0..MAX_REFERENCES {
-            let Some(reference) = value["$ref"].as_str() else { return value };
+            let Some(reference) = value["$ref"].as_str() else {
+                return value;
+            };
             value = referred(&self.root, reference).unwrap_or(&Value::Null);
         }
         &Value::Null
@@ -72,8 +77,12 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
     // Each value, and whether it is a schema.
     let mut open = vec![(&root["paths"], false)];
     while let Some((value, is_schema)) = open.pop() {
-        if let Some(reference) = value["$ref"].as_str().filter(|reference| seen.insert((*reference, is_schema))) {
-            let found = referred(root, reference).ok_or_else(|| format!("{reference} is not in the document"))?;
+        if let Some(reference) = value["$ref"]
+            .as_str()
+            .filter(|reference| seen.insert((*reference, is_schema)))
+        {
+            let found = referred(root, reference)
+                .ok_or_else(|| format!("{reference} is not in the document"))?;
             open.push((found, is_schema));
         }
         if !is_schema {
@@ -82,23 +91,38 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
             open.extend(items(value).iter().map(|item| (item, false)));
             continue;
         }
-        if let Some(keyword) = UNKNOWN_KEYWORDS.split_whitespace().find(|keyword| value.get(*keyword).is_some()) {
+        if let Some(keyword) = UNKNOWN_KEYWORDS
+            .split_whitespace()
+            .find(|keyword| value.get(*keyword).is_some())
+        {
             return Err(format!("the keyword {keyword} does not work here"));
         }
         if let Some(pattern) = value["pattern"].as_str() {
             patterns.insert(pattern.to_owned(), JavaRegex::new(pattern)?);
         }
-        let inner = ["items", "not", "additionalProperties"].into_iter().filter_map(|name| value.get(name));
-        let combined = COMBINATIONS.into_iter().flat_map(|name| items(&value[name]));
+        let inner = ["items", "not", "additionalProperties"]
+            .into_iter()
+            .filter_map(|name| value.get(name));
+        let combined = COMBINATIONS
+            .into_iter()
+            .flat_map(|name| items(&value[name]));
         let properties = entries(&value["properties"]).map(|(_, schema)| schema);
-        open.extend(inner.chain(combined).chain(properties).map(|schema| (schema, true)));
+        open.extend(
+            inner
+                .chain(combined)
+                .chain(properties)
+                .map(|schema| (schema, true)),
+        );
     }
     Ok(patterns)
 }
 
 /// Examples and extensions may look like schemas. A header may have a name like an extension.
 fn may_have_schemas(name: &str, field: &Value) -> bool {
-    let is_header = field["schema"].is_object() || field["$ref"].as_str().is_some_and(|name| name.starts_with('#'));
+    let is_header = field["schema"].is_object()
+        || field["$ref"]
+            .as_str()
+            .is_some_and(|name| name.starts_with('#'));
     !name.starts_with("example") && (is_header || !name.starts_with("x-"))
 }
 
@@ -117,7 +141,8 @@ pub fn has_type(schema: &Value, name: &str) -> bool {
     schema["type"] == name || items(&schema["type"]).iter().any(|kind| kind == name)
 }
 
-/// The checks of one message. An error says where the value is wrong, and why. It never shows the value.
+/// The checks of one message. An error says where the value is wrong, and why. It never shows the
+/// value.
 pub struct SchemaCheck<'a> {
     pub document: &'a ApiDocument,
     pub budget: &'a WorkBudget,
@@ -128,17 +153,30 @@ pub struct SchemaCheck<'a> {
 
 impl<'a> SchemaCheck<'a> {
     pub fn new(document: &'a ApiDocument, kind: MessageKind, budget: &'a WorkBudget) -> Self {
-        Self { document, budget, kind, steps_left: Cell::new(MAX_STEPS) }
+        Self {
+            document,
+            budget,
+            kind,
+            steps_left: Cell::new(MAX_STEPS),
+        }
     }
 
     pub(crate) fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
         let checked = self.fits(schema, value, 0);
         // `not` and `oneOf` would take the end of the steps for a value that does not fit.
-        if self.steps_left.get() == 0 { Err("it needs too many steps to check".to_owned()) } else { checked }
+        if self.steps_left.get() == 0 {
+            Err("it needs too many steps to check".to_owned())
+        } else {
+            checked
+        }
     }
 
     fn fits(&self, schema: &Value, value: &Value, depth: usize) -> Result<(), String> {
-        self.steps_left.set(if depth < MAX_DEPTH { self.steps_left.get().saturating_sub(1) } else { 0 });
+        self.steps_left.set(if depth < MAX_DEPTH {
+            self.steps_left.get().saturating_sub(1)
+        } else {
+            0
+        });
         if self.steps_left.get() == 0 || schema.as_bool() == Some(false) {
             return Err("it is not allowed".to_owned());
         }
@@ -146,7 +184,11 @@ impl<'a> SchemaCheck<'a> {
             return Ok(());
         }
         if let Some(reference) = schema["$ref"].as_str() {
-            self.fits(referred(&self.document.root, reference).unwrap_or(&Value::Bool(false)), value, depth + 1)?;
+            self.fits(
+                referred(&self.document.root, reference).unwrap_or(&Value::Bool(false)),
+                value,
+                depth + 1,
+            )?;
         }
         fits_type(schema, value)?;
         match value {
@@ -156,18 +198,28 @@ impl<'a> SchemaCheck<'a> {
             Value::Array(array) => self.fits_array(schema, array, depth + 1)?,
             Value::Object(object) => self.fits_object(schema, object, depth + 1)?,
         }
-        items(&schema["allOf"]).iter().try_for_each(|part| self.fits(part, value, depth + 1))?;
+        items(&schema["allOf"])
+            .iter()
+            .try_for_each(|part| self.fits(part, value, depth + 1))?;
         let fits = |part: &Value| self.fits(part, value, depth + 1).is_ok();
         let (any, one) = (items(&schema["anyOf"]), items(&schema["oneOf"]));
         require(any.is_empty() || any.iter().any(fits), "anyOf")?;
-        require(one.is_empty() || one.iter().filter(|part| fits(part)).count() == 1, "oneOf")?;
+        require(
+            one.is_empty() || one.iter().filter(|part| fits(part)).count() == 1,
+            "oneOf",
+        )?;
         require(!schema.get("not").is_some_and(fits), "not")
     }
 
     /// Counts work that grows with the size of a value.
     fn spend(&self, steps: usize) -> Result<(), String> {
-        self.steps_left.set(self.steps_left.get().saturating_sub(steps));
-        if self.steps_left.get() == 0 { Err("it is too large".to_owned()) } else { Ok(()) }
+        self.steps_left
+            .set(self.steps_left.get().saturating_sub(steps));
+        if self.steps_left.get() == 0 {
+            Err("it is too large".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     fn fits_text(&self, schema: &Value, text: &str) -> Result<(), String> {
@@ -182,14 +234,18 @@ impl<'a> SchemaCheck<'a> {
             require(found == Some(true), "pattern")?;
         }
         let is_uuid = || {
-            let has_digits = text.chars().all(|letter| letter == '-' || letter.is_ascii_hexdigit());
+            let has_digits = text
+                .chars()
+                .all(|letter| letter == '-' || letter.is_ascii_hexdigit());
             has_digits && text.split('-').map(str::len).eq([8_usize, 4, 4, 4, 12])
         };
         let has_format = match schema["format"].as_str().unwrap_or_default() {
             "date" => text.len() == 10 && NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok(),
             "date-time" => DateTime::parse_from_rfc3339(text).is_ok(),
             "uuid" => is_uuid(),
-            "email" => text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
+            "email" => text
+                .rsplit_once('@')
+                .is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
             "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
             "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
             "byte" => ByteSpelling::Base64.decode(text).is_some(),
@@ -207,27 +263,49 @@ impl<'a> SchemaCheck<'a> {
                 item.sort_all_objects();
                 item.to_string()
             };
-            require(array.iter().map(sorted).collect::<BTreeSet<_>>().len() == array.len(), "uniqueItems")?;
+            require(
+                array.iter().map(sorted).collect::<BTreeSet<_>>().len() == array.len(),
+                "uniqueItems",
+            )?;
         }
-        let Some(of_items) = schema.get("items") else { return Ok(()) };
+        let Some(of_items) = schema.get("items") else {
+            return Ok(());
+        };
         let mut numbered = array.iter().enumerate();
-        numbered.try_for_each(|(at, item)| self.fits(of_items, item, depth).map_err(|why| format!("{at}: {why}")))
+        numbered.try_for_each(|(at, item)| {
+            self.fits(of_items, item, depth)
+                .map_err(|why| format!("{at}: {why}"))
+        })
     }
 
-    fn fits_object(&self, schema: &Value, object: &Map<String, Value>, depth: usize) -> Result<(), String> {
+    fn fits_object(
+        &self,
+        schema: &Value,
+        object: &Map<String, Value>,
+        depth: usize,
+    ) -> Result<(), String> {
         fits_count(schema, object.len(), "minProperties", "maxProperties")?;
         // The entries that have a schema are counted again.
         self.spend(object.len() / 8)?;
-        let of_other_side = if self.kind == MessageKind::Request { "readOnly" } else { "writeOnly" };
+        let of_other_side = if self.kind == MessageKind::Request {
+            "readOnly"
+        } else {
+            "writeOnly"
+        };
         for name in items(&schema["required"]).iter().filter_map(Value::as_str) {
-            let is_left_out = || self.document.resolved(&schema["properties"][name])[of_other_side] == true;
+            let is_left_out =
+                || self.document.resolved(&schema["properties"][name])[of_other_side] == true;
             if !object.contains_key(name) && !is_left_out() {
                 return Err(format!("the required property {name} is missing"));
             }
         }
         for (name, field) in object {
-            if let Some(of_field) = schema["properties"].get(name).or_else(|| schema.get("additionalProperties")) {
-                self.fits(of_field, field, depth).map_err(|why| format!("{name:.100}: {why}"))?;
+            if let Some(of_field) = schema["properties"]
+                .get(name)
+                .or_else(|| schema.get("additionalProperties"))
+            {
+                self.fits(of_field, field, depth)
+                    .map_err(|why| format!("{name:.100}: {why}"))?;
             }
         }
         Ok(())
@@ -236,12 +314,20 @@ impl<'a> SchemaCheck<'a> {
 
 /// The steps for a copy of the value. The parser has limited its depth.
 fn weight(value: &Value) -> usize {
-    let inner: usize = items(value).iter().chain(entries(value).map(|(_, field)| field)).map(weight).sum();
+    let inner: usize = items(value)
+        .iter()
+        .chain(entries(value).map(|(_, field)| field))
+        .map(weight)
+        .sum();
     1 + inner + value.as_str().map_or(0, str::len) / BYTES_PER_STEP
 }
 
 fn require(holds: bool, keyword: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("it does not match `{keyword}` of its schema")) }
+    if holds {
+        Ok(())
+    } else {
+        Err(format!("it does not match `{keyword}` of its schema"))
+    }
 }
 
 fn fits_type(schema: &Value, value: &Value) -> Result<(), String> {
@@ -254,27 +340,62 @@ fn fits_type(schema: &Value, value: &Value) -> Result<(), String> {
         Value::Object(_) => "object",
     };
     let is_integer = (value.is_i64() || value.is_u64()) && has_type(schema, "integer");
-    require(schema.get("type").is_none() || has_type(schema, name) || is_integer, "type")?;
-    let is_same = |known: &Value| known == value || (value.is_number() && known.as_f64() == value.as_f64());
-    require(schema.get("enum").is_none_or(|known| items(known).iter().any(is_same)), "enum")?;
+    require(
+        schema.get("type").is_none() || has_type(schema, name) || is_integer,
+        "type",
+    )?;
+    let is_same =
+        |known: &Value| known == value || (value.is_number() && known.as_f64() == value.as_f64());
+    require(
+        schema
+            .get("enum")
+            .is_none_or(|known| items(known).iter().any(is_same)),
+        "enum",
+    )?;
     require(schema.get("const").is_none_or(is_same), "const")
 }
 
 fn fits_count(schema: &Value, count: usize, least: &str, most: &str) -> Result<(), String> {
-    require(schema[least].as_u64().is_none_or(|limit| count as u64 >= limit), least)?;
-    require(schema[most].as_u64().is_none_or(|limit| count as u64 <= limit), most)
+    require(
+        schema[least]
+            .as_u64()
+            .is_none_or(|limit| count as u64 >= limit),
+        least,
+    )?;
+    require(
+        schema[most]
+            .as_u64()
+            .is_none_or(|limit| count as u64 <= limit),
+        most,
+    )
 }
 
 fn fits_number(schema: &Value, number: f64) -> Result<(), String> {
-    for (keyword, exclusive, sign) in [("minimum", "exclusiveMinimum", 1.0), ("maximum", "exclusiveMaximum", -1.0)] {
+    for (keyword, exclusive, sign) in [
+        ("minimum", "exclusiveMinimum", 1.0),
+        ("maximum", "exclusiveMaximum", -1.0),
+    ] {
         let distance = |name: &str| schema[name].as_f64().map(|limit| (number - limit) * sign);
-        let is_inside = |distance: f64| if schema[exclusive] == true { distance > 0.0 } else { distance >= 0.0 };
+        let is_inside = |distance: f64| {
+            if schema[exclusive] == true {
+                distance > 0.0
+            } else {
+                distance >= 0.0
+            }
+        };
         require(distance(keyword).is_none_or(is_inside), keyword)?;
-        require(distance(exclusive).is_none_or(|distance| distance > 0.0), exclusive)?;
+        require(
+            distance(exclusive).is_none_or(|distance| distance > 0.0),
+            exclusive,
+        )?;
     }
     // 0.3 / 0.1 is not exactly 3.
     let times = schema["multipleOf"].as_f64().map(|unit| number / unit);
     let is_whole = |times: f64| (times - times.round()).abs() <= times.abs() * 4.0 * f64::EPSILON;
     require(times.is_none_or(is_whole), "multipleOf")?;
-    require(schema["format"] != "int32" || (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&number), "format")
+    require(
+        schema["format"] != "int32"
+            || (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&number),
+        "format",
+    )
 }

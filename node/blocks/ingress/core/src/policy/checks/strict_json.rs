@@ -1,7 +1,7 @@
 //! Reads a JSON body for a check.
 //!
-//! Servers differ in which value they use if an object has a name twice (RFC 8259, section 4). A check would see only
-//! the last one, so such a body is refused.
+//! Servers differ in which value they use if an object has a name twice (RFC 8259, section 4). A
+//! check would see only the last one, so such a body is refused.
 
 use std::collections::BTreeSet;
 use std::fmt;

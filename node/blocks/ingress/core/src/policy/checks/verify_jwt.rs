@@ -1,4 +1,5 @@
-//! `VerifyJWT` and `DecodeJWT`. Both show a token as variables `jwt.<policy>.*`; `VerifyJWT` only one that it accepts.
+//! `VerifyJWT` and `DecodeJWT`. Both show a token as variables `jwt.<policy>.*`; `VerifyJWT` only
+//! one that it accepts.
 
 use std::sync::Arc;
 
@@ -7,7 +8,9 @@ use callboard_jwt::{SignedToken, TokenError, TokenFields, pem};
 use chrono::DateTime;
 use serde_json::Value;
 
-use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list};
+use super::claims::{
+    GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list,
+};
 use super::elements::{given, refuse_others};
 use super::jwt_error::JwtError;
 use super::published_keys::{PublishedKeys, keys_in};
@@ -21,14 +24,16 @@ use crate::target::TargetUrl;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
 /// The last three belong to `GenerateJWT`. Authors copy them, and the vendor ignores them.
-const ELEMENTS: &str = "Type Algorithm Source SecretKey PublicKey Subject Issuer Audience Id AdditionalClaims \
-    AdditionalHeaders RequiredClaims MaxLifespan TimeAllowance KnownHeaders IgnoreCriticalHeaders IgnoreIssuedAt \
-    IgnoreUnresolvedVariables ExpiresIn NotBefore OutputVariable";
+const ELEMENTS: &str = "Type Algorithm Source SecretKey PublicKey Subject Issuer Audience Id \
+                        AdditionalClaims AdditionalHeaders RequiredClaims MaxLifespan \
+                        TimeAllowance KnownHeaders IgnoreCriticalHeaders IgnoreIssuedAt \
+                        IgnoreUnresolvedVariables ExpiresIn NotBefore OutputVariable";
 /// How many keys with the same `kid` are tried. Each may take a millisecond.
 const MAX_TRIED: usize = 4;
 /// Registered claims and headers, and the vendor's names for their variables.
 const TEXT_CLAIMS: [(&str, &str); 3] = [("sub", "subject"), ("iss", "issuer"), ("aud", "audience")];
-const TIME_CLAIMS: [(&str, &str); 3] = [("exp", "expiry"), ("iat", "issuedat"), ("nbf", "notbefore")];
+const TIME_CLAIMS: [(&str, &str); 3] =
+    [("exp", "expiry"), ("iat", "issuedat"), ("nbf", "notbefore")];
 const HEADERS: [(&str, &str); 2] = [("alg", "algorithm"), ("typ", "type")];
 /// The variables below `jwt.<policy>.` that describe a token as a whole.
 const OF_TOKEN: &str = "header-json payload-json payload-claim-names is_expired seconds_remaining \
@@ -44,17 +49,32 @@ pub struct DecodeJwt {
 impl DecodeJwt {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         if let Some(source) = element.child("Source").filter(|source| source.is_blank()) {
-            compiler.problems.named("InvalidEmptyElement", format!("line {}: <Source> is empty", source.line));
+            compiler.problems.named(
+                "InvalidEmptyElement",
+                format!("line {}: <Source> is empty", source.line),
+            );
         }
         for name in OF_TOKEN.split_whitespace() {
-            compiler.names.sources.write(format!("jwt.{}.{name}", compiler.step));
+            compiler
+                .names
+                .sources
+                .write(format!("jwt.{}.{name}", compiler.step));
         }
         for part in ["claim", "header", "decoded.claim", "decoded.header"] {
-            compiler.names.sources.write_family(format!("jwt.{}.{part}.", compiler.step));
+            compiler
+                .names
+                .sources
+                .write_family(format!("jwt.{}.{part}.", compiler.step));
         }
-        // With all its values: if a request had two tokens, the target might read the one that was not checked.
-        let source = element.text_of("Source").unwrap_or("request.header.authorization.values.string");
-        Self { step: JwtStep::parse(element, compiler), source: compiler.variable(source) }
+        // With all its values: if a request had two tokens, the target might read the one that was
+        // not checked.
+        let source = element
+            .text_of("Source")
+            .unwrap_or("request.header.authorization.values.string");
+        Self {
+            step: JwtStep::parse(element, compiler),
+            source: compiler.variable(source),
+        }
     }
 
     pub fn run(&self, state: &mut FlowState) -> Result<(), FlowFault> {
@@ -66,16 +86,26 @@ impl DecodeJwt {
 
     fn token(&self, state: &FlowState) -> Result<String, FlowFault> {
         let text = self.step.secret(self.source, state)?;
-        Ok(after_scheme(&text, "Bearer").unwrap_or(text.trim()).to_owned())
+        Ok(after_scheme(&text, "Bearer")
+            .unwrap_or(text.trim())
+            .to_owned())
     }
 
     fn show(&self, token: &SignedToken<'_>, state: &mut FlowState) {
         let now = state.clock.now();
-        let mut set = |name: &str, value: FlowValue| state.set_named(&format!("jwt.{}.{name}", self.step.name), value);
+        let mut set = |name: &str, value: FlowValue| {
+            state.set_named(&format!("jwt.{}.{name}", self.step.name), value)
+        };
         let with_alias = [&TEXT_CLAIMS[..], &TIME_CLAIMS[..]].concat();
-        let parts = [("claim", &token.claims, with_alias.as_slice()), ("header", &token.header, HEADERS.as_slice())];
+        let parts = [
+            ("claim", &token.claims, with_alias.as_slice()),
+            ("header", &token.header, HEADERS.as_slice()),
+        ];
         for (part, fields, aliases) in parts {
-            for (name, value) in fields.iter().filter_map(|(name, value)| Some((name, flow_value(value)?))) {
+            for (name, value) in fields
+                .iter()
+                .filter_map(|(name, value)| Some((name, flow_value(value)?)))
+            {
                 // A claim with the name `issuer` must not pass for `iss`.
                 if aliases.iter().all(|(_, alias)| alias != name) {
                     set(&format!("{part}.{name}"), value.clone());
@@ -92,9 +122,24 @@ impl DecodeJwt {
                 }
             }
         }
-        set("header-json", Value::Object(token.header.clone()).to_string().into());
-        set("payload-json", Value::Object(token.claims.clone()).to_string().into());
-        set("payload-claim-names", token.claims.keys().map(String::as_str).collect::<Value>().to_string().into());
+        set(
+            "header-json",
+            Value::Object(token.header.clone()).to_string().into(),
+        );
+        set(
+            "payload-json",
+            Value::Object(token.claims.clone()).to_string().into(),
+        );
+        set(
+            "payload-claim-names",
+            token
+                .claims
+                .keys()
+                .map(String::as_str)
+                .collect::<Value>()
+                .to_string()
+                .into(),
+        );
         let end = time_of(&token.claims, "exp");
         set("is_expired", end.is_some_and(|end| end <= now).into());
         let Some(end) = end else { return };
@@ -102,10 +147,16 @@ impl DecodeJwt {
         let (sign, time) = (if left < 0 { "-" } else { "" }, left.unsigned_abs());
         let (hours, minutes, seconds) = (time / 3_600_000, time / 60_000 % 60, time / 1_000 % 60);
         set("seconds_remaining", (left / 1_000).into());
-        let formatted = format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{:03}", time % 1_000);
+        let formatted = format!(
+            "{sign}{hours:02}:{minutes:02}:{seconds:02}.{:03}",
+            time % 1_000
+        );
         set("time_remaining_formatted", formatted.into());
         if let Some(date) = DateTime::from_timestamp_millis(end) {
-            set("expiry_formatted", date.format("%Y-%m-%dT%H:%M:%S%.3f+0000").to_string().into());
+            set(
+                "expiry_formatted",
+                date.format("%Y-%m-%dT%H:%M:%S%.3f+0000").to_string().into(),
+            );
         }
     }
 }
@@ -134,28 +185,53 @@ impl VerifyingKeys {
         }
         refuse_others(key, "Value Certificate JWKS Id", "", compiler);
         for name in ["Value", "Certificate"] {
-            if key.text_of(name).is_some_and(|text| pem::public_key(text).is_none()) {
-                compiler.problems.warn(format!("line {line}: <{name}> has no public key, so it accepts no token"));
+            if key
+                .text_of(name)
+                .is_some_and(|text| pem::public_key(text).is_none())
+            {
+                compiler.problems.warn(format!(
+                    "line {line}: <{name}> has no public key, so it accepts no token"
+                ));
             }
             if let Some(text) = given(key, name, compiler) {
                 return Some(Self::Pem(text));
             }
         }
-        let attribute = |name: &str| key.child("JWKS")?.attribute(name).filter(|value| !value.is_empty());
+        let attribute = |name: &str| {
+            key.child("JWKS")?
+                .attribute(name)
+                .filter(|value| !value.is_empty())
+        };
         let (url, variable) = (attribute("uri"), attribute("uriRef"));
         if let Some(Err(error)) = url.map(|url| TargetUrl::parse(url, true, None)) {
-            compiler.problems.warn(format!("line {line}: <JWKS> accepts no token: {error}"));
+            compiler
+                .problems
+                .warn(format!("line {line}: <JWKS> accepts no token: {error}"));
         }
         if url.or(variable).is_some() {
-            let (variable, url) = (variable.map(|name| compiler.variable(name)), url.unwrap_or_default().to_owned());
-            return Some(Self::Published { variable, url, sets: PublishedKeys::default() });
+            let (variable, url) = (
+                variable.map(|name| compiler.variable(name)),
+                url.unwrap_or_default().to_owned(),
+            );
+            return Some(Self::Published {
+                variable,
+                url,
+                sets: PublishedKeys::default(),
+            });
         }
-        if key.text_of("JWKS").is_some_and(|text| keys_in(text.as_bytes()).is_none()) {
-            compiler.problems.named("InvalidPublicKeyValue", format!("line {line}: <JWKS> has no key set"));
+        if key
+            .text_of("JWKS")
+            .is_some_and(|text| keys_in(text.as_bytes()).is_none())
+        {
+            compiler.problems.named(
+                "InvalidPublicKeyValue",
+                format!("line {line}: <JWKS> has no key set"),
+            );
         }
         let set = given(key, "JWKS", compiler);
         if set.is_none() {
-            let text = format!("line {line}: <PublicKey> needs a <Value>, a <Certificate> or a <JWKS>");
+            let text =
+                format!("line {line}: <PublicKey> needs a <Value>, a <Certificate> or a <JWKS>");
             compiler.problems.named("InvalidKeyConfiguration", text);
         }
         set.map(Self::Set)
@@ -197,20 +273,29 @@ impl VerifyJwt {
         ];
         let expected: Vec<_> = expected
             .into_iter()
-            .filter_map(|(name, claim, error)| Some((claim, given(element, name, compiler)?, error)))
+            .filter_map(|(name, claim, error)| {
+                Some((claim, given(element, name, compiler)?, error))
+            })
             .collect();
-        let uses_issue_time = element.child("MaxLifespan").is_some_and(|given| given.flag("useIssueTime", false));
+        let uses_issue_time = element
+            .child("MaxLifespan")
+            .is_some_and(|given| given.flag("useIssueTime", false));
         let begin = if uses_issue_time { "iat" } else { "nbf" };
         Some(Self {
             decode: DecodeJwt::parse(element, compiler),
-            no_token: if element.child("Source").is_some() { JwtError::FailedToDecode } else { JwtError::InvalidToken },
+            no_token: if element.child("Source").is_some() {
+                JwtError::FailedToDecode
+            } else {
+                JwtError::InvalidToken
+            },
             keys: VerifyingKeys::parse(key, compiler)?,
             algorithms,
             expected,
             claims: GivenClaims::parse(element, "Claim", compiler),
             headers: GivenClaims::parse(element, "Header", compiler),
             required: given(element, "RequiredClaims", compiler),
-            lifespan: given_duration(element, "MaxLifespan", compiler).map(|longest| (longest, begin)),
+            lifespan: given_duration(element, "MaxLifespan", compiler)
+                .map(|longest| (longest, begin)),
             allowance: given_duration(element, "TimeAllowance", compiler),
             known_headers: given(element, "KnownHeaders", compiler),
             ignores_critical: element.flag_of("IgnoreCriticalHeaders", false),
@@ -219,12 +304,22 @@ impl VerifyJwt {
         })
     }
 
-    pub async fn run(&self, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         state.set(self.valid, false);
         let text = self.decode.token(state)?;
         let token = SignedToken::parse(&text);
-        let token = token.map_err(|error| step.fault(if text.contains('.') { error.into() } else { self.no_token }))?;
+        let token = token.map_err(|error| {
+            step.fault(if text.contains('.') {
+                error.into()
+            } else {
+                self.no_token
+            })
+        })?;
         self.check_signature(&token, state, outside).await?;
         self.check_critical(&token.header, state)?;
         self.check_times(&token.claims, state)?;
@@ -252,12 +347,22 @@ impl VerifyJwt {
         }
         let id = token.header.get("kid").and_then(Value::as_str);
         let keys: Option<Arc<[WebKey]>> = match &self.keys {
-            VerifyingKeys::Secret(key) => return token.verify(algorithm, &key.read(step, state)?).map_err(refused),
+            VerifyingKeys::Secret(key) => {
+                return token
+                    .verify(algorithm, &key.read(step, state)?)
+                    .map_err(refused);
+            }
             VerifyingKeys::Pem(key) => {
-                return token.verify(algorithm, step.read(key, state)?.as_bytes()).map_err(refused);
+                return token
+                    .verify(algorithm, step.read(key, state)?.as_bytes())
+                    .map_err(refused);
             }
             VerifyingKeys::Set(set) => keys_in(step.read(set, state)?.as_bytes()).map(Arc::from),
-            VerifyingKeys::Published { variable, url, sets } => match url_of_keys(*variable, url, state) {
+            VerifyingKeys::Published {
+                variable,
+                url,
+                sets,
+            } => match url_of_keys(*variable, url, state) {
                 Some(url) => sets.current(url, id, &*state.clock, outside).await,
                 None => None,
             },
@@ -269,87 +374,153 @@ impl VerifyJwt {
             (None, Some(_)) => JwtError::NoMatchingPublicKey,
             (None, None) => JwtError::KeyIdMissing,
         };
-        if fitting.any(|key| token.is_signed_by(algorithm, key)) { Ok(()) } else { Err(fault(error)) }
+        if fitting.any(|key| token.is_signed_by(algorithm, key)) {
+            Ok(())
+        } else {
+            Err(fault(error))
+        }
     }
 
     fn check_critical(&self, header: &TokenFields, state: &FlowState) -> Result<(), FlowFault> {
         let step = &self.decode.step;
-        let Some(critical) = header.get("crit").filter(|_| !self.ignores_critical) else { return Ok(()) };
-        let known = self.known_headers.as_ref().map(|known| step.read(known, state)).transpose()?.unwrap_or_default();
+        let Some(critical) = header.get("crit").filter(|_| !self.ignores_critical) else {
+            return Ok(());
+        };
+        let known = self
+            .known_headers
+            .as_ref()
+            .map(|known| step.read(known, state))
+            .transpose()?
+            .unwrap_or_default();
         let is_known = |name: &Value| list(&known).any(|known| name.as_str() == Some(known));
-        if items(critical).iter().all(is_known) { Ok(()) } else { Err(step.fault(JwtError::UnhandledCriticalHeader)) }
+        if items(critical).iter().all(is_known) {
+            Ok(())
+        } else {
+            Err(step.fault(JwtError::UnhandledCriticalHeader))
+        }
     }
 
     fn check_times(&self, claims: &TokenFields, state: &FlowState) -> Result<(), FlowFault> {
         let (step, now) = (&self.decode.step, state.clock.now());
         let is_no_time = |name: &&str| claims.get(*name).is_some_and(|time| !time.is_number());
-        if let Some(name) = TIME_CLAIMS.into_iter().map(|(name, _)| name).find(is_no_time) {
+        if let Some(name) = TIME_CLAIMS
+            .into_iter()
+            .map(|(name, _)| name)
+            .find(is_no_time)
+        {
             return Err(step.invalid(name));
         }
-        let allowance = self.allowance.as_ref().map(|given| step.duration(given, state)).transpose()?.unwrap_or(0);
+        let allowance = self
+            .allowance
+            .as_ref()
+            .map(|given| step.duration(given, state))
+            .transpose()?
+            .unwrap_or(0);
         let end = time_of(claims, "exp");
         if end.is_some_and(|end| end.saturating_add(allowance) <= now) {
             return Err(step.fault(JwtError::TokenExpired));
         }
-        let begins = [time_of(claims, "nbf"), time_of(claims, "iat").filter(|_| !self.ignores_issued_at)];
-        if begins.into_iter().flatten().any(|begin| begin.saturating_sub(allowance) > now) {
+        let begins = [
+            time_of(claims, "nbf"),
+            time_of(claims, "iat").filter(|_| !self.ignores_issued_at),
+        ];
+        if begins
+            .into_iter()
+            .flatten()
+            .any(|begin| begin.saturating_sub(allowance) > now)
+        {
             return Err(step.fault(JwtError::TokenNotYetValid));
         }
-        let Some((longest, begin)) = &self.lifespan else { return Ok(()) };
-        let (longest, life) = (step.duration(longest, state)?, end.zip(time_of(claims, begin)));
+        let Some((longest, begin)) = &self.lifespan else {
+            return Ok(());
+        };
+        let (longest, life) = (
+            step.duration(longest, state)?,
+            end.zip(time_of(claims, begin)),
+        );
         let is_short = life.is_some_and(|(end, begin)| end.saturating_sub(begin) <= longest);
-        if is_short { Ok(()) } else { Err(step.invalid("exp")) }
+        if is_short {
+            Ok(())
+        } else {
+            Err(step.invalid("exp"))
+        }
     }
 
     fn check_claims(&self, token: &SignedToken<'_>, state: &FlowState) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         for (name, expected, error) in &self.expected {
-            let (expected, found) = (step.read(expected, state)?, token.claims.get(*name).unwrap_or(&Value::Null));
-            let is_audience = |one: &Value| list(&expected).any(|wanted| one.as_str() == Some(wanted));
-            let fits = found.as_str() == Some(&*expected) || (*name == "aud" && items(found).iter().any(is_audience));
+            let (expected, found) = (
+                step.read(expected, state)?,
+                token.claims.get(*name).unwrap_or(&Value::Null),
+            );
+            let is_audience =
+                |one: &Value| list(&expected).any(|wanted| one.as_str() == Some(wanted));
+            let fits = found.as_str() == Some(&*expected)
+                || (*name == "aud" && items(found).iter().any(is_audience));
             if !fits || expected.is_empty() {
                 return Err(step.fault(*error));
             }
         }
-        for (expected, found) in [(&self.claims, &token.claims), (&self.headers, &token.header)] {
+        for (expected, found) in [
+            (&self.claims, &token.claims),
+            (&self.headers, &token.header),
+        ] {
             for (name, value) in expected.read(step, state)? {
                 if !found.get(&name).is_some_and(|found| is_same(found, &value)) {
                     return Err(step.invalid(&name));
                 }
             }
         }
-        let required = self.required.as_ref().map(|names| step.read(names, state)).transpose()?.unwrap_or_default();
-        let missing = list(&required).find(|name| token.claims.get(*name).is_none_or(Value::is_null));
+        let required = self
+            .required
+            .as_ref()
+            .map(|names| step.read(names, state))
+            .transpose()?
+            .unwrap_or_default();
+        let missing =
+            list(&required).find(|name| token.claims.get(*name).is_none_or(Value::is_null));
         missing.map_or(Ok(()), |name| Err(step.invalid(name)))
     }
 }
 
 /// A URL is trusted if the bundle or a property set has it. Any other one may come from the client.
 fn url_of_keys(variable: Option<VariableId>, own: &str, state: &FlowState) -> Option<TargetUrl> {
-    let Some((variable, url)) = variable.and_then(|variable| Some((variable, state.text(variable)?))) else {
+    let Some((variable, url)) =
+        variable.and_then(|variable| Some((variable, state.text(variable)?)))
+    else {
         return TargetUrl::parse(own, true, None).ok();
     };
-    let is_property = state.names().name(variable).starts_with("propertyset.") && state.written(variable).is_none();
+    let is_property = state.names().name(variable).starts_with("propertyset.")
+        && state.written(variable).is_none();
     TargetUrl::parse(&url, is_property, None).ok()
 }
 
 /// A claim with seconds since 1970, in milliseconds.
 fn time_of(claims: &TokenFields, name: &str) -> Option<i64> {
-    claims.get(name)?.as_f64().map(|seconds| (seconds * 1_000.0) as i64)
+    claims
+        .get(name)?
+        .as_f64()
+        .map(|seconds| (seconds * 1_000.0) as i64)
 }
 
 /// The items of an array, or the one value.
 fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// The order of an array does not count.
 fn is_same(found: &Value, expected: &Value) -> bool {
     match (found.as_array(), expected.as_array()) {
         (Some(found), Some(expected)) => {
-            expected.iter().all(|item| found.contains(item)) && found.iter().all(|item| expected.contains(item))
+            expected.iter().all(|item| found.contains(item))
+                && found.iter().all(|item| expected.contains(item))
         }
-        (_, _) => found == expected || (found.is_f64() != expected.is_f64() && found.as_f64() == expected.as_f64()),
+        (_, _) => {
+            found == expected
+                || (found.is_f64() != expected.is_f64() && found.as_f64() == expected.as_f64())
+        }
     }
 }
 
@@ -358,7 +529,10 @@ fn flow_value(value: &Value) -> Option<FlowValue> {
     match value {
         Value::Null => None,
         Value::Bool(value) => Some((*value).into()),
-        Value::Number(number) => number.as_i64().map(FlowValue::Integer).or(number.as_f64().map(FlowValue::Float)),
+        Value::Number(number) => number
+            .as_i64()
+            .map(FlowValue::Integer)
+            .or(number.as_f64().map(FlowValue::Float)),
         Value::String(text) => Some(text.as_str().into()),
         Value::Array(_) | Value::Object(_) => Some(value.to_string().into()),
     }

@@ -1,7 +1,7 @@
 //! `XMLThreatProtection`: limits the structure of an XML body. No tree is built.
 //!
-//! A body also fails if it is malformed, has a DTD, exceeds the node's own limits for XML, or names an encoding in which
-//! a server could find markup that this check does not see.
+//! A body also fails if it is malformed, has a DTD, exceeds the node's own limits for XML, or names
+//! an encoding in which a server could find markup that this check does not see.
 
 use http::header::CONTENT_TYPE;
 use uppsala::{PullEvent, PullParser, QName, XmlError};
@@ -16,9 +16,18 @@ use crate::xml_shape::{MAX_DEPTH, XmlShape};
 const KIND: &str = "xmlthreatprotection";
 /// The groups of limits, each with its elements.
 const GROUPS: [(&str, &str); 3] = [
-    ("NameLimits", "Element Attribute NamespacePrefix ProcessingInstructionTarget"),
-    ("StructureLimits", "NodeDepth AttributeCountPerElement NamespaceCountPerElement ChildCount"),
-    ("ValueLimits", "Text Attribute NamespaceURI Comment ProcessingInstructionData"),
+    (
+        "NameLimits",
+        "Element Attribute NamespacePrefix ProcessingInstructionTarget",
+    ),
+    (
+        "StructureLimits",
+        "NodeDepth AttributeCountPerElement NamespaceCountPerElement ChildCount",
+    ),
+    (
+        "ValueLimits",
+        "Text Attribute NamespaceURI Comment ProcessingInstructionData",
+    ),
 ];
 /// How the names of encodings begin that write markup as ASCII does.
 const ENCODINGS: [&str; 5] = ["utf-8", "utf8", "us-ascii", "iso-8859-", "windows-125"];
@@ -71,7 +80,12 @@ enum XmlThreat {
 
 impl XmlLimits {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        refuse_others(element, "Source FailOnEmptyXml NameLimits StructureLimits ValueLimits", "", compiler);
+        refuse_others(
+            element,
+            "Source FailOnEmptyXml NameLimits StructureLimits ValueLimits",
+            "",
+            compiler,
+        );
         let empty = XmlElement::default();
         let [names, structure, values] = GROUPS.map(|(name, known)| {
             let group = element.child(name).unwrap_or(&empty);
@@ -79,15 +93,28 @@ impl XmlLimits {
             group
         });
         let source = compiler.message(element.text_of("Source").unwrap_or("request"));
-        let counted = |name| usize::from(structure.child("ChildCount").is_some_and(|count| count.flag(name, true)));
-        let mut limit = |group, name, what| XmlLimit { highest: limit_of(group, name, compiler), what };
+        let counted = |name| {
+            usize::from(
+                structure
+                    .child("ChildCount")
+                    .is_some_and(|count| count.flag(name, true)),
+            )
+        };
+        let mut limit = |group, name, what| XmlLimit {
+            highest: limit_of(group, name, compiler),
+            what,
+        };
         Self {
             source,
             fails_on_empty: element.flag_of("FailOnEmptyXml", false),
             element_name: limit(names, "Element", "Element name length"),
             attribute_name: limit(names, "Attribute", "Attribute name length"),
             prefix: limit(names, "NamespacePrefix", "Namespace prefix length"),
-            instruction_target: limit(names, "ProcessingInstructionTarget", "Processing Instruction target length"),
+            instruction_target: limit(
+                names,
+                "ProcessingInstructionTarget",
+                "Processing Instruction target length",
+            ),
             depth: limit(structure, "NodeDepth", "Node depth"),
             attributes: limit(structure, "AttributeCountPerElement", "Attribute count"),
             namespaces: limit(structure, "NamespaceCountPerElement", "Namespace count"),
@@ -102,7 +129,11 @@ impl XmlLimits {
             attribute_value: limit(values, "Attribute", "Attribute value length"),
             namespace_uri: limit(values, "NamespaceURI", "Namespace uri length"),
             comment: limit(values, "Comment", "Comment length"),
-            instruction_data: limit(values, "ProcessingInstructionData", "Processing Instruction data length"),
+            instruction_data: limit(
+                values,
+                "ProcessingInstructionData",
+                "Processing Instruction data length",
+            ),
         }
     }
 
@@ -110,28 +141,57 @@ impl XmlLimits {
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
         // If the message has several types, a server may take any of them.
-        let types = message.headers.get_all(CONTENT_TYPE).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let types = message
+            .headers
+            .get_all(CONTENT_TYPE)
+            .iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
         let types = types.collect::<Vec<_>>().join(",").to_ascii_lowercase();
-        let is_xml = |kind: &str| kind.trim().split([';', ' ', '\t']).next().is_some_and(|name| name.ends_with("xml"));
+        let is_xml = |kind: &str| {
+            kind.trim()
+                .split([';', ' ', '\t'])
+                .next()
+                .is_some_and(|name| name.ends_with("xml"))
+        };
         let is_empty = message.bytes().is_none_or(|body| body.is_empty());
         if !types.split(',').any(is_xml) || (is_empty && !self.fails_on_empty) {
             return Ok(());
         }
         let title = format!("XMLThreatProtection stepDefinition {step}");
         let failed = |why: String| {
-            FlowFault::of_step(KIND, "ExecutionFailed", format!("{title}: Execution failed. reason: {why}"))
+            FlowFault::of_step(
+                KIND,
+                "ExecutionFailed",
+                format!("{title}: Execution failed. reason: {why}"),
+            )
         };
-        let mut charsets = types.split([';', ',']).filter_map(|part| part.trim().strip_prefix("charset"));
-        charsets.try_for_each(check_encoding).map_err(|threat| failed(threat.to_string()))?;
+        let mut charsets = types
+            .split([';', ','])
+            .filter_map(|part| part.trim().strip_prefix("charset"));
+        charsets
+            .try_for_each(check_encoding)
+            .map_err(|threat| failed(threat.to_string()))?;
         let text = message.text().unwrap_or_default();
         state.budget.spend(2 * text.len() as u64)?;
         let shape = XmlShape::of(&text).map_err(|error| failed(error.to_string()))?;
         state.budget.spend(shape.reading_steps())?;
-        let mut scan = XmlScan { limits: self, open: Vec::new(), text: TextRun::default(), position: 0 };
+        let mut scan = XmlScan {
+            limits: self,
+            open: Vec::new(),
+            text: TextRun::default(),
+            position: 0,
+        };
         scan.read(shape.text).map_err(|threat| match threat {
             XmlThreat::Exceeded(_) => {
-                let line = 1 + text.bytes().take(scan.position).filter(|byte| *byte == b'\n').count();
-                failed(format!("{title}: {threat} at line {line}(possibly around char {})", scan.position))
+                let line = 1 + text
+                    .bytes()
+                    .take(scan.position)
+                    .filter(|byte| *byte == b'\n')
+                    .count();
+                failed(format!(
+                    "{title}: {threat} at line {line}(possibly around char {})",
+                    scan.position
+                ))
             }
             XmlThreat::Encoding | XmlThreat::Malformed(_) => failed(threat.to_string()),
         })
@@ -147,7 +207,11 @@ impl XmlLimits {
 
 impl XmlLimit {
     fn check(self, count: usize) -> Result<(), XmlThreat> {
-        if count <= self.highest { Ok(()) } else { Err(XmlThreat::Exceeded(self)) }
+        if count <= self.highest {
+            Ok(())
+        } else {
+            Err(XmlThreat::Exceeded(self))
+        }
     }
 
     fn check_length(self, text: &str) -> Result<(), XmlThreat> {
@@ -157,8 +221,14 @@ impl XmlLimit {
 
 /// `given` may begin with the `=` and the quote of a parameter.
 fn check_encoding(given: &str) -> Result<(), XmlThreat> {
-    let name = given.trim_start_matches([' ', '=', '"']).to_ascii_lowercase();
-    if ENCODINGS.iter().any(|known| name.starts_with(known)) { Ok(()) } else { Err(XmlThreat::Encoding) }
+    let name = given
+        .trim_start_matches([' ', '=', '"'])
+        .to_ascii_lowercase();
+    if ENCODINGS.iter().any(|known| name.starts_with(known)) {
+        Ok(())
+    } else {
+        Err(XmlThreat::Encoding)
+    }
 }
 
 /// One pass through a document.
@@ -171,7 +241,8 @@ struct XmlScan<'a> {
     position: usize,
 }
 
-/// The text and CDATA since the last tag. A server reads them as one value, even with comments between them.
+/// The text and CDATA since the last tag. A server reads them as one value, even with comments
+/// between them.
 #[derive(Default)]
 struct TextRun {
     length: usize,
@@ -181,14 +252,22 @@ struct TextRun {
 
 impl XmlScan<'_> {
     fn read(&mut self, text: &str) -> Result<(), XmlThreat> {
-        let mut events = PullParser::with_namespace_aware(text, false).with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
+        let mut events = PullParser::with_namespace_aware(text, false)
+            .with_max_depth(MAX_DEPTH)
+            .with_forbid_dtd(true);
         events.try_for_each(|event| self.on_event(event?))
     }
 
     fn on_event(&mut self, event: PullEvent<'_>) -> Result<(), XmlThreat> {
         let limits = self.limits;
         match event {
-            PullEvent::StartElement { name, attributes, namespace_declarations, byte_end, .. } => {
+            PullEvent::StartElement {
+                name,
+                attributes,
+                namespace_declarations,
+                byte_end,
+                ..
+            } => {
                 self.add_child(limits.counted.element, byte_end)?;
                 self.text = TextRun::default();
                 self.open.push(0);
@@ -209,7 +288,12 @@ impl XmlScan<'_> {
                 self.text = TextRun::default();
                 self.open.pop();
             }
-            PullEvent::Text { content, byte_end, .. } | PullEvent::CData { content, byte_end, .. } => {
+            PullEvent::Text {
+                content, byte_end, ..
+            }
+            | PullEvent::CData {
+                content, byte_end, ..
+            } => {
                 let is_first = !self.text.has_content && !content.trim_ascii().is_empty();
                 self.add_child(if is_first { limits.counted.text } else { 0 }, byte_end)?;
                 self.text.has_content |= is_first;
@@ -218,16 +302,22 @@ impl XmlScan<'_> {
                     limits.text.check(self.text.length)?;
                 }
             }
-            PullEvent::Comment { content, byte_end, .. } => {
+            PullEvent::Comment {
+                content, byte_end, ..
+            } => {
                 self.add_child(limits.counted.comment, byte_end)?;
                 limits.comment.check_length(&content)?;
             }
             PullEvent::ProcessingInstruction { pi, byte_end, .. } => {
                 self.add_child(limits.counted.instruction, byte_end)?;
                 limits.instruction_target.check_length(&pi.target)?;
-                limits.instruction_data.check_length(&pi.data.unwrap_or_default())?;
+                limits
+                    .instruction_data
+                    .check_length(&pi.data.unwrap_or_default())?;
             }
-            PullEvent::XmlDeclaration(declared) => check_encoding(declared.encoding.as_deref().unwrap_or("utf-8"))?,
+            PullEvent::XmlDeclaration(declared) => {
+                check_encoding(declared.encoding.as_deref().unwrap_or("utf-8"))?
+            }
             // The parser refuses a DTD, and each element has its own namespaces.
             PullEvent::Doctype(_) | PullEvent::StartNamespace { .. } | PullEvent::EndNamespace => {}
         }
@@ -236,7 +326,9 @@ impl XmlScan<'_> {
 
     fn add_child(&mut self, weight: usize, end: usize) -> Result<(), XmlThreat> {
         self.position = end;
-        let Some(children) = self.open.last_mut() else { return Ok(()) };
+        let Some(children) = self.open.last_mut() else {
+            return Ok(());
+        };
         *children += weight;
         self.limits.children.check(*children)
     }

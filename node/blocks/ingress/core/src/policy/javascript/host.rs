@@ -18,11 +18,13 @@ use crate::template::java_time;
 use crate::variable::part::MAX_HEADERS;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
-/// Bytes that one step may write into variables, messages and calls. They are outside of the engine's memory limit.
+/// Bytes that one step may write into variables, messages and calls. They are outside of the
+/// engine's memory limit.
 const MAX_WRITTEN: usize = 64 << 20;
 /// What each written value costs besides its bytes.
 const ENTRY_BYTES: usize = 128;
-/// Parameters of a query or a form that a script can list. The list is many times larger than its text.
+/// Parameters of a query or a form that a script can list. The list is many times larger than its
+/// text.
 const MAX_PARAMETERS: usize = 10_000;
 /// The time limit of a call. It may outlast its script.
 const CALL_TIMEOUT: Duration = Duration::from_secs(55);
@@ -37,28 +39,46 @@ pub struct FlowHost {
 
 impl FlowHost {
     pub fn new(state: Arc<Mutex<FlowState>>, runner: Rc<dyn ScriptRunner>) -> Self {
-        Self { state, runner, written: Cell::new(0) }
+        Self {
+            state,
+            runner,
+            written: Cell::new(0),
+        }
     }
 
     fn count_written(&self, bytes: usize) -> Result<(), String> {
-        self.written.set(self.written.get().saturating_add(bytes + ENTRY_BYTES));
+        self.written
+            .set(self.written.get().saturating_add(bytes + ENTRY_BYTES));
         if self.written.get() > MAX_WRITTEN {
-            return Err(format!("the script has written more than {} MiB", MAX_WRITTEN >> 20));
+            return Err(format!(
+                "the script has written more than {} MiB",
+                MAX_WRITTEN >> 20
+            ));
         }
-        self.runner.hold_written(self.written.get() as u64).map_err(|failure| failure.to_string())
+        self.runner
+            .hold_written(self.written.get() as u64)
+            .map_err(|failure| failure.to_string())
     }
 
-    /// Whether the bundle names this destination: in a literal, or as the URL of the current target.
+    /// Whether the bundle names this destination: in a literal, or as the URL of the current
+    /// target.
     fn is_named(&self, destination: &CallDestination) -> bool {
         let state = self.state.lock();
-        let target = state.facts.target.as_ref().filter(|target| target.is_trusted).map(|target| &target.url);
+        let target = state
+            .facts
+            .target
+            .as_ref()
+            .filter(|target| target.is_trusted)
+            .map(|target| &target.url);
         let urls = state.names().own_urls.iter().chain(target);
-        urls.filter_map(|url| TargetUrl::parse(url, true, None).ok()).any(|url| match (&url.destination, destination) {
-            (CallDestination::Actor { kind, id }, CallDestination::Actor { kind: called, .. }) if id.is_empty() => {
-                kind == called
-            }
-            (named, _) => named.is_same_place(destination),
-        })
+        urls.filter_map(|url| TargetUrl::parse(url, true, None).ok())
+            .any(|url| match (&url.destination, destination) {
+                (
+                    CallDestination::Actor { kind, id },
+                    CallDestination::Actor { kind: called, .. },
+                ) if id.is_empty() => kind == called,
+                (named, _) => named.is_same_place(destination),
+            })
     }
 }
 
@@ -82,7 +102,10 @@ impl ScriptHost for FlowHost {
             Some(FlowValue::Float(number)) => ScriptValue::Number(number),
             Some(FlowValue::Boolean(value)) => ScriptValue::Boolean(value),
             Some(message @ FlowValue::Message(_)) => ScriptValue::Text(message.to_text()),
-            None => match name.strip_suffix(".content").and_then(|message| message_named(&state, message)) {
+            None => match name
+                .strip_suffix(".content")
+                .and_then(|message| message_named(&state, message))
+            {
                 Some(_without_body) => ScriptValue::Text(String::new()),
                 None => ScriptValue::Null,
             },
@@ -90,11 +113,20 @@ impl ScriptHost for FlowHost {
     }
 
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String> {
-        self.count_written(name.len() + if let ScriptValue::Text(text) = &value { text.len() } else { 0 })?;
+        self.count_written(
+            name.len()
+                + if let ScriptValue::Text(text) = &value {
+                    text.len()
+                } else {
+                    0
+                },
+        )?;
         let value = match value {
             ScriptValue::Null | ScriptValue::Message => None,
             ScriptValue::Boolean(value) => Some(FlowValue::Boolean(value)),
-            ScriptValue::Number(number) if number.fract() == 0.0 && number.abs() <= LARGEST_EXACT => {
+            ScriptValue::Number(number)
+                if number.fract() == 0.0 && number.abs() <= LARGEST_EXACT =>
+            {
                 Some(FlowValue::Integer(number as i64))
             }
             ScriptValue::Number(number) => Some(FlowValue::Float(number)),
@@ -113,12 +145,16 @@ impl ScriptHost for FlowHost {
             return Ok(());
         }
         state.facts.echoes_body |= name == "message.content";
-        state.write_named(name, value).map_err(|error| format!("{name}: {error}"))
+        state
+            .write_named(name, value)
+            .map_err(|error| format!("{name}: {error}"))
     }
 
     fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String> {
         let state = self.state.lock();
-        let Some(message) = message_named(&state, message) else { return Ok(Vec::new()) };
+        let Some(message) = message_named(&state, message) else {
+            return Ok(Vec::new());
+        };
         let text = match family {
             FieldFamily::Headers => return Ok(headers_of(message)),
             FieldFamily::Query => message.query.as_str(),
@@ -126,13 +162,26 @@ impl ScriptHost for FlowHost {
         };
         let fields: Vec<_> = pairs::pairs(text).take(MAX_PARAMETERS + 1).collect();
         if fields.len() > MAX_PARAMETERS {
-            return Err(format!("the message has more than {MAX_PARAMETERS} parameters"));
+            return Err(format!(
+                "the message has more than {MAX_PARAMETERS} parameters"
+            ));
         }
         Ok(fields)
     }
 
-    fn set_field(&self, message: &str, family: FieldFamily, name: &str, values: &[String]) -> Result<(), String> {
-        self.count_written(values.iter().map(|value| name.len() + value.len() + ENTRY_BYTES).sum::<usize>())?;
+    fn set_field(
+        &self,
+        message: &str,
+        family: FieldFamily,
+        name: &str,
+        values: &[String],
+    ) -> Result<(), String> {
+        self.count_written(
+            values
+                .iter()
+                .map(|value| name.len() + value.len() + ENTRY_BYTES)
+                .sum::<usize>(),
+        )?;
         let mut state = self.state.lock();
         let kind = match family {
             FieldFamily::Headers => "header",
@@ -140,8 +189,12 @@ impl ScriptHost for FlowHost {
             FieldFamily::Form => "formparam",
         };
         state.note(&format!("{message}.{kind}.{name}"), || values.join(","));
-        let Some(id) = state.names().find(message) else { return Ok(()) };
-        state.message_mut(id).map_or(Ok(()), |message| replace_field(message, family, name, values))
+        let Some(id) = state.names().find(message) else {
+            return Ok(());
+        };
+        state.message_mut(id).map_or(Ok(()), |message| {
+            replace_field(message, family, name, values)
+        })
     }
 
     fn print(&self, text: String) {
@@ -153,14 +206,28 @@ impl ScriptHost for FlowHost {
     }
 
     fn send(&self, request: ScriptRequest) -> Result<u32, String> {
-        let ScriptRequest { url, method, headers, body } = request;
-        let of_headers: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let ScriptRequest {
+            url,
+            method,
+            headers,
+            body,
+        } = request;
+        let of_headers: usize = headers
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
         self.count_written(url.len() + of_headers + body.as_ref().map_or(0, String::len))?;
         // The client may get this text, and the URL may have keys.
         let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);
         let url = url.map_err(|error| format!("the URL is not valid: {}", error.1))?;
-        let url = TargetUrl { is_trusted: self.is_named(&url.destination), ..url };
-        let mut message = HttpMessage { verb: method, ..HttpMessage::request() };
+        let url = TargetUrl {
+            is_trusted: self.is_named(&url.destination),
+            ..url
+        };
+        let mut message = HttpMessage {
+            verb: method,
+            ..HttpMessage::request()
+        };
         if let Some(body) = body {
             message.set_content(body);
         }
@@ -170,7 +237,9 @@ impl ScriptHost for FlowHost {
         self.state.lock().note("(call)", || url.text.clone());
         let answer = AnswerUse::Whole(ConnectionProperties::default().answer_bytes);
         let call = PreparedCall::of_url(url.clone(), message, answer).outbound(&url, CALL_TIMEOUT);
-        let number = self.runner.begin_call(call.map_err(|error| error.to_string())?);
+        let number = self
+            .runner
+            .begin_call(call.map_err(|error| error.to_string())?);
         number.ok_or_else(|| "the scripts of this request have made too many calls".to_owned())
     }
 
@@ -183,7 +252,9 @@ impl ScriptHost for FlowHost {
                 headers: headers_of(&answer),
                 body: answer.text().unwrap_or_default(),
             },
-            Err(error) => ScriptAnswer::Failed { error: error.to_string() },
+            Err(error) => ScriptAnswer::Failed {
+                error: error.to_string(),
+            },
         };
         Some((number, answer))
     }
@@ -195,16 +266,34 @@ fn message_named<'a>(state: &'a FlowState, name: &str) -> Option<&'a HttpMessage
 
 /// Splits a name such as `request.queryparam.key`.
 fn parameter(name: &str) -> Option<(&str, FieldFamily, &str)> {
-    let kinds = [(".queryparam.", FieldFamily::Query), (".formparam.", FieldFamily::Form)];
-    kinds.into_iter().find_map(|(kind, family)| name.split_once(kind).map(|(message, field)| (message, family, field)))
+    let kinds = [
+        (".queryparam.", FieldFamily::Query),
+        (".formparam.", FieldFamily::Form),
+    ];
+    kinds.into_iter().find_map(|(kind, family)| {
+        name.split_once(kind)
+            .map(|(message, field)| (message, family, field))
+    })
 }
 
 fn headers_of(message: &HttpMessage) -> Vec<(String, String)> {
     let headers = message.headers.iter();
-    headers.map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned())).collect()
+    headers
+        .map(|(name, value)| {
+            (
+                name.to_string(),
+                String::from_utf8_lossy(value.as_bytes()).into_owned(),
+            )
+        })
+        .collect()
 }
 
-fn replace_field(message: &mut HttpMessage, family: FieldFamily, name: &str, values: &[String]) -> Result<(), String> {
+fn replace_field(
+    message: &mut HttpMessage,
+    family: FieldFamily,
+    name: &str,
+    values: &[String],
+) -> Result<(), String> {
     let replace = |text: &mut String| {
         pairs::remove(text, name, None);
         for value in values {
@@ -229,7 +318,11 @@ fn add_header(message: &mut HttpMessage, name: &str, value: &str) -> Result<(), 
     if message.headers.len() >= MAX_HEADERS {
         return Err(format!("a message has at most {MAX_HEADERS} headers"));
     }
-    let valid = HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("{name:?} is no name of a header"))?;
-    message.headers.append(valid, header_value(value).map_err(|error| format!("{name}: {error}"))?);
+    let valid = HeaderName::from_bytes(name.as_bytes())
+        .map_err(|_| format!("{name:?} is no name of a header"))?;
+    message.headers.append(
+        valid,
+        header_value(value).map_err(|error| format!("{name}: {error}"))?,
+    );
     Ok(())
 }

@@ -1,10 +1,12 @@
 //! Issues codes and tokens: the grants of RFC 6749, with PKCE (RFC 7636).
 //!
-//! The tokens are stored before the code or the refresh token is marked as used. So a crash between the two writes
-//! loses nothing, and a request that loses the race for the mark never shows its tokens.
+//! The tokens are stored before the code or the refresh token is marked as used. So a crash between
+//! the two writes loses nothing, and a request that loses the race for the mark never shows its
+//! tokens.
 //!
-//! A second use revokes the family of tokens, because the node cannot tell the client from a thief. Only a request that
-//! is right in all else does that. Otherwise a used code from a log would be enough to end the session of a user.
+//! A second use revokes the family of tokens, because the node cannot tell the client from a thief.
+//! Only a request that is right in all else does that. Otherwise a used code from a log would be
+//! enough to end the session of a user.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -15,8 +17,8 @@ use serde_json::{Map, Value};
 
 use super::profile::{OAuthFields, attributes_of, field, fields_of, prefix_of, set_fields};
 use super::records::{
-    CodeBinding, OAuthTokenKind, OAuthTokenStatus, TokenRecord, add_record, change_record, digest, read_marks,
-    read_stored, revoke_family, write_record,
+    CodeBinding, OAuthTokenKind, OAuthTokenStatus, TokenRecord, add_record, change_record, digest,
+    read_marks, read_stored, revoke_family, write_record,
 };
 use super::refusal::{GrantRefusal, json_answer, oauth_fault};
 use super::settings::{IssueSettings, OAuthParameter};
@@ -69,7 +71,12 @@ struct GrantRequest<'a, O> {
 }
 
 impl TokenIssuer {
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let issued = self.issue(step, state, outside).await;
         let answer = issued.map_err(|refusal| refusal.into_fault(self.settings.refusal_form))?;
         if self.settings.answers {
@@ -93,43 +100,66 @@ impl TokenIssuer {
         let (settings, now) = (&self.settings, state.clock.now());
         let grant = self.grant(state)?;
         let client = self.client(grant, state, outside)?;
-        let mut request = GrantRequest { step, settings, key: self.key.as_ref(), client, state, outside, now };
+        let mut request = GrantRequest {
+            step,
+            settings,
+            key: self.key.as_ref(),
+            client,
+            state,
+            outside,
+            now,
+        };
         match grant {
             OAuthGrant::CodeRequest => request.code().await,
             OAuthGrant::Implicit => request.implicit().await,
-            OAuthGrant::ClientCredentials | OAuthGrant::Password | OAuthGrant::Code | OAuthGrant::Refresh => {
-                request.token(grant).await
-            }
+            OAuthGrant::ClientCredentials
+            | OAuthGrant::Password
+            | OAuthGrant::Code
+            | OAuthGrant::Refresh => request.token(grant).await,
         }
     }
 
     /// What the request asks for, if the policy allows it.
     fn grant(&self, state: &FlowState) -> Result<OAuthGrant, GrantRefusal> {
         let settings = &self.settings;
-        let response_type = |wanted: &'static str, grant: OAuthGrant| match settings.response_type.read(state) {
-            Some(given) if given == wanted => Ok(grant),
-            Some(_) => Err(GrantRefusal::UnsupportedResponse(wanted)),
-            None => Err(missing("response_type")),
-        };
+        let response_type =
+            |wanted: &'static str, grant: OAuthGrant| match settings.response_type.read(state) {
+                Some(given) if given == wanted => Ok(grant),
+                Some(_) => Err(GrantRefusal::UnsupportedResponse(wanted)),
+                None => Err(missing("response_type")),
+            };
         match self.operation {
             IssueOperation::Code => return response_type("code", OAuthGrant::CodeRequest),
             IssueOperation::Implicit => return response_type("token", OAuthGrant::Implicit),
             IssueOperation::ByRequest => match settings.response_type.read(state).as_deref() {
-                Some("code") if settings.supports("authorization_code") => return Ok(OAuthGrant::CodeRequest),
+                Some("code") if settings.supports("authorization_code") => {
+                    return Ok(OAuthGrant::CodeRequest);
+                }
                 Some("token") if settings.supports("implicit") => return Ok(OAuthGrant::Implicit),
                 Some(_) | None => {}
             },
             IssueOperation::Token | IssueOperation::Refresh => {}
         }
         let name = settings.grant_type.required(state)?;
-        let is_supported =
-            if self.operation == IssueOperation::Refresh { name == "refresh_token" } else { settings.supports(&name) };
-        let grants = [OAuthGrant::ClientCredentials, OAuthGrant::Password, OAuthGrant::Code, OAuthGrant::Refresh];
-        let grant = grants.into_iter().find(|grant| is_supported && grant.name() == name);
+        let is_supported = if self.operation == IssueOperation::Refresh {
+            name == "refresh_token"
+        } else {
+            settings.supports(&name)
+        };
+        let grants = [
+            OAuthGrant::ClientCredentials,
+            OAuthGrant::Password,
+            OAuthGrant::Code,
+            OAuthGrant::Refresh,
+        ];
+        let grant = grants
+            .into_iter()
+            .find(|grant| is_supported && grant.name() == name);
         grant.ok_or(GrantRefusal::UnsupportedGrant(name))
     }
 
-    /// The client of the request. It must show its secret, unless it has none or the request comes from a browser.
+    /// The client of the request. It must show its secret, unless it has none or the request comes
+    /// from a browser.
     fn client<'a>(
         &self,
         grant: OAuthGrant,
@@ -137,21 +167,34 @@ impl TokenIssuer {
         outside: &'a impl Outside,
     ) -> Result<KnownClient<'a>, GrantRefusal> {
         let settings = &self.settings;
-        if settings.external_status.is_some_and(|status| !state.read(status).is_some_and(|value| value.is_true())) {
+        if settings
+            .external_status
+            .is_some_and(|status| !state.read(status).is_some_and(|value| value.is_true()))
+        {
             return Err(GrantRefusal::InvalidClient);
         }
         let (named, now) = (settings.client_id.read(state), state.clock.now());
         let known = |id: &str| outside.directory().client(id, now).ok();
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Implicit) {
-            return known(&named.ok_or_else(|| missing("client_id"))?).ok_or(GrantRefusal::InvalidClient);
+            return known(&named.ok_or_else(|| missing("client_id"))?)
+                .ok_or(GrantRefusal::InvalidClient);
         }
-        let basic = state.text(settings.authorization).and_then(|header| basic_credentials(&header));
+        let basic = state
+            .text(settings.authorization)
+            .and_then(|header| basic_credentials(&header));
         if settings.external_status.is_some() {
             let id = named.or(basic.map(|(id, _)| id));
-            let id = id.ok_or(GrantRefusal::Unresolved("FailedToResolveClientId", "client_id"))?;
+            let id = id.ok_or(GrantRefusal::Unresolved(
+                "FailedToResolveClientId",
+                "client_id",
+            ))?;
             return known(&id).ok_or(GrantRefusal::InvalidClient);
         }
-        let public = basic.as_ref().map(|(id, _)| id.as_str()).or(named.as_deref()).and_then(known);
+        let public = basic
+            .as_ref()
+            .map(|(id, _)| id.as_str())
+            .or(named.as_deref())
+            .and_then(known);
         if matches!(grant, OAuthGrant::Code | OAuthGrant::Refresh)
             && let Some(public) = public.filter(KnownClient::is_public)
         {
@@ -159,10 +202,12 @@ impl TokenIssuer {
         }
         let given = basic.or_else(|| named.zip(settings.client_secret.read(state)));
         let (id, secret) = given.ok_or(GrantRefusal::InvalidClient)?;
-        let authenticated = |id: &str, secret: &str| known(id).filter(|client| client.has_secret(secret));
+        let authenticated =
+            |id: &str, secret: &str| known(id).filter(|client| client.has_secret(secret));
         // RFC 6749, section 2.3.1, wants both parts escaped. Many clients do not escape them.
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let client = authenticated(&id, &secret).or_else(|| authenticated(&decoded(&id), &decoded(&secret)));
+        let client =
+            authenticated(&id, &secret).or_else(|| authenticated(&decoded(&id), &decoded(&secret)));
         client.ok_or(GrantRefusal::InvalidClient)
     }
 }
@@ -194,10 +239,16 @@ impl<O: Outside> GrantRequest<'_, O> {
         let mut binding = self.redirection()?;
         binding.challenge = self.challenge()?;
         let mut record = self.first_record(OAuthGrant::CodeRequest).await?;
-        self.begin(&mut record, OAuthTokenKind::Code, self.settings.code_life(self.state));
+        self.begin(
+            &mut record,
+            OAuthTokenKind::Code,
+            self.settings.code_life(self.state),
+        );
         let is_challenge = |name: &str| name.contains("challenge") && !name.contains("method");
-        binding.is_checked_by_bundle =
-            record.attributes.iter().any(|(name, value)| is_challenge(name) && !value.is_empty());
+        binding.is_checked_by_bundle = record
+            .attributes
+            .iter()
+            .any(|(name, value)| is_challenge(name) && !value.is_empty());
         record.binding = Some(binding.clone());
         let code = self.text_of(self.settings.external_code.as_ref());
         self.store(&code, &record).await?;
@@ -209,10 +260,22 @@ impl<O: Outside> GrantRequest<'_, O> {
             field("scope", &record.scope),
             field("state", &binding.state),
         ]);
-        set_fields(&prefix_of(OAuthTokenKind::Code, self.step), &fields, self.state);
+        set_fields(
+            &prefix_of(OAuthTokenKind::Code, self.step),
+            &fields,
+            self.state,
+        );
         self.client.set_identity(self.state);
-        let separator = if binding.redirect_uri.contains('?') { '&' } else { '?' };
-        redirect(&binding, separator, &[("code", code.as_str()), ("scope", record.scope.as_str())])
+        let separator = if binding.redirect_uri.contains('?') {
+            '&'
+        } else {
+            '?'
+        };
+        redirect(
+            &binding,
+            separator,
+            &[("code", code.as_str()), ("scope", record.scope.as_str())],
+        )
     }
 
     async fn implicit(&mut self) -> Result<HttpMessage, GrantRefusal> {
@@ -222,8 +285,12 @@ impl<O: Outside> GrantRequest<'_, O> {
         self.store(&token, &record).await?;
         let fields = self.publish(&record, vec![field("access_token", &token)]);
         let shown = ["access_token", "token_type", "expires_in", "scope"];
-        let shown = fields.iter().filter(|(name, _)| shown.contains(&name.as_str()));
-        let shown: Vec<_> = shown.map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let shown = fields
+            .iter()
+            .filter(|(name, _)| shown.contains(&name.as_str()));
+        let shown: Vec<_> = shown
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
         redirect(&binding, '#', &shown)
     }
 
@@ -236,9 +303,10 @@ impl<O: Outside> GrantRequest<'_, O> {
         let exchanged = match grant {
             OAuthGrant::Code => Some(self.given_code().await?),
             OAuthGrant::Refresh => Some(self.given_refresh_token().await?),
-            OAuthGrant::CodeRequest | OAuthGrant::Implicit | OAuthGrant::ClientCredentials | OAuthGrant::Password => {
-                None
-            }
+            OAuthGrant::CodeRequest
+            | OAuthGrant::Implicit
+            | OAuthGrant::ClientCredentials
+            | OAuthGrant::Password => None,
         };
         let mut record = match &exchanged {
             Some(exchanged) => self.next_record(&exchanged.record).await?,
@@ -250,7 +318,8 @@ impl<O: Outside> GrantRequest<'_, O> {
         if grant != OAuthGrant::ClientCredentials {
             let text = self.text_of(self.settings.external_refresh.as_ref());
             let reuses = self.settings.reuses_refresh_token;
-            let reused = spent.take_if(|old| grant == OAuthGrant::Refresh && (reuses || old.text == text));
+            let reused =
+                spent.take_if(|old| grant == OAuthGrant::Refresh && (reuses || old.text == text));
             let is_reused = reused.is_some();
             let text = reused.map_or(text, |old| old.text);
             let key = OAuthTokenKind::Refresh.key(&text);
@@ -274,31 +343,49 @@ impl<O: Outside> GrantRequest<'_, O> {
         Ok(self.answer(&record, fields))
     }
 
-    /// Where the browser is sent. If the app has callback URLs, with commas between them, no other one is accepted.
+    /// Where the browser is sent. If the app has callback URLs, with commas between them, no other
+    /// one is accepted.
     fn redirection(&self) -> Result<CodeBinding, GrantRefusal> {
-        let (given, registered) = (self.settings.redirect_uri.limited(self.state)?, &self.client.app.callback_url);
+        let (given, registered) = (
+            self.settings.redirect_uri.limited(self.state)?,
+            &self.client.app.callback_url,
+        );
         let is_uri_given = given.is_some();
         let mut listed = registered.split(',').map(str::trim);
-        let redirect_uri = given.unwrap_or_else(|| listed.clone().next().unwrap_or_default().to_owned());
+        let redirect_uri =
+            given.unwrap_or_else(|| listed.clone().next().unwrap_or_default().to_owned());
         if redirect_uri.is_empty() {
-            return Err(GrantRefusal::InvalidRequest("Redirection URI is required".to_owned()));
+            return Err(GrantRefusal::InvalidRequest(
+                "Redirection URI is required".to_owned(),
+            ));
         }
         let is_free = registered.is_empty() && self.settings.takes_any_uri;
         let is_other = !is_free && !listed.any(|uri| uri == redirect_uri);
         if is_other || redirect_uri.contains('#') || header_value(&redirect_uri).is_err() {
-            return Err(GrantRefusal::InvalidRequest(format!("Invalid redirection uri {redirect_uri}")));
+            return Err(GrantRefusal::InvalidRequest(format!(
+                "Invalid redirection uri {redirect_uri}"
+            )));
         }
         let state = self.settings.state.limited(self.state)?.unwrap_or_default();
-        Ok(CodeBinding { redirect_uri, is_uri_given, state, ..CodeBinding::default() })
+        Ok(CodeBinding {
+            redirect_uri,
+            is_uri_given,
+            state,
+            ..CodeBinding::default()
+        })
     }
 
     /// The digest that the code verifier must have.
     fn challenge(&self) -> Result<Option<String>, GrantRefusal> {
-        let Some(challenge) = self.settings.challenge.limited(self.state)? else { return Ok(None) };
+        let Some(challenge) = self.settings.challenge.limited(self.state)? else {
+            return Ok(None);
+        };
         match self.settings.challenge_method.read(self.state).as_deref() {
             Some("S256") => Ok(Some(challenge.trim_end_matches('=').to_owned())),
             Some("plain") | None => Ok(Some(digest(&challenge))),
-            Some(_) => Err(GrantRefusal::InvalidRequest("code_challenge_method must be S256 or plain".to_owned())),
+            Some(_) => Err(GrantRefusal::InvalidRequest(
+                "code_challenge_method must be S256 or plain".to_owned(),
+            )),
         }
     }
 
@@ -309,13 +396,17 @@ impl<O: Outside> GrantRequest<'_, O> {
         let binding = code.record.binding.clone().unwrap_or_default();
         match self.settings.redirect_uri.read(self.state) {
             None if binding.is_uri_given => return Err(GrantRefusal::Missing("redirect_uri")),
-            Some(uri) if uri != binding.redirect_uri => return Err(GrantRefusal::InvalidGrant("Invalid redirect_uri")),
+            Some(uri) if uri != binding.redirect_uri => {
+                return Err(GrantRefusal::InvalidGrant("Invalid redirect_uri"));
+            }
             Some(_) | None => {}
         }
         let verifier = self.settings.verifier.read(self.state);
         let has_no_proof = self.client.is_public() && self.settings.external_status.is_none();
         if has_no_proof && (binding.challenge.is_none() || verifier.is_none()) {
-            return Err(GrantRefusal::InvalidGrant("A client without a secret must use PKCE"));
+            return Err(GrantRefusal::InvalidGrant(
+                "A client without a secret must use PKCE",
+            ));
         }
         if let Some(verifier) = &verifier {
             self.state.hide(verifier);
@@ -323,27 +414,46 @@ impl<O: Outside> GrantRequest<'_, O> {
         let is_proven = match (binding.challenge, verifier) {
             (Some(challenge), Some(verifier)) => digest(&verifier) == challenge,
             (Some(_), None) => binding.is_checked_by_bundle,
-            // An attacker may have removed the challenge from the first request (RFC 9700, section 4.8).
+            // An attacker may have removed the challenge from the first request (RFC 9700, section
+            // 4.8).
             (None, Some(_)) => binding.is_checked_by_bundle,
             (None, None) => true,
         };
-        if is_proven { Ok(code) } else { Err(GrantRefusal::InvalidGrant("Invalid code_verifier")) }
+        if is_proven {
+            Ok(code)
+        } else {
+            Err(GrantRefusal::InvalidGrant("Invalid code_verifier"))
+        }
     }
 
     async fn given_refresh_token(&self) -> Result<ExchangedGrant, GrantRefusal> {
         let unresolved = GrantRefusal::Unresolved("FailedToResolveRefreshToken", "refresh_token");
-        let text = self.settings.refresh_token.read(self.state).ok_or(unresolved)?;
+        let text = self
+            .settings
+            .refresh_token
+            .read(self.state)
+            .ok_or(unresolved)?;
         self.given(OAuthTokenKind::Refresh, text).await
     }
 
     /// A code or a refresh token that belongs to this client, and has not expired. It may be used.
-    async fn given(&self, kind: OAuthTokenKind, text: String) -> Result<ExchangedGrant, GrantRefusal> {
+    async fn given(
+        &self,
+        kind: OAuthTokenKind,
+        text: String,
+    ) -> Result<ExchangedGrant, GrantRefusal> {
         self.state.hide(&text);
-        let found = read_stored::<TokenRecord>(self.outside, &kind.key(&text), TokenFreshness::Latest).await?;
+        let found =
+            read_stored::<TokenRecord>(self.outside, &kind.key(&text), TokenFreshness::Latest)
+                .await?;
         let own = found.filter(|(record, _)| record.client_id == self.client.id);
         let (mut record, revision) = own.ok_or_else(|| invalid(kind))?;
         if record.is_used() {
-            return Ok(ExchangedGrant { text, record, revision });
+            return Ok(ExchangedGrant {
+                text,
+                record,
+                revision,
+            });
         }
         if record.family.is_empty() {
             // It comes from the backup of an earlier version.
@@ -351,10 +461,18 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
         if record.expires_at <= self.now {
             let is_code = kind == OAuthTokenKind::Code;
-            let text = if is_code { "Authorization Code expired" } else { "Refresh Token expired" };
+            let text = if is_code {
+                "Authorization Code expired"
+            } else {
+                "Refresh Token expired"
+            };
             return Err(GrantRefusal::InvalidGrant(text));
         }
-        Ok(ExchangedGrant { text, record, revision })
+        Ok(ExchangedGrant {
+            text,
+            record,
+            revision,
+        })
     }
 
     /// Refuses a code or a refresh token that is used, and revokes its family.
@@ -390,7 +508,11 @@ impl<O: Outside> GrantRequest<'_, O> {
     /// The record that follows a code or a refresh token.
     async fn next_record(&self, old: &TokenRecord) -> Result<TokenRecord, GrantRefusal> {
         self.refuse_replay(old).await?;
-        let mut record = TokenRecord { binding: None, partner: None, ..old.clone() };
+        let mut record = TokenRecord {
+            binding: None,
+            partner: None,
+            ..old.clone()
+        };
         if old.kind == OAuthTokenKind::Refresh {
             record.refresh_count += 1;
         } else if record.end_user.is_empty() {
@@ -398,24 +520,37 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
         // One reading serves the check and the new record, so no revocation falls between them.
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
-        let of_old = if old.end_user == record.end_user { marks.len() } else { 1 };
+        let of_old = if old.end_user == record.end_user {
+            marks.len()
+        } else {
+            1
+        };
         if old.is_revoked(&marks[..of_old]) {
             return Err(invalid(old.kind));
         }
         // A client does not keep a scope that it has lost.
         let allowed = self.client.scopes();
-        let kept: Vec<&str> = old.scope.split(' ').filter(|name| allowed.iter().any(|one| one == name)).collect();
+        let kept: Vec<&str> = old
+            .scope
+            .split(' ')
+            .filter(|name| allowed.iter().any(|one| one == name))
+            .collect();
         record.scope = kept.join(" ");
         record.approve(&marks, self.now);
         Ok(record)
     }
 
     fn product_names(&self) -> Vec<String> {
-        self.client.products().map(|product| product.name.clone()).collect()
+        self.client
+            .products()
+            .map(|product| product.name.clone())
+            .collect()
     }
 
     fn end_user(&self) -> Result<String, GrantRefusal> {
-        let Some(parameter) = &self.settings.end_user else { return Ok(String::new()) };
+        let Some(parameter) = &self.settings.end_user else {
+            return Ok(String::new());
+        };
         Ok(parameter.limited(self.state)?.unwrap_or_default())
     }
 
@@ -432,7 +567,11 @@ impl<O: Outside> GrantRequest<'_, O> {
             return Ok(granted.join(" "));
         }
         let is_refused = self.settings.checks_scope && !asked.is_empty() && !allowed.is_empty();
-        if is_refused { Err(GrantRefusal::InvalidScope) } else { Ok(allowed.join(" ")) }
+        if is_refused {
+            Err(GrantRefusal::InvalidScope)
+        } else {
+            Ok(allowed.join(" "))
+        }
     }
 
     /// Gives a record its kind, its times and the attributes of the policy.
@@ -445,8 +584,14 @@ impl<O: Outside> GrantRequest<'_, O> {
 
     /// Makes the record one of an access token, and returns the text of that token.
     fn access_token(&self, record: &mut TokenRecord) -> Result<String, GrantRefusal> {
-        self.begin(record, OAuthTokenKind::Access, self.settings.access_life(self.state));
-        let Some(key) = self.key else { return Ok(self.text_of(self.settings.external_access.as_ref())) };
+        self.begin(
+            record,
+            OAuthTokenKind::Access,
+            self.settings.access_life(self.state),
+        );
+        let Some(key) = self.key else {
+            return Ok(self.text_of(self.settings.external_access.as_ref()));
+        };
         let token = key.sign(record, self.state)?;
         self.state.hide(&token);
         Ok(token)
@@ -466,12 +611,19 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
         if !self.outside.count(record.share(self.now)).await.is_allowed {
             let text = "The app has too many tokens";
-            return Err(oauth_fault(StatusCode::TOO_MANY_REQUESTS, "temporarily_unavailable", text).into());
+            return Err(oauth_fault(
+                StatusCode::TOO_MANY_REQUESTS,
+                "temporarily_unavailable",
+                text,
+            )
+            .into());
         }
         if add_record(self.outside, &record.kind.key(text), record).await? {
             return Ok(());
         }
-        Err(GrantRefusal::InvalidRequest("The token exists already".to_owned()))
+        Err(GrantRefusal::InvalidRequest(
+            "The token exists already".to_owned(),
+        ))
     }
 
     /// Notes the next access token in a refresh token that stays valid.
@@ -486,29 +638,49 @@ impl<O: Outside> GrantRequest<'_, O> {
         approved.ok_or(GrantRefusal::InvalidGrant(INVALID_REFRESH_TOKEN))
     }
 
-    /// Marks a code or a refresh token as used, unless it has changed since it was checked. The mark has what is needed
-    /// to recognize a replay. It lasts at least as long as `issued` and its refresh token.
+    /// Marks a code or a refresh token as used, unless it has changed since it was checked. The
+    /// mark has what is needed to recognize a replay. It lasts at least as long as `issued` and its
+    /// refresh token.
     async fn spend(&self, grant: ExchangedGrant, issued: &TokenRecord) -> Result<(), GrantRefusal> {
-        let ExchangedGrant { text, record, revision } = grant;
-        let TokenRecord { kind, client_id, family, binding, expires_at, .. } = record;
-        let refreshable_until = issued.partner.as_ref().map_or(0, |refresh| refresh.expires_at);
+        let ExchangedGrant {
+            text,
+            record,
+            revision,
+        } = grant;
+        let TokenRecord {
+            kind,
+            client_id,
+            family,
+            binding,
+            expires_at,
+            ..
+        } = record;
+        let refreshable_until = issued
+            .partner
+            .as_ref()
+            .map_or(0, |refresh| refresh.expires_at);
         let used = TokenRecord {
             kind,
             client_id,
             family,
-            binding: binding.map(|binding| CodeBinding { state: String::new(), ..binding }),
+            binding: binding.map(|binding| CodeBinding {
+                state: String::new(),
+                ..binding
+            }),
             status: OAuthTokenStatus::Used(self.state.facts.message_id.clone()),
             expires_at: expires_at.max(issued.expires_at).max(refreshable_until),
             ..TokenRecord::default()
         };
         let is_first = write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
         if !is_first {
-            self.refuse_replay(&self.given(kind, text).await?.record).await?;
+            self.refuse_replay(&self.given(kind, text).await?.record)
+                .await?;
         }
         if is_first { Ok(()) } else { Err(invalid(kind)) }
     }
 
-    /// Sets the variables of an access token, and returns its fields. `texts`: the tokens themselves.
+    /// Sets the variables of an access token, and returns its fields. `texts`: the tokens
+    /// themselves.
     fn publish(&mut self, record: &TokenRecord, texts: OAuthFields) -> OAuthFields {
         let mut fields = fields_of(record, Some(self.client), self.state);
         fields.extend(texts);
@@ -529,30 +701,49 @@ impl<O: Outside> GrantRequest<'_, O> {
 
     /// The vendor sends all values as texts. RFC 6749 wants times as numbers.
     fn answer(&self, record: &TokenRecord, fields: OAuthFields) -> HttpMessage {
-        let shown = attributes_of(record, "").into_iter().filter(|(name, _)| !record.hidden.contains(name));
+        let shown = attributes_of(record, "")
+            .into_iter()
+            .filter(|(name, _)| !record.hidden.contains(name));
         let mut body = Map::new();
         for (name, value) in shown.chain(fields) {
             let is_number = self.settings.is_standard && name.ends_with("expires_in");
             let number = value.parse::<i64>().ok().filter(|_| is_number);
             body.insert(name, number.map_or(Value::String(value), Value::from));
         }
-        body.insert("api_product_list_json".to_owned(), record.products.clone().into());
+        body.insert(
+            "api_product_list_json".to_owned(),
+            record.products.clone().into(),
+        );
         json_answer(StatusCode::OK, &Value::Object(body))
     }
 }
 
 fn missing(parameter: &str) -> GrantRefusal {
-    GrantRefusal::InvalidRequest(format!("The request is missing a required parameter : {parameter}"))
+    GrantRefusal::InvalidRequest(format!(
+        "The request is missing a required parameter : {parameter}"
+    ))
 }
 
 fn invalid(kind: OAuthTokenKind) -> GrantRefusal {
-    GrantRefusal::InvalidGrant(if kind == OAuthTokenKind::Code { INVALID_CODE } else { INVALID_REFRESH_TOKEN })
+    GrantRefusal::InvalidGrant(if kind == OAuthTokenKind::Code {
+        INVALID_CODE
+    } else {
+        INVALID_REFRESH_TOKEN
+    })
 }
 
 /// Sends the browser back to the app, with these parameters and its state behind `separator`.
-fn redirect(binding: &CodeBinding, separator: char, parameters: &[(&str, &str)]) -> Result<HttpMessage, GrantRefusal> {
+fn redirect(
+    binding: &CodeBinding,
+    separator: char,
+    parameters: &[(&str, &str)],
+) -> Result<HttpMessage, GrantRefusal> {
     let mut query = String::new();
-    for (name, value) in parameters.iter().copied().chain([("state", binding.state.as_str())]) {
+    for (name, value) in parameters
+        .iter()
+        .copied()
+        .chain([("state", binding.state.as_str())])
+    {
         if !value.is_empty() {
             pairs::add(&mut query, name, value);
         }
@@ -561,19 +752,29 @@ fn redirect(binding: &CodeBinding, separator: char, parameters: &[(&str, &str)])
     let location = location.map_err(|error| GrantRefusal::InvalidRequest(error.to_string()))?;
     let mut answer = HttpMessage::response(StatusCode::FOUND);
     answer.headers.insert(LOCATION, location);
-    answer.headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+        .headers
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(answer)
 }
 
 fn basic_credentials(header: &str) -> Option<(String, String)> {
-    let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let (_, encoded) = header
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    decoded.split_once(':').map(|(id, secret)| (id.to_owned(), secret.to_owned()))
+    decoded
+        .split_once(':')
+        .map(|(id, secret)| (id.to_owned(), secret.to_owned()))
 }
 
 /// 32 letters and digits, which are 190 random bits.
 fn random_text(clock: &dyn FlowClock) -> String {
     const LETTERS: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-    let letters = |bits: u128| (0..16).map(move |at| char::from(LETTERS[(bits / 62_u128.pow(at) % 62) as usize]));
-    letters(clock.random()).chain(letters(clock.random())).collect()
+    let letters = |bits: u128| {
+        (0..16).map(move |at| char::from(LETTERS[(bits / 62_u128.pow(at) % 62) as usize]))
+    };
+    letters(clock.random())
+        .chain(letters(clock.random()))
+        .collect()
 }

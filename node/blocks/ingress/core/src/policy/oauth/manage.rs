@@ -6,8 +6,8 @@ use http::StatusCode;
 
 use super::profile::{TokenAttribute, attributes_of, field, fields_of, prefix_of, set_fields};
 use super::records::{
-    OAuthTokenKind, OAuthTokenStatus, TokenRecord, TokenRevocation, change_record, find_record, read_marks,
-    read_stored, revoke_family,
+    OAuthTokenKind, OAuthTokenStatus, TokenRecord, TokenRevocation, change_record, find_record,
+    read_marks, read_stored, revoke_family,
 };
 use super::refusal::key_fault;
 use crate::bundle::XmlElement;
@@ -34,31 +34,63 @@ pub struct ListedToken {
 pub enum TokenManagement {
     Invalidate(Vec<ListedToken>),
     Validate(Vec<ListedToken>),
-    Get { kind: OAuthTokenKind, token: GivenText, ignores_status: bool },
+    Get {
+        kind: OAuthTokenKind,
+        token: GivenText,
+        ignores_status: bool,
+    },
     GetClient(GivenText),
-    Set { token: GivenText, attributes: Vec<TokenAttribute> },
-    Delete { kind: OAuthTokenKind, token: GivenText },
-    Revoke { app_id: GivenText, end_user: GivenText, before: Option<GivenText>, cascades: bool },
+    Set {
+        token: GivenText,
+        attributes: Vec<TokenAttribute>,
+    },
+    Delete {
+        kind: OAuthTokenKind,
+        token: GivenText,
+    },
+    Revoke {
+        app_id: GivenText,
+        end_user: GivenText,
+        before: Option<GivenText>,
+        cascades: bool,
+    },
 }
 
 impl ListedToken {
     pub fn parse_all(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<Self> {
         let mut tokens = Vec::new();
-        for token in element.all("Tokens").flat_map(|list| list.all("Token")).filter(|token| token.has_text()) {
+        for token in element
+            .all("Tokens")
+            .flat_map(|list| list.all("Token"))
+            .filter(|token| token.has_text())
+        {
             let kind = match token.attribute("type") {
                 Some("accesstoken") => OAuthTokenKind::Access,
                 Some("refreshtoken") => OAuthTokenKind::Refresh,
                 Some(_) | None => {
-                    let text = format!("line {}: the type of <Token> must be accesstoken or refreshtoken", token.line);
+                    let text = format!(
+                        "line {}: the type of <Token> must be accesstoken or refreshtoken",
+                        token.line
+                    );
                     compiler.problems.named("InvalidTokenType", text);
                     continue;
                 }
             };
-            let (variable, cascades) = (compiler.variable(token.trimmed()), token.flag("cascade", true));
-            tokens.push(Self { kind, variable, cascades });
+            let (variable, cascades) = (
+                compiler.variable(token.trimmed()),
+                token.flag("cascade", true),
+            );
+            tokens.push(Self {
+                kind,
+                variable,
+                cascades,
+            });
         }
         if tokens.is_empty() {
-            compiler.problems.named("TokenValueRequired", format!("line {}: it needs a <Token>", element.line));
+            compiler.problems.named(
+                "TokenValueRequired",
+                format!("line {}: it needs a <Token>", element.line),
+            );
         }
         tokens
     }
@@ -70,11 +102,18 @@ impl ListedToken {
         outside: &impl Outside,
     ) -> Result<Option<(String, TokenRecord)>, FlowFault> {
         let Some(text) = state.text(self.variable).filter(|text| !text.is_empty()) else {
-            let text = format!("Failed to resolve token using variable {}", state.names().name(self.variable));
+            let text = format!(
+                "Failed to resolve token using variable {}",
+                state.names().name(self.variable)
+            );
             return Err(FlowFault::of_step("oauth.v2", "FailedToResolveToken", text));
         };
         state.hide(&text);
-        let other = if self.kind == OAuthTokenKind::Access { OAuthTokenKind::Refresh } else { OAuthTokenKind::Access };
+        let other = if self.kind == OAuthTokenKind::Access {
+            OAuthTokenKind::Refresh
+        } else {
+            OAuthTokenKind::Access
+        };
         for key in [self.kind.key(&text), other.key(&text)] {
             if let Some((record, _)) = find_record(outside, &key, TokenFreshness::Latest).await? {
                 return Ok(Some((key, record)));
@@ -83,11 +122,15 @@ impl ListedToken {
         Ok(None)
     }
 
-    /// An unknown token is no error. A revoked access token always takes its refresh token with it: otherwise its
-    /// holder could get another one.
+    /// An unknown token is no error. A revoked access token always takes its refresh token with it:
+    /// otherwise its holder could get another one.
     async fn invalidate(&self, state: &FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
-        let Some((key, _)) = self.find(state, outside).await? else { return Ok(()) };
-        let Some(record) = change_record(outside, &key, &TokenRecord::revoke).await? else { return Ok(()) };
+        let Some((key, _)) = self.find(state, outside).await? else {
+            return Ok(());
+        };
+        let Some(record) = change_record(outside, &key, &TokenRecord::revoke).await? else {
+            return Ok(());
+        };
         let cascades = self.cascades || record.kind == OAuthTokenKind::Access;
         if let Some(partner) = record.partner.filter(|_| cascades) {
             change_record(outside, &partner.key, &TokenRecord::revoke).await?;
@@ -96,8 +139,14 @@ impl ListedToken {
     }
 
     async fn validate(&self, state: &FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
-        let (key, record) = self.find(state, outside).await?.ok_or_else(|| unknown(self.kind))?;
-        let (marks, now) = (read_marks(outside, &record, TokenFreshness::Latest).await?, state.clock.now());
+        let (key, record) = self
+            .find(state, outside)
+            .await?
+            .ok_or_else(|| unknown(self.kind))?;
+        let (marks, now) = (
+            read_marks(outside, &record, TokenFreshness::Latest).await?,
+            state.clock.now(),
+        );
         let approve = |record: &mut TokenRecord| record.approve(&marks, now);
         change_record(outside, &key, &approve).await?;
         if let Some(partner) = record.partner.filter(|_| self.cascades) {
@@ -108,31 +157,47 @@ impl ListedToken {
 }
 
 impl TokenManagement {
-    /// Reads `GetOAuthV2Info`, `SetOAuthV2Info` or `DeleteOAuthV2Info`. `None`: it names no token. This is reported.
+    /// Reads `GetOAuthV2Info`, `SetOAuthV2Info` or `DeleteOAuthV2Info`. `None`: it names no token.
+    /// This is reported.
     pub fn parse_info(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_get = element.name == "GetOAuthV2Info";
         let kinds = [
             ("AccessToken", Some(OAuthTokenKind::Access), "access_token"),
             ("AuthorizationCode", Some(OAuthTokenKind::Code), "code"),
-            ("RefreshToken", Some(OAuthTokenKind::Refresh), "refresh_token"),
+            (
+                "RefreshToken",
+                Some(OAuthTokenKind::Refresh),
+                "refresh_token",
+            ),
             ("ClientId", None, "client_id"),
         ];
         let mut present = kinds.to_vec();
-        present.retain(|(name, kind, _)| element.child(name).is_some() && (is_get || kind.is_some()));
-        let with_value = present.iter().find(|(name, ..)| element.child(name).is_some_and(has_value));
+        present
+            .retain(|(name, kind, _)| element.child(name).is_some() && (is_get || kind.is_some()));
+        let with_value = present
+            .iter()
+            .find(|(name, ..)| element.child(name).is_some_and(has_value));
         let chosen = with_value.or(present.first()).copied();
         let Some((name, kind, parameter)) = chosen else {
-            compiler.problems.error(format!("line {}: it needs an element such as <AccessToken>", element.line));
+            compiler.problems.error(format!(
+                "line {}: it needs an element such as <AccessToken>",
+                element.line
+            ));
             return None;
         };
         let token = given(element, name, parameter, compiler);
         Some(match kind {
             None => Self::GetClient(token),
-            Some(kind) if is_get => {
-                Self::Get { kind, token, ignores_status: element.flag_of("IgnoreAccessTokenStatus", false) }
-            }
+            Some(kind) if is_get => Self::Get {
+                kind,
+                token,
+                ignores_status: element.flag_of("IgnoreAccessTokenStatus", false),
+            },
             Some(kind) if element.name == "DeleteOAuthV2Info" => Self::Delete { kind, token },
-            Some(_) => Self::Set { token, attributes: TokenAttribute::parse_all(element, compiler) },
+            Some(_) => Self::Set {
+                token,
+                attributes: TokenAttribute::parse_all(element, compiler),
+            },
         })
     }
 
@@ -145,7 +210,12 @@ impl TokenManagement {
         }
     }
 
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
         let now = state.clock.now();
         match self {
             Self::Invalidate(tokens) => {
@@ -158,7 +228,11 @@ impl TokenManagement {
                     token.validate(state, outside).await?;
                 }
             }
-            Self::Get { kind, token, ignores_status } => {
+            Self::Get {
+                kind,
+                token,
+                ignores_status,
+            } => {
                 let found = FoundToken::read(*kind, token, state, outside).await?;
                 if *kind == OAuthTokenKind::Code || !*ignores_status {
                     found.check(now)?;
@@ -167,7 +241,8 @@ impl TokenManagement {
             }
             Self::GetClient(id) => publish_client(step, &id.read(state), state, outside)?,
             Self::Set { token, attributes } => {
-                let mut found = FoundToken::read(OAuthTokenKind::Access, token, state, outside).await?;
+                let mut found =
+                    FoundToken::read(OAuthTokenKind::Access, token, state, outside).await?;
                 found.check(now)?;
                 found.set(attributes, state, outside).await?;
                 found.publish(step, state, outside);
@@ -181,20 +256,47 @@ impl TokenManagement {
                     // It was not exchanged, so a later use is no replay.
                     record.family.clear();
                 };
-                change_record(outside, &kind.key(&text), &delete).await?.ok_or_else(|| unknown(*kind))?;
+                change_record(outside, &kind.key(&text), &delete)
+                    .await?
+                    .ok_or_else(|| unknown(*kind))?;
             }
-            Self::Revoke { app_id, end_user, before, cascades } => {
+            Self::Revoke {
+                app_id,
+                end_user,
+                before,
+                cascades,
+            } => {
                 let (app_id, end_user) = (app_id.read(state), end_user.read(state));
                 if app_id.is_empty() && end_user.is_empty() {
                     let text = "Both AppId and EndUserId cannot be empty";
                     return Err(FlowFault::of_step("oauth.v2", "EmptyAppAndEndUserId", text));
                 }
-                if !app_id.is_empty() && outside.directory().apps().iter().all(|app| app.app_id != app_id) {
-                    return Err(key_fault(StatusCode::NOT_FOUND, "app_id_not_found", "No app has this id"));
+                if !app_id.is_empty()
+                    && outside
+                        .directory()
+                        .apps()
+                        .iter()
+                        .all(|app| app.app_id != app_id)
+                {
+                    return Err(key_fault(
+                        StatusCode::NOT_FOUND,
+                        "app_id_not_found",
+                        "No app has this id",
+                    ));
                 }
-                let before = before.as_ref().map(|before| before.read(state)).filter(|text| !text.is_empty());
+                let before = before
+                    .as_ref()
+                    .map(|before| before.read(state))
+                    .filter(|text| !text.is_empty());
                 let before = before.map(|text| timestamp(&text, now)).transpose()?;
-                TokenRevocation { app_id, end_user, before, cascades: *cascades }.store(outside, now).await?;
+                TokenRevocation {
+                    app_id,
+                    end_user,
+                    before,
+                    cascades: *cascades,
+                }
+                .store(outside, now)
+                .await?;
             }
         }
         Ok(())
@@ -217,7 +319,8 @@ impl FoundToken {
     ) -> Result<Self, FlowFault> {
         let text = token.read(state);
         state.hide(&text);
-        let found = read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
+        let found =
+            read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
         let (record, _) = found.ok_or_else(|| unknown(kind))?;
         if is_replay(&record, state) {
             revoke_family(outside, &record.family, state.clock.now()).await?;
@@ -226,7 +329,11 @@ impl FoundToken {
             return Err(unknown(kind));
         }
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
-        Ok(Self { text, is_revoked: record.is_revoked(&marks), record })
+        Ok(Self {
+            text,
+            is_revoked: record.is_revoked(&marks),
+            record,
+        })
     }
 
     fn check(&self, now: i64) -> Result<(), FlowFault> {
@@ -252,14 +359,19 @@ impl FoundToken {
         state: &FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let values: Vec<String> = attributes.iter().map(|attribute| attribute.value.read(state)).collect();
+        let values: Vec<String> = attributes
+            .iter()
+            .map(|attribute| attribute.value.read(state))
+            .collect();
         let add = |record: &mut TokenRecord| {
             for (attribute, value) in attributes.iter().zip(&values) {
                 attribute.add_to(record, value.clone());
             }
         };
         let kind = self.record.kind;
-        self.record = change_record(outside, &kind.key(&self.text), &add).await?.ok_or_else(|| unknown(kind))?;
+        self.record = change_record(outside, &kind.key(&self.text), &add)
+            .await?
+            .ok_or_else(|| unknown(kind))?;
         if let Some(partner) = &self.record.partner {
             change_record(outside, &partner.key, &add).await?;
         }
@@ -267,7 +379,10 @@ impl FoundToken {
     }
 
     fn publish(&self, step: &str, state: &mut FlowState, outside: &impl Outside) {
-        let (record, client) = (&self.record, outside.directory().find(&self.record.client_id));
+        let (record, client) = (
+            &self.record,
+            outside.directory().find(&self.record.client_id),
+        );
         let status = match (self.is_revoked, record.expires_at <= state.clock.now()) {
             (true, _) => "revoked",
             (false, true) => "expired",
@@ -276,7 +391,10 @@ impl FoundToken {
         let mut fields = attributes_of(record, "");
         fields.extend(attributes_of(record, "accesstoken."));
         fields.extend(fields_of(record, client, state));
-        fields.extend([field("status", status), field("developer.app.id", &record.app_id)]);
+        fields.extend([
+            field("status", status),
+            field("developer.app.id", &record.app_id),
+        ]);
         if let Some(client) = client {
             fields.push(field("developer.id", &client.developer.developer_id));
             fields.push(field("developer.app.name", &client.app.name));
@@ -284,11 +402,17 @@ impl FoundToken {
         match record.kind {
             OAuthTokenKind::Access => fields.push(field("access_token", &self.text)),
             OAuthTokenKind::Refresh => {
-                fields.extend([field("refresh_token", &self.text), field("refresh_token_status", status)]);
+                fields.extend([
+                    field("refresh_token", &self.text),
+                    field("refresh_token_status", status),
+                ]);
             }
             OAuthTokenKind::Code => {
                 let binding = record.binding.clone().unwrap_or_default();
-                fields.extend([field("redirect_uri", binding.redirect_uri), field("state", binding.state)]);
+                fields.extend([
+                    field("redirect_uri", binding.redirect_uri),
+                    field("state", binding.state),
+                ]);
                 // Bundles keep their own `scope` or `state` as attributes of a code.
                 fields.extend(attributes_of(record, ""));
                 fields.push(field("code", &self.text));
@@ -298,22 +422,47 @@ impl FoundToken {
     }
 }
 
-/// Whether the request wants to exchange a code or a refresh token that an earlier request has exchanged. Some bundles
-/// read its attributes first. Their flow then ends before the policy that would notice the replay.
+/// Whether the request wants to exchange a code or a refresh token that an earlier request has
+/// exchanged. Some bundles read its attributes first. Their flow then ends before the policy that
+/// would notice the replay.
 fn is_replay(record: &TokenRecord, state: &FlowState) -> bool {
-    let OAuthTokenStatus::Used(used_by) = &record.status else { return false };
-    let Some(request) = state.message(VariableId::REQUEST) else { return false };
-    let grant_type = if record.kind == OAuthTokenKind::Code { "authorization_code" } else { "refresh_token" };
-    let names_grant = |parameters: &str| pairs::values(parameters, "grant_type").any(|given| given == grant_type);
+    let OAuthTokenStatus::Used(used_by) = &record.status else {
+        return false;
+    };
+    let Some(request) = state.message(VariableId::REQUEST) else {
+        return false;
+    };
+    let grant_type = if record.kind == OAuthTokenKind::Code {
+        "authorization_code"
+    } else {
+        "refresh_token"
+    };
+    let names_grant =
+        |parameters: &str| pairs::values(parameters, "grant_type").any(|given| given == grant_type);
     let is_exchange = names_grant(&request.query) || request.form().is_some_and(names_grant);
     is_exchange && !record.family.is_empty() && *used_by != state.facts.message_id
 }
 
-fn publish_client(step: &str, id: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
+fn publish_client(
+    step: &str,
+    id: &str,
+    state: &mut FlowState,
+    outside: &impl Outside,
+) -> Result<(), FlowFault> {
     let Ok(client) = outside.directory().client(id, state.clock.now()) else {
-        return Err(key_fault(StatusCode::NOT_FOUND, "invalid_client-invalid_client_id", "ClientId is Invalid"));
+        return Err(key_fault(
+            StatusCode::NOT_FOUND,
+            "invalid_client-invalid_client_id",
+            "ClientId is Invalid",
+        ));
     };
-    let mut fields: Vec<_> = client.app.attributes.0.iter().map(|one| field(&one.name, &one.value)).collect();
+    let mut fields: Vec<_> = client
+        .app
+        .attributes
+        .0
+        .iter()
+        .map(|one| field(&one.name, &one.value))
+        .collect();
     fields.extend([
         field("client_id", id),
         field("redirection_uris", &client.app.callback_url),
@@ -321,27 +470,51 @@ fn publish_client(step: &str, id: &str, state: &mut FlowState, outside: &impl Ou
         field("developer.id", &client.developer.developer_id),
         field("developer.app.name", &client.app.name),
     ]);
-    let secret = client.credential.consumer_secret.as_ref().and_then(|secret| secret.text());
+    let secret = client
+        .credential
+        .consumer_secret
+        .as_ref()
+        .and_then(|secret| secret.text());
     fields.extend(secret.map(|secret| field("client_secret", secret)));
     set_fields(&format!("oauthv2client.{step}."), &fields, state);
     Ok(())
 }
 
 fn has_value(element: &XmlElement) -> bool {
-    element.has_text() || element.attribute("ref").is_some_and(|name| !name.is_empty())
+    element.has_text()
+        || element
+            .attribute("ref")
+            .is_some_and(|name| !name.is_empty())
 }
 
 /// The value of a child. If the child gives none, it is this parameter of the request's form.
-fn given(element: &XmlElement, name: &str, parameter: &str, compiler: &mut BundleCompiler<'_>) -> GivenText {
+fn given(
+    element: &XmlElement,
+    name: &str,
+    parameter: &str,
+    compiler: &mut BundleCompiler<'_>,
+) -> GivenText {
     let attributes = vec![("ref".to_owned(), format!("request.formparam.{parameter}"))];
-    let usual = XmlElement { attributes, ..XmlElement::default() };
-    GivenText::parse(element.child(name).filter(|child| has_value(child)).unwrap_or(&usual), compiler)
+    let usual = XmlElement {
+        attributes,
+        ..XmlElement::default()
+    };
+    GivenText::parse(
+        element
+            .child(name)
+            .filter(|child| has_value(child))
+            .unwrap_or(&usual),
+        compiler,
+    )
 }
 
 fn timestamp(text: &str, now: i64) -> Result<i64, FlowFault> {
     let (name, text) = match text.trim().parse::<i64>() {
         Ok(time) if time > now => ("InvalidFutureTimestamp", "Timestamp is in the future."),
-        Ok(time) if time < EARLIEST_TIMESTAMP => ("InvalidEarlyTimestamp", "Timestamp is before 1 January 2014."),
+        Ok(time) if time < EARLIEST_TIMESTAMP => (
+            "InvalidEarlyTimestamp",
+            "Timestamp is before 1 January 2014.",
+        ),
         Ok(time) => return Ok(time),
         Err(_) => ("InvalidTimestamp", "Timestamp is invalid."),
     };
@@ -352,7 +525,10 @@ fn unknown(kind: OAuthTokenKind) -> FlowFault {
     let (name, text) = match kind {
         OAuthTokenKind::Access => ("invalid_access_token", "Invalid Access Token"),
         OAuthTokenKind::Refresh => ("invalid_refresh_token", "Invalid Refresh Token"),
-        OAuthTokenKind::Code => ("invalid_request-authorization_code_invalid", "Invalid Authorization Code"),
+        OAuthTokenKind::Code => (
+            "invalid_request-authorization_code_invalid",
+            "Invalid Authorization Code",
+        ),
     };
     key_fault(StatusCode::NOT_FOUND, name, text)
 }

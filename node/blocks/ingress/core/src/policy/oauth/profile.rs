@@ -1,4 +1,5 @@
-//! What a flow and a client see of a token: its fields, as the vendor names them, and its custom attributes.
+//! What a flow and a client see of a token: its fields, as the vendor names them, and its custom
+//! attributes.
 
 use super::records::{OAuthTokenKind, TokenRecord};
 use crate::bundle::XmlElement;
@@ -15,13 +16,24 @@ pub fn field(name: &str, value: impl ToString) -> (String, String) {
 }
 
 /// The fields of a record. `client`: its client, if that still exists.
-pub fn fields_of(record: &TokenRecord, client: Option<KnownClient<'_>>, state: &FlowState) -> OAuthFields {
+pub fn fields_of(
+    record: &TokenRecord,
+    client: Option<KnownClient<'_>>,
+    state: &FlowState,
+) -> OAuthFields {
     let now = state.clock.now();
     // The vendor rounds down, and has already spent a moment: an hour is 3599.
     let seconds = |until: i64| (until - now - 1).max(0) / 1_000;
     let own = Some((record.issued_at, record.expires_at));
-    let partner = record.partner.as_ref().map(|partner| (partner.issued_at, partner.expires_at));
-    let (access, refresh) = if record.kind == OAuthTokenKind::Refresh { (partner, own) } else { (own, partner) };
+    let partner = record
+        .partner
+        .as_ref()
+        .map(|partner| (partner.issued_at, partner.expires_at));
+    let (access, refresh) = if record.kind == OAuthTokenKind::Refresh {
+        (partner, own)
+    } else {
+        (own, partner)
+    };
     let (issued_at, expires_at) = access.unwrap_or_default();
     let mut fields = vec![
         field("client_id", &record.client_id),
@@ -31,14 +43,23 @@ pub fn fields_of(record: &TokenRecord, client: Option<KnownClient<'_>>, state: &
         field("token_type", "BearerToken"),
         field("issued_at", issued_at),
         field("expires_in", seconds(expires_at)),
-        field("api_product_list", format!("[{}]", record.products.join(", "))),
+        field(
+            "api_product_list",
+            format!("[{}]", record.products.join(", ")),
+        ),
         field("organization_name", &state.facts.proxy.organization),
         field("organization_id", 0),
         field("refresh_count", record.refresh_count),
-        field("refresh_token_expires_in", refresh.map_or(0, |(_, until)| seconds(until))),
+        field(
+            "refresh_token_expires_in",
+            refresh.map_or(0, |(_, until)| seconds(until)),
+        ),
     ];
     if let Some((issued_at, _)) = refresh {
-        fields.extend([field("refresh_token_issued_at", issued_at), field("refresh_token_status", "approved")]);
+        fields.extend([
+            field("refresh_token_issued_at", issued_at),
+            field("refresh_token_status", "approved"),
+        ]);
     }
     if !record.end_user.is_empty() {
         fields.push(field("app_enduser", &record.end_user));
@@ -49,7 +70,11 @@ pub fn fields_of(record: &TokenRecord, client: Option<KnownClient<'_>>, state: &
 
 /// The custom attributes of a record, each with `prefix` before its name.
 pub fn attributes_of(record: &TokenRecord, prefix: &str) -> OAuthFields {
-    record.attributes.iter().map(|(name, value)| (format!("{prefix}{name}"), value.clone())).collect()
+    record
+        .attributes
+        .iter()
+        .map(|(name, value)| (format!("{prefix}{name}"), value.clone()))
+        .collect()
 }
 
 /// Sets a variable for each field, with `prefix` before its name.
@@ -82,10 +107,20 @@ pub struct TokenAttribute {
 impl TokenAttribute {
     pub fn parse_all(policy: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<Self> {
         let mut attributes = Vec::new();
-        for element in policy.all("Attributes").flat_map(|list| list.all("Attribute")) {
+        for element in policy
+            .all("Attributes")
+            .flat_map(|list| list.all("Attribute"))
+        {
             if let Some(name) = element.attribute("name").filter(|name| !name.is_empty()) {
-                let (value, is_shown) = (GivenText::parse(element, compiler), element.flag("display", true));
-                attributes.push(Self { name: name.to_owned(), value, is_shown });
+                let (value, is_shown) = (
+                    GivenText::parse(element, compiler),
+                    element.flag("display", true),
+                );
+                attributes.push(Self {
+                    name: name.to_owned(),
+                    value,
+                    is_shown,
+                });
             }
         }
         attributes

@@ -1,11 +1,13 @@
-//! What is stored of tokens and codes. The key is the SHA-256 of the token, so the store cannot give a token away.
+//! What is stored of tokens and codes. The key is the SHA-256 of the token, so the store cannot
+//! give a token away.
 //!
-//! `RevokeOAuthV2` does not search for tokens. It raises a [`RevocationMark`] of the app, of the end user, or of both.
-//! A token notes the generations of its marks when it is issued, and is revoked when one of them is higher. So the
-//! result does not depend on the clocks of the nodes.
+//! `RevokeOAuthV2` does not search for tokens. It raises a [`RevocationMark`] of the app, of the
+//! end user, or of both. A token notes the generations of its marks when it is issued, and is
+//! revoked when one of them is higher. So the result does not depend on the clocks of the nodes.
 //!
-//! The tokens that come from one code or one login are a *family*, which has a mark, too. A second use of its code or of
-//! one of its refresh tokens sets that mark for good (RFC 9700, sections 4.2.4 and 4.14.2).
+//! The tokens that come from one code or one login are a *family*, which has a mark, too. A second
+//! use of its code or of one of its refresh tokens sets that mark for good (RFC 9700, sections
+//! 4.2.4 and 4.14.2).
 //!
 //! Records are JSON. Keys and field names are part of the disk format.
 
@@ -29,7 +31,8 @@ pub const DAY: i64 = 24 * 60 * MINUTE;
 pub const LONGEST_LIFE: i64 = 730 * DAY;
 /// The largest sum of the names and values of a token's attributes, in bytes.
 const MAX_ATTRIBUTES: usize = 64 << 10;
-/// The bytes of one app's records of one kind that a node adds to the store, during the time for which they are kept.
+/// The bytes of one app's records of one kind that a node adds to the store, during the time for
+/// which they are kept.
 const MAX_STORED: u64 = 1 << 30;
 /// How often a change is tried while other requests change the same key.
 const ATTEMPTS: usize = 8;
@@ -43,7 +46,8 @@ pub enum OAuthTokenKind {
 }
 
 impl OAuthTokenKind {
-    /// The key of a token. Each kind has its own keys, so a refresh token is not valid as an access token.
+    /// The key of a token. Each kind has its own keys, so a refresh token is not valid as an access
+    /// token.
     pub fn key(self, token: &str) -> String {
         format!("{}/{}", self.letter(), digest(token))
     }
@@ -68,7 +72,8 @@ pub enum OAuthTokenStatus {
     Approved,
     /// `ValidateToken` can approve it again.
     Revoked,
-    /// It was exchanged or deleted, and counts as absent. The id of that request makes its write unlike any other.
+    /// It was exchanged or deleted, and counts as absent. The id of that request makes its write
+    /// unlike any other.
     Used(String),
 }
 
@@ -117,7 +122,8 @@ pub struct TokenRecord {
     pub approved_at: i64,
     /// Of its marks at that time, in the order of [`read_marks`].
     pub generations: Vec<i64>,
-    /// The id of its family. Empty: its grant has neither a code nor a refresh token, or it was deleted.
+    /// The id of its family. Empty: its grant has neither a code nor a refresh token, or it was
+    /// deleted.
     pub family: String,
     pub refresh_count: u64,
     pub partner: Option<PartnerToken>,
@@ -132,8 +138,13 @@ impl TokenRecord {
     /// `marks`: from [`read_marks`].
     pub fn is_revoked(&self, marks: &[RevocationMark]) -> bool {
         let is_marked = marks.iter().enumerate().any(|(at, mark)| {
-            let level = if self.kind == OAuthTokenKind::Access { mark.access } else { mark.refresh };
-            level.generation > self.generations.get(at).copied().unwrap_or(0) || self.approved_at < level.before
+            let level = if self.kind == OAuthTokenKind::Access {
+                mark.access
+            } else {
+                mark.refresh
+            };
+            level.generation > self.generations.get(at).copied().unwrap_or(0)
+                || self.approved_at < level.before
         });
         is_marked || self.status != OAuthTokenStatus::Approved
     }
@@ -153,14 +164,22 @@ impl TokenRecord {
     }
 
     pub fn as_partner(&self, key: &str) -> PartnerToken {
-        PartnerToken { key: key.to_owned(), issued_at: self.issued_at, expires_at: self.expires_at }
+        PartnerToken {
+            key: key.to_owned(),
+            issued_at: self.issued_at,
+            expires_at: self.expires_at,
+        }
     }
 
     /// Counts the record against [`MAX_STORED`].
     pub fn share(&self, now: i64) -> QuotaRequest {
         let key = format!("{} {}", self.kind.letter(), self.app_id);
         QuotaRequest {
-            key: ScopedKey { store: OAUTH_STORE.to_owned(), scope: String::new(), key },
+            key: ScopedKey {
+                store: OAUTH_STORE.to_owned(),
+                scope: String::new(),
+                key,
+            },
             allowed: MAX_STORED,
             window: self.kept_until().abs_diff(now),
             kind: QuotaKind::Rolling,
@@ -171,7 +190,12 @@ impl TokenRecord {
 
     /// A record outlasts its token, so that a client is told that the token has expired.
     fn kept_until(&self) -> i64 {
-        self.expires_at.saturating_add(if self.kind == OAuthTokenKind::Code { 10 * MINUTE } else { 3 * DAY })
+        self.expires_at
+            .saturating_add(if self.kind == OAuthTokenKind::Code {
+                10 * MINUTE
+            } else {
+                3 * DAY
+            })
     }
 }
 
@@ -207,7 +231,15 @@ impl TokenRevocation {
         for _ in 0..ATTEMPTS {
             let known = read_stored::<RevocationMark>(store, &key, TokenFreshness::Latest).await?;
             let mark = self.raised(known.map(|(mark, _)| mark).unwrap_or_default(), now);
-            if write(store, &key, known.map(|(_, revision)| revision), &mark, now + LONGEST_LIFE + DAY).await? {
+            if write(
+                store,
+                &key,
+                known.map(|(_, revision)| revision),
+                &mark,
+                now + LONGEST_LIFE + DAY,
+            )
+            .await?
+            {
                 return Ok(());
             }
         }
@@ -230,11 +262,25 @@ impl TokenRevocation {
 }
 
 /// Revokes all tokens of a family, also those that another request is issuing at this moment.
-pub async fn revoke_family(store: &impl TokenStore, family: &str, now: i64) -> Result<(), FlowFault> {
+pub async fn revoke_family(
+    store: &impl TokenStore,
+    family: &str,
+    now: i64,
+) -> Result<(), FlowFault> {
     let key = family_key(family);
-    if store.read_token(&key, TokenFreshness::Latest).await?.is_none() {
-        let level = RevocationLevel { generation: 0, before: i64::MAX };
-        let mark = RevocationMark { access: level, refresh: level };
+    if store
+        .read_token(&key, TokenFreshness::Latest)
+        .await?
+        .is_none()
+    {
+        let level = RevocationLevel {
+            generation: 0,
+            before: i64::MAX,
+        };
+        let mark = RevocationMark {
+            access: level,
+            refresh: level,
+        };
         // If another request comes first, it writes the same mark.
         write(store, &key, None, &mark, now + LONGEST_LIFE + DAY).await?;
     }
@@ -246,11 +292,14 @@ fn family_key(family: &str) -> String {
 }
 
 fn mark_key(app_id: &str, end_user: &str) -> String {
-    format!("m/{}", digest(&format!("{}:{app_id}{end_user}", app_id.len())))
+    format!(
+        "m/{}",
+        digest(&format!("{}:{app_id}{end_user}", app_id.len()))
+    )
 }
 
-/// The marks that count for a token: that of its app; then, if it has an end user, that of the user and that of both;
-/// then, if it has a family, that of the family.
+/// The marks that count for a token: that of its app; then, if it has an end user, that of the user
+/// and that of both; then, if it has a family, that of the family.
 pub async fn read_marks(
     store: &impl TokenStore,
     record: &TokenRecord,
@@ -258,7 +307,10 @@ pub async fn read_marks(
 ) -> Result<Vec<RevocationMark>, FlowFault> {
     let mut keys = vec![mark_key(&record.app_id, "")];
     if !record.end_user.is_empty() {
-        keys.extend([mark_key("", &record.end_user), mark_key(&record.app_id, &record.end_user)]);
+        keys.extend([
+            mark_key("", &record.end_user),
+            mark_key(&record.app_id, &record.end_user),
+        ]);
     }
     if !record.family.is_empty() {
         keys.push(family_key(&record.family));
@@ -277,7 +329,9 @@ pub async fn find_record(
     key: &str,
     freshness: TokenFreshness,
 ) -> Result<Option<(TokenRecord, u64)>, FlowFault> {
-    Ok(read_stored::<TokenRecord>(store, key, freshness).await?.filter(|(record, _)| !record.is_used()))
+    Ok(read_stored::<TokenRecord>(store, key, freshness)
+        .await?
+        .filter(|(record, _)| !record.is_used()))
 }
 
 /// `false`: the key does not have the revision `replaces`.
@@ -287,20 +341,36 @@ pub async fn write_record(
     replaces: Option<u64>,
     record: &TokenRecord,
 ) -> Result<bool, FlowFault> {
-    if record.attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_ATTRIBUTES {
+    if record
+        .attributes
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>()
+        > MAX_ATTRIBUTES
+    {
         let text = "The attributes of the token are too large";
-        return Err(FlowFault::new(StatusCode::BAD_REQUEST, "steps.oauth.v2.invalid_request", text));
+        return Err(FlowFault::new(
+            StatusCode::BAD_REQUEST,
+            "steps.oauth.v2.invalid_request",
+            text,
+        ));
     }
     write(store, key, replaces, record, record.kept_until()).await
 }
 
-/// Stores a token that is issued. `false`: another server has chosen its text, and it is revoked here or belongs to
-/// another client.
-pub async fn add_record(store: &impl TokenStore, key: &str, record: &TokenRecord) -> Result<bool, FlowFault> {
+/// Stores a token that is issued. `false`: another server has chosen its text, and it is revoked
+/// here or belongs to another client.
+pub async fn add_record(
+    store: &impl TokenStore,
+    key: &str,
+    record: &TokenRecord,
+) -> Result<bool, FlowFault> {
     if write_record(store, key, None, record).await? {
         return Ok(true);
     }
-    let Some((known, revision)) = read_stored::<TokenRecord>(store, key, TokenFreshness::Latest).await? else {
+    let Some((known, revision)) =
+        read_stored::<TokenRecord>(store, key, TokenFreshness::Latest).await?
+    else {
         return Ok(false);
     };
     let is_own = known.client_id == record.client_id && known.status == OAuthTokenStatus::Approved;
@@ -314,7 +384,9 @@ pub async fn change_record(
     change: &(dyn Fn(&mut TokenRecord) + Sync),
 ) -> Result<Option<TokenRecord>, FlowFault> {
     for _ in 0..ATTEMPTS {
-        let Some((known, revision)) = find_record(store, key, TokenFreshness::Latest).await? else { return Ok(None) };
+        let Some((known, revision)) = find_record(store, key, TokenFreshness::Latest).await? else {
+            return Ok(None);
+        };
         let mut record = known.clone();
         change(&mut record);
         if record == known || write_record(store, key, Some(revision), &record).await? {
@@ -330,7 +402,9 @@ pub async fn read_stored<T: DeserializeOwned>(
     key: &str,
     freshness: TokenFreshness,
 ) -> Result<Option<(T, u64)>, FlowFault> {
-    let Some(stored) = store.read_token(key, freshness).await? else { return Ok(None) };
+    let Some(stored) = store.read_token(key, freshness).await? else {
+        return Ok(None);
+    };
     let value = serde_json::from_slice(&stored.value).map_err(|_| TokenStoreUnavailable)?;
     Ok(Some((value, stored.revision)))
 }
@@ -343,11 +417,22 @@ async fn write(
     kept_until: i64,
 ) -> Result<bool, FlowFault> {
     let value = serde_json::to_vec(value).map_err(|_| TokenStoreUnavailable)?;
-    Ok(store.write_token(TokenWrite { key: key.to_owned(), replaces, value: value.into(), kept_until }).await?)
+    Ok(store
+        .write_token(TokenWrite {
+            key: key.to_owned(),
+            replaces,
+            value: value.into(),
+            kept_until,
+        })
+        .await?)
 }
 
 impl From<TokenStoreUnavailable> for FlowFault {
     fn from(error: TokenStoreUnavailable) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "steps.oauth.v2.temporarily_unavailable", error.to_string())
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "steps.oauth.v2.temporarily_unavailable",
+            error.to_string(),
+        )
     }
 }

@@ -51,33 +51,59 @@ impl GrantRefusal {
         let (name, standard, text) = match self {
             Self::Failed(fault) => return fault,
             Self::InvalidClient if form == RefusalForm::Fault => {
-                return FlowFault::of_step("oauth.v2", "InvalidClientIdentifier", "Invalid client identifier");
+                return FlowFault::of_step(
+                    "oauth.v2",
+                    "InvalidClientIdentifier",
+                    "Invalid client identifier",
+                );
             }
-            Self::InvalidClient => ("invalid_client", "invalid_client", "ClientId is Invalid".to_owned()),
+            Self::InvalidClient => (
+                "invalid_client",
+                "invalid_client",
+                "ClientId is Invalid".to_owned(),
+            ),
             Self::Missing(parameter) => (INVALID, INVALID, format!("Required param : {parameter}")),
-            Self::Unresolved(name, parameter) => (name, INVALID, format!("Required param : {parameter}")),
+            Self::Unresolved(name, parameter) => {
+                (name, INVALID, format!("Required param : {parameter}"))
+            }
             Self::InvalidRequest(text) => (INVALID, INVALID, text),
             Self::InvalidGrant(text) => (INVALID, "invalid_grant", text.to_owned()),
             Self::InvalidScope => (INVALID, "invalid_scope", "Invalid Scope".to_owned()),
-            Self::UnsupportedGrant(grant) => {
-                ("UnSupportedGrantType", "unsupported_grant_type", format!("Unsupported grant type : {grant}"))
-            }
-            Self::UnsupportedResponse(wanted) => {
-                (INVALID, "unsupported_response_type", format!("Response type must be {wanted}"))
-            }
+            Self::UnsupportedGrant(grant) => (
+                "UnSupportedGrantType",
+                "unsupported_grant_type",
+                format!("Unsupported grant type : {grant}"),
+            ),
+            Self::UnsupportedResponse(wanted) => (
+                INVALID,
+                "unsupported_response_type",
+                format!("Response type must be {wanted}"),
+            ),
         };
-        let status = if is_client { StatusCode::UNAUTHORIZED } else { StatusCode::BAD_REQUEST };
+        let status = if is_client {
+            StatusCode::UNAUTHORIZED
+        } else {
+            StatusCode::BAD_REQUEST
+        };
         let body = match form {
             RefusalForm::Fault if name == INVALID => return oauth_fault(status, name, text),
             RefusalForm::Fault => return FlowFault::of_step("oauth.v2", name, text),
-            RefusalForm::Vendor => json!({ "ErrorCode": if is_client { name } else { INVALID }, "Error": text }),
+            RefusalForm::Vendor => {
+                json!({ "ErrorCode": if is_client { name } else { INVALID }, "Error": text })
+            }
             RefusalForm::Standard => json!({ "error": standard, "error_description": text }),
         };
         let mut answer = json_answer(status, &body);
         if is_client && form == RefusalForm::Standard {
-            answer.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"oauth\""));
+            answer.headers.insert(
+                WWW_AUTHENTICATE,
+                HeaderValue::from_static("Basic realm=\"oauth\""),
+            );
         }
-        FlowFault { answer: Some(Box::new(answer)), ..oauth_fault(status, name, text) }
+        FlowFault {
+            answer: Some(Box::new(answer)),
+            ..oauth_fault(status, name, text)
+        }
     }
 }
 
@@ -95,7 +121,11 @@ pub fn key_fault(status: StatusCode, name: &str, text: &str) -> FlowFault {
 pub fn json_answer(status: StatusCode, body: &Value) -> HttpMessage {
     let mut answer = HttpMessage::response(status);
     answer.set_content(body.to_string());
-    for (name, value) in [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store"), (PRAGMA, "no-cache")] {
+    for (name, value) in [
+        (CONTENT_TYPE, "application/json"),
+        (CACHE_CONTROL, "no-store"),
+        (PRAGMA, "no-cache"),
+    ] {
         answer.headers.insert(name, HeaderValue::from_static(value));
     }
     answer

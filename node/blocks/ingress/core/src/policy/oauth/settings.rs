@@ -7,7 +7,13 @@ use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::variable::{FlowState, VariableId};
 
-const GRANT_TYPES: [&str; 5] = ["authorization_code", "implicit", "client_credentials", "password", "refresh_token"];
+const GRANT_TYPES: [&str; 5] = [
+    "authorization_code",
+    "implicit",
+    "client_credentials",
+    "password",
+    "refresh_token",
+];
 /// The longest parameter that is stored with a token, in bytes. Strangers can ask for codes.
 const MAX_PARAMETER: usize = 4_096;
 
@@ -24,13 +30,24 @@ impl OAuthParameter {
     fn new(name: &'static str, variable: Option<&str>, compiler: &mut BundleCompiler<'_>) -> Self {
         let places = match variable {
             Some(variable) => vec![variable.to_owned()],
-            None => vec![format!("request.formparam.{name}"), format!("request.queryparam.{name}")],
+            None => vec![
+                format!("request.formparam.{name}"),
+                format!("request.queryparam.{name}"),
+            ],
         };
-        Self { name, places: places.iter().map(|place| compiler.variable(place)).collect() }
+        Self {
+            name,
+            places: places
+                .iter()
+                .map(|place| compiler.variable(place))
+                .collect(),
+        }
     }
 
     pub fn read(&self, state: &FlowState) -> Option<String> {
-        self.places.iter().find_map(|place| state.text(*place).filter(|text| !text.is_empty()))
+        self.places
+            .iter()
+            .find_map(|place| state.text(*place).filter(|text| !text.is_empty()))
     }
 
     pub fn required(&self, state: &FlowState) -> Result<String, GrantRefusal> {
@@ -40,9 +57,10 @@ impl OAuthParameter {
     /// For a value that is stored.
     pub fn limited(&self, state: &FlowState) -> Result<Option<String>, GrantRefusal> {
         match self.read(state) {
-            Some(text) if text.len() > MAX_PARAMETER => {
-                Err(GrantRefusal::InvalidRequest(format!("The parameter {} is too long", self.name)))
-            }
+            Some(text) if text.len() > MAX_PARAMETER => Err(GrantRefusal::InvalidRequest(format!(
+                "The parameter {} is too long",
+                self.name
+            ))),
             text => Ok(text),
         }
     }
@@ -56,19 +74,36 @@ pub struct TokenLifetime {
 }
 
 impl TokenLifetime {
-    fn parse(element: Option<&XmlElement>, error: &'static str, compiler: &mut BundleCompiler<'_>) -> Self {
-        let Some(element) = element else { return Self { reference: None, written: None } };
+    fn parse(
+        element: Option<&XmlElement>,
+        error: &'static str,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Self {
+        let Some(element) = element else {
+            return Self {
+                reference: None,
+                written: None,
+            };
+        };
         let written = milliseconds(element.trimmed());
         if written.is_none() && !element.trimmed().is_empty() {
-            let text = format!("line {}: <{}> must be a positive number or -1", element.line, element.name);
+            let text = format!(
+                "line {}: <{}> must be a positive number or -1",
+                element.line, element.name
+            );
             compiler.problems.named(error, text);
         }
         let reference = element.attribute("ref").filter(|name| !name.is_empty());
-        Self { reference: reference.map(|name| compiler.variable(name)), written }
+        Self {
+            reference: reference.map(|name| compiler.variable(name)),
+            written,
+        }
     }
 
     fn read(&self, state: &FlowState) -> Option<i64> {
-        self.reference.and_then(|variable| milliseconds(&state.text(variable)?)).or(self.written)
+        self.reference
+            .and_then(|variable| milliseconds(&state.text(variable)?))
+            .or(self.written)
     }
 }
 
@@ -100,14 +135,16 @@ pub struct IssueSettings {
     pub challenge_method: OAuthParameter,
     pub verifier: OAuthParameter,
     pub scope: OAuthParameter,
-    /// The policy has a `<Scope>`. Otherwise a client that asks only for unknown scopes gets all its own.
+    /// The policy has a `<Scope>`. Otherwise a client that asks only for unknown scopes gets all
+    /// its own.
     pub checks_scope: bool,
     pub end_user: Option<OAuthParameter>,
     /// Texts that another server has made.
     pub external_access: Option<OAuthParameter>,
     pub external_refresh: Option<OAuthParameter>,
     pub external_code: Option<OAuthParameter>,
-    /// With `ExternalAuthorization`: the variable that says whether the flow has authenticated the client.
+    /// With `ExternalAuthorization`: the variable that says whether the flow has authenticated the
+    /// client.
     pub external_status: Option<VariableId>,
     pub is_stored: bool,
     pub reuses_refresh_token: bool,
@@ -121,14 +158,20 @@ pub struct IssueSettings {
 
 impl IssueSettings {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let is_on = |name: &str| element.child(name).is_some_and(|child| child.flag("enabled", true));
+        let is_on = |name: &str| {
+            element
+                .child(name)
+                .is_some_and(|child| child.flag("enabled", true))
+        };
         let is_standard = element.flag_of("RFCCompliantRequestResponse", false);
         let is_external = element.flag_of("ExternalAuthorization", false);
         let usual = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
             OAuthParameter::new(name, element.text_of(child), compiler)
         };
         let optional = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
-            element.text_of(child).map(|variable| OAuthParameter::new(name, Some(variable), compiler))
+            element
+                .text_of(child)
+                .map(|variable| OAuthParameter::new(name, Some(variable), compiler))
         };
         Self {
             grant_types: grant_types(element, compiler),
@@ -136,7 +179,11 @@ impl IssueSettings {
             response_type: usual("ResponseType", "response_type", compiler),
             authorization: compiler.variable("request.header.authorization"),
             client_id: usual("ClientId", "client_id", compiler),
-            client_secret: OAuthParameter::new("client_secret", Some("request.formparam.client_secret"), compiler),
+            client_secret: OAuthParameter::new(
+                "client_secret",
+                Some("request.formparam.client_secret"),
+                compiler,
+            ),
             code: usual("Code", "code", compiler),
             redirect_uri: usual("RedirectUri", "redirect_uri", compiler),
             takes_any_uri: element.text_of("RedirectUri").is_some(),
@@ -153,18 +200,26 @@ impl IssueSettings {
             external_access: optional("ExternalAccessToken", "access_token", compiler),
             external_refresh: optional("ExternalRefreshToken", "refresh_token", compiler),
             external_code: optional("ExternalAuthorizationCode", "code", compiler),
-            external_status: is_external.then(|| compiler.variable("oauth_external_authorization_status")),
+            external_status: is_external
+                .then(|| compiler.variable("oauth_external_authorization_status")),
             is_stored: !is_external || element.flag_of("StoreToken", false),
             reuses_refresh_token: element.flag_of("ReuseRefreshToken", false),
             attributes: TokenAttribute::parse_all(element, compiler),
             answers: is_on("GenerateResponse"),
             is_standard,
-            refusal_form: match (is_on("GenerateResponse") || is_on("GenerateErrorResponse"), is_standard) {
+            refusal_form: match (
+                is_on("GenerateResponse") || is_on("GenerateErrorResponse"),
+                is_standard,
+            ) {
                 (false, _) => RefusalForm::Fault,
                 (true, false) => RefusalForm::Vendor,
                 (true, true) => RefusalForm::Standard,
             },
-            life: TokenLifetime::parse(element.child("ExpiresIn"), "InvalidValueForExpiresIn", compiler),
+            life: TokenLifetime::parse(
+                element.child("ExpiresIn"),
+                "InvalidValueForExpiresIn",
+                compiler,
+            ),
             refresh_life: TokenLifetime::parse(
                 element.child("RefreshTokenExpiresIn"),
                 "InvalidValueForRefreshTokenExpiresIn",
@@ -192,13 +247,23 @@ impl IssueSettings {
 
 fn grant_types(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Vec<String> {
     let mut types = Vec::new();
-    let all = element.all("SupportedGrantTypes").flat_map(|list| list.all("GrantType"));
+    let all = element
+        .all("SupportedGrantTypes")
+        .flat_map(|list| list.all("GrantType"));
     for listed in all.filter(|listed| listed.has_text()) {
         if !GRANT_TYPES.contains(&listed.trimmed()) {
-            let text = format!("line {}: there is no grant type {:?}", listed.line, listed.trimmed());
+            let text = format!(
+                "line {}: there is no grant type {:?}",
+                listed.line,
+                listed.trimmed()
+            );
             compiler.problems.named("InvalidGrantType", text);
         }
         types.push(listed.trimmed().to_owned());
     }
-    if types.is_empty() { vec!["authorization_code".to_owned(), "implicit".to_owned()] } else { types }
+    if types.is_empty() {
+        vec!["authorization_code".to_owned(), "implicit".to_owned()]
+    } else {
+        types
+    }
 }

@@ -14,7 +14,8 @@ use crate::policy::checks::jwt_error::JwtError;
 use crate::variable::FlowState;
 use crate::variable::context::uuid;
 
-/// With these, a token has only one valid signature. So its holder cannot change the text under which it is revoked.
+/// With these, a token has only one valid signature. So its holder cannot change the text under
+/// which it is revoked.
 const ALGORITHMS: [&str; 6] = ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512"];
 const TYPE: &str = "at+JWT";
 
@@ -27,10 +28,20 @@ pub struct AccessTokenKey {
 
 impl AccessTokenKey {
     /// `None`: the algorithm or the key is not valid for this operation. This is reported.
-    pub fn parse(element: &XmlElement, operation: &str, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
+    pub fn parse(
+        element: &XmlElement,
+        operation: &str,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Option<Self> {
         let line = element.line;
-        let Some(algorithm) = element.text_of("Algorithm").filter(|name| ALGORITHMS.contains(name)) else {
-            let text = format!("line {line}: <Algorithm> must be one of {}", ALGORITHMS.join(", "));
+        let Some(algorithm) = element
+            .text_of("Algorithm")
+            .filter(|name| ALGORITHMS.contains(name))
+        else {
+            let text = format!(
+                "line {line}: <Algorithm> must be one of {}",
+                ALGORITHMS.join(", ")
+            );
             compiler.problems.named("InvalidValueForJWTAlgorithm", text);
             return None;
         };
@@ -39,25 +50,48 @@ impl AccessTokenKey {
             (false, true) => "PublicKey",
             (false, false) => "PrivateKey",
         };
-        let Some(value) = element.child(holder).and_then(|holder| holder.child("Value")) else {
+        let Some(value) = element
+            .child(holder)
+            .and_then(|holder| holder.child("Value"))
+        else {
             let text = format!("line {line}: {algorithm} needs <{holder}> with a <Value>");
             compiler.problems.named("MissingKeyConfiguration", text);
             return None;
         };
         // Traces hide only such variables.
-        if holder != "PublicKey" && !value.attribute("ref").is_some_and(|name| name.starts_with("private.")) {
-            let text = format!("line {}: the key must be in a variable whose name begins with private.", value.line);
+        if holder != "PublicKey"
+            && !value
+                .attribute("ref")
+                .is_some_and(|name| name.starts_with("private."))
+        {
+            let text = format!(
+                "line {}: the key must be in a variable whose name begins with private.",
+                value.line
+            );
             compiler.problems.named("InvalidVariableNameForKey", text);
             return None;
         }
-        Some(Self { algorithm: algorithm.to_owned(), key: GivenText::parse(value, compiler) })
+        Some(Self {
+            algorithm: algorithm.to_owned(),
+            key: GivenText::parse(value, compiler),
+        })
     }
 
     pub fn sign(&self, record: &TokenRecord, state: &FlowState) -> Result<String, FlowFault> {
         let (client, proxy) = (&state.facts.client, &state.facts.proxy);
-        let subject = if record.end_user.is_empty() { &record.client_id } else { &record.end_user };
+        let subject = if record.end_user.is_empty() {
+            &record.client_id
+        } else {
+            &record.end_user
+        };
         let claims = [
-            ("iss", Value::from(format!("{}://{}{}", client.scheme, client.host, proxy.base_path))),
+            (
+                "iss",
+                Value::from(format!(
+                    "{}://{}{}",
+                    client.scheme, client.host, proxy.base_path
+                )),
+            ),
             ("sub", Value::from(subject.as_str())),
             ("jti", Value::from(uuid(&*state.clock))),
             ("iat", Value::from(record.issued_at / 1_000)),
@@ -65,31 +99,77 @@ impl AccessTokenKey {
             ("client_id", Value::from(record.client_id.as_str())),
             ("scope", Value::from(record.scope.as_str())),
         ];
-        let claims: Map<String, Value> = claims.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let claims: Map<String, Value> = claims
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
         let header = Map::from_iter([("typ".to_owned(), Value::from(TYPE))]);
-        callboard_jwt::sign(&self.algorithm, self.key.read(state).as_bytes(), header, &claims).map_err(fault)
+        callboard_jwt::sign(
+            &self.algorithm,
+            self.key.read(state).as_bytes(),
+            header,
+            &claims,
+        )
+        .map_err(fault)
     }
 
     /// What the claims of a token say, if its signature is right. The caller checks its time.
     pub fn verify(&self, token: &str, state: &FlowState) -> Result<TokenRecord, FlowFault> {
         let token = SignedToken::parse(token).map_err(fault)?;
-        token.verify(&self.algorithm, self.key.read(state).as_bytes()).map_err(fault)?;
+        token
+            .verify(&self.algorithm, self.key.read(state).as_bytes())
+            .map_err(fault)?;
         // The same key may sign other JWTs, such as ID tokens.
-        let kind = token.header.get("typ").and_then(Value::as_str).unwrap_or_default();
-        if !kind.trim_start_matches("application/").eq_ignore_ascii_case(TYPE) {
-            return Err(oauth_fault(StatusCode::UNAUTHORIZED, "InvalidTypeInJWTHeader", "The type must be at+JWT"));
+        let kind = token
+            .header
+            .get("typ")
+            .and_then(Value::as_str)
+            .unwrap_or_default();
+        if !kind
+            .trim_start_matches("application/")
+            .eq_ignore_ascii_case(TYPE)
+        {
+            return Err(oauth_fault(
+                StatusCode::UNAUTHORIZED,
+                "InvalidTypeInJWTHeader",
+                "The type must be at+JWT",
+            ));
         }
-        let text = |name: &str| token.claims.get(name).and_then(Value::as_str).map(str::to_owned);
-        let time = |name: &str| token.claims.get(name).and_then(Value::as_f64).map(|time| (time * 1_000.0) as i64);
+        let text = |name: &str| {
+            token
+                .claims
+                .get(name)
+                .and_then(Value::as_str)
+                .map(str::to_owned)
+        };
+        let time = |name: &str| {
+            token
+                .claims
+                .get(name)
+                .and_then(Value::as_f64)
+                .map(|time| (time * 1_000.0) as i64)
+        };
         if time("nbf").is_some_and(|begin| begin > state.clock.now()) {
             return Err(fault(JwtError::TokenNotYetValid));
         }
-        let (Some(client_id), Some(issued_at), Some(expires_at)) = (text("client_id"), time("iat"), time("exp")) else {
+        let (Some(client_id), Some(issued_at), Some(expires_at)) =
+            (text("client_id"), time("iat"), time("exp"))
+        else {
             let text = "The token needs the claims client_id, iat and exp";
-            return Err(oauth_fault(StatusCode::UNAUTHORIZED, "MissingMandatoryClaimsInJWT", text));
+            return Err(oauth_fault(
+                StatusCode::UNAUTHORIZED,
+                "MissingMandatoryClaimsInJWT",
+                text,
+            ));
         };
         let scope = text("scope").unwrap_or_default();
-        Ok(TokenRecord { client_id, issued_at, expires_at, scope, ..TokenRecord::default() })
+        Ok(TokenRecord {
+            client_id,
+            issued_at,
+            expires_at,
+            scope,
+            ..TokenRecord::default()
+        })
     }
 }
 
@@ -106,6 +186,13 @@ fn fault(error: impl Into<JwtError>) -> FlowFault {
         (JwtError::WrongKeyType, "KeyParsingFailed"),
         (JwtError::SigningFailed, "JWTSigningFailed"),
     ];
-    let name = names.iter().find(|(known, _)| *known == error).map_or("InvalidAccessToken", |(_, name)| *name);
-    FlowFault::new(StatusCode::UNAUTHORIZED, format!("oauth.v2.{name}"), error.to_string())
+    let name = names
+        .iter()
+        .find(|(known, _)| *known == error)
+        .map_or("InvalidAccessToken", |(_, name)| *name);
+    FlowFault::new(
+        StatusCode::UNAUTHORIZED,
+        format!("oauth.v2.{name}"),
+        error.to_string(),
+    )
 }

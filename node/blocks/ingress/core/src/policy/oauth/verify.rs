@@ -29,22 +29,43 @@ pub struct TokenVerifier {
 }
 
 impl TokenVerifier {
-    pub fn parse(element: &XmlElement, key: Option<AccessTokenKey>, compiler: &mut BundleCompiler<'_>) -> Self {
-        let reference = element.child("AccessToken").and_then(|child| child.attribute("ref"));
-        let named = element.text_of("AccessToken").or(reference).filter(|name| !name.is_empty());
+    pub fn parse(
+        element: &XmlElement,
+        key: Option<AccessTokenKey>,
+        compiler: &mut BundleCompiler<'_>,
+    ) -> Self {
+        let reference = element
+            .child("AccessToken")
+            .and_then(|child| child.attribute("ref"));
+        let named = element
+            .text_of("AccessToken")
+            .or(reference)
+            .filter(|name| !name.is_empty());
         let source = named.unwrap_or("request.header.authorization");
         let usual_prefix = named.is_none().then_some("Bearer");
-        let scope = element.child("Scope").filter(|scope| scope.has_text() || scope.attribute("ref").is_some());
+        let scope = element
+            .child("Scope")
+            .filter(|scope| scope.has_text() || scope.attribute("ref").is_some());
         Self {
             source: compiler.variable(source),
-            prefix: element.text_of("AccessTokenPrefix").or(usual_prefix).map(str::to_owned),
+            prefix: element
+                .text_of("AccessTokenPrefix")
+                .or(usual_prefix)
+                .map(str::to_owned),
             scopes: scope.map(|scope| GivenText::parse(scope, compiler)),
             key,
         }
     }
 
-    pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
-        let token = self.token(state).map_err(|fault| challenged(fault, "Bearer"))?;
+    pub async fn run(
+        &self,
+        step: &str,
+        state: &mut FlowState,
+        outside: &impl Outside,
+    ) -> Result<(), FlowFault> {
+        let token = self
+            .token(state)
+            .map_err(|fault| challenged(fault, "Bearer"))?;
         state.hide(&token);
         let record = self.record(&token, state, outside).await;
         let admitted = record.and_then(|record| self.admit(step, &token, &record, state, outside));
@@ -56,17 +77,30 @@ impl TokenVerifier {
 
     fn token(&self, state: &FlowState) -> Result<String, FlowFault> {
         let given = state.text(self.source).unwrap_or_default();
-        let token = self.prefix.as_ref().map_or(Some(given.trim()), |prefix| after_scheme(&given, prefix));
+        let token = self
+            .prefix
+            .as_ref()
+            .map_or(Some(given.trim()), |prefix| after_scheme(&given, prefix));
         let token = token.filter(|token| !token.is_empty()).map(str::to_owned);
         let code = "oauth.v2.InvalidAccessToken";
         token.ok_or_else(|| FlowFault::new(StatusCode::UNAUTHORIZED, code, "Invalid access token"))
     }
 
     /// The record of a token that is not revoked.
-    async fn record(&self, token: &str, state: &FlowState, outside: &impl Outside) -> Result<TokenRecord, FlowFault> {
+    async fn record(
+        &self,
+        token: &str,
+        state: &FlowState,
+        outside: &impl Outside,
+    ) -> Result<TokenRecord, FlowFault> {
         let place = OAuthTokenKind::Access.key(token);
         let record = match &self.key {
-            None => find_record(outside, &place, TokenFreshness::RecentIfPresent).await?.ok_or_else(unknown_token)?.0,
+            None => {
+                find_record(outside, &place, TokenFreshness::RecentIfPresent)
+                    .await?
+                    .ok_or_else(unknown_token)?
+                    .0
+            }
             Some(key) => {
                 let claimed = key.verify(token, state)?;
                 match read_stored::<TokenRecord>(outside, &place, TokenFreshness::Recent).await? {
@@ -78,7 +112,10 @@ impl TokenVerifier {
         };
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         if record.is_revoked(&marks) {
-            return Err(refused("access_token_not_approved", "Access Token not approved"));
+            return Err(refused(
+                "access_token_not_approved",
+                "Access Token not approved",
+            ));
         }
         Ok(record)
     }
@@ -96,30 +133,48 @@ impl TokenVerifier {
         if record.expires_at <= now {
             return Err(refused("access_token_expired", "Access Token expired"));
         }
-        let client = outside.directory().client(&record.client_id, now).map_err(|refusal| match refusal {
-            ClientRefusal::UnknownKey => unknown_token(),
-            ClientRefusal::AppNotApproved => refused("invalid_client-app_not_approved", "App is not approved"),
-            ClientRefusal::DeveloperNotActive => refused("DeveloperStatusNotActive", "Developer Status is not Active"),
-        })?;
+        let client = outside
+            .directory()
+            .client(&record.client_id, now)
+            .map_err(|refusal| match refusal {
+                ClientRefusal::UnknownKey => unknown_token(),
+                ClientRefusal::AppNotApproved => {
+                    refused("invalid_client-app_not_approved", "App is not approved")
+                }
+                ClientRefusal::DeveloperNotActive => {
+                    refused("DeveloperStatusNotActive", "Developer Status is not Active")
+                }
+            })?;
         // A signed token of another server names neither its app nor its products.
         let is_foreign = record.app_id.is_empty();
         if !is_foreign && client.app.app_id != record.app_id {
             return Err(unknown_token());
         }
-        let grant = client.grant(state, |product| is_foreign || record.products.contains(&product.name))?;
+        let grant = client.grant(state, |product| {
+            is_foreign || record.products.contains(&product.name)
+        })?;
         let Some(grant) = grant else {
             let text = "Invalid API call as no apiproduct match found";
             return Err(refused("InvalidAPICallAsNoApiProductMatchFound", text));
         };
         if let Some(wanted) = self.scopes.as_ref().map(|scopes| scopes.read(state))
-            && !wanted.split_whitespace().any(|name| record.scope.split(' ').any(|own| own == name))
+            && !wanted
+                .split_whitespace()
+                .any(|name| record.scope.split(' ').any(|own| own == name))
         {
             let text = format!("Required scope(s) : {wanted}");
-            return Err(oauth_fault(StatusCode::FORBIDDEN, "InsufficientScope", text));
+            return Err(oauth_fault(
+                StatusCode::FORBIDDEN,
+                "InsufficientScope",
+                text,
+            ));
         }
         client.set_variables(step, Some(&grant), state);
         let mut fields = fields_of(record, Some(client), state);
-        fields.extend([field("access_token", token), field("grant_type", &record.grant_type)]);
+        fields.extend([
+            field("access_token", token),
+            field("grant_type", &record.grant_type),
+        ]);
         fields.extend(attributes_of(record, "accesstoken."));
         set_fields("", &fields, state);
         state.set_named("apigee.access_token", token);
@@ -141,6 +196,11 @@ fn challenged(fault: FlowFault, challenge: &'static str) -> FlowFault {
         return fault;
     }
     let mut answer = fault.message();
-    answer.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
-    FlowFault { answer: Some(Box::new(answer)), ..fault }
+    answer
+        .headers
+        .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    FlowFault {
+        answer: Some(Box::new(answer)),
+        ..fault
+    }
 }

@@ -4,7 +4,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use callboard_dapr::pubsub::expression::EventExpression;
-use callboard_machine::partition::topic::{EventRecord, FailedAttempts, GroupProgress, StoredEvent};
+use callboard_machine::partition::topic::{
+    EventRecord, FailedAttempts, GroupProgress, StoredEvent,
+};
 use callboard_types::TopicKey;
 use callboard_util::work::{OverBudget, WorkBudget, WorkHost};
 use proptest::prelude::*;
@@ -24,30 +26,63 @@ struct WindowRig {
 }
 
 fn event(key: Option<u8>, actor: u8) -> StoredEvent {
-    let (data, key) = (format!(r#"{{"subject":"{actor}"}}"#).into(), key.map(|key| key.to_string()));
-    StoredEvent { event: EventRecord { data, key, ..EventRecord::default() }, ..StoredEvent::default() }
+    let (data, key) = (
+        format!(r#"{{"subject":"{actor}"}}"#).into(),
+        key.map(|key| key.to_string()),
+    );
+    StoredEvent {
+        event: EventRecord {
+            data,
+            key,
+            ..EventRecord::default()
+        },
+        ..StoredEvent::default()
+    }
 }
 
 fn offer() -> SubscriberOffer {
-    SubscriberOffer { topic: "t".into(), group: "g".into(), window: 10, batch: 1, ..SubscriberOffer::default() }
+    SubscriberOffer {
+        topic: "t".into(),
+        group: "g".into(),
+        window: 10,
+        batch: 1,
+        ..SubscriberOffer::default()
+    }
 }
 
 fn to_actors() -> SubscriberOffer {
-    SubscriberOffer { actor_id: Some("event.subject".into()), ..offer() }
+    SubscriberOffer {
+        actor_id: Some("event.subject".into()),
+        ..offer()
+    }
 }
 
 fn retry() -> DeliveryOutcome {
-    DeliveryOutcome::Retry { after: SECOND, reason: String::new() }
+    DeliveryOutcome::Retry {
+        after: SECOND,
+        reason: String::new(),
+    }
 }
 
 fn failed(dead_letter: Option<&str>) -> DeliveryOutcome {
-    DeliveryOutcome::Failed { reason: String::new(), dead_letter: dead_letter.map(str::to_owned) }
+    DeliveryOutcome::Failed {
+        reason: String::new(),
+        dead_letter: dead_letter.map(str::to_owned),
+    }
 }
 
 fn opened(offer: &SubscriberOffer, progress: &GroupProgress) -> GroupWindow {
-    let actor_id = offer.actor_id.as_ref().and_then(|text| EventExpression::compile(text, &WorkBudget::default()).ok());
+    let actor_id = offer
+        .actor_id
+        .as_ref()
+        .and_then(|text| EventExpression::compile(text, &WorkBudget::default()).ok());
     let topic = TopicKey::new("n", "p", "t");
-    let classifier = EventClassifier { topic, terms: offer.clone(), actor_id, stored: progress.clone() };
+    let classifier = EventClassifier {
+        topic,
+        terms: offer.clone(),
+        actor_id,
+        stored: progress.clone(),
+    };
     let mut window = GroupWindow::new(NodeId(1), classifier);
     window.set_offers([(NodeId(1), offer.clone())].into());
     window
@@ -55,17 +90,28 @@ fn opened(offer: &SubscriberOffer, progress: &GroupProgress) -> GroupWindow {
 
 impl WindowRig {
     fn new(offer: SubscriberOffer, events: impl IntoIterator<Item = StoredEvent>) -> Self {
-        let events = (0..).zip(events).map(|(position, event)| StoredEvent { position, ..event }).collect();
+        let events = (0..)
+            .zip(events)
+            .map(|(position, event)| StoredEvent { position, ..event })
+            .collect();
         let progress = GroupProgress::default();
         let window = opened(&offer, &progress);
-        Self { events, offer, progress, window, now: Instant::ZERO, at_work: Vec::new() }
+        Self {
+            events,
+            offer,
+            progress,
+            window,
+            now: Instant::ZERO,
+            at_work: Vec::new(),
+        }
     }
 
     fn clocks(&self) -> BothClocks {
         (self.now, Timestamp(self.now.0 as i64))
     }
 
-    /// Reads and sends all that the window allows. Returns position and attempt of each event that went out.
+    /// Reads and sends all that the window allows. Returns position and attempt of each event that
+    /// went out.
     fn send(&mut self) -> Vec<(u64, u32)> {
         let (next, clocks, mut sent) = (self.events.len(), self.clocks(), Vec::new());
         loop {
@@ -76,7 +122,12 @@ impl WindowRig {
             } else if let Some(from) = self.window.wanted_from(next as u64) {
                 let from = from as usize;
                 let events = &self.events[from..next.min(from + READ_AT_ONCE)];
-                self.window.admit(self.window.classifier().classify(events, &WorkBudget::default()), clocks);
+                self.window.admit(
+                    self.window
+                        .classifier()
+                        .classify(events, &WorkBudget::default()),
+                    clocks,
+                );
             } else {
                 return sent;
             }
@@ -85,7 +136,11 @@ impl WindowRig {
 
     /// Gives all events of the delivery that has this position the same outcome.
     fn answer(&mut self, position: u64, outcome: DeliveryOutcome) {
-        let at = self.at_work.iter().position(|delivery| delivery.events[0].0 == position).expect("at work");
+        let at = self
+            .at_work
+            .iter()
+            .position(|delivery| delivery.events[0].0 == position)
+            .expect("at work");
         let (delivery, clocks) = (self.at_work.remove(at), self.clocks());
         let outcomes = vec![outcome; delivery.events.len()];
         self.window.settle(delivery, outcomes, clocks);
@@ -93,11 +148,27 @@ impl WindowRig {
 
     fn commit(&mut self) {
         let outcomes = self.window.take_outcomes();
-        outcomes.acknowledged.iter().chain(&outcomes.dropped).for_each(|position| self.progress.acknowledge(*position));
-        for EventFailure { position, attempts, fate, .. } in &outcomes.failures {
+        outcomes
+            .acknowledged
+            .iter()
+            .chain(&outcomes.dropped)
+            .for_each(|position| self.progress.acknowledge(*position));
+        for EventFailure {
+            position,
+            attempts,
+            fate,
+            ..
+        } in &outcomes.failures
+        {
             match fate {
                 EventFate::Retry(next_at) => {
-                    self.progress.attempts.insert(*position, FailedAttempts { attempts: *attempts, next_at: *next_at });
+                    self.progress.attempts.insert(
+                        *position,
+                        FailedAttempts {
+                            attempts: *attempts,
+                            next_at: *next_at,
+                        },
+                    );
                 }
                 EventFate::Park | EventFate::DeadLetter(..) => self.progress.acknowledge(*position),
             }
@@ -157,7 +228,10 @@ fn a_failing_event_holds_back_only_its_key_and_its_attempts_survive_a_crash() {
 
 #[test]
 fn an_event_waits_until_the_log_has_the_end_of_the_failed_one_of_its_actor() {
-    let mut rig = WindowRig::new(to_actors(), [event(Some(1), 7), event(None, 7), event(None, 8)]);
+    let mut rig = WindowRig::new(
+        to_actors(),
+        [event(Some(1), 7), event(None, 7), event(None, 8)],
+    );
     assert_eq!(rig.send(), [(0, 1), (2, 1)]);
     rig.answer(0, failed(None));
     assert!(rig.send().is_empty());
@@ -167,8 +241,17 @@ fn an_event_waits_until_the_log_has_the_end_of_the_failed_one_of_its_actor() {
 
 #[test]
 fn all_events_wait_for_each_other_with_concurrency_one_or_an_unknown_expression() {
-    let unknown = SubscriberOffer { actor_id: Some("later(event)".into()), ..offer() };
-    for offer in [SubscriberOffer { is_ordered: true, ..offer() }, unknown] {
+    let unknown = SubscriberOffer {
+        actor_id: Some("later(event)".into()),
+        ..offer()
+    };
+    for offer in [
+        SubscriberOffer {
+            is_ordered: true,
+            ..offer()
+        },
+        unknown,
+    ] {
         let mut rig = WindowRig::new(offer, [event(None, 1), event(None, 2)]);
         assert_eq!(rig.send(), [(0, 1)]);
         rig.answer(0, DeliveryOutcome::Done);
@@ -200,7 +283,13 @@ fn an_event_that_is_given_back_uses_no_attempt() {
 #[test]
 fn interrupted_events_keep_their_attempts_and_go_out_alone_also_from_the_next_owner() {
     for owner_crashes in [false, true] {
-        let mut rig = WindowRig::new(SubscriberOffer { batch: 3, ..offer() }, vec![event(None, 0); 3]);
+        let mut rig = WindowRig::new(
+            SubscriberOffer {
+                batch: 3,
+                ..offer()
+            },
+            vec![event(None, 0); 3],
+        );
         rig.send();
         rig.answer(0, DeliveryOutcome::Interrupted);
         rig.commit();
@@ -208,21 +297,32 @@ fn interrupted_events_keep_their_attempts_and_go_out_alone_also_from_the_next_ow
             rig.crash();
         }
         assert_eq!(rig.send(), [(0, 1), (1, 1), (2, 1)]);
-        assert!(rig.at_work.iter().all(|delivery| delivery.is_isolated && delivery.events.len() == 1));
+        assert!(
+            rig.at_work
+                .iter()
+                .all(|delivery| delivery.is_isolated && delivery.events.len() == 1)
+        );
     }
 }
 
 #[test]
 fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
     for other_answers in [true, false] {
-        let narrow = SubscriberOffer { window: 1, ..offer() };
+        let narrow = SubscriberOffer {
+            window: 1,
+            ..offer()
+        };
         let mut rig = WindowRig::new(narrow.clone(), vec![event(None, 0); 2]);
-        rig.window.set_offers([1, 2].map(|node| (NodeId(node), narrow.clone())).into());
+        rig.window
+            .set_offers([1, 2].map(|node| (NodeId(node), narrow.clone())).into());
         rig.send();
         rig.answer(0, retry());
         rig.commit();
         rig.wait();
-        rig.events.push(StoredEvent { position: 2, ..event(None, 0) });
+        rig.events.push(StoredEvent {
+            position: 2,
+            ..event(None, 0)
+        });
         assert_eq!(rig.send(), [(2, 1)]);
         rig.answer(2, DeliveryOutcome::Done);
         assert_eq!(rig.send(), []);
@@ -233,7 +333,10 @@ fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
             rig.now = rig.now.saturating_add(60 * SECOND);
         }
         assert_eq!(rig.send(), [(0, 2)]);
-        assert_eq!(rig.at_work.last().unwrap().node, NodeId(if other_answers { 2 } else { 1 }));
+        assert_eq!(
+            rig.at_work.last().unwrap().node,
+            NodeId(if other_answers { 2 } else { 1 })
+        );
     }
 }
 
@@ -241,8 +344,20 @@ fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
 fn a_dropped_event_is_recorded_as_dropped() {
     let mut rig = WindowRig::new(offer(), [event(None, 0)]);
     rig.send();
-    rig.answer(0, DeliveryOutcome::Dropped { reason: String::new(), dead_letter: None });
-    assert_eq!(rig.window.take_outcomes().ops("g"), [TopicOp::Drop { group: "g".into(), positions: vec![0] }]);
+    rig.answer(
+        0,
+        DeliveryOutcome::Dropped {
+            reason: String::new(),
+            dead_letter: None,
+        },
+    );
+    assert_eq!(
+        rig.window.take_outcomes().ops("g"),
+        [TopicOp::Drop {
+            group: "g".into(),
+            positions: vec![0]
+        }]
+    );
 }
 
 #[test]
@@ -253,17 +368,30 @@ fn a_dead_letter_for_the_same_subscription_is_parked() {
     rig.answer(1, failed(Some("dead")));
     let outcomes = rig.window.take_outcomes();
     assert_eq!(outcomes.ops("g"), [outcomes.failures[0].park("g")]);
-    assert!(matches!(&outcomes.failures[1].fate, EventFate::DeadLetter(topic, _) if topic == "dead"));
+    assert!(
+        matches!(&outcomes.failures[1].fate, EventFate::DeadLetter(topic, _) if topic == "dead")
+    );
 }
 
 #[test]
 fn events_for_another_group_or_expired_before_its_start_are_acknowledged_without_a_delivery() {
     let made = |expires_at: i64, only_group: Option<&str>| {
-        let mut stored = StoredEvent { only_group: only_group.map(str::to_owned), ..event(None, 0) };
+        let mut stored = StoredEvent {
+            only_group: only_group.map(str::to_owned),
+            ..event(None, 0)
+        };
         stored.event.expires_at = Some(Timestamp(expires_at));
         stored
     };
-    let mut rig = WindowRig::new(offer(), [made(4, None), made(5, None), made(6, Some("h")), made(1, Some("g"))]);
+    let mut rig = WindowRig::new(
+        offer(),
+        [
+            made(4, None),
+            made(5, None),
+            made(6, Some("h")),
+            made(1, Some("g")),
+        ],
+    );
     rig.progress.terms.skips_expired_by = Some(Timestamp(4));
     rig.window = opened(&rig.offer, &rig.progress);
     assert_eq!(rig.send(), [(1, 1), (3, 1)]);
@@ -272,8 +400,17 @@ fn events_for_another_group_or_expired_before_its_start_are_acknowledged_without
 
 #[test]
 fn a_batch_that_is_not_full_waits_only_while_another_is_at_work() {
-    let bulk = SubscriberOffer { batch: 3, linger: SECOND, ..offer() };
-    assert_eq!(WindowRig::new(bulk.clone(), vec![event(None, 0); 2]).send().len(), 2);
+    let bulk = SubscriberOffer {
+        batch: 3,
+        linger: SECOND,
+        ..offer()
+    };
+    assert_eq!(
+        WindowRig::new(bulk.clone(), vec![event(None, 0); 2])
+            .send()
+            .len(),
+        2
+    );
     let mut rig = WindowRig::new(bulk, vec![event(None, 0); 4]);
     assert_eq!((rig.send().len(), rig.at_work.len()), (3, 1));
     assert_eq!(rig.window.wakes_at(rig.now), Some(Instant(1_000_000)));
@@ -302,8 +439,14 @@ fn open_events_bytes_at_work_and_outcomes_have_limits() {
     }
     assert_eq!(done, MAX_OPEN, "the window waits for the log");
 
-    let record = EventRecord { data: vec![0_u8; 3 << 20].into(), ..EventRecord::default() };
-    let large = StoredEvent { event: record, ..StoredEvent::default() };
+    let record = EventRecord {
+        data: vec![0_u8; 3 << 20].into(),
+        ..EventRecord::default()
+    };
+    let large = StoredEvent {
+        event: record,
+        ..StoredEvent::default()
+    };
     assert_eq!(WindowRig::new(offer(), vec![large; 5]).send().len(), 2);
 }
 
@@ -366,17 +509,49 @@ proptest! {
 fn an_event_over_its_budget_is_parked_before_later_ones_go_out() {
     let pairs = "event.data.all(a, event.data.all(b, a == b)) ? 'same' : 'other'";
     let with_items = |count: usize| {
-        let data = serde_json::json!({"data": vec![1; count]}).to_string().into();
-        StoredEvent { event: EventRecord { data, ..EventRecord::default() }, ..StoredEvent::default() }
+        let data = serde_json::json!({"data": vec![1; count]})
+            .to_string()
+            .into();
+        StoredEvent {
+            event: EventRecord {
+                data,
+                ..EventRecord::default()
+            },
+            ..StoredEvent::default()
+        }
     };
-    let mut rig =
-        WindowRig::new(SubscriberOffer { actor_id: Some(pairs.into()), ..offer() }, [2_000, 100, 1].map(with_items));
-    assert_eq!(rig.window.classifier().classify_inline(&rig.events[1..]), None);
-    assert!(rig.window.classifier().classify_inline(&rig.events[2..]).is_some());
+    let mut rig = WindowRig::new(
+        SubscriberOffer {
+            actor_id: Some(pairs.into()),
+            ..offer()
+        },
+        [2_000, 100, 1].map(with_items),
+    );
+    assert_eq!(
+        rig.window.classifier().classify_inline(&rig.events[1..]),
+        None
+    );
+    assert!(
+        rig.window
+            .classifier()
+            .classify_inline(&rig.events[2..])
+            .is_some()
+    );
     assert_eq!(rig.send(), []);
-    assert!(matches!(rig.window.gathered.failures[..], [EventFailure { position: 0, fate: EventFate::Park, .. }]));
+    assert!(matches!(
+        rig.window.gathered.failures[..],
+        [EventFailure {
+            position: 0,
+            fate: EventFate::Park,
+            ..
+        }]
+    ));
     rig.commit();
-    assert_eq!(rig.send(), [(1, 1)], "the last event waits for this one of its actor");
+    assert_eq!(
+        rig.send(),
+        [(1, 1)],
+        "the last event waits for this one of its actor"
+    );
 }
 
 #[test]
@@ -395,7 +570,11 @@ fn an_event_for_which_the_node_has_no_memory_at_the_moment_stays_unread() {
 
         fn release(&self, _bytes: u64) {}
 
-        fn isolate(&self, _request: &[&str], _budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+        fn isolate(
+            &self,
+            _request: &[&str],
+            _budget: &WorkBudget,
+        ) -> Result<Vec<String>, OverBudget> {
             Err(OverBudget::Busy)
         }
 
@@ -405,5 +584,11 @@ fn an_event_for_which_the_node_has_no_memory_at_the_moment_stays_unread() {
     }
 
     let rig = WindowRig::new(to_actors(), [event(None, 1)]);
-    assert_eq!(rig.window.classifier().classify(&rig.events, &WorkBudget::new(u64::MAX, Some(Arc::new(FullHost)))), []);
+    assert_eq!(
+        rig.window.classifier().classify(
+            &rig.events,
+            &WorkBudget::new(u64::MAX, Some(Arc::new(FullHost)))
+        ),
+        []
+    );
 }

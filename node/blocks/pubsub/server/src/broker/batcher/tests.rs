@@ -9,16 +9,29 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-const LIMIT: BacklogLimit = BacklogLimit { events: 100, bytes: 1 << 20, overflow: BacklogOverflow::Refuse };
+const LIMIT: BacklogLimit = BacklogLimit {
+    events: 100,
+    bytes: 1 << 20,
+    overflow: BacklogOverflow::Refuse,
+};
 
 /// The first letter of each event of a command, and the way to its answer.
 type HeldCommand = (String, oneshot::Sender<Result<(), Error>>);
 
 impl ShardWriter for mpsc::UnboundedSender<HeldCommand> {
     async fn commit(&self, _shard: &ShardKey, op: TopicOp) -> Result<(), Error> {
-        let TopicOp::Publish { events, .. } = op else { panic!("{op:?} is no publish") };
+        let TopicOp::Publish { events, .. } = op else {
+            panic!("{op:?} is no publish")
+        };
         let (answer, answered) = oneshot::channel();
-        self.send((events.iter().map(|event| char::from(event.data[0])).collect(), answer)).expect("the test runs");
+        self.send((
+            events
+                .iter()
+                .map(|event| char::from(event.data[0]))
+                .collect(),
+            answer,
+        ))
+        .expect("the test runs");
         answered.await.unwrap_or(Err(Error::Closed))
     }
 }
@@ -32,31 +45,63 @@ struct BatcherRig {
 impl BatcherRig {
     fn new() -> Self {
         let (writer, commands) = mpsc::unbounded_channel();
-        Self { batcher: PublishBatcher::new(writer, Tasks::new()), commands }
+        Self {
+            batcher: PublishBatcher::new(writer, Tasks::new()),
+            commands,
+        }
     }
 
     /// Sets the age of the running commands. Zero stays zero, however slow the test is.
     fn set_age(&self, age: Duration) {
-        let since = if age.is_zero() { Instant::MAX } else { clock::monotonic().saturating_sub(age) };
-        self.batcher.waiting.lock().values_mut().for_each(|batch| batch.since = since);
+        let since = if age.is_zero() {
+            Instant::MAX
+        } else {
+            clock::monotonic().saturating_sub(age)
+        };
+        self.batcher
+            .waiting
+            .lock()
+            .values_mut()
+            .for_each(|batch| batch.since = since);
     }
 
     /// The letters of the commands that have begun, and were not taken yet.
     fn begun(&mut self) -> Vec<String> {
-        std::iter::from_fn(|| self.commands.try_recv().ok()).map(|(letters, _)| letters).collect()
+        std::iter::from_fn(|| self.commands.try_recv().ok())
+            .map(|(letters, _)| letters)
+            .collect()
     }
 
     /// Begins to publish one event.
-    fn begin(&self, number: u32, data: &str, limit: BacklogLimit) -> BoxFuture<'static, PublishOutcome> {
+    fn begin(
+        &self,
+        number: u32,
+        data: &str,
+        limit: BacklogLimit,
+    ) -> BoxFuture<'static, PublishOutcome> {
         self.set_age(Duration::ZERO);
         self.begin_at_this_age(number, data, limit)
     }
 
-    fn begin_at_this_age(&self, number: u32, data: &str, limit: BacklogLimit) -> BoxFuture<'static, PublishOutcome> {
-        let (batcher, shard) = (self.batcher.clone(), TopicKey::new("n", "p", "t").shard(number));
-        let events = vec![EventRecord { data: data.to_owned().into(), ..EventRecord::default() }];
+    fn begin_at_this_age(
+        &self,
+        number: u32,
+        data: &str,
+        limit: BacklogLimit,
+    ) -> BoxFuture<'static, PublishOutcome> {
+        let (batcher, shard) = (
+            self.batcher.clone(),
+            TopicKey::new("n", "p", "t").shard(number),
+        );
+        let events = vec![EventRecord {
+            data: data.to_owned().into(),
+            ..EventRecord::default()
+        }];
         let mut publish = async move { batcher.publish(&shard, events, limit).await }.boxed();
-        assert!(publish.as_mut().now_or_never().is_none(), "{data} is answered before its command");
+        assert!(
+            publish.as_mut().now_or_never().is_none(),
+            "{data} is answered before its command"
+        );
         publish
     }
 
@@ -74,7 +119,9 @@ impl BatcherRig {
 }
 
 fn full() -> Result<(), Error> {
-    let rejection = CommandRejection::Topic(TopicRejection::BacklogFull { topic: "t".to_owned() });
+    let rejection = CommandRejection::Topic(TopicRejection::BacklogFull {
+        topic: "t".to_owned(),
+    });
     Err(OwnerError::from(rejection).into())
 }
 
@@ -84,10 +131,14 @@ async fn publishes_that_come_during_a_command_share_the_next_one_and_its_outcome
     let [a, b, c] = ["a", "b", "c"].map(|data| rig.publish(data));
     rig.answer("a", Ok(())).await;
     assert!(a.await.is_ok());
-    rig.answer("bc", Err(OwnerError::Unknown("lost".into()).into())).await;
+    rig.answer("bc", Err(OwnerError::Unknown("lost".into()).into()))
+        .await;
     rig.commands.close();
     for publish in [b, c] {
-        assert!(matches!(*publish.await.expect_err("its batch has failed"), Error::Owner(OwnerError::Unknown(_))));
+        assert!(matches!(
+            *publish.await.expect_err("its batch has failed"),
+            Error::Owner(OwnerError::Unknown(_))
+        ));
     }
     assert!(rig.batcher.waiting.lock().is_empty());
 }
@@ -123,7 +174,9 @@ async fn a_batch_ends_when_all_its_publishers_have_left() {
     assert!(a.await.is_ok());
     let (_, mut answer) = rig.commands.recv().await.expect("the batch");
     drop(b);
-    tokio::time::timeout(Duration::from_secs(1), answer.closed()).await.expect("its command is dropped");
+    tokio::time::timeout(Duration::from_secs(1), answer.closed())
+        .await
+        .expect("its command is dropped");
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,7 +22,11 @@ struct EngineClient {
 impl EngineClient {
     /// The engines `shop` and `bank` have the ports 1 and 2 of four.
     fn new() -> Self {
-        let mut client = Self { registry: MemoryRegistry::default(), port: None, domain: "default" };
+        let mut client = Self {
+            registry: MemoryRegistry::default(),
+            port: None,
+            domain: "default",
+        };
         client.registry.settings.engine_ports = Some(1..=4);
         assert_eq!(["shop", "bank"].map(|name| client.create(name)), [200; 2]);
         client
@@ -31,11 +35,20 @@ impl EngineClient {
     fn ask(&mut self, verb: &str, path: &str, body: Value) -> (u16, String) {
         let mut headers = HeaderMap::new();
         headers.insert("x-domain-name", self.domain.parse().unwrap());
-        let mut request =
-            RegistryRequest::new(&verb.parse().unwrap(), &path.parse().unwrap(), headers, encode(&body), 1, 0);
+        let mut request = RegistryRequest::new(
+            &verb.parse().unwrap(),
+            &path.parse().unwrap(),
+            headers,
+            encode(&body),
+            1,
+            0,
+        );
         self.port.iter().for_each(|port| port.mark(&mut request));
         let (answer, _) = self.registry.run(&request);
-        (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned())
+        (
+            answer.status.as_u16(),
+            String::from_utf8_lossy(&answer.body).into_owned(),
+        )
     }
 
     fn get(&mut self, path: &str) -> String {
@@ -50,8 +63,16 @@ impl EngineClient {
 
     fn add_node(&mut self, id: &str, endpoint: &str) {
         let endpoints = vec![endpoint.to_owned()];
-        let node = RegistryNode { instance_id: id.into(), host_name: id.into(), endpoints, version: "1.0.0".into() };
-        assert_eq!(self.registry.run(&self_registration(&node, 1)).0.status, 200);
+        let node = RegistryNode {
+            instance_id: id.into(),
+            host_name: id.into(),
+            endpoints,
+            version: "1.0.0".into(),
+        };
+        assert_eq!(
+            self.registry.run(&self_registration(&node, 1)).0.status,
+            200
+        );
     }
 
     fn url_of_shop(&mut self) -> Value {
@@ -67,7 +88,10 @@ impl EngineClient {
 }
 
 fn port(engine: &str, number: u16) -> EnginePort {
-    EnginePort { engine: engine.to_owned(), number }
+    EnginePort {
+        engine: engine.to_owned(),
+        number,
+    }
 }
 
 fn path_of(engine: &str) -> String {
@@ -77,11 +101,29 @@ fn path_of(engine: &str) -> String {
 #[test]
 fn each_port_has_only_its_own_services_and_values() {
     let mut client = EngineClient::new();
-    let places = [(None, "of-default"), (Some(port("shop", 1)), "of-shop"), (Some(port("bank", 2)), "of-bank")];
+    let places = [
+        (None, "of-default"),
+        (Some(port("shop", 1)), "of-shop"),
+        (Some(port("bank", 2)), "of-bank"),
+    ];
     for (port, name) in places.clone() {
         client.port = port;
-        assert_eq!(client.ask("POST", SERVICES, json!({"service": {"serviceName": name}})).0, 200);
-        assert_eq!(client.ask("POST", "/v1/default/kie/kv", json!({"key": name, "value": "1"})).0, 200);
+        assert_eq!(
+            client
+                .ask("POST", SERVICES, json!({"service": {"serviceName": name}}))
+                .0,
+            200
+        );
+        assert_eq!(
+            client
+                .ask(
+                    "POST",
+                    "/v1/default/kie/kv",
+                    json!({"key": name, "value": "1"})
+                )
+                .0,
+            200
+        );
     }
     for (port, own) in places.clone() {
         client.port = port;
@@ -93,12 +135,26 @@ fn each_port_has_only_its_own_services_and_values() {
             "/pop/v1/sam/service/listAppServices?NamespaceId=default",
         ] {
             let text = client.get(path);
-            assert!(places.iter().all(|(_, name)| text.contains(name) == (*name == own)), "{own}: {text}");
+            assert!(
+                places
+                    .iter()
+                    .all(|(_, name)| text.contains(name) == (*name == own)),
+                "{own}: {text}"
+            );
         }
     }
     assert_eq!(client.ask("DELETE", &path_of("shop"), Value::Null).0, 403);
     for query in ["NamespaceId=shop", "AppId=default&NacosNamespaceId=shop"] {
-        assert_eq!(client.ask("GET", &format!("/pop/v1/sam/service/listAppServices?{query}"), Value::Null).0, 403);
+        assert_eq!(
+            client
+                .ask(
+                    "GET",
+                    &format!("/pop/v1/sam/service/listAppServices?{query}"),
+                    Value::Null
+                )
+                .0,
+            403
+        );
     }
     client.domain = "shop";
     assert_eq!(client.ask("GET", SERVICES, Value::Null).0, 403);
@@ -113,8 +169,20 @@ fn the_port_of_a_deleted_engine_leads_to_nothing_and_is_given_out_last() {
     assert_eq!(client.ask("DELETE", &path_of("shop"), Value::Null).0, 200);
     assert_eq!(client.ask("GET", SERVICES, Value::Null).0, 403);
     client.port = None;
-    assert_eq!(["shop", "cafe", "mill", "more"].map(|name| client.create(name)), [200, 200, 200, 400]);
-    assert_eq!(client.plan().ports, [port("bank", 2), port("shop", 3), port("cafe", 4), port("mill", 1)].into());
+    assert_eq!(
+        ["shop", "cafe", "mill", "more"].map(|name| client.create(name)),
+        [200, 200, 200, 400]
+    );
+    assert_eq!(
+        client.plan().ports,
+        [
+            port("bank", 2),
+            port("shop", 3),
+            port("cafe", 4),
+            port("mill", 1)
+        ]
+        .into()
+    );
     client.port = Some(port("shop", 1));
     assert_eq!(client.ask("GET", SERVICES, Value::Null).0, 403);
 }
@@ -129,7 +197,10 @@ fn an_endpoint_is_at_a_node_that_has_the_port() {
     client.registry.settings.closed_engine_ports.insert(1);
     assert_eq!(client.url_of_shop(), "https://[fd00::1]:1");
     client.add_node("c", "rest://127.0.0.1:30101/");
-    assert_eq!(["a", "b"].map(|id| shares_host(&client.registry.store, id)), [false, true]);
+    assert_eq!(
+        ["a", "b"].map(|id| shares_host(&client.registry.store, id)),
+        [false, true]
+    );
 }
 
 #[test]
@@ -137,9 +208,16 @@ fn a_client_that_discovers_the_nodes_stays_in_its_engine() {
     let mut client = EngineClient::new();
     client.add_node("a", "rest://10.0.0.1:30100/?sslEnabled=true");
     client.port = Some(port("bank", 2));
-    for path in ["registry/health", "admin/clusters", "registry/instances?appId=default&serviceName=SERVICECENTER"] {
+    for path in [
+        "registry/health",
+        "admin/clusters",
+        "registry/instances?appId=default&serviceName=SERVICECENTER",
+    ] {
         let text = client.get(&format!("/v4/default/{path}"));
-        assert!(text.contains(r#"["rest://10.0.0.1:2/?sslEnabled=true"]"#), "{text}");
+        assert!(
+            text.contains(r#"["rest://10.0.0.1:2/?sslEnabled=true"]"#),
+            "{text}"
+        );
     }
 }
 
@@ -148,12 +226,26 @@ fn restored_engines_without_a_port_to_themselves_get_one() {
     let mut client = EngineClient::new();
     client.registry.settings.engine_ports = Some(1..=5);
     for (name, more) in [("old", ""), ("twin", r#","port":1"#)] {
-        let row = format!(r#"{{"name":"{name}","description":"","flavor":"","created":1,"last_job":1{more}}}"#);
+        let row = format!(
+            r#"{{"name":"{name}","description":"","flavor":"","created":1,"last_job":1{more}}}"#
+        );
         let key = rows::engine_key(&rows::id_of(name)).bytes().clone();
-        client.registry.store.put(StoredRow::new(&key, 1, row.as_bytes()));
+        client
+            .registry
+            .store
+            .put(StoredRow::new(&key, 1, row.as_bytes()));
         client.registry.rows.rows.insert(key, (1, row.into()));
     }
     assert_eq!(client.plan().ports, [port("bank", 2)].into());
     client.registry.run(&repair_request(1));
-    assert_eq!(client.plan().ports, [port("bank", 2), port("old", 3), port("shop", 4), port("twin", 5)].into());
+    assert_eq!(
+        client.plan().ports,
+        [
+            port("bank", 2),
+            port("old", 3),
+            port("shop", 4),
+            port("twin", 5)
+        ]
+        .into()
+    );
 }

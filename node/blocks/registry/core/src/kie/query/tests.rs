@@ -7,7 +7,10 @@ use crate::kie::test_client::{ask, create, request};
 use crate::memory::MemoryRegistry;
 
 fn query(text: &str) -> Result<ValueQuery, KieError> {
-    ValueQuery::of(&request(&format!("GET /v1/default/kie/kv?{text}"), &Value::Null))
+    ValueQuery::of(&request(
+        &format!("GET /v1/default/kie/kv?{text}"),
+        &Value::Null,
+    ))
 }
 
 #[test]
@@ -35,7 +38,11 @@ fn queries_are_checked() {
         ("label=app", InvalidParameters),
         ("status=on", InvalidParameters),
     ] {
-        assert_eq!(query(invalid).map(|_| ()).unwrap_err().code, code, "{invalid}");
+        assert_eq!(
+            query(invalid).map(|_| ()).unwrap_err().code,
+            code,
+            "{invalid}"
+        );
     }
     let nine: String = (0..9).map(|number| format!("label=l{number}:v&")).collect();
     assert!(query(&nine).is_err());
@@ -54,18 +61,31 @@ fn keys_are_found_by_name_beginning_and_wildcard() {
         ("wildcard(*time)", "my.timeout", false),
         ("wildcard(a*c*e)", "abcde", true),
     ] {
-        assert_eq!(KeyPattern::of(pattern).accepts(key), found, "{pattern} {key}");
+        assert_eq!(
+            KeyPattern::of(pattern).accepts(key),
+            found,
+            "{pattern} {key}"
+        );
     }
 }
 
 #[test]
 fn a_part_of_a_long_text_is_found() {
     let mut registry = MemoryRegistry::default();
-    for (key, text) in
-        [("short", "needle".to_owned()), ("long", "x".repeat(5_000) + "needle"), ("other", "y".to_owned())]
-    {
+    for (key, text) in [
+        ("short", "needle".to_owned()),
+        ("long", "x".repeat(5_000) + "needle"),
+        ("other", "y".to_owned()),
+    ] {
         create(&mut registry, &json!({"key": key, "value": text}));
     }
-    let (_, found) = ask(&mut registry, "GET /v1/default/kie/kv?value=needle&limit=1", &Value::Null);
-    assert_eq!((&found["total"], &found["data"][0]["key"]), (&json!(2), &json!("long")));
+    let (_, found) = ask(
+        &mut registry,
+        "GET /v1/default/kie/kv?value=needle&limit=1",
+        &Value::Null,
+    );
+    assert_eq!(
+        (&found["total"], &found["data"][0]["key"]),
+        (&json!(2), &json!("long"))
+    );
 }

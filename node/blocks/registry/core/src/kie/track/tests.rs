@@ -8,12 +8,18 @@ use crate::memory::MemoryRegistry;
 
 fn poll(registry: &mut MemoryRegistry, session: &str, query: &str) {
     let mut poll = request(&format!("GET /v1/default/kie/kv?{query}"), &Value::Null);
-    poll.headers.insert("x-session-id", session.parse().unwrap());
+    poll.headers
+        .insert("x-session-id", session.parse().unwrap());
     registry.run(&poll);
 }
 
 fn tracked(registry: &mut MemoryRegistry, query: &str) -> Value {
-    ask(registry, &format!("GET /v1/default/kie/track?{query}"), &Value::Null).1
+    ask(
+        registry,
+        &format!("GET /v1/default/kie/track?{query}"),
+        &Value::Null,
+    )
+    .1
 }
 
 #[test]
@@ -26,7 +32,11 @@ fn a_session_that_is_up_to_date_still_has_its_values() {
     assert_eq!(polls["total"], 1);
     let poll = &polls["data"][0];
     assert_eq!(
-        (&poll["response_code"], &poll["revision"], &poll["kv"][0]["key"]),
+        (
+            &poll["response_code"],
+            &poll["revision"],
+            &poll["kv"][0]["key"]
+        ),
         (&json!(304), &json!("2"), &json!("a"))
     );
     assert_eq!(poll["timestamp"], "2023-11-14T22:13:20Z");
@@ -41,7 +51,10 @@ fn polls_are_found_by_session() {
     ask(&mut registry, "GET /v1/default/kie/kv", &Value::Null);
     assert_eq!(tracked(&mut registry, "")["total"], 3);
     assert_eq!(tracked(&mut registry, "sessionId=s1")["total"], 2);
-    assert_eq!(ask(&mut registry, "GET /v1/other/kie/track", &Value::Null).1, json!({"data": [], "total": 0}));
+    assert_eq!(
+        ask(&mut registry, "GET /v1/other/kie/track", &Value::Null).1,
+        json!({"data": [], "total": 0})
+    );
 }
 
 #[test]
@@ -51,13 +64,28 @@ fn the_log_is_bounded() {
         poll(&mut registry, &session.to_string(), "");
     }
     assert_eq!(registry.polls.polls.len(), MAX_POLLS);
-    assert_eq!(registry.polls.bytes, registry.polls.polls.iter().map(TrackedPoll::size).sum::<usize>());
+    assert_eq!(
+        registry.polls.bytes,
+        registry
+            .polls
+            .polls
+            .iter()
+            .map(TrackedPoll::size)
+            .sum::<usize>()
+    );
 
     let mut registry = MemoryRegistry::default();
-    create(&mut registry, &json!({"key": "a", "value": "x".repeat(MAX_ANSWER - 1_000)}));
+    create(
+        &mut registry,
+        &json!({"key": "a", "value": "x".repeat(MAX_ANSWER - 1_000)}),
+    );
     for session in 0..70 {
         poll(&mut registry, &session.to_string(), "");
     }
-    assert!((60..70).contains(&registry.polls.polls.len()), "{}", registry.polls.polls.len());
+    assert!(
+        (60..70).contains(&registry.polls.polls.len()),
+        "{}",
+        registry.polls.polls.len()
+    );
     assert!(registry.polls.bytes <= MAX_BYTES);
 }

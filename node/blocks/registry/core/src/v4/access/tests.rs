@@ -11,9 +11,19 @@ fn admits(rules: &[(&str, &str, &str)]) -> bool {
         pattern: text(pattern),
         ..AccessRule::default()
     };
-    let consumer = MicroService { service_name: text("shop-web"), version: text("1.0.0"), ..MicroService::default() };
+    let consumer = MicroService {
+        service_name: text("shop-web"),
+        version: text("1.0.0"),
+        ..MicroService::default()
+    };
     let tags = BTreeMap::from([(text("123"), text("aaa"))]);
-    rules_admit(&rules.iter().map(rule).collect::<Vec<_>>(), &consumer, &tags, &WorkBudget::default()).unwrap()
+    rules_admit(
+        &rules.iter().map(rule).collect::<Vec<_>>(),
+        &consumer,
+        &tags,
+        &WorkBudget::default(),
+    )
+    .unwrap()
 }
 
 #[test]
@@ -32,14 +42,28 @@ fn rules_look_at_the_consumer() {
         ("ServiceName", "(", false),
         ("ServiceName", "((s{0,100}){0,100}){0,100}", false),
     ] {
-        assert_eq!(admits(&[("WHITE", attribute, pattern)]), matches, "{attribute} {pattern}");
-        assert_eq!(admits(&[("BLACK", attribute, pattern)]), !matches, "{attribute} {pattern}");
+        assert_eq!(
+            admits(&[("WHITE", attribute, pattern)]),
+            matches,
+            "{attribute} {pattern}"
+        );
+        assert_eq!(
+            admits(&[("BLACK", attribute, pattern)]),
+            !matches,
+            "{attribute} {pattern}"
+        );
     }
 }
 
 #[test]
 fn one_white_rule_is_enough_and_no_black_one_may_match() {
     let (matching, other) = ("shop-web", "bank");
-    assert!(admits(&[("WHITE", "ServiceName", other), ("WHITE", "ServiceName", matching)]));
-    assert!(!admits(&[("BLACK", "ServiceName", other), ("BLACK", "ServiceName", matching)]));
+    assert!(admits(&[
+        ("WHITE", "ServiceName", other),
+        ("WHITE", "ServiceName", matching)
+    ]));
+    assert!(!admits(&[
+        ("BLACK", "ServiceName", other),
+        ("BLACK", "ServiceName", matching)
+    ]));
 }

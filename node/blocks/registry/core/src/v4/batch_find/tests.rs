@@ -13,7 +13,8 @@ fn item(name: &str, rev: &str) -> Value {
 #[test]
 fn every_item_has_a_result() {
     let mut client = TestClient::default();
-    let [consumer, stock, _idle] = ["web", "stock", "idle"].map(|name| client.create(name, "1.0.0"));
+    let [consumer, stock, _idle] =
+        ["web", "stock", "idle"].map(|name| client.create(name, "1.0.0"));
     client.put_instance(&stock, "a", "host");
     client.call_as(&consumer);
     let instance = |instance_id: &str, rev: &str| {
@@ -36,11 +37,17 @@ fn every_item_has_a_result() {
     assert_eq!(instances["failed"][0]["error"]["errorCode"], "400017");
     assert_eq!(instance_ids(&instances["updated"][0]), ["a"]);
 
-    let [services, instances] = [services, instances].map(|part| part["updated"][0]["rev"].as_str().unwrap());
-    let body = json!({ "services": [item("stock", services)], "instances": [instance("a", instances)] });
-    let unchanged = json!({ "services": { "notModified": [0] }, "instances": { "notModified": [0] } });
+    let [services, instances] =
+        [services, instances].map(|part| part["updated"][0]["rev"].as_str().unwrap());
+    let body =
+        json!({ "services": [item("stock", services)], "instances": [instance("a", instances)] });
+    let unchanged =
+        json!({ "services": { "notModified": [0] }, "instances": { "notModified": [0] } });
     assert_eq!(client.done(QUERY, &body), unchanged);
-    let other = client.done(QUERY, &json!({ "services": [item("stock", "x")], "instances": [instance("a", "x")] }));
+    let other = client.done(
+        QUERY,
+        &json!({ "services": [item("stock", "x")], "instances": [instance("a", "x")] }),
+    );
     let revisions = ["services", "instances"].map(|part| &other[part]["updated"][0]["rev"]);
     assert_eq!(revisions, [services, instances]);
 }
@@ -50,15 +57,22 @@ fn an_unknown_consumer_fails_every_item() {
     let mut client = TestClient::default();
     client.create("stock", "1.0.0");
     client.call_as("unknown");
-    let answer = client.done(QUERY, &json!({ "services": [item("stock", ""), item("stock", "")] }));
+    let answer = client.done(
+        QUERY,
+        &json!({ "services": [item("stock", ""), item("stock", "")] }),
+    );
     assert_eq!(answer["services"]["failed"][0]["indexes"], json!([0, 1]));
-    assert_eq!(answer["services"]["failed"][0]["error"]["errorCode"], "400012");
+    assert_eq!(
+        answer["services"]["failed"][0]["error"]["errorCode"],
+        "400012"
+    );
 }
 
 #[test]
 fn an_invalid_item_refuses_the_request() {
     let mut client = TestClient::default();
-    let service = |app_id: &str, name: &str| json!({ "service": { "appId": app_id, "serviceName": name } });
+    let service =
+        |app_id: &str, name: &str| json!({ "service": { "appId": app_id, "serviceName": name } });
     for body in [
         json!({}),
         json!({ "services": [], "instances": [] }),
@@ -76,7 +90,13 @@ fn an_invalid_item_refuses_the_request() {
     ] {
         assert_eq!(client.refused(QUERY, &body), "400001", "{body}");
     }
-    assert_eq!(client.refused("POST instances/action", &json!({ "services": [item("stock", "")] })), "400001");
+    assert_eq!(
+        client.refused(
+            "POST instances/action",
+            &json!({ "services": [item("stock", "")] })
+        ),
+        "400001"
+    );
 }
 
 #[test]

@@ -10,9 +10,17 @@ const NONE: Value = Value::Null;
 /// The names and versions of the services in the list.
 fn listed(client: &mut TestClient, line: &str) -> Vec<String> {
     let answer = client.done(line, &NONE);
-    let lists = answer.as_object().unwrap().values().filter_map(Value::as_array);
+    let lists = answer
+        .as_object()
+        .unwrap()
+        .values()
+        .filter_map(Value::as_array);
     let name = |service: &Value| {
-        format!("{} {}", service["serviceName"].as_str().unwrap(), service["version"].as_str().unwrap())
+        format!(
+            "{} {}",
+            service["serviceName"].as_str().unwrap(),
+            service["version"].as_str().unwrap()
+        )
     };
     lists.flatten().map(name).collect()
 }
@@ -33,8 +41,17 @@ fn a_find_makes_a_dependency_on_every_version() {
     client.done(find, &NONE);
     assert_eq!(client.changes, []);
     client.create("stock", "2.0.0");
-    assert_eq!(listed(&mut client, &providers), ["stock 1.0.0", "stock 2.0.0"]);
-    assert_eq!(listed(&mut client, &format!("GET microservices/{provider}/consumers")), ["web 1.0.0"]);
+    assert_eq!(
+        listed(&mut client, &providers),
+        ["stock 1.0.0", "stock 2.0.0"]
+    );
+    assert_eq!(
+        listed(
+            &mut client,
+            &format!("GET microservices/{provider}/consumers")
+        ),
+        ["web 1.0.0"]
+    );
 }
 
 #[test]
@@ -50,9 +67,16 @@ fn a_find_that_is_refused_access_makes_no_dependency() {
 #[test]
 fn a_consumer_that_is_gone_gets_no_dependency() {
     let mut client = TestClient::default();
-    let tenant = Tenant { domain: "default".to_owned(), project: "default".to_owned() };
+    let tenant = Tenant {
+        domain: "default".to_owned(),
+        project: "default".to_owned(),
+    };
     let provider = ["", "default", "stock"].map(str::to_owned);
-    let found = [NewDependency { tenant, consumer_id: "gone".to_owned(), provider }];
+    let found = [NewDependency {
+        tenant,
+        consumer_id: "gone".to_owned(),
+        provider,
+    }];
     assert_eq!(client.registry.write(|draft| record(&found, draft)), []);
 }
 
@@ -63,15 +87,27 @@ fn a_list_can_leave_out_the_service_itself() {
     client.call_as(&web);
     client.done("GET instances?appId=default&serviceName=web", &NONE);
     for list in ["providers", "consumers"] {
-        assert_eq!(listed(&mut client, &format!("GET microservices/{web}/{list}")), ["web 1.0.0"]);
-        assert_eq!(client.done(&format!("GET microservices/{web}/{list}?noSelf=1"), &NONE), json!({}));
-        assert_eq!(client.refused(&format!("GET microservices/unknown/{list}"), &NONE), "400012");
+        assert_eq!(
+            listed(&mut client, &format!("GET microservices/{web}/{list}")),
+            ["web 1.0.0"]
+        );
+        assert_eq!(
+            client.done(&format!("GET microservices/{web}/{list}?noSelf=1"), &NONE),
+            json!({})
+        );
+        assert_eq!(
+            client.refused(&format!("GET microservices/unknown/{list}"), &NONE),
+            "400012"
+        );
     }
 }
 
 /// A body that names these providers for the consumer `web`.
 fn body(providers: &[&str]) -> Value {
-    let providers: Vec<Value> = providers.iter().map(|name| json!({ "serviceName": name })).collect();
+    let providers: Vec<Value> = providers
+        .iter()
+        .map(|name| json!({ "serviceName": name }))
+        .collect();
     json!({ "dependencies": [{ "consumer": { "serviceName": "web", "version": "1.0.0" }, "providers": providers }] })
 }
 
@@ -82,16 +118,29 @@ fn providers_can_be_added_and_replaced() {
     let providers = format!("GET microservices/{web}/providers");
     for (line, names, left) in [
         ("PUT dependencies", &["stock"][..], &["stock 1.0.0"][..]),
-        ("POST dependencies", &["price"], &["price 1.0.0", "stock 1.0.0"]),
+        (
+            "POST dependencies",
+            &["price"],
+            &["price 1.0.0", "stock 1.0.0"],
+        ),
         ("PUT dependencies", &["price"], &["price 1.0.0"]),
         ("POST dependencies", &["unknown"], &["price 1.0.0"]),
     ] {
         client.done(line, &body(names));
-        assert_eq!(client.last.as_ref().unwrap().headers["deprecation"], "version=\"v4\"");
+        assert_eq!(
+            client.last.as_ref().unwrap().headers["deprecation"],
+            "version=\"v4\""
+        );
         assert_eq!(listed(&mut client, &providers), left);
     }
-    assert_eq!(listed(&mut client, &format!("GET microservices/{stock}/consumers")), [""; 0]);
-    assert_eq!(listed(&mut client, &format!("GET microservices/{price}/consumers")), ["web 1.0.0"]);
+    assert_eq!(
+        listed(&mut client, &format!("GET microservices/{stock}/consumers")),
+        [""; 0]
+    );
+    assert_eq!(
+        listed(&mut client, &format!("GET microservices/{price}/consumers")),
+        ["web 1.0.0"]
+    );
     client.done("PUT dependencies", &body(&[]));
     assert_eq!(listed(&mut client, &providers), [""; 0]);
 }
@@ -113,9 +162,15 @@ fn invalid_dependencies_are_refused() {
     let many: Vec<String> = (0..101).map(|number| number.to_string()).collect();
     for (body, code) in [
         (json!({}), "400001"),
-        (json!({ "dependencies": vec![body(&["stock"])["dependencies"][0].clone(); 101] }), "400001"),
+        (
+            json!({ "dependencies": vec![body(&["stock"])["dependencies"][0].clone(); 101] }),
+            "400001",
+        ),
         (body(&["stock", "stock"]), "400001"),
-        (body(&many.iter().map(String::as_str).collect::<Vec<_>>()), "400001"),
+        (
+            body(&many.iter().map(String::as_str).collect::<Vec<_>>()),
+            "400001",
+        ),
         (consumer("web", ""), "400001"),
         (consumer("web", "latest"), "400001"),
         (consumer("web", "1.0.0+"), "400001"),
@@ -125,8 +180,14 @@ fn invalid_dependencies_are_refused() {
         (consumer("web", "2.0.0"), "400012"),
         (provider(json!({ "serviceName": "" })), "400001"),
         (provider(json!({ "serviceName": "-" })), "400001"),
-        (provider(json!({ "serviceName": "stock", "appId": "*" })), "400001"),
-        (provider(json!({ "serviceName": "stock", "version": "newest" })), "400001"),
+        (
+            provider(json!({ "serviceName": "stock", "appId": "*" })),
+            "400001",
+        ),
+        (
+            provider(json!({ "serviceName": "stock", "version": "newest" })),
+            "400001",
+        ),
     ] {
         assert_eq!(client.refused("PUT dependencies", &body), code, "{body}");
     }

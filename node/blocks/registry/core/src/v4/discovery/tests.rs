@@ -40,9 +40,16 @@ fn a_find_chooses_versions_newest_first() {
         ("&version=2.0.0%2B", &[]),
         ("&version=2.0.0-2.0.1", &[]),
     ] {
-        assert_eq!(client.found(&format!("{FIND}{parameters}")), found, "{parameters}");
+        assert_eq!(
+            client.found(&format!("{FIND}{parameters}")),
+            found,
+            "{parameters}"
+        );
     }
-    assert_eq!(client.found("GET instances?appId=default&serviceName=shop:stock"), both);
+    assert_eq!(
+        client.found("GET instances?appId=default&serviceName=shop:stock"),
+        both
+    );
 }
 
 #[test]
@@ -57,9 +64,16 @@ fn a_find_of_an_unknown_service_is_refused() {
         ("appId=default&serviceName=", "400001"),
         ("appId=default&serviceName=%20", "400001"),
         ("appId=default&serviceName=stock&tags=1a", "400001"),
-        (&format!("appId=default&serviceName=stock&tags={}", "a,".repeat(101)), "400001"),
+        (
+            &format!("appId=default&serviceName=stock&tags={}", "a,".repeat(101)),
+            "400001",
+        ),
     ] {
-        assert_eq!(client.refused(&format!("GET instances?{parameters}"), &NONE), code, "{parameters}");
+        assert_eq!(
+            client.refused(&format!("GET instances?{parameters}"), &NONE),
+            code,
+            "{parameters}"
+        );
     }
     client.call_as("unknown");
     assert_eq!(client.refused(FIND, &NONE), "400012");
@@ -70,10 +84,14 @@ fn the_consumer_decides_the_environment() {
     let mut client = TestClient::default();
     let consumer = client.create_with(json!({ "serviceName": "web", "environment": "testing" }));
     for environment in ["testing", "production"] {
-        let service_id = client.create_with(json!({ "serviceName": "stock", "environment": environment }));
+        let service_id =
+            client.create_with(json!({ "serviceName": "stock", "environment": environment }));
         client.put_instance(&service_id, environment, "host");
     }
-    assert_eq!(client.found(&format!("{FIND}&env=production")), ["production"]);
+    assert_eq!(
+        client.found(&format!("{FIND}&env=production")),
+        ["production"]
+    );
     client.call_as(&consumer);
     assert_eq!(client.found(&format!("{FIND}&env=production")), ["testing"]);
 }
@@ -92,7 +110,9 @@ fn the_revision_changes_with_the_answer() {
     };
     assert!(changes(&mut client, FIND));
     assert!(!changes(&mut client, FIND));
-    client.registry.write(|draft| draft.put(&tenant().instance_change(&consumer), &()));
+    client
+        .registry
+        .write(|draft| draft.put(&tenant().instance_change(&consumer), &()));
     assert!(!changes(&mut client, FIND));
     client.put_instance(&old, "v1.0.9", "other host");
     assert!(changes(&mut client, FIND));
@@ -100,27 +120,66 @@ fn the_revision_changes_with_the_answer() {
     assert!(changes(&mut client, FIND));
     assert!(changes(&mut client, &format!("{FIND}&version=1.0.9")));
     // A list and one instance of it have the same revision.
-    assert!(!changes(&mut client, &format!("GET microservices/{old}/instances?")));
-    assert!(!changes(&mut client, &format!("GET microservices/{old}/instances/v1.0.9?")));
+    assert!(!changes(
+        &mut client,
+        &format!("GET microservices/{old}/instances?")
+    ));
+    assert!(!changes(
+        &mut client,
+        &format!("GET microservices/{old}/instances/v1.0.9?")
+    ));
     for full in ["noCache=1", "cacheOnly=true"] {
-        let line = format!("GET microservices/{old}/instances?{full}&rev={}", client.revision());
+        let line = format!(
+            "GET microservices/{old}/instances?{full}&rev={}",
+            client.revision()
+        );
         assert_eq!(client.found(&line), ["v1.0.9"]);
     }
     "restored".clone_into(&mut client.registry.settings.history);
-    assert!(changes(&mut client, &format!("GET microservices/{old}/instances?")));
+    assert!(changes(
+        &mut client,
+        &format!("GET microservices/{old}/instances?")
+    ));
 }
 
 #[test]
 fn tags_of_the_provider_can_be_asked_for() {
     let (mut client, [_, old, _]) = shop();
-    let tags = [("green".to_owned(), "yes".to_owned()), ("blue".to_owned(), "no".to_owned())].into();
-    client.registry.write(|draft| draft.put(&tenant().tags(&old), &tags));
+    let tags = [
+        ("green".to_owned(), "yes".to_owned()),
+        ("blue".to_owned(), "no".to_owned()),
+    ]
+    .into();
+    client
+        .registry
+        .write(|draft| draft.put(&tenant().tags(&old), &tags));
     assert_eq!(client.found(&format!("{FIND}&tags=green,blue")), ["v1.0.9"]);
-    assert_eq!(client.done(&format!("{FIND}&tags=green,red"), &NONE), json!({}));
-    assert_eq!(client.done(&format!("{FIND}&tags=green&version=latest"), &NONE), json!({}));
-    assert_eq!(client.found(&format!("GET microservices/{old}/instances?tags=blue")), ["v1.0.9"]);
-    assert_eq!(client.refused(&format!("GET microservices/{old}/instances?tags=red"), &NONE), "400012");
-    assert_eq!(client.refused(&format!("GET microservices/{old}/instances/a?tags=red"), &NONE), "400017");
+    assert_eq!(
+        client.done(&format!("{FIND}&tags=green,red"), &NONE),
+        json!({})
+    );
+    assert_eq!(
+        client.done(&format!("{FIND}&tags=green&version=latest"), &NONE),
+        json!({})
+    );
+    assert_eq!(
+        client.found(&format!("GET microservices/{old}/instances?tags=blue")),
+        ["v1.0.9"]
+    );
+    assert_eq!(
+        client.refused(
+            &format!("GET microservices/{old}/instances?tags=red"),
+            &NONE
+        ),
+        "400012"
+    );
+    assert_eq!(
+        client.refused(
+            &format!("GET microservices/{old}/instances/a?tags=red"),
+            &NONE
+        ),
+        "400017"
+    );
 }
 
 #[test]
@@ -129,25 +188,44 @@ fn another_application_finds_nothing_and_may_not_list() {
     let stranger = client.create_with(json!({ "serviceName": "web", "appId": "bank" }));
     client.call_as(&stranger);
     assert_eq!(client.done(FIND, &NONE), json!({}));
-    assert_eq!(client.refused(&format!("GET microservices/{old}/instances"), &NONE), "400012");
-    assert_eq!(client.refused(&format!("GET microservices/{old}/instances/v1.0.9"), &NONE), "400017");
-    let open = client.create_with(json!({ "serviceName": "open", "properties": { "allowCrossApp": "True" } }));
+    assert_eq!(
+        client.refused(&format!("GET microservices/{old}/instances"), &NONE),
+        "400012"
+    );
+    assert_eq!(
+        client.refused(&format!("GET microservices/{old}/instances/v1.0.9"), &NONE),
+        "400017"
+    );
+    let open = client
+        .create_with(json!({ "serviceName": "open", "properties": { "allowCrossApp": "True" } }));
     client.put_instance(&open, "a", "host");
-    assert_eq!(client.found("GET instances?appId=default&serviceName=open"), ["a"]);
-    assert_eq!(client.found(&format!("GET microservices/{open}/instances")), ["a"]);
+    assert_eq!(
+        client.found("GET instances?appId=default&serviceName=open"),
+        ["a"]
+    );
+    assert_eq!(
+        client.found(&format!("GET microservices/{open}/instances")),
+        ["a"]
+    );
 }
 
 #[test]
 fn every_tenant_finds_the_registry_itself() {
     let mut client = TestClient::default();
-    let registry = client.create_with(json!({ "serviceName": "SERVICECENTER", "environment": "production" }));
+    let registry =
+        client.create_with(json!({ "serviceName": "SERVICECENTER", "environment": "production" }));
     client.put_instance(&registry, "node", "host");
-    client.headers.insert("x-domain-name", "other".parse().unwrap());
+    client
+        .headers
+        .insert("x-domain-name", "other".parse().unwrap());
     let consumer = client.create("web", "1.0.0");
     let line = "GET instances?appId=default&serviceName=SERVICECENTER&env=testing";
     assert_eq!(client.found(line), ["node"]);
     client.call_as(&consumer);
     assert_eq!(client.found(line), ["node"]);
-    assert_eq!(client.done(&format!("GET microservices/{consumer}/providers"), &NONE), json!({}));
+    assert_eq!(
+        client.done(&format!("GET microservices/{consumer}/providers"), &NONE),
+        json!({})
+    );
     assert_eq!(client.refused(FIND, &NONE), "400012");
 }

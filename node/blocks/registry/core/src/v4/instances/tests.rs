@@ -22,16 +22,39 @@ fn every_change_of_an_instance_moves_the_revision_of_its_service_and_a_heartbeat
     let mut client = TestClient::default();
     let id = client.create("shop", "1.0.0");
     let instances = format!("microservices/{id}/instances");
-    let both = [RegistryTable::Instance as u8, RegistryTable::InstanceChange as u8];
+    let both = [
+        RegistryTable::Instance as u8,
+        RegistryTable::InstanceChange as u8,
+    ];
     for (line, body, changes) in [
         (format!("POST {instances}"), instance("a"), &both[..]),
         (format!("POST {instances}"), instance("a"), &[]),
         (format!("PUT {instances}/a/heartbeat"), Value::Null, &[]),
-        ("PUT heartbeats".to_owned(), json!({ "instances": [{ "serviceId": id, "instanceId": "a" }] }), &[]),
-        (format!("PUT {instances}/a/status?value=DOWN"), Value::Null, &both),
-        (format!("PUT {instances}/a/properties"), json!({ "properties": { "zone": "a" } }), &both),
-        (format!("PUT {instances}/a/status?value=DOWN"), Value::Null, &[]),
-        (format!("PUT {instances}/a/properties"), json!({ "properties": { "zone": "a" } }), &[]),
+        (
+            "PUT heartbeats".to_owned(),
+            json!({ "instances": [{ "serviceId": id, "instanceId": "a" }] }),
+            &[],
+        ),
+        (
+            format!("PUT {instances}/a/status?value=DOWN"),
+            Value::Null,
+            &both,
+        ),
+        (
+            format!("PUT {instances}/a/properties"),
+            json!({ "properties": { "zone": "a" } }),
+            &both,
+        ),
+        (
+            format!("PUT {instances}/a/status?value=DOWN"),
+            Value::Null,
+            &[],
+        ),
+        (
+            format!("PUT {instances}/a/properties"),
+            json!({ "properties": { "zone": "a" } }),
+            &[],
+        ),
         (
             "PUT instances/status".to_owned(),
             json!({ "matches": { "properties": { "zone": "a" } }, "status": "UP" }),
@@ -64,11 +87,18 @@ fn an_instance_expires_without_heartbeats() {
     for (now, expired) in [(21, 0), (22, 1), (40, 0), (41, 2)] {
         client.now = now;
         client.done("GET microservices", &Value::Null);
-        let gone = client.changes.iter().filter(|change| change.after.is_none()).count();
+        let gone = client
+            .changes
+            .iter()
+            .filter(|change| change.after.is_none())
+            .count();
         assert_eq!(gone, expired, "after {now} seconds");
     }
     for name in ["beats", "registers", "silent"] {
-        assert_eq!(client.refused(&format!("PUT {instances}/{name}/heartbeat"), &Value::Null), "400017");
+        assert_eq!(
+            client.refused(&format!("PUT {instances}/{name}/heartbeat"), &Value::Null),
+            "400017"
+        );
     }
 }
 
@@ -77,13 +107,18 @@ fn a_new_leader_gives_every_instance_its_full_time() {
     let mut client = TestClient::default();
     let instances = format!("microservices/{}/instances", client.create("shop", "1.0.0"));
     client.done(&format!("POST {instances}"), &instance("a"));
-    // Heartbeats have kept it alive. The new leader does not know them: it makes its leases from the rows.
+    // Heartbeats have kept it alive. The new leader does not know them: it makes its leases from
+    // the rows.
     client.now = 10_000;
     client.registry.leases = LeaseTable::of(&client.registry.store, Duration::from_secs(10_000));
     for (now, is_there) in [(10_121, true), (10_122, false)] {
         client.now = now;
         let found = client.done(&format!("GET {instances}"), &Value::Null);
-        assert_eq!(found["instances"].is_array(), is_there, "after {now} seconds");
+        assert_eq!(
+            found["instances"].is_array(),
+            is_there,
+            "after {now} seconds"
+        );
     }
 }
 
@@ -91,13 +126,23 @@ fn a_new_leader_gives_every_instance_its_full_time() {
 fn heartbeats_of_several_instances_have_a_result_each() {
     let mut client = TestClient::default();
     let id = client.create("shop", "1.0.0");
-    client.done(&format!("POST microservices/{id}/instances"), &instance("a"));
+    client.done(
+        &format!("POST microservices/{id}/instances"),
+        &instance("a"),
+    );
     let item = |name| json!({ "serviceId": id, "instanceId": name });
-    let answer = client.done("PUT heartbeats", &json!({ "instances": [item("x"), item("a"), item("a")] }));
+    let answer = client.done(
+        "PUT heartbeats",
+        &json!({ "instances": [item("x"), item("a"), item("a")] }),
+    );
     let mut failed = item("x");
     failed["errMessage"] = "Instance does not exist(leaseId not exist, instance not exist)".into();
     assert_eq!(answer, json!({ "instances": [item("a"), failed] }));
-    for body in [json!({}), json!({ "instances": [] }), json!({ "instances": null })] {
+    for body in [
+        json!({}),
+        json!({ "instances": [] }),
+        json!({ "instances": null }),
+    ] {
         assert_eq!(client.refused("PUT heartbeats", &body), "400001");
     }
 }
@@ -106,7 +151,8 @@ fn heartbeats_of_several_instances_have_a_result_each() {
 fn a_tenant_has_a_quota_of_instances() {
     let mut client = TestClient::default();
     client.registry.settings.quotas.instances = 2;
-    let [one, two] = ["one", "two"].map(|name| format!("POST microservices/{}/instances", client.create(name, "1")));
+    let [one, two] = ["one", "two"]
+        .map(|name| format!("POST microservices/{}/instances", client.create(name, "1")));
     client.done(&one, &instance("a"));
     client.done(&two, &instance("b"));
     assert_eq!(client.refused(&one, &instance("c")), "400100");
@@ -124,6 +170,10 @@ fn a_status_for_matching_instances_needs_a_property() {
         json!({ "matches": { "properties": {} }, "status": "DOWN" }),
         json!({ "matches": { "properties": { "a": "b" } }, "status": "AWAY" }),
     ] {
-        assert_eq!(client.refused("PUT instances/status", &body), "400001", "{body}");
+        assert_eq!(
+            client.refused("PUT instances/status", &body),
+            "400001",
+            "{body}"
+        );
     }
 }

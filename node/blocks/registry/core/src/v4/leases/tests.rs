@@ -37,7 +37,12 @@ fn removed_until(table: &mut LeaseTable, from: u64, to: u64) -> Vec<(u64, usize)
 #[test]
 fn the_health_check_gives_the_lifetime() {
     let check = |mode: &str, interval, times| {
-        Some(HealthCheck { mode: mode.to_owned(), interval, times, ..HealthCheck::default() })
+        Some(HealthCheck {
+            mode: mode.to_owned(),
+            interval,
+            times,
+            ..HealthCheck::default()
+        })
     };
     for (wanted, lifetime) in [
         (None, 120),
@@ -49,7 +54,11 @@ fn the_health_check_gives_the_lifetime() {
         (check("push", i64::MIN, i64::MIN), 20),
         (check("push", i64::MAX, i64::MAX), i64::MAX as u64),
     ] {
-        assert_eq!(time_to_live(wanted.clone()), seconds(lifetime), "{wanted:?}");
+        assert_eq!(
+            time_to_live(wanted.clone()),
+            seconds(lifetime),
+            "{wanted:?}"
+        );
     }
 }
 
@@ -64,12 +73,32 @@ fn an_instance_expires_two_seconds_after_its_lease() {
 
 #[test]
 fn instances_that_expire_with_most_others_stay_for_another_lifetime() {
-    for (all, silent, removed) in [(5, 5, 22), (6, 4, 22), (6, 5, 40), (100, 79, 22), (100, 80, 40)] {
+    for (all, silent, removed) in [
+        (5, 5, 22),
+        (6, 4, 22),
+        (6, 5, 40),
+        (100, 79, 22),
+        (100, 80, 40),
+    ] {
         let mut table = table(all);
         (silent..all).for_each(|number| table.renew(&key(number), seconds(19)));
-        assert_eq!(removed_until(&mut table, 20, 38), if removed == 22 { vec![(22, silent)] } else { vec![] });
+        assert_eq!(
+            removed_until(&mut table, 20, 38),
+            if removed == 22 {
+                vec![(22, silent)]
+            } else {
+                vec![]
+            }
+        );
         (silent..all).for_each(|number| table.renew(&key(number), seconds(38)));
-        assert_eq!(removed_until(&mut table, 39, 57), if removed == 40 { vec![(40, silent)] } else { vec![] });
+        assert_eq!(
+            removed_until(&mut table, 39, 57),
+            if removed == 40 {
+                vec![(40, silent)]
+            } else {
+                vec![]
+            }
+        );
     }
 }
 
@@ -79,7 +108,10 @@ fn instances_whose_last_heartbeats_were_at_different_times_are_silent_together()
     // Each sends a heartbeat every five seconds, until the network fails after ten.
     (0..10).for_each(|number| table.renew(&key(number), seconds(6 + number as u64 % 5)));
     assert_eq!(removed_until(&mut table, 11, 45), []);
-    assert_eq!(removed_until(&mut table, 46, 60), [(46, 2), (47, 2), (48, 2), (49, 2), (50, 2)]);
+    assert_eq!(
+        removed_until(&mut table, 46, 60),
+        [(46, 2), (47, 2), (48, 2), (49, 2), (50, 2)]
+    );
 }
 
 #[test]
@@ -106,7 +138,9 @@ fn a_long_lease_is_held_for_ten_minutes_at_most() {
 #[test]
 fn an_expired_instance_that_is_not_removed_is_returned_again() {
     let mut table = table(1);
-    let returned: Vec<u64> = (0..30).filter(|now| !table.expired(seconds(*now)).is_empty()).collect();
+    let returned: Vec<u64> = (0..30)
+        .filter(|now| !table.expired(seconds(*now)).is_empty())
+        .collect();
     assert_eq!(returned, [22, 24, 26, 28]);
     table.renew(&key(0), seconds(29));
     assert_eq!(removed_until(&mut table, 30, 60), [(51, 1)]);
@@ -116,7 +150,10 @@ fn an_expired_instance_that_is_not_removed_is_returned_again() {
 fn one_call_returns_no_more_than_one_transaction_removes() {
     let mut table = table(4 * MAX_EXPIRED);
     (0..MAX_EXPIRED).for_each(|number| table.renew(&key(number), seconds(19)));
-    assert_eq!(removed_until(&mut table, 20, 29), [(22, MAX_EXPIRED), (23, MAX_EXPIRED), (24, MAX_EXPIRED)]);
+    assert_eq!(
+        removed_until(&mut table, 20, 29),
+        [(22, MAX_EXPIRED), (23, MAX_EXPIRED), (24, MAX_EXPIRED)]
+    );
 }
 
 #[derive(Debug, Clone)]
@@ -139,7 +176,8 @@ fn step() -> impl Strategy<Value = LeaseStep> {
 }
 
 proptest! {
-    /// In every case, an instance stays for its lifetime at least, and is removed after another one.
+    /// In every case, an instance stays for its lifetime at least, and is removed after another
+    /// one.
     #[test]
     fn instances_expire_in_time(steps in proptest::collection::vec(step(), 1..80)) {
         let (mut table, mut now) = (LeaseTable::default(), 0);

@@ -9,8 +9,9 @@ use crate::v4::test_shop::tenant;
 /// Records that the consumers use each provider, by name.
 fn depend(client: &mut TestClient, consumers: &[&str], providers: &[&str]) {
     client.registry.write(|draft| {
-        for (consumer, provider) in
-            consumers.iter().flat_map(|consumer| providers.iter().map(move |name| (consumer, name)))
+        for (consumer, provider) in consumers
+            .iter()
+            .flat_map(|consumer| providers.iter().map(move |name| (consumer, name)))
         {
             draft.put(&tenant().provider(consumer, ["", "default", provider]), &());
             draft.put(&tenant().consumer(["", "default", provider], consumer), &());
@@ -33,7 +34,10 @@ fn consumers_are_checked_before_instances() {
     assert_eq!(client.refused(&delete, &Value::Null), "400023");
     client.done(&format!("DELETE microservices/{web}"), &Value::Null);
     assert_eq!(client.refused(&delete, &Value::Null), "400013");
-    client.done(&format!("DELETE microservices/{shop}/instances/a"), &Value::Null);
+    client.done(
+        &format!("DELETE microservices/{shop}/instances/a"),
+        &Value::Null,
+    );
     client.done(&delete, &Value::Null);
 }
 
@@ -46,14 +50,29 @@ fn nothing_of_a_deleted_service_is_left() {
         "rules": [{ "ruleType": "BLACK", "attribute": "ServiceName", "pattern": "bank" }],
         "instances": [{ "hostName": "host" }],
     });
-    let shop = client.done("POST microservices", &body)["serviceId"].as_str().unwrap().to_owned();
+    let shop = client.done("POST microservices", &body)["serviceId"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     depend(&mut client, &[&shop, "web"], &["shop", "stock"]);
-    client.done(&format!("DELETE microservices/{shop}?force=1"), &Value::Null);
-    let left: Vec<_> = client.registry.store.below(&[]).map(|row| crate::keys::texts(row.key())).collect();
+    client.done(
+        &format!("DELETE microservices/{shop}?force=1"),
+        &Value::Null,
+    );
+    let left: Vec<_> = client
+        .registry
+        .store
+        .below(&[])
+        .map(|row| crate::keys::texts(row.key()))
+        .collect();
     let stock = ["", "default", "stock"];
     assert_eq!(
         left,
-        [tenant().provider("web", stock), tenant().consumer(stock, "web")].map(|key| crate::keys::texts(key.bytes()))
+        [
+            tenant().provider("web", stock),
+            tenant().consumer(stock, "web")
+        ]
+        .map(|key| crate::keys::texts(key.bytes()))
     );
     assert!(client.registry.leases.is_empty());
 }
@@ -64,7 +83,11 @@ fn consumers_keep_a_provider_of_which_a_version_is_left() {
     let [old, new] = ["1", "2"].map(|version| client.create("shop", version));
     depend(&mut client, &["web"], &["shop"]);
     let is_used = |client: &TestClient| {
-        client.registry.store.get(tenant().provider("web", ["", "default", "shop"]).bytes()).is_some()
+        client
+            .registry
+            .store
+            .get(tenant().provider("web", ["", "default", "shop"]).bytes())
+            .is_some()
     };
     client.done(&format!("DELETE microservices/{old}"), &Value::Null);
     assert!(is_used(&client));
@@ -77,20 +100,45 @@ fn several_services_are_deleted_with_a_result_each() {
     let mut client = TestClient::default();
     let [web, shop, full] = ["web", "shop", "full"].map(|name| client.create(name, "1"));
     register(&mut client, &full);
-    let answer = client.done("DELETE microservices", &json!({ "serviceIds": [web, shop, full, "none", web] }));
-    let failed: Vec<&Value> =
-        answer["services"].as_array().unwrap().iter().filter(|item| item["errMessage"].is_string()).collect();
+    let answer = client.done(
+        "DELETE microservices",
+        &json!({ "serviceIds": [web, shop, full, "none", web] }),
+    );
+    let failed: Vec<&Value> = answer["services"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|item| item["errMessage"].is_string())
+        .collect();
     assert_eq!(answer["services"].as_array().unwrap().len(), 4);
-    assert_eq!(failed.iter().map(|item| &item["serviceId"]).collect::<Vec<_>>(), [&json!(full), &json!("none")]);
+    assert_eq!(
+        failed
+            .iter()
+            .map(|item| &item["serviceId"])
+            .collect::<Vec<_>>(),
+        [&json!(full), &json!("none")]
+    );
     let many: Vec<String> = (0..=MAX_DELETED).map(|number| number.to_string()).collect();
-    assert_eq!(client.refused("DELETE microservices", &json!({ "serviceIds": many })), "400001");
+    assert_eq!(
+        client.refused("DELETE microservices", &json!({ "serviceIds": many })),
+        "400001"
+    );
 }
 
 #[test]
 fn the_registry_itself_stays() {
     let mut client = TestClient::default();
     let id = client.create("SERVICECENTER", "1");
-    assert_eq!(client.refused(&format!("DELETE microservices/{id}?force=true"), &Value::Null), "400001");
-    client.done("DELETE /v4/other/registry/microservices", &json!({ "serviceIds": [id], "force": true }));
+    assert_eq!(
+        client.refused(
+            &format!("DELETE microservices/{id}?force=true"),
+            &Value::Null
+        ),
+        "400001"
+    );
+    client.done(
+        "DELETE /v4/other/registry/microservices",
+        &json!({ "serviceIds": [id], "force": true }),
+    );
     client.done(&format!("GET microservices/{id}"), &Value::Null);
 }

@@ -13,7 +13,10 @@ const NONE: Value = Value::Null;
 /// The path of a service's schemas.
 fn create(client: &mut TestClient, service: &Value) -> String {
     let answer = client.done("POST microservices", &json!({ "service": service }));
-    format!("microservices/{}/schemas", answer["serviceId"].as_str().unwrap())
+    format!(
+        "microservices/{}/schemas",
+        answer["serviceId"].as_str().unwrap()
+    )
 }
 
 fn schema_list(ids: &[&str], text: &str) -> Value {
@@ -21,11 +24,23 @@ fn schema_list(ids: &[&str], text: &str) -> Value {
     json!({ "schemas": ids.iter().map(item).collect::<Vec<_>>() })
 }
 
-/// How many texts there are, how many schemas that have one, and how many texts whose users are watched.
+/// How many texts there are, how many schemas that have one, and how many texts whose users are
+/// watched.
 fn counts(client: &TestClient) -> [usize; 3] {
-    [RegistryTable::Contract, RegistryTable::ContractUser, RegistryTable::ContractChange].map(|table| {
+    [
+        RegistryTable::Contract,
+        RegistryTable::ContractUser,
+        RegistryTable::ContractChange,
+    ]
+    .map(|table| {
         let table = RowKey::<()>::new(table, &[]);
-        client.registry.rows.rows.keys().filter(|key| key.starts_with(table.bytes())).count()
+        client
+            .registry
+            .rows
+            .rows
+            .keys()
+            .filter(|key| key.starts_with(table.bytes()))
+            .count()
     })
 }
 
@@ -40,12 +55,20 @@ fn a_text_is_stored_once_and_as_long_as_a_schema_has_it() {
         (format!("PUT {other}/x"), text("a"), [1, 2, 1]),
         (format!("PUT {other}/x"), text("b"), [2, 2, 2]),
         (format!("PUT {other}/x"), text("a"), [1, 2, 1]),
-        (format!("POST {one}"), schema_list(&["x", "y", "z"], "a"), [1, 4, 1]),
+        (
+            format!("POST {one}"),
+            schema_list(&["x", "y", "z"], "a"),
+            [1, 4, 1],
+        ),
         (format!("POST {one}"), schema_list(&["w"], "a"), [1, 2, 1]),
         (format!("DELETE {other}/x"), NONE, [1, 1, 1]),
         (format!("POST {one}"), schema_list(&["y"], "a"), [1, 1, 1]),
         (format!("PUT {one}/z"), text("b"), [2, 2, 2]),
-        (format!("DELETE {}", one.replace("/schemas", "")), NONE, [0, 0, 0]),
+        (
+            format!("DELETE {}", one.replace("/schemas", "")),
+            NONE,
+            [0, 0, 0],
+        ),
     ];
     for (line, body, expected) in steps {
         client.done(&line, &body);
@@ -74,9 +97,18 @@ fn a_text_that_another_request_begins_to_use_is_not_deleted() {
     let mut client = TestClient::default();
     let schemas = create(&mut client, &json!({ "serviceName": "one" }));
     client.done(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
-    let (tenant, digest) =
-        (Tenant { domain: "default".into(), project: "default".into() }, contracts::text_digest("a"));
-    let key = |service_id| SchemaKey { tenant: &tenant, service_id, schema_id: "x" };
+    let (tenant, digest) = (
+        Tenant {
+            domain: "default".into(),
+            project: "default".into(),
+        },
+        contracts::text_digest("a"),
+    );
+    let key = |service_id| SchemaKey {
+        tenant: &tenant,
+        service_id,
+        schema_id: "x",
+    };
     let draft = || Draft::new(&client.registry.store, &|_| None, 1);
     let (mut adds, mut removes) = (draft(), draft());
     contracts::add_user(key("other"), &digest, &"a".to_owned(), &mut adds).unwrap();
@@ -85,11 +117,19 @@ fn a_text_that_another_request_begins_to_use_is_not_deleted() {
     let (adds, removes) = (adds.finish(), removes.finish());
     for order in [[&adds, &removes], [&removes, &adds]] {
         let mut rows = client.registry.rows.clone();
-        let committed = order.into_iter().zip([100, 101]).map(|(transaction, index)| {
-            let (checks, writes) = (transaction.checks.clone(), transaction.writes.clone());
-            let command = RegistryCommand { id: index.into(), checks, writes, answer: Bytes::new() };
-            apply(&mut rows, index, &command).unwrap().1
-        });
+        let committed = order
+            .into_iter()
+            .zip([100, 101])
+            .map(|(transaction, index)| {
+                let (checks, writes) = (transaction.checks.clone(), transaction.writes.clone());
+                let command = RegistryCommand {
+                    id: index.into(),
+                    checks,
+                    writes,
+                    answer: Bytes::new(),
+                };
+                apply(&mut rows, index, &command).unwrap().1
+            });
         assert_eq!(committed.collect::<Vec<_>>(), [true, false]);
     }
 }
@@ -107,24 +147,38 @@ fn schemas_in_production_are_final() {
     ] {
         let mut client = TestClient::default();
         client.registry.settings.schemas_editable = schemas_editable;
-        let service = json!({ "serviceName": "one", "environment": environment, "schemas": ["x", "y"] });
+        let service =
+            json!({ "serviceName": "one", "environment": environment, "schemas": ["x", "y"] });
         let schemas = create(&mut client, &service);
         // Without a summary, the text is not final yet.
         client.done(&format!("PUT {schemas}/x"), &json!({ "schema": "a" }));
-        client.done(&format!("PUT {schemas}/x"), &json!({ "schema": "b", "summary": "s" }));
+        client.done(
+            &format!("PUT {schemas}/x"),
+            &json!({ "schema": "b", "summary": "s" }),
+        );
         let mut code = |line: String, body: Value| {
             let (_, answer) = client.send(&line, &body);
             answer["errorCode"].as_str().unwrap_or_default().to_owned()
         };
         let codes = [
-            code(format!("PUT {schemas}/x"), json!({ "schema": "c", "summary": "s" })),
-            code(format!("PUT {schemas}/z"), json!({ "schema": "a", "summary": "s" })),
+            code(
+                format!("PUT {schemas}/x"),
+                json!({ "schema": "c", "summary": "s" }),
+            ),
+            code(
+                format!("PUT {schemas}/z"),
+                json!({ "schema": "a", "summary": "s" }),
+            ),
             code(format!("POST {schemas}"), schema_list(&["w"], "a")),
         ];
         assert_eq!(codes, expected, "{environment} {schemas_editable}");
         client.done(&format!("POST {schemas}"), &schema_list(&["x"], "d"));
         let text = client.done(&format!("GET {schemas}/x"), &NONE);
-        assert_eq!(text["schema"], if expected == free { "d" } else { "b" }, "{environment} {schemas_editable}");
+        assert_eq!(
+            text["schema"],
+            if expected == free { "d" } else { "b" },
+            "{environment} {schemas_editable}"
+        );
         client.done(&format!("DELETE {schemas}/x"), &NONE);
     }
 }
@@ -144,6 +198,9 @@ fn a_service_has_a_limited_number_of_schemas() {
     assert_eq!(client.refused(&format!("PUT {schemas}/z"), &text), "400100");
     client.done(&format!("PUT {schemas}/x"), &text);
     for ids in [&["a", "b", "c"][..], &["a", "a"], &[]] {
-        assert_eq!(client.refused(&format!("POST {schemas}"), &schema_list(ids, "a")), "400001");
+        assert_eq!(
+            client.refused(&format!("POST {schemas}"), &schema_list(ids, "a")),
+            "400001"
+        );
     }
 }

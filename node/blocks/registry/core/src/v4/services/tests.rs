@@ -8,9 +8,25 @@ use crate::v4::test_shop::tenant;
 
 #[test]
 fn ids_are_those_of_the_original_registry() {
-    let id = |environment, app_id, name, version| id_of(&tenant(), VersionKey { environment, app_id, name, version });
-    assert_eq!(id("", "default", "test", "1.0.0"), "8aed80ea052ac04a64dfc79c24f2170224d074f5");
-    assert_eq!(id("", "test", "test1", "1.0.0"), "dcc6c1073eab3cadb47cea2e1a874b7883b02a63");
+    let id = |environment, app_id, name, version| {
+        id_of(
+            &tenant(),
+            VersionKey {
+                environment,
+                app_id,
+                name,
+                version,
+            },
+        )
+    };
+    assert_eq!(
+        id("", "default", "test", "1.0.0"),
+        "8aed80ea052ac04a64dfc79c24f2170224d074f5"
+    );
+    assert_eq!(
+        id("", "test", "test1", "1.0.0"),
+        "dcc6c1073eab3cadb47cea2e1a874b7883b02a63"
+    );
     let center = id("development", "default", "SERVICECENTER", "2.4.8");
     assert_eq!(center, "819706e21b7173306797d19922ce4231441c17c5");
 }
@@ -19,7 +35,10 @@ fn ids_are_those_of_the_original_registry() {
 fn a_service_is_known_by_its_name_and_by_its_alias() {
     let mut client = TestClient::default();
     let body = |service: Value| json!({ "service": service });
-    let one = client.done("POST microservices", &body(json!({ "serviceName": "one", "alias": "a" })));
+    let one = client.done(
+        "POST microservices",
+        &body(json!({ "serviceName": "one", "alias": "a" })),
+    );
     for same in [
         json!({ "serviceName": "one", "alias": "b" }),
         json!({ "serviceName": "two", "alias": "a" }),
@@ -34,11 +53,20 @@ fn a_service_is_known_by_its_name_and_by_its_alias() {
         json!({ "serviceName": "two", "alias": "a", "serviceId": "other" }),
         json!({ "serviceName": "three", "serviceId": one["serviceId"] }),
     ] {
-        assert_eq!(client.refused("POST microservices", &body(other_id)), "400010");
+        assert_eq!(
+            client.refused("POST microservices", &body(other_id)),
+            "400010"
+        );
     }
     let chosen = |name: &str| body(json!({ "serviceName": name, "serviceId": "chosen" }));
-    assert_eq!(client.done("POST microservices", &chosen("four")), json!({ "serviceId": "chosen" }));
-    assert_eq!(client.refused("POST microservices", &chosen("five")), "400010");
+    assert_eq!(
+        client.done("POST microservices", &chosen("four")),
+        json!({ "serviceId": "chosen" })
+    );
+    assert_eq!(
+        client.refused("POST microservices", &chosen("five")),
+        "400010"
+    );
 }
 
 #[test]
@@ -53,16 +81,22 @@ fn a_service_comes_with_all_its_parts_or_not_at_all() {
     assert_eq!(client.refused("POST microservices", &body), "400001");
     assert_eq!(client.done("GET microservices", &Value::Null), json!({}));
     body["instances"][1]["hostName"] = "host".into();
-    let id = client.done("POST microservices", &body)["serviceId"].as_str().unwrap().to_owned();
+    let id = client.done("POST microservices", &body)["serviceId"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let tenant = tenant();
     let below = |client: &TestClient, key: &[u8]| client.registry.store.below(key).count();
     let parts = |client: &TestClient| {
-        [tenant.tags(&id).bytes(), tenant.rules(&id).bytes(), tenant.instances(&id).bytes()]
-            .map(|key| below(client, key))
+        [
+            tenant.tags(&id).bytes(),
+            tenant.rules(&id).bytes(),
+            tenant.instances(&id).bytes(),
+        ]
+        .map(|key| below(client, key))
     };
     assert_eq!(parts(&client), [1, 1, 2]);
-    let again =
-        json!({ "service": { "serviceName": "shop" }, "instances": [{ "instanceId": "c", "hostName": "host" }] });
+    let again = json!({ "service": { "serviceName": "shop" }, "instances": [{ "instanceId": "c", "hostName": "host" }] });
     client.done("POST microservices", &again);
     assert_eq!(parts(&client), [1, 1, 3]);
 }

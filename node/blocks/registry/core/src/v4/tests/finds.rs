@@ -32,7 +32,13 @@ fn shop() -> QueryShop {
         client.register(&id, &format!("{app_id}-{name}-{version}"));
         id
     });
-    QueryShop { client, old, new, other_app, production }
+    QueryShop {
+        client,
+        old,
+        new,
+        other_app,
+        production,
+    }
 }
 
 #[test]
@@ -48,19 +54,35 @@ fn f01_names_in_a_find_are_checked() {
         ("XXXX", "stock", "400012"),
         ("query", "stock", ""),
     ] {
-        client.check([(&*format!("GET instances?appId={app_id}&serviceName={name}"), NONE, code)]);
+        client.check([(
+            &*format!("GET instances?appId={app_id}&serviceName={name}"),
+            NONE,
+            code,
+        )]);
     }
 }
 
 #[test]
 fn f08_f09_f13_environment_and_application_decide_what_a_consumer_sees() {
-    let QueryShop { mut client, old, new, other_app, production } = shop();
+    let QueryShop {
+        mut client,
+        old,
+        new,
+        other_app,
+        production,
+    } = shop();
     let live = "GET instances?appId=query&serviceName=live";
-    assert_eq!(client.found(&format!("{live}&env=production")), ["query-live-1.0.0"]);
+    assert_eq!(
+        client.found(&format!("{live}&env=production")),
+        ["query-live-1.0.0"]
+    );
     client.call_as(&production);
     assert_eq!(client.found(live), ["query-live-1.0.0"]);
     client.call_as(&other_app);
-    assert_eq!(client.found("GET instances?appId=query&serviceName=stock"), [""; 0]);
+    assert_eq!(
+        client.found("GET instances?appId=query&serviceName=stock"),
+        [""; 0]
+    );
     for (consumer, code) in [(&other_app, "400012"), (&old, ""), (&production, "400012")] {
         client.call_as(consumer);
         client.check([(&*format!("GET microservices/{new}/instances"), NONE, code)]);
@@ -69,12 +91,18 @@ fn f08_f09_f13_environment_and_application_decide_what_a_consumer_sees() {
 
 #[test]
 fn f11_g13_consumers_of_every_tenant_find_shared_services() {
-    let QueryShop { mut client, old, .. } = shop();
+    let QueryShop {
+        mut client, old, ..
+    } = shop();
     let service = |app_id: &str, environment: &str, name: &str, alias: &str| {
         let names = json!({ "serviceName": name, "alias": alias });
-        with(json!({ "appId": app_id, "environment": environment }), names)
+        with(
+            json!({ "appId": app_id, "environment": environment }),
+            names,
+        )
     };
-    client.registry.settings.shared_services = BTreeSet::from(["shared".to_owned(), "nick".to_owned()]);
+    client.registry.settings.shared_services =
+        BTreeSet::from(["shared".to_owned(), "nick".to_owned()]);
     for (app_id, environment, name, alias) in [
         ("default", "production", "shared", ""),
         ("default", "production", "other", "nick"),
@@ -84,28 +112,54 @@ fn f11_g13_consumers_of_every_tenant_find_shared_services() {
         let id = client.create_with(service(app_id, environment, name, alias));
         client.register(&id, &format!("{app_id}-{environment}-{name}"));
     }
-    let listed = client.done("GET microservices", &NONE)["services"].as_array().unwrap().len();
-    assert_eq!(client.done("GET microservices?withShared=1", &NONE)["services"].as_array().unwrap().len(), listed + 3);
-    let find =
-        |project: &str, name: &str| format!("GET /v4/{project}/registry/instances?appId=default&serviceName={name}");
+    let listed = client.done("GET microservices", &NONE)["services"]
+        .as_array()
+        .unwrap()
+        .len();
+    assert_eq!(
+        client.done("GET microservices?withShared=1", &NONE)["services"]
+            .as_array()
+            .unwrap()
+            .len(),
+        listed + 3
+    );
+    let find = |project: &str, name: &str| {
+        format!("GET /v4/{project}/registry/instances?appId=default&serviceName={name}")
+    };
     client.call_as(&old);
-    assert_eq!(client.found(&find("default", "shared")), ["default-production-shared"]);
-    assert_eq!(client.done(&format!("GET microservices/{old}/providers"), &NONE), json!({}));
+    assert_eq!(
+        client.found(&find("default", "shared")),
+        ["default-production-shared"]
+    );
+    assert_eq!(
+        client.done(&format!("GET microservices/{old}/providers"), &NONE),
+        json!({})
+    );
 
     client.call_as("");
-    client.headers.insert("x-domain-name", "user".parse().unwrap());
+    client
+        .headers
+        .insert("x-domain-name", "user".parse().unwrap());
     let body = json!({ "service": service("own", "", "web", "") });
     let consumer = client.done("POST /v4/user/registry/microservices", &body);
     client.call_as(consumer["serviceId"].as_str().unwrap());
-    assert_eq!(client.found(&find("user", "shared")), ["default-production-shared"]);
-    assert_eq!(client.found(&find("user", "nick")), ["default-production-other"]);
+    assert_eq!(
+        client.found(&find("user", "shared")),
+        ["default-production-shared"]
+    );
+    assert_eq!(
+        client.found(&find("user", "nick")),
+        ["default-production-other"]
+    );
     client.check([(&*find("user", "unknown"), NONE, "400012")]);
 }
 
 #[test]
 fn f16_the_walk_of_the_manual() {
     let mut client = TestClient::default();
-    client.headers.insert("x-domain-name", "default".parse().unwrap());
+    client
+        .headers
+        .insert("x-domain-name", "default".parse().unwrap());
     let [provider, consumer] = ["my-provider", "my-consumer"].map(|name| {
         let service = json!({
             "serviceName": name, "appId": "default", "version": "1.0.0", "description": "test",
@@ -114,40 +168,84 @@ fn f16_the_walk_of_the_manual() {
         client.create_with(service)
     });
     let check = json!({ "mode": "push", "interval": 900, "times": 3 });
-    let instance =
-        json!({ "hostName": "test", "endpoints": ["rest:127.0.0.1:8080"], "status": "UP", "healthCheck": check });
-    client.done(&format!("POST microservices/{provider}/instances"), &json!({ "instance": instance }));
+    let instance = json!({ "hostName": "test", "endpoints": ["rest:127.0.0.1:8080"], "status": "UP", "healthCheck": check });
+    client.done(
+        &format!("POST microservices/{provider}/instances"),
+        &json!({ "instance": instance }),
+    );
     client.call_as(&consumer);
     for version in ["0.0.0%2B", "0.0.0+"] {
         let find = format!("GET instances?appId=default&serviceName=my-provider&version={version}");
         let found = client.done(&find, &NONE)["instances"][0].take();
-        assert_eq!((&found["version"], &found["healthCheck"]), (&json!("1.0.0"), &check));
+        assert_eq!(
+            (&found["version"], &found["healthCheck"]),
+            (&json!("1.0.0"), &check)
+        );
     }
 }
 
 #[test]
 fn q03_q05_q06_q09_a_batch_finds_what_a_single_find_does() {
-    let QueryShop { mut client, old, other_app, production, .. } = shop();
+    let QueryShop {
+        mut client,
+        old,
+        other_app,
+        production,
+        ..
+    } = shop();
     let item = |environment: &str, app_id: &str, name: &str| {
         let service = json!({ "environment": environment, "appId": app_id, "serviceName": name, "version": "0+" });
         json!({ "service": service })
     };
     let query = |client: &mut TestClient, consumer: &str, items: &[Value]| {
         client.call_as(consumer);
-        client.done("POST instances/action?type=query", &json!({ "services": items }))["services"].take()
+        client.done(
+            "POST instances/action?type=query",
+            &json!({ "services": items }),
+        )["services"]
+            .take()
     };
     let stock = item("", "query", "stock");
     let live = item("production", "query", "live");
-    assert_eq!(instance_ids(&query(&mut client, "", from_ref(&stock))["updated"][0]).len(), 2);
-    assert_eq!(instance_ids(&query(&mut client, "", from_ref(&live))["updated"][0]), ["query-live-1.0.0"]);
-    assert_eq!(instance_ids(&query(&mut client, &production, from_ref(&live))["updated"][0]), ["query-live-1.0.0"]);
+    assert_eq!(
+        instance_ids(&query(&mut client, "", from_ref(&stock))["updated"][0]).len(),
+        2
+    );
+    assert_eq!(
+        instance_ids(&query(&mut client, "", from_ref(&live))["updated"][0]),
+        ["query-live-1.0.0"]
+    );
+    assert_eq!(
+        instance_ids(&query(&mut client, &production, from_ref(&live))["updated"][0]),
+        ["query-live-1.0.0"]
+    );
     let other = query(&mut client, &other_app, from_ref(&stock));
-    assert_eq!((&other["updated"][0]["index"], &other["updated"][0]["instances"]), (&json!(0), &NONE));
+    assert_eq!(
+        (
+            &other["updated"][0]["index"],
+            &other["updated"][0]["instances"]
+        ),
+        (&json!(0), &NONE)
+    );
 
-    let items = [stock, live, item("", "other_app", "stock"), item("", "query", "not-exists")];
+    let items = [
+        stock,
+        live,
+        item("", "other_app", "stock"),
+        item("", "query", "not-exists"),
+    ];
     let answer = query(&mut client, &old, &items);
-    assert_eq!(instance_ids(&answer["updated"][0]), ["query-stock-1.0.5", "query-stock-1.0.0"]);
-    assert_eq!((&answer["updated"][1]["index"], &answer["updated"][1]["instances"]), (&json!(2), &NONE));
+    assert_eq!(
+        instance_ids(&answer["updated"][0]),
+        ["query-stock-1.0.5", "query-stock-1.0.0"]
+    );
+    assert_eq!(
+        (
+            &answer["updated"][1]["index"],
+            &answer["updated"][1]["instances"]
+        ),
+        (&json!(2), &NONE)
+    );
     assert_eq!(answer["failed"][0]["indexes"], json!([1, 3]));
 }
 
@@ -156,15 +254,27 @@ fn u08_black_rules_keep_consumers_out() {
     let mut client = TestClient::default();
     let stock = client.create("stock", "1.0.0");
     client.register(&stock, "i");
-    let rule =
-        |attribute: &str, pattern: &str| json!({ "ruleType": "BLACK", "attribute": attribute, "pattern": pattern });
+    let rule = |attribute: &str, pattern: &str| json!({ "ruleType": "BLACK", "attribute": attribute, "pattern": pattern });
     let rules = json!({ "rules": [rule("Version", "1.0.0"), rule("tag_a", "b")] });
     client.done(&format!("POST microservices/{stock}/rules"), &rules);
-    let [by_version, by_tag, free] = ["1.0.0", "2.0.0", "3.0.0"].map(|version| client.create("web", version));
-    client.done(&format!("POST microservices/{by_tag}/tags"), &json!({ "tags": { "a": "b" } }));
-    for (consumer, code, found) in [(by_version, "400012", 0), (by_tag, "400012", 0), (free, "", 1)] {
+    let [by_version, by_tag, free] =
+        ["1.0.0", "2.0.0", "3.0.0"].map(|version| client.create("web", version));
+    client.done(
+        &format!("POST microservices/{by_tag}/tags"),
+        &json!({ "tags": { "a": "b" } }),
+    );
+    for (consumer, code, found) in [
+        (by_version, "400012", 0),
+        (by_tag, "400012", 0),
+        (free, "", 1),
+    ] {
         client.call_as(&consumer);
         client.check([(&*format!("GET microservices/{stock}/instances"), NONE, code)]);
-        assert_eq!(client.found("GET instances?appId=default&serviceName=stock").len(), found);
+        assert_eq!(
+            client
+                .found("GET instances?appId=default&serviceName=stock")
+                .len(),
+            found
+        );
     }
 }

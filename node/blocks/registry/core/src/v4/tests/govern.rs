@@ -10,7 +10,8 @@ use crate::v4::test_client::TestClient;
 fn m22_i24_g11_statistics_follow_services_and_instances() {
     let mut client = TestClient::default();
     let counts = |client: &mut TestClient| {
-        let statistics = client.done("GET /v4/default/govern/statistics", &NONE)["statistics"].take();
+        let statistics =
+            client.done("GET /v4/default/govern/statistics", &NONE)["statistics"].take();
         ["services", "instances"].map(|part| statistics[part]["count"].as_u64().unwrap_or_default())
     };
     assert_eq!(counts(&mut client), [0, 0]);
@@ -20,28 +21,60 @@ fn m22_i24_g11_statistics_follow_services_and_instances() {
         assert_eq!(counts(&mut client), [count, count]);
         id
     });
-    client.done(&format!("DELETE microservices/{}?force=true", ids[0]), &NONE);
+    client.done(
+        &format!("DELETE microservices/{}?force=true", ids[0]),
+        &NONE,
+    );
     assert_eq!(counts(&mut client), [1, 1]);
 }
 
 #[test]
 fn g01_g04_g06_g07_consoles_see_the_services() {
     let mut client = TestClient::default();
-    let id = client.create_with(json!({ "serviceName": "a", "appId": "shop", "properties": { "k": "v" } }));
-    client.done(&format!("PUT microservices/{id}/schemas/hello"), &json!({ "schema": "text" }));
-    let detail = client.done(&format!("GET /v4/default/govern/microservices/{id}"), &NONE)["service"].take();
+    let id = client
+        .create_with(json!({ "serviceName": "a", "appId": "shop", "properties": { "k": "v" } }));
+    client.done(
+        &format!("PUT microservices/{id}/schemas/hello"),
+        &json!({ "schema": "text" }),
+    );
+    let detail =
+        client.done(&format!("GET /v4/default/govern/microservices/{id}"), &NONE)["service"].take();
     assert_eq!(detail["microService"]["properties"], json!({ "k": "v" }));
     assert_eq!(detail["schemaInfos"][0]["schema"], "text");
     client.check([
-        ("GET /v4/default/govern/microservices/unknown", NONE, "400012"),
-        (&format!("GET /v4/default/govern/microservices/{}", x(65)), NONE, "400001"),
+        (
+            "GET /v4/default/govern/microservices/unknown",
+            NONE,
+            "400012",
+        ),
+        (
+            &format!("GET /v4/default/govern/microservices/{}", x(65)),
+            NONE,
+            "400001",
+        ),
         ("GET /v4/default/govern/apps?env=none", NONE, "400001"),
     ]);
-    assert_eq!(client.done("GET /v4/default/govern/apps", &NONE), json!({ "appIds": ["shop"] }));
-    assert_eq!(client.done("GET /v4/default/govern/relations", &NONE)["nodes"][0]["id"], id);
-    for (options, details, statistics) in [("all", true, true), ("tags", true, false), ("statistics", false, true)] {
-        let list = client.done(&format!("GET /v4/default/govern/microservices?options={options}"), &NONE);
-        let found = (list.get("allServicesDetail").is_some(), list.get("statistics").is_some());
+    assert_eq!(
+        client.done("GET /v4/default/govern/apps", &NONE),
+        json!({ "appIds": ["shop"] })
+    );
+    assert_eq!(
+        client.done("GET /v4/default/govern/relations", &NONE)["nodes"][0]["id"],
+        id
+    );
+    for (options, details, statistics) in [
+        ("all", true, true),
+        ("tags", true, false),
+        ("statistics", false, true),
+    ] {
+        let list = client.done(
+            &format!("GET /v4/default/govern/microservices?options={options}"),
+            &NONE,
+        );
+        let found = (
+            list.get("allServicesDetail").is_some(),
+            list.get("statistics").is_some(),
+        );
         assert_eq!(found, (details, statistics), "{options}");
     }
 }
@@ -50,7 +83,10 @@ fn g01_g04_g06_g07_consoles_see_the_services() {
 fn g08_g10_i23_r06_the_registry_tells_of_itself() {
     let mut client = TestClient::default();
     assert_eq!(client.done("GET version", &NONE)["apiVersion"], "4.0.0");
-    assert_eq!(client.done("GET /registry/v3/version", &NONE)["apiVersion"], "3.0.0");
+    assert_eq!(
+        client.done("GET /registry/v3/version", &NONE)["apiVersion"],
+        "3.0.0"
+    );
     client.done("GET health/readiness", &NONE);
     client.registry.settings.cluster.writable = false;
     assert_eq!(client.send("GET health/readiness", &NONE).0, 503);
@@ -64,9 +100,19 @@ fn g08_g10_i23_r06_the_registry_tells_of_itself() {
             endpoints: vec!["rest://10.0.0.1:30100/".to_owned()],
             version: version.to_owned(),
         };
-        assert_eq!(client.registry.run(&self_registration(&node, 0)).0.status, 200);
+        assert_eq!(
+            client.registry.run(&self_registration(&node, 0)).0.status,
+            200
+        );
         let instances = client.done("GET health", &NONE)["instances"].take();
-        assert!(instances.as_array().unwrap().iter().any(|instance| instance["version"] == version), "{instances}");
+        assert!(
+            instances
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|instance| instance["version"] == version),
+            "{instances}"
+        );
     }
     let services = client.done("GET microservices?withShared=true", &NONE)["services"].take();
     let service = &services[0];
@@ -79,7 +125,8 @@ fn g08_g10_i23_r06_the_registry_tells_of_itself() {
 #[test]
 fn r01_the_java_client_registers() {
     let mut client = TestClient::default();
-    let exists = "GET existence?type=microservice&appId=default&serviceName=my-provider&version=1.0.0&env";
+    let exists =
+        "GET existence?type=microservice&appId=default&serviceName=my-provider&version=1.0.0&env";
     assert_eq!(client.refused(exists, &NONE), "400012");
     let service = json!({
         "serviceId": null, "framework": { "name": "servicecomb-java-chassis", "version": "3" }, "registerBy": null,
@@ -88,22 +135,34 @@ fn r01_the_java_client_registers() {
         "instances": null, "timestamp": null, "modTimestamp": null,
     });
     let id = client.create_with(service);
-    client.done(&format!("PUT microservices/{id}/schemas/hello"), &json!({ "schema": "text", "summary": "ab12" }));
+    client.done(
+        &format!("PUT microservices/{id}/schemas/hello"),
+        &json!({ "schema": "text", "summary": "ab12" }),
+    );
     let instance = json!({
         "instanceId": null, "serviceId": id, "version": "1.0.0", "endpoints": ["rest://127.0.0.1:8080"],
         "hostName": "host", "status": "UP", "properties": {}, "dataCenterInfo": null,
         "timestamp": null, "modTimestamp": null,
         "healthCheck": { "mode": "push", "port": 0, "interval": 15, "times": 3 },
     });
-    let answer = client.done(&format!("POST microservices/{id}/instances"), &json!({ "instance": instance }));
+    let answer = client.done(
+        &format!("POST microservices/{id}/instances"),
+        &json!({ "instance": instance }),
+    );
     let instance_id = answer["instanceId"].as_str().unwrap();
     for now in [0, 15, 30, 45, 60, 75, 90] {
         client.now = now;
-        client.done(&format!("PUT microservices/{id}/instances/{instance_id}/heartbeat"), &NONE);
+        client.done(
+            &format!("PUT microservices/{id}/instances/{instance_id}/heartbeat"),
+            &NONE,
+        );
     }
     assert_eq!(client.done(exists, &NONE), json!({ "serviceId": id }));
     client.call_as(&id);
-    let found: Value = client.done("GET instances?appId=default&serviceName=my-provider&version=0%2B&rev=", &NONE);
+    let found: Value = client.done(
+        "GET instances?appId=default&serviceName=my-provider&version=0%2B&rev=",
+        &NONE,
+    );
     assert_eq!(found["instances"][0]["instanceId"], instance_id);
 }
 
@@ -118,9 +177,13 @@ fn r03_a_client_whose_instance_is_gone_registers_it_again() {
     for _ in 0..3 {
         client.check([(&*format!("PUT {path}/heartbeat"), NONE, "400017")]);
     }
-    let exists = "GET existence?type=microservice&appId=default&serviceName=my-provider&version=1.0.0&env";
+    let exists =
+        "GET existence?type=microservice&appId=default&serviceName=my-provider&version=1.0.0&env";
     assert_eq!(client.done(exists, &NONE), json!({ "serviceId": id }));
     client.register(&id, "i");
     client.done(&format!("PUT {path}/heartbeat"), &NONE);
-    assert_eq!(client.found("GET instances?appId=default&serviceName=my-provider"), ["i"]);
+    assert_eq!(
+        client.found("GET instances?appId=default&serviceName=my-provider"),
+        ["i"]
+    );
 }

@@ -10,18 +10,35 @@ use crate::v4::test_client::TestClient;
 #[test]
 fn i01_i03_an_instance_keeps_the_id_that_it_asks_for() {
     let mut client = TestClient::default();
-    let line = format!("POST microservices/{}/instances", client.create("a", "1.0.0"));
+    let line = format!(
+        "POST microservices/{}/instances",
+        client.create("a", "1.0.0")
+    );
     let body = |id: &str| json!({ "instance": { "instanceId": id, "hostName": "host" } });
-    assert_eq!(client.done(&line, &body("customId")), json!({ "instanceId": "customId" }));
-    let [one, other] = [(); 2].map(|()| client.done(&line, &body(""))["instanceId"].as_str().unwrap().to_owned());
+    assert_eq!(
+        client.done(&line, &body("customId")),
+        json!({ "instanceId": "customId" })
+    );
+    let [one, other] = [(); 2].map(|()| {
+        client.done(&line, &body(""))["instanceId"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    });
     assert!(one.len() == 32 && one != other);
-    assert_eq!(client.done(&line, &body(&one)), json!({ "instanceId": one }));
+    assert_eq!(
+        client.done(&line, &body(&one)),
+        json!({ "instanceId": one })
+    );
 }
 
 #[test]
 fn i04_to_i11_fields_of_an_instance_are_checked() {
     let mut client = TestClient::default();
-    let line = format!("POST microservices/{}/instances", client.create("a", "1.0.0"));
+    let line = format!(
+        "POST microservices/{}/instances",
+        client.create("a", "1.0.0")
+    );
     let check = |check| json!({ "healthCheck": check });
     for (fields, code) in [
         (json!({ "endpoints": [""] }), "400001"),
@@ -30,13 +47,31 @@ fn i04_to_i11_fields_of_an_instance_are_checked() {
         (json!({ "hostName": x(256) }), "400001"),
         (json!({ "status": "Invalid" }), "400001"),
         (json!({ "instanceId": "@" }), "400001"),
-        (check(json!({ "mode": "push", "interval": 30, "times": -1 })), "400001"),
-        (check(json!({ "mode": "push", "interval": 30, "times": 1, "url": " " })), "400001"),
-        (check(json!({ "mode": "pull", "interval": 0, "times": 0 })), "400001"),
-        (check(json!({ "mode": "pull", "interval": 1, "times": 0, "port": 65_536 })), "400001"),
-        (json!({ "dataCenterInfo": { "name": "a", "region": "b" } }), "400001"),
+        (
+            check(json!({ "mode": "push", "interval": 30, "times": -1 })),
+            "400001",
+        ),
+        (
+            check(json!({ "mode": "push", "interval": 30, "times": 1, "url": " " })),
+            "400001",
+        ),
+        (
+            check(json!({ "mode": "pull", "interval": 0, "times": 0 })),
+            "400001",
+        ),
+        (
+            check(json!({ "mode": "pull", "interval": 1, "times": 0, "port": 65_536 })),
+            "400001",
+        ),
+        (
+            json!({ "dataCenterInfo": { "name": "a", "region": "b" } }),
+            "400001",
+        ),
         (json!({ "environment": "unknown here" }), ""),
-        (json!({ "endpoints": null, "healthCheck": null, "dataCenterInfo": null, "status": null }), ""),
+        (
+            json!({ "endpoints": null, "healthCheck": null, "dataCenterInfo": null, "status": null }),
+            "",
+        ),
     ] {
         let instance = with(json!({ "hostName": "host" }), fields);
         client.check([(&*line, json!({ "instance": instance }), code)]);
@@ -45,8 +80,16 @@ fn i04_to_i11_fields_of_an_instance_are_checked() {
     client.check([
         (&*line, json!({ "instance": null }), "400001"),
         (&line, json!({ "instancse": good }), "400001"),
-        ("POST microservices/1000000000000000/instances", json!({ "instance": good }), "400012"),
-        ("POST microservices//instances", json!({ "instance": good }), "400001"),
+        (
+            "POST microservices/1000000000000000/instances",
+            json!({ "instance": good }),
+            "400012",
+        ),
+        (
+            "POST microservices//instances",
+            json!({ "instance": good }),
+            "400001",
+        ),
     ]);
 }
 
@@ -54,14 +97,22 @@ fn i04_to_i11_fields_of_an_instance_are_checked() {
 fn i08_every_instance_has_the_properties_of_the_settings() {
     let mut client = TestClient::default();
     let id = client.create("a", "1.0.0");
-    client.registry.settings.instance_properties = BTreeMap::from([("engineID".to_owned(), "e1".to_owned())]);
+    client.registry.settings.instance_properties =
+        BTreeMap::from([("engineID".to_owned(), "e1".to_owned())]);
     client.register(&id, "i");
     let path = format!("microservices/{id}/instances/i");
-    let properties =
-        |client: &mut TestClient| client.done(&format!("GET {path}"), &NONE)["instance"]["properties"].take();
+    let properties = |client: &mut TestClient| {
+        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"].take()
+    };
     assert_eq!(properties(&mut client), json!({ "engineID": "e1" }));
-    client.done(&format!("PUT {path}/properties"), &json!({ "properties": { "k": "v", "engineID": "own" } }));
-    assert_eq!(properties(&mut client), json!({ "engineID": "e1", "k": "v" }));
+    client.done(
+        &format!("PUT {path}/properties"),
+        &json!({ "properties": { "k": "v", "engineID": "own" } }),
+    );
+    assert_eq!(
+        properties(&mut client),
+        json!({ "engineID": "e1", "k": "v" })
+    );
 }
 
 #[test]
@@ -101,21 +152,45 @@ fn i13_i15_status_and_properties_change() {
     let path = format!("microservices/{id}/instances/i");
     for status in ["DOWN", "OUTOFSERVICE", "STARTING", "TESTING", "UP"] {
         client.done(&format!("PUT {path}/status?value={status}"), &NONE);
-        assert_eq!(client.done(&format!("GET {path}"), &NONE)["instance"]["status"], status);
+        assert_eq!(
+            client.done(&format!("GET {path}"), &NONE)["instance"]["status"],
+            status
+        );
     }
-    client.check([(&*format!("PUT {path}/status?value=nonestatus"), NONE, "400001")]);
-    client.done(&format!("PUT {path}/properties"), &json!({ "properties": { "test": "test" } }));
+    client.check([(
+        &*format!("PUT {path}/status?value=nonestatus"),
+        NONE,
+        "400001",
+    )]);
+    client.done(
+        &format!("PUT {path}/properties"),
+        &json!({ "properties": { "test": "test" } }),
+    );
     client.done(&format!("PUT {path}/properties"), &json!({}));
-    assert_eq!(client.done(&format!("GET {path}"), &NONE)["instance"]["properties"], NONE);
+    assert_eq!(
+        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"],
+        NONE
+    );
 
-    // An instance that comes with its service may have more properties than a request for it alone can have.
-    let properties: Value = (0..1_000).map(|at| (format!("k{at}"), json!(x(1_000)))).collect();
+    // An instance that comes with its service may have more properties than a request for it alone
+    // can have.
+    let properties: Value = (0..1_000)
+        .map(|at| (format!("k{at}"), json!(x(1_000))))
+        .collect();
     let instance = json!({ "instanceId": "large", "hostName": "host", "properties": properties });
-    let body = json!({ "service": { "serviceName": "a", "version": "1.0.0" }, "instances": [instance] });
+    let body =
+        json!({ "service": { "serviceName": "a", "version": "1.0.0" }, "instances": [instance] });
     client.done("POST microservices", &body);
     let path = format!("microservices/{id}/instances/large");
-    assert_eq!(client.done(&format!("GET {path}"), &NONE)["instance"]["properties"], properties);
-    client.check([(&*format!("PUT {path}/properties"), json!({ "properties": properties }), "400001")]);
+    assert_eq!(
+        client.done(&format!("GET {path}"), &NONE)["instance"]["properties"],
+        properties
+    );
+    client.check([(
+        &*format!("PUT {path}/properties"),
+        json!({ "properties": properties }),
+        "400001",
+    )]);
 }
 
 #[test]
@@ -123,12 +198,27 @@ fn i28_i29_i31_one_instance_is_read() {
     let mut client = TestClient::default();
     let id = client.create("a", "1.0.0");
     client.register(&id, "i");
-    client.done(&format!("POST microservices/{id}/tags"), &json!({ "tags": { "test": "x" } }));
+    client.done(
+        &format!("POST microservices/{id}/tags"),
+        &json!({ "tags": { "test": "x" } }),
+    );
     client.check([
         (&*format!("GET microservices/{id}/instances/i"), NONE, ""),
-        (&format!("GET microservices/{id}/instances/i?tags=test"), NONE, ""),
-        (&format!("GET microservices/{id}/instances/i?tags=not-exist-tag"), NONE, "400017"),
-        (&format!("GET microservices/{id}/instances/XX"), NONE, "400017"),
+        (
+            &format!("GET microservices/{id}/instances/i?tags=test"),
+            NONE,
+            "",
+        ),
+        (
+            &format!("GET microservices/{id}/instances/i?tags=not-exist-tag"),
+            NONE,
+            "400017",
+        ),
+        (
+            &format!("GET microservices/{id}/instances/XX"),
+            NONE,
+            "400017",
+        ),
         ("GET microservices/XX/instances", NONE, "400012"),
         ("GET microservices//instances/i", NONE, "400001"),
     ]);

@@ -1,9 +1,12 @@
-//! Turns the state and the history of an instance into lines for operators. An app chooses each text, so each is cut.
+//! Turns the state and the history of an instance into lines for operators. An app chooses each
+//! text, so each is cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use callboard_admin::workflows::{WorkflowAddress, WorkflowDetails, WorkflowEventLine, WorkflowLine, WorkflowPhase};
+use callboard_admin::workflows::{
+    WorkflowAddress, WorkflowDetails, WorkflowEventLine, WorkflowLine, WorkflowPhase,
+};
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::timer_created_event::Origin;
 use callboard_proto::taskhub::{
@@ -23,24 +26,50 @@ const DETAIL_CHARS: usize = 64 << 10;
 const LINE_CHARS: usize = 2 << 10;
 
 /// All but the sentence. `page` has the positions of the events that the answer shows.
-pub fn details(key: &InstanceKey, description: &InstanceDescription, page: Range<usize>) -> WorkflowDetails {
-    let InstanceDescription { state, history, inbox, .. } = description;
+pub fn details(
+    key: &InstanceKey,
+    description: &InstanceDescription,
+    page: Range<usize>,
+) -> WorkflowDetails {
+    let InstanceDescription {
+        state,
+        history,
+        inbox,
+        ..
+    } = description;
     let long = |text: &String| human::shortened(text, DETAIL_CHARS);
-    let parent = |id| WorkflowAddress { app: state.parent_app_id.clone().unwrap_or_else(|| key.app.to_string()), id };
+    let parent = |id| WorkflowAddress {
+        app: state
+            .parent_app_id
+            .clone()
+            .unwrap_or_else(|| key.app.to_string()),
+        id,
+    };
     WorkflowDetails {
         instance: instance_line(key, state),
-        parent: state.parent_instance_id.clone().filter(|id| !id.is_empty()).map(parent),
+        parent: state
+            .parent_instance_id
+            .clone()
+            .filter(|id| !id.is_empty())
+            .map(parent),
         input: state.input.as_ref().map(long),
         output: state.output.as_ref().map(long),
-        error: state.failure_details.as_ref().map(|failure| long(&error_text(failure))),
+        error: state
+            .failure_details
+            .as_ref()
+            .map(|failure| long(&error_text(failure))),
         next: (page.end < history.len() + inbox.len()).then(|| page.end.to_string()),
         events: event_lines(&key.app, description, page),
         ..WorkflowDetails::default()
     }
 }
 
-/// `None`: the instance is purged by now. One that cannot be read shows what the search knows, and the error.
-pub fn found_line(found: &FoundInstance, read: Result<Option<WorkflowState>, Error>) -> Option<WorkflowLine> {
+/// `None`: the instance is purged by now. One that cannot be read shows what the search knows, and
+/// the error.
+pub fn found_line(
+    found: &FoundInstance,
+    read: Result<Option<WorkflowState>, Error>,
+) -> Option<WorkflowLine> {
     let state = read.transpose()?.unwrap_or_else(|error| WorkflowState {
         name: found.name.clone(),
         workflow_status: found.status,
@@ -65,12 +94,17 @@ fn instance_line(key: &InstanceKey, state: &WorkflowState) -> WorkflowLine {
         created_at: human::rfc3339(from_wire(state.created_timestamp)),
         updated_at: human::rfc3339(from_wire(state.last_updated_timestamp)),
         custom_status: state.custom_status.as_deref().and_then(cut),
-        failure: state.failure_details.as_ref().and_then(|failure| cut(&failure.error_message)),
+        failure: state
+            .failure_details
+            .as_ref()
+            .and_then(|failure| cut(&failure.error_message)),
     }
 }
 
 pub fn first_step(history: &[HistoryEvent]) -> Option<u32> {
-    history.iter().find_map(|event| EventFacts::of(event).step?.try_into().ok())
+    history
+        .iter()
+        .find_map(|event| EventFacts::of(event).step?.try_into().ok())
 }
 
 pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
@@ -87,24 +121,53 @@ pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
 
 /// No instance has one of the two further statuses of the protocol.
 pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
-    WorkflowPhase::ALL.into_iter().find(|phase| wire_status(*phase) == status).unwrap_or(WorkflowPhase::Terminated)
+    WorkflowPhase::ALL
+        .into_iter()
+        .find(|phase| wire_status(*phase) == status)
+        .unwrap_or(WorkflowPhase::Terminated)
 }
 
-fn event_lines(own_app: &str, description: &InstanceDescription, page: Range<usize>) -> Vec<WorkflowEventLine> {
-    let InstanceDescription { state, history, inbox, .. } = description;
+fn event_lines(
+    own_app: &str,
+    description: &InstanceDescription,
+    page: Range<usize>,
+) -> Vec<WorkflowEventLine> {
+    let InstanceDescription {
+        state,
+        history,
+        inbox,
+        ..
+    } = description;
     let has_ended = phase(state.workflow_status()).has_ended();
-    let steps: BTreeMap<_, _> = history.iter().filter_map(|event| Some((EventFacts::of(event).step?, event))).collect();
-    let ended: BTreeSet<_> = history.iter().chain(inbox).filter_map(|event| EventFacts::of(event).ends).collect();
+    let steps: BTreeMap<_, _> = history
+        .iter()
+        .filter_map(|event| Some((EventFacts::of(event).step?, event)))
+        .collect();
+    let ended: BTreeSet<_> = history
+        .iter()
+        .chain(inbox)
+        .filter_map(|event| EventFacts::of(event).ends)
+        .collect();
     let with_turns = history.iter().scan(0, |turn, event| {
-        *turn += u32::from(matches!(event.event_type, Some(EventType::WorkflowStarted(_))));
+        *turn += u32::from(matches!(
+            event.event_type,
+            Some(EventType::WorkflowStarted(_))
+        ));
         Some((Some(*turn), event))
     });
     let line = |(turn, event): (Option<u32>, &HistoryEvent)| {
         let facts = EventFacts::of(event);
         // A result has only the number of its step.
-        let origin = facts.ends.and_then(|step| steps.get(&step).copied()).unwrap_or(event);
+        let origin = facts
+            .ends
+            .and_then(|step| steps.get(&step).copied())
+            .unwrap_or(event);
         let EventFacts { name, instance, .. } = EventFacts::of(origin);
-        let app = origin.router.as_ref().and_then(|router| router.target_app_id.as_deref()).unwrap_or(own_app);
+        let app = origin
+            .router
+            .as_ref()
+            .and_then(|router| router.target_app_id.as_deref())
+            .unwrap_or(own_app);
         WorkflowEventLine {
             turn,
             kind: facts.kind.to_owned(),
@@ -112,10 +175,15 @@ fn event_lines(own_app: &str, description: &InstanceDescription, page: Range<usi
             at: human::rfc3339(from_wire(event.timestamp)),
             step: facts.step,
             ends: facts.ends,
-            is_open: !has_ended && !facts.may_lapse && facts.step.is_some_and(|step| !ended.contains(&step)),
+            is_open: !has_ended
+                && !facts.may_lapse
+                && facts.step.is_some_and(|step| !ended.contains(&step)),
             name: cut(name),
             app: cut(app).filter(|app| app != own_app),
-            instance: cut(instance).map(|id| WorkflowAddress { app: app.to_owned(), id }),
+            instance: cut(instance).map(|id| WorkflowAddress {
+                app: app.to_owned(),
+                id,
+            }),
             fire_at: facts.fire_at.filter(|at| *at < NEVER).map(human::rfc3339),
             status: facts.status,
             execution_id: cut(facts.execution),
@@ -123,7 +191,12 @@ fn event_lines(own_app: &str, description: &InstanceDescription, page: Range<usi
             error: facts.error.and_then(|failure| cut(&error_text(failure))),
         }
     };
-    with_turns.chain(inbox.iter().map(|event| (None, event))).take(page.end).skip(page.start).map(line).collect()
+    with_turns
+        .chain(inbox.iter().map(|event| (None, event)))
+        .take(page.end)
+        .skip(page.start)
+        .map(line)
+        .collect()
 }
 
 /// What one event says by itself. An empty text is a missing one.
@@ -146,34 +219,64 @@ struct EventFacts<'a> {
 
 impl<'a> EventFacts<'a> {
     fn of(event: &'a HistoryEvent) -> Self {
-        let new =
-            |kind, title, data: &'a Option<String>| Self { kind, title, data: data.as_deref(), ..Self::default() };
-        let change = |kind, title, data, status| Self { status: Some(status), ..new(kind, title, data) };
+        let new = |kind, title, data: &'a Option<String>| Self {
+            kind,
+            title,
+            data: data.as_deref(),
+            ..Self::default()
+        };
+        let change = |kind, title, data, status| Self {
+            status: Some(status),
+            ..new(kind, title, data)
+        };
         let step = Some(event.event_id);
-        let Some(kind) = &event.event_type else { return new("Unknown", "", &None) };
+        let Some(kind) = &event.event_type else {
+            return new("Unknown", "", &None);
+        };
         match kind {
             EventType::WorkflowStarted(_) => new("WorkflowStarted", "", &None),
             EventType::ExecutionStarted(start) => Self {
                 name: &start.name,
-                execution: start.workflow_instance.as_ref().and_then(|own| own.execution_id.as_deref()).unwrap_or(""),
+                execution: start
+                    .workflow_instance
+                    .as_ref()
+                    .and_then(|own| own.execution_id.as_deref())
+                    .unwrap_or(""),
                 ..new("ExecutionStarted", "Started", &start.input)
             },
             EventType::ExecutionCompleted(end) => Self {
                 error: end.failure_details.as_ref(),
-                ..change("ExecutionCompleted", "Ended", &end.result, phase(end.workflow_status()))
+                ..change(
+                    "ExecutionCompleted",
+                    "Ended",
+                    &end.result,
+                    phase(end.workflow_status()),
+                )
             },
-            EventType::ExecutionTerminated(end) => {
-                change("ExecutionTerminated", "Terminated", &end.input, WorkflowPhase::Terminated)
-            }
-            EventType::ExecutionSuspended(why) => {
-                change("ExecutionSuspended", "Suspended", &why.input, WorkflowPhase::Suspended)
-            }
-            EventType::ExecutionResumed(why) => {
-                change("ExecutionResumed", "Resumed", &why.input, WorkflowPhase::Running)
-            }
-            EventType::ExecutionStalled(why) => {
-                change("ExecutionStalled", "Stalled", &why.description, WorkflowPhase::Stalled)
-            }
+            EventType::ExecutionTerminated(end) => change(
+                "ExecutionTerminated",
+                "Terminated",
+                &end.input,
+                WorkflowPhase::Terminated,
+            ),
+            EventType::ExecutionSuspended(why) => change(
+                "ExecutionSuspended",
+                "Suspended",
+                &why.input,
+                WorkflowPhase::Suspended,
+            ),
+            EventType::ExecutionResumed(why) => change(
+                "ExecutionResumed",
+                "Resumed",
+                &why.input,
+                WorkflowPhase::Running,
+            ),
+            EventType::ExecutionStalled(why) => change(
+                "ExecutionStalled",
+                "Stalled",
+                &why.description,
+                WorkflowPhase::Stalled,
+            ),
             EventType::TaskScheduled(task) => Self {
                 step,
                 name: &task.name,
@@ -206,26 +309,56 @@ impl<'a> EventFacts<'a> {
                 error: child.failure_details.as_ref(),
                 ..new("ChildWorkflowFailed", "Child failed", &None)
             },
-            EventType::DetachedWorkflowInstanceCreated(other) => {
-                Self { instance: &other.instance_id, ..new("DetachedWorkflowCreated", "Workflow started", &None) }
-            }
-            EventType::TimerCreated(timer) => Self { step, ..Self::of_timer(timer) },
-            EventType::TimerFired(timer) => {
-                Self { ends: Some(timer.timer_id), ..new("TimerFired", "Timer fired", &None) }
-            }
-            EventType::EventRaised(got) => Self { name: &got.name, ..new("EventRaised", "Event received", &got.input) },
-            EventType::EventSent(sent) => {
-                Self { name: &sent.name, instance: &sent.instance_id, ..new("EventSent", "Event sent", &sent.input) }
-            }
+            EventType::DetachedWorkflowInstanceCreated(other) => Self {
+                instance: &other.instance_id,
+                ..new("DetachedWorkflowCreated", "Workflow started", &None)
+            },
+            EventType::TimerCreated(timer) => Self {
+                step,
+                ..Self::of_timer(timer)
+            },
+            EventType::TimerFired(timer) => Self {
+                ends: Some(timer.timer_id),
+                ..new("TimerFired", "Timer fired", &None)
+            },
+            EventType::EventRaised(got) => Self {
+                name: &got.name,
+                ..new("EventRaised", "Event received", &got.input)
+            },
+            EventType::EventSent(sent) => Self {
+                name: &sent.name,
+                instance: &sent.instance_id,
+                ..new("EventSent", "Event sent", &sent.input)
+            },
         }
     }
 
     fn of_timer(timer: &'a TimerCreatedEvent) -> Self {
-        let usual = Self { kind: "TimerCreated", fire_at: Some(from_wire(timer.fire_at)), ..Self::default() };
-        let is_retry = matches!(timer.origin, Some(Origin::ActivityRetry(_) | Origin::ChildWorkflowRetry(_)));
+        let usual = Self {
+            kind: "TimerCreated",
+            fire_at: Some(from_wire(timer.fire_at)),
+            ..Self::default()
+        };
+        let is_retry = matches!(
+            timer.origin,
+            Some(Origin::ActivityRetry(_) | Origin::ChildWorkflowRetry(_))
+        );
         match awaited_event(timer) {
-            Some(name) => Self { title: "Event awaited", name, may_lapse: true, ..usual },
-            None => Self { title: if is_retry { "Retry planned" } else { "Timer set" }, name: timer.name(), ..usual },
+            Some(name) => Self {
+                title: "Event awaited",
+                name,
+                may_lapse: true,
+                ..usual
+            },
+            None => Self {
+                title: if is_retry {
+                    "Retry planned"
+                } else {
+                    "Timer set"
+                },
+                name: timer.name(),
+                ..usual
+            },
         }
     }
 }
@@ -233,7 +366,9 @@ impl<'a> EventFacts<'a> {
 fn error_text(failure: &TaskFailureDetails) -> String {
     let text = |failure: &TaskFailureDetails| {
         let trace = failure.stack_trace.as_deref().unwrap_or_default();
-        format!("{}: {}\n{trace}", failure.error_type, failure.error_message).trim_end().to_owned()
+        format!("{}: {}\n{trace}", failure.error_type, failure.error_message)
+            .trim_end()
+            .to_owned()
     };
     let causes = std::iter::successors(Some(failure), |failure| failure.inner_failure.as_deref());
     causes.map(text).collect::<Vec<_>>().join("\nCaused by ")
@@ -253,8 +388,13 @@ mod tests {
     #[test]
     fn a_list_shows_an_unreadable_instance_and_no_purged_one() {
         let key = InstanceKey::new("default", "shop", "7");
-        let found =
-            FoundInstance { key, name: "order".into(), status: 0, created: Timestamp(1), updated: Timestamp(2) };
+        let found = FoundInstance {
+            key,
+            name: "order".into(),
+            status: 0,
+            created: Timestamp(1),
+            updated: Timestamp(2),
+        };
         let line = found_line(&found, Err(DamagedInstance.into())).unwrap();
         assert_eq!([line.id, line.name], ["7", "order"]);
         assert!(line.failure.unwrap().contains("damaged"));

@@ -7,20 +7,35 @@ use chrono::DateTime;
 
 /// A duration counts back from `now`.
 pub fn past(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
-    read(parameter, text, |micros| now.as_micros().saturating_sub(micros))
+    read(parameter, text, |micros| {
+        now.as_micros().saturating_sub(micros)
+    })
 }
 
 /// A duration counts on from `now`.
 pub fn future(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
-    read(parameter, text, |micros| now.as_micros().saturating_add(micros))
+    read(parameter, text, |micros| {
+        now.as_micros().saturating_add(micros)
+    })
 }
 
-fn read(parameter: &str, text: &str, from_now: impl FnOnce(i64) -> i64) -> Result<Timestamp, ApiError> {
+fn read(
+    parameter: &str,
+    text: &str,
+    from_now: impl FnOnce(i64) -> i64,
+) -> Result<Timestamp, ApiError> {
     let completed = |rest| DateTime::parse_from_rfc3339(&format!("{text}{rest}")).ok();
-    let instant = ["", "Z", "T00:00:00Z"].into_iter().find_map(completed).map(|time| time.timestamp_micros());
-    let duration = parse_go_duration(text).ok().and_then(|span| i64::try_from(span.as_micros()).ok());
+    let instant = ["", "Z", "T00:00:00Z"]
+        .into_iter()
+        .find_map(completed)
+        .map(|time| time.timestamp_micros());
+    let duration = parse_go_duration(text)
+        .ok()
+        .and_then(|span| i64::try_from(span.as_micros()).ok());
     let expected = "a time such as 2025-01-31T08:00:00Z, a date, or a duration such as 90m or 720h";
-    let time = instant.or(duration.map(from_now)).map(Timestamp::from_micros);
+    let time = instant
+        .or(duration.map(from_now))
+        .map(Timestamp::from_micros);
     time.ok_or_else(|| ApiError::bad_request(format!("{parameter} must be {expected}")))
 }
 
@@ -40,8 +55,15 @@ mod tests {
             ("30", None),
             ("yesterday", None),
         ] {
-            assert_eq!(past("before", text, now).ok().map(Timestamp::as_secs), seconds, "{text}");
+            assert_eq!(
+                past("before", text, now).ok().map(Timestamp::as_secs),
+                seconds,
+                "{text}"
+            );
         }
-        assert_eq!(future("at", "1m", now).ok(), Some(Timestamp::from_secs(10_060)));
+        assert_eq!(
+            future("at", "1m", now).ok(),
+            Some(Timestamp::from_secs(10_060))
+        );
     }
 }

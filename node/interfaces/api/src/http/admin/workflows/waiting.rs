@@ -16,8 +16,8 @@ pub struct WaitSentence {
 
 /// `None`: the instance waits for nothing.
 ///
-/// `absence` says since when an app has no worker. It gets the time since when the work waits, as a default.
-/// `limit` gives the lowest concurrency limit that an app has for an activity.
+/// `absence` says since when an app has no worker. It gets the time since when the work waits, as a
+/// default. `limit` gives the lowest concurrency limit that an app has for an activity.
 pub fn sentence(
     own_app: &str,
     waits: &[InstanceWait],
@@ -30,20 +30,43 @@ pub fn sentence(
         let app = worker_app(&wait.reason, own_app)?;
         Some((wait, app, absence(app, wait.since)?))
     });
-    let is_blocked = matches!(first.reason, WaitReason::Stalled { .. } | WaitReason::LostChild { .. });
+    let is_blocked = matches!(
+        first.reason,
+        WaitReason::Stalled { .. } | WaitReason::LostChild { .. }
+    );
     let is_stopped = is_blocked || matches!(first.reason, WaitReason::Suspended);
     if let Some((wait, app, since)) = without_worker.filter(|_| !is_stopped) {
         let what = awaited(&wait.reason, now);
-        let text = format!("It waits for {what}: there is no worker of {} since {}.", quoted(app), time(since, now));
-        return Some(WaitSentence { text, is_blocked: true });
+        let text = format!(
+            "It waits for {what}: there is no worker of {} since {}.",
+            quoted(app),
+            time(since, now)
+        );
+        return Some(WaitSentence {
+            text,
+            is_blocked: true,
+        });
     }
     let others = match waits.len() - 1 {
         others if others == 0 || is_stopped => String::new(),
-        others => format!(", and for {}", human::counted(others, "other step", "other steps")),
+        others => format!(
+            ", and for {}",
+            human::counted(others, "other step", "other steps")
+        ),
     };
-    let limit = if let WaitReason::Activity { app, name } = &first.reason { limit(app, name) } else { None };
-    let limit = limit.map(|limit| format!(", which is under a concurrency limit of {limit}")).unwrap_or_default();
-    let text = format!("Since {} it waits for {}{limit}{others}.", time(first.since, now), awaited(&first.reason, now));
+    let limit = if let WaitReason::Activity { app, name } = &first.reason {
+        limit(app, name)
+    } else {
+        None
+    };
+    let limit = limit
+        .map(|limit| format!(", which is under a concurrency limit of {limit}"))
+        .unwrap_or_default();
+    let text = format!(
+        "Since {} it waits for {}{limit}{others}.",
+        time(first.since, now),
+        awaited(&first.reason, now)
+    );
     Some(WaitSentence { text, is_blocked })
 }
 
@@ -51,9 +74,9 @@ pub fn sentence(
 fn worker_app<'a>(reason: &'a WaitReason, own_app: &'a str) -> Option<&'a str> {
     match reason {
         WaitReason::Turn => Some(own_app),
-        WaitReason::Activity { app, .. } | WaitReason::Child { app, .. } | WaitReason::Delivery { app, .. } => {
-            Some(app)
-        }
+        WaitReason::Activity { app, .. }
+        | WaitReason::Child { app, .. }
+        | WaitReason::Delivery { app, .. } => Some(app),
         WaitReason::Stalled { .. }
         | WaitReason::Suspended
         | WaitReason::LostChild { .. }
@@ -73,18 +96,25 @@ fn awaited(reason: &WaitReason, now: Timestamp) -> String {
         }
         WaitReason::Suspended => "a request to resume it".to_owned(),
         WaitReason::LostChild { id } => format!(
-            "the child {}, which has ended or is gone and sends no result: restore the child from the same moment, or \
-             terminate this instance and rerun it from that step",
+            "the child {}, which has ended or is gone and sends no result: restore the child \
+             from the same moment, or terminate this instance and rerun it from that step",
             quoted(id)
         ),
         WaitReason::ScheduledStart { at } => format!("its start at {}", time(*at, now)),
         WaitReason::Turn => "its code to run".to_owned(),
         WaitReason::Activity { name, .. } => format!("the activity {}", quoted(name)),
-        WaitReason::Delivery { id, .. } => format!("a message to reach the instance {}", quoted(id)),
+        WaitReason::Delivery { id, .. } => {
+            format!("a message to reach the instance {}", quoted(id))
+        }
         WaitReason::Child { id, .. } => format!("the child {}", quoted(id)),
         WaitReason::Event { name, until } => {
-            let event = name.as_ref().map_or("an event".to_owned(), |name| format!("the event {}", quoted(name)));
-            event + &until.map(|until| format!(", at most until {}", time(until, now))).unwrap_or_default()
+            let event = name.as_ref().map_or("an event".to_owned(), |name| {
+                format!("the event {}", quoted(name))
+            });
+            event
+                + &until
+                    .map(|until| format!(", at most until {}", time(until, now)))
+                    .unwrap_or_default()
         }
         WaitReason::Timer { at } => format!("a timer that fires at {}", time(*at, now)),
     }
@@ -96,8 +126,14 @@ fn quoted(name: &str) -> String {
 
 /// A time of today has no date.
 fn time(at: Timestamp, now: Timestamp) -> String {
-    let [at, now] = [at, now].map(|time| DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default());
-    at.format(if at.date_naive() == now.date_naive() { "%H:%M:%S UTC" } else { "%Y-%m-%d %H:%M UTC" }).to_string()
+    let [at, now] =
+        [at, now].map(|time| DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default());
+    at.format(if at.date_naive() == now.date_naive() {
+        "%H:%M:%S UTC"
+    } else {
+        "%Y-%m-%d %H:%M UTC"
+    })
+    .to_string()
 }
 
 #[cfg(test)]
@@ -107,31 +143,63 @@ mod tests {
     /// Only `bank` has no worker.
     fn said(reasons: Vec<WaitReason>) -> (bool, String) {
         let since = Timestamp::from_secs(60);
-        let waits: Vec<_> = reasons.into_iter().map(|reason| InstanceWait { since, reason }).collect();
+        let waits: Vec<_> = reasons
+            .into_iter()
+            .map(|reason| InstanceWait { since, reason })
+            .collect();
         let absence = |app: &str, _| (app == "bank").then_some(Timestamp::from_secs(120));
-        let sentence = sentence("shop", &waits, absence, |_, _| None, Timestamp::from_secs(180)).unwrap();
+        let sentence = sentence(
+            "shop",
+            &waits,
+            absence,
+            |_, _| None,
+            Timestamp::from_secs(180),
+        )
+        .unwrap();
         (sentence.is_blocked, sentence.text)
     }
 
     fn activity(app: &str) -> WaitReason {
-        WaitReason::Activity { name: "pay".to_owned(), app: app.to_owned() }
+        WaitReason::Activity {
+            name: "pay".to_owned(),
+            app: app.to_owned(),
+        }
     }
 
     #[test]
     fn a_missing_worker_comes_first_unless_the_instance_is_stopped() {
-        let missing = "It waits for the activity `pay`: there is no worker of `bank` since 00:02:00 UTC.";
-        assert_eq!(said(vec![activity("shop"), activity("bank")]), (true, missing.to_owned()));
+        let missing =
+            "It waits for the activity `pay`: there is no worker of `bank` since 00:02:00 UTC.";
+        assert_eq!(
+            said(vec![activity("shop"), activity("bank")]),
+            (true, missing.to_owned())
+        );
         let suspended = "Since 00:01:00 UTC it waits for a request to resume it.";
-        assert_eq!(said(vec![WaitReason::Suspended, activity("bank")]), (false, suspended.to_owned()));
-        let stall = WaitReason::Stalled { description: "Version not available: v1".to_owned() };
-        let stalled = "Since 00:01:00 UTC it waits for a worker that can continue it: Version not available: v1.";
-        assert_eq!(said(vec![stall, activity("bank")]), (true, stalled.to_owned()));
+        assert_eq!(
+            said(vec![WaitReason::Suspended, activity("bank")]),
+            (false, suspended.to_owned())
+        );
+        let stall = WaitReason::Stalled {
+            description: "Version not available: v1".to_owned(),
+        };
+        let stalled = "Since 00:01:00 UTC it waits for a worker that can continue it: Version \
+                       not available: v1.";
+        assert_eq!(
+            said(vec![stall, activity("bank")]),
+            (true, stalled.to_owned())
+        );
     }
 
     #[test]
     fn further_waits_are_counted_and_another_day_has_its_date() {
-        let timer = WaitReason::Timer { at: Timestamp::from_secs(86_400) };
-        let text = "Since 00:01:00 UTC it waits for a timer that fires at 1970-01-02 00:00 UTC, and for 1 other step.";
-        assert_eq!(said(vec![timer, activity("shop")]), (false, text.to_owned()));
+        let timer = WaitReason::Timer {
+            at: Timestamp::from_secs(86_400),
+        };
+        let text = "Since 00:01:00 UTC it waits for a timer that fires at 1970-01-02 00:00 UTC, \
+                    and for 1 other step.";
+        assert_eq!(
+            said(vec![timer, activity("shop")]),
+            (false, text.to_owned())
+        );
     }
 }
